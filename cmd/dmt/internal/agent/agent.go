@@ -1,5 +1,5 @@
-// Package agent is the command that counts for programs which do not use the Go client: it
-// reads StatsD and stdin, and ships sketches.
+// Package agent implements "dmt agent", which reads values from StatsD sockets and stdin and sends
+// them to a cluster as sketches. It serves programs that do not use the Go client.
 package agent
 
 import (
@@ -20,8 +20,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// maxSeriesLimit is the most that --max-series may be: each series takes up to
-// 12 KB.
+// maxSeriesLimit is the upper bound of --max-series. Each series uses up to 12 KB.
 const maxSeriesLimit = 1_000_000
 
 type options struct {
@@ -40,30 +39,29 @@ type options struct {
 	settings    cli.Settings
 }
 
-// New returns the command agent.
+// New returns the "dmt agent" command.
 func New(s cli.Streams) *cobra.Command {
 	a := &options{}
 	cmd := &cobra.Command{
 		Use:   "agent",
-		Short: "Sketch what the programs of this machine measure, and ship it",
-		Long: `Agent counts for programs that do not use the Go client. It takes timers, histograms and
-distributions of StatsD and DogStatsD on a UDP port or a Unix datagram socket, and
-lines on stdin: "METRIC VALUE", or with --metric one value per line. It ships one
-sketch per metric and ten seconds, which the cluster counts exactly once.
+		Short: "Collect values from StatsD or stdin and send them as sketches",
+		Long: `Agent collects values for programs that do not use the Go client. It accepts StatsD and
+DogStatsD timers, histograms and distributions on a UDP port or a Unix datagram socket.
+It also reads lines from stdin: "METRIC VALUE", or with --metric only the value. It
+sends one sketch per metric and ten seconds, which the cluster ingests exactly once.
 
-Without a socket it reads stdin and ends with it. Otherwise it prints "ready" and where
-it listens, and runs until it is interrupted. At its end it ships what it has and
-prints a summary. With --spool, what could not be sent waits in a directory for the
-next start, also after a crash.
+Without a socket, it reads stdin and exits at its end. Otherwise it prints "ready" and
+its addresses, and runs until it is interrupted. On exit it sends the pending values and
+prints a summary. With --spool, unsent values are kept on disk for the next start, even
+after a crash.
 
-The kernel drops UDP datagrams while the receive buffer is full. On Linux the agent logs
-a warning and shows their number as kernel_dropped; --statsd-buffer enlarges the buffer.
-Such drops do not change the exit code.
+The kernel drops UDP datagrams while the receive buffer is full. On Linux, the agent
+logs a warning and reports their number as kernel_dropped; --statsd-buffer enlarges the
+buffer. These drops do not affect the exit code.
 
-The exit code is 4 if values are lost because they could not be sent, 5 if the cluster
-refused some, and 1 if lines of stdin were left out. docs/agent.md shows each form of
-line, and what is refused; docs/settings.md how flags are set in the environment or in
-the file that --config names.`,
+The exit code is 4 if unsent values were lost, 5 if the cluster rejected values, and 1
+if lines of stdin were skipped. docs/agent.md describes the line formats, and
+docs/settings.md how to set flags in the environment or a --config file.`,
 		Example: `  dmt agent --statsd 127.0.0.1:8125
   dmt agent --statsd-socket /run/dmt/statsd.sock --spool /var/lib/dmt-agent --node web-17
   printf 'latency_us 12\nlatency_us 900\n' | dmt agent --node web-1
@@ -72,16 +70,16 @@ the file that --config names.`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return run(cmd.Context(), s, a) },
 	}
 	f := cmd.Flags()
-	f.StringVar(&a.node, "node", "", "`id` of this node (default: the host's name)")
-	f.StringVar(&a.metric, "metric", "", "`name` of what the values on stdin are; the lines then hold a value only")
-	f.StringVar(&a.statsd, "statsd", "", "`host:port` to listen on for StatsD over UDP; port 0 takes any that is free")
+	f.StringVar(&a.node, "node", "", "`id` of this node (default: the host name)")
+	f.StringVar(&a.metric, "metric", "", "metric `name` for stdin; each line then contains only a value")
+	f.StringVar(&a.statsd, "statsd", "", "`host:port` to listen on for StatsD over UDP; port 0 picks a free port")
 	f.StringVar(&a.socket, "statsd-socket", "", "`path` of a Unix datagram socket to listen on for StatsD")
 	cli.SizeVar(f, &a.bufferBytes, bufferFlag, defaultBufferBytes, "`size` of the receive buffer of each StatsD socket; Linux grants at most net.core.rmem_max")
-	f.BoolVar(&a.stdin, "stdin", false, "read stdin besides a socket")
-	f.BoolVar(&a.insecure, "insecure", false, "allow to listen for UDP beyond this machine: whoever reaches the port may add values")
-	cli.DurationVar(f, &a.flushEvery, "flush-every", 10*time.Second, "ship every `duration`; a bucket of ten seconds goes out at once by default")
-	f.IntVar(&a.maxSeries, "max-series", 10_000, "most metrics, labels included; lines of further ones are refused")
-	f.StringVar(&a.spool, "spool", "", "`directory` in which what is not acknowledged survives this process")
+	f.BoolVar(&a.stdin, "stdin", false, "also read stdin when listening on a socket")
+	f.BoolVar(&a.insecure, "insecure", false, "allow UDP on non-loopback addresses; anyone who can reach the port can add values")
+	cli.DurationVar(f, &a.flushEvery, "flush-every", 10*time.Second, "`duration` between sends; by default, each ten-second bucket is sent when it ends")
+	f.IntVar(&a.maxSeries, "max-series", 10_000, "maximum number of metrics, counting each label set; lines for further metrics are rejected")
+	f.StringVar(&a.spool, "spool", "", "`directory` that keeps unacknowledged values across restarts")
 	a.Asker.Flags(cmd)
 	a.logs.Flags(cmd, "info")
 	a.settings.Flags(cmd)
@@ -89,12 +87,12 @@ the file that --config names.`,
 	return cmd
 }
 
-// check refuses what cannot be meant, and fills in what was left out.
+// check validates the flags and fills in the defaults for --node and --stdin.
 func (a *options) check() error {
 	if a.node == "" {
 		name, err := os.Hostname()
 		if err != nil {
-			return fmt.Errorf("name of this host, which would be the node: %w; --node says it", err)
+			return fmt.Errorf("get the host name to use as the node: %w; set --node", err)
 		}
 		a.node = name
 	}
@@ -111,7 +109,7 @@ func (a *options) check() error {
 	a.stdin = a.stdin || a.statsd == "" && a.socket == ""
 	switch {
 	case a.metric != "" && !a.stdin:
-		return cli.Usagef("--metric: is for values on stdin, which is not read: add --stdin")
+		return cli.Usagef("--metric: applies only to stdin, which is not being read; add --stdin")
 	case a.flushEvery < 100*time.Millisecond || a.flushEvery > time.Hour:
 		return cli.Usagef("--flush-every: %v is not between 100ms and 1h", a.flushEvery)
 	case a.maxSeries < 1 || a.maxSeries > maxSeriesLimit:
@@ -152,38 +150,38 @@ func run(ctx context.Context, s cli.Streams, a *options) error {
 	cli.Notify(logger, "READY=1")
 	err = a.collect(ctx, s, k, sockets)
 	cli.Notify(logger, "STOPPING=1")
-	// Close has its own time: what was read before an interrupt is sent.
+	// Close gets its own timeout, so that values read before an interrupt are still sent.
 	closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.Timeout)
 	defer cancel()
 	if ctx.Err() == nil {
-		// The input has ended, so this is a pipeline that somebody waits for.
+		// Stdin has ended, so a pipeline is waiting for the exit. Do not retry after an
+		// authorisation error.
 		closing, cancel = c.UntilDenied(closing, nil)
 		defer cancel()
 	}
 	closeErr := c.Close(closing)
-	return errors.Join(err, a.verdict(s, k, sockets, c.Stats(), closeErr))
+	return errors.Join(err, a.finish(s, k, sockets, c.Stats(), closeErr))
 }
 
-// collect reads all inputs until the last of them ends, one breaks, or ctx
-// ends, and then what has arrived at the sockets by now. Afterwards the sink is
-// closed.
+// collect reads all inputs until the last one ends, one fails, or ctx ends. It then drains the
+// datagrams that have already arrived, and closes the sink.
 func (a *options) collect(ctx context.Context, s cli.Streams, k *sink, sockets []*socket) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	var reading sync.WaitGroup
+	var readers sync.WaitGroup
 	for _, socket := range sockets {
-		reading.Go(func() {
+		readers.Go(func() {
 			if err := socket.read(k); err != nil {
 				stop(cli.Failure{Err: err})
 			}
 		})
 		if socket.drops != nil {
-			reading.Go(func() { socket.drops.watch(ctx) })
+			readers.Go(func() { socket.drops.watch(ctx) })
 		}
 	}
 	if a.stdin {
-		// A read of a terminal or a pipe cannot be called off. When we are told
-		// to stop it is left behind, and finds the sink closed.
+		// A read from a terminal or pipe cannot be cancelled. On shutdown this goroutine is
+		// abandoned, and the closed sink ignores its input.
 		go func() {
 			if err := k.readLines(s.In, a.metric); err != nil || len(sockets) == 0 {
 				stop(err)
@@ -193,34 +191,34 @@ func (a *options) collect(ctx context.Context, s cli.Streams, k *sink, sockets [
 	err := announceSockets(s, sockets)
 	if err == nil {
 		<-ctx.Done()
-		var broken cli.Failure // else we were asked to stop, or stdin has ended
-		if errors.As(context.Cause(ctx), &broken) {
-			err = broken
+		var failure cli.Failure // any other cause is a signal or the end of stdin
+		if errors.As(context.Cause(ctx), &failure) {
+			err = failure
 		}
 	}
-	stop(nil) // also after a failed announcement
+	stop(nil) // stop the readers even if announceSockets failed
 	for _, socket := range sockets {
 		err = errors.Join(err, socket.stop())
 	}
-	reading.Wait()
+	readers.Wait()
 	k.close()
 	return errors.Join(err, closeSockets(sockets))
 }
 
-// announceSockets says where values may be sent.
+// announceSockets prints "ready" and the addresses of the sockets.
 func announceSockets(s cli.Streams, sockets []*socket) error {
 	if len(sockets) == 0 {
 		return nil
 	}
-	places := make([]string, len(sockets))
+	addrs := make([]string, len(sockets))
 	for i, socket := range sockets {
-		places[i] = socket.place
+		addrs[i] = socket.addr
 	}
-	_, err := fmt.Fprintf(s.Out, "ready\n%s\n", strings.Join(places, ","))
+	_, err := fmt.Fprintf(s.Out, "ready\n%s\n", strings.Join(addrs, ","))
 	return err
 }
 
-// listen opens the sockets that were asked for.
+// listen opens the sockets given by --statsd and --statsd-socket.
 func (a *options) listen(ctx context.Context, log *slog.Logger) ([]*socket, error) {
 	var sockets []*socket
 	if a.statsd != "" {

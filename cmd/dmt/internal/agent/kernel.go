@@ -15,49 +15,50 @@ import (
 const (
 	bufferFlag = "statsd-buffer"
 
-	// defaultBufferBytes is the receive buffer that the agent asks for; the kernel may
-	// grant less. A larger one survives longer pauses, and takes more kernel memory then.
+	// defaultBufferBytes is the receive buffer size that the agent requests; the kernel may grant
+	// less. A larger buffer absorbs longer pauses, but uses more kernel memory when it fills.
 	defaultBufferBytes = 4 << 20
 
-	// minBufferBytes holds the largest datagram. Linux doubles the size in a 32-bit
-	// integer, which maxBufferBytes does not overflow.
+	// minBufferBytes fits the largest datagram. maxBufferBytes does not overflow the 32-bit integer
+	// in which Linux doubles the size.
 	minBufferBytes = maxPacket
 	maxBufferBytes = 512 << 20
 
-	// dropCheckEvery is how often the kernel's counter is read, and so the least time between
-	// two warnings. A shorter time fills the log of an overloaded machine.
-	dropCheckEvery = 10 * time.Second
+	// dropCheckInterval is the interval between reads of the kernel's drop counter, and so between
+	// warnings. A shorter interval would flood the log of an overloaded machine.
+	dropCheckInterval = 10 * time.Second
 )
 
 // dropMonitor reports the datagrams that the kernel dropped at a UDP socket before the
 // agent could read them. It is not safe for concurrent use.
 type dropMonitor struct {
-	conn      datagramConn
-	log       *slog.Logger
-	requested int64 // bytes of receive buffer
-	granted   int64
+	conn           datagramConn
+	log            *slog.Logger
+	requestedBytes int64 // requested receive buffer size, in bytes
+	grantedBytes   int64
 
-	counter uint32 // the kernel's, as last read; it wraps around
+	counter uint32 // last value of the kernel's drop counter, which wraps around
 	dropped uint64
-	err     error // why drops cannot be counted
+	err     error // non-nil if the drop counter cannot be read
 }
 
 // newDropMonitor sets the receive buffer of conn, and logs the granted size.
 func newDropMonitor(conn datagramConn, bufferBytes int64, log *slog.Logger) (*dropMonitor, error) {
-	m := &dropMonitor{conn: conn, log: log, requested: bufferBytes}
+	m := &dropMonitor{conn: conn, log: log, requestedBytes: bufferBytes}
 	setBuffer(conn, bufferBytes, log)
-	err := control(conn, func(fd uintptr) (err error) {
-		m.granted, err = receiveBuffer(fd)
+	err := withFD(conn, func(fd uintptr) (err error) {
+		m.grantedBytes, err = receiveBuffer(fd)
 		return err
 	})
 	if err != nil {
 		return nil, fmt.Errorf("--statsd: read the size of the receive buffer: %w", err)
 	}
-	attrs := []any{"granted_bytes", m.granted, "requested_bytes", m.requested}
+	attrs := []any{"granted_bytes", m.grantedBytes, "requested_bytes", m.requestedBytes}
 	level := slog.LevelInfo
-	if m.granted < m.requested {
+	if m.grantedBytes < m.requestedBytes {
 		attrs = append(attrs, "advice", m.advice())
-		if m.requested > defaultBufferBytes { // most systems grant less than the default
+		// warn only above the default, since most systems grant less than that
+		if m.requestedBytes > defaultBufferBytes {
 			level = slog.LevelWarn
 		}
 	}
@@ -66,15 +67,15 @@ func newDropMonitor(conn datagramConn, bufferBytes int64, log *slog.Logger) (*dr
 	return m, nil
 }
 
-// setBuffer asks for a receive buffer. After a failure the socket keeps the system's default.
+// setBuffer requests a receive buffer size. On failure the socket keeps the system default.
 func setBuffer(conn datagramConn, bytes int64, log *slog.Logger) {
 	if err := conn.SetReadBuffer(int(bytes)); err != nil {
-		log.Warn("receive buffer not set, using the default of the system", "requested_bytes", bytes, "error", err)
+		log.Warn("failed to set the receive buffer size, using the system default", "requested_bytes", bytes, "error", err)
 	}
 }
 
-// control calls f with the descriptor of conn.
-func control(conn datagramConn, f func(fd uintptr) error) error {
+// withFD calls f with the descriptor of conn.
+func withFD(conn datagramConn, f func(fd uintptr) error) error {
 	raw, err := conn.SyscallConn()
 	if err != nil {
 		return err
@@ -86,7 +87,7 @@ func control(conn datagramConn, f func(fd uintptr) error) error {
 
 // watch checks for drops until ctx ends.
 func (m *dropMonitor) watch(ctx context.Context) {
-	tick := time.NewTicker(dropCheckEvery)
+	tick := time.NewTicker(dropCheckInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -98,27 +99,27 @@ func (m *dropMonitor) watch(ctx context.Context) {
 	}
 }
 
-// check reads the kernel's counter, and warns if it has grown. The counter is read from the
-// socket, because the one that comes with a datagram (SO_RXQ_OVFL) misses the last drops.
+// check reads the kernel's drop counter, and warns if it has grown. It queries the socket, because
+// the counter attached to each datagram (SO_RXQ_OVFL) misses drops after the last one.
 func (m *dropMonitor) check() {
 	if m.err != nil {
 		return
 	}
 	before := m.counter
-	m.err = control(m.conn, func(fd uintptr) (err error) {
+	m.err = withFD(m.conn, func(fd uintptr) (err error) {
 		m.counter, err = droppedDatagrams(fd)
 		return err
 	})
 	if m.err != nil {
-		m.log.Info("datagrams that the kernel drops cannot be counted on this system", "error", m.err)
+		m.log.Info("cannot count dropped datagrams on this system", "error", m.err)
 	} else if n := m.counter - before; n > 0 {
 		m.dropped += uint64(n)
 		m.log.Warn("kernel dropped datagrams, their values are lost", "datagrams", n, "total", m.dropped,
-			"buffer_bytes", m.granted, "advice", m.advice())
+			"buffer_bytes", m.grantedBytes, "advice", m.advice())
 	}
 }
 
-// advice names the settings that give a larger buffer.
+// advice returns a suggestion for avoiding further drops, usually by enlarging the receive buffer.
 func (m *dropMonitor) advice() string {
 	raiseLimit := func(bytes int64) string {
 		if bufferSysctl == "" {
@@ -126,10 +127,10 @@ func (m *dropMonitor) advice() string {
 		}
 		return "raise the system's limit: " + shell.Join("sysctl", "-w", bufferSysctl+"="+strconv.FormatInt(bytes, 10))
 	}
-	switch larger := min(4*m.requested, maxBufferBytes); {
-	case m.granted < m.requested:
-		return "restart the agent after you " + raiseLimit(m.requested)
-	case larger > m.requested:
+	switch larger := min(4*m.requestedBytes, maxBufferBytes); {
+	case m.grantedBytes < m.requestedBytes:
+		return "restart the agent after you " + raiseLimit(m.requestedBytes)
+	case larger > m.requestedBytes:
 		return fmt.Sprintf("restart the agent with %s, and if it is granted less, %s",
 			shell.Join("--"+bufferFlag, strconv.FormatInt(larger, 10)), raiseLimit(larger))
 	}
@@ -138,12 +139,12 @@ func (m *dropMonitor) advice() string {
 
 // udpResult is the part of the summary about the UDP socket.
 type udpResult struct {
-	KernelDropped *uint64 `json:"kernel_dropped,string"` // datagrams; nil if they cannot be counted
-	ReceiveBuffer uint64  `json:"receive_buffer,string"` // bytes
+	KernelDropped *uint64 `json:"kernel_dropped,string"` // number of datagrams; nil if the system cannot count them
+	ReceiveBuffer uint64  `json:"receive_buffer,string"` // size in bytes
 }
 
 func (m *dropMonitor) result() *udpResult {
-	r := &udpResult{ReceiveBuffer: uint64(m.granted)}
+	r := &udpResult{ReceiveBuffer: uint64(m.grantedBytes)}
 	if m.err == nil {
 		r.KernelDropped = &m.dropped
 	}

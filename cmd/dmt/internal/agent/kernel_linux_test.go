@@ -22,7 +22,7 @@ func floodedSocket(t *testing.T, datagrams int, log *strings.Builder) *socket {
 	if err != nil {
 		t.Fatal(err)
 	}
-	conn, err := net.Dial("udp", sockets[0].place)
+	conn, err := net.Dial("udp", sockets[0].addr)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -53,7 +53,7 @@ func TestSocket_CountsEveryDatagramAsReadOrDropped(t *testing.T) {
 		t.Fatal(err)
 	}
 	dropped := sent - k.packets
-	got, err := json.Marshal(result{udpResult: s.drops.result()})
+	got, err := json.Marshal(summary{udpResult: s.drops.result()})
 	want := fmt.Sprintf(`"kernel_dropped":"%d","receive_buffer":"65536"`, dropped)
 	if err != nil || k.packets == 0 || dropped == 0 || !strings.Contains(string(got), want) {
 		t.Errorf("%d of %d read, summary = %s, %v, want %s", k.packets, sent, got, err, want)
@@ -75,14 +75,14 @@ func TestDropMonitor_SurvivesTheWrapOfTheCounter(t *testing.T) {
 }
 
 func TestDropMonitor_AdvisesTheLimitThatBinds(t *testing.T) {
-	m := &dropMonitor{requested: 4 << 20, granted: 212992}
+	m := &dropMonitor{requestedBytes: 4 << 20, grantedBytes: 212992}
 	if got := m.advice(); !strings.HasSuffix(got, "sysctl -w net.core.rmem_max=4194304") || strings.Contains(got, bufferFlag) {
 		t.Errorf("advice = %q, want only the sysctl", got)
 	}
 }
 
 func TestResult_SaysWhenDropsCannotBeCounted(t *testing.T) {
-	r := result{udpResult: (&dropMonitor{err: net.ErrClosed}).result()}
+	r := summary{udpResult: (&dropMonitor{err: net.ErrClosed}).result()}
 	for output, want := range map[*cli.Output]string{{Format: "table"}: "cannot be counted", {Format: "json"}: `"kernel_dropped":null`} {
 		var out strings.Builder
 		if err := r.write(cli.Streams{Out: &out}, output); err != nil || !strings.Contains(out.String(), want) {

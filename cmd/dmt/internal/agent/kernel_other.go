@@ -4,10 +4,11 @@ package agent
 
 import "errors"
 
-// bufferSysctl is empty, because its name differs among these systems.
+// bufferSysctl is empty, because the setting's name varies among non-Linux systems.
 const bufferSysctl = ""
 
 func droppedDatagrams(uintptr) (uint32, error) { return 0, errors.ErrUnsupported }
 
-// readQueued finds nothing: on these systems the agent reads for drainFor only.
+// readQueued always reports an empty queue. Outside Linux, the agent drains a socket only for
+// drainTimeout.
 func readQueued(uintptr, []byte) (n int, ok bool, err error) { return 0, false, nil }

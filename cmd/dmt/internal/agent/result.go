@@ -11,23 +11,22 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 )
 
-// result is what became of everything that an agent read. Counts are
-// strings in JSON, as everywhere.
-type result struct {
+// summary holds the counters that the agent prints on exit. Counts are strings, as in all JSON
+// output.
+type summary struct {
 	Node    string `json:"node"`
 	Packets uint64 `json:"packets,string"`
 	Lines   uint64 `json:"lines,string"`
 
 	*udpResult // nil without a UDP socket
 
-	// Lines that were no measurement, by reason and by kind.
+	// Lines that yielded no value: Bad is keyed by rejection reason, Ignored by StatsD type.
 	Bad     cli.Counts `json:"bad"`
 	Ignored cli.Counts `json:"ignored"`
 
-	// Values by weight, of this process and found in the spool; those the
-	// cluster has counted; those it refused, by reason; those of batches of which
-	// it refused an unknown part; those that wait in the spool; and those that
-	// are gone.
+	// Numbers of values, weighted by sample rate: recorded by this process, recovered from the
+	// spool, acknowledged, rejected (by reason), in partly rejected batches, left in the spool,
+	// lost unsent at exit, and dropped by the client.
 	Values    uint64     `json:"values,string"`
 	Recovered uint64     `json:"recovered,string"`
 	Acked     uint64     `json:"acked,string"`
@@ -41,10 +40,10 @@ type result struct {
 	BytesSent uint64 `json:"bytes_sent,string"`
 }
 
-func newResult(node string, k *sink, st client.Stats, unsent *client.UnsentError) *result {
+func newSummary(node string, k *sink, st client.Stats, unsent *client.UnsentError) *summary {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	r := &result{
+	r := &summary{
 		Node: node, Packets: k.packets, Lines: k.lines, Bad: maps.Clone(k.intake.Refused), Ignored: maps.Clone(k.intake.Ignored),
 		Values: st.Values, Recovered: st.Recovered, Acked: st.AckedValues, Refused: maps.Clone(st.Refused), InDoubt: st.InDoubt, Dropped: st.Dropped,
 		Sketches: st.Sketches, BytesSent: st.BytesSent,
@@ -55,7 +54,7 @@ func newResult(node string, k *sink, st client.Stats, unsent *client.UnsentError
 	return r
 }
 
-func (r *result) write(s cli.Streams, o *cli.Output) error {
+func (r *summary) write(s cli.Streams, o *cli.Output) error {
 	if o.Format == "json" {
 		return json.NewEncoder(s.Out).Encode(r)
 	}
@@ -95,12 +94,12 @@ func (r *result) write(s cli.Streams, o *cli.Output) error {
 	return t.WriteCSV(s.Out)
 }
 
-// verdict writes what became of everything, and sorts out by the error of the
-// client's Close how it ended.
-func (a *options) verdict(s cli.Streams, k *sink, sockets []*socket, st client.Stats, err error) error {
+// finish prints the summary and returns the command's error, given the error from closing the
+// client.
+func (a *options) finish(s cli.Streams, k *sink, sockets []*socket, st client.Stats, err error) error {
 	unsent := (*client.UnsentError)(nil)
 	errors.As(err, &unsent)
-	r := newResult(a.node, k, st, unsent)
+	r := newSummary(a.node, k, st, unsent)
 	for _, socket := range sockets {
 		if socket.drops != nil {
 			r.udpResult = socket.drops.result()
@@ -111,12 +110,12 @@ func (a *options) verdict(s cli.Streams, k *sink, sockets []*socket, st client.S
 	}
 	refused := (*client.RefusedError)(nil)
 	if unsent != nil && r.Unsent == 0 && !errors.As(err, &refused) {
-		// Nothing is lost, so this was a clean stop.
+		// All unsent values are in the spool, so this is a clean stop.
 		cli.Say(s.Err, "dmt: %v", unsent)
 		err = nil
 	}
 	if bad := r.Bad.Total(); err == nil && a.stdin && bad > 0 {
-		return cli.Failuref("%d of %d lines left out", bad, r.Lines)
+		return cli.Failuref("skipped %d of %d lines", bad, r.Lines)
 	}
 	return a.Where(err)
 }

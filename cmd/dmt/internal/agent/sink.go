@@ -17,23 +17,24 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// maxLine bounds a line. It leaves as much room for values as the longest metric takes.
+// maxLine is the maximum line length in bytes: the longest metric, and as much again for its
+// values.
 const maxLine = 2 * window.MaxMetricBytes
 
-// Why an agent refuses lines, besides what packages statsd and intake find.
+// Reasons for rejecting a line, in addition to those defined by packages statsd and intake.
 var (
 	errLongLine   = intake.NewRefusal("too_long", fmt.Sprintf("longer than %d bytes", maxLine))
-	errPlain      = intake.NewRefusal("bad_line", "not a metric and a number")
+	errPlain      = intake.NewRefusal("bad_line", "expected a metric and a number")
 	errPlainValue = intake.NewRefusal("bad_value", "not a finite decimal number")
-	errPlainName  = intake.NewRefusal("bad_name", "not a metric")
+	errPlainName  = intake.NewRefusal("bad_name", "invalid metric name")
 )
 
-// sink counts lines from any number of inputs into one recorder.
+// sink parses lines from any number of inputs and adds their values to one recorder.
 type sink struct {
-	mu     sync.Mutex // guards what follows
+	mu     sync.Mutex // guards the fields below
 	closed bool
 	intake *intake.Intake
-	line   statsd.Line // reused
+	line   statsd.Line // parse buffer, reused for each line
 
 	packets, lines uint64
 }
@@ -43,30 +44,32 @@ func newSink(r *client.Recorder, maxSeries int, log *slog.Logger) *sink {
 	return &sink{intake: newIntake(open, maxSeries, log)}
 }
 
-// plainLabels marks the spelling of a line of stdin, where a name may mean another metric than
-// in StatsD. The tags of a StatsD line cannot contain a bar.
+// plainLabels is a placeholder for the labels of a stdin line. It keeps stdin names apart from
+// StatsD names, which may map to different metrics. It cannot collide, because StatsD tags cannot
+// contain "|".
 const plainLabels = "|plain"
 
 func newIntake(open func(window.Metric) intake.Target, maxSeries int, log *slog.Logger) *intake.Intake {
 	in := intake.New(open, maxSeries, log)
 	in.Describe = func(as intake.Spelling, m window.Metric) string {
 		if as.Labels == plainLabels {
-			return string(m) // nothing is mapped
+			return string(m) // stdin names are used unchanged
 		}
 		return statsd.Describe(as.Name, as.Labels)
 	}
 	return in
 }
 
-// close makes the sink ignore an input that was left behind.
+// close makes the sink ignore further input, such as that from an abandoned stdin reader.
 func (k *sink) close() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.closed = true
 }
 
-// packet counts the lines of one datagram. If it was cut, its last line is refused.
-func (k *sink) packet(source, text string, cut bool) {
+// addPacket ingests the lines of one datagram. If the datagram was truncated, its last line is
+// rejected.
+func (k *sink) addPacket(source, text string, truncated bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.closed {
@@ -77,28 +80,28 @@ func (k *sink) packet(source, text string, cut bool) {
 		var line string
 		line, text, more = strings.Cut(text, "\n")
 		line = strings.TrimSuffix(line, "\r")
-		broken := cut && !more
-		if line == "" && !broken {
+		failure := truncated && !more
+		if line == "" && !failure {
 			continue
 		}
 		err := error(errLongLine)
-		if len(line) <= maxLine && !broken {
-			err = k.statsd(line)
+		if len(line) <= maxLine && !failure {
+			err = k.addStatsD(line)
 		}
-		k.count(source, line, err)
+		k.countLine(source, line, err)
 	}
 }
 
-// count counts a line, and its error if it has one. k.mu is held, as in all that follows.
-func (k *sink) count(source, line string, err error) {
+// countLine counts a line, and records it as rejected if err is not nil. k.mu must be held.
+func (k *sink) countLine(source, line string, err error) {
 	k.lines++
 	if err != nil {
 		k.intake.Refuse(source, line, err)
 	}
 }
 
-// statsd counts the values of one line of StatsD.
-func (k *sink) statsd(line string) error {
+// addStatsD ingests the values of one StatsD line. k.mu must be held.
+func (k *sink) addStatsD(line string) error {
 	l := &k.line
 	if err := l.Parse(line); err != nil {
 		return err
@@ -122,8 +125,8 @@ func (k *sink) statsd(line string) error {
 	return nil
 }
 
-// readLines counts the lines of r until its end: "METRIC VALUE", or only values
-// where the metric is given.
+// readLines ingests the lines of r until EOF. A line is "METRIC VALUE", or only a value if metric
+// is set.
 func (k *sink) readLines(r io.Reader, metric string) error {
 	err := cli.EachLine(r, maxLine, func(line string, whole bool) {
 		k.mu.Lock()
@@ -131,21 +134,21 @@ func (k *sink) readLines(r io.Reader, metric string) error {
 		switch {
 		case k.closed:
 		case !whole:
-			k.count("stdin", line, errLongLine)
+			k.countLine("stdin", line, errLongLine)
 		case line != "":
-			k.count("stdin", line, k.plain(line, metric))
+			k.countLine("stdin", line, k.addPlainLine(line, metric))
 		}
 	})
-	if err != nil && !errors.Is(err, context.Canceled) { // else we were asked to stop
+	if err != nil && !errors.Is(err, context.Canceled) { // cancellation is a normal shutdown
 		return cli.Failuref("stdin: %w", err)
 	}
 	return nil
 }
 
-func (k *sink) plain(line, metric string) error {
+func (k *sink) addPlainLine(line, metric string) error {
 	value := line
 	if metric == "" {
-		// Label values may hold blanks, a number may not.
+		// Split at the last space: label values may contain spaces, but a number cannot.
 		i := strings.LastIndexAny(line, " \t")
 		if i < 0 {
 			return errPlain

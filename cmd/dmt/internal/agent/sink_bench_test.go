@@ -26,7 +26,7 @@ func BenchmarkSink(b *testing.B) {
 				lines[i] = fmt.Sprintf("page.load:320|ms|#env:prod,route:/r%d,dd.internal.entity_id:%d", i%100, i)
 			}
 			for i := 0; b.Loop(); i++ {
-				k.packet("udp", lines[i%len(lines)], false)
+				k.addPacket("udp", lines[i%len(lines)], false)
 			}
 		})
 	}

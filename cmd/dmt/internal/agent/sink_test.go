@@ -32,9 +32,9 @@ func testSink(t *testing.T, maxSeries int) (*sink, *client.Client) {
 
 func TestSink_CountsByWeightReasonAndKind(t *testing.T) {
 	k, c := testSink(t, 100)
-	k.packet("udp", "a:1|ms\nb:1:2:3|d|@0.1\r\n\na:x|ms\na:1|c\na:1|c\nu:1|g\n_e{1,1}:a|b\n", false)
+	k.addPacket("udp", "a:1|ms\nb:1:2:3|d|@0.1\r\n\na:x|ms\na:1|c\na:1|c\nu:1|g\n_e{1,1}:a|b\n", false)
 	for range 10 {
-		k.packet("udp", "a:7|h|@0.3", false)
+		k.addPacket("udp", "a:7|h|@0.3", false)
 	}
 	if got := c.Stats().Values; got != 1+30+33 {
 		t.Errorf("%d values counted, want 1 + 3x10 + 10/0.3", got)
@@ -50,8 +50,8 @@ func TestSink_CountsByWeightReasonAndKind(t *testing.T) {
 func TestSink_BoundsLines(t *testing.T) {
 	k, c := testSink(t, 10)
 	long := "a:1" + strings.Repeat(":1", maxLine/2) + "|d"
-	k.packet("udp", "a:1|ms\n"+long+"\na:1|ms", false)
-	k.packet("unix", "a:1|ms\na:1|m", true) // cut: the last line may have been another
+	k.addPacket("udp", "a:1|ms\n"+long+"\na:1|ms", false)
+	k.addPacket("unix", "a:1|ms\na:1|m", true) // cut: the last line may have been another
 	if k.intake.Refused["too_long"] != 2 || c.Stats().Values != 3 || len(k.intake.Ignored) != 0 {
 		t.Errorf("%v refused, %d values, %v ignored", k.intake.Refused, c.Stats().Values, k.intake.Ignored)
 	}
@@ -71,8 +71,8 @@ func TestSink_WarnsOnceOfNamesThatCollide(t *testing.T) {
 		k := &sink{intake: newIntake(func(window.Metric) intake.Target { return discardTarget{} }, 10, slog.New(slog.NewTextHandler(&log, nil)))}
 		for _, line := range append(lines, lines...) {
 			if strings.Contains(line, ":") {
-				k.packet("udp", line, false)
-			} else if err := k.plain(line, ""); err != nil {
+				k.addPacket("udp", line, false)
+			} else if err := k.addPlainLine(line, ""); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -98,8 +98,8 @@ func TestSink_KeepsStdinApartFromTags(t *testing.T) {
 		opened = append(opened, m)
 		return discardTarget{}
 	}, 10, slog.New(slog.DiscardHandler))}
-	k.packet("udp", "a:1|ms|#plain", false)
-	if err := k.plain("a 1", ""); err != nil || len(opened) != 2 {
+	k.addPacket("udp", "a:1|ms|#plain", false)
+	if err := k.addPlainLine("a 1", ""); err != nil || len(opened) != 2 {
 		t.Errorf("metrics = %q, %v, want a with and without the label", opened, err)
 	}
 }

@@ -14,23 +14,24 @@ import (
 )
 
 const (
-	// maxPacket bounds a datagram. UDP carries 65,507 bytes at most; what is
-	// longer on a Unix socket is cut, and its last line refused.
+	// maxPacket is the maximum datagram size. UDP carries at most 65,507 bytes. A longer datagram
+	// on a Unix socket is truncated, and its last line is rejected.
 	maxPacket = 64 << 10
 
-	// drainFor is how long a socket is still read when the agent stops: what
-	// has arrived by then is in the kernel and takes milliseconds to read.
-	drainFor = 100 * time.Millisecond
+	// drainTimeout is how long the agent keeps reading a socket during shutdown. Datagrams already
+	// queued in the kernel take only milliseconds to read.
+	drainTimeout = 100 * time.Millisecond
 
-	// minDatagramCost is less than any datagram takes of the receive buffer, with its bookkeeping.
+	// minDatagramCost is a lower bound on the receive buffer space that one datagram uses,
+	// including kernel overhead.
 	minDatagramCost = 128
 )
 
-// socket is where lines of StatsD arrive.
+// socket is a UDP or Unix datagram socket that receives StatsD lines.
 type socket struct {
-	source string // for the log
-	place  string // address or path
-	path   string // to be removed, if any
+	source string // "udp" or "unix", for log messages
+	addr   string // UDP address or socket path
+	path   string // socket file to remove on close; empty for UDP
 	conn   datagramConn
 	drops  *dropMonitor // nil for a Unix socket, where the sender blocks or gets an error instead
 }
@@ -41,14 +42,14 @@ type datagramConn interface {
 	SetReadBuffer(bytes int) error
 }
 
-// listenUDP opens a UDP socket. Whoever reaches it may add values, so one that
-// others than this machine reach needs to be allowed.
+// listenUDP opens a UDP socket. StatsD has no authentication, so a non-loopback address requires
+// insecure.
 func listenUDP(ctx context.Context, address string, insecure bool) (*socket, error) {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
 		return nil, cli.UsageError{Err: fmt.Errorf("--statsd: %w", err)}
 	}
-	ips := []net.IP{net.IPv4zero} // no host: every address of this machine
+	ips := []net.IP{net.IPv4zero} // an empty host means all local addresses
 	if host != "" {
 		if ips, err = net.DefaultResolver.LookupIP(ctx, "ip", host); err != nil {
 			return nil, cli.UsageError{Err: fmt.Errorf("--statsd: %w", err)}
@@ -56,7 +57,7 @@ func listenUDP(ctx context.Context, address string, insecure bool) (*socket, err
 	}
 	for _, ip := range ips {
 		if !ip.IsLoopback() && !insecure {
-			return nil, cli.Usagef("--statsd: %s is reached from other machines, and whoever reaches it may add values; listen on 127.0.0.1, or add --insecure", address)
+			return nil, cli.Usagef("--statsd: %s is reachable from other machines, and anyone who can reach it can add values; listen on 127.0.0.1, or add --insecure", address)
 		}
 	}
 	var config net.ListenConfig
@@ -66,20 +67,20 @@ func listenUDP(ctx context.Context, address string, insecure bool) (*socket, err
 	}
 	udp, ok := conn.(*net.UDPConn)
 	if !ok {
-		panic("dmt: a UDP socket that is none")
+		panic("dmt: ListenPacket did not return a *net.UDPConn")
 	}
-	return &socket{source: "udp", place: udp.LocalAddr().String(), conn: udp}, nil
+	return &socket{source: "udp", addr: udp.LocalAddr().String(), conn: udp}, nil
 }
 
-// listenUnix opens a Unix datagram socket. A file that an agent left there
-// that was killed is replaced, one that somebody listens on is not.
+// listenUnix opens a Unix datagram socket. It replaces a stale socket file left by a killed agent,
+// but fails if another process is listening there.
 func listenUnix(path string) (*socket, error) {
 	if info, err := os.Lstat(path); err == nil {
 		if info.Mode().Type() != fs.ModeSocket {
-			return nil, cli.Usagef("--statsd-socket: %s exists and is no socket", path)
+			return nil, cli.Usagef("--statsd-socket: %s exists and is not a socket", path)
 		}
 		if c, err := net.Dial("unixgram", path); err == nil {
-			return nil, errors.Join(cli.Failuref("--statsd-socket: somebody listens on %s", path), c.Close())
+			return nil, errors.Join(cli.Failuref("--statsd-socket: another process is listening on %s", path), c.Close())
 		}
 		if err := os.Remove(path); err != nil {
 			return nil, fmt.Errorf("--statsd-socket: %w", err)
@@ -89,48 +90,48 @@ func listenUnix(path string) (*socket, error) {
 	if err != nil {
 		return nil, fmt.Errorf("--statsd-socket: %w", err)
 	}
-	// Programs of other users send here too: that takes the right to write.
+	// Processes of other users need write permission to send to the socket.
 	if err := os.Chmod(path, 0o722); err != nil {
 		return nil, errors.Join(fmt.Errorf("--statsd-socket: %w", err), conn.Close())
 	}
-	return &socket{source: "unix", place: path, path: path, conn: conn}, nil
+	return &socket{source: "unix", addr: path, path: path, conn: conn}, nil
 }
 
-// read hands packets to the sink until stop, and returns why it could not go
-// on otherwise.
+// read passes datagrams to the sink until stop is called or a read fails.
 func (s *socket) read(k *sink) error {
-	buffer := make([]byte, maxPacket+1) // one more than may be, to see that it is
+	buffer := make([]byte, maxPacket+1) // one extra byte, to detect oversized datagrams
 	for {
 		n, err := s.conn.Read(buffer)
 		if n > 0 {
-			k.packet(s.source, string(buffer[:n]), n > maxPacket)
+			k.addPacket(s.source, string(buffer[:n]), n > maxPacket)
 		}
 		switch {
 		case errors.Is(err, os.ErrDeadlineExceeded):
 			return s.drain(k, buffer)
 		case err != nil:
-			return fmt.Errorf("read %s: %w", s.place, err)
+			return fmt.Errorf("read %s: %w", s.addr, err)
 		}
 	}
 }
 
-// drain reads the datagrams still queued at a UDP socket after drainFor, which would be lost
-// without being counted as dropped. It reads at most one full buffer, since senders may go on.
+// drain reads the datagrams still queued at a UDP socket after drainTimeout, which would otherwise
+// be lost without being counted as dropped. It reads at most one full buffer, since senders may
+// keep sending.
 func (s *socket) drain(k *sink, buffer []byte) error {
 	if s.drops == nil {
 		return nil
 	}
-	return control(s.conn, func(fd uintptr) error {
-		for left := 2 * s.drops.granted; left > 0; { // Linux holds twice the granted size
+	return withFD(s.conn, func(fd uintptr) error {
+		for left := 2 * s.drops.grantedBytes; left > 0; { // Linux holds twice the granted size
 			n, ok, err := readQueued(fd, buffer)
 			if err != nil {
-				return fmt.Errorf("read %s: %w", s.place, err)
+				return fmt.Errorf("read %s: %w", s.addr, err)
 			}
 			if !ok {
 				break
 			}
 			if n > 0 {
-				k.packet(s.source, string(buffer[:n]), false)
+				k.addPacket(s.source, string(buffer[:n]), false)
 			}
 			left -= int64(max(n, minDatagramCost))
 		}
@@ -138,14 +139,14 @@ func (s *socket) drain(k *sink, buffer []byte) error {
 	})
 }
 
-// stop makes read return once it has read what had arrived.
-func (s *socket) stop() error { return s.conn.SetReadDeadline(time.Now().Add(drainFor)) }
+// stop makes read return after it has drained the queued datagrams.
+func (s *socket) stop() error { return s.conn.SetReadDeadline(time.Now().Add(drainTimeout)) }
 
 func closeSockets(sockets []*socket) error {
 	var err error
 	for _, s := range sockets {
 		if s.drops != nil {
-			s.drops.check() // the counter ends with the socket
+			s.drops.check() // read the drop counter one last time before closing
 		}
 		err = errors.Join(err, s.conn.Close())
 		if s.path != "" {

@@ -13,8 +13,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// AsUsage gives the errors of cobra itself, about arguments of cmd and the commands below it,
-// the exit code for usage.
+// AsUsage wraps the argument validators of cmd and its subcommands, so that their errors have the
+// usage exit code.
 func AsUsage(cmd *cobra.Command) {
 	if check := cmd.Args; check != nil {
 		cmd.Args = func(cmd *cobra.Command, args []string) error {
@@ -29,17 +29,17 @@ func AsUsage(cmd *cobra.Command) {
 	}
 }
 
-// FlagError is the error for an invalid flag.
+// FlagError converts a flag parsing error to a UsageError.
 func FlagError(_ *cobra.Command, err error) error {
 	if invalid := (*pflag.InvalidValueError)(nil); errors.As(err, &invalid) {
-		err = fmt.Errorf("--%s: %w", invalid.GetFlag().Name, reason(err))
+		err = fmt.Errorf("--%s: %w", invalid.GetFlag().Name, flagErrorCause(err))
 	}
 	return UsageError{Err: err}
 }
 
-// reason returns why a flag does not take a value, without what packages pflag and strconv
-// say around it.
-func reason(err error) error {
+// flagErrorCause returns the cause of an invalid flag value, without the wrapping added by pflag
+// and strconv.
+func flagErrorCause(err error) error {
 	if invalid := (*pflag.InvalidValueError)(nil); errors.As(err, &invalid) {
 		err = invalid.Unwrap()
 	}
@@ -52,14 +52,15 @@ func reason(err error) error {
 	case errors.Is(err, strconv.ErrRange):
 		return fmt.Errorf("%q: %w", number.Num, number.Err)
 	}
-	return fmt.Errorf("%q is no whole number", number.Num)
+	return fmt.Errorf("%q is not an integer", number.Num)
 }
 
-// NameFlag lets an error about a field of a request name the flag that it came from.
+// NameFlag rewrites an error about a request field to name the corresponding flag.
 func NameFlag(cmd *cobra.Command, err error) error {
 	flag := func(field string) string {
 		name, _, _ := strings.Cut(strings.ReplaceAll(strings.TrimPrefix(field, "token."), "_", "-"), "[")
-		for _, name := range []string{name, strings.TrimSuffix(name, "s")} { // of a list one flag gives one element
+		// a list field such as "nodes" has a singular flag
+		for _, name := range []string{name, strings.TrimSuffix(name, "s")} {
 			if f := cmd.Flags().Lookup(name); f != nil {
 				return "--" + f.Name
 			}
@@ -76,12 +77,12 @@ func NameFlag(cmd *cobra.Command, err error) error {
 		}
 		refused.Field = name
 	}
-	return nameOrigin(cmd, err)
+	return withOrigin(cmd, err)
 }
 
-// nameOrigin adds to an error about a flag that was not given on the command line where it
-// was set.
-func nameOrigin(cmd *cobra.Command, err error) error {
+// withOrigin extends an error about a flag with the environment variable or config line that set
+// the flag, if any.
+func withOrigin(cmd *cobra.Command, err error) error {
 	name, _, _ := strings.Cut(strings.TrimPrefix(err.Error(), "--"), ":")
 	if f := cmd.Flags().Lookup(name); f != nil && strings.HasPrefix(err.Error(), "--") {
 		if _, place := origin(f); place != "" {
@@ -91,7 +92,7 @@ func nameOrigin(cmd *cobra.Command, err error) error {
 	return err
 }
 
-// Exactly accepts the named arguments, no more and no fewer.
+// Exactly returns a validator that requires exactly the named arguments.
 func Exactly(names ...string) cobra.PositionalArgs {
 	return func(_ *cobra.Command, args []string) error {
 		if len(args) < len(names) {
@@ -104,7 +105,7 @@ func Exactly(names ...string) cobra.PositionalArgs {
 	}
 }
 
-// AtMost accepts the named arguments, of which the last ones may be missing.
+// AtMost returns a validator that accepts up to len(names) arguments.
 func AtMost(names ...string) cobra.PositionalArgs {
 	return func(_ *cobra.Command, args []string) error {
 		if len(args) > len(names) {
@@ -114,36 +115,36 @@ func AtMost(names ...string) cobra.PositionalArgs {
 	}
 }
 
-// Required refuses a flag that has no value.
+// Required returns a usage error if the flag is empty.
 func Required(cmd *cobra.Command, flag string) error {
 	f := cmd.Flags().Lookup(flag)
 	if f == nil {
-		return errors.New("no flag --" + flag)
+		return errors.New("undefined flag --" + flag)
 	}
 	if f.Value.String() != "" && f.Value.String() != "[]" {
 		return nil
 	}
-	if doingOf(cmd, nil) == Runs {
+	if commandKind(cmd, nil) == Runs {
 		return Usagef("--%s is missing (or %s in the environment)", flag, envName(flag))
 	}
 	return Usagef("--%s is missing", flag)
 }
 
-// suggested is an error about a name, with those that may have been meant.
-type suggested struct {
+// suggestionError is an error about an unknown name, with similar names that may have been meant.
+type suggestionError struct {
 	error
 	names []string
 }
 
-func (s suggested) Unwrap() error { return s.error }
+func (s suggestionError) Unwrap() error { return s.error }
 
-func (s suggested) Error() string {
+func (s suggestionError) Error() string {
 	return fmt.Sprintf("%v; did you mean %s?", s.error, strings.Join(s.names, " or "))
 }
 
-// suggest adds to an error which names are close to the one that was typed.
+// suggest adds up to three names similar to typed to err.
 func suggest(err error, typed string, names []string) error {
-	// Cobra knows how close the names of commands are.
+	// Reuse cobra's fuzzy matching by presenting each name as a command.
 	c := &cobra.Command{SuggestionsMinimumDistance: min(2, len(typed)/3)}
 	one := &cobra.Command{Run: func(*cobra.Command, []string) {}}
 	c.AddCommand(one)
@@ -152,12 +153,13 @@ func suggest(err error, typed string, names []string) error {
 		near = append(near, c.SuggestionsFor(typed)...)
 	}
 	if len(near) > 0 {
-		return suggested{err, near[:min(len(near), 3)]}
+		return suggestionError{err, near[:min(len(near), 3)]}
 	}
 	return err
 }
 
-// NoCommand refuses arguments of a command that only has other commands below it.
+// NoCommand is the argument validator for a command that only groups subcommands. It rejects any
+// argument, and suggests similar subcommands.
 func NoCommand(cmd *cobra.Command, args []string) error {
 	err := cobra.NoArgs(cmd, args)
 	if err == nil {

@@ -9,21 +9,21 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/certs"
 )
 
-// Certificates are those that a command shows to members.
+// Certificates holds the paths of a command's TLS certificate, key and CA.
 type Certificates struct{ Files certs.Files }
 
 // Flags declares --cert, --key and --ca.
 func (c *Certificates) Flags(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.StringVar(&c.Files.Cert, "cert", "", "`file` with the certificate to show to members; it is read again when it changes")
-	f.StringVar(&c.Files.Key, "key", "", "`file` with its private key")
-	f.StringVar(&c.Files.CA, "ca", "", "`file` with the authority that signed the certificates of the cluster")
+	f.StringVar(&c.Files.Cert, "cert", "", "TLS certificate `file`; reloaded when it changes")
+	f.StringVar(&c.Files.Key, "key", "", "private key `file` for --cert")
+	f.StringVar(&c.Files.CA, "ca", "", "CA certificate `file` of the cluster")
 	for _, name := range []string{"cert", "key", "ca"} {
 		Must(cmd.MarkFlagFilename(name))
 	}
 }
 
-// Open reads them. Without any flag there is nil, and no TLS.
+// Open loads the certificate files. It returns nil, meaning no TLS, if none of the flags is set.
 func (c *Certificates) Open() (*certs.Pair, error) {
 	if !c.Files.Given() {
 		return nil, nil
@@ -35,7 +35,7 @@ func (c *Certificates) Open() (*certs.Pair, error) {
 	return p, nil
 }
 
-// TLS returns what a client dials with, nil without certificates.
+// TLS returns the client TLS configuration, or nil if no certificates are set.
 func (c *Certificates) TLS() (*tls.Config, error) {
 	p, err := c.Open()
 	if p == nil || err != nil {

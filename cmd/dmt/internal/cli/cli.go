@@ -1,6 +1,5 @@
-// Package cli is what the commands of dmt share: their streams, flags and exit codes, how
-// they reach a cluster, and how they write results. Results go to stdout, everything else
-// to stderr.
+// Package cli holds the code shared by all dmt commands: standard streams, flags, exit codes,
+// cluster connections and output formats. Results go to stdout, everything else to stderr.
 package cli
 
 import (
@@ -12,19 +11,19 @@ import (
 	"unicode"
 )
 
-// Streams are what a command reads and writes, so that a test runs it
-// without a process.
+// Streams are a command's standard input and outputs. Tests replace them to run a command
+// in-process.
 type Streams struct {
 	In  io.Reader
-	Out io.Writer // results
-	Err io.Writer // everything else
+	Out io.Writer // receives results
+	Err io.Writer // receives errors, warnings and progress
 
-	// Whether a person watches them.
+	// These report whether each stream is a terminal.
 	OutTerminal, ErrTerminal, InTerminal bool
 }
 
-// Printable returns s with everything that is not a visible character escaped,
-// as Go does, except line ends: names come from outside, and a terminal obeys.
+// Printable escapes all non-printable characters in s except newlines, using Go syntax. Names are
+// untrusted input and could otherwise inject terminal control sequences.
 func Printable(s string) string {
 	clean := func(r rune) bool { return r == '\n' || unicode.IsPrint(r) && r != unicode.ReplacementChar }
 	if strings.IndexFunc(s, func(r rune) bool { return !clean(r) }) < 0 {
@@ -34,7 +33,7 @@ func Printable(s string) string {
 	for i, r := range s {
 		switch {
 		case r == unicode.ReplacementChar && !strings.HasPrefix(s[i:], string(unicode.ReplacementChar)):
-			b.WriteString(`\x` + strconv.FormatUint(uint64(s[i]), 16)) // a byte that is no UTF-8
+			b.WriteString(`\x` + strconv.FormatUint(uint64(s[i]), 16)) // invalid UTF-8 byte
 		case clean(r), r == unicode.ReplacementChar:
 			b.WriteRune(r)
 		default:
@@ -45,39 +44,39 @@ func Printable(s string) string {
 	return b.String()
 }
 
-// Cell is printable for one cell of a table, where line ends are escaped too.
+// Cell is like Printable but also escapes newlines, for use in a table cell.
 func Cell(s string) string {
 	return strings.ReplaceAll(Printable(s), "\n", `\n`)
 }
 
-// maxComplaints is how many bad lines of one input are named: enough to see
-// what is wrong, few enough to be read.
-const maxComplaints = 20
+// maxReportedLines is the number of invalid lines reported per input: enough to show the problem
+// without flooding the terminal.
+const maxReportedLines = 20
 
-// Complain names the nth bad line of an input on stderr.
+// Complain reports the nth invalid line of an input to w, unless n exceeds maxReportedLines.
 func Complain(w io.Writer, n int, format string, args ...any) {
-	if n <= maxComplaints {
+	if n <= maxReportedLines {
 		Say(w, "dmt: "+format, args...)
 	}
-	if n == maxComplaints {
-		Say(w, "dmt: further ones are only counted")
+	if n == maxReportedLines {
+		Say(w, "dmt: further invalid lines are counted but not shown")
 	}
 }
 
-// Say writes a line for a person, to stderr. Names in it come from outside and
-// may not steer the terminal. Where stderr cannot be written there is nobody
-// to tell.
+// Say prints a human-readable line to w, usually stderr, with control characters escaped. Write
+// errors are ignored, because they cannot be reported anywhere.
 func Say(w io.Writer, format string, args ...any) {
 	_, _ = fmt.Fprintln(w, Printable(fmt.Sprintf(format, args...)))
 }
 
-// Confirm asks a person. Where nobody can be asked it refuses.
-func Confirm(s Streams, question string) error {
+// Confirm shows a yes/no prompt and returns nil if the user agrees. Without a terminal it returns a
+// usage error.
+func Confirm(s Streams, prompt string) error {
 	if !s.InTerminal || !s.ErrTerminal {
-		return Usagef("nobody to ask: say --yes to do it, or --dry-run to see what it does")
+		return Usagef("no terminal for confirmation: pass --yes to proceed, or --dry-run to preview")
 	}
-	// What cannot be written to a terminal cannot be read from it either.
-	_, _ = fmt.Fprintf(s.Err, "%s [y/N] ", question)
+	// If this write fails, the terminal is gone and the read below fails too.
+	_, _ = fmt.Fprintf(s.Err, "%s [y/N] ", prompt)
 	line, err := bufio.NewReader(s.In).ReadString('\n')
 	if answer := strings.ToLower(strings.TrimSpace(line)); err == nil && (answer == "y" || answer == "yes") {
 		return nil

@@ -14,28 +14,27 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Connection is how a command reaches a cluster.
+// Connection holds the flags for connecting to a cluster.
 type Connection struct {
 	Addrs   []string
 	Timeout time.Duration
 	Secure  Certificates
 	Token   Token
-	reached bool            // a member has answered
-	args    func() []string // of the command
+	reached bool            // a member responded to the last Reach
+	args    func() []string // returns the command's positional arguments
 }
 
-// Flags declares --addr, --timeout and those of certificates and tokens.
+// Flags declares --addr, --timeout, and the certificate and token flags.
 func (c *Connection) Flags(cmd *cobra.Command) {
 	c.args = cmd.Flags().Args
-	cmd.Flags().StringSliceVar(&c.Addrs, "addr", []string{"127.0.0.1:7171"}, "`host:port` of any members, separated by commas")
-	DurationVar(cmd.Flags(), &c.Timeout, "timeout", AnswerTimeout, "give up after this time")
+	cmd.Flags().StringSliceVar(&c.Addrs, "addr", []string{"127.0.0.1:7171"}, "comma-separated `host:port` addresses of members")
+	DurationVar(cmd.Flags(), &c.Timeout, "timeout", AnswerTimeout, "timeout for the request")
 	c.Secure.Flags(cmd)
-	cmd.Flags().Lookup("ca").Usage += "; with a token it does without the other two"
+	cmd.Flags().Lookup("ca").Usage += "; with a token, --cert and --key are not needed"
 	c.Token.Flags(cmd)
 }
 
-// Open returns a client. It uses the network only when asked for something,
-// and must be closed.
+// Open returns a client, which connects on first use. The caller must close it.
 func (c *Connection) Open() (*client.Client, error) {
 	s, err := c.OpenSender()
 	if err != nil {
@@ -44,7 +43,7 @@ func (c *Connection) Open() (*client.Client, error) {
 	return s.Client, nil
 }
 
-// OpenSender is Open for a Sender.
+// OpenSender is like Open but returns a Sender.
 func (c *Connection) OpenSender() (*Sender, error) {
 	if c.Timeout <= 0 {
 		return nil, Usagef("--timeout: %v is not positive", c.Timeout)
@@ -60,19 +59,18 @@ func (c *Connection) OpenSender() (*Sender, error) {
 	return cl, nil
 }
 
-// Options returns those of a client that shows the command's certificate and token.
+// Options returns client options with the command's certificate and token.
 func (c *Connection) Options() (client.Options, error) {
 	o := client.Options{Logger: Discard, MaxMetrics: -1}
 	var err error
 	if o.TLS, err = c.Secure.TLS(); err != nil {
 		return o, err
 	}
-	err = c.Token.show(&o)
+	err = c.Token.configure(&o)
 	return o, err
 }
 
-// Ask calls f with a client that is closed afterwards, and a context that ends with
-// --timeout.
+// Ask opens a client, calls f with a context limited by --timeout, and closes the client.
 func (c *Connection) Ask(ctx context.Context, f func(context.Context, *client.Client) error) error {
 	cl, err := c.Open()
 	if err != nil {
@@ -86,11 +84,11 @@ func (c *Connection) Ask(ctx context.Context, f func(context.Context, *client.Cl
 	return c.Where(errors.Join(err, cl.Close(ctx)))
 }
 
-// AnswerTimeout is the default of --timeout, and what a command that works for longer
-// gives a member to answer.
+// AnswerTimeout is the default of --timeout. Long-running commands use it as the timeout of a
+// single request.
 const AnswerTimeout = 15 * time.Second
 
-// Reach finds a member that answers, before anything is asked of it.
+// Reach waits until a member responds. Call it before the first request.
 func (c *Connection) Reach(ctx context.Context, cl *client.Client) error {
 	ctx, cancel := context.WithTimeout(ctx, min(c.Timeout, AnswerTimeout))
 	defer cancel()
@@ -99,47 +97,47 @@ func (c *Connection) Reach(ctx context.Context, cl *client.Client) error {
 	return err
 }
 
-// Where completes an error that says that the cluster is unavailable: with the addresses
-// that were asked, and the reason why there is no leader if that is the cause.
+// Where extends an "unavailable" error with the addresses that were tried and, if the cluster has
+// no leader, the reason. It returns other errors unchanged.
 func (c *Connection) Where(err error) error {
 	if ExitCode(err) != ExitUnavailable {
 		return err
 	}
-	err = fmt.Errorf("%w; asked %s", err, strings.Join(c.Addrs, ", "))
+	err = fmt.Errorf("%w; tried %s", err, strings.Join(c.Addrs, ", "))
 	if c.reached {
-		return c.explain(err)
+		return c.diagnose(err)
 	}
 	return err
 }
 
-// leaderlessError is an error that came about because no member leads.
+// leaderlessError is an error caused by the cluster having no leader.
 type leaderlessError struct {
 	error
-	why string
+	reason string
 }
 
 func (e leaderlessError) Unwrap() error { return e.error }
 
-// explainFor bounds the question why nobody answered another one.
-const explainFor = 3 * time.Second
+// diagnoseTimeout limits the status request that diagnoses a failed request.
+const diagnoseTimeout = 3 * time.Second
 
-// explain asks the members that answer why there is no leader, if there is none.
-func (c *Connection) explain(err error) error {
+// diagnose fetches the cluster status. If there is no leader, it wraps err with the reason.
+func (c *Connection) diagnose(err error) error {
 	if errors.As(err, new(Outcome)) {
-		return err // the command has shown it
+		return err // the command has already printed the reason
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), explainFor)
+	ctx, cancel := context.WithTimeout(context.Background(), diagnoseTimeout)
 	defer cancel()
 	cl, openErr := c.Open()
 	if openErr != nil {
 		return err
 	}
-	defer func() { _ = cl.Close(ctx) }() // it has sent nothing
+	defer func() { _ = cl.Close(ctx) }() // the client has no buffered values to lose
 	st, statusErr := cl.Status(ctx)
 	if statusErr != nil || st.LeaderID != "" {
 		return err
 	}
-	why := `"dmt status" says which members answer.`
+	why := `"dmt status" shows which members are reachable.`
 	for _, a := range st.AlarmDetails {
 		if a.Alarm == "no_leader" {
 			why = a.Text
@@ -148,24 +146,23 @@ func (c *Connection) explain(err error) error {
 	return leaderlessError{err, why}
 }
 
-// slowTimeout is the default of commands that read or write whole databases.
+// slowTimeout is the default --timeout of commands that read or write a whole database.
 const slowTimeout = 30 * time.Minute
 
-// Slow makes --timeout long by default, for commands that read or write whole databases.
+// Slow raises the default of --timeout, for commands that read or write a whole database.
 func (c *Connection) Slow(cmd *cobra.Command) {
 	c.Timeout = slowTimeout
 	cmd.Flags().Lookup("timeout").DefValue = window.FormatDuration(slowTimeout)
 }
 
-// suggestMetrics completes an error about an unknown metric with the metrics that have
-// nearly the same name.
+// suggestMetrics adds similar metric names to an "unknown metric" error.
 func (c *Connection) suggestMetrics(ctx context.Context, cl *client.Client, err error) error {
 	if !errors.Is(err, client.ErrUnknownMetric) {
 		return err
 	}
 	infos, lerr := cl.Metrics(ctx, window.Stale)
 	if lerr != nil {
-		return err // it is true all the same
+		return err // suggestions are optional; keep the original error
 	}
 	var names []string
 	for _, i := range infos {

@@ -5,7 +5,7 @@ import (
 	"strconv"
 )
 
-// Counts are numbers by reason or kind. In JSON they are strings, as counts are everywhere.
+// Counts maps a reason or kind to a count. The counts are strings in JSON, as in all JSON output.
 type Counts map[string]uint64
 
 // MarshalJSON writes the numbers as strings.
@@ -17,7 +17,7 @@ func (c Counts) MarshalJSON() ([]byte, error) {
 	return json.Marshal(texts)
 }
 
-// Total returns the sum.
+// Total returns the sum of all counts.
 func (c Counts) Total() uint64 {
 	var sum uint64
 	for _, n := range c {

@@ -11,26 +11,26 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// envName is the twin of a flag in the environment: --last is DMT_LAST.
+// envName returns the environment variable for a flag: --last is DMT_LAST.
 func envName(flag string) string {
 	return "DMT_" + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
 }
 
-// Doing is what a command does, which decides what it takes from the environment.
+// Doing is the kind of a command. It determines which flags the command reads from the environment.
 type Doing string
 
-// What a command may do.
+// The kinds of commands.
 const (
-	Runs    Doing = "runs"    // runs something, or counts values: takes every flag
-	Asks    Doing = "asks"    // shows something: takes settings
-	Changes Doing = "changes" // changes or checks something: takes settings
+	Runs    Doing = "runs"    // runs a service or ingests values; reads every flag from the environment
+	Asks    Doing = "asks"    // read-only; reads only connection and output flags from the environment
+	Changes Doing = "changes" // changes or checks data; reads only connection and output flags from the environment
 
-	// ChangesNamed is changes with an argument, and asks without one.
+	// ChangesNamed acts as Changes if the command has an argument, and as Asks otherwise.
 	ChangesNamed Doing = "changes what is named"
 )
 
-// Mark marks commands with what they do. A command within one does the same unless it
-// is marked itself, and one without any mark changes something.
+// Mark sets the kind of each command. A subcommand inherits its parent's kind unless it is marked
+// itself. The default is Changes.
 func Mark(d Doing, commands ...*cobra.Command) []*cobra.Command {
 	for _, c := range commands {
 		c.Annotations = map[string]string{"doing": string(d)}
@@ -38,7 +38,7 @@ func Mark(d Doing, commands ...*cobra.Command) []*cobra.Command {
 	return commands
 }
 
-func doingOf(cmd *cobra.Command, args []string) Doing {
+func commandKind(cmd *cobra.Command, args []string) Doing {
 	for ; cmd != nil; cmd = cmd.Parent() {
 		switch d := Doing(cmd.Annotations["doing"]); {
 		case d == ChangesNamed && len(args) > 0:
@@ -52,37 +52,38 @@ func doingOf(cmd *cobra.Command, args []string) Doing {
 	return Changes
 }
 
-// flagKind says what the variable of a flag does where nothing is run.
+// flagKind determines how commands other than Runs treat a flag's environment variable.
 type flagKind int
 
 const (
-	// subject is what a question, a change or a check is about. A variable that was
-	// set for an agent or a member must not choose that, so it is ignored; and where
-	// something would be changed or checked that was not meant, the command stops.
-	subject flagKind = iota
-	// remark is ignored too, but without it nothing else is changed.
-	remark
-	// setting is how a cluster is reached and an answer is shown, and is taken.
-	setting
+	// selectionFlag selects the data that a command queries, changes or checks. Its variable may
+	// have been set for an agent or a member, so it is ignored. A Changes command fails instead,
+	// because it might otherwise affect more data than intended.
+	selectionFlag flagKind = iota
+	// harmlessFlag also has its variable ignored, but omitting it never widens a change, so the
+	// command only warns.
+	harmlessFlag
+	// settingFlag configures the connection or the output. Its variable is used.
+	settingFlag
 )
 
-// flagKinds has the flags of the commands that do not run something, without subjects.
+// flagKinds classifies the flags of commands other than Runs. Unlisted flags are selection flags.
 var flagKinds = map[string]flagKind{
-	"addr": setting, "ca": setting, "cert": setting, "key": setting, "every": setting, "height": setting, "json": setting, "max-staleness": setting, "save": setting,
-	"output": setting, "read": setting, "timeout": setting, "token-file": setting, "utc": setting, "width": setting,
+	"addr": settingFlag, "ca": settingFlag, "cert": settingFlag, "key": settingFlag, "every": settingFlag, "height": settingFlag, "json": settingFlag, "max-staleness": settingFlag, "save": settingFlag,
+	"output": settingFlag, "read": settingFlag, "timeout": settingFlag, "token-file": settingFlag, "utc": settingFlag, "width": settingFlag,
 
-	// Without these a command changes less than with them, or asks first.
-	"accept-damage": remark, "force": remark, "yes": remark,
-	"by": remark, "ended": remark, "reason": remark,
+	// Without these flags, a command changes less or prompts first.
+	"accept-damage": harmlessFlag, "force": harmlessFlag, "yes": harmlessFlag,
+	"by": harmlessFlag, "ended": harmlessFlag, "reason": harmlessFlag,
 }
 
-// overruled are the flags that, given on the command line, silence the variable of
-// another one, which would contradict them.
-var overruled = map[string][]string{
+// overriddenBy maps a flag to the conflicting flags that disable its environment variable when they
+// are on the command line.
+var overriddenBy = map[string][]string{
 	"json": {"output", "save"}, "output": {"json", "save"}, "save": {"json", "output"}, "max-staleness": {"read"},
 }
 
-// flagNames is a set of flags.
+// flagNames is a set of flag names.
 type flagNames map[string]bool
 
 func givenFlags(flags *pflag.FlagSet) flagNames {
@@ -91,17 +92,16 @@ func givenFlags(flags *pflag.FlagSet) flagNames {
 	return given
 }
 
-// overrule reports whether a flag is given, or another one that contradicts it.
-func (given flagNames) overrule(flag string) bool {
-	return given[flag] || slices.ContainsFunc(overruled[flag], func(by string) bool { return given[by] })
+// overrides reports whether flag, or a flag that conflicts with it, is in the set.
+func (given flagNames) overrides(flag string) bool {
+	return given[flag] || slices.ContainsFunc(overriddenBy[flag], func(by string) bool { return given[by] })
 }
 
-// Complete fills in the flags of a command that were not given, before it runs: from the
-// environment, as far as the command takes them from there, then from the file that
-// --config names, if it has that flag. It says which variables it ignores. An empty value
-// counts as unset.
+// Complete fills in unset flags before a command runs: first from the environment, as far as the
+// command's kind allows, and then from the --config file if there is one. It warns about ignored
+// variables. An empty value counts as unset.
 func Complete(cmd *cobra.Command, args []string, stderr io.Writer) error {
-	flags, does := cmd.Flags(), doingOf(cmd, args)
+	flags, cmdKind := cmd.Flags(), commandKind(cmd, args)
 	given := givenFlags(flags)
 	var errs []error
 	flags.VisitAll(func(f *pflag.Flag) {
@@ -112,26 +112,26 @@ func Complete(cmd *cobra.Command, args []string, stderr io.Writer) error {
 				name, text = envName(old), os.Getenv(envName(old))
 			}
 		}
-		if text == "" || f.Name == "help" || given.overrule(f.Name) {
+		if text == "" || f.Name == "help" || given.overrides(f.Name) {
 			return
 		}
 		switch {
-		case does == Runs || kind == setting:
+		case cmdKind == Runs || kind == settingFlag:
 			if err := setFrom(flags, f.Name, text, "environment", name); err != nil {
 				errs = append(errs, Usagef("%s: %v", name, err))
 			}
 		case text == f.DefValue:
-		case does == Changes && kind == subject:
-			errs = append(errs, Usagef(`%s is set, but what "%s" is about is not taken from the environment: say --%s=%s if that is meant, or unset %[1]s`,
+		case cmdKind == Changes && kind == selectionFlag:
+			errs = append(errs, Usagef(`%s is set, but "%s" does not take its target from the environment: pass --%s=%s if that is intended, or unset %[1]s`,
 				name, cmd.CommandPath(), f.Name, text))
 		default:
 			Say(stderr, `%s is ignored: "%s" takes --%s from the command line only`, name, cmd.CommandPath(), f.Name)
 		}
 	})
-	errs = append(errs, fromFile(cmd))
+	errs = append(errs, applyConfigFile(cmd))
 	flags.VisitAll(func(f *pflag.Flag) {
 		if list, ok := f.Value.(pflag.SliceValue); ok && f.Value.Type() == "stringSlice" {
-			var trimmed []string // people write "a, b"
+			var trimmed []string // allow spaces after commas, as in "a, b"
 			for _, part := range list.GetSlice() {
 				trimmed = append(trimmed, strings.TrimSpace(part))
 			}

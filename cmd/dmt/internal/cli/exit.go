@@ -36,8 +36,8 @@ func Usagef(format string, args ...any) error {
 	return UsageError{Err: fmt.Errorf(format, args...)}
 }
 
-// badInput are the reasons for which a cluster refuses an invalid request. Most invalid
-// requests are found before they are sent, but not those that depend on the cluster.
+// badInput is the set of rejection reasons that mean a usage error. Most invalid requests are
+// caught before they are sent, but some checks depend on the cluster's state.
 var badInput = map[string]bool{
 	window.ReasonEmpty: true, window.ReasonTooLong: true, window.ReasonTooMany: true, window.ReasonBadMetric: true,
 	window.ReasonBadNode: true, window.ReasonBadGlob: true, window.ReasonBadTime: true, window.ReasonRange: true,
@@ -45,7 +45,7 @@ var badInput = map[string]bool{
 	window.ReasonBadNumber: true, window.ReasonBadRange: true, window.ReasonBadPattern: true,
 }
 
-// ExitCode sorts an error into the kinds that scripts tell apart.
+// ExitCode returns the process exit code for err.
 func ExitCode(err error) int {
 	var (
 		usage   UsageError
@@ -65,7 +65,7 @@ func ExitCode(err error) int {
 		return ExitUsage
 	case errors.Is(err, client.ErrNoData), errors.Is(err, client.ErrUnknownMetric):
 		return ExitNoData
-	case atLimit(err), Denied(err):
+	case isAtCapacity(err), Denied(err):
 		return ExitRefused
 	case errors.Is(err, client.ErrUnavailable), errors.Is(err, context.DeadlineExceeded):
 		return ExitUnavailable
@@ -77,42 +77,42 @@ func ExitCode(err error) int {
 	return ExitFailure
 }
 
-// atLimit reports whether the cluster answers but had no room for values, however often the
-// client tried again.
-func atLimit(err error) bool {
+// isAtCapacity reports whether the cluster kept rejecting values because of a full disk or
+// overload.
+func isAtCapacity(err error) bool {
 	d, _ := api.FromError(err)
 	return d.GetReason() == api.ReasonDiskFull || d.GetReason() == api.ReasonOverload
 }
 
-// deniedNext is what to do next when the cluster does not let somebody do something, by
-// reason.
-var deniedNext = map[string]string{
-	api.ReasonNeedsCredentials: `Set DMT_TOKEN_FILE to a file with a token. The first one is made by "dmt token reset --dir DIR" on a member, others by "dmt token create".`,
-	api.ReasonBadToken:         `"dmt token list" has the tokens that there are; "dmt token reset --dir DIR" on a member makes one for an admin who has none.`,
-	api.ReasonRole:             `"dmt token create" makes a token with another role; it takes that of an admin.`,
-	api.ReasonLimited:          `"dmt token create" makes a token for other metrics and nodes; it takes that of an admin.`,
+// denialAdvice maps each authentication or authorisation error reason to a suggested next step,
+// which may be empty.
+var denialAdvice = map[string]string{
+	api.ReasonNeedsCredentials: `Set DMT_TOKEN_FILE to a token file. Create the first token with "dmt token reset --dir DIR" on a member, and others with "dmt token create".`,
+	api.ReasonBadToken:         `"dmt token list" shows the existing tokens; "dmt token reset --dir DIR" on a member creates a new admin token.`,
+	api.ReasonRole:             `An admin can create a token with another role using "dmt token create".`,
+	api.ReasonLimited:          `An admin can create a token for other metrics and nodes using "dmt token create".`,
 	api.ReasonNeedsTLS:         "",
 	api.ReasonNotMember:        "",
 }
 
-// Denied reports whether the cluster answers but does not let the caller in, or not do that.
-func Denied(err error) bool { return denial(err) != "" }
+// Denied reports whether err is an authentication or authorisation failure.
+func Denied(err error) bool { return denialReason(err) != "" }
 
-// denial returns the reason for which an error is Denied, also that of one about values
-// that were kept.
-func denial(err error) string {
+// denialReason returns the reason of an authentication or authorisation failure, or "" for other
+// errors. It also looks inside a client.RefusedError.
+func denialReason(err error) string {
 	d, _ := api.FromError(err)
 	reason := d.GetReason()
 	if refused := (*client.RefusedError)(nil); errors.As(err, &refused) && reason == "" {
 		reason = refused.Reason
 	}
-	if _, ok := deniedNext[reason]; !ok {
+	if _, ok := denialAdvice[reason]; !ok {
 		return ""
 	}
 	return reason
 }
 
-// Failure is exit code 1, whatever the error in it would be.
+// Failure forces exit code 1, regardless of the wrapped error.
 type Failure struct{ Err error }
 
 func (e Failure) Error() string { return e.Err.Error() }
@@ -123,8 +123,8 @@ func Failuref(format string, args ...any) error {
 	return Failure{Err: fmt.Errorf(format, args...)}
 }
 
-// Outcome is the result of a command as its exit code. The command has shown the reason,
-// so no advice follows.
+// Outcome is an error with an explicit exit code. The command has already printed the reason, so
+// Report adds no advice.
 type Outcome struct {
 	Code int
 	Err  error
@@ -133,35 +133,34 @@ type Outcome struct {
 func (o Outcome) Error() string { return o.Err.Error() }
 func (o Outcome) Unwrap() error { return o.Err }
 
-// Report writes an error for a person, with what to do next where that is
-// known.
+// Report prints err to w, followed by a suggested next step if there is one.
 func Report(w io.Writer, err error) {
 	Say(w, "dmt: %s", shortenLines(err.Error()))
 	var leaderless leaderlessError
 	switch {
 	case errors.As(err, new(Outcome)):
 	case errors.As(err, &leaderless):
-		Say(w, "no leader: %s", leaderless.why)
-	case atLimit(err):
-		Say(w, `"dmt status" shows its alarms, "dmt members" the free disk of each member.`)
-	case deniedNext[denial(err)] != "":
-		Say(w, "%s", deniedNext[denial(err)])
+		Say(w, "no leader: %s", leaderless.reason)
+	case isAtCapacity(err):
+		Say(w, `"dmt status" shows the alarms, and "dmt members" the free disk space of each member.`)
+	case denialAdvice[denialReason(err)] != "":
+		Say(w, "%s", denialAdvice[denialReason(err)])
 	case errors.Is(err, client.ErrUnknownMetric):
-		Say(w, `See "dmt metrics" for what there is.`)
+		Say(w, `Run "dmt metrics" to list the metrics.`)
 	case errors.Is(err, client.ErrNoData):
-		Say(w, `"dmt metrics" shows from when to when each metric has values, "dmt nodes METRIC" the same of its nodes.`)
+		Say(w, `"dmt metrics" shows the time range of each metric, and "dmt nodes METRIC" that of each node.`)
 	case errors.Is(err, http.ErrSchemeMismatch):
-		Say(w, `The member speaks no TLS: leave out --cert, --key and --ca, or give it certificates too.`)
+		Say(w, `The member does not use TLS: omit --cert, --key and --ca, or configure certificates on the member.`)
 	case errors.As(err, new(*tls.CertificateVerificationError)):
-		Say(w, `Compare the clocks of both machines, the end of the member's certificate, and --ca with the authority that signed it.`)
+		Say(w, `Check the clocks of both machines, the expiry of the member's certificate, and that --ca is the CA that signed it.`)
 	case ExitCode(err) == ExitUnavailable:
-		Say(w, `Is a cluster running there? --addr or DMT_ADDR says where; "dmt local" starts one.`)
+		Say(w, `Is a cluster running there? Set the address with --addr or DMT_ADDR, or start a cluster with "dmt local".`)
 	case ExitCode(err) == ExitUsage:
-		Say(w, "Run the command with --help for what it takes.")
+		Say(w, "Run the command with --help for usage.")
 	}
 }
 
-// NoDataError is client.ErrNoData in words that name what was asked.
+// NoDataError matches client.ErrNoData, but has a message that names the query.
 type NoDataError string
 
 func (e NoDataError) Error() string { return string(e) }
@@ -169,11 +168,11 @@ func (e NoDataError) Error() string { return string(e) }
 // Is reports whether target is client.ErrNoData.
 func (e NoDataError) Is(target error) bool { return target == client.ErrNoData }
 
-// DirError is the error for a data directory that cannot be opened, with what to do if its
-// member runs.
+// DirError wraps an error from opening a data directory as a Failure. It adds advice if a running
+// member has locked the directory.
 func DirError(err error) error {
 	if errors.Is(err, storage.ErrLocked) {
-		return Failuref("%w: the member runs; stop it first", err)
+		return Failuref("%w: the member is running; stop it first", err)
 	}
 	return Failure{Err: err}
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// Discard is the logger of clients whose errors the command reports itself.
+// Discard is a no-op logger, for clients whose errors the command reports itself.
 var Discard = slog.New(slog.DiscardHandler)
 
 // LogFlags are the level and the format of the log on stderr.
@@ -17,15 +17,15 @@ type LogFlags struct {
 
 // Flags declares --log-level, with its default, and --log-format.
 func (l *LogFlags) Flags(cmd *cobra.Command, level string) {
-	cmd.Flags().StringVar(&l.level, "log-level", level, "least `level` that is logged: debug, info, warn or error")
-	cmd.Flags().StringVar(&l.format, "log-format", "text", "`format` of the log: text or json")
+	cmd.Flags().StringVar(&l.level, "log-level", level, "minimum log `level`: debug, info, warn or error")
+	cmd.Flags().StringVar(&l.format, "log-format", "text", "log `format`: text or json")
 }
 
 // Logger returns a logger that writes to w, or an error if a flag is invalid.
 func (l *LogFlags) Logger(w io.Writer) (*slog.Logger, error) {
 	var level slog.Level
 	if err := level.UnmarshalText([]byte(l.level)); err != nil {
-		return nil, Usagef("--log-level: %q is none of debug, info, warn, error", l.level)
+		return nil, Usagef("--log-level: %q is not one of debug, info, warn, error", l.level)
 	}
 	o := &slog.HandlerOptions{Level: level}
 	switch l.format {

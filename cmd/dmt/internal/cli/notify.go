@@ -8,20 +8,19 @@ import (
 	"strings"
 )
 
-// Notify tells systemd how this process stands, in assignments that sd_notify(3) lists:
-// READY=1 once it works, STOPPING=1 when it begins to end. It does nothing where no
-// supervisor asked to be told.
+// Notify sends sd_notify(3) state assignments, such as READY=1 or STOPPING=1, to systemd. It does
+// nothing if NOTIFY_SOCKET is unset.
 func Notify(log *slog.Logger, assignments ...string) {
-	place := os.Getenv("NOTIFY_SOCKET") // one that begins with @ is abstract, for package net too
-	if place == "" {
+	socket := os.Getenv("NOTIFY_SOCKET") // package net treats a leading @ as an abstract socket, as systemd does
+	if socket == "" {
 		return
 	}
-	conn, err := net.DialUnix("unixgram", nil, &net.UnixAddr{Name: place, Net: "unixgram"})
+	conn, err := net.DialUnix("unixgram", nil, &net.UnixAddr{Name: socket, Net: "unixgram"})
 	if err == nil {
 		_, err = conn.Write([]byte(strings.Join(assignments, "\n")))
 		err = errors.Join(err, conn.Close())
 	}
 	if err != nil {
-		log.Warn("systemd not notified", "error", err)
+		log.Warn("failed to notify systemd", "error", err)
 	}
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// Number writes a number: in full for programs, rounded for people. The end of an interval
-// is rounded away from it: towards is -1 for a lower and 1 for an upper one, else 0.
+// Number formats n: rounded in a table, and in full otherwise. Interval bounds are rounded outward:
+// towards is -1 for a lower bound, 1 for an upper bound, and 0 for other numbers.
 func (o *Output) Number(n sketch.Number, towards int) string {
 	if o.Format != "table" {
 		return n.String()
@@ -21,8 +21,8 @@ func (o *Output) Number(n sketch.Number, towards int) string {
 	return n.Rounded(towards)
 }
 
-// Estimate writes value, lower and upper end of an estimate. For people, the value of an
-// open interval is in words.
+// Estimate formats the value, lower bound and upper bound of e. In a table, the value of an open
+// interval is described in words.
 func (o *Output) Estimate(e sketch.Estimate) []string {
 	value := e.Value.String()
 	if o.Format == "table" {
@@ -31,7 +31,7 @@ func (o *Output) Estimate(e sketch.Estimate) []string {
 	return []string{value, o.Edge(e.Lower, -1, e.OpenBelow), o.Edge(e.Upper, 1, e.OpenAbove)}
 }
 
-// Edge is Number for an end of an interval, which is "-inf" or "inf" if it is open.
+// Edge formats an interval bound like Number, or as "-inf" or "inf" if it is open.
 func (o *Output) Edge(n sketch.Number, towards int, open bool) string {
 	if open {
 		return sketch.Inf(towards).String()
@@ -39,8 +39,8 @@ func (o *Output) Edge(n sketch.Number, towards int, open bool) string {
 	return o.Number(n, towards)
 }
 
-// Extremes writes the least and the greatest value. x is nil if they are exact; otherwise
-// people read that they are bounds.
+// Extremes formats the minimum and maximum. x is nil if they are exact; otherwise a table marks
+// them as bounds.
 func (o *Output) Extremes(least, greatest sketch.Number, x *window.Extremes) (string, string) {
 	switch {
 	case x == nil:
@@ -51,7 +51,7 @@ func (o *Output) Extremes(least, greatest sketch.Number, x *window.Extremes) (st
 	return o.Edge(least, -1, x.Min.OpenBelow), o.Edge(greatest, 1, x.Max.OpenAbove)
 }
 
-// Float writes a float as number does; what is infinite is empty for programs.
+// Float formats f like Number. Outside a table, a non-finite value yields "".
 func (o *Output) Float(f float64, towards int) string {
 	n, err := sketch.Float(f)
 	switch {
@@ -63,7 +63,7 @@ func (o *Output) Float(f float64, towards int) string {
 	return ""
 }
 
-// Interval writes an interval as estimate does.
+// Interval formats the value and bounds of i, like Estimate.
 func (o *Output) Interval(i window.Interval) []string {
 	if o.Format == "table" {
 		return i.Rounded()
@@ -71,7 +71,7 @@ func (o *Output) Interval(i window.Interval) []string {
 	return []string{o.Float(i.Value, 0), o.Float(i.Lower, -1), o.Float(i.Upper, 1)}
 }
 
-// OpenInterval is Interval if an infinite end is an open one, and not an overflow.
+// OpenInterval is like Interval, but treats an infinite bound as open instead of as an overflow.
 func (o *Output) OpenInterval(i window.Interval) []string {
 	if o.Format == "table" {
 		value, lower, upper := display.Interval(i)
@@ -80,7 +80,7 @@ func (o *Output) OpenInterval(i window.Interval) []string {
 	return []string{o.Float(i.Value, 0), cmp.Or(o.Float(i.Lower, -1), "-inf"), cmp.Or(o.Float(i.Upper, 1), "inf")}
 }
 
-// Share writes a part of a whole: a number for programs, percent for people.
+// Share formats a fraction: as a percentage in a table, and as a plain number otherwise.
 func (o *Output) Share(f float64) string {
 	if o.Format != "table" {
 		return strconv.FormatFloat(f, 'g', -1, 64)
@@ -88,7 +88,7 @@ func (o *Output) Share(f float64) string {
 	return strconv.FormatFloat(100*f, 'f', 2, 64) + " %"
 }
 
-// Real writes a real as number does numbers. Integers keep all their digits.
+// Real formats r like Number, except that integers keep all their digits.
 func (o *Output) Real(r sketch.Real, towards int) string {
 	if n, ok := r.Number(); ok {
 		if _, whole := r.Int(); !whole {
@@ -98,8 +98,8 @@ func (o *Output) Real(r sketch.Real, towards int) string {
 	return r.String()
 }
 
-// Relative writes a certified relative error: a number for programs, words and
-// percent, rounded up, for people.
+// Relative formats a certified relative error: as a plain number in CSV, and otherwise as "exact",
+// "interval" or a percentage rounded up.
 func Relative(o *Output, e float64, exact bool) string {
 	switch {
 	case math.IsInf(e, 1) && o.Format == "csv":
@@ -115,7 +115,7 @@ func Relative(o *Output, e float64, exact bool) string {
 	return strconv.FormatFloat(percent, 'f', 3, 64) + " %"
 }
 
-// Bytes writes a size: for people in a table, a number elsewhere.
+// Bytes formats a size: with a unit in a table, and as a plain number otherwise.
 func (o *Output) Bytes(n int64) string {
 	if o.Format != "table" {
 		return fmt.Sprint(n)
@@ -123,7 +123,7 @@ func (o *Output) Bytes(n int64) string {
 	return Size(n)
 }
 
-// Size writes a number of bytes for people.
+// Size formats a number of bytes with a binary unit, such as "1.5 MiB".
 func Size(n int64) string {
 	const units = "KMGTPE"
 	if n < 1024 {
@@ -136,7 +136,7 @@ func Size(n int64) string {
 	return fmt.Sprintf("%.1f %ciB", v, units[i])
 }
 
-// Grouped writes a count with its digits in threes, for people.
+// Grouped formats n with thousands separators.
 func Grouped(n uint64) string {
 	s := fmt.Sprint(n)
 	for i := len(s) - 3; i > 0; i -= 3 {
@@ -145,14 +145,14 @@ func Grouped(n uint64) string {
 	return s
 }
 
-// Count says how many there are of something: 1 batch, 2,000 batches.
-func Count(n uint64, of string) string {
+// Count formats n with a noun in the right number: "1 batch", "2,000 batches".
+func Count(n uint64, noun string) string {
 	switch {
 	case n == 1:
-	case strings.HasSuffix(of, "h"):
-		of += "es"
+	case strings.HasSuffix(noun, "h"):
+		noun += "es"
 	default:
-		of += "s"
+		noun += "s"
 	}
-	return Grouped(n) + " " + of
+	return Grouped(n) + " " + noun
 }

@@ -6,36 +6,36 @@ import (
 	"sync"
 )
 
-// outboxBytes is how much may wait for the reader of our output: a person in a pager may
-// take longer than a member keeps an answer. It is enough for some 200,000 results.
+// outboxBytes limits the output buffered for a slow reader, such as a pager, which would otherwise
+// make the member abort the query. It holds about 200,000 results.
 const outboxBytes = 32 << 20
 
-// Outbox is a writer that does not wait for its reader, up to a limit. It must be closed,
-// which waits until everything is written.
+// Outbox is an asynchronous writer that buffers up to outboxBytes. It must be closed; Close waits
+// until everything is written.
 type Outbox struct {
-	to      io.Writer
-	writing sync.WaitGroup
+	to     io.Writer
+	writer sync.WaitGroup
 
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // guards the fields below
 	changed sync.Cond
-	waiting []byte
+	pending []byte
 	closed  bool
-	err     error // of to
+	err     error // first error from the underlying writer
 }
 
-// NewOutbox returns an Outbox that writes to to.
+// NewOutbox returns an Outbox that wraps the given writer.
 func NewOutbox(to io.Writer) *Outbox {
 	o := &Outbox{to: to}
 	o.changed.L = &o.mu
-	o.writing.Go(o.run)
+	o.writer.Go(o.run)
 	return o
 }
 
-// Write takes p to be written. It waits only while too much is waiting already.
+// Write queues p. It blocks only while the buffer is full.
 func (o *Outbox) Write(p []byte) (int, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for o.err == nil && !o.closed && len(o.waiting) >= outboxBytes {
+	for o.err == nil && !o.closed && len(o.pending) >= outboxBytes {
 		o.changed.Wait()
 	}
 	switch {
@@ -44,18 +44,18 @@ func (o *Outbox) Write(p []byte) (int, error) {
 	case o.closed:
 		return 0, errors.New("outbox is closed")
 	}
-	o.waiting = append(o.waiting, p...)
+	o.pending = append(o.pending, p...)
 	o.changed.Broadcast()
 	return len(p), nil
 }
 
-// Close returns when everything is written, or with the error that prevented it.
+// Close waits until all queued data is written, and returns any write error.
 func (o *Outbox) Close() error {
 	o.mu.Lock()
 	o.closed = true
 	o.changed.Broadcast()
 	o.mu.Unlock()
-	o.writing.Wait()
+	o.writer.Wait()
 	return o.err
 }
 
@@ -63,14 +63,14 @@ func (o *Outbox) run() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for o.err == nil {
-		for len(o.waiting) == 0 && !o.closed {
+		for len(o.pending) == 0 && !o.closed {
 			o.changed.Wait()
 		}
-		if len(o.waiting) == 0 {
+		if len(o.pending) == 0 {
 			return
 		}
-		next := o.waiting
-		o.waiting = nil
+		next := o.pending
+		o.pending = nil
 		o.mu.Unlock()
 		_, err := o.to.Write(next)
 		o.mu.Lock()

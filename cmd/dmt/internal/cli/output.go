@@ -19,22 +19,23 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 )
 
-// Output is how results are written.
+// Output holds the output flags and formats results accordingly.
 type Output struct {
 	Format string         // table, json or csv
-	UTC    bool           // for people too
-	tz     string         // of questions with days
-	zone   *time.Location // that tz names; nil without
+	UTC    bool           // show times in UTC in tables too; JSON and CSV always do
+	tz     string         // value of --tz, for queries with steps of whole days
+	zone   *time.Location // parsed from tz; nil if --tz is unset
 }
 
 // Flags declares --output, --json and --utc.
 func (o *Output) Flags(cmd *cobra.Command) {
-	choiceVarP(cmd, &o.Format, "output", "o", "format of results; in csv a name like =A1 gets an apostrophe in front", "table", "json", "csv")
-	cmd.Flags().Bool("json", false, "the same as -o json") // see Complete
-	cmd.Flags().BoolVar(&o.UTC, "utc", false, "times of tables in UTC instead of local time")
+	choiceVarP(cmd, &o.Format, "output", "o", "output format; csv prefixes names like =A1 with an apostrophe", "table", "json", "csv")
+	cmd.Flags().Bool("json", false, "same as -o json") // Complete translates this to --output
+	cmd.Flags().BoolVar(&o.UTC, "utc", false, "show times in tables in UTC instead of local time")
 }
 
-// Time writes a time for people in a table, and for programs elsewhere.
+// Time formats a Unix time: in the display zone in a table, and as RFC 3339 in UTC otherwise or
+// with --utc.
 func (o *Output) Time(unix int64) string {
 	if o.Format == "table" && !o.UTC {
 		return time.Unix(unix, 0).In(o.Location()).Format("2006-01-02 15:04:05 -0700")
@@ -42,9 +43,9 @@ func (o *Output) Time(unix int64) string {
 	return time.Unix(unix, 0).UTC().Format(time.RFC3339)
 }
 
-// Table is a result for people and spreadsheets.
+// Table is a result in rows and columns, for text or CSV output.
 type Table struct {
-	Header []string // as in JSON: snake_case
+	Header []string // column names in snake_case, as in JSON
 	Rows   [][]string
 }
 
@@ -67,8 +68,8 @@ func (o *Output) Write(w io.Writer, t Table, m proto.Message) error {
 	return t.WriteText(w)
 }
 
-// WriteList writes a list of things: for -o json one object with the list
-// under its name.
+// WriteList writes a list. For -o json it writes one object with list under the key name; otherwise
+// it writes t.
 func (o *Output) WriteList(w io.Writer, t Table, name string, list []proto.Message) error {
 	if o.Format != "json" {
 		return o.Write(w, t, nil)
@@ -100,18 +101,17 @@ func (t *Table) WriteCSV(w io.Writer) error {
 	return errors.Join(c.Error(), t.WriteRows(w))
 }
 
-// chosenNames are the columns, and the fields, with text that somebody chose.
-var chosenNames = []string{"name", "node", "nodes", "metric", "metrics", "labels", "by", "reason", "id", "member"}
+// untrustedColumns names the columns and fields that contain user-supplied text.
+var untrustedColumns = []string{"name", "node", "nodes", "metric", "metrics", "labels", "by", "reason", "id", "member"}
 
-// WriteRows is WriteCSV below a header that is there already. A name that a
-// spreadsheet would run as a formula gets an apostrophe in front, which load takes
-// off again.
+// WriteRows is like WriteCSV but omits the header. A name that a spreadsheet would run as a formula
+// is prefixed with an apostrophe, which "dmt load" removes again.
 func (t *Table) WriteRows(w io.Writer) error {
 	c := csv.NewWriter(w)
 	for _, row := range t.Rows {
 		row = slices.Clone(row)
 		for i := range row {
-			if slices.Contains(chosenNames, t.Header[i]) || i == 1 && t.Header[0] == "field" && slices.Contains(chosenNames, row[0]) {
+			if slices.Contains(untrustedColumns, t.Header[i]) || i == 1 && t.Header[0] == "field" && slices.Contains(untrustedColumns, row[0]) {
 				row[i] = datafile.SheetText(row[i])
 			}
 		}
@@ -123,17 +123,17 @@ func (t *Table) WriteRows(w io.Writer) error {
 	return c.Error()
 }
 
-// WriteText aligns the columns. Without rows there is nothing to align, and
-// stdout stays empty.
+// WriteText writes the table with aligned columns. It writes nothing, not even the header, if there
+// are no rows.
 func (t *Table) WriteText(w io.Writer) error {
 	if len(t.Rows) == 0 {
 		return nil
 	}
-	return new(widths).write(w, t.text())
+	return new(columnWidths).write(w, t.textCells())
 }
 
-// text returns header and rows as people read them.
-func (t *Table) text() [][]string {
+// textCells returns the upper-case header and the escaped rows for text output.
+func (t *Table) textCells() [][]string {
 	lines := make([][]string, 0, 1+len(t.Rows))
 	line := func(cells []string, f func(string) string) {
 		out := make([]string, len(cells))
@@ -149,11 +149,10 @@ func (t *Table) text() [][]string {
 	return lines
 }
 
-// widths are those of columns, as wide as all that was written below them so far
-// needs.
-type widths []int
+// columnWidths holds the width of each text column. A width grows to fit every line written so far.
+type columnWidths []int
 
-func (ws *widths) write(w io.Writer, lines [][]string) error {
+func (ws *columnWidths) write(w io.Writer, lines [][]string) error {
 	const gap = 2
 	for _, line := range lines {
 		*ws = append(*ws, make([]int, max(0, len(line)-len(*ws)))...)
@@ -175,7 +174,7 @@ func (ws *widths) write(w io.Writer, lines [][]string) error {
 	return err
 }
 
-// Must is for errors that only a bug in this program can cause.
+// Must panics if err is not nil. Use it only for errors that indicate a bug in dmt.
 func Must(err error) {
 	if err != nil {
 		panic("dmt: " + err.Error())
@@ -186,13 +185,13 @@ func Must(err error) {
 func (t *Table) WriteFields(s Streams) error {
 	w := tabwriter.NewWriter(s.Out, 0, 0, 2, ' ', 0)
 	for _, r := range t.Rows {
-		// The writer keeps its first error for Flush.
+		// Flush returns any write error.
 		_, _ = fmt.Fprintf(w, "%s\t%s\n", Cell(r[0]), Cell(r[1]))
 	}
 	return w.Flush()
 }
 
-// End writes one end of a span: "-" for the zero time, which is an open end.
+// End formats one end of a span. The zero time is an open end and yields "-".
 func (o *Output) End(t time.Time) string {
 	if t.IsZero() {
 		return "-"

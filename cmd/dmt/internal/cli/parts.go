@@ -8,69 +8,68 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 )
 
-// alignedFirst is how many lines of a table are held before the first is written: they
-// decide how wide its columns are. Later lines may widen them.
-const alignedFirst = 1000
+// alignmentRows is the number of rows buffered to determine the column widths before a text table
+// is written. Later rows may widen the columns.
+const alignmentRows = 1000
 
-// PartWriter writes a list of any length in parts, as Output.Write does one that is
-// there.
+// PartWriter streams a list of any length in parts, in the same formats as Output.Write.
 type PartWriter struct {
 	Output *Output
 	To     io.Writer
-	Name   string // of the list in JSON; empty if others write what is around it
+	Name   string // JSON key of the list; empty if the caller writes the enclosing JSON
 
-	begun   bool  // something was written
-	held    Table // the first rows, see alignedFirst
-	columns widths
+	started  bool  // output has started
+	buffered Table // buffered first rows; see alignmentRows
+	columns  columnWidths
 }
 
-// Header says what is written above the rows if none come. Rows have their own, which
-// may be longer.
-func (w *PartWriter) Header(header []string) { w.held.Header = header }
+// Header sets the header to use if no rows follow. Rows replaces it with its table's header, which
+// may have more columns.
+func (w *PartWriter) Header(header []string) { w.buffered.Header = header }
 
 // Rows writes more rows of a table.
 func (w *PartWriter) Rows(t Table) error {
 	switch {
-	case w.begun && w.Output.Format == "csv":
+	case w.started && w.Output.Format == "csv":
 		return t.WriteRows(w.To)
-	case w.begun:
-		return w.columns.write(w.To, t.text()[1:])
+	case w.started:
+		return w.columns.write(w.To, t.textCells()[1:])
 	}
-	w.held.Header, w.held.Rows = t.Header, append(w.held.Rows, t.Rows...)
-	if w.Output.Format == "csv" || len(w.held.Rows) >= alignedFirst {
-		return w.first()
+	w.buffered.Header, w.buffered.Rows = t.Header, append(w.buffered.Rows, t.Rows...)
+	if w.Output.Format == "csv" || len(w.buffered.Rows) >= alignmentRows {
+		return w.writeBuffered()
 	}
 	return nil
 }
 
-// first writes the rows that were held, below the header.
-func (w *PartWriter) first() error {
-	w.begun = true
-	t := w.held
-	w.held = Table{}
+// writeBuffered writes the header and the buffered rows.
+func (w *PartWriter) writeBuffered() error {
+	w.started = true
+	t := w.buffered
+	w.buffered = Table{}
 	switch {
 	case w.Output.Format == "csv":
 		return t.WriteCSV(w.To)
 	case len(t.Rows) == 0:
 		return nil
 	}
-	return w.columns.write(w.To, t.text())
+	return w.columns.write(w.To, t.textCells())
 }
 
-// Flush writes the rows that are still held, or the end of a list in JSON.
+// Flush writes any buffered rows, or closes the JSON list.
 func (w *PartWriter) Flush() error {
 	switch {
 	case w.Output.Format == "json":
 		end := "]}\n"
-		if !w.begun {
-			end = w.before() + end
+		if !w.started {
+			end = w.nextPrefix() + end
 		}
 		_, err := io.WriteString(w.To, end)
 		return err
-	case w.begun:
+	case w.started:
 		return nil
 	}
-	return w.first()
+	return w.writeBuffered()
 }
 
 // JSON writes one more element of a list.
@@ -79,19 +78,20 @@ func (w *PartWriter) JSON(m proto.Message) error {
 	if err != nil {
 		return err
 	}
-	_, err = w.To.Write(append([]byte(w.before()), b...))
+	_, err = w.To.Write(append([]byte(w.nextPrefix()), b...))
 	return err
 }
 
-// before returns what stands before the next element of a list in JSON.
-func (w *PartWriter) before() string {
+// nextPrefix returns the JSON text that precedes the next list element: the list's opening, or a
+// comma.
+func (w *PartWriter) nextPrefix() string {
 	switch {
-	case w.begun:
+	case w.started:
 		return ","
 	case w.Name == "":
-		w.begun = true
+		w.started = true
 		return ""
 	}
-	w.begun = true
+	w.started = true
 	return `{"` + w.Name + `":[`
 }

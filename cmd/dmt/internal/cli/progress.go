@@ -7,15 +7,14 @@ import (
 	"github.com/schollz/progressbar/v3"
 )
 
-// Bar shows on a terminal how many bytes of some files are done. Elsewhere it is
-// silent.
+// Bar is a progress bar for a number of bytes. It draws nothing unless stderr is a terminal.
 type Bar struct {
-	bar *progressbar.ProgressBar // nil: silent
+	bar *progressbar.ProgressBar // nil if stderr is not a terminal
 	err io.Writer
 }
 
-// NewBar makes the bar for so many bytes, or -1 where their number is not known.
-func NewBar(s Streams, what string, total int64) *Bar {
+// NewBar returns a progress bar for total bytes. Pass -1 if the total is unknown.
+func NewBar(s Streams, description string, total int64) *Bar {
 	if !s.ErrTerminal {
 		return &Bar{err: s.Err}
 	}
@@ -25,12 +24,12 @@ func NewBar(s Streams, what string, total int64) *Bar {
 		progressbar.OptionThrottle(100*time.Millisecond),
 		progressbar.OptionSetWidth(30),
 		progressbar.OptionClearOnFinish(),
-		progressbar.OptionSetDescription(what),
+		progressbar.OptionSetDescription(description),
 	)}
 }
 
-// Write counts bytes. It never fails: a bar that cannot be drawn is no reason to
-// stop.
+// Write advances the bar by len(p). It never fails, because a drawing error should not abort the
+// command.
 func (b *Bar) Write(p []byte) (int, error) {
 	if b.bar != nil {
 		_ = b.bar.Add(len(p))
@@ -38,11 +37,11 @@ func (b *Bar) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Above returns stderr for lines that the bar will then stand below.
+// Above returns a writer that prints lines to stderr above the bar.
 func (b *Bar) Above() io.Writer {
 	return writerFunc(func(p []byte) (int, error) {
 		if b.bar != nil {
-			_ = b.bar.Clear() // see Write
+			_ = b.bar.Clear() // drawing errors are ignored, as in Write
 		}
 		return b.err.Write(p)
 	})
@@ -55,12 +54,12 @@ func (f writerFunc) Write(p []byte) (int, error) { return f(p) }
 // Finish removes the bar.
 func (b *Bar) Finish() {
 	if b.bar != nil {
-		_ = b.bar.Finish() // see Write
+		_ = b.bar.Finish() // drawing errors are ignored, as in Write
 	}
 }
 
-// ProgressLines reports the progress of several things on stderr. Each has a line at most
-// every progressEvery, and none if it is done before that.
+// ProgressLines prints the progress of several tasks to stderr. Each task gets at most one line per
+// progressInterval, and no line if it finishes within the first interval.
 type ProgressLines struct {
 	Streams Streams
 	began   time.Time
@@ -72,10 +71,10 @@ type progressLine struct {
 	at   time.Time
 }
 
-// progressEvery is the time between two lines about the same.
-const progressEvery = 2 * time.Second
+// progressInterval is the minimum time between two progress lines of one task.
+const progressInterval = 2 * time.Second
 
-// Say writes how far the thing called name is, unless it is too soon for that.
+// Say prints the progress of the named task, unless it is unchanged or was printed too recently.
 func (p *ProgressLines) Say(name, text string) {
 	now := time.Now()
 	if p.last == nil {
@@ -85,7 +84,7 @@ func (p *ProgressLines) Say(name, text string) {
 	if !ok {
 		old.at = p.began
 	}
-	if text == old.text || now.Sub(old.at) < progressEvery {
+	if text == old.text || now.Sub(old.at) < progressInterval {
 		return
 	}
 	p.last[name] = progressLine{text, now}

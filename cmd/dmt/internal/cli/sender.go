@@ -7,8 +7,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 )
 
-// Sender is a client for commands that should not wait for rights that they lack. A plain
-// client keeps denied values and retries them for ever.
+// Sender is a client that lets a command fail fast on an authorisation error. A plain client keeps
+// denied values and retries them forever.
 type Sender struct {
 	*client.Client
 	followsFile bool // the token may change while the client runs
@@ -29,11 +29,11 @@ func NewSender(addrs []string, o client.Options) (s *Sender, err error) {
 	return s, nil
 }
 
-// UntilDenied returns a context that is cancelled at the next denial, with that as its
-// cause. A Sender serves one such context at a time.
+// UntilDenied returns a context that is cancelled by the next authorisation error, with that error
+// as its cause. Only one such context can be active per Sender.
 //
-// If the token comes from a file and has worked before, a denial may be the gap in a
-// rotation. Then the context stays alive, and waiting is called unless it is nil.
+// If the token comes from a file and has worked before, the error may be due to a token rotation in
+// progress. The context then stays alive, and waiting is called unless it is nil.
 func (s *Sender) UntilDenied(ctx context.Context, waiting func(error)) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	s.onDenied.Store(new(func(err error) {

@@ -12,9 +12,9 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// Settings let a command that runs on take its flags from a file too.
+// Settings lets a long-running command read its flags from a config file.
 type Settings struct {
-	Print bool // say the settings instead of running
+	Print bool // print the settings instead of running
 
 	file  string
 	flags *pflag.FlagSet
@@ -23,26 +23,26 @@ type Settings struct {
 // Flags declares --config and --print-config.
 func (s *Settings) Flags(cmd *cobra.Command) {
 	s.flags = cmd.Flags()
-	s.flags.StringVar(&s.file, configFlag, "", "`file` with a line \"name = value\" for each flag that is set neither here nor in the environment")
-	s.flags.BoolVar(&s.Print, "print-config", false, "print all settings and where each comes from, in the form of a --config file, and exit")
+	s.flags.StringVar(&s.file, configFlag, "", "config `file` with \"name = value\" lines; flags and the environment override it")
+	s.flags.BoolVar(&s.Print, "print-config", false, "print all settings and their sources in --config format, and exit")
 	Must(cmd.MarkFlagFilename(configFlag))
 }
 
 const (
 	configFlag = "config"
 
-	// maxSettingBytes bounds a line with a setting, and so the text that an error quotes
-	// and compares with the names of flags.
+	// maxSettingBytes limits the length of a config line, and so of the text that an error quotes
+	// and matches against flag names.
 	maxSettingBytes = 64 << 10
 
-	// maxSettingErrors is the number of bad lines after which a file is not read further.
+	// maxSettingErrors is the number of invalid lines after which parsing stops.
 	maxSettingErrors = 10
 )
 
-// notSettings are the flags that a file cannot have.
+// notSettings is the set of flags that a config file cannot set.
 var notSettings = map[string]bool{configFlag: true, "print-config": true, "help": true}
 
-// Write writes every setting so that a file may have it, and where it comes from.
+// Write prints every setting in config file syntax, with its source as a comment.
 func (s *Settings) Write(w io.Writer) error {
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	s.flags.VisitAll(func(f *pflag.Flag) {
@@ -62,14 +62,14 @@ func (s *Settings) Write(w io.Writer) error {
 	return table.Flush()
 }
 
-// originOf is the annotation of a flag that was not set on the command line, with what
-// origin returns.
-const originOf = "origin"
+// originAnnotation is the key of the flag annotation that records the source of a value from the
+// environment or a file.
+const originAnnotation = "origin"
 
-// origin says what has set a flag: "flag", "environment", "file" or "default", and which
-// variable or which line of the file.
+// origin returns the source of a flag's value: "flag", "environment", "file" or "default". place is
+// the variable name or the file and line, if any.
 func origin(f *pflag.Flag) (kind, place string) {
-	switch from := f.Annotations[originOf]; {
+	switch from := f.Annotations[originAnnotation]; {
 	case len(from) == 2:
 		return from[0], from[1]
 	case f.Changed:
@@ -78,16 +78,16 @@ func origin(f *pflag.Flag) (kind, place string) {
 	return "default", ""
 }
 
-// setFrom sets a flag to what was found elsewhere than on the command line.
+// setFrom sets a flag from the environment or a config file, and records the source.
 func setFrom(flags *pflag.FlagSet, name, text, kind, place string) error {
 	if err := flags.Set(name, text); err != nil {
-		return reason(err)
+		return flagErrorCause(err)
 	}
-	return flags.SetAnnotation(name, originOf, []string{kind, place})
+	return flags.SetAnnotation(name, originAnnotation, []string{kind, place})
 }
 
-// fromFile fills in the flags that are not set yet from the file that --config names.
-func fromFile(cmd *cobra.Command) error {
+// applyConfigFile sets the flags that are still unset from the --config file.
+func applyConfigFile(cmd *cobra.Command) error {
 	config := cmd.Flags().Lookup(configFlag)
 	if config == nil || config.Value.String() == "" {
 		return nil
@@ -97,18 +97,18 @@ func fromFile(cmd *cobra.Command) error {
 	if err != nil {
 		return UsageError{Err: fmt.Errorf("--%s: %w", configFlag, err)}
 	}
-	s := settingsFile{cmd: cmd, given: givenFlags(cmd.Flags()), places: make(map[string]string)}
+	s := settingsFile{cmd: cmd, given: givenFlags(cmd.Flags()), locations: make(map[string]string)}
 	var errs []error
 	number := 0
 	for line := range strings.SplitSeq(text, "\n") {
 		number++
 		place := fmt.Sprintf("%s:%d", path, number)
-		err := s.take(line, place)
+		err := s.applyLine(line, place)
 		if err == nil {
 			continue
 		}
 		if len(errs) == maxSettingErrors {
-			errs = append(errs, Usagef("%s: more errors follow: check that it is the right file", place))
+			errs = append(errs, Usagef("%s: too many errors; check that this is the right file", place))
 			break
 		}
 		errs = append(errs, UsageError{Err: fmt.Errorf("%s: %w", place, err)})
@@ -116,14 +116,14 @@ func fromFile(cmd *cobra.Command) error {
 	return errors.Join(errs...)
 }
 
-// settingsFile is a file with settings while it is read.
+// settingsFile holds the state of parsing a config file.
 type settingsFile struct {
-	cmd    *cobra.Command
-	given  flagNames         // which count more than the file
-	places map[string]string // of the settings read so far
+	cmd       *cobra.Command
+	given     flagNames         // flags that are already set and override the file
+	locations map[string]string // maps each setting read so far to its file and line
 }
 
-func (s *settingsFile) take(line, place string) error {
+func (s *settingsFile) applyLine(line, place string) error {
 	if len(line) > maxSettingBytes {
 		return fmt.Errorf("the line is longer than %d KiB", maxSettingBytes>>10)
 	}
@@ -133,13 +133,13 @@ func (s *settingsFile) take(line, place string) error {
 	}
 	f := s.cmd.Flags().Lookup(name)
 	if f == nil || notSettings[f.Name] {
-		return s.unknown(name)
+		return s.unknownSettingError(name)
 	}
-	if first := s.places[f.Name]; first != "" {
-		return fmt.Errorf("%s is set in %s already; a list is one line, with commas", name, first)
+	if first := s.locations[f.Name]; first != "" {
+		return fmt.Errorf("%s is already set in %s; write a list on one line, separated by commas", name, first)
 	}
-	s.places[f.Name] = place
-	if value == "" || s.given.overrule(f.Name) {
+	s.locations[f.Name] = place
+	if value == "" || s.given.overrides(f.Name) {
 		return nil
 	}
 	if err := setFrom(s.cmd.Flags(), f.Name, value, "file", place); err != nil {
@@ -148,21 +148,22 @@ func (s *settingsFile) take(line, place string) error {
 	return nil
 }
 
-func (s *settingsFile) unknown(name string) error {
+func (s *settingsFile) unknownSettingError(name string) error {
 	var names []string
 	s.cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		if !notSettings[f.Name] {
 			names = append(names, f.Name)
 		}
 	})
-	return suggest(fmt.Errorf(`%.80q is no setting of "%s", whose --help lists them`, name, s.cmd.CommandPath()), name, names)
+	return suggest(fmt.Errorf(`%.80q is not a setting of "%s"; see its --help`, name, s.cmd.CommandPath()), name, names)
 }
 
-// parseSetting reads a line of a file with settings. Comments and empty lines have no name.
+// parseSetting parses one line of a config file. It returns an empty name for comments and blank
+// lines.
 //
-//	# A comment, at the start of a line or after a space.
-//	max-nodes = 5000  # as here
-//	node = "web #1"   # Quotes as in Go keep spaces at the ends, and # after one.
+//	# A comment starts a line or follows a space.
+//	max-nodes = 5000  # like this
+//	node = "web #1"   # Go-style quotes preserve outer spaces and " #".
 func parseSetting(line string) (name, value string, err error) {
 	line = strings.TrimSpace(line)
 	if line == "" || line[0] == '#' {
@@ -171,7 +172,7 @@ func parseSetting(line string) (name, value string, err error) {
 	name, value, ok := strings.Cut(line, "=")
 	name, value = strings.TrimSpace(name), strings.TrimSpace(value)
 	if !ok || name == "" || strings.ContainsAny(name, ": \t") {
-		// The value is not quoted, since it may be a URL with a password.
+		// Omit the value from the error, since it may be a URL with a password.
 		if end := strings.IndexAny(line, "=: \t"); end >= 0 {
 			line = line[:end+1] + "..."
 		}
@@ -181,13 +182,13 @@ func parseSetting(line string) (name, value string, err error) {
 		quoted, err := strconv.QuotedPrefix(value)
 		rest := strings.TrimSpace(value[len(quoted):])
 		if err != nil || rest != "" && rest[0] != '#' {
-			return "", "", fmt.Errorf("%.80s: a value that begins with a quote ends with one", name)
+			return "", "", fmt.Errorf("%.80s: a quoted value must end with a closing quote", name)
 		}
 		value, err = strconv.Unquote(quoted)
 		return name, value, err
 	}
 	if strings.HasPrefix(value, "'") {
-		return "", "", fmt.Errorf(`%.80s: quotes are ", not '`, name)
+		return "", "", fmt.Errorf(`%.80s: use double quotes, not single quotes`, name)
 	}
 	for i := range value {
 		if value[i] == '#' && (i == 0 || value[i-1] == ' ' || value[i-1] == '\t') {

@@ -14,23 +14,23 @@ type readerFunc func([]byte) (int, error)
 
 func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 
-// Until returns a reader of in that fails once ctx has ended. A read of a terminal or a pipe
-// cannot be called off: the one that waits is left behind for the end of the process. Nothing
-// is read before the first call of Read, as a shell may have further commands for in.
+// Until wraps in so that reads fail once ctx ends. A read from a terminal or pipe cannot be
+// cancelled, so its goroutine is abandoned until the process exits. Nothing is read before the
+// first call to Read, because in may hold further commands for the shell.
 func Until(ctx context.Context, in io.Reader) io.Reader {
-	return until(ctx, func() (io.ReadCloser, error) { return io.NopCloser(in), nil })
+	return newCancellableReader(ctx, func() (io.ReadCloser, error) { return io.NopCloser(in), nil })
 }
 
-// FileUntil is Until for a file, which the first Read opens: to open a named pipe is to wait
-// for its writer.
+// FileUntil is like Until for a named file. The first Read opens it, because opening a named pipe
+// blocks until it has a writer.
 func FileUntil(ctx context.Context, name string) io.Reader {
-	return until(ctx, func() (io.ReadCloser, error) { return os.Open(name) })
+	return newCancellableReader(ctx, func() (io.ReadCloser, error) { return os.Open(name) })
 }
 
-func until(ctx context.Context, open func() (io.ReadCloser, error)) io.Reader {
+func newCancellableReader(ctx context.Context, open func() (io.ReadCloser, error)) io.Reader {
 	r, w := io.Pipe()
 	begin := sync.OnceFunc(func() {
-		context.AfterFunc(ctx, func() { _ = w.CloseWithError(ctx.Err()) }) // always nil, as below
+		context.AfterFunc(ctx, func() { _ = w.CloseWithError(ctx.Err()) }) // CloseWithError always returns nil
 		go func() {
 			in, err := open()
 			if err == nil {
@@ -46,24 +46,24 @@ func until(ctx context.Context, open func() (io.ReadCloser, error)) io.Reader {
 	})
 }
 
-// EachLine calls f for the lines of in, without blanks around them. Of a line with more than
-// most bytes only the beginning comes, with whole false. After an error, the line that it cut
-// off does not come: half of a number is another number.
-func EachLine(in io.Reader, most int, f func(line string, whole bool)) error {
-	r := bufio.NewReaderSize(in, most+len("\r\n"))
-	rest := false // of a line that was cut
+// EachLine calls f for each line of in, with surrounding space trimmed. A line longer than maxBytes
+// is truncated and passed with whole set to false. A line interrupted by a read error is dropped,
+// because a truncated number would parse as a different number.
+func EachLine(in io.Reader, maxBytes int, f func(line string, whole bool)) error {
+	r := bufio.NewReaderSize(in, maxBytes+len("\r\n"))
+	skipping := false // true while skipping the rest of an overlong line
 	for {
 		b, err := r.ReadSlice('\n')
-		cut, end := errors.Is(err, bufio.ErrBufferFull), errors.Is(err, io.EOF)
-		if err != nil && !cut && !end {
+		truncated, end := errors.Is(err, bufio.ErrBufferFull), errors.Is(err, io.EOF)
+		if err != nil && !truncated && !end {
 			return err
 		}
-		if len(b) > 0 && !rest {
-			f(strings.TrimSpace(strings.TrimPrefix(string(b), "\ufeff")), !cut)
+		if len(b) > 0 && !skipping {
+			f(strings.TrimSpace(strings.TrimPrefix(string(b), "\ufeff")), !truncated)
 		}
 		if end {
 			return nil
 		}
-		rest = cut
+		skipping = truncated
 	}
 }

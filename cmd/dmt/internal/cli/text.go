@@ -12,11 +12,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
-// typed has what editors and pages save for line ends and spaces.
-var typed = strings.NewReplacer("\r\n", "\n", "\r", "\n", "\u00a0", " ")
+// whitespaceNormaliser replaces the CR line endings and non-breaking spaces that editors and web
+// pages introduce.
+var whitespaceNormaliser = strings.NewReplacer("\r\n", "\n", "\r", "\n", "\u00a0", " ")
 
-// ReadText returns the text of a file that a person wrote, in UTF-8 or marked as UTF-16,
-// with plain line ends and spaces. The file has at most fileops.MaxSettingsBytes.
+// ReadText reads a hand-written text file, in UTF-8 or in UTF-16 with a byte order mark, and
+// normalises its line endings and spaces. It rejects files larger than fileops.MaxSettingsBytes.
 func ReadText(path string) (string, error) {
 	raw, err := fileops.ReadSmall(path, fileops.MaxSettingsBytes)
 	if err != nil {
@@ -33,21 +34,21 @@ func ReadText(path string) (string, error) {
 			return "", fmt.Errorf("%s:%d: %.40q is not UTF-8: save the file as UTF-8", path, number, line)
 		}
 	}
-	return typed.Replace(string(text)), nil
+	return whitespaceNormaliser.Replace(string(text)), nil
 }
 
 const (
-	// maxErrorLineBytes is the longest line of an error that is printed whole. A longer
-	// one quotes the content of a wrong file. A smaller limit could cut a command
-	// that the error suggests.
+	// maxErrorLineBytes is the longest error line that is printed in full. Longer lines usually
+	// quote the content of a wrong file. A smaller limit could truncate a command that the error
+	// suggests.
 	maxErrorLineBytes = 2000
 
-	// errorEndBytes is how much is kept of each end of a longer line.
+	// errorEndBytes is the number of bytes kept at each end of a shortened error line.
 	errorEndBytes = 200
 )
 
-// shortenLines cuts the middle out of overlong lines. An error has its place at the
-// beginning and its cause at the end.
+// shortenLines removes the middle of overlong lines. An error has its location at the start and its
+// cause at the end.
 func shortenLines(text string) string {
 	lines := strings.Split(text, "\n")
 	for i, line := range lines {

@@ -12,30 +12,30 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/tokens"
 )
 
-// tokenVariable has the token itself. There is no flag for it, since everybody on the
-// machine may read command lines.
+// tokenVariable is the environment variable that holds a token's secret. There is no such flag,
+// because all local users can read command lines.
 const tokenVariable = "DMT_TOKEN"
 
-// Token is the secret that a command shows to members.
+// Token locates the secret with which a command authenticates to members.
 type Token struct {
 	File  string
-	piped string // what File held, if it can be read only once
+	piped string // cached content of File, if it is a pipe that can be read only once
 	warn  func() // warns once if all users may read File
 }
 
 // Flags declares --token-file.
 func (t *Token) Flags(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&t.File, "token-file", "", "`file` with the token to show to members; it is read again when it changes ("+tokenVariable+" may have the token itself)")
+	cmd.Flags().StringVar(&t.File, "token-file", "", "access token `file`; reloaded when it changes (or set "+tokenVariable+" to the token itself)")
 	Must(cmd.MarkFlagFilename("token-file"))
 	t.warn = sync.OnceFunc(func() {
-		// In a command with a log, the client warns there, in the log's format.
+		// In a command with a log, the client logs this warning itself, in the log's format.
 		if cmd.Flags().Lookup("log-format") == nil && tokens.WorldReadable(t.File) {
 			Say(cmd.ErrOrStderr(), "warning: token file %s is readable by all users; outside a container, chmod 600 it", Printable(t.File))
 		}
 	})
 }
 
-// Secret returns the token itself, empty for none.
+// Secret returns the token's secret, or "" if no token is configured.
 func (t *Token) Secret() (string, error) {
 	value := os.Getenv(tokenVariable)
 	switch {
@@ -65,8 +65,9 @@ func (t *Token) Secret() (string, error) {
 	return secret, nil
 }
 
-// show lets a client show the token, and follow its file.
-func (t *Token) show(o *client.Options) (err error) {
+// configure sets the token in o: as a file that the client reloads if possible, and otherwise as a
+// fixed secret.
+func (t *Token) configure(o *client.Options) (err error) {
 	if o.Token, err = t.Secret(); t.File != "" && t.piped == "" {
 		o.Token, o.TokenFile = "", t.File
 	}

@@ -16,12 +16,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// flagValue is a flag of any type.
+// flagValue implements pflag.Value for any type, given parse and format functions.
 type flagValue[T any] struct {
 	p     *T
 	parse func(string) (T, error)
 	text  func(T) string
-	kind  string // what the help shows behind the name
+	kind  string // type name that the help shows after the flag
 }
 
 func (v *flagValue[T]) Set(s string) (err error) {
@@ -33,25 +33,24 @@ func (v *flagValue[T]) String() string { return v.text(*v.p) }
 
 func (v *flagValue[T]) Type() string { return v.kind }
 
-// DurationVar adds a flag with a duration, which is spelled as everywhere: 90s, 1h30m,
-// 2d, 1w.
+// DurationVar adds a duration flag that also accepts days and weeks: 90s, 1h30m, 2d, 1w.
 func DurationVar(f *pflag.FlagSet, p *time.Duration, name string, value time.Duration, usage string) {
 	*p = value
 	f.Var(&flagValue[time.Duration]{p, parseDuration, window.FormatDuration, "duration"}, name, usage)
 	if value == 0 {
-		f.Lookup(name).DefValue = "" // says nothing in the help
+		f.Lookup(name).DefValue = "" // hide a zero default in the help
 	}
 }
 
 func parseDuration(s string) (time.Duration, error) {
 	if d, err := time.ParseDuration(s); err == nil {
-		return d, nil // takes a sign too; the command says what is in range
+		return d, nil // may be negative; the command checks the range
 	}
 	return window.ParseDuration(s)
 }
 
-// ChoiceVar adds a flag that takes one of some words. The first is the default, unless it is
-// empty, which stands for what the cluster takes by default.
+// ChoiceVar adds a flag that accepts one of words. The first word is the default; if it is empty,
+// the cluster's default applies.
 func ChoiceVar(cmd *cobra.Command, p *string, name, usage string, words ...string) {
 	choiceVarP(cmd, p, name, "", usage, words...)
 }
@@ -61,7 +60,7 @@ func choiceVarP(cmd *cobra.Command, p *string, name, short, usage string, words 
 	words = slices.DeleteFunc(words, func(w string) bool { return w == "" })
 	parse := func(s string) (string, error) {
 		if s != "" && !slices.Contains(words, s) {
-			return *p, fmt.Errorf("%q is none of %s", s, strings.Join(words, ", "))
+			return *p, fmt.Errorf("%q is not one of %s", s, strings.Join(words, ", "))
 		}
 		return s, nil
 	}
@@ -69,7 +68,7 @@ func choiceVarP(cmd *cobra.Command, p *string, name, short, usage string, words 
 	Must(cmd.RegisterFlagCompletionFunc(name, cobra.FixedCompletions(words, cobra.ShellCompDirectiveNoFileComp)))
 }
 
-// Renamed lets a flag of cmd be given, or set in the environment, by a name that it had.
+// Renamed makes old an alias of the flag name, on the command line and in the environment.
 func Renamed(cmd *cobra.Command, old, name string) {
 	f := cmd.Flags()
 	before := f.GetNormalizeFunc()
@@ -82,7 +81,7 @@ func Renamed(cmd *cobra.Command, old, name string) {
 	Must(f.SetAnnotation(name, oldNames, append(f.Lookup(name).Annotations[oldNames], old)))
 }
 
-// oldNames is the annotation of a flag with the names that it had.
+// oldNames is the key of the flag annotation that lists a flag's former names.
 const oldNames = "old names"
 
 // SizeVar adds a flag with a number of bytes, such as 500MiB or 2GB.
@@ -111,7 +110,7 @@ func AutoSizeVar(f *pflag.FlagSet, p *int64, name, usage string) {
 	f.Var(&flagValue[int64]{p, parse, text, "size"}, name, usage)
 }
 
-// sizeUnits are the powers of 1024 and of 1000, as they are written with or without B.
+// sizeUnits maps lower-case size suffixes, without the optional trailing "b", to their factors.
 var sizeUnits = map[string]float64{
 	"": 1, "k": 1e3, "m": 1e6, "g": 1e9, "t": 1e12,
 	"ki": 1 << 10, "mi": 1 << 20, "gi": 1 << 30, "ti": 1 << 40,
@@ -128,7 +127,7 @@ func parseSize(text string) (int64, error) {
 	return int64(n), nil
 }
 
-// exactSize writes a number of bytes so that parseSize reads the same number back.
+// exactSize formats a number of bytes so that parseSize returns the same number.
 func exactSize(n int64) string {
 	text := Size(n)
 	if back, err := parseSize(text); err != nil || back != n {
@@ -143,7 +142,7 @@ func QuantileVar(f *pflag.FlagSet, p *float64, name, short, usage string) {
 	f.VarP(&flagValue[float64]{p, ParseQuantile, text, "quantile"}, name, short, usage)
 }
 
-// ParseQuantile reads 0.99, 99% or p99. It leaves it to the caller to refuse 1.5.
+// ParseQuantile parses 0.99, 99% or p99. The caller must reject plain numbers outside 0 to 1.
 func ParseQuantile(s string) (float64, error) {
 	percent, ok := strings.CutSuffix(s, "%")
 	if !ok && s != "" {
@@ -151,12 +150,13 @@ func ParseQuantile(s string) (float64, error) {
 	}
 	number := s
 	if ok {
-		number = strings.TrimSpace(percent) + "e-2" // 99.9 % is the float64 next to 0.999
+		// shift the exponent instead of dividing, so that 99.9% parses exactly like 0.999
+		number = strings.TrimSpace(percent) + "e-2"
 	}
 	q, err := strconv.ParseFloat(number, 64)
 	switch {
 	case err != nil:
-		return 0, fmt.Errorf("%q is no quantile, such as 0.99, 99%% or p99", s)
+		return 0, fmt.Errorf("%q is not a quantile such as 0.99, 99%% or p99", s)
 	case ok && q > 1:
 		return 0, fmt.Errorf("%q is more than 100 %%; p99.9 is the quantile 0.999", s)
 	}

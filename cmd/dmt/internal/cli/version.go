@@ -5,8 +5,8 @@ import (
 	"runtime/debug"
 )
 
-// Version is the module version of an installed binary, else the revision that
-// it was built from.
+// Version returns the module version of an installed binary, or else the revision that it was built
+// from.
 func Version() string {
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
@@ -23,11 +23,11 @@ func Version() string {
 	return "devel"
 }
 
-// pseudo ends the version that Go makes for a commit without a tag.
-var pseudo = regexp.MustCompile(`[-.]\d{14}-([0-9a-f]{12})(\+|$)`)
+// pseudoVersion matches the end of a Go pseudo-version and captures its commit hash.
+var pseudoVersion = regexp.MustCompile(`[-.]\d{14}-([0-9a-f]{12})(\+|$)`)
 
-// Commit is the beginning of the commit that the binary was built from. It is empty where
-// go install took a version by its tag, which names the commit.
+// Commit returns the abbreviated hash of the commit that the binary was built from. It is empty for
+// a binary installed from a tagged version.
 func Commit() string {
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
@@ -38,7 +38,7 @@ func Commit() string {
 			return s.Value[:min(len(s.Value), 12)]
 		}
 	}
-	if m := pseudo.FindStringSubmatch(info.Main.Version); m != nil {
+	if m := pseudoVersion.FindStringSubmatch(info.Main.Version); m != nil {
 		return m[1]
 	}
 	return ""

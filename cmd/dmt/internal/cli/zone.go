@@ -14,10 +14,10 @@ import (
 
 // ZoneFlag declares --tz.
 func (o *Output) ZoneFlag(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&o.tz, "tz", "", "`zone` of days, of times that name none, and of tables: local, UTC, Europe/Berlin, +01:00")
+	cmd.Flags().StringVar(&o.tz, "tz", "", "time `zone` for daily steps, tables and times without a zone: local, UTC, Europe/Berlin, +01:00")
 }
 
-// Location returns the zone in which people read times.
+// Location returns the time zone for displaying times.
 func (o *Output) Location() *time.Location {
 	switch {
 	case o.UTC:
@@ -28,7 +28,8 @@ func (o *Output) Location() *time.Location {
 	return time.Local
 }
 
-// ReadQuery reads a question whose steps may follow the days of a zone.
+// ReadQuery parses a query request, aligning daily steps to the zone of --tz. Without --tz, it uses
+// the local zone if --from has the local UTC offset.
 func (o *Output) ReadQuery(r *dmtv1.QueryRequest, now time.Time) (q window.Query, err error) {
 	if o.tz != "" {
 		if o.zone, err = ParseLocation(o.tz); err != nil {
@@ -41,17 +42,18 @@ func (o *Output) ReadQuery(r *dmtv1.QueryRequest, now time.Time) (q window.Query
 	}
 	from, form, err := window.ReadTime(r.From, now, time.UTC)
 	_, offset := from.Zone()
-	// Z means UTC, even where local clocks agree with it on that day.
+	// A "Z" suffix means UTC, even if the local offset is also zero on that day.
 	if _, local := from.Local().Zone(); form == window.TimeZoned && from.Location() != time.UTC && offset == local {
 		q.Zone = window.ZoneOf(time.Local)
 	}
 	return q, err
 }
 
-// NoteZone says which steps are no days of the zone. JSON has that itself.
+// NoteZone prints a note if early steps use UTC days instead of the requested zone. JSON output has
+// a field for this instead.
 func (o *Output) NoteZone(to io.Writer, answer window.Answer) {
 	if answer.UTCUntil != 0 && o.Format != "json" {
-		Say(to, "steps until %s are days of UTC: only buckets too wide for midnight in %s are kept there", o.Time(answer.UTCUntil), Cell(answer.Zone))
+		Say(to, "steps until %s are UTC days: the buckets retained for that time are too wide to align with midnight in %s", o.Time(answer.UTCUntil), Cell(answer.Zone))
 	}
 }
 

@@ -1,5 +1,5 @@
-// Package demo is the command that shows a cluster at work: simulated nodes, a leader that
-// is killed, and every answer beside the exact one.
+// Package demo implements "dmt demo". It runs a cluster with simulated nodes, kills the leader, and
+// compares each result with the exact median.
 package demo
 
 import (
@@ -27,10 +27,10 @@ const (
 	clusterSize = 3
 	metric      = "offset_us"
 
-	// patience bounds every wait of the demo. An election takes a second.
-	patience = 30 * time.Second
+	// waitTimeout limits every wait in the demo. An election takes about a second.
+	waitTimeout = 30 * time.Second
 
-	// maxValues bounds the memory of the exact values: 8 bytes for each.
+	// maxValues limits the raw values kept for the exact median, at 8 bytes each.
 	maxValues = 50_000_000
 )
 
@@ -40,21 +40,19 @@ type options struct {
 	seed     uint64
 }
 
-// New returns the command demo.
+// New returns the "dmt demo" command.
 func New(s cli.Streams) *cobra.Command {
 	a := &options{}
 	cmd := &cobra.Command{
 		Use:   "demo",
-		Short: "Watch a cluster track the median of a thousand nodes and lose its leader",
-		Long: `Demo runs three members in a temporary directory and simulates nodes of very
-different volume, location and sign, which stream values through the real
-client. Every line compares the certified interval with the exact median of the
-same values, which the demo keeps in memory. Halfway it kills the leader while
-batches are on their way, and goes on; later it starts that member again.
+		Short: "Run a demo cluster with 1,000 simulated nodes and a leader failure",
+		Long: `Demo runs three members in a temporary directory. Simulated nodes with very different
+rates and distributions stream values through the real client. Each output line compares
+the certified interval with the exact median of the same values. Halfway through, the
+demo kills the leader while batches are in flight, and later restarts it.
 
-At the end every value must be counted once, on each member, and every exact
-median must have been inside its interval: then the verdict is ok and the exit
-code 0, else 1.`,
+The verdict is ok, with exit code 0, if every member counted every value once and every
+exact median was inside its interval. Otherwise the exit code is 1.`,
 		Example: `  dmt demo
   dmt demo --nodes 200 --duration 5s --seed 7`,
 		Args: cobra.NoArgs,
@@ -96,7 +94,7 @@ func run(ctx context.Context, s cli.Streams, a *options) (err error) {
 	return d.verdict(ctx)
 }
 
-// demo is a running cluster, the nodes that stream to it, and what was seen.
+// demo holds the running cluster, the simulated nodes, and the comparison results so far.
 type demo struct {
 	args   *options
 	dir    string
@@ -108,10 +106,10 @@ type demo struct {
 	client  *client.Client
 	began   time.Time
 
-	points   int // answers compared
-	outside  int // of these, exact medians that were not inside the interval
-	worst    float64
-	failover time.Duration
+	comparisons int // number of results compared with the exact median
+	outside     int // number of comparisons whose exact median was outside the interval
+	worstError  float64
+	failover    time.Duration
 }
 
 // start brings up the members and the client, with one recorder per node.
@@ -123,10 +121,10 @@ func (d *demo) start(ctx context.Context) error {
 	for _, l := range listeners {
 		d.addrs = append(d.addrs, l.Addr().String())
 	}
-	if d.servers, err = member.Start(ctx, listeners, d.options); err != nil {
+	if d.servers, err = member.Start(ctx, listeners, d.serverOptions); err != nil {
 		return err
 	}
-	wait, cancel := context.WithTimeout(ctx, patience)
+	wait, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	for _, srv := range d.servers {
 		if err := srv.WaitReady(wait); err != nil {
@@ -139,20 +137,20 @@ func (d *demo) start(ctx context.Context) error {
 	if d.client, err = client.New(d.addrs, client.Options{Logger: cli.Discard}); err != nil {
 		return err
 	}
-	d.fleet.record(d.client)
+	d.fleet.attach(d.client)
 	d.screen.printf("%d members on %s; %s nodes; seed %d\nOpen page: http://%s/metric?metric=%s\n\n", len(d.servers), d.addrs[0],
 		cli.Grouped(uint64(d.args.nodes)), d.args.seed, d.addrs[0], metric)
 	return nil
 }
 
-func (d *demo) options(i int) server.Options {
+func (d *demo) serverOptions(i int) server.Options {
 	return server.Options{Raft: raftfsm.Options{
 		Dir: filepath.Join(d.dir, member.Name(i)), Tiers: window.ForeverTiers(), MinFreeDisk: -1,
 	}}
 }
 
 func (d *demo) stop() error {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	var err error
 	if d.client != nil {
@@ -161,9 +159,8 @@ func (d *demo) stop() error {
 	return errors.Join(err, member.Shutdown(d.servers))
 }
 
-// stream lets the nodes measure in real time, and stops them for a moment at
-// every point to compare: the exact median is worth comparing only with an
-// answer over the same values.
+// stream runs the simulation in real time. It pauses the nodes for each comparison, so that the
+// query and the exact median cover the same values.
 func (d *demo) stream(ctx context.Context) error {
 	const tick = 50 * time.Millisecond
 	every := max(time.Second, d.args.duration/10)
@@ -187,7 +184,7 @@ func (d *demo) stream(ctx context.Context) error {
 		case killed < 0 && elapsed >= d.args.duration/2:
 			killed, err = d.killLeader(ctx)
 		case !revived && killed >= 0 && elapsed >= d.args.duration*3/4:
-			revived, err = true, d.revive(ctx, killed)
+			revived, err = true, d.restartMember(ctx, killed)
 		}
 		if err != nil {
 			return err
@@ -205,9 +202,9 @@ func (d *demo) stream(ctx context.Context) error {
 	}
 }
 
-// compare asks for the median of everything and sets it beside the exact one.
+// compare queries the overall median and prints it next to the exact one.
 func (d *demo) compare(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	if err := d.client.Flush(ctx); err != nil {
 		return err
@@ -218,27 +215,27 @@ func (d *demo) compare(ctx context.Context) error {
 	}
 	e, ok := answer.Median()
 	if !ok {
-		return fmt.Errorf("asked for one median, got %d", len(answer.Results))
+		return fmt.Errorf("expected one result for the median, got %d", len(answer.Results))
 	}
-	buckets, err := d.buckets(ctx)
+	buckets, err := d.countNodeBuckets(ctx)
 	if err != nil {
 		return err
 	}
 	exact := d.fleet.median()
 	inside := e.Lower.Cmp(exact) <= 0 && exact.Cmp(e.Upper) <= 0 && answer.Count() == d.fleet.count()
-	d.points++
+	d.comparisons++
 	if !inside {
 		d.outside++
 	}
-	d.worst = max(d.worst, relativeError(e.Float64(), exact.Float64()))
+	d.worstError = max(d.worstError, relativeError(e.Float64(), exact.Float64()))
 	stats := d.client.Stats()
 	d.screen.row(time.Since(d.began), answer.Count(), e, exact, inside, stats.BytesSent/buckets, stats.RawBytes/buckets)
 	return nil
 }
 
-// buckets returns how many pairs of node and bucket there are.
-func (d *demo) buckets(ctx context.Context) (uint64, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+// countNodeBuckets returns the number of stored (node, bucket) pairs, at least 1.
+func (d *demo) countNodeBuckets(ctx context.Context) (uint64, error) {
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	nodes, err := d.client.Nodes(ctx, metric, window.Leader)
 	if err != nil {
@@ -251,8 +248,8 @@ func (d *demo) buckets(ctx context.Context) (uint64, error) {
 	return max(n, 1), nil
 }
 
-// killLeader ends the leader without warning while batches are on their way
-// to it, and waits until they are acknowledged all the same.
+// killLeader kills the leader while batches are in flight, and waits until a new leader has
+// acknowledged them. It returns the killed member's index, or -1 if there is no leader.
 func (d *demo) killLeader(ctx context.Context) (int, error) {
 	leader := -1
 	for i, srv := range d.servers {
@@ -261,26 +258,25 @@ func (d *demo) killLeader(ctx context.Context) (int, error) {
 		}
 	}
 	if leader < 0 {
-		return -1, nil // between two leaders: at the next tick there is one
+		return -1, nil // an election is in progress; retry at the next tick
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	flushed := make(chan error, 1)
 	go func() { flushed <- d.client.Flush(ctx) }()
 	d.servers[leader].Kill()
 	at := time.Now()
 	if err := <-flushed; err != nil {
-		return leader, fmt.Errorf("after the leader was killed: %w", err)
+		return leader, fmt.Errorf("flush after killing the leader: %w", err)
 	}
 	d.failover = time.Since(at)
-	d.screen.printf("  -- killed the leader, %s, with batches on their way; all acknowledged %.1f s later\n", member.Name(leader), d.failover.Seconds())
+	d.screen.printf("  -- killed the leader, %s, with batches in flight; all acknowledged %.1f s later\n", member.Name(leader), d.failover.Seconds())
 	return leader, nil
 }
 
-// revive starts the killed member again, on a new port if another program has taken
-// its old one.
-func (d *demo) revive(ctx context.Context, i int) error {
-	o := d.options(i)
+// restartMember restarts the killed member, on a new port if another program has taken its old one.
+func (d *demo) restartMember(ctx context.Context, i int) error {
+	o := d.serverOptions(i)
 	o.Listen = d.addrs[i]
 	o.Raft.ID, o.Raft.Join, o.Raft.BootstrapExpect = member.Name(i), d.addrs, len(d.addrs)
 	srv, err := server.Start(ctx, o)
@@ -292,12 +288,12 @@ func (d *demo) revive(ctx context.Context, i int) error {
 		return err
 	}
 	d.servers[i] = srv
-	d.screen.printf("  -- started %s again\n", member.Name(i))
+	d.screen.printf("  -- restarted %s\n", member.Name(i))
 	return nil
 }
 
-// verdict asks every member for the count, which it must answer from its own
-// state as of now, and says whether all of it was right.
+// verdict checks that every member has the full count in a linearizable read and that all intervals
+// were correct, and prints the outcome.
 func (d *demo) verdict(ctx context.Context) error {
 	var wrong []error
 	for i, srv := range d.servers {
@@ -306,17 +302,17 @@ func (d *demo) verdict(ctx context.Context) error {
 		case err != nil:
 			wrong = append(wrong, fmt.Errorf("%s: %w", member.Name(i), err))
 		case n != d.fleet.count():
-			wrong = append(wrong, fmt.Errorf("%s counts %d values of %d", member.Name(i), n, d.fleet.count()))
+			wrong = append(wrong, fmt.Errorf("%s has %d values, want %d", member.Name(i), n, d.fleet.count()))
 		}
 	}
 	if d.outside > 0 {
-		wrong = append(wrong, fmt.Errorf("%d of %d exact medians outside their interval", d.outside, d.points))
+		wrong = append(wrong, fmt.Errorf("%d of %d exact medians were outside their interval", d.outside, d.comparisons))
 	}
-	buckets, err := d.buckets(ctx)
+	buckets, err := d.countNodeBuckets(ctx)
 	if err != nil {
 		return err
 	}
-	d.summary(buckets)
+	d.printSummary(buckets)
 	if err := errors.Join(wrong...); err != nil {
 		d.screen.printf("verdict: failed\n")
 		return cli.Failure{Err: err}
@@ -325,9 +321,9 @@ func (d *demo) verdict(ctx context.Context) error {
 	return nil
 }
 
-// countAt returns how many values one member has counted.
+// countAt returns the number of values stored on the member at addr.
 func countAt(ctx context.Context, addr string) (n uint64, err error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	c, err := client.New([]string{addr}, client.Options{Logger: cli.Discard})
 	if err != nil {
@@ -338,10 +334,10 @@ func countAt(ctx context.Context, addr string) (n uint64, err error) {
 	return answer.Count(), err
 }
 
-func (d *demo) summary(buckets uint64) {
+func (d *demo) printSummary(buckets uint64) {
 	s := d.client.Stats()
 	d.screen.printf("\n%s values of %s nodes, counted once on each of %d members\n", cli.Grouped(s.Values), cli.Grouped(uint64(d.args.nodes)), len(d.addrs))
-	d.screen.printf("%d medians compared, %d inside their interval; the worst estimate was off by %.3f %%\n", d.points, d.points-d.outside, 100*d.worst)
+	d.screen.printf("%d medians compared, %d inside their interval; the worst estimate was off by %.3f %%\n", d.comparisons, d.comparisons-d.outside, 100*d.worstError)
 	d.screen.printf("sent %s in %s sketches, raw values would be %s: %d against %d bytes per node and bucket\n",
 		cli.Size(int64(s.BytesSent)), cli.Grouped(s.Sketches), cli.Size(int64(s.RawBytes)), s.BytesSent/buckets, s.RawBytes/buckets)
 }

@@ -52,7 +52,7 @@ func TestRevive_MovesIfThePortIsTaken(t *testing.T) {
 		t.Fatal(err)
 	}
 	d.fleet.advance(time.Second)
-	if err := d.revive(t.Context(), 0); err != nil {
+	if err := d.restartMember(t.Context(), 0); err != nil {
 		t.Fatal(err)
 	}
 	if err := errors.Join(d.compare(t.Context()), d.verdict(t.Context())); err != nil {

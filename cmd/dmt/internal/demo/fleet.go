@@ -12,30 +12,29 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// fleet simulates nodes that measure how far their clocks are off: some always
-// early, some always late, most by little and a few by a lot, and the busiest
-// of them a thousand times as often as the idlest.
+// fleet simulates nodes that measure their clock offset. Some offsets are negative, most are small
+// and a few are large. The busiest node reports about a thousand times as often as the quietest.
 type fleet struct {
 	random *rand.Rand
-	nodes  []simulated
+	nodes  []simulatedNode
 
-	at     time.Duration // how far the simulation is
-	sorted []int64       // exact values up to the last median
-	fresh  []int64       // those since
+	elapsed  time.Duration // simulated time so far
+	sorted   []int64       // all values up to the last call to median, sorted
+	unsorted []int64       // values added since the last call to median
 }
 
-type simulated struct {
+type simulatedNode struct {
 	handle *client.Handle
 	rate   float64 // values per second
 	center float64
 	spread float64
-	owed   float64 // part of a value not yet measured
+	carry  float64 // fraction of a value carried over to the next step
 }
 
-// newFleet draws the nodes. On average each measures a hundred values per
-// second, fewer where the exact values would not fit in memory.
+// newFleet creates nodes with random rates and distributions. The average rate is 100 values per
+// second, or less if the raw values would exceed maxValues.
 func newFleet(a *options) *fleet {
-	f := &fleet{random: rand.New(rand.NewPCG(a.seed, 1)), nodes: make([]simulated, a.nodes)}
+	f := &fleet{random: rand.New(rand.NewPCG(a.seed, 1)), nodes: make([]simulatedNode, a.nodes)}
 	var sum float64
 	for i := range f.nodes {
 		n := &f.nodes[i]
@@ -54,36 +53,36 @@ func newFleet(a *options) *fleet {
 	return f
 }
 
-// record gives every node its recorder.
-func (f *fleet) record(c *client.Client) {
+// attach creates a recorder on c for every node.
+func (f *fleet) attach(c *client.Client) {
 	for i := range f.nodes {
 		f.nodes[i].handle = c.Recorder(fmt.Sprintf("node-%04d", i), client.RecorderOptions{}).Metric(metric)
 	}
 }
 
-// advance lets all nodes measure what falls into the time up to now.
+// advance generates each node's values up to the simulated time now.
 func (f *fleet) advance(now time.Duration) {
-	seconds := (now - f.at).Seconds()
-	f.at = now
+	seconds := (now - f.elapsed).Seconds()
+	f.elapsed = now
 	drift := 1 + 0.2*math.Sin(now.Seconds()/5)
 	for i := range f.nodes {
 		n := &f.nodes[i]
-		for n.owed += n.rate * seconds; n.owed >= 1; n.owed-- {
+		for n.carry += n.rate * seconds; n.carry >= 1; n.carry-- {
 			v := int64(n.center*drift + n.spread*f.random.NormFloat64())
 			n.handle.AddInt(v)
-			f.fresh = append(f.fresh, v)
+			f.unsorted = append(f.unsorted, v)
 		}
 	}
 }
 
-func (f *fleet) count() uint64 { return uint64(len(f.sorted) + len(f.fresh)) }
+func (f *fleet) count() uint64 { return uint64(len(f.sorted) + len(f.unsorted)) }
 
-// median returns the exact median so far, in the textbook's way: of an even
-// number of values the mean of the two in the middle.
+// median returns the exact median so far. For an even count, it is the mean of the two middle
+// values.
 func (f *fleet) median() sketch.Number {
-	slices.Sort(f.fresh)
-	f.sorted = mergeSorted(f.sorted, f.fresh)
-	f.fresh = f.fresh[:0]
+	slices.Sort(f.unsorted)
+	f.sorted = mergeSorted(f.sorted, f.unsorted)
+	f.unsorted = f.unsorted[:0]
 	n := len(f.sorted)
 	if n == 0 {
 		return sketch.Int(0)
@@ -94,7 +93,7 @@ func (f *fleet) median() sketch.Number {
 	return m
 }
 
-// mergeSorted returns both, sorted.
+// mergeSorted merges the sorted slice b into the sorted slice a, and returns the result.
 func mergeSorted(a, b []int64) []int64 {
 	i, j := len(a)-1, len(b)-1
 	a = append(a, b...)
@@ -110,7 +109,7 @@ func mergeSorted(a, b []int64) []int64 {
 	return a
 }
 
-// relativeError is |got - want| / |want|; against 0 it says nothing.
+// relativeError returns |got - want| / |want|, or 0 if want is 0.
 func relativeError(got, want float64) float64 {
 	if want == 0 {
 		return 0

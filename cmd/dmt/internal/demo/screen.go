@@ -9,18 +9,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// screen is what the demo shows: lines that stay, and on a terminal one line
-// below them that is always new.
+// screen prints the demo's output. On a terminal it also keeps a progress line at the bottom.
 type screen struct {
 	w        io.Writer
 	terminal bool
-	drawn    time.Time // when the line that moves was last new
+	drawn    time.Time // time of the last redraw of the progress line
 }
 
 func newScreen(s cli.Streams) *screen { return &screen{w: s.Out, terminal: s.OutTerminal} }
 
-// printf writes over the line that moves. A demo that nobody can see any more
-// goes on to its verdict, which the exit code carries too.
+// printf prints over the progress line. Write errors are ignored, because the exit code also
+// carries the verdict.
 func (s *screen) printf(format string, args ...any) {
 	if s.terminal {
 		_, _ = io.WriteString(s.w, "\r\x1b[K")
@@ -28,13 +27,14 @@ func (s *screen) printf(format string, args ...any) {
 	_, _ = fmt.Fprintf(s.w, format, args...)
 }
 
-// progress renews the line that moves, ten times a second.
+// progress redraws the progress line, at most ten times a second.
 func (s *screen) progress(elapsed time.Duration, values uint64) {
 	if !s.terminal || time.Since(s.drawn) < 100*time.Millisecond {
 		return
 	}
 	s.drawn = time.Now()
-	_, _ = fmt.Fprintf(s.w, "\r\x1b[K%6.1f s  %12s  streaming", elapsed.Seconds(), cli.Grouped(values)) // see printf
+	// write errors are ignored, as in printf
+	_, _ = fmt.Fprintf(s.w, "\r\x1b[K%6.1f s  %12s  streaming", elapsed.Seconds(), cli.Grouped(values))
 }
 
 func (s *screen) header() {

@@ -9,8 +9,8 @@ import (
 	"syscall"
 )
 
-// AuditLog is a file with a JSON line for each action of an operator and each refusal.
-// It is opened again on SIGHUP, so that it can be rotated.
+// AuditLog is a file with one JSON line per admin action and denied request. It is reopened on
+// SIGHUP, so that it can be rotated.
 type AuditLog struct {
 	path string
 	hup  chan os.Signal
@@ -20,7 +20,7 @@ type AuditLog struct {
 	file *os.File
 }
 
-// OpenAuditLog opens a file to append to. Only its owner may read a new one.
+// OpenAuditLog opens path for appending. A new file is readable only by its owner.
 func OpenAuditLog(path string) (*AuditLog, error) {
 	l := &AuditLog{path: path, hup: make(chan os.Signal, 1)}
 	if err := l.open(); err != nil {
@@ -29,8 +29,8 @@ func OpenAuditLog(path string) (*AuditLog, error) {
 	signal.Notify(l.hup, syscall.SIGHUP)
 	l.done.Go(func() {
 		for range l.hup {
-			if err := l.open(); err != nil { // the old file takes what comes
-				slog.New(slog.NewJSONHandler(l, nil)).Error("not opened again", "error", err)
+			if err := l.open(); err != nil { // on failure, keep writing to the old file
+				slog.New(slog.NewJSONHandler(l, nil)).Error("failed to reopen the audit log", "error", err)
 			}
 		}
 	})
@@ -59,7 +59,7 @@ func (l *AuditLog) Write(b []byte) (int, error) {
 	return l.file.Write(b)
 }
 
-// Close closes the file. Nothing may be written any more.
+// Close syncs and closes the file. Write must not be called afterwards.
 func (l *AuditLog) Close() error {
 	signal.Stop(l.hup)
 	close(l.hup)

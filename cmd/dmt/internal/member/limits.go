@@ -8,19 +8,19 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 )
 
-// LimitFlags bound what clients may make a cluster remember.
+// LimitFlags holds the flags for a cluster's cardinality limits.
 type LimitFlags struct {
 	producers, metrics, nodes, series, streams int64
 }
 
-// Flags declares --max-producers and the others.
+// Flags declares --max-producers, --max-metrics, --max-nodes, --max-series and --max-streams.
 func (l *LimitFlags) Flags(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.Int64Var(&l.producers, "max-producers", validate.DefaultMaxProducers, "most `clients` remembered at once, each for a week; 0 is no limit, as for metrics, nodes and series")
-	f.Int64Var(&l.metrics, "max-metrics", validate.DefaultMaxMetrics, "most `metrics` alive in the last hour, every combination of labels being one")
-	f.Int64Var(&l.nodes, "max-nodes", validate.DefaultMaxNodes, "most `nodes` alive in the last hour")
-	f.Int64Var(&l.series, "max-series", validate.DefaultMaxSeries, "most `pairs` of a metric and a node alive in the last hour")
-	f.Int64Var(&l.streams, "max-streams", validate.DefaultMaxStreams, "most metric `streams` of OTLP and remote write; ended ones and those silent for an hour make room, oldest first; 0 is no limit")
+	f.Int64Var(&l.producers, "max-producers", validate.DefaultMaxProducers, "maximum number of `producers`, each remembered for a week; 0 is no limit")
+	f.Int64Var(&l.metrics, "max-metrics", validate.DefaultMaxMetrics, "maximum number of `metrics` live in the last hour, counting each label set; 0 is no limit")
+	f.Int64Var(&l.nodes, "max-nodes", validate.DefaultMaxNodes, "maximum number of `nodes` live in the last hour; 0 is no limit")
+	f.Int64Var(&l.series, "max-series", validate.DefaultMaxSeries, "maximum number of `series` (metric and node pairs) live in the last hour; 0 is no limit")
+	f.Int64Var(&l.streams, "max-streams", validate.DefaultMaxStreams, "maximum number of OTLP and remote write `streams`; streams that ended or were idle for an hour are evicted, oldest first; 0 is no limit")
 }
 
 // Limits returns the limits, or an error if one is negative.

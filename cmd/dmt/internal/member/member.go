@@ -20,10 +20,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Name is what the i-th member of a local cluster is called, from 0 on.
+// Name returns the ID of the member with zero-based index i in a local cluster.
 func Name(i int) string { return "member-" + strconv.Itoa(i+1) }
 
-// Start starts one member per listener, all of one cluster, or none.
+// Start starts one member per listener, all in one cluster. If any fails to start, it stops the
+// others.
 func Start(ctx context.Context, listeners []net.Listener, options func(i int) server.Options) ([]*server.Server, error) {
 	var join []string
 	for _, l := range listeners {
@@ -49,8 +50,8 @@ func Start(ctx context.Context, listeners []net.Listener, options func(i int) se
 	return servers, nil
 }
 
-// ignoreClosed drops the error of closing a listener that a server which did
-// not start has closed already.
+// ignoreClosed drops net.ErrClosed. A server that failed to start may already have closed its
+// listener.
 func ignoreClosed(err error) error {
 	if errors.Is(err, net.ErrClosed) {
 		return nil
@@ -58,7 +59,7 @@ func ignoreClosed(err error) error {
 	return err
 }
 
-// Listen opens a listener for each address, or none.
+// Listen opens a listener for each address. On error, it closes the listeners already opened.
 func Listen(ctx context.Context, addrs []string) ([]net.Listener, error) {
 	var config net.ListenConfig
 	var listeners []net.Listener
@@ -77,76 +78,78 @@ func Listen(ctx context.Context, addrs []string) ([]net.Listener, error) {
 }
 
 const (
-	// stopWithin bounds a clean stop: after it the process ends anyway.
-	stopWithin = 30 * time.Second
+	// stopTimeout limits a clean shutdown. After it, the process exits anyway.
+	stopTimeout = 30 * time.Second
 
-	// closeWithin is the part of it that is left for the files when requests take
-	// all they may.
-	closeWithin = 10 * time.Second
+	// closeReserve is the part of stopTimeout reserved for closing files, after requests have
+	// drained.
+	closeReserve = 10 * time.Second
 )
 
-// ReadRetention reads "standard", "forever" or the file of that name.
+// ReadRetention parses --retention: "standard", "forever" or the name of a retention file.
 func ReadRetention(text string) (window.Tiers, error) {
 	if text != "standard" && text != "forever" {
 		file, err := cli.ReadText(text)
 		if err != nil {
-			return nil, cli.UsageError{Err: fmt.Errorf(`--retention: neither "standard" nor "forever" nor a file: %w`, err)}
+			return nil, cli.UsageError{Err: fmt.Errorf(`--retention: not "standard", "forever" or a readable file: %w`, err)}
 		}
 		text = file
 	}
 	return window.ParseTiers(text)
 }
 
-// Serve says when the servers are ready and stops them, the leader last,
-// when ctx ends or one of them breaks. One that is removed from the cluster ends alone.
+// Serve prints "ready" once the servers accept writes, and shuts them down, the leader last, when
+// ctx ends or one of them fails. A server that is removed from the cluster stops without affecting
+// the others.
 //
-// For systemd they are ready at once, as they take requests: a member that waits for the
-// others must not be ended for being late.
+// Readiness is reported to systemd immediately, so that a member waiting for its peers does not hit
+// the start timeout.
 func Serve(ctx context.Context, s cli.Streams, log *slog.Logger, servers ...*server.Server) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var watches sync.WaitGroup
 	defer watches.Wait()
 	defer cancel(nil)
-	var gone atomic.Int64
+	var removed atomic.Int64
 	for _, srv := range servers {
 		watches.Go(func() {
 			select {
 			case <-srv.Done():
-				if !errors.Is(srv.Err(), raftfsm.ErrRemoved) || int(gone.Add(1)) == len(servers) {
+				if !errors.Is(srv.Err(), raftfsm.ErrRemoved) || int(removed.Add(1)) == len(servers) {
 					cancel(cli.Failure{Err: srv.Err()})
 					return
 				}
-				_ = Shutdown([]*server.Server{srv}) // the error comes again in the end
-				cli.Say(s.Err, "%s was removed and has ended; the others go on", srv.Node().ID())
+				_ = Shutdown([]*server.Server{srv}) // the final Shutdown returns the same error
+				cli.Say(s.Err, "%s was removed and has stopped; the others keep running", srv.Node().ID())
 			case <-ctx.Done():
 			}
 		})
 	}
 	cli.Notify(log, "READY=1", "STATUS=waiting for a leader")
-	err := announce(ctx, s, servers)
+	err := announceReady(ctx, s, servers)
 	if err == nil {
 		cli.Notify(log, "STATUS=ready")
 		<-ctx.Done()
 	}
-	var broken cli.Failure
-	if cause := context.Cause(ctx); errors.As(cause, &broken) {
-		err = broken
+	var failure cli.Failure
+	if cause := context.Cause(ctx); errors.As(cause, &failure) {
+		err = failure
 	} else if ctx.Err() != nil {
-		err = nil // we were asked to stop, at whatever point
+		err = nil // a requested stop is not an error, even during startup
 		log.Info("stopping")
 	}
 	cli.Notify(log, "STOPPING=1", "STATUS=stopping")
 	stopped := Shutdown(servers)
-	if broken.Err != nil && stopped != nil {
-		log.Info("after the failure", "error", stopped) // which is the reason, and says what to do
+	if failure.Err != nil && stopped != nil {
+		// return only the original failure, which has the cause and the advice
+		log.Info("shutdown after a failure also failed", "error", stopped)
 		return err
 	}
 	return errors.Join(err, stopped)
 }
 
-// announce waits until writes are accepted, on as many disks as there are
-// servers, and prints where.
-func announce(ctx context.Context, s cli.Streams, servers []*server.Server) error {
+// announceReady waits until all servers accept writes and are voters, and then prints "ready" and
+// their addresses.
+func announceReady(ctx context.Context, s cli.Streams, servers []*server.Server) error {
 	var members []*server.Server
 	var addrs []string
 	for _, srv := range servers {
@@ -166,8 +169,8 @@ func announce(ctx context.Context, s cli.Streams, servers []*server.Server) erro
 	return err
 }
 
-// WaitVoters returns when every server counts as many voters as there are
-// servers: the members of a new cluster get their votes one by one.
+// WaitVoters waits until every server sees len(servers) voters. The members of a new cluster are
+// promoted one at a time.
 func WaitVoters(ctx context.Context, servers []*server.Server) error {
 	ticks := time.NewTicker(20 * time.Millisecond)
 	defer ticks.Stop()
@@ -193,24 +196,24 @@ func countVoters(srv *server.Server) int {
 	return n
 }
 
-// Shutdown stops followers first: the last of them to go would otherwise wait
-// for an election that nobody is left to win.
+// Shutdown stops the servers, followers first. If the leader stopped first, the last follower would
+// wait for an election that cannot succeed.
 func Shutdown(servers []*server.Server) error {
-	ctx, cancel := context.WithTimeout(context.Background(), stopWithin-closeWithin)
+	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout-closeReserve)
 	defer cancel()
-	return within(stopWithin, func() error { return shutdownAll(ctx, servers) })
+	return runWithTimeout(stopTimeout, func() error { return shutdownAll(ctx, servers) })
 }
 
-// within returns the error of stop, or one of its own when stop takes longer than it
-// may. Then it is left behind: a disk that hangs holds it for as long as it does.
-func within(limit time.Duration, stop func() error) error {
+// runWithTimeout returns the result of stop, or an error if stop takes longer than limit. stop is
+// then abandoned, since a hung disk can block it indefinitely.
+func runWithTimeout(limit time.Duration, stop func() error) error {
 	stopped := make(chan error, 1)
 	go func() { stopped <- stop() }()
 	select {
 	case err := <-stopped:
 		return err
 	case <-time.After(limit):
-		return cli.Failuref("not stopped within %v, ending all the same; nothing that was acknowledged is lost", limit)
+		return cli.Failuref("shutdown did not finish within %v, exiting anyway; no acknowledged write is lost", limit)
 	}
 }
 
@@ -224,7 +227,7 @@ func shutdownAll(ctx context.Context, servers []*server.Server) error {
 		}
 	}
 	for _, srv := range servers {
-		errs = append(errs, srv.Shutdown(ctx)) // whoever changed sides meanwhile
+		errs = append(errs, srv.Shutdown(ctx)) // catch servers whose role changed during the loops above
 	}
 	return errors.Join(errs...)
 }

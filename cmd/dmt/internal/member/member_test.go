@@ -15,11 +15,11 @@ func TestShutdown_EndsWithAHangingDisk(t *testing.T) {
 		back := make(chan struct{})
 		defer close(back)
 		began := time.Now()
-		err := within(stopWithin, func() error { <-back; return nil })
-		if took := time.Since(began); took != stopWithin || cli.ExitCode(err) != cli.ExitFailure {
-			t.Errorf("within = %v after %v, want a failure after %v", err, took, stopWithin)
+		err := runWithTimeout(stopTimeout, func() error { <-back; return nil })
+		if took := time.Since(began); took != stopTimeout || cli.ExitCode(err) != cli.ExitFailure {
+			t.Errorf("within = %v after %v, want a failure after %v", err, took, stopTimeout)
 		}
-		if err := within(stopWithin, func() error { return errors.ErrUnsupported }); !errors.Is(err, errors.ErrUnsupported) {
+		if err := runWithTimeout(stopTimeout, func() error { return errors.ErrUnsupported }); !errors.Is(err, errors.ErrUnsupported) {
 			t.Errorf("within = %v, want the error of what has stopped", err)
 		}
 	})

@@ -18,12 +18,12 @@ const (
 	// minMemoryBytes is the least memory that also holds the largest requests.
 	minMemoryBytes = 512 << 20
 
-	// softLimitPercent of a cgroup's limit go to the Go runtime. The rest is for the
-	// executable, socket buffers and the page cache, which the cgroup also counts.
+	// softLimitPercent is the share of a cgroup's memory limit given to the Go runtime. The rest is
+	// for the executable, socket buffers and the page cache, which the cgroup also counts.
 	softLimitPercent = 80
 
-	// headsPerLimit divides the memory into the size at which the head is flushed.
-	// Behind a slow disk, two heads can each reach four times that size.
+	// headsPerLimit is the ratio of the memory limit to the head size that triggers a flush. With a
+	// slow disk, two heads can each reach four times that size.
 	headsPerLimit = 16
 )
 
@@ -32,7 +32,7 @@ const (
 func LimitMemory(o *server.Options) { limitMemory(o, memlimit.FromCgroup) }
 
 func limitMemory(o *server.Options, cgroupLimit func() (uint64, error)) {
-	limit := debug.SetMemoryLimit(-1) // only reads it
+	limit := debug.SetMemoryLimit(-1) // a negative argument reads the limit without changing it
 	switch cgroup, err := cgroupLimit(); {
 	case err == nil:
 		limit = int64(min(uint64(limit), cgroup))
@@ -50,7 +50,7 @@ func limitMemory(o *server.Options, cgroupLimit func() (uint64, error)) {
 		o.Logger.Warn("large requests may exceed the memory limit; raise it", "limit_bytes", limit, "minimum_bytes", minMemoryBytes)
 	}
 	if limit < fullMemoryBytes {
-		limit = max(limit, minMemoryBytes/2) // smaller buffers would reject valid requests for good
+		limit = max(limit, minMemoryBytes/2) // smaller buffers would permanently reject valid requests
 		o.MemoryScale = float64(limit) / fullMemoryBytes
 		o.Raft.Storage.HeadLimit = limit / headsPerLimit
 	}

@@ -13,7 +13,8 @@ import (
 
 const upstreamFlag = "prometheus-upstream"
 
-// UpstreamFlags configure the Prometheus that a member stands in front of.
+// UpstreamFlags configure the upstream Prometheus, to which a member forwards parts of PromQL
+// queries.
 type UpstreamFlags struct{ Config upstream.Config }
 
 // Flags declares --prometheus-upstream and the flags that begin with it.
@@ -23,15 +24,15 @@ func (u *UpstreamFlags) Flags(cmd *cobra.Command) {
 		f.StringVar(p, upstreamFlag+suffix, "", usage)
 		cli.Must(cmd.MarkFlagFilename(upstreamFlag + suffix))
 	}
-	f.Var((*urlValue)(&c.URL), upstreamFlag, "`URL` of a Prometheus that answers the parts of PromQL queries that dmt cannot, like http://prometheus:9090")
-	file(&c.TokenFile, "-token-file", "`file` with a bearer token for the upstream; it is read again when it changes")
+	f.Var((*urlValue)(&c.URL), upstreamFlag, "`URL` of a Prometheus for the parts of PromQL queries that dmt cannot evaluate, like http://prometheus:9090")
+	file(&c.TokenFile, "-token-file", "`file` with a bearer token for the upstream; reloaded when it changes")
 	f.StringVar(&c.User, upstreamFlag+"-user", "", "user `name` for basic auth at the upstream")
-	file(&c.PasswordFile, "-password-file", "`file` with the password for basic auth at the upstream; it is read again when it changes")
+	file(&c.PasswordFile, "-password-file", "`file` with the basic auth password for the upstream; reloaded when it changes")
 	file(&c.CAFile, "-ca", "`file` with the CA of the upstream's certificate (default: the CAs of the system)")
-	file(&c.CertFile, "-cert", "`file` with a client certificate for the upstream; it is read again when it changes")
-	file(&c.KeyFile, "-key", "`file` with the private key of that client certificate")
-	f.Var((*headersValue)(&c.Headers), upstreamFlag+"-header", "`headers` for every request to the upstream, like \"X-Scope-OrgID: team-a\"; commas separate them")
-	cli.DurationVar(f, &c.Timeout, upstreamFlag+"-timeout", upstream.DefaultTimeout, "longest time for one request to the upstream")
+	file(&c.CertFile, "-cert", "`file` with a client certificate for the upstream; reloaded when it changes")
+	file(&c.KeyFile, "-key", "`file` with the private key of the upstream client certificate")
+	f.Var((*headersValue)(&c.Headers), upstreamFlag+"-header", "comma-separated `headers` for every request to the upstream, like \"X-Scope-OrgID: team-a\"")
+	cli.DurationVar(f, &c.Timeout, upstreamFlag+"-timeout", upstream.DefaultTimeout, "timeout for each request to the upstream")
 }
 
 // Check validates the flags without reading any file.

@@ -1,5 +1,5 @@
-// Package querycmd is what the commands that ask a cluster share: the flags of a question, and
-// how its answer is written or drawn.
+// Package querycmd holds the code shared by the query commands: their flags, and the printing and
+// drawing of results.
 package querycmd
 
 import (
@@ -15,7 +15,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// Note tells on stderr what an answer leaves out.
+// Note prints the notes and warnings for a result: time zone, missing nodes, quarantines, unmatched
+// nodes and mixed units.
 func Note(to io.Writer, o *cli.Output, answer window.Answer) {
 	o.NoteZone(to, answer)
 	for _, note := range []string{missingNote(o, answer), quarantineNote(o, answer.Quarantines)} {
@@ -27,15 +28,15 @@ func Note(to io.Writer, o *cli.Output, answer window.Answer) {
 	WarnUnits(to, answer)
 }
 
-// NoData is client.ErrNoData in words that name the question.
+// NoData returns an error that matches client.ErrNoData and names the queried metric and span.
 func NoData(answer window.Answer) error {
 	if answer.Asked.IsAll() {
-		return cli.NoDataError("no data of " + string(answer.Metric))
+		return cli.NoDataError("no data for " + string(answer.Metric))
 	}
-	return cli.NoDataError("no data of " + string(answer.Metric) + " in " + answer.Asked.String())
+	return cli.NoDataError("no data for " + string(answer.Metric) + " in " + answer.Asked.String())
 }
 
-// Table has one row for each quantile, count and statistic of each result.
+// Table returns a table with one row for each quantile, count and statistic of each result.
 func Table(o *cli.Output, answer window.Answer) cli.Table {
 	t := cli.Table{Header: []string{"from", "to", "node", "nodes", "count", "min", "max", "q", "value", "lower", "upper", "bound"}}
 	grouped := len(answer.Results) > 0 && len(answer.Results[0].Labels) > 0
@@ -64,11 +65,11 @@ func Table(o *cli.Output, answer window.Answer) cli.Table {
 	return t
 }
 
-// OpenBound stands in the column "bound" of an interval with an open end.
+// OpenBound is the text in the "bound" column for an interval with an open end.
 const OpenBound = "open"
 
-// Bound writes the certified relative error of the value as it is shown: a number for
-// programs, words and percent, rounded up, for people.
+// Bound formats the certified relative error of e, as cli.Relative does. In a table, it includes
+// the rounding of the displayed value.
 func Bound(o *cli.Output, e window.QuantileEstimate) string {
 	if e.OpenBelow || e.OpenAbove {
 		return OpenBound
@@ -80,19 +81,19 @@ func Bound(o *cli.Output, e window.QuantileEstimate) string {
 	return cli.Relative(o, bound, e.Exact)
 }
 
-// quarantineNote is one line below an answer that leaves quarantined values out. It
-// is empty where there are none, and for JSON, which says it itself.
+// quarantineNote returns a note that quarantines may affect the result. It is empty if there are no
+// quarantines, and for JSON output, which has a field for them.
 func quarantineNote(o *cli.Output, quarantines int) string {
 	switch {
 	case quarantines == 0 || o.Format == "json":
 		return ""
 	case quarantines == 1:
-		return `a quarantine may leave values out of this; see "dmt quarantine"`
+		return `a quarantine may exclude values from this result; see "dmt quarantine"`
 	}
-	return fmt.Sprintf(`%d quarantines may leave values out of this; see "dmt quarantine"`, quarantines)
+	return fmt.Sprintf(`%d quarantines may exclude values from this result; see "dmt quarantine"`, quarantines)
 }
 
-// WarnUnits writes one line if an answer merges values of different units.
+// WarnUnits prints a warning if a result merges values of different units.
 func WarnUnits(to io.Writer, answer window.Answer) {
 	if units := answer.Units; len(units) > 1 {
 		cli.Say(to, `warning: values of different units are merged (%s); select one with unit=%q, or use "dmt query --group-by unit"`,
@@ -100,13 +101,12 @@ func WarnUnits(to io.Writer, answer window.Answer) {
 	}
 }
 
-// missingNamed is how many missing nodes the note below a table names. JSON has
-// more of them.
-const missingNamed = 3
+// maxMissingNames is the number of missing nodes listed in the note below a table. JSON output
+// lists more.
+const maxMissingNames = 3
 
-// missingNote is one line on who did not report, for people: below the table on
-// a terminal, and never in the way of what reads stdout. It is empty when nobody
-// is missing, and for JSON, which says it itself.
+// missingNote returns a one-line note about nodes that stopped reporting, and their possible effect
+// on the median. It is empty if no node is missing, and for JSON output, which has fields for this.
 func missingNote(o *cli.Output, answer window.Answer) string {
 	c := answer.Completeness
 	if c == nil || c.Missing == 0 || o.Format == "json" {
@@ -114,7 +114,7 @@ func missingNote(o *cli.Output, answer window.Answer) string {
 	}
 	var b strings.Builder
 	fmt.Fprintf(&b, "missing %d of the %d nodes seen from %s to %s:", c.Missing, c.Expected, o.Time(c.Before.From), o.Time(c.Before.To))
-	named := c.MissingNodes[:min(missingNamed, len(c.MissingNodes))]
+	named := c.MissingNodes[:min(maxMissingNames, len(c.MissingNodes))]
 	for i, n := range named {
 		if i > 0 {
 			b.WriteByte(',')
@@ -124,22 +124,22 @@ func missingNote(o *cli.Output, answer window.Answer) string {
 	if rest := c.Missing - len(named); rest > 0 {
 		fmt.Fprintf(&b, " and %d more", rest)
 	}
-	with := fmt.Sprintf("with as many values as then (%s)", cli.Grouped(c.Estimated))
+	with := fmt.Sprintf("with as many values as before (%s)", cli.Grouped(c.Estimated))
 	if answer.Vote == window.PerNode {
 		with = "with one vote each"
 	}
 	switch {
 	case c.Bounded:
-		fmt.Fprintf(&b, "; whatever they hold, %s the median of all lies %s", with, display.MedianBounds(c, o.Number))
+		fmt.Fprintf(&b, "; whatever their values, %s the overall median lies %s", with, display.MedianBounds(c, o.Number))
 	case c.Unknown && answer.Vote == window.PerValue:
-		b.WriteString("; how many values they had is not kept any more")
+		b.WriteString("; their earlier value counts are no longer retained")
 	default:
-		fmt.Fprintf(&b, "; %s they could put the median of all anywhere", with)
+		fmt.Fprintf(&b, "; %s they could move the overall median anywhere", with)
 	}
 	return b.String()
 }
 
-// labelText writes labels as in a metric.
+// labelText formats labels as name="value" pairs, as in a metric.
 func labelText(labels []window.Label) string {
 	parts := make([]string, len(labels))
 	for i, l := range labels {

@@ -9,43 +9,43 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// CoarseNotes collects what stderr says about the coarse values behind the rows of Table.
-// The zero value is empty.
+// CoarseNotes collects notes about results with wide intervals or inexact extremes, as imported
+// histograms produce. The zero value is ready to use.
 type CoarseNotes struct {
 	widths display.Widths
-	bounds bool // some min or max is only a bound
+	bounds bool // at least one min or max is a bound, not an exact value
 }
 
-// Add counts results.
+// Add includes results in the notes.
 func (n *CoarseNotes) Add(results []window.Result) {
 	n.widths.AddResults(results)
 	n.bounds = n.bounds || slices.ContainsFunc(results, func(r window.Result) bool { return r.Extremes != nil })
 }
 
-// Write writes the notes, if there are any. JSON says the same itself, and so does a table
-// about its bounds.
+// Write prints the notes, if there are any. It omits those that the output format already conveys.
 func (n *CoarseNotes) Write(to io.Writer, o *cli.Output) {
 	if n.bounds && o.Format == "csv" {
-		cli.Say(to, "min and max are only bounds in some or all rows; --json tells in which")
+		cli.Say(to, "min and max are only bounds in some or all rows; --json shows which")
 	}
 	Explain(to, o, &n.widths)
 }
 
-// Explain writes one line about wide intervals, if there are any. JSON says it itself.
+// Explain prints one line about wide intervals, if there are any. It prints nothing for JSON
+// output, which has fields for this.
 func Explain(to io.Writer, o *cli.Output, w *display.Widths) {
 	if w.Wide() && o.Format != "json" {
 		cli.Say(to, "%s", w.Line())
 	}
 }
 
-// ExplainCounts is Explain for output that shows only the counts or bins of an answer.
+// ExplainCounts calls Explain for output that shows only counts or bins.
 func ExplainCounts(to io.Writer, o *cli.Output, answer window.Answer) {
 	var w display.Widths
 	w.AddCounts(answer.Results)
 	Explain(to, o, &w)
 }
 
-// ExplainQuantiles is Explain for the results of answers.
+// ExplainQuantiles calls Explain for the quantiles of the given query results.
 func ExplainQuantiles(to io.Writer, o *cli.Output, answers ...window.Answer) {
 	var w display.Widths
 	for _, a := range answers {

@@ -13,13 +13,13 @@ import (
 
 // NodeFlags declares --node and --node-syntax.
 func NodeFlags(cmd *cobra.Command, nodes *[]string, syntax *string) {
-	cmd.Flags().StringArrayVar(nodes, "node", nil, "only the node of this name, or nodes that match this `glob`; may be repeated")
-	cli.ChoiceVar(cmd, syntax, "node-syntax", "read nodes as names or globs; auto prefers an existing name without * and ?",
+	cmd.Flags().StringArrayVar(nodes, "node", nil, "select nodes by name or `glob`; may be repeated")
+	cli.ChoiceVar(cmd, syntax, "node-syntax", "treat node arguments as names or globs; auto prefers an existing name without * or ?",
 		window.AutoNodes.String(), window.LiteralNodes.String(), window.PatternNodes.String())
 }
 
-// NoteMatches writes one line for each match: the nodes of a pattern, or a warning that
-// there are none. flag is the flag that gave the texts which are not excluded.
+// NoteMatches prints one line per match: the nodes that a pattern matched, or a warning that
+// nothing matched. flag names the flag in messages, except for matches from --exclude.
 func NoteMatches(to io.Writer, flag string, matches []window.NodeMatch) {
 	for _, m := range matches {
 		given := shell.Join(flag, m.Text)
@@ -40,7 +40,7 @@ func NoteMatches(to io.Writer, flag string, matches []window.NodeMatch) {
 	}
 }
 
-// MatchedNames returns the names of a match, and how many are left out.
+// MatchedNames formats the node names of a match, followed by the number of omitted names.
 func MatchedNames(m window.NodeMatch) string {
 	names := shell.Join(m.Names...)
 	if rest := m.Count - len(m.Names); rest > 0 {

@@ -19,21 +19,22 @@ import (
 )
 
 const (
-	// AutoStep is what --step says when the step follows from the span.
+	// AutoStep is the value of --step that derives the step from the span.
 	AutoStep = "auto"
 
-	// Columns is how wide a picture is where no terminal says it.
+	// Columns is the default width of a text plot if the terminal's width is unknown.
 	Columns = 80
 )
 
-// Picture is how an answer is drawn: in the terminal, or into a file.
+// Picture holds the flags for drawing a result in the terminal or as an image file.
 type Picture struct {
-	Save  string // empty: in the terminal
+	Save  string // image file name; empty to draw in the terminal
 	Scale string // auto, linear or log
 
-	// Rows says that a picture in the terminal can have any height.
+	// Rows reports whether --height also applies to terminal output.
 	Rows bool
-	// Data says that the answer is written instead, which has room for any number of steps.
+	// Data reports whether the result is printed as JSON or CSV, so that the width does not limit
+	// the number of steps.
 	Data bool
 
 	width, height int
@@ -42,23 +43,23 @@ type Picture struct {
 // Flags declares --save, --scale, --width and --height.
 func (p *Picture) Flags(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.StringVar(&p.Save, "save", "", "write a picture to this `file`, x.svg or x.png, or an SVG to - for stdout")
+	f.StringVar(&p.Save, "save", "", "write an image to this `file` (.svg or .png), or SVG to stdout with -")
 	cli.Renamed(cmd, "out", "save")
-	cli.ChoiceVar(cmd, &p.Scale, "scale", "how values are spaced", "auto", "linear", "log")
-	f.IntVar(&p.width, "width", 0, "columns (default: those of the terminal, else 80); of an SVG pixels (default 900), of which a PNG has twice as many")
-	height := "of an SVG: pixels (default 360)"
+	cli.ChoiceVar(cmd, &p.Scale, "scale", "scale of the value axis", "auto", "linear", "log")
+	f.IntVar(&p.width, "width", 0, "width in columns (default: the terminal's, or 80), or in SVG pixels (default 900; doubled for PNG)")
+	height := "image height in SVG pixels (default 360)"
 	if p.Rows {
-		height = "rows (default 15), of an SVG pixels (default 360)"
+		height = "height in rows (default 15), or in SVG pixels (default 360)"
 	}
 	f.IntVar(&p.height, "height", 0, height)
 }
 
-// Check refuses what cannot be drawn, and fills in the width.
+// Check validates the flags and sets the default width.
 func (p *Picture) Check(s cli.Streams) error {
 	switch ext := strings.ToLower(filepath.Ext(p.Save)); {
 	case p.Save == "", p.Save == "-", ext == ".svg", ext == ".png":
 	default:
-		return cli.Usagef("--save: %q: pictures are written as SVG or PNG: name it x.svg or x.png", p.Save)
+		return cli.Usagef("--save: %q: the file name must end in .svg or .png", p.Save)
 	}
 	width, height := [2]int{plot.MinColumns, plot.MaxColumns}, [2]int{plot.MinRows, plot.MaxRows}
 	if p.Save != "" {
@@ -68,7 +69,7 @@ func (p *Picture) Check(s cli.Streams) error {
 	case p.width != 0 && (p.width < width[0] || p.width > width[1]):
 		return cli.Usagef("--width: %d is not in %d..%d", p.width, width[0], width[1])
 	case p.height != 0 && p.Save == "" && !p.Rows:
-		return cli.Usagef("--height is of an SVG: in a terminal each bin has its line")
+		return cli.Usagef("--height applies only to images: in a terminal, each bin takes one line")
 	case p.height != 0 && (p.height < height[0] || p.height > height[1]):
 		return cli.Usagef("--height: %d is not in %d..%d", p.height, height[0], height[1])
 	case p.width == 0 && p.Save == "":
@@ -77,18 +78,19 @@ func (p *Picture) Check(s cli.Streams) error {
 	return nil
 }
 
-// terminalColumns returns how wide a picture for the terminal is.
+// terminalColumns returns the width of a text plot: the terminal's, clamped to the supported range,
+// or Columns.
 func terminalColumns(s cli.Streams) int {
 	if f, ok := s.Out.(*os.File); ok && s.OutTerminal {
-		if w, _, err := term.GetSize(int(f.Fd())); err == nil { // else as in a pipe
+		if w, _, err := term.GetSize(int(f.Fd())); err == nil { // on error, use the default width
 			return min(max(w, plot.MinColumns), plot.MaxColumns)
 		}
 	}
 	return Columns
 }
 
-// Query asks q, whose step may be 0 for auto and whose span may be open: then it is the one
-// in which there is data. It returns the step of the answer too.
+// Query runs q and returns the result and its step. A step of 0 is chosen automatically. A span
+// without a start is narrowed to the range that has data.
 func (p *Picture) Query(ctx context.Context, c *client.Client, q window.Query) (window.Answer, window.Width, error) {
 	if q.Span.IsAll() || q.Span.From == window.MinTime {
 		covered, err := coveredSpan(ctx, c, q)
@@ -99,14 +101,14 @@ func (p *Picture) Query(ctx context.Context, c *client.Client, q window.Query) (
 	}
 	auto := q.Step == 0
 	if auto {
-		q.Step = plot.Step(q.Span, window.TenSeconds, p.points()).Duration()
+		q.Step = plot.Step(q.Span, window.TenSeconds, p.maxPoints()).Duration()
 	}
-	if err := p.fits(q); err != nil {
+	if err := p.checkFits(q); err != nil {
 		return window.Answer{}, 0, err
 	}
 	answer, err := c.Query(ctx, q)
-	if base, ok := coarser(err); auto && ok {
-		q.Step = plot.Step(q.Span, base, p.points()).Duration()
+	if base, ok := requiredBaseWidth(err); auto && ok {
+		q.Step = plot.Step(q.Span, base, p.maxPoints()).Duration()
 		answer, err = c.Query(ctx, q)
 	}
 	if errors.Is(err, client.ErrNoData) {
@@ -115,45 +117,45 @@ func (p *Picture) Query(ctx context.Context, c *client.Client, q window.Query) (
 	return answer, window.Width(q.Step / time.Second), err
 }
 
-// coveredSpan returns an answer whose Span is the part of an endless span in which there is data.
+// coveredSpan returns a result whose Span is the part of q's unbounded span that has data.
 func coveredSpan(ctx context.Context, c *client.Client, q window.Query) (window.Answer, error) {
-	asked := q.Span
+	requested := q.Span
 	q.Span, q.Step, q.Quantiles = window.All(), 0, nil
 	answer, err := c.Query(ctx, q)
 	if errors.Is(err, client.ErrNoData) {
 		return answer, NoData(answer)
 	}
-	if err != nil || asked.IsAll() {
+	if err != nil || requested.IsAll() {
 		return answer, err
 	}
-	if answer.Span = answer.Span.Intersect(asked); answer.Span.Empty() {
-		answer.Asked = asked
+	if answer.Span = answer.Span.Intersect(requested); answer.Span.Empty() {
+		answer.Asked = requested
 		return answer, NoData(answer)
 	}
 	return answer, nil
 }
 
-// points is how many steps a picture has room for.
-func (p *Picture) points() int {
+// maxPoints returns the number of steps that fit in the output.
+func (p *Picture) maxPoints() int {
 	if p.Save != "" || p.Data {
 		return plot.MaxPoints
 	}
 	return min(plot.MaxPoints, p.width-plot.Margin)
 }
 
-// fits refuses steps for which the picture is too narrow: it draws every one.
-func (p *Picture) fits(q window.Query) error {
-	points, room := plot.Steps(q.Span, window.Width(q.Step/time.Second)), p.width-plot.Margin
-	if p.Save != "" || p.Data || points <= room {
+// checkFits returns a usage error if q has more steps than the text plot has columns.
+func (p *Picture) checkFits(q window.Query) error {
+	points, capacity := plot.Steps(q.Span, window.Width(q.Step/time.Second)), p.width-plot.Margin
+	if p.Save != "" || p.Data || points <= capacity {
 		return nil
 	}
-	return cli.Usagef("--step: %s makes %d points, and there is room for %d: use a step of %v, or --width %d, or --save x.svg",
-		window.FormatDuration(q.Step), points, room, plot.Step(q.Span, window.TenSeconds, room), points+plot.Margin)
+	return cli.Usagef("--step: %s yields %d points, but only %d fit: use a step of %v, or --width %d, or --save x.svg",
+		window.FormatDuration(q.Step), points, capacity, plot.Step(q.Span, window.TenSeconds, capacity), points+plot.Margin)
 }
 
-// coarser returns the finest bucket of a cluster that refused a step because it
-// is no multiple of it.
-func coarser(err error) (window.Width, bool) {
+// requiredBaseWidth extracts the cluster's finest bucket width from an error that rejects a step
+// for not being a multiple of it.
+func requiredBaseWidth(err error) (window.Width, bool) {
 	var refused *client.RefusedError
 	if !errors.As(err, &refused) || refused.Field != "step" || refused.Reason != window.ReasonRange {
 		return 0, false
@@ -162,15 +164,15 @@ func coarser(err error) (window.Width, bool) {
 	return window.Width(d / time.Second), err == nil && d >= time.Second && d%time.Second == 0
 }
 
-// Drawing is what package plot draws.
+// Drawing is a plot that can be rendered as text or SVG.
 type Drawing interface {
 	Terminal(o plot.TerminalOptions) string
 	SVG(o plot.SVGOptions) []byte
 }
 
-// Draw draws d where --save says, with the scale, zone and colour of o. On stderr it says
-// which file it wrote, and what is in it.
-func (p *Picture) Draw(s cli.Streams, d Drawing, o plot.TerminalOptions, what string) error {
+// Draw renders d to stdout or to the --save file, with the scale, zone and colour of o. After
+// writing a file, it prints the file's name and detail to stderr.
+func (p *Picture) Draw(s cli.Streams, d Drawing, o plot.TerminalOptions, detail string) error {
 	if p.Save == "" {
 		o.Width, o.Height = p.width, p.height
 		_, err := s.Out.Write([]byte(d.Terminal(o)))
@@ -190,6 +192,6 @@ func (p *Picture) Draw(s cli.Streams, d Drawing, o plot.TerminalOptions, what st
 	if err := os.WriteFile(p.Save, picture, 0o644); err != nil {
 		return err
 	}
-	cli.Say(s.Err, "wrote %s%s", p.Save, what)
+	cli.Say(s.Err, "wrote %s%s", p.Save, detail)
 	return nil
 }

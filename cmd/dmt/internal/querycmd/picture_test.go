@@ -13,7 +13,7 @@ import (
 func TestPicture_CoarserReadsTheRefusalOfAStep(t *testing.T) {
 	f := func(err error, want window.Width, wanted bool) {
 		t.Helper()
-		if got, ok := coarser(err); ok != wanted || ok && got != want {
+		if got, ok := requiredBaseWidth(err); ok != wanted || ok && got != want {
 			t.Errorf("coarser(%v) = %v, %v, want %v, %v", err, got, ok, want, wanted)
 		}
 	}
@@ -34,13 +34,13 @@ func TestPicture_AutoStepAlwaysFits(t *testing.T) {
 		for seconds := int64(10); seconds < 200*365*86400; seconds = seconds*13/8 + 7 {
 			a := &Picture{width: width}
 			q := window.Query{Span: window.Span{From: 1795428013, To: 1795428013 + seconds}}
-			q.Step = plot.Step(q.Span, window.TenSeconds, a.points()).Duration()
-			if err := a.fits(q); err != nil {
+			q.Step = plot.Step(q.Span, window.TenSeconds, a.maxPoints()).Duration()
+			if err := a.checkFits(q); err != nil {
 				t.Errorf("%d columns, %d s: %v", width, seconds, err)
 			}
 			q.Step += q.Step * time.Duration(-1) / 2
-			if points := plot.Steps(q.Span, window.Width(q.Step/time.Second)); (a.fits(q) == nil) != (points <= width-plot.Margin) {
-				t.Errorf("%d columns, %d points: %v", width, points, a.fits(q))
+			if points := plot.Steps(q.Span, window.Width(q.Step/time.Second)); (a.checkFits(q) == nil) != (points <= width-plot.Margin) {
+				t.Errorf("%d columns, %d points: %v", width, points, a.checkFits(q))
 			}
 		}
 	}

@@ -18,19 +18,19 @@ func ShapeFlags(cmd *cobra.Command, r *dmtv1.QueryRequest) {
 	f := cmd.Flags()
 	f.StringSliceVar(&r.AtMost, "at-most", nil, "count the values <= this `number`; may be repeated")
 	f.StringSliceVar(&r.Below, "below", nil, "count the values < this `number`; may be repeated")
-	f.StringArrayVar(&r.Between, "between", nil, "count the values in this `range`, as '[10,20)'; may be repeated")
-	f.StringSliceVar(&r.Stats, "stat", nil, "`what` to compute of all values: sum, mean, trimmed:A:B, winsorised:A:B, iqm, iqr; may be repeated")
-	cli.ChoiceVar(cmd, &r.Method, "method", "how quantiles between two values are answered", "linear", "nearest-rank")
+	f.StringArrayVar(&r.Between, "between", nil, "count the values in this `range`, such as '[10,20)'; may be repeated")
+	f.StringSliceVar(&r.Stats, "stat", nil, "`statistic` to compute: sum, mean, trimmed:A:B, winsorised:A:B, iqm, iqr; may be repeated")
+	cli.ChoiceVar(cmd, &r.Method, "method", "method for a quantile that falls between two values", "linear", "nearest-rank")
 	words := []string{"sum", "mean", "trimmed:0.1:0.9", "winsorised:0.1:0.9", "iqm", "iqr"}
 	cli.Must(cmd.RegisterFlagCompletionFunc("stat", cobra.FixedCompletions(words, cobra.ShellCompDirectiveNoFileComp)))
 }
 
-// addShape adds the lines of what was asked beside quantiles; head is what all
-// lines of the result begin with.
+// addShape adds a row for each requested count and statistic of r. Every row starts with the cells
+// in head.
 func addShape(t *cli.Table, o *cli.Output, r window.Result, head []string) {
 	line := func(cells ...string) { t.Add(append(slices.Clone(head), cells...)...) }
 	for _, c := range r.Counts {
-		line(RangeName(c.Range), strconv.FormatUint(c.Value, 10), strconv.FormatUint(c.Lower, 10), strconv.FormatUint(c.Upper, 10), share(o, c.Ranks, r.Count))
+		line(RangeName(c.Range), strconv.FormatUint(c.Value, 10), strconv.FormatUint(c.Lower, 10), strconv.FormatUint(c.Upper, 10), formatShare(o, c.Ranks, r.Count))
 	}
 	for _, s := range r.Stats {
 		bound := cli.Relative(o, s.MaxRelativeError, s.Exact)
@@ -41,7 +41,7 @@ func addShape(t *cli.Table, o *cli.Output, r window.Result, head []string) {
 	}
 }
 
-// RangeName writes a range as people do: <=10 instead of [-inf,10].
+// RangeName formats a range, using a comparison if one end is infinite: <=10 instead of [-inf,10].
 func RangeName(r window.Range) string {
 	comparison := func(open bool, strict, other string, x sketch.Real) string {
 		if open {
@@ -58,9 +58,9 @@ func RangeName(r window.Range) string {
 	return r.String()
 }
 
-// share writes for people which part of n values a count is, its ends rounded
-// outwards. Programs have the counts.
-func share(o *cli.Output, r sketch.Ranks, n uint64) string {
+// formatShare formats a count as a percentage of n, with its bounds rounded outward. It returns ""
+// for CSV, which has the raw counts.
+func formatShare(o *cli.Output, r sketch.Ranks, n uint64) string {
 	if o.Format == "csv" {
 		return ""
 	}
@@ -70,9 +70,9 @@ func share(o *cli.Output, r sketch.Ranks, n uint64) string {
 	return Percent(r.Lower, n, big.ToZero) + " to " + Percent(r.Upper, n, big.AwayFromZero) + " %"
 }
 
-// Percent writes count of n with three decimals.
+// Percent formats count as a percentage of n, with three decimals.
 func Percent(count, n uint64, mode big.RoundingMode) string {
-	const parts = 100_000 // of a thousandth of a percent each
+	const parts = 100_000 // thousandths of a percent in the whole
 	z, rest := new(big.Int).QuoRem(new(big.Int).Mul(new(big.Int).SetUint64(count), big.NewInt(parts)), new(big.Int).SetUint64(n), new(big.Int))
 	rest.Lsh(rest, 1)
 	if mode == big.AwayFromZero && rest.Sign() > 0 || mode == big.ToNearestEven && rest.Cmp(new(big.Int).SetUint64(n)) >= 0 {

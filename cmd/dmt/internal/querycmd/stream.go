@@ -10,39 +10,39 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// StreamWriter writes an answer that comes in parts. The result is what Output.Write makes
-// of the whole answer.
+// StreamWriter writes a query result that arrives in parts. Its output equals that of Output.Write
+// for the whole result.
 type StreamWriter struct {
 	cli.PartWriter
-	Coarse CoarseNotes // of the results so far
-	behind []byte      // what follows the results as JSON
+	Coarse     CoarseNotes // notes for the results written so far
+	jsonSuffix []byte      // JSON text that follows the list of results
 }
 
-// WriteAll writes all parts, and returns the first, which has no results. If the
-// answer is cut short, its end is missing in the output too.
+// WriteAll writes all parts and returns the first one, which has only metadata. If the stream
+// fails, the output is left unterminated.
 func (w *StreamWriter) WriteAll(parts func(func(window.Answer, error) bool)) (head window.Answer, err error) {
-	some := false
+	started := false
 	for part, err := range parts {
 		switch {
 		case errors.Is(err, client.ErrNoData):
-			return head, errors.Join(w.end(), err)
+			return head, errors.Join(w.writeEnd(), err)
 		case err != nil:
 			return head, err
-		case !some:
-			some, head = true, part
-			err = w.head(head)
+		case !started:
+			started, head = true, part
+			err = w.writeHead(head)
 		default:
 			w.Coarse.Add(part.Results)
-			err = w.results(part)
+			err = w.writeResults(part)
 		}
 		if err != nil {
 			return head, err
 		}
 	}
-	return head, w.end()
+	return head, w.writeEnd()
 }
 
-func (w *StreamWriter) head(a window.Answer) error {
+func (w *StreamWriter) writeHead(a window.Answer) error {
 	if w.Output.Format != "json" {
 		w.Header(Table(w.Output, a).Header)
 		return nil
@@ -51,14 +51,14 @@ func (w *StreamWriter) head(a window.Answer) error {
 	if err != nil {
 		return err
 	}
-	const results = `"results":[` // no text holds it: its quotes would be escaped
+	const results = `"results":[` // cannot occur inside a JSON string, where its quotes would be escaped
 	at := bytes.Index(b, []byte(results)) + len(results)
-	w.behind = append(b[at:], '\n')
+	w.jsonSuffix = append(b[at:], '\n')
 	_, err = w.To.Write(b[:at:at])
 	return err
 }
 
-func (w *StreamWriter) results(a window.Answer) error {
+func (w *StreamWriter) writeResults(a window.Answer) error {
 	if w.Output.Format != "json" {
 		return w.Rows(Table(w.Output, a))
 	}
@@ -70,10 +70,10 @@ func (w *StreamWriter) results(a window.Answer) error {
 	return nil
 }
 
-// end writes what follows the last result.
-func (w *StreamWriter) end() error {
+// writeEnd writes the output that follows the last result.
+func (w *StreamWriter) writeEnd() error {
 	if w.Output.Format == "json" {
-		_, err := w.To.Write(w.behind)
+		_, err := w.To.Write(w.jsonSuffix)
 		return err
 	}
 	return w.Flush()

@@ -8,16 +8,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// VoteFlags declares --vote and --max-share, which weigh nodes against each other.
+// VoteFlags declares --vote and --max-share, which control the weighting of nodes.
 func VoteFlags(cmd *cobra.Command, r *dmtv1.QueryRequest) {
-	cli.ChoiceVar(cmd, &r.Vote, "vote", "who has one vote: every value, or every node, whose values share it", "value", "node")
-	cmd.Flags().StringVar(&r.MaxShare, "max-share", "", "no node has more than this `part` of all votes: 5% or 0.05")
+	cli.ChoiceVar(cmd, &r.Vote, "vote", "give equal weight to each value, or to each node", "value", "node")
+	cmd.Flags().StringVar(&r.MaxShare, "max-share", "", "cap each node's weight at this `fraction` of the total, such as 5% or 0.05")
 }
 
-// voteColumns are what the lines of an answer have further where nodes were weighed.
+// voteColumns are the extra table columns of a result with weighted nodes.
 var voteColumns = []string{"pooled", "top_node", "value_share", "vote_share"}
 
-// voteCells fills them in for the i-th quantile of a result.
+// voteCells returns the cells of voteColumns for the i-th quantile of a result.
 func voteCells(o *cli.Output, v *window.Votes, i int) []string {
 	pooled := ""
 	if i < len(v.Pooled) {

@@ -10,14 +10,14 @@ import (
 // WindowFlags declares --last, --from, --to, --node and --node-syntax.
 func WindowFlags(cmd *cobra.Command, last, from, to *string, nodes *[]string, nodeSyntax **string) {
 	f := cmd.Flags()
-	f.StringVar(last, "last", "", "the window of this `duration` that ends now")
-	f.StringVar(from, "from", "", "begin of the window, a `time`")
-	f.StringVar(to, "to", "", "end of the window, a `time`, itself excluded")
+	f.StringVar(last, "last", "", "use the window of this `duration` that ends now")
+	f.StringVar(from, "from", "", "start `time` of the window")
+	f.StringVar(to, "to", "", "end `time` of the window (exclusive)")
 	*nodeSyntax = new(string)
 	NodeFlags(cmd, nodes, *nodeSyntax)
 }
 
-// QueryFlags are the window of a question, and how fresh its answer is.
+// QueryFlags declares the window, node and read consistency flags of a query.
 func QueryFlags(cmd *cobra.Command, r *dmtv1.QueryRequest) {
 	WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
 	FreshFlags(cmd, &r.Read, &r.MaxStaleness)
@@ -26,26 +26,26 @@ func QueryFlags(cmd *cobra.Command, r *dmtv1.QueryRequest) {
 // FreshFlags declares --read and --max-staleness.
 func FreshFlags(cmd *cobra.Command, read, maxStaleness *string) {
 	ReadFlag(cmd, read)
-	cmd.Flags().StringVar(maxStaleness, "max-staleness", "", "with --read stale: refuse answers older than this `duration`")
+	cmd.Flags().StringVar(maxStaleness, "max-staleness", "", "with --read stale: fail if the member's data is older than this `duration`")
 }
 
 // ReadFlag declares --read.
 func ReadFlag(cmd *cobra.Command, read *string) {
-	cli.ChoiceVar(cmd, read, "read", "how fresh the answer is", "linearizable", "leader", "stale")
+	cli.ChoiceVar(cmd, read, "read", "read consistency", "linearizable", "leader", "stale")
 }
 
 // AlignFlag declares --align. The first of the words is the default.
 func AlignFlag(cmd *cobra.Command, align *string, words ...string) {
-	cli.ChoiceVar(cmd, align, "align", "what happens to a window that cuts buckets: outward widens it, strict refuses it", words...)
+	cli.ChoiceVar(cmd, align, "align", "if the window is not aligned to buckets: outward widens it, strict rejects it", words...)
 }
 
 // OffsetFlags declares --exclude and --offset.
 func OffsetFlags(cmd *cobra.Command, exclude *[]string, offset *string) {
-	cmd.Flags().StringArrayVar(exclude, "exclude", nil, "leave out the node of this name, or nodes that match this `glob`; may be repeated")
+	cmd.Flags().StringArrayVar(exclude, "exclude", nil, "exclude nodes by name or `glob`; may be repeated")
 	cmd.Flags().StringVar(offset, "offset", "", "move the window this `duration` into the past")
 }
 
-// ByFlag declares --by, which gives what for each node.
-func ByFlag(cmd *cobra.Command, by *string, what string) {
-	cli.ChoiceVar(cmd, by, "by", what+" per node", "", "node")
+// ByFlag declares --by. output names the thing produced per node, for the help text.
+func ByFlag(cmd *cobra.Command, by *string, output string) {
+	cli.ChoiceVar(cmd, by, "by", output+" per node", "", "node")
 }
