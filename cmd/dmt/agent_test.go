@@ -17,44 +17,42 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// scriptListening implements "listening FILE NAME...": waits until an agent
-// that runs in the background has written to FILE where it listens, and sets
-// the variables to the places.
+// scriptListening implements "listening FILE NAME...". It waits until a background agent has
+// written its addresses to FILE, and stores them in the named variables.
 func scriptListening(ts *testscript.TestScript, _ bool, args []string) {
 	if len(args) < 2 {
 		ts.Fatalf("usage: listening FILE NAME...")
 	}
-	ts.Check(await(args[0]+" to say where", func() error {
+	ts.Check(await(args[0]+" to list the agent's addresses", func() error {
 		text, err := os.ReadFile(ts.MkAbs(args[0]))
 		if err != nil {
 			return err
 		}
-		said := strings.Split(string(text), "\n")
-		if len(said) < 3 || said[0] != "ready" {
-			return fmt.Errorf("it says %q", text)
+		output := strings.Split(string(text), "\n")
+		if len(output) < 3 || output[0] != "ready" {
+			return fmt.Errorf("the file contains %q", text)
 		}
-		places := strings.Split(said[1], ",")
-		if len(places) != len(args)-1 {
-			return fmt.Errorf("it listens at %q", places)
+		addrs := strings.Split(output[1], ",")
+		if len(addrs) != len(args)-1 {
+			return fmt.Errorf("it listens at %q", addrs)
 		}
-		for i, place := range places {
-			ts.Setenv(args[1+i], place)
+		for i, addr := range addrs {
+			ts.Setenv(args[1+i], addr)
 		}
 		return nil
 	}))
 }
 
-// scriptSend implements "send NETWORK PLACE FILE": each paragraph of FILE is one
-// datagram.
+// scriptSend implements "send NETWORK ADDR FILE". Each paragraph of FILE is sent as one datagram.
 func scriptSend(ts *testscript.TestScript, _ bool, args []string) {
 	if len(args) != 3 {
-		ts.Fatalf("usage: send NETWORK PLACE FILE")
+		ts.Fatalf("usage: send NETWORK ADDR FILE")
 	}
-	place := args[1]
+	addr := args[1]
 	if args[0] == "unixgram" {
-		place = ts.MkAbs(place)
+		addr = ts.MkAbs(addr)
 	}
-	conn, err := net.Dial(args[0], place)
+	conn, err := net.Dial(args[0], addr)
 	ts.Check(err)
 	for packet := range strings.SplitSeq(ts.ReadFile(args[2]), "\n\n") {
 		_, err := conn.Write([]byte(packet))
@@ -63,7 +61,7 @@ func scriptSend(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(conn.Close())
 }
 
-// agentSummary is a part of what an agent writes at its end.
+// agentSummary holds the fields of the agent's exit summary that the test checks.
 type agentSummary struct {
 	Acked     uint64 `json:"acked,string"`
 	Recovered uint64 `json:"recovered,string"`
@@ -71,9 +69,9 @@ type agentSummary struct {
 	Unsent    uint64 `json:"unsent,string"`
 }
 
-// TestAgent_SpoolOutlivesTheCluster stops an agent while there is no cluster,
-// and starts another one on its spool when there is.
-func TestAgent_SpoolOutlivesTheCluster(t *testing.T) {
+// TestAgent_SpoolSurvivesAnOutage stops an agent while no cluster is reachable, and then starts
+// another agent on the same spool with a running cluster.
+func TestAgent_SpoolSurvivesAnOutage(t *testing.T) {
 	t.Parallel()
 	dead, err := loopback.FreeAddrs(1)
 	if err != nil {
@@ -92,14 +90,14 @@ func TestAgent_SpoolOutlivesTheCluster(t *testing.T) {
 		}
 		return code, r, stderr.String()
 	}
-	code, r, said := agent(dead[0], "1\n2\n3\n", "300ms")
-	if code != cli.ExitOK || r.Spooled != 3 || r.Unsent != 0 || !strings.Contains(said, "3 of them kept in the spool") {
-		t.Fatalf("without a cluster: exit code %d, %+v, %s", code, r, said)
+	code, r, output := agent(dead[0], "1\n2\n3\n", "300ms")
+	if code != cli.ExitOK || r.Spooled != 3 || r.Unsent != 0 || !strings.Contains(output, "3 of them kept in the spool") {
+		t.Fatalf("without a cluster: exit code %d, %+v, %s", code, r, output)
 	}
 	addrs := strings.Join(localCluster(t, "--members", "1"), ",")
-	code, r, said = agent(addrs, "4\n", patience.String())
+	code, r, output = agent(addrs, "4\n", testTimeout.String())
 	if code != cli.ExitOK || r.Recovered != 3 || r.Acked != 4 {
-		t.Fatalf("with a cluster: exit code %d, %+v, %s", code, r, said)
+		t.Fatalf("with a cluster: exit code %d, %+v, %s", code, r, output)
 	}
 	c, err := client.New([]string{addrs}, client.Options{})
 	if err != nil {

@@ -15,9 +15,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// aheadServer is a cluster of one whose wall clock runs ahead by a duration that
-// the test sets.
-func aheadServer(t *testing.T) (addr string, ahead *atomic.Int64) {
+// startSkewedServer starts a one-member cluster whose wall clock is ahead by the duration stored in
+// ahead.
+func startSkewedServer(t *testing.T) (addr string, ahead *atomic.Int64) {
 	t.Helper()
 	ahead = new(atomic.Int64)
 	srv, err := server.Start(t.Context(), server.Options{Listen: "127.0.0.1:0", Raft: raftfsm.Options{
@@ -38,7 +38,7 @@ func aheadServer(t *testing.T) (addr string, ahead *atomic.Int64) {
 	return srv.Addr(), ahead
 }
 
-// dmt runs one command against a server and returns what it said.
+// runAt runs one command against addr and returns its exit code and output.
 func runAt(t *testing.T, addr string, s cli.Streams, args ...string) (code int, out, stderr string) {
 	t.Helper()
 	var o, e bytes.Buffer
@@ -50,11 +50,11 @@ func runAt(t *testing.T, addr string, s cli.Streams, args ...string) (code int, 
 	return code, o.String(), e.String()
 }
 
-// The wall clocks were years ahead: expiry is held, an operator sees it, puts the
-// clock back, and everything that was counted before and meanwhile is there.
+// While the wall clock is years ahead, expiry is suspended. After the operator resets the log
+// clock, all values from before and during the jump are still there.
 func TestClock_YearsAheadAndBack(t *testing.T) {
 	t.Parallel()
-	addr, ahead := aheadServer(t)
+	addr, ahead := startSkewedServer(t)
 	want := func(code int, text string, args ...string) {
 		t.Helper()
 		got, out, stderr := runAt(t, addr, cli.Streams{}, args...)
@@ -65,36 +65,36 @@ func TestClock_YearsAheadAndBack(t *testing.T) {
 	want(cli.ExitOK, "counted 2", "add", "m", "1", "2", "--node", "a", "--at", "1h")
 	ahead.Store(int64(10 * 365 * 24 * time.Hour))
 	want(cli.ExitOK, "counted 1", "add", "m", "3", "--node", "a", "--at", "1h")
-	want(cli.ExitOK, "held at", "clock")
+	want(cli.ExitOK, "suspended at", "clock")
 	want(cli.ExitOK, "clock_held", "status")
 	want(cli.ExitRefused, "set those right first", "clock", "set", "1s")
 	ahead.Store(0)
-	want(cli.ExitOK, "held at", "clock") // the log clock stands
-	want(cli.ExitOK, "goes by the log clock", "clock", "set", "now")
+	want(cli.ExitOK, "suspended at", "clock") // the log clock does not move backwards on its own
+	want(cli.ExitOK, "follows the log clock", "clock", "set", "now")
 	// Times are truncated to seconds, so a tick could put the log clock ahead of "now".
 	want(cli.ExitRefused, "not ahead", "clock", "set", time.Now().Add(50*time.Second).UTC().Format(time.RFC3339))
 	want(cli.ExitOK, "counted 1", "add", "m", "4", "--node", "a")
 	want(cli.ExitOK, ",4,1,4,", "query", "m", "-o", "csv")
 	want(cli.ExitOK, "alarms     none", "status")
 
-	// A jump that was right is accepted instead.
+	// A correct jump is accepted instead of reset.
 	ahead.Store(int64(3 * time.Hour))
 	want(cli.ExitOK, "counted 1", "add", "m", "5", "--node", "a", "--at", "3h")
-	want(cli.ExitOK, "held at", "clock")
-	want(cli.ExitOK, "goes by the log clock", "clock", "accept")
+	want(cli.ExitOK, "suspended at", "clock")
+	want(cli.ExitOK, "follows the log clock", "clock", "accept")
 	want(cli.ExitOK, ",5,1,5,", "query", "m", "-o", "csv")
 }
 
-func TestRetention_AsksBeforeItHides(t *testing.T) {
+func TestRetention_PromptsBeforeShortening(t *testing.T) {
 	t.Parallel()
-	addr, _ := aheadServer(t)
+	addr, _ := startSkewedServer(t)
 	file := t.TempDir() + "/hour"
 	writeFile(t, file, "10s node=1h fleet=1h\n1m node=1h fleet=1h\n10m node=1h fleet=1h\n1h node=1h fleet=1h\n1d node=1d fleet=1d\n")
 	ask := func(answer string, want int, text string) {
 		t.Helper()
 		s := cli.Streams{In: strings.NewReader(answer), InTerminal: true, ErrTerminal: true}
 		code, out, stderr := runAt(t, addr, s, "retention", "set", file)
-		if code != want || !strings.Contains(out+stderr, text) || !strings.Contains(stderr, "Keep it for less time from now on? [y/N]") {
+		if code != want || !strings.Contains(out+stderr, text) || !strings.Contains(stderr, "Shorten the retention? [y/N]") {
 			t.Errorf("answer %q: exits with %d:\n%s%s\nwant %d and %q", answer, code, out, stderr, want, text)
 		}
 	}

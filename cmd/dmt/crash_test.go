@@ -10,13 +10,13 @@ import (
 	"testing"
 )
 
-// crashes are the ways in which mainWithCrash can fail, by the first word of the runtime's message.
+// crashes maps the first word of the runtime's crash message to a function that causes that crash.
 var crashes = map[string]func(){
 	"panic": func() { panic("on request") },
 	"fatal": new(sync.Mutex).Unlock,
 }
 
-// mainWithCrash is main with another goroutine, which crashes as a line on stdin says.
+// mainWithCrash runs main with an extra goroutine, which triggers the kind of crash named on stdin.
 func mainWithCrash() {
 	go func() {
 		var kind string
@@ -46,7 +46,7 @@ func TestMain_CrashEndsWithSIGABRT(t *testing.T) {
 			if err := cmd.Start(); err != nil {
 				t.Fatal(err)
 			}
-			bufio.NewScanner(stdout).Scan() // "ready"
+			bufio.NewScanner(stdout).Scan() // wait for the "ready" line
 			if _, err := fmt.Fprintln(stdin, kind); err != nil {
 				t.Error(err)
 			}

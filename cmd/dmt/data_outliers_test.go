@@ -16,15 +16,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// checkOutliers asks which nodes move the median of a loaded metric, in all time and
-// in some windows, with nodes left out and with the window moved, and compares with
-// the sorted values of the file: with all of them, and without each node.
-func checkOutliers(t *testing.T, c *client.Client, metric window.Metric, all []measured) {
+// checkOutliers runs outlier queries on a loaded metric, over all time and over random windows with
+// exclusions and offsets. It compares them with exact medians of the file's values, with and
+// without each node.
+func checkOutliers(t *testing.T, c *client.Client, metric window.Metric, all []measurement) {
 	t.Helper()
 	random := rand.New(rand.NewPCG(7, uint64(len(all))))
 	first, last := all[0].second, all[len(all)-1].second
 	byValue := slices.Clone(all)
-	slices.SortFunc(byValue, func(a, b measured) int { return a.value.Cmp(b.value) })
+	slices.SortFunc(byValue, func(a, b measurement) int { return a.value.Cmp(b.value) })
 	for round := range 12 {
 		q := window.OutliersQuery{Query: window.Query{Metric: metric}, Top: window.MaxOutliers}
 		span := window.Span{From: first, To: last + 1}
@@ -38,7 +38,7 @@ func checkOutliers(t *testing.T, c *client.Client, metric window.Metric, all []m
 		for range random.IntN(4) {
 			q.Exclude = append(q.Exclude, all[random.IntN(len(all))].node)
 		}
-		inside := make([]measured, 0, len(all))
+		inside := make([]measurement, 0, len(all))
 		for _, m := range byValue {
 			if span.Contains(m.second) && !slices.Contains(q.Exclude, m.node) {
 				inside = append(inside, m)
@@ -58,31 +58,31 @@ func checkOutliers(t *testing.T, c *client.Client, metric window.Metric, all []m
 	}
 }
 
-// checkRanking compares an answer that lists every node with rows sorted by value.
-func checkRanking(t *testing.T, got window.Outliers, all []measured) {
+// checkRanking compares a ranking of all nodes with the exact results from rows sorted by value.
+func checkRanking(t *testing.T, got window.Outliers, all []measurement) {
 	t.Helper()
-	places := make(map[string][]int) // of each node's values among all
+	indexes := make(map[string][]int) // indexes in all of each node's values
 	for i, m := range all {
-		places[m.node] = append(places[m.node], i)
+		indexes[m.node] = append(indexes[m.node], i)
 	}
-	lower, upper := middle(all, nil)
-	if got.Nodes != len(places) || len(got.List) != len(places) || got.Count != uint64(len(all)) || !inInterval(got.Median, lower, upper) {
+	lower, upper := middleValues(all, nil)
+	if got.Nodes != len(indexes) || len(got.List) != len(indexes) || got.Count != uint64(len(all)) || !inInterval(got.Median, lower, upper) {
 		t.Fatalf("%v: %d nodes, %d listed, %d values, median %+v; want %d, %d values, the median of %v and %v",
-			got.Span, got.Nodes, len(got.List), got.Count, got.Median, len(places), len(all), lower, upper)
+			got.Span, got.Nodes, len(got.List), got.Count, got.Median, len(indexes), len(all), lower, upper)
 	}
 	median := meanOf(lower, upper)
 	for _, n := range got.List {
-		own := places[n.Node]
+		own := indexes[n.Node]
 		if n.Count != uint64(len(own)) || !inInterval(n.Median, all[own[(len(own)-1)/2]].value, all[own[len(own)/2]].value) {
 			t.Errorf("%v, %s: median %+v of %d values, want %d", got.Span, n.Node, n.Median, n.Count, len(own))
 		}
-		if len(places) == 1 {
+		if len(indexes) == 1 {
 			if !n.Without.Empty || n.Shift.Defined() {
 				t.Errorf("%v, %s is alone: %+v", got.Span, n.Node, n)
 			}
 			continue
 		}
-		lower, upper := middle(all, own)
+		lower, upper := middleValues(all, own)
 		shift := new(big.Rat).Sub(median, meanOf(lower, upper))
 		if !inInterval(n.Without, lower, upper) || shift.Cmp(new(big.Rat).SetFloat64(n.Shift.Lower)) < 0 || shift.Cmp(new(big.Rat).SetFloat64(n.Shift.Upper)) > 0 {
 			t.Errorf("%v without %s: %+v, shift %+v; want the median of %v and %v, shift %s",
@@ -97,8 +97,8 @@ func checkRanking(t *testing.T, got window.Outliers, all []measured) {
 	}
 }
 
-// middle returns the two middle ones of sorted values without those at some places.
-func middle(sorted []measured, without []int) (lower, upper sketch.Number) {
+// middleValues returns the two middle values of sorted, ignoring the indexes in without.
+func middleValues(sorted []measurement, without []int) (lower, upper sketch.Number) {
 	at := func(rank int) sketch.Number {
 		for _, i := range without {
 			if i > rank {
@@ -117,18 +117,18 @@ func meanOf(a, b sketch.Number) *big.Rat {
 	return sum.Quo(sum, big.NewRat(2, 1))
 }
 
-// measured is one row of a file.
-type measured struct {
+// measurement is one row of a data set.
+type measurement struct {
 	second int64
 	node   string
 	value  sketch.Number
 }
 
-// measuredOf returns the rows of a set, in order of time.
-func measuredOf(set *dataset.Set) []measured {
-	all := make([]measured, len(set.Rows))
+// measurementsOf returns the rows of a data set, in order of time.
+func measurementsOf(set *dataset.Set) []measurement {
+	all := make([]measurement, len(set.Rows))
 	for i, row := range set.Rows {
-		all[i] = measured{row.Unix, row.Node, numberOf(row.Value)}
+		all[i] = measurement{row.Unix, row.Node, numberOf(row.Value)}
 	}
 	return all
 }

@@ -17,8 +17,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// What the estimates of precision 7 must reach: the worst relative error of
-// one median, and the mean over the medians of a file.
+// Accuracy targets at precision 7: the worst relative error of one median, and the mean error over
+// all medians of a file.
 const (
 	worstError = 0.0055
 	meanError  = 0.0014
@@ -33,21 +33,21 @@ type expected struct {
 	lower, upper sketch.Number // the two middle values
 }
 
-func TestLoad_RealDataAgainstExactAnswers(t *testing.T) {
+func TestLoad_RealDataMatchesExactMedians(t *testing.T) {
 	t.Parallel()
 	addrs := bulkCluster(t)
 	c, err := client.New(strings.Split(addrs, ","), client.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = c.Close(t.Context()) }) // it only queries
+	t.Cleanup(func() { _ = c.Close(t.Context()) }) // the client has no buffered values to lose
 	dataset.Each(t, func(t *testing.T, set *dataset.Set) {
 		var out, stderr lineBuffer
 		args := []string{"load", set.File(t), "--metric", set.Name, "--addr", addrs}
 		if code := run(t.Context(), args, cli.Streams{Out: &out, Err: &stderr}); code != cli.ExitOK {
 			t.Fatalf("load exits with %d: %s", code, &stderr)
 		}
-		checkOutliers(t, c, window.Metric(set.Name), measuredOf(set))
+		checkOutliers(t, c, window.Metric(set.Name), measurementsOf(set))
 		awaitFlush(t, c)
 		checkAll(t, c, window.Metric(set.Name), expectedOf(set))
 	})
@@ -69,19 +69,19 @@ func awaitFlush(t *testing.T, c *client.Client) {
 	}
 }
 
-// checkAll asks for every expected answer and checks what comes.
+// checkAll queries every expected result and checks its accuracy.
 func checkAll(t *testing.T, c *client.Client, metric window.Metric, want []expected) {
 	t.Helper()
 	var (
-		mu         sync.Mutex // guards what follows
+		mu         sync.Mutex // guards sum, worst and measured
 		sum, worst float64
 		measured   int
 
-		work   = make(chan expected)
-		askers sync.WaitGroup
+		work    = make(chan expected)
+		workers sync.WaitGroup
 	)
 	for range 4 {
-		askers.Go(func() {
+		workers.Go(func() {
 			for e := range work {
 				off, err := e.check(t.Context(), c, metric)
 				if err != nil {
@@ -102,24 +102,24 @@ func checkAll(t *testing.T, c *client.Client, metric window.Metric, want []expec
 		work <- e
 	}
 	close(work)
-	askers.Wait()
+	workers.Wait()
 	if measured == 0 {
 		t.Fatalf("%s: no median was measured", metric)
 	}
 	mean := sum / float64(measured)
-	t.Logf("%s: %d answers, of %d the error: worst %.4f %%, mean %.4f %%", metric, len(want), measured, 100*worst, 100*mean)
+	t.Logf("%s: %d results, %d with a relative error: worst %.4f %%, mean %.4f %%", metric, len(want), measured, 100*worst, 100*mean)
 	if worst > worstError || mean > meanError {
 		t.Errorf("worst error %.4f %%, mean %.4f %%; want at most %.2f %% and %.2f %%", 100*worst, 100*mean, 100*worstError, 100*meanError)
 	}
 }
 
-// check asks for one answer. It returns the relative error of the median, NaN
-// where none is claimed: at zero, and between two signs.
+// check runs the query for e and returns the relative error of the median. That is NaN if the
+// median is zero or lies between values of different signs, where no accuracy is claimed.
 func (e expected) check(ctx context.Context, c *client.Client, metric window.Metric) (float64, error) {
-	// The widest spans begin and end with the data, inside a bucket that holds
-	// nothing else; all others are whole buckets.
+	// Only the global and per-node spans may be unaligned. They start and end with the data, so
+	// their outer buckets hold nothing else.
 	if !e.span.Aligned(window.TenSeconds) && e.scope != "global" && e.scope != "node" {
-		return math.NaN(), errors.New("cuts a bucket: the expected file is not what this test knows")
+		return math.NaN(), errors.New("span is not aligned to buckets: the expected data has an unknown scope")
 	}
 	q := window.Query{Metric: metric, Span: e.span}
 	if e.node != window.AllNodes {
@@ -143,11 +143,11 @@ func (e expected) check(ctx context.Context, c *client.Client, metric window.Met
 	if lower*upper <= 0 {
 		return math.NaN(), nil
 	}
-	return offBy(got.Float64(), lower+(upper-lower)/2), nil
+	return relativeError(got.Float64(), lower+(upper-lower)/2), nil
 }
 
-// inInterval says whether the exact mean of two values lies in the interval:
-// twice the bounds against the sum, in arithmetic that does not round.
+// inInterval reports whether the exact mean of two values lies in the interval of e, using exact
+// arithmetic.
 func inInterval(e sketch.Estimate, lower, upper sketch.Number) bool {
 	sum := new(big.Rat).Add(rational(lower), rational(upper))
 	two := big.NewRat(2, 1)
@@ -173,8 +173,8 @@ func expectedOf(set *dataset.Set) []expected {
 	return all
 }
 
-// offBy is |got - want| / |want|, and 0 where want is.
-func offBy(got, want float64) float64 {
+// relativeError returns |got - want| / |want|, or 0 if want is 0.
+func relativeError(got, want float64) float64 {
 	if want == 0 {
 		return 0
 	}

@@ -7,9 +7,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 )
 
-func TestDelete_AsksBeforeItDeletes(t *testing.T) {
+func TestDelete_PromptsForConfirmation(t *testing.T) {
 	t.Parallel()
-	addr, _ := aheadServer(t)
+	addr, _ := startSkewedServer(t)
 	run := func(s cli.Streams, args ...string) (int, string) {
 		t.Helper()
 		code, out, stderr := runAt(t, addr, s, args...)
@@ -28,9 +28,9 @@ func TestDelete_AsksBeforeItDeletes(t *testing.T) {
 	}
 	ask("", cli.ExitFailure, "nothing was changed", "m")
 	ask("no\n", cli.ExitFailure, "Delete the whole metric m? [y/N]", "m")
-	ask("\n", cli.ExitFailure, "Delete m of a, b*, ", "m", "--node", "a", "--node", "b*")
-	ask("\n", cli.ExitFailure, "matches 1 node: a\nDelete m of [a-c], ", "m", "--node", "[a-c]")
-	ask("\n", cli.ExitFailure, "matches no node of this metric\nDelete m{*} of b*, ", "m{*}", "--node", "b*")
+	ask("\n", cli.ExitFailure, "Delete m on a, b*, ", "m", "--node", "a", "--node", "b*")
+	ask("\n", cli.ExitFailure, "matches 1 node: a\nDelete m on [a-c], ", "m", "--node", "[a-c]")
+	ask("\n", cli.ExitFailure, "matches no node of this metric\nDelete m{*} on b*, ", "m{*}", "--node", "b*")
 	if code, out := run(cli.Streams{}, "query", "m", "-o", "csv"); code != cli.ExitOK || !strings.Contains(out, ",1,1,5,5,0.5,5,") {
 		t.Errorf("after no: %d, %s", code, out)
 	}

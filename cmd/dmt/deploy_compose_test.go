@@ -34,10 +34,10 @@ func TestDeploy_Compose(t *testing.T) {
 	healthCheck := strings.Join(words, " ")
 
 	newEngine(t, members).issueCertificate(steps, t.TempDir(), 0o400)
-	formCluster(t, members, steps)
+	bootstrapCluster(t, members, steps)
 	for _, c := range members {
 		c.exec(healthCheck, c.host)
-		c.holdsValues()
+		c.awaitValues()
 	}
 	for _, c := range members {
 		c.stop()

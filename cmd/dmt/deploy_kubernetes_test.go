@@ -80,7 +80,7 @@ func newPod(set kubeObject[kubeStatefulSet], namespace string, ordinal int) *con
 // kubelet, it has no credentials and verifies nothing.
 func (c *container) probe(p kubeProbe, want int) (cert *x509.Certificate) {
 	c.engine.t.Helper()
-	kubelet := http.Client{Timeout: patience, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
+	kubelet := http.Client{Timeout: testTimeout, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
 	check(c.engine.t, await(fmt.Sprintf("%d from %s%s", want, c.host, p.HTTPGet.Path), func() error {
 		res, err := kubelet.Get(p.HTTPGet.Scheme + "://" + c.addr.String() + p.HTTPGet.Path)
 		if err != nil {
@@ -97,7 +97,7 @@ func (c *container) probe(p kubeProbe, want int) (cert *x509.Certificate) {
 }
 
 // The API server does not check references between objects.
-func TestDeploy_ManifestsFitTogether(t *testing.T) {
+func TestDeploy_ManifestsAreConsistent(t *testing.T) {
 	set := readYAML[kubeObject[kubeStatefulSet]](t, "kubernetes/statefulset.yaml")[0].Spec
 	labels, spec := set.Template.Metadata.Labels, set.Template.Spec.Containers[0]
 	services := readYAML[kubeObject[kubeService]](t, "kubernetes/services.yaml")
@@ -140,7 +140,7 @@ func TestDeploy_Kubernetes(t *testing.T) {
 	check(t, first.VerifyHostname(findIn(t, steps, "Clients connect to `(.*?):")))
 	pods[0].probe(spec.LivenessProbe, http.StatusOK)
 	pods[0].probe(spec.ReadinessProbe, http.StatusServiceUnavailable)
-	formCluster(t, pods[:3], steps)
+	bootstrapCluster(t, pods[:3], steps)
 
 	t.Log("renew the certificate")
 	e.issueCertificate(steps, dir, mode)
@@ -154,7 +154,7 @@ func TestDeploy_Kubernetes(t *testing.T) {
 	t.Log("scale up and down")
 	pods[3].start()
 	pods[3].probe(spec.ReadinessProbe, http.StatusOK)
-	pods[3].holdsValues()
+	pods[3].awaitValues()
 	pods[3].stop()
 	pods[0].exec("dmt remove dmt-3", "removed")
 
@@ -165,7 +165,7 @@ func TestDeploy_Kubernetes(t *testing.T) {
 	pods[2].probe(spec.ReadinessProbe, http.StatusServiceUnavailable)
 	pods[0].exec("dmt remove dmt-2", "removed")
 	pods[2].probe(spec.ReadinessProbe, http.StatusOK)
-	pods[2].holdsValues()
+	pods[2].awaitValues()
 
 	t.Log("a pod without a quorum is alive, but not ready")
 	pods[2].stop()

@@ -22,10 +22,10 @@ import (
 // arguments and environment are mapped to those. Host names stay as they are, and a DNS
 // server of the test resolves them.
 
-// dnsVariable holds the address of that server.
+// dnsVariable is the environment variable with the address of the test's DNS server.
 const dnsVariable = "TEST_DNS_SERVER"
 
-// mainInContainer is main with the test's DNS server.
+// mainInContainer runs main with the test's DNS server as its resolver.
 func mainInContainer() {
 	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "udp", os.Getenv(dnsVariable))
@@ -40,16 +40,16 @@ func check(t *testing.T, err error) {
 	}
 }
 
-// container is a member as a deployment describes it.
+// container is a simulated container that runs one member, configured from a deployment file.
 type container struct {
-	host, port        string // under which other containers reach it
+	host, port        string // address at which other containers reach this one
 	args, env         []string
 	dataPath, tlsPath string // mount points
 
 	engine *engine
 	addr   netip.AddrPort
 	root   string
-	cmd    *exec.Cmd // nil while it is stopped
+	cmd    *exec.Cmd // nil while the container is stopped
 	log    lineBuffer
 }
 
@@ -59,7 +59,7 @@ type engine struct {
 	dns        net.PacketConn
 }
 
-// newEngine gives each container an address and an empty volume. It starts none.
+// newEngine gives each container an address and an empty volume, without starting it.
 func newEngine(t *testing.T, containers []*container) *engine {
 	addrs, err := loopback.FreeAddrs(len(containers))
 	check(t, err)
@@ -101,7 +101,7 @@ func (e *engine) serveDNS() {
 			if name != c.host+"." {
 				continue
 			}
-			reply[3] = 0 // no error
+			reply[3] = 0 // response code NOERROR
 			if binary.BigEndian.Uint16(query[end+1:]) == typeA {
 				reply[7] = 1 // one answer: name, type, class, TTL, length, address
 				reply = append(append(reply, 0xc0, headerSize, 0, typeA, 0, 1, 0, 0, 0, 0, 0, 4), c.addr.Addr().AsSlice()...)
@@ -147,9 +147,9 @@ func (c *container) command(args []string) *exec.Cmd {
 	mapping := strings.NewReplacer(pairs...)
 	cmd := exec.CommandContext(c.engine.t.Context(), "dmt-container")
 	cmd.Dir = c.root + c.dataPath
-	cmd.Env = []string{dnsVariable + "=" + c.engine.dns.LocalAddr().String(), "DMT_TIMEOUT=" + patience.String()}
+	cmd.Env = []string{dnsVariable + "=" + c.engine.dns.LocalAddr().String(), "DMT_TIMEOUT=" + testTimeout.String()}
 	if args[0] != "serve" {
-		cmd.Env = append(cmd.Env, "DMT_ADDR="+c.addr.String()) // the default, mapped
+		cmd.Env = append(cmd.Env, "DMT_ADDR="+c.addr.String()) // the default address, mapped to this container
 	}
 	for _, arg := range args {
 		cmd.Args = append(cmd.Args, mapping.Replace(arg))

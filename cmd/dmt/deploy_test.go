@@ -77,17 +77,18 @@ func (e *engine) issueCertificate(steps, dir string, mode os.FileMode) {
 	}
 }
 
-// formCluster starts three members, creates the first token as steps say, and adds values.
-func formCluster(t *testing.T, members []*container, steps string) {
+// bootstrapCluster starts three members, creates the first token with the command in steps, and
+// adds values.
+func bootstrapCluster(t *testing.T, members []*container, steps string) {
 	for _, c := range members {
 		if c.cmd == nil {
 			c.start()
 		}
 	}
 	members[0].exec("dmt status", "3, 3 of them voters, 3 reachable")
-	members[0].exec(findIn(t, steps, `(dmt token reset .*) >`), "the cluster has the token")
+	members[0].exec(findIn(t, steps, `(dmt token reset .*) >`), "is now valid")
 	members[1].exec("dmt add latency_us 12 15 900 --node web-1", "counted 3")
 }
 
-// holdsValues waits until the container's own copy has the values of formCluster.
-func (c *container) holdsValues() { c.exec("dmt query latency_us --read stale -o csv", ",3,12,900,") }
+// awaitValues waits until the container's local state has the values added by bootstrapCluster.
+func (c *container) awaitValues() { c.exec("dmt query latency_us --read stale -o csv", ",3,12,900,") }

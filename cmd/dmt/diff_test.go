@@ -23,14 +23,14 @@ func numberOf(v float64) sketch.Number {
 	return n
 }
 
-func exactly1(n sketch.Number) sketch.Estimate {
+func exactEstimate(n sketch.Number) sketch.Estimate {
 	return sketch.Estimate{Value: n, Lower: n, Upper: n, Exact: true}
 }
 
 func TestDifference_KeepsEveryDigit(t *testing.T) {
 	f := func(current, base sketch.Number, want string) {
 		t.Helper()
-		b, err := difference(exactly1(current), exactly1(base)).MarshalJSON()
+		b, err := difference(exactEstimate(current), exactEstimate(base)).MarshalJSON()
 		if err != nil || string(b) != want {
 			t.Errorf("%v - %v = %s, %v, want %s", current, base, b, err, want)
 		}
@@ -43,14 +43,14 @@ func TestDifference_KeepsEveryDigit(t *testing.T) {
 		`{"value":"-18446744073709551615","lower":"-18446744073709551615","upper":"-18446744073709551615","exact":true}`)
 	f(numberOf(0.5), sketch.Int(1), `{"value":-0.5,"lower":-0.5,"upper":-0.5,"exact":true}`)
 
-	// No float64: rounded outwards, and so no longer exact.
+	// These differences are not representable as float64, so their bounds are rounded outward.
 	f(sketch.Int(1<<60), numberOf(0.5), `{"value":"1152921504606846976","lower":"1152921504606846848","upper":"1152921504606846976","exact":false}`)
 	f(numberOf(1e10), numberOf(0.1), `{"value":9.9999999999e+09,"lower":9.9999999999e+09,"upper":9.999999999900002e+09,"exact":false}`)
 	f(numberOf(math.MaxFloat64), numberOf(-math.MaxFloat64), `{"value":null,"lower":1.7976931348623157e+308,"upper":null,"exact":false}`)
 	f(numberOf(5e-324), numberOf(1e300), `{"value":-1e+300,"lower":-1e+300,"upper":-9.999999999999999e+299,"exact":false}`)
 }
 
-func TestRatio_NeedsABaseThatIsNotZero(t *testing.T) {
+func TestRatio_NeedsNonZeroBase(t *testing.T) {
 	between := func(lower, upper float64) sketch.Estimate {
 		return sketch.Estimate{Value: numberOf((lower + upper) / 2), Lower: numberOf(lower), Upper: numberOf(upper)}
 	}
@@ -74,9 +74,9 @@ func TestRatio_NeedsABaseThatIsNotZero(t *testing.T) {
 	f(between(1, 1), between(3, 3), 1.0/3, math.Nextafter(1.0/3, 1))
 }
 
-// Whatever the two numbers are within their intervals, their difference and
-// their ratio lie in the intervals that are printed.
-func TestDifferenceAndRatio_HoldTheTruth(t *testing.T) {
+// For any two true values within their intervals, the printed intervals contain their difference
+// and ratio.
+func TestDifferenceAndRatio_ContainTheTrueValue(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		draw := func(name string) (sketch.Estimate, sketch.Number) {
 			var numbers []sketch.Number
@@ -92,9 +92,9 @@ func TestDifferenceAndRatio_HoldTheTruth(t *testing.T) {
 		}
 		current, x := draw("current")
 		base, y := draw("base")
-		holds(t, "difference", difference(current, base), new(big.Rat).Sub(rational(x), rational(y)))
+		checkContains(t, "difference", difference(current, base), new(big.Rat).Sub(rational(x), rational(y)))
 		if r := ratio(current, base); r != nil {
-			holds(t, "ratio", r, new(big.Rat).Quo(rational(x), rational(y)))
+			checkContains(t, "ratio", r, new(big.Rat).Quo(rational(x), rational(y)))
 		}
 		if v := verdict(current, base); v == "up" && x.Cmp(y) <= 0 || v == "down" && x.Cmp(y) >= 0 {
 			t.Fatalf("%v to %v is %s", y, x, v)
@@ -104,8 +104,8 @@ func TestDifferenceAndRatio_HoldTheTruth(t *testing.T) {
 
 type fataler interface{ Fatalf(string, ...any) }
 
-// holds checks every way in which an interval is shown.
-func holds(t fataler, what string, i *interval, truth *big.Rat) {
+// checkContains checks that the interval contains truth in every output format.
+func checkContains(t fataler, name string, i *interval, truth *big.Rat) {
 	for _, format := range []string{"json", "csv", "table"} {
 		for _, towards := range []int{-1, 1} {
 			side := i.lower
@@ -116,22 +116,22 @@ func holds(t fataler, what string, i *interval, truth *big.Rat) {
 			if format == "json" {
 				b, err := side.json(towards)
 				if err != nil {
-					t.Fatalf("%s: %v", what, err)
+					t.Fatalf("%s: %v", name, err)
 				}
 				text = strings.Trim(string(b), `"`)
 			}
 			if text == "" || text == "null" || strings.HasSuffix(text, "Inf") {
-				continue // beyond every number
+				continue // an unbounded end contains every value
 			}
-			if shown := readBack(t, text); shown.Cmp(truth)*towards < 0 {
-				t.Fatalf("%s: %s in %s leaves out %s", what, text, format, truth.RatString())
+			if shown := parseExact(t, text); shown.Cmp(truth)*towards < 0 {
+				t.Fatalf("%s: %s in %s leaves out %s", name, text, format, truth.RatString())
 			}
 		}
 	}
 }
 
-// readBack reads a number as programs do: integers in full, others as float64.
-func readBack(t fataler, text string) *big.Rat {
+// parseExact parses a printed number as a client would: integers exactly, others as float64.
+func parseExact(t fataler, text string) *big.Rat {
 	if i, ok := new(big.Int).SetString(text, 10); ok {
 		return new(big.Rat).SetInt(i)
 	}

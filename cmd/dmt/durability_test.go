@@ -30,30 +30,29 @@ const durabilityProducers = 3
 // members are killed, several snapshots' worth of log entries.
 var durabilityAcks = int64(testenv.Rounds(75, 150))
 
-// TestServe_KilledUnderLoadCountsEverythingOnce kills real processes with
-// SIGKILL while batches are on their way, and starts them again, round after
-// round: every value must be there once, on every member, in its own bucket.
-// Logs are truncated every few entries, so that restarts begin from the
-// database, and members that were away longer from a snapshot of another one.
+// TestServe_KilledUnderLoadCountsEverythingOnce repeatedly kills real processes with SIGKILL while
+// batches are in flight, and restarts them. Every value must be stored once, on every member, in
+// the right bucket. Logs are truncated every few entries, so restarts begin from the state file,
+// and members that were down longer need a snapshot.
 func TestServe_KilledUnderLoadCountsEverythingOnce(t *testing.T) {
 	t.Parallel()
 	rounds := testenv.Rounds(3, 12)
 	seed := testenv.Seed(t)
 	members := newProcesses(t, 3)
 	for _, m := range members {
-		// Every round needs an election, and any further one is harmless.
+		// Use a short election timeout: every round needs an election, and extra ones are harmless.
 		m.args = append(m.args, "--max-round-trip", "60ms")
 		m.start(t)
 	}
-	books := newLedger(seed)
+	expectedData := newLedger(seed)
 	for round := range rounds {
-		pressure := startProducers(t, books, members, round)
-		pressure.await(t, durabilityAcks)
+		writers := startProducers(t, expectedData, members, round)
+		writers.await(t, durabilityAcks)
 		if round%3 == 2 {
-			// One is away for longer than the log reaches back.
+			// Keep one member down until the log has been truncated past its position.
 			away := members[round%len(members)]
 			away.kill(t)
-			pressure.await(t, 150)
+			writers.await(t, 150)
 		}
 		for _, m := range members {
 			m.kill(t)
@@ -61,10 +60,10 @@ func TestServe_KilledUnderLoadCountsEverythingOnce(t *testing.T) {
 		for _, m := range members {
 			m.start(t)
 		}
-		pressure.await(t, durabilityProducers)
-		pressure.stop(t)
+		writers.await(t, durabilityProducers)
+		writers.stop(t)
 		for _, m := range members {
-			if err := books.compare(t.Context(), m.addr); err != nil {
+			if err := expectedData.compare(t.Context(), m.addr); err != nil {
 				t.Fatalf("round %d: member %s: %v", round, m.id, err)
 			}
 		}
@@ -73,7 +72,7 @@ func TestServe_KilledUnderLoadCountsEverythingOnce(t *testing.T) {
 		m.stop(t)
 	}
 	for _, m := range members {
-		if err := books.compareFile(t.Context(), filepath.Join(m.dir, "group-0", "state.db")); err != nil {
+		if err := expectedData.compareFile(t.Context(), filepath.Join(m.dir, "group-0", "state.db")); err != nil {
 			t.Errorf("file of member %s: %v", m.id, err)
 		}
 	}
@@ -82,18 +81,18 @@ func TestServe_KilledUnderLoadCountsEverythingOnce(t *testing.T) {
 		installed += m.installed
 	}
 	if installed == 0 {
-		t.Error("no member began from another one's snapshot: the test no longer shows that it may")
+		t.Error("no member installed a snapshot, so the test no longer covers that path")
 	}
-	t.Logf("%d rounds, %d values in %d buckets, %d snapshots installed", rounds, books.values, len(books.sketches), installed)
+	t.Logf("%d rounds, %d values in %d buckets, %d snapshots installed", rounds, expectedData.values, len(expectedData.sketches), installed)
 }
 
-// process is one "dmt serve" in a process of its own.
+// process is a "dmt serve" child process.
 type process struct {
 	id, addr, dir string
 	args          []string
-	cmd           *exec.Cmd // nil while it does not run
+	cmd           *exec.Cmd // nil while the process is stopped
 	stderr        *lineBuffer
-	installed     int // snapshots of other members, in the lives before
+	installed     int // number of snapshots installed in earlier runs of this process
 }
 
 func newProcesses(t *testing.T, n int) []*process {
@@ -120,7 +119,7 @@ func newProcesses(t *testing.T, n int) []*process {
 				_ = p.cmd.Wait()
 			}
 			if t.Failed() && p.stderr != nil {
-				t.Logf("member %s says:\n%s", p.id, p.stderr)
+				t.Logf("log of member %s:\n%s", p.id, p.stderr)
 			}
 		}
 	})
@@ -137,7 +136,7 @@ func (p *process) start(t *testing.T) {
 	}
 }
 
-// kill ends the process as a power cut would, unless it does not run.
+// kill sends SIGKILL to the process, if it is running.
 func (p *process) kill(t *testing.T) {
 	t.Helper()
 	if p.cmd == nil {
@@ -150,10 +149,10 @@ func (p *process) kill(t *testing.T) {
 	if err := p.cmd.Wait(); !errors.As(err, &exit) || exit.Sys().(syscall.WaitStatus).Signal() != syscall.SIGKILL {
 		t.Fatalf("member %s ended by itself: %v", p.id, err)
 	}
-	p.ended()
+	p.recordExit()
 }
 
-// stop asks the process to end and waits until it has.
+// stop sends SIGTERM and waits for the process to exit.
 func (p *process) stop(t *testing.T) {
 	t.Helper()
 	if err := p.cmd.Process.Signal(syscall.SIGTERM); err != nil {
@@ -162,28 +161,28 @@ func (p *process) stop(t *testing.T) {
 	if err := p.cmd.Wait(); err != nil {
 		t.Fatalf("member %s: %v", p.id, err)
 	}
-	p.ended()
+	p.recordExit()
 }
 
-// ended closes the books of one life.
-func (p *process) ended() {
+// recordExit marks the process as stopped and counts the snapshots that it installed.
+func (p *process) recordExit() {
 	p.cmd = nil
 	p.installed += strings.Count(p.stderr.String(), `msg="state replaced"`)
 }
 
-// cellKey is where a value belongs.
+// cellKey identifies the series and bucket of a value.
 type cellKey struct {
 	metric window.Metric
 	node   string
 	start  int64
 }
 
-// ledger is what the members must hold.
+// ledger holds the sketches that every member is expected to store.
 type ledger struct {
 	random *rand.Rand
-	start  int64 // of the first bucket
+	start  int64 // start of the first bucket, in Unix seconds
 
-	mu       sync.Mutex // guards what follows, and random
+	mu       sync.Mutex // guards the fields below, and random
 	sketches map[cellKey]*sketch.Sketch
 	values   int
 }
@@ -202,7 +201,7 @@ func newLedger(seed uint64) *ledger {
 	}
 }
 
-// draw returns a new value and books it as added.
+// draw returns a random value and records it in the ledger.
 func (l *ledger) draw() (cellKey, int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -220,7 +219,8 @@ func (l *ledger) draw() (cellKey, int64) {
 	return k, v
 }
 
-// compare asks one member, which may have no leader, for everything it has.
+// compare checks the data of the member at addr against the ledger. The member may not have a
+// leader yet.
 func (l *ledger) compare(ctx context.Context, addr string) error {
 	c, err := client.New([]string{addr}, client.Options{})
 	if err != nil {
@@ -233,8 +233,8 @@ func (l *ledger) compare(ctx context.Context, addr string) error {
 			Metric: window.Metric(fmt.Sprintf("metric_%d", m)), Quantiles: []float64{0.25, 0.5, 0.75},
 			ByNode: true, Step: window.TenSeconds.Duration(),
 		}
-		// A linearizable answer says how far the log is; the one that is
-		// compared comes from the member's own state at that point or later.
+		// A linearizable query gives the current log index. The compared result is a stale read of
+		// the member's own state at that index or later.
 		now, err := c.Query(ctx, q)
 		if err != nil {
 			return err
@@ -254,7 +254,7 @@ func (l *ledger) compare(ctx context.Context, addr string) error {
 			k := cellKey{q.Metric, r.Node, r.Span.From}
 			want := missing[k]
 			if want == nil {
-				return fmt.Errorf("%v: %d values that nobody added", k, r.Count)
+				return fmt.Errorf("%v: %d unexpected values", k, r.Count)
 			}
 			delete(missing, k)
 			if err := sameCell(r, want); err != nil {
@@ -263,7 +263,7 @@ func (l *ledger) compare(ctx context.Context, addr string) error {
 		}
 	}
 	for k, s := range missing {
-		return fmt.Errorf("%v: nothing of %d values (%d buckets are missing)", k, s.Count(), len(missing))
+		return fmt.Errorf("%v: all %d values are missing (%d buckets are missing)", k, s.Count(), len(missing))
 	}
 	return nil
 }
@@ -280,8 +280,8 @@ func sameCell(r window.Result, want *sketch.Sketch) error {
 	return nil
 }
 
-// compareFile compares the bytes of every sketch in the database of a member
-// that has stopped.
+// compareFile compares every sketch in a stopped member's state file with the ledger, byte for
+// byte.
 func (l *ledger) compareFile(ctx context.Context, path string) error {
 	db, err := storage.Open(path, storage.Options{})
 	if err != nil {
@@ -296,12 +296,12 @@ func (l *ledger) compareFile(ctx context.Context, path string) error {
 		k := cellKey{r.Metric, r.Node, r.Bucket.Start}
 		want := missing[k]
 		if want == nil {
-			return fmt.Errorf("%v: a row that nobody added", k)
+			return fmt.Errorf("%v: unexpected row", k)
 		}
 		delete(missing, k)
 		b, err := want.MarshalBinary()
 		if err == nil && string(b) != string(r.Sketch) {
-			err = fmt.Errorf("%v: other bytes than the sketch of the values added", k)
+			err = fmt.Errorf("%v: stored sketch differs from the sketch of the added values", k)
 		}
 		return err
 	})
@@ -311,7 +311,8 @@ func (l *ledger) compareFile(ctx context.Context, path string) error {
 	return err
 }
 
-// producers are clients that add, flush and count what is acknowledged.
+// producers is a group of clients that continuously add and flush values, and count
+// acknowledgements.
 type producers struct {
 	acks    atomic.Int64
 	done    context.CancelFunc
@@ -319,12 +320,12 @@ type producers struct {
 	errs    chan error
 }
 
-func startProducers(t *testing.T, books *ledger, members []*process, round int) *producers {
+func startProducers(t *testing.T, expectedData *ledger, members []*process, round int) *producers {
 	t.Helper()
 	ctx, done := context.WithCancel(t.Context())
 	l := &producers{done: done, errs: make(chan error, durabilityProducers)}
 	for p := range durabilityProducers {
-		// Each producer prefers another member.
+		// Each producer prefers a different member.
 		var addrs []string
 		for i := range members {
 			addrs = append(addrs, members[(i+p+round)%len(members)].addr)
@@ -334,7 +335,7 @@ func startProducers(t *testing.T, books *ledger, members []*process, round int) 
 			t.Fatal(err)
 		}
 		l.workers.Go(func() {
-			if err := l.produce(ctx, c, books); err != nil {
+			if err := l.produce(ctx, c, expectedData); err != nil {
 				l.errs <- fmt.Errorf("producer %d: %w", p, err)
 			}
 		})
@@ -342,14 +343,14 @@ func startProducers(t *testing.T, books *ledger, members []*process, round int) 
 	return l
 }
 
-// produce adds values until ctx ends, and then waits until all are counted.
-func (l *producers) produce(ctx context.Context, c *client.Client, books *ledger) error {
-	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*patience)
+// produce adds values until ctx ends, and then waits until all are acknowledged.
+func (l *producers) produce(ctx context.Context, c *client.Client, expectedData *ledger) error {
+	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*testTimeout)
 	defer cancel()
 	recorders := map[string]*client.Recorder{}
 	for ctx.Err() == nil {
 		for range 50 {
-			k, v := books.draw()
+			k, v := expectedData.draw()
 			if recorders[k.node] == nil {
 				recorders[k.node] = c.Recorder(k.node, client.RecorderOptions{})
 			}

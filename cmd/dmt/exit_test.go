@@ -11,8 +11,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// A cluster that takes nothing since a disk is full is not one that is down.
-func TestExit_AFullDiskIsARefusal(t *testing.T) {
+// A cluster that rejects writes because of a full disk is not reported as unavailable.
+func TestExit_FullDiskIsARejection(t *testing.T) {
 	t.Parallel()
 	cluster := clustertest.Start(t, 1, clustertest.Options{Raft: raftfsm.Options{MinFreeDisk: 1 << 62}})
 	out, err := exec.Command("dmt", "add", "m", "1", "--node", "a", "--addr", cluster.Addr(0), "--timeout", "10s").CombinedOutput()

@@ -12,7 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 )
 
-// largestWrite is how many bytes were written at once.
+// largestWrite is a writer that records the size of its largest write.
 type largestWrite int
 
 func (w *largestWrite) Write(p []byte) (int, error) {
@@ -20,9 +20,9 @@ func (w *largestWrite) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// What is exported, loaded into an empty cluster and exported there is the same text, and
-// both clusters answer the same.
-func TestExport_LoadedElsewhereIsTheSame(t *testing.T) {
+// An export that is loaded into an empty cluster exports identically from there, and both clusters
+// return the same query results.
+func TestExport_RoundTrips(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	old, empty := bulkCluster(t), bulkCluster(t)
@@ -53,7 +53,7 @@ func TestExport_LoadedElsewhereIsTheSame(t *testing.T) {
 	lines := strings.SplitAfter(want, "\n")
 	most := new(largestWrite)
 	if run(t.Context(), []string{"export", "m{*}", "--addr", old}, cli.Streams{Out: most, Err: io.Discard}) != 0 || *most > 2*exportBufferBytes || len(want) < 4*exportBufferBytes {
-		t.Errorf("%d bytes of %d were held", *most, len(want))
+		t.Errorf("the largest write has %d of %d bytes", *most, len(want))
 	}
 	for _, line := range lines[:len(lines)-1] {
 		if !json.Valid([]byte(line)) {
@@ -83,7 +83,7 @@ func TestExport_LoadedElsewhereIsTheSame(t *testing.T) {
 	}
 	for _, line := range []string{"line 2: ", "line 3: ", "line 4: "} {
 		if !strings.Contains(errs, line) {
-			t.Errorf("no word of %s in %s", line, errs)
+			t.Errorf("%s is missing from %s", line, errs)
 		}
 	}
 	dmt(2, "load", saved, "--metric", "m", "--addr", empty)

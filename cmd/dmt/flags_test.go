@@ -9,8 +9,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 )
 
-// A duration is spelled the same way for every flag of every command.
-func TestFlags_TakeDurationsOfDays(t *testing.T) {
+// Every duration flag of every command accepts days and weeks.
+func TestFlags_DurationsAcceptDays(t *testing.T) {
 	seen := 0
 	var walk func(cmd *cobra.Command)
 	walk = func(cmd *cobra.Command) {

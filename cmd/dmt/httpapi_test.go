@@ -34,16 +34,16 @@ func localCluster(t *testing.T, flags ...string) []string {
 	return strings.Split(addrs, ",")
 }
 
-// bulkCluster is localCluster for tests that load many rows, and returns a value for --addr.
-// Every member repeats the work of storing the rows, so only the full run has three.
+// bulkCluster is like localCluster for tests that load many rows, and returns a value for --addr.
+// Every member stores all rows, so only the full test run uses three members.
 func bulkCluster(t *testing.T) string {
 	t.Helper()
 	return strings.Join(localCluster(t, "--members", strconv.Itoa(testenv.Rounds(1, 3))), ",")
 }
 
-// Every command of the page is run, in its order, and answers what the page says; "…"
-// there stands for anything. A first call may be answered as a duplicate, as the page says.
-func TestHTTPAPI_CommandsAnswerWhatItSays(t *testing.T) {
+// Runs every command in docs/http-api.md in order, and compares its output with the page, where "…"
+// matches anything. As the page explains, a first call may be reported as a duplicate.
+func TestHTTPAPI_DocumentedCommandsWork(t *testing.T) {
 	t.Parallel()
 	if help, err := exec.Command("curl", "--help", "http").Output(); err != nil || !strings.Contains(string(help), "--json") {
 		t.Skip("needs curl with --json")
@@ -87,8 +87,8 @@ func TestHTTPAPI_CommandsAnswerWhatItSays(t *testing.T) {
 	}
 }
 
-// The trackers of the page count once, though one of the members that they know loses
-// every answer.
+// The page's Python and JavaScript clients count each value once, even though one of their members
+// drops every response.
 func TestHTTPAPI_TrackersCountOnce(t *testing.T) {
 	t.Parallel()
 	members := localCluster(t)
@@ -97,7 +97,7 @@ func TestHTTPAPI_TrackersCountOnce(t *testing.T) {
 	lossy.ModifyResponse = func(*http.Response) error { return errors.New("lost") }
 	lossy.ErrorHandler = func(http.ResponseWriter, *http.Request, error) {
 		lost.Add(1)
-		panic(http.ErrAbortHandler) // closes the connection without an answer
+		panic(http.ErrAbortHandler) // closes the connection without a response
 	}
 	srv := httptest.NewServer(lossy)
 	t.Cleanup(srv.Close)
@@ -120,7 +120,7 @@ func TestHTTPAPI_TrackersCountOnce(t *testing.T) {
 					t.Errorf("%s prints %s, %v, want 3 of 5", language, got, err)
 				}
 				if lost.Load() == before {
-					t.Error("no answer was lost")
+					t.Error("no response was dropped")
 				}
 			}
 		})

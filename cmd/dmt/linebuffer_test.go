@@ -6,14 +6,13 @@ import (
 	"sync"
 )
 
-// lineBuffer collects what a command writes, and hands out whole lines as they
-// come if lines is set.
+// lineBuffer collects a command's output. If lines is set, it also sends each complete line there.
 type lineBuffer struct {
 	lines chan string
 
-	mu   sync.Mutex // guards the two below
-	all  bytes.Buffer
-	open string // a line without its end
+	mu      sync.Mutex // guards all and partial
+	all     bytes.Buffer
+	partial string // the last line, until its newline arrives
 }
 
 func (b *lineBuffer) Write(p []byte) (int, error) {
@@ -23,16 +22,16 @@ func (b *lineBuffer) Write(p []byte) (int, error) {
 	if b.lines == nil {
 		return len(p), nil
 	}
-	b.open += string(p)
+	b.partial += string(p)
 	for {
-		line, rest, ok := strings.Cut(b.open, "\n")
+		line, rest, ok := strings.Cut(b.partial, "\n")
 		if !ok {
 			return len(p), nil
 		}
-		b.open = rest
+		b.partial = rest
 		select {
 		case b.lines <- line:
-		default: // nobody waits for that many
+		default: // drop the line; no test reads more than the channel holds
 		}
 	}
 }

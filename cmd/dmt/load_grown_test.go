@@ -21,7 +21,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// growingLog loads the beginnings of one log.
+// growingLog loads successive prefixes of one log file.
 type growingLog struct {
 	t                   *testing.T
 	addrs, name, metric string
@@ -31,7 +31,7 @@ func newGrowingLog(t *testing.T, addrs, metric string) *growingLog {
 	return &growingLog{t, addrs, filepath.Join(t.TempDir(), "log.csv"), metric}
 }
 
-// logRows returns the rows from first to before end. Row i has the value 1000+i.
+// logRows returns rows first to end-1. Row i has the value 1000+i.
 func logRows(first, end int) string {
 	var text strings.Builder
 	for i := first; i < end; i++ {
@@ -55,13 +55,13 @@ func (g *growingLog) dmt(args ...string) (stdout, stderr string) {
 	return out.String(), notes.String()
 }
 
-// load expects the count after a load of the rows, and a text in its messages.
-func (g *growingLog) load(rows string, count int, said string, flags ...string) {
+// load loads rows, and checks the resulting value count and that stderr contains output.
+func (g *growingLog) load(rows string, count int, output string, flags ...string) {
 	g.t.Helper()
 	g.write(rows)
 	_, notes := g.dmt(append([]string{"load", g.name, "--metric", g.metric}, flags...)...)
-	if !strings.Contains(notes, said) || strings.Contains(notes, "warning") != strings.HasPrefix(said, "warning") {
-		g.t.Errorf("%s: the load says %q, want %q", g.metric, notes, said)
+	if !strings.Contains(notes, output) || strings.Contains(notes, "warning") != strings.HasPrefix(output, "warning") {
+		g.t.Errorf("%s: stderr = %q, want %q", g.metric, notes, output)
 	}
 	out, _ := g.dmt("query", g.metric)
 	if table, err := csv.NewReader(strings.NewReader(out)).ReadAll(); err != nil || table[1][4] != strconv.Itoa(count) {
@@ -77,11 +77,11 @@ func TestLoad_GrownFileCountsOnlyNewRows(t *testing.T) {
 	g.load(logRows(0, 1), 1, "")
 	previous := 1
 	for _, rows := range []int{2, 100, blockRows - 1, blockRows, blockRows + 1, 3 * blockRows, 3*blockRows + 1, 25_500} {
-		g.load(logRows(0, rows), rows, fmt.Sprintf("%d values were loaded before, and are not counted again; the new rows begin in line %d.", previous, previous+2))
+		g.load(logRows(0, rows), rows, fmt.Sprintf("skipped %d values that were loaded before; the new rows begin at line %d.", previous, previous+2))
 		g.load(logRows(0, rows), rows, "all of it was loaded before")
 		previous = rows
 	}
-	g.load(logRows(0, 100), previous, "all of it was loaded before") // an older copy
+	g.load(logRows(0, 100), previous, "all of it was loaded before") // an older, shorter copy of the file
 	g.load(logRows(0, 100), previous+100, "", "--again")
 
 	g = newGrowingLog(t, addrs, "large_first")
@@ -92,7 +92,7 @@ func TestLoad_GrownFileCountsOnlyNewRows(t *testing.T) {
 		g = newGrowingLog(t, addrs, fmt.Sprint("half_written_", rows))
 		whole := logRows(0, rows)
 		g.load(whole[:len(whole)-len("00\n")], rows, "")
-		g.load(logRows(0, rows+5), rows+5, fmt.Sprintf("warning: %s: line %d had no line end", g.name, rows+1))
+		g.load(logRows(0, rows+5), rows+5, fmt.Sprintf("warning: %s: line %d had no newline", g.name, rows+1))
 		g.load(logRows(0, rows+9), rows+9, "the file has grown")
 	}
 
@@ -150,14 +150,14 @@ func TestLoad_GrownAndKilledCountsOnce(t *testing.T) {
 	random := rand.New(rand.NewPCG(seed, 0))
 	addrs := bulkCluster(t)
 	g, whole := newGrowingLog(t, addrs, "killed"), newGrowingLog(t, addrs, "whole")
-	const rounds, step = 5, 21_500 // more than a batch holds
+	const rounds, step = 5, 21_500 // a step is larger than one batch
 
 	start := time.Now()
 	whole.load(logRows(0, rounds*step), rounds*step, "")
 	took := time.Since(start)
 	for round := 1; round < rounds; round++ {
 		rows := logRows(0, round*step)
-		g.write(rows[:len(rows)-random.IntN(2)]) // with or without the last line end
+		g.write(rows[:len(rows)-random.IntN(2)]) // with or without the final newline
 		ctx, cancel := context.WithTimeout(t.Context(), time.Duration(random.Int64N(int64(took))))
 		err := exec.CommandContext(ctx, "dmt", "load", g.name, "--metric", g.metric, "--addr", addrs).Run()
 		cancel()
@@ -171,7 +171,7 @@ func TestLoad_GrownAndKilledCountsOnce(t *testing.T) {
 	}
 }
 
-// Clusters hold these IDs, so they are a stored format.
+// Clusters store these IDs, so they must not change.
 func TestLoad_IDsArePinned(t *testing.T) {
 	sumOf := func(metric string) [16]byte {
 		sum := newContentHash("m")

@@ -10,9 +10,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/testenv"
 )
 
-// TestLoad_KilledCountsOnce kills "dmt load" with SIGKILL at random moments and
-// repeats the same command, while a member is killed too. What the cluster has in the
-// end is, node by node, what a load without any trouble gives.
+// TestLoad_KilledCountsOnce kills "dmt load" with SIGKILL at random moments and repeats the
+// command, while a member is killed too. The final per-node results must equal those of an
+// undisturbed load.
 func TestLoad_KilledCountsOnce(t *testing.T) {
 	t.Parallel()
 	seed := testenv.Seed(t)

@@ -15,22 +15,22 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-func TestLanding(t *testing.T) {
+func TestDescribeTargetTiers(t *testing.T) {
 	const now, hour, day = 1_800_000_000, 3600, 86400
 	f := func(tiers window.Tiers, first, last int64, want string) {
 		t.Helper()
 		if got := describeTargetTiers(tiers, now-first, now-last, now); got != want {
-			t.Errorf("landing of %d to %d s ago = %q, want %q", first, last, got, want)
+			t.Errorf("describeTargetTiers of %d to %d s ago = %q, want %q", first, last, got, want)
 		}
 	}
-	f(window.ForeverTiers(), 9000*day, 0, "lands in the 10s tier, kept forever")
-	f(window.StandardTiers(), hour, 0, "lands in the 10s tier, kept 6h")
-	f(window.StandardTiers(), 60*day, 30*day, "lands in the 1h tier, kept 90d")
-	f(window.StandardTiers(), 9000*day, 0, "lands in the 10s to 1d tiers, kept 6h to 730d")
-	f(window.StandardTiers(), 9000*day, 8000*day, "lands nowhere")
+	f(window.ForeverTiers(), 9000*day, 0, "stored in the 10s tier, kept forever")
+	f(window.StandardTiers(), hour, 0, "stored in the 10s tier, kept 6h")
+	f(window.StandardTiers(), 60*day, 30*day, "stored in the 1h tier, kept 90d")
+	f(window.StandardTiers(), 9000*day, 0, "stored in the 10s to 1d tiers, kept 6h to 730d")
+	f(window.StandardTiers(), 9000*day, 8000*day, "older than all retention")
 }
 
-func TestLoad_InterruptedGoesOnWhereItWas(t *testing.T) {
+func TestLoad_ResumesAfterInterrupt(t *testing.T) {
 	t.Parallel()
 	addrs := bulkCluster(t)
 	const rows = 200_000
@@ -55,9 +55,9 @@ func TestLoad_InterruptedGoesOnWhereItWas(t *testing.T) {
 	}
 }
 
-func TestLoad_InterruptedWhileItReceives(t *testing.T) {
+func TestLoad_InterruptedWhileReadingStdin(t *testing.T) {
 	ctx, interrupt := context.WithCancel(t.Context())
-	in, out := io.Pipe() // it is never closed
+	in, out := io.Pipe() // the pipe is never closed
 	go func() {
 		_, _ = io.WriteString(out, "time,node,value\n1795428000,a,1\n")
 		interrupt()
@@ -69,7 +69,7 @@ func TestLoad_InterruptedWhileItReceives(t *testing.T) {
 	}
 }
 
-// writeRows makes a file with rows of 50 nodes within two hours.
+// writeRows creates a CSV file with rows for 50 nodes within two hours.
 func writeRows(t *testing.T, rows int) (name string) {
 	t.Helper()
 	var text strings.Builder

@@ -20,7 +20,7 @@ func TestReportLoadWait_WritesALineEveryFewSeconds(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		report(client.LoadWait{Acknowledged: 300, Stalled: 1500 * time.Millisecond})
-		want := "a.csv: waiting for a busy cluster: 200 values acknowledged; last try: overloaded\n" +
+		want := "a.csv: waiting for a busy cluster: 200 values acknowledged; last error: overloaded\n" +
 			"a.csv: waiting for the cluster: 300 values acknowledged, none for 1s\n"
 		if out.String() != want {
 			t.Errorf("stderr = %q, want %q", out.String(), want)

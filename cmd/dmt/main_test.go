@@ -23,33 +23,32 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// patience is how long a test waits for what must come. It is much more than
-// anything takes on an idle machine.
-const patience = 2 * time.Minute
+// testTimeout is how long a test waits for an expected event. It is far longer than any step takes
+// on an idle machine.
+const testTimeout = 2 * time.Minute
 
 // testRoundTrip is the --max-round-trip of members in tests. It gives an election timeout
 // of 1.5 s. A larger value tolerates longer pauses of the machine, but every cluster waits
 // for one or two timeouts when it starts.
 const testRoundTrip = 300 * time.Millisecond
 
-// minParallel is the least default of -test.parallel. Most tests here wait for elections
-// and timeouts, so one test per core would leave a small machine idle.
+// minParallel is the lower bound for the default of -test.parallel. Most tests here wait for
+// elections and timeouts, so one test per core would leave a small machine idle.
 const minParallel = 10
 
-// TestMain lets the test binary be dmt: scripts and process tests start it
-// under that name.
+// TestMain lets the test binary act as dmt when scripts and process tests start it under that name.
 func TestMain(m *testing.M) {
 	localTimeoutScale = float64(testRoundTrip) / float64(raftfsm.RoundTrip)
 	cli.Must(flag.Set("test.parallel", strconv.Itoa(max(minParallel, runtime.GOMAXPROCS(0)))))
-	if filepath.Base(os.Args[0]) != "dmt" { // the commands inherit it, unless a test overrides it
-		cli.Must(os.Setenv("DMT_TIMEOUT", patience.String()))
+	if filepath.Base(os.Args[0]) != "dmt" { // child commands inherit the timeout, unless a test overrides it
+		cli.Must(os.Setenv("DMT_TIMEOUT", testTimeout.String()))
 	}
 	testscript.Main(m, map[string]func(){
 		"dmt": main, "dmt-crash": mainWithCrash, "dmt-container": mainInContainer, "fake-prometheus": mainFakePrometheus,
 	})
 }
 
-// TestScripts runs the manual: testdata/script/*.txt.
+// TestScripts runs the command scripts in testdata/script.
 func TestScripts(t *testing.T) {
 	testscript.Run(t, testscript.Params{
 		Dir:                 "testdata/script",
@@ -72,8 +71,7 @@ func TestScripts(t *testing.T) {
 	})
 }
 
-// setupScript gives a script generous timeouts, and in $GONE an address where nobody
-// listens.
+// setupScript sets generous timeouts for a script, and sets $GONE to an address with no listener.
 func setupScript(env *testscript.Env) error {
 	gone, err := loopback.FreeAddrs(1)
 	if err != nil {
@@ -82,15 +80,14 @@ func setupScript(env *testscript.Env) error {
 	env.Setenv("GONE", gone[0])
 	env.Setenv("DMT_ADDR", gone[0]) // a developer's own cluster may be at the default
 	env.Setenv("DMT_MAX_ROUND_TRIP", testRoundTrip.String())
-	env.Setenv("DMT_TIMEOUT", patience.String())
+	env.Setenv("DMT_TIMEOUT", testTimeout.String())
 	env.Setenv("TZ", "UTC")
 	env.Values[otlpBegin{}] = time.Now().Add(-5 * time.Minute)
 	return nil
 }
 
-// scriptCluster implements "cluster [MEMBERS [FLAG...]]": a cluster of its own for the
-// script, one member unless said otherwise, with DMT_ADDR set to it. What follows
-// MEMBERS are flags of "dmt local".
+// scriptCluster implements "cluster [MEMBERS [FLAG...]]". It starts a cluster for the script, with
+// one member by default, and sets DMT_ADDR. The flags are passed to "dmt local".
 func scriptCluster(ts *testscript.TestScript, _ bool, args []string) {
 	members, flags := "1", []string(nil)
 	if len(args) > 0 {
@@ -117,7 +114,7 @@ func startCluster(dir string, args ...string) (addrs string, stop func() error, 
 		}
 		return nil
 	}
-	timeout := time.After(patience)
+	timeout := time.After(testTimeout)
 	for line := range 2 {
 		select {
 		case addrs = <-out.lines:
@@ -126,7 +123,7 @@ func startCluster(dir string, args ...string) (addrs string, stop func() error, 
 			return "", nil, fmt.Errorf("local exits with %d: %s", code, stderr)
 		case <-timeout:
 			cancel()
-			return "", nil, fmt.Errorf("local prints %d of 2 lines in %v: %s", line, patience, stderr)
+			return "", nil, fmt.Errorf("local prints %d of 2 lines in %v: %s", line, testTimeout, stderr)
 		}
 	}
 	return addrs, stop, nil
@@ -161,9 +158,8 @@ func scriptPorts(ts *testscript.TestScript, _ bool, names []string) {
 	}
 }
 
-// scriptReady implements "ready FILE": waits until a member or a cluster that
-// runs in the background has written to FILE that it is ready, and sets
-// DMT_ADDR to where.
+// scriptReady implements "ready FILE". It waits until a background member or cluster has written
+// "ready" to FILE, and sets DMT_ADDR to its addresses.
 func scriptReady(ts *testscript.TestScript, _ bool, args []string) {
 	if len(args) != 1 {
 		ts.Fatalf("usage: ready FILE")
@@ -173,11 +169,11 @@ func scriptReady(ts *testscript.TestScript, _ bool, args []string) {
 		if err != nil {
 			return err
 		}
-		said := strings.Split(string(text), "\n")
-		if len(said) != 3 || said[0] != "ready" {
-			return fmt.Errorf("it says %q", text)
+		output := strings.Split(string(text), "\n")
+		if len(output) != 3 || output[0] != "ready" {
+			return fmt.Errorf("the file contains %q", text)
 		}
-		ts.Setenv("DMT_ADDR", said[1])
+		ts.Setenv("DMT_ADDR", output[1])
 		return nil
 	}))
 }
@@ -199,7 +195,7 @@ func scriptWaitFor(ts *testscript.TestScript, neg bool, args []string) {
 	}))
 }
 
-// scriptUp implements "up ADDR...": waits until the members there are ready.
+// scriptUp implements "up ADDR...". It waits until the members at those addresses are ready.
 func scriptUp(ts *testscript.TestScript, _ bool, addrs []string) {
 	for _, addr := range addrs {
 		ts.Check(awaitReady(addr))
@@ -220,10 +216,10 @@ func awaitReady(addr string) error {
 	})
 }
 
-// await repeats f until it succeeds, and says what was missing if it never
-// does.
-func await(what string, f func() error) error {
-	deadline := time.Now().Add(patience)
+// await retries f until it succeeds. After testTimeout, it returns an error with the event's
+// description and f's last error.
+func await(event string, f func() error) error {
+	deadline := time.Now().Add(testTimeout)
 	pause := time.NewTicker(20 * time.Millisecond)
 	defer pause.Stop()
 	for {
@@ -232,7 +228,7 @@ func await(what string, f func() error) error {
 			return nil
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("waited %v for %s: %w", patience, what, err)
+			return fmt.Errorf("waited %v for %s: %w", testTimeout, event, err)
 		}
 		<-pause.C
 	}

@@ -33,7 +33,8 @@ func fileSums(t *testing.T, dir string) map[string][sha256.Size]byte {
 	return sums
 }
 
-// Until a member is started or compacted, its release can go on with the directory.
+// Only serve and compact migrate a directory. After any other command, the earlier release can
+// still use it.
 func TestMigration_OnlyWhereItIsDocumented(t *testing.T) {
 	t.Parallel()
 	for _, release := range []string{"f6bf85f", "0ed33a2"} {

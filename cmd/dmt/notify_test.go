@@ -14,34 +14,34 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/loopback"
 )
 
-// TestNotify_SaysWhenItWorksAndWhenItEnds plays systemd for the commands that it runs.
-func TestNotify_SaysWhenItWorksAndWhenItEnds(t *testing.T) {
+// TestNotify_ReportsReadyAndStopping listens on NOTIFY_SOCKET in place of systemd.
+func TestNotify_ReportsReadyAndStopping(t *testing.T) {
 	t.Parallel()
 	f := func(args string, want ...string) {
 		t.Helper()
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 		defer cancel()
 		dir := t.TempDir()
-		place := filepath.Join(dir, "notify")
-		supervisor, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: place, Net: "unixgram"})
+		addr := filepath.Join(dir, "notify")
+		supervisor, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: addr, Net: "unixgram"})
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer supervisor.Close()
-		if err := supervisor.SetReadDeadline(time.Now().Add(patience)); err != nil {
+		if err := supervisor.SetReadDeadline(time.Now().Add(testTimeout)); err != nil {
 			t.Fatal(err)
 		}
 		var stderr lineBuffer
 		cmd := exec.CommandContext(ctx, "dmt", strings.Fields(args)...)
-		cmd.Dir, cmd.Stderr, cmd.Env = dir, &stderr, append(os.Environ(), "NOTIFY_SOCKET="+place)
+		cmd.Dir, cmd.Stderr, cmd.Env = dir, &stderr, append(os.Environ(), "NOTIFY_SOCKET="+addr)
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
 		}
-		said := make([]byte, 1024)
+		output := make([]byte, 1024)
 		for i, next := range want {
-			n, err := supervisor.Read(said)
-			if got := string(said[:n]); err != nil || got != next {
-				t.Errorf("%s: tells %q, %v, want %q\n%s", args, got, err, next, &stderr)
+			n, err := supervisor.Read(output)
+			if got := string(output[:n]); err != nil || got != next {
+				t.Errorf("%s: notification = %q, %v, want %q\n%s", args, got, err, next, &stderr)
 			}
 			if i == len(want)-2 {
 				if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {

@@ -20,11 +20,11 @@ var variableOutput = []struct{ command, pattern string }{
 	{`dmt status`, `^leader (member-\d at [\d.:]+), term (\d+)$`},
 	{`dmt members`, `(leader|voter) yes (\d+) (` + sizePattern + `) (-?` + durationPattern + `) (\S+)$`},
 
-	// Totals of the cluster, to which every page adds.
+	// Cluster-wide totals, which the commands of every page increase.
 	{`dmt verify`, `verified (\d+ [0-9a-f]{16} [\d,]+ [\d,]+) \d+ (` + durationPattern + `)$`},
 	{`dmt verify --dir`, `^\S+ (\d+ [\d,]+ \d+ \d+) \d+ (` + durationPattern + `)$`},
 	{`dmt backup`, `^\S+ (member-\d) \S+ (\d+) \S+ (` + sizePattern + `)$`},
-	{`dmt inspect`, `([\d,]+) ever counted, batches of (\d+) producers`},
+	{`dmt inspect`, `([\d,]+) ingested in total; (\d+) producers`},
 
 	// Requests carry IDs and times, are compressed, and may be sent twice.
 	{`dmt (load|agent)`, `^bytes_sent (` + sizePattern + `)$`},

@@ -47,7 +47,7 @@ func blocksOf(t *testing.T, page string) []block {
 	return blocks
 }
 
-// session is one command of a console block and what it is said to print.
+// session is one command of a console block with its documented output.
 type session struct {
 	command string
 	want    []string
@@ -66,10 +66,11 @@ func (b block) sessions() []session {
 	return list
 }
 
-// progressLine is one that "dmt verify" writes of a member every two seconds.
+// progressLine matches the progress lines that "dmt verify" prints for each member every two
+// seconds.
 var progressLine = regexp.MustCompile(`(?m)^member-\d+: .*\n`)
 
-// pages are the README and all under docs/.
+// pages returns the paths of the README and all pages under docs/.
 func pages(t *testing.T) []string {
 	t.Helper()
 	docs, err := filepath.Glob("../../docs/*.md")
@@ -79,10 +80,9 @@ func pages(t *testing.T) []string {
 	return append([]string{readme}, docs...)
 }
 
-// TestDocs_CommandsDoWhatTheySay runs every command of the README and of docs/ that stands
-// in a console block, page by page against one cluster, and compares its output with
-// sameOutput. Of other commands, those of text blocks and those in sentences, it checks that
-// they and their flags exist.
+// TestDocs_CommandsDoWhatTheySay runs every command in a console block of the README and docs/,
+// page by page against one cluster, and compares its output using sameOutput. For commands in text
+// blocks and in sentences, it only checks that the command and its flags exist.
 func TestDocs_CommandsDoWhatTheySay(t *testing.T) {
 	t.Parallel()
 	members := localCluster(t)
@@ -94,12 +94,12 @@ func TestDocs_CommandsDoWhatTheySay(t *testing.T) {
 					checkCommand(t, page, line)
 				}
 			}
-			if b.language != "console" || page == httpAPI { // which has a test and a cluster of its own
+			if b.language != "console" || page == httpAPI { // that page has its own test and cluster
 				continue
 			}
 			for _, s := range b.sessions() {
 				if strings.HasPrefix(s.command, "go ") || s.command == "dmt local" {
-					continue // TestDocs_FromSource, and the cluster above
+					continue // covered by TestDocs_FromSource and by the cluster above
 				}
 				cmd := exec.Command("bash", "-c", onCluster(s.command, members))
 				cmd.Dir = dir
@@ -111,10 +111,10 @@ func TestDocs_CommandsDoWhatTheySay(t *testing.T) {
 					t.Errorf("%s: %s: %v\n%s", page, s.command, err, &notes)
 					continue
 				}
-				// A page may leave out what stands on stderr. Only a slow machine shows progress.
-				said := progressLine.ReplaceAllString(notes.String(), "")
+				// A page may omit stderr. Progress lines appear only on a slow machine.
+				output := progressLine.ReplaceAllString(notes.String(), "")
 				want := onCluster(strings.Join(s.want, "\n"), members)
-				if now := time.Now(); !sameOutput(s.command, string(out), want, now) && !sameOutput(s.command, said+string(out), want, now) {
+				if now := time.Now(); !sameOutput(s.command, string(out), want, now) && !sameOutput(s.command, output+string(out), want, now) {
 					t.Errorf("%s: %s prints\n%s%s\nwant\n%s", page, s.command, &notes, out, want)
 				}
 			}
@@ -129,7 +129,7 @@ func TestDocs_CommandsDoWhatTheySay(t *testing.T) {
 	}
 }
 
-// onCluster puts the addresses of a test's members in place of those of "dmt local".
+// onCluster replaces the default addresses of "dmt local" with the addresses of the test's members.
 func onCluster(command string, members []string) string {
 	for i, port := range []string{"7171", "7172", "7173"} {
 		command = strings.ReplaceAll(command, "127.0.0.1:"+port, members[i])
@@ -145,13 +145,14 @@ func checkCommand(t *testing.T, page, line string) {
 		cmd.InitDefaultHelpFlag()
 		err = cmd.ParseFlags(args)
 	}
-	if err != nil && !strings.HasPrefix(err.Error(), "flag needs an argument") { // in a sentence about the flag
+	// prose may mention a flag without its value
+	if err != nil && !strings.HasPrefix(err.Error(), "flag needs an argument") {
 		t.Errorf("%s: %s: %v", page, line, err)
 	}
 }
 
-// TestDocs_FromSource runs what begins with "go": the demo, for a shorter time, the
-// installation, and the programs in Go. Of "go test" it only checks that the packages exist.
+// TestDocs_FromSource runs the documented "go" commands (a shortened demo and the installation) and
+// the Go programs. For "go test", it only checks that the packages exist.
 func TestDocs_FromSource(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("go"); err != nil {
@@ -193,7 +194,7 @@ func TestDocs_FromSource(t *testing.T) {
 				}
 				out := run("go run " + program)
 				var median float64
-				if _, err := fmt.Sscanf(out, "median: %g", &median); err != nil || !(offBy(median, 499.5) <= worstError) {
+				if _, err := fmt.Sscanf(out, "median: %g", &median); err != nil || !(relativeError(median, 499.5) <= worstError) {
 					t.Errorf("%s: the program prints %q, want a median within %.2f %% of 499.5", page, out, 100*worstError)
 				}
 			}
@@ -234,15 +235,15 @@ func TestExamples_Work(t *testing.T) {
 	run("dmt add latency_us 1 --node web-2 --at 1d")
 	run("dmt add rtt_ms 1 --node web-1")
 	run(`dmt add 'latency_us{route="/cart/pay",method="GET"}' 1 --node web-1`)
-	// What runs until it is stopped is run by scripts; here it is only read.
-	runsOn := map[string]bool{"serve": true, "local": true, "agent": true, "watch": true}
-	// These need a cluster in a state of its own, which scripts have.
-	needsMore := map[string]bool{"join": true, "remove": true, "demo": true, "bench": true, "compact": true, "recover": true, "salvage": true, "verify": true, "delete": true, "quarantine": true, "release": true, "token": true}
+	// Long-running commands are covered by scripts; here they are only parsed.
+	longRunning := map[string]bool{"serve": true, "local": true, "agent": true, "watch": true}
+	// These commands need a cluster in a particular state, so they too are only parsed.
+	needsSetup := map[string]bool{"join": true, "remove": true, "demo": true, "bench": true, "compact": true, "recover": true, "salvage": true, "verify": true, "delete": true, "quarantine": true, "release": true, "token": true}
 	for _, cmd := range newRootCmd(cli.Streams{}).Commands() {
 		for line := range strings.Lines(cmd.Example) {
 			line = strings.TrimSpace(line)
-			if runsOn[cmd.Name()] && !strings.Contains(line, "|") || needsMore[cmd.Name()] {
-				if err := parses(line); err != nil {
+			if longRunning[cmd.Name()] && !strings.Contains(line, "|") || needsSetup[cmd.Name()] {
+				if err := parseCommandLine(line); err != nil {
 					t.Errorf("%s: %v", line, err)
 				}
 				continue
@@ -255,8 +256,8 @@ func TestExamples_Work(t *testing.T) {
 	}
 }
 
-// parses says whether a command line is one, without running it.
-func parses(line string) error {
+// parseCommandLine validates a dmt command line without running it.
+func parseCommandLine(line string) error {
 	root := newRootCmd(cli.Streams{})
 	args := strings.Fields(line)[1:]
 	cmd, _, err := root.Find(args)

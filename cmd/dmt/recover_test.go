@@ -18,11 +18,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// TestRecover_ExactCountsAfterALostQuorum takes two of three real processes away
-// for ever, with SIGKILL and batches on their way, and goes on with the third, which
-// led and so holds whatever was acknowledged. Producers go on all the time: what
-// was not acknowledged they send again, and every value must be there once, on the
-// survivor and on two members that begin with nothing.
+// TestRecover_ExactCountsAfterALostQuorum permanently kills two of three real processes while
+// batches are in flight, and recovers the leader, which has every acknowledged write. Producers
+// keep running and retry their unacknowledged batches. Every value must be stored once, on the
+// survivor and on two new members.
 func TestRecover_ExactCountsAfterALostQuorum(t *testing.T) {
 	t.Parallel()
 	seed := testenv.Seed(t)
@@ -30,9 +29,9 @@ func TestRecover_ExactCountsAfterALostQuorum(t *testing.T) {
 	for _, m := range members {
 		m.start(t)
 	}
-	books := newLedger(seed)
-	pressure := startProducers(t, books, members, 0)
-	pressure.await(t, durabilityAcks)
+	expectedData := newLedger(seed)
+	writers := startProducers(t, expectedData, members, 0)
+	writers.await(t, durabilityAcks)
 	survivor := leaderOf(t, members)
 	for _, m := range members {
 		if m != survivor {
@@ -47,7 +46,7 @@ func TestRecover_ExactCountsAfterALostQuorum(t *testing.T) {
 	}
 	t.Logf("%s", out)
 	survivor.start(t)
-	pressure.await(t, durabilityAcks)
+	writers.await(t, durabilityAcks)
 	for i, m := range members {
 		if m == survivor {
 			continue
@@ -70,14 +69,14 @@ func TestRecover_ExactCountsAfterALostQuorum(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	pressure.await(t, durabilityAcks)
+	writers.await(t, durabilityAcks)
 	out, err = exec.Command("dmt", "verify", "--addr", survivor.addr).CombinedOutput()
 	if err != nil || strings.Count(string(out), " verified ") != 3 {
 		t.Errorf("verify under load: %v\n%s", err, out)
 	}
-	pressure.stop(t)
+	writers.stop(t)
 	for _, m := range members {
-		if err := books.compare(t.Context(), m.addr); err != nil {
+		if err := expectedData.compare(t.Context(), m.addr); err != nil {
 			t.Errorf("member %s: %v", m.id, err)
 		}
 	}
@@ -85,11 +84,11 @@ func TestRecover_ExactCountsAfterALostQuorum(t *testing.T) {
 		m.stop(t)
 	}
 	for _, m := range members {
-		if err := books.compareFile(t.Context(), filepath.Join(m.dir, "group-0", "state.db")); err != nil {
+		if err := expectedData.compareFile(t.Context(), filepath.Join(m.dir, "group-0", "state.db")); err != nil {
 			t.Errorf("file of member %s: %v", m.id, err)
 		}
 	}
-	t.Logf("%d values in %d buckets", books.values, len(books.sketches))
+	t.Logf("%d values in %d buckets", expectedData.values, len(expectedData.sketches))
 }
 
 func leaderOf(t *testing.T, members []*process) *process {
@@ -111,7 +110,7 @@ func leaderOf(t *testing.T, members []*process) *process {
 				return nil
 			}
 		}
-		return fmt.Errorf("none of the members leads, but %q", st.LeaderAddress)
+		return fmt.Errorf("leader %q is not one of the members", st.LeaderAddress)
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -119,8 +118,8 @@ func leaderOf(t *testing.T, members []*process) *process {
 	return leader
 }
 
-// Who cannot be asked with these certificates is not taken for lost.
-func TestMemberRuns_WithOtherCertificates(t *testing.T) {
+// A member that cannot be queried with the given certificates is not assumed to be lost.
+func TestIsMemberRunning_WithOtherCertificates(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	if err := errors.Join(certs.MakeAuthority(dir, "test"), certs.MakeClient(dir, "c", time.Hour)); err != nil {

@@ -7,9 +7,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 )
 
-func TestRemove_AsksAPersonAndNoScript(t *testing.T) {
+func TestRemove_PromptsOnlyOnATerminal(t *testing.T) {
 	t.Parallel()
-	addr, _ := aheadServer(t)
+	addr, _ := startSkewedServer(t)
 	remove := func(s cli.Streams, want string, args ...string) {
 		t.Helper()
 		code, _, stderr := runAt(t, addr, s, append([]string{"remove", "nobody"}, args...)...)

@@ -18,43 +18,43 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/testenv"
 )
 
-// TestSalvage_ExactCountsAfterARollback sets one of three real processes back to an old
-// copy of its directory while another was away, so that the two forget what only the third
-// one still knows. Producers go on all the time, and have batches in doubt when everything
-// is killed. They make the cluster raise an alarm; a salvage of the third one, which is
-// killed itself and run again, ends it; and every value is there once.
+// TestSalvage_ExactCountsAfterARollback resets one of three real processes to an old copy of its
+// directory while another is down. The two then form a quorum without writes that only the third
+// has. Producers keep running, have unresolved batches when all members are killed, and make the
+// cluster raise an alarm. A salvage from the third member, itself killed and repeated, must clear
+// the alarm and leave every value stored once.
 func TestSalvage_ExactCountsAfterARollback(t *testing.T) {
 	t.Parallel()
 	seed := testenv.Seed(t)
 	members := newProcesses(t, 3)
 	for _, m := range members {
-		m.args = slices.DeleteFunc(m.args, func(arg string) bool { // logs that reach back
+		m.args = slices.DeleteFunc(m.args, func(arg string) bool { // keep the default, long logs for the salvage
 			return slices.Contains([]string{"--snapshot-entries", "8", "--trailing-logs", "2", "--snapshot-interval", "50ms", "--hold-log=0"}, arg)
 		})
 		m.start(t)
 	}
-	knows, back, away := members[0], members[1], members[2]
-	books := newLedger(seed)
-	pressure := startProducers(t, books, members, 0)
-	pressure.await(t, durabilityAcks)
-	back.kill(t)
+	complete, rolledBack, away := members[0], members[1], members[2]
+	expectedData := newLedger(seed)
+	writers := startProducers(t, expectedData, members, 0)
+	writers.await(t, durabilityAcks)
+	rolledBack.kill(t)
 	older := filepath.Join(t.TempDir(), "older")
-	if err := os.CopyFS(older, os.DirFS(back.dir)); err != nil {
+	if err := os.CopyFS(older, os.DirFS(rolledBack.dir)); err != nil {
 		t.Fatal(err)
 	}
-	back.start(t)
-	pressure.await(t, durabilityAcks)
+	rolledBack.start(t)
+	writers.await(t, durabilityAcks)
 	away.kill(t)
-	pressure.await(t, 450) // more than the deduplication window of each producer
-	knows.kill(t)
-	back.kill(t)
+	writers.await(t, 450) // more than the deduplication window of each producer
+	complete.kill(t)
+	rolledBack.kill(t)
 
-	back.args[slices.Index(back.args, "--dir")+1] = older
-	back.dir = older
-	back.start(t)
+	rolledBack.args[slices.Index(rolledBack.args, "--dir")+1] = older
+	rolledBack.dir = older
+	rolledBack.start(t)
 	away.start(t)
-	pressure.await(t, durabilityAcks)
-	c, err := client.New([]string{back.addr, away.addr}, client.Options{})
+	writers.await(t, durabilityAcks)
+	c, err := client.New([]string{rolledBack.addr, away.addr}, client.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -87,13 +87,13 @@ func TestSalvage_ExactCountsAfterARollback(t *testing.T) {
 	t.Logf("alarm: %s, %v", raised, err)
 
 	salvage := func() *exec.Cmd {
-		return exec.Command("dmt", "salvage", knows.dir, "--addr", back.addr+","+away.addr, "--yes")
+		return exec.Command("dmt", "salvage", complete.dir, "--addr", rolledBack.addr+","+away.addr, "--yes")
 	}
 	first := salvage()
 	if err := first.Start(); err != nil {
 		t.Fatal(err)
 	}
-	for range 5 { // until it is in the middle
+	for range 5 { // wait until the salvage is partly done
 		if err := await("the salvage to change the alarm", changed(raised)); err != nil {
 			t.Error(err)
 		}
@@ -101,7 +101,7 @@ func TestSalvage_ExactCountsAfterARollback(t *testing.T) {
 			break // the salvage has finished
 		}
 	}
-	_ = first.Process.Kill() // it may have ended
+	_ = first.Process.Kill() // it may have exited already
 	t.Logf("the first salvage: %v", first.Wait())
 	out, err := salvage().CombinedOutput()
 	if err != nil {
@@ -109,24 +109,24 @@ func TestSalvage_ExactCountsAfterARollback(t *testing.T) {
 	}
 	lines := strings.Split(strings.TrimSpace(string(out)), "\n")
 	t.Log(strings.Join(lines[max(0, len(lines)-3):], "\n"))
-	pressure.await(t, durabilityAcks)
-	pressure.stop(t)
-	for _, m := range []*process{back, away} {
-		if err := books.compare(t.Context(), m.addr); err != nil {
+	writers.await(t, durabilityAcks)
+	writers.stop(t)
+	for _, m := range []*process{rolledBack, away} {
+		if err := expectedData.compare(t.Context(), m.addr); err != nil {
 			t.Errorf("member %s: %v", m.id, err)
 		}
 	}
 	if left, err := alarm(); left != "" || err != nil {
 		t.Errorf("alarm after the salvage: %q, %v", left, err)
 	}
-	t.Logf("%d values in %d buckets", books.values, len(books.sketches))
+	t.Logf("%d values in %d buckets", expectedData.values, len(expectedData.sketches))
 }
 
-// otlpBegin is the key of a script's second 0 for "otlp".
+// otlpBegin is the key for the script's start time, to which the seconds of "otlp" are relative.
 type otlpBegin struct{}
 
-// scriptOTLP implements "otlp METRIC delta|cumulative FROM TO COUNT": node web-1 exports a
-// histogram of that many values from 1 to 2, measured between two seconds.
+// scriptOTLP implements "otlp METRIC delta|cumulative FROM TO COUNT". Node web-1 exports a
+// histogram of COUNT values between 1 and 2, measured from second FROM to second TO.
 func scriptOTLP(ts *testscript.TestScript, _ bool, args []string) {
 	if len(args) != 5 {
 		ts.Fatalf("usage: otlp METRIC delta|cumulative FROM TO COUNT")

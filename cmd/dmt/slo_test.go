@@ -11,9 +11,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// Any count between the bounds may be the true one: a verdict must hold for all
-// of them, and undecided must mean that two of them differ.
-func TestSLOVerdict_HoldsForEveryCountThatMayBe(t *testing.T) {
+// Any count between the bounds may be the true one. A verdict must hold for all of them, and
+// "undecided" must mean that two of them give different verdicts.
+func TestSLOVerdict_HoldsForEveryPossibleCount(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.OneOf(rapid.Uint64Range(1, 1000), rapid.Uint64Range(1, 1<<62)).Draw(t, "n")
 		lower := rapid.Uint64Range(0, n).Draw(t, "lower")

@@ -13,8 +13,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
-// wantBriefRefusal runs a command that must fail with a short usage error that contains want.
-func wantBriefRefusal(t *testing.T, want string, args ...string) {
+// wantShortUsageError runs a command that must fail with a short usage error that contains want.
+func wantShortUsageError(t *testing.T, want string, args ...string) {
 	t.Helper()
 	var out strings.Builder
 	code := run(t.Context(), args, cli.Streams{In: strings.NewReader(""), Out: &out, Err: &out})
@@ -23,7 +23,7 @@ func wantBriefRefusal(t *testing.T, want string, args ...string) {
 	}
 }
 
-func TestSmallFiles_AreRefusedPastTheirLimit(t *testing.T) {
+func TestSmallFiles_AreRejectedPastTheirLimit(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	large := filepath.Join(dir, "large")
@@ -35,7 +35,7 @@ func TestSmallFiles_AreRefusedPastTheirLimit(t *testing.T) {
 	for _, file := range []string{large, "/dev/zero"} {
 		f := func(limit string, command []string, flags ...string) {
 			t.Helper()
-			wantBriefRefusal(t, file+" is larger than the limit of "+limit, slices.Concat(command, flags, []string{file})...)
+			wantShortUsageError(t, file+" is larger than the limit of "+limit, slices.Concat(command, flags, []string{file})...)
 		}
 		status := []string{"status", "--addr", "127.0.0.1:1"}
 		f("4 MiB", []string{"agent"}, "--config")
@@ -60,14 +60,14 @@ func TestSmallFiles_ErrorsAreBrief(t *testing.T) {
 		if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		wantBriefRefusal(t, want, "serve", "--dir", filepath.Join(dir, "data"), "--addr", "127.0.0.1:0", flag, path)
+		wantShortUsageError(t, want, "serve", "--dir", filepath.Join(dir, "data"), "--addr", "127.0.0.1:0", flag, path)
 	}
 	long := strings.Repeat("x", 60_000)
 	f("--config", long+long, "f:1: the line is longer than 64 KiB")
 	f("--config", long, "is not of the form name = value")
-	f("--config", long+" = 1", "is no setting")
-	f("--config", "max-nodes = "+long, "is no whole number")
+	f("--config", long+" = 1", "is not a setting")
+	f("--config", "max-nodes = "+long, "is not an integer")
 	f("--config", "log-level = "+long, "log-level")
-	f("--config", strings.Repeat("bad\n", 100_000), "f:11: more errors follow")
+	f("--config", strings.Repeat("bad\n", 100_000), "f:11: too many errors")
 	f("--retention", "10s "+long[:4000], "is neither node=AGE nor fleet=AGE")
 }

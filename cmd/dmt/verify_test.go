@@ -20,8 +20,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// A member is waited for as long as it answers and gets on.
-func TestVerifySeen_EndsTheWaiting(t *testing.T) {
+// Verify waits for a member as long as it responds and makes progress.
+func TestProgressTracker_TimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		seen := progressTracker{lastResponse: time.Now(), lastProgress: time.Now()}
 		f := func(after time.Duration, phase string, index, rows uint64, want bool) {
@@ -34,10 +34,10 @@ func TestVerifySeen_EndsTheWaiting(t *testing.T) {
 		f(time.Second, "waiting", 1, 0, true)
 		f(verifyStallTimeout-time.Second, "waiting", 2, 0, true)
 		f(verifyStallTimeout-time.Second, "waiting", 2, 0, true)
-		f(verifySilentTimeout, "hashing", 9, 0, true) // it got on
+		f(verifySilentTimeout, "hashing", 9, 0, true) // the member made progress
 		f(verifySilentTimeout-time.Second, "silent", 0, 0, true)
 		f(time.Second, "silent", 0, 0, false)
-		// One that answers now and then is not waited for for ever.
+		// A member that responds intermittently without progress still times out.
 		for range 12 {
 			f(0, "hashing", 9, 0, true)
 			f(time.Second, "silent", 0, 0, true)
@@ -49,7 +49,7 @@ func TestVerifySeen_EndsTheWaiting(t *testing.T) {
 	})
 }
 
-func TestAbandon_GivesTheVerdictWithoutThem(t *testing.T) {
+func TestAbandon_ExcludesUnfinishedMembers(t *testing.T) {
 	done, stuck := client.MemberVerification{ID: "a", Phase: "done"}, client.MemberVerification{ID: "b", Phase: "waiting"}
 	damaged, differs := done, done
 	damaged.DamagedCount, differs.Differs = 1, true
@@ -74,8 +74,8 @@ func TestAbandon_GivesTheVerdictWithoutThem(t *testing.T) {
 	f(client.VerdictDiffer, cli.ExitFailure, differs, damaged, stuck)
 }
 
-// scriptDamage implements "damage FILE VALUE...": flips a bit in the sketch of these
-// values, wherever in the file it is.
+// scriptDamage implements "damage FILE VALUE...". It flips a bit in every copy in FILE of the
+// sketch of these values.
 func scriptDamage(ts *testscript.TestScript, _ bool, args []string) {
 	s := sketch.New(7)
 	for _, text := range args[1:] {
@@ -101,11 +101,11 @@ func scriptDamage(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(os.WriteFile(file, b, 0o600))
 }
 
-// scriptAlarm implements "alarm WORD": waits until "dmt status" has exactly this
-// alarm, or with "none" has none.
+// scriptAlarm implements "alarm NAME". It waits until "dmt status" has exactly this alarm, or no
+// alarm if NAME is "none".
 func scriptAlarm(ts *testscript.TestScript, _ bool, args []string) {
 	if len(args) != 1 {
-		ts.Fatalf("usage: alarm WORD")
+		ts.Fatalf("usage: alarm NAME")
 	}
 	ts.Check(await("alarm "+args[0], func() error {
 		c, err := client.New(strings.Split(ts.Getenv("DMT_ADDR"), ","), client.Options{})

@@ -13,8 +13,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// Answers come as values do, and Ctrl-C is a good end.
-func TestWatch_FollowsWhatIsCounted(t *testing.T) {
+// Watch prints a new result after each write, and exits with code 0 on Ctrl-C.
+func TestWatch_FollowsNewValues(t *testing.T) {
 	t.Parallel()
 	addrs := strings.Join(localCluster(t), ",")
 	ctx, interrupt := context.WithCancel(t.Context())
@@ -30,8 +30,8 @@ func TestWatch_FollowsWhatIsCounted(t *testing.T) {
 			return line
 		case code := <-done:
 			t.Fatalf("watch exits with %d: %s", code, stderr)
-		case <-time.After(patience):
-			t.Fatalf("no answer in %v: %s", patience, stderr)
+		case <-time.After(testTimeout):
+			t.Fatalf("no answer in %v: %s", testTimeout, stderr)
 		}
 		return ""
 	}
@@ -81,7 +81,7 @@ func watchUpdate(index uint64, medians ...float64) client.Update {
 	return u
 }
 
-// On a terminal the newest answer takes the place of the one before.
+// On a terminal, each result replaces the previous one.
 func TestWatch_DrawsInPlace(t *testing.T) {
 	const home = "\x1b[H\x1b[J"
 	f := func(v *watchView, u client.Update, want ...string) {
@@ -104,15 +104,15 @@ func TestWatch_DrawsInPlace(t *testing.T) {
 		}
 	}
 	v := &watchView{query: window.Query{Quantiles: []float64{0.25}}}
-	f(v, watchUpdate(7, 10), "m  3 values, answered 1970-01-01T00:00:00Z, index 7\n", "COUNT")
-	f(v, watchUpdate(8, 20), "▁█  q0.25 of the last 2 answers, 10 to 20")
+	f(v, watchUpdate(7, 10), "m  3 values, updated 1970-01-01T00:00:00Z, index 7\n", "COUNT")
+	f(v, watchUpdate(8, 20), "▁█  q0.25 of the last 2 results, 10 to 20")
 	gap := watchUpdate(9, 15)
 	gap.Gap = true
-	f(v, gap, "gap before it", "▁█▄")
-	f(v, watchUpdate(10, make([]float64, 30)...), "rows before these")
+	f(v, gap, "after a gap", "▁█▄")
+	f(v, watchUpdate(10, make([]float64, 30)...), "earlier rows")
 	days := watchUpdate(10, make([]float64, 30)...)
 	days.Zone, days.UTCUntil = "+05:30", 86400
-	f(v, days, "steps until 1970-01-02T00:00:00Z are days of UTC: ")
+	f(v, days, "steps until 1970-01-02T00:00:00Z are UTC days: ")
 	f(v, watchUpdate(11), "no data in the window")
 
 	v = &watchView{query: window.Query{Quantiles: []float64{0.25}, Step: time.Minute}, picture: true}

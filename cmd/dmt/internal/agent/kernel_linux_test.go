@@ -13,8 +13,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 )
 
-// floodedSocket returns a socket with a small buffer that was sent so many datagrams without
-// being read.
+// floodedSocket returns an unread socket with a small buffer, after sending it the given number of
+// datagrams.
 func floodedSocket(t *testing.T, datagrams int, log *strings.Builder) *socket {
 	t.Helper()
 	a := &options{statsd: "127.0.0.1:0", bufferBytes: minBufferBytes}
@@ -42,7 +42,7 @@ func TestSocket_CountsEveryDatagramAsReadOrDropped(t *testing.T) {
 	var log strings.Builder
 	s := floodedSocket(t, sent, &log)
 	k, _ := testSink(t, 1)
-	// The agent was held up until after its time to drain, and no datagram follows the drops.
+	// Simulate an agent that was paused past its drain deadline, with no datagram after the drops.
 	if err := s.conn.SetReadDeadline(time.Now().Add(-time.Second)); err != nil {
 		t.Fatal(err)
 	}
@@ -74,14 +74,14 @@ func TestDropMonitor_SurvivesTheWrapOfTheCounter(t *testing.T) {
 	}
 }
 
-func TestDropMonitor_AdvisesTheLimitThatBinds(t *testing.T) {
+func TestDropMonitor_AdvisesRaisingTheSysctl(t *testing.T) {
 	m := &dropMonitor{requestedBytes: 4 << 20, grantedBytes: 212992}
 	if got := m.advice(); !strings.HasSuffix(got, "sysctl -w net.core.rmem_max=4194304") || strings.Contains(got, bufferFlag) {
 		t.Errorf("advice = %q, want only the sysctl", got)
 	}
 }
 
-func TestResult_SaysWhenDropsCannotBeCounted(t *testing.T) {
+func TestSummary_ReportsUncountableDrops(t *testing.T) {
 	r := summary{udpResult: (&dropMonitor{err: net.ErrClosed}).result()}
 	for output, want := range map[*cli.Output]string{{Format: "table"}: "cannot be counted", {Format: "json"}: `"kernel_dropped":null`} {
 		var out strings.Builder

@@ -13,7 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// testSink counts into a client that never reaches anybody.
+// testSink returns a sink whose client has no reachable cluster.
 func testSink(t *testing.T, maxSeries int) (*sink, *client.Client) {
 	t.Helper()
 	c, err := client.New([]string{"127.0.0.1:1"}, client.Options{FlushEvery: time.Hour})
@@ -24,7 +24,7 @@ func testSink(t *testing.T, maxSeries int) (*sink, *client.Client) {
 		ctx, cancel := context.WithCancel(context.Background())
 		cancel()
 		if err := c.Close(ctx); err != nil {
-			t.Logf("close: %v", err) // what was counted has nowhere to go
+			t.Logf("close: %v", err) // expected, because the values cannot be sent
 		}
 	})
 	return newSink(c.Recorder("n", client.RecorderOptions{}), maxSeries, slog.New(slog.DiscardHandler)), c
@@ -51,7 +51,7 @@ func TestSink_BoundsLines(t *testing.T) {
 	k, c := testSink(t, 10)
 	long := "a:1" + strings.Repeat(":1", maxLine/2) + "|d"
 	k.addPacket("udp", "a:1|ms\n"+long+"\na:1|ms", false)
-	k.addPacket("unix", "a:1|ms\na:1|m", true) // cut: the last line may have been another
+	k.addPacket("unix", "a:1|ms\na:1|m", true) // truncated, so the last line is incomplete
 	if k.intake.Refused["too_long"] != 2 || c.Stats().Values != 3 || len(k.intake.Ignored) != 0 {
 		t.Errorf("%v refused, %d values, %v ignored", k.intake.Refused, c.Stats().Values, k.intake.Ignored)
 	}
@@ -64,7 +64,7 @@ func TestSink_BoundsLines(t *testing.T) {
 }
 
 func TestSink_WarnsOnceOfNamesThatCollide(t *testing.T) {
-	// Lines without a colon are those of stdin.
+	// Lines without a colon are treated as stdin lines.
 	f := func(want string, lines ...string) {
 		t.Helper()
 		var log strings.Builder

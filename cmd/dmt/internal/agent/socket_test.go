@@ -8,7 +8,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 )
 
-func TestListenUDP_KeepsToThisMachine(t *testing.T) {
+func TestListenUDP_RequiresLoopback(t *testing.T) {
 	f := func(address string, insecure bool, want int) {
 		t.Helper()
 		s, err := listenUDP(t.Context(), address, insecure)
@@ -29,7 +29,7 @@ func TestListenUDP_KeepsToThisMachine(t *testing.T) {
 	f("127.0.0.1:99999", false, cli.ExitFailure)
 }
 
-func TestListenUnix_ReplacesOnlyWhatIsDead(t *testing.T) {
+func TestListenUnix_ReplacesOnlyStaleSockets(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "s")
 	first, err := listenUnix(path)
 	if err != nil {
@@ -41,7 +41,7 @@ func TestListenUnix_ReplacesOnlyWhatIsDead(t *testing.T) {
 	if _, err := listenUnix(path); cli.ExitCode(err) != cli.ExitFailure {
 		t.Errorf("a socket in use: %v, want exit code 1", err)
 	}
-	if err := first.conn.Close(); err != nil { // as a kill would: the file stays
+	if err := first.conn.Close(); err != nil { // like a killed agent, this leaves the socket file behind
 		t.Fatal(err)
 	}
 	second, err := listenUnix(path)

@@ -2,7 +2,7 @@ package cli
 
 import "testing"
 
-func TestPrintable_EscapesWhatATerminalObeys(t *testing.T) {
+func TestPrintable_EscapesControlCharacters(t *testing.T) {
 	f := func(in, want string) {
 		t.Helper()
 		if got := Printable(in); got != want {

@@ -13,7 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-func TestExitCode_TellsKindsApart(t *testing.T) {
+func TestExitCode_ClassifiesErrors(t *testing.T) {
 	f := func(err error, want int) {
 		t.Helper()
 		if got := ExitCode(err); got != want {

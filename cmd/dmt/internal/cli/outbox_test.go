@@ -6,15 +6,15 @@ import (
 	"testing"
 )
 
-// slowWriter takes nothing until it is told.
+// slowWriter blocks every write until its channel is closed.
 type slowWriter struct {
 	bytes.Buffer
-	taken chan struct{}
-	err   error
+	unblock chan struct{}
+	err     error
 }
 
 func (w *slowWriter) Write(p []byte) (int, error) {
-	<-w.taken
+	<-w.unblock
 	if w.err != nil {
 		return 0, w.err
 	}
@@ -22,25 +22,25 @@ func (w *slowWriter) Write(p []byte) (int, error) {
 }
 
 func TestOutbox_WaitsOnlyWhenItIsFull(t *testing.T) {
-	w := &slowWriter{taken: make(chan struct{})}
+	w := &slowWriter{unblock: make(chan struct{})}
 	o := NewOutbox(w)
 	part := bytes.Repeat([]byte("0123456789abcdef"), outboxBytes/64)
-	for range 4 { // a quarter each, while nobody reads
+	for range 4 { // each write is a quarter of the buffer, while the reader is blocked
 		if _, err := o.Write(part); err != nil {
 			t.Fatal(err)
 		}
 	}
-	close(w.taken)
+	close(w.unblock)
 	if err := o.Close(); err != nil || w.Len() != 4*len(part) {
 		t.Errorf("%d bytes of %d are out, %v", w.Len(), 4*len(part), err)
 	}
 	if _, err := o.Write(part); err == nil {
-		t.Error("a closed outbox takes more")
+		t.Error("Write after Close succeeded")
 	}
-	broken := &slowWriter{taken: w.taken, err: errors.New("broken pipe")}
+	broken := &slowWriter{unblock: w.unblock, err: errors.New("broken pipe")}
 	o = NewOutbox(broken)
 	var err error
-	for err == nil { // full at the latest
+	for err == nil { // the error appears once the buffer is full, at the latest
 		_, err = o.Write(part)
 	}
 	if !errors.Is(err, broken.err) || !errors.Is(o.Close(), broken.err) {

@@ -18,10 +18,10 @@ func TestUntil_EndsWithTheInputOrTheContext(t *testing.T) {
 	}
 
 	ctx, stop := context.WithCancel(t.Context())
-	in, out := io.Pipe() // it is never closed
+	in, out := io.Pipe() // the pipe is never closed
 	go func() {
 		_, _ = io.WriteString(out, "first")
-		_, _ = out.Write(nil) // returns at the next read, when "first" has been passed on
+		_, _ = out.Write(nil) // returns at the next read, after "first" has been forwarded
 		stop()
 	}()
 	if b, err = io.ReadAll(Until(ctx, in)); !errors.Is(err, context.Canceled) || string(b) != "first" {
@@ -29,7 +29,7 @@ func TestUntil_EndsWithTheInputOrTheContext(t *testing.T) {
 	}
 }
 
-func TestEachLine_LeavesOutWhatIsCutOff(t *testing.T) {
+func TestEachLine_DropsInterruptedLine(t *testing.T) {
 	var got []string
 	in := strings.NewReader("\ufeffa\r\n\n" + strings.Repeat("b", 100) + "\n c \nd")
 	take := func(line string, whole bool) { got = append(got, fmt.Sprintf("%.3s %v", line, whole)) }
@@ -38,7 +38,7 @@ func TestEachLine_LeavesOutWhatIsCutOff(t *testing.T) {
 		t.Errorf("EachLine gives %q, %v; want %q", got, err, want)
 	}
 
-	// The rest of the last line would have followed.
+	// A read error interrupts the last line.
 	got = nil
 	err = EachLine(io.MultiReader(strings.NewReader("1\n12"), iotest.ErrReader(context.Canceled)), 16, take)
 	if want := []string{"1 true"}; !errors.Is(err, context.Canceled) || !slices.Equal(got, want) {

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestReadText_AsEditorsSaveIt(t *testing.T) {
+func TestReadText_NormalisesEncodings(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "text")
 	f := func(saved, want string) {
 		t.Helper()

@@ -6,7 +6,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-func TestSize_ReadsWhatPeopleWrite(t *testing.T) {
+func TestParseSize_AcceptsCommonUnits(t *testing.T) {
 	f := func(text string, want int64) {
 		t.Helper()
 		if got, err := parseSize(text); err != nil || got != want {
@@ -50,7 +50,7 @@ func TestParseQuantile(t *testing.T) {
 	f("median", 0, false)
 }
 
-func TestAutoSizeVar_ReadsWhatItPrints(t *testing.T) {
+func TestAutoSizeVar_RoundTrips(t *testing.T) {
 	var got int64
 	var flags pflag.FlagSet
 	AutoSizeVar(&flags, &got, "size", "")

@@ -28,7 +28,7 @@ func startDemo(t *testing.T, duration time.Duration) *demo {
 
 func TestStream_RestartsTheLeaderAfterTheDuration(t *testing.T) {
 	t.Parallel()
-	d := startDemo(t, 40*time.Millisecond) // over before the first tick
+	d := startDemo(t, 40*time.Millisecond) // the duration ends before the first tick
 	if err := d.stream(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -37,7 +37,7 @@ func TestStream_RestartsTheLeaderAfterTheDuration(t *testing.T) {
 	}
 }
 
-func TestRevive_MovesIfThePortIsTaken(t *testing.T) {
+func TestRestartMember_MovesIfThePortIsTaken(t *testing.T) {
 	t.Parallel()
 	d := startDemo(t, time.Second)
 	d.servers[0].Kill()

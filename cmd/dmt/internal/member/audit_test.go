@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// No line is lost when the file is moved away, and another one is begun.
+// No line is lost when the file is renamed and reopened.
 func TestAuditLog_Rotated(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "audit.log")
 	l, err := OpenAuditLog(path)

@@ -2,7 +2,7 @@ package member
 
 import "testing"
 
-func TestGarbagePercent_BoundsGarbageNotWork(t *testing.T) {
+func TestGarbagePercent_ShrinksWithTheHeap(t *testing.T) {
 	f := func(liveMiB uint64, want int) {
 		t.Helper()
 		if got := garbagePercent(liveMiB << 20); got != want {

@@ -9,7 +9,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 )
 
-// A disk that hangs keeps no process that was asked to stop.
+// A hung disk does not prevent the process from exiting.
 func TestShutdown_EndsWithAHangingDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		back := make(chan struct{})
@@ -17,10 +17,10 @@ func TestShutdown_EndsWithAHangingDisk(t *testing.T) {
 		began := time.Now()
 		err := runWithTimeout(stopTimeout, func() error { <-back; return nil })
 		if took := time.Since(began); took != stopTimeout || cli.ExitCode(err) != cli.ExitFailure {
-			t.Errorf("within = %v after %v, want a failure after %v", err, took, stopTimeout)
+			t.Errorf("runWithTimeout = %v after %v, want a failure after %v", err, took, stopTimeout)
 		}
 		if err := runWithTimeout(stopTimeout, func() error { return errors.ErrUnsupported }); !errors.Is(err, errors.ErrUnsupported) {
-			t.Errorf("within = %v, want the error of what has stopped", err)
+			t.Errorf("runWithTimeout = %v, want the error of the stop function", err)
 		}
 	})
 }

@@ -10,11 +10,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-func TestPicture_CoarserReadsTheRefusalOfAStep(t *testing.T) {
+func TestRequiredBaseWidth_ParsesStepErrors(t *testing.T) {
 	f := func(err error, want window.Width, wanted bool) {
 		t.Helper()
 		if got, ok := requiredBaseWidth(err); ok != wanted || ok && got != want {
-			t.Errorf("coarser(%v) = %v, %v, want %v, %v", err, got, ok, want, wanted)
+			t.Errorf("requiredBaseWidth(%v) = %v, %v, want %v, %v", err, got, ok, want, wanted)
 		}
 	}
 	refused := &client.RefusedError{Field: "step", Reason: window.ReasonRange, Limit: "1m"}
@@ -28,7 +28,7 @@ func TestPicture_CoarserReadsTheRefusalOfAStep(t *testing.T) {
 	f(&client.RefusedError{Field: "step", Reason: window.ReasonRange}, 0, false)
 }
 
-// Every step that auto takes fits the picture that it is taken for.
+// An automatically chosen step always fits the plot's width.
 func TestPicture_AutoStepAlwaysFits(t *testing.T) {
 	for _, width := range []int{plot.MinColumns, Columns, 237, plot.MaxColumns} {
 		for seconds := int64(10); seconds < 200*365*86400; seconds = seconds*13/8 + 7 {

@@ -17,11 +17,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// alignedRows is how many rows are held until the first are written.
+// alignedRows is the number of rows that cli.PartWriter buffers before it starts writing.
 const alignedRows = 1000
 
-// crowdAnswer is an answer by node, with labels or without.
-func crowdAnswer(nodes int, labels bool) window.Answer {
+// perNodeAnswer returns a query result with one row per node, with or without labels.
+func perNodeAnswer(nodes int, labels bool) window.Answer {
 	a := window.Answer{Metric: `m{x="\"results\":["}`, Span: window.Span{From: 10, To: 20}, AppliedIndex: 7, BucketsMerged: nodes, Method: window.NearestRank}
 	for n := range nodes {
 		s := sketch.New(7)
@@ -36,7 +36,7 @@ func crowdAnswer(nodes int, labels bool) window.Answer {
 	return a
 }
 
-// inParts yields an answer as client.QueryStream does.
+// inParts yields a query result in random parts, as client.QueryStream does.
 func inParts(a window.Answer, random *rand.Rand) iter.Seq2[window.Answer, error] {
 	return func(yield func(window.Answer, error) bool) {
 		part, rest := a, a.Results
@@ -57,11 +57,11 @@ func inParts(a window.Answer, random *rand.Rand) iter.Seq2[window.Answer, error]
 	}
 }
 
-func TestAnswerWriter_WritesWhatTheWholeAnswerWould(t *testing.T) {
+func TestStreamWriter_MatchesUnstreamedOutput(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	for _, format := range []string{"json", "csv", "table"} {
 		for _, nodes := range []int{0, 1, 2, 50, alignedRows} {
-			a := crowdAnswer(nodes, nodes%2 == 0)
+			a := perNodeAnswer(nodes, nodes%2 == 0)
 			o := &cli.Output{Format: format, UTC: true}
 			var want, got bytes.Buffer
 			if err := o.Write(&want, Table(o, a), api.AnswerToProto(a)); err != nil {
@@ -79,9 +79,9 @@ func TestAnswerWriter_WritesWhatTheWholeAnswerWould(t *testing.T) {
 	}
 }
 
-// Columns may get wider below the lines that are out already, and never narrower.
-func TestAnswerWriter_KeepsColumnsAligned(t *testing.T) {
-	a := crowdAnswer(12*alignedRows, false)
+// Columns may widen after the first rows have been written, but never narrow.
+func TestStreamWriter_KeepsColumnsAligned(t *testing.T) {
+	a := perNodeAnswer(12*alignedRows, false)
 	var got bytes.Buffer
 	w := StreamWriter{PartWriter: cli.PartWriter{Output: &cli.Output{Format: "table", UTC: true}, To: &got}}
 	if _, err := w.WriteAll(inParts(a, rand.New(rand.NewPCG(3, 4)))); err != nil {
@@ -100,9 +100,9 @@ func TestAnswerWriter_KeepsColumnsAligned(t *testing.T) {
 	}
 }
 
-// What is cut short has no end, in JSON either.
-func TestAnswerWriter_LeavesACutAnswerOpen(t *testing.T) {
-	a := crowdAnswer(5, false)
+// A failed stream leaves the JSON output unterminated.
+func TestStreamWriter_LeavesFailedOutputUnterminated(t *testing.T) {
+	a := perNodeAnswer(5, false)
 	lost := errors.New("lost")
 	var got bytes.Buffer
 	w := StreamWriter{PartWriter: cli.PartWriter{Output: &cli.Output{Format: "json"}, To: &got}}

@@ -10,7 +10,8 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 )
 
-// scriptGet implements "get PATH FILE": what the first of DMT_ADDR answers.
+// scriptGet implements "get PATH FILE". It saves the response to GET PATH from the first member in
+// DMT_ADDR to FILE.
 func scriptGet(ts *testscript.TestScript, _ bool, args []string) {
 	if len(args) != 2 {
 		ts.Fatalf("usage: get PATH FILE")
