@@ -1,6 +1,8 @@
 package main
 
 import (
+	"strings"
+
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/agent"
@@ -47,6 +49,8 @@ Exit codes:
 	root.SetOut(s.Out)
 	root.SetErr(s.Err)
 	root.SetFlagErrorFunc(cli.FlagError)
+	// Wrap flag descriptions, which cobra prints on one line by default.
+	root.SetUsageTemplate(strings.ReplaceAll(root.UsageTemplate(), ".FlagUsages ", ".FlagUsagesWrapped 96 "))
 	root.CompletionOptions.DisableDefaultCmd = true
 	for _, group := range []string{"Query", "Ingest", "Operate", "Repair", "Try"} {
 		root.AddGroup(&cobra.Group{ID: group, Title: group + ":"})
