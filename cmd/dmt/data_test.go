@@ -33,7 +33,7 @@ type expected struct {
 	lower, upper sketch.Number // the two middle values
 }
 
-func TestLoad_RealDataMatchesExactMedians(t *testing.T) {
+func TestLoad_RealDataAgainstExactAnswers(t *testing.T) {
 	t.Parallel()
 	addrs := bulkCluster(t)
 	c, err := client.New(strings.Split(addrs, ","), client.Options{})

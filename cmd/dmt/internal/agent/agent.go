@@ -15,7 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	_ "github.com/distributed-median-tracker/dmt/client/spool" // what --spool is made of
+	_ "github.com/distributed-median-tracker/dmt/client/spool" // registers the implementation of --spool
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/window"
 )

@@ -28,7 +28,7 @@ type Connection struct {
 func (c *Connection) Flags(cmd *cobra.Command) {
 	c.args = cmd.Flags().Args
 	cmd.Flags().StringSliceVar(&c.Addrs, "addr", []string{"127.0.0.1:7171"}, "comma-separated `host:port` addresses of members")
-	DurationVar(cmd.Flags(), &c.Timeout, "timeout", AnswerTimeout, "timeout for the request")
+	DurationVar(cmd.Flags(), &c.Timeout, "timeout", AnswerTimeout, "time to wait for the cluster before failing")
 	c.Secure.Flags(cmd)
 	cmd.Flags().Lookup("ca").Usage += "; with a token, --cert and --key are not needed"
 	c.Token.Flags(cmd)
