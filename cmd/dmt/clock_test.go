@@ -67,7 +67,7 @@ func TestClock_YearsAheadAndBack(t *testing.T) {
 	want(cli.ExitOK, "counted 1", "add", "m", "3", "--node", "a", "--at", "1h")
 	want(cli.ExitOK, "suspended at", "clock")
 	want(cli.ExitOK, "clock_held", "status")
-	want(cli.ExitRefused, "set those right first", "clock", "set", "1s")
+	want(cli.ExitRefused, "correct the members' clocks first", "clock", "set", "1s")
 	ahead.Store(0)
 	want(cli.ExitOK, "suspended at", "clock") // the log clock does not move backwards on its own
 	want(cli.ExitOK, "follows the log clock", "clock", "set", "now")

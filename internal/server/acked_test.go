@@ -60,7 +60,7 @@ func TestIngest_MissingBatchesRaiseAnAlarm(t *testing.T) {
 		expect(send(1, 9, 8, nil), ok)
 		f("four are missing", fmt.Sprintf("4 acknowledged batches of producer %x", batchOf(1, 1).Producer), "dmt salvage")
 		expect(send(2, 101, 100, nil), "failed_precondition window batches[0]")
-		f("beyond the window", fmt.Sprintf("100 acknowledged batches of producer %x", batchOf(2, 1).Producer), "4 of another one")
+		f("beyond the window", fmt.Sprintf("100 acknowledged batches of producer %x", batchOf(2, 1).Producer), "4 of another producer")
 
 		// A new leader hears of it from the same producers, and from the next life of one.
 		leader := cluster.Leader()
@@ -70,7 +70,7 @@ func TestIngest_MissingBatchesRaiseAnAlarm(t *testing.T) {
 		cluster.WaitReady()
 		expect(send(1, 10, 9, nil), ok)
 		expect(send(3, 1, 0, &dmtv1.Acknowledged{Producer: batchOf(2, 1).Producer, UpTo: 100}), ok)
-		f("under a new leader", "100 acknowledged batches", "4 of another one")
+		f("under a new leader", "100 acknowledged batches", "4 of another producer")
 
 		// It ends when they are there.
 		for seq := range uint64(100) {

@@ -57,7 +57,7 @@ func TestHTTPErrors_NameTheRemedy(t *testing.T) {
 		f("POST", call+"AddValues", "application/x-www-form-urlencoded", good(), 415, "content_type", "Content-Type", "application/json")
 		f("POST", call+"Watch", "application/proto", good(), 415, "content_type", "Content-Type", "application/json")
 		f("POST", call+"QueryStream", asJSON, strings.NewReader(`{"metric":"no"}`), 404, "unknown_metric", "metric", "no")
-		f("POST", call+"QueryStream", asJSON, strings.NewReader(`{"metrik":"no"}`), 400, "unknown_field", "metrik", "there are metric")
+		f("POST", call+"QueryStream", asJSON, strings.NewReader(`{"metrik":"no"}`), 400, "unknown_field", "metrik", "valid fields are metric")
 		f("POST", call+"Watch", asJSON, io.MultiReader(good()), 411, "empty", "Content-Length", "")
 		f("POST", call+"QueryStream", asJSON, strings.NewReader(strings.Repeat(" ", api.MaxRequestBytes+1)), 413, "too_large", "", "")
 		f("GET", call+"Query", "", nil, 405, "http_method", "method", "curl ")
@@ -72,7 +72,7 @@ func TestHTTPErrors_NameTheRemedy(t *testing.T) {
 		long := strings.Repeat(" ", api.MaxRequestBytes+1)
 		f("POST", call+"AddValues", asJSON, strings.NewReader(long), 413, "too_large", "", "send it in parts")
 		f("POST", call+"AddValues", asJSON, io.MultiReader(strings.NewReader(long)), 413, "too_large", "", "send it in parts")
-		f("POST", call+"AddValues", asJSON, strings.NewReader(`{"metric":"m","node":"n","values":[2.5]}`), 400, "bad_json", "values[0]", "go into floats")
+		f("POST", call+"AddValues", asJSON, strings.NewReader(`{"metric":"m","node":"n","values":[2.5]}`), 400, "bad_json", "values[0]", "send fractional numbers in the field floats")
 		f("POST", call+"Remove", asJSON, strings.NewReader(`{"id":"x"}`), 404, "unknown_member", "id", "no member has this id")
 	})
 }

@@ -32,9 +32,9 @@ func TestJSON_Shape(t *testing.T) {
 				t.Errorf("%s: %d %s\nwant a refusal of %s", fields, status, answer, field)
 			}
 		}
-		refused(`"at_most":[true]`, "at_most[0]: true or false where a string is needed")
+		refused(`"at_most":[true]`, "at_most[0]: got true or false, expected a string")
 		refused(`"at_most":["nan"]`, `at_most[0]: \"nan\"`)
-		refused(`"edges":["5","2"]`, "edges[1]: 2 is not above 5")
+		refused(`"edges":["5","2"]`, "edges[1]: 2 is not above the previous edge 5")
 		refused(`"stats":["mode"]`, "stats[0]: ")
 		refused(`"bins":1`, "bins: 1 is not in 2..1000")
 		refused(`"bins":10,"edges":["1"]`, "bins: cannot be combined with edges")

@@ -25,7 +25,7 @@ func TestJSON_Votes(t *testing.T) {
 		f(`"vote":"node"`, 200, `"estimates":[{"q":0.5,"value":5,"lower":5,"upper":5,"max_relative_error":0,"exact":true}],"votes":{"node":"busy",`)
 		f(`"max_share":"50%"`, 200, `"vote_share":0.5,"capped":1,"pooled":[{"q":0.5,"value":9,`)
 		f(`"vote":"node"`, 200, `"vote":"node"}`)
-		f(`"max_share":true`, 400, "max_share: true or false where a string is needed")
+		f(`"max_share":true`, 400, "max_share: got true or false, expected a string")
 		f(`"max_share":"0.5","by":"node"`, 400, "max_share: cannot be combined with results by node")
 		f(`"vote":"node","bins":10`, 400, "vote: applies only to quantiles")
 	})
