@@ -108,18 +108,18 @@ func (a *clockArgs) run(ctx context.Context, s cli.Streams, do func(context.Cont
 func (a *clockArgs) clockTable(c *client.Clock) cli.Table {
 	t := cli.Table{Header: []string{"field", "value"}}
 	t.Add("log clock", a.Time(c.Log.Unix()))
-	members := "unknown: no quorum is reachable"
+	members := "unknown: no quorum of members answers"
 	if !c.MembersClock.IsZero() {
 		members = fmt.Sprintf("%s, %v from the log clock", a.Time(c.MembersClock.Unix()), c.MembersClock.Sub(c.Log).Round(time.Millisecond))
 	}
 	t.Add("members' clock", members)
-	expiry := "follows the log clock"
+	expiry := "goes by the log clock"
 	if c.Held {
-		expiry = fmt.Sprintf(`suspended at %s because the log clock jumped; see "dmt clock --help"`, a.Time(c.Expiry.Unix()))
+		expiry = fmt.Sprintf(`held at %s since the log clock jumped; see "dmt clock --help"`, a.Time(c.Expiry.Unix()))
 	}
 	t.Add("expiry", expiry)
 	for _, m := range c.Members {
-		wall := "unreachable"
+		wall := "does not answer"
 		switch {
 		case m.Reachable && c.MembersClock.IsZero():
 			wall = "unknown"

@@ -65,12 +65,12 @@ func TestClock_YearsAheadAndBack(t *testing.T) {
 	want(cli.ExitOK, "counted 2", "add", "m", "1", "2", "--node", "a", "--at", "1h")
 	ahead.Store(int64(10 * 365 * 24 * time.Hour))
 	want(cli.ExitOK, "counted 1", "add", "m", "3", "--node", "a", "--at", "1h")
-	want(cli.ExitOK, "suspended at", "clock")
+	want(cli.ExitOK, "held at", "clock")
 	want(cli.ExitOK, "clock_held", "status")
 	want(cli.ExitRefused, "correct the members' clocks first", "clock", "set", "1s")
 	ahead.Store(0)
-	want(cli.ExitOK, "suspended at", "clock") // the log clock does not move backwards on its own
-	want(cli.ExitOK, "follows the log clock", "clock", "set", "now")
+	want(cli.ExitOK, "held at", "clock") // the log clock does not move backwards on its own
+	want(cli.ExitOK, "goes by the log clock", "clock", "set", "now")
 	// Times are truncated to seconds, so a tick could put the log clock ahead of "now".
 	want(cli.ExitRefused, "not ahead", "clock", "set", time.Now().Add(50*time.Second).UTC().Format(time.RFC3339))
 	want(cli.ExitOK, "counted 1", "add", "m", "4", "--node", "a")
@@ -80,8 +80,8 @@ func TestClock_YearsAheadAndBack(t *testing.T) {
 	// A correct jump is accepted instead of reset.
 	ahead.Store(int64(3 * time.Hour))
 	want(cli.ExitOK, "counted 1", "add", "m", "5", "--node", "a", "--at", "3h")
-	want(cli.ExitOK, "suspended at", "clock")
-	want(cli.ExitOK, "follows the log clock", "clock", "accept")
+	want(cli.ExitOK, "held at", "clock")
+	want(cli.ExitOK, "goes by the log clock", "clock", "accept")
 	want(cli.ExitOK, ",5,1,5,", "query", "m", "-o", "csv")
 }
 

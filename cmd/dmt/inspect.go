@@ -117,8 +117,8 @@ func inspectFile(ctx context.Context, s cli.Streams, a *inspectArgs, db *storage
 	}
 	var t cli.Table
 	t.Add("cluster", m.GetClusterId())
-	t.Add("holds", fmt.Sprintf("everything up to log entry %d, at %s", m.GetAppliedIndex(), a.Time(m.GetClock().GetSeconds())))
-	t.Add("values", fmt.Sprintf("%s ingested in total; %s producers in the deduplication table", cli.Grouped(m.GetCount()), cli.Grouped(m.GetProducers())))
+	t.Add("holds", fmt.Sprintf("everything up to log entry %d, of %s", m.GetAppliedIndex(), a.Time(m.GetClock().GetSeconds())))
+	t.Add("values", fmt.Sprintf("%s ever counted, batches of %s producers known", cli.Grouped(m.GetCount()), cli.Grouped(m.GetProducers())))
 	t.Add("precision", fmt.Sprint(m.GetPrecision()))
 	t.Add("size", cli.Size(m.GetSize()))
 	for _, tier := range m.GetTiers() {

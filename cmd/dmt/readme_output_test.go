@@ -24,7 +24,7 @@ var variableOutput = []struct{ command, pattern string }{
 	{`dmt verify`, `verified (\d+ [0-9a-f]{16} [\d,]+ [\d,]+) \d+ (` + durationPattern + `)$`},
 	{`dmt verify --dir`, `^\S+ (\d+ [\d,]+ \d+ \d+) \d+ (` + durationPattern + `)$`},
 	{`dmt backup`, `^\S+ (member-\d) \S+ (\d+) \S+ (` + sizePattern + `)$`},
-	{`dmt inspect`, `([\d,]+) ingested in total; (\d+) producers`},
+	{`dmt inspect`, `([\d,]+) ever counted, batches of (\d+) producers`},
 
 	// Requests carry IDs and times, are compressed, and may be sent twice.
 	{`dmt (load|agent)`, `^bytes_sent (` + sizePattern + `)$`},

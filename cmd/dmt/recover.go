@@ -123,16 +123,16 @@ func recoverError(err error) error {
 // recoveryTable returns the recovery report as a table of fields and values.
 func recoveryTable(r *raftfsm.Recovery, dryRun bool) cli.Table {
 	var t cli.Table
-	vote := "voter"
+	vote := "with a vote"
 	if !r.Voter {
-		vote = "non-voter: it may lag behind the others"
+		vote = "without a vote: it may be behind the others"
 	}
 	t.Add("member", fmt.Sprintf("%s at %s, %s", r.ID, r.Address, vote))
 	t.Add("cluster", cmp.Or(r.ClusterID, "none"))
 	t.Add("last log entry", fmt.Sprintf("term %d, index %d", r.LogTerm, r.LogLast))
-	t.Add("database", fmt.Sprintf("up to index %d; %d more log entries will be applied at startup", r.StateIndex, r.Kept))
+	t.Add("database", fmt.Sprintf("up to index %d; %d entries of the log come on top when it is started", r.StateIndex, r.Kept))
 	if r.Dropped > 0 {
-		t.Add("dropped", fmt.Sprintf("%d unreadable entries at the end of the log", r.Dropped))
+		t.Add("dropped", fmt.Sprintf("%d entries at the end of the log, which cannot be read", r.Dropped))
 	}
 	for _, d := range r.Damaged {
 		t.Add("damaged", d.Error())
@@ -144,7 +144,7 @@ func recoveryTable(r *raftfsm.Recovery, dryRun bool) cli.Table {
 	t.Add("other members", cmp.Or(strings.Join(others, ", "), "none"))
 	switch {
 	case r.Alone:
-		t.Add("recovered", "nothing to do: it is already the only member; start it")
+		t.Add("recovered", "nothing to do: it is the only member already; start it")
 	case dryRun:
 		t.Add("recovered", "no, this was a dry run")
 	default:

@@ -85,7 +85,7 @@ func runRestore(ctx context.Context, s cli.Streams, a *restoreArgs) error {
 	var t cli.Table
 	t.Add("member", r.ID)
 	t.Add("cluster", r.State.Cluster.ID)
-	t.Add("holds", fmt.Sprintf("everything up to log entry %d, at %s", r.State.Index, time.UnixMilli(r.State.ClockMs).Local().Format("2006-01-02 15:04:05 -0700")))
+	t.Add("holds", fmt.Sprintf("everything up to log entry %d, of %s", r.State.Index, time.UnixMilli(r.State.ClockMs).Local().Format("2006-01-02 15:04:05 -0700")))
 	if err := t.WriteFields(s); err != nil {
 		return err
 	}

@@ -110,7 +110,7 @@ func statusTable(o *cli.Output, st *client.Status) cli.Table {
 	}
 	t.Add("clock", clock)
 	if !st.CertificateEnds.IsZero() {
-		t.Add("certificate", fmt.Sprintf("this member's is valid until %s", o.Time(st.CertificateEnds.Unix())))
+		t.Add("certificate", fmt.Sprintf("of this member, until %s", o.Time(st.CertificateEnds.Unix())))
 	}
 	t.Add("precision", fmt.Sprint(st.Precision))
 	t.Add("format", fmt.Sprint(st.ClusterFormat))
@@ -119,7 +119,7 @@ func statusTable(o *cli.Output, st *client.Status) cli.Table {
 		t.Add("tier "+tier.Width, fmt.Sprintf("nodes %s, fleet %s", cmp.Or(tier.KeepNode, "forever"), cmp.Or(tier.KeepFleet, "forever")))
 	}
 	if st.Quarantines > 0 {
-		t.Add("quarantines", fmt.Sprintf("%d active, see \"dmt quarantine\"", st.Quarantines))
+		t.Add("quarantines", fmt.Sprintf("%d in force, see \"dmt quarantine\"", st.Quarantines))
 	}
 	for _, h := range st.LogHolds {
 		t.Add("log held", fmt.Sprintf("%s for %s, which needs a snapshot beyond %s", cli.Size(h.Bytes), h.Member, cli.Size(h.LimitBytes)))
@@ -151,7 +151,7 @@ func formatFailureTolerance(n int) string {
 	case -1:
 		return "-"
 	case 0:
-		return "no voter: the next failure stops the cluster"
+		return "no voter: the next one that fails stops it"
 	case 1:
 		return "1 more voter"
 	}

@@ -193,7 +193,7 @@ func verifyProgress(m *client.MemberVerification) string {
 	case "checking":
 		return fmt.Sprintf("checking its file, %s records", cli.Grouped(m.Records))
 	case "silent":
-		return "not responding"
+		return "does not answer"
 	}
 	return m.Phase
 }
