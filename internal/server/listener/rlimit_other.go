@@ -1,6 +1,6 @@
 //go:build !unix
 
-package server
+package listener
 
 // maxOpenFiles returns 0: the limit is unknown on this platform.
-func maxFiles() int { return 0 }
+func maxOpenFiles() int { return 0 }
