@@ -21,7 +21,7 @@ type Read uint8
 const (
 	// Linearizable results include everything that was acknowledged before the query.
 	Linearizable Read = iota
-	// Leader reads up to the leader's commit index, without confirming that it still leads.
+	// Leader lets the leader serve a query without confirming that it still leads. On a follower it equals Linearizable.
 	Leader
 	// Stale reads the local state of the member that receives the query.
 	Stale

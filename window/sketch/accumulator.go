@@ -7,31 +7,30 @@ import (
 	"slices"
 )
 
-// Accumulator merges many sketches, straight from their bytes, into counters
-// that lie side by side. It allocates nothing once it has seen the range of the
-// values. What it holds equals the merge of the same sketches by Sketch.Merge,
-// byte for byte. It is not safe for concurrent use.
+// Accumulator merges many sketches, directly from their encodings, into dense arrays of counters.
+// It allocates nothing once it has seen the range of the values. Its result is byte for byte the
+// same as that of Sketch.Merge. It is not safe for concurrent use.
 type Accumulator struct {
-	head  Sketch // all but the bins
-	sides [2]counters
-	in    decoded    // what MergeBinary reads
-	tmp   [2]scratch // by side: both parts are read before either is added
+	meta    Sketch // count, extremes, sum and scales; its bins are unused
+	sides   [2]denseBins
+	decoded decodedSketch // the sketch that MergeBinary is decoding
+	scratch [2]scratch    // one buffer per sign, because both signs are decoded before either is added
 
-	extra *extraAccumulator // nil until a layered sketch is merged
+	layerAcc *layerAccumulator // nil until a layered sketch is merged
 
-	profile Profile // the last one that was asked for
+	profile Profile // the result of the last Profile call, reused
 }
 
-// counters counts the bins base, base+1 … of one sign.
-type counters struct {
+// denseBins holds the counts of the bins base, base+1, … of one sign.
+type denseBins struct {
 	base   int32
 	counts []uint64
 
-	from, to int32 // the bins that may be other than zero, half open
+	from, to int32 // the half-open range of bin indexes that may be non-zero
 }
 
-// NewAccumulator returns an empty accumulator for sketches of the given
-// precision. It panics if the precision is none of 5 to 8.
+// NewAccumulator returns an empty accumulator for sketches of the given precision. It panics if the
+// precision is not between 5 and 8.
 func NewAccumulator(precision int) *Accumulator {
 	a := new(Accumulator)
 	a.Reset(precision)
@@ -40,173 +39,170 @@ func NewAccumulator(precision int) *Accumulator {
 
 // Reset empties the accumulator and sets its precision. It keeps the memory.
 func (a *Accumulator) Reset(precision int) {
-	a.head = *New(precision)
+	a.meta = *New(precision)
 	for i := range a.sides {
 		a.sides[i].clear()
 	}
-	if a.layered() {
-		a.extra.reset()
+	if a.isLayered() {
+		a.layerAcc.reset()
 	}
 }
 
-// Count returns how many values were merged.
+// Count returns the number of merged values.
 func (a *Accumulator) Count() uint64 {
-	if a.extra != nil {
-		return a.head.count + a.extra.count
+	if a.layerAcc != nil {
+		return a.meta.count + a.layerAcc.count
 	}
-	return a.head.count
+	return a.meta.count
 }
 
-// MergeBinary merges an encoded sketch of the accumulator's precision, and
-// returns ErrPrecision for one of another. It verifies checksum and structure and
-// returns ErrCorrupt where they are wrong, but does not look whether the payload
-// is the one preferred and the sum one that the bins allow, as UnmarshalBinary
-// does. The accumulator is unchanged on error, and keeps no reference to b.
+// MergeBinary merges an encoded sketch. It returns ErrPrecision if the sketch's precision differs
+// from the accumulator's, and ErrCorrupt for a wrong checksum or structure. Unlike UnmarshalBinary,
+// it does not check that the encoding is canonical or that the sum fits the bins. On error the
+// accumulator is unchanged. It keeps no reference to b.
 func (a *Accumulator) MergeBinary(b []byte) error {
-	body, err := unseal(b)
+	body, err := verifiedBody(b)
 	if err != nil {
 		return err
 	}
 	return a.mergeBody(b[0], body)
 }
 
-// mergeBody is MergeBinary for the body of an encoding of version v.
+// mergeBody is like MergeBinary for the body of an encoding of version v.
 func (a *Accumulator) mergeBody(v byte, body []byte) error {
 	if v == layeredVersion {
 		_, err := a.mergeLayered(body, false)
 		return err
 	}
 	err := a.mergeFlat(body)
-	a.in.release()
+	a.decoded.release()
 	return err
 }
 
 func (a *Accumulator) mergeFlat(body []byte) error {
-	in := &a.in
-	if err := in.read(body, &a.tmp, true); err != nil {
+	in := &a.decoded
+	if err := in.read(body, &a.scratch, true); err != nil {
 		return err
 	}
-	if in.head.coarseness != a.head.coarseness {
-		return fmt.Errorf("%w: %d, want %d", ErrPrecision, in.head.Precision(), a.head.Precision())
+	if in.meta.precisionShift != a.meta.precisionShift {
+		return fmt.Errorf("%w: %d, want %d", ErrPrecision, in.meta.Precision(), a.meta.Precision())
 	}
-	a.add(in)
+	a.addDecoded(in)
 	return nil
 }
 
-func (a *Accumulator) add(in *decoded) {
-	a.absorb(&in.head)
-	for side := range in.parts {
-		if in.parts[side].count > 0 {
-			a.sides[side].addPart(&in.parts[side], a.head.shift-in.head.shift)
+func (a *Accumulator) addDecoded(in *decodedSketch) {
+	a.mergeMeta(&in.meta)
+	for side := range in.sides {
+		if in.sides[side].count > 0 {
+			a.sides[side].addSide(&in.sides[side], a.meta.binShift-in.meta.binShift)
 		}
 	}
 }
 
-// Check is the function Check, and merges a sketch of the accumulator's precision
-// that it accepts: whoever does both reads it once.
+// Check validates an encoded sketch like the function Check. If the sketch is valid and has the
+// accumulator's precision, Check also merges it, which saves decoding it twice.
 func (a *Accumulator) Check(b []byte) (Header, error) {
 	if isLayered(b) {
-		body, err := unseal(b)
+		body, err := verifiedBody(b)
 		if err != nil {
 			return Header{}, err
 		}
 		return a.mergeLayered(body, true)
 	}
-	if err := a.in.unsealAndCheck(b, &a.tmp); err != nil {
+	if err := a.decoded.verifyAndCheck(b, &a.scratch); err != nil {
 		return Header{}, err
 	}
-	if a.in.head.coarseness == a.head.coarseness {
-		a.add(&a.in)
+	if a.decoded.meta.precisionShift == a.meta.precisionShift {
+		a.addDecoded(&a.decoded)
 	}
-	return a.in.head.header(), nil
+	return a.decoded.meta.header(), nil
 }
 
-// Merge merges a sketch. The precision becomes the smaller of both.
+// Merge merges a sketch. The accumulator takes the smaller of the two precisions.
 func (a *Accumulator) Merge(s *Sketch) {
-	a.absorb(s)
-	d := a.head.shift - min(a.head.shift, s.shift)
+	a.mergeMeta(s)
+	d := a.meta.binShift - min(a.meta.binShift, s.binShift)
 	a.sides[negativeSide].addBins(s.negative, d)
 	a.sides[positiveSide].addBins(s.positive, d)
-	if s.extra != nil {
-		a.changeExtra().merge(s.extra)
+	if s.layerSet != nil {
+		a.mutableLayers().merge(s.layerSet)
 	}
 	a.alignLayers()
 }
 
-// MergeAccumulator merges what another accumulator holds, and leaves that alone. The
-// precision becomes the smaller of both.
+// MergeAccumulator merges the contents of o, which is not modified. The accumulator takes the
+// smaller of the two precisions.
 func (a *Accumulator) MergeAccumulator(o *Accumulator) {
-	a.absorb(&o.head)
-	d := a.head.shift - min(a.head.shift, o.head.shift)
+	a.mergeMeta(&o.meta)
+	d := a.meta.binShift - min(a.meta.binShift, o.meta.binShift)
 	for i := range a.sides {
 		a.sides[i].addCounters(&o.sides[i], d)
 	}
-	if o.layered() {
-		a.changeExtra().mergeAccumulator(o.extra)
+	if o.isLayered() {
+		a.mutableLayers().mergeAccumulator(o.layerAcc)
 	}
 	a.alignLayers()
 }
 
-// absorb merges all but the bins, and brings the counters to the scale that the
-// merged bins will have at most.
-func (a *Accumulator) absorb(s *Sketch) {
-	if a.extra != nil {
-		a.extra.invalidate()
+// mergeMeta merges all fields of s except its bins, and coarsens the counters to the resulting
+// scale.
+func (a *Accumulator) mergeMeta(s *Sketch) {
+	if a.layerAcc != nil {
+		a.layerAcc.invalidate()
 	}
-	shift := a.head.absorb(s)
-	if d := shift - a.head.shift; d > 0 {
+	shift := a.meta.mergeMeta(s)
+	if d := shift - a.meta.binShift; d > 0 {
 		for i := range a.sides {
-			a.sides[i].shrink(d)
+			a.sides[i].coarsenBy(d)
 		}
-		a.head.shift = shift
+		a.meta.binShift = shift
 	}
 }
 
-// Sketch returns what was merged as a sketch of its own.
+// Sketch returns the merged values as an independent sketch.
 func (a *Accumulator) Sketch() *Sketch {
-	s := new(Sketch) // on the caller's stack if it stays there
+	s := new(Sketch) // stays on the caller's stack if it does not escape there
 	a.CopyTo(s)
 	return s
 }
 
-// CopyTo makes s a sketch of what was merged, whatever it was before, in the memory that
-// it has.
+// CopyTo overwrites s with the merged values, and reuses the memory of s.
 func (a *Accumulator) CopyTo(s *Sketch) {
-	negative, positive, extra := s.negative[:0], s.positive[:0], s.extra
-	*s = a.head
+	negative, positive, extra := s.negative[:0], s.positive[:0], s.layerSet
+	*s = a.meta
 	s.negative = a.sides[negativeSide].appendTo(negative)
 	s.positive = a.sides[positiveSide].appendTo(positive)
-	s.fit()
-	if a.layered() {
-		s.extra = a.extra.copyTo(extra)
+	s.fitToMaxBins()
+	if a.isLayered() {
+		s.layerSet = a.layerAcc.copyTo(extra)
 	}
 }
 
-// AppendBinary appends what was merged as an encoded sketch. The error is always
-// nil.
+// AppendBinary appends the encoding of the merged values to b. The error is always nil.
 func (a *Accumulator) AppendBinary(b []byte) ([]byte, error) {
-	if a.layered() {
-		return seal(a.whole().appendLayered(append(b, layeredVersion), &a.tmp[0]), len(b)), nil
+	if a.isLayered() {
+		return appendChecksum(a.asSketch().appendLayered(append(b, layeredVersion), &a.scratch[0]), len(b)), nil
 	}
-	return seal(a.appendBody(append(b, version)), len(b)), nil
+	return appendChecksum(a.appendBody(append(b, version)), len(b)), nil
 }
 
-// appendBody appends the base in version 1, without version and checksum.
+// appendBody appends the base in encoding version 1, without the version byte and checksum.
 func (a *Accumulator) appendBody(b []byte) []byte {
-	s := a.head
+	s := a.meta
 	for i, c := range a.sides {
-		a.tmp[i].bins = c.appendTo(slices.Grow(a.tmp[i].bins[:0], len(c.used())))
+		a.scratch[i].bins = c.appendTo(slices.Grow(a.scratch[i].bins[:0], len(c.usedRange())))
 	}
-	s.negative, s.positive = a.tmp[negativeSide].bins, a.tmp[positiveSide].bins
-	s.fit()
-	negatives := total(s.negative)
+	s.negative, s.positive = a.scratch[negativeSide].bins, a.scratch[positiveSide].bins
+	s.fitToMaxBins()
+	negatives := totalCount(s.negative)
 	b = s.appendHeader(b, negatives)
-	b = s.appendPart(b, true, s.negative, negatives, &a.tmp[negativeSide])
-	return s.appendPart(b, false, s.positive, s.count-s.zeros-negatives, &a.tmp[positiveSide])
+	b = s.appendSide(b, true, s.negative, negatives, &a.scratch[negativeSide])
+	return s.appendSide(b, false, s.positive, s.count-s.zeros-negatives, &a.scratch[positiveSide])
 }
 
-// reserve makes room for the bins from first to last.
-func (c *counters) reserve(first, last int32) {
+// reserve grows the counters to include the bins from first to last.
+func (c *denseBins) reserve(first, last int32) {
 	if c.from == c.to {
 		c.from, c.to = first, first
 	}
@@ -214,7 +210,7 @@ func (c *counters) reserve(first, last int32) {
 	if c.from >= c.base && int(c.to-c.base) <= len(c.counts) {
 		return
 	}
-	// Two octaves more on each side, so that growing is rare.
+	// Allocate two spare octaves on each side, so that growing is rare.
 	const slack = 2 << maxScale
 	base, end := c.from, c.to
 	if len(c.counts) > 0 {
@@ -227,8 +223,8 @@ func (c *counters) reserve(first, last int32) {
 	c.base, c.counts = base-slack, counts
 }
 
-// addPart adds the bins of a part, whose indexes lose d bits on the way.
-func (c *counters) addPart(p *part, d uint8) {
+// addSide adds the decoded bins of one sign, with their indexes shifted right by d.
+func (c *denseBins) addSide(p *encodedSide, d uint8) {
 	low, high := p.cells.bin(p.low)>>d, p.cells.bin(p.low+p.span)>>d
 	c.reserve(low, high)
 	counts := c.counts
@@ -239,16 +235,16 @@ func (c *counters) addPart(p *part, d uint8) {
 	counts[low-c.base]++
 	counts[high-c.base]++
 	bins, values := p.bins, p.values
-	for len(bins) > 0 && (d > 0 || uint32(bins[0].index) < p.cells.rank) {
+	for len(bins) > 0 && (d > 0 || uint32(bins[0].index) < p.cells.firstCell) {
 		counts[p.cells.bin(uint32(bins[0].index))>>d-c.base] += bins[0].count
 		bins = bins[1:]
 	}
-	for len(values) > 0 && (d > 0 || values[0] < p.cells.rank) {
+	for len(values) > 0 && (d > 0 || values[0] < p.cells.firstCell) {
 		counts[p.cells.bin(values[0])>>d-c.base]++
 		values = values[1:]
 	}
-	// From here on cells run on with the index.
-	offset := uint32(p.cells.index-c.base) - p.cells.rank
+	// From here on, a cell number and its bin index differ by a constant.
+	offset := uint32(p.cells.firstIndex-c.base) - p.cells.firstCell
 	for k := range bins {
 		counts[uint32(bins[k].index)+offset] += bins[k].count
 	}
@@ -259,10 +255,10 @@ func (c *counters) addPart(p *part, d uint8) {
 	c.addCounts(p, d)
 }
 
-// addCounts adds the counts of neighbouring cells.
-func (c *counters) addCounts(p *part, d uint8) {
+// addCounts adds the counts of consecutive cells that were decoded from frames.
+func (c *denseBins) addCounts(p *encodedSide, d uint8) {
 	cell, rest := p.low, p.counts
-	for ; len(rest) > 0 && (d > 0 || cell < p.cells.rank); cell++ {
+	for ; len(rest) > 0 && (d > 0 || cell < p.cells.firstCell); cell++ {
 		if rest[0] > 0 {
 			c.counts[p.cells.bin(cell)>>d-c.base] += rest[0]
 		}
@@ -271,24 +267,24 @@ func (c *counters) addCounts(p *part, d uint8) {
 	if len(rest) == 0 {
 		return
 	}
-	counts := c.counts[uint32(p.cells.index-c.base)-p.cells.rank+cell:][:len(rest)]
+	counts := c.counts[uint32(p.cells.firstIndex-c.base)-p.cells.firstCell+cell:][:len(rest)]
 	for k, n := range rest {
 		counts[k] += n
 	}
 }
 
-// addBitmap adds the values of a part that are left in a bitmap: the k-th bit that is not
-// set ends cell k, and the bits that are set before it are the values in the cell.
-func (c *counters) addBitmap(p *part, d uint8) {
+// addBitmap adds the values that were left in an Elias-Fano bitmap. The k-th zero bit ends cell k,
+// and each one bit before it is a value in that cell.
+func (c *denseBins) addBitmap(p *encodedSide, d uint8) {
 	if len(p.bitmap) == 0 {
 		return
 	}
-	if d > 0 || p.first < p.cells.rank {
-		c.addBits(p, d)
+	if d > 0 || p.first < p.cells.firstCell {
+		c.addBitmapSlow(p, d)
 		return
 	}
-	counts := c.counts[uint32(p.cells.index-c.base)-p.cells.rank+p.first:][:p.cellsLeft]
-	begin := uint64(0) // of the cell at hand, as a bit of the word
+	counts := c.counts[uint32(p.cells.firstIndex-c.base)-p.cells.firstCell+p.first:][:p.cellsLeft]
+	begin := uint64(0) // bit position in the word at which the current cell starts
 	for bitmap := p.bitmap; ; bitmap = bitmap[8:] {
 		if len(bitmap) < 8 {
 			ends := ^lastWord(bitmap)
@@ -313,13 +309,13 @@ func (c *counters) addBitmap(p *part, d uint8) {
 	}
 }
 
-// addBits is addBitmap for cells that do not run on with the index of their bins.
-func (c *counters) addBits(p *part, d uint8) {
+// addBitmapSlow is like addBitmap for cells whose bin index is not a constant offset away.
+func (c *denseBins) addBitmapSlow(p *encodedSide, d uint8) {
 	bitmap := p.bitmap
 	for at := p.first; len(bitmap) > 0; at += 64 {
 		var word uint64
 		word, bitmap = nextWord(bitmap)
-		// No cell of the word is below at, which each bit moves one down.
+		// A one bit's cell is its position minus the number of one bits before it.
 		for ; word != 0; word &= word - 1 {
 			c.counts[p.cells.bin(at+uint32(bits.TrailingZeros64(word)))>>d-c.base]++
 			at--
@@ -327,7 +323,7 @@ func (c *counters) addBits(p *part, d uint8) {
 	}
 }
 
-func (c *counters) addBins(bins []bin, d uint8) {
+func (c *denseBins) addBins(bins []bin, d uint8) {
 	if len(bins) == 0 {
 		return
 	}
@@ -337,8 +333,8 @@ func (c *counters) addBins(bins []bin, d uint8) {
 	}
 }
 
-func (c *counters) addCounters(o *counters, d uint8) {
-	used := o.used()
+func (c *denseBins) addCounters(o *denseBins, d uint8) {
+	used := o.usedRange()
 	if len(used) == 0 {
 		return
 	}
@@ -355,28 +351,28 @@ func (c *counters) addCounters(o *counters, d uint8) {
 	}
 }
 
-// shrink coarsens the scale by d.
-func (c *counters) shrink(d uint8) {
+// coarsenBy lowers the scale of the counters by d.
+func (c *denseBins) coarsenBy(d uint8) {
 	bins := c.appendTo(nil)
 	c.clear()
 	c.addBins(bins, d)
 }
 
-func (c *counters) clear() {
-	clear(c.used())
+func (c *denseBins) clear() {
+	clear(c.usedRange())
 	c.from, c.to = 0, 0
 }
 
-func (c *counters) used() []uint64 {
+func (c *denseBins) usedRange() []uint64 {
 	if c.from == c.to {
 		return nil
 	}
 	return c.counts[c.from-c.base : c.to-c.base]
 }
 
-// numBins returns how many counters are not zero.
-func (c *counters) numBins() (n int) {
-	for _, count := range c.used() {
+// numBins returns the number of non-zero counters.
+func (c *denseBins) numBins() (n int) {
+	for _, count := range c.usedRange() {
 		if count > 0 {
 			n++
 		}
@@ -384,22 +380,22 @@ func (c *counters) numBins() (n int) {
 	return n
 }
 
-func (c *counters) appendTo(bins []bin) []bin {
-	used := c.used()
-	if cap(bins)-len(bins) < len(used) { // else there is room for all that there may be
+func (c *denseBins) appendTo(bins []bin) []bin {
+	used := c.usedRange()
+	if cap(bins)-len(bins) < len(used) { // count the bins only if the capacity might not suffice
 		bins = slices.Grow(bins, c.numBins())
 	}
-	// No processor foresees which counters are zero. So each is written, and the next one
-	// over it if it was.
-	n, room := len(bins), bins[:cap(bins)]
+	// A branch on zero counters would be unpredictable. So write every counter, and let the next
+	// one overwrite it if it was zero.
+	n, buffer := len(bins), bins[:cap(bins)]
 	for k, count := range used {
-		if n == len(room) { // the others are zero
+		if n == len(buffer) { // all remaining counters are zero
 			break
 		}
-		room[n] = bin{c.from + int32(k), count}
+		buffer[n] = bin{c.from + int32(k), count}
 		if count > 0 {
 			n++
 		}
 	}
-	return room[:n]
+	return buffer[:n]
 }

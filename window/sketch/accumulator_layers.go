@@ -2,154 +2,158 @@ package sketch
 
 import "fmt"
 
-// extraAccumulator merges what layered sketches hold beside their bases. An Accumulator
-// allocates it for the first such sketch, and keeps it.
-type extraAccumulator struct {
-	layers [numScales]*Accumulator // by ceiling; nil until needed
-	ranges ranges
-	sum    ledger
+// layerAccumulator merges the layers, ranges and sums of layered sketches. An Accumulator allocates
+// it for the first layered sketch, and then reuses it.
+type layerAccumulator struct {
+	layers [numScales]*Accumulator // indexed by the layer's capShift; nil until needed
+	ranges rangeSet
+	sum    exactSum
 	count  uint64
 
-	in sections // what MergeBinary reads
+	sections layeredSections // the sketch that MergeBinary is decoding
 
-	// Answers come from a copy of all values, which is made once after a change.
-	whole   Sketch
-	overlay overlay
-	locator locator
-	totals  totals
-	current struct{ whole, overlay, locator, totals bool }
+	// Estimates are computed from these views of all values. Each is rebuilt on first use after a
+	// change.
+	sketch       Sketch
+	overlay      overlay
+	locator      locator
+	combinedMeta combinedMeta
+	upToDate     struct{ sketch, overlay, locator, combinedMeta bool }
 }
 
-func (a *Accumulator) layered() bool { return a.extra != nil && a.extra.count > 0 }
+func (a *Accumulator) isLayered() bool { return a.layerAcc != nil && a.layerAcc.count > 0 }
 
-// changeExtra returns a.extra, for a change.
-func (a *Accumulator) changeExtra() *extraAccumulator {
-	if a.extra == nil {
-		a.extra = new(extraAccumulator)
+// mutableLayers returns a.layerAcc for modification. It allocates it if needed, and invalidates its
+// cached views.
+func (a *Accumulator) mutableLayers() *layerAccumulator {
+	if a.layerAcc == nil {
+		a.layerAcc = new(layerAccumulator)
 	}
-	a.extra.invalidate()
-	return a.extra
+	a.layerAcc.invalidate()
+	return a.layerAcc
 }
 
-func (e *extraAccumulator) reset() {
+func (e *layerAccumulator) reset() {
 	for _, layer := range e.layers {
-		if layer != nil && layer.head.count > 0 {
+		if layer != nil && layer.meta.count > 0 {
 			layer.Reset(MaxPrecision)
 		}
 	}
 	e.ranges.reset()
-	e.sum, e.count = ledger{}, 0
+	e.sum, e.count = exactSum{}, 0
 	e.invalidate()
 }
 
-func (e *extraAccumulator) invalidate() {
-	e.current.whole, e.current.overlay, e.current.locator, e.current.totals = false, false, false, false
+func (e *layerAccumulator) invalidate() {
+	e.upToDate.sketch, e.upToDate.overlay, e.upToDate.locator, e.upToDate.combinedMeta = false, false, false, false
 }
 
-// layer returns the accumulator for a cap. It takes its precision from its first sketch.
-func (e *extraAccumulator) layer(ceiling uint8) *Accumulator {
-	if e.layers[ceiling] == nil {
-		e.layers[ceiling] = NewAccumulator(MaxPrecision)
+// layer returns the accumulator of the layer with the given cap. A new one takes its precision from
+// the first sketch merged into it.
+func (e *layerAccumulator) layer(capShift uint8) *Accumulator {
+	if e.layers[capShift] == nil {
+		e.layers[capShift] = NewAccumulator(MaxPrecision)
 	}
-	return e.layers[ceiling]
+	return e.layers[capShift]
 }
 
-func (e *extraAccumulator) addRangesAndSum(r *ranges, sum *ledger) {
+func (e *layerAccumulator) addRangesAndSum(r *rangeSet, sum *exactSum) {
 	e.ranges.merge(r)
-	e.sum.plus(sum)
+	e.sum.addSum(sum)
 	e.count += r.count
 }
 
-func (e *extraAccumulator) merge(o *extra) {
+func (e *layerAccumulator) merge(o *layerSet) {
 	for i := range o.layers {
-		e.layer(o.layers[i].ceiling).Merge(&o.layers[i])
+		e.layer(o.layers[i].capShift).Merge(&o.layers[i])
 		e.count += o.layers[i].count
 	}
 	e.addRangesAndSum(&o.ranges, &o.sum)
 }
 
-func (e *extraAccumulator) mergeAccumulator(o *extraAccumulator) {
-	for ceiling, layer := range o.layers {
-		if layer != nil && layer.head.count > 0 {
-			e.count += layer.head.count
-			e.layer(uint8(ceiling)).MergeAccumulator(layer)
+func (e *layerAccumulator) mergeAccumulator(o *layerAccumulator) {
+	for capShift, layer := range o.layers {
+		if layer != nil && layer.meta.count > 0 {
+			e.count += layer.meta.count
+			e.layer(uint8(capShift)).MergeAccumulator(layer)
 		}
 	}
 	e.addRangesAndSum(&o.ranges, &o.sum)
 }
 
-// alignLayers is extra.setPrecision, after a merge with a sketch of any precision.
+// alignLayers gives all layers the accumulator's precision, after a merge that may have lowered it.
+// Layers that were finer are merged into one.
 func (a *Accumulator) alignLayers() {
-	if !a.layered() {
+	if !a.isLayered() {
 		return
 	}
-	c := a.head.coarseness
-	for ceiling, layer := range a.changeExtra().layers {
-		if layer == nil || layer.head.count == 0 || layer.head.coarseness == c {
+	c := a.meta.precisionShift
+	for capShift, layer := range a.mutableLayers().layers {
+		if layer == nil || layer.meta.count == 0 || layer.meta.precisionShift == c {
 			continue
 		}
-		layer.absorb(&Sketch{coarseness: c})
-		if ceiling < int(c) {
-			a.extra.layer(c).MergeAccumulator(layer)
+		layer.mergeMeta(&Sketch{precisionShift: c})
+		if capShift < int(c) {
+			a.layerAcc.layer(c).MergeAccumulator(layer)
 			layer.Reset(MaxPrecision)
 		}
 	}
 }
 
-// mergeLayered merges a layered body. All parts are read before any is added, each
-// into the buffers of the accumulator that will count it. If strict is set, it accepts
-// only what Check accepts, and leaves out a sketch of another precision without an error.
+// mergeLayered merges the body of a layered encoding. It decodes all layers before it adds any,
+// each into the buffers of its target accumulator. If strict is set, it accepts only what Check
+// accepts, and skips a sketch of another precision without an error.
 func (a *Accumulator) mergeLayered(body []byte, strict bool) (Header, error) {
-	e := a.changeExtra()
+	e := a.mutableLayers()
 	target := func(part section) *Accumulator {
 		if part.base {
 			return a
 		}
-		return e.layer(part.ceiling)
+		return e.layer(part.capShift)
 	}
 	defer func() {
-		for _, part := range e.in.parts {
-			target(part).in.release()
+		for _, part := range e.sections.list {
+			target(part).decoded.release()
 		}
-		e.in.release()
+		e.sections.release()
 	}()
-	h, err := e.in.readLayered(body, func(part section) (*Sketch, error) {
+	h, err := e.sections.readLayered(body, func(part section) (*Sketch, error) {
 		t := target(part)
 		if strict {
-			return &t.in.head, t.in.readAndCheck(part.body, &t.tmp)
+			return &t.decoded.meta, t.decoded.readAndCheck(part.body, &t.scratch)
 		}
-		return &t.in.head, t.in.read(part.body, &t.tmp, true)
+		return &t.decoded.meta, t.decoded.read(part.body, &t.scratch, true)
 	})
 	if err == nil && strict {
-		err = e.in.checkRanges(&a.tmp[0])
+		err = e.sections.checkRanges(&a.scratch[0])
 	}
 	switch {
 	case err != nil:
 		return Header{}, err
-	case h.Precision != a.head.Precision() && strict:
+	case h.Precision != a.meta.Precision() && strict:
 		return h, nil
-	case h.Precision != a.head.Precision():
-		return Header{}, fmt.Errorf("%w: %d, want %d", ErrPrecision, h.Precision, a.head.Precision())
+	case h.Precision != a.meta.Precision():
+		return Header{}, fmt.Errorf("%w: %d, want %d", ErrPrecision, h.Precision, a.meta.Precision())
 	}
-	for _, part := range e.in.parts {
+	for _, part := range e.sections.list {
 		t := target(part)
-		t.add(&t.in)
+		t.addDecoded(&t.decoded)
 		if !part.base {
-			e.count += t.in.head.count
+			e.count += t.decoded.meta.count
 		}
 	}
-	e.addRangesAndSum(&e.in.ranges, &e.in.sum)
+	e.addRangesAndSum(&e.sections.ranges, &e.sections.sum)
 	return h, nil
 }
 
-// copyTo returns the values in the memory of out, which may be nil.
-func (e *extraAccumulator) copyTo(out *extra) *extra {
+// copyTo copies the layers, ranges and sum into out, and returns it. It allocates if out is nil.
+func (e *layerAccumulator) copyTo(out *layerSet) *layerSet {
 	if out == nil {
-		out = new(extra)
+		out = new(layerSet)
 	}
 	out.layers = out.layers[:0]
 	for _, layer := range e.layers {
-		if layer == nil || layer.head.count == 0 {
+		if layer == nil || layer.meta.count == 0 {
 			continue
 		}
 		if n := len(out.layers); n < cap(out.layers) {
@@ -165,82 +169,84 @@ func (e *extraAccumulator) copyTo(out *extra) *extra {
 	return out
 }
 
-// whole returns the values of a layered accumulator. It is valid until that changes.
-func (a *Accumulator) whole() *Sketch {
-	e := a.extra
-	if !e.current.whole {
-		a.CopyTo(&e.whole)
-		e.current.whole = true
+// asSketch returns all values of a layered accumulator as a cached Sketch. It is valid until the
+// accumulator changes.
+func (a *Accumulator) asSketch() *Sketch {
+	e := a.layerAcc
+	if !e.upToDate.sketch {
+		a.CopyTo(&e.sketch)
+		e.upToDate.sketch = true
 	}
-	return &e.whole
+	return &e.sketch
 }
 
-// overlay returns the layout of a layered accumulator. It is valid until that changes.
+// overlay returns the cached overlay of a layered accumulator. It is valid until the accumulator
+// changes.
 func (a *Accumulator) overlay() *overlay {
-	e := a.extra
-	if !e.current.overlay {
-		e.overlay.build(a.whole(), allKeys)
-		e.current.overlay = true
+	e := a.layerAcc
+	if !e.upToDate.overlay {
+		e.overlay.build(a.asSketch(), allKeys)
+		e.upToDate.overlay = true
 	}
 	return &e.overlay
 }
 
-// orderer returns the source of order statistics. See Sketch.orderer.
-func (a *Accumulator) orderer() orderer {
-	if !a.layered() {
-		a.fit()
+// orderStats returns the source of order statistics; see Sketch.orderStats.
+func (a *Accumulator) orderStats() orderStatSource {
+	if !a.isLayered() {
+		a.fitToMaxBins()
 		return a
 	}
-	for _, layer := range a.extra.layers {
-		if layer != nil && layer.head.count == a.Count() {
-			return layer.orderer()
+	for _, layer := range a.layerAcc.layers {
+		if layer != nil && layer.meta.count == a.Count() {
+			return layer.orderStats()
 		}
 	}
-	e := a.extra
+	e := a.layerAcc
 	if e.ranges.count == a.Count() {
 		return a.overlay()
 	}
-	if !e.current.locator {
-		e.locator.build(a.whole())
-		e.current.locator = true
+	if !e.upToDate.locator {
+		e.locator.build(a.asSketch())
+		e.upToDate.locator = true
 	}
 	return &e.locator
 }
 
-// summary is Sketch.summary. Its scale may be finer than that of the sketch. It is valid until
-// the accumulator changes.
+// summary is like Sketch.summary, but its scale may be finer than the final sketch's. It is valid
+// until the accumulator changes.
 func (a *Accumulator) summary() *Sketch {
-	if !a.layered() {
-		return &a.head
+	if !a.isLayered() {
+		return &a.meta
 	}
-	t := &a.extra.totals
-	if a.extra.current.totals {
-		return &t.head
+	t := &a.layerAcc.combinedMeta
+	if a.layerAcc.upToDate.combinedMeta {
+		return &t.meta
 	}
-	*t, a.extra.current.totals = totals{}, true
-	t.add(&a.head)
-	for _, layer := range a.extra.layers {
+	*t, a.layerAcc.upToDate.combinedMeta = combinedMeta{}, true
+	t.add(&a.meta)
+	for _, layer := range a.layerAcc.layers {
 		if layer != nil {
-			t.add(&layer.head)
+			t.add(&layer.meta)
 		}
 	}
-	t.addRanges(&a.extra.ranges)
-	return &t.head
+	t.addRanges(&a.layerAcc.ranges)
+	return &t.meta
 }
 
-// Resolutions returns what Sketch().Resolutions() does.
+// Resolutions is equivalent to Sketch().Resolutions().
 func (a *Accumulator) Resolutions() []Resolution {
 	var byShift [numScales]uint64
-	a.fit()
-	byShift[a.head.shift] = a.head.count
-	if !a.layered() {
-		return resolutions(&byShift, 0)
+	a.fitToMaxBins()
+	byShift[a.meta.binShift] = a.meta.count
+	if !a.isLayered() {
+		return listResolutions(&byShift, 0)
 	}
-	for _, layer := range a.extra.layers {
+	for _, layer := range a.layerAcc.layers {
 		if layer != nil {
-			layer.fit()
-			byShift[layer.head.shift] += layer.head.count
+			layer.fitToMaxBins()
+			byShift[layer.meta.binShift] += layer.meta.count
 		}
 	}
-	return resolutions(&byShift, a.extra.ranges.count)
+	return listResolutions(&byShift, a.layerAcc.ranges.count)
 }

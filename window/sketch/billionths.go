@@ -7,15 +7,14 @@ import (
 	"strings"
 )
 
-// Billionths are a part of a whole, 0 to 1, in steps that decimals can say: one
-// tenth is 100,000,000 and not the float64 next to it, so that a tenth of ten
-// values is exactly one.
+// Billionths is a fraction from 0 to 1 in decimal fixed point. One tenth is exactly 100,000,000,
+// unlike the nearest float64, so a tenth of ten values is exactly one value.
 type Billionths uint32
 
-// Whole is 1.
+// Whole is the fraction 1.
 const Whole Billionths = 1_000_000_000
 
-// ParseBillionths reads a decimal from 0 to 1 with at most nine decimals.
+// ParseBillionths parses a decimal from 0 to 1 with at most nine decimal places.
 func ParseBillionths(s string) (Billionths, error) {
 	whole, decimals, _ := strings.Cut(s, ".")
 	if whole+decimals == "" || len(whole) > 1 || len(decimals) > 9 || strings.Trim(whole+decimals, "0123456789") != "" {
@@ -26,18 +25,18 @@ func ParseBillionths(s string) (Billionths, error) {
 		return 0, fmt.Errorf("sketch: %.40q: %w", s, err)
 	}
 	if b > uint64(Whole) {
-		return 0, fmt.Errorf("sketch: %.40q is more than 1", s)
+		return 0, fmt.Errorf("sketch: fraction %.40q is greater than 1", s)
 	}
 	return Billionths(b), nil
 }
 
-// String returns the shortest decimal.
+// String returns the fraction as its shortest decimal.
 func (b Billionths) String() string {
 	s := strings.TrimRight(fmt.Sprintf("%d.%09d", b/Whole, b%Whole), "0")
 	return strings.TrimSuffix(s, ".")
 }
 
-// Of returns the part of n values: so many whole ones, and billionths of one.
+// Of returns b·n as a whole number and a remainder in billionths.
 func (b Billionths) Of(n uint64) (whole, rest uint64) {
 	high, low := bits.Mul64(n, uint64(b))
 	return bits.Div64(high, low, uint64(Whole))

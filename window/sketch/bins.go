@@ -12,14 +12,14 @@ type Bin struct {
 	Lower, Upper Number
 	Count        uint64
 
-	// OpenBelow and OpenAbove are as in an Estimate.
+	// OpenBelow and OpenAbove mark an unbounded end, as in Estimate.
 	OpenBelow, OpenAbove bool
 }
 
-// Bins yields the bins in ascending order of value, zero among them. The bins and explicit
-// buckets of a layered sketch may overlap, and come in the order of their lower ends.
+// Bins yields the non-empty bins in ascending order of value, including one for zeros. The bins and
+// explicit buckets of a layered sketch may overlap, and are ordered by their lower ends.
 func (s *Sketch) Bins() iter.Seq[Bin] {
-	if s.extra != nil {
+	if s.layerSet != nil {
 		return slices.Values(s.layeredBins())
 	}
 	return s.baseBins()
@@ -28,7 +28,7 @@ func (s *Sketch) Bins() iter.Seq[Bin] {
 func (s *Sketch) baseBins() iter.Seq[Bin] {
 	return func(yield func(Bin) bool) {
 		for _, b := range slices.Backward(s.negative) {
-			if l, u := s.span(b.index, true); !yield(Bin{Lower: l, Upper: u, Count: b.count}) {
+			if l, u := s.binBounds(b.index, true); !yield(Bin{Lower: l, Upper: u, Count: b.count}) {
 				return
 			}
 		}
@@ -36,7 +36,7 @@ func (s *Sketch) baseBins() iter.Seq[Bin] {
 			return
 		}
 		for _, b := range s.positive {
-			if l, u := s.span(b.index, false); !yield(Bin{Lower: l, Upper: u, Count: b.count}) {
+			if l, u := s.binBounds(b.index, false); !yield(Bin{Lower: l, Upper: u, Count: b.count}) {
 				return
 			}
 		}
@@ -46,7 +46,7 @@ func (s *Sketch) baseBins() iter.Seq[Bin] {
 // outermostBins returns the first and the last of baseBins, which must not be empty.
 func (s *Sketch) outermostBins() (first, last Bin) {
 	at := func(b bin, negative bool) Bin {
-		lower, upper := s.span(b.index, negative)
+		lower, upper := s.binBounds(b.index, negative)
 		return Bin{Lower: lower, Upper: upper, Count: b.count}
 	}
 	first, last = Bin{Count: s.zeros}, Bin{Count: s.zeros}
@@ -63,10 +63,10 @@ func (s *Sketch) outermostBins() (first, last Bin) {
 	return first, last
 }
 
-// span returns the least and the greatest value that a bin can hold, given the
-// extremes of the sketch.
-func (s *Sketch) span(i int32, negative bool) (lower, upper Number) {
-	lower, upper = binRange(i, s.shift, negative, s.floats)
+// binBounds returns the smallest and largest value that a bin can hold, clamped to the extremes of
+// the sketch.
+func (s *Sketch) binBounds(i int32, negative bool) (lower, upper Number) {
+	lower, upper = binRange(i, s.binShift, negative, s.hasFloats)
 	if lower.less(s.min) {
 		lower = s.min
 	}
@@ -89,16 +89,15 @@ func findBin(bins []bin, i int32) (at int, found bool) {
 	return lo, lo < len(bins) && bins[lo].index == i
 }
 
-// fit coarsens the bins to the finest scale at which there are at most MaxBins.
+// fitToMaxBins coarsens the bins to the finest scale at which there are at most MaxBins.
 //
-// Two neighbours become one bin after d halvings of the scale exactly when
-// their indexes differ in the lowest d bits only, so one pass tells how many
-// bins each scale would leave.
-func (s *Sketch) fit() {
+// Two neighbours fall into one bin after lowering the scale by d exactly if their indexes differ
+// only in the lowest d bits. So one pass finds the number of bins at every scale.
+func (s *Sketch) fitToMaxBins() {
 	if s.numBaseBins() <= MaxBins {
 		return
 	}
-	var merging [33]int // by the number of halvings
+	var merging [33]int // merging[d] counts the neighbours that first share a bin at d scales lower
 	for _, bins := range [][]bin{s.negative, s.positive} {
 		for k := 1; k < len(bins); k++ {
 			merging[bits.Len32(uint32(bins[k].index^bins[k-1].index))]++
@@ -109,19 +108,19 @@ func (s *Sketch) fit() {
 		d++
 		left -= merging[d]
 	}
-	s.shrink(s.shift + d)
+	s.coarsenBins(s.binShift + d)
 }
 
-// shrink coarsens the bins to a shift that is not smaller than now.
-func (s *Sketch) shrink(shift uint8) {
-	if d := shift - s.shift; d > 0 {
-		s.negative = shrinkBins(s.negative, d)
-		s.positive = shrinkBins(s.positive, d)
-		s.shift = shift
+// coarsenBins coarsens the bins to the given shift, which must not be smaller than the current one.
+func (s *Sketch) coarsenBins(shift uint8) {
+	if d := shift - s.binShift; d > 0 {
+		s.negative = coarsenBinsBy(s.negative, d)
+		s.positive = coarsenBinsBy(s.positive, d)
+		s.binShift = shift
 	}
 }
 
-func shrinkBins(bins []bin, d uint8) []bin {
+func coarsenBinsBy(bins []bin, d uint8) []bin {
 	out := bins[:0]
 	for _, b := range bins {
 		out = addBin(out, bin{b.index >> d, b.count})
@@ -129,13 +128,13 @@ func shrinkBins(bins []bin, d uint8) []bin {
 	return out
 }
 
-// sortBins sorts bins and joins equal ones, in place.
+// sortBins sorts bins by index and merges duplicates, in place.
 func sortBins(bins []bin) []bin {
 	slices.SortFunc(bins, func(a, b bin) int { return cmp.Compare(a.index, b.index) })
-	return shrinkBins(bins, 0)
+	return coarsenBinsBy(bins, 0)
 }
 
-// addBin appends a bin, or adds it to the last one if that is the same.
+// addBin appends b, or adds its count to the last bin if that has the same index.
 func addBin(bins []bin, b bin) []bin {
 	if last := len(bins) - 1; last >= 0 && bins[last].index == b.index {
 		bins[last].count += b.count
@@ -144,15 +143,14 @@ func addBin(bins []bin, b bin) []bin {
 	return append(bins, b)
 }
 
-// union merges b, whose indexes lose d bits on the way, into a, in place where a
-// has the room: from the back, so that nothing is overwritten before it is read,
-// not even when a and b are the same bins. Runs of a between bins of b move as
-// one.
-func union(a, b []bin, d uint8) []bin {
+// mergeBins merges b into a, with the indexes of b shifted right by d. It works in place if a has
+// the capacity. It proceeds from the back, so that nothing is overwritten before it is read, even
+// if a and b are the same slice.
+func mergeBins(a, b []bin, d uint8) []bin {
 	if len(b) == 0 {
 		return a
 	}
-	n := len(a) // bins of a that are still to come
+	n := len(a) // number of bins of a that have not been moved yet
 	a = slices.Grow(a, len(b))[:len(a)+len(b)]
 	w := len(a)
 	for _, x := range slices.Backward(b) {

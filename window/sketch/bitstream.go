@@ -5,14 +5,14 @@ import (
 	"math/bits"
 )
 
-// bitWriter appends bits, the lowest first, to a byte slice.
+// bitWriter appends bits to a byte slice, least significant bit first.
 type bitWriter struct {
 	b   []byte
 	acc uint64
-	n   uint // bits in acc, below 8 between calls
+	n   uint // number of bits in acc; below 8 between calls
 }
 
-// put appends the n lowest bits of v, n ≤ 56; the others must be zero.
+// put appends the lowest n bits of v, for n ≤ 56. The higher bits of v must be zero.
 func (w *bitWriter) put(v uint64, n uint) {
 	w.acc |= v << (w.n & 63)
 	w.n += n
@@ -22,7 +22,7 @@ func (w *bitWriter) put(v uint64, n uint) {
 	w.n &= 7
 }
 
-// flush ends on a whole byte, filled up with zeros.
+// flush pads the output with zero bits to a whole byte, and returns it.
 func (w *bitWriter) flush() []byte {
 	if w.n > 0 {
 		w.b = append(w.b, byte(w.acc))
@@ -31,18 +31,18 @@ func (w *bitWriter) flush() []byte {
 	return w.b
 }
 
-// putLong appends the n lowest bits of v, n ≤ 64; the others must be zero.
+// putLong is like put for n ≤ 64.
 func (w *bitWriter) putLong(v uint64, n uint) {
 	low := min(n, 32)
 	w.put(v&(1<<low-1), low)
 	w.put(v>>low, n-low)
 }
 
-// riceEscape is the unary part that stands for "what follows is the length and
-// the number itself", so that no code is longer than 85 bits.
+// riceEscape is the unary prefix that introduces an escaped number: its bit length, and then the
+// number itself. It limits every code to 85 bits.
 const riceEscape = 15
 
-// rice appends v as v>>k in unary, ended by a zero, and the k lowest bits.
+// rice appends the Rice code of v: v>>k in unary, a zero bit, and the lowest k bits of v.
 func (w *bitWriter) rice(v uint64, k uint) {
 	if q := uint(v >> k); q < riceEscape && k <= 32 {
 		w.put(1<<q-1|v&(1<<k-1)<<(q+1), q+1+k)
@@ -51,7 +51,7 @@ func (w *bitWriter) rice(v uint64, k uint) {
 	w.riceLong(v, k)
 }
 
-// riceLength returns the bits that rice takes.
+// riceLength returns the length in bits of the Rice code of v.
 func riceLength(v uint64, k uint) uint {
 	if q := uint(v >> (k & 63)); q < riceEscape {
 		return q + 1 + k
@@ -70,16 +70,16 @@ func (w *bitWriter) riceLong(v uint64, k uint) {
 	w.putLong(v&(1<<k-1), k)
 }
 
-// bitReader reads what a bitWriter wrote. Past the end it reads zeros.
+// bitReader reads the output of a bitWriter. Reading past the end yields zeros and sets bad.
 type bitReader struct {
 	b   []byte
-	pos int // of the next byte to load
+	pos int // offset in b of the next byte to load
 	acc uint64
-	n   uint // bits in acc
-	bad bool // read past the end, or a code that the writer does not use
+	n   uint // number of bits in acc
+	bad bool // set after a read past the end, or a non-canonical code
 }
 
-// fill leaves at least 56 bits in acc, or all that are left.
+// fill loads bytes until acc has at least 56 bits, or the input is exhausted.
 func (r *bitReader) fill() {
 	if r.pos+8 <= len(r.b) {
 		r.acc |= binary.LittleEndian.Uint64(r.b[r.pos:]) << (r.n & 63)
@@ -93,36 +93,37 @@ func (r *bitReader) fill() {
 	}
 }
 
-// refill is fill where eight bytes are left, for loops that hold acc and n.
+// refill is like fill for hot loops that keep acc and n in local variables. At least eight bytes
+// must remain.
 func (r *bitReader) refill(acc uint64, n uint) (uint64, uint) {
 	acc |= binary.LittleEndian.Uint64(r.b[r.pos:]) << (n & 63)
 	r.pos += int(63-n) >> 3
 	return acc, n | 56
 }
 
-// ones returns how many ones acc begins with, riceEscape or more for more.
-func ones(acc uint64) uint {
-	const enough = 1<<64 - 1<<31 // spares the compiler the case of ones only
+// trailingOnes returns the number of consecutive one bits at the low end of acc, capped at 31.
+func trailingOnes(acc uint64) uint {
+	const enough = 1<<64 - 1<<31 // makes the operand non-zero, so that the compiler omits its zero check
 	return uint(bits.TrailingZeros64(^acc | enough))
 }
 
-// take reads n ≤ 32 bits.
-func (r *bitReader) take(n uint) uint64 {
+// readBits reads n ≤ 32 bits.
+func (r *bitReader) readBits(n uint) uint64 {
 	if r.n < n {
 		r.fill()
 	}
 	v := r.acc & (1<<n - 1)
-	r.drop(n)
+	r.skipBits(n)
 	return v
 }
 
-// takeLong reads n ≤ 64 bits.
-func (r *bitReader) takeLong(n uint) uint64 {
-	low := r.take(min(n, 32))
-	return r.take(n-min(n, 32))<<32 | low
+// readBitsLong reads n ≤ 64 bits.
+func (r *bitReader) readBitsLong(n uint) uint64 {
+	low := r.readBits(min(n, 32))
+	return r.readBits(n-min(n, 32))<<32 | low
 }
 
-func (r *bitReader) drop(n uint) {
+func (r *bitReader) skipBits(n uint) {
 	if n > r.n {
 		r.bad = true
 		r.acc, r.n = 0, 0
@@ -132,7 +133,7 @@ func (r *bitReader) drop(n uint) {
 	r.n -= n
 }
 
-// rice reads a number that was written with the same k.
+// rice reads a Rice code with parameter k.
 func (r *bitReader) rice(k uint) uint64 {
 	r.fill()
 	q := uint(bits.TrailingZeros64(^r.acc))
@@ -145,35 +146,35 @@ func (r *bitReader) rice(k uint) uint64 {
 	return r.riceLong(q, k)
 }
 
-// riceLong reads escapes, and codes that do not fit into acc at once.
+// riceLong is the slow path of rice, for escapes and for codes longer than the bits in acc.
 func (r *bitReader) riceLong(q, k uint) uint64 {
 	if q < riceEscape {
-		r.drop(q + 1)
-		return uint64(q)<<k | r.takeLong(k)
+		r.skipBits(q + 1)
+		return uint64(q)<<k | r.readBitsLong(k)
 	}
-	r.drop(riceEscape)
-	length := uint(r.take(6)) + 1
-	v := r.takeLong(length)
+	r.skipBits(riceEscape)
+	length := uint(r.readBits(6)) + 1
+	v := r.readBitsLong(length)
 	if uint(bits.Len64(v)) != length || v>>k < riceEscape {
-		r.bad = true // a number that needs no escape, or not that length
+		r.bad = true // non-canonical: the number needs no escape, or has another length
 	}
 	return v
 }
 
-// rest returns the bytes behind the last one that was read from, false if that
-// was not there, had bits set that were not read, or a code was bad.
+// rest returns the unread bytes. It returns false if the input was truncated, had non-zero padding,
+// or had a non-canonical code.
 func (r *bitReader) rest() ([]byte, bool) {
 	whole := r.n / 8
 	padding := r.acc & (1<<(r.n%8) - 1)
 	return r.b[r.pos-int(whole):], !r.bad && padding == 0
 }
 
-// bitString reads what a bitWriter wrote, at any position; past the end it has zeros. For a
-// few bytes it is faster than a bitReader, which loads the last seven one by one.
+// bitString gives random access to the output of a bitWriter. Bits past the end are zero. For short
+// inputs it is faster than a bitReader, which loads the last seven bytes one by one.
 type bitString struct {
 	b      []byte
 	tail   uint64 // the last 8 bytes, or all if there are fewer
-	tailAt uint   // the position of its first bit
+	tailAt uint   // bit position at which tail starts
 }
 
 func (s *bitString) set(b []byte) {
@@ -190,7 +191,7 @@ func (s *bitString) set(b []byte) {
 
 func (s *bitString) size() uint { return 8 * uint(len(s.b)) }
 
-// peek returns 57 bits or more from a position on.
+// peek returns at least 57 bits, starting at bit position at.
 func (s *bitString) peek(at uint) uint64 {
 	if at >= s.tailAt {
 		return s.tail >> (at - s.tailAt)
@@ -198,11 +199,11 @@ func (s *bitString) peek(at uint) uint64 {
 	return binary.LittleEndian.Uint64(s.b[at/8:]) >> (at % 8)
 }
 
-// peekLong returns 64 bits from a position on.
+// peekLong returns 64 bits, starting at bit position at.
 func (s *bitString) peekLong(at uint) uint64 { return s.peek(at) | s.peek(at+32)<<32 }
 
-// rice returns the number that was written at a position with k ≤ 40, and the position
-// behind it.
+// rice decodes the Rice code with parameter k ≤ 40 at bit position at, and returns the position
+// after it.
 func (s *bitString) rice(at, k uint) (v uint64, next uint) {
 	word := s.peek(at)
 	if v, n := shortRice(word, k); n-k <= riceEscape {
@@ -216,9 +217,9 @@ func (s *bitString) rice(at, k uint) (v uint64, next uint) {
 // shortRice returns the Rice code at the start of a word and its length n. If n-k exceeds
 // riceEscape, it is an escape and v is not valid.
 func shortRice(word uint64, k uint) (v uint64, n uint) {
-	q := ones(word)
+	q := trailingOnes(word)
 	return uint64(q)<<(k&63) | word>>((q+1)&63)&lowMask(k), q + 1 + k
 }
 
-// lowMask returns n < 64 ones.
+// lowMask returns a mask of the lowest n bits, for n < 64.
 func lowMask(n uint) uint64 { return 1<<(n&63) - 1 }

@@ -2,32 +2,32 @@ package sketch
 
 import "math/bits"
 
-// check refuses sketches that no values lead to.
-func (d *decoded) check() error {
-	s, n := &d.head, d.numBins()
+// check rejects a decoded sketch that no multiset of values could produce.
+func (d *decodedSketch) check() error {
+	s, n := &d.meta, d.numBins()
 	switch {
 	case n > MaxBins:
 		return corrupt("too many bins")
-	case s.shift > s.ceiling && (2*n <= MaxBins || s.count <= MaxBins):
-		// A bin splits into two at most, so the next finer scale would have done.
+	case s.binShift > s.capShift && (2*n <= MaxBins || s.count <= MaxBins):
+		// A bin splits into at most two, so the next finer scale would have fitted.
 		return corrupt("scale too coarse")
-	case s.count == 0 && (s.floats || s.bounds || s.shift != s.coarseness):
-		return corrupt("empty sketch with properties")
-	case s.floats && s.onlyIntegers():
-		return corrupt("integers marked as others")
-	case s.floats && !(d.parts[negativeSide].possible() && d.parts[positiveSide].possible()):
-		return corrupt("value in an empty bin")
-	case !s.floats && !s.sumFollows() && !d.sumFits():
-		// A sum that follows from the extremes is what the bins allow, too.
+	case s.count == 0 && (s.hasFloats || s.inexactExtremes || s.binShift != s.precisionShift):
+		return corrupt("empty sketch has flags or a scale set")
+	case s.hasFloats && s.onlyIntegers():
+		return corrupt("sketch of integers is flagged as having floats")
+	case s.hasFloats && !(d.sides[negativeSide].binsArePossible() && d.sides[positiveSide].binsArePossible()):
+		return corrupt("a value is in a bin that contains no float64")
+	case !s.hasFloats && !s.sumIsImplied() && !d.sumFits():
+		// A sum that is implied by the extremes always fits the bins, and needs no check.
 		return corrupt("sum does not fit the bins")
 	}
 	return nil
 }
 
-func (d *decoded) numBins() (n int) {
-	for side := range d.parts {
-		if p := &d.parts[side]; p.count > 0 {
-			_, between, high := p.split()
+func (d *decodedSketch) numBins() (n int) {
+	for side := range d.sides {
+		if p := &d.sides[side]; p.count > 0 {
+			_, between, high := p.splitOuterCells()
 			n += 1 + len(between)
 			if high > 0 {
 				n++
@@ -37,10 +37,9 @@ func (d *decoded) numBins() (n int) {
 	return n
 }
 
-// onlyIntegers tells whether the extremes and zeros show that there is nothing
-// but integers.
+// onlyIntegers reports whether the extremes and zeros account for all values, and are integers.
 func (s *Sketch) onlyIntegers() bool {
-	if s.bounds || s.min.float || s.max.float {
+	if s.inexactExtremes || s.min.isFloat || s.max.isFloat {
 		return false
 	}
 	others := s.count - s.zeros
@@ -53,9 +52,9 @@ func (s *Sketch) onlyIntegers() bool {
 	return others == 0 || s.min == s.max
 }
 
-// possible tells whether each bin of a sketch of any numbers holds some: among
-// the subnormal magnitudes there are bins that hold no float64 at all.
-func (p *part) possible() bool {
+// binsArePossible reports whether each bin of a sketch with floats can contain a value. Some bins
+// of subnormal magnitudes contain no float64.
+func (p *encodedSide) binsArePossible() bool {
 	if p.count == 0 {
 		return true
 	}
@@ -81,90 +80,89 @@ func (p *part) possible() bool {
 	return found
 }
 
-// sumFits tells whether the bins of a sketch of integers and its extremes allow
-// the sum. Every sum between the least and the greatest is that of some values.
+// sumFits reports whether the sum of a sketch of integers is consistent with its bins and extremes.
+// Every sum between the minimum and the maximum possible one is attainable.
 //
-// A bound that is quicker to find settles it for all sums but those close to the
-// greatest; only then the greatest is computed.
-func (d *decoded) sumFits() bool { return d.sumWithin(false) || d.sumWithin(true) }
+// A cheap lower estimate of the maximum settles most cases. The exact maximum is computed only for
+// sums close to it.
+func (d *decodedSketch) sumFits() bool { return d.sumWithin(false) || d.sumWithin(true) }
 
-// sumWithin tells whether the sum lies between the least and the greatest that
-// the bins allow, or if not exact, in a range within.
-func (d *decoded) sumWithin(exact bool) bool {
+// sumWithin reports whether the sum lies between the minimum and maximum that the bins allow.
+// Unless exact is set, it tests a narrower range that is cheaper to compute.
+func (d *decodedSketch) sumWithin(exact bool) bool {
 	var least, greatest int128
-	if p := &d.parts[positiveSide]; p.count > 0 {
-		least, greatest = d.head.magnitudes(p, exact)
+	if p := &d.sides[positiveSide]; p.count > 0 {
+		least, greatest = d.meta.magnitudeSums(p, exact)
 	}
-	if p := &d.parts[negativeSide]; p.count > 0 {
-		l, g := d.head.magnitudes(p, exact)
+	if p := &d.sides[negativeSide]; p.count > 0 {
+		l, g := d.meta.magnitudeSums(p, exact)
 		least, greatest = least.sub(g), greatest.sub(l)
 	}
-	return least.cmp(d.head.sum) <= 0 && d.head.sum.cmp(greatest) <= 0
+	return least.cmp(d.meta.sum) <= 0 && d.meta.sum.cmp(greatest) <= 0
 }
 
-// magnitudes returns the least and the greatest sum of the magnitudes of a part,
-// or if not exact, some number up to the greatest.
-func (s *Sketch) magnitudes(p *part, exact bool) (least, greatest int128) {
-	low, between, high := p.split()
-	least, greatest = p.cells.sums(between, exact)
+// magnitudeSums returns the minimum and maximum possible sum of the magnitudes of one sign. Unless
+// exact is set, greatest may be below the true maximum.
+func (s *Sketch) magnitudeSums(p *encodedSide, exact bool) (least, greatest int128) {
+	low, between, high := p.splitOuterCells()
+	least, greatest = p.cells.sumRange(between, exact)
 
-	// The extremes cut off the outermost bins, and are values unless they are
-	// bounds: one value is outer and one is inner, wherever the others lie.
-	outer, inner, known := s.ends(p.negative)
+	// The extremes clip the outermost bins. If they are exact, one value equals outer and one
+	// equals inner, wherever the others lie.
+	outer, inner, known := s.extremesOfSign(p.negative)
 	most, fewest := magnitude(int64(outer.bits)), uint64(0)
 	if known {
 		fewest = magnitude(int64(inner.bits))
 	}
 	isOuter, isInner := uint64(0), uint64(0)
-	if !s.bounds {
+	if !s.inexactExtremes {
 		isOuter = 1
 		if known {
 			isInner = 1
 		}
 	}
-	from, to := p.cells.integers(p.low)
+	from, to := p.cells.integerRange(p.low)
 	from, to = max(from, fewest), min(to, most)
-	greatest = greatest.add(times(to, low-isInner)).add(times(fewest, isInner))
+	greatest = greatest.add(mul128(to, low-isInner)).add(mul128(fewest, isInner))
 	if high > 0 {
-		least = least.add(times(from, low))
+		least = least.add(mul128(from, low))
 		low = high
-		from, to = p.cells.integers(p.low + p.span)
+		from, to = p.cells.integerRange(p.low + p.span)
 		from, to = max(from, fewest), min(to, most)
-		greatest = greatest.add(times(to, high))
+		greatest = greatest.add(mul128(to, high))
 	}
-	return least.add(times(from, low-isOuter)).add(times(most, isOuter)), greatest
+	return least.add(mul128(from, low-isOuter)).add(mul128(most, isOuter)), greatest
 }
 
-// integers returns the least and the greatest magnitude in a cell of integers.
-func (c *cells) integers(cell uint32) (from, to uint64) {
-	if cell < c.rank {
+// integerRange returns the smallest and largest magnitude in a cell of integers.
+func (c *cellMap) integerRange(cell uint32) (from, to uint64) {
+	if cell < c.firstCell {
 		return uint64(cell), uint64(cell)
 	}
-	i := c.index + int32(cell-c.rank)
+	i := c.firstIndex + int32(cell-c.firstCell)
 	return lowerInt(i, c.shift) + 1, lowerInt(i+1, c.shift)
 }
 
-// sums returns the least and the greatest sum of the magnitudes of the integers
-// in bins that are numbered by cell, or if not exact, some number up to the
-// greatest.
-func (c *cells) sums(bins []bin, exact bool) (least, greatest int128) {
-	for ; len(bins) > 0 && (uint32(bins[0].index) < c.rank || c.shift > maxScale); bins = bins[1:] {
-		from, to := c.integers(uint32(bins[0].index))
-		least = least.add(times(from, bins[0].count))
-		greatest = greatest.add(times(to, bins[0].count))
+// sumRange returns the minimum and maximum possible sum of the integer magnitudes in bins, which
+// are numbered by cell. Unless exact is set, greatest may be below the true maximum.
+func (c *cellMap) sumRange(bins []bin, exact bool) (least, greatest int128) {
+	for ; len(bins) > 0 && (uint32(bins[0].index) < c.firstCell || c.shift > maxScale); bins = bins[1:] {
+		from, to := c.integerRange(uint32(bins[0].index))
+		least = least.add(mul128(from, bins[0].count))
+		greatest = greatest.add(mul128(to, bins[0].count))
 	}
-	// Beyond the rank every bound lies between 1 and 2^63.
-	offset := uint32(c.index) - c.rank
+	// From firstCell on, every bin bound lies between 1 and 2^63.
+	offset := uint32(c.firstIndex) - c.firstCell
 	lower, count := c.boundSum(bins, offset)
 	least = least.add(lower).add(int128{0, count})
 	if exact {
 		upper, _ := c.boundSum(bins, offset+1)
 		return least, greatest.add(upper)
 	}
-	// The upper bound of a bin is more than 1 + 177/256 / 2^scale times the lower
-	// one, ln 2 being that, and rounding both down takes less than 1 from it.
+	// A bin's upper bound exceeds its lower bound times 1 + (177/256) / 2^scale, because 177/256 <
+	// ln 2. Rounding both bounds down reduces their difference by less than 1.
 	shift := maxScale + maxScale - c.shift&31
-	upper := times(lower.low, 177)
+	upper := mul128(lower.low, 177)
 	if lower.high > 0 {
 		return least, greatest
 	}
@@ -172,9 +170,9 @@ func (c *cells) sums(bins []bin, exact bool) (least, greatest int128) {
 	return least, greatest.add(lower).add(upper).sub(int128{0, count})
 }
 
-// boundSum returns the sum of the lower bounds, rounded down, of the bins whose
-// index is their cell and offset more, and the number of values.
-func (c *cells) boundSum(bins []bin, offset uint32) (sum int128, count uint64) {
+// boundSum returns the sum of each value's lower bin bound, rounded down, and the number of values.
+// A bin's index is its cell number plus offset.
+func (c *cellMap) boundSum(bins []bin, offset uint32) (sum int128, count uint64) {
 	shift := c.shift & 31
 	for k := range bins {
 		x := &bins[k]
@@ -188,8 +186,8 @@ func (c *cells) boundSum(bins []bin, offset uint32) (sum int128, count uint64) {
 	return sum, count
 }
 
-// times returns u·n.
-func times(u, n uint64) int128 {
+// mul128 returns u·n.
+func mul128(u, n uint64) int128 {
 	high, low := bits.Mul64(u, n)
 	return int128{high, low}
 }

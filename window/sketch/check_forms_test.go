@@ -23,7 +23,7 @@ func TestCheck_RefusesOtherForms(t *testing.T) {
 	f("a scale that is the precision", slices.Concat([]byte{b[0], b[1] | flagScaled, 7, 7}, b[2:]))
 
 	s := New(7)
-	addTo(t, s, number(0.5), number(0.5), number(0.5))
+	addTo(t, s, finiteNumber(0.5), finiteNumber(0.5), finiteNumber(0.5))
 	b = body(s)
 	for _, kinds := range []byte{kindEqual, kindEqual | kindMinFloat, kindEqual | kindMaxFloat} {
 		f("kinds that contradict each other", slices.Concat(b[:3], []byte{kinds}, b[4:]))
@@ -31,8 +31,8 @@ func TestCheck_RefusesOtherForms(t *testing.T) {
 	f("a maximum that is the minimum", slices.Concat(b[:3], []byte{kindMinFloat | kindMaxFloat}, b[4:12], b[4:]))
 
 	s = New(7)
-	addTo(t, s, number(4.999), number(4.998), number(4.997))
-	s.min, s.max, s.bounds = Int(5), Int(5), true
+	addTo(t, s, finiteNumber(4.999), finiteNumber(4.998), finiteNumber(4.997))
+	s.min, s.max, s.inexactExtremes = Int(5), Int(5), true
 	b = body(s)
 	mustDecode(t, encode(s))
 	f("the kind of a maximum that is not written", slices.Concat(b[:3], []byte{kindEqual | kindMaxFloat}, b[4:]))
@@ -74,8 +74,8 @@ func TestCheck_RefusesOtherForms(t *testing.T) {
 // outermost cells.
 func payloadOf(s *Sketch) (bins []bin, low, high uint32) {
 	bins = slices.Clone(s.positive)
-	cells := cellsOf(s.shift, s.floats)
-	cells.number(bins, s.positive)
+	cells := cellMapOf(s.binShift, s.hasFloats)
+	cells.toCells(bins, s.positive)
 	last := len(bins) - 1
 	low, high = uint32(bins[0].index), uint32(bins[last].index)
 	bins[0].count--
@@ -105,7 +105,7 @@ func TestCheck_RefusesTooManyBins(t *testing.T) {
 						s.min, s.max = Int(v), Int(v)
 					}
 					s.count += times
-					s.sum = s.sum.add(product(v, times))
+					s.sum = s.sum.add(signedProduct(v, times))
 				}
 			}
 			b := encode(s)
@@ -132,14 +132,14 @@ func TestCheck_RefusesTooManyBins(t *testing.T) {
 // lowest cell, and out of the counters.
 func TestMergeBinary_RefusesAGapThatWraps(t *testing.T) {
 	s := sketchOf(7, []int64{10_000, 20_000, 30_000})
-	c := cellsOf(s.shift, s.floats)
+	c := cellMapOf(s.binShift, s.hasFloats)
 	span := c.cellOf(s.max) - c.cellOf(s.min)
 	m := newRiceModel(1, span)
 	for _, gap := range []uint64{uint64(span) + 1, 1 << 31, 1<<32 + 5, 1<<63 + 5, 1<<64 - 1, 1<<64 - 1000} {
 		var rice plainBits
 		rice.rice(gap, m.gap.k())
-		rice.rice(0, m.extra.k())
-		b := seal(append(append(s.appendHeader([]byte{version}, 0), formatRice), rice.bytes()...), 0)
+		rice.rice(0, m.excessCount.k())
+		b := appendChecksum(append(append(s.appendHeader([]byte{version}, 0), formatRice), rice.bytes()...), 0)
 		refused(t, "a gap that wraps", b)
 		if err := NewAccumulator(7).MergeBinary(b); !errors.Is(err, ErrCorrupt) {
 			t.Errorf("gap %d: MergeBinary = %v, want ErrCorrupt", gap, err)
@@ -192,7 +192,7 @@ func TestCheck_AllocatesNothingOnceWarm(t *testing.T) {
 	var buf buffers // what Check has from a pool, which may forget
 	round := func() {
 		for _, b := range all {
-			if err := buf.unsealAndCheck(b, &buf.tmp); err != nil {
+			if err := buf.verifyAndCheck(b, &buf.scratch); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -41,7 +41,7 @@ func randomSketch(tb rapid.TB, r *rand.Rand) *Sketch {
 		func() Number { return Int(1 + r.Int64N(1000)) },
 		func() Number { return Int(1<<40 + r.Int64N(1<<uint(1+r.IntN(40)))) },
 		func() Number { return Int(int64(r.Uint64()) >> r.IntN(64)) },
-		func() Number { return number(r.NormFloat64() * 1e3) },
+		func() Number { return finiteNumber(r.NormFloat64() * 1e3) },
 		func() Number { return randomNumber(r) },
 		func() Number { return randomInt(r) },
 	}
@@ -62,11 +62,11 @@ func randomSketch(tb rapid.TB, r *rand.Rand) *Sketch {
 		}
 	}
 	if s.count > 0 && r.IntN(6) == 0 {
-		s.bounds = true
+		s.inexactExtremes = true
 	}
 	if s.count > 0 && r.IntN(6) == 0 {
-		s.ceiling = min(s.ceiling+uint8(r.IntN(12)), maxScale-minScale)
-		s.shrink(max(s.shift, s.ceiling))
+		s.capShift = min(s.capShift+uint8(r.IntN(12)), maxScale-minScale)
+		s.coarsenBins(max(s.binShift, s.capShift))
 	}
 	return s
 }
@@ -75,18 +75,18 @@ func randomSketch(tb rapid.TB, r *rand.Rand) *Sketch {
 func tampered(r *rand.Rand, s *Sketch) *Sketch {
 	switch r.IntN(5) {
 	case 0:
-		s.sum = s.sum.add(product(r.Int64N(1<<uint(1+r.IntN(50)))-r.Int64N(1<<uint(1+r.IntN(50))), 1))
+		s.sum = s.sum.add(signedProduct(r.Int64N(1<<uint(1+r.IntN(50)))-r.Int64N(1<<uint(1+r.IntN(50))), 1))
 	case 1:
 		least, greatest := referenceSums(s)
 		s.sum = []int128{least, least.sub(int128{0, 1}), greatest, greatest.add(int128{0, 1})}[r.IntN(4)]
 	case 2:
-		s.shrink(min(s.shift+1, maxScale-minScale))
+		s.coarsenBins(min(s.binShift+1, maxScale-minScale))
 	case 3:
-		s.floats, s.sum = true, int128{}
+		s.hasFloats, s.sum = true, int128{}
 	case 4:
 		s.min, s.max = s.max, s.min
 	}
-	if s.floats {
+	if s.hasFloats {
 		s.sum = int128{}
 	}
 	return s
@@ -116,7 +116,7 @@ func mutated(r *rand.Rand, b []byte) []byte {
 // inTheOtherPayload returns the sketch with each payload in the format that the
 // encoder did not take, where both can be.
 func inTheOtherPayload(s *Sketch) []byte {
-	b := s.appendHeader([]byte{version}, total(s.negative))
+	b := s.appendHeader([]byte{version}, totalCount(s.negative))
 	for _, negative := range [2]bool{true, false} {
 		source := s.positive
 		if negative {
@@ -124,16 +124,16 @@ func inTheOtherPayload(s *Sketch) []byte {
 		}
 		part := referencePart(s, nil, negative, source)
 		at := 0
-		if _, _, known := s.ends(negative); !known && len(part) > 0 {
+		if _, _, known := s.extremesOfSign(negative); !known && len(part) > 0 {
 			_, at = binary.Uvarint(part)
 		}
-		if total(source)-2 > maxEliasFano || at >= len(part) {
+		if totalCount(source)-2 > maxEliasFano || at >= len(part) {
 			b = append(b, part...)
 			continue
 		}
-		c := cellsOf(s.shift, s.floats)
+		c := cellMapOf(s.binShift, s.hasFloats)
 		bins := make([]bin, len(source))
-		c.number(bins, source)
+		c.toCells(bins, source)
 		last := len(bins) - 1
 		low, high := uint32(bins[0].index), uint32(bins[last].index)
 		bins[0].count--
@@ -157,7 +157,7 @@ func inTheOtherPayload(s *Sketch) []byte {
 		rice.writeRice(left, uint64(len(values)), low, high-low)
 		b = append(append(b, formatRice), rice.bytes()...)
 	}
-	return seal(b, 0)
+	return appendChecksum(b, 0)
 }
 
 // TestCheck_EqualsEncodingAgain is the proof that checking piece by piece misses

@@ -2,15 +2,15 @@ package sketch
 
 import "fmt"
 
-// The compact form of a sketch is for containers that have a checksum of their own and
-// record the length of each sketch. The first byte tells its kinds from each other and
-// from the standard encodings:
+// The compact form of a sketch is for containers that have their own checksum and record the length
+// of each sketch. The first byte distinguishes its two kinds from each other and from the standard
+// encodings:
 //
 //	0x01, 0x02   standard: versions 1 and 2
 //	0x41, 0x42   general: the body of version 1 or 2 follows, without a checksum
 //	0x80 - 0xff  packed: see packed.go
 //
-// A sketch is packed whenever it can be, so it has one compact form.
+// A sketch is packed whenever possible, so it has exactly one compact form.
 const (
 	tagGeneral = 0x40
 	tagPacked  = 0x80
@@ -22,39 +22,38 @@ func isGeneral(b []byte) bool {
 	return len(b) > 0 && (b[0] == tagGeneral|version || b[0] == tagGeneral|layeredVersion)
 }
 
-// bodyOf returns version and body of a general compact form, or of a standard encoding,
-// whose checksum it verifies.
+// bodyOf returns the version and body of a general compact form, or of a standard encoding, whose
+// checksum it verifies.
 func bodyOf(b []byte) (v byte, body []byte, err error) {
 	if !isGeneral(b) {
-		if body, err = unseal(b); err != nil {
+		if body, err = verifiedBody(b); err != nil {
 			return 0, nil, err
 		}
 		return b[0], body, nil
 	}
 	v, body = b[0]&^tagGeneral, b[1:]
 	if len(body) < minBodySize || len(b)+checksumSize > maxSize(v) {
-		return 0, nil, corrupt("too short or too long")
+		return 0, nil, corrupt("compact sketch is too short or too long")
 	}
 	return v, body, nil
 }
 
-// AppendCompact appends the compact form of an encoded sketch to dst. That form is a
-// function of the sketch alone and loses nothing. It has no checksum and does not record
-// its length: the caller must protect both, because a damaged or truncated compact form
-// may read as another sketch. Only the functions with Compact or Expanded in their name
-// accept it.
+// AppendCompact appends the compact form of an encoded sketch to dst. That form is canonical and
+// lossless. It has no checksum and does not record its length. The caller must protect both,
+// because a corrupt or truncated compact form may decode as another sketch. Only the functions with
+// Compact or Expanded in their name accept it.
 //
-// If b is compact already, it is copied. Otherwise its version and checksum are verified,
-// but not its contents; see Check. On error the result is dst and ErrCorrupt.
+// If b is already compact, it is copied. Otherwise its version and checksum are verified, but not
+// its contents; see Check. On error the result is dst and ErrCorrupt.
 func AppendCompact(dst, b []byte) ([]byte, error) {
 	if isPacked(b) || isGeneral(b) {
 		return append(dst, b...), nil
 	}
-	body, err := unseal(b)
+	body, err := verifiedBody(b)
 	if err != nil {
 		return dst, err
 	}
-	if isLayered(b) && body[0]&^flagCoarseness == 1<<flagLayersShift {
+	if isLayered(b) && body[0]&^flagPrecisionShift == 1<<flagLayersShift {
 		if out, ok := packBody(dst, body); ok {
 			return out, nil
 		}
@@ -62,17 +61,18 @@ func AppendCompact(dst, b []byte) ([]byte, error) {
 	return append(append(dst, tagGeneral|b[0]), body...), nil
 }
 
-// packBody appends the packed form of a body with one layer and no ranges, if it has one.
-// A body that Check rejects has none, because it would expand to other bytes.
+// packBody appends the packed form of a body with one layer and no ranges. It returns false if the
+// body cannot be packed. That includes a body that Check rejects, which would expand to different
+// bytes.
 func packBody(dst, body []byte) ([]byte, bool) {
 	buf := pool.Get().(*buffers)
 	defer pool.Put(buf)
-	x, layer := &buf.sections, &buf.head
+	x, layer := &buf.sections, &buf.meta
 	defer x.release()
-	if x.split(body) != nil || len(x.parts) != 1 || buf.readAndCheck(x.parts[0].body, &buf.tmp) != nil {
+	if x.split(body) != nil || len(x.list) != 1 || buf.readAndCheck(x.list[0].body, &buf.scratch) != nil {
 		return dst, false
 	}
-	buf.bins = buf.parts[positiveSide].appendTo(buf.bins[:0])
+	buf.bins = buf.sides[positiveSide].appendTo(buf.bins[:0])
 	return appendPacked(dst, layer, buf.bins, &x.sum)
 }
 
@@ -85,24 +85,24 @@ func AppendExpanded(dst, compact []byte) ([]byte, error) {
 		if err != nil {
 			return dst, err
 		}
-		return seal(append(append(dst, v), body...), len(dst)), nil
+		return appendChecksum(append(append(dst, v), body...), len(dst)), nil
 	}
 	buf := pool.Get().(*buffers)
 	defer pool.Put(buf)
-	var p packed
-	if !p.read(compact, &buf.tmp[1]) {
+	var p packedSketch
+	if !p.read(compact, &buf.scratch[1]) {
 		return dst, errPacked
 	}
 	e := &buf.expanded
-	e.layers, e.sum = append(e.layers[:0], Sketch{}), ledger{}
-	p.describe(&e.layers[0])
-	e.layers[0].positive = shrinkBins(p.bins, 0)
+	e.layers, e.sum = append(e.layers[:0], Sketch{}), exactSum{}
+	p.setLayerMeta(&e.layers[0])
+	e.layers[0].positive = coarsenBinsBy(p.bins, 0)
 	p.addSumTo(&e.sum)
-	s := Sketch{extra: e, coarseness: p.coarseness}
-	return seal(s.appendLayered(append(dst, layeredVersion), &buf.tmp[0]), len(dst)), nil
+	s := Sketch{layerSet: e, precisionShift: p.precisionShift}
+	return appendChecksum(s.appendLayered(append(dst, layeredVersion), &buf.scratch[0]), len(dst)), nil
 }
 
-// ReadCompactHeader is ReadHeader for a compact sketch or a standard encoding.
+// ReadCompactHeader is like ReadHeader, but also accepts the compact form.
 func ReadCompactHeader(b []byte) (Header, error) {
 	if !isPacked(b) {
 		v, body, err := bodyOf(b)
@@ -111,22 +111,22 @@ func ReadCompactHeader(b []byte) (Header, error) {
 		}
 		return readBodyHeader(v, body)
 	}
-	var p packed
+	var p packedSketch
 	if _, ok := p.readHeader(b); !ok {
 		return Header{}, errPacked
 	}
 	var layer Sketch
-	p.describe(&layer)
+	p.setLayerMeta(&layer)
 	h := layer.header()
 	h.Layered = true
 	return h, nil
 }
 
-// CompactCount returns the number of values of a compact sketch or a standard encoding.
-// It verifies the checksum of the latter, and may not look at anything behind the count.
+// CompactCount returns the number of values in a compact sketch or a standard encoding. It verifies
+// the checksum of a standard encoding, but may ignore everything after the count.
 func CompactCount(b []byte) (uint64, error) {
 	if isPacked(b) {
-		var p packed
+		var p packedSketch
 		if _, ok := p.readCount(b); !ok {
 			return 0, errPacked
 		}
@@ -150,8 +150,8 @@ func CompactCount(b []byte) (uint64, error) {
 	return count, r.err()
 }
 
-// MergeCompact is MergeBinary for a compact sketch or a standard encoding. The
-// accumulator is unchanged on error, and keeps no reference to b.
+// MergeCompact is like MergeBinary, but also accepts the compact form. On error the accumulator is
+// unchanged. It keeps no reference to b.
 func (a *Accumulator) MergeCompact(b []byte) error {
 	if !isPacked(b) {
 		v, body, err := bodyOf(b)
@@ -160,35 +160,35 @@ func (a *Accumulator) MergeCompact(b []byte) error {
 		}
 		return a.mergeBody(v, body)
 	}
-	var p packed
-	if !p.read(b, &a.tmp[0]) {
+	var p packedSketch
+	if !p.read(b, &a.scratch[0]) {
 		return errPacked
 	}
-	if p.coarseness != a.head.coarseness {
-		return fmt.Errorf("%w: %d, want %d", ErrPrecision, maxScale-p.coarseness, a.head.Precision())
+	if p.precisionShift != a.meta.precisionShift {
+		return fmt.Errorf("%w: %d, want %d", ErrPrecision, maxScale-p.precisionShift, a.meta.Precision())
 	}
 	var head Sketch
-	p.describe(&head)
-	e := a.changeExtra()
-	layer := e.layer(p.shift)
-	layer.absorb(&head)
-	layer.sides[positiveSide].addBins(p.bins, layer.head.shift-p.shift)
+	p.setLayerMeta(&head)
+	e := a.mutableLayers()
+	layer := e.layer(p.binShift)
+	layer.mergeMeta(&head)
+	layer.sides[positiveSide].addBins(p.bins, layer.meta.binShift-p.binShift)
 	e.count += p.count
 	p.addSumTo(&e.sum)
 	return nil
 }
 
-// AppendCompact appends the compact form of what was merged to dst. The bytes are those
-// that the function AppendCompact makes of AppendBinary.
+// AppendCompact appends the compact form of the merged values to dst. It is equivalent to applying
+// the function AppendCompact to the result of AppendBinary.
 func (a *Accumulator) AppendCompact(dst []byte) []byte {
-	if !a.layered() {
+	if !a.isLayered() {
 		return a.appendBody(append(dst, tagGeneral|version))
 	}
-	s := a.whole()
-	if e := s.extra; s.count == 0 && len(e.layers) == 1 && e.ranges.count == 0 {
+	s := a.asSketch()
+	if e := s.layerSet; s.count == 0 && len(e.layers) == 1 && e.ranges.count == 0 {
 		if out, ok := appendPacked(dst, &e.layers[0], e.layers[0].positive, &e.sum); ok {
 			return out
 		}
 	}
-	return s.appendLayered(append(dst, tagGeneral|layeredVersion), &a.tmp[0])
+	return s.appendLayered(append(dst, tagGeneral|layeredVersion), &a.scratch[0])
 }

@@ -147,7 +147,7 @@ func TestCompact_EqualsStandardForNativeHistograms(t *testing.T) {
 		for range 1 + r.IntN(3) {
 			s := randomNative(t, r, scale, precision)
 			parts = append(parts, s)
-			packed, all = packed+one(isPacked(mustCompact(t, encode(s)))), all+1
+			packed, all = packed+boolToInt(isPacked(mustCompact(t, encode(s)))), all+1
 		}
 		checkCompactMerge(t, fmt.Sprint("seed ", seed), parts)
 	}

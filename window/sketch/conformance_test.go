@@ -74,7 +74,7 @@ func bothSigns() []Number {
 	ns := []Number{Int(7), Int(7), Int(7)}
 	for range 500 {
 		v := math.Exp(r.Float64() * math.Log(1e18))
-		ns = append(ns, number(v), number(-v))
+		ns = append(ns, finiteNumber(v), finiteNumber(-v))
 	}
 	return ns
 }
@@ -117,7 +117,7 @@ func TestConformance_HalvesBeyondFloats(t *testing.T) {
 
 // TestConformance_EndsOfFloat64 has a difference that no float64 holds.
 func TestConformance_EndsOfFloat64(t *testing.T) {
-	ns := []Number{number(-math.MaxFloat64), number(math.MaxFloat64)}
+	ns := []Number{finiteNumber(-math.MaxFloat64), finiteNumber(math.MaxFloat64)}
 	s := sketchOfNumbers(t, DefaultPrecision, ns)
 	for _, q := range quantiles {
 		checkEstimate(t, "ends", s, ns, q, s.Quantile(q))

@@ -54,11 +54,11 @@ func checkData(t *testing.T, set *dataset.Set) {
 // zero where the middle values have two signs.
 func checkRow(t *testing.T, s *Sketch, row dataset.Summary) float64 {
 	t.Helper()
-	if s.Count() != row.Count || s.Min() != number(row.Min) || s.Max() != number(row.Max) {
+	if s.Count() != row.Count || s.Min() != finiteNumber(row.Min) || s.Max() != finiteNumber(row.Max) {
 		t.Fatalf("%+v: count, min, max = %d, %v, %v", row, s.Count(), s.Min(), s.Max())
 	}
-	below, above := number(row.Lower), number(row.Upper)
-	middle, _ := mix(below, above, 0.5)
+	below, above := finiteNumber(row.Lower), finiteNumber(row.Upper)
+	middle, _ := interpolateExact(below, above, 0.5)
 	e := s.Median()
 	if middle.less(e.Lower) || e.Upper.less(middle) {
 		t.Fatalf("%+v: Median() = %+v, want it to hold %v", row, e, middle)
@@ -85,7 +85,7 @@ func within(sorted []observation, from, to int64) []Number {
 func observationsOf(set *dataset.Set) []observation {
 	all := make([]observation, len(set.Rows))
 	for i, row := range set.Rows {
-		all[i] = observation{row.Unix, row.Node, number(row.Value)}
+		all[i] = observation{row.Unix, row.Node, finiteNumber(row.Value)}
 	}
 	return all
 }

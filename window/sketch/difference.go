@@ -5,17 +5,18 @@ import (
 	"math/big"
 )
 
-// Difference returns a-b as the nearest float64, and the nearest ones at or below
-// and at or above it. Beyond the largest float64 these are infinite.
+// Difference returns a-b rounded to the nearest float64, rounded down, and rounded up. Results
+// beyond the float64 range are infinite.
 func Difference(a, b Number) (value, down, up float64) {
-	if !a.float && !b.float {
+	if !a.isFloat && !b.isFloat {
 		x, y := int64(a.bits), int64(b.bits)
 		if d := x - y; (d < x) == (y > 0) && magnitude(d) <= maxSafeInt {
 			return float64(d), float64(d), float64(d)
 		}
 	}
 	if x, y := a.Float64(), b.Float64(); math.Abs(x) < maxSafeInt && math.Abs(y) < maxSafeInt {
-		// Both are these floats, and what rounding takes from their difference is one too.
+		// Both numbers are exact as float64, so the two-sum algorithm gives the rounding error
+		// exactly.
 		value = x - y
 		part := value - x
 		rest := (x - (value - part)) - (y + part)
@@ -39,12 +40,12 @@ func Difference(a, b Number) (value, down, up float64) {
 	return value, down, up
 }
 
-// Mean returns the mean of two numbers, with the nearest numbers at or below and
-// at or above it.
+// Mean returns the mean of two numbers. Its interval is the exact mean, rounded down and up to the
+// nearest Number.
 func Mean(a, b Number) Estimate {
 	if b.less(a) {
 		a, b = b, a
 	}
-	lower, upper := mix(a, b, 0.5)
+	lower, upper := interpolateExact(a, b, 0.5)
 	return newEstimate(a.Float64()/2+b.Float64()/2, lower, upper)
 }

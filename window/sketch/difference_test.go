@@ -37,13 +37,13 @@ func TestDifference_AtTheEnds(t *testing.T) {
 	f(Int(math.MaxInt64), Int(math.MaxInt64-1), 1, 1, 1)
 	f(Int(math.MaxInt64), Int(math.MinInt64), 1<<64, math.Nextafter(1<<64, 0), 1<<64)
 	f(Int(math.MinInt64), Int(math.MaxInt64), -1<<64, -1<<64, math.Nextafter(-1<<64, 0))
-	f(number(0.5), Int(math.MaxInt64), -1<<63, -1<<63, math.Nextafter(-1<<63, 0))
-	f(number(math.MaxFloat64), number(-math.MaxFloat64), math.Inf(1), math.MaxFloat64, math.Inf(1))
-	f(number(-math.MaxFloat64), number(math.MaxFloat64), math.Inf(-1), math.Inf(-1), -math.MaxFloat64)
+	f(finiteNumber(0.5), Int(math.MaxInt64), -1<<63, -1<<63, math.Nextafter(-1<<63, 0))
+	f(finiteNumber(math.MaxFloat64), finiteNumber(-math.MaxFloat64), math.Inf(1), math.MaxFloat64, math.Inf(1))
+	f(finiteNumber(-math.MaxFloat64), finiteNumber(math.MaxFloat64), math.Inf(-1), math.Inf(-1), -math.MaxFloat64)
 }
 
 func BenchmarkDifference(b *testing.B) {
 	for b.Loop() {
-		Difference(number(1234.5678), number(3.14159))
+		Difference(finiteNumber(1234.5678), finiteNumber(3.14159))
 	}
 }

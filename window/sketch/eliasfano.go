@@ -5,10 +5,10 @@ import (
 	"slices"
 )
 
-// The Elias-Fano payload holds sorted cells x[0] ≤ … ≤ x[n-1], repeats and all,
-// between low and low+span. The outermost values of a heavy tail lie far apart,
-// and would make the bitmap below long for all others, so up to 16 of them on
-// either side go ahead as gaps, from the outside in.
+// The Elias-Fano payload holds the sorted cell numbers x[0] ≤ … ≤ x[n-1] of all values, including
+// repeats, between low and low+span. The outermost values of a heavy tail lie far apart, and would
+// lengthen the bitmap for all others. So up to 16 values on each side are written first as gaps,
+// from the outside in.
 //
 //	+----------------+------------------+----------------------+
 //	| gaps of the t  | low l bits of    | bitmap: bit          |
@@ -17,29 +17,29 @@ import (
 //	| Rice codes     | x - x[t-1]       |                      |
 //	+----------------+------------------+----------------------+
 //
-// Each of the three ends on a whole byte; t and l follow from n and the bounds.
+// Each of the three sections is padded to a whole byte. t and l are derived from n and the bounds.
 
 const (
-	// maxEliasFano is the most values that the payload is used for: it takes more
-	// than a bit for each, so that beyond a few thousand the Rice payload wins.
+	// maxEliasFano is the maximum number of values in an Elias-Fano payload. It takes more than one
+	// bit per value, so beyond a few thousand values the Rice payload is smaller.
 	maxEliasFano = 1 << 16
 
-	// maxTail is the most values on either side that go ahead as gaps.
+	// maxTail is the maximum number of values on each side that are written as gaps.
 	maxTail = 16
 )
 
 // tail holds the outermost values of one side, from the outside in.
 type tail [maxTail]uint32
 
-// tailsOf returns how many of n values on either side go ahead as gaps.
-func tailsOf(n int) int { return min(n/32, maxTail) }
+// tailLength returns how many of n values on each side are written as gaps.
+func tailLength(n int) int { return min(n/32, maxTail) }
 
-// tailGap is what the first gap of a tail is expected to be.
-func tailGap(span uint32) average { return average(span) >> 2 }
+// tailGap returns the expected size of the first gap of a tail, which seeds the Rice parameter.
+func tailGap(span uint32) runningMean { return runningMean(span) >> 2 }
 
-// lowBits returns the number of low bits for n values within span, and the
-// lengths of low bits and bitmap in bytes. It is the first number that one bit
-// more does not make shorter.
+// lowBits chooses the number l of low bits for n values within span: the smallest for which one
+// more bit would not shorten the payload. It also returns the sizes in bytes of the low bits and of
+// the bitmap.
 func lowBits(n int, span uint32) (l uint, low, high int) {
 	low, high = 0, (n+int(span)+7)/8
 	for {
@@ -51,21 +51,21 @@ func lowBits(n int, span uint32) (l uint, low, high int) {
 	}
 }
 
-// eliasFano is how bins are written in Elias-Fano.
-type eliasFano struct {
-	n             int  // values between the tails
-	t             int  // values in each tail
-	lows, highs   tail // the tails
-	low, high     uint32
-	first, last   uint32 // bounds of the values between the tails
-	l             uint
-	lower, bitmap int // bytes of the low bits and of the bitmap
-	size          int // bytes of all
+// eliasFanoPlan holds the parameters and sizes of an Elias-Fano payload before it is written.
+type eliasFanoPlan struct {
+	n                         int  // number of values between the two tails
+	t                         int  // number of values in each tail
+	lowTail, highTail         tail // cell numbers of the lower and upper tail
+	low, high                 uint32
+	first, last               uint32 // bounds of the cell numbers between the tails
+	l                         uint
+	lowBitsBytes, bitmapBytes int // sizes in bytes of the low bits and of the bitmap
+	sizeBytes                 int // size in bytes of the whole payload
 }
 
-// planEliasFano tells how count values are written, and with it the size.
-func planEliasFano(bins []bin, count int, low, span uint32) (p eliasFano) {
-	p.t = tailsOf(count)
+// planEliasFano computes the parameters and the size of the payload for count values.
+func planEliasFano(bins []bin, count int, low, span uint32) (p eliasFanoPlan) {
+	p.t = tailLength(count)
 	p.n = count - 2*p.t
 	p.low, p.high = low, low+span
 	p.first, p.last = p.low, p.high
@@ -77,7 +77,7 @@ func planEliasFano(bins []bin, count int, low, span uint32) (p eliasFano) {
 				v := uint32(bins[at].index)
 				gapBits += riceLength(uint64(v-p.first), gap.k())
 				gap = gap.next(uint64(v - p.first))
-				p.first, p.lows[k] = v, v
+				p.first, p.lowTail[k] = v, v
 			}
 		}
 		gap = tailGap(span)
@@ -86,37 +86,37 @@ func planEliasFano(bins []bin, count int, low, span uint32) (p eliasFano) {
 				v := uint32(bins[at].index)
 				gapBits += riceLength(uint64(p.last-v), gap.k())
 				gap = gap.next(uint64(p.last - v))
-				p.last, p.highs[k] = v, v
+				p.last, p.highTail[k] = v, v
 			}
 		}
-		p.size = int(gapBits+7) / 8
+		p.sizeBytes = int(gapBits+7) / 8
 	}
-	p.l, p.lower, p.bitmap = lowBits(p.n, p.last-p.first)
-	p.size += p.lower + p.bitmap
+	p.l, p.lowBitsBytes, p.bitmapBytes = lowBits(p.n, p.last-p.first)
+	p.sizeBytes += p.lowBitsBytes + p.bitmapBytes
 	return p
 }
 
-// append appends the bins that were planned for, and uses them up.
-func (p *eliasFano) append(b []byte, bins []bin, tmp *scratch) []byte {
-	b = slices.Grow(b, p.size+8) // words are stored whole
+// append writes the planned payload to b. It modifies bins.
+func (p *eliasFanoPlan) append(b []byte, bins []bin, tmp *scratch) []byte {
+	b = slices.Grow(b, p.sizeBytes+8) // 8 spare bytes, because whole words are stored
 	if p.t > 0 {
 		w := bitWriter{b: b}
-		writeTail(&w, p.lows[:p.t], p.low, p.high)
-		// What is written is a distance, so the way down is the way up mirrored.
-		for k := range p.highs[:p.t] {
-			p.highs[k] = ^p.highs[k]
+		writeTail(&w, p.lowTail[:p.t], p.low, p.high)
+		// Only distances are written, so complement the upper tail to make it ascend.
+		for k := range p.highTail[:p.t] {
+			p.highTail[k] = ^p.highTail[k]
 		}
-		writeTail(&w, p.highs[:p.t], ^p.high, ^p.low)
+		writeTail(&w, p.highTail[:p.t], ^p.high, ^p.low)
 		b = w.flush()
-		bins = trimmed(bins, uint64(p.t))
+		bins = removeTails(bins, uint64(p.t))
 	}
 	if p.l > 0 {
 		b = appendLowBits(b, bins, p.first, p.l)
 	}
-	return appendBitmap(b, bins, p.first, p.l, p.bitmap, tmp)
+	return appendBitmap(b, bins, p.first, p.l, p.bitmapBytes, tmp)
 }
 
-// writeTail writes the gaps between values that rise from low on.
+// writeTail writes the gaps between ascending values, starting from low.
 func writeTail(w *bitWriter, values []uint32, low, high uint32) {
 	gap := tailGap(high - low)
 	for _, v := range values {
@@ -126,8 +126,8 @@ func writeTail(w *bitWriter, values []uint32, low, high uint32) {
 	}
 }
 
-// trimmed takes the t lowest and the t highest values out of bins.
-func trimmed(bins []bin, t uint64) []bin {
+// removeTails removes the t lowest and the t highest values from bins.
+func removeTails(bins []bin, t uint64) []bin {
 	n := t
 	for ; n >= bins[0].count; bins = bins[1:] {
 		n -= bins[0].count
@@ -141,7 +141,7 @@ func trimmed(bins []bin, t uint64) []bin {
 	return bins[:last+1]
 }
 
-// appendLowBits appends the l low bits of each value above low.
+// appendLowBits appends the lowest l bits of each value's distance from low.
 func appendLowBits(b []byte, bins []bin, low uint32, l uint) []byte {
 	mask := uint64(1)<<(l&63) - 1
 	acc, n := uint64(0), uint(0)
@@ -163,9 +163,9 @@ func appendLowBits(b []byte, bins []bin, low uint32, l uint) []byte {
 	return b
 }
 
-// appendBitmap appends the bitmap of the values above low.
+// appendBitmap appends the bitmap that encodes the high bits of each value's distance from low.
 func appendBitmap(b []byte, bins []bin, low uint32, l uint, size int, tmp *scratch) []byte {
-	n := size/8 + 2 // the word behind the last is stored too
+	n := size/8 + 2 // setRuns also stores the word after the last one
 	if cap(tmp.words) < n {
 		tmp.words = make([]uint64, n)
 	}
@@ -180,11 +180,10 @@ func appendBitmap(b []byte, bins []bin, low uint32, l uint, size int, tmp *scrat
 	return b[:end]
 }
 
-// setRuns sets the bits of the values above low, of each bin a run. The word that
-// a run ends in is stored for each, so that no branch depends on whether the
-// next run begins in another.
+// setRuns sets the bitmap's one bits, a run for each bin. It stores the current word after every
+// run, which avoids a branch on whether the next run starts in another word.
 func setRuns(words []uint64, bins []bin, low uint32, l uint) {
-	word, k, at := uint64(0), uint64(0), uint64(0) // word is that of number at
+	word, k, at := uint64(0), uint64(0), uint64(0) // word holds the bits of words[at]
 	for i := range bins {
 		bit, n := uint64((uint32(bins[i].index)-low)>>(l&31))+k, bins[i].count
 		k += n

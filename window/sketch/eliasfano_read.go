@@ -5,17 +5,17 @@ import (
 	"math/bits"
 )
 
-// readEliasFano reads the payload and returns the rest of b. What it returns with
-// true is sorted, lies within the outermost cells, and is written in no other
-// way. As bins it is MaxBins at most. If they are to be merged only, those
-// between the tails are values, or left in their bitmap, which takes less time.
-func (p *part) readEliasFano(tmp *scratch, b []byte, merging bool) (rest []byte, ok bool) {
+// readEliasFano decodes the payload and returns the rest of b. On success the values are sorted,
+// lie within the outermost cells, occupy at most MaxBins bins, and were encoded canonically. If
+// merging is set, the values between the tails are left as a list or a bitmap instead of being
+// grouped into bins, which is faster.
+func (p *encodedSide) readEliasFano(tmp *scratch, b []byte, merging bool) (rest []byte, ok bool) {
 	count, low, high := int(p.count-2), p.low, p.low+p.span
 	bins := tmp.sizedBins(min(count, MaxBins))
-	t := tailsOf(count)
+	t := tailLength(count)
 	n := count - 2*t
 	var highs tail
-	used := 0 // bins
+	used := 0 // number of elements of bins that are filled
 	if t > 0 {
 		var lows tail
 		if b, ok = readTails(lows[:t], highs[:t], b, low, high); !ok {
@@ -31,16 +31,16 @@ func (p *part) readEliasFano(tmp *scratch, b []byte, merging bool) (rest []byte,
 	rest = b[lower+bitmap:]
 	set := b[lower : lower+bitmap]
 	switch {
-	case !cleanPadding(b[:lower], uint(n)*l):
+	case !hasZeroPadding(b[:lower], uint(n)*l):
 		return nil, false
 	case l == 0 && !merging:
-		// The bitmap alone, as in most sketches of a thousand values.
+		// There are no low bits, as in most sketches of a thousand values.
 		used, ok = readRuns(bins, used, set, n, low, high)
 	case l == 0:
 		p.bitmap, p.first, p.cellsLeft = set, low, high-low+1
-		ok = fits(set, n, high-low)
+		ok = isValidBitmap(set, n, high-low)
 	default:
-		values := sized(&tmp.values, n)
+		values := resizeValues(&tmp.values, n)
 		if ok = readBitmap(values, set); ok && merging {
 			p.values, ok = values, addLowBits(values, b, l, low, high)
 		} else if ok {
@@ -64,8 +64,8 @@ func (p *part) readEliasFano(tmp *scratch, b []byte, merging bool) (rest []byte,
 	return rest, true
 }
 
-// fits tells whether a bitmap holds n values up to span.
-func fits(bitmap []byte, n int, span uint32) bool {
+// isValidBitmap reports whether a bitmap encodes exactly n values, none above span.
+func isValidBitmap(bitmap []byte, n int, span uint32) bool {
 	end := len(bitmap)
 	for end > 0 && bitmap[end-1] == 0 {
 		end--
@@ -73,7 +73,8 @@ func fits(bitmap []byte, n int, span uint32) bool {
 	if end == 0 {
 		return false
 	}
-	greatest := end*8 - bits.LeadingZeros8(bitmap[end-1]) - n // its bit less the n-1 before
+	// the last value is its bit position minus the n-1 one bits before it
+	greatest := end*8 - bits.LeadingZeros8(bitmap[end-1]) - n
 	for ; len(bitmap) >= 8; bitmap = bitmap[8:] {
 		n -= bits.OnesCount64(binary.LittleEndian.Uint64(bitmap))
 	}
@@ -88,7 +89,7 @@ func appendValues(bins []bin, values []uint32) []bin {
 	return bins
 }
 
-// readTails fills in the outermost values of both sides, and returns the rest.
+// readTails decodes the lower and upper tail, and returns the rest of b.
 func readTails(lows, highs []uint32, b []byte, low, high uint32) (rest []byte, ok bool) {
 	r := bitReader{b: b}
 	start := tailGap(high - low)
@@ -115,14 +116,13 @@ func readTails(lows, highs []uint32, b []byte, low, high uint32) (rest []byte, o
 	return r.rest()
 }
 
-// readRuns reads a bitmap of n values between low and high as bins, of which
-// there are some already, the last in cell low. Each run of set bits is a bin,
-// and the bits that are not set before it are the cells. Bins of a word are
-// found by two lists of bits, where runs start and where they end, so that
-// none waits for the one before it.
+// readRuns decodes a bitmap of n values between low and high, and appends them to bins[:used],
+// whose last bin is in cell low. Each run of one bits is a bin, and the number of zero bits before
+// it is its cell. The starts and ends of a word's runs are kept in two masks, so that decoding one
+// run does not depend on the previous one.
 func readRuns(bins []bin, used int, bitmap []byte, n int, low, high uint32) (int, bool) {
 	left := uint64(n)
-	joins := uint64(0) // whether a run that starts a word belongs to the last bin
+	joins := uint64(0) // 1 if a run at the start of the word continues the last bin
 	if used > 0 {
 		joins = 1
 	}
@@ -143,7 +143,7 @@ func readRuns(bins []bin, used int, bitmap []byte, n int, low, high uint32) (int
 		cell := at - (uint32(n) - uint32(left))
 		for k := range runs {
 			if starts == 0 || ends == 0 {
-				break // never, but then the compiler need not allow for it
+				break // unreachable; it lets the compiler omit the zero checks below
 			}
 			start := uint32(bits.TrailingZeros64(starts))
 			length := uint32(bits.TrailingZeros64(ends)) - start + 1
@@ -161,7 +161,8 @@ func readRuns(bins []bin, used int, bitmap []byte, n int, low, high uint32) (int
 	return used, left == 0 && used > 0 && uint32(bins[used-1].index) <= high
 }
 
-// nextWord returns the first eight bytes as a word, or those that are left, and the rest.
+// nextWord returns the first eight bytes of b as a word, padded with zeros if b is shorter, and the
+// rest of b.
 func nextWord(b []byte) (word uint64, rest []byte) {
 	if len(b) >= 8 {
 		return binary.LittleEndian.Uint64(b), b[8:]
@@ -177,8 +178,8 @@ func lastWord(b []byte) (word uint64) {
 	return word
 }
 
-// readBitmap sets values[k] to the position of the k-th bit that is set, less k.
-// It returns false if other than len(values) are set.
+// readBitmap sets values[k] to the position of the k-th one bit, minus k. It returns false unless
+// exactly len(values) bits are set.
 func readBitmap(values []uint32, bitmap []byte) bool {
 	for at := uint32(0); len(bitmap) > 0; {
 		var word uint64
@@ -187,7 +188,8 @@ func readBitmap(values []uint32, bitmap []byte) bool {
 		if n > len(values) {
 			return false
 		}
-		// Each bit moves what follows one down, so at runs back as values fill.
+		// A value is its bit's position minus the number of one bits before it; at accounts for
+		// earlier words.
 		for j := range values[:n] {
 			values[j] = at + uint32(bits.TrailingZeros64(word)) - uint32(j)
 			word &= word - 1
@@ -198,8 +200,8 @@ func readBitmap(values []uint32, bitmap []byte) bool {
 	return len(values) == 0
 }
 
-// addLowBits puts l low bits behind each of the values and adds low. It returns
-// false if they are not sorted, or go beyond high.
+// addLowBits completes each value with its l low bits from b, and adds low. It returns false if the
+// values are not sorted or exceed high.
 func addLowBits(values []uint32, b []byte, l uint, low, high uint32) bool {
 	mask := uint64(1)<<(l&31) - 1
 	previous, bit, unsorted := low, uint(0), uint32(0)
@@ -213,9 +215,9 @@ func addLowBits(values []uint32, b []byte, l uint, low, high uint32) bool {
 	return unsorted>>31 == 0 && previous <= high
 }
 
-// readLowBits puts l low bits behind each of the values, adds low and makes bins
-// of them, behind those that are there already, the last in cell low. It returns
-// false if the values are not sorted, go beyond high or are too many bins.
+// readLowBits completes each value with its l low bits from b, adds low, and appends the values to
+// bins[:used], whose last bin is in cell low. It returns false if the values are not sorted, exceed
+// high or need too many bins.
 func readLowBits(bins []bin, used int, values []uint32, b []byte, l uint, low, high uint32) (int, bool) {
 	mask := uint64(1)<<(l&31) - 1
 	last, cell, n := used-1, ^uint32(0), uint64(0)
@@ -226,9 +228,9 @@ func readLowBits(bins []bin, used int, values []uint32, b []byte, l uint, low, h
 	for _, v := range values {
 		v = low + v<<(l&31) + uint32(loadBits(b, bit)&mask)
 		bit += l
-		// No cell comes near 2^31, so the difference shows a step back.
+		// Cell numbers are far below 2^31, so bit 31 of the difference reveals a decrease.
 		unsorted |= v - cell
-		same := (uint64(v-cell) - 1) >> 63 // 1 or 0: repeats cannot be foretold
+		same := (uint64(v-cell) - 1) >> 63 // 1 for a repeated cell, else 0; a branch would be unpredictable
 		last += 1 - int(same)
 		n = n&-same + 1
 		cell = v
@@ -240,10 +242,10 @@ func readLowBits(bins []bin, used int, values []uint32, b []byte, l uint, low, h
 	return last + 1, unsorted>>31 == 0 && cell <= high
 }
 
-// cleanPadding tells whether the bits of b from n on are zero.
-func cleanPadding(b []byte, n uint) bool { return n%8 == 0 || b[n/8]>>(n%8) == 0 }
+// hasZeroPadding reports whether the bits from position n to the end of their byte are zero.
+func hasZeroPadding(b []byte, n uint) bool { return n%8 == 0 || b[n/8]>>(n%8) == 0 }
 
-// loadBits returns at least 32 bits of b from a bit on, zeros past the end.
+// loadBits returns at least 32 bits of b, starting at the given bit. Bits past the end are zero.
 func loadBits(b []byte, bit uint) uint64 {
 	if at := bit >> 3; at+8 <= uint(len(b)) {
 		return binary.LittleEndian.Uint64(b[at:]) >> (bit & 7)

@@ -7,43 +7,43 @@ import (
 	"sync"
 )
 
-// buffers is what encoding and decoding work in, kept between calls.
+// buffers is the pooled working memory for encoding and decoding.
 type buffers struct {
-	decoded
-	tmp      [2]scratch
-	sections sections
+	decodedSketch
+	scratch  [2]scratch
+	sections layeredSections
 
-	bins     []bin // of a sketch that is being packed
-	expanded extra // of a packed sketch that is being expanded
+	bins     []bin    // the bins of a sketch that is being packed
+	expanded layerSet // the layer of a packed sketch that is being expanded
 }
 
 var pool = sync.Pool{New: func() any { return new(buffers) }}
 
-// AppendBinary appends the encoded sketch to b. The bytes are a function of the
-// values and the precision alone; they end in a checksum. The error is always nil.
+// AppendBinary appends the encoded sketch to b. The bytes depend only on the values and the
+// precision, and end in a checksum. The error is always nil.
 func (s *Sketch) AppendBinary(b []byte) ([]byte, error) {
 	buf := pool.Get().(*buffers)
 	defer pool.Put(buf)
-	if s.extra != nil {
-		return seal(s.appendLayered(append(b, layeredVersion), &buf.tmp[0]), len(b)), nil
+	if s.layerSet != nil {
+		return appendChecksum(s.appendLayered(append(b, layeredVersion), &buf.scratch[0]), len(b)), nil
 	}
-	return seal(s.appendBody(append(b, version), &buf.tmp[0]), len(b)), nil
+	return appendChecksum(s.appendBody(append(b, version), &buf.scratch[0]), len(b)), nil
 }
 
-// appendBody appends the base in version 1, without version and checksum.
+// appendBody appends the base in encoding version 1, without the version byte and checksum.
 func (s *Sketch) appendBody(b []byte, tmp *scratch) []byte {
-	negatives := total(s.negative)
+	negatives := totalCount(s.negative)
 	b = s.appendHeader(b, negatives)
-	b = s.appendPart(b, true, s.negative, negatives, tmp)
-	return s.appendPart(b, false, s.positive, s.count-s.zeros-negatives, tmp)
+	b = s.appendSide(b, true, s.negative, negatives, tmp)
+	return s.appendSide(b, false, s.positive, s.count-s.zeros-negatives, tmp)
 }
 
-// seal appends the checksum of what was appended from start on.
-func seal(b []byte, start int) []byte {
+// appendChecksum appends the CRC-32C of b[start:].
+func appendChecksum(b []byte, start int) []byte {
 	return binary.LittleEndian.AppendUint32(b, crc32.Checksum(b[start:], castagnoli))
 }
 
-// maxSize returns the greatest size of an encoding of a version.
+// maxSize returns the maximum size in bytes of an encoding of version v.
 func maxSize(v byte) int {
 	if v == layeredVersion {
 		return maxLayeredSize
@@ -51,8 +51,9 @@ func maxSize(v byte) int {
 	return MaxEncodedSize
 }
 
-// unseal verifies length, version and checksum. It returns the bytes between the last two.
-func unseal(b []byte) ([]byte, error) {
+// verifiedBody verifies the length, version and checksum of an encoding. It returns the body,
+// between the version byte and the checksum.
+func verifiedBody(b []byte) ([]byte, error) {
 	switch {
 	case len(b) < minBodySize+1+checksumSize:
 		return nil, corrupt("too short")
@@ -71,88 +72,87 @@ func unseal(b []byte) ([]byte, error) {
 // MarshalBinary returns the encoded sketch. The error is always nil.
 func (s *Sketch) MarshalBinary() ([]byte, error) { return s.AppendBinary(nil) }
 
-// UnmarshalBinary replaces the sketch with the encoded one. It accepts exactly
-// the bytes that AppendBinary gives, and returns ErrCorrupt for any other; the
-// sketch is unchanged then. It keeps no reference to b.
+// UnmarshalBinary replaces the sketch with the encoded one. It accepts only bytes that AppendBinary
+// could have produced. For any others it returns ErrCorrupt and leaves the sketch unchanged. It
+// keeps no reference to b.
 func (s *Sketch) UnmarshalBinary(b []byte) error {
 	buf := pool.Get().(*buffers)
 	defer pool.Put(buf)
 	if isLayered(b) {
 		return s.unmarshalLayered(b, buf)
 	}
-	if err := buf.unsealAndCheck(b, &buf.tmp); err != nil {
+	if err := buf.verifyAndCheck(b, &buf.scratch); err != nil {
 		return err
 	}
 	buf.copyTo(s)
 	return nil
 }
 
-// Check returns the header of an encoded sketch that UnmarshalBinary accepts, and
-// ErrCorrupt for any other.
+// Check validates an encoded sketch as UnmarshalBinary does, and returns its header or ErrCorrupt.
 func Check(b []byte) (Header, error) {
 	buf := pool.Get().(*buffers)
 	defer pool.Put(buf)
 	if isLayered(b) {
 		return buf.checkLayered(b, func(section) {})
 	}
-	if err := buf.unsealAndCheck(b, &buf.tmp); err != nil {
+	if err := buf.verifyAndCheck(b, &buf.scratch); err != nil {
 		return Header{}, err
 	}
-	return buf.head.header(), nil
+	return buf.meta.header(), nil
 }
 
-// The sides of sketches that are being merged or read.
+// Indexes for arrays that have one element per sign.
 const (
 	negativeSide = iota
 	positiveSide
 )
 
-// decoded is an encoded sketch that was read.
-type decoded struct {
-	head  Sketch  // all but the bins
-	parts [2]part // by side; count is 0 where there is none
+// decodedSketch is the result of decoding one sketch or layer.
+type decodedSketch struct {
+	meta  Sketch         // count, extremes, sum and scales; its bins are unused
+	sides [2]encodedSide // indexed by negativeSide and positiveSide; count is 0 for a sign without values
 }
 
-// copyTo replaces s with a sketch that was read and checked, in the memory of s.
-func (d *decoded) copyTo(s *Sketch) {
+// copyTo overwrites s with the decoded and validated sketch, and reuses the memory of s.
+func (d *decodedSketch) copyTo(s *Sketch) {
 	negative, positive := s.negative[:0], s.positive[:0]
-	*s = d.head
-	s.negative, s.positive = d.parts[negativeSide].appendTo(negative), d.parts[positiveSide].appendTo(positive)
+	*s = d.meta
+	s.negative, s.positive = d.sides[negativeSide].appendTo(negative), d.sides[positiveSide].appendTo(positive)
 }
 
-// release drops the bitmaps, which are part of the encoded bytes.
-func (d *decoded) release() {
-	for side := range d.parts {
-		d.parts[side].bitmap = nil
+// release drops the references to bitmaps, which point into the caller's encoded bytes.
+func (d *decodedSketch) release() {
+	for side := range d.sides {
+		d.sides[side].bitmap = nil
 	}
 }
 
-// unsealAndCheck is readAndCheck for a whole encoding of version 1.
-func (d *decoded) unsealAndCheck(b []byte, tmp *[2]scratch) error {
-	body, err := unseal(b)
+// verifyAndCheck is like readAndCheck for a complete encoding of version 1, with its checksum.
+func (d *decodedSketch) verifyAndCheck(b []byte, tmp *[2]scratch) error {
+	body, err := verifiedBody(b)
 	if err != nil {
 		return err
 	}
 	return d.readAndCheck(body, tmp)
 }
 
-// read reads a body, with the bins in tmp. Everything in it has but one form then, but
-// for the choice between the payloads, and what the bins say must fit is not
-// looked at. If it is to be merged only, it may be read as values, see part.
-func (d *decoded) read(b []byte, tmp *[2]scratch, merging bool) error {
-	d.head = Sketch{}
-	rest, negatives, err := d.head.readHeader(b)
+// read decodes a body, and stores its bins in tmp. It rejects non-canonical fields and codes, but
+// does not check the choice of payload or the consistency of the bins with the header. If merging
+// is set, values need not be grouped into bins; see encodedSide.
+func (d *decodedSketch) read(b []byte, tmp *[2]scratch, merging bool) error {
+	d.meta = Sketch{}
+	rest, negatives, err := d.meta.readHeader(b)
 	if err != nil {
 		return err
 	}
-	counts := [2]uint64{negatives, d.head.count - d.head.zeros - negatives}
+	counts := [2]uint64{negatives, d.meta.count - d.meta.zeros - negatives}
 	for side, n := range counts {
-		p := &d.parts[side]
+		p := &d.sides[side]
 		if n == 0 {
 			p.count, p.bins = 0, nil
 			continue
 		}
-		if rest, err = d.head.readPart(p, rest, side == negativeSide, n, &tmp[side], merging); err != nil {
+		if rest, err = d.meta.readSide(p, rest, side == negativeSide, n, &tmp[side], merging); err != nil {
 			return err
 		}
 	}
@@ -162,24 +162,24 @@ func (d *decoded) read(b []byte, tmp *[2]scratch, merging bool) error {
 	return nil
 }
 
-// readAndCheck reads b and refuses it unless AppendBinary gives these bytes for
-// some values.
+// readAndCheck decodes b, and rejects it unless AppendBinary would produce these bytes for some
+// values.
 //
-// What reads well may still not be canonical. The fields of the header and the
-// codes of the payloads have one form each, and every other is refused where it
-// is read; an Elias-Fano payload follows from its bins but for the padding. What is
-// left is the choice between the payloads, and how frames are written: see
-// part.chosen. TestCheck_EqualsEncodingAgain compares this with encoding again.
-func (d *decoded) readAndCheck(b []byte, tmp *[2]scratch) error {
+// Bytes that decode may still be non-canonical. Each header field and payload code has one valid
+// form, and read rejects the others. An Elias-Fano payload is determined by its bins, except for
+// the padding. That leaves the choice of payload and the layout of frames, which
+// encodedSide.hasCanonicalPayload checks. TestCheck_EqualsEncodingAgain compares this function with
+// re-encoding.
+func (d *decodedSketch) readAndCheck(b []byte, tmp *[2]scratch) error {
 	if err := d.read(b, tmp, false); err != nil {
 		return err
 	}
 	if err := d.check(); err != nil {
 		return err
 	}
-	for side := range d.parts {
-		if p := &d.parts[side]; p.count > 2 && p.span > 0 && !p.chosen(&tmp[side]) {
-			return corrupt("not the payload that is preferred")
+	for side := range d.sides {
+		if p := &d.sides[side]; p.count > 2 && p.span > 0 && !p.hasCanonicalPayload(&tmp[side]) {
+			return corrupt("payload format is not the canonical one for these bins")
 		}
 	}
 	return nil

@@ -47,8 +47,8 @@ func FuzzValues(f *testing.F) {
 		var ns []Number
 		for ; len(b) >= 9; b = b[9:] {
 			bits := binary.LittleEndian.Uint64(b[1:])
-			if v := math.Float64frombits(bits); b[0]&1 == 0 && finite(v) {
-				ns = append(ns, number(v))
+			if v := math.Float64frombits(bits); b[0]&1 == 0 && isFinite(v) {
+				ns = append(ns, finiteNumber(v))
 			} else {
 				ns = append(ns, Int(int64(bits)>>(b[0]>>2)))
 			}

@@ -28,10 +28,10 @@ func TestEncoding_Pinned(t *testing.T) {
 	}
 	ints := func(precision int, vs ...int64) *Sketch { return sketchOf(precision, vs) }
 	floats := ints(7)
-	addTo(t, floats, number(0.25), Int(-3), number(1e300), Int(0), number(5e-324))
+	addTo(t, floats, finiteNumber(0.25), Int(-3), finiteNumber(1e300), Int(0), finiteNumber(5e-324))
 	wide := New(8)
 	for i := range 5000 {
-		addTo(t, wide, number(math.Ldexp(1, i%2000-1000)), number(-math.Ldexp(1.1, i/3-800)))
+		addTo(t, wide, finiteNumber(math.Ldexp(1, i%2000-1000)), finiteNumber(-math.Ldexp(1.1, i/3-800)))
 	}
 
 	f("empty", ints(7), "01010073a987d6")
@@ -117,7 +117,7 @@ func samples(tb testing.TB) map[string][]byte {
 		"dense":         encode(sketchOf(5, lognormal(1, 3000))),
 		"frames":        encode(sketchOf(6, lognormal(1, 20_000))),
 		"even frames":   encode(sketchOf(8, slices.Repeat(upTo40(), 200))),
-		"floats":        encode(many(300, func() Number { return number(r.NormFloat64()) })),
+		"floats":        encode(many(300, func() Number { return finiteNumber(r.NormFloat64()) })),
 		"any":           encode(many(200, func() Number { return randomNumber(r) })),
 		"constant":      encode(many(1000, func() Number { return Int(7) })),
 		"wide":          encode(many(9000, func() Number { return Int(int64(r.Uint64()) >> r.IntN(60)) })),
@@ -244,7 +244,7 @@ func checkForged(tb testing.TB, what string, b []byte) (accepted bool) {
 func plausible(tb testing.TB, what string, s *Sketch) {
 	tb.Helper()
 	n := uint64(0)
-	last := number(-math.MaxFloat64)
+	last := finiteNumber(-math.MaxFloat64)
 	for b := range s.Bins() {
 		if b.Upper.less(b.Lower) || b.Lower.less(last) || b.Count == 0 || b.Lower.less(s.Min()) || s.Max().less(b.Upper) {
 			tb.Fatalf("%s: bin %+v after %v, in [%v, %v]", what, b, last, s.Min(), s.Max())
@@ -273,29 +273,29 @@ func TestDecode_RefusesWhatNoValuesLeadTo(t *testing.T) {
 		tamper(s)
 		refused(t, what, encode(s))
 	}
-	float := func(s *Sketch) { s.floats, s.sum = true, int128{} }
+	float := func(s *Sketch) { s.hasFloats, s.sum = true, int128{} }
 	f("one integer, marked otherwise", float, 5)
 	f("two integers, marked otherwise", float, -3, 4)
 	f("zeros, marked otherwise", float, 0, 0, 0)
 	f("one integer often, marked otherwise", float, 7, 7, 7, 7)
-	f("a scale lower than needed", func(s *Sketch) { s.shrink(s.shift + 1) }, lognormal(1, 100)...)
-	f("the same with more than half the bins", func(s *Sketch) { s.shrink(s.shift + 1) }, everyBin(3000)...)
-	f("a sum too large", func(s *Sketch) { s.sum = product(9, 3).add(int128{0, 1}) }, 1, 5, 9)
+	f("a scale lower than needed", func(s *Sketch) { s.coarsenBins(s.binShift + 1) }, lognormal(1, 100)...)
+	f("the same with more than half the bins", func(s *Sketch) { s.coarsenBins(s.binShift + 1) }, everyBin(3000)...)
+	f("a sum too large", func(s *Sketch) { s.sum = signedProduct(9, 3).add(int128{0, 1}) }, 1, 5, 9)
 	f("a sum too small", func(s *Sketch) { s.sum = int128{} }, 10, 50, 90)
 	f("a sum that the bins forbid", func(s *Sketch) { s.sum.low++ }, 10, 50, 90)
 	f("a sum that the extremes forbid", func(s *Sketch) { s.sum.low += 3 }, 1000, 1001, 1002)
 	f("a minimum in no bin", func(s *Sketch) { s.min = Int(3) }, 10, 50, 90)
 	f("a maximum in no bin", func(s *Sketch) { s.max = Int(3000) }, 10, 50, 90)
-	f("more than all values", func(s *Sketch) { s.count = maxTotal + 1; s.sum = product(10, s.count) }, 10, 50, 90)
+	f("more than all values", func(s *Sketch) { s.count = maxTotal + 1; s.sum = signedProduct(10, s.count) }, 10, 50, 90)
 	f("no zero behind a minimum of zero", func(s *Sketch) { s.zeros = 0 }, 0, 50, 90)
-	f("an empty sketch with properties", func(s *Sketch) { s.bounds = true })
+	f("an empty sketch with properties", func(s *Sketch) { s.inexactExtremes = true })
 }
 
 // TestDecode_RefusesBinsThatHoldNoNumber puts a value between two subnormal
 // float64 that have none between them.
 func TestDecode_RefusesBinsThatHoldNoNumber(t *testing.T) {
 	s := New(8)
-	addTo(t, s, number(5e-324), number(1e-323), number(1.5e-323))
+	addTo(t, s, finiteNumber(5e-324), finiteNumber(1e-323), finiteNumber(1.5e-323))
 	mustDecode(t, encode(s))
 	s.positive[1].index -= 5
 	refused(t, "a value between 5e-324 and 1e-323", encode(s))

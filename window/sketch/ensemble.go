@@ -1,160 +1,159 @@
 package sketch
 
-// Ensemble holds the merge of many sketches, and tells the merge of all but one
-// without merging the others again: the bins of the one are taken away. It is not
-// safe for concurrent use.
+// Ensemble holds the merge of many sketches, called its parts, and computes the merge of all parts
+// but one. It does so by subtracting that part's bins instead of merging the others again. It is
+// not safe for concurrent use.
 type Ensemble struct {
-	parts int
-	part  func(i int) *Sketch
-	heads heads
-	all   *Accumulator
+	numParts int
+	partAt   func(i int) *Sketch
+	meta     mergedMeta
+	all      *Accumulator
 
-	left    *Sketch      // the part that was left out last
-	removed bool         // it is taken out of all
-	whole   Sketch       // head of all meanwhile
-	wide    bool         // all has more bins than a sketch may have
-	others  *Accumulator // for what all cannot be given out for
+	leftOut        *Sketch      // the part that the last Without call excluded
+	removed        bool         // leftOut is currently subtracted from all
+	fullMeta       Sketch       // all.meta from before the subtraction
+	exceedsMaxBins bool         // all has more than MaxBins bins
+	others         *Accumulator // holds the result when all cannot be returned directly
 
-	precision int
-	path      []outside // if a part is layered
+	precision   int
+	complements []complement // the cached merges of withoutLayered
 }
 
-// NewEnsemble returns the ensemble of the parts, which it keeps and which are not
-// to be changed. Their precision is at most the given one. It panics if that is
-// none of 5 to 8.
+// NewEnsemble returns the ensemble of the parts. It keeps them, so they must not be modified. Their
+// precision must not exceed the given one. It panics if the precision is not between 5 and 8.
 func NewEnsemble(precision int, parts []*Sketch) *Ensemble {
 	return EnsembleOf(precision, len(parts), func(i int) *Sketch { return parts[i] })
 }
 
-// EnsembleOf is NewEnsemble for so many parts that are not all held as sketches: part
-// returns the i-th, which may be changed by its next call.
+// EnsembleOf is like NewEnsemble for parts that are produced on demand. part returns the i-th part,
+// and may overwrite it in the next call.
 func EnsembleOf(precision, parts int, part func(i int) *Sketch) *Ensemble {
-	e := &Ensemble{precision: precision, parts: parts, part: part, all: NewAccumulator(precision), others: NewAccumulator(precision)}
-	e.heads.add(New(precision))
+	e := &Ensemble{precision: precision, numParts: parts, partAt: part, all: NewAccumulator(precision), others: NewAccumulator(precision)}
+	e.meta.add(New(precision))
 	for i := range parts {
 		p := part(i)
 		e.all.Merge(p)
-		e.heads.add(p)
+		e.meta.add(p)
 	}
-	e.wide = e.all.tooWide()
+	e.exceedsMaxBins = e.all.exceedsMaxBins()
 	return e
 }
 
-// All returns the merge of all parts. It is only to be read, and until the next
-// call of a method of e.
+// All returns the merge of all parts. The result is read-only, and valid until the next call of a
+// method of e.
 func (e *Ensemble) All() *Accumulator {
-	e.putBack()
-	return e.readable()
+	e.restoreLeftOut()
+	return e.readOnlyView()
 }
 
-// readable returns all, or a copy of it where an answer would make its bins coarser.
-func (e *Ensemble) readable() *Accumulator {
-	if !e.wide {
+// readOnlyView returns e.all, or a copy if computing an estimate would coarsen its bins.
+func (e *Ensemble) readOnlyView() *Accumulator {
+	if !e.exceedsMaxBins {
 		return e.all
 	}
-	e.others.Reset(e.all.head.Precision())
+	e.others.Reset(e.all.meta.Precision())
 	e.others.Merge(e.all.Sketch())
 	return e.others
 }
 
-// putBack makes all whole again.
-func (e *Ensemble) putBack() {
+// restoreLeftOut adds the subtracted part back to e.all.
+func (e *Ensemble) restoreLeftOut() {
 	if e.removed {
-		e.all.head, e.removed = e.whole, false
-		for side, bins := range e.left.sides() {
-			e.all.sides[side].addBins(bins, e.all.head.shift-e.left.shift)
+		e.all.meta, e.removed = e.fullMeta, false
+		for side, bins := range e.leftOut.sides() {
+			e.all.sides[side].addBins(bins, e.all.meta.binShift-e.leftOut.binShift)
 		}
 	}
 }
 
-// Without returns the merge of all parts but the i-th: what merging the others
-// gives, to the last byte. It is only to be read, and until the next call of a
-// method of e. It panics if there is no such part. With layered parts it is fast only
-// for calls in the order of i.
+// Without returns the merge of all parts but the i-th, byte for byte as if the others had been
+// merged. The result is read-only, and valid until the next call of a method of e. It panics if
+// there is no such part. With layered parts, it is fast only for calls in ascending order of i.
 func (e *Ensemble) Without(i int) *Accumulator {
-	if e.all.layered() {
+	if e.all.isLayered() {
 		return e.withoutLayered(i)
 	}
-	e.putBack()
+	e.restoreLeftOut()
 	all := e.all
-	e.left = e.part(i)
-	head := e.heads.without(e.left)
-	if head.shift < all.head.shift {
-		// It alone made the scale so coarse, and the bins of the others are finer.
+	e.leftOut = e.partAt(i)
+	head := e.meta.without(e.leftOut)
+	if head.binShift < all.meta.binShift {
+		// This part alone caused the coarse scale, so the others must be merged again at a finer
+		// one.
 		e.others.Reset(head.Precision())
-		for k := range e.parts {
+		for k := range e.numParts {
 			if k != i {
-				e.others.Merge(e.part(k))
+				e.others.Merge(e.partAt(k))
 			}
 		}
-		e.left = e.part(i)
+		e.leftOut = e.partAt(i)
 		return e.others
 	}
-	e.whole, e.removed = all.head, true
-	for side, bins := range e.left.sides() {
-		all.sides[side].takeBins(bins, all.head.shift-e.left.shift)
+	e.fullMeta, e.removed = all.meta, true
+	for side, bins := range e.leftOut.sides() {
+		all.sides[side].subtractBins(bins, all.meta.binShift-e.leftOut.binShift)
 	}
-	all.head = head
-	return e.readable()
+	all.meta = head
+	return e.readOnlyView()
 }
 
-// LeftOut returns the part that Without left out last. It is only to be read, and until
+// LeftOut returns the part that the last Without call excluded. It is read-only, and valid until
 // the next call of Without.
-func (e *Ensemble) LeftOut() *Sketch { return e.left }
+func (e *Ensemble) LeftOut() *Sketch { return e.leftOut }
 
-// heads is all but the bins of many sketches, kept so that each can be left out. Of
-// each extreme there are the two outermost, and the scales are counted.
-type heads struct {
-	coarseness, ceiling, shift [numScales]int
+// mergedMeta combines the metadata of many sketches so that any one can be removed again. For that
+// it keeps the two outermost values of each extreme, and the number of sketches at each scale.
+type mergedMeta struct {
+	precisionShift, capShift, binShift [numScales]int
 
-	some, floats, bounds int // sketches that are not empty, have others than integers, or bounds
-	count, zeros         uint64
-	sum                  int128
-	min, max             [2]Number
+	nonEmpty, withFloats, withInexactExtremes int // numbers of sketches that are non-empty, have floats, and have inexact extremes
+	count, zeros                              uint64
+	sum                                       int128
+	min, max                                  [2]Number
 }
 
-func (h *heads) add(s *Sketch) {
-	h.coarseness[s.coarseness]++
+func (h *mergedMeta) add(s *Sketch) {
+	h.precisionShift[s.precisionShift]++
 	if s.count == 0 {
 		return
 	}
-	h.ceiling[s.ceiling]++
-	h.shift[s.shift]++
-	if h.some == 0 || s.min.less(h.min[0]) {
+	h.capShift[s.capShift]++
+	h.binShift[s.binShift]++
+	if h.nonEmpty == 0 || s.min.less(h.min[0]) {
 		h.min = [2]Number{s.min, h.min[0]}
-	} else if h.some == 1 || s.min.less(h.min[1]) {
+	} else if h.nonEmpty == 1 || s.min.less(h.min[1]) {
 		h.min[1] = s.min
 	}
-	if h.some == 0 || h.max[0].less(s.max) {
+	if h.nonEmpty == 0 || h.max[0].less(s.max) {
 		h.max = [2]Number{s.max, h.max[0]}
-	} else if h.some == 1 || h.max[1].less(s.max) {
+	} else if h.nonEmpty == 1 || h.max[1].less(s.max) {
 		h.max[1] = s.max
 	}
-	h.some++
-	h.floats += one(s.floats)
-	h.bounds += one(s.bounds)
+	h.nonEmpty++
+	h.withFloats += boolToInt(s.hasFloats)
+	h.withInexactExtremes += boolToInt(s.inexactExtremes)
 	h.count += s.count
 	h.zeros += s.zeros
 	h.sum = h.sum.add(s.sum)
 }
 
-func one(b bool) int {
+func boolToInt(b bool) int {
 	if b {
 		return 1
 	}
 	return 0
 }
 
-// without returns the head of the merge of all sketches but one.
-func (h *heads) without(s *Sketch) Sketch {
-	o := Sketch{coarseness: coarsest(&h.coarseness, s.coarseness, true)}
+// without returns the metadata of the merge of all sketches except s.
+func (h *mergedMeta) without(s *Sketch) Sketch {
+	o := Sketch{precisionShift: coarsestShift(&h.precisionShift, s.precisionShift, true)}
 	some := s.count > 0
 	if !some {
-		s = new(Sketch) // its precision is all that it had to say
+		s = new(Sketch) // an empty sketch contributes only its precision
 	}
-	o.ceiling = max(o.coarseness, coarsest(&h.ceiling, s.ceiling, some))
-	o.shift = max(o.ceiling, coarsest(&h.shift, s.shift, some))
-	if h.some == one(some) {
+	o.capShift = max(o.precisionShift, coarsestShift(&h.capShift, s.capShift, some))
+	o.binShift = max(o.capShift, coarsestShift(&h.binShift, s.binShift, some))
+	if h.nonEmpty == boolToInt(some) {
 		return o
 	}
 	o.min, o.max = h.min[0], h.max[0]
@@ -165,16 +164,16 @@ func (h *heads) without(s *Sketch) Sketch {
 		o.max = h.max[1]
 	}
 	o.count, o.zeros = h.count-s.count, h.zeros-s.zeros
-	o.floats, o.bounds = h.floats > one(s.floats), h.bounds > one(s.bounds)
-	if !o.floats {
+	o.hasFloats, o.inexactExtremes = h.withFloats > boolToInt(s.hasFloats), h.withInexactExtremes > boolToInt(s.inexactExtremes)
+	if !o.hasFloats {
 		o.sum = h.sum.sub(s.sum)
 	}
 	return o
 }
 
-// coarsest returns the coarsest scale that was counted, without one of the given one if
-// that is counted; 0 if there is none.
-func coarsest(counts *[numScales]int, without uint8, counted bool) uint8 {
+// coarsestShift returns the largest shift with a non-zero count, or 0. If counted is set, it
+// ignores one occurrence of the shift without.
+func coarsestShift(counts *[numScales]int, without uint8, counted bool) uint8 {
 	for i := len(counts) - 1; i > 0; i-- {
 		if n := counts[i]; n > 1 || n == 1 && !(counted && i == int(without)) {
 			return uint8(i)
@@ -183,13 +182,13 @@ func coarsest(counts *[numScales]int, without uint8, counted bool) uint8 {
 	return 0
 }
 
-// sides returns the bins by side.
+// sides returns the bins, indexed by negativeSide and positiveSide.
 func (s *Sketch) sides() [2][]bin {
 	return [2][]bin{negativeSide: s.negative, positiveSide: s.positive}
 }
 
-// takeBins takes away bins that were added.
-func (c *counters) takeBins(bins []bin, d uint8) {
+// subtractBins subtracts bins that were added earlier.
+func (c *denseBins) subtractBins(bins []bin, d uint8) {
 	for _, b := range bins {
 		c.counts[b.index>>d-c.base] -= b.count
 	}

@@ -1,34 +1,34 @@
 package sketch
 
-// Layered parts cannot be subtracted from their merge: rounded ranges and extremes do not
-// come back. An ensemble of them halves the parts again and again instead, and keeps for
-// each half on the way to one part the merge of all parts outside it. Leaving out every
-// part in order merges each of n parts log n times.
+// A layered part cannot be subtracted from a merge, because the rounding of ranges and extremes
+// cannot be undone. Instead, the ensemble bisects the list of parts down to the excluded one, and
+// caches the merge of all parts outside each half on that path. Excluding every part in order
+// merges each of the n parts log n times.
 
-// outside is the merge of all parts but those from first to before end.
-type outside struct {
+// complement is the merge of all parts outside the index range [first, end).
+type complement struct {
 	first, end int
 	merged     *Accumulator
 }
 
-// withoutLayered is Without for an ensemble with a layered part.
+// withoutLayered implements Without for an ensemble with a layered part.
 func (e *Ensemble) withoutLayered(i int) *Accumulator {
-	if i < 0 || i >= e.parts {
+	if i < 0 || i >= e.numParts {
 		panic("sketch: no such part")
 	}
-	if len(e.path) == 0 {
-		e.path = append(e.path, outside{0, e.parts, NewAccumulator(e.precision)})
+	if len(e.complements) == 0 {
+		e.complements = append(e.complements, complement{0, e.numParts, NewAccumulator(e.precision)})
 	}
 	for depth := 0; ; depth++ {
-		at := e.path[depth]
+		at := e.complements[depth]
 		if at.end-at.first == 1 {
-			e.left = e.part(i)
+			e.leftOut = e.partAt(i)
 			return at.merged
 		}
-		if depth+1 == len(e.path) {
-			e.path = append(e.path, outside{merged: NewAccumulator(e.precision)})
+		if depth+1 == len(e.complements) {
+			e.complements = append(e.complements, complement{merged: NewAccumulator(e.precision)})
 		}
-		next := &e.path[depth+1]
+		next := &e.complements[depth+1]
 		if next.first <= i && i < next.end {
 			continue
 		}
@@ -41,7 +41,7 @@ func (e *Ensemble) withoutLayered(i int) *Accumulator {
 		next.merged.MergeAccumulator(at.merged)
 		for k := at.first; k < at.end; k++ {
 			if k < next.first || k >= next.end {
-				next.merged.Merge(e.part(k))
+				next.merged.Merge(e.partAt(k))
 			}
 		}
 	}

@@ -29,14 +29,14 @@ func drawPart(t *rapid.T, precision int) *Sketch {
 	s := sketchOfNumbers(t, precision, numbers().Draw(t, "values"))
 	switch rapid.IntRange(0, 7).Draw(t, "kind") {
 	case 0:
-		s.bounds = true
+		s.inexactExtremes = true
 	case 1:
-		s.ceiling += uint8(rapid.IntRange(1, 3).Draw(t, "cap"))
-		s.shrink(max(s.shift, s.ceiling))
+		s.capShift += uint8(rapid.IntRange(1, 3).Draw(t, "cap"))
+		s.coarsenBins(max(s.binShift, s.capShift))
 	case 2:
 		s.Coarsen(MinPrecision)
 	case 3:
-		s.shrink(s.shift + uint8(rapid.IntRange(1, 2).Draw(t, "as if it had too many bins")))
+		s.coarsenBins(s.binShift + uint8(rapid.IntRange(1, 2).Draw(t, "as if it had too many bins")))
 	}
 	return s
 }
@@ -118,7 +118,7 @@ func TestEnsemble_AnswersLeaveWideBins(t *testing.T) {
 		for k := range 2000 {
 			v, _ := Float(math.Pow(2, float64(2000*i+k)/256+0.001)) // a bin each
 			parts[i].addNumber(v, 1)
-			parts[i].floats = true
+			parts[i].hasFloats = true
 		}
 	}
 	e := NewEnsemble(8, parts)

@@ -5,36 +5,35 @@ import (
 	"math/bits"
 )
 
-// Estimate is one answer with its certificate.
+// Estimate is an estimated value with its certified interval.
 type Estimate struct {
-	// Value is the best guess, never outside [Lower, Upper]. Where one number is
-	// certain it is that number.
+	// Value is the best estimate, and always lies in [Lower, Upper].
 	Value Number
 
-	// Lower ≤ truth ≤ Upper, always.
+	// Lower and Upper always enclose the true value.
 	Lower, Upper Number
 
-	// MaxRelativeError bounds |Value-x|/|x| for every x in [Lower, Upper]. It is
-	// +Inf where that interval holds zero and more: only the interval is claimed.
+	// MaxRelativeError bounds |Value-x|/|x| for every x in [Lower, Upper]. It is +Inf if the
+	// estimate is inexact and the interval contains zero; only the interval is meaningful then.
 	MaxRelativeError float64
 
-	// Exact tells that Lower equals Upper, and so is the truth.
+	// Exact is true if Lower equals Upper, so that Value is the true value.
 	Exact bool
 
-	// Empty tells that there was no value to answer from; nothing else is set.
+	// Empty is true if there were no values. No other field is set then.
 	Empty bool
 
-	// OpenBelow and OpenAbove tell that the truth has no bound on that side, because it
-	// may lie in the first or last bucket of an explicit histogram. Lower or Upper is then
-	// the outermost float64, and MaxRelativeError is +Inf.
+	// OpenBelow and OpenAbove are true if the true value is unbounded on that side, because it may
+	// lie in the first or last bucket of an explicit histogram. Lower or Upper is then
+	// ∓math.MaxFloat64, and MaxRelativeError is +Inf.
 	OpenBelow, OpenAbove bool
 
-	// AboveLower is set only with OpenAbove, and tells that the truth cannot be Lower itself:
-	// it is "above 10" rather than "at least 10".
+	// AboveLower is set only with OpenAbove. It means that the true value is strictly greater than
+	// Lower: "above 10" rather than "at least 10".
 	AboveLower bool
 }
 
-// Float64 returns the value, NaN if there is none.
+// Float64 returns Value, or NaN if the estimate is Empty.
 func (e Estimate) Float64() float64 {
 	if e.Empty {
 		return math.NaN()
@@ -50,14 +49,14 @@ func (e Estimate) ErrorOf(v Number) float64 {
 	return realError(v.Real(), e.Lower.Real(), e.Upper.Real())
 }
 
-// newEstimate clamps the value to its interval and states the error.
+// newEstimate clamps value to [lower, upper], and computes its maximum relative error.
 func newEstimate(value float64, lower, upper Number) Estimate {
 	e := Estimate{Lower: lower, Upper: upper, Exact: lower == upper}
 	if e.Exact {
 		e.Value = lower
 		return e
 	}
-	e.Value = number(value)
+	e.Value = finiteNumber(value)
 	if e.Value.less(lower) {
 		e.Value = lower
 	} else if upper.less(e.Value) {
@@ -67,26 +66,25 @@ func newEstimate(value float64, lower, upper Number) Estimate {
 	return e
 }
 
-// relativeError bounds the error of v against anything from near to far, which
-// are magnitudes.
+// relativeError bounds the relative error of the magnitude v against any magnitude from near to
+// far.
 func relativeError(v, near, far float64) float64 {
 	e := math.Max((v-near)/near, (far-v)/far)
-	// The three numbers and each step are rounded; all that is below 2^-51.
+	// Add a margin for the rounding of the inputs and of each step, which totals less than 2^-51.
 	return float64(e*(1+0x1p-51)) + 0x1p-51
 }
 
-// order is what a sketch knows of one order statistic: its interval, and where
-// in its bin it stands.
-type order struct {
+// orderStat is the interval and the estimate of one order statistic, the r-th smallest value.
+type orderStat struct {
 	lower, upper         Number
 	value                float64
 	openBelow, openAbove bool
-	aboveLower           bool // the lower end is excluded
+	aboveLower           bool // the interval excludes its lower end
 }
 
-func exactly(n Number) order { return order{lower: n, upper: n, value: n.Float64()} }
+func exactOrderStat(n Number) orderStat { return orderStat{lower: n, upper: n, value: n.Float64()} }
 
-func (a order) estimate() Estimate {
+func (a orderStat) estimate() Estimate {
 	if !a.openBelow && !a.openAbove {
 		return newEstimate(a.value, a.lower, a.upper)
 	}
@@ -96,76 +94,77 @@ func (a order) estimate() Estimate {
 	return e
 }
 
-// order returns the r-th smallest value, 1 ≤ r ≤ count.
-func (s *Sketch) order(r uint64) order {
-	if !s.bounds && r == 1 {
-		return exactly(s.min)
+// orderStat returns the r-th smallest value, for 1 ≤ r ≤ count.
+func (s *Sketch) orderStat(r uint64) orderStat {
+	if !s.inexactExtremes && r == 1 {
+		return exactOrderStat(s.min)
 	}
-	if !s.bounds && r == s.count {
-		return exactly(s.max)
+	if !s.inexactExtremes && r == s.count {
+		return exactOrderStat(s.max)
 	}
 	for k := len(s.negative) - 1; k >= 0; k-- {
 		if c := s.negative[k].count; r > c {
 			r -= c
 		} else {
-			return s.inBin(s.negative[k], true, r, neighbour(s.negative, k, -1), neighbour(s.negative, k, +1))
+			return s.orderStatInBin(s.negative[k], true, r, neighbourCount(s.negative, k, -1), neighbourCount(s.negative, k, +1))
 		}
 	}
 	if r <= s.zeros {
-		return exactly(Number{})
+		return exactOrderStat(Number{})
 	}
 	r -= s.zeros
 	for k := range s.positive {
 		if c := s.positive[k].count; r > c {
 			r -= c
 		} else {
-			return s.inBin(s.positive[k], false, r, neighbour(s.positive, k, -1), neighbour(s.positive, k, +1))
+			return s.orderStatInBin(s.positive[k], false, r, neighbourCount(s.positive, k, -1), neighbourCount(s.positive, k, +1))
 		}
 	}
 	panic("sketch: rank beyond count")
 }
 
-// inBin returns the j-th smallest value of a bin, given the counts of the bins to
-// either side of it.
-func (s *Sketch) inBin(b bin, negative bool, j, before, after uint64) order {
-	lower, upper := s.span(b.index, negative)
+// orderStatInBin returns the j-th smallest value in bin b. before and after are the counts of the
+// neighbouring bins, which refine the estimate.
+func (s *Sketch) orderStatInBin(b bin, negative bool, j, before, after uint64) orderStat {
+	lower, upper := s.binBounds(b.index, negative)
 	l, u := lower.Float64(), upper.Float64()
-	o := order{lower: lower, upper: upper, value: l}
+	o := orderStat{lower: lower, upper: upper, value: l}
 	if l == u {
 		return o
 	}
-	if !s.wide() && isolated(b.count, before, after) {
-		o.value = centre(l, u)
+	if !s.hasWideBins() && isIsolated(b.count, before, after) {
+		o.value = harmonicMean(l, u)
 		return o
 	}
-	part := fraction(j, b.count+1)
-	if s.wide() {
-		part = tilt(part, slopeOf(b.count, negative, before, after))
+	part := truncatedFraction(j, b.count+1)
+	if s.hasWideBins() {
+		part = tiltedPosition(part, slopeOf(b.count, negative, before, after))
 	}
-	if !s.floats && u-l <= 64 {
-		// j of c+1 parts of the staircase from l-½ to u+½.
+	if !s.hasFloats && u-l <= 64 {
+		// Few integers fit in the bin, so interpolate linearly from l-½ to u+½.
 		o.value = (l - 0.5) + float64(part*(u-l+1))
 	} else {
-		o.value = geometric(l, u, part)
+		o.value = interpolateGeometric(l, u, part)
 	}
 	o.value = math.Min(math.Max(o.value, l), u)
 	return o
 }
 
-// wide reports whether the bins were measured at a lower scale than any precision. The
-// position inside such a bin always matters.
-func (s *Sketch) wide() bool { return s.ceiling > maxScale-MinPrecision }
+// hasWideBins reports whether the values were measured at a scale below MinPrecision. Estimates in
+// such bins always interpolate by rank.
+func (s *Sketch) hasWideBins() bool { return s.capShift > maxScale-MinPrecision }
 
-// isolated reports whether a narrow bin is much fuller than a neighbour. It then holds a few
-// equal or rounded values, and its centre is a safer guess than the rank inside it.
-func isolated(count, before, after uint64) bool {
+// isIsolated reports whether a narrow bin is much fuller than one of its neighbours. It then
+// probably holds a few repeated or rounded values, so its centre is a safer estimate than
+// interpolation.
+func isIsolated(count, before, after uint64) bool {
 	quarter := (count + 3) / 4
 	return before < quarter || after < quarter
 }
 
-// slopeOf returns how the density rises across a wide bin, from -1/2 to 1/2, given the counts
-// of its neighbours of smaller and of greater magnitude. It takes the smaller of the two steps,
-// and none at a peak: steeper slopes suit smooth data better, and rounded data worse.
+// slopeOf estimates how the density rises across a wide bin, from -1/2 to 1/2, given the counts of
+// its neighbours of smaller and of greater magnitude. It uses the smaller of the two differences,
+// and 0 at a peak. Steeper slopes would suit smooth data better, and rounded data worse.
 func slopeOf(count uint64, negative bool, before, after uint64) float64 {
 	if negative {
 		before, after = after, before
@@ -178,16 +177,17 @@ func slopeOf(count uint64, negative bool, before, after uint64) float64 {
 	return math.Copysign(min(math.Abs(into), math.Abs(outOf))/n/2, into)
 }
 
-// tilt returns the position in [0, 1) below which a part of the values lie, if their density
-// rises evenly from 1-slope to 1+slope.
-func tilt(part, slope float64) float64 {
+// tiltedPosition returns the position in [0, 1) below which the given fraction of a bin's values
+// lie, if their density rises linearly from 1-slope to 1+slope.
+func tiltedPosition(part, slope float64) float64 {
 	start := 1 - slope
 	t := 2 * part / (start + math.Sqrt(float64(start*start)+float64(4*slope*part)))
 	return min(t, 1-0x1p-32)
 }
 
-// neighbour returns the count of the bin next to bin k in the given direction.
-func neighbour(bins []bin, k, direction int) uint64 {
+// neighbourCount returns the count of the bin adjacent to bins[k] in the given direction, or 0 if
+// it is empty.
+func neighbourCount(bins []bin, k, direction int) uint64 {
 	n := k + direction
 	if n < 0 || n >= len(bins) || bins[n].index != bins[k].index+int32(direction) {
 		return 0
@@ -195,32 +195,32 @@ func neighbour(bins []bin, k, direction int) uint64 {
 	return bins[n].count
 }
 
-// centre returns 2lu/(l+u), from which neither end is relatively farther.
-func centre(l, u float64) float64 {
+// harmonicMean returns 2lu/(l+u), the point with the same relative error against both ends.
+func harmonicMean(l, u float64) float64 {
 	if x := math.Abs(l) + math.Abs(u); x < 1e-300 || x > 1e300 {
-		return l + float64((u-l)/2) // the products below would lose digits, or all
+		return l + float64((u-l)/2) // the formula below would underflow or overflow
 	}
 	return l * (2 * u / (l + u))
 }
 
-// fraction returns j/n, j < n ≤ 2^62, rounded down to a multiple of 2^-32.
-func fraction(j, n uint64) float64 {
+// truncatedFraction returns j/n, j < n ≤ 2^62, rounded down to a multiple of 2^-32.
+func truncatedFraction(j, n uint64) float64 {
 	q, _ := bits.Div64(j>>32, j<<32, n)
 	return float64(q) * 0x1p-32
 }
 
-// geometric returns l·(u/l)^part for a part in [0, 1), to 32 bits.
+// interpolateGeometric returns l·(u/l)^part for part in [0, 1), using 32 bits of part.
 //
-// math.Pow may differ in its last bit between machines, and members of a cluster
-// must not. Square roots and products are rounded exactly everywhere, so the
-// power is the product of the roots that the bits of part name.
-func geometric(l, u, part float64) float64 {
+// math.Pow may differ in its last bit between machines, but all members must return the same
+// estimate. Square roots and products are correctly rounded everywhere. So the power is computed as
+// a product of repeated square roots, one for each set bit of part.
+func interpolateGeometric(l, u, part float64) float64 {
 	root := u / l
 	if root == 0 || math.IsInf(root, 0) {
-		return centre(l, u)
+		return harmonicMean(l, u)
 	}
 	if math.Abs(root-1) < 0x1p-20 {
-		return l + float64(part*(u-l)) // the same within 2^-43, and monotone
+		return l + float64(part*(u-l)) // linear interpolation agrees within 2^-43, and is monotone
 	}
 	power := 1.0
 	for bit := uint64(part * 0x1p32); bit != 0; bit = bit << 1 & math.MaxUint32 {

@@ -5,8 +5,8 @@ import (
 	"math"
 )
 
-// Explicit is a histogram with bucket edges of the sender's choice: what OpenTelemetry
-// calls an explicit-bucket histogram and Prometheus a classic one.
+// Explicit is a histogram with bucket edges chosen by its sender. OpenTelemetry calls it an
+// explicit-bucket histogram, and Prometheus a classic one.
 type Explicit struct {
 	// Edges are the upper edges of all buckets but the last. They are finite and ascend
 	// strictly.
@@ -16,11 +16,11 @@ type Explicit struct {
 	// (Edges[i-1], Edges[i]]. The first bucket is open below and the last one above.
 	Counts []uint64
 
-	// Min and Max are the least and the greatest value, nil if unknown. One that lies
-	// outside the outermost non-empty bucket is ignored.
+	// Min and Max are the smallest and largest value, or nil if unknown. Each is ignored if it lies
+	// outside the outermost non-empty bucket.
 	Min, Max *float64
 
-	// Bounds says that Min and Max only bound the values.
+	// Bounds is true if Min and Max are only bounds of the values.
 	Bounds bool
 
 	// Sum is the sum of the values, nil if unknown. It sets the estimates of sums and
@@ -28,9 +28,9 @@ type Explicit struct {
 	Sum *float64
 }
 
-// Sketch returns the values as a layered sketch of the given precision. It returns an
-// error for invalid edges, for the wrong number of counts, and for more than MaxCount
-// values. It panics if the precision is none of 5 to 8.
+// Sketch converts the histogram to a layered sketch of the given precision. It returns an error for
+// invalid edges, for the wrong number of counts, and for more than MaxCount values. It panics if
+// the precision is not between 5 and 8.
 func (h Explicit) Sketch(precision int) (*Sketch, error) {
 	if len(h.Counts) != len(h.Edges)+1 {
 		return nil, fmt.Errorf("sketch: %d counts for %d edges, want %d", len(h.Counts), len(h.Edges), len(h.Edges)+1)
@@ -41,7 +41,7 @@ func (h Explicit) Sketch(precision int) (*Sketch, error) {
 	for i, n := range h.Counts {
 		high := math.Inf(1)
 		if i < len(h.Edges) {
-			if high = h.Edges[i] + 0; !finite(high) || high <= low {
+			if high = h.Edges[i] + 0; !isFinite(high) || high <= low {
 				return nil, fmt.Errorf("sketch: edge %v is not finite, or not above the edge before it", high)
 			}
 		}
@@ -55,8 +55,8 @@ func (h Explicit) Sketch(precision int) (*Sketch, error) {
 	}
 	s := New(precision)
 	if total > 0 {
-		s.extra = &extra{ranges: newRanges(list, h.Min, h.Max, h.Bounds)}
-		s.extra.setSum(h.Sum)
+		s.layerSet = &layerSet{ranges: newRanges(list, h.Min, h.Max, h.Bounds)}
+		s.layerSet.setSum(h.Sum)
 	}
 	return s, nil
 }

@@ -51,11 +51,11 @@ func TestExplicit_EstimateIsThatOfPrometheus(t *testing.T) {
 
 func TestExplicit_OpenEnds(t *testing.T) {
 	h := Explicit{Edges: []float64{1, 10}, Counts: []uint64{10, 80, 10}}
-	s, most := mustSketch(t, h), number(math.MaxFloat64)
+	s, most := mustSketch(t, h), finiteNumber(math.MaxFloat64)
 	if got, want := s.Quantile(0.99), (Estimate{Value: Int(10), Lower: Int(10), Upper: most, MaxRelativeError: math.Inf(1), OpenAbove: true, AboveLower: true}); got != want {
 		t.Errorf("Quantile(0.99) = %+v, want %+v", got, want)
 	}
-	if got, want := s.Quantile(0.05), (Estimate{Value: number(0.5), Lower: most.neg(), Upper: Int(1), MaxRelativeError: math.Inf(1), OpenBelow: true}); got != want {
+	if got, want := s.Quantile(0.05), (Estimate{Value: finiteNumber(0.5), Lower: most.neg(), Upper: Int(1), MaxRelativeError: math.Inf(1), OpenBelow: true}); got != want {
 		t.Errorf("Quantile(0.05) = %+v, want %+v", got, want)
 	}
 	if low, high := s.Profile().Extent(); low != Int(0) || high != Int(10) || s.ExactExtremes() {
@@ -63,7 +63,7 @@ func TestExplicit_OpenEnds(t *testing.T) {
 	}
 	h.Min, h.Max = new(0.25), new(42.0)
 	bounded := mustSketch(t, h)
-	if low, high := bounded.Quantile(0.05), bounded.Quantile(0.99); low.Lower != number(0.25) || high.Upper != Int(42) || !bounded.ExactExtremes() {
+	if low, high := bounded.Quantile(0.05), bounded.Quantile(0.99); low.Lower != finiteNumber(0.25) || high.Upper != Int(42) || !bounded.ExactExtremes() {
 		t.Errorf("with extremes, Quantile(0.05) = %+v and Quantile(0.99) = %+v, want them within 0.25 and 42", low, high)
 	}
 	if bounded.Merge(s); !bounded.Quantile(0.99).OpenAbove {
@@ -76,7 +76,7 @@ func TestExplicit_EstimatesOfOpenBuckets(t *testing.T) {
 	if e := tail.Quantile(0.99); e.Value != Int(10) || e.Upper != Int(30000) {
 		t.Errorf("with a far maximum, Quantile(0.99) = %+v, want 10 as in Prometheus", e)
 	}
-	if e := mustSketch(t, Explicit{Counts: []uint64{4}, Sum: new(42.0)}).Median(); e.Value != number(10.5) {
+	if e := mustSketch(t, Explicit{Counts: []uint64{4}, Sum: new(42.0)}).Median(); e.Value != finiteNumber(10.5) {
 		t.Errorf("without edges, Median = %+v, want the mean 10.5", e)
 	}
 	s := mustSketch(t, Explicit{Edges: []float64{10}, Counts: []uint64{0, 1}})
@@ -94,7 +94,7 @@ func TestExplicit_CountsAtSharedEdgesAreExact(t *testing.T) {
 	s := mergeAll([]*Sketch{mustSketch(t, explicitOf(prometheusEdges, a, false)), mustSketch(t, explicitOf(otelEdges, b, true))})
 	all := cumulativeOf(explicitOf(prometheusEdges, slices.Concat(a, b), false))
 	for i, edge := range prometheusEdges {
-		if got, n := s.Rank(number(edge)), uint64(all[i]); got != (Ranks{n, n, n}) {
+		if got, n := s.Rank(finiteNumber(edge)), uint64(all[i]); got != (Ranks{n, n, n}) {
 			t.Errorf("Rank(%v) = %+v, want exactly %d", edge, got, n)
 		}
 	}

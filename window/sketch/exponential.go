@@ -5,25 +5,25 @@ import (
 	"math"
 )
 
-// Exponential is a histogram whose bins grow by a factor of 2^(1/2^Scale): what
-// OpenTelemetry calls an exponential and Prometheus a native histogram. Of each sign it
-// counts magnitudes, and the upper bound of a bin belongs to the bin.
+// Exponential is a histogram whose bins grow by a factor of 2^(1/2^Scale). OpenTelemetry calls it
+// an exponential histogram, and Prometheus a native one. It counts the magnitudes of each sign, and
+// a bin includes its upper bound.
 type Exponential struct {
-	// Scale is -11 to 20. Bins finer than those of a sketch are merged.
+	// Scale must be between -11 and 20. Bins finer than the sketch's are merged.
 	Scale int
 
-	// Zeros is how many values have a magnitude of at most ZeroThreshold.
+	// Zeros is the number of values with a magnitude of at most ZeroThreshold.
 	Zeros uint64
 
 	// Negative and Positive are the bins of either sign, in any order.
 	Negative, Positive []ExponentialBin
 
-	// Min and Max are the least and the greatest value, nil where they are not known.
-	// One that lies outside the outermost bin is ignored.
+	// Min and Max are the smallest and largest value, or nil if unknown. Each is ignored if it lies
+	// outside the outermost bin.
 	Min, Max *float64
 
-	// Bounds says that Min and Max are bounds of the values, and perhaps none of them. So are
-	// those of a longer time than the histogram counts.
+	// Bounds is true if Min and Max are only bounds of the values. That is the case if they cover a
+	// longer period than the counts.
 	Bounds bool
 
 	// ZeroThreshold is finite and not negative.
@@ -34,34 +34,32 @@ type Exponential struct {
 	Sum *float64
 }
 
-// ExponentialBin counts values with a magnitude in
-// (2^(Index/2^Scale), 2^((Index+1)/2^Scale)]. That is how OpenTelemetry numbers bins; in
-// Prometheus the same bin has the number Index+1.
+// ExponentialBin counts the values with a magnitude in (2^(Index/2^Scale), 2^((Index+1)/2^Scale)].
+// This is OpenTelemetry's numbering; in Prometheus the same bin has the number Index+1.
 type ExponentialBin struct {
 	Index int32
 	Count uint64
 }
 
-// maxForeignScale is the finest scale that OpenTelemetry has.
-const maxForeignScale = 20
+// maxImportedScale is the finest scale that OpenTelemetry allows.
+const maxImportedScale = 20
 
 var errTooManyValues = fmt.Errorf("sketch: more than %d values", uint64(MaxCount))
 
-// Sketch returns the values of the histogram as a sketch of a precision, and never a
-// finer one than the bins allow: Cap says so. Its intervals hold the true quantiles as
-// certainly as the bins hold their values.
+// Sketch converts the histogram to a sketch of the given precision. The sketch is no finer than the
+// histogram's bins, as its Cap shows. Its intervals contain the true quantiles, provided that the
+// histogram's counts are right.
 //
-// The sketch is layered if the histogram has a Sum, or values below a ZeroThreshold. Call
-// Separate on any other before merging it with finer sketches; a cluster does that itself.
+// The sketch is layered if the histogram has a Sum, or values below a ZeroThreshold. Otherwise call
+// Separate before merging it with finer sketches; a cluster does that itself.
 //
-// It returns an error for a scale or threshold out of range, for a bin that no float64
-// falls into, and for more than MaxCount values. It panics if the precision is none of 5
-// to 8.
+// It returns an error for a scale or threshold out of range, for a bin that contains no float64,
+// and for more than MaxCount values. It panics if the precision is not between 5 and 8.
 func (h Exponential) Sketch(precision int) (*Sketch, error) {
-	if h.Scale < minScale || h.Scale > maxForeignScale {
-		return nil, fmt.Errorf("sketch: scale %d is not in %d..%d", h.Scale, minScale, maxForeignScale)
+	if h.Scale < minScale || h.Scale > maxImportedScale {
+		return nil, fmt.Errorf("sketch: scale %d is not in %d..%d", h.Scale, minScale, maxImportedScale)
 	}
-	if !finite(h.ZeroThreshold) || h.ZeroThreshold < 0 {
+	if !isFinite(h.ZeroThreshold) || h.ZeroThreshold < 0 {
 		return nil, fmt.Errorf("sketch: zero threshold %v is negative or not finite", h.ZeroThreshold)
 	}
 	nearZero, binned := h.splitZeros()
@@ -75,34 +73,34 @@ func (h Exponential) Sketch(precision int) (*Sketch, error) {
 	switch {
 	case nearZero.count == 0 && bins.count == bins.zeros:
 		s := New(precision)
-		s.AddIntN(0, bins.zeros) // exact at any scale
+		s.AddIntN(0, bins.zeros) // zeros are exact at any scale, so they need no cap
 		return s, nil
 	case nearZero.count == 0 && h.Sum == nil:
 		bins.Coarsen(precision)
 		return new(bins), nil
 	}
-	// A server makes such a sketch for every point, so its parts share one allocation.
+	// A server builds such a sketch for every point, so allocate its components together.
 	parts := new(struct {
-		base   Sketch
-		extra  extra
-		layers [1]Sketch
+		base     Sketch
+		layerSet layerSet
+		layers   [1]Sketch
 	})
 	s := &parts.base
 	s.Coarsen(precision)
-	s.extra, parts.extra.ranges = &parts.extra, nearZero
+	s.layerSet, parts.layerSet.ranges = &parts.layerSet, nearZero
 	if bins.count > 0 {
-		parts.layers[0], parts.extra.layers = bins, parts.layers[:]
+		parts.layers[0], parts.layerSet.layers = bins, parts.layers[:]
 	}
-	s.extra.setSum(h.Sum)
-	s.extra.setPrecision(precision)
+	s.layerSet.setSum(h.Sum)
+	s.layerSet.setPrecision(precision)
 	return s, nil
 }
 
-// splitZeros returns the values below a zero threshold above 0, and all others. Each
-// extreme goes to the part that holds it.
-func (h Exponential) splitZeros() (ranges, Exponential) {
+// splitZeros separates the values within a non-zero ZeroThreshold, as a range, from the rest of the
+// histogram. Each extreme goes to the side that contains it.
+func (h Exponential) splitZeros() (rangeSet, Exponential) {
 	if h.Zeros == 0 || h.ZeroThreshold == 0 {
-		return ranges{}, h
+		return rangeSet{}, h
 	}
 	r := newRanges([]valueRange{aroundZero(h.ZeroThreshold, h.Zeros)}, h.Min, h.Max, h.Bounds)
 	for _, v := range []**float64{&h.Min, &h.Max} {
@@ -114,20 +112,20 @@ func (h Exponential) splitZeros() (ranges, Exponential) {
 	return r, h
 }
 
-// setBins sets s, which must be zero, to the zeros and bins as a sketch of the highest
-// precision that is not layered.
+// setBins fills the zero-valued s with the histogram's zeros and bins, as an unlayered sketch of
+// the highest precision.
 func (h *Exponential) setBins(s *Sketch) error {
-	s.ceiling = uint8(maxScale - min(h.Scale, maxScale))
-	s.shift = s.ceiling
-	if err := s.addForeign(h.Zeros); err != nil {
+	s.capShift = uint8(maxScale - min(h.Scale, maxScale))
+	s.binShift = s.capShift
+	if err := s.addImportedCount(h.Zeros); err != nil {
 		return err
 	}
 	s.zeros = h.Zeros
 	var err error
-	if s.negative, err = s.foreignBins(h.Negative, h.Scale); err != nil {
+	if s.negative, err = s.importBins(h.Negative, h.Scale); err != nil {
 		return err
 	}
-	if s.positive, err = s.foreignBins(h.Positive, h.Scale); err != nil {
+	if s.positive, err = s.importBins(h.Positive, h.Scale); err != nil {
 		return err
 	}
 	if s.count == 0 {
@@ -135,12 +133,12 @@ func (h *Exponential) setBins(s *Sketch) error {
 		return nil
 	}
 	s.setExtremes(h.Min, h.Max, h.Bounds)
-	s.fit()
+	s.fitToMaxBins()
 	return nil
 }
 
-// addForeign counts n values.
-func (s *Sketch) addForeign(n uint64) error {
+// addImportedCount adds n to the count, or fails if that would exceed MaxCount.
+func (s *Sketch) addImportedCount(n uint64) error {
 	if n > MaxCount || s.count+n > MaxCount {
 		return errTooManyValues
 	}
@@ -148,18 +146,18 @@ func (s *Sketch) addForeign(n uint64) error {
 	return nil
 }
 
-// foreignBins returns bins at the scale of the sketch, and counts their values.
-func (s *Sketch) foreignBins(from []ExponentialBin, scale int) ([]bin, error) {
+// importBins converts a histogram's bins to the scale of s, and adds their values to its count.
+func (s *Sketch) importBins(from []ExponentialBin, scale int) ([]bin, error) {
 	bins := make([]bin, 0, len(from))
 	for _, b := range from {
 		if b.Count == 0 {
 			continue
 		}
 		i := b.Index >> max(0, scale-maxScale)
-		if !holdsFloat(i, s.shift) {
+		if !holdsFloat(i, s.binShift) {
 			return nil, fmt.Errorf("sketch: no float64 falls into bin %d of scale %d", b.Index, scale)
 		}
-		if err := s.addForeign(b.Count); err != nil {
+		if err := s.addImportedCount(b.Count); err != nil {
 			return nil, err
 		}
 		bins = append(bins, bin{i, b.Count})
@@ -171,42 +169,43 @@ func (s *Sketch) foreignBins(from []ExponentialBin, scale int) ([]bin, error) {
 func holdsFloat(i int32, shift uint8) bool {
 	fine := int64(i) << shift
 	switch {
-	case -1022<<maxScale <= fine && fine < 1023<<maxScale: // it begins among the normal numbers
+	case -1022<<maxScale <= fine && fine < 1023<<maxScale: // the bin starts in the range of normal floats
 		return true
-	case fine != int64(i<<shift): // its bounds would overflow
+	case fine != int64(i<<shift): // the bin's bounds would overflow
 		return false
 	}
 	lower, upper := binRange(i, shift, false, true)
 	return !upper.less(lower)
 }
 
-// setExtremes sets the extremes of a sketch that has its bins, from those that are known
-// and lie in the outermost ones.
+// setExtremes sets min and max of a sketch whose bins are filled. It uses least and greatest if
+// they are known and lie in the outermost bins, and otherwise the bounds of those bins.
 func (s *Sketch) setExtremes(least, greatest *float64, bounds bool) {
-	s.floats, s.bounds = true, true
-	s.min, s.max = number(-math.MaxFloat64), number(math.MaxFloat64)
+	s.hasFloats, s.inexactExtremes = true, true
+	s.min, s.max = finiteNumber(-math.MaxFloat64), finiteNumber(math.MaxFloat64)
 	first, last := s.outermostBins()
 	s.min, s.max = first.Lower, last.Upper
 	within := func(v *float64, b Bin) bool {
-		return v != nil && finite(*v) && !number(*v).less(b.Lower) && !b.Upper.less(number(*v))
+		return v != nil && isFinite(*v) && !finiteNumber(*v).less(b.Lower) && !b.Upper.less(finiteNumber(*v))
 	}
 	minKnown, maxKnown := within(least, first), within(greatest, last)
 	if minKnown && maxKnown && (*greatest < *least || !bounds && s.count == 1 && *least != *greatest) {
 		return
 	}
 	if minKnown {
-		s.min = number(*least)
+		s.min = finiteNumber(*least)
 	}
 	if maxKnown {
-		s.max = number(*greatest)
+		s.max = finiteNumber(*greatest)
 	}
-	s.bounds = bounds || !minKnown || !maxKnown
+	s.inexactExtremes = bounds || !minKnown || !maxKnown
 	if s.onlyIntegers() {
-		// Zeros, and one value at either end or many equal ones.
-		s.floats = false
-		s.sum = product(int64(s.min.bits), s.count)
+		// Apart from zeros, the values are all equal or are just the two extremes, so the sum is
+		// known.
+		s.hasFloats = false
+		s.sum = signedProduct(int64(s.min.bits), s.count)
 		if s.min != s.max {
-			s.sum = product(int64(s.min.bits), 1).add(product(int64(s.max.bits), 1))
+			s.sum = signedProduct(int64(s.min.bits), 1).add(signedProduct(int64(s.max.bits), 1))
 		}
 	}
 }

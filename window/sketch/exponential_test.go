@@ -52,7 +52,7 @@ func TestExponential_QuantilesLieInTheirIntervals(t *testing.T) {
 				vs[i] = math.MaxFloat64
 			}
 		}
-		scale, precision := minScale+r.IntN(maxForeignScale-minScale+1), MinPrecision+r.IntN(4)
+		scale, precision := minScale+r.IntN(maxImportedScale-minScale+1), MinPrecision+r.IntN(4)
 		if scale > maxScale {
 			vs = slices.DeleteFunc(vs, func(v float64) bool { return math.Abs(v) < 0x1p-1000 }) // i<<12 would overflow
 		}
@@ -84,7 +84,7 @@ func TestExponential_QuantilesLieInTheirIntervals(t *testing.T) {
 		}
 		slices.Sort(vs)
 		for _, rank := range []int{0, len(vs) / 3, len(vs) / 2, len(vs) - 1} {
-			o, v := s.order(uint64(rank+1)), number(vs[rank])
+			o, v := s.orderStat(uint64(rank+1)), finiteNumber(vs[rank])
 			if v.less(o.lower) || o.upper.less(v) {
 				t.Fatalf("scale %d, %d values, extremes %v: value %d is %v, outside [%v, %v]", scale, len(vs), known, rank, v, o.lower, o.upper)
 			}
@@ -110,12 +110,12 @@ func TestExponential_ExtremesMayBeBounds(t *testing.T) {
 			t.Fatal(err)
 		}
 		sameBytes(t, "decoded", mustDecode(t, encode(s)), s)
-		if s.ExactExtremes() || s.Min().less(number(least)) || number(greatest).less(s.Max()) {
+		if s.ExactExtremes() || s.Min().less(finiteNumber(least)) || finiteNumber(greatest).less(s.Max()) {
 			t.Fatalf("%v of %v: extremes %v and %v, exact: %v", hour, day, s.Min(), s.Max(), s.ExactExtremes())
 		}
 		slices.Sort(hour)
 		for i, v := range hour {
-			if o := s.order(uint64(i + 1)); number(v).less(o.lower) || o.upper.less(number(v)) {
+			if o := s.orderStat(uint64(i + 1)); finiteNumber(v).less(o.lower) || o.upper.less(finiteNumber(v)) {
 				t.Fatalf("%v of %v: value %d is outside [%v, %v]", hour, day, i, o.lower, o.upper)
 			}
 		}

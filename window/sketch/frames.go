@@ -6,32 +6,32 @@ import (
 	"math/bits"
 )
 
-// The payload of frames is for many values in neighbouring cells, as rolled up rows
-// have them. It takes some more bytes than Rice, and is read several times as fast:
-// the counts of a frame, eight cells, are written as what each is above the least of
-// them, in as many bits as the greatest difference needs.
+// frame is the header of eight consecutive cells in the frames payload. That payload suits many
+// values in neighbouring cells, as in rolled-up rows. It is slightly larger than Rice, and several
+// times faster to decode. Each count is written as its difference from the frame's smallest count,
+// in as many bits as the largest difference needs:
 //
-//	per frame   Rice(0) change of the width, folded . Rice(max(0, width-2)) change of the
-//	            least count, folded . 8 differences of width bits each
+//	Rice(0)                zigzag of the change of the width
+//	Rice(max(0, width-2))  zigzag of the change of the smallest count
+//	8 × width bits         the differences
 //
-// The last frame may go on behind the highest cell. Before the first one width and
-// least count are 0.
+// The last frame may extend past the highest cell. Before the first frame, the width and the
+// smallest count are 0.
 type frame struct {
-	width uint   // bits
-	least uint64 // count
+	width uint   // number of bits of each difference
+	least uint64 // smallest count in the frame
 }
 
 const (
 	frameCells = 8
 
-	// fewestInFrames is from how many values on frames are considered. Below, and where
-	// there are more than mostCellsToABin of them, they would take more bytes for little
-	// time.
-	fewestInFrames  = 1 << 12
-	mostCellsToABin = 4
+	// Frames are considered only from minFrameValues values on, and with fewer than maxCellsPerBin
+	// cells per non-empty bin. Otherwise they would cost bytes and save little time.
+	minFrameValues = 1 << 12
+	maxCellsPerBin = 4
 )
 
-// appendFrames appends the bins in the cells from low to low+span.
+// appendFrames appends the frames payload of the bins in the cells from low to low+span.
 func appendFrames(b []byte, bins []bin, low, span uint32) []byte {
 	w := bitWriter{b: b}
 	var before frame
@@ -46,8 +46,8 @@ func appendFrames(b []byte, bins []bin, low, span uint32) []byte {
 			least, most = min(least, n), max(most, n)
 		}
 		f := frame{uint(bits.Len64(most - least)), least}
-		w.rice(foldSign(int64(f.width-before.width)), 0)
-		w.rice(foldSign(int64(f.least-before.least)), f.k())
+		w.rice(zigzag(int64(f.width-before.width)), 0)
+		w.rice(zigzag(int64(f.least-before.least)), f.k())
 		before = f
 		if f.width > 7 {
 			for _, n := range counts {
@@ -64,18 +64,17 @@ func appendFrames(b []byte, bins []bin, low, span uint32) []byte {
 	return w.flush()
 }
 
-// k returns the parameter of the code of the least count.
+// k returns the Rice parameter for the frame's smallest count.
 func (f frame) k() uint { return max(f.width, 2) - 2 }
 
-// foldSign maps small numbers of both signs to small ones, and unfoldSign back.
-func foldSign(d int64) uint64   { return uint64(d<<1 ^ d>>63) }
-func unfoldSign(v uint64) int64 { return int64(v>>1 ^ -(v & 1)) }
+// zigzag maps signed numbers of small magnitude to small unsigned ones; unzigzag is its inverse.
+func zigzag(d int64) uint64   { return uint64(d<<1 ^ d>>63) }
+func unzigzag(v uint64) int64 { return int64(v>>1 ^ -(v & 1)) }
 
-// readFrames reads the counts of the cells from low to low+span, which are count values,
-// and the rest of b. It does not look whether they are written in the one way that
-// appendFrames has.
+// readFrames decodes the counts of the cells from low to low+span, which must total count, and
+// returns the rest of b. It does not check that the frames are canonical.
 func readFrames(tmp *scratch, b []byte, count uint64, span uint32) (cells []uint64, rest []byte, ok bool) {
-	if span >= mostCellsToABin*MaxBins {
+	if span >= maxCellsPerBin*MaxBins {
 		return nil, nil, false
 	}
 	n := int(span/frameCells) + 1
@@ -83,25 +82,25 @@ func readFrames(tmp *scratch, b []byte, count uint64, span uint32) (cells []uint
 		tmp.words = make([]uint64, n*frameCells)
 	}
 	cells = tmp.words[:n*frameCells]
-	// Words may be loaded behind the end.
+	// Pad a copy of the input, so that whole words can be loaded past its end.
 	tmp.frames = append(append(tmp.frames[:0], b...), make([]byte, 16)...)
 	end, ok := readAllFrames(cells, tmp.frames, uint(len(b))*8, count)
-	if !ok || !cleanPadding(b, end) {
+	if !ok || !hasZeroPadding(b, end) {
 		return nil, nil, false
 	}
 	left := uint64(0)
 	for _, n := range cells[span+1:] {
 		left |= n
 	}
-	if left > 0 || span >= MaxBins && present(cells) > MaxBins {
+	if left > 0 || span >= MaxBins && countNonZero(cells) > MaxBins {
 		return nil, nil, false
 	}
 	return cells[:span+1], b[(end+7)/8:], true
 }
 
-// readAllFrames reads frames from b, of which so many bits are theirs at most, and 16
-// bytes more can be read. It returns the bit behind the last, and false for more than
-// count values.
+// readAllFrames decodes frames from the first size bits of b, which must be followed by 16 bytes of
+// padding. It returns the bit position after the last frame, or false unless the counts total
+// count.
 func readAllFrames(cells []uint64, b []byte, size uint, count uint64) (bit uint, ok bool) {
 	var f frame
 	for ; len(cells) > 0; cells = cells[frameCells:] {
@@ -109,28 +108,28 @@ func readAllFrames(cells []uint64, b []byte, size uint, count uint64) (bit uint,
 			return 0, false
 		}
 		header := binary.LittleEndian.Uint64(b[bit>>3:]) >> (bit & 7)
-		change := ones(header)
+		change := trailingOnes(header)
 		header >>= (change + 1) & 63
-		high := ones(header)
-		if width := f.width + uint(unfoldSign(uint64(change))); max(change, high) < riceEscape && width <= 24 {
+		high := trailingOnes(header)
+		if width := f.width + uint(unzigzag(uint64(change))); max(change, high) < riceEscape && width <= 24 {
 			f.width = width
 			k := f.k() & 63
-			f.least += uint64(unfoldSign(uint64(high)<<k | header>>((high+1)&63)&(1<<k-1)))
+			f.least += uint64(unzigzag(uint64(high)<<k | header>>((high+1)&63)&(1<<k-1)))
 			bit += change + high + 2 + k
 		} else {
 			in := bitReader{b: b, pos: int(bit / 8)}
-			in.take(bit % 8)
-			if f.width += uint(unfoldSign(in.rice(0))); f.width > 63 {
+			in.readBits(bit % 8)
+			if f.width += uint(unzigzag(in.rice(0))); f.width > 63 {
 				return 0, false
 			}
-			f.least += uint64(unfoldSign(in.rice(f.k())))
+			f.least += uint64(unzigzag(in.rice(f.k())))
 			bit = uint(in.pos)*8 - in.n
 			if in.bad {
 				return 0, false
 			}
 		}
 		if bit > size {
-			return 0, false // what read loads ends 16 bytes behind size
+			return 0, false // frame.read could otherwise load beyond the 16 bytes of padding
 		}
 		sum := f.read((*[frameCells]uint64)(cells), b, bit)
 		if f.least > maxTotal/frameCells || sum > count {
@@ -142,13 +141,14 @@ func readAllFrames(cells []uint64, b []byte, size uint, count uint64) (bit uint,
 	return bit, bit <= size && count == 0
 }
 
-// read reads the counts from a bit on and returns their sum, or more than there can be.
+// read decodes the frame's counts, starting at the given bit, and returns their sum. It returns an
+// impossibly large sum for invalid input.
 func (f frame) read(cells *[frameCells]uint64, b []byte, bit uint) (sum uint64) {
 	least, width := f.least, f.width&63
 	mask := uint64(1)<<width - 1
 	if width <= 56/frameCells {
 		word := binary.LittleEndian.Uint64(b[bit>>3:]) >> (bit & 7)
-		for i := 0; i < frameCells; i += 4 { // by hand, as the compiler does not unroll
+		for i := 0; i < frameCells; i += 4 { // unrolled by hand, because the compiler does not
 			n0 := word & mask
 			word >>= width
 			n1 := word & mask
@@ -174,8 +174,8 @@ func (f frame) read(cells *[frameCells]uint64, b []byte, bit uint) (sum uint64) 
 	return sum
 }
 
-// present returns how many counts are not 0.
-func present(counts []uint64) (n int) {
+// countNonZero returns the number of non-zero counts.
+func countNonZero(counts []uint64) (n int) {
 	for _, c := range counts {
 		if c > 0 {
 			n++

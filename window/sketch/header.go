@@ -7,8 +7,8 @@ import (
 	"math"
 )
 
-// Version 1 of the encoding. Numbers are uvarints in their shortest form unless
-// said otherwise; nothing that follows from the rest is written.
+// Version 1 of the encoding. Numbers are uvarints in their shortest form unless noted. Fields that
+// can be derived from others are omitted.
 //
 //	0         1         2
 //	+---------+---------+- - - - - -+-------+ - - - - - - - - - - - - -
@@ -16,48 +16,48 @@ import (
 //	|   = 1   |         |  i8 each  |       |
 //	+---------+---------+- - - - - -+-------+ - - - - - - - - - - - - -
 //
-// flags: bits 0-1 are 8 less the precision; bit 2: some value is no integer;
-// bit 3: min and max are bounds; bit 4: cap and scale follow, being other than
-// the precision; bits 5-7 are zero. An empty sketch ends after count.
+// Flags: bits 0-1 are 8 minus the precision; bit 2 means that some value is not an integer; bit 3
+// that min and max are only bounds; bit 4 that cap and scale follow, because they differ from the
+// precision. Bits 5-7 are zero. An empty sketch ends after count.
 //
-// Then the extremes, which tell the signs that occur and the bins at both ends:
+// The extremes come next. They determine which signs occur, and the bins at both ends:
 //
 //	integers   zigzag(min), max-min
 //	others     u8 kinds: bit 0 min and bit 1 max are float64, bit 2 max = min
 //	           min, max: zigzag, or a float64 of 8 bytes, little endian; no max
 //	           if it equals min
 //
-//	sum        integers only, none if two values or fewer, or equal ones, tell
-//	           it: the sum less what it is at least, 128 bits, as a uvarint
-//	zeros      if min ≤ 0 ≤ max and not both are 0
-//	negatives  how many, if min < 0 < max
+//	sum        the sum minus its smallest possible value, as a uvarint of up to
+//	           128 bits; only for integers, and omitted if the extremes imply it
+//	zeros      their number, if min ≤ 0 ≤ max and not both are 0
+//	negatives  their number, if min < 0 < max
 //
-// Then a part for the negatives and a part for the positives, see part.go, each
-// if there are any. The last 4 bytes are the CRC-32C of all before, little endian.
+// Then follow the bins of the negative and of the positive values, each only if there are any; see
+// side.go. The last 4 bytes are the CRC-32C of all preceding bytes, little endian.
 const (
 	version = 1
 
-	flagCoarseness = 3
-	flagFloats     = 1 << 2
-	flagBounds     = 1 << 3
-	flagScaled     = 1 << 4
-	flagsKnown     = flagCoarseness | flagFloats | flagBounds | flagScaled
+	flagPrecisionShift = 3
+	flagFloats         = 1 << 2
+	flagBounds         = 1 << 3
+	flagScaled         = 1 << 4
+	flagsKnown         = flagPrecisionShift | flagFloats | flagBounds | flagScaled
 
 	kindMinFloat = 1 << 0
 	kindMaxFloat = 1 << 1
 	kindEqual    = 1 << 2
 
 	checksumSize = 4
-	minBodySize  = 2 // the body is all between the version and the checksum
+	minBodySize  = 2 // the body is everything between the version byte and the checksum
 
-	// maxTotal is the most values that any sketch may say it holds: the bound
-	// that keeps sums within 128 bits and counts from overflowing.
+	// maxTotal is the largest count that a decoder accepts. It keeps sums within 128 bits, and
+	// counts from overflowing.
 	maxTotal = 1 << 62
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Header is what an encoded sketch tells without its bins being decoded.
+// Header holds the properties of an encoded sketch that are available without decoding its bins.
 type Header struct {
 	Precision, Cap, Scale int
 
@@ -68,17 +68,17 @@ type Header struct {
 	Layered       bool // see Sketch.Layered
 }
 
-// ReadHeader checks version, checksum and header of an encoded sketch, and
-// returns the header. It does not look at the bins.
+// ReadHeader verifies the version, checksum and header of an encoded sketch, and returns the
+// header. It does not decode the bins.
 func ReadHeader(b []byte) (Header, error) {
-	body, err := unseal(b)
+	body, err := verifiedBody(b)
 	if err != nil {
 		return Header{}, err
 	}
 	return readBodyHeader(b[0], body)
 }
 
-// readBodyHeader is ReadHeader for the body of an encoding of version v.
+// readBodyHeader is like ReadHeader for the body of an encoding of version v.
 func readBodyHeader(v byte, body []byte) (Header, error) {
 	if v == layeredVersion {
 		return readLayeredHeader(body)
@@ -92,44 +92,44 @@ func readBodyHeader(v byte, body []byte) (Header, error) {
 
 func (s *Sketch) header() Header {
 	return Header{
-		Precision: s.Precision(), Cap: maxScale - int(s.ceiling), Scale: maxScale - int(s.shift),
+		Precision: s.Precision(), Cap: maxScale - int(s.capShift), Scale: maxScale - int(s.binShift),
 		Count: s.count, Zeros: s.zeros, Min: s.min, Max: s.max,
-		Integers: !s.floats, ExactExtremes: !s.bounds,
+		Integers: !s.hasFloats, ExactExtremes: !s.inexactExtremes,
 	}
 }
 
-// appendHeader appends all between the version and the parts, given how many of the
-// values are negative.
+// appendHeader appends the fields between the version byte and the bins. negatives is the number of
+// negative values.
 func (s *Sketch) appendHeader(b []byte, negatives uint64) []byte {
-	flags := s.coarseness
-	if s.floats {
+	flags := s.precisionShift
+	if s.hasFloats {
 		flags |= flagFloats
 	}
-	if s.bounds {
+	if s.inexactExtremes {
 		flags |= flagBounds
 	}
-	scaled := s.ceiling != s.coarseness || s.shift != s.coarseness
+	scaled := s.capShift != s.precisionShift || s.binShift != s.precisionShift
 	if scaled {
 		flags |= flagScaled
 	}
 	b = append(b, flags)
 	if scaled {
-		b = append(b, maxScale-s.ceiling, maxScale-s.shift)
+		b = append(b, maxScale-s.capShift, maxScale-s.binShift)
 	}
 	b = binary.AppendUvarint(b, s.count)
 	if s.count == 0 {
 		return b
 	}
-	if s.floats {
+	if s.hasFloats {
 		b = s.appendExtremes(b)
 	} else {
 		b = binary.AppendVarint(b, int64(s.min.bits))
 		b = binary.AppendUvarint(b, s.max.bits-s.min.bits)
-		if !s.sumFollows() {
+		if !s.sumIsImplied() {
 			b = appendUvarint128(b, s.sum.sub(s.leastSum()))
 		}
 	}
-	if s.zerosWritten() {
+	if s.zerosAreEncoded() {
 		b = binary.AppendUvarint(b, s.zeros)
 	}
 	if s.min.sign() < 0 && s.max.sign() > 0 {
@@ -140,10 +140,10 @@ func (s *Sketch) appendHeader(b []byte, negatives uint64) []byte {
 
 func (s *Sketch) appendExtremes(b []byte) []byte {
 	kinds := byte(0)
-	if s.min.float {
+	if s.min.isFloat {
 		kinds |= kindMinFloat
 	}
-	if s.max.float {
+	if s.max.isFloat {
 		kinds |= kindMaxFloat
 	}
 	if s.min == s.max {
@@ -153,34 +153,36 @@ func (s *Sketch) appendExtremes(b []byte) []byte {
 }
 
 func appendNumber(b []byte, n Number) []byte {
-	if n.float {
+	if n.isFloat {
 		return binary.LittleEndian.AppendUint64(b, n.bits)
 	}
 	return binary.AppendVarint(b, int64(n.bits))
 }
 
-// zerosWritten tells whether the extremes leave the number of zeros open.
-func (s *Sketch) zerosWritten() bool {
+// zerosAreEncoded reports whether the header includes the number of zeros, because the extremes do
+// not determine it.
+func (s *Sketch) zerosAreEncoded() bool {
 	return s.min.sign() <= 0 && s.max.sign() >= 0 && s.min != s.max
 }
 
-// sumFollows tells whether the extremes are all there is to the sum.
-func (s *Sketch) sumFollows() bool { return !s.bounds && (s.count <= 2 || s.min == s.max) }
+// sumIsImplied reports whether the count and the extremes determine the sum, so that it is not
+// encoded.
+func (s *Sketch) sumIsImplied() bool { return !s.inexactExtremes && (s.count <= 2 || s.min == s.max) }
 
-// leastSum returns the least sum of integers that the extremes allow.
+// leastSum returns the smallest sum of integers that the extremes allow.
 func (s *Sketch) leastSum() int128 {
-	if s.bounds {
-		return product(int64(s.min.bits), s.count)
+	if s.inexactExtremes {
+		return signedProduct(int64(s.min.bits), s.count)
 	}
-	return product(int64(s.min.bits), s.count-1).add(product(int64(s.max.bits), 1))
+	return signedProduct(int64(s.min.bits), s.count-1).add(signedProduct(int64(s.max.bits), 1))
 }
 
-// greatestSum returns the greatest sum of integers that the extremes allow.
+// greatestSum returns the largest sum of integers that the extremes allow.
 func (s *Sketch) greatestSum() int128 {
-	if s.bounds {
-		return product(int64(s.max.bits), s.count)
+	if s.inexactExtremes {
+		return signedProduct(int64(s.max.bits), s.count)
 	}
-	return product(int64(s.max.bits), s.count-1).add(product(int64(s.min.bits), 1))
+	return signedProduct(int64(s.max.bits), s.count-1).add(signedProduct(int64(s.min.bits), 1))
 }
 
 func appendUvarint128(b []byte, v int128) []byte {
@@ -191,10 +193,10 @@ func appendUvarint128(b []byte, v int128) []byte {
 	return append(b, byte(v.low))
 }
 
-func corrupt(what string) error { return fmt.Errorf("%w: %s", ErrCorrupt, what) }
+func corrupt(problem string) error { return fmt.Errorf("%w: %s", ErrCorrupt, problem) }
 
-// readHeader sets everything but the bins from the body of an encoding. It returns the
-// parts, and how many of the values are negative.
+// readHeader sets all fields except the bins from the body of an encoding. It returns the encoded
+// bins and the number of negative values.
 func (s *Sketch) readHeader(b []byte) (parts []byte, negatives uint64, err error) {
 	r := reader{b: b}
 	s.readFlags(&r)
@@ -204,13 +206,13 @@ func (s *Sketch) readHeader(b []byte) (parts []byte, negatives uint64, err error
 	}
 	if s.count > 0 {
 		s.readExtremes(&r)
-		if !s.floats {
+		if !s.hasFloats {
 			s.readSum(&r)
 		}
 		negatives = s.readSigns(&r)
 	}
-	if r.bad != "" {
-		return nil, 0, corrupt(r.bad)
+	if r.problem != "" {
+		return nil, 0, corrupt(r.problem)
 	}
 	return r.b, negatives, nil
 }
@@ -220,10 +222,10 @@ func (s *Sketch) readFlags(r *reader) {
 	if flags&^flagsKnown != 0 {
 		r.fail("unknown flag")
 	}
-	s.coarseness = flags & flagCoarseness
-	s.floats = flags&flagFloats != 0
-	s.bounds = flags&flagBounds != 0
-	s.ceiling, s.shift = s.coarseness, s.coarseness
+	s.precisionShift = flags & flagPrecisionShift
+	s.hasFloats = flags&flagFloats != 0
+	s.inexactExtremes = flags&flagBounds != 0
+	s.capShift, s.binShift = s.precisionShift, s.precisionShift
 	if flags&flagScaled == 0 {
 		return
 	}
@@ -232,14 +234,14 @@ func (s *Sketch) readFlags(r *reader) {
 		r.fail("scale out of range")
 		return
 	}
-	s.ceiling, s.shift = uint8(maxScale-highest), uint8(maxScale-scale)
-	if s.shift == s.coarseness {
-		r.fail("scale of the precision written")
+	s.capShift, s.binShift = uint8(maxScale-highest), uint8(maxScale-scale)
+	if s.binShift == s.precisionShift {
+		r.fail("scale is encoded although it equals the precision")
 	}
 }
 
 func (s *Sketch) readExtremes(r *reader) {
-	if !s.floats {
+	if !s.hasFloats {
 		least := r.varint()
 		span := r.uvarint()
 		s.min, s.max = Int(least), Int(int64(uint64(least)+span))
@@ -249,24 +251,24 @@ func (s *Sketch) readExtremes(r *reader) {
 	} else {
 		kinds := r.byte()
 		if kinds > kindMinFloat|kindMaxFloat|kindEqual || kinds == kindEqual|kindMinFloat || kinds == kindEqual|kindMaxFloat {
-			r.fail("unknown kinds of numbers")
+			r.fail("invalid kinds of min and max")
 		}
 		s.min = r.number(kinds&kindMinFloat != 0)
 		s.max = s.min
 		if kinds&kindEqual == 0 {
 			if s.max = r.number(kinds&kindMaxFloat != 0); s.max == s.min {
-				r.fail("equal min and max both written")
+				r.fail("max is encoded although it equals min")
 			}
 		}
 	}
-	if s.max.less(s.min) || !s.bounds && s.count == 1 && s.min != s.max {
-		r.fail("min and max do not fit")
+	if s.max.less(s.min) || !s.inexactExtremes && s.count == 1 && s.min != s.max {
+		r.fail("min and max are inconsistent")
 	}
 }
 
 func (s *Sketch) readSum(r *reader) {
 	s.sum = s.leastSum()
-	if s.sumFollows() {
+	if s.sumIsImplied() {
 		return
 	}
 	s.sum = s.sum.add(r.uvarint128())
@@ -275,11 +277,11 @@ func (s *Sketch) readSum(r *reader) {
 	}
 }
 
-// readSigns sets the number of zeros and returns that of negatives.
+// readSigns sets the number of zeros, and returns the number of negative values.
 func (s *Sketch) readSigns(r *reader) (negatives uint64) {
 	low, high := s.min.sign(), s.max.sign()
 	s.zeros = 0
-	if s.zerosWritten() {
+	if s.zerosAreEncoded() {
 		s.zeros = r.uvarint()
 	} else if low == 0 {
 		s.zeros = s.count

@@ -1,21 +1,21 @@
 package sketch
 
-// Histogram counts values between edges e1 < e2 < … < ek: those below e1, those
-// in [e1, e2) and so on, those of ek and above. So every value is counted, and
-// counted once: the values of Counts add up to the count of the sketch exactly.
+// Histogram counts the values between edges e1 < e2 < … < ek: below e1, in [e1, e2) and so on, and
+// from ek up. Every value is counted once, so the Value fields of Counts add up to exactly the
+// count of the sketch.
 //
-// An edge may cut a bin of the sketch. Then the values of the bin are divided in
-// proportion to the part of its width on either side, in whole values, as Ranks
-// says; all of them may lie on one side.
+// An edge may cut a bin of the sketch. The estimate then divides that bin's values in proportion to
+// its width on each side, in whole values. The bounds allow for all of them to lie on one side.
 type Histogram struct {
 	Edges []Number
-	// Below are the values below each edge. Value, Lower and Upper rise.
+	// Below has the number of values below each edge. Value, Lower and Upper never decrease.
 	Below []Ranks
-	// Counts are the values between edges, one more than there are edges.
+	// Counts has the number of values in each bin of the histogram, so it has one more element than
+	// Edges.
 	Counts []Ranks
 }
 
-// Histogram counts the values between edges, which must ascend; else it panics.
+// Histogram counts the values between edges. It panics if the edges do not ascend.
 func (p *Profile) Histogram(edges []Number) Histogram {
 	h := Histogram{Edges: edges, Below: make([]Ranks, len(edges)), Counts: make([]Ranks, len(edges)+1)}
 	var before Ranks
@@ -26,11 +26,11 @@ func (p *Profile) Histogram(edges []Number) Histogram {
 		h.Below[i] = p.Below(e.Real())
 		h.Counts[i] = h.Below[i].minus(before)
 		if i > 0 && p.overlay != nil {
-			h.Counts[i] = p.raiseLower(h.Counts[i], limit{edges[i-1].Real(), true}, limit{e.Real(), true})
+			h.Counts[i] = p.raiseLower(h.Counts[i], upperLimit{edges[i-1].Real(), true}, upperLimit{e.Real(), true})
 		}
 		before = h.Below[i]
 	}
-	n := p.head.count
+	n := p.meta.count
 	h.Counts[len(edges)] = Ranks{n, n, n}.minus(before)
 	return h
 }

@@ -9,29 +9,29 @@ import (
 // index is computed at scale 8; the index at a coarser scale is i >> (8-s).
 const (
 	maxScale = 8
-	minScale = -11 // all of float64 lies in two bins a sign here, so every fit ends
+	minScale = -11 // here all of float64 fits in two bins per sign, so coarsening always ends
 
-	sliceShift = 63 - maxScale // bits of a fraction below its slice number
+	sliceShift = 63 - maxScale // number of bits of a fraction below its slice number
 )
 
-// carries makes the index of a mantissa one load, one add and one shift. Entry j
-// stands for the j-th of 512 equal slices of the fraction. A slice is 0.5/256
-// wide and a bin at least 0.69/256, so it holds at most one bound. Its entry is
-// the number of bins below, plus an addend that lets the fraction carry into
-// the bin number exactly when it lies above that bound.
-var carries = makeCarries()
+// indexTable reduces finding the bin of a mantissa to one load, one add and one shift. Entry j
+// covers the j-th of 512 equal slices of the fraction. A slice is 0.5/256 wide and a bin at least
+// 0.69/256, so a slice contains at most one bin bound. Its entry is the number of bins below it,
+// plus an addend that makes the fraction carry into the bin number exactly if it lies above that
+// bound.
+var indexTable = makeIndexTable()
 
-func makeCarries() (t [2 << maxScale]uint64) {
+func makeIndexTable() (t [2 << maxScale]uint64) {
 	const low = uint64(1)<<sliceShift - 1
-	below := 0 // bounds, but for the first, at or below the start of slice j
+	below := 0 // number of bin bounds at or below the start of slice j, not counting the first
 	for j := range t {
 		start := uint64(j) << sliceShift
 		entry := uint64(below) << sliceShift
 		if j == 0 {
-			// A power of two belongs to the bin below: it is an upper bound.
+			// A power of two is an upper bound, so it belongs to the bin below.
 			entry = math.MaxUint64
 		} else if below+1 < len(thresholds) {
-			// The mantissa has its leading one at bit 63, a fraction has not.
+			// Shift out the mantissa's leading one at bit 63, which a fraction lacks.
 			if bound := thresholds[below+1] << 1; bound <= start|low {
 				entry += low - (bound - start)
 				below++
@@ -43,17 +43,16 @@ func makeCarries() (t [2 << maxScale]uint64) {
 }
 
 // indexOf returns the index at scale 8 of a magnitude u > 0.
-func indexOf(u uint64) int32 { return int32(index(u)) }
+func indexOf(u uint64) int32 { return int32(indexOfInt(u)) }
 
-// index is indexOf for the recorder, which saves two instructions by it.
-func index(u uint64) int {
+// indexOfInt is indexOf with an int result, which saves the Recorder two instructions.
+func indexOfInt(u uint64) int {
 	lz := bits.LeadingZeros64(u)
 	f := u << (lz & 63) << 1
-	return (63-lz)<<maxScale + int(int64(carries[f>>sliceShift]+f)>>sliceShift)
+	return (63-lz)<<maxScale + int(int64(indexTable[f>>sliceShift]+f)>>sliceShift)
 }
 
-// indexOfFloat returns the index at scale 8 of a finite magnitude x > 0,
-// subnormal ones too.
+// indexOfFloat returns the index at scale 8 of a finite magnitude x > 0, including subnormals.
 func indexOfFloat(x float64) int32 {
 	b := math.Float64bits(x)
 	exponent := int32(b>>52) & 0x7ff
@@ -61,26 +60,26 @@ func indexOfFloat(x float64) int32 {
 		return indexOf(b) - 1074<<maxScale
 	}
 	f := b << 12
-	return (exponent-1023)<<maxScale + int32(int64(carries[f>>sliceShift]+f)>>sliceShift)
+	return (exponent-1023)<<maxScale + int32(int64(indexTable[f>>sliceShift]+f)>>sliceShift)
 }
 
-// index returns the index at scale 8 of |n| for n other than zero, and n's sign.
+// index returns the index at scale 8 of |n|, and whether n is negative. n must not be zero.
 func (n Number) index() (i int32, negative bool) {
-	if n.float {
+	if n.isFloat {
 		f := math.Float64frombits(n.bits)
 		return indexOfFloat(math.Abs(f)), f < 0
 	}
 	return indexOf(magnitude(int64(n.bits))), int64(n.bits) < 0
 }
 
-// magnitude returns |v|, right for the least int64 too.
+// magnitude returns |v|. It is also correct for math.MinInt64.
 func magnitude(v int64) uint64 {
 	sign := uint64(v >> 63)
 	return (uint64(v) ^ sign) - sign
 }
 
-// lowerBound returns the lower bound of bin i as mantissa·2^(exponent-63), the
-// mantissa rounded down. shift is 8 less the scale.
+// lowerBound returns the lower bound of bin i as mantissa·2^(exponent-63), with the mantissa
+// rounded down. shift is 8 minus the scale.
 func lowerBound(i int32, shift uint8) (mantissa uint64, exponent int32) {
 	i <<= shift
 	return thresholds[i&(1<<maxScale-1)], i >> maxScale
@@ -112,29 +111,28 @@ func lowerFloat(i int32, shift uint8) float64 {
 	return 0
 }
 
-// binRange returns the least and the greatest number that bin i of the given
-// sign can hold. In a sketch of integers these are integers; in any other they
-// are whichever of the int64 and the float64 lies nearer to the bound. A bin
-// that holds no number at all gives lower > upper.
+// binRange returns the smallest and largest number that bin i of the given sign can hold. In a
+// sketch of integers these are integers. Otherwise each is the int64 or float64 that lies nearer to
+// the bound. For a bin that contains no number, lower > upper.
 func binRange(i int32, shift uint8, negative, floats bool) (lower, upper Number) {
-	lower, upper = above(i, shift, floats), upTo(i+1, shift, negative, floats)
+	lower, upper = firstInBin(i, shift, floats), lastBeforeBin(i+1, shift, negative, floats)
 	if negative {
 		return upper.neg(), lower.neg()
 	}
 	return lower, upper
 }
 
-// above returns the least number greater than the lower bound of bin i.
-func above(i int32, shift uint8, floats bool) Number {
+// firstInBin returns the smallest number above the lower bound of bin i.
+func firstInBin(i int32, shift uint8, floats bool) Number {
 	if _, e := lowerBound(i, shift); !floats || e >= 53 && e < 63 {
-		// Beyond 2^53 the integers lie closer together than the floats.
+		// Beyond 2^53, integers lie closer together than floats.
 		return magnitudeNumber(lowerInt(i, shift) + 1)
 	}
-	return number(math.Float64frombits(math.Float64bits(lowerFloat(i, shift)) + 1))
+	return finiteNumber(math.Float64frombits(math.Float64bits(lowerFloat(i, shift)) + 1))
 }
 
-// upTo returns the greatest number at or below the lower bound of bin i.
-func upTo(i int32, shift uint8, negative, floats bool) Number {
+// lastBeforeBin returns the largest number at or below the lower bound of bin i.
+func lastBeforeBin(i int32, shift uint8, negative, floats bool) Number {
 	if _, e := lowerBound(i, shift); !floats || e >= 53 && e < 63 {
 		u := lowerInt(i, shift)
 		if !negative {
@@ -142,5 +140,5 @@ func upTo(i int32, shift uint8, negative, floats bool) Number {
 		}
 		return magnitudeNumber(u)
 	}
-	return number(lowerFloat(i, shift))
+	return finiteNumber(lowerFloat(i, shift))
 }

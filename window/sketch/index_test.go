@@ -100,7 +100,7 @@ func TestIndexOfFloat_Exact(t *testing.T) {
 	}
 	r := rand.New(rand.NewPCG(2, 1))
 	for range 3000 {
-		if x := math.Abs(math.Float64frombits(r.Uint64())); finite(x) && x > 0 {
+		if x := math.Abs(math.Float64frombits(r.Uint64())); isFinite(x) && x > 0 {
 			f(x)
 		}
 		f(math.Float64frombits(r.Uint64()>>(12+r.IntN(52)) | 1)) // subnormal
@@ -127,7 +127,7 @@ func TestBinRange(t *testing.T) {
 			continue
 		}
 		shift := uint8(r.IntN(maxScale - minScale + 1))
-		floats := n.float || r.IntN(2) == 0
+		floats := n.isFloat || r.IntN(2) == 0
 		index, negative := n.index()
 		index >>= shift
 		lower, upper := binRange(index, shift, negative, floats)
@@ -165,15 +165,15 @@ func next(n Number, floats bool, direction int) Number {
 	if isInt && !edge && magnitude(v) >= 1<<53 {
 		return Int(v + int64(direction))
 	}
-	if !finite(f) {
+	if !isFinite(f) {
 		return n
 	}
-	return number(f)
+	return finiteNumber(f)
 }
 
 func TestCells_OnePerBinThatHoldsAnInteger(t *testing.T) {
 	for shift := range uint8(maxScale + 1) {
-		c := cellsOf(shift, false)
+		c := cellMapOf(shift, false)
 		want := uint32(1)
 		for i := int32(-1); i < 63<<maxScale>>shift; i++ {
 			if lower, upper := binRange(i, shift, false, false); upper.less(lower) {

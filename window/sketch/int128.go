@@ -6,14 +6,14 @@ import (
 	"math/bits"
 )
 
-// int128 is a two's complement integer. 2^62 values of an int64 stay below 2^125.
+// int128 is a two's complement integer. The sum of 2^62 int64 values stays below 2^125.
 type int128 struct{ high, low uint64 }
 
-// product returns v·n.
-func product(v int64, n uint64) int128 {
+// signedProduct returns v·n.
+func signedProduct(v int64, n uint64) int128 {
 	high, low := bits.Mul64(uint64(v), n)
 	if v < 0 {
-		high -= n // v was read as v + 2^64
+		high -= n // Mul64 treated v as v + 2^64
 	}
 	return int128{high, low}
 }
@@ -35,7 +35,7 @@ func (a int128) cmp(b int128) int {
 	switch {
 	case a == b:
 		return 0
-	case a.sub(b).high>>63 != 0: // both lie within ±2^126
+	case a.sub(b).high>>63 != 0: // cannot overflow, because both lie within ±2^126
 		return -1
 	}
 	return 1
@@ -47,7 +47,7 @@ func (a int128) big() *big.Int {
 	return z.Add(z, new(big.Int).SetUint64(a.low))
 }
 
-// int128Of returns an integer of at most 127 bits and its sign.
+// int128Of converts i, whose magnitude must fit in 127 bits.
 func int128Of(i *big.Int) int128 {
 	var b [16]byte
 	new(big.Int).Abs(i).FillBytes(b[:])
@@ -60,14 +60,14 @@ func int128Of(i *big.Int) int128 {
 
 func (a int128) sign() int { return a.cmp(int128{}) }
 
-// int64 returns a as an int64, if it is one.
+// int64 returns a as an int64, and whether it fits.
 func (a int128) int64() (v int64, ok bool) {
 	v = int64(a.low)
 	return v, a.high == uint64(v>>63)
 }
 
-// shift returns a·2^n.
-func (a int128) shift(n uint) int128 {
+// shiftLeft returns a·2^n.
+func (a int128) shiftLeft(n uint) int128 {
 	if n >= 64 {
 		return int128{a.low << (n - 64), 0}
 	}

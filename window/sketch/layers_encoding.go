@@ -6,8 +6,8 @@ import (
 	"math"
 )
 
-// Version 2 of the encoding holds a layered sketch. Numbers are uvarints in their
-// shortest form unless said otherwise.
+// Version 2 of the encoding holds a layered sketch. Numbers are uvarints in their shortest form
+// unless noted.
 //
 //	0         1         2
 //	+---------+---------+-----+------+--------+- - - - -+---------+
@@ -15,24 +15,25 @@ import (
 //	|   = 2   |         |     |      |        |         |         |
 //	+---------+---------+-----+------+--------+- - - - -+---------+
 //
-// flags: bits 0-1 are 8 less the precision; bit 2: there are ranges; bits 3-7 are the
-// number of layers. There are layers or ranges.
+// Flags: bits 0-1 are 8 minus the precision; bit 2 means that there are ranges; bits 3-7 are the
+// number of layers. There must be layers or ranges.
 //
-// The sum is the bytes of a ledger, little endian, without low zeros and without high
-// bytes that only repeat the sign: their number, and unless that is 0 the zigzag of the
-// position of the first less sumOrigin, and the bytes.
+// The sum is the bytes of an referenceSum, little endian, without low zero bytes and without high bytes
+// that only extend the sign. It is written as the number of bytes and, unless that is 0, the zigzag
+// of the first byte's position minus sumOrigin, and the bytes.
 //
-// The base and each layer, finest first, are a length and version 1 of the encoding
-// without its version and checksum. An empty base has length 0.
+// The base and each layer, finest first, are a length and a version 1 encoding without its version
+// byte and checksum. An empty base has length 0.
 //
 //	ranges:  u8 flags | u8 rounding | min | max | range | range | …
-//	range:   count·2 + (1 if low is the high before) | low | high
+//	range:   count·2 + (1 if low equals the previous high) | low | high
 //
-// Their flags: bits 0 and 1: min and max are exact; bits 2 and 3: min and max are written,
-// being other than the outermost edges; bit 4: rounding is written, being above 0.
+// Flags of the ranges: bits 0 and 1 mean that min and max are exact; bits 2 and 3 that min and max
+// are written, because they differ from the outermost edges; bit 4 that rounding is written,
+// because it is above 0.
 //
-// An edge or extreme is zigzag(m)·16 + k for the decimal m/10^k with the least k up to 13;
-// else 14 and a float64 of 8 bytes, little endian; or 15 for +Inf and 31 for -Inf.
+// An edge or extreme is zigzag(m)·16 + k for the decimal m/10^k with the smallest k up to 13.
+// Otherwise it is 14 and a float64 of 8 bytes, little endian, or 15 for +Inf and 31 for -Inf.
 const (
 	layeredVersion = 2
 
@@ -49,20 +50,20 @@ const (
 	rangesMaxWritten = 1 << 3
 	rangesRounded    = 1 << 4
 
-	sumOrigin = -unit / 8 // the byte of a ledger that holds 1
+	sumOrigin = -unitExponent / 8 // index of the byte of an referenceSum that contains the units bit
 
 	edgeKindBits = 4
 	edgeFloat    = 14
 	edgeInfinite = 15
-	maxDecimal   = 1e13 // longer ones would take more bytes than a float64
+	maxDecimal   = 1e13 // longer decimals would take more bytes than a float64
 )
 
 func isLayered(b []byte) bool { return len(b) > 0 && b[0] == layeredVersion }
 
-// appendLayered appends version 2 without version and checksum.
+// appendLayered appends the body of a version 2 encoding, without the version byte and checksum.
 func (s *Sketch) appendLayered(b []byte, tmp *scratch) []byte {
-	e := s.extra
-	flags := s.coarseness | byte(len(e.layers))<<flagLayersShift
+	e := s.layerSet
+	flags := s.precisionShift | byte(len(e.layers))<<flagLayersShift
 	if e.ranges.count > 0 {
 		flags |= flagRanges
 	}
@@ -70,7 +71,7 @@ func (s *Sketch) appendLayered(b []byte, tmp *scratch) []byte {
 	if s.count == 0 {
 		b = append(b, 0)
 	}
-	for part := range s.parts() {
+	for part := range s.baseAndLayers() {
 		tmp.section = part.appendBody(tmp.section[:0], tmp)
 		b = append(binary.AppendUvarint(b, uint64(len(tmp.section))), tmp.section...)
 	}
@@ -80,8 +81,8 @@ func (s *Sketch) appendLayered(b []byte, tmp *scratch) []byte {
 	return b
 }
 
-func (l *ledger) appendTo(b []byte) []byte {
-	if *l == (ledger{}) {
+func (l *exactSum) appendTo(b []byte) []byte {
+	if *l == (exactSum{}) {
 		return append(b, 0)
 	}
 	at := func(i int) byte { return byte(l[i/8] >> (i % 8 * 8)) }
@@ -108,15 +109,15 @@ func (l *ledger) appendTo(b []byte) []byte {
 // signFill returns the byte that extends the sign of b.
 func signFill(b byte) byte { return byte(int8(b) >> 7) }
 
-// readFrom reads a sum into a ledger that is zero.
-func (l *ledger) readFrom(r *reader) {
+// readFrom decodes a sum into l, which must be zero.
+func (l *exactSum) readFrom(r *reader) {
 	n := r.uvarint()
 	if n == 0 {
 		return
 	}
 	first := r.varint()
 	digits := r.bytes(n)
-	if first < -sumOrigin || first > int64(8*len(l)-sumOrigin-len(digits)) || r.bad != "" {
+	if first < -sumOrigin || first > int64(8*len(l)-sumOrigin-len(digits)) || r.problem != "" {
 		r.fail("sum out of range")
 		return
 	}
@@ -136,8 +137,8 @@ func (l *ledger) readFrom(r *reader) {
 	}
 }
 
-// outermostEdges returns the least and the greatest edge of ranges that are not empty.
-func (r *ranges) outermostEdges() (low, high float64) {
+// outermostEdges returns the smallest and largest edge. r must not be empty.
+func (r *rangeSet) outermostEdges() (low, high float64) {
 	low, high = r.list[0].low, r.list[0].high
 	for _, x := range r.list {
 		if x.high > high {
@@ -147,13 +148,13 @@ func (r *ranges) outermostEdges() (low, high float64) {
 	return low, high
 }
 
-func (r *ranges) appendTo(b []byte) []byte {
+func (r *rangeSet) appendTo(b []byte) []byte {
 	low, high := r.outermostEdges()
-	flags := one(r.min.exact)*rangesMinExact | one(r.max.exact)*rangesMaxExact | one(r.rounding > 0)*rangesRounded |
-		one(r.min.value != low)*rangesMinWritten | one(r.max.value != high)*rangesMaxWritten
+	flags := boolToInt(r.min.exact)*rangesMinExact | boolToInt(r.max.exact)*rangesMaxExact | boolToInt(r.roundingBits > 0)*rangesRounded |
+		boolToInt(r.min.value != low)*rangesMinWritten | boolToInt(r.max.value != high)*rangesMaxWritten
 	b = append(b, byte(flags))
 	if flags&rangesRounded != 0 {
-		b = append(b, r.rounding)
+		b = append(b, r.roundingBits)
 	}
 	if flags&rangesMinWritten != 0 {
 		b = appendEdge(b, r.min.value)
@@ -163,7 +164,7 @@ func (r *ranges) appendTo(b []byte) []byte {
 	}
 	for i, x := range r.list {
 		adjacent := i > 0 && x.low == r.list[i-1].high
-		b = binary.AppendUvarint(b, x.count<<1|uint64(one(adjacent)))
+		b = binary.AppendUvarint(b, x.count<<1|uint64(boolToInt(adjacent)))
 		if !adjacent {
 			b = appendEdge(b, x.low)
 		}
@@ -172,14 +173,14 @@ func (r *ranges) appendTo(b []byte) []byte {
 	return b
 }
 
-// decode replaces r with the ranges in b. It checks that they are consistent, but not
-// that b is their only encoding.
-func (r *ranges) decode(b []byte) error {
+// decode replaces r with the ranges in b. It checks that they are consistent, but not that b is
+// canonical.
+func (r *rangeSet) decode(b []byte) error {
 	r.reset()
 	in := reader{b: b}
 	flags := in.byte()
 	if flags&rangesRounded != 0 {
-		r.rounding = in.byte()
+		r.roundingBits = in.byte()
 	}
 	r.min.exact, r.max.exact = flags&rangesMinExact != 0, flags&rangesMaxExact != 0
 	if flags&rangesMinWritten != 0 {
@@ -196,12 +197,12 @@ func (r *ranges) decode(b []byte) error {
 		}
 		x.high = in.edge()
 		r.count += x.count
-		if x.count == 0 || r.count > maxTotal || x.low >= x.high || len(r.list) == MaxRanges || len(r.list) > 0 && !last.before(x) {
+		if x.count == 0 || r.count > maxTotal || x.low >= x.high || len(r.list) == MaxRanges || len(r.list) > 0 && !last.sortsBefore(x) {
 			in.fail("ranges empty, too many or out of order")
 		}
 		r.list, last = append(r.list, x), x
 	}
-	if in.bad != "" {
+	if in.problem != "" {
 		return in.err()
 	}
 	low, high := r.outermostEdges()
@@ -214,20 +215,20 @@ func (r *ranges) decode(b []byte) error {
 	return r.check(low, high)
 }
 
-// check rejects ranges that no values lead to, given their outermost edges.
-func (r *ranges) check(low, high float64) error {
+// check rejects ranges that no values could produce. low and high are their outermost edges.
+func (r *rangeSet) check(low, high float64) error {
 	least, greatest := r.min, r.max
 	switch {
 	case least.value < low || greatest.value > high || least.value > greatest.value,
 		math.IsInf(least.value, 1) || math.IsInf(greatest.value, -1),
-		least.exact && least.value == low || greatest.exact && !finite(greatest.value),
+		least.exact && least.value == low || greatest.exact && !isFinite(greatest.value),
 		least.exact && greatest.exact && r.count == 1 && least != greatest:
 		return corrupt("min and max do not fit the ranges")
-	case r.rounding > maxRounding || r.rounding > 0 && r.count <= MaxRanges:
-		return corrupt("ranges rounded without need")
+	case r.roundingBits > maxRounding || r.roundingBits > 0 && r.count <= MaxRanges:
+		return corrupt("ranges are rounded although they fit MaxRanges")
 	}
 	for _, x := range r.list {
-		if x.high < least.value || x.low >= greatest.value || x.rounded(r.rounding) != x {
+		if x.high < least.value || x.low >= greatest.value || x.rounded(r.roundingBits) != x {
 			return corrupt("range outside min and max, or not rounded")
 		}
 	}
@@ -235,8 +236,8 @@ func (r *ranges) check(low, high float64) error {
 }
 
 func appendEdge(b []byte, x float64) []byte {
-	if !finite(x) {
-		return append(b, byte(one(x < 0)<<edgeKindBits|edgeInfinite))
+	if !isFinite(x) {
+		return append(b, byte(boolToInt(x < 0)<<edgeKindBits|edgeInfinite))
 	}
 	for k := range edgeFloat {
 		m := math.Round(x * math.Pow10(k))
@@ -244,8 +245,8 @@ func appendEdge(b []byte, x float64) []byte {
 			break
 		}
 		if m/math.Pow10(k) == x {
-			zigzag := uint64(int64(m)<<1 ^ int64(m)>>63)
-			return binary.AppendUvarint(b, zigzag<<edgeKindBits|uint64(k))
+			zigzagged := uint64(int64(m)<<1 ^ int64(m)>>63)
+			return binary.AppendUvarint(b, zigzagged<<edgeKindBits|uint64(k))
 		}
 	}
 	return binary.LittleEndian.AppendUint64(append(b, edgeFloat), math.Float64bits(x))
@@ -253,14 +254,14 @@ func appendEdge(b []byte, x float64) []byte {
 
 func (r *reader) edge() float64 {
 	u := r.uvarint()
-	kind, zigzag := int(u&(1<<edgeKindBits-1)), u>>edgeKindBits
-	m := int64(zigzag>>1) ^ -int64(zigzag&1)
+	kind, zigzagged := int(u&(1<<edgeKindBits-1)), u>>edgeKindBits
+	m := int64(zigzagged>>1) ^ -int64(zigzagged&1)
 	switch kind {
 	case edgeInfinite:
 		return math.Inf(int(m))
 	case edgeFloat:
-		if b := r.bytes(8); r.bad == "" {
-			if x := math.Float64frombits(binary.LittleEndian.Uint64(b)); finite(x) {
+		if b := r.bytes(8); r.problem == "" {
+			if x := math.Float64frombits(binary.LittleEndian.Uint64(b)); isFinite(x) {
 				return x + 0
 			}
 		}
@@ -270,69 +271,70 @@ func (r *reader) edge() float64 {
 	return float64(m) / math.Pow10(kind)
 }
 
-// sections is a layered encoding whose base and layers have not been decoded yet.
-type sections struct {
-	coarseness uint8
-	sum        ledger
-	parts      []section // the base first, unless it is empty
-	ranges     ranges
-	encoded    []byte // of the ranges
-	count      uint64 // of the ranges and the parts that were admitted
+// layeredSections is a layered encoding that has been split, but whose base and layers are not
+// decoded yet.
+type layeredSections struct {
+	precisionShift uint8
+	sum            exactSum
+	list           []section // the base, unless it is empty, and then the layers
+	ranges         rangeSet
+	encodedRanges  []byte // the encoded ranges
+	count          uint64 // number of values in the ranges and in the sections decoded so far
 }
 
 type section struct {
-	body    []byte
-	base    bool
-	ceiling uint8
+	body     []byte
+	base     bool
+	capShift uint8
 }
 
-// split decodes the sum and the ranges of a layered body, and finds the parts.
-func (x *sections) split(body []byte) (err error) {
+// split decodes the sum and the ranges of a layered body, and locates its base and layers.
+func (x *layeredSections) split(body []byte) (err error) {
 	r := reader{b: body}
 	flags := r.byte()
-	x.coarseness, x.sum, x.parts = flags&flagCoarseness, ledger{}, x.parts[:0]
+	x.precisionShift, x.sum, x.list = flags&flagPrecisionShift, exactSum{}, x.list[:0]
 	x.sum.readFrom(&r)
 	layers, finest := int(flags>>flagLayersShift), uint8(0)
-	for i := 0; i <= layers && r.bad == ""; i++ {
+	for i := 0; i <= layers && r.problem == ""; i++ {
 		part := section{body: r.bytes(r.uvarint()), base: i == 0}
 		if part.base && len(part.body) == 0 {
 			continue
 		}
 		var head Sketch
-		head.readFlags(&reader{b: part.body}) // an error is found again when the part is read
-		if part.ceiling = head.ceiling; head.coarseness != x.coarseness || part.ceiling < finest {
+		head.readFlags(&reader{b: part.body}) // an error is reported later, when the section is decoded
+		if part.capShift = head.capShift; head.precisionShift != x.precisionShift || part.capShift < finest {
 			r.fail("layers out of order, or of another precision")
 		}
 		if !part.base {
-			finest = part.ceiling + 1
+			finest = part.capShift + 1
 		}
-		x.parts = append(x.parts, part)
+		x.list = append(x.list, part)
 	}
 	x.ranges.reset()
-	switch x.encoded = r.b; {
-	case r.bad != "":
+	switch x.encodedRanges = r.b; {
+	case r.problem != "":
 		err = r.err()
 	case flags&flagRanges != 0:
-		err = x.ranges.decode(x.encoded)
-	case layers == 0 || len(x.encoded) > 0:
+		err = x.ranges.decode(x.encodedRanges)
+	case layers == 0 || len(x.encodedRanges) > 0:
 		err = corrupt("no layers, or trailing bytes")
 	}
 	x.count = x.ranges.count
 	return err
 }
 
-// admit checks the count of a part that was read.
-func (x *sections) admit(head *Sketch) error {
+// addCount adds the count of a decoded section, and rejects an empty section or an overflow.
+func (x *layeredSections) addCount(head *Sketch) error {
 	if x.count += head.count; head.count == 0 || x.count > maxTotal {
 		return corrupt("empty layer, or count too large")
 	}
 	return nil
 }
 
-// checkRanges rejects ranges that AppendBinary would have written otherwise.
-func (x *sections) checkRanges(tmp *scratch) error {
+// checkRanges rejects ranges whose encoding is not canonical.
+func (x *layeredSections) checkRanges(tmp *scratch) error {
 	if x.ranges.count > 0 {
-		if tmp.section = x.ranges.appendTo(tmp.section[:0]); !bytes.Equal(tmp.section, x.encoded) {
+		if tmp.section = x.ranges.appendTo(tmp.section[:0]); !bytes.Equal(tmp.section, x.encodedRanges) {
 			return corrupt("ranges not in their shortest form")
 		}
 	}
@@ -340,22 +342,22 @@ func (x *sections) checkRanges(tmp *scratch) error {
 }
 
 // release drops the references to the encoded bytes.
-func (x *sections) release() {
-	clear(x.parts)
-	x.encoded = nil
+func (x *layeredSections) release() {
+	clear(x.list)
+	x.encodedRanges = nil
 }
 
-// readLayered reads a layered body and returns its header. It calls read to decode
-// each part, which returns the part's header.
-func (x *sections) readLayered(body []byte, read func(section) (*Sketch, error)) (Header, error) {
+// readLayered decodes a layered body and returns its header. It calls read to decode each section
+// and obtain its metadata.
+func (x *layeredSections) readLayered(body []byte, read func(section) (*Sketch, error)) (Header, error) {
 	if err := x.split(body); err != nil {
 		return Header{}, err
 	}
-	t := totals{head: Sketch{coarseness: x.coarseness}}
-	for _, part := range x.parts {
+	t := combinedMeta{meta: Sketch{precisionShift: x.precisionShift}}
+	for _, part := range x.list {
 		head, err := read(part)
 		if err == nil {
-			err = x.admit(head)
+			err = x.addCount(head)
 		}
 		if err != nil {
 			return Header{}, err
@@ -363,28 +365,28 @@ func (x *sections) readLayered(body []byte, read func(section) (*Sketch, error))
 		t.add(head)
 	}
 	t.addRanges(&x.ranges)
-	h := t.head.header()
+	h := t.meta.header()
 	h.Layered = true
 	return h, nil
 }
 
-// checkLayered is Check for a layered encoding. It calls visit for each part while that is
-// in buf.decoded.
+// checkLayered implements Check for a layered encoding. It calls visit for each section while
+// buf.decodedSketch holds it.
 func (buf *buffers) checkLayered(b []byte, visit func(section)) (Header, error) {
-	body, err := unseal(b)
+	body, err := verifiedBody(b)
 	if err != nil {
 		return Header{}, err
 	}
 	defer buf.sections.release()
 	h, err := buf.sections.readLayered(body, func(part section) (*Sketch, error) {
-		err := buf.readAndCheck(part.body, &buf.tmp)
+		err := buf.readAndCheck(part.body, &buf.scratch)
 		if err == nil {
 			visit(part)
 		}
-		return &buf.head, err
+		return &buf.meta, err
 	})
 	if err == nil {
-		err = buf.sections.checkRanges(&buf.tmp[0])
+		err = buf.sections.checkRanges(&buf.scratch[0])
 	}
 	if err != nil {
 		return Header{}, err
@@ -394,7 +396,7 @@ func (buf *buffers) checkLayered(b []byte, visit func(section)) (Header, error) 
 
 func (s *Sketch) unmarshalLayered(b []byte, buf *buffers) error {
 	var base Sketch
-	e := new(extra)
+	e := new(layerSet)
 	h, err := buf.checkLayered(b, func(part section) {
 		if part.base {
 			buf.copyTo(&base)
@@ -406,11 +408,11 @@ func (s *Sketch) unmarshalLayered(b []byte, buf *buffers) error {
 	if err != nil {
 		return err
 	}
-	base.Coarsen(h.Precision) // if it is empty
+	base.Coarsen(h.Precision) // sets the precision of an empty base
 	e.sum = buf.sections.sum
 	e.ranges.merge(&buf.sections.ranges)
 	*s = base
-	s.extra = e
+	s.layerSet = e
 	return nil
 }
 
@@ -419,8 +421,8 @@ func readLayeredHeader(body []byte) (Header, error) {
 	defer pool.Put(buf)
 	defer buf.sections.release()
 	return buf.sections.readLayered(body, func(part section) (*Sketch, error) {
-		buf.head = Sketch{}
-		_, _, err := buf.head.readHeader(part.body)
-		return &buf.head, err
+		buf.meta = Sketch{}
+		_, _, err := buf.meta.readHeader(part.body)
+		return &buf.meta, err
 	})
 }

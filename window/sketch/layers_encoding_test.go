@@ -36,7 +36,7 @@ func TestLayeredEncoding_Pinned(t *testing.T) {
 func TestLayeredEncoding_SumsAndEdgesRoundTrip(t *testing.T) {
 	r := rand.New(rand.NewPCG(26, 2))
 	for range 5000 {
-		var sum, got ledger
+		var sum, got exactSum
 		for range r.IntN(3) {
 			sum.add(randomNumber(r), 1<<r.IntN(62))
 		}
@@ -57,7 +57,7 @@ func FuzzDecodeLayered(f *testing.F) {
 		f.Add(b[1 : len(b)-checksumSize])
 	}
 	f.Fuzz(func(t *testing.T, body []byte) {
-		b := seal(append([]byte{layeredVersion}, body...), 0)
+		b := appendChecksum(append([]byte{layeredVersion}, body...), 0)
 		if !checkForged(t, "layered", b) {
 			return
 		}

@@ -51,7 +51,7 @@ func mustSketch(tb testing.TB, h interface{ Sketch(int) (*Sketch, error) }) *Ske
 func numbersOf(vs []float64) []Number {
 	ns := make([]Number, len(vs))
 	for i, v := range vs {
-		ns[i] = number(v)
+		ns[i] = finiteNumber(v)
 	}
 	return ns
 }
@@ -147,7 +147,7 @@ func sortedValues(values [][]Number) []Number {
 func checkInterval(t *testing.T, what string, q float64, e Estimate, exact *big.Float) {
 	t.Helper()
 	checkCertificate(t, what, minScale, q, e, exact, Number{}, Number{})
-	if e.OpenBelow && e.Lower != number(-math.MaxFloat64) || e.OpenAbove && e.Upper != number(math.MaxFloat64) {
+	if e.OpenBelow && e.Lower != finiteNumber(-math.MaxFloat64) || e.OpenAbove && e.Upper != finiteNumber(math.MaxFloat64) {
 		t.Fatalf("%s: Quantile(%v) = %+v: an open end has a bound", what, q, e)
 	}
 	if e.AboveLower && exact.Cmp(e.Lower.big()) == 0 {
@@ -158,12 +158,12 @@ func checkInterval(t *testing.T, what string, q float64, e Estimate, exact *big.
 func TestLayers_IntervalsHoldTheTruth(t *testing.T) {
 	eachFleet(t, 400, func(r *rand.Rand, what string, values [][]Number, parts []*Sketch) {
 		s, sorted := mergeAll(parts), sortedValues(values)
-		last := number(-math.MaxFloat64)
+		last := finiteNumber(-math.MaxFloat64)
 		for _, q := range quantiles {
 			e := s.Quantile(q)
 			exact, _, _ := truth(sorted, q)
 			checkInterval(t, what, q, e, exact)
-			checkInterval(t, what+", nearest rank", q, s.NearestRank(q), sorted[max(1, ceilOf(decimal(q), s.Count()))-1].big())
+			checkInterval(t, what+", nearest rank", q, s.NearestRank(q), sorted[max(1, ceilOf(shortestDecimal(q), s.Count()))-1].big())
 			if e.Value.less(last) {
 				t.Fatalf("%s: Quantile(%v) = %v, less than %v", what, q, e.Value, last)
 			}
@@ -189,7 +189,7 @@ func TestLocator_EqualsTheWholeOverlay(t *testing.T) {
 		var l locator
 		l.build(s)
 		for _, rank := range []uint64{1, 1 + r.Uint64N(s.Count()), 1 + r.Uint64N(s.Count()), s.Count()} {
-			got, want := l.order(rank), s.overlay().order(rank)
+			got, want := l.orderStat(rank), s.overlay().orderStat(rank)
 			if math.Abs(got.value-want.value) <= 1e-9*math.Abs(want.value) {
 				got.value = want.value
 			}
@@ -296,15 +296,15 @@ func TestLayers_MixtureHoldsTheTruth(t *testing.T) {
 			whole += weights[i]
 		}
 		m, all := NewMixture(DefaultPrecision, parts, weights), weighedValues(values, weights)
-		last := number(-math.MaxFloat64)
+		last := finiteNumber(-math.MaxFloat64)
 		for _, q := range []float64{0, 0.1, 0.25, 0.5, 0.75, 0.99, 1} {
 			v := m.Quantile(q).Value
 			if v.less(last) {
 				t.Fatalf("%s: Quantile(%v) = %v, less than %v", what, q, v, last)
 			}
 			last = v
-			below, above := weighedTruth(all, decimal(q))
-			if !m.even || q == 0.5 {
+			below, above := weighedTruth(all, shortestDecimal(q))
+			if !m.equalWeights || q == 0.5 {
 				checkInterval(t, what, q, m.Quantile(q), middleOf(below, above))
 			}
 			checkInterval(t, what+", nearest rank", q, m.NearestRank(q), below.big())
@@ -343,7 +343,7 @@ func TestFlatten_IntervalsHoldTheTruth(t *testing.T) {
 	withRanges := 0
 	eachFleet(t, 400, func(_ *rand.Rand, what string, values [][]Number, parts []*Sketch) {
 		s, sorted := mergeAll(parts), sortedValues(values)
-		hasRanges := s.Layered() && s.extra.ranges.count > 0
+		hasRanges := s.Layered() && s.layerSet.ranges.count > 0
 		flat, err := s.Flatten()
 		if errors.Is(err, ErrNotFlat) && hasRanges {
 			return
@@ -351,7 +351,7 @@ func TestFlatten_IntervalsHoldTheTruth(t *testing.T) {
 		if err != nil || flat.Layered() || flat.Count() != s.Count() {
 			t.Fatalf("%s: Flatten = %+v, %v", what, flat, err)
 		}
-		withRanges += one(hasRanges)
+		withRanges += boolToInt(hasRanges)
 		flat = mustDecode(t, encode(flat))
 		for _, q := range quantiles {
 			exact, _, _ := truth(sorted, q)
@@ -404,7 +404,7 @@ func TestSum_IsTheSenders(t *testing.T) {
 	}
 	slices.Sort(all)
 	want := *sumOf(all[len(all)/4 : 3*len(all)/4]) / float64(len(all)/2)
-	if m := s.Profile().Trimmed(Whole/4, 3*(Whole/4)); math.Abs(m.Float64()/want-1) > 0.08 || !finite(m.MaxRelativeError) {
+	if m := s.Profile().Trimmed(Whole/4, 3*(Whole/4)); math.Abs(m.Float64()/want-1) > 0.08 || !isFinite(m.MaxRelativeError) {
 		t.Errorf("the interquartile mean is %+v, want about %v in a closed interval", m, want)
 	}
 	coarse.Sum = new(1e12)

@@ -11,7 +11,7 @@ import (
 func TestLedger_AddsExactly(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		r := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0))
-		var l, m ledger
+		var l, m exactSum
 		want := new(big.Float).SetPrec(mixPrecision)
 		for i := range rapid.IntRange(0, 50).Draw(t, "n") {
 			n, times := randomNumber(r), r.Uint64N(1<<62)>>r.IntN(62)
@@ -26,18 +26,18 @@ func TestLedger_AddsExactly(t *testing.T) {
 		if got := l.less(&m); got != (exactLedger(&l).Cmp(exactLedger(&m)) < 0) {
 			t.Fatalf("less = %v", got)
 		}
-		l.minus(&m)
+		l.subSum(&m)
 		if exactLedger(&l).Cmp(want) != 0 {
 			t.Fatalf("the sum is %v, want %v", exactLedger(&l), want)
 		}
-		l.times(uint64(Whole))
+		l.multiply(uint64(Whole))
 		if want.Mul(want, big.NewFloat(1e9)); exactLedger(&l).Cmp(want) != 0 {
 			t.Fatalf("a billion times the sum is %v, want %v", exactLedger(&l), want)
 		}
 	})
 }
 
-func exactLedger(l *ledger) *big.Float {
+func exactLedger(l *exactSum) *big.Float {
 	n, e := l.big()
 	z := new(big.Float).SetPrec(mixPrecision).SetInt(n)
 	return z.SetMantExp(z, e)

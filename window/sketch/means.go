@@ -5,54 +5,53 @@ import (
 	"math/bits"
 )
 
-// sum is an exact sum of values by weights in billionths.
-type sum struct{ whole, part ledger }
+// weightedSum is an exact sum of values times weights that have a fractional part in billionths.
+type weightedSum struct{ whole, billionthsSum exactSum }
 
-func (s *sum) add(n Number, w weight) {
+func (s *weightedSum) add(n Number, w weight) {
 	if w.whole > 0 {
 		s.whole.add(n, w.whole)
 	}
-	if w.part > 0 {
-		s.part.add(n, w.part)
+	if w.billionths > 0 {
+		s.billionthsSum.add(n, w.billionths)
 	}
 }
 
-// billionths returns the sum in billionths.
-func (s *sum) billionths() ledger {
+// billionths returns the sum, scaled by a billion.
+func (s *weightedSum) billionths() exactSum {
 	l := s.whole
-	l.times(uint64(Whole))
-	l.plus(&s.part)
+	l.multiply(uint64(Whole))
+	l.addSum(&s.billionthsSum)
 	return l
 }
 
-// weight is how much values count: whole ones, and billionths of one.
-type weight struct{ whole, part uint64 }
+// weight is a multiplier: a whole number plus billionths.
+type weight struct{ whole, billionths uint64 }
 
-// Sum returns the sum of all values: exactly if all are integers, else from
-// what the bins allow. The sum of floats may lie beyond all of them: then the
-// interval has no end on that side, as for values in an open bucket. The senders' sums
-// set the estimate.
-func (p *Profile) Sum() Measure { return p.over(1) }
+// Sum returns the sum of all values. It is exact if all are integers, and otherwise bounded by the
+// bins. The interval is unbounded on a side where the sum may exceed the float64 range, or where
+// values lie in an open bucket. The senders' sums set the estimate.
+func (p *Profile) Sum() Measure { return p.sumDividedBy(1) }
 
-// Mean returns the sum by the count. The mean of integers is exact, but for
-// what a float64 cannot say of it.
-func (p *Profile) Mean() Measure { return p.over(p.head.count) }
+// Mean returns the sum divided by the count. The mean of integers is exact, apart from rounding to
+// a float64.
+func (p *Profile) Mean() Measure { return p.sumDividedBy(p.meta.count) }
 
-func (p *Profile) over(n uint64) Measure {
-	if p.head.count == 0 {
+func (p *Profile) sumDividedBy(n uint64) Measure {
+	if p.meta.count == 0 {
 		return Measure{Empty: true}
 	}
 	if p.overlay != nil {
 		return p.layeredSum(n)
 	}
 	lower, upper := p.sumBounds()
-	return measure(&lower, &upper, new(big.Int).SetUint64(n))
+	return newMeasure(&lower, &upper, new(big.Int).SetUint64(n))
 }
 
-// sumBounds returns the least and the greatest sum of all values.
-func (p *Profile) sumBounds() (lower, upper ledger) {
-	if !p.head.floats {
-		lower.addInt128(p.head.sum)
+// sumBounds returns the smallest and largest possible sum of all values.
+func (p *Profile) sumBounds() (lower, upper exactSum) {
+	if !p.meta.hasFloats {
+		lower.addInt128(p.meta.sum)
 		return lower, lower
 	}
 	for i := range p.groups {
@@ -63,65 +62,63 @@ func (p *Profile) sumBounds() (lower, upper ledger) {
 	return lower, upper
 }
 
-// Trimmed returns the mean of the values from the part from of all, in
-// ascending order, to the part to. Values that a cut divides count with the part
-// of them that is inside:
+// Trimmed returns the mean of the values between the quantiles from and to. A value that a cut
+// divides counts with the fraction that lies inside:
 //
 //	1/(to-from) · ∫ x(⌈u·n⌉) du over [from, to]
 //
-// So Trimmed(0, Whole) is the mean, and Trimmed of a quarter to three quarters
-// the interquartile mean. It panics unless from < to ≤ Whole.
+// So Trimmed(0, Whole) is the mean, and Trimmed(Whole/4, 3*(Whole/4)) is the interquartile mean. It
+// panics unless from < to ≤ Whole.
 //
-// Its interval is certain. Let w be the weights of the values x in ascending
-// order: they follow from the count alone, and are not negative. Each x lies in
-// the interval [l, u] of its group, so
+// The interval is certified as follows. Let w be the weights of the sorted values x. They depend
+// only on the count, and are not negative. Each x lies in the interval [l, u] of its group, so
 //
 //	Σ w·l ≤ Σ w·x ≤ Σ w·u.
 //
-// Where all values are integers their sum S is known, and what is trimmed is
-// the rest, Σ w·x = S - Σ (1-w)·x, so with the same right
+// If all values are integers, their sum S is known, and Σ w·x = S - Σ (1-w)·x. This gives a second
+// interval,
 //
 //	S - Σ (1-w)·u ≤ Σ w·x ≤ S - Σ (1-w)·l,
 //
-// which is narrower where little is trimmed. The truth lies in both, and in what
-// both share. All sums are exact; the quotient is rounded outwards.
+// which is narrower if little is trimmed. The result is the intersection of the two. All sums are
+// exact, and the quotient is rounded outwards.
 func (p *Profile) Trimmed(from, to Billionths) Measure {
-	checkParts(from, to)
-	n := p.head.count
+	checkCuts(from, to)
+	n := p.meta.count
 	if n == 0 {
 		return Measure{Empty: true}
 	}
 	if p.overlay != nil && from == 0 && to == Whole {
 		return p.Mean()
 	}
-	var inside, outside [2]sum // lower and upper ends
-	estimate := p.weightedMean()
-	first, last := product(int64(from), n), product(int64(to), n)
+	var inside, outside [2]weightedSum // each has a sum of the lower ends and a sum of the upper ends
+	estimate := p.newMeanEstimator()
+	first, last := signedProduct(int64(from), n), signedProduct(int64(to), n)
 	for i := range p.groups {
 		g := &p.groups[i]
-		start, end := product(int64(Whole), g.below), product(int64(Whole), g.below+g.count)
-		in := overlap(first, last, start, end)
-		weigh(&inside, g, in)
+		start, end := signedProduct(int64(Whole), g.countBefore), signedProduct(int64(Whole), g.countBefore+g.count)
+		in := overlapLength(first, last, start, end)
+		addWeightedGroup(&inside, g, in)
 		estimate.add(g, in)
-		if !p.head.floats {
-			weigh(&outside, g, end.sub(start).sub(in))
+		if !p.meta.hasFloats {
+			addWeightedGroup(&outside, g, end.sub(start).sub(in))
 		}
 	}
 	lower, upper := inside[0].billionths(), inside[1].billionths()
-	if !p.head.floats {
-		p.narrow(&lower, &upper, outside[0].billionths(), outside[1].billionths())
+	if !p.meta.hasFloats {
+		p.narrowByExactSum(&lower, &upper, outside[0].billionths(), outside[1].billionths())
 	}
-	return estimate.apply(measure(&lower, &upper, last.sub(first).big()))
+	return estimate.apply(newMeasure(&lower, &upper, last.sub(first).big()))
 }
 
-func checkParts(from, to Billionths) {
+func checkCuts(from, to Billionths) {
 	if from >= to || to > Whole {
-		panic("sketch: parts out of order")
+		panic("sketch: quantiles out of order")
 	}
 }
 
-// overlap returns how long [from, to] and [start, end] are together.
-func overlap(from, to, start, end int128) int128 {
+// overlapLength returns the length of the intersection of [from, to] and [start, end].
+func overlapLength(from, to, start, end int128) int128 {
 	if start.cmp(from) > 0 {
 		from = start
 	}
@@ -134,22 +131,23 @@ func overlap(from, to, start, end int128) int128 {
 	return to.sub(from)
 }
 
-// weigh adds the ends of a group, which count w billionths in all.
-func weigh(to *[2]sum, g *group, w int128) {
+// addWeightedGroup adds the lower and upper end of g to the two sums, with a total weight of w
+// billionths.
+func addWeightedGroup(to *[2]weightedSum, g *valueGroup, w int128) {
 	whole, part := bits.Div64(w.high, w.low, uint64(Whole))
 	to[0].add(g.lower, weight{whole, part})
 	to[1].add(g.upper, weight{whole, part})
 }
 
-// narrow narrows the interval of a sum, in billionths, by what the exact sum of
-// all values leaves when the rest is between two ends.
-func (p *Profile) narrow(lower, upper *ledger, leastRest, mostRest ledger) {
-	var all ledger
-	all.addInt128(p.head.sum)
-	all.times(uint64(Whole))
+// narrowByExactSum narrows the interval of a partial sum, in billionths. It uses the exact sum of
+// all values, and the bounds of the sum of the excluded values.
+func (p *Profile) narrowByExactSum(lower, upper *exactSum, leastRest, mostRest exactSum) {
+	var all exactSum
+	all.addInt128(p.meta.sum)
+	all.multiply(uint64(Whole))
 	least, most := all, all
-	least.minus(&mostRest)
-	most.minus(&leastRest)
+	least.subSum(&mostRest)
+	most.subSum(&leastRest)
 	if lower.less(&least) {
 		*lower = least
 	}
@@ -158,35 +156,33 @@ func (p *Profile) narrow(lower, upper *ledger, leastRest, mostRest ledger) {
 	}
 }
 
-// Winsorised returns the mean of all values where the lowest of them, as many
-// whole ones as from is of the count, are replaced by the next one up, and the
-// highest, as many as to leaves, by the next one down. So Winsorised(0, Whole)
-// is the mean. It panics unless from < to ≤ Whole.
+// Winsorised returns the mean after replacing the lowest ⌊from·count⌋ values by the next higher
+// one, and the highest ⌊(1-to)·count⌋ values by the next lower one. So Winsorised(0, Whole) is the
+// mean. It panics unless from < to ≤ Whole.
 //
-// Its interval is certain, as that of Trimmed is: every order statistic counts
-// with a weight that follows from the count alone, the two at the cuts for those
-// that they replace too. Where the sum S of integers is known, it is S, and what
-// the replacing adds below, less what it takes away above. Both are sums of
-// differences of two order statistics: of two groups between the lower end of
-// one less the upper of the other, and the reverse; inside one group between 0
-// and its width.
+// The interval is certified like that of Trimmed. Each order statistic has a weight that depends
+// only on the count, and the two at the cuts also carry the weight of the values they replace. If
+// the exact sum S of integers is known, the winsorised sum is S, plus the increase from replacing
+// low values, minus the decrease from replacing high ones. Both are sums of differences between two
+// order statistics. Between two groups, such a difference is bounded by their ends; within one
+// group, it lies between 0 and the group's width.
 func (p *Profile) Winsorised(from, to Billionths) Measure {
-	checkParts(from, to)
-	n := p.head.count
+	checkCuts(from, to)
+	n := p.meta.count
 	if n == 0 {
 		return Measure{Empty: true}
 	}
-	low, _ := from.Of(n)          // values replaced, 0 ≤ low
-	high, _ := (Whole - to).Of(n) // and low + high < n, since from < to
+	low, _ := from.Of(n)          // number of low values that are replaced
+	high, _ := (Whole - to).Of(n) // number of high ones; low + high < n, since from < to
 	if p.overlay != nil && low+high == 0 {
 		return p.Mean()
 	}
-	floor, ceiling, estimate := p.groupOf(low+1), p.groupOf(n-high), p.weightedMean()
-	var lower, upper ledger
+	floor, capShift, estimate := p.groupOf(low+1), p.groupOf(n-high), p.newMeanEstimator()
+	var lower, upper exactSum
 	for i := range p.groups {
 		g := &p.groups[i]
-		// Of ranks low+1 … n-high, those in the group.
-		begin, end := max(g.below, low), min(g.below+g.count, n-high)
+		// Intersect the group with the unreplaced ranks low+1 … n-high.
+		begin, end := max(g.countBefore, low), min(g.countBefore+g.count, n-high)
 		count := uint64(0)
 		if begin < end {
 			count = end - begin
@@ -194,7 +190,7 @@ func (p *Profile) Winsorised(from, to Billionths) Measure {
 		if g == floor {
 			count += low
 		}
-		if g == ceiling {
+		if g == capShift {
 			count += high
 		}
 		if count > 0 {
@@ -203,8 +199,8 @@ func (p *Profile) Winsorised(from, to Billionths) Measure {
 			estimate.add(g, int128{0, count})
 		}
 	}
-	if !p.head.floats {
-		least, most := p.replaced(low, high, floor, ceiling)
+	if !p.meta.hasFloats {
+		least, most := p.winsorisedSumBounds(low, high, floor, capShift)
 		if lower.less(&least) {
 			lower = least
 		}
@@ -212,15 +208,15 @@ func (p *Profile) Winsorised(from, to Billionths) Measure {
 			upper = most
 		}
 	}
-	return estimate.apply(measure(&lower, &upper, new(big.Int).SetUint64(n)))
+	return estimate.apply(newMeasure(&lower, &upper, new(big.Int).SetUint64(n)))
 }
 
 // groupOf returns the group of the r-th smallest value.
-func (p *Profile) groupOf(r uint64) *group {
+func (p *Profile) groupOf(r uint64) *valueGroup {
 	low, high := 0, len(p.groups)-1
 	for low < high {
 		middle := (low + high) / 2
-		if g := &p.groups[middle]; g.below+g.count >= r {
+		if g := &p.groups[middle]; g.countBefore+g.count >= r {
 			high = middle
 		} else {
 			low = middle + 1
@@ -229,15 +225,15 @@ func (p *Profile) groupOf(r uint64) *group {
 	return &p.groups[low]
 }
 
-// replaced returns what the exact sum of all values becomes at least and at
-// most when the lowest and the highest of them are replaced.
-func (p *Profile) replaced(low, high uint64, floor, ceiling *group) (least, most ledger) {
-	least.addInt128(p.head.sum)
+// winsorisedSumBounds returns the bounds of the exact sum after the low lowest and the high highest
+// values are replaced.
+func (p *Profile) winsorisedSumBounds(low, high uint64, floor, capShift *valueGroup) (least, most exactSum) {
+	least.addInt128(p.meta.sum)
 	most = least
 	for i := range p.groups {
 		g := &p.groups[i]
-		if g.below < low {
-			count := min(g.count, low-g.below)
+		if g.countBefore < low {
+			count := min(g.count, low-g.countBefore)
 			if g != floor {
 				least.add(floor.lower, count)
 				least.add(g.upper.neg(), count)
@@ -245,38 +241,36 @@ func (p *Profile) replaced(low, high uint64, floor, ceiling *group) (least, most
 			most.add(floor.upper, count)
 			most.add(g.lower.neg(), count)
 		}
-		if kept := p.head.count - high; g.below+g.count > kept {
-			count := min(g.count, g.below+g.count-kept)
-			if g != ceiling {
-				most.add(ceiling.upper, count)
+		if kept := p.meta.count - high; g.countBefore+g.count > kept {
+			count := min(g.count, g.countBefore+g.count-kept)
+			if g != capShift {
+				most.add(capShift.upper, count)
 				most.add(g.lower.neg(), count)
 			}
-			least.add(ceiling.lower, count)
+			least.add(capShift.lower, count)
 			least.add(g.upper.neg(), count)
 		}
 	}
 	return least, most
 }
 
-// Range returns the quantile to less the quantile from, as Quantile interpolates
-// them: of 0.25 and 0.75 the interquartile range. It panics unless
-// 0 ≤ from ≤ to ≤ 1.
+// Range returns the quantile to minus the quantile from, interpolated as by Quantile. Range(0.25,
+// 0.75) is the interquartile range. It panics unless 0 ≤ from ≤ to ≤ 1.
 //
-// The greater quantile is never below the lesser, so neither is the difference
-// of any two numbers of their intervals that may be the truth below zero.
+// The higher quantile is never below the lower one, so the interval is clamped at zero.
 func (p *Profile) Range(from, to float64) Measure {
 	if !(from <= to) {
 		panic("sketch: quantiles out of order")
 	}
-	if p.head.count == 0 {
+	if p.meta.count == 0 {
 		return Measure{Empty: true}
 	}
-	low, high := quantile(p.source, p.head.count, from), quantile(p.source, p.head.count, to)
-	var lower, upper, value ledger
+	low, high := quantile(p.source, p.meta.count, from), quantile(p.source, p.meta.count, to)
+	var lower, upper, value exactSum
 	lower.add(high.Lower, 1)
 	lower.add(low.Upper.neg(), 1)
-	if lower.negative() {
-		lower = ledger{}
+	if lower.isNegative() {
+		lower = exactSum{}
 	}
 	upper.add(high.Upper, 1)
 	upper.add(low.Lower.neg(), 1)
@@ -284,5 +278,5 @@ func (p *Profile) Range(from, to float64) Measure {
 	value.add(low.Value.neg(), 1)
 	n, e := value.big()
 	estimate, _ := quotient(n, e, big.NewInt(1))
-	return measure(&lower, &upper, big.NewInt(1)).with(estimate, false, low.OpenBelow || high.OpenAbove)
+	return newMeasure(&lower, &upper, big.NewInt(1)).withEstimate(estimate, false, low.OpenBelow || high.OpenAbove)
 }

@@ -5,43 +5,44 @@ import (
 	"math/big"
 )
 
-// layeredSum returns the sum of all values divided by n. The bins and ranges give its interval,
-// and the senders' sums its value.
+// layeredSum returns the sum of all values divided by n. The bins and ranges give its interval, and
+// the senders' sums its estimate.
 func (p *Profile) layeredSum(n uint64) Measure {
 	o := p.overlay
 	s := o.source
-	var lower, upper ledger
-	twice := s.extra.sum // the estimate, doubled
-	twice.times(2)
+	var lower, upper exactSum
+	twice := s.layerSet.sum // twice the estimate, so that the base can add its lower and upper bound
+	twice.multiply(2)
 	isBase := s.count > 0
-	for part := range s.parts() {
-		of := p // has the groups of a single layer
+	for part := range s.baseAndLayers() {
+		of := p // p already has the right groups if there is only one layer
 		if part != o.onlyLayer() {
 			of = part.Profile()
 		}
 		l, u := of.sumBounds()
-		lower.plus(&l)
-		upper.plus(&u)
+		lower.addSum(&l)
+		upper.addSum(&u)
 		if isBase {
-			twice.plus(&l)
-			twice.plus(&u)
+			twice.addSum(&l)
+			twice.addSum(&u)
 		}
 		isBase = false
 	}
-	if r := &s.extra.ranges; r.count > 0 {
-		// On their own, so that their exact extremes count.
-		l, u := (&Sketch{extra: &extra{ranges: *r}}).Profile().sumBounds()
-		lower.plus(&l)
-		upper.plus(&u)
+	if r := &s.layerSet.ranges; r.count > 0 {
+		// Profile the ranges alone, so that their exact extremes narrow the bounds.
+		l, u := (&Sketch{layerSet: &layerSet{ranges: *r}}).Profile().sumBounds()
+		lower.addSum(&l)
+		upper.addSum(&u)
 	}
 	denominator := new(big.Int).SetUint64(n)
 	numerator, exponent := twice.big()
 	value, _ := quotient(numerator, exponent-1, denominator)
-	return measure(&lower, &upper, denominator).with(value, o.openMin, o.openMax)
+	return newMeasure(&lower, &upper, denominator).withEstimate(value, o.openMin, o.openMax)
 }
 
-// with returns the measure with open ends and another estimate.
-func (m Measure) with(value Real, openBelow, openAbove bool) Measure {
+// withEstimate returns m with the given estimate, clamped to its interval, and with the given ends
+// open.
+func (m Measure) withEstimate(value Real, openBelow, openAbove bool) Measure {
 	if openBelow {
 		m.Lower, m.Exact = Inf(-1), false
 	}
@@ -64,45 +65,45 @@ func (m Measure) with(value Real, openBelow, openAbove bool) Measure {
 	return m
 }
 
-// weightedMean estimates a trimmed or winsorised mean of a layered sketch. All its methods
-// do nothing on nil, which stands for any other sketch.
+// meanEstimator estimates a trimmed or winsorised mean of a layered sketch. For any other sketch it
+// is nil, and its methods do nothing.
 //
-// Each group is taken at its middle. The senders' sum then says by how much all middles
-// together are off. That error is attributed to the groups by the square of their width,
-// or wholly to those that are open above.
-type weightedMean struct {
-	overlay *overlay
-	widest  float64
-	offset  float64 // for a value whose share is 1
+// It starts from the midpoint of each group. The senders' sum then gives the total error of those
+// midpoints. That error is distributed over the groups by the square of their width, or entirely to
+// the groups that are open above.
+type meanEstimator struct {
+	overlay       *overlay
+	maxGroupWidth float64
+	offset        float64 // correction for a value whose share of the error is 1
 
 	sum, weight          float64
 	openBelow, openAbove bool
 }
 
-func (p *Profile) weightedMean() *weightedMean {
+func (p *Profile) newMeanEstimator() *meanEstimator {
 	if p.overlay == nil {
 		return nil
 	}
-	w := &weightedMean{overlay: p.overlay}
+	w := &meanEstimator{overlay: p.overlay}
 	for i := range p.groups {
-		from, to := w.ends(&p.groups[i])
-		w.widest = max(w.widest, to-from)
+		from, to := w.assumedEnds(&p.groups[i])
+		w.maxGroupWidth = max(w.maxGroupWidth, to-from)
 	}
 	rest, shares := p.Sum().Float64(), 0.0
 	for i := range p.groups {
-		middle, share := w.middle(&p.groups[i])
+		middle, share := w.midpoint(&p.groups[i])
 		n := float64(p.groups[i].count)
 		rest, shares = rest-float64(n*middle), shares+float64(n*share)
 	}
-	if offset := rest / shares; finite(offset) {
+	if offset := rest / shares; isFinite(offset) {
 		w.offset = offset
 	}
 	return w
 }
 
-func (w *weightedMean) ends(g *group) (from, to float64) {
+func (w *meanEstimator) assumedEnds(g *valueGroup) (from, to float64) {
 	low, high := g.lower.Float64(), g.upper.Float64()
-	below, above := w.overlay.open(g.lower, g.upper)
+	below, above := w.overlay.openEnds(g.lower, g.upper)
 	if below {
 		low = math.Inf(-1)
 	}
@@ -112,37 +113,37 @@ func (w *weightedMean) ends(g *group) (from, to float64) {
 	return assumedEnds(low, high)
 }
 
-// middle returns the middle of a group and its share of the error.
-func (w *weightedMean) middle(g *group) (middle, share float64) {
-	from, to := w.ends(g)
-	if _, above := w.overlay.open(g.lower, g.upper); w.overlay.openMax {
-		share = float64(one(above))
-	} else if ratio := (to - from) / w.widest; finite(ratio) {
+// midpoint returns the midpoint of a group, and its share of the error.
+func (w *meanEstimator) midpoint(g *valueGroup) (middle, share float64) {
+	from, to := w.assumedEnds(g)
+	if _, above := w.overlay.openEnds(g.lower, g.upper); w.overlay.openMax {
+		share = float64(boolToInt(above))
+	} else if ratio := (to - from) / w.maxGroupWidth; isFinite(ratio) {
 		share = float64(ratio * ratio)
 	}
 	return from/2 + to/2, share
 }
 
-func (w *weightedMean) add(g *group, weight int128) {
+func (w *meanEstimator) add(g *valueGroup, weight int128) {
 	if w == nil || weight.sign() == 0 {
 		return
 	}
-	below, above := w.overlay.open(g.lower, g.upper)
+	below, above := w.overlay.openEnds(g.lower, g.upper)
 	w.openBelow, w.openAbove = w.openBelow || below, w.openAbove || above
-	middle, share := w.middle(g)
-	n := Real{whole: weight}.Float64()
+	middle, share := w.midpoint(g)
+	n := Real{integer: weight}.Float64()
 	w.sum += float64(n * (middle + float64(share*w.offset)))
 	w.weight += n
 }
 
-// apply gives a measure the estimate and the open ends.
-func (w *weightedMean) apply(m Measure) Measure {
+// apply returns m with the estimator's estimate and open ends.
+func (w *meanEstimator) apply(m Measure) Measure {
 	if w == nil {
 		return m
 	}
 	value := m.Value
-	if mean := w.sum / w.weight; finite(mean) {
+	if mean := w.sum / w.weight; isFinite(mean) {
 		value = realOf(mean)
 	}
-	return m.with(value, w.openBelow, w.openAbove)
+	return m.withEstimate(value, w.openBelow, w.openAbove)
 }

@@ -11,9 +11,9 @@ import (
 	"pgregory.net/rapid"
 )
 
-// exactSum adds weights times sorted values. It multiplies once for each run of
+// referenceSum adds weights times sorted values. It multiplies once for each run of
 // equal values.
-func exactSum(sorted []Number, weights []int64) *big.Float {
+func referenceSum(sorted []Number, weights []int64) *big.Float {
 	z, product := new(big.Float).SetPrec(mixPrecision), new(big.Float).SetPrec(mixPrecision)
 	var factor big.Float
 	run := int64(0)
@@ -88,15 +88,15 @@ func eachOnce(n int) []int64 { return slices.Repeat([]int64{1}, n) }
 func checkMeans(tb rapid.TB, what string, p *Profile, sorted []Number, parts [][2]Billionths) {
 	tb.Helper()
 	n := big.NewInt(int64(len(sorted)))
-	all := exactSum(sorted, eachOnce(len(sorted)))
+	all := referenceSum(sorted, eachOnce(len(sorted)))
 	checkMeasure(tb, what+": Sum", p.Sum(), all, big.NewInt(1))
 	checkMeasure(tb, what+": Mean", p.Mean(), all, n)
 	for _, ab := range parts {
 		from, to := ab[0], ab[1]
 		of := fmt.Sprintf("%s: of %v to %v", what, from, to)
-		checkMeasure(tb, of+" Trimmed", p.Trimmed(from, to), exactSum(sorted, trimmedWeights(len(sorted), from, to)),
+		checkMeasure(tb, of+" Trimmed", p.Trimmed(from, to), referenceSum(sorted, trimmedWeights(len(sorted), from, to)),
 			new(big.Int).Mul(n, big.NewInt(int64(to-from))))
-		checkMeasure(tb, of+" Winsorised", p.Winsorised(from, to), exactSum(winsorised(sorted, from, to), eachOnce(len(sorted))), n)
+		checkMeasure(tb, of+" Winsorised", p.Winsorised(from, to), referenceSum(winsorised(sorted, from, to), eachOnce(len(sorted))), n)
 	}
 	for _, ab := range [][2]float64{{0.25, 0.75}, {0, 1}, {0.1, 0.9}, {0.5, 0.5}} {
 		low, _, _ := truth(sorted, ab[0])
@@ -139,16 +139,16 @@ func TestMeans_AtTheEndsOfTheDomain(t *testing.T) {
 	f("Winsorised", one.Profile().Winsorised(1, 2), "-9223372036854775808", "-9223372036854775808")
 	floats := New(7)
 	for range 3 {
-		addTo(t, floats, number(math.MaxFloat64))
+		addTo(t, floats, finiteNumber(math.MaxFloat64))
 	}
 	p = floats.Profile()
 	f("Sum", p.Sum(), "1.7976931348623157e+308", "inf")
 	f("Mean", p.Mean(), "1.7976931348623157e+308", "1.7976931348623157e+308")
-	addTo(t, floats, number(-math.MaxFloat64))
+	addTo(t, floats, finiteNumber(-math.MaxFloat64))
 	f("Sum", floats.Profile().Sum(), "1.7976931348623157e+308", "inf")
 	f("Range", floats.Profile().Range(0, 1), "1.7976931348623157e+308", "inf")
 	least := New(7)
-	addTo(t, least, number(5e-324), Number{}, Number{})
+	addTo(t, least, finiteNumber(5e-324), Number{}, Number{})
 	f("Mean", least.Profile().Mean(), "0", "5e-324")
 	tenth := New(7)
 	for i := range int64(10) {

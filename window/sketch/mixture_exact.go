@@ -6,9 +6,9 @@ import (
 	"strconv"
 )
 
-// decimal returns the shortest decimal that reads as q, exactly. It panics for what
-// is no number.
-func decimal(q float64) *big.Rat {
+// shortestDecimal returns the shortest decimal that parses to q, as an exact fraction. It panics if
+// q is not finite.
+func shortestDecimal(q float64) *big.Rat {
 	r, ok := new(big.Rat).SetString(strconv.FormatFloat(q, 'e', -1, 64))
 	if !ok {
 		panic("sketch: q out of range")
@@ -16,17 +16,17 @@ func decimal(q float64) *big.Rat {
 	return r
 }
 
-// compare compares what all values up to a level weigh with a part of the whole, in
-// whole numbers. It takes the time of all bins, and is for what m.levels leaves
-// open.
-func (m *Mixture) compare(k int, part *big.Rat) int {
+// compareLevel compares the cumulative weight up to level k with a fraction of the total, exactly.
+// It visits all bins, so it is used only where the rounded weights in m.levels cannot decide.
+func (m *Mixture) compareLevel(k int, part *big.Rat) int {
 	return m.compareExactly(func(p *Sketch) uint64 { return m.countUpTo(p, &m.levels[k]) }, part)
 }
 
-// compareExactly compares the weight of some values of each part with a part of the whole.
+// compareExactly compares the weight of count(p) values of each part p with a fraction of the total
+// weight, in exact arithmetic.
 func (m *Mixture) compareExactly(count func(*Sketch) uint64, part *big.Rat) int {
-	// Parts that share a denominator, as equally many values make them, are added
-	// first: what is left are fractions that differ.
+	// First add the terms that share a denominator, as those of parts with equal counts do. That
+	// keeps the common denominator small.
 	byDenominator := make(map[uint64]*big.Int)
 	term, factor := new(big.Int), new(big.Int)
 	for i, p := range m.parts {
@@ -46,46 +46,46 @@ func (m *Mixture) compareExactly(count func(*Sketch) uint64, part *big.Rat) int 
 	for d, n := range byDenominator {
 		terms = append(terms, ratio{n, new(big.Int).SetUint64(d)})
 	}
-	// n/d against part·whole.
+	// Compare the sum with part·totalWeight by cross-multiplying.
 	all := addRatios(terms)
-	wanted := new(big.Int).SetUint64(m.whole)
+	wanted := new(big.Int).SetUint64(m.totalWeight)
 	wanted.Mul(wanted, part.Num()).Mul(wanted, all.denominator)
 	return all.numerator.Mul(all.numerator, part.Denom()).Cmp(wanted)
 }
 
-// countUpTo returns how many values of a part are in the levels up to one.
+// countUpTo returns the number of values of p in all levels up to and including l.
 func (m *Mixture) countUpTo(p *Sketch, l *level) (n uint64) {
-	lows, highs := m.extremes(p)
+	lows, highs := m.countExtremes(p)
 	switch {
-	case l.kind == least:
+	case l.kind == levelMin:
 		return lows
-	case l.kind == greatest:
+	case l.kind == levelMax:
 		return p.count
-	case l.last:
+	case l.holdsMax:
 		return p.count - highs
 	}
-	d := m.pooled.head.shift - p.shift
+	d := m.pooled.meta.binShift - p.binShift
 	for k := len(p.negative) - 1; k >= 0; k-- {
-		if l.kind == inNegative && p.negative[k].index>>d < l.index {
+		if l.kind == levelNegative && p.negative[k].index>>d < l.index {
 			return n
 		}
 		n += p.negative[k].count
 	}
-	if l.kind == inNegative {
+	if l.kind == levelNegative {
 		return n
 	}
 	n += p.zeros
-	for k := 0; l.kind == inPositive && k < len(p.positive) && p.positive[k].index>>d <= l.index; k++ {
+	for k := 0; l.kind == levelPositive && k < len(p.positive) && p.positive[k].index>>d <= l.index; k++ {
 		n += p.positive[k].count
 	}
 	return n
 }
 
-// ratio is a number above zero. It need not be in lowest terms.
+// ratio is a non-negative fraction, not necessarily in lowest terms.
 type ratio struct{ numerator, denominator *big.Int }
 
-// addRatios adds them, half of them to the other half, so that long numbers are
-// multiplied by long ones and few times.
+// addRatios sums the fractions by divide and conquer, which needs few multiplications of long
+// numbers.
 func addRatios(rs []ratio) ratio {
 	switch len(rs) {
 	case 0:

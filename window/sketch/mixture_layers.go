@@ -5,55 +5,55 @@ import (
 	"sort"
 )
 
-// A mixture of layered parts has no common bins to add weights in. Its bounds are searched
-// among the ends of the pooled overlay instead. A quantile is at most x if the values that
-// are certainly at or below x weigh enough, and at least x if those that may be below x do
-// not.
+// Layered parts have no common bins in which to add weights. So the bounds of a quantile are found
+// by binary search among the bin ends of the pooled overlay. The quantile is at most x if the
+// values that are certainly at or below x reach its weight. It is at least x if the values that may
+// be below x do not.
 
-// layeredQuantile is Mixture.quantile, or NearestRank if nearest is set.
+// layeredQuantile implements Mixture.quantile for layered parts, or NearestRank if nearest is set.
 func (m *Mixture) layeredQuantile(part *big.Rat, nearest bool) Estimate {
-	checkPart(part)
+	checkFraction(part)
 	if m.weighted == nil {
-		m.weighted = m.weighParts().overlay()
+		m.weighted = m.mergeWeighted().overlay()
 	}
-	if part.IsInt() { // an extreme
+	if part.IsInt() { // the fraction is 0 or 1: the minimum or the maximum
 		o := m.pooled.overlay()
-		lower, upper := o.bounds(max(1, uint64(part.Sign())*o.head.count))
-		return o.orderWithin(lower, upper, &m.weighted.spreads, float64(uint64(part.Sign())*m.weighted.head.count)).estimate()
+		lower, upper := o.boundsAt(max(1, uint64(part.Sign())*o.meta.count))
+		return o.orderStatWithin(lower, upper, &m.weighted.model, float64(uint64(part.Sign())*m.weighted.meta.count)).estimate()
 	}
-	a, tie := m.layeredOrder(part, 0)
+	a, tie := m.layeredOrderStat(part, 0)
 	if !tie || nearest {
 		return a.estimate()
 	}
-	b, _ := m.layeredOrder(part, 1)
+	b, _ := m.layeredOrderStat(part, 1)
 	b.value = max(a.value, b.value)
-	return a.mix(b, 0.5)
+	return a.interpolate(b, 0.5)
 }
 
-// layeredOrder returns the first value up to which all weigh at least a part of the whole,
-// for least = 0, or more than that, for least = 1. The two are the same unless tie is set.
-func (m *Mixture) layeredOrder(part *big.Rat, least int) (a order, tie bool) {
-	o, rank := m.pooled.overlay(), ceilOf(part, m.whole*m.unit)
+// layeredOrderStat returns the first value at which the cumulative weight reaches the given
+// fraction (least = 0) or exceeds it (least = 1). The two are the same unless tie is true.
+func (m *Mixture) layeredOrderStat(part *big.Rat, least int) (a orderStat, tie bool) {
+	o, rank := m.pooled.overlay(), ceilOf(part, m.totalWeight*m.fixedPointUnit)
 	reaches := func(count func(*Sketch) uint64) bool {
 		c := m.compareWeight(count, part, rank)
 		tie = tie || c == 0
 		return c >= least
 	}
-	i := sort.Search(len(o.lowers), func(k int) bool {
+	i := sort.Search(len(o.lowerEnds), func(k int) bool {
 		return reaches(func(p *Sketch) uint64 {
-			return p.countBins(func(lower end, _ Number) bool { return compareEnds(lower, o.lowers[k]) < 0 })
+			return p.countBins(func(lower binEnd, _ Number) bool { return compareEnds(lower, o.lowerEnds[k]) < 0 })
 		})
 	})
-	j := sort.Search(len(o.uppers), func(k int) bool {
+	j := sort.Search(len(o.upperEnds), func(k int) bool {
 		return reaches(func(p *Sketch) uint64 {
-			return p.countBins(func(_ end, upper Number) bool { return !o.uppers[k].value.less(upper) })
+			return p.countBins(func(_ binEnd, upper Number) bool { return !o.upperEnds[k].value.less(upper) })
 		})
 	})
-	return o.orderWithin(o.lowers[i-1], o.uppers[j].value, &m.weighted.spreads, float64(rank)), tie
+	return o.orderStatWithin(o.lowerEnds[i-1], o.upperEnds[j].value, &m.weighted.model, float64(rank)), tie
 }
 
-// compareWeight compares the weight of some values of each part with a part of the whole,
-// which is rank units when rounded up. Fractions decide only where rounded weights cannot.
+// compareWeight compares the weight of count(p) values of each part p with a fraction of the total,
+// which is rank in fixed point. It uses exact arithmetic only if the rounded weights cannot decide.
 func (m *Mixture) compareWeight(count func(*Sketch) uint64, part *big.Rat, rank uint64) int {
 	var weight uint64
 	for i, p := range m.parts {
@@ -70,22 +70,22 @@ func (m *Mixture) compareWeight(count func(*Sketch) uint64, part *big.Rat, rank 
 
 // countBins returns the number of values in the bins and ranges that satisfy a condition.
 // If a bin satisfies it, all lower bins of the same layer must.
-func (s *Sketch) countBins(satisfies func(lower end, upper Number) bool) (n uint64) {
-	for part := range s.parts() {
+func (s *Sketch) countBins(satisfies func(lower binEnd, upper Number) bool) (n uint64) {
+	for part := range s.baseAndLayers() {
 		holds := func(b bin, negative bool) bool {
-			lower, upper := part.span(b.index, negative)
-			return satisfies(end{value: lower}, upper)
+			lower, upper := part.binBounds(b.index, negative)
+			return satisfies(binEnd{value: lower}, upper)
 		}
 		negative, positive := part.negative, part.positive
-		n += total(negative[sort.Search(len(negative), func(k int) bool { return holds(negative[k], true) }):])
-		if satisfies(end{}, Number{}) {
+		n += totalCount(negative[sort.Search(len(negative), func(k int) bool { return holds(negative[k], true) }):])
+		if satisfies(binEnd{}, Number{}) {
 			n += part.zeros
 		}
-		n += total(positive[:sort.Search(len(positive), func(k int) bool { return !holds(positive[k], false) })])
+		n += totalCount(positive[:sort.Search(len(positive), func(k int) bool { return !holds(positive[k], false) })])
 	}
-	if s.extra != nil {
-		for _, x := range s.extra.ranges.list {
-			if satisfies(s.extra.ranges.ends(x)) {
+	if s.layerSet != nil {
+		for _, x := range s.layerSet.ranges.list {
+			if satisfies(s.layerSet.ranges.clippedEnds(x)) {
 				n += x.count
 			}
 		}
@@ -93,10 +93,10 @@ func (s *Sketch) countBins(satisfies func(lower end, upper Number) bool) (n uint
 	return n
 }
 
-// weighParts returns the merge of all parts with weights in place of counts. It is only
-// good for estimates.
-func (m *Mixture) weighParts() *Accumulator {
-	all := NewAccumulator(m.pooled.head.Precision())
+// mergeWeighted returns the merge of all parts with weights in place of counts. It is rounded, so
+// it serves only for estimates, not for bounds.
+func (m *Mixture) mergeWeighted() *Accumulator {
+	all := NewAccumulator(m.pooled.meta.Precision())
 	for i, p := range m.parts {
 		weigh := func(count, total *uint64) {
 			if *count > 0 {
@@ -115,7 +115,7 @@ func (m *Mixture) weighParts() *Accumulator {
 		}
 		p = p.Clone()
 		weighBins(p)
-		if e := p.extra; e != nil {
+		if e := p.layerSet; e != nil {
 			for k := range e.layers {
 				weighBins(&e.layers[k])
 			}

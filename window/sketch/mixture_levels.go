@@ -2,36 +2,36 @@ package sketch
 
 import "math/bits"
 
-// level is the values of one bin, or the least or the greatest value, which are
-// known. Levels ascend.
+// level is one step of a mixture's cumulative weight: the values of one bin, or the exact minimum
+// or maximum. Levels are sorted by value.
 type level struct {
-	kind  levelKind
-	index int32  // of the bin
-	last  bool   // the greatest value lies in the bin, and is left out of it
-	upTo  uint64 // weight of all levels up to this one, rounded down for each part
+	kind     levelKind
+	index    int32  // index of the bin
+	holdsMax bool   // the bin contains the maximum, which has a level of its own
+	upTo     uint64 // cumulative weight up to and including this level, rounded down for each part
 }
 
 type levelKind uint8
 
 const (
-	least levelKind = iota
-	inNegative
-	isZero
-	inPositive
-	greatest
+	levelMin levelKind = iota
+	levelNegative
+	levelZero
+	levelPositive
+	levelMax
 )
 
-// weightOf returns what n values of a part weigh, rounded down.
+// weightOf returns the fixed-point weight of n values of a part, rounded down.
 func (m *Mixture) weightOf(part int, n uint64) uint64 {
-	high, low := bits.Mul64(n, m.weights[part]*m.unit)
+	high, low := bits.Mul64(n, m.weights[part]*m.fixedPointUnit)
 	w, _ := bits.Div64(high, low, m.parts[part].Count())
 	return w
 }
 
-// weigh adds the weights of a part. What is rounded is the weight of all its values
-// up to a bin, so that roundings do not add up over bins.
-func (m *Mixture) weigh(part int) {
-	p, d := m.parts[part], m.pooled.head.shift-m.parts[part].shift
+// addWeights adds one part's weights to m.binWeights. It rounds the cumulative weight at each bin,
+// so that rounding errors do not accumulate.
+func (m *Mixture) addWeights(part int) {
+	p, d := m.parts[part], m.pooled.meta.binShift-m.parts[part].binShift
 	var n, before uint64
 	next := func(count uint64) uint64 {
 		n += count
@@ -43,89 +43,89 @@ func (m *Mixture) weigh(part int) {
 	for k := len(m.tmp) - 1; k >= 0; k-- {
 		m.tmp[k].count = next(m.tmp[k].count)
 	}
-	m.bins[negativeSide].addBins(m.tmp, d)
-	m.zeros += next(p.zeros)
+	m.binWeights[negativeSide].addBins(m.tmp, d)
+	m.zeroWeight += next(p.zeros)
 	m.tmp = append(m.tmp[:0], p.positive...)
 	for k := range m.tmp {
 		m.tmp[k].count = next(m.tmp[k].count)
 	}
-	m.bins[positiveSide].addBins(m.tmp, d)
+	m.binWeights[positiveSide].addBins(m.tmp, d)
 }
 
-// lay lays out the levels.
-func (m *Mixture) lay() {
+// buildLevels computes m.levels.
+func (m *Mixture) buildLevels() {
 	for i := range m.parts {
-		m.weigh(i)
+		m.addWeights(i)
 	}
-	head := &m.pooled.head
+	head := &m.pooled.meta
 	if head.min == head.max {
-		m.levels = []level{{kind: least, upTo: m.whole * m.unit}}
+		m.levels = []level{{kind: levelMin, upTo: m.totalWeight * m.fixedPointUnit}}
 		return
 	}
-	l := newLayout(m)
-	side, weights := &m.pooled.sides[negativeSide], &m.bins[negativeSide]
+	l := newLevelBuilder(m)
+	side, weights := &m.pooled.sides[negativeSide], &m.binWeights[negativeSide]
 	for i := side.to - 1; i >= side.from; i-- {
-		l.add(inNegative, i, side.at(i), weights.at(i))
+		l.add(levelNegative, i, side.at(i), weights.at(i))
 	}
-	l.add(isZero, 0, head.zeros, m.zeros)
-	side, weights = &m.pooled.sides[positiveSide], &m.bins[positiveSide]
+	l.add(levelZero, 0, head.zeros, m.zeroWeight)
+	side, weights = &m.pooled.sides[positiveSide], &m.binWeights[positiveSide]
 	for i := side.from; i < side.to; i++ {
-		l.add(inPositive, i, side.at(i), weights.at(i))
+		l.add(levelPositive, i, side.at(i), weights.at(i))
 	}
-	if l.highs > 0 {
-		m.levels = append(m.levels, level{kind: greatest, upTo: m.whole * m.unit})
+	if l.maxCount > 0 {
+		m.levels = append(m.levels, level{kind: levelMax, upTo: m.totalWeight * m.fixedPointUnit})
 	}
 }
 
-// layout adds one bin after the other to the levels of a mixture.
-type layout struct {
+// levelBuilder appends a mixture's levels, one bin at a time.
+type levelBuilder struct {
 	*Mixture
-	lows, highs uint64 // values known to be the least, and the greatest
-	rest        uint64 // weight of all but the greatest
-	placed      uint64 // values in levels so far, and their weight
-	upTo        uint64
+	minCount, maxCount uint64 // numbers of values known to equal the minimum, and the maximum
+	weightBelowMax     uint64 // total weight without the values known to equal the maximum
+	addedCount         uint64 // number of values added so far; upTo is their weight
+	upTo               uint64
 }
 
-// newLayout begins with the least value, where it is known.
-func newLayout(m *Mixture) *layout {
-	l, low := &layout{Mixture: m}, uint64(0)
+// newLevelBuilder starts the levels with the minimum, if that is exact.
+func newLevelBuilder(m *Mixture) *levelBuilder {
+	l, low := &levelBuilder{Mixture: m}, uint64(0)
 	for i, p := range m.parts {
-		lows, highs := m.extremes(p)
-		l.lows, l.highs = l.lows+lows, l.highs+highs
-		low, l.rest = low+m.weightOf(i, lows), l.rest+m.weightOf(i, p.count-highs)
+		lows, highs := m.countExtremes(p)
+		l.minCount, l.maxCount = l.minCount+lows, l.maxCount+highs
+		low, l.weightBelowMax = low+m.weightOf(i, lows), l.weightBelowMax+m.weightOf(i, p.count-highs)
 	}
-	if l.lows > 0 {
-		m.levels = append(m.levels, level{kind: least, upTo: low})
+	if l.minCount > 0 {
+		m.levels = append(m.levels, level{kind: levelMin, upTo: low})
 	}
 	return l
 }
 
-// add adds a bin, without the least and the greatest value, which are levels of their
-// own. A bin that holds nothing else is none.
-func (l *layout) add(kind levelKind, index int32, count, weight uint64) {
+// add appends the level of a bin. The exact minimum and maximum have levels of their own, so a bin
+// that holds nothing else gets none.
+func (l *levelBuilder) add(kind levelKind, index int32, count, weight uint64) {
 	if count == 0 {
 		return
 	}
-	first := l.placed == 0
-	l.placed, l.upTo = l.placed+count, l.upTo+weight
+	first := l.addedCount == 0
+	l.addedCount, l.upTo = l.addedCount+count, l.upTo+weight
 	v := level{kind: kind, index: index, upTo: l.upTo}
 	if first {
-		count -= l.lows
+		count -= l.minCount
 	}
-	if l.placed == l.pooled.head.count && l.highs > 0 {
-		v.last, v.upTo = true, l.rest
-		count -= l.highs
+	if l.addedCount == l.pooled.meta.count && l.maxCount > 0 {
+		v.holdsMax, v.upTo = true, l.weightBelowMax
+		count -= l.maxCount
 	}
 	if count > 0 {
 		l.levels = append(l.levels, v)
 	}
 }
 
-// extremes returns how many values of a part are known to be the least of all, and
-// how many to be the greatest: one at most.
-func (m *Mixture) extremes(p *Sketch) (lows, highs uint64) {
-	head := &m.pooled.head
-	if head.bounds {
+// countExtremes returns how many values of p are known to equal the overall minimum, and the
+// overall maximum. Each is 0 or 1.
+func (m *Mixture) countExtremes(p *Sketch) (lows, highs uint64) {
+	head := &m.pooled.meta
+	if head.inexactExtremes {
 		return 0, 0
 	}
 	if p.min == head.min {
@@ -137,8 +137,8 @@ func (m *Mixture) extremes(p *Sketch) (lows, highs uint64) {
 	return lows, highs
 }
 
-// at returns the count of a bin.
-func (c *counters) at(i int32) uint64 {
+// at returns the count of the bin with index i.
+func (c *denseBins) at(i int32) uint64 {
 	if i < c.from || i >= c.to {
 		return 0
 	}

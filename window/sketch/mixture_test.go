@@ -75,7 +75,7 @@ func checkMixture(tb rapid.TB, what string, precision int, parts [][]Number, wei
 	}
 	m, all := NewMixture(precision, sketches, weights), weighedValues(parts, weights)
 	even := !slices.ContainsFunc(all, func(v weighedValue) bool { return v.weight.Cmp(all[0].weight) != 0 })
-	last := number(-math.MaxFloat64)
+	last := finiteNumber(-math.MaxFloat64)
 	for _, q := range qs {
 		e, nearest := m.Quantile(q), m.NearestRank(q)
 		if even && (e != pooled.Quantile(q) || nearest != pooled.NearestRank(q)) {

@@ -14,7 +14,7 @@ func anyNumber(t *rapid.T, label string) Number {
 	if rapid.Bool().Draw(t, label+" is an integer") {
 		return Int(rapid.Int64().Draw(t, label))
 	}
-	f := rapid.Float64().Filter(finite).Draw(t, label)
+	f := rapid.Float64().Filter(isFinite).Draw(t, label)
 	n, err := Float(f)
 	if err != nil {
 		t.Fatalf("Float(%v): %v", f, err)
@@ -65,7 +65,7 @@ func TestNumber_IntegersAreOneThing(t *testing.T) {
 	f(math.Copysign(0, -1), Number{})
 	f(-0x1p63, Int(math.MinInt64))
 	f(0x1p62, Int(1<<62))
-	if n, err := Float(0x1p63); err != nil || !n.float {
+	if n, err := Float(0x1p63); err != nil || !n.isFloat {
 		t.Errorf("Float(2^63) = %#v, %v, want a float", n, err)
 	}
 	for _, v := range []float64{math.NaN(), math.Inf(1), math.Inf(-1)} {
@@ -86,10 +86,10 @@ func TestParseNumber(t *testing.T) {
 	f("-0.0", Number{})
 	f("+17", Int(17))
 	f("1e3", Int(1000))
-	f("2.50", number(2.5))
-	f(".5", number(0.5))
+	f("2.50", finiteNumber(2.5))
+	f(".5", finiteNumber(0.5))
 	f("9223372036854775807", Int(math.MaxInt64))
-	f("9223372036854775808", number(0x1p63))
+	f("9223372036854775808", finiteNumber(0x1p63))
 	f("1e-400", Number{})
 
 	bad := func(s string, want error) {
@@ -118,8 +118,8 @@ func TestNumber_JSONOfLargeIntegersIsText(t *testing.T) {
 	f(Int(1<<53), "9007199254740992")
 	f(Int(1<<53+1), `"9007199254740993"`)
 	f(Int(math.MinInt64), `"-9223372036854775808"`)
-	f(number(0.1), "0.1")
-	f(number(1e300), "1e+300")
+	f(finiteNumber(0.1), "0.1")
+	f(finiteNumber(1e300), "1e+300")
 	var n Number
 	for _, s := range []string{`"x"`, `true`, `"0x1"`, `{}`} {
 		if err := json.Unmarshal([]byte(s), &n); err == nil {
@@ -131,7 +131,7 @@ func TestNumber_JSONOfLargeIntegersIsText(t *testing.T) {
 func TestNumber_WithinIsTheShortestOfTheInterval(t *testing.T) {
 	f := func(v, lower, upper float64, want string) {
 		t.Helper()
-		if got := number(v).Within(number(lower), number(upper)); got != want {
+		if got := finiteNumber(v).Within(finiteNumber(lower), finiteNumber(upper)); got != want {
 			t.Errorf("%v within [%v, %v] = %s, want %s", v, lower, upper, got, want)
 		}
 	}

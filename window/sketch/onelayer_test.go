@@ -35,8 +35,8 @@ func TestProfile_OfOneLayerEqualsTheGeneralResult(t *testing.T) {
 			t.Errorf("the bounds of the sum differ from those of the layer")
 		}
 		ends := rapid.SliceOfNDistinct(rapid.IntRange(-80, 80), 2, 2, rapid.ID).Draw(t, "ends")
-		from, to := limit{realOf(float64(slices.Min(ends)) / 4), rapid.Bool().Draw(t, "from")}, limit{realOf(float64(slices.Max(ends)) / 4), rapid.Bool().Draw(t, "to")}
-		if r, inside := p.Between(from.x, to.x, !from.strict, to.strict), p.overlay.inside(from, to); r.Lower < min(r.Value, inside) {
+		from, to := upperLimit{realOf(float64(slices.Min(ends)) / 4), rapid.Bool().Draw(t, "from")}, upperLimit{realOf(float64(slices.Max(ends)) / 4), rapid.Bool().Draw(t, "to")}
+		if r, inside := p.Between(from.x, to.x, !from.strict, to.strict), p.overlay.countInside(from, to); r.Lower < min(r.Value, inside) {
 			t.Errorf("Between(%v, %v) = %+v, but %d values are certainly inside", from, to, r, inside)
 		}
 	})

@@ -2,9 +2,9 @@ package sketch
 
 import "math/bits"
 
-// The packed form holds the usual native histogram: a layered sketch that is one layer of
-// positive values at a scale of 0 or more, whose extremes are the bounds of its outermost
-// bins. After the first byte it is a stream of bits, the lowest of each byte first.
+// The packed form holds a typical native histogram: a layered sketch with one layer of positive
+// values at a scale of 0 or more, whose extremes are the bounds of its outermost bins. After the
+// first byte it is a bit stream, least significant bit first.
 //
 //	  7   6   5 … 0
 //	+---+---+-------+- - - - - -+-------+-------+- - - -+- - - -+-----
@@ -12,139 +12,140 @@ import "math/bits"
 //	|   |   | (low) | and scale |       | (high)|       |       |
 //	+---+---+-------+- - - - - -+-------+-------+- - - -+- - - -+-----
 //
-//	u       precision 7 and scale 3; else 2 bits of 8-precision and 4 of 8-scale follow
+//	u       set for precision 7 and scale 3; otherwise 2 bits of 8-precision and 4 bits of
+//	        8-scale follow
 //	count   a 1 for each bit below its highest, a 0, and those bits
-//	first   zigzag of the lowest bin's index less that of packedOrigin: 6 low bits in the
-//	        first byte, the others as Rice(scale-3), or Rice(0) below scale 3
-//	span    the highest index less the lowest: Rice(scale), or Rice(scale+1) from 4 values
-//	        on. Missing for one value.
-//	bins    missing if span is 0. With up to 1.5 values a bin, the gap from each
-//	        value's bin to the next one's, except the last, as Rice(gapParameter). With
-//	        more, each bin's count, except the last, as Rice(countParameter) of its fold
-//	        around the running mean of the counts before it.
-//	sum     its binary digits, the highest first, from the first that the bins leave open
-//	        (see sumRange) to the last that is 1. Zeros fill the last byte.
+//	first   zigzag of the lowest bin's index minus the index of packedOrigin: 6 low bits in
+//	        the first byte, the others as Rice(scale-3), or Rice(0) below scale 3
+//	span    the highest index minus the lowest: Rice(scale), or Rice(scale+1) from 4 values
+//	        on. Omitted for one value.
+//	bins    omitted if span is 0. With up to 1.5 values per bin: the gap from each value's
+//	        bin to the next value's, except the last, as Rice(gapParameter). With more:
+//	        each bin's count, except the last, folded around the running mean of the
+//	        previous counts, as Rice(countParameter).
+//	sum     its binary digits, most significant first, from the first one that the bins do
+//	        not determine (see sumRange) to the last 1. Zeros pad the last byte.
 //
-// Rice(k) is the code of bitWriter.rice. Because the sum runs to the end, it needs neither
+// Rice(k) is the code of bitWriter.rice. The sum runs to the end of the bytes, so it needs neither
 // an exponent nor a length.
 const (
 	packedUsual     = 1 << 6
 	packedFirstBits = 6
 
-	usualCoarseness = maxScale - 7
-	usualShift      = maxScale - 3
+	usualPrecisionShift = maxScale - 7
+	usualBinShift       = maxScale - 3
 
 	// packedOrigin is the octave whose indexes have the shortest codes. Most histograms
 	// hold latencies in seconds.
 	packedOrigin = -4
 
-	// A packed sketch has fewer than 2^packedCountBits values, fewer than MaxBins between
-	// its outermost bins, and those within packedOctaves of 1. These bounds keep sumRange
-	// within 64 bits and the sum within a ledger.
+	// A packed sketch has fewer than 2^packedCountBits values, and spans fewer than MaxBins bins,
+	// all within packedOctaves of 1. These limits keep sumRange within 64 bits, and the sum within
+	// an referenceSum.
 	packedCountBits = 36
 	packedOctaves   = 512
 
-	// sumPoint is the number of bits by which the unit of sumRange lies below the octave
-	// of the highest bin. The sum may have 64 more bits below that unit.
+	// sumPoint is the number of bits by which the unit of sumRange lies below the octave of the
+	// highest bin. The sum may have 64 more bits below that unit.
 	sumPoint = 24
 )
 
 var errPacked = corrupt("malformed packed sketch")
 
-// packed is a sketch in the packed form.
-type packed struct {
-	coarseness, shift uint8
-	count             uint64
-	first, last       int32 // indexes of the outermost bins
-	bins              []bin // ascending; after read, an index may repeat
+// packedSketch holds the fields of the packed form during encoding or decoding.
+type packedSketch struct {
+	precisionShift, binShift uint8
+	count                    uint64
+	first, last              int32 // indexes of the outermost bins
+	bins                     []bin // sorted by index; after decoding, an index may repeat
 
-	sum, fraction uint64 // in the unit of sumRange, and in 2^-64 of it
+	sum, sumFraction uint64 // the sum in units of sumRange, and its remainder in 2^-64 of a unit
 
-	in bitString // while it is read
+	in bitString // the input during decoding
 }
 
-func (p *packed) scale() uint { return uint(maxScale-p.shift) & 15 }
+func (p *packedSketch) scale() uint { return uint(maxScale-p.binShift) & 15 }
 
-func (p *packed) origin() int32 { return packedOrigin << p.scale() }
+func (p *packedSketch) originIndex() int32 { return packedOrigin << p.scale() }
 
-func (p *packed) firstParameter() uint { return max(p.scale(), 3) - 3 }
+func (p *packedSketch) firstParameter() uint { return max(p.scale(), 3) - 3 }
 
-func (p *packed) spanParameter() uint { return p.scale() + uint(one(p.count >= 4)) }
+func (p *packedSketch) spanParameter() uint { return p.scale() + uint(boolToInt(p.count >= 4)) }
 
-func (p *packed) span() uint64 { return uint64(p.last - p.first) }
+func (p *packedSketch) span() uint64 { return uint64(p.last - p.first) }
 
-func (p *packed) dense() bool { return 2*p.count > 3*p.span() }
+func (p *packedSketch) isDense() bool { return 2*p.count > 3*p.span() }
 
-// gapParameter is about the binary logarithm of the mean gap, rounded down.
-func (p *packed) gapParameter() uint {
-	return length(uint64(uint32(p.span()) / uint32(p.count) >> 1))
+// gapParameter returns the Rice parameter for gaps: roughly the binary logarithm of the mean gap.
+func (p *packedSketch) gapParameter() uint {
+	return bitLength(uint64(uint32(p.span()) / uint32(p.count) >> 1))
 }
 
-// nextMean returns the running mean of counts after one more. It is short, so that it
-// follows the slopes of a distribution.
-func nextMean(mean average, count uint64) average { return mean>>1 + average(count<<3) }
+// nextMean updates the running mean of bin counts. It has a short memory, so that it follows the
+// slopes of a distribution.
+func nextMean(mean runningMean, count uint64) runningMean { return mean>>1 + runningMean(count<<3) }
 
 // countParameter returns the Rice parameter for a count. Small counts differ from the mean
 // by about its square root, large ones by the slope of the distribution.
-func countParameter(mean average) uint {
-	n := int(length(uint64(mean) >> 3))
+func countParameter(mean runningMean) uint {
+	n := int(bitLength(uint64(mean) >> 3))
 	return uint(max(n>>1, n-3))
 }
 
-func (p *packed) inRange() bool {
+func (p *packedSketch) inRange() bool {
 	limit := int32(packedOctaves) << p.scale()
 	return p.count < 1<<packedCountBits && -limit <= p.first && p.last < limit && p.span() < MaxBins
 }
 
-// describe sets all but the bins of the layer, which must be zero.
-func (p *packed) describe(layer *Sketch) {
-	layer.count, layer.floats, layer.bounds = p.count, true, true
-	layer.coarseness, layer.ceiling, layer.shift = p.coarseness, p.shift, p.shift
-	layer.min, layer.max = above(p.first, p.shift, true), upTo(p.last+1, p.shift, false, true)
+// setLayerMeta sets all fields of the zero-valued layer except its bins.
+func (p *packedSketch) setLayerMeta(layer *Sketch) {
+	layer.count, layer.hasFloats, layer.inexactExtremes = p.count, true, true
+	layer.precisionShift, layer.capShift, layer.binShift = p.precisionShift, p.binShift, p.binShift
+	layer.min, layer.max = firstInBin(p.first, p.binShift, true), lastBeforeBin(p.last+1, p.binShift, false, true)
 }
 
-// sumShift returns the position of the lowest bit of p.fraction in a ledger.
-func (p *packed) sumShift() int { return int(p.last>>p.scale()) - sumPoint - 64 - unit }
+// sumShift returns the position of the lowest bit of p.sumFraction in an referenceSum.
+func (p *packedSketch) sumShift() int { return int(p.last>>p.scale()) - sumPoint - 64 - unitExponent }
 
-func (p *packed) addSumTo(l *ledger) { l.addAt(p.sum, p.fraction, p.sumShift(), false) }
+func (p *packedSketch) addSumTo(l *exactSum) { l.addAt(p.sum, p.sumFraction, p.sumShift(), false) }
 
-// sumRange returns an interval [least, least+2^width) for the sum of the values in the
-// bins, in units of 2^-sumPoint of the octave of the highest bin. Within it, the lowest
-// width bits of a number determine the others. It leaves room for the rounding that
-// setSum allows a sender.
-func (p *packed) sumRange() (least uint64, width uint) {
-	top, step := p.last>>p.scale()+63-sumPoint, int32(1)<<p.shift
+// sumRange returns an interval [least, least+2^width) for the sum of the values in the bins, in
+// units of 2^-sumPoint of the octave of the highest bin. Within that interval, the lowest width
+// bits of a number determine the others. It includes the rounding tolerance that setSum allows a
+// sender.
+func (p *packedSketch) sumRange() (least uint64, width uint) {
+	top, step := p.last>>p.scale()+63-sumPoint, int32(1)<<p.binShift
 	for _, b := range p.bins {
 		i := b.index * step
 		least += thresholds[uint8(i)] >> (min(top-i>>maxScale, 63) & 63) * b.count
 	}
-	// Each bound was rounded down by less than 1, and an upper bound exceeds the lower one
-	// by a fixed part of it.
-	room := least + p.count
-	if p.shift < maxScale {
-		room, _ = bits.Mul64(room, thresholds[step]<<1)
+	// Each bound was rounded down by less than 1, and each upper bound exceeds its lower bound by a
+	// fixed ratio.
+	spread := least + p.count
+	if p.binShift < maxScale {
+		spread, _ = bits.Mul64(spread, thresholds[step]<<1)
 	}
-	return least - least>>19, uint(bits.Len64(room + p.count + least>>17))
+	return least - least>>19, uint(bits.Len64(spread + p.count + least>>17))
 }
 
 // appendPacked appends the packed form of a sketch that is one layer with these positive
 // bins and this sum. It returns dst and false if the sketch has no packed form.
-func appendPacked(dst []byte, layer *Sketch, bins []bin, sum *ledger) ([]byte, bool) {
-	if !layer.floats || !layer.bounds || layer.min.sign() <= 0 || layer.shift != layer.ceiling || layer.shift > maxScale {
+func appendPacked(dst []byte, layer *Sketch, bins []bin, sum *exactSum) ([]byte, bool) {
+	if !layer.hasFloats || !layer.inexactExtremes || layer.min.sign() <= 0 || layer.binShift != layer.capShift || layer.binShift > maxScale {
 		return dst, false
 	}
-	p := packed{
-		coarseness: layer.coarseness, shift: layer.shift, count: layer.count,
+	p := packedSketch{
+		precisionShift: layer.precisionShift, binShift: layer.binShift, count: layer.count,
 		first: bins[0].index, last: bins[len(bins)-1].index, bins: bins,
 	}
 	if !p.inRange() {
 		return dst, false
 	}
 	var implied Sketch
-	p.describe(&implied)
+	p.setLayerMeta(&implied)
 	least, width := p.sumRange()
 	var fits bool
-	p.sum, p.fraction, fits = sum.bitsAt(p.sumShift())
+	p.sum, p.sumFraction, fits = sum.bitsAt(p.sumShift())
 	if !fits || (p.sum-least)>>width != 0 || p.sum < least || layer.min != implied.min || layer.max != implied.max {
 		return dst, false
 	}
@@ -155,15 +156,15 @@ func appendPacked(dst []byte, layer *Sketch, bins []bin, sum *ledger) ([]byte, b
 	return w.flush(), true
 }
 
-func (p *packed) writeHeader(w *bitWriter) {
-	first := foldSign(int64(p.first - p.origin()))
+func (p *packedSketch) writeHeader(w *bitWriter) {
+	first := zigzag(int64(p.first - p.originIndex()))
 	tag := tagPacked | first&(1<<packedFirstBits-1)
-	if p.coarseness == usualCoarseness && p.shift == usualShift {
+	if p.precisionShift == usualPrecisionShift && p.binShift == usualBinShift {
 		w.put(tag|packedUsual, 8)
 	} else {
-		w.put(tag|uint64(p.coarseness)<<8|uint64(p.shift)<<10, 14)
+		w.put(tag|uint64(p.precisionShift)<<8|uint64(p.binShift)<<10, 14)
 	}
-	n := length(p.count) - 1
+	n := bitLength(p.count) - 1
 	w.put(1<<n-1, n+1)
 	w.put(p.count&^(1<<n), n)
 	w.rice(first>>packedFirstBits, p.firstParameter())
@@ -172,9 +173,9 @@ func (p *packed) writeHeader(w *bitWriter) {
 	}
 }
 
-func (p *packed) writeBins(w *bitWriter) {
-	if p.dense() {
-		var mean average
+func (p *packedSketch) writeBins(w *bitWriter) {
+	if p.isDense() {
+		var mean runningMean
 		for i, bins := p.first, p.bins; i < p.last; i++ {
 			count := uint64(0)
 			if bins[0].index == i {
@@ -196,8 +197,8 @@ func (p *packed) writeBins(w *bitWriter) {
 	}
 }
 
-func (p *packed) writeSum(w *bitWriter, width uint) {
-	whole, fraction := bits.Reverse64(p.sum<<(64-width)), bits.Reverse64(p.fraction)
+func (p *packedSketch) writeSum(w *bitWriter, width uint) {
+	whole, fraction := bits.Reverse64(p.sum<<(64-width)), bits.Reverse64(p.sumFraction)
 	if fraction == 0 {
 		width = uint(bits.Len64(whole))
 	}
@@ -205,23 +206,23 @@ func (p *packed) writeSum(w *bitWriter, width uint) {
 	w.putLong(fraction, uint(bits.Len64(fraction)))
 }
 
-// readCount reads b up to the count. It returns the position of the next bit, and whether
-// that much is well formed.
-func (p *packed) readCount(b []byte) (at uint, ok bool) {
+// readCount decodes b up to the count. It returns the position of the next bit, and whether the
+// fields so far are valid.
+func (p *packedSketch) readCount(b []byte) (at uint, ok bool) {
 	p.in.set(b)
 	word, at := p.in.peek(0), uint(8)
-	p.coarseness, p.shift = usualCoarseness, usualShift
+	p.precisionShift, p.binShift = usualPrecisionShift, usualBinShift
 	if word&packedUsual == 0 {
-		p.coarseness, p.shift, at = uint8(word>>8&3), uint8(word>>10&15), 14
+		p.precisionShift, p.binShift, at = uint8(word>>8&3), uint8(word>>10&15), 14
 	}
 	n := uint(bits.TrailingZeros64(^(word >> at)))
 	p.count = p.in.peek(at+n+1)&lowMask(n) | 1<<(n&63)
 	at += 2*n + 1
-	return at, n < packedCountBits && at <= p.in.size() && p.coarseness <= p.shift && p.shift <= maxScale
+	return at, n < packedCountBits && at <= p.in.size() && p.precisionShift <= p.binShift && p.binShift <= maxScale
 }
 
-// readHeader reads b up to the bins, and returns their position.
-func (p *packed) readHeader(b []byte) (at uint, ok bool) {
+// readHeader decodes b up to the bins, and returns their bit position.
+func (p *packedSketch) readHeader(b []byte) (at uint, ok bool) {
 	if at, ok = p.readCount(b); !ok {
 		return 0, false
 	}
@@ -229,19 +230,19 @@ func (p *packed) readHeader(b []byte) (at uint, ok bool) {
 	if first, at = p.in.rice(at, p.firstParameter()); p.count > 1 {
 		span, at = p.in.rice(at, p.spanParameter())
 	}
-	p.first = p.origin() + int32(unfoldSign(first<<packedFirstBits|uint64(b[0])&lowMask(packedFirstBits)))
+	p.first = p.originIndex() + int32(unzigzag(first<<packedFirstBits|uint64(b[0])&lowMask(packedFirstBits)))
 	p.last = p.first + int32(span)
-	const limit = 1 << 20 // beyond inRange, and below an overflow of the indexes
+	const limit = 1 << 20 // above any index that inRange accepts, and small enough not to overflow
 	return at, first < limit && span < limit && at <= p.in.size() && p.inRange()
 }
 
-// read reads b, with the bins in tmp, and reports whether it is well formed.
-func (p *packed) read(b []byte, tmp *scratch) bool {
+// read decodes b, stores its bins in tmp, and reports whether it is valid.
+func (p *packedSketch) read(b []byte, tmp *scratch) bool {
 	at, ok := p.readHeader(b)
 	switch {
 	case !ok:
 		return false
-	case p.dense():
+	case p.isDense():
 		at, ok = p.readCounts(at, tmp)
 	default:
 		at, ok = p.readGaps(at, tmp)
@@ -249,7 +250,7 @@ func (p *packed) read(b []byte, tmp *scratch) bool {
 	return ok && at <= p.in.size() && p.readSum(at)
 }
 
-func (p *packed) readGaps(at uint, tmp *scratch) (uint, bool) {
+func (p *packedSketch) readGaps(at uint, tmp *scratch) (uint, bool) {
 	p.bins = tmp.sizedBins(int(p.count))
 	p.bins[0], p.bins[p.count-1] = bin{p.first, 1}, bin{p.last, 1}
 	inner, index, k := p.bins[1:p.count-1], int64(p.first), p.gapParameter()
@@ -266,9 +267,9 @@ func (p *packed) readGaps(at uint, tmp *scratch) (uint, bool) {
 	return at, index <= int64(p.last)
 }
 
-func (p *packed) readCounts(at uint, tmp *scratch) (uint, bool) {
+func (p *packedSketch) readCounts(at uint, tmp *scratch) (uint, bool) {
 	bins := tmp.sizedBins(int(p.span()) + 1)
-	var mean average
+	var mean runningMean
 	used, left := 0, p.count
 	for i := p.first; i < p.last; i++ {
 		k := countParameter(mean)
@@ -283,18 +284,18 @@ func (p *packed) readCounts(at uint, tmp *scratch) (uint, bool) {
 			return 0, false
 		}
 		left, mean = left-count, nextMean(mean, count)
-		bins[used] = bin{i, count} // an empty one is overwritten
-		used += one(count > 0)
+		bins[used] = bin{i, count} // an empty bin is overwritten by the next one
+		used += boolToInt(count > 0)
 	}
 	bins[used] = bin{p.last, left}
 	p.bins = bins[:used+1]
 	return at, bins[0].index == p.first
 }
 
-func (p *packed) readSum(at uint) bool {
+func (p *packedSketch) readSum(at uint) bool {
 	least, width := p.sumRange()
 	whole := bits.Reverse64(p.in.peekLong(at)) >> ((64 - width) & 63)
 	p.sum = least + (whole-least)&lowMask(width)
-	p.fraction = bits.Reverse64(p.in.peekLong(at + width))
+	p.sumFraction = bits.Reverse64(p.in.peekLong(at + width))
 	return p.in.size() < at+width+64+8
 }

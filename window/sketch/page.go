@@ -2,35 +2,35 @@ package sketch
 
 import "math"
 
-// page counts the bins of an octave of one sign in 64 bits each. The high halves
-// are there from the first carry on: few counters of a node ever need them.
-type page struct {
+// counterPage holds the 64-bit counters of one octave and sign. Their high halves are allocated at
+// the first overflow of a low half, which is rare on a node.
+type counterPage struct {
 	low  [1 << maxScale]uint32
 	high *[1 << maxScale]uint32
 }
 
-func (p *page) increment(slot uint8) {
+func (p *counterPage) increment(slot uint8) {
 	if p.low[slot]++; p.low[slot] == 0 {
-		p.carry(slot, 1)
+		p.addCarry(slot, 1)
 	}
 }
 
-func (p *page) add(slot uint8, n uint64) {
+func (p *counterPage) add(slot uint8, n uint64) {
 	sum := uint64(p.low[slot]) + n&math.MaxUint32
 	p.low[slot] = uint32(sum)
 	if carry := n>>32 + sum>>32; carry > 0 {
-		p.carry(slot, uint32(carry))
+		p.addCarry(slot, uint32(carry))
 	}
 }
 
-func (p *page) carry(slot uint8, n uint32) {
+func (p *counterPage) addCarry(slot uint8, n uint32) {
 	if p.high == nil {
 		p.high = new([1 << maxScale]uint32)
 	}
 	p.high[slot] += n
 }
 
-func (p *page) count(slot int) uint64 {
+func (p *counterPage) count(slot int) uint64 {
 	n := uint64(p.low[slot])
 	if p.high != nil {
 		n |= uint64(p.high[slot]) << 32
@@ -38,8 +38,8 @@ func (p *page) count(slot int) uint64 {
 	return n
 }
 
-// used returns the number of counters that are not zero, none for a nil page.
-func (p *page) used() (n int) {
+// countUsed returns the number of non-zero counters. p may be nil.
+func (p *counterPage) countUsed() (n int) {
 	if p == nil {
 		return 0
 	}
@@ -51,15 +51,15 @@ func (p *page) used() (n int) {
 	return n
 }
 
-// clear sets all counters to zero. It returns false if they were.
-func (p *page) clear() (used bool) {
-	used = p.used() > 0
-	*p = page{}
+// clear zeroes all counters, and reports whether any was non-zero.
+func (p *counterPage) clear() (used bool) {
+	used = p.countUsed() > 0
+	*p = counterPage{}
 	return used
 }
 
-// appendTo appends the counters as bins from index first on.
-func (p *page) appendTo(bins []bin, first int32) []bin {
+// appendTo appends the non-zero counters as bins. first is the bin index of slot 0.
+func (p *counterPage) appendTo(bins []bin, first int32) []bin {
 	for slot := range p.low {
 		if n := p.count(slot); n > 0 {
 			bins = append(bins, bin{first + int32(slot), n})

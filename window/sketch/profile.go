@@ -5,147 +5,147 @@ import (
 	"sort"
 )
 
-// Profile is what a sketch knows of each of its values, laid out so that many
-// questions about the shape of the distribution cost little: groups of values
-// in ascending order, each with the interval that holds all of them.
+// Profile is a view of a sketch for computing counts, histograms and means cheaply. It lists the
+// values as groups in ascending order, each with an interval that contains all its values.
 type Profile struct {
-	head    Sketch // all but the bins
-	source  orderer
-	groups  []group
+	meta    Sketch // count, extremes, sum and scales; its bins are unused
+	source  orderStatSource
+	groups  []valueGroup
 	overlay *overlay // nil unless the sketch is layered
 }
 
-// group is count values that lie in [lower, upper]. Groups ascend: no value of
-// one is greater than any of the next. In a layered sketch their intervals may overlap.
-type group struct {
+// valueGroup is a run of count consecutive order statistics that all lie in [lower, upper]. No
+// value of a group exceeds any value of the next, but in a layered sketch their intervals may
+// overlap.
+type valueGroup struct {
 	lower, upper Number
 	count        uint64
-	below        uint64 // values in the groups before
+	countBefore  uint64 // number of values in all earlier groups
 }
 
-// Profile returns what s knows of its values. It is valid until s changes.
+// Profile returns the profile of s. It is valid until s changes.
 func (s *Sketch) Profile() *Profile {
 	p := new(Profile)
-	if s.extra != nil {
+	if s.layerSet != nil {
 		p.setOverlay(s.overlay())
 		return p
 	}
-	p.begin(s, s)
+	p.reset(s, s)
 	for b := range s.baseBins() {
-		p.push(b.Lower, b.Upper, b.Count)
+		p.appendGroup(b.Lower, b.Upper, b.Count)
 	}
-	p.end()
+	p.splitOffMax()
 	return p
 }
 
-// Profile returns what Sketch().Profile() does, without making the sketch. It is
-// valid until the accumulator changes, or is asked for another.
+// Profile is equivalent to Sketch().Profile(), but does not build the sketch. The result is valid
+// until the accumulator changes or Profile is called again.
 func (a *Accumulator) Profile() *Profile {
 	p := &a.profile
-	if a.layered() {
+	if a.isLayered() {
 		p.setOverlay(a.overlay())
 		return p
 	}
-	a.fit()
-	p.begin(&a.head, a)
+	a.fitToMaxBins()
+	p.reset(&a.meta, a)
 	side := &a.sides[negativeSide]
-	counts := side.used()
+	counts := side.usedRange()
 	for k := len(counts) - 1; k >= 0; k-- {
 		if counts[k] > 0 {
-			l, u := a.head.span(side.from+int32(k), true)
-			p.push(l, u, counts[k])
+			l, u := a.meta.binBounds(side.from+int32(k), true)
+			p.appendGroup(l, u, counts[k])
 		}
 	}
-	if a.head.zeros > 0 {
-		p.push(Number{}, Number{}, a.head.zeros)
+	if a.meta.zeros > 0 {
+		p.appendGroup(Number{}, Number{}, a.meta.zeros)
 	}
 	side = &a.sides[positiveSide]
-	for k, count := range side.used() {
+	for k, count := range side.usedRange() {
 		if count > 0 {
-			l, u := a.head.span(side.from+int32(k), false)
-			p.push(l, u, count)
+			l, u := a.meta.binBounds(side.from+int32(k), false)
+			p.appendGroup(l, u, count)
 		}
 	}
-	p.end()
+	p.splitOffMax()
 	return p
 }
 
 func (p *Profile) setOverlay(o *overlay) {
-	*p = Profile{head: o.head, source: o, groups: o.appendGroups(p.groups[:0]), overlay: o}
+	*p = Profile{meta: o.meta, source: o, groups: o.appendGroups(p.groups[:0]), overlay: o}
 	if layer := o.onlyLayer(); layer != nil {
 		p.source = layer
 	}
 }
 
-// begin empties the profile. The least value is a group of its own where it is
-// known: the bin that it is taken from holds one less.
-func (p *Profile) begin(head *Sketch, source orderer) {
-	p.head, p.source, p.groups, p.overlay = *head, source, p.groups[:0], nil
-	p.head.negative, p.head.positive = nil, nil
-	if !p.head.bounds && p.head.count > 0 {
-		p.groups = append(p.groups, group{p.head.min, p.head.min, 1, 0})
+// reset empties the profile. If the minimum is exact, it becomes a group of its own, and its bin
+// later gets one value less.
+func (p *Profile) reset(head *Sketch, source orderStatSource) {
+	p.meta, p.source, p.groups, p.overlay = *head, source, p.groups[:0], nil
+	p.meta.negative, p.meta.positive = nil, nil
+	if !p.meta.inexactExtremes && p.meta.count > 0 {
+		p.groups = append(p.groups, valueGroup{p.meta.min, p.meta.min, 1, 0})
 	}
 }
 
-func (p *Profile) push(lower, upper Number, count uint64) {
-	below := p.placed()
-	if lower == p.head.min && !p.head.bounds {
-		count-- // the least value, which is in this bin and in no other
+func (p *Profile) appendGroup(lower, upper Number, count uint64) {
+	below := p.groupedCount()
+	if lower == p.meta.min && !p.meta.inexactExtremes {
+		count-- // the minimum is in this bin, and already has its own group
 	}
 	if count > 0 {
-		p.groups = append(p.groups, group{lower, upper, count, below})
+		p.groups = append(p.groups, valueGroup{lower, upper, count, below})
 	}
 }
 
-// placed returns how many values are in groups.
-func (p *Profile) placed() uint64 {
+// groupedCount returns the number of values in all groups so far.
+func (p *Profile) groupedCount() uint64 {
 	if len(p.groups) == 0 {
 		return 0
 	}
 	last := &p.groups[len(p.groups)-1]
-	return last.below + last.count
+	return last.countBefore + last.count
 }
 
-// end takes the greatest value out of the last bin, where it is known.
-func (p *Profile) end() {
-	if p.head.bounds || p.head.count < 2 {
+// splitOffMax moves the maximum from the last bin into a group of its own, if it is exact.
+func (p *Profile) splitOffMax() {
+	if p.meta.inexactExtremes || p.meta.count < 2 {
 		return
 	}
 	last := &p.groups[len(p.groups)-1]
 	if last.count--; last.count == 0 {
 		p.groups = p.groups[:len(p.groups)-1]
 	}
-	p.groups = append(p.groups, group{p.head.max, p.head.max, 1, p.head.count - 1})
+	p.groups = append(p.groups, valueGroup{p.meta.max, p.meta.max, 1, p.meta.count - 1})
 }
 
-// Count returns how many values there are.
-func (p *Profile) Count() uint64 { return p.head.count }
+// Count returns the number of values.
+func (p *Profile) Count() uint64 { return p.meta.count }
 
-// Min returns the least value. See Sketch.Min.
-func (p *Profile) Min() Number { return p.head.min }
+// Min returns the smallest value. See Sketch.Min.
+func (p *Profile) Min() Number { return p.meta.min }
 
-// Max returns the greatest value. See Sketch.Max.
-func (p *Profile) Max() Number { return p.head.max }
+// Max returns the largest value. See Sketch.Max.
+func (p *Profile) Max() Number { return p.meta.max }
 
-// Extent returns a finite range of the values, for an axis. It is Min and Max, unless
-// they are open: then it begins at 0 or at the first edge, and ends at the last edge.
-// A zero threshold alone does not make it begin below 0.
+// Extent returns a finite range of the values, for the axis of a plot. It is Min and Max, unless
+// they are open. It then begins at 0 or at the first edge, and ends at the last edge. A zero
+// threshold alone does not make it begin below 0.
 func (p *Profile) Extent() (low, high Number) {
-	low, high = p.head.min, p.head.max
-	if o := p.overlay; o != nil && (o.openMin || !o.exactMin && o.spreads.from == 0) {
-		low = number(o.spreads.from)
+	low, high = p.meta.min, p.meta.max
+	if o := p.overlay; o != nil && (o.openMin || !o.exactMin && o.model.from == 0) {
+		low = finiteNumber(o.model.from)
 	}
 	if o := p.overlay; o != nil && o.openMax {
-		high = number(o.spreads.to)
+		high = finiteNumber(o.model.to)
 	}
 	return low, high
 }
 
-// Integers tells whether every value is an integer in the range of int64.
-func (p *Profile) Integers() bool { return !p.head.floats }
+// Integers reports whether every value is an integer in the range of int64.
+func (p *Profile) Integers() bool { return !p.meta.hasFloats }
 
-// Nearest returns the least magnitude that a value other than zero can have, 0
-// if there is none. Explicit buckets that reach zero are left out.
+// Nearest returns the smallest magnitude that a non-zero value can have, or 0 if there is no such
+// value. It ignores explicit buckets that reach zero.
 func (p *Profile) Nearest() Number {
 	var nearest Number
 	for i := range p.groups {
@@ -163,24 +163,24 @@ func (p *Profile) Nearest() Number {
 	return nearest
 }
 
-// Ranks tells how many values are below some x, or at most x.
+// Ranks is an estimated number of values, such as those below a threshold, with certified bounds.
 type Ranks struct {
-	// Lower ≤ truth ≤ Upper, always.
+	// Lower and Upper always enclose the true number.
 	Lower, Upper uint64
 
-	// Value is the best guess: where x cuts a bin, the part of it that lies below
-	// x if values are spread evenly. It never falls as x rises.
+	// Value is the best estimate. If the threshold cuts a bin, it assumes that the bin's values are
+	// spread evenly. It never decreases as the threshold rises.
 	Value uint64
 }
 
-// Exact tells that the truth is known.
+// Exact reports whether the bounds are equal, so that Value is the true number.
 func (r Ranks) Exact() bool { return r.Lower == r.Upper }
 
-// minus returns how many values there are between two ranks: r less those
-// before, which are no more.
+// minus returns the number of values between two thresholds, given the ranks r of the higher one
+// and before of the lower one.
 func (r Ranks) minus(before Ranks) Ranks {
 	d := Ranks{Upper: r.Upper - before.Lower}
-	if r.Value > before.Value { // beyond 2^53 a float64 may confuse the two
+	if r.Value > before.Value { // float64 rounding beyond 2^53 may reverse the two estimates
 		d.Value = r.Value - before.Value
 	}
 	if r.Lower > before.Upper {
@@ -189,29 +189,25 @@ func (r Ranks) minus(before Ranks) Ranks {
 	return d
 }
 
-// Rank returns how many of the values are less than or equal to x. It is exact
-// wherever no bin holds values on both sides of x. For more than one x, ask the
-// Profile.
+// Rank returns the number of values that are at most x. It is exact unless a bin has values on both
+// sides of x. For several thresholds, use a Profile.
 func (s *Sketch) Rank(x Number) Ranks { return s.Profile().AtMost(x.Real()) }
 
-// AtMost returns how many of the values are less than or equal to x, which may
-// be an infinity.
+// AtMost returns the number of values that are at most x, which may be infinite.
 func (p *Profile) AtMost(x Real) Ranks {
-	return p.rank(x, false, func(g *group) bool { return g.upper.Real().Cmp(x) <= 0 })
+	return p.rank(x, false, func(g *valueGroup) bool { return g.upper.Real().Cmp(x) <= 0 })
 }
 
-// Below returns how many of the values are less than x, which may be an
-// infinity.
+// Below returns the number of values that are less than x, which may be infinite.
 func (p *Profile) Below(x Real) Ranks {
-	return p.rank(x, true, func(g *group) bool { return g.upper.Real().Cmp(x) < 0 })
+	return p.rank(x, true, func(g *valueGroup) bool { return g.upper.Real().Cmp(x) < 0 })
 }
 
-// Between returns how many of the values lie from one real to another, from ≤
-// to, each end part of the range or not.
+// Between returns the number of values between from and to, where from ≤ to. openFrom and openTo
+// exclude the respective end.
 //
-// Where both ends cut the same bin nothing is known of it, and where they cut
-// two, each leaves its own bin open: so the difference of the ranks says all
-// that the bins say, unless they overlap.
+// Each end leaves only the bin that it cuts uncertain. So unless bins overlap, the difference of
+// the two ranks is as narrow as the bins allow.
 func (p *Profile) Between(from, to Real, openFrom, openTo bool) Ranks {
 	upTo, before := p.AtMost, p.Below
 	if openTo {
@@ -223,44 +219,46 @@ func (p *Profile) Between(from, to Real, openFrom, openTo bool) Ranks {
 	if from == to && (openFrom || openTo) {
 		return Ranks{}
 	}
-	return p.raiseLower(upTo(to).minus(before(from)), limit{from, !openFrom}, limit{to, openTo})
+	return p.raiseLower(upTo(to).minus(before(from)), upperLimit{from, !openFrom}, upperLimit{to, openTo})
 }
 
-// raiseLower improves the count between two limits in a layered sketch. There a range that
-// spans both would cancel values that are certainly between them.
-func (p *Profile) raiseLower(r Ranks, from, to limit) Ranks {
+// raiseLower tightens the lower bound of a count between two limits in a layered sketch. In the
+// difference of two ranks, a range that spans both limits would cancel values that are certainly
+// between them.
+func (p *Profile) raiseLower(r Ranks, from, to upperLimit) Ranks {
 	if p.overlay != nil && r.Lower < r.Value && p.overlay.onlyLayer() == nil {
-		r.Lower = max(r.Lower, min(r.Value, p.overlay.inside(from, to)))
+		r.Lower = max(r.Lower, min(r.Value, p.overlay.countInside(from, to)))
 	}
 	return r
 }
 
-// rank counts the groups that are all at or below x. If x cuts the next one, any
-// part of that may be; its least value alone would not be cut.
-func (p *Profile) rank(x Real, strict bool, whole func(*group) bool) Ranks {
+// rank counts the groups that lie entirely within the limit x, as whole reports. If x cuts the next
+// group, any number of its values may be within the limit too.
+func (p *Profile) rank(x Real, strict bool, whole func(*valueGroup) bool) Ranks {
 	if p.overlay != nil {
-		return p.overlay.rank(limit{x, strict})
+		return p.overlay.rank(upperLimit{x, strict})
 	}
 	k := sort.Search(len(p.groups), func(k int) bool { return !whole(&p.groups[k]) })
 	if k == len(p.groups) {
-		return Ranks{p.head.count, p.head.count, p.head.count}
+		return Ranks{p.meta.count, p.meta.count, p.meta.count}
 	}
 	g := &p.groups[k]
-	r := Ranks{g.below, g.below, g.below}
+	r := Ranks{g.countBefore, g.countBefore, g.countBefore}
 	if c := x.Cmp(g.lower.Real()); c < 0 || strict && c == 0 {
 		return r
 	}
 	r.Upper += g.count
-	r.Value += g.part(x.Float64(), !p.head.floats, strict)
+	r.Value += g.estimateBelow(x.Float64(), !p.meta.hasFloats, strict)
 	return r
 }
 
-// part returns how many of a group's values lie below x, or at most there, if
-// they are spread evenly: over the reals from l to u, or the integers among them.
-func (g *group) part(x float64, integers, strict bool) uint64 {
+// estimateBelow estimates how many of the group's values are below x, or at most x unless strict is
+// set. It assumes that they are spread evenly over the group's interval, or over the integers in
+// it.
+func (g *valueGroup) estimateBelow(x float64, integers, strict bool) uint64 {
 	l, u := g.lower.Float64(), g.upper.Float64()
 	width := u - l
-	if integers { // as many as lie below the next one
+	if integers { // give each integer a cell of width 1
 		width++
 		u++
 		if strict {
@@ -271,8 +269,8 @@ func (g *group) part(x float64, integers, strict bool) uint64 {
 	}
 	wanted := math.Min(math.Max(x, l), u) - l
 	if width == 0 {
-		return g.count / 2 // integers beyond 2^53, among floats
+		return g.count / 2 // the ends are integers beyond 2^53 that round to the same float64
 	}
-	// The count as a float64 may be rounded up.
+	// Converting the count to float64 may round it up, so clamp the result.
 	return min(uint64(float64(wanted/width)*float64(g.count)), g.count)
 }

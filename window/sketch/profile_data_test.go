@@ -39,7 +39,7 @@ func checkShape(t *testing.T, node string, ns []Number) {
 	random := rand.New(rand.NewPCG(uint64(n), 1))
 	var edges []Number
 	for range 20 {
-		edges = append(edges, ns[random.IntN(n)], number(ns[random.IntN(n)].Float64()*random.Float64()))
+		edges = append(edges, ns[random.IntN(n)], finiteNumber(ns[random.IntN(n)].Float64()*random.Float64()))
 	}
 	slices.SortFunc(edges, Number.Cmp)
 	edges = slices.Compact(edges)

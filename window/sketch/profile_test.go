@@ -90,12 +90,12 @@ func TestProfile_HoldsTheTruthOfAnyNumbers(t *testing.T) {
 		to := Billionths(rapid.Uint32Range(uint32(from)+1, uint32(Whole)).Draw(rt, "to"))
 		checkMeans(rt, "rapid", p, ns, [][2]Billionths{{0, Whole}, {from, to}, {Whole / 4, Whole - Whole/4}, {Whole / 10, Whole - Whole/10}, {0, 1}, {Whole - 1, Whole}})
 		r := rand.New(rand.NewPCG(rapid.Uint64().Draw(rt, "edges"), 0))
-		edges := []Number{{}, Int(math.MinInt64), Int(math.MaxInt64), number(math.MaxFloat64), number(0.5)}
+		edges := []Number{{}, Int(math.MinInt64), Int(math.MaxInt64), finiteNumber(math.MaxFloat64), finiteNumber(0.5)}
 		for range 20 {
 			n := ns[r.IntN(len(ns))]
 			edges = append(edges, randomNumber(r), n)
-			if beside := n.Float64() + 0.125; finite(beside) {
-				edges = append(edges, number(beside))
+			if beside := n.Float64() + 0.125; isFinite(beside) {
+				edges = append(edges, finiteNumber(beside))
 			}
 		}
 		slices.SortFunc(edges, Number.Cmp)
@@ -120,7 +120,7 @@ func TestProfile_RealsBetweenIntegers(t *testing.T) {
 		for i := int64(-1000); i < 1000; i++ {
 			at, next := Int(i).Real(), Int(i+1).Real()
 			for _, part := range []float64{0.125, 0.5, 0.875} {
-				x := number(float64(i) + part).Real()
+				x := finiteNumber(float64(i) + part).Real()
 				if a, b, c := p.AtMost(at), p.Below(x), p.AtMost(x); a.Value != b.Value || b.Value != c.Value {
 					t.Fatalf("precision %d: at most %d are %d, below %v %d, at most there %d, want the same", precision, i, a.Value, x, b.Value, c.Value)
 				}
@@ -181,7 +181,7 @@ func TestProfile_IsTightOverDistributions(t *testing.T) {
 
 func TestProfile_OfBounds(t *testing.T) {
 	s := New(7)
-	s.floats, s.bounds = true, true
+	s.hasFloats, s.inexactExtremes = true, true
 	s.addNumber(Int(1), 1)
 	s.addNumber(Int(1000), 5)
 	s.min, s.max = Int(0), Int(2000)
@@ -247,7 +247,7 @@ func TestProfile_ClaimsNoLessThanIsKnown(t *testing.T) {
 	for name, draw := range distributions {
 		r := rand.New(rand.NewPCG(11, 11))
 		s := New(6)
-		addTo(t, s, number(0.5))
+		addTo(t, s, finiteNumber(0.5))
 		for range 500 {
 			addTo(t, s, draw(r))
 		}
@@ -294,10 +294,10 @@ func TestProfile_ClaimsNoLessThanIsKnown(t *testing.T) {
 			}
 		}
 		all := big.NewInt(int64(n))
-		closest(p.Mean(), "Mean", [2]*big.Float{exactSum(low, eachOnce(n)), exactSum(high, eachOnce(n))}, all)
+		closest(p.Mean(), "Mean", [2]*big.Float{referenceSum(low, eachOnce(n)), referenceSum(high, eachOnce(n))}, all)
 		from, to := Whole/7, Whole-Whole/5
 		weights := trimmedWeights(n, from, to)
-		closest(p.Trimmed(from, to), "Trimmed", [2]*big.Float{exactSum(low, weights), exactSum(high, weights)}, new(big.Int).Mul(all, big.NewInt(int64(to-from))))
-		closest(p.Winsorised(from, to), "Winsorised", [2]*big.Float{exactSum(winsorised(low, from, to), eachOnce(n)), exactSum(winsorised(high, from, to), eachOnce(n))}, all)
+		closest(p.Trimmed(from, to), "Trimmed", [2]*big.Float{referenceSum(low, weights), referenceSum(high, weights)}, new(big.Int).Mul(all, big.NewInt(int64(to-from))))
+		closest(p.Winsorised(from, to), "Winsorised", [2]*big.Float{referenceSum(winsorised(low, from, to), eachOnce(n)), referenceSum(winsorised(high, from, to), eachOnce(n))}, all)
 	}
 }

@@ -5,78 +5,78 @@ import (
 	"math/big"
 )
 
-// Median returns the middle value, of an even count the mean of the two middle
-// values, with the interval that is certain to hold it.
+// Median returns the median with its certified interval. For an even count, the median is the mean
+// of the two middle values.
 func (s *Sketch) Median() Estimate {
-	if s.extra == nil {
+	if s.layerSet == nil {
 		return median(s, s.count)
 	}
 	return s.Quantile(0.5)
 }
 
-// Quantile returns the q-quantile of the values, 0 ≤ q ≤ 1, with the interval
-// that is certain to hold it. It panics for any other q. Quantiles that lie
-// between two values are interpolated as numpy does by default: the quantile is
-// the value at (count-1)·q of the sorted values. So 0 is the minimum, 0.5 the
-// median and 1 the maximum, and a greater q never gives a smaller value.
-func (s *Sketch) Quantile(q float64) Estimate { return quantile(s.orderer(), s.Count(), q) }
+// Quantile returns the q-quantile with its certified interval. It panics for q outside [0, 1].
+//
+// Like NumPy's default method, it interpolates the sorted values at position (count-1)·q, and
+// computes that position in float64. So 0 is the minimum, 0.5 the median and 1 the maximum, and the
+// result is monotone in q.
+func (s *Sketch) Quantile(q float64) Estimate { return quantile(s.orderStats(), s.Count(), q) }
 
-// orderer knows the order statistics of values: the base of a Sketch or an Accumulator, or
-// an overlay.
-type orderer interface {
-	// order returns the r-th smallest value, 1 ≤ r ≤ count.
-	order(r uint64) order
+// orderStatSource provides order statistics. The base of a Sketch or an Accumulator, an overlay and
+// a locator implement it.
+type orderStatSource interface {
+	// orderStat returns the r-th smallest value, for 1 ≤ r ≤ count.
+	orderStat(r uint64) orderStat
 }
 
-func median(s orderer, count uint64) Estimate {
+func median(s orderStatSource, count uint64) Estimate {
 	if count == 0 {
 		return Estimate{Empty: true}
 	}
-	return between(s, (count-1)/2, float64(1-count%2)/2)
+	return estimateBetween(s, (count-1)/2, float64(1-count%2)/2)
 }
 
-func quantile(s orderer, count uint64, q float64) Estimate {
+func quantile(s orderStatSource, count uint64, q float64) Estimate {
 	if !(q >= 0 && q <= 1) {
 		panic("sketch: q out of range")
 	}
 	if o, ok := s.(*overlay); ok {
-		return o.refine(interpolate(s, count, q), q)
+		return o.matchPrometheus(linearQuantile(s, count, q), q)
 	}
-	return interpolate(s, count, q)
+	return linearQuantile(s, count, q)
 }
 
-func interpolate(s orderer, count uint64, q float64) Estimate {
+func linearQuantile(s orderStatSource, count uint64, q float64) Estimate {
 	switch {
 	case q == 0.5 || count == 0:
 		return median(s, count)
 	case q == 1:
-		return between(s, count-1, 0)
+		return estimateBetween(s, count-1, 0)
 	}
 	at := float64(float64(count-1) * q)
 	whole := math.Floor(at)
 	if k := uint64(whole); k < count-1 {
-		return between(s, k, at-whole)
+		return estimateBetween(s, k, at-whole)
 	}
-	return between(s, count-1, 0) // beyond 2^53 values, (count-1) rounds up
+	return estimateBetween(s, count-1, 0) // beyond 2^53 values, float64(count-1) may round up
 }
 
-// between returns the estimate of what lies part of the way from the k-th value,
-// counted from 0, to the next, 0 ≤ part < 1.
-func between(s orderer, k uint64, part float64) Estimate {
-	a := s.order(k + 1)
+// estimateBetween interpolates between the k-th value, counted from 0, and the next, at the
+// fraction 0 ≤ part < 1.
+func estimateBetween(s orderStatSource, k uint64, part float64) Estimate {
+	a := s.orderStat(k + 1)
 	if part == 0 {
 		return a.estimate()
 	}
-	return a.mix(s.order(k+2), part)
+	return a.interpolate(s.orderStat(k+2), part)
 }
 
-// mix returns the estimate of what lies part of the way from an order statistic to
-// another that is not less.
-func (a order) mix(b order, part float64) Estimate {
-	// The lower order statistic never exceeds the upper, so the certain interval
-	// of the mix is the mix of the ends.
-	lower, _ := mix(a.lower, b.lower, part)
-	_, upper := mix(a.upper, b.upper, part)
+// interpolate returns the estimate at the fraction part of the way from a to the next order
+// statistic b.
+func (a orderStat) interpolate(b orderStat, part float64) Estimate {
+	// Interpolation is monotone in both values, so interpolating their bounds gives certified
+	// bounds.
+	lower, _ := interpolateExact(a.lower, b.lower, part)
+	_, upper := interpolateExact(a.upper, b.upper, part)
 	value := a.value + float64(part*(b.value-a.value))
 	if b.value-a.value > math.MaxFloat64 {
 		value = float64((1-part)*a.value) + float64(part*b.value)
@@ -87,25 +87,25 @@ func (a order) mix(b order, part float64) Estimate {
 	if b.openAbove {
 		upper = b.upper
 	}
-	return order{lower, upper, math.Min(value, b.value), a.openBelow, b.openAbove, !a.openBelow && (a.aboveLower || b.aboveLower)}.estimate()
+	return orderStat{lower, upper, math.Min(value, b.value), a.openBelow, b.openAbove, !a.openBelow && (a.aboveLower || b.aboveLower)}.estimate()
 }
 
-// mixPrecision holds a·(1-part) + b·part of any float64 exactly, down to the
-// least bit of the product of two subnormals.
+// mixPrecision is the number of big.Float bits that hold a·(1-part) + b·part exactly for any
+// float64 values, even subnormals.
 const mixPrecision = 4400
 
-// mix returns the nearest numbers at or below, and at or above, a + (b-a)·part.
-func mix(a, b Number, part float64) (down, up Number) {
+// interpolateExact returns a + (b-a)·part, rounded down and rounded up to the nearest Number.
+func interpolateExact(a, b Number, part float64) (down, up Number) {
 	if a == b {
 		return a, a
 	}
-	if x, y := int64(a.bits), int64(b.bits); !a.float && !b.float && part == 0.5 {
-		floor := x&y + (x^y)>>1 // of the mean, without overflow
+	if x, y := int64(a.bits), int64(b.bits); !a.isFloat && !b.isFloat && part == 0.5 {
+		floor := x&y + (x^y)>>1 // the mean rounded down, computed without overflow
 		switch {
 		case (x^y)&1 == 0:
 			return Int(floor), Int(floor)
 		case magnitude(floor) < maxSafeInt/2:
-			half := number(float64(floor) + 0.5)
+			half := finiteNumber(float64(floor) + 0.5)
 			return half, half
 		}
 		return Int(floor), Int(floor + 1)
@@ -114,7 +114,7 @@ func mix(a, b Number, part float64) (down, up Number) {
 	z.Sub(b.big(), a.big())
 	z.Mul(z, new(big.Float).SetPrec(mixPrecision).SetFloat64(part))
 	z.Add(z, a.big())
-	return bracket(z)
+	return roundOutwards(z)
 }
 
 func (n Number) big() *big.Float {
@@ -125,11 +125,11 @@ func (n Number) big() *big.Float {
 	return z.SetFloat64(n.Float64())
 }
 
-// bracket returns the nearest numbers at or below, and at or above, z.
-func bracket(z *big.Float) (down, up Number) {
+// roundOutwards returns z rounded down and rounded up to the nearest Number.
+func roundOutwards(z *big.Float) (down, up Number) {
 	if f, _ := z.Float64(); math.Abs(f) >= maxSafeInt && math.Abs(f) <= 1<<63 {
-		// The integers are closer together than the floats here. Int64 rounds towards
-		// zero, and to its ends.
+		// In this range, integers are closer together than floats. Int64 rounds towards zero, and
+		// saturates.
 		switch i, accuracy := z.Int64(); {
 		case accuracy == big.Exact:
 			return Int(i), Int(i)
@@ -138,15 +138,15 @@ func bracket(z *big.Float) (down, up Number) {
 		case accuracy == big.Above && i > math.MinInt64:
 			return Int(i - 1), Int(i)
 		case accuracy == big.Below && z.Cmp(big.NewFloat(1<<63)) < 0:
-			return Int(i), number(1 << 63)
+			return Int(i), finiteNumber(1 << 63)
 		}
 	}
 	f, accuracy := z.Float64()
 	switch accuracy {
 	case big.Below:
-		return number(f), number(math.Nextafter(f, math.Inf(1)))
+		return finiteNumber(f), finiteNumber(math.Nextafter(f, math.Inf(1)))
 	case big.Above:
-		return number(math.Nextafter(f, math.Inf(-1))), number(f)
+		return finiteNumber(math.Nextafter(f, math.Inf(-1))), finiteNumber(f)
 	}
-	return number(f), number(f)
+	return finiteNumber(f), finiteNumber(f)
 }

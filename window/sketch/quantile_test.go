@@ -29,11 +29,11 @@ var distributions = map[string]func(*rand.Rand) Number{
 	"around zero":    func(r *rand.Rand) Number { return Int(int64(30 * r.NormFloat64())) },
 	"negative":       func(r *rand.Rand) Number { return Int(-lognormalValue(r)) },
 	"atoms":          func(r *rand.Rand) Number { return Int([]int64{1000, 1003, 30000, 30001, 59999}[r.IntN(5)]) },
-	"floats":         func(r *rand.Rand) Number { return number(math.Exp(r.NormFloat64())) },
-	"rounded floats": func(r *rand.Rand) Number { return number(math.Round(math.Exp(r.NormFloat64())*100) / 100) },
-	"signed floats":  func(r *rand.Rand) Number { return number(r.NormFloat64()) },
-	"any float":      func(r *rand.Rand) Number { return number(math.Ldexp(r.NormFloat64(), r.IntN(2000)-1000)) },
-	"subnormal":      func(r *rand.Rand) Number { return number(math.Float64frombits(r.Uint64() >> (12 + r.IntN(52)))) },
+	"floats":         func(r *rand.Rand) Number { return finiteNumber(math.Exp(r.NormFloat64())) },
+	"rounded floats": func(r *rand.Rand) Number { return finiteNumber(math.Round(math.Exp(r.NormFloat64())*100) / 100) },
+	"signed floats":  func(r *rand.Rand) Number { return finiteNumber(r.NormFloat64()) },
+	"any float":      func(r *rand.Rand) Number { return finiteNumber(math.Ldexp(r.NormFloat64(), r.IntN(2000)-1000)) },
+	"subnormal":      func(r *rand.Rand) Number { return finiteNumber(math.Float64frombits(r.Uint64() >> (12 + r.IntN(52)))) },
 	"any number":     randomNumber,
 }
 
@@ -117,7 +117,7 @@ func TestQuantile_ExactOverDistributions(t *testing.T) {
 				s.Coarsen(precision)
 				slices.SortFunc(ns, Number.Cmp)
 				what := fmt.Sprintf("%s, n=%d, precision=%d", name, n, precision)
-				last := number(-math.MaxFloat64)
+				last := finiteNumber(-math.MaxFloat64)
 				for _, q := range quantiles {
 					e := s.Quantile(q)
 					checkEstimate(t, what, s, ns, q, e)
@@ -158,7 +158,7 @@ func TestQuantile_Properties(t *testing.T) {
 		ns := numbers().Filter(func(ns []Number) bool { return len(ns) > 0 }).Draw(rt, "values")
 		s := sketchOfNumbers(rt, rapid.IntRange(MinPrecision, MaxPrecision).Draw(rt, "precision"), ns)
 		slices.SortFunc(ns, Number.Cmp)
-		last := number(-math.MaxFloat64)
+		last := finiteNumber(-math.MaxFloat64)
 		for _, q := range quantiles {
 			e := s.Quantile(q)
 			checkEstimate(t, "rapid", s, ns, q, e)
@@ -170,7 +170,7 @@ func TestQuantile_Properties(t *testing.T) {
 		if s.Quantile(0).Value != ns[0] || s.Quantile(1).Value != ns[len(ns)-1] || s.Quantile(0.5) != s.Median() {
 			rt.Fatalf("Quantile(0, 1) = %v, %v, want %v, %v", s.Quantile(0), s.Quantile(1), ns[0], ns[len(ns)-1])
 		}
-		for _, x := range slices.Concat(ns[:min(len(ns), 20)], []Number{{}, number(0.5), Int(math.MinInt64), number(math.MaxFloat64)}) {
+		for _, x := range slices.Concat(ns[:min(len(ns), 20)], []Number{{}, finiteNumber(0.5), Int(math.MinInt64), finiteNumber(math.MaxFloat64)}) {
 			checkRank(rt, s, ns, x)
 		}
 	})
@@ -200,7 +200,7 @@ func TestQuantile_MonotoneInsideABin(t *testing.T) {
 	for _, c := range []uint64{3, 1000, 1<<40 - 5} {
 		last := 0.0
 		for j := range uint64(3000) {
-			v := geometric(1e9, 1.0027e9, fraction(c/3+min(j, c/3), c+1))
+			v := interpolateGeometric(1e9, 1.0027e9, truncatedFraction(c/3+min(j, c/3), c+1))
 			if v < last {
 				t.Fatalf("count %d: rank %d gives %v, after %v", c, j, v, last)
 			}
@@ -237,9 +237,9 @@ func TestQuantile_MonotoneAtTheEndsOfInt64(t *testing.T) {
 	f(Int(math.MinInt64+1), Int(0))
 	f(Int(0), Int(math.MaxInt64))
 	f(Int(math.MaxInt64-1), Int(math.MaxInt64))
-	f(Int(math.MaxInt64), number(0x1p63))
-	f(Int(math.MaxInt64), number(0x1p64))
-	f(number(-0x1p64), Int(math.MinInt64))
+	f(Int(math.MaxInt64), finiteNumber(0x1p63))
+	f(Int(math.MaxInt64), finiteNumber(0x1p64))
+	f(finiteNumber(-0x1p64), Int(math.MinInt64))
 }
 
 func TestGeometric_IsThePower(t *testing.T) {
@@ -248,12 +248,12 @@ func TestGeometric_IsThePower(t *testing.T) {
 		l := math.Exp(20 * r.NormFloat64())
 		u := l * math.Exp(r.Float64()*math.Exp(5*r.NormFloat64()))
 		part := math.Floor(r.Float64()*0x1p32) / 0x1p32
-		if !finite(u / l) {
+		if !isFinite(u / l) {
 			continue
 		}
 		want := l * math.Pow(u/l, part)
 		for _, sign := range []float64{1, -1} {
-			if got := geometric(sign*l, sign*u, part); math.Abs(got/(sign*want)-1) > 1e-11 {
+			if got := interpolateGeometric(sign*l, sign*u, part); math.Abs(got/(sign*want)-1) > 1e-11 {
 				t.Fatalf("geometric(%v, %v, %v) = %v, want %v", sign*l, sign*u, part, got, sign*want)
 			}
 		}

@@ -6,14 +6,13 @@ import (
 	"slices"
 )
 
-// MaxRanges is how many distinct non-empty buckets of explicit histograms a sketch
-// keeps with exact edges. Beyond it, all edges are rounded outwards until the ranges
-// fit. More would allow more layouts in one metric, and larger sketches. The figure is
-// part of the encoding.
+// MaxRanges is the number of distinct non-empty explicit buckets that a sketch keeps with exact
+// edges. Beyond it, all edges are rounded outwards until the buckets fit. A larger limit would
+// allow more layouts in one metric, and larger sketches. It is part of the encoding.
 const MaxRanges = 1024
 
-// maxRounding is the number of bits in the magnitude of a float64. Without them only
-// 0 and the infinities are left as edges, so rounding always ends.
+// maxRounding is the number of bits in the magnitude of a float64. Rounding them all away leaves
+// only 0 and the infinities as edges, so rounding always ends.
 const maxRounding = 63
 
 // valueRange counts values in (low, high]. The edges may be infinite.
@@ -22,21 +21,21 @@ type valueRange struct {
 	count     uint64
 }
 
-func (r valueRange) before(o valueRange) bool {
+func (r valueRange) sortsBefore(o valueRange) bool {
 	return r.low < o.low || r.low == o.low && r.high < o.high
 }
 
-// aroundZero returns the range of the magnitudes up to a threshold.
+// aroundZero returns the range of a zero bucket, which holds the magnitudes up to threshold.
 func aroundZero(threshold float64, count uint64) valueRange {
 	return valueRange{math.Nextafter(-threshold, math.Inf(-1)), threshold, count}
 }
 
 func (r valueRange) isAroundZero() bool {
-	return r.low < 0 && r.high > 0 && finite(r.high) && r == aroundZero(r.high, r.count)
+	return r.low < 0 && r.high > 0 && isFinite(r.high) && r == aroundZero(r.high, r.count)
 }
 
-// rounded returns the narrowest range around r whose edges end in so many zero bits.
-// Rounding by a few bits and then by more equals rounding by more at once.
+// rounded returns the narrowest range around r whose edges have the given number of low zero bits.
+// Rounding by a few bits and then by more gives the same as rounding by more at once.
 func (r valueRange) rounded(bits uint8) valueRange {
 	if bits > 0 {
 		r.low, r.high = 0-roundUp(-r.low, bits), roundUp(r.high, bits)
@@ -47,19 +46,19 @@ func (r valueRange) rounded(bits uint8) valueRange {
 func roundUp(x float64, bits uint8) float64 {
 	mask, magnitude := uint64(1)<<bits-1, math.Float64bits(math.Abs(x))
 	if x < 0 {
-		return 0 - math.Float64frombits(magnitude&^mask) // never -0
+		return 0 - math.Float64frombits(magnitude&^mask) // subtracting from 0 avoids -0
 	}
 	return math.Float64frombits(min((magnitude+mask)&^mask, math.Float64bits(math.Inf(1))))
 }
 
-// extreme is the least or the greatest value of ranges, or a bound of it, which may be
-// infinite.
+// extreme is the minimum or maximum of a set of ranges. Unless exact is set, it is only a bound,
+// and may be infinite.
 type extreme struct {
 	value float64
 	exact bool
 }
 
-// outer returns the extreme of a union: the lesser for direction -1, the greater for +1.
+// outer returns the extreme of a union: the smaller for direction -1, the larger for +1.
 func (e extreme) outer(o extreme, direction int) extreme {
 	switch cmp.Compare(o.value, e.value) {
 	case 0:
@@ -70,39 +69,39 @@ func (e extreme) outer(o extreme, direction int) extreme {
 	return e
 }
 
-// ranges holds the buckets of explicit histograms. They may overlap.
-type ranges struct {
-	list     []valueRange // sorted, distinct and not empty
-	count    uint64
-	min, max extreme
-	rounding uint8 // the fewest bits at which the list fits MaxRanges
+// rangeSet holds the buckets of explicit histograms. They may overlap.
+type rangeSet struct {
+	list         []valueRange // sorted and distinct; each has a non-zero count
+	count        uint64
+	min, max     extreme
+	roundingBits uint8 // number of low bits rounded off the edges; the fewest with which the list fits MaxRanges
 }
 
-// newRanges returns the ranges of one histogram, which ascend and are not empty. An
-// extreme is ignored unless it lies in the outermost range.
-func newRanges(list []valueRange, least, greatest *float64, bounds bool) ranges {
+// newRanges returns the ranges of one histogram. list must be sorted and non-empty. An extreme is
+// ignored unless it lies in the outermost range.
+func newRanges(list []valueRange, least, greatest *float64, bounds bool) rangeSet {
 	first, last := list[0], list[len(list)-1]
-	r := ranges{list: list, min: extreme{value: first.low}, max: extreme{value: last.high}}
+	r := rangeSet{list: list, min: extreme{value: first.low}, max: extreme{value: last.high}}
 	for _, x := range list {
 		r.count += x.count
 	}
-	within := func(v *float64, x valueRange) bool { return v != nil && finite(*v) && x.low < *v && *v <= x.high }
+	within := func(v *float64, x valueRange) bool { return v != nil && isFinite(*v) && x.low < *v && *v <= x.high }
 	minKnown, maxKnown := within(least, first), within(greatest, last)
 	if minKnown && maxKnown && (*greatest < *least || !bounds && r.count == 1 && *least != *greatest) {
 		minKnown, maxKnown = false, false
 	}
 	if minKnown {
-		r.min = extreme{*least + 0, !bounds} // -0 + 0 is 0
+		r.min = extreme{*least + 0, !bounds} // adding 0 turns -0 into 0
 	}
 	if maxKnown {
 		r.max = extreme{*greatest + 0, !bounds}
 	}
-	r.fit()
+	r.fitToMaxRanges()
 	return r
 }
 
 // merge adds o, which may be r itself.
-func (r *ranges) merge(o *ranges) {
+func (r *rangeSet) merge(o *rangeSet) {
 	if o.count == 0 {
 		return
 	}
@@ -111,43 +110,43 @@ func (r *ranges) merge(o *ranges) {
 	}
 	r.min, r.max = r.min.outer(o.min, -1), r.max.outer(o.max, +1)
 	r.count += o.count
-	if o.rounding > r.rounding {
-		r.round(o.rounding)
+	if o.roundingBits > r.roundingBits {
+		r.round(o.roundingBits)
 	}
 	known, at := len(r.list), 0
 	for _, x := range o.list {
-		x = x.rounded(r.rounding)
-		for at < known && r.list[at].before(x) {
+		x = x.rounded(r.roundingBits)
+		for at < known && r.list[at].sortsBefore(x) {
 			at++
 		}
-		if at < known && !x.before(r.list[at]) {
+		if at < known && !x.sortsBefore(r.list[at]) {
 			r.list[at].count += x.count
 		} else {
-			r.list = append(r.list, x) // new, or out of order after rounding
+			r.list = append(r.list, x) // a new range, or one that rounding has moved; round sorts it below
 		}
 	}
 	if len(r.list) > known {
-		r.round(r.rounding)
-		r.fit()
+		r.round(r.roundingBits)
+		r.fitToMaxRanges()
 	}
 }
 
-func (r *ranges) fit() {
+func (r *rangeSet) fitToMaxRanges() {
 	for len(r.list) > MaxRanges {
-		r.round(r.rounding + 1)
+		r.round(r.roundingBits + 1)
 	}
 }
 
-// round rounds all edges outwards, sorts the ranges and joins equal ones.
-func (r *ranges) round(bits uint8) {
-	r.rounding = bits
+// round rounds all edges outwards, sorts the ranges and merges equal ones.
+func (r *rangeSet) round(bits uint8) {
+	r.roundingBits = bits
 	for i, x := range r.list {
 		r.list[i] = x.rounded(bits)
 	}
-	slices.SortFunc(r.list, func(a, b valueRange) int { return one(b.before(a)) - one(a.before(b)) })
+	slices.SortFunc(r.list, func(a, b valueRange) int { return boolToInt(b.sortsBefore(a)) - boolToInt(a.sortsBefore(b)) })
 	joined := r.list[:0]
 	for _, x := range r.list {
-		if last := len(joined) - 1; last >= 0 && !joined[last].before(x) {
+		if last := len(joined) - 1; last >= 0 && !joined[last].sortsBefore(x) {
 			joined[last].count += x.count
 		} else {
 			joined = append(joined, x)
@@ -157,11 +156,10 @@ func (r *ranges) round(bits uint8) {
 }
 
 // reset empties r and keeps its memory.
-func (r *ranges) reset() { *r = ranges{list: r.list[:0]} }
+func (r *rangeSet) reset() { *r = rangeSet{list: r.list[:0]} }
 
-// clip returns the ends of a range within the extremes, and whether the lower one is
-// excluded.
-func (r *ranges) clip(x valueRange) (low, high float64, exclusive bool) {
+// clip returns the ends of a range, clipped to the extremes, and whether the lower end is excluded.
+func (r *rangeSet) clip(x valueRange) (low, high float64, exclusive bool) {
 	low, exclusive = x.low, true
 	if x.isAroundZero() {
 		low, exclusive = -x.high, false
@@ -172,7 +170,7 @@ func (r *ranges) clip(x valueRange) (low, high float64, exclusive bool) {
 	return low, min(x.high, r.max.value), exclusive
 }
 
-// edgeNumber returns an edge as a Number, with the outermost float64 for an infinity.
+// edgeNumber converts an edge to a Number, replacing an infinity by ±math.MaxFloat64.
 func edgeNumber(x float64) Number {
-	return number(min(max(x, -math.MaxFloat64), math.MaxFloat64))
+	return finiteNumber(min(max(x, -math.MaxFloat64), math.MaxFloat64))
 }

@@ -5,26 +5,26 @@ import (
 	"math"
 )
 
-// reader reads fields from the front of b. The first that is wrong is named in
-// bad; those that follow read as zero.
+// reader decodes fields from the front of b. After the first invalid field, problem describes it,
+// and all further fields read as zero.
 type reader struct {
-	b   []byte
-	bad string
+	b       []byte
+	problem string
 }
 
-func (r *reader) fail(what string) {
-	if r.bad == "" {
-		r.bad = what
+func (r *reader) fail(problem string) {
+	if r.problem == "" {
+		r.problem = problem
 	}
 	r.b = nil
 }
 
-// err returns what is wrong, if anything.
+// err returns an ErrCorrupt for the first invalid field, or nil.
 func (r *reader) err() error {
-	if r.bad == "" {
+	if r.problem == "" {
 		return nil
 	}
-	return corrupt(r.bad)
+	return corrupt(r.problem)
 }
 
 func (r *reader) byte() byte {
@@ -37,7 +37,7 @@ func (r *reader) byte() byte {
 	return v
 }
 
-// bytes returns the next n bytes, which it does not copy.
+// bytes returns the next n bytes without copying them.
 func (r *reader) bytes(n uint64) []byte {
 	if n > uint64(len(r.b)) {
 		r.fail("truncated")
@@ -67,7 +67,7 @@ func (r *reader) uvarint128() (v int128) {
 	for shift := uint(0); shift < 126; shift += 7 {
 		c := r.byte()
 		low := uint64(c & 0x7f)
-		// Shifts by 64 and more give zero, so each group lands where it belongs.
+		// Shifts by 64 or more give zero, so each group of 7 bits lands only in the right word.
 		v.low |= low << shift
 		if shift < 64 {
 			v.high |= low >> (64 - shift)
@@ -95,8 +95,8 @@ func (r *reader) number(float bool) Number {
 	}
 	f := math.Float64frombits(binary.LittleEndian.Uint64(r.b))
 	r.b = r.b[8:]
-	if !finite(f) || !number(f).float {
+	if !isFinite(f) || !finiteNumber(f).isFloat {
 		r.fail("float64 is not finite, or is an integer")
 	}
-	return number(f)
+	return finiteNumber(f)
 }

@@ -55,10 +55,10 @@ func TestReal_RoundTripsAndCompares(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		f := rapid.Float64().Draw(t, "float")
 		r := realOf(f)
-		if r.Float64() != f || number(f).Real() != r {
+		if r.Float64() != f || finiteNumber(f).Real() != r {
 			t.Fatalf("%v becomes %v", f, r)
 		}
-		if n, ok := r.Number(); !ok || n != number(f) {
+		if n, ok := r.Number(); !ok || n != finiteNumber(f) {
 			t.Fatalf("%v becomes %v", f, n)
 		}
 		i := rapid.Int64().Draw(t, "int")

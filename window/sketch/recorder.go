@@ -6,60 +6,58 @@ import (
 	"slices"
 )
 
-// Recorder counts the values of one node, at scale 8, and hands them out as a
-// sketch. It is made for the path that every value takes: where a Sketch looks
-// for the bin, a recorder has a counter at a place that follows from the value.
+// Recorder counts values at scale 8 as fast as possible, and returns them as a Sketch. A Sketch
+// searches for each value's bin, while a Recorder computes the address of its counter.
 //
-// Up to 64 bins it keeps them as a list. Beyond, it keeps a page of 256 counters
-// for each octave of either sign that a value fell into.
+// Up to 64 bins are kept as a list, to save memory. Beyond that, the recorder allocates a page of
+// 256 counters for each octave and sign that has values.
 //
-// The zero value is an empty recorder, ready for use. It is not safe for
-// concurrent use.
+// The zero value is an empty recorder, ready for use. It is not safe for concurrent use.
 type Recorder struct {
-	// pages holds the page of octave o at 2o-first, for negative values behind
-	// it. It is empty as long as there are few bins.
-	pages []*page
-	first int
+	// pages holds the page of octave o at index 2o-firstKey, followed by the page for its negative
+	// values. It is empty while the bins are kept as a list.
+	pages    []*counterPage
+	firstKey int
 
-	// Of the values counted in pages.
-	counted                   uint64
-	sum                       int128 // of the integers
-	least, greatest           int64
-	leastFloat, greatestFloat float64
+	// The count, sum and extremes of the values in pages.
+	pagedCount         uint64
+	sum                int128 // sum of the integer values only
+	minInt, maxInt     int64
+	minFloat, maxFloat float64
 
-	// rest is all else: every value while there are few bins. When there are
-	// more, its bins move to pages, and what comes then are zeros only.
-	rest Sketch
+	// sparse holds all values while there are few bins. Once its bins have moved to pages, it keeps
+	// their metadata and receives only zeros.
+	sparse Sketch
 }
 
-// sparseBins is how many bins a recorder lists before it takes pages. More would
-// save memory where a node has few values, and make each of them slower to add.
+// sparseBins is the number of bins that a recorder keeps as a list before it switches to pages. A
+// larger number would save memory on nodes with few values, and slow down each Add.
 const sparseBins = 64
 
 // AddInt adds v.
 func (r *Recorder) AddInt(v int64) {
 	sign := v >> 63
 	u := uint64((v ^ sign) - sign)
-	i := index(u)
-	at := uint(i>>maxScale<<1 - int(sign) - r.first)
+	i := indexOfInt(u)
+	at := uint(i>>maxScale<<1 - int(sign) - r.firstKey)
 	if u == 0 || at >= uint(len(r.pages)) || r.pages[at] == nil {
 		r.addSlow(v, 1)
 		return
 	}
 	r.pages[at].increment(uint8(i))
-	r.counted++
-	if v < r.least {
-		r.least = v
+	r.pagedCount++
+	if v < r.minInt {
+		r.minInt = v
 	}
-	if v > r.greatest {
-		r.greatest = v
+	if v > r.maxInt {
+		r.maxInt = v
 	}
 	var carry uint64
 	r.sum.low, carry = bits.Add64(r.sum.low, uint64(v), 0)
 	r.sum.high += uint64(sign) + carry
 }
 
-// AddInts adds every one of vs.
+// AddInts adds all values in vs.
 func (r *Recorder) AddInts(vs []int64) {
 	for len(vs) > 0 {
 		n := r.addPaged(vs)
@@ -71,17 +69,17 @@ func (r *Recorder) AddInts(vs []int64) {
 	}
 }
 
-// addPaged is AddInt with the sums in registers. It returns how many of vs came
-// before the first that is zero or has no page.
+// addPaged is the loop of AddInts, with the running totals in registers. It stops at the first
+// value that is zero or has no page, and returns the number of values added.
 func (r *Recorder) addPaged(vs []int64) int {
-	pages, first := r.pages, r.first
-	least, greatest := r.least, r.greatest
+	pages, first := r.pages, r.firstKey
+	least, greatest := r.minInt, r.maxInt
 	low, high := r.sum.low, r.sum.high
 	n := 0
 	for _, v := range vs {
 		sign := v >> 63
 		u := uint64((v ^ sign) - sign)
-		i := index(u)
+		i := indexOfInt(u)
 		at := uint(i>>maxScale<<1 - int(sign) - first)
 		if u == 0 || at >= uint(len(pages)) || pages[at] == nil {
 			break
@@ -93,29 +91,29 @@ func (r *Recorder) addPaged(vs []int64) int {
 		high += uint64(sign) + carry
 		n++
 	}
-	r.counted += uint64(n)
-	r.least, r.greatest, r.sum = least, greatest, int128{high, low}
+	r.pagedCount += uint64(n)
+	r.minInt, r.maxInt, r.sum = least, greatest, int128{high, low}
 	return n
 }
 
 // AddIntN adds v n times. Adding it zero times does nothing.
 func (r *Recorder) AddIntN(v int64, n uint64) { r.addSlow(v, n) }
 
-// addSlow adds zeros, integers to the list of bins, and those that need a page.
+// addSlow adds v n times. It also handles zeros, the list of bins, and missing pages.
 func (r *Recorder) addSlow(v int64, n uint64) {
 	if len(r.pages) == 0 || v == 0 {
-		r.rest.AddIntN(v, n)
-		r.spread()
+		r.sparse.AddIntN(v, n)
+		r.switchToPagesIfDense()
 		return
 	}
 	if n == 0 {
 		return
 	}
 	i, negative := Int(v).index()
-	r.page(i, negative).add(uint8(i), n)
-	r.counted += n
-	r.least, r.greatest = min(r.least, v), max(r.greatest, v)
-	r.sum = r.sum.add(product(v, n))
+	r.pageOf(i, negative).add(uint8(i), n)
+	r.pagedCount += n
+	r.minInt, r.maxInt = min(r.minInt, v), max(r.maxInt, v)
+	r.sum = r.sum.add(signedProduct(v, n))
 }
 
 // Add adds v. It returns ErrNotFinite, and adds nothing, for NaN and ±Inf.
@@ -124,7 +122,7 @@ func (r *Recorder) Add(v float64) error { return r.AddN(v, 1) }
 // AddN adds v n times. Adding it zero times does nothing. It returns
 // ErrNotFinite, and adds nothing, for NaN and ±Inf.
 func (r *Recorder) AddN(v float64, n uint64) error {
-	if !finite(v) {
+	if !isFinite(v) {
 		return ErrNotFinite
 	}
 	if i, ok := asInt(v); ok {
@@ -136,43 +134,43 @@ func (r *Recorder) AddN(v float64, n uint64) error {
 		return nil
 	}
 	if len(r.pages) == 0 {
-		err := r.rest.AddN(v, n)
-		r.spread()
+		err := r.sparse.AddN(v, n)
+		r.switchToPagesIfDense()
 		return err
 	}
 	if n > 0 {
 		i := indexOfFloat(math.Abs(v))
-		r.page(i, v < 0).add(uint8(i), n)
-		r.counted += n
-		r.leastFloat, r.greatestFloat = min(r.leastFloat, v), max(r.greatestFloat, v)
+		r.pageOf(i, v < 0).add(uint8(i), n)
+		r.pagedCount += n
+		r.minFloat, r.maxFloat = min(r.minFloat, v), max(r.maxFloat, v)
 	}
 	return nil
 }
 
-// Count returns how many values were added since the last Drain.
-func (r *Recorder) Count() uint64 { return r.counted + r.rest.count }
+// Count returns the number of values added since the last Drain.
+func (r *Recorder) Count() uint64 { return r.pagedCount + r.sparse.count }
 
 // Sketch returns the values so far as a sketch of precision 8.
 func (r *Recorder) Sketch() *Sketch {
-	s := r.rest.Clone()
-	if r.counted > 0 {
-		head := r.head()
-		s.absorb(&head)
+	s := r.sparse.Clone()
+	if r.pagedCount > 0 {
+		head := r.pagedMeta()
+		s.mergeMeta(&head)
 	}
 	if len(r.pages) > 0 {
 		s.negative = r.appendBins(nil, 1)
 		s.positive = r.appendBins(nil, 0)
-		s.fit()
+		s.fitToMaxBins()
 	}
 	return s
 }
 
-// Drain returns the values so far as a sketch of precision 8, and empties the
-// recorder. It keeps the pages that were used this time, so that the same kind
-// of values will need no allocation, unless a list would do.
+// Drain returns the values so far as a sketch of precision 8, and empties the recorder. It keeps
+// the pages that were used, so that similar values need no allocation. If the values would have
+// fitted a list, it releases all pages.
 func (r *Recorder) Drain() *Sketch {
 	s := r.Sketch()
-	r.rest.Reset()
+	r.sparse.Reset()
 	if s.NumBins() <= sparseBins/2 {
 		r.pages = nil
 	}
@@ -181,92 +179,92 @@ func (r *Recorder) Drain() *Sketch {
 			r.pages[k] = nil
 		}
 	}
-	r.startPages()
+	r.resetPagedTotals()
 	return s
 }
 
-// startPages begins to count in pages.
-func (r *Recorder) startPages() {
-	r.counted, r.sum = 0, int128{}
-	r.least, r.greatest = math.MaxInt64, math.MinInt64
-	r.leastFloat, r.greatestFloat = math.Inf(1), math.Inf(-1)
+// resetPagedTotals resets the count, sum and extremes of the values in pages.
+func (r *Recorder) resetPagedTotals() {
+	r.pagedCount, r.sum = 0, int128{}
+	r.minInt, r.maxInt = math.MaxInt64, math.MinInt64
+	r.minFloat, r.maxFloat = math.Inf(1), math.Inf(-1)
 }
 
-// head returns what the pages tell but for the bins.
-func (r *Recorder) head() Sketch {
-	h := Sketch{count: r.counted, sum: r.sum}
-	h.floats = r.leastFloat <= r.greatestFloat
+// pagedMeta returns the count, sum and extremes of the values in pages, as a sketch without bins.
+func (r *Recorder) pagedMeta() Sketch {
+	h := Sketch{count: r.pagedCount, sum: r.sum}
+	h.hasFloats = r.minFloat <= r.maxFloat
 	switch {
-	case !h.floats:
-		h.min, h.max = Int(r.least), Int(r.greatest)
+	case !h.hasFloats:
+		h.min, h.max = Int(r.minInt), Int(r.maxInt)
 		return h
-	case r.least > r.greatest:
-		h.min, h.max = number(r.leastFloat), number(r.greatestFloat)
+	case r.minInt > r.maxInt:
+		h.min, h.max = finiteNumber(r.minFloat), finiteNumber(r.maxFloat)
 	default:
-		h.min, h.max = Int(r.least), Int(r.greatest)
-		if f := number(r.leastFloat); f.less(h.min) {
+		h.min, h.max = Int(r.minInt), Int(r.maxInt)
+		if f := finiteNumber(r.minFloat); f.less(h.min) {
 			h.min = f
 		}
-		if f := number(r.greatestFloat); h.max.less(f) {
+		if f := finiteNumber(r.maxFloat); h.max.less(f) {
 			h.max = f
 		}
 	}
 	return h
 }
 
-// spread moves the bins to pages once there are many.
-func (r *Recorder) spread() {
-	if r.rest.NumBins() <= sparseBins {
+// switchToPagesIfDense moves the bins to pages once there are more than sparseBins.
+func (r *Recorder) switchToPagesIfDense() {
+	if r.sparse.NumBins() <= sparseBins {
 		return
 	}
-	r.startPages()
-	r.movePages()
+	r.resetPagedTotals()
+	r.moveBinsToPages()
 }
 
-// movePages moves the list of bins to pages.
-func (r *Recorder) movePages() {
-	for _, b := range r.rest.negative {
-		r.page(b.index, true).add(uint8(b.index), b.count)
+// moveBinsToPages moves the list of bins to pages.
+func (r *Recorder) moveBinsToPages() {
+	for _, b := range r.sparse.negative {
+		r.pageOf(b.index, true).add(uint8(b.index), b.count)
 	}
-	for _, b := range r.rest.positive {
-		r.page(b.index, false).add(uint8(b.index), b.count)
+	for _, b := range r.sparse.positive {
+		r.pageOf(b.index, false).add(uint8(b.index), b.count)
 	}
-	r.rest.negative, r.rest.positive = nil, nil
+	r.sparse.negative, r.sparse.positive = nil, nil
 }
 
-// page returns the page of a bin, a new one if need be.
-func (r *Recorder) page(i int32, negative bool) *page {
+// pageOf returns the page of bin i, and allocates it if needed.
+func (r *Recorder) pageOf(i int32, negative bool) *counterPage {
 	key := int(i) >> maxScale << 1
 	if len(r.pages) == 0 {
-		r.first = key
+		r.firstKey = key
 	}
-	if key < r.first {
-		r.pages = slices.Concat(make([]*page, r.first-key), r.pages)
-		r.first = key
+	if key < r.firstKey {
+		r.pages = slices.Concat(make([]*counterPage, r.firstKey-key), r.pages)
+		r.firstKey = key
 	}
-	if end := key - r.first + 2; end > len(r.pages) {
-		r.pages = slices.Concat(r.pages, make([]*page, end-len(r.pages)))
+	if end := key - r.firstKey + 2; end > len(r.pages) {
+		r.pages = slices.Concat(r.pages, make([]*counterPage, end-len(r.pages)))
 	}
-	at := key - r.first
+	at := key - r.firstKey
 	if negative {
 		at++
 	}
 	if r.pages[at] == nil {
-		r.pages[at] = new(page)
+		r.pages[at] = new(counterPage)
 	}
 	return r.pages[at]
 }
 
-// appendBins appends the bins of one sign, 0 for positive and 1 for negative.
+// appendBins appends the bins of one sign: 0 for positive, 1 for negative.
 func (r *Recorder) appendBins(bins []bin, sign int) []bin {
 	n := 0
 	for k := sign; k < len(r.pages); k += 2 {
-		n += r.pages[k].used()
+		n += r.pages[k].countUsed()
 	}
 	bins = slices.Grow(bins, n)
 	for k := sign; k < len(r.pages); k += 2 {
 		if p := r.pages[k]; p != nil {
-			bins = p.appendTo(bins, int32(r.first+k)>>1<<maxScale)
+			bins = p.appendTo(bins, int32(r.firstKey+k)>>1<<maxScale)
 		}
 	}
 	return bins

@@ -106,8 +106,8 @@ func TestRecorder_AnyExponent(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(1, 1))
 	for e := -1074; e < 1024; e++ {
 		f := math.Ldexp(1+rnd.Float64()/2, e)
-		addTo(t, &r, number(f), number(-f))
-		addTo(t, want, number(f), number(-f))
+		addTo(t, &r, finiteNumber(f), finiteNumber(-f))
+		addTo(t, want, finiteNumber(f), finiteNumber(-f))
 	}
 	sameBytes(t, "drained", r.Drain(), want)
 }

@@ -28,35 +28,35 @@ func referenceDecode(b []byte) (*Sketch, bool) {
 		if !s.referenceExtremes(&r) {
 			return nil, false
 		}
-		if !s.floats {
+		if !s.hasFloats {
 			s.readSum(&r)
 		}
 		negatives = s.readSigns(&r)
 	}
 	ok := s.referenceRead(&r, true, negatives) && s.referenceRead(&r, false, s.count-s.zeros-negatives)
-	return s, ok && r.bad == "" && len(r.b) == 0
+	return s, ok && r.problem == "" && len(r.b) == 0
 }
 
 func (s *Sketch) referenceFlags(r *reader) bool {
 	flags := r.byte()
-	s.coarseness = flags & flagCoarseness
-	s.floats = flags&flagFloats != 0
-	s.bounds = flags&flagBounds != 0
-	s.ceiling, s.shift = s.coarseness, s.coarseness
+	s.precisionShift = flags & flagPrecisionShift
+	s.hasFloats = flags&flagFloats != 0
+	s.inexactExtremes = flags&flagBounds != 0
+	s.capShift, s.binShift = s.precisionShift, s.precisionShift
 	if flags&flagScaled != 0 {
 		highest, scale := int(int8(r.byte())), int(int8(r.byte()))
 		if scale < minScale || scale > highest || highest > s.Precision() {
 			return false
 		}
-		s.ceiling, s.shift = uint8(maxScale-highest), uint8(maxScale-scale)
+		s.capShift, s.binShift = uint8(maxScale-highest), uint8(maxScale-scale)
 	}
 	return flags&^flagsKnown == 0
 }
 
 func (s *Sketch) referenceExtremes(r *reader) bool {
-	if !s.floats {
+	if !s.hasFloats {
 		s.readExtremes(r)
-		return r.bad == ""
+		return r.problem == ""
 	}
 	kinds := r.byte()
 	s.min = r.number(kinds&kindMinFloat != 0)
@@ -64,23 +64,23 @@ func (s *Sketch) referenceExtremes(r *reader) bool {
 	if kinds&kindEqual == 0 {
 		s.max = r.number(kinds&kindMaxFloat != 0)
 	}
-	return r.bad == "" && !s.max.less(s.min) && (s.bounds || s.count > 1 || s.min == s.max)
+	return r.problem == "" && !s.max.less(s.min) && (s.inexactExtremes || s.count > 1 || s.min == s.max)
 }
 
 // referenceRead reads the part of one sign.
 func (s *Sketch) referenceRead(r *reader, negative bool, count uint64) bool {
-	if count == 0 || r.bad != "" {
-		return r.bad == ""
+	if count == 0 || r.problem != "" {
+		return r.problem == ""
 	}
-	c := cellsOf(s.shift, s.floats)
-	outer, inner, known := s.ends(negative)
+	c := cellMapOf(s.binShift, s.hasFloats)
+	outer, inner, known := s.extremesOfSign(negative)
 	high := c.cellOf(outer)
 	low := high
 	if known {
 		low = c.cellOf(inner)
 	} else if count > 1 {
 		span := r.uvarint()
-		if span > uint64(high-c.cellOf(leastMagnitude(s.floats))) {
+		if span > uint64(high-c.cellOf(leastMagnitude(s.hasFloats))) {
 			return false
 		}
 		low = high - uint32(span)
@@ -127,18 +127,18 @@ func (s *Sketch) referenceRead(r *reader, negative bool, count uint64) bool {
 func referencePlausible(s *Sketch) bool {
 	n := s.NumBins()
 	switch {
-	case n > MaxBins, s.shift > s.ceiling && (2*n <= MaxBins || s.count <= MaxBins):
+	case n > MaxBins, s.binShift > s.capShift && (2*n <= MaxBins || s.count <= MaxBins):
 		return false
 	case s.count == 0:
-		return !s.floats && !s.bounds && s.shift == s.coarseness
-	case s.floats && s.onlyIntegers():
+		return !s.hasFloats && !s.inexactExtremes && s.binShift == s.precisionShift
+	case s.hasFloats && s.onlyIntegers():
 		return false
-	case !s.floats:
+	case !s.hasFloats:
 		least, greatest := referenceSums(s)
 		return s.sum.cmp(least) >= 0 && s.sum.cmp(greatest) <= 0
 	}
 	for _, b := range slices.Concat(s.negative, s.positive) {
-		if lower, upper := binRange(b.index, s.shift, false, true); upper.less(lower) {
+		if lower, upper := binRange(b.index, s.binShift, false, true); upper.less(lower) {
 			return false
 		}
 	}
@@ -154,21 +154,21 @@ func referenceSums(s *Sketch) (least, greatest int128) {
 			bins = s.negative
 		}
 		for _, b := range bins {
-			lower, upper := s.span(b.index, negative)
-			least = least.add(product(int64(lower.bits), b.count))
-			greatest = greatest.add(product(int64(upper.bits), b.count))
+			lower, upper := s.binBounds(b.index, negative)
+			least = least.add(signedProduct(int64(lower.bits), b.count))
+			greatest = greatest.add(signedProduct(int64(upper.bits), b.count))
 		}
 	}
-	if s.bounds || s.count == 0 {
+	if s.inexactExtremes || s.count == 0 {
 		return least, greatest
 	}
 	// One value is max and one is min, wherever the others of their bins lie.
 	if i, negative := s.max.index(); s.max.sign() != 0 {
-		lower, _ := s.span(i>>s.shift, negative)
+		lower, _ := s.binBounds(i>>s.binShift, negative)
 		least = least.add(int128{0, s.max.bits - lower.bits})
 	}
 	if i, negative := s.min.index(); s.min.sign() != 0 && s.min != s.max {
-		_, upper := s.span(i>>s.shift, negative)
+		_, upper := s.binBounds(i>>s.binShift, negative)
 		greatest = greatest.sub(int128{0, upper.bits - s.min.bits})
 	}
 	return least, greatest

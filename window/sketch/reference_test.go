@@ -19,25 +19,25 @@ func referenceCheck(b []byte) bool {
 }
 
 func referenceEncode(s *Sketch) []byte {
-	b := s.appendHeader([]byte{version}, total(s.negative))
+	b := s.appendHeader([]byte{version}, totalCount(s.negative))
 	b = referencePart(s, b, true, s.negative)
 	b = referencePart(s, b, false, s.positive)
 	return binary.LittleEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
 }
 
 func referencePart(s *Sketch, b []byte, negative bool, source []bin) []byte {
-	count := total(source)
+	count := totalCount(source)
 	if count <= 1 {
 		return b
 	}
-	c := cellsOf(s.shift, s.floats)
+	c := cellMapOf(s.binShift, s.hasFloats)
 	var bins []bin
 	for _, x := range source {
 		bins = append(bins, bin{int32(c.cell(x.index)), x.count})
 	}
 	last := len(bins) - 1
 	low, high := uint32(bins[0].index), uint32(bins[last].index)
-	if _, _, known := s.ends(negative); !known {
+	if _, _, known := s.extremesOfSign(negative); !known {
 		b = binary.AppendUvarint(b, uint64(high-low))
 	}
 	if count == 2 || low == high {
@@ -158,16 +158,16 @@ func (p *plainBits) writeRice(bins []bin, count uint64, low, span uint32) {
 				n, bins = x.count, bins[1:]
 			}
 			folded := fold(n, m.density)
-			p.rice(folded, m.spread.k())
-			m.density, m.spread = m.density.next(n), m.spread.next(folded)
+			p.rice(folded, m.deviation.k())
+			m.density, m.deviation = m.density.next(n), m.deviation.next(folded)
 			at++
 			continue
 		}
 		bins = bins[1:]
 		gap := uint64(x.index - at)
 		p.rice(gap, m.gap.k())
-		p.rice(x.count-1, m.extra.k())
-		m.gap, m.extra = m.gap.next(gap), m.extra.next(x.count-1)
+		p.rice(x.count-1, m.excessCount.k())
+		m.gap, m.excessCount = m.gap.next(gap), m.excessCount.next(x.count-1)
 		m.density = m.density.next(x.count >> bits.Len64(gap))
 		at = x.index + 1
 	}
@@ -179,16 +179,16 @@ func (p *plainBits) readBins(count uint64, low, span uint32) (bins []bin, ok boo
 	for count > 0 {
 		var n uint64
 		if m.density >= denseFrom {
-			folded := p.readRice(m.spread.k())
+			folded := p.readRice(m.deviation.k())
 			n = unfold(folded, m.density)
-			m.density, m.spread = m.density.next(n), m.spread.next(folded)
+			m.density, m.deviation = m.density.next(n), m.deviation.next(folded)
 		} else {
 			gap := p.readRice(m.gap.k())
-			n = p.readRice(m.extra.k()) + 1
+			n = p.readRice(m.excessCount.k()) + 1
 			if gap > uint64(span) || n == 0 {
 				return nil, false
 			}
-			m.gap, m.extra = m.gap.next(gap), m.extra.next(n-1)
+			m.gap, m.excessCount = m.gap.next(gap), m.excessCount.next(n-1)
 			m.density = m.density.next(n >> bits.Len64(gap))
 			at += gap
 		}
@@ -271,7 +271,7 @@ func referenceLowBits(n int, span uint32) (l uint, low, high int) {
 
 func referenceEliasFano(x []uint32, low, span uint32) []byte {
 	var gaps, lower, upper plainBits
-	t, high, start := tailsOf(len(x)), low+span, tailGap(span)
+	t, high, start := tailLength(len(x)), low+span, tailGap(span)
 	gap := start
 	for _, v := range x[:t] {
 		gaps.rice(uint64(v-low), gap.k())
@@ -298,7 +298,7 @@ func referenceEliasFano(x []uint32, low, span uint32) []byte {
 func (p *plainBits) toByte() { p.at = (p.at + 7) / 8 * 8 }
 
 func (p *plainBits) readEliasFano(n int, low, span uint32) (bins []bin, ok bool) {
-	t, high, start := tailsOf(n), uint64(low)+uint64(span), tailGap(span)
+	t, high, start := tailLength(n), uint64(low)+uint64(span), tailGap(span)
 	first := uint64(low)
 	x := make([]uint64, n)
 	gap := start

@@ -2,65 +2,64 @@ package sketch
 
 import "math/bits"
 
-// The Rice payload walks the cells upwards. Where values are sparse, one step is
-// the number of empty cells to the next bin and the bin's count less one. Where
-// there are more than one to a cell, one step is a cell, empty or not, and
-// its count is coded by how far it is from the mean: gaps would cost a bit a bin
-// and say nothing. Which of both applies, the mean and the parameters of the
-// Rice codes follow from the steps before, so nothing but the codes is written.
+// The Rice payload encodes the cells in ascending order, in one of two modes. In sparse mode, a
+// step is the number of empty cells before the next bin, and that bin's count minus one. In dense
+// mode, a step is one cell, empty or not, whose count is coded by its distance from the running
+// mean; gaps would waste a bit per bin there. The mode, the mean and the Rice parameters are
+// derived from the previous steps, so only the codes are written.
 
-// The constants were tuned on real data and on the shapes of the tests; they
-// are part of the encoding.
+// The constants below were tuned on real data and on the distributions in the tests. They are part
+// of the encoding.
 
-// average is a running mean in sixteenths, over about eight steps.
-type average uint64
+// runningMean is a moving average over about eight steps, in units of 1/16.
+type runningMean uint64
 
-// averageLimit keeps averages in range; no code depends on larger ones.
-const averageLimit = 1 << 54
+// runningMeanLimit caps the inputs of a runningMean, to prevent overflow. Larger inputs would not
+// change any code.
+const runningMeanLimit = 1 << 54
 
-// next returns the mean after one more value. A value far above the mean counts
-// as four times the mean: one spike must not spoil the codes of what follows.
-func (a average) next(v uint64) average {
-	v = min(v, uint64(a)>>2+4, averageLimit)
-	return a - a>>3 + average(v<<1)
+// next returns the mean after one more value. A value is capped at about four times the mean, so
+// that one spike does not lengthen the following codes.
+func (a runningMean) next(v uint64) runningMean {
+	v = min(v, uint64(a)>>2+4, runningMeanLimit)
+	return a - a>>3 + runningMean(v<<1)
 }
 
-// k returns the Rice parameter that suits the mean, which is about the logarithm
-// of 9/16 of it.
-func (a average) k() uint { return length(uint64(a) * 9 >> 8) }
+// k returns the Rice parameter for the mean: roughly the binary logarithm of 9/16 of it.
+func (a runningMean) k() uint { return bitLength(uint64(a) * 9 >> 8) }
 
-// length is bits.Len64 of fewer than 64 bits, and one instruction where the
-// compiler sees that there is a bit.
-func length(v uint64) uint { return uint(bits.Len64(v<<1|1)) - 1 }
+// bitLength is bits.Len64 for v < 2^63. It compiles to one instruction, because the operand is
+// never zero.
+func bitLength(v uint64) uint { return uint(bits.Len64(v<<1|1)) - 1 }
 
-// riceModel is what writer and reader know alike at every step. Their loops keep
-// it in registers: a method that took a step would keep it in memory.
+// riceModel is the adaptive state that the encoder and the decoder update identically. Their loops
+// copy it to local variables, because a method per step would keep it out of registers.
 type riceModel struct {
-	density average // values in a cell
-	spread  average // folded distance of a cell's count from the density
-	gap     average // empty cells before a bin
-	extra   average // a bin's count less one
+	density     runningMean // mean number of values per cell
+	deviation   runningMean // mean folded distance of a cell's count from the density
+	gap         runningMean // mean number of empty cells before a bin
+	excessCount runningMean // mean of a bin's count minus one
 }
 
-// newRiceModel starts from the mean density of count values over span+1 cells,
-// but with a sparse stretch: so do the ends of most data.
+// newRiceModel initialises the model from the mean density of count values over span+1 cells. It
+// always starts in sparse mode, because most distributions have sparse ends.
 func newRiceModel(count uint64, span uint32) riceModel {
 	cells := uint64(span) + 1
-	d := average(min(count, averageLimit) << 4 / cells)
+	d := runningMean(min(count, runningMeanLimit) << 4 / cells)
 	return riceModel{
-		density: min(d, 16),
-		spread:  d / 2,
-		gap:     average(cells << 4 / (count + 1)),
-		extra:   d / 2,
+		density:     min(d, 16),
+		deviation:   d / 2,
+		gap:         runningMean(cells << 4 / (count + 1)),
+		excessCount: d / 2,
 	}
 }
 
-// denseFrom is the density from which on a step is a cell: 1½ values to a cell.
-const denseFrom average = 24
+// denseFrom is the density at which dense mode starts: 1½ values per cell.
+const denseFrom runningMean = 24
 
-// fold maps a count to how far it is from the mean, above and below in turn, and
-// from twice the mean on, where there is no below left, to itself.
-func fold(n uint64, density average) uint64 {
+// fold maps a count to its distance from the mean, alternating between below and above. Counts of
+// at least twice the mean have no counterpart below, and map to themselves.
+func fold(n uint64, density runningMean) uint64 {
 	mean := uint64(density+8) >> 4
 	d := int64(n - mean)
 	folded := uint64(d<<1 ^ d>>63)
@@ -70,7 +69,7 @@ func fold(n uint64, density average) uint64 {
 	return folded
 }
 
-func unfold(v uint64, density average) uint64 {
+func unfold(v uint64, density runningMean) uint64 {
 	mean := uint64(density+8) >> 4
 	n := mean + (v>>1 ^ -(v & 1))
 	if v >= 2*mean {
@@ -79,6 +78,5 @@ func unfold(v uint64, density average) uint64 {
 	return n
 }
 
-// densityOf returns about n/(gap+1), what a bin of a sparse stretch says of the
-// density.
-func densityOf(n, gap uint64) uint64 { return n >> (length(gap) & 63) }
+// densityOf approximates n/(gap+1), the density that one bin in sparse mode implies.
+func densityOf(n, gap uint64) uint64 { return n >> (bitLength(gap) & 63) }

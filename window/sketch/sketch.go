@@ -1,25 +1,29 @@
-// Package sketch summarises a multiset of numbers in a few hundred bytes, so
-// that any quantile of it can be told with an interval that is certain to hold
-// the true one.
+// Package sketch summarises a multiset of numbers in a few hundred bytes. It estimates any
+// quantile, with an interval that is certain to contain the true value.
 //
-// A sketch is canonical: its bytes are a function of the multiset of values and
-// of the precision alone. Values may come in any order, be split over any
-// number of sketches and be merged in any tree; the result is the same to the
-// last byte. So sketches are compared by comparing bytes.
+//	s := sketch.New(sketch.DefaultPrecision)
+//	s.AddInt(42)
+//	s.Merge(other)
+//	e := s.Quantile(0.99) // e.Lower ≤ true p99 ≤ e.Upper
 //
-// Values are exact reals: every int64 and every finite float64, both signs, at
-// full range. Count, minimum, maximum, the number of zeros and the sum of
-// integers are exact. Everything else is counted in bins whose bounds grow by a
-// factor of 2^(1/2^s); s, the scale, is the precision of the sketch until it
-// would need more than MaxBins bins, and then the finest that does not.
+// A sketch is canonical: its encoding depends only on the multiset of values and the precision.
+// Values may be added in any order, split over any number of sketches, and merged in any order, and
+// the bytes are the same. So sketches can be compared by their bytes.
 //
-// Histograms that were measured elsewhere become sketches too, see Exponential and
-// Explicit. A layered sketch keeps parts of different resolutions side by side, so
-// an interval is only as wide as the data near its rank requires.
+// A value is any int64 or any finite float64. The count, minimum, maximum, number of zeros and sum
+// of integers are exact. Values are otherwise counted in bins whose bounds grow by a factor of
+// 2^(1/2^s). The scale s equals the precision, unless that would need more than [MaxBins] bins; it
+// is then the finest scale that fits.
 //
-// The package imports the standard library only. It has no clock, no
-// randomness and no goroutine, and merging adds no float, so that every machine
-// computes the same bytes. DESIGN.md says why it is built so.
+// [Exponential] and [Explicit] convert the histograms of other systems. A layered sketch keeps data
+// of different resolutions side by side, so an interval is only as wide as the data near its rank
+// requires.
+//
+// Use a [Recorder] to add values quickly, and an [Accumulator] to merge many sketches.
+//
+// The package imports only the standard library. It uses no clock, randomness or goroutines, and
+// merging does no floating-point addition, so every machine computes the same bytes. DESIGN.md has
+// the proofs and formats.
 package sketch
 
 import (
@@ -29,71 +33,71 @@ import (
 )
 
 const (
-	// MaxBins is the most bins in one layer of a sketch, both signs together. More would
-	// keep wide data at a finer scale, for more bytes; the figure is part of the
-	// encoding, version 1, and cannot change without another version.
+	// MaxBins is the maximum number of bins in one layer of a sketch, for both signs together. A
+	// larger limit would keep widely spread data at a finer scale, for more bytes. It is part of
+	// encoding version 1, and cannot change without a new version.
 	MaxBins = 4096
 
-	// MinPrecision to MaxPrecision are the precisions a sketch may have: half
-	// the width of an interval is 1.08 %, 0.54 %, 0.27 % and 0.135 % for 5 to 8.
+	// MinPrecision is the coarsest precision. Intervals are at most ±1.08 %, ±0.54 %, ±0.27 % and
+	// ±0.135 % wide for the precisions 5 to 8.
 	MinPrecision = 5
-	// MaxPrecision is the finest, the scale at which nodes count.
+	// MaxPrecision is the finest precision, which a Recorder uses.
 	MaxPrecision = maxScale
-	// DefaultPrecision is what clusters have unless told otherwise.
+	// DefaultPrecision is the default precision of a cluster.
 	DefaultPrecision = 7
 
-	// MaxEncodedSize bounds an encoded sketch of one layer in bytes, and any sketch
-	// that a cluster accepts. TestEncodedSize_Worst shows that no layer comes near it.
+	// MaxEncodedSize is the maximum size in bytes of an encoded sketch of one layer, and of any
+	// sketch that a cluster accepts. TestEncodedSize_Worst shows that no layer comes near it.
 	MaxEncodedSize = 256 << 10
 
-	// MaxCount is the most values a sketch may hold that is to be stored. Merging
-	// does not look at it: whoever accepts sketches does, and bounds the total of
-	// all that were ever accepted at 2^62.
+	// MaxCount is the maximum number of values in a sketch that is to be stored. Merge does not
+	// check it. Code that accepts sketches must do so, and must limit the total of all accepted
+	// values to 2^62.
 	MaxCount = 1 << 40
 )
 
 var (
-	// ErrCorrupt is returned for bytes that no sketch encodes to.
+	// ErrCorrupt is returned for bytes that are not a valid encoding of a sketch.
 	ErrCorrupt = errors.New("sketch: corrupt encoding")
 
-	// ErrPrecision is returned for a sketch of another precision than wanted.
+	// ErrPrecision is returned for a sketch whose precision differs from the expected one.
 	ErrPrecision = errors.New("sketch: wrong precision")
 
 	// ErrNotFinite is returned for NaN and for the infinities.
 	ErrNotFinite = errors.New("sketch: value is not finite")
 )
 
-// Sketch summarises a multiset of numbers. The zero value is an empty sketch of
-// precision 8, ready for use. It is not safe for concurrent use.
+// Sketch summarises a multiset of numbers. The zero value is an empty sketch of precision 8, ready
+// for use. It is not safe for concurrent use.
 //
-// A sketch counts right up to 2^62 values.
+// A sketch can hold up to 2^62 values.
 type Sketch struct {
-	extra *extra // nil unless the sketch is layered
+	layerSet *layerSet // nil unless the sketch is layered
 
-	// All other fields describe the base: the values that are not in extra.
-	negative, positive []bin // by magnitude, ascending
+	// The remaining fields describe the base: the values that are not in layerSet.
+	negative, positive []bin // non-empty bins of each sign, by ascending magnitude
 
-	count    uint64
-	zeros    uint64
-	min, max Number
-	sum      int128 // zero once floats is set
-	floats   bool   // some value is not an integer
-	bounds   bool   // min and max are bounds, not values: a part had none to give
+	count           uint64
+	zeros           uint64
+	min, max        Number
+	sum             int128 // sum of all values; zero once hasFloats is set
+	hasFloats       bool   // at least one value is not an integer
+	inexactExtremes bool   // min and max are only bounds, because a merged histogram had no extremes
 
-	// Scales are held as 8 less the scale, the number of bits that an index at
-	// scale 8 loses, so that the zero value is the finest.
-	coarseness uint8 // of the precision
-	ceiling    uint8 // of the cap, the coarsest scale that a part was measured at
-	shift      uint8 // of the scale of the bins
+	// Each scale is stored as a shift, 8 minus the scale. That is the number of bits to drop from
+	// an index at scale 8, and makes the zero value the finest.
+	precisionShift uint8 // the precision, as a shift
+	capShift       uint8 // the cap, as a shift: the coarsest scale at which any value was measured
+	binShift       uint8 // the current scale of the bins, as a shift
 }
 
-// bin counts the values in one bin of one sign.
+// bin is the number of values of one sign that have one bin index.
 type bin struct {
 	index int32
 	count uint64
 }
 
-// New returns an empty sketch. It panics if the precision is none of 5 to 8.
+// New returns an empty sketch. It panics if the precision is not between 5 and 8.
 func New(precision int) *Sketch {
 	s := new(Sketch)
 	s.Coarsen(precision)
@@ -108,8 +112,8 @@ func (s *Sketch) AddIntN(v int64, n uint64) {
 	if n == 0 {
 		return
 	}
-	if !s.floats {
-		s.sum = s.sum.add(product(v, n))
+	if !s.hasFloats {
+		s.sum = s.sum.add(signedProduct(v, n))
 	}
 	s.addNumber(Int(v), n)
 }
@@ -120,14 +124,14 @@ func (s *Sketch) Add(v float64) error { return s.AddN(v, 1) }
 // AddN adds v n times. Adding it zero times does nothing. It returns
 // ErrNotFinite, and adds nothing, for NaN and ±Inf.
 func (s *Sketch) AddN(v float64, n uint64) error {
-	if !finite(v) {
+	if !isFinite(v) {
 		return ErrNotFinite
 	}
 	if i, ok := asInt(v); ok {
 		s.AddIntN(i, n)
 	} else if n > 0 {
-		s.floats, s.sum = true, int128{}
-		s.addNumber(number(v), n)
+		s.hasFloats, s.sum = true, int128{}
+		s.addNumber(finiteNumber(v), n)
 	}
 	return nil
 }
@@ -149,39 +153,39 @@ func (s *Sketch) addNumber(v Number, n uint64) {
 	if negative {
 		bins = &s.negative
 	}
-	at, found := findBin(*bins, i>>s.shift)
+	at, found := findBin(*bins, i>>s.binShift)
 	if found {
 		(*bins)[at].count += n
 		return
 	}
-	*bins = slices.Insert(*bins, at, bin{i >> s.shift, n})
-	s.fit()
+	*bins = slices.Insert(*bins, at, bin{i >> s.binShift, n})
+	s.fitToMaxBins()
 }
 
-// Merge adds every value of o, which it leaves alone. The precision and the cap
-// become the smaller of both. Layers keep their resolution; all other bins get the
-// coarser scale of both, see Separate. Merging a sketch with itself doubles its counts.
+// Merge adds all values of o, which is not modified. The result has the smaller precision and the
+// smaller cap of the two. Layers keep their resolution; all other bins take the coarser scale of
+// the two (see Separate). Merging a sketch with itself doubles its counts.
 func (s *Sketch) Merge(o *Sketch) {
-	s.shrink(s.absorb(o))
-	s.negative = union(s.negative, o.negative, s.shift-min(s.shift, o.shift))
-	s.positive = union(s.positive, o.positive, s.shift-min(s.shift, o.shift))
-	s.fit()
-	if o.extra != nil {
-		if s.extra == nil {
-			s.extra = new(extra)
+	s.coarsenBins(s.mergeMeta(o))
+	s.negative = mergeBins(s.negative, o.negative, s.binShift-min(s.binShift, o.binShift))
+	s.positive = mergeBins(s.positive, o.positive, s.binShift-min(s.binShift, o.binShift))
+	s.fitToMaxBins()
+	if o.layerSet != nil {
+		if s.layerSet == nil {
+			s.layerSet = new(layerSet)
 		}
-		s.extra.merge(o.extra)
+		s.layerSet.merge(o.layerSet)
 	}
-	s.extra.setPrecision(s.Precision())
+	s.layerSet.setPrecision(s.Precision())
 }
 
-// absorb merges everything but the bins of o. It returns the shift that the bins
-// of both must come to.
-func (s *Sketch) absorb(o *Sketch) (shift uint8) {
-	s.coarseness = max(s.coarseness, o.coarseness)
+// mergeMeta merges all fields of o except its bins. It returns the shift to which the bins of both
+// sketches must be coarsened.
+func (s *Sketch) mergeMeta(o *Sketch) (shift uint8) {
+	s.precisionShift = max(s.precisionShift, o.precisionShift)
 	if o.count == 0 {
-		s.ceiling = max(s.ceiling, s.coarseness)
-		return max(s.shift, s.ceiling)
+		s.capShift = max(s.capShift, s.precisionShift)
+		return max(s.binShift, s.capShift)
 	}
 	if s.count == 0 || o.min.less(s.min) {
 		s.min = o.min
@@ -191,47 +195,46 @@ func (s *Sketch) absorb(o *Sketch) (shift uint8) {
 	}
 	s.count += o.count
 	s.zeros += o.zeros
-	s.bounds = s.bounds || o.bounds
-	s.floats = s.floats || o.floats
+	s.inexactExtremes = s.inexactExtremes || o.inexactExtremes
+	s.hasFloats = s.hasFloats || o.hasFloats
 	s.sum = s.sum.add(o.sum)
-	if s.floats {
+	if s.hasFloats {
 		s.sum = int128{}
 	}
-	s.ceiling = max(s.ceiling, o.ceiling, s.coarseness)
-	return max(s.shift, o.shift, s.ceiling)
+	s.capShift = max(s.capShift, o.capShift, s.precisionShift)
+	return max(s.binShift, o.binShift, s.capShift)
 }
 
-// Coarsen lowers the precision: the sketch becomes the one, to the last byte,
-// that the lower precision would have given from the start. A precision that is
-// not lower changes nothing. It panics if the precision is none of 5 to 8.
+// Coarsen lowers the precision. The result is byte for byte the sketch that the lower precision
+// would have produced from the start. Coarsen does nothing if the precision is not lower, and
+// panics if it is not between 5 and 8.
 func (s *Sketch) Coarsen(precision int) {
-	c := coarsenessOf(precision)
-	if c <= s.coarseness {
+	c := shiftOfPrecision(precision)
+	if c <= s.precisionShift {
 		return
 	}
-	s.coarseness = c
-	s.ceiling = max(s.ceiling, c)
-	s.shrink(max(s.shift, c))
-	s.extra.setPrecision(precision)
+	s.precisionShift = c
+	s.capShift = max(s.capShift, c)
+	s.coarsenBins(max(s.binShift, c))
+	s.layerSet.setPrecision(precision)
 }
 
-// Refine raises the precision. What the sketch holds gets no finer by it, and Cap stays:
-// but the sketch can be merged with others of that precision, and stored beside them. A
-// precision that is not higher changes nothing. It panics if the precision is none of 5
-// to 8.
+// Refine raises the precision, so that the sketch can be merged and stored with sketches of that
+// precision. Its existing bins get no finer, and Cap is unchanged. Refine does nothing if the
+// precision is not higher, and panics if it is not between 5 and 8.
 func (s *Sketch) Refine(precision int) {
-	c := coarsenessOf(precision)
-	if c >= s.coarseness {
+	c := shiftOfPrecision(precision)
+	if c >= s.precisionShift {
 		return
 	}
-	s.coarseness = c
+	s.precisionShift = c
 	if s.count == 0 {
-		s.ceiling, s.shift = c, c
+		s.capShift, s.binShift = c, c
 	}
-	s.extra.setPrecision(precision)
+	s.layerSet.setPrecision(precision)
 }
 
-func coarsenessOf(precision int) uint8 {
+func shiftOfPrecision(precision int) uint8 {
 	if precision < MinPrecision || precision > MaxPrecision {
 		panic("sketch: precision out of range")
 	}
@@ -242,85 +245,83 @@ func coarsenessOf(precision int) uint8 {
 func (s *Sketch) Clone() *Sketch {
 	c := *s
 	c.negative, c.positive = slices.Clone(s.negative), slices.Clone(s.positive)
-	if s.extra != nil {
-		c.extra = new(extra)
-		c.extra.merge(s.extra)
+	if s.layerSet != nil {
+		c.layerSet = new(layerSet)
+		c.layerSet.merge(s.layerSet)
 	}
 	return &c
 }
 
-// Reset empties the sketch. It keeps its precision and its memory; a cap is gone
-// with the values that brought it.
+// Reset empties the sketch and clears its cap. It keeps the precision and the allocated memory.
 func (s *Sketch) Reset() {
 	*s = Sketch{
-		negative:   s.negative[:0],
-		positive:   s.positive[:0],
-		coarseness: s.coarseness,
-		ceiling:    s.coarseness,
-		shift:      s.coarseness,
+		negative:       s.negative[:0],
+		positive:       s.positive[:0],
+		precisionShift: s.precisionShift,
+		capShift:       s.precisionShift,
+		binShift:       s.precisionShift,
 	}
 }
 
-// Empty tells whether the sketch holds no value.
-func (s *Sketch) Empty() bool { return s.count == 0 && s.extra == nil }
+// Empty reports whether the sketch has no values.
+func (s *Sketch) Empty() bool { return s.count == 0 && s.layerSet == nil }
 
-// Count returns how many values were added.
+// Count returns the number of values.
 func (s *Sketch) Count() uint64 {
 	n := s.count
-	if s.extra != nil {
-		n += s.extra.ranges.count
-		for i := range s.extra.layers {
-			n += s.extra.layers[i].count
+	if s.layerSet != nil {
+		n += s.layerSet.ranges.count
+		for i := range s.layerSet.layers {
+			n += s.layerSet.layers[i].count
 		}
 	}
 	return n
 }
 
-// Zeros returns how many of the values are known to be zero.
+// Zeros returns the number of values that are known to be zero.
 func (s *Sketch) Zeros() uint64 { return s.summary().zeros }
 
-// Min returns the least value, 0 for an empty sketch. It is a lower bound of it
-// if ExactExtremes is false, and the least float64 if there is no bound: Quantile(0) tells.
+// Min returns the smallest value, or 0 for an empty sketch. If ExactExtremes is false it is only a
+// lower bound, and -math.MaxFloat64 if there is no bound; Quantile(0) distinguishes these cases.
 func (s *Sketch) Min() Number { return s.summary().min }
 
-// Max returns the greatest value, 0 for an empty sketch. It is an upper bound of
-// it if ExactExtremes is false, and the greatest float64 if there is no bound: Quantile(1) tells.
+// Max returns the largest value, or 0 for an empty sketch. If ExactExtremes is false it is only an
+// upper bound, and math.MaxFloat64 if there is no bound; Quantile(1) distinguishes these cases.
 func (s *Sketch) Max() Number { return s.summary().max }
 
-// ExactExtremes tells whether Min and Max are values that were added. They are,
-// unless a part came from a histogram that knew its bins only.
-func (s *Sketch) ExactExtremes() bool { return !s.summary().bounds }
+// ExactExtremes reports whether Min and Max are actual values. It is false if the sketch includes a
+// histogram that came without its extremes.
+func (s *Sketch) ExactExtremes() bool { return !s.summary().inexactExtremes }
 
-// Integers tells whether every value is an integer in the range of int64.
-func (s *Sketch) Integers() bool { return !s.summary().floats }
+// Integers reports whether every value is an integer in the range of int64.
+func (s *Sketch) Integers() bool { return !s.summary().hasFloats }
 
 // Sum returns the exact sum, if every value is an integer.
 func (s *Sketch) Sum() (sum *big.Int, ok bool) {
-	if s = s.summary(); s.floats {
+	if s = s.summary(); s.hasFloats {
 		return nil, false
 	}
 	return s.sum.big(), true
 }
 
 // Precision returns the finest scale that the sketch may have, 5 to 8.
-func (s *Sketch) Precision() int { return maxScale - int(s.coarseness) }
+func (s *Sketch) Precision() int { return maxScale - int(s.precisionShift) }
 
-// Cap returns the coarsest scale that any part was measured at, the precision if
-// all were measured by this package. Explicit buckets have no scale, see Resolutions.
-func (s *Sketch) Cap() int { return maxScale - int(s.summary().ceiling) }
+// Cap returns the coarsest scale at which any of the values was measured. It equals the precision
+// if all were recorded by this package. Explicit buckets have no scale; see Resolutions.
+func (s *Sketch) Cap() int { return maxScale - int(s.summary().capShift) }
 
-// Scale returns the scale of the bins: the finest up to Cap at which there are
-// no more than MaxBins. Of a layered sketch it is that of the coarsest layer.
-func (s *Sketch) Scale() int { return maxScale - int(s.summary().shift) }
+// Scale returns the scale of the bins: the finest one up to Cap that needs at most MaxBins bins.
+// For a layered sketch it returns the scale of the coarsest layer.
+func (s *Sketch) Scale() int { return maxScale - int(s.summary().binShift) }
 
-// NumBins returns the number of bins and explicit buckets that are not empty, zero not
-// counted.
+// NumBins returns the number of non-empty bins and explicit buckets, not counting zeros.
 func (s *Sketch) NumBins() int {
 	n := s.numBaseBins()
-	if s.extra != nil {
-		n += len(s.extra.ranges.list)
-		for i := range s.extra.layers {
-			n += s.extra.layers[i].numBaseBins()
+	if s.layerSet != nil {
+		n += len(s.layerSet.ranges.list)
+		for i := range s.layerSet.layers {
+			n += s.layerSet.layers[i].numBaseBins()
 		}
 	}
 	return n

@@ -61,7 +61,7 @@ func TestSketch_CanonicalBelowPrecision(t *testing.T) {
 	draws := map[string]func(*rand.Rand) Number{
 		"any":      randomNumber,
 		"integers": func(r *rand.Rand) Number { return Int(int64(r.Uint64()) >> r.IntN(60)) },
-		"floats":   func(r *rand.Rand) Number { return number(math.Ldexp(r.NormFloat64(), r.IntN(2000)-1000)) },
+		"floats":   func(r *rand.Rand) Number { return finiteNumber(math.Ldexp(r.NormFloat64(), r.IntN(2000)-1000)) },
 	}
 	for name, draw := range draws {
 		for seed := range uint64(2) {
@@ -267,9 +267,9 @@ func TestSketch_RefusesWhatIsNotFinite(t *testing.T) {
 func TestSketch_Cap(t *testing.T) {
 	foreign := func(ns ...Number) *Sketch { // as from a histogram of scale 3
 		s := sketchOfNumbers(t, 7, ns)
-		s.ceiling, s.bounds, s.floats, s.sum = maxScale-3, true, true, int128{}
-		s.shrink(s.ceiling)
-		s.min, s.max = number(-math.MaxFloat64), number(math.MaxFloat64)
+		s.capShift, s.inexactExtremes, s.hasFloats, s.sum = maxScale-3, true, true, int128{}
+		s.coarsenBins(s.capShift)
+		s.min, s.max = finiteNumber(-math.MaxFloat64), finiteNumber(math.MaxFloat64)
 		bins := slices.Collect(s.Bins())
 		s.min, s.max = bins[0].Lower, bins[len(bins)-1].Upper
 		return s

@@ -22,17 +22,17 @@ func randomNumber(r *rand.Rand) Number {
 		return signed(r, Int(int64(u&math.MaxInt64)))
 	case 4:
 		return []Number{Int(math.MinInt64), Int(math.MinInt64 + 1), Int(math.MaxInt64), Int(math.MaxInt64 - 1),
-			number(math.MaxFloat64), number(-math.MaxFloat64), number(0x1p63), number(-0x1p64), {}}[r.IntN(9)]
+			finiteNumber(math.MaxFloat64), finiteNumber(-math.MaxFloat64), finiteNumber(0x1p63), finiteNumber(-0x1p64), {}}[r.IntN(9)]
 	case 5:
-		return signed(r, number(math.Float64frombits(r.Uint64()>>(12+r.IntN(52))))) // subnormal
+		return signed(r, finiteNumber(math.Float64frombits(r.Uint64()>>(12+r.IntN(52))))) // subnormal
 	case 6:
-		return signed(r, number(lowerFloat(r.Int32N(2098<<maxScale)-1074<<maxScale, 0)))
+		return signed(r, finiteNumber(lowerFloat(r.Int32N(2098<<maxScale)-1074<<maxScale, 0)))
 	case 7:
-		return number(math.Round(r.NormFloat64()*1000) / 8)
+		return finiteNumber(math.Round(r.NormFloat64()*1000) / 8)
 	}
 	for {
-		if f := math.Float64frombits(r.Uint64()); finite(f) {
-			return number(f)
+		if f := math.Float64frombits(r.Uint64()); isFinite(f) {
+			return finiteNumber(f)
 		}
 	}
 }
@@ -46,7 +46,7 @@ func signed(r *rand.Rand, n Number) Number {
 
 func randomInt(r *rand.Rand) Number {
 	for {
-		if n := randomNumber(r); !n.float {
+		if n := randomNumber(r); !n.isFloat {
 			return n
 		}
 	}

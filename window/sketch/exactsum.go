@@ -7,30 +7,30 @@ import (
 	"math/bits"
 )
 
-// ledger is an exact sum: of any 2^64 numbers, of any sign and size, without
-// one rounding. It counts in units of 2^-1074, the least float64, as a two's
-// complement integer, low limbs first. The greatest float64 is below 2^2098 of
-// them, and 2^62 values times a billion need 92 bits more, and a sign.
+// referenceSum is a fixed-point accumulator that adds int64 and float64 values without rounding. It is
+// a two's complement integer in units of 2^-1074, the smallest float64, with its low limbs first.
+// The largest float64 is below 2^2098 units. Summing 2^62 values and scaling by a billion needs 92
+// more bits, and a sign.
 //
 //	bit   0                    1074      1138                        2239
 //	      +- - - - - - - - - - -+---------+- - - - - - - - - - - - - -+
 //	      | fractions           | int64   | beyond                 | ± |
 //	      +- - - - - - - - - - -+---------+- - - - - - - - - - - - - -+
 //	limb  0         …          16   …  17   …                       34
-type ledger [35]uint64
+type exactSum [35]uint64
 
-// unit is the exponent of the unit.
-const unit = -1074
+// unitExponent is the binary exponent of the lowest bit of an referenceSum.
+const unitExponent = -1074
 
 // add adds n·times.
-func (l *ledger) add(n Number, times uint64) {
-	if !n.float {
+func (l *exactSum) add(n Number, times uint64) {
+	if !n.isFloat {
 		v := int64(n.bits)
 		high, low := bits.Mul64(magnitude(v), times)
-		l.addAt(high, low, -unit, v < 0)
+		l.addAt(high, low, -unitExponent, v < 0)
 		return
 	}
-	// An exponent field of 0 and one of 1 stand for the same power.
+	// The exponent fields 0 (subnormal) and 1 denote the same power of two.
 	mantissa, exponent := n.bits&(1<<52-1), int(n.bits>>52)&0x7ff
 	if exponent > 0 {
 		mantissa |= 1 << 52
@@ -41,17 +41,16 @@ func (l *ledger) add(n Number, times uint64) {
 }
 
 // addInt128 adds an integer.
-func (l *ledger) addInt128(v int128) {
+func (l *exactSum) addInt128(v int128) {
 	negative := v.sign() < 0
 	if negative {
 		v = int128{}.sub(v)
 	}
-	l.addAt(v.high, v.low, -unit, negative)
+	l.addAt(v.high, v.low, -unitExponent, negative)
 }
 
-// addAt adds a magnitude of 128 bits, shifted up by so many bits, or takes it
-// away.
-func (l *ledger) addAt(high, low uint64, shift int, negative bool) {
+// addAt adds a 128-bit magnitude shifted left by shift bits, or subtracts it if negative is set.
+func (l *exactSum) addAt(high, low uint64, shift int, negative bool) {
 	by := uint(shift % 64)
 	x := [3]uint64{low << by, high<<by | low>>(64-by), high >> (64 - by)}
 	at, carry := shift/64, uint64(0)
@@ -72,33 +71,34 @@ func (l *ledger) addAt(high, low uint64, shift int, negative bool) {
 	}
 }
 
-// bitsAt returns the 128 bits from a position on, and whether all others are zero.
-func (l *ledger) bitsAt(shift int) (high, low uint64, only bool) {
+// bitsAt returns the 128 bits that start at bit position shift, and whether all other bits are
+// zero.
+func (l *exactSum) bitsAt(shift int) (high, low uint64, only bool) {
 	at, by := shift/64, uint(shift%64)
 	high, low = l[at+1]>>by|l[at+2]<<(64-by), l[at]>>by|l[at+1]<<(64-by)
-	var same ledger
+	var same exactSum
 	same.addAt(high, low, shift, false)
 	return high, low, same == *l
 }
 
-// plus adds another sum.
-func (l *ledger) plus(o *ledger) {
+// addSum adds o to l.
+func (l *exactSum) addSum(o *exactSum) {
 	carry := uint64(0)
 	for i := range l {
 		l[i], carry = bits.Add64(l[i], o[i], carry)
 	}
 }
 
-// minus takes another sum away.
-func (l *ledger) minus(o *ledger) {
+// subSum subtracts o from l.
+func (l *exactSum) subSum(o *exactSum) {
 	borrow := uint64(0)
 	for i := range l {
 		l[i], borrow = bits.Sub64(l[i], o[i], borrow)
 	}
 }
 
-// times multiplies by k, up to 2^32.
-func (l *ledger) times(k uint64) {
+// multiply multiplies l by k ≤ 2^32.
+func (l *exactSum) multiply(k uint64) {
 	carry := uint64(0)
 	for i := range l {
 		high, low := bits.Mul64(l[i], k)
@@ -108,21 +108,21 @@ func (l *ledger) times(k uint64) {
 	}
 }
 
-func (l *ledger) negative() bool { return l[len(l)-1]>>63 != 0 }
+func (l *exactSum) isNegative() bool { return l[len(l)-1]>>63 != 0 }
 
-// less tells whether l is less than o.
-func (l *ledger) less(o *ledger) bool {
+// less reports whether l is less than o.
+func (l *exactSum) less(o *exactSum) bool {
 	d := *l
-	d.minus(o)
-	return d.negative()
+	d.subSum(o)
+	return d.isNegative()
 }
 
 // big returns the sum as numerator·2^exponent.
-func (l *ledger) big() (numerator *big.Int, exponent int) {
-	x, negative := *l, l.negative()
+func (l *exactSum) big() (numerator *big.Int, exponent int) {
+	x, negative := *l, l.isNegative()
 	if negative {
-		x = ledger{}
-		x.minus(l)
+		x = exactSum{}
+		x.subSum(l)
 	}
 	first := 0
 	for first < len(x)-1 && x[first] == 0 {
@@ -136,30 +136,30 @@ func (l *ledger) big() (numerator *big.Int, exponent int) {
 	if negative {
 		numerator.Neg(numerator)
 	}
-	return numerator, 64*first + unit
+	return numerator, 64*first + unitExponent
 }
 
-// Measure is a number that was computed of all values, with its certificate.
+// Measure is a statistic of all values, such as their sum or mean, with its certified interval.
 type Measure struct {
-	// Value is the best guess, never outside [Lower, Upper].
+	// Value is the best estimate, and always lies in [Lower, Upper].
 	Value Real
 
-	// Lower ≤ truth ≤ Upper, always.
+	// Lower and Upper always enclose the true value.
 	Lower, Upper Real
 
-	// MaxRelativeError bounds |Value-x|/|x| for every x in [Lower, Upper]. It is
-	// +Inf where that interval holds zero and more, or has no end: only the
-	// interval is claimed.
+	// MaxRelativeError bounds |Value-x|/|x| for every x in [Lower, Upper]. It is +Inf if the
+	// measure is inexact and the interval contains zero or is unbounded; only the interval is
+	// meaningful then.
 	MaxRelativeError float64
 
-	// Exact tells that Lower equals Upper, and so is the truth.
+	// Exact is true if Lower equals Upper, so that Value is the true value.
 	Exact bool
 
-	// Empty tells that there was no value to compute it of; nothing else is set.
+	// Empty is true if there were no values. No other field is set then.
 	Empty bool
 }
 
-// Float64 returns the value, NaN if there is none.
+// Float64 returns Value, or NaN if the measure is Empty.
 func (m Measure) Float64() float64 {
 	if m.Empty {
 		return math.NaN()
@@ -167,9 +167,9 @@ func (m Measure) Float64() float64 {
 	return m.Value.Float64()
 }
 
-// measure returns what lies between two sums by a denominator above zero. The
-// value is the middle.
-func measure(lower, upper *ledger, denominator *big.Int) Measure {
+// newMeasure returns the interval from lower/denominator to upper/denominator, with its midpoint as
+// the estimate. The denominator must be positive.
+func newMeasure(lower, upper *exactSum, denominator *big.Int) Measure {
 	var m Measure
 	n, e := lower.big()
 	m.Lower, m.Upper = quotient(n, e, denominator)
@@ -182,13 +182,13 @@ func measure(lower, upper *ledger, denominator *big.Int) Measure {
 		return m
 	}
 	middle := *lower
-	middle.plus(upper)
+	middle.addSum(upper)
 	n, e = middle.big()
 	m.Value, _ = quotient(n, e-1, denominator)
 	if m.Value.Cmp(m.Lower) < 0 {
 		m.Value = m.Lower
 	}
-	if m.Value.Infinite() < 0 { // where a finite guess is as good
+	if m.Value.Infinite() < 0 { // prefer a finite estimate, which is no less accurate
 		m.Value = realOf(-math.MaxFloat64)
 	}
 	m.MaxRelativeError = realError(m.Value, m.Lower, m.Upper)

@@ -1,0 +1,192 @@
+package sketch
+
+import (
+	"math"
+	"math/big"
+)
+
+// The estimates of a layered sketch assume a distribution of the values within each bin and range.
+// Nothing in this file affects an interval. To give the same bits on every machine, each product is
+// rounded before it is added, and no machine-dependent function of package math is used.
+
+// binModel is the assumed distribution of count values between from and to. If those are equal, all
+// values are at that point.
+type binModel struct {
+	from, to float64
+	count    uint64
+
+	// Values are spread linearly, or logarithmically if logWidth is not 0. Their density rises from
+	// 1-slope to 1+slope across the bin.
+	logFrom, logWidth, slope float64
+}
+
+// assumedEnds returns finite ends for a range, by Prometheus' assumptions. A range that is open
+// below begins at 0, and the values of a range that is open above lie at its edge.
+func assumedEnds(low, high float64) (from, to float64) {
+	if !isFinite(low) {
+		low = min(0, high)
+	}
+	if !isFinite(high) {
+		high = low
+	}
+	return low, high
+}
+
+// modelOf returns the assumed distribution of a bin, by the same rules as orderStatInBin. before
+// and after are the counts of its neighbours of smaller and of greater magnitude.
+func (s *Sketch) modelOf(l, u float64, count uint64, negative bool, before, after uint64) binModel {
+	x := binModel{from: l, to: u, count: count}
+	switch {
+	case l == u:
+	case s.hasWideBins():
+		x.makeGeometric()
+		x.slope = slopeOf(count, negative, before, after)
+	case isIsolated(count, before, after):
+		x.from = min(max(harmonicMean(l, u), l), u)
+		x.to = x.from
+	}
+	return x
+}
+
+// modelOf returns the assumed distribution of an explicit range. negative reports whether the
+// sketch has negative values.
+func (e *layerSet) modelOf(r valueRange, negative bool) binModel {
+	low, high, exclusive := e.ranges.clip(r)
+	x := binModel{count: r.count}
+	switch {
+	case !isFinite(low) && !isFinite(high): // the range is unbounded on both sides, so use the mean
+		n, exponent := e.sum.big()
+		mean, _ := quotient(n, exponent, new(big.Int).SetUint64((&Sketch{layerSet: e}).Count()))
+		low = edgeNumber(mean.Float64()).Float64()
+		high = low
+	case r.isAroundZero() && !negative && high > 0:
+		low = max(low, 0) // like Prometheus, assume that the zero bucket has no negative values
+	case !isFinite(r.high) && exclusive && isFinite(low):
+		high = low // ignore the maximum, which may be far from all other values
+	}
+	if x.from, x.to = assumedEnds(low, high); !isFinite(r.high) && x.from > 0 {
+		x.makeGeometric() // the open bucket is bounded by the sender's extremes
+	}
+	return x
+}
+
+// makeGeometric spreads the values, which must have one sign, logarithmically.
+func (x *binModel) makeGeometric() {
+	x.logFrom = portableLog(x.from)
+	if width := portableLog(x.to) - x.logFrom; math.Abs(width) > 0x1p-20 { // a narrower bin is practically linear
+		x.logWidth = width
+	}
+}
+
+// countUpTo estimates the number of values at or below v, for from < v < to. logV caches the
+// logarithm of v, and is NaN until it is first needed.
+func (x *binModel) countUpTo(v float64, logV *float64) float64 {
+	var t float64
+	switch width := x.to - x.from; {
+	case x.logWidth != 0:
+		if math.IsNaN(*logV) {
+			*logV = portableLog(v)
+		}
+		t = (*logV - x.logFrom) / x.logWidth
+	case isFinite(width):
+		t = (v - x.from) / width
+	default:
+		t = (v/2 - x.from/2) / (x.to/2 - x.from/2)
+	}
+	return float64((t + float64(x.slope*float64(t*(t-1)))) * float64(x.count))
+}
+
+// portableLog returns ln |x| for a finite x other than 0, to about 1e-13.
+func portableLog(x float64) float64 {
+	m, exponent := math.Frexp(math.Abs(x))
+	if m < math.Sqrt2/2 {
+		m, exponent = 2*m, exponent-1
+	}
+	z := (m - 1) / (m + 1) // ln m = 2·(z + z³/3 + z⁵/5 + …)
+	square, series := float64(z*z), 0.0
+	for _, c := range [...]float64{1. / 15, 1. / 13, 1. / 11, 1. / 9, 1. / 7, 1. / 5, 1. / 3, 1} {
+		series = float64(series*square) + c
+	}
+	return float64(2*z*series) + float64(float64(exponent)*math.Ln2)
+}
+
+// distributionModel is the assumed distribution of all values of a layered sketch.
+type distributionModel struct {
+	list       []binModel
+	countBelow uint64     // number of values below all listed bins
+	from, to   float64    // the outermost ends of the listed bins
+	active     []binModel // scratch for invert
+}
+
+func (s *distributionModel) add(x binModel) {
+	if len(s.list) == 0 || x.from < s.from {
+		s.from = x.from
+	}
+	if len(s.list) == 0 || x.to > s.to {
+		s.to = x.to
+	}
+	s.list = append(s.list, x)
+}
+
+// countUpTo estimates the number of values at or below v, or below v if strict is set.
+func (s *distributionModel) countUpTo(v float64, strict bool) float64 {
+	whole, part := sumUpTo(s.list, v, strict)
+	return float64(whole) + part
+}
+
+func sumUpTo(list []binModel, v float64, strict bool) (whole uint64, part float64) {
+	logV := math.NaN()
+	for i := range list {
+		switch x := &list[i]; {
+		case v < x.from, v == x.from && (strict || x.from < x.to):
+		case v >= x.to:
+			whole += x.count
+		default:
+			part += x.countUpTo(v, &logV)
+		}
+	}
+	return whole, part
+}
+
+// invert returns the smallest number in [low, high] with at least rank values at or below it, or
+// high. It bisects the float64 values between the two. Each step drops the bins outside the
+// remaining interval, so the time is linear in the number of bins.
+func (s *distributionModel) invert(rank, low, high float64) float64 {
+	low, high = max(low, min(s.from, high)), min(high, max(s.to, low))
+	first, last := floatOrdinal(low), floatOrdinal(high)
+	below, active := s.countBelow, s.list
+	for first < last {
+		low, high = floatAt(first), floatAt(last)
+		kept := s.active[:0]
+		for i := range active {
+			if x := &active[i]; x.to <= low {
+				below += x.count
+			} else if x.from <= high {
+				kept = append(kept, *x)
+			}
+		}
+		s.active, active = kept, kept
+		middle := first + (last-first)/2
+		if whole, part := sumUpTo(active, floatAt(middle), false); float64(below+whole)+part >= rank {
+			last = middle
+		} else {
+			first = middle + 1
+		}
+	}
+	return floatAt(first)
+}
+
+// floatOrdinal maps float64 values to integers in the same order.
+func floatOrdinal(x float64) uint64 {
+	if x < 0 {
+		return 1<<63 - math.Float64bits(-x)
+	}
+	return 1<<63 + math.Float64bits(x+0)
+}
+
+func floatAt(ordinal uint64) float64 {
+	if ordinal < 1<<63 {
+		return -math.Float64frombits(1<<63 - ordinal)
+	}
+	return math.Float64frombits(ordinal - 1<<63)
+}
