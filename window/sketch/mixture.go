@@ -4,6 +4,7 @@ import (
 	"math/big"
 	"math/bits"
 	"sort"
+	"strconv"
 )
 
 // Mixture is a weighted combination of sketches, called its parts. Each part has a given weight,
@@ -163,4 +164,253 @@ func (m *Mixture) orderStat(k int, rank uint64) orderStat {
 	j := min(max(rank, below+1)-below, weight)
 	weights := &m.binWeights[side]
 	return head.orderStatInBin(bin{l.index, weight}, l.kind == levelNegative, j, weights.at(l.index-1), weights.at(l.index+1))
+}
+
+// level is one step of a mixture's cumulative weight: the values of one bin, or the exact minimum
+// or maximum. Levels are sorted by value.
+type level struct {
+	kind     levelKind
+	index    int32  // index of the bin
+	holdsMax bool   // the bin contains the maximum, which has a level of its own
+	upTo     uint64 // cumulative weight up to and including this level, rounded down for each part
+}
+
+type levelKind uint8
+
+const (
+	levelMin levelKind = iota
+	levelNegative
+	levelZero
+	levelPositive
+	levelMax
+)
+
+// weightOf returns the fixed-point weight of n values of a part, rounded down.
+func (m *Mixture) weightOf(part int, n uint64) uint64 {
+	high, low := bits.Mul64(n, m.weights[part]*m.fixedPointUnit)
+	w, _ := bits.Div64(high, low, m.parts[part].Count())
+	return w
+}
+
+// addWeights adds one part's weights to m.binWeights. It rounds the cumulative weight at each bin,
+// so that rounding errors do not accumulate.
+func (m *Mixture) addWeights(part int) {
+	p, d := m.parts[part], m.pooled.meta.binShift-m.parts[part].binShift
+	var n, before uint64
+	next := func(count uint64) uint64 {
+		n += count
+		w := m.weightOf(part, n) - before
+		before += w
+		return w
+	}
+	m.tmp = append(m.tmp[:0], p.negative...)
+	for k := len(m.tmp) - 1; k >= 0; k-- {
+		m.tmp[k].count = next(m.tmp[k].count)
+	}
+	m.binWeights[negativeSide].addBins(m.tmp, d)
+	m.zeroWeight += next(p.zeros)
+	m.tmp = append(m.tmp[:0], p.positive...)
+	for k := range m.tmp {
+		m.tmp[k].count = next(m.tmp[k].count)
+	}
+	m.binWeights[positiveSide].addBins(m.tmp, d)
+}
+
+// buildLevels computes m.levels.
+func (m *Mixture) buildLevels() {
+	for i := range m.parts {
+		m.addWeights(i)
+	}
+	head := &m.pooled.meta
+	if head.min == head.max {
+		m.levels = []level{{kind: levelMin, upTo: m.totalWeight * m.fixedPointUnit}}
+		return
+	}
+	l := newLevelBuilder(m)
+	side, weights := &m.pooled.sides[negativeSide], &m.binWeights[negativeSide]
+	for i := side.to - 1; i >= side.from; i-- {
+		l.add(levelNegative, i, side.at(i), weights.at(i))
+	}
+	l.add(levelZero, 0, head.zeros, m.zeroWeight)
+	side, weights = &m.pooled.sides[positiveSide], &m.binWeights[positiveSide]
+	for i := side.from; i < side.to; i++ {
+		l.add(levelPositive, i, side.at(i), weights.at(i))
+	}
+	if l.maxCount > 0 {
+		m.levels = append(m.levels, level{kind: levelMax, upTo: m.totalWeight * m.fixedPointUnit})
+	}
+}
+
+// levelBuilder appends a mixture's levels, one bin at a time.
+type levelBuilder struct {
+	*Mixture
+	minCount, maxCount uint64 // numbers of values known to equal the minimum, and the maximum
+	weightBelowMax     uint64 // total weight without the values known to equal the maximum
+	addedCount         uint64 // number of values added so far; upTo is their weight
+	upTo               uint64
+}
+
+// newLevelBuilder starts the levels with the minimum, if that is exact.
+func newLevelBuilder(m *Mixture) *levelBuilder {
+	l, low := &levelBuilder{Mixture: m}, uint64(0)
+	for i, p := range m.parts {
+		lows, highs := m.countExtremes(p)
+		l.minCount, l.maxCount = l.minCount+lows, l.maxCount+highs
+		low, l.weightBelowMax = low+m.weightOf(i, lows), l.weightBelowMax+m.weightOf(i, p.count-highs)
+	}
+	if l.minCount > 0 {
+		m.levels = append(m.levels, level{kind: levelMin, upTo: low})
+	}
+	return l
+}
+
+// add appends the level of a bin. The exact minimum and maximum have levels of their own, so a bin
+// that holds nothing else gets none.
+func (l *levelBuilder) add(kind levelKind, index int32, count, weight uint64) {
+	if count == 0 {
+		return
+	}
+	first := l.addedCount == 0
+	l.addedCount, l.upTo = l.addedCount+count, l.upTo+weight
+	v := level{kind: kind, index: index, upTo: l.upTo}
+	if first {
+		count -= l.minCount
+	}
+	if l.addedCount == l.pooled.meta.count && l.maxCount > 0 {
+		v.holdsMax, v.upTo = true, l.weightBelowMax
+		count -= l.maxCount
+	}
+	if count > 0 {
+		l.levels = append(l.levels, v)
+	}
+}
+
+// countExtremes returns how many values of p are known to equal the overall minimum, and the
+// overall maximum. Each is 0 or 1.
+func (m *Mixture) countExtremes(p *Sketch) (lows, highs uint64) {
+	head := &m.pooled.meta
+	if head.inexactExtremes {
+		return 0, 0
+	}
+	if p.min == head.min {
+		lows = 1
+	}
+	if p.max == head.max {
+		highs = 1
+	}
+	return lows, highs
+}
+
+// at returns the count of the bin with index i.
+func (c *denseBins) at(i int32) uint64 {
+	if i < c.from || i >= c.to {
+		return 0
+	}
+	return c.counts[i-c.base]
+}
+
+// shortestDecimal returns the shortest decimal that parses to q, as an exact fraction. It panics if
+// q is not finite.
+func shortestDecimal(q float64) *big.Rat {
+	r, ok := new(big.Rat).SetString(strconv.FormatFloat(q, 'e', -1, 64))
+	if !ok {
+		panic("sketch: q out of range")
+	}
+	return r
+}
+
+// compareLevel compares the cumulative weight up to level k with a fraction of the total, exactly.
+// It visits all bins, so it is used only where the rounded weights in m.levels cannot decide.
+func (m *Mixture) compareLevel(k int, part *big.Rat) int {
+	return m.compareExactly(func(p *Sketch) uint64 { return m.countUpTo(p, &m.levels[k]) }, part)
+}
+
+// compareExactly compares the weight of count(p) values of each part p with a fraction of the total
+// weight, in exact arithmetic.
+func (m *Mixture) compareExactly(count func(*Sketch) uint64, part *big.Rat) int {
+	// First add the terms that share a denominator, as those of parts with equal counts do. That
+	// keeps the common denominator small.
+	byDenominator := make(map[uint64]*big.Int)
+	term, factor := new(big.Int), new(big.Int)
+	for i, p := range m.parts {
+		n, all := count(p), p.Count()
+		if n == 0 {
+			continue
+		}
+		g := gcd(n, all)
+		sum := byDenominator[all/g]
+		if sum == nil {
+			sum = new(big.Int)
+			byDenominator[all/g] = sum
+		}
+		sum.Add(sum, term.Mul(term.SetUint64(n/g), factor.SetUint64(m.weights[i])))
+	}
+	terms := make([]ratio, 0, len(byDenominator))
+	for d, n := range byDenominator {
+		terms = append(terms, ratio{n, new(big.Int).SetUint64(d)})
+	}
+	// Compare the sum with part·totalWeight by cross-multiplying.
+	all := addRatios(terms)
+	wanted := new(big.Int).SetUint64(m.totalWeight)
+	wanted.Mul(wanted, part.Num()).Mul(wanted, all.denominator)
+	return all.numerator.Mul(all.numerator, part.Denom()).Cmp(wanted)
+}
+
+// countUpTo returns the number of values of p in all levels up to and including l.
+func (m *Mixture) countUpTo(p *Sketch, l *level) (n uint64) {
+	lows, highs := m.countExtremes(p)
+	switch {
+	case l.kind == levelMin:
+		return lows
+	case l.kind == levelMax:
+		return p.count
+	case l.holdsMax:
+		return p.count - highs
+	}
+	d := m.pooled.meta.binShift - p.binShift
+	for k := len(p.negative) - 1; k >= 0; k-- {
+		if l.kind == levelNegative && p.negative[k].index>>d < l.index {
+			return n
+		}
+		n += p.negative[k].count
+	}
+	if l.kind == levelNegative {
+		return n
+	}
+	n += p.zeros
+	for k := 0; l.kind == levelPositive && k < len(p.positive) && p.positive[k].index>>d <= l.index; k++ {
+		n += p.positive[k].count
+	}
+	return n
+}
+
+// ratio is a non-negative fraction, not necessarily in lowest terms.
+type ratio struct{ numerator, denominator *big.Int }
+
+// addRatios sums the fractions by divide and conquer, which needs few multiplications of long
+// numbers.
+func addRatios(rs []ratio) ratio {
+	switch len(rs) {
+	case 0:
+		return ratio{new(big.Int), big.NewInt(1)}
+	case 1:
+		return rs[0]
+	}
+	a, b := addRatios(rs[:len(rs)/2]), addRatios(rs[len(rs)/2:])
+	left, right := new(big.Int).Mul(a.numerator, b.denominator), new(big.Int).Mul(b.numerator, a.denominator)
+	return ratio{left.Add(left, right), new(big.Int).Mul(a.denominator, b.denominator)}
+}
+
+// gcd returns the greatest common divisor of two numbers above zero.
+func gcd(a, b uint64) uint64 {
+	twos := bits.TrailingZeros64(a | b)
+	a >>= bits.TrailingZeros64(a)
+	for b != 0 {
+		b >>= bits.TrailingZeros64(b)
+		if a > b {
+			a, b = b, a
+		}
+		b -= a
+	}
+	return a << twos
 }

@@ -1,6 +1,10 @@
 package sketch
 
-import "math/bits"
+import (
+	"encoding/binary"
+	"math/bits"
+	"slices"
+)
 
 // The Rice payload encodes the cells in ascending order, in one of two modes. In sparse mode, a
 // step is the number of empty cells before the next bin, and that bin's count minus one. In dense
@@ -80,3 +84,230 @@ func unfold(v uint64, density runningMean) uint64 {
 
 // densityOf approximates n/(gap+1), the density that one bin in sparse mode implies.
 func densityOf(n, gap uint64) uint64 { return n >> (bitLength(gap) & 63) }
+
+// appendRice appends the Rice payload of count values in the cells from low to low+span.
+func appendRice(b []byte, bins []bin, count uint64, low, span uint32) []byte {
+	w := riceWriter{riceModel: newRiceModel(count, span), b: b, at: int32(low)}
+	for len(bins) > 0 {
+		if w.density < denseFrom {
+			bins = bins[w.writeSparse(bins):]
+		} else {
+			bins = bins[w.writeDense(bins):]
+		}
+	}
+	if w.n > 0 {
+		w.b = append(w.b, byte(w.acc))
+	}
+	return w.b
+}
+
+// riceWriter is the state of encoding a Rice payload. Its loops keep that state in local variables,
+// and store whole words.
+type riceWriter struct {
+	riceModel
+	b   []byte // the completed bytes of the output
+	acc uint64 // pending bits after those bytes
+	n   uint   // number of pending bits; fewer than 8
+	at  int32  // the next cell
+}
+
+// stepBytes exceeds the size of one step's codes plus the word that is stored with them.
+const stepBytes = 32
+
+// growForStep returns b extended to its full capacity, with at least stepBytes after pos.
+func growForStep(b []byte, pos int) []byte {
+	b = slices.Grow(b[:pos], max(stepBytes, pos))
+	return b[:cap(b)]
+}
+
+// writeSparse encodes bins in sparse mode until the mode changes, and returns the number of bins
+// written.
+func (w *riceWriter) writeSparse(bins []bin) (used int) {
+	density, gaps, extras := w.density, w.gap, w.excessCount
+	acc, n, at, pos, b := w.acc, w.n, w.at, len(w.b), w.b[:cap(w.b)]
+	for k := range bins {
+		if pos+stepBytes > len(b) {
+			b = growForStep(b, pos)
+		}
+		gap, more := uint64(uint32(bins[k].index-at)), bins[k].count-1
+		at = bins[k].index + 1
+		gapK, excessK := gaps.k()&63, extras.k()&63
+		q, p := gap>>gapK, more>>excessK
+		// Write both codes at once, unless they are long.
+		if bits := uint(q+p) + 2 + gapK + excessK; max(q, p) < riceEscape && bits <= 56 {
+			code := 1<<(p&63) - 1 | more&(1<<excessK-1)<<((p+1)&63)
+			code = 1<<(q&63) - 1 | gap&(1<<gapK-1)<<((q+1)&63) | code<<((uint(q)+1+gapK)&63)
+			acc |= code << (n & 63)
+			n += bits
+			binary.LittleEndian.PutUint64(b[pos:], acc)
+			pos += int(n >> 3)
+			acc >>= n &^ 7 & 63
+			n &= 7
+		} else {
+			long := bitWriter{b: b[:pos], acc: acc, n: n}
+			long.rice(gap, gapK)
+			long.rice(more, excessK)
+			b, pos, acc, n = long.b[:cap(long.b)], len(long.b), long.acc, long.n
+		}
+		gaps, extras = gaps.next(gap), extras.next(more)
+		density = density.next(densityOf(more+1, gap))
+		if used = k + 1; density >= denseFrom {
+			break
+		}
+	}
+	w.density, w.gap, w.excessCount = density, gaps, extras
+	w.acc, w.n, w.at, w.b = acc, n, at, b[:pos]
+	return used
+}
+
+// writeDense encodes cells in dense mode until the mode changes, and returns the number of bins
+// written.
+func (w *riceWriter) writeDense(bins []bin) (used int) {
+	density, spread := w.density, w.deviation
+	acc, n, at, pos, b := w.acc, w.n, w.at, len(w.b), w.b[:cap(w.b)]
+	for used < len(bins) && density >= denseFrom {
+		if pos+stepBytes > len(b) {
+			b = growForStep(b, pos)
+		}
+		// Whether a cell is empty is unpredictable, so avoid a branch.
+		found := (uint64(uint32(bins[used].index-at)) - 1) >> 63
+		count := bins[used].count & -found
+		used += int(found)
+		at++
+		folded := fold(count, density)
+		deviationK := spread.k() & 63
+		if q := folded >> deviationK; q < riceEscape && uint(q)+1+deviationK <= 48 {
+			acc |= (1<<(q&63) - 1 | folded&(1<<deviationK-1)<<((q+1)&63)) << (n & 63)
+			n += uint(q) + 1 + deviationK
+			binary.LittleEndian.PutUint64(b[pos:], acc)
+			pos += int(n >> 3)
+			acc >>= n &^ 7 & 63
+			n &= 7
+		} else {
+			long := bitWriter{b: b[:pos], acc: acc, n: n}
+			long.rice(folded, deviationK)
+			b, pos, acc, n = long.b[:cap(long.b)], len(long.b), long.acc, long.n
+		}
+		density, spread = density.next(count), spread.next(folded)
+	}
+	w.density, w.deviation = density, spread
+	w.acc, w.n, w.at, w.b = acc, n, at, b[:pos]
+	return used
+}
+
+// readRice decodes count values into bins that use the memory of tmp, and returns the rest of b. On
+// success the bins lie between low and low+span, number at most MaxBins, and were encoded
+// canonically.
+func readRice(tmp *scratch, b []byte, count uint64, low, span uint32) (bins []bin, rest []byte, ok bool) {
+	// Allocate one spare bin, which an empty cell may temporarily occupy.
+	bins = tmp.sizedBins(int(min(count, uint64(span)+1, MaxBins)) + 1)
+	m := newRiceModel(count, span)
+	to := riceReader{
+		bitReader: bitReader{b: b}, riceModel: m, bins: bins,
+		remaining: count, at: uint64(low), last: uint64(low) + uint64(span), span: uint64(span),
+	}
+	for to.remaining > 0 {
+		if to.density < denseFrom {
+			ok = to.readSparse()
+		} else {
+			ok = to.readDense()
+		}
+		if !ok {
+			return nil, nil, false
+		}
+	}
+	rest, ok = to.rest()
+	return bins[:to.numBins], rest, ok && to.numBins <= MaxBins
+}
+
+// riceReader is the state of decoding a Rice payload.
+type riceReader struct {
+	bitReader
+	riceModel
+	bins    []bin
+	numBins int
+
+	remaining      uint64 // number of values still to decode
+	at, last, span uint64 // the next cell, the last cell, and the largest valid gap
+}
+
+// readSparse decodes steps in sparse mode until the mode changes. It returns false for invalid
+// input.
+func (r *riceReader) readSparse() bool {
+	density, gaps, extras := r.density, r.gap, r.excessCount
+	acc, held := r.acc, r.n
+	for r.remaining > 0 && density < denseFrom {
+		gapK, excessK := gaps.k()&63, extras.k()&63
+		if r.pos+8 <= len(r.b) {
+			acc, held = r.refill(acc, held)
+		}
+		// Decode both codes at once, unless they are long or near the end of the input.
+		q := trailingOnes(acc)
+		rest := acc >> ((q + 1) & 63)
+		gap := uint64(q)<<gapK | rest&(1<<gapK-1)
+		rest >>= gapK
+		p := trailingOnes(rest)
+		rest >>= (p + 1) & 63
+		more := uint64(p)<<excessK | rest&(1<<excessK-1)
+		if used := q + p + 2 + gapK + excessK; max(q, p) < riceEscape && used <= held {
+			acc = rest >> excessK
+			held -= used
+		} else {
+			r.acc, r.n = acc, held
+			gap, more = r.rice(gapK), r.rice(excessK)
+			acc, held = r.acc, r.n
+		}
+		n := more + 1
+		r.at += min(gap, r.span+1)
+		if r.at > r.last || more >= r.remaining || r.bad || r.numBins >= len(r.bins) {
+			return false
+		}
+		gaps, extras = gaps.next(gap), extras.next(more)
+		density = density.next(densityOf(n, gap))
+		r.bins[r.numBins] = bin{int32(r.at), n}
+		r.numBins++
+		r.remaining -= n
+		r.at++
+	}
+	r.density, r.gap, r.excessCount = density, gaps, extras
+	r.acc, r.n = acc, held
+	return true
+}
+
+// readDense decodes steps in dense mode until the mode changes. It returns false for invalid input.
+func (r *riceReader) readDense() bool {
+	density, spread := r.density, r.deviation
+	acc, held := r.acc, r.n
+	for r.remaining > 0 && density >= denseFrom {
+		deviationK := spread.k() & 63
+		if r.pos+8 <= len(r.b) {
+			acc, held = r.refill(acc, held)
+		}
+		q := trailingOnes(acc)
+		rest := acc >> ((q + 1) & 63)
+		folded := uint64(q)<<deviationK | rest&(1<<deviationK-1)
+		if used := q + 1 + deviationK; q < riceEscape && used <= held {
+			acc = rest >> deviationK
+			held -= used
+		} else {
+			r.acc, r.n = acc, held
+			folded = r.rice(deviationK)
+			acc, held = r.acc, r.n
+		}
+		n := unfold(folded, density)
+		if r.at > r.last || n > r.remaining || r.bad || r.numBins >= len(r.bins) {
+			return false
+		}
+		density, spread = density.next(n), spread.next(folded)
+		// Store an empty cell too, and let the next one overwrite it.
+		r.bins[r.numBins] = bin{int32(r.at), n}
+		if n > 0 {
+			r.numBins++
+		}
+		r.remaining -= n
+		r.at++
+	}
+	r.density, r.deviation = density, spread
+	r.acc, r.n = acc, held
+	return true
+}
