@@ -79,22 +79,18 @@
 //
 // # Choosing a method
 //
-//	method                  per value  notes
-//	MedianTracker.AddValue      21 ns  any goroutine; 65 ns when cycling through 1,000
-//	                                   nodes, 420 to 570 ns with 100,000 (cache misses)
-//	Handle.AddInt                7 ns  any goroutine; two goroutines take 10 ns of wall
-//	                                   time on one Handle, 3.6 ns with a Handle each
-//	Local.AddInt                 4 ns  one goroutine, which must close it; buffers values
-//	Handle.AddInts             2.6 ns  takes a slice
-//	Handle.AddIntAt             20 ns  takes a timestamp; 40 to 60 ns with only 1,000
-//	                                   values per bucket, mostly for encoding
+// From the most convenient to the fastest:
 //
-// A Handle records integers from 1 to 2^40 without a lock once the bucket holds a
-// few thousand of them. Other integers, and floats, cost 13 ns. None of these
-// methods allocates in a steady state. For comparison, in one run on two shared
-// cores a Handle called through a function took 8.7 ns, sketches-go behind a mutex
-// 19 to 23 ns, a Prometheus native histogram 51 to 77 ns and an OpenTelemetry
-// histogram 72 to 79 ns (BenchmarkCount in window/sketch/compare).
+//	MedianTracker.AddValue  any goroutine; looks up the node for each value, which
+//	                        gets slower with many thousands of nodes
+//	Handle.AddInt           any goroutine; a Handle per goroutine avoids contention
+//	Local.AddInt            one goroutine, which must close it; buffers values
+//	Handle.AddInts          takes a slice
+//
+// A Handle records integers from 1 to 2^40 without a lock once the bucket holds
+// a few thousand of them. Other integers, and floats, take a lock. None of these
+// methods allocates in a steady state. docs/performance.md in the repository has
+// the measured times, beside those of other libraries.
 //
 // [Handle.AddIntN] and [Handle.AddN] record a value n times, which suits sampled
 // values. [Handle.AddIntAt] and [Handle.AddAt] take a timestamp, for importing a
