@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -36,6 +38,29 @@ func coarseEntry(clockMs int64) []byte {
 	return codec.EncodeCoarse(clockMs, []storage.Coarse{{Width: 60, Span: window.Span{From: 0, To: 60}}})
 }
 
+// countCoarseEntries returns the number of coarse entries in n's log. The last index cannot show
+// whether one was written, because ticks also extend the log.
+func countCoarseEntries(t *testing.T, n *Node) (count int) {
+	t.Helper()
+	for index := uint64(1); index <= n.raft.LastIndex(); index++ {
+		var entry raft.Log
+		if err := n.logs.GetLog(index, &entry); err != nil {
+			t.Fatalf("read log entry %d: %v", index, err)
+		}
+		if entry.Type != raft.LogCommand {
+			continue
+		}
+		decoded, err := codec.Decode(entry.Data)
+		if err != nil {
+			t.Fatalf("decode log entry %d: %v", index, err)
+		}
+		if decoded.Kind == storage.KindCoarse {
+			count++
+		}
+	}
+	return count
+}
+
 func TestGate_OldMemberIsNamedAndNothingIsWritten(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := newInmemCluster(t, 3, nil)
@@ -52,7 +77,6 @@ func TestGate_OldMemberIsNamedAndNothingIsWritten(t *testing.T) {
 		leader := c.leader().running()
 		var format *FormatError
 		eventually(t, 10*time.Second, func() string {
-			before := leader.Status().LastIndex
 			err := leader.commitCommand(t.Context(), codec.KindCoarse, coarseEntry)
 			if !errors.As(err, &format) {
 				t.Fatalf("an entry that %q does not read: %v, want a FormatError", old.id, err)
@@ -60,11 +84,11 @@ func TestGate_OldMemberIsNamedAndNothingIsWritten(t *testing.T) {
 			if format.Silent {
 				return err.Error() // the leader has not polled the member yet
 			}
-			if after := leader.Status().LastIndex; after != before && format == nil {
-				t.Errorf("the log grew from %d to %d", before, after)
-			}
 			return ""
 		})
+		if n := countCoarseEntries(t, leader); n != 0 {
+			t.Errorf("the log has %d coarse entries after their rejection, want 0", n)
+		}
 		if format.Member != "a" || format.Entry != "coarse" || format.Version != "0.9" {
 			t.Errorf("error = %+v, want it to name member a, coarse and 0.9", format)
 		}
@@ -90,6 +114,9 @@ func TestGate_OldMemberIsNamedAndNothingIsWritten(t *testing.T) {
 			}
 			return ""
 		})
+		if countCoarseEntries(t, c.leader().running()) == 0 {
+			t.Error("after the update: the log has no coarse entry")
+		}
 		c.wantFormat(storage.LatestClusterFormat())
 		if !c.leader().running().SharesRequests() {
 			t.Error("after the update: requests with an id are producers of their own still")
