@@ -42,7 +42,7 @@ func (c *Client) Backup(ctx context.Context, w io.Writer, read window.Read, begu
 		return Backup{}, err
 	}
 	defer r.close()
-	head := r.first.GetHead()
+	head := r.firstMessage.GetHead()
 	b := Backup{
 		ID: head.GetId(), ClusterID: head.GetClusterId(), Index: head.GetAppliedIndex(),
 		Clock: head.GetClock().AsTime(), Size: head.GetSize(),
@@ -57,7 +57,7 @@ func (c *Client) Backup(ctx context.Context, w io.Writer, read window.Read, begu
 	}
 	if err != nil {
 		c.conn.members.markFailed(r.member)
-		return b, truncatedError(ctx, fmt.Sprintf("%d of %d bytes", written.n, b.Size), err)
+		return b, truncatedStreamError(ctx, fmt.Sprintf("%d of %d bytes", written.n, b.Size), err)
 	}
 	return b, nil
 }

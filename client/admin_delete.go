@@ -74,15 +74,15 @@ func (c *Client) Delete(ctx context.Context, d Deletion) (*Deleted, error) {
 	if err != nil {
 		return nil, newRefusedError(err, "")
 	}
-	report, err := c.resolveNodes(ctx, &d)
+	report, err := c.resolveNodePatterns(ctx, &d)
 	if err != nil {
 		return nil, err
 	}
-	request := &dmtv1.DeleteRequest{Metric: string(metric), Align: d.align()}
+	request := &dmtv1.DeleteRequest{Metric: string(metric), Align: d.alignMode()}
 	request.Nodes, request.NodeSyntax = api.NodesToProto(d.NodeSyntax, d.Nodes)
 	request.Last, request.From, request.To = d.formatSpan()
 	request.WholeMetric = d.Span.IsAll() && all
-	r, err := call(ctx, c, (*member).Delete, request)
+	r, err := callUnary(ctx, c, (*member).Delete, request)
 	if err != nil {
 		return nil, err
 	}
@@ -92,7 +92,7 @@ func (c *Client) Delete(ctx context.Context, d Deletion) (*Deleted, error) {
 	return done, nil
 }
 
-func (d *Deletion) align() string {
+func (d *Deletion) alignMode() string {
 	if d.Outward {
 		return window.Outward.String()
 	}
@@ -116,8 +116,8 @@ func (d *Deletion) formatSpan() (last, from, to string) {
 	return "", from, to
 }
 
-// removalResponse has the fields that delete and quarantine responses share.
-type removalResponse interface {
+// deleteOrQuarantineResponse has the fields that delete and quarantine responses share.
+type deleteOrQuarantineResponse interface {
 	GetFrom() *timestamppb.Timestamp
 	GetTo() *timestamppb.Timestamp
 	GetValues() uint64
@@ -129,9 +129,9 @@ type removalResponse interface {
 	GetMatches() *dmtv1.NodeMatches
 }
 
-func deletedFromProto(r removalResponse) *Deleted {
+func deletedFromProto(r deleteOrQuarantineResponse) *Deleted {
 	done := &Deleted{
-		From: openTime(r.GetFrom()), To: openTime(r.GetTo()),
+		From: optionalTimeFromProto(r.GetFrom()), To: optionalTimeFromProto(r.GetTo()),
 		Values: r.GetValues(), Rows: r.GetRows(), Nodes: int(r.GetNodes()), AppliedIndex: r.GetAppliedIndex(), Uncounted: r.GetUncounted(),
 		Matches: api.NodeMatchesFromProto(r.GetMatches()),
 	}
@@ -141,8 +141,8 @@ func deletedFromProto(r removalResponse) *Deleted {
 	return done
 }
 
-// openTime converts one end of a span. A missing end becomes the zero time.
-func openTime(t *timestamppb.Timestamp) time.Time {
+// optionalTimeFromProto converts one end of a span. A missing end becomes the zero time.
+func optionalTimeFromProto(t *timestamppb.Timestamp) time.Time {
 	if t == nil {
 		return time.Time{}
 	}

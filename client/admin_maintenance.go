@@ -54,14 +54,14 @@ type DamagedRecord struct {
 // verifies all stored checksums, while it keeps serving queries and writes. Verify returns an ID
 // for Client.Verification, and the log index. If a check is already running, it returns that one.
 func (c *Client) Verify(ctx context.Context) (id string, index uint64, err error) {
-	r, err := call(ctx, c, (*member).Verify, &dmtv1.VerifyRequest{})
+	r, err := callUnary(ctx, c, (*member).Verify, &dmtv1.VerifyRequest{})
 	return r.GetId(), r.GetIndex(), err
 }
 
 // Verification returns the progress and result of the check with the given ID. The cluster keeps
 // only the most recent check.
 func (c *Client) Verification(ctx context.Context, id string) (*Verification, error) {
-	r, err := call(ctx, c, (*member).Verification, &dmtv1.VerificationRequest{Id: id})
+	r, err := callUnary(ctx, c, (*member).Verification, &dmtv1.VerificationRequest{Id: id})
 	if err != nil {
 		return nil, err
 	}
@@ -91,12 +91,12 @@ type Compaction struct {
 // acts on the member at the first address passed to New, which keeps serving queries and writes
 // meanwhile. It returns ErrUnavailable if the member does not respond for 30 s.
 func (c *Client) Compact(ctx context.Context) (Compaction, error) {
-	target := c.conn.members.first
+	target := c.conn.members.preferred
 	for run := uint64(0); ; {
 		// The member responds every few seconds while it works. The timeout bounds one poll, and
 		// ctx bounds the whole compaction.
 		pollCtx, cancel := context.WithTimeout(ctx, callTimeout)
-		r, err := invoke(pollCtx, c, func(ctx context.Context, _ *member) (*connect.Response[dmtv1.CompactResponse], error) {
+		r, err := callUnaryFunc(pollCtx, c, func(ctx context.Context, _ *member) (*connect.Response[dmtv1.CompactResponse], error) {
 			return target.Compact(ctx, connect.NewRequest(&dmtv1.CompactRequest{Run: run}))
 		})
 		cancel()

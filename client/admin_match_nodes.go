@@ -28,10 +28,10 @@ func (c *Client) MatchNodes(ctx context.Context, d Deletion) ([]window.NodeMatch
 	}
 	request := &dmtv1.MatchNodesRequest{Metric: d.Metric}
 	request.Nodes, request.NodeSyntax = api.NodesToProto(d.NodeSyntax, d.Nodes)
-	r, err := invoke(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.MatchNodesResponse], error) {
+	r, err := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.MatchNodesResponse], error) {
 		res, err := m.MatchNodes(ctx, connect.NewRequest(request))
 		if connect.CodeOf(err) == connect.CodeUnimplemented {
-			err = cannotMatchError(d)
+			err = nodeMatchUnsupportedError(d)
 		}
 		return res, err
 	})
@@ -45,9 +45,9 @@ func (c *Client) MatchNodes(ctx context.Context, d Deletion) ([]window.NodeMatch
 	return matches, nil
 }
 
-// cannotMatchError returns the error for a member that does not support MatchNodes.
-func cannotMatchError(d Deletion) error {
-	if i := d.firstAmbiguous(); i >= 0 {
+// nodeMatchUnsupportedError returns the error for a member that does not support MatchNodes.
+func nodeMatchUnsupportedError(d Deletion) error {
+	if i := d.firstAmbiguousNode(); i >= 0 {
 		return api.Error(connect.CodeFailedPrecondition, api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "node_syntax"},
 			"node_syntax: set it to literal or pattern: the member is too old to tell whether %s is a name or a pattern", d.Nodes[i])
 	}
@@ -55,22 +55,22 @@ func cannotMatchError(d Deletion) error {
 		"the member is too old to list the matching nodes: upgrade it")
 }
 
-// firstAmbiguous returns the index of the first entry of d.Nodes that could be either a name or a
+// firstAmbiguousNode returns the index of the first entry of d.Nodes that could be either a name or a
 // pattern, or -1.
-func (d *Deletion) firstAmbiguous() int {
+func (d *Deletion) firstAmbiguousNode() int {
 	if d.NodeSyntax != window.AutoNodes {
 		return -1
 	}
 	return slices.IndexFunc(d.Nodes, window.AmbiguousNode)
 }
 
-// resolveNodes replaces ambiguous d.Nodes with patterns. A leader of an older release reads
+// resolveNodePatterns replaces ambiguous d.Nodes with patterns. A leader of an older release reads
 // every text as a pattern, and would delete worker1 instead of worker[1].
 //
 // The returned function puts the matches of the original texts into a result. The leader
 // cannot report them, because it sees only the patterns.
-func (c *Client) resolveNodes(ctx context.Context, d *Deletion) (report func(*Deleted), err error) {
-	if d.firstAmbiguous() < 0 {
+func (c *Client) resolveNodePatterns(ctx context.Context, d *Deletion) (report func(*Deleted), err error) {
+	if d.firstAmbiguousNode() < 0 {
 		return func(*Deleted) {}, nil
 	}
 	matches, err := c.MatchNodes(ctx, *d)

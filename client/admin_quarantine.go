@@ -57,14 +57,14 @@ func (c *Client) quarantine(ctx context.Context, q Quarantine, release bool) (*Q
 	if err != nil {
 		return nil, newRefusedError(err, ReasonBadMetric)
 	}
-	report, err := c.resolveNodes(ctx, &q.Deletion)
+	report, err := c.resolveNodePatterns(ctx, &q.Deletion)
 	if err != nil {
 		return nil, err
 	}
-	request := &dmtv1.QuarantineRequest{Metric: string(metric), Align: q.align(), Release: release, Reason: q.Reason, By: q.By}
+	request := &dmtv1.QuarantineRequest{Metric: string(metric), Align: q.alignMode(), Release: release, Reason: q.Reason, By: q.By}
 	request.Nodes, request.NodeSyntax = api.NodesToProto(q.NodeSyntax, q.Nodes)
 	request.Last, request.From, request.To = q.formatSpan()
-	r, err := call(ctx, c, (*member).Quarantine, request)
+	r, err := callUnary(ctx, c, (*member).Quarantine, request)
 	if err != nil {
 		return nil, err
 	}
@@ -76,15 +76,15 @@ func (c *Client) quarantine(ctx context.Context, q Quarantine, release bool) (*Q
 // Quarantines lists the quarantine rules in force and the most recently ended ones, in order of
 // creation.
 func (c *Client) Quarantines(ctx context.Context, read window.Read) ([]QuarantineInfo, error) {
-	r, err := call(ctx, c, (*member).Quarantines, &dmtv1.QuarantinesRequest{Read: read.String()})
+	r, err := callUnary(ctx, c, (*member).Quarantines, &dmtv1.QuarantinesRequest{Read: read.String()})
 	if err != nil {
 		return nil, err
 	}
 	list := make([]QuarantineInfo, len(r.GetQuarantines()))
 	for i, q := range r.GetQuarantines() {
 		list[i] = QuarantineInfo{
-			Metric: window.Metric(q.GetMetric()), Nodes: q.GetNodes(), From: openTime(q.GetFrom()), To: openTime(q.GetTo()),
-			Release: q.GetRelease(), Reason: q.GetReason(), By: q.GetBy(), Since: q.GetSince().AsTime(), Index: q.GetIndex(), Ended: openTime(q.GetEnded()),
+			Metric: window.Metric(q.GetMetric()), Nodes: q.GetNodes(), From: optionalTimeFromProto(q.GetFrom()), To: optionalTimeFromProto(q.GetTo()),
+			Release: q.GetRelease(), Reason: q.GetReason(), By: q.GetBy(), Since: q.GetSince().AsTime(), Index: q.GetIndex(), Ended: optionalTimeFromProto(q.GetEnded()),
 		}
 	}
 	return list, nil

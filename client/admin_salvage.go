@@ -33,7 +33,7 @@ func (c *Client) Settled(ctx context.Context, producers [][16]byte) (*SettledBat
 	for i := range producers {
 		request.Producers[i] = producers[i][:]
 	}
-	r, err := call(ctx, c, (*member).Settled, request)
+	r, err := callUnary(ctx, c, (*member).Settled, request)
 	if err != nil {
 		return nil, err
 	}
@@ -75,10 +75,10 @@ type SalvagedSketch struct {
 func (c *Client) HandIn(ctx context.Context, b *SalvagedBatch) (refused map[int]string, err error) {
 	message := &dmtv1.Batch{
 		Producer: b.Producer[:], Seq: b.Number, SeenMs: b.SeenMs, ClusterId: b.ClusterID,
-		Salvaged: &dmtv1.Salvaged{Hash: b.Hash, Refused: b.Refused}, Entries: salvagedEntries(b.Sketches),
+		Salvaged: &dmtv1.Salvaged{Hash: b.Hash, Refused: b.Refused}, Entries: salvagedEntriesToProto(b.Sketches),
 	}
 	request := &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{message}}
-	r, err := invoke(ctx, c, ingestAttempt(request))
+	r, err := callUnaryFunc(ctx, c, newIngestAttempt(request))
 	if err != nil {
 		return nil, err
 	}
@@ -97,7 +97,7 @@ func (c *Client) HandIn(ctx context.Context, b *SalvagedBatch) (refused map[int]
 	return refused, nil
 }
 
-func salvagedEntries(list []SalvagedSketch) []*dmtv1.Entry {
+func salvagedEntriesToProto(list []SalvagedSketch) []*dmtv1.Entry {
 	entries := make([]*dmtv1.Entry, len(list))
 	for i, s := range list {
 		entries[i] = &dmtv1.Entry{Metric: s.Metric, Node: s.Node, Start: s.Start, Sketch: s.Sketch, WidthS: uint32(s.Width)}
@@ -132,9 +132,9 @@ func (c *Client) HandInStreams(ctx context.Context, clusterID string, streams []
 	request := &dmtv1.HandInStreamsRequest{ClusterId: clusterID, Streams: make([]*dmtv1.SalvagedStream, len(streams))}
 	for i := range streams {
 		s := &streams[i]
-		request.Streams[i] = &dmtv1.SalvagedStream{Stream: s.Stream[:], Before: s.Before, Memory: s.Memory, Entries: salvagedEntries(s.Sketches)}
+		request.Streams[i] = &dmtv1.SalvagedStream{Stream: s.Stream[:], Before: s.Before, Memory: s.Memory, Entries: salvagedEntriesToProto(s.Sketches)}
 	}
-	r, err := call(ctx, c, (*member).HandInStreams, request)
+	r, err := callUnary(ctx, c, (*member).HandInStreams, request)
 	if err != nil {
 		return nil, time.Time{}, err
 	}

@@ -25,7 +25,7 @@ type KeptTier struct {
 // previews SetRetention with that argument: "standard", "forever", or one line per tier. Data
 // between WasNodeFrom and NodeFrom would then be hidden at once.
 func (c *Client) Retention(ctx context.Context, retention string) ([]KeptTier, error) {
-	r, err := call(ctx, c, (*member).Retention, &dmtv1.RetentionRequest{Retention: retention})
+	r, err := callUnary(ctx, c, (*member).Retention, &dmtv1.RetentionRequest{Retention: retention})
 	return keptTiersFromProto(r), err
 }
 
@@ -33,7 +33,7 @@ func (c *Client) Retention(ctx context.Context, retention string) ([]KeptTier, e
 // retention hides the expired data at once and deletes it later. A longer retention does not
 // restore expired data.
 func (c *Client) SetRetention(ctx context.Context, retention string) ([]KeptTier, error) {
-	r, err := call(ctx, c, (*member).SetRetention, &dmtv1.SetRetentionRequest{Retention: retention})
+	r, err := callUnary(ctx, c, (*member).SetRetention, &dmtv1.SetRetentionRequest{Retention: retention})
 	return keptTiersFromProto(r), err
 }
 
@@ -70,19 +70,19 @@ type Clock struct {
 
 // Clock returns the state of the cluster's clocks.
 func (c *Client) Clock(ctx context.Context) (*Clock, error) {
-	return clockFromProto(call(ctx, c, (*member).Clock, &dmtv1.ClockRequest{}))
+	return clockFromProto(callUnary(ctx, c, (*member).Clock, &dmtv1.ClockRequest{}))
 }
 
 // AcceptClock confirms a jump of the log clock, so that expiry resumes and deletes the data that is
 // now too old. It does nothing if there was no jump.
 func (c *Client) AcceptClock(ctx context.Context) (*Clock, error) {
-	return clockFromProto(call(ctx, c, (*member).AcceptClock, &dmtv1.AcceptClockRequest{}))
+	return clockFromProto(callUnary(ctx, c, (*member).AcceptClock, &dmtv1.AcceptClockRequest{}))
 }
 
 // SetClock moves the log clock back to t when it is ahead of the members' clocks. The cluster
 // rejects the request if it could lose or duplicate values.
 func (c *Client) SetClock(ctx context.Context, t time.Time) (*Clock, error) {
-	return clockFromProto(call(ctx, c, (*member).SetClock, &dmtv1.SetClockRequest{Time: t.UTC().Format(time.RFC3339)}))
+	return clockFromProto(callUnary(ctx, c, (*member).SetClock, &dmtv1.SetClockRequest{Time: t.UTC().Format(time.RFC3339)}))
 }
 
 func clockFromProto(r *dmtv1.ClockResponse, err error) (*Clock, error) {

@@ -134,8 +134,8 @@ type JoinReply struct {
 // Status returns the state of the cluster as seen by the first member passed to New. If that member
 // does not respond or knows no leader, Status prefers another member that knows one.
 func (c *Client) Status(ctx context.Context) (*Status, error) {
-	r, err := invoke(ctx, c, func(ctx context.Context, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
-		return c.conn.hedgedStatus(ctx, c.conn.members.first, inUse)
+	r, err := callUnaryFunc(ctx, c, func(ctx context.Context, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
+		return c.conn.fetchStatusHedged(ctx, c.conn.members.preferred, inUse)
 	})
 	if err != nil {
 		return nil, err
@@ -195,7 +195,7 @@ func (c *Client) Join(ctx context.Context, j JoinRequest) (*JoinReply, error) {
 	}
 	request := &dmtv1.JoinRequest{Id: j.ID, Address: j.Address, Uuid: j.UUID,
 		ClusterId: j.ClusterID, Precision: uint32(j.Precision), Voter: j.Voter}
-	r, err := call(ctx, c, (*member).Join, request)
+	r, err := callUnary(ctx, c, (*member).Join, request)
 	if err != nil {
 		return nil, err
 	}
@@ -204,13 +204,13 @@ func (c *Client) Join(ctx context.Context, j JoinRequest) (*JoinReply, error) {
 
 // Remove removes a member from the cluster.
 func (c *Client) Remove(ctx context.Context, id string) error {
-	_, err := call(ctx, c, (*member).Remove, &dmtv1.RemoveRequest{Id: id})
+	_, err := callUnary(ctx, c, (*member).Remove, &dmtv1.RemoveRequest{Id: id})
 	return err
 }
 
 // Transfer transfers leadership to the member with the given ID, and returns the ID of the new
 // leader. If id is empty, the leader chooses its successor.
 func (c *Client) Transfer(ctx context.Context, id string) (string, error) {
-	r, err := call(ctx, c, (*member).Transfer, &dmtv1.TransferRequest{Id: id})
+	r, err := callUnary(ctx, c, (*member).Transfer, &dmtv1.TransferRequest{Id: id})
 	return r.GetLeaderId(), err
 }

@@ -43,7 +43,7 @@ type Token struct {
 
 // Tokens lists the cluster's tokens, sorted by name.
 func (c *Client) Tokens(ctx context.Context) ([]Token, error) {
-	r, err := invoke(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.TokensResponse], error) {
+	r, err := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.TokensResponse], error) {
 		return m.Tokens(ctx, connect.NewRequest(&dmtv1.TokensRequest{}))
 	})
 	var list []Token
@@ -103,7 +103,7 @@ func (c *Client) setToken(ctx context.Context, r *dmtv1.SetTokenRequest) (string
 	secret := tokens.New()
 	hash := tokens.Hash(secret)
 	r.SecretSha256 = hash[:]
-	_, err := invoke(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.Token], error) {
+	_, err := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.Token], error) {
 		return m.SetToken(ctx, connect.NewRequest(r))
 	})
 	if err == nil || errors.Is(err, errGaveUp) {
@@ -112,7 +112,7 @@ func (c *Client) setToken(ctx context.Context, r *dmtv1.SetTokenRequest) (string
 	// If this was the first token and the response was lost, the retry is rejected for lack of a
 	// token. Check whether the new secret works.
 	if e := (*RefusedError)(nil); errors.As(err, &e) && e.Reason == api.ReasonNeedsCredentials {
-		if _, probeErr := invoke(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.TokensResponse], error) {
+		if _, probeErr := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.TokensResponse], error) {
 			r := connect.NewRequest(&dmtv1.TokensRequest{})
 			r.Header().Set("Authorization", "Bearer "+secret)
 			return m.Tokens(ctx, r)
@@ -126,7 +126,7 @@ func (c *Client) setToken(ctx context.Context, r *dmtv1.SetTokenRequest) (string
 // RevokeToken revokes a token at once. The cluster's last token is revoked only if last is true,
 // because the cluster then allows every request.
 func (c *Client) RevokeToken(ctx context.Context, name string, last bool) error {
-	_, err := invoke(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.RevokeTokenResponse], error) {
+	_, err := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.RevokeTokenResponse], error) {
 		return m.RevokeToken(ctx, connect.NewRequest(&dmtv1.RevokeTokenRequest{Name: name, Last: last}))
 	})
 	return err

@@ -136,22 +136,22 @@ type Options struct {
 type Client struct {
 	// A goroutine that holds several locks acquires them in this order:
 	//
-	//  1. sender.drainMu, sender.spoolOpenMu or spooler.commitMu (at most one)
+	//  1. sender.drainMu, sender.spoolOpenMu or spoolWriter.commitMu (at most one)
 	//  2. Handle.mu
 	//  3. sender.mu
-	//  4. conn.mu
+	//  4. clusterConn.mu
 	//
-	// localSink.mu is acquired after Handle.mu, and Recorder.mu and shard.mu after
+	// localSink.mu is acquired after Handle.mu, and Recorder.mu and trackerShard.mu after
 	// sender.drainMu. No lock is acquired while one of these three is held. The
 	// remaining mutexes, such as metricsMu and memberList.mu, are never nested.
 
 	options Options
 	log     *slog.Logger
-	conn    *conn
+	conn    *clusterConn
 	sender  *sender
 
-	metricsMu sync.Mutex                 // guards metrics
-	metrics   map[window.Metric]struct{} // all metrics used so far, for Options.MaxMetrics
+	metricsMu   sync.Mutex                 // guards metrics
+	usedMetrics map[window.Metric]struct{} // all metrics used so far, for Options.MaxMetrics
 }
 
 // New returns a client of the cluster whose members are at addrs. Each address is host:port or an
@@ -172,11 +172,11 @@ func New(addrs []string, o Options) (*Client, error) {
 		return nil, err
 	}
 	c := &Client{
-		options: o,
-		log:     o.Logger,
-		conn:    conn,
-		sender:  newSender(conn, o),
-		metrics: make(map[window.Metric]struct{}),
+		options:     o,
+		log:         o.Logger,
+		conn:        conn,
+		sender:      newSender(conn, o),
+		usedMetrics: make(map[window.Metric]struct{}),
 	}
 	if o.Spool != "" {
 		if err := c.sender.openSpool(o.Spool); err != nil {

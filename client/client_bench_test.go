@@ -33,10 +33,10 @@ func unregisteredSources(b *testing.B) (*Recorder, *MedianTracker) {
 	b.Helper()
 	c, _, _ := newTestClient(b, Options{})
 	r := &Recorder{client: c, node: "n", handles: make(map[string]*Handle)}
-	r.account = account{sender: c.sender, source: r}
+	r.sourceState = sourceState{sender: c.sender, source: r}
 	t := newTracker("m")
 	t.client = c
-	t.account = account{sender: c.sender, source: t}
+	t.sourceState = sourceState{sender: c.sender, source: t}
 	return r, t
 }
 
@@ -201,10 +201,10 @@ func BenchmarkCollect(b *testing.B) {
 					}
 				}
 				b.StartTimer()
-				out := newDeltaList(&tr.account)
+				out := newDeltaList(&tr.sourceState)
 				tr.drain(0, out.emit)
-				for _, d := range out.list {
-					total += len(d.data)
+				for _, d := range out.deltas {
+					total += len(d.encodedSketch)
 				}
 			}
 			b.ReportMetric(b.Elapsed().Seconds()*1e9/float64(b.N)/float64(nodes), "ns/sketch")
@@ -246,7 +246,7 @@ func BenchmarkIdleMemory(b *testing.B) {
 				}
 				b.ReportMetric(float64(heapBytes()-before)/nodes, "B/active")
 				drop := func(start int64) {
-					out := newDeltaList(&tr.account)
+					out := newDeltaList(&tr.sourceState)
 					tr.drain(start, out.emit)
 				}
 				drop(0)

@@ -297,7 +297,7 @@ func TestRecorder_CloseUnregisters(t *testing.T) {
 				t.Errorf("Flush after Close = %v", err)
 			}
 		}
-		if n := len(c.sender.accounts); n != 0 {
+		if n := len(c.sender.sources); n != 0 {
 			t.Errorf("%d closed recorders are still registered", n)
 		}
 		if n := f.valueCount("m"); n != 10 {

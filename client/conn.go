@@ -8,26 +8,26 @@ import (
 	"time"
 )
 
-// conn is the client's connection to a cluster as a whole. It chooses a member for each request,
+// clusterConn is the client's connection to a cluster as a whole. It chooses a member for each request,
 // retries and fails over, and tracks whether the cluster responds and accepts the client's token.
 // It is shared by batches, queries and admin commands, and is safe for concurrent use.
-type conn struct {
-	members   *memberList
-	transport *transport
-	log       *slog.Logger
-	timeout   time.Duration  // limit for one attempt
-	onDenied  func(error)    // Options.OnDenied; may be nil
-	random    func() float64 // returns a random number in [0, 1)
+type clusterConn struct {
+	members        *memberList
+	transport      *transport
+	log            *slog.Logger
+	attemptTimeout time.Duration  // limit for one attempt
+	onDenied       func(error)    // Options.OnDenied; may be nil
+	randomFloat    func() float64 // returns a random number in [0, 1)
 
-	mu          sync.Mutex    // guards the fields below
-	lastErr     error         // error of the last failed attempt; nil after a success
-	deniedErr   error         // last authorisation error for a batch; nil once a batch gets through
-	wakeRetries chan struct{} // closed and replaced to shorten all current back-offs
-	retries     uint64        // counter for Stats.Retries
+	mu               sync.Mutex    // guards the fields below
+	lastErr          error         // error of the last failed attempt; nil after a success
+	lastAuthErr      error         // last authorisation error for a batch; nil once a batch gets through
+	backoffInterrupt chan struct{} // closed and replaced to shorten all current back-offs
+	retryCount       uint64        // counter for Stats.Retries
 }
 
 // newConn validates the addresses and reads the token. It does not use the network.
-func newConn(addrs []string, o *Options) (*conn, error) {
+func newConn(addrs []string, o *Options) (*clusterConn, error) {
 	token, err := newCredential(o)
 	if err != nil {
 		return nil, err
@@ -37,90 +37,90 @@ func newConn(addrs []string, o *Options) (*conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &conn{
-		members:     members,
-		transport:   t,
-		log:         o.Logger,
-		timeout:     o.Timeout,
-		onDenied:    o.OnDenied,
-		random:      rand.Float64,
-		wakeRetries: make(chan struct{}),
+	return &clusterConn{
+		members:          members,
+		transport:        t,
+		log:              o.Logger,
+		attemptTimeout:   o.Timeout,
+		onDenied:         o.OnDenied,
+		randomFloat:      rand.Float64,
+		backoffInterrupt: make(chan struct{}),
 	}, nil
 }
 
 // close closes the idle network connections, unless the caller supplied the HTTP client.
-func (c *conn) close() { c.transport.close() }
+func (c *clusterConn) close() { c.transport.close() }
 
 // fillStats sets the counters of requests in s.
-func (c *conn) fillStats(s *Stats) {
-	s.BytesSent, s.Requests = c.transport.bytesSent.Load(), c.transport.requests.Load()
+func (c *clusterConn) fillStats(s *Stats) {
+	s.BytesSent, s.Requests = c.transport.bytesSent.Load(), c.transport.ingestRequestCount.Load()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	s.Retries = c.retries
+	s.Retries = c.retryCount
 }
 
 // lastError returns the reason why requests currently fail, or nil. It prefers an authorisation
 // error, since any other error may concern just one member that is down.
-func (c *conn) lastError() error {
+func (c *clusterConn) lastError() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return cmp.Or(c.deniedErr, c.lastErr)
+	return cmp.Or(c.lastAuthErr, c.lastErr)
 }
 
 // shortenBackoffs makes all sleeping retries run soon.
-func (c *conn) shortenBackoffs() {
+func (c *clusterConn) shortenBackoffs() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.shortenBackoffsLocked()
 }
 
-func (c *conn) shortenBackoffsLocked() {
-	close(c.wakeRetries)
-	c.wakeRetries = make(chan struct{})
+func (c *clusterConn) shortenBackoffsLocked() {
+	close(c.backoffInterrupt)
+	c.backoffInterrupt = make(chan struct{})
 }
 
 // recordFailure counts a retry, logs the start of an outage, and keeps err for UnsentError.
-func (c *conn) recordFailure(err error, p retryPolicy) {
+func (c *clusterConn) recordFailure(err error, p retryPolicy) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.retries++
+	c.retryCount++
 	switch {
-	case classify(err).outcome != outcomeDenied:
+	case classifyError(err).kind != outcomeDenied:
 		if c.lastErr == nil {
 			c.log.Warn("cluster does not respond, retrying", "error", err)
 		}
 		c.lastErr = err
-	case p.foreground: // the caller gets the error itself
+	case p.callerIsWaiting: // the caller gets the error itself
 	default:
-		// Queries may still succeed with this token, so only an ingest request clears deniedErr.
-		if c.deniedErr == nil {
+		// Queries may still succeed with this token, so only an ingest request clears lastAuthErr.
+		if c.lastAuthErr == nil {
 			c.log.Warn("cluster denies this client write access, keeping its values and retrying", "error", err)
 		}
-		c.deniedErr = err
+		c.lastAuthErr = err
 	}
 }
 
-// reportDenial calls OnDenied for the nth denial of a background request. A single member
+// reportAuthError calls OnDenied for the nth denial of a background request. A single member
 // may not know a new token yet, so each of them gets a try first.
-func (c *conn) reportDenial(err error, p retryPolicy, n int) {
-	if !p.foreground && n >= len(c.members.list) && c.onDenied != nil {
+func (c *clusterConn) reportAuthError(err error, p retryPolicy, n int) {
+	if !p.callerIsWaiting && n >= len(c.members.members) && c.onDenied != nil {
 		c.onDenied(err)
 	}
 }
 
-// clearDenial records that the cluster accepts the client's token for ingestion again.
-func (c *conn) clearDenial() {
+// clearAuthError records that the cluster accepts the client's token for ingestion again.
+func (c *clusterConn) clearAuthError() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.deniedErr != nil {
-		c.deniedErr = nil
+	if c.lastAuthErr != nil {
+		c.lastAuthErr = nil
 		c.log.Info("cluster grants this client write access again")
 		c.shortenBackoffsLocked()
 	}
 }
 
-// recordSuccess records the end of an outage, and wakes the requests that are backing off.
-func (c *conn) recordSuccess() {
+// recordRequestSuccess records the end of an outage, and wakes the requests that are backing off.
+func (c *clusterConn) recordRequestSuccess() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.lastErr != nil {

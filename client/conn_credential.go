@@ -15,20 +15,20 @@ import (
 // picks up a new secret sooner.
 const tokenReloadInterval = time.Second
 
-// credential holds the token secret that is sent with every request, and reloads it if it comes
+// tokenCredential holds the token secret that is sent with every request, and reloads it if it comes
 // from a file.
-type credential struct {
-	file string // path to reload the secret from; empty if the secret is fixed
-	log  *slog.Logger
+type tokenCredential struct {
+	secretFile string // path to reload the secret from; empty if the secret is fixed
+	log        *slog.Logger
 
 	mu         sync.Mutex // guards the fields below
 	secret     string     // empty if the client has no token
-	readAt     time.Time
+	lastReadAt time.Time
 	readFailed bool // the last read of the file failed
 }
 
-func newCredential(o *Options) (*credential, error) {
-	c := &credential{file: o.TokenFile, log: o.Logger, readAt: time.Now()}
+func newCredential(o *Options) (*tokenCredential, error) {
+	c := &tokenCredential{secretFile: o.TokenFile, log: o.Logger, lastReadAt: time.Now()}
 	var err error
 	switch {
 	case o.Token != "" && o.TokenFile != "":
@@ -38,7 +38,7 @@ func newCredential(o *Options) (*credential, error) {
 			return nil, fmt.Errorf("TokenFile: %w", err)
 		}
 		if fileops.IsStream(o.TokenFile) {
-			c.file = ""
+			c.secretFile = ""
 		}
 		if tokens.WorldReadable(o.TokenFile) {
 			c.log.Warn("token file is readable by all users", "file", o.TokenFile)
@@ -52,14 +52,14 @@ func newCredential(o *Options) (*credential, error) {
 }
 
 // currentSecret returns the secret to send, or "" if the client has no token.
-func (c *credential) currentSecret() string {
+func (c *tokenCredential) currentSecret() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.file == "" || time.Since(c.readAt) < tokenReloadInterval {
+	if c.secretFile == "" || time.Since(c.lastReadAt) < tokenReloadInterval {
 		return c.secret
 	}
-	c.readAt = time.Now()
-	secret, err := tokens.Read(c.file)
+	c.lastReadAt = time.Now()
+	secret, err := tokens.Read(c.secretFile)
 	if err == nil {
 		c.secret = secret
 	} else if !c.readFailed {

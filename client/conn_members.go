@@ -44,33 +44,33 @@ type member struct {
 // also when one member fails. The first address after shuffling is the client's preferred endpoint,
 // to which it periodically returns.
 type memberList struct {
-	scheme string
-	dial   func(base string) *member
-	first  *member // the first address passed to New, before shuffling
-	list   []*member
+	scheme    string
+	newMember func(base string) *member
+	preferred *member // the first address passed to New, before shuffling
+	members   []*member
 
-	mu               sync.Mutex // guards the fields below
-	current          int        // index in list of the member in use
-	leader           *member    // leader from a hint, used instead of list[current]; may be nil
-	preferredRetryAt time.Time  // earliest time to try the preferred endpoint again
-	discovered       map[string]*member
+	mu                  sync.Mutex // guards the fields below
+	currentIndex        int        // index in list of the member in use
+	leader              *member    // leader from a hint, used instead of list[current]; may be nil
+	preferredRetryAt    time.Time  // earliest time to try the preferred endpoint again
+	discoveredByAddress map[string]*member
 }
 
 func newMemberList(addrs []string, t *transport) (*memberList, error) {
 	if len(addrs) == 0 {
 		return nil, &window.InputError{Field: "address", Reason: window.ReasonEmpty, Message: "no address given"}
 	}
-	m := &memberList{dial: t.dial, discovered: make(map[string]*member)}
+	m := &memberList{newMember: t.newMember, discoveredByAddress: make(map[string]*member)}
 	for _, a := range addrs {
 		base, err := baseURL(t.scheme, a)
 		if err != nil {
 			return nil, err
 		}
-		m.list = append(m.list, t.dial(base))
+		m.members = append(m.members, t.newMember(base))
 	}
-	m.first = m.list[0]
-	m.scheme, _, _ = strings.Cut(m.first.baseURL, "://")
-	rand.Shuffle(len(m.list), func(i, j int) { m.list[i], m.list[j] = m.list[j], m.list[i] })
+	m.preferred = m.members[0]
+	m.scheme, _, _ = strings.Cut(m.preferred.baseURL, "://")
+	rand.Shuffle(len(m.members), func(i, j int) { m.members[i], m.members[j] = m.members[j], m.members[i] })
 	return m, nil
 }
 
@@ -116,39 +116,39 @@ func (m *memberList) pick() *member {
 	if m.leader != nil {
 		return m.leader
 	}
-	return m.list[m.current]
+	return m.members[m.currentIndex]
 }
 
-// pickPreferred returns the preferred endpoint and true if it is due for another try, and otherwise
+// pickPreferredIfDue returns the preferred endpoint and true if it is due for another try, and otherwise
 // inUse and false. Only background requests use it, since the endpoint may still be down.
-func (m *memberList) pickPreferred(inUse *member) (target *member, preferred bool) {
+func (m *memberList) pickPreferredIfDue(inUse *member) (target *member, preferred bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	now := time.Now()
-	if m.current == 0 && m.leader == nil || now.Before(m.preferredRetryAt) {
+	if m.currentIndex == 0 && m.leader == nil || now.Before(m.preferredRetryAt) {
 		return inUse, false
 	}
 	m.preferredRetryAt = now.Add(preferredRetryInterval)
-	return m.list[0], true
+	return m.members[0], true
 }
 
 // markFailed moves on to the next member if the given one, whose request failed, is still in use.
 func (m *memberList) markFailed(target *member) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if target != m.leader && (m.leader != nil || target != m.list[m.current]) {
+	if target != m.leader && (m.leader != nil || target != m.members[m.currentIndex]) {
 		return // a concurrent request has already moved on
 	}
-	m.notePreferredLeft()
+	m.schedulePreferredRetry()
 	// Also skip the member that named this leader, since it would name it again.
 	m.leader = nil
-	m.current = (m.current + 1) % len(m.list)
+	m.currentIndex = (m.currentIndex + 1) % len(m.members)
 }
 
-// notePreferredLeft schedules the return to the preferred endpoint, if that is the member about to
+// schedulePreferredRetry schedules the return to the preferred endpoint, if that is the member about to
 // be left. The caller holds m.mu.
-func (m *memberList) notePreferredLeft() {
-	if m.current == 0 && m.leader == nil {
+func (m *memberList) schedulePreferredRetry() {
+	if m.currentIndex == 0 && m.leader == nil {
 		m.preferredRetryAt = time.Now().Add(preferredRetryInterval)
 	}
 }
@@ -157,8 +157,8 @@ func (m *memberList) notePreferredLeft() {
 func (m *memberList) switchTo(target *member) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if i := slices.Index(m.list, target); i >= 0 && target != m.leader {
-		m.current, m.leader = i, nil
+	if i := slices.Index(m.members, target); i >= 0 && target != m.leader {
+		m.currentIndex, m.leader = i, nil
 	}
 }
 
@@ -171,20 +171,20 @@ func (m *memberList) followLeader(from *member, address string) bool {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.notePreferredLeft()
-	for _, e := range m.list {
+	m.schedulePreferredRetry()
+	for _, e := range m.members {
 		if e.baseURL == base {
 			m.leader = e
 			return true
 		}
 	}
-	e := m.discovered[base]
+	e := m.discoveredByAddress[base]
 	if e == nil {
-		if len(m.discovered) >= maxDiscovered {
-			clear(m.discovered)
+		if len(m.discoveredByAddress) >= maxDiscovered {
+			clear(m.discoveredByAddress)
 		}
-		e = m.dial(base)
-		m.discovered[base] = e
+		e = m.newMember(base)
+		m.discoveredByAddress[base] = e
 	}
 	m.leader = e
 	return true
@@ -193,24 +193,24 @@ func (m *memberList) followLeader(from *member, address string) bool {
 // transport sends HTTP requests with the client's token, and counts ingest requests and their
 // bytes.
 type transport struct {
-	scheme    string // default scheme for addresses without one
-	token     *credential
-	inner     HTTPClient
-	owned     *http.Transport // nil if Options.HTTPClient is set
-	bytesSent atomic.Uint64
-	requests  atomic.Uint64
+	scheme             string // default scheme for addresses without one
+	token              *tokenCredential
+	httpClient         HTTPClient
+	ownedTransport     *http.Transport // nil if Options.HTTPClient is set
+	bytesSent          atomic.Uint64
+	ingestRequestCount atomic.Uint64
 }
 
 // newTransport returns a transport that uses Options.HTTPClient, or else a new HTTP/1.1 client.
 // With HTTP/1.1, a timeout closes an unresponsive connection and the retry opens a new one. An
 // HTTP/2 connection would stay open, and every retry would time out on it too.
-func newTransport(o *Options, token *credential) *transport {
+func newTransport(o *Options, token *tokenCredential) *transport {
 	scheme := "http"
 	if o.TLS != nil {
 		scheme = "https"
 	}
 	if o.HTTPClient != nil {
-		return &transport{inner: o.HTTPClient, scheme: scheme, token: token}
+		return &transport{httpClient: o.HTTPClient, scheme: scheme, token: token}
 	}
 	explicit := &http.Transport{
 		Proxy:                 http.ProxyFromEnvironment,
@@ -221,7 +221,7 @@ func newTransport(o *Options, token *credential) *transport {
 		TLSHandshakeTimeout:   5 * time.Second,
 		ExpectContinueTimeout: time.Second,
 	}
-	return &transport{scheme: scheme, token: token, owned: explicit, inner: &http.Client{
+	return &transport{scheme: scheme, token: token, ownedTransport: explicit, httpClient: &http.Client{
 		Transport: explicit,
 		// Members never redirect, so a redirect must come from some other server.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
@@ -230,7 +230,7 @@ func newTransport(o *Options, token *credential) *transport {
 
 func (t *transport) Do(r *http.Request) (*http.Response, error) {
 	if strings.HasSuffix(r.URL.Path, dmtv1connect.TrackerIngestProcedure) {
-		t.requests.Add(1)
+		t.ingestRequestCount.Add(1)
 		if r.ContentLength > 0 {
 			t.bytesSent.Add(uint64(r.ContentLength))
 		}
@@ -241,10 +241,10 @@ func (t *transport) Do(r *http.Request) (*http.Response, error) {
 	if secret := t.token.currentSecret(); secret != "" {
 		r.Header.Set("Authorization", "Bearer "+secret)
 	}
-	return t.inner.Do(r)
+	return t.httpClient.Do(r)
 }
 
-func (t *transport) dial(base string) *member {
+func (t *transport) newMember(base string) *member {
 	return &member{baseURL: base, TrackerClient: dmtv1connect.NewTrackerClient(t, base,
 		connect.WithSendGzip(),
 		connect.WithCompressMinBytes(compressMinBytes),
@@ -252,7 +252,7 @@ func (t *transport) dial(base string) *member {
 }
 
 func (t *transport) close() {
-	if t.owned != nil {
-		t.owned.CloseIdleConnections()
+	if t.ownedTransport != nil {
+		t.ownedTransport.CloseIdleConnections()
 	}
 }

@@ -20,7 +20,7 @@ func TestMemberList_SpreadsClientsEvenly(t *testing.T) {
 	addrs := []string{"a:1", "b:1", "c:1", "d:1"}
 	first, second := make(map[string]int), make(map[string]int)
 	for range clients {
-		m, err := newMemberList(addrs, newTransport(&Options{MaxInFlight: 1}, &credential{}))
+		m, err := newMemberList(addrs, newTransport(&Options{MaxInFlight: 1}, &tokenCredential{}))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -44,8 +44,8 @@ func (c *Client) Reach(ctx context.Context) error {
 	ctx, giveUp := context.WithCancelCause(ctx)
 	defer giveUp(nil)
 	began := time.Now()
-	_, err := invoke(ctx, c, func(ctx context.Context, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
-		res, err := c.conn.hedgedStatus(ctx, inUse, inUse)
+	_, err := callUnaryFunc(ctx, c, func(ctx context.Context, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
+		res, err := c.conn.fetchStatusHedged(ctx, inUse, inUse)
 		if isConnectError(err) && time.Since(began) > reachGracePeriod {
 			cause := errNoListener
 			if isTLSError(err) {
@@ -74,17 +74,17 @@ func isTLSError(err error) bool {
 	return errors.As(err, new(*tls.CertificateVerificationError)) || errors.Is(err, http.ErrSchemeMismatch)
 }
 
-// hedgedStatus requests the cluster status from first. If first is slow, fails or knows no leader,
+// fetchStatusHedged requests the cluster status from first. If first is slow, fails or knows no leader,
 // it queries all other members concurrently. It returns the first response that names a leader, and
 // switches to that member. inUse is queried too, since it may be a leader that was not passed to
 // New.
-func (c *conn) hedgedStatus(ctx context.Context, first, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
+func (c *clusterConn) fetchStatusHedged(ctx context.Context, first, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
 	type response struct {
 		from *member
 		res  *connect.Response[dmtv1.StatusResponse]
 		err  error
 	}
-	all := c.members.list
+	all := c.members.members
 	if !slices.Contains(all, inUse) {
 		all = append(slices.Clip(all), inUse)
 	}

@@ -41,42 +41,42 @@ var errGaveUp = errors.New("gave up")
 // retryPolicy controls how a call is retried. The zero value suits background requests, which are
 // retried until they succeed or are rejected.
 type retryPolicy struct {
-	foreground    bool  // a caller is waiting: back off briefly, and raise the timeout after a timeout
-	retryRejected bool  // retry permanent rejections too
-	maybeApplied  *bool // if not nil, set when a failed attempt may have taken effect
+	callerIsWaiting bool  // a caller is waiting: back off briefly, and raise the timeout after a timeout
+	retryRejected   bool  // retry permanent rejections too
+	maybeApplied    *bool // if not nil, set when a failed attempt may have taken effect
 }
 
-// attempt calls f on one member after another until it succeeds, is permanently rejected, or ctx
+// callWithRetries calls f on one member after another until it succeeds, is permanently rejected, or ctx
 // ends. In the last case the error wraps errGaveUp and the error of the last attempt.
-func attempt[R any](ctx context.Context, c *conn, p retryPolicy, f func(context.Context, *member) (R, error)) (R, error) {
+func callWithRetries[R any](ctx context.Context, c *clusterConn, p retryPolicy, f func(context.Context, *member) (R, error)) (R, error) {
 	var zero R
-	r := retrier{conn: c, policy: p, began: time.Now()}
+	r := retrier{conn: c, policy: p, firstAttemptAt: time.Now()}
 	var last error
 	for try := 0; ; try++ {
 		if ctx.Err() != nil {
-			return zero, gaveUpError(ctx, last)
+			return zero, retriesExhaustedError(ctx, last)
 		}
 		m, preferred := c.members.pick(), false
-		if !p.foreground && try == 0 {
-			m, preferred = c.members.pickPreferred(m)
+		if !p.callerIsWaiting && try == 0 {
+			m, preferred = c.members.pickPreferredIfDue(m)
 		}
 		attemptCtx, cancel := r.attemptContext(ctx, try)
 		res, err := f(attemptCtx, m)
 		cancel()
-		decision := classify(err)
-		if r.denials > 0 && !p.foreground && (err == nil || decision.outcome == outcomeRejected) {
-			c.clearDenial()
+		decision := classifyError(err)
+		if r.authErrorCount > 0 && !p.callerIsWaiting && (err == nil || decision.kind == outcomeRejected) {
+			c.clearAuthError()
 		}
 		if err == nil {
-			c.recordSuccess()
+			c.recordRequestSuccess()
 			if preferred {
 				c.members.switchTo(m)
 			}
 			return res, nil
 		}
 		if ctx.Err() != nil {
-			p.noteOutcome(decision)
-			return zero, gaveUpError(ctx, err)
+			p.recordMaybeApplied(decision)
+			return zero, retriesExhaustedError(ctx, err)
 		}
 		last = err
 		if r.shouldStop(err, decision) {
@@ -91,52 +91,52 @@ func attempt[R any](ctx context.Context, c *conn, p retryPolicy, f func(context.
 
 // retrier holds the state of one call across its attempts.
 type retrier struct {
-	conn   *conn
-	policy retryPolicy
-	began  time.Time // start of the first attempt
+	conn           *clusterConn
+	policy         retryPolicy
+	firstAttemptAt time.Time // start of the first attempt
 
 	// Numbers of failed attempts, by cause.
-	memberErrors, timeouts, connectErrors, denials int
+	memberErrorCount, timeoutCount, connectErrorCount, authErrorCount int
 
-	redirects int // leader hints followed without a back-off
+	redirectCount int // leader hints followed without a back-off
 }
 
 // attemptContext returns the context for attempt number try. For a foreground call, the timeout
 // doubles after each of the first three timeouts.
 func (r *retrier) attemptContext(ctx context.Context, try int) (context.Context, context.CancelFunc) {
-	timeout := r.conn.timeout
-	if r.policy.foreground {
-		timeout <<= min(r.timeouts, 3)
+	timeout := r.conn.attemptTimeout
+	if r.policy.callerIsWaiting {
+		timeout <<= min(r.timeoutCount, 3)
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
-	if r.policy.foreground && try > 0 {
-		ctx = context.WithValue(ctx, firstAttemptKey{}, r.began)
+	if r.policy.callerIsWaiting && try > 0 {
+		ctx = context.WithValue(ctx, firstAttemptKey{}, r.firstAttemptAt)
 	}
 	return ctx, cancel
 }
 
 // shouldStop counts member-specific errors, and reports whether err is the final result of the call.
 func (r *retrier) shouldStop(err error, decision retryDecision) bool {
-	final := decision.outcome == outcomeRejected
+	final := decision.kind == outcomeRejected
 	// A single member may belong to another cluster, run another version or hold a corrupt
 	// record. Such an error is final only after as many attempts as there are members.
-	if decision.reason == api.ReasonClusterID || r.policy.foreground && isMemberSpecific(err) {
-		r.memberErrors++
-		final = r.memberErrors >= len(r.conn.members.list)
+	if decision.reason == api.ReasonClusterID || r.policy.callerIsWaiting && isMemberSpecificError(err) {
+		r.memberErrorCount++
+		final = r.memberErrorCount >= len(r.conn.members.members)
 	}
 	return final && !r.policy.retryRejected
 }
 
 // recordFailure counts and reports a failed attempt that will be retried.
 func (r *retrier) recordFailure(err error, decision retryDecision) {
-	r.policy.noteOutcome(decision)
+	r.policy.recordMaybeApplied(decision)
 	r.conn.recordFailure(err, r.policy)
-	if decision.outcome == outcomeDenied {
-		r.denials++
-		r.conn.reportDenial(err, r.policy, r.denials)
+	if decision.kind == outcomeDenied {
+		r.authErrorCount++
+		r.conn.reportAuthError(err, r.policy, r.authErrorCount)
 	}
 	if connect.CodeOf(err) == connect.CodeDeadlineExceeded {
-		r.timeouts++
+		r.timeoutCount++
 	}
 }
 
@@ -144,12 +144,12 @@ func (r *retrier) recordFailure(err error, decision retryDecision) {
 // that attempt should start without a back-off.
 func (r *retrier) failOver(m *member, err error, decision retryDecision) (retryNow bool) {
 	members := r.conn.members
-	if decision.leader != "" && members.followLeader(m, decision.leader) {
+	if decision.leaderAddress != "" && members.followLeader(m, decision.leaderAddress) {
 		// Back off after every third hint, in case members name each other as leader.
-		if r.redirects++; r.redirects <= 2 {
+		if r.redirectCount++; r.redirectCount <= 2 {
 			return true
 		}
-		r.redirects = 0
+		r.redirectCount = 0
 		return false
 	}
 	if connect.CodeOf(err) == connect.CodeResourceExhausted && decision.reason != api.ReasonTooMany {
@@ -160,22 +160,22 @@ func (r *retrier) failOver(m *member, err error, decision retryDecision) (retryN
 		return false
 	}
 	// Only this member may be down, so back off just once per round over all members.
-	r.connectErrors++
-	return r.connectErrors%len(members.list) != 0
+	r.connectErrorCount++
+	return r.connectErrorCount%len(members.members) != 0
 }
 
-// gaveUpError returns the error for a call whose context has ended. It wraps last, the error of the
+// retriesExhaustedError returns the error for a call whose context has ended. It wraps last, the error of the
 // last attempt, unless that is nil.
-func gaveUpError(ctx context.Context, last error) error {
+func retriesExhaustedError(ctx context.Context, last error) error {
 	if last == nil {
 		return fmt.Errorf("%w: %w", errGaveUp, context.Cause(ctx))
 	}
 	return fmt.Errorf("%w: %w; last try: %w", errGaveUp, context.Cause(ctx), last)
 }
 
-// isMemberSpecific reports whether err may be specific to one member, so that another member could
+// isMemberSpecificError reports whether err may be specific to one member, so that another member could
 // succeed.
-func isMemberSpecific(err error) bool {
+func isMemberSpecificError(err error) bool {
 	switch connect.CodeOf(err) {
 	case connect.CodeUnimplemented, connect.CodeInternal, connect.CodeDataLoss,
 		connect.CodeUnauthenticated, connect.CodePermissionDenied:
@@ -185,29 +185,29 @@ func isMemberSpecific(err error) bool {
 	return d.GetReason() == api.ReasonMemberTooOld
 }
 
-// noteOutcome sets *p.maybeApplied if the failed attempt may have taken effect.
-func (p retryPolicy) noteOutcome(decision retryDecision) {
-	if p.maybeApplied != nil && decision.outcome == outcomeRetry {
+// recordMaybeApplied sets *p.maybeApplied if the failed attempt may have taken effect.
+func (p retryPolicy) recordMaybeApplied(decision retryDecision) {
+	if p.maybeApplied != nil && decision.kind == outcomeRetry {
 		*p.maybeApplied = true
 	}
 }
 
 // backOff sleeps after the failed attempt number try, for at least the delay that the cluster
 // requested.
-func (c *conn) backOff(ctx context.Context, p retryPolicy, try int, decision retryDecision) {
+func (c *clusterConn) backOff(ctx context.Context, p retryPolicy, try int, decision retryDecision) {
 	most, least := backoffMax, decision.retryAfter
 	switch {
-	case p.foreground:
+	case p.callerIsWaiting:
 		most = backoffMaxForeground
-	case decision.outcome == outcomeDenied:
+	case decision.kind == outcomeDenied:
 		most = backoffMaxDenied
 	}
 	bound := min(most, backoffMin<<min(try, 20))
-	timer := time.NewTimer(least + time.Duration(c.random()*float64(bound)))
+	timer := time.NewTimer(least + time.Duration(c.randomFloat()*float64(bound)))
 	defer timer.Stop()
 
 	c.mu.Lock()
-	wake := c.wakeRetries
+	wake := c.backoffInterrupt
 	c.mu.Unlock()
 	if least > 0 {
 		wake = nil // never shorten a delay that the cluster requested
@@ -219,7 +219,7 @@ func (c *conn) backOff(ctx context.Context, p retryPolicy, try int, decision ret
 		return
 	case <-wake:
 	}
-	short := time.NewTimer(time.Duration(c.random() * float64(backoffMaxWoken)))
+	short := time.NewTimer(time.Duration(c.randomFloat() * float64(backoffMaxWoken)))
 	defer short.Stop()
 	select {
 	case <-timer.C:

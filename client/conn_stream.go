@@ -17,10 +17,10 @@ var (
 // responseStream is the response to a server-streaming RPC, with its first message already
 // received.
 type responseStream[M any] struct {
-	member *member
-	stream *connect.ServerStreamForClient[M]
-	cancel context.CancelFunc // aborts the RPC
-	first  *M
+	member       *member
+	stream       *connect.ServerStreamForClient[M]
+	cancel       context.CancelFunc // aborts the RPC
+	firstMessage *M
 }
 
 // openStream starts a streaming RPC and waits for its first message. attemptCtx bounds only that
@@ -31,7 +31,7 @@ func openStream[Q, M any](ctx, attemptCtx context.Context, m *member, method fun
 	inTime := context.AfterFunc(attemptCtx, cancel)
 	var err error
 	if r.stream, err = method(m, ctx, connect.NewRequest(request)); err == nil {
-		r.first, err = r.next()
+		r.firstMessage, err = r.next()
 	}
 	if !inTime() {
 		err = connect.NewError(connect.CodeDeadlineExceeded, context.Cause(attemptCtx))
@@ -66,15 +66,15 @@ func (r *responseStream[M]) close() {
 	}
 }
 
-// truncatedError returns the error for a response stream that ended early. after describes the data
+// truncatedStreamError returns the error for a response stream that ended early. after describes the data
 // received so far.
-func truncatedError(ctx context.Context, after string, err error) error {
+func truncatedStreamError(ctx context.Context, after string, err error) error {
 	switch {
 	case errors.Is(ctx.Err(), context.Canceled):
 		return context.Cause(ctx)
 	case ctx.Err() != nil:
 		err = context.Cause(ctx)
-	case connect.IsWireError(err) && isMemberSpecific(err): // for example a corrupt record, which the error identifies
+	case connect.IsWireError(err) && isMemberSpecificError(err): // for example a corrupt record, which the error identifies
 		return toPublicError(err)
 	}
 	return fmt.Errorf("%w: the response was cut short after %s: %w", ErrUnavailable, after, err)

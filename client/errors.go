@@ -139,8 +139,8 @@ func (e *NotLeaderError) Unwrap() error { return e.Err }
 
 // wrapNoLeader wraps err in a *NotLeaderError if its reason is that there is no leader.
 func wrapNoLeader(err error) error {
-	if decision := classify(err); decision.reason == api.ReasonNoLeader {
-		return &NotLeaderError{Leader: decision.leader, Err: err}
+	if decision := classifyError(err); decision.reason == api.ReasonNoLeader {
+		return &NotLeaderError{Leader: decision.leaderAddress, Err: err}
 	}
 	return err
 }
@@ -164,45 +164,45 @@ type Coarsened struct {
 	Values   uint64        // number of moved values
 }
 
-// outcome classifies a failed attempt.
-type outcome int
+// failureKind classifies a failed attempt.
+type failureKind int
 
 const (
-	outcomeRetry    outcome = iota // a retry may succeed; the failed attempt may have taken effect
-	outcomeRejected                // the request is permanently rejected and had no effect
-	outcomeDenied                  // the token is missing, invalid or too limited; the request had no effect
+	outcomeRetry    failureKind = iota // a retry may succeed; the failed attempt may have taken effect
+	outcomeRejected                    // the request is permanently rejected and had no effect
+	outcomeDenied                      // the token is missing, invalid or too limited; the request had no effect
 )
 
 // retryDecision holds the outcome of a failed attempt and the details that the member sent with it.
 type retryDecision struct {
-	outcome    outcome
-	reason     string
-	field      string
-	limit      string
-	leader     string        // leader address to retry at, if the member gave one
-	retryAfter time.Duration // minimum delay before a retry
+	kind          failureKind
+	reason        string
+	invalidField  string
+	exceededLimit string
+	leaderAddress string        // leader address to retry at, if the member gave one
+	retryAfter    time.Duration // minimum delay before a retry
 }
 
-// classify derives a retryDecision from the error of an attempt. Unless the error is an explicit
+// classifyError derives a retryDecision from the error of an attempt. Unless the error is an explicit
 // rejection, the request may have taken effect: the response may have been lost, also between a
 // follower and the leader.
-func classify(err error) retryDecision {
+func classifyError(err error) retryDecision {
 	var decision retryDecision
 	if d, ok := api.FromError(err); ok {
-		decision.reason, decision.field, decision.limit, decision.leader = d.GetReason(), d.GetField(), d.GetLimit(), d.GetLeader()
+		decision.reason, decision.invalidField, decision.exceededLimit, decision.leaderAddress = d.GetReason(), d.GetField(), d.GetLimit(), d.GetLeader()
 		decision.retryAfter = min(max(0, time.Duration(d.GetRetryAfterMs())*time.Millisecond), backoffMax)
 	}
 	switch connect.CodeOf(err) {
 	case connect.CodeInvalidArgument, connect.CodeOutOfRange, connect.CodeFailedPrecondition,
 		connect.CodeAlreadyExists, connect.CodeNotFound:
-		decision.outcome = outcomeRejected
+		decision.kind = outcomeRejected
 	case connect.CodeUnauthenticated, connect.CodePermissionDenied:
-		decision.outcome = outcomeDenied
+		decision.kind = outcomeDenied
 	case connect.CodeResourceExhausted:
 		// Overload is temporary, but a request that exceeds a size limit always will.
 		switch decision.reason {
 		case api.ReasonTooLarge, api.ReasonTooManyEntries, api.ReasonTotalOverflow, api.ReasonRange, api.ReasonTooLong:
-			decision.outcome = outcomeRejected
+			decision.kind = outcomeRejected
 		}
 	}
 	return decision

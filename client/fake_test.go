@@ -258,12 +258,12 @@ func newTestClient(t testing.TB, o Options) (*Client, *fakeCluster, *fakeNetwork
 	beginWith(c, "a:1", "b:1", "c:1")
 	rng := rand.New(rand.NewPCG(1, 2))
 	var mu sync.Mutex
-	c.conn.random = func() float64 {
+	c.conn.randomFloat = func() float64 {
 		mu.Lock()
 		defer mu.Unlock()
 		return rng.Float64()
 	}
-	c.sender.random = c.conn.random
+	c.sender.randomFloat = c.conn.randomFloat
 	t.Cleanup(func() {
 		closeNow(t, c)
 		f.check(t)
@@ -273,7 +273,7 @@ func newTestClient(t testing.TB, o Options) (*Client, *fakeCluster, *fakeNetwork
 
 // beginWith replaces the random order of a client's addresses with the given one.
 func beginWith(c *Client, addrs ...string) {
-	slices.SortStableFunc(c.conn.members.list, func(x, y *member) int {
+	slices.SortStableFunc(c.conn.members.members, func(x, y *member) int {
 		place := func(m *member) int {
 			return slices.IndexFunc(addrs, func(a string) bool { return m.baseURL == "http://"+a })
 		}

@@ -48,10 +48,10 @@ func (c *Client) Query(ctx context.Context, q window.Query) (window.Answer, erro
 		return window.Answer{}, newRefusedError(err, "")
 	}
 	request := api.QueryToProto(q)
-	res, err := invoke(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.QueryResponse], error) {
+	res, err := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.QueryResponse], error) {
 		res, err := m.Query(ctx, connect.NewRequest(request))
 		if err == nil {
-			err = checkUnderstood(request, res.Msg)
+			err = checkQueryFullySupported(request, res.Msg)
 		}
 		return res, err
 	})
@@ -68,19 +68,19 @@ func (c *Client) Query(ctx context.Context, q window.Query) (window.Answer, erro
 	return ans, nil
 }
 
-// checkUnderstood returns an error if the response shows that the member ignored part of the query,
+// checkQueryFullySupported returns an error if the response shows that the member ignored part of the query,
 // as older versions do with unknown fields.
-func checkUnderstood(q *dmtv1.QueryRequest, res *dmtv1.QueryResponse) error {
+func checkQueryFullySupported(q *dmtv1.QueryRequest, res *dmtv1.QueryResponse) error {
 	if len(q.GetTzOffsets()) > 0 && res.GetTz() == "" {
 		return api.Error(connect.CodeFailedPrecondition, api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "tz"},
 			"the responding member supports only days in UTC: upgrade it, or query with tz UTC")
 	}
-	return checkBinClosure(q, res.GetResults())
+	return checkHistogramEdgeConvention(q, res.GetResults())
 }
 
-// checkBinClosure returns an error if the query requested right-closed bins but the member returned
+// checkHistogramEdgeConvention returns an error if the query requested right-closed bins but the member returned
 // left-closed ones.
-func checkBinClosure(q *dmtv1.QueryRequest, results []*dmtv1.Result) error {
+func checkHistogramEdgeConvention(q *dmtv1.QueryRequest, results []*dmtv1.Result) error {
 	if q.GetClosed() != window.ClosedRight.String() || len(results) == 0 {
 		return nil
 	}
@@ -107,7 +107,7 @@ func (c *Client) MetricsOf(ctx context.Context, selector string, read window.Rea
 }
 
 func (c *Client) listMetrics(ctx context.Context, request *dmtv1.MetricsRequest) ([]MetricInfo, error) {
-	res, err := call(ctx, c, (*member).Metrics, request)
+	res, err := callUnary(ctx, c, (*member).Metrics, request)
 	if err != nil {
 		return nil, err
 	}
@@ -127,7 +127,7 @@ func (c *Client) Nodes(ctx context.Context, metric string, read window.Read) ([]
 	if err != nil {
 		return nil, newRefusedError(err, ReasonBadMetric)
 	}
-	res, err := call(ctx, c, (*member).Nodes, &dmtv1.NodesRequest{Metric: string(name), Read: read.String()})
+	res, err := callUnary(ctx, c, (*member).Nodes, &dmtv1.NodesRequest{Metric: string(name), Read: read.String()})
 	if err != nil {
 		return nil, err
 	}
@@ -151,12 +151,12 @@ func (c *Client) AddValues(ctx context.Context, metric, node string, ints []int6
 		return 0, newRefusedError(err, ReasonBadNode)
 	}
 	request := &dmtv1.AddValuesRequest{Metric: string(name), Node: node, Values: ints, Floats: floats, RequestId: requestID}
-	res, err := call(ctx, c, (*member).AddValues, request)
+	res, err := callUnary(ctx, c, (*member).AddValues, request)
 	return res.GetCount(), err
 }
 
-// invoke runs the unary RPC f with retries and returns its response message. f must be idempotent.
-func invoke[R any](ctx context.Context, c *Client, f func(context.Context, *member) (*connect.Response[R], error)) (*R, error) {
+// callUnaryFunc runs the unary RPC f with retries and returns its response message. f must be idempotent.
+func callUnaryFunc[R any](ctx context.Context, c *Client, f func(context.Context, *member) (*connect.Response[R], error)) (*R, error) {
 	res, err := retryForeground(ctx, c, f)
 	if err != nil {
 		return nil, err
@@ -165,9 +165,9 @@ func invoke[R any](ctx context.Context, c *Client, f func(context.Context, *memb
 	return res.Msg, nil
 }
 
-// call is like invoke for an RPC method that needs no wrapper function.
-func call[Q, R any](ctx context.Context, c *Client, method func(*member, context.Context, *connect.Request[Q]) (*connect.Response[R], error), request *Q) (*R, error) {
-	return invoke(ctx, c, func(ctx context.Context, m *member) (*connect.Response[R], error) {
+// callUnary is like invoke for an RPC method that needs no wrapper function.
+func callUnary[Q, R any](ctx context.Context, c *Client, method func(*member, context.Context, *connect.Request[Q]) (*connect.Response[R], error), request *Q) (*R, error) {
+	return callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*connect.Response[R], error) {
 		return method(m, ctx, connect.NewRequest(request))
 	})
 }
@@ -181,7 +181,7 @@ func retryForeground[R any](ctx context.Context, c *Client, f func(context.Conte
 	}
 	ctx, cancel := withDefaultTimeout(ctx, callTimeout)
 	defer cancel()
-	res, err := attempt(ctx, c.conn, retryPolicy{foreground: true}, f)
+	res, err := callWithRetries(ctx, c.conn, retryPolicy{callerIsWaiting: true}, f)
 	if err != nil {
 		return zero, toPublicError(err)
 	}
@@ -196,7 +196,7 @@ func toPublicError(err error) error {
 		}
 		return fmt.Errorf("%w: %w", ErrUnavailable, wrapNoLeader(err))
 	}
-	decision := classify(err)
+	decision := classifyError(err)
 	message := err.Error()
 	if ce := (*connect.Error)(nil); errors.As(err, &ce) {
 		message = ce.Message()
@@ -213,7 +213,7 @@ func toPublicError(err error) error {
 			message += ": the member is too old for this request, upgrade it first"
 		}
 	}
-	return &RefusedError{Reason: decision.reason, Field: decision.field, Limit: decision.limit, Message: message}
+	return &RefusedError{Reason: decision.reason, Field: decision.invalidField, Limit: decision.exceededLimit, Message: message}
 }
 
 // Outliers ranks nodes by how much they shift the overall median, and returns the median without
@@ -223,7 +223,7 @@ func (c *Client) Outliers(ctx context.Context, q window.OutliersQuery) (window.O
 		return window.Outliers{}, newRefusedError(err, "")
 	}
 	request := api.OutliersToProto(q)
-	res, err := call(ctx, c, (*member).Outliers, request)
+	res, err := callUnary(ctx, c, (*member).Outliers, request)
 	if err != nil {
 		return window.Outliers{}, err
 	}

@@ -41,7 +41,7 @@ func (c *Client) QueryStream(ctx context.Context, q window.Query) iter.Seq2[wind
 			return
 		}
 		defer s.close()
-		if !yield(s.head, nil) {
+		if !yield(s.header, nil) {
 			return
 		}
 		results := 0
@@ -49,7 +49,7 @@ func (c *Client) QueryStream(ctx context.Context, q window.Query) iter.Seq2[wind
 			part, err := s.nextPart()
 			if err != nil {
 				c.conn.members.markFailed(s.member)
-				yield(window.Answer{}, truncatedError(ctx, pluralise(uint64(results), "result"), err))
+				yield(window.Answer{}, truncatedStreamError(ctx, pluralise(uint64(results), "result"), err))
 				return
 			}
 			results += len(part.Results)
@@ -67,7 +67,7 @@ func (c *Client) QueryStream(ctx context.Context, q window.Query) iter.Seq2[wind
 type queryStream struct {
 	*responseStream[dmtv1.QueryStreamResponse]
 	reader api.PartReader
-	head   window.Answer
+	header window.Answer
 }
 
 func openQueryStream(ctx, attemptCtx context.Context, m *member, request *dmtv1.QueryRequest) (*queryStream, error) {
@@ -76,8 +76,8 @@ func openQueryStream(ctx, attemptCtx context.Context, m *member, request *dmtv1.
 		return nil, err
 	}
 	a := &queryStream{responseStream: r}
-	if err = checkUnderstood(request, r.first.GetHead()); err == nil {
-		a.head, err = a.decodePart(r.first)
+	if err = checkQueryFullySupported(request, r.firstMessage.GetHead()); err == nil {
+		a.header, err = a.decodePart(r.firstMessage)
 	}
 	if err != nil {
 		a.close()
@@ -129,7 +129,7 @@ func (c *Client) NodesStream(ctx context.Context, metric string, read window.Rea
 		}
 		defer r.close()
 		nodes := 0
-		for part := r.first; part.GetAppliedIndex() == 0; {
+		for part := r.firstMessage; part.GetAppliedIndex() == 0; {
 			infos := nodesFromProto(part.GetNodes())
 			nodes += len(infos)
 			if !yield(infos, nil) {
@@ -137,7 +137,7 @@ func (c *Client) NodesStream(ctx context.Context, metric string, read window.Rea
 			}
 			if part, err = r.next(); err != nil {
 				c.conn.members.markFailed(r.member)
-				yield(nil, truncatedError(ctx, pluralise(uint64(nodes), "node"), err))
+				yield(nil, truncatedStreamError(ctx, pluralise(uint64(nodes), "node"), err))
 				return
 			}
 		}
@@ -188,7 +188,7 @@ func (c *Client) Sketches(ctx context.Context, q window.Query) iter.Seq2[[]Store
 			return
 		}
 		defer r.close()
-		n, part := 0, r.first
+		n, part := 0, r.firstMessage
 		for part.GetAppliedIndex() == 0 {
 			sketches, err := sketchesFromProto(part.GetSketches())
 			if err != nil {
@@ -201,7 +201,7 @@ func (c *Client) Sketches(ctx context.Context, q window.Query) iter.Seq2[[]Store
 			}
 			if part, err = r.next(); err != nil {
 				c.conn.members.markFailed(r.member)
-				yield(nil, truncatedError(ctx, pluralise(uint64(n), "sketch"), err))
+				yield(nil, truncatedStreamError(ctx, pluralise(uint64(n), "sketch"), err))
 				return
 			}
 		}

@@ -61,8 +61,8 @@ func (c *Client) Watch(ctx context.Context, q window.Query, o WatchOptions) iter
 		ctx, cancel := context.WithCancelCause(ctx)
 		defer cancel(nil)
 		defer c.sender.onShutdown(func() { cancel(ErrClosed) })()
-		box := mailbox{ready: make(chan struct{}, 1)}
-		w := watch{request: request, publish: box.put}
+		box := latestUpdateSlot{ready: make(chan struct{}, 1)}
+		w := watchState{request: request, publish: box.put}
 		following.Go(func() { box.close(c.conn.runWatch(ctx, &w)) })
 		for {
 			u, err := box.receive()
@@ -86,16 +86,16 @@ func watchRequest(q window.Query, o WatchOptions) (*dmtv1.WatchRequest, error) {
 	return &dmtv1.WatchRequest{Query: api.QueryToProto(q), Every: o.Every.String(), AfterIndex: o.After}, nil
 }
 
-// watch is the state of a Watch call that persists across reconnects.
-type watch struct {
-	request *dmtv1.WatchRequest // request.AfterIndex is the log index to resume after
-	last    *dmtv1.QueryResponse
-	gap     bool // results may have been skipped since the last update
-	publish func(Update)
+// watchState is the state of a Watch call that persists across reconnects.
+type watchState struct {
+	request      *dmtv1.WatchRequest // request.AfterIndex is the log index to resume after
+	lastResponse *dmtv1.QueryResponse
+	gap          bool // results may have been skipped since the last update
+	publish      func(Update)
 }
 
 // runWatch runs a watch and fails over between members. It returns the error that ended the watch.
-func (c *conn) runWatch(ctx context.Context, w *watch) error {
+func (c *clusterConn) runWatch(ctx context.Context, w *watchState) error {
 	denials := 0 // consecutive attempts on which the token was rejected
 	for try := 0; ; try++ {
 		m := c.members.pick()
@@ -106,22 +106,22 @@ func (c *conn) runWatch(ctx context.Context, w *watch) error {
 		if received {
 			try, denials = 0, 0
 		}
-		decision := classify(err)
-		if decision.outcome == outcomeDenied {
+		decision := classifyError(err)
+		if decision.kind == outcomeDenied {
 			denials++
 		}
-		if decision.outcome == outcomeRejected || denials >= len(c.members.list) {
+		if decision.kind == outcomeRejected || denials >= len(c.members.members) {
 			return toPublicError(err)
 		}
-		c.recordFailure(err, retryPolicy{foreground: true})
+		c.recordFailure(err, retryPolicy{callerIsWaiting: true})
 		c.members.markFailed(m)
-		c.backOff(ctx, retryPolicy{foreground: true}, try, decision)
+		c.backOff(ctx, retryPolicy{callerIsWaiting: true}, try, decision)
 	}
 }
 
 // watchMember runs a watch on one member until the stream ends. It reports whether any message was
 // received.
-func (c *conn) watchMember(ctx context.Context, m *member, w *watch) (received bool, err error) {
+func (c *clusterConn) watchMember(ctx context.Context, m *member, w *watchState) (received bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	idle := time.AfterFunc(watchIdleTimeout, cancel)
@@ -135,7 +135,7 @@ func (c *conn) watchMember(ctx context.Context, m *member, w *watch) (received b
 		idle.Reset(watchIdleTimeout)
 		if !received {
 			received = true
-			c.recordSuccess()
+			c.recordRequestSuccess()
 		}
 		if err := w.handleResponse(stream.Msg()); err != nil {
 			return received, err
@@ -149,12 +149,12 @@ func (c *conn) watchMember(ctx context.Context, m *member, w *watch) (received b
 
 // handleResponse passes a result to the consumer unless it equals the previous one. Duplicates
 // occur because a restarted member cannot tell when the result last changed.
-func (w *watch) handleResponse(m *dmtv1.WatchResponse) error {
+func (w *watchState) handleResponse(m *dmtv1.WatchResponse) error {
 	answer := m.GetAnswer()
 	if answer == nil || answer.GetAppliedIndex() < w.request.GetAfterIndex() {
 		return nil // ignore keep-alives and results older than the resume position
 	}
-	if err := checkUnderstood(w.request.GetQuery(), answer); err != nil {
+	if err := checkQueryFullySupported(w.request.GetQuery(), answer); err != nil {
 		return err
 	}
 	a, err := api.AnswerFromProto(answer)
@@ -163,16 +163,16 @@ func (w *watch) handleResponse(m *dmtv1.WatchResponse) error {
 	}
 	w.request.AfterIndex = a.AppliedIndex
 	w.gap = w.gap || m.GetGap()
-	if w.last != nil && api.SameAnswer(w.last, answer) {
+	if w.lastResponse != nil && api.SameAnswer(w.lastResponse, answer) {
 		return nil
 	}
 	w.publish(Update{Answer: a, Gap: w.gap})
-	w.last, w.gap = answer, false
+	w.lastResponse, w.gap = answer, false
 	return nil
 }
 
-// mailbox holds the latest update for a consumer that may be slow.
-type mailbox struct {
+// latestUpdateSlot holds the latest update for a consumer that may be slow.
+type latestUpdateSlot struct {
 	ready chan struct{} // signalled when latest or err is set
 
 	mu     sync.Mutex // guards the fields below
@@ -180,7 +180,7 @@ type mailbox struct {
 	err    error      // error that ended the watch
 }
 
-func (b *mailbox) put(u Update) {
+func (b *latestUpdateSlot) put(u Update) {
 	b.mu.Lock()
 	u.Gap = u.Gap || b.latest != nil
 	b.latest = &u
@@ -188,14 +188,14 @@ func (b *mailbox) put(u Update) {
 	b.wake()
 }
 
-func (b *mailbox) close(err error) {
+func (b *latestUpdateSlot) close(err error) {
 	b.mu.Lock()
 	b.err = err
 	b.mu.Unlock()
 	b.wake()
 }
 
-func (b *mailbox) wake() {
+func (b *latestUpdateSlot) wake() {
 	select {
 	case b.ready <- struct{}{}:
 	default: // a signal is already pending
@@ -204,7 +204,7 @@ func (b *mailbox) wake() {
 
 // receive waits for the next update. After the last update it returns the error that ended the
 // watch.
-func (b *mailbox) receive() (Update, error) {
+func (b *latestUpdateSlot) receive() (Update, error) {
 	for {
 		b.mu.Lock()
 		u, err := b.latest, b.err

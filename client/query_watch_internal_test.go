@@ -15,7 +15,7 @@ import (
 // passed on as an update.
 func TestWatch_SkipsDuplicateAndOlderResults(t *testing.T) {
 	var got []Update
-	w := watch{request: &dmtv1.WatchRequest{}, publish: func(u Update) { got = append(got, u) }}
+	w := watchState{request: &dmtv1.WatchRequest{}, publish: func(u Update) { got = append(got, u) }}
 	f := func(index, count uint64, gap bool, want ...Update) {
 		t.Helper()
 		got = nil
@@ -41,7 +41,7 @@ func TestWatch_SkipsDuplicateAndOlderResults(t *testing.T) {
 func TestMailbox_HoldsTheLatest(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		box := mailbox{ready: make(chan struct{}, 1)}
+		box := latestUpdateSlot{ready: make(chan struct{}, 1)}
 		end := errors.New("end")
 		go func() {
 			for i := range uint64(10) {

@@ -29,23 +29,23 @@ const tallyThreshold = 4096
 // Reading the clock for each value would cost several times as much as recording it. AddIntAt and
 // AddAt take a timestamp from the caller instead.
 type Handle struct {
-	// tally records integers without a lock. It is nil while the rate is low. It is replaced under
+	// lockFreeTally records integers without a lock. It is nil while the rate is low. It is replaced under
 	// mu and closed first, so a goroutine that still uses the old tally falls back to the locked
 	// path.
-	tally atomic.Pointer[sketch.Tally]
+	lockFreeTally atomic.Pointer[sketch.Tally]
 
-	mu         sync.Mutex // guards the fields from current to idle
-	current    sketch.Recorder
-	lockedAdds uint64            // AddInt calls in this bucket while tally was nil
-	timed      explicitBucketSet // buckets of values that came with a timestamp
-	spilled    bool              // explicit-time buckets were queued, and backpressure is still to be applied
+	mu                  sync.Mutex // guards the fields from current to idle
+	currentBucket       sketch.Recorder
+	lockedAddCount      uint64               // AddInt calls in this bucket while tally was nil
+	timestampedBuckets  timestampedBucketSet // buckets of values that came with a timestamp
+	backpressurePending bool                 // explicit-time buckets were queued, and backpressure is still to be applied
 
 	localSinks []*localSink // one entry per Local
 
 	// rejectErr is set if the metric or node ID is invalid or the recorder is closed. All values
 	// are then rejected with it.
-	rejectErr *RefusedError
-	idle      bool // the last drain found no values and released the memory
+	rejectErr      *RefusedError
+	memoryReleased bool // the last drain found no values and released the memory
 
 	recorder *Recorder
 	metric   window.Metric
@@ -53,7 +53,7 @@ type Handle struct {
 
 // AddInt records v.
 func (h *Handle) AddInt(v int64) {
-	if t := h.tally.Load(); t == nil || !t.Add(v) {
+	if t := h.lockFreeTally.Load(); t == nil || !t.Add(v) {
 		h.addLocked(v)
 	}
 }
@@ -66,23 +66,23 @@ func (h *Handle) addLocked(v int64) {
 		h.unlockAndReject(1)
 		return
 	}
-	h.current.AddInt(v)
-	if t := h.tally.Load(); t != nil {
-		t.Widen(v, &h.current)
-	} else if h.lockedAdds++; h.lockedAdds >= tallyThreshold {
-		h.tally.Store(new(sketch.Tally))
+	h.currentBucket.AddInt(v)
+	if t := h.lockFreeTally.Load(); t != nil {
+		t.Widen(v, &h.currentBucket)
+	} else if h.lockedAddCount++; h.lockedAddCount >= tallyThreshold {
+		h.lockFreeTally.Store(new(sketch.Tally))
 	}
 	h.mu.Unlock()
 }
 
-// closeTally merges the tally into h.current, removes it and returns it. The caller holds h.mu.
-func (h *Handle) closeTally() *sketch.Tally {
-	t := h.tally.Load()
+// mergeAndRemoveTally merges the tally into h.currentBucket, removes it and returns it. The caller holds h.mu.
+func (h *Handle) mergeAndRemoveTally() *sketch.Tally {
+	t := h.lockFreeTally.Load()
 	if t != nil {
-		t.Close(&h.current)
-		h.tally.Store(nil)
+		t.Close(&h.currentBucket)
+		h.lockFreeTally.Store(nil)
 	}
-	h.lockedAdds = 0
+	h.lockedAddCount = 0
 	return t
 }
 
@@ -93,7 +93,7 @@ func (h *Handle) AddInts(vs []int64) {
 		h.unlockAndReject(uint64(len(vs)))
 		return
 	}
-	h.current.AddInts(vs)
+	h.currentBucket.AddInts(vs)
 	h.mu.Unlock()
 }
 
@@ -108,11 +108,11 @@ func (h *Handle) AddIntN(v int64, n uint64) {
 		h.unlockAndReject(n)
 		return
 	}
-	if exceedsMaxCount(n, h.current.Count()) {
+	if exceedsMaxCount(n, h.currentBucket.Count()) {
 		h.unlockAndRejectWith(maxCountError(n), n)
 		return
 	}
-	h.current.AddIntN(v, n)
+	h.currentBucket.AddIntN(v, n)
 	h.mu.Unlock()
 }
 
@@ -128,10 +128,10 @@ func (h *Handle) AddN(f float64, n uint64) error {
 	if h.rejectErr != nil {
 		return h.unlockAndReject(n)
 	}
-	if exceedsMaxCount(n, h.current.Count()) {
+	if exceedsMaxCount(n, h.currentBucket.Count()) {
 		return h.unlockAndRejectWith(maxCountError(n), n)
 	}
-	if err := h.current.AddN(f, n); err != nil {
+	if err := h.currentBucket.AddN(f, n); err != nil {
 		h.unlockAndRejectWith(notFiniteError(f), n)
 		return err
 	}
@@ -143,7 +143,7 @@ func (h *Handle) AddN(f float64, n uint64) error {
 // NaN or infinite, Adds skips it and returns ErrNotFinite.
 func (h *Handle) Adds(fs []float64) (err error) {
 	for len(fs) > 0 {
-		n := h.addFinitePrefix(fs)
+		n := h.addUntilNonFinite(fs)
 		if n == len(fs) {
 			return err
 		}
@@ -157,15 +157,15 @@ func (h *Handle) Adds(fs []float64) (err error) {
 	return err
 }
 
-// addFinitePrefix records the values before the first rejected one, and returns their number.
-func (h *Handle) addFinitePrefix(fs []float64) int {
+// addUntilNonFinite records the values before the first rejected one, and returns their number.
+func (h *Handle) addUntilNonFinite(fs []float64) int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.rejectErr != nil {
 		return 0
 	}
 	for i, f := range fs {
-		if h.current.Add(f) != nil {
+		if h.currentBucket.Add(f) != nil {
 			return i
 		}
 	}
@@ -196,20 +196,20 @@ func maxCountError(n uint64) *RefusedError {
 }
 
 // drain emits the values recorded since the last drain. start is the start of the current bucket.
-func (h *Handle) drain(start int64, emit emitFunc) {
+func (h *Handle) drain(start int64, emit sketchConsumer) {
 	h.mu.Lock()
-	explicit := h.detachExplicit()
+	explicit := h.detachTimestampedBuckets()
 	var s *sketch.Sketch
-	tally := h.closeTally()
-	switch n := h.current.Count(); {
+	tally := h.mergeAndRemoveTally()
+	switch n := h.currentBucket.Count(); {
 	case n > 0:
-		s, h.idle = h.current.Drain(), false
+		s, h.memoryReleased = h.currentBucket.Drain(), false
 		if tally != nil && n >= tallyThreshold {
-			h.tally.Store(tally.Next())
+			h.lockFreeTally.Store(tally.Next())
 		}
-	case !h.idle:
+	case !h.memoryReleased:
 		// No value arrived since the last drain, so release the memory.
-		h.current, h.idle = sketch.Recorder{}, true
+		h.currentBucket, h.memoryReleased = sketch.Recorder{}, true
 	}
 	s = h.drainLocalSinks(s)
 	h.mu.Unlock()
@@ -226,10 +226,10 @@ func (h *Handle) drain(start int64, emit emitFunc) {
 	}
 }
 
-// drainExplicit emits and removes the explicit-time buckets.
-func (h *Handle) drainExplicit(emit emitFunc) {
+// drainTimestamped emits and removes the explicit-time buckets.
+func (h *Handle) drainTimestamped(emit sketchConsumer) {
 	h.mu.Lock()
-	explicit := h.detachExplicit()
+	explicit := h.detachTimestampedBuckets()
 	h.mu.Unlock()
 	explicit.drain(func(start int64, s *sketch.Sketch) { emit(h.metric, h.recorder.node, start, s) })
 }
@@ -240,7 +240,7 @@ func (h *Handle) rejectNewValues() {
 	if h.rejectErr == nil {
 		h.rejectErr = errAddedAfterClose
 	}
-	h.closeTally()
+	h.mergeAndRemoveTally()
 	for _, s := range h.localSinks {
 		s.mu.Lock()
 		s.rejectErr = h.rejectErr
@@ -252,16 +252,16 @@ func (h *Handle) rejectNewValues() {
 func (h *Handle) undrainedCount() uint64 {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	n := h.current.Count()
-	if t := h.tally.Load(); t != nil {
+	n := h.currentBucket.Count()
+	if t := h.lockFreeTally.Load(); t != nil {
 		n += t.Count()
 	}
 	for _, s := range h.localSinks {
 		s.mu.Lock()
-		n += s.current.Count()
+		n += s.currentBucket.Count()
 		s.mu.Unlock()
 	}
-	for _, b := range h.timed.buckets {
+	for _, b := range h.timestampedBuckets.buckets {
 		n += b.count()
 	}
 	return n

@@ -67,28 +67,28 @@ type Load struct {
 	options LoadOptions
 	id      [16]byte
 
-	clusterID string
-	precision int // the cluster's sketch precision
-	baseWidth window.Width
-	seenMs    int64
-	resumeSeq uint64 // an earlier run resolved all batches up to this sequence number
+	clusterID      string
+	precision      int // the cluster's sketch precision
+	baseWidth      window.Width
+	clusterClockMs int64
+	alreadySentSeq uint64 // an earlier run resolved all batches up to this sequence number
 
-	chunkOffset uint64 // number of positions in the chunks before the current one
-	rows        map[loadRow]uint32
-	entries     []loadEntry // entries of the current chunk, in order of first use
-	entryOf     []uint32    // index into entries for each position of the current chunk
-	chunkSize   int         // size of the current chunk; see loadChunkValues
+	chunkStartPosition   uint64 // number of positions in the chunks before the current one
+	entryIndexByRow      map[loadRowKey]uint32
+	chunkEntries         []loadEntry // entries of the current chunk, in order of first use
+	entryIndexByPosition []uint32    // index into entries for each position of the current chunk
+	chunkSize            int         // size of the current chunk; see loadChunkValues
 
 	seq      uint64
 	inFlight []*loadBatch // batches being sent, oldest first
 	stats    LoadStats
 	err      error
 
-	watchdog     *loadWatchdog
-	nextOnWaitAt time.Time // earliest time of the next OnWait
+	watchdog         *loadWatchdog
+	nextWaitReportAt time.Time // earliest time of the next OnWait
 }
 
-type loadRow struct {
+type loadRowKey struct {
 	metric, node string
 	start, width int64
 }
@@ -100,9 +100,9 @@ type loadEntry struct {
 
 // loadBatch is a batch of a Load. It is in flight until done is closed.
 type loadBatch struct {
-	message   *dmtv1.Batch
-	positions [][]uint64 // input positions of the values of each entry
-	values    []uint64   // number of values in each entry
+	message        *dmtv1.Batch
+	inputPositions [][]uint64 // input positions of the values of each entry
+	valueCounts    []uint64   // number of values in each entry
 
 	done   chan struct{}
 	result *dmtv1.BatchResult
@@ -124,17 +124,17 @@ func (c *Client) Load(ctx context.Context, id [16]byte, o LoadOptions) (*Load, e
 	}
 	l := &Load{
 		client: c, options: o, id: id, clusterID: st.ClusterID, precision: st.Precision,
-		baseWidth: window.Width(width / time.Second), seenMs: st.Clock.UnixMilli(),
-		rows: make(map[loadRow]uint32), stats: LoadStats{Refused: make(map[string]uint64)},
+		baseWidth: window.Width(width / time.Second), clusterClockMs: st.Clock.UnixMilli(),
+		entryIndexByRow: make(map[loadRowKey]uint32), stats: LoadStats{Refused: make(map[string]uint64)},
 	}
 	l.watchdog = newLoadWatchdog(cmp.Or(o.Timeout, callTimeout))
-	l.resumeSeq, err = l.fetchResolvedSeq(ctx)
+	l.alreadySentSeq, err = l.fetchAlreadySentSeq(ctx)
 	return l, err
 }
 
-// fetchResolvedSeq returns the sequence number up to which the cluster has resolved all batches of
+// fetchAlreadySentSeq returns the sequence number up to which the cluster has resolved all batches of
 // the load.
-func (l *Load) fetchResolvedSeq(ctx context.Context) (uint64, error) {
+func (l *Load) fetchAlreadySentSeq(ctx context.Context) (uint64, error) {
 	s, err := l.client.Settled(ctx, [][16]byte{l.id})
 	if err != nil {
 		return 0, err
@@ -143,7 +143,7 @@ func (l *Load) fetchResolvedSeq(ctx context.Context) (uint64, error) {
 }
 
 // Resumed reports whether an earlier run had already sent part of the load.
-func (l *Load) Resumed() bool { return l.resumeSeq > 0 }
+func (l *Load) Resumed() bool { return l.alreadySentSeq > 0 }
 
 // Stats returns the outcomes so far. It excludes values that are still buffered or in flight.
 func (l *Load) Stats() LoadStats { return l.stats }
@@ -165,17 +165,17 @@ func (l *Load) Add(ctx context.Context, metric, node string, at time.Time, v flo
 }
 
 func (l *Load) add(ctx context.Context, metric, node string, at time.Time, v sketch.Number) error {
-	i, err := l.entryIndex(loadRow{metric: metric, node: node, start: at.Unix()})
+	i, err := l.entryIndex(loadRowKey{metric: metric, node: node, start: at.Unix()})
 	if err != nil {
 		return err
 	}
-	s := &l.entries[i].values
+	s := &l.chunkEntries[i].values
 	if n, whole := v.Int64(); whole {
 		s.AddInt(n)
 	} else if err := s.Add(v.Float64()); err != nil {
 		return err
 	}
-	return l.assignPosition(ctx, i, 1)
+	return l.assignInputPosition(ctx, i, 1)
 }
 
 // AddSketch is like AddInt for all values of s, which were measured in [at, at+width). It accepts
@@ -184,7 +184,7 @@ func (l *Load) add(ctx context.Context, metric, node string, at time.Time, v ske
 // A bucket that holds only s is stored byte for byte as s, unless s is more precise than the
 // cluster, or is coarser and becomes a layer.
 func (l *Load) AddSketch(ctx context.Context, metric, node string, at time.Time, width time.Duration, s *sketch.Sketch) error {
-	row := loadRow{metric: metric, node: node, start: at.Unix(), width: int64(width / time.Second)}
+	row := loadRowKey{metric: metric, node: node, start: at.Unix(), width: int64(width / time.Second)}
 	if row.width <= int64(l.baseWidth) {
 		row.width = 0
 	}
@@ -192,25 +192,25 @@ func (l *Load) AddSketch(ctx context.Context, metric, node string, at time.Time,
 	if err != nil {
 		return err
 	}
-	e := &l.entries[i]
+	e := &l.chunkEntries[i]
 	if exceedsMaxCount(s.Count(), e.values.Count()) {
 		return maxCountError(s.Count())
 	}
 	fine := *s // refine a shallow copy, since Merge uses the lower of the two precisions
 	fine.Refine(sketch.MaxPrecision)
 	e.values.Merge(&fine)
-	return l.assignPosition(ctx, i, loadSketchWeight)
+	return l.assignInputPosition(ctx, i, loadSketchWeight)
 }
 
-// entryIndex returns the index in l.entries for row, adding an entry if necessary. row.start may be
+// entryIndex returns the index in l.chunkEntries for row, adding an entry if necessary. row.start may be
 // any time within the bucket.
-func (l *Load) entryIndex(row loadRow) (uint32, error) {
+func (l *Load) entryIndex(row loadRowKey) (uint32, error) {
 	if l.err != nil {
 		return 0, l.err
 	}
 	at := row.start
 	row.start = l.baseWidth.Floor(at)
-	i, ok := l.rows[row]
+	i, ok := l.entryIndexByRow[row]
 	if ok {
 		return i, nil
 	}
@@ -224,15 +224,15 @@ func (l *Load) entryIndex(row loadRow) (uint32, error) {
 	if at < window.MinTime || at >= window.MaxTime {
 		return 0, &RefusedError{Reason: ReasonRange, Field: "time", Message: fmt.Sprintf("%v is outside the years 1 to 9999", time.Unix(at, 0))}
 	}
-	i = uint32(len(l.entries))
-	l.rows[row] = i
-	l.entries = append(l.entries, loadEntry{Entry: record.Entry{Metric: string(m), Node: row.node, Start: row.start, Width: row.width}})
+	i = uint32(len(l.chunkEntries))
+	l.entryIndexByRow[row] = i
+	l.chunkEntries = append(l.chunkEntries, loadEntry{Entry: record.Entry{Metric: string(m), Node: row.node, Start: row.start, Width: row.width}})
 	return i, nil
 }
 
-// assignPosition assigns the next input position to an entry, and sends the chunk if it is full.
-func (l *Load) assignPosition(ctx context.Context, entry uint32, size int) error {
-	l.entryOf = append(l.entryOf, entry)
+// assignInputPosition assigns the next input position to an entry, and sends the chunk if it is full.
+func (l *Load) assignInputPosition(ctx context.Context, entry uint32, size int) error {
+	l.entryIndexByPosition = append(l.entryIndexByPosition, entry)
 	if l.chunkSize += size; l.chunkSize < loadChunkValues {
 		return nil
 	}
@@ -257,38 +257,38 @@ func (l *Load) sendChunk(ctx context.Context) error {
 	if l.err = context.Cause(ctx); l.err != nil {
 		return l.awaitBatches(0)
 	}
-	positions := make([][]uint64, len(l.entries))
-	for i, entry := range l.entryOf {
-		positions[entry] = append(positions[entry], l.chunkOffset+uint64(i))
+	positions := make([][]uint64, len(l.chunkEntries))
+	for i, entry := range l.entryIndexByPosition {
+		positions[entry] = append(positions[entry], l.chunkStartPosition+uint64(i))
 	}
 	first, bytes := 0, 0
-	for i := range l.entries {
-		e := &l.entries[i]
+	for i := range l.chunkEntries {
+		e := &l.chunkEntries[i]
 		e.values.Coarsen(l.precision)
 		e.Sketch, _ = e.values.AppendBinary(nil) // AppendBinary never fails
 		size := len(e.Sketch) + len(e.Metric) + len(e.Node) + 16
 		if i > first && (bytes+size > maxBatchBytes || i-first == maxBatchEntries) {
-			if err := l.sendEntries(ctx, l.entries[first:i], positions[first:i]); err != nil {
+			if err := l.sendEntries(ctx, l.chunkEntries[first:i], positions[first:i]); err != nil {
 				return err
 			}
 			first, bytes = i, 0
 		}
 		bytes += size
 	}
-	if first < len(l.entries) {
-		if err := l.sendEntries(ctx, l.entries[first:], positions[first:]); err != nil {
+	if first < len(l.chunkEntries) {
+		if err := l.sendEntries(ctx, l.chunkEntries[first:], positions[first:]); err != nil {
 			return err
 		}
 	}
-	l.chunkOffset += uint64(len(l.entryOf))
-	clear(l.rows)
-	l.entries, l.entryOf, l.chunkSize = nil, l.entryOf[:0], 0
+	l.chunkStartPosition += uint64(len(l.entryIndexByPosition))
+	clear(l.entryIndexByRow)
+	l.chunkEntries, l.entryIndexByPosition, l.chunkSize = nil, l.entryIndexByPosition[:0], 0
 	return nil
 }
 
 func (l *Load) sendEntries(ctx context.Context, entries []loadEntry, positions [][]uint64) error {
 	l.seq++
-	if l.seq <= l.resumeSeq {
+	if l.seq <= l.alreadySentSeq {
 		for i := range entries {
 			l.stats.Known += entries[i].values.Count()
 		}
@@ -297,13 +297,13 @@ func (l *Load) sendEntries(ctx context.Context, entries []loadEntry, positions [
 	if err := l.awaitBatches(seqWindow - 1); err != nil {
 		return err
 	}
-	b := &loadBatch{positions: positions, values: make([]uint64, len(entries)), done: make(chan struct{}), message: &dmtv1.Batch{
-		Producer: l.id[:], Seq: l.seq, SeenMs: l.seenMs, ClusterId: l.clusterID, Entries: make([]*dmtv1.Entry, len(entries)),
+	b := &loadBatch{inputPositions: positions, valueCounts: make([]uint64, len(entries)), done: make(chan struct{}), message: &dmtv1.Batch{
+		Producer: l.id[:], Seq: l.seq, SeenMs: l.clusterClockMs, ClusterId: l.clusterID, Entries: make([]*dmtv1.Entry, len(entries)),
 	}}
 	for i := range entries {
 		e := &entries[i]
 		b.message.Entries[i] = &dmtv1.Entry{Metric: e.Metric, Node: e.Node, Start: e.Start, Sketch: e.Sketch, WidthS: uint32(e.Width)}
-		b.values[i] = e.values.Count()
+		b.valueCounts[i] = e.values.Count()
 	}
 	return l.startBatch(ctx, b)
 }
@@ -322,7 +322,7 @@ func (l *Load) Mark(ctx context.Context, ids ...[16]byte) error {
 	}
 	for _, id := range ids {
 		// Only a new sequence number renews a producer.
-		message := &dmtv1.Batch{Producer: id[:], Seq: known.Producers[id].Low + 1, SeenMs: l.seenMs, ClusterId: l.clusterID}
+		message := &dmtv1.Batch{Producer: id[:], Seq: known.Producers[id].Low + 1, SeenMs: l.clusterClockMs, ClusterId: l.clusterID}
 		if l.err = l.startBatch(ctx, &loadBatch{message: message, done: make(chan struct{})}); l.err != nil {
 			break
 		}
@@ -334,7 +334,7 @@ func (l *Load) Mark(ctx context.Context, ids ...[16]byte) error {
 func (l *Load) startBatch(ctx context.Context, b *loadBatch) error {
 	started := l.client.sender.goUnlessClosed(func() {
 		defer close(b.done)
-		b.result, b.err = l.deliver(ctx, b)
+		b.result, b.err = l.deliverBatch(ctx, b)
 	})
 	if !started {
 		return ErrClosed
@@ -343,9 +343,9 @@ func (l *Load) startBatch(ctx context.Context, b *loadBatch) error {
 	return nil
 }
 
-// deliver sends a batch and returns its result. If it fails, the other batches in flight are
+// deliverBatch sends a batch and returns its result. If it fails, the other batches in flight are
 // aborted.
-func (l *Load) deliver(ctx context.Context, b *loadBatch) (*dmtv1.BatchResult, error) {
+func (l *Load) deliverBatch(ctx context.Context, b *loadBatch) (*dmtv1.BatchResult, error) {
 	watched, done := l.watchdog.startBatch(ctx)
 	defer done()
 	stop := l.client.sender.onShutdown(func() { l.watchdog.abort(ErrClosed) })
@@ -359,7 +359,7 @@ func (l *Load) deliver(ctx context.Context, b *loadBatch) (*dmtv1.BatchResult, e
 		return nil, err
 	}
 	values := uint64(0)
-	for _, n := range b.values {
+	for _, n := range b.valueCounts {
 		values += n
 	}
 	l.watchdog.recordAck(values)
@@ -368,8 +368,8 @@ func (l *Load) deliver(ctx context.Context, b *loadBatch) (*dmtv1.BatchResult, e
 
 // ingest sends a batch until it is acknowledged or rejected, or ctx ends.
 func (l *Load) ingest(ctx context.Context, message *dmtv1.Batch) (*dmtv1.BatchResult, error) {
-	try := ingestAttempt(&dmtv1.IngestRequest{Batches: []*dmtv1.Batch{message}})
-	res, err := attempt(ctx, l.client.conn, retryPolicy{foreground: true}, func(ctx context.Context, m *member) (*connect.Response[dmtv1.IngestResponse], error) {
+	try := newIngestAttempt(&dmtv1.IngestRequest{Batches: []*dmtv1.Batch{message}})
+	res, err := callWithRetries(ctx, l.client.conn, retryPolicy{callerIsWaiting: true}, func(ctx context.Context, m *member) (*connect.Response[dmtv1.IngestResponse], error) {
 		res, err := try(ctx, m)
 		if err != nil {
 			l.watchdog.recordFailedAttempt(err)
@@ -382,7 +382,7 @@ func (l *Load) ingest(ctx context.Context, message *dmtv1.Batch) (*dmtv1.BatchRe
 	err = toPublicError(err)
 	if rejection := (*RefusedError)(nil); errors.As(err, &rejection) && rejection.Reason == api.ReasonTooOldToDeduplicate {
 		// A concurrent run of the same load may already have sent this batch.
-		if low, fetchErr := l.fetchResolvedSeq(ctx); fetchErr == nil && message.GetSeq() <= low {
+		if low, fetchErr := l.fetchAlreadySentSeq(ctx); fetchErr == nil && message.GetSeq() <= low {
 			return &dmtv1.BatchResult{Status: dmtv1.BatchResult_DUPLICATE}, nil
 		}
 	}
@@ -394,13 +394,13 @@ func (l *Load) ingest(ctx context.Context, message *dmtv1.Batch) (*dmtv1.BatchRe
 func (l *Load) awaitBatches(limit int) error {
 	for len(l.inFlight) > limit || l.err != nil && len(l.inFlight) > 0 {
 		b := l.inFlight[0]
-		l.waitFor(b)
+		l.waitForBatch(b)
 		l.inFlight = l.inFlight[1:]
 		if b.err != nil {
 			l.err = cmp.Or(l.err, b.err)
 			continue
 		}
-		if len(b.values) > 0 { // batches from Mark are not counted
+		if len(b.valueCounts) > 0 { // batches from Mark are not counted
 			l.recordResult(b)
 		}
 	}
@@ -410,10 +410,10 @@ func (l *Load) awaitBatches(limit int) error {
 func (l *Load) recordResult(b *loadBatch) {
 	refused := make(map[string][]uint64)
 	for _, r := range b.result.GetRefused() {
-		if i := int(r.GetEntry()); i < len(b.positions) {
-			refused[r.GetReason()] = append(refused[r.GetReason()], b.positions[i]...)
-			l.stats.Refused[r.GetReason()] += b.values[i]
-			b.positions[i], b.values[i] = nil, 0
+		if i := int(r.GetEntry()); i < len(b.inputPositions) {
+			refused[r.GetReason()] = append(refused[r.GetReason()], b.inputPositions[i]...)
+			l.stats.Refused[r.GetReason()] += b.valueCounts[i]
+			b.inputPositions[i], b.valueCounts[i] = nil, 0
 		}
 	}
 	if l.options.OnRefused != nil {
@@ -422,7 +422,7 @@ func (l *Load) recordResult(b *loadBatch) {
 		}
 	}
 	l.stats.Batches++
-	for _, n := range b.values {
+	for _, n := range b.valueCounts {
 		l.stats.Counted += n
 		if n > 0 {
 			l.stats.Sketches++

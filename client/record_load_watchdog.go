@@ -52,25 +52,25 @@ type LoadWait struct {
 // The last term lets a batch follow a delay that exceeds the timeout. It is a maximum
 // and not a sum, so that a cluster that rejects everything still ends the load.
 type loadWatchdog struct {
-	timeout time.Duration
-	ctx     context.Context // cancelled when the load fails, with the error as its cause
-	fail    context.CancelCauseFunc
+	timeout    time.Duration
+	ctx        context.Context // cancelled when the load fails, with the error as its cause
+	cancelLoad context.CancelCauseFunc
 
-	mu          sync.Mutex
-	timer       *time.Timer // fires at the shared deadline; runs only while batches are in flight
-	inFlight    int
-	ackedValues uint64        // number of acknowledged values
-	progressAt  time.Time     // time of the last acknowledgement, or of the first batch after a pause
-	extension   time.Duration // retry delay that is added to the timeout
-	retryAt     time.Time     // end of the last retry delay
-	lastErr     error         // error of the last failed attempt
-	lastErrAt   time.Time
-	abortErr    error // first error passed to abort; fails the load after loadDrainTime
+	mu               sync.Mutex
+	timer            *time.Timer // fires at the shared deadline; runs only while batches are in flight
+	inFlight         int
+	ackedValues      uint64        // number of acknowledged values
+	lastProgressAt   time.Time     // time of the last acknowledgement, or of the first batch after a pause
+	timeoutExtension time.Duration // retry delay that is added to the timeout
+	retryAt          time.Time     // end of the last retry delay
+	lastErr          error         // error of the last failed attempt
+	lastErrAt        time.Time
+	abortErr         error // first error passed to abort; fails the load after loadDrainTime
 }
 
 func newLoadWatchdog(timeout time.Duration) *loadWatchdog {
 	w := &loadWatchdog{timeout: timeout}
-	w.ctx, w.fail = context.WithCancelCause(context.Background())
+	w.ctx, w.cancelLoad = context.WithCancelCause(context.Background())
 	return w
 }
 
@@ -80,12 +80,12 @@ func (w *loadWatchdog) startBatch(ctx context.Context) (_ context.Context, done 
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.inFlight++; w.inFlight == 1 {
-		w.progressAt, w.extension = time.Now(), 0
+		w.lastProgressAt, w.timeoutExtension = time.Now(), 0
 		wait := w.timeout
 		if w.abortErr != nil { // a batch failed before this one had begun
 			wait = loadDrainTime
 		}
-		w.timer = time.AfterFunc(wait, w.expire)
+		w.timer = time.AfterFunc(wait, w.onTimeout)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(w.ctx, cancel)
@@ -105,8 +105,8 @@ func (w *loadWatchdog) recordAck(values uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.ackedValues += values
-	w.progressAt = time.Now()
-	w.extension = max(0, w.retryAt.Sub(w.progressAt)) // other batches may still be waiting
+	w.lastProgressAt = time.Now()
+	w.timeoutExtension = max(0, w.retryAt.Sub(w.lastProgressAt)) // other batches may still be waiting
 	w.resetTimer()
 }
 
@@ -117,7 +117,7 @@ func (w *loadWatchdog) recordFailedAttempt(err error) {
 	defer w.mu.Unlock()
 	w.lastErr, w.lastErrAt = err, time.Now()
 	detail, _ := api.FromError(err)
-	if !isBusy(err) || detail.GetRetryAfterMs() <= 0 {
+	if !isOverloadError(err) || detail.GetRetryAfterMs() <= 0 {
 		return
 	}
 	delay := time.Duration(min(detail.GetRetryAfterMs(), loadMaxRetryDelay.Milliseconds())) * time.Millisecond
@@ -125,19 +125,19 @@ func (w *loadWatchdog) recordFailedAttempt(err error) {
 	if at := w.lastErrAt.Add(delay); at.After(w.retryAt) {
 		w.retryAt = at
 	}
-	w.extension = max(w.extension, delay)
+	w.timeoutExtension = max(w.timeoutExtension, delay)
 	w.resetTimer()
 }
 
-// isBusy reports whether err is a temporary rejection because of overload or a limit.
-func isBusy(err error) bool {
-	return connect.CodeOf(err) == connect.CodeResourceExhausted && classify(err).outcome == outcomeRetry
+// isOverloadError reports whether err is a temporary rejection because of overload or a limit.
+func isOverloadError(err error) bool {
+	return connect.CodeOf(err) == connect.CodeResourceExhausted && classifyError(err).kind == outcomeRetry
 }
 
 // resetTimer moves the timer to the current deadline. mu is held.
 func (w *loadWatchdog) resetTimer() {
 	if w.abortErr == nil {
-		w.timer.Reset(time.Until(w.progressAt.Add(w.timeout).Add(w.extension)))
+		w.timer.Reset(time.Until(w.lastProgressAt.Add(w.timeout).Add(w.timeoutExtension)))
 	}
 }
 
@@ -151,19 +151,19 @@ func (w *loadWatchdog) abort(err error) {
 	}
 }
 
-func (w *loadWatchdog) expire() {
+func (w *loadWatchdog) onTimeout() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.abortErr != nil {
-		w.fail(w.abortErr)
+		w.cancelLoad(w.abortErr)
 		return
 	}
-	stalled := time.Since(w.progressAt).Round(time.Millisecond)
+	stalled := time.Since(w.lastProgressAt).Round(time.Millisecond)
 	err := fmt.Errorf("%w: no batch was acknowledged for %v: %w", errGaveUp, stalled, context.DeadlineExceeded)
-	if last := w.errSince(w.progressAt); last != nil {
+	if last := w.errSince(w.lastProgressAt); last != nil {
 		err = fmt.Errorf("%w; last try: %w", err, last)
 	}
-	w.fail(toPublicError(err))
+	w.cancelLoad(toPublicError(err))
 }
 
 // errSince returns the error of the last failed attempt, or nil if that was before t. mu is held.
@@ -180,23 +180,23 @@ func (w *loadWatchdog) status() (wait LoadWait, delayed bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	now := time.Now()
-	wait = LoadWait{Acknowledged: w.ackedValues, Stalled: now.Sub(w.progressAt)}
+	wait = LoadWait{Acknowledged: w.ackedValues, Stalled: now.Sub(w.lastProgressAt)}
 	if wait.Err = w.errSince(now.Add(-max(wait.Stalled, loadReportEvery))); w.retryAt.After(now) {
 		wait.Err = w.lastErr
 	}
-	wait.Busy = isBusy(wait.Err)
+	wait.Busy = isOverloadError(wait.Err)
 	return wait, w.inFlight > 0 && (wait.Err != nil || wait.Stalled >= loadReportEvery)
 }
 
-// waitFor waits until b has ended, and calls OnWait meanwhile.
-func (l *Load) waitFor(b *loadBatch) {
+// waitForBatch waits until b has ended, and calls OnWait meanwhile.
+func (l *Load) waitForBatch(b *loadBatch) {
 	for l.options.OnWait != nil {
 		select {
 		case <-b.done:
 			return
-		case <-time.After(time.Until(l.nextOnWaitAt)):
+		case <-time.After(time.Until(l.nextWaitReportAt)):
 		}
-		l.nextOnWaitAt = time.Now().Add(loadReportEvery)
+		l.nextWaitReportAt = time.Now().Add(loadReportEvery)
 		if wait, delayed := l.watchdog.status(); delayed && l.err == nil {
 			l.options.OnWait(wait)
 		}

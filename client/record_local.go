@@ -21,12 +21,12 @@ const localBufferLen = 128
 // for them, and they are lost if the process exits. They are always recorded in their original
 // bucket, however late they are flushed.
 type Local struct {
-	openBucket *atomic.Int64 // start of the client's current bucket
-	bucket     int64         // start of the bucket that the buffered values belong to
-	n          int
-	values     [localBufferLen]int64
-	sink       *localSink
-	closed     bool
+	clientBucketStart   *atomic.Int64 // start of the client's current bucket
+	bufferedBucketStart int64         // start of the bucket that the buffered values belong to
+	n                   int
+	values              [localBufferLen]int64
+	sink                *localSink
+	closed              bool
 
 	_ [64]byte // padding against false sharing between Locals
 }
@@ -36,30 +36,30 @@ type Local struct {
 type localSink struct {
 	handle *Handle
 
-	mu        sync.Mutex // guards the fields below; acquired after Handle.mu
-	current   sketch.Recorder
-	idle      bool
-	rejectErr *RefusedError
-	closed    bool // the Local is closed, so no more values will arrive
+	mu             sync.Mutex // guards the fields below; acquired after Handle.mu
+	currentBucket  sketch.Recorder
+	memoryReleased bool
+	rejectErr      *RefusedError
+	closed         bool // the Local is closed, so no more values will arrive
 }
 
 // Local returns a new Local for the calling goroutine. The goroutine must close it; until then it
 // takes as much memory as a Handle.
 func (h *Handle) Local() *Local {
 	h.recorder.localCount.Add(1)
-	open := &h.recorder.sender.openBucketAtomic
+	open := &h.recorder.sender.openBucketStartAtomic
 	s := &localSink{handle: h}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	s.rejectErr = h.rejectErr
 	h.localSinks = append(h.localSinks, s)
-	return &Local{openBucket: open, bucket: open.Load(), sink: s}
+	return &Local{clientBucketStart: open, bufferedBucketStart: open.Load(), sink: s}
 }
 
 // AddInt records v.
 func (l *Local) AddInt(v int64) {
 	n := l.n
-	if uint(n) < localBufferLen && l.bucket == l.openBucket.Load() {
+	if uint(n) < localBufferLen && l.bufferedBucketStart == l.clientBucketStart.Load() {
 		l.values[n] = v
 		l.n = n + 1
 		return
@@ -91,10 +91,10 @@ func (l *Local) Flush() {
 		return
 	}
 	if l.n > 0 {
-		l.sink.addValues(l.bucket, l.values[:l.n])
+		l.sink.addValues(l.bufferedBucketStart, l.values[:l.n])
 		l.n = 0
 	}
-	l.bucket = l.openBucket.Load()
+	l.bufferedBucketStart = l.clientBucketStart.Load()
 }
 
 // Close flushes and closes the Local. Values added later are rejected. A second Close does nothing.
@@ -115,8 +115,8 @@ func (l *Local) Close() {
 func (s *localSink) addValues(bucket int64, vs []int64) {
 	h := s.handle
 	s.mu.Lock()
-	if s.rejectErr == nil && bucket == h.recorder.sender.openBucketAtomic.Load() {
-		s.current.AddInts(vs)
+	if s.rejectErr == nil && bucket == h.recorder.sender.openBucketStartAtomic.Load() {
+		s.currentBucket.AddInts(vs)
 		s.mu.Unlock()
 		return
 	}
@@ -126,7 +126,7 @@ func (s *localSink) addValues(bucket int64, vs []int64) {
 		_ = h.unlockAndReject(uint64(len(vs))) // the loss is recorded, and AddInt cannot return an error
 		return
 	}
-	h.openExplicitBucket(bucket).counts.AddInts(vs)
+	h.openTimestampedBucket(bucket).recorder.AddInts(vs)
 	h.mu.Unlock()
 }
 
@@ -137,16 +137,16 @@ func (h *Handle) drainLocalSinks(s *sketch.Sketch) *sketch.Sketch {
 	for _, x := range h.localSinks {
 		x.mu.Lock()
 		switch {
-		case x.current.Count() > 0:
-			part := x.current.Drain()
-			x.idle = false
+		case x.currentBucket.Count() > 0:
+			part := x.currentBucket.Drain()
+			x.memoryReleased = false
 			if s == nil {
 				s = part
 			} else {
 				s.Merge(part)
 			}
-		case !x.idle:
-			x.current, x.idle = sketch.Recorder{}, true
+		case !x.memoryReleased:
+			x.currentBucket, x.memoryReleased = sketch.Recorder{}, true
 		}
 		if !x.closed {
 			kept = append(kept, x)

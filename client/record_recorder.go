@@ -32,7 +32,7 @@ type RecorderOptions struct {
 
 // Recorder records the values of one node. It is safe for concurrent use.
 type Recorder struct {
-	account
+	sourceState
 	client     *Client
 	node       string
 	nodeErr    *RefusedError // set if the node ID is invalid; every value is then rejected
@@ -66,8 +66,8 @@ func (c *Client) Recorder(node string, o RecorderOptions) *Recorder {
 		r.optionsErr, o.FlushEvery = joinErrors(r.optionsErr, err), 0
 	}
 	o.FlushEvery = cmp.Or(o.FlushEvery, c.options.FlushEvery)
-	r.account = account{sender: c.sender, source: r, flushEvery: o.FlushEvery}
-	if !c.sender.registerAccount(&r.account) {
+	r.sourceState = sourceState{sender: c.sender, source: r, flushEvery: o.FlushEvery}
+	if !c.sender.registerSource(&r.sourceState) {
 		r.rejectNewValues()
 	}
 	return r
@@ -127,10 +127,10 @@ func (c *Client) applyMetricLimit(m window.Metric) window.Metric {
 	c.metricsMu.Lock()
 	defer c.metricsMu.Unlock()
 	limit := c.options.MaxMetrics
-	if _, known := c.metrics[m]; known || limit < 0 {
+	if _, known := c.usedMetrics[m]; known || limit < 0 {
 		return m
 	}
-	if n := len(c.metrics); n >= limit {
+	if n := len(c.usedMetrics); n >= limit {
 		if n == limit {
 			c.log.Warn(`too many metrics, values of new metrics are recorded with the label overflow="true"`, "limit", limit, "first", m)
 		}
@@ -139,7 +139,7 @@ func (c *Client) applyMetricLimit(m window.Metric) window.Metric {
 			m = `overflow{overflow="true"}`
 		}
 	}
-	c.metrics[m] = struct{}{}
+	c.usedMetrics[m] = struct{}{}
 	return m
 }
 
@@ -219,7 +219,7 @@ func (r *Recorder) Flush(ctx context.Context) error {
 	if r.closed.Load() {
 		return ErrClosed
 	}
-	err := r.sender.flush(ctx, []*account{&r.account})
+	err := r.sender.flush(ctx, []*sourceState{&r.sourceState})
 	if err == nil && r.nodeErr != nil {
 		return r.nodeErr
 	}
@@ -236,8 +236,8 @@ func (r *Recorder) Close(ctx context.Context) error {
 	ctx, cancel := withDefaultTimeout(ctx, defaultCloseTimeout)
 	defer cancel()
 	r.rejectNewValues()
-	err := r.sender.flush(ctx, []*account{&r.account})
-	r.sender.unregisterAccount(&r.account)
+	err := r.sender.flush(ctx, []*sourceState{&r.sourceState})
+	r.sender.unregisterSource(&r.sourceState)
 	err = joinErrors(err, r.unclosedLocalsError())
 	if err == nil && r.nodeErr != nil {
 		return r.nodeErr
@@ -251,17 +251,17 @@ func (r *Recorder) snapshotHandles() []*Handle {
 	return r.handleList[:len(r.handleList):len(r.handleList)]
 }
 
-func (r *Recorder) drain(start int64, emit emitFunc) {
+func (r *Recorder) drain(start int64, emit sketchConsumer) {
 	for _, h := range r.snapshotHandles() {
 		h.drain(start, emit)
 	}
 }
 
-// drainExplicit emits the explicit-time buckets of all handles. They include values that arrived
+// drainTimestamped emits the explicit-time buckets of all handles. They include values that arrived
 // after their bucket was drained.
-func (r *Recorder) drainExplicit(emit emitFunc) {
+func (r *Recorder) drainTimestamped(emit sketchConsumer) {
 	for _, h := range r.snapshotHandles() {
-		h.drainExplicit(emit)
+		h.drainTimestamped(emit)
 	}
 }
 
@@ -281,7 +281,7 @@ func (r *Recorder) rejectNewValues() {
 	}
 }
 
-func (r *Recorder) addUndrained(s *Stats) {
+func (r *Recorder) addUndrainedToStats(s *Stats) {
 	for _, h := range r.snapshotHandles() {
 		s.Values += h.undrainedCount()
 	}

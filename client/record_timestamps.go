@@ -18,7 +18,7 @@ const maxExplicitBuckets = 256
 // explicitBucketBytes limits the explicit-time buckets of all handles together: one may be open per
 // explicitBucketBytes of Options.MaxPendingBytes. It is the memory of a bucket with hundreds of
 // values (BenchmarkIdleMemory), and six times the size of its encoded sketch. All open buckets
-// therefore fit into the half of the queue that awaitCapacity keeps free.
+// therefore fit into the half of the queue that awaitMemoryCapacity keeps free.
 const explicitBucketBytes = 12 << 10
 
 // AddIntAt records v in the bucket that contains t. The cluster rejects timestamps that are too old
@@ -28,9 +28,9 @@ const explicitBucketBytes = 12 << 10
 // in use, it may block until the backlog shrinks, or until no batch has been acknowledged for 10 s.
 // So do the other methods that take a timestamp.
 func (h *Handle) AddIntAt(t time.Time, v int64) {
-	if b, err := h.lockBucket(t, 1); err == nil {
-		b.counts.AddInt(v)
-		h.unlockAndWait()
+	if b, err := h.lockBucketAt(t, 1); err == nil {
+		b.recorder.AddInt(v)
+		h.unlockAndApplyBackpressure()
 	}
 }
 
@@ -39,9 +39,9 @@ func (h *Handle) AddIntNAt(t time.Time, v int64, n uint64) {
 	if n == 0 {
 		return
 	}
-	if b, err := h.lockBucket(t, n); err == nil {
-		b.counts.AddIntN(v, n)
-		h.unlockAndWait()
+	if b, err := h.lockBucketAt(t, n); err == nil {
+		b.recorder.AddIntN(v, n)
+		h.unlockAndApplyBackpressure()
 	}
 }
 
@@ -59,12 +59,12 @@ func (h *Handle) AddNAt(t time.Time, f float64, n uint64) error {
 		_ = h.unlockAndRejectWith(notFiniteError(f), n) // the loss is recorded; the caller gets ErrNotFinite instead
 		return err
 	}
-	b, err := h.lockBucket(t, n)
+	b, err := h.lockBucketAt(t, n)
 	if err != nil {
 		return err
 	}
-	err = b.counts.AddN(f, n)
-	h.unlockAndWait()
+	err = b.recorder.AddN(f, n)
+	h.unlockAndApplyBackpressure()
 	return err
 }
 
@@ -83,32 +83,32 @@ func (h *Handle) AddSketchAt(t time.Time, s *sketch.Sketch) error {
 	if n == 0 {
 		return nil
 	}
-	b, err := h.lockBucket(t, n)
+	b, err := h.lockBucketAt(t, n)
 	if err != nil {
 		return err
 	}
 	b.merge(s)
-	h.unlockAndWait()
+	h.unlockAndApplyBackpressure()
 	return nil
 }
 
-// unlockAndWait releases h.mu and, if explicit-time buckets were just queued, waits until the queue
+// unlockAndApplyBackpressure releases h.mu and, if explicit-time buckets were just queued, waits until the queue
 // has capacity.
-func (h *Handle) unlockAndWait() {
-	spilled := h.spilled
-	h.spilled = false
+func (h *Handle) unlockAndApplyBackpressure() {
+	spilled := h.backpressurePending
+	h.backpressurePending = false
 	h.mu.Unlock()
 	if spilled {
-		h.recorder.sender.awaitCapacity()
+		h.recorder.sender.awaitMemoryCapacity()
 	}
 }
 
-// lockBucket acquires h.mu and returns the bucket that contains t. If n more values cannot be
+// lockBucketAt acquires h.mu and returns the bucket that contains t. If n more values cannot be
 // accepted, it records them as lost, releases h.mu and returns the error.
-func (h *Handle) lockBucket(t time.Time, n uint64) (*explicitBucket, error) {
+func (h *Handle) lockBucketAt(t time.Time, n uint64) (*timestampedBucket, error) {
 	start := bucketOf(t)
 	h.mu.Lock()
-	b, before := h.timed.find(start), uint64(0)
+	b, before := h.timestampedBuckets.find(start), uint64(0)
 	if b != nil {
 		before = b.count()
 	}
@@ -124,114 +124,114 @@ func (h *Handle) lockBucket(t time.Time, n uint64) (*explicitBucket, error) {
 	case start < window.MinTime || start >= window.MaxTime:
 		return nil, h.unlockAndRejectWith(&RefusedError{Reason: ReasonRange, Field: "time", Message: fmt.Sprintf("%v is out of range", t)}, n)
 	}
-	return h.openExplicitBucket(start), nil
+	return h.openTimestampedBucket(start), nil
 }
 
-// openExplicitBucket returns the explicit-time bucket that begins at start, creating it if
+// openTimestampedBucket returns the explicit-time bucket that begins at start, creating it if
 // necessary. The caller holds h.mu.
-func (h *Handle) openExplicitBucket(start int64) *explicitBucket {
-	if b := h.timed.find(start); b != nil {
+func (h *Handle) openTimestampedBucket(start int64) *timestampedBucket {
+	if b := h.timestampedBuckets.find(start); b != nil {
 		return b
 	}
 	s := h.recorder.sender
-	full := len(h.timed.spare) == 0 && s.explicitBuckets.Load()*explicitBucketBytes >= s.options.MaxPendingBytes
-	if len(h.timed.buckets) >= maxExplicitBuckets || len(h.timed.buckets) > 0 && full {
-		h.spill()
+	full := len(h.timestampedBuckets.spareRecorders) == 0 && s.timestampedBucketCount.Load()*explicitBucketBytes >= s.options.MaxPendingBytes
+	if len(h.timestampedBuckets.buckets) >= maxExplicitBuckets || len(h.timestampedBuckets.buckets) > 0 && full {
+		h.enqueueTimestampedBuckets()
 	}
-	if len(h.timed.spare) == 0 {
-		s.explicitBuckets.Add(1)
+	if len(h.timestampedBuckets.spareRecorders) == 0 {
+		s.timestampedBucketCount.Add(1)
 	}
-	return h.timed.add(start)
+	return h.timestampedBuckets.add(start)
 }
 
-// spill encodes and queues the explicit-time buckets. The caller holds h.mu.
-func (h *Handle) spill() {
-	out := newDeltaList(&h.recorder.account)
-	h.timed.drain(func(start int64, s *sketch.Sketch) { out.emit(h.metric, h.recorder.node, start, s) })
-	h.spilled = true
+// enqueueTimestampedBuckets encodes and queues the explicit-time buckets. The caller holds h.mu.
+func (h *Handle) enqueueTimestampedBuckets() {
+	out := newDeltaList(&h.recorder.sourceState)
+	h.timestampedBuckets.drain(func(start int64, s *sketch.Sketch) { out.emit(h.metric, h.recorder.node, start, s) })
+	h.backpressurePending = true
 	h.recorder.sender.enqueue(out)
 }
 
-// detachExplicit removes the explicit-time buckets from the handle and returns them. The caller
+// detachTimestampedBuckets removes the explicit-time buckets from the handle and returns them. The caller
 // holds h.mu.
-func (h *Handle) detachExplicit() explicitBucketSet {
-	explicit := h.timed
-	h.timed = explicitBucketSet{}
-	h.recorder.sender.explicitBuckets.Add(-int64(len(explicit.buckets) + len(explicit.spare)))
+func (h *Handle) detachTimestampedBuckets() timestampedBucketSet {
+	explicit := h.timestampedBuckets
+	h.timestampedBuckets = timestampedBucketSet{}
+	h.recorder.sender.timestampedBucketCount.Add(-int64(len(explicit.buckets) + len(explicit.spareRecorders)))
 	return explicit
 }
 
-// explicitBucketSet holds a Handle's buckets of values that came with a timestamp, keyed by start
+// timestampedBucketSet holds a Handle's buckets of values that came with a timestamp, keyed by start
 // time. The zero value is empty.
-type explicitBucketSet struct {
-	buckets map[int64]*explicitBucket
-	last    *explicitBucket // cache of the last lookup, since consecutive values usually share a bucket
+type timestampedBucketSet struct {
+	buckets  map[int64]*timestampedBucket
+	lastUsed *timestampedBucket // cache of the last lookup, since consecutive values usually share a bucket
 
-	// spare holds drained recorders for reuse. They keep their allocated pages, which would take as
+	// spareRecorders holds drained recorders for reuse. They keep their allocated pages, which would take as
 	// long to allocate again as adding 200 values.
-	spare []*sketch.Recorder
+	spareRecorders []*sketch.Recorder
 }
 
-// explicitBucket holds the values of one bucket that were recorded with an explicit timestamp.
-type explicitBucket struct {
-	start  int64 // Unix seconds
-	counts *sketch.Recorder
-	merged *sketch.Sketch // merge of the sketches from AddSketchAt, or nil
+// timestampedBucket holds the values of one bucket that were recorded with an explicit timestamp.
+type timestampedBucket struct {
+	start         int64 // Unix seconds
+	recorder      *sketch.Recorder
+	addedSketches *sketch.Sketch // merge of the sketches from AddSketchAt, or nil
 }
 
-func (b *explicitBucket) count() uint64 {
-	if b.merged != nil {
-		return b.merged.Count() + b.counts.Count()
+func (b *timestampedBucket) count() uint64 {
+	if b.addedSketches != nil {
+		return b.addedSketches.Count() + b.recorder.Count()
 	}
-	return b.counts.Count()
+	return b.recorder.Count()
 }
 
 // merge adds the values of s to the bucket.
-func (b *explicitBucket) merge(s *sketch.Sketch) {
-	if b.merged == nil {
-		b.merged = new(sketch.Sketch)
+func (b *timestampedBucket) merge(s *sketch.Sketch) {
+	if b.addedSketches == nil {
+		b.addedSketches = new(sketch.Sketch)
 	}
 	// Merge uses the lower of the two precisions, which could be below the cluster's, so refine a
 	// copy first. The copy shares the bins of s but only reads them.
 	fine := *s
 	fine.Refine(sketch.MaxPrecision)
-	b.merged.Merge(&fine)
+	b.addedSketches.Merge(&fine)
 }
 
 // find returns the bucket that begins at start, or nil.
-func (h *explicitBucketSet) find(start int64) *explicitBucket {
-	if h.last == nil || h.last.start != start {
-		h.last = h.buckets[start]
+func (h *timestampedBucketSet) find(start int64) *timestampedBucket {
+	if h.lastUsed == nil || h.lastUsed.start != start {
+		h.lastUsed = h.buckets[start]
 	}
-	return h.last
+	return h.lastUsed
 }
 
 // add creates the bucket that begins at start. It must not exist yet.
-func (h *explicitBucketSet) add(start int64) *explicitBucket {
+func (h *timestampedBucketSet) add(start int64) *timestampedBucket {
 	if h.buckets == nil {
-		h.buckets = make(map[int64]*explicitBucket)
+		h.buckets = make(map[int64]*timestampedBucket)
 	}
-	b := &explicitBucket{start: start}
-	if last := len(h.spare) - 1; last >= 0 {
-		b.counts, h.spare = h.spare[last], h.spare[:last]
+	b := &timestampedBucket{start: start}
+	if last := len(h.spareRecorders) - 1; last >= 0 {
+		b.recorder, h.spareRecorders = h.spareRecorders[last], h.spareRecorders[:last]
 	} else {
-		b.counts = new(sketch.Recorder)
+		b.recorder = new(sketch.Recorder)
 	}
-	h.buckets[start], h.last = b, b
+	h.buckets[start], h.lastUsed = b, b
 	return b
 }
 
 // drain emits and removes all buckets, oldest first. Their recorders are kept for reuse.
-func (h *explicitBucketSet) drain(emit func(start int64, s *sketch.Sketch)) {
+func (h *timestampedBucketSet) drain(emit func(start int64, s *sketch.Sketch)) {
 	for _, start := range slices.Sorted(maps.Keys(h.buckets)) {
 		b := h.buckets[start]
-		s := b.counts.Drain()
-		if b.merged != nil {
-			s.Merge(b.merged)
+		s := b.recorder.Drain()
+		if b.addedSketches != nil {
+			s.Merge(b.addedSketches)
 		}
 		emit(start, s)
-		h.spare = append(h.spare, b.counts)
+		h.spareRecorders = append(h.spareRecorders, b.recorder)
 	}
 	clear(h.buckets)
-	h.last = nil
+	h.lastUsed = nil
 }

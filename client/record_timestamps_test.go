@@ -51,17 +51,17 @@ func TestHandle_TimestampedValuesAreExactInAnyOrder(t *testing.T) {
 					want[start].AddInt(v)
 				}
 			}
-			out := newDeltaList(&h.recorder.account)
-			h.drainExplicit(out.emit)
-			for _, d := range append(h.recorder.held, append(c.sender.queue.ready, out.list...)...) {
+			out := newDeltaList(&h.recorder.sourceState)
+			h.drainTimestamped(out.emit)
+			for _, d := range append(h.recorder.deltasAwaitingFlush, append(c.sender.queue.readyDeltas, out.deltas...)...) {
 				var s sketch.Sketch
-				if err := s.UnmarshalBinary(d.data); err != nil {
+				if err := s.UnmarshalBinary(d.encodedSketch); err != nil {
 					t.Fatal(err)
 				}
-				if got[d.start] == nil {
-					got[d.start] = new(sketch.Sketch)
+				if got[d.bucketStart] == nil {
+					got[d.bucketStart] = new(sketch.Sketch)
 				}
-				got[d.start].Merge(&s)
+				got[d.bucketStart].Merge(&s)
 			}
 			if len(got) != len(want) {
 				t.Fatalf("%d buckets, want %d", len(got), len(want))
@@ -72,7 +72,7 @@ func TestHandle_TimestampedValuesAreExactInAnyOrder(t *testing.T) {
 					t.Fatalf("bucket %d holds %s, want %s", start, describe(got[start]), describe(s))
 				}
 			}
-			if n := c.sender.explicitBuckets.Load(); n != 0 {
+			if n := c.sender.timestampedBucketCount.Load(); n != 0 {
 				t.Errorf("%d buckets are open after all were drained", n)
 			}
 		})

@@ -20,19 +20,19 @@ const trackerMetric = "values"
 // MedianTracker tracks the median of the values from any number of nodes, either within this
 // process or in a cluster that many processes share. It is safe for concurrent use.
 type MedianTracker struct {
-	account    // unused if the tracker has no cluster
-	ownsClient bool
-	metric     window.Metric
-	shards     [trackerShards]shard
-	seed       maphash.Seed
-	createdAt  time.Time
-	client     *Client // nil if the tracker has no cluster
+	sourceState // unused if the tracker has no cluster
+	ownsClient  bool
+	metric      window.Metric
+	shards      [trackerShards]trackerShard
+	seed        maphash.Seed
+	createdAt   time.Time
+	client      *Client // nil if the tracker has no cluster
 
-	mu             sync.Mutex // guards the fields below
-	closed         bool
-	localLosses    losses // all losses, if the tracker has no cluster
-	newLocalLosses losses // the part of localLosses that Median has not returned yet
-	estimateErr    error  // error of the last EstimateMedian
+	mu                    sync.Mutex // guards the fields below
+	closed                bool
+	localLosses           lostValueTotals // all losses, if the tracker has no cluster
+	unreportedLocalLosses lostValueTotals // the part of localLosses that Median has not returned yet
+	estimateErr           error           // error of the last EstimateMedian
 }
 
 // NewMedianTracker returns a tracker for the metric "values" in the cluster at addrs, each
@@ -42,7 +42,7 @@ func NewMedianTracker(addrs ...string) (*MedianTracker, error) {
 	if len(addrs) == 0 {
 		t := newTracker(trackerMetric)
 		for i := range t.shards {
-			t.shards[i].standalone = true
+			t.shards[i].hasNoCluster = true
 		}
 		return t, nil
 	}
@@ -60,14 +60,14 @@ func NewMedianTracker(addrs ...string) (*MedianTracker, error) {
 func (c *Client) MedianTracker(metric string) *MedianTracker {
 	t := newTracker(window.Metric(metric))
 	t.client = c
-	t.account = account{sender: c.sender, source: t, flushEvery: c.options.FlushEvery}
+	t.sourceState = sourceState{sender: c.sender, source: t, flushEvery: c.options.FlushEvery}
 	name, err := window.ParseMetric(metric)
 	if err != nil {
 		t.rejectAll(newRefusedError(err, ReasonBadMetric))
 	} else {
 		t.metric = name
 	}
-	if !c.sender.registerAccount(&t.account) {
+	if !c.sender.registerSource(&t.sourceState) {
 		t.rejectNewValues()
 	}
 	return t
@@ -76,7 +76,7 @@ func (c *Client) MedianTracker(metric string) *MedianTracker {
 func newTracker(metric window.Metric) *MedianTracker {
 	t := &MedianTracker{metric: metric, seed: maphash.MakeSeed(), createdAt: time.Now()}
 	for i := range t.shards {
-		t.shards[i].nodes = make(map[string]*series)
+		t.shards[i].nodes = make(map[string]*nodeRecorder)
 	}
 	return t
 }
@@ -96,10 +96,10 @@ func (t *MedianTracker) AddValue(nodeID string, value int64) {
 			return
 		}
 	}
-	if s.standalone {
-		s.allNodes.AddInt(value)
+	if s.hasNoCluster {
+		s.allNodesRecorder.AddInt(value)
 	} else {
-		r.current.AddInt(value)
+		r.currentBucket.AddInt(value)
 	}
 	s.mu.Unlock()
 }
@@ -120,10 +120,10 @@ func (t *MedianTracker) AddFloat(nodeID string, value float64) error {
 		return e.callerError()
 	}
 	defer s.mu.Unlock()
-	if s.standalone {
-		return s.allNodes.Add(value)
+	if s.hasNoCluster {
+		return s.allNodesRecorder.Add(value)
 	}
-	return r.current.Add(value)
+	return r.currentBucket.Add(value)
 }
 
 // EstimateMedian returns the median of all values that any process has added, over the cluster's
@@ -157,17 +157,17 @@ func (t *MedianTracker) EstimateMedian() float64 {
 // values lost since the last call.
 func (t *MedianTracker) Median(ctx context.Context) (window.Answer, error) {
 	ans, err := t.flushAndQuery(ctx)
-	return ans, joinErrors(err, t.takeLosses())
+	return ans, joinErrors(err, t.takeUnreportedLosses())
 }
 
-func (t *MedianTracker) takeLosses() error {
+func (t *MedianTracker) takeUnreportedLosses() error {
 	if t.client != nil {
-		return t.sender.takeLosses([]*account{&t.account})
+		return t.sender.takeUnreportedLosses([]*sourceState{&t.sourceState})
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	err := t.newLocalLosses.err()
-	t.newLocalLosses = nil
+	err := t.unreportedLocalLosses.err()
+	t.unreportedLocalLosses = nil
 	return err
 }
 
@@ -180,9 +180,9 @@ func (t *MedianTracker) flushAndQuery(ctx context.Context) (window.Answer, error
 		return window.Answer{}, ErrClosed
 	}
 	if t.client == nil {
-		return t.queryMemory()
+		return t.queryLocalValues()
 	}
-	if e := t.sender.sendAndWait(ctx, []*account{&t.account}); e != nil {
+	if e := t.sender.sendAndWait(ctx, []*sourceState{&t.sourceState}); e != nil {
 		return window.Answer{}, fmt.Errorf("%w: %w", ErrUnavailable, e)
 	}
 	ans, err := t.client.Query(ctx, window.Query{Metric: t.metric})
@@ -192,14 +192,14 @@ func (t *MedianTracker) flushAndQuery(ctx context.Context) (window.Answer, error
 	return ans, err
 }
 
-// queryMemory computes the result for a tracker without a cluster.
-func (t *MedianTracker) queryMemory() (window.Answer, error) {
+// queryLocalValues computes the result for a tracker without a cluster.
+func (t *MedianTracker) queryLocalValues() (window.Answer, error) {
 	sum, nodes := new(sketch.Sketch), 0
 	for i := range t.shards {
 		s := &t.shards[i]
 		s.mu.Lock()
 		nodes += len(s.nodes)
-		part := s.allNodes.Sketch()
+		part := s.allNodesRecorder.Sketch()
 		s.mu.Unlock()
 		sum.Merge(part)
 	}
@@ -222,7 +222,7 @@ func (t *MedianTracker) Err() error {
 	err := joinErrors(t.localLosses.err(), t.estimateErr)
 	t.mu.Unlock()
 	if t.client != nil {
-		err = joinErrors(t.account.err(), err)
+		err = joinErrors(t.sourceState.err(), err)
 	}
 	return err
 }
@@ -246,8 +246,8 @@ func (t *MedianTracker) Close() error {
 	if t.ownsClient {
 		return t.client.Close(ctx)
 	}
-	err := t.sender.flush(ctx, []*account{&t.account})
-	t.sender.unregisterAccount(&t.account)
+	err := t.sender.flush(ctx, []*sourceState{&t.sourceState})
+	t.sender.unregisterSource(&t.sourceState)
 	return err
 }
 
@@ -261,7 +261,7 @@ func (t *MedianTracker) rejectValue(e *RefusedError, nodeID string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.localLosses.add(one)
-	t.newLocalLosses.add(one)
+	t.unreportedLocalLosses.add(one)
 }
 
 func (t *MedianTracker) rejectNewValues() { t.rejectAll(errAddedAfterClose) }
@@ -279,7 +279,7 @@ func (t *MedianTracker) rejectAll(e *RefusedError) {
 
 // drain emits the values recorded since the last drain. It calls emit without a shard lock, so that
 // encoding does not block AddValue.
-func (t *MedianTracker) drain(start int64, emit emitFunc) {
+func (t *MedianTracker) drain(start int64, emit sketchConsumer) {
 	var found []nodeSketch
 	for i := range t.shards {
 		found = t.shards[i].drain(start, found[:0])
@@ -290,12 +290,12 @@ func (t *MedianTracker) drain(start int64, emit emitFunc) {
 	}
 }
 
-func (t *MedianTracker) addUndrained(s *Stats) {
+func (t *MedianTracker) addUndrainedToStats(s *Stats) {
 	for i := range t.shards {
 		h := &t.shards[i]
 		h.mu.Lock()
 		for _, r := range h.nodes {
-			s.Values += r.current.Count()
+			s.Values += r.currentBucket.Count()
 		}
 		h.mu.Unlock()
 	}
@@ -312,29 +312,29 @@ const (
 	nodeIdleSeconds = 60
 )
 
-// shard holds the nodes whose IDs hash to it. One lock covers both the lookup of a node and the
+// trackerShard holds the nodes whose IDs hash to it. One lock covers both the lookup of a node and the
 // recording of its value.
-type shard struct {
+type trackerShard struct {
 	mu        sync.Mutex
 	rejectErr *RefusedError // if set, all values are rejected with this error
-	nodes     map[string]*series
+	nodes     map[string]*nodeRecorder
 
 	// A tracker without a cluster records the values of all nodes in one sketch.
-	standalone bool
-	allNodes   sketch.Recorder
+	hasNoCluster     bool
+	allNodesRecorder sketch.Recorder
 
 	_ [24]byte // padding against false sharing between shards
 }
 
-// series holds the current bucket of one node.
-type series struct {
-	current    sketch.Recorder
-	lastActive int64 // start of the last bucket that held a value
-	idle       bool  // the recorder's memory has been released
+// nodeRecorder holds the current bucket of one node.
+type nodeRecorder struct {
+	currentBucket    sketch.Recorder
+	lastActiveBucket int64 // start of the last bucket that held a value
+	memoryReleased   bool  // the recorder's memory has been released
 }
 
 // getOrCreate returns the series of a node, creating it if necessary. The caller holds s.mu.
-func (s *shard) getOrCreate(nodeID string) (*series, *RefusedError) {
+func (s *trackerShard) getOrCreate(nodeID string) (*nodeRecorder, *RefusedError) {
 	if s.rejectErr != nil {
 		return nil, s.rejectErr
 	}
@@ -345,8 +345,8 @@ func (s *shard) getOrCreate(nodeID string) (*series, *RefusedError) {
 		return nil, newRefusedError(err, ReasonBadNode)
 	}
 	r := placeholderSeries
-	if !s.standalone {
-		r = new(series)
+	if !s.hasNoCluster {
+		r = new(nodeRecorder)
 	}
 	// Clone the ID, which may be a substring that keeps a large string alive.
 	s.nodes[strings.Clone(nodeID)] = r
@@ -355,7 +355,7 @@ func (s *shard) getOrCreate(nodeID string) (*series, *RefusedError) {
 
 // placeholderSeries is the map value for every node of a tracker without a cluster, which needs
 // only the set of node IDs.
-var placeholderSeries = new(series)
+var placeholderSeries = new(nodeRecorder)
 
 // nodeSketch is the sketch drained from one node.
 type nodeSketch struct {
@@ -363,18 +363,18 @@ type nodeSketch struct {
 	sketch *sketch.Sketch
 }
 
-func (s *shard) drain(start int64, found []nodeSketch) []nodeSketch {
+func (s *trackerShard) drain(start int64, found []nodeSketch) []nodeSketch {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for node, r := range s.nodes {
 		switch {
-		case r.current.Count() > 0:
-			found = append(found, nodeSketch{node, r.current.Drain()})
-			r.lastActive, r.idle = start, false
-		case start-r.lastActive > nodeIdleSeconds:
+		case r.currentBucket.Count() > 0:
+			found = append(found, nodeSketch{node, r.currentBucket.Drain()})
+			r.lastActiveBucket, r.memoryReleased = start, false
+		case start-r.lastActiveBucket > nodeIdleSeconds:
 			delete(s.nodes, node)
-		case !r.idle && start > r.lastActive:
-			r.current, r.idle = sketch.Recorder{}, true
+		case !r.memoryReleased && start > r.lastActiveBucket:
+			r.currentBucket, r.memoryReleased = sketch.Recorder{}, true
 		}
 	}
 	return found

@@ -23,10 +23,10 @@ import (
 // Every delta is resolved exactly once: it is acknowledged, lost, or merged into another delta.
 // The Client type documents the lock order.
 type sender struct {
-	options Options
-	log     *slog.Logger
-	conn    *conn
-	random  func() float64 // returns a random number in [0, 1)
+	options     Options
+	log         *slog.Logger
+	conn        *clusterConn
+	randomFloat func() float64 // returns a random number in [0, 1)
 
 	ctx        context.Context // cancelled by Close to stop background work
 	cancel     context.CancelFunc
@@ -36,46 +36,46 @@ type sender struct {
 	drainMu     sync.Mutex // held while values move from recorders to the queue
 	spoolOpenMu sync.Mutex // held while the spool is being opened
 
-	recovered account // owns the deltas that an earlier process left in the spool
+	spoolRecoveryState sourceState // owns the deltas that an earlier process left in the spool
 
-	openBucketAtomic atomic.Int64 // copy of openBucket for readers that do not hold mu
-	explicitBuckets  atomic.Int64 // number of explicit-time buckets open in all handles
+	openBucketStartAtomic  atomic.Int64 // copy of openBucketStart for readers that do not hold mu
+	timestampedBucketCount atomic.Int64 // number of explicit-time buckets open in all handles
 
-	mu               sync.Mutex // guards the fields below
-	accounts         map[*account]struct{}
-	openBucket       int64   // start of the current bucket, in Unix seconds
-	jitter           float64 // random factor in [0, 1) that delays this bucket's flushes
-	tickerStarted    bool    // the ticker goroutine has been started
-	closed           bool    // Close was called; new recorders are rejected
-	queue            queue
-	spool            *spooler // nil if no spool is configured
-	cluster          clusterInfo
-	producer         *producer
-	inFlight         int           // number of batches being sent
-	fetchingCluster  bool          // a goroutine is fetching the cluster's settings
-	stalled          bool          // backpressure timed out; cleared when a batch completes
-	batchDone        chan struct{} // closed and replaced whenever a batch completes
-	skewWarnedAt     time.Time     // time of the last warning about clock skew
-	pendingDrops     []Dropped     // losses waiting for OnDrop and the logger
-	pendingCoarsened []Coarsened   // events waiting for OnCoarsen and the logger
-	reporting        bool          // a goroutine is running deliverReports
-	reportsClosed    bool          // Close has delivered the final reports
-	warnedAfterClose bool          // the warning about values added after Close was logged
-	stats            Stats
+	mu                    sync.Mutex // guards the fields below
+	sources               map[*sourceState]struct{}
+	openBucketStart       int64   // start of the current bucket, in Unix seconds
+	flushJitter           float64 // random factor in [0, 1) that delays this bucket's flushes
+	tickerStarted         bool    // the ticker goroutine has been started
+	closed                bool    // Close was called; new recorders are rejected
+	queue                 sendQueue
+	spool                 *spoolWriter // nil if no spool is configured
+	cluster               clusterInfo
+	producer              *producer
+	batchesInFlight       int           // number of batches being sent
+	fetchingClusterInfo   bool          // a goroutine is fetching the cluster's settings
+	backpressureTimedOut  bool          // backpressure timed out; cleared when a batch completes
+	batchDone             chan struct{} // closed and replaced whenever a batch completes
+	skewWarnedAt          time.Time     // time of the last warning about clock skew
+	pendingDropReports    []Dropped     // losses waiting for OnDrop and the logger
+	pendingCoarsenReports []Coarsened   // events waiting for OnCoarsen and the logger
+	reporterRunning       bool          // a goroutine is running deliverReports
+	reportsClosed         bool          // Close has delivered the final reports
+	warnedAfterClose      bool          // the warning about values added after Close was logged
+	stats                 Stats
 }
 
-func newSender(conn *conn, o Options) *sender {
+func newSender(conn *clusterConn, o Options) *sender {
 	s := &sender{
-		options:    o,
-		log:        o.Logger,
-		conn:       conn,
-		random:     rand.Float64,
-		wakeTicker: make(chan struct{}, 1),
-		accounts:   make(map[*account]struct{}),
-		producer:   newProducer(),
-		batchDone:  make(chan struct{}),
+		options:     o,
+		log:         o.Logger,
+		conn:        conn,
+		randomFloat: rand.Float64,
+		wakeTicker:  make(chan struct{}, 1),
+		sources:     make(map[*sourceState]struct{}),
+		producer:    newProducer(),
+		batchDone:   make(chan struct{}),
 	}
-	s.recovered = account{sender: s, source: recoveredSource{}, flushEvery: o.FlushEvery}
+	s.spoolRecoveryState = sourceState{sender: s, source: spoolRecoverySource{}, flushEvery: o.FlushEvery}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
 }
@@ -106,24 +106,24 @@ func (s *sender) isClosed() bool {
 
 // markClosed stops new sources from registering and returns the existing accounts. ok is false if
 // the sender was already closed.
-func (s *sender) markClosed() (accounts []*account, ok bool) {
+func (s *sender) markClosed() (accounts []*sourceState, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
 		return nil, false
 	}
 	s.closed = true
-	return s.listAccounts(), true
+	return s.listSources(), true
 }
 
 // shutdown flushes the accounts from markClosed, stops all goroutines and closes the spool. It
 // returns the error that Client.Close documents.
-func (s *sender) shutdown(ctx context.Context, accounts []*account) error {
+func (s *sender) shutdown(ctx context.Context, accounts []*sourceState) error {
 	for _, a := range accounts {
 		a.source.rejectNewValues()
 	}
 	unsent := s.sendAndWait(ctx, accounts)
-	lost := s.takeLosses(accounts)
+	lost := s.takeUnreportedLosses(accounts)
 	for _, a := range accounts {
 		if r, ok := a.source.(*Recorder); ok {
 			lost = joinErrors(lost, r.unclosedLocalsError())
@@ -134,7 +134,7 @@ func (s *sender) shutdown(ctx context.Context, accounts []*account) error {
 	s.mu.Unlock()
 	s.wg.Wait()
 	spooled, spoolErr := s.closeSpool()
-	values, batches := s.abandonPending(spooled, unsent)
+	values, batches := s.abandonUnsent(spooled, unsent)
 	s.deliverReports()
 	s.mu.Lock()
 	s.reportsClosed = true
@@ -154,12 +154,12 @@ func (s *sender) snapshotStats() Stats {
 	s.drainMu.Lock() // otherwise values between a recorder and the queue would be missed
 	defer s.drainMu.Unlock()
 	s.mu.Lock()
-	accounts := s.listAccounts()
+	accounts := s.listSources()
 	stats := s.stats.clone()
-	stats.PendingBytes = s.queue.bytes
+	stats.PendingBytes = s.queue.pendingBytes
 	s.mu.Unlock()
 	for _, a := range accounts {
-		a.source.addUndrained(&stats)
+		a.source.addUndrainedToStats(&stats)
 	}
 	stats.RawBytes = 8 * stats.Values
 	return stats

@@ -7,81 +7,81 @@ import (
 	"time"
 )
 
-// source is a supplier of values to send: a Recorder or a MedianTracker.
-type source interface {
+// valueSource is a supplier of values to send: a Recorder or a MedianTracker.
+type valueSource interface {
 	// drain calls emit for each series and bucket with the values recorded since the last drain.
 	// start is the start of the current bucket.
-	drain(start int64, emit emitFunc)
+	drain(start int64, emit sketchConsumer)
 
 	// rejectNewValues makes the source reject all further values.
 	rejectNewValues()
 
-	// addUndrained adds the number of values not yet drained to s.Values.
-	addUndrained(s *Stats)
+	// addUndrainedToStats adds the number of values not yet drained to s.Values.
+	addUndrainedToStats(s *Stats)
 }
 
-// account is the sending state of one recorder or tracker: its unresolved deltas, its losses and
+// sourceState is the sending state of one recorder or tracker: its unresolved deltas, its losses and
 // its next flush time. The first three fields are immutable. sender.mu guards the others.
-type account struct {
+type sourceState struct {
 	sender     *sender
-	source     source
+	source     valueSource
 	flushEvery time.Duration
 
-	nextFlush time.Time // time of the next periodic flush
-	held      []*delta  // drained deltas that enter the send queue at nextFlush
-	heldBytes int64
-	groups    []*flushGroup // unresolved groups, oldest first; only the last may be unsealed
-	losses    losses        // all losses so far
-	newLosses losses        // losses that no Flush has returned yet
-	retired   bool          // the source is closed; remove the account once its deltas are resolved
+	nextFlushAt         time.Time // time of the next periodic flush
+	deltasAwaitingFlush []*delta  // drained deltas that enter the send queue at nextFlushAt
+	bytesAwaitingFlush  int64
+	flushGroups         []*flushGroup   // unresolved groups, oldest first; only the last may be unsealed
+	losses              lostValueTotals // all losses so far
+	unreportedLosses    lostValueTotals // losses that no Flush has returned yet
+	sourceClosed        bool            // the source is closed; remove the account once its deltas are resolved
 }
 
 // flushGroup counts the deltas that were drained between two flushes. Deltas are resolved in any
 // order, and under steady load an account is never empty. A flush therefore waits only for the
 // groups that existed when it began.
 type flushGroup struct {
-	pending int    // number of unresolved deltas
-	values  uint64 // number of values in the unresolved deltas
-	sealed  bool   // no more deltas will be added
-	done    chan struct{}
+	pendingDeltaCount int    // number of unresolved deltas
+	pendingValueCount uint64 // number of values in the unresolved deltas
+	sealed            bool   // no more deltas will be added
+	done              chan struct{}
 }
 
 func (e *flushGroup) closeIfDone() {
-	if e.sealed && e.pending == 0 {
+	if e.sealed && e.pendingDeltaCount == 0 {
 		close(e.done)
 	}
 }
 
-// currentGroup returns the flush group for newly drained deltas.
-func (a *account) currentGroup() *flushGroup {
-	if n := len(a.groups); n > 0 && !a.groups[n-1].sealed {
-		return a.groups[n-1]
+// currentFlushGroup returns the flush group for newly drained deltas.
+func (a *sourceState) currentFlushGroup() *flushGroup {
+	if n := len(a.flushGroups); n > 0 && !a.flushGroups[n-1].sealed {
+		return a.flushGroups[n-1]
 	}
 	e := &flushGroup{done: make(chan struct{})}
-	a.groups = append(a.groups, e)
+	a.flushGroups = append(a.flushGroups, e)
 	return e
 }
 
-// sealGroups seals the current flush group and returns all groups that still have unresolved
+// sealFlushGroups seals the current flush group and returns all groups that still have unresolved
 // deltas.
-func (a *account) sealGroups() []*flushGroup {
-	if n := len(a.groups); n > 0 && !a.groups[n-1].sealed {
-		a.groups[n-1].sealed = true
-		a.groups[n-1].closeIfDone()
+func (a *sourceState) sealFlushGroups() []*flushGroup {
+	if n := len(a.flushGroups); n > 0 && !a.flushGroups[n-1].sealed {
+		a.flushGroups[n-1].sealed = true
+		a.flushGroups[n-1].closeIfDone()
 	}
-	a.groups = slices.DeleteFunc(a.groups, func(e *flushGroup) bool { return e.sealed && e.pending == 0 })
-	return slices.Clone(a.groups)
+	a.flushGroups = slices.DeleteFunc(a.flushGroups, func(e *flushGroup) bool { return e.sealed && e.pendingDeltaCount == 0 })
+	return slices.Clone(a.flushGroups)
 }
 
 // recordLoss adds a loss to the statistics and to the account, and queues it for OnDrop. The caller
 // holds sender.mu.
-func (s *sender) recordLoss(a *account, e RefusedError, d Dropped) {
+func (s *sender) recordLoss(a *sourceState, e RefusedError, d Dropped) {
 	d.Reason = e.Reason
 	switch e.Reason {
 	case ReasonMemory, ReasonClosed, ReasonAge:
 		s.stats.Dropped += d.Values
 	default:
-		s.stats.addRefused(e.Reason, d.Values)
+		s.stats.addRejected(e.Reason, d.Values)
 		s.stats.RefusedSketches += e.Sketches
 	}
 	e.Values = d.Values
@@ -89,12 +89,12 @@ func (s *sender) recordLoss(a *account, e RefusedError, d Dropped) {
 	s.queueDropReport(d)
 	if a != nil {
 		a.losses.add(e)
-		a.newLosses.add(e)
+		a.unreportedLosses.add(e)
 	}
 }
 
 // recordRejectedValues records the loss of n values that were rejected before they reached a sketch.
-func (a *account) recordRejectedValues(e RefusedError, metric, node string, n uint64) {
+func (a *sourceState) recordRejectedValues(e RefusedError, metric, node string, n uint64) {
 	s := a.sender
 	s.mu.Lock()
 	s.recordLoss(a, e, Dropped{Metric: metric, Node: node, Values: n})
@@ -107,17 +107,17 @@ func (a *account) recordRejectedValues(e RefusedError, metric, node string, n ui
 }
 
 // err returns all losses so far, or nil.
-func (a *account) err() error {
+func (a *sourceState) err() error {
 	a.sender.mu.Lock()
 	defer a.sender.mu.Unlock()
 	return a.losses.err()
 }
 
-// losses holds the sums of lost values by reason and field. Each entry keeps the message of its
+// lostValueTotals holds the sums of lost values by reason and field. Each entry keeps the message of its
 // first loss.
-type losses []RefusedError
+type lostValueTotals []RefusedError
 
-func (l *losses) add(e RefusedError) {
+func (l *lostValueTotals) add(e RefusedError) {
 	i, found := slices.BinarySearchFunc(*l, e, func(x, y RefusedError) int {
 		if c := strings.Compare(x.Reason, y.Reason); c != 0 {
 			return c
@@ -132,7 +132,7 @@ func (l *losses) add(e RefusedError) {
 	(*l)[i].Sketches += e.Sketches
 }
 
-func (l losses) err() error {
+func (l lostValueTotals) err() error {
 	errs := make([]error, len(l))
 	for i, e := range l {
 		errs[i] = &e

@@ -14,9 +14,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// handleAccepted resolves a batch that the cluster has ingested, and records its individually
+// handleAcceptedBatch resolves a batch that the cluster has ingested, and records its individually
 // rejected entries as lost.
-func (s *sender) handleAccepted(b *batch, res *dmtv1.BatchResult) {
+func (s *sender) handleAcceptedBatch(b *batch, res *dmtv1.BatchResult) {
 	refusals := make(map[int]*dmtv1.Refusal, len(res.GetRefused()))
 	for _, r := range res.GetRefused() {
 		if int(r.GetEntry()) < len(b.deltas) {
@@ -25,7 +25,7 @@ func (s *sender) handleAccepted(b *batch, res *dmtv1.BatchResult) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	b.producer.resolveSeq(b.seq)
+	b.producer.markSeqResolved(b.seq)
 	s.unspoolBatch(b)
 	s.stats.Batches++
 	// If an earlier attempt ingested the batch, the cluster remembers only how many entries it
@@ -36,18 +36,18 @@ func (s *sender) handleAccepted(b *batch, res *dmtv1.BatchResult) {
 		return
 	}
 	for i, d := range b.deltas {
-		s.resolveDelta(d)
+		s.releaseDelta(d)
 		r := refusals[i]
 		if unidentified > 0 { // every entry was rejected
 			r = &dmtv1.Refusal{Reason: ReasonRefused, Message: "rejected for an unknown reason: the first response was lost"}
 		}
 		if r != nil {
-			s.recordLoss(d.account, RefusedError{Reason: r.GetReason(), Field: "entry", Message: r.GetMessage(), Sketches: 1}, d.asDropped())
+			s.recordLoss(d.account, RefusedError{Reason: r.GetReason(), Field: "entry", Message: r.GetMessage(), Sketches: 1}, d.toDropReport())
 			continue
 		}
 		s.stats.Sketches++
-		s.stats.SketchBytes += uint64(len(b.entries[i].Sketch))
-		s.stats.AckedValues += d.count
+		s.stats.SketchBytes += uint64(len(b.wireEntries[i].Sketch))
+		s.stats.AckedValues += d.valueCount
 	}
 }
 
@@ -56,14 +56,14 @@ func (s *sender) handleAccepted(b *batch, res *dmtv1.BatchResult) {
 func (s *sender) recordPartialLoss(b *batch, n int) {
 	e := RefusedError{Reason: ReasonRefused, Field: "entry", Sketches: uint64(n),
 		Message: fmt.Sprintf("%d of %d sketches of a batch were rejected, but not identified: the first response was lost", n, len(b.deltas))}
-	notified := make(map[*account]bool)
+	notified := make(map[*sourceState]bool)
 	for _, d := range b.deltas {
-		s.resolveDelta(d)
-		s.stats.InDoubt += d.count
+		s.releaseDelta(d)
+		s.stats.InDoubt += d.valueCount
 		if !notified[d.account] {
 			notified[d.account] = true
 			d.account.losses.add(e)
-			d.account.newLosses.add(e)
+			d.account.unreportedLosses.add(e)
 		}
 	}
 	s.stats.Sketches += uint64(len(b.deltas) - n)
@@ -71,11 +71,11 @@ func (s *sender) recordPartialLoss(b *batch, n int) {
 	s.queueDropReport(Dropped{Reason: ReasonRefused, Err: &e})
 }
 
-// handleRejected handles the permanent rejection of a whole batch. It usually fills the gap in the
+// handleRejectedBatch handles the permanent rejection of a whole batch. It usually fills the gap in the
 // sequence numbers with an empty batch. The response to that also shows whether an earlier attempt
 // was ingested after all.
-func (s *sender) handleRejected(b *batch, cause error) {
-	decision := classify(cause)
+func (s *sender) handleRejectedBatch(b *batch, cause error) {
+	decision := classifyError(cause)
 	switch decision.reason {
 	case api.ReasonWindow, api.ReasonTooOldToDeduplicate, api.ReasonClusterID:
 		// The cluster no longer recognises this producer.
@@ -86,41 +86,41 @@ func (s *sender) handleRejected(b *batch, cause error) {
 		s.requeueUnderNewProducer(b, decision, cause)
 		return
 	case api.ReasonConflict:
-		s.dissolveBatch(b, b.deltas, decision, cause)
+		s.discardRejectedBatch(b, b.deltas, decision, cause)
 		return
 	}
 	s.mu.Lock()
-	b.void = true
+	b.sentAsEmpty = true
 	if s.spool != nil {
 		if _, ok := s.spool.batches[b]; ok {
 			s.spoolBatch(b)
 		}
 	}
 	s.mu.Unlock()
-	if !s.awaitSpooled(b) {
+	if !s.awaitBatchSpooled(b) {
 		s.requeueOnClose(b)
 		return
 	}
-	s.sendVoid(b, decision, cause)
+	s.sendEmptyBatch(b, decision, cause)
 }
 
-// sendVoid sends an empty batch under the sequence number of the rejected batch b. A nil cause
+// sendEmptyBatch sends an empty batch under the sequence number of the rejected batch b. A nil cause
 // means that an earlier process got the rejection. The deltas are then requeued, so that the
 // cluster reports the reason again.
-func (s *sender) sendVoid(b *batch, decision retryDecision, cause error) {
+func (s *sender) sendEmptyBatch(b *batch, decision retryDecision, cause error) {
 	_, err := s.send(b, b.emptyProto())
 	switch {
 	case err == nil && cause == nil:
-		s.dissolveBatch(b, nil, decision, nil)
+		s.discardRejectedBatch(b, nil, decision, nil)
 	case err == nil:
-		s.requeueValid(b, decision, cause)
+		s.requeueValidDeltas(b, decision, cause)
 	case errors.Is(err, errGaveUp):
 		s.requeueOnClose(b)
-	case classify(err).reason == api.ReasonConflict:
+	case classifyError(err).reason == api.ReasonConflict:
 		// An earlier attempt was ingested, but its response was lost.
-		s.handleAccepted(b, &dmtv1.BatchResult{Status: dmtv1.BatchResult_DUPLICATE})
+		s.handleAcceptedBatch(b, &dmtv1.BatchResult{Status: dmtv1.BatchResult_DUPLICATE})
 	default:
-		s.requeueUnderNewProducer(b, classify(err), joinErrors(cause, err))
+		s.requeueUnderNewProducer(b, classifyError(err), joinErrors(cause, err))
 	}
 }
 
@@ -128,10 +128,10 @@ func (s *sender) sendVoid(b *batch, decision retryDecision, cause error) {
 // may have been ingested, it reports them as lost instead, since resending could ingest them twice.
 func (s *sender) requeueUnderNewProducer(b *batch, decision retryDecision, cause error) {
 	s.replaceProducer(b, decision, cause)
-	if b.maybeIngested || len(b.deltas) > 0 && b.deltas[0].sends >= maxSends {
-		s.dissolveBatch(b, b.deltas, decision, cause)
+	if b.maybeIngested || len(b.deltas) > 0 && b.deltas[0].sendCount >= maxSends {
+		s.discardRejectedBatch(b, b.deltas, decision, cause)
 	} else {
-		s.dissolveBatch(b, nil, decision, nil)
+		s.discardRejectedBatch(b, nil, decision, nil)
 	}
 }
 
@@ -154,43 +154,43 @@ func (s *sender) replaceProducer(b *batch, decision retryDecision, cause error) 
 // when the cluster has lost earlier batches of the producer, and possibly b too. A later salvage
 // checks the same fallback ID, so b is still ingested only once.
 func (s *sender) resendUnderFallbackID(b *batch, cause error) {
-	s.replaceProducer(b, classify(cause), cause)
+	s.replaceProducer(b, classifyError(cause), cause)
 	name := window.SecondName(b.producer.id, b.seq)
 	message := b.toProto()
 	message.Producer, message.Seq, message.Acked = name[:], 1, 0
 	res, err := s.send(b, message)
 	switch {
 	case err == nil:
-		s.handleAccepted(b, res)
+		s.handleAcceptedBatch(b, res)
 	case errors.Is(err, errGaveUp):
 		s.requeueOnClose(b)
-	case classify(err).reason == api.ReasonConflict && len(b.deltas) > 0 && b.deltas[0].sends < maxSends:
+	case classifyError(err).reason == api.ReasonConflict && len(b.deltas) > 0 && b.deltas[0].sendCount < maxSends:
 		// A salvage is resubmitting the batch under its original ID, which the cluster now
 		// recognises again. Retry under that ID.
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		b.deltas[0].sends++
-		s.queue.replays = append(s.queue.replays, b)
+		b.deltas[0].sendCount++
+		s.queue.batchesToResend = append(s.queue.batchesToResend, b)
 	default:
-		s.dissolveBatch(b, b.deltas, classify(err), joinErrors(cause, err))
+		s.discardRejectedBatch(b, b.deltas, classifyError(err), joinErrors(cause, err))
 	}
 }
 
-// requeueValid requeues the deltas of a rejected batch that did not cause the rejection, and
+// requeueValidDeltas requeues the deltas of a rejected batch that did not cause the rejection, and
 // records the others as lost. It is called once it is certain that the batch was not ingested.
-func (s *sender) requeueValid(b *batch, decision retryDecision, cause error) {
+func (s *sender) requeueValidDeltas(b *batch, decision retryDecision, cause error) {
 	rejected := b.deltas
-	if len(b.deltas) > 0 && b.deltas[0].sends < maxSends {
-		if i, ok := parseEntryIndex(decision.field); ok && i < len(b.deltas) {
+	if len(b.deltas) > 0 && b.deltas[0].sendCount < maxSends {
+		if i, ok := parseEntryIndex(decision.invalidField); ok && i < len(b.deltas) {
 			rejected = b.deltas[i : i+1]
 		} else if decision.isTooLarge(cause) && len(b.deltas) > 1 {
 			rejected = nil
 			s.mu.Lock()
-			s.queue.batchLimit = max(maxBatchBytes/maxSplit, b.wireSize()/2)
+			s.queue.maxBatchBytes = max(maxBatchBytes/maxSplit, b.wireSize()/2)
 			s.mu.Unlock()
 		}
 	}
-	s.dissolveBatch(b, rejected, decision, cause)
+	s.discardRejectedBatch(b, rejected, decision, cause)
 }
 
 // maxSplit is the largest factor by which the batch size limit shrinks when the cluster or a proxy
@@ -221,9 +221,9 @@ func parseEntryIndex(field string) (int, bool) {
 	return i, ok && err == nil && i >= 0
 }
 
-// dissolveBatch resolves the sequence number of b and records the rejected deltas as lost. It puts
+// discardRejectedBatch resolves the sequence number of b and records the rejected deltas as lost. It puts
 // the other deltas at the front of the queue, to be sent in a new batch.
-func (s *sender) dissolveBatch(b *batch, rejected []*delta, decision retryDecision, cause error) {
+func (s *sender) discardRejectedBatch(b *batch, rejected []*delta, decision retryDecision, cause error) {
 	message := ""
 	if cause != nil {
 		message = cause.Error()
@@ -237,7 +237,7 @@ func (s *sender) dissolveBatch(b *batch, rejected []*delta, decision retryDecisi
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	b.producer.resolveSeq(b.seq)
+	b.producer.markSeqResolved(b.seq)
 	s.unspoolBatch(b)
 	var requeued []*delta
 	for _, d := range b.deltas {
@@ -246,49 +246,49 @@ func (s *sender) dissolveBatch(b *batch, rejected []*delta, decision retryDecisi
 			requeued = append(requeued, d)
 			continue
 		}
-		s.resolveDelta(d)
-		s.recordLoss(d.account, RefusedError{Reason: decision.reason, Field: decision.field, Limit: decision.limit, Message: message, Sketches: 1}, d.asDropped())
+		s.releaseDelta(d)
+		s.recordLoss(d.account, RefusedError{Reason: decision.reason, Field: decision.invalidField, Limit: decision.exceededLimit, Message: message, Sketches: 1}, d.toDropReport())
 	}
-	s.queue.ready = append(requeued, s.queue.ready...)
+	s.queue.readyDeltas = append(requeued, s.queue.readyDeltas...)
 }
 
 // requeueOnClose returns the deltas of an unfinished batch to the queue during Close, so that
-// abandonPending counts them. The spool still holds them as a batch.
+// abandonUnsent counts them. The spool still holds them as a batch.
 func (s *sender) requeueOnClose(b *batch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.queue.ready = append(b.deltas, s.queue.ready...)
+	s.queue.readyDeltas = append(b.deltas, s.queue.readyDeltas...)
 }
 
-// abandonPending empties the queue during Close and returns the numbers of unresolved values and
+// abandonUnsent empties the queue during Close and returns the numbers of unresolved values and
 // batches. It records the values as lost unless they are spooled.
-func (s *sender) abandonPending(spooled bool, unsent *UnsentError) (values, batches uint64) {
+func (s *sender) abandonUnsent(spooled bool, unsent *UnsentError) (values, batches uint64) {
 	cause := ""
 	if unsent != nil {
 		cause = ": " + unsent.Err.Error()
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for a := range s.accounts {
-		a.releaseHeld()
+	for a := range s.sources {
+		a.queueDeltasAwaitingFlush()
 	}
-	batches = s.producer.next - 1 - s.producer.low - uint64(len(s.producer.resolved)) + uint64(len(s.queue.replays))
-	for _, b := range s.queue.replays {
-		s.queue.ready = append(s.queue.ready, b.deltas...)
+	batches = s.producer.nextSeq - 1 - s.producer.low - uint64(len(s.producer.resolvedOutOfOrder)) + uint64(len(s.queue.batchesToResend))
+	for _, b := range s.queue.batchesToResend {
+		s.queue.readyDeltas = append(s.queue.readyDeltas, b.deltas...)
 	}
-	s.queue.replays = nil
-	for _, d := range s.queue.ready {
-		values += d.count
+	s.queue.batchesToResend = nil
+	for _, d := range s.queue.readyDeltas {
+		values += d.valueCount
 		if spooled {
 			continue
 		}
-		s.resolveDelta(d)
+		s.releaseDelta(d)
 		message := "not sent before the client was closed"
-		if d.sends > 0 {
+		if d.sendCount > 0 {
 			message = "not acknowledged before the client was closed: may have been counted"
 		}
-		s.recordLoss(d.account, RefusedError{Reason: ReasonClosed, Message: message + cause, Sketches: 1}, d.asDropped())
+		s.recordLoss(d.account, RefusedError{Reason: ReasonClosed, Message: message + cause, Sketches: 1}, d.toDropReport())
 	}
-	s.queue.ready = nil
+	s.queue.readyDeltas = nil
 	return values, batches
 }

@@ -41,55 +41,55 @@ func (s *sender) memoryLimit() int64 {
 // coarsenSteps, and finally it drops the oldest queued deltas. The caller holds sender.mu.
 func (s *sender) enforceMemoryLimit() {
 	limit := s.memoryLimit()
-	if s.queue.bytes <= limit {
+	if s.queue.pendingBytes <= limit {
 		return
 	}
-	for a := range s.accounts {
-		a.releaseHeld()
+	for a := range s.sources {
+		a.queueDeltasAwaitingFlush()
 	}
-	s.mergeWithin(bucketSeconds, math.MaxInt64, 0)
+	s.mergeIntoWiderBuckets(bucketSeconds, math.MaxInt64, 0)
 	keep := int64(float64(limit) * shrinkTarget)
 	for _, step := range coarsenSteps {
-		if s.queue.bytes <= limit {
+		if s.queue.pendingBytes <= limit {
 			return
 		}
-		if w := s.mergeWithin(step.width, s.openBucket-step.minAgeSeconds, keep); w.Values > 0 {
+		if w := s.mergeIntoWiderBuckets(step.width, s.openBucketStart-step.minAgeSeconds, keep); w.Values > 0 {
 			s.stats.Coarsened += w.Values
 			s.queueCoarsenReport(w)
 		}
 	}
-	if s.queue.bytes <= limit {
+	if s.queue.pendingBytes <= limit {
 		return
 	}
 	n := 0
-	for ; n < len(s.queue.ready) && s.queue.bytes > keep; n++ {
-		d := s.queue.ready[n]
-		s.resolveDelta(d)
+	for ; n < len(s.queue.readyDeltas) && s.queue.pendingBytes > keep; n++ {
+		d := s.queue.readyDeltas[n]
+		s.releaseDelta(d)
 		s.recordLoss(d.account, RefusedError{Reason: ReasonMemory, Sketches: 1,
-			Message: "memory limit for unsent sketches reached", Limit: fmt.Sprint(limit, " bytes")}, d.asDropped())
+			Message: "memory limit for unsent sketches reached", Limit: fmt.Sprint(limit, " bytes")}, d.toDropReport())
 	}
-	s.queue.ready = append([]*delta(nil), s.queue.ready[n:]...)
+	s.queue.readyDeltas = append([]*delta(nil), s.queue.readyDeltas[n:]...)
 }
 
-// mergeWithin merges queued deltas of the same source and series that fall into the same cell, an
+// mergeIntoWiderBuckets merges queued deltas of the same source and series that fall into the same cell, an
 // aligned span of the given width. It works from the oldest cell to the cell that begins at until,
 // and stops early once at most keep bytes are unresolved. A delta merged from several buckets
 // starts at the start of its cell, which is also the start of a bucket. The result describes the
 // values that changed bucket. The caller holds sender.mu.
-func (s *sender) mergeWithin(width window.Width, until, keep int64) (moved Coarsened) {
+func (s *sender) mergeIntoWiderBuckets(width window.Width, until, keep int64) (moved Coarsened) {
 	type key struct {
-		account *account
+		account *sourceState
 		metric  window.Metric
 		node    string
 		cell    int64
 	}
-	old := slices.Clone(s.queue.ready)
-	slices.SortStableFunc(old, func(a, b *delta) int { return cmp.Compare(width.Floor(a.start), width.Floor(b.start)) })
+	old := slices.Clone(s.queue.readyDeltas)
+	slices.SortStableFunc(old, func(a, b *delta) int { return cmp.Compare(width.Floor(a.bucketStart), width.Floor(b.bucketStart)) })
 	first := make(map[key]*delta, len(old))
 	gone := make(map[*delta]bool)
 	for _, d := range old {
-		k := key{d.account, d.metric, d.node, width.Floor(d.start)}
-		if s.queue.bytes <= keep || k.cell > until {
+		k := key{d.account, d.metric, d.node, width.Floor(d.bucketStart)}
+		if s.queue.pendingBytes <= keep || k.cell > until {
 			break
 		}
 		f := first[k]
@@ -97,24 +97,24 @@ func (s *sender) mergeWithin(width window.Width, until, keep int64) (moved Coars
 			first[k] = d
 			continue
 		}
-		alone := f.count
-		if !s.mergeInto(f, d) {
+		alone := f.valueCount
+		if !s.mergeDeltaInto(f, d) {
 			first[k] = d // f is full, so merge further deltas into d
 			continue
 		}
 		gone[d] = true
-		was := f.start
-		if was != d.start {
-			f.start, f.width = k.cell, max(f.width, int64(width))
+		was := f.bucketStart
+		if was != d.bucketStart {
+			f.bucketStart, f.coarseWidthSeconds = k.cell, max(f.coarseWidthSeconds, int64(width))
 		}
-		if was != f.start {
+		if was != f.bucketStart {
 			moved.add(width, k.cell, alone)
 		}
-		if d.start != f.start {
-			moved.add(width, k.cell, d.count)
+		if d.bucketStart != f.bucketStart {
+			moved.add(width, k.cell, d.valueCount)
 		}
 	}
-	s.queue.ready = slices.DeleteFunc(s.queue.ready, func(d *delta) bool { return gone[d] })
+	s.queue.readyDeltas = slices.DeleteFunc(s.queue.readyDeltas, func(d *delta) bool { return gone[d] })
 	return moved
 }
 
@@ -128,14 +128,14 @@ func (w *Coarsened) add(width window.Width, cell int64, values uint64) {
 	w.Values += values
 }
 
-// mergeInto merges d into f and resolves d. It returns false and changes nothing if the result
+// mergeDeltaInto merges d into f and resolves d. It returns false and changes nothing if the result
 // would be too large. The caller holds sender.mu.
-func (s *sender) mergeInto(f, d *delta) bool {
-	if f.count+d.count > sketch.MaxCount {
+func (s *sender) mergeDeltaInto(f, d *delta) bool {
+	if f.valueCount+d.valueCount > sketch.MaxCount {
 		return false
 	}
 	var x, y sketch.Sketch
-	if x.UnmarshalBinary(f.data) != nil || y.UnmarshalBinary(d.data) != nil {
+	if x.UnmarshalBinary(f.encodedSketch) != nil || y.UnmarshalBinary(d.encodedSketch) != nil {
 		return false // unreachable, since the client encoded both; the cluster would reject them
 	}
 	x.Merge(&y)
@@ -143,12 +143,12 @@ func (s *sender) mergeInto(f, d *delta) bool {
 	if len(data) > sketch.MaxEncodedSize {
 		return false // too many layers and ranges for the spool or the cluster to accept
 	}
-	s.queue.bytes += int64(len(data)) - int64(len(f.data))
-	f.data, f.count, f.precision = data, f.count+d.count, uint8(x.Precision())
-	f.width = max(f.width, d.width)
-	f.created = max(f.created, d.created) // the newer values must not expire early
-	f.group.values += d.count
+	s.queue.pendingBytes += int64(len(data)) - int64(len(f.encodedSketch))
+	f.encodedSketch, f.valueCount, f.precision = data, f.valueCount+d.valueCount, uint8(x.Precision())
+	f.coarseWidthSeconds = max(f.coarseWidthSeconds, d.coarseWidthSeconds)
+	f.createdUnix = max(f.createdUnix, d.createdUnix) // the newer values must not expire early
+	f.group.pendingValueCount += d.valueCount
 	s.spoolDelta(f)
-	s.resolveDelta(d)
+	s.releaseDelta(d)
 	return true
 }

@@ -60,40 +60,40 @@ func (k *clusterInfo) isFresh(now time.Time) bool {
 
 // batch is a set of deltas that is sent under one sequence number.
 type batch struct {
-	producer      *producer
-	seq           uint64
-	seenMs        int64
-	cluster       clusterInfo
-	deltas        []*delta
-	entries       []record.Entry // the deltas in wire form; every attempt sends the same bytes
-	maybeIngested bool           // an earlier attempt may have been ingested
-	acked         uint64         // producer.acked() when the batch was numbered
-	lossReport    *dmtv1.Acknowledged
+	producer         *producer
+	seq              uint64
+	clusterClockMs   int64
+	cluster          clusterInfo
+	deltas           []*delta
+	wireEntries      []record.Entry // the deltas in wire form; every attempt sends the same bytes
+	maybeIngested    bool           // an earlier attempt may have been ingested
+	producerAckedSeq uint64         // producer.ackedSeq() when the batch was numbered
+	lostAckReport    *dmtv1.Acknowledged
 
 	// The remaining fields are used by the spool.
-	created  int64 // time when the batch was numbered, in Unix seconds
-	void     bool  // the batch was rejected, and an empty batch may have been sent under its number
-	stored   bool  // the spool file may hold some version of the batch
-	upToDate bool  // the spool file holds the current version of the batch
+	createdUnix   int64 // time when the batch was numbered, in Unix seconds
+	sentAsEmpty   bool  // the batch was rejected, and an empty batch may have been sent under its number
+	mayBeInSpool  bool  // the spool file may hold some version of the batch
+	spoolUpToDate bool  // the spool file holds the current version of the batch
 }
 
-// dispatch starts sending queued batches, up to Options.MaxInFlight at a time. The caller holds
+// startQueuedBatches starts sending queued batches, up to Options.MaxInFlight at a time. The caller holds
 // sender.mu.
-func (s *sender) dispatch() {
-	for s.inFlight < s.options.MaxInFlight && s.ctx.Err() == nil {
-		if len(s.queue.replays) > 0 {
-			b := s.queue.replays[0]
-			s.queue.replays = s.queue.replays[1:]
-			s.inFlight++
-			s.wg.Go(func() { s.deliver(b) })
+func (s *sender) startQueuedBatches() {
+	for s.batchesInFlight < s.options.MaxInFlight && s.ctx.Err() == nil {
+		if len(s.queue.batchesToResend) > 0 {
+			b := s.queue.batchesToResend[0]
+			s.queue.batchesToResend = s.queue.batchesToResend[1:]
+			s.batchesInFlight++
+			s.wg.Go(func() { s.deliverBatch(b) })
 			continue
 		}
-		if len(s.queue.ready) == 0 {
+		if len(s.queue.readyDeltas) == 0 {
 			return
 		}
 		if !s.cluster.isFresh(time.Now()) {
-			if !s.fetchingCluster {
-				s.fetchingCluster = true
+			if !s.fetchingClusterInfo {
+				s.fetchingClusterInfo = true
 				s.wg.Go(s.fetchClusterInfo)
 			}
 			return
@@ -105,8 +105,8 @@ func (s *sender) dispatch() {
 		if b == nil {
 			return
 		}
-		s.inFlight++
-		s.wg.Go(func() { s.deliver(b) })
+		s.batchesInFlight++
+		s.wg.Go(func() { s.deliverBatch(b) })
 	}
 }
 
@@ -116,18 +116,18 @@ func (s *sender) nextBatch() *batch {
 	if s.spool != nil && s.spool.commitErr != nil {
 		// Deltas in the spool file must wait until it can be updated, or a crash would send them
 		// twice. Newer deltas may overtake them.
-		slices.SortStableFunc(s.queue.ready, func(a, b *delta) int { return cmp.Compare(boolToInt(a.stored), boolToInt(b.stored)) })
-		if s.queue.ready[0].stored {
+		slices.SortStableFunc(s.queue.readyDeltas, func(a, b *delta) int { return cmp.Compare(boolToInt(a.mayBeInSpool), boolToInt(b.mayBeInSpool)) })
+		if s.queue.readyDeltas[0].mayBeInSpool {
 			return nil
 		}
 	}
-	limit := s.queue.batchLimit
+	limit := s.queue.maxBatchBytes
 	if limit == 0 {
 		limit = maxBatchBytes
 	}
 	n, bytes := 0, int64(0)
-	for n < len(s.queue.ready) && n < maxBatchEntries && (n == 0 || s.isSendable(s.queue.ready[n])) {
-		bytes += s.queue.ready[n].wireSize()
+	for n < len(s.queue.readyDeltas) && n < maxBatchEntries && (n == 0 || s.isSendable(s.queue.readyDeltas[n])) {
+		bytes += s.queue.readyDeltas[n].wireSize()
 		if n > 0 && bytes > limit {
 			break
 		}
@@ -135,26 +135,26 @@ func (s *sender) nextBatch() *batch {
 	}
 	now := time.Now()
 	b := &batch{
-		producer:   s.producer,
-		seq:        s.producer.assignSeq(),
-		seenMs:     s.cluster.clockMs,
-		cluster:    s.cluster,
-		deltas:     s.queue.ready[:n:n],
-		entries:    make([]record.Entry, n),
-		acked:      s.producer.acked(),
-		lossReport: s.producer.previous.toProto(s.cluster.id, now),
-		created:    now.Unix(),
+		producer:         s.producer,
+		seq:              s.producer.assignSeq(),
+		clusterClockMs:   s.cluster.clockMs,
+		cluster:          s.cluster,
+		deltas:           s.queue.readyDeltas[:n:n],
+		wireEntries:      make([]record.Entry, n),
+		producerAckedSeq: s.producer.ackedSeq(),
+		lostAckReport:    s.producer.replaced.toProto(s.cluster.id, now),
+		createdUnix:      now.Unix(),
 	}
 	for i, d := range b.deltas {
-		d.sends++
-		b.entries[i] = record.Entry{
+		d.sendCount++
+		b.wireEntries[i] = record.Entry{
 			Metric: string(d.metric), Node: d.node,
-			Start:  b.cluster.baseWidth.Floor(d.start),
-			Width:  d.width,
-			Sketch: d.encodedAt(b.cluster.precision),
+			Start:  b.cluster.baseWidth.Floor(d.bucketStart),
+			Width:  d.coarseWidthSeconds,
+			Sketch: d.encodeAtPrecision(b.cluster.precision),
 		}
 	}
-	s.queue.ready = s.queue.ready[n:]
+	s.queue.readyDeltas = s.queue.readyDeltas[n:]
 	s.spoolBatch(b)
 	return b
 }
@@ -162,7 +162,7 @@ func (s *sender) nextBatch() *batch {
 // isSendable reports whether d may be put into a batch. It may not while it is stored in a spool
 // that cannot be written.
 func (s *sender) isSendable(d *delta) bool {
-	return s.spool == nil || s.spool.commitErr == nil || !d.stored
+	return s.spool == nil || s.spool.commitErr == nil || !d.mayBeInSpool
 }
 
 func boolToInt(b bool) int {
@@ -175,7 +175,7 @@ func boolToInt(b bool) int {
 // fetchClusterInfo requests the cluster's settings until it succeeds or the client is closed, and
 // then resumes sending.
 func (s *sender) fetchClusterInfo() {
-	status, err := attempt(s.ctx, s.conn, retryPolicy{retryRejected: true}, func(ctx context.Context, m *member) (*connect.Response[dmtv1.StatusResponse], error) {
+	status, err := callWithRetries(s.ctx, s.conn, retryPolicy{retryRejected: true}, func(ctx context.Context, m *member) (*connect.Response[dmtv1.StatusResponse], error) {
 		res, err := m.Status(ctx, connect.NewRequest(&dmtv1.StatusRequest{}))
 		if err == nil && (res.Msg.GetClusterId() == "" || !validPrecision(res.Msg.GetPrecision())) {
 			return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader}, "the cluster has not formed yet")
@@ -184,13 +184,13 @@ func (s *sender) fetchClusterInfo() {
 	})
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.fetchingCluster = false
+	s.fetchingClusterInfo = false
 	if err != nil {
 		return // the client is closed
 	}
-	if before := s.producer.previous; s.producer.isIdle() {
+	if before := s.producer.replaced; s.producer.isIdle() {
 		s.producer = newProducer()
-		s.producer.previous = before
+		s.producer.replaced = before
 	} else {
 		s.producer.mayHaveExpired = true
 	}
@@ -201,7 +201,7 @@ func (s *sender) fetchClusterInfo() {
 		clockMs:     status.Msg.GetClock().AsTime().UnixMilli(),
 		confirmedAt: time.Now(),
 	}
-	s.dispatch()
+	s.startQueuedBatches()
 }
 
 func validPrecision(p uint32) bool { return p >= sketch.MinPrecision && p <= sketch.MaxPrecision }
@@ -220,8 +220,8 @@ func baseWidth(tiers []*dmtv1.Tier) window.Width {
 // cluster recognises a retry.
 func (b *batch) toProto() *dmtv1.Batch {
 	m := b.emptyProto()
-	m.Entries = make([]*dmtv1.Entry, len(b.entries))
-	for i, e := range b.entries {
+	m.Entries = make([]*dmtv1.Entry, len(b.wireEntries))
+	for i, e := range b.wireEntries {
 		m.Entries[i] = &dmtv1.Entry{Metric: e.Metric, Node: e.Node, Start: e.Start, Sketch: e.Sketch, WidthS: uint32(e.Width)}
 	}
 	return m
@@ -231,57 +231,57 @@ func (b *batch) toProto() *dmtv1.Batch {
 // number of a rejected batch.
 func (b *batch) emptyProto() *dmtv1.Batch {
 	return &dmtv1.Batch{
-		Producer: b.producer.id[:], Seq: b.seq, SeenMs: b.seenMs, ClusterId: b.cluster.id, Acked: b.acked, Before: b.lossReport,
+		Producer: b.producer.id[:], Seq: b.seq, SeenMs: b.clusterClockMs, ClusterId: b.cluster.id, Acked: b.producerAckedSeq, Before: b.lostAckReport,
 	}
 }
 
-// encodedAt returns the encoded sketch at no more than the given precision. Only deltas that were
+// encodeAtPrecision returns the encoded sketch at no more than the given precision. Only deltas that were
 // drained before the cluster's precision was known need re-encoding.
-func (d *delta) encodedAt(precision int) []byte {
+func (d *delta) encodeAtPrecision(precision int) []byte {
 	if int(d.precision) <= precision {
-		return d.data
+		return d.encodedSketch
 	}
 	var s sketch.Sketch
-	if s.UnmarshalBinary(d.data) != nil {
-		return d.data // unreachable, since the client encoded it; the cluster would reject it
+	if s.UnmarshalBinary(d.encodedSketch) != nil {
+		return d.encodedSketch // unreachable, since the client encoded it; the cluster would reject it
 	}
 	s.Coarsen(precision)
 	data, _ := s.AppendBinary(nil)
 	return data
 }
 
-// deliver sends a batch until it is resolved or the client is closed, and handles the outcome.
-func (s *sender) deliver(b *batch) {
+// deliverBatch sends a batch until it is resolved or the client is closed, and handles the outcome.
+func (s *sender) deliverBatch(b *batch) {
 	switch {
-	case !s.awaitSpooled(b):
+	case !s.awaitBatchSpooled(b):
 		s.requeueOnClose(b)
-	case b.void:
-		s.sendVoid(b, retryDecision{}, nil)
+	case b.sentAsEmpty:
+		s.sendEmptyBatch(b, retryDecision{}, nil)
 	default:
 		res, err := s.send(b, b.toProto())
 		switch {
 		case err == nil:
-			s.handleAccepted(b, res)
+			s.handleAcceptedBatch(b, res)
 		case errors.Is(err, errGaveUp):
 			s.requeueOnClose(b)
 		default:
-			s.handleRejected(b, err)
+			s.handleRejectedBatch(b, err)
 		}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.inFlight--
-	s.stalled = false
+	s.batchesInFlight--
+	s.backpressureTimedOut = false
 	close(s.batchDone)
 	s.batchDone = make(chan struct{})
-	s.dispatch()
+	s.startQueuedBatches()
 }
 
 // send sends message, a wire form of b, and retries until it is acknowledged or rejected, or the
 // client is closed.
 func (s *sender) send(b *batch, message *dmtv1.Batch) (*dmtv1.BatchResult, error) {
 	request := &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{message}}
-	res, err := attempt(s.ctx, s.conn, retryPolicy{maybeApplied: &b.maybeIngested}, ingestAttempt(request))
+	res, err := callWithRetries(s.ctx, s.conn, retryPolicy{maybeApplied: &b.maybeIngested}, newIngestAttempt(request))
 	if err != nil {
 		return nil, err
 	}
@@ -289,8 +289,8 @@ func (s *sender) send(b *batch, message *dmtv1.Batch) (*dmtv1.BatchResult, error
 	return res.Msg.GetResults()[0], nil
 }
 
-// ingestAttempt returns a function that makes one attempt at a request with a single batch.
-func ingestAttempt(request *dmtv1.IngestRequest) func(context.Context, *member) (*connect.Response[dmtv1.IngestResponse], error) {
+// newIngestAttempt returns a function that makes one attempt at a request with a single batch.
+func newIngestAttempt(request *dmtv1.IngestRequest) func(context.Context, *member) (*connect.Response[dmtv1.IngestResponse], error) {
 	return func(ctx context.Context, m *member) (*connect.Response[dmtv1.IngestResponse], error) {
 		res, err := m.Ingest(ctx, connect.NewRequest(request))
 		if err == nil && len(res.Msg.GetResults()) != 1 {
@@ -308,7 +308,7 @@ func (s *sender) updateClusterInfo(res *dmtv1.IngestResponse) {
 		return
 	}
 	s.cluster.confirmedAt = time.Now()
-	s.warnOfSkew(s.cluster.confirmedAt, res.GetClockMs())
+	s.warnOfClockSkew(s.cluster.confirmedAt, res.GetClockMs())
 	// Responses can be reordered by seconds, so ignore small steps back. A step of over an hour
 	// means that the log clock was reset. Follow it, or the cluster would have to remember this
 	// producer until its clock reaches the old time again.
@@ -320,9 +320,9 @@ func (s *sender) updateClusterInfo(res *dmtv1.IngestResponse) {
 	}
 }
 
-// warnOfSkew logs a warning if the local clock differs too much from the log clock, which is
+// warnOfClockSkew logs a warning if the local clock differs too much from the log clock, which is
 // current right after an ingest. The caller holds sender.mu.
-func (s *sender) warnOfSkew(now time.Time, clockMs int64) {
+func (s *sender) warnOfClockSkew(now time.Time, clockMs int64) {
 	skew := now.Sub(time.UnixMilli(clockMs))
 	if skew.Abs() > maxSkew && now.Sub(s.skewWarnedAt) > skewWarningInterval {
 		s.skewWarnedAt = now

@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// registerAccount adds the account of a recorder or tracker, and starts the ticker goroutine on first use.
+// registerSource adds the account of a recorder or tracker, and starts the ticker goroutine on first use.
 // It returns false if the client is closed.
-func (s *sender) registerAccount(a *account) bool {
+func (s *sender) registerSource(a *sourceState) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -17,13 +17,13 @@ func (s *sender) registerAccount(a *account) bool {
 	now := time.Now()
 	if !s.tickerStarted {
 		s.tickerStarted = true
-		s.openBucket = bucketOf(now)
-		s.openBucketAtomic.Store(s.openBucket)
-		s.jitter = s.random()
+		s.openBucketStart = bucketOf(now)
+		s.openBucketStartAtomic.Store(s.openBucketStart)
+		s.flushJitter = s.randomFloat()
 		s.wg.Go(s.runTicker)
 	}
-	a.nextFlush = s.nextFlushTime(a.flushEvery, now)
-	s.accounts[a] = struct{}{}
+	a.nextFlushAt = s.nextFlushTime(a.flushEvery, now)
+	s.sources[a] = struct{}{}
 	select {
 	case s.wakeTicker <- struct{}{}:
 	default:
@@ -31,29 +31,29 @@ func (s *sender) registerAccount(a *account) bool {
 	return true
 }
 
-// unregisterAccount marks the account of a closed recorder or tracker for removal once all its deltas are
+// unregisterSource marks the account of a closed recorder or tracker for removal once all its deltas are
 // resolved.
-func (s *sender) unregisterAccount(a *account) {
+func (s *sender) unregisterSource(a *sourceState) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	a.retired = true
-	s.removeClosedAccounts()
+	a.sourceClosed = true
+	s.removeClosedSources()
 }
 
-// removeClosedAccounts removes the accounts that are closed and have no unresolved deltas. The
+// removeClosedSources removes the accounts that are closed and have no unresolved deltas. The
 // caller holds sender.mu.
-func (s *sender) removeClosedAccounts() {
-	for a := range s.accounts {
-		if a.retired && len(a.held) == 0 && len(a.sealGroups()) == 0 {
-			delete(s.accounts, a)
+func (s *sender) removeClosedSources() {
+	for a := range s.sources {
+		if a.sourceClosed && len(a.deltasAwaitingFlush) == 0 && len(a.sealFlushGroups()) == 0 {
+			delete(s.sources, a)
 		}
 	}
 }
 
-// listAccounts returns all registered accounts. The caller holds sender.mu.
-func (s *sender) listAccounts() []*account {
-	list := make([]*account, 0, len(s.accounts))
-	for a := range s.accounts {
+// listSources returns all registered accounts. The caller holds sender.mu.
+func (s *sender) listSources() []*sourceState {
+	list := make([]*sourceState, 0, len(s.sources))
+	for a := range s.sources {
 		list = append(list, a)
 	}
 	return list
@@ -77,7 +77,7 @@ func (s *sender) nextFlushTime(every time.Duration, now time.Time) time.Time {
 	if into < 0 {
 		into += every
 	}
-	return now.Add(every - into + time.Duration(s.jitter*jitterFraction*float64(every)))
+	return now.Add(every - into + time.Duration(s.flushJitter*jitterFraction*float64(every)))
 }
 
 // runTicker is the goroutine that rotates buckets and starts periodic flushes.
@@ -99,27 +99,27 @@ func (s *sender) runTicker() {
 // time until the next tick.
 func (s *sender) tick() time.Duration {
 	now := time.Now()
-	s.rotate(bucketOf(now))
+	s.rotateBucket(bucketOf(now))
 
 	s.drainMu.Lock()
 	s.mu.Lock()
-	open := s.openBucket
-	var due []*account
-	for a := range s.accounts {
-		if !a.nextFlush.After(now) {
+	open := s.openBucketStart
+	var due []*sourceState
+	for a := range s.sources {
+		if !a.nextFlushAt.After(now) {
 			due = append(due, a)
 		}
 	}
 	s.mu.Unlock()
 	for _, a := range due {
 		if a.flushEvery < bucketSeconds*time.Second {
-			s.drainAccount(a, open)
+			s.drainSource(a, open)
 		} else if r, ok := a.source.(*Recorder); ok {
 			// The ended bucket has been held here for the jitter delay. Merge in the values that
 			// Locals have flushed into it since.
 			out := newDeltaList(a)
-			out.late = true
-			r.drainExplicit(out.emit)
+			out.forDrainedBuckets = true
+			r.drainTimestamped(out.emit)
 			s.enqueue(out)
 		}
 	}
@@ -128,46 +128,46 @@ func (s *sender) tick() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, a := range due {
-		a.releaseHeld()
-		a.nextFlush = s.nextFlushTime(a.flushEvery, now)
+		a.queueDeltasAwaitingFlush()
+		a.nextFlushAt = s.nextFlushTime(a.flushEvery, now)
 	}
-	s.expireSpooled(now)
-	s.dispatch()
-	s.removeClosedAccounts()
+	s.dropExpiredSpoolData(now)
+	s.startQueuedBatches()
+	s.removeClosedSources()
 	next := time.Unix(open+bucketSeconds, 0)
-	for a := range s.accounts {
-		if a.nextFlush.Before(next) {
-			next = a.nextFlush
+	for a := range s.sources {
+		if a.nextFlushAt.Before(next) {
+			next = a.nextFlushAt
 		}
 	}
 	return max(0, next.Sub(now))
 }
 
-// rotate makes the bucket that begins at start the current one, and drains the previous bucket. It
+// rotateBucket makes the bucket that begins at start the current one, and drains the previous bucket. It
 // does nothing if the bucket is already current.
-func (s *sender) rotate(start int64) {
+func (s *sender) rotateBucket(start int64) {
 	s.drainMu.Lock()
 	defer s.drainMu.Unlock()
 	s.mu.Lock()
-	old := s.openBucket
-	s.openBucket = start
-	s.openBucketAtomic.Store(start)
-	accounts := s.listAccounts()
+	old := s.openBucketStart
+	s.openBucketStart = start
+	s.openBucketStartAtomic.Store(start)
+	accounts := s.listSources()
 	if old != start {
-		s.jitter = s.random()
+		s.flushJitter = s.randomFloat()
 	}
 	s.mu.Unlock()
 	if old == start {
 		return
 	}
 	for _, a := range accounts {
-		s.drainAccount(a, old)
+		s.drainSource(a, old)
 	}
 }
 
-// drainAccount encodes and queues a source's values: its current bucket, which begins at start, and its
+// drainSource encodes and queues a source's values: its current bucket, which begins at start, and its
 // explicit-time buckets. The caller holds sender.drainMu.
-func (s *sender) drainAccount(a *account, start int64) {
+func (s *sender) drainSource(a *sourceState, start int64) {
 	out := newDeltaList(a)
 	a.source.drain(start, out.emit)
 	s.enqueue(out)
@@ -179,16 +179,16 @@ func (s *sender) flushAll(ctx context.Context) error {
 		return ErrClosed
 	}
 	s.mu.Lock()
-	accounts := s.listAccounts()
+	accounts := s.listSources()
 	s.mu.Unlock()
 	return s.flush(ctx, accounts)
 }
 
 // flush sends the accounts' values, waits until they are resolved, and returns the losses since the
 // last flush.
-func (s *sender) flush(ctx context.Context, accounts []*account) error {
+func (s *sender) flush(ctx context.Context, accounts []*sourceState) error {
 	unsent := s.sendAndWait(ctx, accounts)
-	lost := s.takeLosses(accounts)
+	lost := s.takeUnreportedLosses(accounts)
 	if unsent == nil { // a nil *UnsentError would be a non-nil error
 		return lost
 	}
@@ -197,23 +197,23 @@ func (s *sender) flush(ctx context.Context, accounts []*account) error {
 
 // sendAndWait sends the accounts' values and waits until they are acknowledged or lost. It returns
 // nil unless ctx ends or the client is closed first.
-func (s *sender) sendAndWait(ctx context.Context, accounts []*account) *UnsentError {
+func (s *sender) sendAndWait(ctx context.Context, accounts []*sourceState) *UnsentError {
 	s.drainMu.Lock()
 	s.mu.Lock()
-	open := s.openBucket
+	open := s.openBucketStart
 	s.mu.Unlock()
 	for _, a := range accounts {
-		s.drainAccount(a, open)
+		s.drainSource(a, open)
 	}
 	s.drainMu.Unlock()
 
 	s.mu.Lock()
 	var waits []*flushGroup
 	for _, a := range accounts {
-		a.releaseHeld()
-		waits = append(waits, a.sealGroups()...)
+		a.queueDeltasAwaitingFlush()
+		waits = append(waits, a.sealFlushGroups()...)
 	}
-	s.dispatch()
+	s.startQueuedBatches()
 	if len(waits) > 0 {
 		s.conn.shortenBackoffs()
 	}
@@ -236,32 +236,32 @@ func (s *sender) sendAndWait(ctx context.Context, accounts []*account) *UnsentEr
 	return nil
 }
 
-// takeLosses returns the accounts' losses since the last call.
-func (s *sender) takeLosses(accounts []*account) error {
+// takeUnreportedLosses returns the accounts' losses since the last call.
+func (s *sender) takeUnreportedLosses(accounts []*sourceState) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var all losses
+	var all lostValueTotals
 	for _, a := range accounts {
-		for _, e := range a.newLosses {
+		for _, e := range a.unreportedLosses {
 			all.add(e)
 		}
-		a.newLosses = nil
+		a.unreportedLosses = nil
 	}
-	s.removeClosedAccounts()
+	s.removeClosedSources()
 	return all.err()
 }
 
 // unsentError returns an error that sums up the accounts' unresolved values.
-func (s *sender) unsentError(accounts []*account, cause error) *UnsentError {
+func (s *sender) unsentError(accounts []*sourceState, cause error) *UnsentError {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	e := &UnsentError{Batches: uint64(s.inFlight), Err: cause}
+	e := &UnsentError{Batches: uint64(s.batchesInFlight), Err: cause}
 	for _, a := range accounts {
-		for _, p := range a.groups {
-			e.Values += p.values
+		for _, p := range a.flushGroups {
+			e.Values += p.pendingValueCount
 		}
 	}
-	if last := s.conn.lastError(); last != nil && classify(cause).outcome != outcomeDenied {
+	if last := s.conn.lastError(); last != nil && classifyError(cause).kind != outcomeDenied {
 		e.Err = fmt.Errorf("%w; last try: %w", cause, wrapNoLeader(last))
 	}
 	return e

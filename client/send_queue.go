@@ -12,50 +12,50 @@ import (
 // delta's entries in the queue and in the spooler's maps.
 const deltaOverhead = 160
 
-// emitFunc receives the sketch of one series and bucket, and takes ownership of it.
-type emitFunc func(metric window.Metric, node string, start int64, s *sketch.Sketch)
+// sketchConsumer receives the sketch of one series and bucket, and takes ownership of it.
+type sketchConsumer func(metric window.Metric, node string, start int64, s *sketch.Sketch)
 
 // delta is the encoded sketch of the values that one source recorded for one series and bucket
 // between two drains. It is acknowledged, rejected or dropped as a whole.
 type delta struct {
-	account *account
-	group   *flushGroup
-	metric  window.Metric
-	node    string
-	start   int64 // start of the bucket, in Unix seconds
-	width   int64 // width in seconds of a coarsened bucket; 0 for a normal bucket
-	count   uint64
-	data    []byte // the encoded sketch
+	account            *sourceState
+	group              *flushGroup
+	metric             window.Metric
+	node               string
+	bucketStart        int64 // start of the bucket, in Unix seconds
+	coarseWidthSeconds int64 // width in seconds of a coarsened bucket; 0 for a normal bucket
+	valueCount         uint64
+	encodedSketch      []byte // the encoded sketch
 
 	precision uint8
-	sends     uint8 // number of batches that the delta has been put into
+	sendCount uint8 // number of batches that the delta has been put into
 
 	// The remaining fields are used by the spool.
-	id      uint64 // key in the spool; 0 until one is assigned
-	created int64  // time of the drain, in Unix seconds
-	stored  bool   // the spool file may hold it as a delta record
+	id           uint64 // key in the spool; 0 until one is assigned
+	createdUnix  int64  // time of the drain, in Unix seconds
+	mayBeInSpool bool   // the spool file may hold it as a delta record
 }
 
-func (d *delta) size() int64 { return int64(len(d.data)) + deltaOverhead }
+func (d *delta) size() int64 { return int64(len(d.encodedSketch)) + deltaOverhead }
 
 // wireSize estimates the size of the delta in a request, in bytes.
-func (d *delta) wireSize() int64 { return int64(len(d.data)+len(d.metric)+len(d.node)) + 16 }
+func (d *delta) wireSize() int64 { return int64(len(d.encodedSketch)+len(d.metric)+len(d.node)) + 16 }
 
-func (d *delta) asDropped() Dropped {
-	return Dropped{Metric: string(d.metric), Node: d.node, Start: time.Unix(d.start, 0).UTC(), Values: d.count}
+func (d *delta) toDropReport() Dropped {
+	return Dropped{Metric: string(d.metric), Node: d.node, Start: time.Unix(d.bucketStart, 0).UTC(), Values: d.valueCount}
 }
 
 // deltaList collects and encodes the sketches of one drain, without holding sender.mu.
 type deltaList struct {
-	account   *account
-	precision int // precision to encode at; 0 while the cluster's precision is unknown
-	list      []*delta
-	late      bool // the deltas belong to buckets that were already drained and may still be held
+	account           *sourceState
+	precision         int // precision to encode at; 0 while the cluster's precision is unknown
+	deltas            []*delta
+	forDrainedBuckets bool // the deltas belong to buckets that were already drained and may still be held
 }
 
 // newDeltaList returns an empty list that encodes at the cluster's precision. It acquires
 // sender.mu.
-func newDeltaList(a *account) *deltaList {
+func newDeltaList(a *sourceState) *deltaList {
 	a.sender.mu.Lock()
 	defer a.sender.mu.Unlock()
 	return &deltaList{account: a, precision: a.sender.cluster.precision}
@@ -71,66 +71,66 @@ func (l *deltaList) emit(metric window.Metric, node string, start int64, s *sket
 	}
 	// AppendBinary is documented never to fail.
 	data, _ := s.AppendBinary(nil)
-	l.list = append(l.list, &delta{
-		account: l.account, metric: metric, node: node, start: start,
-		count: count, data: data, precision: uint8(s.Precision()),
+	l.deltas = append(l.deltas, &delta{
+		account: l.account, metric: metric, node: node, bucketStart: start,
+		valueCount: count, encodedSketch: data, precision: uint8(s.Precision()),
 	})
 }
 
-// queue holds the data that is waiting to be sent, oldest first. It is guarded by sender.mu.
-type queue struct {
-	ready      []*delta
-	replays    []*batch // numbered batches to resend, mostly from the spool; sent before ready
-	bytes      int64    // memory of all unresolved deltas: held, ready and in flight
-	batchLimit int64    // reduced size limit of a batch in bytes; 0 means maxBatchBytes
+// sendQueue holds the data that is waiting to be sent, oldest first. It is guarded by sender.mu.
+type sendQueue struct {
+	readyDeltas     []*delta
+	batchesToResend []*batch // numbered batches to resend, mostly from the spool; sent before ready
+	pendingBytes    int64    // memory of all unresolved deltas: held, ready and in flight
+	maxBatchBytes   int64    // reduced size limit of a batch in bytes; 0 means maxBatchBytes
 }
 
 // enqueue adds drained deltas to their account, which holds them until its next flush. They are
 // sent at once if they fill a batch or the backlog is large.
 func (s *sender) enqueue(l *deltaList) {
-	if len(l.list) == 0 {
+	if len(l.deltas) == 0 {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	a := l.account
-	e := a.currentGroup()
+	e := a.currentFlushGroup()
 	now := time.Now().Unix()
-	if l.late {
-		defer a.mergeHeld(len(a.held))
+	if l.forDrainedBuckets {
+		defer a.mergeDeltasAwaitingFlush(len(a.deltasAwaitingFlush))
 	}
-	for _, d := range l.list {
+	for _, d := range l.deltas {
 		d.group = e
-		if d.count > sketch.MaxCount {
+		if d.valueCount > sketch.MaxCount {
 			s.recordLoss(a, RefusedError{Reason: ReasonRange, Field: "count", Sketches: 1,
-				Message: fmt.Sprintf("%d values are too many for one sketch", d.count)}, d.asDropped())
+				Message: fmt.Sprintf("%d values are too many for one sketch", d.valueCount)}, d.toDropReport())
 			continue
 		}
-		e.pending++
-		e.values += d.count
-		s.stats.Values += d.count
-		s.queue.bytes += d.size()
-		d.created = now
+		e.pendingDeltaCount++
+		e.pendingValueCount += d.valueCount
+		s.stats.Values += d.valueCount
+		s.queue.pendingBytes += d.size()
+		d.createdUnix = now
 		s.spoolDelta(d)
-		a.held = append(a.held, d)
-		a.heldBytes += d.size()
+		a.deltasAwaitingFlush = append(a.deltasAwaitingFlush, d)
+		a.bytesAwaitingFlush += d.size()
 	}
 	// Also check the total backlog, since many accounts that each hold little add up.
-	if a.heldBytes >= maxBatchBytes || len(a.held) >= maxBatchEntries || s.queue.bytes > s.memoryLimit()/4 {
-		a.releaseHeld()
+	if a.bytesAwaitingFlush >= maxBatchBytes || len(a.deltasAwaitingFlush) >= maxBatchEntries || s.queue.pendingBytes > s.memoryLimit()/4 {
+		a.queueDeltasAwaitingFlush()
 	}
 	s.enforceMemoryLimit()
-	s.dispatch()
+	s.startQueuedBatches()
 }
 
-// awaitCapacity blocks while unresolved deltas use more than half of the memory limit. It gives up
+// awaitMemoryCapacity blocks while unresolved deltas use more than half of the memory limit. It gives up
 // if no batch completes for backpressureTimeout.
-func (s *sender) awaitCapacity() {
+func (s *sender) awaitMemoryCapacity() {
 	idle := time.NewTimer(backpressureTimeout)
 	defer idle.Stop()
 	for {
 		s.mu.Lock()
-		wait, moved := s.queue.bytes > s.memoryLimit()/2 && !s.stalled, s.batchDone
+		wait, moved := s.queue.pendingBytes > s.memoryLimit()/2 && !s.backpressureTimedOut, s.batchDone
 		s.mu.Unlock()
 		if !wait {
 			return
@@ -140,7 +140,7 @@ func (s *sender) awaitCapacity() {
 			idle.Reset(backpressureTimeout)
 		case <-idle.C:
 			s.mu.Lock()
-			s.stalled = true
+			s.backpressureTimedOut = true
 			s.mu.Unlock()
 		case <-s.ctx.Done():
 			return
@@ -148,52 +148,52 @@ func (s *sender) awaitCapacity() {
 	}
 }
 
-// mergeHeld merges each held delta after the first n into the one among the first n that has the
+// mergeDeltasAwaitingFlush merges each held delta after the first n into the one among the first n that has the
 // same series and bucket, if any. The caller holds sender.mu.
-func (a *account) mergeHeld(n int) {
+func (a *sourceState) mergeDeltasAwaitingFlush(n int) {
 	type key struct {
 		metric window.Metric
 		node   string
 		start  int64
 	}
-	if n >= len(a.held) {
+	if n >= len(a.deltasAwaitingFlush) {
 		return // no delta was added, or all were released
 	}
 	at := make(map[key]*delta, n)
-	for _, d := range a.held[:n] {
-		at[key{d.metric, d.node, d.start}] = d
+	for _, d := range a.deltasAwaitingFlush[:n] {
+		at[key{d.metric, d.node, d.bucketStart}] = d
 	}
-	kept := a.held[:n]
-	for _, d := range a.held[n:] {
+	kept := a.deltasAwaitingFlush[:n]
+	for _, d := range a.deltasAwaitingFlush[n:] {
 		before := d.size()
-		f := at[key{d.metric, d.node, d.start}]
+		f := at[key{d.metric, d.node, d.bucketStart}]
 		if f == nil {
 			kept = append(kept, d)
 			continue
 		}
 		grown := f.size()
-		if !a.sender.mergeInto(f, d) {
+		if !a.sender.mergeDeltaInto(f, d) {
 			kept = append(kept, d)
 			continue
 		}
-		a.heldBytes += f.size() - grown - before
+		a.bytesAwaitingFlush += f.size() - grown - before
 	}
-	clear(a.held[len(kept):])
-	a.held = kept
+	clear(a.deltasAwaitingFlush[len(kept):])
+	a.deltasAwaitingFlush = kept
 }
 
-// releaseHeld moves the account's held deltas to the send queue. The caller holds sender.mu.
-func (a *account) releaseHeld() {
-	a.sender.queue.ready = append(a.sender.queue.ready, a.held...)
-	a.held, a.heldBytes = nil, 0
+// queueDeltasAwaitingFlush moves the account's held deltas to the send queue. The caller holds sender.mu.
+func (a *sourceState) queueDeltasAwaitingFlush() {
+	a.sender.queue.readyDeltas = append(a.sender.queue.readyDeltas, a.deltasAwaitingFlush...)
+	a.deltasAwaitingFlush, a.bytesAwaitingFlush = nil, 0
 }
 
-// resolveDelta stops tracking a delta that was acknowledged, rejected, dropped or merged into
+// releaseDelta stops tracking a delta that was acknowledged, rejected, dropped or merged into
 // another. The caller holds sender.mu.
-func (s *sender) resolveDelta(d *delta) {
-	s.queue.bytes -= d.size()
+func (s *sender) releaseDelta(d *delta) {
+	s.queue.pendingBytes -= d.size()
 	s.unspoolDelta(d)
-	d.group.pending--
-	d.group.values -= d.count
+	d.group.pendingDeltaCount--
+	d.group.pendingValueCount -= d.valueCount
 	d.group.closeIfDone()
 }

@@ -10,8 +10,8 @@ func (s *sender) queueDropReport(d Dropped) {
 	if s.reportsClosed {
 		return // Close has finished; Stats and Err still show the loss
 	}
-	if n := len(s.pendingDrops); n > 0 {
-		last := &s.pendingDrops[n-1]
+	if n := len(s.pendingDropReports); n > 0 {
+		last := &s.pendingDropReports[n-1]
 		same := last.Reason == d.Reason && last.Metric == d.Metric && last.Node == d.Node && last.Start.Equal(d.Start)
 		if same || n >= maxDropReports {
 			if !same {
@@ -21,7 +21,7 @@ func (s *sender) queueDropReport(d Dropped) {
 			return
 		}
 	}
-	s.pendingDrops = append(s.pendingDrops, d)
+	s.pendingDropReports = append(s.pendingDropReports, d)
 	s.startReporter()
 }
 
@@ -31,11 +31,11 @@ func (s *sender) queueCoarsenReport(w Coarsened) {
 	if s.reportsClosed {
 		return
 	}
-	i := slices.IndexFunc(s.pendingCoarsened, func(o Coarsened) bool { return o.Width == w.Width })
+	i := slices.IndexFunc(s.pendingCoarsenReports, func(o Coarsened) bool { return o.Width == w.Width })
 	if i < 0 {
-		s.pendingCoarsened = append(s.pendingCoarsened, w)
+		s.pendingCoarsenReports = append(s.pendingCoarsenReports, w)
 	} else {
-		o := &s.pendingCoarsened[i]
+		o := &s.pendingCoarsenReports[i]
 		o.Values += w.Values
 		if w.From.Before(o.From) {
 			o.From = w.From
@@ -50,8 +50,8 @@ func (s *sender) queueCoarsenReport(w Coarsened) {
 // startReporter starts a goroutine for deliverReports unless one is running. The caller holds
 // sender.mu.
 func (s *sender) startReporter() {
-	if !s.reporting && s.ctx.Err() == nil {
-		s.reporting = true
+	if !s.reporterRunning && s.ctx.Err() == nil {
+		s.reporterRunning = true
 		s.wg.Go(s.deliverReports)
 	}
 }
@@ -64,10 +64,10 @@ const maxDropReports = 4096
 func (s *sender) deliverReports() {
 	for {
 		s.mu.Lock()
-		drops, widened := s.pendingDrops, s.pendingCoarsened
-		s.pendingDrops, s.pendingCoarsened = nil, nil
+		drops, widened := s.pendingDropReports, s.pendingCoarsenReports
+		s.pendingDropReports, s.pendingCoarsenReports = nil, nil
 		if len(drops) == 0 && len(widened) == 0 {
-			s.reporting = false
+			s.reporterRunning = false
 			s.mu.Unlock()
 			return
 		}

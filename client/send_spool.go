@@ -24,7 +24,7 @@ const (
 	spoolRetryMax = 30 * time.Second
 )
 
-// spooler mirrors the unresolved deltas and batches in the spool file.
+// spoolWriter mirrors the unresolved deltas and batches in the spool file.
 //
 // A delta is in the spool from its drain until it is resolved or put into a batch. A batch is in
 // the spool from before its first attempt until it is resolved. A single commit replaces deltas
@@ -32,10 +32,10 @@ const (
 // never sent, or in a batch that is resent under its original producer ID and sequence number.
 //
 // All spooled data is also in memory. After a write error, a new file is written from memory.
-type spooler struct {
-	dir   string
-	store record.Store
-	wake  chan struct{}
+type spoolWriter struct {
+	dir            string
+	store          record.Store
+	commitRequests chan struct{}
 
 	commitMu sync.Mutex // held during a commit
 
@@ -69,13 +69,13 @@ func (s *sender) openSpool(dir string) error {
 	if err != nil {
 		return err
 	}
-	sp = &spooler{
-		dir: dir, store: store, wake: make(chan struct{}, 1), nextID: 1, commitDone: make(chan struct{}),
+	sp = &spoolWriter{
+		dir: dir, store: store, commitRequests: make(chan struct{}, 1), nextID: 1, commitDone: make(chan struct{}),
 		deltas: make(map[*delta]struct{}), batches: make(map[*batch]struct{}),
 		dirtyDeltas: make(map[*delta]struct{}), dirtyBatches: make(map[*batch]struct{}),
 	}
 	if len(found.Records) > 0 || len(found.Damage) > 0 {
-		s.registerAccount(&s.recovered)
+		s.registerSource(&s.spoolRecoveryState)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -88,22 +88,22 @@ func (s *sender) openSpool(dir string) error {
 		s.spoolDelta(d)
 	}
 	s.wg.Go(s.runSpool)
-	s.expireSpooled(time.Now())
+	s.dropExpiredSpoolData(time.Now())
 	s.enforceMemoryLimit()
-	s.dispatch()
+	s.startQueuedBatches()
 	return nil
 }
 
 // unbatchedDeltas yields all deltas that are not yet in a batch. The caller holds sender.mu.
 func (s *sender) unbatchedDeltas() func(yield func(*delta) bool) {
 	return func(yield func(*delta) bool) {
-		for _, d := range s.queue.ready {
+		for _, d := range s.queue.readyDeltas {
 			if !yield(d) {
 				return
 			}
 		}
-		for a := range s.accounts {
-			for _, d := range a.held {
+		for a := range s.sources {
+			for _, d := range a.deltasAwaitingFlush {
 				if !yield(d) {
 					return
 				}
@@ -145,7 +145,7 @@ func (s *sender) spoolBatch(b *batch) {
 	for _, d := range b.deltas {
 		s.unspoolDelta(d)
 	}
-	b.upToDate = false
+	b.spoolUpToDate = false
 	sp.batches[b] = struct{}{}
 	sp.dirtyBatches[b] = struct{}{}
 	sp.requestCommit()
@@ -159,20 +159,20 @@ func (s *sender) unspoolBatch(b *batch) {
 	}
 }
 
-func (s *spooler) requestCommit() {
+func (s *spoolWriter) requestCommit() {
 	select {
-	case s.wake <- struct{}{}:
+	case s.commitRequests <- struct{}{}:
 	default:
 	}
 }
 
-// awaitSpooled waits until b may be sent, which is normally once the spool has committed it. It
+// awaitBatchSpooled waits until b may be sent, which is normally once the spool has committed it. It
 // returns false if the client is closed first.
-func (s *sender) awaitSpooled(b *batch) bool {
+func (s *sender) awaitBatchSpooled(b *batch) bool {
 	for {
 		s.mu.Lock()
 		sp := s.spool
-		if sp == nil || b.upToDate || sp.commitErr != nil && s.bypassSpool(b) {
+		if sp == nil || b.spoolUpToDate || sp.commitErr != nil && s.bypassSpool(b) {
 			s.mu.Unlock()
 			return true
 		}
@@ -195,25 +195,25 @@ func (s *sender) awaitSpooled(b *batch) bool {
 // a crash. The remaining deltas are only in memory, so a crash can lose them but not duplicate
 // them. A void batch must wait for the spool. The caller holds sender.mu.
 func (s *sender) bypassSpool(b *batch) bool {
-	if b.void {
+	if b.sentAsEmpty {
 		return false
 	}
 	var rest []*delta
 	var entries []record.Entry
 	var kept []*delta
 	for i, d := range b.deltas {
-		if d.stored {
+		if d.mayBeInSpool {
 			kept = append(kept, d)
 			continue
 		}
-		rest, entries = append(rest, d), append(entries, b.entries[i])
+		rest, entries = append(rest, d), append(entries, b.wireEntries[i])
 	}
-	b.deltas, b.entries = rest, entries
+	b.deltas, b.wireEntries = rest, entries
 	s.unspoolBatch(b)
 	for _, d := range kept {
 		s.spoolDelta(d)
 	}
-	s.queue.ready = append(kept, s.queue.ready...)
+	s.queue.readyDeltas = append(kept, s.queue.readyDeltas...)
 	return true
 }
 
@@ -223,7 +223,7 @@ func (s *sender) runSpool() {
 	timer := time.NewTimer(spoolIdleInterval)
 	defer timer.Stop()
 	for {
-		wake := sp.wake
+		wake := sp.commitRequests
 		wait := spoolIdleInterval
 		s.mu.Lock()
 		if sp.commitErr != nil {
@@ -254,10 +254,10 @@ func (s *sender) commitSpool() error {
 	}
 	var err error
 	swapped := true
-	if commit.rewrite {
+	if commit.rewriteFile {
 		swapped, err = sp.store.Rewrite(commit.put)
 	} else {
-		err = sp.store.Commit(commit.put, commit.remove)
+		err = sp.store.Commit(commit.put, commit.keysToRemove)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -268,7 +268,7 @@ func (s *sender) commitSpool() error {
 		s.log.Error("spool cannot be written, new values are in memory only", "dir", sp.dir, "error", err)
 	case err == nil && was != nil:
 		s.log.Info("spool is writable again", "dir", sp.dir)
-		s.dispatch()
+		s.startQueuedBatches()
 	}
 	return err
 }
@@ -297,7 +297,7 @@ func (s *sender) spoolError() error {
 // syncSpool drains all sources and commits the spool. It implements Client.Sync.
 func (s *sender) syncSpool(ctx context.Context) error {
 	s.mu.Lock()
-	sp, closed, accounts, open := s.spool, s.closed, s.listAccounts(), s.openBucket
+	sp, closed, accounts, open := s.spool, s.closed, s.listSources(), s.openBucketStart
 	s.mu.Unlock()
 	switch {
 	case closed:
@@ -307,7 +307,7 @@ func (s *sender) syncSpool(ctx context.Context) error {
 	}
 	s.drainMu.Lock()
 	for _, a := range accounts {
-		s.drainAccount(a, open)
+		s.drainSource(a, open)
 	}
 	s.drainMu.Unlock()
 	done := make(chan error, 1)
@@ -329,9 +329,9 @@ func (s *sender) syncSpool(ctx context.Context) error {
 // spoolCommit describes one commit: the records to write and remove, and the deltas and batches
 // that they belong to.
 type spoolCommit struct {
-	rewrite bool // replace the whole file instead of updating it
-	put     []record.Record
-	remove  [][]byte
+	rewriteFile  bool // replace the whole file instead of updating it
+	put          []record.Record
+	keysToRemove [][]byte
 
 	deltas, newDeltas []*delta // all deltas to write, and the subset not yet in the file
 	batches           []*batch
@@ -339,14 +339,16 @@ type spoolCommit struct {
 	removedBatches    []*batch
 }
 
-func (c *spoolCommit) isEmpty() bool { return !c.rewrite && len(c.put) == 0 && len(c.remove) == 0 }
+func (c *spoolCommit) isEmpty() bool {
+	return !c.rewriteFile && len(c.put) == 0 && len(c.keysToRemove) == 0
+}
 
 // beginCommit collects the changes since the last commit. It marks the records to write as stored
 // right away, because even a failed commit may have reached the file. The caller holds sender.mu.
-func (s *spooler) beginCommit() *spoolCommit {
-	commit := &spoolCommit{rewrite: s.commitErr != nil}
+func (s *spoolWriter) beginCommit() *spoolCommit {
+	commit := &spoolCommit{rewriteFile: s.commitErr != nil}
 	deltas, batches := s.dirtyDeltas, s.dirtyBatches
-	if commit.rewrite {
+	if commit.rewriteFile {
 		for d := range s.deltas {
 			deltas[d] = struct{}{}
 		}
@@ -358,23 +360,23 @@ func (s *spooler) beginCommit() *spoolCommit {
 		if _, ok := s.deltas[d]; ok {
 			commit.deltas = append(commit.deltas, d)
 			commit.put = append(commit.put, d.toRecord())
-			if !d.stored {
+			if !d.mayBeInSpool {
 				commit.newDeltas = append(commit.newDeltas, d)
 			}
-			d.stored = true
-		} else if d.stored {
+			d.mayBeInSpool = true
+		} else if d.mayBeInSpool {
 			commit.removedDeltas = append(commit.removedDeltas, d)
-			commit.remove = append(commit.remove, (&record.Delta{ID: d.id}).Key())
+			commit.keysToRemove = append(commit.keysToRemove, (&record.Delta{ID: d.id}).Key())
 		}
 	}
 	for b := range batches {
 		if _, ok := s.batches[b]; ok {
 			commit.batches = append(commit.batches, b)
 			commit.put = append(commit.put, b.toRecord())
-			b.stored = true
-		} else if b.stored {
+			b.mayBeInSpool = true
+		} else if b.mayBeInSpool {
 			commit.removedBatches = append(commit.removedBatches, b)
-			commit.remove = append(commit.remove, (&record.Batch{Producer: b.producer.id, Seq: b.seq}).Key())
+			commit.keysToRemove = append(commit.keysToRemove, (&record.Batch{Producer: b.producer.id, Seq: b.seq}).Key())
 		}
 	}
 	clear(s.dirtyDeltas)
@@ -384,26 +386,26 @@ func (s *spooler) beginCommit() *spoolCommit {
 
 // finishCommit records the result of a commit and wakes the goroutines that wait for it. The caller
 // holds sender.mu.
-func (s *spooler) finishCommit(commit *spoolCommit, swapped bool, err error) {
+func (s *spoolWriter) finishCommit(commit *spoolCommit, swapped bool, err error) {
 	if err != nil {
 		s.commitErr = err
 		s.retryDelay = min(max(spoolRetryMin, 2*s.retryDelay), spoolRetryMax)
 		if !swapped {
 			for _, d := range commit.newDeltas {
-				d.stored = false // the old file is unchanged, so it cannot hold d
+				d.mayBeInSpool = false // the old file is unchanged, so it cannot hold d
 			}
 		}
 	} else {
 		s.commitErr, s.retryDelay = nil, 0
 		for _, d := range commit.removedDeltas {
-			d.stored = false
+			d.mayBeInSpool = false
 		}
 		for _, b := range commit.removedBatches {
-			b.stored = false
+			b.mayBeInSpool = false
 		}
 		for _, b := range commit.batches {
 			if _, again := s.dirtyBatches[b]; !again {
-				b.upToDate = true
+				b.spoolUpToDate = true
 			}
 		}
 	}
@@ -412,15 +414,15 @@ func (s *spooler) finishCommit(commit *spoolCommit, swapped bool, err error) {
 }
 
 func (d *delta) toRecord() *record.Delta {
-	return &record.Delta{ID: d.id, Created: d.created, Entry: record.Entry{
-		Metric: string(d.metric), Node: d.node, Start: d.start, Width: d.width, Sketch: d.data,
+	return &record.Delta{ID: d.id, Created: d.createdUnix, Entry: record.Entry{
+		Metric: string(d.metric), Node: d.node, Start: d.bucketStart, Width: d.coarseWidthSeconds, Sketch: d.encodedSketch,
 	}}
 }
 
 func (b *batch) toRecord() *record.Batch {
 	return &record.Batch{
-		Producer: b.producer.id, Seq: b.seq, SeenMs: b.seenMs, ClusterID: b.cluster.id,
-		Created: b.created, Void: b.void, Entries: b.entries,
+		Producer: b.producer.id, Seq: b.seq, SeenMs: b.clusterClockMs, ClusterID: b.cluster.id,
+		Created: b.createdUnix, Void: b.sentAsEmpty, Entries: b.wireEntries,
 	}
 }
 
@@ -429,86 +431,86 @@ func (b *batch) toRecord() *record.Batch {
 func (s *sender) recoverSpool(found record.Found) {
 	for _, err := range found.Damage {
 		s.log.Error("spool is corrupt, keeping the readable records", "error", err)
-		s.recordLoss(&s.recovered, RefusedError{Reason: ReasonDamaged, Field: "spool", Message: err.Error()}, Dropped{})
+		s.recordLoss(&s.spoolRecoveryState, RefusedError{Reason: ReasonDamaged, Field: "spool", Message: err.Error()}, Dropped{})
 	}
 	sp, values := s.spool, uint64(0)
 	for _, r := range found.Records {
 		switch r := r.(type) {
 		case *record.Delta:
 			d := s.recoverDelta(r.Entry, r.Created)
-			d.id, d.stored = r.ID, true
+			d.id, d.mayBeInSpool = r.ID, true
 			sp.nextID = max(sp.nextID, r.ID+1)
 			sp.deltas[d] = struct{}{}
-			s.queue.ready = append(s.queue.ready, d)
-			values += d.count
+			s.queue.readyDeltas = append(s.queue.readyDeltas, d)
+			values += d.valueCount
 		case *record.Batch:
 			b := &batch{
-				producer: &producer{id: r.Producer, next: math.MaxUint64, resolved: make(map[uint64]struct{})},
-				seq:      r.Seq, seenMs: r.SeenMs, created: r.Created, void: r.Void, maybeIngested: true,
-				cluster: clusterInfo{id: r.ClusterID}, entries: r.Entries, stored: true, upToDate: true,
+				producer: &producer{id: r.Producer, nextSeq: math.MaxUint64, resolvedOutOfOrder: make(map[uint64]struct{})},
+				seq:      r.Seq, clusterClockMs: r.SeenMs, createdUnix: r.Created, sentAsEmpty: r.Void, maybeIngested: true,
+				cluster: clusterInfo{id: r.ClusterID}, wireEntries: r.Entries, mayBeInSpool: true, spoolUpToDate: true,
 			}
 			for _, e := range r.Entries {
 				d := s.recoverDelta(e, r.Created)
-				d.sends = 1
+				d.sendCount = 1
 				b.deltas = append(b.deltas, d)
-				values += d.count
+				values += d.valueCount
 			}
 			sp.batches[b] = struct{}{}
-			s.queue.replays = append(s.queue.replays, b)
+			s.queue.batchesToResend = append(s.queue.batchesToResend, b)
 		}
 	}
 	if values > 0 {
 		s.stats.Recovered += values
 		s.log.Info("spool holds values of an earlier process", "dir", sp.dir, "values", values,
-			"batches", len(s.queue.replays), "sketches", len(s.queue.ready))
+			"batches", len(s.queue.batchesToResend), "sketches", len(s.queue.readyDeltas))
 	}
 }
 
 func (s *sender) recoverDelta(e record.Entry, created int64) *delta {
-	a := &s.recovered
+	a := &s.spoolRecoveryState
 	d := &delta{
-		account: a, group: a.currentGroup(), metric: window.Metric(e.Metric), node: e.Node, start: e.Start, width: e.Width,
-		count: e.Count, data: e.Sketch, precision: uint8(e.Precision), created: created,
+		account: a, group: a.currentFlushGroup(), metric: window.Metric(e.Metric), node: e.Node, bucketStart: e.Start, coarseWidthSeconds: e.Width,
+		valueCount: e.Count, encodedSketch: e.Sketch, precision: uint8(e.Precision), createdUnix: created,
 	}
-	d.group.pending++
-	d.group.values += d.count
-	s.queue.bytes += d.size()
+	d.group.pendingDeltaCount++
+	d.group.pendingValueCount += d.valueCount
+	s.queue.pendingBytes += d.size()
 	return d
 }
 
-// recoveredSource is the source of the deltas recovered from the spool. It never has new values.
-type recoveredSource struct{}
+// spoolRecoverySource is the source of the deltas recovered from the spool. It never has new values.
+type spoolRecoverySource struct{}
 
-func (recoveredSource) drain(int64, emitFunc) {}
-func (recoveredSource) rejectNewValues()      {}
-func (recoveredSource) addUndrained(*Stats)   {}
+func (spoolRecoverySource) drain(int64, sketchConsumer) {}
+func (spoolRecoverySource) rejectNewValues()            {}
+func (spoolRecoverySource) addUndrainedToStats(*Stats)  {}
 
-// expireSpooled drops queued data that is older than Options.SpoolAge. It skips batches in flight,
+// dropExpiredSpoolData drops queued data that is older than Options.SpoolAge. It skips batches in flight,
 // which are few. The caller holds sender.mu.
-func (s *sender) expireSpooled(now time.Time) {
+func (s *sender) dropExpiredSpoolData(now time.Time) {
 	if s.spool == nil || s.options.SpoolAge < 0 {
 		return
 	}
 	age := cmp.Or(s.options.SpoolAge, defaultSpoolAge)
 	oldest := now.Add(-age).Unix()
 	drop := func(d *delta, message string) {
-		s.resolveDelta(d)
-		s.recordLoss(d.account, RefusedError{Reason: ReasonAge, Sketches: 1, Message: message, Limit: fmt.Sprint(age)}, d.asDropped())
+		s.releaseDelta(d)
+		s.recordLoss(d.account, RefusedError{Reason: ReasonAge, Sketches: 1, Message: message, Limit: fmt.Sprint(age)}, d.toDropReport())
 	}
-	ready := s.queue.ready[:0]
-	for _, d := range s.queue.ready {
+	ready := s.queue.readyDeltas[:0]
+	for _, d := range s.queue.readyDeltas {
 		// an unsent delta cannot be a duplicate, so by default it never expires
-		if d.created >= oldest || s.options.SpoolAge == 0 {
+		if d.createdUnix >= oldest || s.options.SpoolAge == 0 {
 			ready = append(ready, d)
 			continue
 		}
 		drop(d, "in the spool for too long")
 	}
-	clear(s.queue.ready[len(ready):])
-	s.queue.ready = ready
-	replays := s.queue.replays[:0]
-	for _, b := range s.queue.replays {
-		if b.created >= oldest {
+	clear(s.queue.readyDeltas[len(ready):])
+	s.queue.readyDeltas = ready
+	replays := s.queue.batchesToResend[:0]
+	for _, b := range s.queue.batchesToResend {
+		if b.createdUnix >= oldest {
 			replays = append(replays, b)
 			continue
 		}
@@ -517,6 +519,6 @@ func (s *sender) expireSpooled(now time.Time) {
 			drop(d, "in the spool for too long, after it was sent without a response: may have been counted")
 		}
 	}
-	clear(s.queue.replays[len(replays):])
-	s.queue.replays = replays
+	clear(s.queue.batchesToResend[len(replays):])
+	s.queue.batchesToResend = replays
 }

@@ -56,7 +56,7 @@ func (s Stats) clone() Stats {
 	return s
 }
 
-func (s *Stats) addRefused(reason string, values uint64) {
+func (s *Stats) addRejected(reason string, values uint64) {
 	if s.Refused == nil {
 		s.Refused = make(map[string]uint64)
 	}

@@ -19,13 +19,13 @@ const maxSampleAge = 5 * heartbeatEvery
 type quorumClock struct {
 	now func() time.Time // wall clock of this member
 
-	mu             sync.Mutex // guards the fields below
-	samples        map[string]clockSample
-	reportedSkewMs int64     // skew of this member's clock, as reported by the leader
-	reportedAt     time.Time // time at which reportedSkewMs was received
-	baseMs         int64     // value of the log clock at the time base
-	base           time.Time
-	firstMedianMs  int64 // first quorum median of this term; 0 until there is one
+	mu                sync.Mutex // guards the fields below
+	samplesByMember   map[string]clockSample
+	reportedSkewMs    int64     // skew of this member's clock, as reported by the leader
+	skewReportedAt    time.Time // time at which reportedSkewMs was received
+	logClockAtBaseMs  int64     // value of the log clock at the time base
+	baseTime          time.Time
+	termFirstMedianMs int64 // first quorum median of this term; 0 until there is one
 }
 
 type clockSample struct {
@@ -34,7 +34,7 @@ type clockSample struct {
 }
 
 func newQuorumClock(now func() time.Time) *quorumClock {
-	return &quorumClock{now: now, samples: make(map[string]clockSample)}
+	return &quorumClock{now: now, samplesByMember: make(map[string]clockSample)}
 }
 
 // reset restarts the clock at log clock ms, as at the start of a term. It keeps the samples,
@@ -42,7 +42,7 @@ func newQuorumClock(now func() time.Time) *quorumClock {
 func (c *quorumClock) reset(ms int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.baseMs, c.base, c.firstMedianMs = ms, time.Now(), 0
+	c.logClockAtBaseMs, c.baseTime, c.termFirstMedianMs = ms, time.Now(), 0
 }
 
 // isSynchronised reports whether the log clock logMs has reached the first quorum median of this
@@ -50,7 +50,7 @@ func (c *quorumClock) reset(ms int64) {
 func (c *quorumClock) isSynchronised(logMs int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.firstMedianMs != 0 && logMs >= c.firstMedianMs
+	return c.termFirstMedianMs != 0 && logMs >= c.termFirstMedianMs
 }
 
 // ClockSettled reports, on the leader, whether the log clock is synchronised with a quorum. Early
@@ -67,7 +67,7 @@ func (c *quorumClock) addSample(id string, wallMs int64, sentAt time.Time) {
 	now := time.Now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.samples[id] = clockSample{wallMs: wallMs, at: sentAt.Add(now.Sub(sentAt) / 2)}
+	c.samplesByMember[id] = clockSample{wallMs: wallMs, at: sentAt.Add(now.Sub(sentAt) / 2)}
 }
 
 // wallClock is the estimated current time on one member.
@@ -76,13 +76,13 @@ type wallClock struct {
 	ms int64
 }
 
-// median returns the median of the local clock, own, and the clocks of the other voters. It returns
+// medianWallClock returns the median of the local clock, own, and the clocks of the other voters. It returns
 // false without fresh samples from a quorum. The caller holds c.mu.
-func (c *quorumClock) median(own int64, others []string) (wallClock, bool) {
+func (c *quorumClock) medianWallClock(own int64, others []string) (wallClock, bool) {
 	now := time.Now()
 	clocks := []wallClock{{ms: own}}
 	for _, id := range others {
-		if s, ok := c.samples[id]; ok && now.Sub(s.at) < maxSampleAge {
+		if s, ok := c.samplesByMember[id]; ok && now.Sub(s.at) < maxSampleAge {
 			clocks = append(clocks, wallClock{id, s.wallMs + now.Sub(s.at).Milliseconds()})
 		}
 	}
@@ -102,14 +102,14 @@ func (c *quorumClock) nowMs(others []string, logMs int64) int64 {
 	now := time.Now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	ms := c.baseMs + now.Sub(c.base).Milliseconds()
-	if median, ok := c.median(own, others); ok {
+	ms := c.logClockAtBaseMs + now.Sub(c.baseTime).Milliseconds()
+	if median, ok := c.medianWallClock(own, others); ok {
 		ms = median.ms
-		if c.firstMedianMs == 0 {
-			c.firstMedianMs = ms
+		if c.termFirstMedianMs == 0 {
+			c.termFirstMedianMs = ms
 		}
 	}
 	ms = max(ms, logMs)
-	c.baseMs, c.base = ms, now
+	c.logClockAtBaseMs, c.baseTime = ms, now
 	return ms
 }

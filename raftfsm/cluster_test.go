@@ -128,7 +128,7 @@ func isBenchmark(t testing.TB) bool {
 // lose the page cache, so no test depends on fsync. Benchmarks use the disk.
 func tempDir(t testing.TB) string {
 	const shm = "/dev/shm"
-	if isBenchmark(t) || freeDisk(shm) < 2<<30 {
+	if isBenchmark(t) || freeDiskBytes(shm) < 2<<30 {
 		return t.TempDir()
 	}
 	dir, err := os.MkdirTemp(shm, "dmt-raftfsm-*")

@@ -22,22 +22,22 @@ import (
 // commands since then. The cache never affects the state, so it can stay in memory and match
 // commands by content.
 
-// repeatedKey is the context key for the time since the first attempt of a retried command.
-type repeatedKey struct{}
+// retryAgeContextKey is the context key for the time since the first attempt of a retried command.
+type retryAgeContextKey struct{}
 
 // Repeated marks ctx as the retry of an admin command whose first attempt was made since ago.
 // Delete, Quarantine, Remove and SetClock then include the effects of earlier attempts in their
 // results.
 func Repeated(ctx context.Context, since time.Duration) context.Context {
-	return context.WithValue(ctx, repeatedKey{}, since)
+	return context.WithValue(ctx, retryAgeContextKey{}, since)
 }
 
 // IsRepeated reports whether ctx was marked as a retry by Repeated.
-func IsRepeated(ctx context.Context) bool { return ctx.Value(repeatedKey{}) != nil }
+func IsRepeated(ctx context.Context) bool { return ctx.Value(retryAgeContextKey{}) != nil }
 
 // appliedCommand is an admin command in the command cache.
 type appliedCommand struct {
-	key     string // identifies the command by its content; see deleteKey
+	key     string // identifies the command by its content; see deleteCacheKey
 	index   uint64
 	clockMs int64            // log clock when the command was applied
 	removal *storage.Removal // result of a delete or quarantine; nil for other commands
@@ -45,12 +45,14 @@ type appliedCommand struct {
 
 // Keys omit the span, because a span relative to the current time differs between attempts.
 
-func deleteKey(d *storage.Deletion) string { return fmt.Sprintf("delete %q %q", d.Metric, d.Nodes) }
-func quarantineKey(q *storage.Quarantine) string {
+func deleteCacheKey(d *storage.Deletion) string {
+	return fmt.Sprintf("delete %q %q", d.Metric, d.Nodes)
+}
+func quarantineCacheKey(q *storage.Quarantine) string {
 	return fmt.Sprintf("quarantine %q %q %t %q %q", q.Metric, q.Nodes, q.Release, q.Reason, q.By)
 }
-func setClockKey(toMs int64) string { return fmt.Sprint("clock ", toMs) }
-func removeKey(id string) string    { return fmt.Sprintf("remove %q", id) }
+func setClockCacheKey(toMs int64) string    { return fmt.Sprint("clock ", toMs) }
+func removeMemberCacheKey(id string) string { return fmt.Sprintf("remove %q", id) }
 
 const (
 	maxCachedCommands = 32 // capacity of the command cache
@@ -63,7 +65,7 @@ const (
 // commandCache holds the admin commands that this member applied most recently, with their results.
 type commandCache struct {
 	mu            sync.Mutex // guards the fields below
-	entries       []appliedCommand
+	commands      []appliedCommand
 	completeSince time.Time // commands applied before this time may be missing from the cache
 }
 
@@ -78,8 +80,8 @@ func (b *commandCache) markIncomplete() {
 func (b *commandCache) add(o appliedCommand) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.entries = append(b.entries, o)
-	b.entries = b.entries[max(0, len(b.entries)-maxCachedCommands):]
+	b.commands = append(b.commands, o)
+	b.commands = b.commands[max(0, len(b.commands)-maxCachedCommands):]
 }
 
 // recordEntry caches an applied entry if it is an admin command that was not rejected.
@@ -87,11 +89,11 @@ func (b *commandCache) recordEntry(e *storage.Entry, outcomes []storage.Outcome)
 	o := appliedCommand{index: e.Index, clockMs: e.ClockMs}
 	switch e.Kind {
 	case storage.KindDelete:
-		o.key = deleteKey(e.Deletion)
+		o.key = deleteCacheKey(e.Deletion)
 	case storage.KindQuarantine:
-		o.key = quarantineKey(e.Quarantine)
+		o.key = quarantineCacheKey(e.Quarantine)
 	case storage.KindSetClock:
-		o.key = setClockKey(e.SetMs)
+		o.key = setClockCacheKey(e.SetMs)
 	default:
 		return
 	}
@@ -107,7 +109,7 @@ func (b *commandCache) recordEntry(e *storage.Entry, outcomes []storage.Outcome)
 func (b *commandCache) recordRemovedMembers(before, after []string, index uint64, clockMs int64) {
 	for _, id := range before {
 		if !slices.Contains(after, id) {
-			b.add(appliedCommand{key: removeKey(id), index: index, clockMs: clockMs})
+			b.add(appliedCommand{key: removeMemberCacheKey(id), index: index, clockMs: clockMs})
 		}
 	}
 }
@@ -125,26 +127,26 @@ func memberIDs(conf []byte) []string {
 	return ids
 }
 
-// earlierAttempts returns the cached earlier attempts of a retried command that were applied before
+// earlierAttemptsOfCommand returns the cached earlier attempts of a retried command that were applied before
 // index. It returns nil if ctx is not a retry. incomplete is true if the cache may lack some
 // attempts.
-func (n *Node) earlierAttempts(ctx context.Context, key string, index uint64) (done []appliedCommand, incomplete bool) {
-	since, ok := ctx.Value(repeatedKey{}).(time.Duration)
+func (n *Node) earlierAttemptsOfCommand(ctx context.Context, key string, index uint64) (done []appliedCommand, incomplete bool) {
+	since, ok := ctx.Value(retryAgeContextKey{}).(time.Duration)
 	if !ok {
 		return nil, false
 	}
 	from := n.db.ClockMs() - (since + retrySlack).Milliseconds()
-	n.commands.mu.Lock()
-	defer n.commands.mu.Unlock()
-	done = slices.DeleteFunc(slices.Clone(n.commands.entries), func(o appliedCommand) bool {
+	n.commandCache.mu.Lock()
+	defer n.commandCache.mu.Unlock()
+	done = slices.DeleteFunc(slices.Clone(n.commandCache.commands), func(o appliedCommand) bool {
 		return o.key != key || o.index >= index || o.clockMs < from
 	})
-	return done, time.Since(n.commands.completeSince) <= since
+	return done, time.Since(n.commandCache.completeSince) <= since
 }
 
-// alreadyApplied reports whether ctx is a retry and an earlier attempt of the command is in the
+// isRetryOfAppliedCommand reports whether ctx is a retry and an earlier attempt of the command is in the
 // cache.
-func (n *Node) alreadyApplied(ctx context.Context, key string) bool {
-	done, _ := n.earlierAttempts(ctx, key, math.MaxUint64)
+func (n *Node) isRetryOfAppliedCommand(ctx context.Context, key string) bool {
+	done, _ := n.earlierAttemptsOfCommand(ctx, key, math.MaxUint64)
 	return len(done) > 0
 }

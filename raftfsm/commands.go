@@ -54,7 +54,7 @@ func (n *Node) Clock() Clock {
 	s := n.db.Stats()
 	c := Clock{LogMs: s.ClockMs, ExpiryMs: s.ExpiryMs, Held: s.ClockHeld}
 	own := n.o.Now().UnixMilli()
-	if skew, _, ok := n.clock.skew(n.otherVoterIDs()); ok && n.isActiveLeader() {
+	if skew, _, ok := n.clock.skewFromMedian(n.otherVoterIDs()); ok && n.isActiveLeader() {
 		c.QuorumMs, c.Known = own-skew.Milliseconds(), true
 	}
 	return c
@@ -80,14 +80,14 @@ func (n *Node) SetClock(ctx context.Context, toMs int64) error {
 		return clockErrorf("%s is more than %v from the members' clocks, whose median is %s: correct the members' clocks first", at(toMs), maxClockSet, at(c.QuorumMs))
 	}
 	if err := n.db.CheckSetClock(toMs); err != nil {
-		if n.alreadyApplied(ctx, setClockKey(toMs)) {
+		if n.isRetryOfAppliedCommand(ctx, setClockCacheKey(toMs)) {
 			return nil
 		}
 		return clockErrorf("the log clock is at %s and cannot be set back to %s: %v", at(c.LogMs), at(toMs), err)
 	}
-	if _, err := n.submitCommand(ctx, codec.KindSetClock, &request{
-		command:        func(clockMs int64) []byte { return codec.EncodeSetClock(clockMs, toMs) },
-		afterExclusive: func() { n.clock.reset(n.db.ClockMs()) },
+	if _, err := n.submitCommand(ctx, codec.KindSetClock, &proposal{
+		encodeCommand:        func(clockMs int64) []byte { return codec.EncodeSetClock(clockMs, toMs) },
+		afterExclusiveCommit: func() { n.clock.reset(n.db.ClockMs()) },
 	}); err != nil {
 		return err
 	}
@@ -115,33 +115,33 @@ func (n *Node) Coarsen(ctx context.Context, list []storage.Coarse) error {
 // CheckCoarsen returns a *FormatError while the cluster cannot store coarse spans. Unlike
 // Coarsen, it works on followers too.
 func (n *Node) CheckCoarsen() error {
-	if err := n.checkKind(codec.KindCoarse); err != nil {
+	if err := n.checkEntryKindAllowed(codec.KindCoarse); err != nil {
 		return err
 	}
-	return n.checkOldLeaderCoarsens()
+	return n.checkLeaderSupportsCoarseValues()
 }
 
 // commitCommand commits a command in a separate entry. It returns a *FormatError if a member does
 // not support the kind of entry.
 func (n *Node) commitCommand(ctx context.Context, kind byte, encode func(clockMs int64) []byte) error {
-	_, err := n.submitCommand(ctx, kind, &request{command: encode})
+	_, err := n.submitCommand(ctx, kind, &proposal{encodeCommand: encode})
 	return err
 }
 
 // commitWithOutcome is like commitCommand, but returns the single outcome of the entry.
 func (n *Node) commitWithOutcome(ctx context.Context, kind byte, encode func(clockMs int64) []byte) (storage.Outcome, error) {
-	outcomes, err := n.submitCommand(ctx, kind, &request{command: encode, count: 1})
+	outcomes, err := n.submitCommand(ctx, kind, &proposal{encodeCommand: encode, outcomeCount: 1})
 	if err != nil {
 		return storage.Outcome{}, err
 	}
 	return outcomes[0], nil
 }
 
-func (n *Node) submitCommand(ctx context.Context, kind byte, r *request) ([]storage.Outcome, error) {
+func (n *Node) submitCommand(ctx context.Context, kind byte, r *proposal) ([]storage.Outcome, error) {
 	if err := n.checkCanPropose(kind); err != nil {
 		return nil, err
 	}
-	r.done = make(chan response, 1)
+	r.done = make(chan proposalResult, 1)
 	return n.proposer.enqueueAndWait(ctx, n.ctx.Done(), r)
 }
 
@@ -153,7 +153,7 @@ func (n *Node) checkCanPropose(kind byte) error {
 	case n.raft.State() != raft.Leader || !n.isInitialised():
 		return n.notLeaderError()
 	}
-	return n.checkKind(kind)
+	return n.checkEntryKindAllowed(kind)
 }
 
 // Tokens returns the access tokens after a linearizable read. The read is needed even on the

@@ -82,7 +82,7 @@ func (n *Node) Compact(ctx context.Context) (Compaction, error) {
 	}
 	before := n.db.SizeBytes()
 	need := before - n.db.FreeBytes() + max(0, n.o.MinFreeDisk)
-	if free := n.o.freeDisk(n.dir); free >= 0 && free < need {
+	if free := n.o.freeDiskBytes(n.dir); free >= 0 && free < need {
 		return Compaction{}, fmt.Errorf("%w: %d bytes are free, %d are needed", ErrNoSpace, free, need)
 	}
 	began := time.Now()

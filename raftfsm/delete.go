@@ -61,7 +61,7 @@ func (n *Node) Delete(ctx context.Context, d Delete) (Deleted, error) {
 	if deletion.Span, err = d.Span.At(n.o.Now()); err != nil {
 		return Deleted{}, err
 	}
-	matches, err := n.resolveNodes(ctx, deletion, d.NodeSyntax)
+	matches, err := n.resolveNodePatterns(ctx, deletion, d.NodeSyntax)
 	if err != nil {
 		return Deleted{}, err
 	}
@@ -69,15 +69,15 @@ func (n *Node) Delete(ctx context.Context, d Delete) (Deleted, error) {
 		return Deleted{}, err
 	}
 	cmd := removalCommand{
-		kind: codec.KindDelete, verb: "deleted", align: d.Align, wholeMetric: deletion.Whole(), cacheKey: deleteKey(deletion), matches: matches,
+		kind: codec.KindDelete, pastParticiple: "deleted", align: d.Align, deletesWholeMetric: deletion.Whole(), cacheKey: deleteCacheKey(deletion), nodeMatches: matches,
 		encode: func(clockMs int64) []byte { return codec.EncodeDelete(clockMs, deletion) },
 	}
 	return n.commitRemoval(ctx, deletion, cmd)
 }
 
-// resolveNodes converts the node names in d.Nodes to patterns, because log entries store only
+// resolveNodePatterns converts the node names in d.Nodes to patterns, because log entries store only
 // patterns.
-func (n *Node) resolveNodes(ctx context.Context, d *storage.Deletion, syntax window.NodeSyntax) ([]window.NodeMatch, error) {
+func (n *Node) resolveNodePatterns(ctx context.Context, d *storage.Deletion, syntax window.NodeSyntax) ([]window.NodeMatch, error) {
 	if syntax == window.AutoNodes && slices.ContainsFunc(d.Nodes, window.AmbiguousNode) {
 		// A new leader may not have applied the entry that first named the node, and
 		// would read the name as a pattern.
@@ -102,15 +102,15 @@ func (n *Node) MatchNodes(ctx context.Context, sel window.Selector, syntax windo
 
 // removalCommand describes a delete, quarantine or release to be committed.
 type removalCommand struct {
-	kind        byte
-	verb        string // past participle for error messages, such as "deleted"
-	align       window.Align
-	wholeMetric bool   // the whole metric is deleted, so the span needs no alignment
-	allowOlder  bool   // tolerate values that are older than the retention of node rows
-	cacheKey    string // key in the command cache; see earlierAttempts
-	encode      func(clockMs int64) []byte
+	kind                 byte
+	pastParticiple       string // past participle for error messages, such as "deleted"
+	align                window.Align
+	deletesWholeMetric   bool   // the whole metric is deleted, so the span needs no alignment
+	allowExpiredNodeRows bool   // tolerate values that are older than the retention of node rows
+	cacheKey             string // key in the command cache; see earlierAttemptsOfCommand
+	encode               func(clockMs int64) []byte
 
-	matches []window.NodeMatch // copied to Deleted.Matches
+	nodeMatches []window.NodeMatch // copied to Deleted.Matches
 }
 
 // commitRemoval aligns the span of deletion, commits the command and returns its result.
@@ -123,7 +123,7 @@ func (n *Node) commitRemoval(ctx context.Context, deletion *storage.Deletion, o 
 	}
 	requested := deletion.Span
 	for tries := 0; ; tries++ {
-		if err := n.alignDelete(ctx, deletion, requested, o); err != nil {
+		if err := n.alignDeleteSpan(ctx, deletion, requested, o); err != nil {
 			return Deleted{}, err
 		}
 		out, err := n.commitWithOutcome(ctx, o.kind, o.encode)
@@ -135,15 +135,15 @@ func (n *Node) commitRemoval(ctx context.Context, deletion *storage.Deletion, o 
 		case res == nil:
 			return Deleted{}, fmt.Errorf("%w: the delete or quarantine entry returned no result", ErrIndeterminate)
 		case res.Full:
-			return Deleted{}, tooManyQuarantines()
+			return Deleted{}, tooManyQuarantinesError()
 		case res.Refused && tries < 3:
 			continue // the entry's clock has advanced the retention cutoffs, so align again
 		case res.Refused:
 			return Deleted{}, o.notAlignedError(requested, res.Aligned)
 		}
-		done := Deleted{Span: res.Aligned, Index: out.Index, Known: res.Known, Matches: o.matches}
+		done := Deleted{Span: res.Aligned, Index: out.Index, Known: res.Known, Matches: o.nodeMatches}
 		removals := []*storage.Removal{res}
-		earlier, incomplete := n.earlierAttempts(ctx, o.cacheKey, out.Index)
+		earlier, incomplete := n.earlierAttemptsOfCommand(ctx, o.cacheKey, out.Index)
 		for _, before := range earlier {
 			removals = append(removals, before.removal)
 		}
@@ -173,12 +173,12 @@ func (d *Deleted) add(r *storage.Removed) {
 	d.Lost = append(d.Lost, r.Lost...)
 }
 
-// alignDelete sets d.Span to the aligned form of the requested span, or returns an error if it
+// alignDeleteSpan sets d.Span to the aligned form of the requested span, or returns an error if it
 // cannot be removed.
-func (n *Node) alignDelete(ctx context.Context, d *storage.Deletion, requested window.Span, o removalCommand) error {
+func (n *Node) alignDeleteSpan(ctx context.Context, d *storage.Deletion, requested window.Span, o removalCommand) error {
 	d.Span = requested
 	// Wait for earlier removals from this metric, so that a flush never executes two at once.
-	if err := n.db.Settled(ctx, window.Metric(d.Metric)); err != nil || o.wholeMetric {
+	if err := n.db.Settled(ctx, window.Metric(d.Metric)); err != nil || o.deletesWholeMetric {
 		return err
 	}
 	aligned, err := n.db.DeletableOf(d.Metric, requested)
@@ -198,7 +198,7 @@ func (n *Node) alignDelete(ctx context.Context, d *storage.Deletion, requested w
 		if err != nil {
 			return err
 		}
-		if older && !o.allowOlder {
+		if older && !o.allowExpiredNodeRows {
 			return &window.InputError{
 				Field: "from", Reason: window.ReasonNotAligned, Limit: window.FormatTime(aligned.From),
 				Message: fmt.Sprintf("there are values from before %s, for which per-node data has expired: set from to that time or later", window.FormatTime(aligned.From)),
@@ -225,6 +225,6 @@ func (o *removalCommand) notAlignedError(requested, aligned window.Span) error {
 		e.Field = "to"
 	}
 	e.Limit = window.FormatTime(aligned.From) + " to " + window.FormatTime(min(aligned.To, window.MaxTime-1))
-	e.Message = "the span splits a bucket or exceeds the retention of per-node data: " + e.Limit + " can be " + o.verb
+	e.Message = "the span splits a bucket or exceeds the retention of per-node data: " + e.Limit + " can be " + o.pastParticiple
 	return e
 }

@@ -17,21 +17,21 @@ import (
 type fsm struct {
 	db        *storage.DB
 	logs      *logStore
-	fatal     func(error)
+	onFatal   func(error)
 	onApplied func(configuration bool) // called after entries were applied
 
-	onInstalled func() // called after a snapshot was installed
+	onSnapshotInstalled func() // called after a snapshot was installed
 
-	commands *commandCache
-	// beforeInstall is called before a snapshot that ends at index replaces the state.
-	beforeInstall func(index uint64) error
+	commandCache *commandCache
+	// beforeSnapshotInstall is called before a snapshot that ends at index replaces the state.
+	beforeSnapshotInstall func(index uint64) error
 
 	// onDataLoss is called with the cause when a received snapshot lacks batches that the local
 	// state has.
 	onDataLoss func(error)
 
-	// verify is called after a Verify entry is applied and before the next entry is.
-	verify func(id VerificationID, index uint64)
+	// onVerifyEntry is called after a Verify entry is applied and before the next entry is.
+	onVerifyEntry func(id VerificationID, index uint64)
 
 	// applySem is held while the applied index of storage changes, which may wait for a flush. It
 	// is a channel because a goroutine blocked on a mutex would stop the fake clock of
@@ -63,7 +63,7 @@ func (f *fsm) ApplyBatch(entries []*raft.Log) []any {
 		switch entry.Type {
 		case raft.LogConfiguration:
 			if applied, _ := f.db.Applied(); entry.Index > applied { // skip a replayed entry
-				f.commands.recordRemovedMembers(memberIDs(f.db.Configuration()), memberIDs(entry.Data), entry.Index, f.db.ClockMs())
+				f.commandCache.recordRemovedMembers(memberIDs(f.db.Configuration()), memberIDs(entry.Data), entry.Index, f.db.ClockMs())
 			}
 			f.db.SetConfiguration(entry.Index, entry.Term, entry.Data)
 			configuration = true
@@ -100,22 +100,22 @@ func (f *fsm) applyCommand(entry *raft.Log) any {
 		return f.stop(fmt.Errorf("raftfsm: apply entry %d: %w", entry.Index, err))
 	}
 	if e.Kind == storage.KindVerify {
-		f.verify(e.Verification, e.Index)
+		f.onVerifyEntry(e.Verification, e.Index)
 	}
-	f.commands.recordEntry(&e, outcomes)
+	f.commandCache.recordEntry(&e, outcomes)
 	return outcomes
 }
 
 func (f *fsm) stop(err error) error {
 	f.fatalErr = err
-	f.fatal(err)
+	f.onFatal(err)
 	return err
 }
 
-// advanceIndex raises the applied index to the index of a snapshot that Raft is taking. Only
+// advanceAppliedIndex raises the applied index to the index of a snapshot that Raft is taking. Only
 // entries that Raft hides from the state machine lie in between, so the content is the same at both
 // indices.
-func (f *fsm) advanceIndex(index, term uint64, conf raft.Configuration) {
+func (f *fsm) advanceAppliedIndex(index, term uint64, conf raft.Configuration) {
 	f.lock()
 	defer f.unlock()
 	if applied, _ := f.db.Applied(); applied < index && f.fatalErr == nil {
@@ -124,13 +124,13 @@ func (f *fsm) advanceIndex(index, term uint64, conf raft.Configuration) {
 }
 
 // Snapshot returns a stub: the state file is the snapshot.
-func (f *fsm) Snapshot() (raft.FSMSnapshot, error) { return flushSnapshot{}, nil }
+func (f *fsm) Snapshot() (raft.FSMSnapshot, error) { return flushingSnapshot{}, nil }
 
-type flushSnapshot struct{}
+type flushingSnapshot struct{}
 
 // Persist flushes the state. Raft truncates the log afterwards, so the state file must then contain
 // all entries up to the index of the sink.
-func (flushSnapshot) Persist(sink raft.SnapshotSink) error {
+func (flushingSnapshot) Persist(sink raft.SnapshotSink) error {
 	k, ok := sink.(*snapshotSink)
 	if !ok {
 		return fmt.Errorf("raftfsm: unexpected snapshot sink type %T", sink)
@@ -138,7 +138,7 @@ func (flushSnapshot) Persist(sink raft.SnapshotSink) error {
 	return k.flush(context.Background())
 }
 
-func (flushSnapshot) Release() {}
+func (flushingSnapshot) Release() {}
 
 // Restore installs a received snapshot. If it fails, Raft continues with the old state, so the old
 // state stays intact until the snapshot is verified.
@@ -150,7 +150,7 @@ func (f *fsm) Restore(rc io.ReadCloser) error {
 		}
 		rc = w.WrappedReadCloser()
 	}
-	r, ok := rc.(*receivedReader)
+	r, ok := rc.(*receivedSnapshotReader)
 	if !ok {
 		return fmt.Errorf("raftfsm: restore: unexpected snapshot reader type %T", rc)
 	}
@@ -160,13 +160,13 @@ func (f *fsm) Restore(rc io.ReadCloser) error {
 		f.onDataLoss(err)
 	}
 	if err == nil {
-		err = f.beforeInstall(r.meta.Index)
+		err = f.beforeSnapshotInstall(r.meta.Index)
 	}
 	if err != nil {
 		return fmt.Errorf("raftfsm: restore snapshot at %d: %w", r.meta.Index, err)
 	}
-	f.logs.installSeq.Add(1)
-	defer f.logs.installSeq.Add(1)
+	f.logs.snapshotInstallSeq.Add(1)
+	defer f.logs.snapshotInstallSeq.Add(1)
 	f.lock()
 	err = f.db.Replace(r.path)
 	f.unlock()
@@ -176,7 +176,7 @@ func (f *fsm) Restore(rc io.ReadCloser) error {
 	if err := f.logs.alignToSnapshot(r.meta.Index, r.meta.Term); err != nil {
 		return fmt.Errorf("raftfsm: restore snapshot at %d: %w", r.meta.Index, err)
 	}
-	f.onInstalled()
+	f.onSnapshotInstalled()
 	f.onApplied(true)
 	return nil
 }

@@ -18,14 +18,14 @@ const maxMissingProducers = 1 << 16
 
 // missingBatchTable tracks the producers whose acknowledged batches are missing on the leader.
 type missingBatchTable struct {
-	mu        sync.Mutex // guards the fields below
-	producers map[storage.ProducerID]ackReport
-	raised    bool // the alarm is active and has been logged
+	mu          sync.Mutex // guards the fields below
+	producers   map[storage.ProducerID]acknowledgedSeqReport
+	alarmRaised bool // the alarm is active and has been logged
 }
 
-type ackReport struct {
-	upTo       uint64
-	reportedMs int64 // log clock when the producer reported upTo
+type acknowledgedSeqReport struct {
+	highestSeq   uint64
+	reportedAtMs int64 // log clock when the producer reported upTo
 }
 
 // Acknowledged records a producer's report that all its batches up to upTo were acknowledged. If
@@ -42,14 +42,14 @@ func (n *Node) Acknowledged(id storage.ProducerID, upTo uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.producers == nil {
-		f.producers = make(map[storage.ProducerID]ackReport)
+		f.producers = make(map[storage.ProducerID]acknowledgedSeqReport)
 	}
 	if _, ok := f.producers[id]; !ok && len(f.producers) >= maxMissingProducers {
 		return
 	}
-	f.producers[id] = ackReport{upTo, n.db.ClockMs()}
-	if !f.raised {
-		f.raised = true
+	f.producers[id] = acknowledgedSeqReport{upTo, n.db.ClockMs()}
+	if !f.alarmRaised {
+		f.alarmRaised = true
 		n.log.Error("acknowledged batches are missing: members have lost data", "producer", id, "missing", missing, "acknowledged", upTo)
 	}
 }
@@ -65,8 +65,8 @@ func (n *Node) describeMissingBatches() string {
 	var all, most uint64
 	var worst storage.ProducerID
 	for id, a := range f.producers {
-		missing := n.db.Unsettled(id, a.upTo)
-		if missing == 0 || a.reportedMs < old {
+		missing := n.db.Unsettled(id, a.highestSeq)
+		if missing == 0 || a.reportedAtMs < old {
 			delete(f.producers, id)
 			continue
 		}
@@ -76,8 +76,8 @@ func (n *Node) describeMissingBatches() string {
 		}
 	}
 	if len(f.producers) == 0 {
-		if f.raised {
-			f.raised = false
+		if f.alarmRaised {
+			f.alarmRaised = false
 			n.log.Info("no acknowledged batches are missing any more")
 		}
 		return ""

@@ -53,7 +53,7 @@ func AlarmNames() []string {
 // raised.
 const clockSkewAlarm = time.Minute
 
-// alarms returns the alarms of this member, apart from the per-voter alarms of checkVoters. A name
+// alarms returns the alarms of this member, apart from the per-voter alarms of checkVoterHealth. A name
 // may appear several times with different texts.
 func (n *Node) alarms(s Status) []Alarm {
 	var alarms []Alarm
@@ -61,7 +61,7 @@ func (n *Node) alarms(s Status) []Alarm {
 	if n.members.diskFullError() != nil {
 		raise("disk_full", "writes are rejected: no quorum of voters has enough free disk space")
 	}
-	if n.members.clockSkewed() {
+	if n.members.isClockSkewed() {
 		raise("clock_skew", "")
 	}
 	for _, m := range s.Members {
@@ -69,10 +69,10 @@ func (n *Node) alarms(s Status) []Alarm {
 			raise("clock_skew", fmt.Sprintf("%s at %s has a wall clock that is %v off the median of the members: correct it", m.ID, m.Address, skew.Round(time.Second)))
 		}
 	}
-	for _, text := range n.diverged.texts(n.servers()) {
+	for _, text := range n.divergedPeers.alarmTexts(n.servers()) {
 		raise(alarmDiffer, text)
 	}
-	for _, name := range n.verify.activeAlarms(n.raft.State() == raft.Leader) {
+	for _, name := range n.verifications.activeAlarms(n.raft.State() == raft.Leader) {
 		raise(name, `"dmt verify" names the members and what is wrong`)
 	}
 	if text := n.describeMissingBatches(); text != "" && n.raft.State() == raft.Leader {

@@ -11,13 +11,13 @@ import (
 // age of values.
 const maxSkew = time.Minute
 
-// skew returns the offset of the local wall clock from the median of a quorum, and the ID of the
+// skewFromMedian returns the offset of the local wall clock from the median of a quorum, and the ID of the
 // voter with the median clock ("" for this member). ok is false without samples from a quorum.
-func (c *quorumClock) skew(others []string) (own time.Duration, closest string, ok bool) {
+func (c *quorumClock) skewFromMedian(others []string) (own time.Duration, closest string, ok bool) {
 	ownMs := c.now().UnixMilli()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	median, ok := c.median(ownMs, others)
+	median, ok := c.medianWallClock(ownMs, others)
 	if !ok {
 		return 0, "", false
 	}
@@ -35,19 +35,19 @@ func (n *Node) otherVoterIDs() []string {
 	return others
 }
 
-// skewOf returns the offset in milliseconds of a member's wall clock from the median of a quorum,
+// clockSkewMsOf returns the offset in milliseconds of a member's wall clock from the median of a quorum,
 // and whether it is known.
-func (n *Node) skewOf(server raft.ServerID) (ms int64, known bool) {
-	own, _, quorum := n.clock.skew(n.otherVoterIDs())
+func (n *Node) clockSkewMsOf(server raft.ServerID) (ms int64, known bool) {
+	own, _, quorum := n.clock.skewFromMedian(n.otherVoterIDs())
 	n.clock.mu.Lock()
 	defer n.clock.mu.Unlock()
 	if server == n.localID {
 		if quorum {
 			return own.Milliseconds(), true
 		}
-		return n.clock.reportedSkewMs, time.Since(n.clock.reportedAt) < maxSampleAge
+		return n.clock.reportedSkewMs, time.Since(n.clock.skewReportedAt) < maxSampleAge
 	}
-	sample := n.clock.samples[string(server)]
+	sample := n.clock.samplesByMember[string(server)]
 	since := time.Since(sample.at)
 	median := n.clock.now().Add(-own).UnixMilli()
 	return sample.wallMs + since.Milliseconds() - median, quorum && since < maxSampleAge
@@ -58,7 +58,7 @@ func (n *Node) skewOf(server raft.ServerID) (ms int64, known bool) {
 func (n *Node) ClockSkewAt(address string) (ms int64, known bool) {
 	for _, s := range n.servers() {
 		if string(s.Address) == address {
-			return n.skewOf(s.ID)
+			return n.clockSkewMsOf(s.ID)
 		}
 	}
 	return 0, false
@@ -69,15 +69,15 @@ func (n *Node) ClockSkewAt(address string) (ms int64, known bool) {
 func (n *Node) HearClockSkew(ms int64) {
 	n.clock.mu.Lock()
 	defer n.clock.mu.Unlock()
-	n.clock.reportedSkewMs, n.clock.reportedAt = ms, time.Now()
+	n.clock.reportedSkewMs, n.clock.skewReportedAt = ms, time.Now()
 }
 
 // checkClockSkew runs on the leader. If its clock exceeds maxSkew, it rejects writes and transfers
 // leadership to the voter with the median clock.
 func (n *Node) checkClockSkew() {
-	own, closest, ok := n.clock.skew(n.otherVoterIDs())
+	own, closest, ok := n.clock.skewFromMedian(n.otherVoterIDs())
 	off := ok && own.Abs() > maxSkew
-	if n.members.setSkewed(off) {
+	if n.members.setClockSkewed(off) {
 		n.log.Warn("leader's clock skew crossed the limit", "skew", own, "refuses_values", off)
 	}
 	if !off || closest == "" {
@@ -87,19 +87,19 @@ func (n *Node) checkClockSkew() {
 	if n.needsUpgrade(raft.ServerID(closest)) {
 		id = "" // that voter cannot lead, so try any other
 	}
-	n.tryTransfer(id)
+	n.tryLeadershipTransfer(id)
 }
 
-func (t *memberTable) clockSkewed() bool {
+func (t *memberTable) isClockSkewed() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.skewed
+	return t.clockSkewed
 }
 
-func (t *memberTable) setSkewed(skewed bool) (changed bool) {
+func (t *memberTable) setClockSkewed(skewed bool) (changed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	changed = t.skewed != skewed
-	t.skewed = skewed
+	changed = t.clockSkewed != skewed
+	t.clockSkewed = skewed
 	return changed
 }

@@ -19,7 +19,7 @@ func TestQuorumClock_Skew(t *testing.T) {
 		hear := func(id string, skew time.Duration) { c.addSample(id, time.Now().Add(skew).UnixMilli(), time.Now()) }
 		f := func(desc string, wantOff time.Duration, wantID string, wantOK bool) {
 			t.Helper()
-			if own, id, ok := c.skew(others); own != wantOff || id != wantID || ok != wantOK {
+			if own, id, ok := c.skewFromMedian(others); own != wantOff || id != wantID || ok != wantOK {
 				t.Errorf("%s: %v, %q, %v, want %v, %q, %v", desc, own, id, ok, wantOff, wantID, wantOK)
 			}
 		}
@@ -87,7 +87,7 @@ func TestSkew_RejectsWrites(t *testing.T) {
 		c := startInmemCluster(t, 1, nil)
 		n := c.members[0].running()
 		synctest.Wait()
-		n.members.setSkewed(true)
+		n.members.setClockSkewed(true)
 		_, err := n.Ingest(t.Context(), []storage.Batch{testBatch(t, 1, 1, "n", 1)})
 		if !errors.Is(err, ErrClockSkew) || !errors.Is(err, ErrNoLeader) {
 			t.Errorf("Ingest at a leader with a wrong clock = %v, want ErrClockSkew", err)

@@ -22,7 +22,7 @@ import (
 //   - Full: replication to a voter that is low on space is suspended (checkDiskSpace).
 //   - Slow: a leader with a slow disk transfers leadership (checkDiskLatency).
 //   - Stalled: a leader whose append hangs stops sending, so that another member is
-//     elected (guardedTransport).
+//     elected (leaderGuardTransport).
 
 var errSuspended = errors.New("raftfsm: replication suspended: the member is low on disk space")
 
@@ -34,7 +34,7 @@ const lowDiskAdvice = "free disk space there, or start the member with a lower -
 // quorum, it rejects ingestion instead and keeps replicating, because commands that free space must
 // go through the log.
 func (n *Node) checkDiskSpace(servers []raft.Server) {
-	first, err := n.logs.FirstIndex()
+	first, err := n.logStore.FirstIndex()
 	if err != nil {
 		return // an unreadable log stops the process elsewhere
 	}
@@ -51,7 +51,7 @@ func (n *Node) checkDiskSpace(servers []raft.Server) {
 			h.Heartbeat, responding = n.HandleHeartbeat(), true
 		}
 		needs := cmp.Or(h.MinFreeDisk, n.o.MinFreeDisk)
-		if n.members.isSuspended(s.ID) && h.AppliedIndex < first {
+		if n.members.isReplicationSuspended(s.ID) && h.AppliedIndex < first {
 			needs += n.db.SizeBytes() // it needs a snapshot, which is stored next to its state file until complete
 		}
 		switch {
@@ -72,8 +72,8 @@ func (n *Node) checkDiskSpace(servers []raft.Server) {
 	if n.members.setLowDisk(short, full) {
 		n.log.Warn("set of voters low on disk space changed", "voters", shortages, "refuses_values", full != nil)
 	}
-	if n.members.isSuspended(n.localID) {
-		n.tryTransfer("")
+	if n.members.isReplicationSuspended(n.localID) {
+		n.tryLeadershipTransfer("")
 	}
 }
 
@@ -83,8 +83,8 @@ func (t *memberTable) setLowDisk(short map[raft.ServerID]string, full error) (ch
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	same := func(string, string) bool { return true }
-	changed = !maps.EqualFunc(t.lowDisk, short, same) || (t.diskFullErr == nil) != (full == nil)
-	t.lowDisk, t.diskFullErr = short, full
+	changed = !maps.EqualFunc(t.lowDiskMessages, short, same) || (t.diskFullErr == nil) != (full == nil)
+	t.lowDiskMessages, t.diskFullErr = short, full
 	return changed
 }
 
@@ -95,30 +95,30 @@ func (t *memberTable) diskFullError() error {
 	return t.diskFullErr
 }
 
-// lowDiskText describes a voter's shortage of disk space, or returns "" if it has enough.
-func (t *memberTable) lowDiskText(id raft.ServerID) string {
+// lowDiskMessage describes a voter's shortage of disk space, or returns "" if it has enough.
+func (t *memberTable) lowDiskMessage(id raft.ServerID) string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.lowDisk[id]
+	return t.lowDiskMessages[id]
 }
 
-// isSuspended reports whether replication to a voter is suspended because it is low on disk space.
-func (t *memberTable) isSuspended(id raft.ServerID) bool {
+// isReplicationSuspended reports whether replication to a voter is suspended because it is low on disk space.
+func (t *memberTable) isReplicationSuspended(id raft.ServerID) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.diskFullErr == nil && t.lowDisk[id] != ""
+	return t.diskFullErr == nil && t.lowDiskMessages[id] != ""
 }
 
 // isLowOnDisk reports whether this member has less than Options.MinFreeDisk free.
 func (n *Node) isLowOnDisk() bool {
-	free := n.o.freeDisk(n.dir)
+	free := n.o.freeDiskBytes(n.dir)
 	return free >= 0 && free < n.o.MinFreeDisk
 }
 
-// isTooFullForTotals reports whether less than twice Options.MinFreeDisk is free. Storage then
+// lacksDiskForTotals reports whether less than twice Options.MinFreeDisk is free. Storage then
 // stops building totals, so that they never use up the reserve.
-func (n *Node) isTooFullForTotals() bool {
-	free := n.o.freeDisk(n.dir)
+func (n *Node) lacksDiskForTotals() bool {
+	free := n.o.freeDiskBytes(n.dir)
 	return free >= 0 && free/2 < n.o.MinFreeDisk
 }
 
@@ -127,9 +127,9 @@ func (n *Node) isTooFullForTotals() bool {
 // may then fill the disk before the leader notices.
 const reserveDivisor = 4
 
-// defaultReserve returns the default of MinFreeDisk for a volume of the given size,
+// defaultMinFreeDisk returns the default of MinFreeDisk for a volume of the given size,
 // which is not positive if it is unknown.
-func (o Options) defaultReserve(volumeBytes int64) int64 {
+func (o Options) defaultMinFreeDisk(volumeBytes int64) int64 {
 	reserve := max(DefaultMinFreeDisk, 3*cmp.Or(o.Storage.HeadLimit, 64<<20)+o.SnapshotBytes)
 	if volumeBytes > 0 {
 		return min(reserve, volumeBytes/reserveDivisor)
@@ -137,17 +137,17 @@ func (o Options) defaultReserve(volumeBytes int64) int64 {
 	return reserve
 }
 
-// volumeSize returns the size of the volume on which dir is or will be created, or -1.
-func volumeSize(dir string) int64 {
-	for !exists(dir) && dir != filepath.Dir(dir) {
+// volumeSizeBytes returns the size of the volume on which dir is or will be created, or -1.
+func volumeSizeBytes(dir string) int64 {
+	for !pathExists(dir) && dir != filepath.Dir(dir) {
 		dir = filepath.Dir(dir)
 	}
 	_, total := fileops.DiskSpace(dir)
 	return total
 }
 
-// freeDisk returns the bytes available to this process on the volume of path, or -1.
-func freeDisk(path string) int64 {
+// freeDiskBytes returns the bytes available to this process on the volume of path, or -1.
+func freeDiskBytes(path string) int64 {
 	free, _ := fileops.DiskSpace(path)
 	return free
 }
@@ -164,27 +164,27 @@ const (
 // appendLatency tracks the minimum duration of a log append over periods of two seconds. The
 // minimum ignores appends that were delayed by a flush. Raft appends from a single goroutine.
 type appendLatency struct {
-	periodStart time.Duration // start of the current period
-	fastest     time.Duration // minimum in the current period; 0 before its first append
-	lastMin     atomic.Int64  // minimum of the previous period in nanoseconds; 0 if unknown
+	periodStart      time.Duration // start of the current period
+	currentMin       time.Duration // minimum in the current period; 0 before its first append
+	previousMinNanos atomic.Int64  // minimum of the previous period in nanoseconds; 0 if unknown
 }
 
 func (p *appendLatency) observe(began, ended time.Duration) {
-	if p.fastest == 0 {
-		p.periodStart, p.fastest = began, ended-began
+	if p.currentMin == 0 {
+		p.periodStart, p.currentMin = began, ended-began
 		return // a single sample may be an outlier
 	}
-	p.fastest = min(p.fastest, ended-began)
+	p.currentMin = min(p.currentMin, ended-began)
 	if ended-p.periodStart >= 2*time.Second {
-		p.lastMin.Store(int64(p.fastest))
-		p.fastest = 0
+		p.previousMinNanos.Store(int64(p.currentMin))
+		p.currentMin = 0
 	}
 }
 
 // checkDiskLatency transfers leadership if the leader's disk is much slower than the disks of a
 // quorum.
 func (n *Node) checkDiskLatency(servers []raft.Server) {
-	own := time.Duration(n.logs.latency.lastMin.Load())
+	own := time.Duration(n.logStore.latency.previousMinNanos.Load())
 	voters, faster := 0, 0
 	var fastest raft.ServerID
 	least := own / minSpeedup
@@ -194,7 +194,7 @@ func (n *Node) checkDiskLatency(servers []raft.Server) {
 		}
 		voters++
 		h, responding := n.members.get(s.ID)
-		if !responding || h.DiskStalled || n.members.isSuspended(s.ID) || n.needsUpgrade(s.ID) || h.AppendTakes == 0 || h.AppendTakes > own/minSpeedup {
+		if !responding || h.DiskStalled || n.members.isReplicationSuspended(s.ID) || n.needsUpgrade(s.ID) || h.AppendTakes == 0 || h.AppendTakes > own/minSpeedup {
 			continue
 		}
 		faster++
@@ -207,7 +207,7 @@ func (n *Node) checkDiskLatency(servers []raft.Server) {
 	}
 	id, _ := splitServerID(fastest)
 	n.log.Warn("leader's disk is slow, transferring leadership", "append", own, "hands_over_to", id, "its_append", least)
-	n.tryTransfer(id)
+	n.tryLeadershipTransfer(id)
 }
 
 // stallAfter is how long a log append may take before the leader stops sending, so that another
@@ -224,38 +224,40 @@ var (
 // beginAppend records the start of an append and returns a function that records its end. Raft
 // appends from a single goroutine.
 func (l *logStore) beginAppend() (ended func()) {
-	began := max(1, time.Since(l.opened))
-	l.appendStart.Store(int64(began))
+	began := max(1, time.Since(l.openedAt))
+	l.appendStartNanos.Store(int64(began))
 	return func() {
-		l.appendStart.Store(0)
-		l.latency.observe(began, time.Since(l.opened))
+		l.appendStartNanos.Store(0)
+		l.latency.observe(began, time.Since(l.openedAt))
 	}
 }
 
-// isStalled reports whether the current append has taken longer than stallAfter.
-func (l *logStore) isStalled() bool {
-	since := l.appendStart.Load()
-	return since != 0 && time.Since(l.opened)-time.Duration(since) > stallAfter
+// isAppendStalled reports whether the current append has taken longer than stallAfter.
+func (l *logStore) isAppendStalled() bool {
+	since := l.appendStartNanos.Load()
+	return since != 0 && time.Since(l.openedAt)-time.Duration(since) > stallAfter
 }
 
 // isActiveLeader reports whether this member is the leader and its disk is not stalled.
-func (n *Node) isActiveLeader() bool { return n.raft.State() == raft.Leader && !n.logs.isStalled() }
+func (n *Node) isActiveLeader() bool {
+	return n.raft.State() == raft.Leader && !n.logStore.isAppendStalled()
+}
 
-// guardedTransport blocks requests that a leader must not send. With a stalled disk it sends
+// leaderGuardTransport blocks requests that a leader must not send. With a stalled disk it sends
 // nothing, so that the followers hold an election. Its main loop hangs in the append, and steps
 // down once that returns and the lease has expired. Voters that are low on disk space receive only
 // heartbeats; see checkDiskSpace.
-type guardedTransport struct {
+type leaderGuardTransport struct {
 	raft.Transport
 	preVote raft.WithPreVote
 	node    *Node
 }
 
-func (t guardedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	if t.node.logs.isStalled() {
+func (t leaderGuardTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	if t.node.logStore.isAppendStalled() {
 		return errStalled
 	}
-	if len(req.Entries) > 0 && t.node.members.isSuspended(id) {
+	if len(req.Entries) > 0 && t.node.members.isReplicationSuspended(id) {
 		return errSuspended
 	}
 	// The log of a deposed leader may already contain entries of its successor. Sending them under
@@ -271,23 +273,23 @@ func (t guardedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress,
 // append. In hashicorp/raft 1.7.3 a pipeline deadlocks if its decoder exits after a rejection
 // before the sender notices; replication then stops and Shutdown hangs. Throughput is unaffected,
 // because entries that arrive meanwhile share the next append.
-func (t guardedTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
+func (t leaderGuardTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
 
-func (t guardedTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
-	if t.node.logs.isStalled() {
+func (t leaderGuardTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+	if t.node.logStore.isAppendStalled() {
 		return errStalled
 	}
-	if t.node.members.isSuspended(id) {
+	if t.node.members.isReplicationSuspended(id) {
 		return errSuspended
 	}
 	return t.Transport.InstallSnapshot(id, to, req, resp, data)
 }
 
 // RequestPreVote implements raft.WithPreVote.
-func (t guardedTransport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+func (t leaderGuardTransport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
 	return t.preVote.RequestPreVote(id, to, req, resp)
 }
 
-func (t guardedTransport) Close() error { return closeTransport(t.Transport) }
+func (t leaderGuardTransport) Close() error { return closeTransport(t.Transport) }

@@ -25,7 +25,7 @@ type testDisks struct{ free sync.Map }
 func (d *testDisks) tune(o *Options) {
 	id := o.ID
 	o.MinFreeDisk = testMinFree
-	o.freeDisk = func(string) int64 {
+	o.freeDiskBytes = func(string) int64 {
 		free, ok := d.free.Load(id)
 		if !ok {
 			return 1 << 40
@@ -149,18 +149,18 @@ func TestDefaultReserve_ScalesWithTheVolume(t *testing.T) {
 	for volume, want := range map[int64]int64{
 		-1: 1 << 30, 0: 1 << 30, 64 << 20: 16 << 20, 1 << 30: 256 << 20, 4 << 30: 1 << 30, 1 << 40: 1 << 30,
 	} {
-		if got := o.defaultReserve(volume); got != want {
+		if got := o.defaultMinFreeDisk(volume); got != want {
 			t.Errorf("defaultReserve(%d) = %d, want %d", volume, got, want)
 		}
 	}
 }
 
 func TestVolumeSize_OfADirectoryThatDoesNotExistYet(t *testing.T) {
-	if freeDisk(".") < 0 {
+	if freeDiskBytes(".") < 0 {
 		t.Skip("this system does not report disk space")
 	}
 	for _, dir := range []string{filepath.Join(t.TempDir(), "a", "b"), "missing/relative/"} {
-		if got := volumeSize(dir); got <= 0 {
+		if got := volumeSizeBytes(dir); got <= 0 {
 			t.Errorf("volumeSize(%q) = %d, want the size of its parent's volume", dir, got)
 		}
 	}
@@ -287,7 +287,7 @@ func TestStall_LeaderLosesLeadership(t *testing.T) {
 func TestTransport_SendsNoEntriesOfALaterTerm(t *testing.T) {
 	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
 		req := &raft.AppendEntriesRequest{Term: 8, Entries: []*raft.Log{{Index: 1, Term: 8}, {Index: 2, Term: 9}}}
-		if err := c.leader().running().trans.AppendEntries("b", "b:1", req, new(raft.AppendEntriesResponse)); !errors.Is(err, errDeposed) {
+		if err := c.leader().running().transport.AppendEntries("b", "b:1", req, new(raft.AppendEntriesResponse)); !errors.Is(err, errDeposed) {
 			t.Errorf("an entry of term 9 under term 8: %v, want errDeposed", err)
 		}
 	})

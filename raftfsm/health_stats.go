@@ -39,18 +39,18 @@ type EntryInfo struct {
 	Took    time.Duration // time from proposing the entry to applying it
 }
 
-// counters holds the event counts for Stats.
-type counters struct {
-	elections, electionsWon, leaderChanges atomic.Uint64
-	entries, batches, bytes                atomic.Uint64
-	snapshots, installs                    atomic.Uint64
+// eventCounters holds the event counts for Stats.
+type eventCounters struct {
+	elections, electionsWon, leaderChanges       atomic.Uint64
+	entriesApplied, batchesApplied, bytesApplied atomic.Uint64
+	snapshotsTaken, snapshotsInstalled           atomic.Uint64
 
-	mu     sync.Mutex
-	leader raft.ServerID // most recently observed leader
+	mu             sync.Mutex
+	lastSeenLeader raft.ServerID // most recently observed leader
 }
 
 // observe counts elections and leader changes. Raft calls it from its own goroutines.
-func (t *counters) observe(data any) {
+func (t *eventCounters) observe(data any) {
 	switch o := data.(type) {
 	case raft.RaftState:
 		switch o {
@@ -62,18 +62,18 @@ func (t *counters) observe(data any) {
 	case raft.LeaderObservation:
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		if o.LeaderID != "" && o.LeaderID != t.leader {
-			t.leader = o.LeaderID
+		if o.LeaderID != "" && o.LeaderID != t.lastSeenLeader {
+			t.lastSeenLeader = o.LeaderID
 			t.leaderChanges.Add(1)
 		}
 	}
 }
 
-// recordEntry updates the counters for an applied entry and calls Options.OnEntry.
-func (n *Node) recordEntry(i EntryInfo) {
-	n.counters.entries.Add(1)
-	n.counters.batches.Add(uint64(i.Batches))
-	n.counters.bytes.Add(uint64(i.Bytes))
+// recordAppliedEntry updates the counters for an applied entry and calls Options.OnEntry.
+func (n *Node) recordAppliedEntry(i EntryInfo) {
+	n.counters.entriesApplied.Add(1)
+	n.counters.batchesApplied.Add(uint64(i.Batches))
+	n.counters.bytesApplied.Add(uint64(i.Bytes))
 	if n.o.OnEntry != nil {
 		n.o.OnEntry(i)
 	}
@@ -83,10 +83,10 @@ func (n *Node) recordEntry(i EntryInfo) {
 func (n *Node) Stats() Stats {
 	t := &n.counters
 	s := Stats{
-		SinceLeader: -1, EntriesFlying: len(n.proposer.slots), BytesQueued: n.proposer.queuedBytes.Load(),
+		SinceLeader: -1, EntriesFlying: len(n.proposer.inFlightSlots), BytesQueued: n.proposer.queuedBytes.Load(),
 		Elections: t.elections.Load(), ElectionsWon: t.electionsWon.Load(), LeaderChanges: t.leaderChanges.Load(),
-		Entries: t.entries.Load(), Batches: t.batches.Load(), EntryBytes: t.bytes.Load(),
-		Snapshots: t.snapshots.Load(), Installs: t.installs.Load(), SnapshotsSent: n.snapshots.sentCount.Load(),
+		Entries: t.entriesApplied.Load(), Batches: t.batchesApplied.Load(), EntryBytes: t.bytesApplied.Load(),
+		Snapshots: t.snapshotsTaken.Load(), Installs: t.snapshotsInstalled.Load(), SnapshotsSent: n.snapshots.sentCount.Load(),
 		Storage: n.db.Stats(),
 	}
 	if n.raft.State() == raft.Leader {

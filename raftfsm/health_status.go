@@ -51,17 +51,17 @@ func (n *Node) Status() Status {
 	applied, _ := n.db.Applied()
 	flushed, _ := n.db.FlushedState()
 	head, _ := n.db.HeadBytes()
-	entries, bytes := n.logs.size()
+	entries, bytes := n.logStore.size()
 	leaderID, leaderAddr := n.Leader()
 	s := Status{
-		ClusterID: n.ClusterID(), History: n.Identity().History, ID: n.ident.ID, UUID: n.ident.UUID, Address: n.o.Address,
-		LeaderID: leaderID, LeaderAddress: leaderAddr, State: stateName(n.raft.State()),
+		ClusterID: n.ClusterID(), History: n.Identity().History, ID: n.memberIdentity.ID, UUID: n.memberIdentity.UUID, Address: n.o.Address,
+		LeaderID: leaderID, LeaderAddress: leaderAddr, State: raftStateName(n.raft.State()),
 		// Raft's commit index is 0 after a restart
 		Term: n.raft.CurrentTerm(), AppliedIndex: applied, CommitIndex: max(applied, n.raft.CommitIndex()),
 		LastIndex: n.raft.LastIndex(), FlushedIndex: flushed.Index, ClockMs: n.db.ClockMs(),
 		Members: n.Members(), DataBytes: n.db.SizeBytes(), HeadBytes: head,
 		Quarantines: n.db.Stats().Quarantines,
-		LogBytes:    bytes, LogEntries: entries, LogHolds: n.holder.list(), FreeDiskBytes: n.o.freeDisk(n.dir),
+		LogBytes:    bytes, LogEntries: entries, LogHolds: n.laggingPeers.list(), FreeDiskBytes: n.o.freeDiskBytes(n.dir),
 	}
 	if c, ok := n.db.Cluster(); ok {
 		s.Precision, s.Tiers, s.ClusterFormat = c.Precision, c.Tiers, c.Format
@@ -72,9 +72,9 @@ func (n *Node) Status() Status {
 	default:
 		s.WaitingFor = n.notReadyReason()
 	}
-	s.HeldBack = n.heldBack()
+	s.HeldBack = n.blockedEntryKinds()
 	var voters []Alarm
-	voters, s.FailuresTolerated = n.checkVoters(&s)
+	voters, s.FailuresTolerated = n.checkVoterHealth(&s)
 	for _, a := range append(n.alarms(s), voters...) {
 		if !slices.Contains(s.Alarms, a.Name) {
 			s.Alarms = append(s.Alarms, a.Name)
@@ -86,7 +86,7 @@ func (n *Node) Status() Status {
 	return s
 }
 
-func stateName(s raft.RaftState) string {
+func raftStateName(s raft.RaftState) string {
 	switch s {
 	case raft.Leader:
 		return "leader"
@@ -108,7 +108,7 @@ func (n *Node) Leader() (id, address string) {
 
 // Changed returns a channel that is closed when the leader, the membership or this member's role
 // may have changed.
-func (n *Node) Changed() <-chan struct{} { return n.changed.wait() }
+func (n *Node) Changed() <-chan struct{} { return n.stateChanged.wait() }
 
 func (n *Node) hasLeader() bool {
 	addr, _ := n.raft.LeaderWithID()
@@ -132,19 +132,19 @@ func (n *Node) notLeaderError() error {
 }
 
 // ID returns the member ID.
-func (n *Node) ID() string { return n.ident.ID }
+func (n *Node) ID() string { return n.memberIdentity.ID }
 
 // UUID returns the ID of the member's data directory.
-func (n *Node) UUID() string { return n.ident.UUID }
+func (n *Node) UUID() string { return n.memberIdentity.UUID }
 
 // Address returns the address that the member advertises.
 func (n *Node) Address() string { return n.o.Address }
 
 // Identity returns the member's ID, UUID, address, cluster ID and epoch.
 func (n *Node) Identity() Identity {
-	n.identMu.Lock()
-	defer n.identMu.Unlock()
-	return n.ident
+	n.identityMu.Lock()
+	defer n.identityMu.Unlock()
+	return n.memberIdentity
 }
 
 // ClusterID returns the ID of the cluster that this member belongs to or has begun to join, or ""

@@ -99,10 +99,10 @@ type Verification struct {
 // later verification has replaced it, or all members have restarted.
 var ErrUnknownVerification = errors.New("raftfsm: no member knows this verification")
 
-// verifications holds the latest local verification and the faults found on all members.
-type verifications struct {
-	starting chan struct{} // semaphore held while Verify starts a verification
-	faults   verifyFaults
+// verificationTracker holds the latest local verification and the faults found on all members.
+type verificationTracker struct {
+	startSem chan struct{} // semaphore held while Verify starts a verification
+	faults   verificationFaults
 
 	mu     sync.Mutex // guards latest and latest.result
 	latest *verification
@@ -110,22 +110,22 @@ type verifications struct {
 
 // verification is the local state of one verification.
 type verification struct {
-	id     VerificationID
-	began  time.Time
-	cancel context.CancelFunc
-	result MemberVerification
+	id        VerificationID
+	startedAt time.Time
+	cancel    context.CancelFunc
+	result    MemberVerification
 }
 
 // Verify starts a verification on all members and returns its ID and log index. If a verification
 // is already running, it returns that one instead. Followers return a NotLeaderError.
 func (n *Node) Verify(ctx context.Context) (VerificationID, uint64, error) {
 	select {
-	case n.verify.starting <- struct{}{}:
-		defer func() { <-n.verify.starting }()
+	case n.verifications.startSem <- struct{}{}:
+		defer func() { <-n.verifications.startSem }()
 	case <-ctx.Done():
 		return VerificationID{}, 0, fmt.Errorf("%w: %w", ErrNoLeader, ctx.Err())
 	}
-	if id, found, ok := n.verify.last(); ok && found.Phase.isRunning() && n.isActiveLeader() {
+	if id, found, ok := n.verifications.latestResult(); ok && found.Phase.isRunning() && n.isActiveLeader() {
 		return id, found.Index, nil
 	}
 	var id VerificationID
@@ -134,7 +134,7 @@ func (n *Node) Verify(ctx context.Context) (VerificationID, uint64, error) {
 	if err != nil {
 		return id, 0, err
 	}
-	got, found, ok := n.verify.last()
+	got, found, ok := n.verifications.latestResult()
 	if !ok || got != id {
 		return id, 0, fmt.Errorf("%w: a later verification has replaced it", ErrUnknownVerification)
 	}
@@ -145,26 +145,26 @@ func (n *Node) Verify(ctx context.Context) (VerificationID, uint64, error) {
 // after applying the Verify entry at index.
 func (n *Node) beginVerification(id VerificationID, index uint64) {
 	ctx, cancel := context.WithCancel(n.ctx)
-	v := &verification{id: id, began: time.Now(), cancel: cancel}
+	v := &verification{id: id, startedAt: time.Now(), cancel: cancel}
 	v.result = MemberVerification{Phase: PhaseHashing, Index: index}
-	n.verify.mu.Lock()
-	if old := n.verify.latest; old != nil {
+	n.verifications.mu.Lock()
+	if old := n.verifications.latest; old != nil {
 		old.cancel()
 	}
-	n.verify.latest = v
-	n.verify.mu.Unlock()
+	n.verifications.latest = v
+	n.verifications.mu.Unlock()
 	pin, err := n.db.Pin(ctx)
 	if err == nil && pin.Index() != index {
 		pin.Close()
 		err = fmt.Errorf("raftfsm: cannot pin the verified index: the state is at %d", pin.Index())
 	}
 	if err != nil {
-		n.verify.update(v, setFailed(err))
+		n.verifications.update(v, markVerificationFailed(err))
 		cancel()
 		return
 	}
 	n.log.Info("verification begins", "verification", id.String(), "index", index)
-	started := n.calls.start(func() {
+	started := n.raftCallers.start(func() {
 		defer cancel()
 		n.runVerification(ctx, v, pin)
 	})
@@ -174,22 +174,22 @@ func (n *Node) beginVerification(id VerificationID, index uint64) {
 	}
 }
 
-func setFailed(err error) func(*MemberVerification) {
+func markVerificationFailed(err error) func(*MemberVerification) {
 	return func(m *MemberVerification) { m.Phase, m.Error = PhaseFailed, err.Error() }
 }
 
 // runVerification hashes the pinned view, then checks the state file.
 func (n *Node) runVerification(ctx context.Context, v *verification, pin *storage.Pin) {
 	sum, rows, err := pin.Hash(ctx, func(rows uint64) {
-		n.verify.update(v, func(m *MemberVerification) { m.Rows = rows })
+		n.verifications.update(v, func(m *MemberVerification) { m.Rows = rows })
 	})
 	pin.Close()
 	var damaged *storage.DamagedError
 	if err != nil && !errors.As(err, &damaged) {
-		n.verify.update(v, setFailed(err))
+		n.verifications.update(v, markVerificationFailed(err))
 		return
 	}
-	n.verify.update(v, func(m *MemberVerification) {
+	n.verifications.update(v, func(m *MemberVerification) {
 		m.Phase, m.Rows = PhaseChecking, rows
 		if err == nil {
 			m.Hash = hex.EncodeToString(sum[:])
@@ -198,16 +198,16 @@ func (n *Node) runVerification(ctx context.Context, v *verification, pin *storag
 		}
 	})
 	report, err := n.db.Check(ctx, func(records uint64) {
-		n.verify.update(v, func(m *MemberVerification) { m.Records = records })
+		n.verifications.update(v, func(m *MemberVerification) { m.Records = records })
 	})
 	if err != nil {
-		n.verify.update(v, setFailed(err))
+		n.verifications.update(v, markVerificationFailed(err))
 		return
 	}
 	if damaged != nil && len(report.Damaged) == 0 {
 		report.Damaged = append(report.Damaged, damaged)
 	}
-	n.verify.update(v, func(m *MemberVerification) {
+	n.verifications.update(v, func(m *MemberVerification) {
 		m.Phase, m.Records, m.MoreDamaged = PhaseDone, report.Records, report.More
 		for _, d := range report.Damaged {
 			m.Damaged = append(m.Damaged, Damage{d.Table, d.Key, d.Err.Error()})
@@ -219,15 +219,15 @@ func (n *Node) runVerification(ctx context.Context, v *verification, pin *storag
 	n.log.Info("verification done", "verification", v.id.String(), "rows", rows, "records", report.Records, "damaged", len(report.Damaged)+report.More)
 }
 
-func (t *verifications) update(v *verification, change func(*MemberVerification)) {
+func (t *verificationTracker) update(v *verification, change func(*MemberVerification)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	change(&v.result)
-	v.result.Took = time.Since(v.began)
+	v.result.Took = time.Since(v.startedAt)
 }
 
-// last returns the ID and a copy of the result of the latest local verification.
-func (t *verifications) last() (id VerificationID, found MemberVerification, ok bool) {
+// latestResult returns the ID and a copy of the result of the latest local verification.
+func (t *verificationTracker) latestResult() (id VerificationID, found MemberVerification, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.latest == nil {
@@ -236,7 +236,7 @@ func (t *verifications) last() (id VerificationID, found MemberVerification, ok 
 	v := t.latest
 	found = v.result
 	if found.Phase.isRunning() {
-		found.Took = time.Since(v.began)
+		found.Took = time.Since(v.startedAt)
 	}
 	found.Damaged = slices.Clone(found.Damaged)
 	return v.id, found, true
@@ -248,12 +248,12 @@ func (n *Node) HandleVerification(id VerificationID) MemberVerification {
 	// A member past the entry without a result is reported as skipped. So read the index first, and
 	// take it from the log: the applied index of storage advances before the verification is
 	// registered.
-	index := n.logs.Committed()
-	last, found, ok := n.verify.last()
+	index := n.logStore.Committed()
+	last, found, ok := n.verifications.latestResult()
 	if !ok || last != id {
 		found = MemberVerification{Phase: PhaseWaiting, Index: index}
 	}
-	found.ID, found.UUID, found.Address = n.ident.ID, n.ident.UUID, n.o.Address
+	found.ID, found.UUID, found.Address = n.memberIdentity.ID, n.memberIdentity.UUID, n.o.Address
 	return found
 }
 

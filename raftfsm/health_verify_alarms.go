@@ -12,46 +12,46 @@ const (
 	alarmDamaged = "damaged_records"
 )
 
-// verifyFaults records the faults that verifications have found in each member.
+// verificationFaults records the faults that verifications have found in each member.
 //
 // A fault is cleared only by a verification that checks the member again, or that no
 // longer lists it. A member that is merely unreachable keeps its faults.
-type verifyFaults struct {
-	mu       sync.Mutex
-	byMember map[string]memberFaults // keyed by member ID
-	final    VerificationID          // the verification whose result can no longer change
+type verificationFaults struct {
+	mu         sync.Mutex
+	byMember   map[string]memberFaults // keyed by member ID
+	finishedID VerificationID          // the verification whose result can no longer change
 }
 
-type memberFaults struct{ damaged, differs bool }
+type memberFaults struct{ fileCorrupt, hashDiffers bool }
 
 // watchVerifications polls the latest verification until its result is final, so that
 // alarms are raised even if no client waits for it. Followers poll too: the faulty member
 // may be gone by the time one of them becomes the leader.
 func (n *Node) watchVerifications() {
-	id, _, ok := n.verify.last()
-	if !ok || n.verify.faults.isFinal(id) {
+	id, _, ok := n.verifications.latestResult()
+	if !ok || n.verifications.faults.isFinal(id) {
 		return
 	}
 	v, err := n.Verification(n.ctx, id)
 	if err != nil {
 		return // the next poll retries
 	}
-	before := n.verify.faults.alarms()
-	n.verify.faults.record(&v)
-	if alarms := n.verify.faults.alarms(); len(alarms) > 0 && !slices.Equal(alarms, before) {
+	before := n.verifications.faults.alarms()
+	n.verifications.faults.record(&v)
+	if alarms := n.verifications.faults.alarms(); len(alarms) > 0 && !slices.Equal(alarms, before) {
 		n.log.Error("verification found faulty members",
 			"verification", id.String(), "index", v.Index, "alarms", alarms, "members", v.Members)
 	}
 }
 
-func (f *verifyFaults) isFinal(id VerificationID) bool {
+func (f *verificationFaults) isFinal(id VerificationID) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.final == id
+	return f.finishedID == id
 }
 
 // record updates the faults from one poll of a verification.
-func (f *verifyFaults) record(v *Verification) {
+func (f *verificationFaults) record(v *Verification) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	running := v.Verdict == VerdictRunning
@@ -68,29 +68,29 @@ func (f *verifyFaults) record(v *Verification) {
 		faults := f.byMember[m.ID]
 		// While members are still hashing, a difference may not show yet.
 		if m.Phase == PhaseDone && !running {
-			faults = memberFaults{differs: faults.differs && !compared}
+			faults = memberFaults{hashDiffers: faults.hashDiffers && !compared}
 		}
-		faults.damaged = faults.damaged || len(m.Damaged) > 0
-		faults.differs = faults.differs || m.Differs
+		faults.fileCorrupt = faults.fileCorrupt || len(m.Damaged) > 0
+		faults.hashDiffers = faults.hashDiffers || m.Differs
 		next[m.ID] = faults
 		final = final && m.Phase != PhaseSilent
 	}
 	f.byMember = next
 	if final {
-		f.final = v.ID
+		f.finishedID = v.ID
 	}
 }
 
 // alarms returns the sorted names of the alarms for the recorded faults.
-func (f *verifyFaults) alarms() []string {
+func (f *verificationFaults) alarms() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	raised := make(map[string]bool)
 	for _, faults := range f.byMember {
-		if faults.damaged {
+		if faults.fileCorrupt {
 			raised[alarmDamaged] = true
 		}
-		if faults.differs {
+		if faults.hashDiffers {
 			raised[alarmDiffer] = true
 		}
 	}
@@ -99,11 +99,11 @@ func (f *verifyFaults) alarms() []string {
 
 // activeAlarms returns the verification alarms that this member reports. The leader reports the
 // faults of all members, a follower only its own corrupt records.
-func (t *verifications) activeAlarms(leads bool) []string {
+func (t *verificationTracker) activeAlarms(leads bool) []string {
 	if leads {
 		return t.faults.alarms()
 	}
-	if _, found, ok := t.last(); ok && len(found.Damaged) > 0 {
+	if _, found, ok := t.latestResult(); ok && len(found.Damaged) > 0 {
 		return []string{alarmDamaged}
 	}
 	return nil

@@ -61,7 +61,7 @@ func TestVerifyAlarm_SurvivesLeaderChange(t *testing.T) {
 }
 
 func TestVerifyFaults_ClearedOnlyByCheckOrRemoval(t *testing.T) {
-	var faults verifyFaults
+	var faults verificationFaults
 	f := func(id byte, verdict Verdict, m MemberVerification, wantFinal bool, want ...string) {
 		t.Helper()
 		faults.record(&Verification{ID: VerificationID{id}, Verdict: verdict, Members: []MemberVerification{m}})
@@ -89,7 +89,7 @@ func TestVerifyFaults_ClearedOnlyByCheckOrRemoval(t *testing.T) {
 }
 
 func TestVerifyFaults_DifferenceClearedOnlyByComparison(t *testing.T) {
-	var faults verifyFaults
+	var faults verificationFaults
 	f := func(a, b, c MemberVerification, want ...string) {
 		t.Helper()
 		a.ID, b.ID, c.ID = "a", "b", "c"

@@ -315,7 +315,7 @@ func TestVerify_MemberAboutToBeginIsNotSkipped(t *testing.T) {
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
 		n := c.followers()[0].running()
 		n.fsm.lock()
-		n.fsm.verify = func(id VerificationID, index uint64) {
+		n.fsm.onVerifyEntry = func(id VerificationID, index uint64) {
 			time.Sleep(time.Second)
 			n.beginVerification(id, index)
 		}

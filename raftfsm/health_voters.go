@@ -15,8 +15,8 @@ import (
 // value hides a slow member for longer.
 const behindAfter = 30 * time.Second
 
-// commitSample is the commit index at a point in time.
-type commitSample struct {
+// commitIndexSample is the commit index at a point in time.
+type commitIndexSample struct {
 	index uint64
 	at    time.Time
 }
@@ -27,37 +27,37 @@ func (t *memberTable) recordCommitIndex(index uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := time.Now()
-	if k := len(t.commits); k > 0 && now.Sub(t.commits[k-1].at) < heartbeatEvery/2 {
+	if k := len(t.commitIndexHistory); k > 0 && now.Sub(t.commitIndexHistory[k-1].at) < heartbeatEvery/2 {
 		return // health checks are more frequent while a member catches up
 	}
-	t.commits = append(t.commits, commitSample{index, now})
-	for len(t.commits) > 1 && now.Sub(t.commits[1].at) >= behindAfter {
-		t.commits = t.commits[1:]
+	t.commitIndexHistory = append(t.commitIndexHistory, commitIndexSample{index, now})
+	for len(t.commitIndexHistory) > 1 && now.Sub(t.commitIndexHistory[1].at) >= behindAfter {
+		t.commitIndexHistory = t.commitIndexHistory[1:]
 	}
 }
 
-// expectedIndex returns the commit index as of behindAfter ago, or 0 if it is unknown.
-func (t *memberTable) expectedIndex() uint64 {
+// minHealthyAppliedIndex returns the commit index as of behindAfter ago, or 0 if it is unknown.
+func (t *memberTable) minHealthyAppliedIndex() uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(t.commits) == 0 || time.Since(t.commits[0].at) < behindAfter {
+	if len(t.commitIndexHistory) == 0 || time.Since(t.commitIndexHistory[0].at) < behindAfter {
 		return 0
 	}
-	return t.commits[0].index
+	return t.commitIndexHistory[0].index
 }
 
-// checkVoters returns alarms for unhealthy or distant voters, along with the alarms that members
+// checkVoterHealth returns alarms for unhealthy or distant voters, along with the alarms that members
 // report about themselves. tolerated is the number of further voter failures that the quorum
 // survives. It is -1 on followers, and on the leader until every voter has responded or is
 // considered unreachable.
-func (n *Node) checkVoters(s *Status) (alarms []Alarm, tolerated int) {
+func (n *Node) checkVoterHealth(s *Status) (alarms []Alarm, tolerated int) {
 	polls := s.State == "leader" || s.LeaderID == "" // a follower with a leader does not poll its peers
 	voters, healthy, known := 0, 0, s.State == "leader"
-	due := n.members.expectedIndex()
+	due := n.members.minHealthyAppliedIndex()
 	for _, server := range n.servers() {
 		h, responding := n.members.get(server.ID)
 		if server.ID == n.localID {
-			h.DiskStalled, h.AppliedIndex, responding = n.logs.isStalled(), s.AppliedIndex, true
+			h.DiskStalled, h.AppliedIndex, responding = n.logStore.isAppendStalled(), s.AppliedIndex, true
 		} else if !polls {
 			continue
 		}
@@ -65,7 +65,7 @@ func (n *Node) checkVoters(s *Status) (alarms []Alarm, tolerated int) {
 			alarms = append(alarms, h.Alarms...)
 		}
 		id, _ := splitServerID(server.ID)
-		useful := responding && !n.diverged.has(server.ID)
+		useful := responding && !n.divergedPeers.has(server.ID)
 		raise := func(name, why string) {
 			useful = false
 			alarms = append(alarms, Alarm{name, fmt.Sprintf("%s at %s %s", id, server.Address, why)})
@@ -76,12 +76,12 @@ func (n *Node) checkVoters(s *Status) (alarms []Alarm, tolerated int) {
 			raise(alarmNeedsUpgrade, fmt.Sprintf("needs a snapshot, which its version %q cannot read: upgrade this member first; until then it stores no new values", h.Version))
 		case responding && h.DiskStalled:
 			raise("disk_stalled", "waits for its disk: an append to its log hangs")
-		case responding && n.members.lowDiskText(server.ID) != "":
-			raise("disk_full", n.members.lowDiskText(server.ID)+": "+lowDiskAdvice)
+		case responding && n.members.lowDiskMessage(server.ID) != "":
+			raise("disk_full", n.members.lowDiskMessage(server.ID)+": "+lowDiskAdvice)
 		case !voter:
-		case h.wrongDirectory && h.missed <= maxMissedChecks:
+		case h.wrongDirectory && h.missedChecks <= maxMissedChecks:
 			raise("wrong_directory", fmt.Sprintf("runs on another data directory than the one it joined with: start it on the original directory, or if that is lost, run \"dmt remove %s\", and it joins again", shell.Quote(id)))
-		case h.isUnreachable(), s.LeaderID == "" && !responding && h.missed > 0:
+		case h.isUnreachable(), s.LeaderID == "" && !responding && h.missedChecks > 0:
 			raise("unreachable", fmt.Sprintf("does not answer: start it, or check the network; if it is lost for good, run \"dmt remove %s\"", shell.Quote(id)))
 		case responding && h.AppliedIndex < due:
 			raise("behind", fmt.Sprintf("has not applied %d log entries that were committed %v ago: it is catching up, or its disk or network is too slow", due-h.AppliedIndex, behindAfter))

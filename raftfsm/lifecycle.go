@@ -21,23 +21,23 @@ func (n *Node) stopProcess(err error) {
 	if n.killed.Load() {
 		return // Kill caused the error by closing the state file
 	}
-	err = n.withRemedy(err)
+	err = n.addOperatorAdvice(err)
 	n.fatalOnce.Do(func() {
-		n.o.Logger.Error("member stops", "member", n.ident.ID, "error", err)
+		n.o.Logger.Error("member stops", "member", n.memberIdentity.ID, "error", err)
 		n.o.OnFatal(err)
 	})
 }
 
-// withRemedy appends the operator's next step to an error about a full disk or a corrupt data
+// addOperatorAdvice appends the operator's next step to an error about a full disk or a corrupt data
 // directory.
-func (n *Node) withRemedy(err error) error {
+func (n *Node) addOperatorAdvice(err error) error {
 	switch {
 	case errors.Is(err, syscall.ENOSPC):
 		return fmt.Errorf("%w; no acknowledged write is lost: free disk space for %s, then start this member again", err, n.o.Dir)
 	case errors.Is(err, raftlog.ErrDamagedJournal), errors.Is(err, ErrIncomplete), errors.As(err, new(*storage.DamagedError)), errors.Is(err, fileops.ErrPages):
 		return fmt.Errorf("%w; this member cannot continue: run \"dmt remove %s\", delete its directory, and start it again with --join, "+
 			"to copy the data from the other members; if there are none, \"dmt restore %s --dir NEW\" starts a new cluster from its state file",
-			err, shell.Quote(cmp.Or(n.ident.ID, n.o.ID, "ID")), shell.Quote(filepath.Join(n.dir, "state.db")))
+			err, shell.Quote(cmp.Or(n.memberIdentity.ID, n.o.ID, "ID")), shell.Quote(filepath.Join(n.dir, "state.db")))
 	}
 	return err
 }
@@ -56,7 +56,7 @@ func (n *Node) Shutdown(ctx context.Context) error {
 		// Pending writes never finish while followers answer heartbeats but no appends.
 		// Without its transport the leader steps down, which fails them.
 		// stop closes it again and reports the error
-		defer context.AfterFunc(ctx, func() { _ = closeTransport(n.trans) })()
+		defer context.AfterFunc(ctx, func() { _ = closeTransport(n.transport) })()
 		n.stopErr = n.stop(false)
 	})
 	return n.stopErr
@@ -80,13 +80,13 @@ func (n *Node) stop(kill bool) error {
 		// Kill the state first, so that no concurrent flush persists entries that a real crash
 		// would lose.
 		n.killed.Store(true)
-		err = errors.Join(n.db.Kill(), closeTransport(n.trans))
+		err = errors.Join(n.db.Kill(), closeTransport(n.transport))
 	}
 	n.cancel()
-	n.changed.fire()
-	n.loops.Wait()
-	err = errors.Join(err, closeTransport(n.trans)) // fails the RPCs that Raft is blocked on
-	n.calls.close()
+	n.stateChanged.fire()
+	n.backgroundLoops.Wait()
+	err = errors.Join(err, closeTransport(n.transport)) // fails the RPCs that Raft is blocked on
+	n.raftCallers.close()
 	err = errors.Join(err, n.raft.Shutdown().Error())
 	n.inbox.close()
 	return errors.Join(err, n.closeFiles(kill))
@@ -98,11 +98,11 @@ func (n *Node) closeFiles(kill bool) error {
 		errs = append(errs, n.db.Close())
 	}
 	switch {
-	case n.logs == nil:
+	case n.logStore == nil:
 	case kill:
-		errs = append(errs, n.logs.Abandon())
+		errs = append(errs, n.logStore.Abandon())
 	default:
-		errs = append(errs, n.logs.Close())
+		errs = append(errs, n.logStore.Close())
 	}
 	return errors.Join(errs...)
 }

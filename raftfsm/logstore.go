@@ -22,30 +22,30 @@ import (
 // installed snapshot.
 type logStore struct {
 	*raftlog.Store
-	fatal    func(error)
-	appended chan struct{} // signalled after entries were appended
+	onFatal      func(error)
+	appendSignal chan struct{} // signalled after entries were appended
 
 	beforeAppend func() // test hook; see Options.beforeAppend
 
 	raftRunning atomic.Bool // set once Raft is running, so that failAndExit may end the calling goroutine
 
-	member          *Node       // owner of the log; nil in tests of the log alone
-	shortLogAllowed atomic.Bool // member.json allows the log to end before the state's index
+	node              *Node       // owner of the log; nil in tests of the log alone
+	mayEndBeforeState atomic.Bool // member.json allows the log to end before the state's index
 
-	keepFrom atomic.Uint64 // first index that truncation must keep; 0 for no limit
+	keepFromIndex atomic.Uint64 // first index that truncation must keep; 0 for no limit
 
-	opened      time.Time
-	appendStart atomic.Int64 // start of the current append in nanoseconds since opened; 0 if idle
-	latency     appendLatency
+	openedAt         time.Time
+	appendStartNanos atomic.Int64 // start of the current append in nanoseconds since opened; 0 if idle
+	latency          appendLatency
 
-	installSeq atomic.Uint64 // incremented before and after a snapshot replaces the state, so odd during an install
+	snapshotInstallSeq atomic.Uint64 // incremented before and after a snapshot replaces the state, so odd during an install
 
 	deleteMu sync.Mutex // serialises deleteRange; taken before mu
 
 	mu          sync.Mutex // guards the fields below
-	first       uint64     // index of sizes[0]
-	sizes       []int64    // size of each entry in bytes, by consecutive index
-	bytes       int64      // sum of sizes
+	firstIndex  uint64     // index of sizes[0]
+	entrySizes  []int64    // size of each entry in bytes, by consecutive index
+	totalBytes  int64      // sum of sizes
 	snapshotEnd raft.Log   // index and term of the last installed snapshot, or of the state file at startup
 }
 
@@ -55,16 +55,16 @@ func openLog(dir string, fatal func(error)) (*logStore, error) {
 	if err != nil {
 		return nil, fmt.Errorf("raftfsm: open log %s: %w", path, err)
 	}
-	l := &logStore{Store: store, fatal: fatal, appended: make(chan struct{}, 1), opened: time.Now()}
-	if err := l.loadSizes(); err != nil {
+	l := &logStore{Store: store, onFatal: fatal, appendSignal: make(chan struct{}, 1), openedAt: time.Now()}
+	if err := l.loadEntrySizes(); err != nil {
 		return nil, errors.Join(fmt.Errorf("raftfsm: read log %s: %w", path, err), store.Close())
 	}
 	return l, nil
 }
 
-// loadSizes reads every entry in the file to record its size. The size limit on a held log
+// loadEntrySizes reads every entry in the file to record its size. The size limit on a held log
 // therefore also bounds the startup time.
-func (l *logStore) loadSizes() error {
+func (l *logStore) loadEntrySizes() error {
 	first, last, err := logBounds(l)
 	if err != nil || last == 0 {
 		return err
@@ -87,37 +87,37 @@ func (l *logStore) loadSizes() error {
 // as for trackDelete.
 func (l *logStore) trackAppend(entry *raft.Log) {
 	size := int64(len(entry.Data) + 64) // 64 bytes for index, term, type and framing
-	next := l.first + uint64(len(l.sizes))
+	next := l.firstIndex + uint64(len(l.entrySizes))
 	switch {
-	case len(l.sizes) == 0:
-		l.first = entry.Index
+	case len(l.entrySizes) == 0:
+		l.firstIndex = entry.Index
 	case entry.Index > next:
 		for range entry.Index - next {
-			l.sizes = append(l.sizes, 0)
+			l.entrySizes = append(l.entrySizes, 0)
 		}
 	case entry.Index < next: // the suffix was overwritten
 		l.trackDelete(entry.Index, next-1)
 	}
-	l.sizes = append(l.sizes, size)
-	l.bytes += size
+	l.entrySizes = append(l.entrySizes, size)
+	l.totalBytes += size
 }
 
 func (l *logStore) trackDelete(lo, hi uint64) {
-	end := l.first + uint64(len(l.sizes)) // exclusive
-	lo, hi = max(lo, l.first), min(hi+1, end)
+	end := l.firstIndex + uint64(len(l.entrySizes)) // exclusive
+	lo, hi = max(lo, l.firstIndex), min(hi+1, end)
 	if lo >= hi {
 		return
 	}
-	for _, size := range l.sizes[lo-l.first : hi-l.first] {
-		l.bytes -= size
+	for _, size := range l.entrySizes[lo-l.firstIndex : hi-l.firstIndex] {
+		l.totalBytes -= size
 	}
-	if lo == l.first {
-		l.sizes = append([]int64(nil), l.sizes[hi-l.first:]...)
-		l.first = hi
+	if lo == l.firstIndex {
+		l.entrySizes = append([]int64(nil), l.entrySizes[hi-l.firstIndex:]...)
+		l.firstIndex = hi
 		return
 	}
 	// Raft deletes a prefix or a suffix, never the middle.
-	l.sizes = l.sizes[:lo-l.first]
+	l.entrySizes = l.entrySizes[:lo-l.firstIndex]
 }
 
 // StoreLogs appends entries and returns once they are durable. A failure stops the process: the
@@ -131,22 +131,22 @@ func (l *logStore) StoreLogs(entries []*raft.Log) error {
 	if err := l.Store.StoreLogs(entries); err != nil {
 		return l.fail("append to log", err)
 	}
-	if l.member != nil && l.shortLogAllowed.Load() {
-		if err := l.member.requireFullLog(); err != nil {
+	if l.node != nil && l.mayEndBeforeState.Load() {
+		if err := l.node.requireLogToReachState(); err != nil {
 			return l.fail("append to log", err)
 		}
-		l.shortLogAllowed.Store(false)
+		l.mayEndBeforeState.Store(false)
 	}
 	l.mu.Lock()
 	for _, entry := range entries {
 		l.trackAppend(entry)
 	}
 	l.mu.Unlock()
-	if l.member != nil {
-		l.member.inbox.retryNotice()
+	if l.node != nil {
+		l.node.inbox.retryCommitNotice()
 	}
 	select {
-	case l.appended <- struct{}{}:
+	case l.appendSignal <- struct{}{}:
 	default: // a signal is already pending
 	}
 	return nil
@@ -158,14 +158,14 @@ func (l *logStore) StoreLog(entry *raft.Log) error { return l.StoreLogs([]*raft.
 // DeleteRange removes the entries lo to hi: either a prefix that is already in the state file, or a
 // suffix that conflicts with the leader's log.
 func (l *logStore) DeleteRange(lo, hi uint64) error {
-	if !l.isTruncation(lo, hi) {
+	if !l.isFlushedPrefix(lo, hi) {
 		return l.deleteRange(lo, hi)
 	}
-	if keep := l.keepFrom.Load(); keep > 0 {
+	if keep := l.keepFromIndex.Load(); keep > 0 {
 		hi = min(hi, keep-1)
 	}
 	for lo <= hi {
-		end := min(hi, l.stepEnd(lo))
+		end := min(hi, l.deleteStepEnd(lo))
 		if err := l.deleteRange(lo, end); err != nil {
 			return err
 		}
@@ -174,12 +174,12 @@ func (l *logStore) DeleteRange(lo, hi uint64) error {
 	return nil
 }
 
-// isTruncation reports whether lo to hi is a prefix of the log that is already in the state file.
-func (l *logStore) isTruncation(lo, hi uint64) bool {
-	if l.member == nil {
+// isFlushedPrefix reports whether lo to hi is a prefix of the log that is already in the state file.
+func (l *logStore) isFlushedPrefix(lo, hi uint64) bool {
+	if l.node == nil {
 		return false
 	}
-	state, _ := l.member.db.FlushedState()
+	state, _ := l.node.db.FlushedState()
 	return lo <= l.cachedFirstIndex() && hi <= state.Index
 }
 
@@ -190,14 +190,14 @@ const (
 	deleteStepBytes   = 128 << 20
 )
 
-// stepEnd returns the last index of the step that begins at lo.
-func (l *logStore) stepEnd(lo uint64) uint64 {
+// deleteStepEnd returns the last index of the step that begins at lo.
+func (l *logStore) deleteStepEnd(lo uint64) uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var bytes int64
-	for i, size := range l.sizesFrom(lo) {
+	for i, size := range l.entrySizesFrom(lo) {
 		if bytes += size; bytes >= deleteStepBytes || i+1 >= deleteStepEntries {
-			return max(lo, l.first) + uint64(i)
+			return max(lo, l.firstIndex) + uint64(i)
 		}
 	}
 	return math.MaxUint64
@@ -212,8 +212,8 @@ func (l *logStore) deleteRange(lo, hi uint64) error {
 	if entries, _ := l.size(); entries == 0 {
 		return nil
 	}
-	if l.member != nil {
-		if err := l.member.checkDeleteRange(lo, hi); err != nil {
+	if l.node != nil {
+		if err := l.node.checkDeleteRange(lo, hi); err != nil {
 			return err
 		}
 	}
@@ -276,7 +276,7 @@ func (l *logStore) failAndExit(op string, err error) error {
 func (l *logStore) fail(op string, err error) error {
 	err = fmt.Errorf("raftfsm: %s: %w", op, err)
 	if !errors.Is(err, bolterrors.ErrDatabaseNotOpen) { // expected after the store was closed
-		l.fatal(err)
+		l.onFatal(err)
 	}
 	return err
 }
@@ -334,46 +334,46 @@ func (l *logStore) setSnapshotEnd(index, term uint64) {
 func (l *logStore) size() (entries uint64, bytes int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return uint64(len(l.sizes)), l.bytes
+	return uint64(len(l.entrySizes)), l.totalBytes
 }
 
 // cachedFirstIndex returns the first index of the log without reading the file.
 func (l *logStore) cachedFirstIndex() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.first
+	return l.firstIndex
 }
 
 // sizeFrom returns the number of entries and bytes from index to the end of the log.
 func (l *logStore) sizeFrom(index uint64) (entries uint64, bytes int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	sizes := l.sizesFrom(index)
-	bytes = l.bytes
-	for _, size := range l.sizes[:len(l.sizes)-len(sizes)] { // few entries precede index while the log is held
+	sizes := l.entrySizesFrom(index)
+	bytes = l.totalBytes
+	for _, size := range l.entrySizes[:len(l.entrySizes)-len(sizes)] { // few entries precede index while the log is held
 		bytes -= size
 	}
 	return uint64(len(sizes)), bytes
 }
 
-// backlogStart returns the index that must be applied so that at most limit bytes of committed
+// appliedIndexForBacklog returns the index that must be applied so that at most limit bytes of committed
 // entries remain unapplied. It returns 0 if the backlog is already within the limit.
-func (l *logStore) backlogStart(applied, commit uint64, limit int64) uint64 {
+func (l *logStore) appliedIndexForBacklog(applied, commit uint64, limit int64) uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	end := l.first + uint64(len(l.sizes))
-	for index := min(commit+1, end); index > max(applied+1, l.first); {
+	end := l.firstIndex + uint64(len(l.entrySizes))
+	for index := min(commit+1, end); index > max(applied+1, l.firstIndex); {
 		index--
-		if limit -= l.sizes[index-l.first]; limit < 0 {
+		if limit -= l.entrySizes[index-l.firstIndex]; limit < 0 {
 			return index
 		}
 	}
 	return 0
 }
 
-// sizesFrom returns the sizes of the entries from index on. The caller holds mu.
-func (l *logStore) sizesFrom(index uint64) []int64 {
-	return l.sizes[min(max(index, l.first)-l.first, uint64(len(l.sizes))):]
+// entrySizesFrom returns the sizes of the entries from index on. The caller holds mu.
+func (l *logStore) entrySizesFrom(index uint64) []int64 {
+	return l.entrySizes[min(max(index, l.firstIndex)-l.firstIndex, uint64(len(l.entrySizes))):]
 }
 
 // trailingEntries returns how many of the last entries, at most n, fit in limit bytes.
@@ -382,8 +382,8 @@ func (l *logStore) trailingEntries(n uint64, limit int64) uint64 {
 	defer l.mu.Unlock()
 	var count uint64
 	var sum int64
-	for i := len(l.sizes) - 1; i >= 0 && count < n; i-- {
-		if sum += l.sizes[i]; sum > limit {
+	for i := len(l.entrySizes) - 1; i >= 0 && count < n; i-- {
+		if sum += l.entrySizes[i]; sum > limit {
 			break
 		}
 		count++

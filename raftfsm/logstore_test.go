@@ -126,7 +126,7 @@ func openWithFiles(t *testing.T, fatal func(error)) (*logStore, map[string]*os.F
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &logStore{Store: store, fatal: fatal, appended: make(chan struct{}, 1), opened: time.Now()}, files
+	return &logStore{Store: store, onFatal: fatal, appendSignal: make(chan struct{}, 1), openedAt: time.Now()}, files
 }
 
 func TestLogStore_SizeFollowsRandomAppendsAndTruncations(t *testing.T) {
@@ -283,15 +283,15 @@ func TestLogStore_TruncationOfAnEmptiedLog(t *testing.T) {
 		follower := c.followers()[0]
 		n := follower.running()
 		c.partition(follower)
-		first, last, err := logBounds(n.logs)
-		if err := errors.Join(err, n.db.Flush(t.Context()), n.logs.deleteRange(first, last)); err != nil {
+		first, last, err := logBounds(n.logStore)
+		if err := errors.Join(err, n.db.Flush(t.Context()), n.logStore.deleteRange(first, last)); err != nil {
 			t.Fatal(err)
 		}
-		n.logs.AdvanceCommitted(last) // restore the commit index that a concurrent truncation would see
-		if err := n.logs.deleteRange(first, last-1); err != nil {
+		n.logStore.AdvanceCommitted(last) // restore the commit index that a concurrent truncation would see
+		if err := n.logStore.deleteRange(first, last-1); err != nil {
 			t.Errorf("deleteRange(%d, %d) of an empty log = %v, want nil", first, last-1, err)
 		}
-		if got := n.diverged.texts(n.servers()); len(got) > 0 {
+		if got := n.divergedPeers.alarmTexts(n.servers()); len(got) > 0 {
 			t.Errorf("divergence reports = %q, want none", got)
 		}
 		follower.kill() // Raft is unaware that its log was deleted

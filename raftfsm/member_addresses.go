@@ -34,55 +34,55 @@ const (
 
 // addressBook holds peer addresses that are not yet in the Raft configuration.
 type addressBook struct {
-	mu        sync.Mutex                           // guards the maps
-	claimed   map[raft.ServerID]string             // unconfirmed addresses from Hello messages
-	overrides map[raft.ServerID]raft.ServerAddress // confirmed addresses, used instead of the configured ones
+	mu          sync.Mutex                           // guards the maps
+	unconfirmed map[raft.ServerID]string             // unconfirmed addresses from Hello messages
+	confirmed   map[raft.ServerID]raft.ServerAddress // confirmed addresses, used instead of the configured ones
 }
 
-func (b *addressBook) claim(id raft.ServerID, address string) {
+func (b *addressBook) addUnconfirmed(id raft.ServerID, address string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.claimed == nil {
-		b.claimed = make(map[raft.ServerID]string)
+	if b.unconfirmed == nil {
+		b.unconfirmed = make(map[raft.ServerID]string)
 	}
-	b.claimed[id] = address
+	b.unconfirmed[id] = address
 }
 
-func (b *addressBook) claims() []string {
+func (b *addressBook) unconfirmedAddresses() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return slices.Collect(maps.Values(b.claimed))
+	return slices.Collect(maps.Values(b.unconfirmed))
 }
 
-func (b *addressBook) override(id raft.ServerID, address raft.ServerAddress) {
+func (b *addressBook) setConfirmed(id raft.ServerID, address raft.ServerAddress) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.overrides == nil {
-		b.overrides = make(map[raft.ServerID]raft.ServerAddress)
+	if b.confirmed == nil {
+		b.confirmed = make(map[raft.ServerID]raft.ServerAddress)
 	}
-	b.overrides[id] = address
+	b.confirmed[id] = address
 }
 
 // resolve returns the address at which to dial a member.
 func (b *addressBook) resolve(id raft.ServerID, stored raft.ServerAddress) raft.ServerAddress {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if address, ok := b.overrides[id]; ok {
+	if address, ok := b.confirmed[id]; ok {
 		return address
 	}
 	return stored
 }
 
-func (b *addressBook) dropOverride(id raft.ServerID) {
+func (b *addressBook) dropConfirmed(id raft.ServerID) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	delete(b.overrides, id)
+	delete(b.confirmed, id)
 }
 
 func (b *addressBook) reset() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.claimed, b.overrides = nil, nil
+	b.unconfirmed, b.confirmed = nil, nil
 }
 
 // currentAddress returns the best known address of a server of the stored configuration.
@@ -95,24 +95,24 @@ func (n *Node) currentAddress(s raft.Server) raft.ServerAddress {
 
 // knownAddresses returns all addresses at which a member may be, with duplicates.
 func (n *Node) knownAddresses() []string {
-	list := append(n.addresses.claims(), n.o.Join...)
+	list := append(n.addresses.unconfirmedAddresses(), n.o.Join...)
 	for _, s := range n.storedServers() {
 		list = append(list, string(s.Address), string(n.currentAddress(s)))
 	}
 	return list
 }
 
-// noteAddress records the address in a peer's Hello. Two members thus find each other even if only
+// recordPeerAddress records the address in a peer's Hello. Two members thus find each other even if only
 // one has the other in its join list.
-func (n *Node) noteAddress(h Hello) {
+func (n *Node) recordPeerAddress(h Hello) {
 	id := serverID(h.ID, h.UUID)
 	if validAddress(h.Address) && slices.ContainsFunc(n.storedServers(), func(s raft.Server) bool { return s.ID == id }) {
-		n.addresses.claim(id, h.Address)
+		n.addresses.addUnconfirmed(id, h.Address)
 	}
 }
 
-// sighting records that one incarnation of a member responded at its advertised address.
-type sighting struct {
+// peerSighting records that one incarnation of a member responded at its advertised address.
+type peerSighting struct {
 	id                   raft.ServerID
 	address, incarnation string
 }
@@ -122,49 +122,49 @@ func (n *Node) discoverAddresses() {
 	if n.o.Peers == nil {
 		return
 	}
-	var rounds map[sighting]int // number of consecutive rounds with each sighting
+	var rounds map[peerSighting]int // number of consecutive rounds with each sighting
 	n.runEvery(discoverEvery, func() {
 		previous := rounds
 		rounds = nil
 		switch {
 		case n.raft.State() == raft.Leader:
 			if slices.ContainsFunc(n.servers(), n.isUnreachable) {
-				n.helloPeers() // an unreachable member may have moved and not know the leader's address
+				n.sendHelloToPeers() // an unreachable member may have moved and not know the leader's address
 			}
 		case n.hasLeader():
 			n.addresses.reset()
 		case n.otherVoters() > 0:
-			rounds = make(map[sighting]int)
-			seen := n.findSightings(n.helloPeers())
+			rounds = make(map[peerSighting]int)
+			seen := n.findUnambiguousPeers(n.sendHelloToPeers())
 			for _, s := range seen {
 				if rounds[s] = previous[s] + 1; rounds[s] >= discoverRounds {
-					n.adoptAddress(s, seen)
+					n.adoptPeerAddress(s, seen)
 				}
 			}
 		}
 	})
 }
 
-// helloPeers sends a Hello to all known addresses, and returns the replies from members of this
+// sendHelloToPeers sends a Hello to all known addresses, and returns the replies from members of this
 // cluster, keyed by dialed address.
-func (n *Node) helloPeers() map[string]Hello {
-	me := n.hello()
+func (n *Node) sendHelloToPeers() map[string]Hello {
+	me := n.newHello()
 	me.LeaderAddress = "" // an empty server would treat a Hello from the leader as an invitation
 	replies := n.sendHellos(n.knownAddresses(), me)
 	maps.DeleteFunc(replies, func(_ string, r Hello) bool { return r.ClusterID != me.ClusterID })
 	for _, r := range replies {
-		n.noteAddress(r)
+		n.recordPeerAddress(r)
 	}
 	return replies
 }
 
-// findSightings returns the peers whose address is unambiguous in one round of replies. It returns
+// findUnambiguousPeers returns the peers whose address is unambiguous in one round of replies. It returns
 // nil if a leader exists, or if this member may be outdated or a copy.
-func (n *Node) findSightings(replies map[string]Hello) []sighting {
+func (n *Node) findUnambiguousPeers(replies map[string]Hello) []peerSighting {
 	epoch := n.Identity().History
 	lives := map[raft.ServerID]string{n.localID: n.incarnation}
 	duplicated := make(map[raft.ServerID]bool)
-	var list []sighting
+	var list []peerSighting
 	for dialed, r := range replies {
 		if r.History < epoch {
 			continue
@@ -178,31 +178,31 @@ func (n *Node) findSightings(replies map[string]Hello) []sighting {
 		}
 		lives[id] = r.Life
 		if dialed == r.Address && !r.Differs {
-			list = append(list, sighting{id, r.Address, r.Life})
+			list = append(list, peerSighting{id, r.Address, r.Life})
 		}
 	}
-	return slices.DeleteFunc(list, func(s sighting) bool { return duplicated[s.id] || duplicated[n.localID] })
+	return slices.DeleteFunc(list, func(s peerSighting) bool { return duplicated[s.id] || duplicated[n.localID] })
 }
 
-func (n *Node) adoptAddress(found sighting, seen []sighting) {
+func (n *Node) adoptPeerAddress(found peerSighting, seen []peerSighting) {
 	for _, s := range n.servers() {
 		if s.ID == found.id && string(s.Address) != found.address && !n.hasLeader() {
 			id, _ := splitServerID(s.ID)
 			n.log.Info("member found at a new address", "id", id, "address", found.address, "previous", string(s.Address))
-			n.detachAbsent(seen)
-			n.addresses.override(s.ID, raft.ServerAddress(found.address))
+			n.stopDialingAbsentMembers(seen)
+			n.addresses.setConfirmed(s.ID, raft.ServerAddress(found.address))
 		}
 	}
 }
 
-// detachAbsent stops dialing members that neither respond nor are in the join list. The moved
+// stopDialingAbsentMembers stops dialing members that neither respond nor are in the join list. The moved
 // members may be copies, whose leader must not replicate to a stopped original. A detached member
 // returns by joining again.
-func (n *Node) detachAbsent(seen []sighting) {
+func (n *Node) stopDialingAbsentMembers(seen []peerSighting) {
 	for _, s := range n.servers() {
-		answers := slices.ContainsFunc(seen, func(found sighting) bool { return found.id == s.ID })
+		answers := slices.ContainsFunc(seen, func(found peerSighting) bool { return found.id == s.ID })
 		if s.ID != n.localID && !answers && !slices.Contains(n.o.Join, string(s.Address)) {
-			n.addresses.override(s.ID, placeholderAddress(s.ID))
+			n.addresses.setConfirmed(s.ID, placeholderAddress(s.ID))
 		}
 	}
 }
@@ -221,14 +221,14 @@ func (n *Node) commitAddresses() error {
 	}
 	ctx, cancel := context.WithTimeout(n.ctx, readDeadline)
 	defer cancel()
-	unlock, err := n.lockAdmission(ctx)
+	unlock, err := n.lockMembershipChanges(ctx)
 	if err != nil {
 		return err
 	}
 	defer unlock()
 	for _, s := range n.storedServers() {
 		if moved(s) {
-			if err := n.moveMember(ctx, s.ID, n.currentAddress(s)); err != nil {
+			if err := n.commitMemberAddress(ctx, s.ID, n.currentAddress(s)); err != nil {
 				return err
 			}
 		}
@@ -236,11 +236,11 @@ func (n *Node) commitAddresses() error {
 	return nil
 }
 
-// moveMember commits a member's new address. The caller holds the admission lock.
+// commitMemberAddress commits a member's new address. The caller holds the admission lock.
 //
 // Raft changes one member at a time and rejects duplicate addresses. So the previous holder of the
 // address first gets a placeholder, until its own new address is stored.
-func (n *Node) moveMember(ctx context.Context, member raft.ServerID, address raft.ServerAddress) error {
+func (n *Node) commitMemberAddress(ctx context.Context, member raft.ServerID, address raft.ServerAddress) error {
 	store := func(server raft.ServerID, to raft.ServerAddress) error {
 		// For a member, AddNonvoter changes only the address: a voter keeps its vote.
 		return n.changeMembership(ctx, func() raft.Future { return n.raft.AddNonvoter(server, to, 0, peerTimeout) })
@@ -250,7 +250,7 @@ func (n *Node) moveMember(ctx context.Context, member raft.ServerID, address raf
 			continue
 		}
 		if n.currentAddress(s) == address {
-			n.addresses.dropOverride(s.ID)
+			n.addresses.dropConfirmed(s.ID)
 		}
 		if s.Address == address {
 			id, _ := splitServerID(s.ID)
@@ -262,7 +262,7 @@ func (n *Node) moveMember(ctx context.Context, member raft.ServerID, address raf
 	if err := store(member, address); err != nil {
 		return err
 	}
-	n.addresses.dropOverride(member)
+	n.addresses.dropConfirmed(member)
 	id, _ := splitServerID(member)
 	n.log.Info("member address changed", "id", id, "address", string(address))
 	return nil

@@ -149,11 +149,11 @@ func TestAddresses_CopiesLeaveStoppedOriginalsAlone(t *testing.T) {
 }
 
 func TestAddresses_AmbiguousRepliesAreIgnored(t *testing.T) {
-	n := &Node{identity: identity{localID: "a@1", incarnation: "x", ident: Identity{History: "2"}}}
+	n := &Node{identity: identity{localID: "a@1", incarnation: "x", memberIdentity: Identity{History: "2"}}}
 	moved := Hello{ID: "b", UUID: "2", Address: "new:1", Life: "y", History: "2"}
 	f := func(name string, other Hello, want int) {
 		t.Helper()
-		if got := n.findSightings(map[string]Hello{"new:1": moved, "old:1": other}); len(got) != want {
+		if got := n.findUnambiguousPeers(map[string]Hello{"new:1": moved, "old:1": other}); len(got) != want {
 			t.Errorf("%s: sightings = %v, want %d", name, got, want)
 		}
 	}

@@ -30,10 +30,10 @@ const joinRetryInterval = 200 * time.Millisecond
 func (n *Node) bootstrapOrJoin() {
 	var logged string
 	for {
-		waiting := n.joinStep()
+		waiting := n.attemptJoin()
 		if waiting == "" {
 			n.joinStatus.Store(nil)
-			n.changed.fire()
+			n.stateChanged.fire()
 			return
 		}
 		n.joinStatus.Store(&waiting)
@@ -51,11 +51,11 @@ func (n *Node) bootstrapOrJoin() {
 	}
 }
 
-// joinStep makes one attempt. It returns a description of the condition to wait for, or "" when the
+// attemptJoin makes one attempt. It returns a description of the condition to wait for, or "" when the
 // member has joined.
-func (n *Node) joinStep() string {
+func (n *Node) attemptJoin() string {
 	if n.raft.LastIndex() == 0 {
-		return n.joinStepEmpty()
+		return n.attemptJoinWithEmptyDir()
 	}
 	for _, s := range n.storedServers() {
 		if s.ID != n.localID {
@@ -64,7 +64,7 @@ func (n *Node) joinStep() string {
 		if string(s.Address) == n.o.Address || n.otherVoters() == 0 {
 			return "" // the address is current, or this sole voter will commit it as leader
 		}
-		return n.joinThrough(n.repliesFromOthers(n.helloPeers()))
+		return n.joinViaLeader(n.repliesFromOthers(n.sendHelloToPeers()))
 	}
 	if applied, _ := n.db.Applied(); applied == n.raft.CommitIndex() && applied > 0 && !n.hasLeader() {
 		// The latest configuration lacks this member. Either it was removed, or it has yet to
@@ -75,8 +75,8 @@ func (n *Node) joinStep() string {
 	return "the log entry that makes this a member"
 }
 
-// joinStepEmpty is joinStep for a directory without a log.
-func (n *Node) joinStepEmpty() string {
+// attemptJoinWithEmptyDir is attemptJoin for a directory without a log.
+func (n *Node) attemptJoinWithEmptyDir() string {
 	boundTo := n.Identity().ClusterID
 	if len(n.o.Join) == 0 {
 		if boundTo != "" {
@@ -85,35 +85,35 @@ func (n *Node) joinStepEmpty() string {
 		return n.bootstrap()
 	}
 	addrs := n.o.Join
-	if leader := n.invitedBy.Load(); leader != nil {
+	if leader := n.joinLeaderAddress.Load(); leader != nil {
 		addrs = append(slices.Clone(addrs), *leader)
 	}
-	byAddress := n.sendHellos(addrs, n.hello())
+	byAddress := n.sendHellos(addrs, n.newHello())
 	replies := n.repliesFromOthers(byAddress)
 	for _, r := range replies {
 		if r.ClusterID != "" && !r.Empty {
-			return n.joinThrough(replies)
+			return n.joinViaLeader(replies)
 		}
 	}
 	if n.o.BootstrapExpect <= 1 || boundTo != "" {
 		return "a member of a cluster among " + strings.Join(n.o.Join, ", ")
 	}
-	if missing := n.bootstrapBlocker(byAddress); missing != "" {
+	if missing := n.reasonNotToBootstrap(byAddress); missing != "" {
 		return missing
 	}
 	return n.bootstrap()
 }
 
-// helloOthers sends a Hello to each address and returns the replies of other servers.
-func (n *Node) helloOthers(addrs []string) []Hello {
-	return n.repliesFromOthers(n.sendHellos(addrs, n.hello()))
+// sendHelloToOthers sends a Hello to each address and returns the replies of other servers.
+func (n *Node) sendHelloToOthers(addrs []string) []Hello {
+	return n.repliesFromOthers(n.sendHellos(addrs, n.newHello()))
 }
 
 // repliesFromOthers returns the replies sorted by advertised address. It omits this member's own
 // replies, since it may have been dialed under another name.
 func (n *Node) repliesFromOthers(replies map[string]Hello) []Hello {
 	list := slices.SortedFunc(maps.Values(replies), func(a, b Hello) int { return cmp.Or(cmp.Compare(a.Address, b.Address), cmp.Compare(a.UUID, b.UUID)) })
-	return slices.DeleteFunc(list, func(r Hello) bool { return r.UUID == n.ident.UUID })
+	return slices.DeleteFunc(list, func(r Hello) bool { return r.UUID == n.memberIdentity.UUID })
 }
 
 // sendHellos sends me to all addresses concurrently, and returns the replies keyed by dialed
@@ -124,7 +124,7 @@ func (n *Node) sendHellos(addrs []string, me Hello) map[string]Hello {
 	var wg sync.WaitGroup
 	var mu sync.Mutex // guards replies
 	replies := make(map[string]Hello)
-	for _, addr := range joinList(addrs) {
+	for _, addr := range normaliseJoinAddresses(addrs) {
 		if addr == n.o.Address {
 			continue
 		}
@@ -143,15 +143,15 @@ func (n *Node) sendHellos(addrs []string, me Hello) map[string]Hello {
 	return replies
 }
 
-// bootstrapBlocker returns a description of the condition that must be met before this member may
+// reasonNotToBootstrap returns a description of the condition that must be met before this member may
 // bootstrap the cluster, or "" if it may.
-func (n *Node) bootstrapBlocker(byAddress map[string]Hello) string {
+func (n *Node) reasonNotToBootstrap(byAddress map[string]Hello) string {
 	ours, replies := sortedCopy(n.o.Join), n.repliesFromOthers(byAddress)
 	for _, r := range replies {
 		switch {
 		case !r.Empty:
 			return fmt.Sprintf("member %q at %s, which is forming a cluster", r.ID, r.Address)
-		case r.ID == n.ident.ID:
+		case r.ID == n.memberIdentity.ID:
 			return fmt.Sprintf("another id: the member at %s is called %q too", r.Address, r.ID)
 		case r.Precision != n.o.Precision:
 			return fmt.Sprintf("the same precision everywhere: %d at %s, %d here", r.Precision, r.Address, n.o.Precision)
@@ -163,7 +163,7 @@ func (n *Node) bootstrapBlocker(byAddress map[string]Hello) string {
 		return missing
 	}
 	for _, r := range replies {
-		if r.ID < n.ident.ID {
+		if r.ID < n.memberIdentity.ID {
 			return fmt.Sprintf("member %q to found the cluster", r.ID)
 		}
 	}
@@ -180,7 +180,7 @@ func (n *Node) checkJoinList(replies map[string]Hello) string {
 	for _, addr := range sortedCopy(n.o.Join) {
 		r, answered := replies[addr]
 		if addr == n.o.Address {
-			r, answered = n.hello(), true
+			r, answered = n.newHello(), true
 		}
 		switch {
 		case !answered:
@@ -236,14 +236,14 @@ func (n *Node) writeFirstConfiguration(ctx context.Context) error {
 	return err
 }
 
-// joinThrough sends a join request to the leader named in the replies, and returns a description of
+// joinViaLeader sends a join request to the leader named in the replies, and returns a description of
 // the next condition to wait for.
 //
 // The cluster ID from the replies is persisted before the request is sent. From then on the member
 // accepts Raft connections only from that cluster, and its directory can never join another.
-func (n *Node) joinThrough(replies []Hello) string {
+func (n *Node) joinViaLeader(replies []Hello) string {
 	ours := n.ClusterID()
-	me := n.hello()
+	me := n.newHello()
 	history, leader := me.History, ""
 	for _, r := range replies {
 		if r.Empty || r.ClusterID == "" {
@@ -293,14 +293,14 @@ func (n *Node) joinThrough(replies []Hello) string {
 }
 
 func (n *Node) joinRequest(cluster string) Join {
-	return Join{ID: n.ident.ID, UUID: n.ident.UUID, Address: n.o.Address, ClusterID: cluster, Precision: n.joinPrecision(), Life: n.incarnation,
+	return Join{ID: n.memberIdentity.ID, UUID: n.memberIdentity.UUID, Address: n.o.Address, ClusterID: cluster, Precision: n.joinPrecision(), Life: n.incarnation,
 		WasMember: n.isInConfiguration(n.db.Configuration())}
 }
 
 // joinPrecision returns the precision that this member requires of the cluster, or 0 for any. The
 // default precision applies only at bootstrap.
 func (n *Node) joinPrecision() int {
-	if n.o.anyPrecision {
+	if n.o.acceptsAnyPrecision {
 		return 0
 	}
 	return n.o.Precision
@@ -308,7 +308,7 @@ func (n *Node) joinPrecision() int {
 
 // bindToCluster persists the cluster ID and epoch of this directory in member.json.
 func (n *Node) bindToCluster(cluster, history string) error {
-	return n.saveMember(func(m *memberFile) { m.ClusterID, m.History = cluster, history })
+	return n.updateMemberFile(func(m *memberFile) { m.ClusterID, m.History = cluster, history })
 }
 
 // notReadyReason describes why the member is not ready yet.

@@ -31,7 +31,7 @@ import (
 // ErrIncomplete means that a file of the data directory is missing or older than the others.
 var ErrIncomplete = errors.New("raftfsm: the data directory is incomplete")
 
-func incompletef(format string, args ...any) error {
+func incompleteDirErrorf(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrIncomplete, fmt.Sprintf(format, args...))
 }
 
@@ -41,25 +41,25 @@ func checkIdentity(dir string, state storage.FlushedState) error {
 	_, err := os.Stat(filepath.Join(dir, identityFile))
 	_, logErr := os.Stat(filepath.Join(dir, "group-0", raftlog.FileName))
 	if errors.Is(err, os.ErrNotExist) && (logErr == nil || state.Index > 0) {
-		return incompletef("%s is missing in %s; if there is a copy, put it back", identityFile, dir)
+		return incompleteDirErrorf("%s is missing in %s; if there is a copy, put it back", identityFile, dir)
 	}
 	return nil
 }
 
-// logPosition is the extent of a log and the term that Raft has stored with it.
-type logPosition struct{ first, last, term uint64 }
+// logExtent is the extent of a log and the term that Raft has stored with it.
+type logExtent struct{ firstIndex, lastIndex, term uint64 }
 
 // isHalfBootstrapped reports whether the process died between the two writes of a bootstrap, the
 // term and the first entry. No peer can have raised the term of a directory that is not bound to a
 // cluster.
-func (p logPosition) isHalfBootstrapped(m memberFile, state storage.FlushedState) bool {
-	return p.last == 0 && state.Index == 0 && p.term > 0 && m.ClusterID == ""
+func (p logExtent) isHalfBootstrapped(m memberFile, state storage.FlushedState) bool {
+	return p.lastIndex == 0 && state.Index == 0 && p.term > 0 && m.ClusterID == ""
 }
 
-// checkConsistent returns ErrIncomplete if the log, member.json and the state do not fit
+// checkDataDirConsistent returns ErrIncomplete if the log, member.json and the state do not fit
 // together. It writes nothing, so that Open and CheckDir can share it.
-func checkConsistent(log raftlog.Reader, m memberFile, state storage.FlushedState) (p logPosition, err error) {
-	if p.first, p.last, err = logBounds(log); err != nil {
+func checkDataDirConsistent(log raftlog.Reader, m memberFile, state storage.FlushedState) (p logExtent, err error) {
+	if p.firstIndex, p.lastIndex, err = logBounds(log); err != nil {
 		return p, err
 	}
 	if p.term, err = storedUint64(log, currentTermKey); err != nil || p.isHalfBootstrapped(m, state) {
@@ -68,16 +68,16 @@ func checkConsistent(log raftlog.Reader, m memberFile, state storage.FlushedStat
 	known, installed := m.LogEnds != nil, slices.Contains(m.LogEnds, state.Index)
 	switch {
 	case p.term < state.Term && (p.term == 0 || known && !installed):
-		return p, incompletef("%s is missing or old: it has term %d, the state file holds term %d", raftlog.FileName, p.term, state.Term)
-	case p.first > state.Index+1:
-		return p, incompletef("the state file is missing or old: it ends at entry %d, the log begins at %d", state.Index, p.first)
-	case known && (p.last == 0 || p.last < state.Index) && !installed:
-		return p, incompletef("the log ends at entry %d, but must reach the state file, which ends at %d", p.last, state.Index)
+		return p, incompleteDirErrorf("%s is missing or old: it has term %d, the state file holds term %d", raftlog.FileName, p.term, state.Term)
+	case p.firstIndex > state.Index+1:
+		return p, incompleteDirErrorf("the state file is missing or old: it ends at entry %d, the log begins at %d", state.Index, p.firstIndex)
+	case known && (p.lastIndex == 0 || p.lastIndex < state.Index) && !installed:
+		return p, incompleteDirErrorf("the log ends at entry %d, but must reach the state file, which ends at %d", p.lastIndex, state.Index)
 	}
 	// raft.NewRaft reads these entries, and panics at a gap or a corrupt configuration.
-	for index := state.Index + 1; index <= p.last; index++ {
+	for index := state.Index + 1; index <= p.lastIndex; index++ {
 		if _, err := readEntry(log, index); err != nil {
-			return p, incompletef("log entry %d: %v", index, err)
+			return p, incompleteDirErrorf("log entry %d: %v", index, err)
 		}
 	}
 	return p, nil
@@ -103,26 +103,26 @@ func readEntry(log raftlog.Reader, index uint64) (entry raft.Log, err error) {
 // checkLog rejects a log that is inconsistent with the state, and repairs the effects of an
 // interrupted bootstrap or snapshot install.
 func (n *Node) checkLog(state storage.FlushedState) error {
-	member := memberFile{n.ident, n.allowedLogEnds}
-	p, err := checkConsistent(n.logs.Store, member, state)
+	member := memberFile{n.memberIdentity, n.allowedLastIndexes}
+	p, err := checkDataDirConsistent(n.logStore.Store, member, state)
 	switch {
 	case err != nil:
 		return err
 	case p.isHalfBootstrapped(member, state):
-		return n.logs.SetUint64(currentTermKey, 0)
+		return n.logStore.SetUint64(currentTermKey, 0)
 	case p.term < state.Term:
 		// The snapshot came from a deposed leader that already had entries of the next term.
-		if err := n.logs.SetUint64(currentTermKey, state.Term); err != nil {
+		if err := n.logStore.SetUint64(currentTermKey, state.Term); err != nil {
 			return err
 		}
 	}
 	switch {
-	case n.allowedLogEnds != nil && len(n.allowedLogEnds) == 0:
+	case n.allowedLastIndexes != nil && len(n.allowedLastIndexes) == 0:
 		return nil
-	case p.last > 0 && p.last >= state.Index:
-		return n.requireFullLog()
+	case p.lastIndex > 0 && p.lastIndex >= state.Index:
+		return n.requireLogToReachState()
 	}
-	return n.allowShortLog(state.Index)
+	return n.allowLogToEndBeforeState(state.Index)
 }
 
 // logBounds returns the first and the last index of a log, 0 for an empty one.
@@ -133,12 +133,12 @@ func logBounds(log raftlog.Reader) (first, last uint64, err error) {
 	return first, last, err
 }
 
-// allowShortLog records in member.json that the log may end before a state at index. An existing
+// allowLogToEndBeforeState records in member.json that the log may end before a state at index. An existing
 // allowance for the current state is kept, in case the member stops before that state is replaced.
-func (n *Node) allowShortLog(index uint64) error {
-	n.logs.shortLogAllowed.Store(true)
+func (n *Node) allowLogToEndBeforeState(index uint64) error {
+	n.logStore.mayEndBeforeState.Store(true)
 	state, _ := n.db.FlushedState()
-	return n.saveMember(func(m *memberFile) {
+	return n.updateMemberFile(func(m *memberFile) {
 		ends := []uint64{index}
 		if index != state.Index && slices.Contains(m.LogEnds, state.Index) {
 			ends = append(ends, state.Index)
@@ -147,28 +147,28 @@ func (n *Node) allowShortLog(index uint64) error {
 	})
 }
 
-// requireFullLog records in member.json that the log must reach the state's index from now on.
-func (n *Node) requireFullLog() error {
-	return n.saveMember(func(m *memberFile) { m.LogEnds = []uint64{} })
+// requireLogToReachState records in member.json that the log must reach the state's index from now on.
+func (n *Node) requireLogToReachState() error {
+	return n.updateMemberFile(func(m *memberFile) { m.LogEnds = []uint64{} })
 }
 
-// saveMember updates member.json. It does not hold identMu during the write, so Identity never
+// updateMemberFile updates member.json. It does not hold identityMu during the write, so Identity never
 // waits for the disk.
-func (n *Node) saveMember(change func(*memberFile)) error {
+func (n *Node) updateMemberFile(change func(*memberFile)) error {
 	n.saveMu.Lock()
 	defer n.saveMu.Unlock()
-	m := memberFile{n.Identity(), n.allowedLogEnds}
+	m := memberFile{n.Identity(), n.allowedLastIndexes}
 	change(&m)
-	if m.Identity == n.Identity() && (m.LogEnds == nil) == (n.allowedLogEnds == nil) && slices.Equal(m.LogEnds, n.allowedLogEnds) {
+	if m.Identity == n.Identity() && (m.LogEnds == nil) == (n.allowedLastIndexes == nil) && slices.Equal(m.LogEnds, n.allowedLastIndexes) {
 		return nil
 	}
 	if err := m.save(n.o.Dir); err != nil {
 		return err
 	}
-	n.allowedLogEnds = m.LogEnds
-	n.identMu.Lock()
-	defer n.identMu.Unlock()
-	n.ident.ClusterID, n.ident.History = m.ClusterID, m.History // the other fields are read without the lock
+	n.allowedLastIndexes = m.LogEnds
+	n.identityMu.Lock()
+	defer n.identityMu.Unlock()
+	n.memberIdentity.ClusterID, n.memberIdentity.History = m.ClusterID, m.History // the other fields are read without the lock
 	return nil
 }
 
@@ -176,16 +176,16 @@ func (n *Node) saveMember(change func(*memberFile)) error {
 // in the state file may always be deleted. Deleting any other committed entry is rejected, because
 // it means that the leader has lost that entry.
 func (n *Node) checkDeleteRange(lo, hi uint64) error {
-	first, last, err := logBounds(n.logs)
+	first, last, err := logBounds(n.logStore)
 	if err != nil {
 		return err
 	}
 	state, _ := n.db.FlushedState()
 	switch {
-	case lo <= n.logs.Committed() && (lo > first || hi > state.Index):
-		return n.rejectOverwrite(lo)
+	case lo <= n.logStore.Committed() && (lo > first || hi > state.Index):
+		return n.rejectCommittedOverwrite(lo)
 	case lo <= first && hi >= last:
-		return n.allowShortLog(state.Index)
+		return n.allowLogToEndBeforeState(state.Index)
 	}
 	return nil
 }

@@ -54,10 +54,10 @@ func fingerprintOf(e *raft.Log) EntryMark {
 // fingerprintAt returns the fingerprint of the entry at index, or of the last applied entry if that
 // is earlier. It is zero if the entry is unavailable.
 func (n *Node) fingerprintAt(index uint64) EntryMark {
-	swaps := n.logs.installSeq.Load() // during a snapshot install the log still holds the old entries
+	swaps := n.logStore.snapshotInstallSeq.Load() // during a snapshot install the log still holds the old entries
 	applied, _ := n.db.Applied()
 	var e raft.Log
-	if n.logs.Store.GetLog(min(index, applied), &e) != nil || swaps%2 == 1 || swaps != n.logs.installSeq.Load() {
+	if n.logStore.Store.GetLog(min(index, applied), &e) != nil || swaps%2 == 1 || swaps != n.logStore.snapshotInstallSeq.Load() {
 		return EntryMark{}
 	}
 	return fingerprintOf(&e)
@@ -66,56 +66,56 @@ func (n *Node) fingerprintAt(index uint64) EntryMark {
 // tailFingerprints returns the fingerprints of up to transport.MaxTail entries after the last
 // applied entry.
 func (n *Node) tailFingerprints() (marks []transport.Fingerprint) {
-	swaps := n.logs.installSeq.Load()
+	swaps := n.logStore.snapshotInstallSeq.Load()
 	applied, _ := n.db.Applied()
 	for i := applied + 1; len(marks) < transport.MaxTail; i++ {
 		var e raft.Log
-		if n.logs.Store.GetLog(i, &e) != nil {
+		if n.logStore.Store.GetLog(i, &e) != nil {
 			break
 		}
 		marks = append(marks, transport.Fingerprint(fingerprintOf(&e)))
 	}
-	if swaps%2 == 1 || swaps != n.logs.installSeq.Load() {
+	if swaps%2 == 1 || swaps != n.logStore.snapshotInstallSeq.Load() {
 		return nil
 	}
 	return marks
 }
 
-// checkDiverged compares a peer's committed fingerprint with the local entry, and reports whether
+// checkPeerDiverged compares a peer's committed fingerprint with the local entry, and reports whether
 // the peer is known to have diverged. Divergence is recorded permanently, because it cannot heal
 // while both keep their logs.
-func (n *Node) checkDiverged(server raft.ServerID, theirs EntryMark) bool {
+func (n *Node) checkPeerDiverged(server raft.ServerID, theirs EntryMark) bool {
 	ours := n.fingerprintAt(theirs.Index)
 	if theirs.Index > 0 && ours.Index == theirs.Index && ours != theirs {
 		id, _ := splitServerID(server)
 		n.markDiverged(server, fmt.Sprintf("%s and %s hold different log entries at %d, both committed (terms %d and %d): one of them came back with an old copy of its directory; "+
 			"the member that stops still has the lost writes; see \"dmt salvage\"",
-			id, n.ident.ID, ours.Index, theirs.Term, ours.Term))
+			id, n.memberIdentity.ID, ours.Index, theirs.Term, ours.Term))
 	}
-	return n.diverged.has(server)
+	return n.divergedPeers.has(server)
 }
 
-// checkTailDiverged is like checkDiverged for a peer's uncommitted entries. Different terms are
+// checkTailDiverged is like checkPeerDiverged for a peer's uncommitted entries. Different terms are
 // normal, and Raft resolves them. Different entries of the same term mean that the term was reused.
 func (n *Node) checkTailDiverged(server raft.ServerID, tail []transport.Fingerprint) bool {
 	for _, theirs := range tail {
 		var e raft.Log
-		if n.logs.Store.GetLog(theirs.Index, &e) != nil || n.logs.installSeq.Load()%2 == 1 {
+		if n.logStore.Store.GetLog(theirs.Index, &e) != nil || n.logStore.snapshotInstallSeq.Load()%2 == 1 {
 			break
 		}
 		if ours := fingerprintOf(&e); ours.Term == theirs.Term && ours != EntryMark(theirs) {
 			id, _ := splitServerID(server)
 			n.markDiverged(server, fmt.Sprintf("%s and %s hold different log entries at %d, of one term (%d): one of them came back with an old copy of its directory; "+
-				"the member that stops still has the lost writes; see \"dmt salvage\"", id, n.ident.ID, ours.Index, ours.Term))
+				"the member that stops still has the lost writes; see \"dmt salvage\"", id, n.memberIdentity.ID, ours.Index, ours.Term))
 			break
 		}
 	}
-	return n.diverged.has(server)
+	return n.divergedPeers.has(server)
 }
 
 // markDiverged records that a peer has diverged and closes the Raft connections to it.
 func (n *Node) markDiverged(server raft.ServerID, text string) {
-	if n.diverged.add(server, text) {
+	if n.divergedPeers.add(server, text) {
 		n.log.Error("members differ", "text", text)
 	}
 	if n.streamLayer != nil {
@@ -135,60 +135,60 @@ func (n *Node) checkAheadOfLeader(ctx context.Context, server raft.ServerID, app
 		return false
 	}
 	id, _ := splitServerID(server)
-	n.markDiverged(server, fmt.Sprintf("%s has applied entry %d, but the log of the leader %s ends at %d", id, applied, n.ident.ID, last))
+	n.markDiverged(server, fmt.Sprintf("%s has applied entry %d, but the log of the leader %s ends at %d", id, applied, n.memberIdentity.ID, last))
 	return true
 }
 
-// onSnapshotLacksData marks the leader as diverged because its snapshot lacks batches that the
+// onSnapshotMissingLocalData marks the leader as diverged because its snapshot lacks batches that the
 // local state has.
-func (n *Node) onSnapshotLacksData(err error) {
+func (n *Node) onSnapshotMissingLocalData(err error) {
 	_, leader := n.raft.LeaderWithID()
 	id, _ := splitServerID(leader)
-	n.markDiverged(leader, fmt.Sprintf("the snapshot of the leader %s lacks batches that %s has (%v)", id, n.ident.ID, err))
+	n.markDiverged(leader, fmt.Sprintf("the snapshot of the leader %s lacks batches that %s has (%v)", id, n.memberIdentity.ID, err))
 }
 
-// rejectOverwrite marks the leader as diverged because it tried to overwrite committed entries from
+// rejectCommittedOverwrite marks the leader as diverged because it tried to overwrite committed entries from
 // lo on. The returned error prevents their deletion.
-func (n *Node) rejectOverwrite(lo uint64) error {
+func (n *Node) rejectCommittedOverwrite(lo uint64) error {
 	_, leader := n.raft.LeaderWithID()
 	id, _ := splitServerID(leader)
 	err := fmt.Errorf("%w: the leader %s has different entries from index %d on", ErrForgotten, id, lo)
-	n.markDiverged(leader, fmt.Sprintf("%s has entries from index %d on that the leader %s has lost", n.ident.ID, lo, id))
+	n.markDiverged(leader, fmt.Sprintf("%s has entries from index %d on that the leader %s has lost", n.memberIdentity.ID, lo, id))
 	return err
 }
 
 // divergedPeers holds the members whose logs conflict with the local log, each with its alarm text.
 type divergedPeers struct {
-	mu   sync.Mutex // guards text
-	text map[raft.ServerID]string
+	mu                sync.Mutex // guards text
+	alarmTextByMember map[raft.ServerID]string
 }
 
 // add records a diverged member and reports whether it is new.
 func (d *divergedPeers) add(server raft.ServerID, text string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.text[server] != "" {
+	if d.alarmTextByMember[server] != "" {
 		return false
 	}
-	if d.text == nil {
-		d.text = make(map[raft.ServerID]string)
+	if d.alarmTextByMember == nil {
+		d.alarmTextByMember = make(map[raft.ServerID]string)
 	}
-	d.text[server] = text
+	d.alarmTextByMember[server] = text
 	return true
 }
 
 func (d *divergedPeers) has(server raft.ServerID) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.text[server] != ""
+	return d.alarmTextByMember[server] != ""
 }
 
-// texts drops the members that are not in servers, and returns the sorted alarm texts of the rest.
-func (d *divergedPeers) texts(servers []raft.Server) []string {
+// alarmTexts drops the members that are not in servers, and returns the sorted alarm texts of the rest.
+func (d *divergedPeers) alarmTexts(servers []raft.Server) []string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	maps.DeleteFunc(d.text, func(id raft.ServerID, _ string) bool {
+	maps.DeleteFunc(d.alarmTextByMember, func(id raft.ServerID, _ string) bool {
 		return !slices.ContainsFunc(servers, func(s raft.Server) bool { return s.ID == id })
 	})
-	return slices.Sorted(maps.Values(d.text))
+	return slices.Sorted(maps.Values(d.alarmTextByMember))
 }

@@ -297,12 +297,12 @@ func TestDataLoss_StartsWithEmptyLogAfterInstall(t *testing.T) {
 		c.ingestMany(1, 1, 10, "n", 5)
 		m := c.members[0]
 		n := m.running()
-		if err := errors.Join(n.allowShortLog(5), n.db.Flush(t.Context())); err != nil {
+		if err := errors.Join(n.allowLogToEndBeforeState(5), n.db.Flush(t.Context())); err != nil {
 			t.Fatal(err)
 		}
-		first, _ := n.logs.FirstIndex()
-		last, _ := n.logs.LastIndex()
-		if err := n.logs.DeleteRange(first, last); err != nil {
+		first, _ := n.logStore.FirstIndex()
+		last, _ := n.logStore.LastIndex()
+		if err := n.logStore.DeleteRange(first, last); err != nil {
 			t.Fatal(err)
 		}
 		m.kill()

@@ -218,13 +218,13 @@ func TestLogStore_FailedTermWriteDoesNotPanic(t *testing.T) {
 		c := startCluster(t, 1, nil)
 		n := c.members[0].running()
 		synctest.Wait() // let the first appends of the term finish
-		if err := n.logs.Abandon(); err != nil {
+		if err := n.logStore.Abandon(); err != nil {
 			t.Fatal(err)
 		}
 		returned := make(chan bool, 1)
 		go func() {
 			defer close(returned)
-			_ = n.logs.SetUint64(currentTermKey, 99) // Raft would panic if this returned an error
+			_ = n.logStore.SetUint64(currentTermKey, 99) // Raft would panic if this returned an error
 			returned <- true
 		}()
 		if <-returned {

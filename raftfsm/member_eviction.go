@@ -26,8 +26,8 @@ const (
 	evictionCheckEvery = time.Second
 )
 
-// watchEviction stops the process once the cluster has continued without this member.
-func (n *Node) watchEviction() {
+// stopWhenEvicted stops the process once the cluster has continued without this member.
+func (n *Node) stopWhenEvicted() {
 	ticker := time.NewTicker(evictionCheckEvery)
 	defer ticker.Stop()
 	began := time.Now()
@@ -43,9 +43,9 @@ func (n *Node) watchEviction() {
 		}
 		silent := time.Since(heard) >= evictionCheckAfter
 		addrs := n.knownAddresses()
-		if suspects := n.suspectLeader.Swap(nil); suspects != nil {
+		if suspects := n.possiblyDivergedLeader.Swap(nil); suspects != nil {
 			addrs = append(addrs, *suspects)
-		} else if !silent && len(n.diverged.texts(n.servers())) == 0 {
+		} else if !silent && len(n.divergedPeers.alarmTexts(n.servers())) == 0 {
 			continue
 		}
 		if n.raft.State() == raft.Leader {
@@ -66,14 +66,14 @@ func (n *Node) checkEvicted(addrs []string, silent bool) error {
 		return nil
 	}
 	contacted := make(map[string]bool)
-	for _, r := range n.helloOthers(addrs) {
+	for _, r := range n.sendHelloToOthers(addrs) {
 		if r.LeaderAddress == "" || r.LeaderAddress == n.o.Address || r.ClusterID != n.ClusterID() || contacted[r.LeaderAddress] {
 			continue
 		}
 		contacted[r.LeaderAddress] = true
 		applied, _ := n.db.Applied()
 		ctx, cancel := context.WithTimeout(n.ctx, n.o.quorumRPCTimeout())
-		leader, err := n.o.Peers.Hello(ctx, r.LeaderAddress, n.hello())
+		leader, err := n.o.Peers.Hello(ctx, r.LeaderAddress, n.newHello())
 		var index ReadIndex
 		if err == nil {
 			index, err = n.o.Peers.ReadIndex(ctx, r.LeaderAddress)
@@ -86,10 +86,10 @@ func (n *Node) checkEvicted(addrs []string, silent bool) error {
 		case leader.History > ours:
 			return &HistoryError{Ours: leader.History, Theirs: ours}
 		case leader.History < ours:
-		case leader.Differs || n.checkDiverged(serverID(leader.ID, leader.UUID), leader.Committed) || index.Index < applied:
+		case leader.Differs || n.checkPeerDiverged(serverID(leader.ID, leader.UUID), leader.Committed) || index.Index < applied:
 			return fmt.Errorf("%w: the leader %s (commit index %d) lacks entries that %s has applied (index %d); "+
 				"run \"dmt salvage %s\" to recover them, then delete that directory and restart the member with --join",
-				ErrForgotten, leader.ID, index.Index, n.ident.ID, applied, shell.Quote(n.o.Dir))
+				ErrForgotten, leader.ID, index.Index, n.memberIdentity.ID, applied, shell.Quote(n.o.Dir))
 		case silent && index.Term >= n.raft.CurrentTerm() && n.isFormerMember():
 			return ErrRemoved
 		case silent && n.isMember():
@@ -113,29 +113,29 @@ func (n *Node) checkEvicted(addrs []string, silent bool) error {
 }
 
 // isMember reports whether the latest configuration includes this member.
-func (n *Node) isMember() bool { return n.isAmong(n.servers()) }
+func (n *Node) isMember() bool { return n.isListedIn(n.servers()) }
 
-func (n *Node) isAmong(servers []raft.Server) bool {
+func (n *Node) isListedIn(servers []raft.Server) bool {
 	return slices.ContainsFunc(servers, func(s raft.Server) bool { return s.ID == n.localID })
 }
 
 // isInConfiguration reports whether an encoded Raft configuration includes this member.
 func (n *Node) isInConfiguration(conf []byte) bool {
-	return len(conf) > 0 && n.isAmong(raft.DecodeConfiguration(conf).Servers)
+	return len(conf) > 0 && n.isListedIn(raft.DecodeConfiguration(conf).Servers)
 }
 
 // isFormerMember reports whether the last configuration in the log lacks this member while an
 // earlier one includes it. It does not use Raft's current configuration, which lags the log while
 // the entry that adds a member is being synced.
 func (n *Node) isFormerMember() bool {
-	first, last, err := logBounds(n.logs)
+	first, last, err := logBounds(n.logStore)
 	if err != nil || first == 0 {
 		return false // the next check retries; an unreadable log stops the process elsewhere
 	}
 	lacks := false
 	for i := last; i >= first; i-- {
 		var entry raft.Log
-		if n.logs.GetLog(i, &entry) != nil || entry.Type != raft.LogConfiguration {
+		if n.logStore.GetLog(i, &entry) != nil || entry.Type != raft.LogConfiguration {
 			continue
 		}
 		if n.isInConfiguration(entry.Data) {

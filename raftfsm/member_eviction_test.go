@@ -104,11 +104,11 @@ func TestRemoved_NotWhileItJoins(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startInmemCluster(t, 1, nil)
 		n := c.add("d").start(func(o *Options) { o.Join, o.BootstrapExpect = []string{"nobody:1"}, 0 })
-		leader := raft.Server{ID: serverID("a", n.ident.UUID), Address: "a:1"}
+		leader := raft.Server{ID: serverID("a", n.memberIdentity.UUID), Address: "a:1"}
 		f := func(desc string, index uint64, removed bool, servers ...raft.Server) {
 			t.Helper()
 			conf := raft.EncodeConfiguration(raft.Configuration{Servers: servers})
-			if err := n.logs.StoreLog(&raft.Log{Index: index, Term: 1, Type: raft.LogConfiguration, Data: conf}); err != nil {
+			if err := n.logStore.StoreLog(&raft.Log{Index: index, Term: 1, Type: raft.LogConfiguration, Data: conf}); err != nil {
 				t.Fatal(err)
 			}
 			if got := n.isFormerMember(); got != removed {

@@ -28,15 +28,15 @@ import (
 //
 // member_formats_legacy.go handles clusters of format 0. DESIGN.md explains how to add a format.
 
-// gatedKind is a kind of entry that requires a minimum cluster format.
-type gatedKind struct {
-	name  string // name shown in errors and in the status
-	since storage.ClusterFormat
+// gatedEntryKind is a kind of entry that requires a minimum cluster format.
+type gatedEntryKind struct {
+	name      string // name shown in errors and in the status
+	minFormat storage.ClusterFormat
 }
 
 // gatedKinds has a row for each kind that was added after version 0.1.0, except the kinds that set
 // the format.
-var gatedKinds = map[byte]gatedKind{
+var gatedKinds = map[byte]gatedEntryKind{
 	codec.KindCoarse: {"coarse", storage.ClusterFormat1},
 	codec.KindToken:  {"token", storage.ClusterFormat1},
 	codec.KindMarked: {"marked", storage.ClusterFormat1},
@@ -83,10 +83,10 @@ func (n *Node) FormatEnabled(f storage.ClusterFormat) bool {
 	return c.Format >= f
 }
 
-// formats returns the value of Heartbeat.Formats for this member.
-func (n *Node) formats() map[string]uint32 {
-	if n.o.formats != nil {
-		return n.o.formats
+// reportedFormats returns the value of Heartbeat.Formats for this member.
+func (n *Node) reportedFormats() map[string]uint32 {
+	if n.o.reportedFormats != nil {
+		return n.o.reportedFormats
 	}
 	formats := map[string]uint32{stateFileKey: storage.FormatVersion, clusterFormatKey: uint32(storage.LatestClusterFormat())}
 	for _, name := range legacyFormatKeys {
@@ -97,25 +97,25 @@ func (n *Node) formats() map[string]uint32 {
 
 // supportedFormat returns the highest cluster format that this member supports.
 func (n *Node) supportedFormat() storage.ClusterFormat {
-	return storage.ClusterFormat(n.formats()[clusterFormatKey])
+	return storage.ClusterFormat(n.reportedFormats()[clusterFormatKey])
 }
 
-// formatReport lists the formats that a member supports, and its program version.
-type formatReport struct {
+// supportedFormats lists the formats that a member supports, and its program version.
+type supportedFormats struct {
 	formats map[string]uint32
 	version string
 }
 
-func (r formatReport) clusterFormat() storage.ClusterFormat {
+func (r supportedFormats) clusterFormat() storage.ClusterFormat {
 	return storage.ClusterFormat(r.formats[clusterFormatKey])
 }
 
-// formatReports holds the latest formatReport of each member. It is replaced, never modified.
-type formatReports map[raft.ServerID]formatReport
+// supportedFormatsByMember holds the latest supportedFormats of each member. It is replaced, never modified.
+type supportedFormatsByMember map[raft.ServerID]supportedFormats
 
-func (n *Node) formatReportOf(server raft.ServerID) (r formatReport, known bool) {
+func (n *Node) formatReportOf(server raft.ServerID) (r supportedFormats, known bool) {
 	if server == n.localID {
-		return formatReport{n.formats(), n.o.Version}, true
+		return supportedFormats{n.reportedFormats(), n.o.Version}, true
 	}
 	if reports := n.formatReports.Load(); reports != nil {
 		r, known = (*reports)[server]
@@ -123,9 +123,9 @@ func (n *Node) formatReportOf(server raft.ServerID) (r formatReport, known bool)
 	return r, known
 }
 
-// membersLacking returns an error for each member that has not reported at least the
+// membersLackingFormat returns an error for each member that has not reported at least the
 // given version under a key of Heartbeat.Formats.
-func (n *Node) membersLacking(entry, key string, version uint32) (list []*FormatError) {
+func (n *Node) membersLackingFormat(entry, key string, version uint32) (list []*FormatError) {
 	for _, s := range n.servers() {
 		if r, known := n.formatReportOf(s.ID); r.formats[key] < version {
 			id, _ := splitServerID(s.ID)
@@ -135,44 +135,44 @@ func (n *Node) membersLacking(entry, key string, version uint32) (list []*Format
 	return list
 }
 
-func isTooOld(e *FormatError) bool { return !e.Silent }
+func isMemberTooOld(e *FormatError) bool { return !e.Silent }
 
-// blockers returns the reasons why a kind of entry cannot be written now.
-func (n *Node) blockers(g gatedKind) []*FormatError {
-	if n.FormatEnabled(g.since) {
+// reasonsKindIsBlocked returns the reasons why a kind of entry cannot be written now.
+func (n *Node) reasonsKindIsBlocked(g gatedEntryKind) []*FormatError {
+	if n.FormatEnabled(g.minFormat) {
 		return nil
 	}
 	if slices.Contains(legacyFormatKeys, g.name) {
-		return n.legacyBlockers(g.name)
+		return n.reasonsLegacyKindIsBlocked(g.name)
 	}
-	if list := n.membersLacking(g.name, clusterFormatKey, uint32(g.since)); len(list) > 0 {
+	if list := n.membersLackingFormat(g.name, clusterFormatKey, uint32(g.minFormat)); len(list) > 0 {
 		return list
 	}
 	return []*FormatError{{Entry: g.name, Silent: true}}
 }
 
-// checkKind returns a *FormatError if a kind of entry cannot be written now.
-func (n *Node) checkKind(kind byte) error {
+// checkEntryKindAllowed returns a *FormatError if a kind of entry cannot be written now.
+func (n *Node) checkEntryKindAllowed(kind byte) error {
 	if g, gated := gatedKinds[kind]; gated {
-		return n.checkGate(g)
+		return n.checkFormatGate(g)
 	}
 	return nil
 }
 
 // CheckStreams returns a *FormatError until the cluster can store the stream checkpoints
 // of storage.ClusterFormat2.
-func (n *Node) CheckStreams() error { return n.checkKind(codec.KindStreams) }
+func (n *Node) CheckStreams() error { return n.checkEntryKindAllowed(codec.KindStreams) }
 
-// checkGate returns the first of the blockers of g, or nil.
-func (n *Node) checkGate(g gatedKind) error {
-	if list := n.blockers(g); len(list) > 0 {
+// checkFormatGate returns the first of the blockers of g, or nil.
+func (n *Node) checkFormatGate(g gatedEntryKind) error {
+	if list := n.reasonsKindIsBlocked(g); len(list) > 0 {
 		return list[0]
 	}
 	return nil
 }
 
-// checkNewcomer rejects a server that could not read the log or a snapshot.
-func (n *Node) checkNewcomer(j Join, r formatReport) error {
+// checkJoinerFormats rejects a server that could not read the log or a snapshot.
+func (n *Node) checkJoinerFormats(j Join, r supportedFormats) error {
 	entry := clusterFormatKey
 	if c, _ := n.db.Cluster(); r.clusterFormat() >= c.Format {
 		entry = n.missingLegacyKind(r)
@@ -189,15 +189,17 @@ type HeldBack struct {
 	Members []string // sorted IDs of the members that are too old or do not answer
 }
 
-// upgradeKind describes the entry that enables the format of this build.
-func (n *Node) upgradeKind() gatedKind { return gatedKind{clusterFormatKey, n.supportedFormat()} }
+// formatUpgradeKind describes the entry that enables the format of this build.
+func (n *Node) formatUpgradeKind() gatedEntryKind {
+	return gatedEntryKind{clusterFormatKey, n.supportedFormat()}
+}
 
-// heldBack lists the kinds of entry that are blocked by old or unreachable members, sorted by name.
-func (n *Node) heldBack() []HeldBack {
+// blockedEntryKinds lists the kinds of entry that are blocked by old or unreachable members, sorted by name.
+func (n *Node) blockedEntryKinds() []HeldBack {
 	var list []HeldBack
-	for _, g := range append(slices.Collect(maps.Values(gatedKinds)), layeredSketch, n.upgradeKind()) {
+	for _, g := range append(slices.Collect(maps.Values(gatedKinds)), layeredSketch, n.formatUpgradeKind()) {
 		held := HeldBack{Entry: g.name}
-		for _, e := range n.blockers(g) {
+		for _, e := range n.reasonsKindIsBlocked(g) {
 			if e.Member != "" {
 				held.Members = append(held.Members, e.Member)
 			}
@@ -212,13 +214,15 @@ func (n *Node) heldBack() []HeldBack {
 }
 
 // hasOldMember reports whether a member is known not to support the format of this build.
-func (n *Node) hasOldMember() bool { return slices.ContainsFunc(n.blockers(n.upgradeKind()), isTooOld) }
+func (n *Node) hasOldMember() bool {
+	return slices.ContainsFunc(n.reasonsKindIsBlocked(n.formatUpgradeKind()), isMemberTooOld)
+}
 
-// upgradeFormat polls the members and, while this one leads, enables the highest format
+// upgradeFormatLoop polls the members and, while this one leads, enables the highest format
 // that all support. It returns once the format of this build is enabled.
-func (n *Node) upgradeFormat() {
+func (n *Node) upgradeFormatLoop() {
 	for !n.FormatEnabled(storage.LatestClusterFormat()) {
-		changed := n.changed.wait()
+		changed := n.stateChanged.wait()
 		if c, ok := n.db.Cluster(); ok && n.pollFormats(c.Format) > c.Format && n.isActiveLeader() {
 			if err := n.enableFormat(); err != nil && n.ctx.Err() == nil {
 				n.log.Info("cluster format not enabled, will retry", "error", err)
@@ -237,7 +241,7 @@ func (n *Node) upgradeFormat() {
 // format that all support.
 func (n *Node) enableFormat() error {
 	term := n.raft.CurrentTerm()
-	unlock, err := n.lockAdmission(n.ctx)
+	unlock, err := n.lockMembershipChanges(n.ctx)
 	if err != nil {
 		return err
 	}
@@ -265,7 +269,7 @@ func (n *Node) pollFormats(enabled storage.ClusterFormat) storage.ClusterFormat 
 	defer cancel()
 	var wg sync.WaitGroup
 	var mu sync.Mutex // guards reports and common
-	reports, common := make(formatReports), n.supportedFormat()
+	reports, common := make(supportedFormatsByMember), n.supportedFormat()
 	for _, s := range n.servers() {
 		if s.ID == n.localID {
 			continue
@@ -293,11 +297,11 @@ func (n *Node) pollFormats(enabled storage.ClusterFormat) storage.ClusterFormat 
 
 // requestFormats fetches a member's formats. It returns false if that member does not respond at
 // its address.
-func (n *Node) requestFormats(ctx context.Context, s raft.Server) (formatReport, bool) {
+func (n *Node) requestFormats(ctx context.Context, s raft.Server) (supportedFormats, bool) {
 	if n.o.Peers == nil {
-		return formatReport{}, false
+		return supportedFormats{}, false
 	}
 	h, err := n.o.Peers.Heartbeat(ctx, string(s.Address))
 	id, uuid := splitServerID(s.ID)
-	return formatReport{h.Formats, h.Version}, err == nil && h.ID == id && (h.UUID == uuid || h.UUID == "")
+	return supportedFormats{h.Formats, h.Version}, err == nil && h.ID == id && (h.UUID == uuid || h.UUID == "")
 }

@@ -25,28 +25,28 @@ const requestsKey = "requests"
 // SharesRequests reports whether request IDs may be stored with storage.PlaceRequest. It is false
 // while a member is known not to support that: as leader, it would ingest a retry twice.
 func (n *Node) SharesRequests() bool {
-	return n.FormatEnabled(storage.ClusterFormat1) || !slices.ContainsFunc(n.membersLacking(requestsKey, requestsKey, 1), isTooOld)
+	return n.FormatEnabled(storage.ClusterFormat1) || !slices.ContainsFunc(n.membersLackingFormat(requestsKey, requestsKey, 1), isMemberTooOld)
 }
 
-// legacyBlockers is blockers for a kind added in version 0.2.0. A member that has not reported its
+// reasonsLegacyKindIsBlocked is blockers for a kind added in version 0.2.0. A member that has not reported its
 // formats is ignored if the state already requires that version.
-func (n *Node) legacyBlockers(name string) []*FormatError {
-	list := n.membersLacking(name, name, 1)
+func (n *Node) reasonsLegacyKindIsBlocked(name string) []*FormatError {
+	list := n.membersLackingFormat(name, name, 1)
 	if len(list) > 0 && n.requiresSecondRelease() {
 		return slices.DeleteFunc(list, func(e *FormatError) bool { return e.Silent })
 	}
 	return list
 }
 
-// checkOldLeaderCoarsens returns a *FormatError if the leader may run version 0.2.0 and drop a
+// checkLeaderSupportsCoarseValues returns a *FormatError if the leader may run version 0.2.0 and drop a
 // coarse span. That version drops the span while a member is unreachable, unless the state already
 // has coarse spans.
-func (n *Node) checkOldLeaderCoarsens() error {
+func (n *Node) checkLeaderSupportsCoarseValues() error {
 	if n.FormatEnabled(storage.ClusterFormat1) || len(n.db.Coarse()) > 0 {
 		return nil
 	}
 	// Any old member may lead by the time that the request is forwarded.
-	if silent := n.membersLacking("coarse", "coarse", 1); len(silent) > 0 && n.hasOldMember() {
+	if silent := n.membersLackingFormat("coarse", "coarse", 1); len(silent) > 0 && n.hasOldMember() {
 		return silent[0]
 	}
 	return nil
@@ -59,13 +59,13 @@ func (n *Node) requiresSecondRelease() bool {
 
 // missingLegacyKind returns the name of a kind of entry that a joining server cannot read and that
 // may be in the log, or "".
-func (n *Node) missingLegacyKind(r formatReport) string {
+func (n *Node) missingLegacyKind(r supportedFormats) string {
 	for _, kind := range slices.Sorted(maps.Keys(gatedKinds)) {
 		g := gatedKinds[kind]
 		if !slices.Contains(legacyFormatKeys, g.name) || r.formats[g.name] > 0 {
 			continue
 		}
-		if n.requiresSecondRelease() || !slices.ContainsFunc(n.blockers(g), isTooOld) {
+		if n.requiresSecondRelease() || !slices.ContainsFunc(n.reasonsKindIsBlocked(g), isMemberTooOld) {
 			return g.name
 		}
 	}

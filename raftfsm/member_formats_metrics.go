@@ -15,7 +15,7 @@ const (
 
 // extendedMetric gates entries of any kind that contain a metric for which
 // isExtendedMetric is true.
-var extendedMetric = gatedKind{"extended_metric", storage.ClusterFormat2}
+var extendedMetric = gatedEntryKind{"extended_metric", storage.ClusterFormat2}
 
 // isExtendedMetric reports whether a metric needs storage.ClusterFormat2: older members
 // cannot read it, or would treat its resource labels as ordinary ones. It is false for
@@ -34,15 +34,15 @@ func isExtendedMetric(text string) bool {
 // label. It does not validate the metric. It works on followers too, and parses nothing
 // once the upgrade is complete.
 func (n *Node) CheckMetric(metric string) error {
-	if n.FormatEnabled(extendedMetric.since) || !isExtendedMetric(metric) {
+	if n.FormatEnabled(extendedMetric.minFormat) || !isExtendedMetric(metric) {
 		return nil
 	}
-	return n.checkGate(extendedMetric)
+	return n.checkFormatGate(extendedMetric)
 }
 
-// checkBatchMetrics is CheckMetric for all metrics of the batches.
-func (n *Node) checkBatchMetrics(batches []storage.Batch) error {
-	if n.FormatEnabled(extendedMetric.since) {
+// checkBatchMetricFormats is CheckMetric for all metrics of the batches.
+func (n *Node) checkBatchMetricFormats(batches []storage.Batch) error {
+	if n.FormatEnabled(extendedMetric.minFormat) {
 		return nil
 	}
 	for i := range batches {

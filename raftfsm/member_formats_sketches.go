@@ -10,52 +10,52 @@ import (
 
 // layeredSketch gates entries of any kind that contain a layered sketch, or a checkpoint
 // for which stream.Layered is true.
-var layeredSketch = gatedKind{"layered_sketch", storage.ClusterFormat3}
+var layeredSketch = gatedEntryKind{"layered_sketch", storage.ClusterFormat3}
 
 // CheckSketch returns a *FormatError if an encoded sketch may not enter the log until all
 // members are upgraded, because it is layered. It does not validate the sketch. It works
 // on followers too, and reads nothing once the upgrade is complete.
 func (n *Node) CheckSketch(encoded []byte) error {
-	if n.FormatEnabled(layeredSketch.since) || !isLayered(encoded) {
+	if n.FormatEnabled(layeredSketch.minFormat) || !isLayeredSketch(encoded) {
 		return nil
 	}
-	return n.checkGate(layeredSketch)
+	return n.checkFormatGate(layeredSketch)
 }
 
 // CheckCheckpoint is CheckSketch for the checkpoint of a stream.
 func (n *Node) CheckCheckpoint(checkpoint []byte) error {
-	if n.FormatEnabled(layeredSketch.since) || !stream.Layered(checkpoint) {
+	if n.FormatEnabled(layeredSketch.minFormat) || !stream.Layered(checkpoint) {
 		return nil
 	}
-	return n.checkGate(layeredSketch)
+	return n.checkFormatGate(layeredSketch)
 }
 
-// checkBatchSketches is CheckSketch for all deltas of the batches. A sum is layered only if
+// checkBatchSketchFormats is CheckSketch for all deltas of the batches. A sum is layered only if
 // one of its deltas is.
-func (n *Node) checkBatchSketches(batches []storage.Batch) error {
-	if n.FormatEnabled(layeredSketch.since) || !slices.ContainsFunc(batches, func(b storage.Batch) bool { return hasLayers(b.Deltas) }) {
+func (n *Node) checkBatchSketchFormats(batches []storage.Batch) error {
+	if n.FormatEnabled(layeredSketch.minFormat) || !slices.ContainsFunc(batches, func(b storage.Batch) bool { return hasLayeredSketch(b.Deltas) }) {
 		return nil
 	}
-	return n.checkGate(layeredSketch)
+	return n.checkFormatGate(layeredSketch)
 }
 
-// checkMarkedSketches is checkBatchSketches for streams, with their checkpoints.
-func (n *Node) checkMarkedSketches(list []storage.Marked) error {
+// checkStreamSketchFormats is checkBatchSketchFormats for streams, with their checkpoints.
+func (n *Node) checkStreamSketchFormats(list []storage.Marked) error {
 	needsLayers := func(m storage.Marked) bool {
-		return hasLayers(m.Deltas) || slices.ContainsFunc(m.Marks, func(c storage.Mark) bool { return stream.Layered(c.Value) })
+		return hasLayeredSketch(m.Deltas) || slices.ContainsFunc(m.Marks, func(c storage.Mark) bool { return stream.Layered(c.Value) })
 	}
-	if n.FormatEnabled(layeredSketch.since) || !slices.ContainsFunc(list, needsLayers) {
+	if n.FormatEnabled(layeredSketch.minFormat) || !slices.ContainsFunc(list, needsLayers) {
 		return nil
 	}
-	return n.checkGate(layeredSketch)
+	return n.checkFormatGate(layeredSketch)
 }
 
-func hasLayers(deltas []storage.Delta) bool {
-	return slices.ContainsFunc(deltas, func(d storage.Delta) bool { return isLayered(d.Sketch) })
+func hasLayeredSketch(deltas []storage.Delta) bool {
+	return slices.ContainsFunc(deltas, func(d storage.Delta) bool { return isLayeredSketch(d.Sketch) })
 }
 
-// isLayered reports whether encoded is a layered sketch. It is false for invalid input.
-func isLayered(encoded []byte) bool {
+// isLayeredSketch reports whether encoded is a layered sketch. It is false for invalid input.
+func isLayeredSketch(encoded []byte) bool {
 	h, err := sketch.ReadHeader(encoded)
 	return err == nil && h.Layered
 }

@@ -39,57 +39,57 @@ var (
 
 // withheldSnapshots records the members that need a snapshot and are too old to read it.
 type withheldSnapshots struct {
-	mu    sync.Mutex               // guards terms
-	terms map[raft.ServerID]uint64 // term in which this leader found each member to be too old
+	mu           sync.Mutex               // guards terms
+	termByMember map[raft.ServerID]uint64 // term in which this leader found each member to be too old
 }
 
 // add records a member for the term, and reports whether the record is new.
 func (w *withheldSnapshots) add(id raft.ServerID, term uint64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.terms[id] >= term {
+	if w.termByMember[id] >= term {
 		return false
 	}
-	if w.terms == nil {
-		w.terms = make(map[raft.ServerID]uint64)
+	if w.termByMember == nil {
+		w.termByMember = make(map[raft.ServerID]uint64)
 	}
-	w.terms[id] = term
+	w.termByMember[id] = term
 	return true
 }
 
 func (w *withheldSnapshots) remove(id raft.ServerID) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	delete(w.terms, id)
+	delete(w.termByMember, id)
 }
 
 func (w *withheldSnapshots) has(id raft.ServerID, term uint64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	found, ok := w.terms[id]
+	found, ok := w.termByMember[id]
 	return ok && found == term
 }
 
 // needsUpgrade reports whether this leader withholds a snapshot from a member that is too old.
 func (n *Node) needsUpgrade(id raft.ServerID) bool {
-	return n.withheld.has(id, n.raft.CurrentTerm()) && !n.FormatEnabled(snapshotFormat)
+	return n.peersTooOldForSnapshot.has(id, n.raft.CurrentTerm()) && !n.FormatEnabled(snapshotFormat)
 }
 
-// readsSnapshots reports whether a member with the given formats can install this member's
+// canInstallOurSnapshots reports whether a member with the given formats can install this member's
 // snapshots.
-func (n *Node) readsSnapshots(formats map[string]uint32) bool {
-	return formatReport{formats: formats}.clusterFormat() >= snapshotFormat || n.allReadSnapshots()
+func (n *Node) canInstallOurSnapshots(formats map[string]uint32) bool {
+	return supportedFormats{formats: formats}.clusterFormat() >= snapshotFormat || n.allCanInstallOurSnapshots()
 }
 
-// allReadSnapshots reports whether snapshots can be sent without checking the receiver's formats
+// allCanInstallOurSnapshots reports whether snapshots can be sent without checking the receiver's formats
 // first.
-func (n *Node) allReadSnapshots() bool {
+func (n *Node) allCanInstallOurSnapshots() bool {
 	return n.FormatEnabled(snapshotFormat) || n.supportedFormat() < snapshotFormat || n.o.Peers == nil
 }
 
-// checkReceiver reports whether a member that needs a snapshot can read it, and updates n.withheld.
-func (n *Node) checkReceiver(s raft.Server, term uint64) bool {
-	if n.allReadSnapshots() {
+// checkSnapshotReceiver reports whether a member that needs a snapshot can read it, and updates n.withheld.
+func (n *Node) checkSnapshotReceiver(s raft.Server, term uint64) bool {
+	if n.allCanInstallOurSnapshots() {
 		return true
 	}
 	ctx, cancel := context.WithTimeout(n.ctx, n.o.quorumRPCTimeout())
@@ -98,10 +98,10 @@ func (n *Node) checkReceiver(s raft.Server, term uint64) bool {
 	switch {
 	case !known:
 		return false
-	case n.readsSnapshots(r.formats):
-		n.withheld.remove(s.ID)
+	case n.canInstallOurSnapshots(r.formats):
+		n.peersTooOldForSnapshot.remove(s.ID)
 		return true
-	case n.withheld.add(s.ID, term):
+	case n.peersTooOldForSnapshot.add(s.ID, term):
 		id, _ := splitServerID(s.ID)
 		n.log.Warn("member needs a snapshot that it is too old to read: upgrade it", "id", id, "address", string(s.Address), "version", r.version)
 	}
@@ -113,9 +113,9 @@ func (n *Node) checkReceiver(s raft.Server, term uint64) bool {
 // deadline.
 const repeatedJoinPause = readDeadline * 3 / 4
 
-// checkRepeatedJoin returns a *FormatError, after repeatedJoinPause, if the joining member is too
+// checkRepeatedJoinRequest returns a *FormatError, after repeatedJoinPause, if the joining member is too
 // old for the snapshot that it needs.
-func (n *Node) checkRepeatedJoin(ctx context.Context, j Join) error {
+func (n *Node) checkRepeatedJoinRequest(ctx context.Context, j Join) error {
 	server := serverID(j.ID, j.UUID)
 	for began := time.Now(); n.needsUpgrade(server); {
 		if time.Since(began) >= repeatedJoinPause {
@@ -135,7 +135,7 @@ func (n *Node) checkRepeatedJoin(ctx context.Context, j Join) error {
 
 // InstallSnapshot sends a snapshot to a member that can read it. For any other member it blocks
 // until the member is upgraded or Raft needs the goroutine, and then returns an error.
-func (t *pacedTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+func (t *heartbeatPacingTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
 	n := t.node
 	receives := func() bool {
 		s := raft.Server{ID: id, Address: to}
@@ -144,15 +144,15 @@ func (t *pacedTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress
 				s = current
 			}
 		}
-		return n.checkReceiver(s, req.Term)
+		return n.checkSnapshotReceiver(s, req.Term)
 	}
-	if n.allReadSnapshots() || n.raftStarted.Load() && receives() {
-		return t.guardedTransport.InstallSnapshot(id, to, req, resp, data)
+	if n.allCanInstallOurSnapshots() || n.raftStarted.Load() && receives() {
+		return t.leaderGuardTransport.InstallSnapshot(id, to, req, resp, data)
 	}
 	if stream, ok := data.(io.Closer); ok {
 		_ = stream.Close() // ends the read transaction and cannot fail; Raft closes the reader again
 	}
-	for t.mayBlock(id, req.Term) {
+	for t.mayBlockReplication(id, req.Term) {
 		select {
 		case <-time.After(formatPollEvery):
 		case <-n.ctx.Done():

@@ -17,7 +17,7 @@ import (
 // beforePacking makes a member report the last format of the unpacked layout.
 func beforePacking(o *Options) {
 	secondRelease(o)
-	o.formats[clusterFormatKey], o.Version = uint32(storage.ClusterFormat4), "0.4"
+	o.reportedFormats[clusterFormatKey], o.Version = uint32(storage.ClusterFormat4), "0.4"
 }
 
 // warnings collects the log messages of level warning and above.

@@ -28,10 +28,12 @@ func TestGate_HasEveryKindSinceTheFirstRelease(t *testing.T) {
 }
 
 // firstRelease and secondRelease make a member report the formats of versions 0.1.0 and 0.2.0.
-func firstRelease(o *Options) { o.formats, o.Version = map[string]uint32{"state_file": 3}, "0.9" }
+func firstRelease(o *Options) {
+	o.reportedFormats, o.Version = map[string]uint32{"state_file": 3}, "0.9"
+}
 
 func secondRelease(o *Options) {
-	o.formats = map[string]uint32{"state_file": 3, "coarse": 1, "token": 1, "marked": 1, "requests": 1}
+	o.reportedFormats = map[string]uint32{"state_file": 3, "coarse": 1, "token": 1, "marked": 1, "requests": 1}
 }
 
 func coarseEntry(clockMs int64) []byte {
@@ -44,7 +46,7 @@ func countCoarseEntries(t *testing.T, n *Node) (count int) {
 	t.Helper()
 	for index := uint64(1); index <= n.raft.LastIndex(); index++ {
 		var entry raft.Log
-		if err := n.logs.GetLog(index, &entry); err != nil {
+		if err := n.logStore.GetLog(index, &entry); err != nil {
 			t.Fatalf("read log entry %d: %v", index, err)
 		}
 		if entry.Type != raft.LogCommand {

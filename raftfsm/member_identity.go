@@ -103,10 +103,10 @@ func loadMember(dir, id string) (memberFile, error) {
 	}
 	var m memberFile
 	if err := json.Unmarshal(data, &m); err != nil {
-		return memberFile{}, incompletef("%s is damaged: %v", path, err)
+		return memberFile{}, incompleteDirErrorf("%s is damaged: %v", path, err)
 	}
 	if !validID(m.ID) || !validUUID(m.UUID) {
-		return memberFile{}, incompletef("%s is damaged: bad id or uuid", path)
+		return memberFile{}, incompleteDirErrorf("%s is damaged: bad id or uuid", path)
 	}
 	if id != "" && id != m.ID {
 		return memberFile{}, fmt.Errorf("raftfsm: id %q: the directory %s belongs to member %q; use that id or, if the directory was just restored, restore again with --id %s", id, dir, m.ID, shell.Quote(id))

@@ -14,7 +14,7 @@ import (
 )
 
 // HandleJoin adds the sender as a non-voter; the leader promotes it once it has caught up (see
-// leaderRound). The request is idempotent, and an existing member repeats it to report a new
+// runLeaderChecks). The request is idempotent, and an existing member repeats it to report a new
 // address. Followers return a NotLeaderError.
 func (n *Node) HandleJoin(ctx context.Context, j Join) (JoinReply, error) {
 	cluster, ok := n.db.Cluster()
@@ -42,10 +42,10 @@ func (n *Node) HandleJoin(ctx context.Context, j Join) (JoinReply, error) {
 	if err := n.bindToCluster(cluster.ID, n.Identity().History); err != nil {
 		return JoinReply{}, err
 	}
-	if err := n.admitWhenReady(ctx, j); err != nil {
+	if err := n.admitMemberWhenReady(ctx, j); err != nil {
 		return JoinReply{}, err
 	}
-	if err := n.checkRepeatedJoin(ctx, j); err != nil {
+	if err := n.checkRepeatedJoinRequest(ctx, j); err != nil {
 		return JoinReply{}, err
 	}
 	return JoinReply{ClusterID: cluster.ID, Precision: cluster.Precision, Members: n.Members(), History: n.Identity().History}, nil
@@ -62,11 +62,11 @@ var errInvited = errors.New("the server has not accepted the invitation yet; see
 // invitationTries bounds the wait for an invited server, in units of joinRetryInterval.
 const invitationTries = 15
 
-// admitWhenReady calls admit, and retries while an invited server has not yet accepted the
+// admitMemberWhenReady calls admit, and retries while an invited server has not yet accepted the
 // invitation.
-func (n *Node) admitWhenReady(ctx context.Context, j Join) error {
+func (n *Node) admitMemberWhenReady(ctx context.Context, j Join) error {
 	for try := 1; ; try++ {
-		err := n.admit(ctx, j)
+		err := n.admitMember(ctx, j)
 		if !errors.Is(err, errInvited) || try == invitationTries {
 			return err
 		}
@@ -80,26 +80,26 @@ func (n *Node) admitWhenReady(ctx context.Context, j Join) error {
 	}
 }
 
-// lockAdmission serialises joins, removals, and changes of address and cluster format. It
+// lockMembershipChanges serialises joins, removals, and changes of address and cluster format. It
 // succeeds only on a leader that has applied the entries of earlier terms, which may
 // enable a format.
-func (n *Node) lockAdmission(ctx context.Context) (unlock func(), err error) {
+func (n *Node) lockMembershipChanges(ctx context.Context) (unlock func(), err error) {
 	select {
-	case n.admission <- struct{}{}:
+	case n.membershipChangeSem <- struct{}{}:
 	case <-ctx.Done():
 		return nil, fmt.Errorf("%w: %w", ErrNoLeader, ctx.Err())
 	}
 	if err := n.WaitLeading(ctx); err != nil {
-		<-n.admission
+		<-n.membershipChangeSem
 		return nil, err
 	}
-	return func() { <-n.admission }, nil
+	return func() { <-n.membershipChangeSem }, nil
 }
 
-// admit adds the joining server to the configuration, or updates its address. A new server must be
+// admitMember adds the joining server to the configuration, or updates its address. A new server must be
 // empty, because any data would be from another epoch or from before its removal.
-func (n *Node) admit(ctx context.Context, j Join) error {
-	unlock, err := n.lockAdmission(ctx)
+func (n *Node) admitMember(ctx context.Context, j Join) error {
+	unlock, err := n.lockMembershipChanges(ctx)
 	if err != nil {
 		return err
 	}
@@ -107,7 +107,7 @@ func (n *Node) admit(ctx context.Context, j Join) error {
 	server, address := serverID(j.ID, j.UUID), raft.ServerAddress(j.Address)
 	servers := n.storedServers()
 	if i := slices.IndexFunc(servers, func(s raft.Server) bool { return s.ID == server }); i >= 0 {
-		return n.readmit(ctx, j, servers[i])
+		return n.readmitMember(ctx, j, servers[i])
 	}
 	for _, s := range servers {
 		switch id, uuid := splitServerID(s.ID); {
@@ -120,7 +120,7 @@ func (n *Node) admit(ctx context.Context, j Join) error {
 	if j.WasMember {
 		return &HoldsDataError{ID: j.ID, Address: j.Address}
 	}
-	if err := n.checkEmpty(ctx, j); err != nil {
+	if err := n.checkJoinerIsEmpty(ctx, j); err != nil {
 		return err
 	}
 	n.log.Info("member joins", "id", j.ID, "address", j.Address)
@@ -128,10 +128,10 @@ func (n *Node) admit(ctx context.Context, j Join) error {
 	return n.changeMembership(n.ctx, func() raft.Future { return n.raft.AddNonvoter(server, address, 0, peerTimeout) })
 }
 
-// readmit handles the join request of a member, whose address may have changed.
-func (n *Node) readmit(ctx context.Context, j Join, stored raft.Server) error {
+// readmitMember handles the join request of a member, whose address may have changed.
+func (n *Node) readmitMember(ctx context.Context, j Join, stored raft.Server) error {
 	address, current := raft.ServerAddress(j.Address), n.currentAddress(stored)
-	if err := n.checkDuplicate(ctx, j, string(current)); err != nil {
+	if err := n.checkNoDuplicateProcess(ctx, j, string(current)); err != nil {
 		return err
 	}
 	if address == stored.Address && address == current {
@@ -142,7 +142,7 @@ func (n *Node) readmit(ctx context.Context, j Join, stored raft.Server) error {
 			return err
 		}
 	}
-	return n.moveMember(ctx, stored.ID, address)
+	return n.commitMemberAddress(ctx, stored.ID, address)
 }
 
 // checkAdvertisedAddress checks that the sender of j responds at the address that it advertises,
@@ -150,7 +150,7 @@ func (n *Node) readmit(ctx context.Context, j Join, stored raft.Server) error {
 func (n *Node) checkAdvertisedAddress(ctx context.Context, j Join) (Hello, error) {
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
-	h, err := n.o.Peers.Hello(ctx, j.Address, n.hello())
+	h, err := n.o.Peers.Hello(ctx, j.Address, n.newHello())
 	if err != nil {
 		return h, fmt.Errorf("%w can reach the server at %s: %w", ErrNoLeader, j.Address, err)
 	}
@@ -160,15 +160,15 @@ func (n *Node) checkAdvertisedAddress(ctx context.Context, j Join) (Hello, error
 	return h, nil
 }
 
-// checkDuplicate rejects a join request if another process of the same member is running at its
+// checkNoDuplicateProcess rejects a join request if another process of the same member is running at its
 // known address. One of the two then runs on a copy of the directory or machine.
-func (n *Node) checkDuplicate(ctx context.Context, j Join, address string) error {
+func (n *Node) checkNoDuplicateProcess(ctx context.Context, j Join, address string) error {
 	if n.o.Peers == nil || j.Life == "" {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
-	h, err := n.o.Peers.Hello(ctx, address, n.hello())
+	h, err := n.o.Peers.Hello(ctx, address, n.newHello())
 	heard, lately := n.members.get(serverID(j.ID, j.UUID))
 	switch {
 	case err == nil && h.UUID == j.UUID && h.Life != "" && h.Life != j.Life:
@@ -180,8 +180,8 @@ func (n *Node) checkDuplicate(ctx context.Context, j Join, address string) error
 	return nil // no process responds there, or it is the sender itself
 }
 
-// checkEmpty rejects a joining server that already has data, or is too old for the cluster format.
-func (n *Node) checkEmpty(ctx context.Context, j Join) error {
+// checkJoinerIsEmpty rejects a joining server that already has data, or is too old for the cluster format.
+func (n *Node) checkJoinerIsEmpty(ctx context.Context, j Join) error {
 	if n.o.Peers == nil {
 		return nil
 	}
@@ -192,7 +192,7 @@ func (n *Node) checkEmpty(ctx context.Context, j Join) error {
 		return err
 	}
 	if h.Empty && h.Life == "" { // version 0.1.0 reports its formats only to its own cluster
-		return n.checkNewcomer(j, formatReport{})
+		return n.checkJoinerFormats(j, supportedFormats{})
 	}
 	if h.Empty {
 		return fmt.Errorf("%w can add the server at %s: %w", ErrNoLeader, j.Address, errInvited)
@@ -201,7 +201,7 @@ func (n *Node) checkEmpty(ctx context.Context, j Join) error {
 	if err != nil {
 		return fmt.Errorf("%w can reach the server at %s: %w", ErrNoLeader, j.Address, err)
 	}
-	if err := n.checkNewcomer(j, formatReport{beat.Formats, beat.Version}); err != nil {
+	if err := n.checkJoinerFormats(j, supportedFormats{beat.Formats, beat.Version}); err != nil {
 		return err
 	}
 	h.HoldsData = h.HoldsData || beat.AppliedIndex > 0 // version 0.1.0 does not report HoldsData

@@ -14,7 +14,7 @@ import (
 // never be reached under load.
 const catchUpLag = 64
 
-// observeRaft turns Raft's observations of role, leader and peers into notifications on n.changed.
+// observeRaft turns Raft's observations of role, leader and peers into notifications on n.stateChanged.
 func (n *Node) observeRaft() {
 	seen := make(chan raft.Observation, 64)
 	observer := raft.NewObserver(seen, false, func(o *raft.Observation) bool {
@@ -28,7 +28,7 @@ func (n *Node) observeRaft() {
 	n.raft.RegisterObserver(observer)
 	defer n.raft.DeregisterObserver(observer)
 	for {
-		changed := n.changed.wait()
+		changed := n.stateChanged.wait()
 		n.checkReady()
 		select {
 		case o := <-seen:
@@ -37,7 +37,7 @@ func (n *Node) observeRaft() {
 				n.log.Info("leader", "id", id, "address", string(l.LeaderAddr), "term", n.raft.CurrentTerm())
 			}
 			n.proposer.notify()
-			n.changed.fire()
+			n.stateChanged.fire()
 		case <-changed:
 		case <-n.ctx.Done():
 			return
@@ -47,20 +47,20 @@ func (n *Node) observeRaft() {
 
 // onApplied is called by the state machine after it has applied entries.
 func (n *Node) onApplied(configuration bool) {
-	n.paced.sendCommitEarly()
+	n.pacingTransport.sendCommitIndexEarly()
 	_, term := n.db.Applied()
 	initialised := n.isInitialised()
-	if term != n.appliedTerm || initialised != n.initialised || configuration {
-		n.appliedTerm, n.initialised = term, initialised
-		n.changed.fire()
+	if term != n.appliedTerm || initialised != n.clusterInitialised || configuration {
+		n.appliedTerm, n.clusterInitialised = term, initialised
+		n.stateChanged.fire()
 	}
 }
 
-// entryClock returns the log clock for the next entry. Only the proposer calls it.
-func (n *Node) entryClock() int64 {
+// nextEntryClockMs returns the log clock for the next entry. Only the proposer calls it.
+func (n *Node) nextEntryClockMs() int64 {
 	logMs := n.db.ClockMs()
-	if term := n.raft.CurrentTerm(); term != n.clockTerm {
-		n.clockTerm = term
+	if term := n.raft.CurrentTerm(); term != n.clockResetTerm {
+		n.clockResetTerm = term
 		n.clock.reset(logMs)
 	}
 	return n.clock.nowMs(n.otherVoterIDs(), logMs)
@@ -77,28 +77,28 @@ func (n *Node) initialCluster() *storage.Cluster {
 }
 
 // monitorMembers runs the periodic health checks. On the leader it polls the members' clocks, disks
-// and lag, and acts on the results; see leaderRound. Without a leader it only polls, for the
+// and lag, and acts on the results; see runLeaderChecks. Without a leader it only polls, for the
 // status.
 func (n *Node) monitorMembers() {
-	type role struct {
+	type raftRole struct {
 		leads, leaderless bool
 		term              uint64 // set only on the leader
 	}
-	var last role
+	var last raftRole
 	for {
-		changed := n.changed.wait()
+		changed := n.stateChanged.wait()
 		// Raft adopts the configuration of a snapshot after Restore, without an observation.
 		n.checkReady()
 		wait := heartbeatEvery
-		now := role{leaderless: !n.hasLeader()}
+		now := raftRole{leaderless: !n.hasLeader()}
 		if n.raft.State() == raft.Leader {
-			now = role{leads: true, term: n.raft.CurrentTerm()}
+			now = raftRole{leads: true, term: n.raft.CurrentTerm()}
 		}
 		if now != last {
 			n.members.reset() // responses from before the role change are stale
 			last = now
 		}
-		if now.leads && n.leaderRound() {
+		if now.leads && n.runLeaderChecks() {
 			wait = catchUpEvery
 		}
 		if now.leaderless {
@@ -116,9 +116,9 @@ func (n *Node) monitorMembers() {
 	}
 }
 
-// leaderRound polls the members, checks disks and clocks, and promotes non-voters that have caught
+// runLeaderChecks polls the members, checks disks and clocks, and promotes non-voters that have caught
 // up. It reports whether a member is still catching up.
-func (n *Node) leaderRound() (catchingUp bool) {
+func (n *Node) runLeaderChecks() (catchingUp bool) {
 	if err := n.commitAddresses(); err != nil && n.ctx.Err() == nil {
 		n.log.Info("new addresses not stored, will retry", "error", err)
 	}
@@ -146,9 +146,9 @@ func (n *Node) leaderRound() (catchingUp bool) {
 	return catchingUp
 }
 
-// tryTransfer transfers leadership away from an unfit leader. It only logs a failure, because the
+// tryLeadershipTransfer transfers leadership away from an unfit leader. It only logs a failure, because the
 // next round retries.
-func (n *Node) tryTransfer(id string) {
+func (n *Node) tryLeadershipTransfer(id string) {
 	if err := n.Transfer(n.ctx, id); err != nil && n.ctx.Err() == nil {
 		n.log.Warn("leadership transfer failed, will retry", "to", id, "error", err)
 	}
@@ -185,7 +185,7 @@ func (n *Node) pollMembers(servers []raft.Server) map[raft.ServerID]Heartbeat {
 			id, uuid := splitServerID(s.ID)
 			if err != nil || h.ID != id {
 				n.log.Debug("heartbeat request failed", "id", id, "answered", h.ID, "error", err)
-				n.members.recordMiss(s.ID)
+				n.members.recordMissedHealthCheck(s.ID)
 				return
 			}
 			if h.UUID != "" && h.UUID != uuid {
@@ -194,9 +194,9 @@ func (n *Node) pollMembers(servers []raft.Server) map[raft.ServerID]Heartbeat {
 			}
 			n.members.set(s.ID, peerHealth{Heartbeat: h, at: sentAt.Add(time.Since(sentAt) / 2), roundTrip: time.Since(sentAt)})
 			n.clock.addSample(string(s.ID), h.WallMs, sentAt)
-			if n.raft.State() == raft.Leader && h.History == n.Identity().History && (n.checkDiverged(s.ID, h.Committed) || n.checkAheadOfLeader(ctx, s.ID, h.AppliedIndex)) {
+			if n.raft.State() == raft.Leader && h.History == n.Identity().History && (n.checkPeerDiverged(s.ID, h.Committed) || n.checkAheadOfLeader(ctx, s.ID, h.AppliedIndex)) {
 				// A Hello from the leader triggers the member's eviction check, which stops it.
-				me := n.hello()
+				me := n.newHello()
 				me.Committed = n.fingerprintAt(h.Committed.Index)
 				if _, err := n.o.Peers.Hello(ctx, string(s.Address), me); err != nil {
 					// the next poll sends it again

@@ -37,12 +37,12 @@ func migrateDir(ctx context.Context, o *Options) error {
 	if err := checkIdentity(o.Dir, storage.FlushedState{}); err != nil {
 		return err
 	}
-	if exists(filepath.Join(o.Dir, identityFile)) {
+	if pathExists(filepath.Join(o.Dir, identityFile)) {
 		if _, err := loadMember(o.Dir, o.ID); err != nil {
 			return err
 		}
 	}
-	if err := removeLeftovers(statePath(o.Dir)); err != nil {
+	if err := removeTempFiles(statePath(o.Dir)); err != nil {
 		return err
 	}
 	if err := storage.Migrate(ctx, statePath(o.Dir), o.Logger); err != nil {
@@ -51,9 +51,9 @@ func migrateDir(ctx context.Context, o *Options) error {
 	return nil
 }
 
-// removeLeftovers deletes the temporary files that a killed process left next to the state file:
+// removeTempFiles deletes the temporary files that a killed process left next to the state file:
 // received snapshots, and converted copies made by read-only commands.
-func removeLeftovers(state string) error {
+func removeTempFiles(state string) error {
 	release, err := storage.Hold(state)
 	if err != nil {
 		return fmt.Errorf("raftfsm: %w", err)
@@ -72,11 +72,11 @@ func removeLeftovers(state string) error {
 	return nil
 }
 
-// snapshotReserve is the free disk space that this member needs to convert the snapshot of an older
+// snapshotSpaceNeed is the free disk space that this member needs to convert the snapshot of an older
 // leader. It is recorded after a snapshot did not fit.
-type snapshotReserve struct {
-	term  uint64 // term of the leader that sent the snapshot
-	bytes int64
+type snapshotSpaceNeed struct {
+	leaderTerm  uint64 // term of the leader that sent the snapshot
+	neededBytes int64
 }
 
 // migrateSnapshot converts a received snapshot if it has the layout of an earlier release.
@@ -86,10 +86,10 @@ type snapshotReserve struct {
 // term. The leader then suspends replication until that reserve plus the snapshot's size is free.
 func (n *Node) migrateSnapshot(path string, sizeBytes int64) error {
 	need := storage.MigrationBytes(path)
-	if free := n.o.freeDisk(n.dir); need > 0 && free >= 0 && free < need {
+	if free := n.o.freeDiskBytes(n.dir); need > 0 && free >= 0 && free < need {
 		if n.raftStarted.Load() {
 			// This reserve exceeds the free space even after the snapshot file is removed.
-			n.snapshotReserve.Store(&snapshotReserve{n.raft.CurrentTerm(), max(n.o.MinFreeDisk, sizeBytes) + need})
+			n.snapshotReserve.Store(&snapshotSpaceNeed{n.raft.CurrentTerm(), max(n.o.MinFreeDisk, sizeBytes) + need})
 		}
 		return fmt.Errorf("%w: its converted copy needs up to %d MiB, and %d MiB are free", storage.ErrNoRoom, need>>20+1, free>>20)
 	}
@@ -100,10 +100,10 @@ func (n *Node) migrateSnapshot(path string, sizeBytes int64) error {
 	return storage.Migrate(n.ctx, path, n.log)
 }
 
-// reportedReserve returns the value of Heartbeat.MinFreeDisk for this member.
-func (n *Node) reportedReserve() int64 {
-	if r := n.snapshotReserve.Load(); r != nil && r.term == n.raft.CurrentTerm() {
-		return r.bytes
+// reportedMinFreeDisk returns the value of Heartbeat.MinFreeDisk for this member.
+func (n *Node) reportedMinFreeDisk() int64 {
+	if r := n.snapshotReserve.Load(); r != nil && r.leaderTerm == n.raft.CurrentTerm() {
+		return r.neededBytes
 	}
 	return n.o.MinFreeDisk
 }

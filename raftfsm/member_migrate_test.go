@@ -42,7 +42,7 @@ func TestMigrate_SkippedIfRejectedOrCancelled(t *testing.T) {
 		t.Fatalf("Migrate = %v, unmigrated %t, want nil and false", err, NeedsMigration(dir))
 	}
 	for _, name := range leftovers {
-		if exists(filepath.Join(dir, "group-0", name)) {
+		if pathExists(filepath.Join(dir, "group-0", name)) {
 			t.Errorf("%s was not removed", name)
 		}
 	}

@@ -16,12 +16,12 @@ import (
 
 // memberTable holds the results of this member's health checks of its peers.
 type memberTable struct {
-	mu          sync.Mutex // guards the fields below
-	health      map[raft.ServerID]peerHealth
-	commits     []commitSample           // recent commit indices of this term, oldest first
-	lowDisk     map[raft.ServerID]string // voters that are low on disk space, with a description of the shortage
-	diskFullErr error                    // error for writes while no quorum has disk space; otherwise nil
-	skewed      bool                     // this leader's clock exceeds maxSkew
+	mu                 sync.Mutex // guards the fields below
+	health             map[raft.ServerID]peerHealth
+	commitIndexHistory []commitIndexSample      // recent commit indices of this term, oldest first
+	lowDiskMessages    map[raft.ServerID]string // voters that are low on disk space, with a description of the shortage
+	diskFullErr        error                    // error for writes while no quorum has disk space; otherwise nil
+	clockSkewed        bool                     // this leader's clock exceeds maxSkew
 }
 
 // peerHealth holds a member's last heartbeat and the health checks that have failed since.
@@ -29,8 +29,8 @@ type peerHealth struct {
 	Heartbeat
 	at             time.Time     // local time at the midpoint of the last successful check; zero before the first
 	roundTrip      time.Duration // smoothed round-trip time; see memberTable.set
-	missed         int           // consecutive failed checks
-	missedAt       time.Time     // time of the first of the consecutive failed checks
+	missedChecks   int           // consecutive failed checks
+	firstMissAt    time.Time     // time of the first of the consecutive failed checks
 	wrongDirectory bool          // the member's ID responds with a different directory UUID
 }
 
@@ -41,13 +41,13 @@ const maxMissedChecks = 1
 // isResponding reports whether the member has responded recently, with the expected data directory.
 func (h *peerHealth) isResponding() bool {
 	age := time.Since(h.at)
-	return !h.wrongDirectory && age < maxSampleAge && (h.missed <= maxMissedChecks || age < heartbeatEvery)
+	return !h.wrongDirectory && age < maxSampleAge && (h.missedChecks <= maxMissedChecks || age < heartbeatEvery)
 }
 
 // isUnreachable reports whether the member has missed enough health checks for an alarm. Checks are
 // frequent after an election, so the failures must also span a minimum time.
 func (h *peerHealth) isUnreachable() bool {
-	return !h.isResponding() && h.missed > maxMissedChecks && time.Since(h.missedAt) >= heartbeatEvery/2
+	return !h.isResponding() && h.missedChecks > maxMissedChecks && time.Since(h.firstMissAt) >= heartbeatEvery/2
 }
 
 // set records a successful health check. The stored round-trip time grows by at most half per
@@ -62,16 +62,16 @@ func (t *memberTable) set(id raft.ServerID, h peerHealth) {
 	t.health[id] = h
 }
 
-// recordMiss counts a failed health check.
-func (t *memberTable) recordMiss(id raft.ServerID) {
+// recordMissedHealthCheck counts a failed health check.
+func (t *memberTable) recordMissedHealthCheck(id raft.ServerID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.health == nil {
 		t.health = make(map[raft.ServerID]peerHealth)
 	}
 	h := t.health[id]
-	if h.missed++; h.missed == 1 {
-		h.missedAt = time.Now()
+	if h.missedChecks++; h.missedChecks == 1 {
+		h.firstMissAt = time.Now()
 	}
 	t.health[id] = h
 }
@@ -91,7 +91,7 @@ func (t *memberTable) reset() {
 		// keep the round-trip time, which may explain frequent leader changes
 		t.health[id] = peerHealth{roundTrip: h.roundTrip}
 	}
-	t.commits, t.lowDisk, t.diskFullErr, t.skewed = nil, nil, nil, false
+	t.commitIndexHistory, t.lowDiskMessages, t.diskFullErr, t.clockSkewed = nil, nil, nil, false
 }
 
 // isUnreachable reports whether a server fails this member's health checks.
@@ -135,41 +135,41 @@ func (n *Node) isVoter() bool {
 	})
 }
 
-// isEmpty reports whether the directory has no log and is not bound to a cluster.
-func (n *Node) isEmpty() bool {
+// hasEmptyDataDir reports whether the directory has no log and is not bound to a cluster.
+func (n *Node) hasEmptyDataDir() bool {
 	return n.raft.LastIndex() == 0 && n.ClusterID() == ""
 }
 
 // HandleHello responds to another member's Hello.
 func (n *Node) HandleHello(h Hello) Hello {
-	me := n.hello()
+	me := n.newHello()
 	// A leader sends a Hello to an empty server only when an operator has asked it to add that
 	// server.
 	if h.ClusterID != "" && h.LeaderAddress == h.Address && me.Empty {
-		n.invitedBy.Store(&h.Address)
+		n.joinLeaderAddress.Store(&h.Address)
 	}
 	if h.ClusterID == "" || h.ClusterID != me.ClusterID {
 		return me
 	}
-	n.noteAddress(h)
+	n.recordPeerAddress(h)
 	if h.LeaderAddress == h.Address { // a leader sends a Hello to a member whose log may have diverged
-		n.suspectLeader.Store(&h.Address)
+		n.possiblyDivergedLeader.Store(&h.Address)
 	}
 	if h.History == me.History && h.Committed.Index > 0 {
-		me.Differs = n.checkDiverged(serverID(h.ID, h.UUID), h.Committed)
+		me.Differs = n.checkPeerDiverged(serverID(h.ID, h.UUID), h.Committed)
 		me.Committed = n.fingerprintAt(h.Committed.Index)
 	}
 	return me
 }
 
-// hello returns the Hello that describes this member.
-func (n *Node) hello() Hello {
+// newHello returns the Hello that describes this member.
+func (n *Node) newHello() Hello {
 	addr, _ := n.raft.LeaderWithID()
 	applied, _ := n.db.Applied()
 	return Hello{
 		History: n.Identity().History, Life: n.incarnation, Committed: n.fingerprintAt(math.MaxUint64), HoldsData: applied > 0 || n.raft.LastIndex() > 0,
-		ID: n.ident.ID, UUID: n.ident.UUID, Address: n.o.Address,
-		ClusterID: n.ClusterID(), Empty: n.isEmpty(), LeaderAddress: string(addr),
+		ID: n.memberIdentity.ID, UUID: n.memberIdentity.UUID, Address: n.o.Address,
+		ClusterID: n.ClusterID(), Empty: n.hasEmptyDataDir(), LeaderAddress: string(addr),
 		JoinList: n.o.Join, BootstrapExpect: n.o.BootstrapExpect, Precision: n.o.Precision,
 	}
 }
@@ -178,17 +178,17 @@ func (n *Node) hello() Hello {
 func (n *Node) HandleHeartbeat() Heartbeat {
 	applied, _ := n.db.Applied()
 	return Heartbeat{
-		ID: n.ident.ID, WallMs: n.o.Now().UnixMilli(), FreeDiskBytes: n.o.freeDisk(n.dir),
-		AppliedIndex: applied, Version: n.o.Version, DiskStalled: n.logs.isStalled(), Formats: n.formats(),
-		MinFreeDisk: n.reportedReserve(), AppendTakes: time.Duration(n.logs.latency.lastMin.Load()),
-		UUID: n.ident.UUID, History: n.Identity().History, Life: n.incarnation, Committed: n.fingerprintAt(math.MaxUint64),
+		ID: n.memberIdentity.ID, WallMs: n.o.Now().UnixMilli(), FreeDiskBytes: n.o.freeDiskBytes(n.dir),
+		AppliedIndex: applied, Version: n.o.Version, DiskStalled: n.logStore.isAppendStalled(), Formats: n.reportedFormats(),
+		MinFreeDisk: n.reportedMinFreeDisk(), AppendTakes: time.Duration(n.logStore.latency.previousMinNanos.Load()),
+		UUID: n.memberIdentity.UUID, History: n.Identity().History, Life: n.incarnation, Committed: n.fingerprintAt(math.MaxUint64),
 	}
 }
 
 // changeMembership commits one change of membership.
 func (n *Node) changeMembership(ctx context.Context, start func() raft.Future) error {
 	err := n.awaitFuture(ctx, start)
-	n.changed.fire()
+	n.stateChanged.fire()
 	return n.membershipError(ctx, err)
 }
 
@@ -235,7 +235,7 @@ func (n *Node) Remove(ctx context.Context, id string) error {
 	case reachable < voters/2+1 || voters == 0:
 		return fmt.Errorf("%w: %d of the %d remaining voters answer and can store entries", ErrQuorum, reachable, voters)
 	}
-	unlock, err := n.lockAdmission(ctx) // a concurrent change of address would add the member again
+	unlock, err := n.lockMembershipChanges(ctx) // a concurrent change of address would add the member again
 	if err != nil {
 		return err
 	}
@@ -249,12 +249,12 @@ func (n *Node) Remove(ctx context.Context, id string) error {
 // configuration before it is committed, so it first waits for a pending removal to be applied.
 func (n *Node) checkAlreadyRemoved(ctx context.Context, id string) error {
 	for {
-		changed := n.changed.wait()
+		changed := n.stateChanged.wait()
 		switch {
 		case n.raft.State() != raft.Leader:
 			return n.notLeaderError()
 		case slices.Contains(memberIDs(n.db.Configuration()), id):
-		case n.alreadyApplied(ctx, removeKey(id)):
+		case n.isRetryOfAppliedCommand(ctx, removeMemberCacheKey(id)):
 			return nil
 		default:
 			return fmt.Errorf("%w: %q", ErrUnknownMember, id)
@@ -276,7 +276,7 @@ func (n *Node) Transfer(ctx context.Context, id string) error {
 	if n.raft.State() != raft.Leader {
 		return n.notLeaderError()
 	}
-	targets, err := n.transferTargets(id)
+	targets, err := n.leadershipTransferTargets(id)
 	if err != nil {
 		return err
 	}
@@ -288,7 +288,7 @@ func (n *Node) Transfer(ctx context.Context, id string) error {
 		}
 		// Raft gives up on a target that it has not reached recently, such as a member that has
 		// just restarted, so fall back to the next target.
-		err = n.transferTo(ctx, target)
+		err = n.transferLeadershipTo(ctx, target)
 		if err == nil || n.raft.State() != raft.Leader {
 			return n.waitNextLeader(ctx)
 		}
@@ -297,12 +297,12 @@ func (n *Node) Transfer(ctx context.Context, id string) error {
 	return n.membershipError(ctx, err)
 }
 
-// transferTo transfers leadership to one voter. It retries while Raft is still finishing a previous
+// transferLeadershipTo transfers leadership to one voter. It retries while Raft is still finishing a previous
 // attempt.
-func (n *Node) transferTo(ctx context.Context, target raft.Server) error {
+func (n *Node) transferLeadershipTo(ctx context.Context, target raft.Server) error {
 	for {
 		err := n.awaitFuture(ctx, func() raft.Future {
-			n.transferTerm.Store(n.raft.CurrentTerm())
+			n.lastTransferTerm.Store(n.raft.CurrentTerm())
 			return n.raft.LeadershipTransferToServer(target.ID, target.Address)
 		})
 		if !errors.Is(err, raft.ErrLeadershipTransferInProgress) {
@@ -330,7 +330,7 @@ func (n *Node) waitNextLeader(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, transferWait)
 	defer cancel()
 	for {
-		changed := n.changed.wait()
+		changed := n.stateChanged.wait()
 		if _, leader := n.raft.LeaderWithID(); leader != "" && leader != n.localID {
 			return nil
 		}
@@ -344,10 +344,10 @@ func (n *Node) waitNextLeader(ctx context.Context) error {
 	}
 }
 
-// transferTargets returns the candidates for a leadership transfer, best first. If id is empty it
+// leadershipTransferTargets returns the candidates for a leadership transfer, best first. If id is empty it
 // polls the members, because Raft's own choice may be down, which blocks until the transfer times
 // out.
-func (n *Node) transferTargets(id string) ([]raft.Server, error) {
+func (n *Node) leadershipTransferTargets(id string) ([]raft.Server, error) {
 	servers := n.servers()
 	if id != "" {
 		i := slices.IndexFunc(servers, func(s raft.Server) bool {
@@ -365,7 +365,7 @@ func (n *Node) transferTargets(id string) ([]raft.Server, error) {
 	answered := n.pollMembers(servers)
 	targets := slices.DeleteFunc(servers, func(s raft.Server) bool {
 		_, ok := answered[s.ID]
-		return !ok || s.Suffrage != raft.Voter || n.members.isSuspended(s.ID) || n.needsUpgrade(s.ID)
+		return !ok || s.Suffrage != raft.Voter || n.members.isReplicationSuspended(s.ID) || n.needsUpgrade(s.ID)
 	})
 	if len(targets) == 0 {
 		return nil, fmt.Errorf("%w: no other voter answers and can store entries", ErrQuorum)
@@ -390,7 +390,7 @@ func (n *Node) Members() []Member {
 		if ok {
 			m.AppliedIndex, m.Reachable, m.FreeDiskBytes, m.Version = h.AppliedIndex, true, h.FreeDiskBytes, h.Version
 			m.Formats = h.Formats
-			if ms, known := n.skewOf(s.ID); known {
+			if ms, known := n.clockSkewMsOf(s.ID); known {
 				m.ClockSkewMs, m.ClockKnown = ms, true
 			}
 		}

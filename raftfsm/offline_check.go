@@ -29,12 +29,12 @@ type DirReport struct {
 	// because the files are inconsistent.
 	Incomplete error
 
-	clusterID        string // cluster ID from member.json or the Init entry
-	configuration    []byte // latest encoded configuration in the log; nil if it has none
-	configuredAt     uint64 // log index of configuration
-	diverged         bool   // the log and the state file have different terms at the state's index
-	lastTerm         uint64 // term of the last log entry
-	termBeforeDamage uint64 // term of the last entry before the first corrupt entry
+	clusterID            string // cluster ID from member.json or the Init entry
+	configuration        []byte // latest encoded configuration in the log; nil if it has none
+	configurationIndex   uint64 // log index of configuration
+	logDivergedFromState bool   // the log and the state file have different terms at the state's index
+	lastTerm             uint64 // term of the last log entry
+	termBeforeCorruption uint64 // term of the last entry before the first corrupt entry
 
 	tokenChanges []storage.Token // token entries after the state's index and before the first corrupt entry
 }
@@ -93,7 +93,7 @@ func checkLogFile(ctx context.Context, group string, member memberFile, r *DirRe
 		if r.Damaged() > 0 {
 			return nil // skip the consistency check, which would fail because of the corruption
 		}
-		_, err := checkConsistent(log, member, r.File.State)
+		_, err := checkDataDirConsistent(log, member, r.File.State)
 		return err
 	}
 	err := raftlog.CheckPages(group)
@@ -136,7 +136,7 @@ func checkEntries(ctx context.Context, store raftlog.Reader, r *DirReport, progr
 			r.addCorruptEntry(&EntryError{Index: index, Reason: err.Error()})
 			continue
 		case entry.Type == raft.LogConfiguration && len(r.LogDamaged) == 0:
-			r.configuration, r.configuredAt = entry.Data, index
+			r.configuration, r.configurationIndex = entry.Data, index
 		case entry.Type == raft.LogCommand:
 			e, err := decodeEntry(entry.Data)
 			var bad *EntryError
@@ -144,7 +144,7 @@ func checkEntries(ctx context.Context, store raftlog.Reader, r *DirReport, progr
 				r.addCorruptEntry(&EntryError{Index: index, Reason: bad.Reason})
 				continue
 			}
-			if e.Kind == storage.KindToken && index > r.File.State.Index && len(r.LogDamaged) == 0 && !r.diverged {
+			if e.Kind == storage.KindToken && index > r.File.State.Index && len(r.LogDamaged) == 0 && !r.logDivergedFromState {
 				r.tokenChanges = append(r.tokenChanges, *e.Token)
 			}
 			if e.Kind == storage.KindInit && r.clusterID == "" {
@@ -152,11 +152,11 @@ func checkEntries(ctx context.Context, store raftlog.Reader, r *DirReport, progr
 			}
 		}
 		if index == r.File.State.Index && entry.Term != r.File.State.Term {
-			r.diverged = true
+			r.logDivergedFromState = true
 		}
 		r.lastTerm = entry.Term
 		if len(r.LogDamaged) == 0 {
-			r.termBeforeDamage = entry.Term
+			r.termBeforeCorruption = entry.Term
 		}
 	}
 	return nil

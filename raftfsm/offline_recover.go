@@ -122,18 +122,18 @@ func planRecovery(report *DirReport) (Recovery, []raft.Server, error) {
 			return r, nil, fmt.Errorf("%w: its log cannot be read: %w", ErrDamaged, &report.LogDamaged[0])
 		}
 		// A corrupt journal may have held more entries, so Dropped is a lower bound.
-		r.Dropped, r.LogLast, r.LogTerm = max(1, r.LogLast-first+1), first-1, report.termBeforeDamage
+		r.Dropped, r.LogLast, r.LogTerm = max(1, r.LogLast-first+1), first-1, report.termBeforeCorruption
 		if r.LogLast == state.Index {
 			r.LogTerm = state.Term
 		}
 	}
-	if report.diverged { // a snapshot was installed, but the superseded log was not yet deleted
+	if report.logDivergedFromState { // a snapshot was installed, but the superseded log was not yet deleted
 		r.Dropped, r.LogLast, r.LogTerm = report.LogLast-state.Index, state.Index, state.Term
 	}
 	r.Kept = r.LogLast - state.Index
 	var servers []raft.Server
 	switch {
-	case len(report.configuration) > 0 && report.configuredAt > state.ConfigurationIndex && !report.diverged:
+	case len(report.configuration) > 0 && report.configurationIndex > state.ConfigurationIndex && !report.logDivergedFromState:
 		servers = raft.DecodeConfiguration(report.configuration).Servers
 	case len(state.Configuration) > 0:
 		servers = raft.DecodeConfiguration(state.Configuration).Servers

@@ -78,11 +78,11 @@ func Restore(ctx context.Context, file, dir string, o RestoreOptions) (Restored,
 	if o.ID != "" && !validID(o.ID) {
 		return Restored{}, fmt.Errorf("raftfsm: id %q: want 1 to %d of A-Z a-z 0-9 . _ -", o.ID, maxIDLen)
 	}
-	if isInside(file, dir) {
+	if isInsideDir(file, dir) {
 		return Restored{}, fmt.Errorf("raftfsm: restore: %s is inside %s, which will be replaced: move it out first", file, dir)
 	}
-	r := &restore{file: file, dir: dir, o: o, unlock: func() error { return nil }}
-	release, err := r.lockExisting()
+	r := &restoreJob{backupPath: file, dir: dir, o: o, unlock: func() error { return nil }}
+	release, err := r.lockExistingMember()
 	if err != nil {
 		return Restored{}, err
 	}
@@ -95,33 +95,33 @@ func Restore(ctx context.Context, file, dir string, o RestoreOptions) (Restored,
 	return r.Restored, errors.Join(err, r.unlock(), release())
 }
 
-// restore holds the state of one call to Restore.
-type restore struct {
-	file, dir  string
-	o          RestoreOptions
-	hasMember  bool   // the directory already holds a member
-	replacing  bool   // the existing member's files have been moved, so undo is no longer possible
-	createdDir string // outermost directory that this restore has created, for undo
-	unlock     func() error
+// restoreJob holds the state of one call to Restore.
+type restoreJob struct {
+	backupPath, dir string
+	o               RestoreOptions
+	dirHasMember    bool   // the directory already holds a member
+	oldFilesMoved   bool   // the existing member's files have been moved, so undo is no longer possible
+	createdDir      string // outermost directory that this restore has created, for undo
+	unlock          func() error
 	Restored
 }
 
-func (r *restore) groupDir() string   { return filepath.Join(r.dir, "group-0") }
-func (r *restore) stagingDir() string { return filepath.Join(r.dir, stagingDirName) }
+func (r *restoreJob) raftDir() string    { return filepath.Join(r.dir, "group-0") }
+func (r *restoreJob) stagingDir() string { return filepath.Join(r.dir, stagingDirName) }
 
-// lockExisting checks for an existing member and locks it until release is called. It returns
+// lockExistingMember checks for an existing member and locks it until release is called. It returns
 // ErrNotEmpty unless Force is set. A member from an unfinished restore needs no Force, because all
 // its data is in a backup.
-func (r *restore) lockExisting() (release func() error, err error) {
+func (r *restoreJob) lockExistingMember() (release func() error, err error) {
 	release = func() error { return nil }
 	ident, identErr := readIdentity(r.dir)
 	r.o.ID = cmp.Or(r.o.ID, ident.ID, "m-"+randomHex(4)) // keep the old ID, which the member's flags may name
-	state := filepath.Join(r.groupDir(), "state.db")
-	some := exists(state)
-	r.Again = exists(filepath.Join(r.groupDir(), identityFile)) || !some && exists(r.stagingDir())
-	r.hasMember = some || identErr == nil && !r.Again
+	state := filepath.Join(r.raftDir(), "state.db")
+	some := pathExists(state)
+	r.Again = pathExists(filepath.Join(r.raftDir(), identityFile)) || !some && pathExists(r.stagingDir())
+	r.dirHasMember = some || identErr == nil && !r.Again
 	switch {
-	case r.hasMember && !r.Again && !r.o.Force:
+	case r.dirHasMember && !r.Again && !r.o.Force:
 		return nil, fmt.Errorf("%w: %s, %q", ErrNotEmpty, r.dir, ident.ID)
 	case some:
 		release, err = storage.Hold(state)
@@ -132,8 +132,8 @@ func (r *restore) lockExisting() (release func() error, err error) {
 	return release, nil
 }
 
-// isInside reports whether file is within dir, after resolving symbolic links.
-func isInside(file, dir string) bool {
+// isInsideDir reports whether file is within dir, after resolving symbolic links.
+func isInsideDir(file, dir string) bool {
 	file, fileErr := filepath.EvalSymlinks(file)
 	dir, dirErr := filepath.EvalSymlinks(dir)
 	if fileErr != nil || dirErr != nil {
@@ -146,14 +146,14 @@ func isInside(file, dir string) bool {
 }
 
 // steps returns the steps of a restore in order. A crash within or between any of them is safe.
-func (r *restore) steps() []func(context.Context) error {
-	return []func(context.Context) error{r.createStaging, r.checkBackup, r.writeMember, r.moveOldAway, r.moveIntoPlace}
+func (r *restoreJob) steps() []func(context.Context) error {
+	return []func(context.Context) error{r.createStagingDir, r.checkBackup, r.writeMemberFiles, r.moveOldFilesAway, r.moveIntoPlace}
 }
 
-// createStaging creates and locks the staging directory, whose presence keeps a new member from
+// createStagingDir creates and locks the staging directory, whose presence keeps a new member from
 // starting in dir.
-func (r *restore) createStaging(context.Context) error {
-	for d := filepath.Clean(r.dir); !exists(d); d = filepath.Dir(d) {
+func (r *restoreJob) createStagingDir(context.Context) error {
+	for d := filepath.Clean(r.dir); !pathExists(d); d = filepath.Dir(d) {
 		r.createdDir = d
 	}
 	lock := filepath.Join(r.stagingDir(), restoreLock)
@@ -175,8 +175,8 @@ func (r *restore) createStaging(context.Context) error {
 
 // undo removes the files of a failed restore. It does nothing once the old member has been moved,
 // or if an earlier restore was interrupted; the next restore continues from there.
-func (r *restore) undo() error {
-	if r.replacing || r.Again || !exists(r.stagingDir()) {
+func (r *restoreJob) undo() error {
+	if r.oldFilesMoved || r.Again || !pathExists(r.stagingDir()) {
 		return nil
 	}
 	err := os.RemoveAll(r.stagingDir())
@@ -190,16 +190,16 @@ func (r *restore) undo() error {
 }
 
 // checkBackup verifies every page and record of the backup.
-func (r *restore) checkBackup(ctx context.Context) error {
-	report, err := storage.CheckFile(ctx, r.file, r.o.Progress)
+func (r *restoreJob) checkBackup(ctx context.Context) error {
+	report, err := storage.CheckFile(ctx, r.backupPath, r.o.Progress)
 	r.ID, r.State = r.o.ID, report.State
 	switch {
 	case err != nil:
 		return fmt.Errorf("raftfsm: restore: %w", err)
 	case len(report.Damaged) > 0:
-		return fmt.Errorf("%w: %s: %d records, first %w", ErrDamaged, r.file, len(report.Damaged)+report.More, report.Damaged[0])
+		return fmt.Errorf("%w: %s: %d records, first %w", ErrDamaged, r.backupPath, len(report.Damaged)+report.More, report.Damaged[0])
 	case r.State.Cluster.ID == "":
-		return fmt.Errorf("raftfsm: restore: %s holds no cluster", r.file)
+		return fmt.Errorf("raftfsm: restore: %s holds no cluster", r.backupPath)
 	}
 	if r.o.NewCluster {
 		r.State.Cluster.ID = randomHex(16)
@@ -207,21 +207,21 @@ func (r *restore) checkBackup(ctx context.Context) error {
 	return nil
 }
 
-// writeMember writes the files of the new member to the staging directory.
-func (r *restore) writeMember(ctx context.Context) error {
+// writeMemberFiles writes the files of the new member to the staging directory.
+func (r *restoreJob) writeMemberFiles(ctx context.Context) error {
 	ident := Identity{ID: r.ID, UUID: randomHex(16), ClusterID: r.State.Cluster.ID, History: newEpoch("")}
-	if err := r.writeGroup(ctx, ident); err != nil {
+	if err := r.writeRaftFiles(ctx, ident); err != nil {
 		return fmt.Errorf("raftfsm: restore: %w", err)
 	}
 	return nil
 }
 
-func (r *restore) writeGroup(ctx context.Context, ident Identity) (err error) {
-	if err := r.clearStaging(); err != nil {
+func (r *restoreJob) writeRaftFiles(ctx context.Context, ident Identity) (err error) {
+	if err := r.clearStagingDir(); err != nil {
 		return err
 	}
 	path := filepath.Join(r.stagingDir(), "state.db")
-	if err := copyFile(path, r.file); err != nil {
+	if err := copyFile(path, r.backupPath); err != nil {
 		return err
 	}
 	// A lack of space must show now, before the member in the directory is replaced.
@@ -247,8 +247,8 @@ func (r *restore) writeGroup(ctx context.Context, ident Identity) (err error) {
 	return ident.save(r.stagingDir())
 }
 
-// clearStaging removes the files of an interrupted restore, starting with member.json.
-func (r *restore) clearStaging() error {
+// clearStagingDir removes the files of an interrupted restore, starting with member.json.
+func (r *restoreJob) clearStagingDir() error {
 	err := os.Remove(filepath.Join(r.stagingDir(), identityFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -262,16 +262,16 @@ func (r *restore) clearStaging() error {
 	return err
 }
 
-// moveOldAway renames the group directory of an existing member, to make way for the new one.
-func (r *restore) moveOldAway(context.Context) error {
-	if !r.hasMember {
+// moveOldFilesAway renames the group directory of an existing member, to make way for the new one.
+func (r *restoreJob) moveOldFilesAway(context.Context) error {
+	if !r.dirHasMember {
 		return nil
 	}
 	aside := filepath.Join(r.dir, replacedDirName)
 	err := os.RemoveAll(aside)
 	if err == nil {
-		r.replacing = true
-		err = os.Rename(r.groupDir(), aside)
+		r.oldFilesMoved = true
+		err = os.Rename(r.raftDir(), aside)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("raftfsm: restore: %w", err)
@@ -281,8 +281,8 @@ func (r *restore) moveOldAway(context.Context) error {
 
 // moveIntoPlace renames the staging directory to group-0. It fails if another member was started
 // there meanwhile.
-func (r *restore) moveIntoPlace(context.Context) error {
-	err := os.Rename(r.stagingDir(), r.groupDir())
+func (r *restoreJob) moveIntoPlace(context.Context) error {
+	err := os.Rename(r.stagingDir(), r.raftDir())
 	// if the staging directory is gone, a starting member has renamed it
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("raftfsm: restore: %w", err)
@@ -296,8 +296,8 @@ func resumeRestore(dir string) error {
 	group, staging := filepath.Join(dir, "group-0"), filepath.Join(dir, stagingDirName)
 	state := filepath.Join(group, "state.db")
 	switch {
-	case !exists(staging):
-	case exists(state): // the previous member was not replaced, so discard the restore
+	case !pathExists(staging):
+	case pathExists(state): // the previous member was not replaced, so discard the restore
 		release, err := storage.Hold(state)
 		if err != nil {
 			return fmt.Errorf("raftfsm: %w", err) // a member or a restore is running
@@ -305,7 +305,7 @@ func resumeRestore(dir string) error {
 		if err := errors.Join(os.RemoveAll(staging), release()); err != nil {
 			return fmt.Errorf("raftfsm: remove an unfinished restore: %w", err)
 		}
-	case !exists(filepath.Join(staging, identityFile)):
+	case !pathExists(filepath.Join(staging, identityFile)):
 		return fmt.Errorf("%w: %s: run the restore again, or delete the directory", ErrHalfRestored, dir)
 	default:
 		if err := os.Rename(staging, group); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -319,7 +319,7 @@ func resumeRestore(dir string) error {
 // may call it concurrently.
 func finishRestore(dir string) error {
 	group := filepath.Join(dir, "group-0")
-	if !exists(filepath.Join(group, identityFile)) {
+	if !pathExists(filepath.Join(group, identityFile)) {
 		return nil
 	}
 	err := errors.Join(fileops.SyncDir(dir), os.RemoveAll(filepath.Join(dir, replacedDirName)))
@@ -332,7 +332,7 @@ func finishRestore(dir string) error {
 	return errors.Join(fileops.SyncDir(group), fileops.SyncDir(dir))
 }
 
-func exists(path string) bool {
+func pathExists(path string) bool {
 	_, err := os.Lstat(path)
 	return err == nil
 }

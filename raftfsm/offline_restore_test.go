@@ -161,7 +161,7 @@ func TestRestore_LeavesAMemberThatWasStartedMeanwhile(t *testing.T) {
 		path, _ := m.backup(window.Linearizable)
 		c.ingest(testBatch(t, 1, 2, "a", 1))
 		// a restore whose initial check found no member
-		r := &restore{file: path, dir: m.dir, o: RestoreOptions{ID: "other"}}
+		r := &restoreJob{backupPath: path, dir: m.dir, o: RestoreOptions{ID: "other"}}
 		var err error
 		for _, step := range r.steps() {
 			if err = step(t.Context()); err != nil {
@@ -192,15 +192,15 @@ func testInterruptedRestores(t *testing.T) {
 	source.ingest(testBatch(t, 1, 2, "a", 1))
 	source.members[0].stop()
 
-	move := func(from, to string) func(*restore) error {
-		return func(r *restore) error { return os.Rename(filepath.Join(r.dir, from), filepath.Join(r.dir, to)) }
+	move := func(from, to string) func(*restoreJob) error {
+		return func(r *restoreJob) error { return os.Rename(filepath.Join(r.dir, from), filepath.Join(r.dir, to)) }
 	}
 	// killed simulates a restore that is killed after the given number of steps. within, if not
 	// nil, performs part of the next step.
-	killed := func(dir string, force bool, steps int, within func(*restore) error) {
+	killed := func(dir string, force bool, steps int, within func(*restoreJob) error) {
 		t.Helper()
-		r := &restore{file: path, dir: dir, o: RestoreOptions{ID: "a", Force: force}}
-		release, err := r.lockExisting()
+		r := &restoreJob{backupPath: path, dir: dir, o: RestoreOptions{ID: "a", Force: force}}
+		release, err := r.lockExistingMember()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -234,7 +234,7 @@ func testInterruptedRestores(t *testing.T) {
 			t.Errorf("%s: leaves %v, %v", desc, left, err)
 		}
 	}
-	f := func(desc string, over bool, steps int, within func(*restore) error, values uint64) {
+	f := func(desc string, over bool, steps int, within func(*restoreJob) error, values uint64) {
 		t.Helper()
 		for _, again := range []bool{false, true} {
 			dir := filepath.Join(tempDir(t), "data")
@@ -256,7 +256,7 @@ func testInterruptedRestores(t *testing.T) {
 			holds(desc+", and again", dir, 5)
 		}
 	}
-	steps := len((&restore{}).steps())
+	steps := len((&restoreJob{}).steps())
 	f("begun", false, 1, nil, 0)
 	f("checked", false, 2, nil, 0)
 	f("half written", false, 3, move("restoring/member.json", "restoring/member.json.1.partial"), 0)
@@ -270,8 +270,8 @@ func testInterruptedRestores(t *testing.T) {
 	f("over a member, half moved", true, steps-1, move("restoring", "group-0"), 5)
 
 	// Concurrent restores do not write to each other's files.
-	first := &restore{file: path, dir: filepath.Join(tempDir(t), "data"), o: RestoreOptions{ID: "a"}}
-	if err := first.createStaging(t.Context()); err != nil {
+	first := &restoreJob{backupPath: path, dir: filepath.Join(tempDir(t), "data"), o: RestoreOptions{ID: "a"}}
+	if err := first.createStagingDir(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if r, err := Restore(t.Context(), path, first.dir, RestoreOptions{}); err == nil || !strings.Contains(err.Error(), "another restore") {

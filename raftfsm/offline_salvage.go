@@ -81,17 +81,17 @@ type Salvage struct {
 	// may have lost. They are only listed, not resubmitted.
 	Commands []storage.Entry
 
-	groupDir  string
-	cluster   storage.Cluster  // cluster settings from the state file or the log, if readable
-	coarse    []storage.Coarse // coarse spans from the state file and the log
-	db        *storage.DB      // nil if the state file is unreadable
-	dedup     *storage.Books
-	hasGaps   bool // entries after the state's index are missing or unreadable
-	truncated bool // the log no longer begins at index 1
-	batches   map[batchID]batchLocation
-	lastSeq   map[storage.ProducerID]uint64 // highest sequence number of each producer in the log
-	streams   map[storage.MarkKey]struct{}  // metric streams that have values in the log
-	resolved  SettledBatches
+	groupDir          string
+	cluster           storage.Cluster  // cluster settings from the state file or the log, if readable
+	coarseSpans       []storage.Coarse // coarse spans from the state file and the log
+	db                *storage.DB      // nil if the state file is unreadable
+	dedupTable        *storage.Books
+	logHasGaps        bool // entries after the state's index are missing or unreadable
+	logTruncated      bool // the log no longer begins at index 1
+	batchLocations    map[batchID]batchLocation
+	lastSeqByProducer map[storage.ProducerID]uint64 // highest sequence number of each producer in the log
+	streamsInLog      map[storage.MarkKey]struct{}  // metric streams that have values in the log
+	appliedByCluster  SettledBatches
 }
 
 // SalvageValues summarises the values of one metric and node that the cluster lacks.
@@ -104,26 +104,26 @@ type SalvageValues struct {
 // batchID identifies a batch by producer and sequence number.
 type batchID struct {
 	producer storage.ProducerID
-	number   uint64
+	seq      uint64
 }
 
 // batchLocation is the position of a batch in the log.
 type batchLocation struct {
-	entryIndex uint64
-	position   int
-	hash       uint64 // hash of the batch's content
+	entryIndex   uint64
+	indexInEntry int
+	contentHash  uint64 // hash of the batch's content
 }
 
 // OpenSalvage reads the directory of a stopped member, skipping unreadable parts. It returns
 // storage.ErrLocked if the member is running. progress, if not nil, is called with the number of
 // log entries read.
 func OpenSalvage(ctx context.Context, dir string, progress func(entries uint64)) (*Salvage, error) {
-	s := &Salvage{groupDir: filepath.Join(dir, "group-0"), batches: make(map[batchID]batchLocation), lastSeq: make(map[storage.ProducerID]uint64), streams: make(map[storage.MarkKey]struct{})}
+	s := &Salvage{groupDir: filepath.Join(dir, "group-0"), batchLocations: make(map[batchID]batchLocation), lastSeqByProducer: make(map[storage.ProducerID]uint64), streamsInLog: make(map[storage.MarkKey]struct{})}
 	if _, err := os.ReadDir(s.groupDir); err != nil {
 		return nil, fmt.Errorf("raftfsm: %s is not the data directory of a member: %w", dir, err)
 	}
 	if ident, err := readIdentity(dir); err != nil {
-		s.addUnreadable(err)
+		s.recordUnreadable(err)
 	} else {
 		s.ID, s.ClusterID = ident.ID, ident.ClusterID
 	}
@@ -133,14 +133,14 @@ func OpenSalvage(ctx context.Context, dir string, progress func(entries uint64))
 		return nil, fmt.Errorf("raftfsm: %w", err)
 	}
 	if err != nil {
-		s.addUnreadable(err)
+		s.recordUnreadable(err)
 	} else {
-		s.db, s.dedup = db, db.Books()
+		s.db, s.dedupTable = db, db.Books()
 		s.cluster, _ = db.Cluster()
-		s.coarse = db.Coarse()
+		s.coarseSpans = db.Coarse()
 		s.ClusterID = cmp.Or(s.cluster.ID, s.ClusterID)
 	}
-	if err := s.indexLog(ctx, progress); err != nil {
+	if err := s.indexLoggedBatches(ctx, progress); err != nil {
 		return nil, errors.Join(fmt.Errorf("raftfsm: read log: %w", err), s.Close())
 	}
 	return s, nil
@@ -154,7 +154,7 @@ func (s *Salvage) Close() error {
 	return s.db.Close()
 }
 
-func (s *Salvage) addUnreadable(err error) {
+func (s *Salvage) recordUnreadable(err error) {
 	if len(s.Unreadable) >= storage.MaxDamaged {
 		s.UnreadableMore++
 		return
@@ -166,7 +166,7 @@ func (s *Salvage) addUnreadable(err error) {
 // directory has no coarse span for them.
 func (s *Salvage) Width(metric string, start int64) (w window.Width) {
 	name := window.Metric(metric).Name()
-	for _, c := range s.coarse {
+	for _, c := range s.coarseSpans {
 		if (c.Name == "" || c.Name == name) && c.Span.Contains(start) && c.Width.Floor(start) == start {
 			w = max(w, c.Width)
 		}
@@ -174,12 +174,12 @@ func (s *Salvage) Width(metric string, start int64) (w window.Width) {
 	return w
 }
 
-// indexLog records the location of each batch in the log that the member ingested or would have
+// indexLoggedBatches records the location of each batch in the log that the member ingested or would have
 // ingested.
-func (s *Salvage) indexLog(ctx context.Context, progress func(uint64)) error {
+func (s *Salvage) indexLoggedBatches(ctx context.Context, progress func(uint64)) error {
 	state := uint64(0)
-	if s.dedup != nil {
-		state = s.dedup.Index()
+	if s.dedupTable != nil {
+		state = s.dedupTable.Index()
 	}
 	entries := uint64(0)
 	return s.forEachEntry(ctx, func(e *storage.Entry) error {
@@ -189,28 +189,28 @@ func (s *Salvage) indexLog(ctx context.Context, progress func(uint64)) error {
 		if e.Kind == storage.KindInit && s.cluster.ID == "" {
 			s.cluster, s.ClusterID = *e.Cluster, e.Cluster.ID
 		}
-		s.coarse = append(s.coarse, e.Coarse...)
+		s.coarseSpans = append(s.coarseSpans, e.Coarse...)
 		for i := range e.Marked {
 			if m := &e.Marked[i]; len(m.Marks) == 1 && countValues(m) > 0 {
-				s.streams[m.Marks[0].Key] = struct{}{}
+				s.streamsInLog[m.Marks[0].Key] = struct{}{}
 			}
 		}
 		var statuses []storage.Status
-		if s.dedup != nil && e.Index > state {
-			statuses = s.dedup.Follow(e)
+		if s.dedupTable != nil && e.Index > state {
+			statuses = s.dedupTable.Follow(e)
 		}
 		for i := range e.Batches {
 			b := &e.Batches[i]
 			if b.Producer.SharedByRequests() && len(b.Deltas) == 0 {
 				continue // an empty batch only expires request IDs, which the cluster does by itself
 			}
-			s.lastSeq[b.Producer] = max(s.lastSeq[b.Producer], b.Seq)
+			s.lastSeqByProducer[b.Producer] = max(s.lastSeqByProducer[b.Producer], b.Seq)
 			name := batchID{b.Producer, b.Seq}
-			if _, ok := s.batches[name]; ok {
+			if _, ok := s.batchLocations[name]; ok {
 				continue // a retry of a batch that is already indexed
 			}
 			if s.wasIngested(b, statuses, i) {
-				s.batches[name] = batchLocation{e.Index, i, b.Hash}
+				s.batchLocations[name] = batchLocation{e.Index, i, b.Hash}
 			}
 		}
 		return nil
@@ -218,8 +218,8 @@ func (s *Salvage) indexLog(ctx context.Context, progress func(uint64)) error {
 		if index <= state && errors.Is(err, raft.ErrLogNotFound) {
 			return // a snapshot install left a gap in the log
 		}
-		s.hasGaps = s.hasGaps || index > state
-		s.addUnreadable(fmt.Errorf("log entry %d: %w", index, err))
+		s.logHasGaps = s.logHasGaps || index > state
+		s.recordUnreadable(fmt.Errorf("log entry %d: %w", index, err))
 	})
 }
 
@@ -227,14 +227,14 @@ func (s *Salvage) indexLog(ctx context.Context, progress func(uint64)) error {
 // rejected.
 func (s *Salvage) wasIngested(b *storage.Batch, statuses []storage.Status, i int) bool {
 	switch {
-	case s.dedup == nil: // without the state file, assume so: few batches are rejected
+	case s.dedupTable == nil: // without the state file, assume so: few batches are rejected
 		return true
 	case statuses == nil:
-		return s.dedup.Has(b)
+		return s.dedupTable.Has(b)
 	}
 	// After a gap in the log the replay lacks sequence numbers, so later batches wrongly appear to
 	// be outside the window.
-	return statuses[i] == storage.Applied || s.hasGaps && statuses[i] == storage.SeqWindow
+	return statuses[i] == storage.Applied || s.logHasGaps && statuses[i] == storage.SeqWindow
 }
 
 // forEachEntry calls fn for each readable command in the log, in order, and damaged for each
@@ -262,9 +262,9 @@ func (s *Salvage) forEachEntry(ctx context.Context, fn func(*storage.Entry) erro
 		if err != nil {
 			return err
 		}
-		s.truncated = first > 1
-		if s.dedup != nil && first > s.dedup.Index()+1 {
-			damaged(s.dedup.Index()+1, fmt.Errorf("it is missing, the log begins at %d", first))
+		s.logTruncated = first > 1
+		if s.dedupTable != nil && first > s.dedupTable.Index()+1 {
+			damaged(s.dedupTable.Index()+1, fmt.Errorf("it is missing, the log begins at %d", first))
 		}
 		for index := first; index <= end && end > 0; index++ {
 			var l raft.Log

@@ -21,44 +21,44 @@ func (s *Salvage) Compare(ctx context.Context, c SalvageCluster) error {
 	}
 	logged := make(map[storage.ProducerID]uint64) // number of missing batches in the log, per producer
 	var fallback []batchID                        // batches that may have been ingested under their fallback producer IDs
-	for name, at := range s.batches {
-		p := s.resolved.Producers[name.producer]
-		if isNumberReused(p, name, at.hash) {
+	for name, at := range s.batchLocations {
+		p := s.appliedByCluster.Producers[name.producer]
+		if isNumberReused(p, name, at.contentHash) {
 			fallback = append(fallback, name)
 			continue
 		}
-		if isResolved(p, name.number) {
-			delete(s.batches, name)
+		if isBatchApplied(p, name.seq) {
+			delete(s.batchLocations, name)
 			continue
 		}
 		logged[name.producer]++
-		if name.number > p.Low+storage.WindowSize {
+		if name.seq > p.Low+storage.WindowSize {
 			fallback = append(fallback, name)
 		}
 	}
-	if s.dedup != nil {
-		s.dedup.Producers(func(id storage.ProducerID, own storage.ProducerState) {
-			p, ok := s.resolved.Producers[id]
+	if s.dedupTable != nil {
+		s.dedupTable.Producers(func(id storage.ProducerID, own storage.ProducerState) {
+			p, ok := s.appliedByCluster.Producers[id]
 			if !ok && own.LastMs < s.producerCutoffMs() {
 				return // the producer may have expired from the cluster although its batches were ingested
 			}
-			n := countResolvedBeyond(own, p)
+			n := countAppliedBeyond(own, p)
 			n -= min(n, logged[id])
 			s.Merged += n
-			for _, number := range possiblyResent(own) {
-				if _, ok := s.batches[batchID{id, number}]; n > 0 && !ok && number > p.Low+storage.WindowSize {
+			for _, number := range possiblyResentSeqs(own) {
+				if _, ok := s.batchLocations[batchID{id, number}]; n > 0 && !ok && number > p.Low+storage.WindowSize {
 					fallback = append(fallback, batchID{id, number})
 				}
 			}
 		})
 	}
-	if err := s.dropIngestedUnderFallback(ctx, c, fallback); err != nil {
+	if err := s.dropBatchesResentUnderFallbackID(ctx, c, fallback); err != nil {
 		return err
 	}
 	streams := &salvagedStreams{}
 	if c, ok := c.(StreamCluster); ok {
-		all := maps.Clone(s.streams)
-		if s.db != nil && s.truncated {
+		all := maps.Clone(s.streamsInLog)
+		if s.db != nil && s.logTruncated {
 			for _, key := range s.db.MarkKeys() {
 				all[key] = struct{}{}
 			}
@@ -68,32 +68,32 @@ func (s *Salvage) Compare(ctx context.Context, c SalvageCluster) error {
 			return err
 		}
 	}
-	if err := s.summariseMissing(ctx, streams); err != nil {
+	if err := s.summariseMissingBatches(ctx, streams); err != nil {
 		return err
 	}
-	return s.compareMerged(ctx, streams)
+	return s.countMergedStreams(ctx, streams)
 }
 
 // producerCutoffMs returns the log clock before which a producer may have expired from the
 // cluster's deduplication table.
 func (s *Salvage) producerCutoffMs() int64 {
-	return s.resolved.ClockMs - storage.SeenHorizon.Milliseconds()
+	return s.appliedByCluster.ClockMs - storage.SeenHorizon.Milliseconds()
 }
 
 // fetchProducers loads the cluster's deduplication state for all producers in the directory, and
 // checks the cluster ID.
 func (s *Salvage) fetchProducers(ctx context.Context, c SalvageCluster) error {
-	producers := maps.Clone(s.lastSeq)
-	if s.dedup != nil {
-		s.dedup.Producers(func(id storage.ProducerID, _ storage.ProducerState) { producers[id] = 0 })
+	producers := maps.Clone(s.lastSeqByProducer)
+	if s.dedupTable != nil {
+		s.dedupTable.Producers(func(id storage.ProducerID, _ storage.ProducerState) { producers[id] = 0 })
 	}
 	var err error
-	s.resolved, err = fetchResolved(ctx, c, slices.Collect(maps.Keys(producers)))
+	s.appliedByCluster, err = fetchAppliedBatches(ctx, c, slices.Collect(maps.Keys(producers)))
 	if err != nil {
 		return err
 	}
-	if s.ClusterID != s.resolved.ClusterID {
-		return &OtherClusterError{Dir: s.ClusterID, Cluster: s.resolved.ClusterID}
+	if s.ClusterID != s.appliedByCluster.ClusterID {
+		return &OtherClusterError{Dir: s.ClusterID, Cluster: s.appliedByCluster.ClusterID}
 	}
 	return nil
 }
@@ -112,8 +112,8 @@ func (e *OtherClusterError) Error() string {
 	return fmt.Sprintf("raftfsm: the directory belongs to cluster %s, but the server belongs to cluster %s", e.Dir, e.Cluster)
 }
 
-// fetchResolved calls c.Settled for any number of producers, in chunks of SalvageProducers.
-func fetchResolved(ctx context.Context, c SalvageCluster, ids []storage.ProducerID) (SettledBatches, error) {
+// fetchAppliedBatches calls c.Settled for any number of producers, in chunks of SalvageProducers.
+func fetchAppliedBatches(ctx context.Context, c SalvageCluster, ids []storage.ProducerID) (SettledBatches, error) {
 	all := SettledBatches{Producers: make(map[storage.ProducerID]storage.ProducerState, len(ids))}
 	for first := true; first || len(ids) > 0; first = false {
 		n := min(len(ids), SalvageProducers)
@@ -128,7 +128,7 @@ func fetchResolved(ctx context.Context, c SalvageCluster, ids []storage.Producer
 	return all, nil
 }
 
-func isResolved(p storage.ProducerState, number uint64) bool {
+func isBatchApplied(p storage.ProducerState, number uint64) bool {
 	return number <= p.Low || slices.Contains(p.Ahead, number)
 }
 
@@ -136,12 +136,12 @@ func isResolved(p storage.ProducerState, number uint64) bool {
 // request. That happens to the producers shared by requests with idempotency keys, after the
 // cluster has lost the original batch.
 func isNumberReused(p storage.ProducerState, name batchID, hash uint64) bool {
-	i := slices.Index(p.Ahead, name.number)
+	i := slices.Index(p.Ahead, name.seq)
 	return name.producer.SharedByRequests() && i >= 0 && i < len(p.Hashes) && p.Hashes[i] != hash
 }
 
-// countResolvedBeyond returns the number of sequence numbers that are resolved in own but not in p.
-func countResolvedBeyond(own, p storage.ProducerState) (n uint64) {
+// countAppliedBeyond returns the number of sequence numbers that are resolved in own but not in p.
+func countAppliedBeyond(own, p storage.ProducerState) (n uint64) {
 	if own.Low > p.Low {
 		n = own.Low - p.Low
 		for _, number := range p.Ahead {
@@ -151,16 +151,16 @@ func countResolvedBeyond(own, p storage.ProducerState) (n uint64) {
 		}
 	}
 	for _, number := range own.Ahead {
-		if !isResolved(p, number) {
+		if !isBatchApplied(p, number) {
 			n++
 		}
 	}
 	return n
 }
 
-// possiblyResent returns the resolved sequence numbers whose acknowledgement the producer may have
+// possiblyResentSeqs returns the resolved sequence numbers whose acknowledgement the producer may have
 // missed: the last maxClientInFlight up to p.Low, and all above it.
-func possiblyResent(p storage.ProducerState) []uint64 {
+func possiblyResentSeqs(p storage.ProducerState) []uint64 {
 	numbers := slices.Clone(p.Ahead)
 	for back := range min(p.Low, maxClientInFlight) {
 		numbers = append(numbers, p.Low-back)
@@ -168,18 +168,18 @@ func possiblyResent(p storage.ProducerState) []uint64 {
 	return numbers
 }
 
-// dropIngestedUnderFallback excludes the listed batches that the cluster has ingested under their
+// dropBatchesResentUnderFallbackID excludes the listed batches that the cluster has ingested under their
 // fallback producer IDs. These batches are outside the sequence window, so such an ID is never a
-// mere claim; see resubmitter.submitOnce.
-func (s *Salvage) dropIngestedUnderFallback(ctx context.Context, c SalvageCluster, list []batchID) error {
+// mere claim; see salvageResubmitter.submitOnce.
+func (s *Salvage) dropBatchesResentUnderFallbackID(ctx context.Context, c SalvageCluster, list []batchID) error {
 	if len(list) == 0 {
 		return nil
 	}
 	ids := make([]storage.ProducerID, len(list))
 	for i, name := range list {
-		ids[i] = window.SecondName(name.producer, name.number)
+		ids[i] = window.SecondName(name.producer, name.seq)
 	}
-	known, err := fetchResolved(ctx, c, ids)
+	known, err := fetchAppliedBatches(ctx, c, ids)
 	if err != nil {
 		return err
 	}
@@ -187,8 +187,8 @@ func (s *Salvage) dropIngestedUnderFallback(ctx context.Context, c SalvageCluste
 		if _, ok := known.Producers[ids[i]]; !ok {
 			continue
 		}
-		if _, ok := s.batches[name]; ok {
-			delete(s.batches, name)
+		if _, ok := s.batchLocations[name]; ok {
+			delete(s.batchLocations, name)
 		} else {
 			s.Merged--
 		}
@@ -196,10 +196,10 @@ func (s *Salvage) dropIngestedUnderFallback(ctx context.Context, c SalvageCluste
 	return nil
 }
 
-// valueSums accumulates value counts and spans, keyed by metric and node.
-type valueSums map[[2]string]*SalvageValues
+// valueCountsBySeries accumulates value counts and spans, keyed by metric and node.
+type valueCountsBySeries map[[2]string]*SalvageValues
 
-func (sums valueSums) add(deltas []storage.Delta) {
+func (sums valueCountsBySeries) add(deltas []storage.Delta) {
 	for _, d := range deltas {
 		sum := sums[[2]string{d.Metric, d.Node}]
 		if sum == nil {
@@ -213,7 +213,7 @@ func (sums valueSums) add(deltas []storage.Delta) {
 }
 
 // sorted returns the sums ordered by metric and node, with spans widened to whole buckets.
-func (sums valueSums) sorted(base window.Width) []SalvageValues {
+func (sums valueCountsBySeries) sorted(base window.Width) []SalvageValues {
 	list := make([]SalvageValues, 0, len(sums))
 	for _, sum := range sums {
 		own := *sum
@@ -234,11 +234,11 @@ func (s *Salvage) baseWidth() window.Width {
 	return window.TenSeconds
 }
 
-// summariseMissing totals the values of the missing batches and lists the commands that the cluster
+// summariseMissingBatches totals the values of the missing batches and lists the commands that the cluster
 // may have lost. The list starts after the last entry that the cluster is known to have before the
 // first missing batch.
-func (s *Salvage) summariseMissing(ctx context.Context, streams *salvagedStreams) error {
-	missing, unclear := make(valueSums), make(valueSums)
+func (s *Salvage) summariseMissingBatches(ctx context.Context, streams *salvagedStreams) error {
+	missing, unclear := make(valueCountsBySeries), make(valueCountsBySeries)
 	err := s.forEachEntry(ctx, func(e *storage.Entry) error {
 		switch e.Kind {
 		case storage.KindDelete, storage.KindQuarantine, storage.KindRetention, storage.KindAcceptClock, storage.KindSetClock:
@@ -246,11 +246,11 @@ func (s *Salvage) summariseMissing(ctx context.Context, streams *salvagedStreams
 		}
 		for i := range e.Batches {
 			b := &e.Batches[i]
-			if !s.isMissing(e, i) {
+			if !s.isBatchMissing(e, i) {
 				continue
 			}
 			s.Missing++
-			if _, ok := s.resolved.Producers[b.Producer]; !ok && b.SeenMs < s.producerCutoffMs() {
+			if _, ok := s.appliedByCluster.Producers[b.Producer]; !ok && b.SeenMs < s.producerCutoffMs() {
 				s.Doubtful++
 			}
 			missing.add(b.Deltas)
@@ -261,11 +261,11 @@ func (s *Salvage) summariseMissing(ctx context.Context, streams *salvagedStreams
 			if !ok {
 				continue
 			}
-			switch next, verdict := change.verdict(); verdict {
+			switch next, verdict := change.compareWithCluster(); verdict {
 			case stream.Counted:
 				s.Missing++
 				missing.add(e.Marked[i].Deltas)
-				change.stream.current = next // continue as if the values had been resubmitted
+				change.stream.clusterCheckpoint = next // continue as if the values had been resubmitted
 			case stream.Conflict:
 				unclear.add(e.Marked[i].Deltas)
 			case stream.Repeated: // Late proves nothing here, because a later point may have carried the values
@@ -276,13 +276,13 @@ func (s *Salvage) summariseMissing(ctx context.Context, streams *salvagedStreams
 			s.Commands = nil
 		}
 		return nil
-	}, func(uint64, error) {}) // indexLog has already reported unreadable entries
+	}, func(uint64, error) {}) // indexLoggedBatches has already reported unreadable entries
 	s.Values, s.Unclear = missing.sorted(s.baseWidth()), unclear.sorted(s.baseWidth())
 	return err
 }
 
-// isMissing reports whether the cluster lacks batch i of an entry.
-func (s *Salvage) isMissing(e *storage.Entry, i int) bool {
-	at, ok := s.batches[batchID{e.Batches[i].Producer, e.Batches[i].Seq}]
-	return ok && at.entryIndex == e.Index && at.position == i
+// isBatchMissing reports whether the cluster lacks batch i of an entry.
+func (s *Salvage) isBatchMissing(e *storage.Entry, i int) bool {
+	at, ok := s.batchLocations[batchID{e.Batches[i].Producer, e.Batches[i].Seq}]
+	return ok && at.entryIndex == e.Index && at.indexInEntry == i
 }

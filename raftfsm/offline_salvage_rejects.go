@@ -11,35 +11,35 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// rejectFile is a separate state file for salvaged values that the cluster rejects. Like a backup,
+// rejectedValuesFile is a separate state file for salvaged values that the cluster rejects. Like a backup,
 // it can be queried or restored. Its data never expires.
-type rejectFile struct {
-	path  string
-	db    *storage.DB // nil until the first rejected value
-	index uint64
+type rejectedValuesFile struct {
+	path         string
+	db           *storage.DB // nil until the first rejected value
+	appliedIndex uint64
 }
 
-// rejectFlushInterval is the flush interval of a rejectFile. A crash loses the values since the
+// rejectFlushInterval is the flush interval of a rejectedValuesFile. A crash loses the values since the
 // last flush, but they remain in the salvaged directory.
 const rejectFlushInterval = time.Second
 
 // add stores the given deltas of a batch. Adding the same batch again has no effect.
-func (k *rejectFile) add(s *Salvage, b loggedBatch, deltas []storage.Delta) error {
+func (k *rejectedValuesFile) add(s *Salvage, b loggedBatch, deltas []storage.Delta) error {
 	if k.db == nil {
 		if err := k.open(s, deltas[0].Sketch); err != nil {
 			return fmt.Errorf("raftfsm: save rejected values: %w", err)
 		}
 	}
-	k.index++
+	k.appliedIndex++
 	kept := storage.Batch{
 		Producer: window.SecondName(b.Producer, b.Seq), Seq: 1, // one producer per batch avoids the sequence window
 		SeenMs: time.Now().UnixMilli(), Hash: b.Hash, Deltas: deltas,
 	}
-	_, err := k.db.Apply(&storage.Entry{Index: k.index, Term: 1, ClockMs: b.clockMs, Kind: storage.KindBatches, Batches: []storage.Batch{kept}})
+	_, err := k.db.Apply(&storage.Entry{Index: k.appliedIndex, Term: 1, ClockMs: b.clockMs, Kind: storage.KindBatches, Batches: []storage.Batch{kept}})
 	return err
 }
 
-func (k *rejectFile) open(s *Salvage, sample []byte) error {
+func (k *rejectedValuesFile) open(s *Salvage, sample []byte) error {
 	cluster := s.cluster
 	if cluster.ID == "" { // the cluster settings were unreadable
 		header, err := sketch.ReadHeader(sample)
@@ -57,8 +57,8 @@ func (k *rejectFile) open(s *Salvage, sample []byte) error {
 	if err != nil {
 		return err
 	}
-	if k.index, _ = db.Applied(); k.index == 0 {
-		k.index = 1
+	if k.appliedIndex, _ = db.Applied(); k.appliedIndex == 0 {
+		k.appliedIndex = 1
 		if _, err := db.Apply(&storage.Entry{Index: 1, Term: 1, Kind: storage.KindInit, Cluster: &cluster}); err != nil {
 			return errors.Join(err, db.Close())
 		}
@@ -70,7 +70,7 @@ func (k *rejectFile) open(s *Salvage, sample []byte) error {
 	return nil
 }
 
-func (k *rejectFile) close() error {
+func (k *rejectedValuesFile) close() error {
 	if k.db == nil {
 		return nil
 	}

@@ -75,7 +75,7 @@ type HandInOptions struct {
 func (s *Salvage) HandIn(ctx context.Context, c SalvageCluster, o HandInOptions) (HandedIn, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	h := &resubmitter{salvage: s, cluster: c, o: o, rejects: rejectFile{path: o.Keep}}
+	h := &salvageResubmitter{salvage: s, cluster: c, o: o, rejectedValues: rejectedValuesFile{path: o.Keep}}
 	h.result.Refused = make(map[string]uint64)
 	var workers sync.WaitGroup
 	var queues [resubmitWorkers]chan loggedBatch
@@ -89,7 +89,7 @@ func (s *Salvage) HandIn(ctx context.Context, c SalvageCluster, o HandInOptions)
 	}
 	err := s.forEachEntry(ctx, func(e *storage.Entry) error {
 		for i := range e.Batches {
-			if !s.isMissing(e, i) {
+			if !s.isBatchMissing(e, i) {
 				continue
 			}
 			b := &e.Batches[i]
@@ -100,7 +100,7 @@ func (s *Salvage) HandIn(ctx context.Context, c SalvageCluster, o HandInOptions)
 			}
 		}
 		return nil
-	}, func(uint64, error) {}) // indexLog has already reported unreadable entries
+	}, func(uint64, error) {}) // indexLoggedBatches has already reported unreadable entries
 	for _, q := range queues {
 		close(q)
 	}
@@ -111,7 +111,7 @@ func (s *Salvage) HandIn(ctx context.Context, c SalvageCluster, o HandInOptions)
 	if err == nil {
 		err = h.resubmitStreams(ctx)
 	}
-	return h.result, errors.Join(err, h.rejects.close())
+	return h.result, errors.Join(err, h.rejectedValues.close())
 }
 
 // loggedBatch is a batch with the clock of its entry.
@@ -120,20 +120,20 @@ type loggedBatch struct {
 	clockMs int64
 }
 
-// resubmitter holds the state of one call to HandIn.
-type resubmitter struct {
+// salvageResubmitter holds the state of one call to HandIn.
+type salvageResubmitter struct {
 	salvage *Salvage
 	cluster SalvageCluster
 	o       HandInOptions
 
-	mu      sync.Mutex // guards the fields below
-	result  HandedIn
-	done    uint64
-	rejects rejectFile
+	mu               sync.Mutex // guards the fields below
+	result           HandedIn
+	resubmittedCount uint64
+	rejectedValues   rejectedValuesFile
 }
 
 // runWorker resubmits the batches from queue in order.
-func (h *resubmitter) runWorker(ctx context.Context, queue <-chan loggedBatch) error {
+func (h *salvageResubmitter) runWorker(ctx context.Context, queue <-chan loggedBatch) error {
 	states := make(map[storage.ProducerID]storage.ProducerState) // overrides the producer states fetched by Compare
 	for b := range queue {
 		if ctx.Err() != nil {
@@ -159,12 +159,12 @@ func (h *resubmitter) runWorker(ctx context.Context, queue <-chan loggedBatch) e
 
 // submitBatch resubmits one batch under its original or fallback ID, and retries after a conflict
 // or a window error.
-func (h *resubmitter) submitBatch(ctx context.Context, states map[storage.ProducerID]storage.ProducerState, b *storage.Batch) (map[int]string, error) {
+func (h *salvageResubmitter) submitBatch(ctx context.Context, states map[storage.ProducerID]storage.ProducerState, b *storage.Batch) (map[int]string, error) {
 	var refused *BatchRefusedError
 	for range maxResubmitAttempts {
 		state, ok := states[b.Producer]
 		if !ok {
-			state = h.salvage.resolved.Producers[b.Producer]
+			state = h.salvage.appliedByCluster.Producers[b.Producer]
 		}
 		if refused != nil || b.Seq > state.Low+storage.WindowSize {
 			now, err := h.cluster.Settled(ctx, []storage.ProducerID{b.Producer})
@@ -177,7 +177,7 @@ func (h *resubmitter) submitBatch(ctx context.Context, states map[storage.Produc
 		// The client, or an earlier attempt whose response was lost, may have resolved the number.
 		// Check the table, because the cluster rejects a long-resolved number without marking it as
 		// a duplicate.
-		if isResolved(state, b.Seq) && !isNumberReused(state, batchID{b.Producer, b.Seq}, b.Hash) {
+		if isBatchApplied(state, b.Seq) && !isNumberReused(state, batchID{b.Producer, b.Seq}, b.Hash) {
 			return nil, nil
 		}
 		if refused != nil && refused.Reason != reasonConflict && refused.Reason != reasonWindow {
@@ -193,13 +193,13 @@ func (h *resubmitter) submitBatch(ctx context.Context, states map[storage.Produc
 }
 
 // submitOnce makes one attempt to resubmit a batch, choosing its ID from the state of its producer.
-func (h *resubmitter) submitOnce(ctx context.Context, state storage.ProducerState, b *storage.Batch) (map[int]string, error) {
+func (h *salvageResubmitter) submitOnce(ctx context.Context, state storage.ProducerState, b *storage.Batch) (map[int]string, error) {
 	fallback := *b
 	fallback.Producer, fallback.Seq = window.SecondName(b.Producer, b.Seq), 1
 	if b.Seq > state.Low+storage.WindowSize || isNumberReused(state, batchID{b.Producer, b.Seq}, b.Hash) {
 		return h.cluster.HandIn(ctx, &fallback)
 	}
-	if !b.Producer.SharedByRequests() && b.Seq > storage.WindowSize && b.Seq+maxClientInFlight > h.salvage.lastSeq[b.Producer] {
+	if !b.Producer.SharedByRequests() && b.Seq > storage.WindowSize && b.Seq+maxClientInFlight > h.salvage.lastSeqByProducer[b.Producer] {
 		fallback.Hash, fallback.Refused, fallback.Deltas = ^b.Hash, 0, nil
 		_, err := h.cluster.HandIn(ctx, &fallback)
 		var refused *BatchRefusedError
@@ -221,11 +221,11 @@ func (h *resubmitter) submitOnce(ctx context.Context, state storage.ProducerStat
 }
 
 // recordResult adds the outcome of a batch to the result, and saves its rejected deltas.
-func (h *resubmitter) recordResult(b loggedBatch, refused map[int]string, counted bool) error {
+func (h *salvageResubmitter) recordResult(b loggedBatch, refused map[int]string, counted bool) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.done++; h.o.Progress != nil {
-		h.o.Progress(h.done)
+	if h.resubmittedCount++; h.o.Progress != nil {
+		h.o.Progress(h.resubmittedCount)
 	}
 	if counted {
 		h.result.Batches++
@@ -242,5 +242,5 @@ func (h *resubmitter) recordResult(b loggedBatch, refused map[int]string, counte
 	if len(left) == 0 {
 		return nil
 	}
-	return h.rejects.add(h.salvage, b, left)
+	return h.rejectedValues.add(h.salvage, b, left)
 }

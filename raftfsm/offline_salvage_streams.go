@@ -58,20 +58,20 @@ type MarkedAnswer struct {
 
 // salvagedStreams holds the checkpoints of each stream in the log and in the cluster.
 type salvagedStreams struct {
-	marks       map[storage.MarkKey]*salvagedStream
-	knownFromMs int64
+	byCheckpointKey        map[storage.MarkKey]*salvagedStream
+	checkpointsKnownFromMs int64
 }
 
 type salvagedStream struct {
-	current []byte // the cluster's current checkpoint
-	// logged holds the last two checkpoints seen in the log. Two are needed, because the latest may
+	clusterCheckpoint []byte // the cluster's current checkpoint
+	// lastTwoLoggedCheckpoints holds the last two checkpoints seen in the log. Two are needed, because the latest may
 	// be from a failed compare-and-swap.
-	logged [2][]byte
+	lastTwoLoggedCheckpoints [2][]byte
 }
 
 // fetchCheckpoints reads the cluster's checkpoints for the given streams.
 func fetchCheckpoints(ctx context.Context, c StreamCluster, streams map[storage.MarkKey]struct{}) (*salvagedStreams, error) {
-	t := &salvagedStreams{marks: make(map[storage.MarkKey]*salvagedStream, len(streams))}
+	t := &salvagedStreams{byCheckpointKey: make(map[storage.MarkKey]*salvagedStream, len(streams))}
 	for keys := range slices.Chunk(slices.Collect(maps.Keys(streams)), SalvageStreams) {
 		list := make([]storage.Marked, len(keys))
 		for i, key := range keys {
@@ -81,22 +81,22 @@ func fetchCheckpoints(ctx context.Context, c StreamCluster, streams map[storage.
 		if err != nil {
 			return nil, err
 		}
-		t.knownFromMs = max(t.knownFromMs, got.KnownFromMs)
+		t.checkpointsKnownFromMs = max(t.checkpointsKnownFromMs, got.KnownFromMs)
 		for i, key := range keys {
-			t.marks[key] = &salvagedStream{current: got.Answers[i].Mark}
+			t.byCheckpointKey[key] = &salvagedStream{clusterCheckpoint: got.Answers[i].Mark}
 		}
 	}
 	return t, nil
 }
 
-// compareMerged sets MergedStreams. It counts the streams whose checkpoint in the state file is
+// countMergedStreams sets MergedStreams. It counts the streams whose checkpoint in the state file is
 // still ahead of the cluster's once the log is resubmitted. An untruncated log already covers all
 // streams.
-func (s *Salvage) compareMerged(ctx context.Context, t *salvagedStreams) error {
-	if s.db == nil || !s.truncated {
+func (s *Salvage) countMergedStreams(ctx context.Context, t *salvagedStreams) error {
+	if s.db == nil || !s.logTruncated {
 		return nil
 	}
-	for keys := range slices.Chunk(slices.Collect(maps.Keys(t.marks)), SalvageStreams) {
+	for keys := range slices.Chunk(slices.Collect(maps.Keys(t.byCheckpointKey)), SalvageStreams) {
 		own, err := s.db.Marks(ctx, keys)
 		if err != nil {
 			return fmt.Errorf("raftfsm: %w", err)
@@ -105,7 +105,7 @@ func (s *Salvage) compareMerged(ctx context.Context, t *salvagedStreams) error {
 			if len(own[i]) == 0 {
 				continue
 			}
-			if _, verdict, err := stream.Regain(t.marks[key].current, nil, own[i]); err != nil || verdict != stream.Repeated && verdict != stream.Late {
+			if _, verdict, err := stream.Regain(t.byCheckpointKey[key].clusterCheckpoint, nil, own[i]); err != nil || verdict != stream.Repeated && verdict != stream.Late {
 				s.MergedStreams++
 			}
 		}
@@ -124,62 +124,62 @@ func countValues(m *storage.Marked) (n uint64) {
 // nextChange returns the checkpoint change that m makes, and whether m contains values. It must be
 // called in log order.
 func (t *salvagedStreams) nextChange(m *storage.Marked, clockMs int64) (checkpointChange, bool) {
-	if len(m.Marks) != 1 || t.marks[m.Marks[0].Key] == nil {
+	if len(m.Marks) != 1 || t.byCheckpointKey[m.Marks[0].Key] == nil {
 		return checkpointChange{}, countValues(m) > 0
 	}
 	mark := &m.Marks[0]
-	s := t.marks[mark.Key]
-	c := checkpointChange{stream: s, to: bytes.Clone(mark.Value), fromUnknown: true, mayHaveExpired: clockMs < t.knownFromMs+streamExpiryMargin.Milliseconds()}
-	for _, from := range [][]byte{nil, s.logged[0], s.logged[1], s.current} {
+	s := t.byCheckpointKey[mark.Key]
+	c := checkpointChange{stream: s, to: bytes.Clone(mark.Value), oldCheckpointUnknown: true, mayHaveExpired: clockMs < t.checkpointsKnownFromMs+streamExpiryMargin.Milliseconds()}
+	for _, from := range [][]byte{nil, s.lastTwoLoggedCheckpoints[0], s.lastTwoLoggedCheckpoints[1], s.clusterCheckpoint} {
 		if storage.MarkHash(from) == mark.Before {
-			c.from, c.fromUnknown = from, false
+			c.oldCheckpoint, c.oldCheckpointUnknown = from, false
 		}
 	}
-	s.logged = [2][]byte{c.to, s.logged[0]}
+	s.lastTwoLoggedCheckpoints = [2][]byte{c.to, s.lastTwoLoggedCheckpoints[0]}
 	return c, countValues(m) > 0
 }
 
 // checkpointChange is the change of a stream's checkpoint by one element of a log entry.
 type checkpointChange struct {
-	stream         *salvagedStream // nil if the cluster's checkpoint was not fetched
-	from, to       []byte
-	fromUnknown    bool // the previous checkpoint is not in the log
-	mayHaveExpired bool // the stream may have expired from the cluster since
+	stream               *salvagedStream // nil if the cluster's checkpoint was not fetched
+	oldCheckpoint, to    []byte
+	oldCheckpointUnknown bool // the previous checkpoint is not in the log
+	mayHaveExpired       bool // the stream may have expired from the cluster since
 }
 
-// verdict compares the change with the cluster's checkpoint. It returns stream.Counted and the next
+// compareWithCluster compares the change with the cluster's checkpoint. It returns stream.Counted and the next
 // checkpoint if the values must be resubmitted, and stream.Conflict if that cannot be decided.
-func (c *checkpointChange) verdict() (next []byte, verdict stream.Verdict) {
+func (c *checkpointChange) compareWithCluster() (next []byte, verdict stream.Verdict) {
 	if c.stream == nil {
 		return nil, stream.Conflict
 	}
-	next, verdict, err := stream.Regain(c.stream.current, c.from, c.to)
-	if err != nil || verdict == stream.Counted && (c.mayHaveExpired || c.fromUnknown) {
+	next, verdict, err := stream.Regain(c.stream.clusterCheckpoint, c.oldCheckpoint, c.to)
+	if err != nil || verdict == stream.Counted && (c.mayHaveExpired || c.oldCheckpointUnknown) {
 		return nil, stream.Conflict
 	}
 	return next, verdict
 }
 
-// pendingStream holds stream values that are waiting to be resubmitted.
-type pendingStream struct {
+// pendingStreamValues holds stream values that are waiting to be resubmitted.
+type pendingStreamValues struct {
 	values  *storage.Marked
 	change  checkpointChange
 	clockMs int64
 }
 
 // resubmitStreams resubmits the missing values of metric streams, in log order.
-func (h *resubmitter) resubmitStreams(ctx context.Context) error {
+func (h *salvageResubmitter) resubmitStreams(ctx context.Context) error {
 	c, ok := h.cluster.(StreamCluster)
-	if !ok || len(h.salvage.streams) == 0 {
+	if !ok || len(h.salvage.streamsInLog) == 0 {
 		return nil
 	}
-	t, err := fetchCheckpoints(ctx, c, h.salvage.streams)
+	t, err := fetchCheckpoints(ctx, c, h.salvage.streamsInLog)
 	if err != nil {
 		return err
 	}
-	unclear := make(valueSums)
+	unclear := make(valueCountsBySeries)
 	err = h.salvage.forEachEntry(ctx, func(e *storage.Entry) error {
-		var list []pendingStream
+		var list []pendingStreamValues
 		size := 0
 		for i := range e.Marked {
 			m := &e.Marked[i]
@@ -187,35 +187,35 @@ func (h *resubmitter) resubmitStreams(ctx context.Context) error {
 			if !ok {
 				continue
 			}
-			if size > salvageStreamBytes || len(list) == SalvageStreams || slices.ContainsFunc(list, func(g pendingStream) bool { return g.change.stream == change.stream }) {
+			if size > salvageStreamBytes || len(list) == SalvageStreams || slices.ContainsFunc(list, func(g pendingStreamValues) bool { return g.change.stream == change.stream }) {
 				if err := h.submitStreams(ctx, c, list, unclear); err != nil {
 					return err
 				}
 				list, size = nil, 0
 			}
-			list = append(list, pendingStream{m, change, e.ClockMs})
+			list = append(list, pendingStreamValues{m, change, e.ClockMs})
 			size += len(change.to)
 			for k := range m.Deltas {
 				size += len(m.Deltas[k].Sketch)
 			}
 		}
 		return h.submitStreams(ctx, c, list, unclear)
-	}, func(uint64, error) {}) // indexLog has already reported unreadable entries
+	}, func(uint64, error) {}) // indexLoggedBatches has already reported unreadable entries
 	h.salvage.Unclear = unclear.sorted(h.salvage.baseWidth())
 	return err
 }
 
 // submitStreams submits the missing values in list, whose streams are distinct. It retries elements
 // whose compare-and-swap fails.
-func (h *resubmitter) submitStreams(ctx context.Context, c StreamCluster, list []pendingStream, unclear valueSums) error {
+func (h *salvageResubmitter) submitStreams(ctx context.Context, c StreamCluster, list []pendingStreamValues, unclear valueCountsBySeries) error {
 	for len(list) > 0 {
 		var marked []storage.Marked
-		var given []pendingStream
+		var given []pendingStreamValues
 		for _, g := range list {
-			next, verdict := g.change.verdict()
+			next, verdict := g.change.compareWithCluster()
 			switch verdict {
 			case stream.Counted:
-				now := g.change.stream.current
+				now := g.change.stream.clusterCheckpoint
 				marked = append(marked, storage.Marked{Marks: []storage.Mark{{Key: g.values.Marks[0].Key, Before: storage.MarkHash(now), Value: next}}, Deltas: g.values.Deltas})
 				given = append(given, g)
 			case stream.Conflict:
@@ -233,11 +233,11 @@ func (h *resubmitter) submitStreams(ctx context.Context, c StreamCluster, list [
 			next, answer := marked[i].Marks[0].Value, got.Answers[i]
 			// an equal checkpoint means that an earlier attempt succeeded
 			if !answer.Counted && !bytes.Equal(answer.Mark, next) {
-				g.change.stream.current = answer.Mark // the sender has advanced the checkpoint meanwhile
+				g.change.stream.clusterCheckpoint = answer.Mark // the sender has advanced the checkpoint meanwhile
 				list = append(list, g)
 				continue
 			}
-			g.change.stream.current = next
+			g.change.stream.clusterCheckpoint = next
 			key := g.values.Marks[0].Key
 			b := storage.Batch{Producer: storage.ProducerID(key), Seq: storage.MarkHash(g.change.to), Deltas: g.values.Deltas}
 			if err := h.recordResult(loggedBatch{&b, g.clockMs}, answer.Refused, true); err != nil {

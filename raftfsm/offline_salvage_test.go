@@ -123,7 +123,7 @@ func TestSalvage_ReadsCorruptDirectory(t *testing.T) {
 		if got := fmt.Sprint(s.Unreadable); s.Missing != want || !strings.Contains(got, said) || (said == "") != (len(s.Unreadable) == 0) {
 			t.Errorf("%s: %d batches, unreadable %v, want %d and %q", desc, s.Missing, got, want, said)
 		}
-		if s.dedup != nil && !s.hasGaps && s.Merged != uint64(30-want) {
+		if s.dedupTable != nil && !s.logHasGaps && s.Merged != uint64(30-want) {
 			t.Errorf("%s: %d batches are only merged, want %d", desc, s.Merged, 30-want)
 		}
 	}

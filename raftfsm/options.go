@@ -141,16 +141,16 @@ type Options struct {
 	// Node. The default panics.
 	OnFatal func(error)
 
-	anyPrecision bool              // Precision was unset, so a cluster of any precision may be joined
-	formats      map[string]uint32 // test hook: the formats to report; nil reports all supported formats
-	onOpened     func(*storage.DB) // test hook: called before any entry is applied, to inject faults
+	acceptsAnyPrecision bool              // Precision was unset, so a cluster of any precision may be joined
+	reportedFormats     map[string]uint32 // test hook: the formats to report; nil reports all supported formats
+	onOpened            func(*storage.DB) // test hook: called before any entry is applied, to inject faults
 
 	wrapFSM      func(raft.FSM) raft.FSM  // test hook: wraps the state machine that Raft calls
 	beforeAppend func()                   // test hook: called before every log append, to simulate a slow disk
 	rejectEntry  func(entry []byte) error // test hook: rejects an entry as if Raft had
 
-	freeDisk   func(dir string) int64 // test hook: returns the free disk space in bytes
-	maxBacklog int64                  // limit in bytes on unapplied entries; 0 means defaultMaxBacklog
+	freeDiskBytes     func(dir string) int64 // test hook: returns the free disk space in bytes
+	maxUnappliedBytes int64                  // limit in bytes on unapplied entries; 0 means defaultMaxBacklog
 }
 
 // check validates the options and returns them with defaults filled in. Every error names the
@@ -165,7 +165,7 @@ func (o Options) check() (Options, error) {
 	if o.ID != "" && !validID(o.ID) {
 		return o, fmt.Errorf("raftfsm: id %q: want 1 to %d of A-Z a-z 0-9 . _ -", o.ID, maxIDLen)
 	}
-	o.Join = joinList(o.Join)
+	o.Join = normaliseJoinAddresses(o.Join)
 	if o.BootstrapExpect > 1 && o.BootstrapExpect != len(o.Join) {
 		return o, fmt.Errorf("raftfsm: bootstrap-expect %d, but join lists %d different addresses: list every member once, this one too", o.BootstrapExpect, len(o.Join))
 	}
@@ -173,7 +173,7 @@ func (o Options) check() (Options, error) {
 		return o, fmt.Errorf("raftfsm: join: Options.Peers is not set")
 	}
 	if o.Precision == 0 {
-		o.anyPrecision = true
+		o.acceptsAnyPrecision = true
 		o.Precision = defaultPrecision
 	}
 	if o.Precision < 5 || o.Precision > 8 {
@@ -195,12 +195,12 @@ func (o Options) withDefaults() Options {
 	setDefault(&o.TrailingLogs, DefaultTrailingLogs)
 	setDefault(&o.SnapshotInterval, DefaultSnapshotInterval)
 	setDefault(&o.HoldLog, DefaultHoldLog)
-	setDefault(&o.maxBacklog, defaultMaxBacklog)
+	setDefault(&o.maxUnappliedBytes, defaultMaxBacklog)
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
-	if o.freeDisk == nil {
-		o.freeDisk = freeDisk
+	if o.freeDiskBytes == nil {
+		o.freeDiskBytes = freeDiskBytes
 	}
 	if o.Now == nil {
 		o.Now = time.Now
@@ -209,7 +209,7 @@ func (o Options) withDefaults() Options {
 		o.OnFatal = func(err error) { panic("raftfsm: " + err.Error()) }
 	}
 	if o.MinFreeDisk == 0 {
-		o.MinFreeDisk = o.defaultReserve(volumeSize(o.Dir))
+		o.MinFreeDisk = o.defaultMinFreeDisk(volumeSizeBytes(o.Dir))
 	}
 	return o
 }
@@ -233,8 +233,8 @@ func setDefault[T comparable](v *T, d T) {
 	}
 }
 
-// joinList drops empty and repeated addresses and keeps the order.
-func joinList(addrs []string) []string {
+// normaliseJoinAddresses drops empty and repeated addresses and keeps the order.
+func normaliseJoinAddresses(addrs []string) []string {
 	seen := make(map[string]bool, len(addrs))
 	var list []string
 	for _, a := range addrs {

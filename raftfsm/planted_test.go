@@ -23,11 +23,11 @@ var plantedBugs = []struct{ name, file, before, bug, found string }{
 	{"no producers in the file", "producers_file.go", "t.write(f.w)", "return", "TestModel_AnyInterleaving"},
 	{"the producers of the live head in the file", "producers_file.go", "t.write(f.w)",
 		"f.db.mu.RLock(); for id, p := range f.db.producers.clone() { t.producers[id] = p; t.markDirty(id) }; f.db.mu.RUnlock()", "TestCrash_WhileTheNextHeadIsFilled"},
-	{"an install merges into the head", "storage.go", "db.producers, db.sharedProducers = l.producers,",
+	{"an install merges into the head", "storage.go", "db.producers, db.idempotencyProducerCount = l.producers,",
 		"if head := db.currentHead; head != nil { defer func() { db.currentHead = head }() }", "TestModel_AnyInterleaving"},
 	{"a delete removes later values", "flush_rows.go", "if err := f.planRemoval(c.removal); err != nil {",
-		"if err := f.writeRows(f.frozen.metrics); err != nil { return err }; h := *f.frozen; h.metrics = nil; f.frozen = &h", "TestTiers_AnyPathGivesTheSameAnswer"},
-	{"late values meet a delete", "delete_rows.go", "for i := range f.fileState.removals {\n\t\tr := &f.fileState.removals[i]\n\t\tfor j := range parts {",
+		"if err := f.writeRows(f.frozenHead.bucketsByMetric); err != nil { return err }; h := *f.frozenHead; h.bucketsByMetric = nil; f.frozenHead = &h", "TestTiers_AnyPathGivesTheSameAnswer"},
+	{"late values meet a delete", "delete_rows.go", "for i := range f.fileState.pendingRemovals {\n\t\tr := &f.fileState.pendingRemovals[i]\n\t\tfor j := range parts {",
 		"return nil", "TestTiers_AnyPathGivesTheSameAnswer"},
 }
 

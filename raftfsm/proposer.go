@@ -37,56 +37,56 @@ const (
 type proposer struct {
 	raft           *raft.Raft
 	log            *slog.Logger
-	clock          func() int64            // returns the log clock for the next entry
+	nextClockMs    func() int64            // returns the log clock for the next entry
 	initialCluster func() *storage.Cluster // returns the content of the Init entry, or nil once the cluster is initialised
 
-	queue     chan *request
-	wake      chan struct{}   // signalled when leadership may have changed
-	onApplied func(EntryInfo) // called after an entry was applied
+	queue             chan *proposal
+	leadershipChanged chan struct{}   // signalled when leadership may have changed
+	onApplied         func(EntryInfo) // called after an entry was applied
 
-	ticks       <-chan struct{} // receives requests for a Tick entry
-	slots       chan struct{}   // one token per entry in flight
-	queuedBytes atomic.Int64    // payload bytes of pending calls
-	inFlight    sync.WaitGroup
+	tickRequests  <-chan struct{} // receives requests for a Tick entry
+	inFlightSlots chan struct{}   // one token per entry in flight
+	queuedBytes   atomic.Int64    // payload bytes of pending calls
+	inFlight      sync.WaitGroup
 
-	maxSharedBytes int // size limit of a shared entry; a benchmark sets 0 for one entry per call
+	maxGroupBytes int // size limit of a shared entry; a benchmark sets 0 for one entry per call
 
-	// reopenTerm is set when a Tick or Init entry failed to commit, so that openTerm proposes it
+	// retryFirstEntries is set when a Tick or Init entry failed to commit, so that proposeFirstEntriesOfTerm proposes it
 	// again. Raft may accept later entries after rejecting one.
-	reopenTerm atomic.Bool
+	retryFirstEntries atomic.Bool
 
 	rejectEntry func(entry []byte) error // test hook: rejects an entry as if Raft had
 
 	// These fields are owned by the run goroutine.
-	openedTerm   uint64    // latest term for which the first Tick was proposed
-	lastProposal time.Time // time of the latest proposal
+	lastStartedTerm uint64    // latest term for which the first Tick was proposed
+	lastProposalAt  time.Time // time of the latest proposal
 }
 
-// request is one call to Ingest or IngestMarked, or one command.
-type request struct {
-	payload codec.Payload // empty for a command
-	count   int           // number of outcomes expected
+// proposal is one call to Ingest or IngestMarked, or one command.
+type proposal struct {
+	payload      codec.Payload // empty for a command
+	outcomeCount int           // number of outcomes expected
 
 	// command, if set, encodes a separate entry for this request, and payload is unused.
-	command func(clockMs int64) []byte
+	encodeCommand func(clockMs int64) []byte
 
-	// afterExclusive, if set, makes the command exclusive: no other entry of this leader is in
+	// afterExclusiveCommit, if set, makes the command exclusive: no other entry of this leader is in
 	// flight at the same time. It is called once the entry is applied or has failed.
-	afterExclusive func()
+	afterExclusiveCommit func()
 
-	done chan response // buffered; receives exactly one response
+	done chan proposalResult // buffered; receives exactly one response
 }
 
-type response struct {
+type proposalResult struct {
 	outcomes []storage.Outcome
 	err      error
 }
 
 func newProposer(r *raft.Raft, log *slog.Logger, clock func() int64, initial func() *storage.Cluster) *proposer {
 	return &proposer{
-		raft: r, log: log, clock: clock, initialCluster: initial,
-		queue: make(chan *request), wake: make(chan struct{}, 1),
-		slots: make(chan struct{}, maxInFlight), lastProposal: time.Now(), maxSharedBytes: maxSharedEntryBytes,
+		raft: r, log: log, nextClockMs: clock, initialCluster: initial,
+		queue: make(chan *proposal), leadershipChanged: make(chan struct{}, 1),
+		inFlightSlots: make(chan struct{}, maxInFlight), lastProposalAt: time.Now(), maxGroupBytes: maxSharedEntryBytes,
 	}
 }
 
@@ -96,20 +96,20 @@ func (p *proposer) submit(ctx context.Context, done <-chan struct{}, batches []s
 	if err != nil {
 		return nil, payloadError(err)
 	}
-	return p.enqueueAndWait(ctx, done, &request{payload: payload, count: len(batches), done: make(chan response, 1)})
+	return p.enqueueAndWait(ctx, done, &proposal{payload: payload, outcomeCount: len(batches), done: make(chan proposalResult, 1)})
 }
 
-// submitMarked proposes values with their stream checkpoints and waits for the outcomes.
-func (p *proposer) submitMarked(ctx context.Context, done <-chan struct{}, list []storage.Marked, format storage.ClusterFormat) ([]storage.Outcome, error) {
+// submitStreamValues proposes values with their stream checkpoints and waits for the outcomes.
+func (p *proposer) submitStreamValues(ctx context.Context, done <-chan struct{}, list []storage.Marked, format storage.ClusterFormat) ([]storage.Outcome, error) {
 	payload, err := codec.MarkedPayload(list, format)
 	if err != nil {
 		return nil, payloadError(err)
 	}
-	return p.enqueueAndWait(ctx, done, &request{payload: payload, count: len(list), done: make(chan response, 1)})
+	return p.enqueueAndWait(ctx, done, &proposal{payload: payload, outcomeCount: len(list), done: make(chan proposalResult, 1)})
 }
 
 // enqueueAndWait passes a request to the run goroutine and waits for its response.
-func (p *proposer) enqueueAndWait(ctx context.Context, done <-chan struct{}, r *request) ([]storage.Outcome, error) {
+func (p *proposer) enqueueAndWait(ctx context.Context, done <-chan struct{}, r *proposal) ([]storage.Outcome, error) {
 	size := int64(r.payload.Size())
 	if p.queuedBytes.Add(size) > maxQueuedBytes && size > 0 {
 		p.queuedBytes.Add(-size)
@@ -134,7 +134,7 @@ func (p *proposer) enqueueAndWait(ctx context.Context, done <-chan struct{}, r *
 // notify wakes the run goroutine to check whether this member has become the leader.
 func (p *proposer) notify() {
 	select {
-	case p.wake <- struct{}{}:
+	case p.leadershipChanged <- struct{}{}:
 	default: // a wake-up is already pending
 	}
 }
@@ -143,7 +143,7 @@ func (p *proposer) notify() {
 // block.
 func (n *Node) requestTick() {
 	select {
-	case n.ticks <- struct{}{}:
+	case n.tickRequests <- struct{}{}:
 	default: // a request is already pending
 	}
 }
@@ -153,7 +153,7 @@ func (p *proposer) run(ctx context.Context) {
 	defer p.inFlight.Wait()
 	idle := time.NewTicker(tickEvery / 5)
 	defer idle.Stop()
-	var carry *request
+	var carry *proposal
 	for {
 		first := carry
 		carry = nil
@@ -161,131 +161,131 @@ func (p *proposer) run(ctx context.Context) {
 			select {
 			case <-ctx.Done():
 				return
-			case <-p.wake:
-				p.openTerm(ctx)
+			case <-p.leadershipChanged:
+				p.proposeFirstEntriesOfTerm(ctx)
 				continue
-			case <-p.ticks:
-				if p.openTerm(ctx) {
-					p.propose(ctx, codec.EncodeTick(p.clock()), nil)
+			case <-p.tickRequests:
+				if p.proposeFirstEntriesOfTerm(ctx) {
+					p.propose(ctx, codec.EncodeTick(p.nextClockMs()), nil)
 				}
 				continue
 			case <-idle.C:
-				if p.openTerm(ctx) && time.Since(p.lastProposal) >= tickEvery {
-					p.propose(ctx, codec.EncodeTick(p.clock()), nil)
+				if p.proposeFirstEntriesOfTerm(ctx) && time.Since(p.lastProposalAt) >= tickEvery {
+					p.propose(ctx, codec.EncodeTick(p.nextClockMs()), nil)
 				}
 				continue
 			case first = <-p.queue:
 			}
 		}
-		if first.command != nil && first.afterExclusive != nil {
+		if first.encodeCommand != nil && first.afterExclusiveCommit != nil {
 			p.proposeExclusive(ctx, first)
 			continue
 		}
-		if first.command != nil {
-			p.openTerm(ctx)
-			p.propose(ctx, first.command(p.clock()), []*request{first})
+		if first.encodeCommand != nil {
+			p.proposeFirstEntriesOfTerm(ctx)
+			p.propose(ctx, first.encodeCommand(p.nextClockMs()), []*proposal{first})
 			continue
 		}
-		var group []*request
-		group, carry = p.gatherGroup(first)
+		var group []*proposal
+		group, carry = p.collectProposalGroup(first)
 		p.proposeGroup(ctx, group)
 	}
 }
 
 // proposeExclusive waits for all entries in flight, proposes the command, and waits for it before
 // any other entry is encoded.
-func (p *proposer) proposeExclusive(ctx context.Context, r *request) {
-	p.openTerm(ctx)
+func (p *proposer) proposeExclusive(ctx context.Context, r *proposal) {
+	p.proposeFirstEntriesOfTerm(ctx)
 	p.inFlight.Wait()
-	p.propose(ctx, r.command(p.clock()), []*request{r})
+	p.propose(ctx, r.encodeCommand(p.nextClockMs()), []*proposal{r})
 	p.inFlight.Wait()
-	r.afterExclusive()
+	r.afterExclusiveCommit()
 }
 
-// openTerm proposes the first entries of a new term if necessary, and reports whether this member
+// proposeFirstEntriesOfTerm proposes the first entries of a new term if necessary, and reports whether this member
 // is the leader.
-func (p *proposer) openTerm(ctx context.Context) bool {
+func (p *proposer) proposeFirstEntriesOfTerm(ctx context.Context) bool {
 	term := p.raft.CurrentTerm()
 	if p.raft.State() != raft.Leader {
 		return false
 	}
-	if term == p.openedTerm && !p.reopenTerm.Swap(false) {
+	if term == p.lastStartedTerm && !p.retryFirstEntries.Swap(false) {
 		return true
 	}
 	// These entries are not awaited, so if Raft rejects one, a later entry may become the first of
 	// the term. That is safe: batches are accepted only once the state is initialised, and reads
 	// need any entry of the term, not specifically a Tick.
-	p.openedTerm = term
-	p.reopenTerm.Store(false)
+	p.lastStartedTerm = term
+	p.retryFirstEntries.Store(false)
 	if c := p.initialCluster(); c != nil {
-		p.propose(ctx, codec.EncodeInit(p.clock(), *c), nil)
+		p.propose(ctx, codec.EncodeInit(p.nextClockMs(), *c), nil)
 	}
-	p.propose(ctx, codec.EncodeTick(p.clock()), nil)
+	p.propose(ctx, codec.EncodeTick(p.nextClockMs()), nil)
 	return true
 }
 
-// gatherGroup groups first with the waiting requests that can share its entry. It returns the first
+// collectProposalGroup groups first with the waiting requests that can share its entry. It returns the first
 // request that cannot as carry, to start the next entry.
-func (p *proposer) gatherGroup(first *request) (group []*request, carry *request) {
-	group = []*request{first}
-	size, count := first.payload.Size(), first.count
-	for size < p.maxSharedBytes {
-		var r *request
+func (p *proposer) collectProposalGroup(first *proposal) (group []*proposal, carry *proposal) {
+	group = []*proposal{first}
+	size, count := first.payload.Size(), first.outcomeCount
+	for size < p.maxGroupBytes {
+		var r *proposal
 		select {
 		case r = <-p.queue:
 		default:
 			return group, nil
 		}
-		if r.command != nil || r.payload.Kind() != first.payload.Kind() || size+r.payload.Size() > p.maxSharedBytes || count+r.count > codec.MaxBatches {
+		if r.encodeCommand != nil || r.payload.Kind() != first.payload.Kind() || size+r.payload.Size() > p.maxGroupBytes || count+r.outcomeCount > codec.MaxBatches {
 			return group, r
 		}
 		group = append(group, r)
-		size, count = size+r.payload.Size(), count+r.count
+		size, count = size+r.payload.Size(), count+r.outcomeCount
 	}
 	return group, nil
 }
 
 // proposeGroup proposes one entry for a group of requests.
-func (p *proposer) proposeGroup(ctx context.Context, group []*request) {
-	p.openTerm(ctx)
+func (p *proposer) proposeGroup(ctx context.Context, group []*proposal) {
+	p.proposeFirstEntriesOfTerm(ctx)
 	payloads := make([]*codec.Payload, len(group))
 	for i, r := range group {
 		payloads[i] = &r.payload
 	}
-	p.propose(ctx, codec.EncodePayloads(p.clock(), payloads...), group)
+	p.propose(ctx, codec.EncodePayloads(p.nextClockMs(), payloads...), group)
 }
 
 // propose passes one entry to Raft. A goroutine responds to the requests in group once the entry is
 // applied or has failed.
-func (p *proposer) propose(ctx context.Context, entry []byte, group []*request) {
+func (p *proposer) propose(ctx context.Context, entry []byte, group []*proposal) {
 	select {
-	case p.slots <- struct{}{}:
+	case p.inFlightSlots <- struct{}{}:
 	case <-ctx.Done():
-		respond(group, nil, ErrClosed)
+		respondToProposals(group, nil, ErrClosed)
 		return
 	}
-	p.lastProposal = time.Now()
-	began := p.lastProposal
+	p.lastProposalAt = time.Now()
+	began := p.lastProposalAt
 	future := p.apply(entry)
 	p.inFlight.Go(func() {
-		defer func() { <-p.slots }()
+		defer func() { <-p.inFlightSlots }()
 		err := future.Error()
 		if err != nil {
 			if group == nil {
 				p.log.Debug("tick or init entry was not committed", "error", err)
-				p.reopenTerm.Store(true)
+				p.retryFirstEntries.Store(true)
 			}
-			respond(group, nil, p.writeError(err))
+			respondToProposals(group, nil, p.translateRaftError(err))
 			return
 		}
 		p.onApplied(EntryInfo{Batches: countBatches(group), Bytes: len(entry), Took: time.Since(began)})
 		switch r := future.Response().(type) {
 		case []storage.Outcome:
-			respond(group, r, nil)
+			respondToProposals(group, r, nil)
 		case error:
-			respond(group, nil, fmt.Errorf("%w: %w", ErrIndeterminate, r))
+			respondToProposals(group, nil, fmt.Errorf("%w: %w", ErrIndeterminate, r))
 		default:
-			respond(group, nil, nil)
+			respondToProposals(group, nil, nil)
 		}
 	})
 }
@@ -308,33 +308,33 @@ func (f rejectedFuture) Index() uint64 { return 0 }
 func (f rejectedFuture) Response() any { return nil }
 
 // countBatches returns the number of batches in a group. Commands contain no batches.
-func countBatches(group []*request) (n int) {
+func countBatches(group []*proposal) (n int) {
 	for _, r := range group {
-		if r.command == nil {
-			n += r.count
+		if r.encodeCommand == nil {
+			n += r.outcomeCount
 		}
 	}
 	return n
 }
 
-// respond distributes the outcomes of an entry, or its error, to the requests that share it.
-func respond(group []*request, outcomes []storage.Outcome, err error) {
+// respondToProposals distributes the outcomes of an entry, or its error, to the requests that share it.
+func respondToProposals(group []*proposal, outcomes []storage.Outcome, err error) {
 	for _, r := range group {
-		if err == nil && len(outcomes) < r.count {
-			err = fmt.Errorf("%w: entry returned %d outcomes for %d batches", ErrIndeterminate, len(outcomes), r.count)
+		if err == nil && len(outcomes) < r.outcomeCount {
+			err = fmt.Errorf("%w: entry returned %d outcomes for %d batches", ErrIndeterminate, len(outcomes), r.outcomeCount)
 		}
 		if err != nil {
-			r.done <- response{err: err}
+			r.done <- proposalResult{err: err}
 			continue
 		}
-		r.done <- response{outcomes: outcomes[:r.count:r.count]}
-		outcomes = outcomes[r.count:]
+		r.done <- proposalResult{outcomes: outcomes[:r.outcomeCount:r.outcomeCount]}
+		outcomes = outcomes[r.outcomeCount:]
 	}
 }
 
-// writeError translates a Raft error. The result wraps ErrIndeterminate unless the entry was
+// translateRaftError translates a Raft error. The result wraps ErrIndeterminate unless the entry was
 // certainly not written.
-func (p *proposer) writeError(err error) error {
+func (p *proposer) translateRaftError(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress):
 		addr, _ := p.raft.LeaderWithID()

@@ -34,7 +34,7 @@ func (n *Node) Quarantine(ctx context.Context, q Quarantine) (Deleted, error) {
 	if rule.Span, err = q.Span.At(n.o.Now()); err != nil {
 		return Deleted{}, err
 	}
-	matches, err := n.resolveNodes(ctx, &rule.Deletion, q.NodeSyntax)
+	matches, err := n.resolveNodePatterns(ctx, &rule.Deletion, q.NodeSyntax)
 	if err != nil {
 		return Deleted{}, err
 	}
@@ -46,12 +46,12 @@ func (n *Node) Quarantine(ctx context.Context, q Quarantine) (Deleted, error) {
 		done = "released"
 	}
 	return n.commitRemoval(ctx, &rule.Deletion, removalCommand{
-		kind: codec.KindQuarantine, verb: done, align: q.Align, allowOlder: q.Release, cacheKey: quarantineKey(rule), matches: matches,
+		kind: codec.KindQuarantine, pastParticiple: done, align: q.Align, allowExpiredNodeRows: q.Release, cacheKey: quarantineCacheKey(rule), nodeMatches: matches,
 		encode: func(clockMs int64) []byte { return codec.EncodeQuarantine(clockMs, rule) },
 	})
 }
 
-func tooManyQuarantines() error {
+func tooManyQuarantinesError() error {
 	return &window.InputError{
 		Field: "metric", Reason: window.ReasonTooMany, Limit: fmt.Sprint(storage.MaxQuarantines),
 		Message: fmt.Sprintf("%d quarantines and partial releases are in force, which is the limit: release some, or combine several in one pattern", storage.MaxQuarantines),

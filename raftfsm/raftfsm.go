@@ -54,7 +54,7 @@ import (
 //     for verify.starting.
 //   - fsm.applySem, held while entries are applied. It comes before the locks of
 //     storage, commands.mu, verify.mu and calls.mu.
-//   - logs.deleteMu, then saveMu, then identMu. logs.deleteMu also comes before
+//   - logs.deleteMu, then saveMu, then identityMu. logs.deleteMu also comes before
 //     logs.mu, diverged.mu and the locks of raftlog.Store and storage.
 //   - rounds.mu and paced.mu, each before calls.mu.
 //   - missingBatches.mu, before the locks of storage.
@@ -66,71 +66,71 @@ type Node struct {
 	dir string // directory of the Raft group
 	log *slog.Logger
 
-	db          *storage.DB
-	logs        *logStore
-	snapshots   *snapshotStore
-	fsm         *fsm
-	trans       guardedTransport
-	paced       *pacedTransport
-	inbox       *inbox
-	terms       termStore
-	streamLayer *transport.Layer // nil if Options.Transport is set
-	raft        *raft.Raft
-	clock       *quorumClock
-	proposer    *proposer
-	rounds      readRounds
-	probes      pendingProbes
-	holder      logHolder
+	db               *storage.DB
+	logStore         *logStore
+	snapshots        *snapshotStore
+	fsm              *fsm
+	transport        leaderGuardTransport
+	pacingTransport  *heartbeatPacingTransport
+	inbox            *rpcInbox
+	stableStore      termGuardedStore
+	streamLayer      *transport.Layer // nil if Options.Transport is set
+	raft             *raft.Raft
+	clock            *quorumClock
+	proposer         *proposer
+	readIndexRounds  readIndexBatcher
+	leadershipProbes pendingProbes
+	laggingPeers     laggingPeerTracker
 
 	identity
 	membership
 	lifecycle
 
-	verify         verifications
-	commands       commandCache
+	verifications  verificationTracker
+	commandCache   commandCache
 	missingBatches missingBatchTable
-	counters       counters
+	counters       eventCounters
 
-	appliedTerm uint64 // owned by the state machine's goroutine
-	initialised bool   // owned by the state machine's goroutine
-	clockTerm   uint64 // owned by the proposer's goroutine
+	appliedTerm        uint64 // owned by the state machine's goroutine
+	clusterInitialised bool   // owned by the state machine's goroutine
+	clockResetTerm     uint64 // owned by the proposer's goroutine
 
-	ticks   chan struct{} // requests a Tick entry from the proposer
-	changed broadcast     // fires when the leader, the configuration or the applied term changes
+	tickRequests chan struct{} // requests a Tick entry from the proposer
+	stateChanged broadcast     // fires when the leader, the configuration or the applied term changes
 }
 
 // identity holds the IDs of this member and the content of member.json. The lock order is saveMu,
-// then identMu.
+// then identityMu.
 type identity struct {
 	localID     raft.ServerID // ident.ServerID(), constant after Open
 	incarnation string        // random ID of this incarnation, constant after Open
 
-	saveMu         sync.Mutex // serialises writes of member.json and guards allowedLogEnds
-	allowedLogEnds []uint64   // see memberFile.LogEnds
+	saveMu             sync.Mutex // serialises writes of member.json and guards allowedLastIndexes
+	allowedLastIndexes []uint64   // see memberFile.LogEnds
 
-	identMu sync.Mutex // guards the fields of ident that are set on joining
-	ident   Identity
+	identityMu     sync.Mutex // guards the fields of ident that are set on joining
+	memberIdentity Identity
 }
 
 // membership is this member's view of its peers and of its own place in the cluster.
 // Each field synchronises itself.
 type membership struct {
-	members       memberTable
-	formatReports atomic.Pointer[formatReports] // formats that the peers support; updated only during an upgrade
-	admission     chan struct{}                 // semaphore for changes of membership; see lockAdmission
-	addresses     addressBook
-	diverged      divergedPeers
-	withheld      withheldSnapshots
+	members                memberTable
+	formatReports          atomic.Pointer[supportedFormatsByMember] // formats that the peers support; updated only during an upgrade
+	membershipChangeSem    chan struct{}                            // semaphore for changes of membership; see lockMembershipChanges
+	addresses              addressBook
+	divergedPeers          divergedPeers
+	peersTooOldForSnapshot withheldSnapshots
 	// free disk space needed after a snapshot did not fit; see migrateSnapshot
-	snapshotReserve atomic.Pointer[snapshotReserve]
+	snapshotReserve atomic.Pointer[snapshotSpaceNeed]
 
-	suspectLeader atomic.Pointer[string] // address of a leader whose log may have diverged from ours
-	invitedBy     atomic.Pointer[string] // address of a leader that was asked to add this server
-	joinStatus    atomic.Pointer[string] // status text while bootstrap or join is waiting
+	possiblyDivergedLeader atomic.Pointer[string] // address of a leader whose log may have diverged from ours
+	joinLeaderAddress      atomic.Pointer[string] // address of a leader that was asked to add this server
+	joinStatus             atomic.Pointer[string] // status text while bootstrap or join is waiting
 
-	removed      atomic.Bool
-	bootstrapped atomic.Bool   // set if this process bootstrapped the cluster
-	transferTerm atomic.Uint64 // last term in which this member tried to transfer leadership
+	removed          atomic.Bool
+	bootstrapped     atomic.Bool   // set if this process bootstrapped the cluster
+	lastTransferTerm atomic.Uint64 // last term in which this member tried to transfer leadership
 }
 
 // lifecycle tracks startup, background goroutines and shutdown.
@@ -139,10 +139,10 @@ type lifecycle struct {
 	ready       chan struct{}
 	readyOnce   sync.Once
 
-	ctx    context.Context // cancelled to stop the background loops
-	cancel context.CancelFunc
-	loops  sync.WaitGroup
-	calls  tracker // goroutines that must end before Raft is shut down
+	ctx             context.Context // cancelled to stop the background loops
+	cancel          context.CancelFunc
+	backgroundLoops sync.WaitGroup
+	raftCallers     goroutineGroup // goroutines that must end before Raft is shut down
 
 	closing   atomic.Bool
 	killed    atomic.Bool
@@ -161,16 +161,16 @@ func Open(o Options) (*Node, error) {
 	}
 	n := &Node{
 		o: o, dir: filepath.Join(o.Dir, "group-0"),
-		ticks: make(chan struct{}, 1), clock: newQuorumClock(o.Now),
+		tickRequests: make(chan struct{}, 1), clock: newQuorumClock(o.Now),
 		identity: identity{incarnation: randomHex(8)}, lifecycle: lifecycle{ready: make(chan struct{})},
 	}
 	n.inbox = newInbox(n)
-	n.admission = make(chan struct{}, 1)
-	n.verify.starting = make(chan struct{}, 1)
+	n.membershipChangeSem = make(chan struct{}, 1)
+	n.verifications.startSem = make(chan struct{}, 1)
 	n.ctx, n.cancel = context.WithCancel(context.Background())
 	if err := n.open(); err != nil {
 		n.cancel()
-		return nil, errors.Join(n.withRemedy(err), n.closeFiles(false))
+		return nil, errors.Join(n.addOperatorAdvice(err), n.closeFiles(false))
 	}
 	n.start()
 	return n, nil
@@ -189,7 +189,7 @@ func (n *Node) open() error {
 		return err
 	}
 	so := n.o.Storage
-	so.DiskLow = n.isTooFullForTotals
+	so.DiskLow = n.lacksDiskForTotals
 	so.OnFatal = n.stopProcess
 	if so.Logger == nil {
 		so.Logger = n.o.Logger
@@ -215,11 +215,11 @@ func (n *Node) open() error {
 	if err != nil {
 		return err
 	}
-	n.ident, n.allowedLogEnds = member.Identity, member.LogEnds
-	n.ident.Address = n.o.Address
-	n.localID = n.ident.ServerID()
-	n.log = n.o.Logger.With("member", n.ident.ID)
-	if n.logs, err = openLog(n.dir, n.stopProcess); err != nil {
+	n.memberIdentity, n.allowedLastIndexes = member.Identity, member.LogEnds
+	n.memberIdentity.Address = n.o.Address
+	n.localID = n.memberIdentity.ServerID()
+	n.log = n.o.Logger.With("member", n.memberIdentity.ID)
+	if n.logStore, err = openLog(n.dir, n.stopProcess); err != nil {
 		return err
 	}
 	// Make the group directory durable in case it was just created. openLog has synced the files
@@ -227,27 +227,27 @@ func (n *Node) open() error {
 	if err := fileops.SyncDir(n.o.Dir); err != nil {
 		return err
 	}
-	n.logs.beforeAppend = n.o.beforeAppend
+	n.logStore.beforeAppend = n.o.beforeAppend
 	if err := n.checkLog(state); err != nil {
 		return err
 	}
 	if state.Index > 0 {
-		if err := n.logs.alignToSnapshot(state.Index, state.Term); err != nil {
+		if err := n.logStore.alignToSnapshot(state.Index, state.Term); err != nil {
 			return fmt.Errorf("raftfsm: %w", err)
 		}
 	}
-	n.logs.AdvanceCommitted(state.Index)
-	n.logs.member = n
-	n.logs.shortLogAllowed.Store(len(n.allowedLogEnds) > 0)
+	n.logStore.AdvanceCommitted(state.Index)
+	n.logStore.node = n
+	n.logStore.mayEndBeforeState.Store(len(n.allowedLastIndexes) > 0)
 	if n.snapshots, err = newSnapshotStore(n.dir, n.db); err != nil {
 		return err
 	}
-	n.commands.markIncomplete()
+	n.commandCache.markIncomplete()
 	n.fsm = &fsm{
-		db: n.db, logs: n.logs, fatal: n.stopProcess, onApplied: n.onApplied, commands: &n.commands, verify: n.beginVerification,
-		onInstalled: func() { n.counters.installs.Add(1); n.commands.markIncomplete() }, beforeInstall: n.allowShortLog, onDataLoss: n.onSnapshotLacksData, applySem: make(chan struct{}, 1),
+		db: n.db, logs: n.logStore, onFatal: n.stopProcess, onApplied: n.onApplied, commandCache: &n.commandCache, onVerifyEntry: n.beginVerification,
+		onSnapshotInstalled: func() { n.counters.snapshotsInstalled.Add(1); n.commandCache.markIncomplete() }, beforeSnapshotInstall: n.allowLogToEndBeforeState, onDataLoss: n.onSnapshotMissingLocalData, applySem: make(chan struct{}, 1),
 	}
-	n.snapshots.advanceIndex, n.snapshots.requestTick, n.snapshots.migrate = n.fsm.advanceIndex, n.requestTick, n.migrateSnapshot
+	n.snapshots.advanceAppliedIndex, n.snapshots.requestTick, n.snapshots.migrateReceived = n.fsm.advanceAppliedIndex, n.requestTick, n.migrateSnapshot
 	return n.openRaft()
 }
 
@@ -260,35 +260,35 @@ func (n *Node) openRaft() error {
 	if !ok {
 		return errors.Join(fmt.Errorf("raftfsm: transport: %T does not support pre-vote", trans), closeTransport(trans))
 	}
-	n.trans = guardedTransport{trans, preVote, n}
+	n.transport = leaderGuardTransport{trans, preVote, n}
 	machine := raft.FSM(n.fsm)
 	if n.o.wrapFSM != nil {
 		machine = n.o.wrapFSM(machine)
 	}
 	config := n.raftConfig()
-	n.paced = &pacedTransport{guardedTransport: n.trans, interval: config.HeartbeatTimeout / 4, peers: make(map[raft.ServerID]*followerState)}
-	if err := n.replay(machine); err != nil {
-		return errors.Join(err, closeTransport(n.trans))
+	n.pacingTransport = &heartbeatPacingTransport{leaderGuardTransport: n.transport, heartbeatInterval: config.HeartbeatTimeout / 4, peers: make(map[raft.ServerID]*followerState)}
+	if err := n.replayCommittedLog(machine); err != nil {
+		return errors.Join(err, closeTransport(n.transport))
 	}
-	n.terms.StableStore = singleVoteStore{n.logs}
-	n.raft, err = raft.NewRaft(config, machine, n.logs, &n.terms, n.snapshots, n.paced)
+	n.stableStore.StableStore = singleVoteStore{n.logStore}
+	n.raft, err = raft.NewRaft(config, machine, n.logStore, &n.stableStore, n.snapshots, n.pacingTransport)
 	if err != nil {
-		return errors.Join(fmt.Errorf("raftfsm: start raft: %w", err), closeTransport(n.trans))
+		return errors.Join(fmt.Errorf("raftfsm: start raft: %w", err), closeTransport(n.transport))
 	}
 	n.raftStarted.Store(true)
-	n.logs.raftRunning.Store(true)
+	n.logStore.raftRunning.Store(true)
 	n.inbox.start(trans.Consumer())
 	return nil
 }
 
-// replay applies the log entries that are known to be committed, before Raft starts. The member
+// replayCommittedLog applies the log entries that are known to be committed, before Raft starts. The member
 // needs them applied before its first handshake, to detect peers that have lost them. Raft applies
 // them again once a leader confirms the commit index, and the state machine then skips them.
-func (n *Node) replay(machine raft.FSM) error {
+func (n *Node) replayCommittedLog(machine raft.FSM) error {
 	applied, _ := n.db.Applied()
-	for i := applied + 1; i <= n.logs.Committed(); i++ {
+	for i := applied + 1; i <= n.logStore.Committed(); i++ {
 		var entry raft.Log
-		if err := n.logs.GetLog(i, &entry); err != nil {
+		if err := n.logStore.GetLog(i, &entry); err != nil {
 			return fmt.Errorf("raftfsm: replay entry %d: %w", i, err)
 		}
 		if entry.Type == raft.LogCommand || entry.Type == raft.LogConfiguration {
@@ -309,7 +309,7 @@ func (n *Node) raftConfig() *raft.Config {
 	c.HeartbeatTimeout = scale(c.HeartbeatTimeout)
 	c.ElectionTimeout = scale(c.ElectionTimeout)
 	c.LeaderLeaseTimeout = c.HeartbeatTimeout // reads do not rely on the lease; see confirmLeader
-	c.CommitTimeout = time.Second             // pacedTransport sends the commit index sooner
+	c.CommitTimeout = time.Second             // heartbeatPacingTransport sends the commit index sooner
 	c.BatchApplyCh = true
 	// The state file is already open, so Raft needs only its index.
 	c.NoSnapshotRestoreOnStart = true
@@ -327,18 +327,18 @@ func (n *Node) raftConfig() *raft.Config {
 
 // start launches the background loops.
 func (n *Node) start() {
-	n.proposer = newProposer(n.raft, n.log, n.entryClock, n.initialCluster)
-	n.proposer.ticks, n.proposer.onApplied = n.ticks, n.recordEntry
+	n.proposer = newProposer(n.raft, n.log, n.nextEntryClockMs, n.initialCluster)
+	n.proposer.tickRequests, n.proposer.onApplied = n.tickRequests, n.recordAppliedEntry
 	n.proposer.rejectEntry = n.o.rejectEntry
-	n.loops.Go(func() { n.proposer.run(n.ctx) })
-	n.loops.Go(n.observeRaft)
-	n.loops.Go(n.monitorMembers)
-	n.loops.Go(n.upgradeFormat)
-	n.loops.Go(func() { n.runEvery(heartbeatEvery, n.watchVerifications) })
-	n.loops.Go(n.bootstrapOrJoin)
-	n.loops.Go(n.discoverAddresses)
-	n.loops.Go(n.truncateLoop)
-	n.loops.Go(n.watchEviction)
+	n.backgroundLoops.Go(func() { n.proposer.run(n.ctx) })
+	n.backgroundLoops.Go(n.observeRaft)
+	n.backgroundLoops.Go(n.monitorMembers)
+	n.backgroundLoops.Go(n.upgradeFormatLoop)
+	n.backgroundLoops.Go(func() { n.runEvery(heartbeatEvery, n.watchVerifications) })
+	n.backgroundLoops.Go(n.bootstrapOrJoin)
+	n.backgroundLoops.Go(n.discoverAddresses)
+	n.backgroundLoops.Go(n.truncateLoop)
+	n.backgroundLoops.Go(n.stopWhenEvicted)
 }
 
 // Ready returns a channel that is closed once the member is a voter in an initialised cluster with
@@ -367,10 +367,10 @@ func (n *Node) Ingest(ctx context.Context, batches []storage.Batch) ([]storage.O
 	if err := n.Admits(); err != nil || len(batches) == 0 {
 		return nil, err
 	}
-	if err := n.checkBatchMetrics(batches); err != nil {
+	if err := n.checkBatchMetricFormats(batches); err != nil {
 		return nil, err
 	}
-	if err := n.checkBatchSketches(batches); err != nil {
+	if err := n.checkBatchSketchFormats(batches); err != nil {
 		return nil, err
 	}
 	return n.proposer.submit(ctx, n.ctx.Done(), batches)
@@ -386,7 +386,7 @@ func (n *Node) IngestMarked(ctx context.Context, list []storage.Marked) ([]stora
 	if err := n.Admits(); err != nil || len(list) == 0 {
 		return nil, err
 	}
-	if err := n.checkKind(codec.KindMarked); err != nil {
+	if err := n.checkEntryKindAllowed(codec.KindMarked); err != nil {
 		return nil, err
 	}
 	if slices.ContainsFunc(list, func(m storage.Marked) bool { return m.Format() >= storage.ClusterFormat2 }) {
@@ -394,11 +394,11 @@ func (n *Node) IngestMarked(ctx context.Context, list []storage.Marked) ([]stora
 			return nil, err
 		}
 	}
-	if err := n.checkMarkedSketches(list); err != nil {
+	if err := n.checkStreamSketchFormats(list); err != nil {
 		return nil, err
 	}
 	cluster, _ := n.db.Cluster()
-	return n.proposer.submitMarked(ctx, n.ctx.Done(), list, cluster.Format)
+	return n.proposer.submitStreamValues(ctx, n.ctx.Done(), list, cluster.Format)
 }
 
 // Admits returns the error with which Ingest would reject any batch right now, or nil. Callers use
@@ -412,7 +412,7 @@ func (n *Node) Admits() error {
 		return n.notLeaderError()
 	case full != nil:
 		return full
-	case n.members.clockSkewed():
+	case n.members.isClockSkewed():
 		return ErrClockSkew
 	case n.db.Overloaded():
 		return ErrOverloaded

@@ -16,21 +16,21 @@ import (
 // A linearizable read must see every write that was acknowledged before it began, even
 // if the leader has just been deposed. It follows Raft's ReadIndex protocol:
 //
-//  1. The leader waits until it has applied an entry of its own term (waitTermOpen).
+//  1. The leader waits until it has applied an entry of its own term (waitFirstEntryOfTerm).
 //  2. It reads its commit index, then confirms with a quorum that it is still the
 //     leader (confirmLeader). Concurrent reads share one confirmation.
 //  3. The member that serves the read waits until it has applied that index
 //     (readBarrier), and queries its local state.
 
-// readRounds lets concurrent readers share one confirmation of leadership. A reader joins a round
+// readIndexBatcher lets concurrent readers share one confirmation of leadership. A reader joins a round
 // that has not started yet, so the confirmation always follows its request.
-type readRounds struct {
-	mu      sync.Mutex // guards the fields below
-	next    *readRound // round that new readers join; not started yet
-	running bool
+type readIndexBatcher struct {
+	mu              sync.Mutex      // guards the fields below
+	nextRound       *readIndexRound // round that new readers join; not started yet
+	roundInProgress bool
 }
 
-type readRound struct {
+type readIndexRound struct {
 	done  chan struct{}
 	index ReadIndex
 	err   error
@@ -42,7 +42,7 @@ type readRound struct {
 // It waits until the first entry of the leader's term is applied. Before that, the commit index may
 // miss writes of an earlier leader, or refer to an entry that never reaches the state machine.
 func (n *Node) ReadIndex(ctx context.Context) (ReadIndex, error) {
-	round, err := n.joinRound()
+	round, err := n.joinReadIndexRound()
 	if err != nil {
 		return ReadIndex{}, err
 	}
@@ -54,32 +54,32 @@ func (n *Node) ReadIndex(ctx context.Context) (ReadIndex, error) {
 	}
 }
 
-func (n *Node) joinRound() (*readRound, error) {
-	r := &n.rounds
+func (n *Node) joinReadIndexRound() (*readIndexRound, error) {
+	r := &n.readIndexRounds
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.next == nil {
-		r.next = &readRound{done: make(chan struct{})}
+	if r.nextRound == nil {
+		r.nextRound = &readIndexRound{done: make(chan struct{})}
 	}
-	round := r.next
-	if !r.running {
-		if !n.calls.start(n.runRounds) {
+	round := r.nextRound
+	if !r.roundInProgress {
+		if !n.raftCallers.start(n.runReadIndexRounds) {
 			return nil, ErrClosed
 		}
-		r.running = true
+		r.roundInProgress = true
 	}
 	return round, nil
 }
 
-// runRounds executes rounds until no reader is waiting.
-func (n *Node) runRounds() {
-	r := &n.rounds
+// runReadIndexRounds executes rounds until no reader is waiting.
+func (n *Node) runReadIndexRounds() {
+	r := &n.readIndexRounds
 	for {
 		r.mu.Lock()
-		round := r.next
-		r.next = nil
+		round := r.nextRound
+		r.nextRound = nil
 		if round == nil {
-			r.running = false
+			r.roundInProgress = false
 			r.mu.Unlock()
 			return
 		}
@@ -93,21 +93,21 @@ func (n *Node) runRounds() {
 // still the leader of the same term.
 func (n *Node) confirmReadIndex() (ReadIndex, error) {
 	term := n.raft.CurrentTerm()
-	if err := n.waitTermOpen(n.ctx, term); err != nil {
+	if err := n.waitFirstEntryOfTerm(n.ctx, term); err != nil {
 		return ReadIndex{}, err
 	}
 	index := n.raft.CommitIndex()
 	if err := n.confirmLeader(term); err != nil {
 		return ReadIndex{}, err
 	}
-	return ReadIndex{Index: index, Term: term, LeaderID: n.ident.ID, ClockMs: n.db.ClockMs(), Committed: n.committedFingerprint(index)}, nil
+	return ReadIndex{Index: index, Term: term, LeaderID: n.memberIdentity.ID, ClockMs: n.db.ClockMs(), Committed: n.committedFingerprint(index)}, nil
 }
 
 // committedFingerprint returns the fingerprint of an entry that this leader has committed, applied
 // or not. It is zero if the entry has been truncated.
 func (n *Node) committedFingerprint(index uint64) EntryMark {
 	var entry raft.Log
-	if n.logs.Store.GetLog(index, &entry) != nil {
+	if n.logStore.Store.GetLog(index, &entry) != nil {
 		return EntryMark{}
 	}
 	return fingerprintOf(&entry)
@@ -117,13 +117,13 @@ func (n *Node) committedFingerprint(index uint64) EntryMark {
 // includes every write that an earlier leader acknowledged. It contacts no other member. Followers
 // return a NotLeaderError.
 func (n *Node) WaitLeading(ctx context.Context) error {
-	return n.waitTermOpen(ctx, n.raft.CurrentTerm())
+	return n.waitFirstEntryOfTerm(ctx, n.raft.CurrentTerm())
 }
 
-// waitTermOpen waits until the state machine has applied an entry of the leader's term.
-func (n *Node) waitTermOpen(ctx context.Context, term uint64) error {
+// waitFirstEntryOfTerm waits until the state machine has applied an entry of the leader's term.
+func (n *Node) waitFirstEntryOfTerm(ctx context.Context, term uint64) error {
 	for {
-		changed := n.changed.wait()
+		changed := n.stateChanged.wait()
 		switch _, applied := n.db.Applied(); {
 		case n.raft.State() != raft.Leader || n.raft.CurrentTerm() != term:
 			return n.notLeaderError()
@@ -179,7 +179,7 @@ func (n *Node) readBarrier(ctx context.Context, read window.Read, maxStale time.
 // fetchReadIndex gets a read index from the current leader, retrying until ctx ends.
 func (n *Node) fetchReadIndex(ctx context.Context, read window.Read) (uint64, error) {
 	for {
-		changed := n.changed.wait()
+		changed := n.stateChanged.wait()
 		index, err := n.tryReadIndex(ctx, read)
 		if err == nil {
 			return index, nil
@@ -223,7 +223,7 @@ func (n *Node) tryReadIndex(ctx context.Context, read window.Read) (uint64, erro
 	defer cancel()
 	r, err := n.o.Peers.ReadIndex(ask, string(addr))
 	if err == nil {
-		n.inbox.noteCommitted(r)
+		n.inbox.queueCommitNotice(r)
 	}
 	return r.Index, err
 }
@@ -250,7 +250,7 @@ func (n *Node) staleness() time.Duration {
 	// Heartbeats carry neither entries nor the commit index. A member that receives only heartbeats
 	// detects its lag from the log clock, which advances at least every tickEvery.
 	behind := time.Duration(n.o.Now().UnixMilli()-n.db.ClockMs()) * time.Millisecond
-	if skew, known := n.skewOf(n.localID); known {
+	if skew, known := n.clockSkewMsOf(n.localID); known {
 		behind -= time.Duration(skew) * time.Millisecond
 	}
 	if applied, _ := n.db.Applied(); applied >= n.raft.CommitIndex() {
@@ -353,11 +353,11 @@ func (n *Node) confirmLeader(term uint64) error {
 	if need == 0 {
 		return n.checkSameTerm(term)
 	}
-	addr := n.trans.EncodePeer(n.localID, n.trans.LocalAddr())
+	addr := n.transport.EncodePeer(n.localID, n.transport.LocalAddr())
 	acks := make(chan bool, len(others))
 	sent := 0
 	for _, s := range others {
-		if !n.probes.begin(s.ID) {
+		if !n.leadershipProbes.tryRegister(s.ID) {
 			continue
 		}
 		sent++
@@ -367,12 +367,12 @@ func (n *Node) confirmLeader(term uint64) error {
 				Term:      term,
 			}
 			var resp raft.AppendEntriesResponse
-			err := n.trans.AppendEntries(s.ID, s.Address, req, &resp)
-			n.probes.end(s.ID)
+			err := n.transport.AppendEntries(s.ID, s.Address, req, &resp)
+			n.leadershipProbes.end(s.ID)
 			acks <- err == nil && resp.Success && resp.Term == term
 		}
-		if !n.calls.start(probe) {
-			n.probes.end(s.ID)
+		if !n.raftCallers.start(probe) {
+			n.leadershipProbes.end(s.ID)
 			return ErrClosed
 		}
 	}
@@ -409,8 +409,8 @@ type pendingProbes struct {
 	peers map[raft.ServerID]struct{}
 }
 
-// begin registers a probe. It returns false if the peer already has an outstanding probe.
-func (q *pendingProbes) begin(id raft.ServerID) bool {
+// tryRegister registers a probe. It returns false if the peer already has an outstanding probe.
+func (q *pendingProbes) tryRegister(id raft.ServerID) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if _, ok := q.peers[id]; ok {

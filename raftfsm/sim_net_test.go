@@ -14,8 +14,8 @@ import (
 // Peers RPCs (simPeers). The seed determines the outcome of the n-th message on each link.
 type simNet struct {
 	seed   uint64
-	rpc    time.Duration // timeout of an RPC
-	calls  tracker       // messages in flight
+	rpc    time.Duration  // timeout of an RPC
+	calls  goroutineGroup // messages in flight
 	closed chan struct{}
 
 	mu         sync.Mutex // guards the fields below

@@ -185,7 +185,7 @@ func (s *sim) describeMembers() (text string) {
 	for _, m := range s.members {
 		if n := m.running(); n != nil {
 			text += fmt.Sprintf("\n%s: %v in term %d, last index %d, committed %d, differences %q, stopped with %v",
-				m.id, n.raft.State(), n.raft.CurrentTerm(), n.raft.LastIndex(), n.logs.Committed(), n.diverged.texts(n.servers()), m.stopped.Load())
+				m.id, n.raft.State(), n.raft.CurrentTerm(), n.raft.LastIndex(), n.logStore.Committed(), n.divergedPeers.alarmTexts(n.servers()), m.stopped.Load())
 		}
 	}
 	return text
@@ -290,7 +290,7 @@ func (n *simNet) handshake(from, to string) bool {
 	dials, accepts := n.nodes[from], n.nodes[to]
 	n.mu.Unlock()
 	a, b := dials(), accepts()
-	if a == nil || b == nil || a.diverged.has(b.localID) || b.diverged.has(a.localID) {
+	if a == nil || b == nil || a.divergedPeers.has(b.localID) || b.divergedPeers.has(a.localID) {
 		return false
 	}
 	key := [2]string{a.incarnation, b.incarnation}

@@ -204,7 +204,7 @@ func (s *sim) start(m *simMember) {
 	n, err := Open(Options{
 		Dir: m.dir, ID: m.id, Address: m.addr, Join: s.addrs, BootstrapExpect: len(s.members),
 		Peers: simPeers{s.net, m.addr}, MinFreeDisk: testMinFree, Logger: testLogger(nil),
-		freeDisk: func(string) int64 {
+		freeDiskBytes: func(string) int64 {
 			if m.short.Load() {
 				return testMinFree - 1
 			}
@@ -241,7 +241,7 @@ func (s *sim) start(m *simMember) {
 func (s *sim) divergenceReports() (reports []string) {
 	for _, m := range s.members {
 		if n := m.running(); n != nil {
-			reports = append(reports, n.diverged.texts(n.servers())...)
+			reports = append(reports, n.divergedPeers.alarmTexts(n.servers())...)
 		}
 	}
 	return reports

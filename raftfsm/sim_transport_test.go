@@ -20,7 +20,7 @@ type simTransport struct {
 	consumer chan raft.RPC
 	closed   chan struct{}
 	once     sync.Once
-	beats    tracker // heartbeats being handled
+	beats    goroutineGroup // heartbeats being handled
 
 	mu   sync.Mutex // guards beat
 	beat func(raft.RPC)
@@ -221,5 +221,5 @@ func (t *simTransport) InstallSnapshot(_ raft.ServerID, to raft.ServerAddress, a
 }
 
 func (t *simTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
-	return nil, raft.ErrPipelineReplicationNotSupported // guardedTransport disables pipelining too
+	return nil, raft.ErrPipelineReplicationNotSupported // leaderGuardTransport disables pipelining too
 }

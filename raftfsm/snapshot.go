@@ -32,11 +32,11 @@ const liveID = "live"
 //     synced, converted if it has an earlier layout, and verified. Restore then
 //     replaces the state file with it.
 type snapshotStore struct {
-	dir          string
-	db           *storage.DB
-	advanceIndex func(index, term uint64, conf raft.Configuration) // raises the applied index before a flush
+	dir                 string
+	db                  *storage.DB
+	advanceAppliedIndex func(index, term uint64, conf raft.Configuration) // raises the applied index before a flush
 
-	migrate func(path string, sizeBytes int64) error // converts a received file to the current layout
+	migrateReceived func(path string, sizeBytes int64) error // converts a received file to the current layout
 
 	sentCount     atomic.Uint64 // number of outgoing snapshots started
 	lastSentIndex atomic.Uint64 // index of the last outgoing snapshot
@@ -78,7 +78,7 @@ func (s *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64,
 	s.sinkCount++
 	number := s.sinkCount
 	s.mu.Unlock()
-	return &snapshotSink{store: s, number: number, meta: raft.SnapshotMeta{
+	return &snapshotSink{store: s, sinkNumber: number, meta: raft.SnapshotMeta{
 		Version: version, Index: index, Term: term, Configuration: conf, ConfigurationIndex: confIndex,
 	}}, nil
 }
@@ -97,7 +97,7 @@ func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 		}
 		return nil, nil
 	}
-	meta, err := liveMeta(state, s.db.SizeBytes())
+	meta, err := stateFileSnapshotMeta(state, s.db.SizeBytes())
 	if err != nil {
 		time.Sleep(unavailablePause)
 		return nil, err
@@ -105,7 +105,7 @@ func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 	return []*raft.SnapshotMeta{meta}, nil
 }
 
-func liveMeta(state storage.FlushedState, size int64) (*raft.SnapshotMeta, error) {
+func stateFileSnapshotMeta(state storage.FlushedState, size int64) (*raft.SnapshotMeta, error) {
 	if len(state.Configuration) == 0 {
 		return nil, fmt.Errorf("raftfsm: state at index %d holds no configuration", state.Index)
 	}
@@ -136,22 +136,22 @@ func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, erro
 		if r == nil {
 			return nil, nil, fmt.Errorf("raftfsm: no snapshot %q", id)
 		}
-		reader := &receivedReader{receivedSnapshot: r, store: s}
+		reader := &receivedSnapshotReader{receivedSnapshot: r, store: s}
 		if applied, _ := s.db.Applied(); r.meta.Index < applied {
 			reader.discard()
 			return nil, nil, fmt.Errorf("raftfsm: received snapshot at %d is stale: the state is at %d already", r.meta.Index, applied)
 		}
 		return &r.meta, reader, nil
 	}
-	meta, rc, err := s.openLive()
+	meta, rc, err := s.flushAndOpenStateFile()
 	if err != nil {
 		time.Sleep(unavailablePause)
 	}
 	return meta, rc, err
 }
 
-// openLive flushes the state and opens a reader of the state file.
-func (s *snapshotStore) openLive() (*raft.SnapshotMeta, io.ReadCloser, error) {
+// flushAndOpenStateFile flushes the state and opens a reader of the state file.
+func (s *snapshotStore) flushAndOpenStateFile() (*raft.SnapshotMeta, io.ReadCloser, error) {
 	s.advancePastLastSnapshot()
 	if err := s.db.Flush(context.Background()); err != nil {
 		return nil, nil, fmt.Errorf("raftfsm: open snapshot: %w", err)
@@ -161,7 +161,7 @@ func (s *snapshotStore) openLive() (*raft.SnapshotMeta, io.ReadCloser, error) {
 		return nil, nil, fmt.Errorf("raftfsm: open snapshot: %w", err)
 	}
 	s.lastSentIndex.Store(state.Index)
-	meta, err := liveMeta(state, size)
+	meta, err := stateFileSnapshotMeta(state, size)
 	if err != nil {
 		return nil, nil, errors.Join(err, rc.Close())
 	}
@@ -187,21 +187,21 @@ func (s *snapshotStore) advancePastLastSnapshot() {
 	_ = s.db.WaitApplied(ctx, applied+1)
 }
 
-// receivedReader passes a received snapshot through Raft to Restore. Restore uses the file's path
+// receivedSnapshotReader passes a received snapshot through Raft to Restore. Restore uses the file's path
 // and never calls Read.
-type receivedReader struct {
+type receivedSnapshotReader struct {
 	*receivedSnapshot
 	store *snapshotStore
 }
 
-func (r *receivedReader) Read([]byte) (int, error) {
+func (r *receivedSnapshotReader) Read([]byte) (int, error) {
 	return 0, errors.New("raftfsm: a received snapshot cannot be read; Restore uses its path")
 }
 
-func (r *receivedReader) Close() error { return nil }
+func (r *receivedSnapshotReader) Close() error { return nil }
 
 // discard unregisters a received snapshot and removes its file, unless that was installed.
-func (r *receivedReader) discard() {
+func (r *receivedSnapshotReader) discard() {
 	r.store.mu.Lock()
 	delete(r.store.receivedByID, r.meta.ID)
 	r.store.mu.Unlock()
@@ -211,9 +211,9 @@ func (r *receivedReader) discard() {
 // snapshotSink is a snapshot in progress: either a local flush (Persist) or a download from the
 // leader (Write).
 type snapshotSink struct {
-	store  *snapshotStore
-	number int
-	meta   raft.SnapshotMeta
+	store      *snapshotStore
+	sinkNumber int
+	meta       raft.SnapshotMeta
 
 	flushed bool
 	file    *os.File
@@ -230,7 +230,7 @@ func (k *snapshotSink) ID() string {
 
 // flush writes the state file up to at least the index of the snapshot.
 func (k *snapshotSink) flush(ctx context.Context) error {
-	k.store.advanceIndex(k.meta.Index, k.meta.Term, k.meta.Configuration)
+	k.store.advanceAppliedIndex(k.meta.Index, k.meta.Term, k.meta.Configuration)
 	if err := k.store.db.Flush(ctx); err != nil {
 		return fmt.Errorf("raftfsm: snapshot at %d: %w", k.meta.Index, err)
 	}
@@ -244,7 +244,7 @@ func (k *snapshotSink) flush(ctx context.Context) error {
 // Write receives a part of another member's state file.
 func (k *snapshotSink) Write(p []byte) (int, error) {
 	if k.file == nil {
-		name := fmt.Sprintf("%s%d-%d.tmp", installPrefix, k.meta.Index, k.number)
+		name := fmt.Sprintf("%s%d-%d.tmp", installPrefix, k.meta.Index, k.sinkNumber)
 		f, err := os.OpenFile(filepath.Join(k.store.dir, name), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 		if err != nil {
 			return 0, fmt.Errorf("raftfsm: receive snapshot: %w", err)
@@ -281,7 +281,7 @@ func (k *snapshotSink) Close() error {
 
 // migrateAndVerify converts a received file to the current layout, and verifies the result.
 func (k *snapshotSink) migrateAndVerify(path string) error {
-	if err := k.store.migrate(path, fileops.Size(path)); err != nil {
+	if err := k.store.migrateReceived(path, fileops.Size(path)); err != nil {
 		return err
 	}
 	state, err := storage.VerifyFile(path)

@@ -128,7 +128,7 @@ func TestSnapshot_TakenWhileAnInstallWaitsForAFlush(t *testing.T) {
 			}
 		})
 		synctest.Wait()
-		raise.Go(func() { n.fsm.advanceIndex(1, 1, raft.Configuration{}) })
+		raise.Go(func() { n.fsm.advanceAppliedIndex(1, 1, raft.Configuration{}) })
 		flush.Wait()
 		install.Wait()
 		raise.Wait()

@@ -43,7 +43,7 @@ func TestSnapshot_IdleElectionsThenRestartThenInstall(t *testing.T) {
 		for _, m := range c.members {
 			eventually(t, 10*time.Second, func() string { // retry until Raft has learned the commit index
 				snapshot(t, m)
-				if n, _ := m.running().logs.size(); n > 3 {
+				if n, _ := m.running().logStore.size(); n > 3 {
 					return fmt.Sprintf("member %s keeps %d log entries, want about one", m.id, n)
 				}
 				return ""
@@ -86,7 +86,7 @@ func TestSnapshot_AfterBarriers(t *testing.T) {
 		if state, _ := m.running().Store().FlushedState(); state.Index < index {
 			t.Errorf("the state file is at %d, raft cut the log at %d", state.Index, index)
 		}
-		first, err := m.running().logs.FirstIndex()
+		first, err := m.running().logStore.FirstIndex()
 		if err != nil || first < index {
 			t.Errorf("the log begins at %d, %v, want %d", first, err, index)
 		}
@@ -316,7 +316,7 @@ func TestTruncate_BoundsTheLog(t *testing.T) {
 			c := startCluster(t, 1, func(o *Options) { o.SnapshotInterval = 20 * time.Millisecond; tune(o) })
 			c.ingestMany(1, 1, 60, "n", 500)
 			eventually(t, 10*time.Second, func() string {
-				if entries, bytes := c.members[0].running().logs.size(); !within(entries, bytes) {
+				if entries, bytes := c.members[0].running().logStore.size(); !within(entries, bytes) {
 					return desc + ": the log is not cut"
 				}
 				return ""

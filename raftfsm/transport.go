@@ -64,7 +64,7 @@ func (m transportMember) CheckHandshake(peer raft.ServerID, h transport.Handshak
 	if ours := m.Identity().History; h.Epoch != ours {
 		return &HistoryError{Ours: ours, Theirs: h.Epoch}
 	}
-	if m.checkDiverged(peer, EntryMark(h.Committed)) || m.checkTailDiverged(peer, h.Tail) {
+	if m.checkPeerDiverged(peer, EntryMark(h.Committed)) || m.checkTailDiverged(peer, h.Tail) {
 		return fmt.Errorf("%w: see the alarms of both members", ErrForgotten)
 	}
 	return nil

@@ -17,32 +17,32 @@ import (
 // So only the main loop may raise the term. A heartbeat takes the fast path if it reaches a
 // follower in its current term. All others are queued like any other request.
 
-// termStore is Raft's stable store. It keeps the term from rising while a heartbeat is on
+// termGuardedStore is Raft's stable store. It keeps the term from rising while a heartbeat is on
 // the fast path: the handler could otherwise write the previous term back.
-type termStore struct {
+type termGuardedStore struct {
 	raft.StableStore
 
-	mu      sync.Mutex    // held to raise highest, and while a heartbeat is on the fast path
-	highest atomic.Uint64 // the highest term that Raft has begun to store
+	mu          sync.Mutex    // held to raise highest, and while a heartbeat is on the fast path
+	highestTerm atomic.Uint64 // the highest term that Raft has begun to store
 }
 
 // SetUint64 implements raft.StableStore. Raft calls it before it adopts a term.
-func (s *termStore) SetUint64(key []byte, value uint64) error {
+func (s *termGuardedStore) SetUint64(key []byte, value uint64) error {
 	// The fast path stores the unchanged term when it ends a pre-vote, with mu held.
-	if bytes.Equal(key, currentTermKey) && value > s.highest.Load() {
+	if bytes.Equal(key, currentTermKey) && value > s.highestTerm.Load() {
 		s.mu.Lock()
-		s.highest.Store(value)
+		s.highestTerm.Store(value)
 		s.mu.Unlock()
 	}
 	return s.StableStore.SetUint64(key, value)
 }
 
-// whileTerm calls f, unless Raft has begun to move past term. The term does not rise
-// before f returns. whileTerm reports whether it called f.
-func (s *termStore) whileTerm(term uint64, f func()) bool {
+// runIfTermCurrent calls f, unless Raft has begun to move past term. The term does not rise
+// before f returns. runIfTermCurrent reports whether it called f.
+func (s *termGuardedStore) runIfTermCurrent(term uint64, f func()) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.highest.Load() != term {
+	if s.highestTerm.Load() != term {
 		return false
 	}
 	f()
@@ -50,15 +50,15 @@ func (s *termStore) whileTerm(term uint64, f func()) bool {
 }
 
 // SetHeartbeatHandler implements raft.Transport.
-func (t *pacedTransport) SetHeartbeatHandler(fastPath func(raft.RPC)) {
-	t.Transport.SetHeartbeatHandler(func(rpc raft.RPC) { t.node.routeHeartbeat(rpc, fastPath) })
+func (t *heartbeatPacingTransport) SetHeartbeatHandler(fastPath func(raft.RPC)) {
+	t.Transport.SetHeartbeatHandler(func(rpc raft.RPC) { t.node.routeHeartbeatRPC(rpc, fastPath) })
 }
 
-// routeHeartbeat passes a heartbeat to fastPath if that is safe, or else to Raft's main loop.
-func (n *Node) routeHeartbeat(rpc raft.RPC, fastPath func(raft.RPC)) {
+// routeHeartbeatRPC passes a heartbeat to fastPath if that is safe, or else to Raft's main loop.
+func (n *Node) routeHeartbeatRPC(rpc raft.RPC, fastPath func(raft.RPC)) {
 	req, ok := rpc.Command.(*raft.AppendEntriesRequest)
 	if ok && n.raftStarted.Load() && n.raft.CurrentTerm() == req.Term && n.raft.State() == raft.Follower &&
-		n.terms.whileTerm(req.Term, func() { fastPath(rpc) }) {
+		n.stableStore.runIfTermCurrent(req.Term, func() { fastPath(rpc) }) {
 		return
 	}
 	n.inbox.queueHeartbeat(rpc)

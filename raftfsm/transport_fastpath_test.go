@@ -16,7 +16,7 @@ func sendHeartbeat(t *testing.T, from, to *Node, term uint64) {
 		Term:      term,
 	}
 	var resp raft.AppendEntriesResponse
-	if err := from.trans.AppendEntries(to.localID, raft.ServerAddress(to.Address()), req, &resp); err != nil || !resp.Success {
+	if err := from.transport.AppendEntries(to.localID, raft.ServerAddress(to.Address()), req, &resp); err != nil || !resp.Success {
 		t.Fatalf("heartbeat of term %d = %v, success %v; want it accepted", term, err, resp.Success)
 	}
 }
@@ -35,7 +35,7 @@ func TestHeartbeat_DeposedLeaderAppendsNothing(t *testing.T) {
 			t.Errorf("Apply after the heartbeat = %v, want ErrNotLeader", err)
 		}
 		var entry raft.Log
-		if err := leader.logs.GetLog(last+1, &entry); err == nil {
+		if err := leader.logStore.GetLog(last+1, &entry); err == nil {
 			t.Errorf("the leader of term %d appended entry %d under term %d", term, entry.Index, entry.Term)
 		}
 	})
@@ -53,7 +53,7 @@ func TestHeartbeat_AnsweredWhileTheDiskIsStalled(t *testing.T) {
 		defer disk.stall(follower.id)()
 		c.ingest(testBatch(t, 1, 2, "n", 1))
 		time.Sleep(100 * time.Millisecond)
-		if follower.running().logs.appendStart.Load() == 0 {
+		if follower.running().logStore.appendStartNanos.Load() == 0 {
 			t.Fatal("the follower is not blocked in an append")
 		}
 		sendHeartbeat(t, leader, follower.running(), leader.raft.CurrentTerm())
@@ -61,14 +61,14 @@ func TestHeartbeat_AnsweredWhileTheDiskIsStalled(t *testing.T) {
 }
 
 func TestTermStore_FastPathOnlyInTheHighestTerm(t *testing.T) {
-	s := termStore{StableStore: raft.NewInmemStore()}
+	s := termGuardedStore{StableStore: raft.NewInmemStore()}
 	if err := errors.Join(s.SetUint64(currentTermKey, 5), s.SetUint64([]byte("LastVoteTerm"), 6)); err != nil {
 		t.Fatal(err)
 	}
 	for term, want := range map[uint64]bool{4: false, 5: true, 6: false} {
 		called := false
 		// Raft's handler may store the unchanged term, which must not deadlock.
-		got := s.whileTerm(term, func() { called = s.SetUint64(currentTermKey, term) == nil })
+		got := s.runIfTermCurrent(term, func() { called = s.SetUint64(currentTermKey, term) == nil })
 		if got != want || called != want {
 			t.Errorf("whileTerm(%d) = %v, called %v; want %v", term, got, called, want)
 		}
@@ -77,12 +77,12 @@ func TestTermStore_FastPathOnlyInTheHighestTerm(t *testing.T) {
 
 // Raft's handler may write the term that it has read, so no later one may be stored meanwhile.
 func TestTermStore_TermWaitsForTheFastPath(t *testing.T) {
-	s := termStore{StableStore: raft.NewInmemStore()}
+	s := termGuardedStore{StableStore: raft.NewInmemStore()}
 	if err := s.SetUint64(currentTermKey, 5); err != nil {
 		t.Fatal(err)
 	}
 	raised := make(chan error, 1)
-	ran := s.whileTerm(5, func() {
+	ran := s.runIfTermCurrent(5, func() {
 		go func() { raised <- s.SetUint64(currentTermKey, 6) }()
 		time.Sleep(20 * time.Millisecond) // real time: waiting for a mutex stops a fake clock
 		if err := s.SetUint64(currentTermKey, 5); err != nil {

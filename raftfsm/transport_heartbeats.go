@@ -8,15 +8,15 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// pacedTransport is the outermost Raft transport. It reduces the traffic of an idle leader.
+// heartbeatPacingTransport is the outermost Raft transport. It reduces the traffic of an idle leader.
 //
 // Raft alone would send each follower 35 requests a second, each waking two processes: 20
-// heartbeats, and 15 updates of the commit index (Config.CommitTimeout). pacedTransport allows four
+// heartbeats, and 15 updates of the commit index (Config.CommitTimeout). heartbeatPacingTransport allows four
 // heartbeats per timeout, aligned across followers. It sends the commit index only when it has
 // changed: after the next heartbeat, or immediately after a write that ends an idle period.
-type pacedTransport struct {
-	guardedTransport
-	interval time.Duration // time between heartbeats, a quarter of the heartbeat timeout
+type heartbeatPacingTransport struct {
+	leaderGuardTransport
+	heartbeatInterval time.Duration // time between heartbeats, a quarter of the heartbeat timeout
 
 	mu    sync.Mutex // guards peers
 	peers map[raft.ServerID]*followerState
@@ -24,38 +24,38 @@ type pacedTransport struct {
 
 // followerState is the leader's record of its requests to one follower.
 type followerState struct {
-	lastHeartbeat time.Time // time at which the last heartbeat was sent
-	missed        bool      // the last heartbeat failed
-	matchIndex    uint64    // last index known to match the leader's log
-	commitIndex   uint64
-	sendingCommit bool // a request with the commit index is in flight
+	lastHeartbeatAt     time.Time // time at which the last heartbeat was sent
+	lastHeartbeatFailed bool      // the last heartbeat failed
+	matchIndex          uint64    // last index known to match the leader's log
+	commitIndex         uint64
+	commitIndexInFlight bool // a request with the commit index is in flight
 
-	address    raft.ServerAddress        // address at which the follower last accepted a heartbeat
-	request    raft.AppendEntriesRequest // last accepted heartbeat, the template for commit index requests
-	lastAppend time.Time                 // time at which the follower last accepted entries
-	sendEarly  bool                      // the last entries ended an idle period, and their commit index is still to be sent
+	address              raft.ServerAddress        // address at which the follower last accepted a heartbeat
+	lastHeartbeatRequest raft.AppendEntriesRequest // last accepted heartbeat, the template for commit index requests
+	lastAppendAt         time.Time                 // time at which the follower last accepted entries
+	commitIndexPending   bool                      // the last entries ended an idle period, and their commit index is still to be sent
 }
 
 // Consumer implements raft.Transport.
-func (t *pacedTransport) Consumer() <-chan raft.RPC { return t.node.inbox.out }
+func (t *heartbeatPacingTransport) Consumer() <-chan raft.RPC { return t.node.inbox.out }
 
-func (t *pacedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t *heartbeatPacingTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	if req.PrevLogEntry > 0 || len(req.Entries) > 0 || req.LeaderCommitIndex > 0 {
 		entries := req.Entries
-		err := t.guardedTransport.AppendEntries(id, to, req, resp)
+		err := t.leaderGuardTransport.AppendEntries(id, to, req, resp)
 		if err != nil {
-			t.awaitReturn(id, req.Term)
+			t.waitForFollowerHeartbeat(id, req.Term)
 		} else if resp.Success {
-			t.sendRest(id, to, req, entries)
+			t.sendRemainingEntries(id, to, req, entries)
 			t.recordAccepted(id, req)
-			t.sendCommitEarly() // another follower may have completed the quorum already
+			t.sendCommitIndexEarly() // another follower may have completed the quorum already
 		}
 		return err
 	}
 	t.mu.Lock()
 	p := t.follower(id)
 	// Cap the wait: Time.Truncate uses the wall clock, which may have been set back.
-	wait := min(time.Until(p.lastHeartbeat.Truncate(t.interval).Add(t.interval)), t.interval)
+	wait := min(time.Until(p.lastHeartbeatAt.Truncate(t.heartbeatInterval).Add(t.heartbeatInterval)), t.heartbeatInterval)
 	t.mu.Unlock()
 	if wait > 0 {
 		select {
@@ -64,132 +64,132 @@ func (t *pacedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, 
 		}
 	}
 	t.mu.Lock()
-	p.lastHeartbeat = time.Now()
+	p.lastHeartbeatAt = time.Now()
 	t.mu.Unlock()
-	err := t.guardedTransport.AppendEntries(id, to, req, resp)
+	err := t.leaderGuardTransport.AppendEntries(id, to, req, resp)
 	t.mu.Lock()
-	p.missed = err != nil
+	p.lastHeartbeatFailed = err != nil
 	if err == nil && resp.Success {
-		p.address, p.request = to, *req
+		p.address, p.lastHeartbeatRequest = to, *req
 	}
 	t.mu.Unlock()
 	if err == nil && resp.Success {
-		t.sendCommit(id, to, req, t.node.db.Applied)
+		t.sendCommitIndex(id, to, req, t.node.db.Applied)
 	}
 	return err
 }
 
-// sendRest sends the entries that the size limit removed from req, and adds the accepted ones back
+// sendRemainingEntries sends the entries that the size limit removed from req, and adds the accepted ones back
 // to req. Raft reads 64 entries per request, so it would otherwise read large entries many times.
-// sendRest stops early if a commit may be waiting for the response. It also stops at a failure,
+// sendRemainingEntries stops early if a commit may be waiting for the response. It also stops at a failure,
 // which Raft's next request will encounter.
-func (t *pacedTransport) sendRest(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, entries []*raft.Log) {
+func (t *heartbeatPacingTransport) sendRemainingEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, entries []*raft.Log) {
 	for sent := len(req.Entries); sent < len(entries); sent = len(req.Entries) {
 		previous := entries[sent-1]
-		if previous.Index > req.LeaderCommitIndex || !t.mayBlock(id, req.Term) {
+		if previous.Index > req.LeaderCommitIndex || !t.mayBlockReplication(id, req.Term) {
 			return
 		}
 		next := *req
 		next.PrevLogEntry, next.PrevLogTerm, next.Entries = previous.Index, previous.Term, entries[sent:]
 		var resp raft.AppendEntriesResponse
-		if t.guardedTransport.AppendEntries(id, to, &next, &resp) != nil || !resp.Success {
+		if t.leaderGuardTransport.AppendEntries(id, to, &next, &resp) != nil || !resp.Success {
 			return
 		}
 		req.Entries = entries[:sent+len(next.Entries)]
 	}
 }
 
-// awaitReturn blocks while a follower is missing heartbeats. Raft doubles its back-off after each
+// waitForFollowerHeartbeat blocks while a follower is missing heartbeats. Raft doubles its back-off after each
 // failed request, up to 10 s, and does not reset it when the follower returns. Delaying the error
 // until then keeps the back-off short.
-func (t *pacedTransport) awaitReturn(id raft.ServerID, term uint64) {
-	for t.missedHeartbeat(id) && t.mayBlock(id, term) {
+func (t *heartbeatPacingTransport) waitForFollowerHeartbeat(id raft.ServerID, term uint64) {
+	for t.missedHeartbeat(id) && t.mayBlockReplication(id, term) {
 		select {
-		case <-time.After(t.interval):
+		case <-time.After(t.heartbeatInterval):
 		case <-t.node.ctx.Done():
 			return
 		}
 	}
 }
 
-func (t *pacedTransport) missedHeartbeat(id raft.ServerID) bool {
+func (t *heartbeatPacingTransport) missedHeartbeat(id raft.ServerID) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.follower(id).missed
+	return t.follower(id).lastHeartbeatFailed
 }
 
-// mayBlock reports whether the replication goroutine of a follower may be blocked: Raft must still
+// mayBlockReplication reports whether the replication goroutine of a follower may be blocked: Raft must still
 // be replicating to it in term, with no leadership transfer attempted. A transfer needs that
 // goroutine even to fail, and blocks all writes until then.
-func (t *pacedTransport) mayBlock(id raft.ServerID, term uint64) bool {
+func (t *heartbeatPacingTransport) mayBlockReplication(id raft.ServerID, term uint64) bool {
 	n := t.node
-	return n.raftStarted.Load() && n.raft.State() == raft.Leader && n.raft.CurrentTerm() == term && n.transferTerm.Load() < term &&
+	return n.raftStarted.Load() && n.raft.State() == raft.Leader && n.raft.CurrentTerm() == term && n.lastTransferTerm.Load() < term &&
 		slices.ContainsFunc(n.servers(), func(s raft.Server) bool { return s.ID == id })
 }
 
-// sendCommitEarly sends the commit index to the followers that have the entry, without waiting for
+// sendCommitIndexEarly sends the commit index to the followers that have the entry, without waiting for
 // a heartbeat, so that their watches, tokens and stale reads reflect a single write at once. It
 // does so only after an idle period of one heartbeat interval. With more frequent writes the next
 // append carries the index, and another request would only cost CPU.
-func (t *pacedTransport) sendCommitEarly() {
+func (t *heartbeatPacingTransport) sendCommitIndexEarly() {
 	n := t.node
 	if !n.raftStarted.Load() || n.raft.State() != raft.Leader {
 		return
 	}
-	term, applied := n.raft.CurrentTerm(), n.logs.Committed()
+	term, applied := n.raft.CurrentTerm(), n.logStore.Committed()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for id, p := range t.peers {
-		if p.request.Term == term && p.sendEarly && !p.missed && !p.sendingCommit && p.commitIndex < applied && applied <= p.matchIndex {
-			p.sendEarly = false
-			t.sendCommitLocked(id, p.address, &p.request, n.db.Applied)
+		if p.lastHeartbeatRequest.Term == term && p.commitIndexPending && !p.lastHeartbeatFailed && !p.commitIndexInFlight && p.commitIndex < applied && applied <= p.matchIndex {
+			p.commitIndexPending = false
+			t.sendCommitIndexLocked(id, p.address, &p.lastHeartbeatRequest, n.db.Applied)
 		}
 	}
 }
 
-// sendCommit sends the commit index to a follower that may lack it. It runs in the background, so
+// sendCommitIndex sends the commit index to a follower that may lack it. It runs in the background, so
 // that the next heartbeat waits neither for the store, which is locked while entries are applied,
 // nor for the follower's disk.
-func (t *pacedTransport) sendCommit(id raft.ServerID, to raft.ServerAddress, heartbeat *raft.AppendEntriesRequest, applied func() (index, term uint64)) {
+func (t *heartbeatPacingTransport) sendCommitIndex(id raft.ServerID, to raft.ServerAddress, heartbeat *raft.AppendEntriesRequest, applied func() (index, term uint64)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.sendCommitLocked(id, to, heartbeat, applied)
+	t.sendCommitIndexLocked(id, to, heartbeat, applied)
 }
 
-func (t *pacedTransport) sendCommitLocked(id raft.ServerID, to raft.ServerAddress, heartbeat *raft.AppendEntriesRequest, applied func() (index, term uint64)) {
+func (t *heartbeatPacingTransport) sendCommitIndexLocked(id raft.ServerID, to raft.ServerAddress, heartbeat *raft.AppendEntriesRequest, applied func() (index, term uint64)) {
 	p := t.follower(id)
-	if p.sendingCommit || p.commitIndex >= p.matchIndex {
+	if p.commitIndexInFlight || p.commitIndex >= p.matchIndex {
 		return
 	}
 	req, last, committed := *heartbeat, p.matchIndex, p.commitIndex
-	p.sendingCommit = t.node.calls.start(func() {
+	p.commitIndexInFlight = t.node.raftCallers.start(func() {
 		if index, term := applied(); committed < index && index <= last {
 			req.PrevLogEntry, req.PrevLogTerm, req.LeaderCommitIndex = index, term, index
 			var resp raft.AppendEntriesResponse
-			if err := t.guardedTransport.AppendEntries(id, to, &req, &resp); err == nil && resp.Success {
+			if err := t.leaderGuardTransport.AppendEntries(id, to, &req, &resp); err == nil && resp.Success {
 				t.recordAccepted(id, &req)
 			}
 		}
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		p.sendingCommit = false
+		p.commitIndexInFlight = false
 	})
 }
 
 // recordAccepted updates a follower's match and commit index after it has accepted req.
-func (t *pacedTransport) recordAccepted(id raft.ServerID, req *raft.AppendEntriesRequest) {
+func (t *heartbeatPacingTransport) recordAccepted(id raft.ServerID, req *raft.AppendEntriesRequest) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	p := t.follower(id)
 	p.matchIndex = req.PrevLogEntry + uint64(len(req.Entries))
 	if len(req.Entries) > 0 {
-		p.sendEarly, p.lastAppend = time.Since(p.lastAppend) >= t.interval, time.Now()
+		p.commitIndexPending, p.lastAppendAt = time.Since(p.lastAppendAt) >= t.heartbeatInterval, time.Now()
 	}
 	p.commitIndex = min(req.LeaderCommitIndex, p.matchIndex)
 }
 
 // follower returns the state of a follower, creating it if necessary. The caller holds t.mu.
-func (t *pacedTransport) follower(id raft.ServerID) *followerState {
+func (t *heartbeatPacingTransport) follower(id raft.ServerID) *followerState {
 	p := t.peers[id]
 	if p == nil {
 		p = &followerState{}

@@ -27,17 +27,17 @@ import (
 // A read still waits until the state has reached its index, so a notice that is dropped
 // only costs time.
 
-// inbox passes requests to Raft: those from the transport, and commit notices.
-type inbox struct {
-	node       *Node
-	out        chan raft.RPC
-	heartbeats chan raft.RPC // heartbeats that may not take the fast path
-	wake       chan struct{} // signalled when the pending notice may be deliverable
-	cancel     context.CancelFunc
-	calls      tracker
+// rpcInbox passes requests to Raft: those from the transport, and commit notices.
+type rpcInbox struct {
+	node               *Node
+	out                chan raft.RPC
+	slowPathHeartbeats chan raft.RPC // heartbeats that may not take the fast path
+	commitNoticeReady  chan struct{} // signalled when the pending notice may be deliverable
+	cancel             context.CancelFunc
+	goroutines         goroutineGroup
 
-	mu     sync.Mutex // guards notice
-	notice ReadIndex  // latest undelivered commit notice; zero if there is none
+	mu                  sync.Mutex // guards notice
+	pendingCommitNotice ReadIndex  // latest undelivered commit notice; zero if there is none
 }
 
 // maxQueuedHeartbeats bounds the heartbeats that wait for Raft's main loop. A leader has at
@@ -46,23 +46,23 @@ const maxQueuedHeartbeats = 16
 
 var errHeartbeatQueueFull = errors.New("raftfsm: heartbeat dropped: the Raft main loop is blocked")
 
-func newInbox(n *Node) *inbox {
-	return &inbox{node: n, out: make(chan raft.RPC), heartbeats: make(chan raft.RPC, maxQueuedHeartbeats), wake: make(chan struct{}, 1), cancel: func() {}}
+func newInbox(n *Node) *rpcInbox {
+	return &rpcInbox{node: n, out: make(chan raft.RPC), slowPathHeartbeats: make(chan raft.RPC, maxQueuedHeartbeats), commitNoticeReady: make(chan struct{}, 1), cancel: func() {}}
 }
 
 // start forwards requests until close. Raft needs them after Node.ctx has ended, too.
-func (b *inbox) start(requests <-chan raft.RPC) {
+func (b *rpcInbox) start(requests <-chan raft.RPC) {
 	ctx, cancel := context.WithCancel(context.Background())
 	b.cancel = cancel
-	b.calls.start(func() {
+	b.goroutines.start(func() {
 		for {
 			select {
 			case rpc := <-requests:
-				b.admit(ctx, rpc)
-			case rpc := <-b.heartbeats:
+				b.deliverWithBackpressure(ctx, rpc)
+			case rpc := <-b.slowPathHeartbeats:
 				b.deliver(ctx, rpc)
-			case <-b.wake:
-				if req := b.takeNotice(); req != nil {
+			case <-b.commitNoticeReady:
+				if req := b.takeCommitNotice(); req != nil {
 					b.deliver(ctx, raft.RPC{Command: req, RespChan: make(chan raft.RPCResponse, 1)})
 				}
 			case <-ctx.Done():
@@ -72,46 +72,46 @@ func (b *inbox) start(requests <-chan raft.RPC) {
 	})
 }
 
-func (b *inbox) close() {
+func (b *rpcInbox) close() {
 	b.cancel()
-	b.calls.close()
+	b.goroutines.close()
 }
 
 // queueHeartbeat passes a heartbeat to Raft's main loop, or fails it. It does not block.
-func (b *inbox) queueHeartbeat(rpc raft.RPC) {
+func (b *rpcInbox) queueHeartbeat(rpc raft.RPC) {
 	select {
-	case b.heartbeats <- rpc:
+	case b.slowPathHeartbeats <- rpc:
 	default:
 		rpc.Respond(new(raft.AppendEntriesResponse), errHeartbeatQueueFull)
 	}
 }
 
-// limitCommit returns a copy of req that commits nothing past its last entry, as the Raft
+// capCommitIndex returns a copy of req that commits nothing past its last entry, as the Raft
 // paper requires. hashicorp/raft commits up to the end of the follower's log, which may
 // hold a conflicting suffix that req has not reached.
-func limitCommit(req *raft.AppendEntriesRequest) *raft.AppendEntriesRequest {
+func capCommitIndex(req *raft.AppendEntriesRequest) *raft.AppendEntriesRequest {
 	limited := *req
 	limited.LeaderCommitIndex = min(req.LeaderCommitIndex, req.PrevLogEntry+uint64(len(req.Entries)))
 	return &limited
 }
 
-// admit delivers a request, but delays new entries while the state machine has more than
-// Options.maxBacklog bytes to apply. Raft itself would queue 128 requests in memory, 256 MiB for
+// deliverWithBackpressure delivers a request, but delays new entries while the state machine has more than
+// Options.maxUnappliedBytes bytes to apply. Raft itself would queue 128 requests in memory, 256 MiB for
 // a member that catches up from a long log. Other requests overtake a delayed one.
-func (b *inbox) admit(ctx context.Context, rpc raft.RPC) {
+func (b *rpcInbox) deliverWithBackpressure(ctx context.Context, rpc raft.RPC) {
 	n := b.node
 	var index uint64
 	if req, ok := rpc.Command.(*raft.AppendEntriesRequest); ok {
-		rpc.Command = limitCommit(req)
+		rpc.Command = capCommitIndex(req)
 		if len(req.Entries) > 0 {
-			index = n.logs.backlogStart(n.logs.Committed(), n.raft.CommitIndex(), n.o.maxBacklog)
+			index = n.logStore.appliedIndexForBacklog(n.logStore.Committed(), n.raft.CommitIndex(), n.o.maxUnappliedBytes)
 		}
 	}
 	if index == 0 {
 		b.deliver(ctx, rpc)
 		return
 	}
-	b.calls.start(func() {
+	b.goroutines.start(func() {
 		if err := n.db.WaitApplied(ctx, index); err != nil {
 			rpc.Respond(new(raft.AppendEntriesResponse), err) // the member is stopping
 			return
@@ -120,64 +120,64 @@ func (b *inbox) admit(ctx context.Context, rpc raft.RPC) {
 	})
 }
 
-func (b *inbox) deliver(ctx context.Context, rpc raft.RPC) {
+func (b *rpcInbox) deliver(ctx context.Context, rpc raft.RPC) {
 	select {
 	case b.out <- rpc:
 	case <-ctx.Done():
 	}
 }
 
-// noteCommitted queues a commit notice for the entry in a ReadIndex response. The entry is
+// queueCommitNotice queues a commit notice for the entry in a ReadIndex response. The entry is
 // committed as soon as the local log has it. It does not block.
-func (b *inbox) noteCommitted(r ReadIndex) {
+func (b *rpcInbox) queueCommitNotice(r ReadIndex) {
 	b.mu.Lock()
-	if r.Committed.Index > 0 && r.Committed.Index >= b.notice.Committed.Index {
-		b.notice = r
+	if r.Committed.Index > 0 && r.Committed.Index >= b.pendingCommitNotice.Committed.Index {
+		b.pendingCommitNotice = r
 	}
 	b.mu.Unlock()
-	b.retryNotice()
+	b.retryCommitNotice()
 }
 
-// retryNotice wakes the inbox if a commit notice is pending. It is called after each log append.
-func (b *inbox) retryNotice() {
+// retryCommitNotice wakes the inbox if a commit notice is pending. It is called after each log append.
+func (b *rpcInbox) retryCommitNotice() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.notice.Committed.Index == 0 {
+	if b.pendingCommitNotice.Committed.Index == 0 {
 		return
 	}
 	select {
-	case b.wake <- struct{}{}:
+	case b.commitNoticeReady <- struct{}{}:
 	default:
 	}
 }
 
-// takeNotice returns the request for the pending notice, or nil. The notice stays pending
+// takeCommitNotice returns the request for the pending notice, or nil. The notice stays pending
 // while the log lacks its entry, and is dropped if its sender is no longer the leader.
-func (b *inbox) takeNotice() *raft.AppendEntriesRequest {
+func (b *rpcInbox) takeCommitNotice() *raft.AppendEntriesRequest {
 	n := b.node
 	b.mu.Lock()
-	r := b.notice
+	r := b.pendingCommitNotice
 	b.mu.Unlock()
 	mark := r.Committed
 	addr, leader := n.raft.LeaderWithID()
 	id, _ := splitServerID(leader)
 	wanted := mark.Index > n.raft.CommitIndex() && r.Term == n.raft.CurrentTerm() &&
-		id == r.LeaderID && leader != n.localID && !n.diverged.has(leader)
+		id == r.LeaderID && leader != n.localID && !n.divergedPeers.has(leader)
 	// The checksum is compared too: members that lost data can use a term twice.
 	var entry raft.Log
-	if wanted && (n.logs.Store.GetLog(mark.Index, &entry) != nil || fingerprintOf(&entry) != mark) {
+	if wanted && (n.logStore.Store.GetLog(mark.Index, &entry) != nil || fingerprintOf(&entry) != mark) {
 		return nil
 	}
 	b.mu.Lock()
-	if b.notice == r {
-		b.notice = ReadIndex{}
+	if b.pendingCommitNotice == r {
+		b.pendingCommitNotice = ReadIndex{}
 	}
 	b.mu.Unlock()
 	if !wanted {
 		return nil
 	}
 	return &raft.AppendEntriesRequest{
-		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(leader), Addr: n.trans.EncodePeer(leader, addr)},
+		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(leader), Addr: n.transport.EncodePeer(leader, addr)},
 		Term:      r.Term, PrevLogEntry: mark.Index, PrevLogTerm: mark.Term, LeaderCommitIndex: mark.Index,
 	}
 }

@@ -20,7 +20,7 @@ func isolateFollowerWithTwoEntries(t *testing.T, c *testCluster) (leader, follow
 	t.Cleanup(member.kill) // the follower's log no longer matches the cluster's
 	synctest.Wait()
 
-	if err := follower.logs.GetLog(follower.raft.LastIndex(), &first); err != nil {
+	if err := follower.logStore.GetLog(follower.raft.LastIndex(), &first); err != nil {
 		t.Fatal(err)
 	}
 	first.Index++
@@ -34,7 +34,7 @@ func isolateFollowerWithTwoEntries(t *testing.T, c *testCluster) (leader, follow
 // is handled.
 func appendFrom(t *testing.T, leader, follower *Node, commit uint64, entries ...*raft.Log) {
 	term := entries[0].Term
-	follower.inbox.admit(t.Context(), raft.RPC{RespChan: make(chan raft.RPCResponse, 1), Command: &raft.AppendEntriesRequest{
+	follower.inbox.deliverWithBackpressure(t.Context(), raft.RPC{RespChan: make(chan raft.RPCResponse, 1), Command: &raft.AppendEntriesRequest{
 		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(leader.localID), Addr: []byte(leader.Address())},
 		Term:      term, PrevLogEntry: entries[0].Index - 1, PrevLogTerm: term, Entries: entries, LeaderCommitIndex: commit,
 	}})
@@ -76,7 +76,7 @@ func TestInbox_NoticeCommitsOnlyTheNamedEntry(t *testing.T) {
 		} {
 			r := ReadIndex{Index: first.Index, Term: term, LeaderID: leader.ID(), Committed: fingerprintOf(&first)}
 			tc.change(&r)
-			n.inbox.noteCommitted(r)
+			n.inbox.queueCommitNotice(r)
 			synctest.Wait()
 			if applied, _ := n.db.Applied(); applied != tc.want || n.raft.CurrentTerm() != term {
 				t.Errorf("%s: applied entry %d in term %d, want %d in term %d", tc.name, applied, n.raft.CurrentTerm(), tc.want, term)

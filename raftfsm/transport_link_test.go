@@ -108,7 +108,7 @@ func TestLink_SnapshotOverASlowLink(t *testing.T) {
 		free.Store(1 << 40)
 		c := newLinkedCluster(t, func(o *Options) {
 			o.SnapshotEntries, o.TrailingLogs, o.HoldLog = most, 5, -1
-			o.freeDisk = func(string) int64 { return free.Load() }
+			o.freeDiskBytes = func(string) int64 { return free.Load() }
 		})
 		c.startAll()
 		f, leader := c.followers()[0], c.leader().running()
@@ -119,7 +119,7 @@ func TestLink_SnapshotOverASlowLink(t *testing.T) {
 			seq++
 			c.ingest(testBatch(t, 9, seq, "n", 1))
 			time.Sleep(time.Second)
-			entries, _ := leader.logs.size()
+			entries, _ := leader.logStore.size()
 			return entries
 		}
 		for range 5 * most {
@@ -133,11 +133,11 @@ func TestLink_SnapshotOverASlowLink(t *testing.T) {
 			load()
 		}
 		synctest.Wait()
-		if entries, _ := leader.logs.size(); n.Stats().Installs > 0 || entries < 2*most || len(leader.Status().LogHolds) == 0 {
+		if entries, _ := leader.logStore.size(); n.Stats().Installs > 0 || entries < 2*most || len(leader.Status().LogHolds) == 0 {
 			t.Errorf("%d entries are left of the log for a member that gets its snapshot", entries)
 		}
 		free.Store(0)
-		if limit := leader.holdLimit(true); limit != 0 {
+		if limit := leader.maxLogBytesForPeer(true); limit != 0 {
 			t.Errorf("%d bytes of the log are kept on a disk that is full", limit)
 		}
 		free.Store(1 << 40)

@@ -18,7 +18,7 @@ import (
 // index on. For an unreachable peer it uses the last known index, or else the start of the log.
 // Nothing is persisted or agreed on, since a wrong decision costs only disk space or a snapshot.
 //
-// A hold ends when the member has caught up or is removed, when its entries exceed holdLimit, or
+// A hold ends when the member has caught up or is removed, when its entries exceed maxLogBytesForPeer, or
 // when it has been absent for Options.HoldLog.
 
 const (
@@ -43,23 +43,23 @@ type LogHold struct {
 	LimitBytes int64 // above this size the entries are deleted, and the member needs a snapshot
 }
 
-// logHolder tracks the progress of the other members and the entries held for them.
-type logHolder struct {
+// laggingPeerTracker tracks the progress of the other members and the entries held for them.
+type laggingPeerTracker struct {
 	peers map[raft.ServerID]*peerProgress // owned by the truncate loop
 
-	mu    sync.Mutex // guards holds
-	holds []LogHold  // sorted by member
+	mu               sync.Mutex // guards holds
+	retainedForPeers []LogHold  // sorted by member
 }
 
 type peerProgress struct {
-	applied     uint64    // last reported applied index; initially the first index of the local log
-	absentSince time.Time // zero while the member responds and can accept entries
-	lagging     bool      // the member is absent, or lacks entries that a truncation would remove
-	held        bool
+	appliedIndex uint64    // last reported applied index; initially the first index of the local log
+	absentSince  time.Time // zero while the member responds and can accept entries
+	lagging      bool      // the member is absent, or lacks entries that a truncation would remove
+	logRetained  bool
 }
 
-// hasLaggingPeer reports whether a member was lagging at the last call to reviewHolds.
-func (h *logHolder) hasLaggingPeer() bool {
+// hasLaggingPeer reports whether a member was lagging at the last call to firstIndexNeededByPeers.
+func (h *laggingPeerTracker) hasLaggingPeer() bool {
 	for _, p := range h.peers {
 		if p.lagging {
 			return true
@@ -68,55 +68,55 @@ func (h *logHolder) hasLaggingPeer() bool {
 	return false
 }
 
-func (h *logHolder) list() []LogHold {
+func (h *laggingPeerTracker) list() []LogHold {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return slices.Clone(h.holds)
+	return slices.Clone(h.retainedForPeers)
 }
 
-// reviewHolds polls the other members and returns the first index that must stay in the log for
+// firstIndexNeededByPeers polls the other members and returns the first index that must stay in the log for
 // them, or 0 if no entries are held.
-func (n *Node) reviewHolds() (keep uint64) {
-	n.pollProgress()
-	first := n.logs.cachedFirstIndex()
+func (n *Node) firstIndexNeededByPeers() (keep uint64) {
+	n.pollPeerProgress()
+	first := n.logStore.cachedFirstIndex()
 	applied, _ := n.db.Applied()
 	last := n.raft.LastIndex()
 	cut := min(applied, last-min(last, n.trailingEntries()))
 	var holds []LogHold
-	for server, p := range n.holder.peers {
+	for server, p := range n.laggingPeers.peers {
 		// Keep the entry at the member's applied index too: Raft sends its term with the next
 		// entry.
-		from := max(p.applied, first, 1)
-		hold := LogHold{LimitBytes: n.holdLimit(p.absentSince.IsZero())}
+		from := max(p.appliedIndex, first, 1)
+		hold := LogHold{LimitBytes: n.maxLogBytesForPeer(p.absentSince.IsZero())}
 		hold.Member, _ = splitServerID(server)
-		_, hold.Bytes = n.logs.sizeFrom(from)
-		refusal := n.reasonNotToHold(p, hold, first)
+		_, hold.Bytes = n.logStore.sizeFrom(from)
+		refusal := n.reasonNotToRetainLog(p, hold, first)
 		// This includes members that are past the truncation point, because the flush may end at a
 		// later index.
 		if refusal == "" && (keep == 0 || from < keep) {
 			keep = from
 		}
-		p.lagging = p.applied < cut || !p.absentSince.IsZero()
+		p.lagging = p.appliedIndex < cut || !p.absentSince.IsZero()
 		held := refusal == "" && from < cut
 		switch {
-		case held && !p.held && !p.absentSince.IsZero():
+		case held && !p.logRetained && !p.absentSince.IsZero():
 			n.log.Info("holding the log for an absent member", "id", hold.Member, "limit_bytes", hold.LimitBytes)
-		case p.held && refusal != "":
+		case p.logRetained && refusal != "":
 			n.log.Warn("log is no longer held, the member will need a snapshot", "id", hold.Member, "reason", refusal, "bytes", hold.Bytes, "limit_bytes", hold.LimitBytes)
 		}
-		if p.held = held; held {
+		if p.logRetained = held; held {
 			holds = append(holds, hold)
 		}
 	}
 	slices.SortFunc(holds, func(a, b LogHold) int { return strings.Compare(a.Member, b.Member) })
-	n.holder.mu.Lock()
-	defer n.holder.mu.Unlock()
-	n.holder.holds = holds
+	n.laggingPeers.mu.Lock()
+	defer n.laggingPeers.mu.Unlock()
+	n.laggingPeers.retainedForPeers = holds
 	return keep
 }
 
-// reasonNotToHold returns the reason for not holding the log for a member, or "".
-func (n *Node) reasonNotToHold(p *peerProgress, hold LogHold, first uint64) string {
+// reasonNotToRetainLog returns the reason for not holding the log for a member, or "".
+func (n *Node) reasonNotToRetainLog(p *peerProgress, hold LogHold, first uint64) string {
 	switch {
 	case hold.Bytes > hold.LimitBytes:
 		return "size limit"
@@ -126,31 +126,31 @@ func (n *Node) reasonNotToHold(p *peerProgress, hold LogHold, first uint64) stri
 		return ""
 	case time.Since(p.absentSince) >= n.o.HoldLog:
 		return "time limit"
-	case p.applied+1 < first:
+	case p.appliedIndex+1 < first:
 		return "already truncated"
 	}
 	return ""
 }
 
-// holdLimit returns the maximum number of log bytes to keep for a member. An absent member gets as
+// maxLogBytesForPeer returns the maximum number of log bytes to keep for a member. An absent member gets as
 // much as it can apply in the time of a snapshot install. A present member may already be receiving
 // a snapshot, so its limit is at least the size of the state.
-func (n *Node) holdLimit(present bool) int64 {
+func (n *Node) maxLogBytesForPeer(present bool) int64 {
 	state := n.db.SizeBytes()
 	limit := min(holdFloor*n.o.SnapshotBytes+state/replayCost, maxHeldBytes)
 	if present {
 		limit = max(limit, n.o.SnapshotBytes+state)
 	}
-	if free := n.o.freeDisk(n.dir); free >= 0 {
+	if free := n.o.freeDiskBytes(n.dir); free >= 0 {
 		// A held log must never use up this member's disk reserve.
 		limit = min(limit, max(0, free-max(0, n.o.MinFreeDisk))/retainedDiskDivisor)
 	}
 	return limit
 }
 
-// pollProgress updates holder.peers. It does not use pollMembers, whose results feed the status and
+// pollPeerProgress updates holder.peers. It does not use pollMembers, whose results feed the status and
 // the log clock.
-func (n *Node) pollProgress() {
+func (n *Node) pollPeerProgress() {
 	peers := make(map[raft.ServerID]*peerProgress)
 	ctx, cancel := context.WithTimeout(n.ctx, peerTimeout)
 	defer cancel()
@@ -159,9 +159,9 @@ func (n *Node) pollProgress() {
 		if s.ID == n.localID || n.o.Peers == nil {
 			continue
 		}
-		p := n.holder.peers[s.ID]
+		p := n.laggingPeers.peers[s.ID]
 		if p == nil {
-			p = &peerProgress{applied: n.logs.cachedFirstIndex()}
+			p = &peerProgress{appliedIndex: n.logStore.cachedFirstIndex()}
 		}
 		peers[s.ID] = p
 		wg.Go(func() {
@@ -169,11 +169,11 @@ func (n *Node) pollProgress() {
 			id, uuid := splitServerID(s.ID)
 			answered := err == nil && h.ID == id && (h.UUID == "" || h.UUID == uuid)
 			if answered {
-				p.applied = h.AppliedIndex
+				p.appliedIndex = h.AppliedIndex
 			}
-			short := h.FreeDiskBytes >= 0 && h.FreeDiskBytes < h.MinFreeDisk || n.members.isSuspended(s.ID)
+			short := h.FreeDiskBytes >= 0 && h.FreeDiskBytes < h.MinFreeDisk || n.members.isReplicationSuspended(s.ID)
 			// A member that cannot read snapshots is not receiving one, so treat it as absent.
-			stuck := p.applied+1 < n.logs.cachedFirstIndex() && !n.readsSnapshots(h.Formats)
+			stuck := p.appliedIndex+1 < n.logStore.cachedFirstIndex() && !n.canInstallOurSnapshots(h.Formats)
 			switch {
 			case answered && !short && !stuck:
 				p.absentSince = time.Time{}
@@ -183,5 +183,5 @@ func (n *Node) pollProgress() {
 		})
 	}
 	wg.Wait()
-	n.holder.peers = peers
+	n.laggingPeers.peers = peers
 }

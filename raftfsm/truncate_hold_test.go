@@ -163,7 +163,7 @@ func TestInbox_BacklogOfTheStateMachineIsBounded(t *testing.T) {
 		var paused atomic.Bool
 		defer paused.Store(false)
 		n := m.start(func(o *Options) {
-			o.maxBacklog = 1000
+			o.maxUnappliedBytes = 1000
 			o.wrapFSM = func(f raft.FSM) raft.FSM { return pausedFSM{f.(raft.BatchingFSM), &paused} }
 		})
 		c.ingestMany(1, 1, 1, "n", 1)
@@ -173,7 +173,7 @@ func TestInbox_BacklogOfTheStateMachineIsBounded(t *testing.T) {
 			c.ingest(testBatch(t, 1, seq+2, "n", 1))
 			time.Sleep(10 * time.Millisecond)
 		}
-		if _, queued := n.logs.sizeFrom(n.logs.Committed() + 1); queued > 1500 {
+		if _, queued := n.logStore.sizeFrom(n.logStore.Committed() + 1); queued > 1500 {
 			t.Errorf("%d bytes wait for the state machine, want 1000 and one request", queued)
 		}
 		paused.Store(false)
@@ -186,19 +186,19 @@ func TestLogStore_TruncatesALongLogInSteps(t *testing.T) {
 	inBubble(t, 1, tune, func(t *testing.T, c *testCluster) {
 		c.ingestMany(1, 1, 20, "n", 1)
 		n := c.leader().running()
-		n.logs.mu.Lock()
-		for i := range n.logs.sizes { // three entries make a step
-			n.logs.sizes[i] += deleteStepBytes / 3
-			n.logs.bytes += deleteStepBytes / 3
+		n.logStore.mu.Lock()
+		for i := range n.logStore.entrySizes { // three entries make a step
+			n.logStore.entrySizes[i] += deleteStepBytes / 3
+			n.logStore.totalBytes += deleteStepBytes / 3
 		}
-		n.logs.mu.Unlock()
-		if end := n.logs.stepEnd(1); end != 3 {
+		n.logStore.mu.Unlock()
+		if end := n.logStore.deleteStepEnd(1); end != 3 {
 			t.Errorf("stepEnd(1) = %d, want 3", end)
 		}
-		if err := n.snapshotKeeping(t.Context(), 11); err != nil {
+		if err := n.snapshotKeepingLogFrom(t.Context(), 11); err != nil {
 			t.Fatal(err)
 		}
-		if first, err := n.logs.FirstIndex(); err != nil || first != 11 {
+		if first, err := n.logStore.FirstIndex(); err != nil || first != 11 {
 			t.Errorf("FirstIndex() = %d, %v, want 11", first, err)
 		}
 	})

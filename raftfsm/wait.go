@@ -33,15 +33,15 @@ func (b *broadcast) fire() {
 	}
 }
 
-// tracker runs goroutines. Closing it rejects new goroutines and waits for the running ones.
-type tracker struct {
+// goroutineGroup runs goroutines. Closing it rejects new goroutines and waits for the running ones.
+type goroutineGroup struct {
 	mu     sync.Mutex // guards closed, and prevents wg.Add during wg.Wait
 	closed bool
 	wg     sync.WaitGroup
 }
 
 // start runs f in a goroutine. It returns false if the tracker is closed.
-func (t *tracker) start(f func()) bool {
+func (t *goroutineGroup) start(f func()) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.closed {
@@ -51,7 +51,7 @@ func (t *tracker) start(f func()) bool {
 	return true
 }
 
-func (t *tracker) close() {
+func (t *goroutineGroup) close() {
 	t.mu.Lock()
 	t.closed = true
 	t.mu.Unlock()
@@ -76,7 +76,7 @@ func (n *Node) runEvery(d time.Duration, f func()) {
 // goroutine keeps waiting for the future; shutdown waits for that goroutine before it stops Raft.
 func (n *Node) awaitFuture(ctx context.Context, start func() raft.Future) error {
 	done := make(chan error, 1)
-	if !n.calls.start(func() { done <- start().Error() }) {
+	if !n.raftCallers.start(func() { done <- start().Error() }) {
 		return ErrClosed
 	}
 	select {

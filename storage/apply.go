@@ -23,41 +23,41 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 	if err := db.checkUsable(); err != nil {
 		return nil, err
 	}
-	if e.Index <= db.liveState.index {
+	if e.Index <= db.appliedState.index {
 		return nil, nil
 	}
 	if err := db.checkEntry(e); err != nil {
 		return nil, fmt.Errorf("storage: entry %d: %w", e.Index, err)
 	}
 	var outcomes []Outcome
-	db.liveState.advanceClock(e.ClockMs)
+	db.appliedState.advanceClock(e.ClockMs)
 	db.evictExpiredProducers()
-	db.advanceCutoffs()
-	db.evictInactive()
+	db.advanceRetentionCutoffs()
+	db.evictInactiveSeries()
 	switch e.Kind {
 	case KindInit:
-		db.initialise(e.Cluster)
+		db.applyInit(e.Cluster)
 	case KindFormat:
 		db.enableFormat(e.Format)
 	case KindRetention:
 		db.changeRetention(e.Tiers)
 	case KindAcceptClock:
-		db.acceptClock()
+		db.acceptClockJump()
 	case KindSetClock:
 		db.setClock(e.SetMs)
 	case KindCoarse:
-		db.liveState.coarse = db.liveState.coarse.withSpans(e.Coarse, db.cluster.Tiers, db.liveState.cutoffs)
+		db.appliedState.coarseSpans = db.appliedState.coarseSpans.withSpans(e.Coarse, db.cluster.Tiers, db.appliedState.cutoffs)
 		db.currentHead.needsFlush = true
 	case KindToken:
-		db.liveState.tokens = db.liveState.tokens.withToken(e.Token)
+		db.appliedState.tokens = db.appliedState.tokens.withToken(e.Token)
 		db.currentHead.needsFlush = true
 		db.requestFlush() // a member that restarts without a quorum reads tokens from its file
 	case KindDelete:
 		outcomes = []Outcome{{Status: Applied, Index: e.Index, Removal: db.applyDelete(e.Deletion, e.Index)}}
-		db.catalogue.markChanged(e.Deletion.Metric, e.Index)
+		db.catalogue.recordMetricChange(e.Deletion.Metric, e.Index)
 	case KindQuarantine:
 		outcomes = []Outcome{{Status: Applied, Index: e.Index, Removal: db.applyQuarantine(e.Quarantine, e.Index)}}
-		db.catalogue.markChanged(e.Quarantine.Metric, e.Index)
+		db.catalogue.recordMetricChange(e.Quarantine.Metric, e.Index)
 	case KindBatches:
 		outcomes = make([]Outcome, len(e.Batches))
 		for i := range e.Batches {
@@ -66,7 +66,7 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 	case KindMarked:
 		outcomes = make([]Outcome, len(e.Marked))
 		for i := range e.Marked {
-			outcomes[i] = db.applyMarked(&e.Marked[i], e.Index)
+			outcomes[i] = db.applyMarkedEntry(&e.Marked[i], e.Index)
 		}
 	}
 	db.setAppliedIndex(e.Index, e.Term)
@@ -114,60 +114,60 @@ func (db *DB) checkEntry(e *Entry) error {
 	return fmt.Errorf("kind %d is not known to this version: update this member", e.Kind)
 }
 
-// initialise stores the cluster settings. It does nothing if an earlier KindInit entry has already
+// applyInit stores the cluster settings. It does nothing if an earlier KindInit entry has already
 // set them.
-func (db *DB) initialise(c *Cluster) {
+func (db *DB) applyInit(c *Cluster) {
 	if db.cluster.ID != "" {
 		return
 	}
 	db.cluster = Cluster{ID: c.ID, Precision: c.Precision, Tiers: slices.Clone(c.Tiers), Format: c.Format}
-	db.liveState.initTiers(len(c.Tiers))
-	db.catalogue.activeIndex.base = c.Tiers.Base()
+	db.appliedState.initTiers(len(c.Tiers))
+	db.catalogue.recentSeries.baseWidth = c.Tiers.Base()
 	// a new cluster has no data that a clock jump could expire
-	db.liveState.suspendedAtMs, db.liveState.expiryMs = 0, db.liveState.clockMs
+	db.appliedState.expirySuspendedAtMs, db.appliedState.expiryClockMs = 0, db.appliedState.clockMs
 	db.currentHead.needsFlush = true
-	db.advanceCutoffs()
+	db.advanceRetentionCutoffs()
 }
 
 // setAppliedIndex records the applied index and wakes the callers of WaitApplied that wait for it.
 func (db *DB) setAppliedIndex(index, term uint64) {
-	db.liveState.index, db.liveState.term = index, term
-	db.liveState.metrics, db.liveState.nodes = uint32(len(db.catalogue.metrics)), db.catalogue.nodes.len()
-	db.liveState.marks = uint32(db.marks.len())
-	db.liveState.totals = uint32(len(db.catalogue.totals))
-	db.waiters = slices.DeleteFunc(db.waiters, func(w indexWaiter) bool {
+	db.appliedState.index, db.appliedState.term = index, term
+	db.appliedState.metricCount, db.appliedState.nodeCount = uint32(len(db.catalogue.metrics)), db.catalogue.nodes.len()
+	db.appliedState.markCount = uint32(db.marks.len())
+	db.appliedState.totalCount = uint32(len(db.catalogue.totals))
+	db.indexWaiters = slices.DeleteFunc(db.indexWaiters, func(w indexWaiter) bool {
 		if w.index > index {
 			return false
 		}
 		close(w.reached)
 		return true
 	})
-	if db.currentHead.bytes > db.headLimit && db.frozenHead == nil {
+	if db.currentHead.sizeBytes > db.headLimitBytes && db.frozenHead == nil {
 		db.requestFlush()
 	}
 }
 
 func (db *DB) applyBatch(b *Batch, index uint64) Outcome {
-	status, rejected := db.producers.classifyBatch(b, db.liveState.expiryMs, db.liveState.dedupCutoffMs())
+	status, rejected := db.producers.classifyBatch(b, db.appliedState.expiryClockMs, db.appliedState.dedupCutoffMs())
 	if status != Applied {
 		return Outcome{Status: status, Refused: rejected, Index: index}
 	}
 	if !db.ingestDeltas(b.Deltas, index) {
 		return Outcome{Status: TotalOverflow, Index: index}
 	}
-	s := resolvedBatch{id: b.Producer, seq: b.Seq, lastMs: db.liveState.producerActivityMs(b), expiryMs: db.liveState.expiryMs, batchRecord: batchRecord{b.Hash, b.Refused}}
+	s := appliedBatch{id: b.Producer, seq: b.Seq, producerActivityMs: db.appliedState.producerActivityMs(b), expiryClockMs: db.appliedState.expiryClockMs, batchRecord: batchRecord{b.Hash, b.Refused}}
 	if b.Producer.SharedByRequests() && db.producers[b.Producer] == nil {
-		db.sharedProducers++
+		db.idempotencyProducerCount++
 	}
-	db.producers.resolve(s)
-	db.currentHead.resolved = appendDoubling(db.currentHead.resolved, s)
-	db.currentHead.bytes += deltaOverhead
+	db.producers.recordApplied(s)
+	db.currentHead.appliedBatches = appendWithDoubledCapacity(db.currentHead.appliedBatches, s)
+	db.currentHead.sizeBytes += deltaOverhead
 	for i := range b.Sums {
 		if db.quarantineRulesFor(b.Sums[i].Metric) != nil {
 			continue // some deltas of this merge may have been quarantined
 		}
 		m, _ := db.catalogue.ensureMetric(b.Sums[i].Metric)
-		db.currentHead.addSum(m, db.cluster.Tiers.Base().Floor(b.Sums[i].Start), &b.Sums[i])
+		db.currentHead.attachBatchMerge(m, db.cluster.Tiers.Base().Floor(b.Sums[i].Start), &b.Sums[i])
 	}
 	return Outcome{Status: Applied, Refused: rejected, Index: index}
 }
@@ -175,14 +175,14 @@ func (db *DB) applyBatch(b *Batch, index uint64) Outcome {
 // ingestDeltas adds deltas to the head. It adds none and returns false if the total number of
 // values would exceed MaxTotal.
 func (db *DB) ingestDeltas(deltas []Delta, index uint64) bool {
-	total := db.liveState.totalValues
+	total := db.appliedState.totalValues
 	for i := range deltas {
 		if deltas[i].Count > MaxTotal-total {
 			return false
 		}
 		total += deltas[i].Count
 	}
-	db.liveState.totalValues = total
+	db.appliedState.totalValues = total
 	db.currentHead.needsFlush = true
 	var m *metric
 	for i := range deltas {
@@ -199,19 +199,19 @@ func (db *DB) applyDelta(d *Delta, m *metric, index uint64) *metric {
 	}
 	start, name := db.cluster.Tiers.Base().Floor(d.Start), d.Metric
 	if w := db.quarantineRulesFor(name); w.isQuarantined(d.Node, start) {
-		name = w.shadowName
+		name = w.quarantineMetricName
 	}
 	if m == nil || m.name != name {
 		m = db.addMetric(name)
 	}
 	node := db.addNode(d.Node)
-	m.changedIndex, db.catalogue.changedIndex = index, index
-	m.extend(window.Span{From: start, To: start + 1})
+	m.lastChangeLogIndex, db.catalogue.lastChangeLogIndex = index, index
+	m.extendValueSpan(window.Span{From: start, To: start + 1})
 	db.catalogue.addSeries(m, node)
-	db.catalogue.nodeExtents.extend(node, start, start)
-	db.applySignal(m, node, start, rows.SignalValue)
-	db.currentHead.add(m.number, start, node, d, start < db.liveState.cutoffs.fleet[0])
-	db.currentHead.addToTotals(m.totals, start)
+	db.catalogue.nodeTimeBounds.widenBounds(node, start, start)
+	db.applyLivenessSignal(m, node, start, rows.SignalValue)
+	db.currentHead.add(m.number, start, node, d, start < db.appliedState.cutoffs.fleetRows[0])
+	db.currentHead.addToTotals(m.containingTotals, start)
 	return m
 }
 
@@ -219,7 +219,7 @@ func (db *DB) applyDelta(d *Delta, m *metric, index uint64) *metric {
 func (db *DB) addMetric(name string) *metric {
 	m, isNew := db.catalogue.ensureMetric(name)
 	if isNew {
-		db.currentHead.bytes += int64(len(name))
+		db.currentHead.sizeBytes += int64(len(name))
 	}
 	return m
 }
@@ -228,8 +228,8 @@ func (db *DB) addMetric(name string) *metric {
 func (db *DB) addNode(id string) uint32 {
 	node, isNew := db.catalogue.ensureNode(id)
 	if isNew {
-		db.currentHead.bytes += int64(len(id))
-		db.catalogue.activeIndex.metricsByNode.addNode(node, db.liveState.clockMs/60_000)
+		db.currentHead.sizeBytes += int64(len(id))
+		db.catalogue.recentSeries.metricsByNode.addNode(node, db.appliedState.clockMs/60_000)
 	}
 	return node
 }
@@ -243,11 +243,11 @@ func (db *DB) SetConfiguration(index, term uint64, conf []byte) {
 	if db.checkUsable() != nil {
 		return // the DB has stopped, and the next Apply returns the error
 	}
-	if index > db.config.index {
-		db.config = raftConfiguration{index: index, bytes: slices.Clone(conf)}
+	if index > db.raftConfig.index {
+		db.raftConfig = raftConfiguration{index: index, encoded: slices.Clone(conf)}
 		db.currentHead.needsFlush = true
 	}
-	if index > db.liveState.index {
+	if index > db.appliedState.index {
 		db.setAppliedIndex(index, term)
 	}
 }
@@ -256,21 +256,21 @@ func (db *DB) SetConfiguration(index, term uint64, conf []byte) {
 func (db *DB) Configuration() []byte {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.config.bytes
+	return db.raftConfig.encoded
 }
 
 // Applied returns index and term of the last entry that was applied.
 func (db *DB) Applied() (index, term uint64) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.liveState.index, db.liveState.term
+	return db.appliedState.index, db.appliedState.term
 }
 
 // ClockMs returns the log clock, in unix milliseconds.
 func (db *DB) ClockMs() int64 {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.liveState.clockMs
+	return db.appliedState.clockMs
 }
 
 // Cluster returns the cluster settings, and false before KindInit has been applied.
@@ -289,22 +289,22 @@ type indexWaiter struct {
 // WaitApplied returns once the entry at index is applied.
 func (db *DB) WaitApplied(ctx context.Context, index uint64) error {
 	db.mu.Lock()
-	if err := db.checkUsable(); err != nil || db.liveState.index >= index {
+	if err := db.checkUsable(); err != nil || db.appliedState.index >= index {
 		db.mu.Unlock()
 		return err
 	}
 	w := indexWaiter{index, make(chan struct{})}
-	db.waiters = append(db.waiters, w)
+	db.indexWaiters = append(db.indexWaiters, w)
 	db.mu.Unlock()
 	select {
 	case <-w.reached:
 		return nil
-	case <-db.done:
-		return db.stopReason()
+	case <-db.stopped:
+		return db.stoppedError()
 	case <-ctx.Done():
 		db.mu.Lock()
 		defer db.mu.Unlock()
-		db.waiters = slices.DeleteFunc(db.waiters, func(o indexWaiter) bool { return o == w })
+		db.indexWaiters = slices.DeleteFunc(db.indexWaiters, func(o indexWaiter) bool { return o == w })
 		return ctx.Err()
 	}
 }
@@ -313,5 +313,5 @@ func (db *DB) WaitApplied(ctx context.Context, index uint64) error {
 func (db *DB) HeadBytes() (current, limit int64) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.currentHead.bytes, db.headLimit
+	return db.currentHead.sizeBytes, db.headLimitBytes
 }

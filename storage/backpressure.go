@@ -10,10 +10,10 @@ const (
 	blockingFactor = 4
 )
 
-// headExceeds reports whether the head exceeds the given multiple of its limit while no flush can
+// headExceedsLimitBy reports whether the head exceeds the given multiple of its limit while no flush can
 // start. DB.mu is held.
-func (db *DB) headExceeds(times int64) bool {
-	return (db.frozenHead != nil || db.compacting || db.maintaining) && db.currentHead.bytes > times*db.headLimit
+func (db *DB) headExceedsLimitBy(times int64) bool {
+	return (db.frozenHead != nil || db.compacting || db.maintenanceRunning) && db.currentHead.sizeBytes > times*db.headLimitBytes
 }
 
 // Overloaded reports whether entries arrive faster than they can be flushed: the head exceeds twice
@@ -22,14 +22,14 @@ func (db *DB) headExceeds(times int64) bool {
 func (db *DB) Overloaded() bool {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.headExceeds(overloadFactor)
+	return db.headExceedsLimitBy(overloadFactor)
 }
 
 // waitForHeadCapacity blocks while the head is full. Only Apply calls it, without holding DB.mu.
 func (db *DB) waitForHeadCapacity() {
 	for {
 		db.mu.Lock()
-		if db.checkUsable() != nil || !db.headExceeds(blockingFactor) {
+		if db.checkUsable() != nil || !db.headExceedsLimitBy(blockingFactor) {
 			db.mu.Unlock()
 			return
 		}
@@ -40,13 +40,13 @@ func (db *DB) waitForHeadCapacity() {
 		db.mu.Unlock()
 		select {
 		case <-drained:
-		case <-db.done:
+		case <-db.stopped:
 		}
 	}
 }
 
-// wakeApply wakes an Apply that is blocked on a full head. DB.mu is held.
-func (db *DB) wakeApply() {
+// wakeBlockedApply wakes an Apply that is blocked on a full head. DB.mu is held.
+func (db *DB) wakeBlockedApply() {
 	if db.headDrained != nil {
 		close(db.headDrained)
 		db.headDrained = nil
@@ -58,6 +58,6 @@ func (db *DB) setCompacting(on bool) {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	if db.compacting = on; !on {
-		db.wakeApply()
+		db.wakeBlockedApply()
 	}
 }

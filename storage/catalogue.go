@@ -15,77 +15,77 @@ type catalogue struct {
 	metrics         []*metric
 	nodes           nodeIDs
 	metricsByName   map[string]*metric
-	families        map[string]*metricFamily // keyed by metric name without labels
-	nodeIndex       keyIndex[string]
-	nodeExtents     nodeExtents
+	familiesByName  map[string]*metricFamily // keyed by metric name without labels
+	nodeNumbersByID keyIndex[string]
+	nodeTimeBounds  nodeTimeBounds
 	nodesWithValues rows.NodeSet // nodes that ever had a value; Open omits nodes whose values were all deleted
 
 	// Totals are local to this member; see totals.go.
-	groupings      []*grouping
-	totals         []*total
-	familiesToPlan []*metricFamily // families that have grown since their totals were last planned
+	totalGroupings             []*totalGrouping
+	totals                     []*total
+	familiesAwaitingTotalsPlan []*metricFamily // families that have grown since their totals were last planned
 
-	activeIndex activeIndex
+	recentSeries recentSeriesIndex
 
-	// openedIndex is the applied index when the file was opened or installed. changedIndex is the
-	// index of the last entry that changed values, or else openedIndex.
-	openedIndex, changedIndex uint64
+	// appliedIndexAtOpen is the applied index when the file was opened or installed. lastChangeLogIndex is the
+	// index of the last entry that changed values, or else appliedIndexAtOpen.
+	appliedIndexAtOpen, lastChangeLogIndex uint64
 }
 
 // metric is a metric in the catalogue.
 type metric struct {
-	name     string
-	number   uint32
-	isShadow bool // this hidden metric holds the quarantined values of another metric
+	name             string
+	number           uint32
+	holdsQuarantined bool // this hidden metric holds the quarantined values of another metric
 
-	family   *metricFamily // nil for a total
-	position uint32        // index in family.metrics
+	family        *metricFamily // nil for a total
+	indexInFamily uint32        // index in family.metrics
 
-	total  *total   // non-nil if this metric is a total
-	totals []*total // totals that include this metric; guarded by DB.mu
+	asTotal          *total   // non-nil if this metric is a total
+	containingTotals []*total // totals that include this metric; guarded by DB.mu
 
 	unit string // see window.Metric.Unit
 
-	// extent contains the start of every base bucket with values, and the coarsened
+	// valueSpan contains the start of every base bucket with values, and the coarsened
 	// spans. It only grows while the file is open, so members may differ in it. DB.mu
 	// guards it.
-	extent window.Span
+	valueSpan window.Span
 
-	// liveExtent covers the time in which any series of the metric was live. It only grows. DB.mu
+	// liveSpan covers the time in which any series of the metric was live. It only grows. DB.mu
 	// guards it.
-	liveExtent window.Span
+	liveSpan window.Span
 
-	// coarsened is true if the metric is listed in family.coarsened. DB.mu guards it.
-	coarsened bool
+	// hasCoarsenedSpans is true if the metric is listed in family.coarsened. DB.mu guards it.
+	hasCoarsenedSpans bool
 
-	// changedIndex is the last entry that changed the metric's values since the file was opened;
+	// lastChangeLogIndex is the last entry that changed the metric's values since the file was opened;
 	// see ChangedAt. DB.mu guards it.
-	changedIndex uint64
+	lastChangeLogIndex uint64
 
-	// seenNodes holds the nodes that ever had a value of the metric. If mayHaveOtherNodes is set,
+	// nodesWithValues holds the nodes that ever had a value of the metric. If nodeSetIncomplete is set,
 	// the set may be incomplete, because rows were moved into the metric or a delete reset it.
 	// DB.mu guards both.
-	seenNodes         runSet
-	mayHaveOtherNodes bool
+	nodesWithValues   runLengthSet
+	nodeSetIncomplete bool
 
-	// hasCorruptSeries is true if seenNodes lacks nodes whose counters could not be read. DB.mu
+	// hasCorruptSeries is true if nodesWithValues lacks nodes whose counters could not be read. DB.mu
 	// guards it.
 	hasCorruptSeries bool
 
-	// otherGroups holds the groups of 64 nodes in which the metric may have a liveness row for a
-	// node that is in neither seenNodes nor activity; see addLivenessGroups. DB.mu guards it.
-	otherGroups runSet
+	// livenessOnlyNodeGroups holds the groups of 64 nodes in which the metric may have a liveness row for a
+	// node that is in neither nodesWithValues nor activity; see addLivenessNodeGroups. DB.mu guards it.
+	livenessOnlyNodeGroups runLengthSet
 
-	// activity is this metric's part of catalogue.activeIndex. DB.mu guards it.
+	// activity is this metric's part of catalogue.recentSeriesIndex. DB.mu guards it.
 	activity metricActivity
 
-	// fleetMu guards the cached merges in all head buckets of the metric. No other lock is taken
+	// mergeCacheMu guards the cached merges in all head buckets of the metric. No other lock is taken
 	// while it is held.
-	fleetMu sync.Mutex
+	mergeCacheMu sync.Mutex
 }
 
 func newCatalogue() *catalogue {
-	return &catalogue{metricsByName: make(map[string]*metric), activeIndex: activeIndex{metricsByNode: make(livenessIndex)}}
+	return &catalogue{metricsByName: make(map[string]*metric), recentSeries: recentSeriesIndex{metricsByNode: make(livenessIndex)}}
 }
 
 // ensureMetric returns the metric with the given text, adding it if needed. It copies name.
@@ -93,7 +93,7 @@ func (c *catalogue) ensureMetric(name string) (m *metric, isNew bool) {
 	if m, ok := c.metricsByName[name]; ok {
 		return m, false
 	}
-	m = &metric{name: strings.Clone(name), number: uint32(len(c.metrics)), isShadow: strings.HasPrefix(name, rows.ShadowMark)}
+	m = &metric{name: strings.Clone(name), number: uint32(len(c.metrics)), holdsQuarantined: strings.HasPrefix(name, rows.ShadowMark)}
 	c.metrics = append(c.metrics, m)
 	c.metricsByName[m.name] = m
 	c.addToFamily(m)
@@ -107,13 +107,13 @@ func (c *catalogue) ensureNode(id string) (n uint32, isNew bool) {
 	}
 	n = c.nodes.len()
 	c.nodes.append(id)
-	c.nodeIndex.add(id, n, c.nodes.id)
+	c.nodeNumbersByID.add(id, n, c.nodes.id)
 	return n, true
 }
 
 // nodeNumber returns the number of a node, and whether it has one. DB.mu is held.
 func (c *catalogue) nodeNumber(id string) (n uint32, ok bool) {
-	return c.nodeIndex.find(id, c.nodes.id)
+	return c.nodeNumbersByID.find(id, c.nodes.id)
 }
 
 // ChangedAt returns the index of the last entry that ingested, deleted or quarantined values of the
@@ -127,19 +127,19 @@ func (db *DB) ChangedAt(metric window.Metric) (uint64, error) {
 		return 0, err
 	}
 	if metric == "" {
-		return db.catalogue.changedIndex, nil
+		return db.catalogue.lastChangeLogIndex, nil
 	}
-	changed := db.catalogue.openedIndex
-	for _, m := range db.catalogue.variantsAndShadows(metric) {
-		changed = max(changed, m.changedIndex)
+	changed := db.catalogue.appliedIndexAtOpen
+	for _, m := range db.catalogue.resourceVariantsAndQuarantined(metric) {
+		changed = max(changed, m.lastChangeLogIndex)
 	}
 	return changed, nil
 }
 
-// markChanged records that the entry at index changed the values of a metric.
-func (c *catalogue) markChanged(metric string, index uint64) {
-	for _, m := range c.variantsAndShadows(window.Metric(metric)) {
-		m.changedIndex, c.changedIndex = index, index
+// recordMetricChange records that the entry at index changed the values of a metric.
+func (c *catalogue) recordMetricChange(metric string, index uint64) {
+	for _, m := range c.resourceVariantsAndQuarantined(window.Metric(metric)) {
+		m.lastChangeLogIndex, c.lastChangeLogIndex = index, index
 	}
 }
 
@@ -152,21 +152,21 @@ func newNodeSet(nodes []uint32) *rows.NodeSet {
 	return s
 }
 
-// mayHaveAny returns false only if the metric certainly has no values for any of the nodes, in any
+// mayHaveAnyNode returns false only if the metric certainly has no values for any of the nodes, in any
 // snapshot. DB.mu is held.
-func (m *metric) mayHaveAny(nodes *rows.NodeSet) bool {
-	return m.mayHaveOtherNodes || m.seenNodes.intersects(nodes)
+func (m *metric) mayHaveAnyNode(nodes *rows.NodeSet) bool {
+	return m.nodeSetIncomplete || m.nodesWithValues.intersects(nodes)
 }
 
 // addSeries records that a metric has values from a node.
 func (c *catalogue) addSeries(m *metric, node uint32) {
-	// The activity index finds a live series faster than seenNodes does.
-	if s := m.activity.find(node); s != nil && s.hasValues || !m.seenNodes.add(node) {
+	// The activity index finds a live series faster than nodesWithValues does.
+	if s := m.activity.find(node); s != nil && s.hasValues || !m.nodesWithValues.add(node) {
 		return
 	}
 	c.nodesWithValues.Add(node)
 	f := m.family
-	if f.series++; f.nodes.add(node) {
+	if f.seriesCount++; f.nodes.add(node) {
 		f.nodeCount++
 	}
 	c.requestTotalsPlan(f)
@@ -174,17 +174,17 @@ func (c *catalogue) addSeries(m *metric, node uint32) {
 
 // dropSeries records that all values of a metric were deleted. The metric keeps its number.
 func (c *catalogue) dropSeries(m *metric) {
-	if !m.isShadow {
+	if !m.holdsQuarantined {
 		var groups rows.NodeSet
-		m.addLivenessGroups(&groups)
+		m.addLivenessNodeGroups(&groups)
 		for _, group := range groups.AppendTo(nil) { // an older snapshot may still read these liveness rows
-			m.otherGroups.add(group)
+			m.livenessOnlyNodeGroups.add(group)
 		}
-		m.seenNodes, m.mayHaveOtherNodes, m.hasCorruptSeries = runSet{}, true, false
+		m.nodesWithValues, m.nodeSetIncomplete, m.hasCorruptSeries = runLengthSet{}, true, false
 	}
 }
 
-func nameOf(m *metric) string { return window.Metric(m.name).Name() }
+func metricName(m *metric) string { return window.Metric(m.name).Name() }
 
 // KnowsProducer reports whether a producer is in the deduplication table.
 func (db *DB) KnowsProducer(id ProducerID) bool {
@@ -201,8 +201,8 @@ func (db *DB) Knows(metricName, nodeID string) (metric, node, series bool) {
 	n, node := db.catalogue.nodeNumber(nodeID)
 	node = node && db.catalogue.nodesWithValues.Has(n)
 	for _, name := range []string{metricName, rows.ShadowMark + metricName} {
-		if m := db.catalogue.metricsByName[name]; m != nil && !m.seenNodes.empty() {
-			metric, series = true, series || node && m.seenNodes.has(n)
+		if m := db.catalogue.metricsByName[name]; m != nil && !m.nodesWithValues.empty() {
+			metric, series = true, series || node && m.nodesWithValues.has(n)
 		}
 	}
 	return metric, node, series

@@ -10,37 +10,37 @@ const idsPerBlock = 64
 // packed, with five bytes of overhead each. The list is append-only, so a copy taken under DB.mu
 // can be read without the lock.
 type nodeIDs struct {
-	blocks []*idBlock
-	tail   []string // the newest IDs, not yet packed; fewer than idsPerBlock
+	packedBlocks []*packedNodeIDs
+	unpackedIDs  []string // the newest IDs, not yet packed; fewer than idsPerBlock
 }
 
-// idBlock holds idsPerBlock consecutive ids.
-type idBlock struct {
-	text   string
-	starts [idsPerBlock + 1]uint32 // offset of each ID in text, followed by len(text)
+// packedNodeIDs holds idsPerBlock consecutive ids.
+type packedNodeIDs struct {
+	concatenatedIDs string
+	idOffsets       [idsPerBlock + 1]uint32 // offset of each ID in text, followed by len(text)
 }
 
 // len returns the number of nodes.
-func (l *nodeIDs) len() uint32 { return uint32(len(l.blocks)*idsPerBlock + len(l.tail)) }
+func (l *nodeIDs) len() uint32 { return uint32(len(l.packedBlocks)*idsPerBlock + len(l.unpackedIDs)) }
 
 // id returns the id of a node below len. It does not allocate.
 func (l *nodeIDs) id(node uint32) string {
 	block, i := int(node/idsPerBlock), node%idsPerBlock
-	if block == len(l.blocks) {
-		return l.tail[i]
+	if block == len(l.packedBlocks) {
+		return l.unpackedIDs[i]
 	}
-	b := l.blocks[block]
-	return b.text[b.starts[i]:b.starts[i+1]]
+	b := l.packedBlocks[block]
+	return b.concatenatedIDs[b.idOffsets[i]:b.idOffsets[i+1]]
 }
 
 // append adds a copy of an id.
 func (l *nodeIDs) append(id string) {
-	if l.tail = append(l.tail, strings.Clone(id)); len(l.tail) < idsPerBlock {
+	if l.unpackedIDs = append(l.unpackedIDs, strings.Clone(id)); len(l.unpackedIDs) < idsPerBlock {
 		return
 	}
-	b := &idBlock{text: strings.Join(l.tail, "")}
-	for i, id := range l.tail {
-		b.starts[i+1] = b.starts[i] + uint32(len(id))
+	b := &packedNodeIDs{concatenatedIDs: strings.Join(l.unpackedIDs, "")}
+	for i, id := range l.unpackedIDs {
+		b.idOffsets[i+1] = b.idOffsets[i] + uint32(len(id))
 	}
-	l.blocks, l.tail = append(l.blocks, b), nil // do not reuse tail: copies of the list still read it
+	l.packedBlocks, l.unpackedIDs = append(l.packedBlocks, b), nil // do not reuse tail: copies of the list still read it
 }

@@ -23,70 +23,70 @@ type metricFamily struct {
 	name    string
 	metrics []*metric // sorted by metric number
 
-	// variants holds the metrics that have resource labels, keyed by their text without those
+	// resourceVariants holds the metrics that have resource labels, keyed by their text without those
 	// labels.
-	variants map[window.Metric][]*metric
+	resourceVariants map[window.Metric][]*metric
 	// resourceLabels holds the names of the family's resource labels, without the prefix.
 	resourceLabels map[string]bool
 
-	// labels is the label index, keyed by the names from addressableLabels. It is nil for fewer
+	// labelIndexes is the label index, keyed by the names from selectableLabels. It is nil for fewer
 	// than minIndexed metrics.
-	labels map[string]*labelIndex
-	// labelNames maps each stored label name to the positions of the metrics that have it.
-	// emptyLabels does the same for labels with an empty value, by addressable name. Listings use
+	labelIndexes map[string]*labelIndex
+	// positionsByLabelName maps each stored label name to the positions of the metrics that have it.
+	// positionsByEmptyLabel does the same for labels with an empty value, by addressable name. Listings use
 	// both. They are nil if labels is nil.
-	labelNames, emptyLabels map[string][]uint32
-	// coarsened lists the metrics in which a delete or quarantine has reduced, or is about to
+	positionsByLabelName, positionsByEmptyLabel map[string][]uint32
+	// coarsenedMetrics lists the metrics in which a delete or quarantine has reduced, or is about to
 	// reduce, the resolution of fleet rows.
-	coarsened []*metric
+	coarsenedMetrics []*metric
 
-	liveGroups     runSet // groups of 64 nodes in which a metric of the family may have a liveness row
-	trackedMetrics int    // number of metrics with a tracked series; see trackedCounts
+	livenessNodeGroups runLengthSet // groups of 64 nodes in which a metric of the family may have a liveness row
+	trackedMetricCount int          // number of metrics with a tracked series; see unendedSeriesCounts
 
-	groupings       []*grouping // sets of totals, including retired ones
-	needsTotalsPlan bool        // the family is listed in catalogue.familiesToPlan
+	totalGroupings  []*totalGrouping // sets of totals, including retired ones
+	needsTotalsPlan bool             // the family is listed in catalogue.familiesAwaitingTotalsPlan
 
 	// The numbers of series and nodes that the family ever had decide whether its total gets node
 	// rows.
-	nodes             runSet
-	series, nodeCount int
+	nodes                  runLengthSet
+	seriesCount, nodeCount int
 }
 
-// text returns the metric's name and labels, without the rows.ShadowMark prefix.
-func (m *metric) text() window.Metric {
+// nameWithLabels returns the metric's name and labels, without the rows.ShadowMark prefix.
+func (m *metric) nameWithLabels() window.Metric {
 	return window.Metric(strings.TrimPrefix(m.name, rows.ShadowMark))
 }
 
-func byNumber(a, b *metric) int { return cmp.Compare(a.number, b.number) }
+func compareMetricNumbers(a, b *metric) int { return cmp.Compare(a.number, b.number) }
 
-func byText(a, b *metric) int { return strings.Compare(a.name, b.name) }
+func compareMetricTexts(a, b *metric) int { return strings.Compare(a.name, b.name) }
 
 // addToFamily adds a new metric to its family, its label index and its totals.
 func (c *catalogue) addToFamily(m *metric) {
-	if c.families == nil {
-		c.families = make(map[string]*metricFamily)
+	if c.familiesByName == nil {
+		c.familiesByName = make(map[string]*metricFamily)
 	}
 	name := window.Metric(m.name).Name()
-	f := c.families[name]
+	f := c.familiesByName[name]
 	if f == nil {
 		f = &metricFamily{name: name}
-		c.families[name] = f
+		c.familiesByName[name] = f
 	}
-	m.family, m.position = f, uint32(len(f.metrics))
+	m.family, m.indexInFamily = f, uint32(len(f.metrics))
 	f.metrics = append(f.metrics, m)
 	f.indexLabels()
 	c.addToTotals(m)
 	c.requestTotalsPlan(f)
-	m.unit = m.text().Unit()
-	plain := m.text().WithoutResource()
-	if plain == m.text() {
+	m.unit = m.nameWithLabels().Unit()
+	plain := m.nameWithLabels().WithoutResource()
+	if plain == m.nameWithLabels() {
 		return
 	}
-	if f.variants == nil {
-		f.variants, f.resourceLabels = make(map[window.Metric][]*metric), make(map[string]bool)
+	if f.resourceVariants == nil {
+		f.resourceVariants, f.resourceLabels = make(map[window.Metric][]*metric), make(map[string]bool)
 	}
-	f.variants[plain] = append(f.variants[plain], m)
-	for _, l := range m.text().Labels() {
+	f.resourceVariants[plain] = append(f.resourceVariants[plain], m)
+	for _, l := range m.nameWithLabels().Labels() {
 		if short, ok := strings.CutPrefix(l.Name, window.ResourcePrefix); ok {
 			f.resourceLabels[short] = true
 		}
@@ -96,17 +96,17 @@ func (c *catalogue) addToFamily(m *metric) {
 // metricsNamed returns the metrics of a name, sorted by number. Prefix the name with
 // rows.ShadowMark to get the metrics that hold its quarantined values. DB.mu is held.
 func (c *catalogue) metricsNamed(name string) []*metric {
-	if f := c.families[name]; f != nil {
+	if f := c.familiesByName[name]; f != nil {
 		return slices.Clip(f.metrics)
 	}
 	return nil
 }
 
-// variants returns the metrics that a canonical metric text selects, with any resource labels,
+// resourceVariants returns the metrics that a canonical metric text selects, with any resource labels,
 // sorted by number. If mark is rows.ShadowMark, it returns the metrics that hold their quarantined
 // values. DB.mu is held.
-func (c *catalogue) variants(mark string, text window.Metric) []*metric {
-	f := c.families[mark+text.Name()]
+func (c *catalogue) resourceVariants(mark string, text window.Metric) []*metric {
+	f := c.familiesByName[mark+text.Name()]
 	if f == nil {
 		return nil
 	}
@@ -115,7 +115,7 @@ func (c *catalogue) variants(mark string, text window.Metric) []*metric {
 		if m := c.metricsByName[mark+string(plain)]; m != nil {
 			found = append(found, m)
 		}
-		found = append(found, f.variants[plain]...)
+		found = append(found, f.resourceVariants[plain]...)
 	}
 	plain := text.WithoutResource()
 	var ambiguous []string
@@ -132,19 +132,19 @@ func (c *catalogue) variants(mark string, text window.Metric) []*metric {
 		for subset := range 1 << len(ambiguous) {
 			lookUp(withoutLabels(plain, ambiguous, subset))
 		}
-		slices.SortFunc(found, byNumber)
+		slices.SortFunc(found, compareMetricNumbers)
 	}
 	if plain == text && len(ambiguous) == 0 {
 		return found // the text mentions no resource label
 	}
-	sel := selectorOf(text)
-	return slices.DeleteFunc(found, func(m *metric) bool { return !sel.Match(m.text()) })
+	sel := parseSelector(text)
+	return slices.DeleteFunc(found, func(m *metric) bool { return !sel.Match(m.nameWithLabels()) })
 }
 
-// variantsAndShadows returns the metrics that a metric text selects, and the hidden metrics that
+// resourceVariantsAndQuarantined returns the metrics that a metric text selects, and the hidden metrics that
 // hold their quarantined values. DB.mu is held.
-func (c *catalogue) variantsAndShadows(text window.Metric) []*metric {
-	return append(c.variants("", text), c.variants(rows.ShadowMark, text)...)
+func (c *catalogue) resourceVariantsAndQuarantined(text window.Metric) []*metric {
+	return append(c.resourceVariants("", text), c.resourceVariants(rows.ShadowMark, text)...)
 }
 
 // withoutLabels returns m without the labels whose bits are set in subset.
@@ -160,58 +160,58 @@ func withoutLabels(m window.Metric, names []string, subset int) window.Metric {
 	return rest
 }
 
-// selectorOf parses a metric text as a selector. An invalid text gives a selector that matches
+// parseSelector parses a metric text as a selector. An invalid text gives a selector that matches
 // nothing.
-func selectorOf(text window.Metric) window.Selector {
+func parseSelector(text window.Metric) window.Selector {
 	sel, _ := window.ParseSelector(string(text))
 	return sel
 }
 
-// extend adds a span to the extent of the metric and of its totals. DB.mu is held.
-func (m *metric) extend(s window.Span) {
-	if s.Empty() || m.extent.From <= s.From && s.To <= m.extent.To {
+// extendValueSpan adds a span to the extent of the metric and of its totals. DB.mu is held.
+func (m *metric) extendValueSpan(s window.Span) {
+	if s.Empty() || m.valueSpan.From <= s.From && s.To <= m.valueSpan.To {
 		return
 	}
-	m.extent = enclosingSpan(m.extent, s)
-	for _, t := range m.totals {
-		t.extend(s)
+	m.valueSpan = enclosingSpan(m.valueSpan, s)
+	for _, t := range m.containingTotals {
+		t.extendValueSpan(s)
 	}
 }
 
 // markCoarsened records that the metric has spans of reduced resolution; see rows.Coarsened. DB.mu
 // is held.
 func (m *metric) markCoarsened() {
-	if !m.coarsened {
-		m.coarsened, m.family.coarsened = true, append(m.family.coarsened, m)
+	if !m.hasCoarsenedSpans {
+		m.hasCoarsenedSpans, m.family.coarsenedMetrics = true, append(m.family.coarsenedMetrics, m)
 	}
 }
 
-// readExtents sets the time extent of each metric from the file, and returns the total number of
+// loadMetricTimeBounds sets the time extent of each metric from the file, and returns the total number of
 // series in their records. A metric whose record cannot be read gets an unbounded extent, so that
 // every query of it reports the error.
-func (c *catalogue) readExtents(tx *bbolt.Tx) (series int) {
+func (c *catalogue) loadMetricTimeBounds(tx *bbolt.Tx) (series int) {
 	s, stateErr := readState(tx)
 	for _, m := range c.metrics {
 		row, err := readMetricRow(tx, m.number)
 		if err != nil || stateErr != nil {
-			m.extend(allTime)
+			m.extendValueSpan(allTime)
 			continue
 		}
 		series += int(row.Nodes)
 		if row.Count > 0 {
-			m.extend(window.Span{From: row.First, To: row.Last + 1})
+			m.extendValueSpan(window.Span{From: row.First, To: row.Last + 1})
 		}
 		for _, h := range row.Coarsened {
-			m.extend(h.Span)
+			m.extendValueSpan(h.Span)
 		}
 	}
 	// The counters do not include the rows that a quarantine or release has yet to move.
-	for _, r := range s.removals {
-		if r.movesRows && int(r.targetMetric) < len(c.metrics) {
-			span := window.Span{From: r.span.From, To: min(r.span.To, r.rowsEnd)}
-			c.metrics[r.targetMetric].extend(span)
-			c.metrics[r.targetMetric].mayHaveOtherNodes = true
-			c.extendNodes(r.nodeSet, span)
+	for _, r := range s.pendingRemovals {
+		if r.movesRowsToTarget && int(r.targetMetric) < len(c.metrics) {
+			span := window.Span{From: r.span.From, To: min(r.span.To, r.affectedRowsEnd)}
+			c.metrics[r.targetMetric].extendValueSpan(span)
+			c.metrics[r.targetMetric].nodeSetIncomplete = true
+			c.extendNodeTimeBounds(r.nodeSet, span)
 		}
 	}
 	return series

@@ -17,16 +17,16 @@ const minIndexed = 8
 // labelIndex lists the metrics of a family by their value of one label. Empty values are not
 // listed, because selectors treat them as an absent label.
 type labelIndex struct {
-	values   []string       // distinct label values; append-only
-	numbers  map[string]int // maps a value to its index in values
-	postings [][]uint32     // per value, the ascending positions in family.metrics
-	metrics  int            // total length of all postings
+	values       []string       // distinct label values; append-only
+	indexByValue map[string]int // maps a value to its index in values
+	postings     [][]uint32     // per value, the ascending positions in family.metrics
+	metricCount  int            // total length of all postings
 }
 
-// addressableLabels returns the labels of a metric under every name by which a selector
+// selectableLabels returns the labels of a metric under every name by which a selector
 // can refer to them: a resource label also without its prefix, unless an ordinary label
 // has that name.
-func addressableLabels(m window.Metric) []window.Label { return withShortNames(m.Labels()) }
+func selectableLabels(m window.Metric) []window.Label { return withUnprefixedLabelNames(m.Labels()) }
 
 // labelValue returns the value of a label, and whether it is present.
 func labelValue(labels []window.Label, name string) (value string, ok bool) {
@@ -44,15 +44,15 @@ func valueOrEmpty(labels []window.Label, name string) string {
 	return value
 }
 
-// meetsAll reports whether a metric meets all conditions.
-func meetsAll(m window.Metric, conditions []LabelCondition) bool {
-	labels := addressableLabels(m)
+// meetsAllConditions reports whether a metric meets all conditions.
+func meetsAllConditions(m window.Metric, conditions []LabelCondition) bool {
+	labels := selectableLabels(m)
 	return !slices.ContainsFunc(conditions, func(c LabelCondition) bool { return !c.Match(valueOrEmpty(labels, c.Label())) })
 }
 
-// withShortNames appends a copy of each resource label without its prefix, unless an ordinary label
+// withUnprefixedLabelNames appends a copy of each resource label without its prefix, unless an ordinary label
 // has that name.
-func withShortNames(labels []window.Label) []window.Label {
+func withUnprefixedLabelNames(labels []window.Label) []window.Label {
 	for _, l := range labels {
 		short, ok := strings.CutPrefix(l.Name, window.ResourcePrefix)
 		if ok && short != "" && !slices.ContainsFunc(labels, func(o window.Label) bool { return o.Name == short }) {
@@ -68,24 +68,24 @@ func (f *metricFamily) indexLabels() {
 		return
 	}
 	next := len(f.metrics) - 1
-	if f.labels == nil {
-		f.labels, next = make(map[string]*labelIndex), 0
-		f.labelNames, f.emptyLabels = make(map[string][]uint32), make(map[string][]uint32)
+	if f.labelIndexes == nil {
+		f.labelIndexes, next = make(map[string]*labelIndex), 0
+		f.positionsByLabelName, f.positionsByEmptyLabel = make(map[string][]uint32), make(map[string][]uint32)
 	}
 	for ; next < len(f.metrics); next++ {
-		labels := f.metrics[next].text().Labels()
+		labels := f.metrics[next].nameWithLabels().Labels()
 		for _, l := range labels {
-			f.labelNames[l.Name] = append(f.labelNames[l.Name], uint32(next))
+			f.positionsByLabelName[l.Name] = append(f.positionsByLabelName[l.Name], uint32(next))
 		}
-		for _, l := range withShortNames(labels) {
+		for _, l := range withUnprefixedLabelNames(labels) {
 			if l.Value == "" {
-				f.emptyLabels[l.Name] = append(f.emptyLabels[l.Name], uint32(next))
+				f.positionsByEmptyLabel[l.Name] = append(f.positionsByEmptyLabel[l.Name], uint32(next))
 				continue
 			}
-			index := f.labels[l.Name]
+			index := f.labelIndexes[l.Name]
 			if index == nil {
-				index = &labelIndex{numbers: make(map[string]int)}
-				f.labels[l.Name] = index
+				index = &labelIndex{indexByValue: make(map[string]int)}
+				f.labelIndexes[l.Name] = index
 			}
 			index.add(l.Value, uint32(next))
 		}
@@ -93,14 +93,14 @@ func (f *metricFamily) indexLabels() {
 }
 
 func (x *labelIndex) add(value string, position uint32) {
-	n, ok := x.numbers[value]
+	n, ok := x.indexByValue[value]
 	if !ok {
 		n = len(x.values)
-		x.numbers[value] = n
+		x.indexByValue[value] = n
 		x.values, x.postings = append(x.values, value), append(x.postings, nil)
 	}
 	x.postings[n] = append(x.postings[n], position)
-	x.metrics++
+	x.metricCount++
 }
 
 // labelFilter is a condition of a selector, evaluated for each value of its label.
@@ -109,8 +109,8 @@ type labelFilter struct {
 	index *labelIndex // nil if no metric has the label
 	// matchesAbsent is the condition's result for metrics without the label. exceptions lists,
 	// ascending, the indexes of the values that give the opposite result.
-	matchesAbsent bool
-	exceptions    []int
+	matchesAbsent      bool
+	valuesUnlikeAbsent []int
 }
 
 // accepts reports whether a value that was in the index when the filter was made meets the
@@ -119,14 +119,14 @@ func (f *labelFilter) accepts(value string) bool {
 	if f.index == nil || value == "" {
 		return f.matchesAbsent
 	}
-	_, exception := slices.BinarySearch(f.exceptions, f.index.numbers[value])
+	_, exception := slices.BinarySearch(f.valuesUnlikeAbsent, f.index.indexByValue[value])
 	return exception != f.matchesAbsent
 }
 
-// filterLabels evaluates the conditions of an open selector on an indexed family. It omits
+// buildLabelFilters evaluates the conditions of an open selector on an indexed family. It omits
 // those that every metric meets, as the "All" of a dashboard variable does. The filters
 // hold for the metrics that the family had when the call began.
-func filterLabels(ctx context.Context, db *DB, f *metricFamily, conditions []LabelCondition) ([]labelFilter, error) {
+func buildLabelFilters(ctx context.Context, db *DB, f *metricFamily, conditions []LabelCondition) ([]labelFilter, error) {
 	var filters []labelFilter
 	for _, c := range conditions {
 		filter := labelFilter{LabelCondition: c, matchesAbsent: c.Match("")}
@@ -134,12 +134,12 @@ func filterLabels(ctx context.Context, db *DB, f *metricFamily, conditions []Lab
 		var distinct int
 		var onAll bool
 		db.mu.RLock()
-		if filter.index = f.labels[c.Label()]; filter.index != nil {
-			distinct, onAll = len(filter.index.values), filter.index.metrics == len(f.metrics)
+		if filter.index = f.labelIndexes[c.Label()]; filter.index != nil {
+			distinct, onAll = len(filter.index.values), filter.index.metricCount == len(f.metrics)
 			if value, ok := c.Equals(); !ok || value == "" {
 				values = filter.index.values
-			} else if n, ok := filter.index.numbers[value]; ok {
-				filter.exceptions = []int{n}
+			} else if n, ok := filter.index.indexByValue[value]; ok {
+				filter.valuesUnlikeAbsent = []int{n}
 			}
 		}
 		db.mu.RUnlock()
@@ -148,12 +148,12 @@ func filterLabels(ctx context.Context, db *DB, f *metricFamily, conditions []Lab
 				return nil, ctx.Err()
 			}
 			if c.Match(value) != filter.matchesAbsent {
-				filter.exceptions = append(filter.exceptions, n)
+				filter.valuesUnlikeAbsent = append(filter.valuesUnlikeAbsent, n)
 			}
 		}
-		metByAll := len(filter.exceptions) == 0
+		metByAll := len(filter.valuesUnlikeAbsent) == 0
 		if !filter.matchesAbsent {
-			metByAll = onAll && len(filter.exceptions) == distinct
+			metByAll = onAll && len(filter.valuesUnlikeAbsent) == distinct
 		}
 		if !metByAll {
 			filters = append(filters, filter)
@@ -168,7 +168,7 @@ func matchingPositions(filters []labelFilter, n int) iter.Seq[int] {
 	passed, listed := slices.Repeat([]uint64{^uint64(0)}, (n+63)/64), make([]uint64, (n+63)/64)
 	for _, f := range filters {
 		clear(listed)
-		for _, value := range f.exceptions {
+		for _, value := range f.valuesUnlikeAbsent {
 			for _, p := range f.index.postings[value] {
 				if int(p) < n {
 					listed[p/64] |= 1 << (p % 64)

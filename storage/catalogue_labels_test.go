@@ -42,13 +42,13 @@ func TestLabelIndex_AgreesWithSelector(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		v := &view{db: db, selection: &selection{sel: sel, open: true}}
-		if v.selection.findCandidates(db.catalogue); v.selection.indexed {
-			if v.selection.filters, err = filterLabels(ctx, db, v.selection.family, v.selection.conditions()); err != nil {
+		v := &view{db: db, selection: &metricSelection{sel: sel, allowsExtraLabels: true}}
+		if v.selection.findCandidates(db.catalogue); v.selection.usesLabelIndex {
+			if v.selection.filters, err = buildLabelFilters(ctx, db, v.selection.family, v.selection.conditions()); err != nil {
 				t.Fatal(err)
 			}
 		}
-		want := slices.DeleteFunc(slices.Clone(db.catalogue.metrics), func(m *metric) bool { return !sel.Match(m.text()) })
+		want := slices.DeleteFunc(slices.Clone(db.catalogue.metrics), func(m *metric) bool { return !sel.Match(m.nameWithLabels()) })
 		if got := v.matchingMetrics(); !slices.Equal(got, want) {
 			t.Fatalf("%s selects %d metrics, want %d", sel, len(got), len(want))
 		}
@@ -63,22 +63,22 @@ func TestTotals_TrackVaryingLabels(t *testing.T) {
 			c.ensureMetric(string(genLabelledMetric.Draw(t, "metric")))
 		}
 		f := c.metrics[0].family
-		g := c.newGrouping(f, rapid.SampledFrom([]string{"", "a", "c"}).Draw(t, "label"), false)
-		c.activate(g)
+		g := c.newTotalGrouping(f, rapid.SampledFrom([]string{"", "a", "c"}).Draw(t, "label"), false)
+		c.activateGrouping(g)
 		for _, m := range rapid.SliceOfN(genLabelledMetric, 0, 5).Draw(t, "later") {
 			c.ensureMetric(string(m))
 		}
 		for _, label := range []string{"a", "b", "c", "__res_a", "__res_c"} {
 			values := make(map[*total]map[string]bool)
 			for _, m := range c.metrics {
-				of := m.text().Group([]string{g.label, label})
-				if len(m.totals) != 1 || m.totals[0].value != of[0].Value {
-					t.Fatalf("%s is in %d totals, want in that of %q", m.name, len(m.totals), of[0].Value)
+				of := m.nameWithLabels().Group([]string{g.label, label})
+				if len(m.containingTotals) != 1 || m.containingTotals[0].labelValue != of[0].Value {
+					t.Fatalf("%s is in %d totals, want in that of %q", m.name, len(m.containingTotals), of[0].Value)
 				}
-				if values[m.totals[0]] == nil {
-					values[m.totals[0]] = make(map[string]bool)
+				if values[m.containingTotals[0]] == nil {
+					values[m.containingTotals[0]] = make(map[string]bool)
 				}
-				values[m.totals[0]][of[1].Value] = true
+				values[m.containingTotals[0]][of[1].Value] = true
 			}
 			for total, set := range values {
 				if total.varyingLabels[label] != (len(set) > 1) {

@@ -7,16 +7,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// nodeExtents holds, for each node, time bounds that cover its values in any metric and the time in
+// nodeTimeBounds holds, for each node, time bounds that cover its values in any metric and the time in
 // which it was live. The bounds only grow while the file is open. DB.mu guards it.
-type nodeExtents []*groupExtent // indexed by node number / 64; nil for a group without data
+type nodeTimeBounds []*nodeGroupTimeBounds // indexed by node number / 64; nil for a group without data
 
-// groupExtent holds the time bounds of 64 consecutive nodes. Nodes are numbered as they appear, so
+// nodeGroupTimeBounds holds the time bounds of 64 consecutive nodes. Nodes are numbered as they appear, so
 // they can share the lower bound.
-type groupExtent struct {
-	first, last int64 // bounds over all nodes of the group
+type nodeGroupTimeBounds struct {
+	earliestTime, latestTime int64 // bounds over all nodes of the group
 	// upper bound per node, in extentUnit since MinTime, rounded up; 0 if the node has no data
-	upperBounds [rows.GroupSize]uint32
+	latestTimeByNode [rows.GroupSize]uint32
 }
 
 // extentUnit is the resolution of a node's upper bound, in seconds. With a smaller one, all
@@ -24,32 +24,32 @@ type groupExtent struct {
 // that stopped just before their span.
 const extentUnit = 80
 
-// extend widens the time bounds of a node to include [first, last].
-func (x *nodeExtents) extend(node uint32, first, last int64) {
+// widenBounds widens the time bounds of a node to include [first, last].
+func (x *nodeTimeBounds) widenBounds(node uint32, first, last int64) {
 	group := node / rows.GroupSize
 	if more := int(group) + 1 - len(*x); more > 0 {
-		*x = append(*x, make([]*groupExtent, more)...)
+		*x = append(*x, make([]*nodeGroupTimeBounds, more)...)
 	}
 	g := (*x)[group]
 	if g == nil {
-		g = &groupExtent{first: first, last: last}
+		g = &nodeGroupTimeBounds{earliestTime: first, latestTime: last}
 		(*x)[group] = g
 	}
-	g.first, g.last = min(g.first, first), max(g.last, last)
-	end := &g.upperBounds[node%rows.GroupSize]
+	g.earliestTime, g.latestTime = min(g.earliestTime, first), max(g.latestTime, last)
+	end := &g.latestTimeByNode[node%rows.GroupSize]
 	*end = max(*end, uint32((min(max(last, window.MinTime), window.MaxTime)-window.MinTime)/extentUnit+1))
 }
 
 // selectNodes returns the nodes below limit whose time bounds satisfy accepts. If accepts is true
 // for some bounds, it must be true for all wider bounds.
-func (x nodeExtents) selectNodes(limit uint32, accepts func(first, last int64) bool) *rows.NodeSet {
+func (x nodeTimeBounds) selectNodes(limit uint32, accepts func(first, last int64) bool) *rows.NodeSet {
 	nodes := new(rows.NodeSet)
 	for group, g := range x {
-		if g == nil || !accepts(g.first, g.last) {
+		if g == nil || !accepts(g.earliestTime, g.latestTime) {
 			continue
 		}
-		for slot, end := range g.upperBounds {
-			if n := uint32(group*rows.GroupSize + slot); end != 0 && n < limit && accepts(g.first, window.MinTime+int64(end)*extentUnit) {
+		for slot, end := range g.latestTimeByNode {
+			if n := uint32(group*rows.GroupSize + slot); end != 0 && n < limit && accepts(g.earliestTime, window.MinTime+int64(end)*extentUnit) {
 				nodes.Add(n)
 			}
 		}
@@ -57,39 +57,39 @@ func (x nodeExtents) selectNodes(limit uint32, accepts func(first, last int64) b
 	return nodes
 }
 
-// readSeries loads the time extents of metrics and nodes, and the nodes of each metric, from the
+// loadSeriesBounds loads the time extents of metrics and nodes, and the nodes of each metric, from the
 // file. If a record is corrupt or missing, no node is ruled out, so that a reader of the metric
 // encounters the corruption.
-func (c *catalogue) readSeries(tx *bbolt.Tx) {
-	missing := c.readExtents(tx)
+func (c *catalogue) loadSeriesBounds(tx *bbolt.Tx) {
+	missing := c.loadMetricTimeBounds(tx)
 	series := (&rows.Reader{Tx: tx}).Series(c.nodes.len())
 	for _, m := range c.metrics {
 		for s, err := range series.Of(m.number) {
 			if m.hasCorruptSeries = err != nil; err == nil {
 				c.addSeries(m, s.Node)
-				c.nodeExtents.extend(s.Node, s.First, s.Last)
+				c.nodeTimeBounds.widenBounds(s.Node, s.First, s.Last)
 				missing--
 			}
 		}
 	}
 	if missing != 0 {
-		c.extendNodes(nil, allTime)
+		c.extendNodeTimeBounds(nil, allTime)
 		for _, m := range c.metrics {
-			m.mayHaveOtherNodes = true
+			m.nodeSetIncomplete = true
 		}
 	}
 }
 
-// extendNodes adds a span to the time bounds of an encoded set of nodes. An empty or corrupt set
+// extendNodeTimeBounds adds a span to the time bounds of an encoded set of nodes. An empty or corrupt set
 // means all nodes.
-func (c *catalogue) extendNodes(set []byte, span window.Span) {
+func (c *catalogue) extendNodeTimeBounds(set []byte, span window.Span) {
 	if nodes, err := rows.AppendNumbers(nil, set, c.nodes.len()); err == nil && len(nodes) > 0 {
 		for _, n := range nodes {
-			c.nodeExtents.extend(n, span.From, span.To-1)
+			c.nodeTimeBounds.widenBounds(n, span.From, span.To-1)
 		}
 		return
 	}
 	for n := range c.nodes.len() {
-		c.nodeExtents.extend(n, span.From, span.To-1)
+		c.nodeTimeBounds.widenBounds(n, span.From, span.To-1)
 	}
 }

@@ -9,35 +9,35 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
-// runSet is a compact set of numbers that only grows. The zero value is empty.
+// runLengthSet is a compact set of numbers that only grows. The zero value is empty.
 //
 // Each metric remembers every node that it ever had, so the size of this set decides how the
 // heap grows with roll-outs. It stores runs of consecutive numbers, at one to four bytes for
 // each. They are read newest first, because most lookups are for live nodes.
-type runSet struct {
-	chunks []runChunk // ascending; their ranges do not overlap
+type runLengthSet struct {
+	chunks []runLengthChunk // ascending; their ranges do not overlap
 }
 
 // numberRun is the inclusive range from first to last.
 type numberRun struct{ first, last uint32 }
 
-// runChunk holds neighbouring runs in 64 bytes. A larger chunk would save little, and make
+// runLengthChunk holds neighbouring runs in 64 bytes. A larger chunk would save little, and make
 // lookups slower.
-type runChunk struct {
-	lowest uint32 // first number of the lowest run
-	top    numberRun
+type runLengthChunk struct {
+	lowestNumber uint32 // first number of the lowest run
+	top          numberRun
 
 	// The last size bytes of lower are the other runs, descending. Each is
 	//
 	//	uvarint ((first of the run above - last) * 2 + long) . if long, uvarint (last - first)
-	size  uint8
-	lower [51]byte
+	usedBytes        uint8
+	encodedLowerRuns [51]byte
 }
 
-func newRunChunk(r numberRun) runChunk { return runChunk{lowest: r.first, top: r} }
+func newRunChunk(r numberRun) runLengthChunk { return runLengthChunk{lowestNumber: r.first, top: r} }
 
-// push adds a run above all existing runs, and reports whether it fitted.
-func (c *runChunk) push(r numberRun) bool {
+// appendRun adds a run above all existing runs, and reports whether it fitted.
+func (c *runLengthChunk) appendRun(r numberRun) bool {
 	if r.first == c.top.last+1 {
 		c.top.last = r.last
 		return true
@@ -49,19 +49,19 @@ func (c *runChunk) push(r numberRun) bool {
 	} else {
 		b = binary.AppendUvarint(binary.AppendUvarint(buf[:0], gap+1), uint64(c.top.last-c.top.first))
 	}
-	at := len(c.lower) - int(c.size) - len(b)
+	at := len(c.encodedLowerRuns) - int(c.usedBytes) - len(b)
 	if at < 0 {
 		return false
 	}
-	c.size += uint8(copy(c.lower[at:], b))
+	c.usedBytes += uint8(copy(c.encodedLowerRuns[at:], b))
 	c.top = r
 	return true
 }
 
 // runs yields the runs, descending.
-func (c *runChunk) runs() iter.Seq[numberRun] {
+func (c *runLengthChunk) runs() iter.Seq[numberRun] {
 	return func(yield func(numberRun) bool) {
-		r, b := c.top, c.lower[len(c.lower)-int(c.size):]
+		r, b := c.top, c.encodedLowerRuns[len(c.encodedLowerRuns)-int(c.usedBytes):]
 		for yield(r) && len(b) > 0 {
 			gap, n := binary.Uvarint(b)
 			r.last = r.first - uint32(gap/2)
@@ -73,18 +73,18 @@ func (c *runChunk) runs() iter.Seq[numberRun] {
 	}
 }
 
-// chunkOf returns the position of the last chunk that begins at n or below, or -1.
-func (s *runSet) chunkOf(n uint32) int {
-	if last := len(s.chunks) - 1; last < 0 || s.chunks[last].lowest <= n {
+// findChunk returns the position of the last chunk that begins at n or below, or -1.
+func (s *runLengthSet) findChunk(n uint32) int {
+	if last := len(s.chunks) - 1; last < 0 || s.chunks[last].lowestNumber <= n {
 		return last
 	}
-	return sort.Search(len(s.chunks), func(i int) bool { return s.chunks[i].lowest > n }) - 1
+	return sort.Search(len(s.chunks), func(i int) bool { return s.chunks[i].lowestNumber > n }) - 1
 }
 
-func (s *runSet) empty() bool { return len(s.chunks) == 0 }
+func (s *runLengthSet) empty() bool { return len(s.chunks) == 0 }
 
-func (s *runSet) has(n uint32) bool {
-	if i := s.chunkOf(n); i >= 0 {
+func (s *runLengthSet) has(n uint32) bool {
+	if i := s.findChunk(n); i >= 0 {
 		for r := range s.chunks[i].runs() {
 			if r.first <= n {
 				return r.last >= n
@@ -95,13 +95,13 @@ func (s *runSet) has(n uint32) bool {
 }
 
 // add adds a number, and reports whether it is new.
-func (s *runSet) add(n uint32) bool {
+func (s *runLengthSet) add(n uint32) bool {
 	if s.has(n) {
 		return false
 	}
-	single, i := numberRun{n, n}, max(0, s.chunkOf(n))
+	single, i := numberRun{n, n}, max(0, s.findChunk(n))
 	switch {
-	case !s.empty() && n > s.chunks[i].top.last && s.chunks[i].push(single):
+	case !s.empty() && n > s.chunks[i].top.last && s.chunks[i].appendRun(single):
 	case s.empty() || n > s.chunks[len(s.chunks)-1].top.last:
 		s.insertChunk(len(s.chunks), newRunChunk(single))
 	default:
@@ -119,11 +119,11 @@ func (s *runSet) add(n uint32) bool {
 
 // replaceChunk replaces the chunk at a position with the given descending runs. If they do not fit,
 // it splits them evenly, so that both chunks have free space.
-func (s *runSet) replaceChunk(at int, runs []numberRun) {
+func (s *runLengthSet) replaceChunk(at int, runs []numberRun) {
 	c := newRunChunk(runs[len(runs)-1])
 	for _, r := range slices.Backward(runs[:len(runs)-1]) {
-		if !c.push(r) {
-			s.insertChunk(at+1, runChunk{})
+		if !c.appendRun(r) {
+			s.insertChunk(at+1, runLengthChunk{})
 			s.replaceChunk(at+1, runs[:len(runs)/2])
 			s.replaceChunk(at, runs[len(runs)/2:])
 			return
@@ -132,15 +132,15 @@ func (s *runSet) replaceChunk(at int, runs []numberRun) {
 	s.chunks[at] = c
 }
 
-func (s *runSet) insertChunk(at int, c runChunk) {
+func (s *runLengthSet) insertChunk(at int, c runLengthChunk) {
 	if n := len(s.chunks); n == cap(s.chunks) { // append would leave up to half of the capacity unused
-		s.chunks = append(make([]runChunk, 0, n+1+n/8), s.chunks...)
+		s.chunks = append(make([]runLengthChunk, 0, n+1+n/8), s.chunks...)
 	}
 	s.chunks = slices.Insert(s.chunks, at, c)
 }
 
 // runs yields the runs, descending. Two of them may touch.
-func (s *runSet) runs() iter.Seq[numberRun] {
+func (s *runLengthSet) runs() iter.Seq[numberRun] {
 	return func(yield func(numberRun) bool) {
 		for i := range slices.Backward(s.chunks) {
 			for r := range s.chunks[i].runs() {
@@ -153,7 +153,7 @@ func (s *runSet) runs() iter.Seq[numberRun] {
 }
 
 // addTo adds all numbers to another set.
-func (s *runSet) addTo(other *rows.NodeSet) {
+func (s *runLengthSet) addTo(other *rows.NodeSet) {
 	for r := range s.runs() {
 		for n := int64(r.first); n <= int64(r.last); n++ {
 			other.Add(uint32(n))
@@ -162,7 +162,7 @@ func (s *runSet) addTo(other *rows.NodeSet) {
 }
 
 // intersects reports whether s and other have a number in common.
-func (s *runSet) intersects(other *rows.NodeSet) bool {
+func (s *runLengthSet) intersects(other *rows.NodeSet) bool {
 	for range s.intersection(other) {
 		return true
 	}
@@ -171,15 +171,15 @@ func (s *runSet) intersects(other *rows.NodeSet) bool {
 
 // intersection yields the numbers that are in both s and other, descending. It skips chunks whose
 // range contains no number of other.
-func (s *runSet) intersection(other *rows.NodeSet) iter.Seq[uint32] {
+func (s *runLengthSet) intersection(other *rows.NodeSet) iter.Seq[uint32] {
 	return func(yield func(uint32) bool) {
 		if s.empty() {
 			return
 		}
 		// n is the greatest number of other that may still be common.
 		n := other.Floor(int64(s.chunks[len(s.chunks)-1].top.last))
-		for n >= int64(s.chunks[0].lowest) {
-			c := &s.chunks[s.chunkOf(uint32(n))]
+		for n >= int64(s.chunks[0].lowestNumber) {
+			c := &s.chunks[s.findChunk(uint32(n))]
 			for r := range c.runs() {
 				if n > int64(r.last) {
 					n = other.Floor(int64(r.last))
@@ -189,7 +189,7 @@ func (s *runSet) intersection(other *rows.NodeSet) iter.Seq[uint32] {
 						return
 					}
 				}
-				if n < int64(c.lowest) {
+				if n < int64(c.lowestNumber) {
 					break
 				}
 			}

@@ -22,7 +22,7 @@ func TestRunSet_AgreesWithMap(t *testing.T) {
 		if seed%3 == 2 {
 			slices.Reverse(firsts)
 		}
-		var set runSet
+		var set runLengthSet
 		want := make(map[uint32]bool)
 		for _, first := range firsts {
 			for i := range 1 + r.Uint32N(2)*r.Uint32N(8) {

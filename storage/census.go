@@ -8,7 +8,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// The cardinality limits count live series. activeIndex holds the series that were written in the
+// The cardinality limits count live series. recentSeriesIndex holds the series that were written in the
 // last hour of log clock. It counts them, their metrics and their nodes by the time of their last
 // value or report, so the census for any data time is a short sum.
 //
@@ -25,9 +25,9 @@ const (
 	evictMinutes = 5
 )
 
-// isRecent reports whether written is at most aliveSeconds before now. Both are in minutes of log
+// isRecentlyWritten reports whether written is at most aliveSeconds before now. Both are in minutes of log
 // clock.
-func isRecent(written, now int64) bool { return now-written <= aliveSeconds/60 }
+func isRecentlyWritten(written, now int64) bool { return now-written <= aliveSeconds/60 }
 
 // Census holds the counts that the cardinality limits apply to.
 //
@@ -60,21 +60,21 @@ func (db *DB) CensusAt(t int64) Census {
 	return db.censusAt(t)
 }
 
-func (db *DB) census() Census { return db.censusAt(db.censusTime()) }
+func (db *DB) census() Census { return db.censusAt(db.censusDataTime()) }
 
-// censusTime returns the data time for which Census counts.
-func (db *DB) censusTime() int64 {
-	if b := db.catalogue.activeIndex.backfill; b.minute != 0 && isRecent(b.minute, db.liveState.clockMs/60_000) {
+// censusDataTime returns the data time for which Census counts.
+func (db *DB) censusDataTime() int64 {
+	if b := db.catalogue.recentSeries.lastBackfill; b.minute != 0 && isRecentlyWritten(b.minute, db.appliedState.clockMs/60_000) {
 		return b.at
 	}
 	return window.MaxTime
 }
 
 func (db *DB) censusAt(t int64) Census {
-	a, from := &db.catalogue.activeIndex, db.aliveFrom(t)
+	a, from := &db.catalogue.recentSeries, db.liveSeriesCutoff(t)
 	return Census{
-		Producers: len(db.producers) - db.sharedProducers,
-		Metrics:   a.metrics.countSince(from), Nodes: a.nodes.countSince(from), Series: a.series.countSince(from),
+		Producers: len(db.producers) - db.idempotencyProducerCount,
+		Metrics:   a.metricSignalTimes.countSince(from), Nodes: a.nodeSignalTimes.countSince(from), Series: a.seriesSignalTimes.countSince(from),
 	}
 }
 
@@ -82,14 +82,14 @@ func (db *DB) censusAt(t int64) Census {
 // time t. Both are in Unix seconds.
 func AliveFrom(t int64) int64 { return t - aliveSeconds }
 
-func (db *DB) aliveFrom(t int64) int64 {
-	return max(AliveFrom(min(t, db.liveState.clockMs/1000)), db.liveState.livenessStamp().cutoff)
+func (db *DB) liveSeriesCutoff(t int64) int64 {
+	return max(AliveFrom(min(t, db.appliedState.clockMs/1000)), db.appliedState.livenessEventClock().retentionCutoff)
 }
 
 // Labelled returns how many of the metrics that Census counts have the name.
 func (db *DB) Labelled(name string) int {
 	db.mu.RLock()
-	t := db.censusTime()
+	t := db.censusDataTime()
 	db.mu.RUnlock()
 	return db.LabelledAt(name, t)
 }
@@ -98,8 +98,8 @@ func (db *DB) Labelled(name string) int {
 func (db *DB) LabelledAt(name string, t int64) int {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	if counts := db.catalogue.activeIndex.byName[name]; counts != nil {
-		return counts.countSince(db.aliveFrom(t))
+	if counts := db.catalogue.recentSeries.signalTimesByMetricName[name]; counts != nil {
+		return counts.countSince(db.liveSeriesCutoff(t))
 	}
 	return 0
 }
@@ -108,8 +108,8 @@ func (db *DB) LabelledAt(name string, t int64) int {
 func (db *DB) MostLabelled() (name string, metrics int) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	from := db.aliveFrom(db.censusTime())
-	for n, counts := range db.catalogue.activeIndex.byName {
+	from := db.liveSeriesCutoff(db.censusDataTime())
+	for n, counts := range db.catalogue.recentSeries.signalTimesByMetricName {
 		if count := counts.countSince(from); count > metrics || count == metrics && n < name {
 			name, metrics = n, count
 		}
@@ -117,280 +117,282 @@ func (db *DB) MostLabelled() (name string, metrics int) {
 	return name, metrics
 }
 
-// activeIndex is the index of recently written series. DB.mu guards it.
-type activeIndex struct {
-	base                   window.Width
-	series, metrics, nodes timeCounts
-	byName                 map[string]*timeCounts // live metrics per metric name
-	byNode                 []*nodeActivity        // indexed by node number / 64; nil for a group without counted series
-	evictedMinute          int64                  // log clock of the last eviction pass, in minutes
+// recentSeriesIndex is the index of recently written series. DB.mu guards it.
+type recentSeriesIndex struct {
+	baseWidth                                             window.Width
+	seriesSignalTimes, metricSignalTimes, nodeSignalTimes timeMultiset
+	signalTimesByMetricName                               map[string]*timeMultiset // live metrics per metric name
+	activityByNodeGroup                                   []*nodeGroupActivity     // indexed by node number / 64; nil for a group without counted series
+	lastEvictionMinute                                    int64                    // log clock of the last eviction pass, in minutes
 
-	tracked       trackedCounts
+	unendedCounts unendedSeriesCounts
 	metricsByNode livenessIndex
 
-	// backfill is the last minute of log clock in which a series was counted with data
+	// lastBackfill is the last minute of log clock in which a series was counted with data
 	// older than an hour, and the newest time of such data in that minute.
-	backfill struct{ minute, at int64 }
+	lastBackfill struct{ minute, at int64 }
 }
 
-// activity summarises the series of a metric or node that count towards the census.
-type activity struct {
-	series     int
-	lastSignal int64 // time of the newest value or report since series was last 0
+// seriesActivity summarises the series of a metric or node that count towards the census.
+type seriesActivity struct {
+	seriesCount         int
+	lastValueOrReportAt int64 // time of the newest value or report since series was last 0
 }
 
-// nodeActivity holds the activity of 64 consecutive nodes.
-type nodeActivity struct {
-	series int // counted series of all nodes in the group
-	nodes  [rows.GroupSize]activity
+// nodeGroupActivity holds the activity of 64 consecutive nodes.
+type nodeGroupActivity struct {
+	seriesCount int // counted series of all nodes in the group
+	nodes       [rows.GroupSize]seriesActivity
 }
 
 // metricActivity is the part of the index that belongs to one metric.
 type metricActivity struct {
-	activity
-	trackedSeries   int                     // number of tracked series; see trackedCounts
-	valuelessSeries int                     // number of active series that never had a value
-	nameCounts      *timeCounts             // the metric name's entry in byName; nil without counted series
-	groups          map[uint32]*activeGroup // keyed by node number / 64; empty groups are removed
+	seriesActivity
+	unendedSeriesCount   int                           // number of tracked series; see unendedSeriesCounts
+	valuelessSeriesCount int                           // number of active series that never had a value
+	nameSignalTimes      *timeMultiset                 // the metric name's entry in byName; nil without counted series
+	seriesByNodeGroup    map[uint32]*recentSeriesGroup // keyed by node number / 64; empty groups are removed
 }
 
-// activeGroup holds the active series of a metric among rows.GroupSize nodes.
-type activeGroup struct {
-	present uint64
-	series  []activeSeries // one element per set bit of present
+// recentSeriesGroup holds the active series of a metric among rows.GroupSize nodes.
+type recentSeriesGroup struct {
+	nodeMask uint64
+	series   []recentSeries // one element per set bit of present
 }
 
-func (g *activeGroup) position(slot uint32) int { return bits.OnesCount64(g.present & (1<<slot - 1)) }
-
-type activeSeries struct {
-	rows.LiveSpan // the newest live span; its Reported field is not maintained
-	writtenMinute int32
-	hasValues     bool // false for a series with only reports, which the census omits
+func (g *recentSeriesGroup) indexOfNode(slot uint32) int {
+	return bits.OnesCount64(g.nodeMask & (1<<slot - 1))
 }
 
-func (s *activeSeries) isTracked() bool { return s.Signal != rows.SignalEnd }
+type recentSeries struct {
+	rows.LiveSpan   // the newest live span; its Reported field is not maintained
+	lastWriteMinute int32
+	hasValues       bool // false for a series with only reports, which the census omits
+}
 
-func (s *activeSeries) isCounted() bool { return s.hasValues && s.isTracked() }
+func (s *recentSeries) isUnended() bool { return s.Signal != rows.SignalEnd }
+
+func (s *recentSeries) countsInCensus() bool { return s.hasValues && s.isUnended() }
 
 // find returns the active series of a node, or nil.
-func (a *metricActivity) find(node uint32) *activeSeries {
-	g, slot := a.groups[node/rows.GroupSize], node%rows.GroupSize
-	if g == nil || g.present&(1<<slot) == 0 {
+func (a *metricActivity) find(node uint32) *recentSeries {
+	g, slot := a.seriesByNodeGroup[node/rows.GroupSize], node%rows.GroupSize
+	if g == nil || g.nodeMask&(1<<slot) == 0 {
 		return nil
 	}
-	return &g.series[g.position(slot)]
+	return &g.series[g.indexOfNode(slot)]
 }
 
 // insert adds the series of a node, which must not be active.
-func (a *metricActivity) insert(node uint32, span rows.LiveSpan) *activeSeries {
-	g, slot := a.groups[node/rows.GroupSize], node%rows.GroupSize
+func (a *metricActivity) insert(node uint32, span rows.LiveSpan) *recentSeries {
+	g, slot := a.seriesByNodeGroup[node/rows.GroupSize], node%rows.GroupSize
 	if g == nil {
-		if a.groups == nil {
-			a.groups = make(map[uint32]*activeGroup)
+		if a.seriesByNodeGroup == nil {
+			a.seriesByNodeGroup = make(map[uint32]*recentSeriesGroup)
 		}
-		g = new(activeGroup)
-		a.groups[node/rows.GroupSize] = g
+		g = new(recentSeriesGroup)
+		a.seriesByNodeGroup[node/rows.GroupSize] = g
 	}
-	at := g.position(slot)
-	g.present, g.series = g.present|1<<slot, slices.Insert(g.series, at, activeSeries{LiveSpan: span})
+	at := g.indexOfNode(slot)
+	g.nodeMask, g.series = g.nodeMask|1<<slot, slices.Insert(g.series, at, recentSeries{LiveSpan: span})
 	return &g.series[at]
 }
 
-// observe records that a series was written at a minute of log clock. If the series is already
-// active, span must be a single bucket; its newest span then changes as in addSignal.
-func (x *activeIndex) observe(m *metric, node uint32, span rows.LiveSpan, minute int64) {
+// recordWrite records that a series was written at a minute of log clock. If the series is already
+// active, span must be a single bucket; its newest span then changes as in addLivenessSignal.
+func (x *recentSeriesIndex) recordWrite(m *metric, node uint32, span rows.LiveSpan, minute int64) {
 	s := m.activity.find(node)
-	wasTracked := s != nil && s.isTracked()
+	wasTracked := s != nil && s.isUnended()
 	if s == nil {
 		s = m.activity.insert(node, span)
-		m.activity.valuelessSeries++
-		m.family.liveGroups.add(node / rows.GroupSize)
+		m.activity.valuelessSeriesCount++
+		m.family.livenessNodeGroups.add(node / rows.GroupSize)
 		x.metricsByNode.add(node, m.number)
 	}
 	before, at := *s, span.Last
-	s.writtenMinute, s.hasValues = int32(minute), s.hasValues || m.seenNodes.has(node)
+	s.lastWriteMinute, s.hasValues = int32(minute), s.hasValues || m.nodesWithValues.has(node)
 	if s.hasValues && !before.hasValues {
-		m.activity.valuelessSeries--
+		m.activity.valuelessSeriesCount--
 	}
 	switch {
-	case at < s.First && withinLiveGap(at, s.First, x.base):
+	case at < s.First && withinLiveGap(at, s.First, x.baseWidth):
 		s.First = at
 	case at == s.Last:
 		s.Signal = max(s.Signal, span.Signal)
 	case at < s.Last, span.Signal == rows.SignalEnd && s.Signal == rows.SignalEnd:
-	case withinLiveGap(s.Last, at, x.base):
+	case withinLiveGap(s.Last, at, x.baseWidth):
 		s.Last, s.Signal = at, span.Signal
 	default:
 		s.LiveSpan = span
 	}
 	switch {
-	case s.isTracked() && !wasTracked:
-		x.tracked.add(m, node)
-	case wasTracked && !s.isTracked():
-		x.tracked.remove(m, node)
+	case s.isUnended() && !wasTracked:
+		x.unendedCounts.add(m, node)
+	case wasTracked && !s.isUnended():
+		x.unendedCounts.remove(m, node)
 	}
 	switch {
-	case before.isCounted() && s.isCounted():
+	case before.countsInCensus() && s.countsInCensus():
 		if s.Last != before.Last {
-			x.series.move(before.Last, s.Last)
+			x.seriesSignalTimes.replaceTime(before.Last, s.Last)
 			x.advanceLastSignal(m, node, s.Last)
 		}
-	case before.isCounted():
+	case before.countsInCensus():
 		x.removeFromCounts(m, node, before.Last)
-	case s.isCounted():
+	case s.countsInCensus():
 		x.addToCounts(m, node, s.Last)
-		if b := &x.backfill; s.Last < AliveFrom(minute*60) && (minute > b.minute || minute == b.minute && s.Last > b.at) {
+		if b := &x.lastBackfill; s.Last < AliveFrom(minute*60) && (minute > b.minute || minute == b.minute && s.Last > b.at) {
 			b.minute, b.at = minute, s.Last
 		}
 	}
 }
 
-// restore adds the recently written series of a stored row.
-func (x *activeIndex) restore(m *metric, group uint32, row *rows.LivenessRow, now int64) {
-	m.family.liveGroups.add(group)
+// restoreFromRow adds the recently written series of a stored row.
+func (x *recentSeriesIndex) restoreFromRow(m *metric, group uint32, row *rows.LivenessRow, now int64) {
+	m.family.livenessNodeGroups.add(group)
 	for slot := range rows.Slots(row.Present) {
-		if s, node := &row.Series[slot], group*rows.GroupSize+uint32(slot); isRecent(s.WrittenMinute, now) {
-			x.observe(m, node, s.Spans[len(s.Spans)-1], s.WrittenMinute)
-		} else if !m.seenNodes.has(node) {
-			m.otherGroups.add(group)
+		if s, node := &row.Series[slot], group*rows.GroupSize+uint32(slot); isRecentlyWritten(s.WrittenMinute, now) {
+			x.recordWrite(m, node, s.Spans[len(s.Spans)-1], s.WrittenMinute)
+		} else if !m.nodesWithValues.has(node) {
+			m.livenessOnlyNodeGroups.add(group)
 		}
 	}
 }
 
 // addToCounts adds a series to the census counts.
-func (x *activeIndex) addToCounts(m *metric, node uint32, last int64) {
-	x.series.add(last, 1)
+func (x *recentSeriesIndex) addToCounts(m *metric, node uint32, last int64) {
+	x.seriesSignalTimes.add(last, 1)
 	group := node / rows.GroupSize
-	if more := int(group) + 1 - len(x.byNode); more > 0 {
-		x.byNode = append(x.byNode, make([]*nodeActivity, more)...)
+	if more := int(group) + 1 - len(x.activityByNodeGroup); more > 0 {
+		x.activityByNodeGroup = append(x.activityByNodeGroup, make([]*nodeGroupActivity, more)...)
 	}
-	if x.byNode[group] == nil {
-		x.byNode[group] = new(nodeActivity)
+	if x.activityByNodeGroup[group] == nil {
+		x.activityByNodeGroup[group] = new(nodeGroupActivity)
 	}
-	x.byNode[group].series++
-	if n := x.node(node); n.series == 0 {
-		n.lastSignal = last
-		x.nodes.add(last, 1)
+	x.activityByNodeGroup[group].seriesCount++
+	if n := x.nodeActivity(node); n.seriesCount == 0 {
+		n.lastValueOrReportAt = last
+		x.nodeSignalTimes.add(last, 1)
 	}
-	if a := &m.activity; a.series == 0 {
-		if a.nameCounts = x.byName[nameOf(m)]; a.nameCounts == nil {
-			a.nameCounts = new(timeCounts)
-			x.setName(nameOf(m), a.nameCounts)
+	if a := &m.activity; a.seriesCount == 0 {
+		if a.nameSignalTimes = x.signalTimesByMetricName[metricName(m)]; a.nameSignalTimes == nil {
+			a.nameSignalTimes = new(timeMultiset)
+			x.setNameCounts(metricName(m), a.nameSignalTimes)
 		}
-		a.lastSignal = last
-		a.nameCounts.add(last, 1)
-		x.metrics.add(last, 1)
+		a.lastValueOrReportAt = last
+		a.nameSignalTimes.add(last, 1)
+		x.metricSignalTimes.add(last, 1)
 	}
-	x.node(node).series++
-	m.activity.series++
+	x.nodeActivity(node).seriesCount++
+	m.activity.seriesCount++
 	x.advanceLastSignal(m, node, last)
 }
 
-// node returns the activity of a node whose group has a counted series.
-func (x *activeIndex) node(n uint32) *activity {
-	return &x.byNode[n/rows.GroupSize].nodes[n%rows.GroupSize]
+// nodeActivity returns the activity of a node whose group has a counted series.
+func (x *recentSeriesIndex) nodeActivity(n uint32) *seriesActivity {
+	return &x.activityByNodeGroup[n/rows.GroupSize].nodes[n%rows.GroupSize]
 }
 
-func (x *activeIndex) setName(name string, counts *timeCounts) {
-	if x.byName == nil {
-		x.byName = make(map[string]*timeCounts)
+func (x *recentSeriesIndex) setNameCounts(name string, counts *timeMultiset) {
+	if x.signalTimesByMetricName == nil {
+		x.signalTimesByMetricName = make(map[string]*timeMultiset)
 	}
-	x.byName[name] = counts
+	x.signalTimesByMetricName[name] = counts
 }
 
 // advanceLastSignal updates the time of the last value or report of a counted metric and node.
-func (x *activeIndex) advanceLastSignal(m *metric, node uint32, last int64) {
-	if n := x.node(node); last > n.lastSignal {
-		x.nodes.move(n.lastSignal, last)
-		n.lastSignal = last
+func (x *recentSeriesIndex) advanceLastSignal(m *metric, node uint32, last int64) {
+	if n := x.nodeActivity(node); last > n.lastValueOrReportAt {
+		x.nodeSignalTimes.replaceTime(n.lastValueOrReportAt, last)
+		n.lastValueOrReportAt = last
 	}
-	if a := &m.activity; last > a.lastSignal {
-		x.metrics.move(a.lastSignal, last)
-		a.nameCounts.move(a.lastSignal, last)
-		a.lastSignal = last
+	if a := &m.activity; last > a.lastValueOrReportAt {
+		x.metricSignalTimes.replaceTime(a.lastValueOrReportAt, last)
+		a.nameSignalTimes.replaceTime(a.lastValueOrReportAt, last)
+		a.lastValueOrReportAt = last
 	}
 }
 
 // removeFromCounts removes a series from the census counts.
-func (x *activeIndex) removeFromCounts(m *metric, node uint32, last int64) {
-	x.series.add(last, -1)
-	n, a := x.node(node), &m.activity
-	if n.series--; n.series == 0 {
-		x.nodes.add(n.lastSignal, -1)
+func (x *recentSeriesIndex) removeFromCounts(m *metric, node uint32, last int64) {
+	x.seriesSignalTimes.add(last, -1)
+	n, a := x.nodeActivity(node), &m.activity
+	if n.seriesCount--; n.seriesCount == 0 {
+		x.nodeSignalTimes.add(n.lastValueOrReportAt, -1)
 	}
 	group := node / rows.GroupSize
-	if x.byNode[group].series--; x.byNode[group].series == 0 {
-		x.byNode[group] = nil
+	if x.activityByNodeGroup[group].seriesCount--; x.activityByNodeGroup[group].seriesCount == 0 {
+		x.activityByNodeGroup[group] = nil
 	}
-	if a.series--; a.series > 0 {
+	if a.seriesCount--; a.seriesCount > 0 {
 		return
 	}
-	x.metrics.add(a.lastSignal, -1)
-	if a.nameCounts.add(a.lastSignal, -1); len(a.nameCounts.pages) == 0 {
-		delete(x.byName, nameOf(m))
+	x.metricSignalTimes.add(a.lastValueOrReportAt, -1)
+	if a.nameSignalTimes.add(a.lastValueOrReportAt, -1); len(a.nameSignalTimes.pages) == 0 {
+		delete(x.signalTimesByMetricName, metricName(m))
 	}
-	a.nameCounts = nil
+	a.nameSignalTimes = nil
 }
 
 // removeSeries removes a metric's series for the nodes in mask, within one group of 64 nodes.
-func (x *activeIndex) removeSeries(m *metric, group uint32, mask uint64) {
-	g := m.activity.groups[group]
-	if g == nil || g.present&mask == 0 {
+func (x *recentSeriesIndex) removeSeries(m *metric, group uint32, mask uint64) {
+	g := m.activity.seriesByNodeGroup[group]
+	if g == nil || g.nodeMask&mask == 0 {
 		return
 	}
-	var remaining []activeSeries
-	for slot := range rows.Slots(g.present) {
-		s, node := g.series[g.position(uint32(slot))], group*rows.GroupSize+uint32(slot)
+	var remaining []recentSeries
+	for slot := range rows.Slots(g.nodeMask) {
+		s, node := g.series[g.indexOfNode(uint32(slot))], group*rows.GroupSize+uint32(slot)
 		if mask&(1<<slot) == 0 {
 			remaining = append(remaining, s)
 			continue
 		}
 		if !s.hasValues { // remember the group, so that readers still find the liveness row
-			m.activity.valuelessSeries--
-			m.otherGroups.add(group)
+			m.activity.valuelessSeriesCount--
+			m.livenessOnlyNodeGroups.add(group)
 		}
-		if s.isTracked() {
-			x.tracked.remove(m, node)
+		if s.isUnended() {
+			x.unendedCounts.remove(m, node)
 		}
-		if s.isCounted() {
+		if s.countsInCensus() {
 			x.removeFromCounts(m, node, s.Last)
 		}
 	}
-	if g.present, g.series = g.present&^mask, remaining; g.present == 0 {
-		delete(m.activity.groups, group)
+	if g.nodeMask, g.series = g.nodeMask&^mask, remaining; g.nodeMask == 0 {
+		delete(m.activity.seriesByNodeGroup, group)
 	}
-	if len(m.activity.groups) == 0 {
-		m.activity.groups = nil // an empty map would keep its memory
+	if len(m.activity.seriesByNodeGroup) == 0 {
+		m.activity.seriesByNodeGroup = nil // an empty map would keep its memory
 	}
 }
 
-// evictInactive removes the series that were not written in the last hour, if a pass is due.
+// evictInactiveSeries removes the series that were not written in the last hour, if a pass is due.
 // DB.mu is held.
-func (db *DB) evictInactive() {
-	x, now := &db.catalogue.activeIndex, db.liveState.clockMs/60_000
-	if since := now - x.evictedMinute; 0 <= since && since < evictMinutes {
+func (db *DB) evictInactiveSeries() {
+	x, now := &db.catalogue.recentSeries, db.appliedState.clockMs/60_000
+	if since := now - x.lastEvictionMinute; 0 <= since && since < evictMinutes {
 		return
 	}
-	x.evictedMinute = now
+	x.lastEvictionMinute = now
 	for _, m := range db.catalogue.metrics {
-		for number, g := range m.activity.groups {
+		for number, g := range m.activity.seriesByNodeGroup {
 			var old uint64
-			for slot := range rows.Slots(g.present) {
-				s := &g.series[g.position(uint32(slot))]
-				s.writtenMinute = min(s.writtenMinute, int32(now)) // the clock may have been rewound
-				if !isRecent(int64(s.writtenMinute), now) {
+			for slot := range rows.Slots(g.nodeMask) {
+				s := &g.series[g.indexOfNode(uint32(slot))]
+				s.lastWriteMinute = min(s.lastWriteMinute, int32(now)) // the clock may have been rewound
+				if !isRecentlyWritten(int64(s.lastWriteMinute), now) {
 					old |= 1 << slot
 				}
 			}
 			x.removeSeries(m, number, old)
 		}
 	}
-	x.metricsByNode.evict(now, x.tracked.hasNode)
+	x.metricsByNode.evict(now, x.unendedCounts.hasNode)
 }
 
 // A series that has never had a value is not in the Census, so that it cannot displace a series
 // with values. Reports that would add such a series are checked against the tracked series instead.
-// A series is tracked while it is in the activeIndex and has not ended, with or without values.
+// A series is tracked while it is in the recentSeriesIndex and has not ended, with or without values.
 // Like the census, these counts are not replicated.
 
 // Tracked counts the series that were written in about the last hour of log clock and have
@@ -401,16 +403,16 @@ type Tracked struct{ Metrics, Nodes, Series int }
 func (db *DB) Tracked() Tracked {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	t := &db.catalogue.activeIndex.tracked
-	return Tracked{Metrics: t.metrics, Nodes: len(t.seriesByNode), Series: t.series}
+	t := &db.catalogue.recentSeries.unendedCounts
+	return Tracked{Metrics: t.metricCount, Nodes: len(t.seriesCountByNode), Series: t.seriesCount}
 }
 
 // TrackedLabelled returns how many of the metrics that Tracked counts have the name of a metric.
 func (db *DB) TrackedLabelled(metric window.Metric) int {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	if f := db.catalogue.families[metric.Name()]; f != nil {
-		return f.trackedMetrics
+	if f := db.catalogue.familiesByName[metric.Name()]; f != nil {
+		return f.trackedMetricCount
 	}
 	return 0
 }
@@ -423,59 +425,59 @@ func (db *DB) Tracks(metricName, nodeID string) (metric, node, series bool) {
 	m := db.catalogue.metricsByName[metricName]
 	n, named := db.catalogue.nodeNumber(nodeID)
 	if m != nil && named {
-		if s := m.activity.find(n); s != nil && s.isTracked() || m.seenNodes.has(n) {
+		if s := m.activity.find(n); s != nil && s.isUnended() || m.nodesWithValues.has(n) {
 			return true, true, true
 		}
 	}
-	return m != nil && m.activity.trackedSeries > 0, named && db.catalogue.activeIndex.tracked.hasNode(n), false
+	return m != nil && m.activity.unendedSeriesCount > 0, named && db.catalogue.recentSeries.unendedCounts.hasNode(n), false
 }
 
-// trackedCounts counts the recently written series that have not ended, with or without values.
+// unendedSeriesCounts counts the recently written series that have not ended, with or without values.
 // DB.mu guards it.
-type trackedCounts struct {
-	series, metrics int
-	seriesByNode    map[uint32]int32 // tracked series per node; zero counts are removed
+type unendedSeriesCounts struct {
+	seriesCount, metricCount int
+	seriesCountByNode        map[uint32]int32 // tracked series per node; zero counts are removed
 }
 
-func (t *trackedCounts) hasNode(node uint32) bool { return t.seriesByNode[node] > 0 }
+func (t *unendedSeriesCounts) hasNode(node uint32) bool { return t.seriesCountByNode[node] > 0 }
 
-func (t *trackedCounts) add(m *metric, node uint32) {
-	if t.seriesByNode == nil {
-		t.seriesByNode = make(map[uint32]int32)
+func (t *unendedSeriesCounts) add(m *metric, node uint32) {
+	if t.seriesCountByNode == nil {
+		t.seriesCountByNode = make(map[uint32]int32)
 	}
-	t.series++
-	t.seriesByNode[node]++
-	if m.activity.trackedSeries++; m.activity.trackedSeries == 1 {
-		t.metrics++
-		m.family.trackedMetrics++
-	}
-}
-
-func (t *trackedCounts) remove(m *metric, node uint32) {
-	t.series--
-	if t.seriesByNode[node]--; t.seriesByNode[node] == 0 {
-		delete(t.seriesByNode, node)
-	}
-	if m.activity.trackedSeries--; m.activity.trackedSeries == 0 {
-		t.metrics--
-		m.family.trackedMetrics--
+	t.seriesCount++
+	t.seriesCountByNode[node]++
+	if m.activity.unendedSeriesCount++; m.activity.unendedSeriesCount == 1 {
+		t.metricCount++
+		m.family.trackedMetricCount++
 	}
 }
 
-// pageBits makes a page of timeCounts cover 4.5 hours. Two years then have about as many
+func (t *unendedSeriesCounts) remove(m *metric, node uint32) {
+	t.seriesCount--
+	if t.seriesCountByNode[node]--; t.seriesCountByNode[node] == 0 {
+		delete(t.seriesCountByNode, node)
+	}
+	if m.activity.unendedSeriesCount--; m.activity.unendedSeriesCount == 0 {
+		t.metricCount--
+		m.family.trackedMetricCount--
+	}
+}
+
+// pageBits makes a page of timeMultiset cover 4.5 hours. Two years then have about as many
 // pages as a page has buckets of 10 s, which minimises the cost of an operation.
 const pageBits = 14
 
-// timeCounts is a multiset of times in seconds. It has two levels, so that a backfill with
+// timeMultiset is a multiset of times in seconds. It has two levels, so that a backfill with
 // many distinct times stays cheap in any order. The zero value is empty.
-type timeCounts struct {
-	pages []timePage // sorted by number; empty pages are removed
+type timeMultiset struct {
+	pages []timeMultisetPage // sorted by number; empty pages are removed
 }
 
-type timePage struct {
-	number int64 // time >> pageBits
-	total  int
-	times  []timeCount // sorted by time; zero counts are removed
+type timeMultisetPage struct {
+	pageNumber int64 // time >> pageBits
+	totalCount int
+	times      []timeCount // sorted by time; zero counts are removed
 }
 
 type timeCount struct {
@@ -484,17 +486,17 @@ type timeCount struct {
 }
 
 // add changes the count of t by n. It must not become negative.
-func (c *timeCounts) add(t int64, n int) {
+func (c *timeMultiset) add(t int64, n int) {
 	// Both searches begin at the end, where the times of live data are.
 	i := len(c.pages)
-	for i > 0 && c.pages[i-1].number >= t>>pageBits {
+	for i > 0 && c.pages[i-1].pageNumber >= t>>pageBits {
 		i--
 	}
-	if i == len(c.pages) || c.pages[i].number != t>>pageBits {
-		c.pages = slices.Insert(c.pages, i, timePage{number: t >> pageBits})
+	if i == len(c.pages) || c.pages[i].pageNumber != t>>pageBits {
+		c.pages = slices.Insert(c.pages, i, timeMultisetPage{pageNumber: t >> pageBits})
 	}
 	p := &c.pages[i]
-	if p.total += n; p.total == 0 {
+	if p.totalCount += n; p.totalCount == 0 {
 		c.pages = slices.Delete(c.pages, i, i+1)
 		return
 	}
@@ -510,17 +512,17 @@ func (c *timeCounts) add(t int64, n int) {
 	}
 }
 
-// move replaces one occurrence of from with to.
-func (c *timeCounts) move(from, to int64) {
+// replaceTime replaces one occurrence of from with to.
+func (c *timeMultiset) replaceTime(from, to int64) {
 	c.add(to, 1)
 	c.add(from, -1)
 }
 
 // countSince returns how many times are at or after t.
-func (c *timeCounts) countSince(t int64) (n int) {
+func (c *timeMultiset) countSince(t int64) (n int) {
 	for _, p := range slices.Backward(c.pages) {
-		if p.number > t>>pageBits {
-			n += p.total
+		if p.pageNumber > t>>pageBits {
+			n += p.totalCount
 			continue
 		}
 		for i := len(p.times) - 1; i >= 0 && p.times[i].time >= t; i-- {

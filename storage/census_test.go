@@ -84,10 +84,10 @@ func TestCensus_MatchesARecount(t *testing.T) {
 		tracked, trackedMetrics, trackedNodes := 0, map[uint32]bool{}, map[uint32]bool{}
 		for _, m := range db.catalogue.metrics {
 			for n := range db.catalogue.nodes.len() {
-				if s := m.activity.find(n); s != nil && s.isTracked() {
+				if s := m.activity.find(n); s != nil && s.isUnended() {
 					tracked, trackedMetrics[m.number], trackedNodes[n] = tracked+1, true, true
 				}
-				if s := m.activity.find(n); s != nil && s.isCounted() {
+				if s := m.activity.find(n); s != nil && s.countsInCensus() {
 					metrics[m.number], nodes[n] = true, true
 					if s.Last >= AliveFrom(at) {
 						series++

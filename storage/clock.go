@@ -14,7 +14,7 @@ import (
 //   - Retention cutoffs, because older rows may already be deleted.
 //   - Rollup watermarks. Current values are then merged into every tier that is already
 //     rolled up, like late values.
-//   - peakMs and peakExpiryMs, the clocks used for deduplication. A producer that expired
+//   - peakMs and peakExpiryClockMs, the clocks used for deduplication. A producer that expired
 //     while the clock was ahead stays expired, and its batches are too old to deduplicate.
 //     A batch that was numbered while the clock was ahead keeps its producer until 7 d + 1 h
 //     after that time.
@@ -43,20 +43,20 @@ func (db *DB) CheckSetClock(ms int64) error {
 }
 
 func (db *DB) checkSetClock(ms int64) error {
-	if ms >= db.liveState.clockMs {
+	if ms >= db.appliedState.clockMs {
 		return errClockNotAhead
 	}
 	at := func(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
-	expiryMs := db.liveState.expiryMs
-	if db.liveState.peakMs != 0 {
-		expiryMs = max(expiryMs, db.liveState.peakExpiryMs)
+	expiryMs := db.appliedState.expiryClockMs
+	if db.appliedState.peakClockMs != 0 {
+		expiryMs = max(expiryMs, db.appliedState.peakExpiryClockMs)
 	}
 	if expiryMs-ms > maxClockRewind.Milliseconds() {
 		return fmt.Errorf("producers have expired up to %s, more than %v after the requested time: a new producer would be indistinguishable from an expired one", at(expiryMs), maxClockRewind)
 	}
-	cutoffs := db.liveState.cutoffs
-	if last := len(cutoffs.node) - 1; max(cutoffs.node[last], cutoffs.fleet[last])*1000 >= ms {
-		return fmt.Errorf("everything before %s has expired, so current values would not be visible", at(max(cutoffs.node[last], cutoffs.fleet[last])*1000))
+	cutoffs := db.appliedState.cutoffs
+	if last := len(cutoffs.nodeRows) - 1; max(cutoffs.nodeRows[last], cutoffs.fleetRows[last])*1000 >= ms {
+		return fmt.Errorf("everything before %s has expired, so current values would not be visible", at(max(cutoffs.nodeRows[last], cutoffs.fleetRows[last])*1000))
 	}
 	return nil
 }
@@ -66,38 +66,38 @@ func (db *DB) setClock(ms int64) {
 	if db.cluster.ID == "" || db.checkSetClock(ms) != nil {
 		return
 	}
-	s := &db.liveState
+	s := &db.appliedState
 	// Producers that have expired must stay expired on every member. Some may still be in memory,
 	// so remove them from both the live and the stored table.
-	expiry := resolvedBatch{expireOnly: true, expiryMs: s.expiryMs}
-	db.producers.dropExpired(s.expiryMs)
-	db.sharedProducers = db.producers.countShared()
-	db.currentHead.resolved = append(db.currentHead.resolved, expiry)
+	expiry := appliedBatch{onlyExpiresProducers: true, expiryClockMs: s.expiryClockMs}
+	db.producers.dropExpired(s.expiryClockMs)
+	db.idempotencyProducerCount = db.producers.countIdempotencyProducers()
+	db.currentHead.appliedBatches = append(db.currentHead.appliedBatches, expiry)
 	db.dropExpiredMarks()
 	db.currentHead.needsFlush = true
-	if s.peakMs == 0 {
-		s.peakMs, s.peakExpiryMs = s.clockMs, s.expiryMs
+	if s.peakClockMs == 0 {
+		s.peakClockMs, s.peakExpiryClockMs = s.clockMs, s.expiryClockMs
 	}
-	s.peakMs, s.peakExpiryMs = max(s.peakMs, s.clockMs), max(s.peakExpiryMs, s.expiryMs)
-	s.clockMs, s.expiryMs, s.suspendedAtMs = ms, ms, 0
-	db.lastEvictionMs = ms
-	db.lowerWatermark(ms)
-	db.advanceCutoffs()
+	s.peakClockMs, s.peakExpiryClockMs = max(s.peakClockMs, s.clockMs), max(s.peakExpiryClockMs, s.expiryClockMs)
+	s.clockMs, s.expiryClockMs, s.expirySuspendedAtMs = ms, ms, 0
+	db.lastProducerEvictionMs = ms
+	db.lowerEvictionWatermark(ms)
+	db.advanceRetentionCutoffs()
 }
 
-// clearReachedPeaks resets the peaks once both clocks have caught up after a rewind.
-func (s *state) clearReachedPeaks() {
-	if s.peakMs != 0 && s.clockMs >= s.peakMs && s.expiryMs >= s.peakExpiryMs {
-		s.peakMs, s.peakExpiryMs = 0, 0
+// clearReachedClockPeaks resets the peaks once both clocks have caught up after a rewind.
+func (s *state) clearReachedClockPeaks() {
+	if s.peakClockMs != 0 && s.clockMs >= s.peakClockMs && s.expiryClockMs >= s.peakExpiryClockMs {
+		s.peakClockMs, s.peakExpiryClockMs = 0, 0
 	}
 }
 
 // dedupCutoffMs returns the log clock before which a batch of an unknown producer may be a retry
 // from an expired producer.
 func (s *state) dedupCutoffMs() int64 {
-	expiryMs := s.expiryMs
-	if s.peakMs != 0 {
-		expiryMs = max(expiryMs, s.peakExpiryMs)
+	expiryMs := s.expiryClockMs
+	if s.peakClockMs != 0 {
+		expiryMs = max(expiryMs, s.peakExpiryClockMs)
 	}
 	return expiryMs - SeenHorizon.Milliseconds()
 }
@@ -105,10 +105,10 @@ func (s *state) dedupCutoffMs() int64 {
 // producerActivityMs returns the time from which a producer's expiry is measured after batch b.
 // That is the log clock, or after a rewind b.SeenMs if it is later, up to the peak.
 func (s *state) producerActivityMs(b *Batch) int64 {
-	if s.peakMs == 0 {
+	if s.peakClockMs == 0 {
 		return s.clockMs
 	}
-	return max(s.clockMs, min(b.SeenMs, s.peakMs))
+	return max(s.clockMs, min(b.SeenMs, s.peakClockMs))
 }
 
 // KeptFrom returns the oldest retention cutoff of node rows, in Unix seconds, or window.MinTime if
@@ -116,7 +116,7 @@ func (s *state) producerActivityMs(b *Batch) int64 {
 func (db *DB) KeptFrom() int64 {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	cutoffs := db.liveState.cutoffs.node
+	cutoffs := db.appliedState.cutoffs.nodeRows
 	if len(cutoffs) == 0 {
 		return window.MinTime
 	}

@@ -40,17 +40,17 @@ func (c *Coarse) splitsBucket(t int64) bool {
 	return c.Span.From < t && t < c.Span.To && c.Width.Floor(t) != t
 }
 
-// coarseList is sorted by name, width and time. Spans of the same name and width are disjoint. The
+// coarseSpanList is sorted by name, width and time. Spans of the same name and width are disjoint. The
 // slice is replaced, never modified.
-type coarseList []Coarse
+type coarseSpanList []Coarse
 
 // forName returns the coarse spans that apply to a metric name.
-func (l coarseList) forName(name string) coarseList {
+func (l coarseSpanList) forName(name string) coarseSpanList {
 	return slices.DeleteFunc(slices.Clone(l), func(c Coarse) bool { return c.Name != "" && c.Name != name })
 }
 
 // covers reports whether an element of the list already includes c.
-func (l coarseList) covers(c Coarse) bool {
+func (l coarseSpanList) covers(c Coarse) bool {
 	return slices.ContainsFunc(l, func(o Coarse) bool {
 		return (o.Name == "" || o.Name == c.Name) && o.Width == c.Width && o.Span.From <= c.Span.From && c.Span.To <= o.Span.To
 	})
@@ -58,10 +58,10 @@ func (l coarseList) covers(c Coarse) bool {
 
 // withSpans returns a copy of the list with more added. It drops the spans that no longer matter,
 // because the finest retained tier there is at least as wide.
-func (l coarseList) withSpans(more []Coarse, tiers window.Tiers, cutoffs retentionCutoffs) coarseList {
+func (l coarseSpanList) withSpans(more []Coarse, tiers window.Tiers, cutoffs retentionCutoffs) coarseSpanList {
 	l = slices.DeleteFunc(append(slices.Clone(l), more...), func(c Coarse) bool {
 		tier := slices.IndexFunc(tiers, func(t window.Tier) bool { return t.Width%c.Width == 0 })
-		return tier == 0 || tier > 0 && c.Span.To <= min(cutoffs.node[tier-1], cutoffs.fleet[tier-1])
+		return tier == 0 || tier > 0 && c.Span.To <= min(cutoffs.nodeRows[tier-1], cutoffs.fleetRows[tier-1])
 	}).coalesce(0)
 	if len(l) > maxCoarse {
 		for i := range l {
@@ -76,7 +76,7 @@ func (l coarseList) withSpans(more []Coarse, tiers window.Tiers, cutoffs retenti
 }
 
 // coalesce sorts the list and joins spans of the same name and width that are at most gap apart.
-func (l coarseList) coalesce(gap int64) coarseList {
+func (l coarseSpanList) coalesce(gap int64) coarseSpanList {
 	slices.SortFunc(l, func(a, b Coarse) int {
 		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Width, b.Width), cmp.Compare(a.Span.From, b.Span.From))
 	})
@@ -91,7 +91,7 @@ func (l coarseList) coalesce(gap int64) coarseList {
 	return out
 }
 
-func (l coarseList) append(b []byte) []byte {
+func (l coarseSpanList) append(b []byte) []byte {
 	b = binary.AppendUvarint(b, uint64(len(l)))
 	for i := range l {
 		b = l[i].append(b)
@@ -109,7 +109,7 @@ func (c *Coarse) append(b []byte) []byte {
 	return binary.AppendUvarint(b, uint64(c.Span.To-c.Span.From))
 }
 
-func readCoarse(r *binread.Reader) (l coarseList) {
+func readCoarseSpan(r *binread.Reader) (l coarseSpanList) {
 	for range r.Number("coarse spans", maxCoarse) {
 		c := Coarse{Name: string(r.Bytes("name", window.MaxMetricBytes)), Width: window.Width(r.Number("width", rows.MaxSeconds))}
 		c.Span.From = r.Varint("from")
@@ -131,11 +131,11 @@ func (db *DB) News(list []Coarse) (news []Coarse) {
 	if len(list) == 0 {
 		return nil // the common case
 	}
-	joined := coarseList(slices.Clone(list)).coalesce(0)
+	joined := coarseSpanList(slices.Clone(list)).coalesce(0)
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	for _, c := range joined {
-		if !db.liveState.coarse.covers(c) {
+		if !db.appliedState.coarseSpans.covers(c) {
 			news = append(news, c)
 		}
 	}
@@ -146,5 +146,5 @@ func (db *DB) News(list []Coarse) (news []Coarse) {
 func (db *DB) Coarse() []Coarse {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return slices.Clone(db.liveState.coarse)
+	return slices.Clone(db.appliedState.coarseSpans)
 }

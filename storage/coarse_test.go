@@ -138,25 +138,25 @@ func TestCoarse_ListIsBounded(t *testing.T) {
 	tiers := window.StandardTiers()
 	_, fleet := tiers.Horizons(1000 * day)
 	cutoffs := retentionCutoffs{fleet, fleet}
-	f := func(l coarseList, want ...Coarse) {
+	f := func(l coarseSpanList, want ...Coarse) {
 		t.Helper()
-		if got := coarseList(nil).withSpans(l, tiers, cutoffs); !slices.Equal(got, want) {
+		if got := coarseSpanList(nil).withSpans(l, tiers, cutoffs); !slices.Equal(got, want) {
 			t.Errorf("%v is kept as %v, want %v", l, got, want)
 		}
 	}
 	at := func(name string, w window.Width, from, to int64) Coarse {
 		return Coarse{name, w, window.Span{From: 999*day + from, To: 999*day + to}}
 	}
-	f(coarseList{at("m", 60, 60, 120), at("m", 60, 0, 60), at("m", 60, 180, 240)}, at("m", 60, 0, 120), at("m", 60, 180, 240))
-	f(coarseList{at("m", 60, 0, 60), at("n", 60, 0, 60), at("m", 600, 0, 600)}, at("m", 60, 0, 60), at("m", 600, 0, 600), at("n", 60, 0, 60))
+	f(coarseSpanList{at("m", 60, 60, 120), at("m", 60, 0, 60), at("m", 60, 180, 240)}, at("m", 60, 0, 120), at("m", 60, 180, 240))
+	f(coarseSpanList{at("m", 60, 0, 60), at("n", 60, 0, 60), at("m", 600, 0, 600)}, at("m", 60, 0, 60), at("m", 600, 0, 600), at("n", 60, 0, 60))
 	// the finest retained tier there is one minute
-	f(coarseList{at("m", 60, -100*day, -99*day), at("m", 10, 0, 60)})
+	f(coarseSpanList{at("m", 60, -100*day, -99*day), at("m", 10, 0, 60)})
 
 	many := make([]Coarse, 0, 2*maxCoarse)
 	for i := range int64(2 * maxCoarse) {
 		many = append(many, at("m", 60, -600*i, -600*i+60))
 	}
-	l := coarseList(nil).withSpans(many, tiers, retentionCutoffs{make([]int64, 5), make([]int64, 5)})
+	l := coarseSpanList(nil).withSpans(many, tiers, retentionCutoffs{make([]int64, 5), make([]int64, 5)})
 	for _, c := range many {
 		if len(l) > maxCoarse || !l.covers(c) {
 			t.Fatalf("%d spans are kept, which do not say %v", len(l), c)

@@ -7,9 +7,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// coarsenedTo returns the finest tier that the coarsened spans leave at time t, or 0 if t is
+// finestTierInCoarsenedSpans returns the finest tier that the coarsened spans leave at time t, or 0 if t is
 // outside all of them. See rows.Coarsened.
-func coarsenedTo(coarsened []rows.Coarsened, t int64) int {
+func finestTierInCoarsenedSpans(coarsened []rows.Coarsened, t int64) int {
 	for _, h := range coarsened {
 		if h.Span.Contains(t) {
 			return h.Tier
@@ -18,9 +18,9 @@ func coarsenedTo(coarsened []rows.Coarsened, t int64) int {
 	return 0
 }
 
-// withCoarsened adds a coarsened span, replacing any parts that it overlaps. Node rows only get
+// addCoarsenedSpan adds a coarsened span, replacing any parts that it overlaps. Node rows only get
 // coarser with age, so a later span is never finer than an earlier one.
-func withCoarsened(coarsened []rows.Coarsened, h rows.Coarsened) []rows.Coarsened {
+func addCoarsenedSpan(coarsened []rows.Coarsened, h rows.Coarsened) []rows.Coarsened {
 	var out []rows.Coarsened
 	for _, o := range coarsened {
 		if left := (window.Span{From: o.Span.From, To: min(o.Span.To, h.Span.From)}); left.From < left.To {
@@ -40,14 +40,14 @@ func withCoarsened(coarsened []rows.Coarsened, h rows.Coarsened) []rows.Coarsene
 	return out
 }
 
-// liveCoarsened drops the coarsened spans whose finer rows would have expired by now anyway.
-func liveCoarsened(coarsened []rows.Coarsened, cutoffs []int64) []rows.Coarsened {
+// unexpiredCoarsenedSpans drops the coarsened spans whose finer rows would have expired by now anyway.
+func unexpiredCoarsenedSpans(coarsened []rows.Coarsened, cutoffs []int64) []rows.Coarsened {
 	return slices.DeleteFunc(slices.Clone(coarsened), func(h rows.Coarsened) bool { return h.Span.To <= cutoffs[h.Tier-1] })
 }
 
-// unionCoarsened returns the union of two lists of coarsened spans. Where they overlap, the coarser
+// unionCoarsenedSpans returns the union of two lists of coarsened spans. Where they overlap, the coarser
 // tier wins.
-func unionCoarsened(a, b []rows.Coarsened) []rows.Coarsened {
+func unionCoarsenedSpans(a, b []rows.Coarsened) []rows.Coarsened {
 	if len(a) == 0 || len(b) == 0 {
 		return append(slices.Clone(a), b...)
 	}
@@ -59,7 +59,7 @@ func unionCoarsened(a, b []rows.Coarsened) []rows.Coarsened {
 	ends = slices.Compact(ends)
 	var both []rows.Coarsened
 	for i := 0; i+1 < len(ends); i++ {
-		tier := max(coarsenedTo(a, ends[i]), coarsenedTo(b, ends[i]))
+		tier := max(finestTierInCoarsenedSpans(a, ends[i]), finestTierInCoarsenedSpans(b, ends[i]))
 		// Join adjacent pieces of one tier: the bounds of a finer span may lie inside a bucket of a
 		// coarser one, which must not be split.
 		if n := len(both); n > 0 && both[n-1].Tier == tier && both[n-1].Span.To == ends[i] {
@@ -74,22 +74,22 @@ func unionCoarsened(a, b []rows.Coarsened) []rows.Coarsened {
 // tierResolver determines the finest tier that is available at each time, given the retention
 // cutoffs and the coarsened spans.
 type tierResolver struct {
-	tiers     window.Tiers
-	cutoffs   []int64
-	coarsened []rows.Coarsened
-	coarse    coarseList // buckets of coarse values, which a window must not split in any tier
+	tiers          window.Tiers
+	cutoffs        []int64
+	coarsenedSpans []rows.Coarsened
+	coarseSpans    coarseSpanList // buckets of coarse values, which a window must not split in any tier
 }
 
 // finestTier returns the finest tier available at time t, or the last tier if t has expired in all.
 func (s *tierResolver) finestTier(t int64) int {
-	return max(s.tiers.Finest(t, s.cutoffs), coarsenedTo(s.coarsened, t))
+	return max(s.tiers.Finest(t, s.cutoffs), finestTierInCoarsenedSpans(s.coarsenedSpans, t))
 }
 
 // alignOutward clips a span to the retention and widens it to whole buckets of the finest tier at
 // each end. Without coarsened spans and coarse values it equals window.Tiers.Kept.
 func (s *tierResolver) alignOutward(span window.Span) window.Span {
 	retained := s.tiers.Kept(span, s.cutoffs)
-	if len(s.coarsened) == 0 && len(s.coarse) == 0 || retained.Empty() {
+	if len(s.coarsenedSpans) == 0 && len(s.coarseSpans) == 0 || retained.Empty() {
 		return retained
 	}
 	for {
@@ -99,8 +99,8 @@ func (s *tierResolver) alignOutward(span window.Span) window.Span {
 			To:   s.tiers[s.finestTier(span.To)].Width.Ceil(span.To),
 		}
 		span = out
-		for i := range s.coarse {
-			c := &s.coarse[i]
+		for i := range s.coarseSpans {
+			c := &s.coarseSpans[i]
 			if c.splitsBucket(out.From) {
 				span.From = max(min(span.From, c.Width.Floor(out.From)), s.cutoffs[len(s.cutoffs)-1])
 			}
@@ -132,20 +132,20 @@ func (s *tierResolver) alignInward(span, outer window.Span) window.Span {
 
 // splitsBucket reports whether t lies strictly inside a bucket that has no finer representation.
 func (s *tierResolver) splitsBucket(t int64) bool {
-	return s.tiers[s.finestTier(t)].Width.Floor(t) != t || slices.ContainsFunc(s.coarse, func(c Coarse) bool { return c.splitsBucket(t) })
+	return s.tiers[s.finestTier(t)].Width.Floor(t) != t || slices.ContainsFunc(s.coarseSpans, func(c Coarse) bool { return c.splitsBucket(t) })
 }
 
-// limitedSpan is a span with the finest tier that coarsened spans allow in it.
-type limitedSpan struct {
+// tierLimitedSpan is a span with the finest tier that coarsened spans allow in it.
+type tierLimitedSpan struct {
 	span       window.Span
 	finestTier int
 }
 
-// splitAtCoarsened splits a span at the bounds of the coarsened spans. A coarsened span is ignored
+// splitAtCoarsenedSpans splits a span at the bounds of the coarsened spans. A coarsened span is ignored
 // before the retention cutoff of the next finer tier, because the remaining buckets there may be
 // wider than the span and must not be split. If s.cutoffs is empty, every coarsened span applies.
-func (s *tierResolver) splitAtCoarsened(span window.Span) (list []limitedSpan) {
-	for _, h := range s.coarsened {
+func (s *tierResolver) splitAtCoarsenedSpans(span window.Span) (list []tierLimitedSpan) {
+	for _, h := range s.coarsenedSpans {
 		in := window.Span{From: max(span.From, h.Span.From), To: min(span.To, h.Span.To)}
 		if len(s.cutoffs) > 0 {
 			in.From = max(in.From, s.cutoffs[h.Tier-1])
@@ -154,20 +154,20 @@ func (s *tierResolver) splitAtCoarsened(span window.Span) (list []limitedSpan) {
 			continue
 		}
 		if span.From < in.From {
-			list = append(list, limitedSpan{span: window.Span{From: span.From, To: in.From}})
+			list = append(list, tierLimitedSpan{span: window.Span{From: span.From, To: in.From}})
 		}
-		list = append(list, limitedSpan{in, h.Tier})
+		list = append(list, tierLimitedSpan{in, h.Tier})
 		span.From = in.To
 	}
 	if span.From < span.To {
-		list = append(list, limitedSpan{span: span})
+		list = append(list, tierLimitedSpan{span: span})
 	}
 	return list
 }
 
 // maskFinerTiers returns a copy of the per-tier cutoffs in which the tiers finer than s.finestTier
 // have no rows.
-func (s limitedSpan) maskFinerTiers(from []int64) []int64 {
+func (s tierLimitedSpan) maskFinerTiers(from []int64) []int64 {
 	from = slices.Clone(from)
 	for i := range s.finestTier {
 		from[i] = window.MaxTime
@@ -175,15 +175,15 @@ func (s limitedSpan) maskFinerTiers(from []int64) []int64 {
 	return from
 }
 
-// tierSpan is a part of a limitedSpan with the finest tier that is retained there.
+// tierSpan is a part of a tierLimitedSpan with the finest tier that is retained there.
 type tierSpan struct {
-	limitedSpan
+	tierLimitedSpan
 	tier int
 }
 
 // tierSpans divides the retained time by the finest available tier, oldest first.
 func (s *tierResolver) tierSpans() (list []tierSpan) {
-	for _, c := range s.splitAtCoarsened(allTime) {
+	for _, c := range s.splitAtCoarsenedSpans(allTime) {
 		cutoffs := c.maskFinerTiers(s.cutoffs)
 		for tier := len(cutoffs) - 1; tier >= c.finestTier; tier-- {
 			span := window.Span{From: max(c.span.From, cutoffs[tier]), To: c.span.To}
@@ -191,7 +191,7 @@ func (s *tierResolver) tierSpans() (list []tierSpan) {
 				span.To = min(span.To, cutoffs[tier-1])
 			}
 			if span.From < span.To {
-				list = append(list, tierSpan{limitedSpan{span, c.finestTier}, tier})
+				list = append(list, tierSpan{tierLimitedSpan{span, c.finestTier}, tier})
 			}
 		}
 	}

@@ -29,8 +29,8 @@ func genCoarsenedTiers(t *rapid.T) window.Tiers {
 // forward advances the retention cutoffs, which never move back.
 func (h retentionCutoffs) forward(tiers window.Tiers, now int64) retentionCutoffs {
 	node, fleet := tiers.Horizons(now)
-	for i := range h.node {
-		node[i], fleet[i] = max(node[i], h.node[i]), max(fleet[i], h.fleet[i])
+	for i := range h.nodeRows {
+		node[i], fleet[i] = max(node[i], h.nodeRows[i]), max(fleet[i], h.fleetRows[i])
 	}
 	return retentionCutoffs{node, fleet}
 }
@@ -54,21 +54,21 @@ func genCoarsenedCase(t *rapid.T) *coarsenedCase {
 		c.now += rapid.Int64Range(0, 1500).Draw(t, "later")
 		cutoffs = cutoffs.forward(c.tiers, c.now)
 		for i := 1; i < len(c.tiers); i++ { // as rollUpToCutoffs
-			c.file.rolledUp[i] = max(c.file.rolledUp[i], cutoffs.node[i-1], cutoffs.fleet[i-1])
+			c.file.rolledUpUntil[i] = max(c.file.rolledUpUntil[i], cutoffs.nodeRows[i-1], cutoffs.fleetRows[i-1])
 		}
 		tier := rapid.IntRange(1, len(c.tiers)-1).Draw(t, "tier")
-		w, at := c.tiers[tier].Width, tierSpanOf(cutoffs.node, tier)
+		w, at := c.tiers[tier].Width, tierSpanOf(cutoffs.nodeRows, tier)
 		at.From = max(at.From, c.now-4000)
 		if at.From = w.Ceil(at.From); at.From >= at.To {
 			continue
 		}
 		from := w.Floor(rapid.Int64Range(at.From, at.To-1).Draw(t, "from"))
 		to := w.Ceil(rapid.Int64Range(from+1, at.To).Draw(t, "to"))
-		if to > at.To || to <= cutoffs.fleet[tier-1] {
+		if to > at.To || to <= cutoffs.fleetRows[tier-1] {
 			continue
 		}
 		m := rapid.IntRange(0, len(c.coarsened)-1).Draw(t, "metric")
-		c.coarsened[m] = withCoarsened(liveCoarsened(c.coarsened[m], cutoffs.fleet), rows.Coarsened{Span: window.Span{From: from, To: to}, Tier: tier})
+		c.coarsened[m] = addCoarsenedSpan(unexpiredCoarsenedSpans(c.coarsened[m], cutoffs.fleetRows), rows.Coarsened{Span: window.Span{From: from, To: to}, Tier: tier})
 	}
 	c.now += rapid.Int64Range(0, 5000).Draw(t, "flushed after")
 	c.file.cutoffs = cutoffs.forward(c.tiers, c.now)
@@ -76,12 +76,12 @@ func genCoarsenedCase(t *rapid.T) *coarsenedCase {
 	for i := 1; i < len(c.tiers); i++ {
 		w := c.tiers[i].Width
 		if i > 1 {
-			due[i] = min(due[i], w.Floor(c.file.rolledUp[i-1]))
+			due[i] = min(due[i], w.Floor(c.file.rolledUpUntil[i-1]))
 		}
-		least := c.file.rolledUp[i]
+		least := c.file.rolledUpUntil[i]
 		if least < due[i] {
 			behind := rapid.Int64Range(0, min(5000, due[i]-least)).Draw(t, "behind")
-			c.file.rolledUp[i] = max(least, w.Floor(due[i]-behind))
+			c.file.rolledUpUntil[i] = max(least, w.Floor(due[i]-behind))
 		}
 	}
 	c.now += rapid.Int64Range(0, 5000).Draw(t, "shown after")
@@ -92,15 +92,15 @@ func genCoarsenedCase(t *rapid.T) *coarsenedCase {
 // check verifies that a cover tiles the span using only rows that the file has for a metric with
 // these coarsened spans.
 func (c *coarsenedCase) check(t *rapid.T, what string, span window.Span, runs []window.Run, coarsened []rows.Coarsened) {
-	dropped, at := c.file.dropCutoffs(true), span.From
+	dropped, at := c.file.rowDropCutoffs(true), span.From
 	for _, r := range runs {
 		tier := slices.IndexFunc(c.tiers, func(o window.Tier) bool { return o.Width == r.Width })
 		if r.Span.From != at || r.Width.Floor(at) != at || r.Width.Floor(r.Span.To) != r.Span.To || r.Span.From >= r.Span.To {
 			t.Fatalf("%s: the cover %v of %v does not tile it", what, runs, span)
 		}
 		at = r.Span.To
-		if r.Span.From < dropped[tier] || tier > 0 && r.Span.To > c.file.rolledUp[tier] {
-			t.Fatalf("%s: the cover %v of %v takes rows that are dropped before %v or not there after %v", what, runs, span, dropped, c.file.rolledUp)
+		if r.Span.From < dropped[tier] || tier > 0 && r.Span.To > c.file.rolledUpUntil[tier] {
+			t.Fatalf("%s: the cover %v of %v takes rows that are dropped before %v or not there after %v", what, runs, span, dropped, c.file.rolledUpUntil)
 		}
 		for _, h := range coarsened {
 			if in := h.Span.Intersect(r.Span); !in.Empty() && tier < h.Tier {
@@ -119,25 +119,25 @@ func TestCoarsened_CoversUseOnlyExistingRows(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := genCoarsenedCase(t)
 		v := &view{cluster: Cluster{Tiers: c.tiers}, fileState: c.file, visibleState: &c.shown}
-		s := &search{view: v, readsFleetRows: true}
+		s := &queryExecution{view: v, readsFleetRows: true}
 		for _, list := range c.coarsened {
-			s.coarsened = unionCoarsened(s.coarsened, list)
+			s.coarsenedSpans = unionCoarsenedSpans(s.coarsenedSpans, list)
 		}
 		from := c.now - rapid.Int64Range(0, 12_000).Draw(t, "from")
-		s.span = s.resolver().alignOutward(window.Span{From: from, To: from + rapid.Int64Range(1, 12_000).Draw(t, "length")})
+		s.span = s.newTierResolver().alignOutward(window.Span{From: from, To: from + rapid.Int64Range(1, 12_000).Draw(t, "length")})
 		s.step = time.Duration(rapid.SampledFrom([]int64{0, 10, 70, 600}).Draw(t, "step")) * time.Second
 		if s.planCover(); !s.span.Empty() {
-			c.check(t, "together", s.span, s.runs, slices.Concat(c.coarsened...))
+			c.check(t, "together", s.span, s.cover, slices.Concat(c.coarsened...))
 		}
 		for _, list := range c.coarsened {
-			w := &walker{search: search{view: v, readsFleetRows: true, coarsened: list}}
-			at := c.shown.cutoffs.fleet[len(c.tiers)-1]
+			w := &walker{queryExecution: queryExecution{view: v, readsFleetRows: true, coarsenedSpans: list}}
+			at := c.shown.cutoffs.fleetRows[len(c.tiers)-1]
 			err := w.eachTier(func(tier int) error {
 				if w.span.From != at {
 					t.Fatalf("regions leave out %d to %d", at, w.span.From)
 				}
 				at = w.span.To
-				c.check(t, "walk", w.span, w.runs, list)
+				c.check(t, "walk", w.span, w.cover, list)
 				return nil
 			})
 			if err != nil || at != window.MaxTime {

@@ -66,7 +66,7 @@ func (h coarsenedDB) wantAll(clock int64, metric window.Metric, want uint64) {
 		if r.Node != window.AllNodes {
 			return nil
 		}
-		id := rowName(string(r.Metric), r.Node, r.Bucket)
+		id := describeRow(string(r.Metric), r.Node, r.Bucket)
 		if seen[id] {
 			h.t.Errorf("at %d s: %s is walked twice", clock, id)
 		}
@@ -89,7 +89,7 @@ func TestCoarsened_EndsWhenFinerRowsExpire(t *testing.T) {
 		for name2, every := range map[string]int64{"flushed often": 1, "flushed seldom": 7, "flushed at the deletes": 1 << 20} {
 			t.Run(name+", "+name2, func(t *testing.T) {
 				h := coarsenedDB{newClockDB(t, coarsenedTiers)}
-				h.rowsPerTx = work
+				h.maintenanceRowsPerTx = work
 				h.ingest(30, "m", "stays", -20, 0, 10)
 				h.ingest(31, "m", "goes", 20)
 				h.tick(132)
@@ -122,7 +122,7 @@ func TestCoarsened_EndsWhenFinerRowsExpire(t *testing.T) {
 func TestCoarsened_EndsWhenAClockJumpIsAccepted(t *testing.T) {
 	t.Parallel()
 	h := coarsenedDB{newClockDB(t, coarsenedTiers)}
-	h.rowsPerTx = 0
+	h.maintenanceRowsPerTx = 0
 	h.ingest(0, "m", "stays", -20, 0, 10)
 	h.ingest(1, "m", "goes", 20)
 	h.tick(31)

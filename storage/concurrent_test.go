@@ -113,7 +113,7 @@ func TestFlush_InTheBackgroundWhenTheHeadIsFull(t *testing.T) {
 
 func TestOverloaded_WhileAFlushRuns(t *testing.T) {
 	db := newDB(t)
-	db.headLimit = 1000
+	db.headLimitBytes = 1000
 	fill := func(index uint64, nodes int) {
 		var ds []Delta
 		for n := range nodes {
@@ -165,8 +165,8 @@ func TestWaitApplied(t *testing.T) {
 	if err := <-closed; !errors.Is(err, ErrClosed) {
 		t.Errorf("WaitApplied after Close = %v, want ErrClosed", err)
 	}
-	if len(db.waiters) > 1 {
-		t.Errorf("%d waiters are left", len(db.waiters))
+	if len(db.indexWaiters) > 1 {
+		t.Errorf("%d waiters are left", len(db.indexWaiters))
 	}
 }
 

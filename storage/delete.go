@@ -16,19 +16,19 @@ import (
 //
 // Matching quarantined values are deleted too. Deleting a whole metric ends its quarantine rules.
 func (db *DB) applyDelete(d *Deletion, index uint64) *Removal {
-	result := db.alignDeletion(d, d.Whole())
+	result := db.alignDeleteSpan(d, d.Whole())
 	if result.Refused || db.cluster.ID == "" {
 		return result
 	}
-	if d.Whole() && db.liveState.quarantineRules.countActive() > 0 {
-		db.setQuarantineRules(db.liveState.quarantineRules.withoutMetric(d.Metric, db.newScopeResolver(), index, db.liveState.clockMs))
+	if d.Whole() && db.appliedState.quarantineRules.countActive() > 0 {
+		db.setQuarantineRules(db.appliedState.quarantineRules.withoutMetric(d.Metric, db.newScopeResolver(), index, db.appliedState.clockMs))
 	}
-	db.queueRemovals(db.affectedMetrics(rows.ShadowMark, d.Metric), d, index, result.Aligned, &result.quarantined)
-	metrics := db.affectedMetrics("", d.Metric)
+	db.queueRemovals(db.metricsAffectedByRemoval(rows.ShadowMark, d.Metric), d, index, result.Aligned, &result.quarantinedResults)
+	metrics := db.metricsAffectedByRemoval("", d.Metric)
 	for _, m := range metrics {
 		db.deleteLiveness(m, d)
 	}
-	db.queueRemovals(metrics, d, index, result.Aligned, &result.counted)
+	db.queueRemovals(metrics, d, index, result.Aligned, &result.results)
 	if d.Whole() {
 		for _, m := range metrics {
 			db.catalogue.dropSeries(m)
@@ -37,12 +37,12 @@ func (db *DB) applyDelete(d *Deletion, index uint64) *Removal {
 	return result
 }
 
-// affectedMetrics returns the metrics that a delete or quarantine of a metric text applies to,
+// metricsAffectedByRemoval returns the metrics that a delete or quarantine of a metric text applies to,
 // sorted by number. If mark is rows.ShadowMark, it returns the metrics that hold their quarantined
 // values. DB.mu is held.
-func (db *DB) affectedMetrics(mark, text string) []*metric {
+func (db *DB) metricsAffectedByRemoval(mark, text string) []*metric {
 	if db.cluster.Format >= ClusterFormat2 {
-		return db.catalogue.variants(mark, window.Metric(text))
+		return db.catalogue.resourceVariants(mark, window.Metric(text))
 	}
 	if m := db.catalogue.metricsByName[mark+text]; m != nil {
 		return []*metric{m}
@@ -50,9 +50,9 @@ func (db *DB) affectedMetrics(mark, text string) []*metric {
 	return nil
 }
 
-// alignDeletion returns a Removal with the aligned span of d. It sets Refused if d's span is not
+// alignDeleteSpan returns a Removal with the aligned span of d. It sets Refused if d's span is not
 // aligned or has expired.
-func (db *DB) alignDeletion(d *Deletion, whole bool) *Removal {
+func (db *DB) alignDeleteSpan(d *Deletion, whole bool) *Removal {
 	result := &Removal{db: db}
 	if db.cluster.ID == "" {
 		return result
@@ -70,7 +70,7 @@ func (db *DB) alignDeletion(d *Deletion, whole bool) *Removal {
 }
 
 // queueRemovals adds one removal per metric to the head, and returns them. They delete rows, unless
-// the caller sets movesRows.
+// the caller sets movesRowsToTarget.
 func (db *DB) queueRemovals(metrics []*metric, d *Deletion, index uint64, span window.Span, results *removalResults) []*removal {
 	if len(metrics) == 0 {
 		return nil
@@ -79,15 +79,15 @@ func (db *DB) queueRemovals(metrics []*metric, d *Deletion, index uint64, span w
 	if !some {
 		return nil
 	}
-	cutoffs, whole := db.liveState.cutoffs, d.Whole()
+	cutoffs, whole := db.appliedState.cutoffs, d.Whole()
 	list := make([]*removal, len(metrics))
 	for i, m := range metrics {
-		list[i] = &removal{index: index, metric: m.number, span: span, nodeSet: set, cutoffs: cutoffs, nodesFrom: cutoffs.node, wholeMetric: whole, result: results.add()}
-		m.changedIndex, db.catalogue.changedIndex = index, index
+		list[i] = &removal{index: index, metric: m.number, span: span, nodeSet: set, cutoffs: cutoffs, nodeRowCutoffs: cutoffs.nodeRows, removesWholeMetric: whole, result: results.add()}
+		m.lastChangeLogIndex, db.catalogue.lastChangeLogIndex = index, index
 		db.currentHead.splitAtRemoval(list[i])
 	}
 	db.currentHead.needsFlush = true
-	if db.flushEvery > 0 {
+	if db.flushInterval > 0 {
 		db.requestFlush()
 	}
 	return list
@@ -115,11 +115,11 @@ func (db *DB) nodeSetOf(patterns []string) (set []byte, some bool) {
 // deletableSpan returns the smallest deletable span of a metric that contains s. An open end stays
 // open. DB.mu is held.
 func (db *DB) deletableSpan(metric string, s window.Span) window.Span {
-	cutoffs := db.liveState.cutoffs.node
+	cutoffs := db.appliedState.cutoffs.nodeRows
 	if len(cutoffs) == 0 {
 		return s
 	}
-	resolution := tierResolver{tiers: db.cluster.Tiers, cutoffs: cutoffs, coarse: db.liveState.coarse.forName(window.Metric(metric).Name())}
+	resolution := tierResolver{tiers: db.cluster.Tiers, cutoffs: cutoffs, coarseSpans: db.appliedState.coarseSpans.forName(window.Metric(metric).Name())}
 	from, to := s.From, s.To
 	if s = resolution.alignOutward(s); s.Empty() {
 		return s
@@ -157,9 +157,9 @@ func (db *DB) DeletableOf(metric string, s window.Span) (window.Span, error) {
 func (db *DB) Removing() int {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	n := len(db.storedState.removals) + len(db.currentHead.segments)
+	n := len(db.flushedState.pendingRemovals) + len(db.currentHead.segmentsBeforeRemovals)
 	if db.frozenHead != nil {
-		n += len(db.frozenHead.segments)
+		n += len(db.frozenHead.segmentsBeforeRemovals)
 	}
 	return n
 }
@@ -174,13 +174,13 @@ func (db *DB) hasPendingRemoval(concerns func(metric uint32) bool) bool {
 		if h == nil {
 			continue
 		}
-		for _, c := range h.segments {
-			if c.removal.affects(concerns) {
+		for _, c := range h.segmentsBeforeRemovals {
+			if c.removal.affectsMetric(concerns) {
 				return true
 			}
 		}
 	}
-	return anyRemovalAffects(db.storedState.removals, concerns)
+	return anyRemovalAffects(db.flushedState.pendingRemovals, concerns)
 }
 
 // waitForDeletes flushes until no delete or quarantine is pending for a metric that concerns
@@ -204,7 +204,7 @@ func (db *DB) waitForDeletes(ctx context.Context, concerns func(uint32) bool) er
 func (db *DB) Settled(ctx context.Context, name window.Metric) error {
 	var numbers []uint32
 	db.mu.RLock()
-	for _, m := range db.catalogue.variantsAndShadows(name) {
+	for _, m := range db.catalogue.resourceVariantsAndQuarantined(name) {
 		numbers = append(numbers, m.number)
 	}
 	db.mu.RUnlock()
@@ -236,16 +236,16 @@ type Removal struct {
 	// true if the active rules already implied the quarantine or release.
 	Full, Known bool
 
-	db          *DB
-	counted     removalResults // results for the values that were deleted, quarantined or released
-	quarantined removalResults // results for quarantined values that a delete removed too
+	db                 *DB
+	results            removalResults // results for the values that were deleted, quarantined or released
+	quarantinedResults removalResults // results for quarantined values that a delete removed too
 }
 
 // removalResults collects the results of an entry's removals, one per metric. The flush that plans
 // the removals fills them in.
 type removalResults struct {
-	list  []*removalResult
-	nodes rows.NodeSet // nodes that lost values in any of the metrics
+	perMetric     []*removalResult
+	affectedNodes rows.NodeSet // nodes that lost values in any of the metrics
 }
 
 // removalResult is the result of one removal.
@@ -257,13 +257,13 @@ type removalResult struct {
 
 func (l *removalResults) add() *removalResult {
 	r := &removalResult{parent: l, done: make(chan struct{})}
-	l.list = append(l.list, r)
+	l.perMetric = append(l.perMetric, r)
 	return r
 }
 
 // sum adds up the results. The caller has waited for the flush that follows the entry.
 func (l *removalResults) sum() (sum Removed, err error) {
-	for _, r := range l.list {
+	for _, r := range l.perMetric {
 		select {
 		case <-r.done:
 		default:
@@ -273,15 +273,15 @@ func (l *removalResults) sum() (sum Removed, err error) {
 		sum.Rows += r.removed.Rows
 		sum.Lost = append(sum.Lost, r.removed.Lost...)
 	}
-	sum.Nodes = l.nodes.Count
-	if len(l.list) > 1 {
-		sum.Lost = joinLost(sum.Lost)
+	sum.Nodes = l.affectedNodes.Count
+	if len(l.perMetric) > 1 {
+		sum.Lost = joinLostResolutionSpans(sum.Lost)
 	}
 	return sum, nil
 }
 
-// joinLost joins the spans of one width that touch or overlap.
-func joinLost(list []LostResolution) (joined []LostResolution) {
+// joinLostResolutionSpans joins the spans of one width that touch or overlap.
+func joinLostResolutionSpans(list []LostResolution) (joined []LostResolution) {
 	slices.SortFunc(list, func(a, b LostResolution) int {
 		return cmp.Or(cmp.Compare(b.Width, a.Width), cmp.Compare(a.Span.From, b.Span.From))
 	})
@@ -318,17 +318,17 @@ var errStateReplaced = errors.New("storage: a snapshot replaced the state before
 
 // Wait flushes, and returns the amount of data that was deleted or moved.
 func (r *Removal) Wait(ctx context.Context) (Removed, error) {
-	if len(r.counted.list)+len(r.quarantined.list) == 0 {
+	if len(r.results.perMetric)+len(r.quarantinedResults.perMetric) == 0 {
 		return Removed{}, nil
 	}
 	if err := r.db.Flush(ctx); err != nil {
 		return Removed{}, err
 	}
-	removed, err := r.counted.sum()
+	removed, err := r.results.sum()
 	if err != nil {
 		return Removed{}, err
 	}
-	aside, err := r.quarantined.sum()
+	aside, err := r.quarantinedResults.sum()
 	removed.Aside = aside.Values
 	return removed, err
 }

@@ -74,7 +74,7 @@ func (m *tierModel) list(f fact) {
 
 // hasBaseRow reports whether a metric has a base fleet row at a time.
 func (m *tierModel) hasBaseRow(metric string, start int64) bool {
-	return start >= m.kept.fleet[0] && m.coarsened[metric][start] == 0
+	return start >= m.kept.fleetRows[0] && m.coarsened[metric][start] == 0
 }
 
 // delete removes deltas from the model, including quarantined ones, and returns the expected
@@ -90,7 +90,7 @@ func (m *tierModel) delete(d Deletion, span window.Span) Removed {
 
 // affects reports whether a delete or a quarantine of a text applies to a metric.
 func (m *tierModel) affects(text, metric string) bool {
-	return text == metric || m.format >= ClusterFormat2 && selectorOf(window.Metric(text)).Match(window.Metric(metric))
+	return text == metric || m.format >= ClusterFormat2 && parseSelector(window.Metric(text)).Match(window.Metric(metric))
 }
 
 // removeFromVariants calls removeFacts for all metrics that d affects. from and into are the name
@@ -141,12 +141,12 @@ func (m *tierModel) removeFacts(d Deletion, span window.Span, whole bool, into s
 	for _, f := range deleted {
 		removed.Values += uint64(len(f.values))
 		nodes[f.node] = true
-		if f.start < m.kept.node[len(m.tiers)-1] {
+		if f.start < m.kept.nodeRows[len(m.tiers)-1] {
 			continue // deleting a whole metric also removes its expired values
 		}
 		tier := finest(f.start)
 		b := m.tiers[tier].Width.Bucket(f.start)
-		rows[rowName(f.metric, f.node, b)] = true
+		rows[describeRow(f.metric, f.node, b)] = true
 		hull, ok := hulls[tier]
 		if !ok {
 			hull = b.Span()
@@ -160,7 +160,7 @@ func (m *tierModel) removeFacts(d Deletion, span window.Span, whole bool, into s
 		return removed
 	}
 	for tier, hull := range hulls {
-		if tier == 0 || hull.To <= m.kept.fleet[tier-1] {
+		if tier == 0 || hull.To <= m.kept.fleetRows[tier-1] {
 			continue
 		}
 		if !match.All() {
@@ -254,7 +254,7 @@ func (m *tierMachine) drawDeletion() Deletion {
 			d.Span.To = window.MaxTime
 		}
 	}
-	aligned := m.tiers.Kept(d.Span, m.kept.node)
+	aligned := m.tiers.Kept(d.Span, m.kept.nodeRows)
 	if rapid.IntRange(0, 5).Draw(m.t, "aligned") > 0 && !aligned.Empty() && !d.Span.IsAll() {
 		d.Span.From = aligned.From
 		if d.Span.To != window.MaxTime {
@@ -276,7 +276,7 @@ func (m *tierMachine) applyRemoval(e *Entry, d *Deletion, whole, mayWait bool, d
 		m.t.Fatalf("Apply(%d): %v, %v", e.Index, out, err)
 	}
 	res := out[0].Removal
-	aligned := m.tiers.Kept(d.Span, m.kept.node) // the retention cutoffs may have moved
+	aligned := m.tiers.Kept(d.Span, m.kept.nodeRows) // the retention cutoffs may have moved
 	from, to := aligned.From, aligned.To
 	if d.Span.From == window.MinTime {
 		from = d.Span.From
@@ -285,12 +285,12 @@ func (m *tierMachine) applyRemoval(e *Entry, d *Deletion, whole, mayWait bool, d
 		to = d.Span.To
 	}
 	if rejected := !whole && (aligned.Empty() || from != d.Span.From || to != d.Span.To); rejected != res.Refused {
-		m.t.Fatalf("entry about %v with nodes kept from %v: refused = %v", d.Span, m.kept.node, res.Refused)
+		m.t.Fatalf("entry about %v with nodes kept from %v: refused = %v", d.Span, m.kept.nodeRows, res.Refused)
 	}
 	if res.Refused {
 		return
 	}
-	want := do(window.Span{From: max(from, m.kept.node[len(m.tiers)-1]), To: to})
+	want := do(window.Span{From: max(from, m.kept.nodeRows[len(m.tiers)-1]), To: to})
 	if !mayWait || rapid.Bool().Draw(m.t, "later") {
 		return
 	}
@@ -319,7 +319,7 @@ func (m *tierMachine) checkLists() {
 		if want == nil || want.count != count || want.buckets != buckets {
 			m.t.Fatalf("%s is listed with %d values and %d buckets, want %+v", id, count, buckets, want)
 		}
-		finest, oldest := m.finest(metric, true), m.kept.fleet[len(m.tiers)-1]
+		finest, oldest := m.finest(metric, true), m.kept.fleetRows[len(m.tiers)-1]
 		same := func(got, want int64) bool {
 			w := m.tiers[finest(want)].Width
 			return w.Floor(got) == w.Floor(want) || got < oldest && want < oldest
@@ -352,7 +352,7 @@ func (m *tierMachine) checkLists() {
 func (m *tierMachine) checkNodes(metric window.Metric) {
 	got, want := make(map[string]uint64), make(map[string]uint64)
 	for _, f := range m.facts {
-		if selectorOf(metric).Match(window.Metric(f.metric)) && !m.expired(f.metric, f.node, false) {
+		if parseSelector(metric).Match(window.Metric(f.metric)) && !m.expired(f.metric, f.node, false) {
 			want[f.node] += uint64(len(f.values))
 		}
 	}

@@ -14,14 +14,14 @@ import (
 )
 
 // counterDecrement is the amount that a delete subtracts from the counters of a series.
-type counterDecrement struct{ count, buckets uint64 }
+type counterDecrement struct{ valueCount, bucketCount uint64 }
 
 // planRemoval runs the first phase of a removal, when the file contains all values applied before
 // it and no later ones. It updates the counters and coarsened spans immediately. It reads only rows
 // that every member has, so the result does not depend on flush timing. The rows are deleted later,
 // by executeRemovals.
 func (f *flusher) planRemoval(r *removal) error {
-	if anyRemovalAffects(f.fileState.removals, func(n uint32) bool { return n == r.metric || r.movesRows && n == r.targetMetric }) {
+	if anyRemovalAffects(f.fileState.pendingRemovals, func(n uint32) bool { return n == r.metric || r.movesRowsToTarget && n == r.targetMetric }) {
 		if err := f.executeRemovals(math.MaxInt); err != nil { // otherwise its rows would be subtracted twice
 			return err
 		}
@@ -40,7 +40,7 @@ func (f *flusher) planRemoval(r *removal) error {
 	if err := f.invalidateTotals(r.metric, r); err != nil {
 		return err
 	}
-	if r.movesRows {
+	if r.movesRowsToTarget {
 		if err := f.invalidateTotals(r.targetMetric, r); err != nil {
 			return err
 		}
@@ -49,25 +49,25 @@ func (f *flusher) planRemoval(r *removal) error {
 	if err != nil {
 		return err
 	}
-	if r.wholeMetric {
+	if r.removesWholeMetric {
 		err = t.planWholeMetric()
 	} else {
-		err = t.planPartial()
+		err = t.planPartialRemoval()
 	}
 	if err != nil {
 		return err
 	}
-	r.rowsEnd = window.MinTime
+	r.affectedRowsEnd = window.MinTime
 	for i, c := range t.row.Ends {
 		if c.Some {
-			r.rowsEnd = max(r.rowsEnd, c.Last+int64(f.tiers[i].Width))
+			r.affectedRowsEnd = max(r.affectedRowsEnd, c.Last+int64(f.tiers[i].Width))
 		}
 	}
-	r.tier, r.cleanBefore = 0, window.MinTime
-	if err := f.cleanEdgeBuckets(r, t.m); err != nil {
+	r.currentTier, r.doneBefore = 0, window.MinTime
+	if err := f.applyRemovalToEdgeBuckets(r, t.m); err != nil {
 		return err
 	}
-	f.fileState.removals = append(f.fileState.removals, *r)
+	f.fileState.pendingRemovals = append(f.fileState.pendingRemovals, *r)
 	f.plannedRemovals = append(f.plannedRemovals, plannedRemoval{t.m, r})
 	return nil
 }
@@ -81,20 +81,20 @@ type plannedRemoval struct {
 // logMessage returns the log message for the removal.
 func (t *plannedRemoval) logMessage() string {
 	switch {
-	case !t.r.movesRows:
+	case !t.r.movesRowsToTarget:
 		return "deleted"
-	case t.metric.isShadow:
+	case t.metric.holdsQuarantined:
 		return "released"
 	}
 	return "quarantined"
 }
 
-// reportRemovals logs the removals that a flush has planned, and wakes the callers of Removal.Wait.
-func (f *flusher) reportRemovals() {
+// reportPlannedRemovals logs the removals that a flush has planned, and wakes the callers of Removal.Wait.
+func (f *flusher) reportPlannedRemovals() {
 	for _, t := range f.plannedRemovals {
 		res := t.r.result
 		f.db.log.Info(t.logMessage(), "metric", strings.TrimPrefix(t.metric.name, rows.ShadowMark), "index", t.r.index, "from", window.FormatTime(t.r.span.From),
-			"to", window.FormatTime(t.r.span.To), "whole", t.r.wholeMetric, "nodes", res.removed.Nodes, "values", res.removed.Values,
+			"to", window.FormatTime(t.r.span.To), "whole", t.r.removesWholeMetric, "nodes", res.removed.Nodes, "values", res.removed.Values,
 			"rows", res.removed.Rows, "coarser_spans", len(res.removed.Lost))
 		close(res.done)
 	}
@@ -103,10 +103,10 @@ func (f *flusher) reportRemovals() {
 // rollUpToCutoffs completes the rollups of all data that has expired from a finer tier. There is
 // rarely anything to do, because retention cutoffs are hours older than the rollup watermarks.
 func (f *flusher) rollUpToCutoffs(cutoffs retentionCutoffs) error {
-	need := func(tier int) int64 { return max(cutoffs.node[tier-1], cutoffs.fleet[tier-1]) }
+	need := func(tier int) int64 { return max(cutoffs.nodeRows[tier-1], cutoffs.fleetRows[tier-1]) }
 	late := false
 	for tier := 1; tier < len(f.tiers); tier++ {
-		late = late || f.fileState.rolledUp[tier] < need(tier)
+		late = late || f.fileState.rolledUpUntil[tier] < need(tier)
 	}
 	if !late {
 		return nil
@@ -117,9 +117,9 @@ func (f *flusher) rollUpToCutoffs(cutoffs retentionCutoffs) error {
 	}
 	for tier := 1; tier < len(f.tiers); tier++ {
 		// After a clock rewind the cutoff may be later than the log clock, so do not use
-		// rollupTarget.
-		for f.fileState.rolledUp[tier] < need(tier) {
-			if err := f.rollUpNext(tier, need(tier), math.MaxInt); err != nil {
+		// rollupTargetTime.
+		for f.fileState.rolledUpUntil[tier] < need(tier) {
+			if err := f.rollUpNextBucket(tier, need(tier), math.MaxInt); err != nil {
 				return err
 			}
 		}
@@ -131,26 +131,26 @@ func (f *flusher) rollUpToCutoffs(cutoffs retentionCutoffs) error {
 // metric.
 type removalPlanner struct {
 	*flusher
-	r             *removal
-	m             *metric
-	row           *rows.MetricRow // catalogue record of m
-	selectedNodes []uint32        // nodes selected by r, ascending; empty means all
-	decrements    map[uint32]*counterDecrement
+	r                *removal
+	m                *metric
+	row              *rows.MetricRow // catalogue record of m
+	selectedNodes    []uint32        // nodes selected by r, ascending; empty means all
+	decrementsByNode map[uint32]*counterDecrement
 
-	// destination is the metric that receives the rows of a quarantine or release. It is nil for a
+	// destinationMetric is the metric that receives the rows of a quarantine or release. It is nil for a
 	// delete.
-	destination    *metric
-	destinationRow *rows.MetricRow
+	destinationMetric *metric
+	destinationRow    *rows.MetricRow
 }
 
 func (f *flusher) newRemovalPlanner(r *removal) (*removalPlanner, error) {
-	t := &removalPlanner{flusher: f, r: r, m: f.db.metricByNumber(r.metric), decrements: make(map[uint32]*counterDecrement)}
+	t := &removalPlanner{flusher: f, r: r, m: f.db.metricByNumber(r.metric), decrementsByNode: make(map[uint32]*counterDecrement)}
 	var err error
-	if t.row, err = f.metricRow(t.m); err != nil || !r.movesRows {
+	if t.row, err = f.metricRow(t.m); err != nil || !r.movesRowsToTarget {
 		return t, err
 	}
-	t.destination = f.db.metricByNumber(r.targetMetric)
-	t.destinationRow, err = f.metricRow(t.destination) // also makes the flush store the record if it is new
+	t.destinationMetric = f.db.metricByNumber(r.targetMetric)
+	t.destinationRow, err = f.metricRow(t.destinationMetric) // also makes the flush store the record if it is new
 	return t, err
 }
 
@@ -159,7 +159,7 @@ func (t *removalPlanner) planWholeMetric() error {
 	removed := &t.r.result.removed
 	removed.Values, removed.Nodes = t.row.Count, int(t.row.Nodes)
 	for tier := range t.tiers {
-		err := t.eachAffectedRow(tier, tierSpanOf(t.r.cutoffs.node, tier), func(_ int64, _ []uint32, removedNodes []uint32) error {
+		err := t.eachAffectedRow(tier, tierSpanOf(t.r.cutoffs.nodeRows, tier), func(_ int64, _ []uint32, removedNodes []uint32) error {
 			removed.Rows += uint64(len(removedNodes))
 			return nil
 		})
@@ -169,34 +169,34 @@ func (t *removalPlanner) planWholeMetric() error {
 	}
 	t.recordAllNodes()
 	t.row.Counters, t.row.Nodes, t.row.Coarsened = rows.Counters{}, 0, nil
-	t.w.Series(t.frozen.endState.nodes).Drop(t.r.metric)
+	t.w.Series(t.frozenHead.stateAtFreeze.nodeCount).Drop(t.r.metric)
 	return t.w.Err
 }
 
 // recordAllNodes adds every node of the metric to the result. It ignores a corrupt series record,
 // so that deleting the metric can repair the file.
 func (t *removalPlanner) recordAllNodes() {
-	for s, err := range t.w.Series(t.frozen.endState.nodes).Of(t.r.metric) {
+	for s, err := range t.w.Series(t.frozenHead.stateAtFreeze.nodeCount).Of(t.r.metric) {
 		if err == nil {
-			t.r.result.parent.nodes.Add(s.Node)
+			t.r.result.parent.affectedNodes.Add(s.Node)
 		}
 	}
 }
 
-// planPartial subtracts the rows of the selected nodes and span from the counters.
-func (t *removalPlanner) planPartial() error {
-	if !t.r.allNodes() {
+// planPartialRemoval subtracts the rows of the selected nodes and span from the counters.
+func (t *removalPlanner) planPartialRemoval() error {
+	if !t.r.selectsAllNodes() {
 		var err error
-		if t.selectedNodes, err = rows.AppendNumbers(nil, t.r.nodeSet, t.frozen.endState.nodes); err != nil {
+		if t.selectedNodes, err = rows.AppendNumbers(nil, t.r.nodeSet, t.frozenHead.stateAtFreeze.nodeCount); err != nil {
 			return err
 		}
 	}
-	buckets, err := t.countBuckets() // must run before countValues adds coarsened spans
+	buckets, err := t.countRemovedBuckets() // must run before countLabelValues adds coarsened spans
 	if err != nil {
 		return err
 	}
 	for tier := range t.tiers {
-		if err := t.countValues(tier); err != nil {
+		if err := t.countRemovedValues(tier); err != nil {
 			return err
 		}
 	}
@@ -218,7 +218,7 @@ func (t *removalPlanner) eachAffectedRow(tier int, span window.Span, fn func(sta
 	span.From, span.To = max(span.From, t.r.span.From), min(span.To, t.r.span.To)
 	var removedNodes []uint32
 	return t.eachFleetRow(t.m, tier, span, func(row rows.FleetRowAt, nodes []uint32) error {
-		if removedNodes = appendIntersection(removedNodes[:0], nodes, t.selectedNodes, t.r.allNodes()); len(removedNodes) == 0 {
+		if removedNodes = appendIntersection(removedNodes[:0], nodes, t.selectedNodes, t.r.selectsAllNodes()); len(removedNodes) == 0 {
 			return nil
 		}
 		return fn(row.Start, nodes, removedNodes)
@@ -233,19 +233,19 @@ func appendIntersection(dst, a, b []uint32, all bool) []uint32 {
 	}
 	for _, n := range a {
 		var ok bool
-		if b, ok = seekNumber(b, n); ok {
+		if b, ok = seekInSortedSet(b, n); ok {
 			dst = append(dst, n)
 		}
 	}
 	return dst
 }
 
-// countValues counts the removed values in the span where tier is the finest with node rows. If
+// countRemovedValues counts the removed values in the span where tier is the finest with node rows. If
 // fleet rows are retained at a finer resolution there, it adds a coarsened span.
-func (t *removalPlanner) countValues(tier int) error {
+func (t *removalPlanner) countRemovedValues(tier int) error {
 	w, removed := t.tiers[tier].Width, &t.r.result.removed
 	var hull window.Span
-	err := t.eachAffectedRow(tier, tierSpanOf(t.r.cutoffs.node, tier), func(start int64, _, removedNodes []uint32) error {
+	err := t.eachAffectedRow(tier, tierSpanOf(t.r.cutoffs.nodeRows, tier), func(start int64, _, removedNodes []uint32) error {
 		if hull.From == hull.To {
 			hull.From = start
 		}
@@ -259,39 +259,39 @@ func (t *removalPlanner) countValues(tier int) error {
 			if err != nil {
 				return t.rowError(tier, t.m, n, start, err)
 			}
-			t.decrementOf(n).count += count
+			t.decrementOf(n).valueCount += count
 			removed.Rows++
 		}
 		return nil
 	})
-	if err != nil || tier == 0 || hull.From == hull.To || hull.To <= t.r.cutoffs.fleet[tier-1] {
+	if err != nil || tier == 0 || hull.From == hull.To || hull.To <= t.r.cutoffs.fleetRows[tier-1] {
 		return err
 	}
-	if !t.r.allNodes() {
-		t.coarsen(t.m, t.row, rows.Coarsened{Span: hull, Tier: tier})
+	if !t.r.selectsAllNodes() {
+		t.addCoarsenedSpan(t.m, t.row, rows.Coarsened{Span: hull, Tier: tier})
 	}
-	if t.destination != nil { // the moved rows are no finer than this tier either
-		t.coarsen(t.destination, t.destinationRow, rows.Coarsened{Span: hull, Tier: tier})
+	if t.destinationMetric != nil { // the moved rows are no finer than this tier either
+		t.addCoarsenedSpan(t.destinationMetric, t.destinationRow, rows.Coarsened{Span: hull, Tier: tier})
 	}
 	return nil
 }
 
 func (t *removalPlanner) decrementOf(node uint32) *counterDecrement {
-	l := t.decrements[node]
+	l := t.decrementsByNode[node]
 	if l == nil {
 		l = new(counterDecrement)
-		t.decrements[node] = l
+		t.decrementsByNode[node] = l
 	}
 	return l
 }
 
-// coarsen adds a coarsened span to a metric. It records the lost resolution in the result, unless
+// addCoarsenedSpan adds a coarsened span to a metric. It records the lost resolution in the result, unless
 // the metric holds quarantined values.
-func (t *removalPlanner) coarsen(m *metric, row *rows.MetricRow, h rows.Coarsened) {
-	before := tierResolver{tiers: t.tiers, cutoffs: t.r.cutoffs.fleet, coarsened: row.Coarsened}
+func (t *removalPlanner) addCoarsenedSpan(m *metric, row *rows.MetricRow, h rows.Coarsened) {
+	before := tierResolver{tiers: t.tiers, cutoffs: t.r.cutoffs.fleetRows, coarsenedSpans: row.Coarsened}
 	for _, c := range before.tierSpans() {
 		span := window.Span{From: max(c.span.From, h.Span.From), To: min(c.span.To, h.Span.To)}
-		if m.isShadow || c.tier >= h.Tier || span.From >= span.To {
+		if m.holdsQuarantined || c.tier >= h.Tier || span.From >= span.To {
 			continue
 		}
 		lost := &t.r.result.removed.Lost
@@ -301,22 +301,22 @@ func (t *removalPlanner) coarsen(m *metric, row *rows.MetricRow, h rows.Coarsene
 		}
 		*lost = append(*lost, LostResolution{span, t.tiers[h.Tier].Width})
 	}
-	row.Coarsened = withCoarsened(liveCoarsened(row.Coarsened, t.r.cutoffs.fleet), h)
+	row.Coarsened = addCoarsenedSpan(unexpiredCoarsenedSpans(row.Coarsened, t.r.cutoffs.fleetRows), h)
 	t.db.mu.Lock()
 	m.markCoarsened() // set before the commit, so that every snapshot with the span sees the flag
 	t.db.mu.Unlock()
 }
 
-// countBuckets counts the base buckets that each series loses, and returns how many the metric
+// countRemovedBuckets counts the base buckets that each series loses, and returns how many the metric
 // loses. It can count only buckets whose base fleet row is retained.
-func (t *removalPlanner) countBuckets() (whole uint64, err error) {
-	for _, c := range (&tierResolver{tiers: t.tiers, cutoffs: t.r.cutoffs.fleet, coarsened: t.row.Coarsened}).splitAtCoarsened(window.Span{From: t.r.cutoffs.fleet[0], To: window.MaxTime}) {
+func (t *removalPlanner) countRemovedBuckets() (whole uint64, err error) {
+	for _, c := range (&tierResolver{tiers: t.tiers, cutoffs: t.r.cutoffs.fleetRows, coarsenedSpans: t.row.Coarsened}).splitAtCoarsenedSpans(window.Span{From: t.r.cutoffs.fleetRows[0], To: window.MaxTime}) {
 		if c.finestTier > 0 {
 			continue
 		}
 		err := t.eachAffectedRow(0, c.span, func(_ int64, nodes, removedNodes []uint32) error {
 			for _, n := range removedNodes {
-				t.decrementOf(n).buckets++
+				t.decrementOf(n).bucketCount++
 			}
 			if len(removedNodes) == len(nodes) {
 				whole++
@@ -333,27 +333,27 @@ func (t *removalPlanner) countBuckets() (whole uint64, err error) {
 // decrementCounters applies the decrements to the counters of the series and of the metric.
 func (t *removalPlanner) decrementCounters(buckets uint64) error {
 	removed := &t.r.result.removed
-	nodes := make([]uint32, 0, len(t.decrements))
-	for n := range t.decrements {
+	nodes := make([]uint32, 0, len(t.decrementsByNode))
+	for n := range t.decrementsByNode {
 		nodes = append(nodes, n)
 	}
 	slices.Sort(nodes)
 	left := make(map[uint32]*rows.Counters)
 	for _, n := range nodes {
-		l := t.decrements[n]
+		l := t.decrementsByNode[n]
 		c, err := t.seriesCounters(n)
-		if err == nil && c.Count < l.count {
-			err = fmt.Errorf("series has %d values, but %d are to be deleted", c.Count, l.count)
+		if err == nil && c.Count < l.valueCount {
+			err = fmt.Errorf("series has %d values, but %d are to be deleted", c.Count, l.valueCount)
 		}
 		if err != nil {
 			return t.seriesError(n, err)
 		}
-		if l.count > 0 {
+		if l.valueCount > 0 {
 			removed.Nodes++
-			t.r.result.parent.nodes.Add(n)
+			t.r.result.parent.affectedNodes.Add(n)
 		}
-		removed.Values += l.count
-		subtract(&c, *l)
+		removed.Values += l.valueCount
+		decrementCounters(&c, *l)
 		left[n] = &c
 	}
 	if err := t.updateSeriesBounds(left); err != nil {
@@ -364,14 +364,14 @@ func (t *removalPlanner) decrementCounters(buckets uint64) error {
 			return err
 		}
 	}
-	subtract(&t.row.Counters, counterDecrement{removed.Values, buckets})
+	decrementCounters(&t.row.Counters, counterDecrement{removed.Values, buckets})
 	return t.updateMetricBounds()
 }
 
-// subtract applies a decrement to counters. Buckets that could not be counted stay included.
-func subtract(c *rows.Counters, l counterDecrement) {
-	c.Count -= min(l.count, c.Count)
-	c.Buckets = min(c.Buckets-min(l.buckets, c.Buckets), c.Count)
+// decrementCounters applies a decrement to counters. Buckets that could not be counted stay included.
+func decrementCounters(c *rows.Counters, l counterDecrement) {
+	c.Count -= min(l.valueCount, c.Count)
+	c.Buckets = min(c.Buckets-min(l.bucketCount, c.Buckets), c.Count)
 	if c.Count == 0 {
 		*c = rows.Counters{}
 	}
@@ -382,7 +382,7 @@ func (t *removalPlanner) seriesError(node uint32, err error) error {
 }
 
 func (t *removalPlanner) seriesCounters(node uint32) (rows.Counters, error) {
-	c, err := t.w.Series(t.frozen.endState.nodes).Get(rows.SeriesKey{Metric: t.r.metric, Node: node})
+	c, err := t.w.Series(t.frozenHead.stateAtFreeze.nodeCount).Get(rows.SeriesKey{Metric: t.r.metric, Node: node})
 	if c.Count == 0 {
 		return c, cmp.Or(err, rows.ErrMissing)
 	}
@@ -390,7 +390,7 @@ func (t *removalPlanner) seriesCounters(node uint32) (rows.Counters, error) {
 }
 
 func (t *removalPlanner) putSeries(node uint32, c *rows.Counters) error {
-	series, key := t.w.Series(t.frozen.endState.nodes), rows.SeriesKey{Metric: t.r.metric, Node: node}
+	series, key := t.w.Series(t.frozenHead.stateAtFreeze.nodeCount), rows.SeriesKey{Metric: t.r.metric, Node: node}
 	if c.Count > 0 {
 		series.Put(key, *c)
 		return t.w.Err
@@ -409,7 +409,7 @@ func (t *removalPlanner) updateSeriesBounds(left map[uint32]*rows.Counters) erro
 		firsts[n] = c.Count > 0 && span.Contains(c.First)
 		lasts[n] = c.Count > 0 && span.Contains(c.Last)
 	}
-	shown := &tierResolver{tiers: t.tiers, cutoffs: t.r.cutoffs.fleet, coarsened: t.row.Coarsened}
+	shown := &tierResolver{tiers: t.tiers, cutoffs: t.r.cutoffs.fleetRows, coarsenedSpans: t.row.Coarsened}
 	spans := shown.tierSpans()
 	err := t.findNearestBuckets(firsts, spans, window.Span{From: span.To, To: window.MaxTime}, false, func(n uint32, b window.Bucket) {
 		left[n].First = max(b.Start, span.To)
@@ -425,7 +425,7 @@ func (t *removalPlanner) updateSeriesBounds(left map[uint32]*rows.Counters) erro
 	}
 	for n, c := range left {
 		if lasts[n] { // all remaining values have expired, so use the latest possible time
-			c.Last = max(c.First, min(span.From, t.r.cutoffs.fleet[len(t.tiers)-1])-base)
+			c.Last = max(c.First, min(span.From, t.r.cutoffs.fleetRows[len(t.tiers)-1])-base)
 		}
 		if firsts[n] {
 			c.First = c.Last
@@ -494,7 +494,7 @@ func (t *removalPlanner) updateMetricBounds() error {
 		return nil
 	}
 	first, last := window.MaxTime, window.MinTime
-	for s, err := range t.w.Series(t.frozen.endState.nodes).Of(t.r.metric) {
+	for s, err := range t.w.Series(t.frozenHead.stateAtFreeze.nodeCount).Of(t.r.metric) {
 		if err != nil {
 			return t.seriesError(s.Node, err)
 		}

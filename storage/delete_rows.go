@@ -9,24 +9,24 @@ import (
 // been examined. A bucket is clean once the rows of the selected nodes are deleted and its fleet
 // row is the merge of the remaining node rows.
 func (f *flusher) executeRemovals(budget int) error {
-	for len(f.fileState.removals) > 0 {
-		r := &f.fileState.removals[0]
+	for len(f.fileState.pendingRemovals) > 0 {
+		r := &f.fileState.pendingRemovals[0]
 		m := f.db.metricByNumber(r.metric)
-		for r.tier < len(f.tiers) {
+		for r.currentTier < len(f.tiers) {
 			done, err := f.executeRemovalInTier(r, m, budget)
 			if err != nil {
 				return err
 			}
 			if !done {
-				f.hasBacklog = true
+				f.hasMaintenanceBacklog = true
 				return f.writeMovedRows()
 			}
-			r.advanceTo(r.tier+1, window.MinTime)
+			r.advanceTo(r.currentTier+1, window.MinTime)
 		}
 		if err := f.writeMovedRows(); err != nil {
 			return err
 		}
-		f.fileState.removals = f.fileState.removals[1:]
+		f.fileState.pendingRemovals = f.fileState.pendingRemovals[1:]
 	}
 	return f.w.Err
 }
@@ -34,23 +34,23 @@ func (f *flusher) executeRemovals(budget int) error {
 // executeRemovalInTier continues a removal in its current tier, and reports whether that tier is
 // finished.
 func (f *flusher) executeRemovalInTier(r *removal, m *metric, budget int) (done bool, err error) {
-	w := f.tiers[r.tier].Width
+	w := f.tiers[r.currentTier].Width
 	record, err := f.metricRow(m)
 	if err != nil {
 		return false, err
 	}
-	span := window.Span{From: max(r.cleanBefore, w.Floor(r.span.From)), To: min(r.rowsEnd, r.span.To)}
-	for row, err := range f.fleetTable(r.tier).Rows(r.metric, record.Ends[r.tier].Clip(span)) {
+	span := window.Span{From: max(r.doneBefore, w.Floor(r.span.From)), To: min(r.affectedRowsEnd, r.span.To)}
+	for row, err := range f.fleetTable(r.currentTier).Rows(r.metric, record.Ends[r.currentTier].Clip(span)) {
 		if err != nil {
-			return false, f.rowError(r.tier, m, allNodes, row.Start, err)
+			return false, f.rowError(r.currentTier, m, allNodes, row.Start, err)
 		}
-		if !r.isClean(r.tier, row.Start, w) {
-			if err := f.cleanBucket(r, m, r.tier, row.Start); err != nil {
+		if !r.isDoneInBucket(r.currentTier, row.Start, w) {
+			if err := f.applyRemovalToBucket(r, m, r.currentTier, row.Start); err != nil {
 				return false, err
 			}
 		}
-		r.advanceTo(r.tier, row.Start+int64(w))
-		if f.moved.rows >= moveBatchRows {
+		r.advanceTo(r.currentTier, row.Start+int64(w))
+		if f.movedRows.rowCount >= moveBatchRows {
 			if err := f.writeMovedRows(); err != nil {
 				return false, err
 			}
@@ -62,42 +62,42 @@ func (f *flusher) executeRemovalInTier(r *removal, m *metric, budget int) (done 
 	return true, nil
 }
 
-// cleanEdgeBuckets cleans the buckets that the span covers only partly, finest tier first. Their
+// applyRemovalToEdgeBuckets cleans the buckets that the span covers only partly, finest tier first. Their
 // remaining values are rebuilt from finer rows, which are certain to exist only while the removal
 // is being planned.
-func (f *flusher) cleanEdgeBuckets(r *removal, m *metric) error {
+func (f *flusher) applyRemovalToEdgeBuckets(r *removal, m *metric) error {
 	for tier := range f.tiers {
 		w := f.tiers[tier].Width
 		for _, edge := range []int64{r.span.From, r.span.To} {
 			start := w.Floor(edge)
-			if start == edge || r.isClean(tier, start, w) {
+			if start == edge || r.isDoneInBucket(tier, start, w) {
 				continue
 			}
-			if err := f.cleanBucket(r, m, tier, start); err != nil {
+			if err := f.applyRemovalToBucket(r, m, tier, start); err != nil {
 				return err
 			}
-			r.markCleaned(tier, start)
+			r.markBucketDone(tier, start)
 		}
 	}
 	return nil
 }
 
-// cleanBeforeWrite executes pending removals in the buckets that are about to be written, so that
+// applyRemovalsBeforeWrite executes pending removals in the buckets that are about to be written, so that
 // later values are not removed too. Rows moved by a quarantine must also reach a base bucket before
 // late values do, because late values do not count as a new bucket.
-func (f *flusher) cleanBeforeWrite(parts []bucketWrite) error {
-	for i := range f.fileState.removals {
-		r := &f.fileState.removals[i]
+func (f *flusher) applyRemovalsBeforeWrite(parts []bucketWrite) error {
+	for i := range f.fileState.pendingRemovals {
+		r := &f.fileState.pendingRemovals[i]
 		for j := range parts {
 			p := &parts[j]
-			goes, comes := p.metric.number == r.metric, r.movesRows && p.metric.number == r.targetMetric && p.tier == 0
-			if !goes && !comes || r.isClean(p.tier, p.start, f.tiers[p.tier].Width) {
+			goes, comes := p.metric.number == r.metric, r.movesRowsToTarget && p.metric.number == r.targetMetric && p.tier == 0
+			if !goes && !comes || r.isDoneInBucket(p.tier, p.start, f.tiers[p.tier].Width) {
 				continue
 			}
-			if err := f.cleanBucket(r, f.db.metricByNumber(r.metric), p.tier, p.start); err != nil {
+			if err := f.applyRemovalToBucket(r, f.db.metricByNumber(r.metric), p.tier, p.start); err != nil {
 				return err
 			}
-			r.markCleaned(p.tier, p.start)
+			r.markBucketDone(p.tier, p.start)
 		}
 		if err := f.writeMovedRows(); err != nil {
 			return err
@@ -106,8 +106,8 @@ func (f *flusher) cleanBeforeWrite(parts []bucketWrite) error {
 	return nil
 }
 
-// cleanBucket executes a removal in one bucket.
-func (f *flusher) cleanBucket(r *removal, m *metric, tier int, start int64) error {
+// applyRemovalToBucket executes a removal in one bucket.
+func (f *flusher) applyRemovalToBucket(r *removal, m *metric, tier int, start int64) error {
 	w := f.tiers[tier].Width
 	row, err := f.fleetTable(tier).Get(m.number, start)
 	if err == nil && row.Sketch == nil {
@@ -115,42 +115,42 @@ func (f *flusher) cleanBucket(r *removal, m *metric, tier int, start int64) erro
 	}
 	var nodes []uint32
 	if err == nil {
-		nodes, err = rows.AppendNumbers(nil, row.Set, f.frozen.endState.nodes)
+		nodes, err = rows.AppendNumbers(nil, row.Set, f.frozenHead.stateAtFreeze.nodeCount)
 	}
 	if err != nil {
 		return f.rowError(tier, m, allNodes, start, err)
 	}
 	f.rowsScanned += len(nodes)
 	inside := r.span.From <= start && start+int64(w) <= r.span.To
-	if start < r.nodesFrom[tier] {
+	if start < r.nodeRowCutoffs[tier] {
 		stored, err := f.metricRow(m)
-		if err == nil && (r.allNodes() && inside || coarsenedTo(stored.Coarsened, start) > tier) {
-			err = f.deleteFleet(tier, m, start)
+		if err == nil && (r.selectsAllNodes() && inside || finestTierInCoarsenedSpans(stored.Coarsened, start) > tier) {
+			err = f.deleteFleetRow(tier, m, start)
 		}
 		return err
 	}
-	left, changed, err := f.cleanNodes(r, m, tier, start, inside, nodes)
+	left, changed, err := f.deleteNodeRows(r, m, tier, start, inside, nodes)
 	switch {
 	case err != nil || !changed:
 		return err
 	case len(left) == 0:
-		return f.deleteFleet(tier, m, start)
+		return f.deleteFleetRow(tier, m, start)
 	}
-	if err := f.mergeNodes(m, tier, start, left); err != nil {
+	if err := f.mergeNodeRows(m, tier, start, left); err != nil {
 		return err
 	}
 	f.nodeSet.Reset()
 	for _, n := range left {
 		f.nodeSet.Add(n)
 	}
-	return f.putFleet(tier, m, start)
+	return f.putFleetRow(tier, m, start)
 }
 
-// cleanNodes deletes the rows of the selected nodes in one bucket, or only the part within the
+// deleteNodeRows deletes the rows of the selected nodes in one bucket, or only the part within the
 // removal's span. It returns the nodes that still have rows.
-func (f *flusher) cleanNodes(r *removal, m *metric, tier int, start int64, inside bool, nodes []uint32) (left []uint32, changed bool, err error) {
+func (f *flusher) deleteNodeRows(r *removal, m *metric, tier int, start int64, inside bool, nodes []uint32) (left []uint32, changed bool, err error) {
 	for _, n := range nodes {
-		selected := r.allNodes()
+		selected := r.selectsAllNodes()
 		if !selected {
 			if selected, err = rows.HasNumber(r.nodeSet, n); err != nil {
 				return nil, false, err
@@ -180,10 +180,10 @@ func (f *flusher) cleanNodes(r *removal, m *metric, tier int, start int64, insid
 			f.rowsDropped++
 			continue
 		}
-		if err := f.rollUp(&f.merged, outside); err != nil {
+		if err := f.mergeForRollup(&f.mergedSketch, outside); err != nil {
 			return nil, false, f.rowError(tier, m, n, start, err)
 		}
-		f.nodeRows(tier).Put(key, f.merged)
+		f.nodeRows(tier).Put(key, f.mergedSketch)
 		left = append(left, n)
 	}
 	return left, changed, f.w.Err
@@ -195,7 +195,7 @@ func (f *flusher) rowsOutsideSpan(r *removal, m *metric, tier int, start int64, 
 	w, finer := f.tiers[tier].Width, f.tiers[tier-1].Width
 	span := window.Span{From: start, To: start + int64(w)}
 	err = f.eachFleetRow(m, tier-1, span, func(row rows.FleetRowAt, nodes []uint32) error {
-		if _, ok := seekNumber(nodes, node); !ok {
+		if _, ok := seekInSortedSet(nodes, node); !ok {
 			return nil
 		}
 		value, err := f.nodeRow(tier-1, m, node, row.Start)
@@ -208,8 +208,8 @@ func (f *flusher) rowsOutsideSpan(r *removal, m *metric, tier int, start int64, 
 	return sketches, err
 }
 
-// mergeNodes sets f.fleetSketch to the merge of the rows of some nodes in a bucket.
-func (f *flusher) mergeNodes(m *metric, tier int, start int64, nodes []uint32) error {
+// mergeNodeRows sets f.fleetSketch to the merge of the rows of some nodes in a bucket.
+func (f *flusher) mergeNodeRows(m *metric, tier int, start int64, nodes []uint32) error {
 	f.acc.Reset(f.precision)
 	for _, n := range nodes {
 		value, err := f.nodeRow(tier, m, n, start)

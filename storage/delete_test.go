@@ -37,7 +37,7 @@ func contentOf(t testing.TB, db *DB) []string {
 	var rows []string
 	_, err := db.Walk(ctx, func(r Row) error {
 		slices.Sort(r.Nodes)
-		rows = append(rows, fmt.Sprintf("%s %v %x", rowName(string(r.Metric), r.Node, r.Bucket), r.Nodes, r.Sketch))
+		rows = append(rows, fmt.Sprintf("%s %v %x", describeRow(string(r.Metric), r.Node, r.Bucket), r.Nodes, r.Sketch))
 		return nil
 	})
 	if err != nil {
@@ -201,7 +201,7 @@ func TestDelete_EarlierViewsAreUnchanged(t *testing.T) {
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, newDelta("m", "a", 0, 1), newDelta("m", "b", 0, 2))))
 	mustFlush(t, db)
 	mustApply(t, db, batches(3, 1000, batch(1, 2, 0, newDelta("m", "a", 0, 3))))
-	v, err := db.viewOf(ctx, "m")
+	v, err := db.openMetricView(ctx, "m")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -215,7 +215,7 @@ func TestDelete_EarlierViewsAreUnchanged(t *testing.T) {
 	// A snapshot opened during the delete shows the state after it.
 	mustApply(t, db, batches(5, 1000, batch(1, 3, 0, newDelta("m", "a", 0, 1, 1))))
 	mustFlush(t, db)
-	db.onView = once(func() { mustDelete(t, db, deletion(6, 1000, "m", allTime, "a")) })
+	db.onViewStep = once(func() { mustDelete(t, db, deletion(6, 1000, "m", allTime, "a")) })
 	_, err = db.Query(ctx, checkedQuery(t, window.Query{Metric: "m", ByNode: true}))
 	if !errors.Is(err, window.ErrUnknownMetric) {
 		t.Errorf("query that overlaps a delete = %v", err)
@@ -231,7 +231,7 @@ func TestDelete_SpansSeveralFlushes(t *testing.T) {
 	}
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, deltas...), batch(2, 1, 0, newDelta("n", "a", 0, 1))))
 	mustFlush(t, db)
-	db.rowsPerTx = 5
+	db.maintenanceRowsPerTx = 5
 	mustApply(t, db, deletion(3, 1000, "m", allTime, "node-[0-5]"))
 	mustFlush(t, db)
 	if db.Removing() != 1 {
@@ -242,7 +242,7 @@ func TestDelete_SpansSeveralFlushes(t *testing.T) {
 		t.Errorf("in the middle: %v", err)
 	}
 	again := mustOpen(t, path, manualFlush(t))
-	again.rowsPerTx = 5
+	again.maintenanceRowsPerTx = 5
 	for name, db := range map[string]*DB{"here": db, "after a restart": again} {
 		// A query of another metric does not wait.
 		if a := mustQuery(t, db, window.Query{Metric: "n"}); a.Count() != 1 || db.Removing() != 1 {
@@ -280,9 +280,9 @@ func TestDelete_RejectsInvalidInput(t *testing.T) {
 
 // A file from a version without deletes is read unchanged.
 func TestDelete_ReadsOlderFiles(t *testing.T) {
-	s := state{index: 1, rolledUp: []int64{0}, rollupProgress: []rows.SeriesKey{{}}, cutoffs: retentionCutoffs{[]int64{0}, []int64{0}}}
+	s := state{index: 1, rolledUpUntil: []int64{0}, rollupProgress: []rows.SeriesKey{{}}, cutoffs: retentionCutoffs{[]int64{0}, []int64{0}}}
 	old := s.append(nil)
-	if got, err := parseState(old); err != nil || got.removals != nil || !bytes.Equal(got.append(nil), old) {
+	if got, err := parseState(old); err != nil || got.pendingRemovals != nil || !bytes.Equal(got.append(nil), old) {
 		t.Errorf("a state from before is read as %+v, %v", got, err)
 	}
 	m := rows.MetricRow{Name: "m", Nodes: 1, Counters: rows.Counters{Count: 1, Buckets: 1}, Ends: []rows.Ends{{Some: true}}}
@@ -338,7 +338,7 @@ func TestDelete_IsDeferredAfterALargeHead(t *testing.T) {
 	if err := f.run(file); err != nil {
 		t.Fatal(err)
 	}
-	if left := len(f.newState.removals); left != 1 || f.rowsDropped > 1 {
+	if left := len(f.newState.pendingRemovals); left != 1 || f.rowsDropped > 1 {
 		t.Errorf("%d deletes are left after the transaction of the head, which has deleted %d rows; want 1 and at most 1", left, f.rowsDropped)
 	}
 }

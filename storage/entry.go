@@ -260,13 +260,13 @@ func (q *Quarantine) Check() error {
 			Message: fmt.Sprintf("%d bytes of patterns, at most %d: use fewer that match more", size, maxQuarantineGlobBytes),
 		}
 	}
-	if err := checkNote("reason", q.Reason); err != nil {
+	if err := validateNoteText("reason", q.Reason); err != nil {
 		return err
 	}
-	return checkNote("by", q.By)
+	return validateNoteText("by", q.By)
 }
 
-func checkNote(field, s string) error {
+func validateNoteText(field, s string) error {
 	switch {
 	case len(s) > MaxReasonBytes:
 		return &window.InputError{

@@ -18,7 +18,7 @@ func openFailingDB(t *testing.T) (db *DB, fail func(device string), fatal chan e
 	t.Helper()
 	var file *os.File
 	fatal = make(chan error, 8)
-	db, err := openWith(filepath.Join(t.TempDir(), "state.db"), Options{
+	db, err := openWithFileOpener(filepath.Join(t.TempDir(), "state.db"), Options{
 		FlushEvery: -1, OnFatal: func(err error) { fatal <- err },
 	}, func(name string, flag int, perm os.FileMode) (*os.File, error) {
 		f, err := os.OpenFile(name, flag, perm)

@@ -34,7 +34,7 @@ func (db *DB) compactAtOpen(g *boltfile.File) (*boltfile.File, error) {
 		return g, nil
 	}
 	after, _ := into.SizeAndFree()
-	db.counters.compactions.Add(1)
+	db.flushCounters.compactions.Add(1)
 	db.log.Info("compacted", "path", db.path, "before", before, "after", after, "took", time.Since(began))
 	return into, g.Close()
 }
@@ -49,7 +49,7 @@ func (db *DB) Compact(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	if err := db.stopReason(); err != nil {
+	if err := db.stoppedError(); err != nil {
 		return err
 	}
 	db.setCompacting(true)
@@ -68,7 +68,7 @@ func (db *DB) Compact(ctx context.Context) error {
 	db.mu.Unlock()
 	old.Retire()
 	after, _ := into.SizeAndFree()
-	db.counters.compactions.Add(1)
+	db.flushCounters.compactions.Add(1)
 	db.log.Info("compacted", "path", db.path, "before", before, "after", after)
 	return nil
 }
@@ -87,7 +87,7 @@ func (db *DB) Replace(path string) error {
 	}
 	db.writeLock <- struct{}{}
 	defer func() { <-db.writeLock }()
-	if err := db.stopReason(); err != nil {
+	if err := db.stoppedError(); err != nil {
 		return err
 	}
 	if own, ok := db.Cluster(); ok && !own.sameIdentity(f.Cluster) {
@@ -132,7 +132,7 @@ func (db *DB) CoveredBy(path string) error {
 	if err := boltfile.View(path, func(tx *bbolt.Tx, _ *os.File) error {
 		s, err := readState(tx)
 		if err == nil {
-			clockMs = max(s.expiryMs, s.peakExpiryMs) // clock at which that file expired its producers
+			clockMs = max(s.expiryClockMs, s.peakExpiryClockMs) // clock at which that file expired its producers
 			later, err = readProducers(tx)
 		}
 		return err

@@ -42,26 +42,26 @@ func (db *DB) Flush(ctx context.Context) error {
 		return db.fail(err)
 	}
 	db.mu.Lock()
-	db.frozenHead, db.nextRollupAt, db.storedState = nil, f.nextRollupAt, f.newState
-	db.wakeApply()
+	db.frozenHead, db.nextRollupAt, db.flushedState = nil, f.nextRollupAt, f.newState
+	db.wakeBlockedApply()
 	db.mu.Unlock()
-	f.reportRemovals()
-	info := FlushInfo{Took: time.Since(began), Bytes: h.bytes, RowsWritten: f.rowsWritten, RowsRolledUp: f.rowsRolledUp, RowsDropped: f.rowsDropped}
+	f.reportPlannedRemovals()
+	info := FlushInfo{Took: time.Since(began), Bytes: h.sizeBytes, RowsWritten: f.rowsWritten, RowsRolledUp: f.rowsRolledUp, RowsDropped: f.rowsDropped}
 	if err := fileops.Guard(func() error { return db.runMaintenance(file, f, &info) }); err != nil {
 		return db.fail(err)
 	}
-	db.releaseMapped(file)
-	db.counters.recordFlush(info)
+	db.releaseMappedPages(file)
+	db.flushCounters.recordFlush(info)
 	if db.onFlush != nil {
 		db.onFlush(info)
 	}
 	db.mu.Lock()
-	again := db.durable.hasBacklog && db.flushEvery > 0 && !db.isHeadFillingUp() || db.currentHead.bytes > db.headLimit
+	again := db.durable.hasMaintenanceBacklog && db.flushInterval > 0 && !db.isHeadFillingUp() || db.currentHead.sizeBytes > db.headLimitBytes
 	db.mu.Unlock()
 	if again {
 		db.requestFlush()
 	}
-	db.log.Debug("flushed", "index", h.endState.index, "bytes", h.bytes, "rows", f.rowsWritten, "rolled_up", info.RowsRolledUp,
+	db.log.Debug("flushed", "index", h.stateAtFreeze.index, "bytes", h.sizeBytes, "rows", f.rowsWritten, "rolled_up", info.RowsRolledUp,
 		"dropped", info.RowsDropped, "took", info.Took)
 	return nil
 }
@@ -75,16 +75,16 @@ func (db *DB) freezeHead() (*head, *boltfile.File, error) {
 		return nil, nil, err
 	}
 	groupings := db.planTotals()
-	if len(groupings) == 0 && db.liveState.index == db.durable.state.index && db.config.index == db.durable.configIndex && !db.durable.hasBacklog && len(db.currentHead.segments) == 0 {
+	if len(groupings) == 0 && db.appliedState.index == db.durable.state.index && db.raftConfig.index == db.durable.raftConfigIndex && !db.durable.hasMaintenanceBacklog && len(db.currentHead.segmentsBeforeRemovals) == 0 {
 		return nil, nil, nil
 	}
 	if !db.file.Acquire() {
 		return nil, nil, ErrClosed
 	}
 	h := db.currentHead
-	h.endState, h.cluster, h.config, h.groupings = db.liveState, db.cluster, db.config, groupings
-	db.currentHead, db.frozenHead, db.lastFlushIndex = newHead(), h, h.endState.index
-	db.currentHead.serial = h.serial + 1
+	h.stateAtFreeze, h.cluster, h.raftConfig, h.changedGroupings = db.appliedState, db.cluster, db.raftConfig, groupings
+	db.currentHead, db.frozenHead, db.lastFlushIndex = newHead(), h, h.stateAtFreeze.index
+	db.currentHead.sequenceNumber = h.sequenceNumber + 1
 	return h, db.file, nil
 }
 
@@ -92,7 +92,7 @@ func (db *DB) freezeHead() (*head, *boltfile.File, error) {
 // buckets, packs fleet rows into chunks, and drops expired rows.
 type flusher struct {
 	db            *DB
-	frozen        *head
+	frozenHead    *head
 	isMaintenance bool // the head is empty: the transaction only maintains stored rows
 	tiers         window.Tiers
 	precision     int
@@ -102,41 +102,41 @@ type flusher struct {
 	slab    rows.Slab // holds values that bbolt references until the commit, and merges for the next tier
 	yielder yielder
 
-	fileState     state // state of the file, including the rollup progress of this transaction
-	newState      state // state that this transaction stores
-	metricRows    map[*metric]*rows.MetricRow
-	seriesChanges []seriesChange
-	groupings     map[uint32]*storedGrouping // changed grouping records, keyed by number
+	fileState        state // state of the file, including the rollup progress of this transaction
+	newState         state // state that this transaction stores
+	metricRows       map[*metric]*rows.MetricRow
+	seriesChanges    []seriesChange
+	changedGroupings map[uint32]*storedTotalGrouping // changed grouping records, keyed by number
 
-	totalBudget                            int // rows that maintenance may process until the next flush
-	txBudget                               int // rows that maintenance may process in this transaction
+	flushRowBudget                         int // rows that maintenance may process until the next flush
+	txRowBudget                            int // rows that maintenance may process in this transaction
 	rowsWritten, rowsRolledUp, rowsDropped int // row counts of this transaction; rowsRolledUp counts rows read
 	rowsPacked                             int // fleet rows moved from the recent table to the packed table
 	rowsScanned                            int // rows examined while executing deletes
 	plannedRemovals                        []plannedRemoval
-	moved                                  movedRows
-	hasBacklog                             bool  // maintenance work remains after this transaction
+	movedRows                              movedRows
+	hasMaintenanceBacklog                  bool  // maintenance work remains after this transaction
 	nextRollupAt                           int64 // new value of DB.nextRollupAt
 
 	// Scratch buffers.
-	key, encodedSet, row, fleetSketch, merged []byte
-	nodeSet                                   rows.NodeSet
-	numbers                                   []uint32
-	sketches                                  [][]byte
+	key, encodedNodeSet, row, fleetSketch, mergedSketch []byte
+	nodeSet                                             rows.NodeSet
+	nodeNumbers                                         []uint32
+	sketches                                            [][]byte
 }
 
 // seriesChange is a flush's increment to the counters of a series in one bucket.
 type seriesChange struct {
 	rows.SeriesKey
-	start        int64
-	count        uint64
+	bucketStart  int64
+	valueCount   uint64
 	bucketExists bool // do not count the bucket as new
 }
 
 func newFlusher(db *DB, h *head) *flusher {
 	return &flusher{
-		db: db, frozen: h, fileState: db.durable.state, newState: h.endState, metricRows: make(map[*metric]*rows.MetricRow), nextRollupAt: math.MaxInt64,
-		groupings: make(map[uint32]*storedGrouping),
+		db: db, frozenHead: h, fileState: db.durable.state, newState: h.stateAtFreeze, metricRows: make(map[*metric]*rows.MetricRow), nextRollupAt: math.MaxInt64,
+		changedGroupings: make(map[uint32]*storedTotalGrouping),
 	}
 }
 
@@ -149,7 +149,7 @@ func (f *flusher) run(file *boltfile.File) error {
 	}
 	// Rollback does nothing after a commit. After a panic it releases the write lock for Close.
 	defer func() { _ = tx.Rollback() }()
-	f.w = newWriter(tx)
+	f.w = newRowWriter(tx)
 	if err := f.write(); err != nil {
 		return err
 	}
@@ -160,13 +160,13 @@ func (f *flusher) run(file *boltfile.File) error {
 		return err
 	}
 	d := &f.db.durable
-	d.state, d.configIndex, d.cluster, d.hasBacklog = f.newState, f.frozen.config.index, f.frozen.cluster, f.hasBacklog
-	f.db.commitGroupings(f.groupings)
+	d.state, d.raftConfigIndex, d.cluster, d.hasMaintenanceBacklog = f.newState, f.frozenHead.raftConfig.index, f.frozenHead.cluster, f.hasMaintenanceBacklog
+	f.db.cacheCommittedGroupings(f.changedGroupings)
 	return nil
 }
 
 func (f *flusher) write() error {
-	if f.frozen.cluster.ID != "" {
+	if f.frozenHead.cluster.ID != "" {
 		if err := f.writeTiers(); err != nil {
 			return err
 		}
@@ -174,7 +174,7 @@ func (f *flusher) write() error {
 	if err := f.writeLiveness(); err != nil {
 		return err
 	}
-	f.writeNames()
+	f.writeNewNames()
 	f.writeGroupings()
 	f.writeProducers()
 	f.writeMarks()
@@ -185,34 +185,34 @@ func (f *flusher) write() error {
 // flushLoop flushes periodically and on request, and builds totals in between.
 func (db *DB) flushLoop() {
 	var staggered, tick <-chan time.Time
-	var buildUntil int64 // builderTxCount at which building stops until the next tick
-	if db.flushEvery > 0 {
-		staggered = time.After(cmp.Or(db.stagger, db.flushEvery))
+	var buildUntil int64 // totalsBuilderTxCount at which building stops until the next tick
+	if db.flushInterval > 0 {
+		staggered = time.After(cmp.Or(db.firstFlushDelay, db.flushInterval))
 	}
 	onTick := func() {
-		if db.deferFlush() {
+		if db.shouldDeferFlush() {
 			db.premergeLargeBuckets()
-		} else if db.worthFlushing() {
+		} else if db.hasDataToFlush() {
 			_ = db.Flush(context.Background()) // a failed flush has already stopped the DB and been logged
 		}
-		buildUntil = db.builderTxCount.Load() + buildsPerTick
+		buildUntil = db.totalsBuilderTxCount.Load() + buildsPerTick
 	}
 	for {
 		select {
-		case <-db.quit:
+		case <-db.stopFlushLoop:
 			return
-		case <-db.done:
+		case <-db.stopped:
 			return
 		case <-db.flushRequests:
 			_ = db.Flush(context.Background()) // a failed flush has already stopped the DB and been logged
 		case <-staggered:
-			tick = time.Tick(db.flushEvery)
+			tick = time.Tick(db.flushInterval)
 			onTick()
 		case <-tick:
 			onTick()
 		}
 		// a failure has already stopped the DB and been logged
-		_ = db.buildTotals(int(buildUntil - db.builderTxCount.Load()))
+		_ = db.buildTotals(int(buildUntil - db.totalsBuilderTxCount.Load()))
 	}
 }
 
@@ -228,11 +228,11 @@ func (db *DB) requestFlush() {
 // a flush.
 const maxIdleEntries = 100
 
-func (db *DB) worthFlushing() bool {
+func (db *DB) hasDataToFlush() bool {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.currentHead.needsFlush || db.hasTotalsToPlan() || len(db.storedState.removals) > 0 || db.liveState.index > db.lastFlushIndex+maxIdleEntries ||
-		db.liveState.index > db.lastFlushIndex && db.cluster.ID != "" && db.liveState.clockMs/1000 >= db.nextRollupAt
+	return db.currentHead.needsFlush || db.hasTotalsToPlan() || len(db.flushedState.pendingRemovals) > 0 || db.appliedState.index > db.lastFlushIndex+maxIdleEntries ||
+		db.appliedState.index > db.lastFlushIndex && db.cluster.ID != "" && db.appliedState.clockMs/1000 >= db.nextRollupAt
 }
 
 // A stream's checkpoint and counters are many times the size of a point, and a flush writes them
@@ -251,16 +251,16 @@ const (
 	maxDeferredTicks = 11
 )
 
-// deferFlush reports whether the periodic flush should wait for the next tick.
-func (db *DB) deferFlush() bool {
+// shouldDeferFlush reports whether the periodic flush should wait for the next tick.
+func (db *DB) shouldDeferFlush() bool {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	h := db.currentHead
-	points := max(h.markChanges, int(h.deltaCount)) // a request with many points of a stream changes its mark once
-	if len(h.marks) < minMarksToDefer || points >= pointsPerMark*len(h.marks) || h.deferredTicks >= maxDeferredTicks || len(db.storedState.removals) > 0 {
+	points := max(h.markUpdateCount, int(h.deltaCount)) // a request with many points of a stream changes its mark once
+	if len(h.changedMarks) < minMarksToDefer || points >= pointsPerMark*len(h.changedMarks) || h.skippedFlushCount >= maxDeferredTicks || len(db.flushedState.pendingRemovals) > 0 {
 		return false
 	}
-	h.deferredTicks++
+	h.skippedFlushCount++
 	return true
 }
 
@@ -275,15 +275,15 @@ func (db *DB) premergeLargeBuckets() {
 		return
 	}
 	acc := db.getAccumulator(precision)
-	defer db.accumulators.Put(acc)
+	defer db.accumulatorPool.Put(acc)
 	var y yielder
 	for _, b := range large {
 		db.mu.RLock()
-		m, deltas := names.byNumber(b.metric), b.deltas
+		m, deltas := names.metricOrTotalByNumber(b.metric), b.deltas
 		db.mu.RUnlock()
-		m.fleetMu.Lock()
+		m.mergeCacheMu.Lock()
 		// the flush will hit the same error and report it
 		_, _ = b.mergePrefix(deltas, maxUnmergedDeltas, acc, precision, &y)
-		m.fleetMu.Unlock()
+		m.mergeCacheMu.Unlock()
 	}
 }

@@ -15,8 +15,8 @@ func (f *flusher) metricRow(m *metric) (*rows.MetricRow, error) {
 	if row := f.metricRows[m]; row != nil {
 		return row, nil
 	}
-	if m.total != nil {
-		row, err := f.totalRow(m.total)
+	if m.asTotal != nil {
+		row, err := f.totalRow(m.asTotal)
 		if err == nil {
 			f.metricRows[m] = row
 		}
@@ -52,8 +52,8 @@ func (f *flusher) writeCounters() error {
 	rest := f.seriesChanges
 	for _, m := range metrics {
 		row := f.metricRows[m]
-		if t := m.total; t != nil {
-			record := rows.TotalRow{Grouping: t.grouping.number, Value: t.value, Ends: row.Ends}
+		if t := m.asTotal; t != nil {
+			record := rows.TotalRow{Grouping: t.grouping.number, Value: t.labelValue, Ends: row.Ends}
 			f.w.Put(rows.TableTotals, rows.NumberKey(nil, m.number), record.Append(nil))
 			continue
 		}
@@ -63,7 +63,7 @@ func (f *flusher) writeCounters() error {
 			for n < len(rest) && rest[n].SeriesKey == rest[0].SeriesKey {
 				n++
 			}
-			isNew, err := f.writeSeries(rest[:n])
+			isNew, err := f.writeSeriesCounters(rest[:n])
 			if err != nil {
 				return err
 			}
@@ -77,35 +77,35 @@ func (f *flusher) writeCounters() error {
 	return f.w.Err
 }
 
-// writeSeries adds changes to the counters of one series, and reports whether the series is new.
-func (f *flusher) writeSeries(changes []seriesChange) (isNew bool, err error) {
+// writeSeriesCounters adds changes to the counters of one series, and reports whether the series is new.
+func (f *flusher) writeSeriesCounters(changes []seriesChange) (isNew bool, err error) {
 	k := changes[0].SeriesKey
-	series := f.w.Series(f.frozen.endState.nodes)
+	series := f.w.Series(f.frozenHead.stateAtFreeze.nodeCount)
 	c, err := series.Get(k)
 	if err != nil {
 		return false, newDamagedError(rows.TableSeries, fmt.Sprintf("metric %d, node %d", k.Metric, k.Node), err)
 	}
 	isNew = c.Count == 0
 	for _, change := range changes {
-		c.Add(change.count, change.start, change.bucketExists)
+		c.Add(change.valueCount, change.bucketStart, change.bucketExists)
 	}
 	series.Put(k, c)
 	return isNew, f.w.Err
 }
 
-// writeNames stores the head's new nodes, and its new metrics that have only liveness reports.
+// writeNewNames stores the head's new nodes, and its new metrics that have only liveness reports.
 // Metrics with values were stored with their counters.
-func (f *flusher) writeNames() {
+func (f *flusher) writeNewNames() {
 	f.db.mu.RLock()
 	metrics, names := f.db.catalogue.metrics, f.db.catalogue.nodes
 	f.db.mu.RUnlock()
-	for n := f.db.durable.state.metrics; n < f.frozen.endState.metrics; n++ {
+	for n := f.db.durable.state.metricCount; n < f.frozenHead.stateAtFreeze.metricCount; n++ {
 		if m := metrics[n]; f.metricRows[m] == nil {
-			row := rows.MetricRow{Name: m.name, Ends: make([]rows.Ends, len(f.frozen.cluster.Tiers))}
+			row := rows.MetricRow{Name: m.name, Ends: make([]rows.Ends, len(f.frozenHead.cluster.Tiers))}
 			f.w.Put(rows.TableMetrics, rows.NumberKey(nil, n), row.Append(nil))
 		}
 	}
-	for n := f.db.durable.state.nodes; n < f.frozen.endState.nodes; n++ {
+	for n := f.db.durable.state.nodeCount; n < f.frozenHead.stateAtFreeze.nodeCount; n++ {
 		f.w.Put(rows.TableNodes, rows.NumberKey(nil, n), []byte(names.id(n)))
 	}
 }
@@ -113,12 +113,12 @@ func (f *flusher) writeNames() {
 func (f *flusher) writeMeta() {
 	d := &f.db.durable
 	f.w.Put(rows.TableMeta, []byte(metaState), f.newState.append(nil))
-	if f.frozen.cluster.ID != "" && !f.frozen.cluster.equal(d.cluster) {
-		f.w.Put(rows.TableMeta, []byte(metaCluster), f.frozen.cluster.append(nil))
-		f.w.Put(rows.TableMeta, []byte(metaFormat), appendFormat(nil, f.frozen.cluster.Format))
+	if f.frozenHead.cluster.ID != "" && !f.frozenHead.cluster.equal(d.cluster) {
+		f.w.Put(rows.TableMeta, []byte(metaCluster), f.frozenHead.cluster.append(nil))
+		f.w.Put(rows.TableMeta, []byte(metaFormat), appendFormat(nil, f.frozenHead.cluster.Format))
 	}
-	if f.frozen.config.index != d.configIndex {
-		f.w.Put(rows.TableMeta, []byte(metaConfiguration), f.frozen.config.append(nil))
+	if f.frozenHead.raftConfig.index != d.raftConfigIndex {
+		f.w.Put(rows.TableMeta, []byte(metaConfiguration), f.frozenHead.raftConfig.append(nil))
 	}
 }
 

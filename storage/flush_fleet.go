@@ -7,14 +7,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// writeFleet merges the cells of p into the bucket's fleet row, and sets p.storedNodes and p.isNew.
-func (f *flusher) writeFleet(p *bucketWrite) error {
+// writeFleetRow merges the cells of p into the bucket's fleet row, and sets p.storedNodes and p.isNewBucket.
+func (f *flusher) writeFleetRow(p *bucketWrite) error {
 	old, err := f.fleetTable(p.tier).Get(p.metric.number, p.start)
-	if p.isNew = old.Sketch == nil; !p.isNew {
-		p.storedNodes, err = rows.AppendNumbers(nil, old.Set, f.frozen.endState.nodes)
+	if p.isNewBucket = old.Sketch == nil; !p.isNewBucket {
+		p.storedNodes, err = rows.AppendNumbers(nil, old.Set, f.frozenHead.stateAtFreeze.nodeCount)
 	}
 	if err == nil {
-		err = f.mergeFleet(p, old.Sketch)
+		err = f.mergeIntoFleetSketch(p, old.Sketch)
 	}
 	if err != nil {
 		return f.rowError(p.tier, p.metric, allNodes, p.start, err)
@@ -23,16 +23,16 @@ func (f *flusher) writeFleet(p *bucketWrite) error {
 	for _, n := range p.storedNodes {
 		f.nodeSet.Add(n)
 	}
-	for i := range p.cells {
-		for _, d := range p.cells[i].deltas {
+	for i := range p.pendingBuckets {
+		for _, d := range p.pendingBuckets[i].deltas {
 			f.nodeSet.Add(d.node)
 		}
 	}
-	return f.putFleet(p.tier, p.metric, p.start)
+	return f.putFleetRow(p.tier, p.metric, p.start)
 }
 
-// putFleet stores the fleet row of the nodes in f.nodeSet and the sketch in f.fleetSketch.
-func (f *flusher) putFleet(tier int, m *metric, start int64) error {
+// putFleetRow stores the fleet row of the nodes in f.nodeSet and the sketch in f.fleetSketch.
+func (f *flusher) putFleetRow(tier int, m *metric, start int64) error {
 	record, err := f.metricRow(m)
 	if err != nil {
 		return err
@@ -40,22 +40,22 @@ func (f *flusher) putFleet(tier int, m *metric, start int64) error {
 	// Check that the previous last row exists, because its loss cannot be detected once a later row
 	// is added; see rows.Ends.Skipped. An unreadable block stays detectable.
 	ends := &record.Ends[tier]
-	if ends.Some && ends.Last < start && ends.Last >= f.fileState.dropCutoff(tier, true) {
+	if ends.Some && ends.Last < start && ends.Last >= f.fileState.rowDropCutoff(tier, true) {
 		if last, err := f.fleetTable(tier).Get(m.number, ends.Last); err == nil && last.Sketch == nil {
 			return f.rowError(tier, m, allNodes, ends.Last, rows.ErrMissing)
 		}
 	}
 	ends.Extend(start)
-	f.numbers = f.nodeSet.AppendTo(f.numbers[:0])
-	f.encodedSet = rows.AppendNodeSet(f.encodedSet[:0], f.numbers)
-	f.fleetTable(tier).Put(m.number, start, rows.FleetRow{Set: f.encodedSet, Sketch: f.fleetSketch})
+	f.nodeNumbers = f.nodeSet.AppendTo(f.nodeNumbers[:0])
+	f.encodedNodeSet = rows.AppendNodeSet(f.encodedNodeSet[:0], f.nodeNumbers)
+	f.fleetTable(tier).Put(m.number, start, rows.FleetRow{Set: f.encodedNodeSet, Sketch: f.fleetSketch})
 	f.rowsWritten++
 	return f.w.Err
 }
 
-// deleteFleet deletes a fleet row. If it was the metric's first or last row, the catalogue record
+// deleteFleetRow deletes a fleet row. If it was the metric's first or last row, the catalogue record
 // is updated.
-func (f *flusher) deleteFleet(tier int, m *metric, start int64) error {
+func (f *flusher) deleteFleetRow(tier int, m *metric, start int64) error {
 	record, err := f.metricRow(m)
 	if err != nil {
 		return err
@@ -94,13 +94,13 @@ func (f *flusher) eachFleetRow(m *metric, tier int, span window.Span, fn func(ro
 	for span = ends.Clip(span); !span.Empty(); {
 		row, err := cursor.Next(span)
 		if err == nil {
-			err = f.checkSkipped(tier, ends, span, &row)
+			err = f.checkNoRowSkipped(tier, ends, span, &row)
 		}
 		if err == nil && row.Sketch == nil {
 			break
 		}
 		if err == nil {
-			numbers, err = rows.AppendNumbers(numbers[:0], row.Set, f.frozen.endState.nodes)
+			numbers, err = rows.AppendNumbers(numbers[:0], row.Set, f.frozenHead.stateAtFreeze.nodeCount)
 		}
 		if err != nil {
 			return f.rowError(tier, m, allNodes, row.Start, err)
@@ -113,10 +113,10 @@ func (f *flusher) eachFleetRow(m *metric, tier int, span window.Span, fn func(ro
 	return nil
 }
 
-// checkSkipped is rows.Ends.Skipped for a span that may include dropped rows. On error it sets
+// checkNoRowSkipped is rows.Ends.Skipped for a span that may include dropped rows. On error it sets
 // row.Start to the missing row.
-func (f *flusher) checkSkipped(tier int, ends rows.Ends, span window.Span, row *rows.FleetRowAt) error {
-	span.From = max(span.From, f.fileState.dropCutoff(tier, true))
+func (f *flusher) checkNoRowSkipped(tier int, ends rows.Ends, span window.Span, row *rows.FleetRowAt) error {
+	span.From = max(span.From, f.fileState.rowDropCutoff(tier, true))
 	if start, ok := ends.Skipped(span, *row); ok {
 		row.Start = start
 		return rows.ErrMissing
@@ -124,32 +124,32 @@ func (f *flusher) checkSkipped(tier int, ends rows.Ends, span window.Span, row *
 	return nil
 }
 
-// mergeFleet sets f.fleetSketch to the merge of the stored sketch and the cells of p. It leaves the merge
+// mergeIntoFleetSketch sets f.fleetSketch to the merge of the stored sketch and the cells of p. It leaves the merge
 // of the cells alone in the first cell, for the next tier.
-func (f *flusher) mergeFleet(p *bucketWrite, stored []byte) error {
+func (f *flusher) mergeIntoFleetSketch(p *bucketWrite, stored []byte) error {
 	f.sketches = f.sketches[:0]
-	for i := range p.cells {
-		fleet, err := f.cellFleet(&p.cells[i])
+	for i := range p.pendingBuckets {
+		fleet, err := f.fleetSketchOf(&p.pendingBuckets[i])
 		if err != nil {
 			return err
 		}
 		f.sketches = append(f.sketches, fleet)
 	}
 	merged, row, err := f.mergeWithStored(stored, f.sketches)
-	p.cells[0].fleetSketch, f.fleetSketch = merged, append(f.fleetSketch[:0], row...)
+	p.pendingBuckets[0].fleetSketch, f.fleetSketch = merged, append(f.fleetSketch[:0], row...)
 	return err
 }
 
-func (f *flusher) cellFleet(c *flushCell) ([]byte, error) {
-	b := c.bucket
+func (f *flusher) fleetSketchOf(c *pendingBucket) ([]byte, error) {
+	b := c.headBucket
 	switch {
 	case c.fleetSketch != nil:
 		return c.fleetSketch, nil
 	case len(b.deltas) == 1:
 		return b.deltas[0].sketch, nil
 	}
-	c.metric.fleetMu.Lock()
-	defer c.metric.fleetMu.Unlock()
+	c.metric.mergeCacheMu.Lock()
+	defer c.metric.mergeCacheMu.Unlock()
 	merged, err := b.mergePrefix(b.deltas, 0, f.acc, f.precision, &f.yielder)
 	return merged.sketch, err
 }
@@ -159,18 +159,18 @@ func (f *flusher) cellFleet(c *flushCell) ([]byte, error) {
 // is not re-encoded.
 func (f *flusher) mergeWithStored(stored []byte, sketches [][]byte) (merged, row []byte, err error) {
 	if merged = sketches[0]; len(sketches) > 1 {
-		if err := f.merge(&f.merged, sketches...); err != nil {
+		if err := f.merge(&f.mergedSketch, sketches...); err != nil {
 			return nil, nil, err
 		}
-		merged = f.slab.Copy(f.merged)
+		merged = f.slab.Copy(f.mergedSketch)
 	}
 	if stored == nil {
 		return merged, merged, nil
 	}
-	if err := f.merge(&f.merged, stored, merged); err != nil {
+	if err := f.merge(&f.mergedSketch, stored, merged); err != nil {
 		return nil, nil, err
 	}
-	return merged, f.merged, nil
+	return merged, f.mergedSketch, nil
 }
 
 // merge merges sketches into dst[:0].
@@ -185,45 +185,45 @@ func (f *flusher) merge(dst *[]byte, sketches ...[]byte) error {
 	return nil
 }
 
-// rowName describes a row for error messages.
-func rowName(metric, node string, b window.Bucket) string {
+// describeRow describes a row for error messages.
+func describeRow(metric, node string, b window.Bucket) string {
 	return fmt.Sprintf("metric %q, node %q, bucket %v", metric, node, b)
 }
 
-// writeNodes writes the node rows of one bucket, and leaves one merged delta per node for the next
+// writeNodeRows writes the node rows of one bucket, and leaves one merged delta per node for the next
 // tier. A single delta for a new row is stored without re-encoding.
-func (f *flusher) writeNodes(p *bucketWrite) error {
-	deltas := p.cells[0].deltas
+func (f *flusher) writeNodeRows(p *bucketWrite) error {
+	deltas := p.pendingBuckets[0].deltas
 	merged := deltas[:0]
 	stored := p.storedNodes
 	for i := 0; len(deltas) > 0; i++ {
 		f.yielder.yield(i, yieldDeltas)
 		node, n := deltas[0].node, 1
-		if p.nodeLimit > 0 && node >= p.nodeLimit {
+		if p.rolledUpNodeLimit > 0 && node >= p.rolledUpNodeLimit {
 			break // the rollup will read the remaining nodes from the finer tier
 		}
 		for n < len(deltas) && deltas[n].node == node {
 			n++
 		}
 		var isStored bool
-		if stored, isStored = seekNumber(stored, node); p.nodeLimit > 0 {
+		if stored, isStored = seekInSortedSet(stored, node); p.rolledUpNodeLimit > 0 {
 			var err error
-			if isStored, err = f.hasRow(p, node); err != nil {
+			if isStored, err = f.hasNodeRow(p, node); err != nil {
 				return err
 			}
 		}
-		d, err := f.writeNode(p, deltas[:n], isStored)
+		d, err := f.writeNodeRow(p, deltas[:n], isStored)
 		if err != nil {
 			return err
 		}
 		merged, deltas = append(merged, d), deltas[n:]
 	}
-	p.cells[0].deltas = merged
+	p.pendingBuckets[0].deltas = merged
 	return f.w.Err
 }
 
-// hasRow reports whether a node row exists, for a bucket that has no fleet row yet.
-func (f *flusher) hasRow(p *bucketWrite, node uint32) (bool, error) {
+// hasNodeRow reports whether a node row exists, for a bucket that has no fleet row yet.
+func (f *flusher) hasNodeRow(p *bucketWrite, node uint32) (bool, error) {
 	value, err := f.nodeRows(p.tier).Get(rows.Key{Start: p.start, Metric: p.metric.number, Node: node})
 	if err != nil {
 		return false, f.rowError(p.tier, p.metric, node, p.start, err)
@@ -231,8 +231,8 @@ func (f *flusher) hasRow(p *bucketWrite, node uint32) (bool, error) {
 	return value != nil, nil
 }
 
-// writeNode merges the deltas of one node into its row, and returns the merge of the deltas alone.
-func (f *flusher) writeNode(p *bucketWrite, deltas []delta, isStored bool) (merged delta, err error) {
+// writeNodeRow merges the deltas of one node into its row, and returns the merge of the deltas alone.
+func (f *flusher) writeNodeRow(p *bucketWrite, deltas []delta, isStored bool) (merged delta, err error) {
 	merged = deltas[0]
 	k := rows.Key{Start: p.start, Metric: p.metric.number, Node: merged.node}
 	var stored []byte

@@ -27,25 +27,25 @@ const (
 // runMaintenance performs the rollups, packing, deletes and expiry that a flush left over, in
 // separate transactions. The flushed head has been released by then. writeLock is held.
 func (db *DB) runMaintenance(file *boltfile.File, f *flusher, info *FlushInfo) error {
-	left := f.totalBudget - f.rowsRolledUp - f.rowsPacked - f.rowsDropped - f.rowsScanned
-	for db.durable.hasBacklog && left > 0 {
+	left := f.flushRowBudget - f.rowsRolledUp - f.rowsPacked - f.rowsDropped - f.rowsScanned
+	for db.durable.hasMaintenanceBacklog && left > 0 {
 		if !db.tryBeginMaintenance() {
 			return nil
 		}
-		step := newFlusher(db, db.emptyStoredHead())
-		step.isMaintenance, step.txBudget = true, min(left, max(1, db.rowsPerTx))
+		step := newFlusher(db, db.newMaintenanceHead())
+		step.isMaintenance, step.txRowBudget = true, min(left, max(1, db.maintenanceRowsPerTx))
 		err := step.run(file)
 		db.mu.Lock()
-		db.maintaining = false
-		db.wakeApply()
+		db.maintenanceRunning = false
+		db.wakeBlockedApply()
 		if err == nil {
-			db.nextRollupAt, db.storedState = step.nextRollupAt, step.newState
+			db.nextRollupAt, db.flushedState = step.nextRollupAt, step.newState
 		}
 		db.mu.Unlock()
 		if err != nil {
 			return err
 		}
-		db.releaseMapped(file)
+		db.releaseMappedPages(file)
 		left -= max(1, step.rowsRolledUp+step.rowsPacked+step.rowsDropped+step.rowsScanned)
 		info.RowsRolledUp += step.rowsRolledUp
 		info.RowsDropped += step.rowsDropped
@@ -53,47 +53,47 @@ func (db *DB) runMaintenance(file *boltfile.File, f *flusher, info *FlushInfo) e
 	return nil
 }
 
-// releaseMapped drops the file's mapped pages from the resident memory of the process.
-func (db *DB) releaseMapped(file *boltfile.File) {
+// releaseMappedPages drops the file's mapped pages from the resident memory of the process.
+func (db *DB) releaseMappedPages(file *boltfile.File) {
 	if err := file.ReleaseMapped(); err != nil {
 		// harmless: the kernel reclaims the pages when it needs them
 		db.log.Debug("cannot release mapped pages of the state file", "error", err)
 	}
 }
 
-// tryBeginMaintenance sets DB.maintaining and returns true, unless the DB is closing or the head is
+// tryBeginMaintenance sets DB.maintenanceRunning and returns true, unless the DB is closing or the head is
 // filling up.
 func (db *DB) tryBeginMaintenance() bool {
 	select {
-	case <-db.quit:
+	case <-db.stopFlushLoop:
 		return false
 	default:
 	}
 	db.mu.Lock()
 	defer db.mu.Unlock()
-	db.maintaining = !db.isHeadFillingUp()
-	return db.maintaining
+	db.maintenanceRunning = !db.isHeadFillingUp()
+	return db.maintenanceRunning
 }
 
-// emptyStoredHead returns an empty head whose state equals the file's.
-func (db *DB) emptyStoredHead() *head {
+// newMaintenanceHead returns an empty head whose state equals the file's.
+func (db *DB) newMaintenanceHead() *head {
 	h, d := newHead(), &db.durable
-	h.endState, h.cluster, h.config.index = d.state, d.cluster, d.configIndex
+	h.stateAtFreeze, h.cluster, h.raftConfig.index = d.state, d.cluster, d.raftConfigIndex
 	return h
 }
 
 // isHeadFillingUp reports whether maintenance should yield to the next flush. DB.mu is held.
 func (db *DB) isHeadFillingUp() bool {
 	switch {
-	case len(db.storedState.removals) > 0: // queries are waiting for these deletes
+	case len(db.flushedState.pendingRemovals) > 0: // queries are waiting for these deletes
 		return false
-	case db.flushEvery <= 0 || db.currentHead.bytes <= db.headLimit/4 || len(db.storedState.rolledUp) < 2:
+	case db.flushInterval <= 0 || db.currentHead.sizeBytes <= db.headLimitBytes/4 || len(db.flushedState.rolledUpUntil) < 2:
 		return false
-	case db.currentHead.bytes > db.headLimit:
+	case db.currentHead.sizeBytes > db.headLimitBytes:
 		return true
 	}
-	due := db.storedState.clockMs/1000 - int64(window.SealGrace.Seconds())
-	return due-db.storedState.rolledUp[1] < maxRollupLag
+	due := db.flushedState.clockMs/1000 - int64(window.SealGrace.Seconds())
+	return due-db.flushedState.rolledUpUntil[1] < maxRollupLag
 }
 
 // maxPackDelay is how long, in seconds, packing of a finished span is postponed while it still
@@ -106,47 +106,47 @@ const maxPackDelay = 2 * 3600
 // within the transaction's row budget. It stops at a corrupt block.
 func (f *flusher) packClosedSpans() {
 	d := &f.db.durable
-	if !f.isMaintenance || d.oldestRecent == nil {
-		d.oldestRecent = make([]int64, len(f.tiers))
+	if !f.isMaintenance || d.oldestUnpackedByTier == nil {
+		d.oldestUnpackedByTier = make([]int64, len(f.tiers))
 		for tier := range f.tiers {
-			d.oldestRecent[tier] = f.fleetTable(tier).OldestRecent
+			d.oldestUnpackedByTier[tier] = f.fleetTable(tier).OldestRecent
 		}
 	}
 	for tier, t := range f.tiers {
-		closed := f.newState.closedBefore(tier)
+		closed := f.newState.onlyLateDataBefore(tier)
 		abandoned := closed - maxPackDelay
-		moved, done, err := f.fleetTable(tier).Pack(abandoned, min(closed, max(abandoned, d.oldestRecent[tier])), f.txBudget-f.rowsPacked)
+		moved, done, err := f.fleetTable(tier).Pack(abandoned, min(closed, max(abandoned, d.oldestUnpackedByTier[tier])), f.txRowBudget-f.rowsPacked)
 		f.rowsPacked += moved
 		if err != nil {
 			f.db.logCorruptionOnce(newDamagedError(rows.RecentTable(t.Width), "rows to be packed", err))
 		} else if !done {
-			f.hasBacklog = true
+			f.hasMaintenanceBacklog = true
 		}
 	}
 }
 
-// closedBefore returns the time before which a tier receives only late values.
-func (s *state) closedBefore(tier int) int64 {
+// onlyLateDataBefore returns the time before which a tier receives only late values.
+func (s *state) onlyLateDataBefore(tier int) int64 {
 	if tier > 0 {
-		return s.rolledUp[tier]
+		return s.rolledUpUntil[tier]
 	}
 	return s.clockMs/1000 - int64(window.SealGrace.Seconds())
 }
 
-// dropExpired deletes rows that have expired and are rolled up, oldest first, within the
+// dropExpiredRows deletes rows that have expired and are rolled up, oldest first, within the
 // transaction's row budget.
-func (f *flusher) dropExpired() {
-	nodes, fleets := f.newState.dropCutoffs(false), f.newState.dropCutoffs(true)
+func (f *flusher) dropExpiredRows() {
+	nodes, fleets := f.newState.rowDropCutoffs(false), f.newState.rowDropCutoffs(true)
 	note := func(n int, done bool) {
 		f.rowsDropped += n
-		f.hasBacklog = f.hasBacklog || !done
+		f.hasMaintenanceBacklog = f.hasMaintenanceBacklog || !done
 	}
 	for tier := range f.tiers {
 		if nodes[tier] > window.MinTime {
-			note(f.nodeRows(tier).Drop(math.MinInt64, nodes[tier], f.txBudget-f.rowsDropped))
+			note(f.nodeRows(tier).Drop(math.MinInt64, nodes[tier], f.txRowBudget-f.rowsDropped))
 		}
 		if fleets[tier] > window.MinTime {
-			note(f.fleetTable(tier).Drop(fleets[tier], f.txBudget-f.rowsDropped))
+			note(f.fleetTable(tier).Drop(fleets[tier], f.txRowBudget-f.rowsDropped))
 		}
 	}
 }

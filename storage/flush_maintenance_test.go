@@ -35,11 +35,11 @@ func TestTidy_WaitsWhileTheHeadFillsUp(t *testing.T) {
 	f := func(what string, rolledUp bool) {
 		t.Helper()
 		mustFlush(t, db)
-		for db.durable.hasBacklog && !db.headFillingUpNow() {
+		for db.durable.hasMaintenanceBacklog && !db.headFillingUpNow() {
 			mustFlush(t, db)
 		}
-		if got := db.durable.state.rolledUp[1] >= 60; got != rolledUp || db.durable.hasBacklog == rolledUp {
-			t.Errorf("%s: rolled up %v, backlog %v, want rolled up %v", what, got, db.durable.hasBacklog, rolledUp)
+		if got := db.durable.state.rolledUpUntil[1] >= 60; got != rolledUp || db.durable.hasMaintenanceBacklog == rolledUp {
+			t.Errorf("%s: rolled up %v, backlog %v, want rolled up %v", what, got, db.durable.hasMaintenanceBacklog, rolledUp)
 		}
 		if got := mustQuery(t, db, window.Query{Metric: "m3", Span: window.Span{From: 0, To: 60}}).Count(); got != 6*nodes {
 			t.Errorf("%s: %d values, want %d", what, got, 6*nodes)
@@ -62,7 +62,7 @@ func TestTidy_WaitsWhileTheHeadFillsUp(t *testing.T) {
 	tick(t, db, 60+30+maxRollupLag+60)
 	index, _ = db.Applied()
 	mustFlush(t, db)
-	if got := db.durable.state.rolledUp[1]; got < 120 {
+	if got := db.durable.state.rolledUpUntil[1]; got < 120 {
 		t.Errorf("rolled up to %d after ten minutes, want 120", got)
 	}
 }

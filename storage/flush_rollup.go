@@ -10,25 +10,25 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// rollUpDue rolls up every bucket that is due at the frozen head's log clock, building each tier
+// rollUpDueBuckets rolls up every bucket that is due at the frozen head's log clock, building each tier
 // from the next finer one. Work beyond the row budget is left for the next transaction; the
 // watermark records only completed work.
 //
 // A corrupt row stays in place, and queries that read it report the error. Later buckets are
 // neither rolled up nor dropped until the file is replaced.
-func (f *flusher) rollUpDue() error {
+func (f *flusher) rollUpDueBuckets() error {
 	for tier := 1; tier < len(f.tiers); tier++ {
 		w := f.tiers[tier].Width
-		for target := f.rollupTarget(tier); f.fileState.rolledUp[tier] < target; {
-			if f.rowsRolledUp >= f.txBudget {
-				f.hasBacklog = true
+		for target := f.rollupTargetTime(tier); f.fileState.rolledUpUntil[tier] < target; {
+			if f.rowsRolledUp >= f.txRowBudget {
+				f.hasMaintenanceBacklog = true
 				return nil
 			}
-			if err := f.rollUpNext(tier, target, f.txBudget-f.rowsRolledUp); err != nil {
+			if err := f.rollUpNextBucket(tier, target, f.txRowBudget-f.rowsRolledUp); err != nil {
 				return f.tolerateCorruption(err)
 			}
 		}
-		start, ok, err := f.nextStart(tier-1, f.fileState.rolledUp[tier])
+		start, ok, err := f.nextBucketStart(tier-1, f.fileState.rolledUpUntil[tier])
 		if err != nil {
 			return f.tolerateCorruption(err)
 		}
@@ -48,36 +48,36 @@ func (f *flusher) tolerateCorruption(err error) error {
 	return f.w.Err
 }
 
-// rollupTarget returns the time up to which a tier should be rolled up.
-func (f *flusher) rollupTarget(tier int) int64 {
+// rollupTargetTime returns the time up to which a tier should be rolled up.
+func (f *flusher) rollupTargetTime(tier int) int64 {
 	target := f.tiers.Sealed(f.newState.clockMs / 1000)[tier]
 	if w := f.tiers[tier].Width; f.fileState.rollupProgress[tier] != (rows.SeriesKey{}) {
 		// Finish a partly rolled-up bucket even if the clock was rewound, because the totals
 		// builder waits for it.
-		target = max(target, w.Floor(f.fileState.rolledUp[tier])+int64(w))
+		target = max(target, w.Floor(f.fileState.rolledUpUntil[tier])+int64(w))
 	}
 	if tier > 1 {
-		target = min(target, f.tiers[tier].Width.Floor(f.fileState.rolledUp[tier-1]))
+		target = min(target, f.tiers[tier].Width.Floor(f.fileState.rolledUpUntil[tier-1]))
 	}
 	return target
 }
 
-// rollUpNext performs one rollup step. It rolls up the next metric of the current bucket, reading
+// rollUpNextBucket performs one rollup step. It rolls up the next metric of the current bucket, reading
 // about budget rows at most, or advances to the next bucket that has rows.
-func (f *flusher) rollUpNext(tier int, target int64, budget int) error {
+func (f *flusher) rollUpNextBucket(tier int, target int64, budget int) error {
 	w := f.tiers[tier].Width
-	rolledUp, progress := &f.fileState.rolledUp[tier], &f.fileState.rollupProgress[tier]
+	rolledUp, progress := &f.fileState.rolledUpUntil[tier], &f.fileState.rollupProgress[tier]
 	start := w.Floor(*rolledUp)
 	end := start + int64(w)
-	number, ok, err := f.nextMetric(tier-1, start, end, progress.Metric)
+	number, ok, err := f.nextMetricWithRows(tier-1, start, end, progress.Metric)
 	if err != nil {
 		return err
 	}
 	if !ok || number >= rows.FirstTotal {
-		number, ok = f.nextTotal(tier-1, start, end, progress.Metric)
+		number, ok = f.nextTotalWithRows(tier-1, start, end, progress.Metric)
 	}
 	if ok {
-		if !f.frozen.endState.hasRecord(number) {
+		if !f.frozenHead.stateAtFreeze.hasMetricRecord(number) {
 			return newDamagedError(rows.NodeTable(f.tiers[tier-1].Width), "key with an unknown metric number", rows.ErrNodeSet)
 		}
 		if number > progress.Metric {
@@ -85,7 +85,7 @@ func (f *flusher) rollUpNext(tier int, target int64, budget int) error {
 		}
 		return f.rollUpMetric(tier, start, f.db.metricByNumber(number), budget)
 	}
-	next, ok, err := f.nextStart(tier-1, end)
+	next, ok, err := f.nextBucketStart(tier-1, end)
 	if err != nil {
 		return err
 	}
@@ -98,8 +98,8 @@ func (f *flusher) rollUpNext(tier int, target int64, budget int) error {
 	return nil
 }
 
-// nextStart returns the start of a tier's first bucket at or after from.
-func (f *flusher) nextStart(tier int, from int64) (int64, bool, error) {
+// nextBucketStart returns the start of a tier's first bucket at or after from.
+func (f *flusher) nextBucketStart(tier int, from int64) (int64, bool, error) {
 	r, err := f.firstNodeRow(tier, rows.Key{Start: from}, window.MaxTime)
 	return r.Start, r.Value != nil, err
 }
@@ -113,9 +113,9 @@ func (f *flusher) firstNodeRow(tier int, from rows.Key, end int64) (rows.Record,
 	return r, nil
 }
 
-// nextMetric returns the lowest metric number, at or above from, that has rows in [start, end) of a
+// nextMetricWithRows returns the lowest metric number, at or above from, that has rows in [start, end) of a
 // tier.
-func (f *flusher) nextMetric(tier int, start, end int64, from uint32) (least uint32, found bool, err error) {
+func (f *flusher) nextMetricWithRows(tier int, start, end int64, from uint32) (least uint32, found bool, err error) {
 	least = math.MaxUint32
 	for at := start; at < end && least > from; {
 		k := rows.Key{Start: at, Metric: from}
@@ -131,10 +131,10 @@ func (f *flusher) nextMetric(tier int, start, end int64, from uint32) (least uin
 	return least, found, nil
 }
 
-// nextTotal is nextMetric for totals. It reads fleet rows, because some totals have no node rows.
+// nextTotalWithRows is nextMetricWithRows for totals. It reads fleet rows, because some totals have no node rows.
 // It also returns a total that may have lost a row, so that the rollup reports the loss.
-func (f *flusher) nextTotal(tier int, start, end int64, from uint32) (uint32, bool) {
-	for n := max(from, rows.FirstTotal); f.frozen.endState.hasRecord(n); n++ {
+func (f *flusher) nextTotalWithRows(tier int, start, end int64, from uint32) (uint32, bool) {
+	for n := max(from, rows.FirstTotal); f.frozenHead.stateAtFreeze.hasMetricRecord(n); n++ {
 		m := f.db.metricByNumber(n)
 		_, changed := f.metricRows[m]
 		if f.eachFleetRow(m, tier, window.Span{From: start, To: end}, func(rows.FleetRowAt, []uint32) error { return errFound }) != nil {
@@ -157,8 +157,8 @@ func (db *DB) logCorruptionOnce(err error) {
 
 // finerBucket is one input bucket of a metric's rollup.
 type finerBucket struct {
-	start   int64
-	numbers []uint32 // nodes that have not been rolled up yet
+	start          int64
+	remainingNodes []uint32 // nodes that have not been rolled up yet
 }
 
 // rollUpMetric continues the rollup of one bucket of one metric. It writes node rows until it has
@@ -178,14 +178,14 @@ func (f *flusher) rollUpMetric(tier int, start int64, m *metric, budget int) err
 		nodes = f.nodeSet.AppendTo(nil)
 	}
 	first, _ := slices.BinarySearch(nodes, progress.Node)
-	merged, err := f.rollUpNodes(tier, start, m, finer, nodes[first:], budget)
+	merged, err := f.rollUpNodeRows(tier, start, m, finer, nodes[first:], budget)
 	if err != nil {
 		return err
 	}
 	if rest := nodes[first+len(merged):]; len(rest) > 0 {
 		*progress = rows.SeriesKey{Metric: m.number, Node: rest[0]}
 	} else {
-		if err := f.rollUpFleet(tier, start, m, fleets); err != nil {
+		if err := f.rollUpFleetRow(tier, start, m, fleets); err != nil {
 			return err
 		}
 		*progress = rows.SeriesKey{Metric: m.number + 1, Node: 0}
@@ -198,9 +198,9 @@ func (f *flusher) rollUpMetric(tier int, start int64, m *metric, budget int) err
 	return f.w.Err
 }
 
-// rollUpNodes returns the merged rows for a prefix of nodes. It stops after reading about budget
+// rollUpNodeRows returns the merged rows for a prefix of nodes. It stops after reading about budget
 // finer rows, but always merges at least one node.
-func (f *flusher) rollUpNodes(tier int, start int64, m *metric, finer []finerBucket, nodes []uint32, budget int) ([][]byte, error) {
+func (f *flusher) rollUpNodeRows(tier int, start int64, m *metric, finer []finerBucket, nodes []uint32, budget int) ([][]byte, error) {
 	rows := make([][]byte, 0, min(len(nodes), budget))
 	var sketches [][]byte
 	for i, node := range nodes {
@@ -211,32 +211,32 @@ func (f *flusher) rollUpNodes(tier int, start int64, m *metric, finer []finerBuc
 		sketches = sketches[:0]
 		for k := range finer {
 			b := &finer[k]
-			if len(b.numbers) == 0 || b.numbers[0] != node {
+			if len(b.remainingNodes) == 0 || b.remainingNodes[0] != node {
 				continue
 			}
 			value, err := f.nodeRow(tier-1, m, node, b.start)
 			if err != nil {
 				return nil, err
 			}
-			b.numbers, sketches = b.numbers[1:], append(sketches, value)
+			b.remainingNodes, sketches = b.remainingNodes[1:], append(sketches, value)
 		}
-		if err := f.rollUp(&f.merged, sketches); err != nil {
+		if err := f.mergeForRollup(&f.mergedSketch, sketches); err != nil {
 			return nil, f.rowError(tier-1, m, node, start, err)
 		}
-		rows = append(rows, f.slab.Copy(f.merged))
+		rows = append(rows, f.slab.Copy(f.mergedSketch))
 		budget -= len(sketches)
 		f.rowsRolledUp += len(sketches)
 	}
 	return rows, nil
 }
 
-// rollUpFleet writes the fleet row of a bucket, for the nodes in f.nodeSet.
-func (f *flusher) rollUpFleet(tier int, start int64, m *metric, finer [][]byte) error {
-	if err := f.rollUp(&f.fleetSketch, finer); err != nil {
+// rollUpFleetRow writes the fleet row of a bucket, for the nodes in f.nodeSet.
+func (f *flusher) rollUpFleetRow(tier int, start int64, m *metric, finer [][]byte) error {
+	if err := f.mergeForRollup(&f.fleetSketch, finer); err != nil {
 		return f.rowError(tier-1, m, allNodes, start, err)
 	}
 	f.rowsRolledUp += len(finer)
-	return f.putFleet(tier, m, start)
+	return f.putFleetRow(tier, m, start)
 }
 
 // undoPartialRollups deletes the node rows of partly rolled-up buckets. A delete finds node rows
@@ -247,7 +247,7 @@ func (f *flusher) undoPartialRollups() error {
 		if p.Node == 0 {
 			continue
 		}
-		from := rows.Key{Start: f.tiers[tier].Width.Floor(f.fileState.rolledUp[tier]), Metric: p.Metric}
+		from := rows.Key{Start: f.tiers[tier].Width.Floor(f.fileState.rolledUpUntil[tier]), Metric: p.Metric}
 		for {
 			r, err := f.firstNodeRow(tier, from, from.Start+1)
 			if err = cmp.Or(err, f.w.Err); err != nil {
@@ -275,14 +275,14 @@ func (f *flusher) finerBuckets(tier int, start int64, m *metric, from uint32) (f
 		}
 		first, _ := slices.BinarySearch(numbers, from)
 		fleets = append(fleets, row.Sketch)
-		finer = append(finer, finerBucket{start: row.Start, numbers: slices.Clone(numbers[first:])})
+		finer = append(finer, finerBucket{start: row.Start, remainingNodes: slices.Clone(numbers[first:])})
 		return nil
 	})
 	return finer, fleets, err
 }
 
-// rollUp merges sketches into dst[:0]. A single sketch is already canonical and is copied.
-func (f *flusher) rollUp(dst *[]byte, sketches [][]byte) error {
+// mergeForRollup merges sketches into dst[:0]. A single sketch is already canonical and is copied.
+func (f *flusher) mergeForRollup(dst *[]byte, sketches [][]byte) error {
 	if len(sketches) == 1 {
 		*dst = append((*dst)[:0], sketches[0]...)
 		return nil

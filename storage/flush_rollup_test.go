@@ -58,11 +58,11 @@ func TestRollUp_AfterTheGracePeriod(t *testing.T) {
 	tick(t, db, 89)
 	mustFlush(t, db)
 	wantRows(t, db, map[string]int{"nodes/10s": 3, "fleet/10s": 3})
-	if db.worthFlushing() {
+	if db.hasDataToFlush() {
 		t.Error("an idle member is to flush before there is something to seal")
 	}
 	tick(t, db, 90)
-	if !db.worthFlushing() {
+	if !db.hasDataToFlush() {
 		t.Error("an idle member does not flush although the rollup of a minute is due")
 	}
 	mustFlush(t, db)
@@ -76,7 +76,7 @@ func TestRollUp_AfterTheGracePeriod(t *testing.T) {
 	}
 	mustFlush(t, db)
 	wantRows(t, db, map[string]int{"nodes/10s": 5, "fleet/10s": 5, "nodes/1m": 5, "fleet/1m": 3, "nodes/10m": 4, "fleet/10m": 2, "nodes/1h": 4, "fleet/1h": 2, "nodes/1d": 4, "fleet/1d": 2})
-	if db.nextRollupAt != math.MaxInt64 || db.worthFlushing() {
+	if db.nextRollupAt != math.MaxInt64 || db.hasDataToFlush() {
 		t.Errorf("there is still something to seal at %d", db.nextRollupAt)
 	}
 }
@@ -85,7 +85,7 @@ func TestRollUp_AfterTheGracePeriod(t *testing.T) {
 // correct in between.
 func TestRollUp_InBoundedSteps(t *testing.T) {
 	db := newDB(t)
-	db.rowsPerTx = 10
+	db.maintenanceRowsPerTx = 10
 	var ds []Delta
 	for minute := range int64(300) {
 		ds = append(ds, newDelta("m", "a", minute*60, minute), newDelta("n", "b", minute*60+10, minute))
@@ -99,7 +99,7 @@ func TestRollUp_InBoundedSteps(t *testing.T) {
 		if n := countOf(t, db); n != 300 {
 			t.Fatalf("%d values after %d flushes, want 300", n, steps)
 		}
-		ok = db.durable.hasBacklog
+		ok = db.durable.hasMaintenanceBacklog
 	}
 	wantRows(t, db, map[string]int{"nodes/10s": 600, "fleet/10s": 600, "nodes/1m": 600, "fleet/1m": 600, "nodes/10m": 60, "fleet/10m": 60, "nodes/1h": 10, "fleet/1h": 10, "nodes/1d": 2, "fleet/1d": 2})
 	if steps < 20 {
@@ -159,7 +159,7 @@ func TestQuery_StrictRejectsExpiredResolution(t *testing.T) {
 // it.
 func TestRollUp_PartialBucket(t *testing.T) {
 	db := newDB(t)
-	db.rowsPerTx = 4
+	db.maintenanceRowsPerTx = 4
 	index, seq := uint64(1), uint64(0)
 	apply := func(ds ...Delta) {
 		t.Helper()
@@ -190,7 +190,7 @@ func TestRollUp_PartialBucket(t *testing.T) {
 	index++
 	p := half()
 	apply(newDelta("m", "node-1", 20, 100), newDelta("m", "node-2", 30, 100), newDelta("m", "node-39", 40, 100))
-	db.rowsPerTx = 0
+	db.maintenanceRowsPerTx = 0
 	mustFlush(t, db)
 	if got := db.durable.state.rollupProgress[1]; got.Metric == p.Metric && got.Node < p.Node {
 		t.Errorf("from %+v back to %+v", p, got)
@@ -202,7 +202,7 @@ func TestRollUp_PartialBucket(t *testing.T) {
 	again := mustOpen(t, path, manualFlush(t))
 	finish := func(db *DB, values uint64, rows int) {
 		t.Helper()
-		for db.durable.hasBacklog {
+		for db.durable.hasMaintenanceBacklog {
 			mustFlush(t, db)
 		}
 		if got := mustQuery(t, db, window.Query{Metric: "m", Span: window.Span{From: 0, To: 60}}); got.Count() != values || got.BucketsMerged != 1 {
@@ -212,14 +212,14 @@ func TestRollUp_PartialBucket(t *testing.T) {
 			t.Errorf("%d rows of single nodes in the minute, want %d", got, rows)
 		}
 	}
-	again.rowsPerTx = 1 << 16
+	again.maintenanceRowsPerTx = 1 << 16
 	tick(t, again, 91)
 	mustFlush(t, again)
 	finish(again, 81, 80)
 
 	index++
 	mustApply(t, db, &Entry{Index: index, Term: 1, Kind: KindDelete, Deletion: &Deletion{Metric: "m", Nodes: []string{"node-2"}, Span: allTime}})
-	db.rowsPerTx = 1 << 16
+	db.maintenanceRowsPerTx = 1 << 16
 	mustFlush(t, db)
 	finish(db, 78, 79)
 }

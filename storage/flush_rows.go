@@ -11,9 +11,9 @@ import (
 
 // beginRowWrites prepares the flusher for writing rows, and returns a cleanup function.
 func (f *flusher) beginRowWrites() (done func()) {
-	f.tiers, f.precision = f.frozen.cluster.Tiers, f.frozen.cluster.Precision
+	f.tiers, f.precision = f.frozenHead.cluster.Tiers, f.frozenHead.cluster.Precision
 	f.acc = f.db.getAccumulator(f.precision)
-	return func() { f.db.accumulators.Put(f.acc) }
+	return func() { f.db.accumulatorPool.Put(f.acc) }
 }
 
 // nodeRows returns the node rows of a tier.
@@ -35,49 +35,49 @@ func (f *flusher) nodeRow(tier int, m *metric, node uint32, start int64) ([]byte
 // rows, rolls up due buckets, packs closed spans, and drops expired rows.
 func (f *flusher) writeTiers() error {
 	defer f.beginRowWrites()()
-	if err := f.beginTotals(); err != nil {
+	if err := f.prepareTotalRecords(); err != nil {
 		return err
 	}
-	if len(f.fileState.rolledUp) == 0 { // the file was not initialised
+	if len(f.fileState.rolledUpUntil) == 0 { // the file was not initialised
 		f.fileState.initTiers(len(f.tiers))
 		for _, t := range f.tiers {
 			f.w.CreateTier(t.Width)
 		}
 	}
-	f.fileState.removals = cloneRemovals(f.fileState.removals)
-	f.fileState.rolledUp, f.fileState.rollupProgress = slices.Clone(f.fileState.rolledUp), slices.Clone(f.fileState.rollupProgress)
-	for _, c := range f.frozen.segments {
-		if err := f.writeRows(c.metrics); err != nil {
+	f.fileState.pendingRemovals = cloneRemovals(f.fileState.pendingRemovals)
+	f.fileState.rolledUpUntil, f.fileState.rollupProgress = slices.Clone(f.fileState.rolledUpUntil), slices.Clone(f.fileState.rollupProgress)
+	for _, c := range f.frozenHead.segmentsBeforeRemovals {
+		if err := f.writeRows(c.bucketsByMetric); err != nil {
 			return err
 		}
 		if err := f.planRemoval(c.removal); err != nil {
 			return err
 		}
 	}
-	if err := f.writeRows(f.frozen.metrics); err != nil {
+	if err := f.writeRows(f.frozenHead.bucketsByMetric); err != nil {
 		return err
 	}
 	if !f.isMaintenance {
-		f.totalBudget = f.db.rowsPerTx + 2*f.rowsWritten
+		f.flushRowBudget = f.db.maintenanceRowsPerTx + 2*f.rowsWritten
 		if f.rowsWritten <= smallHeadRows {
-			f.txBudget = min(f.totalBudget, smallHeadRows)
+			f.txRowBudget = min(f.flushRowBudget, smallHeadRows)
 		}
 	}
 	// The budget is 0 after a large head. Newly written rows are in pages that bbolt splits only at
 	// commit, and deleting a row from such a page moves all later rows.
-	if err := f.executeRemovals(f.txBudget); err != nil {
+	if err := f.executeRemovals(f.txRowBudget); err != nil {
 		return err
 	}
-	noRemovals := len(f.fileState.removals) == 0
+	noRemovals := len(f.fileState.pendingRemovals) == 0
 	if noRemovals { // a pending delete must not have its rows rolled up or dropped
-		if err := f.rollUpDue(); err != nil {
+		if err := f.rollUpDueBuckets(); err != nil {
 			return err
 		}
 	}
-	f.newState.rolledUp, f.newState.rollupProgress, f.newState.removals = f.fileState.rolledUp, f.fileState.rollupProgress, f.fileState.removals
+	f.newState.rolledUpUntil, f.newState.rollupProgress, f.newState.pendingRemovals = f.fileState.rolledUpUntil, f.fileState.rollupProgress, f.fileState.pendingRemovals
 	if noRemovals {
 		f.packClosedSpans()
-		f.dropExpired()
+		f.dropExpiredRows()
 	}
 	return f.writeCounters()
 }
@@ -85,22 +85,22 @@ func (f *flusher) writeTiers() error {
 // writeRows writes one segment of the head, tier by tier. Within a tier it writes fleet rows and
 // then node rows, each in key order.
 func (f *flusher) writeRows(metrics map[uint32]map[int64]*headBucket) error {
-	cells := f.collectCells(metrics)
+	cells := f.collectPendingBuckets(metrics)
 	parts := make([]bucketWrite, 0, len(cells))
 	for tier := range f.tiers {
 		var err error
-		parts, err = f.groupCells(parts[:0], tier, cells)
+		parts, err = f.groupByTierBucket(parts[:0], tier, cells)
 		if err == nil {
-			err = f.cleanBeforeWrite(parts)
+			err = f.applyRemovalsBeforeWrite(parts)
 		}
 		if err != nil {
 			return err
 		}
 		for i := range parts {
-			if parts[i].nodeLimit > 0 {
+			if parts[i].rolledUpNodeLimit > 0 {
 				continue
 			}
-			if err := f.writeFleet(&parts[i]); err != nil {
+			if err := f.writeFleetRow(&parts[i]); err != nil {
 				return err
 			}
 		}
@@ -112,38 +112,38 @@ func (f *flusher) writeRows(metrics map[uint32]map[int64]*headBucket) error {
 		slices.SortFunc(parts, func(a, b bucketWrite) int {
 			return cmp.Or(cmp.Compare(a.start, b.start), cmp.Compare(a.metric.number, b.metric.number))
 		})
-		from := f.fileState.dropCutoffs(false)[tier]
+		from := f.fileState.rowDropCutoffs(false)[tier]
 		for i := range parts {
 			p := &parts[i]
-			p.joinCells()
-			if p.cells[0].start < from || !p.metric.hasNodeRows() {
+			p.joinPendingBuckets()
+			if p.pendingBuckets[0].start < from || !p.metric.hasNodeRows() {
 				continue
 			}
-			if err := f.writeNodes(p); err != nil {
+			if err := f.writeNodeRows(p); err != nil {
 				return err
 			}
-			if p.nodeLimit > 0 {
-				p.cells[0] = flushCell{} // coarser tiers have no rows for this bucket yet
+			if p.rolledUpNodeLimit > 0 {
+				p.pendingBuckets[0] = pendingBucket{} // coarser tiers have no rows for this bucket yet
 			}
 		}
-		cells = slices.DeleteFunc(cells, func(c flushCell) bool { return c.metric == nil })
+		cells = slices.DeleteFunc(cells, func(c pendingBucket) bool { return c.metric == nil })
 	}
 	return nil
 }
 
-// flushCell holds the head's data for one metric and bucket during a flush. The cells merged for
+// pendingBucket holds the head's data for one metric and bucket during a flush. The cells merged for
 // one tier become a single cell for the next, so each delta is merged once rather than once per
 // tier.
-type flushCell struct {
+type pendingBucket struct {
 	metric      *metric
 	start       int64       // start of the cell's first base bucket
 	deltas      []delta     // sorted by node if the metric has node rows; later cells' deltas follow in the same array
-	bucket      *headBucket // source of the fleet sketch
+	headBucket  *headBucket // source of the fleet sketch
 	fleetSketch []byte      // merged fleet sketch; nil until needed
 }
 
-// collectCells returns a cell for each head bucket, sorted by metric and start.
-func (f *flusher) collectCells(metrics map[uint32]map[int64]*headBucket) []flushCell {
+// collectPendingBuckets returns a cell for each head bucket, sorted by metric and start.
+func (f *flusher) collectPendingBuckets(metrics map[uint32]map[int64]*headBucket) []pendingBucket {
 	buckets, deltas := 0, 0
 	for _, m := range metrics {
 		buckets += len(m)
@@ -151,13 +151,13 @@ func (f *flusher) collectCells(metrics map[uint32]map[int64]*headBucket) []flush
 			deltas += len(b.deltas)
 		}
 	}
-	cells, all := make([]flushCell, 0, buckets), make([]delta, 0, deltas)
+	cells, all := make([]pendingBucket, 0, buckets), make([]delta, 0, deltas)
 	for _, number := range slices.Sorted(maps.Keys(metrics)) {
 		m := f.db.metricByNumber(number)
 		for _, start := range slices.Sorted(maps.Keys(metrics[number])) {
 			b, first := metrics[number][start], len(all)
 			all = append(all, b.deltas...)
-			cells = append(cells, flushCell{metric: m, start: start, deltas: all[first:], bucket: b})
+			cells = append(cells, pendingBucket{metric: m, start: start, deltas: all[first:], headBucket: b})
 			if m.hasNodeRows() {
 				sortByNode(all[first:])
 			}
@@ -169,48 +169,48 @@ func (f *flusher) collectCells(metrics map[uint32]map[int64]*headBucket) []flush
 func (db *DB) metricByNumber(number uint32) *metric {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.catalogue.byNumber(number)
+	return db.catalogue.metricOrTotalByNumber(number)
 }
 
 // bucketWrite holds the cells that are written to one bucket of one metric in one tier.
 type bucketWrite struct {
-	metric      *metric
-	tier        int
-	start       int64 // start of the bucket in this tier
-	cells       []flushCell
-	storedNodes []uint32 // nodes of the existing fleet row
-	isNew       bool     // the file had no fleet row
+	metric         *metric
+	tier           int
+	start          int64 // start of the bucket in this tier
+	pendingBuckets []pendingBucket
+	storedNodes    []uint32 // nodes of the existing fleet row
+	isNewBucket    bool     // the file had no fleet row
 
-	// nodeLimit, if not 0, marks a partly rolled-up bucket. It has rows only for nodes below
-	// nodeLimit, and no fleet row.
-	nodeLimit uint32
+	// rolledUpNodeLimit, if not 0, marks a partly rolled-up bucket. It has rows only for nodes below
+	// rolledUpNodeLimit, and no fleet row.
+	rolledUpNodeLimit uint32
 }
 
-// joinCells combines the deltas of all cells in the first cell. It does not merge their fleet
+// joinPendingBuckets combines the deltas of all cells in the first cell. It does not merge their fleet
 // sketches.
-func (p *bucketWrite) joinCells() {
-	first := &p.cells[0]
-	if len(p.cells) == 1 {
+func (p *bucketWrite) joinPendingBuckets() {
+	first := &p.pendingBuckets[0]
+	if len(p.pendingBuckets) == 1 {
 		return
 	}
-	for i := 1; i < len(p.cells); i++ {
+	for i := 1; i < len(p.pendingBuckets); i++ {
 		// This moves the deltas towards the front of the shared array, and overwrites none that are
 		// still needed.
-		first.deltas = append(first.deltas, p.cells[i].deltas...)
-		p.cells[i] = flushCell{}
+		first.deltas = append(first.deltas, p.pendingBuckets[i].deltas...)
+		p.pendingBuckets[i] = pendingBucket{}
 	}
-	p.cells = p.cells[:1]
+	p.pendingBuckets = p.pendingBuckets[:1]
 	if p.metric.hasNodeRows() {
 		sortByNode(first.deltas)
 	}
 }
 
-// groupCells groups cells by the buckets of a tier. It skips buckets that have been dropped, and
+// groupByTierBucket groups cells by the buckets of a tier. It skips buckets that have been dropped, and
 // buckets that are not rolled up yet, whose rollup will read the deltas from the finer tier.
-func (f *flusher) groupCells(parts []bucketWrite, tier int, cells []flushCell) ([]bucketWrite, error) {
+func (f *flusher) groupByTierBucket(parts []bucketWrite, tier int, cells []pendingBucket) ([]bucketWrite, error) {
 	var row *rows.MetricRow
 	w := f.tiers[tier].Width
-	from := f.fileState.dropCutoffs(true)[tier]
+	from := f.fileState.rowDropCutoffs(true)[tier]
 	for i := range cells {
 		c := &cells[i]
 		start := w.Floor(c.start)
@@ -221,15 +221,15 @@ func (f *flusher) groupCells(parts []bucketWrite, tier int, cells []flushCell) (
 			}
 		}
 		rolledUp, upTo := f.isRolledUp(tier, start, c.metric.number)
-		if c.start < from || !rolledUp || coarsenedTo(row.Coarsened, start) > tier {
+		if c.start < from || !rolledUp || finestTierInCoarsenedSpans(row.Coarsened, start) > tier {
 			continue
 		}
 		if n := len(parts); n > 0 && parts[n-1].metric == c.metric && parts[n-1].start == start {
 			p := &parts[n-1]
-			p.cells = p.cells[:len(p.cells)+1] // the cells of a bucket are adjacent
+			p.pendingBuckets = p.pendingBuckets[:len(p.pendingBuckets)+1] // the cells of a bucket are adjacent
 			continue
 		}
-		parts = append(parts, bucketWrite{metric: c.metric, tier: tier, start: start, cells: cells[i : i+1], nodeLimit: upTo})
+		parts = append(parts, bucketWrite{metric: c.metric, tier: tier, start: start, pendingBuckets: cells[i : i+1], rolledUpNodeLimit: upTo})
 	}
 	return parts, nil
 }
@@ -237,7 +237,7 @@ func (f *flusher) groupCells(parts []bucketWrite, tier int, cells []flushCell) (
 // isRolledUp reports whether a bucket of a tier has been rolled up for a metric, which is always
 // true in the base tier. A non-zero upTo means that only the nodes below it have been.
 func (f *flusher) isRolledUp(tier int, start int64, metric uint32) (ok bool, upTo uint32) {
-	w, rolledUp, progress := f.tiers[tier].Width, f.fileState.rolledUp[tier], f.fileState.rollupProgress[tier]
+	w, rolledUp, progress := f.tiers[tier].Width, f.fileState.rolledUpUntil[tier], f.fileState.rollupProgress[tier]
 	switch {
 	case tier == 0 || start+int64(w) <= rolledUp:
 		return true, 0
@@ -249,8 +249,8 @@ func (f *flusher) isRolledUp(tier int, start int64, metric uint32) (ok bool, upT
 
 // updateCounters adds the cells to the metric and series counters. parts holds the writes of the
 // base tier.
-func (f *flusher) updateCounters(cells []flushCell, parts []bucketWrite) error {
-	if n := slices.IndexFunc(cells, func(c flushCell) bool { return c.metric.total != nil }); n >= 0 {
+func (f *flusher) updateCounters(cells []pendingBucket, parts []bucketWrite) error {
+	if n := slices.IndexFunc(cells, func(c pendingBucket) bool { return c.metric.asTotal != nil }); n >= 0 {
 		cells = cells[:n] // totals come last, and have no counters
 	}
 	most := 0
@@ -265,26 +265,26 @@ func (f *flusher) updateCounters(cells []flushCell, parts []bucketWrite) error {
 			return err
 		}
 		var stored []uint32
-		isNew, inCoarsened := false, coarsenedTo(row.Coarsened, c.start) > 0
+		isNew, inCoarsened := false, finestTierInCoarsenedSpans(row.Coarsened, c.start) > 0
 		if len(parts) > 0 && parts[0].metric == c.metric && parts[0].start == c.start {
-			stored, isNew = parts[0].storedNodes, parts[0].isNew
+			stored, isNew = parts[0].storedNodes, parts[0].isNewBucket
 			parts = parts[1:]
 		}
 		var count uint64
 		inTime := false
 		for deltas := c.deltas; len(deltas) > 0; {
-			change := seriesChange{SeriesKey: rows.SeriesKey{Metric: c.metric.number, Node: deltas[0].node}, start: c.start}
+			change := seriesChange{SeriesKey: rows.SeriesKey{Metric: c.metric.number, Node: deltas[0].node}, bucketStart: c.start}
 			late := true
 			for len(deltas) > 0 && deltas[0].node == change.Node {
-				change.count += deltas[0].count
-				late = late && deltas[0].late
+				change.valueCount += deltas[0].valueCount
+				late = late && deltas[0].isAfterExpiry
 				deltas = deltas[1:]
 			}
 			var had bool
-			stored, had = seekNumber(stored, change.Node)
+			stored, had = seekInSortedSet(stored, change.Node)
 			change.bucketExists = had || late || inCoarsened
 			inTime = inTime || !late
-			count += change.count
+			count += change.valueCount
 			f.seriesChanges = append(f.seriesChanges, change)
 		}
 		row.Add(count, c.start, !isNew || !inTime)
@@ -292,9 +292,9 @@ func (f *flusher) updateCounters(cells []flushCell, parts []bucketWrite) error {
 	return nil
 }
 
-// seekNumber reports whether the ascending set contains n, and returns the suffix of numbers that
+// seekInSortedSet reports whether the ascending set contains n, and returns the suffix of numbers that
 // are at least n.
-func seekNumber(set []uint32, n uint32) (rest []uint32, ok bool) {
+func seekInSortedSet(set []uint32, n uint32) (rest []uint32, ok bool) {
 	for len(set) > 0 && set[0] < n {
 		set = set[1:]
 	}
@@ -312,5 +312,5 @@ func (f *flusher) rowError(tier int, m *metric, node uint32, start int64, err er
 		id, table = f.db.catalogue.nodes.id(node), rows.NodeTable(w)
 		f.db.mu.RUnlock()
 	}
-	return newDamagedError(table, rowName(m.name, id, window.Bucket{Start: start, Width: w}), err)
+	return newDamagedError(table, describeRow(m.name, id, window.Bucket{Start: start, Width: w}), err)
 }

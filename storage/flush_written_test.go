@@ -34,7 +34,7 @@ func TestFlush_DoesNotWriteAPagePerLabelSet(t *testing.T) {
 		index, _ := db.Applied()
 		mustApply(t, db, batches(index+1, to*1000, Batch{Producer: producerID(0), Seq: index, Deltas: deltas}))
 	}
-	for scrape(0, history); db.worthFlushing() || db.durable.hasBacklog; {
+	for scrape(0, history); db.hasDataToFlush() || db.durable.hasMaintenanceBacklog; {
 		mustFlush(t, db)
 	}
 	var pages int64
@@ -116,7 +116,7 @@ func TestFlush_DoesNotWaitWithABacklogOfEachStream(t *testing.T) {
 		list = append(list, m)
 	}
 	mustApply(t, db, marked(2, 1000, list...))
-	if db.deferFlush() {
+	if db.shouldDeferFlush() {
 		t.Error("the flush waits, although each stream has brought enough points at once")
 	}
 }
@@ -136,7 +136,7 @@ func scrapeStreams(t *testing.T, db *DB, streams, round int) {
 
 func wantPremerged(t *testing.T, db *DB, deltas int) {
 	t.Helper()
-	if merges := db.currentHead.bucket(0, 0).merges; len(merges) != 1 || merges[0].deltaCount != deltas {
+	if merges := db.currentHead.ensureBucket(0, 0).cachedMerges; len(merges) != 1 || merges[0].deltaCount != deltas {
 		t.Errorf("the bucket has %d merges after a deferred flush, want one of %d deltas", len(merges), deltas)
 	}
 	if n := mustQuery(t, db, window.Query{Metric: "m"}).Count(); n != uint64(deltas) {

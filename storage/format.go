@@ -59,7 +59,7 @@ func (f ClusterFormat) check() error {
 func (db *DB) enableFormat(f ClusterFormat) {
 	if f > db.cluster.Format {
 		if db.cluster.Format < ClusterFormat2 && f >= ClusterFormat2 {
-			db.liveState.livenessSince = max(1, db.liveState.clockMs/1000)
+			db.appliedState.livenessEnabledAt = max(1, db.appliedState.clockMs/1000)
 		}
 		db.dropExpiredMarks() // from format 2 on, an expired mark left in the file would become valid again
 		db.cluster.Format = f
@@ -68,12 +68,12 @@ func (db *DB) enableFormat(f ClusterFormat) {
 	}
 }
 
-// layout identifies the arrangement of the tables in a file of FormatVersion.
-type layout uint8
+// tableLayout identifies the arrangement of the tables in a file of FormatVersion.
+type tableLayout uint8
 
 const (
-	layoutUnpacked layout = 1 // see package layout1
-	layoutPacked   layout = 2
+	layoutUnpacked tableLayout = 1 // see package layout1
+	layoutPacked   tableLayout = 2
 )
 
 // fileFormat is the "format" record of the meta table:
@@ -85,7 +85,7 @@ const (
 // upgrade instead of reporting corruption.
 type fileFormat struct {
 	cluster ClusterFormat
-	layout  layout
+	layout  tableLayout
 }
 
 // appendFormat appends the record for the current layout.
@@ -107,7 +107,7 @@ func parseFormat(b []byte) (fileFormat, error) {
 		if r.Err == nil && len(r.Rest) == 0 && f > 0 {
 			return fileFormat{f, layoutUnpacked}, f.check()
 		}
-		if layout(r.Byte("layout")) == layoutPacked && r.Done() == nil {
+		if tableLayout(r.Byte("layout")) == layoutPacked && r.Done() == nil {
 			return fileFormat{f, layoutPacked}, f.check()
 		}
 	}
@@ -115,7 +115,7 @@ func parseFormat(b []byte) (fileFormat, error) {
 }
 
 func readFormat(tx *bbolt.Tx) (fileFormat, error) {
-	b, err := readChecksummed(tx, rows.TableMeta, []byte(metaFormat))
+	b, err := readChecksummedValue(tx, rows.TableMeta, []byte(metaFormat))
 	if err != nil {
 		return fileFormat{}, err
 	}

@@ -48,47 +48,47 @@ func (p *Pin) Close() { p.v.close() }
 // called periodically with the number of rows so far.
 func (p *Pin) Hash(ctx context.Context, progress func(n uint64)) (sum [32]byte, n uint64, err error) {
 	v := p.v
-	d := digest{Hash: sha256.New()}
-	d.bytes([]byte("dmt content 1"))
-	d.bytes(v.cluster.append(nil))
+	d := contentHasher{Hash: sha256.New()}
+	d.writeBytes([]byte("dmt content 1"))
+	d.writeBytes(v.cluster.append(nil))
 	if v.cluster.Format > 0 { // at format 0, the hash must match that of older members
-		d.number(uint64(v.cluster.Format))
+		d.writeNumber(uint64(v.cluster.Format))
 	}
-	d.number(uint64(v.liveState.clockMs))
-	d.number(uint64(v.liveState.expiryMs))
-	d.number(uint64(v.liveState.suspendedAtMs))
-	if v.liveState.peakMs != 0 {
-		d.number(uint64(v.liveState.peakMs))
-		d.number(uint64(v.liveState.peakExpiryMs))
+	d.writeNumber(uint64(v.appliedState.clockMs))
+	d.writeNumber(uint64(v.appliedState.expiryClockMs))
+	d.writeNumber(uint64(v.appliedState.expirySuspendedAtMs))
+	if v.appliedState.peakClockMs != 0 {
+		d.writeNumber(uint64(v.appliedState.peakClockMs))
+		d.writeNumber(uint64(v.appliedState.peakExpiryClockMs))
 	}
-	for i := range v.liveState.cutoffs.node {
-		d.number(uint64(v.liveState.cutoffs.node[i]))
-		d.number(uint64(v.liveState.cutoffs.fleet[i]))
+	for i := range v.appliedState.cutoffs.nodeRows {
+		d.writeNumber(uint64(v.appliedState.cutoffs.nodeRows[i]))
+		d.writeNumber(uint64(v.appliedState.cutoffs.fleetRows[i]))
 	}
-	d.number(v.liveState.totalValues)
-	d.number(uint64(v.liveState.metrics))
-	for _, m := range v.metrics[:v.liveState.metrics] {
-		d.bytes([]byte(m.name))
+	d.writeNumber(v.appliedState.totalValues)
+	d.writeNumber(uint64(v.appliedState.metricCount))
+	for _, m := range v.metrics[:v.appliedState.metricCount] {
+		d.writeBytes([]byte(m.name))
 	}
-	d.number(uint64(v.liveState.nodes))
-	for n := range v.liveState.nodes {
-		d.bytes([]byte(v.nodes.id(n)))
+	d.writeNumber(uint64(v.appliedState.nodeCount))
+	for n := range v.appliedState.nodeCount {
+		d.writeBytes([]byte(v.nodes.id(n)))
 	}
-	d.bytes(v.producers)
-	for i := range v.liveState.quarantineRules {
-		d.bytes(v.liveState.quarantineRules[i].append(nil))
+	d.writeBytes(v.encodedProducers)
+	for i := range v.appliedState.quarantineRules {
+		d.writeBytes(v.appliedState.quarantineRules[i].append(nil))
 	}
-	for i := range v.liveState.coarse {
-		d.bytes(v.liveState.coarse[i].append(nil))
+	for i := range v.appliedState.coarseSpans {
+		d.writeBytes(v.appliedState.coarseSpans[i].append(nil))
 	}
-	for i := range v.liveState.tokens {
-		d.bytes(v.liveState.tokens[i].AppendBinary(nil))
+	for i := range v.appliedState.tokens {
+		d.writeBytes(v.appliedState.tokens[i].AppendBinary(nil))
 	}
-	slices.SortFunc(v.marks, func(a, b markRecord) int { return compareMarks(a.key, b.key) })
+	slices.SortFunc(v.marks, func(a, b markRecord) int { return compareMarkKeys(a.key, b.key) })
 	for _, m := range v.marks {
-		d.bytes(m.key[:])
-		d.number(m.hash)
-		d.number(uint64(m.changedMs))
+		d.writeBytes(m.key[:])
+		d.writeNumber(m.hash)
+		d.writeNumber(uint64(m.lastChangeClockMs))
 	}
 	if err := v.hashLiveness(ctx, d); err != nil {
 		return sum, 0, err
@@ -98,32 +98,32 @@ func (p *Pin) Hash(ctx context.Context, progress func(n uint64)) (sum [32]byte, 
 			progress(n)
 		}
 		if r.Quarantined {
-			d.bytes([]byte(rows.ShadowMark))
+			d.writeBytes([]byte(rows.ShadowMark))
 		}
-		d.bytes([]byte(r.Metric))
-		d.bytes([]byte(r.Node))
-		d.number(uint64(r.Bucket.Width))
-		d.number(uint64(r.Bucket.Start))
-		d.number(uint64(len(r.Nodes)))
+		d.writeBytes([]byte(r.Metric))
+		d.writeBytes([]byte(r.Node))
+		d.writeNumber(uint64(r.Bucket.Width))
+		d.writeNumber(uint64(r.Bucket.Start))
+		d.writeNumber(uint64(len(r.Nodes)))
 		for _, id := range r.Nodes {
-			d.bytes([]byte(id))
+			d.writeBytes([]byte(id))
 		}
-		d.bytes(r.Sketch)
+		d.writeBytes(r.Sketch)
 		return nil
 	})
 	return [32]byte(d.Sum(nil)), n, err
 }
 
-// digest hashes numbers and length-prefixed byte strings. Writes to a hash never fail.
-type digest struct{ hash.Hash }
+// contentHasher hashes numbers and length-prefixed byte strings. Writes to a hash never fail.
+type contentHasher struct{ hash.Hash }
 
-func (d digest) number(n uint64) {
+func (d contentHasher) writeNumber(n uint64) {
 	var b [8]byte
 	binary.BigEndian.PutUint64(b[:], n)
 	d.Write(b[:])
 }
 
-func (d digest) bytes(b []byte) {
-	d.number(uint64(len(b)))
+func (d contentHasher) writeBytes(b []byte) {
+	d.writeNumber(uint64(len(b)))
 	d.Write(b)
 }

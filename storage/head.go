@@ -10,15 +10,15 @@ import (
 
 // delta is an applied sketch in the head, in compact encoding.
 type delta struct {
-	sketch []byte
-	count  uint64
-	node   uint32
-	serial uint32 // number of deltas that the head had before this one
-	late   bool   // the base bucket's fleet row had already expired on arrival
+	sketch        []byte
+	valueCount    uint64
+	node          uint32
+	indexInHead   uint32 // number of deltas that the head had before this one
+	isAfterExpiry bool   // the base bucket's fleet row had already expired on arrival
 
-	// batchMerge, if not nil, is the leader's merge of this delta and the following deltas of the
+	// mergedWithBatch, if not nil, is the leader's merge of this delta and the following deltas of the
 	// same batch.
-	batchMerge *mergedDeltas
+	mergedWithBatch *mergedDeltas
 }
 
 // mergedDeltas is the encoded merge of consecutive deltas.
@@ -32,9 +32,9 @@ type headBucket struct {
 	start  int64
 	deltas []delta
 
-	// merges caches merges of prefixes of deltas, shortest first. The shorter ones serve queries
-	// that started before the longest was computed. metric.fleetMu guards it.
-	merges []mergedDeltas
+	// cachedMerges caches merges of prefixes of deltas, shortest first. The shorter ones serve queries
+	// that started before the longest was computed. metric.mergeCacheMu guards it.
+	cachedMerges []mergedDeltas
 }
 
 const (
@@ -42,7 +42,7 @@ const (
 	// With more, it caches the merge in the bucket for other queries and the flush.
 	maxUnmergedDeltas = 16
 
-	// maxCachedMerges bounds headBucket.merges. With a smaller value, concurrent queries more often
+	// maxCachedMerges bounds headBucket.cachedMerges. With a smaller value, concurrent queries more often
 	// have to merge all deltas again.
 	maxCachedMerges = 4
 )
@@ -50,30 +50,30 @@ const (
 // head holds the applied data that is not in the file yet. DB.mu guards the current head. A frozen
 // head is immutable.
 type head struct {
-	metrics      map[uint32]map[int64]*headBucket
-	segments     []headSegment // deltas applied before each pending delete; metrics has the later ones
-	lastBucket   *headBucket   // bucket used by the last call of add; it belongs to lastMetric
-	lastMetric   uint32
-	serial       uint64 // sequence number of this head since the file was opened
-	slab         rows.Slab
-	scratch      []byte
-	largeBuckets []largeBucket // buckets with more than maxUnmergedDeltas deltas; append-only
-	deltaCount   uint32        // deltas added so far; a reader snapshots the head by copying this number
-	bytes        int64         // estimated memory use of the deltas and new names
+	bucketsByMetric        map[uint32]map[int64]*headBucket
+	segmentsBeforeRemovals []headSegment // deltas applied before each pending delete; metrics has the later ones
+	lastBucket             *headBucket   // bucket used by the last call of add; it belongs to lastMetric
+	lastMetric             uint32
+	sequenceNumber         uint64 // sequence number of this head since the file was opened
+	slab                   rows.Slab
+	scratch                []byte
+	largeBuckets           []largeBucket // buckets with more than maxUnmergedDeltas deltas; append-only
+	deltaCount             uint32        // deltas added so far; a reader snapshots the head by copying this number
+	sizeBytes              int64         // estimated memory use of the deltas and new names
 
-	marks         map[MarkKey][]byte // payloads of the changed marks; nil for a deleted mark
-	markChanges   int                // number of mark updates in this head
-	deferredTicks int                // number of periodic flushes that were skipped
-	liveness      livenessLog
-	resolved      []resolvedBatch
-	needsFlush    bool // the head contains more than clock ticks
+	changedMarks      map[MarkKey][]byte // payloads of the changed marks; nil for a deleted mark
+	markUpdateCount   int                // number of mark updates in this head
+	skippedFlushCount int                // number of periodic flushes that were skipped
+	liveness          livenessLog
+	appliedBatches    []appliedBatch
+	needsFlush        bool // the head contains more than clock ticks
 
-	// endState, cluster and config are copies taken when the head was frozen.
-	endState state
-	cluster  Cluster
-	config   raftConfiguration
-	// groupings lists the sets of totals that were activated or retired when the head was frozen.
-	groupings []*grouping
+	// stateAtFreeze, cluster and config are copies taken when the head was frozen.
+	stateAtFreeze state
+	cluster       Cluster
+	raftConfig    raftConfiguration
+	// changedGroupings lists the sets of totals that were activated or retired when the head was frozen.
+	changedGroupings []*totalGrouping
 }
 
 // largeBucket is a head bucket with enough deltas that its merge is cached.
@@ -83,41 +83,41 @@ type largeBucket struct {
 }
 
 // deltaOverhead is the approximate memory use, in bytes, of a delta without its sketch, and of a
-// resolvedBatch.
+// appliedBatch.
 const deltaOverhead = 64
 
 // headSegment holds a delete or quarantine and the deltas that were applied before it.
 type headSegment struct {
-	metrics map[uint32]map[int64]*headBucket
-	removal *removal
+	bucketsByMetric map[uint32]map[int64]*headBucket
+	removal         *removal
 }
 
 // splitAtRemoval ends the current segment of the head with r, and starts a new one.
 func (h *head) splitAtRemoval(r *removal) {
-	h.segments = append(h.segments, headSegment{h.metrics, r})
-	h.metrics, h.lastBucket = make(map[uint32]map[int64]*headBucket), nil
+	h.segmentsBeforeRemovals = append(h.segmentsBeforeRemovals, headSegment{h.bucketsByMetric, r})
+	h.bucketsByMetric, h.lastBucket = make(map[uint32]map[int64]*headBucket), nil
 }
 
 func newHead() *head {
-	return &head{metrics: make(map[uint32]map[int64]*headBucket), marks: make(map[MarkKey][]byte)}
+	return &head{bucketsByMetric: make(map[uint32]map[int64]*headBucket), changedMarks: make(map[MarkKey][]byte)}
 }
 
 // add appends a delta. It copies the sketch, which may alias a much larger log entry.
 func (h *head) add(metric uint32, start int64, node uint32, d *Delta, late bool) {
 	b := h.lastBucket
 	if b == nil || b.start != start || h.lastMetric != metric {
-		b = h.bucket(metric, start)
+		b = h.ensureBucket(metric, start)
 		h.lastBucket, h.lastMetric = b, metric
 	}
-	compact := h.copyCompact(d.Sketch)
-	h.appendDelta(metric, b, delta{sketch: compact, count: d.Count, node: node, serial: h.deltaCount, late: late})
+	compact := h.copyAsCompactSketch(d.Sketch)
+	h.appendDelta(metric, b, delta{sketch: compact, valueCount: d.Count, node: node, indexInHead: h.deltaCount, isAfterExpiry: late})
 	h.deltaCount++
-	h.bytes += int64(len(compact))
+	h.sizeBytes += int64(len(compact))
 }
 
-// copyCompact returns a copy of a sketch in compact encoding. An undecodable sketch is copied
+// copyAsCompactSketch returns a copy of a sketch in compact encoding. An undecodable sketch is copied
 // unchanged, because Apply must not fail; the first merge reports the error.
-func (h *head) copyCompact(encoded []byte) []byte {
+func (h *head) copyAsCompactSketch(encoded []byte) []byte {
 	compact, err := sketch.AppendCompact(h.scratch[:0], encoded)
 	if err != nil {
 		return h.slab.Copy(encoded)
@@ -127,8 +127,8 @@ func (h *head) copyCompact(encoded []byte) []byte {
 }
 
 func (h *head) appendDelta(metric uint32, b *headBucket, d delta) {
-	b.deltas = appendDoubling(b.deltas, d)
-	h.bytes += deltaOverhead
+	b.deltas = appendWithDoubledCapacity(b.deltas, d)
+	h.sizeBytes += deltaOverhead
 	if len(b.deltas) == maxUnmergedDeltas+1 {
 		h.largeBuckets = append(h.largeBuckets, largeBucket{metric, b})
 	}
@@ -138,44 +138,44 @@ func (h *head) appendDelta(metric uint32, b *headBucket, d delta) {
 // bytes.
 func (h *head) addToTotals(totals []*total, start int64) {
 	for _, t := range totals {
-		h.appendDelta(t.number, h.bucket(t.number, start), h.lastBucket.deltas[len(h.lastBucket.deltas)-1])
+		h.appendDelta(t.number, h.ensureBucket(t.number, start), h.lastBucket.deltas[len(h.lastBucket.deltas)-1])
 	}
 }
 
-// appendDoubling is append, but always doubles the capacity. append grows long slices by a quarter,
+// appendWithDoubledCapacity is append, but always doubles the capacity. append grows long slices by a quarter,
 // which allocates five times the final size in all.
-func appendDoubling[T any](list []T, v T) []T {
+func appendWithDoubledCapacity[T any](list []T, v T) []T {
 	if len(list) == cap(list) {
 		list = slices.Grow(list, len(list)+1)
 	}
 	return append(list, v)
 }
 
-// addSum attaches the leader's merge to the deltas that were last added to a bucket. The metric's
+// attachBatchMerge attaches the leader's merge to the deltas that were last added to a bucket. The metric's
 // totals share it if no other deltas were added in between.
-func (h *head) addSum(m *metric, start int64, s *Sum) {
-	b := h.bucket(m.number, start)
+func (h *head) attachBatchMerge(m *metric, start int64, s *Sum) {
+	b := h.ensureBucket(m.number, start)
 	from := len(b.deltas) - s.Deltas
 	if from < 0 || s.Deltas <= 0 {
 		return
 	}
 	first := &b.deltas[from]
-	first.batchMerge = &mergedDeltas{h.copyCompact(s.Sketch), s.Deltas}
-	h.bytes += int64(len(s.Sketch)) + deltaOverhead
-	for _, t := range m.totals {
-		deltas := h.bucket(t.number, start).deltas
-		if from := len(deltas) - s.Deltas; from >= 0 && deltas[from].serial == first.serial {
-			deltas[from].batchMerge = first.batchMerge
+	first.mergedWithBatch = &mergedDeltas{h.copyAsCompactSketch(s.Sketch), s.Deltas}
+	h.sizeBytes += int64(len(s.Sketch)) + deltaOverhead
+	for _, t := range m.containingTotals {
+		deltas := h.ensureBucket(t.number, start).deltas
+		if from := len(deltas) - s.Deltas; from >= 0 && deltas[from].indexInHead == first.indexInHead {
+			deltas[from].mergedWithBatch = first.mergedWithBatch
 		}
 	}
 }
 
-// bucket returns the head bucket of a metric and start, creating it if needed.
-func (h *head) bucket(metric uint32, start int64) *headBucket {
-	buckets := h.metrics[metric]
+// ensureBucket returns the head bucket of a metric and start, creating it if needed.
+func (h *head) ensureBucket(metric uint32, start int64) *headBucket {
+	buckets := h.bucketsByMetric[metric]
 	if buckets == nil {
 		buckets = make(map[int64]*headBucket)
-		h.metrics[metric] = buckets
+		h.bucketsByMetric[metric] = buckets
 	}
 	b := buckets[start]
 	if b == nil {
@@ -197,16 +197,16 @@ type bucketView struct {
 func (h *head) appendBucketViews(dst []bucketView, metric, deltas uint32) []bucketView {
 	add := func(buckets map[int64]*headBucket) {
 		for start, b := range buckets {
-			n, _ := slices.BinarySearchFunc(b.deltas, deltas, func(d delta, serial uint32) int { return cmp.Compare(d.serial, serial) })
+			n, _ := slices.BinarySearchFunc(b.deltas, deltas, func(d delta, serial uint32) int { return cmp.Compare(d.indexInHead, serial) })
 			if n > 0 {
 				dst = append(dst, bucketView{bucket: b, start: start, deltas: b.deltas[:n]})
 			}
 		}
 	}
-	for _, c := range h.segments {
-		add(c.metrics[metric])
+	for _, c := range h.segmentsBeforeRemovals {
+		add(c.bucketsByMetric[metric])
 	}
-	add(h.metrics[metric])
+	add(h.bucketsByMetric[metric])
 	return dst
 }
 
@@ -216,7 +216,7 @@ func sortByNode(deltas []delta) {
 
 // getAccumulator returns an empty accumulator from the pool.
 func (db *DB) getAccumulator(precision int) *sketch.Accumulator {
-	a, ok := db.accumulators.Get().(*sketch.Accumulator)
+	a, ok := db.accumulatorPool.Get().(*sketch.Accumulator)
 	if !ok {
 		return sketch.NewAccumulator(precision)
 	}
@@ -225,15 +225,15 @@ func (db *DB) getAccumulator(precision int) *sketch.Accumulator {
 }
 
 // mergePrefix returns a merge of a prefix of deltas that omits at most slack of them. The result is
-// empty if slack allows all to be omitted. metric.fleetMu is held.
+// empty if slack allows all to be omitted. metric.mergeCacheMu is held.
 func (b *headBucket) mergePrefix(deltas []delta, slack int, acc *sketch.Accumulator, precision int, y *yielder) (mergedDeltas, error) {
-	at := len(b.merges)
-	for at > 0 && b.merges[at-1].deltaCount > len(deltas) {
+	at := len(b.cachedMerges)
+	for at > 0 && b.cachedMerges[at-1].deltaCount > len(deltas) {
 		at--
 	}
 	var begun mergedDeltas
 	if at > 0 {
-		begun = b.merges[at-1]
+		begun = b.cachedMerges[at-1]
 	}
 	if len(deltas)-begun.deltaCount <= slack {
 		return begun, nil
@@ -248,7 +248,7 @@ func (b *headBucket) mergePrefix(deltas []delta, slack int, acc *sketch.Accumula
 	for i := 0; len(rest) > 0; i++ {
 		y.yield(i, yieldDeltas)
 		next, n := rest[0].sketch, 1
-		if s := rest[0].batchMerge; s != nil && s.deltaCount <= len(rest) {
+		if s := rest[0].mergedWithBatch; s != nil && s.deltaCount <= len(rest) {
 			next, n = s.sketch, s.deltaCount
 		}
 		if err := acc.MergeCompact(next); err != nil {
@@ -257,7 +257,7 @@ func (b *headBucket) mergePrefix(deltas []delta, slack int, acc *sketch.Accumula
 		rest = rest[n:]
 	}
 	merged := mergedDeltas{acc.AppendCompact(nil), len(deltas)}
-	b.merges = slices.Insert(b.merges, at, merged)
-	b.merges = slices.Delete(b.merges, 0, max(0, len(b.merges)-maxCachedMerges))
+	b.cachedMerges = slices.Insert(b.cachedMerges, at, merged)
+	b.cachedMerges = slices.Delete(b.cachedMerges, 0, max(0, len(b.cachedMerges)-maxCachedMerges))
 	return merged, nil
 }

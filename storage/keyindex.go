@@ -23,8 +23,8 @@ func (x *keyIndex[K]) mask() uint32 { return uint32(len(x.slots) - 1) }
 // hash returns the hash of a key. Its bits within mask give the first slot to probe.
 func (x *keyIndex[K]) hash(key K) uint32 { return uint32(maphash.Comparable(x.seed, key)) }
 
-// position returns the slot that holds a key, or else the free slot where it belongs.
-func (x *keyIndex[K]) position(key K, hash uint32, keyOf func(uint32) K) uint32 {
+// findSlot returns the slot that holds a key, or else the free slot where it belongs.
+func (x *keyIndex[K]) findSlot(key K, hash uint32, keyOf func(uint32) K) uint32 {
 	mask := x.mask()
 	for i := hash & mask; ; i = (i + 1) & mask {
 		if s := x.slots[i]; s == 0 || (s^hash)&^mask == 0 && keyOf(s&mask-1) == key {
@@ -38,7 +38,7 @@ func (x *keyIndex[K]) find(key K, keyOf func(uint32) K) (number uint32, ok bool)
 	if x.count == 0 {
 		return 0, false
 	}
-	if s := x.slots[x.position(key, x.hash(key), keyOf)]; s != 0 {
+	if s := x.slots[x.findSlot(key, x.hash(key), keyOf)]; s != 0 {
 		return s&x.mask() - 1, true
 	}
 	return 0, false
@@ -56,13 +56,13 @@ func (x *keyIndex[K]) add(key K, number uint32, keyOf func(uint32) K) {
 		}
 	}
 	hash := x.hash(key)
-	x.slots[x.position(key, hash, keyOf)] = hash&^x.mask() | (number + 1)
+	x.slots[x.findSlot(key, hash, keyOf)] = hash&^x.mask() | (number + 1)
 	x.count++
 }
 
 // remove removes a key that is in the index.
 func (x *keyIndex[K]) remove(key K, keyOf func(uint32) K) {
-	mask, free := x.mask(), x.position(key, x.hash(key), keyOf)
+	mask, free := x.mask(), x.findSlot(key, x.hash(key), keyOf)
 	// A search stops at a free slot, so move up every later key whose search passes this one.
 	for i := (free + 1) & mask; x.slots[i] != 0; i = (i + 1) & mask {
 		if first := x.hash(keyOf(x.slots[i]&mask - 1)); (i-first)&mask >= (i-free)&mask {

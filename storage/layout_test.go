@@ -17,28 +17,28 @@ func TestLayout_IsPinned(t *testing.T) {
 			t.Errorf("%s = %x, want %s", name, got, want)
 		}
 	}
-	s := state{index: 300, term: 2, clockMs: 1000, totalValues: 5, metrics: 1, nodes: 2, rolledUp: []int64{0, -1}}
+	s := state{index: 300, term: 2, clockMs: 1000, totalValues: 5, metricCount: 1, nodeCount: 2, rolledUpUntil: []int64{0, -1}}
 	f("state", s.append(nil), "ac02"+"02"+"d00f"+"05"+"01"+"02"+"02"+"00"+"01")
-	s.rollupProgress, s.cutoffs, s.expiryMs, s.suspendedAtMs = []rows.SeriesKey{{}, {Metric: 7, Node: 3}}, retentionCutoffs{[]int64{60, 0}, []int64{0, -600}}, 900, 1000
+	s.rollupProgress, s.cutoffs, s.expiryClockMs, s.expirySuspendedAtMs = []rows.SeriesKey{{}, {Metric: 7, Node: 3}}, retentionCutoffs{[]int64{60, 0}, []int64{0, -600}}, 900, 1000
 	f("state with tiers", s.append(nil), "ac02"+"02"+"d00f"+"05"+"01"+"02"+"02"+"00"+"01"+"0000"+"78"+"00"+"0703"+"00"+"af09"+"880e"+"d00f")
-	s.peakMs, s.peakExpiryMs = 2000, 1500
+	s.peakClockMs, s.peakExpiryClockMs = 2000, 1500
 	f("state with peaks", s.append(nil), "ac02"+"02"+"d00f"+"05"+"01"+"02"+"02"+"00"+"01"+"0000"+"78"+"00"+"0703"+"00"+"af09"+"880e"+"d00f"+"a01f"+"b817")
-	s.removals = []removal{{
-		index: 300, metric: 0, span: window.Span{From: -10, To: 50}, rowsEnd: 20, tier: 1, cleanBefore: 60, nodeSet: rows.AppendNodeSet(nil, []uint32{1}),
-		nodesFrom: []int64{60, 0}, cleanedEarly: []tierBucket{{1, 120}},
+	s.pendingRemovals = []removal{{
+		index: 300, metric: 0, span: window.Span{From: -10, To: 50}, affectedRowsEnd: 20, currentTier: 1, doneBefore: 60, nodeSet: rows.AppendNodeSet(nil, []uint32{1}),
+		nodeRowCutoffs: []int64{60, 0}, bucketsDoneEarly: []tierBucket{{1, 120}},
 	}}
 	f("state with a delete", s.append(nil), "ac02"+"02"+"d00f"+"05"+"01"+"02"+"02"+"00"+"01"+"0000"+"78"+"00"+"0703"+"00"+"af09"+"880e"+"d00f"+"a01f"+"b817"+
 		"01"+"ac02"+"00"+"13"+"3c"+"28"+"01"+"78"+"020001"+"02"+"7800"+"01"+"01f001")
 	withDelete := s.append(nil)
-	s.removals[0].movesRows, s.removals[0].targetMetric, s.removals[0].cutoffs = true, 0, retentionCutoffs{[]int64{60, 0}, []int64{0, -600}}
-	s.quarantineRules = ruleList{{
+	s.pendingRemovals[0].movesRowsToTarget, s.pendingRemovals[0].targetMetric, s.pendingRemovals[0].cutoffs = true, 0, retentionCutoffs{[]int64{60, 0}, []int64{0, -600}}
+	s.quarantineRules = quarantineRuleList{{
 		Quarantine: Quarantine{Deletion: Deletion{Metric: "m", Nodes: []string{"a*"}, Span: window.Span{From: -10, To: 50}}, Release: true, Reason: "why", By: "me"},
 		Index:      300, AtMs: 1000, Ended: 301, EndedMs: 1500,
 	}}
 	f("state with a quarantine", s.append(nil)[len(withDelete):], "01"+"00"+"af09"+
 		"01"+"016d"+"13"+"3c"+"01"+"02612a"+"01"+"03776879"+"026d65"+"ac02"+"d00f"+"ad02"+"b817")
 	withRuling := s.append(nil)
-	s.marks = 300
+	s.markCount = 300
 	f("state with marks", s.append(nil)[len(withRuling):], "00"+"00"+"ac02") // neither coarse spans nor tokens
 	f("mark", appendMark(nil, 1000, []byte("xy")), "d00f"+"7879")
 	if got, want := MarkHash([]byte("xy")), uint64(0x769a4e6d0003189c); got != want {
@@ -50,7 +50,7 @@ func TestLayout_IsPinned(t *testing.T) {
 	f("configuration", conf.append(nil), "ac02"+"7879")
 	table := producers{}
 	for i, seq := range []uint64{1, 2, 4} {
-		table.resolve(resolvedBatch{id: ProducerID{15: 9}, seq: seq, lastMs: 1000, batchRecord: batchRecord{uint64(i) + 1, 300}})
+		table.recordApplied(appliedBatch{id: ProducerID{15: 9}, seq: seq, producerActivityMs: 1000, batchRecord: batchRecord{uint64(i) + 1, 300}})
 	}
 	f("producers", table.append(nil, 1000), "01"+"00000000000000000000000000000009"+"02"+"d00f"+"01"+
 		"0100000000000000ac02"+"0200000000000000ac02"+"01"+"0300000000000000ac02")
@@ -59,7 +59,7 @@ func TestLayout_IsPinned(t *testing.T) {
 func FuzzProducers(f *testing.F) {
 	table := producers{}
 	for seq := range uint64(12) {
-		table.resolve(resolvedBatch{id: ProducerID{1}, seq: seq*seq + 1, lastMs: 1000, batchRecord: batchRecord{seq, 1}})
+		table.recordApplied(appliedBatch{id: ProducerID{1}, seq: seq*seq + 1, producerActivityMs: 1000, batchRecord: batchRecord{seq, 1}})
 	}
 	f.Add(table.append(nil, 1000))
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -79,7 +79,7 @@ func FuzzProducers(f *testing.F) {
 }
 
 func FuzzMeta(f *testing.F) {
-	s := state{index: 300, rolledUp: []int64{window.MinTime}}
+	s := state{index: 300, rolledUpUntil: []int64{window.MinTime}}
 	f.Add(s.append(nil))
 	f.Add(testCluster().append(nil))
 	count := rows.Counters{Count: 300, Buckets: 2, First: -10, Last: 10}
@@ -88,33 +88,33 @@ func FuzzMeta(f *testing.F) {
 	f.Add(m.Append(nil))
 	s.initTiers(1)
 	f.Add(s.append(nil))
-	s.peakMs, s.peakExpiryMs = 2000, 1500
+	s.peakClockMs, s.peakExpiryClockMs = 2000, 1500
 	f.Add(s.append(nil))
 	m.Ends = []rows.Ends{{Some: true, First: -10, Last: 10}, {}}
 	f.Add(m.Append(nil))
 	m.Coarsened = []rows.Coarsened{{Span: window.Span{From: -600, To: 600}, Tier: 1}}
 	f.Add(m.Append(nil))
-	s.metrics, s.nodes = 1, 2
-	s.removals = []removal{{span: window.Span{From: -10, To: 50}, nodeSet: rows.AppendNodeSet(nil, []uint32{1}), nodesFrom: []int64{60}, cleanedEarly: []tierBucket{{0, 120}}}}
+	s.metricCount, s.nodeCount = 1, 2
+	s.pendingRemovals = []removal{{span: window.Span{From: -10, To: 50}, nodeSet: rows.AppendNodeSet(nil, []uint32{1}), nodeRowCutoffs: []int64{60}, bucketsDoneEarly: []tierBucket{{0, 120}}}}
 	f.Add(s.append(nil))
-	s.removals[0].movesRows, s.removals[0].cutoffs.fleet = true, []int64{60}
+	s.pendingRemovals[0].movesRowsToTarget, s.pendingRemovals[0].cutoffs.fleetRows = true, []int64{60}
 	f.Add(s.append(nil))
-	s.removals, s.peakMs = nil, 0
-	s.quarantineRules = ruleList{{Quarantine: Quarantine{Deletion: Deletion{Metric: "m", Span: allTime}, Reason: "why"}, Index: 9}}
+	s.pendingRemovals, s.peakClockMs = nil, 0
+	s.quarantineRules = quarantineRuleList{{Quarantine: Quarantine{Deletion: Deletion{Metric: "m", Span: allTime}, Reason: "why"}, Index: 9}}
 	f.Add(s.append(nil))
-	s.coarse = coarseList{{"m", window.Hour, window.Span{From: -3600, To: 7200}}}
+	s.coarseSpans = coarseSpanList{{"m", window.Hour, window.Span{From: -3600, To: 7200}}}
 	f.Add(s.append(nil))
 	s.quarantineRules = nil
 	f.Add(s.append(nil))
 	s.tokens = tokenList{{Name: "ci", Role: "write", Metrics: []string{"lat*"}, Secrets: []Secret{{ExpiresMs: 7}}}}
 	f.Add(s.append(nil))
-	s.coarse = nil
+	s.coarseSpans = nil
 	f.Add(s.append(nil))
-	s.marks = 300
+	s.markCount = 300
 	f.Add(s.append(nil))
 	s.tokens = nil
 	f.Add(s.append(nil))
-	s.marks, s.groupings, s.totals = 0, 2, 300
+	s.markCount, s.groupingCount, s.totalCount = 0, 2, 300
 	f.Add(s.append(nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		same := func(name string, again []byte, err error) {
@@ -123,7 +123,7 @@ func FuzzMeta(f *testing.F) {
 			}
 		}
 		s, err := parseState(b)
-		if len(s.rolledUp) > 0 { // TestState_BeforeInit covers the other case
+		if len(s.rolledUpUntil) > 0 { // TestState_BeforeInit covers the other case
 			same("state", s.append(nil), err)
 		}
 		c, err := parseCluster(b)

@@ -15,7 +15,7 @@ import (
 // Metrics returns every metric that has an unexpired row, sorted by name, and the applied index of
 // the list. The counters include expired values and their nodes. It reads no sketches.
 func (db *DB) Metrics(ctx context.Context) ([]MetricInfo, uint64, error) {
-	return db.listMetrics(ctx, Filter{}, (*lister).matchingMetrics)
+	return db.listMetrics(ctx, Filter{}, (*listingEvaluator).matchingMetrics)
 }
 
 // MetricsOf is Metrics restricted to a selector. The list is empty if nothing matches.
@@ -26,13 +26,13 @@ func (db *DB) MetricsOf(ctx context.Context, sel window.Selector) ([]MetricInfo,
 		for _, c := range sel.Conditions() {
 			f.Labels = append(f.Labels, c)
 		}
-		return db.listMetrics(ctx, f, (*lister).matchingMetrics)
+		return db.listMetrics(ctx, f, (*listingEvaluator).matchingMetrics)
 	}
-	return db.listMetrics(ctx, f, func(l *lister) ([]*metric, error) {
+	return db.listMetrics(ctx, f, func(l *listingEvaluator) ([]*metric, error) {
 		db.mu.RLock()
-		metrics := l.catalogue.variants("", text)
+		metrics := l.catalogue.resourceVariants("", text)
 		db.mu.RUnlock()
-		slices.SortFunc(metrics, byText)
+		slices.SortFunc(metrics, compareMetricTexts)
 		return slices.DeleteFunc(metrics, func(m *metric) bool { return !l.visible.includes(m) }), nil
 	})
 }
@@ -43,9 +43,9 @@ func (db *DB) MetricsOf(ctx context.Context, sel window.Selector) ([]MetricInfo,
 func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, all map[string]int, err error) {
 	var metrics []*metric // metrics that have values
 	db.mu.RLock()
-	retained := db.liveState.retainedSpan(true)
+	retained := db.appliedState.retainedSpan(true)
 	for _, m := range db.catalogue.metrics {
-		if (!m.seenNodes.empty() || m.hasCorruptSeries) && !m.isShadow && m.extent.Overlaps(retained) {
+		if (!m.nodesWithValues.empty() || m.hasCorruptSeries) && !m.holdsQuarantined && m.valueSpan.Overlaps(retained) {
 			metrics = append(metrics, m)
 		}
 	}
@@ -65,7 +65,7 @@ func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, a
 			chosen = chosen[:min(len(chosen), most)]
 		}
 	}
-	first, _, err = db.listMetrics(ctx, Filter{}, func(l *lister) (metrics []*metric, _ error) {
+	first, _, err = db.listMetrics(ctx, Filter{}, func(l *listingEvaluator) (metrics []*metric, _ error) {
 		db.mu.RLock()
 		defer db.mu.RUnlock()
 		for _, name := range chosen {
@@ -80,8 +80,8 @@ func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, a
 
 // listMetrics returns the counters of the metrics that choose returns, omitting metrics without
 // unexpired rows.
-func (db *DB) listMetrics(ctx context.Context, f Filter, choose func(*lister) ([]*metric, error)) (infos []MetricInfo, index uint64, err error) {
-	err = db.withLister(ctx, f, func(l *lister) error {
+func (db *DB) listMetrics(ctx context.Context, f Filter, choose func(*listingEvaluator) ([]*metric, error)) (infos []MetricInfo, index uint64, err error) {
+	err = db.withLister(ctx, f, func(l *listingEvaluator) error {
 		index = l.index
 		metrics, err := choose(l)
 		if err != nil {
@@ -95,7 +95,7 @@ func (db *DB) listMetrics(ctx context.Context, f Filter, choose func(*lister) ([
 			if err != nil {
 				return err
 			}
-			if row.Count == 0 || row.Last < l.visibleState.oldestKept(true) {
+			if row.Count == 0 || row.Last < l.visibleState.oldestRetainedTime(true) {
 				continue // deleted, expired, or newer than the snapshot
 			}
 			infos = append(infos, MetricInfo{
@@ -113,7 +113,7 @@ func (db *DB) listMetrics(ctx context.Context, f Filter, choose func(*lister) ([
 
 // metricRow returns the counters of a metric, including its deltas in the head.
 func (v *view) metricRow(m *metric) (rows.MetricRow, error) {
-	row, err := v.fileRow(m)
+	row, err := v.storedMetricRow(m)
 	if err != nil {
 		return row, err
 	}
@@ -124,16 +124,16 @@ func (v *view) metricRow(m *metric) (rows.MetricRow, error) {
 	record := row // unmodified copy of the stored record
 	var fresh rows.NodeSet
 	for len(headBuckets) > 0 {
-		n := countSameStart(headBuckets)
-		fleet, err := v.baseRow(m, &record, headBuckets[0].start)
+		n := countBucketsWithSameStart(headBuckets)
+		fleet, err := v.baseFleetRow(m, &record, headBuckets[0].start)
 		if err != nil {
 			return row, err
 		}
-		stored, inCoarsened := fleet.Sketch != nil, coarsenedTo(row.Coarsened, headBuckets[0].start) > 0
+		stored, inCoarsened := fleet.Sketch != nil, finestTierInCoarsenedSpans(row.Coarsened, headBuckets[0].start) > 0
 		for _, c := range headBuckets[:n] {
 			for _, d := range c.deltas {
-				row.Add(d.count, c.start, stored || d.late || inCoarsened)
-				stored = stored || !d.late
+				row.Add(d.valueCount, c.start, stored || d.isAfterExpiry || inCoarsened)
+				stored = stored || !d.isAfterExpiry
 				fresh.Add(d.node)
 			}
 		}
@@ -163,7 +163,7 @@ func (db *DB) Nodes(ctx context.Context, name window.Metric) ([]NodeInfo, uint64
 
 // listNodes is Nodes, optionally with the series whose rows have all expired.
 func (db *DB) listNodes(ctx context.Context, name window.Metric, expired bool) ([]NodeInfo, uint64, error) {
-	v, err := db.viewOf(ctx, name)
+	v, err := db.openMetricView(ctx, name)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -171,14 +171,14 @@ func (db *DB) listNodes(ctx context.Context, name window.Metric, expired bool) (
 	var all []nodeCounters
 	known := false
 	err = fileops.Guard(func() error {
-		for _, m := range v.selectIn(allTime, nil) {
-			series, err := v.series(ctx, m)
+		for _, m := range v.matchingMetricsIn(allTime, nil) {
+			series, err := v.seriesCounters(ctx, m)
 			if err != nil {
 				return err
 			}
 			for _, c := range series {
-				known = known || expired || c.Last >= v.visibleState.oldestKept(true)
-				if expired || c.Last >= v.visibleState.oldestKept(false) {
+				known = known || expired || c.Last >= v.visibleState.oldestRetainedTime(true)
+				if expired || c.Last >= v.visibleState.oldestRetainedTime(false) {
 					all = append(all, c)
 				}
 			}
@@ -218,8 +218,8 @@ func (v *view) nodeInfos(series []nodeCounters) []NodeInfo {
 	return infos
 }
 
-// viewOf opens a snapshot for a metric, with any resource labels.
-func (db *DB) viewOf(ctx context.Context, name window.Metric) (*view, error) {
+// openMetricView opens a snapshot for a metric, with any resource labels.
+func (db *DB) openMetricView(ctx context.Context, name window.Metric) (*view, error) {
 	if _, err := window.ParseMetric(string(name)); err != nil {
 		return nil, err // reject selectors
 	}
@@ -227,7 +227,7 @@ func (db *DB) viewOf(ctx context.Context, name window.Metric) (*view, error) {
 	if err != nil {
 		return nil, err
 	}
-	return db.viewOfSelector(ctx, sel, false)
+	return db.openSelectorView(ctx, sel, false)
 }
 
 // nodeCounters are the counters of one node.
@@ -239,54 +239,54 @@ type nodeCounters struct {
 // seriesList holds the counters of a metric's nodes: first the stored ones, sorted by node number,
 // then the nodes that are only in the head.
 type seriesList struct {
-	list        []nodeCounters
-	storedCount int
-	headOnly    map[uint32]int // maps a node that is only in the head to its index in list
+	counters             []nodeCounters
+	storedCount          int
+	indexOfHeadOnlyNodes map[uint32]int // maps a node that is only in the head to its index in list
 }
 
 // of returns the counters of a node, adding the node if needed.
 func (s *seriesList) of(node uint32) *rows.Counters {
-	at, ok := slices.BinarySearchFunc(s.list[:s.storedCount], node, func(c nodeCounters, n uint32) int { return cmp.Compare(c.node, n) })
+	at, ok := slices.BinarySearchFunc(s.counters[:s.storedCount], node, func(c nodeCounters, n uint32) int { return cmp.Compare(c.node, n) })
 	if !ok {
-		if at, ok = s.headOnly[node]; !ok {
-			at = len(s.list)
-			s.headOnly[node] = at
-			s.list = append(s.list, nodeCounters{node: node})
+		if at, ok = s.indexOfHeadOnlyNodes[node]; !ok {
+			at = len(s.counters)
+			s.indexOfHeadOnlyNodes[node] = at
+			s.counters = append(s.counters, nodeCounters{node: node})
 		}
 	}
-	return &s.list[at].Counters
+	return &s.counters[at].Counters
 }
 
-// series returns the counters of a metric's nodes, including their deltas in the head.
-func (v *view) series(ctx context.Context, m *metric) ([]nodeCounters, error) {
-	row, err := v.fileRow(m)
+// seriesCounters returns the counters of a metric's nodes, including their deltas in the head.
+func (v *view) seriesCounters(ctx context.Context, m *metric) ([]nodeCounters, error) {
+	row, err := v.storedMetricRow(m)
 	if err != nil {
 		return nil, err
 	}
-	series := &seriesList{list: make([]nodeCounters, 0, min(row.Nodes, v.nodes.len())), headOnly: make(map[uint32]int)}
-	err = v.eachSeries(ctx, m, func(node uint32, c rows.Counters) { series.list = append(series.list, nodeCounters{node, c}) })
+	series := &seriesList{counters: make([]nodeCounters, 0, min(row.Nodes, v.nodes.len())), indexOfHeadOnlyNodes: make(map[uint32]int)}
+	err = v.eachSeries(ctx, m, func(node uint32, c rows.Counters) { series.counters = append(series.counters, nodeCounters{node, c}) })
 	if err != nil {
 		return nil, err
 	}
-	series.storedCount = len(series.list)
+	series.storedCount = len(series.counters)
 	headBuckets := v.headBuckets(m.number)
 	for len(headBuckets) > 0 {
 		if err := v.checkAborted(ctx); err != nil {
 			return nil, err
 		}
-		n := countSameStart(headBuckets)
+		n := countBucketsWithSameStart(headBuckets)
 		if err := v.addHeadBuckets(series, m, &row, headBuckets[:n]); err != nil {
 			return nil, err
 		}
 		headBuckets = headBuckets[n:]
 	}
-	return series.list, nil
+	return series.counters, nil
 }
 
 // eachSeries calls fn for every stored series of a metric, and checks their number against the
 // metric's record.
 func (v *view) eachSeries(ctx context.Context, m *metric, fn func(uint32, rows.Counters)) error {
-	if m.number >= v.fileState.metrics {
+	if m.number >= v.fileState.metricCount {
 		return nil
 	}
 	row, err := readMetricRow(v.tx, m.number)
@@ -314,28 +314,28 @@ func (v *view) eachSeries(ctx context.Context, m *metric, fn func(uint32, rows.C
 // addHeadBuckets adds the head's deltas of one bucket to the counters of its nodes.
 func (v *view) addHeadBuckets(series *seriesList, m *metric, row *rows.MetricRow, headBuckets []bucketView) error {
 	start := headBuckets[0].start
-	stored, err := v.storedNodes(m, row, start)
+	stored, err := v.storedNodesInBucket(m, row, start)
 	if err != nil {
 		return err
 	}
 	for _, c := range headBuckets {
 		for _, d := range c.deltas {
-			series.of(d.node).Add(d.count, start, d.late || !stored.Add(d.node) || coarsenedTo(row.Coarsened, start) > 0)
+			series.of(d.node).Add(d.valueCount, start, d.isAfterExpiry || !stored.Add(d.node) || finestTierInCoarsenedSpans(row.Coarsened, start) > 0)
 		}
 	}
 	return nil
 }
 
-// storedNodes returns the nodes that the file has in a bucket of a metric.
-func (v *view) storedNodes(m *metric, row *rows.MetricRow, start int64) (*rows.NodeSet, error) {
+// storedNodesInBucket returns the nodes that the file has in a bucket of a metric.
+func (v *view) storedNodesInBucket(m *metric, row *rows.MetricRow, start int64) (*rows.NodeSet, error) {
 	nodes := new(rows.NodeSet)
-	fleet, err := v.baseRow(m, row, start)
+	fleet, err := v.baseFleetRow(m, row, start)
 	if fleet.Sketch == nil {
 		return nodes, err
 	}
 	if err := nodes.Union(fleet.Set, v.nodes.len()); err != nil {
 		bucket := v.cluster.Tiers.Base().Bucket(start)
-		return nil, newDamagedError(rows.FleetTable(bucket.Width), rowName(m.name, window.AllNodes, bucket), err)
+		return nil, newDamagedError(rows.FleetTable(bucket.Width), describeRow(m.name, window.AllNodes, bucket), err)
 	}
 	return nodes, nil
 }

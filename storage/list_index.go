@@ -57,13 +57,13 @@ func (db *DB) Names(ctx context.Context, f Filter) (map[string][]string, error) 
 	names := make(map[string][]string)
 	err := db.eachFamily(ctx, f, func(l *familyLister) error {
 		units := make(map[string]bool)
-		err := l.collect(l.valuePostings(window.UnitLabel), units)
+		err := l.collectSelectedKeys(l.valuePostings(window.UnitLabel), units)
 		listed := len(units) > 0
 		if err == nil && !listed {
-			listed, err = l.anySelected(len(l.metrics), func(i int) int { return i })
+			listed, err = l.anyMetricSelected(len(l.metrics), func(i int) int { return i })
 		}
 		if delete(units, ""); listed {
-			names[nameOf(l.metrics[0])] = slices.Sorted(maps.Keys(units))
+			names[metricName(l.metrics[0])] = slices.Sorted(maps.Keys(units))
 		}
 		return err
 	})
@@ -76,13 +76,13 @@ func (db *DB) Names(ctx context.Context, f Filter) (map[string][]string, error) 
 // LabelNames returns the sorted names of the labels of the selected metrics. Resource
 // labels have their prefix.
 func (db *DB) LabelNames(ctx context.Context, f Filter) ([]string, error) {
-	return db.distinctKeys(ctx, f, (*familyLister).namePostings)
+	return db.listSelectedPostingKeys(ctx, f, (*familyLister).namePostings)
 }
 
 // LabelValues returns the sorted values of a label in the selected metrics that have it.
 // As in a selector, the label may stand for a resource label.
 func (db *DB) LabelValues(ctx context.Context, f Filter, label string) ([]string, error) {
-	return db.distinctKeys(ctx, f, func(l *familyLister) []posting { return l.valuePostings(label) })
+	return db.listSelectedPostingKeys(ctx, f, func(l *familyLister) []posting { return l.valuePostings(label) })
 }
 
 // NodeIDs returns the sorted ids of the selected nodes that have unexpired rows of a
@@ -107,7 +107,7 @@ func (db *DB) NodeIDs(ctx context.Context, f Filter) ([]string, error) {
 // has limit elements. These nodes are then no longer wanted.
 func (l *familyLister) appendIDsWithValues(ids []string, limit int) ([]string, error) {
 	for p := len(l.metrics) - 1; p >= 0 && len(ids) < limit && l.wantedNodes().Count > 0; p-- {
-		if !l.matches(p) {
+		if !l.isSelectedAndVisible(p) {
 			continue
 		}
 		nodes, err := l.nodesWithValues(l.metrics[p])
@@ -126,7 +126,7 @@ func (l *familyLister) appendIDsWithValues(ids []string, limit int) ([]string, e
 // metric and node, and at most limit of them.
 func (db *DB) FirstSeries(ctx context.Context, f Filter, limit int) ([]Series, error) {
 	var series []Series
-	err := db.withLister(ctx, f, func(l *lister) error {
+	err := db.withLister(ctx, f, func(l *listingEvaluator) error {
 		metrics, err := l.matchingMetrics()
 		if err != nil {
 			return err
@@ -145,7 +145,7 @@ func (db *DB) FirstSeries(ctx context.Context, f Filter, limit int) ([]Series, e
 			}
 			slices.Sort(ids)
 			for _, id := range ids[:min(len(ids), limit-len(series))] {
-				series = append(series, Series{m.text(), id})
+				series = append(series, Series{m.nameWithLabels(), id})
 			}
 		}
 		return nil
@@ -156,48 +156,48 @@ func (db *DB) FirstSeries(ctx context.Context, f Filter, limit int) ([]Series, e
 	return series, nil
 }
 
-// distinctKeys returns the sorted keys of the postings that contain a selected metric.
-func (db *DB) distinctKeys(ctx context.Context, f Filter, postings func(*familyLister) []posting) ([]string, error) {
+// listSelectedPostingKeys returns the sorted keys of the postings that contain a selected metric.
+func (db *DB) listSelectedPostingKeys(ctx context.Context, f Filter, postings func(*familyLister) []posting) ([]string, error) {
 	found := make(map[string]bool)
-	if err := db.eachFamily(ctx, f, func(l *familyLister) error { return l.collect(postings(l), found) }); err != nil {
+	if err := db.eachFamily(ctx, f, func(l *familyLister) error { return l.collectSelectedKeys(postings(l), found) }); err != nil {
 		return nil, err
 	}
 	return slices.Sorted(maps.Keys(found)), nil
 }
 
-// lister evaluates a filter on one snapshot.
-type lister struct {
+// listingEvaluator evaluates a filter on one snapshot.
+type listingEvaluator struct {
 	*view
 	ctx     context.Context
 	filter  Filter
 	visible visibility
 
-	wantedNodeSet *rows.NodeSet // see wantedNodes
-	wantedGroups  rows.NodeSet  // groups of 64 nodes that initially had a wanted node
-	testedNodes   rows.NodeSet  // nodes for which the node condition has been evaluated
-	steps         int           // work counter for countStep
-	scratch       []uint32      // node buffer of countersOf
+	wantedNodeSet      *rows.NodeSet // see wantedNodes
+	wantedNodeGroups   rows.NodeSet  // groups of 64 nodes that initially had a wanted node
+	nodesAlreadyTested rows.NodeSet  // nodes for which the node condition has been evaluated
+	workCount          int           // work counter for countWorkAndCheckContext
+	scratch            []uint32      // node buffer of countersOf
 
 	// These serve eachLiveSeries, and are made on first use.
-	events           *eventIndex
-	fold             *livenessFold
+	livenessEvents   *livenessEventIndex
+	livenessUpdater  *livenessRowUpdater
 	quarantineRouter *quarantineRouter
 }
 
-// countStep counts a unit of work, and periodically checks for cancellation.
-func (l *lister) countStep() error {
-	if l.steps++; l.steps%contextCheckInterval != 0 {
+// countWorkAndCheckContext counts a unit of work, and periodically checks for cancellation.
+func (l *listingEvaluator) countWorkAndCheckContext() error {
+	if l.workCount++; l.workCount%contextCheckInterval != 0 {
 		return nil
 	}
 	return l.checkAborted(l.ctx)
 }
 
 // withLister opens a snapshot and calls fn with a lister for it.
-func (db *DB) withLister(ctx context.Context, f Filter, fn func(*lister) error) error {
-	var concerned *selection
+func (db *DB) withLister(ctx context.Context, f Filter, fn func(*listingEvaluator) error) error {
+	var concerned *metricSelection
 	if len(f.Names) == 1 { // avoid waiting for deletes of other names
 		if sel, err := window.ParseSelector(f.Names[0] + "{*}"); err == nil {
-			concerned = &selection{sel: sel, open: true}
+			concerned = &metricSelection{sel: sel, allowsExtraLabels: true}
 		}
 	}
 	v, err := db.openView(ctx, concerned)
@@ -208,72 +208,72 @@ func (db *DB) withLister(ctx context.Context, f Filter, fn func(*lister) error) 
 	if f.Span.IsAll() {
 		f.Span = allTime
 	}
-	l := &lister{view: v, ctx: ctx, filter: f, visible: visibilityOf(ctx)}
+	l := &listingEvaluator{view: v, ctx: ctx, filter: f, visible: visibilityOf(ctx)}
 	return fileops.Guard(func() error { return fn(l) })
 }
 
-// eachFamily opens a snapshot and calls lister.eachFamily.
+// eachFamily opens a snapshot and calls listingEvaluator.eachFamily.
 func (db *DB) eachFamily(ctx context.Context, f Filter, fn func(*familyLister) error) error {
-	return db.withLister(ctx, f, func(l *lister) error { return l.eachFamily(fn) })
+	return db.withLister(ctx, f, func(l *listingEvaluator) error { return l.eachFamily(fn) })
 }
 
-// selects reports whether the buckets from first to last overlap the filter's span and have not all
+// selectsTimeRange reports whether the buckets from first to last overlap the filter's span and have not all
 // expired. fleet chooses the retention of fleet rows instead of node rows.
-func (l *lister) selects(first, last int64, fleet bool) bool {
+func (l *listingEvaluator) selectsTimeRange(first, last int64, fleet bool) bool {
 	span := l.filter.Span
-	return first < span.To && last+int64(l.cluster.Tiers.Base()) > span.From && last >= l.visibleState.oldestKept(fleet)
+	return first < span.To && last+int64(l.cluster.Tiers.Base()) > span.From && last >= l.visibleState.oldestRetainedTime(fleet)
 }
 
-// maySelect is false only if the extent of a metric rules it out. DB.mu is held.
-func (l *lister) maySelect(m *metric) bool {
-	return !m.extent.Empty() && l.selects(m.extent.From, m.extent.To-1, true)
+// maySelectMetric is false only if the extent of a metric rules it out. DB.mu is held.
+func (l *listingEvaluator) maySelectMetric(m *metric) bool {
+	return !m.valueSpan.Empty() && l.selectsTimeRange(m.valueSpan.From, m.valueSpan.To-1, true)
 }
 
-// confirmByCounters reports whether the counters of a metric meet the span and the node condition.
-func (l *lister) confirmByCounters(m *metric) (bool, error) {
+// isSelectedByCounters reports whether the counters of a metric meet the span and the node condition.
+func (l *listingEvaluator) isSelectedByCounters(m *metric) (bool, error) {
 	if l.filter.Node != nil {
 		nodes, err := l.nodesWithValues(m)
 		return len(nodes) > 0, err
 	}
-	row, err := l.fileRow(m)
+	row, err := l.storedMetricRow(m)
 	if err != nil {
 		return false, err
 	}
 	c := row.Counters
-	if c.Count == 0 || !l.selects(c.First, c.Last, true) { // the head can only widen the stored bounds
+	if c.Count == 0 || !l.selectsTimeRange(c.First, c.Last, true) { // the head can only widen the stored bounds
 		for _, cell := range l.headBuckets(m.number) {
 			c.Add(1, cell.start, true)
 		}
 	}
-	return c.Count > 0 && l.selects(c.First, c.Last, true), l.countStep()
+	return c.Count > 0 && l.selectsTimeRange(c.First, c.Last, true), l.countWorkAndCheckContext()
 }
 
 // wantedNodes returns the nodes that may still be listed: at first those whose extent does
 // not rule them out. Nodes are removed when they turn out not to match.
-func (l *lister) wantedNodes() *rows.NodeSet {
+func (l *listingEvaluator) wantedNodes() *rows.NodeSet {
 	if l.wantedNodeSet != nil {
 		return l.wantedNodeSet
 	}
 	widest := l.cluster.Tiers[len(l.cluster.Tiers)-1].Width
 	l.db.mu.RLock()
 	defer l.db.mu.RUnlock()
-	l.wantedNodeSet = l.catalogue.nodeExtents.selectNodes(l.nodes.len(), func(first, last int64) bool {
+	l.wantedNodeSet = l.catalogue.nodeTimeBounds.selectNodes(l.nodes.len(), func(first, last int64) bool {
 		// A row moved by a quarantine keeps the start of its bucket, which may be in any tier.
-		return l.selects(first-int64(widest), last, false)
+		return l.selectsTimeRange(first-int64(widest), last, false)
 	})
 	for group := range l.wantedNodeSet.Words() {
-		l.wantedGroups.Add(group)
+		l.wantedNodeGroups.Add(group)
 	}
 	return l.wantedNodeSet
 }
 
-// wants reports whether a node is wanted and meets the node condition, which is evaluated
+// wantsNode reports whether a node is wanted and meets the node condition, which is evaluated
 // once for each node.
-func (l *lister) wants(node uint32) bool {
+func (l *listingEvaluator) wantsNode(node uint32) bool {
 	if !l.wantedNodeSet.Has(node) {
 		return false
 	}
-	if l.filter.Node != nil && l.testedNodes.Add(node) && !l.filter.Node(l.nodes.id(node)) {
+	if l.filter.Node != nil && l.nodesAlreadyTested.Add(node) && !l.filter.Node(l.nodes.id(node)) {
 		l.wantedNodeSet.Remove(node)
 		return false
 	}
@@ -282,7 +282,7 @@ func (l *lister) wants(node uint32) bool {
 
 // nodesOf returns, in no order, the wanted nodes whose counters in a metric meet the span, or
 // that were live in it. The slice is valid until the next call.
-func (l *lister) nodesOf(m *metric) ([]uint32, error) {
+func (l *listingEvaluator) nodesOf(m *metric) ([]uint32, error) {
 	nodes, err := l.nodesWithValues(m)
 	if err != nil {
 		return nil, err
@@ -291,11 +291,11 @@ func (l *lister) nodesOf(m *metric) ([]uint32, error) {
 }
 
 // nodesWithValues is nodesOf without the nodes that were only live.
-func (l *lister) nodesWithValues(m *metric) ([]uint32, error) {
+func (l *listingEvaluator) nodesWithValues(m *metric) ([]uint32, error) {
 	counters, err := l.countersOf(m)
 	nodes := l.scratch[:0]
 	for node, c := range counters {
-		if c.Count > 0 && l.selects(c.First, c.Last, false) {
+		if c.Count > 0 && l.selectsTimeRange(c.First, c.Last, false) {
 			nodes = append(nodes, node)
 		}
 	}
@@ -304,23 +304,23 @@ func (l *lister) nodesWithValues(m *metric) ([]uint32, error) {
 
 // countersOf returns the counters of a metric for the wanted nodes. It may leave out those
 // that do not meet the span.
-func (l *lister) countersOf(m *metric) (map[uint32]rows.Counters, error) {
+func (l *listingEvaluator) countersOf(m *metric) (map[uint32]rows.Counters, error) {
 	wanted := l.wantedNodes()
 	var nodes []uint32
 	l.db.mu.RLock()
-	selectable, unseen := l.maySelect(m), m.mayHaveOtherNodes
+	selectable, unseen := l.maySelectMetric(m), m.nodeSetIncomplete
 	if selectable && !unseen {
-		nodes = slices.AppendSeq(l.scratch[:0], m.seenNodes.intersection(wanted))
+		nodes = slices.AppendSeq(l.scratch[:0], m.nodesWithValues.intersection(wanted))
 		l.scratch = nodes
 	}
 	l.db.mu.RUnlock()
-	nodes = slices.DeleteFunc(nodes, func(n uint32) bool { return !l.wants(n) })
-	if err := l.countStep(); err != nil || !selectable || !unseen && len(nodes) == 0 {
+	nodes = slices.DeleteFunc(nodes, func(n uint32) bool { return !l.wantsNode(n) })
+	if err := l.countWorkAndCheckContext(); err != nil || !selectable || !unseen && len(nodes) == 0 {
 		return nil, err
 	}
 	counters := make(map[uint32]rows.Counters, len(nodes))
 	add := func(node uint32, c rows.Counters) {
-		if l.wants(node) {
+		if l.wantsNode(node) {
 			counters[node] = c
 		}
 	}
@@ -336,9 +336,9 @@ func (l *lister) countersOf(m *metric) (map[uint32]rows.Counters, error) {
 	}
 	for _, cell := range l.headBuckets(m.number) {
 		for _, d := range cell.deltas {
-			if l.wants(d.node) {
+			if l.wantsNode(d.node) {
 				c := counters[d.node]
-				c.Add(d.count, cell.start, true)
+				c.Add(d.valueCount, cell.start, true)
 				counters[d.node] = c
 			}
 		}
@@ -348,56 +348,56 @@ func (l *lister) countersOf(m *metric) (map[uint32]rows.Counters, error) {
 
 // matchingMetrics returns, sorted by text, the visible metrics that have the names and
 // labels of the filter.
-func (l *lister) matchingMetrics() ([]*metric, error) {
+func (l *listingEvaluator) matchingMetrics() ([]*metric, error) {
 	var metrics []*metric
 	err := l.eachFamily(func(f *familyLister) error {
 		metrics = append(metrics, f.matchingInFamily()...)
 		return nil
 	})
-	slices.SortFunc(metrics, byText)
+	slices.SortFunc(metrics, compareMetricTexts)
 	return metrics, err
 }
 
 // familyLister is a lister for the metrics of one name.
 type familyLister struct {
-	*lister
-	family  *metricFamily
-	metrics []*metric // the family's metrics, including all in the snapshot
-	indexed bool      // the family had a label index when metrics was copied
+	*listingEvaluator
+	family        *metricFamily
+	metrics       []*metric // the family's metrics, including all in the snapshot
+	hasLabelIndex bool      // the family had a label index when metrics was copied
 
-	// matchingBits has a bit for each position whose metric meets the label conditions. It is nil
+	// matchingMetricBitmap has a bit for each position whose metric meets the label conditions. It is nil
 	// if all do.
-	matchingBits []uint64
-	// confirmed caches the results of confirmByCounters, by position.
-	confirmed map[int]bool
-	// nodesTested is true once applyNodeFilter has run.
-	nodesTested bool
+	matchingMetricBitmap []uint64
+	// selectedByPosition caches the results of isSelectedByCounters, by position.
+	selectedByPosition map[int]bool
+	// nodeFilterApplied is true once applyNodeFilter has run.
+	nodeFilterApplied bool
 }
 
 // eachFamily calls fn for the families that have a name of the filter, in no order.
-func (l *lister) eachFamily(fn func(*familyLister) error) error {
+func (l *listingEvaluator) eachFamily(fn func(*familyLister) error) error {
 	var families []familyLister
 	add := func(f *metricFamily) {
-		if f != nil && !f.metrics[0].isShadow {
-			families = append(families, familyLister{lister: l, family: f, metrics: slices.Clip(f.metrics), indexed: f.labels != nil})
+		if f != nil && !f.metrics[0].holdsQuarantined {
+			families = append(families, familyLister{listingEvaluator: l, family: f, metrics: slices.Clip(f.metrics), hasLabelIndex: f.labelIndexes != nil})
 		}
 	}
 	names := slices.Compact(slices.Sorted(slices.Values(l.filter.Names)))
 	l.db.mu.RLock()
 	if l.filter.Names == nil {
-		for _, f := range l.catalogue.families {
+		for _, f := range l.catalogue.familiesByName {
 			add(f)
 		}
 	}
 	for _, name := range names {
-		add(l.catalogue.families[name])
+		add(l.catalogue.familiesByName[name])
 	}
 	l.db.mu.RUnlock()
 	for _, f := range families {
-		if err := l.countStep(); err != nil {
+		if err := l.countWorkAndCheckContext(); err != nil {
 			return err
 		}
-		if l.visible.byName && !l.visible.includes(f.metrics[0]) {
+		if l.visible.dependsOnlyOnName && !l.visible.includes(f.metrics[0]) {
 			continue
 		}
 		if some, err := f.matchLabels(); err != nil {
@@ -412,7 +412,7 @@ func (l *lister) eachFamily(fn func(*familyLister) error) error {
 	return nil
 }
 
-// matchLabels sets l.matchingBits, and reports whether any metric meets the label conditions.
+// matchLabels sets l.matchingMetricBitmap, and reports whether any metric meets the label conditions.
 func (l *familyLister) matchLabels() (some bool, err error) {
 	conditions := l.filter.Labels
 	if len(conditions) == 0 {
@@ -420,14 +420,14 @@ func (l *familyLister) matchLabels() (some bool, err error) {
 	}
 	pass := func(p int) bool {
 		if !some {
-			some, l.matchingBits = true, make([]uint64, (len(l.metrics)+63)/64)
+			some, l.matchingMetricBitmap = true, make([]uint64, (len(l.metrics)+63)/64)
 		}
-		l.matchingBits[p/64] |= 1 << (p % 64)
+		l.matchingMetricBitmap[p/64] |= 1 << (p % 64)
 		return true
 	}
-	if !l.indexed {
+	if !l.hasLabelIndex {
 		for p, m := range l.metrics {
-			labels := addressableLabels(m.text())
+			labels := selectableLabels(m.nameWithLabels())
 			if !slices.ContainsFunc(conditions, func(c LabelCondition) bool {
 				return !c.Match(valueOrEmpty(labels, c.Label()))
 			}) {
@@ -436,7 +436,7 @@ func (l *familyLister) matchLabels() (some bool, err error) {
 		}
 		return some, nil
 	}
-	filters, err := filterLabels(l.ctx, l.db, l.family, conditions)
+	filters, err := buildLabelFilters(l.ctx, l.db, l.family, conditions)
 	if err != nil || len(filters) == 0 {
 		return true, err
 	}
@@ -447,27 +447,27 @@ func (l *familyLister) matchLabels() (some bool, err error) {
 	return some, nil
 }
 
-// hasPassed reports whether the metric at a position meets the label conditions.
-func (l *familyLister) hasPassed(p int) bool {
-	return p < len(l.metrics) && (l.matchingBits == nil || l.matchingBits[p/64]&(1<<(p%64)) != 0)
+// meetsLabelConditions reports whether the metric at a position meets the label conditions.
+func (l *familyLister) meetsLabelConditions(p int) bool {
+	return p < len(l.metrics) && (l.matchingMetricBitmap == nil || l.matchingMetricBitmap[p/64]&(1<<(p%64)) != 0)
 }
 
-// matches reports whether the metric at a position meets the label conditions and is
+// isSelectedAndVisible reports whether the metric at a position meets the label conditions and is
 // visible. DB.mu is not held.
-func (l *familyLister) matches(p int) bool {
-	return l.hasPassed(p) && (l.visible.byName || l.visible.includes(l.metrics[p]))
+func (l *familyLister) isSelectedAndVisible(p int) bool {
+	return l.meetsLabelConditions(p) && (l.visible.dependsOnlyOnName || l.visible.includes(l.metrics[p]))
 }
 
 // matchingInFamily returns, by number, the metrics that meet the label conditions and are visible.
 // The caller must not change the slice.
 func (l *familyLister) matchingInFamily() []*metric {
-	if l.matchingBits == nil && l.visible.byName {
+	if l.matchingMetricBitmap == nil && l.visible.dependsOnlyOnName {
 		return l.metrics
 	}
 	var metrics []*metric
 	for p, m := range l.metrics {
-		if l.matches(p) {
-			metrics = appendDoubling(metrics, m)
+		if l.isSelectedAndVisible(p) {
+			metrics = appendWithDoubledCapacity(metrics, m)
 		}
 	}
 	return metrics
@@ -481,10 +481,10 @@ type posting struct {
 
 // namePostings returns the postings of the stored label names. A key may repeat.
 func (l *familyLister) namePostings() (postings []posting) {
-	if !l.indexed {
+	if !l.hasLabelIndex {
 		for p, m := range l.metrics {
 			positions := []uint32{uint32(p)}
-			for _, label := range m.text().Labels() {
+			for _, label := range m.nameWithLabels().Labels() {
 				postings = append(postings, posting{label.Name, positions})
 			}
 		}
@@ -492,7 +492,7 @@ func (l *familyLister) namePostings() (postings []posting) {
 	}
 	l.db.mu.RLock()
 	defer l.db.mu.RUnlock()
-	for name, positions := range l.family.labelNames {
+	for name, positions := range l.family.positionsByLabelName {
 		postings = append(postings, posting{name, positions})
 	}
 	return postings
@@ -500,9 +500,9 @@ func (l *familyLister) namePostings() (postings []posting) {
 
 // valuePostings returns the postings of the values of a label. A key may repeat.
 func (l *familyLister) valuePostings(label string) (postings []posting) {
-	if !l.indexed {
+	if !l.hasLabelIndex {
 		for p, m := range l.metrics {
-			if value, ok := labelValue(addressableLabels(m.text()), label); ok {
+			if value, ok := labelValue(selectableLabels(m.nameWithLabels()), label); ok {
 				postings = append(postings, posting{value, []uint32{uint32(p)}})
 			}
 		}
@@ -510,22 +510,22 @@ func (l *familyLister) valuePostings(label string) (postings []posting) {
 	}
 	l.db.mu.RLock()
 	defer l.db.mu.RUnlock()
-	if index := l.family.labels[label]; index != nil {
+	if index := l.family.labelIndexes[label]; index != nil {
 		postings = make([]posting, len(index.values), len(index.values)+1)
 		for n, value := range index.values {
 			postings[n] = posting{value, index.postings[n]}
 		}
 	}
-	return append(postings, posting{"", l.family.emptyLabels[label]})
+	return append(postings, posting{"", l.family.positionsByEmptyLabel[label]})
 }
 
-// collect adds to found the keys of the postings that contain a selected metric.
-func (l *familyLister) collect(postings []posting, found map[string]bool) error {
+// collectSelectedKeys adds to found the keys of the postings that contain a selected metric.
+func (l *familyLister) collectSelectedKeys(postings []posting, found map[string]bool) error {
 	for _, p := range postings {
 		if found[p.key] {
 			continue
 		}
-		ok, err := l.anySelected(len(p.positions), func(i int) int { return int(p.positions[i]) })
+		ok, err := l.anyMetricSelected(len(p.positions), func(i int) int { return int(p.positions[i]) })
 		if err != nil {
 			return err
 		}
@@ -536,35 +536,35 @@ func (l *familyLister) collect(postings []posting, found map[string]bool) error 
 	return nil
 }
 
-// anySelected reports whether the filter selects the metric at one of n ascending positions.
-func (l *familyLister) anySelected(n int, position func(int) int) (bool, error) {
+// anyMetricSelected reports whether the filter selects the metric at one of n ascending positions.
+func (l *familyLister) anyMetricSelected(n int, position func(int) int) (bool, error) {
 	mayBeLive := false
 	for i := n - 1; i >= 0; i-- {
 		l.db.mu.RLock()
 		for ; i >= 0; i-- {
 			p := position(i)
-			if !l.hasPassed(p) {
+			if !l.meetsLabelConditions(p) {
 				continue
 			}
-			if mayBeLive = mayBeLive || l.mayBeLive(l.metrics[p]); l.maySelect(l.metrics[p]) {
+			if mayBeLive = mayBeLive || l.mayBeLive(l.metrics[p]); l.maySelectMetric(l.metrics[p]) {
 				break
 			}
 		}
 		l.db.mu.RUnlock()
-		if i < 0 || !l.matches(position(i)) {
+		if i < 0 || !l.isSelectedAndVisible(position(i)) {
 			continue
 		}
 		p := position(i)
-		ok, known := l.confirmed[p]
+		ok, known := l.selectedByPosition[p]
 		if !known {
 			var err error
-			if ok, err = l.confirmByCounters(l.metrics[p]); err != nil {
+			if ok, err = l.isSelectedByCounters(l.metrics[p]); err != nil {
 				return false, err
 			}
-			if l.confirmed == nil {
-				l.confirmed = make(map[int]bool)
+			if l.selectedByPosition == nil {
+				l.selectedByPosition = make(map[int]bool)
 			}
-			l.confirmed[p] = ok
+			l.selectedByPosition[p] = ok
 		}
 		if ok {
 			return true, nil
@@ -573,5 +573,5 @@ func (l *familyLister) anySelected(n int, position func(int) int) (bool, error) 
 	if !mayBeLive {
 		return false, nil
 	}
-	return l.anyLive(n, position)
+	return l.anyMetricLive(n, position)
 }

@@ -53,7 +53,7 @@ func bruteForce(ctx context.Context, db *DB, live map[seriesName][]window.Span, 
 		}
 	}
 	for s, spans := range live {
-		if m, visible := window.Metric(s.metric), visibilityOf(ctx).match; slices.ContainsFunc(spans, within) && (visible == nil || visible(m)) {
+		if m, visible := window.Metric(s.metric), visibilityOf(ctx).isVisible; slices.ContainsFunc(spans, within) && (visible == nil || visible(m)) {
 			selected[m] = append(selected[m], s.node)
 		}
 	}
@@ -94,7 +94,7 @@ func randomFilter(random *rand.Rand, selectors []string, times []int64) (context
 	case 1:
 		ctx = Visible(ctx, func(m window.Metric) bool { return len(m)%2 == 0 })
 	}
-	sel := selectorOf(window.Metric(selectors[random.IntN(len(selectors))]))
+	sel := parseSelector(window.Metric(selectors[random.IntN(len(selectors))]))
 	f := Filter{Names: [][]string{nil, nil, {"m"}, {"n", "m", "o", "n"}, {}}[random.IntN(5)]}
 	if _, closed := sel.Metric(); !closed {
 		for _, c := range sel.Conditions() {
@@ -229,7 +229,7 @@ func TestListings_EqualBruteForce(t *testing.T) {
 				mustApply(t, db, batches(index, now*1000, batch(step, 1, now*1000, deltas...)))
 			}
 			if n := random.IntN(10); n < 2 {
-				db.rowsPerTx = []int{3, 1 << 16}[random.IntN(2)] // may leave rows of a quarantine unmoved
+				db.maintenanceRowsPerTx = []int{3, 1 << 16}[random.IntN(2)] // may leave rows of a quarantine unmoved
 				mustFlush(t, db)
 				if n == 0 {
 					if err := db.Kill(); err != nil {

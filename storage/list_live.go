@@ -12,19 +12,19 @@ import (
 // cheaper to read than liveness, so listings use the functions in this file only for the candidates
 // that the counters did not confirm.
 
-// liveScanBatch is how many metrics anyLive scans together. A larger value seeks less often, but
+// liveScanBatch is how many metrics anyMetricLive scans together. A larger value seeks less often, but
 // plans more rows that are not needed.
 const liveScanBatch = 32
 
-// anyLive reports whether a matching metric at one of n ascending positions has a
+// anyMetricLive reports whether a matching metric at one of n ascending positions has a
 // selected series that was live in the span.
-func (l *familyLister) anyLive(n int, position func(int) int) (bool, error) {
+func (l *familyLister) anyMetricLive(n int, position func(int) int) (bool, error) {
 	l.applyNodeFilter()
 	var room [liveScanBatch]*metric
 	for i := n - 1; i >= 0; {
 		batch := room[:0]
 		for ; i >= 0 && len(batch) < liveScanBatch; i-- {
-			if p := position(i); l.matches(p) {
+			if p := position(i); l.isSelectedAndVisible(p) {
 				batch = append(batch, l.metrics[p])
 			}
 		}
@@ -55,7 +55,7 @@ func (l *familyLister) appendLiveIDs(ids []string) ([]string, error) {
 }
 
 // appendLiveNodes appends the wanted nodes that were live in a metric and are not among nodes.
-func (l *lister) appendLiveNodes(nodes []uint32, m *metric) ([]uint32, error) {
+func (l *listingEvaluator) appendLiveNodes(nodes []uint32, m *metric) ([]uint32, error) {
 	// Exclude the known nodes for now; most metrics then have no row to read.
 	known := len(nodes)
 	for _, n := range nodes {
@@ -74,22 +74,22 @@ func (l *lister) appendLiveNodes(nodes []uint32, m *metric) ([]uint32, error) {
 // applyNodeFilter evaluates the node condition for the wanted nodes that the family may have, so that
 // no row is read for the others.
 func (l *familyLister) applyNodeFilter() {
-	if l.filter.Node == nil || l.nodesTested {
+	if l.filter.Node == nil || l.nodeFilterApplied {
 		return
 	}
-	l.nodesTested = true
+	l.nodeFilterApplied = true
 	wanted := l.wantedNodes()
 	var groups []uint32
 	l.db.mu.RLock()
 	for group := range wanted.Words() {
-		if l.family.liveGroups.has(group) {
+		if l.family.livenessNodeGroups.has(group) {
 			groups = append(groups, group)
 		}
 	}
 	l.db.mu.RUnlock()
 	for _, group := range groups {
 		for slot := range rows.Slots(wanted.Word(group)) {
-			l.wants(group*rows.GroupSize + uint32(slot))
+			l.wantsNode(group*rows.GroupSize + uint32(slot))
 		}
 	}
 }

@@ -28,15 +28,15 @@ func (db *DB) FirstValue(ctx context.Context, f Filter) (int64, error) {
 	err := db.eachFamily(ctx, f, func(l *familyLister) error {
 		var metrics []*metric
 		for p, m := range l.metrics {
-			if l.matches(p) {
+			if l.isSelectedAndVisible(p) {
 				metrics = append(metrics, m)
 			}
 		}
 		db.mu.RLock()
 		defer db.mu.RUnlock()
 		for _, m := range metrics {
-			if !m.extent.Empty() {
-				first = min(first, max(m.extent.From, l.visibleState.oldestKept(true)))
+			if !m.valueSpan.Empty() {
+				first = min(first, max(m.valueSpan.From, l.visibleState.oldestRetainedTime(true)))
 			}
 		}
 		return nil

@@ -11,7 +11,7 @@ import (
 // Liveness records when each series was live. A signal is a value, a liveness report or the end of
 // a series, in one base bucket. Apply appends a signal to the head for every delta and report. The
 // flush folds the signals into the stored rows, and readers fold them into copies of those rows.
-// Both use livenessFold in log order, so the result does not depend on when a member flushes. See
+// Both use livenessRowUpdater in log order, so the result does not depend on when a member flushes. See
 // "Liveness" in DESIGN.md.
 //
 // The constants are part of ClusterFormat2. Changing one needs a new format.
@@ -43,56 +43,56 @@ type SeriesReport struct {
 // copy is a snapshot.
 type livenessLog struct {
 	events []livenessEvent
-	stamps []livenessStamp
+	clocks []livenessEventClock
 }
 
 // livenessEvent records a value, report or end of one series, or the deletion of some series of a
 // liveness row.
 type livenessEvent struct {
-	key    rows.LivenessKey
-	at     int64  // start of the base bucket; for a deletion, the mask of the slots
-	stamp  uint32 // index into stamps
-	slot   uint8
-	signal rows.Signal
-	delete bool
+	key           rows.LivenessKey
+	at            int64  // start of the base bucket; for a deletion, the mask of the slots
+	clockIndex    uint32 // index into stamps
+	nodeInGroup   uint8
+	signal        rows.Signal
+	deletesSeries bool
 }
 
 const livenessEventBytes = 24
 
-// livenessStamp holds the log clock, in minutes, and the retention cutoff at the log entry of an
+// livenessEventClock holds the log clock, in minutes, and the retention cutoff at the log entry of an
 // event.
-type livenessStamp struct{ minute, cutoff int64 }
+type livenessEventClock struct{ logClockMinute, retentionCutoff int64 }
 
-// livenessStamp returns the stamp for events that are applied now. Liveness has the same retention
+// livenessEventClock returns the stamp for events that are applied now. Liveness has the same retention
 // as node rows.
-func (s *state) livenessStamp() livenessStamp {
-	stamp := livenessStamp{minute: s.clockMs / 60_000, cutoff: window.MinTime}
-	if n := len(s.cutoffs.node); n > 0 {
-		stamp.cutoff = s.cutoffs.node[n-1]
+func (s *state) livenessEventClock() livenessEventClock {
+	stamp := livenessEventClock{logClockMinute: s.clockMs / 60_000, retentionCutoff: window.MinTime}
+	if n := len(s.cutoffs.nodeRows); n > 0 {
+		stamp.retentionCutoff = s.cutoffs.nodeRows[n-1]
 	}
 	return stamp
 }
 
-// logLiveness appends an event to the head. DB.mu is held.
-func (db *DB) logLiveness(e livenessEvent) {
+// appendLivenessEvent appends an event to the head. DB.mu is held.
+func (db *DB) appendLivenessEvent(e livenessEvent) {
 	if db.cluster.Format < ClusterFormat2 {
 		return
 	}
-	h, stamp := db.currentHead, db.liveState.livenessStamp()
+	h, stamp := db.currentHead, db.appliedState.livenessEventClock()
 	l := &h.liveness
-	if n := len(l.stamps); n == 0 || l.stamps[n-1] != stamp {
-		l.stamps = append(l.stamps, stamp)
+	if n := len(l.clocks); n == 0 || l.clocks[n-1] != stamp {
+		l.clocks = append(l.clocks, stamp)
 	}
-	e.stamp = uint32(len(l.stamps) - 1)
-	l.events = appendDoubling(l.events, e)
-	h.bytes += livenessEventBytes
+	e.clockIndex = uint32(len(l.clocks) - 1)
+	l.events = appendWithDoubledCapacity(l.events, e)
+	h.sizeBytes += livenessEventBytes
 	h.needsFlush = true
 }
 
-// applySignal records a value, report or end of a series in the base bucket that starts at the
+// applyLivenessSignal records a value, report or end of a series in the base bucket that starts at the
 // given time. DB.mu is held.
-func (db *DB) applySignal(m *metric, node uint32, at int64, signal rows.Signal) {
-	if m.isShadow {
+func (db *DB) applyLivenessSignal(m *metric, node uint32, at int64, signal rows.Signal) {
+	if m.holdsQuarantined {
 		// A quarantined value still shows that the original series is live.
 		if m = db.catalogue.metricsByName[m.name[len(rows.ShadowMark):]]; m == nil {
 			return
@@ -102,14 +102,14 @@ func (db *DB) applySignal(m *metric, node uint32, at int64, signal rows.Signal) 
 		return
 	}
 	span := rows.LiveSpan{First: at, Last: at, Signal: signal}
-	db.catalogue.extendLive(m, node, span)
-	db.catalogue.activeIndex.observe(m, node, span, db.liveState.clockMs/60_000)
+	db.catalogue.extendLiveTimeBounds(m, node, span)
+	db.catalogue.recentSeries.recordWrite(m, node, span, db.appliedState.clockMs/60_000)
 	key := rows.LivenessKey{Group: node / rows.GroupSize, Metric: m.number}
-	db.logLiveness(livenessEvent{key: key, at: at, slot: uint8(node % rows.GroupSize), signal: signal})
+	db.appendLivenessEvent(livenessEvent{key: key, at: at, nodeInGroup: uint8(node % rows.GroupSize), signal: signal})
 }
 
-// applyReports records reports. DB.mu is held.
-func (db *DB) applyReports(list []SeriesReport) {
+// applyLivenessReports records reports. DB.mu is held.
+func (db *DB) applyLivenessReports(list []SeriesReport) {
 	if db.cluster.Format < ClusterFormat2 {
 		return
 	}
@@ -127,7 +127,7 @@ func (db *DB) applyReports(list []SeriesReport) {
 		if r.Ended {
 			signal = rows.SignalEnd
 		}
-		db.applySignal(m, node, db.cluster.Tiers.Base().Floor(r.At), signal)
+		db.applyLivenessSignal(m, node, db.cluster.Tiers.Base().Floor(r.At), signal)
 	}
 }
 
@@ -141,7 +141,7 @@ func (db *DB) deleteLiveness(m *metric, d *Deletion) {
 	// Members may differ in the groups that have no rows, and deleting from those has no
 	// effect.
 	var groups rows.NodeSet
-	m.addLivenessGroups(&groups)
+	m.addLivenessNodeGroups(&groups)
 	for _, group := range groups.AppendTo(nil) {
 		var mask uint64
 		first := group * rows.GroupSize
@@ -151,36 +151,36 @@ func (db *DB) deleteLiveness(m *metric, d *Deletion) {
 			}
 		}
 		if mask != 0 {
-			db.catalogue.activeIndex.removeSeries(m, group, mask)
-			db.logLiveness(livenessEvent{key: rows.LivenessKey{Group: group, Metric: m.number}, at: int64(mask), delete: true})
+			db.catalogue.recentSeries.removeSeries(m, group, mask)
+			db.appendLivenessEvent(livenessEvent{key: rows.LivenessKey{Group: group, Metric: m.number}, at: int64(mask), deletesSeries: true})
 		}
 	}
 }
 
-// extendLive widens the time extents of a metric and a node to cover a live span. DB.mu is held.
-func (c *catalogue) extendLive(m *metric, node uint32, s rows.LiveSpan) {
-	span := liveTime(s, c.activeIndex.base)
-	m.liveExtent = enclosingSpan(m.liveExtent, span)
-	c.nodeExtents.extend(node, span.From, span.To-1)
+// extendLiveTimeBounds widens the time extents of a metric and a node to cover a live span. DB.mu is held.
+func (c *catalogue) extendLiveTimeBounds(m *metric, node uint32, s rows.LiveSpan) {
+	span := liveTimeOfSpan(s, c.recentSeries.baseWidth)
+	m.liveSpan = enclosingSpan(m.liveSpan, span)
+	c.nodeTimeBounds.widenBounds(node, span.From, span.To-1)
 }
 
-// addLivenessGroups adds to groups every group of 64 nodes in which the metric may have a liveness
+// addLivenessNodeGroups adds to groups every group of 64 nodes in which the metric may have a liveness
 // row, in any snapshot. Nearly all follow from the nodes that had values. The others have series
 // that were only reported, quarantined or deleted. DB.mu is held.
-func (m *metric) addLivenessGroups(groups *rows.NodeSet) {
-	for r := range m.seenNodes.runs() {
+func (m *metric) addLivenessNodeGroups(groups *rows.NodeSet) {
+	for r := range m.nodesWithValues.runs() {
 		for group := r.first / rows.GroupSize; group <= r.last/rows.GroupSize; group++ {
 			groups.Add(group)
 		}
 	}
-	m.otherGroups.addTo(groups)
-	for group := range m.activity.groups {
+	m.livenessOnlyNodeGroups.addTo(groups)
+	for group := range m.activity.seriesByNodeGroup {
 		groups.Add(group)
 	}
 }
 
-// liveTime returns the time in which a span makes its series live.
-func liveTime(s rows.LiveSpan, base window.Width) window.Span {
+// liveTimeOfSpan returns the time in which a span makes its series live.
+func liveTimeOfSpan(s rows.LiveSpan, base window.Width) window.Span {
 	span := window.Span{From: s.First, To: s.Last + int64(base)}
 	if s.Signal == rows.SignalReport {
 		span.To += reportCoverSeconds
@@ -194,8 +194,8 @@ func withinLiveGap(earlier, later int64, base window.Width) bool {
 	return later-earlier-int64(base) <= maxLiveGapSeconds
 }
 
-// addSignal adds a value, report or end to the live spans of a series, in place.
-func addSignal(spans []rows.LiveSpan, at int64, signal rows.Signal, base window.Width) []rows.LiveSpan {
+// addLivenessSignal adds a value, report or end to the live spans of a series, in place.
+func addLivenessSignal(spans []rows.LiveSpan, at int64, signal rows.Signal, base window.Width) []rows.LiveSpan {
 	i := len(spans) - 1 // search for the last span that begins no later than at
 	for i >= 0 && spans[i].First > at {
 		i--
@@ -214,7 +214,7 @@ func addSignal(spans []rows.LiveSpan, at int64, signal rows.Signal, base window.
 	}
 	spans[i].Reported = spans[i].Reported || signal == rows.SignalReport
 	if i+1 < len(spans) && withinLiveGap(at, spans[i+1].First, base) {
-		return joinSpans(spans, i)
+		return joinLiveSpans(spans, i)
 	}
 	if len(spans) <= rows.MaxLiveSpans {
 		return spans
@@ -226,45 +226,45 @@ func addSignal(spans []rows.LiveSpan, at int64, signal rows.Signal, base window.
 			shortest = i
 		}
 	}
-	return joinSpans(spans, shortest)
+	return joinLiveSpans(spans, shortest)
 }
 
-// joinSpans joins spans i and i+1.
-func joinSpans(spans []rows.LiveSpan, i int) []rows.LiveSpan {
+// joinLiveSpans joins spans i and i+1.
+func joinLiveSpans(spans []rows.LiveSpan, i int) []rows.LiveSpan {
 	spans[i+1].First, spans[i+1].Reported = spans[i].First, spans[i].Reported || spans[i+1].Reported
 	return slices.Delete(spans, i, i+1)
 }
 
-// livenessFold applies liveness events to one decoded row at a time.
-type livenessFold struct {
+// livenessRowUpdater applies liveness events to one decoded row at a time.
+type livenessRowUpdater struct {
 	rows.LivenessRow
-	base window.Width
+	baseWidth window.Width
 }
 
-// apply applies a run of events. Each event first expires its series at the retention cutoff of its
+// applyEvents applies a run of events. Each event first expires its series at the retention cutoff of its
 // own log entry. Cutoffs only advance, so any span that a flush expired in between is expired here
 // too.
-func (f *livenessFold) apply(run livenessLog) {
+func (f *livenessRowUpdater) applyEvents(run livenessLog) {
 	for i := range run.events {
-		f.applyEvent(&run.events[i], run.stamps)
+		f.applyEvent(&run.events[i], run.clocks)
 	}
 }
 
-func (f *livenessFold) applyEvent(e *livenessEvent, stamps []livenessStamp) {
-	if e.delete {
+func (f *livenessRowUpdater) applyEvent(e *livenessEvent, stamps []livenessEventClock) {
+	if e.deletesSeries {
 		f.Present &^= uint64(e.at)
 		return
 	}
-	s, stamp := &f.Series[e.slot], stamps[e.stamp]
-	if f.Present&(1<<e.slot) == 0 {
-		f.Present, s.Spans = f.Present|1<<e.slot, s.Spans[:0]
+	s, stamp := &f.Series[e.nodeInGroup], stamps[e.clockIndex]
+	if f.Present&(1<<e.nodeInGroup) == 0 {
+		f.Present, s.Spans = f.Present|1<<e.nodeInGroup, s.Spans[:0]
 	}
-	f.expireSeries(s, stamp.cutoff)
-	s.WrittenMinute, s.Spans = stamp.minute, addSignal(s.Spans, e.at, e.signal, f.base)
+	f.expireSeries(s, stamp.retentionCutoff)
+	s.WrittenMinute, s.Spans = stamp.logClockMinute, addLivenessSignal(s.Spans, e.at, e.signal, f.baseWidth)
 }
 
-// expire drops the spans that end at or before cutoff, and reports whether there were any.
-func (f *livenessFold) expire(cutoff int64) (changed bool) {
+// dropExpiredSpans drops the spans that end at or before cutoff, and reports whether there were any.
+func (f *livenessRowUpdater) dropExpiredSpans(cutoff int64) (changed bool) {
 	for slot := range rows.Slots(f.Present) {
 		s := &f.Series[slot]
 		changed = f.expireSeries(s, cutoff) || changed
@@ -275,28 +275,28 @@ func (f *livenessFold) expire(cutoff int64) (changed bool) {
 	return changed
 }
 
-func (f *livenessFold) expireSeries(s *rows.SeriesLiveness, cutoff int64) (changed bool) {
-	for len(s.Spans) > 0 && liveTime(s.Spans[0], f.base).To <= cutoff {
+func (f *livenessRowUpdater) expireSeries(s *rows.SeriesLiveness, cutoff int64) (changed bool) {
+	for len(s.Spans) > 0 && liveTimeOfSpan(s.Spans[0], f.baseWidth).To <= cutoff {
 		s.Spans, changed = slices.Delete(s.Spans, 0, 1), true
 	}
 	return changed
 }
 
-// livenessRun is a range of consecutive events of one row.
-type livenessRun struct {
-	key      rows.LivenessKey
-	log      int // index of the livenessLog that holds the events
-	from, to int
+// livenessEventRange is a range of consecutive events of one row.
+type livenessEventRange struct {
+	key            rows.LivenessKey
+	log            int // index of the livenessLog that holds the events
+	firstEvent, to int
 }
 
-func (r livenessRun) eventsIn(logs []livenessLog) livenessLog {
-	return livenessLog{events: logs[r.log].events[r.from:r.to], stamps: logs[r.log].stamps}
+func (r livenessEventRange) eventsIn(logs []livenessLog) livenessLog {
+	return livenessLog{events: logs[r.log].events[r.firstEvent:r.to], clocks: logs[r.log].clocks}
 }
 
-// livenessRuns splits the wanted events of logs into runs, sorted by key and then in log order.
+// splitEventsByRow splits the wanted events of logs into runs, sorted by key and then in log order.
 // A nil want selects all events.
-func livenessRuns(logs []livenessLog, want func(*livenessEvent) bool) []livenessRun {
-	var runs []livenessRun
+func splitEventsByRow(logs []livenessLog, want func(*livenessEvent) bool) []livenessEventRange {
+	var runs []livenessEventRange
 	for n, l := range logs {
 		for i := range l.events {
 			e := &l.events[i]
@@ -306,15 +306,15 @@ func livenessRuns(logs []livenessLog, want func(*livenessEvent) bool) []liveness
 			if last := len(runs) - 1; last >= 0 && runs[last].key == e.key && runs[last].log == n && runs[last].to == i {
 				runs[last].to++
 			} else {
-				runs = appendDoubling(runs, livenessRun{e.key, n, i, i + 1})
+				runs = appendWithDoubledCapacity(runs, livenessEventRange{e.key, n, i, i + 1})
 			}
 		}
 	}
-	slices.SortFunc(runs, func(a, b livenessRun) int {
+	slices.SortFunc(runs, func(a, b livenessEventRange) int {
 		if a.key != b.key {
 			return compareLivenessKeys(a.key, b.key)
 		}
-		return cmp.Or(a.log-b.log, a.from-b.from)
+		return cmp.Or(a.log-b.log, a.firstEvent-b.firstEvent)
 	})
 	return runs
 }
@@ -347,6 +347,6 @@ func (db *DB) NeededReports(list []SeriesReport) []SeriesReport {
 		case r.Ended:
 			return r.At < s.Last || r.At == s.Last && s.Signal == rows.SignalEnd
 		}
-		return r.At < liveTime(s.LiveSpan, base).To
+		return r.At < liveTimeOfSpan(s.LiveSpan, base).To
 	})
 }

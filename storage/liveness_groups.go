@@ -30,73 +30,73 @@ type LiveGroup struct {
 // not zero. A delete of all time removes its past. A delete of a shorter span leaves it live,
 // without values.
 func (db *DB) LiveGroups(ctx context.Context, f Filter, groupBy []string, byNode bool) ([]LiveGroup, error) {
-	g := liveGrouper{groupBy: groupBy, byNode: byNode, limit: db.limits.liveGroups, byValues: make(map[string]uint32), byKey: make(map[uint64]int)}
+	g := liveGroupCollector{groupBy: groupBy, byNode: byNode, maxGroups: db.queryLimits.maxLiveGroups, labelSetIndexByValues: make(map[string]uint32), groupIndexByKey: make(map[uint64]int)}
 	if err := db.eachFamily(ctx, f, g.addFamily); err != nil {
 		return nil, err
 	}
 	return g.groups, nil
 }
 
-// liveGrouper collects the result of LiveGroups.
-type liveGrouper struct {
-	groupBy []string
-	byNode  bool
-	limit   int
+// liveGroupCollector collects the result of LiveGroups.
+type liveGroupCollector struct {
+	groupBy   []string
+	byNode    bool
+	maxGroups int
 
-	labelSets [][]window.Label  // the distinct labels of the groups
-	byValues  map[string]uint32 // maps labelValuesKey(labels) to an index in labelSets
-	groups    []LiveGroup       // parallel to labelSets unless byNode
-	byKey     map[uint64]int    // if byNode: maps (label set, node) to an index in groups
+	labelSets             [][]window.Label  // the distinct labels of the groups
+	labelSetIndexByValues map[string]uint32 // maps labelValuesKey(labels) to an index in labelSets
+	groups                []LiveGroup       // parallel to labelSets unless byNode
+	groupIndexByKey       map[uint64]int    // if byNode: maps (label set, node) to an index in groups
 }
 
-func (g *liveGrouper) addFamily(l *familyLister) error {
+func (g *liveGroupCollector) addFamily(l *familyLister) error {
 	metrics := l.matchingInFamily()
 	l.applyNodeFilter()
-	classes, count := l.classify(g.groupBy)
+	classes, count := l.partitionByLabels(g.groupBy)
 	labelSets := make([]uint32, count) // per class, its index in g.labelSets plus 1
 	add := func(m *metric, node uint32, spans []window.Span) error {
-		set := &labelSets[classes[m.position]]
+		set := &labelSets[classes[m.indexInFamily]]
 		if *set == 0 {
 			*set = g.labelSetOf(m) + 1
 		}
-		return g.add(l.lister, *set-1, node, spans)
+		return g.add(l.listingEvaluator, *set-1, node, spans)
 	}
 	if err := l.eachLiveSeries(metrics, add); err != nil {
 		return err
 	}
-	return l.eachEarlySeries(metrics, add)
+	return l.eachSeriesBeforeLiveness(metrics, add)
 }
 
 // labelSetOf returns the position of the labels of a metric's group in g.labelSets.
-func (g *liveGrouper) labelSetOf(m *metric) uint32 {
-	labels := m.text().Group(g.groupBy)
+func (g *liveGroupCollector) labelSetOf(m *metric) uint32 {
+	labels := m.nameWithLabels().Group(g.groupBy)
 	key := labelValuesKey(labels)
-	set, ok := g.byValues[key]
+	set, ok := g.labelSetIndexByValues[key]
 	if !ok {
 		set = uint32(len(g.labelSets))
-		g.byValues[key], g.labelSets = set, appendDoubling(g.labelSets, labels)
+		g.labelSetIndexByValues[key], g.labelSets = set, appendWithDoubledCapacity(g.labelSets, labels)
 	}
 	return set
 }
 
 // add adds the spans of a series to its group.
-func (g *liveGrouper) add(l *lister, set, node uint32, spans []window.Span) error {
+func (g *liveGroupCollector) add(l *listingEvaluator, set, node uint32, spans []window.Span) error {
 	at, id := int(set), window.AllNodes
 	if g.byNode {
 		key, ok := uint64(set)<<32|uint64(node), false
-		if at, ok = g.byKey[key]; !ok {
+		if at, ok = g.groupIndexByKey[key]; !ok {
 			at, id = len(g.groups), l.nodes.id(node)
-			g.byKey[key] = at
+			g.groupIndexByKey[key] = at
 		}
 	}
 	if at == len(g.groups) {
-		if at == g.limit {
+		if at == g.maxGroups {
 			return &window.InputError{
-				Field: "group_by", Reason: window.ReasonTooMany, Limit: fmt.Sprint(g.limit),
-				Message: fmt.Sprintf("more than %d groups of series were live: narrow the selector, group by fewer labels, or ask for a shorter span", g.limit),
+				Field: "group_by", Reason: window.ReasonTooMany, Limit: fmt.Sprint(g.maxGroups),
+				Message: fmt.Sprintf("more than %d groups of series were live: narrow the selector, group by fewer labels, or ask for a shorter span", g.maxGroups),
 			}
 		}
-		g.groups = appendDoubling(g.groups, LiveGroup{Labels: g.labelSets[set], Node: id})
+		g.groups = appendWithDoubledCapacity(g.groups, LiveGroup{Labels: g.labelSets[set], Node: id})
 	}
 	for _, s := range spans {
 		g.groups[at].Spans = addSpan(g.groups[at].Spans, s)
@@ -104,11 +104,11 @@ func (g *liveGrouper) add(l *lister, set, node uint32, spans []window.Span) erro
 	return nil
 }
 
-// classify partitions the metrics by their values of the given labels, and returns a class below
+// partitionByLabels partitions the metrics by their values of the given labels, and returns a class below
 // count for each position. Only one metric per class then needs its labels parsed.
-func (l *familyLister) classify(labels []string) (classes []uint32, count uint32) {
+func (l *familyLister) partitionByLabels(labels []string) (classes []uint32, count uint32) {
 	classes = make([]uint32, len(l.metrics))
-	if !l.indexed {
+	if !l.hasLabelIndex {
 		for p := range classes {
 			classes[p] = uint32(p)
 		}
@@ -120,11 +120,11 @@ func (l *familyLister) classify(labels []string) (classes []uint32, count uint32
 		// for members of c that have the current value; it is stale if it is below first.
 		successor := make([]uint32, count)
 		l.db.mu.RLock()
-		if index := l.family.labels[label]; index != nil {
+		if index := l.family.labelIndexes[label]; index != nil {
 			for _, positions := range index.postings {
 				first := count
 				for _, p := range positions {
-					if !l.hasPassed(int(p)) {
+					if !l.meetsLabelConditions(int(p)) {
 						continue
 					}
 					next := &successor[classes[p]]
@@ -140,11 +140,11 @@ func (l *familyLister) classify(labels []string) (classes []uint32, count uint32
 	return classes, count
 }
 
-// eachEarlySeries is eachLiveSeries for the time before ClusterFormat2, which has no liveness
+// eachSeriesBeforeLiveness is eachLiveSeries for the time before ClusterFormat2, which has no liveness
 // records. It uses the first and last bucket of each series instead.
-func (l *lister) eachEarlySeries(metrics []*metric, fn func(m *metric, node uint32, spans []window.Span) error) error {
+func (l *listingEvaluator) eachSeriesBeforeLiveness(metrics []*metric, fn func(m *metric, node uint32, spans []window.Span) error) error {
 	within := l.liveSpan()
-	switch since := l.visibleState.livenessSince; {
+	switch since := l.visibleState.livenessEnabledAt; {
 	case since != 0:
 		within.To = min(within.To, since)
 	case l.cluster.Format >= ClusterFormat2:
@@ -160,7 +160,7 @@ func (l *lister) eachEarlySeries(metrics []*metric, fn func(m *metric, node uint
 		}
 		for node, c := range counters {
 			spans := addSpan(nil, c.Span(l.cluster.Tiers.Base()).Intersect(within))
-			if spans = l.outsideQuarantine(l.rulesOf(m), node, spans); len(spans) == 0 {
+			if spans = l.subtractQuarantinedTime(l.quarantineRulesOf(m), node, spans); len(spans) == 0 {
 				continue
 			}
 			if err := fn(m, node, spans); err != nil {

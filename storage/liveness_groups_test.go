@@ -35,11 +35,11 @@ func allLiveSeries(t testing.TB, db *DB) map[seriesName][]window.Span {
 	for i := range groups {
 		groups[i] = uint32(i)
 	}
-	err = v.eachLiveness(ctx, groups, nil, func(*metric) bool { return true }, func(k rows.LivenessKey, row *rows.LivenessRow) {
+	err = v.eachLivenessRow(ctx, groups, nil, func(*metric) bool { return true }, func(k rows.LivenessKey, row *rows.LivenessRow) {
 		for slot := range rows.Slots(row.Present) {
 			s := seriesName{v.metrics[k.Metric].name, v.nodes.id(k.Group*rows.GroupSize + uint32(slot))}
 			for _, span := range row.Series[slot].Spans {
-				series[s] = append(series[s], unquarantined(db, s, liveTime(span, v.cluster.Tiers.Base()).Intersect(v.visibleState.retainedSpan(false)))...)
+				series[s] = append(series[s], unquarantined(db, s, liveTimeOfSpan(span, v.cluster.Tiers.Base()).Intersect(v.visibleState.retainedSpan(false)))...)
 			}
 		}
 	})
@@ -54,7 +54,7 @@ func bruteLiveGroups(ctx context.Context, series map[seriesName][]window.Span, f
 	var all []LiveGroup
 	for s, spans := range series {
 		m := window.Metric(s.metric)
-		visible := visibilityOf(ctx).match
+		visible := visibilityOf(ctx).isVisible
 		if f.Names != nil && !slices.Contains(f.Names, m.Name()) || f.Node != nil && !f.Node(s.node) || visible != nil && !visible(m) ||
 			slices.ContainsFunc(f.Labels, func(c LabelCondition) bool { return !c.Match(m.Group([]string{c.Label()})[0].Value) }) {
 			continue
@@ -123,7 +123,7 @@ func TestLiveGroups_FindsIdleNodeBesideReplacedOne(t *testing.T) {
 
 func TestLiveGroups_BoundsGroups(t *testing.T) {
 	db := newLiveDB(t, ClusterFormat2, window.ForeverTiers())
-	db.limits.liveGroups = 2
+	db.queryLimits.maxLiveGroups = 2
 	for _, node := range []string{"a", "b", "c"} {
 		db.values("m", node, 100)
 	}
@@ -168,7 +168,7 @@ func (db *liveDB) scrape(day, services, pods, labelSets int) {
 func TestLiveGroups_SkipsReplacedPods(t *testing.T) {
 	db, span := rollOuts(t, 10, 2, 32, 10)
 	err := db.eachFamily(ctx, Filter{Span: span}, func(l *familyLister) error {
-		if plan := l.planRows(l.metrics); len(plan) != 1 {
+		if plan := l.planLivenessRows(l.metrics); len(plan) != 1 {
 			t.Errorf("the scan reads %d node groups, want 1", len(plan))
 		}
 		return nil

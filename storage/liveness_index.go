@@ -16,34 +16,34 @@ const indexedMinutes = 24 * 60
 // An entry is created when the node first appears, or at Open, and then only grows. It therefore
 // lists every metric of the node in any snapshot. A node that returns after its entry was evicted
 // gets no entry until the next Open. Results do not depend on the index. DB.mu guards it.
-type livenessIndex map[uint32]*indexedGroup
+type livenessIndex map[uint32]*livenessIndexGroup
 
-// indexedGroup holds the index entries of 64 consecutive nodes. Such nodes usually send together,
+// livenessIndexGroup holds the index entries of 64 consecutive nodes. Such nodes usually send together,
 // which gives Apply good locality.
-type indexedGroup struct {
-	present uint64 // bit i is set if nodes[i] is valid
-	nodes   [rows.GroupSize]indexedNode
+type livenessIndexGroup struct {
+	nodeMask uint64 // bit i is set if nodes[i] is valid
+	nodes    [rows.GroupSize]livenessIndexNode
 }
 
-type indexedNode struct {
-	metrics    runSet // numbers of the metrics for which the node had a value or report
-	liveMinute int64  // log clock at which the node was last seen alive
+type livenessIndexNode struct {
+	metrics        runLengthSet // numbers of the metrics for which the node had a value or report
+	lastLiveMinute int64        // log clock at which the node was last seen alive
 }
 
 // addNode creates an empty entry for a node.
 func (x livenessIndex) addNode(node uint32, liveMinute int64) {
 	g := x[node/rows.GroupSize]
 	if g == nil {
-		g = new(indexedGroup)
+		g = new(livenessIndexGroup)
 		x[node/rows.GroupSize] = g
 	}
-	g.present |= 1 << (node % rows.GroupSize)
-	g.nodes[node%rows.GroupSize] = indexedNode{liveMinute: liveMinute}
+	g.nodeMask |= 1 << (node % rows.GroupSize)
+	g.nodes[node%rows.GroupSize] = livenessIndexNode{lastLiveMinute: liveMinute}
 }
 
 // find returns the entry of a node, nil if it has none.
-func (x livenessIndex) find(node uint32) *indexedNode {
-	if g := x[node/rows.GroupSize]; g != nil && g.present>>(node%rows.GroupSize)&1 == 1 {
+func (x livenessIndex) find(node uint32) *livenessIndexNode {
+	if g := x[node/rows.GroupSize]; g != nil && g.nodeMask>>(node%rows.GroupSize)&1 == 1 {
 		return &g.nodes[node%rows.GroupSize]
 	}
 	return nil
@@ -59,15 +59,15 @@ func (x livenessIndex) add(node, metric uint32) {
 // evict drops the nodes that have not been alive for indexedMinutes.
 func (x livenessIndex) evict(now int64, alive func(node uint32) bool) {
 	for group, g := range x {
-		for slot := range rows.Slots(g.present) {
+		for slot := range rows.Slots(g.nodeMask) {
 			// the clock may have been rewound
-			if n := &g.nodes[slot]; alive(group*rows.GroupSize+uint32(slot)) || n.liveMinute > now {
-				n.liveMinute = now
-			} else if now-n.liveMinute > indexedMinutes {
-				*n, g.present = indexedNode{}, g.present&^(1<<slot)
+			if n := &g.nodes[slot]; alive(group*rows.GroupSize+uint32(slot)) || n.lastLiveMinute > now {
+				n.lastLiveMinute = now
+			} else if now-n.lastLiveMinute > indexedMinutes {
+				*n, g.nodeMask = livenessIndexNode{}, g.nodeMask&^(1<<slot)
 			}
 		}
-		if g.present == 0 {
+		if g.nodeMask == 0 {
 			delete(x, group)
 		}
 	}
@@ -91,38 +91,38 @@ type livenessIndexer struct {
 	index livenessIndex
 	now   int64 // log clock, in minutes
 
-	group        uint32
-	indexedSlots uint64     // bit mask of the group's nodes that have an index entry
-	rows         []rowSlots // rows of the current group read so far
+	nodeGroup       uint32
+	indexedNodeMask uint64           // bit mask of the group's nodes that have an index entry
+	groupRows       []metricNodeMask // rows of the current group read so far
 }
 
-// rowSlots is the bit mask of the nodes in one metric's liveness row.
-type rowSlots struct {
-	metric uint32
-	slots  uint64
+// metricNodeMask is the bit mask of the nodes in one metric's liveness row.
+type metricNodeMask struct {
+	metric   uint32
+	nodeMask uint64
 }
 
 func (b *livenessIndexer) addRow(k rows.LivenessKey, row *rows.LivenessRow) {
-	if k.Group != b.group {
-		b.finishGroup()
-		b.group = k.Group
+	if k.Group != b.nodeGroup {
+		b.finishNodeGroup()
+		b.nodeGroup = k.Group
 	}
-	b.rows = append(b.rows, rowSlots{k.Metric, row.Present})
-	for slot := range rows.Slots(row.Present &^ b.indexedSlots) {
+	b.groupRows = append(b.groupRows, metricNodeMask{k.Metric, row.Present})
+	for slot := range rows.Slots(row.Present &^ b.indexedNodeMask) {
 		if written := row.Series[slot].WrittenMinute; b.now-written <= indexedMinutes {
-			b.indexedSlots |= 1 << slot
+			b.indexedNodeMask |= 1 << slot
 			b.index.addNode(k.Group*rows.GroupSize+uint32(slot), written)
 		}
 	}
 }
 
-// finishGroup fills in the entries of the current group. Which nodes have an entry is known only
+// finishNodeGroup fills in the entries of the current group. Which nodes have an entry is known only
 // after its last row.
-func (b *livenessIndexer) finishGroup() {
-	for _, r := range b.rows {
-		for slot := range rows.Slots(r.slots & b.indexedSlots) {
-			b.index.add(b.group*rows.GroupSize+uint32(slot), r.metric)
+func (b *livenessIndexer) finishNodeGroup() {
+	for _, r := range b.groupRows {
+		for slot := range rows.Slots(r.nodeMask & b.indexedNodeMask) {
+			b.index.add(b.nodeGroup*rows.GroupSize+uint32(slot), r.metric)
 		}
 	}
-	b.indexedSlots, b.rows = 0, b.rows[:0]
+	b.indexedNodeMask, b.groupRows = 0, b.groupRows[:0]
 }

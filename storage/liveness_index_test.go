@@ -46,7 +46,7 @@ func TestLivenessIndex_FindsEverySeries(t *testing.T) {
 		if count := v.nodes.len(); count > 0 {
 			nodes := newNodeSet([]uint32{r.Uint32N(count), count - 1 - r.Uint32N(min(count, 10))})
 			for _, n := range nodes.AppendTo(nil) {
-				indexed[db.catalogue.activeIndex.metricsByNode.find(n) != nil]++
+				indexed[db.catalogue.recentSeries.metricsByNode.find(n) != nil]++
 			}
 			if got, want := seriesSpans(t, v, nodes, nodes), seriesSpans(t, v, nil, nodes); !reflect.DeepEqual(got, want) {
 				t.Fatalf("step %d: series of %v = %v, want %v", step, nodes.AppendTo(nil), got, want)
@@ -59,11 +59,11 @@ func TestLivenessIndex_FindsEverySeries(t *testing.T) {
 	}
 }
 
-// seriesSpans calls eachLiveness for the requested nodes, and returns the spans of the wanted ones.
+// seriesSpans calls eachLivenessRow for the requested nodes, and returns the spans of the wanted ones.
 func seriesSpans(t *testing.T, v *view, requested, wanted *rows.NodeSet) map[rows.SeriesKey][]rows.LiveSpan {
 	t.Helper()
 	spans := make(map[rows.SeriesKey][]rows.LiveSpan)
-	err := v.eachLiveness(ctx, []uint32{0, 1, 2}, requested, func(*metric) bool { return true }, func(k rows.LivenessKey, row *rows.LivenessRow) {
+	err := v.eachLivenessRow(ctx, []uint32{0, 1, 2}, requested, func(*metric) bool { return true }, func(k rows.LivenessKey, row *rows.LivenessRow) {
 		for slot := range rows.Slots(row.Present & wanted.Word(k.Group)) {
 			spans[rows.SeriesKey{Metric: k.Metric, Node: k.Group*rows.GroupSize + uint32(slot)}] = slices.Clone(row.Series[slot].Spans)
 		}

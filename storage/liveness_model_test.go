@@ -80,7 +80,7 @@ func (m *tierModel) signal(metric, node string, sig signalAt) {
 func (m *tierModel) expireSignals() {
 	for s := range m.signals {
 		for _, span := range m.spansOf(s) {
-			if span.To <= m.kept.node[len(m.tiers)-1] {
+			if span.To <= m.kept.nodeRows[len(m.tiers)-1] {
 				m.signals[s] = slices.DeleteFunc(m.signals[s], func(sig signalAt) bool { return span.Contains(sig.at) })
 			}
 		}
@@ -175,7 +175,7 @@ func (m *tierMachine) liveSeries() map[seriesName][]window.Span {
 	series := make(map[seriesName][]window.Span)
 	for s := range m.signals {
 		for _, span := range m.spansOf(s) {
-			span.From = max(span.From, m.kept.node[len(m.tiers)-1])
+			span.From = max(span.From, m.kept.nodeRows[len(m.tiers)-1])
 			series[s] = append(series[s], unquarantined(m.db, s, span.Span)...)
 		}
 	}
@@ -191,7 +191,7 @@ func unquarantined(db *DB, s seriesName, span window.Span) (parts []window.Span)
 		cuts = append(cuts, r.Span.From, r.Span.To)
 	}
 	slices.Sort(cuts)
-	w := ruleList(list).compile().rulesFor(s.metric, ClusterFormat2)
+	w := quarantineRuleList(list).compile().rulesFor(s.metric, ClusterFormat2)
 	for i, at := range cuts[:len(cuts)-1] {
 		if span.Contains(at) && at < cuts[i+1] && !w.isQuarantined(s.node, at) {
 			parts = append(parts, window.Span{From: at, To: cuts[i+1]})

@@ -11,25 +11,25 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
-// eachLiveness calls fn, in key order, for the snapshot's liveness rows of the given ascending node
+// eachLivenessRow calls fn, in key order, for the snapshot's liveness rows of the given ascending node
 // groups and the wanted metrics. The row is valid until fn returns. If nodes is not nil, only the
 // series of those nodes are accurate, and rows without them may be skipped.
-func (v *view) eachLiveness(ctx context.Context, groups []uint32, nodes *rows.NodeSet, want func(*metric) bool, fn func(rows.LivenessKey, *rows.LivenessRow)) error {
+func (v *view) eachLivenessRow(ctx context.Context, groups []uint32, nodes *rows.NodeSet, want func(*metric) bool, fn func(rows.LivenessKey, *rows.LivenessRow)) error {
 	logs := []livenessLog{v.heads[0].liveness, v.heads[1].liveness}
 	wanted := newNodeSet(groups)
-	runs := livenessRuns(logs, func(e *livenessEvent) bool {
-		if nodes != nil && !e.delete && nodes.Word(e.key.Group)&(1<<e.slot) == 0 {
+	runs := splitEventsByRow(logs, func(e *livenessEvent) bool {
+		if nodes != nil && !e.deletesSeries && nodes.Word(e.key.Group)&(1<<e.nodeInGroup) == 0 {
 			return false
 		}
 		return wanted.Has(e.key.Group) && want(v.metrics[e.key.Metric])
 	})
-	fold := &livenessFold{base: v.cluster.Tiers.Base()}
-	cutoff := v.visibleState.livenessStamp().cutoff
+	fold := &livenessRowUpdater{baseWidth: v.cluster.Tiers.Base()}
+	cutoff := v.visibleState.livenessEventClock().retentionCutoff
 	emit := func(k rows.LivenessKey) {
 		for ; len(runs) > 0 && runs[0].key == k; runs = runs[1:] {
-			fold.apply(runs[0].eventsIn(logs))
+			fold.applyEvents(runs[0].eventsIn(logs))
 		}
-		if fold.expire(cutoff); fold.Present != 0 {
+		if fold.dropExpiredSpans(cutoff); fold.Present != 0 {
 			fn(k, &fold.LivenessRow)
 		}
 	}
@@ -45,7 +45,7 @@ func (v *view) eachLiveness(ctx context.Context, groups []uint32, nodes *rows.No
 		}
 		err := v.eachStoredLiveness(group, nodes, func(k rows.LivenessKey, key, value []byte) error {
 			if nodes != nil {
-				if present, err := storedNodeMask(key, value); err != nil || present&nodes.Word(group) == 0 {
+				if present, err := nodeMaskOfLivenessRow(key, value); err != nil || present&nodes.Word(group) == 0 {
 					return err
 				}
 			}
@@ -53,7 +53,7 @@ func (v *view) eachLiveness(ctx context.Context, groups []uint32, nodes *rows.No
 				return nil
 			}
 			emitUnstored(k)
-			if err := fold.load(key, value); err != nil {
+			if err := fold.loadRow(key, value); err != nil {
 				return err
 			}
 			emit(k)
@@ -67,8 +67,8 @@ func (v *view) eachLiveness(ctx context.Context, groups []uint32, nodes *rows.No
 	return nil
 }
 
-// storedNodeMask returns the bit mask of the nodes in a stored liveness row.
-func storedNodeMask(key, value []byte) (present uint64, err error) {
+// nodeMaskOfLivenessRow returns the bit mask of the nodes in a stored liveness row.
+func nodeMaskOfLivenessRow(key, value []byte) (present uint64, err error) {
 	payload, err := rows.Unseal(rows.TableLiveness, key, value)
 	if err == nil {
 		present, err = rows.PresentIn(payload)
@@ -81,7 +81,7 @@ func storedNodeMask(key, value []byte) (present uint64, err error) {
 
 // livenessCursor returns a cursor on the liveness rows of the file, or nil if it has none.
 func (v *view) livenessCursor() (*bbolt.Cursor, error) {
-	if v.fileState.livenessRows == 0 {
+	if v.fileState.livenessRowCount == 0 {
 		return nil, nil
 	}
 	table := v.tx.Bucket([]byte(rows.TableLiveness))
@@ -101,7 +101,7 @@ func (v *view) eachStoredLiveness(group uint32, nodes *rows.NodeSet, fn func(k r
 	if nodes != nil {
 		var metrics rows.NodeSet
 		v.db.mu.RLock()
-		indexed := v.catalogue.activeIndex.metricsByNode.addMetrics(&metrics, group, nodes.Word(group))
+		indexed := v.catalogue.recentSeries.metricsByNode.addMetrics(&metrics, group, nodes.Word(group))
 		v.db.mu.RUnlock()
 		if indexed {
 			return seekLiveness(cursor, group, metrics.AppendTo(nil), fn)
@@ -112,8 +112,8 @@ func (v *view) eachStoredLiveness(group uint32, nodes *rows.NodeSet, fn func(k r
 		switch {
 		case err != nil:
 			return livenessRowError(key, err)
-		case k.Metric >= v.fileState.metrics:
-			return livenessRowError(key, fmt.Errorf("metric number %d is out of range: the catalogue has %d metrics", k.Metric, v.fileState.metrics))
+		case k.Metric >= v.fileState.metricCount:
+			return livenessRowError(key, fmt.Errorf("metric number %d is out of range: the catalogue has %d metrics", k.Metric, v.fileState.metricCount))
 		case k.Group != group:
 			return nil
 		}
@@ -144,7 +144,7 @@ func seekLiveness(cursor *bbolt.Cursor, group uint32, metrics []uint32, fn func(
 		if bytes.Equal(key, wanted) {
 			err = fn(k, key, value)
 		} else {
-			err = checkNeighbours(cursor, key, value)
+			err = verifyNeighbourRows(cursor, key, value)
 			key = nil
 		}
 		if err != nil {
@@ -154,12 +154,12 @@ func seekLiveness(cursor *bbolt.Cursor, group uint32, metrics []uint32, fn func(
 	return nil
 }
 
-// checkNeighbours verifies the rows on both sides of a key that a seek did not find. The row may be
+// verifyNeighbourRows verifies the rows on both sides of a key that a seek did not find. The row may be
 // in the head or have expired, but if its key is corrupt, it is one of these neighbours.
-func checkNeighbours(cursor *bbolt.Cursor, key, value []byte) error {
+func verifyNeighbourRows(cursor *bbolt.Cursor, key, value []byte) error {
 	previous := cursor.Last
 	if key != nil {
-		if _, err := storedNodeMask(key, value); err != nil {
+		if _, err := nodeMaskOfLivenessRow(key, value); err != nil {
 			return err
 		}
 		previous = cursor.Prev
@@ -167,25 +167,25 @@ func checkNeighbours(cursor *bbolt.Cursor, key, value []byte) error {
 	if key, value = previous(); key == nil {
 		return nil
 	}
-	_, err := storedNodeMask(key, value)
+	_, err := nodeMaskOfLivenessRow(key, value)
 	return err
 }
 
 // hashLiveness adds all liveness to a content hash. Below ClusterFormat2 it adds nothing.
-func (v *view) hashLiveness(ctx context.Context, d digest) error {
+func (v *view) hashLiveness(ctx context.Context, d contentHasher) error {
 	if v.cluster.Format < ClusterFormat2 {
 		return nil
 	}
-	d.number(uint64(v.liveState.livenessSince))
-	groups := make([]uint32, v.liveState.nodes/rows.GroupSize+1)
+	d.writeNumber(uint64(v.appliedState.livenessEnabledAt))
+	groups := make([]uint32, v.appliedState.nodeCount/rows.GroupSize+1)
 	for i := range groups {
 		groups[i] = uint32(i)
 	}
 	var b []byte
 	return fileops.Guard(func() error {
-		return v.eachLiveness(ctx, groups, nil, func(*metric) bool { return true }, func(k rows.LivenessKey, row *rows.LivenessRow) {
+		return v.eachLivenessRow(ctx, groups, nil, func(*metric) bool { return true }, func(k rows.LivenessKey, row *rows.LivenessRow) {
 			b = row.Append(k.Append(b[:0]))
-			d.bytes(b)
+			d.writeBytes(b)
 		})
 	})
 }

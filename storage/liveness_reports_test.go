@@ -55,7 +55,7 @@ func TestReports_ShowNoSeriesWithoutValues(t *testing.T) {
 		if got, want := db.Tracked(), (Tracked{Metrics: 33, Nodes: 2, Series: 34}); got != want {
 			t.Errorf("Tracked = %+v, want %+v", got, want)
 		}
-		if n := len(db.catalogue.groupings); n != 0 {
+		if n := len(db.catalogue.totalGroupings); n != 0 {
 			t.Errorf("%d groupings of totals, want none", n)
 		}
 	})

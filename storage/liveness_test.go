@@ -117,7 +117,7 @@ func TestLiveness_Spans(t *testing.T) {
 func TestLiveness_BoundsSpans(t *testing.T) {
 	var spans []rows.LiveSpan
 	for i := range int64(100) {
-		spans = addSignal(spans, 1000*i+100_000*min(i, 1), rows.SignalValue, window.TenSeconds)
+		spans = addLivenessSignal(spans, 1000*i+100_000*min(i, 1), rows.SignalValue, window.TenSeconds)
 	}
 	if n := len(spans); n != rows.MaxLiveSpans || spans[0].Last != 0 || spans[1].First != 101_000 || spans[n-8].First != 192_000 {
 		t.Errorf("spans = %v, want %d that keep the longest gap and the last ones", spans, rows.MaxLiveSpans)
@@ -134,7 +134,7 @@ func TestLiveness_ExpiresFromTheFile(t *testing.T) {
 		db.wait(700)
 		mustFlush(t, db.DB)
 	}
-	if n := db.durable.state.livenessRows; n != 0 {
+	if n := db.durable.state.livenessRowCount; n != 0 {
 		t.Errorf("%d rows are left, want 0", n)
 	}
 	db.wantLive(Filter{}, "")
@@ -145,7 +145,7 @@ func TestLiveness_BeginsWithFormat2(t *testing.T) {
 	db.values("m", "a", 100, 500)
 	db.report("m", "a", false, 900)
 	db.wantLive(Filter{}, "a 100-510")
-	if db.durable.state.hasLiveness() {
+	if db.durable.state.hasLivenessFields() {
 		t.Errorf("state at format 1 = %+v, want no liveness", db.durable.state)
 	}
 	db.values("m", "b", 200, 990)
@@ -189,12 +189,12 @@ func TestLiveness_DamageIsFound(t *testing.T) {
 }
 
 func TestLiveness_StateIsPinned(t *testing.T) {
-	s := state{index: 1, term: 1, livenessRows: 3, livenessSince: 4}
+	s := state{index: 1, term: 1, livenessRowCount: 3, livenessEnabledAt: 4}
 	s.initTiers(1)
 	const want = "0000000000" + "0308" // empty optional sections, then the liveness rows and start
 	b := s.append(nil)
 	got, err := parseState(b)
-	if !strings.HasSuffix(hex.EncodeToString(b), "00"+want) || err != nil || got.livenessRows != 3 || got.livenessSince != 4 {
+	if !strings.HasSuffix(hex.EncodeToString(b), "00"+want) || err != nil || got.livenessRowCount != 3 || got.livenessEnabledAt != 4 {
 		t.Errorf("state = %x, parsed as %+v, %v, want the suffix %s", b, got, err, want)
 	}
 }

@@ -85,23 +85,23 @@ func MarkHash(value []byte) uint64 {
 	return max(1, binary.BigEndian.Uint64(sum[:]))
 }
 
-// markClockMs returns the clock at which marks expire implicitly. From ClusterFormat2 on it returns
+// markExpiryClockMs returns the clock at which marks expire implicitly. From ClusterFormat2 on it returns
 // 0, because only log entries remove marks.
-func (db *DB) markClockMs() int64 {
+func (db *DB) markExpiryClockMs() int64 {
 	if db.cluster.Format >= ClusterFormat2 {
 		return 0
 	}
-	return db.liveState.expiryMs
+	return db.appliedState.expiryClockMs
 }
 
-func (db *DB) applyMarked(m *Marked, index uint64) Outcome {
-	if !db.marks.preconditionsHold(m, db.markClockMs()) {
+func (db *DB) applyMarkedEntry(m *Marked, index uint64) Outcome {
+	if !db.marks.preconditionsHold(m, db.markExpiryClockMs()) {
 		return Outcome{Status: Moved, Index: index}
 	}
 	if !db.ingestDeltas(m.Deltas, index) {
 		return Outcome{Status: TotalOverflow, Index: index}
 	}
-	db.applyReports(m.Reports)
+	db.applyLivenessReports(m.Reports)
 	if s := m.Sender; s != nil && db.marks.get(s.Key).hash != MarkHash(s.Value) {
 		db.setMark(s.Key, s.Value)
 	}
@@ -110,10 +110,10 @@ func (db *DB) applyMarked(m *Marked, index uint64) Outcome {
 		old := db.marks.get(key)
 		db.setMark(key, m.Marks[i].Value)
 		if m.Forget && old.hash != 0 {
-			db.raiseWatermark(old)
+			db.raiseEvictionWatermark(old)
 		}
-		if old.sender != 0 && db.marks.senders[old.sender] == 0 {
-			db.setMark(metricstream.SenderKey(old.sender), nil)
+		if old.senderHash != 0 && db.marks.streamCountBySender[old.senderHash] == 0 {
+			db.setMark(metricstream.SenderKey(old.senderHash), nil)
 		}
 	}
 	return Outcome{Status: Applied, Index: index}
@@ -123,19 +123,19 @@ func (db *DB) applyMarked(m *Marked, index uint64) Outcome {
 func (db *DB) setMark(key MarkKey, value []byte) {
 	h := db.currentHead
 	h.needsFlush = true
-	h.markChanges++
-	h.bytes += int64(len(value)) + deltaOverhead
-	db.marks.set(key, value, db.liveState.clockMs)
+	h.markUpdateCount++
+	h.sizeBytes += int64(len(value)) + deltaOverhead
+	db.marks.set(key, value, db.appliedState.clockMs)
 	if len(value) == 0 {
-		h.marks[key] = nil
+		h.changedMarks[key] = nil
 		return
 	}
-	h.marks[key] = appendMark(make([]byte, 0, binary.MaxVarintLen64+len(value)), db.liveState.clockMs, value)
+	h.changedMarks[key] = appendMark(make([]byte, 0, binary.MaxVarintLen64+len(value)), db.appliedState.clockMs, value)
 }
 
 // dropExpiredMarks deletes the marks that have expired. It does nothing from ClusterFormat2 on.
 func (db *DB) dropExpiredMarks() {
-	clockMs := db.markClockMs()
+	clockMs := db.markExpiryClockMs()
 	if clockMs == 0 {
 		return
 	}
@@ -164,10 +164,10 @@ func parseMark(b []byte) (changedMs int64, value []byte, err error) {
 
 // writeMarks writes the marks that changed in the frozen head.
 func (f *flusher) writeMarks() {
-	keys := slices.SortedFunc(maps.Keys(f.frozen.marks), compareMarks)
+	keys := slices.SortedFunc(maps.Keys(f.frozenHead.changedMarks), compareMarkKeys)
 	for i, key := range keys {
 		f.yielder.yield(i, yieldDeltas)
-		if row := f.frozen.marks[key]; row != nil {
+		if row := f.frozenHead.changedMarks[key]; row != nil {
 			f.w.Put(rows.TableMarks, key[:], row)
 		} else {
 			f.w.Delete(rows.TableMarks, key[:])
@@ -175,16 +175,16 @@ func (f *flusher) writeMarks() {
 	}
 	f.rowsWritten += len(keys)
 	// drop the empty table, so that releases without marks can read the file
-	if len(keys) > 0 && f.newState.marks == 0 && f.w.Err == nil {
+	if len(keys) > 0 && f.newState.markCount == 0 && f.w.Err == nil {
 		f.w.Err = f.w.Tx.DeleteBucket([]byte(rows.TableMarks))
 	}
 }
 
-func compareMarks(a, b MarkKey) int { return bytes.Compare(a[:], b[:]) }
+func compareMarkKeys(a, b MarkKey) int { return bytes.Compare(a[:], b[:]) }
 
 // readMarks loads the marks of a file, and checks that there are n of them.
 func readMarks(tx *bbolt.Tx, n uint32) (*markIndex, error) {
-	list := newMarks()
+	list := newMarkIndex()
 	if t := tx.Bucket([]byte(rows.TableMarks)); t != nil {
 		if err := t.ForEach(func(key, value []byte) error {
 			payload, err := rows.Unseal(rows.TableMarks, key, value)
@@ -251,16 +251,16 @@ type storedMark struct {
 func (db *DB) tryReadMarks(keys []MarkKey) ([]Mark, error) {
 	list, stored := make([]Mark, len(keys)), make([]storedMark, 0, len(keys))
 	db.mu.RLock()
-	err, file, index := db.checkUsable(), db.file, db.liveState.index
+	err, file, index := db.checkUsable(), db.file, db.appliedState.index
 	for i, key := range keys {
 		list[i].Key = key
 		m := db.marks.get(key)
-		if m.hash == 0 || m.expired(db.markClockMs()) {
+		if m.hash == 0 || m.expired(db.markExpiryClockMs()) {
 			continue
 		}
-		row := db.currentHead.marks[key]
+		row := db.currentHead.changedMarks[key]
 		if row == nil && db.frozenHead != nil {
-			row = db.frozenHead.marks[key]
+			row = db.frozenHead.changedMarks[key]
 		}
 		if list[i].Before = m.hash; row == nil {
 			stored = append(stored, storedMark{&list[i], m.checksum})
@@ -277,8 +277,8 @@ func (db *DB) tryReadMarks(keys []MarkKey) ([]Mark, error) {
 		return nil, err
 	}
 	defer file.Release()
-	if db.onView != nil {
-		db.onView()
+	if db.onViewStep != nil {
+		db.onViewStep()
 	}
 	if len(stored) == 0 {
 		return list, nil

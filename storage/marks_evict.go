@@ -21,41 +21,41 @@ const StreamSilence = time.Hour
 // watermarkKey is the key of the mark that holds the watermark.
 var watermarkKey = MarkKey([]byte("\xffforgotten marks"))
 
-// watermark holds the latest times of all evicted streams, in Unix milliseconds.
-type watermark struct {
-	lastMs    int64 // time of the newest point
-	changedMs int64 // log clock of the latest change
+// evictionWatermark holds the latest times of all evicted streams, in Unix milliseconds.
+type evictionWatermark struct {
+	newestPointMs     int64 // time of the newest point
+	lastChangeClockMs int64 // log clock of the latest change
 }
 
 // encode writes the value of the watermark's mark:
 //
 //	zigzag point time (ms) . zigzag log clock (ms)
-func (w watermark) encode() []byte {
-	return binary.AppendVarint(binary.AppendVarint(nil, w.lastMs), w.changedMs)
+func (w evictionWatermark) encode() []byte {
+	return binary.AppendVarint(binary.AppendVarint(nil, w.newestPointMs), w.lastChangeClockMs)
 }
 
 // parseWatermark returns the zero watermark for an empty value.
-func parseWatermark(b []byte) watermark {
+func parseWatermark(b []byte) evictionWatermark {
 	r := binread.Reader{Rest: b}
-	return watermark{r.Varint("point time"), r.Varint("log clock")}
+	return evictionWatermark{r.Varint("point time"), r.Varint("log clock")}
 }
 
-// raiseWatermark includes an evicted stream in the watermark.
-func (db *DB) raiseWatermark(m markHeader) {
-	w := db.marks.watermark
-	db.setWatermark(watermark{max(w.lastMs, m.lastMs), max(w.changedMs, m.changedMs)})
+// raiseEvictionWatermark includes an evicted stream in the watermark.
+func (db *DB) raiseEvictionWatermark(m markHeader) {
+	w := db.marks.evictionWatermark
+	db.setEvictionWatermark(evictionWatermark{max(w.newestPointMs, m.lastPointMs), max(w.lastChangeClockMs, m.lastChangeClockMs)})
 }
 
-// lowerWatermark adjusts the watermark after a clock rewind. A watermark in the future would make
+// lowerEvictionWatermark adjusts the watermark after a clock rewind. A watermark in the future would make
 // every new stream look like a replay.
-func (db *DB) lowerWatermark(clockMs int64) {
-	if w := db.marks.watermark; w != (watermark{}) {
-		db.setWatermark(watermark{min(w.lastMs, clockMs), w.changedMs})
+func (db *DB) lowerEvictionWatermark(clockMs int64) {
+	if w := db.marks.evictionWatermark; w != (evictionWatermark{}) {
+		db.setEvictionWatermark(evictionWatermark{min(w.newestPointMs, clockMs), w.lastChangeClockMs})
 	}
 }
 
-func (db *DB) setWatermark(w watermark) {
-	if w != db.marks.watermark {
+func (db *DB) setEvictionWatermark(w evictionWatermark) {
+	if w != db.marks.evictionWatermark {
 		db.setMark(watermarkKey, w.encode())
 	}
 }
@@ -65,7 +65,7 @@ func (db *DB) setWatermark(w watermark) {
 func (db *DB) ForgottenMs() int64 {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.marks.watermark.lastMs
+	return db.marks.evictionWatermark.newestPointMs
 }
 
 // MarksKnownFrom returns a log clock, in Unix milliseconds, such that no mark set after it has been
@@ -73,7 +73,7 @@ func (db *DB) ForgottenMs() int64 {
 func (db *DB) MarksKnownFrom() int64 {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return max(db.marks.watermark.changedMs, db.liveState.dedupCutoffMs()+(SeenHorizon-MarkMemory).Milliseconds())
+	return max(db.marks.evictionWatermark.lastChangeClockMs, db.appliedState.dedupCutoffMs()+(SeenHorizon-MarkMemory).Milliseconds())
 }
 
 // LiveStreams returns how many streams cannot be evicted, because they have not ended and had a
@@ -82,16 +82,16 @@ func (db *DB) LiveStreams() int {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	if db.cluster.Format < ClusterFormat2 {
-		return db.marks.streams
+		return db.marks.streamCount
 	}
-	return db.marks.countActiveSince(firstActiveSlot(db.liveState.clockMs))
+	return db.marks.countActiveSince(firstActiveTimeSlot(db.appliedState.clockMs))
 }
 
-// firstActiveSlot returns the oldest activity slot whose streams are not yet idle at time ms.
-func firstActiveSlot(ms int64) int64 { return (ms - StreamSilence.Milliseconds()) / activeSlotMs }
+// firstActiveTimeSlot returns the oldest activity slot whose streams are not yet idle at time ms.
+func firstActiveTimeSlot(ms int64) int64 { return (ms - StreamSilence.Milliseconds()) / activeSlotMs }
 
 func (t *markIndex) countActiveSince(slot int64) (n int) {
-	for s, count := range t.active {
+	for s, count := range t.activeStreamsByTimeSlot {
 		if s >= slot {
 			n += count
 		}
@@ -111,31 +111,31 @@ type IdleStream struct {
 // atMs, oldest first. Their newest points are all before atMs.
 func (db *DB) EndedStreams(atMs int64, limit int) []IdleStream {
 	db.mu.RLock()
-	atMs = min(atMs, db.liveState.clockMs)
-	slot := firstActiveSlot(atMs)
-	none := db.marks.countActiveSince(slot) == db.marks.streams
+	atMs = min(atMs, db.appliedState.clockMs)
+	slot := firstActiveTimeSlot(atMs)
+	none := db.marks.countActiveSince(slot) == db.marks.streamCount
 	db.mu.RUnlock()
 	if none { // avoids a full scan on every request while the cluster is at its limit
 		return nil
 	}
-	return db.idleStreams(limit, func(m *markHeader) bool { return m.activitySlot() < slot || m.ended && m.lastMs < atMs })
+	return db.oldestMatchingStreams(limit, func(m *markHeader) bool { return m.lastPointTimeSlot() < slot || m.streamEnded && m.lastPointMs < atMs })
 }
 
 // ExpiredStreams returns up to limit streams that have not changed for MarkMemory, oldest
 // first.
 func (db *DB) ExpiredStreams(limit int) []IdleStream {
-	return db.idleStreams(limit, func(m *markHeader) bool { return m.expired(db.liveState.expiryMs) })
+	return db.oldestMatchingStreams(limit, func(m *markHeader) bool { return m.expired(db.appliedState.expiryClockMs) })
 }
 
-// idleStreams returns up to limit streams that satisfy match, oldest first. It calls match with
+// oldestMatchingStreams returns up to limit streams that satisfy match, oldest first. It calls match with
 // DB.mu held.
-func (db *DB) idleStreams(limit int, match func(*markHeader) bool) []IdleStream {
+func (db *DB) oldestMatchingStreams(limit int, match func(*markHeader) bool) []IdleStream {
 	var list []IdleStream
 	db.mu.RLock()
 	if db.cluster.Format >= ClusterFormat2 {
 		for m := range db.marks.all() {
 			if match(m) && IsStreamKey(m.key) {
-				list = append(list, IdleStream{m.key, m.hash, m.sender, m.lastMs})
+				list = append(list, IdleStream{m.key, m.hash, m.senderHash, m.lastPointMs})
 			}
 		}
 	}

@@ -15,19 +15,19 @@ import (
 // markHeader is the part of a mark that stays in memory. The zero value means that the mark does
 // not exist.
 type markHeader struct {
-	key       MarkKey
-	hash      uint64
-	changedMs int64 // log clock of the last change
+	key               MarkKey
+	hash              uint64
+	lastChangeClockMs int64 // log clock of the last change
 
 	// These fields come from the checkpoint's header. A checkpoint without a header sets only
 	// lastMs, to changedMs.
-	lastMs         int64
-	sender, family uint64
-	group          uint32
-	ended          bool
+	lastPointMs            int64
+	senderHash, familyHash uint64
+	groupHash              uint32
+	streamEnded            bool
 
-	checksum                      uint32 // see markChecksum
-	groupPosition, familyPosition uint32 // positions in the lists of markIndex.groups and markIndex.families
+	checksum                    uint32 // see markChecksum
+	indexInGroup, indexInFamily uint32 // positions in the lists of markIndex.streamsByGroup and markIndex.streamsByFamily
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -38,19 +38,19 @@ func markChecksum(value []byte) uint32 { return crc32.Checksum(value, castagnoli
 
 // expired reports whether a mark has outlived MarkMemory at a log clock.
 func (m *markHeader) expired(clockMs int64) bool {
-	return m.changedMs <= clockMs-MarkMemory.Milliseconds()
+	return m.lastChangeClockMs <= clockMs-MarkMemory.Milliseconds()
 }
 
 // activeSlotMs is the time resolution for counting idle streams. A smaller value makes LiveStreams
 // slower.
 const activeSlotMs = int64(time.Minute / time.Millisecond)
 
-func (m *markHeader) activitySlot() int64 { return m.lastMs / activeSlotMs }
+func (m *markHeader) lastPointTimeSlot() int64 { return m.lastPointMs / activeSlotMs }
 
-// groupKey names a group of streams.
-type groupKey struct {
-	sender uint64
-	group  uint32
+// streamGroupKey names a group of streams.
+type streamGroupKey struct {
+	senderHash uint64
+	groupHash  uint32
 }
 
 // marksPerChunk is the unit in which the memory for marks grows. A larger one wastes more in a
@@ -61,37 +61,37 @@ const marksPerChunk = 512
 // chunks. Numbers and list order differ between members, so Apply may depend only on the length of
 // a list.
 type markIndex struct {
-	numbers     keyIndex[MarkKey]
-	chunks      []*[marksPerChunk]markHeader
-	freeNumbers []uint32 // numbers of removed marks
+	numbersByKey keyIndex[MarkKey]
+	headerChunks []*[marksPerChunk]markHeader
+	freeNumbers  []uint32 // numbers of removed marks
 
-	streams  int            // number of marks that are checkpoints
-	active   map[int64]int  // number of streams that have not ended, by activity slot
-	senders  map[uint64]int // number of streams per sender
-	groups   map[groupKey][]uint32
-	families map[uint64][]uint32
+	streamCount             int            // number of marks that are checkpoints
+	activeStreamsByTimeSlot map[int64]int  // number of streams that have not ended, by activity slot
+	streamCountBySender     map[uint64]int // number of streams per sender
+	streamsByGroup          map[streamGroupKey][]uint32
+	streamsByFamily         map[uint64][]uint32
 
-	watermark watermark
+	evictionWatermark evictionWatermark
 }
 
-func newMarks() *markIndex {
+func newMarkIndex() *markIndex {
 	return &markIndex{
-		active: make(map[int64]int), senders: make(map[uint64]int),
-		groups: make(map[groupKey][]uint32), families: make(map[uint64][]uint32),
+		activeStreamsByTimeSlot: make(map[int64]int), streamCountBySender: make(map[uint64]int),
+		streamsByGroup: make(map[streamGroupKey][]uint32), streamsByFamily: make(map[uint64][]uint32),
 	}
 }
 
-func (t *markIndex) len() int { return t.numbers.count }
+func (t *markIndex) len() int { return t.numbersByKey.count }
 
 func (t *markIndex) headerAt(number uint32) *markHeader {
-	return &t.chunks[number/marksPerChunk][number%marksPerChunk]
+	return &t.headerChunks[number/marksPerChunk][number%marksPerChunk]
 }
 
 func (t *markIndex) keyAt(number uint32) MarkKey { return t.headerAt(number).key }
 
 // get returns a copy of a mark's header, or the zero value if the mark does not exist.
 func (t *markIndex) get(key MarkKey) markHeader {
-	if number, ok := t.numbers.find(key, t.keyAt); ok {
+	if number, ok := t.numbersByKey.find(key, t.keyAt); ok {
 		return *t.headerAt(number)
 	}
 	return markHeader{}
@@ -100,7 +100,7 @@ func (t *markIndex) get(key MarkKey) markHeader {
 // all yields the marks in no order. The current one may be removed meanwhile.
 func (t *markIndex) all() iter.Seq[*markHeader] {
 	return func(yield func(*markHeader) bool) {
-		for _, chunk := range t.chunks {
+		for _, chunk := range t.headerChunks {
 			for i := range chunk {
 				if chunk[i].hash != 0 && !yield(&chunk[i]) {
 					return
@@ -110,15 +110,15 @@ func (t *markIndex) all() iter.Seq[*markHeader] {
 	}
 }
 
-// allocate returns the number for a new key.
-func (t *markIndex) allocate(key MarkKey) uint32 {
-	number := uint32(t.numbers.count)
+// allocateNumber returns the number for a new key.
+func (t *markIndex) allocateNumber(key MarkKey) uint32 {
+	number := uint32(t.numbersByKey.count)
 	if last := len(t.freeNumbers) - 1; last >= 0 {
 		number, t.freeNumbers = t.freeNumbers[last], t.freeNumbers[:last]
-	} else if int(number) == len(t.chunks)*marksPerChunk {
-		t.chunks = append(t.chunks, new([marksPerChunk]markHeader))
+	} else if int(number) == len(t.headerChunks)*marksPerChunk {
+		t.headerChunks = append(t.headerChunks, new([marksPerChunk]markHeader))
 	}
-	t.numbers.add(key, number, t.keyAt)
+	t.numbersByKey.add(key, number, t.keyAt)
 	return number
 }
 
@@ -146,72 +146,72 @@ func (t *markIndex) preconditionsHold(m *Marked, clockMs int64) bool {
 			return false
 		}
 	}
-	return m.Family == 0 || len(t.families[m.Family]) == int(m.FamilySize)
+	return m.Family == 0 || len(t.streamsByFamily[m.Family]) == int(m.FamilySize)
 }
 
 // set replaces a mark. An empty value removes it.
 func (t *markIndex) set(key MarkKey, value []byte, changedMs int64) {
 	if key == watermarkKey {
-		t.watermark = parseWatermark(value)
+		t.evictionWatermark = parseWatermark(value)
 	}
-	number, exists := t.numbers.find(key, t.keyAt)
+	number, exists := t.numbersByKey.find(key, t.keyAt)
 	var m markHeader
 	switch {
 	case len(value) > 0:
 		if m = newMarkHeader(key, value, changedMs); !exists {
-			number = t.allocate(key)
+			number = t.allocateNumber(key)
 		}
 	case exists:
-		t.numbers.remove(key, t.keyAt)
+		t.numbersByKey.remove(key, t.keyAt)
 		t.freeNumbers = append(t.freeNumbers, number)
 	default:
 		return
 	}
 	if IsStreamKey(key) {
-		t.reindex(number, &m)
+		t.reindexCheckpoint(number, &m)
 	}
 	*t.headerAt(number) = m
 }
 
 func newMarkHeader(key MarkKey, value []byte, changedMs int64) markHeader {
-	m := markHeader{key: key, hash: MarkHash(value), checksum: markChecksum(value), changedMs: changedMs}
+	m := markHeader{key: key, hash: MarkHash(value), checksum: markChecksum(value), lastChangeClockMs: changedMs}
 	if IsStreamKey(key) {
 		h, _ := metricstream.Split(value)
-		if m.lastMs, m.sender, m.family, m.group, m.ended = h.LastMs, h.Sender, h.Family, h.Group, h.EndedMs != 0; m.sender == 0 {
-			m.lastMs = changedMs
+		if m.lastPointMs, m.senderHash, m.familyHash, m.groupHash, m.streamEnded = h.LastMs, h.Sender, h.Family, h.Group, h.EndedMs != 0; m.senderHash == 0 {
+			m.lastPointMs = changedMs
 		}
 	}
 	return m
 }
 
-// reindex updates the indexes for a checkpoint that is about to be replaced by m.
-func (t *markIndex) reindex(number uint32, m *markHeader) {
+// reindexCheckpoint updates the indexes for a checkpoint that is about to be replaced by m.
+func (t *markIndex) reindexCheckpoint(number uint32, m *markHeader) {
 	old := t.headerAt(number)
 	t.adjustStreamCounts(old, -1)
 	t.adjustStreamCounts(m, 1)
-	if old.sender != m.sender {
-		if old.sender != 0 {
-			adjustCount(t.senders, old.sender, -1)
+	if old.senderHash != m.senderHash {
+		if old.senderHash != 0 {
+			adjustMapCount(t.streamCountBySender, old.senderHash, -1)
 		}
-		if m.sender != 0 {
-			adjustCount(t.senders, m.sender, 1)
-		}
-	}
-	m.groupPosition, m.familyPosition = old.groupPosition, old.familyPosition
-	if from, to := (groupKey{old.sender, old.group}), (groupKey{m.sender, m.group}); from != to {
-		if from.group != 0 {
-			t.headerAt(swapRemove(t.groups, from, old.groupPosition)).groupPosition = old.groupPosition
-		}
-		if to.group != 0 {
-			m.groupPosition, t.groups[to] = uint32(len(t.groups[to])), append(t.groups[to], number)
+		if m.senderHash != 0 {
+			adjustMapCount(t.streamCountBySender, m.senderHash, 1)
 		}
 	}
-	if old.family != m.family {
-		if old.family != 0 {
-			t.headerAt(swapRemove(t.families, old.family, old.familyPosition)).familyPosition = old.familyPosition
+	m.indexInGroup, m.indexInFamily = old.indexInGroup, old.indexInFamily
+	if from, to := (streamGroupKey{old.senderHash, old.groupHash}), (streamGroupKey{m.senderHash, m.groupHash}); from != to {
+		if from.groupHash != 0 {
+			t.headerAt(swapRemove(t.streamsByGroup, from, old.indexInGroup)).indexInGroup = old.indexInGroup
 		}
-		if m.family != 0 {
-			m.familyPosition, t.families[m.family] = uint32(len(t.families[m.family])), append(t.families[m.family], number)
+		if to.groupHash != 0 {
+			m.indexInGroup, t.streamsByGroup[to] = uint32(len(t.streamsByGroup[to])), append(t.streamsByGroup[to], number)
+		}
+	}
+	if old.familyHash != m.familyHash {
+		if old.familyHash != 0 {
+			t.headerAt(swapRemove(t.streamsByFamily, old.familyHash, old.indexInFamily)).indexInFamily = old.indexInFamily
+		}
+		if m.familyHash != 0 {
+			m.indexInFamily, t.streamsByFamily[m.familyHash] = uint32(len(t.streamsByFamily[m.familyHash])), append(t.streamsByFamily[m.familyHash], number)
 		}
 	}
 }
@@ -221,12 +221,12 @@ func (t *markIndex) adjustStreamCounts(m *markHeader, n int) {
 	if m.hash == 0 {
 		return
 	}
-	if t.streams += n; !m.ended {
-		adjustCount(t.active, m.activitySlot(), n)
+	if t.streamCount += n; !m.streamEnded {
+		adjustMapCount(t.activeStreamsByTimeSlot, m.lastPointTimeSlot(), n)
 	}
 }
 
-func adjustCount[K comparable](counts map[K]int, key K, n int) {
+func adjustMapCount[K comparable](counts map[K]int, key K, n int) {
 	if n += counts[key]; n == 0 {
 		delete(counts, key)
 	} else {
@@ -247,28 +247,28 @@ func swapRemove[K comparable](lists map[K][]uint32, name K, at uint32) (moved ui
 	return list[at]
 }
 
-// members returns the last limit streams of a list, which are mostly the newest.
-func (t *markIndex) members(list []uint32, limit int) (members []metricstream.Member, total int) {
+// newestStreams returns the last limit streams of a list, which are mostly the newest.
+func (t *markIndex) newestStreams(list []uint32, limit int) (members []metricstream.Member, total int) {
 	for _, number := range list[max(0, len(list)-limit):] {
 		m := t.headerAt(number)
-		members = append(members, metricstream.Member{Key: m.key, Sender: m.sender})
+		members = append(members, metricstream.Member{Key: m.key, Sender: m.senderHash})
 	}
 	return members, len(list)
 }
 
 // markRecord is the part of a mark that the content hash covers.
 type markRecord struct {
-	key       MarkKey
-	hash      uint64
-	changedMs int64
+	key               MarkKey
+	hash              uint64
+	lastChangeClockMs int64
 }
 
-// list returns the marks that have not expired at a log clock, in no order.
-func (t *markIndex) list(clockMs int64) []markRecord {
+// unexpiredMarks returns the marks that have not expired at a log clock, in no order.
+func (t *markIndex) unexpiredMarks(clockMs int64) []markRecord {
 	list := make([]markRecord, 0, t.len())
 	for m := range t.all() {
 		if !m.expired(clockMs) {
-			list = append(list, markRecord{m.key, m.hash, m.changedMs})
+			list = append(list, markRecord{m.key, m.hash, m.lastChangeClockMs})
 		}
 	}
 	return list
@@ -278,14 +278,14 @@ func (t *markIndex) list(clockMs int64) []markRecord {
 func (db *DB) StreamGroup(sender uint64, group uint32, limit int) ([]metricstream.Member, int) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.marks.members(db.marks.groups[groupKey{sender, group}], limit)
+	return db.marks.newestStreams(db.marks.streamsByGroup[streamGroupKey{sender, group}], limit)
 }
 
 // StreamFamily returns at most limit streams of a family, and how many it has.
 func (db *DB) StreamFamily(family uint64, limit int) ([]metricstream.Member, int) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.marks.members(db.marks.families[family], limit)
+	return db.marks.newestStreams(db.marks.streamsByFamily[family], limit)
 }
 
 // MarkCount returns how many streams have a checkpoint. Before ClusterFormat2, expired
@@ -293,15 +293,15 @@ func (db *DB) StreamFamily(family uint64, limit int) ([]metricstream.Member, int
 func (db *DB) MarkCount() int {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.marks.streams
+	return db.marks.streamCount
 }
 
 // MarkKeys returns the keys of all checkpoints, in no order.
 func (db *DB) MarkKeys() []MarkKey {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	keys := make([]MarkKey, 0, db.marks.streams)
-	for _, m := range db.marks.list(db.markClockMs()) {
+	keys := make([]MarkKey, 0, db.marks.streamCount)
+	for _, m := range db.marks.unexpiredMarks(db.markExpiryClockMs()) {
 		if IsStreamKey(m.key) {
 			keys = append(keys, m.key)
 		}

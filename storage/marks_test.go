@@ -66,8 +66,8 @@ func TestMarks_FlushBetweenItsSteps(t *testing.T) {
 	one, two := []byte("one"), []byte("two")
 	mustApply(t, db, marked(2, 2000, Marked{Marks: []Mark{{a, 0, one}, {b, 0, one}}}))
 	mustFlush(t, db)
-	db.onView = func() {
-		db.onView = nil
+	db.onViewStep = func() {
+		db.onViewStep = nil
 		mustApply(t, db, marked(3, 2000, Marked{Marks: []Mark{{a, MarkHash(one), two}, {b, MarkHash(one), nil}}}))
 		mustFlush(t, db)
 	}
@@ -105,16 +105,16 @@ func TestMarks_LeaveNothingBehind(t *testing.T) {
 	db := newDB(t)
 	key, value := MarkKey{1}, []byte("one")
 	mustFlush(t, db)
-	before := db.storedState.append(nil)
+	before := db.flushedState.append(nil)
 	mustApply(t, db, marked(2, 1000, Marked{Marks: []Mark{{key, 0, value}}}))
 	mustFlush(t, db)
-	if state := db.storedState.append(nil); string(state[len(state)-5:]) != "\x00\x00\x00\x00\x01" {
+	if state := db.flushedState.append(nil); string(state[len(state)-5:]) != "\x00\x00\x00\x00\x01" {
 		t.Errorf("state = %x, want one mark at its end", state)
 	}
 	mustApply(t, db, marked(3, 1000, Marked{Marks: []Mark{{key, MarkHash(value), nil}}}))
 	mustFlush(t, db)
 	// compare everything except the index
-	if after := db.storedState.append(nil); string(after[1:]) != string(before[1:]) {
+	if after := db.flushedState.append(nil); string(after[1:]) != string(before[1:]) {
 		t.Errorf("state = %x, want %x", after, before)
 	}
 	if err := db.file.View(func(tx *bbolt.Tx) error {

@@ -41,7 +41,7 @@ func MigrationBytes(path string) int64 {
 		return 0
 	}
 	size, free := g.SizeAndFree()
-	return copyBytes(size - free)
+	return maxMigratedSizeBytes(size - free)
 }
 
 // Migrate converts a state file of an earlier release to the current layout. The file must not be
@@ -71,7 +71,7 @@ func Migrate(ctx context.Context, path string, log *slog.Logger) error {
 // replaced it. It closes g unless it returns it.
 func migrateIfNeeded(ctx context.Context, g *boltfile.File, open boltfile.OpenFunc, log *slog.Logger) (*boltfile.File, error) {
 	path := g.Path()
-	if err := removeCopies(path); err != nil {
+	if err := removeMigrationCopies(path); err != nil {
 		log.Warn("cannot remove the temporary file of an interrupted migration", "path", path, "error", err)
 	}
 	if !hasOldLayout(g) {
@@ -79,10 +79,10 @@ func migrateIfNeeded(ctx context.Context, g *boltfile.File, open boltfile.OpenFu
 	}
 	began, logged := time.Now(), time.Now()
 	c := newConversion(ctx, g)
-	c.progress = func() {
+	c.onProgress = func() {
 		if time.Since(logged) >= migrationLogEvery {
 			logged = time.Now()
-			log.Info("migrating the state file", "path", path, "table", c.table, "percent", c.percent())
+			log.Info("migrating the state file", "path", path, "table", c.currentTable, "percent", c.percentDone())
 		}
 	}
 	var into *boltfile.File
@@ -106,8 +106,8 @@ func migrateIfNeeded(ctx context.Context, g *boltfile.File, open boltfile.OpenFu
 	return into, nil
 }
 
-// removeCopies removes the converted copies that killed processes have left beside a file.
-func removeCopies(path string) error {
+// removeMigrationCopies removes the converted copies that killed processes have left beside a file.
+func removeMigrationCopies(path string) error {
 	dir, name := filepath.Split(path)
 	entries, err := os.ReadDir(filepath.Clean(dir))
 	for _, e := range entries {
@@ -141,14 +141,14 @@ var freeDisk = func(dir string) int64 {
 
 const mebibyte = 1 << 20
 
-// copyBytes returns an upper bound on the size of the converted copy of a file with usedBytes of
+// maxMigratedSizeBytes returns an upper bound on the size of the converted copy of a file with usedBytes of
 // data. Large sketches do not shrink, and may fill their pages a little less.
-func copyBytes(usedBytes int64) int64 { return usedBytes + usedBytes/10 + mebibyte }
+func maxMigratedSizeBytes(usedBytes int64) int64 { return usedBytes + usedBytes/10 + mebibyte }
 
 // checkFreeSpace returns ErrNoRoom unless dir has enough free space for the converted copy of
 // usedBytes.
 func checkFreeSpace(dir string, usedBytes int64) error {
-	need := copyBytes(usedBytes)
+	need := maxMigratedSizeBytes(usedBytes)
 	if free := freeDisk(dir); free >= 0 && free < need {
 		return fmt.Errorf("%w: a converted copy needs up to %d MiB in %s, and %d MiB are free; the file is unchanged: free some space or enlarge the volume",
 			ErrNoRoom, (need+mebibyte-1)/mebibyte, dir, free/mebibyte)
@@ -156,10 +156,10 @@ func checkFreeSpace(dir string, usedBytes int64) error {
 	return nil
 }
 
-// temporaryCopy converts the file of c into a temporary file, and returns its path. The copy is
+// migrateToTempFile converts the file of c into a temporary file, and returns its path. The copy is
 // placed beside the original if possible, and otherwise in the system's temporary directory. The
 // caller removes it.
-func temporaryCopy(c *conversion) (path string, err error) {
+func migrateToTempFile(c *layoutMigration) (path string, err error) {
 	var file *os.File
 	var dirErrs []error
 	for _, dir := range []string{filepath.Dir(c.sourceFile.Path()), os.TempDir()} {

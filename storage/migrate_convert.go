@@ -19,46 +19,46 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// conversion copies a file of layout 1 into an empty file. It verifies every record that it
+// layoutMigration copies a file of layout 1 into an empty file. It verifies every record that it
 // re-encodes, and that no fleet row is missing, so that new checksums do not hide old corruption.
 // Other records keep their checksums.
-type conversion struct {
+type layoutMigration struct {
 	ctx        context.Context
 	sourceFile *boltfile.File
-	progress   func()                    // called periodically
+	onProgress func()                    // called periodically
 	onCorrupt  func(*DamagedError) error // if it returns nil, the corrupt record is skipped
-	txBytes    int64                     // input bytes per output transaction
+	bytesPerTx int64                     // input bytes per output transaction
 
 	usedBytes, readBytes int64 // size of the old file's data, and how much has been read
-	records              uint64
-	table                string // table being converted
+	recordCount          uint64
+	currentTable         string // table being converted
 
-	sourceTx       *bbolt.Tx
-	state          state
-	destFile       *boltfile.File
-	w              *rows.Writer
-	committedBytes int64 // readBytes at the last commit
-	compact        []byte
+	sourceTx         *bbolt.Tx
+	state            state
+	destFile         *boltfile.File
+	w                *rows.Writer
+	committedBytes   int64 // readBytes at the last commit
+	compactSketchBuf []byte
 }
 
 // conversionTxBytes bounds the memory of a conversion.
 const conversionTxBytes = 16 << 20
 
-func newConversion(ctx context.Context, from *boltfile.File) *conversion {
+func newConversion(ctx context.Context, from *boltfile.File) *layoutMigration {
 	size, free := from.SizeAndFree()
-	return &conversion{
-		ctx: ctx, sourceFile: from, usedBytes: size - free, txBytes: conversionTxBytes,
-		progress: func() {}, onCorrupt: func(d *DamagedError) error { return d },
+	return &layoutMigration{
+		ctx: ctx, sourceFile: from, usedBytes: size - free, bytesPerTx: conversionTxBytes,
+		onProgress: func() {}, onCorrupt: func(d *DamagedError) error { return d },
 	}
 }
 
-// percent estimates the progress. Pages are not full, so it ends below 100.
-func (c *conversion) percent() int64 { return min(99, 100*c.readBytes/max(1, c.usedBytes)) }
+// percentDone estimates the progress. Pages are not full, so it ends below 100.
+func (c *layoutMigration) percentDone() int64 { return min(99, 100*c.readBytes/max(1, c.usedBytes)) }
 
-func (c *conversion) run(into *boltfile.File) error {
+func (c *layoutMigration) run(into *boltfile.File) error {
 	return c.sourceFile.View(func(tx *bbolt.Tx) error {
-		c.sourceTx, c.destFile, c.table = tx, into, "pages"
-		alive := func() error { c.progress(); return c.ctx.Err() }
+		c.sourceTx, c.destFile, c.currentTable = tx, into, "pages"
+		alive := func() error { c.onProgress(); return c.ctx.Err() }
 		if err := boltfile.CheckPages(tx, c.sourceFile.Disk, true, alive); err != nil {
 			return cmp.Or(c.ctx.Err(), error(newDamagedError("all", "pages", err)))
 		}
@@ -74,15 +74,15 @@ func (c *conversion) run(into *boltfile.File) error {
 	})
 }
 
-func (c *conversion) begin() error {
+func (c *layoutMigration) begin() error {
 	tx, err := c.destFile.Begin(true)
 	if err == nil {
-		c.w = newWriter(tx)
+		c.w = newRowWriter(tx)
 	}
 	return err
 }
 
-func (c *conversion) commit() error {
+func (c *layoutMigration) commit() error {
 	if err := c.w.Flush(); err != nil {
 		return err
 	}
@@ -95,13 +95,13 @@ func (c *conversion) commit() error {
 	return nil
 }
 
-// advance counts a value of the old file, and begins a new transaction when one is due.
-func (c *conversion) advance(key, value []byte) error {
+// countBytesAndCommitIfDue counts a value of the old file, and begins a new transaction when one is due.
+func (c *layoutMigration) countBytesAndCommitIfDue(key, value []byte) error {
 	const elementBytes = 16 // bbolt's overhead per key
-	if c.readBytes += int64(elementBytes + len(key) + len(value)); c.readBytes-c.committedBytes < c.txBytes {
+	if c.readBytes += int64(elementBytes + len(key) + len(value)); c.readBytes-c.committedBytes < c.bytesPerTx {
 		return c.w.Err
 	}
-	c.progress()
+	c.onProgress()
 	if err := cmp.Or(c.ctx.Err(), c.commit()); err != nil {
 		return err
 	}
@@ -109,25 +109,25 @@ func (c *conversion) advance(key, value []byte) error {
 }
 
 // eachValue calls fn for each value of a table. An error from fn is reported as corruption.
-func (c *conversion) eachValue(table string, fn func(key, value []byte) error) error {
+func (c *layoutMigration) eachValue(table string, fn func(key, value []byte) error) error {
 	t := c.sourceTx.Bucket([]byte(table))
-	if c.table = table; t == nil {
+	if c.currentTable = table; t == nil {
 		return nil
 	}
 	return t.ForEach(func(key, value []byte) error {
-		return cmp.Or(c.reportRecord(key, fn(key, value)), c.advance(key, value))
+		return cmp.Or(c.reportRecord(key, fn(key, value)), c.countBytesAndCommitIfDue(key, value))
 	})
 }
 
 // reportRecord counts a record of the current table, and passes a non-nil err to onCorrupt.
-func (c *conversion) reportRecord(key []byte, err error) error {
-	if c.records++; err == nil {
+func (c *layoutMigration) reportRecord(key []byte, err error) error {
+	if c.recordCount++; err == nil {
 		return nil
 	}
-	return c.onCorrupt(newDamagedError(c.table, "key "+rows.KeyText(key), err))
+	return c.onCorrupt(newDamagedError(c.currentTable, "key "+rows.KeyText(key), err))
 }
 
-func (c *conversion) convert() (err error) {
+func (c *layoutMigration) convert() (err error) {
 	if c.state, err = readState(c.sourceTx); err != nil {
 		return err
 	}
@@ -140,7 +140,7 @@ func (c *conversion) convert() (err error) {
 			return newDamagedError(table, "all", rows.ErrNoTable)
 		}
 	}
-	if len(c.state.rolledUp) != len(cluster.Tiers) {
+	if len(c.state.rolledUpUntil) != len(cluster.Tiers) {
 		return newDamagedError(rows.TableMeta, metaState, errors.New("number of tiers differs from the cluster settings"))
 	}
 	converted := []string{rows.TableSeries, rows.TableProducers}
@@ -159,10 +159,10 @@ func (c *conversion) convert() (err error) {
 	}
 	for tier, t := range cluster.Tiers {
 		c.w.CreateTier(t.Width)
-		if err := c.convertFleet(tier, t.Width); err != nil {
+		if err := c.convertFleetRows(tier, t.Width); err != nil {
 			return err
 		}
-		if err := c.convertNodes(t.Width); err != nil {
+		if err := c.convertNodeRows(t.Width); err != nil {
 			return err
 		}
 	}
@@ -170,7 +170,7 @@ func (c *conversion) convert() (err error) {
 }
 
 // copyUnchangedTables copies the tables that are the same in both layouts.
-func (c *conversion) copyUnchangedTables(converted []string) error {
+func (c *layoutMigration) copyUnchangedTables(converted []string) error {
 	return c.sourceTx.ForEach(func(name []byte, t *bbolt.Bucket) error {
 		table := string(name)
 		switch {
@@ -187,8 +187,8 @@ func (c *conversion) copyUnchangedTables(converted []string) error {
 	})
 }
 
-func (c *conversion) convertProducers() error {
-	b, err := readChecksummed(c.sourceTx, rows.TableProducers, layout1.ProducersKey)
+func (c *layoutMigration) convertProducers() error {
+	b, err := readChecksummedValue(c.sourceTx, rows.TableProducers, layout1.ProducersKey)
 	if err != nil {
 		return err
 	}
@@ -197,18 +197,18 @@ func (c *conversion) convertProducers() error {
 		return newDamagedError(rows.TableProducers, string(layout1.ProducersKey), err)
 	}
 	byAge := func(a, b ProducerID) int {
-		return cmp.Or(cmp.Compare(t.producers[a].lastMs, t.producers[b].lastMs), bytes.Compare(a[:], b[:]))
+		return cmp.Or(cmp.Compare(t.producers[a].lastBatchClockMs, t.producers[b].lastBatchClockMs), bytes.Compare(a[:], b[:]))
 	}
 	// sort by age, so that live producers share rows
 	for _, id := range slices.SortedFunc(maps.Keys(t.producers), byAge) {
 		t.markDirty(id)
 	}
 	t.write(c.w)
-	return c.advance(nil, b)
+	return c.countBytesAndCommitIfDue(nil, b)
 }
 
-// eachInBlocks calls fn for the records of a table of blocks, which must ascend.
-func (c *conversion) eachInBlocks(table string, fn func(key, value []byte) error) error {
+// eachRecordInBlocks calls fn for the records of a table of blocks, which must ascend.
+func (c *layoutMigration) eachRecordInBlocks(table string, fn func(key, value []byte) error) error {
 	var before []byte
 	return c.eachValue(table, func(key, value []byte) error {
 		return layout1.EachRecord(table, key, value, func(key, value []byte) error {
@@ -221,24 +221,24 @@ func (c *conversion) eachInBlocks(table string, fn func(key, value []byte) error
 	})
 }
 
-func (c *conversion) convertSeries() error {
+func (c *layoutMigration) convertSeries() error {
 	c.w.CreateBlocks(rows.TableSeries)
-	return c.eachInBlocks(rows.TableSeries, func(key, value []byte) error {
+	return c.eachRecordInBlocks(rows.TableSeries, func(key, value []byte) error {
 		s, err := layout1.ParseSeries(key, value)
 		if err == nil {
-			c.w.Series(c.state.nodes).Put(s.SeriesKey, s.Counters)
+			c.w.Series(c.state.nodeCount).Put(s.SeriesKey, s.Counters)
 		}
 		return err
 	})
 }
 
-// convertNodes converts the node rows of a tier. It need not look for missing rows, because the
+// convertNodeRows converts the node rows of a tier. It need not look for missing rows, because the
 // fleet rows reveal them in either layout.
-func (c *conversion) convertNodes(w window.Width) error {
-	return c.eachInBlocks(rows.NodeTable(w), func(key, value []byte) error {
+func (c *layoutMigration) convertNodeRows(w window.Width) error {
+	return c.eachRecordInBlocks(rows.NodeTable(w), func(key, value []byte) error {
 		k, err := rows.ParseKey(key)
 		if err == nil {
-			value, err = c.compactSketch(value)
+			value, err = c.toCompactSketch(value)
 		}
 		if err == nil {
 			c.w.Nodes(w).Put(k, value)
@@ -247,65 +247,65 @@ func (c *conversion) convertNodes(w window.Width) error {
 	})
 }
 
-// compactSketch verifies a sketch in standard encoding and returns its compact encoding, which is
+// toCompactSketch verifies a sketch in standard encoding and returns its compact encoding, which is
 // valid until the next call.
-func (c *conversion) compactSketch(encoded []byte) (_ []byte, err error) {
+func (c *layoutMigration) toCompactSketch(encoded []byte) (_ []byte, err error) {
 	// AppendCompact alone could mistake a corrupt first byte for the compact encoding.
 	if _, err := sketch.ReadHeader(encoded); err != nil {
 		return nil, err
 	}
-	c.compact, err = sketch.AppendCompact(c.compact[:0], encoded)
-	return c.compact, err
+	c.compactSketchBuf, err = sketch.AppendCompact(c.compactSketchBuf[:0], encoded)
+	return c.compactSketchBuf, err
 }
 
 // Layout 1 sorts fleet rows by metric, and the new one by span first. The conversion merges the
 // metrics span by span, so that it only appends to the new tables.
 
-// fleetProgress tracks the conversion of one metric's fleet rows.
-type fleetProgress struct {
-	metric        uint32
-	nextStart     int64     // start of the next row
-	chunkStart    int64     // start of the chunk span that contains next
-	convertedEnds rows.Ends // first and last unexpired row converted so far
+// fleetMigrationProgress tracks the conversion of one metric's fleet rows.
+type fleetMigrationProgress struct {
+	metric                uint32
+	nextRowStart          int64     // start of the next row
+	chunkStart            int64     // start of the chunk span that contains next
+	convertedFirstAndLast rows.Ends // first and last unexpired row converted so far
 }
 
 // fleetProgressHeap is a heap by span and metric.
-type fleetProgressHeap []*fleetProgress
+type fleetProgressHeap []*fleetMigrationProgress
 
 func (h fleetProgressHeap) Len() int      { return len(h) }
 func (h fleetProgressHeap) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
 func (h fleetProgressHeap) Less(i, j int) bool {
 	return cmp.Or(cmp.Compare(h[i].chunkStart, h[j].chunkStart), cmp.Compare(h[i].metric, h[j].metric)) < 0
 }
-func (h *fleetProgressHeap) Push(x any) { *h = append(*h, x.(*fleetProgress)) }
+func (h *fleetProgressHeap) Push(x any) { *h = append(*h, x.(*fleetMigrationProgress)) }
 func (h *fleetProgressHeap) Pop() any {
 	last := (*h)[len(*h)-1]
 	*h = (*h)[:len(*h)-1]
 	return last
 }
 
-// fleetConversion converts the fleet rows of one tier.
-type fleetConversion struct {
-	*conversion
-	width  window.Width
-	cutoff int64 // earlier rows have expired and may be missing
-	cursor *bbolt.Cursor
+// fleetRowMigration converts the fleet rows of one tier.
+type fleetRowMigration struct {
+	*layoutMigration
+	width           window.Width
+	retentionCutoff int64 // earlier rows have expired and may be missing
+	cursor          *bbolt.Cursor
 }
 
-func (c *conversion) convertFleet(tier int, w window.Width) error {
-	c.table = rows.FleetTable(w)
+func (c *layoutMigration) convertFleetRows(tier int, w window.Width) error {
+	c.currentTable = rows.FleetTable(w)
 	// set the watermark, so that finished spans are written as chunks
-	if _, _, err := c.w.Fleet(w).Pack(c.state.closedBefore(tier), c.state.closedBefore(tier), 0); err != nil {
+	if _, _, err := c.w.Fleet(w).Pack(c.state.onlyLateDataBefore(tier), c.state.onlyLateDataBefore(tier), 0); err != nil {
 		return err
 	}
-	f := fleetConversion{conversion: c, width: w, cutoff: c.state.dropCutoffs(true)[tier]}
-	all := make(map[uint32]*fleetProgress)
+	f := fleetRowMigration{layoutMigration: c, width: w, retentionCutoff: c.state.rowDropCutoffs(true)[tier]}
+	all := make(map[uint32]*fleetMigrationProgress)
 	var pending fleetProgressHeap
-	if t := c.sourceTx.Bucket([]byte(c.table)); t != nil {
+	if t := c.sourceTx.Bucket([]byte(c.currentTable)); t != nil {
 		f.cursor = t.Cursor()
 		for n := range c.state.metricNumbers {
-			m := &fleetProgress{metric: n, nextStart: 2 * window.MinTime}
-			if key, _ := f.cursor.Seek(layout1.FleetKey(n, m.nextStart)); f.moveTo(m, key) {
+			m := &fleetMigrationProgress{metric: n, nextRowStart: 2 * window.MinTime}
+			if key, _ := f.cursor.Seek(layout1.FleetKey(n, m.nextRowStart)); f.moveTo(m, key) {
 				all[n], pending = m, append(pending, m)
 			}
 		}
@@ -321,59 +321,59 @@ func (c *conversion) convertFleet(tier int, w window.Width) error {
 			heap.Pop(&pending)
 		}
 	}
-	return f.checkEnds(tier, all)
+	return f.checkLastRows(tier, all)
 }
 
 // moveTo makes key the next row of m. It returns false if the key is corrupt or belongs to another
-// metric; checkEnds later detects any missing rows.
-func (f *fleetConversion) moveTo(m *fleetProgress, key []byte) bool {
+// metric; checkLastRows later detects any missing rows.
+func (f *fleetRowMigration) moveTo(m *fleetMigrationProgress, key []byte) bool {
 	metric, start, err := layout1.ParseFleetKey(key)
-	if err != nil || metric != m.metric || start < m.nextStart {
+	if err != nil || metric != m.metric || start < m.nextRowStart {
 		return false
 	}
-	m.nextStart, m.chunkStart = start, (rows.ChunkBuckets * f.width).Floor(start)
+	m.nextRowStart, m.chunkStart = start, (rows.ChunkBuckets * f.width).Floor(start)
 	return true
 }
 
 // convertChunk converts the rows of a metric in the span of its next row, and reports whether it has more.
-func (f *fleetConversion) convertChunk(m *fleetProgress) (more bool, err error) {
+func (f *fleetRowMigration) convertChunk(m *fleetMigrationProgress) (more bool, err error) {
 	span := m.chunkStart
-	for key, value := f.cursor.Seek(layout1.FleetKey(m.metric, m.nextStart)); f.moveTo(m, key); key, value = f.cursor.Next() {
+	for key, value := f.cursor.Seek(layout1.FleetKey(m.metric, m.nextRowStart)); f.moveTo(m, key); key, value = f.cursor.Next() {
 		if m.chunkStart > span {
 			return true, nil
 		}
-		if err := cmp.Or(f.reportRecord(key, f.convertRow(m, key, value)), f.advance(key, value)); err != nil {
+		if err := cmp.Or(f.reportRecord(key, f.convertRow(m, key, value)), f.countBytesAndCommitIfDue(key, value)); err != nil {
 			return false, err
 		}
-		m.nextStart++
+		m.nextRowStart++
 	}
 	return false, nil
 }
 
-func (f *fleetConversion) convertRow(m *fleetProgress, key, value []byte) error {
-	seen := m.convertedEnds
-	if m.nextStart >= f.cutoff {
-		m.convertedEnds.Extend(m.nextStart)
+func (f *fleetRowMigration) convertRow(m *fleetMigrationProgress, key, value []byte) error {
+	seen := m.convertedFirstAndLast
+	if m.nextRowStart >= f.retentionCutoff {
+		m.convertedFirstAndLast.Extend(m.nextRowStart)
 	}
-	row, gap, err := layout1.ParseFleetRow(f.table, key, value)
+	row, gap, err := layout1.ParseFleetRow(f.currentTable, key, value)
 	if err == nil {
-		row.Sketch, err = f.compactSketch(row.Sketch)
+		row.Sketch, err = f.toCompactSketch(row.Sketch)
 	}
-	previous := m.nextStart - gap*int64(f.width)
+	previous := m.nextRowStart - gap*int64(f.width)
 	switch {
 	case err != nil:
 		return err
-	case f.width.Floor(m.nextStart) != m.nextStart:
+	case f.width.Floor(m.nextRowStart) != m.nextRowStart:
 		return errors.New("row time is not the start of a bucket")
-	case seen.Some && previous != seen.Last, !seen.Some && gap > 0 && previous >= f.cutoff:
+	case seen.Some && previous != seen.Last, !seen.Some && gap > 0 && previous >= f.retentionCutoff:
 		return errors.New("a row before this one is missing")
 	}
-	f.w.Fleet(f.width).Put(m.metric, m.nextStart, row)
+	f.w.Fleet(f.width).Put(m.metric, m.nextRowStart, row)
 	return nil
 }
 
-// checkEnds checks that the last row of each metric is the one that its record names.
-func (f *fleetConversion) checkEnds(tier int, all map[uint32]*fleetProgress) error {
+// checkLastRows checks that the last row of each metric is the one that its record names.
+func (f *fleetRowMigration) checkLastRows(tier int, all map[uint32]*fleetMigrationProgress) error {
 	for n := range f.state.metricNumbers {
 		record, err := readMetricRow(f.sourceTx, n)
 		if err != nil {
@@ -381,10 +381,10 @@ func (f *fleetConversion) checkEnds(tier int, all map[uint32]*fleetProgress) err
 		}
 		var seen rows.Ends
 		if m := all[n]; m != nil {
-			seen = m.convertedEnds
+			seen = m.convertedFirstAndLast
 		}
-		if !endsAgree(record.EndsOf(tier), seen, f.cutoff) {
-			if err := f.onCorrupt(newDamagedError(f.table, fmt.Sprintf("metric %d %q", n, record.Name), errEndsMissing)); err != nil {
+		if !firstAndLastRowsMatch(record.EndsOf(tier), seen, f.retentionCutoff) {
+			if err := f.onCorrupt(newDamagedError(f.currentTable, fmt.Sprintf("metric %d %q", n, record.Name), errEndsMissing)); err != nil {
 				return err
 			}
 		}

@@ -26,7 +26,7 @@ func toLayout1(t failer, path string) {
 	var size int64
 	into, err := boltfile.Rewrite(path, path+".old", os.OpenFile, func(into *boltfile.File) error {
 		return from.View(func(tx *bbolt.Tx) error {
-			return into.Update(func(old *bbolt.Tx) error { return writeLayout1(tx, newWriter(old)) })
+			return into.Update(func(old *bbolt.Tx) error { return writeLayout1(tx, newRowWriter(old)) })
 		})
 	})
 	if err == nil {
@@ -56,7 +56,7 @@ func writeLayout1(tx *bbolt.Tx, w *rows.Writer) error {
 		format = append(format, byte(l.cluster.Format))
 	}
 	w.Put(rows.TableMeta, []byte(metaFormat), format)
-	w.Put(rows.TableProducers, layout1.ProducersKey, l.producers.append(nil, l.state.expiryMs))
+	w.Put(rows.TableProducers, layout1.ProducersKey, l.producers.append(nil, l.state.expiryClockMs))
 	w.Table(rows.TableSeries)
 	in := &rows.Reader{Tx: tx}
 	err = errors.Join(err, writeOldBlocks(in, w, rows.TableSeries, func(r rows.Record) (key, value []byte, err error) {

@@ -97,15 +97,15 @@ func TestMigrate_SurvivesCrashes(t *testing.T) {
 	}
 	var crashed []string
 	c, tables := newConversion(ctx, g), make(map[string]bool)
-	c.txBytes, c.progress = 1000, func() {
-		if c.table == "pages" && tables[c.table] {
+	c.bytesPerTx, c.onProgress = 1000, func() {
+		if c.currentTable == "pages" && tables[c.currentTable] {
 			return
 		}
 		path := filepath.Join(t.TempDir(), "state.db")
 		copyFile(t, f.path, path)
 		copyFile(t, f.path+migrationSuffix, path+migrationSuffix)
 		copyFile(t, f.path+migrationSuffix, path+".123"+migrationSuffix) // a temporary copy left by a reader
-		crashed, tables[c.table] = append(crashed, path), true
+		crashed, tables[c.currentTable] = append(crashed, path), true
 	}
 	into, err := boltfile.Rewrite(f.path, f.path+migrationSuffix, os.OpenFile, c.run)
 	if err != nil {

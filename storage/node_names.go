@@ -29,12 +29,12 @@ func (db *DB) nodeExists(visible visibility, id string) bool {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	n, ok := db.catalogue.nodeNumber(id)
-	if !ok || visible.match == nil {
+	if !ok || visible.isVisible == nil {
 		return ok
 	}
-	for _, f := range db.catalogue.families {
+	for _, f := range db.catalogue.familiesByName {
 		if f.nodes.has(n) && slices.ContainsFunc(f.metrics, func(m *metric) bool {
-			return visible.includes(m) && (visible.byName || m.seenNodes.has(n))
+			return visible.includes(m) && (visible.dependsOnlyOnName || m.nodesWithValues.has(n))
 		}) {
 			return true
 		}
@@ -42,8 +42,8 @@ func (db *DB) nodeExists(visible visibility, id string) bool {
 	return false
 }
 
-// resolveNodes returns q with only patterns in Nodes and Exclude.
-func (db *DB) resolveNodes(ctx context.Context, q window.Query) window.Query {
+// resolveNodePatterns returns q with only patterns in Nodes and Exclude.
+func (db *DB) resolveNodePatterns(ctx context.Context, q window.Query) window.Query {
 	q.Nodes, q.Exclude = db.NodePatterns(ctx, q.NodeSyntax, q.Nodes), db.NodePatterns(ctx, q.NodeSyntax, q.Exclude)
 	q.NodeSyntax = window.PatternNodes
 	return q
@@ -60,11 +60,11 @@ func (db *DB) UnmatchedNodes(ctx context.Context, q window.Query) ([]window.Node
 	if err != nil {
 		return nil, err
 	}
-	known, resolved := db.nodesOfName(visibilityOf(ctx), sel.Name()), db.resolveNodes(ctx, q)
+	known, resolved := db.nodesOfName(visibilityOf(ctx), sel.Name()), db.resolveNodePatterns(ctx, q)
 	texts := slices.Concat(q.Nodes, q.Exclude)
 	var unmatched []window.NodeMatch
 	for i, pattern := range slices.Concat(resolved.Nodes, resolved.Exclude) {
-		m, err := known.match(q.NodeSyntax, texts[i], pattern, true)
+		m, err := known.matchPattern(q.NodeSyntax, texts[i], pattern, true)
 		if err != nil {
 			return nil, err
 		}
@@ -87,7 +87,7 @@ func (db *DB) ResolveDeletion(ctx context.Context, d *Deletion, syntax window.No
 	if err := d.Check(); err != nil {
 		return nil, err
 	}
-	matches, err := db.nodesOfSelector(selectorOf(window.Metric(d.Metric))).matchAll(syntax, texts, d.Nodes)
+	matches, err := db.nodesOfSelector(parseSelector(window.Metric(d.Metric))).matchPatterns(syntax, texts, d.Nodes)
 	if matches = slices.DeleteFunc(matches, window.NodeMatch.IsFoundName); len(matches) == 0 {
 		return nil, err
 	}
@@ -104,34 +104,34 @@ func (db *DB) MatchNodes(ctx context.Context, sel window.Selector, syntax window
 	if _, err := window.CompileNodes(patterns); err != nil {
 		return nil, err
 	}
-	return db.nodesOfSelector(sel).matchAll(syntax, texts, patterns)
+	return db.nodesOfSelector(sel).matchPatterns(syntax, texts, patterns)
 }
 
-// nodeSnapshot is a copy of the node sets of some metrics. It is read without DB.mu.
-type nodeSnapshot struct {
-	db    *DB
-	names *catalogue
-	ids   nodeIDs
-	sets  []runSet // the sets may overlap
+// nodeSetSnapshot is a copy of the node sets of some metrics. It is read without DB.mu.
+type nodeSetSnapshot struct {
+	db        *DB
+	catalogue *catalogue
+	ids       nodeIDs
+	nodeSets  []runLengthSet // the sets may overlap
 }
 
-func (k *nodeSnapshot) add(s *runSet) {
-	k.sets = append(k.sets, runSet{slices.Clone(s.chunks)})
+func (k *nodeSetSnapshot) add(s *runLengthSet) {
+	k.nodeSets = append(k.nodeSets, runLengthSet{slices.Clone(s.chunks)})
 }
 
 // nodesOfName returns the nodes of the visible metrics of a name, including nodes with only
 // quarantined values.
-func (db *DB) nodesOfName(visible visibility, name string) *nodeSnapshot {
+func (db *DB) nodesOfName(visible visibility, name string) *nodeSetSnapshot {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	k := &nodeSnapshot{db: db, names: db.catalogue, ids: db.catalogue.nodes}
+	k := &nodeSetSnapshot{db: db, catalogue: db.catalogue, ids: db.catalogue.nodes}
 	for _, mark := range []string{"", rows.ShadowMark} {
-		switch f := db.catalogue.families[mark+name]; {
+		switch f := db.catalogue.familiesByName[mark+name]; {
 		case f == nil:
-		case !visible.byName:
+		case !visible.dependsOnlyOnName:
 			for _, m := range f.metrics {
 				if visible.includes(m) {
-					k.add(&m.seenNodes)
+					k.add(&m.nodesWithValues)
 				}
 			}
 		case visible.includes(f.metrics[0]):
@@ -143,20 +143,20 @@ func (db *DB) nodesOfName(visible visibility, name string) *nodeSnapshot {
 
 // nodesOfSelector returns the nodes of the metrics that a delete or quarantine applies to,
 // including nodes with only quarantined values.
-func (db *DB) nodesOfSelector(sel window.Selector) *nodeSnapshot {
+func (db *DB) nodesOfSelector(sel window.Selector) *nodeSetSnapshot {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	k := &nodeSnapshot{db: db, names: db.catalogue, ids: db.catalogue.nodes}
+	k := &nodeSetSnapshot{db: db, catalogue: db.catalogue, ids: db.catalogue.nodes}
 	for _, mark := range []string{"", rows.ShadowMark} {
 		if text, closed := sel.Metric(); closed {
-			for _, m := range db.affectedMetrics(mark, string(text)) {
-				k.add(&m.seenNodes)
+			for _, m := range db.metricsAffectedByRemoval(mark, string(text)) {
+				k.add(&m.nodesWithValues)
 			}
 			continue
 		}
 		for _, m := range db.catalogue.metricsNamed(mark + sel.Name()) {
 			if sel.Match(window.Metric(strings.TrimPrefix(m.name, mark))) {
-				k.add(&m.seenNodes)
+				k.add(&m.nodesWithValues)
 			}
 		}
 	}
@@ -164,17 +164,17 @@ func (db *DB) nodesOfSelector(sel window.Selector) *nodeSnapshot {
 }
 
 // has reports whether the snapshot contains a node.
-func (k *nodeSnapshot) has(id string) bool {
+func (k *nodeSetSnapshot) has(id string) bool {
 	k.db.mu.RLock()
-	n, ok := k.names.nodeNumber(id)
+	n, ok := k.catalogue.nodeNumber(id)
 	k.db.mu.RUnlock()
-	return ok && slices.ContainsFunc(k.sets, func(s runSet) bool { return s.has(n) })
+	return ok && slices.ContainsFunc(k.nodeSets, func(s runLengthSet) bool { return s.has(n) })
 }
 
-// numbers yields the nodes of each set, newest first.
-func (k *nodeSnapshot) numbers(yield func(uint32) bool) {
-	for i := range k.sets {
-		for r := range k.sets[i].runs() {
+// nodeNumbers yields the nodes of each set, newest first.
+func (k *nodeSetSnapshot) nodeNumbers(yield func(uint32) bool) {
+	for i := range k.nodeSets {
+		for r := range k.nodeSets[i].runs() {
 			for n := int64(r.last); n >= int64(r.first); n-- {
 				if !yield(uint32(n)) {
 					return
@@ -184,21 +184,21 @@ func (k *nodeSnapshot) numbers(yield func(uint32) bool) {
 	}
 }
 
-// matchAll returns a match for each text and the pattern to which it was resolved.
-func (k *nodeSnapshot) matchAll(syntax window.NodeSyntax, texts, patterns []string) ([]window.NodeMatch, error) {
+// matchPatterns returns a match for each text and the pattern to which it was resolved.
+func (k *nodeSetSnapshot) matchPatterns(syntax window.NodeSyntax, texts, patterns []string) ([]window.NodeMatch, error) {
 	matches := make([]window.NodeMatch, len(texts))
 	for i, text := range texts {
 		var err error
-		if matches[i], err = k.match(syntax, text, patterns[i], false); err != nil {
+		if matches[i], err = k.matchPattern(syntax, text, patterns[i], false); err != nil {
 			return nil, err
 		}
 	}
 	return matches, nil
 }
 
-// match returns the nodes that match the pattern to which a text was resolved. With
+// matchPattern returns the nodes that match the pattern to which a text was resolved. With
 // firstOnly it stops at the first one.
-func (k *nodeSnapshot) match(syntax window.NodeSyntax, text, pattern string, firstOnly bool) (window.NodeMatch, error) {
+func (k *nodeSetSnapshot) matchPattern(syntax window.NodeSyntax, text, pattern string, firstOnly bool) (window.NodeMatch, error) {
 	matcher, err := window.CompileNodes([]string{pattern})
 	if err != nil {
 		return window.NodeMatch{}, err
@@ -217,7 +217,7 @@ func (k *nodeSnapshot) match(syntax window.NodeSyntax, text, pattern string, fir
 	}
 	prefix := pattern[:strings.IndexAny(pattern, `*?[\`)] // rules out most ids faster than Match
 	var counted rows.NodeSet
-	for n := range k.numbers {
+	for n := range k.nodeNumbers {
 		id := k.ids.id(n)
 		if !strings.HasPrefix(id, prefix) || !matcher.Match(id) || !counted.Add(n) {
 			continue

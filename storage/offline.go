@@ -38,7 +38,7 @@ func SetClusterID(path, id string) error {
 	}
 	err = fileops.Guard(func() error {
 		return g.Update(func(tx *bbolt.Tx) error {
-			b, err := readChecksummed(tx, rows.TableMeta, []byte(metaCluster))
+			b, err := readChecksummedValue(tx, rows.TableMeta, []byte(metaCluster))
 			if err != nil {
 				return err
 			}
@@ -49,7 +49,7 @@ func SetClusterID(path, id string) error {
 			if c.ID = id; c.check() != nil {
 				return c.check()
 			}
-			w := newWriter(tx)
+			w := newRowWriter(tx)
 			w.Put(rows.TableMeta, []byte(metaCluster), c.append(nil))
 			return w.Err
 		})

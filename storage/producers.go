@@ -32,8 +32,8 @@ const (
 
 // batchRecord is the deduplication record of an applied batch.
 type batchRecord struct {
-	hash     uint64
-	rejected uint32
+	contentHash   uint64
+	rejectedCount uint32
 }
 
 // outOfOrderRecord is the record of a batch that was applied after a gap in the sequence numbers.
@@ -44,26 +44,26 @@ type outOfOrderRecord struct {
 
 // producer is the deduplication window of one producer.
 type producer struct {
-	low        uint64 // all batches up to this sequence number have been applied
-	lastMs     int64  // log clock of the latest batch; see state.producerActivityMs
-	recent     [recentRecords]batchRecord
-	outOfOrder []outOfOrderRecord // applied batches above low+1, ascending
+	low              uint64 // all batches up to this sequence number have been applied
+	lastBatchClockMs int64  // log clock of the latest batch; see state.producerActivityMs
+	recentRecords    [recentRecords]batchRecord
+	outOfOrder       []outOfOrderRecord // applied batches above low+1, ascending
 }
 
 // recentBatches returns the records of the last sequence numbers up to low, ascending.
 func (p *producer) recentBatches() []batchRecord {
-	return p.recent[recentRecords-min(recentRecords, p.low):]
+	return p.recentRecords[recentRecords-min(recentRecords, p.low):]
 }
 
-// find looks up a sequence number. resolved reports whether it was applied, and known whether its
+// lookUpSeq looks up a sequence number. resolved reports whether it was applied, and known whether its
 // record is still kept.
-func (p *producer) find(seq uint64) (r batchRecord, resolved, known bool) {
+func (p *producer) lookUpSeq(seq uint64) (r batchRecord, resolved, known bool) {
 	if seq <= p.low {
 		back := p.low - seq
 		if back >= recentRecords {
 			return batchRecord{}, true, false
 		}
-		return p.recent[recentRecords-1-back], true, true
+		return p.recentRecords[recentRecords-1-back], true, true
 	}
 	for _, a := range p.outOfOrder {
 		if a.seq == seq {
@@ -73,8 +73,8 @@ func (p *producer) find(seq uint64) (r batchRecord, resolved, known bool) {
 	return batchRecord{}, false, false
 }
 
-// resolve records that a new sequence number has been applied.
-func (p *producer) resolve(seq uint64, r batchRecord) {
+// recordApplied records that a new sequence number has been applied.
+func (p *producer) recordApplied(seq uint64, r batchRecord) {
 	if seq > p.low+1 {
 		at, _ := slices.BinarySearchFunc(p.outOfOrder, seq, func(a outOfOrderRecord, seq uint64) int {
 			if a.seq < seq {
@@ -85,9 +85,9 @@ func (p *producer) resolve(seq uint64, r batchRecord) {
 		p.outOfOrder = slices.Insert(p.outOfOrder, at, outOfOrderRecord{seq, r})
 		return
 	}
-	p.advanceLow(r)
+	p.advanceContiguousSeq(r)
 	for len(p.outOfOrder) > 0 && p.outOfOrder[0].seq == p.low+1 {
-		p.advanceLow(p.outOfOrder[0].batchRecord)
+		p.advanceContiguousSeq(p.outOfOrder[0].batchRecord)
 		p.outOfOrder = p.outOfOrder[1:]
 	}
 	if len(p.outOfOrder) == 0 {
@@ -95,9 +95,9 @@ func (p *producer) resolve(seq uint64, r batchRecord) {
 	}
 }
 
-func (p *producer) advanceLow(r batchRecord) {
-	copy(p.recent[:], p.recent[1:])
-	p.recent[recentRecords-1] = r
+func (p *producer) advanceContiguousSeq(r batchRecord) {
+	copy(p.recentRecords[:], p.recentRecords[1:])
+	p.recentRecords[recentRecords-1] = r
 	p.low++
 }
 
@@ -108,7 +108,7 @@ func (p *producer) countMissingIn(o *producer) (missing uint64) {
 		return p.low + uint64(len(p.outOfOrder))
 	}
 	unknown := func(seq uint64) uint64 {
-		if _, resolved, _ := o.find(seq); resolved {
+		if _, resolved, _ := o.lookUpSeq(seq); resolved {
 			return 0
 		}
 		return 1
@@ -126,9 +126,9 @@ func (p *producer) countMissingIn(o *producer) (missing uint64) {
 }
 
 func (p *producer) state() ProducerState {
-	s := ProducerState{Low: p.low, LastMs: p.lastMs}
+	s := ProducerState{Low: p.low, LastMs: p.lastBatchClockMs}
 	for _, a := range p.outOfOrder {
-		s.Ahead, s.Hashes = append(s.Ahead, a.seq), append(s.Hashes, a.hash)
+		s.Ahead, s.Hashes = append(s.Ahead, a.seq), append(s.Hashes, a.contentHash)
 	}
 	return s
 }
@@ -141,7 +141,7 @@ type producers map[ProducerID]*producer
 // isExpired reports whether the producer counts as unknown at a log clock. It depends only on the
 // clock; dropExpired merely frees the memory.
 func (p *producer) isExpired(clockMs int64) bool {
-	return p.lastMs <= clockMs-producerTTL.Milliseconds()
+	return p.lastBatchClockMs <= clockMs-producerTTL.Milliseconds()
 }
 
 // classifyBatch returns the status of a batch and its number of rejected entries, without changing
@@ -158,46 +158,46 @@ func (t producers) classifyBatch(b *Batch, clockMs, cutoffMs int64) (Status, uin
 		}
 		p = &producer{}
 	}
-	r, resolved, known := p.find(b.Seq)
+	r, resolved, known := p.lookUpSeq(b.Seq)
 	switch {
-	case resolved && known && r.hash != b.Hash:
+	case resolved && known && r.contentHash != b.Hash:
 		return Conflict, 0
 	case resolved && !known:
 		// The record is gone, so the outcome and the content hash of the original batch are
 		// unknown.
 		return TooOldToDeduplicate, 0
 	case resolved:
-		return Duplicate, r.rejected
+		return Duplicate, r.rejectedCount
 	case b.Seq-p.low > WindowSize:
 		return SeqWindow, 0
 	}
 	return Applied, b.Refused
 }
 
-// resolvedBatch records an applied batch, so that the flush can update the stored deduplication
+// appliedBatch records an applied batch, so that the flush can update the stored deduplication
 // table.
-type resolvedBatch struct {
-	id     ProducerID
-	seq    uint64
-	lastMs int64
-	// expiryMs is the expiry clock when the batch was applied.
-	expiryMs int64
+type appliedBatch struct {
+	id                 ProducerID
+	seq                uint64
+	producerActivityMs int64
+	// expiryClockMs is the expiry clock when the batch was applied.
+	expiryClockMs int64
 	batchRecord
 
-	// expireOnly marks a record without a batch: it removes the producers that have expired at
+	// onlyExpiresProducers marks a record without a batch: it removes the producers that have expired at
 	// expiryMs.
-	expireOnly bool
+	onlyExpiresProducers bool
 }
 
-// resolve records a batch for which classifyBatch returned Applied.
-func (t producers) resolve(s resolvedBatch) {
+// recordApplied records a batch for which classifyBatch returned Applied.
+func (t producers) recordApplied(s appliedBatch) {
 	p := t[s.id]
-	if p == nil || p.isExpired(s.expiryMs) {
+	if p == nil || p.isExpired(s.expiryClockMs) {
 		p = new(producer)
 		t[s.id] = p
 	}
-	p.resolve(s.seq, s.batchRecord)
-	p.lastMs = max(p.lastMs, s.lastMs)
+	p.recordApplied(s.seq, s.batchRecord)
+	p.lastBatchClockMs = max(p.lastBatchClockMs, s.producerActivityMs)
 }
 
 func (t producers) dropExpired(clockMs int64) {
@@ -238,7 +238,7 @@ func (t producers) appendByID(b []byte, ids []ProducerID) []byte {
 		p := t[id]
 		b = append(b, id[:]...)
 		b = binary.AppendUvarint(b, p.low)
-		b = binary.AppendVarint(b, p.lastMs)
+		b = binary.AppendVarint(b, p.lastBatchClockMs)
 		b = binary.AppendUvarint(b, uint64(len(p.outOfOrder)))
 		for _, r := range p.recentBatches() {
 			b = r.append(b)
@@ -251,7 +251,7 @@ func (t producers) appendByID(b []byte, ids []ProducerID) []byte {
 }
 
 func (r batchRecord) append(b []byte) []byte {
-	return binary.AppendUvarint(binary.LittleEndian.AppendUint64(b, r.hash), uint64(r.rejected))
+	return binary.AppendUvarint(binary.LittleEndian.AppendUint64(b, r.contentHash), uint64(r.rejectedCount))
 }
 
 func readBatchRecord(r *binread.Reader) batchRecord {
@@ -283,7 +283,7 @@ func parseProducers(b []byte) (producers, error) {
 }
 
 func readProducer(r *binread.Reader) *producer {
-	p := &producer{low: r.Uvarint("low"), lastMs: r.Varint("last")}
+	p := &producer{low: r.Uvarint("low"), lastBatchClockMs: r.Varint("last")}
 	ahead := r.Number("ahead", WindowSize-1)
 	if p.low == 0 && ahead == 0 {
 		r.Fail("producer record has no batches")
@@ -310,10 +310,10 @@ func readProducer(r *binread.Reader) *producer {
 const producerEvictionInterval = time.Hour
 
 func (db *DB) evictExpiredProducers() {
-	if db.liveState.expiryMs >= db.lastEvictionMs+producerEvictionInterval.Milliseconds() {
-		db.producers.dropExpired(db.liveState.expiryMs)
-		db.sharedProducers = db.producers.countShared()
+	if db.appliedState.expiryClockMs >= db.lastProducerEvictionMs+producerEvictionInterval.Milliseconds() {
+		db.producers.dropExpired(db.appliedState.expiryClockMs)
+		db.idempotencyProducerCount = db.producers.countIdempotencyProducers()
 		db.dropExpiredMarks()
-		db.lastEvictionMs = db.liveState.expiryMs
+		db.lastProducerEvictionMs = db.appliedState.expiryClockMs
 	}
 }

@@ -31,20 +31,20 @@ var producerRowsKey = []byte("rows")
 // to rows.
 type storedProducers struct {
 	producers
-	rows         [][]ProducerID
-	rowOf        map[ProducerID]uint32
-	firstFreeRow int             // all rows before this one are full
-	dirtyRows    map[uint32]bool // rows that the next write must store
-	fileRows     int             // number of rows recorded in the file, or -1 if not yet recorded
+	rows           [][]ProducerID
+	rowByProducer  map[ProducerID]uint32
+	firstFreeRow   int             // all rows before this one are full
+	dirtyRows      map[uint32]bool // rows that the next write must store
+	storedRowCount int             // number of rows recorded in the file, or -1 if not yet recorded
 }
 
 func newStoredProducers() *storedProducers {
-	return &storedProducers{producers: producers{}, rowOf: make(map[ProducerID]uint32), dirtyRows: make(map[uint32]bool), fileRows: -1}
+	return &storedProducers{producers: producers{}, rowByProducer: make(map[ProducerID]uint32), dirtyRows: make(map[uint32]bool), storedRowCount: -1}
 }
 
 // markDirty marks the row of a producer for writing, first assigning a row if needed.
 func (t *storedProducers) markDirty(id ProducerID) {
-	row, ok := t.rowOf[id]
+	row, ok := t.rowByProducer[id]
 	if !ok {
 		for t.firstFreeRow < len(t.rows) && len(t.rows[t.firstFreeRow]) >= producersPerRow {
 			t.firstFreeRow++
@@ -53,7 +53,7 @@ func (t *storedProducers) markDirty(id ProducerID) {
 			t.rows = append(t.rows, make([]ProducerID, 0, producersPerRow))
 		}
 		row = uint32(t.firstFreeRow)
-		t.rows[row], t.rowOf[id] = append(t.rows[row], id), row
+		t.rows[row], t.rowByProducer[id] = append(t.rows[row], id), row
 	}
 	t.dirtyRows[row] = true
 }
@@ -64,10 +64,10 @@ func (t *storedProducers) dropExpiredFromRows(clockMs int64) {
 		if !p.isExpired(clockMs) {
 			continue
 		}
-		row := t.rowOf[id]
+		row := t.rowByProducer[id]
 		t.rows[row] = slices.DeleteFunc(t.rows[row], func(o ProducerID) bool { return o == id })
 		t.firstFreeRow, t.dirtyRows[row] = min(t.firstFreeRow, int(row)), true
-		delete(t.rowOf, id)
+		delete(t.rowByProducer, id)
 		delete(t.producers, id)
 	}
 }
@@ -80,9 +80,9 @@ func (t *storedProducers) write(w *rows.Writer) {
 		w.Put(rows.TableProducers, rows.NumberKey(nil, row), append(make([]byte, 0, len(scratch)+4), scratch...))
 	}
 	clear(t.dirtyRows)
-	if t.fileRows != len(t.rows) {
-		t.fileRows = len(t.rows)
-		w.Put(rows.TableProducers, producerRowsKey, binary.AppendUvarint(nil, uint64(t.fileRows)))
+	if t.storedRowCount != len(t.rows) {
+		t.storedRowCount = len(t.rows)
+		w.Put(rows.TableProducers, producerRowsKey, binary.AppendUvarint(nil, uint64(t.storedRowCount)))
 	}
 }
 
@@ -93,29 +93,29 @@ func (f *flusher) writeProducers() {
 		return
 	}
 	t := f.db.durable.producers
-	for _, s := range f.frozen.resolved {
-		if s.expireOnly {
-			t.dropExpiredFromRows(s.expiryMs)
+	for _, s := range f.frozenHead.appliedBatches {
+		if s.onlyExpiresProducers {
+			t.dropExpiredFromRows(s.expiryClockMs)
 			continue
 		}
-		t.resolve(s)
+		t.recordApplied(s)
 		t.markDirty(s.id)
 	}
-	t.dropExpiredFromRows(f.frozen.endState.expiryMs)
+	t.dropExpiredFromRows(f.frozenHead.stateAtFreeze.expiryClockMs)
 	t.write(f.w)
 }
 
 func readProducers(tx *bbolt.Tx) (*storedProducers, error) {
-	b, err := readChecksummed(tx, rows.TableProducers, producerRowsKey)
+	b, err := readChecksummedValue(tx, rows.TableProducers, producerRowsKey)
 	if err != nil {
 		return nil, err
 	}
 	r, t := binread.Reader{Rest: b}, newStoredProducers()
-	if t.fileRows = int(r.Number("rows", math.MaxInt32)); r.Done() != nil {
+	if t.storedRowCount = int(r.Number("rows", math.MaxInt32)); r.Done() != nil {
 		return nil, newDamagedError(rows.TableProducers, string(producerRowsKey), r.Err)
 	}
-	for row := range uint32(t.fileRows) {
-		b, err := readChecksummed(tx, rows.TableProducers, rows.NumberKey(nil, row))
+	for row := range uint32(t.storedRowCount) {
+		b, err := readChecksummedValue(tx, rows.TableProducers, rows.NumberKey(nil, row))
 		if err != nil {
 			return nil, err
 		}
@@ -136,7 +136,7 @@ func (t *storedProducers) addRow(encoded []byte) error {
 		if t.producers[id] != nil {
 			return errors.New("a producer is stored in two rows")
 		}
-		t.producers[id], t.rowOf[id], ids = p, uint32(len(t.rows)), append(ids, id)
+		t.producers[id], t.rowByProducer[id], ids = p, uint32(len(t.rows)), append(ids, id)
 	}
 	t.rows = append(t.rows, ids)
 	return nil

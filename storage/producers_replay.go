@@ -14,7 +14,7 @@ type Books struct {
 func (db *DB) Books() *Books {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	b := &Books{state: db.liveState, producers: make(producers, len(db.producers))}
+	b := &Books{state: db.appliedState, producers: make(producers, len(db.producers))}
 	for id, p := range db.producers {
 		own := *p
 		own.outOfOrder = slices.Clone(p.outOfOrder)
@@ -33,8 +33,8 @@ func (b *Books) Has(x *Batch) bool {
 	if p == nil {
 		return false
 	}
-	r, resolved, known := p.find(x.Seq)
-	return resolved && (!known || r.hash == x.Hash)
+	r, resolved, known := p.lookUpSeq(x.Seq)
+	return resolved && (!known || r.contentHash == x.Hash)
 }
 
 // Follow replays the next entry after Index and returns the status of each of its batches. It
@@ -45,18 +45,20 @@ func (b *Books) Follow(e *Entry) []Status {
 	s.index = e.Index
 	s.advanceClock(e.ClockMs)
 	if e.Kind == KindAcceptClock {
-		s.suspendedAtMs, s.expiryMs = 0, s.clockMs
-		s.clearReachedPeaks()
+		s.expirySuspendedAtMs, s.expiryClockMs = 0, s.clockMs
+		s.clearReachedClockPeaks()
 	}
 	statuses := make([]Status, len(e.Batches))
 	for i := range e.Batches {
 		x := &e.Batches[i]
-		if statuses[i], _ = b.producers.classifyBatch(x, s.expiryMs, s.dedupCutoffMs()); statuses[i] == Applied {
-			b.producers.resolve(resolvedBatch{id: x.Producer, seq: x.Seq, lastMs: s.producerActivityMs(x), expiryMs: s.expiryMs, batchRecord: batchRecord{x.Hash, x.Refused}})
+		if statuses[i], _ = b.producers.classifyBatch(x, s.expiryClockMs, s.dedupCutoffMs()); statuses[i] == Applied {
+			b.producers.recordApplied(appliedBatch{id: x.Producer, seq: x.Seq, producerActivityMs: s.producerActivityMs(x), expiryClockMs: s.expiryClockMs, batchRecord: batchRecord{x.Hash, x.Refused}})
 		}
 	}
 	return statuses
 }
 
 // Producers calls fn for every unexpired producer, in no order.
-func (b *Books) Producers(fn func(ProducerID, ProducerState)) { b.producers.each(b.state.expiryMs, fn) }
+func (b *Books) Producers(fn func(ProducerID, ProducerState)) {
+	b.producers.each(b.state.expiryClockMs, fn)
+}

@@ -17,19 +17,19 @@ import (
 // For an arriving value, the last active rule that matches it decides.
 
 // setQuarantineRules replaces the quarantine rules and recompiles them. DB.mu is held.
-func (db *DB) setQuarantineRules(l ruleList) {
-	db.liveState.quarantineRules, db.quarantineRouter = l, l.compile()
+func (db *DB) setQuarantineRules(l quarantineRuleList) {
+	db.appliedState.quarantineRules, db.quarantineRouter = l, l.compile()
 	db.currentHead.needsFlush = true
 }
 
 // applyQuarantine applies a KindQuarantine entry. It splits the head as a delete does, so that the
 // flush moves only the values applied before the entry.
 func (db *DB) applyQuarantine(q *Quarantine, index uint64) *Removal {
-	result := db.alignDeletion(&q.Deletion, false)
+	result := db.alignDeleteSpan(&q.Deletion, false)
 	if result.Refused || db.cluster.ID == "" {
 		return result
 	}
-	next, known, err := db.liveState.quarantineRules.withRule(q, db.newScopeResolver(), index, db.liveState.clockMs)
+	next, known, err := db.appliedState.quarantineRules.withRule(q, db.newScopeResolver(), index, db.appliedState.clockMs)
 	if err != nil {
 		result.Refused, result.Full = true, true
 		return result
@@ -41,13 +41,13 @@ func (db *DB) applyQuarantine(q *Quarantine, index uint64) *Removal {
 	if q.Release {
 		from, into = into, from
 	}
-	for _, r := range db.queueRemovals(db.affectedMetrics(from, q.Metric), &q.Deletion, index, result.Aligned, &result.counted) {
+	for _, r := range db.queueRemovals(db.metricsAffectedByRemoval(from, q.Metric), &q.Deletion, index, result.Aligned, &result.results) {
 		source := db.catalogue.metrics[r.metric]
-		target, _ := db.catalogue.ensureMetric(into + string(source.text()))
-		r.movesRows, r.wholeMetric, r.targetMetric, target.changedIndex = true, false, target.number, index
-		target.mayHaveOtherNodes = true
-		if !source.extent.Empty() { // a moved row keeps the start of its bucket, which may be in any tier
-			target.extend(source.extent.Outward(db.cluster.Tiers[len(db.cluster.Tiers)-1].Width).Intersect(r.span))
+		target, _ := db.catalogue.ensureMetric(into + string(source.nameWithLabels()))
+		r.movesRowsToTarget, r.removesWholeMetric, r.targetMetric, target.lastChangeLogIndex = true, false, target.number, index
+		target.nodeSetIncomplete = true
+		if !source.valueSpan.Empty() { // a moved row keeps the start of its bucket, which may be in any tier
+			target.extendValueSpan(source.valueSpan.Outward(db.cluster.Tiers[len(db.cluster.Tiers)-1].Width).Intersect(r.span))
 		}
 	}
 	return result
@@ -58,7 +58,7 @@ func (db *DB) applyQuarantine(q *Quarantine, index uint64) *Removal {
 func (db *DB) Rulings() ([]Ruling, uint64) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return slices.Clone(db.liveState.quarantineRules), db.liveState.index
+	return slices.Clone(db.appliedState.quarantineRules), db.appliedState.index
 }
 
 // A quarantine removes rows from a metric as a delete does. When it deletes a node row in the
@@ -79,35 +79,35 @@ const moveBatchRows = 1 << 14
 // yet.
 type movedRows struct {
 	*head
-	removal *removal
-	rows    int
+	removal  *removal
+	rowCount int
 }
 
 // queueMovedRow buffers a node row that a quarantine or release is about to delete, if its tier is
 // the finest retained at that time.
 func (f *flusher) queueMovedRow(r *removal, tier int, start int64, node uint32, row []byte) error {
-	if !r.movesRows || f.tiers.Finest(start, r.cutoffs.node) != tier {
+	if !r.movesRowsToTarget || f.tiers.Finest(start, r.cutoffs.nodeRows) != tier {
 		return nil
 	}
 	count, err := sketch.CompactCount(row)
 	if err != nil {
 		return err
 	}
-	if f.moved.head == nil {
-		f.moved = movedRows{head: newHead(), removal: r}
+	if f.movedRows.head == nil {
+		f.movedRows = movedRows{head: newHead(), removal: r}
 	}
-	f.moved.add(r.targetMetric, start, node, &Delta{Sketch: row, Count: count}, start < r.cutoffs.fleet[0])
-	f.moved.rows++
+	f.movedRows.add(r.targetMetric, start, node, &Delta{Sketch: row, Count: count}, start < r.cutoffs.fleetRows[0])
+	f.movedRows.rowCount++
 	return nil
 }
 
 // writeMovedRows merges the buffered rows into the destination metric.
 func (f *flusher) writeMovedRows() error {
-	if f.moved.rows == 0 {
+	if f.movedRows.rowCount == 0 {
 		return nil
 	}
-	metrics, cutoffs := f.moved.metrics, f.fileState.cutoffs
-	f.fileState.cutoffs, f.moved = f.moved.removal.cutoffs, movedRows{}
+	metrics, cutoffs := f.movedRows.bucketsByMetric, f.fileState.cutoffs
+	f.fileState.cutoffs, f.movedRows = f.movedRows.removal.cutoffs, movedRows{}
 	defer func() { f.fileState.cutoffs = cutoffs }()
 	return f.writeRows(metrics)
 }

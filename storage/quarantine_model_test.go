@@ -83,7 +83,7 @@ func (m *tierMachine) eachCounters(check func(id, metric string, count, buckets 
 	base := m.tiers.Base()
 	for _, w := range v.metrics {
 		row, err := v.metricRow(w)
-		series, err2 := v.series(context.Background(), w)
+		series, err2 := v.seriesCounters(context.Background(), w)
 		if err != nil || err2 != nil || int(row.Nodes) != len(series) {
 			m.t.Fatalf("%s: %v, %v, %d series of %d nodes", w.name, err, err2, len(series), row.Nodes)
 		}

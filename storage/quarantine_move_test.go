@@ -24,7 +24,7 @@ func TestQuarantine_UsesTheCutoffsOfItsEntry(t *testing.T) {
 			mustApply(t, db, &Entry{Index: 3, Term: 1, ClockMs: 2900_000, Kind: KindTick})
 		}
 		mustFlush(t, db)
-		db.rowsPerTx = work
+		db.maintenanceRowsPerTx = work
 		mustApply(t, db, quarantine(4, 3000_000, false, "m", allTime, "x"))
 		mustFlush(t, db)
 		if under := db.Removing(); (under == 0) != (work == defaultRowsPerTx) {

@@ -78,37 +78,37 @@ func (r *Ruling) mayOverlap(q *Quarantine) bool {
 	return slices.ContainsFunc(ids, b.Match)
 }
 
-// ruleList holds quarantine rules in log order.
-type ruleList []Ruling
+// quarantineRuleList holds quarantine rules in log order.
+type quarantineRuleList []Ruling
 
 // errTooManyRules rejects a rule that would exceed MaxQuarantines.
 var errTooManyRules = errors.New("too many active quarantine rules")
 
 // withRule returns a copy of l with q added and the rules that q supersedes ended. known is true if
 // l already implies q.
-func (l ruleList) withRule(q *Quarantine, s *scopeResolver, index uint64, clockMs int64) (next ruleList, known bool, err error) {
-	if l.implies(q, s) {
+func (l quarantineRuleList) withRule(q *Quarantine, s *ruleScopeResolver, index uint64, clockMs int64) (next quarantineRuleList, known bool, err error) {
+	if l.alreadyImplies(q, s) {
 		return l, true, nil
 	}
 	next = append(slices.Clone(l), Ruling{Quarantine: *q, Index: index, AtMs: clockMs})
 	for i := range next[:len(l)] {
 		r, covers := &next[i], s.covers
 		if q.Release && !r.Release {
-			covers = s.coversStored
+			covers = s.coversStoredMetrics
 		}
 		if r.isActive() && q.covers(&r.Quarantine) && covers(q.Metric, r.Metric) {
 			r.end(index, clockMs)
 		}
 	}
-	next = next.prune(s, index, clockMs)
+	next = next.pruneEndedRules(s, index, clockMs)
 	if n := next.countActive(); n > MaxQuarantines && n > l.countActive() {
 		return l, false, errTooManyRules
 	}
 	return next, false, nil
 }
 
-// implies reports whether the active rules already have the effect of q.
-func (l ruleList) implies(q *Quarantine, s *scopeResolver) bool {
+// alreadyImplies reports whether the active rules already have the effect of q.
+func (l quarantineRuleList) alreadyImplies(q *Quarantine, s *ruleScopeResolver) bool {
 	for i := len(l) - 1; i >= 0; i-- {
 		switch r := &l[i]; {
 		case !s.mayIntersect(r.Metric, q.Metric) || !r.mayOverlap(q):
@@ -123,19 +123,19 @@ func (l ruleList) implies(q *Quarantine, s *scopeResolver) bool {
 
 // withoutMetric returns the rules after a whole metric was deleted. Quarantines that select only
 // that metric end. A release stays active while it is an exception to a wider quarantine.
-func (l ruleList) withoutMetric(metric string, s *scopeResolver, index uint64, clockMs int64) ruleList {
+func (l quarantineRuleList) withoutMetric(metric string, s *ruleScopeResolver, index uint64, clockMs int64) quarantineRuleList {
 	next := slices.Clone(l)
 	for i := range next {
-		if r := &next[i]; r.isActive() && !r.Release && s.coversStored(metric, r.Metric) {
+		if r := &next[i]; r.isActive() && !r.Release && s.coversStoredMetrics(metric, r.Metric) {
 			r.end(index, clockMs)
 		}
 	}
-	return next.prune(s, index, clockMs)
+	return next.pruneEndedRules(s, index, clockMs)
 }
 
-// prune ends the releases that no longer overlap an active quarantine, and drops the oldest ended
+// pruneEndedRules ends the releases that no longer overlap an active quarantine, and drops the oldest ended
 // rules beyond maxEndedRules.
-func (l ruleList) prune(s *scopeResolver, index uint64, clockMs int64) ruleList {
+func (l quarantineRuleList) pruneEndedRules(s *ruleScopeResolver, index uint64, clockMs int64) quarantineRuleList {
 	for i := range l {
 		r := &l[i]
 		excepted := func(o Ruling) bool {
@@ -156,7 +156,7 @@ func (l ruleList) prune(s *scopeResolver, index uint64, clockMs int64) ruleList 
 }
 
 // countActive returns the number of active rules.
-func (l ruleList) countActive() (n int) {
+func (l quarantineRuleList) countActive() (n int) {
 	for i := range l {
 		if l[i].isActive() {
 			n++
@@ -192,7 +192,7 @@ func (r *Ruling) append(b []byte) []byte {
 	return binary.AppendVarint(b, r.EndedMs)
 }
 
-func readRule(r *binread.Reader) (l Ruling) {
+func readQuarantineRule(r *binread.Reader) (l Ruling) {
 	l.Metric = string(r.Bytes("metric", window.MaxMetricBytes))
 	l.Span.From = r.Varint("quarantined from")
 	l.Span.To = l.Span.From + int64(r.Number("quarantined to", rows.MaxSeconds))

@@ -11,7 +11,7 @@ import (
 // Each call applies a rule (release, from, to, nodes). It then checks whether the rule was already
 // implied, and the indexes of the active rules.
 func TestQuarantineRules_LastMatchWins(t *testing.T) {
-	var l ruleList
+	var l quarantineRuleList
 	index := uint64(0)
 	f := func(release bool, from, to int64, nodes string, wantKnown bool, want ...uint64) {
 		t.Helper()

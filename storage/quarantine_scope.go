@@ -8,8 +8,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// scopeResolver compares the sets of metrics that quarantine rules select. It is valid for one log
-// entry. A nil *scopeResolver applies the semantics before ClusterFormat2, where a text selects
+// ruleScopeResolver compares the sets of metrics that quarantine rules select. It is valid for one log
+// entry. A nil *ruleScopeResolver applies the semantics before ClusterFormat2, where a text selects
 // exactly one metric.
 //
 // A label without the resource prefix is ambiguous. lat{job="cart"} selects the metric with that
@@ -17,9 +17,9 @@ import (
 // does select. The catalogue resolves this: a label has the kinds that it has in the selected
 // stored metrics, or either kind if there are none. The catalogue is a function of the log, so all
 // members agree.
-type scopeResolver struct {
-	catalogue *catalogue
-	cache     map[string]*ruleScope
+type ruleScopeResolver struct {
+	catalogue    *catalogue
+	scopesByText map[string]*ruleScope
 }
 
 // ruleScope holds the labels of a rule's metric text, and whether each is an ordinary or a resource
@@ -32,20 +32,20 @@ type ruleScope struct {
 }
 
 // newScopeResolver returns a resolver for the current cluster format. DB.mu is held.
-func (db *DB) newScopeResolver() *scopeResolver {
+func (db *DB) newScopeResolver() *ruleScopeResolver {
 	if db.cluster.Format < ClusterFormat2 {
 		return nil
 	}
-	return &scopeResolver{catalogue: db.catalogue, cache: make(map[string]*ruleScope)}
+	return &ruleScopeResolver{catalogue: db.catalogue, scopesByText: make(map[string]*ruleScope)}
 }
 
-func (s *scopeResolver) resolve(text string) *ruleScope {
-	if sc := s.cache[text]; sc != nil {
+func (s *ruleScopeResolver) resolve(text string) *ruleScope {
+	if sc := s.scopesByText[text]; sc != nil {
 		return sc
 	}
 	sc := &ruleScope{labels: window.Metric(text).Labels(), ordinaryLabels: make(map[string]bool), resourceLabels: make(map[string]bool)}
-	for _, m := range s.catalogue.variantsAndShadows(window.Metric(text)) {
-		stored := m.text().Labels()
+	for _, m := range s.catalogue.resourceVariantsAndQuarantined(window.Metric(text)) {
+		stored := m.nameWithLabels().Labels()
 		for _, l := range sc.labels {
 			switch {
 			case l.IsResource():
@@ -56,7 +56,7 @@ func (s *scopeResolver) resolve(text string) *ruleScope {
 			}
 		}
 	}
-	s.cache[text] = sc
+	s.scopesByText[text] = sc
 	return sc
 }
 
@@ -65,12 +65,12 @@ func hasLabel(labels []window.Label, name string) bool {
 }
 
 // mayOverlap reports whether two different texts can select the same metric at all.
-func (s *scopeResolver) mayOverlap(a, b string) bool {
+func (s *ruleScopeResolver) mayOverlap(a, b string) bool {
 	return s != nil && window.Metric(a).Name() == window.Metric(b).Name()
 }
 
 // covers reports whether a selects every metric that b can ever select.
-func (s *scopeResolver) covers(a, b string) bool {
+func (s *ruleScopeResolver) covers(a, b string) bool {
 	if a == b || !s.mayOverlap(a, b) {
 		return a == b
 	}
@@ -78,12 +78,12 @@ func (s *scopeResolver) covers(a, b string) bool {
 	// empty value.
 	inner := window.Metric(b).Labels()
 	unstated := func(l window.Label) bool { return l.Value == "" && !slices.Contains(inner, l) }
-	return selectorOf(window.Metric(a)).Match(window.Metric(b)) && !slices.ContainsFunc(window.Metric(a).Labels(), unstated)
+	return parseSelector(window.Metric(a)).Match(window.Metric(b)) && !slices.ContainsFunc(window.Metric(a).Labels(), unstated)
 }
 
-// coversStored is covers, assuming that labels of b which are stored only as resource labels will
+// coversStoredMetrics is covers, assuming that labels of b which are stored only as resource labels will
 // stay resource labels.
-func (s *scopeResolver) coversStored(a, b string) bool {
+func (s *ruleScopeResolver) coversStoredMetrics(a, b string) bool {
 	if covers := s.covers(a, b); covers || !s.mayOverlap(a, b) {
 		return covers
 	}
@@ -99,7 +99,7 @@ func (s *scopeResolver) coversStored(a, b string) bool {
 }
 
 // mayIntersect reports whether a and b may select the same metric.
-func (s *scopeResolver) mayIntersect(a, b string) bool {
+func (s *ruleScopeResolver) mayIntersect(a, b string) bool {
 	if a == b || !s.mayOverlap(a, b) {
 		return a == b
 	}
@@ -126,58 +126,58 @@ func (s *scopeResolver) mayIntersect(a, b string) bool {
 // quarantineRouter finds the active quarantine rules for the metric of an arriving value. DB.mu
 // guards it, and must be held for writing.
 type quarantineRouter struct {
-	rules map[string][]compiledRule // keyed by metric name without labels; each list is in log order
+	rulesByMetricName map[string][]compiledRule // keyed by metric name without labels; each list is in log order
 
-	// cache holds the results of rulesFor for metrics whose name has rules. It is valid only for
+	// rulesByMetric holds the results of rulesFor for metrics whose name has rules. It is valid only for
 	// format.
-	cache  map[string]*metricRules
-	format ClusterFormat
+	rulesByMetric map[string]*metricQuarantineRules
+	format        ClusterFormat
 }
 
-// metricRules holds the active quarantine rules of one metric, and the name of the hidden metric
+// metricQuarantineRules holds the active quarantine rules of one metric, and the name of the hidden metric
 // that receives its quarantined values.
-type metricRules struct {
-	shadowName string
-	rules      []compiledRule
+type metricQuarantineRules struct {
+	quarantineMetricName string
+	rules                []compiledRule
 }
 
 // compiledRule is an active quarantine rule with parsed selector and node patterns.
 type compiledRule struct {
-	metrics window.Selector
-	span    window.Span
-	nodes   window.NodeMatcher
-	release bool
+	metrics   window.Selector
+	span      window.Span
+	nodes     window.NodeMatcher
+	isRelease bool
 }
 
 // compile parses the active quarantine rules, for matching against arriving values.
-func (l ruleList) compile() *quarantineRouter {
-	s := &quarantineRouter{rules: make(map[string][]compiledRule), cache: make(map[string]*metricRules)}
+func (l quarantineRuleList) compile() *quarantineRouter {
+	s := &quarantineRouter{rulesByMetricName: make(map[string][]compiledRule), rulesByMetric: make(map[string]*metricQuarantineRules)}
 	for i := range l {
 		r := &l[i]
 		nodes, err := window.CompileNodes(r.Nodes)
 		if err != nil || !r.isActive() { // Check has already validated the patterns
 			continue
 		}
-		sel := selectorOf(window.Metric(r.Metric))
-		s.rules[sel.Name()] = append(s.rules[sel.Name()], compiledRule{sel, r.Span, nodes, r.Release})
+		sel := parseSelector(window.Metric(r.Metric))
+		s.rulesByMetricName[sel.Name()] = append(s.rulesByMetricName[sel.Name()], compiledRule{sel, r.Span, nodes, r.Release})
 	}
 	return s
 }
 
 // rulesFor returns the active rules that select a metric, or nil if there are none.
-func (s *quarantineRouter) rulesFor(metric string, format ClusterFormat) *metricRules {
-	if len(s.rules) == 0 {
+func (s *quarantineRouter) rulesFor(metric string, format ClusterFormat) *metricQuarantineRules {
+	if len(s.rulesByMetricName) == 0 {
 		return nil
 	}
-	rules := s.rules[window.Metric(metric).Name()]
+	rules := s.rulesByMetricName[window.Metric(metric).Name()]
 	if rules == nil {
 		return nil
 	}
 	if format != s.format {
-		clear(s.cache)
+		clear(s.rulesByMetric)
 		s.format = format
 	}
-	w, ok := s.cache[metric]
+	w, ok := s.rulesByMetric[metric]
 	if ok {
 		return w
 	}
@@ -186,29 +186,29 @@ func (s *quarantineRouter) rulesFor(metric string, format ClusterFormat) *metric
 			continue
 		}
 		if w == nil {
-			w = &metricRules{shadowName: rows.ShadowMark + metric}
+			w = &metricQuarantineRules{quarantineMetricName: rows.ShadowMark + metric}
 		}
 		w.rules = append(w.rules, r)
 	}
-	s.cache[strings.Clone(metric)] = w // the text may alias a log entry
+	s.rulesByMetric[strings.Clone(metric)] = w // the text may alias a log entry
 	return w
 }
 
 // quarantineRulesFor returns the active rules that select a metric, or nil if there are none. DB.mu
 // is held for writing.
-func (db *DB) quarantineRulesFor(metric string) *metricRules {
+func (db *DB) quarantineRulesFor(metric string) *metricQuarantineRules {
 	return db.quarantineRouter.rulesFor(metric, db.cluster.Format)
 }
 
 // isQuarantined reports whether the rules quarantine a node's value in the bucket at start. It is
 // false for a nil receiver.
-func (w *metricRules) isQuarantined(node string, start int64) bool {
+func (w *metricQuarantineRules) isQuarantined(node string, start int64) bool {
 	if w == nil {
 		return false
 	}
 	for i := len(w.rules) - 1; i >= 0; i-- {
 		if r := &w.rules[i]; r.span.Contains(start) && r.nodes.Match(node) {
-			return !r.release
+			return !r.isRelease
 		}
 	}
 	return false

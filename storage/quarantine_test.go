@@ -24,7 +24,7 @@ func splitQuarantined(t *testing.T, db *DB) (aside, others []string) {
 	t.Helper()
 	_, err := db.Walk(ctx, func(r Row) error {
 		slices.Sort(r.Nodes)
-		text := fmt.Sprintf("%s %v %x", rowName(string(r.Metric), r.Node, r.Bucket), r.Nodes, r.Sketch)
+		text := fmt.Sprintf("%s %v %x", describeRow(string(r.Metric), r.Node, r.Bucket), r.Nodes, r.Sketch)
 		if r.Quarantined {
 			aside = append(aside, text)
 		} else {
@@ -150,7 +150,7 @@ func TestQuarantine_SpansSeveralFlushes(t *testing.T) {
 	}
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, deltas...)))
 	mustFlush(t, db)
-	db.rowsPerTx = 5
+	db.maintenanceRowsPerTx = 5
 	mustApply(t, db, quarantine(3, 1000, false, "m", allTime, "node-[0-5]"))
 	mustFlush(t, db)
 	if db.Removing() != 1 {
@@ -159,7 +159,7 @@ func TestQuarantine_SpansSeveralFlushes(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "again.db")
 	copyFile(t, streamTo(t, db), path)
 	again := mustOpen(t, path, manualFlush(t))
-	again.rowsPerTx = 5
+	again.maintenanceRowsPerTx = 5
 	for name, db := range map[string]*DB{"here": db, "after a restart": again} {
 		mustApply(t, db, batches(4, 1000, batch(1, 2, 0, newDelta("m", "node-1", 200, 5), newDelta("m", "node-1", 0, 6), newDelta("m", "node-6", 200, 6))))
 		mustFlush(t, db)

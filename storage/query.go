@@ -19,30 +19,30 @@ import (
 // query exceeds a limit on memory, rows, groups or points, and a *DamagedError if it needs a
 // corrupt record. Memory use depends on the size of the result, not on the rows read.
 func (db *DB) Query(ctx context.Context, q window.Query) (window.Answer, error) {
-	return db.runSearch(ctx, &search{query: q})
+	return db.runQuery(ctx, &queryExecution{query: q})
 }
 
-// runSearch opens a snapshot and evaluates the query of a new search.
-func (db *DB) runSearch(ctx context.Context, s *search) (window.Answer, error) {
+// runQuery opens a snapshot and evaluates the query of a new search.
+func (db *DB) runQuery(ctx context.Context, s *queryExecution) (window.Answer, error) {
 	if err := s.begin(ctx, db); err != nil {
 		return window.Answer{}, err
 	}
 	defer s.close()
 	s.readsFleetRows = s.matcher.All() && !s.query.ByNode && !s.query.Weighs() && s.acceptsAllNodes()
-	s.maxRows = db.limits.rows
-	if s.rankedNodes != nil {
-		s.rankedNodes.precision = s.cluster.Precision
+	s.maxRows = db.queryLimits.maxRows
+	if s.sketchesToRank != nil {
+		s.sketchesToRank.precision = s.cluster.Precision
 	}
 	if err := fileops.Guard(s.run); err != nil {
 		return window.Answer{}, err
 	}
-	return s.buildAnswer(), nil
+	return s.buildResponse(), nil
 }
 
 // begin opens the snapshot for the query. The caller closes it.
-func (s *search) begin(ctx context.Context, db *DB) error {
+func (s *queryExecution) begin(ctx context.Context, db *DB) error {
 	var err error
-	s.query = db.resolveNodes(ctx, s.query)
+	s.query = db.resolveNodePatterns(ctx, s.query)
 	if s.matcher, err = s.query.NodeMatcher(); err != nil {
 		return err
 	}
@@ -54,72 +54,72 @@ func (s *search) begin(ctx context.Context, db *DB) error {
 	if s.windowsQuery != nil {
 		conditions = s.windowsQuery.Labels
 	}
-	if s.view, err = db.viewOfSelector(ctx, sel, s.query.Quarantined, conditions...); err != nil {
+	if s.view, err = db.openSelectorView(ctx, sel, s.query.Quarantined, conditions...); err != nil {
 		return err
 	}
-	s.ctx, s.coarse = ctx, s.visibleState.coarse.forName(sel.Name())
+	s.ctx, s.coarseSpans = ctx, s.visibleState.coarseSpans.forName(sel.Name())
 	if ids, ok := s.matcher.Exact(); ok {
-		s.namedNodes = slices.DeleteFunc(s.lookUpNodes(ids), func(n uint32) bool { return !s.isSelected(n) })
-		s.namedNodeSet = newNodeSet(s.namedNodes)
+		s.literalNodes = slices.DeleteFunc(s.lookUpNodes(ids), func(n uint32) bool { return !s.isSelected(n) })
+		s.literalNodeSet = newNodeSet(s.literalNodes)
 	}
 	return nil
 }
 
-// resolveSpan sets s.covered to the query's span, widened to whole retained buckets.
-func (s *search) resolveSpan() error {
-	err := s.checkKnown()
+// resolveSpan sets s.alignedWindow to the query's span, widened to whole retained buckets.
+func (s *queryExecution) resolveSpan() error {
+	err := s.checkMetricKnown()
 	if err == nil && s.readsFleetRows {
-		s.coarsened, err = s.coarsenedSpans()
+		s.coarsenedSpans, err = s.unionOfCoarsenedSpans()
 	}
 	switch {
 	case err != nil:
 	case s.query.Span.IsAll():
-		err = s.narrowAllTime()
+		err = s.narrowAllTimeToData()
 	default:
-		s.span = s.resolver().alignOutward(s.query.Span)
-		err = s.checkAlign()
+		s.span = s.newTierResolver().alignOutward(s.query.Span)
+		err = s.checkAlignment()
 	}
-	s.covered = s.span
+	s.alignedWindow = s.span
 	return err
 }
 
 // run evaluates the query and appends to s.results.
-func (s *search) run() error {
+func (s *queryExecution) run() error {
 	if err := s.resolveSpan(); err != nil {
 		return err
 	}
 	if s.windowsQuery != nil {
 		s.resolveWindows()
 	}
-	merged := s.covered
+	merged := s.alignedWindow
 	if s.query.Rolls() {
 		if err := s.planWindows(); err != nil {
 			return err
 		}
-		for i := range s.passes {
-			merged.From = min(merged.From, s.passes[i].slices[0].From)
+		for i := range s.windowPasses {
+			merged.From = min(merged.From, s.windowPasses[i].timeSlices[0].From)
 		}
 	}
 	read := merged
-	if before, ok := s.query.WindowBefore(s.covered); ok {
-		if before = s.resolver().alignOutward(before); !before.Empty() {
+	if before, ok := s.query.WindowBefore(s.alignedWindow); ok {
+		if before = s.newTierResolver().alignOutward(before); !before.Empty() {
 			read.From = before.From
 		}
 	}
-	targets, err := s.chooseTargets(read, s.namedNodeSet)
+	targets, err := s.chooseMetricsOrTotals(read, s.literalNodeSet)
 	if err != nil {
 		return err
 	}
-	groups, err := s.groups(targets)
+	groups, err := s.groupTargets(targets)
 	if err != nil {
 		return err
 	}
 	for i := range groups {
-		if err := s.chooseNodes(&groups[i], merged); err != nil {
+		if err := s.selectNodesInSpan(&groups[i], merged); err != nil {
 			return err
 		}
 	}
-	if err := s.findUnits(groups); err != nil {
+	if err := s.findConflictingUnits(groups); err != nil {
 		return err
 	}
 	if err := s.sendHeader(groups); err != nil {
@@ -127,8 +127,8 @@ func (s *search) run() error {
 	}
 	for i := range groups {
 		err := s.evaluateGroup(&groups[i])
-		if err == nil && s.windowsQuery != nil && len(s.results)*s.query.Estimates() >= s.db.batching.partEstimates {
-			err = s.sendWindows()
+		if err == nil && s.windowsQuery != nil && len(s.results)*s.query.Estimates() >= s.db.queryBatching.maxEstimatesPerPart {
+			err = s.sendWindowResults()
 		}
 		if err != nil {
 			return err
@@ -138,20 +138,20 @@ func (s *search) run() error {
 }
 
 // evaluateGroup computes the results for one group of metrics.
-func (s *search) evaluateGroup(g *resultGroup) error {
-	s.group = g
+func (s *queryExecution) evaluateGroup(g *resultGroup) error {
+	s.currentGroup = g
 	switch {
 	case s.query.ByNode:
 		return s.evaluateByNode()
 	case s.query.Weighs():
 		return s.evaluateWeighted()
 	}
-	return s.evaluateMerged()
+	return s.evaluateAllNodesMerged()
 }
 
-// checkAlign rejects a strictly aligned query whose span splits a bucket of the finest retained
+// checkAlignment rejects a strictly aligned query whose span splits a bucket of the finest retained
 // tier, or has expired. Query validation could check only the base width.
-func (s *search) checkAlign() error {
+func (s *queryExecution) checkAlignment() error {
 	requested := s.query.Span
 	if s.query.Align != window.Strict || s.span == requested {
 		return nil
@@ -161,13 +161,13 @@ func (s *search) checkAlign() error {
 	if !s.span.Empty() && s.span.From == t {
 		e.Field, t = "to", requested.To
 	}
-	tiers, cutoffs := s.cluster.Tiers, s.cutoffs()
+	tiers, cutoffs := s.cluster.Tiers, s.retentionCutoffs()
 	if t < cutoffs[len(cutoffs)-1] {
 		e.Message = fmt.Sprintf("%s is not kept any more, the oldest kept is %s", window.FormatTime(t), window.FormatTime(cutoffs[len(cutoffs)-1]))
 		return e
 	}
-	e.Message = fmt.Sprintf("%s lies inside a bucket of %s, the finest kept for that time", window.FormatTime(t), tiers[s.resolver().finestTier(t)].Width)
-	for _, c := range s.coarse {
+	e.Message = fmt.Sprintf("%s lies inside a bucket of %s, the finest kept for that time", window.FormatTime(t), tiers[s.newTierResolver().finestTier(t)].Width)
+	for _, c := range s.coarseSpans {
 		if c.splitsBucket(t) {
 			e.Message = fmt.Sprintf("%s lies inside a bucket of %s, and some values have no finer timestamp", window.FormatTime(t), c.Width)
 		}
@@ -175,9 +175,9 @@ func (s *search) checkAlign() error {
 	return e
 }
 
-// buildAnswer returns the results so far, with the metadata of the query.
-func (s *search) buildAnswer() window.Answer {
-	span := s.covered
+// buildResponse returns the results so far, with the metadata of the query.
+func (s *queryExecution) buildResponse() window.Answer {
+	span := s.alignedWindow
 	if !span.Empty() && s.windowsQuery == nil {
 		span.From = s.firstWindowStart()
 	}
@@ -185,39 +185,39 @@ func (s *search) buildAnswer() window.Answer {
 	if s.streamer != nil {
 		merged = s.streamer.totalRows
 	}
-	steps := s.query.Steps(s.resolver().splitsBucket)
+	steps := s.query.Steps(s.newTierResolver().splitsBucket)
 	return window.Answer{
 		Metric: s.query.Metric, Asked: s.query.Span, Span: span, Read: s.query.Read,
 		Method: s.query.Method, Vote: s.query.Vote, MaxShare: s.query.MaxShare,
 		AppliedIndex: s.index, BucketsMerged: merged, Results: s.results, Completeness: s.completeness,
-		Quarantines: s.countQuarantines(span), Units: s.units, Zone: steps.Zone.Name, UTCUntil: steps.UTCUntil(s.covered),
+		Quarantines: s.countQuarantines(span), Units: s.conflictingUnits, Zone: steps.Zone.Name, UTCUntil: steps.UTCUntil(s.alignedWindow),
 	}
 }
 
 // resultGroup holds the metrics that are merged into one labelled result.
 type resultGroup struct {
-	labels  []window.Label // empty if the query has no GroupBy
-	targets []*queryTarget // sorted by metric number
-	nodes   []uint32       // selected nodes, ascending; empty if fleet rows are read
-	points  int            // results per node; set only for streamed queries
+	labels        []window.Label // empty if the query has no GroupBy
+	targets       []*queryTarget // sorted by metric number
+	nodes         []uint32       // selected nodes, ascending; empty if fleet rows are read
+	pointsPerNode int            // results per node; set only for streamed queries
 }
 
-// chooseTargets returns totals that cover the query in a span, or else the selected metrics that
+// chooseMetricsOrTotals returns totals that cover the query in a span, or else the selected metrics that
 // may have values there. If nodes is not nil, it skips metrics that have none of them.
-func (s *search) chooseTargets(span window.Span, nodes *rows.NodeSet) ([]*queryTarget, error) {
-	if totals, ok, err := s.totalTargets(span); ok || err != nil {
+func (s *queryExecution) chooseMetricsOrTotals(span window.Span, nodes *rows.NodeSet) ([]*queryTarget, error) {
+	if totals, ok, err := s.totalsForSpan(span); ok || err != nil {
 		return totals, err
 	}
-	metrics := s.selectIn(span, nodes)
-	if most := s.db.limits.labelSets; len(metrics) > most {
-		return nil, tooManyLabelSets(s.selection.sel, len(metrics), most)
+	metrics := s.matchingMetricsIn(span, nodes)
+	if most := s.db.queryLimits.maxLabelSets; len(metrics) > most {
+		return nil, tooManyLabelSetsError(s.selection.sel, len(metrics), most)
 	}
 	targets := make([]*queryTarget, 0, len(metrics))
 	for _, m := range metrics {
-		if err := s.countRow(); err != nil {
+		if err := s.countRowAgainstLimit(); err != nil {
 			return nil, err
 		}
-		t, err := s.view.target(m)
+		t, err := s.view.newQueryTarget(m)
 		if err != nil {
 			return nil, err
 		}
@@ -228,9 +228,9 @@ func (s *search) chooseTargets(span window.Span, nodes *rows.NodeSet) ([]*queryT
 	return targets, nil
 }
 
-// groups puts targets into groups, sorted by the values of their labels. Without GroupBy
+// groupTargets puts targets into groups, sorted by the values of their labels. Without GroupBy
 // there is one group, even without targets.
-func (s *search) groups(targets []*queryTarget) ([]resultGroup, error) {
+func (s *queryExecution) groupTargets(targets []*queryTarget) ([]resultGroup, error) {
 	if len(s.query.GroupBy) == 0 {
 		return []resultGroup{{targets: targets}}, nil
 	}
@@ -241,17 +241,17 @@ func (s *search) groups(targets []*queryTarget) ([]resultGroup, error) {
 		keyOf = s.windowsQuery.groupKey
 	}
 	for _, t := range targets {
-		labels := t.representative.text().Group(s.query.GroupBy)
+		labels := t.labelSource.nameWithLabels().Group(s.query.GroupBy)
 		key := keyOf(labels)
 		at, ok := byValues[key]
 		if !ok {
 			if at = len(groups); at == window.MaxGroups {
-				return nil, limitExceeded("group_by", window.MaxGroups, "groups")
+				return nil, limitExceededError("group_by", window.MaxGroups, "groups")
 			}
 			byValues[key], groups = at, append(groups, resultGroup{labels: labels})
 		}
 		groups[at].targets = append(groups[at].targets, t)
-		if err := s.countRow(); err != nil {
+		if err := s.countRowAgainstLimit(); err != nil {
 			return nil, err
 		}
 	}
@@ -271,52 +271,52 @@ func labelValuesKey(labels []window.Label) string {
 	return b.String()
 }
 
-// evaluateMerged computes results for all selected nodes merged together.
-func (s *search) evaluateMerged() error {
+// evaluateAllNodesMerged computes results for all selected nodes merged together.
+func (s *queryExecution) evaluateAllNodesMerged() error {
 	m := s.newMerger()
 	defer m.close()
 	s.nodeSet.Reset()
-	before, wantCompleteness := s.query.WindowBefore(s.covered)
-	all := []pendingResult{newPending(window.AllNodes)}
-	add := func(g gatheredRow) error {
+	before, wantCompleteness := s.query.WindowBefore(s.alignedWindow)
+	all := []pendingResult{newPendingResult(window.AllNodes)}
+	add := func(g bufferedRow) error {
 		m.add(&all[0], g)
-		if len(m.rows) < s.db.batching.mergeRows {
+		if len(m.rows) < s.db.queryBatching.maxRowsPerResult {
 			return nil
 		}
 		return m.flush(all)
 	}
 	var err error
 	if s.readsFleetRows {
-		err = s.eachPoint(func(src bucketSource) error { return s.gatherFleetRows(src, add) }, m.collector(all))
+		err = s.eachPoint(func(src bucketRows) error { return s.gatherFleetRows(src, add) }, m.newResultCollector(all))
 	} else {
-		nodes := s.newGatherer(s.group.nodes, func(_ int, g gatheredRow) error {
+		nodes := s.newNodeRowReader(s.currentGroup.nodes, func(_ int, g bufferedRow) error {
 			s.nodeSet.Add(g.node)
 			return add(g)
 		})
-		err = s.eachPointOf(s.group.nodes, nodes.gatherBucket, m.collector(all))
+		err = s.eachPointOf(s.currentGroup.nodes, nodes.readBucket, m.newResultCollector(all))
 	}
 	if err != nil {
 		return err
 	}
 	if wantCompleteness {
-		return m.finishAndCall(func(acc *sketch.Accumulator) error {
+		return m.finishAndCallOnMerged(func(acc *sketch.Accumulator) error {
 			return s.computeCompleteness(before, func(c *window.Completeness) {
-				if !s.briefCompleteness {
+				if !s.missingNodeNamesOnly {
 					c.Bound(acc)
 				}
 			})
 		})
 	}
-	if len(m.steps) > 0 {
+	if len(m.sliceAndWindowEnds) > 0 {
 		return m.flush(all)
 	}
-	return m.finish()
+	return m.finishReadyResults()
 }
 
 // gatherFleetRows passes a bucket's stored fleet row and its head deltas to add.
-func (s *search) gatherFleetRows(src bucketSource, add func(gatheredRow) error) error {
+func (s *queryExecution) gatherFleetRows(src bucketRows, add func(bufferedRow) error) error {
 	s.rowsMerged++
-	g := gatheredRow{metric: s.metric, Bucket: src.Bucket, node: allNodes}
+	g := bufferedRow{metric: s.metric, Bucket: src.Bucket, node: allNodes}
 	if src.row.Sketch != nil {
 		if err := s.nodeSet.Union(src.row.Set, s.nodes.len()); err != nil {
 			return s.rowError(s.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
@@ -350,38 +350,38 @@ func (s *search) gatherFleetRows(src bucketSource, add func(gatheredRow) error) 
 			}
 		}
 	}
-	return s.countRow()
+	return s.countRowAgainstLimit()
 }
 
 // mergeHeadBucket returns a cached merge of most deltas of a head bucket. Queries and the flush
 // share it, so each delta is decoded for the fleet row only once.
-func (s *search) mergeHeadBucket(c bucketView) (mergedDeltas, error) {
+func (s *queryExecution) mergeHeadBucket(c bucketView) (mergedDeltas, error) {
 	if len(c.deltas) <= maxUnmergedDeltas {
 		return mergedDeltas{}, nil
 	}
 	acc := s.db.getAccumulator(s.cluster.Precision)
-	defer s.db.accumulators.Put(acc)
-	s.metric.fleetMu.Lock()
-	defer s.metric.fleetMu.Unlock()
+	defer s.db.accumulatorPool.Put(acc)
+	s.metric.mergeCacheMu.Lock()
+	defer s.metric.mergeCacheMu.Unlock()
 	return c.bucket.mergePrefix(c.deltas, maxUnmergedDeltas, acc, s.cluster.Precision, new(yielder))
 }
 
 // queryLimits bound the cost of one query. Tests make them small.
 type queryLimits struct {
-	// labelSets bounds the memory: each metric that is read holds its counters and a
+	// maxLabelSets bounds the memory: each metric that is read holds its counters and a
 	// cursor, about 1 KiB.
-	labelSets int
+	maxLabelSets int
 
-	// rows bounds the work, at a microsecond or two for each row.
-	rows int
+	// maxRows bounds the work, at a microsecond or two for each row.
+	maxRows int
 
-	// liveGroups bounds the result of LiveGroups, at about 150 bytes for each group.
-	liveGroups int
+	// maxLiveGroups bounds the result of LiveGroups, at about 150 bytes for each group.
+	maxLiveGroups int
 }
 
-var defaultQueryLimits = queryLimits{labelSets: 1 << 18, rows: 1 << 27, liveGroups: 1 << 19}
+var defaultQueryLimits = queryLimits{maxLabelSets: 1 << 18, maxRows: 1 << 27, maxLiveGroups: 1 << 19}
 
-func tooManyLabelSets(sel window.Selector, selected, limit int) error {
+func tooManyLabelSetsError(sel window.Selector, selected, limit int) error {
 	return &window.InputError{
 		Field: "metric", Reason: window.ReasonTooMany, Limit: fmt.Sprint(limit),
 		Message: fmt.Sprintf("%s selects %d label sets that have to be read one by one, and a query has memory for %d: "+
@@ -389,7 +389,7 @@ func tooManyLabelSets(sel window.Selector, selected, limit int) error {
 	}
 }
 
-func tooManyRows(limit int) error {
+func tooManyRowsError(limit int) error {
 	return &window.InputError{
 		Field: "metric", Reason: window.ReasonTooMany, Limit: fmt.Sprint(limit),
 		Message: fmt.Sprintf("the query reads more than %d rows: narrow the selector, or ask for a shorter span, fewer nodes or a longer step", limit),
@@ -399,7 +399,7 @@ func tooManyRows(limit int) error {
 // maxEstimates bounds the size of a response: the number of results times the estimates per result.
 const maxEstimates = 1 << 19
 
-func limitExceeded(field string, limit int, unit string) error {
+func limitExceededError(field string, limit int, unit string) error {
 	return &window.InputError{
 		Field: field, Reason: window.ReasonTooMany, Limit: fmt.Sprint(limit),
 		Message: fmt.Sprintf("the result has more than %d %s: ask for a shorter span, fewer nodes or a longer step", limit, unit),

@@ -48,11 +48,11 @@ type WindowsPart struct {
 	Windows []StoredWindow
 }
 
-// windowsSearch holds the state of a search that is specific to QueryWindows.
-type windowsSearch struct {
+// windowsQueryState holds the state of a search that is specific to QueryWindows.
+type windowsQueryState struct {
 	WindowsQuery
-	stored []StoredWindow
-	onPart func(WindowsPart) error
+	storedWindows []StoredWindow
+	onPart        func(WindowsPart) error
 }
 
 // QueryWindows evaluates q and passes the results to onPart, in one or more parts. It returns the
@@ -62,8 +62,8 @@ func (db *DB) QueryWindows(ctx context.Context, q WindowsQuery, onPart func(Wind
 	if len(q.Windows) == 0 {
 		return onPart(WindowsPart{})
 	}
-	s := &search{query: q.Query, briefCompleteness: true, countOnly: q.Query.Estimates() == 0}
-	s.windowsQuery = &windowsSearch{WindowsQuery: q, onPart: onPart}
+	s := &queryExecution{query: q.Query, missingNodeNamesOnly: true, countOnly: q.Query.Estimates() == 0}
+	s.windowsQuery = &windowsQueryState{WindowsQuery: q, onPart: onPart}
 	s.query.Metric, s.query.Span, s.query.Step, s.query.Range = window.Metric(q.Name+"{*}"), q.Windows[0], 0, 0
 	for _, w := range q.Windows {
 		s.query.Span.From, s.query.Span.To = min(s.query.Span.From, w.From), max(s.query.Span.To, w.To)
@@ -84,20 +84,20 @@ func (db *DB) QueryWindows(ctx context.Context, q WindowsQuery, onPart func(Wind
 		// any non-zero values select the evaluation by windows
 		s.query.Step, s.query.Range = base.Duration(), base.Duration()
 	}
-	a, err := db.runSearch(ctx, s)
+	a, err := db.runQuery(ctx, s)
 	if err != nil {
 		return err
 	}
-	return onPart(WindowsPart{a, s.windowsQuery.stored})
+	return onPart(WindowsPart{a, s.windowsQuery.storedWindows})
 }
 
 // resolveWindows maps the requested windows to buckets.
-func (s *search) resolveWindows() {
-	x, resolution, oldest := s.windowsQuery, s.resolver(), s.visibleState.oldestKept(s.readsFleetRows)
-	expired := s.query.Span.From < oldest && len(s.selectIn(window.Span{From: s.query.Span.From, To: oldest}, s.namedNodeSet)) > 0
-	x.stored = make([]StoredWindow, len(x.Windows))
+func (s *queryExecution) resolveWindows() {
+	x, resolution, oldest := s.windowsQuery, s.newTierResolver(), s.visibleState.oldestRetainedTime(s.readsFleetRows)
+	expired := s.query.Span.From < oldest && len(s.matchingMetricsIn(window.Span{From: s.query.Span.From, To: oldest}, s.literalNodeSet)) > 0
+	x.storedWindows = make([]StoredWindow, len(x.Windows))
 	for i, w := range x.Windows {
-		stored := &x.stored[i]
+		stored := &x.storedWindows[i]
 		stored.Expired = expired && w.From < oldest
 		if outer := resolution.alignOutward(w); !outer.Empty() {
 			stored.Outer, stored.Inner = outer, resolution.alignInward(w, outer)
@@ -106,9 +106,9 @@ func (s *search) resolveWindows() {
 }
 
 // outerWindows returns the spans of the results.
-func (x *windowsSearch) outerWindows() []window.Span {
-	list := make([]window.Span, 0, len(x.stored))
-	for _, w := range x.stored {
+func (x *windowsQueryState) outerWindows() []window.Span {
+	list := make([]window.Span, 0, len(x.storedWindows))
+	for _, w := range x.storedWindows {
 		if !w.Outer.Empty() {
 			list = append(list, w.Outer)
 		}
@@ -117,7 +117,7 @@ func (x *windowsSearch) outerWindows() []window.Span {
 }
 
 // groupKey calls GroupKey, so that a panic in it is not mistaken for file corruption.
-func (x *windowsSearch) groupKey(labels []window.Label) (key string) {
+func (x *windowsQueryState) groupKey(labels []window.Label) (key string) {
 	_ = fileops.Unguarded(func() error { // the callback always returns nil
 		key = x.GroupKey(labels)
 		return nil
@@ -125,12 +125,12 @@ func (x *windowsSearch) groupKey(labels []window.Label) (key string) {
 	return key
 }
 
-// sendWindows passes the results so far to the QueryWindows callback.
-func (s *search) sendWindows() error {
+// sendWindowResults passes the results so far to the QueryWindows callback.
+func (s *queryExecution) sendWindowResults() error {
 	if len(s.results) == 0 {
 		return nil
 	}
-	part := WindowsPart{s.buildAnswer(), s.windowsQuery.stored}
+	part := WindowsPart{s.buildResponse(), s.windowsQuery.storedWindows}
 	err := fileops.Unguarded(func() error { return s.windowsQuery.onPart(part) })
 	s.results = s.results[:0]
 	return err
@@ -139,20 +139,20 @@ func (s *search) sendWindows() error {
 // acceptsAllNodes reports whether the node predicate accepts every node that may have selected
 // values in the query's span. Fleet rows then give the same result, so the "All" option of a
 // dashboard variable costs nothing extra.
-func (s *search) acceptsAllNodes() bool {
+func (s *queryExecution) acceptsAllNodes() bool {
 	if s.windowsQuery == nil || s.windowsQuery.Node == nil {
 		return true
 	}
 	// Beyond the retention of node rows, fleet rows contain values of unknown nodes.
-	span := (&tierResolver{tiers: s.cluster.Tiers, cutoffs: s.visibleState.cutoffs.forRows(false), coarse: s.coarse}).alignOutward(s.query.Span)
+	span := (&tierResolver{tiers: s.cluster.Tiers, cutoffs: s.visibleState.cutoffs.forRows(false), coarseSpans: s.coarseSpans}).alignOutward(s.query.Span)
 	if span.Empty() || span.From > s.query.Span.From {
 		return false
 	}
 	widest := int64(s.cluster.Tiers[len(s.cluster.Tiers)-1].Width)
 	s.db.mu.RLock()
 	// A row moved by a quarantine keeps the start of its bucket, which may be in any tier.
-	nodes := s.catalogue.nodeExtents.selectNodes(s.nodes.len(), func(first, last int64) bool { return first-widest < span.To && last >= span.From })
-	coarsened := len(s.selection.family.coarsened) > 0
+	nodes := s.catalogue.nodeTimeBounds.selectNodes(s.nodes.len(), func(first, last int64) bool { return first-widest < span.To && last >= span.From })
+	coarsened := len(s.selection.family.coarsenedMetrics) > 0
 	s.db.mu.RUnlock()
 	var rejected rows.NodeSet
 	for _, n := range nodes.AppendTo(nil) {
@@ -160,5 +160,5 @@ func (s *search) acceptsAllNodes() bool {
 			rejected.Add(n)
 		}
 	}
-	return !coarsened && (rejected.Count == 0 || len(s.selectIn(span, &rejected)) == 0)
+	return !coarsened && (rejected.Count == 0 || len(s.matchingMetricsIn(span, &rejected)) == 0)
 }

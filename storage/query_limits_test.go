@@ -14,15 +14,15 @@ func TestQuery_IsLimitedByRowsAndMemory(t *testing.T) {
 	db := newFleetDB(t, manualFlush(t), ClusterFormat4, 6)
 	mustBuild(t, db.DB)
 	uncovered := window.Query{Metric: `lat{route!="/1",status!="0"}`, Span: spanOf(0, 60)} // 42 label sets
-	for _, limits := range []queryLimits{{labelSets: 41, rows: 1000}, {labelSets: 42, rows: 200}} {
-		db.limits = limits
+	for _, limits := range []queryLimits{{maxLabelSets: 41, maxRows: 1000}, {maxLabelSets: 42, maxRows: 200}} {
+		db.queryLimits = limits
 		var rejected *window.InputError
 		if _, err := db.Query(ctx, checkedQuery(t, uncovered)); !errors.As(err, &rejected) || rejected.Reason != window.ReasonTooMany {
 			t.Errorf("Query with %+v: %v, want too many", limits, err)
 		}
 		mustQuery(t, db.DB, window.Query{Metric: "lat{*}", Span: uncovered.Span}) // served by a total
 	}
-	db.limits = queryLimits{labelSets: 42, rows: 1000}
+	db.queryLimits = queryLimits{maxLabelSets: 42, maxRows: 1000}
 	mustQuery(t, db.DB, uncovered)
 }
 
@@ -39,7 +39,7 @@ func TestQuery_MergesMoreThan20000LabelSets(t *testing.T) {
 	}
 	// The label sets of other times and other nodes do not count towards the limit.
 	db.add(newDelta(`lat{pod="b"}`, "b", 2*day, 1))
-	db.limits.labelSets = 1
+	db.queryLimits.maxLabelSets = 1
 	for _, q := range []window.Query{{Span: spanOf(day, day+300)}, {Span: spanOf(3*day, 3*day+300)}, {Nodes: []string{"b"}}} {
 		for _, q.GroupBy = range [][]string{nil, {"pod"}} {
 			q.Metric = "lat{*}"
@@ -66,7 +66,7 @@ func (c *countdown) Done() <-chan struct{} {
 
 func TestQuery_StopsWhenCancelled(t *testing.T) {
 	db := newFleetDB(t, manualFlush(t), ClusterFormat3, 30)
-	db.batching.bytesPerWorker = 1 << 30 // use one goroutine, because countdown is not thread-safe
+	db.queryBatching.bytesPerWorker = 1 << 30 // use one goroutine, because countdown is not thread-safe
 	q := checkedQuery(t, window.Query{Metric: "lat{*}", Span: spanOf(0, 300), Step: 10 * time.Second, Range: time.Minute})
 	for _, q.ByNode = range []bool{false, true} {
 		for _, checks := range []int{1, 10, 30} {

@@ -15,123 +15,123 @@ import (
 
 // queryBatching holds the batch sizes of query evaluation. Tests make them small.
 type queryBatching struct {
-	// gatherRows is how many rows are buffered before they are merged. Each takes 64 bytes plus its
+	// maxBufferedRows is how many rows are buffered before they are merged. Each takes 64 bytes plus its
 	// sketch, which usually aliases a block. A larger value needs fewer partial sketches and more
 	// memory.
-	gatherRows int
+	maxBufferedRows int
 
-	// mergeRows is how many rows of a single result are buffered before they are merged. It gives
+	// maxRowsPerResult is how many rows of a single result are buffered before they are merged. It gives
 	// every core enough work.
-	mergeRows int
+	maxRowsPerResult int
 
 	// bytesPerWorker is the minimum size of rows per merging goroutine. With less, moving the rows
 	// to another core's cache costs as much as that core saves.
 	bytesPerWorker int
 
-	// firstPartNodes is the number of nodes in the first part of a streamed response. Each later
+	// nodesInFirstPart is the number of nodes in the first part of a streamed response. Each later
 	// part has twice as many, up to maxNodesPerScan, so that the first results arrive early.
-	firstPartNodes int
+	nodesInFirstPart int
 
-	// partEstimates bounds the estimates in one part of a streamed response, unless a single node
+	// maxEstimatesPerPart bounds the estimates in one part of a streamed response, unless a single node
 	// has more. One more part may be waiting for the consumer; each takes 4 MiB.
-	partEstimates int
+	maxEstimatesPerPart int
 
-	// windowSlices bounds the time slices of one window; see maxWindowSlices.
-	windowSlices int
+	// maxSlicesPerWindow bounds the time slices of one window; see maxWindowSlices.
+	maxSlicesPerWindow int
 }
 
-var defaultQueryBatching = queryBatching{gatherRows: 1 << 17, mergeRows: 1 << 12, bytesPerWorker: 1 << 16, firstPartNodes: 1 << 6, partEstimates: 1 << 15, windowSlices: maxWindowSlices}
+var defaultQueryBatching = queryBatching{maxBufferedRows: 1 << 17, maxRowsPerResult: 1 << 12, bytesPerWorker: 1 << 16, nodesInFirstPart: 1 << 6, maxEstimatesPerPart: 1 << 15, maxSlicesPerWindow: maxWindowSlices}
 
-// gatheredRow is a buffered row or delta whose sketch is waiting to be merged.
-type gatheredRow struct {
+// bufferedRow is a buffered row or delta whose sketch is waiting to be merged.
+type bufferedRow struct {
 	sketch []byte
 	metric *metric
 	window.Bucket
-	node     uint32 // node number, or allNodes for a fleet row
-	fromHead bool   // the sketch is from the head, not the file
-	next     int32  // index of the next row of the same result, or -1
+	node            uint32 // node number, or allNodes for a fleet row
+	fromHead        bool   // the sketch is from the head, not the file
+	nextRowOfResult int32  // index of the next row of the same result, or -1
 }
 
 // pendingResult holds the rows of one result that are not merged yet.
 type pendingResult struct {
-	node  string
-	span  window.Span
-	nodes int
+	node      string
+	span      window.Span
+	nodeCount int
 	rowList
-	partial *sketch.Sketch // merge of the earlier rows, or nil
+	partialMerge *sketch.Sketch // merge of the earlier rows, or nil
 
 	// These fields are used only for overlapping windows; see mergeWindows.
-	sliceRows []rowList // rows of each time slice in merger.steps
-	window    *slidingWindow
+	rowsByTimeSlice []rowList // rows of each time slice in resultMerger.sliceAndWindowEnds
+	window          *slidingWindow
 }
 
-// rowList is a linked list of elements of merger.rows.
+// rowList is a linked list of elements of resultMerger.rows.
 type rowList struct {
-	first, last int32 // indexes in merger.rows; -1 if the list is empty
+	first, last int32 // indexes in resultMerger.rows; -1 if the list is empty
 	size        int
 }
 
 var noRows = rowList{first: -1, last: -1}
 
-func newPending(node string) pendingResult { return pendingResult{node: node, rowList: noRows} }
+func newPendingResult(node string) pendingResult { return pendingResult{node: node, rowList: noRows} }
 
-func (p *pendingResult) empty() bool { return p.first < 0 && p.partial == nil }
+func (p *pendingResult) empty() bool { return p.first < 0 && p.partialMerge == nil }
 
-// merger buffers rows in storage order and merges them result by result. It uses several cores if
+// resultMerger buffers rows in storage order and merges them result by result. It uses several cores if
 // there are enough rows.
-type merger struct {
-	*search
-	rows     []gatheredRow
-	ready    []pendingResult // results that have all their rows
-	workers  []mergeWorker
-	onMerged func(*sketch.Accumulator) error // if set, called with the merged sketch of each result
-	steps    []slideStep                     // slice and window ends since the last merge, for overlapping windows
+type resultMerger struct {
+	*queryExecution
+	rows               []bufferedRow
+	readyResults       []pendingResult // results that have all their rows
+	workers            []mergeWorker
+	onMerged           func(*sketch.Accumulator) error // if set, called with the merged sketch of each result
+	sliceAndWindowEnds []sliceOrWindowEnd              // slice and window ends since the last merge, for overlapping windows
 
 	rowsAdded, addedBytes int // totals over all rows added so far
 }
 
 // mergeWorker holds the state of one merging goroutine.
 type mergeWorker struct {
-	acc     *sketch.Accumulator
-	backAcc *sketch.Accumulator // back stack of a slidingWindow; nil until needed
-	zeros   *sketch.Sketch      // scratch sketch for mergeCount; nil until needed
-	rows    int                 // rows merged; paces the checks of the context
+	acc                  *sketch.Accumulator
+	backStackAccumulator *sketch.Accumulator // back stack of a slidingWindow; nil until needed
+	zeroValueSketch      *sketch.Sketch      // scratch sketch for mergeCountOnly; nil until needed
+	rowsMerged           int                 // rows merged; paces the checks of the context
 }
 
-func (s *search) newMerger() *merger { return &merger{search: s} }
+func (s *queryExecution) newMerger() *resultMerger { return &resultMerger{queryExecution: s} }
 
 // close returns the workers' accumulators to the pool.
-func (m *merger) close() {
+func (m *resultMerger) close() {
 	for i := range m.workers {
-		m.db.accumulators.Put(m.workers[i].acc)
-		if back := m.workers[i].backAcc; back != nil {
-			m.db.accumulators.Put(back)
+		m.db.accumulatorPool.Put(m.workers[i].acc)
+		if back := m.workers[i].backStackAccumulator; back != nil {
+			m.db.accumulatorPool.Put(back)
 		}
 	}
 }
 
 // add appends a row to a pending result.
-func (m *merger) add(p *pendingResult, g gatheredRow) {
-	g.next = -1
+func (m *resultMerger) add(p *pendingResult, g bufferedRow) {
+	g.nextRowOfResult = -1
 	m.rowsAdded, m.addedBytes = m.rowsAdded+1, m.addedBytes+len(g.sketch)
 	at := int32(len(m.rows))
 	m.rows = append(m.rows, g)
 	if p.first < 0 {
 		p.first = at
 	} else {
-		m.rows[p.last].next = at
+		m.rows[p.last].nextRowOfResult = at
 	}
 	p.last = at
 	p.size++
 }
 
 // merge merges the rows and the partial sketch of p into the worker's accumulator, and empties p.
-func (m *merger) merge(t *mergeWorker, p *pendingResult) error {
-	if p.partial != nil {
-		t.acc.Merge(p.partial)
-		p.partial = nil
+func (m *resultMerger) merge(t *mergeWorker, p *pendingResult) error {
+	if p.partialMerge != nil {
+		t.acc.Merge(p.partialMerge)
+		p.partialMerge = nil
 	}
-	for at := p.first; at >= 0; at = m.rows[at].next {
+	for at := p.first; at >= 0; at = m.rows[at].nextRowOfResult {
 		if err := m.mergeRow(t, &m.rows[at]); err != nil {
 			return err
 		}
@@ -140,25 +140,25 @@ func (m *merger) merge(t *mergeWorker, p *pendingResult) error {
 	return nil
 }
 
-// mergeCount merges as many zeros as an encoded sketch has values, without decoding its bins.
-func (t *mergeWorker) mergeCount(encoded []byte, precision int) error {
+// mergeCountOnly merges as many zeros as an encoded sketch has values, without decoding its bins.
+func (t *mergeWorker) mergeCountOnly(encoded []byte, precision int) error {
 	count, err := sketch.CompactCount(encoded)
 	if err != nil {
 		return err
 	}
-	if t.zeros == nil {
-		t.zeros = sketch.New(precision)
+	if t.zeroValueSketch == nil {
+		t.zeroValueSketch = sketch.New(precision)
 	}
-	t.zeros.Reset()
-	t.zeros.AddIntN(0, count)
-	t.acc.Merge(t.zeros)
+	t.zeroValueSketch.Reset()
+	t.zeroValueSketch.AddIntN(0, count)
+	t.acc.Merge(t.zeroValueSketch)
 	return nil
 }
 
-func (m *merger) mergeRow(t *mergeWorker, g *gatheredRow) error {
+func (m *resultMerger) mergeRow(t *mergeWorker, g *bufferedRow) error {
 	var err error
 	if m.countOnly {
-		err = t.mergeCount(g.sketch, m.cluster.Precision)
+		err = t.mergeCountOnly(g.sketch, m.cluster.Precision)
 	} else {
 		err = t.acc.MergeCompact(g.sketch)
 	}
@@ -174,82 +174,82 @@ func (m *merger) mergeRow(t *mergeWorker, g *gatheredRow) error {
 		}
 		return m.rowError(g.metric, table, node, g.Bucket, err)
 	}
-	if t.rows++; t.rows%contextCheckInterval == 0 {
+	if t.rowsMerged++; t.rowsMerged%contextCheckInterval == 0 {
 		return m.checkAborted(m.ctx)
 	}
 	return nil
 }
 
-// finishAndCall is finish for at most one ready result. It calls fn with the merged sketch, which
+// finishAndCallOnMerged is finish for at most one ready result. It calls fn with the merged sketch, which
 // is empty if no result is ready.
-func (m *merger) finishAndCall(fn func(*sketch.Accumulator) error) error {
+func (m *resultMerger) finishAndCallOnMerged(fn func(*sketch.Accumulator) error) error {
 	m.onMerged = fn
-	if len(m.ready) == 0 {
-		m.ready = append(m.ready, pendingResult{rowList: noRows})
+	if len(m.readyResults) == 0 {
+		m.readyResults = append(m.readyResults, pendingResult{rowList: noRows})
 	}
-	return m.finish()
+	return m.finishReadyResults()
 }
 
-// finish merges the ready pending results and appends them to m.results.
-func (m *merger) finish() error {
+// finishReadyResults merges the ready pending results and appends them to m.results.
+func (m *resultMerger) finishReadyResults() error {
 	size := 0
-	for i := range m.ready {
-		size += m.ready[i].size
+	for i := range m.readyResults {
+		size += m.readyResults[i].size
 	}
 	first := len(m.results)
-	if (first+len(m.ready))*m.query.Estimates() > maxEstimates {
-		return limitExceeded("nodes", maxEstimates, "estimates")
+	if (first+len(m.readyResults))*m.query.Estimates() > maxEstimates {
+		return limitExceededError("nodes", maxEstimates, "estimates")
 	}
-	m.results = append(m.results, make([]window.Result, len(m.ready))...)
+	m.results = append(m.results, make([]window.Result, len(m.readyResults))...)
 	results := m.results[first:]
-	err := m.mergeReady(size, func(t *mergeWorker, i int) error {
-		err := m.fillResult(&results[i], t.acc, &m.ready[i])
+	err := m.mergeReadyResults(size, func(t *mergeWorker, i int) error {
+		err := m.fillResult(&results[i], t.acc, &m.readyResults[i])
 		if err == nil && m.onMerged != nil {
 			err = m.onMerged(t.acc)
 		}
 		t.acc.Reset(m.cluster.Precision)
 		return err
 	})
-	m.ready = m.ready[:0]
-	m.dropEmpty(first)
+	m.readyResults = m.readyResults[:0]
+	m.dropEmptyResults(first)
 	return err
 }
 
 // fillResult computes r from the merged sketch of a pending result.
-func (m *merger) fillResult(r *window.Result, acc *sketch.Accumulator, p *pendingResult) error {
+func (m *resultMerger) fillResult(r *window.Result, acc *sketch.Accumulator, p *pendingResult) error {
 	// Statistics are slow to compute, so check for cancellation first.
 	if len(m.query.Stats) > 0 {
 		if err := m.checkAborted(m.ctx); err != nil {
 			return err
 		}
 	}
-	*r = m.result(acc, p)
-	return m.rankedNodes.collect(p.node, acc)
+	*r = m.buildResult(acc, p)
+	return m.sketchesToRank.collect(p.node, acc)
 }
 
-// dropEmpty removes the results without values from m.results[first:].
-func (m *merger) dropEmpty(first int) {
-	if m.rankedNodes != nil { // an outlier query needs only the collected sketches
+// dropEmptyResults removes the results without values from m.results[first:].
+func (m *resultMerger) dropEmptyResults(first int) {
+	if m.sketchesToRank != nil { // an outlier query needs only the collected sketches
 		m.results = m.results[:first]
 	}
 	fresh := slices.DeleteFunc(m.results[first:], func(r window.Result) bool { return r.Count == 0 })
 	m.results = m.results[:first+len(fresh)]
 }
 
-// mergeReady merges the ready pending results, which have size rows in all. It calls done with the
+// mergeReadyResults merges the ready pending results, which have size rows in all. It calls done with the
 // worker that holds the merge of result i. The results are divided among the cores; if there are
 // too few, the rows of each result are divided instead.
-func (m *merger) mergeReady(size int, done func(t *mergeWorker, i int) error) error {
-	if len(m.ready) >= m.workersFor(size) {
-		return m.parallelFor(len(m.ready), size, func(t *mergeWorker, i int) error {
-			if err := m.merge(t, &m.ready[i]); err != nil {
+func (m *resultMerger) mergeReadyResults(size int, done func(t *mergeWorker, i int) error) error {
+	if len(m.readyResults) >= m.workersFor(size) {
+		return m.parallelFor(len(m.readyResults), size, func(t *mergeWorker, i int) error {
+			if err := m.merge(t, &m.readyResults[i]); err != nil {
 				return err
 			}
 			return done(t, i)
 		})
 	}
-	for i := range m.ready {
-		if err := m.mergeInParallel(&m.ready[i]); err != nil {
+	for i := range m.readyResults {
+		if err := m.mergeInParallel(&m.readyResults[i]); err != nil {
 			return err
 		}
 		if err := done(&m.workers[0], i); err != nil {
@@ -261,22 +261,22 @@ func (m *merger) mergeReady(size int, done func(t *mergeWorker, i int) error) er
 
 // flush finishes the ready results, and merges the rows of the unfinished ones into their partial
 // sketches. That empties the row buffer.
-func (m *merger) flush(pending []pendingResult) error {
-	if err := m.finish(); err != nil {
+func (m *resultMerger) flush(pending []pendingResult) error {
+	if err := m.finishReadyResults(); err != nil {
 		return err
 	}
-	if len(m.steps) > 0 {
+	if len(m.sliceAndWindowEnds) > 0 {
 		return m.mergeWindows(pending)
 	}
-	return m.mergePartial(pending)
+	return m.mergeUnfinishedResults(pending)
 }
 
-// mergePartial merges the rows of unfinished results into their partial sketches. No ready result
+// mergeUnfinishedResults merges the rows of unfinished results into their partial sketches. No ready result
 // may have buffered rows.
-func (m *merger) mergePartial(pending []pendingResult) error {
+func (m *resultMerger) mergeUnfinishedResults(pending []pendingResult) error {
 	defer func() { m.rows = m.rows[:0] }()
 	if len(pending) == 1 {
-		return m.mergeSinglePartial(&pending[0])
+		return m.mergeSingleUnfinishedResult(&pending[0])
 	}
 	size := 0
 	for i := range pending {
@@ -290,50 +290,50 @@ func (m *merger) mergePartial(pending []pendingResult) error {
 		if err := m.merge(t, p); err != nil {
 			return err
 		}
-		p.partial = t.acc.Sketch()
+		p.partialMerge = t.acc.Sketch()
 		t.acc.Reset(m.cluster.Precision)
 		return nil
 	})
 }
 
-// mergeSinglePartial merges the rows of one result, which may be many, into its partial sketch.
-func (m *merger) mergeSinglePartial(p *pendingResult) error {
+// mergeSingleUnfinishedResult merges the rows of one result, which may be many, into its partial sketch.
+func (m *resultMerger) mergeSingleUnfinishedResult(p *pendingResult) error {
 	if p.size == 0 {
 		return nil
 	}
 	if err := m.mergeInParallel(p); err != nil {
 		return err
 	}
-	p.partial = m.workers[0].acc.Sketch()
+	p.partialMerge = m.workers[0].acc.Sketch()
 	m.workers[0].acc.Reset(m.cluster.Precision)
 	return nil
 }
 
 // mergeInParallel divides the rows of one pending result among the workers, leaves the merge in the
 // first worker's accumulator, and empties p.
-func (m *merger) mergeInParallel(p *pendingResult) error {
+func (m *resultMerger) mergeInParallel(p *pendingResult) error {
 	shares := make([]pendingResult, m.workersFor(p.size))
 	for i := range shares {
 		shares[i].rowList = noRows
 	}
 	for at, i := p.first, 0; at >= 0; i++ {
-		next := m.rows[at].next
+		next := m.rows[at].nextRowOfResult
 		s := &shares[i%len(shares)]
 		if s.size == 0 {
 			s.first = at
 		} else {
-			m.rows[s.last].next = at
+			m.rows[s.last].nextRowOfResult = at
 		}
 		s.last, s.size = at, s.size+1
-		m.rows[at].next = -1
+		m.rows[at].nextRowOfResult = -1
 		at = next
 	}
-	shares[0].partial = p.partial
+	shares[0].partialMerge = p.partialMerge
 	err := m.parallelFor(len(shares), p.size, func(t *mergeWorker, i int) error { return m.merge(t, &shares[i]) })
 	if err != nil {
 		return err
 	}
-	p.rowList, p.partial = noRows, nil
+	p.rowList, p.partialMerge = noRows, nil
 	for i := 1; i < len(m.workers); i++ {
 		if other := m.workers[i].acc; other.Count() > 0 {
 			m.workers[0].acc.Merge(other.Sketch())
@@ -344,13 +344,13 @@ func (m *merger) mergeInParallel(p *pendingResult) error {
 }
 
 // workersFor returns how many goroutines to use for the given number of rows of average size.
-func (m *merger) workersFor(rows int) int {
-	return max(1, min(runtime.GOMAXPROCS(0), rows*(m.addedBytes/max(1, m.rowsAdded))/m.db.batching.bytesPerWorker))
+func (m *resultMerger) workersFor(rows int) int {
+	return max(1, min(runtime.GOMAXPROCS(0), rows*(m.addedBytes/max(1, m.rowsAdded))/m.db.queryBatching.bytesPerWorker))
 }
 
 // parallelFor calls fn for 0 to n-1, in no order, on up to workersFor(rows) goroutines with one
 // worker each. It waits for all of them and returns the first error.
-func (m *merger) parallelFor(n, rows int, fn func(t *mergeWorker, i int) error) error {
+func (m *resultMerger) parallelFor(n, rows int, fn func(t *mergeWorker, i int) error) error {
 	workers := min(m.workersFor(rows), max(1, n))
 	for len(m.workers) < workers {
 		m.workers = append(m.workers, mergeWorker{acc: m.db.getAccumulator(m.cluster.Precision)})

@@ -10,42 +10,42 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// selection is a selector resolved against the catalogue.
+// metricSelection is a selector resolved against the catalogue.
 //
 // The catalogue keeps changing while a snapshot is read, but it only grows: metrics are appended,
 // and extents and node sets are extended. A selection made later therefore includes every metric
 // with values in the snapshot.
-type selection struct {
-	sel          window.Selector
-	extra        []LabelCondition // further conditions; only allowed if sel is open
-	shadowPrefix string           // rows.ShadowMark to select quarantined values, otherwise empty
-	open         bool             // the selector also matches metrics with further ordinary labels
-	visible      visibility
+type metricSelection struct {
+	sel               window.Selector
+	extraConditions   []LabelCondition // further conditions; only allowed if sel is open
+	quarantinePrefix  string           // rows.ShadowMark to select quarantined values, otherwise empty
+	allowsExtraLabels bool             // the selector also matches metrics with further ordinary labels
+	visible           visibility
 
 	family *metricFamily // nil for an unknown name
 	// candidates lists the metrics on which the result depends, sorted by number. For an open
 	// selector these are all metrics of its name, because an empty result is an error only if none
 	// of them has values.
 	candidates []*metric
-	// indexed is true if the candidates are matched with the label index instead of one by one.
-	indexed bool
-	filters []labelFilter
+	// usesLabelIndex is true if the candidates are matched with the label index instead of one by one.
+	usesLabelIndex bool
+	filters        []labelFilter
 }
 
-// viewOfSelector opens a snapshot for the metrics of a selector, or for their quarantined values if
+// openSelectorView opens a snapshot for the metrics of a selector, or for their quarantined values if
 // shadows is set. It returns window.ErrUnknownMetric if the caller can see no candidate.
-func (db *DB) viewOfSelector(ctx context.Context, sel window.Selector, shadows bool, extra ...LabelCondition) (*view, error) {
+func (db *DB) openSelectorView(ctx context.Context, sel window.Selector, shadows bool, extra ...LabelCondition) (*view, error) {
 	_, closed := sel.Metric()
-	c := &selection{sel: sel, extra: extra, open: !closed, visible: visibilityOf(ctx)}
+	c := &metricSelection{sel: sel, extraConditions: extra, allowsExtraLabels: !closed, visible: visibilityOf(ctx)}
 	if shadows {
-		c.shadowPrefix = rows.ShadowMark
+		c.quarantinePrefix = rows.ShadowMark
 	}
 	v, err := db.openView(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	if err = v.checkVisible(); err == nil && c.indexed {
-		c.filters, err = filterLabels(ctx, db, c.family, c.conditions())
+	if err = v.checkVisible(); err == nil && c.usesLabelIndex {
+		c.filters, err = buildLabelFilters(ctx, db, c.family, c.conditions())
 	}
 	if err != nil {
 		v.close()
@@ -55,31 +55,31 @@ func (db *DB) viewOfSelector(ctx context.Context, sel window.Selector, shadows b
 }
 
 // findCandidates sets c.candidates from the catalogue. DB.mu is held.
-func (c *selection) findCandidates(names *catalogue) {
-	name := c.shadowPrefix + c.sel.Name()
-	c.family = names.families[name]
+func (c *metricSelection) findCandidates(names *catalogue) {
+	name := c.quarantinePrefix + c.sel.Name()
+	c.family = names.familiesByName[name]
 	if text, closed := c.sel.Metric(); closed {
-		c.candidates = names.variants(c.shadowPrefix, text)
+		c.candidates = names.resourceVariants(c.quarantinePrefix, text)
 		return
 	}
 	c.candidates = names.metricsNamed(name)
-	c.indexed = c.family != nil && c.family.labels != nil
+	c.usesLabelIndex = c.family != nil && c.family.labelIndexes != nil
 }
 
 // checkVisible returns window.ErrUnknownMetric if no candidate is in the caller's scope.
 func (v *view) checkVisible() error {
 	c := v.selection
-	sel, shadows := c.sel, c.shadowPrefix != ""
+	sel, shadows := c.sel, c.quarantinePrefix != ""
 	switch {
 	case slices.ContainsFunc(c.candidates, c.visible.includes):
 		return nil
-	case c.open:
+	case c.allowsExtraLabels:
 		return unknownMetricError(sel.Name(), shadows)
 	}
 	v.db.mu.RLock()
 	var named []*metric // metrics of this name that have had values
 	for _, m := range v.catalogue.metricsNamed(sel.Name()) {
-		if !m.extent.Empty() {
+		if !m.valueSpan.Empty() {
 			named = append(named, m)
 		}
 	}
@@ -100,8 +100,8 @@ func unknownMetricError(name string, shadows bool) error {
 }
 
 // conditions returns all conditions of an open selection.
-func (c *selection) conditions() []LabelCondition {
-	all := slices.Clone(c.extra)
+func (c *metricSelection) conditions() []LabelCondition {
+	all := slices.Clone(c.extraConditions)
 	for _, condition := range c.sel.Conditions() {
 		all = append(all, condition)
 	}
@@ -109,12 +109,12 @@ func (c *selection) conditions() []LabelCondition {
 }
 
 // matches evaluates the conditions for one metric.
-func (c *selection) matches(m *metric) bool {
-	return c.sel.Match(m.text()) && (len(c.extra) == 0 || meetsAll(m.text(), c.extra))
+func (c *metricSelection) matches(m *metric) bool {
+	return c.sel.Match(m.nameWithLabels()) && (len(c.extraConditions) == 0 || meetsAllConditions(m.nameWithLabels(), c.extraConditions))
 }
 
-// dependsOn reports whether the result depends on a metric.
-func (c *selection) dependsOn(number uint32) bool {
+// dependsOnMetric reports whether the result depends on a metric.
+func (c *metricSelection) dependsOnMetric(number uint32) bool {
 	_, ok := slices.BinarySearchFunc(c.candidates, number, func(m *metric, n uint32) int { return cmp.Compare(m.number, n) })
 	return ok
 }
@@ -124,7 +124,7 @@ func (c *selection) dependsOn(number uint32) bool {
 func (v *view) matchingMetrics() []*metric {
 	c := v.selection
 	var found []*metric
-	if c.indexed {
+	if c.usesLabelIndex {
 		v.db.mu.RLock()
 		positions := matchingPositions(c.filters, len(c.candidates))
 		v.db.mu.RUnlock()
@@ -132,60 +132,60 @@ func (v *view) matchingMetrics() []*metric {
 			found = append(found, c.candidates[p])
 		}
 	} else {
-		found = slices.DeleteFunc(slices.Clone(c.candidates), func(m *metric) bool { return c.open && !c.matches(m) })
+		found = slices.DeleteFunc(slices.Clone(c.candidates), func(m *metric) bool { return c.allowsExtraLabels && !c.matches(m) })
 	}
-	if c.visible.byName { // checkVisible has already accepted the name
+	if c.visible.dependsOnlyOnName { // checkVisible has already accepted the name
 		return found
 	}
 	return slices.DeleteFunc(found, func(m *metric) bool { return !c.visible.includes(m) })
 }
 
-// selectIn returns the matching metrics that may have values in a span. If nodes is not nil, it
+// matchingMetricsIn returns the matching metrics that may have values in a span. If nodes is not nil, it
 // skips metrics that have none of them.
-func (v *view) selectIn(span window.Span, nodes *rows.NodeSet) []*metric {
+func (v *view) matchingMetricsIn(span window.Span, nodes *rows.NodeSet) []*metric {
 	found := v.matchingMetrics()
 	v.db.mu.RLock()
 	defer v.db.mu.RUnlock()
 	return slices.DeleteFunc(found, func(m *metric) bool {
-		return !m.extent.Overlaps(span) || nodes != nil && !m.mayHaveAny(nodes)
+		return !m.valueSpan.Overlaps(span) || nodes != nil && !m.mayHaveAnyNode(nodes)
 	})
 }
 
-// coarsenedSpans returns the union of the coarsened spans of all selected metrics.
-func (s *search) coarsenedSpans() (spans []rows.Coarsened, err error) {
+// unionOfCoarsenedSpans returns the union of the coarsened spans of all selected metrics.
+func (s *queryExecution) unionOfCoarsenedSpans() (spans []rows.Coarsened, err error) {
 	c := s.selection
 	s.db.mu.RLock()
-	metrics := slices.Clip(c.family.coarsened)
+	metrics := slices.Clip(c.family.coarsenedMetrics)
 	s.db.mu.RUnlock()
 	for _, m := range metrics {
-		if err := s.countRow(); err != nil {
+		if err := s.countRowAgainstLimit(); err != nil {
 			return nil, err
 		}
 		if !c.matches(m) || !c.visible.includes(m) {
 			continue
 		}
-		t, err := s.view.target(m)
+		t, err := s.view.newQueryTarget(m)
 		if err != nil {
 			return nil, err
 		}
 		if t.hasValues() {
-			spans = unionCoarsened(spans, t.row.Coarsened)
+			spans = unionCoarsenedSpans(spans, t.row.Coarsened)
 		}
 	}
 	return spans, nil
 }
 
-// checkKnown returns window.ErrUnknownMetric when no candidate has a value, at any time.
-func (s *search) checkKnown() error {
+// checkMetricKnown returns window.ErrUnknownMetric when no candidate has a value, at any time.
+func (s *queryExecution) checkMetricKnown() error {
 	c := s.selection
 	for _, m := range slices.Backward(c.candidates) { // the newest are the least likely to be deleted
-		if err := s.countRow(); err != nil {
+		if err := s.countRowAgainstLimit(); err != nil {
 			return err
 		}
 		if !c.visible.includes(m) {
 			continue
 		}
-		if t, err := s.view.target(m); err != nil || t.hasValues() {
+		if t, err := s.view.newQueryTarget(m); err != nil || t.hasValues() {
 			return err
 		}
 	}
@@ -198,12 +198,12 @@ func (s *search) checkKnown() error {
 // retainedSpan returns the span for which some tier retains fleet rows, or node rows if fleet is
 // false.
 func (s *state) retainedSpan(fleet bool) window.Span {
-	return window.Span{From: s.oldestKept(fleet), To: window.MaxTime}
+	return window.Span{From: s.oldestRetainedTime(fleet), To: window.MaxTime}
 }
 
-// oldestKept returns the time before which all fleet rows have expired, or all node rows if fleet
+// oldestRetainedTime returns the time before which all fleet rows have expired, or all node rows if fleet
 // is false.
-func (s *state) oldestKept(fleet bool) int64 {
+func (s *state) oldestRetainedTime(fleet bool) int64 {
 	cutoffs := s.cutoffs.forRows(fleet)
 	if len(cutoffs) == 0 {
 		return window.MinTime

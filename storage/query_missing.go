@@ -16,19 +16,19 @@ import (
 // larger sample improves the estimate, and costs half a microsecond per node and row.
 const maxSampledMissing = 256
 
-// subSearch returns a search of the same snapshot and group over another span.
-func (s *search) subSearch(span window.Span, fleet bool) *search {
-	o := &search{view: s.view, ctx: s.ctx, query: s.query, readsFleetRows: fleet, group: s.group, coarsened: s.coarsened, coarse: s.coarse}
-	o.span = o.resolver().alignOutward(span)
+// forSpan returns a search of the same snapshot and group over another span.
+func (s *queryExecution) forSpan(span window.Span, fleet bool) *queryExecution {
+	o := &queryExecution{view: s.view, ctx: s.ctx, query: s.query, readsFleetRows: fleet, currentGroup: s.currentGroup, coarsenedSpans: s.coarsenedSpans, coarseSpans: s.coarseSpans}
+	o.span = o.newTierResolver().alignOutward(span)
 	o.planCover()
 	return o
 }
 
-// eachSource calls fn for every bucket of every metric of the group.
-func (s *search) eachSource(fn func(bucketSource) error) error {
-	for _, t := range s.group.targets {
+// eachBucket calls fn for every bucket of every metric of the group.
+func (s *queryExecution) eachBucket(fn func(bucketRows) error) error {
+	for _, t := range s.currentGroup.targets {
 		s.queryTarget = t
-		if err := s.eachTargetSource(fn); err != nil {
+		if err := s.eachTargetBucket(fn); err != nil {
 			return err
 		}
 	}
@@ -41,8 +41,8 @@ func (s *search) eachSource(fn func(bucketSource) error) error {
 //
 // It reads the node sets of fleet rows, but no sketches. For missing nodes it also reads their
 // liveness and some sketch headers.
-func (s *search) computeCompleteness(span window.Span, bound func(*window.Completeness)) error {
-	before := s.subSearch(span, s.readsFleetRows)
+func (s *queryExecution) computeCompleteness(span window.Span, bound func(*window.Completeness)) error {
+	before := s.forSpan(span, s.readsFleetRows)
 	if before.span.Empty() {
 		return nil // the previous window has expired
 	}
@@ -52,15 +52,15 @@ func (s *search) computeCompleteness(span window.Span, bound func(*window.Comple
 	expected := before.nodeSet.AppendTo(nil)
 	expected = slices.DeleteFunc(expected, func(n uint32) bool { return !s.isSelected(n) })
 	c := &window.Completeness{Before: before.span, Reported: s.nodeSet.Count, Expected: len(expected)}
-	missing, err := s.filterSilent(slices.DeleteFunc(expected, s.nodeSet.Has), before.span)
+	missing, err := s.filterSilentNodes(slices.DeleteFunc(expected, s.nodeSet.Has), before.span)
 	if err != nil {
 		return err
 	}
 	c.Missing = len(missing)
-	if err := s.countMissing(c, span, missing); err != nil {
+	if err := s.estimateMissingValues(c, span, missing); err != nil {
 		return err
 	}
-	if err := s.listMissing(c, missing); err != nil {
+	if err := s.listMissingNodes(c, missing); err != nil {
 		return err
 	}
 	bound(c)
@@ -69,8 +69,8 @@ func (s *search) computeCompleteness(span window.Span, bound func(*window.Comple
 }
 
 // collectNodes adds the nodes with values in the span to s.nodeSet.
-func (s *search) collectNodes() error {
-	return s.eachSource(func(src bucketSource) error {
+func (s *queryExecution) collectNodes() error {
+	return s.eachBucket(func(src bucketRows) error {
 		if src.row.Sketch != nil {
 			if err := s.nodeSet.Union(src.row.Set, s.nodes.len()); err != nil {
 				return s.rowError(s.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
@@ -81,17 +81,17 @@ func (s *search) collectNodes() error {
 				s.nodeSet.Add(d.node)
 			}
 		}
-		return s.countRow()
+		return s.countRowAgainstLimit()
 	})
 }
 
-// countMissing estimates how many values the missing nodes would have sent, from their rows in the
+// estimateMissingValues estimates how many values the missing nodes would have sent, from their rows in the
 // previous window. The retained node rows may cover a wider or a shorter span than that window.
-func (s *search) countMissing(c *window.Completeness, span window.Span, missing []uint32) error {
-	if len(missing) == 0 || s.briefCompleteness {
+func (s *queryExecution) estimateMissingValues(c *window.Completeness, span window.Span, missing []uint32) error {
+	if len(missing) == 0 || s.missingNodeNamesOnly {
 		return nil
 	}
-	before := s.subSearch(span, false)
+	before := s.forSpan(span, false)
 	if c.Unknown = before.span.Empty(); c.Unknown {
 		return nil
 	}
@@ -102,13 +102,13 @@ func (s *search) countMissing(c *window.Completeness, span window.Span, missing 
 			some[i] = missing[i*len(missing)/maxSampledMissing]
 		}
 	}
-	targets, err := before.chooseTargets(before.span, newNodeSet(some))
+	targets, err := before.chooseMetricsOrTotals(before.span, newNodeSet(some))
 	if err != nil {
 		return err
 	}
-	before.group = &resultGroup{targets: targets}
+	before.currentGroup = &resultGroup{targets: targets}
 	var count uint64
-	g := before.newGatherer(some, func(_ int, g gatheredRow) error {
+	g := before.newNodeRowReader(some, func(_ int, g bufferedRow) error {
 		n, err := sketch.CompactCount(g.sketch)
 		if err != nil {
 			return s.rowError(g.metric, rows.NodeTable(g.Width), s.nodes.id(g.node), g.Bucket, err)
@@ -116,16 +116,16 @@ func (s *search) countMissing(c *window.Completeness, span window.Span, missing 
 		count += n
 		return nil
 	})
-	if err := before.eachSource(g.gatherBucket); err != nil {
+	if err := before.eachBucket(g.readBucket); err != nil {
 		return err
 	}
-	share := big.NewRat(s.covered.Seconds(), before.span.Seconds())
-	c.Estimated = scaleCount(count, share.Mul(share, big.NewRat(int64(len(missing)), int64(len(some)))))
+	share := big.NewRat(s.alignedWindow.Seconds(), before.span.Seconds())
+	c.Estimated = scaleCountByShare(count, share.Mul(share, big.NewRat(int64(len(missing)), int64(len(some)))))
 	return nil
 }
 
-// scaleCount returns count times a positive share, rounded up, and at most MaxInt64.
-func scaleCount(count uint64, share *big.Rat) uint64 {
+// scaleCountByShare returns count times a positive share, rounded up, and at most MaxInt64.
+func scaleCountByShare(count uint64, share *big.Rat) uint64 {
 	n := new(big.Int).SetUint64(count)
 	n.Mul(n, share.Num()).Add(n, share.Denom()).Sub(n, big.NewInt(1)).Quo(n, share.Denom())
 	if !n.IsInt64() {
@@ -134,9 +134,9 @@ func scaleCount(count uint64, share *big.Rat) uint64 {
 	return n.Uint64()
 }
 
-// listMissing lists the first missing nodes in order of ID, with the time at which each was last
+// listMissingNodes lists the first missing nodes in order of ID, with the time at which each was last
 // seen.
-func (s *search) listMissing(c *window.Completeness, missing []uint32) error {
+func (s *queryExecution) listMissingNodes(c *window.Completeness, missing []uint32) error {
 	if len(missing) == 0 {
 		return nil
 	}
@@ -145,7 +145,7 @@ func (s *search) listMissing(c *window.Completeness, missing []uint32) error {
 	for _, node := range missing {
 		c.MissingNodes = append(c.MissingNodes, window.MissingNode{Node: s.nodes.id(node)})
 	}
-	if s.briefCompleteness {
+	if s.missingNodeNamesOnly {
 		return nil
 	}
 	last := make(map[uint32]int64, len(missing))
@@ -154,8 +154,8 @@ func (s *search) listMissing(c *window.Completeness, missing []uint32) error {
 	}
 	// The missing nodes had values in the previous window, and may have later ones.
 	since := window.Span{From: c.Before.From, To: window.MaxTime}
-	for _, m := range s.selectIn(since, newNodeSet(missing)) {
-		t, err := s.view.target(m)
+	for _, m := range s.matchingMetricsIn(since, newNodeSet(missing)) {
+		t, err := s.view.newQueryTarget(m)
 		if err == nil {
 			err = s.lookUpSeries(t, missing, func(node uint32, c rows.Counters) {
 				if c.Count > 0 {
@@ -163,7 +163,7 @@ func (s *search) listMissing(c *window.Completeness, missing []uint32) error {
 				}
 			})
 		}
-		if err = cmp.Or(err, s.countRow()); err != nil {
+		if err = cmp.Or(err, s.countRowAgainstLimit()); err != nil {
 			return err
 		}
 		for _, cell := range t.headBuckets {
@@ -182,19 +182,19 @@ func (s *search) listMissing(c *window.Completeness, missing []uint32) error {
 
 // nodeAbsence summarises the liveness of a node that has no values in the window.
 type nodeAbsence struct {
-	live     bool     // a selected series was live in the window
-	ended    bool     // a selected series that was live in the previous window has ended
-	silent   bool     // a selected series has stopped without being ended
-	services []string // job labels of the series that have stopped
+	liveInWindow      bool     // a selected series was live in the window
+	seriesEnded       bool     // a selected series that was live in the previous window has ended
+	stoppedWithoutEnd bool     // a selected series has stopped without being ended
+	stoppedServices   []string // job labels of the series that have stopped
 }
 
-// filterSilent returns the absent nodes that stopped without ending their series. absent is
+// filterSilentNodes returns the absent nodes that stopped without ending their series. absent is
 // ascending, lists nodes with values in before but not in the window, and is overwritten.
 //
 // A node is not silent if one of its selected series was reported in the window, or if another
 // label set of the same name and service was live. Without liveness records, which begin with
 // ClusterFormat2 and do not cover quarantined values, every absent node is silent.
-func (s *search) filterSilent(absent []uint32, before window.Span) ([]uint32, error) {
+func (s *queryExecution) filterSilentNodes(absent []uint32, before window.Span) ([]uint32, error) {
 	if len(absent) == 0 || s.query.Quarantined {
 		return absent, nil
 	}
@@ -202,7 +202,7 @@ func (s *search) filterSilent(absent []uint32, before window.Span) ([]uint32, er
 	// A selected series may be live although its metric has no values near the window, so
 	// the targets of the search are not enough.
 	matches := make(map[*metric]bool)
-	all := s.selection.indexed && len(s.selection.filters) == 0
+	all := s.selection.usesLabelIndex && len(s.selection.filters) == 0
 	selected := func(m *metric) bool {
 		if all {
 			return named(m)
@@ -214,50 +214,50 @@ func (s *search) filterSilent(absent []uint32, before window.Span) ([]uint32, er
 		}
 		return match
 	}
-	base, services := s.cluster.Tiers.Base(), make(serviceCache)
+	base, services := s.cluster.Tiers.Base(), make(serviceNameCache)
 	found := make([]nodeAbsence, len(absent))
 	err := s.eachSeriesOf(absent, selected, func(i int, m *metric, spans []rows.LiveSpan) {
 		a := &found[i]
-		last, ok := lastSpanBefore(spans, s.covered.To)
+		last, ok := lastSpanBefore(spans, s.alignedWindow.To)
 		switch {
-		case !ok || liveTime(last, base).To <= before.From:
+		case !ok || liveTimeOfSpan(last, base).To <= before.From:
 			return
-		case last.Reported && liveTime(last, base).Overlaps(s.covered):
+		case last.Reported && liveTimeOfSpan(last, base).Overlaps(s.alignedWindow):
 			// Without reports, the rows already show that the series sent nothing.
-			a.live = true
+			a.liveInWindow = true
 			return
 		case last.Signal == rows.SignalEnd:
-			a.ended = true
+			a.seriesEnded = true
 			return
 		}
-		a.silent = true
-		if service := services.of(m); !slices.Contains(a.services, service) {
-			a.services = append(a.services, service)
+		a.stoppedWithoutEnd = true
+		if service := services.of(m); !slices.Contains(a.stoppedServices, service) {
+			a.stoppedServices = append(a.stoppedServices, service)
 		}
 	})
 	if err != nil {
 		return nil, err
 	}
-	if absent, found = dropAccountedFor(absent, found); all {
+	if absent, found = dropReportingOrEndedNodes(absent, found); all {
 		return absent, nil // there are no other label sets
 	}
 
 	sibling := func(m *metric) bool { return named(m) && !selected(m) }
 	err = s.eachSeriesOf(absent, sibling, func(i int, m *metric, spans []rows.LiveSpan) {
 		a := &found[i]
-		if last, ok := lastSpanBefore(spans, s.covered.To); ok && !a.live && liveTime(last, base).Overlaps(s.covered) {
-			a.live = slices.Contains(a.services, services.of(m))
+		if last, ok := lastSpanBefore(spans, s.alignedWindow.To); ok && !a.liveInWindow && liveTimeOfSpan(last, base).Overlaps(s.alignedWindow) {
+			a.liveInWindow = slices.Contains(a.stoppedServices, services.of(m))
 		}
 	})
-	absent, _ = dropAccountedFor(absent, found)
+	absent, _ = dropReportingOrEndedNodes(absent, found)
 	return absent, err
 }
 
-// dropAccountedFor removes the nodes that were live or have ended from both lists.
-func dropAccountedFor(nodes []uint32, found []nodeAbsence) ([]uint32, []nodeAbsence) {
+// dropReportingOrEndedNodes removes the nodes that were live or have ended from both lists.
+func dropReportingOrEndedNodes(nodes []uint32, found []nodeAbsence) ([]uint32, []nodeAbsence) {
 	n := 0
 	for i, a := range found {
-		if !a.live && (a.silent || !a.ended) {
+		if !a.liveInWindow && (a.stoppedWithoutEnd || !a.seriesEnded) {
 			nodes[n], found[n] = nodes[i], a
 			n++
 		}
@@ -277,7 +277,7 @@ func lastSpanBefore(spans []rows.LiveSpan, t int64) (rows.LiveSpan, bool) {
 
 // eachSeriesOf calls fn with the spans of every series of a wanted metric and of nodes[i].
 // The nodes ascend.
-func (s *search) eachSeriesOf(nodes []uint32, want func(*metric) bool, fn func(i int, m *metric, spans []rows.LiveSpan)) error {
+func (s *queryExecution) eachSeriesOf(nodes []uint32, want func(*metric) bool, fn func(i int, m *metric, spans []rows.LiveSpan)) error {
 	if len(nodes) == 0 {
 		return nil
 	}
@@ -285,7 +285,7 @@ func (s *search) eachSeriesOf(nodes []uint32, want func(*metric) bool, fn func(i
 	for i, n := range nodes {
 		groups[i] = n / rows.GroupSize
 	}
-	return s.eachLiveness(s.ctx, slices.Compact(groups), newNodeSet(nodes), want, func(k rows.LivenessKey, row *rows.LivenessRow) {
+	return s.eachLivenessRow(s.ctx, slices.Compact(groups), newNodeSet(nodes), want, func(k rows.LivenessKey, row *rows.LivenessRow) {
 		i, _ := slices.BinarySearch(nodes, k.Group*rows.GroupSize)
 		for ; i < len(nodes) && nodes[i]/rows.GroupSize == k.Group; i++ {
 			if slot := nodes[i] % rows.GroupSize; row.Present&(1<<slot) != 0 {
@@ -295,11 +295,11 @@ func (s *search) eachSeriesOf(nodes []uint32, want func(*metric) bool, fn func(i
 	})
 }
 
-// serviceCache holds the services of metrics, whose labels are slow to parse.
-type serviceCache map[*metric]string
+// serviceNameCache holds the services of metrics, whose labels are slow to parse.
+type serviceNameCache map[*metric]string
 
 // of returns the resource label job of m, or else its ordinary label job, or else "".
-func (c serviceCache) of(m *metric) string {
+func (c serviceNameCache) of(m *metric) string {
 	service, ok := c[m]
 	if ok || !strings.Contains(m.name, "job=") {
 		return service

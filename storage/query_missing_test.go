@@ -30,7 +30,7 @@ func (m *tierModel) completeness(q window.Query, covered window.Span, match wind
 	about := func(f fact) bool { return selects(sel, q, f.metric) && match.Match(f.node) }
 	fleet := match.All() && !q.Weighs()
 	before := window.Span{From: covered.From - length, To: covered.From}
-	seen, counted := m.outward(before, m.kept.forRows(fleet), m.finestOf(q, fleet)), m.tiers.Kept(before, m.kept.node)
+	seen, counted := m.outward(before, m.kept.forRows(fleet), m.finestOf(q, fleet)), m.tiers.Kept(before, m.kept.nodeRows)
 	if seen.Empty() {
 		return nil
 	}
@@ -91,7 +91,7 @@ func (m *tierMachine) sameLastSeen(q window.Query, got, want *window.Completenes
 	if got == nil || want == nil || len(got.MissingNodes) != len(want.MissingNodes) {
 		return
 	}
-	finest, oldest := m.finestOf(q, true), m.kept.fleet[len(m.tiers)-1]
+	finest, oldest := m.finestOf(q, true), m.kept.fleetRows[len(m.tiers)-1]
 	for i := range want.MissingNodes {
 		g, w := got.MissingNodes[i].LastSeen-10, want.MissingNodes[i].LastSeen-10
 		width := m.tiers[finest(w)].Width
@@ -220,7 +220,7 @@ func bigOf(n sketch.Number) *big.Float {
 func TestScaleCount(t *testing.T) {
 	f := func(count uint64, a, b int64, want uint64) {
 		t.Helper()
-		if got := scaleCount(count, big.NewRat(a, b)); got != want {
+		if got := scaleCountByShare(count, big.NewRat(a, b)); got != want {
 			t.Errorf("scaled(%d, %d/%d) = %d, want %d", count, a, b, got, want)
 		}
 	}

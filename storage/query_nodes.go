@@ -24,15 +24,15 @@ const (
 	maxCopiedRow = 128
 )
 
-// chooseNodes sets g.nodes to the selected nodes that may have values in a span. It sets none if
+// selectNodesInSpan sets g.nodes to the selected nodes that may have values in a span. It sets none if
 // fleet rows are read. Nodes that stopped before the span cost nothing.
-func (s *search) chooseNodes(g *resultGroup, span window.Span) error {
-	if s.readsFleetRows || s.namedNodeSet != nil {
-		g.nodes = s.namedNodes
+func (s *queryExecution) selectNodesInSpan(g *resultGroup, span window.Span) error {
+	if s.readsFleetRows || s.literalNodeSet != nil {
+		g.nodes = s.literalNodes
 		return nil
 	}
-	s.group = g
-	all := s.subSearch(span, false)
+	s.currentGroup = g
+	all := s.forSpan(span, false)
 	if err := all.collectNodes(); err != nil {
 		return err
 	}
@@ -41,12 +41,12 @@ func (s *search) chooseNodes(g *resultGroup, span window.Span) error {
 }
 
 // isSelected reports whether the query selects a node.
-func (s *search) isSelected(node uint32) bool {
+func (s *queryExecution) isSelected(node uint32) bool {
 	filtered := s.windowsQuery != nil && s.windowsQuery.Node != nil
 	if s.matcher.All() && !filtered {
 		return true
 	}
-	if s.testedNodes.Add(node) {
+	if s.nodesAlreadyTested.Add(node) {
 		if id := s.nodes.id(node); s.matcher.Match(id) && (!filtered || s.windowsQuery.Node(id)) {
 			s.matchedNodes.Add(node)
 		}
@@ -54,13 +54,13 @@ func (s *search) isSelected(node uint32) bool {
 	return s.matchedNodes.Has(node)
 }
 
-// withAnyNode returns the targets that may have values of one of the nodes.
-func (s *search) withAnyNode(targets []*queryTarget, nodes []uint32) (some []*queryTarget) {
+// targetsWithSelectedNodes returns the targets that may have values of one of the nodes.
+func (s *queryExecution) targetsWithSelectedNodes(targets []*queryTarget, nodes []uint32) (some []*queryTarget) {
 	set := newNodeSet(nodes)
 	s.db.mu.RLock()
 	defer s.db.mu.RUnlock()
 	for _, t := range targets {
-		if t.metric.mayHaveAny(set) {
+		if t.metric.mayHaveAnyNode(set) {
 			some = append(some, t)
 		}
 	}
@@ -68,7 +68,7 @@ func (s *search) withAnyNode(targets []*queryTarget, nodes []uint32) (some []*qu
 }
 
 // lookUpNodes returns the sorted numbers of the given node IDs, omitting unknown ones.
-func (s *search) lookUpNodes(ids []string) []uint32 {
+func (s *queryExecution) lookUpNodes(ids []string) []uint32 {
 	var numbers []uint32
 	s.db.mu.RLock()
 	defer s.db.mu.RUnlock()
@@ -83,11 +83,11 @@ func (s *search) lookUpNodes(ids []string) []uint32 {
 
 // addCounters adds a metric's counters to all: its overall counters for a fleet query, and
 // otherwise the counters of the selected nodes.
-func (s *search) addCounters(t *queryTarget, all *rows.Counters) error {
+func (s *queryExecution) addCounters(t *queryTarget, all *rows.Counters) error {
 	for _, c := range t.headBuckets {
 		for _, d := range c.deltas {
 			if s.isSelected(d.node) {
-				all.Add(d.count, c.start, false)
+				all.Add(d.valueCount, c.start, false)
 			}
 		}
 	}
@@ -101,8 +101,8 @@ func (s *search) addCounters(t *queryTarget, all *rows.Counters) error {
 	case s.readsFleetRows:
 		add(allNodes, t.row.Counters)
 		return nil
-	case s.namedNodeSet != nil && len(s.namedNodes) <= maxPointLookups:
-		return s.lookUpSeries(t, s.namedNodes, add)
+	case s.literalNodeSet != nil && len(s.literalNodes) <= maxPointLookups:
+		return s.lookUpSeries(t, s.literalNodes, add)
 	}
 	return s.eachSeries(s.ctx, t.metric, add)
 }
@@ -121,42 +121,42 @@ func (v *view) lookUpSeries(t *queryTarget, chosen []uint32, add func(uint32, ro
 	return nil
 }
 
-// rowGatherer reads the rows of the selected nodes, bucket by bucket.
-type rowGatherer struct {
-	*search
+// nodeRowReader reads the rows of the selected nodes, bucket by bucket.
+type nodeRowReader struct {
+	*queryExecution
 	selectedNodes []uint32
-	onRow         func(at int, g gatheredRow) error
+	onRow         func(at int, g bufferedRow) error
 	skipSketches  bool // report which stored rows exist without reading them
 
-	stored      []uint32
-	positions   []int
-	lastCounted []int64 // per node, the serial of the last bucket counted in rowsMerged
-	serial      int64
-	slab        rows.Slab
+	storedNodes             []uint32
+	selectedPositions       []int
+	lastCountedBucketByNode []int64 // per node, the serial of the last bucket counted in rowsMerged
+	bucketSeq               int64
+	slab                    rows.Slab
 }
 
-// newGatherer returns a gatherer that calls onRow with each row and the index of its node in
+// newNodeRowReader returns a gatherer that calls onRow with each row and the index of its node in
 // chosen.
-func (s *search) newGatherer(chosen []uint32, onRow func(at int, g gatheredRow) error) *rowGatherer {
-	return &rowGatherer{search: s, selectedNodes: chosen, onRow: onRow, lastCounted: make([]int64, len(chosen))}
+func (s *queryExecution) newNodeRowReader(chosen []uint32, onRow func(at int, g bufferedRow) error) *nodeRowReader {
+	return &nodeRowReader{queryExecution: s, selectedNodes: chosen, onRow: onRow, lastCountedBucketByNode: make([]int64, len(chosen))}
 }
 
-// gatherBucket emits the selected nodes' rows in one bucket: first the stored rows, then the head's
+// readBucket emits the selected nodes' rows in one bucket: first the stored rows, then the head's
 // deltas. Every node in the fleet row's node set must have a stored row.
-func (g *rowGatherer) gatherBucket(src bucketSource) error {
-	g.serial++
-	if err := g.countRow(); err != nil {
+func (g *nodeRowReader) readBucket(src bucketRows) error {
+	g.bucketSeq++
+	if err := g.countRowAgainstLimit(); err != nil {
 		return err
 	}
 	if src.row.Sketch != nil {
-		if err := g.gatherFromFile(src); err != nil {
+		if err := g.readStoredRows(src); err != nil {
 			return err
 		}
 	}
 	for _, c := range src.headBuckets {
 		for _, d := range c.deltas {
 			if at, ok := slices.BinarySearch(g.selectedNodes, d.node); ok {
-				row := gatheredRow{sketch: d.sketch, metric: g.metric, Bucket: src.Bucket, node: d.node, fromHead: true}
+				row := bufferedRow{sketch: d.sketch, metric: g.metric, Bucket: src.Bucket, node: d.node, fromHead: true}
 				if err := g.emitRow(at, row); err != nil {
 					return err
 				}
@@ -167,21 +167,21 @@ func (g *rowGatherer) gatherBucket(src bucketSource) error {
 }
 
 // emitRow passes a sketch to the callback, and counts each node and bucket once.
-func (g *rowGatherer) emitRow(at int, row gatheredRow) error {
-	if g.lastCounted[at] != g.serial {
-		g.lastCounted[at] = g.serial
+func (g *nodeRowReader) emitRow(at int, row bufferedRow) error {
+	if g.lastCountedBucketByNode[at] != g.bucketSeq {
+		g.lastCountedBucketByNode[at] = g.bucketSeq
 		g.rowsMerged++
 	}
-	if err := g.countRow(); err != nil {
+	if err := g.countRowAgainstLimit(); err != nil {
 		return err
 	}
 	return g.onRow(at, row)
 }
 
-// storedPositions returns the indexes of the selected nodes that are in an encoded set. The work is
+// selectedPositionsIn returns the indexes of the selected nodes that are in an encoded set. The work is
 // bounded by the smaller of the two sets.
-func (g *rowGatherer) storedPositions(set []byte) ([]int, error) {
-	g.positions = g.positions[:0]
+func (g *nodeRowReader) selectedPositionsIn(set []byte) ([]int, error) {
+	g.selectedPositions = g.selectedPositions[:0]
 	if len(g.selectedNodes) <= maxPointLookups || rows.IsBitmap(set) && len(g.selectedNodes) < 8*len(set) {
 		for at, node := range g.selectedNodes {
 			ok, err := rows.HasNumber(set, node)
@@ -189,20 +189,20 @@ func (g *rowGatherer) storedPositions(set []byte) ([]int, error) {
 				return nil, err
 			}
 			if ok {
-				g.positions = append(g.positions, at)
+				g.selectedPositions = append(g.selectedPositions, at)
 			}
 		}
-		return g.positions, nil
+		return g.selectedPositions, nil
 	}
 	var err error
-	if g.stored, err = rows.AppendNumbers(g.stored[:0], set, g.nodes.len()); err != nil {
+	if g.storedNodes, err = rows.AppendNumbers(g.storedNodes[:0], set, g.nodes.len()); err != nil {
 		return nil, err
 	}
-	stored := g.stored
+	stored := g.storedNodes
 	for at := 0; at < len(g.selectedNodes) && len(stored) > 0; {
 		switch node := g.selectedNodes[at]; {
 		case node == stored[0]:
-			g.positions = append(g.positions, at)
+			g.selectedPositions = append(g.selectedPositions, at)
 			at, stored = at+1, stored[1:]
 		case node < stored[0]:
 			n, _ := slices.BinarySearch(g.selectedNodes[at:], stored[0])
@@ -212,17 +212,17 @@ func (g *rowGatherer) storedPositions(set []byte) ([]int, error) {
 			stored = stored[n:]
 		}
 	}
-	return g.positions, nil
+	return g.selectedPositions, nil
 }
 
-func (g *rowGatherer) gatherFromFile(src bucketSource) error {
-	positions, err := g.storedPositions(src.row.Set)
+func (g *nodeRowReader) readStoredRows(src bucketRows) error {
+	positions, err := g.selectedPositionsIn(src.row.Set)
 	if err != nil {
 		return g.rowError(g.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
 	}
-	table := g.view.rows.Nodes(src.Width)
+	table := g.view.rowReader.Nodes(src.Width)
 	for _, at := range positions {
-		row := gatheredRow{metric: g.metric, Bucket: src.Bucket, node: g.selectedNodes[at]}
+		row := bufferedRow{metric: g.metric, Bucket: src.Bucket, node: g.selectedNodes[at]}
 		if !g.skipSketches {
 			if row.sketch, err = table.Need(rows.Key{Start: src.Start, Metric: g.metric.number, Node: row.node}); err != nil {
 				return g.rowError(g.metric, rows.NodeTable(src.Width), g.nodes.id(row.node), src.Bucket, err)
@@ -239,11 +239,11 @@ func (g *rowGatherer) gatherFromFile(src bucketSource) error {
 }
 
 // evaluateByNode computes results for each selected node, in order of node ID.
-func (s *search) evaluateByNode() error {
+func (s *queryExecution) evaluateByNode() error {
 	m := s.newMerger()
 	defer m.close()
-	sorted := slices.Clone(s.group.nodes)
-	if s.rankedNodes == nil { // the order does not matter for an outlier query
+	sorted := slices.Clone(s.currentGroup.nodes)
+	if s.sketchesToRank == nil { // the order does not matter for an outlier query
 		slices.SortFunc(sorted, func(a, b uint32) int { return strings.Compare(s.nodes.id(a), s.nodes.id(b)) })
 	}
 	for len(sorted) > 0 {
@@ -266,15 +266,15 @@ func (s *search) evaluateByNode() error {
 // sortResults sorts results stably by node. Results are large, so it sorts the runs of equal nodes
 // and then moves each result once, in place.
 func sortResults(results []window.Result) {
-	type run struct{ from, to int }
-	var runs []run
+	type nodeResultRange struct{ from, to int }
+	var runs []nodeResultRange
 	for i := range results {
 		if i == 0 || results[i].Node != results[i-1].Node {
-			runs = append(runs, run{from: i})
+			runs = append(runs, nodeResultRange{from: i})
 		}
 		runs[len(runs)-1].to = i + 1
 	}
-	slices.SortFunc(runs, func(a, b run) int {
+	slices.SortFunc(runs, func(a, b nodeResultRange) int {
 		return cmp.Or(strings.Compare(results[a.from].Node, results[b.from].Node), cmp.Compare(a.from, b.from))
 	})
 	source := make([]int, 0, len(results)) // source[i] is the current index of the result that belongs at i
@@ -297,19 +297,19 @@ func sortResults(results []window.Result) {
 }
 
 // evaluateNodes computes the results for a batch of nodes in one scan.
-func (s *search) evaluateNodes(m *merger, chunk []uint32) error {
+func (s *queryExecution) evaluateNodes(m *resultMerger, chunk []uint32) error {
 	pending := make([]pendingResult, len(chunk))
 	for i, n := range chunk {
-		pending[i] = newPending(s.nodes.id(n))
+		pending[i] = newPendingResult(s.nodes.id(n))
 	}
-	rows := s.newGatherer(chunk, func(at int, g gatheredRow) error {
+	rows := s.newNodeRowReader(chunk, func(at int, g bufferedRow) error {
 		m.add(&pending[at], g)
-		if len(m.rows) < s.db.batching.gatherRows {
+		if len(m.rows) < s.db.queryBatching.maxBufferedRows {
 			return nil
 		}
 		return m.flush(pending)
 	})
-	if err := s.eachPointOf(chunk, rows.gatherBucket, m.collector(pending)); err != nil {
+	if err := s.eachPointOf(chunk, rows.readBucket, m.newResultCollector(pending)); err != nil {
 		return err
 	}
 	return m.flush(pending)

@@ -20,7 +20,7 @@ type nodeSketches struct {
 	precision int
 	ids       []string
 	sketches  []*sketch.Sketch
-	bins      int
+	binCount  int
 }
 
 // collect stores a copy of the merged sketch of node id. It fails once the total exceeds
@@ -32,8 +32,8 @@ func (h *nodeSketches) collect(id string, acc *sketch.Accumulator) error {
 	part := acc.Sketch()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.bins += part.NumBins(); h.bins > maxHeldBins {
-		return limitExceeded("nodes", maxHeldBins, "bins in the sketches of its nodes")
+	if h.binCount += part.NumBins(); h.binCount > maxHeldBins {
+		return limitExceededError("nodes", maxHeldBins, "bins in the sketches of its nodes")
 	}
 	h.ids, h.sketches = append(h.ids, id), append(h.sketches, part)
 	return nil
@@ -50,7 +50,7 @@ type encodedNodeSketches struct {
 	precision int
 	ids       []string
 	sketches  [][]byte
-	size      int
+	sizeBytes int
 	slab      rows.Slab
 }
 
@@ -67,15 +67,15 @@ func (p *encodedNodeSketches) collect(id string, acc *sketch.Accumulator) error 
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.size += len(part); p.size > maxEncodedBytes {
-		return limitExceeded("nodes", maxEncodedBytes, "bytes in the sketches of its nodes")
+	if p.sizeBytes += len(part); p.sizeBytes > maxEncodedBytes {
+		return limitExceededError("nodes", maxEncodedBytes, "bytes in the sketches of its nodes")
 	}
 	p.ids, p.sketches = append(p.ids, id), append(p.sketches, p.slab.Copy(part))
 	return nil
 }
 
-// rank orders the collected nodes by their effect on the median.
-func (p *encodedNodeSketches) rank(q window.OutliersQuery) (window.Outliers, error) {
+// rankByEffectOnMedian orders the collected nodes by their effect on the median.
+func (p *encodedNodeSketches) rankByEffectOnMedian(q window.OutliersQuery) (window.Outliers, error) {
 	var err error
 	part := new(sketch.Sketch)
 	e := sketch.EnsembleOf(p.precision, len(p.sketches), func(i int) *sketch.Sketch {
@@ -94,11 +94,11 @@ func (db *DB) Outliers(ctx context.Context, q window.OutliersQuery) (window.Outl
 	var held encodedNodeSketches
 	byNode := q.Query
 	byNode.ByNode = true
-	a, err := db.runSearch(ctx, &search{query: byNode, rankedNodes: &held})
+	a, err := db.runQuery(ctx, &queryExecution{query: byNode, sketchesToRank: &held})
 	if err != nil {
 		return window.Outliers{}, err
 	}
-	o, err := held.rank(q)
+	o, err := held.rankByEffectOnMedian(q)
 	o.Metric, o.Asked, o.Span, o.Read = a.Metric, a.Asked, a.Span, a.Read
 	o.AppliedIndex, o.BucketsMerged = a.AppliedIndex, a.BucketsMerged
 	return o, err

@@ -27,9 +27,9 @@ func (m *tierModel) parts(q window.Query) (ids []string, parts []*sketch.Sketch,
 		}
 	}
 	if !q.Span.IsAll() {
-		span = m.outward(q.Span, m.kept.node, finest)
+		span = m.outward(q.Span, m.kept.nodeRows, finest)
 	} else if ever.From < ever.To {
-		span = m.outward(ever, m.kept.node, finest)
+		span = m.outward(ever, m.kept.nodeRows, finest)
 	}
 	byID := map[string]*sketch.Sketch{}
 	for _, f := range facts {
@@ -148,9 +148,9 @@ func TestNodeSketches_AreBounded(t *testing.T) {
 			t.Errorf("collected nodes %v", *ids)
 		}
 	}
-	held := nodeSketches{bins: maxHeldBins - s.NumBins()}
+	held := nodeSketches{binCount: maxHeldBins - s.NumBins()}
 	f(held.collect, &held.ids)
-	packed := encodedNodeSketches{size: maxEncodedBytes - len(encoded)}
+	packed := encodedNodeSketches{sizeBytes: maxEncodedBytes - len(encoded)}
 	f(packed.collect, &packed.ids)
 }
 

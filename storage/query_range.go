@@ -27,15 +27,15 @@ const maxWindows = 10 * window.MaxPoints
 
 // resultCollector holds the callbacks that assign scanned rows to results and time slices.
 type resultCollector struct {
-	// done completes a result from the rows since the last call. nodes is its number of nodes, and
-	// its span is search.resultSpan.
-	done func(nodes int) error
+	// onResultEnd completes a result from the rows since the last call. nodes is its number of nodes, and
+	// its span is queryExecution.resultSpan.
+	onResultEnd func(nodes int) error
 
-	// slice completes the next time slice of overlapping windows from the rows since the last call.
+	// onSliceEnd completes the next time slice of overlapping windows from the rows since the last call.
 	// window completes a result from the given number of latest slices. If both are nil, each
 	// window is read separately and ends with done.
-	slice  func() error
-	window func(slices, nodes int) error
+	onSliceEnd  func() error
+	onWindowEnd func(slices, nodes int) error
 }
 
 // windowPass holds consecutive windows that are read in one scan. Their starts and ends are both
@@ -49,29 +49,29 @@ type resultCollector struct {
 //	               [-----------)
 //	slices   [--|--|-----|--|--)
 type windowPass struct {
-	windows     []window.Span
-	slices      []window.Span // excludes gaps between windows
-	sliceCounts []int         // number of slices in each window
-	runs        []window.Run  // the covers of the slices
+	windows         []window.Span
+	timeSlices      []window.Span // excludes gaps between windows
+	slicesPerWindow []int         // number of slices in each window
+	sliceCovers     []window.Run  // the covers of the slices
 }
 
-// overlaps reports whether a slice belongs to several windows.
-func (p *windowPass) overlaps() bool { return slices.Max(p.sliceCounts) > 1 }
+// hasOverlappingWindows reports whether a slice belongs to several windows.
+func (p *windowPass) hasOverlappingWindows() bool { return slices.Max(p.slicesPerWindow) > 1 }
 
 // eachWindow scans the window of each step. Each window is widened to retained buckets, exactly as
 // in a query of that window alone. Neighbours that widen to the same span give one result.
-func (s *search) eachWindow(row func(bucketSource) error, t resultCollector) error {
-	for i := range s.passes {
-		p := &s.passes[i]
-		if t.window != nil || !p.overlaps() {
-			if err := s.readPass(p, row, t); err != nil {
+func (s *queryExecution) eachWindow(row func(bucketRows) error, t resultCollector) error {
+	for i := range s.windowPasses {
+		p := &s.windowPasses[i]
+		if t.onWindowEnd != nil || !p.hasOverlappingWindows() {
+			if err := s.readWindowPass(p, row, t); err != nil {
 				return err
 			}
 			continue
 		}
 		for _, w := range p.windows {
 			s.span, s.step = w, 0
-			if err := s.eachStep(row, t.done); err != nil {
+			if err := s.eachStep(row, t.onResultEnd); err != nil {
 				return err
 			}
 		}
@@ -79,36 +79,36 @@ func (s *search) eachWindow(row func(bucketSource) error, t resultCollector) err
 	return nil
 }
 
-// readPass scans the rows of a pass, slice by slice.
-func (s *search) readPass(p *windowPass, row func(bucketSource) error, t resultCollector) error {
-	s.runs = p.runs
-	scans, err := s.newScans()
+// readWindowPass scans the rows of a pass, slice by slice.
+func (s *queryExecution) readWindowPass(p *windowPass, row func(bucketRows) error, t resultCollector) error {
+	s.cover = p.sliceCovers
+	scans, err := s.newBucketScans()
 	if err != nil {
 		return err
 	}
-	overlaps, next := p.overlaps(), 0
-	var recent recentNodes
-	for _, slice := range p.slices {
+	overlaps, next := p.hasOverlappingWindows(), 0
+	var recent slidingNodeCounter
+	for _, slice := range p.timeSlices {
 		s.nodeSet.Reset()
 		if err := s.readUntil(slice.To, scans, row); err != nil {
 			return err
 		}
 		recent.add(&s.nodeSet)
 		if overlaps {
-			if err := t.slice(); err != nil {
+			if err := t.onSliceEnd(); err != nil {
 				return err
 			}
 		}
 		for ; next < len(p.windows) && p.windows[next].To == slice.To; next++ {
 			s.resultSpan = p.windows[next]
-			nodes := recent.countInLast(p.sliceCounts[next])
+			nodes := recent.countInLastSlices(p.slicesPerWindow[next])
 			if nodes > 0 {
-				s.points++
+				s.pointCount++
 			}
 			if overlaps {
-				err = t.window(p.sliceCounts[next], nodes)
+				err = t.onWindowEnd(p.slicesPerWindow[next], nodes)
 			} else {
-				err = t.done(nodes)
+				err = t.onResultEnd(nodes)
 			}
 			if err != nil {
 				return err
@@ -118,8 +118,8 @@ func (s *search) readPass(p *windowPass, row func(bucketSource) error, t resultC
 	return nil
 }
 
-// planWindows sets s.passes for a query with a range.
-func (s *search) planWindows() error {
+// planWindows sets s.windowPasses for a query with a range.
+func (s *queryExecution) planWindows() error {
 	windows, err := s.windows()
 	if err != nil {
 		return err
@@ -129,57 +129,57 @@ func (s *search) planWindows() error {
 		for n < len(windows) && windows[n].From >= windows[n-1].From && windows[n].To >= windows[n-1].To {
 			n++
 		}
-		p := newPass(windows[:n])
-		if most := s.db.batching.windowSlices; slices.Max(p.sliceCounts) > most {
+		p := newWindowPass(windows[:n])
+		if most := s.db.queryBatching.maxSlicesPerWindow; slices.Max(p.slicesPerWindow) > most {
 			n = max(1, most/2) // each window adds two ends
-			p = newPass(windows[:n])
+			p = newWindowPass(windows[:n])
 		}
 		s.step = 0
-		for _, s.span = range p.slices {
-			p.runs = s.appendCover(p.runs)
+		for _, s.span = range p.timeSlices {
+			p.sliceCovers = s.appendCover(p.sliceCovers)
 		}
-		s.passes, windows = append(s.passes, p), windows[n:]
+		s.windowPasses, windows = append(s.windowPasses, p), windows[n:]
 	}
 	return nil
 }
 
-// newPass splits windows into time slices.
-func newPass(windows []window.Span) windowPass {
+// newWindowPass splits windows into time slices.
+func newWindowPass(windows []window.Span) windowPass {
 	ends := make([]int64, 0, 2*len(windows))
 	for _, w := range windows {
 		ends = append(ends, w.From, w.To)
 	}
 	slices.Sort(ends)
 	ends = slices.Compact(ends)
-	p := windowPass{windows: windows, sliceCounts: make([]int, len(windows))}
+	p := windowPass{windows: windows, slicesPerWindow: make([]int, len(windows))}
 	for i, w := range windows {
 		first, _ := slices.BinarySearch(ends, w.From)
 		last, _ := slices.BinarySearch(ends, w.To)
-		p.sliceCounts[i] = last - first
+		p.slicesPerWindow[i] = last - first
 	}
 	for i := range len(ends) - 1 {
 		for windows[0].To <= ends[i] {
 			windows = windows[1:]
 		}
 		if windows[0].From <= ends[i] {
-			p.slices = append(p.slices, window.Span{From: ends[i], To: ends[i+1]})
+			p.timeSlices = append(p.timeSlices, window.Span{From: ends[i], To: ends[i+1]})
 		}
 	}
 	return p
 }
 
 // windows returns the window of each step, widened to retained buckets.
-func (s *search) windows() ([]window.Span, error) {
+func (s *queryExecution) windows() ([]window.Span, error) {
 	if s.windowsQuery != nil {
 		return s.windowsQuery.outerWindows(), nil
 	}
 	step := window.Width(s.query.Step / time.Second)
-	if s.covered.Outward(step).Seconds()/int64(step) > maxWindows {
-		return nil, limitExceeded("step", window.MaxPoints, "points")
+	if s.alignedWindow.Outward(step).Seconds()/int64(step) > maxWindows {
+		return nil, limitExceededError("step", window.MaxPoints, "points")
 	}
 	var list []window.Span
-	resolution := s.resolver()
-	s.query.Steps(resolution.splitsBucket).Windows(s.covered, s.query.Range, func(w window.Span) bool {
+	resolution := s.newTierResolver()
+	s.query.Steps(resolution.splitsBucket).Windows(s.alignedWindow, s.query.Range, func(w window.Span) bool {
 		w = resolution.alignOutward(w)
 		if !w.Empty() && (len(list) == 0 || w != list[len(list)-1]) {
 			list = append(list, w)
@@ -187,112 +187,112 @@ func (s *search) windows() ([]window.Span, error) {
 		return len(list) <= window.MaxPoints
 	})
 	if len(list) > window.MaxPoints {
-		return nil, limitExceeded("step", window.MaxPoints, "points")
+		return nil, limitExceededError("step", window.MaxPoints, "points")
 	}
 	return list, nil
 }
 
 // nextNodeBatchSize returns how many nodes of the current group to evaluate in the next scan.
-func (s *search) nextNodeBatchSize() int {
+func (s *queryExecution) nextNodeBatchSize() int {
 	most := maxNodesPerScan
-	for i := range s.passes {
-		most = min(most, rollingNodes, maxHeldSlices/slices.Max(s.passes[i].sliceCounts))
+	for i := range s.windowPasses {
+		most = min(most, rollingNodes, maxHeldSlices/slices.Max(s.windowPasses[i].slicesPerWindow))
 	}
 	if s.windowsQuery != nil {
-		most = min(most, s.db.batching.partEstimates/(len(s.windowsQuery.stored)*s.query.Estimates()))
+		most = min(most, s.db.queryBatching.maxEstimatesPerPart/(len(s.windowsQuery.storedWindows)*s.query.Estimates()))
 	}
 	if s.streamer != nil {
-		most = s.streamer.nextNodeBatchSize(most, s.group.points*s.query.Estimates())
+		most = s.streamer.nextNodeBatchSize(most, s.currentGroup.pointsPerNode*s.query.Estimates())
 	}
 	return max(1, most)
 }
 
-// recentNodes counts the distinct nodes of a sliding window without keeping a set per time slice.
+// slidingNodeCounter counts the distinct nodes of a sliding window without keeping a set per time slice.
 // It records each node under the last slice that contained it, in words of 64 nodes.
-type recentNodes struct {
-	pages   []*[64][]lastSeen // indexed by word, as in rows.NodeSet; the entries of a word are disjoint
-	bySlice []int             // per slice, the number of nodes last seen in it
-	first   int               // oldest slice of the window
-	count   int               // sum of bySlice from first on
+type slidingNodeCounter struct {
+	lastSeenPages        []*[64][]lastSeenNodes // indexed by word, as in rows.NodeSet; the entries of a word are disjoint
+	nodeCountByLastSlice []int                  // per slice, the number of nodes last seen in it
+	oldestSlice          int                    // oldest slice of the window
+	nodeCount            int                    // sum of nodeCountByLastSlice from first on
 }
 
-// lastSeen holds the nodes of one 64-bit word that were last seen in one time slice.
-type lastSeen struct {
-	slice int
-	nodes uint64
+// lastSeenNodes holds the nodes of one 64-bit word that were last seen in one time slice.
+type lastSeenNodes struct {
+	timeSlice int
+	nodeMask  uint64
 }
 
 // add appends a slice with the nodes of a set.
-func (r *recentNodes) add(set *rows.NodeSet) {
-	slice := len(r.bySlice)
-	r.bySlice = append(r.bySlice, set.Count)
-	r.count += set.Count
+func (r *slidingNodeCounter) add(set *rows.NodeSet) {
+	slice := len(r.nodeCountByLastSlice)
+	r.nodeCountByLastSlice = append(r.nodeCountByLastSlice, set.Count)
+	r.nodeCount += set.Count
 	for i, word := range set.Words() {
-		entries := r.entries(i)
+		entries := r.lastSeenOfWord(i)
 		remaining := (*entries)[:0]
 		for _, e := range *entries {
-			if e.slice < r.first {
+			if e.timeSlice < r.oldestSlice {
 				continue
 			}
-			again := bits.OnesCount64(e.nodes & word)
-			r.bySlice[e.slice] -= again
-			r.count -= again
-			if e.nodes &^= word; e.nodes != 0 {
+			again := bits.OnesCount64(e.nodeMask & word)
+			r.nodeCountByLastSlice[e.timeSlice] -= again
+			r.nodeCount -= again
+			if e.nodeMask &^= word; e.nodeMask != 0 {
 				remaining = append(remaining, e)
 			}
 		}
-		*entries = append(remaining, lastSeen{slice, word})
+		*entries = append(remaining, lastSeenNodes{slice, word})
 	}
 }
 
-// entries returns the lastSeen list for the 64 nodes of a word, allocating its page if needed.
-func (r *recentNodes) entries(word uint32) *[]lastSeen {
-	if more := int(word/64) + 1 - len(r.pages); more > 0 {
-		r.pages = append(r.pages, make([]*[64][]lastSeen, more)...)
+// lastSeenOfWord returns the lastSeenNodes list for the 64 nodes of a word, allocating its page if needed.
+func (r *slidingNodeCounter) lastSeenOfWord(word uint32) *[]lastSeenNodes {
+	if more := int(word/64) + 1 - len(r.lastSeenPages); more > 0 {
+		r.lastSeenPages = append(r.lastSeenPages, make([]*[64][]lastSeenNodes, more)...)
 	}
-	if r.pages[word/64] == nil {
-		r.pages[word/64] = new([64][]lastSeen)
+	if r.lastSeenPages[word/64] == nil {
+		r.lastSeenPages[word/64] = new([64][]lastSeenNodes)
 	}
-	return &r.pages[word/64][word%64]
+	return &r.lastSeenPages[word/64][word%64]
 }
 
-// countInLast returns the number of nodes in the last n slices, and forgets the earlier ones.
-func (r *recentNodes) countInLast(n int) int {
-	for ; r.first < len(r.bySlice)-n; r.first++ {
-		r.count -= r.bySlice[r.first]
+// countInLastSlices returns the number of nodes in the last n slices, and forgets the earlier ones.
+func (r *slidingNodeCounter) countInLastSlices(n int) int {
+	for ; r.oldestSlice < len(r.nodeCountByLastSlice)-n; r.oldestSlice++ {
+		r.nodeCount -= r.nodeCountByLastSlice[r.oldestSlice]
 	}
-	return r.count
+	return r.nodeCount
 }
 
 // maxSlideSteps bounds the buffered slice and window ends, multiplied by the number of pending
 // results. Each may take as much memory as a result.
 const maxSlideSteps = 1 << 13
 
-// slideStep marks the end of a time slice or of a window in the sequence of scanned rows.
-type slideStep struct {
-	slices int // number of slices in the window; 0 for the end of a slice
-	at     window.Span
-	nodes  int
+// sliceOrWindowEnd marks the end of a time slice or of a window in the sequence of scanned rows.
+type sliceOrWindowEnd struct {
+	windowSliceCount int // number of slices in the window; 0 for the end of a slice
+	at               window.Span
+	nodeCount        int
 }
 
 // slidingWindow holds the slices of a window that moves forward.
 //
 // A sketch cannot be subtracted from a merge, so this is a queue made of two stacks. Each of
-// the first frontLen entries holds the merge of its slice and the later ones among them. The
+// the first frontStackLen entries holds the merge of its slice and the later ones among them. The
 // other entries hold their slice alone, and back is their merge. The window is the first
 // entry and back. When a slice has to leave back, all entries become front entries. So each
 // slice is merged three times, however many windows hold it.
 type slidingWindow struct {
-	queue        []heldSlice // non-empty slices, oldest first
-	frontLen     int
-	back         sketch.Sketch // saves the back stack's merge between calls of merger.slide
-	slicesAdded  int           // slices so far, empty ones included
-	freeSketches []*sketch.Sketch
+	queue          []sliceSketch // non-empty slices, oldest first
+	frontStackLen  int
+	backStackMerge sketch.Sketch // saves the back stack's merge between calls of resultMerger.slideWindow
+	slicesAdded    int           // slices so far, empty ones included
+	freeSketches   []*sketch.Sketch
 }
 
-type heldSlice struct {
-	number int
-	sketch *sketch.Sketch
+type sliceSketch struct {
+	sliceNumber int
+	sketch      *sketch.Sketch
 }
 
 // push appends the slice that acc holds, and empties acc.
@@ -301,7 +301,7 @@ func (w *slidingWindow) push(acc, back *sketch.Accumulator, precision int) {
 	if acc.Count() == 0 {
 		return
 	}
-	s := heldSlice{number: w.slicesAdded - 1}
+	s := sliceSketch{sliceNumber: w.slicesAdded - 1}
 	if n := len(w.freeSketches); n > 0 {
 		s.sketch, w.freeSketches = w.freeSketches[n-1], w.freeSketches[:n-1]
 	} else {
@@ -313,41 +313,41 @@ func (w *slidingWindow) push(acc, back *sketch.Accumulator, precision int) {
 	acc.Reset(precision)
 }
 
-// mergeLast drops all but the last n slices, and merges these into acc, which is empty.
-func (w *slidingWindow) mergeLast(n int, acc, back *sketch.Accumulator, precision int) {
-	for ; len(w.queue) > 0 && w.queue[0].number < w.slicesAdded-n; w.queue = w.queue[1:] {
+// mergeLastSlices drops all but the last n slices, and merges these into acc, which is empty.
+func (w *slidingWindow) mergeLastSlices(n int, acc, back *sketch.Accumulator, precision int) {
+	for ; len(w.queue) > 0 && w.queue[0].sliceNumber < w.slicesAdded-n; w.queue = w.queue[1:] {
 		w.freeSketches = append(w.freeSketches, w.queue[0].sketch)
-		w.frontLen--
+		w.frontStackLen--
 	}
-	if w.frontLen < 0 {
+	if w.frontStackLen < 0 {
 		for _, s := range slices.Backward(w.queue) {
 			acc.Merge(s.sketch)
 			acc.CopyTo(s.sketch)
 		}
-		w.frontLen = len(w.queue)
+		w.frontStackLen = len(w.queue)
 		back.Reset(precision)
 		return
 	}
-	if w.frontLen > 0 {
+	if w.frontStackLen > 0 {
 		acc.Merge(w.queue[0].sketch)
 	}
-	if w.frontLen < len(w.queue) {
+	if w.frontStackLen < len(w.queue) {
 		acc.MergeAccumulator(back)
 	}
 }
 
-// collector returns callbacks that complete the pending results: a single one for all nodes, or one
+// newResultCollector returns callbacks that complete the pending results: a single one for all nodes, or one
 // per node. Completed results are queued for finish.
-func (m *merger) collector(pending []pendingResult) resultCollector {
-	step := func(e slideStep) error {
-		if m.steps = append(m.steps, e); len(m.steps)*len(pending) < maxSlideSteps {
+func (m *resultMerger) newResultCollector(pending []pendingResult) resultCollector {
+	step := func(e sliceOrWindowEnd) error {
+		if m.sliceAndWindowEnds = append(m.sliceAndWindowEnds, e); len(m.sliceAndWindowEnds)*len(pending) < maxSlideSteps {
 			return nil
 		}
 		return m.flush(pending)
 	}
 	return resultCollector{
-		done: func(nodes int) error {
-			if len(m.steps) > 0 { // an earlier pass is still buffered, and its results come first
+		onResultEnd: func(nodes int) error {
+			if len(m.sliceAndWindowEnds) > 0 { // an earlier pass is still buffered, and its results come first
 				if err := m.flush(pending); err != nil {
 					return err
 				}
@@ -355,22 +355,22 @@ func (m *merger) collector(pending []pendingResult) resultCollector {
 			for i := range pending {
 				if p := &pending[i]; !p.empty() {
 					// a scan by node fills no node set, so nodes may be 0
-					p.span, p.nodes = m.resultSpan, max(1, nodes)
-					m.ready = append(m.ready, *p)
-					*p = newPending(p.node)
+					p.span, p.nodeCount = m.resultSpan, max(1, nodes)
+					m.readyResults = append(m.readyResults, *p)
+					*p = newPendingResult(p.node)
 				}
 			}
 			return nil
 		},
-		slice: func() error {
+		onSliceEnd: func() error {
 			for i := range pending {
 				p := &pending[i]
-				p.sliceRows, p.rowList = append(p.sliceRows, p.rowList), noRows
+				p.rowsByTimeSlice, p.rowList = append(p.rowsByTimeSlice, p.rowList), noRows
 			}
-			return step(slideStep{})
+			return step(sliceOrWindowEnd{})
 		},
-		window: func(slices, nodes int) error {
-			return step(slideStep{slices: slices, at: m.resultSpan, nodes: max(1, nodes)})
+		onWindowEnd: func(slices, nodes int) error {
+			return step(sliceOrWindowEnd{windowSliceCount: slices, at: m.resultSpan, nodeCount: max(1, nodes)})
 		},
 	}
 }
@@ -378,10 +378,10 @@ func (m *merger) collector(pending []pendingResult) resultCollector {
 // mergeWindows computes the results of the overlapping windows whose rows have all been read. The
 // pending results are divided among the cores; if there is only one, the rows of each slice are
 // divided instead.
-func (m *merger) mergeWindows(pending []pendingResult) error {
+func (m *resultMerger) mergeWindows(pending []pendingResult) error {
 	complete := 0
-	for _, e := range m.steps {
-		if e.slices > 0 {
+	for _, e := range m.sliceAndWindowEnds {
+		if e.windowSliceCount > 0 {
 			complete++
 		}
 	}
@@ -397,57 +397,57 @@ func (m *merger) mergeWindows(pending []pendingResult) error {
 		merge = func(_ *mergeWorker, p *pendingResult) error { return m.mergeInParallel(p) }
 	}
 	err := m.parallelFor(len(pending), len(m.rows), func(t *mergeWorker, i int) error {
-		return m.slide(t, merge, &pending[i], m.results[first+i*complete:][:complete])
+		return m.slideWindow(t, merge, &pending[i], m.results[first+i*complete:][:complete])
 	})
-	m.steps, m.rows = m.steps[:0], m.rows[:0]
-	m.dropEmpty(first)
+	m.sliceAndWindowEnds, m.rows = m.sliceAndWindowEnds[:0], m.rows[:0]
+	m.dropEmptyResults(first)
 	if len(m.results)*m.query.Estimates() > maxEstimates {
-		return limitExceeded("nodes", maxEstimates, "estimates")
+		return limitExceededError("nodes", maxEstimates, "estimates")
 	}
 	return err
 }
 
-// slide advances the window of a pending result through m.steps. It merges the rows of the
+// slideWindow advances the window of a pending result through m.sliceAndWindowEnds. It merges the rows of the
 // unfinished slice into the partial sketch.
-func (m *merger) slide(t *mergeWorker, merge func(*mergeWorker, *pendingResult) error, p *pendingResult, results []window.Result) error {
+func (m *resultMerger) slideWindow(t *mergeWorker, merge func(*mergeWorker, *pendingResult) error, p *pendingResult, results []window.Result) error {
 	precision := m.cluster.Precision
-	if t.backAcc == nil {
-		t.backAcc = m.db.getAccumulator(precision)
+	if t.backStackAccumulator == nil {
+		t.backStackAccumulator = m.db.getAccumulator(precision)
 	}
 	if p.window == nil {
 		p.window = new(slidingWindow)
 	}
-	w, parts := p.window, p.sliceRows
-	t.backAcc.Reset(precision)
-	if w.frontLen < len(w.queue) {
-		t.backAcc.Merge(&w.back)
+	w, parts := p.window, p.rowsByTimeSlice
+	t.backStackAccumulator.Reset(precision)
+	if w.frontStackLen < len(w.queue) {
+		t.backStackAccumulator.Merge(&w.backStackMerge)
 	}
-	for _, e := range m.steps {
-		if e.slices == 0 {
-			part := pendingResult{rowList: parts[0], partial: p.partial}
-			parts, p.partial = parts[1:], nil
+	for _, e := range m.sliceAndWindowEnds {
+		if e.windowSliceCount == 0 {
+			part := pendingResult{rowList: parts[0], partialMerge: p.partialMerge}
+			parts, p.partialMerge = parts[1:], nil
 			if err := merge(t, &part); err != nil {
 				return err
 			}
-			w.push(t.acc, t.backAcc, precision)
+			w.push(t.acc, t.backStackAccumulator, precision)
 			continue
 		}
-		if w.mergeLast(e.slices, t.acc, t.backAcc, precision); t.acc.Count() > 0 {
-			if err := m.fillResult(&results[0], t.acc, &pendingResult{node: p.node, span: e.at, nodes: e.nodes}); err != nil {
+		if w.mergeLastSlices(e.windowSliceCount, t.acc, t.backStackAccumulator, precision); t.acc.Count() > 0 {
+			if err := m.fillResult(&results[0], t.acc, &pendingResult{node: p.node, span: e.at, nodeCount: e.nodeCount}); err != nil {
 				return err
 			}
 			t.acc.Reset(precision)
 		}
 		results = results[1:]
 	}
-	t.backAcc.CopyTo(&w.back)
-	if p.sliceRows = p.sliceRows[:0]; p.size == 0 {
+	t.backStackAccumulator.CopyTo(&w.backStackMerge)
+	if p.rowsByTimeSlice = p.rowsByTimeSlice[:0]; p.size == 0 {
 		return nil
 	}
 	if err := merge(t, p); err != nil {
 		return err
 	}
-	p.partial = t.acc.Sketch()
+	p.partialMerge = t.acc.Sketch()
 	t.acc.Reset(precision)
 	return nil
 }

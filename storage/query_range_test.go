@@ -11,11 +11,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// recentNodes must count the same nodes as a separate set for each window.
+// slidingNodeCounter must count the same nodes as a separate set for each window.
 func TestRecentNodes_AgreesWithSets(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		all := rapid.SliceOfN(rapid.SliceOfN(rapid.Uint32Range(0, 130), 0, 40), 1, 12).Draw(t, "slices")
-		var recent recentNodes
+		var recent slidingNodeCounter
 		first := 0
 		for i, nodes := range all {
 			var set, want rows.NodeSet
@@ -25,7 +25,7 @@ func TestRecentNodes_AgreesWithSets(t *testing.T) {
 			for _, nodes := range all[first : i+1] {
 				addAll(&want, nodes)
 			}
-			if got := recent.countInLast(i + 1 - first); got != want.Count {
+			if got := recent.countInLastSlices(i + 1 - first); got != want.Count {
 				t.Fatalf("slices %d to %d have %d nodes, want %d", first, i, got, want.Count)
 			}
 		}

@@ -107,7 +107,7 @@ func sparseDB(b *testing.B, nodes int, span window.Span, every int) *DB {
 		}
 	}
 	tick(until*1000 + 31_000)
-	for db.durable.state.clockMs < db.ClockMs() || db.durable.hasBacklog {
+	for db.durable.state.clockMs < db.ClockMs() || db.durable.hasMaintenanceBacklog {
 		mustFlush(b, db)
 	}
 	return db

@@ -31,25 +31,25 @@ func (db *DB) QueryStream(ctx context.Context, q window.Query, onPart func(windo
 	if !q.ByNode { // few results per point, so the limits of Query suffice
 		return db.queryUnstreamed(ctx, q, onPart)
 	}
-	return streamParts(ctx, db, onPart, func(ctx context.Context, to *partSender[window.Answer]) error {
-		_, err := db.runSearch(ctx, &search{query: q, streamer: &answerStreamer{partSender: to}})
+	return streamResponseParts(ctx, db, onPart, func(ctx context.Context, to *partSender[window.Answer]) error {
+		_, err := db.runQuery(ctx, &queryExecution{query: q, streamer: &responseStreamer{partSender: to}})
 		return err
 	})
 }
 
-// streamParts runs produce on a new goroutine, and calls onPart for each part that it sends.
-func streamParts[T any](ctx context.Context, db *DB, onPart func(T) error, produce func(context.Context, *partSender[T]) error) error {
+// streamResponseParts runs produce on a new goroutine, and calls onPart for each part that it sends.
+func streamResponseParts[T any](ctx context.Context, db *DB, onPart func(T) error, produce func(context.Context, *partSender[T]) error) error {
 	ctx, cancel := context.WithCancel(ctx)
-	r := &partSender[T]{ctx: ctx, db: db, ready: make(chan T), waitBudget: initialWaitBudget}
+	r := &partSender[T]{ctx: ctx, db: db, parts: make(chan T), waitBudget: initialWaitBudget}
 	var produceErr error
 	var producing sync.WaitGroup
 	producing.Go(func() {
-		defer close(r.ready)
+		defer close(r.parts)
 		produceErr = produce(ctx, r)
 	})
 	defer producing.Wait()
 	defer cancel()
-	for part := range r.ready {
+	for part := range r.parts {
 		if err := onPart(part); err != nil {
 			return err
 		}
@@ -75,7 +75,7 @@ func (db *DB) queryUnstreamed(ctx context.Context, q window.Query, onPart func(w
 type partSender[T any] struct {
 	ctx        context.Context // context of the query
 	db         *DB
-	ready      chan T
+	parts      chan T
 	waitBudget time.Duration // remaining time that send may block
 }
 
@@ -86,20 +86,20 @@ func (r *partSender[T]) send(part T, more time.Duration) error {
 	late := time.NewTimer(r.waitBudget)
 	defer late.Stop()
 	select {
-	case r.ready <- part:
+	case r.parts <- part:
 	case <-late.C:
 		return ErrSlowReader
 	case <-r.ctx.Done():
 		return r.ctx.Err()
-	case <-r.db.done:
-		return r.db.stopReason()
+	case <-r.db.stopped:
+		return r.db.stoppedError()
 	}
 	r.waitBudget += more - time.Since(began)
 	return nil
 }
 
-// answerStreamer sends the parts of a streamed response.
-type answerStreamer struct {
+// responseStreamer sends the parts of a streamed response.
+type responseStreamer struct {
 	*partSender[window.Answer]
 
 	totalRows     int // number of rows that the whole query will merge
@@ -107,62 +107,62 @@ type answerStreamer struct {
 }
 
 // sendHeader sends the first part of a streamed response, which has no results.
-func (s *search) sendHeader(groups []resultGroup) error {
+func (s *queryExecution) sendHeader(groups []resultGroup) error {
 	if s.streamer == nil {
 		return nil
 	}
-	if err := s.precount(groups); err != nil {
+	if err := s.countRowsAndResults(groups); err != nil {
 		return err
 	}
-	return s.streamer.send(s.buildAnswer(), 0)
+	return s.streamer.send(s.buildResponse(), 0)
 }
 
-// precount counts the rows and results of a query by node from the node sets alone. An oversized
+// countRowsAndResults counts the rows and results of a query by node from the node sets alone. An oversized
 // query is thus rejected before anything is sent.
-func (s *search) precount(groups []resultGroup) error {
+func (s *queryExecution) countRowsAndResults(groups []resultGroup) error {
 	results := 0
 	for i := range groups {
 		g := &groups[i]
-		s.group = g
-		rows := s.newGatherer(g.nodes, func(at int, _ gatheredRow) error { s.nodeSet.Add(uint32(at)); return nil })
+		s.currentGroup = g
+		rows := s.newNodeRowReader(g.nodes, func(at int, _ bufferedRow) error { s.nodeSet.Add(uint32(at)); return nil })
 		rows.skipSketches = true
 		count := func(nodes int) error {
 			if results += nodes; results*s.query.Estimates() > maxStreamedEstimates {
-				return limitExceeded("nodes", maxStreamedEstimates, "estimates")
+				return limitExceededError("nodes", maxStreamedEstimates, "estimates")
 			}
 			return nil
 		}
-		err := s.eachPoint(rows.gatherBucket, resultCollector{
-			done: count, slice: func() error { return nil }, window: func(_, nodes int) error { return count(nodes) },
+		err := s.eachPoint(rows.readBucket, resultCollector{
+			onResultEnd: count, onSliceEnd: func() error { return nil }, onWindowEnd: func(_, nodes int) error { return count(nodes) },
 		})
 		if err != nil {
 			return err
 		}
-		g.points = s.points
-		if s.points*s.query.Estimates() > maxEstimates {
-			return limitExceeded("step", maxEstimates, "estimates of one node")
+		g.pointsPerNode = s.pointCount
+		if s.pointCount*s.query.Estimates() > maxEstimates {
+			return limitExceededError("step", maxEstimates, "estimates of one node")
 		}
 	}
-	s.streamer.totalRows, s.rowsMerged, s.rows = s.rowsMerged, 0, 0
+	s.streamer.totalRows, s.rowsMerged, s.rowsRead = s.rowsMerged, 0, 0
 	return nil
 }
 
 // nextNodeBatchSize returns how many nodes to evaluate next, at most most, given the number of
 // estimates per node.
-func (s *answerStreamer) nextNodeBatchSize(most, numbers int) int {
-	s.lastBatchSize = min(max(s.db.batching.firstPartNodes, 2*s.lastBatchSize), s.db.batching.partEstimates/max(1, numbers), most)
+func (s *responseStreamer) nextNodeBatchSize(most, numbers int) int {
+	s.lastBatchSize = min(max(s.db.queryBatching.nodesInFirstPart, 2*s.lastBatchSize), s.db.queryBatching.maxEstimatesPerPart/max(1, numbers), most)
 	return s.lastBatchSize
 }
 
 // sendResults passes the results so far to the consumer, if the query is streamed.
-func (s *search) sendResults() error {
+func (s *queryExecution) sendResults() error {
 	if s.windowsQuery != nil {
-		return s.sendWindows()
+		return s.sendWindowResults()
 	}
 	if s.streamer == nil || len(s.results) == 0 {
 		return nil
 	}
-	part := s.buildAnswer()
+	part := s.buildResponse()
 	s.results = nil // the consumer owns the slice now
 	return s.streamer.send(part, time.Duration(len(part.Results)*s.query.Estimates())*waitPerEstimate)
 }

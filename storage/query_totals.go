@@ -9,16 +9,16 @@ import (
 
 // totalsPlan lists totals of one grouping that together contain exactly the selected metrics.
 type totalsPlan struct {
-	grouping        *grouping
-	totals          []*total
-	representatives []*metric // per total, an included metric that supplies the result's labels
+	grouping     *totalGrouping
+	totals       []*total
+	labelSources []*metric // per total, an included metric that supplies the result's labels
 }
 
-// totalTargets returns totals that can serve the query in a span. It returns false if the
+// totalsForSpan returns totals that can serve the query in a span. It returns false if the
 // individual metrics must be read.
-func (s *search) totalTargets(span window.Span) ([]*queryTarget, bool, error) {
+func (s *queryExecution) totalsForSpan(span window.Span) ([]*queryTarget, bool, error) {
 	for _, p := range s.totalsPlans(span) {
-		record, err := readGrouping(s.tx, p.grouping.number)
+		record, err := readTotalGrouping(s.tx, p.grouping.number)
 		if err != nil {
 			return nil, false, err
 		}
@@ -27,10 +27,10 @@ func (s *search) totalTargets(span window.Span) ([]*queryTarget, bool, error) {
 		}
 		targets := make([]*queryTarget, len(p.totals))
 		for i, t := range p.totals {
-			if targets[i], err = s.view.target(&t.metric); err != nil {
+			if targets[i], err = s.view.newQueryTarget(&t.metric); err != nil {
 				return nil, false, err
 			}
-			targets[i].representative = p.representatives[i]
+			targets[i].labelSource = p.labelSources[i]
 		}
 		return targets, true, nil
 	}
@@ -38,24 +38,24 @@ func (s *search) totalTargets(span window.Span) ([]*queryTarget, bool, error) {
 }
 
 // totalsPlans returns the plans for a span, the cheapest first.
-func (s *search) totalsPlans(span window.Span) (plans []totalsPlan) {
+func (s *queryExecution) totalsPlans(span window.Span) (plans []totalsPlan) {
 	c := s.selection
-	if !c.indexed || !c.visible.byName {
+	if !c.usesLabelIndex || !c.visible.dependsOnlyOnName {
 		return nil
 	}
 	s.db.mu.RLock()
 	defer s.db.mu.RUnlock()
 	// A total must not mix different values of these labels.
 	distinct := s.query.GroupBy
-	if units := c.family.labels[window.UnitLabel]; units != nil && len(units.values) > 1 {
+	if units := c.family.labelIndexes[window.UnitLabel]; units != nil && len(units.values) > 1 {
 		distinct = append(slices.Clip(distinct), window.UnitLabel)
 	}
-	for _, g := range c.family.groupings {
-		if g.retired || g.number >= s.fileState.groupings || !s.readsFleetRows && !g.byNode || !s.headsInclude(g) {
+	for _, g := range c.family.totalGroupings {
+		if g.retired || g.number >= s.fileState.groupingCount || !s.readsFleetRows && !g.hasNodeRows || !s.headsIncludeGrouping(g) {
 			continue
 		}
 		// With more totals, only the individual metrics show whether the group limit is exceeded.
-		if p, ok := g.plan(c.filters, distinct, span); ok && len(p.totals) <= window.MaxGroups {
+		if p, ok := g.planQuery(c.filters, distinct, span); ok && len(p.totals) <= window.MaxGroups {
 			plans = append(plans, p)
 		}
 	}
@@ -63,29 +63,29 @@ func (s *search) totalsPlans(span window.Span) (plans []totalsPlan) {
 	return plans
 }
 
-// headsInclude reports whether the snapshot's heads contain the deltas of a grouping's totals.
+// headsIncludeGrouping reports whether the snapshot's heads contain the deltas of a grouping's totals.
 // DB.mu is held.
-func (v *view) headsInclude(g *grouping) bool {
-	return !slices.ContainsFunc(v.heads[:], func(h headView) bool { return h.deltas > 0 && h.head.serial < g.firstHead })
+func (v *view) headsIncludeGrouping(g *totalGrouping) bool {
+	return !slices.ContainsFunc(v.heads[:], func(h headView) bool { return h.deltaCount > 0 && h.head.sequenceNumber < g.firstHeadSequence })
 }
 
-// plan selects the totals that pass the filters. It fails if the filters may accept only some
+// planQuery selects the totals that pass the filters. It fails if the filters may accept only some
 // metrics of a total, or if the metrics of a selected total differ in a label of distinct. DB.mu is
 // held.
-func (g *grouping) plan(filters []labelFilter, distinct []string, span window.Span) (totalsPlan, bool) {
+func (g *totalGrouping) planQuery(filters []labelFilter, distinct []string, span window.Span) (totalsPlan, bool) {
 	p := totalsPlan{grouping: g}
 	for _, t := range g.totals {
 		rejects := func(f labelFilter) bool {
 			return !t.varyingLabels[f.Label()] && !f.accepts(valueOrEmpty(t.labels, f.Label()))
 		}
-		if len(t.sourceMetrics) == 0 || !t.extent.Overlaps(span) || slices.ContainsFunc(filters, rejects) {
+		if len(t.sourceMetrics) == 0 || !t.valueSpan.Overlaps(span) || slices.ContainsFunc(filters, rejects) {
 			continue
 		}
 		if slices.ContainsFunc(filters, func(f labelFilter) bool { return t.varyingLabels[f.Label()] }) ||
 			slices.ContainsFunc(distinct, func(label string) bool { return t.varyingLabels[label] }) {
 			return totalsPlan{}, false
 		}
-		p.totals, p.representatives = append(p.totals, t), append(p.representatives, t.sourceMetrics[0])
+		p.totals, p.labelSources = append(p.totals, t), append(p.labelSources, t.sourceMetrics[0])
 	}
 	return p, true
 }

@@ -12,26 +12,26 @@ const maxWeighted = 1 << 22
 
 // evaluateWeighted computes results for all selected nodes with per-node weights. It reads the same
 // rows as a query by node, and holds the nodes' sketches for one result at a time.
-func (s *search) evaluateWeighted() error {
+func (s *queryExecution) evaluateWeighted() error {
 	m := s.newMerger()
 	defer m.close()
-	pending := make([]pendingResult, len(s.group.nodes))
-	for i, n := range s.group.nodes {
-		pending[i] = newPending(s.nodes.id(n))
+	pending := make([]pendingResult, len(s.currentGroup.nodes))
+	for i, n := range s.currentGroup.nodes {
+		pending[i] = newPendingResult(s.nodes.id(n))
 	}
-	rows := s.newGatherer(s.group.nodes, func(at int, g gatheredRow) error {
+	rows := s.newNodeRowReader(s.currentGroup.nodes, func(at int, g bufferedRow) error {
 		m.add(&pending[at], g)
-		if len(m.rows) < s.db.batching.gatherRows {
+		if len(m.rows) < s.db.queryBatching.maxBufferedRows {
 			return nil
 		}
-		err := m.mergePartial(pending)
+		err := m.mergeUnfinishedResults(pending)
 		m.rows = m.rows[:0]
 		return err
 	})
-	before, wantCompleteness := s.query.WindowBefore(s.covered)
+	before, wantCompleteness := s.query.WindowBefore(s.alignedWindow)
 	s.nodeSet.Reset()
-	err := s.eachPoint(rows.gatherBucket, resultCollector{done: func(int) error {
-		mixture, err := m.weighNodes(pending)
+	err := s.eachPoint(rows.readBucket, resultCollector{onResultEnd: func(int) error {
+		mixture, err := m.computeNodeWeightedResult(pending)
 		if err != nil || !wantCompleteness {
 			return err
 		}
@@ -44,46 +44,46 @@ func (s *search) evaluateWeighted() error {
 	return err
 }
 
-// weighNodes computes one weighted result from the pending results, one per node, and empties them.
+// computeNodeWeightedResult computes one weighted result from the pending results, one per node, and empties them.
 // It returns the underlying mixture, or nil if there are no values.
-func (m *merger) weighNodes(pending []pendingResult) (*sketch.Mixture, error) {
+func (m *resultMerger) computeNodeWeightedResult(pending []pendingResult) (*sketch.Mixture, error) {
 	held := nodeSketches{precision: m.cluster.Precision}
 	if err := m.mergePerNode(&held, pending); err != nil || len(held.sketches) == 0 {
 		return nil, err
 	}
 	switch {
 	case (len(m.results)+1)*m.query.Estimates() > maxEstimates:
-		return nil, limitExceeded("step", maxEstimates, "estimates")
+		return nil, limitExceededError("step", maxEstimates, "estimates")
 	case len(held.sketches)*len(m.query.Quantiles) > maxWeighted:
-		return nil, limitExceeded("quantiles", maxWeighted, "quantiles times nodes that are weighed")
+		return nil, limitExceededError("quantiles", maxWeighted, "quantiles times nodes that are weighed")
 	}
 	if err := m.checkAborted(m.ctx); err != nil {
 		return nil, err
 	}
-	r := window.Result{Labels: m.group.labels, Node: window.AllNodes, Span: m.resultSpan}
+	r := window.Result{Labels: m.currentGroup.labels, Node: window.AllNodes, Span: m.resultSpan}
 	mixture := m.query.Weigh(&r, held.precision, held.ids, held.sketches)
 	m.results = append(m.results, r)
 	return mixture, nil
 }
 
 // mergePerNode merges each pending result into held, and empties it.
-func (m *merger) mergePerNode(held *nodeSketches, pending []pendingResult) error {
+func (m *resultMerger) mergePerNode(held *nodeSketches, pending []pendingResult) error {
 	size := 0
 	for i := range pending {
 		p := &pending[i]
 		if p.empty() {
 			continue
 		}
-		m.nodeSet.Add(m.group.nodes[i])
-		m.ready = append(m.ready, *p)
+		m.nodeSet.Add(m.currentGroup.nodes[i])
+		m.readyResults = append(m.readyResults, *p)
 		size += p.size
-		*p = newPending(p.node)
+		*p = newPendingResult(p.node)
 	}
-	err := m.mergeReady(size, func(t *mergeWorker, i int) error {
-		err := held.collect(m.ready[i].node, t.acc)
+	err := m.mergeReadyResults(size, func(t *mergeWorker, i int) error {
+		err := held.collect(m.readyResults[i].node, t.acc)
 		t.acc.Reset(m.cluster.Precision)
 		return err
 	})
-	m.ready, m.rows = m.ready[:0], m.rows[:0]
+	m.readyResults, m.rows = m.readyResults[:0], m.rows[:0]
 	return err
 }

@@ -19,30 +19,30 @@ func OpenReadOnly(path string) (*DB, error) {
 	}
 	converted := ""
 	if err == nil && hasOldLayout(g) {
-		g, converted, err = openConverted(g)
+		g, converted, err = openMigratedCopy(g)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("open %s: %w", path, err)
 	}
 	l, err := loadFile(g)
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("open %s: %w", path, err), g.Close(), removeConverted(converted))
+		return nil, errors.Join(fmt.Errorf("open %s: %w", path, err), g.Close(), removeMigratedCopy(converted))
 	}
 	db := emptyDB(path, Options{FlushEvery: -1}, os.OpenFile)
-	db.readOnly, db.convertedPath = true, converted
+	db.readOnly, db.migratedCopyPath = true, converted
 	db.installFile(g, l)
 	return db, nil
 }
 
-// openConverted closes a file of an earlier release and opens a converted copy. It returns the
+// openMigratedCopy closes a file of an earlier release and opens a converted copy. It returns the
 // copy's path, or "" if the open copy could already be unlinked.
-func openConverted(old *boltfile.File) (g *boltfile.File, path string, err error) {
-	path, err = temporaryCopy(newConversion(context.Background(), old))
+func openMigratedCopy(old *boltfile.File) (g *boltfile.File, path string, err error) {
+	path, err = migrateToTempFile(newConversion(context.Background(), old))
 	if err = errors.Join(err, old.Close()); err == nil {
 		g, err = boltfile.OpenToRead(path)
 	}
 	if err != nil {
-		return nil, "", errors.Join(err, removeConverted(path))
+		return nil, "", errors.Join(err, removeMigratedCopy(path))
 	}
 	if os.Remove(path) == nil {
 		path = ""
@@ -50,7 +50,7 @@ func openConverted(old *boltfile.File) (g *boltfile.File, path string, err error
 	return g, path, nil
 }
 
-func removeConverted(path string) error {
+func removeMigratedCopy(path string) error {
 	if path == "" {
 		return nil
 	}

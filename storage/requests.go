@@ -79,22 +79,22 @@ type RequestPlace struct {
 func (db *DB) PlaceRequest(r RequestName) RequestPlace {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.producers.findRequestSlot(r, db.liveState.clockMs, db.liveState.expiryMs)
+	return db.producers.findRequestSlot(r, db.appliedState.clockMs, db.appliedState.expiryClockMs)
 }
 
 func (t producers) findRequestSlot(r RequestName, clockMs, expiryMs int64) RequestPlace {
 	var ring [producersPerRing]*producer
 	filledMs := int64(math.MaxInt64)
 	for i := range ring {
-		p := t[requestProducer(r.Ring, i)]
+		p := t[idempotencyProducerID(r.Ring, i)]
 		if p == nil || p.isExpired(expiryMs) {
 			p = &producer{}
 		}
 		for _, a := range p.outOfOrder {
 			switch {
-			case a.hash == r.hash():
+			case a.contentHash == r.hash():
 				return RequestPlace{Status: Duplicate}
-			case a.hash>>16 == r.ID:
+			case a.contentHash>>16 == r.ID:
 				return RequestPlace{Status: Conflict}
 			}
 		}
@@ -102,10 +102,10 @@ func (t producers) findRequestSlot(r RequestName, clockMs, expiryMs int64) Reque
 		if len(p.outOfOrder) == slotsPerProducer {
 			// Producers fill up in order, even if the clock was rewound. So the minimum is no
 			// earlier than the time at which the oldest producer became full.
-			filledMs = min(filledMs, p.lastMs)
+			filledMs = min(filledMs, p.lastBatchClockMs)
 		}
 	}
-	open := producerWithNextSlot(&ring)
+	open := producerForNextRequest(&ring)
 	oldest, full := open, producersPerRing
 	for {
 		oldest, full = (oldest+1)%producersPerRing, full-1
@@ -119,7 +119,7 @@ func (t producers) findRequestSlot(r RequestName, clockMs, expiryMs int64) Reque
 	case mustForget && !mayForget:
 		return RequestPlace{Status: SeqWindow}
 	case mayForget && full > minFullProducers:
-		place.Settle = append(place.Settle, Batch{Producer: requestProducer(r.Ring, oldest), Seq: ring[oldest].low + 1, SeenMs: clockMs})
+		place.Settle = append(place.Settle, Batch{Producer: idempotencyProducerID(r.Ring, oldest), Seq: ring[oldest].low + 1, SeenMs: clockMs})
 	}
 	seq := ring[open].low + 2
 	for _, a := range ring[open].outOfOrder {
@@ -127,13 +127,13 @@ func (t producers) findRequestSlot(r RequestName, clockMs, expiryMs int64) Reque
 			seq++
 		}
 	}
-	place.Settle = append(place.Settle, Batch{Producer: requestProducer(r.Ring, open), Seq: seq, SeenMs: clockMs, Hash: r.hash()})
+	place.Settle = append(place.Settle, Batch{Producer: idempotencyProducerID(r.Ring, open), Seq: seq, SeenMs: clockMs, Hash: r.hash()})
 	return place
 }
 
-// producerWithNextSlot returns the position of the partly filled producer of a ring, or else of the
+// producerForNextRequest returns the position of the partly filled producer of a ring, or else of the
 // empty one after the full ones.
-func producerWithNextSlot(ring *[producersPerRing]*producer) int {
+func producerForNextRequest(ring *[producersPerRing]*producer) int {
 	open := 0
 	for i := range ring {
 		switch n := len(ring[i].outOfOrder); {
@@ -150,13 +150,13 @@ func producerWithNextSlot(ring *[producersPerRing]*producer) int {
 // random.
 const sharedProducerPrefix = "dmt requests"
 
-// requestProducer names a producer of a ring:
+// idempotencyProducerID names a producer of a ring:
 //
 //	0              12       14       16
 //	+--------------+--------+--------+
 //	| dmt requests | ring   | number |
 //	+--------------+--------+--------+
-func requestProducer(ring uint16, i int) (id ProducerID) {
+func idempotencyProducerID(ring uint16, i int) (id ProducerID) {
 	copy(id[:], sharedProducerPrefix)
 	binary.BigEndian.PutUint16(id[12:], ring)
 	binary.BigEndian.PutUint16(id[14:], uint16(i))
@@ -169,8 +169,8 @@ func (p ProducerID) SharedByRequests() bool {
 	return string(p[:12]) == sharedProducerPrefix && binary.BigEndian.Uint16(p[12:]) < requestRings && binary.BigEndian.Uint16(p[14:]) < producersPerRing
 }
 
-// countShared returns the number of producers that are shared by requests.
-func (t producers) countShared() (n int) {
+// countIdempotencyProducers returns the number of producers that are shared by requests.
+func (t producers) countIdempotencyProducers() (n int) {
 	for id := range t {
 		if id.SharedByRequests() {
 			n++

@@ -13,7 +13,7 @@ func (t producers) applyAll(batches []Batch, clockMs int64) (last Status) {
 		b := &batches[i]
 		last, _ = t.classifyBatch(b, clockMs, clockMs-SeenHorizon.Milliseconds())
 		if last == Applied {
-			t.resolve(resolvedBatch{id: b.Producer, seq: b.Seq, lastMs: clockMs, expiryMs: clockMs, batchRecord: batchRecord{hash: b.Hash}})
+			t.recordApplied(appliedBatch{id: b.Producer, seq: b.Seq, producerActivityMs: clockMs, expiryClockMs: clockMs, batchRecord: batchRecord{contentHash: b.Hash}})
 		}
 	}
 	return last

@@ -22,22 +22,22 @@ func (s *state) advanceClock(ms int64) {
 	s.clockMs = max(before, ms)
 	switch {
 	case before != 0 && s.clockMs-before > maxClockStep.Milliseconds(): // 0 means that this is the first entry
-		s.suspendedAtMs = s.clockMs
-	case s.clockMs-s.suspendedAtMs >= clockProbation.Milliseconds():
-		s.suspendedAtMs = 0
+		s.expirySuspendedAtMs = s.clockMs
+	case s.clockMs-s.expirySuspendedAtMs >= clockProbation.Milliseconds():
+		s.expirySuspendedAtMs = 0
 	}
-	if s.suspendedAtMs == 0 {
-		s.expiryMs = s.clockMs
+	if s.expirySuspendedAtMs == 0 {
+		s.expiryClockMs = s.clockMs
 	}
-	s.clearReachedPeaks()
+	s.clearReachedClockPeaks()
 }
 
-// acceptClock resumes expiry after a jump of the log clock.
-func (db *DB) acceptClock() {
-	db.liveState.suspendedAtMs, db.liveState.expiryMs = 0, db.liveState.clockMs
-	db.liveState.clearReachedPeaks()
+// acceptClockJump resumes expiry after a jump of the log clock.
+func (db *DB) acceptClockJump() {
+	db.appliedState.expirySuspendedAtMs, db.appliedState.expiryClockMs = 0, db.appliedState.clockMs
+	db.appliedState.clearReachedClockPeaks()
 	db.evictExpiredProducers()
-	db.advanceCutoffs()
+	db.advanceRetentionCutoffs()
 }
 
 // changeRetention replaces the retention periods of the tiers.
@@ -47,31 +47,31 @@ func (db *DB) changeRetention(tiers window.Tiers) {
 	}
 	db.cluster.Tiers = slices.Clone(tiers)
 	db.currentHead.needsFlush = true
-	db.advanceCutoffs()
+	db.advanceRetentionCutoffs()
 }
 
-// advanceCutoffs updates the retention cutoffs from the expiry clock. They never move back, because
+// advanceRetentionCutoffs updates the retention cutoffs from the expiry clock. They never move back, because
 // older rows may already be deleted.
-func (db *DB) advanceCutoffs() {
+func (db *DB) advanceRetentionCutoffs() {
 	if db.cluster.ID == "" {
 		return
 	}
-	cutoffs, moved := db.liveState.cutoffs, db.liveState.cutoffsFor(db.cluster.Tiers)
-	if !slices.Equal(moved.node, cutoffs.node) || !slices.Equal(moved.fleet, cutoffs.fleet) {
-		db.liveState.cutoffs = moved
+	cutoffs, moved := db.appliedState.cutoffs, db.appliedState.cutoffsFor(db.cluster.Tiers)
+	if !slices.Equal(moved.nodeRows, cutoffs.nodeRows) || !slices.Equal(moved.fleetRows, cutoffs.fleetRows) {
+		db.appliedState.cutoffs = moved
 	}
 }
 
 // cutoffsFor returns the retention cutoffs of tiers at the expiry clock, but no earlier than the
 // current cutoffs.
 func (s *state) cutoffsFor(tiers window.Tiers) retentionCutoffs {
-	now := s.expiryMs / 1000
-	if s.expiryMs%1000 < 0 {
+	now := s.expiryClockMs / 1000
+	if s.expiryClockMs%1000 < 0 {
 		now--
 	}
 	node, fleet := tiers.Horizons(now)
 	for i := range node {
-		node[i], fleet[i] = max(node[i], s.cutoffs.node[i]), max(fleet[i], s.cutoffs.fleet[i])
+		node[i], fleet[i] = max(node[i], s.cutoffs.nodeRows[i]), max(fleet[i], s.cutoffs.fleetRows[i])
 	}
 	return retentionCutoffs{node, fleet}
 }
@@ -81,7 +81,7 @@ func (s *state) cutoffsFor(tiers window.Tiers) retentionCutoffs {
 func (db *DB) ClockHeld() (expiryMs int64, held bool) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.liveState.expiryMs, db.liveState.suspendedAtMs != 0
+	return db.appliedState.expiryClockMs, db.appliedState.expirySuspendedAtMs != 0
 }
 
 // Kept holds the retention cutoffs of a tier for node rows and fleet rows, in Unix seconds. A
@@ -109,10 +109,10 @@ func (db *DB) Retention(other window.Tiers) (tiers window.Tiers, now, then []Kep
 			Message: "the widths of the tiers are fixed when the cluster is formed, those of this one are:\n" + db.cluster.Tiers.String(),
 		}
 	}
-	cutoffs, moved := db.liveState.cutoffs, db.liveState.cutoffsFor(other)
+	cutoffs, moved := db.appliedState.cutoffs, db.appliedState.cutoffsFor(other)
 	for i := range db.cluster.Tiers {
-		now = append(now, Kept{cutoffs.node[i], cutoffs.fleet[i]})
-		then = append(then, Kept{moved.node[i], moved.fleet[i]})
+		now = append(now, Kept{cutoffs.nodeRows[i], cutoffs.fleetRows[i]})
+		then = append(then, Kept{moved.nodeRows[i], moved.fleetRows[i]})
 	}
 	return slices.Clone(db.cluster.Tiers), now, then, nil
 }

@@ -38,46 +38,46 @@ const (
 // It returns the same errors as Query. If onPart is too slow, it returns ErrSlowReader once onPart
 // returns. onPart owns the rows.
 func (db *DB) Sketches(ctx context.Context, q window.Query, onPart func([]Row) error) (index uint64, err error) {
-	err = streamParts(ctx, db, onPart, func(ctx context.Context, to *partSender[[]Row]) error {
-		e := &exporter{search: search{query: q}, sender: to, lastSent: time.Now()}
+	err = streamResponseParts(ctx, db, onPart, func(ctx context.Context, to *partSender[[]Row]) error {
+		e := &sketchExporter{queryExecution: queryExecution{query: q}, sender: to, lastSentAt: time.Now()}
 		if err := e.begin(ctx, db); err != nil {
 			return err
 		}
 		defer e.close()
 		index, e.acc = e.index, db.getAccumulator(e.cluster.Precision)
-		defer db.accumulators.Put(e.acc)
+		defer db.accumulatorPool.Put(e.acc)
 		return fileops.Guard(e.run)
 	})
 	return index, err
 }
 
-// exporter holds the state of one call of Sketches.
-type exporter struct {
-	search
+// sketchExporter holds the state of one call of Sketches.
+type sketchExporter struct {
+	queryExecution
 	sender      *partSender[[]Row]
 	acc         *sketch.Accumulator
 	nodeBatches []*nodeBatch // nodes of the current metric
 
-	part     []Row
-	bytes    int // total size of the sketches in part
-	lastSent time.Time
+	pendingRows  []Row
+	pendingBytes int // total size of the sketches in part
+	lastSentAt   time.Time
 }
 
 // nodeBatch is a set of nodes whose rows are buffered together.
 type nodeBatch struct {
-	*rowGatherer
+	*nodeRowReader
 	orderByID    []int // indexes in selectedNodes, sorted by node ID
-	bufferedRows [][]gatheredRow
+	bufferedRows [][]bufferedRow
 }
 
-func (e *exporter) run() error {
+func (e *sketchExporter) run() error {
 	if err := e.resolveSpan(); err != nil {
 		return err
 	}
-	metrics := e.selectIn(e.covered, e.namedNodeSet)
+	metrics := e.matchingMetricsIn(e.alignedWindow, e.literalNodeSet)
 	slices.SortFunc(metrics, func(a, b *metric) int { return strings.Compare(a.name, b.name) })
 	for _, m := range metrics {
-		t, err := e.view.target(m)
+		t, err := e.view.newQueryTarget(m)
 		if err != nil {
 			return err
 		}
@@ -89,19 +89,19 @@ func (e *exporter) run() error {
 }
 
 // exportMetric exports the rows of one metric.
-func (e *exporter) exportMetric(t *queryTarget) error {
+func (e *sketchExporter) exportMetric(t *queryTarget) error {
 	g := resultGroup{targets: []*queryTarget{t}}
-	if err := e.chooseNodes(&g, e.covered); err != nil {
+	if err := e.selectNodesInSpan(&g, e.alignedWindow); err != nil {
 		return err
 	}
 	e.queryTarget = t
 	e.nodeBatches = e.batchNodes(slices.Clone(g.nodes))
-	for _, r := range e.resolver().tierSpans() {
-		if e.span = r.span.Intersect(e.covered); e.span.Empty() {
+	for _, r := range e.newTierResolver().tierSpans() {
+		if e.span = r.span.Intersect(e.alignedWindow); e.span.Empty() {
 			continue
 		}
-		rolledUp := e.fileState.rolledUp[:min(r.tier+1, len(e.fileState.rolledUp))]
-		e.runs = e.cluster.Tiers.CoverKept(e.span, rolledUp, r.maskFinerTiers(e.fileState.dropCutoffs(false)))
+		rolledUp := e.fileState.rolledUpUntil[:min(r.tier+1, len(e.fileState.rolledUpUntil))]
+		e.cover = e.cluster.Tiers.CoverKept(e.span, rolledUp, r.maskFinerTiers(e.fileState.rowDropCutoffs(false)))
 		if err := e.eachBucket(e.cluster.Tiers[r.tier].Width); err != nil {
 			return err
 		}
@@ -110,17 +110,17 @@ func (e *exporter) exportMetric(t *queryTarget) error {
 }
 
 // batchNodes sorts nodes by ID and divides them into batches whose rows fit in memory.
-func (e *exporter) batchNodes(numbers []uint32) (parts []*nodeBatch) {
+func (e *sketchExporter) batchNodes(numbers []uint32) (parts []*nodeBatch) {
 	byID := func(a, b uint32) int { return strings.Compare(e.nodes.id(a), e.nodes.id(b)) }
 	slices.SortFunc(numbers, byID)
 	for chosen := range slices.Chunk(numbers, exportBatchNodes) {
-		p := &nodeBatch{orderByID: make([]int, len(chosen)), bufferedRows: make([][]gatheredRow, len(chosen))}
+		p := &nodeBatch{orderByID: make([]int, len(chosen)), bufferedRows: make([][]bufferedRow, len(chosen))}
 		slices.Sort(chosen)
 		for i := range chosen {
 			p.orderByID[i] = i
 		}
 		slices.SortFunc(p.orderByID, func(a, b int) int { return byID(chosen[a], chosen[b]) })
-		p.rowGatherer = e.newGatherer(chosen, func(at int, g gatheredRow) error {
+		p.nodeRowReader = e.newNodeRowReader(chosen, func(at int, g bufferedRow) error {
 			p.bufferedRows[at] = append(p.bufferedRows[at], g)
 			return nil
 		})
@@ -131,10 +131,10 @@ func (e *exporter) batchNodes(numbers []uint32) (parts []*nodeBatch) {
 
 // eachBucket exports the rows of the current span in buckets of the given width. It merges finer
 // stored rows where a bucket is not rolled up yet.
-func (e *exporter) eachBucket(width window.Width) error {
+func (e *sketchExporter) eachBucket(width window.Width) error {
 	var at window.Bucket
-	var finer []bucketSource
-	err := e.eachTargetSource(func(src bucketSource) error {
+	var finer []bucketRows
+	err := e.eachTargetBucket(func(src bucketRows) error {
 		if b := width.Bucket(src.Start); b != at {
 			if err := e.exportBucket(at, finer); err != nil {
 				return err
@@ -151,10 +151,10 @@ func (e *exporter) eachBucket(width window.Width) error {
 }
 
 // exportBucket exports the rows of one bucket.
-func (e *exporter) exportBucket(b window.Bucket, finer []bucketSource) error {
+func (e *sketchExporter) exportBucket(b window.Bucket, finer []bucketRows) error {
 	for _, p := range e.nodeBatches {
 		for _, src := range finer {
-			if err := p.rowGatherer.gatherBucket(src); err != nil {
+			if err := p.nodeRowReader.readBucket(src); err != nil {
 				return err
 			}
 		}
@@ -168,14 +168,14 @@ func (e *exporter) exportBucket(b window.Bucket, finer []bucketSource) error {
 			p.bufferedRows[at] = p.bufferedRows[at][:0]
 		}
 	}
-	if time.Since(e.lastSent) < exportKeepAlive {
+	if time.Since(e.lastSentAt) < exportKeepAlive {
 		return nil
 	}
 	return e.sendPart()
 }
 
 // exportRow merges one node's pieces of a bucket and adds the row to the current part.
-func (e *exporter) exportRow(b window.Bucket, pieces []gatheredRow) error {
+func (e *sketchExporter) exportRow(b window.Bucket, pieces []bufferedRow) error {
 	e.acc.Reset(e.cluster.Precision)
 	for _, p := range pieces {
 		if err := e.acc.MergeCompact(p.sketch); err != nil {
@@ -186,24 +186,24 @@ func (e *exporter) exportRow(b window.Bucket, pieces []gatheredRow) error {
 	if err != nil {
 		return err
 	}
-	for _, c := range e.coarse {
+	for _, c := range e.coarseSpans {
 		// Coarse values are stored at the start of their wide bucket.
 		if c.Width > b.Width && c.Span.Contains(b.Start) && c.Width.Floor(b.Start) == b.Start {
 			b.Width = c.Width
 		}
 	}
-	e.part = append(e.part, e.metric.row(e.nodes.id(pieces[0].node), b, encoded))
-	if e.bytes += len(encoded); e.bytes < exportPartBytes {
+	e.pendingRows = append(e.pendingRows, e.metric.row(e.nodes.id(pieces[0].node), b, encoded))
+	if e.pendingBytes += len(encoded); e.pendingBytes < exportPartBytes {
 		return nil
 	}
 	return e.sendPart()
 }
 
 // sendPart sends the buffered rows to the consumer.
-func (e *exporter) sendPart() error {
-	part := e.part
-	e.part, e.bytes = nil, 0
+func (e *sketchExporter) sendPart() error {
+	part := e.pendingRows
+	e.pendingRows, e.pendingBytes = nil, 0
 	err := e.sender.send(part, time.Duration(len(part))*waitPerSketch)
-	e.lastSent = time.Now()
+	e.lastSentAt = time.Now()
 	return err
 }

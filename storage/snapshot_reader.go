@@ -30,12 +30,12 @@ func (db *DB) Stream(ctx context.Context, w io.Writer) (n int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	n, err = io.CopyBuffer(w, onlyReader{r}, make([]byte, streamBuffer))
+	n, err = io.CopyBuffer(w, readerWithoutWriteTo{r}, make([]byte, streamBuffer))
 	return n, errors.Join(err, r.Close())
 }
 
-// onlyReader hides WriteTo, so that io.CopyBuffer uses the given buffer.
-type onlyReader struct{ io.Reader }
+// readerWithoutWriteTo hides WriteTo, so that io.CopyBuffer uses the given buffer.
+type readerWithoutWriteTo struct{ io.Reader }
 
 // OpenStream returns a reader for a snapshot of the state file, with its FlushedState and its size
 // in bytes. The caller must close the reader. Read returns ErrClosed after the DB is closed, ctx's
@@ -47,7 +47,7 @@ func (db *DB) OpenStream(ctx context.Context) (io.ReadCloser, FlushedState, int6
 	if err == nil {
 		s.file = db.file
 		s.file.Acquire() // cannot fail, because the current file is never retired
-		db.streams[s] = struct{}{}
+		db.snapshotReaders[s] = struct{}{}
 	}
 	db.mu.Unlock()
 	if err != nil {
@@ -70,7 +70,7 @@ func (db *DB) OpenStream(ctx context.Context) (io.ReadCloser, FlushedState, int6
 		}
 		return err
 	})
-	s.watchdog = time.AfterFunc(streamStallTimeout, s.checkProgress)
+	s.stallTimer = time.AfterFunc(streamStallTimeout, s.checkProgress)
 	s.stopContextWatch = context.AfterFunc(ctx, func() { s.abort(ctx.Err()) })
 	s.mu.Unlock()
 	if err != nil {
@@ -85,12 +85,12 @@ func (db *DB) OpenStream(ctx context.Context) (io.ReadCloser, FlushedState, int6
 type snapshotReader struct {
 	db               *DB
 	stopContextWatch func() bool
-	watchdog         *time.Timer
+	stallTimer       *time.Timer
 
 	mu                sync.Mutex // guards the fields below
 	file              *boltfile.File
 	tx                *bbolt.Tx
-	ended             bool // tx and file have been released
+	released          bool // tx and file have been released
 	metaPages         []byte
 	size              int64
 	offset            int64
@@ -127,9 +127,9 @@ func (s *snapshotReader) Read(p []byte) (int, error) {
 func (s *snapshotReader) Close() error {
 	s.abort(ErrClosed)
 	s.stopContextWatch()
-	s.watchdog.Stop()
+	s.stallTimer.Stop()
 	s.db.mu.Lock()
-	delete(s.db.streams, s)
+	delete(s.db.snapshotReaders, s)
 	s.db.mu.Unlock()
 	return nil
 }
@@ -145,10 +145,10 @@ func (s *snapshotReader) abort(err error) {
 }
 
 func (s *snapshotReader) release() {
-	if s.ended {
+	if s.released {
 		return
 	}
-	s.ended = true
+	s.released = true
 	if s.tx != nil {
 		// Rollback fails only if the transaction has already ended.
 		_ = s.tx.Rollback()
@@ -158,7 +158,7 @@ func (s *snapshotReader) release() {
 
 func (s *snapshotReader) checkProgress() {
 	s.mu.Lock()
-	stuck, ended := s.offset == s.lastCheckedOffset, s.ended
+	stuck, ended := s.offset == s.lastCheckedOffset, s.released
 	s.lastCheckedOffset = s.offset
 	s.mu.Unlock()
 	switch {
@@ -167,7 +167,7 @@ func (s *snapshotReader) checkProgress() {
 		s.db.log.Warn("snapshot stream aborted: no progress", "at", s.lastCheckedOffset, "size", s.size)
 		s.abort(ErrSlow)
 	default:
-		s.watchdog.Reset(streamStallTimeout)
+		s.stallTimer.Reset(streamStallTimeout)
 	}
 }
 
@@ -178,11 +178,11 @@ func (db *DB) BoundStreams(most int64) {
 		return int64(g.Stats().PendingPageN) * int64(g.Info().PageSize)
 	})
 	db.mu.RLock()
-	file, streams := db.file, slices.Collect(maps.Keys(db.streams))
+	file, streams := db.file, slices.Collect(maps.Keys(db.snapshotReaders))
 	db.mu.RUnlock()
 	for _, s := range streams {
 		s.mu.Lock()
-		held, ended := pages, s.ended
+		held, ended := pages, s.released
 		if s.file != file {
 			held = s.size
 		}

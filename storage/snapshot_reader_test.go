@@ -145,8 +145,8 @@ func TestStream_AbortsWhenStalledOrCancelled(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	if db.file.Readers() != 0 || len(db.streams) != 0 {
-		t.Errorf("%d references and %d streams are left", db.file.Readers(), len(db.streams))
+	if db.file.Readers() != 0 || len(db.snapshotReaders) != 0 {
+		t.Errorf("%d references and %d streams are left", db.file.Readers(), len(db.snapshotReaders))
 	}
 }
 
@@ -273,7 +273,7 @@ func TestOpenStream_FailedLeavesNothingBehind(t *testing.T) {
 	}
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	if len(db.streams) != 0 {
-		t.Errorf("%d streams are left", len(db.streams))
+	if len(db.snapshotReaders) != 0 {
+		t.Errorf("%d streams are left", len(db.snapshotReaders))
 	}
 }

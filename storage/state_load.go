@@ -15,12 +15,12 @@ import (
 type loadedFile struct {
 	state           state
 	cluster         Cluster
-	config          raftConfiguration
+	raftConfig      raftConfiguration
 	catalogue       *catalogue
 	producers       producers
 	storedProducers *storedProducers // separate copy of producers that tracks the file
 	marks           *markIndex
-	groupings       []storedGrouping
+	totalGroupings  []storedTotalGrouping
 }
 
 // loadFile loads a state file. It first creates the tables if the file is empty.
@@ -51,7 +51,7 @@ func createTables(tx *bbolt.Tx) error {
 			return err
 		}
 	}
-	w := newWriter(tx)
+	w := newRowWriter(tx)
 	w.CreateBlocks(rows.TableSeries)
 	w.Put(rows.TableMeta, []byte(metaFormat), appendFormat(nil, 0))
 	w.Put(rows.TableMeta, []byte(metaState), new(state).append(nil))
@@ -62,8 +62,8 @@ func createTables(tx *bbolt.Tx) error {
 	return w.Err
 }
 
-// readChecksummed reads a value, verifies its checksum and returns the payload.
-func readChecksummed(tx *bbolt.Tx, table string, key []byte) ([]byte, error) {
+// readChecksummedValue reads a value, verifies its checksum and returns the payload.
+func readChecksummedValue(tx *bbolt.Tx, table string, key []byte) ([]byte, error) {
 	t := tx.Bucket([]byte(table))
 	if t == nil {
 		return nil, newDamagedError(table, fmt.Sprintf("%q", key), rows.ErrNoTable)
@@ -90,13 +90,13 @@ func (l *loadedFile) read(tx *bbolt.Tx) error {
 	if l.cluster, err = readCluster(tx); err != nil {
 		return err
 	}
-	if n := len(l.state.rolledUp); n != len(l.cluster.Tiers) {
+	if n := len(l.state.rolledUpUntil); n != len(l.cluster.Tiers) {
 		return newDamagedError(rows.TableMeta, metaState, fmt.Errorf("record has %d tiers, want %d", n, len(l.cluster.Tiers)))
 	}
-	if l.config, err = readConfiguration(tx); err != nil {
+	if l.raftConfig, err = readConfiguration(tx); err != nil {
 		return err
 	}
-	l.config.bytes = append([]byte(nil), l.config.bytes...)
+	l.raftConfig.encoded = append([]byte(nil), l.raftConfig.encoded...)
 	if l.catalogue, err = readCatalogue(tx, l.state); err != nil {
 		return err
 	}
@@ -110,12 +110,12 @@ func (l *loadedFile) read(tx *bbolt.Tx) error {
 		return err
 	}
 	l.producers = l.storedProducers.clone()
-	l.marks, err = readMarks(tx, l.state.marks)
+	l.marks, err = readMarks(tx, l.state.markCount)
 	return err
 }
 
 func readState(tx *bbolt.Tx) (state, error) {
-	b, err := readChecksummed(tx, rows.TableMeta, []byte(metaState))
+	b, err := readChecksummedValue(tx, rows.TableMeta, []byte(metaState))
 	if err != nil {
 		return state{}, err
 	}
@@ -123,15 +123,15 @@ func readState(tx *bbolt.Tx) (state, error) {
 	if err != nil {
 		return state{}, newDamagedError(rows.TableMeta, metaState, err)
 	}
-	if s.cutoffs.node == nil { // the file predates retention cutoffs
-		s.initTiers(len(s.rolledUp))
+	if s.cutoffs.nodeRows == nil { // the file predates retention cutoffs
+		s.initTiers(len(s.rolledUpUntil))
 	}
 	return s, nil
 }
 
 // readCluster returns the zero Cluster for a file that is not initialised.
 func readCluster(tx *bbolt.Tx) (Cluster, error) {
-	b, err := readChecksummed(tx, rows.TableMeta, []byte(metaCluster))
+	b, err := readChecksummedValue(tx, rows.TableMeta, []byte(metaCluster))
 	if err != nil || len(b) == 0 {
 		return Cluster{}, err
 	}
@@ -145,7 +145,7 @@ func readCluster(tx *bbolt.Tx) (Cluster, error) {
 }
 
 func readConfiguration(tx *bbolt.Tx) (raftConfiguration, error) {
-	b, err := readChecksummed(tx, rows.TableMeta, []byte(metaConfiguration))
+	b, err := readChecksummedValue(tx, rows.TableMeta, []byte(metaConfiguration))
 	if err != nil || len(b) == 0 {
 		return raftConfiguration{}, err
 	}
@@ -165,7 +165,7 @@ func readCatalogue(tx *bbolt.Tx, s state) (*catalogue, error) {
 		}
 	}
 	var key []byte
-	for n := range s.metrics {
+	for n := range s.metricCount {
 		row, err := readMetricRow(tx, n)
 		if err != nil {
 			return nil, err
@@ -178,7 +178,7 @@ func readCatalogue(tx *bbolt.Tx, s state) (*catalogue, error) {
 			return nil, newDamagedError(rows.TableMetrics, fmt.Sprintf("metric %d", n), fmt.Errorf("metric %q is in the catalogue twice", row.Name))
 		}
 	}
-	for n := range s.nodes {
+	for n := range s.nodeCount {
 		key = rows.NumberKey(key[:0], n)
 		b, err := rows.Unseal(rows.TableNodes, key, tx.Bucket([]byte(rows.TableNodes)).Get(key))
 		var id string
@@ -192,7 +192,7 @@ func readCatalogue(tx *bbolt.Tx, s state) (*catalogue, error) {
 			return nil, newDamagedError(rows.TableNodes, fmt.Sprintf("node %d", n), fmt.Errorf("node %q is in the catalogue twice", id))
 		}
 	}
-	c.readSeries(tx)
+	c.loadSeriesBounds(tx)
 	return c, nil
 }
 
@@ -226,13 +226,13 @@ func readFlushedState(tx *bbolt.Tx) (FlushedState, error) {
 	}
 	f := FlushedState{Index: s.index, Term: s.term, ClockMs: s.clockMs, ConfigurationIndex: c.index}
 	if c.index > 0 {
-		f.Configuration = append([]byte{}, c.bytes...)
+		f.Configuration = append([]byte{}, c.encoded...)
 	}
 	f.Cluster, err = readCluster(tx)
 	return f, err
 }
 
-// newWriter returns a writer that reports corrupt blocks as *DamagedError.
-func newWriter(tx *bbolt.Tx) *rows.Writer {
+// newRowWriter returns a writer that reports corrupt blocks as *DamagedError.
+func newRowWriter(tx *bbolt.Tx) *rows.Writer {
 	return rows.NewWriter(tx, func(table, key string, err error) error { return newDamagedError(table, key, err) })
 }

@@ -28,34 +28,34 @@ type removal struct {
 	metric  uint32
 	span    window.Span
 	nodeSet []byte // encoded set of the selected nodes; empty means all nodes
-	// nodesFrom is the retention cutoff of node rows per tier. No expired rows are dropped until
+	// nodeRowCutoffs is the retention cutoff of node rows per tier. No expired rows are dropped until
 	// the removal is done.
-	nodesFrom []int64
+	nodeRowCutoffs []int64
 
-	// Rows that start at or after rowsEnd were written after the removal.
-	rowsEnd int64
+	// Rows that start at or after affectedRowsEnd were written after the removal.
+	affectedRowsEnd int64
 	// These fields track progress. The removal is done in all tiers below tier, in that tier before
-	// cleanBefore, and in the buckets of cleanedEarly, which were processed out of order because
+	// doneBefore, and in the buckets of bucketsDoneEarly, which were processed out of order because
 	// new values had to be merged into them.
-	tier         int
-	cleanBefore  int64
-	cleanedEarly []tierBucket
+	currentTier      int
+	doneBefore       int64
+	bucketsDoneEarly []tierBucket
 
-	// movesRows is true if the removed values are added to targetMetric. cutoffs holds the
+	// movesRowsToTarget is true if the removed values are added to targetMetric. cutoffs holds the
 	// retention cutoffs at index; a delete needs them only in memory, until it is planned.
-	movesRows    bool
-	targetMetric uint32
-	cutoffs      retentionCutoffs
+	movesRowsToTarget bool
+	targetMetric      uint32
+	cutoffs           retentionCutoffs
 
 	// These fields are not stored. They are needed only until the removal is planned.
-	wholeMetric bool
-	result      *removalResult
+	removesWholeMetric bool
+	result             *removalResult
 }
 
-// affects reports whether the removal changes a metric that chosen accepts. A nil chosen accepts
+// affectsMetric reports whether the removal changes a metric that chosen accepts. A nil chosen accepts
 // all.
-func (r *removal) affects(chosen func(metric uint32) bool) bool {
-	return chosen == nil || chosen(r.metric) || r.movesRows && chosen(r.targetMetric)
+func (r *removal) affectsMetric(chosen func(metric uint32) bool) bool {
+	return chosen == nil || chosen(r.metric) || r.movesRowsToTarget && chosen(r.targetMetric)
 }
 
 // tierBucket names a bucket of a tier.
@@ -77,47 +77,47 @@ func compareBuckets(a, b tierBucket) int {
 	return 0
 }
 
-// allNodes reports whether the removal selects every node.
-func (r *removal) allNodes() bool { return len(r.nodeSet) == 0 }
+// selectsAllNodes reports whether the removal selects every node.
+func (r *removal) selectsAllNodes() bool { return len(r.nodeSet) == 0 }
 
-// isClean reports whether the removal has no work left in a bucket of a tier.
-func (r *removal) isClean(tier int, start int64, w window.Width) bool {
+// isDoneInBucket reports whether the removal has no work left in a bucket of a tier.
+func (r *removal) isDoneInBucket(tier int, start int64, w window.Width) bool {
 	switch {
-	case start >= r.rowsEnd, start >= r.span.To, start+int64(w) <= r.span.From:
+	case start >= r.affectedRowsEnd, start >= r.span.To, start+int64(w) <= r.span.From:
 		return true
-	case tier < r.tier, tier == r.tier && start < r.cleanBefore:
+	case tier < r.currentTier, tier == r.currentTier && start < r.doneBefore:
 		return true
 	}
-	_, ok := slices.BinarySearchFunc(r.cleanedEarly, tierBucket{tier, start}, compareBuckets)
+	_, ok := slices.BinarySearchFunc(r.bucketsDoneEarly, tierBucket{tier, start}, compareBuckets)
 	return ok
 }
 
-// markCleaned records that the removal was executed in a bucket out of order.
-func (r *removal) markCleaned(tier int, start int64) {
+// markBucketDone records that the removal was executed in a bucket out of order.
+func (r *removal) markBucketDone(tier int, start int64) {
 	b := tierBucket{tier, start}
-	if at, ok := slices.BinarySearchFunc(r.cleanedEarly, b, compareBuckets); !ok {
-		r.cleanedEarly = slices.Insert(r.cleanedEarly, at, b)
+	if at, ok := slices.BinarySearchFunc(r.bucketsDoneEarly, b, compareBuckets); !ok {
+		r.bucketsDoneEarly = slices.Insert(r.bucketsDoneEarly, at, b)
 	}
 }
 
-// advanceTo records the progress of the removal, and drops the entries of cleanedEarly that it has
+// advanceTo records the progress of the removal, and drops the entries of bucketsDoneEarly that it has
 // passed.
 func (r *removal) advanceTo(tier int, at int64) {
-	r.tier, r.cleanBefore = tier, at
-	n, _ := slices.BinarySearchFunc(r.cleanedEarly, tierBucket{tier, at}, compareBuckets)
-	r.cleanedEarly = r.cleanedEarly[n:]
+	r.currentTier, r.doneBefore = tier, at
+	n, _ := slices.BinarySearchFunc(r.bucketsDoneEarly, tierBucket{tier, at}, compareBuckets)
+	r.bucketsDoneEarly = r.bucketsDoneEarly[n:]
 }
 
 func cloneRemovals(list []removal) []removal {
 	list = slices.Clone(list)
 	for i := range list {
-		list[i].cleanedEarly = slices.Clone(list[i].cleanedEarly)
+		list[i].bucketsDoneEarly = slices.Clone(list[i].bucketsDoneEarly)
 	}
 	return list
 }
 
 func anyRemovalAffects(list []removal, concerns func(metric uint32) bool) bool {
-	return slices.ContainsFunc(list, func(r removal) bool { return r.affects(concerns) })
+	return slices.ContainsFunc(list, func(r removal) bool { return r.affectsMetric(concerns) })
 }
 
 func (r *removal) append(b []byte) []byte {
@@ -125,30 +125,30 @@ func (r *removal) append(b []byte) []byte {
 	b = binary.AppendUvarint(b, uint64(r.metric))
 	b = binary.AppendVarint(b, r.span.From)
 	b = binary.AppendUvarint(b, uint64(r.span.To-r.span.From))
-	b = binary.AppendVarint(b, r.rowsEnd)
-	b = binary.AppendUvarint(b, uint64(r.tier))
-	b = binary.AppendVarint(b, r.cleanBefore)
+	b = binary.AppendVarint(b, r.affectedRowsEnd)
+	b = binary.AppendUvarint(b, uint64(r.currentTier))
+	b = binary.AppendVarint(b, r.doneBefore)
 	b = rows.AppendBytes(b, r.nodeSet)
-	b = binary.AppendUvarint(b, uint64(len(r.nodesFrom)))
-	for _, t := range r.nodesFrom {
+	b = binary.AppendUvarint(b, uint64(len(r.nodeRowCutoffs)))
+	for _, t := range r.nodeRowCutoffs {
 		b = binary.AppendVarint(b, t)
 	}
-	b = binary.AppendUvarint(b, uint64(len(r.cleanedEarly)))
-	for _, a := range r.cleanedEarly {
+	b = binary.AppendUvarint(b, uint64(len(r.bucketsDoneEarly)))
+	for _, a := range r.bucketsDoneEarly {
 		b = binary.AppendVarint(binary.AppendUvarint(b, uint64(a.tier)), a.start)
 	}
 	return b
 }
 
-// appendMove appends the fields that only a quarantine or release has:
+// appendQuarantineMove appends the fields that only a quarantine or release has:
 //
 //	uvarint (target metric + 1), 0 for a delete . per tier: zigzag fleet cutoff (s)
-func (r *removal) appendMove(b []byte) []byte {
-	if !r.movesRows {
+func (r *removal) appendQuarantineMove(b []byte) []byte {
+	if !r.movesRowsToTarget {
 		return append(b, 0)
 	}
 	b = binary.AppendUvarint(b, uint64(r.targetMetric)+1)
-	for _, t := range r.cutoffs.fleet {
+	for _, t := range r.cutoffs.fleetRows {
 		b = binary.AppendVarint(b, t)
 	}
 	return b
@@ -160,18 +160,18 @@ func readRemoval(r *binread.Reader, metrics, nodes uint32, tiers int) removal {
 	m := removal{index: r.Uvarint("index of a delete"), metric: uint32(r.Number("metric", math.MaxUint32))}
 	m.span.From = r.Varint("deleted from")
 	m.span.To = m.span.From + int64(r.Number("deleted to", rows.MaxSeconds))
-	m.rowsEnd = r.Varint("deleted until")
-	m.tier = int(r.Number("tier", rows.MaxTiers))
-	m.cleanBefore = r.Varint("deleted up to")
+	m.affectedRowsEnd = r.Varint("deleted until")
+	m.currentTier = int(r.Number("tier", rows.MaxTiers))
+	m.doneBefore = r.Varint("deleted up to")
 	m.nodeSet = slices.Clone(r.Bytes("deleted nodes", len(r.Rest)))
 	if n := r.Number("tiers", rows.MaxTiers); n != uint64(tiers) {
 		r.Fail("delete record has %d tiers, want %d", n, tiers)
 	}
 	for range tiers {
-		m.nodesFrom = append(m.nodesFrom, r.Varint("retention cutoff"))
+		m.nodeRowCutoffs = append(m.nodeRowCutoffs, r.Varint("retention cutoff"))
 	}
-	if r.Err == nil && (m.metric >= metrics || m.tier >= tiers) {
-		r.Fail("delete record is out of range: metric %d of %d, tier %d of %d", m.metric, metrics, m.tier, tiers)
+	if r.Err == nil && (m.metric >= metrics || m.currentTier >= tiers) {
+		r.Fail("delete record is out of range: metric %d of %d, tier %d of %d", m.metric, metrics, m.currentTier, tiers)
 	}
 	if r.Err == nil && len(m.nodeSet) > 0 {
 		if _, err := rows.CheckNodeSet(m.nodeSet, nodes); err != nil {
@@ -180,21 +180,21 @@ func readRemoval(r *binread.Reader, metrics, nodes uint32, tiers int) removal {
 	}
 	for range r.Number("cleaned buckets", uint64(len(r.Rest))) {
 		b := tierBucket{int(r.Number("tier", uint64(tiers))), r.Varint("start")}
-		if n := len(m.cleanedEarly); n > 0 && compareBuckets(m.cleanedEarly[n-1], b) >= 0 {
+		if n := len(m.bucketsDoneEarly); n > 0 && compareBuckets(m.bucketsDoneEarly[n-1], b) >= 0 {
 			r.Fail("cleaned buckets: out of order")
 		}
-		m.cleanedEarly = append(m.cleanedEarly, b)
+		m.bucketsDoneEarly = append(m.bucketsDoneEarly, b)
 	}
 	return m
 }
 
-func readMove(r *binread.Reader, m *removal, metrics uint32) {
+func readQuarantineMove(r *binread.Reader, m *removal, metrics uint32) {
 	into := r.Number("quarantined into", uint64(metrics))
 	if r.Err != nil || into == 0 {
 		return
 	}
-	m.movesRows, m.targetMetric, m.cutoffs.node = true, uint32(into-1), m.nodesFrom
-	for range m.nodesFrom {
-		m.cutoffs.fleet = append(m.cutoffs.fleet, r.Varint("retention cutoff"))
+	m.movesRowsToTarget, m.targetMetric, m.cutoffs.nodeRows = true, uint32(into-1), m.nodeRowCutoffs
+	for range m.nodeRowCutoffs {
+		m.cutoffs.fleetRows = append(m.cutoffs.fleetRows, r.Varint("retention cutoff"))
 	}
 }

@@ -61,15 +61,15 @@ type FlushInfo struct {
 
 // flushCounters counts flushes, rows and compactions since Open.
 type flushCounters struct {
-	flushes, bytes, written, rolledUp, dropped, compactions atomic.Uint64
+	flushes, bytesWritten, rowsWritten, rowsRolledUp, rowsDropped, compactions atomic.Uint64
 }
 
 func (t *flushCounters) recordFlush(i FlushInfo) {
 	t.flushes.Add(1)
-	t.bytes.Add(uint64(i.Bytes))
-	t.written.Add(uint64(i.RowsWritten))
-	t.rolledUp.Add(uint64(i.RowsRolledUp))
-	t.dropped.Add(uint64(i.RowsDropped))
+	t.bytesWritten.Add(uint64(i.Bytes))
+	t.rowsWritten.Add(uint64(i.RowsWritten))
+	t.rowsRolledUp.Add(uint64(i.RowsRolledUp))
+	t.rowsDropped.Add(uint64(i.RowsDropped))
 }
 
 // openViews tracks the open read transactions of queries.
@@ -105,22 +105,22 @@ func (o *openViews) stats() (n int, oldest time.Duration) {
 // Stats returns the current metrics. It does not wait for a flush.
 func (db *DB) Stats() Stats {
 	s := Stats{
-		FileBytes: db.SizeBytes(), FreeBytes: db.FreeBytes(), HeadLimit: db.headLimit,
-		Flushes: db.counters.flushes.Load(), FlushedBytes: db.counters.bytes.Load(),
-		RowsWritten: db.counters.written.Load(), RowsRolledUp: db.counters.rolledUp.Load(), RowsDropped: db.counters.dropped.Load(),
-		Compactions: db.counters.compactions.Load(),
+		FileBytes: db.SizeBytes(), FreeBytes: db.FreeBytes(), HeadLimit: db.headLimitBytes,
+		Flushes: db.flushCounters.flushes.Load(), FlushedBytes: db.flushCounters.bytesWritten.Load(),
+		RowsWritten: db.flushCounters.rowsWritten.Load(), RowsRolledUp: db.flushCounters.rowsRolledUp.Load(), RowsDropped: db.flushCounters.rowsDropped.Load(),
+		Compactions: db.flushCounters.compactions.Load(),
 	}
-	s.Views, s.OldestView = db.views.stats()
+	s.Views, s.OldestView = db.openViews.stats()
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	s.Index, s.FlushedIndex = db.liveState.index, db.storedState.index
-	s.ClockMs, s.ExpiryMs, s.ClockHeld = db.liveState.clockMs, db.liveState.expiryMs, db.liveState.suspendedAtMs != 0
-	s.Values, s.Census, s.Streams = db.liveState.totalValues, db.census(), len(db.streams)
-	s.Quarantines, s.Marks = db.liveState.quarantineRules.countActive(), db.marks.streams
-	s.Totals, s.UnbuiltTotals = len(db.catalogue.totals), int(db.unbuiltGroupings.Load())
-	s.HeadBytes, s.Flushing = db.currentHead.bytes, db.frozenHead != nil
-	for i := 1; i < len(db.storedState.rolledUp) && i < len(db.cluster.Tiers); i++ {
-		s.Sealed = append(s.Sealed, SealedTier{db.cluster.Tiers[i].Width.String(), db.storedState.rolledUp[i]})
+	s.Index, s.FlushedIndex = db.appliedState.index, db.flushedState.index
+	s.ClockMs, s.ExpiryMs, s.ClockHeld = db.appliedState.clockMs, db.appliedState.expiryClockMs, db.appliedState.expirySuspendedAtMs != 0
+	s.Values, s.Census, s.Streams = db.appliedState.totalValues, db.census(), len(db.snapshotReaders)
+	s.Quarantines, s.Marks = db.appliedState.quarantineRules.countActive(), db.marks.streamCount
+	s.Totals, s.UnbuiltTotals = len(db.catalogue.totals), int(db.unbuiltGroupingCount.Load())
+	s.HeadBytes, s.Flushing = db.currentHead.sizeBytes, db.frozenHead != nil
+	for i := 1; i < len(db.flushedState.rolledUpUntil) && i < len(db.cluster.Tiers); i++ {
+		s.Sealed = append(s.Sealed, SealedTier{db.cluster.Tiers[i].Width.String(), db.flushedState.rolledUpUntil[i]})
 	}
 	return s
 }

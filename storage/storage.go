@@ -121,91 +121,91 @@ type ProducerState struct {
 // DB is one member's state. Its methods are safe for concurrent use, except that Apply and
 // SetConfiguration must be called in log order.
 //
-// Lock order: writeLock, then mu. metric.fleetMu is a leaf lock.
+// Lock order: writeLock, then mu. metric.mergeCacheMu is a leaf lock.
 type DB struct {
-	path          string
-	log           *slog.Logger
-	headLimit     int64
-	flushEvery    time.Duration
-	stagger       time.Duration
-	onFlush       func(FlushInfo)
-	onFatal       func(error)
-	diskLow       func() bool
-	openFile      boltfile.OpenFunc
-	readOnly      bool          // set by OpenReadOnly
-	convertedPath string        // temporary migrated copy of the file, which Close removes
-	rowsPerTx     int           // rows per maintenance transaction; tests lower it
-	batching      queryBatching // batch sizes of queries; tests lower them
-	limits        queryLimits
+	path                 string
+	log                  *slog.Logger
+	headLimitBytes       int64
+	flushInterval        time.Duration
+	firstFlushDelay      time.Duration
+	onFlush              func(FlushInfo)
+	onFatal              func(error)
+	isDiskLow            func() bool
+	openFile             boltfile.OpenFunc
+	readOnly             bool          // set by OpenReadOnly
+	migratedCopyPath     string        // temporary migrated copy of the file, which Close removes
+	maintenanceRowsPerTx int           // rows per maintenance transaction; tests lower it
+	queryBatching        queryBatching // batch sizes of queries; tests lower them
+	queryLimits          queryLimits
 
-	totalsPolicy     totalsPolicy
-	unbuiltGroupings atomic.Int64
-	builderTxCount   atomic.Int64 // number of transactions that the totals builder has started
+	totalsPolicy         totalsPolicy
+	unbuiltGroupingCount atomic.Int64
+	totalsBuilderTxCount atomic.Int64 // number of transactions that the totals builder has started
 
-	counters flushCounters
-	views    openViews
+	flushCounters flushCounters
+	openViews     openViews
 
-	writeLock chan struct{} // semaphore of size 1, held to flush, replace or close the file
-	durable   durableState  // guarded by writeLock
+	writeLock chan struct{}    // semaphore of size 1, held to flush, replace or close the file
+	durable   flushedFileCache // guarded by writeLock
 
-	mu               sync.RWMutex // guards the fields below
-	file             *boltfile.File
-	catalogue        *catalogue
-	liveState        state
-	storedState      state // state in the file after the last flush
-	cluster          Cluster
-	config           raftConfiguration
-	producers        producers
-	sharedProducers  int // number of producers that are shared by requests with idempotency keys
-	marks            *markIndex
-	quarantineRouter *quarantineRouter // compiled form of the active quarantine rules
-	lastEvictionMs   int64             // expiry clock when expired producers were last evicted from memory
-	lastFlushIndex   uint64            // applied index at the last flush or file replacement
-	nextRollupAt     int64             // log clock, in seconds, at which the next rollup is due
-	currentHead      *head
-	frozenHead       *head         // frozen head that is being written, or nil
-	maintaining      bool          // a rollup or totals transaction is running, so the next flush must wait
-	compacting       bool          // the file is being compacted, so flushes must wait
-	headDrained      chan struct{} // closed to wake an Apply that is blocked on a full head; nil if none is blocked
-	waiters          []indexWaiter
-	streams          map[*snapshotReader]struct{}
-	closed           bool
-	failed           error
+	mu                       sync.RWMutex // guards the fields below
+	file                     *boltfile.File
+	catalogue                *catalogue
+	appliedState             state
+	flushedState             state // state in the file after the last flush
+	cluster                  Cluster
+	raftConfig               raftConfiguration
+	producers                producers
+	idempotencyProducerCount int // number of producers that are shared by requests with idempotency keys
+	marks                    *markIndex
+	quarantineRouter         *quarantineRouter // compiled form of the active quarantine rules
+	lastProducerEvictionMs   int64             // expiry clock when expired producers were last evicted from memory
+	lastFlushIndex           uint64            // applied index at the last flush or file replacement
+	nextRollupAt             int64             // log clock, in seconds, at which the next rollup is due
+	currentHead              *head
+	frozenHead               *head         // frozen head that is being written, or nil
+	maintenanceRunning       bool          // a rollup or totals transaction is running, so the next flush must wait
+	compacting               bool          // the file is being compacted, so flushes must wait
+	headDrained              chan struct{} // closed to wake an Apply that is blocked on a full head; nil if none is blocked
+	indexWaiters             []indexWaiter
+	snapshotReaders          map[*snapshotReader]struct{}
+	closed                   bool
+	fatalErr                 error
 
-	flushRequests chan struct{} // signals the background goroutine to flush
-	done          chan struct{} // closed by Close and by the first failure
-	quit          chan struct{} // closed to stop the background goroutine
-	background    sync.WaitGroup
-	closeOnce     sync.Once
-	closeErr      error
-	accumulators  sync.Pool // pool of *sketch.Accumulator
+	flushRequests        chan struct{} // signals the background goroutine to flush
+	stopped              chan struct{} // closed by Close and by the first failure
+	stopFlushLoop        chan struct{} // closed to stop the background goroutine
+	backgroundGoroutines sync.WaitGroup
+	closeOnce            sync.Once
+	closeErr             error
+	accumulatorPool      sync.Pool // pool of *sketch.Accumulator
 
 	// onFrozen is a test hook. A flush calls it between freezing the head and writing it.
 	onFrozen func()
 
-	// onView and onCommit are test hooks. A reader calls onView after each of the two steps of
+	// onViewStep and onCommit are test hooks. A reader calls onViewStep after each of the two steps of
 	// opening a view, and a flush calls onCommit before it commits.
-	onView, onCommit func()
+	onViewStep, onCommit func()
 }
 
-// durableState caches the parts of the file's content that the next flush needs.
-type durableState struct {
-	state            state
-	configIndex      uint64 // log index of the stored Raft configuration
-	cluster          Cluster
-	hasBacklog       bool    // the last flush left rows to roll up, pack or delete
-	corruptionLogged bool    // a corrupt row has been found and logged
-	oldestRecent     []int64 // per tier, the value of rows.Fleet.OldestRecent after the last flush
-	producers        *storedProducers
-	sweep            livenessSweep
-	groupings        []storedGrouping // indexed by grouping number
+// flushedFileCache caches the parts of the file's content that the next flush needs.
+type flushedFileCache struct {
+	state                 state
+	raftConfigIndex       uint64 // log index of the stored Raft configuration
+	cluster               Cluster
+	hasMaintenanceBacklog bool    // the last flush left rows to roll up, pack or delete
+	corruptionLogged      bool    // a corrupt row has been found and logged
+	oldestUnpackedByTier  []int64 // per tier, the value of rows.Fleet.OldestRecent after the last flush
+	producers             *storedProducers
+	livenessExpiry        livenessExpiryProgress
+	totalGroupings        []storedTotalGrouping // indexed by grouping number
 }
 
 // Open opens the state file at path, or creates an empty, uninitialised one. A file of an earlier
 // release is migrated first; see Migrate.
-func Open(path string, o Options) (*DB, error) { return openWith(path, o, os.OpenFile) }
+func Open(path string, o Options) (*DB, error) { return openWithFileOpener(path, o, os.OpenFile) }
 
-func openWith(path string, o Options, open boltfile.OpenFunc) (*DB, error) {
+func openWithFileOpener(path string, o Options, open boltfile.OpenFunc) (*DB, error) {
 	db := emptyDB(path, o, open)
 	file, err := boltfile.Open(path, open)
 	if err == nil {
@@ -225,30 +225,30 @@ func openWith(path string, o Options, open boltfile.OpenFunc) (*DB, error) {
 		return nil, errors.Join(fmt.Errorf("open %s: %w", path, err), file.Close())
 	}
 	db.installFile(file, l)
-	db.background.Go(db.flushLoop)
+	db.backgroundGoroutines.Go(db.flushLoop)
 	return db, nil
 }
 
 // emptyDB returns a DB with its options set and no file.
 func emptyDB(path string, o Options, open boltfile.OpenFunc) *DB {
 	db := &DB{
-		path: path, log: o.Logger, headLimit: o.HeadLimit, flushEvery: o.FlushEvery, stagger: o.Stagger,
-		onFlush: o.OnFlush, onFatal: o.OnFatal, diskLow: o.DiskLow, openFile: open, rowsPerTx: defaultRowsPerTx, batching: defaultQueryBatching, limits: defaultQueryLimits,
+		path: path, log: o.Logger, headLimitBytes: o.HeadLimit, flushInterval: o.FlushEvery, firstFlushDelay: o.Stagger,
+		onFlush: o.OnFlush, onFatal: o.OnFatal, isDiskLow: o.DiskLow, openFile: open, maintenanceRowsPerTx: defaultRowsPerTx, queryBatching: defaultQueryBatching, queryLimits: defaultQueryLimits,
 		totalsPolicy: defaultTotalsPolicy,
-		writeLock:    make(chan struct{}, 1), streams: make(map[*snapshotReader]struct{}),
-		flushRequests: make(chan struct{}, 1), done: make(chan struct{}), quit: make(chan struct{}),
+		writeLock:    make(chan struct{}, 1), snapshotReaders: make(map[*snapshotReader]struct{}),
+		flushRequests: make(chan struct{}, 1), stopped: make(chan struct{}), stopFlushLoop: make(chan struct{}),
 	}
 	if db.log == nil {
 		db.log = slog.New(slog.DiscardHandler)
 	}
-	if db.headLimit <= 0 {
-		db.headLimit = defaultHeadLimit
+	if db.headLimitBytes <= 0 {
+		db.headLimitBytes = defaultHeadLimit
 	}
-	if db.flushEvery == 0 {
-		db.flushEvery = defaultFlushEvery
+	if db.flushInterval == 0 {
+		db.flushInterval = defaultFlushEvery
 	}
-	if db.diskLow == nil {
-		db.diskLow = func() bool { return false }
+	if db.isDiskLow == nil {
+		db.isDiskLow = func() bool { return false }
 	}
 	if db.onFatal == nil {
 		db.onFatal = func(err error) { panic(err) }
@@ -259,14 +259,14 @@ func emptyDB(path string, o Options, open boltfile.OpenFunc) *DB {
 // installFile makes a loaded file the current state. The caller holds writeLock and DB.mu, unless
 // db is not shared yet.
 func (db *DB) installFile(file *boltfile.File, l *loadedFile) {
-	db.file, db.catalogue, db.liveState, db.cluster, db.config = file, l.catalogue, l.state, l.cluster, l.config
-	db.catalogue.openedIndex, db.catalogue.changedIndex = l.state.index, l.state.index
-	db.producers, db.sharedProducers = l.producers, l.producers.countShared()
+	db.file, db.catalogue, db.appliedState, db.cluster, db.raftConfig = file, l.catalogue, l.state, l.cluster, l.raftConfig
+	db.catalogue.appliedIndexAtOpen, db.catalogue.lastChangeLogIndex = l.state.index, l.state.index
+	db.producers, db.idempotencyProducerCount = l.producers, l.producers.countIdempotencyProducers()
 	db.marks = l.marks
 	db.currentHead, db.frozenHead, db.lastFlushIndex, db.nextRollupAt = newHead(), nil, l.state.index, 0
-	db.storedState, db.quarantineRouter = l.state, l.state.quarantineRules.compile()
-	db.durable = durableState{state: l.state, configIndex: l.config.index, cluster: l.cluster, producers: l.storedProducers, hasBacklog: len(l.state.removals) > 0, groupings: l.groupings}
-	db.commitGroupings(nil)
+	db.flushedState, db.quarantineRouter = l.state, l.state.quarantineRules.compile()
+	db.durable = flushedFileCache{state: l.state, raftConfigIndex: l.raftConfig.index, cluster: l.cluster, producers: l.storedProducers, hasMaintenanceBacklog: len(l.state.pendingRemovals) > 0, totalGroupings: l.totalGroupings}
+	db.cacheCommittedGroupings(nil)
 }
 
 const (
@@ -292,8 +292,8 @@ func (db *DB) Kill() error {
 }
 
 func (db *DB) close(flush bool) error {
-	close(db.quit)
-	db.background.Wait()
+	close(db.stopFlushLoop)
+	db.backgroundGoroutines.Wait()
 	var err error
 	if flush {
 		err = db.Flush(context.Background())
@@ -302,11 +302,11 @@ func (db *DB) close(flush bool) error {
 	defer func() { <-db.writeLock }()
 	db.mu.Lock()
 	db.closed = true
-	if db.failed == nil {
-		close(db.done)
+	if db.fatalErr == nil {
+		close(db.stopped)
 	}
-	file, streams := db.file, db.streams
-	db.streams = nil
+	file, streams := db.file, db.snapshotReaders
+	db.snapshotReaders = nil
 	db.mu.Unlock()
 	for s := range streams {
 		s.abort(ErrClosed)
@@ -314,7 +314,7 @@ func (db *DB) close(flush bool) error {
 	file.Retire()
 	select {
 	case <-file.Closed:
-		return errors.Join(err, file.CloseErr, removeConverted(db.convertedPath))
+		return errors.Join(err, file.CloseErr, removeMigratedCopy(db.migratedCopyPath))
 	case <-time.After(closeTimeout):
 		db.log.Warn("state file is still open after close: a reader has not finished", "path", db.path)
 		return err
@@ -324,16 +324,16 @@ func (db *DB) close(flush bool) error {
 // checkUsable returns an error if the DB has failed or is closed. DB.mu is held.
 func (db *DB) checkUsable() error {
 	switch {
-	case db.failed != nil:
-		return fmt.Errorf("%w: %w", ErrFailed, db.failed)
+	case db.fatalErr != nil:
+		return fmt.Errorf("%w: %w", ErrFailed, db.fatalErr)
 	case db.closed:
 		return ErrClosed
 	}
 	return nil
 }
 
-// stopReason returns an error if the DB has failed or is closed. It locks DB.mu.
-func (db *DB) stopReason() error {
+// stoppedError returns an error if the DB has failed or is closed. It locks DB.mu.
+func (db *DB) stoppedError() error {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	return db.checkUsable()
@@ -344,10 +344,10 @@ func (db *DB) stopReason() error {
 func (db *DB) fail(err error) error {
 	db.mu.Lock()
 	defer db.mu.Unlock()
-	if db.failed == nil {
-		db.failed = err
+	if db.fatalErr == nil {
+		db.fatalErr = err
 		if !db.closed {
-			close(db.done)
+			close(db.stopped)
 		}
 		db.log.Error("stopped after a failed write", "path", db.path, "error", err)
 		// Use a new goroutine so that the callback can close this DB.

@@ -141,7 +141,7 @@ func (db *DB) used(b *testing.B) int64 {
 	if err != nil {
 		b.Fatal(err)
 	}
-	for s := range db.streams {
+	for s := range db.snapshotReaders {
 		_ = s.Close()
 		break
 	}
@@ -255,7 +255,7 @@ func benchDirect(b *testing.B, size int) {
 	for b.Loop() {
 		for _, e := range f.bucket(start) {
 			err := file.Update(func(tx *bbolt.Tx) error {
-				w := newWriter(tx)
+				w := newRowWriter(tx)
 				for _, d := range e.Batches[0].Deltas {
 					k := rows.Key{Start: d.Start, Metric: 0, Node: uint32(n % nodes)}
 					w.PutSealed("nodes/10s", k.Append(nil), d.Sketch)

@@ -59,12 +59,12 @@ func (m *tierModel) clock(ms int64, accept bool) {
 
 func (m *tierModel) expire() {
 	node, fleet := m.tiers.Horizons(m.expiryMs / 1000)
-	if m.kept.node == nil {
+	if m.kept.nodeRows == nil {
 		m.kept = retentionCutoffs{node, fleet}
 	}
-	cutoffs := retentionCutoffs{slices.Clone(m.kept.node), slices.Clone(m.kept.fleet)}
+	cutoffs := retentionCutoffs{slices.Clone(m.kept.nodeRows), slices.Clone(m.kept.fleetRows)}
 	for i := range node {
-		cutoffs.node[i], cutoffs.fleet[i] = max(cutoffs.node[i], node[i]), max(cutoffs.fleet[i], fleet[i])
+		cutoffs.nodeRows[i], cutoffs.fleetRows[i] = max(cutoffs.nodeRows[i], node[i]), max(cutoffs.fleetRows[i], fleet[i])
 	}
 	m.kept = cutoffs
 	m.expireSignals()
@@ -359,7 +359,7 @@ func (m *tierModel) rows() map[string][]byte {
 			if fleet {
 				node = window.AllNodes
 			}
-			id := rowName(f.metric, node, b)
+			id := describeRow(f.metric, node, b)
 			values[id] = append(values[id], f.values...)
 		}
 	}

@@ -70,7 +70,7 @@ func (m *tierMachine) ingest() {
 	named := maps.Clone(m.db.catalogue.metricsByName)
 	m.append(e, rapid.Int64Range(0, 10_000).Draw(m.t, "clock"))
 	for _, f := range facts {
-		f.late = f.start < m.kept.fleet[0]
+		f.late = f.start < m.kept.fleetRows[0]
 		if m.isQuarantined(f) {
 			f.metric = rows.ShadowMark + f.metric
 		}
@@ -94,7 +94,7 @@ func (m *tierMachine) tick() {
 }
 
 func (m *tierMachine) flush() {
-	m.db.rowsPerTx = rapid.SampledFrom([]int{0, 3, 1 << 16}).Draw(m.t, "work")
+	m.db.maintenanceRowsPerTx = rapid.SampledFrom([]int{0, 3, 1 << 16}).Draw(m.t, "work")
 	if rapid.IntRange(0, 3).Draw(m.t, "busy") == 0 {
 		m.db.onFrozen = func() {
 			m.db.onFrozen = nil
@@ -178,7 +178,7 @@ func (m *tierMachine) query() {
 	if err != nil {
 		return // the query exceeds the limit on points
 	}
-	m.db.batching = rapid.SampledFrom([]queryBatching{defaultQueryBatching, {1, 1, 1, 1, 1, 1}, {5, 3, 40, 2, 7, 6}}).Draw(m.t, "pace")
+	m.db.queryBatching = rapid.SampledFrom([]queryBatching{defaultQueryBatching, {1, 1, 1, 1, 1, 1}, {5, 3, 40, 2, 7, 6}}).Draw(m.t, "pace")
 	m.outliers(q)
 	got, err := m.db.Query(context.Background(), q)
 	want, wantErr := m.answer(q)
@@ -223,7 +223,7 @@ func (m *tierMachine) checkRows() {
 		if r.Quarantined {
 			metric = rows.ShadowMark + metric
 		}
-		id := rowName(metric, r.Node, r.Bucket)
+		id := describeRow(metric, r.Node, r.Bucket)
 		if string(want[id]) != string(r.Sketch) {
 			wrong = fmt.Sprintf("%s is %x, want %x, once", id, r.Sketch, want[id])
 		}

@@ -132,7 +132,7 @@ func (l tokenList) append(b []byte) []byte {
 	return b
 }
 
-func readTokens(r *binread.Reader) (l tokenList) {
+func readTokenList(r *binread.Reader) (l tokenList) {
 	for range r.Number("tokens", MaxTokens) {
 		t := readToken(r)
 		if r.Err == nil && len(l) > 0 && l[len(l)-1].Name >= t.Name {
@@ -151,5 +151,5 @@ func readTokens(r *binread.Reader) (l tokenList) {
 func (db *DB) Tokens() []Token {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.liveState.tokens
+	return db.appliedState.tokens
 }

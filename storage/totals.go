@@ -30,48 +30,48 @@ import (
 // totalsPolicy decides which totals a metric name gets. Existing totals are kept until a ratio has
 // fallen to half its threshold, so that they are not repeatedly built and dropped.
 type totalsPolicy struct {
-	// setsPerValue is how many label sets a label needs for each of its values, and
-	// setsPerNode how many the nodes need on average for totals by node. With fewer, a total
+	// minLabelSetsPerValue is how many label sets a label needs for each of its values, and
+	// minLabelSetsPerNode how many the nodes need on average for totals by node. With fewer, a total
 	// saves queries little, and takes nearly as many rows as its metrics. Totals by node cost
 	// most: they decode every delta, where the others can use the leader's merge of a batch.
-	setsPerValue, setsPerNode int
+	minLabelSetsPerValue, minLabelSetsPerNode int
 
 	// maxLabels bounds the labels of a name that have totals. Each costs a merge per delta.
 	maxLabels int
 }
 
-var defaultTotalsPolicy = totalsPolicy{setsPerValue: 8, setsPerNode: 16, maxLabels: 6}
+var defaultTotalsPolicy = totalsPolicy{minLabelSetsPerValue: 8, minLabelSetsPerNode: 16, maxLabels: 6}
 
-// grouping is a set of totals that partitions the metrics of one name by the value of one label.
+// totalGrouping is a set of totals that partitions the metrics of one name by the value of one label.
 // DB.mu guards it.
-type grouping struct {
-	number uint32
-	family *metricFamily
-	label  string // empty if a single total covers the whole name
-	byNode bool
+type totalGrouping struct {
+	number      uint32
+	family      *metricFamily
+	label       string // empty if a single total covers the whole name
+	hasNodeRows bool
 
-	retired   bool
-	firstHead uint64 // serial of the first head that contains deltas for these totals
+	retired           bool
+	firstHeadSequence uint64 // serial of the first head that contains deltas for these totals
 
-	totals  []*total // append-only
-	byValue map[string]*total
+	totals             []*total // append-only
+	totalsByLabelValue map[string]*total
 }
 
 // total is the merge of the metrics that have one value of a grouping's label. DB.mu guards the
 // fields after value.
 type total struct {
 	metric
-	grouping *grouping
-	value    string
+	grouping   *totalGrouping
+	labelValue string
 
 	sourceMetrics []*metric       // included metrics, sorted by number; append-only, and nil while retired
-	labels        []window.Label  // addressableLabels of the first included metric
+	labels        []window.Label  // selectableLabels of the first included metric
 	varyingLabels map[string]bool // labels whose value differs among the included metrics
-	matches       int             // scratch counter for activate
+	matchCount    int             // scratch counter for activate
 }
 
-// byNumber returns the metric or total with a number, or nil. DB.mu is held.
-func (c *catalogue) byNumber(number uint32) *metric {
+// metricOrTotalByNumber returns the metric or total with a number, or nil. DB.mu is held.
+func (c *catalogue) metricOrTotalByNumber(number uint32) *metric {
 	switch {
 	case int(number) < len(c.metrics):
 		return c.metrics[number]
@@ -82,29 +82,29 @@ func (c *catalogue) byNumber(number uint32) *metric {
 }
 
 // hasNodeRows is false for a total that has only fleet rows.
-func (m *metric) hasNodeRows() bool { return m.total == nil || m.total.grouping.byNode }
+func (m *metric) hasNodeRows() bool { return m.asTotal == nil || m.asTotal.grouping.hasNodeRows }
 
-// newGrouping returns a retired grouping without totals.
-func (c *catalogue) newGrouping(f *metricFamily, label string, byNode bool) *grouping {
-	g := &grouping{number: uint32(len(c.groupings)), family: f, label: label, byNode: byNode, retired: true, byValue: make(map[string]*total)}
-	c.groupings, f.groupings = append(c.groupings, g), append(f.groupings, g)
+// newTotalGrouping returns a retired grouping without totals.
+func (c *catalogue) newTotalGrouping(f *metricFamily, label string, byNode bool) *totalGrouping {
+	g := &totalGrouping{number: uint32(len(c.totalGroupings)), family: f, label: label, hasNodeRows: byNode, retired: true, totalsByLabelValue: make(map[string]*total)}
+	c.totalGroupings, f.totalGroupings = append(c.totalGroupings, g), append(f.totalGroupings, g)
 	return g
 }
 
-func (c *catalogue) newTotal(g *grouping, value string) *total {
-	t := &total{grouping: g, value: value}
+func (c *catalogue) newTotal(g *totalGrouping, value string) *total {
+	t := &total{grouping: g, labelValue: value}
 	t.name = "total of " + g.family.name
 	if g.label != "" {
 		t.name += fmt.Sprintf("{%s=%q}", g.label, value)
 	}
-	t.number, t.total, t.mayHaveOtherNodes = rows.FirstTotal+uint32(len(c.totals)), t, true
-	c.totals, g.totals, g.byValue[value] = append(c.totals, t), append(g.totals, t), t
+	t.number, t.asTotal, t.nodeSetIncomplete = rows.FirstTotal+uint32(len(c.totals)), t, true
+	c.totals, g.totals, g.totalsByLabelValue[value] = append(c.totals, t), append(g.totals, t), t
 	return t
 }
 
-// totalOf returns the total for a label value, creating it if needed.
-func (c *catalogue) totalOf(g *grouping, value string) *total {
-	if t := g.byValue[value]; t != nil {
+// ensureTotal returns the total for a label value, creating it if needed.
+func (c *catalogue) ensureTotal(g *totalGrouping, value string) *total {
+	if t := g.totalsByLabelValue[value]; t != nil {
 		return t
 	}
 	return c.newTotal(g, value)
@@ -112,16 +112,16 @@ func (c *catalogue) totalOf(g *grouping, value string) *total {
 
 // addToTotals includes a new metric in the totals of its name.
 func (c *catalogue) addToTotals(m *metric) {
-	if len(m.family.groupings) == 0 {
+	if len(m.family.totalGroupings) == 0 {
 		return
 	}
-	labels := addressableLabels(m.text())
-	for _, g := range m.family.groupings {
+	labels := selectableLabels(m.nameWithLabels())
+	for _, g := range m.family.totalGroupings {
 		if g.retired {
 			continue
 		}
-		t := c.totalOf(g, valueOrEmpty(labels, g.label))
-		t.addSource(m)
+		t := c.ensureTotal(g, valueOrEmpty(labels, g.label))
+		t.addSourceMetric(m)
 		for _, l := range slices.Concat(labels, t.labels) {
 			if !t.varyingLabels[l.Name] && valueOrEmpty(labels, l.Name) != valueOrEmpty(t.labels, l.Name) {
 				t.varyingLabels[l.Name] = true
@@ -130,24 +130,24 @@ func (c *catalogue) addToTotals(m *metric) {
 	}
 }
 
-// addSource includes a metric in the total. The caller updates t.varyingLabels.
-func (t *total) addSource(m *metric) {
+// addSourceMetric includes a metric in the total. The caller updates t.varyingLabels.
+func (t *total) addSourceMetric(m *metric) {
 	if len(t.sourceMetrics) == 0 {
-		t.labels, t.varyingLabels = addressableLabels(m.text()), make(map[string]bool)
+		t.labels, t.varyingLabels = selectableLabels(m.nameWithLabels()), make(map[string]bool)
 	}
-	t.sourceMetrics, m.totals = append(t.sourceMetrics, m), append(m.totals, t)
-	t.extend(m.extent)
+	t.sourceMetrics, m.containingTotals = append(t.sourceMetrics, m), append(m.containingTotals, t)
+	t.extendValueSpan(m.valueSpan)
 }
 
-// activate assigns the family's metrics to the totals of a grouping, so that these receive deltas.
+// activateGrouping assigns the family's metrics to the totals of a grouping, so that these receive deltas.
 // Because DB.mu is held, it uses the label index and parses only one metric per total.
-func (c *catalogue) activate(g *grouping) {
+func (c *catalogue) activateGrouping(g *totalGrouping) {
 	f := g.family
 	g.retired = false
 	totals := make([]*total, len(f.metrics)) // total of each metric, by position in f.metrics
-	if index := f.labels[g.label]; index != nil {
+	if index := f.labelIndexes[g.label]; index != nil {
 		for n, positions := range index.postings {
-			t := c.totalOf(g, index.values[n])
+			t := c.ensureTotal(g, index.values[n])
 			for _, p := range positions {
 				totals[p] = t
 			}
@@ -155,25 +155,25 @@ func (c *catalogue) activate(g *grouping) {
 	}
 	for p, m := range f.metrics {
 		if totals[p] == nil {
-			totals[p] = c.totalOf(g, "")
+			totals[p] = c.ensureTotal(g, "")
 		}
-		totals[p].addSource(m)
+		totals[p].addSourceMetric(m)
 	}
 	// A label varies in a total unless all its metrics have the same value, or all lack the label.
 	var found []*total
-	for label, index := range f.labels {
+	for label, index := range f.labelIndexes {
 		for _, positions := range index.postings {
 			for _, p := range positions {
-				if t := totals[p]; t.matches == 0 {
+				if t := totals[p]; t.matchCount == 0 {
 					found = append(found, t)
 				}
-				totals[p].matches++
+				totals[p].matchCount++
 			}
 			for _, t := range found {
-				if t.matches < len(t.sourceMetrics) {
+				if t.matchCount < len(t.sourceMetrics) {
 					t.varyingLabels[label] = true
 				}
-				t.matches = 0
+				t.matchCount = 0
 			}
 			found = found[:0]
 		}
@@ -181,11 +181,11 @@ func (c *catalogue) activate(g *grouping) {
 }
 
 // retire undoes activate.
-func (g *grouping) retire() {
+func (g *totalGrouping) retire() {
 	g.retired = true
 	for _, t := range g.totals {
 		for _, m := range t.sourceMetrics {
-			m.totals = slices.DeleteFunc(m.totals, func(o *total) bool { return o == t })
+			m.containingTotals = slices.DeleteFunc(m.containingTotals, func(o *total) bool { return o == t })
 		}
 		t.sourceMetrics, t.labels, t.varyingLabels = nil, nil, nil
 	}
@@ -193,69 +193,69 @@ func (g *grouping) retire() {
 
 // requestTotalsPlan queues a family so that its totals are planned again.
 func (c *catalogue) requestTotalsPlan(f *metricFamily) {
-	if !f.needsTotalsPlan && f.labels != nil && !strings.HasPrefix(f.name, rows.ShadowMark) {
-		f.needsTotalsPlan, c.familiesToPlan = true, append(c.familiesToPlan, f)
+	if !f.needsTotalsPlan && f.labelIndexes != nil && !strings.HasPrefix(f.name, rows.ShadowMark) {
+		f.needsTotalsPlan, c.familiesAwaitingTotalsPlan = true, append(c.familiesAwaitingTotalsPlan, f)
 	}
 }
 
 // hasTotalsToPlan reports whether planTotals has work. DB.mu is held.
 func (db *DB) hasTotalsToPlan() bool {
-	return db.cluster.Format >= ClusterFormat4 && len(db.catalogue.familiesToPlan) > 0
+	return db.cluster.Format >= ClusterFormat4 && len(db.catalogue.familiesAwaitingTotalsPlan) > 0
 }
 
 // planTotals applies the policy to the families that have grown, and returns the groupings
 // that it has activated or retired. If there are any, the caller has to begin the next head
 // before it releases DB.mu.
-func (db *DB) planTotals() (changed []*grouping) {
+func (db *DB) planTotals() (changed []*totalGrouping) {
 	if !db.hasTotalsToPlan() {
 		return nil
 	}
 	c := db.catalogue
-	for _, f := range c.familiesToPlan {
-		p := totalsPlanner{totalsPolicy: db.totalsPolicy, names: c, family: f}
-		if p.countLabelSets(); p.labelSets >= minIndexed || len(f.groupings) > 0 {
-			p.planName()
-			p.planLabels()
+	for _, f := range c.familiesAwaitingTotalsPlan {
+		p := totalsPlanner{totalsPolicy: db.totalsPolicy, catalogue: c, family: f}
+		if p.countLabelSets(); p.labelSetCount >= minIndexed || len(f.totalGroupings) > 0 {
+			p.planWholeNameTotal()
+			p.planLabelTotals()
 		}
-		changed, f.needsTotalsPlan = append(changed, p.changed...), false
+		changed, f.needsTotalsPlan = append(changed, p.changedGroupings...), false
 	}
 	for _, g := range changed {
-		g.firstHead = db.currentHead.serial + 1
+		g.firstHeadSequence = db.currentHead.sequenceNumber + 1
 	}
-	c.familiesToPlan = nil
-	db.liveState.groupings, db.liveState.totals = uint32(len(c.groupings)), uint32(len(c.totals))
+	c.familiesAwaitingTotalsPlan = nil
+	db.appliedState.groupingCount, db.appliedState.totalCount = uint32(len(c.totalGroupings)), uint32(len(c.totals))
 	return changed
 }
 
 // totalsPlanner applies a policy to one family.
 type totalsPlanner struct {
 	totalsPolicy
-	names   *catalogue
-	family  *metricFamily
-	changed []*grouping
+	catalogue        *catalogue
+	family           *metricFamily
+	changedGroupings []*totalGrouping
 
 	// Label sets that were only reported have no rows to merge, so the ratios leave them out.
-	hasValues []bool // indexed by position in family.metrics
-	labelSets int    // number of label sets that have values
+	metricHasValues []bool // indexed by position in family.metrics
+	labelSetCount   int    // number of label sets that have values
 }
 
 func (p *totalsPlanner) countLabelSets() {
-	p.hasValues = make([]bool, len(p.family.metrics))
+	p.metricHasValues = make([]bool, len(p.family.metrics))
 	for i, m := range p.family.metrics {
-		if p.hasValues[i] = !m.extent.Empty(); p.hasValues[i] {
-			p.labelSets++
+		if p.metricHasValues[i] = !m.valueSpan.Empty(); p.metricHasValues[i] {
+			p.labelSetCount++
 		}
 	}
 }
 
-// countValues returns how many distinct values a label has among the label sets with data. An
+// countLabelValues returns how many distinct values a label has among the label sets with data. An
 // absent label counts as one value.
-func (p *totalsPlanner) countValues(index *labelIndex) (values int) {
+func (p *totalsPlanner) countLabelValues(index *labelIndex) (values int) {
 	labelled := 0
 	for _, positions := range index.postings {
 		before := labelled
 		for _, at := range positions {
-			if p.hasValues[at] {
+			if p.metricHasValues[at] {
 				labelled++
 			}
 		}
@@ -263,24 +263,24 @@ func (p *totalsPlanner) countValues(index *labelIndex) (values int) {
 			values++
 		}
 	}
-	if labelled < p.labelSets {
+	if labelled < p.labelSetCount {
 		values++
 	}
 	return values
 }
 
 // findGrouping returns the family's grouping for a label, or nil if it never existed.
-func (p *totalsPlanner) findGrouping(label string, byNode bool) *grouping {
-	for _, g := range p.family.groupings {
-		if g.label == label && g.byNode == byNode {
+func (p *totalsPlanner) findGrouping(label string, byNode bool) *totalGrouping {
+	for _, g := range p.family.totalGroupings {
+		if g.label == label && g.hasNodeRows == byNode {
 			return g
 		}
 	}
 	return nil
 }
 
-// setActive activates or retires a grouping, unless it already is in that state.
-func (p *totalsPlanner) setActive(label string, byNode, active bool) {
+// setGroupingActive activates or retires a grouping, unless it already is in that state.
+func (p *totalsPlanner) setGroupingActive(label string, byNode, active bool) {
 	g := p.findGrouping(label, byNode)
 	switch {
 	case active == (g != nil && !g.retired):
@@ -288,58 +288,58 @@ func (p *totalsPlanner) setActive(label string, byNode, active bool) {
 	case !active:
 		g.retire()
 	case g == nil:
-		g = p.names.newGrouping(p.family, label, byNode)
+		g = p.catalogue.newTotalGrouping(p.family, label, byNode)
 		fallthrough
 	default:
-		p.names.activate(g)
+		p.catalogue.activateGrouping(g)
 	}
-	p.changed = append(p.changed, g)
+	p.changedGroupings = append(p.changedGroupings, g)
 }
 
-// planName gives the name one overall total. The total gets node rows if it needs far fewer of them
+// planWholeNameTotal gives the name one overall total. The total gets node rows if it needs far fewer of them
 // than its metrics do.
-func (p *totalsPlanner) planName() {
-	series := p.family.series
+func (p *totalsPlanner) planWholeNameTotal() {
+	series := p.family.seriesCount
 	if g := p.findGrouping("", true); g != nil && !g.retired {
 		series *= 2
 	}
-	byNode := series >= p.setsPerNode*p.family.nodeCount
-	p.setActive("", true, byNode)
-	p.setActive("", false, !byNode)
+	byNode := series >= p.minLabelSetsPerNode*p.family.nodeCount
+	p.setGroupingActive("", true, byNode)
+	p.setGroupingActive("", false, !byNode)
 }
 
-// planLabels chooses the labels that get totals, among those with few values. Labels with more
+// planLabelTotals chooses the labels that get totals, among those with few values. Labels with more
 // values come first, because their totals also serve every label that they determine, as a job
 // determines its namespace.
-func (p *totalsPlanner) planLabels() {
+func (p *totalsPlanner) planLabelTotals() {
 	f := p.family
-	values := make(map[string]int, len(f.labels))
-	for label, index := range f.labels {
-		values[label] = p.countValues(index)
+	values := make(map[string]int, len(f.labelIndexes))
+	for label, index := range f.labelIndexes {
+		values[label] = p.countLabelValues(index)
 	}
-	var active []*grouping
-	for _, g := range f.groupings {
+	var active []*totalGrouping
+	for _, g := range f.totalGroupings {
 		switch {
 		case g.retired || g.label == "":
-		case values[g.label]*p.setsPerValue > 2*p.labelSets:
-			p.setActive(g.label, false, false)
+		case values[g.label]*p.minLabelSetsPerValue > 2*p.labelSetCount:
+			p.setGroupingActive(g.label, false, false)
 		default:
 			active = append(active, g)
 		}
 	}
-	labels := slices.DeleteFunc(slices.Collect(maps.Keys(f.labels)), func(label string) bool {
-		return strings.HasPrefix(label, window.ResourcePrefix) || values[label] < 2 || values[label]*p.setsPerValue > p.labelSets
+	labels := slices.DeleteFunc(slices.Collect(maps.Keys(f.labelIndexes)), func(label string) bool {
+		return strings.HasPrefix(label, window.ResourcePrefix) || values[label] < 2 || values[label]*p.minLabelSetsPerValue > p.labelSetCount
 	})
 	slices.SortFunc(labels, func(a, b string) int { return cmp.Or(cmp.Compare(values[b], values[a]), strings.Compare(a, b)) })
 	for _, label := range labels {
-		if len(active) < p.maxLabels && !slices.ContainsFunc(active, func(g *grouping) bool { return g.determines(label) }) {
-			p.setActive(label, false, true)
+		if len(active) < p.maxLabels && !slices.ContainsFunc(active, func(g *totalGrouping) bool { return g.determinesLabel(label) }) {
+			p.setGroupingActive(label, false, true)
 			active = append(active, p.findGrouping(label, false))
 		}
 	}
 }
 
-// determines reports whether a label has one value within each total.
-func (g *grouping) determines(label string) bool {
+// determinesLabel reports whether a label has one value within each total.
+func (g *totalGrouping) determinesLabel(label string) bool {
 	return label == g.label || !slices.ContainsFunc(g.totals, func(t *total) bool { return t.varyingLabels[label] })
 }

@@ -20,7 +20,7 @@ import (
 // and a crash loses only the current transaction.
 
 // buildsPerTick is how many transactions of the builder may run between two periodic flushes. Each reads
-// about DB.rowsPerTx rows, in some 0.15 s. More builds faster, and leaves less CPU to the rest.
+// about DB.maintenanceRowsPerTx rows, in some 0.15 s. More builds faster, and leaves less CPU to the rest.
 const buildsPerTick = 8
 
 // buildTotals runs up to the given number of builder transactions. It stops when there is nothing
@@ -28,7 +28,7 @@ const buildsPerTick = 8
 // maintain totals that it can never use.
 func (db *DB) buildTotals(transactions int) error {
 	for range transactions {
-		if more, err := db.buildOnce(); err != nil || !more {
+		if more, err := db.runTotalsBuilderTx(); err != nil || !more {
 			return err
 		}
 		db.mu.RLock()
@@ -41,38 +41,38 @@ func (db *DB) buildTotals(transactions int) error {
 	return nil
 }
 
-func (db *DB) buildOnce() (more bool, err error) {
+func (db *DB) runTotalsBuilderTx() (more bool, err error) {
 	select {
-	case <-db.quit:
+	case <-db.stopFlushLoop:
 		return false, nil
 	default:
 	}
 	db.writeLock <- struct{}{}
 	defer func() { <-db.writeLock }()
-	if err := db.stopReason(); err != nil {
+	if err := db.stoppedError(); err != nil {
 		return false, err
 	}
 	// During a delete or a partial rollup, the source rows are not final.
 	s := &db.durable.state
-	busy := len(s.removals) > 0 || slices.ContainsFunc(s.rollupProgress, func(p rows.SeriesKey) bool { return p != rows.SeriesKey{} })
-	b := &totalsBuilder{flusher: newFlusher(db, db.emptyStoredHead()), sourceTargets: make(map[*metric]*queryTarget)}
-	if busy || len(b.pendingGroupings()) == 0 || db.diskLow() {
+	busy := len(s.pendingRemovals) > 0 || slices.ContainsFunc(s.rollupProgress, func(p rows.SeriesKey) bool { return p != rows.SeriesKey{} })
+	b := &totalsBuilder{flusher: newFlusher(db, db.newMaintenanceHead()), sourceTargets: make(map[*metric]*queryTarget)}
+	if busy || len(b.pendingGroupings()) == 0 || db.isDiskLow() {
 		return false, nil
 	}
 	db.mu.Lock()
-	db.maintaining = true
+	db.maintenanceRunning = true
 	db.mu.Unlock()
-	db.builderTxCount.Add(1)
+	db.totalsBuilderTxCount.Add(1)
 	err = fileops.Guard(func() error { return b.run(db.file) }) // db.file changes only under writeLock
 	db.mu.Lock()
-	db.maintaining = false
-	db.wakeApply()
+	db.maintenanceRunning = false
+	db.wakeBlockedApply()
 	db.mu.Unlock()
-	db.releaseMapped(db.file)
+	db.releaseMappedPages(db.file)
 	damaged := errors.As(err, new(*DamagedError)) || errors.Is(err, fileops.ErrPages)
 	switch {
-	case damaged && b.current != nil: // the error occurred before the commit, so the file is intact
-		db.durable.groupings[b.current.number].corrupt = true
+	case damaged && b.currentGrouping != nil: // the error occurred before the commit, so the file is intact
+		db.durable.totalGroupings[b.currentGrouping.number].blockedByCorruption = true
 		db.log.Error("cannot build totals from a corrupt row; this member needs a new snapshot", "path", db.path, "error", err)
 	case err != nil:
 		return false, db.fail(err)
@@ -83,20 +83,22 @@ func (db *DB) buildOnce() (more bool, err error) {
 // totalsBuilder is one transaction of the builder.
 type totalsBuilder struct {
 	*flusher
-	reader           *search // reads the transaction as a query would, and so detects missing rows
-	sourceTargets    map[*metric]*queryTarget
-	remainingInRound []uint32  // groupings still to be visited in the current round
-	current          *grouping // nil once all slices are built
+	reader               *queryExecution // reads the transaction as a query would, and so detects missing rows
+	sourceTargets        map[*metric]*queryTarget
+	groupingsLeftInRound []uint32       // groupings still to be visited in the current round
+	currentGrouping      *totalGrouping // nil once all slices are built
 }
 
 // pendingGroupings returns the numbers of the groupings to build, newest unbuilt span first. It returns
 // retired groupings only if no others are pending.
 func (b *totalsBuilder) pendingGroupings() []uint32 {
-	record := func(n uint32) *storedGrouping { return cmp.Or(b.groupings[n], &b.db.durable.groupings[n]) }
+	record := func(n uint32) *storedTotalGrouping {
+		return cmp.Or(b.changedGroupings[n], &b.db.durable.totalGroupings[n])
+	}
 	var active, retired []uint32
-	for n := range b.fileState.groupings {
+	for n := range b.fileState.groupingCount {
 		switch g := record(n); {
-		case g.corrupt || g.Unbuilt.Empty():
+		case g.blockedByCorruption || g.Unbuilt.Empty():
 		case g.Retired:
 			retired = append(retired, n)
 		default:
@@ -111,17 +113,17 @@ func (b *totalsBuilder) pendingGroupings() []uint32 {
 }
 
 // nextGrouping returns the grouping to work on, in round-robin order, or nil if all are built.
-func (b *totalsBuilder) nextGrouping() *grouping {
-	if len(b.remainingInRound) == 0 {
-		if b.remainingInRound = b.pendingGroupings(); len(b.remainingInRound) == 0 {
+func (b *totalsBuilder) nextGrouping() *totalGrouping {
+	if len(b.groupingsLeftInRound) == 0 {
+		if b.groupingsLeftInRound = b.pendingGroupings(); len(b.groupingsLeftInRound) == 0 {
 			return nil
 		}
 	}
-	number := b.remainingInRound[0]
-	b.remainingInRound = b.remainingInRound[1:]
+	number := b.groupingsLeftInRound[0]
+	b.groupingsLeftInRound = b.groupingsLeftInRound[1:]
 	b.db.mu.RLock()
 	defer b.db.mu.RUnlock()
-	return b.db.catalogue.groupings[number]
+	return b.db.catalogue.totalGroupings[number]
 }
 
 func (b *totalsBuilder) run(file *boltfile.File) error {
@@ -131,21 +133,21 @@ func (b *totalsBuilder) run(file *boltfile.File) error {
 	}
 	// Rollback does nothing after a commit.
 	defer func() { _ = tx.Rollback() }()
-	b.w = newWriter(tx)
+	b.w = newRowWriter(tx)
 	defer b.beginRowWrites()()
 	b.db.mu.RLock()
-	v := &view{db: b.db, tx: tx, rows: &b.w.Reader, fileState: b.fileState, visibleState: &b.fileState, cluster: b.frozen.cluster, nodes: b.db.catalogue.nodes}
+	v := &view{db: b.db, tx: tx, rowReader: &b.w.Reader, fileState: b.fileState, visibleState: &b.fileState, cluster: b.frozenHead.cluster, nodes: b.db.catalogue.nodes}
 	b.db.mu.RUnlock()
-	b.reader = &search{view: v, ctx: context.Background()}
-	for b.current = b.nextGrouping(); b.current != nil; b.current = b.nextGrouping() {
-		if err := b.buildSlice(); err != nil {
+	b.reader = &queryExecution{view: v, ctx: context.Background()}
+	for b.currentGrouping = b.nextGrouping(); b.currentGrouping != nil; b.currentGrouping = b.nextGrouping() {
+		if err := b.buildNewestTimeSlice(); err != nil {
 			return err
 		}
-		if b.reader.rows >= b.db.rowsPerTx {
+		if b.reader.rowsRead >= b.db.maintenanceRowsPerTx {
 			break
 		}
 	}
-	b.current = nil
+	b.currentGrouping = nil
 	if err := b.writeCounters(); err != nil {
 		return err
 	}
@@ -156,7 +158,7 @@ func (b *totalsBuilder) run(file *boltfile.File) error {
 	if err := tx.Commit(); err != nil {
 		return err
 	}
-	b.db.commitGroupings(b.groupings)
+	b.db.cacheCommittedGroupings(b.changedGroupings)
 	return nil
 }
 
@@ -166,22 +168,22 @@ type unbuiltTotal struct {
 	sources []*queryTarget
 }
 
-// buildSlice builds the newest slice of the current grouping's unbuilt span. The length of
+// buildNewestTimeSlice builds the newest slice of the current grouping's unbuilt span. The length of
 // slices adapts to the rows in them.
-func (b *totalsBuilder) buildSlice() error {
-	record := b.grouping(b.current)
+func (b *totalsBuilder) buildNewestTimeSlice() error {
+	record := b.groupingRecord(b.currentGrouping)
 	totals, err := b.unbuiltTotals(record)
 	if err != nil {
 		return err
 	}
-	limit := b.db.rowsPerTx
+	limit := b.db.maintenanceRowsPerTx
 	for _, t := range totals {
 		limit += 8 * len(t.sources) // otherwise seeking to each source would dominate the work
 	}
 	base, unbuilt := int64(b.tiers.Base()), record.Unbuilt
-	for length := max(record.sliceSeconds, base); ; length /= 2 {
+	for length := max(record.nextSliceSeconds, base); ; length /= 2 {
 		slice := window.Span{From: max(unbuilt.From, unbuilt.To-length), To: unbuilt.To}
-		runs := b.runsOf(slice, unbuilt.From)
+		runs := b.bucketRunsIn(slice, unbuilt.From)
 		size, err := b.countRows(totals, runs, limit)
 		if err != nil {
 			return err
@@ -191,13 +193,13 @@ func (b *totalsBuilder) buildSlice() error {
 		}
 		for _, t := range totals {
 			for tier, run := range runs {
-				if err := b.rebuild(t, tier, run); err != nil {
+				if err := b.rebuildRun(t, tier, run); err != nil {
 					return err
 				}
 			}
 		}
-		if record.Unbuilt.To, record.sliceSeconds = slice.From, length; size < limit/2 {
-			record.sliceSeconds = min(2*length, allTime.Seconds())
+		if record.Unbuilt.To, record.nextSliceSeconds = slice.From, length; size < limit/2 {
+			record.nextSliceSeconds = min(2*length, allTime.Seconds())
 		}
 		return nil
 	}
@@ -205,16 +207,16 @@ func (b *totalsBuilder) buildSlice() error {
 
 // unbuiltTotals returns the stored totals of the current grouping. It narrows the unbuilt span to
 // the time in which they or their source metrics have rows.
-func (b *totalsBuilder) unbuiltTotals(record *storedGrouping) ([]unbuiltTotal, error) {
+func (b *totalsBuilder) unbuiltTotals(record *storedTotalGrouping) ([]unbuiltTotal, error) {
 	wide := record.Unbuilt.Outward(b.tiers[len(b.tiers)-1].Width)
 	var totals []unbuiltTotal
 	var members [][]*metric
 	var used window.Span
 	b.db.mu.RLock()
-	for _, t := range b.current.totals {
-		if b.fileState.hasRecord(t.number) {
-			totals, used = append(totals, unbuiltTotal{total: t}), enclosingSpan(used, t.extent)
-			members = append(members, slices.DeleteFunc(slices.Clone(t.sourceMetrics), func(m *metric) bool { return !m.extent.Overlaps(wide) }))
+	for _, t := range b.currentGrouping.totals {
+		if b.fileState.hasMetricRecord(t.number) {
+			totals, used = append(totals, unbuiltTotal{total: t}), enclosingSpan(used, t.valueSpan)
+			members = append(members, slices.DeleteFunc(slices.Clone(t.sourceMetrics), func(m *metric) bool { return !m.valueSpan.Overlaps(wide) }))
 		}
 	}
 	b.db.mu.RUnlock()
@@ -230,13 +232,13 @@ func (b *totalsBuilder) unbuiltTotals(record *storedGrouping) ([]unbuiltTotal, e
 		}
 		for _, m := range members[i] {
 			if b.sourceTargets[m] == nil {
-				if b.sourceTargets[m], err = b.reader.view.target(m); err != nil {
+				if b.sourceTargets[m], err = b.reader.view.newQueryTarget(m); err != nil {
 					return nil, err
 				}
 			}
 			totals[i].sources = append(totals[i].sources, b.sourceTargets[m])
 		}
-		b.reader.rows += 1 + len(members[i])
+		b.reader.rowsRead += 1 + len(members[i])
 	}
 	// Keep at least one second, because a wide bucket that starts earlier may overlap the span.
 	u := &record.Unbuilt
@@ -245,10 +247,10 @@ func (b *totalsBuilder) unbuiltTotals(record *storedGrouping) ([]unbuiltTotal, e
 	return totals, nil
 }
 
-// runsOf returns, per tier, the buckets that begin in a slice of time. The oldest slice also gets
+// bucketRunsIn returns, per tier, the buckets that begin in a slice of time. The oldest slice also gets
 // the buckets that begin earlier and overlap it. A run may be empty.
-func (b *totalsBuilder) runsOf(slice window.Span, oldest int64) []window.Run {
-	runs, dropped := make([]window.Run, len(b.tiers)), b.fileState.dropCutoffs(true)
+func (b *totalsBuilder) bucketRunsIn(slice window.Span, oldest int64) []window.Run {
+	runs, dropped := make([]window.Run, len(b.tiers)), b.fileState.rowDropCutoffs(true)
 	for tier, t := range b.tiers {
 		from := t.Width.Ceil(slice.From)
 		if slice.From == oldest {
@@ -260,16 +262,16 @@ func (b *totalsBuilder) runsOf(slice window.Span, oldest int64) []window.Run {
 }
 
 // eachRow calls fn for the fleet rows of a metric or total in a run.
-func (b *totalsBuilder) eachRow(t *queryTarget, run window.Run, fn func(bucketSource) error) error {
+func (b *totalsBuilder) eachRow(t *queryTarget, run window.Run, fn func(bucketRows) error) error {
 	if run.Span.Empty() {
 		return nil
 	}
-	b.reader.queryTarget, b.reader.runs = t, append(b.reader.runs[:0], run)
-	return b.reader.eachTargetSource(fn)
+	b.reader.queryTarget, b.reader.cover = t, append(b.reader.cover[:0], run)
+	return b.reader.eachTargetBucket(fn)
 }
 
-// storedTarget returns a total with its catalogue record as modified by this transaction.
-func (b *totalsBuilder) storedTarget(t *total) (*queryTarget, error) {
+// totalAsQueryTarget returns a total with its catalogue record as modified by this transaction.
+func (b *totalsBuilder) totalAsQueryTarget(t *total) (*queryTarget, error) {
 	row, err := b.metricRow(&t.metric)
 	if err != nil {
 		return nil, err
@@ -280,10 +282,10 @@ func (b *totalsBuilder) storedTarget(t *total) (*queryTarget, error) {
 // countRows returns the number of rows that rebuilding the runs reads or deletes, or a
 // number above the limit.
 func (b *totalsBuilder) countRows(totals []unbuiltTotal, runs []window.Run, limit int) (n int, err error) {
-	count := func(src bucketSource) (err error) {
-		if n++; b.current.byNode {
-			b.numbers, err = b.nodesOf(b.numbers[:0], src)
-			n += len(b.numbers)
+	count := func(src bucketRows) (err error) {
+		if n++; b.currentGrouping.hasNodeRows {
+			b.nodeNumbers, err = b.appendFleetRowNodes(b.nodeNumbers[:0], src)
+			n += len(b.nodeNumbers)
 		}
 		if err == nil && n > limit {
 			return errFound
@@ -291,7 +293,7 @@ func (b *totalsBuilder) countRows(totals []unbuiltTotal, runs []window.Run, limi
 		return err
 	}
 	for _, t := range totals {
-		stored, err := b.storedTarget(t.total)
+		stored, err := b.totalAsQueryTarget(t.total)
 		if err != nil {
 			return 0, err
 		}
@@ -308,9 +310,9 @@ func (b *totalsBuilder) countRows(totals []unbuiltTotal, runs []window.Run, limi
 	return n, nil
 }
 
-// nodesOf appends the nodes of the fleet row in src to dst.
-func (b *totalsBuilder) nodesOf(dst []uint32, src bucketSource) ([]uint32, error) {
-	dst, err := rows.AppendNumbers(dst, src.row.Set, b.fileState.nodes)
+// appendFleetRowNodes appends the nodes of the fleet row in src to dst.
+func (b *totalsBuilder) appendFleetRowNodes(dst []uint32, src bucketRows) ([]uint32, error) {
+	dst, err := rows.AppendNumbers(dst, src.row.Set, b.fileState.nodeCount)
 	if err != nil {
 		return nil, b.rowError(src.tier, b.reader.metric, allNodes, src.Start, err)
 	}
@@ -319,21 +321,21 @@ func (b *totalsBuilder) nodesOf(dst []uint32, src bucketSource) ([]uint32, error
 
 // totalBucket holds the rows of a total's source metrics in one bucket.
 type totalBucket struct {
-	fleets [][]byte
-	nodes  []uint32 // unsorted, with duplicates
-	rows   []delta  // node rows, if the total has any
+	fleetSketches [][]byte
+	nodes         []uint32 // unsorted, with duplicates
+	nodeRows      []delta  // node rows, if the total has any
 }
 
-// rebuild replaces the rows of a total in one run.
-func (b *totalsBuilder) rebuild(t unbuiltTotal, tier int, run window.Run) error {
+// rebuildRun replaces the rows of a total in one run.
+func (b *totalsBuilder) rebuildRun(t unbuiltTotal, tier int, run window.Run) error {
 	if run.Span.Empty() {
 		return nil
 	}
 	nodesFrom := window.MaxTime
-	if t.grouping.byNode {
-		nodesFrom = b.fileState.dropCutoffs(false)[tier]
+	if t.grouping.hasNodeRows {
+		nodesFrom = b.fileState.rowDropCutoffs(false)[tier]
 	}
-	buckets, err := b.readMemberRows(t, run, nodesFrom)
+	buckets, err := b.readSourceRows(t, run, nodesFrom)
 	if err != nil {
 		return err
 	}
@@ -348,13 +350,13 @@ func (b *totalsBuilder) rebuild(t unbuiltTotal, tier int, run window.Run) error 
 	return nil
 }
 
-// readMemberRows reads the fleet rows of a total's source metrics in a run, and their node rows
+// readSourceRows reads the fleet rows of a total's source metrics in a run, and their node rows
 // from nodesFrom on.
-func (b *totalsBuilder) readMemberRows(t unbuiltTotal, run window.Run, nodesFrom int64) (map[int64]*totalBucket, error) {
+func (b *totalsBuilder) readSourceRows(t unbuiltTotal, run window.Run, nodesFrom int64) (map[int64]*totalBucket, error) {
 	buckets := make(map[int64]*totalBucket)
-	add := func(src bucketSource) (err error) {
+	add := func(src bucketRows) (err error) {
 		m := b.reader.queryTarget
-		if coarsenedTo(m.row.Coarsened, src.Start) > src.tier {
+		if finestTierInCoarsenedSpans(m.row.Coarsened, src.Start) > src.tier {
 			return nil // a stale row in a coarsened span, which no query reads
 		}
 		into := buckets[src.Start]
@@ -363,11 +365,11 @@ func (b *totalsBuilder) readMemberRows(t unbuiltTotal, run window.Run, nodesFrom
 			buckets[src.Start] = into
 		}
 		first := len(into.nodes)
-		if into.nodes, err = b.nodesOf(into.nodes, src); err != nil {
+		if into.nodes, err = b.appendFleetRowNodes(into.nodes, src); err != nil {
 			return err
 		}
-		into.fleets = append(into.fleets, src.row.Sketch)
-		if b.reader.rows++; src.Start < nodesFrom {
+		into.fleetSketches = append(into.fleetSketches, src.row.Sketch)
+		if b.reader.rowsRead++; src.Start < nodesFrom {
 			return nil
 		}
 		for _, node := range into.nodes[first:] {
@@ -375,8 +377,8 @@ func (b *totalsBuilder) readMemberRows(t unbuiltTotal, run window.Run, nodesFrom
 			if err != nil {
 				return err
 			}
-			into.rows = append(into.rows, delta{sketch: value, node: node})
-			b.reader.rows++
+			into.nodeRows = append(into.nodeRows, delta{sketch: value, node: node})
+			b.reader.rowsRead++
 		}
 		return nil
 	}
@@ -390,25 +392,25 @@ func (b *totalsBuilder) readMemberRows(t unbuiltTotal, run window.Run, nodesFrom
 
 // deleteRows deletes a total's fleet rows in a run, and its node rows from nodesFrom on.
 func (b *totalsBuilder) deleteRows(t *total, tier int, run window.Run, nodesFrom int64) error {
-	stored, err := b.storedTarget(t)
+	stored, err := b.totalAsQueryTarget(t)
 	if err != nil {
 		return err
 	}
-	var old []bucketSource
-	if err := b.eachRow(stored, run, func(src bucketSource) error { old = append(old, src); return nil }); err != nil {
+	var old []bucketRows
+	if err := b.eachRow(stored, run, func(src bucketRows) error { old = append(old, src); return nil }); err != nil {
 		return err
 	}
 	for _, src := range old {
-		if b.reader.rows++; src.Start >= nodesFrom {
-			if b.numbers, err = b.nodesOf(b.numbers[:0], src); err != nil {
+		if b.reader.rowsRead++; src.Start >= nodesFrom {
+			if b.nodeNumbers, err = b.appendFleetRowNodes(b.nodeNumbers[:0], src); err != nil {
 				return err
 			}
-			for _, node := range b.numbers {
+			for _, node := range b.nodeNumbers {
 				b.nodeRows(tier).Delete(rows.Key{Start: src.Start, Metric: t.number, Node: node})
 			}
-			b.reader.rows += len(b.numbers)
+			b.reader.rowsRead += len(b.nodeNumbers)
 		}
-		if err := b.deleteFleet(tier, &t.metric, src.Start); err != nil {
+		if err := b.deleteFleetRow(tier, &t.metric, src.Start); err != nil {
 			return err
 		}
 	}
@@ -417,24 +419,24 @@ func (b *totalsBuilder) deleteRows(t *total, tier int, run window.Run, nodesFrom
 
 // writeBucket writes the rows of a total in a bucket that has none.
 func (b *totalsBuilder) writeBucket(m *metric, tier int, start int64, from *totalBucket) error {
-	sortByNode(from.rows)
-	for i, rest := 0, from.rows; len(rest) > 0; i++ {
+	sortByNode(from.nodeRows)
+	for i, rest := 0, from.nodeRows; len(rest) > 0; i++ {
 		b.yielder.yield(i, yieldRows)
 		node := rest[0].node
 		for b.sketches = b.sketches[:0]; len(rest) > 0 && rest[0].node == node; rest = rest[1:] {
 			b.sketches = append(b.sketches, rest[0].sketch)
 		}
-		if err := b.merge(&b.merged, b.sketches...); err != nil {
+		if err := b.merge(&b.mergedSketch, b.sketches...); err != nil {
 			return b.rowError(tier, m, node, start, err)
 		}
-		b.nodeRows(tier).Put(rows.Key{Start: start, Metric: m.number, Node: node}, b.merged)
+		b.nodeRows(tier).Put(rows.Key{Start: start, Metric: m.number, Node: node}, b.mergedSketch)
 	}
-	if err := b.merge(&b.fleetSketch, from.fleets...); err != nil {
+	if err := b.merge(&b.fleetSketch, from.fleetSketches...); err != nil {
 		return b.rowError(tier, m, allNodes, start, err)
 	}
 	b.nodeSet.Reset()
 	for _, node := range from.nodes {
 		b.nodeSet.Add(node)
 	}
-	return b.putFleet(tier, m, start)
+	return b.putFleetRow(tier, m, start)
 }

@@ -87,12 +87,12 @@ func TestTotals_AreBuiltAfterClockRewind(t *testing.T) {
 		db.add(fleetDeltas(20 + 10*i)...)
 	}
 	mustFlush(t, db.DB)
-	db.rowsPerTx = 50
+	db.maintenanceRowsPerTx = 50
 	index, _ := db.Applied()
 	mustApply(t, db.DB, &Entry{Index: index + 1, Term: 1, ClockMs: 3_000_000, Kind: KindTick})
 	mustFlush(t, db.DB)
 	mustApply(t, db.DB, &Entry{Index: index + 2, Term: 1, ClockMs: 3_000_000, Kind: KindSetClock, SetMs: 2000})
-	db.rowsPerTx = defaultRowsPerTx
+	db.maintenanceRowsPerTx = defaultRowsPerTx
 	mustFlush(t, db.DB)
 	mustBuild(t, db.DB)
 }
@@ -125,7 +125,7 @@ func TestTotals_AreBuiltUnderLoadButNotOnAFullDisk(t *testing.T) {
 	db := newFleetDB(t, o, ClusterFormat4, 1)
 	db.add(fleetDeltas(10)...)
 	db.mu.Lock()
-	db.headLimit = db.currentHead.bytes // the head now counts as filling up
+	db.headLimitBytes = db.currentHead.sizeBytes // the head now counts as filling up
 	db.mu.Unlock()
 	if err := db.buildTotals(buildsPerTick); err != nil || db.Stats().UnbuiltTotals != 4 {
 		t.Errorf("buildTotals on a full disk: %v, %d groupings left, want all 4", err, db.Stats().UnbuiltTotals)

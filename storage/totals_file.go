@@ -12,15 +12,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// storedGrouping is the record of a grouping in the file, with the state of its builder.
-type storedGrouping struct {
+// storedTotalGrouping is the record of a grouping in the file, with the state of its builder.
+type storedTotalGrouping struct {
 	rows.Grouping
-	sliceSeconds int64 // length of the next time slice to build; 0 before the first
-	corrupt      bool  // the builder stopped at a corrupt row
+	nextSliceSeconds    int64 // length of the next time slice to build; 0 before the first
+	blockedByCorruption bool  // the builder stopped at a corrupt row
 }
 
-func readGrouping(tx *bbolt.Tx, number uint32) (rows.Grouping, error) {
-	b, err := readChecksummed(tx, rows.TableGroupings, rows.NumberKey(nil, number))
+func readTotalGrouping(tx *bbolt.Tx, number uint32) (rows.Grouping, error) {
+	b, err := readChecksummedValue(tx, rows.TableGroupings, rows.NumberKey(nil, number))
 	if err != nil {
 		return rows.Grouping{}, err
 	}
@@ -32,7 +32,7 @@ func readGrouping(tx *bbolt.Tx, number uint32) (rows.Grouping, error) {
 }
 
 func readTotalRow(tx *bbolt.Tx, number uint32) (rows.TotalRow, error) {
-	b, err := readChecksummed(tx, rows.TableTotals, rows.NumberKey(nil, number))
+	b, err := readChecksummedValue(tx, rows.TableTotals, rows.NumberKey(nil, number))
 	if err != nil {
 		return rows.TotalRow{}, err
 	}
@@ -43,19 +43,19 @@ func readTotalRow(tx *bbolt.Tx, number uint32) (rows.TotalRow, error) {
 	return t, nil
 }
 
-// hasRecord reports whether a file with this state has the record of a metric or total.
-func (s *state) hasRecord(number uint32) bool {
-	return number < s.metrics || number >= rows.FirstTotal && number-rows.FirstTotal < s.totals
+// hasMetricRecord reports whether a file with this state has the record of a metric or total.
+func (s *state) hasMetricRecord(number uint32) bool {
+	return number < s.metricCount || number >= rows.FirstTotal && number-rows.FirstTotal < s.totalCount
 }
 
 // metricNumbers yields the numbers of all metrics and then of all totals.
 func (s *state) metricNumbers(yield func(uint32) bool) {
-	for n := range s.metrics {
+	for n := range s.metricCount {
 		if !yield(n) {
 			return
 		}
 	}
-	for n := range s.totals {
+	for n := range s.totalCount {
 		if !yield(rows.FirstTotal + n) {
 			return
 		}
@@ -66,67 +66,67 @@ func (s *state) metricNumbers(yield func(uint32) bool) {
 // metrics.
 func (l *loadedFile) readTotals(tx *bbolt.Tx) error {
 	c := l.catalogue
-	for n := range l.state.groupings {
-		record, err := readGrouping(tx, n)
+	for n := range l.state.groupingCount {
+		record, err := readTotalGrouping(tx, n)
 		if err != nil {
 			return err
 		}
-		f := c.families[record.Name]
-		if f == nil || f.labels == nil || record.Label != "" && f.labels[record.Label] == nil {
+		f := c.familiesByName[record.Name]
+		if f == nil || f.labelIndexes == nil || record.Label != "" && f.labelIndexes[record.Label] == nil {
 			return newDamagedError(rows.TableGroupings, fmt.Sprint("grouping ", n), fmt.Errorf("catalogue has no metrics named %q with the label %q", record.Name, record.Label))
 		}
-		c.newGrouping(f, record.Label, record.ByNode)
-		l.groupings = append(l.groupings, storedGrouping{Grouping: record})
+		c.newTotalGrouping(f, record.Label, record.ByNode)
+		l.totalGroupings = append(l.totalGroupings, storedTotalGrouping{Grouping: record})
 	}
-	for n := range l.state.totals {
+	for n := range l.state.totalCount {
 		row, err := readTotalRow(tx, rows.FirstTotal+n)
 		if err != nil {
 			return err
 		}
-		if row.Grouping >= l.state.groupings || c.groupings[row.Grouping].byValue[row.Value] != nil || len(row.Ends) != len(l.cluster.Tiers) {
+		if row.Grouping >= l.state.groupingCount || c.totalGroupings[row.Grouping].totalsByLabelValue[row.Value] != nil || len(row.Ends) != len(l.cluster.Tiers) {
 			return newDamagedError(rows.TableTotals, fmt.Sprint("total ", n), errors.New("total has an unknown grouping, is listed twice, or has the wrong number of tiers"))
 		}
-		c.newTotal(c.groupings[row.Grouping], row.Value)
+		c.newTotal(c.totalGroupings[row.Grouping], row.Value)
 	}
-	for n, g := range c.groupings {
-		if !l.groupings[n].Retired {
-			c.activate(g)
+	for n, g := range c.totalGroupings {
+		if !l.totalGroupings[n].Retired {
+			c.activateGrouping(g)
 		}
 	}
-	if len(c.totals) > int(l.state.totals) {
-		return newDamagedError(rows.TableTotals, c.totals[l.state.totals].name, rows.ErrMissing)
+	if len(c.totals) > int(l.state.totalCount) {
+		return newDamagedError(rows.TableTotals, c.totals[l.state.totalCount].name, rows.ErrMissing)
 	}
 	return nil
 }
 
 // totalRow returns the stored record of a total as a MetricRow in which only Ends is set.
 func (f *flusher) totalRow(t *total) (*rows.MetricRow, error) {
-	if !f.db.durable.state.hasRecord(t.number) {
+	if !f.db.durable.state.hasMetricRecord(t.number) {
 		return &rows.MetricRow{Ends: make([]rows.Ends, len(f.tiers))}, nil
 	}
 	row, err := readMetricRow(f.w.Tx, t.number)
 	return &row, err
 }
 
-// grouping returns the record that this transaction will store for a grouping.
-func (f *flusher) grouping(g *grouping) *storedGrouping {
-	if f.groupings[g.number] == nil {
-		record := storedGrouping{Grouping: rows.Grouping{Name: g.family.name, Label: g.label, ByNode: g.byNode}}
-		if stored := f.db.durable.groupings; int(g.number) < len(stored) {
+// groupingRecord returns the record that this transaction will store for a grouping.
+func (f *flusher) groupingRecord(g *totalGrouping) *storedTotalGrouping {
+	if f.changedGroupings[g.number] == nil {
+		record := storedTotalGrouping{Grouping: rows.Grouping{Name: g.family.name, Label: g.label, ByNode: g.hasNodeRows}}
+		if stored := f.db.durable.totalGroupings; int(g.number) < len(stored) {
 			record = stored[g.number]
 		}
-		f.groupings[g.number] = &record
+		f.changedGroupings[g.number] = &record
 	}
-	return f.groupings[g.number]
+	return f.changedGroupings[g.number]
 }
 
-// beginTotals prepares the records of the totals and groupings that the head has added or changed.
-func (f *flusher) beginTotals() error {
-	for _, g := range f.frozen.groupings {
-		record := f.grouping(g)
+// prepareTotalRecords prepares the records of the totals and groupings that the head has added or changed.
+func (f *flusher) prepareTotalRecords() error {
+	for _, g := range f.frozenHead.changedGroupings {
+		record := f.groupingRecord(g)
 		record.Retired, record.Unbuilt = g.retired, allTime // safe without DB.mu: only freezeHead changes g.retired
 	}
-	for n := f.fileState.totals; n < f.newState.totals; n++ {
+	for n := f.fileState.totalCount; n < f.newState.totalCount; n++ {
 		if _, err := f.metricRow(f.db.metricByNumber(rows.FirstTotal + n)); err != nil {
 			return err
 		}
@@ -144,13 +144,13 @@ func (f *flusher) invalidateTotals(number uint32, r *removal) error {
 		return err
 	}
 	f.db.mu.RLock()
-	span, groupings := r.span.Intersect(m.extent), m.family.groupings
+	span, groupings := r.span.Intersect(m.valueSpan), m.family.totalGroupings
 	f.db.mu.RUnlock()
 	for _, c := range row.Coarsened {
 		span = enclosingSpan(span, c.Span)
 	}
 	for _, g := range groupings {
-		if record := f.grouping(g); !record.Retired {
+		if record := f.groupingRecord(g); !record.Retired {
 			record.Unbuilt = enclosingSpan(record.Unbuilt, span).Intersect(allTime)
 		}
 	}
@@ -169,23 +169,23 @@ func enclosingSpan(a, b window.Span) window.Span {
 }
 
 func (f *flusher) writeGroupings() {
-	for _, number := range slices.Sorted(maps.Keys(f.groupings)) {
-		f.w.Put(rows.TableGroupings, rows.NumberKey(nil, number), f.groupings[number].Append(nil))
+	for _, number := range slices.Sorted(maps.Keys(f.changedGroupings)) {
+		f.w.Put(rows.TableGroupings, rows.NumberKey(nil, number), f.changedGroupings[number].Append(nil))
 	}
 }
 
-// commitGroupings updates the cached grouping records after a commit. writeLock is held.
-func (db *DB) commitGroupings(changed map[uint32]*storedGrouping) {
+// cacheCommittedGroupings updates the cached grouping records after a commit. writeLock is held.
+func (db *DB) cacheCommittedGroupings(changed map[uint32]*storedTotalGrouping) {
 	d := &db.durable
-	d.groupings = append(d.groupings, make([]storedGrouping, int(d.state.groupings)-len(d.groupings))...)
+	d.totalGroupings = append(d.totalGroupings, make([]storedTotalGrouping, int(d.state.groupingCount)-len(d.totalGroupings))...)
 	for number, record := range changed {
-		d.groupings[number] = *record
+		d.totalGroupings[number] = *record
 	}
 	unbuilt := 0
-	for i := range d.groupings {
-		if g := &d.groupings[i]; !g.Retired && !g.Unbuilt.Empty() {
+	for i := range d.totalGroupings {
+		if g := &d.totalGroupings[i]; !g.Retired && !g.Unbuilt.Empty() {
 			unbuilt++
 		}
 	}
-	db.unbuiltGroupings.Store(int64(unbuilt))
+	db.unbuiltGroupingCount.Store(int64(unbuilt))
 }

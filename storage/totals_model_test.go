@@ -12,7 +12,7 @@ import (
 )
 
 // eagerTotals gives the few label sets of a test every kind of total.
-var eagerTotals = totalsPolicy{setsPerValue: 2, setsPerNode: 2, maxLabels: 2}
+var eagerTotals = totalsPolicy{minLabelSetsPerValue: 2, minLabelSetsPerNode: 2, maxLabels: 2}
 
 // genLabelSet draws label sets of m that arrive over time, so that labels gain and lose
 // their totals.
@@ -27,7 +27,7 @@ var genOpenSelector = rapid.SampledFrom([]string{
 
 // build runs the totals builder, partly or to completion.
 func (m *tierMachine) build() {
-	m.db.rowsPerTx = rapid.SampledFrom([]int{0, 3, 1 << 16, 1 << 16}).Draw(m.t, "work")
+	m.db.maintenanceRowsPerTx = rapid.SampledFrom([]int{0, 3, 1 << 16, 1 << 16}).Draw(m.t, "work")
 	if err := m.db.buildTotals(rapid.SampledFrom([]int{1, 5, 30}).Draw(m.t, "transactions")); err != nil {
 		m.t.Fatalf("buildTotals: %v", err)
 	}

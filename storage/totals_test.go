@@ -141,7 +141,7 @@ func TestTotals_BuilderSurvivesCrashes(t *testing.T) {
 	newest, all := window.Query{Metric: "lat{*}", Span: spanOf(30, 40), ByNode: true}, window.Query{Metric: "lat{*}", ByNode: true}
 	newestFirst := false
 	for crashes := 0; db.Stats().UnbuiltTotals > 0; crashes++ {
-		db.rowsPerTx = 0
+		db.maintenanceRowsPerTx = 0
 		if err := db.buildTotals(1); err != nil || crashes > 200 {
 			t.Fatalf("buildTotals after %d crashes: %v", crashes, err)
 		}
@@ -189,7 +189,7 @@ func TestTotals_AreRetiredForALabelWithManyValues(t *testing.T) {
 	}
 	defer v.close()
 	for _, total := range db.catalogue.totals {
-		row, err := v.fileRow(&total.metric)
+		row, err := v.storedMetricRow(&total.metric)
 		if got, want := row.EndsOf(0).Some, total.grouping.label != "route"; err != nil || got != want {
 			t.Errorf("%s has rows: %v, %v, want %v", total.name, got, err, want)
 		}
@@ -275,12 +275,12 @@ func TestTotals_AreConsistentUnderLoad(t *testing.T) {
 }
 
 func TestState_WithTotalsIsPinned(t *testing.T) {
-	s := state{groupings: 2, totals: 300}
+	s := state{groupingCount: 2, totalCount: 300}
 	s.initTiers(1)
 	// The record has empty optional sections, followed by the numbers of groupings and totals.
 	const end = "0000" + "00" + "00" + "00" + "00" + "0000" + "02" + "ac02"
 	got, err := parseState(s.append(nil))
-	if text := fmt.Sprintf("%x", s.append(nil)); !strings.HasSuffix(text, end) || err != nil || got.groupings != 2 || got.totals != 300 {
+	if text := fmt.Sprintf("%x", s.append(nil)); !strings.HasSuffix(text, end) || err != nil || got.groupingCount != 2 || got.totalCount != 300 {
 		t.Errorf("state %s is read as %+v, %v, want it to end in %s", text, got, err, end)
 	}
 }
@@ -305,8 +305,8 @@ func TestTotals_UseTheSumsOfBatches(t *testing.T) {
 	index, _ := db.Applied()
 	mustApply(t, db.DB, batches(index+1, 1000, batch(100, 1, 0, all[0], all[1]), batch(101, 1, 0, all[2], all[4], all[3], all[5])))
 	var summed []int
-	for i, d := range db.currentHead.bucket(rows.FirstTotal, 10).deltas {
-		if d.batchMerge != nil {
+	for i, d := range db.currentHead.ensureBucket(rows.FirstTotal, 10).deltas {
+		if d.mergedWithBatch != nil {
 			summed = append(summed, i)
 		}
 	}

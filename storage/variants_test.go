@@ -53,7 +53,7 @@ func TestVariants_QuarantineRules(t *testing.T) {
 	check("quarantine of one service", 6, 1)
 	rule("lat", true)
 	check("wider release", 8, 0)
-	text, err := selectorOf(`lat{job!="cart"}`).Narrow("lat")
+	text, err := parseSelector(`lat{job!="cart"}`).Narrow("lat")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -57,8 +57,8 @@ func CheckFile(ctx context.Context, path string, progress func(records uint64)) 
 }
 
 func checkFile(ctx context.Context, path string, progress func(uint64)) (Report, error) {
-	v := verifier{ctx: ctx, progress: progress, checkFreePages: true}
-	converted, err := v.convertOld(path)
+	v := verifier{ctx: ctx, onProgress: progress, checkFreePages: true}
+	converted, err := v.migrateOldLayoutToCopy(path)
 	if err != nil || len(v.Damaged) > 0 {
 		return v.Report, err
 	}
@@ -69,9 +69,9 @@ func checkFile(ctx context.Context, path string, progress func(uint64)) (Report,
 	return v.Report, err
 }
 
-// convertOld returns the path of a converted copy if the file is from an earlier release. If it
+// migrateOldLayoutToCopy returns the path of a converted copy if the file is from an earlier release. If it
 // finds corruption, it adds that to the report and returns "".
-func (v *verifier) convertOld(path string) (converted string, err error) {
+func (v *verifier) migrateOldLayoutToCopy(path string) (converted string, err error) {
 	g, err := boltfile.OpenToRead(path)
 	if err != nil || g.Check() != nil { // a failed Check closes the file
 		return "", nil //nolint:nilerr // the main check reports the error
@@ -81,24 +81,24 @@ func (v *verifier) convertOld(path string) (converted string, err error) {
 		return "", nil
 	}
 	c := newConversion(v.ctx, g)
-	c.onCorrupt = func(d *DamagedError) error { v.addCorrupt(d); return nil }
-	if v.progress != nil {
-		c.progress = func() { v.progress(0) } // records are counted later, in the converted copy
+	c.onCorrupt = func(d *DamagedError) error { v.addCorruptRecord(d); return nil }
+	if v.onProgress != nil {
+		c.onProgress = func() { v.onProgress(0) } // records are counted later, in the converted copy
 	}
-	converted, err = temporaryCopy(c)
+	converted, err = migrateToTempFile(c)
 	var damaged *DamagedError
 	switch {
 	case errors.As(err, &damaged):
-		v.addCorrupt(damaged)
+		v.addCorruptRecord(damaged)
 	case errors.Is(err, fileops.ErrPages):
-		v.addCorrupt(newDamagedError(c.table, "pages", err))
+		v.addCorruptRecord(newDamagedError(c.currentTable, "pages", err))
 	case err != nil || len(v.Damaged) == 0:
 		return converted, err
 	default:
-		v.Records = c.records
+		v.Records = c.recordCount
 		err = g.View(func(tx *bbolt.Tx) (err error) { v.State, err = readFlushedState(tx); return err })
 		if errors.As(err, &damaged) {
-			v.addCorrupt(damaged)
+			v.addCorruptRecord(damaged)
 			err = nil
 		}
 		return "", errors.Join(err, os.Remove(converted))
@@ -122,7 +122,7 @@ func (db *DB) Check(ctx context.Context, progress func(records uint64)) (Report,
 		return Report{}, err
 	}
 	defer file.Release()
-	v := verifier{ctx: ctx, db: db, progress: progress}
+	v := verifier{ctx: ctx, db: db, onProgress: progress}
 	check := func(tx *bbolt.Tx) error { return v.check(tx, file.Disk) }
 	if err := fileops.Guard(func() error { return file.View(check) }); err != nil {
 		return Report{}, err
@@ -135,41 +135,41 @@ func (db *DB) Check(ctx context.Context, progress func(records uint64)) (Report,
 // from it.
 type verifier struct {
 	Report
-	ctx            context.Context
-	db             *DB // nil when checking a closed file
-	progress       func(uint64)
-	checkFreePages bool // true if the file has no writer, so its free list is stable
-	abortErr       error
-	inconsistency  *DamagedError // the first failed consistency check
+	ctx                context.Context
+	db                 *DB // nil when checking a closed file
+	onProgress         func(uint64)
+	checkFreePages     bool // true if the file has no writer, so its free list is stable
+	abortErr           error
+	firstInconsistency *DamagedError // the first failed consistency check
 
 	loadedFile
-	tx               *bbolt.Tx
-	series           map[rows.SeriesKey]*rows.Counters // counters recomputed from the base tier's node rows
-	metrics          map[uint32]*rows.MetricRow        // counters recomputed from the base tier's fleet rows
-	nodes            map[uint32]uint32                 // number of series per metric
-	totals           []totalCheck
-	rows             *rows.Reader
-	fleetDropCutoffs []int64                   // per tier, the time from which fleet rows must exist
-	rollupChecks     []map[uint32]*rollUpCheck // indexed by tier, then keyed by metric number
-	coarsened        map[uint32][]rows.Coarsened
+	tx                       *bbolt.Tx
+	recomputedSeriesCounters map[rows.SeriesKey]*rows.Counters // counters recomputed from the base tier's node rows
+	recomputedMetricRows     map[uint32]*rows.MetricRow        // counters recomputed from the base tier's fleet rows
+	seriesCountByMetric      map[uint32]uint32                 // number of series per metric
+	totalChecks              []totalCheck
+	rowReader                *rows.Reader
+	fleetDropCutoffs         []int64                   // per tier, the time from which fleet rows must exist
+	rollupChecks             []map[uint32]*rollUpCheck // indexed by tier, then keyed by metric number
+	coarsenedSpansByMetric   map[uint32][]rows.Coarsened
 
 	// State of the tier being checked.
 	tier                    int
 	width                   window.Width
 	fleetCutoff, nodeCutoff int64                // times from which fleet rows and node rows must exist
-	ends                    map[uint32]rows.Ends // first and last fleet row found per metric
+	firstAndLastRowByMetric map[uint32]rows.Ends // first and last fleet row found per metric
 	// per metric, finds the fleet row for each bucket of node rows
-	cursors                 map[uint32]*rows.FleetCursor
-	fleetValues, nodeValues uint64   // values in the fleet rows that have node rows, and in those node rows
-	remainingNodes          []uint32 // nodes still expected in the current bucket
-	bucketValues            uint64   // values in the current bucket's node rows so far
-	bucketKey               rows.Key // key of the current bucket
-	wantBucketValues        uint64   // values in the current bucket's fleet row
+	fleetCursorsByMetric                  map[uint32]*rows.FleetCursor
+	fleetRowValueCount, nodeRowValueCount uint64   // values in the fleet rows that have node rows, and in those node rows
+	remainingNodes                        []uint32 // nodes still expected in the current bucket
+	bucketValueCount                      uint64   // values in the current bucket's node rows so far
+	bucketKey                             rows.Key // key of the current bucket
+	wantBucketValueCount                  uint64   // values in the current bucket's fleet row
 }
 
 // rollUpCheck counts a metric's values in a tier and in the next finer one, over the time for which
 // both have rows.
-type rollUpCheck struct{ coarse, fine uint64 }
+type rollUpCheck struct{ valuesInTier, valuesInFinerTier uint64 }
 
 // progressEvery is the number of records between two progress reports and checks for cancellation.
 const progressEvery = 4096
@@ -179,8 +179,8 @@ func (v *verifier) countRecord() error {
 	if v.Records++; v.Records%progressEvery != 0 {
 		return nil
 	}
-	if v.progress != nil {
-		v.progress(v.Records)
+	if v.onProgress != nil {
+		v.onProgress(v.Records)
 	}
 	return v.checkAborted()
 }
@@ -190,8 +190,8 @@ func (v *verifier) countRecord() error {
 func (v *verifier) checkAborted() error {
 	if v.abortErr = v.ctx.Err(); v.abortErr == nil && v.db != nil {
 		select {
-		case <-v.db.done:
-			v.abortErr = v.db.stopReason()
+		case <-v.db.stopped:
+			v.abortErr = v.db.stoppedError()
 		default:
 		}
 	}
@@ -207,50 +207,50 @@ func (v *verifier) check(tx *bbolt.Tx, file *os.File) error {
 	// Check the pages first, because bbolt may crash on a corrupt one.
 	if err := boltfile.CheckPages(tx, file, v.checkFreePages, v.checkAborted); err != nil {
 		if v.abortErr == nil {
-			v.addCorrupt(newDamagedError("all", "pages", err))
+			v.addCorruptRecord(newDamagedError("all", "pages", err))
 		}
 		return v.abortErr
 	}
-	v.tx, v.rows = tx, &rows.Reader{Tx: tx}
+	v.tx, v.rowReader = tx, &rows.Reader{Tx: tx}
 	err := fileops.Guard(func() error { return v.read(tx) })
 	if err != nil && !errors.As(err, new(*DamagedError)) && !errors.Is(err, fileops.ErrPages) {
 		return err // not a state file, or an unsupported version
 	}
 	v.checkConsistency(func() error { return err })
 	if err == nil {
-		v.Records = uint64(v.state.nodes) + uint64(v.state.marks) + v.state.livenessRows + uint64(v.state.groupings) + uint64(v.state.totals) +
-			uint64(v.storedProducers.fileRows) + uint64(len(v.cluster.Tiers)) + metaRecords
+		v.Records = uint64(v.state.nodeCount) + uint64(v.state.markCount) + v.state.livenessRowCount + uint64(v.state.groupingCount) + uint64(v.state.totalCount) +
+			uint64(v.storedProducers.storedRowCount) + uint64(len(v.cluster.Tiers)) + metaRecords
 		v.checkTables()
 	} else {
 		v.catalogue = nil
 		v.checkRecordsOnly()
 	}
-	if v.abortErr != nil || v.inconsistency == nil {
+	if v.abortErr != nil || v.firstInconsistency == nil {
 		return v.abortErr
 	}
 	for _, d := range v.Damaged {
-		if d.Table == v.inconsistency.Table {
+		if d.Table == v.firstInconsistency.Table {
 			return nil // the inconsistency most likely follows from this corrupt record
 		}
 	}
-	v.addCorrupt(v.inconsistency) // every record is valid, but one is missing or extra
+	v.addCorruptRecord(v.firstInconsistency) // every record is valid, but one is missing or extra
 	return nil
 }
 
 // checkConsistency runs a check across records and keeps its failure, unless an earlier one has
 // failed.
 func (v *verifier) checkConsistency(check func() error) {
-	if v.inconsistency != nil || v.abortErr != nil {
+	if v.firstInconsistency != nil || v.abortErr != nil {
 		return
 	}
-	if err := fileops.Guard(check); err != nil && !errors.As(err, &v.inconsistency) {
-		v.inconsistency = newDamagedError("all", "records", err)
+	if err := fileops.Guard(check); err != nil && !errors.As(err, &v.firstInconsistency) {
+		v.firstInconsistency = newDamagedError("all", "records", err)
 	}
 }
 
-// addCorrupt adds a corrupt record to the report.
-func (v *verifier) addCorrupt(d *DamagedError) {
-	v.inconsistency = cmp.Or(v.inconsistency, d)
+// addCorruptRecord adds a corrupt record to the report.
+func (v *verifier) addCorruptRecord(d *DamagedError) {
+	v.firstInconsistency = cmp.Or(v.firstInconsistency, d)
 	if len(v.Damaged) >= MaxDamaged {
 		v.More++
 		return
@@ -265,25 +265,25 @@ func (v *verifier) checkTables() {
 		v.State, err = readFlushedState(v.tx)
 		return err
 	})
-	v.series, v.metrics, v.nodes = make(map[rows.SeriesKey]*rows.Counters), make(map[uint32]*rows.MetricRow), make(map[uint32]uint32)
-	v.fleetDropCutoffs = v.state.dropCutoffs(true)
-	v.checkConsistency(v.readCoarsened)
-	v.beginTotals()
+	v.recomputedSeriesCounters, v.recomputedMetricRows, v.seriesCountByMetric = make(map[rows.SeriesKey]*rows.Counters), make(map[uint32]*rows.MetricRow), make(map[uint32]uint32)
+	v.fleetDropCutoffs = v.state.rowDropCutoffs(true)
+	v.checkConsistency(v.loadCoarsenedSpans)
+	v.prepareTotalChecks()
 	for tier := range v.cluster.Tiers {
 		v.tier, v.width = tier, v.cluster.Tiers[tier].Width
-		v.fleetCutoff, v.nodeCutoff = v.fleetDropCutoffs[tier], v.state.dropCutoffs(false)[tier]
-		v.ends, v.cursors = make(map[uint32]rows.Ends), make(map[uint32]*rows.FleetCursor)
-		v.fleetValues, v.nodeValues, v.remainingNodes, v.bucketValues, v.wantBucketValues = 0, 0, v.remainingNodes[:0], 0, 0
+		v.fleetCutoff, v.nodeCutoff = v.fleetDropCutoffs[tier], v.state.rowDropCutoffs(false)[tier]
+		v.firstAndLastRowByMetric, v.fleetCursorsByMetric = make(map[uint32]rows.Ends), make(map[uint32]*rows.FleetCursor)
+		v.fleetRowValueCount, v.nodeRowValueCount, v.remainingNodes, v.bucketValueCount, v.wantBucketValueCount = 0, 0, v.remainingNodes[:0], 0, 0
 		v.eachFleetRow()
 		v.checkBlocks(rows.NodeTable(v.width), v.checkNodeRow, func(r rows.Record) error { return checkSketch(r.Value) })
-		v.checkConsistency(v.endBucket)
-		v.checkConsistency(v.endTier)
-		v.checkConsistency(v.endTotals)
+		v.checkConsistency(v.finishBucketCheck)
+		v.checkConsistency(v.finishTierChecks)
+		v.checkConsistency(v.finishTotalChecks)
 	}
 	v.checkBlocks(rows.TableSeries, v.checkSeriesRow, nil)
-	v.checkConsistency(v.endSeries)
+	v.checkConsistency(v.checkAllSeriesHaveCounters)
 	v.checkValues(rows.TableMetrics, v.checkMetricRow)
-	v.checkConsistency(v.checkUnexpected)
+	v.checkConsistency(v.checkTableNamesAndCounts)
 }
 
 // checkRecordsOnly checks each record in isolation, for a file that could not be loaded.
@@ -295,7 +295,7 @@ func (v *verifier) checkRecordsOnly() {
 			return nil
 		})
 	}); err != nil {
-		v.addCorrupt(newDamagedError("all", "tables", err))
+		v.addCorruptRecord(newDamagedError("all", "tables", err))
 	}
 	for _, table := range tables {
 		if rows.InBlocks(table) {
@@ -306,12 +306,12 @@ func (v *verifier) checkRecordsOnly() {
 	}
 }
 
-// endTier runs the checks for a whole tier. Fleet rows and node rows must hold the same number of
+// finishTierChecks runs the checks for a whole tier. Fleet rows and node rows must hold the same number of
 // values, each metric's first and last row must exist, and the tier must hold as many values as the
 // finer rows it was rolled up from.
-func (v *verifier) endTier() error {
-	if v.fleetValues != v.nodeValues {
-		return newDamagedError(rows.NodeTable(v.width), "all", fmt.Errorf("node rows hold %d values, but the fleet rows hold %d", v.nodeValues, v.fleetValues))
+func (v *verifier) finishTierChecks() error {
+	if v.fleetRowValueCount != v.nodeRowValueCount {
+		return newDamagedError(rows.NodeTable(v.width), "all", fmt.Errorf("node rows hold %d values, but the fleet rows hold %d", v.nodeRowValueCount, v.fleetRowValueCount))
 	}
 	table := rows.FleetTable(v.width)
 	for n := range v.state.metricNumbers {
@@ -319,12 +319,12 @@ func (v *verifier) endTier() error {
 		if err != nil {
 			return err
 		}
-		if !endsAgree(row.EndsOf(v.tier), v.ends[n], v.fleetCutoff) {
-			return newDamagedError(table, fmt.Sprintf("metric %q", v.catalogue.byNumber(n).name), errEndsMissing)
+		if !firstAndLastRowsMatch(row.EndsOf(v.tier), v.firstAndLastRowByMetric[n], v.fleetCutoff) {
+			return newDamagedError(table, fmt.Sprintf("metric %q", v.catalogue.metricOrTotalByNumber(n).name), errEndsMissing)
 		}
 		// During a removal the tiers are cleaned one after the other.
-		if c := v.rollupChecks[v.tier][n]; c != nil && c.coarse != c.fine && !v.beingRemoved(n) {
-			return newDamagedError(table, fmt.Sprintf("metric %q", row.Name), fmt.Errorf("tier holds %d values, but the finer tier holds %d", c.coarse, c.fine))
+		if c := v.rollupChecks[v.tier][n]; c != nil && c.valuesInTier != c.valuesInFinerTier && !v.hasPendingRemoval(n) {
+			return newDamagedError(table, fmt.Sprintf("metric %q", row.Name), fmt.Errorf("tier holds %d values, but the finer tier holds %d", c.valuesInTier, c.valuesInFinerTier))
 		}
 	}
 	return nil
@@ -332,28 +332,28 @@ func (v *verifier) endTier() error {
 
 var errEndsMissing = errors.New("the metric's first or last rows are missing")
 
-// endsAgree reports whether the first and last row in a metric's record match the rows found at or
+// firstAndLastRowsMatch reports whether the first and last row in a metric's record match the rows found at or
 // after from.
-func endsAgree(named, found rows.Ends, from int64) bool {
+func firstAndLastRowsMatch(named, found rows.Ends, from int64) bool {
 	if found.Some {
 		return named.Some && named.Last == found.Last && (named.First == found.First || named.First < from)
 	}
 	return !named.Some || named.Last < from
 }
 
-// readCoarsened loads the coarsened spans, which the comparison of tiers must skip.
-func (v *verifier) readCoarsened() error {
+// loadCoarsenedSpans loads the coarsened spans, which the comparison of tiers must skip.
+func (v *verifier) loadCoarsenedSpans() error {
 	for range v.cluster.Tiers {
 		v.rollupChecks = append(v.rollupChecks, make(map[uint32]*rollUpCheck))
 	}
-	v.coarsened = make(map[uint32][]rows.Coarsened)
+	v.coarsenedSpansByMetric = make(map[uint32][]rows.Coarsened)
 	for _, m := range v.catalogue.metrics {
-		if m.coarsened {
+		if m.hasCoarsenedSpans {
 			row, err := readMetricRow(v.tx, m.number)
 			if err != nil {
 				return err
 			}
-			v.coarsened[m.number] = row.Coarsened
+			v.coarsenedSpansByMetric[m.number] = row.Coarsened
 		}
 	}
 	return nil
@@ -362,7 +362,7 @@ func (v *verifier) readCoarsened() error {
 // rollUpCheckOf returns the check that compares a tier with the next finer one, nil if these do not
 // both have rows of a metric at a time.
 func (v *verifier) rollUpCheckOf(tier int, metric uint32, start int64) *rollUpCheck {
-	if tier == 0 || tier == len(v.rollupChecks) || start < v.fleetDropCutoffs[tier-1] || start >= v.state.rolledUp[tier] || coarsenedTo(v.coarsened[metric], start) >= tier {
+	if tier == 0 || tier == len(v.rollupChecks) || start < v.fleetDropCutoffs[tier-1] || start >= v.state.rolledUpUntil[tier] || finestTierInCoarsenedSpans(v.coarsenedSpansByMetric[metric], start) >= tier {
 		return nil
 	}
 	c := v.rollupChecks[tier][metric]
@@ -373,10 +373,10 @@ func (v *verifier) rollUpCheckOf(tier int, metric uint32, start int64) *rollUpCh
 	return c
 }
 
-// beingRemoved reports whether a pending removal still has to delete rows that the metric's
+// hasPendingRemoval reports whether a pending removal still has to delete rows that the metric's
 // counters already exclude.
-func (v *verifier) beingRemoved(metric uint32) bool {
-	return anyRemovalAffects(v.state.removals, func(n uint32) bool { return n == metric })
+func (v *verifier) hasPendingRemoval(metric uint32) bool {
+	return anyRemovalAffects(v.state.pendingRemovals, func(n uint32) bool { return n == metric })
 }
 
 // checkRecord checks one record. It uses together until a consistency check has failed, and alone
@@ -385,15 +385,15 @@ func (v *verifier) checkRecord(damaged func(error) *DamagedError, together, alon
 	if err := v.countRecord(); err != nil {
 		return err
 	}
-	if v.inconsistency == nil {
+	if v.firstInconsistency == nil {
 		err := together()
 		if err == nil {
 			return nil
 		}
-		v.inconsistency = damaged(err)
+		v.firstInconsistency = damaged(err)
 	}
 	if err := alone(); err != nil {
-		v.addCorrupt(damaged(err))
+		v.addCorruptRecord(damaged(err))
 	}
 	return nil
 }
@@ -404,7 +404,7 @@ func (v *verifier) checkTable(name string, check func() error) {
 		return
 	}
 	if err := fileops.Guard(check); err != nil && v.abortErr == nil {
-		v.addCorrupt(newDamagedError(name, "pages", err))
+		v.addCorruptRecord(newDamagedError(name, "pages", err))
 	}
 }
 
@@ -429,7 +429,7 @@ func (v *verifier) checkBlocks(table string, together, alone func(rows.Record) e
 		alone = func(rows.Record) error { return nil }
 	}
 	v.checkTable(table, func() error {
-		return v.rows.Blocks(table).Check(func(r rows.Record) error {
+		return v.rowReader.Blocks(table).Check(func(r rows.Record) error {
 			return v.checkRecord(func(err error) *DamagedError { return v.rowError(table, r.Key, err) },
 				func() error { return together(r) }, func() error { return alone(r) })
 		}, func(key []byte, err error) error { return v.reportCorruptBlock(table, key, err) })
@@ -440,7 +440,7 @@ func (v *verifier) checkBlocks(table string, together, alone func(rows.Record) e
 func (v *verifier) eachFleetRow() {
 	table := rows.FleetTable(v.width)
 	v.checkTable(table, func() error {
-		return v.rows.Fleet(v.width).Check(func(metric uint32, row rows.FleetRowAt) error {
+		return v.rowReader.Fleet(v.width).Check(func(metric uint32, row rows.FleetRowAt) error {
 			k := rows.Key{Start: row.Start, Metric: metric, Node: allNodes}
 			return v.checkRecord(func(err error) *DamagedError { return v.rowError(table, k, err) },
 				func() error { return v.checkFleetRow(k, row.FleetRow) }, func() error { return checkSketch(row.Sketch) })

@@ -163,7 +163,7 @@ func deletingFixture(t testing.TB) string {
 		t.Fatal(err)
 	}
 	db := mustOpen(t, path, manualFlush(t))
-	db.rowsPerTx = 1
+	db.maintenanceRowsPerTx = 1
 	index, _ := db.Applied()
 	mustApply(t, db, deletion(index+1, 700_000, "m", window.Span{From: 0, To: 10}, "node-1*"))
 	mustFlush(t, db)
@@ -249,7 +249,7 @@ func editFile(t *testing.T, path string, change func(w *rows.Writer) error) {
 	}
 	defer b.Close()
 	err = b.Update(func(tx *bbolt.Tx) error {
-		w := newWriter(tx)
+		w := newRowWriter(tx)
 		return errors.Join(change(w), w.Flush())
 	})
 	if err != nil {

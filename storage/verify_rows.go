@@ -14,13 +14,13 @@ import (
 )
 
 func (v *verifier) checkBucket(metric uint32, start int64) error {
-	if !v.state.hasRecord(metric) || start+int64(v.width) <= window.MinTime || start >= window.MaxTime || v.width.Floor(start) != start {
+	if !v.state.hasMetricRecord(metric) || start+int64(v.width) <= window.MinTime || start >= window.MaxTime || v.width.Floor(start) != start {
 		return fmt.Errorf("invalid row key: metric %d, start %d", metric, start)
 	}
 	return nil
 }
 
-func (v *verifier) sketchCount(b []byte) (uint64, error) {
+func (v *verifier) sketchValueCount(b []byte) (uint64, error) {
 	h, err := sketch.ReadCompactHeader(b)
 	switch {
 	case err != nil:
@@ -37,39 +37,39 @@ func (v *verifier) checkFleetRow(k rows.Key, row rows.FleetRow) error {
 	if err := v.checkBucket(k.Metric, k.Start); err != nil {
 		return err
 	}
-	if _, err := rows.CheckNodeSet(row.Set, v.state.nodes); err != nil {
+	if _, err := rows.CheckNodeSet(row.Set, v.state.nodeCount); err != nil {
 		return err
 	}
-	count, err := v.sketchCount(row.Sketch)
+	count, err := v.sketchValueCount(row.Sketch)
 	if err != nil {
 		return err
 	}
 	if k.Start < v.fleetCutoff {
 		return nil // the row has expired and will be dropped
 	}
-	ends := v.ends[k.Metric]
+	ends := v.firstAndLastRowByMetric[k.Metric]
 	ends.Extend(k.Start)
-	v.ends[k.Metric] = ends
-	if k.Start >= v.nodeCutoff && v.catalogue.byNumber(k.Metric).hasNodeRows() {
-		v.fleetValues += count
+	v.firstAndLastRowByMetric[k.Metric] = ends
+	if k.Start >= v.nodeCutoff && v.catalogue.metricOrTotalByNumber(k.Metric).hasNodeRows() {
+		v.fleetRowValueCount += count
 	}
 	// a total is compared with its source metrics instead
 	if v.addToTotalChecks(k, count); k.Metric >= rows.FirstTotal {
 		return nil
 	}
 	if c := v.rollUpCheckOf(v.tier, k.Metric, k.Start); c != nil {
-		c.coarse += count
+		c.valuesInTier += count
 	}
 	if c := v.rollUpCheckOf(v.tier+1, k.Metric, k.Start); c != nil {
-		c.fine += count
+		c.valuesInFinerTier += count
 	}
 	if v.tier > 0 {
 		return nil
 	}
-	m := v.metrics[k.Metric]
+	m := v.recomputedMetricRows[k.Metric]
 	if m == nil {
 		m = &rows.MetricRow{Name: v.catalogue.metrics[k.Metric].name}
-		v.metrics[k.Metric] = m
+		v.recomputedMetricRows[k.Metric] = m
 	}
 	m.Add(count, k.Start, false)
 	return nil
@@ -78,14 +78,14 @@ func (v *verifier) checkFleetRow(k rows.Key, row rows.FleetRow) error {
 func (v *verifier) checkNodeRow(r rows.Record) error {
 	k, value := r.Key, r.Value
 	if k.Start < v.nodeCutoff || v.state.inPartialRollup(v.tier, v.width, k) {
-		_, err := v.sketchCount(value)
+		_, err := v.sketchValueCount(value)
 		return err // the row has expired, or belongs to a partial rollup
 	}
-	if k.Start != v.bucketKey.Start || k.Metric != v.bucketKey.Metric || v.wantBucketValues == 0 {
-		if err := v.endBucket(); err != nil {
+	if k.Start != v.bucketKey.Start || k.Metric != v.bucketKey.Metric || v.wantBucketValueCount == 0 {
+		if err := v.finishBucketCheck(); err != nil {
 			return err
 		}
-		if err := v.beginBucket(k); err != nil {
+		if err := v.beginBucketCheck(k); err != nil {
 			return err
 		}
 	}
@@ -93,63 +93,63 @@ func (v *verifier) checkNodeRow(r rows.Record) error {
 		return fmt.Errorf("node %d is not the next node listed in the fleet row", k.Node)
 	}
 	v.remainingNodes = v.remainingNodes[1:]
-	count, err := v.sketchCount(value)
+	count, err := v.sketchValueCount(value)
 	if err != nil {
 		return err
 	}
-	v.bucketValues += count
-	v.nodeValues += count
+	v.bucketValueCount += count
+	v.nodeRowValueCount += count
 	v.addToTotalChecks(k, count)
 	if v.tier > 0 || k.Metric >= rows.FirstTotal {
 		return nil
 	}
-	s := v.series[rows.SeriesKey{Metric: k.Metric, Node: k.Node}]
+	s := v.recomputedSeriesCounters[rows.SeriesKey{Metric: k.Metric, Node: k.Node}]
 	if s == nil {
 		s = new(rows.Counters)
-		v.series[rows.SeriesKey{Metric: k.Metric, Node: k.Node}] = s
+		v.recomputedSeriesCounters[rows.SeriesKey{Metric: k.Metric, Node: k.Node}] = s
 	}
 	s.Add(count, k.Start, false)
 	return nil
 }
 
-// beginBucket reads a bucket's fleet row to learn which node rows must follow.
-func (v *verifier) beginBucket(k rows.Key) error {
+// beginBucketCheck reads a bucket's fleet row to learn which node rows must follow.
+func (v *verifier) beginBucketCheck(k rows.Key) error {
 	if err := v.checkBucket(k.Metric, k.Start); err != nil {
 		return err
 	}
 	if span := rows.ChunkBuckets * v.width; span.Floor(k.Start) != span.Floor(v.bucketKey.Start) {
-		clear(v.cursors) // each cursor keeps a decoded block in memory
+		clear(v.fleetCursorsByMetric) // each cursor keeps a decoded block in memory
 	}
-	cursor := v.cursors[k.Metric]
+	cursor := v.fleetCursorsByMetric[k.Metric]
 	if cursor == nil {
-		cursor = new(v.rows.Fleet(v.width).Cursor(k.Metric))
-		v.cursors[k.Metric] = cursor
+		cursor = new(v.rowReader.Fleet(v.width).Cursor(k.Metric))
+		v.fleetCursorsByMetric[k.Metric] = cursor
 	}
 	row, err := cursor.Next(window.Span{From: k.Start, To: k.Start + 1})
 	if row.Sketch == nil {
 		return cmp.Or(err, errors.New("the bucket has no fleet row"))
 	}
-	if v.remainingNodes, err = rows.AppendNumbers(v.remainingNodes[:0], row.Set, v.state.nodes); err != nil {
+	if v.remainingNodes, err = rows.AppendNumbers(v.remainingNodes[:0], row.Set, v.state.nodeCount); err != nil {
 		return err
 	}
-	v.wantBucketValues, err = v.sketchCount(row.Sketch)
-	v.bucketKey, v.bucketValues = k, 0
+	v.wantBucketValueCount, err = v.sketchValueCount(row.Sketch)
+	v.bucketKey, v.bucketValueCount = k, 0
 	return err
 }
 
-func (v *verifier) endBucket() error {
+func (v *verifier) finishBucketCheck() error {
 	if len(v.remainingNodes) > 0 {
 		return fmt.Errorf("the row of node %d is missing", v.remainingNodes[0])
 	}
-	if v.bucketValues != v.wantBucketValues {
-		return fmt.Errorf("the node rows of a bucket hold %d values, but its fleet row holds %d", v.bucketValues, v.wantBucketValues)
+	if v.bucketValueCount != v.wantBucketValueCount {
+		return fmt.Errorf("the node rows of a bucket hold %d values, but its fleet row holds %d", v.bucketValueCount, v.wantBucketValueCount)
 	}
 	return nil
 }
 
 // nothingExpired reports whether the base tier still has all values ever ingested.
 func (v *verifier) nothingExpired() bool {
-	return len(v.cluster.Tiers) > 0 && v.state.cutoffs.node[0] == window.MinTime && v.state.cutoffs.fleet[0] == window.MinTime
+	return len(v.cluster.Tiers) > 0 && v.state.cutoffs.nodeRows[0] == window.MinTime && v.state.cutoffs.fleetRows[0] == window.MinTime
 }
 
 // checkCounters compares stored counters with the counters recomputed from the retained rows. rows
@@ -165,28 +165,28 @@ func (v *verifier) checkCounters(c rows.Counters, rows *rows.Counters) error {
 }
 
 func (v *verifier) checkSeriesRow(r rows.Record) error {
-	row, err := v.rows.Series(v.state.nodes).Parse(r)
+	row, err := v.rowReader.Series(v.state.nodeCount).Parse(r)
 	if err != nil {
 		return err
 	}
 	k, c := row.SeriesKey, row.Counters
-	if err := v.checkCounters(c, v.series[k]); err != nil && !v.beingRemoved(k.Metric) {
+	if err := v.checkCounters(c, v.recomputedSeriesCounters[k]); err != nil && !v.hasPendingRemoval(k.Metric) {
 		return err
 	}
-	delete(v.series, k)
-	v.nodes[k.Metric]++
+	delete(v.recomputedSeriesCounters, k)
+	v.seriesCountByMetric[k.Metric]++
 	return nil
 }
 
-// endSeries checks that every series with rows has counters.
-func (v *verifier) endSeries() error {
-	for k := range v.series {
-		if v.beingRemoved(k.Metric) {
-			delete(v.series, k)
+// checkAllSeriesHaveCounters checks that every series with rows has counters.
+func (v *verifier) checkAllSeriesHaveCounters() error {
+	for k := range v.recomputedSeriesCounters {
+		if v.hasPendingRemoval(k.Metric) {
+			delete(v.recomputedSeriesCounters, k)
 		}
 	}
-	if len(v.series) > 0 {
-		return newDamagedError(rows.TableSeries, "counters", fmt.Errorf("%d series have rows and no counters", len(v.series)))
+	if len(v.recomputedSeriesCounters) > 0 {
+		return newDamagedError(rows.TableSeries, "counters", fmt.Errorf("%d series have rows and no counters", len(v.recomputedSeriesCounters)))
 	}
 	return nil
 }
@@ -205,32 +205,32 @@ func (v *verifier) checkMetricRow(table string, key, value []byte) error {
 	}
 	n := binary.BigEndian.Uint32(key)
 	var rows *rows.Counters
-	if m := v.metrics[n]; m != nil {
+	if m := v.recomputedMetricRows[n]; m != nil {
 		rows = &m.Counters
 	}
-	if row.Nodes != v.nodes[n] {
-		return fmt.Errorf("found %d series, want %d", v.nodes[n], row.Nodes)
+	if row.Nodes != v.seriesCountByMetric[n] {
+		return fmt.Errorf("found %d series, want %d", v.seriesCountByMetric[n], row.Nodes)
 	}
-	if row.Count == 0 && rows == nil || v.beingRemoved(n) {
+	if row.Count == 0 && rows == nil || v.hasPendingRemoval(n) {
 		return nil // the metric was deleted, or a delete is pending
 	}
 	return v.checkCounters(row.Counters, rows)
 }
 
-// checkUnexpected looks for unknown tables and wrong record counts.
-func (v *verifier) checkUnexpected() error {
-	want := map[string]uint32{rows.TableMetrics: v.state.metrics, rows.TableNodes: v.state.nodes, rows.TableProducers: uint32(v.storedProducers.fileRows) + 1}
+// checkTableNamesAndCounts looks for unknown tables and wrong record counts.
+func (v *verifier) checkTableNamesAndCounts() error {
+	want := map[string]uint32{rows.TableMetrics: v.state.metricCount, rows.TableNodes: v.state.nodeCount, rows.TableProducers: uint32(v.storedProducers.storedRowCount) + 1}
 	known := map[string]bool{rows.TableMeta: true, rows.TableSeries: true}
 	for _, t := range v.cluster.Tiers {
 		for _, name := range rows.TierTables(t.Width) {
 			known[name] = true
 		}
 	}
-	if v.state.groupings > 0 {
-		want[rows.TableGroupings], want[rows.TableTotals] = v.state.groupings, v.state.totals
+	if v.state.groupingCount > 0 {
+		want[rows.TableGroupings], want[rows.TableTotals] = v.state.groupingCount, v.state.totalCount
 	}
-	known[rows.TableLiveness] = v.state.livenessRows > 0
-	if v.state.marks > 0 {
+	known[rows.TableLiveness] = v.state.livenessRowCount > 0
+	if v.state.markCount > 0 {
 		known[rows.TableMarks] = true
 	}
 	return v.tx.ForEach(func(name []byte, t *bbolt.Bucket) error {
@@ -254,14 +254,14 @@ func checkSketch(compact []byte) error {
 // and bucket if the key's numbers are valid.
 func (v *verifier) rowError(table string, k rows.Key, err error) *DamagedError {
 	text := "key " + rows.KeyText(k.Append(nil))
-	if v.catalogue == nil || table == rows.TableSeries || v.catalogue.byNumber(k.Metric) == nil {
+	if v.catalogue == nil || table == rows.TableSeries || v.catalogue.metricOrTotalByNumber(k.Metric) == nil {
 		return newDamagedError(table, text, err)
 	}
 	id := window.AllNodes
 	if k.Node < v.catalogue.nodes.len() {
 		id = v.catalogue.nodes.id(k.Node)
 	}
-	return newDamagedError(table, text+": "+rowName(v.catalogue.byNumber(k.Metric).name, id, window.Bucket{Start: k.Start, Width: v.width}), err)
+	return newDamagedError(table, text+": "+describeRow(v.catalogue.metricOrTotalByNumber(k.Metric).name, id, window.Bucket{Start: k.Start, Width: v.width}), err)
 }
 
 // reportCorruptBlock reports an unreadable block, with the metric or time of its records. key is
@@ -281,6 +281,6 @@ func (v *verifier) reportCorruptBlock(table string, key []byte, err error) error
 		}
 		text += fmt.Sprintf(": rows of bucket %v", b)
 	}
-	v.addCorrupt(newDamagedError(table, text, err))
+	v.addCorruptRecord(newDamagedError(table, text, err))
 	return v.countRecord()
 }

@@ -19,35 +19,35 @@ import (
 // of both heads. It keeps the file open until it is closed.
 type view struct {
 	db           *DB
-	handle       *boltfile.File
+	file         *boltfile.File
 	tx           *bbolt.Tx
 	fileState    state  // state stored in the read transaction
-	liveState    state  // in-memory state when the heads were captured
+	appliedState state  // in-memory state when the heads were captured
 	index        uint64 // log index of the snapshot
-	visibleState *state // the newer of fileState and liveState
+	visibleState *state // the newer of fileState and appliedState
 	cluster      Cluster
 	catalogue    *catalogue
-	selection    *selection // metrics that the reader needs; nil means all
-	metrics      []*metric  // includes every metric of the snapshot, and maybe later ones
-	nodes        nodeIDs    // includes every node of the snapshot, and maybe later ones
+	selection    *metricSelection // metrics that the reader needs; nil means all
+	metrics      []*metric        // includes every metric of the snapshot, and maybe later ones
+	nodes        nodeIDs          // includes every node of the snapshot, and maybe later ones
 
-	// producers is the encoded deduplication table when the heads were captured. Only
+	// encodedProducers is the encoded deduplication table when the heads were captured. Only
 	// openViewWithProducers sets it.
-	producers []byte
-	marks     []markRecord // set only by openViewWithProducers
+	encodedProducers []byte
+	marks            []markRecord // set only by openViewWithProducers
 
 	heads [2]headView // the flushing head, then the current head
 
-	rows *rows.Reader // reads the row tables of tx
+	rowReader *rows.Reader // reads the row tables of tx
 }
 
 // headView is a snapshot of one head. It is empty if the read transaction already contains the
 // head.
 type headView struct {
-	head      *head
-	lastIndex uint64 // log index of the head's last entry
-	deltas    uint32
-	liveness  livenessLog
+	head       *head
+	lastIndex  uint64 // log index of the head's last entry
+	deltaCount uint32
+	liveness   livenessLog
 }
 
 // openView opens a snapshot for the metrics of a selection, or for all metrics if c is nil. Its
@@ -58,7 +58,7 @@ type headView struct {
 // commits in between is seen entirely in the file.
 //
 // If a delete of a selected metric is pending, openView flushes until it is done.
-func (db *DB) openView(ctx context.Context, c *selection) (*view, error) {
+func (db *DB) openView(ctx context.Context, c *metricSelection) (*view, error) {
 	for {
 		v := &view{db: db, selection: c}
 		db.mu.RLock()
@@ -88,7 +88,7 @@ func (db *DB) openViewWithProducers(ctx context.Context) (*view, error) {
 		db.mu.RLock()
 		err := v.captureHeads()
 		if err == nil {
-			v.producers, v.marks = db.producers.append(nil, db.liveState.expiryMs), db.marks.list(db.markClockMs())
+			v.encodedProducers, v.marks = db.producers.append(nil, db.appliedState.expiryClockMs), db.marks.unexpiredMarks(db.markExpiryClockMs())
 		}
 		db.mu.RUnlock()
 		if err == nil {
@@ -108,7 +108,7 @@ func (db *DB) openViewWithProducers(ctx context.Context) (*view, error) {
 			}
 			continue
 		}
-		if v.fileState.index <= v.liveState.index {
+		if v.fileState.index <= v.appliedState.index {
 			return v, nil
 		}
 		v.close() // a flush of later entries committed in between; retry
@@ -126,8 +126,8 @@ func (v *view) beginRead() error {
 			v.heads[i] = headView{lastIndex: v.heads[i].lastIndex}
 		}
 	}
-	v.visibleState = &v.liveState
-	if v.fileState.index > v.liveState.index {
+	v.visibleState = &v.appliedState
+	if v.fileState.index > v.appliedState.index {
 		v.visibleState = &v.fileState
 	}
 	v.index = v.visibleState.index
@@ -139,7 +139,7 @@ func (v *view) beginRead() error {
 	}
 	v.db.mu.RUnlock()
 	// the file may have a pending delete that the heads did not show
-	if anyRemovalAffects(v.fileState.removals, v.metricFilter()) {
+	if anyRemovalAffects(v.fileState.pendingRemovals, v.metricFilter()) {
 		v.close()
 		return errRemovalPending
 	}
@@ -164,21 +164,21 @@ func (v *view) captureHeads() error {
 	if !db.file.Acquire() {
 		return ErrClosed
 	}
-	v.handle, v.cluster, v.catalogue, v.liveState, v.index = db.file, db.cluster, db.catalogue, db.liveState, db.liveState.index
+	v.file, v.cluster, v.catalogue, v.appliedState, v.index = db.file, db.cluster, db.catalogue, db.appliedState, db.appliedState.index
 	if h := db.frozenHead; h != nil {
-		v.heads[0] = headView{h, h.endState.index, h.deltaCount, h.liveness}
+		v.heads[0] = headView{h, h.stateAtFreeze.index, h.deltaCount, h.liveness}
 	}
-	v.heads[1] = headView{db.currentHead, db.liveState.index, db.currentHead.deltaCount, db.currentHead.liveness}
+	v.heads[1] = headView{db.currentHead, db.appliedState.index, db.currentHead.deltaCount, db.currentHead.liveness}
 	return nil
 }
 
 func (v *view) beginTx() error {
 	var err error
-	if v.tx, err = v.handle.Begin(false); err != nil {
+	if v.tx, err = v.file.Begin(false); err != nil {
 		return err
 	}
-	v.rows = &rows.Reader{Tx: v.tx}
-	v.db.views.add(v)
+	v.rowReader = &rows.Reader{Tx: v.tx}
+	v.db.openViews.add(v)
 	v.callViewHook()
 	v.fileState, err = readState(v.tx)
 	return err
@@ -189,12 +189,12 @@ func (v *view) metricFilter() func(uint32) bool {
 	if v.selection == nil {
 		return nil
 	}
-	return v.selection.dependsOn
+	return v.selection.dependsOnMetric
 }
 
 func (v *view) callViewHook() {
-	if v.db.onView != nil {
-		v.db.onView()
+	if v.db.onViewStep != nil {
+		v.db.onViewStep()
 	}
 }
 
@@ -203,11 +203,11 @@ func (v *view) close() {
 		// Rollback fails only if the transaction has already ended.
 		_ = v.tx.Rollback()
 		v.tx = nil
-		v.db.views.remove(v)
+		v.db.openViews.remove(v)
 	}
-	if v.handle != nil {
-		v.handle.Release()
-		v.handle = nil
+	if v.file != nil {
+		v.file.Release()
+		v.file = nil
 	}
 }
 
@@ -216,8 +216,8 @@ func (v *view) checkAborted(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
 		return ctx.Err()
-	case <-v.db.done:
-		return v.db.stopReason()
+	case <-v.db.stopped:
+		return v.db.stoppedError()
 	default:
 		return nil
 	}
@@ -226,14 +226,14 @@ func (v *view) checkAborted(ctx context.Context) error {
 // headBuckets returns the head buckets of a metric, oldest first. Buckets with the same start, from
 // different heads, are adjacent. DB.mu must not be held.
 func (v *view) headBuckets(number uint32) []bucketView {
-	if v.heads[0].deltas == 0 && v.heads[1].deltas == 0 {
+	if v.heads[0].deltaCount == 0 && v.heads[1].deltaCount == 0 {
 		return nil
 	}
 	var headBuckets []bucketView
 	v.db.mu.RLock()
 	for _, h := range v.heads {
-		if h.deltas > 0 {
-			headBuckets = h.head.appendBucketViews(headBuckets, number, h.deltas)
+		if h.deltaCount > 0 {
+			headBuckets = h.head.appendBucketViews(headBuckets, number, h.deltaCount)
 		}
 	}
 	v.db.mu.RUnlock()
@@ -242,26 +242,26 @@ func (v *view) headBuckets(number uint32) []bucketView {
 }
 
 // seriesTable returns the counters of the series in the file.
-func (v *view) seriesTable() rows.Series { return v.rows.Series(v.fileState.nodes) }
+func (v *view) seriesTable() rows.Series { return v.rowReader.Series(v.fileState.nodeCount) }
 
-// baseRow returns the stored fleet row of a base bucket; its sketch is nil if there is no row.
+// baseFleetRow returns the stored fleet row of a base bucket; its sketch is nil if there is no row.
 // record is the metric's stored catalogue record.
-func (v *view) baseRow(m *metric, record *rows.MetricRow, start int64) (rows.FleetRow, error) {
+func (v *view) baseFleetRow(m *metric, record *rows.MetricRow, start int64) (rows.FleetRow, error) {
 	bucket := v.cluster.Tiers.Base().Bucket(start)
 	if record.EndsOf(0).Clip(window.Span{From: start, To: start + 1}).Empty() {
 		return rows.FleetRow{}, nil
 	}
-	row, err := v.rows.Fleet(bucket.Width).Get(m.number, start)
+	row, err := v.rowReader.Fleet(bucket.Width).Get(m.number, start)
 	if err != nil {
-		return row, newDamagedError(rows.FleetTable(bucket.Width), rowName(m.name, window.AllNodes, bucket), err)
+		return row, newDamagedError(rows.FleetTable(bucket.Width), describeRow(m.name, window.AllNodes, bucket), err)
 	}
 	return row, nil
 }
 
-// fileRow returns the stored catalogue record of a metric, or an empty record if the metric has not
+// storedMetricRow returns the stored catalogue record of a metric, or an empty record if the metric has not
 // been flushed yet.
-func (v *view) fileRow(m *metric) (rows.MetricRow, error) {
-	if !v.fileState.hasRecord(m.number) {
+func (v *view) storedMetricRow(m *metric) (rows.MetricRow, error) {
+	if !v.fileState.hasMetricRecord(m.number) {
 		return rows.MetricRow{Name: m.name}, nil
 	}
 	return readMetricRow(v.tx, m.number)

@@ -27,12 +27,12 @@ func (db *DB) Walk(ctx context.Context, fn func(Row) error) (index uint64, err e
 
 func (v *view) walk(ctx context.Context, fn func(Row) error) error {
 	acc := v.db.getAccumulator(v.cluster.Precision)
-	defer v.db.accumulators.Put(acc)
-	w := &walker{search: search{view: v, ctx: ctx, readsFleetRows: true}, acc: acc}
+	defer v.db.accumulatorPool.Put(acc)
+	w := &walker{queryExecution: queryExecution{view: v, ctx: ctx, readsFleetRows: true}, acc: acc}
 	w.fn = func(r Row) error { return fileops.Unguarded(func() error { return fn(r) }) }
 	return fileops.Guard(func() error {
 		for _, m := range v.metrics {
-			if err := w.selectMetric(m); err != nil {
+			if err := w.setCurrentMetric(m); err != nil {
 				return err
 			}
 			if err := w.eachTier(w.walkFleetRows); err != nil {
@@ -46,19 +46,19 @@ func (v *view) walk(ctx context.Context, fn func(Row) error) error {
 
 // walker holds the state of one call of Walk.
 type walker struct {
-	search
-	acc     *sketch.Accumulator
-	fn      func(Row) error
-	encoded []byte
+	queryExecution
+	acc       *sketch.Accumulator
+	fn        func(Row) error
+	encodeBuf []byte
 }
 
 // eachTier calls fn for each tier, coarsest and thus oldest first. Before each call it sets span
 // and runs to the time for which that tier is the finest retained.
 func (w *walker) eachTier(fn func(tier int) error) error {
-	for _, r := range w.resolver().tierSpans() {
+	for _, r := range w.newTierResolver().tierSpans() {
 		w.span = r.span
-		rolledUp := w.fileState.rolledUp[:min(r.tier+1, len(w.fileState.rolledUp))]
-		w.runs = w.cluster.Tiers.CoverKept(w.span, rolledUp, r.maskFinerTiers(w.fileState.dropCutoffs(w.readsFleetRows)))
+		rolledUp := w.fileState.rolledUpUntil[:min(r.tier+1, len(w.fileState.rolledUpUntil))]
+		w.cover = w.cluster.Tiers.CoverKept(w.span, rolledUp, r.maskFinerTiers(w.fileState.rowDropCutoffs(w.readsFleetRows)))
 		if err := fn(r.tier); err != nil {
 			return err
 		}
@@ -72,12 +72,12 @@ func (w *walker) walkFleetRows(tier int) error {
 	var at window.Bucket
 	w.acc.Reset(w.cluster.Precision)
 	w.nodeSet.Reset()
-	err := w.eachTargetSource(func(src bucketSource) error {
+	err := w.eachTargetBucket(func(src bucketRows) error {
 		if err := w.checkAborted(w.ctx); err != nil {
 			return err
 		}
 		if b := width.Bucket(src.Start); b != at {
-			if err := w.emitFleet(at); err != nil {
+			if err := w.emitFleetRow(at); err != nil {
 				return err
 			}
 			at = b
@@ -96,14 +96,14 @@ func (w *walker) walkFleetRows(tier int) error {
 	if err != nil {
 		return err
 	}
-	return w.emitFleet(at)
+	return w.emitFleetRow(at)
 }
 
 // row builds a Row for the metric. A hidden quarantine metric gives the original metric's name,
 // with Quarantined set.
 func (m *metric) row(node string, b window.Bucket, sketch []byte) Row {
 	name := window.Metric(strings.TrimPrefix(m.name, rows.ShadowMark))
-	return Row{Metric: name, Quarantined: m.isShadow, Node: node, Bucket: b, Sketch: sketch}
+	return Row{Metric: name, Quarantined: m.holdsQuarantined, Node: node, Bucket: b, Sketch: sketch}
 }
 
 // mergeHeadBuckets merges the head's deltas of one bucket.
@@ -119,16 +119,16 @@ func (w *walker) mergeHeadBuckets(headBuckets []bucketView, nodes *rows.NodeSet)
 	return nil
 }
 
-// emitFleet emits the accumulated fleet row, unless it is empty.
-func (w *walker) emitFleet(b window.Bucket) error {
+// emitFleetRow emits the accumulated fleet row, unless it is empty.
+func (w *walker) emitFleetRow(b window.Bucket) error {
 	if w.acc.Count() == 0 {
 		return nil
 	}
 	var err error
-	if w.encoded, err = w.acc.AppendBinary(w.encoded[:0]); err != nil {
+	if w.encodeBuf, err = w.acc.AppendBinary(w.encodeBuf[:0]); err != nil {
 		return err
 	}
-	row := w.metric.row(window.AllNodes, b, w.encoded)
+	row := w.metric.row(window.AllNodes, b, w.encodeBuf)
 	for _, n := range w.nodeSet.AppendTo(nil) {
 		row.Nodes = append(row.Nodes, w.nodes.id(n))
 	}
@@ -155,7 +155,7 @@ func (w *walker) walkNodeRows(tier int) error {
 	var at window.Bucket
 	add := func(p rowFragment) error {
 		if b := width.Bucket(p.bucket.Start); b != at {
-			if err := w.emitNodes(at, pieces); err != nil {
+			if err := w.emitNodeRows(at, pieces); err != nil {
 				return err
 			}
 			pieces, at = pieces[:0], b
@@ -171,8 +171,8 @@ func (w *walker) walkNodeRows(tier int) error {
 		}
 		return nil
 	}
-	for _, run := range w.runs {
-		err := w.nodeScan(run, func(p rowFragment) error {
+	for _, run := range w.cover {
+		err := w.scanNodeRows(run, func(p rowFragment) error {
 			if err := until(p.bucket.Start); err != nil {
 				return err
 			}
@@ -185,7 +185,7 @@ func (w *walker) walkNodeRows(tier int) error {
 	if err := until(w.span.To); err != nil {
 		return err
 	}
-	return w.emitNodes(at, pieces)
+	return w.emitNodeRows(at, pieces)
 }
 
 // headFragments returns all deltas in the heads, sorted by time.
@@ -203,17 +203,17 @@ func (w *walker) headFragments() []rowFragment {
 	return pieces
 }
 
-// nodeScan calls fn for the node rows of one run.
-func (w *walker) nodeScan(run window.Run, fn func(rowFragment) error) error {
+// scanNodeRows calls fn for the node rows of one run.
+func (w *walker) scanNodeRows(run window.Run, fn func(rowFragment) error) error {
 	table := rows.NodeTable(run.Width)
-	if len(w.fileState.rolledUp) == 0 { // the file is not initialised, and has no tables of rows
+	if len(w.fileState.rolledUpUntil) == 0 { // the file is not initialised, and has no tables of rows
 		return nil
 	}
-	for r, err := range w.view.rows.Nodes(run.Width).Records(rows.Key{Start: run.Span.From}, run.Span.To) {
+	for r, err := range w.view.rowReader.Nodes(run.Width).Records(rows.Key{Start: run.Span.From}, run.Span.To) {
 		switch {
 		case err != nil:
 			return newDamagedError(table, "key "+rows.KeyText(r.Append(nil)), err)
-		case r.Metric >= rows.FirstTotal && w.fileState.hasRecord(r.Metric):
+		case r.Metric >= rows.FirstTotal && w.fileState.hasMetricRecord(r.Metric):
 			continue
 		case int(r.Metric) >= len(w.metrics) || r.Node >= w.nodes.len():
 			return newDamagedError(table, "key with an unknown metric or node number", rows.ErrNodeSet)
@@ -225,8 +225,8 @@ func (w *walker) nodeScan(run window.Run, fn func(rowFragment) error) error {
 	return nil
 }
 
-// emitNodes merges the fragments of one bucket by metric and node, and emits the rows.
-func (w *walker) emitNodes(b window.Bucket, pieces []rowFragment) error {
+// emitNodeRows merges the fragments of one bucket by metric and node, and emits the rows.
+func (w *walker) emitNodeRows(b window.Bucket, pieces []rowFragment) error {
 	byRow := func(x, y rowFragment) int {
 		return cmp.Or(cmp.Compare(x.metric, y.metric), cmp.Compare(x.node, y.node))
 	}
@@ -240,7 +240,7 @@ func (w *walker) emitNodes(b window.Bucket, pieces []rowFragment) error {
 		row := pieces[0]
 		w.metric = w.metrics[row.metric]
 		if len(pieces) == 1 || byRow(pieces[1], row) != 0 {
-			if err := w.emitNode(row, b); err != nil {
+			if err := w.emitNodeRow(row, b); err != nil {
 				return err
 			}
 			pieces = pieces[1:]
@@ -255,10 +255,10 @@ func (w *walker) emitNodes(b window.Bucket, pieces []rowFragment) error {
 			pieces = pieces[1:]
 		}
 		var err error
-		if w.encoded, err = w.acc.AppendBinary(w.encoded[:0]); err != nil {
+		if w.encodeBuf, err = w.acc.AppendBinary(w.encodeBuf[:0]); err != nil {
 			return err
 		}
-		err = w.fn(w.metric.row(w.nodes.id(row.node), b, w.encoded))
+		err = w.fn(w.metric.row(w.nodes.id(row.node), b, w.encodeBuf))
 		if err != nil {
 			return err
 		}
@@ -266,26 +266,26 @@ func (w *walker) emitNodes(b window.Bucket, pieces []rowFragment) error {
 	return nil
 }
 
-// emitNode emits a row that consists of a single fragment, which needs no merge.
-func (w *walker) emitNode(p rowFragment, b window.Bucket) error {
+// emitNodeRow emits a row that consists of a single fragment, which needs no merge.
+func (w *walker) emitNodeRow(p rowFragment, b window.Bucket) error {
 	h, err := sketch.ReadCompactHeader(p.sketch)
 	if err == nil && h.Precision != w.cluster.Precision {
 		err = sketch.ErrPrecision
 	}
 	if err == nil {
-		w.encoded, err = sketch.AppendExpanded(w.encoded[:0], p.sketch)
+		w.encodeBuf, err = sketch.AppendExpanded(w.encodeBuf[:0], p.sketch)
 	}
 	if err != nil {
 		return w.rowError(w.metric, rows.NodeTable(p.bucket.Width), w.nodes.id(p.node), p.bucket, err)
 	}
-	return w.fn(w.metric.row(w.nodes.id(p.node), b, w.encoded))
+	return w.fn(w.metric.row(w.nodes.id(p.node), b, w.encodeBuf))
 }
 
 // Producers calls fn for every unexpired producer, in no order. fn must not call methods of db.
 func (db *DB) Producers(fn func(ProducerID, ProducerState)) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	db.producers.each(db.liveState.expiryMs, fn)
+	db.producers.each(db.appliedState.expiryClockMs, fn)
 }
 
 // each calls fn for the producers that have not expired at a log clock.
@@ -304,11 +304,11 @@ func (db *DB) ProducersOf(ids []ProducerID) (map[ProducerID]ProducerState, uint6
 	defer db.mu.RUnlock()
 	known := make(map[ProducerID]ProducerState, len(ids))
 	for _, id := range ids {
-		if p := db.producers[id]; p != nil && !p.isExpired(db.liveState.expiryMs) {
+		if p := db.producers[id]; p != nil && !p.isExpired(db.appliedState.expiryClockMs) {
 			known[id] = p.state()
 		}
 	}
-	return known, db.liveState.index
+	return known, db.appliedState.index
 }
 
 // Unsettled returns how many of a producer's batches up to sequence number upTo have not been
@@ -317,7 +317,7 @@ func (db *DB) Unsettled(id ProducerID, upTo uint64) uint64 {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	p := db.producers[id]
-	if p == nil || p.isExpired(db.liveState.expiryMs) {
+	if p == nil || p.isExpired(db.appliedState.expiryClockMs) {
 		return upTo
 	}
 	if upTo <= p.low {

@@ -12,17 +12,17 @@ func TestRollouts_LeaveNothingInTheCensus(t *testing.T) {
 	f.runUntil(16)
 	for _, when := range []string{"running", "restarted"} {
 		names := f.db.catalogue
-		groups := slices.DeleteFunc(slices.Clone(names.activeIndex.byNode), func(a *nodeActivity) bool { return a == nil })
+		groups := slices.DeleteFunc(slices.Clone(names.recentSeries.activityByNodeGroup), func(a *nodeGroupActivity) bool { return a == nil })
 		indexed := 0
-		for _, g := range names.activeIndex.metricsByNode {
-			indexed += bits.OnesCount64(g.present)
+		for _, g := range names.recentSeries.metricsByNode {
+			indexed += bits.OnesCount64(g.nodeMask)
 		}
-		if len(groups) != 1 || indexed > 40 || len(names.activeIndex.metricsByNode) > 2 {
+		if len(groups) != 1 || indexed > 40 || len(names.recentSeries.metricsByNode) > 2 {
 			t.Errorf("%s: %d active node groups and %d indexed nodes, want 1 and at most those of two days", when, len(groups), indexed)
 		}
 		for _, m := range names.metrics {
-			if len(m.activity.groups) != 1 || cap(m.seenNodes.chunks) != 1 || !m.otherGroups.empty() {
-				t.Fatalf("%s: %s has %d active groups, %d chunks and other groups %v, want 1, 1 and none", when, m.name, len(m.activity.groups), cap(m.seenNodes.chunks), m.otherGroups)
+			if len(m.activity.seriesByNodeGroup) != 1 || cap(m.nodesWithValues.chunks) != 1 || !m.livenessOnlyNodeGroups.empty() {
+				t.Fatalf("%s: %s has %d active groups, %d chunks and other groups %v, want 1, 1 and none", when, m.name, len(m.activity.seriesByNodeGroup), cap(m.nodesWithValues.chunks), m.livenessOnlyNodeGroups)
 			}
 		}
 		f.db = reopen(t, f.db)

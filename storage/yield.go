@@ -21,8 +21,8 @@ const (
 //
 // The zero value is ready for use by one goroutine.
 type yielder struct {
-	notBefore time.Time
-	gosched   func() // replaces runtime.Gosched in tests
+	nextYieldAt time.Time
+	gosched     func() // replaces runtime.Gosched in tests
 }
 
 // yield may give up the processor if step, counted from 0, completes a multiple of n steps.
@@ -31,7 +31,7 @@ func (y *yielder) yield(step, n int) {
 		return
 	}
 	began := time.Now()
-	if began.Before(y.notBefore) {
+	if began.Before(y.nextYieldAt) {
 		return
 	}
 	if y.gosched != nil {
@@ -40,5 +40,5 @@ func (y *yielder) yield(step, n int) {
 		runtime.Gosched()
 	}
 	resumed := time.Now()
-	y.notBefore = resumed.Add(resumed.Sub(began))
+	y.nextYieldAt = resumed.Add(resumed.Sub(began))
 }

@@ -77,7 +77,7 @@ func (t Tiers) Kept(s Span, kept []int64) Span {
 	}
 	s.From = max(s.From, kept[len(kept)-1])
 	if s.From >= s.To {
-		return Span{form: formEmpty}
+		return Span{kind: formEmpty}
 	}
 	return Span{
 		From: t[t.Finest(s.From, kept)].Width.Floor(s.From),

@@ -9,15 +9,15 @@ import (
 // Distribution is the merged data from which a Result is computed. *sketch.Sketch and
 // *sketch.Accumulator implement it.
 type Distribution interface {
-	quantiler
+	quantileEstimator
 	Count() uint64
 	Min() sketch.Number
 	Max() sketch.Number
 	Profile() *sketch.Profile
 }
 
-// quantiler estimates quantiles by each Method. A Distribution and a *sketch.Mixture implement it.
-type quantiler interface {
+// quantileEstimator estimates quantiles by each Method. A Distribution and a *sketch.Mixture implement it.
+type quantileEstimator interface {
 	Quantile(q float64) sketch.Estimate
 	NearestRank(q float64) sketch.Estimate
 }
@@ -79,11 +79,11 @@ func (q Query) Describe(r *Result, d Distribution) {
 	for _, s := range q.Stats {
 		r.Stats = append(r.Stats, StatMeasure{s, s.compute(p)})
 	}
-	q.describeHistogram(r, d, p)
+	q.buildHistogram(r, d, p)
 }
 
 // estimateQuantiles estimates the quantiles of q from d.
-func (q Query) estimateQuantiles(d quantiler) []QuantileEstimate {
+func (q Query) estimateQuantiles(d quantileEstimator) []QuantileEstimate {
 	estimate := d.Quantile
 	if q.Method == NearestRank {
 		estimate = d.NearestRank

@@ -34,25 +34,25 @@ func ParseBinScale(s string) (BinScale, error) {
 	return BinScale(i), err
 }
 
-// checkBins validates the histogram fields of the query.
-func (q Query) checkBins() error {
+// checkHistogramFields validates the histogram fields of the query.
+func (q Query) checkHistogramFields() error {
 	switch {
 	case len(q.Edges) > MaxEdges:
-		return tooLong("edges", ReasonTooMany, len(q.Edges), MaxEdges, "edges")
+		return tooLongError("edges", ReasonTooMany, len(q.Edges), MaxEdges, "edges")
 	case q.BinScale > LogBins:
-		return badInput("bin_scale", ReasonUnknown, "%v is not one of %q", q.BinScale, binScaleNames)
+		return inputErrorf("bin_scale", ReasonUnknown, "%v is not one of %q", q.BinScale, binScaleNames)
 	case q.Bins != 0 && len(q.Edges) > 0:
-		return badInput("bins", ReasonConflict, "cannot be combined with edges (%d given)", len(q.Edges))
+		return inputErrorf("bins", ReasonConflict, "cannot be combined with edges (%d given)", len(q.Edges))
 	case q.BinScale != AutoBins && q.Bins == 0:
-		return badInput("bin_scale", ReasonConflict, "requires bins")
+		return inputErrorf("bin_scale", ReasonConflict, "requires bins")
 	case q.Bins != 0 && (q.Bins < MinBins || q.Bins > MaxEdges):
-		e := badInput("bins", ReasonRange, "%d is not in %d..%d", q.Bins, MinBins, MaxEdges)
+		e := inputErrorf("bins", ReasonRange, "%d is not in %d..%d", q.Bins, MinBins, MaxEdges)
 		e.Limit = fmt.Sprintf("%d to %d", MinBins, MaxEdges)
 		return e
 	}
 	for i := 1; i < len(q.Edges); i++ {
 		if q.Edges[i-1].Cmp(q.Edges[i]) >= 0 {
-			return badInput(fmt.Sprintf("edges[%d]", i), ReasonRange, "%v is not above the previous edge %v", q.Edges[i], q.Edges[i-1])
+			return inputErrorf(fmt.Sprintf("edges[%d]", i), ReasonRange, "%v is not above the previous edge %v", q.Edges[i], q.Edges[i-1])
 		}
 	}
 	return nil
@@ -115,7 +115,7 @@ func linearEdges(low, high float64, bins int, integers bool) []float64 {
 			if step < least*(1-1e-9) {
 				continue
 			}
-			if first, last := enclosingMultiples(low, high, times, exponent); last-first <= float64(bins) || step == math.MaxFloat64 {
+			if first, last := enclosingStepMultiples(low, high, times, exponent); last-first <= float64(bins) || step == math.MaxFloat64 {
 				var edges []float64
 				for k := first; k <= last; k++ {
 					edges = append(edges, scaleByPow10(k*times, exponent))
@@ -126,9 +126,9 @@ func linearEdges(low, high float64, bins int, integers bool) []float64 {
 	}
 }
 
-// enclosingMultiples returns the factors of the nearest multiples of times·10^exponent that are at
+// enclosingStepMultiples returns the factors of the nearest multiples of times·10^exponent that are at
 // or below low, and above high.
-func enclosingMultiples(low, high, times float64, exponent int) (first, last float64) {
+func enclosingStepMultiples(low, high, times float64, exponent int) (first, last float64) {
 	step := scaleByPow10(times, exponent)
 	first, last = math.Floor(low/step), math.Floor(high/step)+1
 	// The quotients and the edges are rounded, so the first guess may be off.
@@ -179,7 +179,7 @@ func logEdges(p *sketch.Profile, bins int) []float64 {
 		near, far = max(near, math.SmallestNonzeroFloat64), max(far, math.SmallestNonzeroFloat64)
 	}
 	first, last := int(math.Floor(log10(near))), int(math.Floor(log10(far)))+1
-	edges := preferredEdges(near, far, first, last, max(binsLeft, 1))
+	edges := roundLogEdges(near, far, first, last, max(binsLeft, 1))
 	if high <= 0 {
 		for i := range edges {
 			edges[i] = -edges[i]
@@ -196,9 +196,9 @@ func logEdges(p *sketch.Profile, bins int) []float64 {
 	return edges
 }
 
-// preferredEdges returns preferred numbers from at or below near to above far, with at most bins
+// roundLogEdges returns preferred numbers from at or below near to above far, with at most bins
 // bins between them. first and last are the decimal exponents that enclose the range.
-func preferredEdges(near, far float64, first, last, bins int) []float64 {
+func roundLogEdges(near, far float64, first, last, bins int) []float64 {
 	for _, steps := range preferredNumbers {
 		var all []float64
 		for d := first - 1; d <= last+1; d++ {

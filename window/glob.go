@@ -17,22 +17,24 @@ const (
 // NodeMatcher selects the nodes that match any of its patterns and are not excluded. The zero value
 // matches every node.
 type NodeMatcher struct {
-	restricted bool // there is at least one pattern, and none matches every node
-	literalIDs map[string]struct{}
-	globs      []glob
-	except     *NodeMatcher // excluded nodes; nil excludes none
+	hasPatterns bool // there is at least one pattern, and none matches every node
+	literalIDs  map[string]struct{}
+	globs       []glob
+	excluded    *NodeMatcher // excluded nodes; nil excludes none
 }
 
 // CompileNodes compiles glob patterns that match a whole node ID: * matches any sequence of
 // characters, ? one character, [a-z] and [!a-z] a class, and \ escapes the next character. The
 // matcher selects the union of the patterns, or every node if there are no patterns.
-func CompileNodes(patterns []string) (NodeMatcher, error) { return compileNodes("nodes", patterns) }
+func CompileNodes(patterns []string) (NodeMatcher, error) {
+	return compileNodePatterns("nodes", patterns)
+}
 
-// compileNodes is like CompileNodes, but its errors name the given field.
-func compileNodes(field string, patterns []string) (NodeMatcher, error) {
+// compileNodePatterns is like CompileNodes, but its errors name the given field.
+func compileNodePatterns(field string, patterns []string) (NodeMatcher, error) {
 	var m NodeMatcher
 	if len(patterns) > MaxGlobs {
-		return m, tooLong(field, ReasonTooMany, len(patterns), MaxGlobs, "patterns")
+		return m, tooLongError(field, ReasonTooMany, len(patterns), MaxGlobs, "patterns")
 	}
 	all := len(patterns) == 0
 	for i, p := range patterns {
@@ -53,19 +55,19 @@ func compileNodes(field string, patterns []string) (NodeMatcher, error) {
 	if all {
 		return NodeMatcher{}, nil
 	}
-	m.restricted = true
+	m.hasPatterns = true
 	return m, nil
 }
 
 // All reports whether every node matches.
-func (m NodeMatcher) All() bool { return !m.restricted && m.except == nil }
+func (m NodeMatcher) All() bool { return !m.hasPatterns && m.excluded == nil }
 
 // Match reports whether the node is selected.
 func (m NodeMatcher) Match(id string) bool {
-	if m.except != nil && m.except.Match(id) {
+	if m.excluded != nil && m.excluded.Match(id) {
 		return false
 	}
-	if !m.restricted {
+	if !m.hasPatterns {
 		return true
 	}
 	if _, ok := m.literalIDs[id]; ok {
@@ -82,7 +84,7 @@ func (m NodeMatcher) Match(id string) bool {
 // Exact returns the selected node IDs in sorted order if all patterns are literal, so that callers
 // can look them up instead of scanning. Otherwise it returns false.
 func (m NodeMatcher) Exact() ([]string, bool) {
-	if !m.restricted || len(m.globs) > 0 {
+	if !m.hasPatterns || len(m.globs) > 0 {
 		return nil, false
 	}
 	ids := slices.Sorted(maps.Keys(m.literalIDs))
@@ -93,36 +95,36 @@ func (m NodeMatcher) Exact() ([]string, bool) {
 type glob []globStep
 
 type globStep struct {
-	kind    stepKind
+	kind    globStepKind
 	r       rune
-	negated bool       // for stepClass: match the characters outside ranges
-	ranges  []runeSpan // for stepClass: the characters of the class
+	negated bool        // for stepClass: match the characters outside ranges
+	ranges  []runeRange // for stepClass: the characters of the class
 }
 
-type runeSpan struct{ first, last rune }
+type runeRange struct{ first, last rune }
 
-type stepKind uint8
+type globStepKind uint8
 
 const (
-	stepRune  stepKind = iota // matches the character r
-	stepAny                   // matches any one character
-	stepStar                  // matches any sequence of characters
-	stepClass                 // matches one character in ranges
+	stepRune  globStepKind = iota // matches the character r
+	stepAny                       // matches any one character
+	stepStar                      // matches any sequence of characters
+	stepClass                     // matches one character in ranges
 )
 
 // compileGlob parses one node pattern.
 func compileGlob(p string) (glob, error) {
 	switch {
 	case p == "":
-		return nil, badInput("nodes", ReasonEmpty, "an empty pattern matches no node")
+		return nil, inputErrorf("nodes", ReasonEmpty, "an empty pattern matches no node")
 	case len(p) > MaxGlobBytes:
-		return nil, tooLong("nodes", ReasonTooLong, len(p), MaxGlobBytes, "bytes")
+		return nil, tooLongError("nodes", ReasonTooLong, len(p), MaxGlobBytes, "bytes")
 	case !utf8.ValidString(p):
-		return nil, badInput("nodes", ReasonBadGlob, "the pattern is not UTF-8")
+		return nil, inputErrorf("nodes", ReasonBadGlob, "the pattern is not UTF-8")
 	}
 	var g glob
 	for rs := []rune(p); len(rs) > 0; {
-		s, n, err := compileStep(rs)
+		s, n, err := compileGlobStep(rs)
 		if err != nil {
 			return nil, err
 		}
@@ -135,26 +137,26 @@ func compileGlob(p string) (glob, error) {
 	return g, nil
 }
 
-// compileStep parses the first step of the pattern rs, and returns it with its length in runes.
-func compileStep(rs []rune) (globStep, int, error) {
+// compileGlobStep parses the first step of the pattern rs, and returns it with its length in runes.
+func compileGlobStep(rs []rune) (globStep, int, error) {
 	switch rs[0] {
 	case '*':
 		return globStep{kind: stepStar}, 1, nil
 	case '?':
 		return globStep{kind: stepAny}, 1, nil
 	case '[':
-		return compileClass(rs)
+		return compileCharClass(rs)
 	case '\\':
 		if len(rs) == 1 {
-			return globStep{}, 0, badInput("nodes", ReasonBadGlob, `the pattern ends in a single \`)
+			return globStep{}, 0, inputErrorf("nodes", ReasonBadGlob, `the pattern ends in a single \`)
 		}
 		return globStep{r: rs[1]}, 2, nil
 	}
 	return globStep{r: rs[0]}, 1, nil
 }
 
-// compileClass parses a character class such as [a-z] or [!a-z]. ^ is accepted in place of !.
-func compileClass(rs []rune) (globStep, int, error) {
+// compileCharClass parses a character class such as [a-z] or [!a-z]. ^ is accepted in place of !.
+func compileCharClass(rs []rune) (globStep, int, error) {
 	s := globStep{kind: stepClass}
 	i := 1
 	if i < len(rs) && (rs[i] == '!' || rs[i] == '^') {
@@ -184,15 +186,15 @@ func compileClass(rs []rune) (globStep, int, error) {
 			}
 		}
 		if last < first {
-			return globStep{}, 0, badInput("nodes", ReasonBadGlob, "the range %c-%c runs backwards", first, last)
+			return globStep{}, 0, inputErrorf("nodes", ReasonBadGlob, "the range %c-%c runs backwards", first, last)
 		}
-		s.ranges = append(s.ranges, runeSpan{first, last})
+		s.ranges = append(s.ranges, runeRange{first, last})
 	}
 	if i >= len(rs) {
-		return globStep{}, 0, badInput("nodes", ReasonBadGlob, "[ without ]")
+		return globStep{}, 0, inputErrorf("nodes", ReasonBadGlob, "[ without ]")
 	}
 	if len(s.ranges) == 0 {
-		return globStep{}, 0, badInput("nodes", ReasonBadGlob, "the character class [] is empty")
+		return globStep{}, 0, inputErrorf("nodes", ReasonBadGlob, "the character class [] is empty")
 	}
 	return s, i + 1, nil
 }

@@ -32,18 +32,18 @@ func ParseClosed(s string) (Closed, error) {
 	return Closed(i), err
 }
 
-// describeHistogram sets the histogram of r, if q requests one. p is the profile of d.
-func (q Query) describeHistogram(r *Result, d Distribution, p *sketch.Profile) {
+// buildHistogram sets the histogram of r, if q requests one. p is the profile of d.
+func (q Query) buildHistogram(r *Result, d Distribution, p *sketch.Profile) {
 	edges, closed := q.Edges, q.Closed
 	if len(edges) == 0 && q.Bins == 0 {
 		return
 	}
 	if closed == ClosedAuto {
 		closed = ClosedLeft
-		if full, ok := d.(layeredDistribution); ok && isMostlyExplicit(full) {
+		if full, ok := d.(layeredDistribution); ok && hasMostlyExplicitBuckets(full) {
 			closed = ClosedRight
 			if q.Bins > 0 && q.BinScale != LinearBins {
-				edges = sharedEdges(full, p, q.Bins)
+				edges = exactExplicitEdges(full, p, q.Bins)
 			}
 		}
 	}
@@ -60,7 +60,7 @@ func (q Query) describeHistogram(r *Result, d Distribution, p *sketch.Profile) {
 	}
 }
 
-func isMostlyExplicit(d layeredDistribution) bool {
+func hasMostlyExplicitBuckets(d layeredDistribution) bool {
 	return slices.ContainsFunc(d.Resolutions(), func(r sketch.Resolution) bool { return r.Explicit && r.Count > d.Count()/2 })
 }
 
@@ -82,9 +82,9 @@ func rightClosedHistogram(p *sketch.Profile, edges []sketch.Number) *sketch.Hist
 // buckets; far more mean that fine sketches are mixed in, which share no edge.
 const maxBucketsWalked = 128
 
-// sharedEdges returns the edges of non-empty explicit buckets at which the count is exact, thinned
+// exactExplicitEdges returns the edges of non-empty explicit buckets at which the count is exact, thinned
 // out to at most bins+1. It returns nil if they would separate the values poorly.
-func sharedEdges(d layeredDistribution, p *sketch.Profile, bins int) []sketch.Number {
+func exactExplicitEdges(d layeredDistribution, p *sketch.Profile, bins int) []sketch.Number {
 	var edges []sketch.Number
 	add := func(e sketch.Number, open bool) {
 		if !open && (len(edges) == 0 || edges[len(edges)-1].Cmp(e) < 0) && p.AtMost(e.Real()).Exact() {

@@ -36,27 +36,27 @@ type Label struct{ Name, Value string }
 func ParseMetric(s string) (Metric, error) {
 	switch {
 	case s == "":
-		return "", badInput("metric", ReasonEmpty, "a metric needs a name")
+		return "", inputErrorf("metric", ReasonEmpty, "a metric needs a name")
 	case len(s) > MaxMetricBytes: // checked first, to bound the work of parsing
-		return "", tooLong("metric", ReasonTooLong, len(s), MaxMetricBytes, "bytes")
+		return "", tooLongError("metric", ReasonTooLong, len(s), MaxMetricBytes, "bytes")
 	case !utf8.ValidString(s):
-		return "", badInput("metric", ReasonBadMetric, "not UTF-8")
+		return "", inputErrorf("metric", ReasonBadMetric, "not UTF-8")
 	}
-	name, rest := s[:nameEnd(s, true)], s[nameEnd(s, true):]
+	name, rest := s[:nameLength(s, true)], s[nameLength(s, true):]
 	switch {
 	case name == "":
-		return "", badInput("metric", ReasonBadMetric, "%q does not start with a letter, _ or :", s)
+		return "", inputErrorf("metric", ReasonBadMetric, "%q does not start with a letter, _ or :", s)
 	case rest == "":
 		return Metric(name), nil
 	case rest[0] != '{':
-		return "", badInput("metric", ReasonBadMetric, "unexpected %q after the name; a name consists of letters, digits, _ and :", firstRune(rest))
+		return "", inputErrorf("metric", ReasonBadMetric, "unexpected %q after the name; a name consists of letters, digits, _ and :", firstRune(rest))
 	}
 	var buffer [typicalLabels]Label
 	labels, err := parseLabels(buffer[:0], rest[1:])
 	if err != nil {
 		return "", err
 	}
-	if isCanonical(s, name, labels) {
+	if isCanonicalMetricText(s, name, labels) {
 		return Metric(s), nil
 	}
 	return canonicalMetric(name, labels)
@@ -65,9 +65,9 @@ func ParseMetric(s string) (Metric, error) {
 // typicalLabels is the number of labels that ParseMetric parses without allocating.
 const typicalLabels = 16
 
-// isCanonical reports whether s, which was parsed into name and labels, is sorted and has
+// isCanonicalMetricText reports whether s, which was parsed into name and labels, is sorted and has
 // neither blanks nor escapes.
-func isCanonical(s, name string, labels []Label) bool {
+func isCanonicalMetricText(s, name string, labels []Label) bool {
 	size := len(name) + len("}")
 	for i, l := range labels {
 		if i > 0 && labels[i-1].Name >= l.Name {
@@ -163,9 +163,9 @@ func parseLabels(labels []Label, s string) ([]Label, error) {
 		}
 		switch {
 		case resource > MaxResourceLabels:
-			return nil, tooManyLabels(MaxResourceLabels, "resource labels")
+			return nil, tooManyLabelsError(MaxResourceLabels, "resource labels")
 		case len(labels)-resource > MaxLabels:
-			return nil, tooManyLabels(MaxLabels, "labels")
+			return nil, tooManyLabelsError(MaxLabels, "labels")
 		}
 		s = trimBlank(rest)
 		switch {
@@ -174,37 +174,37 @@ func parseLabels(labels []Label, s string) ([]Label, error) {
 		case strings.HasPrefix(s, ","):
 			s = trimBlank(s[1:])
 		case strings.HasPrefix(s, "}"):
-			return nil, badInput("metric", ReasonBadMetric, "unexpected %q after the closing brace", s[1:])
+			return nil, inputErrorf("metric", ReasonBadMetric, "unexpected %q after the closing brace", s[1:])
 		default:
-			return nil, badInput("metric", ReasonBadMetric, "no comma or closing brace after label %q", label.Name)
+			return nil, inputErrorf("metric", ReasonBadMetric, "no comma or closing brace after label %q", label.Name)
 		}
 	}
 }
 
-func tooManyLabels(limit int, kind string) error {
+func tooManyLabelsError(limit int, kind string) error {
 	return &InputError{Field: "metric", Reason: ReasonTooMany, Limit: strconv.Itoa(limit), Message: "more than " + strconv.Itoa(limit) + " " + kind}
 }
 
 // parseLabel parses one name="value" pair, and returns the rest of s.
 func parseLabel(s string) (Label, string, error) {
-	end := nameEnd(s, false)
+	end := nameLength(s, false)
 	if end == 0 {
-		return Label{}, "", badInput("metric", ReasonBadMetric, "expected a label name, found %q", firstRune(s))
+		return Label{}, "", inputErrorf("metric", ReasonBadMetric, "expected a label name, found %q", firstRune(s))
 	}
 	name := s[:end]
 	s = trimBlank(s[end:])
 	if !strings.HasPrefix(s, "=") {
-		return Label{}, "", badInput("metric", ReasonBadMetric, "no = after label %q", name)
+		return Label{}, "", inputErrorf("metric", ReasonBadMetric, "no = after label %q", name)
 	}
 	if s = trimBlank(s[1:]); !strings.HasPrefix(s, `"`) {
-		return Label{}, "", badInput("metric", ReasonBadMetric, "the value of label %q is not quoted", name)
+		return Label{}, "", inputErrorf("metric", ReasonBadMetric, "the value of label %q is not quoted", name)
 	}
-	value, rest, err := parseValue(name, s[1:], MaxLabelValueBytes)
+	value, rest, err := parseLabelValue(name, s[1:], MaxLabelValueBytes)
 	return Label{name, value}, rest, err
 }
 
-// parseValue parses a label value of at most limit bytes, up to its closing quote.
-func parseValue(label, s string, limit int) (value, rest string, err error) {
+// parseLabelValue parses a label value of at most limit bytes, up to its closing quote.
+func parseLabelValue(label, s string, limit int) (value, rest string, err error) {
 	plain := 0
 	for plain < len(s) && ' ' <= s[plain] && s[plain] <= '~' && s[plain] != '"' && s[plain] != '\\' {
 		plain++
@@ -218,24 +218,24 @@ func parseValue(label, s string, limit int) (value, rest string, err error) {
 		switch {
 		case r == '"':
 			if b.Len() > limit {
-				return "", "", tooLong("metric", ReasonTooLong, b.Len(), limit, "bytes in the value of label "+label)
+				return "", "", tooLongError("metric", ReasonTooLong, b.Len(), limit, "bytes in the value of label "+label)
 			}
 			return b.String(), s[i+1:], nil
 		case r == '\\':
 			i++
 			c, ok := unescape(s[i:])
 			if !ok {
-				return "", "", badInput("metric", ReasonBadMetric, `label %q: unknown escape, use \" \\ or \n`, label)
+				return "", "", inputErrorf("metric", ReasonBadMetric, `label %q: unknown escape, use \" \\ or \n`, label)
 			}
 			b.WriteByte(c)
 		case !unicode.IsPrint(r):
-			return "", "", badInput("metric", ReasonBadMetric, "label %q: %U is not printable", label, r)
+			return "", "", inputErrorf("metric", ReasonBadMetric, "label %q: %U is not printable", label, r)
 		default:
 			b.WriteString(s[i : i+size])
 		}
 		i += size
 	}
-	return "", "", badInput("metric", ReasonBadMetric, "the value of label %q has no closing quote", label)
+	return "", "", inputErrorf("metric", ReasonBadMetric, "the value of label %q has no closing quote", label)
 }
 
 // unescape returns the byte for the escape sequence at the start of s, which follows a backslash.
@@ -268,7 +268,7 @@ func canonicalMetric(name string, labels []Label) (Metric, error) {
 			b.WriteByte('{')
 		} else {
 			if labels[i-1].Name == l.Name {
-				return "", badInput("metric", ReasonBadMetric, "label %q is given twice", l.Name)
+				return "", inputErrorf("metric", ReasonBadMetric, "label %q is given twice", l.Name)
 			}
 			b.WriteByte(',')
 		}
@@ -281,9 +281,9 @@ func canonicalMetric(name string, labels []Label) (Metric, error) {
 	return Metric(b.String()), nil
 }
 
-// nameEnd returns the length of the name at the start of s, or 0 if there is none. Only metric
+// nameLength returns the length of the name at the start of s, or 0 if there is none. Only metric
 // names may contain colons.
-func nameEnd(s string, colon bool) int {
+func nameLength(s string, colon bool) int {
 	for i := range len(s) {
 		c := s[i]
 		letter := 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || c == '_' || colon && c == ':'

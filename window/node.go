@@ -17,17 +17,17 @@ const AllNodes = "*"
 func CheckNode(id string) error {
 	switch {
 	case id == "":
-		return badInput("node", ReasonEmpty, "a node needs an id")
+		return inputErrorf("node", ReasonEmpty, "a node needs an id")
 	case len(id) > MaxNodeBytes:
-		return tooLong("node", ReasonTooLong, len(id), MaxNodeBytes, "bytes")
+		return tooLongError("node", ReasonTooLong, len(id), MaxNodeBytes, "bytes")
 	case !utf8.ValidString(id):
-		return badInput("node", ReasonBadNode, "not UTF-8")
+		return inputErrorf("node", ReasonBadNode, "not UTF-8")
 	case id == AllNodes:
-		return badInput("node", ReasonBadNode, `"*" stands for all nodes`)
+		return inputErrorf("node", ReasonBadNode, `"*" stands for all nodes`)
 	}
 	for _, r := range id {
 		if !unicode.IsPrint(r) {
-			return badInput("node", ReasonBadNode, "%U is not printable", r)
+			return inputErrorf("node", ReasonBadNode, "%U is not printable", r)
 		}
 	}
 	return nil

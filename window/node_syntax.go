@@ -66,9 +66,9 @@ func (s NodeSyntax) Check(texts []string) (all bool, err error) { return s.check
 
 func (s NodeSyntax) check(field string, texts []string) (all bool, err error) {
 	if s > PatternNodes {
-		return false, badInput("node_syntax", ReasonUnknown, "%v is not one of %q", s, nodeSyntaxNames)
+		return false, inputErrorf("node_syntax", ReasonUnknown, "%v is not one of %q", s, nodeSyntaxNames)
 	}
-	m, err := compileNodes(field, s.Patterns(texts, func(string) bool { return true }))
+	m, err := compileNodePatterns(field, s.Patterns(texts, func(string) bool { return true }))
 	return err == nil && m.All(), err
 }
 

@@ -35,20 +35,20 @@ type OutliersQuery struct {
 func (q OutliersQuery) Check(now time.Time, base Width) (OutliersQuery, error) {
 	switch {
 	case q.ByNode:
-		return OutliersQuery{}, badInput("by", ReasonConflict, "does not apply to outliers, which are always by node")
+		return OutliersQuery{}, inputErrorf("by", ReasonConflict, "does not apply to outliers, which are always by node")
 	case q.Step != 0:
-		return OutliersQuery{}, badInput("step", ReasonConflict, "does not apply to outliers, which cover a single window")
+		return OutliersQuery{}, inputErrorf("step", ReasonConflict, "does not apply to outliers, which cover a single window")
 	case len(q.GroupBy) > 0:
-		return OutliersQuery{}, badInput("group_by", ReasonConflict, "does not apply to outliers, which merge all selected metrics")
+		return OutliersQuery{}, inputErrorf("group_by", ReasonConflict, "does not apply to outliers, which merge all selected metrics")
 	case len(q.Quantiles)+len(q.Counts)+len(q.Stats)+len(q.Edges)+q.Bins > 0:
-		return OutliersQuery{}, badInput("quantiles", ReasonConflict, "does not apply to outliers, which are ranked by the median only")
+		return OutliersQuery{}, inputErrorf("quantiles", ReasonConflict, "does not apply to outliers, which are ranked by the median only")
 	case q.Weighs():
-		return OutliersQuery{}, badInput("vote", ReasonConflict, "does not apply to outliers, where each value has one vote")
+		return OutliersQuery{}, inputErrorf("vote", ReasonConflict, "does not apply to outliers, where each value has one vote")
 	case q.Top == 0:
 		q.Top = DefaultOutliers
 	}
 	if q.Top < 1 || q.Top > MaxOutliers {
-		e := badInput("top", ReasonRange, "%d is not between 1 and %d", q.Top, MaxOutliers)
+		e := inputErrorf("top", ReasonRange, "%d is not between 1 and %d", q.Top, MaxOutliers)
 		e.Limit = fmt.Sprintf("1 to %d", MaxOutliers)
 		return OutliersQuery{}, e
 	}
@@ -164,7 +164,7 @@ func RankOutliers(q OutliersQuery, nodes []string, e *sketch.Ensemble) Outliers 
 		return o
 	}
 	precision := all.Sketch().Precision()
-	resolutions, limit := coarseResolutions(all, precision), wideLimit(precision)
+	resolutions, limit := coarseResolutions(all, precision), intervalWidthLimitFor(precision)
 	var medians []sketch.Estimate
 	for i, node := range nodes {
 		others, p := e.Without(i), e.LeftOut()
@@ -175,13 +175,13 @@ func RankOutliers(q OutliersQuery, nodes []string, e *sketch.Ensemble) Outliers 
 		n.Shift = subtractEstimates(o.Median, n.Without)
 		medians = append(medians, n.Median)
 		if o.List = append(o.List, n); len(o.List)/2 >= q.Top {
-			o.keepTop(q.Top)
+			o.keepTopNodes(q.Top)
 		}
 	}
 	o.Ranked = len(medians)
-	o.keepTop(q.Top)
+	o.keepTopNodes(q.Top)
 	o.List = slices.Clone(o.List)
-	o.setSpread(medians)
+	o.setMedianAndMAD(medians)
 	if limit.isExceededBy(o.Median) || slices.ContainsFunc(medians, limit.isExceededBy) ||
 		slices.ContainsFunc(o.List, func(n Outlier) bool { return limit.isExceededBy(n.Without) }) {
 		o.Resolutions = resolutions
@@ -189,8 +189,8 @@ func RankOutliers(q OutliersQuery, nodes []string, e *sketch.Ensemble) Outliers 
 	return o
 }
 
-// keepTop sorts the list by descending absolute shift, and truncates it to top nodes.
-func (o *Outliers) keepTop(top int) {
+// keepTopNodes sorts the list by descending absolute shift, and truncates it to top nodes.
+func (o *Outliers) keepTopNodes(top int) {
 	slices.SortFunc(o.List, func(a, b Outlier) int {
 		x, y := math.Abs(a.Shift.Value), math.Abs(b.Shift.Value)
 		return cmp.Or(cmp.Compare(y, x), strings.Compare(a.Node, b.Node))
@@ -198,8 +198,8 @@ func (o *Outliers) keepTop(top int) {
 	o.List = o.List[:min(len(o.List), top)]
 }
 
-// setSpread sets NodeMedian, MAD, and the Distance of each listed node.
-func (o *Outliers) setSpread(medians []sketch.Estimate) {
+// setMedianAndMAD sets NodeMedian, MAD, and the Distance of each listed node.
+func (o *Outliers) setMedianAndMAD(medians []sketch.Estimate) {
 	if len(medians) == 0 {
 		return
 	}

@@ -75,7 +75,7 @@ func parseEnum(field, s string, names []string) (int, error) {
 			return i, nil
 		}
 	}
-	return 0, badInput(field, ReasonUnknown, "%.40q is not one of %q", s, names)
+	return 0, inputErrorf(field, ReasonUnknown, "%.40q is not one of %q", s, names)
 }
 
 // Query selects stored values and the estimates to compute from them. Only Metric is required; the
@@ -191,10 +191,10 @@ func (q Query) Check(now time.Time, base Width) (Query, error) {
 	if err = q.checkAlign(base, relative); err != nil {
 		return Query{}, err
 	}
-	if err = q.checkRead(); err != nil {
+	if err = q.checkReadLevel(); err != nil {
 		return Query{}, err
 	}
-	if err = q.checkShape(); err != nil {
+	if err = q.checkDistributionFields(); err != nil {
 		return Query{}, err
 	}
 	return q, nil
@@ -213,15 +213,15 @@ func checkQuantiles(qs []float64) ([]float64, error) {
 		return []float64{0.5}, nil
 	}
 	if len(qs) > MaxQuantiles {
-		return nil, tooLong("quantiles", ReasonTooMany, len(qs), MaxQuantiles, "quantiles")
+		return nil, tooLongError("quantiles", ReasonTooMany, len(qs), MaxQuantiles, "quantiles")
 	}
 	for i, q := range qs {
 		field := fmt.Sprintf("quantiles[%d]", i)
 		switch {
 		case math.IsNaN(q) || math.IsInf(q, 0):
-			return nil, badInput(field, ReasonNotFinite, "%v is not a number in [0, 1]", q)
+			return nil, inputErrorf(field, ReasonNotFinite, "%v is not a number in [0, 1]", q)
 		case q < 0 || q > 1:
-			e := badInput(field, ReasonRange, "%v is outside [0, 1]", q)
+			e := inputErrorf(field, ReasonRange, "%v is outside [0, 1]", q)
 			e.Limit = "0 to 1"
 			return nil, e
 		}
@@ -234,7 +234,7 @@ func (q Query) checkStep(base Width) error {
 		return nil
 	}
 	if q.Step < 0 || q.Step%base.Duration() != 0 {
-		e := badInput("step", ReasonRange, "%s is not a positive multiple of %s, the finest bucket", FormatDuration(q.Step), base)
+		e := inputErrorf("step", ReasonRange, "%s is not a positive multiple of %s, the finest bucket", FormatDuration(q.Step), base)
 		e.Limit = base.String()
 		return e
 	}
@@ -254,27 +254,27 @@ func (q Query) checkStep(base Width) error {
 func (q Query) checkAlign(base Width, relative bool) error {
 	switch {
 	case q.Align > Strict:
-		return badInput("align", ReasonUnknown, "%v is not one of %q", q.Align, alignNames)
+		return inputErrorf("align", ReasonUnknown, "%v is not one of %q", q.Align, alignNames)
 	case q.Align == Outward || q.Span.Aligned(base):
 		return nil
 	case relative:
-		return badInput("last", ReasonNotAligned, "the present lies inside a bucket of %s; align strict needs from and to", base)
+		return inputErrorf("last", ReasonNotAligned, "the present lies inside a bucket of %s; align strict needs from and to", base)
 	}
 	field, t := "from", q.Span.From
 	if base.Floor(t) == t {
 		field, t = "to", q.Span.To
 	}
-	return badInput(field, ReasonNotAligned, "%s lies inside a bucket of %s", FormatTime(t), base)
+	return inputErrorf(field, ReasonNotAligned, "%s lies inside a bucket of %s", FormatTime(t), base)
 }
 
-func (q Query) checkRead() error {
+func (q Query) checkReadLevel() error {
 	switch {
 	case q.Read > Stale:
-		return badInput("read", ReasonUnknown, "%v is not one of %q", q.Read, readNames)
+		return inputErrorf("read", ReasonUnknown, "%v is not one of %q", q.Read, readNames)
 	case q.MaxStaleness < 0:
-		return badInput("max_staleness", ReasonRange, "%s is negative", FormatDuration(q.MaxStaleness))
+		return inputErrorf("max_staleness", ReasonRange, "%s is negative", FormatDuration(q.MaxStaleness))
 	case q.MaxStaleness > 0 && q.Read != Stale:
-		return badInput("max_staleness", ReasonConflict, "requires read stale, but read is %s", q.Read)
+		return inputErrorf("max_staleness", ReasonConflict, "requires read stale, but read is %s", q.Read)
 	}
 	return nil
 }

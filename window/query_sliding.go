@@ -7,12 +7,12 @@ import (
 // NodeMatcher returns a matcher for the query's Nodes without its Exclude. It cannot know which
 // nodes exist, so under AutoNodes it reads every text as a pattern; see NodeSyntax.Patterns.
 func (q Query) NodeMatcher() (NodeMatcher, error) {
-	m, err := compileNodes("nodes", q.NodeSyntax.Patterns(q.Nodes, nil))
+	m, err := compileNodePatterns("nodes", q.NodeSyntax.Patterns(q.Nodes, nil))
 	if err != nil || len(q.Exclude) == 0 {
 		return m, err
 	}
-	except, err := compileNodes("exclude", q.NodeSyntax.Patterns(q.Exclude, nil))
-	m.except = &except
+	except, err := compileNodePatterns("exclude", q.NodeSyntax.Patterns(q.Exclude, nil))
+	m.excluded = &except
 	return m, err
 }
 
@@ -25,11 +25,11 @@ func (q *Query) resolveSpan(now time.Time) error {
 	}
 	switch {
 	case q.Offset < 0:
-		return badInput("offset", ReasonRange, "%s is negative", FormatDuration(q.Offset))
+		return inputErrorf("offset", ReasonRange, "%s is negative", FormatDuration(q.Offset))
 	case q.Offset%time.Second != 0:
-		return badInput("offset", ReasonRange, "%s is not a whole number of seconds", FormatDuration(q.Offset))
+		return inputErrorf("offset", ReasonRange, "%s is not a whole number of seconds", FormatDuration(q.Offset))
 	case all:
-		return badInput("offset", ReasonConflict, "cannot be applied to all time: it requires last, or from and to")
+		return inputErrorf("offset", ReasonConflict, "cannot be applied to all time: it requires last, or from and to")
 	}
 	by := int64(q.Offset / time.Second)
 	if q.Span.From != MinTime { // a window without a start time keeps that
@@ -37,7 +37,7 @@ func (q *Query) resolveSpan(now time.Time) error {
 	}
 	q.Span.To -= by
 	if q.Span.From < MinTime || q.Span.To <= q.Span.From {
-		return badInput("offset", ReasonRange, "%s moves the window to before the year 1", FormatDuration(q.Offset))
+		return inputErrorf("offset", ReasonRange, "%s moves the window to before the year 1", FormatDuration(q.Offset))
 	}
 	q.Offset = 0
 	return nil
@@ -49,9 +49,9 @@ func (q Query) checkRange(base Width) error {
 	case q.Range == 0:
 		return nil
 	case q.Step == 0:
-		return badInput("range", ReasonConflict, "requires step, the time between the ends of two windows")
+		return inputErrorf("range", ReasonConflict, "requires step, the time between the ends of two windows")
 	case q.Range < 0 || q.Range%base.Duration() != 0:
-		e := badInput("range", ReasonRange, "%s is not a positive multiple of %s, the finest bucket", FormatDuration(q.Range), base)
+		e := inputErrorf("range", ReasonRange, "%s is not a positive multiple of %s, the finest bucket", FormatDuration(q.Range), base)
 		e.Limit = base.String()
 		return e
 	}

@@ -41,7 +41,7 @@ func ExtremesOf(d Distribution) *Extremes {
 // of r. The rest of r must describe the same values.
 func (r *Result) Explain(values *sketch.Accumulator, precision int) {
 	all := coarseResolutions(values, precision)
-	if all != nil && r.hasWideInterval(values, wideLimit(precision)) {
+	if all != nil && r.hasWideInterval(values, intervalWidthLimitFor(precision)) {
 		r.Resolutions = all
 	}
 }
@@ -60,27 +60,27 @@ func coarseResolutions(values *sketch.Accumulator, precision int) []sketch.Resol
 	return all
 }
 
-// widthLimit is the relative width above which an interval is wide.
-type widthLimit float64
+// intervalWidthLimit is the relative width above which an interval is wide.
+type intervalWidthLimit float64
 
-// wideLimit returns the widthLimit for a precision. It approximates the width of a bin by ln
+// intervalWidthLimitFor returns the intervalWidthLimit for a precision. It approximates the width of a bin by ln
 // 2/2^precision, which, unlike math.Pow, gives the same result on every machine.
-func wideLimit(precision int) widthLimit {
-	return widthLimit(math.Ldexp(wideBins*math.Ln2, -precision))
+func intervalWidthLimitFor(precision int) intervalWidthLimit {
+	return intervalWidthLimit(math.Ldexp(wideBins*math.Ln2, -precision))
 }
 
-func (w widthLimit) isExceededBetween(lower, upper float64) bool {
+func (w intervalWidthLimit) isExceededBetween(lower, upper float64) bool {
 	width := upper/2 - lower/2
 	return math.IsInf(width, 0) || width > float64(w)/2*max(math.Abs(lower), math.Abs(upper))
 }
 
-func (w widthLimit) isExceededBy(e sketch.Estimate) bool {
+func (w intervalWidthLimit) isExceededBy(e sketch.Estimate) bool {
 	return e.OpenBelow || e.OpenAbove || w.isExceededBetween(e.Lower.Float64(), e.Upper.Float64())
 }
 
 // isExceededAtRank reports whether the values that may lie on either side of a threshold, given
 // its rank, span a wide interval.
-func (w widthLimit) isExceededAtRank(rank sketch.Ranks, values Positions) bool {
+func (w intervalWidthLimit) isExceededAtRank(rank sketch.Ranks, values Positions) bool {
 	if rank.Exact() {
 		return false
 	}
@@ -89,7 +89,7 @@ func (w widthLimit) isExceededAtRank(rank sketch.Ranks, values Positions) bool {
 }
 
 // hasWideInterval reports whether a quantile, statistic, count or bin of r is wide.
-func (r *Result) hasWideInterval(values *sketch.Accumulator, w widthLimit) bool {
+func (r *Result) hasWideInterval(values *sketch.Accumulator, w intervalWidthLimit) bool {
 	switch {
 	case slices.ContainsFunc(r.Estimates, func(e QuantileEstimate) bool { return w.isExceededBy(e.Estimate) }),
 		slices.ContainsFunc(r.Stats, func(s StatMeasure) bool { return w.isExceededBetween(s.Lower.Float64(), s.Upper.Float64()) }),

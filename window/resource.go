@@ -29,12 +29,12 @@ const (
 // IsResource reports whether l is a resource label.
 func (l Label) IsResource() bool { return strings.HasPrefix(l.Name, ResourcePrefix) }
 
-// mayHaveResource is a quick test without parsing. If it returns false, m has no resource labels.
-func (m Metric) mayHaveResource() bool { return strings.Contains(string(m), ResourcePrefix) }
+// mayHaveResourceLabels is a quick test without parsing. If it returns false, m has no resource labels.
+func (m Metric) mayHaveResourceLabels() bool { return strings.Contains(string(m), ResourcePrefix) }
 
 // Unit returns the unit that the sender has stated, or "".
 func (m Metric) Unit() string {
-	if !m.mayHaveResource() {
+	if !m.mayHaveResourceLabels() {
 		return ""
 	}
 	return labelValue(m.Labels(), UnitLabel)
@@ -43,7 +43,7 @@ func (m Metric) Unit() string {
 // WithoutResource returns m without its resource labels. As a selector, the result
 // selects m.
 func (m Metric) WithoutResource() Metric {
-	if !m.mayHaveResource() {
+	if !m.mayHaveResourceLabels() {
 		return m
 	}
 	return m.withLabels(slices.DeleteFunc(m.Labels(), Label.IsResource))
@@ -52,13 +52,13 @@ func (m Metric) WithoutResource() Metric {
 // Short returns m for display: resource labels lose their prefix, unless an ordinary label has the
 // same name. As a selector, the result selects m.
 func (m Metric) Short() Metric {
-	if !m.mayHaveResource() {
+	if !m.mayHaveResourceLabels() {
 		return m
 	}
 	labels := m.Labels()
 	for i, l := range labels {
 		name, ok := strings.CutPrefix(l.Name, ResourcePrefix)
-		if _, taken := lookUpLabel(labels, name); ok && !taken && name != "" && nameEnd(name, false) == len(name) && l.Value != "" {
+		if _, taken := lookUpLabel(labels, name); ok && !taken && name != "" && nameLength(name, false) == len(name) && l.Value != "" {
 			labels[i].Name = name
 		}
 	}

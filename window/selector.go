@@ -42,11 +42,11 @@ const (
 // A missing label matches as if its value were empty. Every form merges over the resource labels
 // that it does not mention; see ResourcePrefix. The zero Selector selects nothing.
 type Selector struct {
-	name     string
-	text     string
-	exact    bool    // the selector is the text of a single metric
-	labels   []Label // the labels of that metric, if exact is set
-	matchers []Condition
+	name              string
+	text              string
+	namesSingleMetric bool    // the selector is the text of a single metric
+	labels            []Label // the labels of that metric, if exact is set
+	matchers          []Condition
 }
 
 // Condition is a Selector's requirement on one label, like a matcher in PromQL.
@@ -72,13 +72,13 @@ var opNames = [...]string{"=", "!=", "=~", "!~"}
 func ParseSelector(s string) (Selector, error) {
 	switch {
 	case s == "":
-		return Selector{}, badInput("metric", ReasonEmpty, "a metric needs a name")
+		return Selector{}, inputErrorf("metric", ReasonEmpty, "a metric needs a name")
 	case len(s) > MaxSelectorBytes: // checked first, to bound the work of parsing
-		return Selector{}, tooLong("metric", ReasonTooLong, len(s), MaxSelectorBytes, "bytes")
+		return Selector{}, tooLongError("metric", ReasonTooLong, len(s), MaxSelectorBytes, "bytes")
 	case !utf8.ValidString(s):
-		return Selector{}, badInput("metric", ReasonBadMetric, "not UTF-8")
+		return Selector{}, inputErrorf("metric", ReasonBadMetric, "not UTF-8")
 	}
-	end := nameEnd(s, true)
+	end := nameLength(s, true)
 	sel := Selector{name: s[:end]}
 	open := false
 	if end > 0 && strings.HasPrefix(s[end:], "{") {
@@ -89,7 +89,7 @@ func ParseSelector(s string) (Selector, error) {
 	}
 	if !open {
 		m, err := ParseMetric(s) // ParseMetric also reports any syntax error in the name
-		return Selector{name: m.Name(), text: string(m), exact: err == nil, labels: m.Labels()}, err
+		return Selector{name: m.Name(), text: string(m), namesSingleMetric: err == nil, labels: m.Labels()}, err
 	}
 	sel.canonicalize()
 	return sel, nil
@@ -105,7 +105,7 @@ func (sel *Selector) parse(s string) (open bool, err error) {
 	for {
 		if strings.HasPrefix(s, "*") {
 			if s = trimBlank(s[1:]); s != "}" {
-				return false, badInput("metric", ReasonBadMetric, "unexpected %q after *, which must come last: name{label=\"value\",*}", s)
+				return false, inputErrorf("metric", ReasonBadMetric, "unexpected %q after *, which must come last: name{label=\"value\",*}", s)
 			}
 			return true, nil
 		}
@@ -115,7 +115,7 @@ func (sel *Selector) parse(s string) (open bool, err error) {
 		}
 		open = open || m.op != opEqual
 		if sel.matchers = append(sel.matchers, m); len(sel.matchers) > MaxMatchers {
-			return false, tooManyLabels(MaxMatchers, "labels")
+			return false, tooManyLabelsError(MaxMatchers, "labels")
 		}
 		s = trimBlank(rest)
 		switch {
@@ -124,18 +124,18 @@ func (sel *Selector) parse(s string) (open bool, err error) {
 		case strings.HasPrefix(s, ","):
 			s = trimBlank(s[1:])
 		case strings.HasPrefix(s, "}"):
-			return false, badInput("metric", ReasonBadMetric, "unexpected %q after the closing brace", s[1:])
+			return false, inputErrorf("metric", ReasonBadMetric, "unexpected %q after the closing brace", s[1:])
 		default:
-			return false, badInput("metric", ReasonBadMetric, "no comma or closing brace after label %q", m.label)
+			return false, inputErrorf("metric", ReasonBadMetric, "no comma or closing brace after label %q", m.label)
 		}
 	}
 }
 
 // parseMatcher parses one label condition, and returns the rest of s.
 func parseMatcher(s string) (m Condition, rest string, err error) {
-	end := nameEnd(s, false)
+	end := nameLength(s, false)
 	if end == 0 {
-		return m, "", badInput("metric", ReasonBadMetric, "expected a label name, found %q", firstRune(s))
+		return m, "", inputErrorf("metric", ReasonBadMetric, "expected a label name, found %q", firstRune(s))
 	}
 	m.label, s = s[:end], trimBlank(s[end:])
 	found := false
@@ -147,16 +147,16 @@ func parseMatcher(s string) (m Condition, rest string, err error) {
 		}
 	}
 	if !found {
-		return m, "", badInput("metric", ReasonBadMetric, "expected =, !=, =~ or !~ after label %q", m.label)
+		return m, "", inputErrorf("metric", ReasonBadMetric, "expected =, !=, =~ or !~ after label %q", m.label)
 	}
 	if s = trimBlank(s); !strings.HasPrefix(s, `"`) {
-		return m, "", badInput("metric", ReasonBadMetric, "the value of label %q is not quoted", m.label)
+		return m, "", inputErrorf("metric", ReasonBadMetric, "the value of label %q is not quoted", m.label)
 	}
 	limit := MaxLabelValueBytes
 	if m.op >= opMatch {
 		limit = MaxPatternBytes
 	}
-	if m.value, rest, err = parseValue(m.label, s[1:], limit); err != nil || m.op < opMatch {
+	if m.value, rest, err = parseLabelValue(m.label, s[1:], limit); err != nil || m.op < opMatch {
 		return m, rest, err
 	}
 	m.re, err = compilePattern(m.label, m.value)
@@ -166,7 +166,7 @@ func parseMatcher(s string) (m Condition, rest string, err error) {
 // compilePattern compiles a regular expression that is anchored to the whole label value.
 func compilePattern(label, pattern string) (*regexp.Regexp, error) {
 	bad := func(err error) error {
-		return badInput("metric", ReasonBadPattern, "label %q: %v", label, err)
+		return inputErrorf("metric", ReasonBadPattern, "label %q: %v", label, err)
 	}
 	// unanchored first, so that unbalanced parentheses cannot escape the anchors
 	if _, err := syntax.Parse(pattern, syntax.Perl); err != nil {
@@ -182,7 +182,7 @@ func compilePattern(label, pattern string) (*regexp.Regexp, error) {
 		return nil, bad(err)
 	}
 	if len(program.Inst) > maxProgram {
-		return nil, tooLong("metric", ReasonTooLong, len(program.Inst), maxProgram, "steps in the expression of label "+label)
+		return nil, tooLongError("metric", ReasonTooLong, len(program.Inst), maxProgram, "steps in the expression of label "+label)
 	}
 	re, err := regexp.Compile(whole)
 	if err != nil {
@@ -232,16 +232,16 @@ func (sel Selector) Name() string { return sel.name }
 
 // Metric returns the metric that the selector names, or false if the selector is open. The selector
 // also matches metrics that differ from it only in resource labels.
-func (sel Selector) Metric() (Metric, bool) { return Metric(sel.text), sel.exact }
+func (sel Selector) Metric() (Metric, bool) { return Metric(sel.text), sel.namesSingleMetric }
 
 // Match reports whether the selector matches m, which must be canonical.
 func (sel Selector) Match(m Metric) bool {
 	switch {
 	case sel.name == "" || m.Name() != sel.name:
 		return false
-	case sel.exact && !m.mayHaveResource() && !Metric(sel.text).mayHaveResource():
+	case sel.namesSingleMetric && !m.mayHaveResourceLabels() && !Metric(sel.text).mayHaveResourceLabels():
 		return string(m) == sel.text
-	case sel.exact:
+	case sel.namesSingleMetric:
 		return matchExactLabels(sel.labels, m.Labels())
 	}
 	labels := m.Labels()
@@ -313,19 +313,19 @@ func (m Metric) Group(names []string) []Label {
 // checkGroupBy rejects invalid and duplicate label names in GroupBy.
 func (q Query) checkGroupBy() error {
 	if len(q.GroupBy) > MaxMatchers {
-		return tooLong("group_by", ReasonTooMany, len(q.GroupBy), MaxMatchers, "labels")
+		return tooLongError("group_by", ReasonTooMany, len(q.GroupBy), MaxMatchers, "labels")
 	}
 	for i, n := range q.GroupBy {
 		field := fmt.Sprintf("group_by[%d]", i)
 		switch {
 		case n == "":
-			return badInput(field, ReasonEmpty, "a label needs a name")
+			return inputErrorf(field, ReasonEmpty, "a label needs a name")
 		case len(n) > MaxMetricBytes:
-			return tooLong(field, ReasonTooLong, len(n), MaxMetricBytes, "bytes")
-		case nameEnd(n, false) != len(n):
-			return badInput(field, ReasonBadMetric, "%.40q is not a valid label name", n)
+			return tooLongError(field, ReasonTooLong, len(n), MaxMetricBytes, "bytes")
+		case nameLength(n, false) != len(n):
+			return inputErrorf(field, ReasonBadMetric, "%.40q is not a valid label name", n)
 		case slices.Contains(q.GroupBy[:i], n):
-			return badInput(field, ReasonConflict, "label %q is given twice", n)
+			return inputErrorf(field, ReasonConflict, "label %q is given twice", n)
 		}
 	}
 	return nil

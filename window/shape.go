@@ -63,7 +63,7 @@ func ParseRange(s string) (Range, error) {
 	from, to, _ := strings.Cut(strings.Trim(text, "[]()"), ",")
 	if first, last := strings.HasPrefix(text, "["), strings.HasSuffix(text, "]"); !first && !strings.HasPrefix(text, "(") ||
 		!last && !strings.HasSuffix(text, ")") || text[1:len(text)-1] != from+","+to {
-		return Range{}, badInput("range", ReasonBadRange, "%.60q is not a range; write [10,20) for 10 ≤ value < 20", s)
+		return Range{}, inputErrorf("range", ReasonBadRange, "%.60q is not a range; write [10,20) for 10 ≤ value < 20", s)
 	}
 	var r Range
 	var err error
@@ -81,9 +81,9 @@ func ParseRange(s string) (Range, error) {
 func (r Range) check() error {
 	switch c := r.From.Cmp(r.To); {
 	case c > 0:
-		return badInput("range", ReasonRange, "%v begins above its end", r)
+		return inputErrorf("range", ReasonRange, "%v begins above its end", r)
 	case c == 0 && (r.OpenFrom || r.OpenTo) && r.To.Infinite() == 0:
-		return badInput("range", ReasonRange, "%v is empty; write [%v,%v] for a single value", r, r.From, r.To)
+		return inputErrorf("range", ReasonRange, "%v is empty; write [%v,%v] for a single value", r, r.From, r.To)
 	}
 	return nil
 }
@@ -97,7 +97,7 @@ func ParseThreshold(s string) (sketch.Real, error) {
 		if strings.EqualFold(s, "nan") {
 			reason = ReasonNotFinite
 		}
-		return x, badInput("threshold", reason, "%.40q is neither a decimal number nor inf or -inf", s)
+		return x, inputErrorf("threshold", reason, "%.40q is neither a decimal number nor inf or -inf", s)
 	}
 	return x, nil
 }
@@ -114,19 +114,19 @@ func (r Range) String() string {
 	return from + r.From.String() + "," + r.To.String() + to
 }
 
-// checkShape validates the method, counts, statistics and histogram of the query.
-func (q Query) checkShape() error {
+// checkDistributionFields validates the method, counts, statistics and histogram of the query.
+func (q Query) checkDistributionFields() error {
 	if q.Method > NearestRank {
-		return badInput("method", ReasonUnknown, "%v is not one of %q", q.Method, methodNames)
+		return inputErrorf("method", ReasonUnknown, "%v is not one of %q", q.Method, methodNames)
 	}
 	if q.Closed > ClosedAuto {
-		return badInput("closed", ReasonUnknown, "%v is not one of %q", q.Closed, closedNames)
+		return inputErrorf("closed", ReasonUnknown, "%v is not one of %q", q.Closed, closedNames)
 	}
 	if q.Closed != ClosedLeft && q.Bins == 0 && len(q.Edges) == 0 {
-		return badInput("closed", ReasonConflict, "requires bins or edges")
+		return inputErrorf("closed", ReasonConflict, "requires bins or edges")
 	}
 	if len(q.Counts) > MaxCounts {
-		return tooLong("between", ReasonTooMany, len(q.Counts), MaxCounts, "ranges")
+		return tooLongError("between", ReasonTooMany, len(q.Counts), MaxCounts, "ranges")
 	}
 	for i, r := range q.Counts {
 		if err := r.check(); err != nil {
@@ -134,12 +134,12 @@ func (q Query) checkShape() error {
 		}
 	}
 	if len(q.Stats) > MaxStats {
-		return tooLong("stats", ReasonTooMany, len(q.Stats), MaxStats, "statistics")
+		return tooLongError("stats", ReasonTooMany, len(q.Stats), MaxStats, "statistics")
 	}
 	for i, s := range q.Stats {
 		if err := s.check(); err != nil {
 			return InField(err, fmt.Sprintf("stats[%d]", i))
 		}
 	}
-	return q.checkBins()
+	return q.checkHistogramFields()
 }

@@ -17,15 +17,15 @@ const (
 type Span struct {
 	From, To int64
 
-	form spanForm
-	last time.Duration
+	kind         spanKind
+	lastDuration time.Duration
 }
 
-type spanForm uint8
+type spanKind uint8
 
 const (
-	formPlain spanForm = iota
-	formLast           // relative: the duration Span.last before now
+	formPlain spanKind = iota
+	formLast           // relative: the duration Span.lastDuration before now
 	formEmpty          // explicitly empty, because a plain [0, 0) means all time
 )
 
@@ -34,7 +34,7 @@ func All() Span { return Span{} }
 
 // Last returns a relative span of length d. It ends at the time passed to At, and includes that
 // second.
-func Last(d time.Duration) Span { return Span{form: formLast, last: d} }
+func Last(d time.Duration) Span { return Span{kind: formLast, lastDuration: d} }
 
 // Between returns the smallest span of whole seconds that contains [from, to).
 func Between(from, to time.Time) Span {
@@ -43,7 +43,7 @@ func Between(from, to time.Time) Span {
 		s.To++
 	}
 	if s == (Span{}) {
-		s.form = formEmpty
+		s.kind = formEmpty
 	}
 	return s
 }
@@ -54,20 +54,20 @@ func (s Span) IsAll() bool {
 }
 
 // Relative returns the duration passed to Last, and whether s is relative and still unresolved.
-func (s Span) Relative() (time.Duration, bool) { return s.last, s.form == formLast }
+func (s Span) Relative() (time.Duration, bool) { return s.lastDuration, s.kind == formLast }
 
 // At resolves s to absolute times: a relative span ends at now, and all time becomes [MinTime,
 // MaxTime). It returns an *InputError for a span that is empty or reaches outside the years 1 to
 // 9999.
 func (s Span) At(now time.Time) (Span, error) {
 	switch {
-	case s.form == formLast:
-		if s.last <= 0 {
-			return Span{}, badInput("last", ReasonRange, "%s is not a positive duration", FormatDuration(s.last))
+	case s.kind == formLast:
+		if s.lastDuration <= 0 {
+			return Span{}, inputErrorf("last", ReasonRange, "%s is not a positive duration", FormatDuration(s.lastDuration))
 		}
 		// Use the closed interval [now-last, now] in whole seconds, so that values of the current
 		// second are included.
-		s = Span{From: now.Add(-s.last).Unix(), To: now.Unix() + 1}
+		s = Span{From: now.Add(-s.lastDuration).Unix(), To: now.Unix() + 1}
 	case s == Span{}:
 		return Span{From: MinTime, To: MaxTime}, nil
 	}
@@ -77,13 +77,13 @@ func (s Span) At(now time.Time) (Span, error) {
 	case s.To < MinTime || s.To > MaxTime:
 		return Span{}, errOutsideYears("to", s.To)
 	case s.From >= s.To:
-		return Span{}, badInput("from", ReasonRange, "%s is not before to %s", FormatTime(s.From), FormatTime(s.To))
+		return Span{}, inputErrorf("from", ReasonRange, "%s is not before to %s", FormatTime(s.From), FormatTime(s.To))
 	}
 	return Span{From: s.From, To: s.To}, nil
 }
 
 // Empty reports whether a resolved span has no length.
-func (s Span) Empty() bool { return s.form == formEmpty || s.From >= s.To }
+func (s Span) Empty() bool { return s.kind == formEmpty || s.From >= s.To }
 
 // Contains reports whether the second t lies in a resolved span.
 func (s Span) Contains(t int64) bool { return s.From <= t && t < s.To }
@@ -96,14 +96,14 @@ func (s Span) Overlaps(o Span) bool { return max(s.From, o.From) < min(s.To, o.T
 func (s Span) Intersect(o Span) Span {
 	both := Span{From: max(s.From, o.From), To: min(s.To, o.To)}
 	if both.From >= both.To { // avoid returning the zero Span, which means all time
-		return Span{form: formEmpty}
+		return Span{kind: formEmpty}
 	}
 	return both
 }
 
 // Outward returns the smallest span of whole buckets of width w that contains the resolved s.
 func (s Span) Outward(w Width) Span {
-	return Span{From: w.Floor(s.From), To: w.Ceil(s.To), form: s.form}
+	return Span{From: w.Floor(s.From), To: w.Ceil(s.To), kind: s.kind}
 }
 
 // Aligned reports whether a resolved span is made of whole buckets of width w.
@@ -119,8 +119,8 @@ func (s Span) String() string {
 	switch {
 	case s.IsAll():
 		return "all time"
-	case s.form == formLast:
-		return "last " + FormatDuration(s.last)
+	case s.kind == formLast:
+		return "last " + FormatDuration(s.lastDuration)
 	}
 	return fmt.Sprintf("[%s, %s)", FormatTime(s.From), FormatTime(s.To))
 }
@@ -128,7 +128,7 @@ func (s Span) String() string {
 // errOutsideYears returns the error for a time out of range. It hints at the usual cause, a time in
 // milliseconds or finer.
 func errOutsideYears(field string, t int64) *InputError {
-	e := badInput(field, ReasonRange, "%d is outside the years 1 to 9999", t)
+	e := inputErrorf(field, ReasonRange, "%d is outside the years 1 to 9999", t)
 	e.Limit = "0001-01-01T00:00:00Z to 9999-12-31T23:59:59Z"
 	if t >= MaxTime {
 		e.Message += "; times are seconds, is this milliseconds?"

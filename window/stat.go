@@ -41,19 +41,19 @@ func ParseStat(s string) (Stat, error) {
 	words := strings.Split(s, ":")
 	kind, err := parseEnum("stat", words[0], statNames[:])
 	if err != nil || words[0] == "" {
-		return Stat{}, badInput("stat", ReasonUnknown, "%.40q is not one of sum, mean, trimmed:A:B, winsorised:A:B, iqm, iqr", s)
+		return Stat{}, inputErrorf("stat", ReasonUnknown, "%.40q is not one of sum, mean, trimmed:A:B, winsorised:A:B, iqm, iqr", s)
 	}
 	stat := Stat{Kind: StatKind(kind)}
 	switch {
 	case stat.hasQuantiles() && len(words) != 3:
-		return Stat{}, badInput("stat", ReasonRange, "%.40q needs two quantiles, as in %s:0.1:0.9", s, words[0])
+		return Stat{}, inputErrorf("stat", ReasonRange, "%.40q needs two quantiles, as in %s:0.1:0.9", s, words[0])
 	case !stat.hasQuantiles() && len(words) != 1:
-		return Stat{}, badInput("stat", ReasonRange, "%.40q: %s takes no quantiles", s, words[0])
+		return Stat{}, inputErrorf("stat", ReasonRange, "%.40q: %s takes no quantiles", s, words[0])
 	}
 	if stat.hasQuantiles() {
 		for i, b := range []*sketch.Billionths{&stat.From, &stat.To} {
 			if *b, err = sketch.ParseBillionths(words[i+1]); err != nil {
-				return Stat{}, badInput("stat", ReasonRange, "%.40q is not a decimal from 0 to 1 with at most nine decimals", words[i+1])
+				return Stat{}, inputErrorf("stat", ReasonRange, "%.40q is not a decimal from 0 to 1 with at most nine decimals", words[i+1])
 			}
 		}
 	}
@@ -66,11 +66,11 @@ func (s Stat) hasQuantiles() bool { return s.Kind == Trimmed || s.Kind == Winsor
 func (s Stat) check() error {
 	switch {
 	case s.Kind > InterquartileRange:
-		return badInput("stat", ReasonUnknown, "%s is not one of %q", enumName(statNames[:], int(s.Kind)), statNames)
+		return inputErrorf("stat", ReasonUnknown, "%s is not one of %q", enumName(statNames[:], int(s.Kind)), statNames)
 	case !s.hasQuantiles() && (s.From != 0 || s.To != 0):
-		return badInput("stat", ReasonRange, "%s takes no quantiles", statNames[s.Kind])
+		return inputErrorf("stat", ReasonRange, "%s takes no quantiles", statNames[s.Kind])
 	case s.hasQuantiles() && (s.From >= s.To || s.To > sketch.Whole):
-		return badInput("stat", ReasonRange, "%v: the first quantile must be below the second, and the second at most 1", s)
+		return inputErrorf("stat", ReasonRange, "%v: the first quantile must be below the second, and the second at most 1", s)
 	}
 	return nil
 }

@@ -59,11 +59,11 @@ func (z Zone) IsUTC() bool { return len(z.Offsets) == 0 }
 
 func (z Zone) check() error {
 	if len(z.Offsets) > maxOffsets {
-		return tooLong("tz", ReasonTooMany, len(z.Offsets), maxOffsets, "offsets")
+		return tooLongError("tz", ReasonTooMany, len(z.Offsets), maxOffsets, "offsets")
 	}
 	for i, o := range z.Offsets {
 		if o.From < MinTime || o.From >= MaxTime || i > 0 && o.From <= z.Offsets[i-1].From || o.Seconds <= -int32(Day) || o.Seconds >= int32(Day) {
-			return badInput("tz", ReasonRange, "the offset of %d seconds starting at %d is out of range or out of order", o.Seconds, o.From)
+			return inputErrorf("tz", ReasonRange, "the offset of %d seconds starting at %d is out of range or out of order", o.Seconds, o.From)
 		}
 	}
 	return nil
@@ -110,9 +110,9 @@ func (z Zone) offsetsIn(s Span) []Offset {
 
 // Steps divides time into the steps of a query.
 type Steps struct {
-	Zone         Zone // the zone whose days the steps follow; UTC for steps shorter than a day
-	widthSeconds int64
-	cutsBucket   func(int64) bool
+	Zone           Zone // the zone whose days the steps follow; UTC for steps shorter than a day
+	widthSeconds   int64
+	splitsBucketAt func(int64) bool
 }
 
 // Steps returns the steps of a query that has a Step. Steps of a day or more begin at midnight in
@@ -120,7 +120,7 @@ type Steps struct {
 // inside a retained bucket; midnight UTC then replaces such a local midnight. A nil inside means
 // that no time does.
 func (q Query) Steps(inside func(t int64) bool) Steps {
-	s := Steps{widthSeconds: int64(q.Step / time.Second), cutsBucket: inside}
+	s := Steps{widthSeconds: int64(q.Step / time.Second), splitsBucketAt: inside}
 	if s.widthSeconds >= int64(Day) {
 		s.Zone = q.Zone
 	}
@@ -132,7 +132,7 @@ func (s Steps) boundaryAt(wall int64) int64 {
 	if s.Zone.IsUTC() {
 		return wall
 	}
-	if t := s.Zone.wallToUnix(wall); s.cutsBucket == nil || !s.cutsBucket(t) {
+	if t := s.Zone.wallToUnix(wall); s.splitsBucketAt == nil || !s.splitsBucketAt(t) {
 		return t
 	}
 	return wall

@@ -63,7 +63,7 @@ func ParseTiers(text string) (Tiers, error) {
 		return ForeverTiers(), nil
 	}
 	if len(text) > maxTiersText {
-		return nil, tooLong("retention", ReasonTooLong, len(text), maxTiersText, "bytes")
+		return nil, tooLongError("retention", ReasonTooLong, len(text), maxTiersText, "bytes")
 	}
 	var tiers Tiers
 	number := 0
@@ -76,7 +76,7 @@ func ParseTiers(text string) (Tiers, error) {
 		}
 		tier, err := parseTier(words)
 		if err != nil {
-			return nil, badInput("retention", ReasonBadTiers, "line %d: %v", number, err)
+			return nil, inputErrorf("retention", ReasonBadTiers, "line %d: %v", number, err)
 		}
 		tiers = append(tiers, tier)
 	}
@@ -159,9 +159,9 @@ func FormatKeep(seconds int64) string {
 func (t Tiers) Check() error {
 	switch {
 	case len(t) == 0:
-		return badInput("retention", ReasonEmpty, "at least one tier is needed")
+		return inputErrorf("retention", ReasonEmpty, "at least one tier is needed")
 	case len(t) > maxTiers:
-		return tooLong("retention", ReasonTooMany, len(t), maxTiers, "tiers")
+		return tooLongError("retention", ReasonTooMany, len(t), maxTiers, "tiers")
 	}
 	for i, tier := range t {
 		if err := tier.check(); err != nil {
@@ -173,11 +173,11 @@ func (t Tiers) Check() error {
 		finer := t[i-1]
 		switch {
 		case tier.Width <= finer.Width || tier.Width%finer.Width != 0:
-			return badTier(tier, "the width is not a multiple of the previous width %s", finer.Width)
+			return tierErrorf(tier, "the width is not a multiple of the previous width %s", finer.Width)
 		case isShorterRetention(tier.KeepNode, finer.KeepNode):
-			return badTier(tier, "node=%s is shorter than in the finer tier %s", FormatKeep(tier.KeepNode), finer.Width)
+			return tierErrorf(tier, "node=%s is shorter than in the finer tier %s", FormatKeep(tier.KeepNode), finer.Width)
 		case isShorterRetention(tier.KeepFleet, finer.KeepFleet):
-			return badTier(tier, "fleet=%s is shorter than in the finer tier %s", FormatKeep(tier.KeepFleet), finer.Width)
+			return tierErrorf(tier, "fleet=%s is shorter than in the finer tier %s", FormatKeep(tier.KeepFleet), finer.Width)
 		}
 	}
 	return nil
@@ -186,19 +186,19 @@ func (t Tiers) Check() error {
 func (t Tier) check() error {
 	switch {
 	case t.Width <= 0 || int64(t.Width) > maxRetention:
-		return badInput("retention", ReasonBadTiers, "a width of %d s is out of range", int64(t.Width))
+		return inputErrorf("retention", ReasonBadTiers, "a width of %d s is out of range", int64(t.Width))
 	case t.KeepNode < 0 || t.KeepNode > maxRetention || t.KeepFleet < 0 || t.KeepFleet > maxRetention:
-		return badTier(t, "a retention lies outside 0 to %s", FormatKeep(maxRetention))
+		return tierErrorf(t, "a retention lies outside 0 to %s", FormatKeep(maxRetention))
 	case isShorterRetention(t.KeepNode, int64(t.Width)):
-		return badTier(t, "node=%s is shorter than one bucket", FormatKeep(t.KeepNode))
+		return tierErrorf(t, "node=%s is shorter than one bucket", FormatKeep(t.KeepNode))
 	case isShorterRetention(t.KeepFleet, t.KeepNode):
-		return badTier(t, "fleet=%s is shorter than node=%s", FormatKeep(t.KeepFleet), FormatKeep(t.KeepNode))
+		return tierErrorf(t, "fleet=%s is shorter than node=%s", FormatKeep(t.KeepFleet), FormatKeep(t.KeepNode))
 	}
 	return nil
 }
 
-func badTier(t Tier, format string, args ...any) *InputError {
-	return badInput("retention", ReasonBadTiers, "tier %s: %s", t.Width, fmt.Sprintf(format, args...))
+func tierErrorf(t Tier, format string, args ...any) *InputError {
+	return inputErrorf("retention", ReasonBadTiers, "tier %s: %s", t.Width, fmt.Sprintf(format, args...))
 }
 
 // isShorterRetention reports whether retention a is shorter than b, where 0 means forever.

@@ -66,9 +66,9 @@ func ReadTime(s string, now time.Time, zone *time.Location) (time.Time, TimeForm
 func parseAnyTime(s string, now time.Time, zone *time.Location) (time.Time, TimeForm, error) {
 	switch {
 	case s == "":
-		return now, 0, badInput("time", ReasonEmpty, "a time is needed")
+		return now, 0, inputErrorf("time", ReasonEmpty, "a time is needed")
 	case len(s) > maxTimeText:
-		return now, 0, tooLong("time", ReasonTooLong, len(s), maxTimeText, "bytes")
+		return now, 0, tooLongError("time", ReasonTooLong, len(s), maxTimeText, "bytes")
 	case len(s) > 4 && s[4] == '-' && s[0] != '-':
 		return parseDate(s, zone)
 	}
@@ -92,7 +92,7 @@ func parseAnyTime(s string, now time.Time, zone *time.Location) (time.Time, Time
 }
 
 func errNotATime(s string) error {
-	return badInput("time", ReasonBadTime, "%q is not a time; use 2026-11-23T10:00Z, unix seconds, yesterday, or an age like 90m", s)
+	return inputErrorf("time", ReasonBadTime, "%q is not a time; use 2026-11-23T10:00Z, unix seconds, yesterday, or an age like 90m", s)
 }
 
 // parseUnix parses a Unix time with an optional fraction. It returns false if s is not a number.
@@ -104,7 +104,7 @@ func parseUnix(s string) (time.Time, bool, error) {
 	}
 	n, err := strconv.ParseInt(whole, 10, 64)
 	if err != nil {
-		return time.Time{}, true, badInput("time", ReasonRange, "%s is outside the years 1 to 9999", s)
+		return time.Time{}, true, inputErrorf("time", ReasonRange, "%s is outside the years 1 to 9999", s)
 	}
 	perSecond := int64(1)
 	for most := int64(1e11); n >= most && perSecond < 1e9; most *= 1000 {
@@ -131,7 +131,7 @@ func parseDate(s string, zone *time.Location) (time.Time, TimeForm, error) {
 		return startOfDay(day, zone), TimeDate, nil
 	}
 	date, clock := s[:len(time.DateOnly)], s[len(time.DateOnly):]
-	clock, own, ok := cutZone(clock)
+	clock, own, ok := cutTimeZone(clock)
 	if !ok || len(clock) < 2 || !strings.ContainsRune("Tt ", rune(clock[0])) {
 		return time.Time{}, 0, errNotATime(s)
 	}
@@ -147,18 +147,18 @@ func parseDate(s string, zone *time.Location) (time.Time, TimeForm, error) {
 		_, offset := wall.In(own).Zone()
 		return wall.Add(-time.Duration(offset) * time.Second).In(own), TimeZoned, nil
 	}
-	switch at := wallTimes(wall, zone); len(at) {
+	switch at := instantsAtWallTime(wall, zone); len(at) {
 	case 1:
 		return at[0], TimeLocal, nil
 	case 2:
-		return at[0], 0, badInput("time", ReasonBadTime, "%q occurs twice in %s, where clocks are set back: write %s or %s",
+		return at[0], 0, inputErrorf("time", ReasonBadTime, "%q occurs twice in %s, where clocks are set back: write %s or %s",
 			s, zone, at[0].Format(time.RFC3339), at[1].Format(time.RFC3339))
 	}
-	return wall, 0, badInput("time", ReasonBadTime, "%q does not exist in %s, where clocks skip it", s, zone)
+	return wall, 0, inputErrorf("time", ReasonBadTime, "%q does not exist in %s, where clocks skip it", s, zone)
 }
 
-// cutZone splits the zone off the end of a time of day. zone is nil if there is none.
-func cutZone(s string) (clock string, zone *time.Location, ok bool) {
+// cutTimeZone splits the zone off the end of a time of day. zone is nil if there is none.
+func cutTimeZone(s string) (clock string, zone *time.Location, ok bool) {
 	upper := strings.ToUpper(s)
 	for _, name := range []string{"Z", "UTC", "GMT"} {
 		if strings.HasSuffix(upper, name) {
@@ -187,9 +187,9 @@ func cutZone(s string) (clock string, zone *time.Location, ok bool) {
 	return strings.TrimSuffix(s[:at], " "), time.FixedZone("", offset), true
 }
 
-// wallTimes returns the instants at which the zone's clocks show the date and time of wall. Usually
+// instantsAtWallTime returns the instants at which the zone's clocks show the date and time of wall. Usually
 // there is one. There are none in a daylight saving gap, and two when clocks are set back.
-func wallTimes(wall time.Time, zone *time.Location) []time.Time {
+func instantsAtWallTime(wall time.Time, zone *time.Location) []time.Time {
 	var found []time.Time
 	for _, near := range [...]time.Duration{-24 * time.Hour, 24 * time.Hour} {
 		_, offset := wall.Add(near).In(zone).Zone()
@@ -203,7 +203,7 @@ func wallTimes(wall time.Time, zone *time.Location) []time.Time {
 
 // startOfDay returns the start of a calendar day in zone. The day is given as its midnight in UTC.
 func startOfDay(midnight time.Time, zone *time.Location) time.Time {
-	if at := wallTimes(midnight, zone); len(at) > 0 {
+	if at := instantsAtWallTime(midnight, zone); len(at) > 0 {
 		return at[0]
 	}
 	// The clocks skip midnight, so the day starts at that transition.
@@ -227,11 +227,11 @@ func FormatTime(unix int64) string { return time.Unix(unix, 0).UTC().Format(time
 func ParseDuration(s string) (time.Duration, error) {
 	switch {
 	case s == "":
-		return 0, badInput("duration", ReasonEmpty, "a duration is needed")
+		return 0, inputErrorf("duration", ReasonEmpty, "a duration is needed")
 	case len(s) > maxTimeText:
-		return 0, tooLong("duration", ReasonTooLong, len(s), maxTimeText, "bytes")
+		return 0, tooLongError("duration", ReasonTooLong, len(s), maxTimeText, "bytes")
 	case s[0] == '-':
-		return 0, badInput("duration", ReasonRange, "%q is negative", s)
+		return 0, inputErrorf("duration", ReasonRange, "%q is negative", s)
 	}
 	weeks, rest, ok1 := cutLeadingUnit(s, 'w', 7*24*time.Hour)
 	days, rest, ok2 := cutLeadingUnit(rest, 'd', 24*time.Hour)
@@ -244,7 +244,7 @@ func ParseDuration(s string) (time.Duration, error) {
 	}
 	d, err := time.ParseDuration(rest)
 	if err != nil || rest[0] == '+' || rest[0] == '-' {
-		return 0, badInput("duration", ReasonBadTime, "%q is not a duration; use 90s, 15m, 1h30m, 2d or 1w", s)
+		return 0, inputErrorf("duration", ReasonBadTime, "%q is not a duration; use 90s, 15m, 1h30m, 2d or 1w", s)
 	}
 	if total, ok1 = addDuration(total, d); !ok1 {
 		return 0, errDurationTooLong(s)
@@ -275,7 +275,7 @@ const maxDuration = time.Duration(1<<63 - 1)
 func addDuration(a, b time.Duration) (time.Duration, bool) { return a + b, b <= maxDuration-a }
 
 func errDurationTooLong(s string) *InputError {
-	return badInput("duration", ReasonRange, "%q is longer than 292 years", s)
+	return inputErrorf("duration", ReasonRange, "%q is longer than 292 years", s)
 }
 
 // FormatDuration formats a duration for ParseDuration: "0s", "1m30s", "1h30m", "2d", "730d". A

@@ -45,7 +45,7 @@ func ParseShare(s string) (sketch.Billionths, error) {
 	}
 	share, err := sketch.ParseBillionths(decimal)
 	if err != nil || share == 0 {
-		e := badInput("share", ReasonRange, "%.40q is not a fraction above 0 and up to 1, such as 0.05 or 5%%, with at most nine decimals", s)
+		e := inputErrorf("share", ReasonRange, "%.40q is not a fraction above 0 and up to 1, such as 0.05 or 5%%, with at most nine decimals", s)
 		e.Limit = "0 to 1"
 		return 0, e
 	}
@@ -63,17 +63,17 @@ func (q Query) checkVote() error {
 	}
 	switch {
 	case q.Vote > PerNode:
-		return badInput("vote", ReasonUnknown, "%v is not one of %q", q.Vote, voteNames)
+		return inputErrorf("vote", ReasonUnknown, "%v is not one of %q", q.Vote, voteNames)
 	case q.MaxShare > sketch.Whole:
-		return badInput("max_share", ReasonRange, "%v is more than 1", q.MaxShare)
+		return inputErrorf("max_share", ReasonRange, "%v is more than 1", q.MaxShare)
 	case !q.Weighs():
 		return nil
 	case q.Vote == PerNode && q.MaxShare != 0:
-		return badInput("max_share", ReasonConflict, "cannot be combined with one vote per node, which gives all nodes the same share")
+		return inputErrorf("max_share", ReasonConflict, "cannot be combined with one vote per node, which gives all nodes the same share")
 	case q.ByNode:
-		return badInput(field, ReasonConflict, "cannot be combined with results by node, because it weights nodes against each other")
+		return inputErrorf(field, ReasonConflict, "cannot be combined with results by node, because it weights nodes against each other")
 	case len(q.Counts)+len(q.Stats)+len(q.Edges)+q.Bins > 0:
-		return badInput(field, ReasonConflict, "applies only to quantiles, and cannot be combined with counts, statistics or histograms")
+		return inputErrorf(field, ReasonConflict, "applies only to quantiles, and cannot be combined with counts, statistics or histograms")
 	}
 	return nil
 }
@@ -97,7 +97,7 @@ type Votes struct {
 // weighted mixture behind the estimates. The order of the nodes does not matter, and the sketches
 // are not modified.
 func (q Query) Weigh(r *Result, precision int, nodes []string, parts []*sketch.Sketch) *sketch.Mixture {
-	m, capped := q.buildMixture(precision, parts)
+	m, capped := q.weightNodeSketches(precision, parts)
 	pooled := m.Pooled()
 	r.Count, r.Min, r.Max, r.Nodes = pooled.Count(), pooled.Min(), pooled.Max(), len(nodes)
 	r.Estimates, r.Extremes = q.estimateQuantiles(m), ExtremesOf(pooled)
@@ -122,14 +122,14 @@ func (q Query) Weigh(r *Result, precision int, nodes []string, parts []*sketch.S
 	return m
 }
 
-// buildMixture weights the nodes' sketches, and returns the number of nodes that were weighted
+// weightNodeSketches weights the nodes' sketches, and returns the number of nodes that were weighted
 // down.
-func (q Query) buildMixture(precision int, parts []*sketch.Sketch) (m *sketch.Mixture, capped int) {
+func (q Query) weightNodeSketches(precision int, parts []*sketch.Sketch) (m *sketch.Mixture, capped int) {
 	left := uint64(0)
 	if q.Vote == PerValue {
 		parts = slices.Clone(parts)
 		slices.SortFunc(parts, func(a, b *sketch.Sketch) int { return cmp.Compare(b.Count(), a.Count()) })
-		capped, left = countCapped(parts, uint64(q.MaxShare))
+		capped, left = countCappedNodes(parts, uint64(q.MaxShare))
 	}
 	if left == 0 {
 		return sketch.NewMixture(precision, parts, slices.Repeat([]uint64{1}, len(parts))), len(parts)
@@ -143,14 +143,14 @@ func (q Query) buildMixture(precision int, parts []*sketch.Sketch) (m *sketch.Mi
 	return sketch.NewMixture(precision, append(parts[:capped:capped], pool.Sketch()), weights), capped
 }
 
-// countCapped returns how many nodes must be capped so that no node exceeds share, and the share
+// countCappedNodes returns how many nodes must be capped so that no node exceeds share, and the share
 // that remains for all others, in billionths. parts must be sorted by descending count. If even
 // equal votes would exceed share, nothing remains.
 //
 // If the first m nodes have the share s each, the others have 1-m·s together. One of them with n of
 // their r values then has (1-m·s)·n/r. m is the smallest number for which that is at most s for the
 // largest of the others.
-func countCapped(parts []*sketch.Sketch, share uint64) (m int, left uint64) {
+func countCappedNodes(parts []*sketch.Sketch, share uint64) (m int, left uint64) {
 	rest := uint64(0)
 	for _, p := range parts {
 		rest += p.Count()

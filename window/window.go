@@ -70,13 +70,13 @@ func InField(err error, field string) error {
 	return &renamed
 }
 
-// badInput builds an InputError without a limit.
-func badInput(field, reason, format string, args ...any) *InputError {
+// inputErrorf builds an InputError without a limit.
+func inputErrorf(field, reason, format string, args ...any) *InputError {
 	return &InputError{Field: field, Reason: reason, Message: fmt.Sprintf(format, args...)}
 }
 
-// tooLong builds the InputError for a text or list that exceeds its limit.
-func tooLong(field, reason string, have, limit int, unit string) *InputError {
+// tooLongError builds the InputError for a text or list that exceeds its limit.
+func tooLongError(field, reason string, have, limit int, unit string) *InputError {
 	return &InputError{
 		Field: field, Reason: reason, Limit: fmt.Sprint(limit),
 		Message: fmt.Sprintf("%d %s, at most %d are allowed", have, unit, limit),

@@ -95,7 +95,7 @@ type Cluster struct {
 type member struct {
 	id              string
 	dir             string
-	link            *link
+	link            *simulatedLink
 	join            []string
 	bootstrapExpect int
 	srv             *server.Server // nil while the member is down
@@ -106,7 +106,7 @@ type member struct {
 // argument is used.
 func Start(t testing.TB, n int, options ...Options) *Cluster {
 	t.Helper()
-	c := &Cluster{t: t, network: loopback{}, dir: t.TempDir()}
+	c := &Cluster{t: t, network: loopbackNetwork{}, dir: t.TempDir()}
 	if len(options) > 0 {
 		c.options = options[0]
 	}
@@ -118,7 +118,7 @@ func Start(t testing.TB, n int, options ...Options) *Cluster {
 	}
 	if c.options.Synctest {
 		synctest.Wait() // panics outside a bubble
-		c.network = inMemory{&memnet.Shared}
+		c.network = inMemoryNetwork{&memnet.Shared}
 	}
 	t.Cleanup(c.close)
 	for range n {
@@ -153,7 +153,7 @@ func (c *Cluster) bootstrap() {
 	if c.timeoutScale() != c.options.Raft.TimeoutScale {
 		// A leader reports a member that misses its first health check as
 		// unreachable until the next one, so let that check pass first.
-		c.transferFrom(0)
+		c.transferLeadershipFrom(0)
 		c.waitReachable()
 		c.Stop(0)
 		c.Restart(0)

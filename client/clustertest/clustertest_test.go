@@ -146,7 +146,7 @@ func TestPartition_BlocksBothDirections(t *testing.T) {
 		if err := probe(c, leader, waitTimeout); err != nil {
 			t.Errorf("a client does not reach the leader: %v", err)
 		}
-		c.await("the member to notice", func() string {
+		c.pollUntil("the member to notice", func() string {
 			if id, _ := c.Server(cut).Node().Leader(); id != "" {
 				return "it still knows a leader: " + id
 			}
@@ -170,7 +170,7 @@ func TestPartition_BlocksBothDirections(t *testing.T) {
 // The member never sees a connection that was opened and closed during a partition, but it accepts
 // one that is still waiting.
 func TestPartition_DropsAbandonedConnections(t *testing.T) {
-	l, err := newLink(loopback{})
+	l, err := newLink(loopbackNetwork{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -214,7 +214,7 @@ func TestPartition_DropsAbandonedConnections(t *testing.T) {
 // A read deadline that expires during a partition loses no data.
 func TestConn_KeepsDataAfterReadTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l, err := newLink(inMemory{new(memnet.Network)})
+		l, err := newLink(inMemoryNetwork{new(memnet.Network)})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -334,7 +334,7 @@ func TestWaitEqual_FailsWhenMembersDiffer(t *testing.T) {
 		}
 		f := fatalRecorder{t, make(chan string, 1)}
 		pair := &Cluster{t: f, members: []*member{c.members[c.indexOf(leader)], c.members[follower]}}
-		go pair.waitEqual(0)
+		go pair.waitForEqualState(0)
 		if said := <-f.messages; !strings.Contains(said, "differ at index") || !strings.Contains(said, "rows") {
 			t.Errorf("waitEqual failed with %q", said)
 		}

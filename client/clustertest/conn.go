@@ -12,7 +12,7 @@ import (
 // such a close only after the link is healed.
 type conn struct {
 	net.Conn
-	link      *link
+	link      *simulatedLink
 	closed    chan struct{}
 	closeOnce sync.Once
 
@@ -26,7 +26,7 @@ type conn struct {
 	deadlineChanged chan struct{} // closed and replaced when a deadline changes
 }
 
-func newConn(nc net.Conn, l *link) *conn {
+func newConn(nc net.Conn, l *simulatedLink) *conn {
 	return &conn{Conn: nc, link: l, closed: make(chan struct{}), deadlineChanged: make(chan struct{})}
 }
 
@@ -59,11 +59,11 @@ func (c *conn) Read(p []byte) (int, error) {
 // maxBufferedBytes bounds the data read ahead from a new connection during a partition.
 const maxBufferedBytes = 64 << 10
 
-// awaitAcceptable waits until the link is up, and reports whether the peer is still connected. Data
+// awaitLinkAndPeer waits until the link is up, and reports whether the peer is still connected. Data
 // received meanwhile is buffered for Read.
-func (c *conn) awaitAcceptable() bool {
+func (c *conn) awaitLinkAndPeer() bool {
 	select {
-	case <-c.link.upSignal():
+	case <-c.link.linkUpChan():
 		return true
 	default:
 	}
@@ -84,7 +84,7 @@ func (c *conn) awaitAcceptable() bool {
 		}
 	})
 	select {
-	case <-c.link.upSignal():
+	case <-c.link.linkUpChan():
 	case <-c.link.done:
 	}
 	// Stop the reading goroutine, but let it read the data that has already arrived.
@@ -106,7 +106,7 @@ func (c *conn) Write(p []byte) (int, error) {
 // closed first.
 func (c *conn) awaitLinkUp(deadline func() time.Time) error {
 	for {
-		up := c.link.upSignal()
+		up := c.link.linkUpChan()
 		select {
 		case <-up:
 			return nil
@@ -168,8 +168,8 @@ func (c *conn) Close() error {
 	c.closeOnce.Do(func() {
 		close(c.closed)
 		select {
-		case <-c.link.upSignal():
-			c.link.untrack(c)
+		case <-c.link.linkUpChan():
+			c.link.untrackConn(c)
 			err = c.Conn.Close()
 		default:
 			err = nil
@@ -183,7 +183,7 @@ func (c *conn) Close() error {
 
 func (c *conn) resetAfterHeal() {
 	select {
-	case <-c.link.upSignal():
+	case <-c.link.linkUpChan():
 	case <-c.link.done:
 	}
 	c.reset() // after the partition, the host no longer knows the connection
@@ -192,7 +192,7 @@ func (c *conn) resetAfterHeal() {
 // reset closes the connection with a TCP reset. The peer sees an error rather than EOF, as if the
 // host had restarted.
 func (c *conn) reset() {
-	c.link.untrack(c)
+	c.link.untrackConn(c)
 	if tcp, ok := c.Conn.(interface{ SetLinger(int) error }); ok {
 		_ = tcp.SetLinger(0) // on failure the peer just sees a normal close
 	}

@@ -10,62 +10,62 @@ import (
 // dialTimeout bounds a dial during a partition. It matches the timeout of a member's own dialer.
 const dialTimeout = 2 * time.Second
 
-// link is the simulated network link of one member. All connections to and from the member pass
+// simulatedLink is the simulated network link of one member. All connections to and from the member pass
 // through it. It holds the member's port for the whole test, so that the port is not reassigned
 // while the member is down.
 //
 // During a partition no data arrives in either direction, and neither side sees a reset or EOF.
 // Data already sent stays in the buffers and arrives when the link is healed, as with TCP
 // retransmission. That includes requests whose senders have given up.
-type link struct {
+type simulatedLink struct {
 	network  network
 	listener net.Listener
 	wg       sync.WaitGroup // counts the accept loop and the per-connection goroutines
 
-	mu          sync.Mutex    // guards the fields below
-	up          chan struct{} // a closed channel unless the link is partitioned
-	partitioned bool
-	done        chan struct{}   // closed when the test ends
-	active      *serverListener // listener of the running server; nil while the member is down
-	conns       map[*conn]struct{}
+	mu             sync.Mutex    // guards the fields below
+	up             chan struct{} // a closed channel unless the link is partitioned
+	partitioned    bool
+	done           chan struct{}   // closed when the test ends
+	activeListener *serverListener // listener of the running server; nil while the member is down
+	conns          map[*conn]struct{}
 }
 
 // newLink returns a link that listens on a free port of n.
-func newLink(n network) (*link, error) {
+func newLink(n network) (*simulatedLink, error) {
 	listener, err := n.Listen("127.0.0.1:0")
 	if err != nil {
 		return nil, err
 	}
-	l := &link{network: n, listener: listener, up: make(chan struct{}), done: make(chan struct{}), conns: make(map[*conn]struct{})}
+	l := &simulatedLink{network: n, listener: listener, up: make(chan struct{}), done: make(chan struct{}), conns: make(map[*conn]struct{})}
 	close(l.up)
 	l.wg.Go(l.acceptLoop)
 	return l, nil
 }
 
-func (l *link) address() string { return l.listener.Addr().String() }
+func (l *simulatedLink) address() string { return l.listener.Addr().String() }
 
 // acceptLoop accepts connections for the member.
-func (l *link) acceptLoop() {
+func (l *simulatedLink) acceptLoop() {
 	for {
 		nc, err := l.listener.Accept()
 		if err != nil {
 			return // a loopback listener fails only when it is closed
 		}
-		c := l.track(nc)
-		l.wg.Go(func() { l.passToMember(c) })
+		c := l.trackConn(nc)
+		l.wg.Go(func() { l.passConnToMember(c) })
 	}
 }
 
-// passToMember passes an accepted connection to the member once the link is up, or resets it if the
+// passConnToMember passes an accepted connection to the member once the link is up, or resets it if the
 // member is down. During a partition the peer gets no response: the kernel has accepted the
 // connection, but the member does not see it. If the peer gives up before the link is healed, the
 // member never sees it.
-func (l *link) passToMember(c *conn) {
-	if !c.awaitAcceptable() {
+func (l *simulatedLink) passConnToMember(c *conn) {
+	if !c.awaitLinkAndPeer() {
 		return // the peer has disconnected
 	}
 	l.mu.Lock()
-	listener := l.active
+	listener := l.activeListener
 	l.mu.Unlock()
 	if listener == nil {
 		l.network.simulateLatency()
@@ -79,15 +79,15 @@ func (l *link) passToMember(c *conn) {
 	}
 }
 
-// upSignal returns a channel that is closed once the link is up.
-func (l *link) upSignal() <-chan struct{} {
+// linkUpChan returns a channel that is closed once the link is up.
+func (l *simulatedLink) linkUpChan() <-chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.up
 }
 
-// track wraps nc and registers it as a connection of the member.
-func (l *link) track(nc net.Conn) *conn {
+// trackConn wraps nc and registers it as a connection of the member.
+func (l *simulatedLink) trackConn(nc net.Conn) *conn {
 	c := newConn(nc, l)
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -95,18 +95,18 @@ func (l *link) track(nc net.Conn) *conn {
 	return c
 }
 
-func (l *link) untrack(c *conn) {
+func (l *simulatedLink) untrackConn(c *conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.conns, c)
 }
 
 // dial opens an outgoing connection for the member. It blocks while the link is partitioned.
-func (l *link) dial(ctx context.Context, address string) (net.Conn, error) {
+func (l *simulatedLink) dial(ctx context.Context, address string) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	select {
-	case <-l.upSignal():
+	case <-l.linkUpChan():
 	case <-ctx.Done():
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: context.Cause(ctx)}
 	}
@@ -114,17 +114,17 @@ func (l *link) dial(ctx context.Context, address string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return l.track(nc), nil
+	return l.trackConn(nc), nil
 }
 
-func (l *link) isPartitioned() bool {
+func (l *simulatedLink) isPartitioned() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.partitioned
 }
 
 // partition stalls all traffic on the link until heal is called.
-func (l *link) partition() {
+func (l *simulatedLink) partition() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.partitioned {
@@ -132,7 +132,7 @@ func (l *link) partition() {
 	}
 }
 
-func (l *link) heal() {
+func (l *simulatedLink) heal() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.partitioned {
@@ -142,15 +142,15 @@ func (l *link) heal() {
 }
 
 // listen returns a new listener for a starting server.
-func (l *link) listen() net.Listener {
+func (l *simulatedLink) listen() net.Listener {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.active = &serverListener{link: l, incoming: make(chan *conn), closed: make(chan struct{})}
-	return l.active
+	l.activeListener = &serverListener{link: l, incoming: make(chan *conn), closed: make(chan struct{})}
+	return l.activeListener
 }
 
 // close shuts the link down at the end of the test, after the member has stopped.
-func (l *link) close() {
+func (l *simulatedLink) close() {
 	close(l.done)
 	_ = l.listener.Close() // fails only if the listener is already closed
 	l.mu.Lock()
@@ -168,10 +168,10 @@ func (l *link) close() {
 // serverListener is the net.Listener of one run of a member's server. Closing it leaves the link's
 // port open.
 type serverListener struct {
-	link     *link
-	incoming chan *conn
-	closed   chan struct{}
-	once     sync.Once
+	link      *simulatedLink
+	incoming  chan *conn
+	closed    chan struct{}
+	closeOnce sync.Once
 }
 
 func (d *serverListener) Accept() (net.Conn, error) {
@@ -184,10 +184,10 @@ func (d *serverListener) Accept() (net.Conn, error) {
 }
 
 func (d *serverListener) Close() error {
-	d.once.Do(func() {
+	d.closeOnce.Do(func() {
 		d.link.mu.Lock()
-		if d.link.active == d {
-			d.link.active = nil
+		if d.link.activeListener == d {
+			d.link.activeListener = nil
 		}
 		d.link.mu.Unlock()
 		close(d.closed)

@@ -18,25 +18,27 @@ type network interface {
 	simulateLatency()
 }
 
-// loopback is the machine's real loopback network.
-type loopback struct{}
+// loopbackNetwork is the machine's real loopback network.
+type loopbackNetwork struct{}
 
-func (loopback) Listen(address string) (net.Listener, error) { return net.Listen("tcp", address) }
+func (loopbackNetwork) Listen(address string) (net.Listener, error) {
+	return net.Listen("tcp", address)
+}
 
-func (loopback) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+func (loopbackNetwork) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	return new(net.Dialer).DialContext(ctx, network, address)
 }
 
-func (loopback) simulateLatency() {}
+func (loopbackNetwork) simulateLatency() {}
 
 // maxLatency bounds the delay of a message in fake time. A smaller value lets a
 // loop of requests do more work per fake second, a larger one approaches the
 // timeouts of Raft.
 const maxLatency = 2 * time.Millisecond
 
-// inMemory is the network of a synctest bubble.
-type inMemory struct{ *memnet.Network }
+// inMemoryNetwork is the network of a synctest bubble.
+type inMemoryNetwork struct{ *memnet.Network }
 
 // simulateLatency makes every request take some fake time. Otherwise a loop of requests
 // would stop the clock, and no fault would ever hit a request in flight.
-func (inMemory) simulateLatency() { time.Sleep(rand.N(maxLatency)) }
+func (inMemoryNetwork) simulateLatency() { time.Sleep(rand.N(maxLatency)) }

@@ -15,9 +15,9 @@ import (
 // pollEvery is the interval at which await checks its condition.
 const pollEvery = 5 * time.Millisecond
 
-// await polls missing until it returns "". After waitTimeout it fails the test with the goal and
+// pollUntil polls missing until it returns "". After waitTimeout it fails the test with the goal and
 // the last string returned.
-func (c *Cluster) await(goal string, missing func() string) {
+func (c *Cluster) pollUntil(goal string, missing func() string) {
 	c.t.Helper()
 	tick := time.NewTicker(pollEvery)
 	defer tick.Stop()
@@ -57,7 +57,7 @@ func (c *Cluster) waitReady(i int) {
 func (c *Cluster) waitVoter(id string) {
 	c.t.Helper()
 	isVoter := func(m raftfsm.Member) bool { return m.ID == id && m.Voter }
-	c.await("promotion of "+id, func() string {
+	c.pollUntil("promotion of "+id, func() string {
 		for _, m := range c.members {
 			if m.srv != nil && m.srv.Err() == nil && !m.link.isPartitioned() && !slices.ContainsFunc(m.srv.Node().Members(), isVoter) {
 				return m.id + " does not list it as a voter"
@@ -70,7 +70,7 @@ func (c *Cluster) waitVoter(id string) {
 // waitReachable waits until the leader reports every member as reachable.
 func (c *Cluster) waitReachable() {
 	c.t.Helper()
-	c.await("health checks", func() string {
+	c.pollUntil("health checks", func() string {
 		for _, m := range c.runningServer(c.Leader()).Node().Members() {
 			if !m.Reachable {
 				return "the leader does not reach " + m.ID
@@ -80,10 +80,10 @@ func (c *Cluster) waitReachable() {
 	})
 }
 
-// transferFrom returns when a member other than i leads.
-func (c *Cluster) transferFrom(i int) {
+// transferLeadershipFrom returns when a member other than i leads.
+func (c *Cluster) transferLeadershipFrom(i int) {
 	c.t.Helper()
-	c.await("leadership transfer", func() string {
+	c.pollUntil("leadership transfer", func() string {
 		if c.Leader() == i {
 			if err := c.runningServer(i).Node().Transfer(context.Background(), ""); err != nil {
 				return err.Error()
@@ -97,7 +97,7 @@ func (c *Cluster) transferFrom(i int) {
 func (c *Cluster) Leader() int {
 	c.t.Helper()
 	leader := -1
-	c.await("leader", func() string {
+	c.pollUntil("leader", func() string {
 		followers := make(map[string]int)
 		for _, m := range c.members {
 			if m.srv != nil && !m.link.isPartitioned() {
@@ -134,7 +134,7 @@ func (c *Cluster) Follower() int {
 // the test if they differ.
 func (c *Cluster) WaitEqual() {
 	c.t.Helper()
-	c.waitEqual(c.readIndex())
+	c.waitForEqualState(c.readIndex())
 }
 
 // readIndex returns a log index that covers all writes acknowledged before the call.
@@ -142,7 +142,7 @@ func (c *Cluster) readIndex() (index uint64) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
-	c.await("read index", func() string {
+	c.pollUntil("read index", func() string {
 		var errs []error
 		for _, m := range c.members {
 			if m.srv == nil {
@@ -160,13 +160,13 @@ func (c *Cluster) readIndex() (index uint64) {
 	return index
 }
 
-// waitEqual waits until all running members have applied the same index, at least minIndex, and
+// waitForEqualState waits until all running members have applied the same index, at least minIndex, and
 // compares their content.
-func (c *Cluster) waitEqual(minIndex uint64) {
+func (c *Cluster) waitForEqualState(minIndex uint64) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
-	c.await("equal members", func() string {
+	c.pollUntil("equal members", func() string {
 		var first *member
 		var hash [32]byte
 		var index uint64

@@ -27,23 +27,23 @@ const (
 // table is the bbolt bucket that holds all records. Its name includes the layout version.
 var table = []byte("unsent-1")
 
-// file is an open spool.
-type file struct {
+// spoolFile is an open spool.
+type spoolFile struct {
 	dir string
 	db  *bolt.DB // nil once closed
 }
 
-func (f *file) path(name string) string { return filepath.Join(f.dir, name) }
+func (f *spoolFile) path(name string) string { return filepath.Join(f.dir, name) }
 
 // open reads the spool in dir and copies its valid records to a new file. The old file is only
 // read, so the file that receives commits is always intact and compact.
-func open(dir string) (*file, record.Found, error) {
+func open(dir string) (*spoolFile, record.Found, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, record.Found{}, fmt.Errorf("spool: %w", err)
 	}
-	f := &file{dir: dir}
+	f := &spoolFile{dir: dir}
 	for {
-		old, err := f.lockExisting()
+		old, err := f.lockExistingFile()
 		if err != nil {
 			return nil, record.Found{}, err
 		}
@@ -53,7 +53,7 @@ func open(dir string) (*file, record.Found, error) {
 		found := old.readRecords(f.path(FileName))
 		f.db = old.db
 		if len(found.Damage) > 0 {
-			if err := f.preserveCorrupt(); err != nil {
+			if err := f.preserveCorruptFile(); err != nil {
 				old.close()
 				return nil, record.Found{}, err
 			}
@@ -68,8 +68,8 @@ func open(dir string) (*file, record.Found, error) {
 	}
 }
 
-// preserveCorrupt keeps the corrupt file under DamagedName.
-func (f *file) preserveCorrupt() error {
+// preserveCorruptFile keeps the corrupt file under DamagedName.
+func (f *spoolFile) preserveCorruptFile() error {
 	if err := os.Remove(f.path(DamagedName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("spool: %w", err)
 	}
@@ -80,7 +80,7 @@ func (f *file) preserveCorrupt() error {
 }
 
 // Commit implements record.Store.
-func (f *file) Commit(put []record.Record, remove [][]byte) error {
+func (f *spoolFile) Commit(put []record.Record, remove [][]byte) error {
 	err := fileops.Guard(func() error {
 		return f.db.Update(func(tx *bolt.Tx) error {
 			t := tx.Bucket(table)
@@ -89,7 +89,7 @@ func (f *file) Commit(put []record.Record, remove [][]byte) error {
 					return err
 				}
 			}
-			return putAll(t, put)
+			return putAllRecords(t, put)
 		})
 	})
 	if err != nil {
@@ -98,7 +98,7 @@ func (f *file) Commit(put []record.Record, remove [][]byte) error {
 	return nil
 }
 
-func putAll(t *bolt.Bucket, put []record.Record) error {
+func putAllRecords(t *bolt.Bucket, put []record.Record) error {
 	for _, r := range put {
 		if err := t.Put(r.Key(), r.AppendValue(nil)); err != nil {
 			return err
@@ -109,8 +109,8 @@ func putAll(t *bolt.Bucket, put []record.Record) error {
 
 // Rewrite implements record.Store. It locks the new file before renaming it, so that no other
 // process can take the spool in between.
-func (f *file) Rewrite(all []record.Record) (swapped bool, err error) {
-	fresh, err := f.writeTemp(all)
+func (f *spoolFile) Rewrite(all []record.Record) (swapped bool, err error) {
+	fresh, err := f.writeTempFile(all)
 	if err != nil {
 		return false, fmt.Errorf("spool: %s: %w", f.path(tempName), err)
 	}
@@ -130,8 +130,8 @@ func (f *file) Rewrite(all []record.Record) (swapped bool, err error) {
 	return true, nil
 }
 
-// writeTemp writes the records to a new temporary file and syncs it.
-func (f *file) writeTemp(all []record.Record) (*bolt.DB, error) {
+// writeTempFile writes the records to a new temporary file and syncs it.
+func (f *spoolFile) writeTempFile(all []record.Record) (*bolt.DB, error) {
 	if err := os.Remove(f.path(tempName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
@@ -177,7 +177,7 @@ func putInChunks(db *bolt.DB, all []record.Record) error {
 }
 
 // Close implements record.Store.
-func (f *file) Close() error {
+func (f *spoolFile) Close() error {
 	if f.db == nil {
 		return nil
 	}

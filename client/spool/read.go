@@ -14,17 +14,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
-// existingFile is the spool file found at startup. It may be too corrupt for bbolt to open.
-type existingFile struct {
+// existingSpoolFile is the spool file found at startup. It may be too corrupt for bbolt to open.
+type existingSpoolFile struct {
 	raw     *os.File
 	db      *bolt.DB // nil if bbolt could not open the file
 	openErr error    // the error from bbolt if db is nil
 }
 
-// lockExisting opens and locks the spool file. It returns nil, nil if another process replaced the
+// lockExistingFile opens and locks the spool file. It returns nil, nil if another process replaced the
 // file in the meantime.
-func (f *file) lockExisting() (*existingFile, error) {
-	h := &existingFile{}
+func (f *spoolFile) lockExistingFile() (*existingSpoolFile, error) {
+	h := &existingSpoolFile{}
 	err := fileops.Guard(func() (err error) {
 		h.db, err = bolt.Open(f.path(FileName), 0o600, &bolt.Options{
 			Timeout: lockTimeout,
@@ -38,7 +38,7 @@ func (f *file) lockExisting() (*existingFile, error) {
 	})
 	switch {
 	case err == nil:
-		if !f.isCurrent(h.raw) {
+		if !f.isFileAtPath(h.raw) {
 			h.close()
 			return nil, nil
 		}
@@ -52,8 +52,8 @@ func (f *file) lockExisting() (*existingFile, error) {
 	return h, nil
 }
 
-// isCurrent reports whether the spool's path still refers to raw.
-func (f *file) isCurrent(raw *os.File) bool {
+// isFileAtPath reports whether the spool's path still refers to raw.
+func (f *spoolFile) isFileAtPath(raw *os.File) bool {
 	a, err := raw.Stat()
 	if err != nil {
 		return false
@@ -64,7 +64,7 @@ func (f *file) isCurrent(raw *os.File) bool {
 
 // readRecords returns all valid records. It skips corrupt records, and stops at the first page that
 // bbolt cannot read.
-func (h *existingFile) readRecords(path string) (found record.Found) {
+func (h *existingSpoolFile) readRecords(path string) (found record.Found) {
 	damaged := func(err error) {
 		found.Damage = append(found.Damage, fmt.Errorf("spool: %s: %w", path, err))
 	}
@@ -108,7 +108,7 @@ func (h *existingFile) readRecords(path string) (found record.Found) {
 }
 
 // checkIntegrity verifies that the file is not truncated and that both meta pages are valid.
-func (h *existingFile) checkIntegrity(tx *bolt.Tx) error {
+func (h *existingSpoolFile) checkIntegrity(tx *bolt.Tx) error {
 	info, err := h.raw.Stat()
 	if err != nil {
 		return err
@@ -117,21 +117,21 @@ func (h *existingFile) checkIntegrity(tx *bolt.Tx) error {
 		return fmt.Errorf("file is truncated: it ends at byte %d of %d", info.Size(), tx.Size())
 	}
 	for i := range int64(2) {
-		if err := h.checkMeta(i * int64(tx.DB().Info().PageSize)); err != nil {
+		if err := h.checkMetaPage(i * int64(tx.DB().Info().PageSize)); err != nil {
 			return fmt.Errorf("meta page %d: %w: the last commit may be undone", i, err)
 		}
 	}
 	return nil
 }
 
-// checkMeta verifies the checksum of the bbolt meta page at the given offset. If one of the two
+// checkMetaPage verifies the checksum of the bbolt meta page at the given offset. If one of the two
 // meta pages is corrupt, bbolt silently uses the other, which may undo the last commit.
 //
 //	0              16                              72
 //	+--------------+-------------------------------+----------------------------+
 //	| page header  | magic, version, ... txid      | FNV-1a of bytes 16-71, u64 |
 //	+--------------+-------------------------------+----------------------------+
-func (h *existingFile) checkMeta(at int64) error {
+func (h *existingSpoolFile) checkMetaPage(at int64) error {
 	var page [80]byte
 	if _, err := h.raw.ReadAt(page[:], at); err != nil {
 		return err
@@ -146,7 +146,7 @@ func (h *existingFile) checkMeta(at int64) error {
 
 // close closes the file, unless Rewrite already has. It ignores errors, since any corruption has
 // already been reported.
-func (h *existingFile) close() {
+func (h *existingSpoolFile) close() {
 	if h.db != nil {
 		_ = fileops.Guard(h.db.Close)
 	} else if h.raw != nil {

@@ -33,7 +33,7 @@ func makeDeltas(n, values int) (all []record.Record) {
 	return all
 }
 
-func mustOpen(t testing.TB, dir string) (*file, record.Found) {
+func mustOpen(t testing.TB, dir string) (*spoolFile, record.Found) {
 	t.Helper()
 	f, found, err := open(dir)
 	if err != nil {

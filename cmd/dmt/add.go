@@ -72,9 +72,9 @@ for a new token in that file, for up to --timeout after the end of stdin.`,
 	return cmd
 }
 
-// shieldNegatives moves the negative values of "dmt add" after "--", so that they are not parsed as
+// moveNegativesAfterFlags moves the negative values of "dmt add" after "--", so that they are not parsed as
 // flags. A negative number directly after a flag stays there as the flag's value.
-func shieldNegatives(args []string) []string {
+func moveNegativesAfterFlags(args []string) []string {
 	if len(args) == 0 || args[0] != "add" || slices.Contains(args, "--") {
 		return args
 	}
@@ -123,7 +123,7 @@ func runAdd(ctx context.Context, s cli.Streams, a *addArgs) error {
 	if stdin {
 		s.In = cli.Until(allowed, s.In)
 		// Send the first value immediately, to detect a token without write permission early.
-		inputErr = addLines(s, h, at, sync.OnceFunc(func() { flushErr = startFlush(ctx, c.Client) }))
+		inputErr = addNumbersFromStdin(s, h, at, sync.OnceFunc(func() { flushErr = startFlush(ctx, c.Client) }))
 	} else {
 		for _, v := range values {
 			inputErr = errors.Join(inputErr, addNumber(h, v, at))
@@ -202,8 +202,8 @@ func addNumber(h *client.Handle, v sketch.Number, at time.Time) error {
 	return nil
 }
 
-// addLines records one number per line of stdin, and calls added after each number.
-func addLines(s cli.Streams, h *client.Handle, at time.Time, added func()) error {
+// addNumbersFromStdin records one number per line of stdin, and calls added after each number.
+func addNumbersFromStdin(s cli.Streams, h *client.Handle, at time.Time, added func()) error {
 	number, bad := 0, 0
 	err := cli.EachLine(s.In, maxLine, func(line string, whole bool) {
 		number++

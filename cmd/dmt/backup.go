@@ -23,9 +23,9 @@ import (
 
 type backupArgs struct {
 	cli.Asker
-	file  string
-	read  string
-	force bool
+	file      string
+	readLevel string
+	force     bool
 }
 
 func newBackupCmd(s cli.Streams) *cobra.Command {
@@ -55,13 +55,13 @@ transfer stays below 4 MiB/s for 30 seconds.`,
 	}
 	a.Asker.Flags(cmd)
 	a.Slow(cmd)
-	querycmd.ReadFlag(cmd, &a.read)
+	querycmd.ReadFlag(cmd, &a.readLevel)
 	cmd.Flags().BoolVar(&a.force, "force", false, "overwrite FILE if it exists")
 	return cmd
 }
 
 func runBackup(ctx context.Context, s cli.Streams, a *backupArgs) error {
-	read, err := window.ParseRead(a.read)
+	read, err := window.ParseRead(a.readLevel)
 	if err != nil {
 		return err
 	}

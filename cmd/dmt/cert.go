@@ -16,9 +16,9 @@ import (
 )
 
 type certArgs struct {
-	dir  string
-	name string
-	days int
+	dir       string
+	name      string
+	validDays int
 }
 
 func newCertCmd(s cli.Streams) *cobra.Command {
@@ -43,7 +43,7 @@ unit "` + certs.Member + `".`,
 	cmd.PersistentFlags().StringVar(&a.dir, "dir", "dmt-certs", "`directory` that contains ca.crt and ca.key")
 	cli.Must(cmd.MarkPersistentFlagDirname("dir"))
 	withDaysFlag := func(c *cobra.Command) *cobra.Command {
-		c.Flags().IntVar(&a.days, "days", 365, "validity period in `days`")
+		c.Flags().IntVar(&a.validDays, "days", 365, "validity period in `days`")
 		return c
 	}
 	member := withDaysFlag(&cobra.Command{
@@ -81,7 +81,7 @@ func (a *certArgs) createMemberCert(s cli.Streams, hosts []string) error {
 		}
 	}
 	name := cmp.Or(a.name, strings.ReplaceAll(hosts[0], ":", "-"))
-	if err := a.issue(func(validity time.Duration) error { return certs.MakeMember(a.dir, name, hosts, validity) }); err != nil {
+	if err := a.issueCert(func(validity time.Duration) error { return certs.MakeMember(a.dir, name, hosts, validity) }); err != nil {
 		return err
 	}
 	_, err := fmt.Fprintf(s.Out, "%s\n%s\n\nnext, copy these files and ca.crt to the member, and run: dmt serve --addr %s --cert %s --key %s --ca ca.crt\n",
@@ -90,7 +90,7 @@ func (a *certArgs) createMemberCert(s cli.Streams, hosts []string) error {
 }
 
 func (a *certArgs) createClientCert(s cli.Streams, name string) error {
-	if err := a.issue(func(validity time.Duration) error { return certs.MakeClient(a.dir, name, validity) }); err != nil {
+	if err := a.issueCert(func(validity time.Duration) error { return certs.MakeClient(a.dir, name, validity) }); err != nil {
 		return err
 	}
 	cert, key := a.path(name, ".crt"), a.path(name, ".key")
@@ -99,11 +99,11 @@ func (a *certArgs) createClientCert(s cli.Streams, name string) error {
 	return err
 }
 
-func (a *certArgs) issue(f func(validity time.Duration) error) error {
-	if a.days < 1 || a.days > 3650 {
-		return cli.Usagef("--days: %d is not between 1 and 3650", a.days)
+func (a *certArgs) issueCert(f func(validity time.Duration) error) error {
+	if a.validDays < 1 || a.validDays > 3650 {
+		return cli.Usagef("--days: %d is not between 1 and 3650", a.validDays)
 	}
-	if err := f(time.Duration(a.days) * 24 * time.Hour); err != nil {
+	if err := f(time.Duration(a.validDays) * 24 * time.Hour); err != nil {
 		return cli.Failure{Err: fmt.Errorf("%w; \"dmt cert authority\" creates a CA", err)}
 	}
 	return nil

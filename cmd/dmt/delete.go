@@ -22,7 +22,7 @@ import (
 type deleteArgs struct {
 	cli.Asker
 	request dmtv1.DeleteRequest
-	confirmation
+	confirmFlags
 }
 
 func newDeleteCmd(s cli.Streams) *cobra.Command {
@@ -60,7 +60,7 @@ explains the effect on fleet-wide results, and how far back single nodes can be 
 	r := &a.request
 	querycmd.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
 	querycmd.AlignFlag(cmd, &r.Align, "", "strict", "outward")
-	a.confirmation.flags(cmd)
+	a.confirmFlags.addFlags(cmd)
 	a.Asker.Flags(cmd)
 	return cmd
 }
@@ -75,7 +75,7 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 	if !one { // validate the other flags once, using the metric name
 		r.Metric = sel.Name()
 	}
-	r.WholeMetric = simplifyNodes(r) && r.GetLast() == "" && r.GetFrom() == "" && r.GetTo() == ""
+	r.WholeMetric = clearNodesIfAll(r) && r.GetLast() == "" && r.GetFrom() == "" && r.GetTo() == ""
 	d, err := api.DeletionFromProto(r, time.Now())
 	if err != nil {
 		return err
@@ -88,7 +88,7 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 	if proceed, err := a.confirm(ctx, s, &a.Asker, selection, deletePrompt(selection)); !proceed {
 		return err
 	}
-	deletion := deletionOf(d)
+	deletion := toClientDeletion(d)
 	if !one {
 		return a.deleteAll(ctx, s, sel, deletion)
 	}
@@ -101,13 +101,13 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 		if done.Aside > 0 {
 			cli.Say(s.Err, "also deleted %d quarantined values", done.Aside)
 		}
-		return printAffected(s, &a.Output, "deleted", deletion.Metric, done, *answer)
+		return printAffectedCounts(s, &a.Output, "deleted", deletion.Metric, done, *answer)
 	})
 }
 
-// simplifyNodes reports whether r selects every node, and if so clears its node patterns. It keeps
+// clearNodesIfAll reports whether r selects every node, and if so clears its node patterns. It keeps
 // them if one is malformed, because only the cluster can tell whether that is a node's name.
-func simplifyNodes(r *dmtv1.DeleteRequest) (all bool) {
+func clearNodesIfAll(r *dmtv1.DeleteRequest) (all bool) {
 	syntax, err := window.ParseNodeSyntax(r.GetNodeSyntax())
 	if err != nil {
 		return false // api.DeletionFromProto rejects the invalid syntax
@@ -121,7 +121,7 @@ func simplifyNodes(r *dmtv1.DeleteRequest) (all bool) {
 	return true
 }
 
-func deletionOf(d api.Deletion) client.Deletion {
+func toClientDeletion(d api.Deletion) client.Deletion {
 	return client.Deletion{Metric: string(d.Metric), Nodes: d.Nodes, NodeSyntax: d.NodeSyntax, Span: d.Span, Outward: d.Align == window.Outward}
 }
 
@@ -169,7 +169,7 @@ func (a *deleteArgs) deleteAll(ctx context.Context, s cli.Streams, sel window.Se
 				}
 				mu.Lock()
 				deleted++
-				addDeleted(&sum, done, deleted == 1)
+				addDeleteResult(&sum, done, deleted == 1)
 				mu.Unlock()
 			}
 		})
@@ -194,23 +194,23 @@ func (a *deleteArgs) deleteAll(ctx context.Context, s cli.Streams, sel window.Se
 	if sum.Aside > 0 {
 		m.Aside = proto.Uint64(sum.Aside)
 	}
-	return printAffected(s, &a.Output, "deleted", sel.String(), &sum, m)
+	return printAffectedCounts(s, &a.Output, "deleted", sel.String(), &sum, m)
 }
 
-// addDeleted adds the result for one metric to sum, which is empty if first is set.
-func addDeleted(sum, done *client.Deleted, first bool) {
+// addDeleteResult adds the result for one metric to sum, which is empty if first is set.
+func addDeleteResult(sum, done *client.Deleted, first bool) {
 	sum.From, sum.To, sum.Nodes, sum.AppliedIndex = done.From, done.To, max(sum.Nodes, done.Nodes), max(sum.AppliedIndex, done.AppliedIndex)
 	sum.Values, sum.Rows, sum.Aside, sum.Uncounted = sum.Values+done.Values, sum.Rows+done.Rows, sum.Aside+done.Aside, sum.Uncounted || done.Uncounted
 	if first {
 		sum.Matches = done.Matches
 		return
 	}
-	sum.Matches = mergeMatches(sum.Matches, done.Matches)
+	sum.Matches = mergeNodeMatches(sum.Matches, done.Matches)
 }
 
-// mergeMatches merges the node match reports of two metrics. An unmatched name is kept only if it
+// mergeNodeMatches merges the node match reports of two metrics. An unmatched name is kept only if it
 // is unmatched in both. A pattern's count is a lower bound if a list of names was truncated.
-func mergeMatches(a, b []window.NodeMatch) (merged []window.NodeMatch) {
+func mergeNodeMatches(a, b []window.NodeMatch) (merged []window.NodeMatch) {
 	for _, m := range a {
 		i := slices.IndexFunc(b, func(o window.NodeMatch) bool { return o.Text == m.Text })
 		if i < 0 && !m.Pattern {
@@ -257,8 +257,8 @@ func metricsToDelete(ctx context.Context, c *client.Client, sel window.Selector,
 	return texts, nil
 }
 
-// printAffected prints the nodes, rows and values affected by a delete, quarantine or release.
-func printAffected(s cli.Streams, o *cli.Output, verb, metric string, done *client.Deleted, m proto.Message) error {
+// printAffectedCounts prints the nodes, rows and values affected by a delete, quarantine or release.
+func printAffectedCounts(s cli.Streams, o *cli.Output, verb, metric string, done *client.Deleted, m proto.Message) error {
 	querycmd.NoteMatches(s.Err, "--node", done.Matches)
 	if done.Uncounted {
 		cli.Say(s.Err, "%s; the number of affected values is unknown", verb)

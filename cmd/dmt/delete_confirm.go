@@ -17,21 +17,21 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// confirmation holds the flags that control the prompt and the dry run of delete, quarantine and
+// confirmFlags holds the flags that control the prompt and the dry run of delete, quarantine and
 // release.
-type confirmation struct {
+type confirmFlags struct {
 	yes    bool
 	dryRun bool
 }
 
-func (c *confirmation) flags(cmd *cobra.Command) {
+func (c *confirmFlags) addFlags(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&c.yes, "yes", false, "skip the confirmation prompt")
 	cmd.Flags().BoolVar(&c.dryRun, "dry-run", false, "show the selected nodes without changing anything")
 }
 
 // confirm reports whether to proceed with d, whose metric may be a selector. Unless --yes is given,
 // it lists the nodes that patterns match and then shows the prompt.
-func (c *confirmation) confirm(ctx context.Context, s cli.Streams, a *cli.Asker, d api.Deletion, prompt string) (bool, error) {
+func (c *confirmFlags) confirm(ctx context.Context, s cli.Streams, a *cli.Asker, d api.Deletion, prompt string) (bool, error) {
 	switch {
 	case c.dryRun:
 		return false, showDryRun(ctx, s, a, d)
@@ -53,13 +53,13 @@ func (c *confirmation) confirm(ctx context.Context, s cli.Streams, a *cli.Asker,
 }
 
 // canConfirm reports whether a terminal is available for the prompt, or no prompt is needed.
-func (c *confirmation) canConfirm(s cli.Streams) bool {
+func (c *confirmFlags) canConfirm(s cli.Streams) bool {
 	return c.yes || c.dryRun || s.InTerminal && s.ErrTerminal
 }
 
 func matchNodes(ctx context.Context, a *cli.Asker, d api.Deletion) (matches []window.NodeMatch, err error) {
 	err = a.Ask(ctx, func(ctx context.Context, c *client.Client) (err error) {
-		matches, err = c.MatchNodes(ctx, deletionOf(d))
+		matches, err = c.MatchNodes(ctx, toClientDeletion(d))
 		return err
 	})
 	return matches, err

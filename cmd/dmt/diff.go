@@ -25,9 +25,9 @@ import (
 // diffArgs holds the flags of "dmt diff". Both sides are stored as API requests.
 type diffArgs struct {
 	cli.Asker
-	current, base        dmtv1.QueryRequest
-	quantile             float64
-	offset, read, maxAge string
+	current, base             dmtv1.QueryRequest
+	quantile                  float64
+	offset, readLevel, maxAge string
 }
 
 func newDiffCmd(s cli.Streams) *cobra.Command {
@@ -71,7 +71,7 @@ docs/querying.md describes the JSON output.`,
 	cli.QuantileVar(f, &a.quantile, "quantile", "q", "`quantile` to compare: 0 to 1, or a form like p99 or 99%")
 	cli.Renamed(cmd, "quantiles", "quantile")
 	querycmd.VoteFlags(cmd, r)
-	querycmd.FreshFlags(cmd, &a.read, &a.maxAge)
+	querycmd.FreshFlags(cmd, &a.readLevel, &a.maxAge)
 	a.Asker.Flags(cmd)
 	return cmd
 }
@@ -82,13 +82,13 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 		return err
 	}
 	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
-		d := comparison{q: a.quantile, current: side{nodes: current.Nodes}, base: side{nodes: base.Nodes}}
+		d := diffResult{q: a.quantile, current: diffSide{nodes: current.Nodes}, base: diffSide{nodes: base.Nodes}}
 		var err1, err2 error
-		if d.current.answer, err1 = c.Query(ctx, current); err1 != nil && !errors.Is(err1, client.ErrNoData) {
+		if d.current.result, err1 = c.Query(ctx, current); err1 != nil && !errors.Is(err1, client.ErrNoData) {
 			return err1
 		}
-		if d.base.answer, err2 = c.Query(ctx, base); err2 != nil && !errors.Is(err2, client.ErrNoData) {
-			return baseError(err2)
+		if d.base.result, err2 = c.Query(ctx, base); err2 != nil && !errors.Is(err2, client.ErrNoData) {
+			return baseQueryError(err2)
 		}
 		if err := d.compare(); err != nil {
 			return err
@@ -96,25 +96,25 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 		if err := a.show(s, &d); err != nil {
 			return err
 		}
-		d.warnUnmatched(s.Err)
-		querycmd.WarnUnits(s.Err, d.current.answer)
-		if !slices.Equal(d.base.answer.Units, d.current.answer.Units) {
-			querycmd.WarnUnits(s.Err, d.base.answer)
+		d.warnUnmatchedNodes(s.Err)
+		querycmd.WarnUnits(s.Err, d.current.result)
+		if !slices.Equal(d.base.result.Units, d.current.result.Units) {
+			querycmd.WarnUnits(s.Err, d.base.result)
 		}
-		querycmd.ExplainQuantiles(s.Err, &a.Output, d.current.answer, d.base.answer)
+		querycmd.ExplainQuantiles(s.Err, &a.Output, d.current.result, d.base.result)
 		switch {
 		case err1 != nil:
-			return querycmd.NoData(d.current.answer)
+			return querycmd.NoData(d.current.result)
 		case err2 != nil:
-			return fmt.Errorf("base: %w", querycmd.NoData(d.base.answer))
+			return fmt.Errorf("base: %w", querycmd.NoData(d.base.result))
 		}
 		return nil
 	})
 }
 
-// baseError attributes a query error to the base side. A malformed pattern is reported here, and
+// baseQueryError attributes a query error to the base side. A malformed pattern is reported here, and
 // not during flag parsing, because only the cluster can tell whether it is a node's name.
-func baseError(err error) error {
+func baseQueryError(err error) error {
 	refused, ok := errors.AsType[*client.RefusedError](err)
 	if !ok || refused.Reason != window.ReasonBadGlob {
 		return fmt.Errorf("base: %w", err)
@@ -123,11 +123,11 @@ func baseError(err error) error {
 	return refused
 }
 
-// warnUnmatched reports the names and patterns of both sides that match no node.
-func (c *comparison) warnUnmatched(to io.Writer) {
-	querycmd.WarnUnmatched(to, c.current.answer.Unmatched)
-	if !slices.Equal(c.base.nodes, c.current.nodes) || c.base.answer.Metric != c.current.answer.Metric {
-		querycmd.NoteMatches(to, "--base-node", c.base.answer.Unmatched)
+// warnUnmatchedNodes reports the names and patterns of both sides that match no node.
+func (c *diffResult) warnUnmatchedNodes(to io.Writer) {
+	querycmd.WarnUnmatched(to, c.current.result.Unmatched)
+	if !slices.Equal(c.base.nodes, c.current.nodes) || c.base.result.Metric != c.current.result.Metric {
+		querycmd.NoteMatches(to, "--base-node", c.base.result.Unmatched)
 	}
 }
 
@@ -158,13 +158,13 @@ func (a *diffArgs) queries(now time.Time) (current, base window.Query, err error
 		base.Span = current.Span
 	}
 	if a.offset != "" {
-		base.Span, err = shiftBack(current.Span, a.offset)
+		base.Span, err = shiftSpanBack(current.Span, a.offset)
 	}
 	return current, base, err
 }
 
 func (a *diffArgs) parseSide(r *dmtv1.QueryRequest, now time.Time) (window.Query, error) {
-	r.Quantiles, r.Read, r.MaxStaleness = []float64{a.quantile}, a.read, a.maxAge
+	r.Quantiles, r.Read, r.MaxStaleness = []float64{a.quantile}, a.readLevel, a.maxAge
 	q, err := api.QueryFromProto(r, now)
 	if err == nil {
 		q.Span, err = q.Span.At(now)
@@ -172,8 +172,8 @@ func (a *diffArgs) parseSide(r *dmtv1.QueryRequest, now time.Time) (window.Query
 	return q, err
 }
 
-// shiftBack returns s moved into the past by the duration offset.
-func shiftBack(s window.Span, offset string) (window.Span, error) {
+// shiftSpanBack returns s moved into the past by the duration offset.
+func shiftSpanBack(s window.Span, offset string) (window.Span, error) {
 	d, err := window.ParseDuration(offset)
 	if err != nil {
 		return s, window.InField(err, "base_offset")
@@ -191,25 +191,25 @@ func shiftBack(s window.Span, offset string) (window.Span, error) {
 	return window.Span{From: s.From - seconds, To: s.To - seconds}, nil
 }
 
-// side is one side of a comparison: the requested nodes and the query result.
-type side struct {
+// diffSide is one side of a comparison: the requested nodes and the query result.
+type diffSide struct {
 	nodes  []string
-	answer window.Answer
+	result window.Answer
 }
 
-// comparison is the result of "dmt diff". The difference, ratio and verdict are set only if both
+// diffResult is the result of "dmt diff". The difference, ratio and verdict are set only if both
 // sides have data.
-type comparison struct {
+type diffResult struct {
 	q             float64
-	current, base side
-	difference    *interval
-	ratio         *interval // nil if the base's interval contains 0
+	current, base diffSide
+	difference    *boundedValue
+	ratio         *boundedValue // nil if the base's interval contains 0
 	verdict       string
 }
 
 // compare computes the difference, ratio and verdict from the results of both sides.
-func (c *comparison) compare() error {
-	if len(c.current.answer.Results) == 0 || len(c.base.answer.Results) == 0 {
+func (c *diffResult) compare() error {
+	if len(c.current.result.Results) == 0 || len(c.base.result.Results) == 0 {
 		return nil
 	}
 	current, ok1 := c.current.estimate(c.q)
@@ -217,28 +217,28 @@ func (c *comparison) compare() error {
 	if !ok1 || !ok2 {
 		return fmt.Errorf("the cluster's response lacks quantile %v", c.q)
 	}
-	c.difference, c.ratio, c.verdict = difference(current, base), ratio(current, base), verdict(current, base)
+	c.difference, c.ratio, c.verdict = difference(current, base), ratio(current, base), diffVerdict(current, base)
 	return nil
 }
 
-func (s side) estimate(q float64) (sketch.Estimate, bool) {
-	if len(s.answer.Results) != 1 {
+func (s diffSide) estimate(q float64) (sketch.Estimate, bool) {
+	if len(s.result.Results) != 1 {
 		return sketch.Estimate{}, false
 	}
-	e, ok := s.answer.Results[0].Quantile(q)
+	e, ok := s.result.Results[0].Quantile(q)
 	return e, ok && !e.Empty
 }
 
-// globs formats the side's node selection for the table.
-func (s side) globs() string {
+// formatNodePatterns formats the side's node selection for the table.
+func (s diffSide) formatNodePatterns() string {
 	if len(s.nodes) == 0 {
 		return window.AllNodes
 	}
 	return strings.Join(s.nodes, ",")
 }
 
-// verdict returns "up" or "down" if the two intervals do not overlap, and "undecided" otherwise.
-func verdict(current, base sketch.Estimate) string {
+// diffVerdict returns "up" or "down" if the two intervals do not overlap, and "undecided" otherwise.
+func diffVerdict(current, base sketch.Estimate) string {
 	switch {
 	case current.Lower.Cmp(base.Upper) > 0, current.AboveLower && current.Lower == base.Upper:
 		return "up"
@@ -250,7 +250,7 @@ func verdict(current, base sketch.Estimate) string {
 
 // show prints the comparison. If a side has no data, table and CSV output are empty, while JSON
 // still shows both sides.
-func (a *diffArgs) show(s cli.Streams, c *comparison) error {
+func (a *diffArgs) show(s cli.Streams, c *diffResult) error {
 	if a.Format == "json" {
 		return c.writeJSON(s.Out)
 	}
@@ -261,26 +261,26 @@ func (a *diffArgs) show(s cli.Streams, c *comparison) error {
 }
 
 // diffTable returns a table with a row for each side, the difference, the ratio and the verdict.
-func diffTable(o *cli.Output, c *comparison) cli.Table {
+func diffTable(o *cli.Output, c *diffResult) cli.Table {
 	t := cli.Table{Header: []string{"", "metric", "from", "to", "node", "nodes", "count", "q", "value", "lower", "upper", "bound"}}
 	if o.Format == "csv" {
 		t.Header[0] = "side"
 	}
 	for _, s := range []struct {
 		name string
-		side
+		diffSide
 	}{{"current", c.current}, {"base", c.base}} {
-		r := s.answer.Results[0]
+		r := s.result.Results[0]
 		e := window.QuantileEstimate{Q: c.q}
 		e.Estimate, _ = s.estimate(c.q) // compare has checked that the estimate exists
-		t.Add(append(append([]string{s.name, string(s.answer.Metric), o.Time(r.Span.From), o.Time(r.Span.To), s.globs(), strconv.Itoa(r.Nodes), strconv.FormatUint(r.Count, 10),
+		t.Add(append(append([]string{s.name, string(s.result.Metric), o.Time(r.Span.From), o.Time(r.Span.To), s.formatNodePatterns(), strconv.Itoa(r.Nodes), strconv.FormatUint(r.Count, 10),
 			strconv.FormatFloat(c.q, 'g', -1, 64)}, o.Estimate(e.Estimate)...), querycmd.Bound(o, e))...)
 	}
 	for _, d := range []struct {
 		name string
-		*interval
+		*boundedValue
 	}{{"difference", c.difference}, {"ratio", c.ratio}} {
-		if d.interval != nil {
+		if d.boundedValue != nil {
 			t.Add(d.name, "", "", "", "", "", "", "", d.valueText(o), d.lower.text(o, -1), d.upper.text(o, 1), d.boundText(o))
 		}
 	}
@@ -293,24 +293,24 @@ func diffTable(o *cli.Output, c *comparison) cli.Table {
 }
 
 // writeJSON writes the comparison in the JSON format that docs/querying.md describes.
-func (c *comparison) writeJSON(to io.Writer) error {
+func (c *diffResult) writeJSON(to io.Writer) error {
 	type sideJSON struct {
 		Nodes  []string        `json:"nodes"`
 		Answer json.RawMessage `json:"answer"`
 	}
 	object := struct {
-		Q          float64   `json:"q"`
-		Current    sideJSON  `json:"current"`
-		Base       sideJSON  `json:"base"`
-		Difference *interval `json:"difference"`
-		Ratio      *interval `json:"ratio"`
-		Verdict    *string   `json:"verdict"`
+		Q          float64       `json:"q"`
+		Current    sideJSON      `json:"current"`
+		Base       sideJSON      `json:"base"`
+		Difference *boundedValue `json:"difference"`
+		Ratio      *boundedValue `json:"ratio"`
+		Verdict    *string       `json:"verdict"`
 	}{Q: c.q, Difference: c.difference, Ratio: c.ratio}
 	for _, s := range []struct {
-		from side
+		from diffSide
 		to   *sideJSON
 	}{{c.current, &object.Current}, {c.base, &object.Base}} {
-		answer, err := api.MarshalJSON(api.AnswerToProto(s.from.answer))
+		answer, err := api.MarshalJSON(api.AnswerToProto(s.from.result))
 		if err != nil {
 			return err
 		}

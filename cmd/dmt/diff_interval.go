@@ -12,9 +12,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// interval is a value computed from estimates, with bounds that are certain to contain the true
+// boundedValue is a value computed from estimates, with bounds that are certain to contain the true
 // value.
-type interval struct {
+type boundedValue struct {
 	value, lower, upper bigNumber
 }
 
@@ -51,11 +51,11 @@ func exactBounds(e sketch.Estimate) (lower, upper *big.Float) {
 }
 
 // difference returns current minus base, with bounds that hold for any values in the two intervals.
-func difference(current, base sketch.Estimate) *interval {
+func difference(current, base sketch.Estimate) *boundedValue {
 	minus := func(x, y *big.Float) bigNumber { return bigNumber{new(big.Float).SetPrec(exactBits).Sub(x, y)} }
 	currentLower, currentUpper := exactBounds(current)
 	baseLower, baseUpper := exactBounds(base)
-	return &interval{
+	return &boundedValue{
 		value: minus(toBigFloat(current.Value), toBigFloat(base.Value)),
 		lower: minus(currentLower, baseUpper),
 		upper: minus(currentUpper, baseLower),
@@ -63,7 +63,7 @@ func difference(current, base sketch.Estimate) *interval {
 }
 
 // ratio returns current divided by base, or nil if the base's interval contains 0.
-func ratio(current, base sketch.Estimate) *interval {
+func ratio(current, base sketch.Estimate) *boundedValue {
 	var zero sketch.Number
 	if base.Lower.Cmp(zero) <= 0 && base.Upper.Cmp(zero) >= 0 {
 		return nil
@@ -71,7 +71,7 @@ func ratio(current, base sketch.Estimate) *interval {
 	by := func(x, y *big.Float, mode big.RoundingMode) *big.Float {
 		return new(big.Float).SetPrec(quotientBits).SetMode(mode).Quo(x, y)
 	}
-	r := &interval{value: bigNumber{by(toBigFloat(current.Value), toBigFloat(base.Value), big.ToNearestEven)}}
+	r := &boundedValue{value: bigNumber{by(toBigFloat(current.Value), toBigFloat(base.Value), big.ToNearestEven)}}
 	currentLower, currentUpper := exactBounds(current)
 	baseLower, baseUpper := exactBounds(base)
 	// The divisor does not change sign, so the extreme ratios are among the four pairs of bounds.
@@ -93,16 +93,16 @@ func ratio(current, base sketch.Estimate) *interval {
 
 // isExact reports whether the interval contains a single number that can be printed without
 // rounding.
-func (i *interval) isExact() bool {
+func (i *boundedValue) isExact() bool {
 	_, whole := i.lower.integerText()
 	return i.lower.Cmp(i.upper.Float) == 0 && (whole || i.lower.round(-1) == i.upper.round(1))
 }
 
 // isOpen reports whether either bound is infinite.
-func (i *interval) isOpen() bool { return i.lower.IsInf() || i.upper.IsInf() }
+func (i *boundedValue) isOpen() bool { return i.lower.IsInf() || i.upper.IsInf() }
 
 // valueText formats the value. In table output, an open interval is described in words instead.
-func (i *interval) valueText(o *cli.Output) string {
+func (i *boundedValue) valueText(o *cli.Output) string {
 	if i.isOpen() && o.Format == "table" {
 		return display.Between(i.lower.text(o, -1), i.upper.text(o, 1), false)
 	}
@@ -110,7 +110,7 @@ func (i *interval) valueText(o *cli.Output) string {
 }
 
 // boundText returns the cell for the BOUND column. In CSV it is empty unless the interval is open.
-func (i *interval) boundText(o *cli.Output) string {
+func (i *boundedValue) boundText(o *cli.Output) string {
 	switch {
 	case i.isOpen():
 		return querycmd.OpenBound
@@ -180,7 +180,7 @@ func (x bigNumber) json(towards int) (json.RawMessage, error) {
 }
 
 // MarshalJSON encodes the value, the bounds, and whether the interval is exact or open.
-func (i *interval) MarshalJSON() ([]byte, error) {
+func (i *boundedValue) MarshalJSON() ([]byte, error) {
 	value, err1 := i.value.json(0)
 	lower, err2 := i.lower.json(-1)
 	upper, err3 := i.upper.json(1)

@@ -96,7 +96,7 @@ func TestDifferenceAndRatio_ContainTheTrueValue(t *testing.T) {
 		if r := ratio(current, base); r != nil {
 			checkContains(t, "ratio", r, new(big.Rat).Quo(rational(x), rational(y)))
 		}
-		if v := verdict(current, base); v == "up" && x.Cmp(y) <= 0 || v == "down" && x.Cmp(y) >= 0 {
+		if v := diffVerdict(current, base); v == "up" && x.Cmp(y) <= 0 || v == "down" && x.Cmp(y) >= 0 {
 			t.Fatalf("%v to %v is %s", y, x, v)
 		}
 	})
@@ -105,7 +105,7 @@ func TestDifferenceAndRatio_ContainTheTrueValue(t *testing.T) {
 type fataler interface{ Fatalf(string, ...any) }
 
 // checkContains checks that the interval contains truth in every output format.
-func checkContains(t fataler, name string, i *interval, truth *big.Rat) {
+func checkContains(t fataler, name string, i *boundedValue, truth *big.Rat) {
 	for _, format := range []string{"json", "csv", "table"} {
 		for _, towards := range []int{-1, 1} {
 			side := i.lower

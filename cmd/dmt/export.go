@@ -20,8 +20,8 @@ import (
 
 type exportArgs struct {
 	cli.Connection
-	request dmtv1.SketchesRequest
-	save    string
+	request  dmtv1.SketchesRequest
+	savePath string
 }
 
 func newExportCmd(s cli.Streams) *cobra.Command {
@@ -53,7 +53,7 @@ docs/load.md describes the line format.`,
 	querycmd.OffsetFlags(cmd, &r.Exclude, &r.Offset)
 	querycmd.AlignFlag(cmd, &r.Align, "outward", "strict")
 	querycmd.FreshFlags(cmd, &r.Read, &r.MaxStaleness)
-	cmd.Flags().StringVar(&a.save, "save", "", "write to this `file` instead of stdout")
+	cmd.Flags().StringVar(&a.savePath, "save", "", "write to this `file` instead of stdout")
 	a.Connection.Flags(cmd)
 	a.Slow(cmd)
 	return cmd
@@ -67,10 +67,10 @@ func runExport(ctx context.Context, s cli.Streams, a *exportArgs) error {
 	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
 		ctx, last := api.WithAnswer(ctx)
 		var err error
-		if a.save == "" || a.save == "-" {
+		if a.savePath == "" || a.savePath == "-" {
 			err = exportTo(ctx, s, s.Out, c, q)
 		} else {
-			err = writeFileAtomic(a.save, func(f *os.File) error { return exportTo(ctx, s, f, c, q) })
+			err = writeFileAtomic(a.savePath, func(f *os.File) error { return exportTo(ctx, s, f, c, q) })
 		}
 		if end, ok := (*last).(*dmtv1.SketchesResponse); ok {
 			querycmd.WarnUnmatched(s.Err, api.NodeMatchesFromProto(end.GetUnmatched()))

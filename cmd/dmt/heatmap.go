@@ -16,7 +16,7 @@ import (
 )
 
 type heatmapArgs struct {
-	binsArgs
+	histogramArgs
 	step string
 }
 
@@ -44,7 +44,7 @@ round step that fits the width. The exit code is 3 if the window has no data.`,
 			return runHeatmap(cmd.Context(), s, a)
 		},
 	}
-	a.flags(cmd)
+	a.addFlags(cmd)
 	a.ZoneFlag(cmd)
 	cmd.Flags().StringVar(&a.step, "step", querycmd.AutoStep, "`duration` of each column, or auto")
 	return cmd

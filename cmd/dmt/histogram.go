@@ -19,18 +19,18 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// binsArgs holds the flags shared by "dmt histogram" and "dmt heatmap".
-type binsArgs struct {
+// histogramArgs holds the flags shared by "dmt histogram" and "dmt heatmap".
+type histogramArgs struct {
 	cli.Asker
 	querycmd.Picture
-	request dmtv1.QueryRequest
-	bins    int
+	request  dmtv1.QueryRequest
+	binCount int
 }
 
-func (a *binsArgs) flags(cmd *cobra.Command) {
+func (a *histogramArgs) addFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
 	querycmd.QueryFlags(cmd, &a.request)
-	f.IntVar(&a.bins, "bins", 20, "maximum `number` of bins; edges are round numbers")
+	f.IntVar(&a.binCount, "bins", 20, "maximum `number` of bins; edges are round numbers")
 	f.StringSliceVar(&a.request.Edges, "edges", nil, "explicit bin `edges`, ascending, instead of --bins")
 	a.request.Closed = new(string)
 	cli.ChoiceVar(cmd, a.request.Closed, "closed", "which edge a bin includes; auto picks right for classic histograms", "auto", "left", "right")
@@ -40,12 +40,12 @@ func (a *binsArgs) flags(cmd *cobra.Command) {
 }
 
 // check validates the bin and image flags, and copies the bin settings into the request.
-func (a *binsArgs) check(s cli.Streams, cmd *cobra.Command) error {
+func (a *histogramArgs) check(s cli.Streams, cmd *cobra.Command) error {
 	if len(a.request.Edges) == 0 {
-		if a.bins < window.MinBins || a.bins > window.MaxEdges {
-			return cli.Usagef("--bins: %d is not in %d..%d", a.bins, window.MinBins, window.MaxEdges)
+		if a.binCount < window.MinBins || a.binCount > window.MaxEdges {
+			return cli.Usagef("--bins: %d is not in %d..%d", a.binCount, window.MinBins, window.MaxEdges)
 		}
-		a.request.Bins, a.request.BinScale = uint32(a.bins), a.Scale
+		a.request.Bins, a.request.BinScale = uint32(a.binCount), a.Scale
 	} else if cmd.Flags().Changed("bins") || cmd.Flags().Changed("scale") {
 		return cli.Usagef("--edges cannot be combined with --bins or --scale")
 	}
@@ -56,7 +56,7 @@ func (a *binsArgs) check(s cli.Streams, cmd *cobra.Command) error {
 }
 
 func newHistogramCmd(s cli.Streams) *cobra.Command {
-	a := &binsArgs{}
+	a := &histogramArgs{}
 	cmd := &cobra.Command{
 		Use:   "histogram METRIC",
 		Short: "Show how the values of a metric are distributed",
@@ -86,12 +86,12 @@ docs/querying.md describes the JSON and CSV output.`,
 			return runHistogram(cmd.Context(), s, a)
 		},
 	}
-	a.flags(cmd)
+	a.addFlags(cmd)
 	querycmd.ByFlag(cmd, &a.request.By, "one histogram")
 	return cmd
 }
 
-func runHistogram(ctx context.Context, s cli.Streams, a *binsArgs) error {
+func runHistogram(ctx context.Context, s cli.Streams, a *histogramArgs) error {
 	q, err := api.QueryFromProto(&a.request, time.Now())
 	if err != nil {
 		return err
@@ -118,7 +118,7 @@ func runHistogram(ctx context.Context, s cli.Streams, a *binsArgs) error {
 }
 
 // show prints the histograms. In table format it draws them, separated by blank lines.
-func (a *binsArgs) show(s cli.Streams, answer window.Answer) error {
+func (a *histogramArgs) show(s cli.Streams, answer window.Answer) error {
 	if a.Format != "table" {
 		return a.Write(s.Out, binTable(&a.Output, answer), api.AnswerToProto(answer))
 	}

@@ -31,7 +31,7 @@ type inspectArgs struct {
 	file, metric string
 	nodes        []string
 	nodeSyntax   string
-	bins         bool
+	showBins     bool
 }
 
 func newInspectCmd(s cli.Streams) *cobra.Command {
@@ -64,12 +64,12 @@ To query a backup, use "dmt query METRIC --file FILE".`,
 	}
 	a.Output.Flags(cmd)
 	querycmd.NodeFlags(cmd, &a.nodes, &a.nodeSyntax)
-	cmd.Flags().BoolVar(&a.bins, "bins", false, "list every bin of each sketch")
+	cmd.Flags().BoolVar(&a.showBins, "bins", false, "list every bin of each sketch")
 	return cmd
 }
 
 func runInspect(ctx context.Context, s cli.Streams, a *inspectArgs) (err error) {
-	if a.metric == "" && (a.bins || len(a.nodes) > 0) {
+	if a.metric == "" && (a.showBins || len(a.nodes) > 0) {
 		return cli.Usagef("--node and --bins require a METRIC")
 	}
 	if info, err := os.Stat(a.file); err == nil && info.IsDir() {
@@ -198,7 +198,7 @@ func (a *inspectArgs) writeSketch(w *cli.PartWriter, r storage.Row) error {
 		return err
 	}
 	if a.Format == "json" {
-		m := api.StoredSketchToProto(r.Bucket, &sk, a.bins)
+		m := api.StoredSketchToProto(r.Bucket, &sk, a.showBins)
 		m.Node, m.Nodes, m.Bytes, m.Quarantined = r.Node, int32(max(1, len(r.Nodes))), int32(len(r.Sketch)), r.Quarantined
 		return w.JSON(m)
 	}
@@ -210,9 +210,9 @@ func (a *inspectArgs) writeSketch(w *cli.PartWriter, r storage.Row) error {
 	least, greatest := a.Extremes(sk.Min(), sk.Max(), window.ExtremesOf(&sk))
 	head := []string{
 		r.Bucket.Width.String(), a.Time(r.Bucket.Start), node, strconv.Itoa(max(1, len(r.Nodes))), strconv.FormatUint(sk.Count(), 10),
-		least, greatest, scalesOf(&sk), strconv.Itoa(len(r.Sketch)),
+		least, greatest, describeScales(&sk), strconv.Itoa(len(r.Sketch)),
 	}
-	if !a.bins {
+	if !a.showBins {
 		t.Add(head...)
 		return w.Rows(t)
 	}
@@ -223,8 +223,8 @@ func (a *inspectArgs) writeSketch(w *cli.PartWriter, r storage.Row) error {
 	return w.Rows(t)
 }
 
-// scalesOf returns the scale of a sketch, or all resolutions of a layered one.
-func scalesOf(s *sketch.Sketch) string {
+// describeScales returns the scale of a sketch, or all resolutions of a layered one.
+func describeScales(s *sketch.Sketch) string {
 	if !s.Layered() {
 		return strconv.Itoa(s.Scale())
 	}

@@ -22,10 +22,10 @@ import (
 type loadArgs struct {
 	cli.Asker
 	fileOptions datafile.Options
-	zone        string
+	timeZone    string
 	at          string
 	files       []string
-	again       bool
+	loadAgain   bool
 
 	missingMetricErr error // non-nil if --metric is missing
 	dryRun           bool  // set by --check
@@ -62,8 +62,8 @@ others.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.files = args
 			a.missingMetricErr = cli.Required(cmd, "metric")
-			if !cmd.Flags().Changed("tz") && a.zone == "local" {
-				a.zone = ""
+			if !cmd.Flags().Changed("tz") && a.timeZone == "local" {
+				a.timeZone = ""
 			}
 			return runLoad(cmd.Context(), s, a)
 		},
@@ -88,10 +88,10 @@ func (a *loadArgs) declareFlags(cmd *cobra.Command) {
 	f.StringVar(&a.fileOptions.Quotes, "quotes", "", "quoting `style`: csv if double quotes enclose cells, none if they are literal text")
 	f.StringVar(&a.fileOptions.Decimal, "decimal", "", "decimal `separator`: point or comma")
 	f.StringVar(&a.fileOptions.TimeFormat, "time-format", "", "time `format`, if it cannot be detected: "+datafile.TimeFormats)
-	f.StringVar(&a.zone, "tz", "local", "time `zone` for timestamps without one: local, UTC, Europe/Berlin, +01:00")
+	f.StringVar(&a.timeZone, "tz", "local", "time `zone` for timestamps without one: local, UTC, Europe/Berlin, +01:00")
 	f.StringVar(&a.fileOptions.Encoding, "encoding", "", "character `encoding`, such as windows-1252 (default: UTF-8 or UTF-16)")
 	f.BoolVar(&a.dryRun, "check", false, "validate the files without ingesting them; needs no cluster")
-	f.BoolVar(&a.again, "again", false, "ingest rows even if they were loaded before")
+	f.BoolVar(&a.loadAgain, "again", false, "ingest rows even if they were loaded before")
 	a.Asker.Flags(cmd)
 	f.Lookup("timeout").Usage = loadTimeoutUsage
 }
@@ -113,7 +113,7 @@ func runLoad(ctx context.Context, s cli.Streams, a *loadArgs) error {
 		return err
 	}
 	if a.dryRun {
-		if err := l.previewAll(ctx, nil); err != nil {
+		if err := l.previewAllFiles(ctx, nil); err != nil {
 			return err
 		}
 		l.printNote("--check: nothing was ingested")
@@ -127,18 +127,18 @@ func runLoad(ctx context.Context, s cli.Streams, a *loadArgs) error {
 		err = cli.Failuref("interrupted")
 	}
 	err = errors.Join(err, l.closeClient(context.WithoutCancel(ctx)))
-	if err != nil && l.rows == 0 {
+	if err != nil && l.rowsRead == 0 {
 		return a.Where(err)
 	}
 	return errors.Join(l.printSummary(), a.Where(err), l.exitError())
 }
 
 func (a *loadArgs) checkFileOptions(s cli.Streams, now time.Time) error {
-	zone, err := cli.ParseLocation(a.zone)
+	zone, err := cli.ParseLocation(a.timeZone)
 	if err != nil {
 		return err
 	}
-	if a.zone != "" {
+	if a.timeZone != "" {
 		a.fileOptions.Location = zone
 	}
 	if a.at != "" {
@@ -150,7 +150,7 @@ func (a *loadArgs) checkFileOptions(s cli.Streams, now time.Time) error {
 				shell.Quote(a.at), window.FormatTime(a.fileOptions.At.Unix()))
 		}
 	}
-	if a.again && a.dryRun {
+	if a.loadAgain && a.dryRun {
 		cli.Say(s.Err, "warning: --again has no effect with --check")
 	}
 	return a.fileOptions.Check()
@@ -164,26 +164,26 @@ type loader struct {
 	files   []*loadFile // in command-line order
 	client  *client.Client
 
-	rows        uint64 // rows read, including invalid ones
-	invalidRows uint64
-	stats       client.LoadStats // totals over all files
-	sentBytes   uint64
+	rowsRead        uint64 // rows read, including invalid ones
+	invalidRowCount uint64
+	stats           client.LoadStats // totals over all files
+	sentBytes       uint64
 }
 
-// loadFile is an input file with the results of its first pass (see loader.scan).
+// loadFile is an input file with the results of its first pass (see loader.scanFile).
 type loadFile struct {
 	*datafile.File
 	name string
 
-	rows, invalidRows int
-	contentID         [16]byte   // hash of the metric and all rows
-	blockIDs          [][16]byte // content hashes of the first blockRows, 2*blockRows, ... rows
-	idWithoutLastRow  [16]byte   // content hash without the last row, set if that row has no newline
-	probe             overlapProbe
-	first, last       int64
-	tooOld            int // number of rows older than the retention cutoff
-	rejects           *rejectsFile
-	rejectsErr        error // error from creating the file of rejected rows
+	rowCount, invalidRowCount int
+	contentID                 [16]byte   // hash of the metric and all rows
+	contentIDsPerBlock        [][16]byte // content hashes of the first blockRows, 2*blockRows, ... rows
+	contentIDWithoutLastRow   [16]byte   // content hash without the last row, set if that row has no newline
+	overlapSample             overlapSample
+	earliestTime, latestTime  int64
+	expiredRowCount           int // number of rows older than the retention cutoff
+	rejects                   *rejectsFile
+	rejectsErr                error // error from creating the file of rejected rows
 }
 
 // openFiles opens all files and detects their formats, before anything is sent.
@@ -236,7 +236,7 @@ func (l *loader) loadAll(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := l.previewAll(ctx, tiers); err != nil {
+	if err := l.previewAllFiles(ctx, tiers); err != nil {
 		return err
 	}
 	total := int64(0)
@@ -248,14 +248,14 @@ func (l *loader) loadAll(ctx context.Context) error {
 	loaded := make(map[[16]byte]string) // maps a load's ID to its file name
 	for _, f := range l.files {
 		id := f.contentID
-		if twin, ok := loaded[id]; ok && f.rows > 0 {
+		if twin, ok := loaded[id]; ok && f.rowCount > 0 {
 			cli.Say(bar.Above(), "warning: %s has the same rows as %s; both are in this command, so the rows are counted twice", f.name, twin)
 		}
 		for loaded[id] != "" {
 			id = nextLoadID(id)
 		}
 		loaded[id] = f.name
-		if l.args.again {
+		if l.args.loadAgain {
 			_, _ = rand.Read(id[:]) // crypto/rand.Read never fails
 		}
 		if err := l.ingestFile(ctx, f, id, tiers, bar); err != nil {

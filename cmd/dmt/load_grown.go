@@ -46,7 +46,7 @@ const (
 	maxSettledIDs = 4096
 )
 
-func deriveID(kind string, content [16]byte) [16]byte {
+func deriveProducerID(kind string, content [16]byte) [16]byte {
 	sum := sha256.Sum256(append([]byte("dmt load "+kind+"\x00"), content[:]...))
 	return [16]byte(sum[:16])
 }
@@ -54,36 +54,36 @@ func deriveID(kind string, content [16]byte) [16]byte {
 // loadPlan divides the rows of a file into consecutive parts.
 type loadPlan struct {
 	parts            []loadPart
-	probe            overlapProbe // describes the rows that no earlier load covered
-	firstNewLine     int          // line number of the first new row of a grown file, or 0
-	unterminatedLine int          // number of a line that had no newline during an earlier load, or 0
+	overlapSample    overlapSample // describes the rows that no earlier load covered
+	firstNewLine     int           // line number of the first new row of a grown file, or 0
+	unterminatedLine int           // number of a line that had no newline during an earlier load, or 0
 }
 
 // loadPart is a run of rows that are sent under one producer ID.
 type loadPart struct {
-	end       int      // number of rows from the start of the file to the end of this part
-	contentID [16]byte // content hash of rows 1 to end
-	id        [16]byte
-	ingested  bool // the rows were already ingested and need not be sent
+	end             int      // number of rows from the start of the file to the end of this part
+	contentID       [16]byte // content hash of rows 1 to end
+	id              [16]byte
+	alreadyIngested bool // the rows were already ingested and need not be sent
 
-	marksBefore, marksAfter [][16]byte
+	markerIDsBefore, markerIDsAfter [][16]byte
 }
 
 // earlierLoad is a previous load of a prefix of the file, found by its producer ID.
 type earlierLoad struct {
-	end, line    int
-	contentID    [16]byte // content hash of rows 1 to end
-	id           [16]byte
-	coversPrefix bool // this load alone accounts for rows 1 to end
-	done         bool
-	unterminated bool // the load's last row had no newline and may have changed since
+	end, lastLine        int
+	contentID            [16]byte // content hash of rows 1 to end
+	id                   [16]byte
+	coversAllEarlierRows bool // this load alone accounts for rows 1 to end
+	completed            bool
+	lastLineUnterminated bool // the load's last row had no newline and may have changed since
 }
 
-// plan finds earlier loads of a prefix of f, and returns the parts to skip, resume and send.
-func (l *loader) plan(ctx context.Context, f *loadFile) (loadPlan, error) {
-	ids := make([][16]byte, len(f.blockIDs))
-	for i, content := range f.blockIDs {
-		ids[i] = deriveID(blockID, content)
+// planLoad finds earlier loads of a prefix of f, and returns the parts to skip, resume and send.
+func (l *loader) planLoad(ctx context.Context, f *loadFile) (loadPlan, error) {
+	ids := make([][16]byte, len(f.contentIDsPerBlock))
+	for i, content := range f.contentIDsPerBlock {
+		ids[i] = deriveProducerID(blockID, content)
 	}
 	known, err := l.knownProducers(ctx, append(ids, f.contentID))
 	if err != nil {
@@ -99,21 +99,21 @@ func (l *loader) plan(ctx context.Context, f *loadFile) (loadPlan, error) {
 	if err != nil {
 		return loadPlan{}, err
 	}
-	s := prefixSearch{loader: l, file: f, rows: rows}
+	s := earlierLoadSearch{loader: l, file: f, rows: rows}
 	err = s.run(ctx, marked)
 	if err = errors.Join(err, rows.Close()); err != nil {
 		return loadPlan{}, err
 	}
-	if !slices.ContainsFunc(s.found, func(e earlierLoad) bool { return e.coversPrefix }) {
-		s.found = nil // the marker for the preceding rows has expired
+	if !slices.ContainsFunc(s.earlierLoads, func(e earlierLoad) bool { return e.coversAllEarlierRows }) {
+		s.earlierLoads = nil // the marker for the preceding rows has expired
 	}
-	if len(s.found) > 0 && s.probe.line > 0 && l.wasDeleted(ctx, f) {
-		s.found = nil
+	if len(s.earlierLoads) > 0 && s.overlapSample.firstLine > 0 && l.clusterHasNoValuesInRange(ctx, f) {
+		s.earlierLoads = nil
 	}
-	plan := planParts(f, s.found)
-	if plan.probe = f.probe; len(s.found) > 0 {
-		plan.probe, plan.firstNewLine = s.probe, s.probe.line
-		plan.probe.continues = true
+	plan := planResumedLoad(f, s.earlierLoads)
+	if plan.overlapSample = f.overlapSample; len(s.earlierLoads) > 0 {
+		plan.overlapSample, plan.firstNewLine = s.overlapSample, s.overlapSample.firstLine
+		plan.overlapSample.followsLoadedRows = true
 	}
 	return plan, nil
 }
@@ -135,18 +135,18 @@ func (l *loader) knownProducers(ctx context.Context, ids [][16]byte) (map[[16]by
 	return known, nil
 }
 
-// prefixSearch finds earlier loads of a file's prefixes, by looking up the IDs of each row in
+// earlierLoadSearch finds earlier loads of a file's prefixes, by looking up the IDs of each row in
 // selected blocks.
-type prefixSearch struct {
+type earlierLoadSearch struct {
 	loader *loader
 	file   *loadFile
 	rows   *rowStream
 
-	found []earlierLoad // sorted by end row
-	probe overlapProbe  // describes the rows after the last load in found
+	earlierLoads  []earlierLoad // sorted by end row
+	overlapSample overlapSample // describes the rows after the last load in found
 }
 
-func (s *prefixSearch) run(ctx context.Context, blocks []int) error {
+func (s *earlierLoadSearch) run(ctx context.Context, blocks []int) error {
 	for _, block := range blocks {
 		if err := s.skipTo(ctx, block*blockRows); err != nil {
 			return err
@@ -155,28 +155,28 @@ func (s *prefixSearch) run(ctx context.Context, blocks []int) error {
 			return err
 		}
 	}
-	if len(s.found) == 0 {
+	if len(s.earlierLoads) == 0 {
 		return nil
 	}
-	return s.skipTo(ctx, s.file.rows)
+	return s.skipTo(ctx, s.file.rowCount)
 }
 
-func (s *prefixSearch) skipTo(ctx context.Context, end int) error {
-	for s.rows.read < end && ctx.Err() == nil {
+func (s *earlierLoadSearch) skipTo(ctx context.Context, end int) error {
+	for s.rows.rowsRead < end && ctx.Err() == nil {
 		r, err := s.rows.next()
 		if err != nil {
 			return err
 		}
-		s.probe.add(r)
+		s.overlapSample.add(r)
 	}
 	return ctx.Err()
 }
 
-func (s *prefixSearch) searchBlock(ctx context.Context) error {
+func (s *earlierLoadSearch) searchBlock(ctx context.Context) error {
 	var rows []datafile.Row
 	var candidates [][]earlierLoad // per row, in order of priority; the first known ID wins
 	var ids [][16]byte
-	for end := min(s.rows.read+blockRows, s.file.rows); s.rows.read < end; {
+	for end := min(s.rows.rowsRead+blockRows, s.file.rowCount); s.rows.rowsRead < end; {
 		before := s.rows.sum.id()
 		r, err := s.rows.next()
 		if err != nil {
@@ -184,14 +184,14 @@ func (s *prefixSearch) searchBlock(ctx context.Context) error {
 		}
 		content := s.rows.sum.id()
 		loads := []earlierLoad{
-			{id: deriveID(doneID, content), coversPrefix: true, done: true},
-			{id: content, coversPrefix: true},
-			{id: deriveID(cutID, before), coversPrefix: true, unterminated: true},
-			{id: deriveID(restID, content)},
-			{id: deriveID(cutRestID, before), unterminated: true},
+			{id: deriveProducerID(doneID, content), coversAllEarlierRows: true, completed: true},
+			{id: content, coversAllEarlierRows: true},
+			{id: deriveProducerID(cutID, before), coversAllEarlierRows: true, lastLineUnterminated: true},
+			{id: deriveProducerID(restID, content)},
+			{id: deriveProducerID(cutRestID, before), lastLineUnterminated: true},
 		}
 		for i := range loads {
-			loads[i].end, loads[i].line, loads[i].contentID = s.rows.read, r.Line, content
+			loads[i].end, loads[i].lastLine, loads[i].contentID = s.rows.rowsRead, r.Line, content
 			ids = append(ids, loads[i].id)
 		}
 		rows, candidates = append(rows, r), append(candidates, loads)
@@ -201,65 +201,65 @@ func (s *prefixSearch) searchBlock(ctx context.Context) error {
 		return err
 	}
 	for i, r := range rows {
-		s.probe.add(r)
+		s.overlapSample.add(r)
 		if at := slices.IndexFunc(candidates[i], func(e earlierLoad) bool { return known[e.id] }); at >= 0 {
-			s.found, s.probe = append(s.found, candidates[i][at]), overlapProbe{}
+			s.earlierLoads, s.overlapSample = append(s.earlierLoads, candidates[i][at]), overlapSample{}
 		}
 	}
 	return nil
 }
 
-// planParts builds a plan that skips ingested rows, resumes interrupted loads, and then loads the
+// planResumedLoad builds a plan that skips ingested rows, resumes interrupted loads, and then loads the
 // remaining rows.
-func planParts(f *loadFile, found []earlierLoad) (plan loadPlan) {
+func planResumedLoad(f *loadFile, found []earlierLoad) (plan loadPlan) {
 	for i, e := range slices.Backward(found) {
-		if e.coversPrefix {
+		if e.coversAllEarlierRows {
 			found = found[i:]
 			break
 		}
 	}
 	for _, e := range found {
 		plan.parts = append(plan.parts, loadPart{
-			end: e.end, contentID: e.contentID, id: e.id, ingested: e.done,
-			marksBefore: f.blockMark(e.end), marksAfter: [][16]byte{deriveID(doneID, e.contentID)},
+			end: e.end, contentID: e.contentID, id: e.id, alreadyIngested: e.completed,
+			markerIDsBefore: f.blockMarkerID(e.end), markerIDsAfter: [][16]byte{deriveProducerID(doneID, e.contentID)},
 		})
-		if e.unterminated {
-			plan.unterminatedLine = e.line
+		if e.lastLineUnterminated {
+			plan.unterminatedLine = e.lastLine
 		}
 	}
-	if len(found) > 0 && found[len(found)-1].end == f.rows {
+	if len(found) > 0 && found[len(found)-1].end == f.rowCount {
 		return plan
 	}
-	last := loadPart{end: f.rows, contentID: f.contentID, id: f.contentID, marksBefore: f.blockMark(f.rows)}
-	switch cut := f.idWithoutLastRow != [16]byte{}; {
+	last := loadPart{end: f.rowCount, contentID: f.contentID, id: f.contentID, markerIDsBefore: f.blockMarkerID(f.rowCount)}
+	switch cut := f.contentIDWithoutLastRow != [16]byte{}; {
 	case cut && len(found) > 0:
-		last.id = deriveID(cutRestID, f.idWithoutLastRow)
+		last.id = deriveProducerID(cutRestID, f.contentIDWithoutLastRow)
 	case cut:
-		last.id = deriveID(cutID, f.idWithoutLastRow)
+		last.id = deriveProducerID(cutID, f.contentIDWithoutLastRow)
 	case len(found) > 0:
-		last.id = deriveID(restID, f.contentID)
+		last.id = deriveProducerID(restID, f.contentID)
 	}
 	if last.id != f.contentID {
-		last.marksAfter = [][16]byte{deriveID(doneID, f.contentID)}
+		last.markerIDsAfter = [][16]byte{deriveProducerID(doneID, f.contentID)}
 	}
 	plan.parts = append(plan.parts, last)
 	return plan
 }
 
-// planAll builds a plan that sends all rows under id, ignoring earlier loads.
-func planAll(f *loadFile, id [16]byte) loadPlan {
-	part := loadPart{end: f.rows, contentID: f.contentID, id: id}
-	if f.rows > 0 {
-		part.marksAfter = append(f.blockMark(f.rows), deriveID(doneID, f.contentID))
+// planFullLoad builds a plan that sends all rows under id, ignoring earlier loads.
+func planFullLoad(f *loadFile, id [16]byte) loadPlan {
+	part := loadPart{end: f.rowCount, contentID: f.contentID, id: id}
+	if f.rowCount > 0 {
+		part.markerIDsAfter = append(f.blockMarkerID(f.rowCount), deriveProducerID(doneID, f.contentID))
 	}
 	return loadPlan{parts: []loadPart{part}}
 }
 
-// blockMark returns the block marker for a load that ends at row end. A load that ends in the first
+// blockMarkerID returns the block marker for a load that ends at row end. A load that ends in the first
 // block needs no marker, because that block is always searched.
-func (f *loadFile) blockMark(end int) [][16]byte {
+func (f *loadFile) blockMarkerID(end int) [][16]byte {
 	if end <= blockRows {
 		return nil
 	}
-	return [][16]byte{deriveID(blockID, f.blockIDs[(end-1)/blockRows-1])}
+	return [][16]byte{deriveProducerID(blockID, f.contentIDsPerBlock[(end-1)/blockRows-1])}
 }

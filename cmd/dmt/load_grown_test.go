@@ -182,11 +182,11 @@ func TestLoad_IDsArePinned(t *testing.T) {
 	for want, got := range map[string][16]byte{
 		"be0cf5467f170fa26109ae4b2011b49d": plain,
 		"d68cc2b060b0f273b14d25987b9aecfa": sumOf(`m{k="v"}`),
-		"81949115cdfe75eb427a4a6b19fd4763": deriveID(restID, plain),
-		"721d32e94bc4f521fb045efc3d484a30": deriveID(cutID, plain),
-		"8b1fca6d079cd48f72f0f5d676777358": deriveID(cutRestID, plain),
-		"05ab33be2a8051b356879a3c744c5fba": deriveID(doneID, plain),
-		"e8d74829a012f3142d8d1891b80a2295": deriveID(blockID, plain),
+		"81949115cdfe75eb427a4a6b19fd4763": deriveProducerID(restID, plain),
+		"721d32e94bc4f521fb045efc3d484a30": deriveProducerID(cutID, plain),
+		"8b1fca6d079cd48f72f0f5d676777358": deriveProducerID(cutRestID, plain),
+		"05ab33be2a8051b356879a3c744c5fba": deriveProducerID(doneID, plain),
+		"e8d74829a012f3142d8d1891b80a2295": deriveProducerID(blockID, plain),
 	} {
 		if hex.EncodeToString(got[:]) != want {
 			t.Errorf("ID %x, want %s", got, want)

@@ -15,44 +15,44 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// overlapProbe records the time range of the first series (metric and node) in a run of rows. If
+// overlapSample records the time range of the first series (metric and node) in a run of rows. If
 // the cluster already has values of that series in that range, the rows may duplicate an earlier
 // load with a different content hash, such as a corrected file or an overlapping export.
-type overlapProbe struct {
-	line         int // line number of the first row; 0 if there are no rows
-	metric, node string
-	first, last  int64
-	value        sketch.Number // value of the first row
-	continues    bool          // the rows follow already loaded rows of the same file
+type overlapSample struct {
+	firstLine                int // line number of the first row; 0 if there are no rows
+	metric, node             string
+	earliestTime, latestTime int64
+	firstValue               sketch.Number // value of the first row
+	followsLoadedRows        bool          // the rows follow already loaded rows of the same file
 }
 
-func (p *overlapProbe) add(r datafile.Row) {
+func (p *overlapSample) add(r datafile.Row) {
 	if r.Stored != nil {
 		r.Metric, r.Value = r.Stored.Metric, r.Stored.Sketch.Min()
 	}
-	if p.line == 0 {
-		*p = overlapProbe{line: r.Line, metric: r.Metric, node: r.Node, first: r.Unix, last: r.Unix, value: r.Value}
+	if p.firstLine == 0 {
+		*p = overlapSample{firstLine: r.Line, metric: r.Metric, node: r.Node, earliestTime: r.Unix, latestTime: r.Unix, firstValue: r.Value}
 	} else if r.Node == p.node && r.Metric == p.metric {
-		p.first, p.last = min(p.first, r.Unix), max(p.last, r.Unix)
+		p.earliestTime, p.latestTime = min(p.earliestTime, r.Unix), max(p.latestTime, r.Unix)
 	}
 }
 
-// findOverlap returns a warning if the cluster has values that the probed rows may duplicate. This
+// checkForDuplicates returns a warning if the cluster has values that the probed rows may duplicate. This
 // is not an error, because data from two processes on one node also overlaps.
-func (l *loader) findOverlap(ctx context.Context, f *loadFile, p overlapProbe, tiers window.Tiers) string {
+func (l *loader) checkForDuplicates(ctx context.Context, f *loadFile, p overlapSample, tiers window.Tiers) string {
 	now := time.Now().Unix()
-	p.first = max(p.first, tiers.MaxPast(now))
-	tier, kept := tiers.Landing(p.first, now)
-	if p.line == 0 || !kept || p.last < p.first || f.HasRejectedRows() {
+	p.earliestTime = max(p.earliestTime, tiers.MaxPast(now))
+	tier, kept := tiers.Landing(p.earliestTime, now)
+	if p.firstLine == 0 || !kept || p.latestTime < p.earliestTime || f.HasRejectedRows() {
 		return ""
 	}
 	// Skip the first and last bucket, which the preceding and following files may share.
-	span := window.Span{From: tier.Width.Floor(p.first) + int64(tier.Width), To: tier.Width.Floor(p.last)}
+	span := window.Span{From: tier.Width.Floor(p.earliestTime) + int64(tier.Width), To: tier.Width.Floor(p.latestTime)}
 	short := span.From >= span.To
-	if short && p.continues {
+	if short && p.followsLoadedRows {
 		return ""
 	} else if short {
-		span = window.Span{From: p.first, To: p.last + 1}
+		span = window.Span{From: p.earliestTime, To: p.latestTime + 1}
 	}
 	ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
 	defer cancel()
@@ -67,7 +67,7 @@ func (l *loader) findOverlap(ctx context.Context, f *loadFile, p overlapProbe, t
 		return fmt.Sprintf("could not check whether the cluster already has values for this time range: %v", err)
 	}
 	r := answer.Results[0]
-	if short && (p.value.Cmp(r.Min) < 0 || p.value.Cmp(r.Max) > 0) {
+	if short && (p.firstValue.Cmp(r.Min) < 0 || p.firstValue.Cmp(r.Max) > 0) {
 		return ""
 	}
 	return fmt.Sprintf("the cluster already has %s of %s on node %s from %s to %s. If this file repeats those "+
@@ -75,19 +75,19 @@ func (l *loader) findOverlap(ctx context.Context, f *loadFile, p overlapProbe, t
 		cli.Count(r.Count, "value"), metric, p.node, l.args.Time(answer.Span.From), l.args.Time(answer.Span.To))
 }
 
-// wasDeleted reports whether the cluster definitely has no values of the metric in the file's time
+// clusterHasNoValuesInRange reports whether the cluster definitely has no values of the metric in the file's time
 // range. Reloading all rows then counts nothing twice.
-func (l *loader) wasDeleted(ctx context.Context, f *loadFile) bool {
+func (l *loader) clusterHasNoValuesInRange(ctx context.Context, f *loadFile) bool {
 	if f.HasSketches() {
 		return false
 	}
 	metric := window.Metric(l.metric)
-	if f.probe.metric != "" {
+	if f.overlapSample.metric != "" {
 		metric = window.Metric(metric.Name() + "{*}")
 	}
 	ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
 	defer cancel()
-	_, err := l.client.Query(ctx, window.Query{Metric: metric, Span: window.Span{From: f.first, To: f.last + 1}})
+	_, err := l.client.Query(ctx, window.Query{Metric: metric, Span: window.Span{From: f.earliestTime, To: f.latestTime + 1}})
 	if !errors.Is(err, client.ErrUnknownMetric) && !errors.Is(err, client.ErrNoData) {
 		return false
 	}

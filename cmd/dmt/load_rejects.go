@@ -56,19 +56,19 @@ func (r *rejectsFile) close(complete bool) error {
 	return errors.Join(err, os.Remove(r.name))
 }
 
-// reject reports an invalid row and appends it to the rejects file.
-func (l *loader) reject(w io.Writer, f *loadFile, row *datafile.RefusedRow) {
-	if f.invalidRows++; f.invalidRows == 1 && f.name != "-" && !l.args.dryRun {
+// rejectRow reports an invalid row and appends it to the rejects file.
+func (l *loader) rejectRow(w io.Writer, f *loadFile, row *datafile.RefusedRow) {
+	if f.invalidRowCount++; f.invalidRowCount == 1 && f.name != "-" && !l.args.dryRun {
 		f.rejects, f.rejectsErr = createRejectsFile(f)
 	}
-	cli.Complain(w, f.invalidRows, "%s: %v", f.name, row)
+	cli.Complain(w, f.invalidRowCount, "%s: %v", f.name, row)
 	if f.rejects != nil {
 		f.rejects.add(row)
 	}
 }
 
-// finishRejects closes the rejects file of f and prints how to load the corrected rows.
-func (l *loader) finishRejects(f *loadFile, complete bool) {
+// finishRejectsFile closes the rejects file of f and prints how to load the corrected rows.
+func (l *loader) finishRejectsFile(f *loadFile, complete bool) {
 	err := f.rejectsErr
 	if f.rejects != nil {
 		err = f.rejects.close(complete)
@@ -82,13 +82,13 @@ func (l *loader) finishRejects(f *loadFile, complete bool) {
 	default:
 		l.printNote("the skipped rows are in %s: correct them there and run dmt load %s against the same "+
 			"cluster. Do not correct %s: it would count as a new file, and all its rows would be ingested again.",
-			f.rejects.name, l.rejectedArgs(f), f.name)
+			f.rejects.name, l.argsToLoadRejects(f), f.name)
 	}
 }
 
-// rejectedArgs returns the "dmt load" arguments for the rejects file of f. No format flags are
+// argsToLoadRejects returns the "dmt load" arguments for the rejects file of f. No format flags are
 // needed, because the file's header comments describe its format.
-func (l *loader) rejectedArgs(f *loadFile) string {
+func (l *loader) argsToLoadRejects(f *loadFile) string {
 	args := []string{f.rejects.name}
 	if strings.HasPrefix(args[0], "-") {
 		args[0] = "./" + args[0]

@@ -12,28 +12,28 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-func (l *loader) previewAll(ctx context.Context, tiers window.Tiers) error {
+func (l *loader) previewAllFiles(ctx context.Context, tiers window.Tiers) error {
 	for _, f := range l.files {
-		if err := l.preview(ctx, f, tiers); err != nil {
+		if err := l.previewFile(ctx, f, tiers); err != nil {
 			return fmt.Errorf("%s: %w", f.name, err)
 		}
 	}
 	for _, f := range l.files {
-		l.rows += uint64(f.rows + f.invalidRows)
-		l.invalidRows += uint64(f.invalidRows)
+		l.rowsRead += uint64(f.rowCount + f.invalidRowCount)
+		l.invalidRowCount += uint64(f.invalidRowCount)
 	}
 	return nil
 }
 
-// preview scans a file and prints its detected format, its time range and the tiers that will store
+// previewFile scans a file and prints its detected format, its time range and the tiers that will store
 // it. This lets the user notice a misread format or expired rows before anything is sent. If tiers
 // is nil, retention is not reported.
-func (l *loader) preview(ctx context.Context, f *loadFile, tiers window.Tiers) error {
+func (l *loader) previewFile(ctx context.Context, f *loadFile, tiers window.Tiers) error {
 	now, oldest, target := time.Now().Unix(), window.MinTime, ""
 	if tiers != nil {
 		oldest = tiers.MaxPast(now)
 	}
-	form, warnings, err := l.scan(ctx, f, oldest)
+	form, warnings, err := l.scanFile(ctx, f, oldest)
 	if err != nil {
 		return err
 	}
@@ -42,23 +42,23 @@ func (l *loader) preview(ctx context.Context, f *loadFile, tiers window.Tiers) e
 			l.printNote("warning: %s: %s", f.name, text)
 		}
 	}()
-	if f.first > f.last {
+	if f.earliestTime > f.latestTime {
 		l.printNote("%s: %s; no rows", f.name, form)
 		return nil
 	}
 	if tiers != nil {
-		target = ", " + describeTargetTiers(tiers, f.first, f.last, now)
+		target = ", " + describeTargetTiers(tiers, f.earliestTime, f.latestTime, now)
 	}
-	l.printNote("%s: %s; %s to %s%s", f.name, form, l.args.Time(f.first), l.args.Time(f.last), target)
-	if f.tooOld > 0 {
-		l.printNote("%s: %d rows are older than the retention cutoff (%s) and will be rejected", f.name, f.tooOld, l.args.Time(oldest))
+	l.printNote("%s: %s; %s to %s%s", f.name, form, l.args.Time(f.earliestTime), l.args.Time(f.latestTime), target)
+	if f.expiredRowCount > 0 {
+		l.printNote("%s: %d rows are older than the retention cutoff (%s) and will be rejected", f.name, f.expiredRowCount, l.args.Time(oldest))
 	}
 	return nil
 }
 
-// scan makes the first pass over a file. It reports invalid rows, computes the content hashes and
+// scanFile makes the first pass over a file. It reports invalid rows, computes the content hashes and
 // the time range, and returns a description of the detected format.
-func (l *loader) scan(ctx context.Context, f *loadFile, oldest int64) (form string, warnings []string, err error) {
+func (l *loader) scanFile(ctx context.Context, f *loadFile, oldest int64) (form string, warnings []string, err error) {
 	bar := cli.NewBar(l.streams, "checking", f.Size())
 	rows, err := f.Rows(bar)
 	if err != nil {
@@ -66,16 +66,16 @@ func (l *loader) scan(ctx context.Context, f *loadFile, oldest int64) (form stri
 	}
 	defer func() {
 		err = errors.Join(err, rows.Close())
-		l.finishRejects(f, err == nil)
+		l.finishRejectsFile(f, err == nil)
 	}()
 	defer bar.Finish()
-	f.first, f.last = window.MaxTime, window.MinTime
+	f.earliestTime, f.latestTime = window.MaxTime, window.MinTime
 	sum := newContentHash(l.metric)
 	for ctx.Err() == nil {
 		r, err := rows.Read()
 		switch refused, isRefused := errors.AsType[*datafile.RefusedRow](err); {
 		case isRefused:
-			l.reject(bar.Above(), f, refused)
+			l.rejectRow(bar.Above(), f, refused)
 			continue
 		case errors.Is(err, io.EOF):
 			f.contentID = sum.id()
@@ -83,18 +83,18 @@ func (l *loader) scan(ctx context.Context, f *loadFile, oldest int64) (form stri
 		case err != nil:
 			return "", nil, err
 		}
-		if f.rows > 0 && f.rows%blockRows == 0 {
-			f.blockIDs = append(f.blockIDs, sum.id())
+		if f.rowCount > 0 && f.rowCount%blockRows == 0 {
+			f.contentIDsPerBlock = append(f.contentIDsPerBlock, sum.id())
 		}
-		if f.rows > 0 && rows.Unterminated() {
-			f.idWithoutLastRow = sum.id()
+		if f.rowCount > 0 && rows.Unterminated() {
+			f.contentIDWithoutLastRow = sum.id()
 		}
-		f.rows++
+		f.rowCount++
 		sum.add(r)
-		f.probe.add(r)
-		f.first, f.last = min(f.first, r.Unix), max(f.last, r.Unix)
+		f.overlapSample.add(r)
+		f.earliestTime, f.latestTime = min(f.earliestTime, r.Unix), max(f.latestTime, r.Unix)
 		if r.Unix < oldest {
-			f.tooOld++
+			f.expiredRowCount++
 		}
 	}
 	return "", nil, ctx.Err()

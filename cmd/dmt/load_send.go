@@ -20,8 +20,8 @@ var errChanged = errors.New("the file changed while it was being loaded")
 // rowStream yields the valid rows of a file and maintains their content hash.
 type rowStream struct {
 	*datafile.Reader
-	sum  *contentHash
-	read int
+	sum      *contentHash
+	rowsRead int
 }
 
 func (l *loader) openRowStream(f *loadFile, progress io.Writer) (*rowStream, error) {
@@ -37,7 +37,7 @@ func (s *rowStream) next() (datafile.Row, error) {
 		switch {
 		case err == nil:
 			s.sum.add(r)
-			s.read++
+			s.rowsRead++
 			return r, nil
 		case errors.Is(err, io.EOF):
 			return r, errChanged
@@ -51,24 +51,24 @@ func (s *rowStream) next() (datafile.Row, error) {
 // are sent regardless of earlier loads.
 func (l *loader) ingestFile(ctx context.Context, f *loadFile, id [16]byte, tiers window.Tiers, bar *cli.Bar) error {
 	say := func(format string, args ...any) { cli.Say(bar.Above(), format, args...) }
-	plan := planAll(f, id)
-	if id == f.contentID && f.rows > 0 {
+	plan := planFullLoad(f, id)
+	if id == f.contentID && f.rowCount > 0 {
 		var err error
-		if plan, err = l.plan(ctx, f); err != nil {
+		if plan, err = l.planLoad(ctx, f); err != nil {
 			return err
 		}
 		if plan.unterminatedLine > 0 {
 			say("warning: %s: line %d had no newline during an earlier load; if it was incomplete, its truncated value may have been ingested", f.name, plan.unterminatedLine)
 		}
-		if warning := l.findOverlap(ctx, f, plan.probe, tiers); warning != "" {
+		if warning := l.checkForDuplicates(ctx, f, plan.overlapSample, tiers); warning != "" {
 			say("warning: %s: %s", f.name, warning)
 		}
 	}
 	before := l.stats
-	err := l.send(ctx, f, plan, bar)
+	err := l.sendPlannedRows(ctx, f, plan, bar)
 	known, batches := l.stats.Known-before.Known, l.stats.Batches-before.Batches
 	switch {
-	case err != nil && l.args.again:
+	case err != nil && l.args.loadAgain:
 		say("%s: only partly loaded. Repeating the command with --again counts the loaded rows twice.", f.name)
 	case err != nil:
 		say("%s: only partly loaded. Repeat the command within a week to resume.", f.name)
@@ -82,8 +82,8 @@ func (l *loader) ingestFile(ctx context.Context, f *loadFile, id [16]byte, tiers
 	return err
 }
 
-// send executes a plan. Rows appended since the first pass are left for the next load.
-func (l *loader) send(ctx context.Context, f *loadFile, plan loadPlan, bar *cli.Bar) error {
+// sendPlannedRows executes a plan. Rows appended since the first pass are left for the next load.
+func (l *loader) sendPlannedRows(ctx context.Context, f *loadFile, plan loadPlan, bar *cli.Bar) error {
 	rows, err := l.openRowStream(f, bar)
 	if err != nil {
 		return err
@@ -104,14 +104,14 @@ func (l *loader) sendPart(ctx context.Context, rows *rowStream, part loadPart, o
 		return err
 	}
 	defer func() { l.addStats(load.Stats()) }()
-	if err := load.Mark(ctx, part.marksBefore...); err != nil {
+	if err := load.Mark(ctx, part.markerIDsBefore...); err != nil {
 		return err
 	}
-	for rows.read < part.end {
+	for rows.rowsRead < part.end {
 		r, err := rows.next()
 		switch {
 		case err != nil:
-		case !part.ingested:
+		case !part.alreadyIngested:
 			err = l.addRow(ctx, load, r)
 		case r.Stored != nil:
 			l.stats.Known += r.Stored.Sketch.Count()
@@ -129,7 +129,7 @@ func (l *loader) sendPart(ctx context.Context, rows *rowStream, part loadPart, o
 	if err := load.Finish(ctx); err != nil {
 		return err
 	}
-	return load.Mark(ctx, part.marksAfter...)
+	return load.Mark(ctx, part.markerIDsAfter...)
 }
 
 func (l *loader) addRow(ctx context.Context, load *client.Load, r datafile.Row) error {

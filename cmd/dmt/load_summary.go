@@ -16,7 +16,7 @@ func (l *loader) printSummary() error {
 	st := l.stats
 	if l.args.Format == "json" {
 		return json.NewEncoder(l.streams.Out).Encode(loadResult{
-			Rows: l.rows, Values: st.Counted, Broken: l.invalidRows, Refused: st.Refused,
+			Rows: l.rowsRead, Values: st.Counted, Broken: l.invalidRowCount, Refused: st.Refused,
 			Sketches: st.Sketches, Batches: st.Batches, BytesSent: l.sentBytes, BytesRaw: 8 * st.Counted, Known: st.Known,
 		})
 	}
@@ -27,12 +27,12 @@ func (l *loader) printSummary() error {
 		amount = func(n uint64) string { return cli.Size(int64(n)) }
 	}
 	t := cli.Table{Header: []string{"field", "value"}}
-	t.Add("rows", count(l.rows))
+	t.Add("rows", count(l.rowsRead))
 	t.Add("values", count(st.Counted))
 	if st.Known > 0 {
 		t.Add("loaded_before", count(st.Known))
 	}
-	t.Add("broken", count(l.invalidRows))
+	t.Add("broken", count(l.invalidRowCount))
 	for _, reason := range slices.Sorted(maps.Keys(st.Refused)) {
 		t.Add("refused "+reason, count(st.Refused[reason]))
 	}
@@ -61,8 +61,8 @@ type loadResult struct {
 
 // exitError returns an error with the right exit code if any row was invalid or rejected.
 func (l *loader) exitError() error {
-	if l.invalidRows > 0 {
-		return cli.Failuref("skipped %d of %d rows as invalid", l.invalidRows, l.rows)
+	if l.invalidRowCount > 0 {
+		return cli.Failuref("skipped %d of %d rows as invalid", l.invalidRowCount, l.rowsRead)
 	}
 	if refused := cli.Counts(l.stats.Refused).Total(); refused > 0 {
 		return &client.RefusedError{Reason: strings.Join(slices.Sorted(maps.Keys(l.stats.Refused)), ", "), Values: refused, Message: "all other rows were loaded"}

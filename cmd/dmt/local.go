@@ -30,15 +30,15 @@ const maxLocal = 9
 var localTimeoutScale float64
 
 type localArgs struct {
-	members   int
-	dir       string
-	addr      string
-	retention string
-	precision int
-	limits    member.LimitFlags
-	logs      cli.LogFlags
+	memberCount int
+	dir         string
+	addr        string
+	retention   string
+	precision   int
+	limits      member.LimitFlags
+	logs        cli.LogFlags
 
-	addrGiven, membersGiven bool
+	addrFlagSet, membersFlagSet bool
 }
 
 func newLocalCmd(s cli.Streams) *cobra.Command {
@@ -59,12 +59,12 @@ is deleted, it rejoins at the next start.`,
   dmt local --members 1 --dir /tmp/dmt --addr 127.0.0.1:9000`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			a.addrGiven, a.membersGiven = cmd.Flags().Changed("addr"), cmd.Flags().Changed("members")
+			a.addrFlagSet, a.membersFlagSet = cmd.Flags().Changed("addr"), cmd.Flags().Changed("members")
 			return runLocal(cmd.Context(), s, a)
 		},
 	}
 	f := cmd.Flags()
-	f.IntVar(&a.members, "members", 3, "`number` of members")
+	f.IntVar(&a.memberCount, "members", 3, "`number` of members")
 	f.StringVar(&a.dir, "dir", "dmt-local", "data `directory`, created if missing")
 	f.StringVar(&a.addr, "addr", server.DefaultListen, "`host:port` of the first member")
 	f.StringVar(&a.retention, "retention", "forever", "retention of a new cluster: standard, forever or a `file`")
@@ -76,8 +76,8 @@ is deleted, it rejoins at the next start.`,
 }
 
 func runLocal(ctx context.Context, s cli.Streams, a *localArgs) error {
-	if a.members < 1 || a.members > maxLocal {
-		return cli.Usagef("--members: %d is not in 1..%d", a.members, maxLocal)
+	if a.memberCount < 1 || a.memberCount > maxLocal {
+		return cli.Usagef("--members: %d is not in 1..%d", a.memberCount, maxLocal)
 	}
 	if a.precision < 5 || a.precision > 8 {
 		return cli.Usagef("--precision: %d is not one of 5, 6, 7, 8", a.precision)
@@ -154,10 +154,10 @@ func (a *localArgs) addresses() ([]string, error) {
 	}
 	first := old.Addresses[0]
 	switch {
-	case a.addrGiven && a.addr != first && !strings.HasSuffix(a.addr, ":0"):
+	case a.addrFlagSet && a.addr != first && !strings.HasSuffix(a.addr, ":0"):
 		return nil, cli.Usagef("--addr: the cluster in %s listens on %s, not %s", a.dir, first, a.addr)
-	case a.membersGiven && a.members != len(old.Addresses):
-		return nil, cli.Usagef("--members: the cluster in %s has %d members, not %d", a.dir, len(old.Addresses), a.members)
+	case a.membersFlagSet && a.memberCount != len(old.Addresses):
+		return nil, cli.Usagef("--members: the cluster in %s has %d members, not %d", a.dir, len(old.Addresses), a.memberCount)
 	}
 	return old.Addresses, nil
 }
@@ -169,10 +169,10 @@ func (a *localArgs) flagAddresses() ([]string, error) {
 		return nil, cli.UsageError{Err: fmt.Errorf("--addr: %w", err)}
 	}
 	port, err := strconv.ParseUint(portText, 10, 16)
-	if err != nil || int(port)+a.members-1 > 65535 {
-		return nil, cli.Usagef("--addr: cannot use %d consecutive ports starting at %q", a.members, portText)
+	if err != nil || int(port)+a.memberCount-1 > 65535 {
+		return nil, cli.Usagef("--addr: cannot use %d consecutive ports starting at %q", a.memberCount, portText)
 	}
-	addrs := make([]string, a.members)
+	addrs := make([]string, a.memberCount)
 	for i := range addrs {
 		addrs[i] = net.JoinHostPort(host, strconv.Itoa(int(port)))
 		if port != 0 {

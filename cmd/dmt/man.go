@@ -25,20 +25,20 @@ func newManCmd() *cobra.Command {
 			if err := os.MkdirAll(args[0], 0o755); err != nil {
 				return cli.Failure{Err: err}
 			}
-			return writeManual(cmd.Root(), args[0])
+			return writeManPages(cmd.Root(), args[0])
 		},
 	}
 }
 
-// writeManual writes the man pages of cmd and all its subcommands.
-func writeManual(cmd *cobra.Command, dir string) error {
-	name := manualName(cmd)
-	if err := os.WriteFile(filepath.Join(dir, name+".1"), manualPage(cmd), 0o644); err != nil {
+// writeManPages writes the man pages of cmd and all its subcommands.
+func writeManPages(cmd *cobra.Command, dir string) error {
+	name := manPageName(cmd)
+	if err := os.WriteFile(filepath.Join(dir, name+".1"), renderManPage(cmd), 0o644); err != nil {
 		return cli.Failure{Err: err}
 	}
 	for _, c := range cmd.Commands() {
 		if c.IsAvailableCommand() {
-			if err := writeManual(c, dir); err != nil {
+			if err := writeManPages(c, dir); err != nil {
 				return err
 			}
 		}
@@ -46,17 +46,17 @@ func writeManual(cmd *cobra.Command, dir string) error {
 	return nil
 }
 
-func manualName(cmd *cobra.Command) string { return strings.ReplaceAll(cmd.CommandPath(), " ", "-") }
+func manPageName(cmd *cobra.Command) string { return strings.ReplaceAll(cmd.CommandPath(), " ", "-") }
 
-// manualPage renders the help of a command in man(7) format.
-func manualPage(cmd *cobra.Command) []byte {
+// renderManPage renders the help of a command in man(7) format.
+func renderManPage(cmd *cobra.Command) []byte {
 	var b bytes.Buffer
 	section := func(title string) { fmt.Fprintf(&b, ".SH %s\n", title) }
 	asIs := func(text string) { fmt.Fprintf(&b, ".nf\n%s\n.fi\n", escapeRoff(strings.Trim(text, "\n"))) }
 
-	fmt.Fprintf(&b, ".TH %q 1 \"\" %q \"Distributed Median Tracker\"\n", strings.ToUpper(manualName(cmd)), "dmt "+cli.Version())
+	fmt.Fprintf(&b, ".TH %q 1 \"\" %q \"Distributed Median Tracker\"\n", strings.ToUpper(manPageName(cmd)), "dmt "+cli.Version())
 	section("NAME")
-	fmt.Fprintf(&b, "%s \\- %s\n", escapeRoff(manualName(cmd)), escapeRoff(cmd.Short))
+	fmt.Fprintf(&b, "%s \\- %s\n", escapeRoff(manPageName(cmd)), escapeRoff(cmd.Short))
 	section("SYNOPSIS")
 	fmt.Fprintf(&b, ".B %s\n", escapeRoff(cmd.UseLine()))
 	if cmd.Long != "" {
@@ -73,11 +73,11 @@ func manualPage(cmd *cobra.Command) []byte {
 	}
 	var also []string
 	if cmd.HasParent() {
-		also = append(also, manualName(cmd.Parent())+"(1)")
+		also = append(also, manPageName(cmd.Parent())+"(1)")
 	}
 	for _, c := range cmd.Commands() {
 		if c.IsAvailableCommand() {
-			also = append(also, manualName(c)+"(1)")
+			also = append(also, manPageName(c)+"(1)")
 		}
 	}
 	if len(also) > 0 {

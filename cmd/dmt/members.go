@@ -46,9 +46,9 @@ func runMembers(ctx context.Context, s cli.Streams, a *cli.Asker) error {
 		t := cli.Table{Header: []string{"id", "address", "role", "reachable", "applied_index", "free_disk", "clock_skew", "version"}}
 		var messages []proto.Message
 		for i, m := range st.Members {
-			ifReachable := func(s string) string { return orUnknown(&a.Output, s, m.Reachable) }
-			t.Add(m.ID, m.Address, role(m), yesNo(m.Reachable), ifReachable(strconv.FormatUint(m.AppliedIndex, 10)),
-				orUnknown(&a.Output, a.Bytes(m.FreeDiskBytes), m.Reachable && m.FreeDiskBytes >= 0), orUnknown(&a.Output, fmt.Sprint(m.ClockSkew), m.Reachable && st.LeaderID != ""), ifReachable(m.Version))
+			ifReachable := func(s string) string { return dashIfUnknown(&a.Output, s, m.Reachable) }
+			t.Add(m.ID, m.Address, memberRole(m), yesNo(m.Reachable), ifReachable(strconv.FormatUint(m.AppliedIndex, 10)),
+				dashIfUnknown(&a.Output, a.Bytes(m.FreeDiskBytes), m.Reachable && m.FreeDiskBytes >= 0), dashIfUnknown(&a.Output, fmt.Sprint(m.ClockSkew), m.Reachable && st.LeaderID != ""), ifReachable(m.Version))
 			messages = append(messages, (*answer).(*dmtv1.StatusResponse).GetMembers()[i])
 		}
 		if err := a.WriteList(s.Out, t, "members", messages); err != nil {
@@ -64,16 +64,16 @@ func runMembers(ctx context.Context, s cli.Streams, a *cli.Asker) error {
 	})
 }
 
-// orUnknown returns s, or "-" in table output if the value is unknown. CSV keeps the raw value,
+// dashIfUnknown returns s, or "-" in table output if the value is unknown. CSV keeps the raw value,
 // since it has a column for reachability.
-func orUnknown(o *cli.Output, s string, known bool) string {
+func dashIfUnknown(o *cli.Output, s string, known bool) string {
 	if o.Format == "table" && !known {
 		return "-"
 	}
 	return s
 }
 
-func role(m client.Member) string {
+func memberRole(m client.Member) string {
 	switch {
 	case m.Leader:
 		return "leader"

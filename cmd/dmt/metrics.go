@@ -15,8 +15,8 @@ import (
 
 type metricsArgs struct {
 	cli.Asker
-	selector string
-	read     string
+	selector  string
+	readLevel string
 }
 
 func newMetricsCmd(s cli.Streams) *cobra.Command {
@@ -47,7 +47,7 @@ matches any value of the resource labels that it does not mention.`,
 			return runMetrics(cmd.Context(), s, a)
 		},
 	}
-	querycmd.ReadFlag(cmd, &a.read)
+	querycmd.ReadFlag(cmd, &a.readLevel)
 	a.Asker.Flags(cmd)
 	return cmd
 }
@@ -58,7 +58,7 @@ func runMetrics(ctx context.Context, s cli.Streams, a *metricsArgs) error {
 			return err
 		}
 	}
-	read, err := window.ParseRead(a.read)
+	read, err := window.ParseRead(a.readLevel)
 	if err != nil {
 		return err
 	}

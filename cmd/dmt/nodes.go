@@ -18,8 +18,8 @@ import (
 
 type nodesArgs struct {
 	cli.Asker
-	metric string
-	read   string
+	metric    string
+	readLevel string
 }
 
 func newNodesCmd(s cli.Streams) *cobra.Command {
@@ -38,7 +38,7 @@ The list is streamed. If the exit code is not 0, it may be incomplete.`,
 			return runNodes(cmd.Context(), s, a)
 		},
 	}
-	querycmd.ReadFlag(cmd, &a.read)
+	querycmd.ReadFlag(cmd, &a.readLevel)
 	a.Asker.Flags(cmd)
 	return cmd
 }
@@ -48,7 +48,7 @@ func runNodes(ctx context.Context, s cli.Streams, a *nodesArgs) error {
 	if err != nil {
 		return err
 	}
-	read, err := window.ParseRead(a.read)
+	read, err := window.ParseRead(a.readLevel)
 	if err != nil {
 		return err
 	}

@@ -22,9 +22,9 @@ import (
 // quarantineArgs holds the flags of "dmt quarantine" and "dmt release".
 type quarantineArgs struct {
 	cli.Asker
-	request dmtv1.QuarantineRequest
-	ended   bool
-	confirmation
+	request      dmtv1.QuarantineRequest
+	includeEnded bool
+	confirmFlags
 }
 
 func newQuarantineCmd(s cli.Streams) *cobra.Command {
@@ -58,18 +58,18 @@ docs/deleting.md for details.`,
 			return runQuarantine(cmd.Context(), s, a)
 		},
 	}
-	cmd.Flags().BoolVar(&a.ended, "ended", false, "also list quarantines that have ended")
-	a.flags(cmd)
+	cmd.Flags().BoolVar(&a.includeEnded, "ended", false, "also list quarantines that have ended")
+	a.addFlags(cmd)
 	return cmd
 }
 
-func (a *quarantineArgs) flags(cmd *cobra.Command) {
+func (a *quarantineArgs) addFlags(cmd *cobra.Command) {
 	r, f := &a.request, cmd.Flags()
 	querycmd.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
 	querycmd.AlignFlag(cmd, &r.Align, "", "strict", "outward")
 	f.StringVar(&r.Reason, "reason", "", "`reason` to show in the quarantine list")
 	f.StringVar(&r.By, "by", "", "`user` to show in the quarantine list (default: the current user)")
-	a.confirmation.flags(cmd)
+	a.confirmFlags.addFlags(cmd)
 	a.Asker.Flags(cmd)
 }
 
@@ -94,7 +94,7 @@ func runQuarantine(ctx context.Context, s cli.Streams, a *quarantineArgs) error 
 		r.By = cmp.Or(r.By, u.Username)
 	}
 	q := client.Quarantine{
-		Deletion: deletionOf(d),
+		Deletion: toClientDeletion(d),
 		Reason:   r.GetReason(), By: r.GetBy(),
 	}
 	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
@@ -112,7 +112,7 @@ func runQuarantine(ctx context.Context, s cli.Streams, a *quarantineArgs) error 
 		case done.Unchanged:
 			cli.Say(s.Err, "the selected values were already quarantined")
 		}
-		return printAffected(s, &a.Output, "done", q.Metric, &done.Deleted, *answer)
+		return printAffectedCounts(s, &a.Output, "done", q.Metric, &done.Deleted, *answer)
 	})
 }
 
@@ -131,7 +131,7 @@ func listQuarantines(ctx context.Context, s cli.Streams, a *quarantineArgs) erro
 		t := cli.Table{Header: []string{"metric", "nodes", "from", "to", "state", "since", "by", "reason"}}
 		var messages []proto.Message
 		for i, q := range list {
-			if !q.Ended.IsZero() && !a.ended {
+			if !q.Ended.IsZero() && !a.includeEnded {
 				continue
 			}
 			t.Add(string(q.Metric), cmp.Or(strings.Join(q.Nodes, " "), "*"), a.End(q.From), a.End(q.To), a.formatState(&q), a.Time(q.Since.Unix()), q.By, q.Reason)

@@ -22,9 +22,9 @@ import (
 // line and the HTTP API share one parser.
 type queryArgs struct {
 	cli.Asker
-	request   dmtv1.QueryRequest
-	quantiles []string
-	file      string
+	request    dmtv1.QueryRequest
+	quantiles  []string
+	backupFile string
 }
 
 func newQueryCmd(s cli.Streams) *cobra.Command {
@@ -46,13 +46,13 @@ votes.`,
 			return runQuery(cmd.Context(), s, a)
 		},
 	}
-	a.flags(cmd)
-	cmd.Flags().StringVar(&a.file, "file", "", "query this `backup` file instead of a cluster")
+	a.addFlags(cmd)
+	cmd.Flags().StringVar(&a.backupFile, "file", "", "query this `backup` file instead of a cluster")
 	return cmd
 }
 
-// flags registers the query, connection and output flags.
-func (a *queryArgs) flags(cmd *cobra.Command) {
+// addFlags registers the query, connection and output flags.
+func (a *queryArgs) addFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
 	querycmd.QueryFlags(cmd, &a.request)
 	querycmd.OffsetFlags(cmd, &a.request.Exclude, &a.request.Offset)
@@ -71,7 +71,7 @@ func (a *queryArgs) flags(cmd *cobra.Command) {
 }
 
 func runQuery(ctx context.Context, s cli.Streams, a *queryArgs) error {
-	if a.file != "" {
+	if a.backupFile != "" {
 		return queryFile(ctx, s, a)
 	}
 	q, err := a.parseQuery(time.Now())
@@ -164,8 +164,8 @@ func backupError(path string, err error) error {
 
 // queryFile runs the query against the backup given by --file.
 func queryFile(ctx context.Context, s cli.Streams, a *queryArgs) (err error) {
-	cli.AnnounceConversion(s, a.file)
-	db, cluster, err := openBackup(a.file)
+	cli.AnnounceConversion(s, a.backupFile)
+	db, cluster, err := openBackup(a.backupFile)
 	if err != nil {
 		return err
 	}
@@ -185,7 +185,7 @@ func queryFile(ctx context.Context, s cli.Streams, a *queryArgs) (err error) {
 	}
 	answer, err := db.Query(ctx, q)
 	if err != nil {
-		return backupError(a.file, err)
+		return backupError(a.backupFile, err)
 	}
 	if answer.Unmatched, err = db.UnmatchedNodes(ctx, q); err != nil {
 		return err

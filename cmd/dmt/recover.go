@@ -18,11 +18,11 @@ import (
 )
 
 type recoverArgs struct {
-	dir          string
-	dryRun       bool
-	force        bool
-	acceptDamage bool
-	others       cli.Connection // credentials for probing the other members; Addrs is unused
+	dir              string
+	dryRun           bool
+	force            bool
+	acceptCorruption bool
+	peerConnection   cli.Connection // credentials for probing the other members; Addrs is unused
 }
 
 func newRecoverCmd(s cli.Streams) *cobra.Command {
@@ -69,16 +69,16 @@ truncated before its first corrupt entry.`,
 	f.StringVar(&a.dir, "dir", "", "data `directory` of the survivor")
 	f.BoolVar(&a.dryRun, "dry-run", false, "show the survivor's state without changing anything")
 	f.BoolVar(&a.force, "force", false, "skip the check for a quorum among the other members")
-	f.BoolVar(&a.acceptDamage, "accept-damage", false, "recover the readable part of a corrupt directory")
-	a.others.Secure.Flags(cmd)
-	a.others.Token.Flags(cmd)
+	f.BoolVar(&a.acceptCorruption, "accept-damage", false, "recover the readable part of a corrupt directory")
+	a.peerConnection.Secure.Flags(cmd)
+	a.peerConnection.Token.Flags(cmd)
 	cli.Must(cmd.MarkFlagDirname("dir"))
 	return cmd
 }
 
 func runRecover(ctx context.Context, s cli.Streams, a *recoverArgs) error {
 	lines := cli.ProgressLines{Streams: s}
-	o := raftfsm.RecoverOptions{DryRun: true, AcceptDamage: a.acceptDamage, Progress: func(n uint64) {
+	o := raftfsm.RecoverOptions{DryRun: true, AcceptDamage: a.acceptCorruption, Progress: func(n uint64) {
 		if n%(1<<16) == 0 {
 			lines.Say(a.dir, cli.Grouped(n)+" records checked")
 		}
@@ -89,7 +89,7 @@ func runRecover(ctx context.Context, s cli.Streams, a *recoverArgs) error {
 		return recoverError(err)
 	}
 	if !a.dryRun && !a.force {
-		if err := checkNoQuorum(ctx, s, &a.others, &r); err != nil {
+		if err := checkNoQuorum(ctx, s, &a.peerConnection, &r); err != nil {
 			return err
 		}
 	}
@@ -100,7 +100,7 @@ func runRecover(ctx context.Context, s cli.Streams, a *recoverArgs) error {
 		}
 	}
 	if !r.Alone || r.Dropped > 0 {
-		cli.Say(s.Err, "%s", tokenWarning(r.Tokens, "this member's last log entry", time.Now()))
+		cli.Say(s.Err, "%s", validTokensWarning(r.Tokens, "this member's last log entry", time.Now()))
 	}
 	t := recoveryTable(&r, a.dryRun)
 	if err := t.WriteFields(s); err != nil {
@@ -109,7 +109,7 @@ func runRecover(ctx context.Context, s cli.Streams, a *recoverArgs) error {
 	if a.dryRun || r.Alone {
 		return nil
 	}
-	_, err = fmt.Fprint(s.Out, cli.Printable(nextSteps(a.dir, &r)))
+	_, err = fmt.Fprint(s.Out, cli.Printable(recoveryInstructions(a.dir, &r)))
 	return err
 }
 
@@ -153,8 +153,8 @@ func recoveryTable(r *raftfsm.Recovery, dryRun bool) cli.Table {
 	return t
 }
 
-// nextSteps returns the operator's instructions for rebuilding the cluster after a recovery.
-func nextSteps(dir string, r *raftfsm.Recovery) string {
+// recoveryInstructions returns the operator's instructions for rebuilding the cluster after a recovery.
+func recoveryInstructions(dir string, r *raftfsm.Recovery) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "\nnext:\n  1. start %s as before, with --dir %s\n", r.ID, shell.Quote(dir))
 	step := 2

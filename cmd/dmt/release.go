@@ -30,6 +30,6 @@ docs/deleting.md for details.`,
 			return runQuarantine(cmd.Context(), s, a)
 		},
 	}
-	a.flags(cmd)
+	a.addFlags(cmd)
 	return cmd
 }

@@ -81,7 +81,7 @@ func runRestore(ctx context.Context, s cli.Streams, a *restoreArgs) error {
 	if r.Again {
 		cli.Say(s.Err, "an earlier restore into %s was interrupted; started over", a.dir)
 	}
-	cli.Say(s.Err, "%s", tokenWarning(r.Tokens, "the backup", time.Now()))
+	cli.Say(s.Err, "%s", validTokensWarning(r.Tokens, "the backup", time.Now()))
 	var t cli.Table
 	t.Add("member", r.ID)
 	t.Add("cluster", r.State.Cluster.ID)

@@ -9,9 +9,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// tokenWarning returns a warning that lists the valid tokens after a restore or recovery. Both undo
+// validTokensWarning returns a warning that lists the valid tokens after a restore or recovery. Both undo
 // all token changes made after the point that since describes.
-func tokenWarning(list []storage.Token, since string, now time.Time) string {
+func validTokensWarning(list []storage.Token, since string, now time.Time) string {
 	const reset = `"dmt token reset --dir DIR" creates an admin token`
 	if len(list) == 0 {
 		return fmt.Sprintf("warning: this cluster has no tokens and requires none, even if some were created after %s; %s", since, reset)

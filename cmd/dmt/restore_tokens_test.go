@@ -14,7 +14,7 @@ func TestTokenWarning_NamesOnlyValidTokens(t *testing.T) {
 		{Name: "rotated", Role: "write", ExpiresMs: 1001, Secrets: []storage.Secret{{ExpiresMs: 1}, {}}},
 	}
 	for n, want := range []string{"requires none", "all tokens have expired", ": rotated (write)\n"} {
-		if got := tokenWarning(list[:n], "the backup", time.UnixMilli(1000)); !strings.Contains(got, want) {
+		if got := validTokensWarning(list[:n], "the backup", time.UnixMilli(1000)); !strings.Contains(got, want) {
 			t.Errorf("tokenWarning of %d tokens = %q, want %q in it", n, got, want)
 		}
 	}

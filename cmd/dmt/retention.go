@@ -143,7 +143,7 @@ func (a *retentionArgs) explainChange(s cli.Streams, tiers []client.KeptTier) (s
 			if part.prev == part.next {
 				continue
 			}
-			less := isShorter(part.prev, part.next)
+			less := isShorterRetention(part.prev, part.next)
 			shorter = shorter || less
 			line := fmt.Sprintf("%s buckets %s: kept %s instead of %s", t.Width, part.scope, cmp.Or(part.next, "forever"), cmp.Or(part.prev, "forever"))
 			switch {
@@ -158,8 +158,8 @@ func (a *retentionArgs) explainChange(s cli.Streams, tiers []client.KeptTier) (s
 	return shorter
 }
 
-// isShorter reports whether the retention next is shorter than prev. An empty string means forever.
-func isShorter(prev, next string) bool {
+// isShorterRetention reports whether the retention next is shorter than prev. An empty string means forever.
+func isShorterRetention(prev, next string) bool {
 	if next == "" {
 		return false
 	}

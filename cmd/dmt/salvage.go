@@ -26,7 +26,7 @@ type salvageArgs struct {
 	cli.Asker
 	dir, file   string
 	yes, dryRun bool
-	lines       cli.ProgressLines
+	progress    cli.ProgressLines
 }
 
 func newSalvageCmd(s cli.Streams) *cobra.Command {
@@ -89,11 +89,11 @@ func runSalvage(ctx context.Context, s cli.Streams, a *salvageArgs) (err error) 
 	if err := a.Reach(ctx, c); err != nil {
 		return err
 	}
-	a.lines.Streams = s
+	a.progress.Streams = s
 	cli.AnnounceConversion(s, stateFile(a.dir))
 	found, err := raftfsm.OpenSalvage(ctx, a.dir, func(n uint64) {
 		if n%(1<<10) == 0 {
-			a.lines.Say(a.dir, cli.Grouped(n)+" log entries read")
+			a.progress.Say(a.dir, cli.Grouped(n)+" log entries read")
 		}
 	})
 	if err != nil {
@@ -124,10 +124,10 @@ func (a *salvageArgs) resubmitMissing(ctx context.Context, s cli.Streams, found 
 		}
 		var done raftfsm.HandedIn
 		done, err = found.HandIn(ctx, cluster, raftfsm.HandInOptions{Keep: a.file, Progress: func(n uint64) {
-			a.lines.Say(a.dir, fmt.Sprintf("%s of %s batches resubmitted", cli.Grouped(n), cli.Grouped(r.Missing.Batches)))
+			a.progress.Say(a.dir, fmt.Sprintf("%s of %s batches resubmitted", cli.Grouped(n), cli.Grouped(r.Missing.Batches)))
 		}})
 		r.Unclear.Values, r.Unclear.Series = salvageSeriesOf(found.Unclear) // HandIn may have changed found.Unclear
-		r.HandedIn = &salvageResubmitted{Batches: done.Batches, Values: done.Values, Refused: done.Refused}
+		r.HandedIn = &salvageResubmitSummary{Batches: done.Batches, Values: done.Values, Refused: done.Refused}
 		if len(done.Refused) > 0 {
 			r.HandedIn.File = a.file
 		}
@@ -145,7 +145,7 @@ func stateFile(dir string) string { return filepath.Join(dir, "group-0", "state.
 type salvageCluster struct {
 	client  *client.Client
 	timeout time.Duration // applies to each request
-	found   *raftfsm.Salvage
+	salvage *raftfsm.Salvage
 }
 
 func (c salvageCluster) Settled(ctx context.Context, producers []storage.ProducerID) (raftfsm.SettledBatches, error) {
@@ -183,7 +183,7 @@ func (c salvageCluster) HandIn(ctx context.Context, b *storage.Batch) (map[int]s
 func (c salvageCluster) sketches(deltas []storage.Delta) []client.SalvagedSketch {
 	list := make([]client.SalvagedSketch, len(deltas))
 	for i, d := range deltas {
-		list[i] = client.SalvagedSketch{Metric: d.Metric, Node: d.Node, Start: d.Start, Width: int64(c.found.Width(d.Metric, d.Start)), Sketch: d.Sketch}
+		list[i] = client.SalvagedSketch{Metric: d.Metric, Node: d.Node, Start: d.Start, Width: int64(c.salvage.Width(d.Metric, d.Start)), Sketch: d.Sketch}
 	}
 	return list
 }
@@ -196,7 +196,7 @@ func (c salvageCluster) HandInMarked(ctx context.Context, list []storage.Marked)
 		mark := m.Marks[0]
 		streams[i] = client.SalvagedStream{Stream: mark.Key, Before: mark.Before, Memory: mark.Value, Sketches: c.sketches(m.Deltas)}
 	}
-	got, knownFrom, err := c.client.HandInStreams(ctx, c.found.ClusterID, streams)
+	got, knownFrom, err := c.client.HandInStreams(ctx, c.salvage.ClusterID, streams)
 	answers := raftfsm.MarkedAnswers{KnownFromMs: knownFrom.UnixMilli(), Answers: make([]raftfsm.MarkedAnswer, len(got))}
 	for i, m := range got {
 		answers.Answers[i] = raftfsm.MarkedAnswer{Counted: m.Counted, Refused: m.Refused, Mark: m.Memory}
@@ -214,12 +214,12 @@ type salvageResult struct {
 		Doubtful uint64          `json:"doubtful_batches,string"`
 		Series   []salvageSeries `json:"series"`
 	} `json:"missing"`
-	Unclear    salvageUnclear      `json:"unclear"`
-	Merged     uint64              `json:"merged_batches,string"`
-	Streams    uint64              `json:"merged_streams,string"`
-	Commands   []string            `json:"commands"`
-	Unreadable []string            `json:"unreadable"`
-	HandedIn   *salvageResubmitted `json:"handed_in,omitempty"`
+	Unclear    salvageUndetermined     `json:"unclear"`
+	Merged     uint64                  `json:"merged_batches,string"`
+	Streams    uint64                  `json:"merged_streams,string"`
+	Commands   []string                `json:"commands"`
+	Unreadable []string                `json:"unreadable"`
+	HandedIn   *salvageResubmitSummary `json:"handed_in,omitempty"`
 }
 
 type salvageSeries struct {
@@ -232,14 +232,14 @@ type salvageSeries struct {
 	span window.Span
 }
 
-// salvageUnclear lists the stream values for which salvage cannot determine whether the cluster has
+// salvageUndetermined lists the stream values for which salvage cannot determine whether the cluster has
 // them.
-type salvageUnclear struct {
+type salvageUndetermined struct {
 	Values uint64          `json:"values,string"`
 	Series []salvageSeries `json:"series"`
 }
 
-type salvageResubmitted struct {
+type salvageResubmitSummary struct {
 	Batches uint64     `json:"batches,string"`
 	Values  uint64     `json:"values,string"`
 	Refused cli.Counts `json:"refused"`
@@ -255,7 +255,7 @@ func newSalvageResult(s *raftfsm.Salvage) *salvageResult {
 		r.Unreadable = append(r.Unreadable, fmt.Sprintf("%d more", s.UnreadableMore))
 	}
 	for i := range s.Commands {
-		r.Commands = append(r.Commands, commandLineOf(&s.Commands[i]))
+		r.Commands = append(r.Commands, adminCommandLine(&s.Commands[i]))
 	}
 	return r
 }
@@ -269,8 +269,8 @@ func salvageSeriesOf(list []raftfsm.SalvageValues) (values uint64, series []salv
 	return values, series
 }
 
-// commandLineOf returns the dmt command line that would repeat an admin entry of the log.
-func commandLineOf(e *storage.Entry) string {
+// adminCommandLine returns the dmt command line that would repeat an admin entry of the log.
+func adminCommandLine(e *storage.Entry) string {
 	choice := func(verb string, d *storage.Deletion) string {
 		words := []string{"dmt", verb, d.Metric}
 		for _, n := range d.Nodes {
@@ -341,7 +341,7 @@ func (a *salvageArgs) showResubmitted(s cli.Streams, r *salvageResult) error {
 		return json.NewEncoder(s.Out).Encode(r)
 	}
 	if u := r.Unclear; u.Values > 0 {
-		cli.Say(s.Err, "cannot determine whether the cluster has %s from OpenTelemetry or Prometheus; not resubmitted:\n  %s", cli.Count(u.Values, "value"), strings.Join(u.lines(), "\n  "))
+		cli.Say(s.Err, "cannot determine whether the cluster has %s from OpenTelemetry or Prometheus; not resubmitted:\n  %s", cli.Count(u.Values, "value"), strings.Join(u.formatPerMetric(), "\n  "))
 	}
 	h := r.HandedIn
 	if h == nil {
@@ -354,11 +354,11 @@ func (a *salvageArgs) showResubmitted(s cli.Streams, r *salvageResult) error {
 	return nil
 }
 
-// maxUnclearMetrics limits the metrics that salvageUnclear.lines lists. JSON output lists them all.
+// maxUnclearMetrics limits the metrics that salvageUndetermined.formatPerMetric lists. JSON output lists them all.
 const maxUnclearMetrics = 20
 
-// lines returns one line per metric with its number of values, up to maxUnclearMetrics.
-func (u salvageUnclear) lines() []string {
+// formatPerMetric returns one line per metric with its number of values, up to maxUnclearMetrics.
+func (u salvageUndetermined) formatPerMetric() []string {
 	var lines []string
 	for rest := u.Series; len(rest) > 0; {
 		n, values := 0, uint64(0)

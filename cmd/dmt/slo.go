@@ -118,14 +118,14 @@ func (a *sloArgs) parseObjective() (sketch.Billionths, error) {
 	return objective, nil
 }
 
-// verdicts holds the verdict of each result, and the numbers of missed and undecided ones.
-type verdicts struct {
-	perResult         []string
-	missed, undecided int
+// sloVerdicts holds the verdict of each result, and the numbers of missed and undecided ones.
+type sloVerdicts struct {
+	perResult                   []string
+	missedCount, undecidedCount int
 }
 
-func computeVerdicts(answer window.Answer, objective sketch.Billionths) (verdicts, error) {
-	var v verdicts
+func computeVerdicts(answer window.Answer, objective sketch.Billionths) (sloVerdicts, error) {
+	var v sloVerdicts
 	for _, r := range answer.Results {
 		if len(r.Counts) != 1 {
 			return v, fmt.Errorf("the cluster returned %d counts instead of 1; it may be running an older version", len(r.Counts))
@@ -133,9 +133,9 @@ func computeVerdicts(answer window.Answer, objective sketch.Billionths) (verdict
 		verdict := sloVerdict(r.Counts[0].Ranks, r.Count, objective)
 		switch verdict {
 		case sloMissed:
-			v.missed++
+			v.missedCount++
 		case sloUndecided:
-			v.undecided++
+			v.undecidedCount++
 		}
 		v.perResult = append(v.perResult, verdict)
 	}
@@ -159,13 +159,13 @@ func sloVerdict(good sketch.Ranks, n uint64, objective sketch.Billionths) string
 }
 
 // overall returns the combined verdict of all results, or "" if there are no results.
-func (v verdicts) overall() string {
+func (v sloVerdicts) overall() string {
 	switch {
 	case len(v.perResult) == 0:
 		return ""
-	case v.missed > 0:
+	case v.missedCount > 0:
 		return sloMissed
-	case v.undecided > 0:
+	case v.undecidedCount > 0:
 		return sloUndecided
 	}
 	return sloMet
@@ -173,10 +173,10 @@ func (v verdicts) overall() string {
 
 // exitError returns an error with the exit code for the overall verdict, or nil if the objective is
 // met.
-func (v verdicts) exitError(answer window.Answer) error {
+func (v sloVerdicts) exitError(answer window.Answer) error {
 	of := ""
 	if n := len(v.perResult); n > 1 {
-		of = fmt.Sprintf(": %d of %d results missed, %d undecided", v.missed, n, v.undecided)
+		of = fmt.Sprintf(": %d of %d results missed, %d undecided", v.missedCount, n, v.undecidedCount)
 	}
 	switch v.overall() {
 	case sloMissed:
@@ -187,7 +187,7 @@ func (v verdicts) exitError(answer window.Answer) error {
 	return nil
 }
 
-func (a *sloArgs) show(s cli.Streams, good window.Range, objective sketch.Billionths, v verdicts, answer window.Answer) error {
+func (a *sloArgs) show(s cli.Streams, good window.Range, objective sketch.Billionths, v sloVerdicts, answer window.Answer) error {
 	if a.Format != "json" {
 		return a.Write(s.Out, a.table(objective, v, answer), nil)
 	}
@@ -212,7 +212,7 @@ func (a *sloArgs) show(s cli.Streams, good window.Range, objective sketch.Billio
 
 // table returns one row per result. CSV shows good values as counts, and the text table as
 // percentages.
-func (a *sloArgs) table(objective sketch.Billionths, v verdicts, answer window.Answer) cli.Table {
+func (a *sloArgs) table(objective sketch.Billionths, v sloVerdicts, answer window.Answer) cli.Table {
 	t := cli.Table{Header: []string{"from", "to", "node", "nodes", "count", "good", "value", "lower", "upper", "objective", "verdict"}}
 	number := func(count, n uint64, mode big.RoundingMode) string {
 		if a.Format == "csv" {

@@ -78,7 +78,7 @@ can also be limited to certain nodes.`,
 	f.StringArrayVar(&a.token.Nodes, "node", nil, "allow only nodes that match this `glob` (escape [ and \\ with \\); may be repeated")
 	f.StringVar(&a.expires, "expires", "", "expiry, as a `time` or a duration like 90d (default: never)")
 	a.Connection.Flags(cmd)
-	a.secretOutput.flags(cmd)
+	a.secretOutput.addFlags(cmd)
 	return cmd
 }
 
@@ -102,7 +102,7 @@ func runTokenCreate(ctx context.Context, s cli.Streams, a *tokenCreateArgs) (err
 	if a.token.Expires, err = parseExpires(a.expires); err != nil {
 		return err
 	}
-	return a.deliver(s, a.token.Name, func() (secret string, err error) {
+	return a.createAndWrite(s, a.token.Name, func() (secret string, err error) {
 		err = a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
 			secret, err = c.CreateToken(ctx, a.token)
 			return err
@@ -114,9 +114,9 @@ func runTokenCreate(ctx context.Context, s cli.Streams, a *tokenCreateArgs) (err
 type tokenRotateArgs struct {
 	cli.Connection
 	secretOutput
-	name    string
-	keepOld time.Duration
-	expires string
+	name             string
+	keepOldSecretFor time.Duration
+	expires          string
 }
 
 func newTokenRotateCmd(s cli.Streams) *cobra.Command {
@@ -138,27 +138,27 @@ The token keeps its expiry unless --expires is given. An expired token requires
 			return runTokenRotate(cmd.Context(), s, a)
 		},
 	}
-	cli.DurationVar(cmd.Flags(), &a.keepOld, "keep-old", 24*time.Hour, "how long the previous secret stays valid")
+	cli.DurationVar(cmd.Flags(), &a.keepOldSecretFor, "keep-old", 24*time.Hour, "how long the previous secret stays valid")
 	cmd.Flags().StringVar(&a.expires, "expires", "", "new expiry, as a `time` or a duration like 90d (default: unchanged)")
 	a.Connection.Flags(cmd)
-	a.secretOutput.flags(cmd)
+	a.secretOutput.addFlags(cmd)
 	return cmd
 }
 
 func runTokenRotate(ctx context.Context, s cli.Streams, a *tokenRotateArgs) error {
-	if a.keepOld < 0 {
-		return cli.Usagef("--keep-old: %v is negative", a.keepOld)
+	if a.keepOldSecretFor < 0 {
+		return cli.Usagef("--keep-old: %v is negative", a.keepOldSecretFor)
 	}
 	expires, err := parseExpires(a.expires)
 	if err != nil {
 		return err
 	}
-	return a.deliver(s, a.name, func() (secret string, err error) {
+	return a.createAndWrite(s, a.name, func() (secret string, err error) {
 		err = a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
 			if a.expires == "" {
-				secret, err = c.RotateToken(ctx, a.name, a.keepOld)
+				secret, err = c.RotateToken(ctx, a.name, a.keepOldSecretFor)
 			} else {
-				secret, err = c.RenewToken(ctx, a.name, a.keepOld, expires)
+				secret, err = c.RenewToken(ctx, a.name, a.keepOldSecretFor, expires)
 			}
 			return err
 		})
@@ -217,8 +217,8 @@ func formatPatterns(list []string) string {
 
 type tokenRevokeArgs struct {
 	cli.Connection
-	name      string
-	last, yes bool
+	name                string
+	allowLastToken, yes bool
 }
 
 func newTokenRevokeCmd(s cli.Streams) *cobra.Command {
@@ -236,14 +236,14 @@ asks for confirmation on a terminal; scripts must pass --yes.`,
 			return runTokenRevoke(cmd.Context(), s, a)
 		},
 	}
-	cmd.Flags().BoolVar(&a.last, "last", false, "allow revoking the last token")
+	cmd.Flags().BoolVar(&a.allowLastToken, "last", false, "allow revoking the last token")
 	cmd.Flags().BoolVar(&a.yes, "yes", false, "skip the confirmation prompt of --last")
 	a.Connection.Flags(cmd)
 	return cmd
 }
 
 func runTokenRevoke(ctx context.Context, s cli.Streams, a *tokenRevokeArgs) error {
-	if a.last && !a.yes {
+	if a.allowLastToken && !a.yes {
 		if !s.InTerminal || !s.ErrTerminal {
 			return cli.Usagef("no terminal for confirmation: pass --yes to revoke the last token")
 		}
@@ -252,7 +252,7 @@ func runTokenRevoke(ctx context.Context, s cli.Streams, a *tokenRevokeArgs) erro
 		}
 	}
 	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
-		if err := c.RevokeToken(ctx, a.name, a.last); err != nil {
+		if err := c.RevokeToken(ctx, a.name, a.allowLastToken); err != nil {
 			return err
 		}
 		_, err := fmt.Fprintf(s.Out, "revoked %s\n", cli.Printable(a.name))

@@ -47,7 +47,7 @@ The token becomes valid as soon as that member is running and connected to a lea
 	cmd.Flags().StringVar(&a.dir, "dir", "", "data `directory` of a member")
 	cmd.Flags().StringVar(&a.name, "name", "admin", "`name` of the token")
 	cli.Must(cmd.MarkFlagDirname("dir"))
-	a.secretOutput.flags(cmd)
+	a.secretOutput.addFlags(cmd)
 	return cmd
 }
 
@@ -60,7 +60,7 @@ func runTokenReset(ctx context.Context, s cli.Streams, a *tokenResetArgs) error 
 	} else if err != nil {
 		return cli.Failure{Err: err}
 	}
-	err := a.deliver(s, a.name, func() (string, error) {
+	err := a.createAndWrite(s, a.name, func() (string, error) {
 		secret := tokens.New()
 		if err := tokens.AskReset(a.dir, a.name, secret); err != nil {
 			return "", cli.Failure{Err: err}
@@ -70,7 +70,7 @@ func runTokenReset(ctx context.Context, s cli.Streams, a *tokenResetArgs) error 
 	if err != nil {
 		return err
 	}
-	granted, err := awaitReset(ctx, a.dir)
+	granted, err := awaitTokenReset(ctx, a.dir)
 	switch {
 	case err != nil:
 		return cli.Failure{Err: fmt.Errorf("wait for the member to create the token: %w", err)}
@@ -82,8 +82,8 @@ func runTokenReset(ctx context.Context, s cli.Streams, a *tokenResetArgs) error 
 	return nil
 }
 
-// awaitReset reports whether the member creates the token within resetTimeout.
-func awaitReset(ctx context.Context, dir string) (bool, error) {
+// awaitTokenReset reports whether the member creates the token within resetTimeout.
+func awaitTokenReset(ctx context.Context, dir string) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, resetTimeout)
 	defer cancel()
 	tick := time.NewTicker(100 * time.Millisecond)

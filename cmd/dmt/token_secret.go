@@ -15,23 +15,23 @@ import (
 // secretOutput holds the flags that choose where a new token secret is written.
 type secretOutput struct {
 	cli.Output
-	save string
+	savePath string
 }
 
-func (o *secretOutput) flags(cmd *cobra.Command) {
+func (o *secretOutput) addFlags(cmd *cobra.Command) {
 	o.Output.Flags(cmd)
-	cmd.Flags().StringVar(&o.save, "save", "", "write the secret to this `file`, which must not exist, instead of stdout")
+	cmd.Flags().StringVar(&o.savePath, "save", "", "write the secret to this `file`, which must not exist, instead of stdout")
 	cli.Must(cmd.MarkFlagFilename("save"))
 }
 
-// deliver calls create and writes the secret that it returns. The --save file is created first, so
+// createAndWrite calls create and writes the secret that it returns. The --save file is created first, so
 // that no token is issued whose secret cannot be saved. If create returns both a secret and an
 // error, it is unknown whether the cluster accepted the secret.
-func (o *secretOutput) deliver(s cli.Streams, name string, create func() (string, error)) error {
+func (o *secretOutput) createAndWrite(s cli.Streams, name string, create func() (string, error)) error {
 	var file *os.File
-	if o.save != "" {
+	if o.savePath != "" {
 		var err error
-		if file, err = os.OpenFile(o.save, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600); err != nil {
+		if file, err = os.OpenFile(o.savePath, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600); err != nil {
 			return cli.Failure{Err: fmt.Errorf("--save: %w", err)}
 		}
 	}
@@ -39,7 +39,7 @@ func (o *secretOutput) deliver(s cli.Streams, name string, create func() (string
 	if secret == "" {
 		if file != nil {
 			_ = file.Close() // the file is still empty
-			_ = os.Remove(o.save)
+			_ = os.Remove(o.savePath)
 		}
 		return err
 	}
@@ -61,8 +61,8 @@ func (o *secretOutput) deliver(s cli.Streams, name string, create func() (string
 // otherwise nothing.
 func (o *secretOutput) show(s cli.Streams, name, secret string) error {
 	field, value := "secret", secret
-	if o.save != "" {
-		field, value = "file", o.save
+	if o.savePath != "" {
+		field, value = "file", o.savePath
 	}
 	switch {
 	case o.Format == "json":
@@ -71,7 +71,7 @@ func (o *secretOutput) show(s cli.Streams, name, secret string) error {
 		t := cli.Table{Header: []string{"name", field}}
 		t.Add(name, value)
 		return t.WriteCSV(s.Out)
-	case o.save != "":
+	case o.savePath != "":
 		return nil
 	}
 	_, err := fmt.Fprintln(s.Out, secret)
@@ -79,8 +79,8 @@ func (o *secretOutput) show(s cli.Streams, name, secret string) error {
 }
 
 func (o *secretOutput) printNextStep(s cli.Streams) {
-	if o.save != "" {
-		cli.Say(s.Err, "next, on each client: export DMT_TOKEN_FILE=%s", shell.Quote(o.save))
+	if o.savePath != "" {
+		cli.Say(s.Err, "next, on each client: export DMT_TOKEN_FILE=%s", shell.Quote(o.savePath))
 		return
 	}
 	cli.Say(s.Err, "the secret is not shown again; save it in a file that only its owner can read, then: export DMT_TOKEN_FILE=FILE")

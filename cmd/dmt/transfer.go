@@ -36,10 +36,10 @@ No writes are lost; they wait for the new leader.`,
 	return cmd
 }
 
-// pickSuccessor returns the ID of the most up-to-date reachable voter other than the leader. Naming
+// pickNextLeader returns the ID of the most up-to-date reachable voter other than the leader. Naming
 // the target makes a transfer safe to retry; a repeated transfer to "any member" could move
 // leadership back.
-func pickSuccessor(st *client.Status) string {
+func pickNextLeader(st *client.Status) string {
 	var best client.Member
 	for _, m := range st.Members {
 		if m.Voter && m.Reachable && !m.Leader && (best.ID == "" || m.AppliedIndex > best.AppliedIndex) {
@@ -57,7 +57,7 @@ func runTransfer(ctx context.Context, s cli.Streams, a *transferArgs) error {
 			if err != nil {
 				return err
 			}
-			if id = pickSuccessor(st); id == "" {
+			if id = pickNextLeader(st); id == "" {
 				return cli.Failuref("cannot transfer leadership: no other voter is reachable")
 			}
 		}

@@ -73,7 +73,7 @@ func runVerify(ctx context.Context, s cli.Streams, a *verifyArgs) error {
 	if err != nil {
 		return err
 	}
-	if err := a.Write(s.Out, verificationTable(&a.Output, v), withVerdict(*answer, v)); err != nil {
+	if err := a.Write(s.Out, verificationTable(&a.Output, v), copyVerdictToResponse(*answer, v)); err != nil {
 		return err
 	}
 	return verificationError(v)
@@ -106,25 +106,25 @@ func awaitVerification(ctx context.Context, s cli.Streams, c *client.Client, id 
 			return nil, err
 		}
 		if err != nil {
-			return abandon(last, err.Error()), nil
+			return abandonUnfinishedMembers(last, err.Error()), nil
 		}
 		last = v
 		pending := false
 		for i := range v.Members {
 			m := &v.Members[i]
-			lines.Say(m.ID, verifyProgress(m))
+			lines.Say(m.ID, formatVerifyProgress(m))
 			if seen[m.ID] == nil {
-				seen[m.ID] = &progressTracker{lastResponse: time.Now(), lastProgress: time.Now()}
+				seen[m.ID] = &progressTracker{lastResponseAt: time.Now(), lastProgressAt: time.Now()}
 			}
 			pending = seen[m.ID].update(m) || pending
 		}
 		if !pending {
-			return abandon(v, fmt.Sprintf("no progress for %v", verifyStallTimeout)), nil
+			return abandonUnfinishedMembers(v, fmt.Sprintf("no progress for %v", verifyStallTimeout)), nil
 		}
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			return abandon(v, context.Cause(ctx).Error()), nil
+			return abandonUnfinishedMembers(v, context.Cause(ctx).Error()), nil
 		}
 	}
 }
@@ -132,29 +132,29 @@ func awaitVerification(ctx context.Context, s cli.Streams, c *client.Client, id 
 // progressTracker records a member's verification progress, and when it last responded and
 // advanced.
 type progressTracker struct {
-	steps                      uint64
-	lastResponse, lastProgress time.Time
+	workDone                       uint64
+	lastResponseAt, lastProgressAt time.Time
 }
 
 // update records a member's latest report and reports whether to keep waiting for the member.
 func (s *progressTracker) update(m *client.MemberVerification) bool {
 	if m.Phase == "silent" {
-		return time.Since(s.lastResponse) < verifySilentTimeout
+		return time.Since(s.lastResponseAt) < verifySilentTimeout
 	}
-	s.lastResponse = time.Now()
-	if steps := m.Index + m.Rows + m.Records; steps > s.steps {
-		s.steps, s.lastProgress = steps, s.lastResponse
+	s.lastResponseAt = time.Now()
+	if steps := m.Index + m.Rows + m.Records; steps > s.workDone {
+		s.workDone, s.lastProgressAt = steps, s.lastResponseAt
 	}
-	return isVerifying(m) && time.Since(s.lastProgress) < verifyStallTimeout
+	return isVerifying(m) && time.Since(s.lastProgressAt) < verifyStallTimeout
 }
 
 func isVerifying(m *client.MemberVerification) bool {
 	return m.Phase == "waiting" || m.Phase == "hashing" || m.Phase == "checking"
 }
 
-// abandon sets reason as the error of each unfinished member, and computes the verdict without
+// abandonUnfinishedMembers sets reason as the error of each unfinished member, and computes the verdict without
 // them.
-func abandon(v *client.Verification, reason string) *client.Verification {
+func abandonUnfinishedMembers(v *client.Verification, reason string) *client.Verification {
 	verdict := client.VerdictIncomplete
 	for i := range v.Members {
 		switch m := &v.Members[i]; {
@@ -172,9 +172,9 @@ func abandon(v *client.Verification, reason string) *client.Verification {
 	return v
 }
 
-// withVerdict copies the verdict and the member errors that abandon set in v into the API response,
+// copyVerdictToResponse copies the verdict and the member errors that abandon set in v into the API response,
 // for JSON output.
-func withVerdict(answer proto.Message, v *client.Verification) proto.Message {
+func copyVerdictToResponse(answer proto.Message, v *client.Verification) proto.Message {
 	r := answer.(*dmtv1.VerificationResponse)
 	r.Verdict = v.Verdict
 	for i, m := range r.Members {
@@ -183,8 +183,8 @@ func withVerdict(answer proto.Message, v *client.Verification) proto.Message {
 	return r
 }
 
-// verifyProgress formats a member's verification progress.
-func verifyProgress(m *client.MemberVerification) string {
+// formatVerifyProgress formats a member's verification progress.
+func formatVerifyProgress(m *client.MemberVerification) string {
 	switch m.Phase {
 	case "waiting":
 		return fmt.Sprintf("has applied the log up to entry %d", m.Index)
@@ -205,14 +205,14 @@ func verificationTable(o *cli.Output, v *client.Verification) cli.Table {
 		if o.Format == "table" && len(hash) > 16 {
 			hash = hash[:16]
 		}
-		t.Add(m.ID, m.Address, memberResult(&m), fmt.Sprint(m.Index), hash, fmt.Sprint(m.Rows), fmt.Sprint(m.Records),
+		t.Add(m.ID, m.Address, memberResultCell(&m), fmt.Sprint(m.Index), hash, fmt.Sprint(m.Rows), fmt.Sprint(m.Records),
 			fmt.Sprint(m.DamagedCount), fmt.Sprint(m.Took.Round(time.Millisecond)))
 	}
 	return t
 }
 
-// memberResult returns the RESULT cell for one member.
-func memberResult(m *client.MemberVerification) string {
+// memberResultCell returns the RESULT cell for one member.
+func memberResultCell(m *client.MemberVerification) string {
 	switch {
 	case m.Differs:
 		return "differs"
@@ -229,7 +229,7 @@ func memberResult(m *client.MemberVerification) string {
 func verificationError(v *client.Verification) error {
 	var failures, unverified []string
 	for _, m := range v.Members {
-		switch memberResult(&m) {
+		switch memberResultCell(&m) {
 		case "differs":
 			failures = append(failures, fmt.Sprintf("member %s has different content at log entry %d", m.ID, m.Index))
 		case "not verified":

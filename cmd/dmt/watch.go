@@ -18,7 +18,7 @@ import (
 
 type watchArgs struct {
 	queryArgs
-	every      time.Duration
+	interval   time.Duration
 	maxResults int
 }
 
@@ -39,8 +39,8 @@ docs/querying.md describes the display and the machine-readable output.`,
 			return runWatch(cmd.Context(), s, a, picture)
 		},
 	}
-	a.flags(cmd)
-	cli.DurationVar(cmd.Flags(), &a.every, "every", api.WatchEveryDefault, "minimum interval between results, 100ms to 1h")
+	a.addFlags(cmd)
+	cli.DurationVar(cmd.Flags(), &a.interval, "every", api.WatchEveryDefault, "minimum interval between results, 100ms to 1h")
 	cmd.Flags().IntVar(&a.maxResults, "answers", 0, "exit after this many results; 0 runs until Ctrl-C")
 	return cmd
 }
@@ -55,7 +55,7 @@ func runWatch(ctx context.Context, s cli.Streams, a *watchArgs, picture bool) er
 	}
 	view := newWatchView(s, a, q)
 	if picture && view.plotFits() {
-		view.picture, q.Quantiles = true, plot.Quantiles()
+		view.drawsPlot, q.Quantiles = true, plot.Quantiles()
 	}
 	c, err := a.Open()
 	if err != nil {
@@ -63,7 +63,7 @@ func runWatch(ctx context.Context, s cli.Streams, a *watchArgs, picture bool) er
 	}
 	err = a.checkQuery(ctx, s, c, q)
 	if err == nil {
-		err = a.follow(ctx, c, q, view)
+		err = a.printUpdates(ctx, c, q, view)
 	}
 	return a.Where(errors.Join(err, c.Close(context.WithoutCancel(ctx))))
 }
@@ -85,11 +85,11 @@ func (a *watchArgs) checkQuery(ctx context.Context, s cli.Streams, c *client.Cli
 	return err
 }
 
-// follow prints results until --answers is reached or ctx ends. Cancellation is the normal way to
+// printUpdates prints results until --answers is reached or ctx ends. Cancellation is the normal way to
 // stop a watch, so it is not an error.
-func (a *watchArgs) follow(ctx context.Context, c *client.Client, q window.Query, view *watchView) error {
+func (a *watchArgs) printUpdates(ctx context.Context, c *client.Client, q window.Query, view *watchView) error {
 	shown := 0
-	for u, err := range c.Watch(ctx, q, client.WatchOptions{Every: a.every}) {
+	for u, err := range c.Watch(ctx, q, client.WatchOptions{Every: a.interval}) {
 		switch {
 		case ctx.Err() != nil:
 			return nil

@@ -87,9 +87,9 @@ func TestWatch_DrawsInPlace(t *testing.T) {
 	f := func(v *watchView, u client.Update, want ...string) {
 		t.Helper()
 		var b bytes.Buffer
-		v.w, v.terminal, v.output = &b, true, &cli.Output{Format: "table", UTC: true}
+		v.w, v.isTerminal, v.output = &b, true, &cli.Output{Format: "table", UTC: true}
 		v.now = func() time.Time { return time.Unix(0, 0) }
-		v.size = func() (int, int) { return 80, 24 }
+		v.terminalSize = func() (int, int) { return 80, 24 }
 		if err := v.show(u); err != nil {
 			t.Fatal(err)
 		}
@@ -115,7 +115,7 @@ func TestWatch_DrawsInPlace(t *testing.T) {
 	f(v, days, "steps until 1970-01-02T00:00:00Z are UTC days: ")
 	f(v, watchUpdate(11), "no data in the window")
 
-	v = &watchView{query: window.Query{Quantiles: []float64{0.25}, Step: time.Minute}, picture: true}
+	v = &watchView{query: window.Query{Quantiles: []float64{0.25}, Step: time.Minute}, drawsPlot: true}
 	f(v, watchUpdate(7, 10, 20, 30), "p99", "3 of 3 steps of 1m have data")
 }
 

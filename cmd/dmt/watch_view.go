@@ -21,28 +21,28 @@ import (
 
 // watchView renders the successive results of "dmt watch".
 type watchView struct {
-	w, notes io.Writer
-	output   *cli.Output
-	query    window.Query
-	terminal bool // redraw the screen for each result
-	picture  bool // draw a plot instead of a table
-	now      func() time.Time
-	size     func() (columns, rows int)
+	w, notesOut  io.Writer
+	output       *cli.Output
+	query        window.Query
+	isTerminal   bool // redraw the screen for each result
+	drawsPlot    bool // draw a plot instead of a table
+	now          func() time.Time
+	terminalSize func() (columns, rows int)
 
-	shownCount     int
-	history        []float64 // recent values of the first quantile, for the sparkline
-	utcUntil       int64     // UTCUntil of the previous result
-	units          []string  // units merged in the previous result
-	hadCoarseNotes bool      // the previous result had notes about coarse values
+	shownCount             int
+	sparklineValues        []float64 // recent values of the first quantile, for the sparkline
+	lastUTCUntil           int64     // UTCUntil of the previous result
+	lastMergedUnits        []string  // units merged in the previous result
+	showedCoarseValueNotes bool      // the previous result had notes about coarse values
 }
 
 // maxHistory is the number of results shown in the sparkline.
 const maxHistory = 60
 
 func newWatchView(s cli.Streams, a *watchArgs, q window.Query) *watchView {
-	v := &watchView{w: s.Out, notes: s.Err, output: &a.Output, query: q, now: time.Now}
-	v.terminal = s.OutTerminal && a.Format == "table"
-	v.size = func() (int, int) {
+	v := &watchView{w: s.Out, notesOut: s.Err, output: &a.Output, query: q, now: time.Now}
+	v.isTerminal = s.OutTerminal && a.Format == "table"
+	v.terminalSize = func() (int, int) {
 		if f, ok := s.Out.(*os.File); ok {
 			if columns, rows, err := term.GetSize(int(f.Fd())); err == nil {
 				return columns, rows
@@ -56,32 +56,32 @@ func newWatchView(s cli.Streams, a *watchArgs, q window.Query) *watchView {
 // plotFits reports whether the terminal has a column for every step of the query.
 func (v *watchView) plotFits() bool {
 	span, err := v.query.Span.At(v.now())
-	if err != nil || span.IsAll() || !v.terminal || v.query.Step < time.Second {
+	if err != nil || span.IsAll() || !v.isTerminal || v.query.Step < time.Second {
 		return false
 	}
-	columns, _ := v.size()
+	columns, _ := v.terminalSize()
 	return plot.Steps(span, window.Width(v.query.Step/time.Second)) <= columns-plot.Margin
 }
 
 // show renders one result.
 func (v *watchView) show(u client.Update) error {
 	v.shownCount++
-	if v.terminal {
+	if v.isTerminal {
 		return v.draw(u)
 	}
-	if u.UTCUntil != v.utcUntil { // UTCUntil advances once a day, so this note is rare
-		v.utcUntil = u.UTCUntil
-		v.output.NoteZone(v.notes, u.Answer)
+	if u.UTCUntil != v.lastUTCUntil { // UTCUntil advances once a day, so this note is rare
+		v.lastUTCUntil = u.UTCUntil
+		v.output.NoteZone(v.notesOut, u.Answer)
 	}
-	if !slices.Equal(u.Units, v.units) {
-		v.units = u.Units
-		querycmd.WarnUnits(v.notes, u.Answer)
+	if !slices.Equal(u.Units, v.lastMergedUnits) {
+		v.lastMergedUnits = u.Units
+		querycmd.WarnUnits(v.notesOut, u.Answer)
 	}
 	// print the notes only when they first appear, since their percentages change with every result
-	if notes := v.coarseNotes(u); v.hadCoarseNotes != (notes != "") {
-		v.hadCoarseNotes = notes != ""
+	if notes := v.coarseValueNotes(u); v.showedCoarseValueNotes != (notes != "") {
+		v.showedCoarseValueNotes = notes != ""
 		for line := range strings.Lines(notes) {
-			cli.Say(v.notes, "%s", strings.TrimSuffix(line, "\n"))
+			cli.Say(v.notesOut, "%s", strings.TrimSuffix(line, "\n"))
 		}
 	}
 	switch {
@@ -99,8 +99,8 @@ func (v *watchView) show(u client.Update) error {
 	return v.output.Write(v.w, querycmd.Table(v.output, u.Answer), updateToProto(u))
 }
 
-// coarseNotes returns the notes about coarse values in a result.
-func (v *watchView) coarseNotes(u client.Update) string {
+// coarseValueNotes returns the notes about coarse values in a result.
+func (v *watchView) coarseValueNotes(u client.Update) string {
 	var notes querycmd.CoarseNotes
 	var b strings.Builder
 	notes.Add(u.Results)
@@ -110,7 +110,7 @@ func (v *watchView) coarseNotes(u client.Update) string {
 
 // draw redraws the screen in one write, to avoid flicker.
 func (v *watchView) draw(u client.Update) error {
-	columns, rows := v.size()
+	columns, rows := v.terminalSize()
 	var b bytes.Buffer
 	b.WriteString("\x1b[H\x1b[J") // move the cursor to the top left and clear the screen
 	fmt.Fprintf(&b, "%s  %s\n", cli.Cell(string(u.Metric)), v.headline(u))
@@ -122,12 +122,12 @@ func (v *watchView) draw(u client.Update) error {
 	if querycmd.WarnUnits(&b, u.Answer); len(u.Units) > 1 {
 		rows -= 2 // the warning wraps on most terminals
 	}
-	if notes := v.coarseNotes(u); notes != "" {
+	if notes := v.coarseValueNotes(u); notes != "" {
 		b.WriteString(notes)
 		rows -= 1 + len(notes)/max(1, columns)
 	}
 	var err error
-	if v.picture {
+	if v.drawsPlot {
 		err = v.drawPlot(&b, u, columns, rows)
 	} else {
 		err = v.drawTable(&b, u, rows)
@@ -153,8 +153,8 @@ func (v *watchView) headline(u client.Update) string {
 func (v *watchView) drawTable(b *bytes.Buffer, u client.Update, rows int) error {
 	t := querycmd.Table(v.output, u.Answer)
 	if len(u.Results) == 1 && len(u.Results[0].Estimates) > 0 && isPlottable(u.Results[0].Estimates[0].Estimate) {
-		v.history = append(v.history, u.Results[0].Estimates[0].Float64())
-		v.history = v.history[max(0, len(v.history)-maxHistory):]
+		v.sparklineValues = append(v.sparklineValues, u.Results[0].Estimates[0].Float64())
+		v.sparklineValues = v.sparklineValues[max(0, len(v.sparklineValues)-maxHistory):]
 	}
 	capacity := max(1, rows-5) // reserve lines for the headline, header, sparkline, cursor and a margin
 	if left := len(t.Rows) - capacity; left > 0 {
@@ -167,9 +167,9 @@ func (v *watchView) drawTable(b *bytes.Buffer, u client.Update, rows int) error 
 	if err := t.WriteText(b); err != nil {
 		return err
 	}
-	if len(v.history) > 1 {
-		fmt.Fprintf(b, "%s  q%v of the last %d results, %v to %v\n", sparkline(v.history), v.query.Quantiles[0],
-			len(v.history), slices.Min(v.history), slices.Max(v.history))
+	if len(v.sparklineValues) > 1 {
+		fmt.Fprintf(b, "%s  q%v of the last %d results, %v to %v\n", sparkline(v.sparklineValues), v.query.Quantiles[0],
+			len(v.sparklineValues), slices.Min(v.sparklineValues), slices.Max(v.sparklineValues))
 	}
 	return nil
 }

@@ -74,7 +74,7 @@ func resultToProto(r window.Result) *dmtv1.Result {
 		Nodes:     int32(min(r.Nodes, math.MaxInt32)),
 		Estimates: estimatesToProto(r.Estimates),
 		Labels:    labelsToProto(r.Labels),
-		Shape:     shapeToProto(r),
+		Shape:     distributionResultToProto(r),
 		Votes:     votesToProto(r.Votes),
 
 		Extremes:    extremesToProto(r.Extremes),
@@ -122,7 +122,7 @@ func AnswerFromProto(r *dmtv1.QueryResponse) (window.Answer, error) {
 	var errs [7]error
 	a.Read, errs[0] = window.ParseRead(r.GetRead())
 	a.Method, errs[1] = window.ParseMethod(r.GetMethod())
-	a.Vote, a.MaxShare, errs[2] = voteFromText(r.GetVote(), r.GetMaxShare())
+	a.Vote, a.MaxShare, errs[2] = parseVote(r.GetVote(), r.GetMaxShare())
 	a.Span, errs[3] = SpanFromProto(r.GetFrom(), r.GetTo())
 	a.Asked, errs[4] = SpanFromProto(r.GetAskedFrom(), r.GetAskedTo())
 	a.Results, errs[5] = resultsFromProto(r.GetResults())
@@ -151,11 +151,11 @@ func resultFromProto(m *dmtv1.Result) (window.Result, error) {
 	var errs [9]error
 	r.Labels, errs[0] = labelsFromProto(m.GetLabels())
 	r.Span, errs[1] = SpanFromProto(m.GetFrom(), m.GetTo())
-	r.Min, errs[2] = endFromProto("min", m.GetMin(), m.GetExtremes().GetMin().GetOpenBelow(), -1)
-	r.Max, errs[3] = endFromProto("max", m.GetMax(), m.GetExtremes().GetMax().GetOpenAbove(), 1)
+	r.Min, errs[2] = intervalEndFromProto("min", m.GetMin(), m.GetExtremes().GetMin().GetOpenBelow(), -1)
+	r.Max, errs[3] = intervalEndFromProto("max", m.GetMax(), m.GetExtremes().GetMax().GetOpenAbove(), 1)
 	r.Estimates, errs[4] = estimatesFromProto("estimates", m.GetEstimates())
 	r.Votes, errs[5] = votesFromProto(m.GetVotes())
-	errs[5], errs[6] = prefixField("votes.", errs[5]), prefixField("shape.", shapeFromResponse(m.GetShape(), &r))
+	errs[5], errs[6] = prefixField("votes.", errs[5]), prefixField("shape.", distributionResultFromProto(m.GetShape(), &r))
 	r.Extremes, errs[7] = extremesFromProto(m.GetExtremes())
 	r.Resolutions, errs[8] = resolutionsFromProto(m.GetResolutions())
 	return r, cmp.Or(errs[:]...)
@@ -181,8 +181,8 @@ func estimateFromProto(m *dmtv1.QuantileEstimate) (window.QuantileEstimate, erro
 	e.Exact, e.OpenBelow, e.OpenAbove, e.AboveLower = m.GetExact(), m.GetOpenBelow(), m.GetOpenAbove(), m.GetAboveLower()
 	var errs [4]error
 	e.Value, errs[0] = numberFromProto("value", m.GetValue())
-	e.Lower, errs[1] = endFromProto("lower", m.GetLower(), e.OpenBelow, -1)
-	e.Upper, errs[2] = endFromProto("upper", m.GetUpper(), e.OpenAbove, 1)
+	e.Lower, errs[1] = intervalEndFromProto("lower", m.GetLower(), e.OpenBelow, -1)
+	e.Upper, errs[2] = intervalEndFromProto("upper", m.GetUpper(), e.OpenAbove, 1)
 	e.MaxRelativeError, errs[3] = floatFromProto("max_relative_error", m.GetMaxRelativeError(), math.Inf(1))
 	return e, cmp.Or(errs[:]...)
 }

@@ -91,7 +91,7 @@ func countElements(b []byte, d protoreflect.MessageDescriptor, remaining *int) e
 			}
 		}
 		inner := f.Message()
-		if inner == nil || typ != protowire.BytesType || !hasLists(inner) {
+		if inner == nil || typ != protowire.BytesType || !hasRepeatedFields(inner) {
 			continue
 		}
 		inside, _ := protowire.ConsumeBytes(value) // ConsumeFieldValue has validated value
@@ -133,16 +133,16 @@ func countFieldElements(f protoreflect.FieldDescriptor, typ protowire.Type, valu
 	return elements
 }
 
-// hasLists reports whether messages of type d can contain a list at any depth. No message of the
+// hasRepeatedFields reports whether messages of type d can contain a list at any depth. No message of the
 // API is recursive. google.protobuf.Value is, but it appears only in responses and is treated as
 // flat.
-func hasLists(d protoreflect.MessageDescriptor) bool {
+func hasRepeatedFields(d protoreflect.MessageDescriptor) bool {
 	if d.ParentFile().Package() != "dmt.v1" || d.Fields().Len() > maxFields {
 		return false
 	}
 	for i := range d.Fields().Len() {
 		f := d.Fields().Get(i)
-		if f.IsList() || f.IsMap() || f.Message() != nil && hasLists(f.Message()) {
+		if f.IsList() || f.IsMap() || f.Message() != nil && hasRepeatedFields(f.Message()) {
 			return true
 		}
 	}

@@ -62,9 +62,9 @@ func completenessFromProto(m *dmtv1.Completeness) (*window.Completeness, error) 
 		return c, nil
 	}
 	c.Bounded, c.OpenBelow, c.OpenAbove = true, m.GetOpenBelow(), m.GetOpenAbove()
-	if c.Lower, err = endFromProto("median_lower", m.GetMedianLower(), c.OpenBelow, -1); err != nil {
+	if c.Lower, err = intervalEndFromProto("median_lower", m.GetMedianLower(), c.OpenBelow, -1); err != nil {
 		return nil, err
 	}
-	c.Upper, err = endFromProto("median_upper", m.GetMedianUpper(), c.OpenAbove, 1)
+	c.Upper, err = intervalEndFromProto("median_upper", m.GetMedianUpper(), c.OpenAbove, 1)
 	return c, err
 }

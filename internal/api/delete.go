@@ -37,8 +37,8 @@ func DeletionFromProto(r *dmtv1.DeleteRequest, now time.Time) (Deletion, error) 
 	return d, nil
 }
 
-// selection is implemented by requests that select values by metric, nodes and time.
-type selection interface {
+// selectionRequest is implemented by requests that select values by metric, nodes and time.
+type selectionRequest interface {
 	GetMetric() string
 	GetNodes() []string
 	GetNodeSyntax() string
@@ -49,7 +49,7 @@ type selection interface {
 }
 
 // selectionFromProto converts a selection. all reports whether it selects every node.
-func selectionFromProto(r selection, now time.Time) (d Deletion, all bool, err error) {
+func selectionFromProto(r selectionRequest, now time.Time) (d Deletion, all bool, err error) {
 	d = Deletion{Nodes: r.GetNodes(), Align: window.Strict}
 	if d.Metric, err = window.ParseMetric(r.GetMetric()); err != nil {
 		return Deletion{}, false, err
@@ -60,7 +60,7 @@ func selectionFromProto(r selection, now time.Time) (d Deletion, all bool, err e
 	if all, err = d.NodeSyntax.Check(d.Nodes); err != nil {
 		return Deletion{}, false, err
 	}
-	if d.Span, err = spanFromText(r.GetLast(), r.GetFrom(), r.GetTo(), now, time.UTC); err != nil {
+	if d.Span, err = parseSpan(r.GetLast(), r.GetFrom(), r.GetTo(), now, time.UTC); err != nil {
 		return Deletion{}, false, err
 	}
 	_, relative := d.Span.Relative()
@@ -81,7 +81,7 @@ func selectionFromProto(r selection, now time.Time) (d Deletion, all bool, err e
 
 // resolveOpenEnd makes s absolute. If the request has from but no to, the span extends to the end
 // of time, so that values with timestamps in the near future are included.
-func resolveOpenEnd(s window.Span, r selection, now time.Time) (window.Span, error) {
+func resolveOpenEnd(s window.Span, r selectionRequest, now time.Time) (window.Span, error) {
 	if r.GetFrom() != "" && r.GetTo() == "" {
 		s = window.Between(time.Unix(s.From, 0), time.Unix(window.MaxTime, 0))
 	}

@@ -12,7 +12,7 @@ func Elements(m protoreflect.Message) (n int) {
 		case f.IsList():
 			list := m.Get(f).List()
 			n += list.Len()
-			if f.Message() != nil && hasLists(f.Message()) {
+			if f.Message() != nil && hasRepeatedFields(f.Message()) {
 				for k := range list.Len() {
 					n += Elements(list.Get(k).Message())
 				}

@@ -44,11 +44,11 @@ func checkJSON(b []byte, d protoreflect.MessageDescriptor) ([]byte, error) {
 	case !errors.Is(err, io.EOF):
 		return nil, w.syntaxError(err)
 	}
-	if len(w.bareNumbers) == 0 {
+	if len(w.unquotedNumberRanges) == 0 {
 		return b, nil
 	}
-	quoted, end := make([]byte, 0, len(b)+2*len(w.bareNumbers)), 0
-	for _, n := range w.bareNumbers {
+	quoted, end := make([]byte, 0, len(b)+2*len(w.unquotedNumberRanges)), 0
+	for _, n := range w.unquotedNumberRanges {
 		quoted = append(append(quoted, b[end:n.from]...), '"')
 		quoted = append(append(quoted, b[n.from:n.to]...), '"')
 		end = n.to
@@ -58,11 +58,11 @@ func checkJSON(b []byte, d protoreflect.MessageDescriptor) ([]byte, error) {
 
 // jsonValidator reads JSON tokens and tracks the path of the current value.
 type jsonValidator struct {
-	dec          *json.Decoder
-	path         []pathElement
-	elements     int                      // number of list and map elements seen so far
-	elementLimit int                      // maximum number of elements
-	bareNumbers  []struct{ from, to int } // byte ranges of the numbers given for string fields
+	dec                  *json.Decoder
+	path                 []pathElement
+	elementCount         int                      // number of list and map elements seen so far
+	elementLimit         int                      // maximum number of elements
+	unquotedNumberRanges []struct{ from, to int } // byte ranges of the numbers given for string fields
 }
 
 // pathElement is an object key or, if key is empty, a list index.
@@ -190,7 +190,7 @@ func (w *jsonValidator) checkField(f protoreflect.FieldDescriptor) error {
 
 // countElement counts one element of a list or a map against the limit.
 func (w *jsonValidator) countElement() error {
-	if w.elements++; w.elements > w.elementLimit {
+	if w.elementCount++; w.elementCount > w.elementLimit {
 		return w.errorf(ReasonTooManyEntries, "more than %d elements in one request", w.elementLimit)
 	}
 	return nil

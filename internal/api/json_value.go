@@ -26,7 +26,7 @@ func (w *jsonValidator) checkValue(token json.Token, f protoreflect.FieldDescrip
 	case protoreflect.StringKind:
 		if n, ok := token.(json.Number); ok && stringFieldsAcceptingNumbers[f.Name()] {
 			to := int(w.dec.InputOffset())
-			w.bareNumbers = append(w.bareNumbers, struct{ from, to int }{to - len(n), to})
+			w.unquotedNumberRanges = append(w.unquotedNumberRanges, struct{ from, to int }{to - len(n), to})
 			return nil
 		}
 		_, err := w.checkString(token)

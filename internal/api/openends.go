@@ -22,9 +22,9 @@ func trueOrNil(set bool) *bool {
 	return &set
 }
 
-// endFromProto converts an end of an interval from either encoding. sign is -1 for the lower end
+// intervalEndFromProto converts an end of an interval from either encoding. sign is -1 for the lower end
 // and 1 for the upper end.
-func endFromProto(field string, v *structpb.Value, open bool, sign float64) (sketch.Number, error) {
+func intervalEndFromProto(field string, v *structpb.Value, open bool, sign float64) (sketch.Number, error) {
 	if open {
 		return sketch.Float(sign * math.MaxFloat64)
 	}
@@ -34,19 +34,19 @@ func endFromProto(field string, v *structpb.Value, open bool, sign float64) (ske
 // withJSONOpenEnds returns m with its open ends replaced by "inf" or "-inf". It does not modify m.
 func withJSONOpenEnds(m proto.Message) proto.Message {
 	found := false
-	endVisitor(func(**structpb.Value, string) { found = true }).visitMessage(m)
+	openEndVisitor(func(**structpb.Value, string) { found = true }).visitMessage(m)
 	if !found {
 		return m
 	}
 	m = proto.Clone(m)
-	endVisitor(func(end **structpb.Value, text string) { *end = structpb.NewStringValue(text) }).visitMessage(m)
+	openEndVisitor(func(end **structpb.Value, text string) { *end = structpb.NewStringValue(text) }).visitMessage(m)
 	return m
 }
 
-// endVisitor is called for each open end of a message, with the end's JSON text.
-type endVisitor func(end **structpb.Value, text string)
+// openEndVisitor is called for each open end of a message, with the end's JSON text.
+type openEndVisitor func(end **structpb.Value, text string)
 
-func (visit endVisitor) visitMessage(m proto.Message) {
+func (visit openEndVisitor) visitMessage(m proto.Message) {
 	switch m := m.(type) {
 	case *dmtv1.QueryResponse:
 		visit.visitResults(m.GetResults()...)
@@ -75,7 +75,7 @@ func (visit endVisitor) visitMessage(m proto.Message) {
 	}
 }
 
-func (visit endVisitor) visitResults(list ...*dmtv1.Result) {
+func (visit openEndVisitor) visitResults(list ...*dmtv1.Result) {
 	for _, r := range list {
 		visit.visitExtremes(&r.Min, &r.Max, r.GetExtremes())
 		visit.visitEstimates(r.GetEstimates()...)
@@ -83,12 +83,12 @@ func (visit endVisitor) visitResults(list ...*dmtv1.Result) {
 	}
 }
 
-func (visit endVisitor) visitExtremes(minimum, maximum **structpb.Value, x *dmtv1.Extremes) {
+func (visit openEndVisitor) visitExtremes(minimum, maximum **structpb.Value, x *dmtv1.Extremes) {
 	visit.visitEnds(minimum, maximum, x.GetMin().GetOpenBelow(), x.GetMax().GetOpenAbove())
 	visit.visitEstimates(x.GetMin(), x.GetMax())
 }
 
-func (visit endVisitor) visitEstimates(list ...*dmtv1.QuantileEstimate) {
+func (visit openEndVisitor) visitEstimates(list ...*dmtv1.QuantileEstimate) {
 	for _, e := range list {
 		if e != nil {
 			visit.visitEnds(&e.Lower, &e.Upper, e.GetOpenBelow(), e.GetOpenAbove())
@@ -96,7 +96,7 @@ func (visit endVisitor) visitEstimates(list ...*dmtv1.QuantileEstimate) {
 	}
 }
 
-func (visit endVisitor) visitIntervals(list ...*dmtv1.Interval) {
+func (visit openEndVisitor) visitIntervals(list ...*dmtv1.Interval) {
 	for _, i := range list {
 		if i != nil {
 			visit.visitEnds(&i.Lower, &i.Upper, i.GetOpenBelow(), i.GetOpenAbove())
@@ -104,7 +104,7 @@ func (visit endVisitor) visitIntervals(list ...*dmtv1.Interval) {
 	}
 }
 
-func (visit endVisitor) visitEnds(lower, upper **structpb.Value, openBelow, openAbove bool) {
+func (visit openEndVisitor) visitEnds(lower, upper **structpb.Value, openBelow, openAbove bool) {
 	if openBelow {
 		visit(lower, "-inf")
 	}

@@ -49,16 +49,16 @@ func queryFromProto(r *dmtv1.QueryRequest, now time.Time, l *time.Location, zone
 		Quarantined: r.GetQuarantined(),
 	}
 	var errs [9]error
-	q.Span, errs[0] = spanFromText(r.GetLast(), r.GetFrom(), r.GetTo(), now, l)
-	q.ByNode, errs[1] = byFromText(r.GetBy())
+	q.Span, errs[0] = parseSpan(r.GetLast(), r.GetFrom(), r.GetTo(), now, l)
+	q.ByNode, errs[1] = parseGroupBy(r.GetBy())
 	q.Step, errs[2] = parsePositiveDuration("step", r.GetStep())
 	q.Range, errs[3] = parsePositiveDuration("range", r.GetRange())
 	q.Offset, errs[4] = parsePositiveDuration("offset", r.GetOffset())
 	q.Align, errs[5] = window.ParseAlign(r.GetAlign())
 	q.Read, q.MaxStaleness, errs[6] = ReadFromProto(r.GetRead(), r.GetMaxStaleness())
-	q.Vote, q.MaxShare, errs[7] = voteFromText(r.GetVote(), r.GetMaxShare())
+	q.Vote, q.MaxShare, errs[7] = parseVote(r.GetVote(), r.GetMaxShare())
 	q.NodeSyntax, errs[8] = window.ParseNodeSyntax(r.GetNodeSyntax())
-	if err := cmp.Or(cmp.Or(errs[:]...), shapeFromProto(r, &q)); err != nil {
+	if err := cmp.Or(cmp.Or(errs[:]...), distributionQueryFromProto(r, &q)); err != nil {
 		return window.Query{}, err
 	}
 	// One second divides every base width, so this rejects nothing that the caller's Check would
@@ -71,7 +71,7 @@ func queryFromProto(r *dmtv1.QueryRequest, now time.Time, l *time.Location, zone
 	return checked, nil
 }
 
-func byFromText(by string) (byNode bool, err error) {
+func parseGroupBy(by string) (byNode bool, err error) {
 	if by == "" || by == byNodeKeyword {
 		return by != "", nil
 	}
@@ -100,9 +100,9 @@ func ReadFromProto(read, maxStaleness string) (window.Read, time.Duration, error
 	return r, d, nil
 }
 
-// spanFromText parses the three time fields of a query. Times that specify no zone are interpreted
+// parseSpan parses the three time fields of a query. Times that specify no zone are interpreted
 // in zone.
-func spanFromText(last, from, to string, now time.Time, zone *time.Location) (window.Span, error) {
+func parseSpan(last, from, to string, now time.Time, zone *time.Location) (window.Span, error) {
 	if last != "" {
 		if from != "" || to != "" {
 			return window.Span{}, &window.InputError{
@@ -182,6 +182,6 @@ func QueryToProto(q window.Query) *dmtv1.QueryRequest {
 	}
 	zoneToRequest(q, r)
 	voteToRequest(q, r)
-	shapeToRequest(q, r)
+	distributionQueryToRequest(q, r)
 	return r
 }

@@ -34,9 +34,9 @@ func EndToProto(results int) *dmtv1.QueryStreamResponse {
 // PartReader decodes the messages of one streamed response. The zero value expects the head
 // message.
 type PartReader struct {
-	head    window.Answer
-	hasHead bool
-	results uint64
+	header      window.Answer
+	hasHeader   bool
+	resultCount uint64
 
 	// Ended is set once the whole response has been read.
 	Ended bool
@@ -51,28 +51,28 @@ func (p *PartReader) Read(m *dmtv1.QueryStreamResponse) (window.Answer, error) {
 	switch {
 	case p.Ended:
 		return bad("end", "unexpected message after the end of the response")
-	case p.hasHead == (m.GetHead() != nil):
+	case p.hasHeader == (m.GetHead() != nil):
 		return bad("head", "must be in the first message and in no other")
-	case !p.hasHead:
+	case !p.hasHeader:
 		var err error
-		if p.head, err = AnswerFromProto(m.GetHead()); err != nil {
+		if p.header, err = AnswerFromProto(m.GetHead()); err != nil {
 			return window.Answer{}, prefixField("head.", err)
 		}
-		if len(p.head.Results)+len(m.GetResults()) > 0 || m.GetEnd() != nil {
+		if len(p.header.Results)+len(m.GetResults()) > 0 || m.GetEnd() != nil {
 			return bad("head", "must not share a message with results or end")
 		}
-		p.hasHead = true
-		return p.head, nil
+		p.hasHeader = true
+		return p.header, nil
 	}
-	part := p.head
+	part := p.header
 	var err error
 	if part.Results, err = resultsFromProto(m.GetResults()); err != nil {
 		return window.Answer{}, err
 	}
-	p.results += uint64(len(part.Results))
+	p.resultCount += uint64(len(part.Results))
 	if end := m.GetEnd(); end != nil {
-		if end.GetResults() != p.results {
-			return bad("end.results", "received %d results, want %d", p.results, end.GetResults())
+		if end.GetResults() != p.resultCount {
+			return bad("end.results", "received %d results, want %d", p.resultCount, end.GetResults())
 		}
 		p.Ended = true
 	}

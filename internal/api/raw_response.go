@@ -6,20 +6,20 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-type responseKey struct{}
+type rawResponseContextKey struct{}
 
 // WithAnswer returns a context for client calls, and a pointer that receives the raw response of
 // the latest call. Commands use it to print the whole response, including fields that the client's
 // types lack.
 func WithAnswer(ctx context.Context) (context.Context, *proto.Message) {
 	answer := new(proto.Message)
-	return context.WithValue(ctx, responseKey{}, answer), answer
+	return context.WithValue(ctx, rawResponseContextKey{}, answer), answer
 }
 
 // KeepAnswer stores the response m if ctx comes from WithAnswer. The client calls it after each
 // RPC.
 func KeepAnswer(ctx context.Context, m any) {
-	if answer, ok := ctx.Value(responseKey{}).(*proto.Message); ok {
+	if answer, ok := ctx.Value(rawResponseContextKey{}).(*proto.Message); ok {
 		*answer = m.(proto.Message)
 	}
 }

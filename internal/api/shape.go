@@ -14,18 +14,18 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// shapeFromProto copies the requested range counts, statistics and histogram options from r to q.
-func shapeFromProto(r *dmtv1.QueryRequest, q *window.Query) error {
+// distributionQueryFromProto copies the requested range counts, statistics and histogram options from r to q.
+func distributionQueryFromProto(r *dmtv1.QueryRequest, q *window.Query) error {
 	if n := len(r.GetAtMost()) + len(r.GetBelow()) + len(r.GetBetween()); n > window.MaxCounts {
-		return tooManyError("between", n, window.MaxCounts, "ranges and thresholds")
+		return tooManyElementsError("between", n, window.MaxCounts, "ranges and thresholds")
 	}
 	if n := len(r.GetEdges()); n > window.MaxEdges {
-		return tooManyError("edges", n, window.MaxEdges, "edges")
+		return tooManyElementsError("edges", n, window.MaxEdges, "edges")
 	}
 	if n := len(r.GetStats()); n > window.MaxStats {
-		return tooManyError("stats", n, window.MaxStats, "statistics")
+		return tooManyElementsError("stats", n, window.MaxStats, "statistics")
 	}
-	if err := countsFromText(r, q); err != nil {
+	if err := parseCountThresholds(r, q); err != nil {
 		return err
 	}
 	for i, text := range r.GetStats() {
@@ -61,14 +61,14 @@ func shapeFromProto(r *dmtv1.QueryRequest, q *window.Query) error {
 	return err
 }
 
-func tooManyError(field string, have, limit int, unit string) error {
+func tooManyElementsError(field string, have, limit int, unit string) error {
 	return &window.InputError{
 		Field: field, Reason: window.ReasonTooMany, Limit: fmt.Sprint(limit),
 		Message: fmt.Sprintf("%d %s, at most %d are allowed", have, unit, limit),
 	}
 }
 
-func countsFromText(r *dmtv1.QueryRequest, q *window.Query) error {
+func parseCountThresholds(r *dmtv1.QueryRequest, q *window.Query) error {
 	for _, list := range []struct {
 		field string
 		texts []string
@@ -92,8 +92,8 @@ func countsFromText(r *dmtv1.QueryRequest, q *window.Query) error {
 	return nil
 }
 
-// shapeToRequest is the inverse of shapeFromProto. Thresholds become ranges.
-func shapeToRequest(q window.Query, r *dmtv1.QueryRequest) {
+// distributionQueryToRequest is the inverse of distributionQueryFromProto. Thresholds become ranges.
+func distributionQueryToRequest(q window.Query, r *dmtv1.QueryRequest) {
 	for _, c := range q.Counts {
 		r.Between = append(r.Between, c.String())
 	}
@@ -115,9 +115,9 @@ func shapeToRequest(q window.Query, r *dmtv1.QueryRequest) {
 	}
 }
 
-// shapeToProto converts the range counts, statistics and histogram of r. It returns nil if r has
+// distributionResultToProto converts the range counts, statistics and histogram of r. It returns nil if r has
 // none of them.
-func shapeToProto(r window.Result) *dmtv1.Shape {
+func distributionResultToProto(r window.Result) *dmtv1.Shape {
 	if len(r.Counts) == 0 && len(r.Stats) == 0 && r.Histogram == nil {
 		return nil
 	}
@@ -186,8 +186,8 @@ func realFromProto(field string, v *structpb.Value) (sketch.Real, error) {
 	return n.Real(), err
 }
 
-// shapeFromResponse is the inverse of shapeToProto. It validates m, which is untrusted.
-func shapeFromResponse(m *dmtv1.Shape, r *window.Result) error {
+// distributionResultFromProto is the inverse of distributionResultToProto. It validates m, which is untrusted.
+func distributionResultFromProto(m *dmtv1.Shape, r *window.Result) error {
 	for i, c := range m.GetCounts() {
 		of, err := window.ParseRange(c.GetRange())
 		if err == nil {

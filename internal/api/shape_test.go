@@ -190,12 +190,12 @@ func FuzzShape(f *testing.F) {
 			return
 		}
 		r := window.Result{Count: n}
-		if err := shapeFromResponse(&m, &r); err != nil {
+		if err := distributionResultFromProto(&m, &r); err != nil {
 			mustBeInput(t, b, err)
 			return
 		}
 		again := window.Result{Count: n}
-		if err := shapeFromResponse(shapeToProto(r), &again); err != nil || !reflect.DeepEqual(again, r) {
+		if err := distributionResultFromProto(distributionResultToProto(r), &again); err != nil || !reflect.DeepEqual(again, r) {
 			t.Fatalf("%x reads as %+v, which is written as %+v, %v", b, r, again, err)
 		}
 	})

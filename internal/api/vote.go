@@ -11,8 +11,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// voteFromText parses the weighting of a query. Empty strings give the defaults.
-func voteFromText(vote, maxShare string) (v window.Vote, share sketch.Billionths, err error) {
+// parseVote parses the weighting of a query. Empty strings give the defaults.
+func parseVote(vote, maxShare string) (v window.Vote, share sketch.Billionths, err error) {
 	if v, err = window.ParseVote(vote); err != nil || maxShare == "" {
 		return v, 0, err
 	}

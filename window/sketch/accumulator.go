@@ -11,22 +11,22 @@ import (
 // It allocates nothing once it has seen the range of the values. Its result is byte for byte the
 // same as that of Sketch.Merge. It is not safe for concurrent use.
 type Accumulator struct {
-	meta    Sketch // count, extremes, sum and scales; its bins are unused
-	sides   [2]denseBins
-	decoded decodedSketch // the sketch that MergeBinary is decoding
-	scratch [2]scratch    // one buffer per sign, because both signs are decoded before either is added
+	metadata   Sketch // count, extremes, sum and scales; its bins are unused
+	binsBySign [2]denseBins
+	decoded    decodedSketch     // the sketch that MergeBinary is decoding
+	scratch    [2]scratchBuffers // one buffer per sign, because both signs are decoded before either is added
 
-	layerAcc *layerAccumulator // nil until a layered sketch is merged
+	layers *layerAccumulator // nil until a layered sketch is merged
 
 	profile Profile // the result of the last Profile call, reused
 }
 
 // denseBins holds the counts of the bins base, base+1, … of one sign.
 type denseBins struct {
-	base   int32
-	counts []uint64
+	firstIndex int32
+	counts     []uint64
 
-	from, to int32 // the half-open range of bin indexes that may be non-zero
+	usedFrom, to int32 // the half-open range of bin indexes that may be non-zero
 }
 
 // NewAccumulator returns an empty accumulator for sketches of the given precision. It panics if the
@@ -39,21 +39,21 @@ func NewAccumulator(precision int) *Accumulator {
 
 // Reset empties the accumulator and sets its precision. It keeps the memory.
 func (a *Accumulator) Reset(precision int) {
-	a.meta = *New(precision)
-	for i := range a.sides {
-		a.sides[i].clear()
+	a.metadata = *New(precision)
+	for i := range a.binsBySign {
+		a.binsBySign[i].clear()
 	}
 	if a.isLayered() {
-		a.layerAcc.reset()
+		a.layers.reset()
 	}
 }
 
 // Count returns the number of merged values.
 func (a *Accumulator) Count() uint64 {
-	if a.layerAcc != nil {
-		return a.meta.count + a.layerAcc.count
+	if a.layers != nil {
+		return a.metadata.count + a.layers.count
 	}
-	return a.meta.count
+	return a.metadata.count
 }
 
 // MergeBinary merges an encoded sketch. It returns ErrPrecision if the sketch's precision differs
@@ -65,37 +65,37 @@ func (a *Accumulator) MergeBinary(b []byte) error {
 	if err != nil {
 		return err
 	}
-	return a.mergeBody(b[0], body)
+	return a.mergeEncodedBody(b[0], body)
 }
 
-// mergeBody is like MergeBinary for the body of an encoding of version v.
-func (a *Accumulator) mergeBody(v byte, body []byte) error {
+// mergeEncodedBody is like MergeBinary for the body of an encoding of version v.
+func (a *Accumulator) mergeEncodedBody(v byte, body []byte) error {
 	if v == layeredVersion {
 		_, err := a.mergeLayered(body, false)
 		return err
 	}
-	err := a.mergeFlat(body)
+	err := a.mergeUnlayered(body)
 	a.decoded.release()
 	return err
 }
 
-func (a *Accumulator) mergeFlat(body []byte) error {
+func (a *Accumulator) mergeUnlayered(body []byte) error {
 	in := &a.decoded
 	if err := in.read(body, &a.scratch, true); err != nil {
 		return err
 	}
-	if in.meta.precisionShift != a.meta.precisionShift {
-		return fmt.Errorf("%w: %d, want %d", ErrPrecision, in.meta.Precision(), a.meta.Precision())
+	if in.metadata.precisionShift != a.metadata.precisionShift {
+		return fmt.Errorf("%w: %d, want %d", ErrPrecision, in.metadata.Precision(), a.metadata.Precision())
 	}
-	a.addDecoded(in)
+	a.addDecodedSketch(in)
 	return nil
 }
 
-func (a *Accumulator) addDecoded(in *decodedSketch) {
-	a.mergeMeta(&in.meta)
-	for side := range in.sides {
-		if in.sides[side].count > 0 {
-			a.sides[side].addSide(&in.sides[side], a.meta.binShift-in.meta.binShift)
+func (a *Accumulator) addDecodedSketch(in *decodedSketch) {
+	a.mergeMetadata(&in.metadata)
+	for side := range in.binsBySign {
+		if in.binsBySign[side].count > 0 {
+			a.binsBySign[side].addDecodedBins(&in.binsBySign[side], a.metadata.binShift-in.metadata.binShift)
 		}
 	}
 }
@@ -110,53 +110,53 @@ func (a *Accumulator) Check(b []byte) (Header, error) {
 		}
 		return a.mergeLayered(body, true)
 	}
-	if err := a.decoded.verifyAndCheck(b, &a.scratch); err != nil {
+	if err := a.decoded.verifyAndDecode(b, &a.scratch); err != nil {
 		return Header{}, err
 	}
-	if a.decoded.meta.precisionShift == a.meta.precisionShift {
-		a.addDecoded(&a.decoded)
+	if a.decoded.metadata.precisionShift == a.metadata.precisionShift {
+		a.addDecodedSketch(&a.decoded)
 	}
-	return a.decoded.meta.header(), nil
+	return a.decoded.metadata.header(), nil
 }
 
 // Merge merges a sketch. The accumulator takes the smaller of the two precisions.
 func (a *Accumulator) Merge(s *Sketch) {
-	a.mergeMeta(s)
-	d := a.meta.binShift - min(a.meta.binShift, s.binShift)
-	a.sides[negativeSide].addBins(s.negative, d)
-	a.sides[positiveSide].addBins(s.positive, d)
+	a.mergeMetadata(s)
+	d := a.metadata.binShift - min(a.metadata.binShift, s.binShift)
+	a.binsBySign[negativeSide].addBins(s.negative, d)
+	a.binsBySign[positiveSide].addBins(s.positive, d)
 	if s.layerSet != nil {
 		a.mutableLayers().merge(s.layerSet)
 	}
-	a.alignLayers()
+	a.alignLayerPrecision()
 }
 
 // MergeAccumulator merges the contents of o, which is not modified. The accumulator takes the
 // smaller of the two precisions.
 func (a *Accumulator) MergeAccumulator(o *Accumulator) {
-	a.mergeMeta(&o.meta)
-	d := a.meta.binShift - min(a.meta.binShift, o.meta.binShift)
-	for i := range a.sides {
-		a.sides[i].addCounters(&o.sides[i], d)
+	a.mergeMetadata(&o.metadata)
+	d := a.metadata.binShift - min(a.metadata.binShift, o.metadata.binShift)
+	for i := range a.binsBySign {
+		a.binsBySign[i].addDenseBins(&o.binsBySign[i], d)
 	}
 	if o.isLayered() {
-		a.mutableLayers().mergeAccumulator(o.layerAcc)
+		a.mutableLayers().mergeAccumulator(o.layers)
 	}
-	a.alignLayers()
+	a.alignLayerPrecision()
 }
 
-// mergeMeta merges all fields of s except its bins, and coarsens the counters to the resulting
+// mergeMetadata merges all fields of s except its bins, and coarsens the counters to the resulting
 // scale.
-func (a *Accumulator) mergeMeta(s *Sketch) {
-	if a.layerAcc != nil {
-		a.layerAcc.invalidate()
+func (a *Accumulator) mergeMetadata(s *Sketch) {
+	if a.layers != nil {
+		a.layers.invalidateCaches()
 	}
-	shift := a.meta.mergeMeta(s)
-	if d := shift - a.meta.binShift; d > 0 {
-		for i := range a.sides {
-			a.sides[i].coarsenBy(d)
+	shift := a.metadata.mergeMetadata(s)
+	if d := shift - a.metadata.binShift; d > 0 {
+		for i := range a.binsBySign {
+			a.binsBySign[i].coarsenBy(d)
 		}
-		a.meta.binShift = shift
+		a.metadata.binShift = shift
 	}
 }
 
@@ -170,12 +170,12 @@ func (a *Accumulator) Sketch() *Sketch {
 // CopyTo overwrites s with the merged values, and reuses the memory of s.
 func (a *Accumulator) CopyTo(s *Sketch) {
 	negative, positive, extra := s.negative[:0], s.positive[:0], s.layerSet
-	*s = a.meta
-	s.negative = a.sides[negativeSide].appendTo(negative)
-	s.positive = a.sides[positiveSide].appendTo(positive)
+	*s = a.metadata
+	s.negative = a.binsBySign[negativeSide].appendTo(negative)
+	s.positive = a.binsBySign[positiveSide].appendTo(positive)
 	s.fitToMaxBins()
 	if a.isLayered() {
-		s.layerSet = a.layerAcc.copyTo(extra)
+		s.layerSet = a.layers.copyTo(extra)
 	}
 }
 
@@ -189,105 +189,105 @@ func (a *Accumulator) AppendBinary(b []byte) ([]byte, error) {
 
 // appendBody appends the base in encoding version 1, without the version byte and checksum.
 func (a *Accumulator) appendBody(b []byte) []byte {
-	s := a.meta
-	for i, c := range a.sides {
+	s := a.metadata
+	for i, c := range a.binsBySign {
 		a.scratch[i].bins = c.appendTo(slices.Grow(a.scratch[i].bins[:0], len(c.usedRange())))
 	}
 	s.negative, s.positive = a.scratch[negativeSide].bins, a.scratch[positiveSide].bins
 	s.fitToMaxBins()
 	negatives := totalCount(s.negative)
 	b = s.appendHeader(b, negatives)
-	b = s.appendSide(b, true, s.negative, negatives, &a.scratch[negativeSide])
-	return s.appendSide(b, false, s.positive, s.count-s.zeros-negatives, &a.scratch[positiveSide])
+	b = s.appendBinsOfSign(b, true, s.negative, negatives, &a.scratch[negativeSide])
+	return s.appendBinsOfSign(b, false, s.positive, s.count-s.zeroCount-negatives, &a.scratch[positiveSide])
 }
 
 // reserve grows the counters to include the bins from first to last.
 func (c *denseBins) reserve(first, last int32) {
-	if c.from == c.to {
-		c.from, c.to = first, first
+	if c.usedFrom == c.to {
+		c.usedFrom, c.to = first, first
 	}
-	c.from, c.to = min(c.from, first), max(c.to, last+1)
-	if c.from >= c.base && int(c.to-c.base) <= len(c.counts) {
+	c.usedFrom, c.to = min(c.usedFrom, first), max(c.to, last+1)
+	if c.usedFrom >= c.firstIndex && int(c.to-c.firstIndex) <= len(c.counts) {
 		return
 	}
 	// Allocate two spare octaves on each side, so that growing is rare.
 	const slack = 2 << maxScale
-	base, end := c.from, c.to
+	base, end := c.usedFrom, c.to
 	if len(c.counts) > 0 {
-		base, end = min(base, c.base), max(end, c.base+int32(len(c.counts)))
+		base, end = min(base, c.firstIndex), max(end, c.firstIndex+int32(len(c.counts)))
 	}
 	counts := make([]uint64, int(end-base)+2*slack)
 	if len(c.counts) > 0 {
-		copy(counts[c.base-base+slack:], c.counts)
+		copy(counts[c.firstIndex-base+slack:], c.counts)
 	}
-	c.base, c.counts = base-slack, counts
+	c.firstIndex, c.counts = base-slack, counts
 }
 
-// addSide adds the decoded bins of one sign, with their indexes shifted right by d.
-func (c *denseBins) addSide(p *encodedSide, d uint8) {
-	low, high := p.cells.bin(p.low)>>d, p.cells.bin(p.low+p.span)>>d
+// addDecodedBins adds the decoded bins of one sign, with their indexes shifted right by d.
+func (c *denseBins) addDecodedBins(p *decodedSignBins, d uint8) {
+	low, high := p.indexMap.bin(p.low)>>d, p.indexMap.bin(p.low+p.cellSpan)>>d
 	c.reserve(low, high)
 	counts := c.counts
-	if p.span == 0 {
-		counts[low-c.base] += p.count
+	if p.cellSpan == 0 {
+		counts[low-c.firstIndex] += p.count
 		return
 	}
-	counts[low-c.base]++
-	counts[high-c.base]++
-	bins, values := p.bins, p.values
-	for len(bins) > 0 && (d > 0 || uint32(bins[0].index) < p.cells.firstCell) {
-		counts[p.cells.bin(uint32(bins[0].index))>>d-c.base] += bins[0].count
+	counts[low-c.firstIndex]++
+	counts[high-c.firstIndex]++
+	bins, values := p.bins, p.ungroupedCells
+	for len(bins) > 0 && (d > 0 || uint32(bins[0].index) < p.indexMap.firstCell) {
+		counts[p.indexMap.bin(uint32(bins[0].index))>>d-c.firstIndex] += bins[0].count
 		bins = bins[1:]
 	}
-	for len(values) > 0 && (d > 0 || values[0] < p.cells.firstCell) {
-		counts[p.cells.bin(values[0])>>d-c.base]++
+	for len(values) > 0 && (d > 0 || values[0] < p.indexMap.firstCell) {
+		counts[p.indexMap.bin(values[0])>>d-c.firstIndex]++
 		values = values[1:]
 	}
 	// From here on, a cell number and its bin index differ by a constant.
-	offset := uint32(p.cells.firstIndex-c.base) - p.cells.firstCell
+	offset := uint32(p.indexMap.firstIndex-c.firstIndex) - p.indexMap.firstCell
 	for k := range bins {
 		counts[uint32(bins[k].index)+offset] += bins[k].count
 	}
 	for _, x := range values {
 		counts[x+offset]++
 	}
-	c.addBitmap(p, d)
-	c.addCounts(p, d)
+	c.addEliasFanoBitmap(p, d)
+	c.addFrameCounts(p, d)
 }
 
-// addCounts adds the counts of consecutive cells that were decoded from frames.
-func (c *denseBins) addCounts(p *encodedSide, d uint8) {
-	cell, rest := p.low, p.counts
-	for ; len(rest) > 0 && (d > 0 || cell < p.cells.firstCell); cell++ {
+// addFrameCounts adds the counts of consecutive cells that were decoded from frames.
+func (c *denseBins) addFrameCounts(p *decodedSignBins, d uint8) {
+	cell, rest := p.low, p.frameCounts
+	for ; len(rest) > 0 && (d > 0 || cell < p.indexMap.firstCell); cell++ {
 		if rest[0] > 0 {
-			c.counts[p.cells.bin(cell)>>d-c.base] += rest[0]
+			c.counts[p.indexMap.bin(cell)>>d-c.firstIndex] += rest[0]
 		}
 		rest = rest[1:]
 	}
 	if len(rest) == 0 {
 		return
 	}
-	counts := c.counts[uint32(p.cells.firstIndex-c.base)-p.cells.firstCell+cell:][:len(rest)]
+	counts := c.counts[uint32(p.indexMap.firstIndex-c.firstIndex)-p.indexMap.firstCell+cell:][:len(rest)]
 	for k, n := range rest {
 		counts[k] += n
 	}
 }
 
-// addBitmap adds the values that were left in an Elias-Fano bitmap. The k-th zero bit ends cell k,
+// addEliasFanoBitmap adds the values that were left in an Elias-Fano bitmap. The k-th zero bit ends cell k,
 // and each one bit before it is a value in that cell.
-func (c *denseBins) addBitmap(p *encodedSide, d uint8) {
-	if len(p.bitmap) == 0 {
+func (c *denseBins) addEliasFanoBitmap(p *decodedSignBins, d uint8) {
+	if len(p.eliasFanoBitmap) == 0 {
 		return
 	}
-	if d > 0 || p.first < p.cells.firstCell {
-		c.addBitmapSlow(p, d)
+	if d > 0 || p.firstBitmapCell < p.indexMap.firstCell {
+		c.addEliasFanoBitmapSlow(p, d)
 		return
 	}
-	counts := c.counts[uint32(p.cells.firstIndex-c.base)-p.cells.firstCell+p.first:][:p.cellsLeft]
+	counts := c.counts[uint32(p.indexMap.firstIndex-c.firstIndex)-p.indexMap.firstCell+p.firstBitmapCell:][:p.cellsLeft]
 	begin := uint64(0) // bit position in the word at which the current cell starts
-	for bitmap := p.bitmap; ; bitmap = bitmap[8:] {
+	for bitmap := p.eliasFanoBitmap; ; bitmap = bitmap[8:] {
 		if len(bitmap) < 8 {
-			ends := ^lastWord(bitmap)
+			ends := ^loadPartialWord(bitmap)
 			for k := range counts {
 				end := uint64(bits.TrailingZeros64(ends))
 				counts[k] += end - begin
@@ -309,15 +309,15 @@ func (c *denseBins) addBitmap(p *encodedSide, d uint8) {
 	}
 }
 
-// addBitmapSlow is like addBitmap for cells whose bin index is not a constant offset away.
-func (c *denseBins) addBitmapSlow(p *encodedSide, d uint8) {
-	bitmap := p.bitmap
-	for at := p.first; len(bitmap) > 0; at += 64 {
+// addEliasFanoBitmapSlow is like addEliasFanoBitmap for cells whose bin index is not a constant offset away.
+func (c *denseBins) addEliasFanoBitmapSlow(p *decodedSignBins, d uint8) {
+	bitmap := p.eliasFanoBitmap
+	for at := p.firstBitmapCell; len(bitmap) > 0; at += 64 {
 		var word uint64
-		word, bitmap = nextWord(bitmap)
+		word, bitmap = loadWord(bitmap)
 		// A one bit's cell is its position minus the number of one bits before it.
 		for ; word != 0; word &= word - 1 {
-			c.counts[p.cells.bin(at+uint32(bits.TrailingZeros64(word)))>>d-c.base]++
+			c.counts[p.indexMap.bin(at+uint32(bits.TrailingZeros64(word)))>>d-c.firstIndex]++
 			at--
 		}
 	}
@@ -329,23 +329,23 @@ func (c *denseBins) addBins(bins []bin, d uint8) {
 	}
 	c.reserve(bins[0].index>>d, bins[len(bins)-1].index>>d)
 	for _, b := range bins {
-		c.counts[b.index>>d-c.base] += b.count
+		c.counts[b.index>>d-c.firstIndex] += b.count
 	}
 }
 
-func (c *denseBins) addCounters(o *denseBins, d uint8) {
+func (c *denseBins) addDenseBins(o *denseBins, d uint8) {
 	used := o.usedRange()
 	if len(used) == 0 {
 		return
 	}
-	c.reserve(o.from>>d, (o.to-1)>>d)
+	c.reserve(o.usedFrom>>d, (o.to-1)>>d)
 	if d > 0 {
 		for k, count := range used {
-			c.counts[(o.from+int32(k))>>d-c.base] += count
+			c.counts[(o.usedFrom+int32(k))>>d-c.firstIndex] += count
 		}
 		return
 	}
-	counts := c.counts[o.from-c.base:][:len(used)]
+	counts := c.counts[o.usedFrom-c.firstIndex:][:len(used)]
 	for k, count := range used {
 		counts[k] += count
 	}
@@ -360,14 +360,14 @@ func (c *denseBins) coarsenBy(d uint8) {
 
 func (c *denseBins) clear() {
 	clear(c.usedRange())
-	c.from, c.to = 0, 0
+	c.usedFrom, c.to = 0, 0
 }
 
 func (c *denseBins) usedRange() []uint64 {
-	if c.from == c.to {
+	if c.usedFrom == c.to {
 		return nil
 	}
-	return c.counts[c.from-c.base : c.to-c.base]
+	return c.counts[c.usedFrom-c.firstIndex : c.to-c.firstIndex]
 }
 
 // numBins returns the number of non-zero counters.
@@ -392,7 +392,7 @@ func (c *denseBins) appendTo(bins []bin) []bin {
 		if n == len(buffer) { // all remaining counters are zero
 			break
 		}
-		buffer[n] = bin{c.from + int32(k), count}
+		buffer[n] = bin{c.usedFrom + int32(k), count}
 		if count > 0 {
 			n++
 		}
@@ -426,15 +426,15 @@ func (a *Accumulator) fitToMaxBins() {
 		return
 	}
 	shift := a.Sketch().binShift
-	for i := range a.sides {
-		a.sides[i].coarsenBy(shift - a.meta.binShift)
+	for i := range a.binsBySign {
+		a.binsBySign[i].coarsenBy(shift - a.metadata.binShift)
 	}
-	a.meta.binShift = shift
+	a.metadata.binShift = shift
 }
 
 // exceedsMaxBins reports whether more than MaxBins bins are non-empty.
 func (a *Accumulator) exceedsMaxBins() bool {
-	negative, positive := &a.sides[negativeSide], &a.sides[positiveSide]
+	negative, positive := &a.binsBySign[negativeSide], &a.binsBySign[positiveSide]
 	if len(negative.usedRange())+len(positive.usedRange()) <= MaxBins {
 		return false
 	}
@@ -443,25 +443,25 @@ func (a *Accumulator) exceedsMaxBins() bool {
 
 // orderStat returns the r-th smallest value, like Sketch.orderStat.
 func (a *Accumulator) orderStat(r uint64) orderStat {
-	s := &a.meta
+	s := &a.metadata
 	if !s.inexactExtremes && r == 1 {
 		return exactOrderStat(s.min)
 	}
 	if !s.inexactExtremes && r == s.count {
 		return exactOrderStat(s.max)
 	}
-	counts := a.sides[negativeSide].usedRange()
+	counts := a.binsBySign[negativeSide].usedRange()
 	for k := len(counts) - 1; k >= 0; k-- {
 		if r <= counts[k] {
 			return a.orderStatInBin(negativeSide, k, r)
 		}
 		r -= counts[k]
 	}
-	if r <= s.zeros {
+	if r <= s.zeroCount {
 		return exactOrderStat(Number{})
 	}
-	r -= s.zeros
-	for k, c := range a.sides[positiveSide].usedRange() {
+	r -= s.zeroCount
+	for k, c := range a.binsBySign[positiveSide].usedRange() {
 		if r <= c {
 			return a.orderStatInBin(positiveSide, k, r)
 		}
@@ -472,7 +472,7 @@ func (a *Accumulator) orderStat(r uint64) orderStat {
 
 // orderStatInBin returns the j-th smallest value in the k-th used counter of a side.
 func (a *Accumulator) orderStatInBin(side, k int, j uint64) orderStat {
-	c := &a.sides[side]
-	i := c.from + int32(k)
-	return a.meta.orderStatInBin(bin{i, c.at(i)}, side == negativeSide, j, c.at(i-1), c.at(i+1))
+	c := &a.binsBySign[side]
+	i := c.usedFrom + int32(k)
+	return a.metadata.orderStatInBin(bin{i, c.at(i)}, side == negativeSide, j, c.at(i-1), c.at(i+1))
 }

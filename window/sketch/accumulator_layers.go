@@ -10,42 +10,42 @@ type layerAccumulator struct {
 	sum    exactSum
 	count  uint64
 
-	sections layeredSections // the sketch that MergeBinary is decoding
+	decodedSections layeredSections // the sketch that MergeBinary is decoding
 
 	// Estimates are computed from these views of all values. Each is rebuilt on first use after a
 	// change.
 	sketch       Sketch
-	overlay      overlay
-	locator      locator
-	combinedMeta combinedMeta
-	upToDate     struct{ sketch, overlay, locator, combinedMeta bool }
+	overlay      overlappingBins
+	locator      orderStatLocator
+	combinedMeta combinedMetadata
+	cacheValid   struct{ sketch, overlay, locator, combinedMeta bool }
 }
 
-func (a *Accumulator) isLayered() bool { return a.layerAcc != nil && a.layerAcc.count > 0 }
+func (a *Accumulator) isLayered() bool { return a.layers != nil && a.layers.count > 0 }
 
-// mutableLayers returns a.layerAcc for modification. It allocates it if needed, and invalidates its
+// mutableLayers returns a.layers for modification. It allocates it if needed, and invalidates its
 // cached views.
 func (a *Accumulator) mutableLayers() *layerAccumulator {
-	if a.layerAcc == nil {
-		a.layerAcc = new(layerAccumulator)
+	if a.layers == nil {
+		a.layers = new(layerAccumulator)
 	}
-	a.layerAcc.invalidate()
-	return a.layerAcc
+	a.layers.invalidateCaches()
+	return a.layers
 }
 
 func (e *layerAccumulator) reset() {
 	for _, layer := range e.layers {
-		if layer != nil && layer.meta.count > 0 {
+		if layer != nil && layer.metadata.count > 0 {
 			layer.Reset(MaxPrecision)
 		}
 	}
 	e.ranges.reset()
 	e.sum, e.count = exactSum{}, 0
-	e.invalidate()
+	e.invalidateCaches()
 }
 
-func (e *layerAccumulator) invalidate() {
-	e.upToDate.sketch, e.upToDate.overlay, e.upToDate.locator, e.upToDate.combinedMeta = false, false, false, false
+func (e *layerAccumulator) invalidateCaches() {
+	e.cacheValid.sketch, e.cacheValid.overlay, e.cacheValid.locator, e.cacheValid.combinedMeta = false, false, false, false
 }
 
 // layer returns the accumulator of the layer with the given cap. A new one takes its precision from
@@ -65,7 +65,7 @@ func (e *layerAccumulator) addRangesAndSum(r *rangeSet, sum *exactSum) {
 
 func (e *layerAccumulator) merge(o *layerSet) {
 	for i := range o.layers {
-		e.layer(o.layers[i].capShift).Merge(&o.layers[i])
+		e.layer(o.layers[i].coarsestSourceShift).Merge(&o.layers[i])
 		e.count += o.layers[i].count
 	}
 	e.addRangesAndSum(&o.ranges, &o.sum)
@@ -73,28 +73,28 @@ func (e *layerAccumulator) merge(o *layerSet) {
 
 func (e *layerAccumulator) mergeAccumulator(o *layerAccumulator) {
 	for capShift, layer := range o.layers {
-		if layer != nil && layer.meta.count > 0 {
-			e.count += layer.meta.count
+		if layer != nil && layer.metadata.count > 0 {
+			e.count += layer.metadata.count
 			e.layer(uint8(capShift)).MergeAccumulator(layer)
 		}
 	}
 	e.addRangesAndSum(&o.ranges, &o.sum)
 }
 
-// alignLayers gives all layers the accumulator's precision, after a merge that may have lowered it.
+// alignLayerPrecision gives all layers the accumulator's precision, after a merge that may have lowered it.
 // Layers that were finer are merged into one.
-func (a *Accumulator) alignLayers() {
+func (a *Accumulator) alignLayerPrecision() {
 	if !a.isLayered() {
 		return
 	}
-	c := a.meta.precisionShift
+	c := a.metadata.precisionShift
 	for capShift, layer := range a.mutableLayers().layers {
-		if layer == nil || layer.meta.count == 0 || layer.meta.precisionShift == c {
+		if layer == nil || layer.metadata.count == 0 || layer.metadata.precisionShift == c {
 			continue
 		}
-		layer.mergeMeta(&Sketch{precisionShift: c})
+		layer.mergeMetadata(&Sketch{precisionShift: c})
 		if capShift < int(c) {
-			a.layerAcc.layer(c).MergeAccumulator(layer)
+			a.layers.layer(c).MergeAccumulator(layer)
 			layer.Reset(MaxPrecision)
 		}
 	}
@@ -105,44 +105,44 @@ func (a *Accumulator) alignLayers() {
 // accepts, and skips a sketch of another precision without an error.
 func (a *Accumulator) mergeLayered(body []byte, strict bool) (Header, error) {
 	e := a.mutableLayers()
-	target := func(part section) *Accumulator {
-		if part.base {
+	target := func(part encodedSection) *Accumulator {
+		if part.isUnlayeredPart {
 			return a
 		}
-		return e.layer(part.capShift)
+		return e.layer(part.sourceShift)
 	}
 	defer func() {
-		for _, part := range e.sections.list {
+		for _, part := range e.decodedSections.sections {
 			target(part).decoded.release()
 		}
-		e.sections.release()
+		e.decodedSections.release()
 	}()
-	h, err := e.sections.readLayered(body, func(part section) (*Sketch, error) {
+	h, err := e.decodedSections.readLayered(body, func(part encodedSection) (*Sketch, error) {
 		t := target(part)
 		if strict {
-			return &t.decoded.meta, t.decoded.readAndCheck(part.body, &t.scratch)
+			return &t.decoded.metadata, t.decoded.decodeAndValidate(part.body, &t.scratch)
 		}
-		return &t.decoded.meta, t.decoded.read(part.body, &t.scratch, true)
+		return &t.decoded.metadata, t.decoded.read(part.body, &t.scratch, true)
 	})
 	if err == nil && strict {
-		err = e.sections.checkRanges(&a.scratch[0])
+		err = e.decodedSections.checkRanges(&a.scratch[0])
 	}
 	switch {
 	case err != nil:
 		return Header{}, err
-	case h.Precision != a.meta.Precision() && strict:
+	case h.Precision != a.metadata.Precision() && strict:
 		return h, nil
-	case h.Precision != a.meta.Precision():
-		return Header{}, fmt.Errorf("%w: %d, want %d", ErrPrecision, h.Precision, a.meta.Precision())
+	case h.Precision != a.metadata.Precision():
+		return Header{}, fmt.Errorf("%w: %d, want %d", ErrPrecision, h.Precision, a.metadata.Precision())
 	}
-	for _, part := range e.sections.list {
+	for _, part := range e.decodedSections.sections {
 		t := target(part)
-		t.addDecoded(&t.decoded)
-		if !part.base {
-			e.count += t.decoded.meta.count
+		t.addDecodedSketch(&t.decoded)
+		if !part.isUnlayeredPart {
+			e.count += t.decoded.metadata.count
 		}
 	}
-	e.addRangesAndSum(&e.sections.ranges, &e.sections.sum)
+	e.addRangesAndSum(&e.decodedSections.ranges, &e.decodedSections.sum)
 	return h, nil
 }
 
@@ -153,7 +153,7 @@ func (e *layerAccumulator) copyTo(out *layerSet) *layerSet {
 	}
 	out.layers = out.layers[:0]
 	for _, layer := range e.layers {
-		if layer == nil || layer.meta.count == 0 {
+		if layer == nil || layer.metadata.count == 0 {
 			continue
 		}
 		if n := len(out.layers); n < cap(out.layers) {
@@ -172,21 +172,21 @@ func (e *layerAccumulator) copyTo(out *layerSet) *layerSet {
 // asSketch returns all values of a layered accumulator as a cached Sketch. It is valid until the
 // accumulator changes.
 func (a *Accumulator) asSketch() *Sketch {
-	e := a.layerAcc
-	if !e.upToDate.sketch {
+	e := a.layers
+	if !e.cacheValid.sketch {
 		a.CopyTo(&e.sketch)
-		e.upToDate.sketch = true
+		e.cacheValid.sketch = true
 	}
 	return &e.sketch
 }
 
 // overlay returns the cached overlay of a layered accumulator. It is valid until the accumulator
 // changes.
-func (a *Accumulator) overlay() *overlay {
-	e := a.layerAcc
-	if !e.upToDate.overlay {
+func (a *Accumulator) overlay() *overlappingBins {
+	e := a.layers
+	if !e.cacheValid.overlay {
 		e.overlay.build(a.asSketch(), allKeys)
-		e.upToDate.overlay = true
+		e.cacheValid.overlay = true
 	}
 	return &e.overlay
 }
@@ -197,18 +197,18 @@ func (a *Accumulator) orderStats() orderStatSource {
 		a.fitToMaxBins()
 		return a
 	}
-	for _, layer := range a.layerAcc.layers {
-		if layer != nil && layer.meta.count == a.Count() {
+	for _, layer := range a.layers.layers {
+		if layer != nil && layer.metadata.count == a.Count() {
 			return layer.orderStats()
 		}
 	}
-	e := a.layerAcc
+	e := a.layers
 	if e.ranges.count == a.Count() {
 		return a.overlay()
 	}
-	if !e.upToDate.locator {
+	if !e.cacheValid.locator {
 		e.locator.build(a.asSketch())
-		e.upToDate.locator = true
+		e.cacheValid.locator = true
 	}
 	return &e.locator
 }
@@ -217,36 +217,36 @@ func (a *Accumulator) orderStats() orderStatSource {
 // until the accumulator changes.
 func (a *Accumulator) summary() *Sketch {
 	if !a.isLayered() {
-		return &a.meta
+		return &a.metadata
 	}
-	t := &a.layerAcc.combinedMeta
-	if a.layerAcc.upToDate.combinedMeta {
-		return &t.meta
+	t := &a.layers.combinedMeta
+	if a.layers.cacheValid.combinedMeta {
+		return &t.metadata
 	}
-	*t, a.layerAcc.upToDate.combinedMeta = combinedMeta{}, true
-	t.add(&a.meta)
-	for _, layer := range a.layerAcc.layers {
+	*t, a.layers.cacheValid.combinedMeta = combinedMetadata{}, true
+	t.add(&a.metadata)
+	for _, layer := range a.layers.layers {
 		if layer != nil {
-			t.add(&layer.meta)
+			t.add(&layer.metadata)
 		}
 	}
-	t.addRanges(&a.layerAcc.ranges)
-	return &t.meta
+	t.addRanges(&a.layers.ranges)
+	return &t.metadata
 }
 
 // Resolutions is equivalent to Sketch().Resolutions().
 func (a *Accumulator) Resolutions() []Resolution {
 	var byShift [numScales]uint64
 	a.fitToMaxBins()
-	byShift[a.meta.binShift] = a.meta.count
+	byShift[a.metadata.binShift] = a.metadata.count
 	if !a.isLayered() {
 		return listResolutions(&byShift, 0)
 	}
-	for _, layer := range a.layerAcc.layers {
+	for _, layer := range a.layers.layers {
 		if layer != nil {
 			layer.fitToMaxBins()
-			byShift[layer.meta.binShift] += layer.meta.count
+			byShift[layer.metadata.binShift] += layer.metadata.count
 		}
 	}
-	return listResolutions(&byShift, a.layerAcc.ranges.count)
+	return listResolutions(&byShift, a.layers.ranges.count)
 }

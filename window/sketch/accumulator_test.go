@@ -58,7 +58,7 @@ func TestAccumulator_AnswersBeyondMaxBins(t *testing.T) {
 	for k := range 3 {
 		vs := make([]int64, 3000)
 		for i := range vs {
-			vs[i] = int64(lowerInt(20<<maxScale+int32(3000*k+i), 0)+1) * int64(1-2*(i%2))
+			vs[i] = int64(binLowerBoundInt(20<<maxScale+int32(3000*k+i), 0)+1) * int64(1-2*(i%2))
 		}
 		s := sketchOf(8, vs)
 		a.Merge(s)

@@ -22,17 +22,17 @@ func (s *Sketch) Bins() iter.Seq[Bin] {
 	if s.layerSet != nil {
 		return slices.Values(s.layeredBins())
 	}
-	return s.baseBins()
+	return s.unlayeredBins()
 }
 
-func (s *Sketch) baseBins() iter.Seq[Bin] {
+func (s *Sketch) unlayeredBins() iter.Seq[Bin] {
 	return func(yield func(Bin) bool) {
 		for _, b := range slices.Backward(s.negative) {
 			if l, u := s.binBounds(b.index, true); !yield(Bin{Lower: l, Upper: u, Count: b.count}) {
 				return
 			}
 		}
-		if s.zeros > 0 && !yield(Bin{Count: s.zeros}) {
+		if s.zeroCount > 0 && !yield(Bin{Count: s.zeroCount}) {
 			return
 		}
 		for _, b := range s.positive {
@@ -43,21 +43,21 @@ func (s *Sketch) baseBins() iter.Seq[Bin] {
 	}
 }
 
-// outermostBins returns the first and the last of baseBins, which must not be empty.
+// outermostBins returns the first and the last of unlayeredBins, which must not be empty.
 func (s *Sketch) outermostBins() (first, last Bin) {
 	at := func(b bin, negative bool) Bin {
 		lower, upper := s.binBounds(b.index, negative)
 		return Bin{Lower: lower, Upper: upper, Count: b.count}
 	}
-	first, last = Bin{Count: s.zeros}, Bin{Count: s.zeros}
+	first, last = Bin{Count: s.zeroCount}, Bin{Count: s.zeroCount}
 	if len(s.negative) > 0 {
 		first = at(s.negative[len(s.negative)-1], true)
-	} else if s.zeros == 0 {
+	} else if s.zeroCount == 0 {
 		first = at(s.positive[0], false)
 	}
 	if len(s.positive) > 0 {
 		last = at(s.positive[len(s.positive)-1], false)
-	} else if s.zeros == 0 {
+	} else if s.zeroCount == 0 {
 		last = at(s.negative[0], true)
 	}
 	return first, last
@@ -94,7 +94,7 @@ func findBin(bins []bin, i int32) (at int, found bool) {
 // Two neighbours fall into one bin after lowering the scale by d exactly if their indexes differ
 // only in the lowest d bits. So one pass finds the number of bins at every scale.
 func (s *Sketch) fitToMaxBins() {
-	if s.numBaseBins() <= MaxBins {
+	if s.numUnlayeredBins() <= MaxBins {
 		return
 	}
 	var merging [33]int // merging[d] counts the neighbours that first share a bin at d scales lower
@@ -103,7 +103,7 @@ func (s *Sketch) fitToMaxBins() {
 			merging[bits.Len32(uint32(bins[k].index^bins[k-1].index))]++
 		}
 	}
-	left, d := s.numBaseBins(), uint8(0)
+	left, d := s.numUnlayeredBins(), uint8(0)
 	for left > MaxBins {
 		d++
 		left -= merging[d]

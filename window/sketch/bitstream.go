@@ -31,8 +31,8 @@ func (w *bitWriter) flush() []byte {
 	return w.b
 }
 
-// putLong is like put for n ≤ 64.
-func (w *bitWriter) putLong(v uint64, n uint) {
+// putBits64 is like put for n ≤ 64.
+func (w *bitWriter) putBits64(v uint64, n uint) {
 	low := min(n, 32)
 	w.put(v&(1<<low-1), low)
 	w.put(v>>low, n-low)
@@ -42,13 +42,13 @@ func (w *bitWriter) putLong(v uint64, n uint) {
 // number itself. It limits every code to 85 bits.
 const riceEscape = 15
 
-// rice appends the Rice code of v: v>>k in unary, a zero bit, and the lowest k bits of v.
-func (w *bitWriter) rice(v uint64, k uint) {
+// writeRice appends the Rice code of v: v>>k in unary, a zero bit, and the lowest k bits of v.
+func (w *bitWriter) writeRice(v uint64, k uint) {
 	if q := uint(v >> k); q < riceEscape && k <= 32 {
 		w.put(1<<q-1|v&(1<<k-1)<<(q+1), q+1+k)
 		return
 	}
-	w.riceLong(v, k)
+	w.writeRiceSlow(v, k)
 }
 
 // riceLength returns the length in bits of the Rice code of v.
@@ -59,7 +59,7 @@ func riceLength(v uint64, k uint) uint {
 	return riceEscape + 6 + uint(bits.Len64(v))
 }
 
-func (w *bitWriter) riceLong(v uint64, k uint) {
+func (w *bitWriter) writeRiceSlow(v uint64, k uint) {
 	if q := uint(v >> k); q < riceEscape {
 		w.put(1<<q-1, q+1)
 	} else {
@@ -67,7 +67,7 @@ func (w *bitWriter) riceLong(v uint64, k uint) {
 		w.put(1<<riceEscape-1, riceEscape)
 		w.put(uint64(k-1), 6)
 	}
-	w.putLong(v&(1<<k-1), k)
+	w.putBits64(v&(1<<k-1), k)
 }
 
 // bitReader reads the output of a bitWriter. Reading past the end yields zeros and sets bad.
@@ -117,8 +117,8 @@ func (r *bitReader) readBits(n uint) uint64 {
 	return v
 }
 
-// readBitsLong reads n ≤ 64 bits.
-func (r *bitReader) readBitsLong(n uint) uint64 {
+// readBits64 reads n ≤ 64 bits.
+func (r *bitReader) readBits64(n uint) uint64 {
 	low := r.readBits(min(n, 32))
 	return r.readBits(n-min(n, 32))<<32 | low
 }
@@ -133,8 +133,8 @@ func (r *bitReader) skipBits(n uint) {
 	r.n -= n
 }
 
-// rice reads a Rice code with parameter k.
-func (r *bitReader) rice(k uint) uint64 {
+// readRice reads a Rice code with parameter k.
+func (r *bitReader) readRice(k uint) uint64 {
 	r.fill()
 	q := uint(bits.TrailingZeros64(^r.acc))
 	if used := q + 1 + k; q < riceEscape && used <= r.n {
@@ -143,27 +143,27 @@ func (r *bitReader) rice(k uint) uint64 {
 		r.n -= used
 		return uint64(q)<<k | v
 	}
-	return r.riceLong(q, k)
+	return r.readRiceSlow(q, k)
 }
 
-// riceLong is the slow path of rice, for escapes and for codes longer than the bits in acc.
-func (r *bitReader) riceLong(q, k uint) uint64 {
+// readRiceSlow is the slow path of rice, for escapes and for codes longer than the bits in acc.
+func (r *bitReader) readRiceSlow(q, k uint) uint64 {
 	if q < riceEscape {
 		r.skipBits(q + 1)
-		return uint64(q)<<k | r.readBitsLong(k)
+		return uint64(q)<<k | r.readBits64(k)
 	}
 	r.skipBits(riceEscape)
 	length := uint(r.readBits(6)) + 1
-	v := r.readBitsLong(length)
+	v := r.readBits64(length)
 	if uint(bits.Len64(v)) != length || v>>k < riceEscape {
 		r.bad = true // non-canonical: the number needs no escape, or has another length
 	}
 	return v
 }
 
-// rest returns the unread bytes. It returns false if the input was truncated, had non-zero padding,
+// remainingBytes returns the unread bytes. It returns false if the input was truncated, had non-zero padding,
 // or had a non-canonical code.
-func (r *bitReader) rest() ([]byte, bool) {
+func (r *bitReader) remainingBytes() ([]byte, bool) {
 	whole := r.n / 8
 	padding := r.acc & (1<<(r.n%8) - 1)
 	return r.b[r.pos-int(whole):], !r.bad && padding == 0
@@ -172,20 +172,20 @@ func (r *bitReader) rest() ([]byte, bool) {
 // bitString gives random access to the output of a bitWriter. Bits past the end are zero. For short
 // inputs it is faster than a bitReader, which loads the last seven bytes one by one.
 type bitString struct {
-	b      []byte
-	tail   uint64 // the last 8 bytes, or all if there are fewer
-	tailAt uint   // bit position at which tail starts
+	b                 []byte
+	lastWord          uint64 // the last 8 bytes, or all if there are fewer
+	lastWordBitOffset uint   // bit position at which tail starts
 }
 
 func (s *bitString) set(b []byte) {
 	s.b = b
 	switch n := len(b); {
 	case n >= 8:
-		s.tail, s.tailAt = binary.LittleEndian.Uint64(b[n-8:]), uint(n-8)*8
+		s.lastWord, s.lastWordBitOffset = binary.LittleEndian.Uint64(b[n-8:]), uint(n-8)*8
 	case n >= 4:
-		s.tail, s.tailAt = uint64(binary.LittleEndian.Uint32(b))|uint64(binary.LittleEndian.Uint32(b[n-4:]))<<(uint(n-4)*8), 0
+		s.lastWord, s.lastWordBitOffset = uint64(binary.LittleEndian.Uint32(b))|uint64(binary.LittleEndian.Uint32(b[n-4:]))<<(uint(n-4)*8), 0
 	default:
-		s.tail, s.tailAt = lastWord(b), 0
+		s.lastWord, s.lastWordBitOffset = loadPartialWord(b), 0
 	}
 }
 
@@ -193,30 +193,30 @@ func (s *bitString) size() uint { return 8 * uint(len(s.b)) }
 
 // peek returns at least 57 bits, starting at bit position at.
 func (s *bitString) peek(at uint) uint64 {
-	if at >= s.tailAt {
-		return s.tail >> (at - s.tailAt)
+	if at >= s.lastWordBitOffset {
+		return s.lastWord >> (at - s.lastWordBitOffset)
 	}
 	return binary.LittleEndian.Uint64(s.b[at/8:]) >> (at % 8)
 }
 
-// peekLong returns 64 bits, starting at bit position at.
-func (s *bitString) peekLong(at uint) uint64 { return s.peek(at) | s.peek(at+32)<<32 }
+// peek64 returns 64 bits, starting at bit position at.
+func (s *bitString) peek64(at uint) uint64 { return s.peek(at) | s.peek(at+32)<<32 }
 
-// rice decodes the Rice code with parameter k ≤ 40 at bit position at, and returns the position
+// riceAt decodes the Rice code with parameter k ≤ 40 at bit position at, and returns the position
 // after it.
-func (s *bitString) rice(at, k uint) (v uint64, next uint) {
+func (s *bitString) riceAt(at, k uint) (v uint64, next uint) {
 	word := s.peek(at)
-	if v, n := shortRice(word, k); n-k <= riceEscape {
+	if v, n := decodeShortRice(word, k); n-k <= riceEscape {
 		return v, at + n
 	}
 	n := uint(word>>riceEscape&63) + 1
 	at += riceEscape + 6
-	return s.peekLong(at) & (1<<n - 1), at + n
+	return s.peek64(at) & (1<<n - 1), at + n
 }
 
-// shortRice returns the Rice code at the start of a word and its length n. If n-k exceeds
+// decodeShortRice returns the Rice code at the start of a word and its length n. If n-k exceeds
 // riceEscape, it is an escape and v is not valid.
-func shortRice(word uint64, k uint) (v uint64, n uint) {
+func decodeShortRice(word uint64, k uint) (v uint64, n uint) {
 	q := trailingOnes(word)
 	return uint64(q)<<(k&63) | word>>((q+1)&63)&lowMask(k), q + 1 + k
 }

@@ -4,69 +4,69 @@ package sketch
 // small bins are narrower than 1 and most contain no integer. Only those that do get a cell number.
 // In any other sketch, and at scales below 0, a cell number is the bin index plus a constant.
 
-// cellMap converts between bin indexes and cell numbers at one scale. Bin firstIndex+k is cell
+// binIndexMap converts between bin indexes and cell numbers at one scale. Bin firstIndex+k is cell
 // firstCell+k for k ≥ 0. Below firstIndex, each integer is its own cell.
-type cellMap struct {
+type binIndexMap struct {
 	firstIndex int32
 	firstCell  uint32
 	shift      uint8
 }
 
-// integerCells holds the cellMap for sketches of integers at scales 8 to 0, indexed by shift.
-var integerCells = makeIntegerCells()
+// integerCells holds the binIndexMap for sketches of integers at scales 8 to 0, indexed by shift.
+var integerCells = makeIntegerIndexMaps()
 
-func makeIntegerCells() (t [maxScale + 1]cellMap) {
+func makeIntegerIndexMaps() (t [maxScale + 1]binIndexMap) {
 	for shift := range uint8(len(t)) {
 		// Find the first bin that contains two integers. It and all higher bins are wider than 1,
 		// so each contains at least one integer. Lower bins contain at most one.
 		i := int32(0)
-		for lowerInt(i+1, shift)-lowerInt(i, shift) < 2 {
+		for binLowerBoundInt(i+1, shift)-binLowerBoundInt(i, shift) < 2 {
 			i++
 		}
-		t[shift] = cellMap{i, uint32(lowerInt(i, shift)) + 1, shift}
+		t[shift] = binIndexMap{i, uint32(binLowerBoundInt(i, shift)) + 1, shift}
 	}
 	return t
 }
 
-func cellMapOf(shift uint8, floats bool) cellMap {
+func binIndexMapOf(shift uint8, floats bool) binIndexMap {
 	switch {
 	case floats:
-		return cellMap{-1075 << maxScale >> shift, 0, shift}
+		return binIndexMap{-1075 << maxScale >> shift, 0, shift}
 	case shift > maxScale:
-		return cellMap{-1, 0, shift}
+		return binIndexMap{-1, 0, shift}
 	}
 	return integerCells[shift]
 }
 
-// cell returns the cell number of the bin with index i.
-func (c *cellMap) cell(i int32) uint32 {
+// cellOfIndex returns the cell number of the bin with index i.
+func (c *binIndexMap) cellOfIndex(i int32) uint32 {
 	if i >= c.firstIndex {
 		return c.firstCell + uint32(i-c.firstIndex)
 	}
-	return uint32(lowerInt(i+1, c.shift))
+	return uint32(binLowerBoundInt(i+1, c.shift))
 }
 
 // bin returns the bin index of a cell.
-func (c *cellMap) bin(cell uint32) int32 {
+func (c *binIndexMap) bin(cell uint32) int32 {
 	if cell >= c.firstCell {
 		return c.firstIndex + int32(cell-c.firstCell)
 	}
-	return indexOf(uint64(cell)) >> c.shift
+	return binIndexOf(uint64(cell)) >> c.shift
 }
 
-// toCells copies in to out, converting bin indexes to cell numbers.
-func (c *cellMap) toCells(out, in []bin) {
+// indexesToCells copies in to out, converting bin indexes to cell numbers.
+func (c *binIndexMap) indexesToCells(out, in []bin) {
 	out = out[:len(in)]
 	k := 0
 	for ; k < len(in) && in[k].index < c.firstIndex; k++ {
-		out[k] = bin{int32(c.cell(in[k].index)), in[k].count}
+		out[k] = bin{int32(c.cellOfIndex(in[k].index)), in[k].count}
 	}
 	// From here on, a cell number and its bin index differ by a constant.
 	copyWithOffset(out[k:], in[k:], int32(c.firstCell)-c.firstIndex)
 }
 
-// toBins copies in to out, converting cell numbers to bin indexes.
-func (c *cellMap) toBins(out, in []bin) {
+// cellsToIndexes copies in to out, converting cell numbers to bin indexes.
+func (c *binIndexMap) cellsToIndexes(out, in []bin) {
 	out = out[:len(in)]
 	k := 0
 	for ; k < len(in) && uint32(in[k].index) < c.firstCell; k++ {
@@ -84,8 +84,8 @@ func copyWithOffset(out, in []bin, offset int32) {
 	}
 }
 
-// cellOf returns the cell that contains the non-zero number v.
-func (c *cellMap) cellOf(v Number) uint32 {
+// cellOfValue returns the cell that contains the non-zero number v.
+func (c *binIndexMap) cellOfValue(v Number) uint32 {
 	i, _ := v.index()
-	return c.cell(i >> c.shift)
+	return c.cellOfIndex(i >> c.shift)
 }

@@ -4,30 +4,30 @@ import "math/bits"
 
 // check rejects a decoded sketch that no multiset of values could produce.
 func (d *decodedSketch) check() error {
-	s, n := &d.meta, d.numBins()
+	s, n := &d.metadata, d.numBins()
 	switch {
 	case n > MaxBins:
-		return corrupt("too many bins")
-	case s.binShift > s.capShift && (2*n <= MaxBins || s.count <= MaxBins):
+		return corruptError("too many bins")
+	case s.binShift > s.coarsestSourceShift && (2*n <= MaxBins || s.count <= MaxBins):
 		// A bin splits into at most two, so the next finer scale would have fitted.
-		return corrupt("scale too coarse")
+		return corruptError("scale too coarse")
 	case s.count == 0 && (s.hasFloats || s.inexactExtremes || s.binShift != s.precisionShift):
-		return corrupt("empty sketch has flags or a scale set")
-	case s.hasFloats && s.onlyIntegers():
-		return corrupt("sketch of integers is flagged as having floats")
-	case s.hasFloats && !(d.sides[negativeSide].binsArePossible() && d.sides[positiveSide].binsArePossible()):
-		return corrupt("a value is in a bin that contains no float64")
-	case !s.hasFloats && !s.sumIsImplied() && !d.sumFits():
+		return corruptError("empty sketch has flags or a scale set")
+	case s.hasFloats && s.isKnownToBeIntegers():
+		return corruptError("sketch of integers is flagged as having floats")
+	case s.hasFloats && !(d.binsBySign[negativeSide].hasValidBins() && d.binsBySign[positiveSide].hasValidBins()):
+		return corruptError("a value is in a bin that contains no float64")
+	case !s.hasFloats && !s.isSumImpliedByExtremes() && !d.isSumConsistent():
 		// A sum that is implied by the extremes always fits the bins, and needs no check.
-		return corrupt("sum does not fit the bins")
+		return corruptError("sum does not fit the bins")
 	}
 	return nil
 }
 
 func (d *decodedSketch) numBins() (n int) {
-	for side := range d.sides {
-		if p := &d.sides[side]; p.count > 0 {
-			_, between, high := p.splitOuterCells()
+	for side := range d.binsBySign {
+		if p := &d.binsBySign[side]; p.count > 0 {
+			_, between, high := p.splitOutermostCells()
 			n += 1 + len(between)
 			if high > 0 {
 				n++
@@ -37,12 +37,12 @@ func (d *decodedSketch) numBins() (n int) {
 	return n
 }
 
-// onlyIntegers reports whether the extremes and zeros account for all values, and are integers.
-func (s *Sketch) onlyIntegers() bool {
+// isKnownToBeIntegers reports whether the extremes and zeros account for all values, and are integers.
+func (s *Sketch) isKnownToBeIntegers() bool {
 	if s.inexactExtremes || s.min.isFloat || s.max.isFloat {
 		return false
 	}
-	others := s.count - s.zeros
+	others := s.count - s.zeroCount
 	if s.min.sign() != 0 {
 		others--
 	}
@@ -52,18 +52,18 @@ func (s *Sketch) onlyIntegers() bool {
 	return others == 0 || s.min == s.max
 }
 
-// binsArePossible reports whether each bin of a sketch with floats can contain a value. Some bins
+// hasValidBins reports whether each bin of a sketch with floats can contain a value. Some bins
 // of subnormal magnitudes contain no float64.
-func (p *encodedSide) binsArePossible() bool {
+func (p *decodedSignBins) hasValidBins() bool {
 	if p.count == 0 {
 		return true
 	}
 	some := func(cell uint32) (found, more bool) {
-		i := p.cells.bin(cell)
-		if i >= -1022<<maxScale>>p.cells.shift {
+		i := p.indexMap.bin(cell)
+		if i >= -1022<<maxScale>>p.indexMap.shift {
 			return true, false
 		}
-		lower, upper := binRange(i, p.cells.shift, false, true)
+		lower, upper := binRange(i, p.indexMap.shift, false, true)
 		return !upper.less(lower), true
 	}
 	found, more := some(p.low)
@@ -76,36 +76,38 @@ func (p *encodedSide) binsArePossible() bool {
 	if !found || !more {
 		return found
 	}
-	found, _ = some(p.low + p.span)
+	found, _ = some(p.low + p.cellSpan)
 	return found
 }
 
-// sumFits reports whether the sum of a sketch of integers is consistent with its bins and extremes.
+// isSumConsistent reports whether the sum of a sketch of integers is consistent with its bins and extremes.
 // Every sum between the minimum and the maximum possible one is attainable.
 //
 // A cheap lower estimate of the maximum settles most cases. The exact maximum is computed only for
 // sums close to it.
-func (d *decodedSketch) sumFits() bool { return d.sumWithin(false) || d.sumWithin(true) }
-
-// sumWithin reports whether the sum lies between the minimum and maximum that the bins allow.
-// Unless exact is set, it tests a narrower range that is cheaper to compute.
-func (d *decodedSketch) sumWithin(exact bool) bool {
-	var least, greatest int128
-	if p := &d.sides[positiveSide]; p.count > 0 {
-		least, greatest = d.meta.magnitudeSums(p, exact)
-	}
-	if p := &d.sides[negativeSide]; p.count > 0 {
-		l, g := d.meta.magnitudeSums(p, exact)
-		least, greatest = least.sub(g), greatest.sub(l)
-	}
-	return least.cmp(d.meta.sum) <= 0 && d.meta.sum.cmp(greatest) <= 0
+func (d *decodedSketch) isSumConsistent() bool {
+	return d.isSumWithinBinBounds(false) || d.isSumWithinBinBounds(true)
 }
 
-// magnitudeSums returns the minimum and maximum possible sum of the magnitudes of one sign. Unless
+// isSumWithinBinBounds reports whether the sum lies between the minimum and maximum that the bins allow.
+// Unless exact is set, it tests a narrower range that is cheaper to compute.
+func (d *decodedSketch) isSumWithinBinBounds(exact bool) bool {
+	var least, greatest int128
+	if p := &d.binsBySign[positiveSide]; p.count > 0 {
+		least, greatest = d.metadata.magnitudeSumBounds(p, exact)
+	}
+	if p := &d.binsBySign[negativeSide]; p.count > 0 {
+		l, g := d.metadata.magnitudeSumBounds(p, exact)
+		least, greatest = least.sub(g), greatest.sub(l)
+	}
+	return least.cmp(d.metadata.sum) <= 0 && d.metadata.sum.cmp(greatest) <= 0
+}
+
+// magnitudeSumBounds returns the minimum and maximum possible sum of the magnitudes of one sign. Unless
 // exact is set, greatest may be below the true maximum.
-func (s *Sketch) magnitudeSums(p *encodedSide, exact bool) (least, greatest int128) {
-	low, between, high := p.splitOuterCells()
-	least, greatest = p.cells.sumRange(between, exact)
+func (s *Sketch) magnitudeSumBounds(p *decodedSignBins, exact bool) (least, greatest int128) {
+	low, between, high := p.splitOutermostCells()
+	least, greatest = p.indexMap.sumRange(between, exact)
 
 	// The extremes clip the outermost bins. If they are exact, one value equals outer and one
 	// equals inner, wherever the others lie.
@@ -121,13 +123,13 @@ func (s *Sketch) magnitudeSums(p *encodedSide, exact bool) (least, greatest int1
 			isInner = 1
 		}
 	}
-	from, to := p.cells.integerRange(p.low)
+	from, to := p.indexMap.integerRange(p.low)
 	from, to = max(from, fewest), min(to, most)
 	greatest = greatest.add(mul128(to, low-isInner)).add(mul128(fewest, isInner))
 	if high > 0 {
 		least = least.add(mul128(from, low))
 		low = high
-		from, to = p.cells.integerRange(p.low + p.span)
+		from, to = p.indexMap.integerRange(p.low + p.cellSpan)
 		from, to = max(from, fewest), min(to, most)
 		greatest = greatest.add(mul128(to, high))
 	}
@@ -135,17 +137,17 @@ func (s *Sketch) magnitudeSums(p *encodedSide, exact bool) (least, greatest int1
 }
 
 // integerRange returns the smallest and largest magnitude in a cell of integers.
-func (c *cellMap) integerRange(cell uint32) (from, to uint64) {
+func (c *binIndexMap) integerRange(cell uint32) (from, to uint64) {
 	if cell < c.firstCell {
 		return uint64(cell), uint64(cell)
 	}
 	i := c.firstIndex + int32(cell-c.firstCell)
-	return lowerInt(i, c.shift) + 1, lowerInt(i+1, c.shift)
+	return binLowerBoundInt(i, c.shift) + 1, binLowerBoundInt(i+1, c.shift)
 }
 
 // sumRange returns the minimum and maximum possible sum of the integer magnitudes in bins, which
 // are numbered by cell. Unless exact is set, greatest may be below the true maximum.
-func (c *cellMap) sumRange(bins []bin, exact bool) (least, greatest int128) {
+func (c *binIndexMap) sumRange(bins []bin, exact bool) (least, greatest int128) {
 	for ; len(bins) > 0 && (uint32(bins[0].index) < c.firstCell || c.shift > maxScale); bins = bins[1:] {
 		from, to := c.integerRange(uint32(bins[0].index))
 		least = least.add(mul128(from, bins[0].count))
@@ -153,10 +155,10 @@ func (c *cellMap) sumRange(bins []bin, exact bool) (least, greatest int128) {
 	}
 	// From firstCell on, every bin bound lies between 1 and 2^63.
 	offset := uint32(c.firstIndex) - c.firstCell
-	lower, count := c.boundSum(bins, offset)
+	lower, count := c.sumOfLowerBounds(bins, offset)
 	least = least.add(lower).add(int128{0, count})
 	if exact {
-		upper, _ := c.boundSum(bins, offset+1)
+		upper, _ := c.sumOfLowerBounds(bins, offset+1)
 		return least, greatest.add(upper)
 	}
 	// A bin's upper bound exceeds its lower bound times 1 + (177/256) / 2^scale, because 177/256 <
@@ -170,9 +172,9 @@ func (c *cellMap) sumRange(bins []bin, exact bool) (least, greatest int128) {
 	return least, greatest.add(lower).add(upper).sub(int128{0, count})
 }
 
-// boundSum returns the sum of each value's lower bin bound, rounded down, and the number of values.
+// sumOfLowerBounds returns the sum of each value's lower bin bound, rounded down, and the number of values.
 // A bin's index is its cell number plus offset.
-func (c *cellMap) boundSum(bins []bin, offset uint32) (sum int128, count uint64) {
+func (c *binIndexMap) sumOfLowerBounds(bins []bin, offset uint32) (sum int128, count uint64) {
 	shift := c.shift & 31
 	for k := range bins {
 		x := &bins[k]

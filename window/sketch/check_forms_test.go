@@ -74,8 +74,8 @@ func TestCheck_RefusesOtherForms(t *testing.T) {
 // outermost cells.
 func payloadOf(s *Sketch) (bins []bin, low, high uint32) {
 	bins = slices.Clone(s.positive)
-	cells := cellMapOf(s.binShift, s.hasFloats)
-	cells.toCells(bins, s.positive)
+	cells := binIndexMapOf(s.binShift, s.hasFloats)
+	cells.indexesToCells(bins, s.positive)
 	last := len(bins) - 1
 	low, high = uint32(bins[0].index), uint32(bins[last].index)
 	bins[0].count--
@@ -94,7 +94,7 @@ func TestCheck_RefusesTooManyBins(t *testing.T) {
 				bins *[]bin
 			}{{positives, &s.positive}, {negatives, &s.negative}} {
 				for i := range side.n {
-					v := int64(lowerInt(20<<maxScale+i, 0)) + 1
+					v := int64(binLowerBoundInt(20<<maxScale+i, 0)) + 1
 					if side.bins == &s.negative {
 						v = -v
 					}
@@ -132,13 +132,13 @@ func TestCheck_RefusesTooManyBins(t *testing.T) {
 // lowest cell, and out of the counters.
 func TestMergeBinary_RefusesAGapThatWraps(t *testing.T) {
 	s := sketchOf(7, []int64{10_000, 20_000, 30_000})
-	c := cellMapOf(s.binShift, s.hasFloats)
-	span := c.cellOf(s.max) - c.cellOf(s.min)
+	c := binIndexMapOf(s.binShift, s.hasFloats)
+	span := c.cellOfValue(s.max) - c.cellOfValue(s.min)
 	m := newRiceModel(1, span)
 	for _, gap := range []uint64{uint64(span) + 1, 1 << 31, 1<<32 + 5, 1<<63 + 5, 1<<64 - 1, 1<<64 - 1000} {
 		var rice plainBits
 		rice.rice(gap, m.gap.k())
-		rice.rice(0, m.excessCount.k())
+		rice.rice(0, m.meanCountMinusOne.k())
 		b := appendChecksum(append(append(s.appendHeader([]byte{version}, 0), formatRice), rice.bytes()...), 0)
 		refused(t, "a gap that wraps", b)
 		if err := NewAccumulator(7).MergeBinary(b); !errors.Is(err, ErrCorrupt) {
@@ -189,10 +189,10 @@ func maxNumber(a, b Number) Number {
 func TestCheck_AllocatesNothingOnceWarm(t *testing.T) {
 	all := encoded(7, 8, 1000)
 	all = append(all, encoded(7, 2, 10000)...)
-	var buf buffers // what Check has from a pool, which may forget
+	var buf codecBuffers // what Check has from a pool, which may forget
 	round := func() {
 		for _, b := range all {
-			if err := buf.verifyAndCheck(b, &buf.scratch); err != nil {
+			if err := buf.verifyAndDecode(b, &buf.scratch); err != nil {
 				t.Fatal(err)
 			}
 		}

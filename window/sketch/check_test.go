@@ -65,8 +65,8 @@ func randomSketch(tb rapid.TB, r *rand.Rand) *Sketch {
 		s.inexactExtremes = true
 	}
 	if s.count > 0 && r.IntN(6) == 0 {
-		s.capShift = min(s.capShift+uint8(r.IntN(12)), maxScale-minScale)
-		s.coarsenBins(max(s.binShift, s.capShift))
+		s.coarsestSourceShift = min(s.coarsestSourceShift+uint8(r.IntN(12)), maxScale-minScale)
+		s.coarsenBins(max(s.binShift, s.coarsestSourceShift))
 	}
 	return s
 }
@@ -131,9 +131,9 @@ func inTheOtherPayload(s *Sketch) []byte {
 			b = append(b, part...)
 			continue
 		}
-		c := cellMapOf(s.binShift, s.hasFloats)
+		c := binIndexMapOf(s.binShift, s.hasFloats)
 		bins := make([]bin, len(source))
-		c.toCells(bins, source)
+		c.indexesToCells(bins, source)
 		last := len(bins) - 1
 		low, high := uint32(bins[0].index), uint32(bins[last].index)
 		bins[0].count--

@@ -16,24 +16,24 @@ const (
 	tagPacked  = 0x80
 )
 
-func isPacked(b []byte) bool { return len(b) > 0 && b[0]&tagPacked != 0 }
+func isPackedEncoding(b []byte) bool { return len(b) > 0 && b[0]&tagPacked != 0 }
 
-func isGeneral(b []byte) bool {
+func isGeneralCompactEncoding(b []byte) bool {
 	return len(b) > 0 && (b[0] == tagGeneral|version || b[0] == tagGeneral|layeredVersion)
 }
 
-// bodyOf returns the version and body of a general compact form, or of a standard encoding, whose
+// encodingBody returns the version and body of a general compact form, or of a standard encoding, whose
 // checksum it verifies.
-func bodyOf(b []byte) (v byte, body []byte, err error) {
-	if !isGeneral(b) {
+func encodingBody(b []byte) (v byte, body []byte, err error) {
+	if !isGeneralCompactEncoding(b) {
 		if body, err = verifiedBody(b); err != nil {
 			return 0, nil, err
 		}
 		return b[0], body, nil
 	}
 	v, body = b[0]&^tagGeneral, b[1:]
-	if len(body) < minBodySize || len(b)+checksumSize > maxSize(v) {
-		return 0, nil, corrupt("compact sketch is too short or too long")
+	if len(body) < minBodySize || len(b)+checksumSize > maxEncodedSize(v) {
+		return 0, nil, corruptError("compact sketch is too short or too long")
 	}
 	return v, body, nil
 }
@@ -46,7 +46,7 @@ func bodyOf(b []byte) (v byte, body []byte, err error) {
 // If b is already compact, it is copied. Otherwise its version and checksum are verified, but not
 // its contents; see Check. On error the result is dst and ErrCorrupt.
 func AppendCompact(dst, b []byte) ([]byte, error) {
-	if isPacked(b) || isGeneral(b) {
+	if isPackedEncoding(b) || isGeneralCompactEncoding(b) {
 		return append(dst, b...), nil
 	}
 	body, err := verifiedBody(b)
@@ -54,25 +54,25 @@ func AppendCompact(dst, b []byte) ([]byte, error) {
 		return dst, err
 	}
 	if isLayered(b) && body[0]&^flagPrecisionShift == 1<<flagLayersShift {
-		if out, ok := packBody(dst, body); ok {
+		if out, ok := appendPackedFromBody(dst, body); ok {
 			return out, nil
 		}
 	}
 	return append(append(dst, tagGeneral|b[0]), body...), nil
 }
 
-// packBody appends the packed form of a body with one layer and no ranges. It returns false if the
+// appendPackedFromBody appends the packed form of a body with one layer and no ranges. It returns false if the
 // body cannot be packed. That includes a body that Check rejects, which would expand to different
 // bytes.
-func packBody(dst, body []byte) ([]byte, bool) {
-	buf := pool.Get().(*buffers)
+func appendPackedFromBody(dst, body []byte) ([]byte, bool) {
+	buf := pool.Get().(*codecBuffers)
 	defer pool.Put(buf)
-	x, layer := &buf.sections, &buf.meta
+	x, layer := &buf.sections, &buf.metadata
 	defer x.release()
-	if x.split(body) != nil || len(x.list) != 1 || buf.readAndCheck(x.list[0].body, &buf.scratch) != nil {
+	if x.split(body) != nil || len(x.sections) != 1 || buf.decodeAndValidate(x.sections[0].body, &buf.scratch) != nil {
 		return dst, false
 	}
-	buf.bins = buf.sides[positiveSide].appendTo(buf.bins[:0])
+	buf.bins = buf.binsBySign[positiveSide].appendTo(buf.bins[:0])
 	return appendPacked(dst, layer, buf.bins, &x.sum)
 }
 
@@ -80,14 +80,14 @@ func packBody(dst, body []byte) ([]byte, bool) {
 // AppendCompact was given. A standard encoding is copied after its version and checksum
 // are verified. On error the result is dst and ErrCorrupt.
 func AppendExpanded(dst, compact []byte) ([]byte, error) {
-	if !isPacked(compact) {
-		v, body, err := bodyOf(compact)
+	if !isPackedEncoding(compact) {
+		v, body, err := encodingBody(compact)
 		if err != nil {
 			return dst, err
 		}
 		return appendChecksum(append(append(dst, v), body...), len(dst)), nil
 	}
-	buf := pool.Get().(*buffers)
+	buf := pool.Get().(*codecBuffers)
 	defer pool.Put(buf)
 	var p packedSketch
 	if !p.read(compact, &buf.scratch[1]) {
@@ -95,7 +95,7 @@ func AppendExpanded(dst, compact []byte) ([]byte, error) {
 	}
 	e := &buf.expanded
 	e.layers, e.sum = append(e.layers[:0], Sketch{}), exactSum{}
-	p.setLayerMeta(&e.layers[0])
+	p.setLayerMetadata(&e.layers[0])
 	e.layers[0].positive = coarsenBinsBy(p.bins, 0)
 	p.addSumTo(&e.sum)
 	s := Sketch{layerSet: e, precisionShift: p.precisionShift}
@@ -104,8 +104,8 @@ func AppendExpanded(dst, compact []byte) ([]byte, error) {
 
 // ReadCompactHeader is like ReadHeader, but also accepts the compact form.
 func ReadCompactHeader(b []byte) (Header, error) {
-	if !isPacked(b) {
-		v, body, err := bodyOf(b)
+	if !isPackedEncoding(b) {
+		v, body, err := encodingBody(b)
 		if err != nil {
 			return Header{}, err
 		}
@@ -116,7 +116,7 @@ func ReadCompactHeader(b []byte) (Header, error) {
 		return Header{}, errPacked
 	}
 	var layer Sketch
-	p.setLayerMeta(&layer)
+	p.setLayerMetadata(&layer)
 	h := layer.header()
 	h.Layered = true
 	return h, nil
@@ -125,14 +125,14 @@ func ReadCompactHeader(b []byte) (Header, error) {
 // CompactCount returns the number of values in a compact sketch or a standard encoding. It verifies
 // the checksum of a standard encoding, but may ignore everything after the count.
 func CompactCount(b []byte) (uint64, error) {
-	if isPacked(b) {
+	if isPackedEncoding(b) {
 		var p packedSketch
 		if _, ok := p.readCount(b); !ok {
 			return 0, errPacked
 		}
 		return p.count, nil
 	}
-	v, body, err := bodyOf(b)
+	v, body, err := encodingBody(b)
 	if err != nil {
 		return 0, err
 	}
@@ -141,11 +141,11 @@ func CompactCount(b []byte) (uint64, error) {
 		return h.Count, err
 	}
 	var s Sketch
-	r := reader{b: body}
+	r := byteReader{b: body}
 	s.readFlags(&r)
 	count := r.uvarint()
 	if count > maxTotal {
-		return 0, corrupt("count too large")
+		return 0, corruptError("count too large")
 	}
 	return count, r.err()
 }
@@ -153,26 +153,26 @@ func CompactCount(b []byte) (uint64, error) {
 // MergeCompact is like MergeBinary, but also accepts the compact form. On error the accumulator is
 // unchanged. It keeps no reference to b.
 func (a *Accumulator) MergeCompact(b []byte) error {
-	if !isPacked(b) {
-		v, body, err := bodyOf(b)
+	if !isPackedEncoding(b) {
+		v, body, err := encodingBody(b)
 		if err != nil {
 			return err
 		}
-		return a.mergeBody(v, body)
+		return a.mergeEncodedBody(v, body)
 	}
 	var p packedSketch
 	if !p.read(b, &a.scratch[0]) {
 		return errPacked
 	}
-	if p.precisionShift != a.meta.precisionShift {
-		return fmt.Errorf("%w: %d, want %d", ErrPrecision, maxScale-p.precisionShift, a.meta.Precision())
+	if p.precisionShift != a.metadata.precisionShift {
+		return fmt.Errorf("%w: %d, want %d", ErrPrecision, maxScale-p.precisionShift, a.metadata.Precision())
 	}
 	var head Sketch
-	p.setLayerMeta(&head)
+	p.setLayerMetadata(&head)
 	e := a.mutableLayers()
 	layer := e.layer(p.binShift)
-	layer.mergeMeta(&head)
-	layer.sides[positiveSide].addBins(p.bins, layer.meta.binShift-p.binShift)
+	layer.mergeMetadata(&head)
+	layer.binsBySign[positiveSide].addBins(p.bins, layer.metadata.binShift-p.binShift)
 	e.count += p.count
 	p.addSumTo(&e.sum)
 	return nil

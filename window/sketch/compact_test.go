@@ -147,7 +147,7 @@ func TestCompact_EqualsStandardForNativeHistograms(t *testing.T) {
 		for range 1 + r.IntN(3) {
 			s := randomNative(t, r, scale, precision)
 			parts = append(parts, s)
-			packed, all = packed+boolToInt(isPacked(mustCompact(t, encode(s)))), all+1
+			packed, all = packed+boolToInt(isPackedEncoding(mustCompact(t, encode(s)))), all+1
 		}
 		checkCompactMerge(t, fmt.Sprint("seed ", seed), parts)
 	}
@@ -215,7 +215,7 @@ func checkArbitraryCompact(t *testing.T, b []byte) {
 		if again, err := AppendExpanded(nil, mustCompact(t, expanded)); err != nil || !bytes.Equal(again, expanded) {
 			t.Fatalf("%x comes back from its compact form as %x, %v", expanded, again, err)
 		}
-		if _, err := Check(expanded); err != nil && isPacked(b) {
+		if _, err := Check(expanded); err != nil && isPackedEncoding(b) {
 			t.Fatalf("%x expands to %x: %v", b, expanded, err)
 		}
 	}

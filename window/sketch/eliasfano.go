@@ -29,19 +29,19 @@ const (
 	maxTail = 16
 )
 
-// tail holds the outermost values of one side, from the outside in.
-type tail [maxTail]uint32
+// outermostValues holds the outermost values of one side, from the outside in.
+type outermostValues [maxTail]uint32
 
-// tailLength returns how many of n values on each side are written as gaps.
-func tailLength(n int) int { return min(n/32, maxTail) }
+// tailValueCount returns how many of n values on each side are written as gaps.
+func tailValueCount(n int) int { return min(n/32, maxTail) }
 
-// tailGap returns the expected size of the first gap of a tail, which seeds the Rice parameter.
-func tailGap(span uint32) runningMean { return runningMean(span) >> 2 }
+// expectedTailGap returns the expected size of the first gap of a tail, which seeds the Rice parameter.
+func expectedTailGap(span uint32) runningMean { return runningMean(span) >> 2 }
 
-// lowBits chooses the number l of low bits for n values within span: the smallest for which one
+// chooseLowBitCount chooses the number l of low bits for n values within span: the smallest for which one
 // more bit would not shorten the payload. It also returns the sizes in bytes of the low bits and of
 // the bitmap.
-func lowBits(n int, span uint32) (l uint, low, high int) {
+func chooseLowBitCount(n int, span uint32) (l uint, low, high int) {
 	low, high = 0, (n+int(span)+7)/8
 	for {
 		lower, higher := (n*int(l+1)+7)/8, (n+int(span>>(l+1))+7)/8
@@ -54,11 +54,11 @@ func lowBits(n int, span uint32) (l uint, low, high int) {
 
 // eliasFanoPlan holds the parameters and sizes of an Elias-Fano payload before it is written.
 type eliasFanoPlan struct {
-	n                         int  // number of values between the two tails
-	t                         int  // number of values in each tail
-	lowTail, highTail         tail // cell numbers of the lower and upper tail
-	low, high                 uint32
-	first, last               uint32 // bounds of the cell numbers between the tails
+	n                         int             // number of values between the two tails
+	t                         int             // number of values in each tail
+	lowTail, highTail         outermostValues // cell numbers of the lower and upper tail
+	low, highestCell          uint32
+	firstCell, lastCell       uint32 // bounds of the cell numbers between the tails
 	l                         uint
 	lowBitsBytes, bitmapBytes int // sizes in bytes of the low bits and of the bitmap
 	sizeBytes                 int // size in bytes of the whole payload
@@ -66,69 +66,69 @@ type eliasFanoPlan struct {
 
 // planEliasFano computes the parameters and the size of the payload for count values.
 func planEliasFano(bins []bin, count int, low, span uint32) (p eliasFanoPlan) {
-	p.t = tailLength(count)
+	p.t = tailValueCount(count)
 	p.n = count - 2*p.t
-	p.low, p.high = low, low+span
-	p.first, p.last = p.low, p.high
+	p.low, p.highestCell = low, low+span
+	p.firstCell, p.lastCell = p.low, p.highestCell
 	if p.t > 0 {
 		gapBits := uint(0)
-		gap := tailGap(span)
+		gap := expectedTailGap(span)
 		for k, at := 0, 0; k < p.t; at++ {
 			for end := k + int(min(bins[at].count, uint64(p.t-k))); k < end; k++ {
 				v := uint32(bins[at].index)
-				gapBits += riceLength(uint64(v-p.first), gap.k())
-				gap = gap.next(uint64(v - p.first))
-				p.first, p.lowTail[k] = v, v
+				gapBits += riceLength(uint64(v-p.firstCell), gap.k())
+				gap = gap.next(uint64(v - p.firstCell))
+				p.firstCell, p.lowTail[k] = v, v
 			}
 		}
-		gap = tailGap(span)
+		gap = expectedTailGap(span)
 		for k, at := 0, len(bins)-1; k < p.t; at-- {
 			for end := k + int(min(bins[at].count, uint64(p.t-k))); k < end; k++ {
 				v := uint32(bins[at].index)
-				gapBits += riceLength(uint64(p.last-v), gap.k())
-				gap = gap.next(uint64(p.last - v))
-				p.last, p.highTail[k] = v, v
+				gapBits += riceLength(uint64(p.lastCell-v), gap.k())
+				gap = gap.next(uint64(p.lastCell - v))
+				p.lastCell, p.highTail[k] = v, v
 			}
 		}
 		p.sizeBytes = int(gapBits+7) / 8
 	}
-	p.l, p.lowBitsBytes, p.bitmapBytes = lowBits(p.n, p.last-p.first)
+	p.l, p.lowBitsBytes, p.bitmapBytes = chooseLowBitCount(p.n, p.lastCell-p.firstCell)
 	p.sizeBytes += p.lowBitsBytes + p.bitmapBytes
 	return p
 }
 
 // append writes the planned payload to b. It modifies bins.
-func (p *eliasFanoPlan) append(b []byte, bins []bin, tmp *scratch) []byte {
+func (p *eliasFanoPlan) append(b []byte, bins []bin, tmp *scratchBuffers) []byte {
 	b = slices.Grow(b, p.sizeBytes+8) // 8 spare bytes, because whole words are stored
 	if p.t > 0 {
 		w := bitWriter{b: b}
-		writeTail(&w, p.lowTail[:p.t], p.low, p.high)
+		writeTailValues(&w, p.lowTail[:p.t], p.low, p.highestCell)
 		// Only distances are written, so complement the upper tail to make it ascend.
 		for k := range p.highTail[:p.t] {
 			p.highTail[k] = ^p.highTail[k]
 		}
-		writeTail(&w, p.highTail[:p.t], ^p.high, ^p.low)
+		writeTailValues(&w, p.highTail[:p.t], ^p.highestCell, ^p.low)
 		b = w.flush()
-		bins = removeTails(bins, uint64(p.t))
+		bins = removeTailValues(bins, uint64(p.t))
 	}
 	if p.l > 0 {
-		b = appendLowBits(b, bins, p.first, p.l)
+		b = appendLowBits(b, bins, p.firstCell, p.l)
 	}
-	return appendBitmap(b, bins, p.first, p.l, p.bitmapBytes, tmp)
+	return appendBitmap(b, bins, p.firstCell, p.l, p.bitmapBytes, tmp)
 }
 
-// writeTail writes the gaps between ascending values, starting from low.
-func writeTail(w *bitWriter, values []uint32, low, high uint32) {
-	gap := tailGap(high - low)
+// writeTailValues writes the gaps between ascending values, starting from low.
+func writeTailValues(w *bitWriter, values []uint32, low, high uint32) {
+	gap := expectedTailGap(high - low)
 	for _, v := range values {
-		w.rice(uint64(v-low), gap.k())
+		w.writeRice(uint64(v-low), gap.k())
 		gap = gap.next(uint64(v - low))
 		low = v
 	}
 }
 
-// removeTails removes the t lowest and the t highest values from bins.
-func removeTails(bins []bin, t uint64) []bin {
+// removeTailValues removes the t lowest and the t highest values from bins.
+func removeTailValues(bins []bin, t uint64) []bin {
 	n := t
 	for ; n >= bins[0].count; bins = bins[1:] {
 		n -= bins[0].count
@@ -165,14 +165,14 @@ func appendLowBits(b []byte, bins []bin, low uint32, l uint) []byte {
 }
 
 // appendBitmap appends the bitmap that encodes the high bits of each value's distance from low.
-func appendBitmap(b []byte, bins []bin, low uint32, l uint, size int, tmp *scratch) []byte {
-	n := size/8 + 2 // setRuns also stores the word after the last one
+func appendBitmap(b []byte, bins []bin, low uint32, l uint, size int, tmp *scratchBuffers) []byte {
+	n := size/8 + 2 // setBitmapRuns also stores the word after the last one
 	if cap(tmp.words) < n {
 		tmp.words = make([]uint64, n)
 	}
 	words := tmp.words[:n]
 	clear(words)
-	setRuns(words, bins, low, l)
+	setBitmapRuns(words, bins, low, l)
 	b = slices.Grow(b, size+8)
 	end := len(b) + size
 	for _, word := range words[:(size+7)/8] {
@@ -181,9 +181,9 @@ func appendBitmap(b []byte, bins []bin, low uint32, l uint, size int, tmp *scrat
 	return b[:end]
 }
 
-// setRuns sets the bitmap's one bits, a run for each bin. It stores the current word after every
+// setBitmapRuns sets the bitmap's one bits, a run for each bin. It stores the current word after every
 // run, which avoids a branch on whether the next run starts in another word.
-func setRuns(words []uint64, bins []bin, low uint32, l uint) {
+func setBitmapRuns(words []uint64, bins []bin, low uint32, l uint) {
 	word, k, at := uint64(0), uint64(0), uint64(0) // word holds the bits of words[at]
 	for i := range bins {
 		bit, n := uint64((uint32(bins[i].index)-low)>>(l&31))+k, bins[i].count
@@ -211,22 +211,22 @@ func setRuns(words []uint64, bins []bin, low uint32, l uint) {
 // lie within the outermost cells, occupy at most MaxBins bins, and were encoded canonically. If
 // merging is set, the values between the tails are left as a list or a bitmap instead of being
 // grouped into bins, which is faster.
-func (p *encodedSide) readEliasFano(tmp *scratch, b []byte, merging bool) (rest []byte, ok bool) {
-	count, low, high := int(p.count-2), p.low, p.low+p.span
+func (p *decodedSignBins) readEliasFano(tmp *scratchBuffers, b []byte, merging bool) (rest []byte, ok bool) {
+	count, low, high := int(p.count-2), p.low, p.low+p.cellSpan
 	bins := tmp.sizedBins(min(count, MaxBins))
-	t := tailLength(count)
+	t := tailValueCount(count)
 	n := count - 2*t
-	var highs tail
+	var highs outermostValues
 	used := 0 // number of elements of bins that are filled
 	if t > 0 {
-		var lows tail
-		if b, ok = readTails(lows[:t], highs[:t], b, low, high); !ok {
+		var lows outermostValues
+		if b, ok = readTailValues(lows[:t], highs[:t], b, low, high); !ok {
 			return nil, false
 		}
 		low, high = lows[t-1], highs[t-1]
-		used = len(appendValues(bins[:0], lows[:t]))
+		used = len(appendValuesAsBins(bins[:0], lows[:t]))
 	}
-	l, lower, bitmap := lowBits(n, high-low)
+	l, lower, bitmap := chooseLowBitCount(n, high-low)
 	if lower+bitmap > len(b) {
 		return nil, false
 	}
@@ -237,14 +237,14 @@ func (p *encodedSide) readEliasFano(tmp *scratch, b []byte, merging bool) (rest 
 		return nil, false
 	case l == 0 && !merging:
 		// There are no low bits, as in most sketches of a thousand values.
-		used, ok = readRuns(bins, used, set, n, low, high)
+		used, ok = readBitmapAsBins(bins, used, set, n, low, high)
 	case l == 0:
-		p.bitmap, p.first, p.cellsLeft = set, low, high-low+1
+		p.eliasFanoBitmap, p.firstBitmapCell, p.cellsLeft = set, low, high-low+1
 		ok = isValidBitmap(set, n, high-low)
 	default:
 		values := resizeValues(&tmp.values, n)
 		if ok = readBitmap(values, set); ok && merging {
-			p.values, ok = values, addLowBits(values, b, l, low, high)
+			p.ungroupedCells, ok = values, addLowBits(values, b, l, low, high)
 		} else if ok {
 			used, ok = readLowBits(bins, used, values, b, l, low, high)
 		}
@@ -280,24 +280,24 @@ func isValidBitmap(bitmap []byte, n int, span uint32) bool {
 	for ; len(bitmap) >= 8; bitmap = bitmap[8:] {
 		n -= bits.OnesCount64(binary.LittleEndian.Uint64(bitmap))
 	}
-	return n == bits.OnesCount64(lastWord(bitmap)) && greatest <= int(span)
+	return n == bits.OnesCount64(loadPartialWord(bitmap)) && greatest <= int(span)
 }
 
-// appendValues appends sorted values as bins.
-func appendValues(bins []bin, values []uint32) []bin {
+// appendValuesAsBins appends sorted values as bins.
+func appendValuesAsBins(bins []bin, values []uint32) []bin {
 	for _, v := range values {
 		bins = addBin(bins, bin{int32(v), 1})
 	}
 	return bins
 }
 
-// readTails decodes the lower and upper tail, and returns the rest of b.
-func readTails(lows, highs []uint32, b []byte, low, high uint32) (rest []byte, ok bool) {
+// readTailValues decodes the lower and upper tail, and returns the rest of b.
+func readTailValues(lows, highs []uint32, b []byte, low, high uint32) (rest []byte, ok bool) {
 	r := bitReader{b: b}
-	start := tailGap(high - low)
+	start := expectedTailGap(high - low)
 	gap := start
 	for k := range lows {
-		v := r.rice(gap.k())
+		v := r.readRice(gap.k())
 		gap = gap.next(v)
 		if v > uint64(high-low) {
 			return nil, false
@@ -307,7 +307,7 @@ func readTails(lows, highs []uint32, b []byte, low, high uint32) (rest []byte, o
 	}
 	gap = start
 	for k := range highs {
-		v := r.rice(gap.k())
+		v := r.readRice(gap.k())
 		gap = gap.next(v)
 		if v > uint64(high-low) {
 			return nil, false
@@ -315,14 +315,14 @@ func readTails(lows, highs []uint32, b []byte, low, high uint32) (rest []byte, o
 		high -= uint32(v)
 		highs[k] = high
 	}
-	return r.rest()
+	return r.remainingBytes()
 }
 
-// readRuns decodes a bitmap of n values between low and high, and appends them to bins[:used],
+// readBitmapAsBins decodes a bitmap of n values between low and high, and appends them to bins[:used],
 // whose last bin is in cell low. Each run of one bits is a bin, and the number of zero bits before
 // it is its cell. The starts and ends of a word's runs are kept in two masks, so that decoding one
 // run does not depend on the previous one.
-func readRuns(bins []bin, used int, bitmap []byte, n int, low, high uint32) (int, bool) {
+func readBitmapAsBins(bins []bin, used int, bitmap []byte, n int, low, high uint32) (int, bool) {
 	left := uint64(n)
 	joins := uint64(0) // 1 if a run at the start of the word continues the last bin
 	if used > 0 {
@@ -330,7 +330,7 @@ func readRuns(bins []bin, used int, bitmap []byte, n int, low, high uint32) (int
 	}
 	for at := low; len(bitmap) > 0; at += 64 {
 		var word uint64
-		word, bitmap = nextWord(bitmap)
+		word, bitmap = loadWord(bitmap)
 		starts, ends := word&^(word<<1), word&^(word>>1)
 		joins &= word
 		from, before := used-int(joins), uint64(0)
@@ -363,17 +363,17 @@ func readRuns(bins []bin, used int, bitmap []byte, n int, low, high uint32) (int
 	return used, left == 0 && used > 0 && uint32(bins[used-1].index) <= high
 }
 
-// nextWord returns the first eight bytes of b as a word, padded with zeros if b is shorter, and the
+// loadWord returns the first eight bytes of b as a word, padded with zeros if b is shorter, and the
 // rest of b.
-func nextWord(b []byte) (word uint64, rest []byte) {
+func loadWord(b []byte) (word uint64, rest []byte) {
 	if len(b) >= 8 {
 		return binary.LittleEndian.Uint64(b), b[8:]
 	}
-	return lastWord(b), nil
+	return loadPartialWord(b), nil
 }
 
-// lastWord returns fewer than eight bytes as a word.
-func lastWord(b []byte) (word uint64) {
+// loadPartialWord returns fewer than eight bytes as a word.
+func loadPartialWord(b []byte) (word uint64) {
 	for k, x := range b {
 		word |= uint64(x) << (8 * k & 63)
 	}
@@ -385,7 +385,7 @@ func lastWord(b []byte) (word uint64) {
 func readBitmap(values []uint32, bitmap []byte) bool {
 	for at := uint32(0); len(bitmap) > 0; {
 		var word uint64
-		word, bitmap = nextWord(bitmap)
+		word, bitmap = loadWord(bitmap)
 		n := bits.OnesCount64(word)
 		if n > len(values) {
 			return false
@@ -452,5 +452,5 @@ func loadBits(b []byte, bit uint) uint64 {
 	if at := bit >> 3; at+8 <= uint(len(b)) {
 		return binary.LittleEndian.Uint64(b[at:]) >> (bit & 7)
 	}
-	return lastWord(b[bit>>3:]) >> (bit & 7)
+	return loadPartialWord(b[bit>>3:]) >> (bit & 7)
 }

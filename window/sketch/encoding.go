@@ -7,22 +7,22 @@ import (
 	"sync"
 )
 
-// buffers is the pooled working memory for encoding and decoding.
-type buffers struct {
+// codecBuffers is the pooled working memory for encoding and decoding.
+type codecBuffers struct {
 	decodedSketch
-	scratch  [2]scratch
+	scratch  [2]scratchBuffers
 	sections layeredSections
 
 	bins     []bin    // the bins of a sketch that is being packed
 	expanded layerSet // the layer of a packed sketch that is being expanded
 }
 
-var pool = sync.Pool{New: func() any { return new(buffers) }}
+var pool = sync.Pool{New: func() any { return new(codecBuffers) }}
 
 // AppendBinary appends the encoded sketch to b. The bytes depend only on the values and the
 // precision, and end in a checksum. The error is always nil.
 func (s *Sketch) AppendBinary(b []byte) ([]byte, error) {
-	buf := pool.Get().(*buffers)
+	buf := pool.Get().(*codecBuffers)
 	defer pool.Put(buf)
 	if s.layerSet != nil {
 		return appendChecksum(s.appendLayered(append(b, layeredVersion), &buf.scratch[0]), len(b)), nil
@@ -31,11 +31,11 @@ func (s *Sketch) AppendBinary(b []byte) ([]byte, error) {
 }
 
 // appendBody appends the base in encoding version 1, without the version byte and checksum.
-func (s *Sketch) appendBody(b []byte, tmp *scratch) []byte {
+func (s *Sketch) appendBody(b []byte, tmp *scratchBuffers) []byte {
 	negatives := totalCount(s.negative)
 	b = s.appendHeader(b, negatives)
-	b = s.appendSide(b, true, s.negative, negatives, tmp)
-	return s.appendSide(b, false, s.positive, s.count-s.zeros-negatives, tmp)
+	b = s.appendBinsOfSign(b, true, s.negative, negatives, tmp)
+	return s.appendBinsOfSign(b, false, s.positive, s.count-s.zeroCount-negatives, tmp)
 }
 
 // appendChecksum appends the CRC-32C of b[start:].
@@ -43,8 +43,8 @@ func appendChecksum(b []byte, start int) []byte {
 	return binary.LittleEndian.AppendUint32(b, crc32.Checksum(b[start:], castagnoli))
 }
 
-// maxSize returns the maximum size in bytes of an encoding of version v.
-func maxSize(v byte) int {
+// maxEncodedSize returns the maximum size in bytes of an encoding of version v.
+func maxEncodedSize(v byte) int {
 	if v == layeredVersion {
 		return maxLayeredSize
 	}
@@ -56,15 +56,15 @@ func maxSize(v byte) int {
 func verifiedBody(b []byte) ([]byte, error) {
 	switch {
 	case len(b) < minBodySize+1+checksumSize:
-		return nil, corrupt("too short")
-	case len(b) > maxSize(b[0]):
-		return nil, corrupt("too long")
+		return nil, corruptError("too short")
+	case len(b) > maxEncodedSize(b[0]):
+		return nil, corruptError("too long")
 	case b[0] != version && b[0] != layeredVersion:
 		return nil, fmt.Errorf("%w: unknown version %d", ErrCorrupt, b[0])
 	}
 	end := len(b) - checksumSize
 	if crc32.Checksum(b[:end], castagnoli) != binary.LittleEndian.Uint32(b[end:]) {
-		return nil, corrupt("wrong checksum")
+		return nil, corruptError("wrong checksum")
 	}
 	return b[1:end], nil
 }
@@ -76,12 +76,12 @@ func (s *Sketch) MarshalBinary() ([]byte, error) { return s.AppendBinary(nil) }
 // could have produced. For any others it returns ErrCorrupt and leaves the sketch unchanged. It
 // keeps no reference to b.
 func (s *Sketch) UnmarshalBinary(b []byte) error {
-	buf := pool.Get().(*buffers)
+	buf := pool.Get().(*codecBuffers)
 	defer pool.Put(buf)
 	if isLayered(b) {
 		return s.unmarshalLayered(b, buf)
 	}
-	if err := buf.verifyAndCheck(b, &buf.scratch); err != nil {
+	if err := buf.verifyAndDecode(b, &buf.scratch); err != nil {
 		return err
 	}
 	buf.copyTo(s)
@@ -90,15 +90,15 @@ func (s *Sketch) UnmarshalBinary(b []byte) error {
 
 // Check validates an encoded sketch as UnmarshalBinary does, and returns its header or ErrCorrupt.
 func Check(b []byte) (Header, error) {
-	buf := pool.Get().(*buffers)
+	buf := pool.Get().(*codecBuffers)
 	defer pool.Put(buf)
 	if isLayered(b) {
-		return buf.checkLayered(b, func(section) {})
+		return buf.checkLayered(b, func(encodedSection) {})
 	}
-	if err := buf.verifyAndCheck(b, &buf.scratch); err != nil {
+	if err := buf.verifyAndDecode(b, &buf.scratch); err != nil {
 		return Header{}, err
 	}
-	return buf.meta.header(), nil
+	return buf.metadata.header(), nil
 }
 
 // Indexes for arrays that have one element per sign.
@@ -109,77 +109,77 @@ const (
 
 // decodedSketch is the result of decoding one sketch or layer.
 type decodedSketch struct {
-	meta  Sketch         // count, extremes, sum and scales; its bins are unused
-	sides [2]encodedSide // indexed by negativeSide and positiveSide; count is 0 for a sign without values
+	metadata   Sketch             // count, extremes, sum and scales; its bins are unused
+	binsBySign [2]decodedSignBins // indexed by negativeSide and positiveSide; count is 0 for a sign without values
 }
 
 // copyTo overwrites s with the decoded and validated sketch, and reuses the memory of s.
 func (d *decodedSketch) copyTo(s *Sketch) {
 	negative, positive := s.negative[:0], s.positive[:0]
-	*s = d.meta
-	s.negative, s.positive = d.sides[negativeSide].appendTo(negative), d.sides[positiveSide].appendTo(positive)
+	*s = d.metadata
+	s.negative, s.positive = d.binsBySign[negativeSide].appendTo(negative), d.binsBySign[positiveSide].appendTo(positive)
 }
 
 // release drops the references to bitmaps, which point into the caller's encoded bytes.
 func (d *decodedSketch) release() {
-	for side := range d.sides {
-		d.sides[side].bitmap = nil
+	for side := range d.binsBySign {
+		d.binsBySign[side].eliasFanoBitmap = nil
 	}
 }
 
-// verifyAndCheck is like readAndCheck for a complete encoding of version 1, with its checksum.
-func (d *decodedSketch) verifyAndCheck(b []byte, tmp *[2]scratch) error {
+// verifyAndDecode is like decodeAndValidate for a complete encoding of version 1, with its checksum.
+func (d *decodedSketch) verifyAndDecode(b []byte, tmp *[2]scratchBuffers) error {
 	body, err := verifiedBody(b)
 	if err != nil {
 		return err
 	}
-	return d.readAndCheck(body, tmp)
+	return d.decodeAndValidate(body, tmp)
 }
 
 // read decodes a body, and stores its bins in tmp. It rejects non-canonical fields and codes, but
 // does not check the choice of payload or the consistency of the bins with the header. If merging
-// is set, values need not be grouped into bins; see encodedSide.
-func (d *decodedSketch) read(b []byte, tmp *[2]scratch, merging bool) error {
-	d.meta = Sketch{}
-	rest, negatives, err := d.meta.readHeader(b)
+// is set, values need not be grouped into bins; see decodedSignBins.
+func (d *decodedSketch) read(b []byte, tmp *[2]scratchBuffers, merging bool) error {
+	d.metadata = Sketch{}
+	rest, negatives, err := d.metadata.readHeader(b)
 	if err != nil {
 		return err
 	}
-	counts := [2]uint64{negatives, d.meta.count - d.meta.zeros - negatives}
+	counts := [2]uint64{negatives, d.metadata.count - d.metadata.zeroCount - negatives}
 	for side, n := range counts {
-		p := &d.sides[side]
+		p := &d.binsBySign[side]
 		if n == 0 {
 			p.count, p.bins = 0, nil
 			continue
 		}
-		if rest, err = d.meta.readSide(p, rest, side == negativeSide, n, &tmp[side], merging); err != nil {
+		if rest, err = d.metadata.readBinsOfSign(p, rest, side == negativeSide, n, &tmp[side], merging); err != nil {
 			return err
 		}
 	}
 	if len(rest) > 0 {
-		return corrupt("trailing bytes")
+		return corruptError("trailing bytes")
 	}
 	return nil
 }
 
-// readAndCheck decodes b, and rejects it unless AppendBinary would produce these bytes for some
+// decodeAndValidate decodes b, and rejects it unless AppendBinary would produce these bytes for some
 // values.
 //
 // Bytes that decode may still be non-canonical. Each header field and payload code has one valid
 // form, and read rejects the others. An Elias-Fano payload is determined by its bins, except for
 // the padding. That leaves the choice of payload and the layout of frames, which
-// encodedSide.hasCanonicalPayload checks. TestCheck_EqualsEncodingAgain compares this function with
+// decodedSignBins.hasCanonicalPayload checks. TestCheck_EqualsEncodingAgain compares this function with
 // re-encoding.
-func (d *decodedSketch) readAndCheck(b []byte, tmp *[2]scratch) error {
+func (d *decodedSketch) decodeAndValidate(b []byte, tmp *[2]scratchBuffers) error {
 	if err := d.read(b, tmp, false); err != nil {
 		return err
 	}
 	if err := d.check(); err != nil {
 		return err
 	}
-	for side := range d.sides {
-		if p := &d.sides[side]; p.count > 2 && p.span > 0 && !p.hasCanonicalPayload(&tmp[side]) {
-			return corrupt("payload format is not the canonical one for these bins")
+	for side := range d.binsBySign {
+		if p := &d.binsBySign[side]; p.count > 2 && p.cellSpan > 0 && !p.hasCanonicalPayload(&tmp[side]) {
+			return corruptError("payload format is not the canonical one for these bins")
 		}
 	}
 	return nil

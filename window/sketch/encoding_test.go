@@ -254,7 +254,7 @@ func plausible(tb testing.TB, what string, s *Sketch) {
 			last = b.Lower
 		}
 	}
-	if n != s.Count() || s.numBaseBins() > MaxBins {
+	if n != s.Count() || s.numUnlayeredBins() > MaxBins {
 		tb.Fatalf("%s: %d values in %d bins, want %d", what, n, s.NumBins(), s.Count())
 	}
 	for _, q := range []float64{0, 0.01, 0.5, 0.9, 1} {
@@ -287,7 +287,7 @@ func TestDecode_RefusesWhatNoValuesLeadTo(t *testing.T) {
 	f("a minimum in no bin", func(s *Sketch) { s.min = Int(3) }, 10, 50, 90)
 	f("a maximum in no bin", func(s *Sketch) { s.max = Int(3000) }, 10, 50, 90)
 	f("more than all values", func(s *Sketch) { s.count = maxTotal + 1; s.sum = signedProduct(10, s.count) }, 10, 50, 90)
-	f("no zero behind a minimum of zero", func(s *Sketch) { s.zeros = 0 }, 0, 50, 90)
+	f("no zero behind a minimum of zero", func(s *Sketch) { s.zeroCount = 0 }, 0, 50, 90)
 	f("an empty sketch with properties", func(s *Sketch) { s.inexactExtremes = true })
 }
 
@@ -317,7 +317,7 @@ func TestReadHeader_RefusesASumThatTheExtremesForbid(t *testing.T) {
 // everyBin has a value in each of n neighbouring bins of scale 7.
 func everyBin(n int32) (vs []int64) {
 	for i := range n {
-		vs = append(vs, int64(lowerInt(20<<DefaultPrecision+i, maxScale-DefaultPrecision))+1)
+		vs = append(vs, int64(binLowerBoundInt(20<<DefaultPrecision+i, maxScale-DefaultPrecision))+1)
 	}
 	return vs
 }
@@ -346,7 +346,7 @@ func TestEncodedSize_Worst(t *testing.T) {
 	s, r := New(8), rand.New(rand.NewPCG(1, 1))
 	for i := range int32(MaxBins) {
 		count := uint64(1) << (i % 2 * r.Int32N(50))
-		s.AddIntN(int64(lowerInt(20<<maxScale+2*i, 0))+1, count)
+		s.AddIntN(int64(binLowerBoundInt(20<<maxScale+2*i, 0))+1, count)
 	}
 	if n := len(encode(s)); n > MaxEncodedSize/2 {
 		t.Errorf("%d bins of any count take %d bytes, want at most half of MaxEncodedSize", s.NumBins(), n)

@@ -6,17 +6,17 @@ package sketch
 type Ensemble struct {
 	numParts int
 	partAt   func(i int) *Sketch
-	meta     mergedMeta
+	metadata mergedMetadata
 	all      *Accumulator
 
-	leftOut        *Sketch      // the part that the last Without call excluded
-	removed        bool         // leftOut is currently subtracted from all
-	fullMeta       Sketch       // all.meta from before the subtraction
-	exceedsMaxBins bool         // all has more than MaxBins bins
-	others         *Accumulator // holds the result when all cannot be returned directly
+	excludedPart              *Sketch      // the part that the last Without call excluded
+	excludedIsSubtracted      bool         // leftOut is currently subtracted from all
+	metadataBeforeSubtraction Sketch       // all.meta from before the subtraction
+	exceedsMaxBins            bool         // all has more than MaxBins bins
+	mergeOfOthers             *Accumulator // holds the result when all cannot be returned directly
 
-	precision   int
-	complements []complement // the cached merges of withoutLayered
+	precision         int
+	cachedComplements []mergeExcludingRange // the cached merges of mergeWithoutPartLayered
 }
 
 // NewEnsemble returns the ensemble of the parts. It keeps them, so they must not be modified. Their
@@ -28,12 +28,12 @@ func NewEnsemble(precision int, parts []*Sketch) *Ensemble {
 // EnsembleOf is like NewEnsemble for parts that are produced on demand. part returns the i-th part,
 // and may overwrite it in the next call.
 func EnsembleOf(precision, parts int, part func(i int) *Sketch) *Ensemble {
-	e := &Ensemble{precision: precision, numParts: parts, partAt: part, all: NewAccumulator(precision), others: NewAccumulator(precision)}
-	e.meta.add(New(precision))
+	e := &Ensemble{precision: precision, numParts: parts, partAt: part, all: NewAccumulator(precision), mergeOfOthers: NewAccumulator(precision)}
+	e.metadata.add(New(precision))
 	for i := range parts {
 		p := part(i)
 		e.all.Merge(p)
-		e.meta.add(p)
+		e.metadata.add(p)
 	}
 	e.exceedsMaxBins = e.all.exceedsMaxBins()
 	return e
@@ -42,7 +42,7 @@ func EnsembleOf(precision, parts int, part func(i int) *Sketch) *Ensemble {
 // All returns the merge of all parts. The result is read-only, and valid until the next call of a
 // method of e.
 func (e *Ensemble) All() *Accumulator {
-	e.restoreLeftOut()
+	e.restoreExcludedPart()
 	return e.readOnlyView()
 }
 
@@ -51,17 +51,17 @@ func (e *Ensemble) readOnlyView() *Accumulator {
 	if !e.exceedsMaxBins {
 		return e.all
 	}
-	e.others.Reset(e.all.meta.Precision())
-	e.others.Merge(e.all.Sketch())
-	return e.others
+	e.mergeOfOthers.Reset(e.all.metadata.Precision())
+	e.mergeOfOthers.Merge(e.all.Sketch())
+	return e.mergeOfOthers
 }
 
-// restoreLeftOut adds the subtracted part back to e.all.
-func (e *Ensemble) restoreLeftOut() {
-	if e.removed {
-		e.all.meta, e.removed = e.fullMeta, false
-		for side, bins := range e.leftOut.sides() {
-			e.all.sides[side].addBins(bins, e.all.meta.binShift-e.leftOut.binShift)
+// restoreExcludedPart adds the subtracted part back to e.all.
+func (e *Ensemble) restoreExcludedPart() {
+	if e.excludedIsSubtracted {
+		e.all.metadata, e.excludedIsSubtracted = e.metadataBeforeSubtraction, false
+		for side, bins := range e.excludedPart.binsBySign() {
+			e.all.binsBySign[side].addBins(bins, e.all.metadata.binShift-e.excludedPart.binShift)
 		}
 	}
 }
@@ -71,69 +71,69 @@ func (e *Ensemble) restoreLeftOut() {
 // there is no such part. With layered parts, it is fast only for calls in ascending order of i.
 func (e *Ensemble) Without(i int) *Accumulator {
 	if e.all.isLayered() {
-		return e.withoutLayered(i)
+		return e.mergeWithoutPartLayered(i)
 	}
-	e.restoreLeftOut()
+	e.restoreExcludedPart()
 	all := e.all
-	e.leftOut = e.partAt(i)
-	head := e.meta.without(e.leftOut)
-	if head.binShift < all.meta.binShift {
+	e.excludedPart = e.partAt(i)
+	head := e.metadata.without(e.excludedPart)
+	if head.binShift < all.metadata.binShift {
 		// This part alone caused the coarse scale, so the others must be merged again at a finer
 		// one.
-		e.others.Reset(head.Precision())
+		e.mergeOfOthers.Reset(head.Precision())
 		for k := range e.numParts {
 			if k != i {
-				e.others.Merge(e.partAt(k))
+				e.mergeOfOthers.Merge(e.partAt(k))
 			}
 		}
-		e.leftOut = e.partAt(i)
-		return e.others
+		e.excludedPart = e.partAt(i)
+		return e.mergeOfOthers
 	}
-	e.fullMeta, e.removed = all.meta, true
-	for side, bins := range e.leftOut.sides() {
-		all.sides[side].subtractBins(bins, all.meta.binShift-e.leftOut.binShift)
+	e.metadataBeforeSubtraction, e.excludedIsSubtracted = all.metadata, true
+	for side, bins := range e.excludedPart.binsBySign() {
+		all.binsBySign[side].subtractBins(bins, all.metadata.binShift-e.excludedPart.binShift)
 	}
-	all.meta = head
+	all.metadata = head
 	return e.readOnlyView()
 }
 
 // LeftOut returns the part that the last Without call excluded. It is read-only, and valid until
 // the next call of Without.
-func (e *Ensemble) LeftOut() *Sketch { return e.leftOut }
+func (e *Ensemble) LeftOut() *Sketch { return e.excludedPart }
 
-// mergedMeta combines the metadata of many sketches so that any one can be removed again. For that
+// mergedMetadata combines the metadata of many sketches so that any one can be removed again. For that
 // it keeps the two outermost values of each extreme, and the number of sketches at each scale.
-type mergedMeta struct {
-	precisionShift, capShift, binShift [numScales]int
+type mergedMetadata struct {
+	countByPrecisionShift, countBySourceShift, countByBinShift [numScales]int
 
-	nonEmpty, withFloats, withInexactExtremes int // numbers of sketches that are non-empty, have floats, and have inexact extremes
-	count, zeros                              uint64
-	sum                                       int128
-	min, max                                  [2]Number
+	nonEmptyCount, floatSketchCount, inexactExtremesCount int // numbers of sketches that are non-empty, have floats, and have inexact extremes
+	count, zeroCount                                      uint64
+	sum                                                   int128
+	min, max                                              [2]Number
 }
 
-func (h *mergedMeta) add(s *Sketch) {
-	h.precisionShift[s.precisionShift]++
+func (h *mergedMetadata) add(s *Sketch) {
+	h.countByPrecisionShift[s.precisionShift]++
 	if s.count == 0 {
 		return
 	}
-	h.capShift[s.capShift]++
-	h.binShift[s.binShift]++
-	if h.nonEmpty == 0 || s.min.less(h.min[0]) {
+	h.countBySourceShift[s.coarsestSourceShift]++
+	h.countByBinShift[s.binShift]++
+	if h.nonEmptyCount == 0 || s.min.less(h.min[0]) {
 		h.min = [2]Number{s.min, h.min[0]}
-	} else if h.nonEmpty == 1 || s.min.less(h.min[1]) {
+	} else if h.nonEmptyCount == 1 || s.min.less(h.min[1]) {
 		h.min[1] = s.min
 	}
-	if h.nonEmpty == 0 || h.max[0].less(s.max) {
+	if h.nonEmptyCount == 0 || h.max[0].less(s.max) {
 		h.max = [2]Number{s.max, h.max[0]}
-	} else if h.nonEmpty == 1 || h.max[1].less(s.max) {
+	} else if h.nonEmptyCount == 1 || h.max[1].less(s.max) {
 		h.max[1] = s.max
 	}
-	h.nonEmpty++
-	h.withFloats += boolToInt(s.hasFloats)
-	h.withInexactExtremes += boolToInt(s.inexactExtremes)
+	h.nonEmptyCount++
+	h.floatSketchCount += boolToInt(s.hasFloats)
+	h.inexactExtremesCount += boolToInt(s.inexactExtremes)
 	h.count += s.count
-	h.zeros += s.zeros
+	h.zeroCount += s.zeroCount
 	h.sum = h.sum.add(s.sum)
 }
 
@@ -145,15 +145,15 @@ func boolToInt(b bool) int {
 }
 
 // without returns the metadata of the merge of all sketches except s.
-func (h *mergedMeta) without(s *Sketch) Sketch {
-	o := Sketch{precisionShift: coarsestShift(&h.precisionShift, s.precisionShift, true)}
+func (h *mergedMetadata) without(s *Sketch) Sketch {
+	o := Sketch{precisionShift: coarsestShift(&h.countByPrecisionShift, s.precisionShift, true)}
 	some := s.count > 0
 	if !some {
 		s = new(Sketch) // an empty sketch contributes only its precision
 	}
-	o.capShift = max(o.precisionShift, coarsestShift(&h.capShift, s.capShift, some))
-	o.binShift = max(o.capShift, coarsestShift(&h.binShift, s.binShift, some))
-	if h.nonEmpty == boolToInt(some) {
+	o.coarsestSourceShift = max(o.precisionShift, coarsestShift(&h.countBySourceShift, s.coarsestSourceShift, some))
+	o.binShift = max(o.coarsestSourceShift, coarsestShift(&h.countByBinShift, s.binShift, some))
+	if h.nonEmptyCount == boolToInt(some) {
 		return o
 	}
 	o.min, o.max = h.min[0], h.max[0]
@@ -163,8 +163,8 @@ func (h *mergedMeta) without(s *Sketch) Sketch {
 	if some && s.max == o.max {
 		o.max = h.max[1]
 	}
-	o.count, o.zeros = h.count-s.count, h.zeros-s.zeros
-	o.hasFloats, o.inexactExtremes = h.withFloats > boolToInt(s.hasFloats), h.withInexactExtremes > boolToInt(s.inexactExtremes)
+	o.count, o.zeroCount = h.count-s.count, h.zeroCount-s.zeroCount
+	o.hasFloats, o.inexactExtremes = h.floatSketchCount > boolToInt(s.hasFloats), h.inexactExtremesCount > boolToInt(s.inexactExtremes)
 	if !o.hasFloats {
 		o.sum = h.sum.sub(s.sum)
 	}
@@ -182,15 +182,15 @@ func coarsestShift(counts *[numScales]int, without uint8, counted bool) uint8 {
 	return 0
 }
 
-// sides returns the bins, indexed by negativeSide and positiveSide.
-func (s *Sketch) sides() [2][]bin {
+// binsBySign returns the bins, indexed by negativeSide and positiveSide.
+func (s *Sketch) binsBySign() [2][]bin {
 	return [2][]bin{negativeSide: s.negative, positiveSide: s.positive}
 }
 
 // subtractBins subtracts bins that were added earlier.
 func (c *denseBins) subtractBins(bins []bin, d uint8) {
 	for _, b := range bins {
-		c.counts[b.index>>d-c.base] -= b.count
+		c.counts[b.index>>d-c.firstIndex] -= b.count
 	}
 }
 
@@ -199,42 +199,42 @@ func (c *denseBins) subtractBins(bins []bin, d uint8) {
 // caches the merge of all parts outside each half on that path. Excluding every part in order
 // merges each of the n parts log n times.
 
-// complement is the merge of all parts outside the index range [first, end).
-type complement struct {
-	first, end int
-	merged     *Accumulator
+// mergeExcludingRange is the merge of all parts outside the index range [first, end).
+type mergeExcludingRange struct {
+	firstExcluded, end int
+	merged             *Accumulator
 }
 
-// withoutLayered implements Without for an ensemble with a layered part.
-func (e *Ensemble) withoutLayered(i int) *Accumulator {
+// mergeWithoutPartLayered implements Without for an ensemble with a layered part.
+func (e *Ensemble) mergeWithoutPartLayered(i int) *Accumulator {
 	if i < 0 || i >= e.numParts {
 		panic("sketch: no such part")
 	}
-	if len(e.complements) == 0 {
-		e.complements = append(e.complements, complement{0, e.numParts, NewAccumulator(e.precision)})
+	if len(e.cachedComplements) == 0 {
+		e.cachedComplements = append(e.cachedComplements, mergeExcludingRange{0, e.numParts, NewAccumulator(e.precision)})
 	}
 	for depth := 0; ; depth++ {
-		at := e.complements[depth]
-		if at.end-at.first == 1 {
-			e.leftOut = e.partAt(i)
+		at := e.cachedComplements[depth]
+		if at.end-at.firstExcluded == 1 {
+			e.excludedPart = e.partAt(i)
 			return at.merged
 		}
-		if depth+1 == len(e.complements) {
-			e.complements = append(e.complements, complement{merged: NewAccumulator(e.precision)})
+		if depth+1 == len(e.cachedComplements) {
+			e.cachedComplements = append(e.cachedComplements, mergeExcludingRange{merged: NewAccumulator(e.precision)})
 		}
-		next := &e.complements[depth+1]
-		if next.first <= i && i < next.end {
+		next := &e.cachedComplements[depth+1]
+		if next.firstExcluded <= i && i < next.end {
 			continue
 		}
-		middle := (at.first + at.end) / 2
-		next.first, next.end = at.first, middle
+		middle := (at.firstExcluded + at.end) / 2
+		next.firstExcluded, next.end = at.firstExcluded, middle
 		if i >= middle {
-			next.first, next.end = middle, at.end
+			next.firstExcluded, next.end = middle, at.end
 		}
 		next.merged.Reset(e.precision)
 		next.merged.MergeAccumulator(at.merged)
-		for k := at.first; k < at.end; k++ {
-			if k < next.first || k >= next.end {
+		for k := at.firstExcluded; k < at.end; k++ {
+			if k < next.firstExcluded || k >= next.end {
 				next.merged.Merge(e.partAt(k))
 			}
 		}

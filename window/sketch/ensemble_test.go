@@ -31,8 +31,8 @@ func drawPart(t *rapid.T, precision int) *Sketch {
 	case 0:
 		s.inexactExtremes = true
 	case 1:
-		s.capShift += uint8(rapid.IntRange(1, 3).Draw(t, "cap"))
-		s.coarsenBins(max(s.binShift, s.capShift))
+		s.coarsestSourceShift += uint8(rapid.IntRange(1, 3).Draw(t, "cap"))
+		s.coarsenBins(max(s.binShift, s.coarsestSourceShift))
 	case 2:
 		s.Coarsen(MinPrecision)
 	case 3:

@@ -46,7 +46,7 @@ func (e Estimate) ErrorOf(v Number) float64 {
 	if e.OpenBelow || e.OpenAbove {
 		return math.Inf(1)
 	}
-	return realError(v.Real(), e.Lower.Real(), e.Upper.Real())
+	return relativeErrorBound(v.Real(), e.Lower.Real(), e.Upper.Real())
 }
 
 // newEstimate clamps value to [lower, upper], and computes its maximum relative error.
@@ -79,7 +79,7 @@ type orderStat struct {
 	lower, upper         Number
 	value                float64
 	openBelow, openAbove bool
-	aboveLower           bool // the interval excludes its lower end
+	lowerIsExclusive     bool // the interval excludes its lower end
 }
 
 func exactOrderStat(n Number) orderStat { return orderStat{lower: n, upper: n, value: n.Float64()} }
@@ -90,7 +90,7 @@ func (a orderStat) estimate() Estimate {
 	}
 	e := newEstimate(a.value, a.lower, a.upper)
 	e.OpenBelow, e.OpenAbove, e.MaxRelativeError = a.openBelow, a.openAbove, math.Inf(1)
-	e.AboveLower = a.openAbove && a.aboveLower
+	e.AboveLower = a.openAbove && a.lowerIsExclusive
 	return e
 }
 
@@ -109,10 +109,10 @@ func (s *Sketch) orderStat(r uint64) orderStat {
 			return s.orderStatInBin(s.negative[k], true, r, neighbourCount(s.negative, k, -1), neighbourCount(s.negative, k, +1))
 		}
 	}
-	if r <= s.zeros {
+	if r <= s.zeroCount {
 		return exactOrderStat(Number{})
 	}
-	r -= s.zeros
+	r -= s.zeroCount
 	for k := range s.positive {
 		if c := s.positive[k].count; r > c {
 			r -= c
@@ -132,13 +132,13 @@ func (s *Sketch) orderStatInBin(b bin, negative bool, j, before, after uint64) o
 	if l == u {
 		return o
 	}
-	if !s.hasWideBins() && isIsolated(b.count, before, after) {
+	if !s.hasWideBins() && isSpikeBin(b.count, before, after) {
 		o.value = harmonicMean(l, u)
 		return o
 	}
 	part := truncatedFraction(j, b.count+1)
 	if s.hasWideBins() {
-		part = tiltedPosition(part, slopeOf(b.count, negative, before, after))
+		part = positionWithSlope(part, densitySlope(b.count, negative, before, after))
 	}
 	if !s.hasFloats && u-l <= 64 {
 		// Few integers fit in the bin, so interpolate linearly from l-½ to u+½.
@@ -152,20 +152,20 @@ func (s *Sketch) orderStatInBin(b bin, negative bool, j, before, after uint64) o
 
 // hasWideBins reports whether the values were measured at a scale below MinPrecision. Estimates in
 // such bins always interpolate by rank.
-func (s *Sketch) hasWideBins() bool { return s.capShift > maxScale-MinPrecision }
+func (s *Sketch) hasWideBins() bool { return s.coarsestSourceShift > maxScale-MinPrecision }
 
-// isIsolated reports whether a narrow bin is much fuller than one of its neighbours. It then
+// isSpikeBin reports whether a narrow bin is much fuller than one of its neighbours. It then
 // probably holds a few repeated or rounded values, so its centre is a safer estimate than
 // interpolation.
-func isIsolated(count, before, after uint64) bool {
+func isSpikeBin(count, before, after uint64) bool {
 	quarter := (count + 3) / 4
 	return before < quarter || after < quarter
 }
 
-// slopeOf estimates how the density rises across a wide bin, from -1/2 to 1/2, given the counts of
+// densitySlope estimates how the density rises across a wide bin, from -1/2 to 1/2, given the counts of
 // its neighbours of smaller and of greater magnitude. It uses the smaller of the two differences,
 // and 0 at a peak. Steeper slopes would suit smooth data better, and rounded data worse.
-func slopeOf(count uint64, negative bool, before, after uint64) float64 {
+func densitySlope(count uint64, negative bool, before, after uint64) float64 {
 	if negative {
 		before, after = after, before
 	}
@@ -177,9 +177,9 @@ func slopeOf(count uint64, negative bool, before, after uint64) float64 {
 	return math.Copysign(min(math.Abs(into), math.Abs(outOf))/n/2, into)
 }
 
-// tiltedPosition returns the position in [0, 1) below which the given fraction of a bin's values
+// positionWithSlope returns the position in [0, 1) below which the given fraction of a bin's values
 // lie, if their density rises linearly from 1-slope to 1+slope.
-func tiltedPosition(part, slope float64) float64 {
+func positionWithSlope(part, slope float64) float64 {
 	start := 1 - slope
 	t := 2 * part / (start + math.Sqrt(float64(start*start)+float64(4*slope*part)))
 	return min(t, 1-0x1p-32)

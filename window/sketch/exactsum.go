@@ -27,7 +27,7 @@ func (l *exactSum) add(n Number, times uint64) {
 	if !n.isFloat {
 		v := int64(n.bits)
 		high, low := bits.Mul64(magnitude(v), times)
-		l.addAt(high, low, -unitExponent, v < 0)
+		l.addShifted(high, low, -unitExponent, v < 0)
 		return
 	}
 	// The exponent fields 0 (subnormal) and 1 denote the same power of two.
@@ -37,7 +37,7 @@ func (l *exactSum) add(n Number, times uint64) {
 		exponent--
 	}
 	high, low := bits.Mul64(mantissa, times)
-	l.addAt(high, low, exponent, n.bits>>63 != 0)
+	l.addShifted(high, low, exponent, n.bits>>63 != 0)
 }
 
 // addInt128 adds an integer.
@@ -46,11 +46,11 @@ func (l *exactSum) addInt128(v int128) {
 	if negative {
 		v = int128{}.sub(v)
 	}
-	l.addAt(v.high, v.low, -unitExponent, negative)
+	l.addShifted(v.high, v.low, -unitExponent, negative)
 }
 
-// addAt adds a 128-bit magnitude shifted left by shift bits, or subtracts it if negative is set.
-func (l *exactSum) addAt(high, low uint64, shift int, negative bool) {
+// addShifted adds a 128-bit magnitude shifted left by shift bits, or subtracts it if negative is set.
+func (l *exactSum) addShifted(high, low uint64, shift int, negative bool) {
 	by := uint(shift % 64)
 	x := [3]uint64{low << by, high<<by | low>>(64-by), high >> (64 - by)}
 	at, carry := shift/64, uint64(0)
@@ -77,7 +77,7 @@ func (l *exactSum) bitsAt(shift int) (high, low uint64, only bool) {
 	at, by := shift/64, uint(shift%64)
 	high, low = l[at+1]>>by|l[at+2]<<(64-by), l[at]>>by|l[at+1]<<(64-by)
 	var same exactSum
-	same.addAt(high, low, shift, false)
+	same.addShifted(high, low, shift, false)
 	return high, low, same == *l
 }
 
@@ -191,12 +191,12 @@ func newMeasure(lower, upper *exactSum, denominator *big.Int) Measure {
 	if m.Value.Infinite() < 0 { // prefer a finite estimate, which is no less accurate
 		m.Value = realOf(-math.MaxFloat64)
 	}
-	m.MaxRelativeError = realError(m.Value, m.Lower, m.Upper)
+	m.MaxRelativeError = relativeErrorBound(m.Value, m.Lower, m.Upper)
 	return m
 }
 
-// realError bounds |value-x|/|x| for every x in [lower, upper].
-func realError(value, lower, upper Real) float64 {
+// relativeErrorBound bounds |value-x|/|x| for every x in [lower, upper].
+func relativeErrorBound(value, lower, upper Real) float64 {
 	if lower.sign() <= 0 && upper.sign() >= 0 || lower.Infinite() != 0 || upper.Infinite() != 0 {
 		return math.Inf(1)
 	}

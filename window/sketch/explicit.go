@@ -55,7 +55,7 @@ func (h Explicit) Sketch(precision int) (*Sketch, error) {
 	}
 	s := New(precision)
 	if total > 0 {
-		s.layerSet = &layerSet{ranges: newRanges(list, h.Min, h.Max, h.Bounds)}
+		s.layerSet = &layerSet{ranges: newRangeSet(list, h.Min, h.Max, h.Bounds)}
 		s.layerSet.setSum(h.Sum)
 	}
 	return s, nil

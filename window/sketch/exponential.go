@@ -62,7 +62,7 @@ func (h Exponential) Sketch(precision int) (*Sketch, error) {
 	if !isFinite(h.ZeroThreshold) || h.ZeroThreshold < 0 {
 		return nil, fmt.Errorf("sketch: zero threshold %v is negative or not finite", h.ZeroThreshold)
 	}
-	nearZero, binned := h.splitZeros()
+	nearZero, binned := h.splitZeroBucket()
 	var bins Sketch
 	if err := binned.setBins(&bins); err != nil {
 		return nil, err
@@ -71,9 +71,9 @@ func (h Exponential) Sketch(precision int) (*Sketch, error) {
 		return nil, errTooManyValues
 	}
 	switch {
-	case nearZero.count == 0 && bins.count == bins.zeros:
+	case nearZero.count == 0 && bins.count == bins.zeroCount:
 		s := New(precision)
-		s.AddIntN(0, bins.zeros) // zeros are exact at any scale, so they need no cap
+		s.AddIntN(0, bins.zeroCount) // zeros are exact at any scale, so they need no cap
 		return s, nil
 	case nearZero.count == 0 && h.Sum == nil:
 		bins.Coarsen(precision)
@@ -96,13 +96,13 @@ func (h Exponential) Sketch(precision int) (*Sketch, error) {
 	return s, nil
 }
 
-// splitZeros separates the values within a non-zero ZeroThreshold, as a range, from the rest of the
+// splitZeroBucket separates the values within a non-zero ZeroThreshold, as a range, from the rest of the
 // histogram. Each extreme goes to the side that contains it.
-func (h Exponential) splitZeros() (rangeSet, Exponential) {
+func (h Exponential) splitZeroBucket() (rangeSet, Exponential) {
 	if h.Zeros == 0 || h.ZeroThreshold == 0 {
 		return rangeSet{}, h
 	}
-	r := newRanges([]valueRange{aroundZero(h.ZeroThreshold, h.Zeros)}, h.Min, h.Max, h.Bounds)
+	r := newRangeSet([]valueRange{zeroBucketRange(h.ZeroThreshold, h.Zeros)}, h.Min, h.Max, h.Bounds)
 	for _, v := range []**float64{&h.Min, &h.Max} {
 		if *v != nil && math.Abs(**v) <= h.ZeroThreshold {
 			*v = nil
@@ -115,12 +115,12 @@ func (h Exponential) splitZeros() (rangeSet, Exponential) {
 // setBins fills the zero-valued s with the histogram's zeros and bins, as an unlayered sketch of
 // the highest precision.
 func (h *Exponential) setBins(s *Sketch) error {
-	s.capShift = uint8(maxScale - min(h.Scale, maxScale))
-	s.binShift = s.capShift
+	s.coarsestSourceShift = uint8(maxScale - min(h.Scale, maxScale))
+	s.binShift = s.coarsestSourceShift
 	if err := s.addImportedCount(h.Zeros); err != nil {
 		return err
 	}
-	s.zeros = h.Zeros
+	s.zeroCount = h.Zeros
 	var err error
 	if s.negative, err = s.importBins(h.Negative, h.Scale); err != nil {
 		return err
@@ -154,7 +154,7 @@ func (s *Sketch) importBins(from []ExponentialBin, scale int) ([]bin, error) {
 			continue
 		}
 		i := b.Index >> max(0, scale-maxScale)
-		if !holdsFloat(i, s.binShift) {
+		if !binContainsAnyFloat(i, s.binShift) {
 			return nil, fmt.Errorf("sketch: no float64 falls into bin %d of scale %d", b.Index, scale)
 		}
 		if err := s.addImportedCount(b.Count); err != nil {
@@ -165,8 +165,8 @@ func (s *Sketch) importBins(from []ExponentialBin, scale int) ([]bin, error) {
 	return sortBins(bins), nil
 }
 
-// holdsFloat reports whether any float64 falls into a bin.
-func holdsFloat(i int32, shift uint8) bool {
+// binContainsAnyFloat reports whether any float64 falls into a bin.
+func binContainsAnyFloat(i int32, shift uint8) bool {
 	fine := int64(i) << shift
 	switch {
 	case -1022<<maxScale <= fine && fine < 1023<<maxScale: // the bin starts in the range of normal floats
@@ -199,7 +199,7 @@ func (s *Sketch) setExtremes(least, greatest *float64, bounds bool) {
 		s.max = finiteNumber(*greatest)
 	}
 	s.inexactExtremes = bounds || !minKnown || !maxKnown
-	if s.onlyIntegers() {
+	if s.isKnownToBeIntegers() {
 		// Apart from zeros, the values are all equal or are just the two extremes, so the sum is
 		// known.
 		s.hasFloats = false

@@ -15,7 +15,7 @@ func exponentialOf(scale int, vs []float64, extremes bool) Exponential {
 			h.Zeros++
 			continue
 		}
-		i := indexOfFloat(math.Abs(v))
+		i := binIndexOfFloat(math.Abs(v))
 		if scale <= maxScale {
 			i >>= maxScale - scale
 		} else {

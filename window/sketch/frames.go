@@ -6,7 +6,7 @@ import (
 	"math/bits"
 )
 
-// frame is the header of eight consecutive cells in the frames payload. That payload suits many
+// frameHeader is the header of eight consecutive cells in the frames payload. That payload suits many
 // values in neighbouring cells, as in rolled-up rows. It is slightly larger than Rice, and several
 // times faster to decode. Each count is written as its difference from the frame's smallest count,
 // in as many bits as the largest difference needs:
@@ -17,9 +17,9 @@ import (
 //
 // The last frame may extend past the highest cell. Before the first frame, the width and the
 // smallest count are 0.
-type frame struct {
-	width uint   // number of bits of each difference
-	least uint64 // smallest count in the frame
+type frameHeader struct {
+	bitWidth uint   // number of bits of each difference
+	minCount uint64 // smallest count in the frame
 }
 
 const (
@@ -34,7 +34,7 @@ const (
 // appendFrames appends the frames payload of the bins in the cells from low to low+span.
 func appendFrames(b []byte, bins []bin, low, span uint32) []byte {
 	w := bitWriter{b: b}
-	var before frame
+	var before frameHeader
 	for at := low; at <= low+span; at += frameCells {
 		var counts [frameCells]uint64
 		for len(bins) > 0 && uint32(bins[0].index)-at < frameCells {
@@ -45,27 +45,27 @@ func appendFrames(b []byte, bins []bin, low, span uint32) []byte {
 		for _, n := range counts[1:] {
 			least, most = min(least, n), max(most, n)
 		}
-		f := frame{uint(bits.Len64(most - least)), least}
-		w.rice(zigzag(int64(f.width-before.width)), 0)
-		w.rice(zigzag(int64(f.least-before.least)), f.k())
+		f := frameHeader{uint(bits.Len64(most - least)), least}
+		w.writeRice(zigzag(int64(f.bitWidth-before.bitWidth)), 0)
+		w.writeRice(zigzag(int64(f.minCount-before.minCount)), f.k())
 		before = f
-		if f.width > 7 {
+		if f.bitWidth > 7 {
 			for _, n := range counts {
-				w.putLong(n-least, f.width)
+				w.putBits64(n-least, f.bitWidth)
 			}
 			continue
 		}
 		word := uint64(0)
 		for k, n := range counts {
-			word |= (n - least) << (uint(k) * f.width & 63)
+			word |= (n - least) << (uint(k) * f.bitWidth & 63)
 		}
-		w.put(word, frameCells*f.width)
+		w.put(word, frameCells*f.bitWidth)
 	}
 	return w.flush()
 }
 
 // k returns the Rice parameter for the frame's smallest count.
-func (f frame) k() uint { return max(f.width, 2) - 2 }
+func (f frameHeader) k() uint { return max(f.bitWidth, 2) - 2 }
 
 // zigzag maps signed numbers of small magnitude to small unsigned ones; unzigzag is its inverse.
 func zigzag(d int64) uint64   { return uint64(d<<1 ^ d>>63) }
@@ -73,7 +73,7 @@ func unzigzag(v uint64) int64 { return int64(v>>1 ^ -(v & 1)) }
 
 // readFrames decodes the counts of the cells from low to low+span, which must total count, and
 // returns the rest of b. It does not check that the frames are canonical.
-func readFrames(tmp *scratch, b []byte, count uint64, span uint32) (cells []uint64, rest []byte, ok bool) {
+func readFrames(tmp *scratchBuffers, b []byte, count uint64, span uint32) (cells []uint64, rest []byte, ok bool) {
 	if span >= maxCellsPerBin*MaxBins {
 		return nil, nil, false
 	}
@@ -102,7 +102,7 @@ func readFrames(tmp *scratch, b []byte, count uint64, span uint32) (cells []uint
 // padding. It returns the bit position after the last frame, or false unless the counts total
 // count.
 func readAllFrames(cells []uint64, b []byte, size uint, count uint64) (bit uint, ok bool) {
-	var f frame
+	var f frameHeader
 	for ; len(cells) > 0; cells = cells[frameCells:] {
 		if bit > size {
 			return 0, false
@@ -111,40 +111,40 @@ func readAllFrames(cells []uint64, b []byte, size uint, count uint64) (bit uint,
 		change := trailingOnes(header)
 		header >>= (change + 1) & 63
 		high := trailingOnes(header)
-		if width := f.width + uint(unzigzag(uint64(change))); max(change, high) < riceEscape && width <= 24 {
-			f.width = width
+		if width := f.bitWidth + uint(unzigzag(uint64(change))); max(change, high) < riceEscape && width <= 24 {
+			f.bitWidth = width
 			k := f.k() & 63
-			f.least += uint64(unzigzag(uint64(high)<<k | header>>((high+1)&63)&(1<<k-1)))
+			f.minCount += uint64(unzigzag(uint64(high)<<k | header>>((high+1)&63)&(1<<k-1)))
 			bit += change + high + 2 + k
 		} else {
 			in := bitReader{b: b, pos: int(bit / 8)}
 			in.readBits(bit % 8)
-			if f.width += uint(unzigzag(in.rice(0))); f.width > 63 {
+			if f.bitWidth += uint(unzigzag(in.readRice(0))); f.bitWidth > 63 {
 				return 0, false
 			}
-			f.least += uint64(unzigzag(in.rice(f.k())))
+			f.minCount += uint64(unzigzag(in.readRice(f.k())))
 			bit = uint(in.pos)*8 - in.n
 			if in.bad {
 				return 0, false
 			}
 		}
 		if bit > size {
-			return 0, false // frame.read could otherwise load beyond the 16 bytes of padding
+			return 0, false // frameHeader.read could otherwise load beyond the 16 bytes of padding
 		}
 		sum := f.read((*[frameCells]uint64)(cells), b, bit)
-		if f.least > maxTotal/frameCells || sum > count {
+		if f.minCount > maxTotal/frameCells || sum > count {
 			return 0, false
 		}
 		count -= sum
-		bit += frameCells * f.width
+		bit += frameCells * f.bitWidth
 	}
 	return bit, bit <= size && count == 0
 }
 
 // read decodes the frame's counts, starting at the given bit, and returns their sum. It returns an
 // impossibly large sum for invalid input.
-func (f frame) read(cells *[frameCells]uint64, b []byte, bit uint) (sum uint64) {
-	least, width := f.least, f.width&63
+func (f frameHeader) read(cells *[frameCells]uint64, b []byte, bit uint) (sum uint64) {
+	least, width := f.minCount, f.bitWidth&63
 	mask := uint64(1)<<width - 1
 	if width <= 56/frameCells {
 		word := binary.LittleEndian.Uint64(b[bit>>3:]) >> (bit & 7)

@@ -7,7 +7,7 @@ import (
 
 // Frames are read back as they were written, and refused when they are cut anywhere.
 func TestReadFrames(t *testing.T) {
-	var tmp scratch
+	var tmp scratchBuffers
 	r := rand.New(rand.NewPCG(1, 2))
 	for range 2000 {
 		var bins []bin

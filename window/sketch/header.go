@@ -92,8 +92,8 @@ func readBodyHeader(v byte, body []byte) (Header, error) {
 
 func (s *Sketch) header() Header {
 	return Header{
-		Precision: s.Precision(), Cap: maxScale - int(s.capShift), Scale: maxScale - int(s.binShift),
-		Count: s.count, Zeros: s.zeros, Min: s.min, Max: s.max,
+		Precision: s.Precision(), Cap: maxScale - int(s.coarsestSourceShift), Scale: maxScale - int(s.binShift),
+		Count: s.count, Zeros: s.zeroCount, Min: s.min, Max: s.max,
 		Integers: !s.hasFloats, ExactExtremes: !s.inexactExtremes,
 	}
 }
@@ -108,13 +108,13 @@ func (s *Sketch) appendHeader(b []byte, negatives uint64) []byte {
 	if s.inexactExtremes {
 		flags |= flagBounds
 	}
-	scaled := s.capShift != s.precisionShift || s.binShift != s.precisionShift
+	scaled := s.coarsestSourceShift != s.precisionShift || s.binShift != s.precisionShift
 	if scaled {
 		flags |= flagScaled
 	}
 	b = append(b, flags)
 	if scaled {
-		b = append(b, maxScale-s.capShift, maxScale-s.binShift)
+		b = append(b, maxScale-s.coarsestSourceShift, maxScale-s.binShift)
 	}
 	b = binary.AppendUvarint(b, s.count)
 	if s.count == 0 {
@@ -125,12 +125,12 @@ func (s *Sketch) appendHeader(b []byte, negatives uint64) []byte {
 	} else {
 		b = binary.AppendVarint(b, int64(s.min.bits))
 		b = binary.AppendUvarint(b, s.max.bits-s.min.bits)
-		if !s.sumIsImplied() {
-			b = appendUvarint128(b, s.sum.sub(s.leastSum()))
+		if !s.isSumImpliedByExtremes() {
+			b = appendUvarint128(b, s.sum.sub(s.minPossibleSum()))
 		}
 	}
-	if s.zerosAreEncoded() {
-		b = binary.AppendUvarint(b, s.zeros)
+	if s.isZeroCountEncoded() {
+		b = binary.AppendUvarint(b, s.zeroCount)
 	}
 	if s.min.sign() < 0 && s.max.sign() > 0 {
 		b = binary.AppendUvarint(b, negatives)
@@ -159,26 +159,28 @@ func appendNumber(b []byte, n Number) []byte {
 	return binary.AppendVarint(b, int64(n.bits))
 }
 
-// zerosAreEncoded reports whether the header includes the number of zeros, because the extremes do
+// isZeroCountEncoded reports whether the header includes the number of zeros, because the extremes do
 // not determine it.
-func (s *Sketch) zerosAreEncoded() bool {
+func (s *Sketch) isZeroCountEncoded() bool {
 	return s.min.sign() <= 0 && s.max.sign() >= 0 && s.min != s.max
 }
 
-// sumIsImplied reports whether the count and the extremes determine the sum, so that it is not
+// isSumImpliedByExtremes reports whether the count and the extremes determine the sum, so that it is not
 // encoded.
-func (s *Sketch) sumIsImplied() bool { return !s.inexactExtremes && (s.count <= 2 || s.min == s.max) }
+func (s *Sketch) isSumImpliedByExtremes() bool {
+	return !s.inexactExtremes && (s.count <= 2 || s.min == s.max)
+}
 
-// leastSum returns the smallest sum of integers that the extremes allow.
-func (s *Sketch) leastSum() int128 {
+// minPossibleSum returns the smallest sum of integers that the extremes allow.
+func (s *Sketch) minPossibleSum() int128 {
 	if s.inexactExtremes {
 		return signedProduct(int64(s.min.bits), s.count)
 	}
 	return signedProduct(int64(s.min.bits), s.count-1).add(signedProduct(int64(s.max.bits), 1))
 }
 
-// greatestSum returns the largest sum of integers that the extremes allow.
-func (s *Sketch) greatestSum() int128 {
+// maxPossibleSum returns the largest sum of integers that the extremes allow.
+func (s *Sketch) maxPossibleSum() int128 {
 	if s.inexactExtremes {
 		return signedProduct(int64(s.max.bits), s.count)
 	}
@@ -193,31 +195,31 @@ func appendUvarint128(b []byte, v int128) []byte {
 	return append(b, byte(v.low))
 }
 
-func corrupt(problem string) error { return fmt.Errorf("%w: %s", ErrCorrupt, problem) }
+func corruptError(problem string) error { return fmt.Errorf("%w: %s", ErrCorrupt, problem) }
 
 // readHeader sets all fields except the bins from the body of an encoding. It returns the encoded
 // bins and the number of negative values.
 func (s *Sketch) readHeader(b []byte) (parts []byte, negatives uint64, err error) {
-	r := reader{b: b}
+	r := byteReader{b: b}
 	s.readFlags(&r)
 	s.count = r.uvarint()
 	if s.count > maxTotal {
-		return nil, 0, corrupt("count too large")
+		return nil, 0, corruptError("count too large")
 	}
 	if s.count > 0 {
 		s.readExtremes(&r)
 		if !s.hasFloats {
 			s.readSum(&r)
 		}
-		negatives = s.readSigns(&r)
+		negatives = s.readZeroAndNegativeCounts(&r)
 	}
-	if r.problem != "" {
-		return nil, 0, corrupt(r.problem)
+	if r.firstError != "" {
+		return nil, 0, corruptError(r.firstError)
 	}
 	return r.b, negatives, nil
 }
 
-func (s *Sketch) readFlags(r *reader) {
+func (s *Sketch) readFlags(r *byteReader) {
 	flags := r.byte()
 	if flags&^flagsKnown != 0 {
 		r.fail("unknown flag")
@@ -225,7 +227,7 @@ func (s *Sketch) readFlags(r *reader) {
 	s.precisionShift = flags & flagPrecisionShift
 	s.hasFloats = flags&flagFloats != 0
 	s.inexactExtremes = flags&flagBounds != 0
-	s.capShift, s.binShift = s.precisionShift, s.precisionShift
+	s.coarsestSourceShift, s.binShift = s.precisionShift, s.precisionShift
 	if flags&flagScaled == 0 {
 		return
 	}
@@ -234,13 +236,13 @@ func (s *Sketch) readFlags(r *reader) {
 		r.fail("scale out of range")
 		return
 	}
-	s.capShift, s.binShift = uint8(maxScale-highest), uint8(maxScale-scale)
+	s.coarsestSourceShift, s.binShift = uint8(maxScale-highest), uint8(maxScale-scale)
 	if s.binShift == s.precisionShift {
 		r.fail("scale is encoded although it equals the precision")
 	}
 }
 
-func (s *Sketch) readExtremes(r *reader) {
+func (s *Sketch) readExtremes(r *byteReader) {
 	if !s.hasFloats {
 		least := r.varint()
 		span := r.uvarint()
@@ -253,10 +255,10 @@ func (s *Sketch) readExtremes(r *reader) {
 		if kinds > kindMinFloat|kindMaxFloat|kindEqual || kinds == kindEqual|kindMinFloat || kinds == kindEqual|kindMaxFloat {
 			r.fail("invalid kinds of min and max")
 		}
-		s.min = r.number(kinds&kindMinFloat != 0)
+		s.min = r.readNumber(kinds&kindMinFloat != 0)
 		s.max = s.min
 		if kinds&kindEqual == 0 {
-			if s.max = r.number(kinds&kindMaxFloat != 0); s.max == s.min {
+			if s.max = r.readNumber(kinds&kindMaxFloat != 0); s.max == s.min {
 				r.fail("max is encoded although it equals min")
 			}
 		}
@@ -266,31 +268,31 @@ func (s *Sketch) readExtremes(r *reader) {
 	}
 }
 
-func (s *Sketch) readSum(r *reader) {
-	s.sum = s.leastSum()
-	if s.sumIsImplied() {
+func (s *Sketch) readSum(r *byteReader) {
+	s.sum = s.minPossibleSum()
+	if s.isSumImpliedByExtremes() {
 		return
 	}
 	s.sum = s.sum.add(r.uvarint128())
-	if s.greatestSum().cmp(s.sum) < 0 {
+	if s.maxPossibleSum().cmp(s.sum) < 0 {
 		r.fail("sum out of range")
 	}
 }
 
-// readSigns sets the number of zeros, and returns the number of negative values.
-func (s *Sketch) readSigns(r *reader) (negatives uint64) {
+// readZeroAndNegativeCounts sets the number of zeros, and returns the number of negative values.
+func (s *Sketch) readZeroAndNegativeCounts(r *byteReader) (negatives uint64) {
 	low, high := s.min.sign(), s.max.sign()
-	s.zeros = 0
-	if s.zerosAreEncoded() {
-		s.zeros = r.uvarint()
+	s.zeroCount = 0
+	if s.isZeroCountEncoded() {
+		s.zeroCount = r.uvarint()
 	} else if low == 0 {
-		s.zeros = s.count
+		s.zeroCount = s.count
 	}
-	if low == 0 && s.zeros == 0 || high == 0 && s.zeros == 0 || s.zeros > s.count {
+	if low == 0 && s.zeroCount == 0 || high == 0 && s.zeroCount == 0 || s.zeroCount > s.count {
 		r.fail("zeros out of range")
 		return 0
 	}
-	rest := s.count - s.zeros
+	rest := s.count - s.zeroCount
 	switch {
 	case low < 0 && high > 0:
 		negatives = r.uvarint()

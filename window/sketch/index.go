@@ -42,22 +42,22 @@ func makeIndexTable() (t [2 << maxScale]uint64) {
 	return t
 }
 
-// indexOf returns the index at scale 8 of a magnitude u > 0.
-func indexOf(u uint64) int32 { return int32(indexOfInt(u)) }
+// binIndexOf returns the index at scale 8 of a magnitude u > 0.
+func binIndexOf(u uint64) int32 { return int32(binIndexOfInt(u)) }
 
-// indexOfInt is indexOf with an int result, which saves the Recorder two instructions.
-func indexOfInt(u uint64) int {
+// binIndexOfInt is binIndexOf with an int result, which saves the Recorder two instructions.
+func binIndexOfInt(u uint64) int {
 	lz := bits.LeadingZeros64(u)
 	f := u << (lz & 63) << 1
 	return (63-lz)<<maxScale + int(int64(indexTable[f>>sliceShift]+f)>>sliceShift)
 }
 
-// indexOfFloat returns the index at scale 8 of a finite magnitude x > 0, including subnormals.
-func indexOfFloat(x float64) int32 {
+// binIndexOfFloat returns the index at scale 8 of a finite magnitude x > 0, including subnormals.
+func binIndexOfFloat(x float64) int32 {
 	b := math.Float64bits(x)
 	exponent := int32(b>>52) & 0x7ff
 	if exponent == 0 {
-		return indexOf(b) - 1074<<maxScale
+		return binIndexOf(b) - 1074<<maxScale
 	}
 	f := b << 12
 	return (exponent-1023)<<maxScale + int32(int64(indexTable[f>>sliceShift]+f)>>sliceShift)
@@ -67,9 +67,9 @@ func indexOfFloat(x float64) int32 {
 func (n Number) index() (i int32, negative bool) {
 	if n.isFloat {
 		f := math.Float64frombits(n.bits)
-		return indexOfFloat(math.Abs(f)), f < 0
+		return binIndexOfFloat(math.Abs(f)), f < 0
 	}
-	return indexOf(magnitude(int64(n.bits))), int64(n.bits) < 0
+	return binIndexOf(magnitude(int64(n.bits))), int64(n.bits) < 0
 }
 
 // magnitude returns |v|. It is also correct for math.MinInt64.
@@ -78,16 +78,16 @@ func magnitude(v int64) uint64 {
 	return (uint64(v) ^ sign) - sign
 }
 
-// lowerBound returns the lower bound of bin i as mantissa·2^(exponent-63), with the mantissa
+// binLowerBound returns the lower bound of bin i as mantissa·2^(exponent-63), with the mantissa
 // rounded down. shift is 8 minus the scale.
-func lowerBound(i int32, shift uint8) (mantissa uint64, exponent int32) {
+func binLowerBound(i int32, shift uint8) (mantissa uint64, exponent int32) {
 	i <<= shift
 	return thresholds[i&(1<<maxScale-1)], i >> maxScale
 }
 
-// lowerInt returns the greatest integer at or below the lower bound of bin i.
-func lowerInt(i int32, shift uint8) uint64 {
-	m, e := lowerBound(i, shift)
+// binLowerBoundInt returns the greatest integer at or below the lower bound of bin i.
+func binLowerBoundInt(i int32, shift uint8) uint64 {
+	m, e := binLowerBound(i, shift)
 	switch {
 	case e < 0:
 		return 0
@@ -97,9 +97,9 @@ func lowerInt(i int32, shift uint8) uint64 {
 	return m >> (63 - e)
 }
 
-// lowerFloat returns the greatest float64 at or below the lower bound of bin i.
-func lowerFloat(i int32, shift uint8) float64 {
-	m, e := lowerBound(i, shift)
+// binLowerBoundFloat returns the greatest float64 at or below the lower bound of bin i.
+func binLowerBoundFloat(i int32, shift uint8) float64 {
+	m, e := binLowerBound(i, shift)
 	switch {
 	case e > 1023:
 		return math.MaxFloat64
@@ -124,21 +124,21 @@ func binRange(i int32, shift uint8, negative, floats bool) (lower, upper Number)
 
 // firstInBin returns the smallest number above the lower bound of bin i.
 func firstInBin(i int32, shift uint8, floats bool) Number {
-	if _, e := lowerBound(i, shift); !floats || e >= 53 && e < 63 {
+	if _, e := binLowerBound(i, shift); !floats || e >= 53 && e < 63 {
 		// Beyond 2^53, integers lie closer together than floats.
-		return magnitudeNumber(lowerInt(i, shift) + 1)
+		return numberFromMagnitude(binLowerBoundInt(i, shift) + 1)
 	}
-	return finiteNumber(math.Float64frombits(math.Float64bits(lowerFloat(i, shift)) + 1))
+	return finiteNumber(math.Float64frombits(math.Float64bits(binLowerBoundFloat(i, shift)) + 1))
 }
 
 // lastBeforeBin returns the largest number at or below the lower bound of bin i.
 func lastBeforeBin(i int32, shift uint8, negative, floats bool) Number {
-	if _, e := lowerBound(i, shift); !floats || e >= 53 && e < 63 {
-		u := lowerInt(i, shift)
+	if _, e := binLowerBound(i, shift); !floats || e >= 53 && e < 63 {
+		u := binLowerBoundInt(i, shift)
 		if !negative {
 			u = min(u, math.MaxInt64)
 		}
-		return magnitudeNumber(u)
+		return numberFromMagnitude(u)
 	}
-	return finiteNumber(lowerFloat(i, shift))
+	return finiteNumber(binLowerBoundFloat(i, shift))
 }

@@ -41,7 +41,7 @@ func inBin(m uint64, e, i int64) bool {
 func TestIndexOf_Exact(t *testing.T) {
 	f := func(u uint64) {
 		t.Helper()
-		if i := indexOf(u); !inBin(u, 0, int64(i)) && !(u == 1 && i == -1) {
+		if i := binIndexOf(u); !inBin(u, 0, int64(i)) && !(u == 1 && i == -1) {
 			t.Errorf("indexOf(%d) = %d, but the bin does not hold it", u, i)
 		}
 	}
@@ -64,11 +64,11 @@ func TestIndexOf_Exact(t *testing.T) {
 // integer at or below it belongs to the bin below, the next one to the bin above.
 func TestIndexOf_Bounds(t *testing.T) {
 	for i := int32(0); i < 64<<maxScale; i++ {
-		u := lowerInt(i, 0)
-		if got := indexOf(u); got >= i {
+		u := binLowerBoundInt(i, 0)
+		if got := binIndexOf(u); got >= i {
 			t.Fatalf("indexOf(%d) = %d, want below %d", u, got, i)
 		}
-		if got := indexOf(u + 1); got < i {
+		if got := binIndexOf(u + 1); got < i {
 			t.Fatalf("indexOf(%d) = %d, want %d or above", u+1, got, i)
 		}
 	}
@@ -82,7 +82,7 @@ func TestIndexOfFloat_Exact(t *testing.T) {
 		if e > 0 {
 			m, e = m|1<<52, e-1
 		}
-		i := int64(indexOfFloat(x))
+		i := int64(binIndexOfFloat(x))
 		// The mantissa is brought to full width so that i less 256e is positive.
 		for m>>63 == 0 {
 			m, e = m<<1, e-1
@@ -111,7 +111,7 @@ func TestIndexOfFloat_EqualsIndexOfOnIntegers(t *testing.T) {
 	r := rand.New(rand.NewPCG(3, 1))
 	for range 100000 {
 		u := r.Uint64()>>11>>r.IntN(53) | 1
-		if a, b := indexOf(u), indexOfFloat(float64(u)); a != b {
+		if a, b := binIndexOf(u), binIndexOfFloat(float64(u)); a != b {
 			t.Fatalf("indexOf(%d) = %d, indexOfFloat = %d", u, a, b)
 		}
 	}
@@ -173,13 +173,13 @@ func next(n Number, floats bool, direction int) Number {
 
 func TestCells_OnePerBinThatHoldsAnInteger(t *testing.T) {
 	for shift := range uint8(maxScale + 1) {
-		c := cellMapOf(shift, false)
+		c := binIndexMapOf(shift, false)
 		want := uint32(1)
 		for i := int32(-1); i < 63<<maxScale>>shift; i++ {
 			if lower, upper := binRange(i, shift, false, false); upper.less(lower) {
 				continue
 			}
-			if got := c.cell(i); got != want {
+			if got := c.cellOfIndex(i); got != want {
 				t.Fatalf("shift %d: cell(%d) = %d, want %d", shift, i, got, want)
 			}
 			if got := c.bin(want); got != i {

@@ -32,10 +32,10 @@ func (s *Sketch) Layered() bool { return s.layerSet != nil }
 // coarsen other values to their scale. It changes no interval, and does nothing if there are no
 // such bins.
 func (s *Sketch) Separate() {
-	if s.capShift == s.precisionShift {
+	if s.coarsestSourceShift == s.precisionShift {
 		return
 	}
-	moved := &layerSet{layers: []Sketch{*s.base()}}
+	moved := &layerSet{layers: []Sketch{*s.withoutLayers()}}
 	moved.setSum(nil)
 	if s.layerSet != nil {
 		moved.merge(s.layerSet)
@@ -65,38 +65,38 @@ func (s *Sketch) Flatten() (*Sketch, error) {
 
 func (r *rangeSet) flatten() (*Sketch, error) {
 	s := &Sketch{count: r.count}
-	for _, x := range r.list {
+	for _, x := range r.ranges {
 		low, high, exclusive := r.clip(x)
 		if exclusive {
 			low = math.Nextafter(low, high)
 		}
 		if low == 0 && high == 0 {
-			s.zeros += x.count
+			s.zeroCount += x.count
 			continue
 		}
 		if low <= 0 && high >= 0 {
 			return nil, ErrNotFlat
 		}
-		first, negative := edgeNumber(low).index()
-		last, _ := edgeNumber(high).index()
-		s.capShift = max(s.capShift, uint8(bits.Len32(uint32(first^last))))
+		first, negative := edgeToNumber(low).index()
+		last, _ := edgeToNumber(high).index()
+		s.coarsestSourceShift = max(s.coarsestSourceShift, uint8(bits.Len32(uint32(first^last))))
 		if negative {
 			s.negative = append(s.negative, bin{first, x.count})
 		} else {
 			s.positive = append(s.positive, bin{first, x.count})
 		}
 	}
-	if s.capShift >= numScales {
+	if s.coarsestSourceShift >= numScales {
 		return nil, ErrNotFlat
 	}
 	s.negative, s.positive = sortBins(s.negative), sortBins(s.positive)
-	s.coarsenBins(s.capShift)
+	s.coarsenBins(s.coarsestSourceShift)
 	s.setExtremes(&r.min.value, &r.max.value, !r.min.exact || !r.max.exact)
 	return s, nil
 }
 
-// base returns the sketch without its layers and ranges. It shares the bins.
-func (s *Sketch) base() *Sketch {
+// withoutLayers returns the sketch without its layers and ranges. It shares the bins.
+func (s *Sketch) withoutLayers() *Sketch {
 	if s.layerSet == nil {
 		return s
 	}
@@ -108,7 +108,7 @@ func (s *Sketch) base() *Sketch {
 // baseAndLayers yields the base, unless it is empty, and then the layers.
 func (s *Sketch) baseAndLayers() iter.Seq[*Sketch] {
 	return func(yield func(*Sketch) bool) {
-		if s.count > 0 && !yield(s.base()) || s.layerSet == nil {
+		if s.count > 0 && !yield(s.withoutLayers()) || s.layerSet == nil {
 			return
 		}
 		for i := range s.layerSet.layers {
@@ -123,7 +123,7 @@ func (s *Sketch) baseAndLayers() iter.Seq[*Sketch] {
 func (e *layerSet) merge(o *layerSet) {
 	for i := range o.layers {
 		layer := &o.layers[i]
-		at, found := slices.BinarySearchFunc(e.layers, layer.capShift, func(l Sketch, c uint8) int { return cmp.Compare(l.capShift, c) })
+		at, found := slices.BinarySearchFunc(e.layers, layer.coarsestSourceShift, func(l Sketch, c uint8) int { return cmp.Compare(l.coarsestSourceShift, c) })
 		if !found {
 			e.layers = slices.Insert(e.layers, at, Sketch{})
 		}
@@ -143,7 +143,7 @@ func (e *layerSet) setPrecision(precision int) {
 		e.layers[i].Coarsen(precision)
 		e.layers[i].Refine(precision)
 	}
-	for len(e.layers) > 1 && e.layers[0].capShift == e.layers[1].capShift {
+	for len(e.layers) > 1 && e.layers[0].coarsestSourceShift == e.layers[1].coarsestSourceShift {
 		e.layers[0].Merge(&e.layers[1])
 		e.layers = slices.Delete(e.layers, 1, 2)
 	}
@@ -164,14 +164,14 @@ func (e *layerSet) setSum(sent *float64) {
 			add(exact, exact, exact, 1)
 			continue
 		}
-		for b := range e.layers[i].baseBins() {
+		for b := range e.layers[i].unlayeredBins() {
 			l, u := b.Lower.Float64(), b.Upper.Float64()
 			add(l, l/2+u/2, u, b.Count)
 		}
 	}
-	for _, x := range e.ranges.list {
+	for _, x := range e.ranges.ranges {
 		l, u, _ := e.ranges.clip(x)
-		from, to := assumedEnds(l, u)
+		from, to := assumedFiniteEnds(l, u)
 		add(l, from/2+to/2, u, x.count)
 	}
 	const senderRounding = 1e-6 // relative tolerance; senders add in float64, and some in float32
@@ -179,18 +179,18 @@ func (e *layerSet) setSum(sent *float64) {
 		middle = *sent
 	}
 	if !math.IsNaN(middle) { // NaN results from sums that overflow in both directions
-		e.sum.add(edgeNumber(middle), 1)
+		e.sum.add(edgeToNumber(middle), 1)
 	}
 }
 
-// combinedMeta is the combined count, extremes and sum of a sketch's base, layers and ranges.
-type combinedMeta struct {
-	meta               Sketch // the combined fields; its bins are unused
+// combinedMetadata is the combined count, extremes and sum of a sketch's base, layers and ranges.
+type combinedMetadata struct {
+	metadata           Sketch // the combined fields; its bins are unused
 	exactMin, exactMax bool
 	openMin, openMax   bool
 }
 
-func (s *Sketch) combinedMeta() (t combinedMeta) {
+func (s *Sketch) combinedMetadata() (t combinedMetadata) {
 	t.add(s)
 	if s.layerSet != nil {
 		for i := range s.layerSet.layers {
@@ -206,33 +206,33 @@ func (s *Sketch) summary() *Sketch {
 	if s.layerSet == nil {
 		return s
 	}
-	t := s.combinedMeta()
-	return &t.meta
+	t := s.combinedMetadata()
+	return &t.metadata
 }
 
 // add includes the metadata of a base or a layer.
-func (t *combinedMeta) add(part *Sketch) {
-	t.addMeta(part, !part.inexactExtremes, !part.inexactExtremes)
+func (t *combinedMetadata) add(part *Sketch) {
+	t.addMetadata(part, !part.inexactExtremes, !part.inexactExtremes)
 }
 
 // addRanges includes the metadata of the ranges. It must be called last.
-func (t *combinedMeta) addRanges(r *rangeSet) {
+func (t *combinedMetadata) addRanges(r *rangeSet) {
 	if r.count == 0 {
 		return
 	}
-	t.addMeta(&Sketch{count: r.count, min: edgeNumber(r.min.value), max: edgeNumber(r.max.value), hasFloats: true}, r.min.exact, r.max.exact)
+	t.addMetadata(&Sketch{count: r.count, min: edgeToNumber(r.min.value), max: edgeToNumber(r.max.value), hasFloats: true}, r.min.exact, r.max.exact)
 	t.openMin, t.openMax = !t.exactMin && !isFinite(r.min.value), !t.exactMax && !isFinite(r.max.value)
 }
 
-// addMeta includes one component's metadata. A combined extreme is exact if any component that
+// addMetadata includes one component's metadata. A combined extreme is exact if any component that
 // attains it has it exactly.
-func (t *combinedMeta) addMeta(part *Sketch, exactMin, exactMax bool) {
-	before := t.meta
-	t.meta.binShift = t.meta.mergeMeta(part)
+func (t *combinedMetadata) addMetadata(part *Sketch, exactMin, exactMax bool) {
+	before := t.metadata
+	t.metadata.binShift = t.metadata.mergeMetadata(part)
 	if part.count > 0 {
-		t.exactMin = t.exactMin && before.min == t.meta.min || exactMin && part.min == t.meta.min
-		t.exactMax = t.exactMax && before.max == t.meta.max || exactMax && part.max == t.meta.max
-		t.meta.inexactExtremes = !t.exactMin || !t.exactMax
+		t.exactMin = t.exactMin && before.min == t.metadata.min || exactMin && part.min == t.metadata.min
+		t.exactMax = t.exactMax && before.max == t.metadata.max || exactMax && part.max == t.metadata.max
+		t.metadata.inexactExtremes = !t.exactMin || !t.exactMax
 	}
 }
 

@@ -44,7 +44,7 @@ func nativeQuantile(scale int, sorted []float64, q float64) float64 {
 	if v == 0 {
 		return 0
 	}
-	index := float64(indexOfFloat(v) >> (maxScale - scale))
+	index := float64(binIndexOfFloat(v) >> (maxScale - scale))
 	edge := func(i float64) float64 { return math.Exp2(math.Ldexp(i, -scale)) }
 	atMost := func(x float64) float64 {
 		n, _ := slices.BinarySearch(sorted, math.Nextafter(x, math.Inf(1)))

@@ -61,7 +61,7 @@ const (
 func isLayered(b []byte) bool { return len(b) > 0 && b[0] == layeredVersion }
 
 // appendLayered appends the body of a version 2 encoding, without the version byte and checksum.
-func (s *Sketch) appendLayered(b []byte, tmp *scratch) []byte {
+func (s *Sketch) appendLayered(b []byte, tmp *scratchBuffers) []byte {
 	e := s.layerSet
 	flags := s.precisionShift | byte(len(e.layers))<<flagLayersShift
 	if e.ranges.count > 0 {
@@ -96,7 +96,7 @@ func (l *exactSum) appendTo(b []byte) []byte {
 	for fill := uint64(int64(l[len(l)-1]) >> 63); last/8 > first/8+1 && l[last/8] == fill && l[last/8-1] == fill; {
 		last -= 8
 	}
-	for last > first && at(last) == signFill(at(last-1)) {
+	for last > first && at(last) == signExtensionByte(at(last-1)) {
 		last--
 	}
 	b = binary.AppendVarint(binary.AppendUvarint(b, uint64(last-first+1)), int64(first-sumOrigin))
@@ -106,23 +106,23 @@ func (l *exactSum) appendTo(b []byte) []byte {
 	return b
 }
 
-// signFill returns the byte that extends the sign of b.
-func signFill(b byte) byte { return byte(int8(b) >> 7) }
+// signExtensionByte returns the byte that extends the sign of b.
+func signExtensionByte(b byte) byte { return byte(int8(b) >> 7) }
 
 // readFrom decodes a sum into l, which must be zero.
-func (l *exactSum) readFrom(r *reader) {
+func (l *exactSum) readFrom(r *byteReader) {
 	n := r.uvarint()
 	if n == 0 {
 		return
 	}
 	first := r.varint()
 	digits := r.bytes(n)
-	if first < -sumOrigin || first > int64(8*len(l)-sumOrigin-len(digits)) || r.problem != "" {
+	if first < -sumOrigin || first > int64(8*len(l)-sumOrigin-len(digits)) || r.firstError != "" {
 		r.fail("sum out of range")
 		return
 	}
 	top := digits[n-1]
-	if digits[0] == 0 || n > 1 && top == signFill(digits[n-2]) {
+	if digits[0] == 0 || n > 1 && top == signExtensionByte(digits[n-2]) {
 		r.fail("sum not in its shortest form")
 	}
 	at := int(first) + sumOrigin
@@ -139,8 +139,8 @@ func (l *exactSum) readFrom(r *reader) {
 
 // outermostEdges returns the smallest and largest edge. r must not be empty.
 func (r *rangeSet) outermostEdges() (low, high float64) {
-	low, high = r.list[0].low, r.list[0].high
-	for _, x := range r.list {
+	low, high = r.ranges[0].low, r.ranges[0].high
+	for _, x := range r.ranges {
 		if x.high > high {
 			high = x.high
 		}
@@ -162,8 +162,8 @@ func (r *rangeSet) appendTo(b []byte) []byte {
 	if flags&rangesMaxWritten != 0 {
 		b = appendEdge(b, r.max.value)
 	}
-	for i, x := range r.list {
-		adjacent := i > 0 && x.low == r.list[i-1].high
+	for i, x := range r.ranges {
+		adjacent := i > 0 && x.low == r.ranges[i-1].high
 		b = binary.AppendUvarint(b, x.count<<1|uint64(boolToInt(adjacent)))
 		if !adjacent {
 			b = appendEdge(b, x.low)
@@ -177,32 +177,32 @@ func (r *rangeSet) appendTo(b []byte) []byte {
 // canonical.
 func (r *rangeSet) decode(b []byte) error {
 	r.reset()
-	in := reader{b: b}
+	in := byteReader{b: b}
 	flags := in.byte()
 	if flags&rangesRounded != 0 {
 		r.roundingBits = in.byte()
 	}
 	r.min.exact, r.max.exact = flags&rangesMinExact != 0, flags&rangesMaxExact != 0
 	if flags&rangesMinWritten != 0 {
-		r.min.value = in.edge()
+		r.min.value = in.readEdge()
 	}
 	if flags&rangesMaxWritten != 0 {
-		r.max.value = in.edge()
+		r.max.value = in.readEdge()
 	}
-	for last := (valueRange{}); len(in.b) > 0 || len(r.list) == 0; {
+	for last := (valueRange{}); len(in.b) > 0 || len(r.ranges) == 0; {
 		first := in.uvarint()
 		x := valueRange{low: last.high, count: first >> 1}
 		if first&1 == 0 {
-			x.low = in.edge()
+			x.low = in.readEdge()
 		}
-		x.high = in.edge()
+		x.high = in.readEdge()
 		r.count += x.count
-		if x.count == 0 || r.count > maxTotal || x.low >= x.high || len(r.list) == MaxRanges || len(r.list) > 0 && !last.sortsBefore(x) {
+		if x.count == 0 || r.count > maxTotal || x.low >= x.high || len(r.ranges) == MaxRanges || len(r.ranges) > 0 && !last.sortsBefore(x) {
 			in.fail("ranges empty, too many or out of order")
 		}
-		r.list, last = append(r.list, x), x
+		r.ranges, last = append(r.ranges, x), x
 	}
-	if in.problem != "" {
+	if in.firstError != "" {
 		return in.err()
 	}
 	low, high := r.outermostEdges()
@@ -223,13 +223,13 @@ func (r *rangeSet) check(low, high float64) error {
 		math.IsInf(least.value, 1) || math.IsInf(greatest.value, -1),
 		least.exact && least.value == low || greatest.exact && !isFinite(greatest.value),
 		least.exact && greatest.exact && r.count == 1 && least != greatest:
-		return corrupt("min and max do not fit the ranges")
+		return corruptError("min and max do not fit the ranges")
 	case r.roundingBits > maxRounding || r.roundingBits > 0 && r.count <= MaxRanges:
-		return corrupt("ranges are rounded although they fit MaxRanges")
+		return corruptError("ranges are rounded although they fit MaxRanges")
 	}
-	for _, x := range r.list {
+	for _, x := range r.ranges {
 		if x.high < least.value || x.low >= greatest.value || x.rounded(r.roundingBits) != x {
-			return corrupt("range outside min and max, or not rounded")
+			return corruptError("range outside min and max, or not rounded")
 		}
 	}
 	return nil
@@ -252,7 +252,7 @@ func appendEdge(b []byte, x float64) []byte {
 	return binary.LittleEndian.AppendUint64(append(b, edgeFloat), math.Float64bits(x))
 }
 
-func (r *reader) edge() float64 {
+func (r *byteReader) readEdge() float64 {
 	u := r.uvarint()
 	kind, zigzagged := int(u&(1<<edgeKindBits-1)), u>>edgeKindBits
 	m := int64(zigzagged>>1) ^ -int64(zigzagged&1)
@@ -260,7 +260,7 @@ func (r *reader) edge() float64 {
 	case edgeInfinite:
 		return math.Inf(int(m))
 	case edgeFloat:
-		if b := r.bytes(8); r.problem == "" {
+		if b := r.bytes(8); r.firstError == "" {
 			if x := math.Float64frombits(binary.LittleEndian.Uint64(b)); isFinite(x) {
 				return x + 0
 			}
@@ -276,48 +276,48 @@ func (r *reader) edge() float64 {
 type layeredSections struct {
 	precisionShift uint8
 	sum            exactSum
-	list           []section // the base, unless it is empty, and then the layers
+	sections       []encodedSection // the base, unless it is empty, and then the layers
 	ranges         rangeSet
 	encodedRanges  []byte // the encoded ranges
 	count          uint64 // number of values in the ranges and in the sections decoded so far
 }
 
-type section struct {
-	body     []byte
-	base     bool
-	capShift uint8
+type encodedSection struct {
+	body            []byte
+	isUnlayeredPart bool
+	sourceShift     uint8
 }
 
 // split decodes the sum and the ranges of a layered body, and locates its base and layers.
 func (x *layeredSections) split(body []byte) (err error) {
-	r := reader{b: body}
+	r := byteReader{b: body}
 	flags := r.byte()
-	x.precisionShift, x.sum, x.list = flags&flagPrecisionShift, exactSum{}, x.list[:0]
+	x.precisionShift, x.sum, x.sections = flags&flagPrecisionShift, exactSum{}, x.sections[:0]
 	x.sum.readFrom(&r)
 	layers, finest := int(flags>>flagLayersShift), uint8(0)
-	for i := 0; i <= layers && r.problem == ""; i++ {
-		part := section{body: r.bytes(r.uvarint()), base: i == 0}
-		if part.base && len(part.body) == 0 {
+	for i := 0; i <= layers && r.firstError == ""; i++ {
+		part := encodedSection{body: r.bytes(r.uvarint()), isUnlayeredPart: i == 0}
+		if part.isUnlayeredPart && len(part.body) == 0 {
 			continue
 		}
 		var head Sketch
-		head.readFlags(&reader{b: part.body}) // an error is reported later, when the section is decoded
-		if part.capShift = head.capShift; head.precisionShift != x.precisionShift || part.capShift < finest {
+		head.readFlags(&byteReader{b: part.body}) // an error is reported later, when the section is decoded
+		if part.sourceShift = head.coarsestSourceShift; head.precisionShift != x.precisionShift || part.sourceShift < finest {
 			r.fail("layers out of order, or of another precision")
 		}
-		if !part.base {
-			finest = part.capShift + 1
+		if !part.isUnlayeredPart {
+			finest = part.sourceShift + 1
 		}
-		x.list = append(x.list, part)
+		x.sections = append(x.sections, part)
 	}
 	x.ranges.reset()
 	switch x.encodedRanges = r.b; {
-	case r.problem != "":
+	case r.firstError != "":
 		err = r.err()
 	case flags&flagRanges != 0:
 		err = x.ranges.decode(x.encodedRanges)
 	case layers == 0 || len(x.encodedRanges) > 0:
-		err = corrupt("no layers, or trailing bytes")
+		err = corruptError("no layers, or trailing bytes")
 	}
 	x.count = x.ranges.count
 	return err
@@ -326,16 +326,16 @@ func (x *layeredSections) split(body []byte) (err error) {
 // addCount adds the count of a decoded section, and rejects an empty section or an overflow.
 func (x *layeredSections) addCount(head *Sketch) error {
 	if x.count += head.count; head.count == 0 || x.count > maxTotal {
-		return corrupt("empty layer, or count too large")
+		return corruptError("empty layer, or count too large")
 	}
 	return nil
 }
 
 // checkRanges rejects ranges whose encoding is not canonical.
-func (x *layeredSections) checkRanges(tmp *scratch) error {
+func (x *layeredSections) checkRanges(tmp *scratchBuffers) error {
 	if x.ranges.count > 0 {
 		if tmp.section = x.ranges.appendTo(tmp.section[:0]); !bytes.Equal(tmp.section, x.encodedRanges) {
-			return corrupt("ranges not in their shortest form")
+			return corruptError("ranges not in their shortest form")
 		}
 	}
 	return nil
@@ -343,18 +343,18 @@ func (x *layeredSections) checkRanges(tmp *scratch) error {
 
 // release drops the references to the encoded bytes.
 func (x *layeredSections) release() {
-	clear(x.list)
+	clear(x.sections)
 	x.encodedRanges = nil
 }
 
 // readLayered decodes a layered body and returns its header. It calls read to decode each section
 // and obtain its metadata.
-func (x *layeredSections) readLayered(body []byte, read func(section) (*Sketch, error)) (Header, error) {
+func (x *layeredSections) readLayered(body []byte, read func(encodedSection) (*Sketch, error)) (Header, error) {
 	if err := x.split(body); err != nil {
 		return Header{}, err
 	}
-	t := combinedMeta{meta: Sketch{precisionShift: x.precisionShift}}
-	for _, part := range x.list {
+	t := combinedMetadata{metadata: Sketch{precisionShift: x.precisionShift}}
+	for _, part := range x.sections {
 		head, err := read(part)
 		if err == nil {
 			err = x.addCount(head)
@@ -365,25 +365,25 @@ func (x *layeredSections) readLayered(body []byte, read func(section) (*Sketch, 
 		t.add(head)
 	}
 	t.addRanges(&x.ranges)
-	h := t.meta.header()
+	h := t.metadata.header()
 	h.Layered = true
 	return h, nil
 }
 
 // checkLayered implements Check for a layered encoding. It calls visit for each section while
 // buf.decodedSketch holds it.
-func (buf *buffers) checkLayered(b []byte, visit func(section)) (Header, error) {
+func (buf *codecBuffers) checkLayered(b []byte, visit func(encodedSection)) (Header, error) {
 	body, err := verifiedBody(b)
 	if err != nil {
 		return Header{}, err
 	}
 	defer buf.sections.release()
-	h, err := buf.sections.readLayered(body, func(part section) (*Sketch, error) {
-		err := buf.readAndCheck(part.body, &buf.scratch)
+	h, err := buf.sections.readLayered(body, func(part encodedSection) (*Sketch, error) {
+		err := buf.decodeAndValidate(part.body, &buf.scratch)
 		if err == nil {
 			visit(part)
 		}
-		return &buf.meta, err
+		return &buf.metadata, err
 	})
 	if err == nil {
 		err = buf.sections.checkRanges(&buf.scratch[0])
@@ -394,11 +394,11 @@ func (buf *buffers) checkLayered(b []byte, visit func(section)) (Header, error) 
 	return h, nil
 }
 
-func (s *Sketch) unmarshalLayered(b []byte, buf *buffers) error {
+func (s *Sketch) unmarshalLayered(b []byte, buf *codecBuffers) error {
 	var base Sketch
 	e := new(layerSet)
-	h, err := buf.checkLayered(b, func(part section) {
-		if part.base {
+	h, err := buf.checkLayered(b, func(part encodedSection) {
+		if part.isUnlayeredPart {
 			buf.copyTo(&base)
 		} else {
 			e.layers = append(e.layers, Sketch{})
@@ -417,12 +417,12 @@ func (s *Sketch) unmarshalLayered(b []byte, buf *buffers) error {
 }
 
 func readLayeredHeader(body []byte) (Header, error) {
-	buf := pool.Get().(*buffers)
+	buf := pool.Get().(*codecBuffers)
 	defer pool.Put(buf)
 	defer buf.sections.release()
-	return buf.sections.readLayered(body, func(part section) (*Sketch, error) {
-		buf.meta = Sketch{}
-		_, _, err := buf.meta.readHeader(part.body)
-		return &buf.meta, err
+	return buf.sections.readLayered(body, func(part encodedSection) (*Sketch, error) {
+		buf.metadata = Sketch{}
+		_, _, err := buf.metadata.readHeader(part.body)
+		return &buf.metadata, err
 	})
 }

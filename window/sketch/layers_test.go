@@ -163,7 +163,7 @@ func TestLayers_IntervalsHoldTheTruth(t *testing.T) {
 			e := s.Quantile(q)
 			exact, _, _ := truth(sorted, q)
 			checkInterval(t, what, q, e, exact)
-			checkInterval(t, what+", nearest rank", q, s.NearestRank(q), sorted[max(1, ceilOf(shortestDecimal(q), s.Count()))-1].big())
+			checkInterval(t, what+", nearest rank", q, s.NearestRank(q), sorted[max(1, ceilFractionOf(shortestDecimal(q), s.Count()))-1].big())
 			if e.Value.less(last) {
 				t.Fatalf("%s: Quantile(%v) = %v, less than %v", what, q, e.Value, last)
 			}
@@ -186,7 +186,7 @@ func TestLocator_EqualsTheWholeOverlay(t *testing.T) {
 		if !s.Layered() {
 			return
 		}
-		var l locator
+		var l orderStatLocator
 		l.build(s)
 		for _, rank := range []uint64{1, 1 + r.Uint64N(s.Count()), 1 + r.Uint64N(s.Count()), s.Count()} {
 			got, want := l.orderStat(rank), s.overlay().orderStat(rank)

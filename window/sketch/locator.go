@@ -12,7 +12,7 @@ type orderKey int32
 // keyOffset exceeds the magnitude of every bin index, so that a key has the sign of its number.
 const keyOffset = 1 << 20
 
-func keyOf(n Number) orderKey {
+func orderKeyOf(n Number) orderKey {
 	if n == (Number{}) {
 		return 0
 	}
@@ -23,76 +23,76 @@ func keyOf(n Number) orderKey {
 	return orderKey(i + keyOffset)
 }
 
-// keyRange is the inclusive range of order keys from first to last.
-type keyRange struct{ first, last orderKey }
+// orderKeyRange is the inclusive range of order keys from first to last.
+type orderKeyRange struct{ first, last orderKey }
 
-var allKeys = keyRange{-2 * keyOffset, 2 * keyOffset}
+var allKeys = orderKeyRange{-2 * keyOffset, 2 * keyOffset}
 
 // binKeys returns the range of order keys that a bin covers.
-func binKeys(i int32, shift uint8, negative bool) keyRange {
+func binKeys(i int32, shift uint8, negative bool) orderKeyRange {
 	near, far := orderKey(i<<shift+keyOffset), orderKey((i+1)<<shift-1+keyOffset)
 	if negative {
-		return keyRange{-far, -near}
+		return orderKeyRange{-far, -near}
 	}
-	return keyRange{near, far}
+	return orderKeyRange{near, far}
 }
 
-func (r *rangeSet) keysOf(x valueRange) keyRange {
+func (r *rangeSet) orderKeysOf(x valueRange) orderKeyRange {
 	lower, upper := r.clippedEnds(x)
-	return keyRange{keyOf(lower.value), keyOf(upper)}
+	return orderKeyRange{orderKeyOf(lower.value), orderKeyOf(upper)}
 }
 
-// keyCount is the key range and count of one bin or explicit range.
-type keyCount struct {
-	keyRange
+// keyRangeCount is the key range and count of one bin or explicit range.
+type keyRangeCount struct {
+	orderKeyRange
 	count uint64 // for a bin, cumulative within its layer
 }
 
-// locator is an orderStatSource for a layered sketch.
-type locator struct {
-	source    *Sketch
-	bins      []keyCount // the bins of all layers, concatenated; each layer ascends
-	layerEnds []int      // offset in bins at which each layer ends
-	ranges    []keyCount
-	window    overlay
+// orderStatLocator is an orderStatSource for a layered sketch.
+type orderStatLocator struct {
+	source          *Sketch
+	bins            []keyRangeCount // the bins of all layers, concatenated; each layer ascends
+	layerEndOffsets []int           // offset in bins at which each layer ends
+	ranges          []keyRangeCount
+	nearbyBins      overlappingBins
 }
 
 // build indexes a layered sketch, and keeps a reference to it.
-func (l *locator) build(s *Sketch) {
-	l.source, l.bins, l.layerEnds, l.ranges = s, l.bins[:0], l.layerEnds[:0], l.ranges[:0]
+func (l *orderStatLocator) build(s *Sketch) {
+	l.source, l.bins, l.layerEndOffsets, l.ranges = s, l.bins[:0], l.layerEndOffsets[:0], l.ranges[:0]
 	for part := range s.baseAndLayers() {
 		upTo := uint64(0)
 		for k := len(part.negative) - 1; k >= 0; k-- {
 			upTo += part.negative[k].count
-			l.bins = append(l.bins, keyCount{binKeys(part.negative[k].index, part.binShift, true), upTo})
+			l.bins = append(l.bins, keyRangeCount{binKeys(part.negative[k].index, part.binShift, true), upTo})
 		}
-		upTo += part.zeros
-		l.bins = append(l.bins, keyCount{count: upTo})
+		upTo += part.zeroCount
+		l.bins = append(l.bins, keyRangeCount{count: upTo})
 		for _, b := range part.positive {
 			upTo += b.count
-			l.bins = append(l.bins, keyCount{binKeys(b.index, part.binShift, false), upTo})
+			l.bins = append(l.bins, keyRangeCount{binKeys(b.index, part.binShift, false), upTo})
 		}
-		l.layerEnds = append(l.layerEnds, len(l.bins))
+		l.layerEndOffsets = append(l.layerEndOffsets, len(l.bins))
 	}
-	for _, x := range s.layerSet.ranges.list {
-		l.ranges = append(l.ranges, keyCount{s.layerSet.ranges.keysOf(x), x.count})
+	for _, x := range s.layerSet.ranges.ranges {
+		l.ranges = append(l.ranges, keyRangeCount{s.layerSet.ranges.orderKeysOf(x), x.count})
 	}
 }
 
-// nthKey returns the r-th smallest key of all values, where end selects the lower or upper key of
+// keyAtRank returns the r-th smallest key of all values, where end selects the lower or upper key of
 // each bin.
-func (l *locator) nthKey(r uint64, end func(keyRange) orderKey) orderKey {
+func (l *orderStatLocator) keyAtRank(r uint64, end func(orderKeyRange) orderKey) orderKey {
 	return allKeys.first + orderKey(sort.Search(int(allKeys.last-allKeys.first), func(offset int) bool {
 		limit, n, start := allKeys.first+orderKey(offset), uint64(0), 0
-		for _, stop := range l.layerEnds {
+		for _, stop := range l.layerEndOffsets {
 			bins := l.bins[start:stop]
-			if k := sort.Search(len(bins), func(k int) bool { return end(bins[k].keyRange) > limit }); k > 0 {
+			if k := sort.Search(len(bins), func(k int) bool { return end(bins[k].orderKeyRange) > limit }); k > 0 {
 				n += bins[k-1].count
 			}
 			start = stop
 		}
 		for _, x := range l.ranges {
-			if end(x.keyRange) <= limit {
+			if end(x.orderKeyRange) <= limit {
 				n += x.count
 			}
 		}
@@ -100,9 +100,9 @@ func (l *locator) nthKey(r uint64, end func(keyRange) orderKey) orderKey {
 	}))
 }
 
-func (l *locator) orderStat(r uint64) orderStat {
-	first := l.nthKey(r, func(k keyRange) orderKey { return k.first })
-	last := l.nthKey(r, func(k keyRange) orderKey { return k.last })
-	l.window.build(l.source, keyRange{first, last})
-	return l.window.orderStat(r)
+func (l *orderStatLocator) orderStat(r uint64) orderStat {
+	first := l.keyAtRank(r, func(k orderKeyRange) orderKey { return k.first })
+	last := l.keyAtRank(r, func(k orderKeyRange) orderKey { return k.last })
+	l.nearbyBins.build(l.source, orderKeyRange{first, last})
+	return l.nearbyBins.orderStat(r)
 }

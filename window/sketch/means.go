@@ -7,22 +7,22 @@ import (
 )
 
 // weightedSum is an exact sum of values times weights that have a fractional part in billionths.
-type weightedSum struct{ whole, billionthsSum exactSum }
+type weightedSum struct{ wholePartSum, fractionalPartSum exactSum }
 
 func (s *weightedSum) add(n Number, w weight) {
 	if w.whole > 0 {
-		s.whole.add(n, w.whole)
+		s.wholePartSum.add(n, w.whole)
 	}
 	if w.billionths > 0 {
-		s.billionthsSum.add(n, w.billionths)
+		s.fractionalPartSum.add(n, w.billionths)
 	}
 }
 
 // billionths returns the sum, scaled by a billion.
 func (s *weightedSum) billionths() exactSum {
-	l := s.whole
+	l := s.wholePartSum
 	l.multiply(uint64(Whole))
-	l.addSum(&s.billionthsSum)
+	l.addSum(&s.fractionalPartSum)
 	return l
 }
 
@@ -36,14 +36,14 @@ func (p *Profile) Sum() Measure { return p.sumDividedBy(1) }
 
 // Mean returns the sum divided by the count. The mean of integers is exact, apart from rounding to
 // a float64.
-func (p *Profile) Mean() Measure { return p.sumDividedBy(p.meta.count) }
+func (p *Profile) Mean() Measure { return p.sumDividedBy(p.metadata.count) }
 
 func (p *Profile) sumDividedBy(n uint64) Measure {
-	if p.meta.count == 0 {
+	if p.metadata.count == 0 {
 		return Measure{Empty: true}
 	}
 	if p.overlay != nil {
-		return p.layeredSum(n)
+		return p.layeredSumDividedBy(n)
 	}
 	lower, upper := p.sumBounds()
 	return newMeasure(&lower, &upper, new(big.Int).SetUint64(n))
@@ -51,8 +51,8 @@ func (p *Profile) sumDividedBy(n uint64) Measure {
 
 // sumBounds returns the smallest and largest possible sum of all values.
 func (p *Profile) sumBounds() (lower, upper exactSum) {
-	if !p.meta.hasFloats {
-		lower.addInt128(p.meta.sum)
+	if !p.metadata.hasFloats {
+		lower.addInt128(p.metadata.sum)
 		return lower, lower
 	}
 	for i := range p.groups {
@@ -84,8 +84,8 @@ func (p *Profile) sumBounds() (lower, upper exactSum) {
 // which is narrower if little is trimmed. The result is the intersection of the two. All sums are
 // exact, and the quotient is rounded outwards.
 func (p *Profile) Trimmed(from, to Billionths) Measure {
-	checkCuts(from, to)
-	n := p.meta.count
+	checkTrimQuantiles(from, to)
+	n := p.metadata.count
 	if n == 0 {
 		return Measure{Empty: true}
 	}
@@ -101,18 +101,18 @@ func (p *Profile) Trimmed(from, to Billionths) Measure {
 		in := overlapLength(first, last, start, end)
 		addWeightedGroup(&inside, g, in)
 		estimate.add(g, in)
-		if !p.meta.hasFloats {
+		if !p.metadata.hasFloats {
 			addWeightedGroup(&outside, g, end.sub(start).sub(in))
 		}
 	}
 	lower, upper := inside[0].billionths(), inside[1].billionths()
-	if !p.meta.hasFloats {
+	if !p.metadata.hasFloats {
 		p.narrowByExactSum(&lower, &upper, outside[0].billionths(), outside[1].billionths())
 	}
 	return estimate.apply(newMeasure(&lower, &upper, last.sub(first).big()))
 }
 
-func checkCuts(from, to Billionths) {
+func checkTrimQuantiles(from, to Billionths) {
 	if from >= to || to > Whole {
 		panic("sketch: quantiles out of order")
 	}
@@ -144,7 +144,7 @@ func addWeightedGroup(to *[2]weightedSum, g *valueGroup, w int128) {
 // all values, and the bounds of the sum of the excluded values.
 func (p *Profile) narrowByExactSum(lower, upper *exactSum, leastRest, mostRest exactSum) {
 	var all exactSum
-	all.addInt128(p.meta.sum)
+	all.addInt128(p.metadata.sum)
 	all.multiply(uint64(Whole))
 	least, most := all, all
 	least.subSum(&mostRest)
@@ -168,8 +168,8 @@ func (p *Profile) narrowByExactSum(lower, upper *exactSum, leastRest, mostRest e
 // order statistics. Between two groups, such a difference is bounded by their ends; within one
 // group, it lies between 0 and the group's width.
 func (p *Profile) Winsorised(from, to Billionths) Measure {
-	checkCuts(from, to)
-	n := p.meta.count
+	checkTrimQuantiles(from, to)
+	n := p.metadata.count
 	if n == 0 {
 		return Measure{Empty: true}
 	}
@@ -178,7 +178,7 @@ func (p *Profile) Winsorised(from, to Billionths) Measure {
 	if p.overlay != nil && low+high == 0 {
 		return p.Mean()
 	}
-	floor, capShift, estimate := p.groupOf(low+1), p.groupOf(n-high), p.newMeanEstimator()
+	floor, capShift, estimate := p.groupAtRank(low+1), p.groupAtRank(n-high), p.newMeanEstimator()
 	var lower, upper exactSum
 	for i := range p.groups {
 		g := &p.groups[i]
@@ -200,7 +200,7 @@ func (p *Profile) Winsorised(from, to Billionths) Measure {
 			estimate.add(g, int128{0, count})
 		}
 	}
-	if !p.meta.hasFloats {
+	if !p.metadata.hasFloats {
 		least, most := p.winsorisedSumBounds(low, high, floor, capShift)
 		if lower.less(&least) {
 			lower = least
@@ -212,8 +212,8 @@ func (p *Profile) Winsorised(from, to Billionths) Measure {
 	return estimate.apply(newMeasure(&lower, &upper, new(big.Int).SetUint64(n)))
 }
 
-// groupOf returns the group of the r-th smallest value.
-func (p *Profile) groupOf(r uint64) *valueGroup {
+// groupAtRank returns the group of the r-th smallest value.
+func (p *Profile) groupAtRank(r uint64) *valueGroup {
 	low, high := 0, len(p.groups)-1
 	for low < high {
 		middle := (low + high) / 2
@@ -229,7 +229,7 @@ func (p *Profile) groupOf(r uint64) *valueGroup {
 // winsorisedSumBounds returns the bounds of the exact sum after the low lowest and the high highest
 // values are replaced.
 func (p *Profile) winsorisedSumBounds(low, high uint64, floor, capShift *valueGroup) (least, most exactSum) {
-	least.addInt128(p.meta.sum)
+	least.addInt128(p.metadata.sum)
 	most = least
 	for i := range p.groups {
 		g := &p.groups[i]
@@ -242,7 +242,7 @@ func (p *Profile) winsorisedSumBounds(low, high uint64, floor, capShift *valueGr
 			most.add(floor.upper, count)
 			most.add(g.lower.neg(), count)
 		}
-		if kept := p.meta.count - high; g.countBefore+g.count > kept {
+		if kept := p.metadata.count - high; g.countBefore+g.count > kept {
 			count := min(g.count, g.countBefore+g.count-kept)
 			if g != capShift {
 				most.add(capShift.upper, count)
@@ -263,10 +263,10 @@ func (p *Profile) Range(from, to float64) Measure {
 	if !(from <= to) {
 		panic("sketch: quantiles out of order")
 	}
-	if p.meta.count == 0 {
+	if p.metadata.count == 0 {
 		return Measure{Empty: true}
 	}
-	low, high := quantile(p.source, p.meta.count, from), quantile(p.source, p.meta.count, to)
+	low, high := quantile(p.source, p.metadata.count, from), quantile(p.source, p.metadata.count, to)
 	var lower, upper, value exactSum
 	lower.add(high.Lower, 1)
 	lower.add(low.Upper.neg(), 1)
@@ -282,9 +282,9 @@ func (p *Profile) Range(from, to float64) Measure {
 	return newMeasure(&lower, &upper, big.NewInt(1)).withEstimate(estimate, false, low.OpenBelow || high.OpenAbove)
 }
 
-// layeredSum returns the sum of all values divided by n. The bins and ranges give its interval, and
+// layeredSumDividedBy returns the sum of all values divided by n. The bins and ranges give its interval, and
 // the senders' sums its estimate.
-func (p *Profile) layeredSum(n uint64) Measure {
+func (p *Profile) layeredSumDividedBy(n uint64) Measure {
 	o := p.overlay
 	s := o.source
 	var lower, upper exactSum
@@ -293,7 +293,7 @@ func (p *Profile) layeredSum(n uint64) Measure {
 	isBase := s.count > 0
 	for part := range s.baseAndLayers() {
 		of := p // p already has the right groups if there is only one layer
-		if part != o.onlyLayer() {
+		if part != o.soleLayer() {
 			of = part.Profile()
 		}
 		l, u := of.sumBounds()
@@ -330,7 +330,7 @@ func (m Measure) withEstimate(value Real, openBelow, openAbove bool) Measure {
 		return m
 	}
 	if value.Infinite() != 0 {
-		value = edgeNumber(value.Float64()).Real()
+		value = edgeToNumber(value.Float64()).Real()
 	}
 	switch {
 	case value.Cmp(m.Lower) < 0:
@@ -338,7 +338,7 @@ func (m Measure) withEstimate(value Real, openBelow, openAbove bool) Measure {
 	case value.Cmp(m.Upper) > 0:
 		value = m.Upper
 	}
-	m.Value, m.MaxRelativeError = value, realError(value, m.Lower, m.Upper)
+	m.Value, m.MaxRelativeError = value, relativeErrorBound(value, m.Lower, m.Upper)
 	return m
 }
 
@@ -349,9 +349,9 @@ func (m Measure) withEstimate(value Real, openBelow, openAbove bool) Measure {
 // midpoints. That error is distributed over the groups by the square of their width, or entirely to
 // the groups that are open above.
 type meanEstimator struct {
-	overlay       *overlay
+	overlay       *overlappingBins
 	maxGroupWidth float64
-	offset        float64 // correction for a value whose share of the error is 1
+	sumCorrection float64 // correction for a value whose share of the error is 1
 
 	sum, weight          float64
 	openBelow, openAbove bool
@@ -373,7 +373,7 @@ func (p *Profile) newMeanEstimator() *meanEstimator {
 		rest, shares = rest-float64(n*middle), shares+float64(n*share)
 	}
 	if offset := rest / shares; isFinite(offset) {
-		w.offset = offset
+		w.sumCorrection = offset
 	}
 	return w
 }
@@ -387,7 +387,7 @@ func (w *meanEstimator) assumedEnds(g *valueGroup) (from, to float64) {
 	if above {
 		high = math.Inf(1)
 	}
-	return assumedEnds(low, high)
+	return assumedFiniteEnds(low, high)
 }
 
 // midpoint returns the midpoint of a group, and its share of the error.
@@ -409,7 +409,7 @@ func (w *meanEstimator) add(g *valueGroup, weight int128) {
 	w.openBelow, w.openAbove = w.openBelow || below, w.openAbove || above
 	middle, share := w.midpoint(g)
 	n := Real{integer: weight}.Float64()
-	w.sum += float64(n * (middle + float64(share*w.offset)))
+	w.sum += float64(n * (middle + float64(share*w.sumCorrection)))
 	w.weight += n
 }
 

@@ -20,45 +20,45 @@ type Mixture struct {
 	totalWeight    uint64 // sum of the weights of all parts
 	fixedPointUnit uint64 // fixed-point value of a weight of 1
 
-	pooled       *Accumulator
-	equalWeights bool // all values have the same weight
+	unweightedMerge *Accumulator
+	equalWeights    bool // all values have the same weight
 
 	// The following fields are built on first use.
-	binWeights [2]denseBins // for each sign, the total weight in each bin of pooled
-	zeroWeight uint64       // the total weight of the zeros
-	tmp        []bin        // scratch for the bin weights of one part
-	levels     []level
+	binWeights  [2]denseBins // for each sign, the total weight in each bin of pooled
+	zeroWeight  uint64       // the total weight of the zeros
+	tmp         []bin        // scratch for the bin weights of one part
+	weightSteps []cumulativeWeightStep
 
-	weighted *overlay // used instead of bins and levels if a part is layered
+	weightedLayers *overlappingBins // used instead of bins and levels if a part is layered
 }
 
 // NewMixture returns the mixture of parts. It keeps them, so they must not be modified. Each part
 // needs at least one value, a positive weight, and at most the given precision. The weights must
 // total at most 2^32. It panics for other weights, and if the precision is not between 5 and 8.
 func NewMixture(precision int, parts []*Sketch, weights []uint64) *Mixture {
-	m := &Mixture{parts: parts, weights: weights, pooled: NewAccumulator(precision), equalWeights: true}
+	m := &Mixture{parts: parts, weights: weights, unweightedMerge: NewAccumulator(precision), equalWeights: true}
 	for i, p := range parts {
-		m.pooled.Merge(p)
+		m.unweightedMerge.Merge(p)
 		m.totalWeight += weights[i]
 		if p.Empty() || weights[i] == 0 || m.totalWeight > 1<<32 {
 			panic("sketch: weight out of range")
 		}
-		m.equalWeights = m.equalWeights && sameQuotient(weights[i], p.Count(), weights[0], parts[0].Count())
+		m.equalWeights = m.equalWeights && equalFractions(weights[i], p.Count(), weights[0], parts[0].Count())
 	}
-	m.pooled.fitToMaxBins()
+	m.unweightedMerge.fitToMaxBins()
 	m.fixedPointUnit = 1 << 62 / m.totalWeight
 	return m
 }
 
-// sameQuotient reports whether a/b = c/d.
-func sameQuotient(a, b, c, d uint64) bool {
+// equalFractions reports whether a/b = c/d.
+func equalFractions(a, b, c, d uint64) bool {
 	h1, l1 := bits.Mul64(a, d)
 	h2, l2 := bits.Mul64(c, b)
 	return h1 == h2 && l1 == l2
 }
 
 // Pooled returns the unweighted merge of all parts. The result is read-only.
-func (m *Mixture) Pooled() *Accumulator { return m.pooled }
+func (m *Mixture) Pooled() *Accumulator { return m.unweightedMerge }
 
 // Quantile returns the weighted q-quantile with its certified interval. That is the first sorted
 // value at which the cumulative weight exceeds the fraction q of the total. If the cumulative
@@ -72,7 +72,7 @@ func (m *Mixture) Pooled() *Accumulator { return m.pooled }
 // It panics for q outside [0, 1].
 func (m *Mixture) Quantile(q float64) Estimate {
 	if m.equalWeights {
-		return m.pooled.Quantile(q)
+		return m.unweightedMerge.Quantile(q)
 	}
 	return m.quantile(shortestDecimal(q))
 }
@@ -81,12 +81,12 @@ func (m *Mixture) Quantile(q float64) Estimate {
 // of the total. It never averages two values, and is otherwise like Quantile.
 func (m *Mixture) NearestRank(q float64) Estimate {
 	if m.equalWeights {
-		return m.pooled.NearestRank(q)
+		return m.unweightedMerge.NearestRank(q)
 	}
-	if m.pooled.isLayered() {
+	if m.unweightedMerge.isLayered() {
 		return m.layeredQuantile(shortestDecimal(q), true)
 	}
-	k, rank, _ := m.findLevel(shortestDecimal(q))
+	k, rank, _ := m.findWeightStep(shortestDecimal(q))
 	return m.orderStat(k, rank).estimate()
 }
 
@@ -104,12 +104,12 @@ func (m *Mixture) MedianBeside(weight uint64) (lower, upper Number) {
 // quantile returns the weighted quantile at an exact fraction, without the shortcut for equal
 // weights.
 func (m *Mixture) quantile(part *big.Rat) Estimate {
-	if m.pooled.isLayered() {
+	if m.unweightedMerge.isLayered() {
 		return m.layeredQuantile(part, false)
 	}
-	k, rank, tie := m.findLevel(part)
+	k, rank, tie := m.findWeightStep(part)
 	a := m.orderStat(k, rank)
-	if tie && k+1 < len(m.levels) {
+	if tie && k+1 < len(m.weightSteps) {
 		return a.interpolate(m.orderStat(k+1, 0), 0.5)
 	}
 	return a.estimate()
@@ -121,30 +121,30 @@ func checkFraction(part *big.Rat) {
 	}
 }
 
-// findLevel returns the first level at which the cumulative weight reaches the given fraction of
+// findWeightStep returns the first level at which the cumulative weight reaches the given fraction of
 // the total. It also returns that fraction in fixed point, and whether the level reaches it
 // exactly.
-func (m *Mixture) findLevel(part *big.Rat) (k int, rank uint64, exactly bool) {
+func (m *Mixture) findWeightStep(part *big.Rat) (k int, rank uint64, exactly bool) {
 	checkFraction(part)
-	if m.levels == nil {
-		m.buildLevels()
+	if m.weightSteps == nil {
+		m.buildWeightSteps()
 	}
-	rank = ceilOf(part, m.totalWeight*m.fixedPointUnit)
+	rank = ceilFractionOf(part, m.totalWeight*m.fixedPointUnit)
 	// Each part's weight is rounded down by less than 1. So a level with upTo ≥ rank certainly
 	// reaches the fraction, and one with upTo+slack < rank certainly does not.
 	slack := uint64(len(m.parts))
-	first := sort.Search(len(m.levels), func(k int) bool { return m.levels[k].upTo+slack >= rank })
-	last := sort.Search(len(m.levels), func(k int) bool { return m.levels[k].upTo >= rank })
-	if first == last && m.levels[last].upTo > rank {
+	first := sort.Search(len(m.weightSteps), func(k int) bool { return m.weightSteps[k].cumulativeWeight+slack >= rank })
+	last := sort.Search(len(m.weightSteps), func(k int) bool { return m.weightSteps[k].cumulativeWeight >= rank })
+	if first == last && m.weightSteps[last].cumulativeWeight > rank {
 		return last, rank, false
 	}
-	k = first + sort.Search(last-first, func(k int) bool { return m.compareLevel(first+k, part) >= 0 })
-	return k, rank, m.compareLevel(k, part) == 0
+	k = first + sort.Search(last-first, func(k int) bool { return m.compareWeightAtStep(first+k, part) >= 0 })
+	return k, rank, m.compareWeightAtStep(k, part) == 0
 }
 
 // orderStat estimates the value in level k at the given fixed-point cumulative weight.
 func (m *Mixture) orderStat(k int, rank uint64) orderStat {
-	l, head := &m.levels[k], &m.pooled.meta
+	l, head := &m.weightSteps[k], &m.unweightedMerge.metadata
 	side := positiveSide
 	switch l.kind {
 	case levelMin:
@@ -158,27 +158,27 @@ func (m *Mixture) orderStat(k int, rank uint64) orderStat {
 	}
 	below := uint64(0)
 	if k > 0 {
-		below = m.levels[k-1].upTo
+		below = m.weightSteps[k-1].cumulativeWeight
 	}
-	weight := max(1, l.upTo-below)
+	weight := max(1, l.cumulativeWeight-below)
 	j := min(max(rank, below+1)-below, weight)
 	weights := &m.binWeights[side]
-	return head.orderStatInBin(bin{l.index, weight}, l.kind == levelNegative, j, weights.at(l.index-1), weights.at(l.index+1))
+	return head.orderStatInBin(bin{l.binIndex, weight}, l.kind == levelNegative, j, weights.at(l.binIndex-1), weights.at(l.binIndex+1))
 }
 
-// level is one step of a mixture's cumulative weight: the values of one bin, or the exact minimum
+// cumulativeWeightStep is one step of a mixture's cumulative weight: the values of one bin, or the exact minimum
 // or maximum. Levels are sorted by value.
-type level struct {
-	kind     levelKind
-	index    int32  // index of the bin
-	holdsMax bool   // the bin contains the maximum, which has a level of its own
-	upTo     uint64 // cumulative weight up to and including this level, rounded down for each part
+type cumulativeWeightStep struct {
+	kind             weightStepKind
+	binIndex         int32  // index of the bin
+	containsMax      bool   // the bin contains the maximum, which has a level of its own
+	cumulativeWeight uint64 // cumulative weight up to and including this level, rounded down for each part
 }
 
-type levelKind uint8
+type weightStepKind uint8
 
 const (
-	levelMin levelKind = iota
+	levelMin weightStepKind = iota
 	levelNegative
 	levelZero
 	levelPositive
@@ -192,10 +192,10 @@ func (m *Mixture) weightOf(part int, n uint64) uint64 {
 	return w
 }
 
-// addWeights adds one part's weights to m.binWeights. It rounds the cumulative weight at each bin,
+// addPartWeights adds one part's weights to m.binWeights. It rounds the cumulative weight at each bin,
 // so that rounding errors do not accumulate.
-func (m *Mixture) addWeights(part int) {
-	p, d := m.parts[part], m.pooled.meta.binShift-m.parts[part].binShift
+func (m *Mixture) addPartWeights(part int) {
+	p, d := m.parts[part], m.unweightedMerge.metadata.binShift-m.parts[part].binShift
 	var n, before uint64
 	next := func(count uint64) uint64 {
 		n += count
@@ -208,7 +208,7 @@ func (m *Mixture) addWeights(part int) {
 		m.tmp[k].count = next(m.tmp[k].count)
 	}
 	m.binWeights[negativeSide].addBins(m.tmp, d)
-	m.zeroWeight += next(p.zeros)
+	m.zeroWeight += next(p.zeroCount)
 	m.tmp = append(m.tmp[:0], p.positive...)
 	for k := range m.tmp {
 		m.tmp[k].count = next(m.tmp[k].count)
@@ -216,79 +216,79 @@ func (m *Mixture) addWeights(part int) {
 	m.binWeights[positiveSide].addBins(m.tmp, d)
 }
 
-// buildLevels computes m.levels.
-func (m *Mixture) buildLevels() {
+// buildWeightSteps computes m.weightSteps.
+func (m *Mixture) buildWeightSteps() {
 	for i := range m.parts {
-		m.addWeights(i)
+		m.addPartWeights(i)
 	}
-	head := &m.pooled.meta
+	head := &m.unweightedMerge.metadata
 	if head.min == head.max {
-		m.levels = []level{{kind: levelMin, upTo: m.totalWeight * m.fixedPointUnit}}
+		m.weightSteps = []cumulativeWeightStep{{kind: levelMin, cumulativeWeight: m.totalWeight * m.fixedPointUnit}}
 		return
 	}
 	l := newLevelBuilder(m)
-	side, weights := &m.pooled.sides[negativeSide], &m.binWeights[negativeSide]
-	for i := side.to - 1; i >= side.from; i-- {
+	side, weights := &m.unweightedMerge.binsBySign[negativeSide], &m.binWeights[negativeSide]
+	for i := side.to - 1; i >= side.usedFrom; i-- {
 		l.add(levelNegative, i, side.at(i), weights.at(i))
 	}
-	l.add(levelZero, 0, head.zeros, m.zeroWeight)
-	side, weights = &m.pooled.sides[positiveSide], &m.binWeights[positiveSide]
-	for i := side.from; i < side.to; i++ {
+	l.add(levelZero, 0, head.zeroCount, m.zeroWeight)
+	side, weights = &m.unweightedMerge.binsBySign[positiveSide], &m.binWeights[positiveSide]
+	for i := side.usedFrom; i < side.to; i++ {
 		l.add(levelPositive, i, side.at(i), weights.at(i))
 	}
 	if l.maxCount > 0 {
-		m.levels = append(m.levels, level{kind: levelMax, upTo: m.totalWeight * m.fixedPointUnit})
+		m.weightSteps = append(m.weightSteps, cumulativeWeightStep{kind: levelMax, cumulativeWeight: m.totalWeight * m.fixedPointUnit})
 	}
 }
 
-// levelBuilder appends a mixture's levels, one bin at a time.
-type levelBuilder struct {
+// weightStepBuilder appends a mixture's levels, one bin at a time.
+type weightStepBuilder struct {
 	*Mixture
 	minCount, maxCount uint64 // numbers of values known to equal the minimum, and the maximum
 	weightBelowMax     uint64 // total weight without the values known to equal the maximum
 	addedCount         uint64 // number of values added so far; upTo is their weight
-	upTo               uint64
+	cumulativeWeight   uint64
 }
 
 // newLevelBuilder starts the levels with the minimum, if that is exact.
-func newLevelBuilder(m *Mixture) *levelBuilder {
-	l, low := &levelBuilder{Mixture: m}, uint64(0)
+func newLevelBuilder(m *Mixture) *weightStepBuilder {
+	l, low := &weightStepBuilder{Mixture: m}, uint64(0)
 	for i, p := range m.parts {
-		lows, highs := m.countExtremes(p)
+		lows, highs := m.countValuesAtExtremes(p)
 		l.minCount, l.maxCount = l.minCount+lows, l.maxCount+highs
 		low, l.weightBelowMax = low+m.weightOf(i, lows), l.weightBelowMax+m.weightOf(i, p.count-highs)
 	}
 	if l.minCount > 0 {
-		m.levels = append(m.levels, level{kind: levelMin, upTo: low})
+		m.weightSteps = append(m.weightSteps, cumulativeWeightStep{kind: levelMin, cumulativeWeight: low})
 	}
 	return l
 }
 
 // add appends the level of a bin. The exact minimum and maximum have levels of their own, so a bin
 // that holds nothing else gets none.
-func (l *levelBuilder) add(kind levelKind, index int32, count, weight uint64) {
+func (l *weightStepBuilder) add(kind weightStepKind, index int32, count, weight uint64) {
 	if count == 0 {
 		return
 	}
 	first := l.addedCount == 0
-	l.addedCount, l.upTo = l.addedCount+count, l.upTo+weight
-	v := level{kind: kind, index: index, upTo: l.upTo}
+	l.addedCount, l.cumulativeWeight = l.addedCount+count, l.cumulativeWeight+weight
+	v := cumulativeWeightStep{kind: kind, binIndex: index, cumulativeWeight: l.cumulativeWeight}
 	if first {
 		count -= l.minCount
 	}
-	if l.addedCount == l.pooled.meta.count && l.maxCount > 0 {
-		v.holdsMax, v.upTo = true, l.weightBelowMax
+	if l.addedCount == l.unweightedMerge.metadata.count && l.maxCount > 0 {
+		v.containsMax, v.cumulativeWeight = true, l.weightBelowMax
 		count -= l.maxCount
 	}
 	if count > 0 {
-		l.levels = append(l.levels, v)
+		l.weightSteps = append(l.weightSteps, v)
 	}
 }
 
-// countExtremes returns how many values of p are known to equal the overall minimum, and the
+// countValuesAtExtremes returns how many values of p are known to equal the overall minimum, and the
 // overall maximum. Each is 0 or 1.
-func (m *Mixture) countExtremes(p *Sketch) (lows, highs uint64) {
-	head := &m.pooled.meta
+func (m *Mixture) countValuesAtExtremes(p *Sketch) (lows, highs uint64) {
+	head := &m.unweightedMerge.metadata
 	if head.inexactExtremes {
 		return 0, 0
 	}
@@ -303,10 +303,10 @@ func (m *Mixture) countExtremes(p *Sketch) (lows, highs uint64) {
 
 // at returns the count of the bin with index i.
 func (c *denseBins) at(i int32) uint64 {
-	if i < c.from || i >= c.to {
+	if i < c.usedFrom || i >= c.to {
 		return 0
 	}
-	return c.counts[i-c.base]
+	return c.counts[i-c.firstIndex]
 }
 
 // shortestDecimal returns the shortest decimal that parses to q, as an exact fraction. It panics if
@@ -319,15 +319,15 @@ func shortestDecimal(q float64) *big.Rat {
 	return r
 }
 
-// compareLevel compares the cumulative weight up to level k with a fraction of the total, exactly.
-// It visits all bins, so it is used only where the rounded weights in m.levels cannot decide.
-func (m *Mixture) compareLevel(k int, part *big.Rat) int {
-	return m.compareExactly(func(p *Sketch) uint64 { return m.countUpTo(p, &m.levels[k]) }, part)
+// compareWeightAtStep compares the cumulative weight up to level k with a fraction of the total, exactly.
+// It visits all bins, so it is used only where the rounded weights in m.weightSteps cannot decide.
+func (m *Mixture) compareWeightAtStep(k int, part *big.Rat) int {
+	return m.compareWeightExactly(func(p *Sketch) uint64 { return m.countUpTo(p, &m.weightSteps[k]) }, part)
 }
 
-// compareExactly compares the weight of count(p) values of each part p with a fraction of the total
+// compareWeightExactly compares the weight of count(p) values of each part p with a fraction of the total
 // weight, in exact arithmetic.
-func (m *Mixture) compareExactly(count func(*Sketch) uint64, part *big.Rat) int {
+func (m *Mixture) compareWeightExactly(count func(*Sketch) uint64, part *big.Rat) int {
 	// First add the terms that share a denominator, as those of parts with equal counts do. That
 	// keeps the common denominator small.
 	byDenominator := make(map[uint64]*big.Int)
@@ -357,19 +357,19 @@ func (m *Mixture) compareExactly(count func(*Sketch) uint64, part *big.Rat) int 
 }
 
 // countUpTo returns the number of values of p in all levels up to and including l.
-func (m *Mixture) countUpTo(p *Sketch, l *level) (n uint64) {
-	lows, highs := m.countExtremes(p)
+func (m *Mixture) countUpTo(p *Sketch, l *cumulativeWeightStep) (n uint64) {
+	lows, highs := m.countValuesAtExtremes(p)
 	switch {
 	case l.kind == levelMin:
 		return lows
 	case l.kind == levelMax:
 		return p.count
-	case l.holdsMax:
+	case l.containsMax:
 		return p.count - highs
 	}
-	d := m.pooled.meta.binShift - p.binShift
+	d := m.unweightedMerge.metadata.binShift - p.binShift
 	for k := len(p.negative) - 1; k >= 0; k-- {
-		if l.kind == levelNegative && p.negative[k].index>>d < l.index {
+		if l.kind == levelNegative && p.negative[k].index>>d < l.binIndex {
 			return n
 		}
 		n += p.negative[k].count
@@ -377,8 +377,8 @@ func (m *Mixture) countUpTo(p *Sketch, l *level) (n uint64) {
 	if l.kind == levelNegative {
 		return n
 	}
-	n += p.zeros
-	for k := 0; l.kind == levelPositive && k < len(p.positive) && p.positive[k].index>>d <= l.index; k++ {
+	n += p.zeroCount
+	for k := 0; l.kind == levelPositive && k < len(p.positive) && p.positive[k].index>>d <= l.binIndex; k++ {
 		n += p.positive[k].count
 	}
 	return n

@@ -13,13 +13,13 @@ import (
 // layeredQuantile implements Mixture.quantile for layered parts, or NearestRank if nearest is set.
 func (m *Mixture) layeredQuantile(part *big.Rat, nearest bool) Estimate {
 	checkFraction(part)
-	if m.weighted == nil {
-		m.weighted = m.mergeWeighted().overlay()
+	if m.weightedLayers == nil {
+		m.weightedLayers = m.mergeWeighted().overlay()
 	}
 	if part.IsInt() { // the fraction is 0 or 1: the minimum or the maximum
-		o := m.pooled.overlay()
-		lower, upper := o.boundsAt(max(1, uint64(part.Sign())*o.meta.count))
-		return o.orderStatWithin(lower, upper, &m.weighted.model, float64(uint64(part.Sign())*m.weighted.meta.count)).estimate()
+		o := m.unweightedMerge.overlay()
+		lower, upper := o.intervalAtRank(max(1, uint64(part.Sign())*o.metadata.count))
+		return o.orderStatWithin(lower, upper, &m.weightedLayers.model, float64(uint64(part.Sign())*m.weightedLayers.metadata.count)).estimate()
 	}
 	a, tie := m.layeredOrderStat(part, 0)
 	if !tie || nearest {
@@ -33,7 +33,7 @@ func (m *Mixture) layeredQuantile(part *big.Rat, nearest bool) Estimate {
 // layeredOrderStat returns the first value at which the cumulative weight reaches the given
 // fraction (least = 0) or exceeds it (least = 1). The two are the same unless tie is true.
 func (m *Mixture) layeredOrderStat(part *big.Rat, least int) (a orderStat, tie bool) {
-	o, rank := m.pooled.overlay(), ceilOf(part, m.totalWeight*m.fixedPointUnit)
+	o, rank := m.unweightedMerge.overlay(), ceilFractionOf(part, m.totalWeight*m.fixedPointUnit)
 	reaches := func(count func(*Sketch) uint64) bool {
 		c := m.compareWeight(count, part, rank)
 		tie = tie || c == 0
@@ -41,15 +41,15 @@ func (m *Mixture) layeredOrderStat(part *big.Rat, least int) (a orderStat, tie b
 	}
 	i := sort.Search(len(o.lowerEnds), func(k int) bool {
 		return reaches(func(p *Sketch) uint64 {
-			return p.countBins(func(lower binEnd, _ Number) bool { return compareEnds(lower, o.lowerEnds[k]) < 0 })
+			return p.countValuesWhere(func(lower binEnd, _ Number) bool { return compareBinEnds(lower, o.lowerEnds[k]) < 0 })
 		})
 	})
 	j := sort.Search(len(o.upperEnds), func(k int) bool {
 		return reaches(func(p *Sketch) uint64 {
-			return p.countBins(func(_ binEnd, upper Number) bool { return !o.upperEnds[k].value.less(upper) })
+			return p.countValuesWhere(func(_ binEnd, upper Number) bool { return !o.upperEnds[k].value.less(upper) })
 		})
 	})
-	return o.orderStatWithin(o.lowerEnds[i-1], o.upperEnds[j].value, &m.weighted.model, float64(rank)), tie
+	return o.orderStatWithin(o.lowerEnds[i-1], o.upperEnds[j].value, &m.weightedLayers.model, float64(rank)), tie
 }
 
 // compareWeight compares the weight of count(p) values of each part p with a fraction of the total,
@@ -65,12 +65,12 @@ func (m *Mixture) compareWeight(count func(*Sketch) uint64, part *big.Rat, rank 
 	case weight+uint64(len(m.parts)) < rank:
 		return -1
 	}
-	return m.compareExactly(count, part)
+	return m.compareWeightExactly(count, part)
 }
 
-// countBins returns the number of values in the bins and ranges that satisfy a condition.
+// countValuesWhere returns the number of values in the bins and ranges that satisfy a condition.
 // If a bin satisfies it, all lower bins of the same layer must.
-func (s *Sketch) countBins(satisfies func(lower binEnd, upper Number) bool) (n uint64) {
+func (s *Sketch) countValuesWhere(satisfies func(lower binEnd, upper Number) bool) (n uint64) {
 	for part := range s.baseAndLayers() {
 		holds := func(b bin, negative bool) bool {
 			lower, upper := part.binBounds(b.index, negative)
@@ -79,12 +79,12 @@ func (s *Sketch) countBins(satisfies func(lower binEnd, upper Number) bool) (n u
 		negative, positive := part.negative, part.positive
 		n += totalCount(negative[sort.Search(len(negative), func(k int) bool { return holds(negative[k], true) }):])
 		if satisfies(binEnd{}, Number{}) {
-			n += part.zeros
+			n += part.zeroCount
 		}
 		n += totalCount(positive[:sort.Search(len(positive), func(k int) bool { return !holds(positive[k], false) })])
 	}
 	if s.layerSet != nil {
-		for _, x := range s.layerSet.ranges.list {
+		for _, x := range s.layerSet.ranges.ranges {
 			if satisfies(s.layerSet.ranges.clippedEnds(x)) {
 				n += x.count
 			}
@@ -96,7 +96,7 @@ func (s *Sketch) countBins(satisfies func(lower binEnd, upper Number) bool) (n u
 // mergeWeighted returns the merge of all parts with weights in place of counts. It is rounded, so
 // it serves only for estimates, not for bounds.
 func (m *Mixture) mergeWeighted() *Accumulator {
-	all := NewAccumulator(m.pooled.meta.Precision())
+	all := NewAccumulator(m.unweightedMerge.metadata.Precision())
 	for i, p := range m.parts {
 		weigh := func(count, total *uint64) {
 			if *count > 0 {
@@ -106,8 +106,8 @@ func (m *Mixture) mergeWeighted() *Accumulator {
 		}
 		weighBins := func(s *Sketch) {
 			s.count = 0
-			weigh(&s.zeros, &s.count)
-			for _, bins := range s.sides() {
+			weigh(&s.zeroCount, &s.count)
+			for _, bins := range s.binsBySign() {
 				for k := range bins {
 					weigh(&bins[k].count, &s.count)
 				}
@@ -120,8 +120,8 @@ func (m *Mixture) mergeWeighted() *Accumulator {
 				weighBins(&e.layers[k])
 			}
 			e.ranges.count = 0
-			for k := range e.ranges.list {
-				weigh(&e.ranges.list[k].count, &e.ranges.count)
+			for k := range e.ranges.ranges {
+				weigh(&e.ranges.ranges[k].count, &e.ranges.count)
 			}
 		}
 		all.Merge(p)

@@ -20,9 +20,9 @@ type binModel struct {
 	logFrom, logWidth, slope float64
 }
 
-// assumedEnds returns finite ends for a range, by Prometheus' assumptions. A range that is open
+// assumedFiniteEnds returns finite ends for a range, by Prometheus' assumptions. A range that is open
 // below begins at 0, and the values of a range that is open above lie at its edge.
-func assumedEnds(low, high float64) (from, to float64) {
+func assumedFiniteEnds(low, high float64) (from, to float64) {
 	if !isFinite(low) {
 		low = min(0, high)
 	}
@@ -32,46 +32,46 @@ func assumedEnds(low, high float64) (from, to float64) {
 	return low, high
 }
 
-// modelOf returns the assumed distribution of a bin, by the same rules as orderStatInBin. before
+// distributionOfBin returns the assumed distribution of a bin, by the same rules as orderStatInBin. before
 // and after are the counts of its neighbours of smaller and of greater magnitude.
-func (s *Sketch) modelOf(l, u float64, count uint64, negative bool, before, after uint64) binModel {
+func (s *Sketch) distributionOfBin(l, u float64, count uint64, negative bool, before, after uint64) binModel {
 	x := binModel{from: l, to: u, count: count}
 	switch {
 	case l == u:
 	case s.hasWideBins():
-		x.makeGeometric()
-		x.slope = slopeOf(count, negative, before, after)
-	case isIsolated(count, before, after):
+		x.spreadLogarithmically()
+		x.slope = densitySlope(count, negative, before, after)
+	case isSpikeBin(count, before, after):
 		x.from = min(max(harmonicMean(l, u), l), u)
 		x.to = x.from
 	}
 	return x
 }
 
-// modelOf returns the assumed distribution of an explicit range. negative reports whether the
+// distributionOfRange returns the assumed distribution of an explicit range. negative reports whether the
 // sketch has negative values.
-func (e *layerSet) modelOf(r valueRange, negative bool) binModel {
+func (e *layerSet) distributionOfRange(r valueRange, negative bool) binModel {
 	low, high, exclusive := e.ranges.clip(r)
 	x := binModel{count: r.count}
 	switch {
 	case !isFinite(low) && !isFinite(high): // the range is unbounded on both sides, so use the mean
 		n, exponent := e.sum.big()
 		mean, _ := quotient(n, exponent, new(big.Int).SetUint64((&Sketch{layerSet: e}).Count()))
-		low = edgeNumber(mean.Float64()).Float64()
+		low = edgeToNumber(mean.Float64()).Float64()
 		high = low
 	case r.isAroundZero() && !negative && high > 0:
 		low = max(low, 0) // like Prometheus, assume that the zero bucket has no negative values
 	case !isFinite(r.high) && exclusive && isFinite(low):
 		high = low // ignore the maximum, which may be far from all other values
 	}
-	if x.from, x.to = assumedEnds(low, high); !isFinite(r.high) && x.from > 0 {
-		x.makeGeometric() // the open bucket is bounded by the sender's extremes
+	if x.from, x.to = assumedFiniteEnds(low, high); !isFinite(r.high) && x.from > 0 {
+		x.spreadLogarithmically() // the open bucket is bounded by the sender's extremes
 	}
 	return x
 }
 
-// makeGeometric spreads the values, which must have one sign, logarithmically.
-func (x *binModel) makeGeometric() {
+// spreadLogarithmically spreads the values, which must have one sign, logarithmically.
+func (x *binModel) spreadLogarithmically() {
 	x.logFrom = portableLog(x.from)
 	if width := portableLog(x.to) - x.logFrom; math.Abs(width) > 0x1p-20 { // a narrower bin is practically linear
 		x.logWidth = width
@@ -112,29 +112,29 @@ func portableLog(x float64) float64 {
 
 // distributionModel is the assumed distribution of all values of a layered sketch.
 type distributionModel struct {
-	list       []binModel
-	countBelow uint64     // number of values below all listed bins
-	from, to   float64    // the outermost ends of the listed bins
-	active     []binModel // scratch for invert
+	bins        []binModel
+	countBelow  uint64     // number of values below all listed bins
+	from, to    float64    // the outermost ends of the listed bins
+	scratchBins []binModel // scratch for invert
 }
 
 func (s *distributionModel) add(x binModel) {
-	if len(s.list) == 0 || x.from < s.from {
+	if len(s.bins) == 0 || x.from < s.from {
 		s.from = x.from
 	}
-	if len(s.list) == 0 || x.to > s.to {
+	if len(s.bins) == 0 || x.to > s.to {
 		s.to = x.to
 	}
-	s.list = append(s.list, x)
+	s.bins = append(s.bins, x)
 }
 
 // countUpTo estimates the number of values at or below v, or below v if strict is set.
 func (s *distributionModel) countUpTo(v float64, strict bool) float64 {
-	whole, part := sumUpTo(s.list, v, strict)
+	whole, part := sumModelCountsUpTo(s.bins, v, strict)
 	return float64(whole) + part
 }
 
-func sumUpTo(list []binModel, v float64, strict bool) (whole uint64, part float64) {
+func sumModelCountsUpTo(list []binModel, v float64, strict bool) (whole uint64, part float64) {
 	logV := math.NaN()
 	for i := range list {
 		switch x := &list[i]; {
@@ -148,16 +148,16 @@ func sumUpTo(list []binModel, v float64, strict bool) (whole uint64, part float6
 	return whole, part
 }
 
-// invert returns the smallest number in [low, high] with at least rank values at or below it, or
+// valueAtRank returns the smallest number in [low, high] with at least rank values at or below it, or
 // high. It bisects the float64 values between the two. Each step drops the bins outside the
 // remaining interval, so the time is linear in the number of bins.
-func (s *distributionModel) invert(rank, low, high float64) float64 {
+func (s *distributionModel) valueAtRank(rank, low, high float64) float64 {
 	low, high = max(low, min(s.from, high)), min(high, max(s.to, low))
 	first, last := floatOrdinal(low), floatOrdinal(high)
-	below, active := s.countBelow, s.list
+	below, active := s.countBelow, s.bins
 	for first < last {
-		low, high = floatAt(first), floatAt(last)
-		kept := s.active[:0]
+		low, high = floatFromOrdinal(first), floatFromOrdinal(last)
+		kept := s.scratchBins[:0]
 		for i := range active {
 			if x := &active[i]; x.to <= low {
 				below += x.count
@@ -165,15 +165,15 @@ func (s *distributionModel) invert(rank, low, high float64) float64 {
 				kept = append(kept, *x)
 			}
 		}
-		s.active, active = kept, kept
+		s.scratchBins, active = kept, kept
 		middle := first + (last-first)/2
-		if whole, part := sumUpTo(active, floatAt(middle), false); float64(below+whole)+part >= rank {
+		if whole, part := sumModelCountsUpTo(active, floatFromOrdinal(middle), false); float64(below+whole)+part >= rank {
 			last = middle
 		} else {
 			first = middle + 1
 		}
 	}
-	return floatAt(first)
+	return floatFromOrdinal(first)
 }
 
 // floatOrdinal maps float64 values to integers in the same order.
@@ -184,7 +184,7 @@ func floatOrdinal(x float64) uint64 {
 	return 1<<63 + math.Float64bits(x+0)
 }
 
-func floatAt(ordinal uint64) float64 {
+func floatFromOrdinal(ordinal uint64) float64 {
 	if ordinal < 1<<63 {
 		return -math.Float64frombits(1<<63 - ordinal)
 	}

@@ -62,8 +62,8 @@ func finiteNumber(v float64) Number {
 	return Number{bits: math.Float64bits(v), isFloat: true}
 }
 
-// magnitudeNumber returns u ≤ 2^63 as a Number.
-func magnitudeNumber(u uint64) Number {
+// numberFromMagnitude returns u ≤ 2^63 as a Number.
+func numberFromMagnitude(u uint64) Number {
 	if u > math.MaxInt64 {
 		return Number{bits: math.Float64bits(float64(u)), isFloat: true}
 	}

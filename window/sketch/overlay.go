@@ -7,15 +7,15 @@ import (
 	"sort"
 )
 
-// overlay computes order statistics and counts of a layered sketch, whose bins and ranges may
+// overlappingBins computes order statistics and counts of a layered sketch, whose bins and ranges may
 // overlap. It sorts their lower ends and their upper ends separately.
 //
 // Each value lies between the ends of its bin or range, and order statistics are monotone in each
 // value. So the r-th smallest value lies between the r-th smallest lower end and the r-th smallest
 // upper end. Both bounds are tight: they are attained if all values lie at the same end of their
 // bins.
-type overlay struct {
-	combinedMeta
+type overlappingBins struct {
+	combinedMetadata
 	source               *Sketch
 	lowerEnds, upperEnds []binEnd // the lower and the upper ends of all bins and ranges, each ascending
 	model                distributionModel
@@ -27,10 +27,10 @@ type overlay struct {
 type binEnd struct {
 	value     Number
 	exclusive bool   // a lower end that the bin excludes
-	count     uint64 // number of values in the bin; cumulative after overlay.build
+	count     uint64 // number of values in the bin; cumulative after overlappingBins.build
 }
 
-func compareEnds(a, b binEnd) int {
+func compareBinEnds(a, b binEnd) int {
 	if a.value != b.value {
 		return a.value.Cmp(b.value)
 	}
@@ -40,11 +40,11 @@ func compareEnds(a, b binEnd) int {
 // clippedEnds returns the ends of a range, clipped to the extremes.
 func (r *rangeSet) clippedEnds(x valueRange) (lower binEnd, upper Number) {
 	low, high, exclusive := r.clip(x)
-	return binEnd{edgeNumber(low), exclusive && isFinite(low), x.count}, edgeNumber(high)
+	return binEnd{edgeToNumber(low), exclusive && isFinite(low), x.count}, edgeToNumber(high)
 }
 
-func (s *Sketch) overlay() *overlay {
-	o := new(overlay)
+func (s *Sketch) overlay() *overlappingBins {
+	o := new(overlappingBins)
 	o.build(s, allKeys)
 	return o
 }
@@ -60,16 +60,16 @@ func (s *Sketch) orderStats() orderStatSource {
 	case len(e.layers) == 1 && e.layers[0].count == s.Count():
 		return &e.layers[0]
 	}
-	l := new(locator)
+	l := new(orderStatLocator)
 	l.build(s)
 	return l
 }
 
 // build collects the bins and ranges of a layered sketch that intersect a window of keys, and
 // counts the values below that window. It keeps a reference to the sketch.
-func (o *overlay) build(s *Sketch, window keyRange) {
-	o.combinedMeta, o.source = s.combinedMeta(), s
-	o.lowerEnds, o.upperEnds, o.model.list, o.model.countBelow = o.lowerEnds[:0], o.upperEnds[:0], o.model.list[:0], 0
+func (o *overlappingBins) build(s *Sketch, window orderKeyRange) {
+	o.combinedMetadata, o.source = s.combinedMetadata(), s
+	o.lowerEnds, o.upperEnds, o.model.bins, o.model.countBelow = o.lowerEnds[:0], o.upperEnds[:0], o.model.bins[:0], 0
 	negative := false
 	for part := range s.baseAndLayers() {
 		o.addBins(part, window)
@@ -85,9 +85,9 @@ func (o *overlay) build(s *Sketch, window keyRange) {
 	}
 }
 
-// onlyLayer returns the layer that has all values, or nil. If there is one, no bins overlap.
-func (o *overlay) onlyLayer() *Sketch {
-	if layers := o.source.layerSet.layers; len(layers) == 1 && layers[0].count == o.meta.count {
+// soleLayer returns the layer that has all values, or nil. If there is one, no bins overlap.
+func (o *overlappingBins) soleLayer() *Sketch {
+	if layers := o.source.layerSet.layers; len(layers) == 1 && layers[0].count == o.metadata.count {
 		return &layers[0]
 	}
 	return nil
@@ -95,7 +95,7 @@ func (o *overlay) onlyLayer() *Sketch {
 
 // intersectsWindow reports whether a bin's keys intersect the window. If they lie below it, it adds
 // count to the values below.
-func (o *overlay) intersectsWindow(values, window keyRange, count uint64) bool {
+func (o *overlappingBins) intersectsWindow(values, window orderKeyRange, count uint64) bool {
 	if values.last < window.first {
 		o.model.countBelow += count
 		return false
@@ -103,20 +103,20 @@ func (o *overlay) intersectsWindow(values, window keyRange, count uint64) bool {
 	return values.first <= window.last
 }
 
-func (o *overlay) addBins(part *Sketch, window keyRange) {
+func (o *overlappingBins) addBins(part *Sketch, window orderKeyRange) {
 	add := func(bins []bin, k int, negative bool) {
 		lower, upper := part.binBounds(bins[k].index, negative)
-		o.pushEnds(binEnd{value: lower, count: bins[k].count}, upper)
-		o.model.add(part.modelOf(lower.Float64(), upper.Float64(), bins[k].count, negative, neighbourCount(bins, k, -1), neighbourCount(bins, k, +1)))
+		o.appendBinEnds(binEnd{value: lower, count: bins[k].count}, upper)
+		o.model.add(part.distributionOfBin(lower.Float64(), upper.Float64(), bins[k].count, negative, neighbourCount(bins, k, -1), neighbourCount(bins, k, +1)))
 	}
 	for k, b := range slices.Backward(part.negative) {
 		if o.intersectsWindow(binKeys(b.index, part.binShift, true), window, b.count) {
 			add(part.negative, k, true)
 		}
 	}
-	if part.zeros > 0 && o.intersectsWindow(keyRange{}, window, part.zeros) {
-		o.pushEnds(binEnd{count: part.zeros}, Number{})
-		o.model.add(binModel{count: part.zeros})
+	if part.zeroCount > 0 && o.intersectsWindow(orderKeyRange{}, window, part.zeroCount) {
+		o.appendBinEnds(binEnd{count: part.zeroCount}, Number{})
+		o.model.add(binModel{count: part.zeroCount})
 	}
 	for k, b := range part.positive {
 		if o.intersectsWindow(binKeys(b.index, part.binShift, false), window, b.count) {
@@ -127,35 +127,35 @@ func (o *overlay) addBins(part *Sketch, window keyRange) {
 }
 
 // addRanges adds the explicit ranges. negative reports whether any bin has negative values.
-func (o *overlay) addRanges(e *layerSet, window keyRange, negative bool) {
+func (o *overlappingBins) addRanges(e *layerSet, window orderKeyRange, negative bool) {
 	r := &e.ranges
-	negative = negative || slices.ContainsFunc(r.list, func(x valueRange) bool { return x.high < 0 })
-	for _, x := range r.list {
-		if window == allKeys || o.intersectsWindow(r.keysOf(x), window, x.count) {
-			o.pushEnds(r.clippedEnds(x))
-			o.model.add(e.modelOf(x, negative))
+	negative = negative || slices.ContainsFunc(r.ranges, func(x valueRange) bool { return x.high < 0 })
+	for _, x := range r.ranges {
+		if window == allKeys || o.intersectsWindow(r.orderKeysOf(x), window, x.count) {
+			o.appendBinEnds(r.clippedEnds(x))
+			o.model.add(e.distributionOfRange(x, negative))
 		}
 	}
-	slices.SortFunc(o.pendingEnds[0], compareEnds)
-	slices.SortFunc(o.pendingEnds[1], compareEnds)
+	slices.SortFunc(o.pendingEnds[0], compareBinEnds)
+	slices.SortFunc(o.pendingEnds[1], compareBinEnds)
 	o.mergePendingEnds()
 }
 
-func (o *overlay) pushEnds(lower binEnd, upper Number) {
+func (o *overlappingBins) appendBinEnds(lower binEnd, upper Number) {
 	o.pendingEnds[0], o.pendingEnds[1] = append(o.pendingEnds[0], lower), append(o.pendingEnds[1], binEnd{value: upper, count: lower.count})
 }
 
-func (o *overlay) mergePendingEnds() {
-	o.lowerEnds, o.upperEnds = mergeEnds(o.lowerEnds, o.pendingEnds[0]), mergeEnds(o.upperEnds, o.pendingEnds[1])
+func (o *overlappingBins) mergePendingEnds() {
+	o.lowerEnds, o.upperEnds = mergeSortedBinEnds(o.lowerEnds, o.pendingEnds[0]), mergeSortedBinEnds(o.upperEnds, o.pendingEnds[1])
 	o.pendingEnds[0], o.pendingEnds[1] = o.pendingEnds[0][:0], o.pendingEnds[1][:0]
 }
 
-// mergeEnds merges the sorted b into the sorted a, in place from the back.
-func mergeEnds(a, b []binEnd) []binEnd {
+// mergeSortedBinEnds merges the sorted b into the sorted a, in place from the back.
+func mergeSortedBinEnds(a, b []binEnd) []binEnd {
 	i, j := len(a), len(b)
 	a = append(a, b...)
 	for i > 0 && j > 0 {
-		if compareEnds(a[i-1], b[j-1]) > 0 {
+		if compareBinEnds(a[i-1], b[j-1]) > 0 {
 			a[i+j-1] = a[i-1]
 			i--
 		} else {
@@ -167,48 +167,48 @@ func mergeEnds(a, b []binEnd) []binEnd {
 	return a
 }
 
-// nthEnd returns the end that belongs to the r-th smallest value.
-func nthEnd(ends []binEnd, r uint64) binEnd {
+// binEndAtRank returns the end that belongs to the r-th smallest value.
+func binEndAtRank(ends []binEnd, r uint64) binEnd {
 	return ends[sort.Search(len(ends), func(k int) bool { return ends[k].count >= r })]
 }
 
-// boundsAt returns the certified interval of the r-th smallest value.
-func (o *overlay) boundsAt(r uint64) (lower binEnd, upper Number) {
+// intervalAtRank returns the certified interval of the r-th smallest value.
+func (o *overlappingBins) intervalAtRank(r uint64) (lower binEnd, upper Number) {
 	switch {
 	case r == 1 && o.exactMin:
-		return binEnd{value: o.meta.min}, o.meta.min
-	case r == o.meta.count && o.exactMax:
-		return binEnd{value: o.meta.max}, o.meta.max
+		return binEnd{value: o.metadata.min}, o.metadata.min
+	case r == o.metadata.count && o.exactMax:
+		return binEnd{value: o.metadata.max}, o.metadata.max
 	}
-	return nthEnd(o.lowerEnds, r), nthEnd(o.upperEnds, r).value
+	return binEndAtRank(o.lowerEnds, r), binEndAtRank(o.upperEnds, r).value
 }
 
 // openEnds reports which ends of an interval are placeholders for an unbounded end.
-func (t *combinedMeta) openEnds(lower, upper Number) (below, above bool) {
-	return t.openMin && lower == t.meta.min && lower != upper, t.openMax && upper == t.meta.max && lower != upper
+func (t *combinedMetadata) openEnds(lower, upper Number) (below, above bool) {
+	return t.openMin && lower == t.metadata.min && lower != upper, t.openMax && upper == t.metadata.max && lower != upper
 }
 
-func (o *overlay) orderStat(r uint64) orderStat {
-	lower, upper := o.boundsAt(r)
+func (o *overlappingBins) orderStat(r uint64) orderStat {
+	lower, upper := o.intervalAtRank(r)
 	return o.orderStatWithin(lower, upper, &o.model, float64(r)-0.5)
 }
 
 // orderStatWithin returns an order statistic with the given interval, and estimates its value at
 // rank in the assumed distribution s.
-func (t *combinedMeta) orderStatWithin(lower binEnd, upper Number, s *distributionModel, rank float64) orderStat {
-	a := orderStat{lower: lower.value, upper: upper, value: s.invert(rank, lower.value.Float64(), upper.Float64())}
+func (t *combinedMetadata) orderStatWithin(lower binEnd, upper Number, s *distributionModel, rank float64) orderStat {
+	a := orderStat{lower: lower.value, upper: upper, value: s.valueAtRank(rank, lower.value.Float64(), upper.Float64())}
 	a.openBelow, a.openAbove = t.openEnds(lower.value, upper)
-	a.aboveLower = lower.exclusive
+	a.lowerIsExclusive = lower.exclusive
 	return a
 }
 
-// matchPrometheus replaces the estimate of a q-quantile by the result of Prometheus'
+// usePrometheusEstimate replaces the estimate of a q-quantile by the result of Prometheus'
 // histogram_quantile, if all values are in explicit ranges. Prometheus uses the rank q·count.
-func (o *overlay) matchPrometheus(e Estimate, q float64) Estimate {
-	if e.Exact || o.source.layerSet.ranges.count < o.meta.count {
+func (o *overlappingBins) usePrometheusEstimate(e Estimate, q float64) Estimate {
+	if e.Exact || o.source.layerSet.ranges.count < o.metadata.count {
 		return e
 	}
-	value := o.model.invert(float64(q*float64(o.meta.count)), e.Lower.Float64(), e.Upper.Float64())
+	value := o.model.valueAtRank(float64(q*float64(o.metadata.count)), e.Lower.Float64(), e.Upper.Float64())
 	return orderStat{e.Lower, e.Upper, value, e.OpenBelow, e.OpenAbove, e.AboveLower}.estimate()
 }
 
@@ -231,9 +231,9 @@ func (l upperLimit) count(ends []binEnd) uint64 {
 	return 0
 }
 
-// countInside counts the values whose bin or range lies entirely between two limits. The difference
+// countEntirelyBetween counts the values whose bin or range lies entirely between two limits. The difference
 // of the cumulative counts is too low by the bins that span both limits, so those are added back.
-func (o *overlay) countInside(from, to upperLimit) uint64 {
+func (o *overlappingBins) countEntirelyBetween(from, to upperLimit) uint64 {
 	n := to.count(o.upperEnds)
 	addSpanning := func(lower binEnd, upper Number) {
 		if from.includes(lower) && !to.includes(binEnd{value: upper}) {
@@ -241,7 +241,7 @@ func (o *overlay) countInside(from, to upperLimit) uint64 {
 		}
 	}
 	for part := range o.source.baseAndLayers() {
-		for side, bins := range part.sides() {
+		for side, bins := range part.binsBySign() {
 			negative := side == negativeSide
 			k := sort.Search(len(bins), func(k int) bool {
 				_, upper := part.binBounds(bins[k].index, negative)
@@ -254,7 +254,7 @@ func (o *overlay) countInside(from, to upperLimit) uint64 {
 		}
 	}
 	r := &o.source.layerSet.ranges
-	for _, x := range r.list {
+	for _, x := range r.ranges {
 		addSpanning(r.clippedEnds(x))
 	}
 	return n - min(n, from.count(o.lowerEnds))
@@ -262,13 +262,13 @@ func (o *overlay) countInside(from, to upperLimit) uint64 {
 
 // rank bounds the number of values within a limit. The lower bound counts bins whose upper end is
 // within it, and the upper bound counts bins whose lower end is.
-func (o *overlay) rank(l upperLimit) Ranks {
+func (o *overlappingBins) rank(l upperLimit) Ranks {
 	r := Ranks{Lower: l.count(o.upperEnds), Upper: l.count(o.lowerEnds)}
-	if o.exactMin && l.includes(binEnd{value: o.meta.min}) {
+	if o.exactMin && l.includes(binEnd{value: o.metadata.min}) {
 		r.Lower = max(r.Lower, 1)
 	}
-	if o.exactMax && !l.includes(binEnd{value: o.meta.max}) {
-		r.Upper = min(r.Upper, o.meta.count-1)
+	if o.exactMax && !l.includes(binEnd{value: o.metadata.max}) {
+		r.Upper = min(r.Upper, o.metadata.count-1)
 	}
 	r.Value = r.Lower
 	if !r.Exact() {
@@ -277,15 +277,15 @@ func (o *overlay) rank(l upperLimit) Ranks {
 	return r
 }
 
-// appendGroups appends all order statistics, as runs with equal intervals.
-func (o *overlay) appendGroups(groups []valueGroup) []valueGroup {
-	n := o.meta.count
+// appendValueGroups appends all order statistics, as runs with equal intervals.
+func (o *overlappingBins) appendValueGroups(groups []valueGroup) []valueGroup {
+	n := o.metadata.count
 	for below, i, j := uint64(0), 0, 0; below < n; {
 		g := valueGroup{lower: o.lowerEnds[i].value, upper: o.upperEnds[j].value, countBefore: below}
 		last := min(o.lowerEnds[i].count, o.upperEnds[j].count)
 		if below == 0 || below == n-1 { // the minimum and maximum get their own groups, since they may be exact
 			last = below + 1
-			lower, upper := o.boundsAt(last)
+			lower, upper := o.intervalAtRank(last)
 			g.lower, g.upper = lower.value, upper
 		} else if last == n {
 			last--
@@ -301,12 +301,12 @@ func (o *overlay) appendGroups(groups []valueGroup) []valueGroup {
 func (s *Sketch) layeredBins() []Bin {
 	var bins []Bin
 	for part := range s.baseAndLayers() {
-		bins = slices.AppendSeq(bins, part.baseBins())
+		bins = slices.AppendSeq(bins, part.unlayeredBins())
 	}
 	r := &s.layerSet.ranges
-	for _, x := range r.list {
+	for _, x := range r.ranges {
 		low, high, _ := r.clip(x)
-		bins = append(bins, Bin{edgeNumber(low), edgeNumber(high), x.count, !isFinite(low), !isFinite(high)})
+		bins = append(bins, Bin{edgeToNumber(low), edgeToNumber(high), x.count, !isFinite(low), !isFinite(high)})
 	}
 	slices.SortStableFunc(bins, func(a, b Bin) int { return cmp.Or(a.Lower.Cmp(b.Lower), a.Upper.Cmp(b.Upper)) })
 	return bins

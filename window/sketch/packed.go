@@ -20,13 +20,13 @@ import "math/bits"
 //	span    the highest index minus the lowest: Rice(scale), or Rice(scale+1) from 4 values
 //	        on. Omitted for one value.
 //	bins    omitted if span is 0. With up to 1.5 values per bin: the gap from each value's
-//	        bin to the next value's, except the last, as Rice(gapParameter). With more:
+//	        bin to the next value's, except the last, as Rice(riceParameterForGaps). With more:
 //	        each bin's count, except the last, folded around the running mean of the
-//	        previous counts, as Rice(countParameter).
+//	        previous counts, as Rice(riceParameterForCount).
 //	sum     its binary digits, most significant first, from the first one that the bins do
 //	        not determine (see sumRange) to the last 1. Zeros pad the last byte.
 //
-// Rice(k) is the code of bitWriter.rice. The sum runs to the end of the bytes, so it needs neither
+// Rice(k) is the code of bitWriter.writeRice. The sum runs to the end of the bytes, so it needs neither
 // an exponent nor a length.
 const (
 	packedUsual     = 1 << 6
@@ -50,16 +50,16 @@ const (
 	sumPoint = 24
 )
 
-var errPacked = corrupt("malformed packed sketch")
+var errPacked = corruptError("malformed packed sketch")
 
 // packedSketch holds the fields of the packed form during encoding or decoding.
 type packedSketch struct {
-	precisionShift, binShift uint8
-	count                    uint64
-	first, last              int32 // indexes of the outermost bins
-	bins                     []bin // sorted by index; after decoding, an index may repeat
+	precisionShift, binShift    uint8
+	count                       uint64
+	firstBinIndex, lastBinIndex int32 // indexes of the outermost bins
+	bins                        []bin // sorted by index; after decoding, an index may repeat
 
-	sum, sumFraction uint64 // the sum in units of sumRange, and its remainder in 2^-64 of a unit
+	sum, sumWithinRange uint64 // the sum in units of sumRange, and its remainder in 2^-64 of a unit
 
 	in bitString // the input during decoding
 }
@@ -68,53 +68,59 @@ func (p *packedSketch) scale() uint { return uint(maxScale-p.binShift) & 15 }
 
 func (p *packedSketch) originIndex() int32 { return packedOrigin << p.scale() }
 
-func (p *packedSketch) firstParameter() uint { return max(p.scale(), 3) - 3 }
+func (p *packedSketch) riceParameterForFirstBin() uint { return max(p.scale(), 3) - 3 }
 
-func (p *packedSketch) spanParameter() uint { return p.scale() + uint(boolToInt(p.count >= 4)) }
+func (p *packedSketch) riceParameterForSpan() uint { return p.scale() + uint(boolToInt(p.count >= 4)) }
 
-func (p *packedSketch) span() uint64 { return uint64(p.last - p.first) }
+func (p *packedSketch) binIndexSpan() uint64 { return uint64(p.lastBinIndex - p.firstBinIndex) }
 
-func (p *packedSketch) isDense() bool { return 2*p.count > 3*p.span() }
+func (p *packedSketch) isDense() bool { return 2*p.count > 3*p.binIndexSpan() }
 
-// gapParameter returns the Rice parameter for gaps: roughly the binary logarithm of the mean gap.
-func (p *packedSketch) gapParameter() uint {
-	return bitLength(uint64(uint32(p.span()) / uint32(p.count) >> 1))
+// riceParameterForGaps returns the Rice parameter for gaps: roughly the binary logarithm of the mean gap.
+func (p *packedSketch) riceParameterForGaps() uint {
+	return bitLength(uint64(uint32(p.binIndexSpan()) / uint32(p.count) >> 1))
 }
 
-// nextMean updates the running mean of bin counts. It has a short memory, so that it follows the
+// updateMeanCount updates the running mean of bin counts. It has a short memory, so that it follows the
 // slopes of a distribution.
-func nextMean(mean runningMean, count uint64) runningMean { return mean>>1 + runningMean(count<<3) }
+func updateMeanCount(mean runningMean, count uint64) runningMean {
+	return mean>>1 + runningMean(count<<3)
+}
 
-// countParameter returns the Rice parameter for a count. Small counts differ from the mean
+// riceParameterForCount returns the Rice parameter for a count. Small counts differ from the mean
 // by about its square root, large ones by the slope of the distribution.
-func countParameter(mean runningMean) uint {
+func riceParameterForCount(mean runningMean) uint {
 	n := int(bitLength(uint64(mean) >> 3))
 	return uint(max(n>>1, n-3))
 }
 
-func (p *packedSketch) inRange() bool {
+func (p *packedSketch) hasValidBinIndexes() bool {
 	limit := int32(packedOctaves) << p.scale()
-	return p.count < 1<<packedCountBits && -limit <= p.first && p.last < limit && p.span() < MaxBins
+	return p.count < 1<<packedCountBits && -limit <= p.firstBinIndex && p.lastBinIndex < limit && p.binIndexSpan() < MaxBins
 }
 
-// setLayerMeta sets all fields of the zero-valued layer except its bins.
-func (p *packedSketch) setLayerMeta(layer *Sketch) {
+// setLayerMetadata sets all fields of the zero-valued layer except its bins.
+func (p *packedSketch) setLayerMetadata(layer *Sketch) {
 	layer.count, layer.hasFloats, layer.inexactExtremes = p.count, true, true
-	layer.precisionShift, layer.capShift, layer.binShift = p.precisionShift, p.binShift, p.binShift
-	layer.min, layer.max = firstInBin(p.first, p.binShift, true), lastBeforeBin(p.last+1, p.binShift, false, true)
+	layer.precisionShift, layer.coarsestSourceShift, layer.binShift = p.precisionShift, p.binShift, p.binShift
+	layer.min, layer.max = firstInBin(p.firstBinIndex, p.binShift, true), lastBeforeBin(p.lastBinIndex+1, p.binShift, false, true)
 }
 
-// sumShift returns the position of the lowest bit of p.sumFraction in an referenceSum.
-func (p *packedSketch) sumShift() int { return int(p.last>>p.scale()) - sumPoint - 64 - unitExponent }
+// sumBitOffset returns the position of the lowest bit of p.sumWithinRange in an referenceSum.
+func (p *packedSketch) sumBitOffset() int {
+	return int(p.lastBinIndex>>p.scale()) - sumPoint - 64 - unitExponent
+}
 
-func (p *packedSketch) addSumTo(l *exactSum) { l.addAt(p.sum, p.sumFraction, p.sumShift(), false) }
+func (p *packedSketch) addSumTo(l *exactSum) {
+	l.addShifted(p.sum, p.sumWithinRange, p.sumBitOffset(), false)
+}
 
-// sumRange returns an interval [least, least+2^width) for the sum of the values in the bins, in
+// possibleSumRange returns an interval [least, least+2^width) for the sum of the values in the bins, in
 // units of 2^-sumPoint of the octave of the highest bin. Within that interval, the lowest width
 // bits of a number determine the others. It includes the rounding tolerance that setSum allows a
 // sender.
-func (p *packedSketch) sumRange() (least uint64, width uint) {
-	top, step := p.last>>p.scale()+63-sumPoint, int32(1)<<p.binShift
+func (p *packedSketch) possibleSumRange() (least uint64, width uint) {
+	top, step := p.lastBinIndex>>p.scale()+63-sumPoint, int32(1)<<p.binShift
 	for _, b := range p.bins {
 		i := b.index * step
 		least += thresholds[uint8(i)] >> (min(top-i>>maxScale, 63) & 63) * b.count
@@ -131,21 +137,21 @@ func (p *packedSketch) sumRange() (least uint64, width uint) {
 // appendPacked appends the packed form of a sketch that is one layer with these positive
 // bins and this sum. It returns dst and false if the sketch has no packed form.
 func appendPacked(dst []byte, layer *Sketch, bins []bin, sum *exactSum) ([]byte, bool) {
-	if !layer.hasFloats || !layer.inexactExtremes || layer.min.sign() <= 0 || layer.binShift != layer.capShift || layer.binShift > maxScale {
+	if !layer.hasFloats || !layer.inexactExtremes || layer.min.sign() <= 0 || layer.binShift != layer.coarsestSourceShift || layer.binShift > maxScale {
 		return dst, false
 	}
 	p := packedSketch{
 		precisionShift: layer.precisionShift, binShift: layer.binShift, count: layer.count,
-		first: bins[0].index, last: bins[len(bins)-1].index, bins: bins,
+		firstBinIndex: bins[0].index, lastBinIndex: bins[len(bins)-1].index, bins: bins,
 	}
-	if !p.inRange() {
+	if !p.hasValidBinIndexes() {
 		return dst, false
 	}
 	var implied Sketch
-	p.setLayerMeta(&implied)
-	least, width := p.sumRange()
+	p.setLayerMetadata(&implied)
+	least, width := p.possibleSumRange()
 	var fits bool
-	p.sum, p.sumFraction, fits = sum.bitsAt(p.sumShift())
+	p.sum, p.sumWithinRange, fits = sum.bitsAt(p.sumBitOffset())
 	if !fits || (p.sum-least)>>width != 0 || p.sum < least || layer.min != implied.min || layer.max != implied.max {
 		return dst, false
 	}
@@ -157,7 +163,7 @@ func appendPacked(dst []byte, layer *Sketch, bins []bin, sum *exactSum) ([]byte,
 }
 
 func (p *packedSketch) writeHeader(w *bitWriter) {
-	first := zigzag(int64(p.first - p.originIndex()))
+	first := zigzag(int64(p.firstBinIndex - p.originIndex()))
 	tag := tagPacked | first&(1<<packedFirstBits-1)
 	if p.precisionShift == usualPrecisionShift && p.binShift == usualBinShift {
 		w.put(tag|packedUsual, 8)
@@ -167,30 +173,30 @@ func (p *packedSketch) writeHeader(w *bitWriter) {
 	n := bitLength(p.count) - 1
 	w.put(1<<n-1, n+1)
 	w.put(p.count&^(1<<n), n)
-	w.rice(first>>packedFirstBits, p.firstParameter())
+	w.writeRice(first>>packedFirstBits, p.riceParameterForFirstBin())
 	if p.count > 1 {
-		w.rice(p.span(), p.spanParameter())
+		w.writeRice(p.binIndexSpan(), p.riceParameterForSpan())
 	}
 }
 
 func (p *packedSketch) writeBins(w *bitWriter) {
 	if p.isDense() {
 		var mean runningMean
-		for i, bins := p.first, p.bins; i < p.last; i++ {
+		for i, bins := p.firstBinIndex, p.bins; i < p.lastBinIndex; i++ {
 			count := uint64(0)
 			if bins[0].index == i {
 				count, bins = bins[0].count, bins[1:]
 			}
-			w.rice(fold(count, mean), countParameter(mean))
-			mean = nextMean(mean, count)
+			w.writeRice(encodeDeviation(count, mean), riceParameterForCount(mean))
+			mean = updateMeanCount(mean, count)
 		}
 		return
 	}
-	k, at, rank := p.gapParameter(), p.first, uint64(0)
+	k, at, rank := p.riceParameterForGaps(), p.firstBinIndex, uint64(0)
 	for _, b := range p.bins {
 		for range b.count {
 			if rank++; rank > 1 && rank < p.count {
-				w.rice(uint64(b.index-at), k)
+				w.writeRice(uint64(b.index-at), k)
 			}
 			at = b.index
 		}
@@ -198,12 +204,12 @@ func (p *packedSketch) writeBins(w *bitWriter) {
 }
 
 func (p *packedSketch) writeSum(w *bitWriter, width uint) {
-	whole, fraction := bits.Reverse64(p.sum<<(64-width)), bits.Reverse64(p.sumFraction)
+	whole, fraction := bits.Reverse64(p.sum<<(64-width)), bits.Reverse64(p.sumWithinRange)
 	if fraction == 0 {
 		width = uint(bits.Len64(whole))
 	}
-	w.putLong(whole, width)
-	w.putLong(fraction, uint(bits.Len64(fraction)))
+	w.putBits64(whole, width)
+	w.putBits64(fraction, uint(bits.Len64(fraction)))
 }
 
 // readCount decodes b up to the count. It returns the position of the next bit, and whether the
@@ -227,75 +233,75 @@ func (p *packedSketch) readHeader(b []byte) (at uint, ok bool) {
 		return 0, false
 	}
 	var first, span uint64
-	if first, at = p.in.rice(at, p.firstParameter()); p.count > 1 {
-		span, at = p.in.rice(at, p.spanParameter())
+	if first, at = p.in.riceAt(at, p.riceParameterForFirstBin()); p.count > 1 {
+		span, at = p.in.riceAt(at, p.riceParameterForSpan())
 	}
-	p.first = p.originIndex() + int32(unzigzag(first<<packedFirstBits|uint64(b[0])&lowMask(packedFirstBits)))
-	p.last = p.first + int32(span)
-	const limit = 1 << 20 // above any index that inRange accepts, and small enough not to overflow
-	return at, first < limit && span < limit && at <= p.in.size() && p.inRange()
+	p.firstBinIndex = p.originIndex() + int32(unzigzag(first<<packedFirstBits|uint64(b[0])&lowMask(packedFirstBits)))
+	p.lastBinIndex = p.firstBinIndex + int32(span)
+	const limit = 1 << 20 // above any index that hasValidBinIndexes accepts, and small enough not to overflow
+	return at, first < limit && span < limit && at <= p.in.size() && p.hasValidBinIndexes()
 }
 
 // read decodes b, stores its bins in tmp, and reports whether it is valid.
-func (p *packedSketch) read(b []byte, tmp *scratch) bool {
+func (p *packedSketch) read(b []byte, tmp *scratchBuffers) bool {
 	at, ok := p.readHeader(b)
 	switch {
 	case !ok:
 		return false
 	case p.isDense():
-		at, ok = p.readCounts(at, tmp)
+		at, ok = p.readBinCounts(at, tmp)
 	default:
-		at, ok = p.readGaps(at, tmp)
+		at, ok = p.readBinGaps(at, tmp)
 	}
 	return ok && at <= p.in.size() && p.readSum(at)
 }
 
-func (p *packedSketch) readGaps(at uint, tmp *scratch) (uint, bool) {
+func (p *packedSketch) readBinGaps(at uint, tmp *scratchBuffers) (uint, bool) {
 	p.bins = tmp.sizedBins(int(p.count))
-	p.bins[0], p.bins[p.count-1] = bin{p.first, 1}, bin{p.last, 1}
-	inner, index, k := p.bins[1:p.count-1], int64(p.first), p.gapParameter()
+	p.bins[0], p.bins[p.count-1] = bin{p.firstBinIndex, 1}, bin{p.lastBinIndex, 1}
+	inner, index, k := p.bins[1:p.count-1], int64(p.firstBinIndex), p.riceParameterForGaps()
 	for i := range inner {
-		gap, n := shortRice(p.in.peek(at), k)
+		gap, n := decodeShortRice(p.in.peek(at), k)
 		if n-k > riceEscape {
-			gap, at = p.in.rice(at, k)
+			gap, at = p.in.riceAt(at, k)
 		} else {
 			at += n
 		}
 		index += int64(min(gap, MaxBins))
 		inner[i] = bin{int32(index), 1}
 	}
-	return at, index <= int64(p.last)
+	return at, index <= int64(p.lastBinIndex)
 }
 
-func (p *packedSketch) readCounts(at uint, tmp *scratch) (uint, bool) {
-	bins := tmp.sizedBins(int(p.span()) + 1)
+func (p *packedSketch) readBinCounts(at uint, tmp *scratchBuffers) (uint, bool) {
+	bins := tmp.sizedBins(int(p.binIndexSpan()) + 1)
 	var mean runningMean
 	used, left := 0, p.count
-	for i := p.first; i < p.last; i++ {
-		k := countParameter(mean)
-		folded, n := shortRice(p.in.peek(at), k)
+	for i := p.firstBinIndex; i < p.lastBinIndex; i++ {
+		k := riceParameterForCount(mean)
+		folded, n := decodeShortRice(p.in.peek(at), k)
 		if n-k > riceEscape {
-			folded, at = p.in.rice(at, k)
+			folded, at = p.in.riceAt(at, k)
 		} else {
 			at += n
 		}
-		count := unfold(folded, mean)
+		count := decodeDeviation(folded, mean)
 		if count >= left {
 			return 0, false
 		}
-		left, mean = left-count, nextMean(mean, count)
+		left, mean = left-count, updateMeanCount(mean, count)
 		bins[used] = bin{i, count} // an empty bin is overwritten by the next one
 		used += boolToInt(count > 0)
 	}
-	bins[used] = bin{p.last, left}
+	bins[used] = bin{p.lastBinIndex, left}
 	p.bins = bins[:used+1]
-	return at, bins[0].index == p.first
+	return at, bins[0].index == p.firstBinIndex
 }
 
 func (p *packedSketch) readSum(at uint) bool {
-	least, width := p.sumRange()
-	whole := bits.Reverse64(p.in.peekLong(at)) >> ((64 - width) & 63)
+	least, width := p.possibleSumRange()
+	whole := bits.Reverse64(p.in.peek64(at)) >> ((64 - width) & 63)
 	p.sum = least + (whole-least)&lowMask(width)
-	p.sumFraction = bits.Reverse64(p.in.peekLong(at + width))
+	p.sumWithinRange = bits.Reverse64(p.in.peek64(at + width))
 	return p.in.size() < at+width+64+8
 }

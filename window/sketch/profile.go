@@ -8,10 +8,10 @@ import (
 // Profile is a view of a sketch for computing counts, histograms and means cheaply. It lists the
 // values as groups in ascending order, each with an interval that contains all its values.
 type Profile struct {
-	meta    Sketch // count, extremes, sum and scales; its bins are unused
-	source  orderStatSource
-	groups  []valueGroup
-	overlay *overlay // nil unless the sketch is layered
+	metadata Sketch // count, extremes, sum and scales; its bins are unused
+	source   orderStatSource
+	groups   []valueGroup
+	overlay  *overlappingBins // nil unless the sketch is layered
 }
 
 // valueGroup is a run of count consecutive order statistics that all lie in [lower, upper]. No
@@ -31,10 +31,10 @@ func (s *Sketch) Profile() *Profile {
 		return p
 	}
 	p.reset(s, s)
-	for b := range s.baseBins() {
+	for b := range s.unlayeredBins() {
 		p.appendGroup(b.Lower, b.Upper, b.Count)
 	}
-	p.splitOffMax()
+	p.splitMaxIntoOwnGroup()
 	return p
 }
 
@@ -47,32 +47,32 @@ func (a *Accumulator) Profile() *Profile {
 		return p
 	}
 	a.fitToMaxBins()
-	p.reset(&a.meta, a)
-	side := &a.sides[negativeSide]
+	p.reset(&a.metadata, a)
+	side := &a.binsBySign[negativeSide]
 	counts := side.usedRange()
 	for k := len(counts) - 1; k >= 0; k-- {
 		if counts[k] > 0 {
-			l, u := a.meta.binBounds(side.from+int32(k), true)
+			l, u := a.metadata.binBounds(side.usedFrom+int32(k), true)
 			p.appendGroup(l, u, counts[k])
 		}
 	}
-	if a.meta.zeros > 0 {
-		p.appendGroup(Number{}, Number{}, a.meta.zeros)
+	if a.metadata.zeroCount > 0 {
+		p.appendGroup(Number{}, Number{}, a.metadata.zeroCount)
 	}
-	side = &a.sides[positiveSide]
+	side = &a.binsBySign[positiveSide]
 	for k, count := range side.usedRange() {
 		if count > 0 {
-			l, u := a.meta.binBounds(side.from+int32(k), false)
+			l, u := a.metadata.binBounds(side.usedFrom+int32(k), false)
 			p.appendGroup(l, u, count)
 		}
 	}
-	p.splitOffMax()
+	p.splitMaxIntoOwnGroup()
 	return p
 }
 
-func (p *Profile) setOverlay(o *overlay) {
-	*p = Profile{meta: o.meta, source: o, groups: o.appendGroups(p.groups[:0]), overlay: o}
-	if layer := o.onlyLayer(); layer != nil {
+func (p *Profile) setOverlay(o *overlappingBins) {
+	*p = Profile{metadata: o.metadata, source: o, groups: o.appendValueGroups(p.groups[:0]), overlay: o}
+	if layer := o.soleLayer(); layer != nil {
 		p.source = layer
 	}
 }
@@ -80,16 +80,16 @@ func (p *Profile) setOverlay(o *overlay) {
 // reset empties the profile. If the minimum is exact, it becomes a group of its own, and its bin
 // later gets one value less.
 func (p *Profile) reset(head *Sketch, source orderStatSource) {
-	p.meta, p.source, p.groups, p.overlay = *head, source, p.groups[:0], nil
-	p.meta.negative, p.meta.positive = nil, nil
-	if !p.meta.inexactExtremes && p.meta.count > 0 {
-		p.groups = append(p.groups, valueGroup{p.meta.min, p.meta.min, 1, 0})
+	p.metadata, p.source, p.groups, p.overlay = *head, source, p.groups[:0], nil
+	p.metadata.negative, p.metadata.positive = nil, nil
+	if !p.metadata.inexactExtremes && p.metadata.count > 0 {
+		p.groups = append(p.groups, valueGroup{p.metadata.min, p.metadata.min, 1, 0})
 	}
 }
 
 func (p *Profile) appendGroup(lower, upper Number, count uint64) {
-	below := p.groupedCount()
-	if lower == p.meta.min && !p.meta.inexactExtremes {
+	below := p.valueCountInGroups()
+	if lower == p.metadata.min && !p.metadata.inexactExtremes {
 		count-- // the minimum is in this bin, and already has its own group
 	}
 	if count > 0 {
@@ -97,8 +97,8 @@ func (p *Profile) appendGroup(lower, upper Number, count uint64) {
 	}
 }
 
-// groupedCount returns the number of values in all groups so far.
-func (p *Profile) groupedCount() uint64 {
+// valueCountInGroups returns the number of values in all groups so far.
+func (p *Profile) valueCountInGroups() uint64 {
 	if len(p.groups) == 0 {
 		return 0
 	}
@@ -106,32 +106,32 @@ func (p *Profile) groupedCount() uint64 {
 	return last.countBefore + last.count
 }
 
-// splitOffMax moves the maximum from the last bin into a group of its own, if it is exact.
-func (p *Profile) splitOffMax() {
-	if p.meta.inexactExtremes || p.meta.count < 2 {
+// splitMaxIntoOwnGroup moves the maximum from the last bin into a group of its own, if it is exact.
+func (p *Profile) splitMaxIntoOwnGroup() {
+	if p.metadata.inexactExtremes || p.metadata.count < 2 {
 		return
 	}
 	last := &p.groups[len(p.groups)-1]
 	if last.count--; last.count == 0 {
 		p.groups = p.groups[:len(p.groups)-1]
 	}
-	p.groups = append(p.groups, valueGroup{p.meta.max, p.meta.max, 1, p.meta.count - 1})
+	p.groups = append(p.groups, valueGroup{p.metadata.max, p.metadata.max, 1, p.metadata.count - 1})
 }
 
 // Count returns the number of values.
-func (p *Profile) Count() uint64 { return p.meta.count }
+func (p *Profile) Count() uint64 { return p.metadata.count }
 
 // Min returns the smallest value. See Sketch.Min.
-func (p *Profile) Min() Number { return p.meta.min }
+func (p *Profile) Min() Number { return p.metadata.min }
 
 // Max returns the largest value. See Sketch.Max.
-func (p *Profile) Max() Number { return p.meta.max }
+func (p *Profile) Max() Number { return p.metadata.max }
 
 // Extent returns a finite range of the values, for the axis of a plot. It is Min and Max, unless
 // they are open. It then begins at 0 or at the first edge, and ends at the last edge. A zero
 // threshold alone does not make it begin below 0.
 func (p *Profile) Extent() (low, high Number) {
-	low, high = p.meta.min, p.meta.max
+	low, high = p.metadata.min, p.metadata.max
 	if o := p.overlay; o != nil && (o.openMin || !o.exactMin && o.model.from == 0) {
 		low = finiteNumber(o.model.from)
 	}
@@ -142,7 +142,7 @@ func (p *Profile) Extent() (low, high Number) {
 }
 
 // Integers reports whether every value is an integer in the range of int64.
-func (p *Profile) Integers() bool { return !p.meta.hasFloats }
+func (p *Profile) Integers() bool { return !p.metadata.hasFloats }
 
 // Nearest returns the smallest magnitude that a non-zero value can have, or 0 if there is no such
 // value. It ignores explicit buckets that reach zero.
@@ -219,15 +219,15 @@ func (p *Profile) Between(from, to Real, openFrom, openTo bool) Ranks {
 	if from == to && (openFrom || openTo) {
 		return Ranks{}
 	}
-	return p.raiseLower(upTo(to).minus(before(from)), upperLimit{from, !openFrom}, upperLimit{to, openTo})
+	return p.tightenLowerCountBound(upTo(to).minus(before(from)), upperLimit{from, !openFrom}, upperLimit{to, openTo})
 }
 
-// raiseLower tightens the lower bound of a count between two limits in a layered sketch. In the
+// tightenLowerCountBound tightens the lower bound of a count between two limits in a layered sketch. In the
 // difference of two ranks, a range that spans both limits would cancel values that are certainly
 // between them.
-func (p *Profile) raiseLower(r Ranks, from, to upperLimit) Ranks {
-	if p.overlay != nil && r.Lower < r.Value && p.overlay.onlyLayer() == nil {
-		r.Lower = max(r.Lower, min(r.Value, p.overlay.countInside(from, to)))
+func (p *Profile) tightenLowerCountBound(r Ranks, from, to upperLimit) Ranks {
+	if p.overlay != nil && r.Lower < r.Value && p.overlay.soleLayer() == nil {
+		r.Lower = max(r.Lower, min(r.Value, p.overlay.countEntirelyBetween(from, to)))
 	}
 	return r
 }
@@ -240,7 +240,7 @@ func (p *Profile) rank(x Real, strict bool, whole func(*valueGroup) bool) Ranks 
 	}
 	k := sort.Search(len(p.groups), func(k int) bool { return !whole(&p.groups[k]) })
 	if k == len(p.groups) {
-		return Ranks{p.meta.count, p.meta.count, p.meta.count}
+		return Ranks{p.metadata.count, p.metadata.count, p.metadata.count}
 	}
 	g := &p.groups[k]
 	r := Ranks{g.countBefore, g.countBefore, g.countBefore}
@@ -248,7 +248,7 @@ func (p *Profile) rank(x Real, strict bool, whole func(*valueGroup) bool) Ranks 
 		return r
 	}
 	r.Upper += g.count
-	r.Value += g.estimateBelow(x.Float64(), !p.meta.hasFloats, strict)
+	r.Value += g.estimateBelow(x.Float64(), !p.metadata.hasFloats, strict)
 	return r
 }
 
@@ -301,11 +301,11 @@ func (p *Profile) Histogram(edges []Number) Histogram {
 		h.Below[i] = p.Below(e.Real())
 		h.Counts[i] = h.Below[i].minus(before)
 		if i > 0 && p.overlay != nil {
-			h.Counts[i] = p.raiseLower(h.Counts[i], upperLimit{edges[i-1].Real(), true}, upperLimit{e.Real(), true})
+			h.Counts[i] = p.tightenLowerCountBound(h.Counts[i], upperLimit{edges[i-1].Real(), true}, upperLimit{e.Real(), true})
 		}
 		before = h.Below[i]
 	}
-	n := p.meta.count
+	n := p.metadata.count
 	h.Counts[len(edges)] = Ranks{n, n, n}.minus(before)
 	return h
 }

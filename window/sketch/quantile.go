@@ -32,15 +32,15 @@ func median(s orderStatSource, count uint64) Estimate {
 	if count == 0 {
 		return Estimate{Empty: true}
 	}
-	return estimateBetween(s, (count-1)/2, float64(1-count%2)/2)
+	return interpolateOrderStats(s, (count-1)/2, float64(1-count%2)/2)
 }
 
 func quantile(s orderStatSource, count uint64, q float64) Estimate {
 	if !(q >= 0 && q <= 1) {
 		panic("sketch: q out of range")
 	}
-	if o, ok := s.(*overlay); ok {
-		return o.matchPrometheus(linearQuantile(s, count, q), q)
+	if o, ok := s.(*overlappingBins); ok {
+		return o.usePrometheusEstimate(linearQuantile(s, count, q), q)
 	}
 	return linearQuantile(s, count, q)
 }
@@ -50,19 +50,19 @@ func linearQuantile(s orderStatSource, count uint64, q float64) Estimate {
 	case q == 0.5 || count == 0:
 		return median(s, count)
 	case q == 1:
-		return estimateBetween(s, count-1, 0)
+		return interpolateOrderStats(s, count-1, 0)
 	}
 	at := float64(float64(count-1) * q)
 	whole := math.Floor(at)
 	if k := uint64(whole); k < count-1 {
-		return estimateBetween(s, k, at-whole)
+		return interpolateOrderStats(s, k, at-whole)
 	}
-	return estimateBetween(s, count-1, 0) // beyond 2^53 values, float64(count-1) may round up
+	return interpolateOrderStats(s, count-1, 0) // beyond 2^53 values, float64(count-1) may round up
 }
 
-// estimateBetween interpolates between the k-th value, counted from 0, and the next, at the
+// interpolateOrderStats interpolates between the k-th value, counted from 0, and the next, at the
 // fraction 0 ≤ part < 1.
-func estimateBetween(s orderStatSource, k uint64, part float64) Estimate {
+func interpolateOrderStats(s orderStatSource, k uint64, part float64) Estimate {
 	a := s.orderStat(k + 1)
 	if part == 0 {
 		return a.estimate()
@@ -87,7 +87,7 @@ func (a orderStat) interpolate(b orderStat, part float64) Estimate {
 	if b.openAbove {
 		upper = b.upper
 	}
-	return orderStat{lower, upper, math.Min(value, b.value), a.openBelow, b.openAbove, !a.openBelow && (a.aboveLower || b.aboveLower)}.estimate()
+	return orderStat{lower, upper, math.Min(value, b.value), a.openBelow, b.openAbove, !a.openBelow && (a.lowerIsExclusive || b.lowerIsExclusive)}.estimate()
 }
 
 // mixPrecision is the number of big.Float bits that hold a·(1-part) + b·part exactly for any
@@ -168,11 +168,11 @@ func nearestRank(s orderStatSource, count uint64, q float64) Estimate {
 	if count == 0 {
 		return Estimate{Empty: true}
 	}
-	return s.orderStat(max(1, ceilOf(shortestDecimal(q), count))).estimate()
+	return s.orderStat(max(1, ceilFractionOf(shortestDecimal(q), count))).estimate()
 }
 
-// ceilOf returns ⌈part·n⌉.
-func ceilOf(part *big.Rat, n uint64) uint64 {
+// ceilFractionOf returns ⌈part·n⌉.
+func ceilFractionOf(part *big.Rat, n uint64) uint64 {
 	z := new(big.Int).SetUint64(n)
 	z.Mul(z, part.Num()).Add(z, part.Denom()).Sub(z, big.NewInt(1))
 	return z.Quo(z, part.Denom()).Uint64()
@@ -182,16 +182,18 @@ func ceilOf(part *big.Rat, n uint64) uint64 {
 // certified interval. For an odd halves it is the mean of the two neighbouring values. So the
 // median of n values has the interval of AtHalf(n-1). It panics for a position after the last
 // value.
-func (s *Sketch) AtHalf(halves uint64) Estimate { return atHalf(s.orderStats(), s.Count(), halves) }
+func (s *Sketch) AtHalf(halves uint64) Estimate {
+	return estimateAtHalfRank(s.orderStats(), s.Count(), halves)
+}
 
 // AtHalf is equivalent to Sketch().AtHalf(halves).
 func (a *Accumulator) AtHalf(halves uint64) Estimate {
-	return atHalf(a.orderStats(), a.Count(), halves)
+	return estimateAtHalfRank(a.orderStats(), a.Count(), halves)
 }
 
-func atHalf(s orderStatSource, count, halves uint64) Estimate {
+func estimateAtHalfRank(s orderStatSource, count, halves uint64) Estimate {
 	if count == 0 || halves > 2*(count-1) {
 		panic("sketch: position after the last value")
 	}
-	return estimateBetween(s, halves/2, float64(halves%2)/2)
+	return interpolateOrderStats(s, halves/2, float64(halves%2)/2)
 }

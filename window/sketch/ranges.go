@@ -25,13 +25,13 @@ func (r valueRange) sortsBefore(o valueRange) bool {
 	return r.low < o.low || r.low == o.low && r.high < o.high
 }
 
-// aroundZero returns the range of a zero bucket, which holds the magnitudes up to threshold.
-func aroundZero(threshold float64, count uint64) valueRange {
+// zeroBucketRange returns the range of a zero bucket, which holds the magnitudes up to threshold.
+func zeroBucketRange(threshold float64, count uint64) valueRange {
 	return valueRange{math.Nextafter(-threshold, math.Inf(-1)), threshold, count}
 }
 
 func (r valueRange) isAroundZero() bool {
-	return r.low < 0 && r.high > 0 && isFinite(r.high) && r == aroundZero(r.high, r.count)
+	return r.low < 0 && r.high > 0 && isFinite(r.high) && r == zeroBucketRange(r.high, r.count)
 }
 
 // rounded returns the narrowest range around r whose edges have the given number of low zero bits.
@@ -51,15 +51,15 @@ func roundUp(x float64, bits uint8) float64 {
 	return math.Float64frombits(min((magnitude+mask)&^mask, math.Float64bits(math.Inf(1))))
 }
 
-// extreme is the minimum or maximum of a set of ranges. Unless exact is set, it is only a bound,
+// rangeExtreme is the minimum or maximum of a set of ranges. Unless exact is set, it is only a bound,
 // and may be infinite.
-type extreme struct {
+type rangeExtreme struct {
 	value float64
 	exact bool
 }
 
-// outer returns the extreme of a union: the smaller for direction -1, the larger for +1.
-func (e extreme) outer(o extreme, direction int) extreme {
+// outermost returns the extreme of a union: the smaller for direction -1, the larger for +1.
+func (e rangeExtreme) outermost(o rangeExtreme, direction int) rangeExtreme {
 	switch cmp.Compare(o.value, e.value) {
 	case 0:
 		e.exact = e.exact || o.exact
@@ -71,17 +71,17 @@ func (e extreme) outer(o extreme, direction int) extreme {
 
 // rangeSet holds the buckets of explicit histograms. They may overlap.
 type rangeSet struct {
-	list         []valueRange // sorted and distinct; each has a non-zero count
+	ranges       []valueRange // sorted and distinct; each has a non-zero count
 	count        uint64
-	min, max     extreme
+	min, max     rangeExtreme
 	roundingBits uint8 // number of low bits rounded off the edges; the fewest with which the list fits MaxRanges
 }
 
-// newRanges returns the ranges of one histogram. list must be sorted and non-empty. An extreme is
+// newRangeSet returns the ranges of one histogram. list must be sorted and non-empty. An extreme is
 // ignored unless it lies in the outermost range.
-func newRanges(list []valueRange, least, greatest *float64, bounds bool) rangeSet {
+func newRangeSet(list []valueRange, least, greatest *float64, bounds bool) rangeSet {
 	first, last := list[0], list[len(list)-1]
-	r := rangeSet{list: list, min: extreme{value: first.low}, max: extreme{value: last.high}}
+	r := rangeSet{ranges: list, min: rangeExtreme{value: first.low}, max: rangeExtreme{value: last.high}}
 	for _, x := range list {
 		r.count += x.count
 	}
@@ -91,10 +91,10 @@ func newRanges(list []valueRange, least, greatest *float64, bounds bool) rangeSe
 		minKnown, maxKnown = false, false
 	}
 	if minKnown {
-		r.min = extreme{*least + 0, !bounds} // adding 0 turns -0 into 0
+		r.min = rangeExtreme{*least + 0, !bounds} // adding 0 turns -0 into 0
 	}
 	if maxKnown {
-		r.max = extreme{*greatest + 0, !bounds}
+		r.max = rangeExtreme{*greatest + 0, !bounds}
 	}
 	r.fitToMaxRanges()
 	return r
@@ -108,55 +108,55 @@ func (r *rangeSet) merge(o *rangeSet) {
 	if r.count == 0 {
 		r.min, r.max = o.min, o.max
 	}
-	r.min, r.max = r.min.outer(o.min, -1), r.max.outer(o.max, +1)
+	r.min, r.max = r.min.outermost(o.min, -1), r.max.outermost(o.max, +1)
 	r.count += o.count
 	if o.roundingBits > r.roundingBits {
-		r.round(o.roundingBits)
+		r.roundEdges(o.roundingBits)
 	}
-	known, at := len(r.list), 0
-	for _, x := range o.list {
+	known, at := len(r.ranges), 0
+	for _, x := range o.ranges {
 		x = x.rounded(r.roundingBits)
-		for at < known && r.list[at].sortsBefore(x) {
+		for at < known && r.ranges[at].sortsBefore(x) {
 			at++
 		}
-		if at < known && !x.sortsBefore(r.list[at]) {
-			r.list[at].count += x.count
+		if at < known && !x.sortsBefore(r.ranges[at]) {
+			r.ranges[at].count += x.count
 		} else {
-			r.list = append(r.list, x) // a new range, or one that rounding has moved; round sorts it below
+			r.ranges = append(r.ranges, x) // a new range, or one that rounding has moved; round sorts it below
 		}
 	}
-	if len(r.list) > known {
-		r.round(r.roundingBits)
+	if len(r.ranges) > known {
+		r.roundEdges(r.roundingBits)
 		r.fitToMaxRanges()
 	}
 }
 
 func (r *rangeSet) fitToMaxRanges() {
-	for len(r.list) > MaxRanges {
-		r.round(r.roundingBits + 1)
+	for len(r.ranges) > MaxRanges {
+		r.roundEdges(r.roundingBits + 1)
 	}
 }
 
-// round rounds all edges outwards, sorts the ranges and merges equal ones.
-func (r *rangeSet) round(bits uint8) {
+// roundEdges rounds all edges outwards, sorts the ranges and merges equal ones.
+func (r *rangeSet) roundEdges(bits uint8) {
 	r.roundingBits = bits
-	for i, x := range r.list {
-		r.list[i] = x.rounded(bits)
+	for i, x := range r.ranges {
+		r.ranges[i] = x.rounded(bits)
 	}
-	slices.SortFunc(r.list, func(a, b valueRange) int { return boolToInt(b.sortsBefore(a)) - boolToInt(a.sortsBefore(b)) })
-	joined := r.list[:0]
-	for _, x := range r.list {
+	slices.SortFunc(r.ranges, func(a, b valueRange) int { return boolToInt(b.sortsBefore(a)) - boolToInt(a.sortsBefore(b)) })
+	joined := r.ranges[:0]
+	for _, x := range r.ranges {
 		if last := len(joined) - 1; last >= 0 && !joined[last].sortsBefore(x) {
 			joined[last].count += x.count
 		} else {
 			joined = append(joined, x)
 		}
 	}
-	r.list = joined
+	r.ranges = joined
 }
 
 // reset empties r and keeps its memory.
-func (r *rangeSet) reset() { *r = rangeSet{list: r.list[:0]} }
+func (r *rangeSet) reset() { *r = rangeSet{ranges: r.ranges[:0]} }
 
 // clip returns the ends of a range, clipped to the extremes, and whether the lower end is excluded.
 func (r *rangeSet) clip(x valueRange) (low, high float64, exclusive bool) {
@@ -170,7 +170,7 @@ func (r *rangeSet) clip(x valueRange) (low, high float64, exclusive bool) {
 	return low, min(x.high, r.max.value), exclusive
 }
 
-// edgeNumber converts an edge to a Number, replacing an infinity by ±math.MaxFloat64.
-func edgeNumber(x float64) Number {
+// edgeToNumber converts an edge to a Number, replacing an infinity by ±math.MaxFloat64.
+func edgeToNumber(x float64) Number {
 	return finiteNumber(min(max(x, -math.MaxFloat64), math.MaxFloat64))
 }

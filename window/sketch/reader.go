@@ -5,29 +5,29 @@ import (
 	"math"
 )
 
-// reader decodes fields from the front of b. After the first invalid field, problem describes it,
+// byteReader decodes fields from the front of b. After the first invalid field, problem describes it,
 // and all further fields read as zero.
-type reader struct {
-	b       []byte
-	problem string
+type byteReader struct {
+	b          []byte
+	firstError string
 }
 
-func (r *reader) fail(problem string) {
-	if r.problem == "" {
-		r.problem = problem
+func (r *byteReader) fail(problem string) {
+	if r.firstError == "" {
+		r.firstError = problem
 	}
 	r.b = nil
 }
 
 // err returns an ErrCorrupt for the first invalid field, or nil.
-func (r *reader) err() error {
-	if r.problem == "" {
+func (r *byteReader) err() error {
+	if r.firstError == "" {
 		return nil
 	}
-	return corrupt(r.problem)
+	return corruptError(r.firstError)
 }
 
-func (r *reader) byte() byte {
+func (r *byteReader) byte() byte {
 	if len(r.b) == 0 {
 		r.fail("truncated")
 		return 0
@@ -38,7 +38,7 @@ func (r *reader) byte() byte {
 }
 
 // bytes returns the next n bytes without copying them.
-func (r *reader) bytes(n uint64) []byte {
+func (r *byteReader) bytes(n uint64) []byte {
 	if n > uint64(len(r.b)) {
 		r.fail("truncated")
 		return nil
@@ -48,7 +48,7 @@ func (r *reader) bytes(n uint64) []byte {
 	return b
 }
 
-func (r *reader) uvarint() uint64 {
+func (r *byteReader) uvarint() uint64 {
 	v, n := binary.Uvarint(r.b)
 	if n <= 0 || n > 1 && r.b[n-1] == 0 {
 		r.fail("malformed number")
@@ -58,12 +58,12 @@ func (r *reader) uvarint() uint64 {
 	return v
 }
 
-func (r *reader) varint() int64 {
+func (r *byteReader) varint() int64 {
 	u := r.uvarint()
 	return int64(u>>1) ^ -int64(u&1)
 }
 
-func (r *reader) uvarint128() (v int128) {
+func (r *byteReader) uvarint128() (v int128) {
 	for shift := uint(0); shift < 126; shift += 7 {
 		c := r.byte()
 		low := uint64(c & 0x7f)
@@ -85,7 +85,7 @@ func (r *reader) uvarint128() (v int128) {
 	return int128{}
 }
 
-func (r *reader) number(float bool) Number {
+func (r *byteReader) readNumber(float bool) Number {
 	if !float {
 		return Int(r.varint())
 	}

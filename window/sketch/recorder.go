@@ -14,20 +14,20 @@ import (
 //
 // The zero value is an empty recorder, ready for use. It is not safe for concurrent use.
 type Recorder struct {
-	// pages holds the page of octave o at index 2o-firstKey, followed by the page for its negative
+	// pages holds the page of octave o at index 2o-firstPageIndex, followed by the page for its negative
 	// values. It is empty while the bins are kept as a list.
-	pages    []*counterPage
-	firstKey int
+	pages          []*counterPage
+	firstPageIndex int
 
 	// The count, sum and extremes of the values in pages.
-	pagedCount         uint64
+	valuesInPages      uint64
 	sum                int128 // sum of the integer values only
 	minInt, maxInt     int64
 	minFloat, maxFloat float64
 
-	// sparse holds all values while there are few bins. Once its bins have moved to pages, it keeps
+	// sparseSketch holds all values while there are few bins. Once its bins have moved to pages, it keeps
 	// their metadata and receives only zeros.
-	sparse Sketch
+	sparseSketch Sketch
 }
 
 // sparseBins is the number of bins that a recorder keeps as a list before it switches to pages. A
@@ -38,14 +38,14 @@ const sparseBins = 64
 func (r *Recorder) AddInt(v int64) {
 	sign := v >> 63
 	u := uint64((v ^ sign) - sign)
-	i := indexOfInt(u)
-	at := uint(i>>maxScale<<1 - int(sign) - r.firstKey)
+	i := binIndexOfInt(u)
+	at := uint(i>>maxScale<<1 - int(sign) - r.firstPageIndex)
 	if u == 0 || at >= uint(len(r.pages)) || r.pages[at] == nil {
 		r.addSlow(v, 1)
 		return
 	}
 	r.pages[at].increment(uint8(i))
-	r.pagedCount++
+	r.valuesInPages++
 	if v < r.minInt {
 		r.minInt = v
 	}
@@ -60,7 +60,7 @@ func (r *Recorder) AddInt(v int64) {
 // AddInts adds all values in vs.
 func (r *Recorder) AddInts(vs []int64) {
 	for len(vs) > 0 {
-		n := r.addPaged(vs)
+		n := r.addIntsToPages(vs)
 		if n == len(vs) {
 			return
 		}
@@ -69,17 +69,17 @@ func (r *Recorder) AddInts(vs []int64) {
 	}
 }
 
-// addPaged is the loop of AddInts, with the running totals in registers. It stops at the first
+// addIntsToPages is the loop of AddInts, with the running totals in registers. It stops at the first
 // value that is zero or has no page, and returns the number of values added.
-func (r *Recorder) addPaged(vs []int64) int {
-	pages, first := r.pages, r.firstKey
+func (r *Recorder) addIntsToPages(vs []int64) int {
+	pages, first := r.pages, r.firstPageIndex
 	least, greatest := r.minInt, r.maxInt
 	low, high := r.sum.low, r.sum.high
 	n := 0
 	for _, v := range vs {
 		sign := v >> 63
 		u := uint64((v ^ sign) - sign)
-		i := indexOfInt(u)
+		i := binIndexOfInt(u)
 		at := uint(i>>maxScale<<1 - int(sign) - first)
 		if u == 0 || at >= uint(len(pages)) || pages[at] == nil {
 			break
@@ -91,7 +91,7 @@ func (r *Recorder) addPaged(vs []int64) int {
 		high += uint64(sign) + carry
 		n++
 	}
-	r.pagedCount += uint64(n)
+	r.valuesInPages += uint64(n)
 	r.minInt, r.maxInt, r.sum = least, greatest, int128{high, low}
 	return n
 }
@@ -102,7 +102,7 @@ func (r *Recorder) AddIntN(v int64, n uint64) { r.addSlow(v, n) }
 // addSlow adds v n times. It also handles zeros, the list of bins, and missing pages.
 func (r *Recorder) addSlow(v int64, n uint64) {
 	if len(r.pages) == 0 || v == 0 {
-		r.sparse.AddIntN(v, n)
+		r.sparseSketch.AddIntN(v, n)
 		r.switchToPagesIfDense()
 		return
 	}
@@ -110,8 +110,8 @@ func (r *Recorder) addSlow(v int64, n uint64) {
 		return
 	}
 	i, negative := Int(v).index()
-	r.pageOf(i, negative).add(uint8(i), n)
-	r.pagedCount += n
+	r.ensurePage(i, negative).add(uint8(i), n)
+	r.valuesInPages += n
 	r.minInt, r.maxInt = min(r.minInt, v), max(r.maxInt, v)
 	r.sum = r.sum.add(signedProduct(v, n))
 }
@@ -134,28 +134,28 @@ func (r *Recorder) AddN(v float64, n uint64) error {
 		return nil
 	}
 	if len(r.pages) == 0 {
-		err := r.sparse.AddN(v, n)
+		err := r.sparseSketch.AddN(v, n)
 		r.switchToPagesIfDense()
 		return err
 	}
 	if n > 0 {
-		i := indexOfFloat(math.Abs(v))
-		r.pageOf(i, v < 0).add(uint8(i), n)
-		r.pagedCount += n
+		i := binIndexOfFloat(math.Abs(v))
+		r.ensurePage(i, v < 0).add(uint8(i), n)
+		r.valuesInPages += n
 		r.minFloat, r.maxFloat = min(r.minFloat, v), max(r.maxFloat, v)
 	}
 	return nil
 }
 
 // Count returns the number of values added since the last Drain.
-func (r *Recorder) Count() uint64 { return r.pagedCount + r.sparse.count }
+func (r *Recorder) Count() uint64 { return r.valuesInPages + r.sparseSketch.count }
 
 // Sketch returns the values so far as a sketch of precision 8.
 func (r *Recorder) Sketch() *Sketch {
-	s := r.sparse.Clone()
-	if r.pagedCount > 0 {
-		head := r.pagedMeta()
-		s.mergeMeta(&head)
+	s := r.sparseSketch.Clone()
+	if r.valuesInPages > 0 {
+		head := r.metadataOfPages()
+		s.mergeMetadata(&head)
 	}
 	if len(r.pages) > 0 {
 		s.negative = r.appendBins(nil, 1)
@@ -170,7 +170,7 @@ func (r *Recorder) Sketch() *Sketch {
 // fitted a list, it releases all pages.
 func (r *Recorder) Drain() *Sketch {
 	s := r.Sketch()
-	r.sparse.Reset()
+	r.sparseSketch.Reset()
 	if s.NumBins() <= sparseBins/2 {
 		r.pages = nil
 	}
@@ -185,14 +185,14 @@ func (r *Recorder) Drain() *Sketch {
 
 // resetPagedTotals resets the count, sum and extremes of the values in pages.
 func (r *Recorder) resetPagedTotals() {
-	r.pagedCount, r.sum = 0, int128{}
+	r.valuesInPages, r.sum = 0, int128{}
 	r.minInt, r.maxInt = math.MaxInt64, math.MinInt64
 	r.minFloat, r.maxFloat = math.Inf(1), math.Inf(-1)
 }
 
-// pagedMeta returns the count, sum and extremes of the values in pages, as a sketch without bins.
-func (r *Recorder) pagedMeta() Sketch {
-	h := Sketch{count: r.pagedCount, sum: r.sum}
+// metadataOfPages returns the count, sum and extremes of the values in pages, as a sketch without bins.
+func (r *Recorder) metadataOfPages() Sketch {
+	h := Sketch{count: r.valuesInPages, sum: r.sum}
 	h.hasFloats = r.minFloat <= r.maxFloat
 	switch {
 	case !h.hasFloats:
@@ -214,7 +214,7 @@ func (r *Recorder) pagedMeta() Sketch {
 
 // switchToPagesIfDense moves the bins to pages once there are more than sparseBins.
 func (r *Recorder) switchToPagesIfDense() {
-	if r.sparse.NumBins() <= sparseBins {
+	if r.sparseSketch.NumBins() <= sparseBins {
 		return
 	}
 	r.resetPagedTotals()
@@ -223,29 +223,29 @@ func (r *Recorder) switchToPagesIfDense() {
 
 // moveBinsToPages moves the list of bins to pages.
 func (r *Recorder) moveBinsToPages() {
-	for _, b := range r.sparse.negative {
-		r.pageOf(b.index, true).add(uint8(b.index), b.count)
+	for _, b := range r.sparseSketch.negative {
+		r.ensurePage(b.index, true).add(uint8(b.index), b.count)
 	}
-	for _, b := range r.sparse.positive {
-		r.pageOf(b.index, false).add(uint8(b.index), b.count)
+	for _, b := range r.sparseSketch.positive {
+		r.ensurePage(b.index, false).add(uint8(b.index), b.count)
 	}
-	r.sparse.negative, r.sparse.positive = nil, nil
+	r.sparseSketch.negative, r.sparseSketch.positive = nil, nil
 }
 
-// pageOf returns the page of bin i, and allocates it if needed.
-func (r *Recorder) pageOf(i int32, negative bool) *counterPage {
+// ensurePage returns the page of bin i, and allocates it if needed.
+func (r *Recorder) ensurePage(i int32, negative bool) *counterPage {
 	key := int(i) >> maxScale << 1
 	if len(r.pages) == 0 {
-		r.firstKey = key
+		r.firstPageIndex = key
 	}
-	if key < r.firstKey {
-		r.pages = slices.Concat(make([]*counterPage, r.firstKey-key), r.pages)
-		r.firstKey = key
+	if key < r.firstPageIndex {
+		r.pages = slices.Concat(make([]*counterPage, r.firstPageIndex-key), r.pages)
+		r.firstPageIndex = key
 	}
-	if end := key - r.firstKey + 2; end > len(r.pages) {
+	if end := key - r.firstPageIndex + 2; end > len(r.pages) {
 		r.pages = slices.Concat(r.pages, make([]*counterPage, end-len(r.pages)))
 	}
-	at := key - r.firstKey
+	at := key - r.firstPageIndex
 	if negative {
 		at++
 	}
@@ -259,12 +259,12 @@ func (r *Recorder) pageOf(i int32, negative bool) *counterPage {
 func (r *Recorder) appendBins(bins []bin, sign int) []bin {
 	n := 0
 	for k := sign; k < len(r.pages); k += 2 {
-		n += r.pages[k].countUsed()
+		n += r.pages[k].countNonZero()
 	}
 	bins = slices.Grow(bins, n)
 	for k := sign; k < len(r.pages); k += 2 {
 		if p := r.pages[k]; p != nil {
-			bins = p.appendTo(bins, int32(r.firstKey+k)>>1<<maxScale)
+			bins = p.appendTo(bins, int32(r.firstPageIndex+k)>>1<<maxScale)
 		}
 	}
 	return bins
@@ -273,13 +273,13 @@ func (r *Recorder) appendBins(bins []bin, sign int) []bin {
 // counterPage holds the 64-bit counters of one octave and sign. Their high halves are allocated at
 // the first overflow of a low half, which is rare on a node.
 type counterPage struct {
-	low  [1 << maxScale]uint32
-	high *[1 << maxScale]uint32
+	low       [1 << maxScale]uint32
+	highWords *[1 << maxScale]uint32
 }
 
 func (p *counterPage) increment(slot uint8) {
 	if p.low[slot]++; p.low[slot] == 0 {
-		p.addCarry(slot, 1)
+		p.addWithCarry(slot, 1)
 	}
 }
 
@@ -287,27 +287,27 @@ func (p *counterPage) add(slot uint8, n uint64) {
 	sum := uint64(p.low[slot]) + n&math.MaxUint32
 	p.low[slot] = uint32(sum)
 	if carry := n>>32 + sum>>32; carry > 0 {
-		p.addCarry(slot, uint32(carry))
+		p.addWithCarry(slot, uint32(carry))
 	}
 }
 
-func (p *counterPage) addCarry(slot uint8, n uint32) {
-	if p.high == nil {
-		p.high = new([1 << maxScale]uint32)
+func (p *counterPage) addWithCarry(slot uint8, n uint32) {
+	if p.highWords == nil {
+		p.highWords = new([1 << maxScale]uint32)
 	}
-	p.high[slot] += n
+	p.highWords[slot] += n
 }
 
 func (p *counterPage) count(slot int) uint64 {
 	n := uint64(p.low[slot])
-	if p.high != nil {
-		n |= uint64(p.high[slot]) << 32
+	if p.highWords != nil {
+		n |= uint64(p.highWords[slot]) << 32
 	}
 	return n
 }
 
-// countUsed returns the number of non-zero counters. p may be nil.
-func (p *counterPage) countUsed() (n int) {
+// countNonZero returns the number of non-zero counters. p may be nil.
+func (p *counterPage) countNonZero() (n int) {
 	if p == nil {
 		return 0
 	}
@@ -321,7 +321,7 @@ func (p *counterPage) countUsed() (n int) {
 
 // clear zeroes all counters, and reports whether any was non-zero.
 func (p *counterPage) clear() (used bool) {
-	used = p.countUsed() > 0
+	used = p.countNonZero() > 0
 	*p = counterPage{}
 	return used
 }

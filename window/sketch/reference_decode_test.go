@@ -15,7 +15,7 @@ func referenceDecode(b []byte) (*Sketch, bool) {
 	if crc32.Checksum(b[:end], castagnoli) != binary.LittleEndian.Uint32(b[end:]) {
 		return nil, false
 	}
-	r := reader{b: b[1:end]}
+	r := byteReader{b: b[1:end]}
 	if !s.referenceFlags(&r) {
 		return nil, false
 	}
@@ -31,56 +31,56 @@ func referenceDecode(b []byte) (*Sketch, bool) {
 		if !s.hasFloats {
 			s.readSum(&r)
 		}
-		negatives = s.readSigns(&r)
+		negatives = s.readZeroAndNegativeCounts(&r)
 	}
-	ok := s.referenceRead(&r, true, negatives) && s.referenceRead(&r, false, s.count-s.zeros-negatives)
-	return s, ok && r.problem == "" && len(r.b) == 0
+	ok := s.referenceRead(&r, true, negatives) && s.referenceRead(&r, false, s.count-s.zeroCount-negatives)
+	return s, ok && r.firstError == "" && len(r.b) == 0
 }
 
-func (s *Sketch) referenceFlags(r *reader) bool {
+func (s *Sketch) referenceFlags(r *byteReader) bool {
 	flags := r.byte()
 	s.precisionShift = flags & flagPrecisionShift
 	s.hasFloats = flags&flagFloats != 0
 	s.inexactExtremes = flags&flagBounds != 0
-	s.capShift, s.binShift = s.precisionShift, s.precisionShift
+	s.coarsestSourceShift, s.binShift = s.precisionShift, s.precisionShift
 	if flags&flagScaled != 0 {
 		highest, scale := int(int8(r.byte())), int(int8(r.byte()))
 		if scale < minScale || scale > highest || highest > s.Precision() {
 			return false
 		}
-		s.capShift, s.binShift = uint8(maxScale-highest), uint8(maxScale-scale)
+		s.coarsestSourceShift, s.binShift = uint8(maxScale-highest), uint8(maxScale-scale)
 	}
 	return flags&^flagsKnown == 0
 }
 
-func (s *Sketch) referenceExtremes(r *reader) bool {
+func (s *Sketch) referenceExtremes(r *byteReader) bool {
 	if !s.hasFloats {
 		s.readExtremes(r)
-		return r.problem == ""
+		return r.firstError == ""
 	}
 	kinds := r.byte()
-	s.min = r.number(kinds&kindMinFloat != 0)
+	s.min = r.readNumber(kinds&kindMinFloat != 0)
 	s.max = s.min
 	if kinds&kindEqual == 0 {
-		s.max = r.number(kinds&kindMaxFloat != 0)
+		s.max = r.readNumber(kinds&kindMaxFloat != 0)
 	}
-	return r.problem == "" && !s.max.less(s.min) && (s.inexactExtremes || s.count > 1 || s.min == s.max)
+	return r.firstError == "" && !s.max.less(s.min) && (s.inexactExtremes || s.count > 1 || s.min == s.max)
 }
 
 // referenceRead reads the part of one sign.
-func (s *Sketch) referenceRead(r *reader, negative bool, count uint64) bool {
-	if count == 0 || r.problem != "" {
-		return r.problem == ""
+func (s *Sketch) referenceRead(r *byteReader, negative bool, count uint64) bool {
+	if count == 0 || r.firstError != "" {
+		return r.firstError == ""
 	}
-	c := cellMapOf(s.binShift, s.hasFloats)
+	c := binIndexMapOf(s.binShift, s.hasFloats)
 	outer, inner, known := s.extremesOfSign(negative)
-	high := c.cellOf(outer)
+	high := c.cellOfValue(outer)
 	low := high
 	if known {
-		low = c.cellOf(inner)
+		low = c.cellOfValue(inner)
 	} else if count > 1 {
 		span := r.uvarint()
-		if span > uint64(high-c.cellOf(leastMagnitude(s.hasFloats))) {
+		if span > uint64(high-c.cellOfValue(smallestPositiveValue(s.hasFloats))) {
 			return false
 		}
 		low = high - uint32(span)
@@ -127,11 +127,11 @@ func (s *Sketch) referenceRead(r *reader, negative bool, count uint64) bool {
 func referencePlausible(s *Sketch) bool {
 	n := s.NumBins()
 	switch {
-	case n > MaxBins, s.binShift > s.capShift && (2*n <= MaxBins || s.count <= MaxBins):
+	case n > MaxBins, s.binShift > s.coarsestSourceShift && (2*n <= MaxBins || s.count <= MaxBins):
 		return false
 	case s.count == 0:
 		return !s.hasFloats && !s.inexactExtremes && s.binShift == s.precisionShift
-	case s.hasFloats && s.onlyIntegers():
+	case s.hasFloats && s.isKnownToBeIntegers():
 		return false
 	case !s.hasFloats:
 		least, greatest := referenceSums(s)

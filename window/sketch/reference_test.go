@@ -30,10 +30,10 @@ func referencePart(s *Sketch, b []byte, negative bool, source []bin) []byte {
 	if count <= 1 {
 		return b
 	}
-	c := cellMapOf(s.binShift, s.hasFloats)
+	c := binIndexMapOf(s.binShift, s.hasFloats)
 	var bins []bin
 	for _, x := range source {
-		bins = append(bins, bin{int32(c.cell(x.index)), x.count})
+		bins = append(bins, bin{int32(c.cellOfIndex(x.index)), x.count})
 	}
 	last := len(bins) - 1
 	low, high := uint32(bins[0].index), uint32(bins[last].index)
@@ -152,23 +152,23 @@ func (p *plainBits) writeRice(bins []bin, count uint64, low, span uint32) {
 	at := int32(low)
 	for len(bins) > 0 {
 		x := bins[0]
-		if m.density >= denseFrom {
+		if m.meanCount >= denseFrom {
 			n := uint64(0)
 			if x.index == at {
 				n, bins = x.count, bins[1:]
 			}
-			folded := fold(n, m.density)
-			p.rice(folded, m.deviation.k())
-			m.density, m.deviation = m.density.next(n), m.deviation.next(folded)
+			folded := encodeDeviation(n, m.meanCount)
+			p.rice(folded, m.meanDeviation.k())
+			m.meanCount, m.meanDeviation = m.meanCount.next(n), m.meanDeviation.next(folded)
 			at++
 			continue
 		}
 		bins = bins[1:]
 		gap := uint64(x.index - at)
 		p.rice(gap, m.gap.k())
-		p.rice(x.count-1, m.excessCount.k())
-		m.gap, m.excessCount = m.gap.next(gap), m.excessCount.next(x.count-1)
-		m.density = m.density.next(x.count >> bits.Len64(gap))
+		p.rice(x.count-1, m.meanCountMinusOne.k())
+		m.gap, m.meanCountMinusOne = m.gap.next(gap), m.meanCountMinusOne.next(x.count-1)
+		m.meanCount = m.meanCount.next(x.count >> bits.Len64(gap))
 		at = x.index + 1
 	}
 }
@@ -178,18 +178,18 @@ func (p *plainBits) readBins(count uint64, low, span uint32) (bins []bin, ok boo
 	at := uint64(low)
 	for count > 0 {
 		var n uint64
-		if m.density >= denseFrom {
-			folded := p.readRice(m.deviation.k())
-			n = unfold(folded, m.density)
-			m.density, m.deviation = m.density.next(n), m.deviation.next(folded)
+		if m.meanCount >= denseFrom {
+			folded := p.readRice(m.meanDeviation.k())
+			n = decodeDeviation(folded, m.meanCount)
+			m.meanCount, m.meanDeviation = m.meanCount.next(n), m.meanDeviation.next(folded)
 		} else {
 			gap := p.readRice(m.gap.k())
-			n = p.readRice(m.excessCount.k()) + 1
+			n = p.readRice(m.meanCountMinusOne.k()) + 1
 			if gap > uint64(span) || n == 0 {
 				return nil, false
 			}
-			m.gap, m.excessCount = m.gap.next(gap), m.excessCount.next(n-1)
-			m.density = m.density.next(n >> bits.Len64(gap))
+			m.gap, m.meanCountMinusOne = m.gap.next(gap), m.meanCountMinusOne.next(n-1)
+			m.meanCount = m.meanCount.next(n >> bits.Len64(gap))
 			at += gap
 		}
 		if at > uint64(low)+uint64(span) || n > count || p.bad {
@@ -271,7 +271,7 @@ func referenceLowBits(n int, span uint32) (l uint, low, high int) {
 
 func referenceEliasFano(x []uint32, low, span uint32) []byte {
 	var gaps, lower, upper plainBits
-	t, high, start := tailLength(len(x)), low+span, tailGap(span)
+	t, high, start := tailValueCount(len(x)), low+span, expectedTailGap(span)
 	gap := start
 	for _, v := range x[:t] {
 		gaps.rice(uint64(v-low), gap.k())
@@ -298,7 +298,7 @@ func referenceEliasFano(x []uint32, low, span uint32) []byte {
 func (p *plainBits) toByte() { p.at = (p.at + 7) / 8 * 8 }
 
 func (p *plainBits) readEliasFano(n int, low, span uint32) (bins []bin, ok bool) {
-	t, high, start := tailLength(n), uint64(low)+uint64(span), tailGap(span)
+	t, high, start := tailValueCount(n), uint64(low)+uint64(span), expectedTailGap(span)
 	first := uint64(low)
 	x := make([]uint64, n)
 	gap := start

@@ -39,10 +39,10 @@ func bitLength(v uint64) uint { return uint(bits.Len64(v<<1|1)) - 1 }
 // riceModel is the adaptive state that the encoder and the decoder update identically. Their loops
 // copy it to local variables, because a method per step would keep it out of registers.
 type riceModel struct {
-	density     runningMean // mean number of values per cell
-	deviation   runningMean // mean folded distance of a cell's count from the density
-	gap         runningMean // mean number of empty cells before a bin
-	excessCount runningMean // mean of a bin's count minus one
+	meanCount         runningMean // mean number of values per cell
+	meanDeviation     runningMean // mean folded distance of a cell's count from the density
+	gap               runningMean // mean number of empty cells before a bin
+	meanCountMinusOne runningMean // mean of a bin's count minus one
 }
 
 // newRiceModel initialises the model from the mean density of count values over span+1 cells. It
@@ -51,19 +51,19 @@ func newRiceModel(count uint64, span uint32) riceModel {
 	cells := uint64(span) + 1
 	d := runningMean(min(count, runningMeanLimit) << 4 / cells)
 	return riceModel{
-		density:     min(d, 16),
-		deviation:   d / 2,
-		gap:         runningMean(cells << 4 / (count + 1)),
-		excessCount: d / 2,
+		meanCount:         min(d, 16),
+		meanDeviation:     d / 2,
+		gap:               runningMean(cells << 4 / (count + 1)),
+		meanCountMinusOne: d / 2,
 	}
 }
 
 // denseFrom is the density at which dense mode starts: 1½ values per cell.
 const denseFrom runningMean = 24
 
-// fold maps a count to its distance from the mean, alternating between below and above. Counts of
+// encodeDeviation maps a count to its distance from the mean, alternating between below and above. Counts of
 // at least twice the mean have no counterpart below, and map to themselves.
-func fold(n uint64, density runningMean) uint64 {
+func encodeDeviation(n uint64, density runningMean) uint64 {
 	mean := uint64(density+8) >> 4
 	d := int64(n - mean)
 	folded := uint64(d<<1 ^ d>>63)
@@ -73,7 +73,7 @@ func fold(n uint64, density runningMean) uint64 {
 	return folded
 }
 
-func unfold(v uint64, density runningMean) uint64 {
+func decodeDeviation(v uint64, density runningMean) uint64 {
 	mean := uint64(density+8) >> 4
 	n := mean + (v>>1 ^ -(v & 1))
 	if v >= 2*mean {
@@ -82,14 +82,14 @@ func unfold(v uint64, density runningMean) uint64 {
 	return n
 }
 
-// densityOf approximates n/(gap+1), the density that one bin in sparse mode implies.
-func densityOf(n, gap uint64) uint64 { return n >> (bitLength(gap) & 63) }
+// impliedDensity approximates n/(gap+1), the density that one bin in sparse mode implies.
+func impliedDensity(n, gap uint64) uint64 { return n >> (bitLength(gap) & 63) }
 
 // appendRice appends the Rice payload of count values in the cells from low to low+span.
 func appendRice(b []byte, bins []bin, count uint64, low, span uint32) []byte {
 	w := riceWriter{riceModel: newRiceModel(count, span), b: b, at: int32(low)}
 	for len(bins) > 0 {
-		if w.density < denseFrom {
+		if w.meanCount < denseFrom {
 			bins = bins[w.writeSparse(bins):]
 		} else {
 			bins = bins[w.writeDense(bins):]
@@ -114,8 +114,8 @@ type riceWriter struct {
 // stepBytes exceeds the size of one step's codes plus the word that is stored with them.
 const stepBytes = 32
 
-// growForStep returns b extended to its full capacity, with at least stepBytes after pos.
-func growForStep(b []byte, pos int) []byte {
+// growForRiceCode returns b extended to its full capacity, with at least stepBytes after pos.
+func growForRiceCode(b []byte, pos int) []byte {
 	b = slices.Grow(b[:pos], max(stepBytes, pos))
 	return b[:cap(b)]
 }
@@ -123,11 +123,11 @@ func growForStep(b []byte, pos int) []byte {
 // writeSparse encodes bins in sparse mode until the mode changes, and returns the number of bins
 // written.
 func (w *riceWriter) writeSparse(bins []bin) (used int) {
-	density, gaps, extras := w.density, w.gap, w.excessCount
+	density, gaps, extras := w.meanCount, w.gap, w.meanCountMinusOne
 	acc, n, at, pos, b := w.acc, w.n, w.at, len(w.b), w.b[:cap(w.b)]
 	for k := range bins {
 		if pos+stepBytes > len(b) {
-			b = growForStep(b, pos)
+			b = growForRiceCode(b, pos)
 		}
 		gap, more := uint64(uint32(bins[k].index-at)), bins[k].count-1
 		at = bins[k].index + 1
@@ -145,17 +145,17 @@ func (w *riceWriter) writeSparse(bins []bin) (used int) {
 			n &= 7
 		} else {
 			long := bitWriter{b: b[:pos], acc: acc, n: n}
-			long.rice(gap, gapK)
-			long.rice(more, excessK)
+			long.writeRice(gap, gapK)
+			long.writeRice(more, excessK)
 			b, pos, acc, n = long.b[:cap(long.b)], len(long.b), long.acc, long.n
 		}
 		gaps, extras = gaps.next(gap), extras.next(more)
-		density = density.next(densityOf(more+1, gap))
+		density = density.next(impliedDensity(more+1, gap))
 		if used = k + 1; density >= denseFrom {
 			break
 		}
 	}
-	w.density, w.gap, w.excessCount = density, gaps, extras
+	w.meanCount, w.gap, w.meanCountMinusOne = density, gaps, extras
 	w.acc, w.n, w.at, w.b = acc, n, at, b[:pos]
 	return used
 }
@@ -163,18 +163,18 @@ func (w *riceWriter) writeSparse(bins []bin) (used int) {
 // writeDense encodes cells in dense mode until the mode changes, and returns the number of bins
 // written.
 func (w *riceWriter) writeDense(bins []bin) (used int) {
-	density, spread := w.density, w.deviation
+	density, spread := w.meanCount, w.meanDeviation
 	acc, n, at, pos, b := w.acc, w.n, w.at, len(w.b), w.b[:cap(w.b)]
 	for used < len(bins) && density >= denseFrom {
 		if pos+stepBytes > len(b) {
-			b = growForStep(b, pos)
+			b = growForRiceCode(b, pos)
 		}
 		// Whether a cell is empty is unpredictable, so avoid a branch.
 		found := (uint64(uint32(bins[used].index-at)) - 1) >> 63
 		count := bins[used].count & -found
 		used += int(found)
 		at++
-		folded := fold(count, density)
+		folded := encodeDeviation(count, density)
 		deviationK := spread.k() & 63
 		if q := folded >> deviationK; q < riceEscape && uint(q)+1+deviationK <= 48 {
 			acc |= (1<<(q&63) - 1 | folded&(1<<deviationK-1)<<((q+1)&63)) << (n & 63)
@@ -185,12 +185,12 @@ func (w *riceWriter) writeDense(bins []bin) (used int) {
 			n &= 7
 		} else {
 			long := bitWriter{b: b[:pos], acc: acc, n: n}
-			long.rice(folded, deviationK)
+			long.writeRice(folded, deviationK)
 			b, pos, acc, n = long.b[:cap(long.b)], len(long.b), long.acc, long.n
 		}
 		density, spread = density.next(count), spread.next(folded)
 	}
-	w.density, w.deviation = density, spread
+	w.meanCount, w.meanDeviation = density, spread
 	w.acc, w.n, w.at, w.b = acc, n, at, b[:pos]
 	return used
 }
@@ -198,16 +198,16 @@ func (w *riceWriter) writeDense(bins []bin) (used int) {
 // readRice decodes count values into bins that use the memory of tmp, and returns the rest of b. On
 // success the bins lie between low and low+span, number at most MaxBins, and were encoded
 // canonically.
-func readRice(tmp *scratch, b []byte, count uint64, low, span uint32) (bins []bin, rest []byte, ok bool) {
+func readRice(tmp *scratchBuffers, b []byte, count uint64, low, span uint32) (bins []bin, rest []byte, ok bool) {
 	// Allocate one spare bin, which an empty cell may temporarily occupy.
 	bins = tmp.sizedBins(int(min(count, uint64(span)+1, MaxBins)) + 1)
 	m := newRiceModel(count, span)
 	to := riceReader{
 		bitReader: bitReader{b: b}, riceModel: m, bins: bins,
-		remaining: count, at: uint64(low), last: uint64(low) + uint64(span), span: uint64(span),
+		remainingValues: count, at: uint64(low), lastCell: uint64(low) + uint64(span), maxGap: uint64(span),
 	}
-	for to.remaining > 0 {
-		if to.density < denseFrom {
+	for to.remainingValues > 0 {
+		if to.meanCount < denseFrom {
 			ok = to.readSparse()
 		} else {
 			ok = to.readDense()
@@ -216,7 +216,7 @@ func readRice(tmp *scratch, b []byte, count uint64, low, span uint32) (bins []bi
 			return nil, nil, false
 		}
 	}
-	rest, ok = to.rest()
+	rest, ok = to.remainingBytes()
 	return bins[:to.numBins], rest, ok && to.numBins <= MaxBins
 }
 
@@ -227,16 +227,16 @@ type riceReader struct {
 	bins    []bin
 	numBins int
 
-	remaining      uint64 // number of values still to decode
-	at, last, span uint64 // the next cell, the last cell, and the largest valid gap
+	remainingValues      uint64 // number of values still to decode
+	at, lastCell, maxGap uint64 // the next cell, the last cell, and the largest valid gap
 }
 
 // readSparse decodes steps in sparse mode until the mode changes. It returns false for invalid
 // input.
 func (r *riceReader) readSparse() bool {
-	density, gaps, extras := r.density, r.gap, r.excessCount
+	density, gaps, extras := r.meanCount, r.gap, r.meanCountMinusOne
 	acc, held := r.acc, r.n
-	for r.remaining > 0 && density < denseFrom {
+	for r.remainingValues > 0 && density < denseFrom {
 		gapK, excessK := gaps.k()&63, extras.k()&63
 		if r.pos+8 <= len(r.b) {
 			acc, held = r.refill(acc, held)
@@ -254,31 +254,31 @@ func (r *riceReader) readSparse() bool {
 			held -= used
 		} else {
 			r.acc, r.n = acc, held
-			gap, more = r.rice(gapK), r.rice(excessK)
+			gap, more = r.readRice(gapK), r.readRice(excessK)
 			acc, held = r.acc, r.n
 		}
 		n := more + 1
-		r.at += min(gap, r.span+1)
-		if r.at > r.last || more >= r.remaining || r.bad || r.numBins >= len(r.bins) {
+		r.at += min(gap, r.maxGap+1)
+		if r.at > r.lastCell || more >= r.remainingValues || r.bad || r.numBins >= len(r.bins) {
 			return false
 		}
 		gaps, extras = gaps.next(gap), extras.next(more)
-		density = density.next(densityOf(n, gap))
+		density = density.next(impliedDensity(n, gap))
 		r.bins[r.numBins] = bin{int32(r.at), n}
 		r.numBins++
-		r.remaining -= n
+		r.remainingValues -= n
 		r.at++
 	}
-	r.density, r.gap, r.excessCount = density, gaps, extras
+	r.meanCount, r.gap, r.meanCountMinusOne = density, gaps, extras
 	r.acc, r.n = acc, held
 	return true
 }
 
 // readDense decodes steps in dense mode until the mode changes. It returns false for invalid input.
 func (r *riceReader) readDense() bool {
-	density, spread := r.density, r.deviation
+	density, spread := r.meanCount, r.meanDeviation
 	acc, held := r.acc, r.n
-	for r.remaining > 0 && density >= denseFrom {
+	for r.remainingValues > 0 && density >= denseFrom {
 		deviationK := spread.k() & 63
 		if r.pos+8 <= len(r.b) {
 			acc, held = r.refill(acc, held)
@@ -291,11 +291,11 @@ func (r *riceReader) readDense() bool {
 			held -= used
 		} else {
 			r.acc, r.n = acc, held
-			folded = r.rice(deviationK)
+			folded = r.readRice(deviationK)
 			acc, held = r.acc, r.n
 		}
-		n := unfold(folded, density)
-		if r.at > r.last || n > r.remaining || r.bad || r.numBins >= len(r.bins) {
+		n := decodeDeviation(folded, density)
+		if r.at > r.lastCell || n > r.remainingValues || r.bad || r.numBins >= len(r.bins) {
 			return false
 		}
 		density, spread = density.next(n), spread.next(folded)
@@ -304,10 +304,10 @@ func (r *riceReader) readDense() bool {
 		if n > 0 {
 			r.numBins++
 		}
-		r.remaining -= n
+		r.remainingValues -= n
 		r.at++
 	}
-	r.density, r.deviation = density, spread
+	r.meanCount, r.meanDeviation = density, spread
 	r.acc, r.n = acc, held
 	return true
 }

@@ -24,29 +24,29 @@ const (
 	formatFrames    = 2
 )
 
-// encodedSide holds the decoded values of one sign. Of its count values, one is in cell low and one
+// decodedSignBins holds the decoded values of one sign. Of its count values, one is in cell low and one
 // in cell low+span, or all are in low if span is 0. The others are in bins.
-type encodedSide struct {
-	cells     cellMap
-	negative  bool
-	count     uint64
-	low, span uint32
-	bins      []bin // ascending; the index of each is a cell number
+type decodedSignBins struct {
+	indexMap      binIndexMap
+	negative      bool
+	count         uint64
+	low, cellSpan uint32
+	bins          []bin // ascending; the index of each is a cell number
 
 	// When decoding only for a merge, values may be left ungrouped in addition to bins: as sorted
 	// cell numbers, or as an Elias-Fano bitmap of cellsLeft cells starting at cell first.
-	values    []uint32
-	bitmap    []byte
-	first     uint32
-	cellsLeft uint32
-	counts    []uint64 // the count of each cell from low on, for a frames payload
+	ungroupedCells  []uint32
+	eliasFanoBitmap []byte
+	firstBitmapCell uint32
+	cellsLeft       uint32
+	frameCounts     []uint64 // the count of each cell from low on, for a frames payload
 
-	format  byte
-	payload []byte // the encoded payload, including its format byte
+	payloadFormat byte
+	payload       []byte // the encoded payload, including its format byte
 }
 
-// scratch holds reusable buffers for encoding and decoding.
-type scratch struct {
+// scratchBuffers holds reusable buffers for encoding and decoding.
+type scratchBuffers struct {
 	values []uint32
 	bins   []bin
 	words  []uint64
@@ -56,7 +56,7 @@ type scratch struct {
 }
 
 // sizedBins returns a reused slice of n bins with arbitrary contents.
-func (tmp *scratch) sizedBins(n int) []bin {
+func (tmp *scratchBuffers) sizedBins(n int) []bin {
 	if cap(tmp.bins) < n {
 		tmp.bins = make([]bin, n)
 	}
@@ -80,14 +80,14 @@ func (s *Sketch) extremesOfSign(negative bool) (outer, inner Number, known bool)
 	return s.max, s.min, s.min.sign() > 0
 }
 
-// appendSide encodes the bins of one sign, which hold count values. source may alias tmp.bins.
-func (s *Sketch) appendSide(b []byte, negative bool, source []bin, count uint64, tmp *scratch) []byte {
+// appendBinsOfSign encodes the bins of one sign, which hold count values. source may alias tmp.bins.
+func (s *Sketch) appendBinsOfSign(b []byte, negative bool, source []bin, count uint64, tmp *scratchBuffers) []byte {
 	if count <= 1 {
 		return b
 	}
-	c := cellMapOf(s.binShift, s.hasFloats)
+	c := binIndexMapOf(s.binShift, s.hasFloats)
 	bins := tmp.sizedBins(len(source))
-	c.toCells(bins, source)
+	c.indexesToCells(bins, source)
 	last := len(bins) - 1
 	low, high := uint32(bins[0].index), uint32(bins[last].index)
 	if _, _, known := s.extremesOfSign(negative); !known {
@@ -105,50 +105,50 @@ func (s *Sketch) appendSide(b []byte, negative bool, source []bin, count uint64,
 	return appendPayload(b, bins, count-2, low, high-low, tmp)
 }
 
-// readSide decodes the count values of one sign into p, and returns the rest of b.
-func (s *Sketch) readSide(p *encodedSide, b []byte, negative bool, count uint64, tmp *scratch, merging bool) ([]byte, error) {
-	*p = encodedSide{cells: cellMapOf(s.binShift, s.hasFloats), negative: negative, count: count}
+// readBinsOfSign decodes the count values of one sign into p, and returns the rest of b.
+func (s *Sketch) readBinsOfSign(p *decodedSignBins, b []byte, negative bool, count uint64, tmp *scratchBuffers, merging bool) ([]byte, error) {
+	*p = decodedSignBins{indexMap: binIndexMapOf(s.binShift, s.hasFloats), negative: negative, count: count}
 	outer, inner, known := s.extremesOfSign(negative)
-	high := p.cells.cellOf(outer)
-	r := reader{b: b}
+	high := p.indexMap.cellOfValue(outer)
+	r := byteReader{b: b}
 	switch {
 	case known:
-		p.low = p.cells.cellOf(inner)
-		p.span = high - p.low
+		p.low = p.indexMap.cellOfValue(inner)
+		p.cellSpan = high - p.low
 	case count > 1:
 		span := r.uvarint()
-		if span > uint64(high-p.cells.cellOf(leastMagnitude(s.hasFloats))) {
+		if span > uint64(high-p.indexMap.cellOfValue(smallestPositiveValue(s.hasFloats))) {
 			r.fail("lowest bin out of range")
 		}
-		p.span = uint32(span)
-		p.low = high - p.span
+		p.cellSpan = uint32(span)
+		p.low = high - p.cellSpan
 	default:
 		p.low = high
 	}
-	if count == 1 && p.span > 0 {
+	if count == 1 && p.cellSpan > 0 {
 		r.fail("one value in two bins")
 	}
-	if count > 2 && p.span > 0 {
+	if count > 2 && p.cellSpan > 0 {
 		p.readPayload(&r, tmp, merging)
 	}
 	return r.b, r.err()
 }
 
 // readPayload decodes the format byte and the payload.
-func (p *encodedSide) readPayload(r *reader, tmp *scratch, merging bool) {
+func (p *decodedSignBins) readPayload(r *byteReader, tmp *scratchBuffers, merging bool) {
 	count := p.count - 2
 	p.payload = r.b
-	p.format = r.byte()
+	p.payloadFormat = r.byte()
 	var ok bool
 	switch {
-	case r.problem != "":
+	case r.firstError != "":
 		return
-	case p.format == formatEliasFano && count <= maxEliasFano:
+	case p.payloadFormat == formatEliasFano && count <= maxEliasFano:
 		r.b, ok = p.readEliasFano(tmp, r.b, merging)
-	case p.format == formatRice:
-		p.bins, r.b, ok = readRice(tmp, r.b, count, p.low, p.span)
-	case p.format == formatFrames:
-		if p.counts, r.b, ok = readFrames(tmp, r.b, count, p.span); ok && !merging {
+	case p.payloadFormat == formatRice:
+		p.bins, r.b, ok = readRice(tmp, r.b, count, p.low, p.cellSpan)
+	case p.payloadFormat == formatFrames:
+		if p.frameCounts, r.b, ok = readFrames(tmp, r.b, count, p.cellSpan); ok && !merging {
 			p.countsToBins(tmp)
 		}
 	}
@@ -159,19 +159,19 @@ func (p *encodedSide) readPayload(r *reader, tmp *scratch, merging bool) {
 }
 
 // countsToBins converts the per-cell counts to bins, of which there are at most MaxBins.
-func (p *encodedSide) countsToBins(tmp *scratch) {
+func (p *decodedSignBins) countsToBins(tmp *scratchBuffers) {
 	bins := tmp.sizedBins(MaxBins + 1)
 	used := uint64(0)
-	for k, n := range p.counts {
+	for k, n := range p.frameCounts {
 		bins[used] = bin{int32(p.low) + int32(k), n} // an empty bin is overwritten by the next one
 		used += (n | -n) >> 63
 	}
-	p.bins, p.counts = bins[:used], nil
+	p.bins, p.frameCounts = bins[:used], nil
 }
 
-// leastMagnitude returns the smallest positive number that a sketch with or without floats can
+// smallestPositiveValue returns the smallest positive number that a sketch with or without floats can
 // hold.
-func leastMagnitude(floats bool) Number {
+func smallestPositiveValue(floats bool) Number {
 	if floats {
 		return finiteNumber(math.SmallestNonzeroFloat64)
 	}
@@ -186,10 +186,10 @@ func totalCount(bins []bin) (n uint64) {
 	return n
 }
 
-// splitOuterCells returns the counts of the lowest and the highest cell, and the bins between them.
+// splitOutermostCells returns the counts of the lowest and the highest cell, and the bins between them.
 // If there is only one cell, all values are in low.
-func (p *encodedSide) splitOuterCells() (low uint64, between []bin, high uint64) {
-	if p.span == 0 {
+func (p *decodedSignBins) splitOutermostCells() (low uint64, between []bin, high uint64) {
+	if p.cellSpan == 0 {
 		return p.count, nil, 0
 	}
 	low, between, high = 1, p.bins, 1
@@ -197,7 +197,7 @@ func (p *encodedSide) splitOuterCells() (low uint64, between []bin, high uint64)
 		low += between[0].count
 		between = between[1:]
 	}
-	if last := len(between) - 1; last >= 0 && uint32(between[last].index) == p.low+p.span {
+	if last := len(between) - 1; last >= 0 && uint32(between[last].index) == p.low+p.cellSpan {
 		high += between[last].count
 		between = between[:last]
 	}
@@ -205,17 +205,17 @@ func (p *encodedSide) splitOuterCells() (low uint64, between []bin, high uint64)
 }
 
 // appendTo appends the decoded bins, converted from cell numbers to bin indexes.
-func (p *encodedSide) appendTo(bins []bin) []bin {
+func (p *decodedSignBins) appendTo(bins []bin) []bin {
 	if p.count == 0 {
 		return bins
 	}
-	low, between, high := p.splitOuterCells()
-	bins = append(bins, bin{p.cells.bin(p.low), low})
+	low, between, high := p.splitOutermostCells()
+	bins = append(bins, bin{p.indexMap.bin(p.low), low})
 	at := len(bins)
 	bins = slices.Grow(bins, len(between)+1)[:at+len(between)]
-	p.cells.toBins(bins[at:], between)
+	p.indexMap.cellsToIndexes(bins[at:], between)
 	if high > 0 {
-		bins = append(bins, bin{p.cells.bin(p.low + p.span), high})
+		bins = append(bins, bin{p.indexMap.bin(p.low + p.cellSpan), high})
 	}
 	return bins
 }

@@ -78,7 +78,7 @@ type Sketch struct {
 	negative, positive []bin // non-empty bins of each sign, by ascending magnitude
 
 	count           uint64
-	zeros           uint64
+	zeroCount       uint64
 	min, max        Number
 	sum             int128 // sum of all values; zero once hasFloats is set
 	hasFloats       bool   // at least one value is not an integer
@@ -86,9 +86,9 @@ type Sketch struct {
 
 	// Each scale is stored as a shift, 8 minus the scale. That is the number of bits to drop from
 	// an index at scale 8, and makes the zero value the finest.
-	precisionShift uint8 // the precision, as a shift
-	capShift       uint8 // the cap, as a shift: the coarsest scale at which any value was measured
-	binShift       uint8 // the current scale of the bins, as a shift
+	precisionShift      uint8 // the precision, as a shift
+	coarsestSourceShift uint8 // the cap, as a shift: the coarsest scale at which any value was measured
+	binShift            uint8 // the current scale of the bins, as a shift
 }
 
 // bin is the number of values of one sign that have one bin index.
@@ -145,7 +145,7 @@ func (s *Sketch) addNumber(v Number, n uint64) {
 	}
 	s.count += n
 	if v == (Number{}) {
-		s.zeros += n
+		s.zeroCount += n
 		return
 	}
 	i, negative := v.index()
@@ -166,7 +166,7 @@ func (s *Sketch) addNumber(v Number, n uint64) {
 // smaller cap of the two. Layers keep their resolution; all other bins take the coarser scale of
 // the two (see Separate). Merging a sketch with itself doubles its counts.
 func (s *Sketch) Merge(o *Sketch) {
-	s.coarsenBins(s.mergeMeta(o))
+	s.coarsenBins(s.mergeMetadata(o))
 	s.negative = mergeBins(s.negative, o.negative, s.binShift-min(s.binShift, o.binShift))
 	s.positive = mergeBins(s.positive, o.positive, s.binShift-min(s.binShift, o.binShift))
 	s.fitToMaxBins()
@@ -179,13 +179,13 @@ func (s *Sketch) Merge(o *Sketch) {
 	s.layerSet.setPrecision(s.Precision())
 }
 
-// mergeMeta merges all fields of o except its bins. It returns the shift to which the bins of both
+// mergeMetadata merges all fields of o except its bins. It returns the shift to which the bins of both
 // sketches must be coarsened.
-func (s *Sketch) mergeMeta(o *Sketch) (shift uint8) {
+func (s *Sketch) mergeMetadata(o *Sketch) (shift uint8) {
 	s.precisionShift = max(s.precisionShift, o.precisionShift)
 	if o.count == 0 {
-		s.capShift = max(s.capShift, s.precisionShift)
-		return max(s.binShift, s.capShift)
+		s.coarsestSourceShift = max(s.coarsestSourceShift, s.precisionShift)
+		return max(s.binShift, s.coarsestSourceShift)
 	}
 	if s.count == 0 || o.min.less(s.min) {
 		s.min = o.min
@@ -194,15 +194,15 @@ func (s *Sketch) mergeMeta(o *Sketch) (shift uint8) {
 		s.max = o.max
 	}
 	s.count += o.count
-	s.zeros += o.zeros
+	s.zeroCount += o.zeroCount
 	s.inexactExtremes = s.inexactExtremes || o.inexactExtremes
 	s.hasFloats = s.hasFloats || o.hasFloats
 	s.sum = s.sum.add(o.sum)
 	if s.hasFloats {
 		s.sum = int128{}
 	}
-	s.capShift = max(s.capShift, o.capShift, s.precisionShift)
-	return max(s.binShift, o.binShift, s.capShift)
+	s.coarsestSourceShift = max(s.coarsestSourceShift, o.coarsestSourceShift, s.precisionShift)
+	return max(s.binShift, o.binShift, s.coarsestSourceShift)
 }
 
 // Coarsen lowers the precision. The result is byte for byte the sketch that the lower precision
@@ -214,7 +214,7 @@ func (s *Sketch) Coarsen(precision int) {
 		return
 	}
 	s.precisionShift = c
-	s.capShift = max(s.capShift, c)
+	s.coarsestSourceShift = max(s.coarsestSourceShift, c)
 	s.coarsenBins(max(s.binShift, c))
 	s.layerSet.setPrecision(precision)
 }
@@ -229,7 +229,7 @@ func (s *Sketch) Refine(precision int) {
 	}
 	s.precisionShift = c
 	if s.count == 0 {
-		s.capShift, s.binShift = c, c
+		s.coarsestSourceShift, s.binShift = c, c
 	}
 	s.layerSet.setPrecision(precision)
 }
@@ -255,11 +255,11 @@ func (s *Sketch) Clone() *Sketch {
 // Reset empties the sketch and clears its cap. It keeps the precision and the allocated memory.
 func (s *Sketch) Reset() {
 	*s = Sketch{
-		negative:       s.negative[:0],
-		positive:       s.positive[:0],
-		precisionShift: s.precisionShift,
-		capShift:       s.precisionShift,
-		binShift:       s.precisionShift,
+		negative:            s.negative[:0],
+		positive:            s.positive[:0],
+		precisionShift:      s.precisionShift,
+		coarsestSourceShift: s.precisionShift,
+		binShift:            s.precisionShift,
 	}
 }
 
@@ -279,7 +279,7 @@ func (s *Sketch) Count() uint64 {
 }
 
 // Zeros returns the number of values that are known to be zero.
-func (s *Sketch) Zeros() uint64 { return s.summary().zeros }
+func (s *Sketch) Zeros() uint64 { return s.summary().zeroCount }
 
 // Min returns the smallest value, or 0 for an empty sketch. If ExactExtremes is false it is only a
 // lower bound, and -math.MaxFloat64 if there is no bound; Quantile(0) distinguishes these cases.
@@ -309,7 +309,7 @@ func (s *Sketch) Precision() int { return maxScale - int(s.precisionShift) }
 
 // Cap returns the coarsest scale at which any of the values was measured. It equals the precision
 // if all were recorded by this package. Explicit buckets have no scale; see Resolutions.
-func (s *Sketch) Cap() int { return maxScale - int(s.summary().capShift) }
+func (s *Sketch) Cap() int { return maxScale - int(s.summary().coarsestSourceShift) }
 
 // Scale returns the scale of the bins: the finest one up to Cap that needs at most MaxBins bins.
 // For a layered sketch it returns the scale of the coarsest layer.
@@ -317,14 +317,14 @@ func (s *Sketch) Scale() int { return maxScale - int(s.summary().binShift) }
 
 // NumBins returns the number of non-empty bins and explicit buckets, not counting zeros.
 func (s *Sketch) NumBins() int {
-	n := s.numBaseBins()
+	n := s.numUnlayeredBins()
 	if s.layerSet != nil {
-		n += len(s.layerSet.ranges.list)
+		n += len(s.layerSet.ranges.ranges)
 		for i := range s.layerSet.layers {
-			n += s.layerSet.layers[i].numBaseBins()
+			n += s.layerSet.layers[i].numUnlayeredBins()
 		}
 	}
 	return n
 }
 
-func (s *Sketch) numBaseBins() int { return len(s.negative) + len(s.positive) }
+func (s *Sketch) numUnlayeredBins() int { return len(s.negative) + len(s.positive) }

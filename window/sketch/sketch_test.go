@@ -102,7 +102,7 @@ func TestSketch_CanonicalBelowPrecision(t *testing.T) {
 // TestSketch_FitsExactlyMaxBins stands on the edge: 4096 bins fit, one more
 // halves the scale once if that is enough, and only then.
 func TestSketch_FitsExactlyMaxBins(t *testing.T) {
-	at := func(index int32) int64 { return int64(lowerInt(index, 0)) + 1 }
+	at := func(index int32) int64 { return int64(binLowerBoundInt(index, 0)) + 1 }
 	s, r := New(8), new(Recorder)
 	add := func(index int32, wantBins, wantScale int) {
 		t.Helper()
@@ -267,8 +267,8 @@ func TestSketch_RefusesWhatIsNotFinite(t *testing.T) {
 func TestSketch_Cap(t *testing.T) {
 	foreign := func(ns ...Number) *Sketch { // as from a histogram of scale 3
 		s := sketchOfNumbers(t, 7, ns)
-		s.capShift, s.inexactExtremes, s.hasFloats, s.sum = maxScale-3, true, true, int128{}
-		s.coarsenBins(s.capShift)
+		s.coarsestSourceShift, s.inexactExtremes, s.hasFloats, s.sum = maxScale-3, true, true, int128{}
+		s.coarsenBins(s.coarsestSourceShift)
 		s.min, s.max = finiteNumber(-math.MaxFloat64), finiteNumber(math.MaxFloat64)
 		bins := slices.Collect(s.Bins())
 		s.min, s.max = bins[0].Lower, bins[len(bins)-1].Upper

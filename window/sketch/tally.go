@@ -38,7 +38,7 @@ const (
 //	| 40 bits          | 24 bits      |  value minus the bin's lower bound
 //	+------------------+--------------+
 type Tally struct {
-	least, greatest atomic.Int64 // the inclusive range that Add accepts; empty while greatest is 0
+	minAccepted, maxAccepted atomic.Int64 // the inclusive range that Add accepts; empty while greatest is 0
 
 	// pages holds the words of octave o at index o+1. The value 1 is an upper bound, and so belongs
 	// to octave -1.
@@ -50,10 +50,10 @@ type tallyPage [1 << maxScale]atomic.Uint64
 // Add counts v. It returns false and has no effect if v is out of range, its word is full, or the
 // Tally is closed.
 func (t *Tally) Add(v int64) bool {
-	if v < t.least.Load() || v > t.greatest.Load() || v <= 0 {
+	if v < t.minAccepted.Load() || v > t.maxAccepted.Load() || v <= 0 {
 		return false
 	}
-	i := indexOfInt(uint64(v))
+	i := binIndexOfInt(uint64(v))
 	at := uint(i>>maxScale + 1)
 	if at >= tallyOctaves {
 		return false
@@ -62,7 +62,7 @@ func (t *Tally) Add(v int64) bool {
 	if p == nil {
 		return false
 	}
-	lower := thresholds[uint8(i)] >> (64 - at) // lowerInt, inlined
+	lower := thresholds[uint8(i)] >> (64 - at) // binLowerBoundInt, inlined
 	one := (uint64(v)-lower)<<tallyCountBits | 1
 	w := &p[uint8(i)]
 	for {
@@ -82,7 +82,7 @@ func (t *Tally) Widen(v int64, r *Recorder) {
 	if v <= 0 {
 		return
 	}
-	i := indexOfInt(uint64(v))
+	i := binIndexOfInt(uint64(v))
 	at := uint(i>>maxScale + 1)
 	if at >= tallyOctaves {
 		return
@@ -95,11 +95,11 @@ func (t *Tally) Widen(v int64, r *Recorder) {
 	if p[uint8(i)].Load()&tallyStop != 0 {
 		r.addTallyWord(int32(i), p[uint8(i)].Swap(0)) // the word is full, so drain it into the recorder
 	}
-	if least := t.least.Load(); least == 0 || v < least {
-		t.least.Store(v)
+	if least := t.minAccepted.Load(); least == 0 || v < least {
+		t.minAccepted.Store(v)
 	}
-	if v > t.greatest.Load() {
-		t.greatest.Store(v)
+	if v > t.maxAccepted.Load() {
+		t.maxAccepted.Store(v)
 	}
 }
 
@@ -149,13 +149,13 @@ func (r *Recorder) addTallyWord(i int32, word uint64) {
 	}
 	if len(r.pages) == 0 {
 		// The recorder still keeps its bins as a list. Switch to pages; the extremes stay in
-		// r.sparse.
+		// r.sparseSketch.
 		r.resetPagedTotals()
 		r.moveBinsToPages()
 	}
-	r.pageOf(i, false).add(uint8(i), n)
-	r.pagedCount += n
-	r.sum = r.sum.add(signedProduct(int64(lowerInt(i, 0)), n))
+	r.ensurePage(i, false).add(uint8(i), n)
+	r.valuesInPages += n
+	r.sum = r.sum.add(signedProduct(int64(binLowerBoundInt(i, 0)), n))
 	var carry uint64
 	r.sum.low, carry = bits.Add64(r.sum.low, word>>tallyCountBits, 0)
 	r.sum.high += carry

@@ -18,7 +18,7 @@ func randomNumber(r *rand.Rand) Number {
 	case 2:
 		return Int(int64(r.Uint64()) >> r.IntN(64))
 	case 3: // at a bound of a bin, or one beside it
-		u := lowerInt(r.Int32N(63<<maxScale), 0) + uint64(r.IntN(3)) - 1
+		u := binLowerBoundInt(r.Int32N(63<<maxScale), 0) + uint64(r.IntN(3)) - 1
 		return signed(r, Int(int64(u&math.MaxInt64)))
 	case 4:
 		return []Number{Int(math.MinInt64), Int(math.MinInt64 + 1), Int(math.MaxInt64), Int(math.MaxInt64 - 1),
@@ -26,7 +26,7 @@ func randomNumber(r *rand.Rand) Number {
 	case 5:
 		return signed(r, finiteNumber(math.Float64frombits(r.Uint64()>>(12+r.IntN(52))))) // subnormal
 	case 6:
-		return signed(r, finiteNumber(lowerFloat(r.Int32N(2098<<maxScale)-1074<<maxScale, 0)))
+		return signed(r, finiteNumber(binLowerBoundFloat(r.Int32N(2098<<maxScale)-1074<<maxScale, 0)))
 	case 7:
 		return finiteNumber(math.Round(r.NormFloat64()*1000) / 8)
 	}

@@ -107,7 +107,7 @@ func (d *Delta) Key() []byte { return binary.BigEndian.AppendUint64([]byte{delta
 // written, which every release can read.
 func (d *Delta) AppendValue(b []byte) []byte {
 	from := len(b)
-	v := versionFor(d.Entry)
+	v := formatVersionFor(d.Entry)
 	b = append(b, v)
 	b = binary.AppendVarint(b, d.Created)
 	b = d.Entry.append(b, v)
@@ -135,7 +135,7 @@ func (x *Batch) AppendValue(b []byte) []byte {
 	if x.Void {
 		flags = 1
 	}
-	v := versionFor(x.Entries...)
+	v := formatVersionFor(x.Entries...)
 	b = append(b, v, flags)
 	b = binary.AppendVarint(b, x.Created)
 	b = binary.AppendVarint(b, x.SeenMs)
@@ -147,7 +147,7 @@ func (x *Batch) AppendValue(b []byte) []byte {
 	return appendChecksum(b, from, x.Key())
 }
 
-func versionFor(entries ...Entry) byte {
+func formatVersionFor(entries ...Entry) byte {
 	if slices.ContainsFunc(entries, func(e Entry) bool { return e.Width != 0 }) {
 		return version2
 	}
@@ -187,7 +187,7 @@ func Decode(key, value []byte) (Record, error) {
 	if n < 1 || checksum(key, value[:n]) != binary.LittleEndian.Uint32(value[n:]) {
 		return nil, fmt.Errorf("%w: checksum mismatch", ErrDamaged)
 	}
-	r := &reader{Reader: binread.Reader{Rest: value[:n]}}
+	r := &recordReader{Reader: binread.Reader{Rest: value[:n]}}
 	if r.version = r.Byte("version"); r.version != version1 && r.version != version2 {
 		return nil, fmt.Errorf("%w: version %d, this program reads up to %d", ErrDamaged, r.version, version2)
 	}
@@ -213,14 +213,14 @@ func Decode(key, value []byte) (Record, error) {
 	return out, nil
 }
 
-// reader decodes the value of a record.
-type reader struct {
+// recordReader decodes the value of a record.
+type recordReader struct {
 	binread.Reader
 	version  byte
 	hasWidth bool // at least one entry has a non-zero width
 }
 
-func (r *reader) readBatch(x *Batch) {
+func (r *recordReader) readBatch(x *Batch) {
 	flags := r.Byte("flags")
 	x.Void = flags == 1
 	x.Created, x.SeenMs = r.Varint("created"), r.Varint("seen")
@@ -235,7 +235,7 @@ func (r *reader) readBatch(x *Batch) {
 	}
 }
 
-func (r *reader) readEntry() Entry {
+func (r *recordReader) readEntry() Entry {
 	e := Entry{
 		Start:  r.Varint("start"),
 		Metric: string(r.Bytes("metric", math.MaxUint16)),

@@ -199,7 +199,7 @@ func TestEntry_DecodesMarked(t *testing.T) {
 		t.Errorf("Marked =\n%+v, %v, want\n%+v", got, err, want)
 	}
 	large := storage.Marked{Marks: []storage.Mark{{Value: make([]byte, storage.MaxMarkBytes+1)}}}
-	if _, err := appendMarked(nil, &large); err == nil {
+	if _, err := appendStreamValues(nil, &large); err == nil {
 		t.Error("a mark that no member reads is encoded")
 	}
 }

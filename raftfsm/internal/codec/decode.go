@@ -16,17 +16,17 @@ import (
 // must not change while they are in use. Allocation is proportional to len(data).
 func Decode(data []byte) (storage.Entry, error) {
 	var e storage.Entry
-	r := reader{binread.Reader{Rest: data, AllowOverlong: true}}
+	r := entryReader{binread.Reader{Rest: data, AllowOverlong: true}}
 	if err := r.readEntry(&e); err != nil {
 		return storage.Entry{}, err
 	}
 	return e, nil
 }
 
-// reader has a method for each compound field of an entry.
-type reader struct{ binread.Reader }
+// entryReader has a method for each compound field of an entry.
+type entryReader struct{ binread.Reader }
 
-func (r *reader) readEntry(e *storage.Entry) error {
+func (r *entryReader) readEntry(e *storage.Entry) error {
 	if len(r.Rest) > MaxEntryBytes {
 		return fmt.Errorf("entry has %d bytes, at most %d are allowed", len(r.Rest), MaxEntryBytes)
 	}
@@ -59,13 +59,13 @@ func (r *reader) readEntry(e *storage.Entry) error {
 		e.Kind, e.Batches = storage.KindBatches, r.readBatches()
 	case KindSums:
 		e.Kind, e.Batches = storage.KindBatches, r.readBatches()
-		r.readSums(e.Batches)
+		r.readMergedSketches(e.Batches)
 	case KindRetention:
 		e.Kind, e.Tiers = storage.KindRetention, r.readTiers()
 	case KindAcceptClock:
 		e.Kind = storage.KindAcceptClock
 	case KindCoarse:
-		e.Kind, e.Coarse = storage.KindCoarse, r.readCoarse()
+		e.Kind, e.Coarse = storage.KindCoarse, r.readCoarseSpans()
 	case KindToken:
 		t, err := storage.ParseToken(r.Next("token", len(r.Rest)))
 		if err != nil {
@@ -73,7 +73,7 @@ func (r *reader) readEntry(e *storage.Entry) error {
 		}
 		e.Kind, e.Token = storage.KindToken, &t
 	case KindMarked, KindStreams:
-		e.Kind, e.Marked = storage.KindMarked, r.readMarked(kind)
+		e.Kind, e.Marked = storage.KindMarked, r.readStreamValues(kind)
 	case KindVerify:
 		e.Kind = storage.KindVerify
 		copy(e.Verification[:], r.Next("verification", len(e.Verification)))
@@ -89,7 +89,7 @@ func (r *reader) readEntry(e *storage.Entry) error {
 	return r.Done()
 }
 
-func (r *reader) readCluster() *storage.Cluster {
+func (r *entryReader) readCluster() *storage.Cluster {
 	c := &storage.Cluster{ID: string(r.Bytes("cluster id", MaxClusterID))}
 	c.Precision = int(r.Number("precision", 255))
 	c.Tiers = r.readTiers()
@@ -101,7 +101,7 @@ func (r *reader) readCluster() *storage.Cluster {
 
 // readFormat rejects a later format than this build supports, so that offline tools, which
 // do not apply entries, stop at it too.
-func (r *reader) readFormat() storage.ClusterFormat {
+func (r *entryReader) readFormat() storage.ClusterFormat {
 	f := storage.ClusterFormat(r.Number("cluster format", math.MaxUint32))
 	if f > storage.LatestClusterFormat() {
 		r.Fail("cluster format %d is not supported: a newer program wrote it, update this member", f)
@@ -109,7 +109,7 @@ func (r *reader) readFormat() storage.ClusterFormat {
 	return f
 }
 
-func (r *reader) readTiers() (tiers window.Tiers) {
+func (r *entryReader) readTiers() (tiers window.Tiers) {
 	for range r.Number("tiers", maxTiers) {
 		tiers = append(tiers, window.Tier{
 			Width:     window.Width(r.Number("width", math.MaxInt64)),
@@ -120,7 +120,7 @@ func (r *reader) readTiers() (tiers window.Tiers) {
 	return tiers
 }
 
-func (r *reader) readDeletion() *storage.Deletion {
+func (r *entryReader) readDeletion() *storage.Deletion {
 	d := &storage.Deletion{Metric: r.readText("metric", window.MaxMetricBytes)}
 	d.Span.From = r.Varint("from")
 	length := r.Number("to", uint64(window.MaxTime-window.MinTime))
@@ -133,7 +133,7 @@ func (r *reader) readDeletion() *storage.Deletion {
 	return d
 }
 
-func (r *reader) readCoarse() (list []storage.Coarse) {
+func (r *entryReader) readCoarseSpans() (list []storage.Coarse) {
 	for range r.Number("coarse spans", uint64(len(r.Rest))) {
 		c := storage.Coarse{Name: r.readText("name", window.MaxMetricBytes), Width: window.Width(r.Number("width", math.MaxInt32))}
 		c.Span.From = r.Varint("from")
@@ -149,18 +149,18 @@ func (r *reader) readCoarse() (list []storage.Coarse) {
 	return list
 }
 
-func (r *reader) readQuarantine() *storage.Quarantine {
+func (r *entryReader) readQuarantine() *storage.Quarantine {
 	return &storage.Quarantine{
 		Deletion: *r.readDeletion(), Release: r.Number("release", 1) == 1,
 		Reason: r.readText("reason", storage.MaxReasonBytes), By: r.readText("by", storage.MaxReasonBytes),
 	}
 }
 
-func (r *reader) readText(field string, limit int) string {
+func (r *entryReader) readText(field string, limit int) string {
 	return string(r.Bytes(field, limit))
 }
 
-func (r *reader) readBatches() []storage.Batch {
+func (r *entryReader) readBatches() []storage.Batch {
 	n := r.Number("batches", min(MaxBatches, uint64(len(r.Rest)/minBatchBytes)))
 	if r.Err != nil {
 		return nil
@@ -175,19 +175,19 @@ func (r *reader) readBatches() []storage.Batch {
 	return batches
 }
 
-func (r *reader) readBatch(b *storage.Batch) {
+func (r *entryReader) readBatch(b *storage.Batch) {
 	copy(b.Producer[:], r.Next("producer", len(b.Producer)))
 	b.Seq = r.Uvarint("seq")
 	b.SeenMs = r.Varint("seen")
 	b.Hash = r.Uint64("hash")
-	r.readRefused(b)
+	r.readRejectedCounts(b)
 	if r.Err == nil && b.Seq == 0 {
 		r.Fail("seq: 0, numbers start at 1")
 	}
 	b.Deltas = r.readDeltas()
 }
 
-func (r *reader) readDeltas() []storage.Delta {
+func (r *entryReader) readDeltas() []storage.Delta {
 	n := r.Number("deltas", min(maxDeltas, uint64(len(r.Rest)/minDeltaBytes)))
 	if r.Err != nil {
 		return nil
@@ -197,7 +197,7 @@ func (r *reader) readDeltas() []storage.Delta {
 	var start int64
 	for i := range deltas {
 		d := &deltas[i]
-		metric, node = r.readName("metric", metric), r.readName("node", node)
+		metric, node = r.readNameOrRepeat("metric", metric), r.readNameOrRepeat("node", node)
 		start += r.Varint("start")
 		d.Metric, d.Node, d.Start = metric, node, start
 		d.Count = r.Uvarint("values")
@@ -209,7 +209,7 @@ func (r *reader) readDeltas() []storage.Delta {
 	return deltas
 }
 
-func (r *reader) readMarked(kind byte) []storage.Marked {
+func (r *entryReader) readStreamValues(kind byte) []storage.Marked {
 	list := make([]storage.Marked, r.Number("marked", min(MaxBatches, uint64(len(r.Rest)/2))))
 	for i := range list {
 		m := &list[i]
@@ -227,14 +227,14 @@ func (r *reader) readMarked(kind byte) []storage.Marked {
 	return list
 }
 
-func (r *reader) readMark(m *storage.Mark) {
+func (r *entryReader) readMark(m *storage.Mark) {
 	copy(m.Key[:], r.Next("key", len(m.Key)))
 	m.Before = r.Uint64("before")
 	m.Value = r.Bytes("value", storage.MaxMarkBytes)
 }
 
 // readStreamFields reads the fields that KindStreams adds to KindMarked.
-func (r *reader) readStreamFields(m *storage.Marked) {
+func (r *entryReader) readStreamFields(m *storage.Marked) {
 	flags := r.Number("flags", streamFlags)
 	m.Forget = flags&forgets != 0
 	if flags&hasSender != 0 {
@@ -251,15 +251,15 @@ func (r *reader) readStreamFields(m *storage.Marked) {
 	}
 	var last storage.SeriesReport
 	for n := r.Number("reports", uint64(len(r.Rest))); n > 0 && r.Err == nil; n-- {
-		last.Metric, last.Node = r.readName("metric", last.Metric), r.readName("node", last.Node)
+		last.Metric, last.Node = r.readNameOrRepeat("metric", last.Metric), r.readNameOrRepeat("node", last.Node)
 		last.At += r.Varint("start")
 		last.Ended = r.Number("ended", 1) == 1
 		m.Reports = append(m.Reports, last)
 	}
 }
 
-// readSums reads the pre-merged sketches of a KindSums entry and attaches them to their batches.
-func (r *reader) readSums(batches []storage.Batch) {
+// readMergedSketches reads the pre-merged sketches of a KindSums entry and attaches them to their batches.
+func (r *entryReader) readMergedSketches(batches []storage.Batch) {
 	for range r.Number("sums", uint64(len(r.Rest))) {
 		at := r.Number("batch of a sum", uint64(len(batches)))
 		if r.Err == nil && at >= uint64(len(batches)) {
@@ -283,7 +283,7 @@ func (r *reader) readSums(batches []storage.Batch) {
 	}
 }
 
-func (r *reader) readName(field, before string) string {
+func (r *entryReader) readNameOrRepeat(field, before string) string {
 	n := r.Number(field, maxNameLen)
 	if n == 0 {
 		if before == "" {
@@ -299,7 +299,7 @@ func (r *reader) readName(field, before string) string {
 	return ""
 }
 
-func (r *reader) readRefused(b *storage.Batch) {
+func (r *entryReader) readRejectedCounts(b *storage.Batch) {
 	b.Refused = uint32(r.Number("refused", math.MaxUint32))
 	n := r.Number("refused entries", min(uint64(b.Refused), uint64(len(r.Rest))))
 	if r.Err != nil || n == 0 {

@@ -15,10 +15,10 @@ var ErrTooLarge = errors.New("payload exceeds the size of a log entry")
 // Payload is the encoded content of one write. Writers encode their payloads
 // concurrently, which leaves only copying to the goroutine that builds the entry.
 type Payload struct {
-	kind  byte
-	count int
-	body  []byte
-	sums  []batchSum
+	kind        byte
+	itemCount   int
+	body        []byte
+	batchMerges []encodedBatchMerge
 }
 
 // Kind returns KindBatches, KindMarked or KindStreams.
@@ -32,18 +32,18 @@ func BatchPayload(batches []storage.Batch) (Payload, error) {
 	if len(batches) > MaxBatches {
 		return Payload{}, ErrTooLarge
 	}
-	p := Payload{kind: KindBatches, count: len(batches), body: make([]byte, 0, batchesSize(batches))}
+	p := Payload{kind: KindBatches, itemCount: len(batches), body: make([]byte, 0, estimateBatchesSize(batches))}
 	for i := range batches {
 		var err error
 		if p.body, err = appendBatch(p.body, &batches[i]); err != nil {
 			return Payload{}, fmt.Errorf("batches[%d]: %w", i, err)
 		}
-		p.sums = appendSums(p.sums, i, &batches[i])
+		p.batchMerges = appendMergedSketches(p.batchMerges, i, &batches[i])
 		if len(p.body) > MaxEntryBytes-entryOverhead {
 			return Payload{}, ErrTooLarge
 		}
 	}
-	if len(p.body)+p.sumsSize() > MaxEntryBytes-entryOverhead {
+	if len(p.body)+p.maxBatchMergesSize() > MaxEntryBytes-entryOverhead {
 		return Payload{}, ErrTooLarge
 	}
 	return p, nil
@@ -55,13 +55,13 @@ func MarkedPayload(list []storage.Marked, format storage.ClusterFormat) (Payload
 	if len(list) > MaxBatches {
 		return Payload{}, ErrTooLarge
 	}
-	p := Payload{kind: KindMarked, count: len(list), body: make([]byte, 0, markedSize(list))}
+	p := Payload{kind: KindMarked, itemCount: len(list), body: make([]byte, 0, estimateStreamValuesSize(list))}
 	if format >= storage.ClusterFormat2 {
 		p.kind = KindStreams
 	}
 	for i := range list {
 		var err error
-		switch p.body, err = appendMarked(p.body, &list[i]); {
+		switch p.body, err = appendStreamValues(p.body, &list[i]); {
 		case err != nil:
 		case p.kind == KindStreams:
 			p.body, err = appendStreamFields(p.body, &list[i])
@@ -84,9 +84,9 @@ func MarkedPayload(list []storage.Marked, format storage.ClusterFormat) (Payload
 func EncodePayloads(clockMs int64, payloads ...*Payload) []byte {
 	kind, size, count, sums := payloads[0].kind, entryOverhead, 0, 0
 	for _, p := range payloads {
-		size += len(p.body) + p.sumsSize()
-		count += p.count
-		sums += len(p.sums)
+		size += len(p.body) + p.maxBatchMergesSize()
+		count += p.itemCount
+		sums += len(p.batchMerges)
 	}
 	if sums > 0 {
 		kind = KindSums
@@ -100,32 +100,32 @@ func EncodePayloads(clockMs int64, payloads ...*Payload) []byte {
 		b = binary.AppendUvarint(b, uint64(sums))
 		firstBatch := 0
 		for _, p := range payloads {
-			for _, s := range p.sums {
-				b = append(binary.AppendUvarint(b, uint64(firstBatch+s.batch)), s.body...)
+			for _, s := range p.batchMerges {
+				b = append(binary.AppendUvarint(b, uint64(firstBatch+s.batchIndex)), s.body...)
 			}
-			firstBatch += p.count
+			firstBatch += p.itemCount
 		}
 	}
 	return appendChecksum(b)
 }
 
-// sumsSize returns an upper bound on the bytes that the sums add to an entry.
-func (p *Payload) sumsSize() (size int) {
-	for _, s := range p.sums {
+// maxBatchMergesSize returns an upper bound on the bytes that the sums add to an entry.
+func (p *Payload) maxBatchMergesSize() (size int) {
+	for _, s := range p.batchMerges {
 		size += binary.MaxVarintLen32 + len(s.body)
 	}
 	return size
 }
 
-// batchSum is an encoded sum. Its batch index is kept apart, because it shifts when
+// encodedBatchMerge is an encoded sum. Its batch index is kept apart, because it shifts when
 // payloads are joined.
-type batchSum struct {
-	batch int
-	body  []byte
+type encodedBatchMerge struct {
+	batchIndex int
+	body       []byte
 }
 
-// appendSums encodes the sums of a batch that has index n in its payload.
-func appendSums(sums []batchSum, n int, batch *storage.Batch) []batchSum {
+// appendMergedSketches encodes the sums of a batch that has index n in its payload.
+func appendMergedSketches(sums []encodedBatchMerge, n int, batch *storage.Batch) []encodedBatchMerge {
 	for i := range batch.Sums {
 		s := &batch.Sums[i]
 		first := slices.IndexFunc(batch.Deltas, func(d storage.Delta) bool { return d.Metric == s.Metric && d.Start == s.Start })
@@ -134,13 +134,13 @@ func appendSums(sums []batchSum, n int, batch *storage.Batch) []batchSum {
 		}
 		b := binary.AppendUvarint(nil, uint64(first))
 		b = binary.AppendUvarint(b, uint64(s.Deltas))
-		sums = append(sums, batchSum{n, appendText(b, s.Sketch)})
+		sums = append(sums, encodedBatchMerge{n, appendText(b, s.Sketch)})
 	}
 	return sums
 }
 
-// batchesSize estimates the encoded size of batches, erring on the high side.
-func batchesSize(batches []storage.Batch) (size int) {
+// estimateBatchesSize estimates the encoded size of batches, erring on the high side.
+func estimateBatchesSize(batches []storage.Batch) (size int) {
 	for i := range batches {
 		size += minBatchBytes + 6*binary.MaxVarintLen64
 		for k := range batches[i].Deltas {
@@ -154,8 +154,8 @@ func batchesSize(batches []storage.Batch) (size int) {
 	return min(size, MaxEntryBytes)
 }
 
-// markedSize estimates the encoded size of a list, erring on the high side.
-func markedSize(list []storage.Marked) (size int) {
+// estimateStreamValuesSize estimates the encoded size of a list, erring on the high side.
+func estimateStreamValuesSize(list []storage.Marked) (size int) {
 	const overhead = minMarkBytes + 4 // upper bound on the framing of any element
 	for i := range list {
 		m := &list[i]
@@ -185,7 +185,7 @@ func appendBatch(b []byte, batch *storage.Batch) ([]byte, error) {
 	b = binary.AppendUvarint(b, batch.Seq)
 	b = binary.AppendVarint(b, batch.SeenMs)
 	b = binary.BigEndian.AppendUint64(b, batch.Hash)
-	b, err := appendRefused(b, batch)
+	b, err := appendRejectedCounts(b, batch)
 	if err != nil {
 		return nil, err
 	}
@@ -204,8 +204,8 @@ func appendDeltas(b []byte, deltas []storage.Delta) ([]byte, error) {
 		if d.Metric == "" || d.Node == "" || len(d.Metric) > maxNameLen || len(d.Node) > maxNameLen {
 			return nil, fmt.Errorf("deltas[%d]: metric or node is empty or too long", i)
 		}
-		b = appendName(b, d.Metric, metric)
-		b = appendName(b, d.Node, node)
+		b = appendNameOrRepeat(b, d.Metric, metric)
+		b = appendNameOrRepeat(b, d.Node, node)
 		b = binary.AppendVarint(b, d.Start-start)
 		b = binary.AppendUvarint(b, d.Count)
 		b = binary.AppendUvarint(b, uint64(len(d.Sketch)))
@@ -215,9 +215,9 @@ func appendDeltas(b []byte, deltas []storage.Delta) ([]byte, error) {
 	return b, nil
 }
 
-// appendMarked encodes checkpoints and their deltas. The error names the invalid
+// appendStreamValues encodes checkpoints and their deltas. The error names the invalid
 // field.
-func appendMarked(b []byte, m *storage.Marked) ([]byte, error) {
+func appendStreamValues(b []byte, m *storage.Marked) ([]byte, error) {
 	b = binary.AppendUvarint(b, uint64(len(m.Marks)))
 	for i := range m.Marks {
 		var err error
@@ -262,7 +262,7 @@ func appendStreamFields(b []byte, m *storage.Marked) (_ []byte, err error) {
 		if r.Metric == "" || r.Node == "" || len(r.Metric) > maxNameLen || len(r.Node) > maxNameLen {
 			return nil, fmt.Errorf("reports[%d]: metric or node is empty or too long", i)
 		}
-		b = appendName(appendName(b, r.Metric, last.Metric), r.Node, last.Node)
+		b = appendNameOrRepeat(appendNameOrRepeat(b, r.Metric, last.Metric), r.Node, last.Node)
 		b = append(binary.AppendVarint(b, r.At-last.At), 0)
 		if r.Ended {
 			b[len(b)-1] = 1
@@ -272,7 +272,7 @@ func appendStreamFields(b []byte, m *storage.Marked) (_ []byte, err error) {
 	return b, nil
 }
 
-func appendName(b []byte, name, before string) []byte {
+func appendNameOrRepeat(b []byte, name, before string) []byte {
 	if name == before {
 		return append(b, 0)
 	}
@@ -280,7 +280,7 @@ func appendName(b []byte, name, before string) []byte {
 	return append(b, name...)
 }
 
-func appendRefused(b []byte, batch *storage.Batch) ([]byte, error) {
+func appendRejectedCounts(b []byte, batch *storage.Batch) ([]byte, error) {
 	b = binary.AppendUvarint(b, uint64(batch.Refused))
 	list := batch.RefusedEntries
 	if len(list) != 0 && uint64(len(list)) != uint64(batch.Refused) {

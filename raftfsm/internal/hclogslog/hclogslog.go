@@ -19,10 +19,10 @@ import (
 
 // logger implements hclog.Logger. Derived loggers share one rate limiter.
 type logger struct {
-	log     *slog.Logger
-	name    string
-	implied []any
-	limit   *rateLimiter
+	log         *slog.Logger
+	name        string
+	impliedArgs []any
+	rateLimiter *rateLimiter
 }
 
 // repeatInterval is the minimum time between two warnings with the same message.
@@ -31,24 +31,24 @@ const repeatInterval = 10 * time.Second
 // rateLimiter records when each message was last logged. Raft's messages are
 // constants, so the map stays small.
 type rateLimiter struct {
-	mu   sync.Mutex
-	last map[string]time.Time
+	mu           sync.Mutex
+	lastLoggedAt map[string]time.Time
 }
 
 func (l *rateLimiter) allow(msg string) bool {
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if last, ok := l.last[msg]; ok && now.Sub(last) < repeatInterval {
+	if last, ok := l.lastLoggedAt[msg]; ok && now.Sub(last) < repeatInterval {
 		return false
 	}
-	l.last[msg] = now
+	l.lastLoggedAt[msg] = now
 	return true
 }
 
 // New returns a logger that writes to l and adds the attribute from=name.
 func New(l *slog.Logger, name string) hclog.Logger {
-	return &logger{log: l.With("from", name), name: name, limit: &rateLimiter{last: make(map[string]time.Time)}}
+	return &logger{log: l.With("from", name), name: name, rateLimiter: &rateLimiter{lastLoggedAt: make(map[string]time.Time)}}
 }
 
 func slogLevel(level hclog.Level) slog.Level {
@@ -67,7 +67,7 @@ func (h *logger) Log(level hclog.Level, msg string, args ...any) {
 		return
 	}
 	l := slogLevel(level)
-	if !h.log.Enabled(context.Background(), l) || l >= slog.LevelWarn && !h.limit.allow(msg) {
+	if !h.log.Enabled(context.Background(), l) || l >= slog.LevelWarn && !h.rateLimiter.allow(msg) {
 		return
 	}
 	h.log.Log(context.Background(), l, msg, formatArgs(args)...)
@@ -112,12 +112,12 @@ func (h *logger) IsInfo() bool  { return h.enabled(hclog.Info) }
 func (h *logger) IsWarn() bool  { return h.enabled(hclog.Warn) }
 func (h *logger) IsError() bool { return h.enabled(hclog.Error) }
 
-func (h *logger) ImpliedArgs() []any { return h.implied }
+func (h *logger) ImpliedArgs() []any { return h.impliedArgs }
 func (h *logger) Name() string       { return h.name }
 
 func (h *logger) With(args ...any) hclog.Logger {
-	implied := append(append([]any(nil), h.implied...), args...)
-	return &logger{log: h.log.With(formatArgs(args)...), name: h.name, implied: implied, limit: h.limit}
+	implied := append(append([]any(nil), h.impliedArgs...), args...)
+	return &logger{log: h.log.With(formatArgs(args)...), name: h.name, impliedArgs: implied, rateLimiter: h.rateLimiter}
 }
 
 func (h *logger) Named(name string) hclog.Logger {
@@ -128,7 +128,7 @@ func (h *logger) Named(name string) hclog.Logger {
 }
 
 func (h *logger) ResetNamed(name string) hclog.Logger {
-	return &logger{log: h.log, name: name, implied: h.implied, limit: h.limit}
+	return &logger{log: h.log, name: name, impliedArgs: h.impliedArgs, rateLimiter: h.rateLimiter}
 }
 
 // SetLevel does nothing: slog's handler decides.

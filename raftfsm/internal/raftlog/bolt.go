@@ -31,18 +31,18 @@ import (
 // A file created without padding keeps a stride of 1.
 type paddedStore struct {
 	*raftboltdb.BoltStore
-	stride    uint64
-	journaled bool // the file is marked as having journals
+	keyStride   uint64
+	hasJournals bool // the file is marked as having journals
 
-	// committed is the highest index known to be committed. Appends persist it.
-	committed atomic.Uint64
+	// commitIndex is the highest index known to be committed. Appends persist it.
+	commitIndex atomic.Uint64
 }
 
 const (
 	pageSize   = 4096
 	pageStride = 8
 
-	// withJournal is a flag in the stored stride; see markJournal.
+	// withJournal is a flag in the stored stride; see markHasJournals.
 	withJournal = 1 << 8
 
 	// padRecords is the number of empty records that make bbolt split off the
@@ -65,20 +65,20 @@ func openPaddedStore(o raftboltdb.Options) (*paddedStore, error) {
 		return nil, err
 	}
 	p := &paddedStore{BoltStore: store}
-	if err := p.readStride(); err != nil {
+	if err := p.readKeyStride(); err != nil {
 		return nil, errors.Join(err, store.Close())
 	}
 	return p, nil
 }
 
-// readStride loads the stride and the journal flag. A file without the key is either
+// readKeyStride loads the stride and the journal flag. A file without the key is either
 // new or predates padding.
-func (p *paddedStore) readStride() error {
+func (p *paddedStore) readKeyStride() error {
 	b, err := p.Get(strideKey)
 	if errors.Is(err, raftboltdb.ErrKeyNotFound) {
 		last, err := p.BoltStore.LastIndex()
-		if p.stride = pageStride; last > 0 {
-			p.stride = 1
+		if p.keyStride = pageStride; last > 0 {
+			p.keyStride = 1
 		}
 		return err
 	}
@@ -89,50 +89,50 @@ func (p *paddedStore) readStride() error {
 	if len(b) == 8 {
 		v = binary.BigEndian.Uint64(b)
 	}
-	p.journaled = v&withJournal != 0
-	if p.stride = v &^ withJournal; p.stride != 1 && p.stride != pageStride {
+	p.hasJournals = v&withJournal != 0
+	if p.keyStride = v &^ withJournal; p.keyStride != 1 && p.keyStride != pageStride {
 		return fmt.Errorf("log file has key stride %x, this program uses %d: a newer program wrote it", b, pageStride)
 	}
 	return nil
 }
 
-// readCommitted loads the commit index from the padding of the last append, if any.
-func (p *paddedStore) readCommitted() error {
+// readCommitIndex loads the commit index from the padding of the last append, if any.
+func (p *paddedStore) readCommitIndex() error {
 	last, err := p.BoltStore.LastIndex()
-	if err != nil || last%p.stride == 0 {
+	if err != nil || last%p.keyStride == 0 {
 		return err
 	}
 	var pad raft.Log
 	err = p.BoltStore.GetLog(last, &pad)
-	p.committed.Store(pad.Term)
+	p.commitIndex.Store(pad.Term)
 	return err
 }
 
-// markJournal records in the file that it has journals. Versions without journal
+// markHasJournals records in the file that it has journals. Versions without journal
 // support then reject it, instead of silently missing the end of the log.
-func (p *paddedStore) markJournal() error {
-	if p.journaled {
+func (p *paddedStore) markHasJournals() error {
+	if p.hasJournals {
 		return nil
 	}
-	p.journaled = true
-	return p.SetUint64(strideKey, p.stride|withJournal)
+	p.hasJournals = true
+	return p.SetUint64(strideKey, p.keyStride|withJournal)
 }
 
 // FirstIndex returns the first index of the log, 0 for an empty one.
 func (p *paddedStore) FirstIndex() (uint64, error) {
 	i, err := p.BoltStore.FirstIndex()
-	return i / p.stride, err
+	return i / p.keyStride, err
 }
 
 // LastIndex returns the last index of the log, 0 for an empty one.
 func (p *paddedStore) LastIndex() (uint64, error) {
 	i, err := p.BoltStore.LastIndex()
-	return i / p.stride, err
+	return i / p.keyStride, err
 }
 
 // GetLog reads an entry.
 func (p *paddedStore) GetLog(index uint64, entry *raft.Log) error {
-	if err := p.BoltStore.GetLog(index*p.stride, entry); err != nil {
+	if err := p.BoltStore.GetLog(index*p.keyStride, entry); err != nil {
 		return err
 	}
 	entry.Index = index
@@ -141,17 +141,17 @@ func (p *paddedStore) GetLog(index uint64, entry *raft.Log) error {
 
 // StoreLogs appends entries in one transaction.
 func (p *paddedStore) StoreLogs(entries []*raft.Log) error {
-	if p.stride == 1 || len(entries) == 0 {
+	if p.keyStride == 1 || len(entries) == 0 {
 		return p.BoltStore.StoreLogs(entries)
 	}
 	spaced := make([]raft.Log, len(entries), len(entries)+padRecords)
 	for i, entry := range entries {
 		spaced[i] = *entry
-		spaced[i].Index *= p.stride
+		spaced[i].Index *= p.keyStride
 	}
 	if last := &spaced[len(entries)-1]; len(last.Data) >= minPaddedBytes {
 		for k := range uint64(padRecords) {
-			spaced = append(spaced, raft.Log{Index: last.Index + 1 + k, Term: p.committed.Load(), Type: raft.LogNoop})
+			spaced = append(spaced, raft.Log{Index: last.Index + 1 + k, Term: p.commitIndex.Load(), Type: raft.LogNoop})
 		}
 	}
 	records := make([]*raft.Log, len(spaced))
@@ -163,5 +163,5 @@ func (p *paddedStore) StoreLogs(entries []*raft.Log) error {
 
 // DeleteRange removes the entries lo to hi.
 func (p *paddedStore) DeleteRange(lo, hi uint64) error {
-	return p.BoltStore.DeleteRange(lo*p.stride, hi*p.stride+p.stride-1)
+	return p.BoltStore.DeleteRange(lo*p.keyStride, hi*p.keyStride+p.keyStride-1)
 }

@@ -14,10 +14,10 @@ const cacheBytes = 8 << 20
 // entry back for every follower and for the state machine. Reading them from the file
 // accounts for a sixth of a leader's allocations under many small requests.
 type tailCache struct {
-	mu      sync.Mutex // guards the fields below
-	entries []raft.Log
-	bytes   int
-	pending int // number of trailing entries that are journaled but not yet in raft.db
+	mu               sync.Mutex // guards the fields below
+	entries          []raft.Log
+	sizeBytes        int
+	journalOnlyCount int // number of trailing entries that are journaled but not yet in raft.db
 }
 
 // add caches entries that were just written to the journal or to raft.db.
@@ -26,47 +26,47 @@ func (c *tailCache) add(entries []*raft.Log, journal bool) {
 	defer c.mu.Unlock()
 	for _, e := range entries {
 		if n := len(c.entries); n > 0 && e.Index != c.entries[n-1].Index+1 {
-			c.entries, c.bytes = nil, 0 // a snapshot skipped ahead
+			c.entries, c.sizeBytes = nil, 0 // a snapshot skipped ahead
 		}
 		c.entries = append(c.entries, *e)
-		c.bytes += len(e.Data)
+		c.sizeBytes += len(e.Data)
 	}
 	if journal {
-		c.pending += len(entries)
+		c.journalOnlyCount += len(entries)
 	}
-	for c.bytes > cacheBytes && len(c.entries) > c.pending {
-		c.bytes -= len(c.entries[0].Data)
+	for c.sizeBytes > cacheBytes && len(c.entries) > c.journalOnlyCount {
+		c.sizeBytes -= len(c.entries[0].Data)
 		c.entries[0], c.entries = raft.Log{}, c.entries[1:]
 	}
 }
 
-// journaled returns copies of the entries that are in a journal only.
-func (c *tailCache) journaled() []*raft.Log {
+// journalOnlyEntries returns copies of the entries that are in a journal only.
+func (c *tailCache) journalOnlyEntries() []*raft.Log {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	pending := make([]*raft.Log, c.pending)
-	for i, e := range c.entries[len(c.entries)-c.pending:] {
+	pending := make([]*raft.Log, c.journalOnlyCount)
+	for i, e := range c.entries[len(c.entries)-c.journalOnlyCount:] {
 		pending[i] = &e
 	}
 	return pending
 }
 
-// journaledSpan returns the first and last journaled index, or zeros if the journals are empty.
-func (c *tailCache) journaledSpan() (first, last uint64) {
+// journalOnlyRange returns the first and last journaled index, or zeros if the journals are empty.
+func (c *tailCache) journalOnlyRange() (first, last uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.pending == 0 {
+	if c.journalOnlyCount == 0 {
 		return 0, 0
 	}
-	return c.entries[len(c.entries)-c.pending].Index, c.entries[len(c.entries)-1].Index
+	return c.entries[len(c.entries)-c.journalOnlyCount].Index, c.entries[len(c.entries)-1].Index
 }
 
 // markCheckpointed records that the entries up to last have left the journals.
 func (c *tailCache) markCheckpointed(last uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for c.pending > 0 && c.entries[len(c.entries)-c.pending].Index <= last {
-		c.pending--
+	for c.journalOnlyCount > 0 && c.entries[len(c.entries)-c.journalOnlyCount].Index <= last {
+		c.journalOnlyCount--
 	}
 }
 
@@ -76,11 +76,11 @@ func (c *tailCache) deleteRange(lo, hi uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	kept := c.entries[:0:0]
-	c.bytes = 0
+	c.sizeBytes = 0
 	for _, e := range c.entries {
 		if e.Index < lo || e.Index > hi {
 			kept = append(kept, e)
-			c.bytes += len(e.Data)
+			c.sizeBytes += len(e.Data)
 		}
 	}
 	c.entries = kept

@@ -43,11 +43,11 @@ import (
 //	| uvarint | uvarint | u8   | zigzag, Unix ns | uvarint, bytes | uvarint, bytes |
 //	+---------+---------+------+-----------------+----------------+----------------+
 type journal struct {
-	file   *os.File
-	salt   uint64
-	frames uint32
-	end    int64 // offset of the next frame
-	buf    []byte
+	file       *os.File
+	salt       uint64
+	frameCount uint32
+	end        int64 // offset of the next frame
+	buf        []byte
 }
 
 const (
@@ -102,7 +102,7 @@ func (j *journal) reset(magic string) error {
 	if err := fileops.Datasync(j.file); err != nil {
 		return err
 	}
-	j.salt, j.frames, j.end = salt, 0, journalPage
+	j.salt, j.frameCount, j.end = salt, 0, journalPage
 	return nil
 }
 
@@ -121,7 +121,7 @@ func (j *journal) hasCapacity(size int64) bool { return j.end+size <= journalSiz
 // append durably writes entries and the commit index as one frame.
 func (j *journal) append(entries []*raft.Log, committed uint64) error {
 	b := binary.BigEndian.AppendUint64(j.buf[:0], j.salt)
-	b = binary.BigEndian.AppendUint32(b, j.frames)
+	b = binary.BigEndian.AppendUint32(b, j.frameCount)
 	b = append(b, make([]byte, frameHeaderSize-len(b))...)
 	b = binary.AppendUvarint(b, committed)
 	for _, e := range entries {
@@ -137,7 +137,7 @@ func (j *journal) append(entries []*raft.Log, committed uint64) error {
 	if err := fileops.Datasync(j.file); err != nil {
 		return err
 	}
-	j.frames++
+	j.frameCount++
 	j.end += int64(len(b))
 	return nil
 }
@@ -178,7 +178,7 @@ func ReadJournals(dir string) (pending []*raft.Log, committed uint64, err error)
 		if rerr != nil {
 			err = errors.Join(err, fmt.Errorf("%w %s: %w", ErrDamagedJournal, name, rerr))
 		}
-		pending, committed = append(pending, some.entries...), max(committed, some.committed)
+		pending, committed = append(pending, some.entries...), max(committed, some.commitIndex)
 	}
 	slices.SortFunc(pending, func(a, b *raft.Log) int { return cmp.Compare(a.Index, b.Index) })
 	for i := 1; i < len(pending); i++ {
@@ -191,8 +191,8 @@ func ReadJournals(dir string) (pending []*raft.Log, committed uint64, err error)
 
 // journalContent is a decoded journal.
 type journalContent struct {
-	entries   []*raft.Log
-	committed uint64 // the highest commit index in any frame
+	entries     []*raft.Log
+	commitIndex uint64 // the highest commit index in any frame
 }
 
 // readJournal decodes a journal up to the first corruption. The result aliases b.
@@ -247,7 +247,7 @@ func validFrame(b, salt []byte, number uint32) []byte {
 func (c *journalContent) readFrame(b []byte, committed bool) error {
 	r := binread.Reader{Rest: b, AllowOverlong: true}
 	if committed {
-		c.committed = max(c.committed, r.Number("committed", 1<<63))
+		c.commitIndex = max(c.commitIndex, r.Number("committed", 1<<63))
 	}
 	for len(r.Rest) > 0 {
 		e := &raft.Log{Index: r.Number("index", 1<<63), Term: r.Number("term", 1<<63)}

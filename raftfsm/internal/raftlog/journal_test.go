@@ -66,7 +66,7 @@ func TestJournal_ReadsTheFirstVersion(t *testing.T) {
 	copy(image, binary.BigEndian.AppendUint32(head, crc32.Checksum(head, castagnoli)))
 	copy(image[journalPage:], unhex(t, frame))
 	c, err := readJournal(image)
-	if err != nil || len(c.entries) != 2 || c.committed != 0 || string(c.entries[0].Data) != "data" || c.entries[1].Index != 301 {
+	if err != nil || len(c.entries) != 2 || c.commitIndex != 0 || string(c.entries[0].Data) != "data" || c.entries[1].Index != 301 {
 		t.Errorf("%+v, %v", c, err)
 	}
 	image[7] = '3'
@@ -182,7 +182,7 @@ func FuzzJournalEntries(f *testing.F) {
 		if once.readFrame(b, true) != nil {
 			return
 		}
-		again := binary.AppendUvarint(nil, once.committed)
+		again := binary.AppendUvarint(nil, once.commitIndex)
 		for _, e := range once.entries {
 			again = appendLogEntry(again, e)
 		}

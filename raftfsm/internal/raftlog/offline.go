@@ -45,7 +45,7 @@ func View(dir string, fn func(log Reader, damage error) error) error {
 		}
 		return errors.Join(fileops.Guard(func() error {
 			s := &Store{db: &paddedStore{BoltStore: store}}
-			if err := s.db.readStride(); err != nil {
+			if err := s.db.readKeyStride(); err != nil {
 				return err
 			}
 			pending, damage := s.db.recoverJournals(dir)
@@ -63,7 +63,7 @@ func View(dir string, fn func(log Reader, damage error) error) error {
 func Compact(dir string) error {
 	path := filepath.Join(dir, FileName)
 	temporary := filepath.Join(dir, copyName)
-	if err := removeCopy(dir); err != nil {
+	if err := removeShrinkCopy(dir); err != nil {
 		return err
 	}
 	err := fileops.Guard(func() error {

@@ -53,13 +53,13 @@ type Store struct {
 	stableKeys map[string]struct{}
 	stableErr  error // set if writes may no longer be durable
 
-	writeMu        sync.Mutex // serialises writes and guards the fields below; taken before cache.mu
-	active         *journal   // journal that receives appends
-	spare          *journal   // the other journal: empty, or being checkpointed
-	checkpointDone chan error // result of the background checkpoint; nil if there is none
-	next           uint64     // index after the last entry
-	deletions      uint64     // number of calls to DeleteRange, so that Shrink can detect one
-	writeErr       error      // first write error, which all later writes return
+	writeMu          sync.Mutex // serialises writes and guards the fields below; taken before cache.mu
+	activeJournal    *journal   // journal that receives appends
+	spareJournal     *journal   // the other journal: empty, or being checkpointed
+	checkpointDone   chan error // result of the background checkpoint; nil if there is none
+	nextIndex        uint64     // index after the last entry
+	deleteRangeCount uint64     // number of calls to DeleteRange, so that Shrink can detect one
+	writeErr         error      // first write error, which all later writes return
 }
 
 // largeEntry is the size from which an entry bypasses the journal. A larger value
@@ -93,7 +93,7 @@ func Open(dir string, o Options) (*Store, error) {
 	if err := CheckPages(dir); err != nil {
 		return nil, err
 	}
-	if err := removeCopy(dir); err != nil {
+	if err := removeShrinkCopy(dir); err != nil {
 		return nil, err
 	}
 	path := filepath.Join(dir, FileName)
@@ -152,23 +152,23 @@ func (s *Store) open(dir string, o Options) error {
 	if err != nil {
 		return err
 	}
-	s.next = last + 1
-	s.db.committed.Store(min(s.db.committed.Load(), last))
-	if s.active, err = openJournal(filepath.Join(dir, journalFiles[0]), o); err != nil {
+	s.nextIndex = last + 1
+	s.db.commitIndex.Store(min(s.db.commitIndex.Load(), last))
+	if s.activeJournal, err = openJournal(filepath.Join(dir, journalFiles[0]), o); err != nil {
 		return err
 	}
-	if s.spare, err = openJournal(filepath.Join(dir, journalFiles[1]), o); err != nil {
+	if s.spareJournal, err = openJournal(filepath.Join(dir, journalFiles[1]), o); err != nil {
 		return err
 	}
-	if committed := s.db.committed.Load(); committed > 0 { // resetting the journals erased the commit index
-		if err := s.active.append(nil, committed); err != nil {
+	if committed := s.db.commitIndex.Load(); committed > 0 { // resetting the journals erased the commit index
+		if err := s.activeJournal.append(nil, committed); err != nil {
 			return err
 		}
 	}
 	if err := fileops.SyncDir(dir); err != nil {
 		return err
 	}
-	return s.db.markJournal() // from now on a missing journal means data loss
+	return s.db.markHasJournals() // from now on a missing journal means data loss
 }
 
 // recoverJournals restores the commit index and returns the journaled entries that
@@ -179,23 +179,23 @@ func (p *paddedStore) recoverJournals(dir string) ([]*raft.Log, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := p.readCommitted(); err != nil {
+	if err := p.readCommitIndex(); err != nil {
 		return nil, err
 	}
 	pending, committed, err := ReadJournals(dir)
-	if !p.journaled {
+	if !p.hasJournals {
 		if len(pending) > 0 {
 			err = fmt.Errorf("%w: it holds entries %d to %d of a %s that is missing", ErrDamagedJournal, pending[0].Index, pending[len(pending)-1].Index, FileName)
 			return nil, err
 		}
 		return nil, nil // this log has no journals yet
 	}
-	p.committed.Store(max(p.committed.Load(), committed))
+	p.commitIndex.Store(max(p.commitIndex.Load(), committed))
 	return slices.DeleteFunc(pending, func(e *raft.Log) bool { return e.Index <= last }), err
 }
 
-// write runs change under the write lock, unless an earlier write has failed.
-func (s *Store) write(change func() error) error {
+// writeLocked runs change under the write lock, unless an earlier write has failed.
+func (s *Store) writeLocked(change func() error) error {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()
 	if s.writeErr == nil {
@@ -212,24 +212,24 @@ func (s *Store) StoreLogs(entries []*raft.Log) error {
 	if len(entries) == 0 {
 		return nil
 	}
-	return s.write(func() error {
+	return s.writeLocked(func() error {
 		journaled := shouldJournal(entries)
-		if err := s.store(entries, journaled); err != nil {
+		if err := s.storeEntries(entries, journaled); err != nil {
 			return err
 		}
 		s.cache.add(entries, journaled)
-		s.next = entries[len(entries)-1].Index + 1
+		s.nextIndex = entries[len(entries)-1].Index + 1
 		return nil
 	})
 }
 
-func (s *Store) store(entries []*raft.Log, journaled bool) error {
+func (s *Store) storeEntries(entries []*raft.Log, journaled bool) error {
 	if len(s.checkpointDone) > 0 { // the background checkpoint has finished, so report its error now
 		if err := s.awaitCheckpoint(); err != nil {
 			return err
 		}
 	}
-	if entries[0].Index != s.next { // a snapshot skipped ahead, and journals must have no gaps
+	if entries[0].Index != s.nextIndex { // a snapshot skipped ahead, and journals must have no gaps
 		if err := s.flush(nil); err != nil {
 			return err
 		}
@@ -237,16 +237,16 @@ func (s *Store) store(entries []*raft.Log, journaled bool) error {
 	if !journaled {
 		return s.flush(entries)
 	}
-	if !s.active.hasCapacity(maxFrameSize(entries)) {
-		if err := s.rotate(); err != nil {
+	if !s.activeJournal.hasCapacity(maxFrameSize(entries)) {
+		if err := s.rotateJournal(); err != nil {
 			return err
 		}
 	}
-	return s.active.append(entries, s.db.committed.Load())
+	return s.activeJournal.append(entries, s.db.commitIndex.Load())
 }
 
-// rotate switches to the spare journal and checkpoints the full one in the background.
-func (s *Store) rotate() error {
+// rotateJournal switches to the spare journal and checkpoints the full one in the background.
+func (s *Store) rotateJournal() error {
 	if err := s.awaitCheckpoint(); err != nil {
 		return err
 	}
@@ -260,8 +260,8 @@ func (s *Store) rotate() error {
 }
 
 func (s *Store) swapJournals() (full *journal, pending []*raft.Log) {
-	s.active, s.spare = s.spare, s.active
-	return s.spare, s.cache.journaled()
+	s.activeJournal, s.spareJournal = s.spareJournal, s.activeJournal
+	return s.spareJournal, s.cache.journalOnlyEntries()
 }
 
 // awaitCheckpoint waits for the background checkpoint, if any, and returns its error.
@@ -293,8 +293,8 @@ func (s *Store) flush(entries []*raft.Log) error {
 	if err := s.awaitCheckpoint(); err != nil {
 		return err
 	}
-	if _, last := s.cache.journaledSpan(); last > 0 {
-		return s.checkpoint(s.active, append(s.cache.journaled(), entries...), last)
+	if _, last := s.cache.journalOnlyRange(); last > 0 {
+		return s.checkpoint(s.activeJournal, append(s.cache.journalOnlyEntries(), entries...), last)
 	}
 	if len(entries) > 0 {
 		return s.db.StoreLogs(entries)
@@ -304,16 +304,16 @@ func (s *Store) flush(entries []*raft.Log) error {
 
 // DeleteRange removes the entries lo to hi, a prefix or a suffix.
 func (s *Store) DeleteRange(lo, hi uint64) error {
-	return s.write(func() error {
-		s.deletions++
+	return s.writeLocked(func() error {
+		s.deleteRangeCount++
 		if err := s.awaitCheckpoint(); err != nil {
 			return err
 		}
-		if first, last := s.cache.journaledSpan(); last > 0 && hi >= first {
+		if first, last := s.cache.journalOnlyRange(); last > 0 && hi >= first {
 			// A crash before the deletion from raft.db leaves a gap. That is harmless,
 			// because a prefix is deleted only once a snapshot covers it.
-			left := slices.DeleteFunc(s.cache.journaled(), func(e *raft.Log) bool { return e.Index >= lo && e.Index <= hi })
-			if err := s.checkpoint(s.active, left, last); err != nil {
+			left := slices.DeleteFunc(s.cache.journalOnlyEntries(), func(e *raft.Log) bool { return e.Index >= lo && e.Index <= hi })
+			if err := s.checkpoint(s.activeJournal, left, last); err != nil {
 				return err
 			}
 		}
@@ -321,9 +321,9 @@ func (s *Store) DeleteRange(lo, hi uint64) error {
 			return err
 		}
 		s.cache.deleteRange(lo, hi)
-		if hi+1 >= s.next {
-			s.next = lo
-			s.db.committed.Store(min(s.db.committed.Load(), lo-1))
+		if hi+1 >= s.nextIndex {
+			s.nextIndex = lo
+			s.db.commitIndex.Store(min(s.db.commitIndex.Load(), lo-1))
 		}
 		return nil
 	})
@@ -341,7 +341,7 @@ func (s *Store) GetLog(index uint64, entry *raft.Log) error {
 
 // FirstIndex returns the first index of the log, 0 for an empty one.
 func (s *Store) FirstIndex() (uint64, error) {
-	pending, _ := s.cache.journaledSpan() // read first: a checkpoint may finish in between
+	pending, _ := s.cache.journalOnlyRange() // read first: a checkpoint may finish in between
 	s.fileMu.RLock()
 	defer s.fileMu.RUnlock()
 	first, err := s.db.FirstIndex()
@@ -353,7 +353,7 @@ func (s *Store) FirstIndex() (uint64, error) {
 
 // LastIndex returns the last index of the log, 0 for an empty one.
 func (s *Store) LastIndex() (uint64, error) {
-	if _, last := s.cache.journaledSpan(); last > 0 {
+	if _, last := s.cache.journalOnlyRange(); last > 0 {
 		return last, nil
 	}
 	s.fileMu.RLock()
@@ -363,10 +363,10 @@ func (s *Store) LastIndex() (uint64, error) {
 
 // Committed returns the highest index known to be committed. After a restart it is a
 // lower bound, because the index is only persisted along with appends.
-func (s *Store) Committed() uint64 { return s.db.committed.Load() }
+func (s *Store) Committed() uint64 { return s.db.commitIndex.Load() }
 
 // AdvanceCommitted raises the commit index to at least index. Calls must not overlap.
-func (s *Store) AdvanceCommitted(index uint64) { s.db.committed.Store(max(s.Committed(), index)) }
+func (s *Store) AdvanceCommitted(index uint64) { s.db.commitIndex.Store(max(s.Committed(), index)) }
 
 // Get implements raft.StableStore. A missing key is raftboltdb.ErrKeyNotFound.
 func (s *Store) Get(key []byte) ([]byte, error) {
@@ -405,11 +405,11 @@ func (s *Store) writeStable(key []byte, set func() error) error {
 // Close checkpoints the journals and closes the files. It leaves empty journals in the first format
 // version, so that version 0.1.0 can still open the log after an offline command.
 func (s *Store) Close() error {
-	return errors.Join(s.write(func() error {
+	return errors.Join(s.writeLocked(func() error {
 		if err := s.flush(nil); err != nil {
 			return err // keep the journals: raft.db lacks their entries
 		}
-		return errors.Join(s.active.reset(journalMagic1), s.spare.reset(journalMagic1))
+		return errors.Join(s.activeJournal.reset(journalMagic1), s.spareJournal.reset(journalMagic1))
 	}), s.Abandon())
 }
 
@@ -418,7 +418,7 @@ func (s *Store) Abandon() error {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()
 	err := s.awaitCheckpoint()
-	for _, j := range []*journal{s.active, s.spare} {
+	for _, j := range []*journal{s.activeJournal, s.spareJournal} {
 		if j != nil {
 			err = errors.Join(err, j.file.Close())
 		}

@@ -52,8 +52,8 @@ func checkLog(t *testing.T, l *Store, want []*raft.Log) {
 			t.Fatalf("entry %d is %d of term %d with %d bytes, want term %d and %d bytes", e.Index, got.Index, got.Term, len(got.Data), e.Term, len(e.Data))
 		}
 	}
-	if l.cache.bytes > cacheBytes+2*journalSize {
-		t.Fatalf("%d bytes are kept in memory", l.cache.bytes)
+	if l.cache.sizeBytes > cacheBytes+2*journalSize {
+		t.Fatalf("%d bytes are kept in memory", l.cache.sizeBytes)
 	}
 }
 
@@ -84,7 +84,7 @@ func TestStore_EqualsAPlainLog(t *testing.T) {
 		case k < 10:
 			store([]int{10, 300, 5000, 60_000, 200_000}[random.IntN(5)])
 		case k == 10:
-			for before := l.active; l.active == before; { // until the active journal is full
+			for before := l.activeJournal; l.activeJournal == before; { // until the active journal is full
 				store(100_000)
 			}
 			rotations++
@@ -136,7 +136,7 @@ func TestStore_CrashDuringACheckpoint(t *testing.T) {
 	crash := func() {
 		t.Helper()
 		// Copying the files is not atomic, so no checkpoint may run meanwhile.
-		if err := l.write(l.awaitCheckpoint); err != nil {
+		if err := l.writeLocked(l.awaitCheckpoint); err != nil {
 			t.Fatal(err)
 		}
 		image := filepath.Join(t.TempDir(), "image")

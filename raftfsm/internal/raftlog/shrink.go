@@ -40,20 +40,20 @@ func (s *Store) FreeBytes() int64 {
 // The rename is the commit point. Both files hold the same entries, term and vote then,
 // and the journals fit either, so a crash at any moment loses nothing.
 func (s *Store) Shrink(ctx context.Context) (shrunk bool, err error) {
-	if err := removeCopy(s.dir); err != nil {
+	if err := removeShrinkCopy(s.dir); err != nil {
 		return false, err
 	}
 	s.writeMu.Lock()
-	deletions := s.deletions
+	deletions := s.deleteRangeCount
 	s.writeMu.Unlock()
 	spare, err := openPaddedStore(boltOptions(filepath.Join(s.dir, copyName), s.options))
 	if err != nil {
-		return false, errors.Join(err, removeCopy(s.dir))
+		return false, errors.Join(err, removeShrinkCopy(s.dir))
 	}
-	spare.stride = s.db.stride
+	spare.keyStride = s.db.keyStride
 	// After the swap, spare holds the old file. Closing it frees its blocks, which takes
 	// a while, so no lock is held by then.
-	defer func() { err = errors.Join(err, spare.Close(), removeCopy(s.dir)) }()
+	defer func() { err = errors.Join(err, spare.Close(), removeShrinkCopy(s.dir)) }()
 	err = fileops.Guard(func() error {
 		for range 2 { // the second pass copies the entries appended during the first
 			if err := s.db.copyTo(ctx, spare); err != nil {
@@ -65,21 +65,21 @@ func (s *Store) Shrink(ctx context.Context) (shrunk bool, err error) {
 		if s.writeErr == nil {
 			s.writeErr = s.awaitCheckpoint()
 		}
-		if s.writeErr != nil || s.deletions != deletions {
+		if s.writeErr != nil || s.deleteRangeCount != deletions {
 			return s.writeErr
 		}
 		if err := s.db.copyTo(ctx, spare); err != nil {
 			return err
 		}
-		err := s.swap(spare)
+		err := s.swapInShrunkFile(spare)
 		shrunk = err == nil
 		return err
 	})
 	return shrunk, err
 }
 
-// swap copies the stable store and exchanges the files. The caller holds writeMu.
-func (s *Store) swap(spare *paddedStore) error {
+// swapInShrunkFile copies the stable store and exchanges the files. The caller holds writeMu.
+func (s *Store) swapInShrunkFile(spare *paddedStore) error {
 	s.stableMu.Lock()
 	defer s.stableMu.Unlock()
 	for key := range s.stableKeys {
@@ -128,7 +128,7 @@ func (p *paddedStore) copyTo(ctx context.Context, into *paddedStore) error {
 				return err
 			}
 		}
-		into.committed.Store(p.committed.Load())
+		into.commitIndex.Store(p.commitIndex.Load())
 		if err := into.StoreLogs(batch); err != nil {
 			return err
 		}
@@ -136,7 +136,7 @@ func (p *paddedStore) copyTo(ctx context.Context, into *paddedStore) error {
 	return nil
 }
 
-func removeCopy(dir string) error {
+func removeShrinkCopy(dir string) error {
 	if err := os.Remove(filepath.Join(dir, copyName)); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}

@@ -35,7 +35,7 @@ func LimitRequest(req *raft.AppendEntriesRequest) {
 
 // SetDeadline records the base timeout. Raft calls it at the start of each request.
 func (c *raftConn) SetDeadline(t time.Time) error {
-	c.timeout, c.sent = max(0, time.Until(t)), 0
+	c.timeout, c.requestBytesSent = max(0, time.Until(t)), 0
 	return c.Conn.SetDeadline(t)
 }
 
@@ -45,7 +45,7 @@ func (c *raftConn) Write(p []byte) (int, error) {
 	if c.timeout == 0 {
 		return c.Conn.Write(p)
 	}
-	c.sent += int64(len(p))
+	c.requestBytesSent += int64(len(p))
 	within := func(bytes int64) time.Time {
 		return time.Now().Add(c.timeout + time.Duration(bytes/minBytesPerSecond)*time.Second)
 	}
@@ -54,7 +54,7 @@ func (c *raftConn) Write(p []byte) (int, error) {
 	}
 	n, err := c.Conn.Write(p)
 	if err == nil {
-		err = c.SetReadDeadline(within(c.sent)) // allow time for the request to arrive before the response is due
+		err = c.SetReadDeadline(within(c.requestBytesSent)) // allow time for the request to arrive before the response is due
 	}
 	return n, err
 }

@@ -82,11 +82,11 @@ type Member interface {
 // Layer is a raft.StreamLayer over HTTP upgrade. It owns every connection that it
 // dials or accepts, because http.Server does not close hijacked connections.
 type Layer struct {
-	address string
-	member  Member
-	dial    func(ctx context.Context, addr string) (net.Conn, error)
-	accept  chan net.Conn
-	done    chan struct{}
+	address       string
+	member        Member
+	dial          func(ctx context.Context, addr string) (net.Conn, error)
+	acceptedConns chan net.Conn
+	done          chan struct{}
 
 	mu     sync.Mutex // guards the fields below
 	conns  map[*raftConn]struct{}
@@ -103,7 +103,7 @@ func NewLayer(address string, member Member, dial func(context.Context, string) 
 	}
 	return &Layer{
 		address: address, member: member, dial: dial,
-		accept: make(chan net.Conn), done: make(chan struct{}),
+		acceptedConns: make(chan net.Conn), done: make(chan struct{}),
 		conns: make(map[*raftConn]struct{}),
 	}
 }
@@ -112,25 +112,25 @@ func NewLayer(address string, member Member, dial func(context.Context, string) 
 // handshake, which may already hold the first Raft message.
 type raftConn struct {
 	net.Conn
-	r     *bufio.Reader
-	layer *Layer
-	peer  raft.ServerID
-	once  sync.Once
+	r         *bufio.Reader
+	layer     *Layer
+	peer      raft.ServerID
+	closeOnce sync.Once
 
 	// State of the current request; see deadline.go.
-	timeout time.Duration // base timeout of the request; 0 on the accepting side
-	sent    int64         // bytes of the request written so far
+	timeout          time.Duration // base timeout of the request; 0 on the accepting side
+	requestBytesSent int64         // bytes of the request written so far
 }
 
 func (c *raftConn) Read(p []byte) (int, error) { return c.r.Read(p) }
 
 func (c *raftConn) Close() error {
-	c.once.Do(func() { c.layer.untrack(c) })
+	c.closeOnce.Do(func() { c.layer.untrackConn(c) })
 	return c.Conn.Close()
 }
 
-// track registers a connection, or closes it if the layer is closed.
-func (l *Layer) track(conn net.Conn, r *bufio.Reader, peer raft.ServerID) (*raftConn, error) {
+// trackConn registers a connection, or closes it if the layer is closed.
+func (l *Layer) trackConn(conn net.Conn, r *bufio.Reader, peer raft.ServerID) (*raftConn, error) {
 	c := &raftConn{Conn: conn, r: r, layer: l, peer: peer}
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -141,7 +141,7 @@ func (l *Layer) track(conn net.Conn, r *bufio.Reader, peer raft.ServerID) (*raft
 	return c, nil
 }
 
-func (l *Layer) untrack(c *raftConn) {
+func (l *Layer) untrackConn(c *raftConn) {
 	l.mu.Lock()
 	delete(l.conns, c)
 	l.mu.Unlock()
@@ -161,7 +161,7 @@ func (l *Layer) Disconnect(peer raft.ServerID) {
 // Accept returns the next connection opened by a peer.
 func (l *Layer) Accept() (net.Conn, error) {
 	select {
-	case c := <-l.accept:
+	case c := <-l.acceptedConns:
 		return c, nil
 	case <-l.done:
 		return nil, net.ErrClosed
@@ -208,7 +208,7 @@ func (l *Layer) Dial(endpoint raft.ServerAddress, timeout time.Duration) (net.Co
 		return nil, err
 	}
 	// Track the connection first, so that Close can interrupt the handshake.
-	c, err := l.track(conn, bufio.NewReader(conn), target)
+	c, err := l.trackConn(conn, bufio.NewReader(conn), target)
 	if err != nil {
 		return nil, err
 	}

@@ -292,5 +292,5 @@ func (l *Layer) dialOnly(addr string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return l.track(conn, bufio.NewReader(conn), "")
+	return l.trackConn(conn, bufio.NewReader(conn), "")
 }

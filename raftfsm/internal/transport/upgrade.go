@@ -42,7 +42,7 @@ func (l *Layer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "this connection cannot be taken over", http.StatusInternalServerError)
 		return
 	}
-	c, err := l.track(conn, rw.Reader, from)
+	c, err := l.trackConn(conn, rw.Reader, from)
 	if err != nil {
 		return // the layer is shutting down, and track has closed the connection
 	}
@@ -51,7 +51,7 @@ func (l *Layer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	select {
-	case l.accept <- c:
+	case l.acceptedConns <- c:
 	case <-l.done:
 		_ = c.Close() // the layer was closed in the meantime
 	}
@@ -82,7 +82,7 @@ func (l *Layer) checkUpgrade(r *http.Request) (int, string) {
 		return http.StatusMethodNotAllowed, "raft streams are opened by GET"
 	case r.ProtoMajor != 1:
 		return http.StatusHTTPVersionNotSupported, "raft streams are opened over HTTP/1.1"
-	case !headerHas(r.Header, "Connection", "upgrade") || r.Header.Get("Upgrade") != upgradeProtocol:
+	case !headerHasToken(r.Header, "Connection", "upgrade") || r.Header.Get("Upgrade") != upgradeProtocol:
 		return http.StatusUpgradeRequired, "want Upgrade: " + upgradeProtocol
 	case r.ContentLength != 0:
 		return http.StatusBadRequest, "a raft stream is opened without a body"
@@ -100,8 +100,8 @@ func (l *Layer) checkUpgrade(r *http.Request) (int, string) {
 	return 0, ""
 }
 
-// headerHas reports whether a comma-separated header contains token.
-func headerHas(h http.Header, name, token string) bool {
+// headerHasToken reports whether a comma-separated header contains token.
+func headerHasToken(h http.Header, name, token string) bool {
 	for _, v := range h.Values(name) {
 		for part := range strings.SplitSeq(v, ",") {
 			if strings.EqualFold(strings.TrimSpace(part), token) {

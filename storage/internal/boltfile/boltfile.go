@@ -50,9 +50,9 @@ type File struct {
 	Closed   chan struct{}
 	CloseErr error
 
-	mu      sync.Mutex // guards readers and retired
-	readers int
-	retired bool
+	mu                   sync.Mutex // guards readers and retired
+	readerCount          int
+	closeAfterLastReader bool
 }
 
 // Open opens or creates a file and locks it.
@@ -141,10 +141,10 @@ func (f *File) Check() error {
 func (f *File) Acquire() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.retired {
+	if f.closeAfterLastReader {
 		return false
 	}
-	f.readers++
+	f.readerCount++
 	return true
 }
 
@@ -152,17 +152,17 @@ func (f *File) Acquire() bool {
 func (f *File) Readers() int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.readers
+	return f.readerCount
 }
 
 // Release drops a reference taken by Acquire.
 func (f *File) Release() {
 	f.mu.Lock()
-	f.readers--
-	last := f.retired && f.readers == 0
+	f.readerCount--
+	last := f.closeAfterLastReader && f.readerCount == 0
 	f.mu.Unlock()
 	if last {
-		go f.closeRetired() // callers can wait for it on f.Closed
+		go f.closeIfRetired() // callers can wait for it on f.Closed
 	}
 }
 
@@ -170,15 +170,15 @@ func (f *File) Release() {
 // Closed for that.
 func (f *File) Retire() {
 	f.mu.Lock()
-	idle := !f.retired && f.readers == 0
-	f.retired = true
+	idle := !f.closeAfterLastReader && f.readerCount == 0
+	f.closeAfterLastReader = true
 	f.mu.Unlock()
 	if idle {
-		f.closeRetired()
+		f.closeIfRetired()
 	}
 }
 
-func (f *File) closeRetired() {
+func (f *File) closeIfRetired() {
 	f.CloseErr = f.Close()
 	close(f.Closed)
 }

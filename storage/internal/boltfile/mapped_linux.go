@@ -19,10 +19,10 @@ func (f *File) ReleaseMapped() error {
 	if mapped, ok := mappedBytes(); !ok || mapped < maxMapped {
 		return nil
 	}
-	return f.dontNeed()
+	return f.adviseDontNeed()
 }
 
-func (f *File) dontNeed() error {
+func (f *File) adviseDontNeed() error {
 	// An open transaction prevents bbolt from remapping the file.
 	return f.View(func(tx *bbolt.Tx) error {
 		info := f.Info()

@@ -54,11 +54,11 @@ var native = binary.NativeEndian
 
 // pageChecker walks the pages that a transaction sees.
 type pageChecker struct {
-	r            io.ReaderAt
-	pageSize     uint64 // in bytes
-	pageCount    uint64 // number of pages in the file
-	used         []uint64
-	checkAborted func() error // if not nil, called for every page; an error ends the check
+	r              io.ReaderAt
+	pageSize       uint64 // in bytes
+	pageCount      uint64 // number of pages in the file
+	usedPageBitmap []uint64
+	checkAborted   func() error // if not nil, called for every page; an error ends the check
 }
 
 // newPageChecker returns a checker for the pages of a transaction, with the IDs of the root page
@@ -79,7 +79,7 @@ func newPageChecker(tx *bbolt.Tx, r io.ReaderAt, stop func() error) (c *pageChec
 	if uint64(tx.Size()) != c.pageCount*c.pageSize {
 		return nil, 0, 0, fmt.Errorf("%w: meta page counts %d pages, but the size is %d bytes", fileops.ErrPages, c.pageCount, tx.Size())
 	}
-	c.used = make([]uint64, (c.pageCount+63)/64)
+	c.usedPageBitmap = make([]uint64, (c.pageCount+63)/64)
 	return c, native.Uint64(m[16:]), native.Uint64(m[32:]), nil
 }
 
@@ -101,7 +101,7 @@ func CheckPages(tx *bbolt.Tx, r io.ReaderAt, whole bool, stop func() error) erro
 		return err
 	}
 	for id := uint64(firstPage); id < c.pageCount; id++ {
-		if c.used[id/64]&(1<<(id%64)) == 0 {
+		if c.usedPageBitmap[id/64]&(1<<(id%64)) == 0 {
 			return pageError(id, "is neither used nor free")
 		}
 	}
@@ -125,10 +125,10 @@ func pageError(id uint64, format string, args ...any) error {
 // markUsed marks n pages as used, and fails if one already is.
 func (c *pageChecker) markUsed(id, n uint64) error {
 	for ; n > 0; id, n = id+1, n-1 {
-		if c.used[id/64]&(1<<(id%64)) != 0 {
+		if c.usedPageBitmap[id/64]&(1<<(id%64)) != 0 {
 			return pageError(id, "is used twice")
 		}
-		c.used[id/64] |= 1 << (id % 64)
+		c.usedPageBitmap[id/64] |= 1 << (id % 64)
 	}
 	return nil
 }
@@ -169,8 +169,8 @@ func (c *pageChecker) readPage(id uint64) ([]byte, error) {
 // childPage is a child of a branch page, or the root of a table. Its keys must lie in [low, high);
 // a nil high is unbounded.
 type childPage struct {
-	id        uint64
-	low, high []byte
+	id            uint64
+	low, upperKey []byte
 }
 
 // checkTree checks a page and its descendants, whose keys must lie in [low, high). It descends into
@@ -197,7 +197,7 @@ func (c *pageChecker) checkTree(id uint64, depth int, low, high []byte, deep boo
 		return err
 	}
 	for _, b := range below {
-		if err := c.checkTree(b.id, depth+1, b.low, b.high, deep); err != nil {
+		if err := c.checkTree(b.id, depth+1, b.low, b.upperKey, deep); err != nil {
 			return err
 		}
 	}
@@ -255,9 +255,9 @@ func (c *pageChecker) checkBranch(id uint64, p, low, high []byte) (below []child
 		}
 		key = bytes.Clone(key)
 		if i > 0 {
-			below[i-1].high = key
+			below[i-1].upperKey = key
 		}
-		b := childPage{id: native.Uint64(p[at+8:]), low: key, high: high}
+		b := childPage{id: native.Uint64(p[at+8:]), low: key, upperKey: high}
 		if i == 0 {
 			b.low = low
 		}

@@ -19,10 +19,10 @@ import (
 // The checksum covers table, key and all before it. A compressed body is one zstd frame.
 // block_body.go draws its content.
 type blockFrame struct {
-	key, previous Key
-	records       int
-	compressed    bool
-	body          []byte
+	key, previousBlockKey Key
+	recordCount           int
+	compressed            bool
+	body                  []byte
 }
 
 // blockSize is about how many bytes of records a block holds before compression. More
@@ -30,22 +30,24 @@ type blockFrame struct {
 // and leaves more of a page free.
 const blockSize = 2 << 10
 
-// size returns an upper bound of the encoding's length.
-func (f *blockFrame) size() int { return 3*binary.MaxVarintLen64 + len(f.body) + checksumSize }
+// maxEncodedSize returns an upper bound of the encoding's length.
+func (f *blockFrame) maxEncodedSize() int {
+	return 3*binary.MaxVarintLen64 + len(f.body) + checksumSize
+}
 
 func (f *blockFrame) append(b []byte, table string, key []byte) []byte {
 	at := len(b)
-	if b = binary.AppendUvarint(b, 2*uint64(f.records)); f.compressed {
+	if b = binary.AppendUvarint(b, 2*uint64(f.recordCount)); f.compressed {
 		b[at] |= 1
 	}
-	b = binary.AppendUvarint(b, uint64(f.key.Start)-uint64(f.previous.Start))
-	b = binary.AppendUvarint(b, f.previous.id()+1)
+	b = binary.AppendUvarint(b, uint64(f.key.Start)-uint64(f.previousBlockKey.Start))
+	b = binary.AppendUvarint(b, f.previousBlockKey.id()+1)
 	b = append(b, f.body...)
 	return binary.LittleEndian.AppendUint32(b, checksum(table, key, b[at:]))
 }
 
-// parseFrame verifies the checksum of a block. The body shares memory with value.
-func parseFrame(table string, key, value []byte) (blockFrame, error) {
+// parseBlockFrame verifies the checksum of a block. The body shares memory with value.
+func parseBlockFrame(table string, key, value []byte) (blockFrame, error) {
 	k, err := ParseKey(key)
 	if err != nil {
 		return blockFrame{}, err
@@ -56,10 +58,10 @@ func parseFrame(table string, key, value []byte) (blockFrame, error) {
 	}
 	r := binread.Reader{Rest: payload}
 	head := r.Number("records", math.MaxInt32)
-	f := blockFrame{key: k, records: int(head / 2), compressed: head&1 != 0}
+	f := blockFrame{key: k, recordCount: int(head / 2), compressed: head&1 != 0}
 	start := int64(uint64(k.Start) - r.Uvarint("previous start"))
-	f.previous = keyOf(start, r.Uvarint("previous id")-1)
-	if r.Err == nil && !f.previous.less(k) {
+	f.previousBlockKey = keyOf(start, r.Uvarint("previous id")-1)
+	if r.Err == nil && !f.previousBlockKey.less(k) {
 		return blockFrame{}, ErrOrder
 	}
 	f.body = r.Rest
@@ -68,13 +70,13 @@ func parseFrame(table string, key, value []byte) (blockFrame, error) {
 
 // contains reports whether a key lies in the block's range.
 func (f *blockFrame) contains(k Key) bool {
-	return (f.previous.less(k) || f.previous == firstKey) && !f.key.less(k)
+	return (f.previousBlockKey.less(k) || f.previousBlockKey == firstKey) && !f.key.less(k)
 }
 
 // firstID returns the lowest ID with the given start that comes after the previous block.
 func (f *blockFrame) firstID(start int64) uint64 {
-	if f.previous.Start == start {
-		return f.previous.id() + 1
+	if f.previousBlockKey.Start == start {
+		return f.previousBlockKey.id() + 1
 	}
 	return 0
 }

@@ -46,9 +46,9 @@ var errBlock = errors.New("malformed block")
 
 // The codecs are safe for concurrent use. They contain channels, so they must not be initialised
 // inside a synctest bubble.
-var compressor, decompressor = newCodecs()
+var compressor, decompressor = newZstdCodecs()
 
-func newCodecs() (*zstd.Encoder, *zstd.Decoder) {
+func newZstdCodecs() (*zstd.Encoder, *zstd.Decoder) {
 	e, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithEncoderCRC(false),
 		zstd.WithWindowSize(maxCompressedBody), zstd.WithSingleSegment(true), zstd.WithAllLitEntropyCompression(true), zstd.WithLowerEncoderMem(true))
 	if err != nil {
@@ -62,8 +62,8 @@ func newCodecs() (*zstd.Encoder, *zstd.Decoder) {
 	return e, d
 }
 
-// record locates a value in the data of its block.
-type record struct {
+// recordLocation locates a value in the data of its block.
+type recordLocation struct {
 	id       uint64
 	at, size uint32
 }
@@ -75,8 +75,8 @@ type bodyEncoder struct {
 }
 
 // encode returns the body of some records, which is valid until the next call.
-func (e *bodyEncoder) encode(records []record, data []byte, mayCompress bool) (body []byte, compressed bool) {
-	b := e.appendEntries(e.appendNodes(e.uncompressed[:0], records), records)
+func (e *bodyEncoder) encode(records []recordLocation, data []byte, mayCompress bool) (body []byte, compressed bool) {
+	b := e.appendRecordHeaders(e.appendNodes(e.uncompressed[:0], records), records)
 	for _, r := range records {
 		b = append(b, data[r.at:][:r.size]...)
 	}
@@ -90,7 +90,7 @@ func (e *bodyEncoder) encode(records []record, data []byte, mayCompress bool) (b
 }
 
 // appendNodes sets e.nodes to the distinct nodes of the records, and appends them.
-func (e *bodyEncoder) appendNodes(b []byte, records []record) []byte {
+func (e *bodyEncoder) appendNodes(b []byte, records []recordLocation) []byte {
 	e.nodes = e.nodes[:0]
 	for _, r := range records {
 		if at, ok := slices.BinarySearch(e.nodes, uint32(r.id)); !ok {
@@ -105,7 +105,7 @@ func (e *bodyEncoder) appendNodes(b []byte, records []record) []byte {
 	return b
 }
 
-func (e *bodyEncoder) appendEntries(b []byte, records []record) []byte {
+func (e *bodyEncoder) appendRecordHeaders(b []byte, records []recordLocation) []byte {
 	next := uint64(0)
 	for _, r := range records {
 		index, _ := slices.BinarySearch(e.nodes, uint32(r.id))
@@ -126,7 +126,7 @@ func (e *bodyEncoder) appendEntries(b []byte, records []record) []byte {
 
 // decode returns the records of a block and their data, which share memory with the body
 // unless that is compressed.
-func (f *blockFrame) decode() (records []record, data []byte, err error) {
+func (f *blockFrame) decode() (records []recordLocation, data []byte, err error) {
 	body := f.body
 	if f.compressed {
 		if body, err = decompressor.DecodeAll(body, nil); err != nil {
@@ -135,11 +135,11 @@ func (f *blockFrame) decode() (records []record, data []byte, err error) {
 	}
 	var buf [64]uint32
 	nodes, body, ok := decodeNodes(buf[:0], body)
-	if !ok || f.records > len(body) || len(nodes) > f.records || len(nodes) == 0 && f.records > 0 {
+	if !ok || f.recordCount > len(body) || len(nodes) > f.recordCount || len(nodes) == 0 && f.recordCount > 0 {
 		return nil, nil, errBlock
 	}
-	records = make([]record, f.records)
-	data, ok = decodeEntries(records, nodes, body)
+	records = make([]recordLocation, f.recordCount)
+	data, ok = decodeRecordHeaders(records, nodes, body)
 	if n := len(records); !ok || n > 0 && (records[0].id < f.firstID(f.key.Start) || records[n-1].id > f.key.id()) {
 		return nil, nil, errBlock
 	}
@@ -162,8 +162,8 @@ func decodeNodes(dst []uint32, b []byte) (nodes []uint32, rest []byte, ok bool) 
 	return dst, b, true
 }
 
-// decodeEntries fills in the records, and returns their values.
-func decodeEntries(records []record, nodes []uint32, b []byte) (data []byte, ok bool) {
+// decodeRecordHeaders fills in the records, and returns their values.
+func decodeRecordHeaders(records []recordLocation, nodes []uint32, b []byte) (data []byte, ok bool) {
 	var metric, index, total uint64
 	width := uint64(len(nodes))
 	for i := range records {
@@ -186,7 +186,7 @@ func decodeEntries(records []record, nodes []uint32, b []byte) (data []byte, ok 
 		if metric > math.MaxUint32 || size == 0 || size > uint64(len(b)) {
 			return nil, false
 		}
-		records[i] = record{metric<<32 | uint64(nodes[index]), uint32(total), uint32(size)}
+		records[i] = recordLocation{metric<<32 | uint64(nodes[index]), uint32(total), uint32(size)}
 		index, total = index+1, total+size
 	}
 	return b, total == uint64(len(b))

@@ -52,11 +52,11 @@ const ChunkBuckets = 60
 //
 // Each row has one place, which Packed decides. Late rows go straight to their chunk.
 type Fleet struct {
-	width          int64
-	recent, chunks fleetTable
-	packed         Packed
-	err            error // error from reading the packed watermark
-	row            []byte
+	bucketSeconds            int64
+	recentTable, packedTable fleetTable
+	packingProgress          Packed
+	err                      error // error from reading the packed watermark
+	row                      []byte
 
 	// OldestRecent is the earliest start among the rows that this transaction put into the recent
 	// table.
@@ -66,25 +66,25 @@ type Fleet struct {
 // fleetTable is a table of fleet rows in which each Key.Start covers length seconds.
 type fleetTable struct {
 	*Table
-	length window.Width
+	secondsPerKey window.Width
 }
 
 // packedBefore returns the time before which the rows of a metric are packed.
 func (f *Fleet) packedBefore(metric uint32) int64 {
-	if metric < f.packed.Metric {
-		return f.packed.Start + int64(f.chunks.length)
+	if metric < f.packingProgress.Metric {
+		return f.packingProgress.Start + int64(f.packedTable.secondsPerKey)
 	}
-	return f.packed.Start
+	return f.packingProgress.Start
 }
 
 // locate returns the table and the key of the bucket that contains time at.
 func (f *Fleet) locate(metric uint32, at int64) (*fleetTable, Key) {
-	t := &f.recent
+	t := &f.recentTable
 	if at < f.packedBefore(metric) {
-		t = &f.chunks
+		t = &f.packedTable
 	}
-	start := t.length.Floor(at)
-	return t, Key{Start: start, Metric: metric, Node: uint32((at - start) / f.width)}
+	start := t.secondsPerKey.Floor(at)
+	return t, Key{Start: start, Metric: metric, Node: uint32((at - start) / f.bucketSeconds)}
 }
 
 // Get returns a row. Its sketch is nil if there is none.
@@ -105,7 +105,7 @@ func (f *Fleet) Put(metric uint32, start int64, row FleetRow) {
 	if t, k := f.locate(metric, start); !t.recordCorruption(k, f.err) {
 		f.row = row.Append(f.row[:0])
 		t.Put(k, f.row)
-		if t == &f.recent {
+		if t == &f.recentTable {
 			f.OldestRecent = min(f.OldestRecent, start)
 		}
 	}
@@ -120,27 +120,27 @@ func (f *Fleet) Delete(metric uint32, start int64) {
 
 // Drop is Table.Drop for the rows before a time. A chunk that contains that time is kept whole.
 func (f *Fleet) Drop(before int64, limit int) (rows int, done bool) {
-	packed, packedDone := f.chunks.Drop(math.MinInt64, f.chunks.length.Floor(before), limit)
-	rows, done = f.recent.Drop(math.MinInt64, before, limit-packed)
+	packed, packedDone := f.packedTable.Drop(math.MinInt64, f.packedTable.secondsPerKey.Floor(before), limit)
+	rows, done = f.recentTable.Drop(math.MinInt64, before, limit-packed)
 	return packed + rows, packedDone && done
 }
 
 // FleetCursor iterates forwards over the rows of one metric. It keeps its own decoded block, so
 // that cursors of many metrics can advance together.
 type FleetCursor struct {
-	fleet  *Fleet
-	metric uint32
-	from   int64 // lower bound for the start of the next row
+	fleet        *Fleet
+	metric       uint32
+	minNextStart int64 // lower bound for the start of the next row
 
-	table   *fleetTable
-	block   *block // nil if the next row has to be looked up
-	at      int    // index of the next record to examine in block
-	changes uint64 // value of table.changes when at was computed
+	table        *fleetTable
+	block        *block // nil if the next row has to be looked up
+	at           int    // index of the next record to examine in block
+	tableVersion uint64 // value of table.changes when at was computed
 }
 
 // Cursor returns a cursor before the first row of a metric.
 func (f *Fleet) Cursor(metric uint32) FleetCursor {
-	return FleetCursor{fleet: f, metric: metric, from: window.Width(f.width).Floor(window.MinTime)}
+	return FleetCursor{fleet: f, metric: metric, minNextStart: window.Width(f.bucketSeconds).Floor(window.MinTime)}
 }
 
 // Valid reports whether the cursor came from Fleet.Cursor.
@@ -150,13 +150,13 @@ func (c *FleetCursor) Valid() bool { return c.fleet != nil }
 // the span are skipped permanently. On error, Start is the time that it looked for.
 func (c *FleetCursor) Next(span window.Span) (FleetRowAt, error) {
 	f := c.fleet
-	if c.from < span.From {
-		c.from = window.Width(f.width).Ceil(span.From)
+	if c.minNextStart < span.From {
+		c.minNextStart = window.Width(f.bucketSeconds).Ceil(span.From)
 	}
-	for c.from < span.To {
-		if b := c.block; b == nil || c.changes != c.table.changes || c.from >= b.start+int64(c.table.length) {
+	for c.minNextStart < span.To {
+		if b := c.block; b == nil || c.tableVersion != c.table.recordVersion || c.minNextStart >= b.start+int64(c.table.secondsPerKey) {
 			if err := c.seek(); err != nil {
-				return FleetRowAt{Start: c.from}, err
+				return FleetRowAt{Start: c.minNextStart}, err
 			}
 			continue
 		}
@@ -165,13 +165,13 @@ func (c *FleetCursor) Next(span window.Span) (FleetRowAt, error) {
 			c.leaveBlock()
 			continue
 		}
-		start := b.start + int64(uint32(b.records[c.at].id))*f.width
+		start := b.start + int64(uint32(b.records[c.at].id))*f.bucketSeconds
 		if start >= span.To {
-			c.from = start
+			c.minNextStart = start
 			break
 		}
-		if c.at++; start >= c.from {
-			c.from = start + f.width
+		if c.at++; start >= c.minNextStart {
+			c.minNextStart = start + f.bucketSeconds
 			row, err := ParseFleetRow(b.value(c.at - 1))
 			return FleetRowAt{start, row}, err
 		}
@@ -179,36 +179,36 @@ func (c *FleetCursor) Next(span window.Span) (FleetRowAt, error) {
 	return FleetRowAt{}, nil
 }
 
-// seek finds the block of c.from, or advances c.from over starts that have no blocks.
+// seek finds the block of c.minNextStart, or advances c.minNextStart over starts that have no blocks.
 func (c *FleetCursor) seek() error {
 	f := c.fleet
 	if c.block = nil; f.err != nil {
 		return f.err
 	}
-	t, k := f.locate(c.metric, c.from)
-	b, err := t.block(k)
+	t, k := f.locate(c.metric, c.minNextStart)
+	b, err := t.blockFor(k)
 	switch {
 	case err != nil:
 		return err
-	case b.stored:
-		c.table, c.block, c.changes = t, b, t.changes
+	case b.isStored:
+		c.table, c.block, c.tableVersion = t, b, t.recordVersion
 		c.at, _ = b.search(k.id())
-	case t == &f.chunks:
-		c.from = min(b.next, f.packedBefore(c.metric))
+	case t == &f.packedTable:
+		c.minNextStart = min(b.nextBlockStart, f.packedBefore(c.metric))
 	default:
-		c.from = b.next
+		c.minNextStart = b.nextBlockStart
 	}
 	return nil
 }
 
 // leaveBlock advances the cursor to the end of the range of its block.
 func (c *FleetCursor) leaveBlock() {
-	b, length := c.block, int64(c.table.length)
+	b, length := c.block, int64(c.table.secondsPerKey)
 	// the chunk continues in the next block
-	if last := keyOf(0, b.last); c.at == len(b.records) && last.Metric == c.metric {
-		length = min(length, (int64(last.Node)+1)*c.fleet.width)
+	if last := keyOf(0, b.lastID); c.at == len(b.records) && last.Metric == c.metric {
+		length = min(length, (int64(last.Node)+1)*c.fleet.bucketSeconds)
 	}
-	c.from, c.block = max(c.from, b.start+length), nil
+	c.minNextStart, c.block = max(c.minNextStart, b.start+length), nil
 }
 
 // Rows yields the rows of a metric that start in a span, the oldest first. It stops after an error.
@@ -228,7 +228,7 @@ func (f *Fleet) Rows(metric uint32, span window.Span) iter.Seq2[FleetRowAt, erro
 func (f *Fleet) RowsBackward(metric uint32, span window.Span) iter.Seq2[FleetRowAt, error] {
 	return func(yield func(FleetRowAt, error) bool) {
 		var found []FleetRowAt
-		for length := f.width; span.From < span.To; length *= 2 { // doubling crosses a long gap in few steps
+		for length := f.bucketSeconds; span.From < span.To; length *= 2 { // doubling crosses a long gap in few steps
 			part := window.Span{From: max(span.From, span.To-length), To: span.To}
 			found = found[:0]
 			for row, err := range f.Rows(metric, part) {

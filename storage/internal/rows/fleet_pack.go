@@ -22,8 +22,8 @@ type Packed struct {
 
 var errFleetRow = errors.New("malformed fleet row")
 
-func (f *Fleet) readPacked(r *Reader) (Packed, error) {
-	key := []byte(f.chunks.name)
+func (f *Fleet) readPackingProgress(r *Reader) (Packed, error) {
+	key := []byte(f.packedTable.name)
 	meta := r.Tx.Bucket([]byte(TableMeta))
 	if meta == nil {
 		return Packed{}, ErrNoTable
@@ -37,9 +37,9 @@ func (f *Fleet) readPacked(r *Reader) (Packed, error) {
 	return p, nil
 }
 
-func (f *Fleet) setPacked(p Packed) {
-	f.packed, f.err = p, nil
-	f.chunks.writer.Put(TableMeta, []byte(f.chunks.name), binary.AppendUvarint(binary.AppendVarint(nil, p.Start), uint64(p.Metric)))
+func (f *Fleet) setPackingProgress(p Packed) {
+	f.packingProgress, f.err = p, nil
+	f.packedTable.writer.Put(TableMeta, []byte(f.packedTable.name), binary.AppendUvarint(binary.AppendVarint(nil, p.Start), uint64(p.Metric)))
 }
 
 // Pack moves the rows of all chunk spans that end by closed to the packed table. An empty span is
@@ -52,16 +52,16 @@ func (f *Fleet) Pack(abandoned, closed int64, limit int) (moved int, done bool, 
 	if f.err != nil {
 		return 0, false, f.err
 	}
-	p, length := f.packed, f.chunks.length
+	p, length := f.packingProgress, f.packedTable.secondsPerKey
 	defer func() {
-		if p != f.packed {
-			f.setPacked(p)
+		if p != f.packingProgress {
+			f.setPackingProgress(p)
 		}
 	}()
 	// Finish a partly packed span even if the clock was rewound.
 	for end := length.Floor(closed); p.Start < end || p.Metric > 0; {
 		if p.Metric == 0 {
-			first, err := f.recent.First(Key{Start: p.Start}, end)
+			first, err := f.recentTable.First(Key{Start: p.Start}, end)
 			if err != nil {
 				return moved, false, err
 			}
@@ -79,7 +79,7 @@ func (f *Fleet) Pack(abandoned, closed int64, limit int) (moved int, done bool, 
 			return moved, false, err
 		}
 		p = Packed{Start: p.Start + int64(length)}
-		f.recent.Drop(math.MinInt64, p.Start, math.MaxInt)
+		f.recentTable.Drop(math.MinInt64, p.Start, math.MaxInt)
 	}
 	return moved, true, nil
 }
@@ -88,8 +88,8 @@ func (f *Fleet) Pack(abandoned, closed int64, limit int) (moved int, done bool, 
 func (f *Fleet) packSpan(p *Packed, limit int) (moved int, done bool, err error) {
 	var heads, chunk [ChunkBuckets]Record // per bucket: its next row, and the current metric's row
 	advance := func(i int, metric uint32) (err error) {
-		start := p.Start + int64(i)*f.width
-		heads[i], err = f.recent.First(Key{Start: start, Metric: metric}, start+1)
+		start := p.Start + int64(i)*f.bucketSeconds
+		heads[i], err = f.recentTable.First(Key{Start: start, Metric: metric}, start+1)
 		return err
 	}
 	for i := range heads {
@@ -117,7 +117,7 @@ func (f *Fleet) packSpan(p *Packed, limit int) (moved int, done bool, err error)
 		}
 		for i := range chunk {
 			if chunk[i].Value != nil {
-				f.chunks.Put(Key{Start: p.Start, Metric: metric, Node: uint32(i)}, chunk[i].Value)
+				f.packedTable.Put(Key{Start: p.Start, Metric: metric, Node: uint32(i)}, chunk[i].Value)
 				moved++
 			}
 		}
@@ -129,15 +129,15 @@ func (f *Fleet) packSpan(p *Packed, limit int) (moved int, done bool, err error)
 // reports a malformed or misplaced row as corrupt.
 func (f *Fleet) Check(visit func(metric uint32, row FleetRowAt) error, damaged func(table string, key []byte, err error) error) error {
 	if f.err != nil {
-		return damaged(f.chunks.name, nil, f.err)
+		return damaged(f.packedTable.name, nil, f.err)
 	}
-	for _, t := range []*fleetTable{&f.chunks, &f.recent} {
+	for _, t := range []*fleetTable{&f.packedTable, &f.recentTable} {
 		err := t.Check(func(r Record) error {
-			start := r.Start + int64(r.Node)*f.width
+			start := r.Start + int64(r.Node)*f.bucketSeconds
 			place, key := f.locate(r.Metric, start)
 			row, err := ParseFleetRow(r.Value)
 			switch {
-			case place != t && t == &f.recent && start >= f.packed.Start:
+			case place != t && t == &f.recentTable && start >= f.packingProgress.Start:
 				return nil
 			case place != t || key != r.Key:
 				return damaged(t.name, r.Key.Append(nil), errors.New("fleet row is in the wrong table or under the wrong key"))
@@ -159,5 +159,5 @@ func (w *Writer) CreateTier(width window.Width) {
 		w.CreateBlocks(name)
 	}
 	f := w.Fleet(width)
-	f.setPacked(Packed{Start: f.chunks.length.Floor(window.MinTime)})
+	f.setPackingProgress(Packed{Start: f.packedTable.secondsPerKey.Floor(window.MinTime)})
 }

@@ -39,7 +39,7 @@ func (m *fleetModel) compare(t *testing.T, r *rand.Rand, f *Fleet, metric uint32
 		}
 	}
 	if !slices.Equal(forwards, want) || !slices.Equal(backwards, want) || !slices.Equal(inSteps, want) {
-		t.Fatalf("metric %d in %v, packed %+v: starts %v, backwards %v, in steps %v, want %v", metric, span, f.packed, forwards, backwards, inSteps, want)
+		t.Fatalf("metric %d in %v, packed %+v: starts %v, backwards %v, in steps %v, want %v", metric, span, f.packingProgress, forwards, backwards, inSteps, want)
 	}
 	start := testWidth.Floor(span.From)
 	if row, err := f.Get(metric, start); err != nil || !bytes.Equal(row.Sketch, m[metric][start]) {
@@ -63,7 +63,7 @@ func TestFleet_PackingChangesNoRow(t *testing.T) {
 						if _, _, err := f.Pack(closed-1000, closed, r.IntN(40)); err != nil {
 							t.Fatal(err)
 						}
-						halfPacked += min(1, int(f.packed.Metric))
+						halfPacked += min(1, int(f.packingProgress.Metric))
 					case 1:
 						for end := start + int64(r.IntN(900)); start < end; start += 10 {
 							delete(want[metric], start)

@@ -45,15 +45,15 @@ func TestRows_ArePinned(t *testing.T) {
 	f("total", total.Append(nil), "ac02"+"0178"+"02"+"01"+"13"+"14"+"00")
 	f("seal", Seal("meta", []byte("k"), []byte("v")), "76"+"aba44706")
 
-	block := blockFrame{key: Key{10, 4, 1}, previous: Key{0, math.MaxUint32, math.MaxUint32}, records: 4}
-	block.body, _ = new(bodyEncoder).encode([]record{{3<<32 | 2, 0, 3}, {3<<32 | 3, 3, 1}, {3<<32 | 300, 4, 1}, {4<<32 | 1, 5, 1}}, []byte{1, 2, 3, 4, 5, 6}, false)
+	block := blockFrame{key: Key{10, 4, 1}, previousBlockKey: Key{0, math.MaxUint32, math.MaxUint32}, recordCount: 4}
+	block.body, _ = new(bodyEncoder).encode([]recordLocation{{3<<32 | 2, 0, 3}, {3<<32 | 3, 3, 1}, {3<<32 | 300, 4, 1}, {4<<32 | 1, 5, 1}}, []byte{1, 2, 3, 4, 5, 6}, false)
 	f("block", block.append(nil, "nodes/10s", block.key.Append(nil)),
 		"08"+"0a"+"00"+"04"+"010000a802"+"e306"+"01"+"01"+"01"+"010203"+"04"+"05"+"06"+"b09f7156")
 
 	row := FleetRow{Set: AppendNodeSet(nil, []uint32{300}), Sketch: []byte{1, 2, 3}}
 	f("fleet row", row.Append(nil), "03"+"00ac02"+"010203")
 	update(t, newFile(t), func(w *Writer) {
-		w.Fleet(testWidth).setPacked(Packed{Start: -600, Metric: 300})
+		w.Fleet(testWidth).setPackingProgress(Packed{Start: -600, Metric: 300})
 		packed, err := w.Get(TableMeta, []byte("fleet/10s"))
 		if err != nil {
 			t.Fatal(err)
@@ -100,7 +100,7 @@ func FuzzRows(f *testing.F) {
 			t.Errorf("fleet row %x is accepted as %v", value, row)
 		}
 		k, _ := ParseKey(key)
-		if s, err := (Series{nodes: 10}).Parse(Record{k, value}); err == nil && (s.key() != k || !bytes.Equal(s.Append(nil), value)) {
+		if s, err := (Series{nodeCount: 10}).Parse(Record{k, value}); err == nil && (s.key() != k || !bytes.Equal(s.Append(nil), value)) {
 			t.Errorf("series %x: %x is accepted as %v", key, value, s)
 		}
 	})

@@ -94,14 +94,14 @@ func (m *MetricRow) Append(b []byte) []byte {
 	if len(m.Ends) == 0 {
 		return b
 	}
-	b = appendEnds(b, m.Ends)
+	b = appendFirstAndLastRows(b, m.Ends)
 	if len(m.Coarsened) > 0 {
-		b = appendCoarsened(b, m.Coarsened)
+		b = appendCoarsenedSpans(b, m.Coarsened)
 	}
 	return b
 }
 
-func appendEnds(b []byte, ends []Ends) []byte {
+func appendFirstAndLastRows(b []byte, ends []Ends) []byte {
 	b = binary.AppendUvarint(b, uint64(len(ends)))
 	for _, e := range ends {
 		if !e.Some {
@@ -124,7 +124,7 @@ type Coarsened struct {
 	Tier int // finest remaining tier
 }
 
-func appendCoarsened(b []byte, spans []Coarsened) []byte {
+func appendCoarsenedSpans(b []byte, spans []Coarsened) []byte {
 	b = binary.AppendUvarint(b, uint64(len(spans)))
 	for _, h := range spans {
 		b = binary.AppendUvarint(b, uint64(h.Tier))
@@ -134,7 +134,7 @@ func appendCoarsened(b []byte, spans []Coarsened) []byte {
 	return b
 }
 
-func readCoarsened(r *binread.Reader) (spans []Coarsened) {
+func readCoarsenedSpans(r *binread.Reader) (spans []Coarsened) {
 	if len(r.Rest) == 0 {
 		return nil
 	}
@@ -154,7 +154,7 @@ func readCoarsened(r *binread.Reader) (spans []Coarsened) {
 	return spans
 }
 
-func readEnds(r *binread.Reader) (ends []Ends) {
+func readFirstAndLastRows(r *binread.Reader) (ends []Ends) {
 	if len(r.Rest) == 0 {
 		return nil
 	}
@@ -179,8 +179,8 @@ func ParseMetricRow(b []byte) (MetricRow, error) {
 	r := binread.Reader{Rest: b}
 	m := MetricRow{Name: string(r.Bytes("name", len(ShadowMark)+window.MaxMetricBytes)), Nodes: uint32(r.Number("nodes", math.MaxUint32))}
 	m.Counters = readCounters(&r)
-	m.Ends = readEnds(&r)
-	m.Coarsened = readCoarsened(&r)
+	m.Ends = readFirstAndLastRows(&r)
+	m.Coarsened = readCoarsenedSpans(&r)
 	if r.Err == nil && m.Count == 0 && m.Nodes > 0 {
 		r.Fail("metric has %d nodes but no values", m.Nodes)
 	}

@@ -149,8 +149,8 @@ type NodeSet struct {
 
 // nodePage is the bitmap of pageNodes numbers.
 type nodePage struct {
-	used  uint64     // bit i is set if words[i] is not 0
-	words [64]uint64 // bit n%64 of word n/64%64 stands for n
+	nonZeroWordMask uint64     // bit i is set if words[i] is not 0
+	words           [64]uint64 // bit n%64 of word n/64%64 stands for n
 }
 
 const pageNodes = 64 * 64
@@ -158,7 +158,7 @@ const pageNodes = 64 * 64
 // Reset empties the set and keeps its memory.
 func (s *NodeSet) Reset() {
 	for _, p := range s.pages {
-		if p != nil && p.used != 0 {
+		if p != nil && p.nonZeroWordMask != 0 {
 			*p = nodePage{}
 		}
 	}
@@ -180,7 +180,7 @@ func (s *NodeSet) Words() iter.Seq2[uint32, uint64] {
 			if p == nil {
 				continue
 			}
-			for i := range Slots(p.used) {
+			for i := range Slots(p.nonZeroWordMask) {
 				if !yield(uint32(n*64+i), p.words[i]) {
 					return
 				}
@@ -204,7 +204,7 @@ func (s *NodeSet) addWord(i uint32, x uint64) {
 	}
 	s.Count += bits.OnesCount64(x &^ p.words[i%64])
 	p.words[i%64] |= x
-	p.used |= 1 << (i % 64)
+	p.nonZeroWordMask |= 1 << (i % 64)
 }
 
 // Add adds a number, and reports whether it is new.
@@ -223,7 +223,7 @@ func (s *NodeSet) Remove(n uint32) {
 	}
 	p, i := s.pages[n/pageNodes], n/64%64
 	if p.words[i] &^= 1 << (n % 64); p.words[i] == 0 {
-		p.used &^= 1 << i
+		p.nonZeroWordMask &^= 1 << i
 	}
 	s.Count--
 }
@@ -241,7 +241,7 @@ func (s *NodeSet) Floor(n int64) int64 {
 		if x := p.words[i] << (63 - n&63); x != 0 {
 			return n - int64(bits.LeadingZeros64(x))
 		}
-		if below := p.used & (1<<i - 1); below != 0 {
+		if below := p.nonZeroWordMask & (1<<i - 1); below != 0 {
 			j := bits.Len64(below) - 1
 			return n&^(pageNodes-1) + int64(j*64+bits.Len64(p.words[j])-1)
 		}

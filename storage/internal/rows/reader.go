@@ -62,9 +62,9 @@ func (r *Reader) Nodes(w window.Width) *Table {
 func (r *Reader) Fleet(w window.Width) *Fleet {
 	t := r.tier(w)
 	if t.fleet == nil {
-		f := &Fleet{width: int64(w), recent: fleetTable{r.Blocks(RecentTable(w)), w}, chunks: fleetTable{r.Blocks(FleetTable(w)), ChunkBuckets * w}}
+		f := &Fleet{bucketSeconds: int64(w), recentTable: fleetTable{r.Blocks(RecentTable(w)), w}, packedTable: fleetTable{r.Blocks(FleetTable(w)), ChunkBuckets * w}}
 		f.OldestRecent = window.MaxTime
-		f.packed, f.err = f.readPacked(r)
+		f.packingProgress, f.err = f.readPackingProgress(r)
 		t.fleet = f
 	}
 	return t.fleet

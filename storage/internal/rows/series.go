@@ -9,8 +9,8 @@ import (
 // Series holds the counters of all series. It uses the metric number as Key.Start, so that no block
 // holds two metrics. A lookup therefore decodes little, and a metric can be dropped as a whole.
 type Series struct {
-	table *Table
-	nodes uint32 // number of nodes in the catalogue
+	table     *Table
+	nodeCount uint32 // number of nodes in the catalogue
 }
 
 // SeriesKey names a series: one metric of one node.
@@ -27,8 +27,8 @@ type SeriesRow struct {
 // Parse decodes a record of the table.
 func (s Series) Parse(r Record) (SeriesRow, error) {
 	row := SeriesRow{SeriesKey: SeriesKey{Metric: uint32(r.Start), Node: r.Node}}
-	if row.key() != r.Key || r.Node >= s.nodes {
-		return row, fmt.Errorf("invalid series key: node %d, with %d nodes in the catalogue", r.Node, s.nodes)
+	if row.key() != r.Key || r.Node >= s.nodeCount {
+		return row, fmt.Errorf("invalid series key: node %d, with %d nodes in the catalogue", r.Node, s.nodeCount)
 	}
 	var err error
 	row.Counters, err = ParseCounters(r.Value)

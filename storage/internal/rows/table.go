@@ -24,19 +24,19 @@ type Table struct {
 	bucket *bbolt.Bucket // nil if the table is missing
 	writer *Writer       // nil in a read-only transaction
 
-	cursor       *bbolt.Cursor
-	locatedFrame blockFrame // block at the cursor; valid if located is set
-	located      bool
-	key          []byte
+	cursor           *bbolt.Cursor
+	frameAtCursor    blockFrame // block at the cursor; valid if located is set
+	hasFrameAtCursor bool
+	key              []byte
 
-	open     map[int64]*block
-	lastUsed *block // most recently used block
+	cachedBlocks  map[int64]*block
+	lastUsedBlock *block // most recently used block
 
-	changes uint64 // counts record changes, which invalidate positions within blocks
-	created uint64 // counts created blocks, which invalidate cached gaps
+	recordVersion     uint64 // counts record changes, which invalidate positions within blocks
+	createdBlockCount uint64 // counts created blocks, which invalidate cached gaps
 }
 
-// maxOpenBlocks bounds Table.open, at about 5 KiB each. It exceeds the 2,880 buckets of node rows that
+// maxOpenBlocks bounds Table.cachedBlocks, at about 5 KiB each. It exceeds the 2,880 buckets of node rows that
 // a standard tier keeps at most. With fewer, a query or delete that goes through the buckets of one
 // metric after another decodes a block for each row.
 const maxOpenBlocks = 4096
@@ -45,19 +45,19 @@ var errBlockMissing = errors.New("the block that should hold the record is missi
 
 // block is a decoded block, or a gap: a range of IDs that has no stored block.
 type block struct {
-	start       int64
-	first, last uint64 // inclusive range of IDs that the block may hold
-	records     []record
-	data        []byte // record values; append-only
-	hint        int    // the position after the last record that was looked up
+	start           int64
+	firstID, lastID uint64 // inclusive range of IDs that the block may hold
+	records         []recordLocation
+	data            []byte // record values; append-only
+	searchHint      int    // the position after the last record that was looked up
 
-	stored bool // the bucket has a block under the key (start, last)
-	dirty  bool // the stored block is out of date
+	isStored bool // the bucket has a block under the key (start, last)
+	dirty    bool // the stored block is out of date
 
-	// For a gap: the starts of the neighbouring blocks, and the value of Table.created when it was
+	// For a gap: the starts of the neighbouring blocks, and the value of Table.createdBlockCount when it was
 	// found.
-	previous, next int64
-	created        uint64
+	previousBlockStart, nextBlockStart int64
+	tableBlockCount                    uint64
 }
 
 func (b *block) value(at int) []byte {
@@ -68,7 +68,7 @@ func (b *block) value(at int) []byte {
 // search returns the position of the first record at or after id, and whether it has that ID.
 func (b *block) search(id uint64) (at int, ok bool) {
 	low, high := 0, len(b.records)
-	if h := b.hint; h <= high && (h == 0 || b.records[h-1].id < id) && (h == high || id <= b.records[h].id) {
+	if h := b.searchHint; h <= high && (h == 0 || b.records[h-1].id < id) && (h == high || id <= b.records[h].id) {
 		low, high = h, h
 	}
 	for low < high {
@@ -79,79 +79,79 @@ func (b *block) search(id uint64) (at int, ok bool) {
 		}
 	}
 	if ok = low < len(b.records) && b.records[low].id == id; ok {
-		b.hint = low + 1
+		b.searchHint = low + 1
 	}
 	return low, ok
 }
 
-// locate returns the stored block whose range holds a key.
-func (t *Table) locate(k Key) (blockFrame, error) {
+// findStoredBlock returns the stored block whose range holds a key.
+func (t *Table) findStoredBlock(k Key) (blockFrame, error) {
 	switch {
-	case t.located && t.locatedFrame.contains(k):
-		return t.locatedFrame, nil
+	case t.hasFrameAtCursor && t.frameAtCursor.contains(k):
+		return t.frameAtCursor, nil
 	case t.bucket == nil:
 		return blockFrame{}, ErrNoTable
 	case t.cursor == nil:
 		t.cursor = t.bucket.Cursor()
 	}
 	var key, value []byte
-	if t.located && t.locatedFrame.key.less(k) { // try the next block before seeking
+	if t.hasFrameAtCursor && t.frameAtCursor.key.less(k) { // try the next block before seeking
 		key, value = t.cursor.Next()
 	}
 	if next, err := ParseKey(key); err != nil || next.less(k) {
 		t.key = k.Append(t.key[:0])
 		key, value = t.cursor.Seek(t.key)
 	}
-	if t.located = false; key == nil {
+	if t.hasFrameAtCursor = false; key == nil {
 		return blockFrame{}, errBlockMissing
 	}
-	f, err := parseFrame(t.name, key, value)
+	f, err := parseBlockFrame(t.name, key, value)
 	if err == nil && !f.contains(k) {
 		err = errBlockMissing
 	}
-	t.locatedFrame, t.located = f, err == nil
+	t.frameAtCursor, t.hasFrameAtCursor = f, err == nil
 	return f, err
 }
 
-// block returns the block that a key belongs to.
-func (t *Table) block(k Key) (*block, error) {
-	b := t.lastUsed
+// blockFor returns the block that a key belongs to.
+func (t *Table) blockFor(k Key) (*block, error) {
+	b := t.lastUsedBlock
 	if b == nil || b.start != k.Start {
-		b = t.open[k.Start]
+		b = t.cachedBlocks[k.Start]
 	}
-	if id := k.id(); b != nil && b.first <= id && id <= b.last && (b.stored || b.created == t.created) {
-		t.lastUsed = b
+	if id := k.id(); b != nil && b.firstID <= id && id <= b.lastID && (b.isStored || b.tableBlockCount == t.createdBlockCount) {
+		t.lastUsedBlock = b
 		return b, nil
 	}
 	switch {
 	case b != nil:
-		t.closeBlock(b)
-	case len(t.open) >= maxOpenBlocks:
+		t.evictBlock(b)
+	case len(t.cachedBlocks) >= maxOpenBlocks:
 		t.flush()
 	}
-	f, err := t.locate(k)
+	f, err := t.findStoredBlock(k)
 	if err != nil {
 		return nil, err
 	}
-	b = &block{start: k.Start, first: f.firstID(k.Start), last: math.MaxUint64}
-	if b.stored = f.key.Start == k.Start; b.stored {
-		b.last = f.key.id()
+	b = &block{start: k.Start, firstID: f.firstID(k.Start), lastID: math.MaxUint64}
+	if b.isStored = f.key.Start == k.Start; b.isStored {
+		b.lastID = f.key.id()
 		if b.records, b.data, err = f.decode(); err != nil {
 			return nil, err
 		}
 	} else {
-		b.previous, b.next, b.created = f.previous.Start, f.key.Start, t.created
+		b.previousBlockStart, b.nextBlockStart, b.tableBlockCount = f.previousBlockKey.Start, f.key.Start, t.createdBlockCount
 	}
-	if t.open == nil {
-		t.open = make(map[int64]*block)
+	if t.cachedBlocks == nil {
+		t.cachedBlocks = make(map[int64]*block)
 	}
-	t.open[k.Start], t.lastUsed = b, b
+	t.cachedBlocks[k.Start], t.lastUsedBlock = b, b
 	return b, nil
 }
 
 // Get returns the value of a key, nil if there is none.
 func (t *Table) Get(k Key) ([]byte, error) {
-	b, err := t.block(k)
+	b, err := t.blockFor(k)
 	if err != nil {
 		return nil, err
 	}
@@ -181,22 +181,22 @@ type Record struct {
 func (t *Table) Records(from Key, end int64) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
 		for k := from; k.Start < end; {
-			b, err := t.block(k)
+			b, err := t.blockFor(k)
 			if err != nil {
 				yield(Record{Key: k}, err)
 				return
 			}
 			switch at, _ := b.search(k.id()); {
 			case at < len(b.records):
-				b.hint, k = at+1, keyOf(k.Start, b.records[at].id)
+				b.searchHint, k = at+1, keyOf(k.Start, b.records[at].id)
 				if !yield(Record{k, b.value(at)}, nil) {
 					return
 				}
 				k = k.next()
-			case b.stored:
-				k = keyOf(k.Start, b.last).next()
+			case b.isStored:
+				k = keyOf(k.Start, b.lastID).next()
 			default:
-				k = Key{Start: b.next}
+				k = Key{Start: b.nextBlockStart}
 			}
 		}
 	}
@@ -213,8 +213,8 @@ func (t *Table) First(from Key, end int64) (Record, error) {
 // SkipGap returns the earliest start that may have records at or after from. It decodes no block of
 // a later start, so the blocks cached there stay cached.
 func (t *Table) SkipGap(from Key) int64 {
-	if b, err := t.block(from); err == nil && !b.stored {
-		return b.next
+	if b, err := t.blockFor(from); err == nil && !b.isStored {
+		return b.nextBlockStart
 	}
 	return from.Start // after an error, the next read reports it
 }
@@ -229,11 +229,11 @@ func (t *Table) Check(visit func(Record) error, damaged func(key []byte, err err
 	previous, known := firstKey, true
 	err := t.bucket.ForEach(func(key, value []byte) error {
 		var b block
-		f, err := parseFrame(t.name, key, value)
+		f, err := parseBlockFrame(t.name, key, value)
 		if err == nil {
 			b.records, b.data, err = f.decode()
 		}
-		follows := !known || f.previous == previous
+		follows := !known || f.previousBlockKey == previous
 		if previous, known = f.key, err == nil; err == nil && !follows {
 			err = errors.New("the previous block is missing")
 		}

@@ -202,16 +202,16 @@ func TestTable_FillsBlocksAndPages(t *testing.T) {
 }
 
 func FuzzBlock(f *testing.F) {
-	records := []record{{2, 0, 3}, {3, 3, 1}, {1<<32 | 1, 4, 200}}
+	records := []recordLocation{{2, 0, 3}, {3, 3, 1}, {1<<32 | 1, 4, 200}}
 	for _, compress := range []bool{false, true} {
-		fr := blockFrame{key: lastKey, previous: firstKey, records: len(records)}
+		fr := blockFrame{key: lastKey, previousBlockKey: firstKey, recordCount: len(records)}
 		fr.body, fr.compressed = new(bodyEncoder).encode(records, make([]byte, 204), compress)
 		b := fr.append(nil, "", lastKey.Append(nil))
 		f.Add(b[:len(b)-checksumSize])
 	}
 	f.Fuzz(func(t *testing.T, payload []byte) {
 		key := lastKey.Append(nil)
-		fr, err := parseFrame("", key, Seal("", key, slices.Clone(payload)))
+		fr, err := parseBlockFrame("", key, Seal("", key, slices.Clone(payload)))
 		if err != nil {
 			return
 		}
@@ -290,7 +290,7 @@ func TestTable_KeepsTheBlocksOfAStandardTierOpen(t *testing.T) {
 		for start := range buckets {
 			table.Put(Key{Start: start}, []byte{1})
 		}
-		if got := int64(len(table.open)); got != buckets {
+		if got := int64(len(table.cachedBlocks)); got != buckets {
 			t.Errorf("%d blocks are open, want all %d", got, buckets)
 		}
 		want := make(map[Key][]byte)
@@ -298,8 +298,8 @@ func TestTable_KeepsTheBlocksOfAStandardTierOpen(t *testing.T) {
 			want[Key{Start: start}] = []byte{2}
 			table.Put(Key{Start: start}, []byte{2})
 		}
-		if len(table.open) > maxOpenBlocks {
-			t.Errorf("%d blocks are open, want at most %d", len(table.open), maxOpenBlocks)
+		if len(table.cachedBlocks) > maxOpenBlocks {
+			t.Errorf("%d blocks are open, want at most %d", len(table.cachedBlocks), maxOpenBlocks)
 		}
 		compareTable(t, table, want, firstKey)
 	})

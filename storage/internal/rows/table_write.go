@@ -18,14 +18,14 @@ const maxOpenSize = 32 * blockSize
 
 // Put sets the value of a key to a copy of value, which must not be empty.
 func (t *Table) Put(k Key, value []byte) {
-	b := t.blockToChange(k)
-	if b == nil || !b.stored && !t.createBlock(b) {
+	b := t.blockForWrite(k)
+	if b == nil || !b.isStored && !t.createBlock(b) {
 		return
 	}
 	if len(value) > cap(b.data)-len(b.data) {
 		b.data = slices.Grow(b.data, max(len(value), min(3*len(b.data), maxOpenSize-len(b.data)), 256))
 	}
-	r := record{k.id(), uint32(len(b.data)), uint32(len(value))}
+	r := recordLocation{k.id(), uint32(len(b.data)), uint32(len(value))}
 	b.data = append(b.data, value...)
 	at, ok := b.search(r.id)
 	if ok {
@@ -33,29 +33,29 @@ func (t *Table) Put(k Key, value []byte) {
 	} else {
 		b.records = slices.Insert(b.records, at, r)
 	}
-	b.hint, b.dirty = at+1, true
-	if t.changes++; len(b.data) >= maxOpenSize {
-		t.closeBlock(b)
+	b.searchHint, b.dirty = at+1, true
+	if t.recordVersion++; len(b.data) >= maxOpenSize {
+		t.evictBlock(b)
 	}
 }
 
 // Delete removes a record, if it exists.
 func (t *Table) Delete(k Key) {
-	b := t.blockToChange(k)
+	b := t.blockForWrite(k)
 	if b == nil {
 		return
 	}
 	if at, ok := b.search(k.id()); ok {
-		b.records, b.hint, b.dirty = slices.Delete(b.records, at, at+1), at, true
-		t.changes++
+		b.records, b.searchHint, b.dirty = slices.Delete(b.records, at, at+1), at, true
+		t.recordVersion++
 	}
 }
 
-func (t *Table) blockToChange(k Key) *block {
+func (t *Table) blockForWrite(k Key) *block {
 	if t.writer.Err != nil {
 		return nil
 	}
-	b, err := t.block(k)
+	b, err := t.blockFor(k)
 	t.recordCorruption(k, err)
 	return b
 }
@@ -70,55 +70,55 @@ func (t *Table) recordCorruption(k Key, err error) bool {
 
 // createBlock stores a new, empty block, and reports whether it succeeded.
 func (t *Table) createBlock(b *block) bool {
-	key := keyOf(b.start, b.last)
-	next, err := t.locate(key)
+	key := keyOf(b.start, b.lastID)
+	next, err := t.findStoredBlock(key)
 	if t.recordCorruption(key, err) {
 		return false
 	}
-	t.putFrame(blockFrame{key: key, previous: next.previous, body: emptyBody})
-	next.previous = key
+	t.putFrame(blockFrame{key: key, previousBlockKey: next.previousBlockKey, body: emptyBody})
+	next.previousBlockKey = key
 	t.putFrame(next)
-	b.stored = true
-	t.created++
+	b.isStored = true
+	t.createdBlockCount++
 	return t.writer.Err == nil
 }
 
 func (t *Table) putFrame(f blockFrame) {
 	w := t.writer
-	if t.located = false; w.Err != nil {
+	if t.hasFrameAtCursor = false; w.Err != nil {
 		return
 	}
 	t.key = f.key.Append(t.key[:0])
-	w.fail(t.name, t.bucket.Put(t.key, w.slab.commit(f.append(w.slab.reserve(f.size()), t.name, t.key))))
+	w.fail(t.name, t.bucket.Put(t.key, w.slab.commit(f.append(w.slab.reserve(f.maxEncodedSize()), t.name, t.key))))
 }
 
-// closeBlock evicts a cached block, storing it first if it has changed.
-func (t *Table) closeBlock(b *block) {
-	delete(t.open, b.start)
-	if t.lastUsed = nil; !b.dirty {
+// evictBlock evicts a cached block, storing it first if it has changed.
+func (t *Table) evictBlock(b *block) {
+	delete(t.cachedBlocks, b.start)
+	if t.lastUsedBlock = nil; !b.dirty {
 		return
 	}
 	b.dirty = false
-	key := keyOf(b.start, b.last)
-	stored, err := t.locate(key)
+	key := keyOf(b.start, b.lastID)
+	stored, err := t.findStoredBlock(key)
 	switch {
 	case t.recordCorruption(key, err):
 	case len(b.records) == 0:
 		t.removeBlock(stored)
 	default:
-		t.storeBlock(b, stored.previous)
+		t.storeBlock(b, stored.previousBlockKey)
 	}
 }
 
 // removeBlock deletes a stored block and extends the next block over its range. If the next block
 // is corrupt, it stores the block empty instead.
 func (t *Table) removeBlock(f blockFrame) {
-	next, err := t.locate(f.key.next())
+	next, err := t.findStoredBlock(f.key.next())
 	if err != nil {
-		t.putFrame(blockFrame{key: f.key, previous: f.previous, body: emptyBody})
+		t.putFrame(blockFrame{key: f.key, previousBlockKey: f.previousBlockKey, body: emptyBody})
 		return
 	}
-	next.previous = f.previous
+	next.previousBlockKey = f.previousBlockKey
 	t.putFrame(next)
 	t.writer.fail(t.name, t.bucket.Delete(f.key.Append(nil)))
 }
@@ -134,9 +134,9 @@ func (t *Table) storeBlock(b *block, previous Key) {
 		for share := size / max(1, (size+blockSize/2)/blockSize); taken < share; n++ {
 			taken += int(rest[n].size) + recordOverhead
 		}
-		f := blockFrame{key: keyOf(b.start, rest[n-1].id), previous: previous, records: n}
+		f := blockFrame{key: keyOf(b.start, rest[n-1].id), previousBlockKey: previous, recordCount: n}
 		if n == len(rest) {
-			f.key = keyOf(b.start, b.last)
+			f.key = keyOf(b.start, b.lastID)
 		}
 		// Do not compress series counters: listings look them up one by one, and they are a small
 		// part of the file.
@@ -149,12 +149,12 @@ func (t *Table) storeBlock(b *block, previous Key) {
 // flush closes all open blocks.
 func (t *Table) flush() {
 	if t.writer == nil {
-		clear(t.open)
-		t.lastUsed = nil
+		clear(t.cachedBlocks)
+		t.lastUsedBlock = nil
 		return
 	}
-	for _, start := range slices.Sorted(maps.Keys(t.open)) {
-		t.closeBlock(t.open[start])
+	for _, start := range slices.Sorted(maps.Keys(t.cachedBlocks)) {
+		t.evictBlock(t.cachedBlocks[start])
 	}
 }
 
@@ -179,23 +179,23 @@ func (t *Table) Drop(from, to int64, limit int) (records int, done bool) {
 		if done = records < limit; !done {
 			break
 		}
-		f, _ := parseFrame(t.name, key, value)
-		keys, records = append(keys, slices.Clone(key)), records+max(1, f.records)
+		f, _ := parseBlockFrame(t.name, key, value)
+		keys, records = append(keys, slices.Clone(key)), records+max(1, f.recordCount)
 	}
 	if len(keys) > 0 {
-		t.deleteBlocks(keys, t.keyBefore(keys[0], from), to)
+		t.deleteBlocks(keys, t.previousBlockKey(keys[0], from), to)
 	}
 	return records, done
 }
 
-// keyBefore returns the key of the block that precedes first, which is the first block at or after
+// previousBlockKey returns the key of the block that precedes first, which is the first block at or after
 // from.
-func (t *Table) keyBefore(first []byte, from int64) Key {
+func (t *Table) previousBlockKey(first []byte, from int64) Key {
 	if from == firstKey.Start {
 		return firstKey
 	}
-	if f, err := parseFrame(t.name, first, t.bucket.Get(first)); err == nil && f.previous.Start < from {
-		return f.previous
+	if f, err := parseBlockFrame(t.name, first, t.bucket.Get(first)); err == nil && f.previousBlockKey.Start < from {
+		return f.previousBlockKey
 	}
 	// Only corruption leads here. Scan from the front, because Cursor.Prev would stop at a page
 	// that this transaction has emptied.
@@ -212,14 +212,14 @@ func (t *Table) keyBefore(first []byte, from int64) Key {
 // their range. If that block is corrupt, or follows a missing block of a later start, it is left
 // unchanged so that the corruption stays detectable.
 func (t *Table) deleteBlocks(keys [][]byte, previous Key, to int64) {
-	t.located = false
-	t.changes++
+	t.hasFrameAtCursor = false
+	t.recordVersion++
 	for _, key := range keys {
 		t.writer.fail(t.name, t.bucket.Delete(key))
 	}
 	key, value := t.bucket.Cursor().Seek(keys[0])
-	if next, err := parseFrame(t.name, key, value); err == nil && next.previous.Start < to {
-		next.previous = previous
+	if next, err := parseBlockFrame(t.name, key, value); err == nil && next.previousBlockKey.Start < to {
+		next.previousBlockKey = previous
 		t.putFrame(next)
 	}
 }

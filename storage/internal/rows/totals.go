@@ -86,14 +86,14 @@ type TotalRow struct {
 // Append appends the encoding.
 func (t *TotalRow) Append(b []byte) []byte {
 	b = AppendBytes(binary.AppendUvarint(b, uint64(t.Grouping)), t.Value)
-	return appendEnds(b, t.Ends)
+	return appendFirstAndLastRows(b, t.Ends)
 }
 
 // ParseTotalRow is the inverse of TotalRow.Append.
 func ParseTotalRow(b []byte) (TotalRow, error) {
 	r := binread.Reader{Rest: b}
 	t := TotalRow{Grouping: uint32(r.Number("grouping", math.MaxUint32)), Value: string(r.Bytes("value", window.MaxMetricBytes))}
-	if t.Ends = readEnds(&r); r.Err == nil && len(t.Ends) == 0 {
+	if t.Ends = readFirstAndLastRows(&r); r.Err == nil && len(t.Ends) == 0 {
 		r.Fail("total record has no tiers")
 	}
 	return t, r.Done()

@@ -67,7 +67,7 @@ func (w *Writer) CreateBlocks(name string) {
 		_, err := w.Tx.CreateBucket([]byte(name))
 		w.fail(name, err)
 	}
-	w.Blocks(name).putFrame(blockFrame{key: lastKey, previous: firstKey, body: emptyBody})
+	w.Blocks(name).putFrame(blockFrame{key: lastKey, previousBlockKey: firstKey, body: emptyBody})
 }
 
 // Flush stores the open blocks of all tables, and returns Err.

@@ -27,14 +27,14 @@ type options struct {
 	cli.Asker
 	node        string
 	metric      string
-	statsd      string
-	socket      string
-	stdin       bool
+	statsdAddr  string
+	socketPath  string
+	readStdin   bool
 	insecure    bool
 	flushEvery  time.Duration
 	maxSeries   int
 	bufferBytes int64
-	spool       string
+	spoolDir    string
 	logs        cli.LogFlags
 	settings    cli.Settings
 }
@@ -72,14 +72,14 @@ docs/settings.md how to set flags in the environment or a --config file.`,
 	f := cmd.Flags()
 	f.StringVar(&a.node, "node", "", "`id` of this node (default: the host name)")
 	f.StringVar(&a.metric, "metric", "", "metric `name` for stdin; each line then contains only a value")
-	f.StringVar(&a.statsd, "statsd", "", "`host:port` to listen on for StatsD over UDP; port 0 picks a free port")
-	f.StringVar(&a.socket, "statsd-socket", "", "`path` of a Unix datagram socket to listen on for StatsD")
+	f.StringVar(&a.statsdAddr, "statsd", "", "`host:port` to listen on for StatsD over UDP; port 0 picks a free port")
+	f.StringVar(&a.socketPath, "statsd-socket", "", "`path` of a Unix datagram socket to listen on for StatsD")
 	cli.SizeVar(f, &a.bufferBytes, bufferFlag, defaultBufferBytes, "`size` of the receive buffer of each StatsD socket; Linux grants at most net.core.rmem_max")
-	f.BoolVar(&a.stdin, "stdin", false, "also read stdin when listening on a socket")
+	f.BoolVar(&a.readStdin, "stdin", false, "also read stdin when listening on a socket")
 	f.BoolVar(&a.insecure, "insecure", false, "allow UDP on non-loopback addresses; anyone who can reach the port can add values")
 	cli.DurationVar(f, &a.flushEvery, "flush-every", 10*time.Second, "`duration` between sends; by default, each ten-second bucket is sent when it ends")
 	f.IntVar(&a.maxSeries, "max-series", 10_000, "maximum number of metrics, counting each label set; lines for further metrics are rejected")
-	f.StringVar(&a.spool, "spool", "", "`directory` that keeps unacknowledged values across restarts")
+	f.StringVar(&a.spoolDir, "spool", "", "`directory` that keeps unacknowledged values across restarts")
 	a.Asker.Flags(cmd)
 	a.logs.Flags(cmd, "info")
 	a.settings.Flags(cmd)
@@ -106,9 +106,9 @@ func (a *options) check() error {
 		}
 		a.metric = string(metric)
 	}
-	a.stdin = a.stdin || a.statsd == "" && a.socket == ""
+	a.readStdin = a.readStdin || a.statsdAddr == "" && a.socketPath == ""
 	switch {
-	case a.metric != "" && !a.stdin:
+	case a.metric != "" && !a.readStdin:
 		return cli.Usagef("--metric: applies only to stdin, which is not being read; add --stdin")
 	case a.flushEvery < 100*time.Millisecond || a.flushEvery > time.Hour:
 		return cli.Usagef("--flush-every: %v is not between 100ms and 1h", a.flushEvery)
@@ -141,14 +141,14 @@ func run(ctx context.Context, s cli.Streams, a *options) error {
 	if err != nil {
 		return errors.Join(err, closeSockets(sockets))
 	}
-	o.Logger, o.Spool = logger, a.spool
+	o.Logger, o.Spool = logger, a.spoolDir
 	c, err := cli.NewSender(a.Addrs, o)
 	if err != nil {
 		return errors.Join(fmt.Errorf("client: %w", err), closeSockets(sockets))
 	}
 	k := newSink(c.Recorder(a.node, client.RecorderOptions{FlushEvery: a.flushEvery}), a.maxSeries, logger)
 	cli.Notify(logger, "READY=1")
-	err = a.collect(ctx, s, k, sockets)
+	err = a.readInputs(ctx, s, k, sockets)
 	cli.Notify(logger, "STOPPING=1")
 	// Close gets its own timeout, so that values read before an interrupt are still sent.
 	closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.Timeout)
@@ -163,9 +163,9 @@ func run(ctx context.Context, s cli.Streams, a *options) error {
 	return errors.Join(err, a.finish(s, k, sockets, c.Stats(), closeErr))
 }
 
-// collect reads all inputs until the last one ends, one fails, or ctx ends. It then drains the
+// readInputs reads all inputs until the last one ends, one fails, or ctx ends. It then drains the
 // datagrams that have already arrived, and closes the sink.
-func (a *options) collect(ctx context.Context, s cli.Streams, k *sink, sockets []*socket) error {
+func (a *options) readInputs(ctx context.Context, s cli.Streams, k *lineSink, sockets []*socket) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	var readers sync.WaitGroup
@@ -179,7 +179,7 @@ func (a *options) collect(ctx context.Context, s cli.Streams, k *sink, sockets [
 			readers.Go(func() { socket.drops.watch(ctx) })
 		}
 	}
-	if a.stdin {
+	if a.readStdin {
 		// A read from a terminal or pipe cannot be cancelled. On shutdown this goroutine is
 		// abandoned, and the closed sink ignores its input.
 		go func() {
@@ -221,8 +221,8 @@ func announceSockets(s cli.Streams, sockets []*socket) error {
 // listen opens the sockets given by --statsd and --statsd-socket.
 func (a *options) listen(ctx context.Context, log *slog.Logger) ([]*socket, error) {
 	var sockets []*socket
-	if a.statsd != "" {
-		udp, err := listenUDP(ctx, a.statsd, a.insecure)
+	if a.statsdAddr != "" {
+		udp, err := listenUDP(ctx, a.statsdAddr, a.insecure)
 		if err != nil {
 			return nil, err
 		}
@@ -231,13 +231,13 @@ func (a *options) listen(ctx context.Context, log *slog.Logger) ([]*socket, erro
 			return nil, errors.Join(err, closeSockets(sockets))
 		}
 	}
-	if a.socket != "" {
-		unix, err := listenUnix(a.socket)
+	if a.socketPath != "" {
+		unix, err := listenUnix(a.socketPath)
 		if err != nil {
 			return nil, errors.Join(err, closeSockets(sockets))
 		}
 		sockets = append(sockets, unix)
-		setBuffer(unix.conn, a.bufferBytes, log)
+		setReceiveBuffer(unix.conn, a.bufferBytes, log)
 	}
 	return sockets, nil
 }

@@ -37,17 +37,17 @@ type dropMonitor struct {
 	requestedBytes int64 // requested receive buffer size, in bytes
 	grantedBytes   int64
 
-	counter uint32 // last value of the kernel's drop counter, which wraps around
-	dropped uint64
-	err     error // non-nil if the drop counter cannot be read
+	kernelDropCounter uint32 // last value of the kernel's drop counter, which wraps around
+	droppedDatagrams  uint64
+	err               error // non-nil if the drop counter cannot be read
 }
 
 // newDropMonitor sets the receive buffer of conn, and logs the granted size.
 func newDropMonitor(conn datagramConn, bufferBytes int64, log *slog.Logger) (*dropMonitor, error) {
 	m := &dropMonitor{conn: conn, log: log, requestedBytes: bufferBytes}
-	setBuffer(conn, bufferBytes, log)
+	setReceiveBuffer(conn, bufferBytes, log)
 	err := withFD(conn, func(fd uintptr) (err error) {
-		m.grantedBytes, err = receiveBuffer(fd)
+		m.grantedBytes, err = receiveBufferSize(fd)
 		return err
 	})
 	if err != nil {
@@ -56,7 +56,7 @@ func newDropMonitor(conn datagramConn, bufferBytes int64, log *slog.Logger) (*dr
 	attrs := []any{"granted_bytes", m.grantedBytes, "requested_bytes", m.requestedBytes}
 	level := slog.LevelInfo
 	if m.grantedBytes < m.requestedBytes {
-		attrs = append(attrs, "advice", m.advice())
+		attrs = append(attrs, "advice", m.bufferAdvice())
 		// warn only above the default, since most systems grant less than that
 		if m.requestedBytes > defaultBufferBytes {
 			level = slog.LevelWarn
@@ -67,8 +67,8 @@ func newDropMonitor(conn datagramConn, bufferBytes int64, log *slog.Logger) (*dr
 	return m, nil
 }
 
-// setBuffer requests a receive buffer size. On failure the socket keeps the system default.
-func setBuffer(conn datagramConn, bytes int64, log *slog.Logger) {
+// setReceiveBuffer requests a receive buffer size. On failure the socket keeps the system default.
+func setReceiveBuffer(conn datagramConn, bytes int64, log *slog.Logger) {
 	if err := conn.SetReadBuffer(int(bytes)); err != nil {
 		log.Warn("failed to set the receive buffer size, using the system default", "requested_bytes", bytes, "error", err)
 	}
@@ -105,22 +105,22 @@ func (m *dropMonitor) check() {
 	if m.err != nil {
 		return
 	}
-	before := m.counter
+	before := m.kernelDropCounter
 	m.err = withFD(m.conn, func(fd uintptr) (err error) {
-		m.counter, err = droppedDatagrams(fd)
+		m.kernelDropCounter, err = droppedDatagrams(fd)
 		return err
 	})
 	if m.err != nil {
 		m.log.Info("cannot count dropped datagrams on this system", "error", m.err)
-	} else if n := m.counter - before; n > 0 {
-		m.dropped += uint64(n)
-		m.log.Warn("kernel dropped datagrams, their values are lost", "datagrams", n, "total", m.dropped,
-			"buffer_bytes", m.grantedBytes, "advice", m.advice())
+	} else if n := m.kernelDropCounter - before; n > 0 {
+		m.droppedDatagrams += uint64(n)
+		m.log.Warn("kernel dropped datagrams, their values are lost", "datagrams", n, "total", m.droppedDatagrams,
+			"buffer_bytes", m.grantedBytes, "advice", m.bufferAdvice())
 	}
 }
 
-// advice returns a suggestion for avoiding further drops, usually by enlarging the receive buffer.
-func (m *dropMonitor) advice() string {
+// bufferAdvice returns a suggestion for avoiding further drops, usually by enlarging the receive buffer.
+func (m *dropMonitor) bufferAdvice() string {
 	raiseLimit := func(bytes int64) string {
 		if bufferSysctl == "" {
 			return "raise the system's limit for socket buffers"
@@ -146,7 +146,7 @@ type udpResult struct {
 func (m *dropMonitor) result() *udpResult {
 	r := &udpResult{ReceiveBuffer: uint64(m.grantedBytes)}
 	if m.err == nil {
-		r.KernelDropped = &m.dropped
+		r.KernelDropped = &m.droppedDatagrams
 	}
 	return r
 }

@@ -11,9 +11,9 @@ import (
 // bufferSysctl names the kernel setting that caps a socket's receive buffer.
 const bufferSysctl = "net.core.rmem_max"
 
-// receiveBuffer returns the granted buffer size, comparable with the requested size and
+// receiveBufferSize returns the granted buffer size, comparable with the requested size and
 // bufferSysctl. Linux reports double that size, to include its bookkeeping.
-func receiveBuffer(fd uintptr) (int64, error) {
+func receiveBufferSize(fd uintptr) (int64, error) {
 	n, err := unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF)
 	return int64(n / 2), os.NewSyscallError("getsockopt", err)
 }
@@ -30,8 +30,8 @@ func droppedDatagrams(fd uintptr) (uint32, error) {
 	return info[unix.SK_MEMINFO_DROPS], nil
 }
 
-// readQueued reads a datagram without blocking. ok is false if the queue is empty.
-func readQueued(fd uintptr, buffer []byte) (n int, ok bool, err error) {
+// readQueuedDatagram reads a datagram without blocking. ok is false if the queue is empty.
+func readQueuedDatagram(fd uintptr, buffer []byte) (n int, ok bool, err error) {
 	n, _, err = unix.Recvfrom(int(fd), buffer, unix.MSG_DONTWAIT)
 	if errors.Is(err, unix.EAGAIN) {
 		return 0, false, nil

@@ -17,7 +17,7 @@ import (
 // datagrams.
 func floodedSocket(t *testing.T, datagrams int, log *strings.Builder) *socket {
 	t.Helper()
-	a := &options{statsd: "127.0.0.1:0", bufferBytes: minBufferBytes}
+	a := &options{statsdAddr: "127.0.0.1:0", bufferBytes: minBufferBytes}
 	sockets, err := a.listen(t.Context(), slog.New(slog.NewTextHandler(log, nil)))
 	if err != nil {
 		t.Fatal(err)
@@ -52,11 +52,11 @@ func TestSocket_CountsEveryDatagramAsReadOrDropped(t *testing.T) {
 	if err := closeSockets([]*socket{s}); err != nil {
 		t.Fatal(err)
 	}
-	dropped := sent - k.packets
+	dropped := sent - k.packetCount
 	got, err := json.Marshal(summary{udpResult: s.drops.result()})
 	want := fmt.Sprintf(`"kernel_dropped":"%d","receive_buffer":"65536"`, dropped)
-	if err != nil || k.packets == 0 || dropped == 0 || !strings.Contains(string(got), want) {
-		t.Errorf("%d of %d read, summary = %s, %v, want %s", k.packets, sent, got, err, want)
+	if err != nil || k.packetCount == 0 || dropped == 0 || !strings.Contains(string(got), want) {
+		t.Errorf("%d of %d read, summary = %s, %v, want %s", k.packetCount, sent, got, err, want)
 	}
 	for _, want := range []string{"level=WARN", fmt.Sprint("total=", dropped), "--statsd-buffer 262144", "net.core.rmem_max=262144"} {
 		if strings.Count(log.String(), want) != 1 {
@@ -67,16 +67,16 @@ func TestSocket_CountsEveryDatagramAsReadOrDropped(t *testing.T) {
 
 func TestDropMonitor_SurvivesTheWrapOfTheCounter(t *testing.T) {
 	s := floodedSocket(t, 0, new(strings.Builder))
-	s.drops.counter, s.drops.dropped = math.MaxUint32-1, math.MaxUint32-1
+	s.drops.kernelDropCounter, s.drops.droppedDatagrams = math.MaxUint32-1, math.MaxUint32-1
 	s.drops.check()
-	if err := closeSockets([]*socket{s}); err != nil || s.drops.dropped != 1<<32 {
-		t.Errorf("dropped = %d, %v, want 2^32", s.drops.dropped, err)
+	if err := closeSockets([]*socket{s}); err != nil || s.drops.droppedDatagrams != 1<<32 {
+		t.Errorf("dropped = %d, %v, want 2^32", s.drops.droppedDatagrams, err)
 	}
 }
 
 func TestDropMonitor_AdvisesRaisingTheSysctl(t *testing.T) {
 	m := &dropMonitor{requestedBytes: 4 << 20, grantedBytes: 212992}
-	if got := m.advice(); !strings.HasSuffix(got, "sysctl -w net.core.rmem_max=4194304") || strings.Contains(got, bufferFlag) {
+	if got := m.bufferAdvice(); !strings.HasSuffix(got, "sysctl -w net.core.rmem_max=4194304") || strings.Contains(got, bufferFlag) {
 		t.Errorf("advice = %q, want only the sysctl", got)
 	}
 }

@@ -9,6 +9,6 @@ const bufferSysctl = ""
 
 func droppedDatagrams(uintptr) (uint32, error) { return 0, errors.ErrUnsupported }
 
-// readQueued always reports an empty queue. Outside Linux, the agent drains a socket only for
+// readQueuedDatagram always reports an empty queue. Outside Linux, the agent drains a socket only for
 // drainTimeout.
-func readQueued(uintptr, []byte) (n int, ok bool, err error) { return 0, false, nil }
+func readQueuedDatagram(uintptr, []byte) (n int, ok bool, err error) { return 0, false, nil }

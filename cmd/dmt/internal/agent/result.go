@@ -40,11 +40,11 @@ type summary struct {
 	BytesSent uint64 `json:"bytes_sent,string"`
 }
 
-func newSummary(node string, k *sink, st client.Stats, unsent *client.UnsentError) *summary {
+func newSummary(node string, k *lineSink, st client.Stats, unsent *client.UnsentError) *summary {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	r := &summary{
-		Node: node, Packets: k.packets, Lines: k.lines, Bad: maps.Clone(k.intake.Refused), Ignored: maps.Clone(k.intake.Ignored),
+		Node: node, Packets: k.packetCount, Lines: k.lineCount, Bad: maps.Clone(k.intake.Refused), Ignored: maps.Clone(k.intake.Ignored),
 		Values: st.Values, Recovered: st.Recovered, Acked: st.AckedValues, Refused: maps.Clone(st.Refused), InDoubt: st.InDoubt, Dropped: st.Dropped,
 		Sketches: st.Sketches, BytesSent: st.BytesSent,
 	}
@@ -96,7 +96,7 @@ func (r *summary) write(s cli.Streams, o *cli.Output) error {
 
 // finish prints the summary and returns the command's error, given the error from closing the
 // client.
-func (a *options) finish(s cli.Streams, k *sink, sockets []*socket, st client.Stats, err error) error {
+func (a *options) finish(s cli.Streams, k *lineSink, sockets []*socket, st client.Stats, err error) error {
 	unsent := (*client.UnsentError)(nil)
 	errors.As(err, &unsent)
 	r := newSummary(a.node, k, st, unsent)
@@ -114,7 +114,7 @@ func (a *options) finish(s cli.Streams, k *sink, sockets []*socket, st client.St
 		cli.Say(s.Err, "dmt: %v", unsent)
 		err = nil
 	}
-	if bad := r.Bad.Total(); err == nil && a.stdin && bad > 0 {
+	if bad := r.Bad.Total(); err == nil && a.readStdin && bad > 0 {
 		return cli.Failuref("skipped %d of %d lines", bad, r.Lines)
 	}
 	return a.Where(err)

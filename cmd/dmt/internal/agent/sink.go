@@ -29,19 +29,19 @@ var (
 	errPlainName  = intake.NewRefusal("bad_name", "invalid metric name")
 )
 
-// sink parses lines from any number of inputs and adds their values to one recorder.
-type sink struct {
+// lineSink parses lines from any number of inputs and adds their values to one recorder.
+type lineSink struct {
 	mu     sync.Mutex // guards the fields below
 	closed bool
 	intake *intake.Intake
 	line   statsd.Line // parse buffer, reused for each line
 
-	packets, lines uint64
+	packetCount, lineCount uint64
 }
 
-func newSink(r *client.Recorder, maxSeries int, log *slog.Logger) *sink {
+func newSink(r *client.Recorder, maxSeries int, log *slog.Logger) *lineSink {
 	open := func(m window.Metric) intake.Target { return r.Metric(string(m)) }
-	return &sink{intake: newIntake(open, maxSeries, log)}
+	return &lineSink{intake: newIntake(open, maxSeries, log)}
 }
 
 // plainLabels is a placeholder for the labels of a stdin line. It keeps stdin names apart from
@@ -61,7 +61,7 @@ func newIntake(open func(window.Metric) intake.Target, maxSeries int, log *slog.
 }
 
 // close makes the sink ignore further input, such as that from an abandoned stdin reader.
-func (k *sink) close() {
+func (k *lineSink) close() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.closed = true
@@ -69,13 +69,13 @@ func (k *sink) close() {
 
 // addPacket ingests the lines of one datagram. If the datagram was truncated, its last line is
 // rejected.
-func (k *sink) addPacket(source, text string, truncated bool) {
+func (k *lineSink) addPacket(source, text string, truncated bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.closed {
 		return
 	}
-	k.packets++
+	k.packetCount++
 	for more := true; more; {
 		var line string
 		line, text, more = strings.Cut(text, "\n")
@@ -93,15 +93,15 @@ func (k *sink) addPacket(source, text string, truncated bool) {
 }
 
 // countLine counts a line, and records it as rejected if err is not nil. k.mu must be held.
-func (k *sink) countLine(source, line string, err error) {
-	k.lines++
+func (k *lineSink) countLine(source, line string, err error) {
+	k.lineCount++
 	if err != nil {
 		k.intake.Refuse(source, line, err)
 	}
 }
 
 // addStatsD ingests the values of one StatsD line. k.mu must be held.
-func (k *sink) addStatsD(line string) error {
+func (k *lineSink) addStatsD(line string) error {
 	l := &k.line
 	if err := l.Parse(line); err != nil {
 		return err
@@ -127,7 +127,7 @@ func (k *sink) addStatsD(line string) error {
 
 // readLines ingests the lines of r until EOF. A line is "METRIC VALUE", or only a value if metric
 // is set.
-func (k *sink) readLines(r io.Reader, metric string) error {
+func (k *lineSink) readLines(r io.Reader, metric string) error {
 	err := cli.EachLine(r, maxLine, func(line string, whole bool) {
 		k.mu.Lock()
 		defer k.mu.Unlock()
@@ -145,7 +145,7 @@ func (k *sink) readLines(r io.Reader, metric string) error {
 	return nil
 }
 
-func (k *sink) addPlainLine(line, metric string) error {
+func (k *lineSink) addPlainLine(line, metric string) error {
 	value := line
 	if metric == "" {
 		// Split at the last space: label values may contain spaces, but a number cannot.

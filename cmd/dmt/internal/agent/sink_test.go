@@ -14,7 +14,7 @@ import (
 )
 
 // testSink returns a sink whose client has no reachable cluster.
-func testSink(t *testing.T, maxSeries int) (*sink, *client.Client) {
+func testSink(t *testing.T, maxSeries int) (*lineSink, *client.Client) {
 	t.Helper()
 	c, err := client.New([]string{"127.0.0.1:1"}, client.Options{FlushEvery: time.Hour})
 	if err != nil {
@@ -39,8 +39,8 @@ func TestSink_CountsByWeightReasonAndKind(t *testing.T) {
 	if got := c.Stats().Values; got != 1+30+33 {
 		t.Errorf("%d values counted, want 1 + 3x10 + 10/0.3", got)
 	}
-	if k.packets != 11 || k.lines != 17 {
-		t.Errorf("%d packets with %d lines, want 11 with 17", k.packets, k.lines)
+	if k.packetCount != 11 || k.lineCount != 17 {
+		t.Errorf("%d packets with %d lines, want 11 with 17", k.packetCount, k.lineCount)
 	}
 	if got := fmt.Sprint(k.intake.Refused, k.intake.Ignored); got != "map[bad_value:1] map[counter:2 event:1 gauge:1]" {
 		t.Errorf("bad and ignored lines: %s", got)
@@ -68,7 +68,7 @@ func TestSink_WarnsOnceOfNamesThatCollide(t *testing.T) {
 	f := func(want string, lines ...string) {
 		t.Helper()
 		var log strings.Builder
-		k := &sink{intake: newIntake(func(window.Metric) intake.Target { return discardTarget{} }, 10, slog.New(slog.NewTextHandler(&log, nil)))}
+		k := &lineSink{intake: newIntake(func(window.Metric) intake.Target { return discardTarget{} }, 10, slog.New(slog.NewTextHandler(&log, nil)))}
 		for _, line := range append(lines, lines...) {
 			if strings.Contains(line, ":") {
 				k.addPacket("udp", line, false)
@@ -94,7 +94,7 @@ func TestSink_WarnsOnceOfNamesThatCollide(t *testing.T) {
 
 func TestSink_KeepsStdinApartFromTags(t *testing.T) {
 	var opened []window.Metric
-	k := &sink{intake: newIntake(func(m window.Metric) intake.Target {
+	k := &lineSink{intake: newIntake(func(m window.Metric) intake.Target {
 		opened = append(opened, m)
 		return discardTarget{}
 	}, 10, slog.New(slog.DiscardHandler))}

@@ -29,11 +29,11 @@ const (
 
 // socket is a UDP or Unix datagram socket that receives StatsD lines.
 type socket struct {
-	source string // "udp" or "unix", for log messages
-	addr   string // UDP address or socket path
-	path   string // socket file to remove on close; empty for UDP
-	conn   datagramConn
-	drops  *dropMonitor // nil for a Unix socket, where the sender blocks or gets an error instead
+	kindLabel string // "udp" or "unix", for log messages
+	addr      string // UDP address or socket path
+	path      string // socket file to remove on close; empty for UDP
+	conn      datagramConn
+	drops     *dropMonitor // nil for a Unix socket, where the sender blocks or gets an error instead
 }
 
 type datagramConn interface {
@@ -69,7 +69,7 @@ func listenUDP(ctx context.Context, address string, insecure bool) (*socket, err
 	if !ok {
 		panic("dmt: ListenPacket did not return a *net.UDPConn")
 	}
-	return &socket{source: "udp", addr: udp.LocalAddr().String(), conn: udp}, nil
+	return &socket{kindLabel: "udp", addr: udp.LocalAddr().String(), conn: udp}, nil
 }
 
 // listenUnix opens a Unix datagram socket. It replaces a stale socket file left by a killed agent,
@@ -94,16 +94,16 @@ func listenUnix(path string) (*socket, error) {
 	if err := os.Chmod(path, 0o722); err != nil {
 		return nil, errors.Join(fmt.Errorf("--statsd-socket: %w", err), conn.Close())
 	}
-	return &socket{source: "unix", addr: path, path: path, conn: conn}, nil
+	return &socket{kindLabel: "unix", addr: path, path: path, conn: conn}, nil
 }
 
 // read passes datagrams to the sink until stop is called or a read fails.
-func (s *socket) read(k *sink) error {
+func (s *socket) read(k *lineSink) error {
 	buffer := make([]byte, maxPacket+1) // one extra byte, to detect oversized datagrams
 	for {
 		n, err := s.conn.Read(buffer)
 		if n > 0 {
-			k.addPacket(s.source, string(buffer[:n]), n > maxPacket)
+			k.addPacket(s.kindLabel, string(buffer[:n]), n > maxPacket)
 		}
 		switch {
 		case errors.Is(err, os.ErrDeadlineExceeded):
@@ -117,13 +117,13 @@ func (s *socket) read(k *sink) error {
 // drain reads the datagrams still queued at a UDP socket after drainTimeout, which would otherwise
 // be lost without being counted as dropped. It reads at most one full buffer, since senders may
 // keep sending.
-func (s *socket) drain(k *sink, buffer []byte) error {
+func (s *socket) drain(k *lineSink, buffer []byte) error {
 	if s.drops == nil {
 		return nil
 	}
 	return withFD(s.conn, func(fd uintptr) error {
 		for left := 2 * s.drops.grantedBytes; left > 0; { // Linux holds twice the granted size
-			n, ok, err := readQueued(fd, buffer)
+			n, ok, err := readQueuedDatagram(fd, buffer)
 			if err != nil {
 				return fmt.Errorf("read %s: %w", s.addr, err)
 			}
@@ -131,7 +131,7 @@ func (s *socket) drain(k *sink, buffer []byte) error {
 				break
 			}
 			if n > 0 {
-				k.addPacket(s.source, string(buffer[:n]), false)
+				k.addPacket(s.kindLabel, string(buffer[:n]), false)
 			}
 			left -= int64(max(n, minDatagramCost))
 		}

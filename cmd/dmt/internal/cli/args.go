@@ -77,15 +77,15 @@ func NameFlag(cmd *cobra.Command, err error) error {
 		}
 		refused.Field = name
 	}
-	return withOrigin(cmd, err)
+	return withFlagOrigin(cmd, err)
 }
 
-// withOrigin extends an error about a flag with the environment variable or config line that set
+// withFlagOrigin extends an error about a flag with the environment variable or config line that set
 // the flag, if any.
-func withOrigin(cmd *cobra.Command, err error) error {
+func withFlagOrigin(cmd *cobra.Command, err error) error {
 	name, _, _ := strings.Cut(strings.TrimPrefix(err.Error(), "--"), ":")
 	if f := cmd.Flags().Lookup(name); f != nil && strings.HasPrefix(err.Error(), "--") {
-		if _, place := origin(f); place != "" {
+		if _, place := flagSource(f); place != "" {
 			return fmt.Errorf("%w (set by %s)", err, place)
 		}
 	}
@@ -142,8 +142,8 @@ func (s suggestionError) Error() string {
 	return fmt.Sprintf("%v; did you mean %s?", s.error, strings.Join(s.names, " or "))
 }
 
-// suggest adds up to three names similar to typed to err.
-func suggest(err error, typed string, names []string) error {
+// withSuggestions adds up to three names similar to typed to err.
+func withSuggestions(err error, typed string, names []string) error {
 	// Reuse cobra's fuzzy matching by presenting each name as a command.
 	c := &cobra.Command{SuggestionsMinimumDistance: min(2, len(typed)/3)}
 	one := &cobra.Command{Run: func(*cobra.Command, []string) {}}
@@ -169,5 +169,5 @@ func NoCommand(cmd *cobra.Command, args []string) error {
 	for _, c := range cmd.Commands() {
 		names = append(names, c.Name())
 	}
-	return suggest(err, args[0], names)
+	return withSuggestions(err, args[0], names)
 }

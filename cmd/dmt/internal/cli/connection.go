@@ -16,17 +16,17 @@ import (
 
 // Connection holds the flags for connecting to a cluster.
 type Connection struct {
-	Addrs   []string
-	Timeout time.Duration
-	Secure  Certificates
-	Token   Token
-	reached bool            // a member responded to the last Reach
-	args    func() []string // returns the command's positional arguments
+	Addrs           []string
+	Timeout         time.Duration
+	Secure          Certificates
+	Token           Token
+	memberResponded bool            // a member responded to the last Reach
+	positionalArgs  func() []string // returns the command's positional arguments
 }
 
 // Flags declares --addr, --timeout, and the certificate and token flags.
 func (c *Connection) Flags(cmd *cobra.Command) {
-	c.args = cmd.Flags().Args
+	c.positionalArgs = cmd.Flags().Args
 	cmd.Flags().StringSliceVar(&c.Addrs, "addr", []string{"127.0.0.1:7171"}, "comma-separated `host:port` addresses of members")
 	DurationVar(cmd.Flags(), &c.Timeout, "timeout", AnswerTimeout, "time to wait for the cluster before failing")
 	c.Secure.Flags(cmd)
@@ -93,7 +93,7 @@ func (c *Connection) Reach(ctx context.Context, cl *client.Client) error {
 	ctx, cancel := context.WithTimeout(ctx, min(c.Timeout, AnswerTimeout))
 	defer cancel()
 	err := cl.Reach(ctx)
-	c.reached = err == nil
+	c.memberResponded = err == nil
 	return err
 }
 
@@ -104,8 +104,8 @@ func (c *Connection) Where(err error) error {
 		return err
 	}
 	err = fmt.Errorf("%w; tried %s", err, strings.Join(c.Addrs, ", "))
-	if c.reached {
-		return c.diagnose(err)
+	if c.memberResponded {
+		return c.explainIfLeaderless(err)
 	}
 	return err
 }
@@ -121,8 +121,8 @@ func (e leaderlessError) Unwrap() error { return e.error }
 // diagnoseTimeout limits the status request that diagnoses a failed request.
 const diagnoseTimeout = 3 * time.Second
 
-// diagnose fetches the cluster status. If there is no leader, it wraps err with the reason.
-func (c *Connection) diagnose(err error) error {
+// explainIfLeaderless fetches the cluster status. If there is no leader, it wraps err with the reason.
+func (c *Connection) explainIfLeaderless(err error) error {
 	if errors.As(err, new(Outcome)) {
 		return err // the command has already printed the reason
 	}
@@ -170,10 +170,10 @@ func (c *Connection) suggestMetrics(ctx context.Context, cl *client.Client, err 
 	}
 	slices.Sort(names)
 	names = slices.Compact(names)
-	for _, typed := range c.args() {
+	for _, typed := range c.positionalArgs() {
 		name, _, _ := strings.Cut(typed, "{")
 		if !slices.Contains(names, name) {
-			err = suggest(err, name, names)
+			err = withSuggestions(err, name, names)
 		}
 	}
 	return err

@@ -52,14 +52,14 @@ func commandKind(cmd *cobra.Command, args []string) Doing {
 	return Changes
 }
 
-// flagKind determines how commands other than Runs treat a flag's environment variable.
-type flagKind int
+// flagEnvScope determines how commands other than Runs treat a flag's environment variable.
+type flagEnvScope int
 
 const (
 	// selectionFlag selects the data that a command queries, changes or checks. Its variable may
 	// have been set for an agent or a member, so it is ignored. A Changes command fails instead,
 	// because it might otherwise affect more data than intended.
-	selectionFlag flagKind = iota
+	selectionFlag flagEnvScope = iota
 	// harmlessFlag also has its variable ignored, but omitting it never widens a change, so the
 	// command only warns.
 	harmlessFlag
@@ -68,7 +68,7 @@ const (
 )
 
 // flagKinds classifies the flags of commands other than Runs. Unlisted flags are selection flags.
-var flagKinds = map[string]flagKind{
+var flagKinds = map[string]flagEnvScope{
 	"addr": settingFlag, "ca": settingFlag, "cert": settingFlag, "key": settingFlag, "every": settingFlag, "height": settingFlag, "json": settingFlag, "max-staleness": settingFlag, "save": settingFlag,
 	"output": settingFlag, "read": settingFlag, "timeout": settingFlag, "token-file": settingFlag, "utc": settingFlag, "width": settingFlag,
 
@@ -86,7 +86,7 @@ var overriddenBy = map[string][]string{
 // flagNames is a set of flag names.
 type flagNames map[string]bool
 
-func givenFlags(flags *pflag.FlagSet) flagNames {
+func flagsSetByUser(flags *pflag.FlagSet) flagNames {
 	given := make(flagNames)
 	flags.Visit(func(f *pflag.Flag) { given[f.Name] = true })
 	return given
@@ -102,7 +102,7 @@ func (given flagNames) overrides(flag string) bool {
 // variables. An empty value counts as unset.
 func Complete(cmd *cobra.Command, args []string, stderr io.Writer) error {
 	flags, cmdKind := cmd.Flags(), commandKind(cmd, args)
-	given := givenFlags(flags)
+	given := flagsSetByUser(flags)
 	var errs []error
 	flags.VisitAll(func(f *pflag.Flag) {
 		name, kind := envName(f.Name), flagKinds[f.Name]
@@ -117,7 +117,7 @@ func Complete(cmd *cobra.Command, args []string, stderr io.Writer) error {
 		}
 		switch {
 		case cmdKind == Runs || kind == settingFlag:
-			if err := setFrom(flags, f.Name, text, "environment", name); err != nil {
+			if err := setFlagFrom(flags, f.Name, text, "environment", name); err != nil {
 				errs = append(errs, Usagef("%s: %v", name, err))
 			}
 		case text == f.DefValue:
@@ -139,8 +139,8 @@ func Complete(cmd *cobra.Command, args []string, stderr io.Writer) error {
 		}
 	})
 	if f := flags.Lookup("json"); f != nil && f.Value.String() == "true" {
-		kind, place := origin(f)
-		errs = append(errs, setFrom(flags, "output", "json", kind, place))
+		kind, place := flagSource(f)
+		errs = append(errs, setFlagFrom(flags, "output", "json", kind, place))
 	}
 	return errors.Join(errs...)
 }

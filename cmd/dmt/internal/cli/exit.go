@@ -96,11 +96,11 @@ var denialAdvice = map[string]string{
 }
 
 // Denied reports whether err is an authentication or authorisation failure.
-func Denied(err error) bool { return denialReason(err) != "" }
+func Denied(err error) bool { return authFailureReason(err) != "" }
 
-// denialReason returns the reason of an authentication or authorisation failure, or "" for other
+// authFailureReason returns the reason of an authentication or authorisation failure, or "" for other
 // errors. It also looks inside a client.RefusedError.
-func denialReason(err error) string {
+func authFailureReason(err error) string {
 	d, _ := api.FromError(err)
 	reason := d.GetReason()
 	if refused := (*client.RefusedError)(nil); errors.As(err, &refused) && reason == "" {
@@ -143,8 +143,8 @@ func Report(w io.Writer, err error) {
 		Say(w, "no leader: %s", leaderless.reason)
 	case isAtCapacity(err):
 		Say(w, `"dmt status" shows the alarms, and "dmt members" the free disk space of each member.`)
-	case denialAdvice[denialReason(err)] != "":
-		Say(w, "%s", denialAdvice[denialReason(err)])
+	case denialAdvice[authFailureReason(err)] != "":
+		Say(w, "%s", denialAdvice[authFailureReason(err)])
 	case errors.Is(err, client.ErrUnknownMetric):
 		Say(w, `Run "dmt metrics" to list the metrics.`)
 	case errors.Is(err, client.ErrNoData):

@@ -13,8 +13,8 @@ const outboxBytes = 32 << 20
 // Outbox is an asynchronous writer that buffers up to outboxBytes. It must be closed; Close waits
 // until everything is written.
 type Outbox struct {
-	to     io.Writer
-	writer sync.WaitGroup
+	to         io.Writer
+	writerDone sync.WaitGroup
 
 	mu      sync.Mutex // guards the fields below
 	changed sync.Cond
@@ -27,7 +27,7 @@ type Outbox struct {
 func NewOutbox(to io.Writer) *Outbox {
 	o := &Outbox{to: to}
 	o.changed.L = &o.mu
-	o.writer.Go(o.run)
+	o.writerDone.Go(o.run)
 	return o
 }
 
@@ -55,7 +55,7 @@ func (o *Outbox) Close() error {
 	o.closed = true
 	o.changed.Broadcast()
 	o.mu.Unlock()
-	o.writer.Wait()
+	o.writerDone.Wait()
 	return o.err
 }
 

@@ -18,42 +18,42 @@ type PartWriter struct {
 	To     io.Writer
 	Name   string // JSON key of the list; empty if the caller writes the enclosing JSON
 
-	started  bool  // output has started
-	buffered Table // buffered first rows; see alignmentRows
-	columns  columnWidths
+	outputStarted bool  // output has started
+	bufferedRows  Table // buffered first rows; see alignmentRows
+	columnWidths  columnWidths
 }
 
 // Header sets the header to use if no rows follow. Rows replaces it with its table's header, which
 // may have more columns.
-func (w *PartWriter) Header(header []string) { w.buffered.Header = header }
+func (w *PartWriter) Header(header []string) { w.bufferedRows.Header = header }
 
 // Rows writes more rows of a table.
 func (w *PartWriter) Rows(t Table) error {
 	switch {
-	case w.started && w.Output.Format == "csv":
+	case w.outputStarted && w.Output.Format == "csv":
 		return t.WriteRows(w.To)
-	case w.started:
-		return w.columns.write(w.To, t.textCells()[1:])
+	case w.outputStarted:
+		return w.columnWidths.write(w.To, t.textCells()[1:])
 	}
-	w.buffered.Header, w.buffered.Rows = t.Header, append(w.buffered.Rows, t.Rows...)
-	if w.Output.Format == "csv" || len(w.buffered.Rows) >= alignmentRows {
-		return w.writeBuffered()
+	w.bufferedRows.Header, w.bufferedRows.Rows = t.Header, append(w.bufferedRows.Rows, t.Rows...)
+	if w.Output.Format == "csv" || len(w.bufferedRows.Rows) >= alignmentRows {
+		return w.writeBufferedRows()
 	}
 	return nil
 }
 
-// writeBuffered writes the header and the buffered rows.
-func (w *PartWriter) writeBuffered() error {
-	w.started = true
-	t := w.buffered
-	w.buffered = Table{}
+// writeBufferedRows writes the header and the buffered rows.
+func (w *PartWriter) writeBufferedRows() error {
+	w.outputStarted = true
+	t := w.bufferedRows
+	w.bufferedRows = Table{}
 	switch {
 	case w.Output.Format == "csv":
 		return t.WriteCSV(w.To)
 	case len(t.Rows) == 0:
 		return nil
 	}
-	return w.columns.write(w.To, t.textCells())
+	return w.columnWidths.write(w.To, t.textCells())
 }
 
 // Flush writes any buffered rows, or closes the JSON list.
@@ -61,15 +61,15 @@ func (w *PartWriter) Flush() error {
 	switch {
 	case w.Output.Format == "json":
 		end := "]}\n"
-		if !w.started {
-			end = w.nextPrefix() + end
+		if !w.outputStarted {
+			end = w.nextJSONPrefix() + end
 		}
 		_, err := io.WriteString(w.To, end)
 		return err
-	case w.started:
+	case w.outputStarted:
 		return nil
 	}
-	return w.writeBuffered()
+	return w.writeBufferedRows()
 }
 
 // JSON writes one more element of a list.
@@ -78,20 +78,20 @@ func (w *PartWriter) JSON(m proto.Message) error {
 	if err != nil {
 		return err
 	}
-	_, err = w.To.Write(append([]byte(w.nextPrefix()), b...))
+	_, err = w.To.Write(append([]byte(w.nextJSONPrefix()), b...))
 	return err
 }
 
-// nextPrefix returns the JSON text that precedes the next list element: the list's opening, or a
+// nextJSONPrefix returns the JSON text that precedes the next list element: the list's opening, or a
 // comma.
-func (w *PartWriter) nextPrefix() string {
+func (w *PartWriter) nextJSONPrefix() string {
 	switch {
-	case w.started:
+	case w.outputStarted:
 		return ","
 	case w.Name == "":
-		w.started = true
+		w.outputStarted = true
 		return ""
 	}
-	w.started = true
+	w.outputStarted = true
 	return `{"` + w.Name + `":[`
 }

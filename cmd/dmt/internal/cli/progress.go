@@ -61,9 +61,9 @@ func (b *Bar) Finish() {
 // ProgressLines prints the progress of several tasks to stderr. Each task gets at most one line per
 // progressInterval, and no line if it finishes within the first interval.
 type ProgressLines struct {
-	Streams Streams
-	began   time.Time
-	last    map[string]progressLine
+	Streams       Streams
+	startedAt     time.Time
+	lastLineByKey map[string]progressLine
 }
 
 type progressLine struct {
@@ -77,16 +77,16 @@ const progressInterval = 2 * time.Second
 // Say prints the progress of the named task, unless it is unchanged or was printed too recently.
 func (p *ProgressLines) Say(name, text string) {
 	now := time.Now()
-	if p.last == nil {
-		p.began, p.last = now, make(map[string]progressLine)
+	if p.lastLineByKey == nil {
+		p.startedAt, p.lastLineByKey = now, make(map[string]progressLine)
 	}
-	old, ok := p.last[name]
+	old, ok := p.lastLineByKey[name]
 	if !ok {
-		old.at = p.began
+		old.at = p.startedAt
 	}
 	if text == old.text || now.Sub(old.at) < progressInterval {
 		return
 	}
-	p.last[name] = progressLine{text, now}
+	p.lastLineByKey[name] = progressLine{text, now}
 	Say(p.Streams.Err, "%s: %s", name, text)
 }

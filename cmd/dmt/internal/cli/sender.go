@@ -11,13 +11,13 @@ import (
 // denied values and retries them forever.
 type Sender struct {
 	*client.Client
-	followsFile bool // the token may change while the client runs
-	onDenied    atomic.Pointer[func(error)]
+	reloadsTokenFile bool // the token may change while the client runs
+	onDenied         atomic.Pointer[func(error)]
 }
 
 // NewSender is client.New for a Sender.
 func NewSender(addrs []string, o client.Options) (s *Sender, err error) {
-	s = &Sender{followsFile: o.TokenFile != ""}
+	s = &Sender{reloadsTokenFile: o.TokenFile != ""}
 	o.OnDenied = func(err error) {
 		if f := s.onDenied.Load(); f != nil {
 			(*f)(err)
@@ -37,7 +37,7 @@ func NewSender(addrs []string, o client.Options) (s *Sender, err error) {
 func (s *Sender) UntilDenied(ctx context.Context, waiting func(error)) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	s.onDenied.Store(new(func(err error) {
-		if !s.followsFile || s.Stats().AckedValues == 0 {
+		if !s.reloadsTokenFile || s.Stats().AckedValues == 0 {
 			cancel(err)
 		} else if waiting != nil {
 			waiting(err)

@@ -56,7 +56,7 @@ func (s *Settings) Write(w io.Writer) error {
 		if _, same, err := parseSetting("name = " + value); err != nil || same != value || Cell(value) != value {
 			value = strconv.Quote(value)
 		}
-		kind, place := origin(f)
+		kind, place := flagSource(f)
 		_, _ = fmt.Fprintf(table, "%s = %s\t# %s\n", f.Name, value, strings.TrimSpace(kind+" "+Cell(place))) // Flush returns the error
 	})
 	return table.Flush()
@@ -66,9 +66,9 @@ func (s *Settings) Write(w io.Writer) error {
 // environment or a file.
 const originAnnotation = "origin"
 
-// origin returns the source of a flag's value: "flag", "environment", "file" or "default". place is
+// flagSource returns the source of a flag's value: "flag", "environment", "file" or "default". place is
 // the variable name or the file and line, if any.
-func origin(f *pflag.Flag) (kind, place string) {
+func flagSource(f *pflag.Flag) (kind, place string) {
 	switch from := f.Annotations[originAnnotation]; {
 	case len(from) == 2:
 		return from[0], from[1]
@@ -78,8 +78,8 @@ func origin(f *pflag.Flag) (kind, place string) {
 	return "default", ""
 }
 
-// setFrom sets a flag from the environment or a config file, and records the source.
-func setFrom(flags *pflag.FlagSet, name, text, kind, place string) error {
+// setFlagFrom sets a flag from the environment or a config file, and records the source.
+func setFlagFrom(flags *pflag.FlagSet, name, text, kind, place string) error {
 	if err := flags.Set(name, text); err != nil {
 		return flagErrorCause(err)
 	}
@@ -97,7 +97,7 @@ func applyConfigFile(cmd *cobra.Command) error {
 	if err != nil {
 		return UsageError{Err: fmt.Errorf("--%s: %w", configFlag, err)}
 	}
-	s := settingsFile{cmd: cmd, given: givenFlags(cmd.Flags()), locations: make(map[string]string)}
+	s := settingsFile{cmd: cmd, flagsAlreadySet: flagsSetByUser(cmd.Flags()), locations: make(map[string]string)}
 	var errs []error
 	number := 0
 	for line := range strings.SplitSeq(text, "\n") {
@@ -118,9 +118,9 @@ func applyConfigFile(cmd *cobra.Command) error {
 
 // settingsFile holds the state of parsing a config file.
 type settingsFile struct {
-	cmd       *cobra.Command
-	given     flagNames         // flags that are already set and override the file
-	locations map[string]string // maps each setting read so far to its file and line
+	cmd             *cobra.Command
+	flagsAlreadySet flagNames         // flags that are already set and override the file
+	locations       map[string]string // maps each setting read so far to its file and line
 }
 
 func (s *settingsFile) applyLine(line, place string) error {
@@ -139,10 +139,10 @@ func (s *settingsFile) applyLine(line, place string) error {
 		return fmt.Errorf("%s is already set in %s; write a list on one line, separated by commas", name, first)
 	}
 	s.locations[f.Name] = place
-	if value == "" || s.given.overrides(f.Name) {
+	if value == "" || s.flagsAlreadySet.overrides(f.Name) {
 		return nil
 	}
-	if err := setFrom(s.cmd.Flags(), f.Name, value, "file", place); err != nil {
+	if err := setFlagFrom(s.cmd.Flags(), f.Name, value, "file", place); err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
 	return nil
@@ -155,7 +155,7 @@ func (s *settingsFile) unknownSettingError(name string) error {
 			names = append(names, f.Name)
 		}
 	})
-	return suggest(fmt.Errorf(`%.80q is not a setting of "%s"; see its --help`, name, s.cmd.CommandPath()), name, names)
+	return withSuggestions(fmt.Errorf(`%.80q is not a setting of "%s"; see its --help`, name, s.cmd.CommandPath()), name, names)
 }
 
 // parseSetting parses one line of a config file. It returns an empty name for comments and blank

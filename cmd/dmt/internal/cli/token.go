@@ -18,16 +18,16 @@ const tokenVariable = "DMT_TOKEN"
 
 // Token locates the secret with which a command authenticates to members.
 type Token struct {
-	File  string
-	piped string // cached content of File, if it is a pipe that can be read only once
-	warn  func() // warns once if all users may read File
+	File                string
+	contentFromPipe     string // cached content of File, if it is a pipe that can be read only once
+	warnIfWorldReadable func() // warns once if all users may read File
 }
 
 // Flags declares --token-file.
 func (t *Token) Flags(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&t.File, "token-file", "", "access token `file`; reloaded when it changes (or set "+tokenVariable+" to the token itself)")
 	Must(cmd.MarkFlagFilename("token-file"))
-	t.warn = sync.OnceFunc(func() {
+	t.warnIfWorldReadable = sync.OnceFunc(func() {
 		// In a command with a log, the client logs this warning itself, in the log's format.
 		if cmd.Flags().Lookup("log-format") == nil && tokens.WorldReadable(t.File) {
 			Say(cmd.ErrOrStderr(), "warning: token file %s is readable by all users; outside a container, chmod 600 it", Printable(t.File))
@@ -39,8 +39,8 @@ func (t *Token) Flags(cmd *cobra.Command) {
 func (t *Token) Secret() (string, error) {
 	value := os.Getenv(tokenVariable)
 	switch {
-	case t.piped != "":
-		return t.piped, nil
+	case t.contentFromPipe != "":
+		return t.contentFromPipe, nil
 	case t.File == "" && value == "":
 		return "", nil
 	case t.File == "":
@@ -56,11 +56,11 @@ func (t *Token) Secret() (string, error) {
 	if err != nil {
 		return "", UsageError{Err: fmt.Errorf("--token-file: %w", err)}
 	}
-	if t.warn != nil {
-		t.warn()
+	if t.warnIfWorldReadable != nil {
+		t.warnIfWorldReadable()
 	}
 	if fileops.IsStream(t.File) {
-		t.piped = secret
+		t.contentFromPipe = secret
 	}
 	return secret, nil
 }
@@ -68,7 +68,7 @@ func (t *Token) Secret() (string, error) {
 // configure sets the token in o: as a file that the client reloads if possible, and otherwise as a
 // fixed secret.
 func (t *Token) configure(o *client.Options) (err error) {
-	if o.Token, err = t.Secret(); t.File != "" && t.piped == "" {
+	if o.Token, err = t.Secret(); t.File != "" && t.contentFromPipe == "" {
 		o.Token, o.TokenFile = "", t.File
 	}
 	return err

@@ -18,10 +18,10 @@ import (
 
 // flagValue implements pflag.Value for any type, given parse and format functions.
 type flagValue[T any] struct {
-	p     *T
-	parse func(string) (T, error)
-	text  func(T) string
-	kind  string // type name that the help shows after the flag
+	p        *T
+	parse    func(string) (T, error)
+	format   func(T) string
+	typeName string // type name that the help shows after the flag
 }
 
 func (v *flagValue[T]) Set(s string) (err error) {
@@ -29,9 +29,9 @@ func (v *flagValue[T]) Set(s string) (err error) {
 	return err
 }
 
-func (v *flagValue[T]) String() string { return v.text(*v.p) }
+func (v *flagValue[T]) String() string { return v.format(*v.p) }
 
-func (v *flagValue[T]) Type() string { return v.kind }
+func (v *flagValue[T]) Type() string { return v.typeName }
 
 // DurationVar adds a duration flag that also accepts days and weeks: 90s, 1h30m, 2d, 1w.
 func DurationVar(f *pflag.FlagSet, p *time.Duration, name string, value time.Duration, usage string) {
@@ -87,7 +87,7 @@ const oldNames = "old names"
 // SizeVar adds a flag with a number of bytes, such as 500MiB or 2GB.
 func SizeVar(f *pflag.FlagSet, p *int64, name string, value int64, usage string) {
 	*p = value
-	f.Var(&flagValue[int64]{p, parseSize, exactSize, "size"}, name, usage)
+	f.Var(&flagValue[int64]{p, parseSize, formatSizeExactly, "size"}, name, usage)
 }
 
 // AutoSizeVar adds a flag with a number of bytes, such as 500MiB or 2GB. In *p, 0 selects
@@ -105,7 +105,7 @@ func AutoSizeVar(f *pflag.FlagSet, p *int64, name, usage string) {
 		if n == 0 {
 			return "auto"
 		}
-		return exactSize(max(n, 0))
+		return formatSizeExactly(max(n, 0))
 	}
 	f.Var(&flagValue[int64]{p, parse, text, "size"}, name, usage)
 }
@@ -127,8 +127,8 @@ func parseSize(text string) (int64, error) {
 	return int64(n), nil
 }
 
-// exactSize formats a number of bytes so that parseSize returns the same number.
-func exactSize(n int64) string {
+// formatSizeExactly formats a number of bytes so that parseSize returns the same number.
+func formatSizeExactly(n int64) string {
 	text := Size(n)
 	if back, err := parseSize(text); err != nil || back != n {
 		return strconv.FormatInt(n, 10)

@@ -35,9 +35,9 @@ const (
 )
 
 type options struct {
-	nodes    int
-	duration time.Duration
-	seed     uint64
+	nodeCount int
+	duration  time.Duration
+	seed      uint64
 }
 
 // New returns the "dmt demo" command.
@@ -59,15 +59,15 @@ exact median was inside its interval. Otherwise the exit code is 1.`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return run(cmd.Context(), s, a) },
 	}
 	f := cmd.Flags()
-	f.IntVar(&a.nodes, "nodes", 1000, "`number` of nodes")
+	f.IntVar(&a.nodeCount, "nodes", 1000, "`number` of nodes")
 	cli.DurationVar(f, &a.duration, "duration", 30*time.Second, "how long the nodes stream")
 	f.Uint64Var(&a.seed, "seed", 0, "`seed` of the simulation (default: random, and printed)")
 	return cmd
 }
 
 func run(ctx context.Context, s cli.Streams, a *options) (err error) {
-	if a.nodes < 1 || a.nodes > 100_000 {
-		return cli.Usagef("--nodes: %d is not in 1..100000", a.nodes)
+	if a.nodeCount < 1 || a.nodeCount > 100_000 {
+		return cli.Usagef("--nodes: %d is not in 1..100000", a.nodeCount)
 	}
 	if a.duration < time.Second || a.duration > time.Hour {
 		return cli.Usagef("--duration: %v is not between 1s and 1h", a.duration)
@@ -85,13 +85,13 @@ func run(ctx context.Context, s cli.Streams, a *options) (err error) {
 	if err := d.start(ctx); err != nil {
 		return err
 	}
-	if err := d.stream(ctx); err != nil {
+	if err := d.runSimulation(ctx); err != nil {
 		if ctx.Err() != nil {
 			return cli.Failuref("interrupted: no verdict")
 		}
 		return err
 	}
-	return d.verdict(ctx)
+	return d.checkFinalState(ctx)
 }
 
 // demo holds the running cluster, the simulated nodes, and the comparison results so far.
@@ -101,15 +101,15 @@ type demo struct {
 	screen *screen
 	fleet  *fleet
 
-	servers []*server.Server
-	addrs   []string
-	client  *client.Client
-	began   time.Time
+	servers   []*server.Server
+	addrs     []string
+	client    *client.Client
+	startedAt time.Time
 
-	comparisons int // number of results compared with the exact median
-	outside     int // number of comparisons whose exact median was outside the interval
-	worstError  float64
-	failover    time.Duration
+	comparisonCount      int // number of results compared with the exact median
+	outsideIntervalCount int // number of comparisons whose exact median was outside the interval
+	maxRelativeError     float64
+	failoverDuration     time.Duration
 }
 
 // start brings up the members and the client, with one recorder per node.
@@ -137,9 +137,9 @@ func (d *demo) start(ctx context.Context) error {
 	if d.client, err = client.New(d.addrs, client.Options{Logger: cli.Discard}); err != nil {
 		return err
 	}
-	d.fleet.attach(d.client)
+	d.fleet.createRecorders(d.client)
 	d.screen.printf("%d members on %s; %s nodes; seed %d\nOpen page: http://%s/metric?metric=%s\n\n", len(d.servers), d.addrs[0],
-		cli.Grouped(uint64(d.args.nodes)), d.args.seed, d.addrs[0], metric)
+		cli.Grouped(uint64(d.args.nodeCount)), d.args.seed, d.addrs[0], metric)
 	return nil
 }
 
@@ -159,26 +159,26 @@ func (d *demo) stop() error {
 	return errors.Join(err, member.Shutdown(d.servers))
 }
 
-// stream runs the simulation in real time. It pauses the nodes for each comparison, so that the
+// runSimulation runs the simulation in real time. It pauses the nodes for each comparison, so that the
 // query and the exact median cover the same values.
-func (d *demo) stream(ctx context.Context) error {
+func (d *demo) runSimulation(ctx context.Context) error {
 	const tick = 50 * time.Millisecond
 	every := max(time.Second, d.args.duration/10)
 	ticks := time.NewTicker(tick)
 	defer ticks.Stop()
-	d.began = time.Now()
-	compared := d.began
+	d.startedAt = time.Now()
+	compared := d.startedAt
 	killed, revived := -1, false
-	d.screen.header()
+	d.screen.printHeader()
 	for {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-ticks.C:
 		}
-		elapsed := time.Since(d.began)
+		elapsed := time.Since(d.startedAt)
 		d.fleet.advance(min(elapsed, d.args.duration))
-		d.screen.progress(elapsed, d.fleet.count())
+		d.screen.drawProgress(elapsed, d.fleet.count())
 		var err error
 		switch {
 		case killed < 0 && elapsed >= d.args.duration/2:
@@ -191,7 +191,7 @@ func (d *demo) stream(ctx context.Context) error {
 		}
 		// On a slow machine the duration may end before the failover does.
 		if done := revived && elapsed >= d.args.duration; done || time.Since(compared) >= every {
-			if err := d.compare(ctx); err != nil {
+			if err := d.compareWithExactMedian(ctx); err != nil {
 				return err
 			}
 			if done {
@@ -202,8 +202,8 @@ func (d *demo) stream(ctx context.Context) error {
 	}
 }
 
-// compare queries the overall median and prints it next to the exact one.
-func (d *demo) compare(ctx context.Context) error {
+// compareWithExactMedian queries the overall median and prints it next to the exact one.
+func (d *demo) compareWithExactMedian(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	if err := d.client.Flush(ctx); err != nil {
@@ -223,13 +223,13 @@ func (d *demo) compare(ctx context.Context) error {
 	}
 	exact := d.fleet.median()
 	inside := e.Lower.Cmp(exact) <= 0 && exact.Cmp(e.Upper) <= 0 && answer.Count() == d.fleet.count()
-	d.comparisons++
+	d.comparisonCount++
 	if !inside {
-		d.outside++
+		d.outsideIntervalCount++
 	}
-	d.worstError = max(d.worstError, relativeError(e.Float64(), exact.Float64()))
+	d.maxRelativeError = max(d.maxRelativeError, relativeError(e.Float64(), exact.Float64()))
 	stats := d.client.Stats()
-	d.screen.row(time.Since(d.began), answer.Count(), e, exact, inside, stats.BytesSent/buckets, stats.RawBytes/buckets)
+	d.screen.row(time.Since(d.startedAt), answer.Count(), e, exact, inside, stats.BytesSent/buckets, stats.RawBytes/buckets)
 	return nil
 }
 
@@ -269,8 +269,8 @@ func (d *demo) killLeader(ctx context.Context) (int, error) {
 	if err := <-flushed; err != nil {
 		return leader, fmt.Errorf("flush after killing the leader: %w", err)
 	}
-	d.failover = time.Since(at)
-	d.screen.printf("  -- killed the leader, %s, with batches in flight; all acknowledged %.1f s later\n", member.Name(leader), d.failover.Seconds())
+	d.failoverDuration = time.Since(at)
+	d.screen.printf("  -- killed the leader, %s, with batches in flight; all acknowledged %.1f s later\n", member.Name(leader), d.failoverDuration.Seconds())
 	return leader, nil
 }
 
@@ -292,12 +292,12 @@ func (d *demo) restartMember(ctx context.Context, i int) error {
 	return nil
 }
 
-// verdict checks that every member has the full count in a linearizable read and that all intervals
+// checkFinalState checks that every member has the full count in a linearizable read and that all intervals
 // were correct, and prints the outcome.
-func (d *demo) verdict(ctx context.Context) error {
+func (d *demo) checkFinalState(ctx context.Context) error {
 	var wrong []error
 	for i, srv := range d.servers {
-		n, err := countAt(ctx, srv.Addr())
+		n, err := valueCountOnMember(ctx, srv.Addr())
 		switch {
 		case err != nil:
 			wrong = append(wrong, fmt.Errorf("%s: %w", member.Name(i), err))
@@ -305,8 +305,8 @@ func (d *demo) verdict(ctx context.Context) error {
 			wrong = append(wrong, fmt.Errorf("%s has %d values, want %d", member.Name(i), n, d.fleet.count()))
 		}
 	}
-	if d.outside > 0 {
-		wrong = append(wrong, fmt.Errorf("%d of %d exact medians were outside their interval", d.outside, d.comparisons))
+	if d.outsideIntervalCount > 0 {
+		wrong = append(wrong, fmt.Errorf("%d of %d exact medians were outside their interval", d.outsideIntervalCount, d.comparisonCount))
 	}
 	buckets, err := d.countNodeBuckets(ctx)
 	if err != nil {
@@ -321,8 +321,8 @@ func (d *demo) verdict(ctx context.Context) error {
 	return nil
 }
 
-// countAt returns the number of values stored on the member at addr.
-func countAt(ctx context.Context, addr string) (n uint64, err error) {
+// valueCountOnMember returns the number of values stored on the member at addr.
+func valueCountOnMember(ctx context.Context, addr string) (n uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	c, err := client.New([]string{addr}, client.Options{Logger: cli.Discard})
@@ -336,8 +336,8 @@ func countAt(ctx context.Context, addr string) (n uint64, err error) {
 
 func (d *demo) printSummary(buckets uint64) {
 	s := d.client.Stats()
-	d.screen.printf("\n%s values of %s nodes, counted once on each of %d members\n", cli.Grouped(s.Values), cli.Grouped(uint64(d.args.nodes)), len(d.addrs))
-	d.screen.printf("%d medians compared, %d inside their interval; the worst estimate was off by %.3f %%\n", d.comparisons, d.comparisons-d.outside, 100*d.worstError)
+	d.screen.printf("\n%s values of %s nodes, counted once on each of %d members\n", cli.Grouped(s.Values), cli.Grouped(uint64(d.args.nodeCount)), len(d.addrs))
+	d.screen.printf("%d medians compared, %d inside their interval; the worst estimate was off by %.3f %%\n", d.comparisonCount, d.comparisonCount-d.outsideIntervalCount, 100*d.maxRelativeError)
 	d.screen.printf("sent %s in %s sketches, raw values would be %s: %d against %d bytes per node and bucket\n",
 		cli.Size(int64(s.BytesSent)), cli.Grouped(s.Sketches), cli.Size(int64(s.RawBytes)), s.BytesSent/buckets, s.RawBytes/buckets)
 }

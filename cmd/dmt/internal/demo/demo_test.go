@@ -13,7 +13,7 @@ import (
 
 func startDemo(t *testing.T, duration time.Duration) *demo {
 	t.Helper()
-	a := &options{nodes: 200, duration: duration, seed: 1}
+	a := &options{nodeCount: 200, duration: duration, seed: 1}
 	d := &demo{args: a, dir: t.TempDir(), screen: newScreen(cli.Streams{Out: io.Discard, Err: io.Discard}), fleet: newFleet(a)}
 	t.Cleanup(func() {
 		if err := d.stop(); err != nil {
@@ -29,11 +29,11 @@ func startDemo(t *testing.T, duration time.Duration) *demo {
 func TestStream_RestartsTheLeaderAfterTheDuration(t *testing.T) {
 	t.Parallel()
 	d := startDemo(t, 40*time.Millisecond) // the duration ends before the first tick
-	if err := d.stream(t.Context()); err != nil {
+	if err := d.runSimulation(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if err := d.verdict(t.Context()); err != nil || d.failover == 0 {
-		t.Errorf("verdict: %v, failover in %v; want success after a failover", err, d.failover)
+	if err := d.checkFinalState(t.Context()); err != nil || d.failoverDuration == 0 {
+		t.Errorf("verdict: %v, failover in %v; want success after a failover", err, d.failoverDuration)
 	}
 }
 
@@ -55,7 +55,7 @@ func TestRestartMember_MovesIfThePortIsTaken(t *testing.T) {
 	if err := d.restartMember(t.Context(), 0); err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(d.compare(t.Context()), d.verdict(t.Context())); err != nil {
+	if err := errors.Join(d.compareWithExactMedian(t.Context()), d.checkFinalState(t.Context())); err != nil {
 		t.Error(err)
 	}
 }

@@ -18,43 +18,43 @@ type fleet struct {
 	random *rand.Rand
 	nodes  []simulatedNode
 
-	elapsed  time.Duration // simulated time so far
-	sorted   []int64       // all values up to the last call to median, sorted
-	unsorted []int64       // values added since the last call to median
+	elapsed        time.Duration // simulated time so far
+	sortedValues   []int64       // all values up to the last call to median, sorted
+	unsortedValues []int64       // values added since the last call to median
 }
 
 type simulatedNode struct {
-	handle *client.Handle
-	rate   float64 // values per second
-	center float64
-	spread float64
-	carry  float64 // fraction of a value carried over to the next step
+	handle               *client.Handle
+	valuesPerSecond      float64 // values per second
+	center               float64
+	spread               float64
+	fractionalValueCarry float64 // fraction of a value carried over to the next step
 }
 
 // newFleet creates nodes with random rates and distributions. The average rate is 100 values per
 // second, or less if the raw values would exceed maxValues.
 func newFleet(a *options) *fleet {
-	f := &fleet{random: rand.New(rand.NewPCG(a.seed, 1)), nodes: make([]simulatedNode, a.nodes)}
+	f := &fleet{random: rand.New(rand.NewPCG(a.seed, 1)), nodes: make([]simulatedNode, a.nodeCount)}
 	var sum float64
 	for i := range f.nodes {
 		n := &f.nodes[i]
-		n.rate = math.Exp(f.random.NormFloat64() * 1.2)
+		n.valuesPerSecond = math.Exp(f.random.NormFloat64() * 1.2)
 		n.center = math.Exp(8 + f.random.NormFloat64()*1.5)
 		n.spread = n.center * (0.05 + 0.3*f.random.Float64())
 		if f.random.Float64() < 0.3 {
 			n.center = -n.center
 		}
-		sum += n.rate
+		sum += n.valuesPerSecond
 	}
-	total := min(100*float64(a.nodes), maxValues/a.duration.Seconds())
+	total := min(100*float64(a.nodeCount), maxValues/a.duration.Seconds())
 	for i := range f.nodes {
-		f.nodes[i].rate *= total / sum
+		f.nodes[i].valuesPerSecond *= total / sum
 	}
 	return f
 }
 
-// attach creates a recorder on c for every node.
-func (f *fleet) attach(c *client.Client) {
+// createRecorders creates a recorder on c for every node.
+func (f *fleet) createRecorders(c *client.Client) {
 	for i := range f.nodes {
 		f.nodes[i].handle = c.Recorder(fmt.Sprintf("node-%04d", i), client.RecorderOptions{}).Metric(metric)
 	}
@@ -67,28 +67,28 @@ func (f *fleet) advance(now time.Duration) {
 	drift := 1 + 0.2*math.Sin(now.Seconds()/5)
 	for i := range f.nodes {
 		n := &f.nodes[i]
-		for n.carry += n.rate * seconds; n.carry >= 1; n.carry-- {
+		for n.fractionalValueCarry += n.valuesPerSecond * seconds; n.fractionalValueCarry >= 1; n.fractionalValueCarry-- {
 			v := int64(n.center*drift + n.spread*f.random.NormFloat64())
 			n.handle.AddInt(v)
-			f.unsorted = append(f.unsorted, v)
+			f.unsortedValues = append(f.unsortedValues, v)
 		}
 	}
 }
 
-func (f *fleet) count() uint64 { return uint64(len(f.sorted) + len(f.unsorted)) }
+func (f *fleet) count() uint64 { return uint64(len(f.sortedValues) + len(f.unsortedValues)) }
 
 // median returns the exact median so far. For an even count, it is the mean of the two middle
 // values.
 func (f *fleet) median() sketch.Number {
-	slices.Sort(f.unsorted)
-	f.sorted = mergeSorted(f.sorted, f.unsorted)
-	f.unsorted = f.unsorted[:0]
-	n := len(f.sorted)
+	slices.Sort(f.unsortedValues)
+	f.sortedValues = mergeSorted(f.sortedValues, f.unsortedValues)
+	f.unsortedValues = f.unsortedValues[:0]
+	n := len(f.sortedValues)
 	if n == 0 {
 		return sketch.Int(0)
 	}
 	// The values are far below 2^52, so this is exact.
-	m, err := sketch.Float((float64(f.sorted[(n-1)/2]) + float64(f.sorted[n/2])) / 2)
+	m, err := sketch.Float((float64(f.sortedValues[(n-1)/2]) + float64(f.sortedValues[n/2])) / 2)
 	cli.Must(err)
 	return m
 }

@@ -11,33 +11,33 @@ import (
 
 // screen prints the demo's output. On a terminal it also keeps a progress line at the bottom.
 type screen struct {
-	w        io.Writer
-	terminal bool
-	drawn    time.Time // time of the last redraw of the progress line
+	w           io.Writer
+	isTerminal  bool
+	lastDrawnAt time.Time // time of the last redraw of the progress line
 }
 
-func newScreen(s cli.Streams) *screen { return &screen{w: s.Out, terminal: s.OutTerminal} }
+func newScreen(s cli.Streams) *screen { return &screen{w: s.Out, isTerminal: s.OutTerminal} }
 
 // printf prints over the progress line. Write errors are ignored, because the exit code also
 // carries the verdict.
 func (s *screen) printf(format string, args ...any) {
-	if s.terminal {
+	if s.isTerminal {
 		_, _ = io.WriteString(s.w, "\r\x1b[K")
 	}
 	_, _ = fmt.Fprintf(s.w, format, args...)
 }
 
-// progress redraws the progress line, at most ten times a second.
-func (s *screen) progress(elapsed time.Duration, values uint64) {
-	if !s.terminal || time.Since(s.drawn) < 100*time.Millisecond {
+// drawProgress redraws the progress line, at most ten times a second.
+func (s *screen) drawProgress(elapsed time.Duration, values uint64) {
+	if !s.isTerminal || time.Since(s.lastDrawnAt) < 100*time.Millisecond {
 		return
 	}
-	s.drawn = time.Now()
+	s.lastDrawnAt = time.Now()
 	// write errors are ignored, as in printf
 	_, _ = fmt.Fprintf(s.w, "\r\x1b[K%6.1f s  %12s  streaming", elapsed.Seconds(), cli.Grouped(values))
 }
 
-func (s *screen) header() {
+func (s *screen) printHeader() {
 	s.printf("%8s  %12s  %10s  %-21s  %10s  %-6s  %s\n", "TIME", "VALUES", "MEDIAN", "CERTIFIED INTERVAL", "EXACT", "INSIDE", "BYTES PER NODE AND BUCKET")
 }
 

@@ -40,16 +40,16 @@ func BoundGarbage(ctx context.Context) {
 		if sample[0].Value.Kind() != metrics.KindUint64 {
 			return // this Go version does not export the metric
 		}
-		if percent := garbagePercent(sample[0].Value.Uint64()); percent != current {
+		if percent := gcPercentForHeap(sample[0].Value.Uint64()); percent != current {
 			debug.SetGCPercent(percent)
 			current = percent
 		}
 	}
 }
 
-// garbagePercent returns the GOGC value for a live heap of the given size in bytes. It moves in
+// gcPercentForHeap returns the GOGC value for a live heap of the given size in bytes. It moves in
 // steps of five, because each change briefly stops the world.
-func garbagePercent(live uint64) int {
+func gcPercentForHeap(live uint64) int {
 	if live <= garbageBytes {
 		return 100
 	}

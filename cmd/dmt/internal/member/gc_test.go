@@ -5,7 +5,7 @@ import "testing"
 func TestGarbagePercent_ShrinksWithTheHeap(t *testing.T) {
 	f := func(liveMiB uint64, want int) {
 		t.Helper()
-		if got := garbagePercent(liveMiB << 20); got != want {
+		if got := gcPercentForHeap(liveMiB << 20); got != want {
 			t.Errorf("%d MiB in use: GOGC %d, want %d", liveMiB, got, want)
 		}
 	}

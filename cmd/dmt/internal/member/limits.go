@@ -10,17 +10,17 @@ import (
 
 // LimitFlags holds the flags for a cluster's cardinality limits.
 type LimitFlags struct {
-	producers, metrics, nodes, series, streams int64
+	maxProducers, maxMetrics, maxNodes, maxSeries, maxStreams int64
 }
 
 // Flags declares --max-producers, --max-metrics, --max-nodes, --max-series and --max-streams.
 func (l *LimitFlags) Flags(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.Int64Var(&l.producers, "max-producers", validate.DefaultMaxProducers, "maximum number of `producers`, each remembered for a week; 0 is no limit")
-	f.Int64Var(&l.metrics, "max-metrics", validate.DefaultMaxMetrics, "maximum number of `metrics` live in the last hour, counting each label set; 0 is no limit")
-	f.Int64Var(&l.nodes, "max-nodes", validate.DefaultMaxNodes, "maximum number of `nodes` live in the last hour; 0 is no limit")
-	f.Int64Var(&l.series, "max-series", validate.DefaultMaxSeries, "maximum number of `series` (metric and node pairs) live in the last hour; 0 is no limit")
-	f.Int64Var(&l.streams, "max-streams", validate.DefaultMaxStreams, "maximum number of OTLP and remote write `streams`; streams that ended or were idle for an hour are evicted, oldest first; 0 is no limit")
+	f.Int64Var(&l.maxProducers, "max-producers", validate.DefaultMaxProducers, "maximum number of `producers`, each remembered for a week; 0 is no limit")
+	f.Int64Var(&l.maxMetrics, "max-metrics", validate.DefaultMaxMetrics, "maximum number of `metrics` live in the last hour, counting each label set; 0 is no limit")
+	f.Int64Var(&l.maxNodes, "max-nodes", validate.DefaultMaxNodes, "maximum number of `nodes` live in the last hour; 0 is no limit")
+	f.Int64Var(&l.maxSeries, "max-series", validate.DefaultMaxSeries, "maximum number of `series` (metric and node pairs) live in the last hour; 0 is no limit")
+	f.Int64Var(&l.maxStreams, "max-streams", validate.DefaultMaxStreams, "maximum number of OTLP and remote write `streams`; streams that ended or were idle for an hour are evicted, oldest first; 0 is no limit")
 }
 
 // Limits returns the limits, or an error if one is negative.
@@ -31,8 +31,8 @@ func (l *LimitFlags) Limits() (server.Limits, error) {
 		from int64
 		to   *int64
 	}{
-		{"max-producers", l.producers, &o.Producers}, {"max-metrics", l.metrics, &o.Metrics},
-		{"max-nodes", l.nodes, &o.Nodes}, {"max-series", l.series, &o.Series}, {"max-streams", l.streams, &o.Streams},
+		{"max-producers", l.maxProducers, &o.Producers}, {"max-metrics", l.maxMetrics, &o.Metrics},
+		{"max-nodes", l.maxNodes, &o.Nodes}, {"max-series", l.maxSeries, &o.Series}, {"max-streams", l.maxStreams, &o.Streams},
 	} {
 		switch {
 		case limit.from < 0:

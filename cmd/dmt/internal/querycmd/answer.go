@@ -19,7 +19,7 @@ import (
 // nodes and mixed units.
 func Note(to io.Writer, o *cli.Output, answer window.Answer) {
 	o.NoteZone(to, answer)
-	for _, note := range []string{missingNote(o, answer), quarantineNote(o, answer.Quarantines)} {
+	for _, note := range []string{missingNodesNote(o, answer), quarantineNote(o, answer.Quarantines)} {
 		if note != "" {
 			cli.Say(to, "%s", note)
 		}
@@ -56,11 +56,11 @@ func Table(o *cli.Output, answer window.Answer) cli.Table {
 			line := append(slices.Clone(head), strconv.FormatFloat(e.Q, 'g', -1, 64))
 			line = append(append(line, o.Estimate(e.Estimate)...), Bound(o, e))
 			if r.Votes != nil {
-				line = append(line, voteCells(o, r.Votes, i)...)
+				line = append(line, weightingCells(o, r.Votes, i)...)
 			}
 			t.Add(line...)
 		}
-		addShape(&t, o, r, head)
+		addCountAndStatRows(&t, o, r, head)
 	}
 	return t
 }
@@ -105,9 +105,9 @@ func WarnUnits(to io.Writer, answer window.Answer) {
 // lists more.
 const maxMissingNames = 3
 
-// missingNote returns a one-line note about nodes that stopped reporting, and their possible effect
+// missingNodesNote returns a one-line note about nodes that stopped reporting, and their possible effect
 // on the median. It is empty if no node is missing, and for JSON output, which has fields for this.
-func missingNote(o *cli.Output, answer window.Answer) string {
+func missingNodesNote(o *cli.Output, answer window.Answer) string {
 	c := answer.Completeness
 	if c == nil || c.Missing == 0 || o.Format == "json" {
 		return ""

@@ -12,19 +12,19 @@ import (
 // CoarseNotes collects notes about results with wide intervals or inexact extremes, as imported
 // histograms produce. The zero value is ready to use.
 type CoarseNotes struct {
-	widths display.Widths
-	bounds bool // at least one min or max is a bound, not an exact value
+	widths             display.Widths
+	hasInexactExtremes bool // at least one min or max is a bound, not an exact value
 }
 
 // Add includes results in the notes.
 func (n *CoarseNotes) Add(results []window.Result) {
 	n.widths.AddResults(results)
-	n.bounds = n.bounds || slices.ContainsFunc(results, func(r window.Result) bool { return r.Extremes != nil })
+	n.hasInexactExtremes = n.hasInexactExtremes || slices.ContainsFunc(results, func(r window.Result) bool { return r.Extremes != nil })
 }
 
 // Write prints the notes, if there are any. It omits those that the output format already conveys.
 func (n *CoarseNotes) Write(to io.Writer, o *cli.Output) {
-	if n.bounds && o.Format == "csv" {
+	if n.hasInexactExtremes && o.Format == "csv" {
 		cli.Say(to, "min and max are only bounds in some or all rows; --json shows which")
 	}
 	Explain(to, o, &n.widths)

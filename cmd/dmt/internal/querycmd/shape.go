@@ -25,9 +25,9 @@ func ShapeFlags(cmd *cobra.Command, r *dmtv1.QueryRequest) {
 	cli.Must(cmd.RegisterFlagCompletionFunc("stat", cobra.FixedCompletions(words, cobra.ShellCompDirectiveNoFileComp)))
 }
 
-// addShape adds a row for each requested count and statistic of r. Every row starts with the cells
+// addCountAndStatRows adds a row for each requested count and statistic of r. Every row starts with the cells
 // in head.
-func addShape(t *cli.Table, o *cli.Output, r window.Result, head []string) {
+func addCountAndStatRows(t *cli.Table, o *cli.Output, r window.Result, head []string) {
 	line := func(cells ...string) { t.Add(append(slices.Clone(head), cells...)...) }
 	for _, c := range r.Counts {
 		line(RangeName(c.Range), strconv.FormatUint(c.Value, 10), strconv.FormatUint(c.Lower, 10), strconv.FormatUint(c.Upper, 10), formatShare(o, c.Ranks, r.Count))

@@ -30,7 +30,7 @@ func (w *StreamWriter) WriteAll(parts func(func(window.Answer, error) bool)) (he
 			return head, err
 		case !started:
 			started, head = true, part
-			err = w.writeHead(head)
+			err = w.writeHeader(head)
 		default:
 			w.Coarse.Add(part.Results)
 			err = w.writeResults(part)
@@ -42,7 +42,7 @@ func (w *StreamWriter) WriteAll(parts func(func(window.Answer, error) bool)) (he
 	return head, w.writeEnd()
 }
 
-func (w *StreamWriter) writeHead(a window.Answer) error {
+func (w *StreamWriter) writeHeader(a window.Answer) error {
 	if w.Output.Format != "json" {
 		w.Header(Table(w.Output, a).Header)
 		return nil
