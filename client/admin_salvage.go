@@ -139,7 +139,7 @@ func (c *Client) HandInStreams(ctx context.Context, clusterID string, streams []
 		return nil, time.Time{}, err
 	}
 	if len(r.GetStreams()) != len(streams) {
-		return nil, time.Time{}, errors.New("dmt: the response does not have one result per salvaged stream")
+		return nil, time.Time{}, errors.New("dmt: the salvage response does not have one result per submitted stream")
 	}
 	memories = make([]StreamMemory, len(streams))
 	for i, m := range r.GetStreams() {

@@ -77,5 +77,5 @@ func truncatedStreamError(ctx context.Context, after string, err error) error {
 	case connect.IsWireError(err) && isMemberSpecificError(err): // for example a corrupt record, which the error identifies
 		return toPublicError(err)
 	}
-	return fmt.Errorf("%w: the response was cut short after %s: %w", ErrUnavailable, after, err)
+	return fmt.Errorf("%w: the response stream ended early, after %s: %w", ErrUnavailable, after, err)
 }

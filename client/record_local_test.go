@@ -99,7 +99,7 @@ func TestLocal_ReportsUseAfterCloseAndMissingClose(t *testing.T) {
 			t.Errorf("Err after Close of the Local = %v, %d dropped; want 3", err, c.Stats().Dropped)
 		}
 		err := rec.Close(t.Context())
-		if err == nil || !strings.Contains(err.Error(), "1 Locals were not closed") {
+		if err == nil || !strings.Contains(err.Error(), "1 Local buffers were not closed") {
 			t.Errorf("Close with an open Local = %v", err)
 		}
 		open.Close() // the recorder is closed, so the buffered value is reported as lost

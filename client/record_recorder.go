@@ -269,7 +269,7 @@ func (r *Recorder) drainTimestamped(emit sketchConsumer) {
 // Local can tell how many values it buffers.
 func (r *Recorder) unclosedLocalsError() error {
 	if n := r.localCount.Load(); n > 0 {
-		return fmt.Errorf("client: node %q: %d Locals were not closed, each may still buffer up to %d values", r.node, n, localBufferLen)
+		return fmt.Errorf("client: node %q: %d Local buffers were not closed, and each may still hold up to %d unsent values", r.node, n, localBufferLen)
 	}
 	return nil
 }

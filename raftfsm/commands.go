@@ -75,7 +75,7 @@ func (n *Node) SetClock(ctx context.Context, toMs int64) error {
 	at := func(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
 	switch off := time.Duration(toMs-c.QuorumMs) * time.Millisecond; {
 	case !c.Known:
-		return fmt.Errorf("%w has received the clocks of a quorum yet", ErrNoLeader)
+		return fmt.Errorf("%w: the clocks of a quorum have not been received yet", ErrNoLeader)
 	case off.Abs() > maxClockSet:
 		return clockErrorf("%s is more than %v from the members' clocks, whose median is %s: correct the members' clocks first", at(toMs), maxClockSet, at(c.QuorumMs))
 	}
@@ -92,7 +92,7 @@ func (n *Node) SetClock(ctx context.Context, toMs int64) error {
 		return err
 	}
 	if now := n.db.ClockMs(); now-toMs > maxClockSet.Milliseconds() {
-		return fmt.Errorf("%w: an entry of another leader has moved the log clock to %s again; repeat the command", ErrNoLeader, at(now))
+		return fmt.Errorf("%w: another leader advanced the log clock to %s after it was set back; repeat the command", ErrNoLeader, at(now))
 	}
 	return nil
 }

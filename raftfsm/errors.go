@@ -30,7 +30,7 @@ var (
 	// ErrClockSkew means that the leader's wall clock is more than a minute off the median, so it
 	// rejects writes and transfers leadership. It wraps ErrNoLeader: nothing was written, and a
 	// retry may succeed.
-	ErrClockSkew = fmt.Errorf("%w with a correct clock", ErrNoLeader)
+	ErrClockSkew = fmt.Errorf("%w: the elected leader's clock is too far from the other members'", ErrNoLeader)
 
 	// ErrRemoved means that the member was removed from the cluster. It can join again only with an
 	// empty data directory.
@@ -45,7 +45,7 @@ var (
 
 	// ErrTooStale means that the member lags by more than the query allows. Another member may be
 	// able to serve it.
-	ErrTooStale = errors.New("raftfsm: member is further behind than the query allows")
+	ErrTooStale = errors.New("raftfsm: member lags by more than the query's maximum staleness")
 
 	// ErrAlreadyFormed means that a bootstrap was attempted in a directory that already belongs to
 	// a cluster.

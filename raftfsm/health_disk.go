@@ -217,8 +217,8 @@ func (n *Node) checkDiskLatency(servers []raft.Server) {
 const stallAfter = 2 * time.Second
 
 var (
-	errStalled = errors.New("raftfsm: the disk of the log is stalled")
-	errDeposed = errors.New("raftfsm: request not sent: it has entries of a later term than the leader's")
+	errStalled = errors.New("raftfsm: writes to the Raft log are stalled on disk")
+	errDeposed = errors.New("raftfsm: AppendEntries request not sent: its entries have a later term than the request")
 )
 
 // beginAppend records the start of an append and returns a function that records its end. Raft

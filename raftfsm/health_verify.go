@@ -32,7 +32,7 @@ func (id VerificationID) String() string { return hex.EncodeToString(id[:]) }
 func ParseVerificationID(s string) (id VerificationID, err error) {
 	b, err := hex.DecodeString(s)
 	if err != nil || len(b) != len(id) {
-		return id, fmt.Errorf("verification %q: want %d hex digits", s, 2*len(id))
+		return id, fmt.Errorf("invalid verification id %q: want %d hex digits", s, 2*len(id))
 	}
 	return VerificationID(b), nil
 }
@@ -97,7 +97,7 @@ type Verification struct {
 
 // ErrUnknownVerification means that no reachable member has a result for the ID: the ID is wrong, a
 // later verification has replaced it, or all members have restarted.
-var ErrUnknownVerification = errors.New("raftfsm: no member knows this verification")
+var ErrUnknownVerification = errors.New("raftfsm: no member has a verification with this id")
 
 // verificationTracker holds the latest local verification and the faults found on all members.
 type verificationTracker struct {
@@ -136,7 +136,7 @@ func (n *Node) Verify(ctx context.Context) (VerificationID, uint64, error) {
 	}
 	got, found, ok := n.verifications.latestResult()
 	if !ok || got != id {
-		return id, 0, fmt.Errorf("%w: a later verification has replaced it", ErrUnknownVerification)
+		return id, 0, fmt.Errorf("%w: a later verification has replaced the requested one", ErrUnknownVerification)
 	}
 	return id, found.Index, nil
 }
@@ -156,7 +156,7 @@ func (n *Node) beginVerification(id VerificationID, index uint64) {
 	pin, err := n.db.Pin(ctx)
 	if err == nil && pin.Index() != index {
 		pin.Close()
-		err = fmt.Errorf("raftfsm: cannot pin the verified index: the state is at %d", pin.Index())
+		err = fmt.Errorf("raftfsm: cannot open a snapshot at the index to verify: the state is at index %d", pin.Index())
 	}
 	if err != nil {
 		n.verifications.update(v, markVerificationFailed(err))
@@ -295,7 +295,7 @@ func (n *Node) fetchVerification(ctx context.Context, s raft.Server, id Verifica
 	switch {
 	case err != nil:
 	case m.ID != member:
-		err = fmt.Errorf("a different member, %q, responded at its address", m.ID)
+		err = fmt.Errorf("a different member, %q, responded at the member's address", m.ID)
 	case m.UUID != "" && m.UUID != uuid:
 		err = errors.New("the member runs on another data directory than the one it joined with")
 	}

@@ -255,7 +255,7 @@ func (n *Node) commitMemberAddress(ctx context.Context, member raft.ServerID, ad
 		if s.Address == address {
 			id, _ := splitServerID(s.ID)
 			if err := store(s.ID, placeholderAddress(s.ID)); err != nil {
-				return fmt.Errorf("release the address of member %q: %w", id, err)
+				return fmt.Errorf("replace the old address of member %q with a placeholder: %w", id, err)
 			}
 		}
 	}

@@ -219,7 +219,7 @@ func (n *Node) bootstrap() string {
 // ErrAlreadyFormed if the directory has a log or is already bound to a cluster ID.
 func (n *Node) writeFirstConfiguration(ctx context.Context) error {
 	if n.Identity().ClusterID != "" {
-		return fmt.Errorf("%w: it is bound to cluster %s", ErrAlreadyFormed, n.ClusterID())
+		return fmt.Errorf("%w: the data directory belongs to cluster %s", ErrAlreadyFormed, n.ClusterID())
 	}
 	n.log.Info("bootstrapping a cluster", "members_expected", max(1, n.o.BootstrapExpect))
 	err := n.awaitFuture(ctx, func() raft.Future {

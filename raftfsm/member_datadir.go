@@ -95,7 +95,7 @@ func readEntry(log raftlog.Reader, index uint64) (entry raft.Log, err error) {
 			return entry, errors.New("configuration entry cannot be decoded")
 		}
 	default:
-		return entry, fmt.Errorf("raft type %d is unknown", entry.Type)
+		return entry, fmt.Errorf("unknown Raft entry type %d", entry.Type)
 	}
 	return entry, nil
 }

@@ -34,7 +34,7 @@ const alarmNeedsUpgrade = "needs_upgrade"
 
 var (
 	errSnapshotWithheld = errors.New("raftfsm: snapshot withheld: the member has not reported support for its format")
-	errSnapshotOutdated = errors.New("raftfsm: the member is ready for a snapshot now, sending a newer one")
+	errSnapshotOutdated = errors.New("raftfsm: snapshot is outdated after waiting for the member's upgrade; retrying with a new snapshot")
 )
 
 // withheldSnapshots records the members that need a snapshot and are too old to read it.

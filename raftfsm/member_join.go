@@ -57,7 +57,7 @@ func validAddress(address string) bool {
 
 // errInvited means that a server has been invited to the cluster, but has not yet adopted its ID.
 // Until then it responds to no heartbeat, so its formats are unknown.
-var errInvited = errors.New("the server has not accepted the invitation yet; see its log")
+var errInvited = errors.New("the server to be added has not requested to join yet; see its log")
 
 // invitationTries bounds the wait for an invited server, in units of joinRetryInterval.
 const invitationTries = 15
@@ -152,7 +152,7 @@ func (n *Node) checkAdvertisedAddress(ctx context.Context, j Join) (Hello, error
 	defer cancel()
 	h, err := n.o.Peers.Hello(ctx, j.Address, n.newHello())
 	if err != nil {
-		return h, fmt.Errorf("%w can reach the server at %s: %w", ErrNoLeader, j.Address, err)
+		return h, fmt.Errorf("%w: cannot reach the joining server at %s: %w", ErrNoLeader, j.Address, err)
 	}
 	if h.UUID != j.UUID {
 		return h, &window.InputError{Field: "address", Reason: "bad_address", Message: fmt.Sprintf("%s belongs to server %q, not to %q", j.Address, h.ID, j.ID)}
@@ -175,7 +175,7 @@ func (n *Node) checkNoDuplicateProcess(ctx context.Context, j Join, address stri
 		return &RunningError{ID: j.ID, Address: address, Copy: j.Address}
 	// another incarnation responded recently, and may be either stopped or slow
 	case err != nil && lately && heard.Life != j.Life:
-		return fmt.Errorf("%w can confirm whether %q still runs at %s: %w", ErrNoLeader, j.ID, address, err)
+		return fmt.Errorf("%w: cannot confirm whether member %q still runs at %s: %w", ErrNoLeader, j.ID, address, err)
 	}
 	return nil // no process responds there, or it is the sender itself
 }
@@ -195,11 +195,11 @@ func (n *Node) checkJoinerIsEmpty(ctx context.Context, j Join) error {
 		return n.checkJoinerFormats(j, supportedFormats{})
 	}
 	if h.Empty {
-		return fmt.Errorf("%w can add the server at %s: %w", ErrNoLeader, j.Address, errInvited)
+		return fmt.Errorf("%w: cannot add the server at %s yet: %w", ErrNoLeader, j.Address, errInvited)
 	}
 	beat, err := n.o.Peers.Heartbeat(ctx, j.Address)
 	if err != nil {
-		return fmt.Errorf("%w can reach the server at %s: %w", ErrNoLeader, j.Address, err)
+		return fmt.Errorf("%w: cannot reach the joining server at %s: %w", ErrNoLeader, j.Address, err)
 	}
 	if err := n.checkJoinerFormats(j, supportedFormats{beat.Formats, beat.Version}); err != nil {
 		return err

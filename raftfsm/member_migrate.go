@@ -91,7 +91,7 @@ func (n *Node) migrateSnapshot(path string, sizeBytes int64) error {
 			// This reserve exceeds the free space even after the snapshot file is removed.
 			n.snapshotReserve.Store(&snapshotSpaceNeed{n.raft.CurrentTerm(), max(n.o.MinFreeDisk, sizeBytes) + need})
 		}
-		return fmt.Errorf("%w: its converted copy needs up to %d MiB, and %d MiB are free", storage.ErrNoRoom, need>>20+1, free>>20)
+		return fmt.Errorf("%w: migrating the received snapshot needs up to %d MiB, and %d MiB are free", storage.ErrNoRoom, need>>20+1, free>>20)
 	}
 	n.snapshotReserve.Store(nil)
 	if need == 0 {

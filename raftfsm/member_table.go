@@ -233,7 +233,7 @@ func (n *Node) Remove(ctx context.Context, id string) error {
 	case target == "":
 		return n.checkAlreadyRemoved(ctx, id)
 	case reachable < voters/2+1 || voters == 0:
-		return fmt.Errorf("%w: %d of the %d remaining voters answer and can store entries", ErrQuorum, reachable, voters)
+		return fmt.Errorf("%w: %d of the %d remaining voters respond and have free disk space", ErrQuorum, reachable, voters)
 	}
 	unlock, err := n.lockMembershipChanges(ctx) // a concurrent change of address would add the member again
 	if err != nil {
@@ -337,7 +337,7 @@ func (n *Node) waitNextLeader(ctx context.Context) error {
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return fmt.Errorf("%w after a transfer: %w", ErrNoLeader, ctx.Err())
+			return fmt.Errorf("%w: no election finished after the leadership transfer: %w", ErrNoLeader, ctx.Err())
 		case <-n.ctx.Done():
 			return ErrClosed
 		}
@@ -355,7 +355,7 @@ func (n *Node) leadershipTransferTargets(id string) ([]raft.Server, error) {
 			return sid == id && s.Suffrage == raft.Voter
 		})
 		if i < 0 {
-			return nil, fmt.Errorf("%w: %q, or it has no vote", ErrUnknownMember, id)
+			return nil, fmt.Errorf("%w: %q is not a voting member", ErrUnknownMember, id)
 		}
 		if n.needsUpgrade(servers[i].ID) {
 			return nil, fmt.Errorf("%w: %q needs a snapshot that it is too old to read: upgrade it first", ErrQuorum, id)
@@ -368,7 +368,7 @@ func (n *Node) leadershipTransferTargets(id string) ([]raft.Server, error) {
 		return !ok || s.Suffrage != raft.Voter || n.members.isReplicationSuspended(s.ID) || n.needsUpgrade(s.ID)
 	})
 	if len(targets) == 0 {
-		return nil, fmt.Errorf("%w: no other voter answers and can store entries", ErrQuorum)
+		return nil, fmt.Errorf("%w: no other voter responds and has free disk space", ErrQuorum)
 	}
 	slices.SortStableFunc(targets, func(a, b raft.Server) int {
 		return cmp.Compare(answered[b.ID].AppliedIndex, answered[a.ID].AppliedIndex)

@@ -77,7 +77,7 @@ func Recover(ctx context.Context, dir string, o RecoverOptions) (Recovery, error
 		return r, err
 	}
 	if report.Damaged() > 0 && !o.AcceptDamage {
-		return r, fmt.Errorf("%w: %d records or log entries, first %s", ErrDamaged, report.Damaged(), report.firstProblem())
+		return r, fmt.Errorf("%w: %d records or log entries are corrupt; the first is %s", ErrDamaged, report.Damaged(), report.firstProblem())
 	}
 	if r.Tokens, err = readTokens(filepath.Join(dir, "group-0", "state.db"), report.tokenChanges); err != nil {
 		return r, fmt.Errorf("raftfsm: recover: %w", err)
@@ -119,7 +119,7 @@ func planRecovery(report *DirReport) (Recovery, []raft.Server, error) {
 	if len(report.LogDamaged) > 0 {
 		first := report.LogDamaged[0].Index
 		if first <= state.Index {
-			return r, nil, fmt.Errorf("%w: its log cannot be read: %w", ErrDamaged, &report.LogDamaged[0])
+			return r, nil, fmt.Errorf("%w: the Raft log cannot be read: %w", ErrDamaged, &report.LogDamaged[0])
 		}
 		// A corrupt journal may have held more entries, so Dropped is a lower bound.
 		r.Dropped, r.LogLast, r.LogTerm = max(1, r.LogLast-first+1), first-1, report.termBeforeCorruption
@@ -140,7 +140,7 @@ func planRecovery(report *DirReport) (Recovery, []raft.Server, error) {
 	}
 	own := report.indexIn(servers)
 	if own < 0 {
-		return r, nil, fmt.Errorf("%w of a cluster: %q is not in its latest configuration: it never joined, or was removed", ErrNotMember, report.ID)
+		return r, nil, fmt.Errorf("%w: %q is not in the latest Raft configuration: it never joined, or was removed", ErrNotMember, report.ID)
 	}
 	r.Address, r.Voter = string(servers[own].Address), servers[own].Suffrage == raft.Voter
 	for i, s := range servers {

@@ -55,7 +55,7 @@ type Restored struct {
 }
 
 // ErrNotEmpty means that the directory already holds a member. Nothing was changed.
-var ErrNotEmpty = errors.New("raftfsm: the directory holds a member")
+var ErrNotEmpty = errors.New("raftfsm: the target directory already holds a member")
 
 // ErrHalfRestored means that a restore into the directory was interrupted or is still running, and
 // there is no previous member to start.
@@ -197,9 +197,9 @@ func (r *restoreJob) checkBackup(ctx context.Context) error {
 	case err != nil:
 		return fmt.Errorf("raftfsm: restore: %w", err)
 	case len(report.Damaged) > 0:
-		return fmt.Errorf("%w: %s: %d records, first %w", ErrDamaged, r.backupPath, len(report.Damaged)+report.More, report.Damaged[0])
+		return fmt.Errorf("%w: %s: %d records are corrupt; the first is %w", ErrDamaged, r.backupPath, len(report.Damaged)+report.More, report.Damaged[0])
 	case r.State.Cluster.ID == "":
-		return fmt.Errorf("raftfsm: restore: %s holds no cluster", r.backupPath)
+		return fmt.Errorf("raftfsm: restore: the backup %s has no initialised cluster", r.backupPath)
 	}
 	if r.o.NewCluster {
 		r.State.Cluster.ID = randomHex(16)

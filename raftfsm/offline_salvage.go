@@ -264,7 +264,7 @@ func (s *Salvage) forEachEntry(ctx context.Context, fn func(*storage.Entry) erro
 		}
 		s.logTruncated = first > 1
 		if s.dedupTable != nil && first > s.dedupTable.Index()+1 {
-			damaged(s.dedupTable.Index()+1, fmt.Errorf("it is missing, the log begins at %d", first))
+			damaged(s.dedupTable.Index()+1, fmt.Errorf("the entry is missing: the log begins at index %d", first))
 		}
 		for index := first; index <= end && end > 0; index++ {
 			var l raft.Log

@@ -165,7 +165,7 @@ func (n *Node) readBarrier(ctx context.Context, read window.Read, maxStale time.
 	}
 	if applied, _ := n.db.Applied(); applied < index && n.raft.State() != raft.Leader && n.isLowOnDisk() {
 		// it receives no entries, so fail before the deadline
-		return fmt.Errorf("%w: it is low on disk space", ErrTooStale)
+		return fmt.Errorf("%w: replication is suspended because the member is low on disk space", ErrTooStale)
 	}
 	if err := n.db.WaitApplied(ctx, index); err != nil {
 		if ctx.Err() != nil {
@@ -195,7 +195,7 @@ func (n *Node) fetchReadIndex(ctx context.Context, read window.Read) (uint64, er
 		case <-retry.C:
 		case <-ctx.Done():
 			retry.Stop()
-			return 0, fmt.Errorf("%w within the deadline: %w", ErrNoLeader, err)
+			return 0, fmt.Errorf("%w: no leader responded before the deadline: %w", ErrNoLeader, err)
 		case <-n.ctx.Done():
 			retry.Stop()
 			return 0, ErrClosed
@@ -232,7 +232,7 @@ func (n *Node) tryReadIndex(ctx context.Context, read window.Read) (uint64, erro
 // any staleness.
 func (n *Node) CheckAge(limit time.Duration) error {
 	if age := n.staleness(); limit > 0 && age > limit {
-		return fmt.Errorf("%w: it lags by %v, at most %v is allowed", ErrTooStale, age.Round(time.Millisecond), limit)
+		return fmt.Errorf("%w: the member lags by %v, at most %v is allowed", ErrTooStale, age.Round(time.Millisecond), limit)
 	}
 	return nil
 }

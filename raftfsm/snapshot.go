@@ -195,7 +195,7 @@ type receivedSnapshotReader struct {
 }
 
 func (r *receivedSnapshotReader) Read([]byte) (int, error) {
-	return 0, errors.New("raftfsm: a received snapshot cannot be read; Restore uses its path")
+	return 0, errors.New("raftfsm: a received snapshot does not support Read; Restore opens its file by path")
 }
 
 func (r *receivedSnapshotReader) Close() error { return nil }

@@ -111,7 +111,7 @@ func (db *DB) checkEntry(e *Entry) error {
 	case e.Kind == KindBatches, e.Kind == KindMarked:
 		return nil
 	}
-	return fmt.Errorf("kind %d is not known to this version: update this member", e.Kind)
+	return fmt.Errorf("entry kind %d is not known to this version: update this member", e.Kind)
 }
 
 // applyInit stores the cluster settings. It does nothing if an earlier KindInit entry has already

@@ -29,7 +29,7 @@ import (
 const maxClockRewind = SeenHorizon - 24*time.Hour
 
 // errClockNotAhead rejects a rewind to a time that is not in the log clock's past.
-var errClockNotAhead = errors.New("the log clock is not ahead of that time and can only be set back: it follows the members' clocks automatically, and a forward jump is accepted, not set")
+var errClockNotAhead = errors.New("the log clock can only be set back, and the requested time is not earlier; the clock moves forward by itself")
 
 // CheckSetClock returns an error if the log clock cannot be rewound to ms now. A KindSetClock entry
 // takes effect only if this check passes at its index.
@@ -52,7 +52,7 @@ func (db *DB) checkSetClock(ms int64) error {
 		expiryMs = max(expiryMs, db.appliedState.peakExpiryClockMs)
 	}
 	if expiryMs-ms > maxClockRewind.Milliseconds() {
-		return fmt.Errorf("producers have expired up to %s, more than %v after the requested time: a new producer would be indistinguishable from an expired one", at(expiryMs), maxClockRewind)
+		return fmt.Errorf("deduplication records have expired up to %s, more than %v after the requested time: a new producer would be indistinguishable from an expired one", at(expiryMs), maxClockRewind)
 	}
 	cutoffs := db.appliedState.cutoffs
 	if last := len(cutoffs.nodeRows) - 1; max(cutoffs.nodeRows[last], cutoffs.fleetRows[last])*1000 >= ms {

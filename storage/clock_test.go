@@ -194,8 +194,8 @@ func TestSetClock_RejectsUnsafeRewinds(t *testing.T) {
 			t.Errorf("the entry moved the clock: %v, want %v", moved, want == "")
 		}
 	}
-	f(now, "not ahead")
-	f(now+1, "not ahead")
+	f(now, "is not earlier")
+	f(now+1, "is not earlier")
 	f(now-2*testHour, "expired")
 	f(now-testHour/2, "")
 	// The clock continues from the rewound time.

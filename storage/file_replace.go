@@ -91,7 +91,7 @@ func (db *DB) Replace(path string) error {
 		return err
 	}
 	if own, ok := db.Cluster(); ok && !own.sameIdentity(f.Cluster) {
-		return fmt.Errorf("%w: %q (precision %d), this is %q (precision %d), or the widths of their tiers differ",
+		return fmt.Errorf("%w: the file is of cluster %q (precision %d) and this member of %q (precision %d); ids, precisions and tier widths must match",
 			ErrCluster, f.Cluster.ID, f.Cluster.Precision, own.ID, own.Precision)
 	}
 	file, err := boltfile.Open(path, db.openFile)
@@ -143,7 +143,7 @@ func (db *DB) CoveredBy(path string) error {
 	defer db.mu.RUnlock()
 	for id, p := range db.producers {
 		if missing := p.countMissingIn(later.producers[id]); missing > 0 && !p.isExpired(clockMs) {
-			return fmt.Errorf("%w: at least %d from producer %s", ErrForgotten, missing, id)
+			return fmt.Errorf("%w: at least %d batches of producer %s are missing", ErrForgotten, missing, id)
 		}
 	}
 	return nil

@@ -211,7 +211,7 @@ func readMarks(tx *bbolt.Tx, n uint32) (*markIndex, error) {
 }
 
 // errMarkReplaced means that a flush replaced a mark while it was being read.
-var errMarkReplaced = errors.New("mark was replaced by a flush")
+var errMarkReplaced = errors.New("a flush changed the mark while it was being read")
 
 // Marks returns the values of the keys as of one applied index. A missing mark gives nil.
 func (db *DB) Marks(ctx context.Context, keys [][16]byte) ([][]byte, error) {

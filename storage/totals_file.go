@@ -84,7 +84,7 @@ func (l *loadedFile) readTotals(tx *bbolt.Tx) error {
 			return err
 		}
 		if row.Grouping >= l.state.groupingCount || c.totalGroupings[row.Grouping].totalsByLabelValue[row.Value] != nil || len(row.Ends) != len(l.cluster.Tiers) {
-			return newDamagedError(rows.TableTotals, fmt.Sprint("total ", n), errors.New("total has an unknown grouping, is listed twice, or has the wrong number of tiers"))
+			return newDamagedError(rows.TableTotals, fmt.Sprint("total ", n), errors.New("the record of a total is a duplicate, refers to an unknown label grouping, or has the wrong number of tiers"))
 		}
 		c.newTotal(c.totalGroupings[row.Grouping], row.Value)
 	}

@@ -161,7 +161,7 @@ func (v *verifier) checkCounters(c rows.Counters, rows *rows.Counters) error {
 	default:
 		return nil
 	}
-	return errors.New("the counters do not match the rows")
+	return errors.New("the catalogue's value count or time range does not match the stored sketch rows")
 }
 
 func (v *verifier) checkSeriesRow(r rows.Record) error {
@@ -186,7 +186,7 @@ func (v *verifier) checkAllSeriesHaveCounters() error {
 		}
 	}
 	if len(v.recomputedSeriesCounters) > 0 {
-		return newDamagedError(rows.TableSeries, "counters", fmt.Errorf("%d series have rows and no counters", len(v.recomputedSeriesCounters)))
+		return newDamagedError(rows.TableSeries, "counters", fmt.Errorf("%d series have sketch rows but no catalogue record", len(v.recomputedSeriesCounters)))
 	}
 	return nil
 }

@@ -258,7 +258,7 @@ func (q Query) checkAlign(base Width, relative bool) error {
 	case q.Align == Outward || q.Span.Aligned(base):
 		return nil
 	case relative:
-		return inputErrorf("last", ReasonNotAligned, "the present lies inside a bucket of %s; align strict needs from and to", base)
+		return inputErrorf("last", ReasonNotAligned, "a window that ends now splits a bucket of %s; strict alignment requires from and to", base)
 	}
 	field, t := "from", q.Span.From
 	if base.Floor(t) == t {

@@ -188,7 +188,7 @@ func (t Tier) check() error {
 	case t.Width <= 0 || int64(t.Width) > maxRetention:
 		return inputErrorf("retention", ReasonBadTiers, "a width of %d s is out of range", int64(t.Width))
 	case t.KeepNode < 0 || t.KeepNode > maxRetention || t.KeepFleet < 0 || t.KeepFleet > maxRetention:
-		return tierErrorf(t, "a retention lies outside 0 to %s", FormatKeep(maxRetention))
+		return tierErrorf(t, "the retention must be between 0 and %s", FormatKeep(maxRetention))
 	case isShorterRetention(t.KeepNode, int64(t.Width)):
 		return tierErrorf(t, "node=%s is shorter than one bucket", FormatKeep(t.KeepNode))
 	case isShorterRetention(t.KeepFleet, t.KeepNode):

@@ -118,7 +118,7 @@ func (h *existingSpoolFile) checkIntegrity(tx *bolt.Tx) error {
 	}
 	for i := range int64(2) {
 		if err := h.checkMetaPage(i * int64(tx.DB().Info().PageSize)); err != nil {
-			return fmt.Errorf("meta page %d: %w: the last commit may be undone", i, err)
+			return fmt.Errorf("bbolt meta page %d: %w: the last commit to the spool may be lost", i, err)
 		}
 	}
 	return nil

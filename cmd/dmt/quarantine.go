@@ -120,7 +120,7 @@ func runQuarantine(ctx context.Context, s cli.Streams, a *quarantineArgs) error 
 func listQuarantines(ctx context.Context, s cli.Streams, a *quarantineArgs) error {
 	r := &a.request
 	if len(r.GetNodes()) > 0 || r.GetLast()+r.GetFrom()+r.GetTo()+r.GetReason() != "" || a.dryRun {
-		return cli.Usagef("METRIC is missing: these flags do not apply to listing quarantines")
+		return cli.Usagef("METRIC is missing: without it the command lists quarantines, and accepts no selection flags")
 	}
 	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
 		ctx, answer := api.WithAnswer(ctx)

@@ -10,7 +10,7 @@ import (
 )
 
 // ErrNotFlat is returned by Flatten for a sketch that only the layered encoding can hold.
-var ErrNotFlat = errors.New("sketch: an explicit bucket spans 0 or 1, which no exponential bin does")
+var ErrNotFlat = errors.New("sketch: cannot convert an explicit bucket that straddles the value 0 or 1 to exponential bins")
 
 // numScales is the number of scales that bins can have.
 const numScales = maxScale - minScale + 1

@@ -181,7 +181,7 @@ func checksum(key, body []byte) uint32 {
 // the arguments, or an error that wraps ErrDamaged.
 func Decode(key, value []byte) (Record, error) {
 	if len(value) > MaxBytes {
-		return nil, fmt.Errorf("%w: value has %d bytes, limit is %d", ErrDamaged, len(value), MaxBytes)
+		return nil, fmt.Errorf("%w: spool record has %d bytes, limit is %d", ErrDamaged, len(value), MaxBytes)
 	}
 	n := len(value) - crc32.Size
 	if n < 1 || checksum(key, value[:n]) != binary.LittleEndian.Uint32(value[n:]) {
@@ -189,7 +189,7 @@ func Decode(key, value []byte) (Record, error) {
 	}
 	r := &recordReader{Reader: binread.Reader{Rest: value[:n]}}
 	if r.version = r.Byte("version"); r.version != version1 && r.version != version2 {
-		return nil, fmt.Errorf("%w: version %d, this program reads up to %d", ErrDamaged, r.version, version2)
+		return nil, fmt.Errorf("%w: spool record has version %d, this program reads up to %d", ErrDamaged, r.version, version2)
 	}
 	var out Record
 	switch {
@@ -202,7 +202,7 @@ func Decode(key, value []byte) (Record, error) {
 		r.readBatch(x)
 		out = x
 	default:
-		return nil, fmt.Errorf("%w: invalid key %x", ErrDamaged, key)
+		return nil, fmt.Errorf("%w: invalid spool record key %x", ErrDamaged, key)
 	}
 	if r.version == version2 && !r.hasWidth {
 		r.Fail("version 2 record has no entry with a width")

@@ -66,7 +66,7 @@ func MarkedPayload(list []storage.Marked, format storage.ClusterFormat) (Payload
 		case p.kind == KindStreams:
 			p.body, err = appendStreamFields(p.body, &list[i])
 		case list[i].Format() >= storage.ClusterFormat2:
-			err = errors.New("stream fields need cluster format 2")
+			err = errors.New("stream checkpoint fields require cluster format 2")
 		}
 		if err != nil {
 			return Payload{}, fmt.Errorf("marked[%d]: %w", i, err)
@@ -179,7 +179,7 @@ func estimateStreamValuesSize(list []storage.Marked) (size int) {
 // appendBatch encodes one batch. The error names the invalid field.
 func appendBatch(b []byte, batch *storage.Batch) ([]byte, error) {
 	if batch.Seq == 0 {
-		return nil, fmt.Errorf("seq: 0, numbers start at 1")
+		return nil, fmt.Errorf("seq: got 0, but sequence numbers start at 1")
 	}
 	b = append(b, batch.Producer[:]...)
 	b = binary.AppendUvarint(b, batch.Seq)
@@ -230,7 +230,7 @@ func appendStreamValues(b []byte, m *storage.Marked) ([]byte, error) {
 
 func appendMark(b []byte, m *storage.Mark) ([]byte, error) {
 	if len(m.Value) > storage.MaxMarkBytes {
-		return nil, fmt.Errorf("value has %d bytes, at most %d are allowed", len(m.Value), storage.MaxMarkBytes)
+		return nil, fmt.Errorf("mark value has %d bytes, at most %d are allowed", len(m.Value), storage.MaxMarkBytes)
 	}
 	return appendText(binary.BigEndian.AppendUint64(append(b, m.Key[:]...), m.Before), m.Value), nil
 }
@@ -284,13 +284,13 @@ func appendRejectedCounts(b []byte, batch *storage.Batch) ([]byte, error) {
 	b = binary.AppendUvarint(b, uint64(batch.Refused))
 	list := batch.RefusedEntries
 	if len(list) != 0 && uint64(len(list)) != uint64(batch.Refused) {
-		return nil, fmt.Errorf("refused: count is %d, but %d indices are listed", batch.Refused, len(list))
+		return nil, fmt.Errorf("refused: the batch has %d rejected entries, but %d indices are listed", batch.Refused, len(list))
 	}
 	b = binary.AppendUvarint(b, uint64(len(list)))
 	var before uint32
 	for i, index := range list {
 		if i > 0 && index <= before {
-			return nil, fmt.Errorf("refused entries: index %d after %d is out of order", index, before)
+			return nil, fmt.Errorf("refused entries: index %d follows %d, but indices must ascend", index, before)
 		}
 		b = binary.AppendUvarint(b, uint64(index-before))
 		before = index

@@ -91,7 +91,7 @@ func (p *paddedStore) readKeyStride() error {
 	}
 	p.hasJournals = v&withJournal != 0
 	if p.keyStride = v &^ withJournal; p.keyStride != 1 && p.keyStride != pageStride {
-		return fmt.Errorf("log file has key stride %x, this program uses %d: a newer program wrote it", b, pageStride)
+		return fmt.Errorf("log file spaces its keys %x apart, this program uses %d: a newer program wrote it", b, pageStride)
 	}
 	return nil
 }

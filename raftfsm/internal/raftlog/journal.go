@@ -221,7 +221,7 @@ func readJournal(b []byte) (c journalContent, err error) {
 	}
 	for ; len(b) >= journalPage; b = b[journalPage:] {
 		if later := binary.BigEndian.Uint32(b[8:]); bytes.Equal(b[:8], salt) && later > number {
-			return c, fmt.Errorf("frame %d is corrupt, and frame %d follows", number, later)
+			return c, fmt.Errorf("frame %d is corrupt, but the later frame %d is valid", number, later)
 		}
 	}
 	return c, nil

@@ -169,9 +169,9 @@ func TestJournal_DamageIsFound(t *testing.T) {
 	}
 	f(3, 0, "invalid header page")
 	f(9, 0, "invalid header page")
-	f(journalPage, 0, "frame 0 is corrupt, and frame 1 follows")
-	f(journalPage+4000, 0, "frame 0 is corrupt, and frame 1 follows")
-	f(journalPage*5+100, 2, "frame 2 is corrupt, and frame 3 follows")
+	f(journalPage, 0, "frame 0 is corrupt, but the later frame 1 is valid")
+	f(journalPage+4000, 0, "frame 0 is corrupt, but the later frame 1 is valid")
+	f(journalPage*5+100, 2, "frame 2 is corrupt, but the later frame 3 is valid")
 }
 
 // FuzzJournalEntries decodes arbitrary frame bodies, bypassing the checksum.

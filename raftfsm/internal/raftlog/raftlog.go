@@ -185,7 +185,7 @@ func (p *paddedStore) recoverJournals(dir string) ([]*raft.Log, error) {
 	pending, committed, err := ReadJournals(dir)
 	if !p.hasJournals {
 		if len(pending) > 0 {
-			err = fmt.Errorf("%w: it holds entries %d to %d of a %s that is missing", ErrDamagedJournal, pending[0].Index, pending[len(pending)-1].Index, FileName)
+			err = fmt.Errorf("%w: the journal holds entries %d to %d, but %s is missing", ErrDamagedJournal, pending[0].Index, pending[len(pending)-1].Index, FileName)
 			return nil, err
 		}
 		return nil, nil // this log has no journals yet

@@ -124,7 +124,7 @@ func (f *File) Check() error {
 			return err
 		}
 		if named, err := os.Stat(f.Path()); err != nil || !os.SameFile(info, named) {
-			return errors.Join(fmt.Errorf("%w: %s was replaced", ErrLocked, f.Path()), err)
+			return errors.Join(fmt.Errorf("%w: %s was replaced while it was being opened", ErrLocked, f.Path()), err)
 		}
 		if info.Size() < tx.Size() {
 			return fmt.Errorf("%s is truncated: it has %d bytes, want %d", f.Path(), info.Size(), tx.Size())

@@ -32,7 +32,7 @@ func (f *Fleet) readPackingProgress(r *Reader) (Packed, error) {
 	in := binread.Reader{Rest: payload, Err: err}
 	p := Packed{Start: in.Varint("start"), Metric: uint32(in.Number("metric", math.MaxUint32))}
 	if err := in.Done(); err != nil {
-		return Packed{}, fmt.Errorf("read packing watermark from the meta table: %w", err)
+		return Packed{}, fmt.Errorf("read the progress of fleet row packing from the meta table: %w", err)
 	}
 	return p, nil
 }

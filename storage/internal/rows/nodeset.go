@@ -87,7 +87,7 @@ func AppendNumbers(dst []uint32, b []byte, limit uint32) ([]uint32, error) {
 	case setBitmap:
 		return appendBitmap(dst, r.Rest, n, limit)
 	}
-	return dst, fmt.Errorf("%w: unknown form %d", ErrNodeSet, b[0])
+	return dst, fmt.Errorf("%w: unknown encoding %d", ErrNodeSet, b[0])
 }
 
 // IsBitmap reports whether an encoded set is a bitmap, for which HasNumber takes constant time.
@@ -96,7 +96,7 @@ func IsBitmap(b []byte) bool { return len(b) > 0 && b[0] == setBitmap }
 // HasNumber reports whether an encoded set contains n, without decoding the whole set.
 func HasNumber(b []byte, n uint32) (bool, error) {
 	if len(b) < 2 || b[0] > setBitmap {
-		return false, fmt.Errorf("%w: truncated or of unknown form", ErrNodeSet)
+		return false, fmt.Errorf("%w: truncated or in an unknown encoding", ErrNodeSet)
 	}
 	r := binread.Reader{Rest: b[1:]}
 	at := r.Number("least", math.MaxUint32)
@@ -255,13 +255,13 @@ func (s *NodeSet) Union(b []byte, limit uint32) error {
 	case IsBitmap(b):
 		return s.unionBitmap(b, limit)
 	case len(b) < 2 || b[0] != setList:
-		return fmt.Errorf("%w: truncated or of unknown form", ErrNodeSet)
+		return fmt.Errorf("%w: truncated or in an unknown encoding", ErrNodeSet)
 	}
 	for next, rest := uint64(0), b[1:]; len(rest) > 0; next++ {
 		var gap uint64
 		gap, rest = uvarint(rest)
 		if next += gap; max(gap, next) >= uint64(limit) {
-			return fmt.Errorf("%w: list out of range", ErrNodeSet)
+			return fmt.Errorf("%w: a node number in the list is out of range", ErrNodeSet)
 		}
 		s.Add(uint32(next))
 	}
@@ -275,7 +275,7 @@ func (s *NodeSet) unionBitmap(b []byte, limit uint32) error {
 	least := r.Number("least", math.MaxUint32)
 	body := r.Rest
 	if len(body) == 0 || least+uint64(len(body)*8-bits.LeadingZeros8(body[len(body)-1])) > uint64(limit) {
-		return fmt.Errorf("%w: bitmap out of range", ErrNodeSet)
+		return fmt.Errorf("%w: a node number in the bitmap is out of range", ErrNodeSet)
 	}
 	at, shift := uint32(least/64), least%64
 	var carry uint64
