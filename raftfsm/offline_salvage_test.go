@@ -155,7 +155,7 @@ func TestSalvage_ReadsCorruptDirectory(t *testing.T) {
 		}
 		logs := testLog(t, group)
 		return errors.Join(logs.DeleteRange(1, 11), logs.Close())
-	}, 20, "log entry 1: it is missing, the log begins at 12")
+	}, 20, "log entry 1: the entry is missing: the log begins at index 12")
 	f("no first page of a journal", overwrite("raft.journal-0", 0), 15, "raft.journal-0")
 	f("a page in the middle of a journal", overwrite("raft.journal-0", 16<<10), 18, "raft.journal-0")
 }
