@@ -1,10 +1,10 @@
-// Package assembly rebuilds classic histograms from their series. Prometheus sends each
-// bucket and the sum as a series of its own, and spreads them over concurrent requests. An
-// Assembler collects the samples of each scrape, and releases the scrape as one point of a
-// scraped stream. See DESIGN.md.
+// Package assembly rebuilds classic Prometheus histograms from their series. Prometheus sends each
+// bucket and the sum as a separate series, and spreads the series over concurrent requests. An
+// Assembler collects the samples of each scrape, and releases the scrape as one point of a metric
+// stream. See DESIGN.md.
 //
-// The package has no clock, disk, network or goroutine. Package stream decides which values
-// a point adds, so nothing here can make a value count twice.
+// The package uses no clock, disk, network or goroutine. Package stream decides which values a
+// point adds, so nothing here can cause a value to be counted twice.
 package assembly
 
 import (
@@ -18,39 +18,40 @@ import (
 )
 
 const (
-	// DefaultMaxBytes holds about 75,000 histograms of 12 buckets between their scrapes.
-	// With less, more of them are evicted and wait for settleTime at every scrape.
+	// DefaultMaxBytes is the default memory limit of an Assembler. It holds about 75,000 idle
+	// histograms of 12 buckets. With less memory, more histograms are evicted, and each of their
+	// scrapes is delayed by settleTime.
 	DefaultMaxBytes = 128 << 20
 
-	// idleTime is how long a histogram without samples stays in memory. It must exceed the
-	// scrape interval, or every scrape waits for settleTime.
-	idleTime = 10 * time.Minute
+	// idleTimeout is how long a histogram stays in memory after its last sample. It must exceed the
+	// scrape interval, or every scrape is delayed by settleTime.
+	idleTimeout = 10 * time.Minute
 
-	// maxBatchPoints is the size at which a batch takes no further histogram. It bounds the
-	// memory of a commit; a smaller batch costs more fsyncs.
+	// maxBatchPoints is the number of points at which a batch accepts no further histogram. It
+	// limits the memory of a commit; smaller batches cost more fsyncs.
 	maxBatchPoints = 8192
 
-	// maxGaugeNames bounds the metric names that are remembered as gauge histograms.
+	// maxGaugeNames limits how many metric names are remembered as gauge histograms.
 	maxGaugeNames = 1024
 )
 
-// Series identifies a histogram as one replica scrapes it.
+// Series identifies a classic histogram as scraped by one Prometheus replica.
 type Series struct {
 	Metric  window.Metric
 	Node    string
-	Stream  stream.Identity // with a Sender
+	Stream  stream.Identity // Stream.Sender must not be nil
 	Replica uint64
 }
 
-// Part says which series of a histogram a sample belongs to.
+// Part identifies the kind of series within a classic histogram that a sample belongs to.
 type Part uint8
 
 const (
 	// Bucket is the number of values up to Sample.Edge.
 	Bucket Part = iota
-	// Sum is the sum of the values. It may also be of a summary or a counter.
+	// Sum is the _sum series. It may also belong to a summary or a counter.
 	Sum
-	// GaugeMark is a series that only gauge histograms have. Its value is not read.
+	// GaugeMark is a series that only gauge histograms have, such as _gcount. Its value is ignored.
 	GaugeMark
 )
 
@@ -58,35 +59,36 @@ const (
 type Sample struct {
 	Series *Series
 	Part   Part
-	Stale  bool    // the series has disappeared, and Value is not read
-	Edge   float64 // of a Bucket: finite or +Inf
+	Stale  bool    // true for a stale marker, whose Value is ignored
+	Edge   float64 // the le label of a Bucket sample: finite or +Inf
 	Value  float64
 
 	// Start and At are Unix nanoseconds. At is positive. Start is 0 if unknown, and not after At.
 	Start, At int64
 }
 
-// Input holds the parts of classic histograms in one request.
+// Input holds the samples of classic histograms in one request.
 type Input struct {
 	Samples []Sample
 	// GaugeNames are the metric names that the sender has declared as gauge histograms.
 	GaugeNames []string
 }
 
-// Event is something that an Assembler counts.
+// Event is a kind of outcome that an Assembler counts for its metrics.
 type Event uint8
 
-// The events. All but the last two count scrapes of one histogram.
+// The events that an Assembler counts. Complete to Gauge are outcomes of one scrape of one
+// histogram.
 const (
-	Complete   Event = iota // released with all its buckets
-	Partial                 // released without some buckets
-	Skipped                 // partial, and covered by a later scrape
-	Incomplete              // discarded for lack of the +Inf bucket
-	Invalid                 // discarded for counts that are fractional, negative or not ascending
-	Gauge                   // discarded as a gauge histogram
-	Evicted                 // an idle histogram was removed to make room
-	Overflow                // a sample was dropped for lack of room
-	Events                  // the number of events
+	Complete   Event = iota // the scrape was released with all its buckets
+	Partial                 // the scrape was released with some buckets missing
+	Skipped                 // the scrape was partial, and a later scrape includes its values
+	Incomplete              // the scrape was discarded because it lacks the +Inf bucket
+	Invalid                 // the scrape was discarded because its counts are fractional, negative or not ascending
+	Gauge                   // the scrape was discarded because it belongs to a gauge histogram
+	Evicted                 // an idle histogram was evicted to free memory
+	Overflow                // a sample was dropped at the memory or bucket limit
+	Events                  // the number of event kinds
 )
 
 // String returns the event in one word.
@@ -94,23 +96,24 @@ func (e Event) String() string {
 	return [...]string{"complete", "partial", "skipped", "incomplete", "invalid", "gauge", "evicted", "overflow"}[e]
 }
 
-// Batch holds released scrapes. The caller commits the points, and then calls Finish.
+// Batch holds the scrapes that are ready to be committed. The caller commits the points, and then
+// calls Finish.
 type Batch struct {
 	// Points are in ascending order of time for each histogram.
 	Points []intake.Point
-	// Heard holds the newest sample time of the siblings of new histograms, for
-	// stream.NewSession.
+	// Heard holds the newest sample time of each histogram that shares its target and metric name
+	// with a new histogram. The caller passes it to stream.NewSession.
 	Heard map[stream.Key]int64
-	// Events counts what has happened since the previous batch.
+	// Events counts the events since the previous batch, indexed by Event.
 	Events [Events]uint64
 	// SizeBytes is the estimated memory of the Assembler.
 	SizeBytes int
-	// Backlog says that samples of the input were not taken, because too many scrapes of
-	// their histogram are waiting. The sender must repeat them later.
+	// Backlog is true if some input samples were not accepted, because their histogram has too many
+	// pending scrapes. The sender must retry them later.
 	Backlog bool
 
-	histograms []*histogram
-	groups     map[*group]bool // whose members are in Heard
+	histograms     []*histogram
+	reportedGroups map[*histogramGroup]bool // groups whose histograms have been added to Heard
 }
 
 // Assembler holds classic histograms while their samples arrive. The zero value is ready
@@ -119,28 +122,28 @@ type Assembler struct {
 	// MaxBytes bounds the estimated memory of the histograms. Zero means DefaultMaxBytes.
 	MaxBytes int
 
-	mu         sync.Mutex // guards the fields below, and all histograms and groups
-	histograms map[seriesID]*histogram
-	groups     map[groupID]*group
-	idle       list.List // histograms without scrapes, least recently used first
-	busy       list.List // all others
-	sizeBytes  int
-	orphans    orphans
-	gaugeNames map[string]time.Time // when each was last declared
-	overflowed time.Time            // when a sample was last dropped
-	events     [Events]uint64
-	adds       uint64 // number of calls of Add
+	mu                    sync.Mutex // guards the fields below, and all histograms and groups
+	histogramsByID        map[seriesID]*histogram
+	groupsByID            map[groupID]*histogramGroup
+	idleHistograms        list.List // histograms without pending or ready scrapes, least recently used first
+	busyHistograms        list.List // histograms with pending or ready scrapes
+	sizeBytes             int
+	orphanSamples         orphanCache
+	gaugeDeclaredAtByName map[string]time.Time // time at which each metric name was last declared as a gauge histogram
+	lastOverflowAt        time.Time            // when a sample was last dropped
+	eventCounts           [Events]uint64
+	numAddCalls           uint64 // number of calls to Add so far
 }
 
 type seriesID struct {
-	key     stream.Key
-	replica uint64
+	streamKey stream.Key
+	replica   uint64
 }
 
 func (s *Series) id() seriesID { return seriesID{s.Stream.Key, s.Replica} }
 
-// Unknown returns the streams of those histograms of the input that are not in memory. The
-// caller reads their checkpoints for Add.
+// Unknown returns the stream keys of the input's histograms that are not in memory. The caller
+// reads their checkpoints, and passes the layouts to Add.
 func (a *Assembler) Unknown(in Input) []stream.Key {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -153,184 +156,187 @@ func (a *Assembler) Unknown(in Input) []stream.Key {
 			continue
 		}
 		last = s.Series
-		if id := last.id(); a.histograms[id] == nil && !listed[id.key] {
-			keys, listed[id.key] = append(keys, id.key), true
+		if id := last.id(); a.histogramsByID[id] == nil && !listed[id.streamKey] {
+			keys, listed[id.streamKey] = append(keys, id.streamKey), true
 		}
 	}
 	return keys
 }
 
-// Add takes the samples of a request, and returns the scrapes of their histograms that are
-// ready. stored holds the layout of each unknown stream that has a checkpoint.
+// Add records the samples of a request, and returns the scrapes of the affected histograms that are
+// ready. stored holds the layout of each stream listed by Unknown that has a checkpoint.
 func (a *Assembler) Add(in Input, stored map[stream.Key]stream.Layout, now time.Time) *Batch {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.declareGauges(in.GaugeNames, now)
 	b := new(Batch)
 	var touched []*histogram
-	a.adds++
-	// Buckets go first, because they show which sums belong to a histogram.
+	a.numAddCalls++
+	// Add buckets first: a _sum series is recognised as part of a histogram only once the histogram
+	// has a bucket.
 	for _, buckets := range []bool{true, false} {
 		for i := range in.Samples {
 			s := &in.Samples[i]
 			if (s.Part == Bucket) != buckets {
 				continue
 			}
-			if h := a.addSample(s, stored, b, now); h != nil && h.lastAdd != a.adds {
-				touched, h.lastAdd = append(touched, h), a.adds
+			if h := a.addSample(s, stored, b, now); h != nil && h.lastAddCall != a.numAddCalls {
+				touched, h.lastAddCall = append(touched, h), a.numAddCalls
 			}
 		}
 	}
 	for _, h := range touched {
-		a.collect(h, b, nil, now)
+		a.collectReady(h, b, nil, now)
 	}
-	return a.seal(b)
+	return a.attachStats(b)
 }
 
-// addSample returns the histogram of the sample, or nil if it has none.
+// addSample records a sample and returns its histogram. It returns nil if the histogram is not in
+// memory and was not created.
 func (a *Assembler) addSample(s *Sample, stored map[stream.Key]stream.Layout, b *Batch, now time.Time) *histogram {
-	h := a.histograms[s.Series.id()]
+	h := a.histogramsByID[s.Series.id()]
 	known := h != nil
 	switch {
 	case known:
-		a.moveTo(&a.busy, h) // so that it is not evicted for its own sample
+		a.moveToList(&a.busyHistograms, h) // prevent h from being evicted to free memory for its own sample
 	case s.Part != Bucket:
-		a.orphans.add(s)
+		a.orphanSamples.add(s)
 		return nil
-	case !a.makeRoom(a.openLimit()):
-		a.overflow(now)
+	case !a.evictUntilBelow(a.admissionLimitBytes()):
+		a.recordOverflow(now)
 		return nil
 	default:
-		h = a.create(s, stored)
+		h = a.createHistogram(s, stored)
 	}
-	h.touched = now
+	h.lastUsedAt = now
 	if s.Part == GaugeMark {
-		h.gauge = true
+		h.isGauge = true
 		return h
 	}
 	limit := a.maxBytes()
 	c := h.scrapeAt(s.At)
-	opens := c == nil && s.At > h.released
-	if opens && len(h.pending) >= maxPending {
+	opens := c == nil && s.At > h.lastReleasedAt
+	if opens && len(h.pendingScrapes) >= maxPendingScrapes {
 		b.Backlog = true
 		return h
 	}
 	if opens && known {
-		limit = a.openLimit()
+		limit = a.admissionLimitBytes()
 	}
-	if !a.makeRoom(limit) || !h.add(s, now) {
-		a.overflow(now)
+	if !a.evictUntilBelow(limit) || !h.addSample(s, now) {
+		a.recordOverflow(now)
 		return h
 	}
 	if opens {
-		if sum, ok := a.orphans.sum(s); ok {
-			h.add(&sum, now)
+		if sum, ok := a.orphanSamples.findSum(s); ok {
+			h.addSample(&sum, now)
 		}
 	}
-	a.resize(h)
+	a.updateSize(h)
 	return h
 }
 
-func (a *Assembler) create(s *Sample, stored map[stream.Key]stream.Layout) *histogram {
-	if a.histograms == nil {
-		a.histograms, a.groups = make(map[seriesID]*histogram), make(map[groupID]*group)
+func (a *Assembler) createHistogram(s *Sample, stored map[stream.Key]stream.Layout) *histogram {
+	if a.histogramsByID == nil {
+		a.histogramsByID, a.groupsByID = make(map[seriesID]*histogram), make(map[groupID]*histogramGroup)
 	}
-	h := &histogram{Series: *s.Series, first: s.At, gauge: a.orphans.isGauge(s.Series)}
+	h := &histogram{Series: *s.Series, firstSampleAt: s.At, isGauge: a.orphanSamples.isGauge(s.Series)}
 	layout, ok := stored[h.Stream.Key]
 	if ok {
-		h.expect(layout)
+		h.initLayout(layout)
 	}
-	a.histograms[h.id()] = h
-	a.join(h, ok && layout.Replica == h.Replica)
-	a.moveTo(&a.busy, h)
-	a.resize(h)
+	a.histogramsByID[h.id()] = h
+	a.joinGroup(h, ok && layout.Replica == h.Replica)
+	a.moveToList(&a.busyHistograms, h)
+	a.updateSize(h)
 	return h
 }
 
 func (a *Assembler) declareGauges(names []string, now time.Time) {
 	for _, name := range names {
-		if a.gaugeNames == nil {
-			a.gaugeNames = make(map[string]time.Time)
+		if a.gaugeDeclaredAtByName == nil {
+			a.gaugeDeclaredAtByName = make(map[string]time.Time)
 		}
-		if _, known := a.gaugeNames[name]; known || len(a.gaugeNames) < maxGaugeNames {
-			a.gaugeNames[name] = now
+		if _, known := a.gaugeDeclaredAtByName[name]; known || len(a.gaugeDeclaredAtByName) < maxGaugeNames {
+			a.gaugeDeclaredAtByName[name] = now
 		}
 	}
 }
 
-// Due returns the scrapes whose waiting time is over, and those whose commit has failed. It
-// also removes idle histograms. Call it about once a second, and again while it returns
-// points that are then committed.
+// Due returns the scrapes that have waited long enough, and the scrapes whose commit has failed. It
+// also removes idle histograms. Call it about once a second, and repeat the call as long as it
+// returns points that are then committed.
 func (a *Assembler) Due(now time.Time) *Batch {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	b, s := new(Batch), a.findStalls()
-	for e := a.busy.Front(); e != nil; {
+	for e := a.busyHistograms.Front(); e != nil; {
 		h := histogramOf(e)
-		e = e.Next() // collect may move h to the other list
-		a.collect(h, b, s, now)
+		e = e.Next() // advance first, because collectReady may move h to the idle list
+		a.collectReady(h, b, s, now)
 	}
-	for a.idle.Len() > 0 && now.Sub(histogramOf(a.idle.Front()).touched) >= idleTime {
-		a.remove(histogramOf(a.idle.Front()))
+	for a.idleHistograms.Len() > 0 && now.Sub(histogramOf(a.idleHistograms.Front()).lastUsedAt) >= idleTimeout {
+		a.removeHistogram(histogramOf(a.idleHistograms.Front()))
 	}
-	for name, declared := range a.gaugeNames {
-		if now.Sub(declared) >= idleTime {
-			delete(a.gaugeNames, name)
+	for name, declared := range a.gaugeDeclaredAtByName {
+		if now.Sub(declared) >= idleTimeout {
+			delete(a.gaugeDeclaredAtByName, name)
 		}
 	}
-	return a.seal(b)
+	return a.attachStats(b)
 }
 
-// collect adds the ready scrapes of a histogram to a batch. A histogram is in one batch at a
-// time, so that its points are committed in order.
-func (a *Assembler) collect(h *histogram, b *Batch, s stalls, now time.Time) {
-	h.advance(s, now, &a.events)
-	if _, declared := a.gaugeNames[h.Metric.Name()]; !h.gauge && !declared {
-		h.offerBaseline()
-	} else if h.committing == 0 {
-		a.events[Gauge] += uint64(len(h.ready))
-		h.ready = nil
+// collectReady adds the ready scrapes of a histogram to a batch. A histogram is in at most one
+// batch at a time, so that its points are committed in order.
+func (a *Assembler) collectReady(h *histogram, b *Batch, s stallTimeByTarget, now time.Time) {
+	h.releasePending(s, now, &a.eventCounts)
+	if _, declared := a.gaugeDeclaredAtByName[h.Metric.Name()]; !h.isGauge && !declared {
+		h.releaseProvisional()
+	} else if h.numScrapesCommitting == 0 {
+		a.eventCounts[Gauge] += uint64(len(h.readyScrapes))
+		h.readyScrapes = nil
 	}
-	if len(h.ready) > 0 && h.committing == 0 && len(b.Points) < maxBatchPoints && !h.awaitsSiblings(now) {
-		appeared := h.appeared(now.Sub(a.overflowed) < partialWait)
-		for _, c := range h.ready {
-			b.Points = intake.Append(b.Points, h.point(c, appeared))
+	if len(h.readyScrapes) > 0 && h.numScrapesCommitting == 0 && len(b.Points) < maxBatchPoints && !h.awaitsSiblings(now) {
+		appeared := h.earliestAppearance(now.Sub(a.lastOverflowAt) < partialScrapeTimeout)
+		for _, c := range h.readyScrapes {
+			b.Points = intake.Append(b.Points, h.toPoint(c, appeared))
 		}
-		if !h.committed {
-			b.hear(h.group)
+		if !h.hasCheckpoint {
+			b.reportSampleTimes(h.group)
 		}
-		h.committing, b.histograms = len(h.ready), append(b.histograms, h)
+		h.numScrapesCommitting, b.histograms = len(h.readyScrapes), append(b.histograms, h)
 	}
-	a.settle(h)
+	a.updateSizeAndList(h)
 }
 
-func (a *Assembler) seal(b *Batch) *Batch {
-	b.Events, b.SizeBytes, a.events = a.events, a.sizeBytes, [Events]uint64{}
+func (a *Assembler) attachStats(b *Batch) *Batch {
+	b.Events, b.SizeBytes, a.eventCounts = a.eventCounts, a.sizeBytes, [Events]uint64{}
 	return b
 }
 
-// Finish ends the commit of a batch. With retry, its points are returned again by a later call.
+// Finish completes the commit of a batch. If retry is true, the commit has failed, and a later
+// batch returns the points again.
 func (a *Assembler) Finish(b *Batch, retry bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, h := range b.histograms {
-		if a.histograms[h.id()] != h {
-			continue // removed by Reset
+		if a.histogramsByID[h.id()] != h {
+			continue // Reset has removed the histogram
 		}
 		if !retry {
-			h.committed, h.group.started = h.committed || !h.ready[h.committing-1].provisional, true
-			h.ready = dropFirst(h.ready, h.committing)
+			h.hasCheckpoint, h.group.hasCheckpoint = h.hasCheckpoint || !h.readyScrapes[h.numScrapesCommitting-1].isProvisional, true
+			h.readyScrapes = dropFirst(h.readyScrapes, h.numScrapesCommitting)
 		}
-		h.committing = 0
-		a.settle(h)
+		h.numScrapesCommitting = 0
+		a.updateSizeAndList(h)
 	}
 }
 
-// Reset discards everything. A member calls it when it does not lead.
+// Reset discards all state. A member calls it when it is not the leader.
 func (a *Assembler) Reset() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.histograms, a.groups, a.gaugeNames, a.orphans, a.sizeBytes = nil, nil, nil, orphans{}, 0
-	a.idle.Init()
-	a.busy.Init()
+	a.histogramsByID, a.groupsByID, a.gaugeDeclaredAtByName, a.orphanSamples, a.sizeBytes = nil, nil, nil, orphanCache{}, 0
+	a.idleHistograms.Init()
+	a.busyHistograms.Init()
 }

@@ -123,14 +123,14 @@ func TestAssembler_WaitsOnlyForTheFirstScrape(t *testing.T) {
 	f.send(1, "1=1", "1:[1 2][1 2 1]9")
 	f.send(1, "1=1", "")
 	f.wait(time.Hour, "")
-	if len(f.histograms)+len(f.groups)+f.sizeBytes != 0 {
-		t.Errorf("after an hour: %d histograms, %d groups, %d bytes, want none", len(f.histograms), len(f.groups), f.sizeBytes)
+	if len(f.histogramsByID)+len(f.groupsByID)+f.sizeBytes != 0 {
+		t.Errorf("after an hour: %d histograms, %d groups, %d bytes, want none", len(f.histogramsByID), len(f.groupsByID), f.sizeBytes)
 	}
 }
 
 func TestAssembler_WaitsForAShardWhileItMakesProgress(t *testing.T) {
 	f := settledFixture(t)
-	const lag = 12 // scrapes, more than partialWait
+	const lag = 12 // scrapes, more than partialScrapeTimeout
 	for k := 1; k <= lag; k++ {
 		f.send(k, "1=0 inf=0 sum=0", "")
 	}
@@ -154,7 +154,7 @@ func TestAssembler_UsesAPartialScrapeOnlyIfNothingCoversIt(t *testing.T) {
 
 	f.send(8, "1=3 inf=3", "")
 	f.send(9, "1=4", "")
-	f.wait(partialWait-time.Second, "")
+	f.wait(partialScrapeTimeout-time.Second, "")
 	f.wait(time.Second, "8:[1][3 0]")
 	f.wantEvents(Partial, 3)
 	f.wantEvents(Incomplete, 1)
@@ -188,7 +188,7 @@ func TestAssembler_FollowsChangesOfLayout(t *testing.T) {
 
 	f.send(5, "inf=2 sum=2", "") // like a shard that is stuck
 	f.send(6, "inf=3 sum=3", "")
-	f.wait(partialWait, "6:[][3]3")
+	f.wait(partialScrapeTimeout, "6:[][3]3")
 	f.send(7, "inf=4 sum=4", "7:[][4]4")
 	f.send(5, "5=2", "") // it was one
 	f.send(8, "inf=4 sum=4", "")
@@ -242,7 +242,7 @@ func TestAssembler_TellsWhenALabelSetAppeared(t *testing.T) {
 	if got := appeared("1=1 inf=1"); got != scrapeTime(1) {
 		t.Errorf("after a complete scrape: Appeared = %d, want %d", got, scrapeTime(1))
 	}
-	if got, want := appeared("inf=1"), scrapeTime(1)-int64(unseenAge); got != want {
+	if got, want := appeared("inf=1"), scrapeTime(1)-int64(maxUnseenAge); got != want {
 		t.Errorf("after a partial scrape: Appeared = %d, want %d", got, want)
 	}
 }
@@ -250,7 +250,7 @@ func TestAssembler_TellsWhenALabelSetAppeared(t *testing.T) {
 // When classic intake begins, one replica's first scrape is cut short. A label set that it
 // has missed is no newer for the other replica.
 func TestAssembler_InheritsNothingFromAnotherReplica(t *testing.T) {
-	for replica, want := range map[uint64]int64{1: scrapeTime(0), 2: scrapeTime(0) - int64(unseenAge)} {
+	for replica, want := range map[uint64]int64{1: scrapeTime(0), 2: scrapeTime(0) - int64(maxUnseenAge)} {
 		f := newFixture(t)
 		in := samples(labelSet(0), 0, "1=1 inf=1")
 		in.Samples = append(in.Samples, samples(labelSet(1), 0, "1=200 inf=200").Samples...)
@@ -302,7 +302,7 @@ func TestAssembler_BoundsItsMemory(t *testing.T) {
 	for set := range 2*maxOrphans + 1 {
 		add(1+set, "sum=1")
 	}
-	if n := len(f.orphans.newer) + len(f.orphans.older); n > 2*maxOrphans {
+	if n := len(f.orphanSamples.newerGeneration) + len(f.orphanSamples.olderGeneration); n > 2*maxOrphans {
 		t.Errorf("%d orphans, want at most %d", n, 2*maxOrphans)
 	}
 	f.wantEvents(Evicted, 0)
@@ -325,13 +325,13 @@ func TestAssembler_BoundsOneHistogram(t *testing.T) {
 	for i := range maxEdges + 1 {
 		in.Samples = append(in.Samples, Sample{Series: labelSet(0), At: scrapeTime(0), Edge: float64(i)})
 	}
-	for k := range maxPending + 1 {
+	for k := range maxPendingScrapes + 1 {
 		in.Samples = append(in.Samples, Sample{Series: labelSet(1), At: scrapeTime(1 + k)})
 	}
 	in.Samples = append(in.Samples, Sample{Series: labelSet(0), At: scrapeTime(0), Edge: math.Inf(1)})
 	b := f.Add(in, nil, noon)
 	if !b.Backlog {
-		t.Errorf("Add of %d scrapes reports no backlog", maxPending+1)
+		t.Errorf("Add of %d scrapes reports no backlog", maxPendingScrapes+1)
 	}
 	f.commit(b)
 	f.wantEvents(Overflow, 1)

@@ -8,94 +8,98 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
-// A label set that appears after its target's first scrape counts whole, and one that was
-// there before is history. Package stream tells them apart by the order and the times of
-// the points that it sees. Assembly delays and skips points, so it supplies that evidence
-// from the samples instead.
+// A label set that appears after its target's first scrape is new, and its first point is counted
+// in full. A label set that existed before holds old values. Package stream distinguishes the two
+// by the order and timestamps of points. Assembly delays and skips points, so the code in this file
+// derives the same evidence from the samples.
 
-// unseenAge is how long a histogram may have existed before its first sample if its earlier
-// samples may have been missed. A shorter time counts history as new; with a longer one, more
-// label sets that appear during an overload begin with a baseline.
-const unseenAge = partialWait
+// maxUnseenAge is how long a histogram is assumed to have existed before its first sample, if
+// earlier samples may have been missed. A shorter time counts old values as new. A longer time
+// turns more label sets that appear during an overload into baselines.
+const maxUnseenAge = partialScrapeTimeout
 
-// group holds the histograms of one target, metric name and replica.
-type group struct {
-	members map[*histogram]struct{}
+// histogramGroup holds the histograms with the same target, metric name and Prometheus replica.
+type histogramGroup struct {
+	histograms map[*histogram]struct{}
 
-	first     int64 // time of the oldest sample
-	torn      int64 // newest time at which a member has shown that its first scrape was partial
-	started   bool  // a member has a checkpoint
-	inherited bool  // a member had one from this replica when it joined
+	firstSampleAt          int64 // time of the group's oldest sample
+	partialFirstScrapeAt   int64 // time of the newest sample that showed a histogram's first scrape to be partial
+	hasCheckpoint          bool  // at least one histogram of the group has a checkpoint
+	hasInheritedCheckpoint bool  // a histogram already had a checkpoint from this replica when it was added
 }
 
 type groupID struct {
 	targetID
-	name uint32
+	nameHash uint32
 }
 
 func (s *Series) groupID() groupID { return groupID{s.targetID(), s.Stream.Group} }
 
-// join adds a histogram to its group. inherited says that its own replica has sent its
-// checkpoint. That of another replica may be from a first scrape that is still arriving.
-func (a *Assembler) join(h *histogram, inherited bool) {
-	g := a.groups[h.groupID()]
+// joinGroup adds a histogram to its group. inherited is true if the histogram has a checkpoint
+// written by the same replica. Another replica's checkpoint does not qualify, because it may come
+// from a first scrape that is still arriving.
+func (a *Assembler) joinGroup(h *histogram, inherited bool) {
+	g := a.groupsByID[h.groupID()]
 	if g == nil {
-		g = &group{members: make(map[*histogram]struct{}), first: h.first}
-		a.groups[h.groupID()] = g
+		g = &histogramGroup{histograms: make(map[*histogram]struct{}), firstSampleAt: h.firstSampleAt}
+		a.groupsByID[h.groupID()] = g
 	}
-	h.group, g.members[h] = g, struct{}{}
-	g.started, g.inherited = g.started || h.committed, g.inherited || inherited
+	h.group, g.histograms[h] = g, struct{}{}
+	g.hasCheckpoint, g.hasInheritedCheckpoint = g.hasCheckpoint || h.hasCheckpoint, g.hasInheritedCheckpoint || inherited
 }
 
-func (a *Assembler) leave(h *histogram) {
-	if delete(h.group.members, h); len(h.group.members) == 0 {
-		delete(a.groups, h.groupID())
+func (a *Assembler) leaveGroup(h *histogram) {
+	if delete(h.group.histograms, h); len(h.group.histograms) == 0 {
+		delete(a.groupsByID, h.groupID())
 	}
 }
 
-// appeared returns the value of stream.Point.Appeared. lossy says that samples were dropped
-// recently. Each member of a group's first scrape gets a provisional checkpoint, so one
-// without a checkpoint in an inherited group was not among them.
-func (h *histogram) appeared(lossy bool) int64 {
-	if g := h.group; lossy || !g.inherited && h.first <= max(g.first, g.torn) {
-		return max(1, h.first-int64(unseenAge))
+// earliestAppearance returns the earliest time at which h may have existed, for
+// stream.Point.Appeared. lossy is true if samples were dropped recently. Every histogram in a
+// group's first scrape gets a provisional checkpoint. So if the group inherited checkpoints from an
+// earlier leader, a histogram without a checkpoint was not in that scrape.
+func (h *histogram) earliestAppearance(lossy bool) int64 {
+	if g := h.group; lossy || !g.hasInheritedCheckpoint && h.firstSampleAt <= max(g.firstSampleAt, g.partialFirstScrapeAt) {
+		return max(1, h.firstSampleAt-int64(maxUnseenAge))
 	}
-	return h.first
+	return h.firstSampleAt
 }
 
-// offerBaseline releases a provisional copy of a group's first scrape whenever that has grown.
-// Unlike any other scrape it is not covered by the next one, so it must not wait in memory.
-func (h *histogram) offerBaseline() {
-	if h.committed || h.settled || h.first != h.group.first || len(h.pending) == 0 {
+// releaseProvisional releases a provisional copy of a group's first scrape each time that scrape
+// gains samples. The first scrape is the baseline, which no later scrape can replace, so it must
+// not exist only in memory.
+func (h *histogram) releaseProvisional() {
+	if h.hasCheckpoint || h.hasSettledLayout || h.firstSampleAt != h.group.firstSampleAt || len(h.pendingScrapes) == 0 {
 		return
 	}
-	c := h.pending[0]
-	if len(c.values) == c.offered || c.check(Partial) != Partial {
+	c := h.pendingScrapes[0]
+	if len(c.samples) == c.numProvisionalSamples || c.validate(Partial) != Partial {
 		return
 	}
-	c.offered = len(c.values)
-	h.ready = append(h.ready, &scrape{start: c.start, at: c.at, values: slices.Clone(c.values), opened: c.opened, provisional: true})
+	c.numProvisionalSamples = len(c.samples)
+	h.readyScrapes = append(h.readyScrapes, &scrape{startedAt: c.startedAt, scrapedAt: c.scrapedAt, samples: slices.Clone(c.samples), firstArrivalAt: c.firstArrivalAt, isProvisional: true})
 }
 
-// awaitsSiblings reports whether the ready scrapes of h must wait for the checkpoint of an
-// older sibling, which is the evidence that h is new.
+// awaitsSiblings reports whether the ready scrapes of h must wait until an older histogram of its
+// group has a checkpoint. That checkpoint is the evidence that h is new.
 func (h *histogram) awaitsSiblings(now time.Time) bool {
-	return !h.group.started && h.first > h.group.first && now.Sub(h.ready[0].opened) < partialWait
+	return !h.group.hasCheckpoint && h.firstSampleAt > h.group.firstSampleAt && now.Sub(h.readyScrapes[0].firstArrivalAt) < partialScrapeTimeout
 }
 
-// stalls holds, for each target, the time of its oldest scrape that lacks expected samples.
-// A shard is lagging, so a scrape of unknown layout may lack some too.
-type stalls map[targetID]int64
+// stallTimeByTarget holds, for each target, the time of its oldest scrape that lacks expected
+// samples. Such a scrape shows that a remote-write shard is lagging, so the target's scrapes with
+// an unknown layout may be incomplete too.
+type stallTimeByTarget map[targetID]int64
 
 type targetID struct{ sender, replica uint64 }
 
 func (s *Series) targetID() targetID { return targetID{s.Stream.Sender.ID, s.Replica} }
 
-func (a *Assembler) findStalls() stalls {
-	s := make(stalls)
-	for e := a.busy.Front(); e != nil; e = e.Next() {
-		if h := histogramOf(e); len(h.pending) > 0 && !h.changesLayout(h.pending[0]) && !h.isComplete(h.pending[0]) {
-			at := h.pending[0].at
+func (a *Assembler) findStalls() stallTimeByTarget {
+	s := make(stallTimeByTarget)
+	for e := a.busyHistograms.Front(); e != nil; e = e.Next() {
+		if h := histogramOf(e); len(h.pendingScrapes) > 0 && !h.changesLayout(h.pendingScrapes[0]) && !h.isComplete(h.pendingScrapes[0]) {
+			at := h.pendingScrapes[0].scrapedAt
 			s[h.targetID()] = min(at, cmp.Or(s[h.targetID()], at))
 		}
 	}
@@ -103,22 +107,23 @@ func (a *Assembler) findStalls() stalls {
 }
 
 // affects reports whether the target of h has a scrape at or before c that lacks samples.
-func (s stalls) affects(h *histogram, c *scrape) bool {
+func (s stallTimeByTarget) affects(h *histogram, c *scrape) bool {
 	at, ok := s[h.targetID()]
-	return ok && at <= c.at
+	return ok && at <= c.scrapedAt
 }
 
-// hear adds the members of a group to b.Heard. A sibling that still has samples is not the
-// new histogram under its former labels, even if its checkpoint is old.
-func (b *Batch) hear(g *group) {
-	if b.groups[g] {
+// reportSampleTimes records the newest sample time of each histogram of g in b.Heard. A histogram
+// that still receives samples cannot have been relabelled into the new histogram, even if its
+// checkpoint is old.
+func (b *Batch) reportSampleTimes(g *histogramGroup) {
+	if b.reportedGroups[g] {
 		return
 	}
-	if b.groups == nil {
-		b.groups, b.Heard = make(map[*group]bool), make(map[stream.Key]int64)
+	if b.reportedGroups == nil {
+		b.reportedGroups, b.Heard = make(map[*histogramGroup]bool), make(map[stream.Key]int64)
 	}
-	b.groups[g] = true
-	for h := range g.members {
-		b.Heard[h.Stream.Key] = max(b.Heard[h.Stream.Key], h.newest)
+	b.reportedGroups[g] = true
+	for h := range g.histograms {
+		b.Heard[h.Stream.Key] = max(b.Heard[h.Stream.Key], h.newestSampleAt)
 	}
 }

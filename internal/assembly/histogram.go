@@ -13,229 +13,241 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// No sample says how many buckets its histogram has, and any subset of them that includes
-// +Inf looks like a whole histogram. So each histogram keeps a layout, the edges that its
-// scrapes are expected to have, and its scrapes are judged against it, oldest first.
+// Samples do not carry the number of buckets in their histogram, and any subset of the buckets that
+// includes +Inf looks like a complete histogram. So each histogram keeps a layout: the bucket edges
+// that its scrapes are expected to have. Scrapes are checked against the layout, oldest first.
 
 const (
-	// settleTime is how long a scrape with a new layout must get no sample until it is taken
-	// for complete. Prometheus holds a sample for up to 5 s (batch_send_deadline). A longer
-	// time delays first values; a shorter one takes partial scrapes for complete ones.
+	// settleTime is how long a scrape with a new set of buckets must receive no further sample
+	// before it is considered complete. Prometheus buffers a sample for up to 5 s
+	// (batch_send_deadline). A longer time delays the first values; a shorter time mistakes partial
+	// scrapes for complete.
 	settleTime = 10 * time.Second
 
-	// partialWait is how long a scrape waits for expected buckets, or for a later scrape that
-	// covers it. It must exceed the scrape interval, or a leader change leaves coarse ranges.
-	// A longer time delays values when buckets disappear without stale markers.
-	partialWait = 2 * time.Minute
+	// partialScrapeTimeout is how long a scrape waits for expected buckets, or for a later scrape
+	// that includes its values. It must exceed the scrape interval, or a leader change releases
+	// partial scrapes with coarse buckets. A longer timeout delays values when buckets disappear
+	// without stale markers.
+	partialScrapeTimeout = 2 * time.Minute
 
-	// maxEdges bounds the layout of one histogram, and with it the work for one sample.
-	// Further edges are dropped, which leaves a true but coarser histogram.
+	// maxEdges limits the bucket edges of one histogram, and with them the work per sample. Further
+	// edges are dropped, which leaves a correct but coarser histogram.
 	maxEdges = 2048
 
-	// maxPending bounds the waiting scrapes of one histogram. Beyond it the sender must wait.
-	// It holds the two hours that Prometheus sends after an outage, at an interval of 15 s.
-	maxPending = 512
+	// maxPendingScrapes limits the pending scrapes of one histogram. Beyond it, the sender must
+	// retry later. The limit fits the two hours of data that Prometheus sends after an outage, at a
+	// scrape interval of 15 s.
+	maxPendingScrapes = 512
 
-	// maxCount is the greatest count that package stream takes.
+	// maxCount is the largest bucket count that package stream accepts.
 	maxCount = 1 << 62
 )
 
 var (
-	totalEdge = math.Inf(1)
+	infEdge = math.Inf(1)
 
-	// sumEdge stands for the sum, which comes and goes like a bucket.
+	// sumEdge is a pseudo-edge that represents the _sum series, so that the sum is tracked like a
+	// bucket.
 	sumEdge = math.Inf(-1)
 )
 
-// histogram is the state of one Series. Times of type int64 are sample times.
+// histogram is the assembly state of one Series. Its int64 times are sample timestamps in Unix
+// nanoseconds.
 type histogram struct {
 	Series
-	group *group
+	group *histogramGroup
 
-	edges    []edge // the layout, ascending
-	layoutAt int64  // time of the last scrape that has replaced the layout
+	expectedSeries   []bucketSeries // the layout: the series that each scrape should have, in ascending order of le
+	layoutReplacedAt int64          // time of the last scrape that replaced the layout
 
-	pending    []*scrape // not yet judged, ascending
-	ready      []*scrape // released but not committed, ascending
-	committing int       // number of ready scrapes that are in a batch
+	pendingScrapes       []*scrape // scrapes that may still receive samples, oldest first
+	readyScrapes         []*scrape // scrapes that are released but not yet committed, oldest first
+	numScrapesCommitting int       // number of ready scrapes in the batch being committed
 
-	first, newest int64 // times of samples other than stale markers
-	released      int64 // time of the newest scrape that has left pending
-	settled       bool  // the layout is that of a released scrape
-	committed     bool  // a point other than a provisional one was committed, or a checkpoint was found
-	gauge         bool
+	firstSampleAt, newestSampleAt int64 // oldest and newest sample times, ignoring stale markers
+	lastReleasedAt                int64 // time of the newest scrape that was released or discarded
+	hasSettledLayout              bool  // the expected edges come from a scrape that was considered complete
+	hasCheckpoint                 bool  // a non-provisional point was committed, or a checkpoint was found
+	isGauge                       bool
 
-	touched   time.Time
-	lastAdd   uint64 // Assembler.adds at its last sample
-	list      *list.List
-	element   *list.Element
-	sizeBytes int
+	lastUsedAt  time.Time
+	lastAddCall uint64 // value of Assembler.numAddCalls when the last sample was added
+	currentList *list.List
+	listElement *list.Element
+	sizeBytes   int
 }
 
-// edge is one series of a histogram.
-type edge struct {
-	le     float64
-	since  int64     // time of its oldest sample; 0 if it is from the checkpoint
-	newest int64     // time of its newest sample
-	heard  time.Time // when that sample arrived
+// bucketSeries tracks one bucket series, or the sum series, of a classic histogram.
+type bucketSeries struct {
+	le             float64
+	firstSampleAt  int64     // time of the series' oldest sample; 0 if the series is listed in the checkpoint
+	newestSampleAt int64     // time of the series' newest sample
+	lastArrivalAt  time.Time // wall-clock time at which the newest sample arrived
 }
 
 // scrape holds the samples of a histogram at one time.
 type scrape struct {
-	start, at       int64
-	values          []value   // ascending
-	opened, updated time.Time // when its first sample arrived, and when settleTime last began
+	startedAt, scrapedAt            int64
+	samples                         []scrapeSample // samples in ascending order of le
+	firstArrivalAt, settleStartedAt time.Time      // arrival of the first sample; start of the current settleTime wait
 
-	offered     int  // number of values in its last provisional copy
-	provisional bool // it is such a copy
+	numProvisionalSamples int  // number of samples in the last provisional copy of this scrape
+	isProvisional         bool // true for an early copy that may only set a baseline
 }
 
-type value struct {
-	le, v float64
-	stale bool
+type scrapeSample struct {
+	le, value float64
+	isStale   bool
 }
 
-// expect sets the layout from a checkpoint. That omits edges between empty buckets, so the
-// first scrape still waits for settleTime.
-func (h *histogram) expect(stored stream.Layout) {
-	h.committed = true
+// initLayout sets the expected edges from a checkpoint. A checkpoint omits the edges between empty
+// buckets, so the first scrape still waits for settleTime.
+func (h *histogram) initLayout(stored stream.Layout) {
+	h.hasCheckpoint = true
 	if stored.HasSum {
-		h.edges = append(h.edges, edge{le: sumEdge})
+		h.expectedSeries = append(h.expectedSeries, bucketSeries{le: sumEdge})
 	}
 	for _, le := range stored.Edges[:min(len(stored.Edges), maxEdges)] {
-		h.edges = append(h.edges, edge{le: le})
+		h.expectedSeries = append(h.expectedSeries, bucketSeries{le: le})
 	}
-	h.edges = append(h.edges, edge{le: totalEdge})
+	h.expectedSeries = append(h.expectedSeries, bucketSeries{le: infEdge})
 }
 
 func (h *histogram) findEdge(le float64) (int, bool) {
-	i := sort.Search(len(h.edges), func(i int) bool { return h.edges[i].le >= le })
-	return i, i < len(h.edges) && h.edges[i].le == le
+	i := sort.Search(len(h.expectedSeries), func(i int) bool { return h.expectedSeries[i].le >= le })
+	return i, i < len(h.expectedSeries) && h.expectedSeries[i].le == le
 }
 
 func (h *histogram) findScrape(at int64) (int, bool) {
-	return slices.BinarySearchFunc(h.pending, at, func(c *scrape, at int64) int { return cmp.Compare(c.at, at) })
+	return slices.BinarySearchFunc(h.pendingScrapes, at, func(c *scrape, at int64) int { return cmp.Compare(c.scrapedAt, at) })
 }
 
 func (h *histogram) scrapeAt(at int64) *scrape {
 	if i, found := h.findScrape(at); found {
-		return h.pending[i]
+		return h.pendingScrapes[i]
 	}
 	return nil
 }
 
-// add records a bucket or a sum. It returns false if there are too many edges.
-func (h *histogram) add(s *Sample, now time.Time) bool {
+// addSample records a bucket or sum sample. It returns false if the histogram has too many edges.
+func (h *histogram) addSample(s *Sample, now time.Time) bool {
 	le := s.Edge
 	if s.Part == Sum {
 		le = sumEdge
 	}
-	// A sample that is too late for its scrape still shows that the layout was incomplete.
-	if !s.Stale && s.At >= h.layoutAt && !h.observe(le, s.At, now) {
+	// Record the edge even if the sample is too late for its scrape: it shows that the layout was
+	// incomplete.
+	if !s.Stale && s.At >= h.layoutReplacedAt && !h.observeEdge(le, s.At, now) {
 		return false
 	}
-	if s.At <= h.released {
+	if s.At <= h.lastReleasedAt {
 		return true
 	}
 	i, found := h.findScrape(s.At)
 	if !found {
-		h.pending = slices.Insert(h.pending, i, &scrape{at: s.At, values: make([]value, 0, len(h.edges)), opened: now})
+		h.pendingScrapes = slices.Insert(h.pendingScrapes, i, &scrape{scrapedAt: s.At, samples: make([]scrapeSample, 0, len(h.expectedSeries)), firstArrivalAt: now})
 	}
-	c := h.pending[i]
-	if le == totalEdge {
-		c.start = s.Start
+	c := h.pendingScrapes[i]
+	if le == infEdge {
+		c.startedAt = s.Start
 	}
-	return c.add(value{le, s.Value, s.Stale}, now)
+	return c.addSample(scrapeSample{le, s.Value, s.Stale}, now)
 }
 
-// observe notes that an edge exists at a time. It returns false if there are too many edges.
-func (h *histogram) observe(le float64, at int64, now time.Time) bool {
+// observeEdge records that the series with edge le had a sample at time at. It returns false if the
+// histogram has too many edges.
+func (h *histogram) observeEdge(le float64, at int64, now time.Time) bool {
 	i, found := h.findEdge(le)
 	if !found {
-		if len(h.edges) >= maxEdges && !math.IsInf(le, 0) {
+		if len(h.expectedSeries) >= maxEdges && !math.IsInf(le, 0) {
 			return false
 		}
-		h.edges = slices.Insert(h.edges, i, edge{le: le, since: at})
+		h.expectedSeries = slices.Insert(h.expectedSeries, i, bucketSeries{le: le, firstSampleAt: at})
 	}
-	e, g := &h.edges[i], h.group
-	if e.newest == 0 && at > h.first && h.first == g.first && le != sumEdge {
-		g.torn = max(g.torn, at)
+	e, g := &h.expectedSeries[i], h.group
+	if e.newestSampleAt == 0 && at > h.firstSampleAt && h.firstSampleAt == g.firstSampleAt && le != sumEdge {
+		g.partialFirstScrapeAt = max(g.partialFirstScrapeAt, at)
 	}
-	if e.since = min(e.since, at); at > e.newest {
-		e.newest, e.heard = at, now
+	if e.firstSampleAt = min(e.firstSampleAt, at); at > e.newestSampleAt {
+		e.newestSampleAt, e.lastArrivalAt = at, now
 	}
-	h.first, h.newest, g.first = min(h.first, at), max(h.newest, at), min(g.first, at)
+	h.firstSampleAt, h.newestSampleAt, g.firstSampleAt = min(h.firstSampleAt, at), max(h.newestSampleAt, at), min(g.firstSampleAt, at)
 	return true
 }
 
-func (c *scrape) find(le float64) (int, bool) {
-	i := sort.Search(len(c.values), func(i int) bool { return c.values[i].le >= le })
-	return i, i < len(c.values) && c.values[i].le == le
+func (c *scrape) findSample(le float64) (int, bool) {
+	i := sort.Search(len(c.samples), func(i int) bool { return c.samples[i].le >= le })
+	return i, i < len(c.samples) && c.samples[i].le == le
 }
 
-// add returns false if there are too many values.
-func (c *scrape) add(v value, now time.Time) bool {
-	switch i, found := c.find(v.le); {
-	case !found && len(c.values) >= 2*maxEdges && v.le != totalEdge: // stale markers are not in the layout
+// addSample adds a sample to the scrape. It returns false if the scrape has too many samples.
+func (c *scrape) addSample(v scrapeSample, now time.Time) bool {
+	switch i, found := c.findSample(v.le); {
+	// allow twice maxEdges, because stale markers are not part of the layout
+	case !found && len(c.samples) >= 2*maxEdges && v.le != infEdge:
 		return false
 	case !found:
-		c.values, c.updated = slices.Insert(c.values, i, v), now
-	case c.values[i].stale: // le="1" ends when le="1.0" begins
-		c.values[i] = v
+		c.samples, c.settleStartedAt = slices.Insert(c.samples, i, v), now
+	case c.samples[i].isStale: // a live sample replaces a stale marker, as when le="1" is renamed to le="1.0"
+		c.samples[i] = v
 	}
 	return true
 }
 
-// live returns the value at an edge, unless it is missing or a stale marker.
-func (c *scrape) live(le float64) (float64, bool) {
-	if i, found := c.find(le); found && !c.values[i].stale {
-		return c.values[i].v, true
+// liveValue returns the sample value at edge le. It returns false if the sample is missing or is a
+// stale marker.
+func (c *scrape) liveValue(le float64) (float64, bool) {
+	if i, found := c.findSample(le); found && !c.samples[i].isStale {
+		return c.samples[i].value, true
 	}
 	return 0, false
 }
 
-// ends reports whether the histogram has disappeared.
-func (c *scrape) ends() bool {
-	i, found := c.find(totalEdge)
-	return found && c.values[i].stale
+// isEndMarker reports whether the scrape has a stale marker for +Inf, which means that the
+// histogram has disappeared.
+func (c *scrape) isEndMarker() bool {
+	i, found := c.findSample(infEdge)
+	return found && c.samples[i].isStale
 }
 
-// lacks reports whether c should have a sample of e, and has none.
-func (c *scrape) lacks(e edge) bool {
-	_, found := c.find(e.le)
-	return !found && e.since <= c.at
+// lacks reports whether the scrape is missing an expected sample of series e.
+func (c *scrape) lacks(e bucketSeries) bool {
+	_, found := c.findSample(e.le)
+	return !found && e.firstSampleAt <= c.scrapedAt
 }
 
-// advance moves scrapes from pending to ready, or discards them, until one has to wait. A
-// change of layout is accepted only if the stalls are known, and not nil.
-func (h *histogram) advance(s stalls, now time.Time, events *[Events]uint64) {
-	for len(h.pending) > 0 {
-		c := h.pending[0]
-		event, ok := Complete, c.ends()
+// releasePending moves scrapes from pendingScrapes to readyScrapes, or discards them, until it reaches a scrape
+// that must wait. A scrape that changes the layout always waits if s, the set of lagging targets,
+// is nil.
+func (h *histogram) releasePending(s stallTimeByTarget, now time.Time, events *[Events]uint64) {
+	for len(h.pendingScrapes) > 0 {
+		c := h.pendingScrapes[0]
+		event, ok := Complete, c.isEndMarker()
 		if !ok {
-			if event, ok = h.judge(c, s, now); !ok {
+			if event, ok = h.classifyScrape(c, s, now); !ok {
 				return
 			}
-			event = c.check(event)
+			event = c.validate(event)
 			events[event]++
 		}
-		h.pending, h.released = dropFirst(h.pending, 1), c.at
+		h.pendingScrapes, h.lastReleasedAt = dropFirst(h.pendingScrapes, 1), c.scrapedAt
 		if event == Complete || event == Partial {
-			h.ready = append(h.ready, c)
+			h.readyScrapes = append(h.readyScrapes, c)
 		}
 	}
 }
 
-// judge returns Complete, Partial or Skipped for the oldest scrape, or false if it must wait.
-func (h *histogram) judge(c *scrape, s stalls, now time.Time) (Event, bool) {
+// classifyScrape returns Complete, Partial or Skipped for the oldest pending scrape c, or false if
+// c must wait.
+func (h *histogram) classifyScrape(c *scrape, s stallTimeByTarget, now time.Time) (Event, bool) {
 	if h.changesLayout(c) {
-		if s.affects(h, c) && now.Sub(c.opened) < partialWait {
-			c.updated = now // the lagging shard may need several requests to catch up
+		if s.affects(h, c) && now.Sub(c.firstArrivalAt) < partialScrapeTimeout {
+			c.settleStartedAt = now // the lagging shard may need several requests to catch up
 		}
-		if s == nil || now.Sub(c.updated) < settleTime || h.isLagging(c, now) {
+		if s == nil || now.Sub(c.settleStartedAt) < settleTime || h.isLagging(c, now) {
 			return 0, false
 		}
-		if h.isTorn(c) {
+		if h.canSkipFirstScrape(c) {
 			return Skipped, true
 		}
 		h.replaceLayout(c)
@@ -246,15 +258,15 @@ func (h *histogram) judge(c *scrape, s stalls, now time.Time) (Event, bool) {
 	}
 	// A shard sends the samples of a series in order. Once a later scrape is complete, the
 	// missing samples are lost.
-	later := slices.IndexFunc(h.pending, h.isComplete)
+	later := slices.IndexFunc(h.pendingScrapes, h.isComplete)
 	if later < 0 {
-		if now.Sub(c.opened) < partialWait || h.isLagging(c, now) {
+		if now.Sub(c.firstArrivalAt) < partialScrapeTimeout || h.isLagging(c, now) {
 			return 0, false
 		}
-		h.dropEdgesBefore(c.at)
-		later = slices.IndexFunc(h.pending[1:], h.isComplete) + 1
+		h.dropEdgesBefore(c.scrapedAt)
+		later = slices.IndexFunc(h.pendingScrapes[1:], h.isComplete) + 1
 	}
-	if later > 0 && h.pending[later].covers(c) {
+	if later > 0 && h.pendingScrapes[later].includesValuesOf(c) {
 		return Skipped, true
 	}
 	return Partial, true
@@ -262,105 +274,107 @@ func (h *histogram) judge(c *scrape, s stalls, now time.Time) (Event, bool) {
 
 // isComplete reports whether c has a sample of +Inf and of each expected edge.
 func (h *histogram) isComplete(c *scrape) bool {
-	_, found := c.find(totalEdge)
-	return found && !slices.ContainsFunc(h.edges, c.lacks)
+	_, found := c.findSample(infEdge)
+	return found && !slices.ContainsFunc(h.expectedSeries, c.lacks)
 }
 
-// changesLayout reports whether the layout cannot tell if c is complete: because c is the
-// first scrape, brings new edges, or ends some.
+// changesLayout reports whether c is the first scrape, adds edges, or has stale markers for some
+// edges. In these cases the expected edges cannot show whether c is complete.
 func (h *histogram) changesLayout(c *scrape) bool {
-	if _, ok := c.live(totalEdge); !ok {
+	if _, ok := c.liveValue(infEdge); !ok {
 		return false
 	}
-	if !h.settled {
-		return !slices.ContainsFunc(h.edges, func(e edge) bool { return e.since == 0 && c.lacks(e) })
+	if !h.hasSettledLayout {
+		return !slices.ContainsFunc(h.expectedSeries, func(e bucketSeries) bool { return e.firstSampleAt == 0 && c.lacks(e) })
 	}
-	return slices.ContainsFunc(h.edges, func(e edge) bool { return e.since == c.at }) ||
-		slices.ContainsFunc(c.values, func(v value) bool { return v.stale })
+	return slices.ContainsFunc(h.expectedSeries, func(e bucketSeries) bool { return e.firstSampleAt == c.scrapedAt }) ||
+		slices.ContainsFunc(c.samples, func(v scrapeSample) bool { return v.isStale })
 }
 
-// isTorn reports whether c is a first scrape that the next one shows to be partial, and covers.
-// The first scrape of a group is needed all the same, as a baseline that it still lacks.
-func (h *histogram) isTorn(c *scrape) bool {
-	if h.settled || len(h.pending) < 2 || !h.committed && !h.group.inherited && h.first == h.group.first {
+// canSkipFirstScrape reports whether c is a first scrape that can be skipped, because the next
+// scrape has more buckets and includes its values. The first scrape of a whole group is never
+// skipped while it is needed as a baseline.
+func (h *histogram) canSkipFirstScrape(c *scrape) bool {
+	if h.hasSettledLayout || len(h.pendingScrapes) < 2 || !h.hasCheckpoint && !h.group.hasInheritedCheckpoint && h.firstSampleAt == h.group.firstSampleAt {
 		return false
 	}
-	next := h.pending[1]
-	return len(next.values) > len(c.values) && h.isComplete(next) && next.covers(c)
+	next := h.pendingScrapes[1]
+	return len(next.samples) > len(c.samples) && h.isComplete(next) && next.includesValuesOf(c)
 }
 
 // isLagging reports whether a series that c lacks is still delivering older scrapes.
 func (h *histogram) isLagging(c *scrape, now time.Time) bool {
-	return slices.ContainsFunc(h.edges, func(e edge) bool {
-		return e.newest < c.at && e.heard.After(c.opened) && now.Sub(e.heard) < partialWait && c.lacks(e)
+	return slices.ContainsFunc(h.expectedSeries, func(e bucketSeries) bool {
+		return e.newestSampleAt < c.scrapedAt && e.lastArrivalAt.After(c.firstArrivalAt) && now.Sub(e.lastArrivalAt) < partialScrapeTimeout && c.lacks(e)
 	})
 }
 
 func (h *histogram) replaceLayout(c *scrape) {
-	h.dropEdgesBefore(c.at)
-	h.settled, h.layoutAt = true, c.at
+	h.dropEdgesBefore(c.scrapedAt)
+	h.hasSettledLayout, h.layoutReplacedAt = true, c.scrapedAt
 }
 
 // dropEdgesBefore removes the edges that have no sample at or after a time.
 func (h *histogram) dropEdgesBefore(at int64) {
-	h.edges = slices.DeleteFunc(h.edges, func(e edge) bool { return e.newest < at })
+	h.expectedSeries = slices.DeleteFunc(h.expectedSeries, func(e bucketSeries) bool { return e.newestSampleAt < at })
 }
 
-// covers reports whether c contains all values of an earlier scrape. It does not if the
-// process has restarted or ended in between.
-func (c *scrape) covers(earlier *scrape) bool {
-	if c.ends() || earlier.start != 0 && c.start > earlier.start {
+// includesValuesOf reports whether c contains all values of an earlier scrape. That is false if the
+// process has restarted or ended between the two scrapes.
+func (c *scrape) includesValuesOf(earlier *scrape) bool {
+	if c.isEndMarker() || earlier.startedAt != 0 && c.startedAt > earlier.startedAt {
 		return false
 	}
-	return !slices.ContainsFunc(earlier.values, func(old value) bool {
-		v, ok := c.live(old.le)
-		return ok && !old.stale && old.le != sumEdge && v < old.v
+	return !slices.ContainsFunc(earlier.samples, func(old scrapeSample) bool {
+		v, ok := c.liveValue(old.le)
+		return ok && !old.isStale && old.le != sumEdge && v < old.value
 	})
 }
 
-// check returns the event for a scrape that was judged, in view of its counts.
-func (c *scrape) check(judged Event) Event {
-	if judged == Skipped {
-		return judged
+// validate returns Incomplete if the scrape lacks +Inf, Invalid if its counts are invalid, and
+// otherwise outcome. A skipped scrape is not checked.
+func (c *scrape) validate(outcome Event) Event {
+	if outcome == Skipped {
+		return outcome
 	}
-	if _, ok := c.live(totalEdge); !ok {
+	if _, ok := c.liveValue(infEdge); !ok {
 		return Incomplete
 	}
 	below := 0.0
-	for _, v := range c.values {
-		if v.stale || v.le == sumEdge {
+	for _, v := range c.samples {
+		if v.isStale || v.le == sumEdge {
 			continue
 		}
-		if v.v != math.Trunc(v.v) || v.v < below || v.v > maxCount {
+		if v.value != math.Trunc(v.value) || v.value < below || v.value > maxCount {
 			return Invalid
 		}
-		below = v.v
+		below = v.value
 	}
-	return judged
+	return outcome
 }
 
-// point converts a released scrape.
-func (h *histogram) point(c *scrape, appeared int64) intake.Point {
-	p := stream.Point{At: c.at, Cumulative: true, Replica: h.Replica, Classic: true, Provisional: c.provisional, End: c.ends()}
+// toPoint converts a released scrape to a point of the histogram's stream.
+func (h *histogram) toPoint(c *scrape, appeared int64) intake.Point {
+	p := stream.Point{At: c.scrapedAt, Cumulative: true, Replica: h.Replica, Classic: true, Provisional: c.isProvisional, End: c.isEndMarker()}
 	if !p.End {
-		p.Start, p.Appeared, p.Explicit = c.start, appeared, c.buckets()
+		p.Start, p.Appeared, p.Explicit = c.startedAt, appeared, c.toExplicitBuckets()
 	}
 	return intake.Point{Metric: h.Metric, Node: h.Node, Stream: h.Stream, Point: p}
 }
 
-func (c *scrape) buckets() *sketch.Explicit {
-	e := &sketch.Explicit{Edges: make([]float64, 0, len(c.values)), Counts: make([]uint64, 0, len(c.values))}
+func (c *scrape) toExplicitBuckets() *sketch.Explicit {
+	e := &sketch.Explicit{Edges: make([]float64, 0, len(c.samples)), Counts: make([]uint64, 0, len(c.samples))}
 	var below uint64
-	for _, v := range c.values {
+	for _, v := range c.samples {
 		switch {
-		case v.stale:
+		case v.isStale:
 		case v.le == sumEdge:
-			e.Sum = intake.Finite(v.v)
+			e.Sum = intake.Finite(v.value)
 		default:
-			if v.le != totalEdge {
+			if v.le != infEdge {
 				e.Edges = append(e.Edges, v.le)
 			}
-			e.Counts, below = append(e.Counts, uint64(v.v)-below), uint64(v.v)
+			e.Counts, below = append(e.Counts, uint64(v.value)-below), uint64(v.value)
 		}
 	}
 	return e

@@ -10,68 +10,69 @@ import (
 
 // Estimated sizes in bytes. TestAssembler_EstimatesItsMemory compares them with the heap.
 const (
-	histogramBytes = 640 // with its entries in maps and lists, and a group of its own
+	histogramBytes = 640 // includes the histogram's map and list entries, and one group
 	scrapeBytes    = 112
 	edgeBytes      = 48
-	valueBytes     = 24
+	sampleBytes    = 24
 )
 
-// maxOrphans bounds each of the two generations of orphans, to about 4 MiB. An orphan is
-// needed for a few seconds, and only at the first scrape of a histogram. With fewer, more
-// first scrapes lack their sum.
+// maxOrphans limits each of the two generations of orphanCache, to about 4 MiB. A sum that arrives
+// before its buckets is needed for only a few seconds, and only at a histogram's first scrape. With
+// a smaller limit, more first scrapes lack their sum.
 const maxOrphans = 1 << 15
 
 func (a *Assembler) maxBytes() int { return cmp.Or(a.MaxBytes, DefaultMaxBytes) }
 
-// openLimit is the size up to which new histograms and scrapes are admitted. The rest is
-// kept for completing the admitted scrapes.
-func (a *Assembler) openLimit() int { return a.maxBytes() / 8 * 7 }
+// admissionLimitBytes returns the memory use up to which new histograms and scrapes are admitted.
+// The remaining eighth is reserved for completing admitted scrapes.
+func (a *Assembler) admissionLimitBytes() int { return a.maxBytes() / 8 * 7 }
 
-// makeRoom evicts idle histograms until the size is below limit, and reports whether it is.
-// Histograms with scrapes stay: under a steady overload, evicting them would keep every
-// scrape from reaching the end of its waiting time.
-func (a *Assembler) makeRoom(limit int) bool {
-	for a.sizeBytes >= limit && a.idle.Len() > 0 {
-		a.remove(histogramOf(a.idle.Front()))
-		a.events[Evicted]++
+// evictUntilBelow evicts idle histograms until the estimated memory is below limit, and reports
+// whether it succeeded. Histograms with scrapes are never evicted: under sustained overload, no
+// scrape would survive until the end of its waiting time.
+func (a *Assembler) evictUntilBelow(limit int) bool {
+	for a.sizeBytes >= limit && a.idleHistograms.Len() > 0 {
+		a.removeHistogram(histogramOf(a.idleHistograms.Front()))
+		a.eventCounts[Evicted]++
 	}
 	return a.sizeBytes < limit
 }
 
-func (a *Assembler) overflow(now time.Time) {
-	a.events[Overflow]++
-	a.overflowed = now
+func (a *Assembler) recordOverflow(now time.Time) {
+	a.eventCounts[Overflow]++
+	a.lastOverflowAt = now
 }
 
-// resize updates the estimate after a change of h.
-func (a *Assembler) resize(h *histogram) {
-	size := histogramBytes + len(h.Metric) + len(h.Node) + cap(h.edges)*edgeBytes
-	for _, scrapes := range [][]*scrape{h.pending, h.ready} {
+// updateSize updates the memory estimate after h has changed.
+func (a *Assembler) updateSize(h *histogram) {
+	size := histogramBytes + len(h.Metric) + len(h.Node) + cap(h.expectedSeries)*edgeBytes
+	for _, scrapes := range [][]*scrape{h.pendingScrapes, h.readyScrapes} {
 		for _, c := range scrapes {
-			size += scrapeBytes + cap(c.values)*valueBytes
+			size += scrapeBytes + cap(c.samples)*sampleBytes
 		}
 	}
 	a.sizeBytes += size - h.sizeBytes
 	h.sizeBytes = size
 }
 
-// settle is resize for a busy histogram that may have become idle.
-func (a *Assembler) settle(h *histogram) {
-	a.resize(h)
-	if len(h.pending)+len(h.ready) == 0 {
-		a.moveTo(&a.idle, h)
+// updateSizeAndList updates the memory estimate of h, and moves h to the idle list if it has no
+// scrapes left.
+func (a *Assembler) updateSizeAndList(h *histogram) {
+	a.updateSize(h)
+	if len(h.pendingScrapes)+len(h.readyScrapes) == 0 {
+		a.moveToList(&a.idleHistograms, h)
 	}
 }
 
-// moveTo puts h at the end of a list, unless it is in that list.
-func (a *Assembler) moveTo(l *list.List, h *histogram) {
-	if h.list == l {
+// moveToList moves h to the end of list l, unless h is already in l.
+func (a *Assembler) moveToList(l *list.List, h *histogram) {
+	if h.currentList == l {
 		return
 	}
-	if h.list != nil {
-		h.list.Remove(h.element)
+	if h.currentList != nil {
+		h.currentList.Remove(h.listElement)
 	}
-	h.list, h.element = l, l.PushBack(h)
+	h.currentList, h.listElement = l, l.PushBack(h)
 }
 
 func histogramOf(e *list.Element) *histogram {
@@ -79,56 +80,56 @@ func histogramOf(e *list.Element) *histogram {
 	return h
 }
 
-func (a *Assembler) remove(h *histogram) {
-	h.list.Remove(h.element)
-	a.leave(h)
-	delete(a.histograms, h.id())
+func (a *Assembler) removeHistogram(h *histogram) {
+	h.currentList.Remove(h.listElement)
+	a.leaveGroup(h)
+	delete(a.histogramsByID, h.id())
 	a.sizeBytes -= h.sizeBytes
 }
 
-// orphans holds sums and gauge marks of histograms that are not in memory. Most of them
-// belong to summaries and counters, so they have a bound of their own and never displace
-// a histogram. When the newer generation is full, it replaces the older one.
-type orphans struct{ newer, older map[orphanID]orphan }
+// orphanCache holds the _sum and _gcount samples of histograms that are not in memory. Most of
+// these samples belong to summaries and counters, so the cache has its own limit and never
+// displaces a histogram. When the newer generation is full, it replaces the older generation.
+type orphanCache struct{ newerGeneration, olderGeneration map[orphanID]orphanSample }
 
 type orphanID struct {
-	key     stream.Key
-	replica uint64
-	at      int64 // 0 for a gauge mark
+	streamKey stream.Key
+	replica   uint64
+	sampleAt  int64 // sample time, or 0 for a series that marks a gauge histogram
 }
 
-type orphan struct {
-	value float64
-	stale bool
+type orphanSample struct {
+	value   float64
+	isStale bool
 }
 
-func (o *orphans) add(s *Sample) {
-	if o.newer == nil || len(o.newer) >= maxOrphans {
-		o.newer, o.older = make(map[orphanID]orphan), o.newer
+func (o *orphanCache) add(s *Sample) {
+	if o.newerGeneration == nil || len(o.newerGeneration) >= maxOrphans {
+		o.newerGeneration, o.olderGeneration = make(map[orphanID]orphanSample), o.newerGeneration
 	}
 	id := orphanID{s.Series.Stream.Key, s.Series.Replica, s.At}
 	if s.Part == GaugeMark {
-		id.at = 0
+		id.sampleAt = 0
 	}
-	o.newer[id] = orphan{s.Value, s.Stale}
+	o.newerGeneration[id] = orphanSample{s.Value, s.Stale}
 }
 
-func (o *orphans) find(s *Series, at int64) (orphan, bool) {
+func (o *orphanCache) find(s *Series, at int64) (orphanSample, bool) {
 	id := orphanID{s.Stream.Key, s.Replica, at}
-	found, ok := o.newer[id]
+	found, ok := o.newerGeneration[id]
 	if !ok {
-		found, ok = o.older[id]
+		found, ok = o.olderGeneration[id]
 	}
 	return found, ok
 }
 
-// sum returns the sum of the scrape that another sample belongs to.
-func (o *orphans) sum(other *Sample) (Sample, bool) {
+// findSum returns the cached _sum sample from the same scrape as other.
+func (o *orphanCache) findSum(other *Sample) (Sample, bool) {
 	found, ok := o.find(other.Series, other.At)
-	return Sample{Series: other.Series, Part: Sum, Stale: found.stale, Value: found.value, At: other.At}, ok
+	return Sample{Series: other.Series, Part: Sum, Stale: found.isStale, Value: found.value, At: other.At}, ok
 }
 
-func (o *orphans) isGauge(s *Series) bool {
+func (o *orphanCache) isGauge(s *Series) bool {
 	_, ok := o.find(s, 0)
 	return ok
 }

@@ -12,7 +12,7 @@ func TestBuffers_BinsDoNotOverlap(t *testing.T) {
 		if n := len(b.Points()); n != 0 {
 			t.Fatalf("AcquireBuffers has %d points, want 0", n)
 		}
-		for n := range chunkBins/8 + 2 {
+		for n := range binsPerChunk/8 + 2 {
 			var p Point
 			p.Histogram.Positive = b.Bins(n)
 			for range n + n%2 { // one too many must not reach the next point

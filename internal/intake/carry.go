@@ -2,19 +2,19 @@ package intake
 
 import "math"
 
-// Carry turns sample rates into whole weights: 1/rate, rounded, and what was
-// rounded away is owed to the next value. So n values at one rate weigh n/rate
-// together, to within a half. The zero value owes nothing.
-type Carry struct{ owed float64 }
+// Carry converts sample rates to integer weights. Each weight is 1/rate, rounded, and the rounding
+// error is carried over to the next value. The weights of n values at one rate therefore add up to
+// n/rate, within 0.5. The zero value is ready for use.
+type Carry struct{ roundingError float64 }
 
-// Weight returns for how many values one sampled at rate stands, at least 1. A
-// rate is more than 0 and at most 1.
+// Weight returns the number of values that one value sampled at rate represents, which is at least
+// 1. rate must be in (0, 1].
 func (c *Carry) Weight(rate float64) uint64 {
 	if rate == 1 {
 		return 1
 	}
-	exact := 1/rate + c.owed
+	exact := 1/rate + c.roundingError
 	n := max(math.Round(exact), 1)
-	c.owed = exact - n
+	c.roundingError = exact - n
 	return uint64(n)
 }

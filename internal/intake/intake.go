@@ -1,8 +1,8 @@
-// Package intake turns what other systems measured into metrics and values of ours: it maps
-// names and labels, bounds the number of metrics, and counts what it refuses by reason.
+// Package intake converts measurements from other systems to dmt metrics and values. It maps names
+// and labels, limits the number of metrics, and counts rejected input by reason.
 //
-// It leaves to others how measurements arrive and how they are parsed (package statsd for one),
-// and where the values of a metric go.
+// Receiving and parsing the measurements (see package statsd, for example) and storing the values
+// are up to the caller.
 package intake
 
 import (
@@ -16,18 +16,18 @@ import (
 )
 
 const (
-	// maxExcerpt is how much of a refused measurement is logged.
-	maxExcerpt = 80
+	// maxExcerptBytes is how much of a rejected line is logged.
+	maxExcerptBytes = 80
 
-	// logEvery is how often a refusal is logged for one reason. More often fills the log of a
-	// machine with one misbehaving program.
-	logEvery = 10 * time.Second
+	// rejectionLogInterval is the minimum time between two log messages about rejections with the
+	// same reason. With a shorter interval, one misbehaving program could flood the log.
+	rejectionLogInterval = 10 * time.Second
 )
 
-// Refusal is why a measurement is refused.
+// Refusal is an error that describes why a measurement was rejected.
 type Refusal struct {
-	Reason  string // one word, for counting
-	Message string // for people
+	Reason  string // short identifier under which rejections are counted
+	Message string // human-readable explanation
 }
 
 // NewRefusal returns a Refusal.
@@ -37,104 +37,108 @@ func NewRefusal(reason, message string) *Refusal { return &Refusal{Reason: reaso
 func (r *Refusal) Error() string { return r.Message }
 
 var (
-	errManySeries = NewRefusal("too_many_series", "a new metric past the limit")
-	errNotCounted = NewRefusal("not_counted", "a value that no sketch takes")
+	errTooManySeries = NewRefusal("too_many_series", "the metric is new, and the limit on metrics has been reached")
+	errInvalidValue  = NewRefusal("not_counted", "the value cannot be added to a sketch")
 )
 
-// Target takes the values of one metric, each n times. A *client.Handle is one.
+// Target receives the values of one metric. Each method adds v with weight n. *client.Handle
+// implements it.
 type Target interface {
 	AddIntN(v int64, n uint64)
 	AddN(v float64, n uint64) error
 }
 
-// Intake finds the series of measurements and keeps count of what is left out. It is not safe
+// Intake maps measurements to their series, and counts rejected and ignored input. It is not safe
 // for concurrent use.
 type Intake struct {
-	// Refused and Ignored count what was left out, by reason and by kind.
+	// Refused counts rejected measurements by reason, and Ignored counts ignored measurements by
+	// type.
 	Refused, Ignored map[string]uint64
 
-	// Describe, if set, returns the name and labels of a spelling before they were mapped
-	// to m, in the form of the function Describe. The Intake then warns once for each
-	// metric that is reached from two different descriptions.
-	Describe func(as Spelling, m window.Metric) string
+	// Describe, if set, returns the original name and labels that were mapped to m, formatted by
+	// the package-level function Describe. The Intake then warns once for each metric that two
+	// different originals map to.
+	Describe func(spelling Spelling, m window.Metric) string
 
-	open      func(window.Metric) Target
-	maxSeries int
-	log       *slog.Logger
-	spellings map[Spelling]*Series
-	series    map[window.Metric]*Series
-	warned    map[string]*warning // by reason
+	openTarget       func(window.Metric) Target
+	maxSeries        int
+	log              *slog.Logger
+	seriesBySpelling map[Spelling]*Series
+	seriesByMetric   map[window.Metric]*Series
+	logLimitByReason map[string]*logRateLimit // keyed by rejection reason
 
 	collisions *Collisions
 }
 
-// Spelling is how a measurement names its series. Finding the series by it spares making the
-// metric, which costs ten times as much.
+// Spelling is the name and labels of a measurement exactly as they were received. It is a cache
+// key: looking up a series by it is ten times cheaper than building the metric.
 type Spelling struct{ Name, Labels string }
 
 // Series is one metric with its labels.
 type Series struct {
-	target Target
-	carry  Carry
+	target      Target
+	weightCarry Carry
 }
 
-// warning is what was logged about one reason.
-type warning struct {
-	next time.Time // not again before
-	held uint64    // refusals since that were not logged
+// logRateLimit is the state that rate-limits log messages for one rejection reason.
+type logRateLimit struct {
+	nextLogAt     time.Time // earliest time of the next message
+	numSuppressed uint64    // rejections suppressed since the last message
 }
 
-// New returns an Intake of at most maxSeries metrics. It calls open once for each of them.
+// New returns an Intake that accepts at most maxSeries metrics. It calls open once for each metric.
 func New(open func(window.Metric) Target, maxSeries int, log *slog.Logger) *Intake {
 	return &Intake{
-		Refused: make(map[string]uint64), Ignored: make(map[string]uint64), open: open, maxSeries: maxSeries, log: log,
-		spellings: make(map[Spelling]*Series), series: make(map[window.Metric]*Series), warned: make(map[string]*warning),
+		Refused: make(map[string]uint64), Ignored: make(map[string]uint64), openTarget: open, maxSeries: maxSeries, log: log,
+		seriesBySpelling: make(map[Spelling]*Series), seriesByMetric: make(map[window.Metric]*Series), logLimitByReason: make(map[string]*logRateLimit),
 		collisions: NewCollisions(maxSeries, log),
 	}
 }
 
-// Series returns the series that is spelled so. The first time it asks metric for its name.
-func (in *Intake) Series(as Spelling, metric func() (window.Metric, error)) (*Series, error) {
-	if s := in.spellings[as]; s != nil {
+// Series returns the series for a name and labels as received. On a cache miss, it calls metric to
+// build the metric.
+func (in *Intake) Series(spelling Spelling, metric func() (window.Metric, error)) (*Series, error) {
+	if s := in.seriesBySpelling[spelling]; s != nil {
 		return s, nil
 	}
 	m, err := metric()
 	if err != nil {
 		return nil, err
 	}
-	s := in.series[m]
+	s := in.seriesByMetric[m]
 	if s == nil {
-		if len(in.series) >= in.maxSeries {
-			return nil, errManySeries
+		if len(in.seriesByMetric) >= in.maxSeries {
+			return nil, errTooManySeries
 		}
-		s = &Series{target: in.open(m)}
-		in.series[m] = s
+		s = &Series{target: in.openTarget(m)}
+		in.seriesByMetric[m] = s
 	}
 	if in.Describe != nil {
-		in.collisions.ObserveMetric(string(m), in.Describe(as, m))
+		in.collisions.ObserveMetric(string(m), in.Describe(spelling, m))
 	}
-	if len(in.spellings) >= 4*in.maxSeries {
-		clear(in.spellings) // labels in ever other orders: begin again
+	if len(in.seriesBySpelling) >= 4*in.maxSeries {
+		clear(in.seriesBySpelling) // bound the cache, which grows if senders keep reordering their labels
 	}
-	// Parts of a line would keep all of its packet in memory.
-	in.spellings[Spelling{strings.Clone(as.Name), strings.Clone(as.Labels)}] = s
+	// Clone the strings, because substrings of a line would keep its whole packet in memory.
+	in.seriesBySpelling[Spelling{strings.Clone(spelling.Name), strings.Clone(spelling.Labels)}] = s
 	return s, nil
 }
 
-// Add counts a value that was sampled at a rate, 1 for every value.
+// Add records a value that was sampled at the given rate. A rate of 1 means no sampling.
 func (s *Series) Add(v sketch.Number, rate float64) error {
-	n := s.carry.Weight(rate)
+	n := s.weightCarry.Weight(rate)
 	if i, ok := v.Int64(); ok {
 		s.target.AddIntN(i, n)
 		return nil
 	}
 	if err := s.target.AddN(v.Float64(), n); err != nil {
-		return errors.Join(errNotCounted, err)
+		return errors.Join(errInvalidValue, err)
 	}
 	return nil
 }
 
-// Ignore counts what is no measurement of values, and logs the first of its kind.
+// Ignore counts a measurement whose type has no quantiles, such as a counter. It logs only the
+// first measurement of each type.
 func (in *Intake) Ignore(kind string) {
 	in.Ignored[kind]++
 	if in.Ignored[kind] == 1 {
@@ -142,30 +146,31 @@ func (in *Intake) Ignore(kind string) {
 	}
 }
 
-// Refuse counts a measurement by the *Refusal in err, and logs text, where none like it was
-// logged lately.
+// Refuse counts a rejected measurement under the reason of the *Refusal in err. It also logs text,
+// unless a rejection with the same reason was logged recently.
 func (in *Intake) Refuse(source, text string, err error) {
-	r := errNotCounted
+	r := errInvalidValue
 	errors.As(err, &r)
 	in.Refused[r.Reason]++
-	w := in.warned[r.Reason]
+	w := in.logLimitByReason[r.Reason]
 	if w == nil {
-		w = &warning{}
-		in.warned[r.Reason] = w
+		w = &logRateLimit{}
+		in.logLimitByReason[r.Reason] = w
 	}
 	now := time.Now()
-	if now.Before(w.next) {
-		w.held++
+	if now.Before(w.nextLogAt) {
+		w.numSuppressed++
 		return
 	}
-	if len(text) > maxExcerpt {
-		text = text[:maxExcerpt] + "..."
+	if len(text) > maxExcerptBytes {
+		text = text[:maxExcerptBytes] + "..."
 	}
-	in.log.Warn("bad line", "source", source, "reason", r.Reason, "why", r.Message, "line", text, "unnamed_before", w.held)
-	w.next, w.held = now.Add(logEvery), 0
+	in.log.Warn("bad line", "source", source, "reason", r.Reason, "why", r.Message, "line", text, "unnamed_before", w.numSuppressed)
+	w.nextLogAt, w.numSuppressed = now.Add(rejectionLogInterval), 0
 }
 
-// Shorten cuts a text for people down to so many bytes, and leaves no line break in it.
+// Shorten truncates a human-readable text to at most limit bytes, and replaces control characters
+// such as line breaks with spaces.
 func Shorten(s string, limit int) string {
 	s = strings.Map(func(r rune) rune {
 		if r < ' ' {

@@ -35,15 +35,15 @@ func TestSeries_OneForAllSpellings(t *testing.T) {
 		}
 		return s.Add(sketch.Int(7), 0.5)
 	}
-	for _, as := range [][2]string{{"a.b", "x y"}, {"a_b", "y x"}, {"a-b", "x y x"}, {"second", ""}} {
-		if err := add(as[0], as[1]); err != nil {
-			t.Errorf("%v: %v", as, err)
+	for _, spelling := range [][2]string{{"a.b", "x y"}, {"a_b", "y x"}, {"a-b", "x y x"}, {"second", ""}} {
+		if err := add(spelling[0], spelling[1]); err != nil {
+			t.Errorf("%v: %v", spelling, err)
 		}
 	}
 	if len(got) != 2 || *got[`a_b{x="1",y="1"}`] != 6 || *got["second"] != 2 {
 		t.Errorf("counted %v, want three values of weight 2 in one series and one in another", got)
 	}
-	if err := add("third", ""); err != errManySeries {
+	if err := add("third", ""); err != errTooManySeries {
 		t.Errorf("past the most series: %v", err)
 	}
 	for i := range 100 {
@@ -51,8 +51,8 @@ func TestSeries_OneForAllSpellings(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if len(in.spellings) > 4*in.maxSeries {
-		t.Errorf("%d spellings remembered, the bound is %d", len(in.spellings), 4*in.maxSeries)
+	if len(in.seriesBySpelling) > 4*in.maxSeries {
+		t.Errorf("%d spellings remembered, the bound is %d", len(in.seriesBySpelling), 4*in.maxSeries)
 	}
 }
 
@@ -120,7 +120,7 @@ func TestRefuse_LogsOncePerReasonAndWhile(t *testing.T) {
 		logged(1, "source=udp", "reason=bad_value", `\x1b[31m`, "unnamed_before=0")
 		in.Refuse("udp", strings.Repeat("é", 100), ErrName)
 		logged(2, "reason=bad_name", `...`)
-		time.Sleep(logEvery)
+		time.Sleep(rejectionLogInterval)
 		in.Refuse("udp", "a:y|ms", value)
 		logged(3, "reason=bad_value", "a:y|ms", "unnamed_before=999")
 		if in.Refused["bad_value"] != 1001 {
@@ -189,9 +189,9 @@ func TestCollisions_BoundsItsMemory(t *testing.T) {
 	for i := range 100 {
 		c.ObserveMetric(fmt.Sprint("m", i), strings.Repeat("x", 10_000))
 	}
-	for _, first := range c.first {
-		if len(c.first) != 10 || len(first.excerpt) > maxLoggedName {
-			t.Fatalf("%d names, one of %d bytes, want 10 of at most %d", len(c.first), len(first.excerpt), maxLoggedName)
+	for _, first := range c.firstNameByHash {
+		if len(c.firstNameByHash) != 10 || len(first.excerpt) > maxLoggedNameBytes {
+			t.Fatalf("%d names, one of %d bytes, want 10 of at most %d", len(c.firstNameByHash), len(first.excerpt), maxLoggedNameBytes)
 		}
 	}
 }

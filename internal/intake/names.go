@@ -12,27 +12,29 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Why a metric is refused.
+// Errors for a name or tag that cannot be mapped to a metric.
 var (
 	ErrName = NewRefusal("bad_name", "the name has characters that cannot be shown, or is too long")
 	ErrTag  = NewRefusal("bad_tag", "a tag has no name, is given twice, too long, or has characters that cannot be shown")
 )
 
-// Labels are the labels of a measurement, as they were found. A name may have several values.
+// Labels holds the labels of a measurement in the order received. A name may occur with several
+// values.
 type Labels []window.Label
 
-// Add adds a label. Metric refuses labels with a name that is empty or cannot be shown.
+// Add appends a label, and maps its name to a valid label name. If the name is empty or has
+// unprintable characters, Metric later rejects the labels.
 func (l *Labels) Add(name, value string) {
 	*l = append(*l, window.Label{Name: name, Value: value})
 	(*l)[len(*l)-1:].MapNames()
 }
 
-// MapNames replaces the names of another system with label names, as Add does.
+// MapNames maps each name from another system to a valid label name, in place.
 func (l Labels) MapNames() {
 	for i := range l {
 		label, ok := LabelName(l[i].Name)
 		if !ok {
-			label = "" // which is no name for package window either
+			label = "" // package window rejects an empty name, so Metric will fail
 		}
 		l[i].Name = label
 	}
@@ -78,7 +80,7 @@ func Describe(name string, labels Labels) string {
 			continue
 		}
 		b = append(append(append(b, separator), l.Name...), '=', '"')
-		b, _ = appendQuoted(b, l.Value) // Metric refuses the values that fail here
+		b, _ = appendEscaped(b, l.Value) // an invalid value is reported by Metric
 		b, separator = append(b, '"'), ','
 	}
 	if separator == ',' {
@@ -87,7 +89,8 @@ func Describe(name string, labels Labels) string {
 	return string(b)
 }
 
-// LabelName returns the label name for a name of another system, or false if it has none.
+// LabelName maps a name from another system to a valid label name. It returns false if the name is
+// empty or has unprintable characters.
 func LabelName(name string) (string, bool) {
 	var buffer [64]byte
 	label, ok := appendName(buffer[:0], name, false)
@@ -97,12 +100,14 @@ func LabelName(name string) (string, bool) {
 	return string(label), ok
 }
 
-// Metric returns the metric for a name and labels of another system, or a *Refusal. In
-// names, ASCII punctuation other than : becomes _, so that page.load is page_load. A character
-// beyond ASCII becomes its code point, so that größe is gr_uf6__udf_e. The ASCII part of a
-// name thus stays as it is, and patterns such as shop_* in tokens match. Several
-// values of a label are sorted and joined: a,b. Metric may reorder the labels. Its result
-// shares no memory with its arguments.
+// Metric maps a name and labels from another system to a metric, or returns a *Refusal.
+//
+// In names, ASCII punctuation other than : becomes _, so page.load becomes page_load. A non-ASCII
+// character is replaced by its code point, so größe becomes gr_uf6__udf_e. The ASCII part of a name
+// is preserved, so token patterns such as shop_* still match. Several values of one label are
+// sorted and joined with commas.
+//
+// Metric may reorder the labels. Its result shares no memory with its arguments.
 func Metric(name string, labels Labels) (window.Metric, error) {
 	var buffer [512]byte
 	text, ok := appendName(buffer[:0], name, true)
@@ -119,12 +124,12 @@ func Metric(name string, labels Labels) (window.Metric, error) {
 	case len(labels) == 0:
 		return "", ErrName
 	}
-	return "", ErrTag // too many labels, or too long ones
+	return "", ErrTag // there are too many labels, or they are too long
 }
 
-// appendName appends a name as package window knows them. False means that it
-// is empty or has characters that no name is meant to have.
-func appendName(b []byte, name string, colon bool) ([]byte, bool) {
+// appendName appends name, mapped to the character set of package window. It returns false if the
+// name is empty or has unprintable characters.
+func appendName(b []byte, name string, allowColon bool) ([]byte, bool) {
 	if len(name) == 0 {
 		return b, false
 	}
@@ -133,7 +138,7 @@ func appendName(b []byte, name string, colon bool) ([]byte, bool) {
 	}
 	for i, r := range name {
 		switch {
-		case isNameRune(r, colon):
+		case isNameRune(r, allowColon):
 			b = append(b, byte(r))
 		case !isPrintable(r, name[i:]):
 			return b, false
@@ -146,12 +151,12 @@ func appendName(b []byte, name string, colon bool) ([]byte, bool) {
 	return b, true
 }
 
-func isNameRune(r rune, colon bool) bool {
-	return 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || r == '_' || r == ':' && colon
+func isNameRune(r rune, allowColon bool) bool {
+	return 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || r == '_' || r == ':' && allowColon
 }
 
-// RepairLabelValue returns value if a label can hold it. Otherwise it replaces the characters
-// that cannot be shown, shortens the text, and appends ~ and a hash of the original, so that
+// RepairLabelValue returns value unchanged if it is a valid label value. Otherwise it replaces
+// unprintable characters, truncates the text, and appends ~ and a hash of the original, so that
 // different values stay different.
 func RepairLabelValue(value string) string {
 	text := strings.Map(func(r rune) rune {
@@ -168,12 +173,13 @@ func RepairLabelValue(value string) string {
 	return Shorten(text, window.MaxLabelValueBytes-len(suffix)) + suffix
 }
 
-// isPrintable reports whether r, with which text begins, is valid UTF-8 and can be shown.
+// isPrintable reports whether r, the first rune of text, is printable and was decoded from valid
+// UTF-8.
 func isPrintable(r rune, text string) bool {
 	return unicode.IsPrint(r) && (r != utf8.RuneError || strings.HasPrefix(text, string(utf8.RuneError)))
 }
 
-// appendLabels sorts the labels and appends them, {a="b",c="1,2"}.
+// appendLabels sorts the labels and appends them in the form {a="b",c="1,2"}.
 func appendLabels(b []byte, labels Labels) ([]byte, bool) {
 	if len(labels) == 0 {
 		return b, true
@@ -191,15 +197,16 @@ func appendLabels(b []byte, labels Labels) ([]byte, bool) {
 			continue
 		}
 		var ok bool
-		if b, ok = appendQuoted(b, l.Value); !ok || len(b) > window.MaxMetricBytes {
+		if b, ok = appendEscaped(b, l.Value); !ok || len(b) > window.MaxMetricBytes {
 			return b, false
 		}
 	}
 	return append(b, '"', '}'), true
 }
 
-// appendQuoted appends the inside of a label value.
-func appendQuoted(b []byte, value string) ([]byte, bool) {
+// appendEscaped appends a label value with quotes and backslashes escaped. It returns false if the
+// value is too long or unprintable.
+func appendEscaped(b []byte, value string) ([]byte, bool) {
 	if len(value) > window.MaxLabelValueBytes {
 		return b, false
 	}

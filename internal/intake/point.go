@@ -10,8 +10,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Point is a point of one stream of another system, and where its values belong. Package
-// stream says what it adds.
+// Point is a point of a metric stream, with the metric and node that its values belong to. Package
+// stream computes which of its values are new.
 type Point struct {
 	Metric window.Metric
 	Node   string
@@ -22,16 +22,17 @@ type Point struct {
 	stream.Point
 }
 
-// StreamKey returns the key of a stream from its identity in the other system. It begins
-// with process, the Hash of the process's identity: an export changes the checkpoints of
-// all streams of a process, and adjacent keys lie in few pages of a member's file.
+// StreamKey returns the checkpoint key for a stream's identity in the sending system. The key
+// begins with part of process, the Hash of the process's identity. One export changes the
+// checkpoints of all streams of a process, and adjacent keys touch fewer pages of the state file.
 func StreamKey(process uint64, stream []byte) [16]byte {
 	return StreamKeyOfSum(process, sha256.Sum256(stream))
 }
 
-// StreamKeyOfSum is StreamKey for the SHA-256 of the stream's identity.
+// StreamKeyOfSum returns the same key as StreamKey, given the SHA-256 of the stream's identity.
 func StreamKeyOfSum(process uint64, sum [sha256.Size]byte) [16]byte {
-	binary.BigEndian.PutUint32(sum[:], uint32(process>>32)) // the rest tells streams apart
+	// the remaining 12 bytes distinguish the streams of a process
+	binary.BigEndian.PutUint32(sum[:], uint32(process>>32))
 	return [16]byte(sum[:16])
 }
 
@@ -41,19 +42,19 @@ func Hash(b []byte) uint64 {
 	return max(1, binary.BigEndian.Uint64(sum[:]))
 }
 
-// Hasher computes Hash once for a run of equal inputs. Senders list the series of a target
-// or an instrument together. The zero value is ready for use.
+// Hasher caches the Hash of its last input. Consecutive inputs are often equal, because senders
+// list the series of a target or an instrument together. The zero value is ready for use.
 type Hasher struct {
-	input []byte
-	hash  uint64
+	lastInput []byte
+	lastHash  uint64
 }
 
 // Hash returns the Hash of b.
 func (h *Hasher) Hash(b []byte) uint64 {
-	if h.hash == 0 || !bytes.Equal(b, h.input) {
-		h.input, h.hash = append(h.input[:0], b...), Hash(b)
+	if h.lastHash == 0 || !bytes.Equal(b, h.lastInput) {
+		h.lastInput, h.lastHash = append(h.lastInput[:0], b...), Hash(b)
 	}
-	return h.hash
+	return h.lastHash
 }
 
 // Group converts a Hash to a stream.Identity.Group.

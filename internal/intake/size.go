@@ -6,32 +6,35 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A decoder estimates the memory of a request's elements before it allocates them.
+// Limits and sizes for decoding a request. A decoder estimates the memory of a request's elements
+// before it allocates them.
 const (
 	// MaxDecodedBytes bounds the estimate for one request. The default batch of a
 	// Collector, 8,192 points, fits with 16 attributes and 320 buckets each.
 	MaxDecodedBytes = 128 << 20
 
-	// MaxBuckets bounds the buckets of one sign in one histogram, which is copied
-	// several times on its way into a sketch. SDKs send at most 160 by default.
+	// MaxBuckets limits the positive buckets, and separately the negative buckets, of one
+	// histogram. Buckets are copied several times on their way into a sketch. SDKs send at most 160
+	// by default.
 	MaxBuckets = 1 << 16
 
-	// BucketBytes is the memory of one bucket: its count as sent, and its bin.
+	// BucketBytes is the memory needed for one histogram bucket: the received count and the decoded
+	// bin.
 	BucketBytes = 24
 
-	// pointBytes is the memory of a point until it is committed, without its buckets
-	// and its metric.
+	// pointBytes is the memory that a point holds until it is committed, excluding its buckets and
+	// its metric name.
 	pointBytes = 1 << 10
 
-	// maxExpansion bounds the estimate for one byte of a request. Two bytes can be a
-	// point whose metric has the maximum length.
-	maxExpansion = (pointBytes + window.MaxMetricBytes) / 2
+	// maxExpansionFactor is the most memory that one byte of a request can need after decoding. In
+	// the worst case, two bytes encode a point whose metric has the maximum length.
+	maxExpansionFactor = (pointBytes + window.MaxMetricBytes) / 2
 )
 
 // ErrTooLarge means that a request would take too much memory to decode.
 var ErrTooLarge = errors.New("too many points, attributes or buckets in one request")
 
-// Estimate sums up the memory of a request, in bytes.
+// Estimate accumulates the estimated memory of a decoded request, in bytes.
 type Estimate int64
 
 // Add adds size bytes. It returns ErrTooLarge if the sum exceeds MaxDecodedBytes.
@@ -42,11 +45,12 @@ func (e *Estimate) Add(size int64) error {
 	return nil
 }
 
-// AddPoint is Add for a point without its buckets.
+// AddPoint adds the memory of a point, excluding its buckets. It returns ErrTooLarge if the sum
+// exceeds MaxDecodedBytes.
 func (e *Estimate) AddPoint(p *Point) error { return e.Add(pointBytes + int64(len(p.Metric))) }
 
 // MaxEstimate returns the most memory that decoding a body of size bytes can take.
-func MaxEstimate(size int) int64 { return min(int64(size)*maxExpansion, MaxDecodedBytes) }
+func MaxEstimate(size int) int64 { return min(int64(size)*maxExpansionFactor, MaxDecodedBytes) }
 
 // SizeOf estimates the memory that decoded points hold until they are committed.
 func SizeOf(points []Point) (size int64) {
@@ -63,7 +67,7 @@ func SizeOf(points []Point) (size int64) {
 // CountVarints returns the number of values in a packed protobuf field.
 func CountVarints(packed []byte) (n int) {
 	for _, b := range packed {
-		if b < 0x80 { // the last byte of a value
+		if b < 0x80 { // only the last byte of a varint has its high bit clear
 			n++
 		}
 	}

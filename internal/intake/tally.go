@@ -2,15 +2,15 @@ package intake
 
 // Reasons for points that stream.Next rejects.
 const (
-	ReasonBadPoint     = "bad_point"     // it returned an error
-	ReasonSharedStream = "shared_stream" // its verdict is stream.Conflict
+	ReasonBadPoint     = "bad_point"     // stream.Next returned an error
+	ReasonSharedStream = "shared_stream" // the point's verdict is stream.Conflict
 )
 
-// Rejected summarizes the points of one request that were rejected for one reason.
+// Rejected summarises the points of one request that were rejected for the same reason.
 type Rejected struct {
 	Reason          string
 	Count           uint64
-	Metric, Message string // of the first point
+	Metric, Message string // metric and error message of the first rejected point
 }
 
 // Tally holds one Rejected for each reason, in order of first occurrence.

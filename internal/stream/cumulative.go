@@ -12,171 +12,174 @@ import (
 )
 
 const (
-	// maxRuns is how many runs a cumulative stream remembers. Each costs as much as a
-	// histogram, some hundred bytes in every write. With fewer, processes that share an
-	// identity, such as a job that runs every minute, are refused sooner.
+	// maxRuns limits how many process runs (distinct start times) a cumulative checkpoint holds.
+	// Each run adds a histogram, a few hundred bytes, to every write. With a smaller limit,
+	// processes that share an identity, such as a job that runs every minute, are rejected sooner.
 	maxRuns = 32
 
-	// runEnds is how far a run may fall behind the newest one before it is forgotten. A shorter
-	// time would forget live runs, which lag by up to Refresh and their export interval, and
-	// would count them again: a run that is forgotten must be older than MaxStartAge, and the
-	// newest may be ahead by window.MaxFuture.
-	runEnds = MaxStartAge + window.MaxFuture
+	// runRetention is how far a run's last point may lag behind the newest run before the run is
+	// removed from the checkpoint. A removed run must have started more than MaxStartAge ago, or it
+	// would be counted again, and the newest run may be up to window.MaxFuture in the future. A
+	// shorter time would also remove live runs, which lag by up to Refresh plus their export
+	// interval.
+	runRetention = MaxStartAge + window.MaxFuture
 )
 
-// run is the last point that a process sent since it started. A stream has several for a
-// while after a process started again, as points of the old one may still be on their way, and
-// all the time where processes share an identity.
-type run struct {
-	start, at int64
-	since     int64 // time from which on values are counted; 0 if all are since the start
-	counts    counts
+// processRun holds the last point that a process has sent since one start time. A stream has
+// several runs for a while after a restart, because points of the old process may still be in
+// flight. It has several permanently if processes share an identity.
+type processRun struct {
+	startedAt, lastPointAt int64
+	countedSince           int64 // values after this time are counted; 0 if all values since the start are
+	lastHistogram          histogram
 }
 
-// nextCumulative counts what a point adds to the last one with the same start. From cluster
-// format 2 on, a checkpoint has one run, and Stream.begin judges the first point.
+// nextCumulative subtracts the last point with the same start time from p. From cluster format 2
+// on, a checkpoint has only one run, and Stream.applyFirstPoint handles the first point.
 //
-// A start that is not remembered begins a run. Its first point counts whole if none of it can
-// have been counted: because it started after all that is remembered, or lately. Otherwise it
-// is the baseline.
+// An unknown start time begins a new run. The run's first point is counted in full if none of its
+// values can have been counted before: the run started recently, or after every point in the
+// checkpoint. Otherwise the point is a baseline.
 //
-// Fewer values than before mean that the process started again, if the start is not known.
-// With a known start they are a conflict, as that would have changed: several processes send
-// as one. Forked workers do, with the start and the identity of their parent. To count each
-// point whole would count the same values over and over.
-func nextCumulative(remembered []byte, p Point, now time.Time, tmp *scratch) (*sketch.Sketch, []byte, Verdict, error) {
-	runs, err := tmp.decodeRuns(remembered)
+// If the point has no start time, a decrease in the counts means that the process has restarted. If
+// it has a start time, a restart would have changed that time, so a decrease is a conflict: several
+// processes send under one identity. Forked workers do so, because they inherit their parent's
+// start time and identity. Counting each of their points in full would count the same values
+// repeatedly.
+func nextCumulative(checkpoint []byte, p Point, now time.Time, buf *binBuffer) (*sketch.Sketch, []byte, Verdict, error) {
+	runs, err := buf.decodeRuns(checkpoint)
 	if err != nil {
 		return nil, nil, 0, err
 	}
-	all, err := newCounts(p)
+	all, err := newHistogram(p)
 	if err != nil {
 		return nil, nil, 0, err
 	}
-	i, found := slices.BinarySearchFunc(runs, p.Start, func(r run, start int64) int { return cmp.Compare(r.start, start) })
-	what, added := Counted, all
+	i, found := slices.BinarySearchFunc(runs, p.Start, func(r processRun, start int64) int { return cmp.Compare(r.startedAt, start) })
+	verdict, added := Counted, all
 	switch {
 	case !found:
-		begun := run{start: p.Start}
-		if p.unknownStart() || !countsWhole(runs, p.Start, now) {
-			what = Baseline
-			if !all.empty() || p.Start == 0 {
-				begun.since = p.At
+		begun := processRun{startedAt: p.Start}
+		if p.hasUnknownStart() || !canCountInFull(runs, p.Start, now) {
+			verdict = Baseline
+			if !all.isEmpty() || p.Start == 0 {
+				begun.countedSince = p.At
 			}
 		}
 		runs = slices.Insert(runs, i, begun)
-	case p.At < runs[i].at:
-		return nil, remembered, Late, nil
+	case p.At < runs[i].lastPointAt:
+		return nil, checkpoint, Late, nil
 	default:
-		d, grew := all.minus(runs[i].counts)
+		d, grew := all.minus(runs[i].lastHistogram)
 		switch {
-		case grew && d.empty():
+		case grew && d.isEmpty():
 			var better bool
-			if all, better = runs[i].counts.refine(all); !better && p.At-runs[i].at < int64(Refresh) {
-				return nil, remembered, Repeated, nil
+			if all, better = runs[i].lastHistogram.refine(all); !better && p.At-runs[i].lastPointAt < int64(Refresh) {
+				return nil, checkpoint, Repeated, nil
 			}
-			what = Repeated
+			verdict = Repeated
 		case grew:
 			added = d
-		case p.At == runs[i].at:
-			return nil, remembered, Late, nil
+		case p.At == runs[i].lastPointAt:
+			return nil, checkpoint, Late, nil
 		case p.Start != 0:
-			return nil, remembered, Conflict, nil
-		default: // another process
-			runs[i].since = p.At - 1 // unlike a baseline's, the values of this point are counted
+			return nil, checkpoint, Conflict, nil
+		default: // the process has restarted
+			runs[i].countedSince = p.At - 1 // just before the point, because its values are counted
 		}
 	}
-	runs[i].at, runs[i].counts = p.At, all
-	if runs = forget(runs); len(runs) > maxRuns {
-		return nil, remembered, Conflict, nil
+	runs[i].lastPointAt, runs[i].lastHistogram = p.At, all
+	if runs = dropExpiredRuns(runs); len(runs) > maxRuns {
+		return nil, checkpoint, Conflict, nil
 	}
 	next := encodeRuns(runs)
-	if added.empty() {
+	if added.isEmpty() {
 		return nil, next, Repeated, nil
 	}
-	if what != Counted {
-		return nil, next, what, nil
+	if verdict != Counted {
+		return nil, next, verdict, nil
 	}
-	adds, err := added.sketch()
+	adds, err := added.toSketch()
 	return adds, next, Counted, err
 }
 
-// countsWhole tells whether no value since a start that is not remembered was counted.
-func countsWhole(runs []run, start int64, now time.Time) bool {
+// canCountInFull reports whether no value can have been counted for a start time that is not in the
+// checkpoint.
+func canCountInFull(runs []processRun, start int64, now time.Time) bool {
 	if start == 0 {
 		return false
 	}
-	return start > now.Add(-MaxStartAge).UnixNano() || len(runs) > 0 && start > newest(runs)
+	return start > now.Add(-MaxStartAge).UnixNano() || len(runs) > 0 && start > newestPointAt(runs)
 }
 
-// newest returns the time of the last point of all runs.
-func newest(runs []run) int64 {
+// newestPointAt returns the time of the newest point of any run.
+func newestPointAt(runs []processRun) int64 {
 	at := int64(math.MinInt64)
 	for _, r := range runs {
-		at = max(at, r.at)
+		at = max(at, r.lastPointAt)
 	}
 	return at
 }
 
-// forget removes the runs that have ended.
-func forget(runs []run) []run {
-	oldest := newest(runs) - int64(runEnds)
-	return slices.DeleteFunc(runs, func(r run) bool { return r.at < oldest })
+// dropExpiredRuns removes the runs that lag behind the newest run by more than runRetention.
+func dropExpiredRuns(runs []processRun) []processRun {
+	oldest := newestPointAt(runs) - int64(runRetention)
+	return slices.DeleteFunc(runs, func(r processRun) bool { return r.lastPointAt < oldest })
 }
 
-// encodeRuns writes the memory of a cumulative stream: the runs by their start, each with
-// its last point. The first start is the time since 1970, others are the time since the start
-// before. Since is its distance from the start plus one, and 0 where there is none. All numbers
-// are shortest uvarints.
+// encodeRuns encodes the checkpoint body of a cumulative stream: the runs in order of start time,
+// each with its last point. The first start is in Unix nanoseconds, and each later start is
+// relative to the previous start. The field since holds countedSince - start + 1, or 0 if
+// countedSince is 0. All numbers are minimal uvarints.
 //
 //	0      1
-//	+------+-------+------------+-------+--------+-------+------------+-------+--------+---
-//	| 0x21 | start | at - start | since | counts | start | at - start | since | counts | ...
-//	+------+-------+------------+-------+--------+-------+------------+-------+--------+---
-func encodeRuns(runs []run) []byte {
+//	+------+-------+------------+-------+-----------+-------+------------+-------+-----------+---
+//	| 0x21 | start | at - start | since | histogram | start | at - start | since | histogram | ...
+//	+------+-------+------------+-------+-----------+-------+------------+-------+-----------+---
+func encodeRuns(runs []processRun) []byte {
 	size := 0
 	for i := range runs {
-		size += 24 + runs[i].counts.sizeHint()
+		size += 24 + runs[i].lastHistogram.sizeHint()
 	}
 	b := append(make([]byte, 0, size), cumulativeVersion)
 	start := int64(0)
 	for _, r := range runs {
-		b = binary.AppendUvarint(b, uint64(r.start-start))
-		b = binary.AppendUvarint(b, uint64(r.at-r.start))
+		b = binary.AppendUvarint(b, uint64(r.startedAt-start))
+		b = binary.AppendUvarint(b, uint64(r.lastPointAt-r.startedAt))
 		since := uint64(0)
-		if r.since != 0 {
-			since = uint64(r.since-r.start) + 1
+		if r.countedSince != 0 {
+			since = uint64(r.countedSince-r.startedAt) + 1
 		}
-		b = r.counts.append(binary.AppendUvarint(b, since))
-		start = r.start
+		b = r.lastHistogram.appendTo(binary.AppendUvarint(b, since))
+		start = r.startedAt
 	}
 	return b
 }
 
-func decodeRuns(b []byte) ([]run, error) { return (*scratch)(nil).decodeRuns(b) }
+func decodeRuns(b []byte) ([]processRun, error) { return (*binBuffer)(nil).decodeRuns(b) }
 
-func (tmp *scratch) decodeRuns(b []byte) ([]run, error) {
+func (buf *binBuffer) decodeRuns(b []byte) ([]processRun, error) {
 	if len(b) == 0 {
 		return nil, nil
 	}
-	r := tmp.reader(b)
+	r := buf.newDecoder(b)
 	if r.Byte("version") != cumulativeVersion {
 		return nil, ErrCorrupt
 	}
-	var runs []run
+	var runs []processRun
 	start := int64(0)
 	for len(r.Rest) > 0 {
-		next := run{start: r.time(start)}
-		next.at = r.time(next.start)
+		next := processRun{startedAt: r.readTime(start)}
+		next.lastPointAt = r.readTime(next.startedAt)
 		if since := r.Uvarint("since"); since > 0 {
-			r.check(since-1 <= uint64(next.at-next.start))
-			next.since = next.start + int64(since-1)
-			r.check(next.since > 0)
+			r.require(since-1 <= uint64(next.lastPointAt-next.startedAt))
+			next.countedSince = next.startedAt + int64(since-1)
+			r.require(next.countedSince > 0)
 		}
-		next.counts = r.counts()
-		r.check((len(runs) == 0 || start < next.start) && len(runs) < maxRuns)
+		next.lastHistogram = r.readHistogram()
+		r.require((len(runs) == 0 || start < next.startedAt) && len(runs) < maxRuns)
 		runs = append(runs, next)
-		start = next.start
+		start = next.startedAt
 	}
 	if r.Err != nil || len(runs) == 0 {
 		return nil, ErrCorrupt

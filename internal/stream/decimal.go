@@ -7,12 +7,13 @@ import (
 	"strconv"
 )
 
-// maxDecimalTag is above the tag of every float64, whose exponents lie within ±400.
+// maxDecimalTag is an upper bound on the encoded exponent and sign of a decimal (see
+// appendDecimal). The decimal exponent of every float64 is within ±400.
 const maxDecimalTag = 400 << 2
 
-// appendDecimal writes a finite number as the shortest decimal that identifies it,
-// ±digits × 10^exponent. People choose edges such as 0.025, which take two bytes. The tag is
-// twice the zigzag encoding of the exponent, plus one for a negative number.
+// appendDecimal appends a finite number as the shortest decimal that identifies it, ±digits ×
+// 10^exponent. Bucket edges are chosen by people, and a typical edge such as 0.025 takes two bytes.
+// The tag is twice the zigzag encoding of the exponent, plus one for a negative number.
 //
 //	+-----------------+--------------+
 //	| digits, uvarint | tag, uvarint |
@@ -22,9 +23,10 @@ func appendDecimal(b []byte, v float64) []byte {
 	return binary.AppendUvarint(binary.AppendUvarint(b, digits), tag)
 }
 
-// Most edges need no text conversion. No two decimals of up to 15 digits are the same float64, so
-// such a one is the shortest unless it ends in 0. Its digits and these powers of ten are exact
-// as float64, so one multiplication or division rounds it correctly.
+// maxShortDigits is the largest mantissa for the fast path, which converts between decimals and
+// floats without text. Decimals of up to 15 digits map to distinct float64 values, so such a
+// decimal is the shortest unless it ends in 0. Its digits and the entries of powersOfTen are exact
+// as float64, so one multiplication or division rounds correctly.
 const maxShortDigits = 1e15 - 1
 
 var powersOfTen = [...]float64{1, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12}
@@ -41,7 +43,8 @@ func toDecimal(v float64) (digits, tag uint64) {
 	return digits, tag
 }
 
-// shortDecimal is formatDecimal for numbers of few digits. It returns false for others.
+// shortDecimal converts v to a decimal without formatting it as text. It returns false if v has too
+// many digits.
 func shortDecimal(v float64) (digits uint64, exponent int, ok bool) {
 	for i, power := range powersOfTen {
 		scaled := math.RoundToEven(v * power)
@@ -58,24 +61,24 @@ func shortDecimal(v float64) (digits uint64, exponent int, ok bool) {
 	return 0, 0, false
 }
 
-// formatDecimal returns the shortest decimal of a number that is not negative.
+// formatDecimal returns the shortest decimal that identifies v, which must not be negative.
 func formatDecimal(v float64) (digits uint64, exponent int) {
 	var buf [32]byte
 	mantissa, power, _ := bytes.Cut(strconv.AppendFloat(buf[:0], v, 'e', -1, 64), []byte("e"))
-	exponent, _ = strconv.Atoi(string(power)) // AppendFloat has written a number
+	exponent, _ = strconv.Atoi(string(power)) // cannot fail on the output of AppendFloat
 	for i, c := range mantissa {
 		if c != '.' {
 			digits = 10*digits + uint64(c-'0')
 		}
-		if i > 1 { // after the point
+		if i > 1 { // a digit after the decimal point
 			exponent--
 		}
 	}
 	return digits, exponent
 }
 
-// decimal reads what appendDecimal wrote.
-func (r *reader) decimal() float64 {
+// readDecimal decodes a number written by appendDecimal.
+func (r *decoder) readDecimal() float64 {
 	digits, tag := r.Uvarint("digits"), r.Number("tag", maxDecimalTag)
 	exponent, sign := int64(tag>>2)^-int64(tag>>1&1), 1-2*float64(tag&1)
 	if digits <= maxShortDigits && digits%10 != 0 && max(exponent, -exponent) < int64(len(powersOfTen)) {
@@ -88,11 +91,11 @@ func (r *reader) decimal() float64 {
 	text := append(strconv.AppendUint(buf[:0], digits, 10), 'e')
 	text = strconv.AppendInt(text, exponent, 10)
 	v, err := strconv.ParseFloat(string(text), 64)
-	if r.check(err == nil); r.Err != nil {
+	if r.require(err == nil); r.Err != nil {
 		return 0
 	}
 	v *= sign
 	shortest, shortestTag := toDecimal(v)
-	r.check(digits == shortest && tag == shortestTag)
+	r.require(digits == shortest && tag == shortestTag)
 	return v
 }

@@ -8,64 +8,66 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// maxIntervals is how many separate intervals a delta stream remembers. A stream without gaps
-// needs one, and one for each point that overtakes others; each costs about 12 bytes. With
-// fewer, points that arrive out of order on a stream with many gaps are refused sooner.
+// maxIntervals limits the disjoint time intervals in the checkpoint of a delta stream. A stream
+// without gaps needs one interval, plus one for each point that overtakes others, at about 12 bytes
+// each. With a smaller limit, reordered points of a stream with many gaps are rejected sooner.
 const maxIntervals = 64
 
-// interval is a time (start, end] of which the values were counted. start is 0 for an
-// interval that stands for all time before its end.
+// interval is a time range (start, end] whose values have been counted. A start of 0 stands for all
+// time before end.
 type interval struct{ start, end int64 }
 
-// nextDelta counts a point if no value of its time was counted. A time that was counted in
-// full makes it a repeat.
+// nextDelta counts a delta point if its interval overlaps no counted interval. If the whole
+// interval was already counted, the point is a duplicate.
 //
-// A time that was counted in part is a conflict: a process never sends such points, as each
-// of its points starts where the last one ended, so two processes share the identity, or
-// something between merged points. What part of the values is new cannot be told, hence none
-// are counted. The conflict is not remembered: it must not keep other points from counting.
+// A partial overlap is a conflict. Each point of a process starts where the previous point ended,
+// so either two processes share the identity, or a relay has merged points. The new values cannot
+// be separated, so none are counted. The conflicting interval is not recorded, because it must not
+// block other points.
 //
-// At the limit the two oldest intervals become one, with the gap between them and all time
-// before. A point in there is a conflict too: it may have been counted or not.
+// At maxIntervals, the two oldest intervals are merged, together with the gap between them and all
+// earlier time. A point in that range is also a conflict, because it may or may not have been
+// counted.
 //
-// What looks like a repeat and is none is lost without a word: a process whose clock was set
-// back says other values of a time that it had sent.
-func nextDelta(remembered []byte, p Point) (*sketch.Sketch, []byte, Verdict, error) {
-	covered, err := decodeIntervals(remembered)
+// A point that only looks like a duplicate is lost silently. This happens if a process's clock is
+// set back, and it sends new values for an interval that it has already reported.
+func nextDelta(checkpoint []byte, p Point) (*sketch.Sketch, []byte, Verdict, error) {
+	covered, err := decodeIntervals(checkpoint)
 	if err != nil {
 		return nil, nil, 0, err
 	}
-	adds, err := p.values()
+	adds, err := p.deltaSketch()
 	if err != nil {
 		return nil, nil, 0, err
 	}
 	if adds.Empty() {
-		return nil, remembered, Repeated, nil
+		return nil, checkpoint, Repeated, nil
 	}
-	covered, what := cover(covered, intervalOf(p))
-	if what != Counted {
-		return nil, remembered, what, nil
+	covered, verdict := addInterval(covered, intervalOf(p))
+	if verdict != Counted {
+		return nil, checkpoint, verdict, nil
 	}
 	return adds, encodeIntervals(covered), Counted, nil
 }
 
-// intervalOf returns the time that a delta point covers.
+// intervalOf returns the time interval that a delta point covers.
 func intervalOf(p Point) interval {
 	if p.Start == 0 || p.Start == p.At {
-		return interval{p.At - 1, p.At} // the moment alone
+		return interval{p.At - 1, p.At} // without a start time, the point covers one nanosecond
 	}
 	return interval{p.Start, p.At}
 }
 
-// cover adds an interval to those covered, unless the verdict is another one than Counted.
-func cover(covered []interval, in interval) ([]interval, Verdict) {
-	// The intervals from first to last touch the new one.
+// addInterval adds in to the covered intervals and returns Counted. If in overlaps them, it leaves
+// them unchanged and returns Repeated or Conflict.
+func addInterval(covered []interval, in interval) ([]interval, Verdict) {
+	// The intervals covered[first:last] overlap or adjoin the new interval.
 	first, _ := slices.BinarySearchFunc(covered, in.start, func(c interval, start int64) int { return cmp.Compare(c.end, start) })
 	last := first
 	for ; last < len(covered) && covered[last].start <= in.end; last++ {
 		c := covered[last]
 		switch {
-		case c.end == in.start || c.start == in.end: // side by side
+		case c.end == in.start || c.start == in.end: // adjacent, not overlapping
 		case c.start > 0 && c.start <= in.start && in.end <= c.end:
 			return covered, Repeated
 		default:
@@ -84,9 +86,10 @@ func cover(covered []interval, in interval) ([]interval, Verdict) {
 	return covered, Counted
 }
 
-// encodeIntervals writes the memory of a delta stream: the intervals by time, which neither
-// overlap nor touch. gap is the time since the end of the last interval, since 1970 for the
-// first one. All numbers but the first are at least 1, as shortest uvarints.
+// encodeIntervals encodes the checkpoint body of a delta stream at cluster format 1. The intervals
+// are in time order, and neither overlap nor adjoin. gap is the time since the end of the previous
+// interval, or since the Unix epoch for the first interval. All numbers are minimal uvarints, and
+// all but the first are at least 1.
 //
 //	0      1
 //	+------+-----+--------+-----+--------+---
@@ -107,16 +110,16 @@ func decodeIntervals(b []byte) ([]interval, error) {
 	if len(b) == 0 {
 		return nil, nil
 	}
-	r := newReader(b)
+	r := newDecoder(b)
 	if r.Byte("version") != deltaVersion {
 		return nil, ErrCorrupt
 	}
 	var covered []interval
 	end := int64(0)
 	for len(r.Rest) > 0 {
-		c := interval{start: r.time(end)}
-		c.end = r.time(c.start)
-		r.check(c.start < c.end && (end == 0 || end < c.start) && len(covered) < maxIntervals)
+		c := interval{start: r.readTime(end)}
+		c.end = r.readTime(c.start)
+		r.require(c.start < c.end && (end == 0 || end < c.start) && len(covered) < maxIntervals)
 		covered = append(covered, c)
 		end = c.end
 	}

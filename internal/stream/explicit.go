@@ -10,54 +10,55 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// Two points of a stream may have different edges: a scrape may be partial, and a relay
-// may drop buckets. The number of values up to an edge of the later point is known in the
-// earlier one if that has the same edge, or an empty bucket around it. Such an edge is
-// shared. The points are subtracted at their shared edges alone, so a difference of layouts
-// widens the ranges of the new values and never changes their number.
+// Two points of a stream may have different bucket edges, because a scrape may be partial and a
+// relay may drop buckets. An edge of the later point is "shared" if the earlier point has the same
+// edge, or an empty bucket around it. At a shared edge, the cumulative count of both points is
+// known. Points are subtracted only at shared edges. Different layouts therefore widen the ranges
+// of the new values, but never change their number.
 
-// maxMovedShare is the share of a histogram, as its reciprocal, that may move to lower buckets
-// between two points without a restart. Some exporters keep a counter for each edge, and a
-// scrape during an update shows a value in too high a bucket. To take the correction for a
-// restart would count the whole history again. With a larger share, more restarts of
-// rarely used series are missed.
-const maxMovedShare = 16
+// movedValuesDivisor sets the fraction of a histogram's values, 1/16, that may move to lower
+// buckets between two points without being treated as a restart. Some exporters keep a separate
+// counter for each edge, so a scrape during an update shows a value in too high a bucket. Mistaking
+// the correction for a restart would count all old values again. A larger fraction misses more
+// restarts of rarely used series.
+const movedValuesDivisor = 16
 
-// buckets are explicit buckets in normal form: no two neighbours are empty. Bucket i holds
-// the values in (edges[i-1], edges[i]]. The first and the last one are open.
-type buckets struct {
+// explicitBuckets holds explicit histogram buckets in canonical form: no two adjacent buckets are
+// empty. Bucket i holds the values in (edges[i-1], edges[i]]. The first and last buckets are
+// unbounded.
+type explicitBuckets struct {
 	edges  []float64
-	counts []uint64 // one more than edges
+	counts []uint64 // values per bucket; one element longer than edges
 }
 
-// noValues returns buckets to which add can append, with room for so many edges.
-func noValues(edges int) buckets {
-	return buckets{make([]float64, 0, edges), make([]uint64, 1, edges+1)}
+// newEmptyBuckets returns a single empty bucket, with capacity for the given number of edges.
+func newEmptyBuckets(edges int) explicitBuckets {
+	return explicitBuckets{make([]float64, 0, edges), make([]uint64, 1, edges+1)}
 }
 
-// newExplicit returns a histogram with explicit buckets in normal form.
-func newExplicit(h *sketch.Explicit) (counts, error) {
+// newExplicitHistogram converts a histogram with explicit buckets to canonical form.
+func newExplicitHistogram(h *sketch.Explicit) (histogram, error) {
 	if len(h.Counts) != len(h.Edges)+1 {
-		return counts{}, fmt.Errorf("%d counts for %d edges, want one more", len(h.Counts), len(h.Edges))
+		return histogram{}, fmt.Errorf("the histogram has %d counts for %d edges, want one more count than edges", len(h.Counts), len(h.Edges))
 	}
-	c := counts{explicit: noValues(len(h.Edges)), least: finite(h.Min), greatest: finite(h.Max), sum: finite(h.Sum), bounds: h.Bounds}
-	given, left := buckets{h.Edges, h.Counts}, uint64(maxTotal)
+	c := histogram{explicit: newEmptyBuckets(len(h.Edges)), minimum: finiteOrNaN(h.Min), maximum: finiteOrNaN(h.Max), sum: finiteOrNaN(h.Sum), extremesAreBounds: h.Bounds}
+	given, left := explicitBuckets{h.Edges, h.Counts}, uint64(maxTotalCount)
 	for i, n := range h.Counts {
-		low, high := given.span(i)
+		low, high := given.bucketEdges(i)
 		if !(low < high) {
-			return counts{}, errors.New("the edges of the buckets are not finite and ascending")
+			return histogram{}, errors.New("the edges of the buckets are not finite and ascending")
 		}
 		if n > left {
-			return counts{}, errTooLarge
+			return histogram{}, errCountsTooLarge
 		}
 		left -= n
-		c.explicit.add(low, high, n)
+		c.explicit.appendBucket(low, high, n)
 	}
 	return c, nil
 }
 
-// span returns the edges of bucket i, which are infinite at an open end.
-func (b buckets) span(i int) (low, high float64) {
+// bucketEdges returns the edges of bucket i. An unbounded end is infinite.
+func (b explicitBuckets) bucketEdges(i int) (low, high float64) {
 	low, high = math.Inf(-1), math.Inf(1)
 	if i > 0 {
 		low = b.edges[i-1]
@@ -68,152 +69,156 @@ func (b buckets) span(i int) (low, high float64) {
 	return low, high
 }
 
-// add appends n values in (low, high], which lies above all buckets that have values.
-func (b *buckets) add(low, high float64, n uint64) {
+// appendBucket appends a bucket (low, high] with n values. It must lie above all non-empty buckets.
+func (b *explicitBuckets) appendBucket(low, high float64, n uint64) {
 	if n == 0 {
 		return
 	}
-	if last, _ := b.span(len(b.edges)); last < low {
-		b.split(low)
+	if last, _ := b.bucketEdges(len(b.edges)); last < low {
+		b.appendEdge(low)
 	}
 	b.counts[len(b.edges)] = n
 	if !math.IsInf(high, 1) {
-		b.split(high)
+		b.appendEdge(high)
 	}
 }
 
-// split ends the last bucket at an edge, and appends an empty one.
-func (b *buckets) split(edge float64) {
+// appendEdge ends the last bucket at edge, and appends an empty bucket after it.
+func (b *explicitBuckets) appendEdge(edge float64) {
 	b.edges, b.counts = append(b.edges, withoutNegativeZero(edge)), append(b.counts, 0)
 }
 
-// cut is a shared edge, or the end of the last bucket.
-type cut struct {
-	end    int   // number of buckets of the later point that lie below
-	growth int64 // by how much the number of values in them has grown
+// sharedEdge is a bucket edge at which the cumulative counts of two points can be compared. The end
+// of the last bucket is always such an edge.
+type sharedEdge struct {
+	numBucketsBelow int   // number of the later point's buckets below the edge
+	countIncrease   int64 // increase in the number of values below the edge
 }
 
-// cuts compares b with an earlier point at each edge of b that both share.
-func (b buckets) cuts(earlier buckets) []cut {
-	cuts := make([]cut, 0, len(b.counts))
-	growth, next := int64(0), 0 // next is the first bucket of earlier that is not subtracted
+// sharedEdges returns each edge of b at which the earlier point's cumulative count is known, with
+// the increase of that count.
+func (b explicitBuckets) sharedEdges(earlier explicitBuckets) []sharedEdge {
+	cuts := make([]sharedEdge, 0, len(b.counts))
+	growth, next := int64(0), 0 // next is the first bucket of earlier that has not been subtracted yet
 	for i, n := range b.counts {
 		growth += int64(n)
-		_, edge := b.span(i)
+		_, edge := b.bucketEdges(i)
 		shared := true
 		for ; next < len(earlier.counts); next++ {
-			if low, high := earlier.span(next); high > edge {
+			if low, high := earlier.bucketEdges(next); high > edge {
 				shared = low == edge || earlier.counts[next] == 0
 				break
 			}
 			growth -= int64(earlier.counts[next])
 		}
 		if shared {
-			cuts = append(cuts, cut{i + 1, growth})
+			cuts = append(cuts, sharedEdge{i + 1, growth})
 		}
 	}
 	return cuts
 }
 
-// minus returns the values of b without those of an earlier point. It returns false if that
-// one has values which b has not.
-func (b buckets) minus(earlier buckets) (buckets, bool) {
-	if b.identical(earlier) {
-		return noValues(0), true
+// minus subtracts an earlier point from b. It returns false if earlier has values that b lacks.
+func (b explicitBuckets) minus(earlier explicitBuckets) (explicitBuckets, bool) {
+	if b.isIdentical(earlier) {
+		return newEmptyBuckets(0), true
 	}
-	cuts, ok := dropMoved(b.cuts(earlier), int64(earlier.total()/maxMovedShare))
+	cuts, ok := dropCrossedEdges(b.sharedEdges(earlier), int64(earlier.totalCount()/movedValuesDivisor))
 	if !ok {
-		return buckets{}, false
+		return explicitBuckets{}, false
 	}
-	d, last := noValues(len(b.edges)), cut{}
+	d, last := newEmptyBuckets(len(b.edges)), sharedEdge{}
 	for _, c := range cuts {
-		// The new values are in those buckets between two cuts that have any.
-		from, to := last.end, c.end-1
+		// Narrow the range between two shared edges by leaving out an empty bucket at either end.
+		from, to := last.numBucketsBelow, c.numBucketsBelow-1
 		if from < to && b.counts[from] == 0 {
 			from++
 		}
 		if from < to && b.counts[to] == 0 {
 			to--
 		}
-		low, _ := b.span(from)
-		_, high := b.span(to)
-		d.add(low, high, uint64(c.growth-last.growth))
+		low, _ := b.bucketEdges(from)
+		_, high := b.bucketEdges(to)
+		d.appendBucket(low, high, uint64(c.countIncrease-last.countIncrease))
 		last = c
 	}
 	return d, true
 }
 
-// dropMoved removes the cuts across which values have moved, so that the growth ascends. It
-// returns false if the count up to an edge has fallen, or more than limit values have moved.
-func dropMoved(cuts []cut, limit int64) ([]cut, bool) {
+// dropCrossedEdges removes the shared edges across which values have moved to lower buckets, so
+// that the increase is monotonic over the remaining edges. It returns false if the cumulative count
+// at an edge has fallen, or if more than limit values have moved.
+func dropCrossedEdges(cuts []sharedEdge, limit int64) ([]sharedEdge, bool) {
 	kept, most := cuts[:0], int64(0)
 	for i, c := range cuts {
-		if c.growth < 0 || most-c.growth > limit {
+		if c.countIncrease < 0 || most-c.countIncrease > limit {
 			return nil, false
 		}
-		for len(kept) > 0 && kept[len(kept)-1].growth > c.growth {
+		for len(kept) > 0 && kept[len(kept)-1].countIncrease > c.countIncrease {
 			kept = kept[:len(kept)-1]
 		}
-		if c.growth >= most || i == len(cuts)-1 {
+		if c.countIncrease >= most || i == len(cuts)-1 {
 			kept = append(kept, c)
 		}
-		most = max(most, c.growth)
+		most = max(most, c.countIncrease)
 	}
 	return kept, true
 }
 
-// covers reports whether b tells all that another point of the same values tells.
-func (b buckets) covers(o buckets) bool {
-	if b.identical(o) {
+// isAtLeastAsFine reports whether b determines every bucket count of o, another point with the same
+// values.
+func (b explicitBuckets) isAtLeastAsFine(o explicitBuckets) bool {
+	if b.isIdentical(o) {
 		return true
 	}
-	cuts := o.cuts(b)
-	return len(cuts) == len(o.counts) && !slices.ContainsFunc(cuts, func(c cut) bool { return c.growth != 0 })
+	cuts := o.sharedEdges(b)
+	return len(cuts) == len(o.counts) && !slices.ContainsFunc(cuts, func(c sharedEdge) bool { return c.countIncrease != 0 })
 }
 
-func (b buckets) identical(o buckets) bool {
+func (b explicitBuckets) isIdentical(o explicitBuckets) bool {
 	return slices.Equal(b.counts, o.counts) && slices.Equal(b.edges, o.edges)
 }
 
-func (b buckets) total() (n uint64) {
+func (b explicitBuckets) totalCount() (n uint64) {
 	for _, count := range b.counts {
 		n += count
 	}
 	return n
 }
 
-// enclose returns one bucket with all values of an exponential histogram. Its edges are powers
-// of two, so that a fleet adds few distinct ranges to a sketch.
-func (c counts) enclose() buckets {
-	c = c.at(min(c.scale, 0))
+// enclosingBucket returns one explicit bucket that contains all values of an exponential histogram.
+// Its edges are powers of two, so that a whole fleet adds only a few distinct ranges to a sketch.
+func (c histogram) enclosingBucket() explicitBuckets {
+	c = c.atScale(min(c.scale, 0))
 	low, high := math.Inf(1), math.Inf(-1)
-	for _, b := range c.positive {
+	for _, b := range c.positiveBins {
 		lower, upper := binEdges(b.Index, c.scale)
 		low, high = min(low, lower), max(high, upper)
 	}
-	for _, b := range c.negative {
+	for _, b := range c.negativeBins {
 		lower, upper := binEdges(b.Index, c.scale)
-		low, high = min(low, -2*upper), max(high, -lower) // the bin includes -upper, and a bucket does not
+		// double the bound: the bin includes -upper, but a bucket excludes its lower edge
+		low, high = min(low, -2*upper), max(high, -lower)
 	}
-	if c.zeros > 0 {
-		_, exponent := math.Frexp(max(c.threshold, maxZeroThreshold))
+	if c.zeroCount > 0 {
+		_, exponent := math.Frexp(max(c.zeroThreshold, maxZeroThreshold))
 		low, high = min(low, -math.Ldexp(1, exponent)), max(high, math.Ldexp(1, exponent))
 	}
-	if !(low < high) { // no values, or bins beyond all floats
+	if !(low < high) { // the histogram is empty, or its bins exceed the float64 range
 		low, high = math.Inf(-1), math.Inf(1)
 	}
-	b := noValues(2)
-	b.add(low, high, c.total())
+	b := newEmptyBuckets(2)
+	b.appendBucket(low, high, c.totalCount())
 	return b
 }
 
-// append writes the buckets. The number of edges and the counts are shortest uvarints, and
-// appendDecimal writes the edges.
+// appendTo appends the encoded buckets. The number of edges and the counts are minimal uvarints,
+// and each edge is encoded by appendDecimal.
 //
 //	+-------+-------+------+-------+------+-------+---
 //	| edges | count | edge | count | edge | count | ...
 //	+-------+-------+------+-------+------+-------+---
-func (b buckets) append(to []byte) []byte {
+func (b explicitBuckets) appendTo(to []byte) []byte {
 	to = binary.AppendUvarint(binary.AppendUvarint(to, uint64(len(b.edges))), b.counts[0])
 	for i, edge := range b.edges {
 		to = binary.AppendUvarint(appendDecimal(to, edge), b.counts[i+1])
@@ -221,14 +226,14 @@ func (b buckets) append(to []byte) []byte {
 	return to
 }
 
-// buckets reads what append wrote.
-func (r *reader) buckets() buckets {
-	n := r.Number("edges", uint64(len(r.Rest)/3)) // an edge and its count take three bytes at least
-	left := uint64(maxTotal)
-	b := buckets{make([]float64, 0, n), append(make([]uint64, 0, n+1), r.count(&left))}
+// readBuckets decodes buckets written by explicitBuckets.appendTo.
+func (r *decoder) readBuckets() explicitBuckets {
+	n := r.Number("edges", uint64(len(r.Rest)/3)) // an edge and its count take at least three bytes
+	left := uint64(maxTotalCount)
+	b := explicitBuckets{make([]float64, 0, n), append(make([]uint64, 0, n+1), r.readCount(&left))}
 	for i := range int(n) {
-		edge, count := r.decimal(), r.count(&left)
-		r.check((i == 0 || b.edges[i-1] < edge) && b.counts[i]+count > 0)
+		edge, count := r.readDecimal(), r.readCount(&left)
+		r.require((i == 0 || b.edges[i-1] < edge) && b.counts[i]+count > 0)
 		b.edges, b.counts = append(b.edges, edge), append(b.counts, count)
 	}
 	return b

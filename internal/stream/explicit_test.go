@@ -46,9 +46,9 @@ func (p Point) scrapedAt(seconds float64) Point {
 	return p
 }
 
-func mustCounts(t *testing.T, p Point) counts {
+func mustCounts(t *testing.T, p Point) histogram {
 	t.Helper()
-	c, err := newCounts(p)
+	c, err := newHistogram(p)
 	if err != nil {
 		t.Fatalf("newCounts(%+v) = %v", p, err)
 	}
@@ -64,28 +64,28 @@ func difference(t *testing.T, earlier, later Point) string {
 	}
 	var parts []string
 	for i, n := range d.explicit.counts {
-		if low, high := d.explicit.span(i); n > 0 {
+		if low, high := d.explicit.bucketEdges(i); n > 0 {
 			parts = append(parts, fmt.Sprintf("%d in (%v, %v]", n, low, high))
 		}
 	}
-	if d.zeros > 0 {
-		parts = append(parts, fmt.Sprintf("%d up to %.6g", d.zeros, d.threshold))
+	if d.zeroCount > 0 {
+		parts = append(parts, fmt.Sprintf("%d up to %.6g", d.zeroCount, d.zeroThreshold))
 	}
-	for _, b := range d.positive {
+	for _, b := range d.positiveBins {
 		low, high := binEdges(b.Index, d.scale)
 		parts = append(parts, fmt.Sprintf("%d in bin (%.6g, %.6g]", b.Count, low, high))
 	}
-	if known(d.sum) {
+	if isKnown(d.sum) {
 		parts = append(parts, fmt.Sprint("sum ", d.sum))
 	}
 	return strings.Join(parts, ", ")
 }
 
 func TestCounts_Minus(t *testing.T) {
-	f := func(what string, earlier, later Point, want string) {
+	f := func(verdict string, earlier, later Point, want string) {
 		t.Helper()
 		if got := difference(t, earlier, later); got != want {
-			t.Errorf("%s: %q, want %q", what, got, want)
+			t.Errorf("%s: %q, want %q", verdict, got, want)
 		}
 	}
 	b := inBuckets
@@ -152,22 +152,22 @@ func TestCumulative_GainsASum(t *testing.T) {
 		t.Errorf("Layered(%x) = true without a sum", m.bytes)
 	}
 	m.send(p.withSum(3).cumulativeAt(10), Repeated, 0)
-	if runs, err := decodeRuns(m.bytes); err != nil || runs[0].counts.sum != 3 || !Layered(m.bytes) {
+	if runs, err := decodeRuns(m.bytes); err != nil || runs[0].lastHistogram.sum != 3 || !Layered(m.bytes) {
 		t.Errorf("checkpoint %x, %v, want it layered with the sum 3", m.bytes, err)
 	}
 }
 
 func TestPoint_Flat(t *testing.T) {
-	f := func(what string, p Point, want bool) {
+	f := func(verdict string, p Point, want bool) {
 		t.Helper()
 		p, ok := p.withSum(1.5).Flat()
 		if ok != want {
-			t.Errorf("%s: Flat = %v, want %v", what, ok, want)
+			t.Errorf("%s: Flat = %v, want %v", verdict, ok, want)
 		}
 		for _, p := range []Point{p.cumulativeAt(0), p.scrapedAt(0)} {
 			adds, next, _, err := Next(nil, p, noon)
 			if err != nil || ok && (Layered(next) || adds != nil && adds.Layered()) {
-				t.Errorf("%s: Next = %v, %x, %v, want nothing layered", what, adds, next, err)
+				t.Errorf("%s: Next = %v, %x, %v, want nothing layered", verdict, adds, next, err)
 			}
 		}
 	}
@@ -181,7 +181,7 @@ func TestPoint_Flat(t *testing.T) {
 }
 
 func TestNext_RefusesBadBuckets(t *testing.T) {
-	for what, p := range map[string]Point{
+	for verdict, p := range map[string]Point{
 		"no counts":              {Explicit: new(sketch.Explicit)},
 		"a count too few":        inBuckets(1, 10),
 		"descending edges":       inBuckets(1, 10, 0, 5, 0),
@@ -195,7 +195,7 @@ func TestNext_RefusesBadBuckets(t *testing.T) {
 		p.At = at(0)
 		for _, p := range []Point{p, p.cumulativeAt(0), p.scrapedAt(0)} {
 			if _, next, _, err := Next(nil, p, noon); err == nil || next != nil {
-				t.Errorf("%s: Next = %x, %v, want an error", what, next, err)
+				t.Errorf("%s: Next = %x, %v, want an error", verdict, next, err)
 			}
 		}
 	}
@@ -223,15 +223,15 @@ func TestMemory_LayeredFormat(t *testing.T) {
 func TestDecimal_RoundTrips(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		v := withoutNegativeZero(rapid.Float64().Draw(t, "v"))
-		r := newReader(appendDecimal(nil, v))
-		if got := r.decimal(); got != v || r.Done() != nil {
+		r := newDecoder(appendDecimal(nil, v))
+		if got := r.readDecimal(); got != v || r.Done() != nil {
 			t.Errorf("decimal = %v, %v, want %v", got, r.Err, v)
 		}
 	})
 	for _, other := range []string{"0a00", "0001", "0004", "01d409", "019e0a"} { // 10e0, -0, 0e1, 1e309, 1e-328
 		b, _ := hex.DecodeString(other)
-		r := newReader(b)
-		if r.decimal(); r.Err == nil {
+		r := newDecoder(b)
+		if r.readDecimal(); r.Err == nil {
 			t.Errorf("decimal reads %s", other)
 		}
 	}
@@ -250,8 +250,8 @@ func TestDecimal_ShortNumbersAreAsStrconvHasThem(t *testing.T) {
 			t.Errorf("shortDecimal(%s) = %de%d, want %de%d", text, got, exponent, wantDigits, wantExponent)
 		}
 		for _, v := range []float64{v, withoutNegativeZero(-v)} {
-			r := newReader(appendDecimal(nil, v))
-			if got := r.decimal(); got != v || r.Done() != nil {
+			r := newDecoder(appendDecimal(nil, v))
+			if got := r.readDecimal(); got != v || r.Done() != nil {
 				t.Errorf("decimal = %v, %v, want %v", got, r.Err, v)
 			}
 		}
@@ -324,10 +324,10 @@ func TestRegain_ComparesAcrossLayouts(t *testing.T) {
 	for _, when := range []func(Point, float64) Point{Point.cumulativeAt, Point.scrapedAt} {
 		first, refined := when(inBuckets(5), 0), when(inBuckets(2, 10, 3).withSum(60), 1)
 		from, to := checkpoint(first, refined), checkpoint(first, refined, when(inBuckets(4, 10, 3).withSum(70), 10))
-		f := func(remembered []byte, want Verdict) {
+		f := func(checkpoint []byte, want Verdict) {
 			t.Helper()
-			if _, got, err := Regain(remembered, from, to); got != want || err != nil {
-				t.Errorf("Regain(%x, %x, %x) = %v, %v, want %v", remembered, from, to, got, err, want)
+			if _, got, err := Regain(checkpoint, from, to); got != want || err != nil {
+				t.Errorf("Regain(%x, %x, %x) = %v, %v, want %v", checkpoint, from, to, got, err, want)
 			}
 		}
 		f(checkpoint(first), Counted)

@@ -9,21 +9,22 @@ import (
 // Key is the key of a checkpoint or of a sender record.
 type Key = [16]byte
 
-// Header is the part of a checkpoint that the store indexes. Checkpoints of cluster
-// format 1 have none.
+// Header is the part of a checkpoint that the store indexes. Checkpoints written at cluster format
+// 1 have no header.
 type Header struct {
 	// LastMs is the time of the newest point that has changed the checkpoint, in Unix
 	// milliseconds, rounded up.
 	LastMs int64
-	// EndedMs is the time at which the sender has declared the end of the stream, or 0.
+	// EndedMs is the time of the stream's end marker in Unix milliseconds, or 0 if the stream has
+	// not ended.
 	EndedMs int64
 
-	// Sender, Family and Group are those of the stream's Identity. Sender is not 0.
+	// Sender, Family and Group are copied from the stream's Identity. Sender is never 0.
 	Sender, Family uint64
 	Group          uint32
 }
 
-// Flags of a header: which of the optional fields follow.
+// Header flags, which mark the optional fields that are present.
 const (
 	hasGroup = 1 << iota
 	hasFamily
@@ -34,14 +35,14 @@ const (
 // maxMs is the greatest time in milliseconds whose nanoseconds fit an int64.
 const maxMs = math.MaxInt64 / int64(time.Millisecond)
 
-// wrap returns a checkpoint with this header. body is the state of a delta, cumulative or
-// scraped stream. Times are uvarints, and a field that is 0 is omitted.
+// encodeWithBody returns a checkpoint that consists of this header and body, the state of a delta,
+// cumulative or scraped stream. Times are uvarints. An optional field is omitted if it is 0.
 //
 //	0      1       2
 //	+------+-------+--------------+------+-------------+--------------+-------+------+
 //	| 0x41 | flags | sender, 8 BE | last | group, 4 BE | family, 8 BE | ended | body |
 //	+------+-------+--------------+------+-------------+--------------+-------+------+
-func (h Header) wrap(body []byte) []byte {
+func (h Header) encodeWithBody(body []byte) []byte {
 	b := append(make([]byte, 0, 40+len(body)), headerVersion, 0)
 	b = binary.AppendUvarint(binary.BigEndian.AppendUint64(b, h.Sender), uint64(h.LastMs))
 	if h.Group != 0 {
@@ -65,21 +66,21 @@ func Split(checkpoint []byte) (h Header, body []byte) {
 	if len(checkpoint) == 0 || checkpoint[0] != headerVersion {
 		return Header{}, checkpoint
 	}
-	r := newReader(checkpoint[1:])
+	r := newDecoder(checkpoint[1:])
 	flags := r.Byte("flags")
 	h.Sender = r.Uint64("sender")
 	h.LastMs = int64(r.Number("last", uint64(maxMs)))
 	if flags&hasGroup != 0 {
-		h.Group = r.uint32()
-		r.check(h.Group != 0)
+		h.Group = r.readUint32()
+		r.require(h.Group != 0)
 	}
 	if flags&hasFamily != 0 {
 		h.Family = r.Uint64("family")
-		r.check(h.Family != 0)
+		r.require(h.Family != 0)
 	}
 	if flags&hasEnd != 0 {
 		h.EndedMs = int64(r.Number("ended", uint64(maxMs)))
-		r.check(h.EndedMs != 0)
+		r.require(h.EndedMs != 0)
 	}
 	if r.Err != nil || flags&^headerFlags != 0 || h.Sender == 0 || len(r.Rest) == 0 {
 		return Header{}, checkpoint

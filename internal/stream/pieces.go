@@ -7,68 +7,74 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// exactPieces is how many of its newest points a delta stream keeps apart although they
-// are adjacent. Each costs about six bytes in every write. With fewer, a short job that
-// arrives late beside a long one of the same identity is mistaken for a repeat sooner.
-const exactPieces = 8
+// numUnmergedPoints is how many of its newest points a delta checkpoint records as separate
+// intervals even if they are adjacent. Each adds about six bytes to every write. With fewer, a late
+// point of a short job is more likely to be mistaken for a duplicate of a long job with the same
+// identity.
+const numUnmergedPoints = 8
 
-// piece is a counted interval. Unless it is merged, it is exactly one point.
-type piece struct {
+// deltaSegment is a time interval whose values have been counted. It is the interval of exactly one
+// delta point, unless isMerged is true.
+type deltaSegment struct {
 	interval
-	merged bool
+	isMerged bool
 }
 
-// nextPiece is nextDelta with knowledge of the single points. A point that overlaps
-// counted time, but starts where no counted point can have started, is of another
-// process: its verdict is Concurrent.
-func nextPiece(remembered []byte, p Point) (*sketch.Sketch, []byte, Verdict, error) {
-	pieces, err := decodePieces(remembered)
+// nextDeltaSegment counts a delta point at cluster format 2 or later, if its interval overlaps no
+// counted interval. An overlapping point that cannot share its start time with any counted point
+// comes from another process, and gets the verdict Concurrent. Other overlapping points are
+// duplicates or conflicts, as in nextDelta.
+func nextDeltaSegment(checkpoint []byte, p Point) (*sketch.Sketch, []byte, Verdict, error) {
+	segments, err := decodeSegments(checkpoint)
 	if err != nil {
 		return nil, nil, 0, err
 	}
-	adds, err := p.values()
+	adds, err := p.deltaSketch()
 	if err != nil || adds.Empty() {
-		return nil, remembered, Repeated, err
+		return nil, checkpoint, Repeated, err
 	}
 	in := intervalOf(p)
-	if !slices.ContainsFunc(pieces, func(c piece) bool { return c.start < in.end && in.start < c.end }) {
-		return adds, encodePieces(insertPiece(pieces, in)), Counted, nil
+	if !slices.ContainsFunc(segments, func(c deltaSegment) bool { return c.start < in.end && in.start < c.end }) {
+		return adds, encodeSegments(insertSegment(segments, in)), Counted, nil
 	}
-	mayShareStart := func(c piece) bool { return c.start == in.start || c.merged && c.start < in.start && in.start < c.end }
-	if in.start == p.Start && !slices.ContainsFunc(pieces, mayShareStart) {
-		return nil, remembered, Concurrent, nil
+	mayShareStart := func(c deltaSegment) bool {
+		return c.start == in.start || c.isMerged && c.start < in.start && in.start < c.end
 	}
-	_, what := cover(joinPieces(pieces), in)
-	return nil, remembered, what, nil
+	if in.start == p.Start && !slices.ContainsFunc(segments, mayShareStart) {
+		return nil, checkpoint, Concurrent, nil
+	}
+	_, verdict := addInterval(joinSegments(segments), in)
+	return nil, checkpoint, verdict, nil
 }
 
-// insertPiece adds a point that overlaps no piece, and merges old pieces.
-func insertPiece(pieces []piece, in interval) []piece {
-	at := slices.IndexFunc(pieces, func(c piece) bool { return c.start >= in.end })
+// insertSegment adds an interval that overlaps no segment, and merges adjacent old segments.
+func insertSegment(segments []deltaSegment, in interval) []deltaSegment {
+	at := slices.IndexFunc(segments, func(c deltaSegment) bool { return c.start >= in.end })
 	if at < 0 {
-		at = len(pieces)
+		at = len(segments)
 	}
-	pieces = slices.Insert(pieces, at, piece{interval: in})
-	kept := pieces[:1]
-	for i, c := range pieces[1:] {
-		// The piece from time 0 is no evidence of a repeat, and must not absorb any.
-		if last := &kept[len(kept)-1]; last.end == c.start && last.start > 0 && i+1 < len(pieces)-exactPieces {
-			last.end, last.merged = c.end, true
+	segments = slices.Insert(segments, at, deltaSegment{interval: in})
+	kept := segments[:1]
+	for i, c := range segments[1:] {
+		// A segment that starts at 0 may include uncounted time, so it cannot prove that a point is
+		// a duplicate. Do not merge other segments into it.
+		if last := &kept[len(kept)-1]; last.end == c.start && last.start > 0 && i+1 < len(segments)-numUnmergedPoints {
+			last.end, last.isMerged = c.end, true
 		} else {
 			kept = append(kept, c)
 		}
 	}
 	if len(kept) > maxIntervals {
 		kept = kept[1:]
-		kept[0].start, kept[0].merged = 0, true
+		kept[0].start, kept[0].isMerged = 0, true
 	}
 	return kept
 }
 
-// joinPieces returns the covered time as intervals, of which only the one from time 0 may
-// touch another.
-func joinPieces(pieces []piece) (covered []interval) {
-	for _, c := range pieces {
+// joinSegments merges adjacent segments into intervals. Only an interval that starts at 0 is left
+// adjacent to the next interval.
+func joinSegments(segments []deltaSegment) (covered []interval) {
+	for _, c := range segments {
 		if last := len(covered) - 1; last >= 0 && covered[last].end == c.start && covered[last].start > 0 {
 			covered[last].end = c.end
 		} else {
@@ -78,20 +84,21 @@ func joinPieces(pieces []piece) (covered []interval) {
 	return covered
 }
 
-// encodePieces writes the state of a delta stream at cluster format 2: pieces by time, which
-// do not overlap. gap is twice the time since the end of the last piece, or since 1970, plus
-// one for a merged piece. All numbers are shortest uvarints, and lengths are at least 1.
+// encodeSegments encodes the checkpoint body of a delta stream at cluster format 2 or later. The
+// segments are in time order and do not overlap. gap is twice the time since the end of the
+// previous segment (or since the Unix epoch), plus one if the segment is merged. All numbers are
+// minimal uvarints, and lengths are at least 1.
 //
 //	0      1
 //	+------+-----+--------+-----+--------+---
 //	| 0x12 | gap | length | gap | length | ...
 //	+------+-----+--------+-----+--------+---
-func encodePieces(pieces []piece) []byte {
-	b := []byte{piecesVersion}
+func encodeSegments(segments []deltaSegment) []byte {
+	b := []byte{deltaSegmentsVersion}
 	end := int64(0)
-	for _, c := range pieces {
+	for _, c := range segments {
 		gap := uint64(c.start-end) << 1
-		if c.merged {
+		if c.isMerged {
 			gap++
 		}
 		b = binary.AppendUvarint(binary.AppendUvarint(b, gap), uint64(c.end-c.start))
@@ -100,27 +107,28 @@ func encodePieces(pieces []piece) []byte {
 	return b
 }
 
-// decodePieces also reads the intervals of format 1, as merged pieces.
-func decodePieces(b []byte) (pieces []piece, err error) {
-	if len(b) == 0 || b[0] != piecesVersion {
+// decodeSegments decodes a delta checkpoint body. It returns the intervals of cluster format 1 as
+// merged segments.
+func decodeSegments(b []byte) (segments []deltaSegment, err error) {
+	if len(b) == 0 || b[0] != deltaSegmentsVersion {
 		covered, err := decodeIntervals(b)
 		for _, in := range covered {
-			pieces = append(pieces, piece{in, true})
+			segments = append(segments, deltaSegment{in, true})
 		}
-		return pieces, err
+		return segments, err
 	}
-	r := newReader(b[1:])
+	r := newDecoder(b[1:])
 	end := int64(0)
 	for r.Err == nil && len(r.Rest) > 0 {
 		gap := r.Uvarint("gap")
-		c := piece{interval{start: end + int64(gap>>1)}, gap&1 == 1}
-		r.check(c.start >= end)
-		c.end = r.time(max(0, c.start))
-		r.check(c.start < c.end && len(pieces) < maxIntervals)
-		pieces, end = append(pieces, c), c.end
+		c := deltaSegment{interval{start: end + int64(gap>>1)}, gap&1 == 1}
+		r.require(c.start >= end)
+		c.end = r.readTime(max(0, c.start))
+		r.require(c.start < c.end && len(segments) < maxIntervals)
+		segments, end = append(segments, c), c.end
 	}
-	if r.Err != nil || len(pieces) == 0 {
+	if r.Err != nil || len(segments) == 0 {
 		return nil, ErrCorrupt
 	}
-	return pieces, nil
+	return segments, nil
 }

@@ -80,9 +80,9 @@ func deliver(t *rapid.T, points []Point) *sketch.Sketch {
 	sum := sketch.New(sketch.MaxPrecision)
 	var memory []byte
 	for _, p := range sent {
-		adds, next, what, err := Next(memory, p, noon)
-		if err != nil || what == Conflict || what == Baseline {
-			t.Fatalf("%+v: %s, %v", p, what, err)
+		adds, next, verdict, err := Next(memory, p, noon)
+		if err != nil || verdict == Conflict || verdict == Baseline {
+			t.Fatalf("%+v: %s, %v", p, verdict, err)
 		}
 		if adds != nil {
 			sum.Merge(adds)

@@ -103,11 +103,11 @@ func TestRegain_CountsOnce(t *testing.T) {
 		}
 		doubt := make(map[string]bool)
 		for _, e := range old.entries {
-			next, what, err := Regain(now.memory, e.from, e.to)
+			next, verdict, err := Regain(now.memory, e.from, e.to)
 			if err != nil {
 				t.Fatal(err)
 			}
-			switch what {
+			switch verdict {
 			case Counted:
 				now.count(e.values)
 			case Conflict:
@@ -148,14 +148,14 @@ func TestRegain_Verdicts(t *testing.T) {
 		}
 		return checkpoint
 	}
-	f := func(what string, remembered, from, to []byte, want Verdict) {
+	f := func(verdict string, checkpoint, from, to []byte, want Verdict) {
 		t.Helper()
-		next, got, err := Regain(remembered, from, to)
+		next, got, err := Regain(checkpoint, from, to)
 		if got != want || err != nil {
-			t.Errorf("%s: %s, %v, want %s", what, got, err, want)
+			t.Errorf("%s: %s, %v, want %s", verdict, got, err, want)
 		}
 		if _, again, err := Regain(next, from, to); got == Counted && (again != Repeated && again != Late || err != nil) {
-			t.Errorf("%s: %s when it is regained again, %v", what, again, err)
+			t.Errorf("%s: %s when it is regained again, %v", verdict, again, err)
 		}
 	}
 	f("delta, and nothing since", after(delta(0, 10)), after(delta(0, 10)), after(delta(0, 20)), Counted)

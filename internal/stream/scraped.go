@@ -8,180 +8,185 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// replicaSilence is how long the replica that is heard says nothing until another one is
-// heard, and how long a count that is smaller after such a switch is taken for a late one.
-// With less, replicas take turns between two scrapes and each other's place for nothing. With
-// more, the values since the last point of a replica that died are counted later.
-const replicaSilence = 30 * time.Second
+// replicaTimeout is how long a stream's active Prometheus replica must be silent before another
+// replica takes over. After a takeover, lower counts are treated as late for the same length of
+// time. A shorter timeout makes replicas alternate needlessly between scrapes. A longer timeout
+// delays the values after a replica dies.
+const replicaTimeout = 30 * time.Second
 
-// scrape is the memory of a stream that is scraped.
-type scrape struct {
-	at      int64  // of the last point of the replica that is heard
-	since   int64  // time from which on values of the process are counted
-	replica uint64 // which that is
-	doubt   int64  // time of the first point since a switch whose counts are smaller; 0 if the last ones were not
-	start   int64  // of the counts, or 0 if unknown
-	ahead   int64  // time of the first classic point that no native one has followed, or 0
-	counts  counts // last counted
+// scrapedState is the checkpoint body of a stream that Prometheus scrapes.
+type scrapedState struct {
+	lastPointAt       int64     // time of the active replica's last point
+	countedSince      int64     // values of the process after this time are counted
+	activeReplica     uint64    // hash of the active Prometheus replica
+	lowerCountsSince  int64     // time of the first point with lower counts after a replica takeover, or 0
+	startedAt         int64     // start time of the histogram, or 0 if unknown
+	classicAheadSince int64     // time of the first classic point since the last native point, or 0
+	lastHistogram     histogram // histogram of the last counted point
 }
 
-// nextScraped counts what a point adds to the last one, whichever replica that came from, as
-// all of them read the same counters.
+// nextScraped subtracts the last counted point from p. The two may come from different Prometheus
+// replicas, because all replicas scrape the same counters.
 //
-// Which replica is heard is part of the memory of each stream, and not one fact for all: so
-// it changes together with the values, replicas that reach different processes each count
-// for those that they reach, and pairs of replicas of the same names do not meet.
+// The active replica is stored per stream, not globally. It therefore changes atomically with the
+// values, each replica counts for the processes that only it can reach, and separate Prometheus
+// pairs can use the same replica names.
 //
-// Fewer values than before mean that the process started again, if the same replica counted
-// both. From another one they may be older than its clock says. So they are late, until the
-// counts have stayed smaller for replicaSilence. A new start shows a restart whatever the counts.
-func nextScraped(remembered []byte, p Point, tmp *scratch) (adds *sketch.Sketch, body []byte, what Verdict, restarted bool, err error) {
-	last, known, err := tmp.decodeScrape(remembered)
+// A decrease in the counts means that the process has restarted, if both points come from the same
+// replica. A point from another replica may be older than its timestamp suggests. It is treated as
+// late until the counts have stayed lower for replicaTimeout. A new start time shows a restart
+// regardless of the counts.
+func nextScraped(checkpoint []byte, p Point, buf *binBuffer) (adds *sketch.Sketch, body []byte, verdict Verdict, restarted bool, err error) {
+	last, exists, err := buf.decodeScrapedState(checkpoint)
 	if err != nil {
 		return nil, nil, 0, false, err
 	}
-	all, err := newCounts(p)
+	all, err := newHistogram(p)
 	switch {
 	case err != nil:
 		return nil, nil, 0, false, err
-	case !known:
-		return nil, firstBody(p, all, false), Baseline, false, nil
-	case p.At < last.at:
-		return nil, remembered, Late, false, nil
+	case !exists:
+		return nil, firstCheckpointBody(p, all, false), Baseline, false, nil
+	case p.At < last.lastPointAt:
+		return nil, checkpoint, Late, false, nil
 	}
 	next := last
-	added, what, changed := next.follow(p, all)
+	added, verdict, changed := next.applyPoint(p, all)
 	if !changed {
-		return nil, remembered, what, false, nil
+		return nil, checkpoint, verdict, false, nil
 	}
-	if what == Counted {
-		adds, err = added.sketch()
+	if verdict == Counted {
+		adds, err = added.toSketch()
 	}
-	return adds, next.encode(), what, next.since != last.since && what != Baseline, err
+	return adds, next.encode(), verdict, next.countedSince != last.countedSince && verdict != Baseline, err
 }
 
-// follow applies a point that is not older than s. It returns the values that the point adds if
-// the verdict is Counted, and false if it has left s as it was.
-func (s *scrape) follow(p Point, all counts) (added counts, what Verdict, changed bool) {
-	if p.Provisional && (p.At != s.at || all.total() != s.counts.total()) {
-		return counts{}, Unheard, false
+// applyPoint updates s with a point that is not older than s. If the verdict is Counted, added
+// holds the new values. changed is false if s was left unmodified.
+func (s *scrapedState) applyPoint(p Point, all histogram) (added histogram, verdict Verdict, changed bool) {
+	if p.Provisional && (p.At != s.lastPointAt || all.totalCount() != s.lastHistogram.totalCount()) {
+		return histogram{}, Unheard, false
 	}
 	if p.Classic {
 		if waiting, wait := s.awaitNative(p, all); wait {
 			*s = waiting
-			return counts{}, Unheard, true
+			return histogram{}, Unheard, true
 		}
 	}
-	next := scrape{at: p.At, since: s.since, start: p.Start, replica: p.Replica, counts: all}
-	added, grew := all.minus(s.counts)
+	next := scrapedState{lastPointAt: p.At, countedSince: s.countedSince, startedAt: p.Start, activeReplica: p.Replica, lastHistogram: all}
+	added, grew := all.minus(s.lastHistogram)
 	newStart := s.restartedBy(p)
 	grew = grew && !newStart
-	same, better := grew && added.empty(), false
+	same, better := grew && added.isEmpty(), false
 	if same {
-		next.counts, better = s.refine(p, all)
+		next.lastHistogram, better = s.refine(p, all)
 	}
-	switch since := p.At - s.at; {
-	case same && !better && s.doubt == 0 && s.ahead == 0 && since < int64(Refresh):
-		return added, Repeated, false // whoever says so
-	case p.Replica != s.replica && since < int64(replicaSilence):
+	switch since := p.At - s.lastPointAt; {
+	case same && !better && s.lowerCountsSince == 0 && s.classicAheadSince == 0 && since < int64(Refresh):
+		return added, Repeated, false // no new values, from whichever replica
+	case p.Replica != s.activeReplica && since < int64(replicaTimeout):
 		return added, Unheard, false
 	case same:
-		what = Repeated
+		verdict = Repeated
 	case grew:
-		what = Counted
+		verdict = Counted
 	case !newStart && s.hidesValues(p):
-		next.since, what = p.At, Baseline
+		next.countedSince, verdict = p.At, Baseline
 	case !newStart && since == 0:
 		return added, Late, false
 	case !newStart && s.mayLag(p):
-		next.doubt, next.start, next.counts, what = cmp.Or(s.doubt, p.At), s.start, s.counts, Late
+		next.lowerCountsSince, next.startedAt, next.lastHistogram, verdict = cmp.Or(s.lowerCountsSince, p.At), s.startedAt, s.lastHistogram, Late
 		if p.Classic {
-			next.ahead = s.ahead
+			next.classicAheadSince = s.classicAheadSince
 		}
-	default: // the process started again
-		next.since = p.At - 1 // unlike a baseline's, the values of this point are counted
-		if added, what = all, Counted; all.empty() {
-			what = Repeated
+	default: // the process has restarted
+		next.countedSince = p.At - 1 // just before the point, because its values are counted
+		if added, verdict = all, Counted; all.isEmpty() {
+			verdict = Repeated
 		}
 	}
 	*s = next
-	return added, what, true
+	return added, verdict, true
 }
 
-// mayLag reports whether a point with fewer values than s may be an old one of another replica.
-func (s scrape) mayLag(p Point) bool {
-	if s.doubt == 0 {
-		return p.Replica != s.replica
+// mayLag reports whether a point with fewer values than s may be an outdated scrape by another
+// replica, and not a restart.
+func (s scrapedState) mayLag(p Point) bool {
+	if s.lowerCountsSince == 0 {
+		return p.Replica != s.activeReplica
 	}
-	return p.At-s.doubt < int64(replicaSilence)
+	return p.At-s.lowerCountsSince < int64(replicaTimeout)
 }
 
-// restartedBy reports whether the start of a point shows that all its values are newer than s.
-// Starts are from the clock of the target, so a start after s.at alone proves nothing.
-func (s scrape) restartedBy(p Point) bool { return s.start != 0 && p.Start > s.at }
+// restartedBy reports whether the start time of p shows that the process has restarted since s.
+// Start times come from the target's clock, so s must have a start time too: being after
+// s.lastPointAt is not enough.
+func (s scrapedState) restartedBy(p Point) bool { return s.startedAt != 0 && p.Start > s.lastPointAt }
 
-// encode writes the memory of a scraped stream. Doubt is the time since it began plus one, and
-// 0 where there is none. All numbers but the replica are shortest uvarints.
+// encode returns the checkpoint body of a scraped stream. The field lower holds lastPointAt -
+// lowerCountsSince + 1, or 0 if lowerCountsSince is 0. All numbers except the replica are minimal
+// uvarints.
 //
 //	0      1
-//	+------+----+------------+---------------+-------+--------+
-//	| 0x31 | at | at - since | replica, 8 BE | doubt | counts |
-//	+------+----+------------+---------------+-------+--------+
+//	+------+----+------------+---------------+-------+-----------+
+//	| 0x31 | at | at - since | replica, 8 BE | lower | histogram |
+//	+------+----+------------+---------------+-------+-----------+
 //
-// With a start or a classic point ahead it needs cluster format 3. Both are times since 1970,
-// or 0, and one at least is not.
+// If startedAt or classicAheadSince is set, a second encoding is used, which requires cluster
+// format 3. Both fields are in Unix nanoseconds, and at least one is not 0.
 //
-//	+------+----+------------+---------------+-------+-------+-------+--------+
-//	| 0x32 | at | at - since | replica, 8 BE | doubt | start | ahead | counts |
-//	+------+----+------------+---------------+-------+-------+-------+--------+
-func (s scrape) encode() []byte {
-	b := binary.AppendUvarint(append(make([]byte, 0, 32+s.counts.sizeHint()), scrapedVersion), uint64(s.at))
-	b = binary.AppendUvarint(b, uint64(s.at-s.since))
-	b = binary.BigEndian.AppendUint64(b, s.replica)
+//	+------+----+------------+---------------+-------+-------+-------+-----------+
+//	| 0x32 | at | at - since | replica, 8 BE | lower | start | ahead | histogram |
+//	+------+----+------------+---------------+-------+-------+-------+-----------+
+func (s scrapedState) encode() []byte {
+	b := binary.AppendUvarint(append(make([]byte, 0, 32+s.lastHistogram.sizeHint()), scrapedVersion), uint64(s.lastPointAt))
+	b = binary.AppendUvarint(b, uint64(s.lastPointAt-s.countedSince))
+	b = binary.BigEndian.AppendUint64(b, s.activeReplica)
 	doubt := uint64(0)
-	if s.doubt != 0 {
-		doubt = uint64(s.at-s.doubt) + 1
+	if s.lowerCountsSince != 0 {
+		doubt = uint64(s.lastPointAt-s.lowerCountsSince) + 1
 	}
-	if b = binary.AppendUvarint(b, doubt); s.extended() {
+	if b = binary.AppendUvarint(b, doubt); s.needsVersion2() {
 		b[0] = scrapedVersion2
-		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(s.start)), uint64(s.ahead))
+		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(s.startedAt)), uint64(s.classicAheadSince))
 	}
-	return s.counts.append(b)
+	return s.lastHistogram.appendTo(b)
 }
 
-// extended reports whether s needs the second encoding.
-func (s scrape) extended() bool { return s.start != 0 || s.ahead != 0 }
+// needsVersion2 reports whether s has fields that only the 0x32 encoding can store.
+func (s scrapedState) needsVersion2() bool { return s.startedAt != 0 || s.classicAheadSince != 0 }
 
-// decodeScrape returns false for a new stream.
-func decodeScrape(b []byte) (s scrape, known bool, err error) {
-	return (*scratch)(nil).decodeScrape(b)
+// decodeScrapedState decodes the checkpoint body of a scraped stream. It returns false if the body
+// is empty, as for a new stream.
+func decodeScrapedState(b []byte) (s scrapedState, exists bool, err error) {
+	return (*binBuffer)(nil).decodeScrapedState(b)
 }
 
-func (tmp *scratch) decodeScrape(b []byte) (s scrape, known bool, err error) {
+func (buf *binBuffer) decodeScrapedState(b []byte) (s scrapedState, exists bool, err error) {
 	if len(b) == 0 {
-		return scrape{}, false, nil
+		return scrapedState{}, false, nil
 	}
-	r := tmp.reader(b)
+	r := buf.newDecoder(b)
 	version := r.Byte("version")
 	if version != scrapedVersion && version != scrapedVersion2 {
-		return scrape{}, false, ErrCorrupt
+		return scrapedState{}, false, ErrCorrupt
 	}
-	s.at = r.time(0)
+	s.lastPointAt = r.readTime(0)
 	after := r.Uvarint("after")
-	r.check(after < uint64(s.at))
-	s.since = s.at - int64(after)
-	s.replica = r.Uint64("replica")
+	r.require(after < uint64(s.lastPointAt))
+	s.countedSince = s.lastPointAt - int64(after)
+	s.activeReplica = r.Uint64("replica")
 	if doubt := r.Uvarint("doubt"); doubt > 0 {
-		r.check(doubt <= uint64(s.at))
-		s.doubt = s.at - int64(doubt-1)
+		r.require(doubt <= uint64(s.lastPointAt))
+		s.lowerCountsSince = s.lastPointAt - int64(doubt-1)
 	}
 	if version == scrapedVersion2 {
-		s.start, s.ahead = r.time(0), r.time(0)
-		r.check(s.extended() && s.start <= s.at)
+		s.startedAt, s.classicAheadSince = r.readTime(0), r.readTime(0)
+		r.require(s.needsVersion2() && s.startedAt <= s.lastPointAt)
 	}
-	s.counts = r.counts()
-	if r.Err != nil || len(r.Rest) > 0 || s.at == 0 || s.replica == 0 {
-		return scrape{}, false, ErrCorrupt
+	s.lastHistogram = r.readHistogram()
+	if r.Err != nil || len(r.Rest) > 0 || s.lastPointAt == 0 || s.activeReplica == 0 {
+		return scrapedState{}, false, ErrCorrupt
 	}
 	return s, true, nil
 }

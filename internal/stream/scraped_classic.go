@@ -2,78 +2,82 @@ package stream
 
 import "time"
 
-// A process may expose one histogram both classic and native. Both forms have the same key,
-// and so one checkpoint, which holds the counts of the form that is heard. Totals are
-// compared across forms, so a change of form counts every value once. The native form is
-// finer, and is heard at once. A classic point may merely have overtaken its native twin, so
-// the classic form is heard only after the native one has stopped.
+// A process may expose the same histogram in both classic and native form. Both forms have the same
+// key and share one checkpoint, which holds the counts of the active form. Totals are compared
+// across forms, so each value is counted once when the active form changes. The native form is
+// finer, and becomes active immediately. A classic point may simply have overtaken the native point
+// of the same scrape, so the classic form becomes active only after native points have stopped.
 
-// nativeSilence is how long classic points must stay ahead of a native checkpoint until they
-// are heard. With less, a lagging shard gets values counted in the coarser form. With more,
-// values are counted later when the native form ends without a stale marker.
-const nativeSilence = 30 * time.Second
+// nativeTimeout is how long classic points must stay ahead of a native checkpoint before they are
+// counted. With a shorter timeout, a lagging remote-write shard causes values to be counted in the
+// coarser classic form. A longer timeout delays values when the native form ends without a stale
+// marker.
+const nativeTimeout = 30 * time.Second
 
-// Layout describes the series of a classic histogram as far as its checkpoint tells.
+// Layout lists the series of a classic histogram, as far as its checkpoint records them.
 type Layout struct {
-	// Edges are ascending, and omit those between two empty buckets.
+	// Edges are the bucket edges in ascending order, without the edges between two empty buckets.
 	Edges  []float64
 	HasSum bool
 
-	// Replica is the one that is heard.
+	// Replica identifies the stream's active Prometheus replica.
 	Replica uint64
 }
 
-// LayoutOf returns the layout in a checkpoint. It has no edges unless that is of a scraped
-// stream with explicit buckets.
+// LayoutOf returns the layout recorded in a checkpoint. The layout has edges only if the checkpoint
+// belongs to a scraped stream with explicit buckets.
 func LayoutOf(checkpoint []byte) Layout {
 	_, body := Split(checkpoint)
-	s, _, _ := decodeScrape(body)
-	if !s.counts.isExplicit() {
-		return Layout{Replica: s.replica}
+	s, _, _ := decodeScrapedState(body)
+	if !s.lastHistogram.isExplicit() {
+		return Layout{Replica: s.activeReplica}
 	}
-	return Layout{s.counts.explicit.edges, known(s.counts.sum), s.replica}
+	return Layout{s.lastHistogram.explicit.edges, isKnown(s.lastHistogram.sum), s.activeReplica}
 }
 
-// hearsNative reports whether a scraped stream has native points that no classic one is ahead of.
-func hearsNative(body []byte) bool {
-	s, known, _ := decodeScrape(body)
-	return known && !s.counts.isExplicit() && s.ahead == 0
+// isNativeActive reports whether a scraped stream's checkpoint holds a native histogram, and no
+// classic point is ahead of it.
+func isNativeActive(body []byte) bool {
+	s, exists, _ := decodeScrapedState(body)
+	return exists && !s.lastHistogram.isExplicit() && s.classicAheadSince == 0
 }
 
-// awaitNative decides about a classic point that is not older than the checkpoint s. If it
-// returns true, the point adds nothing, and next replaces s.
-func (s scrape) awaitNative(p Point, all counts) (next scrape, wait bool) {
+// awaitNative decides whether a classic point, which is not older than the checkpoint s, must defer
+// to the native form. If wait is true, the point adds no values, and next replaces s.
+func (s scrapedState) awaitNative(p Point, all histogram) (next scrapedState, wait bool) {
 	switch {
-	case s.counts.isExplicit():
+	case s.lastHistogram.isExplicit():
 		return s, false
-	case p.At == s.at:
+	case p.At == s.lastPointAt:
 		return s, true
-	case p.Replica == s.replica && s.doubt == 0 && (all.total() < s.counts.total() || s.restartedBy(p)):
+	case p.Replica == s.activeReplica && s.lowerCountsSince == 0 && (all.totalCount() < s.lastHistogram.totalCount() || s.restartedBy(p)):
 		// Record the restart now: the counts may have caught up when the wait is over.
-		none, _ := newCounts(Point{}) // an empty histogram is valid
-		return scrape{at: p.At - 1, since: p.At - 1, start: min(p.Start, p.At-1), replica: p.Replica, ahead: p.At, counts: none}, true
-	case s.ahead != 0:
-		return s, p.At-s.ahead < int64(nativeSilence)
-	case all.total() == s.counts.total():
-		return s, false // it can only refresh the checkpoint
+		none, _ := newHistogram(Point{}) // an empty histogram is always valid
+		return scrapedState{lastPointAt: p.At - 1, countedSince: p.At - 1, startedAt: min(p.Start, p.At-1), activeReplica: p.Replica, classicAheadSince: p.At, lastHistogram: none}, true
+	case s.classicAheadSince != 0:
+		return s, p.At-s.classicAheadSince < int64(nativeTimeout)
+	case all.totalCount() == s.lastHistogram.totalCount():
+		return s, false // without new values, the point can only refresh the checkpoint
 	}
-	s.ahead = p.At
+	s.classicAheadSince = p.At
 	return s, true
 }
 
-// refine is counts.refine for a point that may be of another form than the checkpoint.
-func (s scrape) refine(p Point, all counts) (best counts, better bool) {
+// refine chooses the histogram to keep in the checkpoint when p adds no values. The point may be
+// classic while the checkpoint is native, or the reverse.
+func (s scrapedState) refine(p Point, all histogram) (best histogram, better bool) {
 	switch {
-	case s.counts.isExplicit() == all.isExplicit():
-		return s.counts.refine(all)
-	case p.Classic && s.ahead == 0:
-		return s.counts, false
+	case s.lastHistogram.isExplicit() == all.isExplicit():
+		return s.lastHistogram.refine(all)
+	case p.Classic && s.classicAheadSince == 0:
+		return s.lastHistogram, false
 	}
 	return all, true
 }
 
-// hidesValues reports whether a native point may have fewer values than the explicit buckets
-// of s without a restart. It leaves out infinite values and NaN, and then has no sum.
-func (s scrape) hidesValues(p Point) bool {
-	return s.counts.isExplicit() && p.Explicit == nil && p.Histogram.Sum == nil
+// mayOmitValues reports whether p is a native point that may have fewer values than the classic
+// checkpoint s without a restart. A native histogram omits infinite and NaN values from its
+// buckets, and then has no finite sum.
+func (s scrapedState) hidesValues(p Point) bool {
+	return s.lastHistogram.isExplicit() && p.Explicit == nil && p.Histogram.Sum == nil
 }

@@ -66,11 +66,11 @@ func TestScraped_AnyReplicasGiveTheSum(t *testing.T) {
 		total := rapid.Uint64Range(0, 9).Draw(t, "before")
 		send := func(p Point) {
 			t.Helper()
-			adds, next, what, err := Next(memory, p, noon)
+			adds, next, verdict, err := Next(memory, p, noon)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if what == Baseline {
+			if verdict == Baseline {
 				first = total
 			}
 			if adds != nil {
@@ -104,12 +104,12 @@ func TestScraped_Refuses(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := func(what string, memory []byte, change func(*Point)) {
+	f := func(verdict string, memory []byte, change func(*Point)) {
 		t.Helper()
 		p := scrapedBy(a, 0, 1)
 		change(&p)
 		if adds, next, _, err := Next(memory, p, noon); err == nil || adds != nil || !bytes.Equal(next, memory) {
-			t.Errorf("%s: %v, %v", what, adds, err)
+			t.Errorf("%s: %v, %v", verdict, adds, err)
 		}
 	}
 	f("a later start", nil, func(p *Point) { p.Start = at(1) })

@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// MaxSenderAttributes bounds Sender.Attributes. Each takes four bytes in the log for every
-// new stream of the sender.
+// MaxSenderAttributes limits the length of Sender.Attributes. Each attribute takes four bytes in
+// the log for every new stream of the sender.
 const MaxSenderAttributes = 128
 
 // Sender is a process or a scrape target.
@@ -19,21 +19,22 @@ type Sender struct {
 	Attributes []uint32
 }
 
-// senderRecord is the stored knowledge about a sender. It exists as long as the sender
-// has a checkpoint. Times are point times in Unix nanoseconds.
+// senderRecord is the stored state of a sender. It exists as long as any stream of the sender has a
+// checkpoint. Its times are point timestamps in Unix nanoseconds.
 type senderRecord struct {
-	since   int64  // first point
-	replica uint64 // that sent the first point
+	firstPointAt int64  // time of the sender's first point
+	firstReplica uint64 // Prometheus replica that sent the first point
 
-	floor     int64 // newest point that the cluster had forgotten when the record was created
-	forgotten int64 // newest point of the sender's streams that were forgotten since, or 0
-	restarted int64 // newest point that has shown a restart of a scraped process, or 0
+	initialWatermark     int64 // newest point of any removed stream in the cluster when the record was created
+	newestRemovedPointAt int64 // newest point of this sender's streams that were removed later, or 0
+	lastRestartAt        int64 // newest point that revealed a restart of the scraped process, or 0
 
-	attributes []uint32
+	attributeHashes []uint32
 }
 
-// horizon returns the time up to which a point of an unknown stream may be a replay.
-func (s *senderRecord) horizon() int64 { return max(s.floor, s.forgotten) }
+// replayCutoff returns the time up to which a point without a checkpoint may be a replay of a
+// removed stream.
+func (s *senderRecord) replayCutoff() int64 { return max(s.initialWatermark, s.newestRemovedPointAt) }
 
 // SenderKey returns the key of a sender's record.
 func SenderKey(id uint64) (k Key) {
@@ -54,24 +55,24 @@ func IsSenderKey(k Key) bool { return string(k[8:]) == senderKeySuffix }
 //	| 0x51 | replica, 8 BE | since | floor | forgotten | restarted | attributes, 4 BE each |
 //	+------+---------------+-------+-------+-----------+-----------+-----------------------+
 func (s *senderRecord) encode() []byte {
-	b := binary.BigEndian.AppendUint64([]byte{senderVersion}, s.replica)
-	for _, t := range []int64{s.since, s.floor, s.forgotten, s.restarted} {
+	b := binary.BigEndian.AppendUint64([]byte{senderVersion}, s.firstReplica)
+	for _, t := range []int64{s.firstPointAt, s.initialWatermark, s.newestRemovedPointAt, s.lastRestartAt} {
 		b = binary.AppendUvarint(b, uint64(t))
 	}
-	for _, a := range s.attributes {
+	for _, a := range s.attributeHashes {
 		b = binary.BigEndian.AppendUint32(b, a)
 	}
 	return b
 }
 
 func decodeSender(b []byte) (senderRecord, error) {
-	r := newReader(b)
-	r.check(r.Byte("version") == senderVersion)
-	s := senderRecord{replica: r.Uint64("replica"), since: r.time(0), floor: r.time(0), forgotten: r.time(0), restarted: r.time(0)}
+	r := newDecoder(b)
+	r.require(r.Byte("version") == senderVersion)
+	s := senderRecord{firstReplica: r.Uint64("replica"), firstPointAt: r.readTime(0), initialWatermark: r.readTime(0), newestRemovedPointAt: r.readTime(0), lastRestartAt: r.readTime(0)}
 	for r.Err == nil && len(r.Rest) > 0 {
-		a, n := r.uint32(), len(s.attributes)
-		r.check(n < MaxSenderAttributes && (n == 0 || s.attributes[n-1] < a))
-		s.attributes = append(s.attributes, a)
+		a, n := r.readUint32(), len(s.attributeHashes)
+		r.require(n < MaxSenderAttributes && (n == 0 || s.attributeHashes[n-1] < a))
+		s.attributeHashes = append(s.attributeHashes, a)
 	}
 	if r.Err != nil {
 		return senderRecord{}, ErrCorrupt
@@ -79,8 +80,9 @@ func decodeSender(b []byte) (senderRecord, error) {
 	return s, nil
 }
 
-// nested reports whether one set of attributes is a proper, non-empty subset of the other.
-func nested(a, b []uint32) bool {
+// isSubsetOrSuperset reports whether either set of attributes is a proper, non-empty subset of the
+// other.
+func isSubsetOrSuperset(a, b []uint32) bool {
 	if len(a) > len(b) {
 		a, b = b, a
 	}

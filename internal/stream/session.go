@@ -14,52 +14,57 @@ import (
 // Session has made. The caller commits that change, and retries in a new Session.
 var ErrDeferred = errors.New("stream: deferred until earlier changes are committed")
 
-// Identity locates the checkpoint of a stream, and its relatives. DESIGN.md explains the
-// fields. All numbers are hashes.
+// Identity locates the checkpoint of a stream and the checkpoints of related streams. All its
+// numbers are hashes. DESIGN.md lists their inputs.
 type Identity struct {
 	Key Key
 	// Legacy is the key that the stream has at cluster format 1. It may equal Key.
 	Legacy Key
 	Sender *Sender
 
-	// Group is shared by the cumulative streams of a sender that have the same metric name
-	// and start time. It is 0 for other streams.
+	// Group is shared by a sender's cumulative streams with the same metric name and start time. It
+	// is 0 for other streams.
 	Group uint32
 
-	// Family is shared by streams that differ in their senders' attributes alone, or is 0.
-	// BareFamily is the family that the stream had before its sender got an instance ID.
+	// Family is shared by streams that differ only in their senders' attributes, or is 0.
+	// BareFamily is the family that the stream would have without its sender's instance ID.
 	Family, BareFamily uint64
 
-	side bool // see Side
+	isSideStream bool // true for an identity returned by Side
 }
 
-// Side returns the identity under which a point with the verdict Concurrent is counted.
+// Side returns the identity of a side stream: a separate stream, keyed by start time, that counts a
+// delta point with the verdict Concurrent.
 func (id Identity) Side(start int64) Identity {
 	sum := sha256.Sum256(binary.BigEndian.AppendUint64(id.Key[:], uint64(start)))
 	copy(id.Key[4:], sum[:])
-	return Identity{Key: id.Key, Legacy: id.Key, Sender: id.Sender, side: true}
+	return Identity{Key: id.Key, Legacy: id.Key, Sender: id.Sender, isSideStream: true}
 }
 
-// Member is a stream in a group or family.
+// Member identifies a stream that Store.StreamGroup or Store.StreamFamily has found.
 type Member struct {
 	Key    Key
 	Sender uint64
 }
 
-// Store is a Session's view of the replicated state. Its calls need not show the same
-// log index, because every Change carries the conditions that it relies on.
+// Store is a Session's view of the replicated state. Successive calls may see different log
+// indexes, because every Change carries its own preconditions.
 type Store interface {
-	// Read returns the values under keys, nil for those that have none.
+	// Read returns the value of each key, or nil for a key that does not exist.
 	Read(keys []Key) ([][]byte, error)
-	// StreamGroup returns at most limit members of a group, and their total number.
+	// StreamGroup returns at most limit streams with the given sender and Identity.Group, and the
+	// total number of such streams.
 	StreamGroup(sender uint64, group uint32, limit int) ([]Member, int)
-	// StreamFamily returns at most limit members of a family, and their total number.
+	// StreamFamily returns at most limit streams with the given Identity.Family, and the total
+	// number of such streams.
 	StreamFamily(family uint64, limit int) ([]Member, int)
-	// ForgottenMs returns the newest point time of all streams that were ever forgotten.
+	// ForgottenMs returns the watermark: the newest point time of any stream whose checkpoint has
+	// been removed, in Unix milliseconds.
 	ForgottenMs() int64
 }
 
-// Write replaces the value Before under Key by After. An empty value is none.
+// Write is a compare-and-swap that replaces the value Before under Key with After. An empty value
+// means that the key does not exist.
 type Write struct {
 	Key           Key
 	Before, After []byte
@@ -70,44 +75,46 @@ type Change struct {
 	// Writes is empty if the checkpoint is unchanged. Otherwise it begins with the
 	// stream's own checkpoint.
 	Writes []Write
-	// Sender, if not nil, also succeeds if the stored record is already After.
+	// Sender, if not nil, updates the sender's record. Unlike other writes, it also succeeds if the
+	// stored value already equals After.
 	Sender *Write
-	// Family, if not 0, must have exactly FamilySize members.
+	// Family, if not 0, is a precondition: exactly FamilySize streams must have this
+	// Identity.Family.
 	Family     uint64
 	FamilySize int
 }
 
-// Session computes the changes for the streams of one log entry, which must be committed
-// in the order of the calls to Stream.Change. It is not safe for concurrent use.
+// Session computes the checkpoint changes of the streams in one log entry. The changes must be
+// committed in the order of the calls to Stream.Change. A Session is not safe for concurrent use.
 type Session struct {
-	store Store
-	now   time.Time
-	heard map[Key]int64 // newest point time of each stream in the request
+	store            Store
+	now              time.Time
+	lastPointAtByKey map[Key]int64 // newest point time of each stream in the request
 
-	senders  map[uint64]*cachedSender
-	groups   map[groupKey]*group
-	families map[uint64][]*Sender // of the streams that this session has created
+	sendersByID        map[uint64]*cachedSender
+	groupsByKey        map[streamGroupKey]*streamGroup
+	newSendersByFamily map[uint64][]*Sender // senders of the streams created in this session, keyed by Identity.Family
 
-	scratch scratch
+	binBuffer binBuffer
 }
 
-// cachedSender is a sender's record with the changes of this session.
+// cachedSender is a sender's record, including this session's uncommitted changes.
 type cachedSender struct {
 	senderRecord
-	exists bool
-	write  Write
+	exists    bool
+	lastWrite Write
 }
 
-// NewSession returns a Session. heard holds the time of the newest point of each stream
-// in the request.
-func NewSession(store Store, now time.Time, heard map[Key]int64) *Session {
+// NewSession returns a Session that reads from store. lastPointAtByKey holds the time of each
+// stream's newest point in the request.
+func NewSession(store Store, now time.Time, lastPointAtByKey map[Key]int64) *Session {
 	return &Session{
-		store: store, now: now, heard: heard,
-		senders: make(map[uint64]*cachedSender), groups: make(map[groupKey]*group), families: make(map[uint64][]*Sender),
+		store: store, now: now, lastPointAtByKey: lastPointAtByKey,
+		sendersByID: make(map[uint64]*cachedSender), groupsByKey: make(map[streamGroupKey]*streamGroup), newSendersByFamily: make(map[uint64][]*Sender),
 	}
 }
 
-func (s *Session) read(key Key) ([]byte, error) {
+func (s *Session) readMark(key Key) ([]byte, error) {
 	values, err := s.store.Read([]Key{key})
 	if err != nil {
 		return nil, err
@@ -115,42 +122,43 @@ func (s *Session) read(key Key) ([]byte, error) {
 	return values[0], nil
 }
 
-// sender returns the record of a sender. One that does not exist has only its floor.
-func (s *Session) sender(id uint64) (*cachedSender, error) {
-	if c := s.senders[id]; c != nil {
+// loadSender returns the record of a sender, and caches it. If no record is stored, only
+// initialWatermark is set.
+func (s *Session) loadSender(id uint64) (*cachedSender, error) {
+	if c := s.sendersByID[id]; c != nil {
 		return c, nil
 	}
 	key := SenderKey(id)
-	value, err := s.read(key)
+	value, err := s.readMark(key)
 	if err != nil {
 		return nil, err
 	}
-	c := &cachedSender{exists: value != nil, write: Write{Key: key, Before: value, After: value}}
+	c := &cachedSender{exists: value != nil, lastWrite: Write{Key: key, Before: value, After: value}}
 	if !c.exists {
-		c.floor = s.store.ForgottenMs() * int64(time.Millisecond)
+		c.initialWatermark = s.store.ForgottenMs() * int64(time.Millisecond)
 	} else if c.senderRecord, err = decodeSender(value); err != nil {
 		return nil, err
 	}
-	s.senders[id] = c
+	s.sendersByID[id] = c
 	return c, nil
 }
 
-// save returns the write that stores the record as it is now.
-func (c *cachedSender) save() *Write {
-	if value := c.encode(); !bytes.Equal(value, c.write.After) {
-		c.write.Before, c.write.After = c.write.After, value
+// prepareWrite returns the compare-and-swap that stores the record's current contents.
+func (c *cachedSender) prepareWrite() *Write {
+	if value := c.encode(); !bytes.Equal(value, c.lastWrite.After) {
+		c.lastWrite.Before, c.lastWrite.After = c.lastWrite.After, value
 	}
 	c.exists = true
-	w := c.write
+	w := c.lastWrite
 	return &w
 }
 
-// Forget notes that a stream of a sender is about to be removed, and may come back with
-// values that were counted. lastMs is the time of its newest point.
+// Forget records that a stream of the sender is about to be removed, so that its values are not
+// counted again if it returns. lastMs is the time of the stream's newest point.
 func (s *Session) Forget(sender uint64, lastMs int64) error {
-	c, err := s.sender(sender)
+	c, err := s.loadSender(sender)
 	if err == nil {
-		c.forgotten = max(c.forgotten, lastMs*int64(time.Millisecond))
+		c.newestRemovedPointAt = max(c.newestRemovedPointAt, lastMs*int64(time.Millisecond))
 	}
 	return err
 }
@@ -158,36 +166,36 @@ func (s *Session) Forget(sender uint64, lastMs int64) error {
 // SenderWrite returns the write that must be committed with each removal that was passed
 // to Forget. It is nil for a sender without a record.
 func (s *Session) SenderWrite(sender uint64) *Write {
-	if c := s.senders[sender]; c != nil && c.exists {
-		return c.save()
+	if c := s.sendersByID[sender]; c != nil && c.exists {
+		return c.prepareWrite()
 	}
 	return nil
 }
 
 // Stream holds the checkpoint of one stream while its points are applied.
 type Stream struct {
-	session *Session
-	id      Identity
-	stored  []byte
-	state   state
+	session          *Session
+	id               Identity
+	storedCheckpoint []byte
+	state            streamState
 
-	source     *Write // the removal of the state from the checkpoint that it was adopted from
-	familySize int    // when the stream was opened without a checkpoint
+	oldKeyWrite *Write // removes the adopted state from its old key; nil if nothing was adopted
+	familySize  int    // number of streams with the same Identity.Family when this new stream was opened
 }
 
-// state is a Stream's mutable part.
-type state struct {
+// streamState is the part of a Stream that changes as points are applied.
+type streamState struct {
 	Header
-	body []byte
+	checkpointBody []byte
 
-	first     origin // of the first point that has changed the body
-	restarted int64  // time of the newest point that has shown a restart
+	firstChange   pointOrigin // time and replica of the first point that changed the body
+	lastRestartAt int64       // time of the newest point that revealed a restart
 }
 
-// origin is the time and the replica of a point.
-type origin struct {
-	at      int64
-	replica uint64
+// pointOrigin holds the timestamp of a point and the Prometheus replica that sent it.
+type pointOrigin struct {
+	timestamp int64
+	replica   uint64
 }
 
 // Result is the outcome of one point.
@@ -195,55 +203,57 @@ type Result struct {
 	Verdict Verdict
 	// Adds holds the new values if the verdict is Counted.
 	Adds *sketch.Sketch
-	// Baseline is the cause of the verdict Baseline.
+	// Baseline is the reason why the point is a baseline, if that is the verdict.
 	Baseline Cause
-	// Invalid says what is wrong with the point. The other fields are then meaningless.
+	// Invalid is the reason why the point is invalid, or nil. If it is set, the other fields are
+	// meaningless.
 	Invalid error
 
-	next state
+	nextState streamState
 }
 
-// Open begins with the stored checkpoint of a stream, nil if it has none. first is its
-// first point in the request. The error is ErrDeferred, ErrCorrupt or that of the Store.
+// Open returns a Stream for the stored checkpoint, which is nil for a new stream. first is the
+// stream's first point in the request. The error is ErrDeferred, ErrCorrupt or an error from the
+// Store.
 func (s *Session) Open(id Identity, stored []byte, first Point) (Stream, error) {
-	st := Stream{session: s, id: id, stored: stored}
-	if st.state.Header, st.state.body = Split(stored); stored != nil {
+	st := Stream{session: s, id: id, storedCheckpoint: stored}
+	if st.state.Header, st.state.checkpointBody = Split(stored); stored != nil {
 		return st, nil
 	}
-	err := st.adopt(first)
+	err := st.adoptCheckpoint(first)
 	return st, err
 }
 
-// Next returns the outcome of a point, which takes effect only by Accept. Its errors are
-// those of Open.
+// Next computes the outcome of a point. The stream does not change until the result is passed to
+// Accept. Next returns the same errors as Session.Open.
 func (st *Stream) Next(p Point) (Result, error) {
-	r := Result{next: st.state}
-	if r.Invalid = p.check(st.session.now); r.Invalid != nil {
+	r := Result{nextState: st.state}
+	if r.Invalid = p.validate(st.session.now); r.Invalid != nil {
 		return r, nil
 	}
 	if p.End {
-		st.end(p, &r)
+		st.applyEndMarker(p, &r)
 		return r, nil
 	}
 	var err error
-	if st.state.body == nil {
-		err = st.begin(p, &r)
+	if st.state.checkpointBody == nil {
+		err = st.applyFirstPoint(p, &r)
 	} else {
-		err = st.advance(p, &r)
+		err = st.applyLaterPoint(p, &r)
 	}
 	if err != nil || r.Invalid != nil {
 		return r, err
 	}
-	n := &r.next
-	if !bytes.Equal(n.body, st.state.body) {
+	n := &r.nextState
+	if !bytes.Equal(n.checkpointBody, st.state.checkpointBody) {
 		n.LastMs = max(n.LastMs, ceilMs(p.At))
 	}
-	if n.first.at == 0 && n.body != nil {
-		n.first = origin{p.At, p.Replica}
+	if n.firstChange.timestamp == 0 && n.checkpointBody != nil {
+		n.firstChange = pointOrigin{p.At, p.Replica}
 	}
 	switch {
-	case st.id.side:
-		n.EndedMs = n.LastMs // it holds a single point
+	case st.id.isSideStream:
+		n.EndedMs = n.LastMs // a stream created for an overlapping delta point gets no further points
 	case n.EndedMs < ceilMs(p.At):
 		n.EndedMs = 0
 	}
@@ -251,48 +261,50 @@ func (st *Stream) Next(p Point) (Result, error) {
 }
 
 // Accept applies a result of Next.
-func (st *Stream) Accept(r Result) { st.state = r.next }
+func (st *Stream) Accept(r Result) { st.state = r.nextState }
 
-// end applies an end marker.
-func (st *Stream) end(p Point, r *Result) {
+// applyEndMarker marks the stream as ended, unless the marker is late or does not apply to the
+// stream.
+func (st *Stream) applyEndMarker(p Point, r *Result) {
 	switch at := ceilMs(p.At); {
-	case st.state.body == nil && p.Replica != 0:
-		r.Verdict = Unheard // Prometheus also ends gauges and counters
-	case p.Classic && hearsNative(st.state.body):
+	case st.state.checkpointBody == nil && p.Replica != 0:
+		r.Verdict = Unheard // Prometheus also sends stale markers for gauges and counters
+	case p.Classic && isNativeActive(st.state.checkpointBody):
 		r.Verdict = Unheard
 	case at < st.state.LastMs:
 		r.Verdict = Late
 	default:
-		r.Verdict, r.next.EndedMs = Ended, max(at, st.state.EndedMs)
-		if r.next.first.at == 0 && st.state.body != nil {
-			r.next.first = origin{p.At, p.Replica}
+		r.Verdict, r.nextState.EndedMs = Ended, max(at, st.state.EndedMs)
+		if r.nextState.firstChange.timestamp == 0 && st.state.checkpointBody != nil {
+			r.nextState.firstChange = pointOrigin{p.At, p.Replica}
 		}
 	}
 }
 
-// advance applies a point to a known stream.
-func (st *Stream) advance(p Point, r *Result) error {
-	body := st.state.body
+// applyLaterPoint applies a point to a stream that has a checkpoint.
+func (st *Stream) applyLaterPoint(p Point, r *Result) error {
+	body := st.state.checkpointBody
 	var err error
 	switch {
 	case p.Replica != 0:
 		if ceilMs(p.At) == st.state.EndedMs {
-			p.Classic = false // this scrape has ended the native form, so there is none to wait for
+			p.Classic = false // the native form ended in this scrape, so do not wait for a native point
 		}
 		var restarted bool
-		if r.Adds, r.next.body, r.Verdict, restarted, err = nextScraped(body, p, &st.session.scratch); restarted {
-			r.next.restarted = p.At
+		if r.Adds, r.nextState.checkpointBody, r.Verdict, restarted, err = nextScraped(body, p, &st.session.binBuffer); restarted {
+			r.nextState.lastRestartAt = p.At
 		}
 	case p.Cumulative:
-		r.Adds, r.next.body, r.Verdict, err = nextCumulative(body, p, st.session.now, &st.session.scratch)
+		r.Adds, r.nextState.checkpointBody, r.Verdict, err = nextCumulative(body, p, st.session.now, &st.session.binBuffer)
 	default:
-		r.Adds, r.next.body, r.Verdict, err = nextPiece(body, p)
+		r.Adds, r.nextState.checkpointBody, r.Verdict, err = nextDeltaSegment(body, p)
 	}
-	return r.fail(err)
+	return r.recordInvalid(err)
 }
 
-// fail records an error about the point, and returns any other.
-func (r *Result) fail(err error) error {
+// recordInvalid stores err in r.Invalid and returns nil. If err is ErrCorrupt, which is not the
+// point's fault, it returns err instead.
+func (r *Result) recordInvalid(err error) error {
 	if errors.Is(err, ErrCorrupt) {
 		return err
 	}
@@ -300,74 +312,78 @@ func (r *Result) fail(err error) error {
 	return nil
 }
 
-// Change returns the writes for the accepted results. Its errors are those of Open.
+// Change returns the writes that commit the accepted results. It returns the same errors as
+// Session.Open.
 func (st *Stream) Change() (Change, error) {
 	s, n := st.session, st.state
-	old, oldBody := Split(st.stored)
-	joins := old.Sender == 0 // the stream is new to its sender's record
-	unchanged := bytes.Equal(n.body, oldBody) && n.EndedMs == old.EndedMs
-	if n.body == nil || unchanged && !joins || joins && n.first.at == 0 {
+	old, oldBody := Split(st.storedCheckpoint)
+	joins := old.Sender == 0 // the checkpoint is not yet linked to a sender record
+	unchanged := bytes.Equal(n.checkpointBody, oldBody) && n.EndedMs == old.EndedMs
+	if n.checkpointBody == nil || unchanged && !joins || joins && n.firstChange.timestamp == 0 {
 		return Change{}, nil
 	}
-	if n.LastMs == 0 { // a checkpoint of format 1
-		n.LastMs = ceilMs(lastPoint(n.body))
+	if n.LastMs == 0 { // a checkpoint from cluster format 1 has no header
+		n.LastMs = ceilMs(lastPointTime(n.checkpointBody))
 	}
 	n.Sender, n.Group = st.id.Sender.ID, st.id.Group
-	// A stream that has gained an instance ID stays in its bare family. A point without the
-	// ID would not find it in any other, and would be counted again.
+	// A stream that has gained an instance ID stays in BareFamily, its family without that ID.
+	// Otherwise a later point without the ID would not find the checkpoint, and would be counted
+	// again.
 	if n.Family == 0 || n.Family != st.id.BareFamily {
 		n.Family = st.id.Family
 	}
-	c := Change{Writes: []Write{{Key: st.id.Key, Before: st.stored, After: n.wrap(n.body)}}}
-	if st.source != nil {
-		c.Writes = append(c.Writes, *st.source)
+	c := Change{Writes: []Write{{Key: st.id.Key, Before: st.storedCheckpoint, After: n.encodeWithBody(n.checkpointBody)}}}
+	if st.oldKeyWrite != nil {
+		c.Writes = append(c.Writes, *st.oldKeyWrite)
 	}
-	if st.stored == nil {
-		if err := st.register(&c); err != nil {
+	if st.storedCheckpoint == nil {
+		if err := st.registerNewStream(&c); err != nil {
 			return Change{}, err
 		}
 	}
-	if !joins && n.restarted == 0 {
+	if !joins && n.lastRestartAt == 0 {
 		return c, nil
 	}
-	sender, err := s.sender(n.Sender)
+	sender, err := s.loadSender(n.Sender)
 	if err != nil {
 		return Change{}, err
 	}
 	if !sender.exists {
-		sender.since, sender.replica, sender.attributes = n.first.at, n.first.replica, st.id.Sender.Attributes
+		sender.firstPointAt, sender.firstReplica, sender.attributeHashes = n.firstChange.timestamp, n.firstChange.replica, st.id.Sender.Attributes
 	}
-	sender.restarted = max(sender.restarted, n.restarted)
-	c.Sender = sender.save()
+	sender.lastRestartAt = max(sender.lastRestartAt, n.lastRestartAt)
+	c.Sender = sender.prepareWrite()
 	return c, nil
 }
 
-// register makes a new checkpoint known to the later streams of the session.
-func (st *Stream) register(c *Change) error {
+// registerNewStream makes a new checkpoint visible to the streams that the session opens later.
+func (st *Stream) registerNewStream(c *Change) error {
 	s := st.session
-	if f := st.id.Family; f != 0 && st.source == nil {
-		// Two requests must not both create the stream, each under its own attributes.
-		if size := st.familySize + len(s.families[f]); size < maxGuardedFamily {
+	if f := st.id.Family; f != 0 && st.oldKeyWrite == nil {
+		// Prevent two concurrent requests from creating the same stream under different sender
+		// attributes.
+		if size := st.familySize + len(s.newSendersByFamily[f]); size < maxSerializedFamilySize {
 			c.Family, c.FamilySize = f, size
 		}
-		s.families[f] = append(s.families[f], st.id.Sender)
+		s.newSendersByFamily[f] = append(s.newSendersByFamily[f], st.id.Sender)
 	}
 	if st.id.Group == 0 {
 		return nil
 	}
-	return s.group(st.id).add(st.id.Key, st.state.Header, st.state.body)
+	return s.groupFor(st.id).addMember(st.id.Key, st.state.Header, st.state.checkpointBody)
 }
 
-// lastPoint returns the time of the newest point in a valid body, and 1 for any other.
-func lastPoint(body []byte) int64 {
+// lastPointTime returns the time of the newest point in a checkpoint body, or 1 if the body is
+// invalid.
+func lastPointTime(body []byte) int64 {
 	if runs, err := decodeRuns(body); err == nil {
-		return newest(runs)
+		return newestPointAt(runs)
 	}
-	if s, _, err := decodeScrape(body); err == nil {
-		return s.at
+	if s, _, err := decodeScrapedState(body); err == nil {
+		return s.lastPointAt
 	}
-	if pieces, err := decodePieces(body); err == nil {
-		return pieces[len(pieces)-1].end
+	if segments, err := decodeSegments(body); err == nil {
+		return segments[len(segments)-1].end
 	}
 	return 1
 }

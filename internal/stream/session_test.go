@@ -61,7 +61,7 @@ func (s *fakeStore) send(id Identity, p Point, want string) {
 	got := r.Verdict.String()
 	switch {
 	case r.Invalid != nil:
-		got, r.next = "invalid", st.state
+		got, r.nextState = "invalid", st.state
 	case r.Adds != nil:
 		got = fmt.Sprint(r.Adds.Count())
 	case r.Verdict == Baseline:
@@ -270,9 +270,9 @@ const (
 )
 
 func TestCheckpoint_BytesArePinned(t *testing.T) {
-	pieces := encodePieces([]piece{{interval{0, 10}, true}, {interval{12, 17}, false}})
-	checkpoint := Header{Sender: 1, LastMs: 2, Group: 3, Family: 4, EndedMs: 5}.wrap(pieces)
-	sender := senderRecord{replica: 1, since: 2, floor: 3, forgotten: 4, restarted: 5, attributes: []uint32{6, 7}}
+	segments := encodeSegments([]deltaSegment{{interval{0, 10}, true}, {interval{12, 17}, false}})
+	checkpoint := Header{Sender: 1, LastMs: 2, Group: 3, Family: 4, EndedMs: 5}.encodeWithBody(segments)
+	sender := senderRecord{firstReplica: 1, firstPointAt: 2, initialWatermark: 3, newestRemovedPointAt: 4, lastRestartAt: 5, attributeHashes: []uint32{6, 7}}
 	if got := hex.EncodeToString(checkpoint); got != pinnedCheckpoint {
 		t.Errorf("checkpoint = %s, want %s", got, pinnedCheckpoint)
 	}
@@ -292,11 +292,11 @@ func FuzzCheckpoint(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		h, body := Split(b)
-		if h.Sender != 0 && !bytes.Equal(h.wrap(body), b) {
-			t.Errorf("checkpoint %x is also %x", b, h.wrap(body))
+		if h.Sender != 0 && !bytes.Equal(h.encodeWithBody(body), b) {
+			t.Errorf("checkpoint %x is also %x", b, h.encodeWithBody(body))
 		}
-		if pieces, err := decodePieces(body); err == nil && slices.Index(body, piecesVersion) == 0 && !bytes.Equal(encodePieces(pieces), body) {
-			t.Errorf("pieces %x are also %x", body, encodePieces(pieces))
+		if segments, err := decodeSegments(body); err == nil && slices.Index(body, deltaSegmentsVersion) == 0 && !bytes.Equal(encodeSegments(segments), body) {
+			t.Errorf("pieces %x are also %x", body, encodeSegments(segments))
 		}
 		if s, err := decodeSender(b); err == nil && !bytes.Equal(s.encode(), b) {
 			t.Errorf("sender %x is also %x", b, s.encode())

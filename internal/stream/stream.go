@@ -1,14 +1,15 @@
-// Package stream counts the points of a metric stream once. A stream is what one process
-// says again and again about one metric, as OpenTelemetry and Prometheus do: either all
-// values since it started (cumulative) or those since the last point (delta). A Session takes a
-// checkpoint and a point, and returns the values that the point adds. See DESIGN.md.
+// Package stream ingests the points of a metric stream exactly once. A metric stream is the
+// sequence of points that one process sends for one metric, by OpenTelemetry or Prometheus. A point
+// holds either all values since the process started (cumulative) or the values since the previous
+// point (delta). A Session compares a point with the stream's checkpoint, and returns the new
+// values. See DESIGN.md.
 //
-// The package promises that no value is counted twice: not when a point is sent again, when
-// points arrive out of order, or when the process starts again. Where a point cannot be told
-// apart from what was counted, it is not counted, and the verdict says so.
+// No value is counted twice, even if points are retried or reordered, or the process restarts. A
+// point whose new values cannot be separated from values already counted is not counted, and its
+// Verdict gives the reason.
 //
-// It has no clock, disk, network or goroutine. It leaves to others where the
-// memory of a stream is kept, and that it changes together with the values counted.
+// The package uses no clock, disk, network or goroutine. The caller stores the checkpoints, and
+// must commit each checkpoint atomically with the new values.
 package stream
 
 import (
@@ -23,71 +24,75 @@ import (
 )
 
 const (
-	// MaxStartAge is how old the start of a cumulative stream may be for its first point to
-	// count whole. The values of a first point are as old as that, and are counted at the time
-	// of the point: a greater age would count old values as new ones. A smaller one would lose
-	// what a process measured before it reached the cluster.
+	// MaxStartAge is the maximum age of a cumulative stream's start time at which its first point
+	// is counted in full. The values of a first point are stored at the time of the point, so a
+	// larger limit would record old values as new. A smaller limit would lose the values that a
+	// process measured before it reached the cluster.
 	MaxStartAge = 10 * time.Minute
 
-	// Refresh is the most time by which the memory of a cumulative stream lags behind its last
-	// point while no values come. Whoever deletes the memory of dead streams waits longer.
+	// Refresh is the interval at which the checkpoint of a cumulative stream is rewritten while its
+	// points add no values. A checkpoint can lag this far behind the stream's last point, so
+	// streams must not be expired sooner.
 	Refresh = 10 * time.Minute
 )
 
-// ErrCorrupt is returned for remembered bytes that Next did not write.
-var ErrCorrupt = errors.New("stream: corrupt memory")
+// ErrCorrupt is returned for a checkpoint or sender record that cannot be decoded.
+var ErrCorrupt = errors.New("stream: corrupt checkpoint")
 
-// Point is what a stream says at one time. It holds a histogram or a single value.
+// Point is one sample of a metric stream. It holds a histogram or a single value.
 type Point struct {
-	// Start and At bound the time in which the values were measured, (Start, At], in Unix
-	// nanoseconds. Start is 0 where it is not known.
+	// Start and At bound the interval (Start, At] in which the values were measured, in Unix
+	// nanoseconds. Start is 0 if unknown.
 	Start, At int64
 
-	// Cumulative says that the histogram holds all values since Start, and that later points
-	// hold them again. Otherwise no other point holds them.
+	// Cumulative is true if the histogram holds all values since Start, so that later points repeat
+	// them. If it is false, no other point holds these values.
 	Cumulative bool
 
-	// Replica, if not 0, says that the histogram was scraped, and by whom: several may do so
-	// for the same process, as the replicas of one Prometheus do. One of them is heard while
-	// it sends. Such a point is cumulative. Its Start needs cluster format 3.
+	// Replica, if not 0, identifies the Prometheus replica that scraped the histogram. Several
+	// replicas may scrape the same process. One of them is active for the stream as long as it
+	// keeps sending, and the others are ignored. A scraped point is cumulative. Storing its Start
+	// requires cluster format 3.
 	Replica uint64
 
-	// Classic says that a scraped point was assembled from the series of a classic histogram.
-	// It yields to the native points of its stream.
+	// Classic is true if a scraped point was assembled from the series of a classic histogram.
+	// Native points of the same stream take precedence over it.
 	Classic bool
 
-	// Appeared, if not 0, is the earliest time at which the series may have existed without a
-	// point, because assembly has delayed, skipped or lost its first scrapes.
+	// Appeared, if not 0, is the earliest time at which the series may have existed. It can be
+	// before the first point, because package assembly may delay, skip or lose the first scrapes.
 	Appeared int64
 
-	// Provisional says that a classic point may still lack buckets. It never adds values: it
-	// only becomes the baseline in the first scrape of its group, or refines that baseline.
+	// Provisional is true if a classic point may still lack buckets. A provisional point never adds
+	// values. It can only set or refine a baseline, during the first scrape of its metric name on
+	// its target.
 	Provisional bool
 
-	// Instant says that the sender's clock is so coarse that Start may equal At for values
-	// that are new. Otherwise such a cumulative point has an unknown start.
+	// Instant is true if the sender's clock is so coarse that Start may equal At for new values.
+	// Without it, a cumulative point with Start equal to At has an unknown start time.
 	Instant bool
 
-	// End says that the point has no values, and declares the end of its stream. Only a
-	// Session takes such a point.
+	// End is true if the point is an end marker: it has no values, and declares the end of its
+	// stream. Only a Session accepts end markers.
 	End bool
 
-	// Histogram counts the values. Next does not change its bins. Its zeros pass for zero if
-	// its threshold is at most 2^-128.
+	// Histogram holds the values of an exponential histogram. Next does not modify its bins. If its
+	// zero threshold is at most 2^-128, the values in its zero bucket are treated as exactly 0.
 	Histogram sketch.Exponential
 
-	// Explicit, if not nil, counts the values, and Histogram is not read. The points of a
-	// stream may differ in their edges, and in whether they have explicit buckets at all.
+	// Explicit, if not nil, holds the values in explicit buckets, and Histogram is ignored. The
+	// points of one stream may have different bucket edges, and may alternate between explicit and
+	// exponential buckets.
 	Explicit *sketch.Explicit
 
-	// Value, if not nil, is the only value, and Histogram is not read. Such a point is not
-	// cumulative.
+	// Value, if not nil, is the point's only value, and Histogram is ignored. A point with a Value
+	// cannot be cumulative.
 	Value *sketch.Number
 }
 
-// Flat returns the point without its sum, so that neither its values nor its checkpoint need
-// cluster format 3. It returns false if they still would: for explicit buckets, and for zeros
-// that do not pass for zero.
+// Flat returns the point without its sum, so that its values and checkpoint can be stored below
+// cluster format 3. It returns false if the point still requires format 3, because it has explicit
+// buckets, or values in a zero bucket with a threshold above 2^-128.
 func (p Point) Flat() (Point, bool) {
 	h := &p.Histogram
 	ok := p.Explicit == nil && (h.Zeros == 0 || h.ZeroThreshold <= maxZeroThreshold)
@@ -95,36 +100,38 @@ func (p Point) Flat() (Point, bool) {
 	return p, ok
 }
 
-// Verdict is what became of a point.
+// Verdict is the outcome of applying a point to its stream.
 type Verdict uint8
 
 const (
 	// Counted means that the point adds values.
 	Counted Verdict = iota
 
-	// Repeated means that all values of the point were counted before, or that it has none.
+	// Repeated means that all values of the point were already counted, or that the point has no
+	// values.
 	Repeated
 
-	// Late means that a later point of the same cumulative stream was counted, which holds
-	// all values of this one.
+	// Late means that a later point of the same cumulative stream was already counted, and included
+	// all values of this point.
 	Late
 
-	// Baseline means that the point is the first one of a cumulative stream, and may hold
-	// history. Its values are not counted, those that later points add to them are.
+	// Baseline means that the point is the first of a cumulative stream and may hold old values.
+	// Its values are not counted, but the increase in later points is.
 	Baseline
 
-	// Conflict means that some values of the point may have been counted and others not, so
-	// that none are counted now. Mostly two processes send under one identity.
+	// Conflict means that only some of the point's values may have been counted already, so the
+	// point is rejected. The usual cause is two processes that send under one identity.
 	Conflict
 
-	// Unheard means that another replica or the native form is heard, whose points hold the same values.
+	// Unheard means that the point is ignored because the same values arrive from a preferred
+	// source: the active Prometheus replica, or the native form of a classic histogram.
 	Unheard
 
-	// Concurrent means that a delta point is of another process with the same identity. It
-	// must be applied again, to the stream Identity.Side.
+	// Concurrent means that a delta point comes from another process with the same identity. The
+	// caller must apply the point again, to the stream returned by Identity.Side.
 	Concurrent
 
-	// Ended means that the point has ended its stream.
+	// Ended means that the point was an end marker, and its stream is now marked as ended.
 	Ended
 )
 
@@ -133,51 +140,51 @@ func (v Verdict) String() string {
 	return [...]string{"counted", "repeated", "late", "baseline", "conflict", "unheard", "concurrent", "ended"}[v]
 }
 
-// Next applies the rules of cluster format 1, which has one checkpoint for each key and
-// nothing else; later formats use a Session.
+// Next applies a point by the rules of cluster format 1, which stores one checkpoint per key and no
+// sender records. Later formats use a Session.
 //
-// It returns the values that a point adds to those counted before, with precision
-// sketch.MaxPrecision, and the memory to be kept together with them. It is given the memory
-// that the last call returned, nil for a new stream. adds is nil for every verdict but Counted.
-// next is remembered itself if nothing is to be written.
+// checkpoint is the value that the previous call returned as next, or nil for a new stream. Next
+// returns the point's new values, with precision sketch.MaxPrecision, and the checkpoint to commit
+// with them. adds is nil unless the verdict is Counted. If nothing needs to be written, next is
+// checkpoint itself.
 //
-// An error other than ErrCorrupt says what is wrong with the point. Nothing is counted then,
-// and remembered stays valid.
+// An error other than ErrCorrupt means that the point is invalid. Nothing is counted in that case,
+// and checkpoint remains valid.
 //
-// A stream is cumulative, scraped or neither: callers keep these apart by the key of the
-// memory, and Next returns an error for a point of another kind.
-func Next(remembered []byte, p Point, now time.Time) (adds *sketch.Sketch, next []byte, what Verdict, err error) {
-	if err := p.check(now); err != nil {
-		return nil, remembered, Conflict, err
+// A stream is either cumulative, scraped or delta. Callers must use a different key for each kind:
+// Next returns an error if the point and the checkpoint are of different kinds.
+func Next(checkpoint []byte, p Point, now time.Time) (adds *sketch.Sketch, next []byte, verdict Verdict, err error) {
+	if err := p.validate(now); err != nil {
+		return nil, checkpoint, Conflict, err
 	}
 	switch {
 	case p.Replica != 0:
-		adds, next, what, _, err = nextScraped(remembered, p, nil)
+		adds, next, verdict, _, err = nextScraped(checkpoint, p, nil)
 	case p.Cumulative:
-		adds, next, what, err = nextCumulative(remembered, p, now, nil)
+		adds, next, verdict, err = nextCumulative(checkpoint, p, now, nil)
 	default:
-		adds, next, what, err = nextDelta(remembered, p)
+		adds, next, verdict, err = nextDelta(checkpoint, p)
 	}
 	if err != nil {
-		return nil, remembered, Conflict, err
+		return nil, checkpoint, Conflict, err
 	}
-	return adds, next, what, nil
+	return adds, next, verdict, nil
 }
 
-// Check returns ErrCorrupt unless a checkpoint is of a form that Next or a Session writes.
+// Check returns ErrCorrupt unless the checkpoint has an encoding that Next or a Session writes.
 func Check(checkpoint []byte) error {
-	_, memory := Split(checkpoint)
+	_, body := Split(checkpoint)
 	err := ErrCorrupt
-	if len(memory) == 0 {
+	if len(body) == 0 {
 		return err
 	}
-	switch memory[0] {
-	case deltaVersion, piecesVersion:
-		_, err = decodePieces(memory)
+	switch body[0] {
+	case deltaVersion, deltaSegmentsVersion:
+		_, err = decodeSegments(body)
 	case cumulativeVersion:
-		_, err = decodeRuns(memory)
+		_, err = decodeRuns(body)
 	case scrapedVersion, scrapedVersion2:
-		_, _, err = decodeScrape(memory)
+		_, _, err = decodeScrapedState(body)
 	}
 	return err
 }
@@ -186,43 +193,43 @@ func Check(checkpoint []byte) error {
 // buckets, a sum or a zero threshold. It is false for bytes that Check rejects.
 func Layered(checkpoint []byte) bool {
 	_, body := Split(checkpoint)
-	if s, known, _ := decodeScrape(body); known {
-		return s.extended() || s.counts.layered()
+	if s, exists, _ := decodeScrapedState(body); exists {
+		return s.needsVersion2() || s.lastHistogram.needsFormat3()
 	}
-	runs, _ := decodeRuns(body) // none for a checkpoint of another kind
-	return slices.ContainsFunc(runs, func(r run) bool { return r.counts.layered() })
+	runs, _ := decodeRuns(body) // a checkpoint of another kind yields no runs
+	return slices.ContainsFunc(runs, func(r processRun) bool { return r.lastHistogram.needsFormat3() })
 }
 
-// check refuses times that cannot be. A point far in the future would make all that follow
-// late ones.
-func (p Point) check(now time.Time) error {
+// validate rejects a point with impossible times or contradictory fields. A point far in the future
+// would make all following points late.
+func (p Point) validate(now time.Time) error {
 	switch {
 	case p.At <= 0:
-		return errors.New("the point has no time")
+		return errors.New("the point has no timestamp")
 	case p.Start < 0 || p.Start > p.At:
-		return errors.New("the point starts after its own time")
+		return errors.New("the point starts after its own timestamp")
 	case p.At > now.Add(window.MaxFuture).UnixNano():
 		return fmt.Errorf("the time of the point, %s, is in the future", window.FormatTime(p.At/int64(time.Second)))
 	case p.Cumulative && p.Value != nil:
-		return errors.New("a single value is not cumulative")
+		return errors.New("a point with a single value cannot be cumulative")
 	case p.Replica != 0 && !p.Cumulative:
-		return errors.New("a scraped point is cumulative")
+		return errors.New("a scraped point must be cumulative")
 	}
 	return nil
 }
 
-// unknownStart reports whether a cumulative point marks its start as unknown, which
+// hasUnknownStart reports whether a cumulative point marks its start as unknown, which
 // OpenTelemetry expresses by a start equal to the point's time.
-func (p Point) unknownStart() bool { return p.Start == p.At && !p.Instant }
+func (p Point) hasUnknownStart() bool { return p.Start == p.At && !p.Instant }
 
-// values returns the values of a point that holds them alone.
-func (p Point) values() (*sketch.Sketch, error) {
+// deltaSketch returns the values of a delta point as a sketch.
+func (p Point) deltaSketch() (*sketch.Sketch, error) {
 	switch {
 	case p.Value != nil:
 	case p.Explicit != nil:
 		return p.Explicit.Sketch(sketch.MaxPrecision)
 	default:
-		return sketchOf(p.Histogram)
+		return exponentialToSketch(p.Histogram)
 	}
 	s := sketch.New(sketch.MaxPrecision)
 	if i, ok := p.Value.Int64(); ok {
@@ -232,5 +239,5 @@ func (p Point) values() (*sketch.Sketch, error) {
 	return s, s.Add(p.Value.Float64())
 }
 
-// known tells whether a number that NaN stands for when unknown is known.
-func known(v float64) bool { return !math.IsNaN(v) }
+// isKnown reports whether v is not NaN, which represents an unknown minimum, maximum or sum.
+func isKnown(v float64) bool { return !math.IsNaN(v) }

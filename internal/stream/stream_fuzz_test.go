@@ -39,7 +39,7 @@ func FuzzNext(f *testing.F) {
 		if runs, err := decodeRuns(memory); err == nil && len(memory) > 0 && !bytes.Equal(encodeRuns(runs), memory) {
 			t.Errorf("runs %x are also %x", memory, encodeRuns(runs))
 		}
-		if s, known, err := decodeScrape(memory); err == nil && known && !bytes.Equal(s.encode(), memory) {
+		if s, exists, err := decodeScrapedState(memory); err == nil && exists && !bytes.Equal(s.encode(), memory) {
 			t.Errorf("scrape %x is also %x", memory, s.encode())
 		}
 		h := sketch.Exponential{Scale: scale, Zeros: zeros, Min: &least, Max: &greatest, ZeroThreshold: threshold, Sum: &sum}
@@ -63,7 +63,7 @@ func FuzzNext(f *testing.F) {
 		if len(memory) > 0 && memory[0]&0xf0 == scrapedVersion&0xf0 {
 			p.Replica = 11 + uint64(len(counts)%2)
 		}
-		adds, next, what, err := Next(memory, p, noon)
+		adds, next, verdict, err := Next(memory, p, noon)
 		if err != nil {
 			if adds != nil || !bytes.Equal(next, memory) {
 				t.Errorf("%v, but also %v and %x", err, adds, next)
@@ -73,12 +73,12 @@ func FuzzNext(f *testing.F) {
 		if err := Check(next); len(next) > 0 && err != nil {
 			t.Errorf("%x: %v", next, err)
 		}
-		if (what == Counted) != (adds != nil) || adds != nil && (adds.Count() == 0 || adds.Count() > total) {
-			t.Errorf("%s %v of %d values", what, adds, total)
+		if (verdict == Counted) != (adds != nil) || adds != nil && (adds.Count() == 0 || adds.Count() > total) {
+			t.Errorf("%s %v of %d values", verdict, adds, total)
 		}
 		again, same, twice, err := Next(next, p, noon)
 		if err != nil || again != nil || !bytes.Equal(same, next) {
-			t.Errorf("%s, and then %s %v, %x after %x, %v", what, twice, again, same, next, err)
+			t.Errorf("%s, and then %s %v, %x after %x, %v", verdict, twice, again, same, next, err)
 		}
 	})
 }

@@ -35,7 +35,7 @@ type memory struct {
 func (m *memory) send(p Point, want Verdict, count uint64) *sketch.Sketch {
 	m.t.Helper()
 	before := bytes.Clone(m.bytes)
-	adds, next, what, err := Next(m.bytes, p, noon)
+	adds, next, verdict, err := Next(m.bytes, p, noon)
 	if err != nil {
 		m.t.Fatalf("%+v: %v", p, err)
 	}
@@ -47,8 +47,8 @@ func (m *memory) send(p Point, want Verdict, count uint64) *sketch.Sketch {
 	if adds != nil {
 		got = adds.Count()
 	}
-	if what != want || got != count || (adds != nil) != (what == Counted) {
-		m.t.Errorf("(%d, %d] of %v: %s, %d values, want %s, %d", (p.Start-at(0))/1e9, (p.At-at(0))/1e9, p.Histogram, what, got, want, count)
+	if verdict != want || got != count || (adds != nil) != (verdict == Counted) {
+		m.t.Errorf("(%d, %d] of %v: %s, %d values, want %s, %d", (p.Start-at(0))/1e9, (p.At-at(0))/1e9, p.Histogram, verdict, got, want, count)
 	}
 	return adds
 }
@@ -126,10 +126,10 @@ func TestCumulative_CountsWhatCameSince(t *testing.T) {
 }
 
 func TestCumulative_FirstPointOfAnOldStreamIsTheBaseline(t *testing.T) {
-	f := func(start int64, what Verdict, count uint64) {
+	f := func(start int64, verdict Verdict, count uint64) {
 		t.Helper()
 		m := memory{t: t}
-		m.send(Point{Start: start, At: at(0), Cumulative: true, Histogram: seen(5)}, what, count)
+		m.send(Point{Start: start, At: at(0), Cumulative: true, Histogram: seen(5)}, verdict, count)
 		m.send(Point{Start: start, At: at(1), Cumulative: true, Histogram: seen(7)}, Counted, 2)
 	}
 	f(at(-599), Counted, 5)
@@ -222,11 +222,11 @@ func TestMemory_Format(t *testing.T) {
 }
 
 func TestNext_RefusesWhatCannotBe(t *testing.T) {
-	f := func(what string, memory []byte, p Point) {
+	f := func(verdict string, memory []byte, p Point) {
 		t.Helper()
 		adds, next, _, err := Next(memory, p, noon)
 		if err == nil || adds != nil || !bytes.Equal(next, memory) {
-			t.Errorf("%s: %v, %v", what, adds, err)
+			t.Errorf("%s: %v, %v", verdict, adds, err)
 		}
 	}
 	one := func(scale int, index int32, count uint64) sketch.Exponential {
@@ -302,9 +302,9 @@ func TestCumulative_AJobThatRunsEveryMinuteIsCounted(t *testing.T) {
 	for i := range 100 {
 		start := float64(60*i) - 6000
 		now := noon.Add(time.Duration(60*i-5999) * time.Second)
-		_, next, what, err := Next(m.bytes, Point{Start: at(start), At: at(start + 1), Cumulative: true, Histogram: seen(3)}, now)
-		if err != nil || what != Counted {
-			t.Fatalf("run %d: %s, %v", i, what, err)
+		_, next, verdict, err := Next(m.bytes, Point{Start: at(start), At: at(start + 1), Cumulative: true, Histogram: seen(3)}, now)
+		if err != nil || verdict != Counted {
+			t.Fatalf("run %d: %s, %v", i, verdict, err)
 		}
 		m.bytes = next
 	}

@@ -8,22 +8,22 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// The zeros of an exponential histogram are the values whose magnitude is at most its zero
-// threshold. Prometheus' Go client raises the threshold to limit its bins, and moves the bins
-// below it into the zeros. That is no restart. So two points are brought to one threshold
-// before they are subtracted.
+// The zero bucket of an exponential histogram counts the values whose magnitude is at most the zero
+// threshold. To limit the number of bins, Prometheus' Go client raises the threshold and moves the
+// bins below it into the zero bucket. This must not be mistaken for a restart, so two points are
+// converted to a common threshold before they are subtracted.
 
 const (
-	// maxZeroThreshold is the magnitude up to which values pass for zero. Prometheus has it by
-	// default, and the SDKs of OpenTelemetry have 0.
+	// maxZeroThreshold is the largest zero threshold that is treated as exactly 0. It is
+	// Prometheus' default threshold; the OpenTelemetry SDKs use 0.
 	maxZeroThreshold = 0x1p-128
 
-	// edgeTolerance is the relative difference up to which a threshold is the edge of a bin.
-	// Most edges are irrational, and each program rounds them in its own way.
+	// edgeTolerance is the largest relative difference at which a zero threshold is considered
+	// equal to a bin edge. Most edges are irrational, and programs round them differently.
 	edgeTolerance = 0x1p-48
 )
 
-// zeroThreshold returns the threshold of a histogram, or 0 if its zeros pass for zero.
+// zeroThreshold returns the zero threshold of a histogram, or 0 if it is at most maxZeroThreshold.
 func zeroThreshold(h sketch.Exponential) (float64, error) {
 	switch t := h.ZeroThreshold; {
 	case t <= maxZeroThreshold:
@@ -36,30 +36,30 @@ func zeroThreshold(h sketch.Exponential) (float64, error) {
 	return 0, errors.New("the zero threshold is not a finite number")
 }
 
-// binEdges returns the magnitudes between which a bin lies, to within edgeTolerance.
+// binEdges returns the lower and upper magnitude of an exponential bin, accurate to edgeTolerance.
 func binEdges(index int32, scale int) (lower, upper float64) {
 	return math.Exp2(math.Ldexp(float64(index), -scale)), math.Exp2(math.Ldexp(float64(index)+1, -scale))
 }
 
-// alignThresholds returns two histograms with the same threshold.
-func alignThresholds(a, b counts) (counts, counts) {
-	// A fold may raise the threshold to the edge of a bin. The edges of the coarser histogram
-	// are edges of the other one too, so this ends after three folds.
-	for a.threshold != b.threshold {
-		if a.threshold < b.threshold {
-			a = a.fold(b.threshold)
+// alignThresholds converts two histograms to a common zero threshold.
+func alignThresholds(a, b histogram) (histogram, histogram) {
+	// raiseThreshold may overshoot to the next bin edge. Every edge of the coarser histogram is
+	// also an edge of the finer histogram, so the loop ends after at most three iterations.
+	for a.zeroThreshold != b.zeroThreshold {
+		if a.zeroThreshold < b.zeroThreshold {
+			a = a.raiseThreshold(b.zeroThreshold)
 		} else {
-			b = b.fold(a.threshold)
+			b = b.raiseThreshold(a.zeroThreshold)
 		}
 	}
 	return a, b
 }
 
-// fold raises the threshold to at least t, and moves the bins that begin below it into the
-// zeros. Nobody knows which values of a bin around t lie below t, so the threshold becomes the
-// upper edge of that bin.
-func (c counts) fold(t float64) counts {
-	c.threshold = t
+// raiseThreshold raises the zero threshold to at least t, and moves the bins that begin below t
+// into the zero bucket. A bin that contains t cannot be split, so the threshold becomes the upper
+// edge of that bin.
+func (c histogram) raiseThreshold(t float64) histogram {
+	c.zeroThreshold = t
 	move := func(bins []sketch.ExponentialBin) []sketch.ExponentialBin {
 		return slices.DeleteFunc(slices.Clone(bins), func(b sketch.ExponentialBin) bool {
 			lower, upper := binEdges(b.Index, c.scale)
@@ -67,13 +67,13 @@ func (c counts) fold(t float64) counts {
 				return false
 			}
 			if upper*(1-edgeTolerance) > t {
-				c.threshold = max(c.threshold, min(upper*(1+edgeTolerance/4), math.MaxFloat64))
+				c.zeroThreshold = max(c.zeroThreshold, min(upper*(1+edgeTolerance/4), math.MaxFloat64))
 			}
-			c.zeros += b.Count
+			c.zeroCount += b.Count
 			return true
 		})
 	}
-	c.negative = move(c.negative)
-	c.positive = move(c.positive)
+	c.negativeBins = move(c.negativeBins)
+	c.positiveBins = move(c.positiveBins)
 	return c
 }

@@ -1,0 +1,82 @@
+package stream
+
+import (
+	"encoding/binary"
+	"math"
+
+	"github.com/distributed-median-tracker/dmt/internal/binread"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// The first byte of each stored value: its kind in the high four bits, and its version in the low
+// four.
+const (
+	deltaVersion         = 0x11
+	deltaSegmentsVersion = 0x12
+	cumulativeVersion    = 0x21
+	scrapedVersion       = 0x31
+	scrapedVersion2      = 0x32
+	headerVersion        = 0x41
+	senderVersion        = 0x51
+)
+
+// decoder reads the fields of a checkpoint or sender record. It accepts only the canonical
+// encoding.
+type decoder struct {
+	binread.Reader
+	binBuffer *binBuffer // reusable memory for bins; may be nil
+}
+
+func newDecoder(b []byte) decoder { return decoder{Reader: binread.Reader{Rest: b}} }
+
+// binBuffer is reusable memory for the bins of a checkpoint, used while one point is compared with
+// the checkpoint. A nil *binBuffer allocates new bins instead.
+type binBuffer struct {
+	bins    []sketch.ExponentialBin
+	numUsed int
+}
+
+// newDecoder returns a decoder that stores bins in the buffer. They are valid until the next call.
+func (buf *binBuffer) newDecoder(b []byte) decoder {
+	if buf != nil {
+		buf.numUsed = 0
+	}
+	return decoder{binread.Reader{Rest: b}, buf}
+}
+
+// allocBins returns n uninitialised bins.
+func (buf *binBuffer) allocBins(n int) []sketch.ExponentialBin {
+	if buf == nil {
+		return make([]sketch.ExponentialBin, n)
+	}
+	if buf.numUsed += n; buf.numUsed > len(buf.bins) {
+		buf.bins = make([]sketch.ExponentialBin, 2*buf.numUsed)
+	}
+	return buf.bins[buf.numUsed-n : buf.numUsed : buf.numUsed]
+}
+
+func (r *decoder) require(ok bool) {
+	if !ok {
+		r.Fail("invalid value")
+	}
+}
+
+// readTime reads a time that is encoded as an offset from before.
+func (r *decoder) readTime(before int64) int64 {
+	return before + int64(r.Number("time", uint64(math.MaxInt64-before)))
+}
+
+func (r *decoder) readUint32() uint32 {
+	b := r.Next("hash", 4)
+	if r.Err != nil {
+		return 0
+	}
+	return binary.BigEndian.Uint32(b)
+}
+
+// readFloat reads a float64, and rejects infinities, NaN and -0.
+func (r *decoder) readFloat() float64 {
+	v := math.Float64frombits(r.Uint64("float"))
+	r.require(math.Abs(v) <= math.MaxFloat64 && (v != 0 || !math.Signbit(v)))
+	return v
+}

@@ -1,0 +1,299 @@
+package stream
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"time"
+)
+
+// The first point of a cumulative stream holds all values since the stream's start. Those values
+// are either new or old. Old values were measured long ago, or were already counted under another
+// identity, and must never be counted. So the first point is only a baseline unless there is
+// evidence that its values are new. DESIGN.md lists the cases under "First points".
+
+const (
+	// sameExportWindow is the largest time difference between points of the same export or scrape.
+	// It cannot be 0, because SDKs timestamp each instrument separately. A larger value could
+	// mistake two consecutive exports for one.
+	sameExportWindow = 500 * time.Millisecond
+
+	// firstReplicaPeriod is how long after a target's first scrape only the replica that sent that
+	// scrape may create streams. It must exceed the scrape interval, so that another replica's
+	// first scrape is not mistaken for a later scrape with new series. A longer period delays
+	// values if the first replica dies.
+	firstReplicaPeriod = 2 * time.Minute
+
+	// scrapeSlack is the largest time difference at which two events of a sender can belong to the
+	// same scrape or to consecutive scrapes. It must exceed the scrape interval, and the time for
+	// which package assembly holds a scrape.
+	scrapeSlack = 2 * time.Minute
+
+	// MaxFirstValues limits the values of a first point that is counted in full only because its
+	// series was absent from earlier exports. A series with old values looks the same when a filter
+	// on it is removed. A larger limit lets more old values in; a smaller limit drops the first
+	// interval of more new series.
+	MaxFirstValues = 1000
+
+	// maxGroupSize limits how many streams of the same sender and metric name are compared with a
+	// new stream. If there are more, the first point is a baseline.
+	maxGroupSize = 4096
+)
+
+// Cause is the reason why a first point became a baseline.
+type Cause uint8
+
+const (
+	// UnknownAge means that the values may have been measured at any time.
+	UnknownAge Cause = iota
+	// Forgotten means that the cluster may have counted the stream before, and since removed its
+	// checkpoint.
+	Forgotten
+	// Ambiguous means that a known sender has a new series, which may have existed before under
+	// other labels or been filtered out.
+	Ambiguous
+	// Causes is the number of causes.
+	Causes
+)
+
+// String returns the cause in one word.
+func (c Cause) String() string { return [...]string{"unknown_age", "forgotten", "ambiguous"}[c] }
+
+var errForgotten = errors.New("the point is older than streams that the cluster has forgotten, and may have been counted already")
+
+// applyFirstPoint applies a point to a stream that has no checkpoint.
+func (st *Stream) applyFirstPoint(p Point, r *Result) error {
+	sender, err := st.session.loadSender(st.id.Sender.ID)
+	if err != nil {
+		return err
+	}
+	switch {
+	case !p.Cumulative:
+		return applyFirstDelta(p, &sender.senderRecord, r)
+	case p.At <= sender.replayCutoff():
+		// Do not write a checkpoint either: the remaining points of a replay would be counted
+		// against it.
+		r.Verdict, r.Baseline = Baseline, Forgotten
+		return nil
+	case p.Replica != 0 && sender.exists && p.Replica != sender.firstReplica && p.At > sender.firstPointAt && p.At-sender.firstPointAt < int64(firstReplicaPeriod):
+		r.Verdict = Unheard
+		return nil
+	}
+	all, err := newHistogram(p)
+	if err != nil {
+		return r.recordInvalid(err)
+	}
+	whole := all.isEmpty()
+	if !whole {
+		if whole, r.Baseline, err = st.hasOnlyNewValues(p, all, sender); err != nil {
+			return err
+		}
+	}
+	if p.Provisional {
+		g := st.session.groupFor(st.id)
+		if err := g.load(st.session.store); err != nil || whole && !all.isEmpty() || g.hasStreamBefore(p.At) {
+			r.Verdict = Unheard
+			return err
+		}
+	}
+	r.nextState.checkpointBody = firstCheckpointBody(p, all, whole)
+	switch {
+	case all.isEmpty():
+		r.Verdict = Repeated
+	case whole:
+		r.Adds, err = all.toSketch()
+	default:
+		r.Verdict = Baseline
+	}
+	return r.recordInvalid(err)
+}
+
+// applyFirstDelta counts the first point of a delta stream, unless it may be a replay of a stream
+// whose checkpoint was removed.
+func applyFirstDelta(p Point, sender *senderRecord, r *Result) error {
+	in, cutoff := intervalOf(p), sender.replayCutoff()
+	var err error
+	if r.Adds, r.nextState.checkpointBody, r.Verdict, err = nextDeltaSegment(nil, p); err != nil || r.nextState.checkpointBody == nil {
+		return r.recordInvalid(err)
+	}
+	// Also reject a point that starts before the last point of the sender's removed streams. It may
+	// have been counted under a separate key for overlapping points (see Identity.Side).
+	if p.At <= cutoff || in.start < sender.newestRemovedPointAt {
+		return r.recordInvalid(errForgotten)
+	}
+	if min(cutoff, in.start) > 0 { // mark earlier time as covered, to reject replays that arrive later
+		r.nextState.checkpointBody = encodeSegments([]deltaSegment{{interval{0, min(cutoff, in.start)}, true}, {in, false}})
+	}
+	return nil
+}
+
+// firstCheckpointBody encodes the state of a cumulative stream after its first point. whole is true
+// if the point was counted in full.
+func firstCheckpointBody(p Point, all histogram, whole bool) []byte {
+	since := p.At
+	if whole {
+		since = max(1, p.At-1)
+	}
+	if p.Replica != 0 {
+		return scrapedState{lastPointAt: p.At, countedSince: since, startedAt: p.Start, activeReplica: p.Replica, lastHistogram: all}.encode()
+	}
+	if whole && p.Start != 0 {
+		since = 0
+	}
+	return encodeRuns([]processRun{{startedAt: p.Start, lastPointAt: p.At, countedSince: since, lastHistogram: all}})
+}
+
+// hasOnlyNewValues reports whether a first point can be counted in full. If not, it also returns
+// the cause of the baseline.
+func (st *Stream) hasOnlyNewValues(p Point, all histogram, sender *cachedSender) (bool, Cause, error) {
+	if p.hasUnknownStart() {
+		return false, UnknownAge, nil
+	}
+	young := p.Start != 0 && p.At-p.Start <= int64(MaxStartAge)
+	appeared := cmp.Or(p.Appeared, p.At)
+	later := sender.exists && appeared-sender.firstPointAt > int64(sameExportWindow)
+	switch {
+	case p.Start != 0 && p.Start <= sender.replayCutoff():
+		return false, Forgotten, nil
+	case !later:
+		return young, UnknownAge, nil
+	case p.Start == 0 && sender.newestRemovedPointAt > sender.lastRestartAt:
+		return false, Forgotten, nil
+	case !young && all.totalCount() > MaxFirstValues:
+		return false, Ambiguous, nil
+	}
+	g := st.session.groupFor(st.id)
+	if err := g.load(st.session.store); err != nil {
+		return false, 0, err
+	}
+	if !young && p.Start < sender.firstPointAt && !g.hasStreamBefore(appeared) && !g.restartedNear(appeared, sender.lastRestartAt) {
+		return false, Ambiguous, nil // the sender's whole metric is new, as after the removal of a filter
+	}
+	return !g.mayBeRelabelled(p, all, sender.lastRestartAt, st.session.lastPointAtByKey), Ambiguous, nil
+}
+
+type streamGroupKey struct {
+	senderID  uint64
+	groupHash uint32
+}
+
+// streamGroup holds the streams of one sender, metric name and start time.
+type streamGroup struct {
+	streamGroupKey
+	loaded, tooLarge bool
+	members          []groupMember // includes the streams that this session has created
+}
+
+type groupMember struct {
+	key     Key
+	endedAt int64 // time of the stream's end marker, or 0
+	processRun
+}
+
+func (s *Session) groupFor(id Identity) *streamGroup {
+	key := streamGroupKey{id.Sender.ID, id.Group}
+	if s.groupsByKey[key] == nil {
+		s.groupsByKey[key] = &streamGroup{streamGroupKey: key}
+	}
+	return s.groupsByKey[key]
+}
+
+// load reads the group's checkpoints from the store. Later calls do nothing.
+func (g *streamGroup) load(store Store) error {
+	if g.loaded {
+		return nil
+	}
+	members, total := store.StreamGroup(g.senderID, g.groupHash, maxGroupSize)
+	if g.loaded, g.tooLarge = true, total > maxGroupSize; g.tooLarge {
+		return nil
+	}
+	keys := make([]Key, len(members))
+	for i, m := range members {
+		keys[i] = m.Key
+	}
+	values, err := store.Read(keys)
+	if err != nil {
+		return err
+	}
+	for i, value := range values {
+		header, body := Split(value)
+		if err := g.addMember(keys[i], header, body); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// addMember adds a stream to the group. It skips an empty body, which means that the checkpoint has been
+// removed since the group was listed.
+func (g *streamGroup) addMember(key Key, header Header, body []byte) error {
+	if g.tooLarge = g.tooLarge || len(g.members) >= maxGroupSize; g.tooLarge || len(body) == 0 {
+		return nil
+	}
+	ended := header.EndedMs * int64(time.Millisecond)
+	if body[0] == scrapedVersion || body[0] == scrapedVersion2 {
+		s, _, err := decodeScrapedState(body)
+		g.members = append(g.members, groupMember{key, ended, processRun{startedAt: s.startedAt, lastPointAt: s.lastPointAt, countedSince: s.countedSince, lastHistogram: s.lastHistogram}})
+		return err
+	}
+	runs, err := decodeRuns(body)
+	if err == nil {
+		g.members = append(g.members, groupMember{key, ended, runs[0]})
+	}
+	return err
+}
+
+// hasStreamBefore reports whether any stream of the group has been counted since before the export
+// at time t.
+func (g *streamGroup) hasStreamBefore(t int64) bool {
+	for _, m := range g.members {
+		if t-m.countedSince > int64(sameExportWindow) {
+			return true
+		}
+	}
+	return false
+}
+
+// restartedNear reports whether a stream of the group revealed the sender's last restart in the
+// scrape at time t or shortly after. Such a stream existed before t, although the restart has reset
+// the time since which it is counted.
+func (g *streamGroup) restartedNear(t, restarted int64) bool {
+	return restarted-t < int64(scrapeSlack) && slices.ContainsFunc(g.members, func(m groupMember) bool { return m.countedSince == restarted-1 })
+}
+
+// mayBeRelabelled reports whether a first point may belong to an existing stream of the group whose
+// labels have changed. That is possible if the point contains all values of a stream that is not
+// known to exist at the point's time, and is not known to have ended for another reason.
+func (g *streamGroup) mayBeRelabelled(p Point, all histogram, restarted int64, lastPointAtByKey map[Key]int64) bool {
+	// A relabelled series replaces its predecessor immediately. So relabelling is ruled out if the
+	// group's other streams continued for a long time while both series were absent.
+	var lastGroupActivity int64
+	for _, m := range g.members {
+		if p.At-m.countedSince > int64(scrapeSlack) {
+			lastGroupActivity = max(lastGroupActivity, m.lastPointAt, lastPointAtByKey[m.key])
+		}
+	}
+	for _, m := range g.members {
+		seen := max(m.lastPointAt, lastPointAtByKey[m.key])
+		switch {
+		case p.At-seen <= int64(sameExportWindow), m.lastHistogram.isEmpty():
+		// the new series started after the stream's last point
+		case p.Replica != 0 && p.Start != 0 && m.startedAt != 0 && p.Start > seen:
+		case m.endedAt != 0 && (m.endedAt <= restarted || lastGroupActivity-m.endedAt > int64(scrapeSlack)):
+		case lastGroupActivity-seen > int64(2*Refresh):
+		case all.mayExtend(m.lastHistogram):
+			return true
+		}
+	}
+	return g.tooLarge
+}
+
+// mayExtend reports whether c may be a later state of the same series as earlier. With equal totals
+// it also compares the sums, because in wide buckets the first values of two series often differ
+// only in their sums.
+func (c histogram) mayExtend(earlier histogram) bool {
+	if c.totalCount() == earlier.totalCount() {
+		return c.mayEqual(earlier)
+	}
+	return c.contains(earlier)
+}

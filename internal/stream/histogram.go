@@ -1,0 +1,431 @@
+package stream
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+const (
+	minScale = -11
+	maxScale = 20
+
+	// maxTotalCount limits the number of values in a cumulative histogram, so that no sum of its bins
+	// overflows. A process cannot reach it in a hundred years.
+	maxTotalCount = 1 << 62
+)
+
+var errCountsTooLarge = errors.New("the histogram's counts are too large")
+
+// histogram is an exponential or explicit histogram in canonical form. An exponential histogram has
+// a scale of at most sketch.MaxPrecision, and only non-empty bins, in ascending order. The same
+// values at the same scale therefore have exactly one representation.
+type histogram struct {
+	scale                      int
+	zeroCount                  uint64
+	zeroThreshold              float64 // upper bound of the zero bucket; 0 or above maxZeroThreshold
+	negativeBins, positiveBins []sketch.ExponentialBin
+
+	explicit explicitBuckets // explicit buckets; if present, the exponential fields are zero
+
+	minimum, maximum, sum float64 // NaN if unknown
+	extremesAreBounds     bool    // the minimum and maximum are only bounds; always false in a checkpoint
+}
+
+// newHistogram returns the histogram of a point in canonical form.
+func newHistogram(p Point) (c histogram, err error) {
+	if p.Explicit != nil {
+		c, err = newExplicitHistogram(p.Explicit)
+	} else {
+		c, err = newExponentialHistogram(p.Histogram)
+	}
+	if c.isEmpty() {
+		c.sum = math.NaN() // the sum of an empty histogram is not worth storing
+	}
+	return c, err
+}
+
+func newExponentialHistogram(h sketch.Exponential) (histogram, error) {
+	if h.Scale < minScale || h.Scale > maxScale {
+		return histogram{}, fmt.Errorf("scale %d is not in %d..%d", h.Scale, minScale, maxScale)
+	}
+	total := h.Zeros
+	for _, bins := range [][]sketch.ExponentialBin{h.Negative, h.Positive} {
+		for _, b := range bins {
+			if total > maxTotalCount || b.Count > maxTotalCount-total {
+				return histogram{}, errCountsTooLarge
+			}
+			total += b.Count
+		}
+	}
+	if total > maxTotalCount {
+		return histogram{}, errCountsTooLarge
+	}
+	threshold, err := zeroThreshold(h)
+	if err != nil {
+		return histogram{}, err
+	}
+	c := histogram{
+		scale: h.Scale, zeroCount: h.Zeros, zeroThreshold: threshold, negativeBins: canonicalBins(h.Negative), positiveBins: canonicalBins(h.Positive),
+		minimum: finiteOrNaN(h.Min), maximum: finiteOrNaN(h.Max), sum: finiteOrNaN(h.Sum),
+	}
+	if h.Scale > sketch.MaxPrecision {
+		return c.atScale(sketch.MaxPrecision), nil
+	}
+	return c, nil
+}
+
+// finiteOrNaN returns *v, or NaN if v is nil or infinite.
+func finiteOrNaN(v *float64) float64 {
+	if v == nil || math.IsInf(*v, 0) {
+		return math.NaN()
+	}
+	return withoutNegativeZero(*v)
+}
+
+func withoutNegativeZero(v float64) float64 {
+	if v == 0 {
+		return 0
+	}
+	return v
+}
+
+// nilIfNaN returns a pointer to v, or nil if v is NaN.
+func nilIfNaN(v float64) *float64 {
+	if !isKnown(v) {
+		return nil
+	}
+	return &v
+}
+
+// canonicalBins returns the non-empty bins in ascending order, with each index once. It returns its
+// argument if that is already canonical, so the bins of a histogram must never be modified in
+// place.
+func canonicalBins(from []sketch.ExponentialBin) []sketch.ExponentialBin {
+	normal := 0
+	for normal < len(from) && from[normal].Count > 0 && (normal == 0 || from[normal-1].Index < from[normal].Index) {
+		normal++
+	}
+	if normal == len(from) {
+		return from
+	}
+	bins := slices.Clone(from)
+	slices.SortFunc(bins, func(a, b sketch.ExponentialBin) int { return cmp.Compare(a.Index, b.Index) })
+	return downscaleBins(bins, 0)
+}
+
+// downscaleBins returns the bins at a scale that is lower by d, in a new slice.
+func downscaleBins(from []sketch.ExponentialBin, d int) []sketch.ExponentialBin {
+	bins := make([]sketch.ExponentialBin, 0, len(from))
+	for _, b := range from {
+		b.Index >>= d
+		switch last := len(bins) - 1; {
+		case b.Count == 0:
+		case last >= 0 && bins[last].Index == b.Index:
+			bins[last].Count += b.Count
+		default:
+			bins = append(bins, b)
+		}
+	}
+	return bins
+}
+
+// atScale returns the histogram reduced to the given scale, which must not be finer than its own.
+func (c histogram) atScale(scale int) histogram {
+	if d := c.scale - scale; d > 0 {
+		c.negativeBins, c.positiveBins, c.scale = downscaleBins(c.negativeBins, d), downscaleBins(c.positiveBins, d), scale
+	}
+	return c
+}
+
+func (c *histogram) isExplicit() bool { return c.explicit.counts != nil }
+
+func (c *histogram) isEmpty() bool {
+	return c.zeroCount == 0 && len(c.negativeBins)+len(c.positiveBins) == 0 && c.explicit.totalCount() == 0
+}
+
+// totalCount returns the number of values.
+func (c *histogram) totalCount() uint64 {
+	n := c.zeroCount + c.explicit.totalCount()
+	for _, bins := range [][]sketch.ExponentialBin{c.negativeBins, c.positiveBins} {
+		for _, b := range bins {
+			n += b.Count
+		}
+	}
+	return n
+}
+
+// needsFormat3 reports whether the histogram can only be stored at cluster format 3 or later.
+func (c histogram) needsFormat3() bool {
+	return c.isExplicit() || c.zeroThreshold > 0 || isKnown(c.sum)
+}
+
+// minus subtracts an earlier cumulative histogram of the same series from c. It returns false if
+// earlier has values that c lacks.
+//
+// The minimum and maximum of c cover all values since the stream's start, so in general they only
+// bound the difference. They are exact for the difference if both have changed, or if all values of
+// c are equal.
+func (c histogram) minus(earlier histogram) (d histogram, ok bool) {
+	switch {
+	case earlier.isEmpty():
+		return c, true
+	case c.isExplicit() && earlier.isExplicit():
+		d.explicit, ok = c.explicit.minus(earlier.explicit)
+	case c.isExplicit(): // explicit and exponential buckets share no edges, so subtract the totals
+		d.explicit, ok = c.explicit.minus(explicitBuckets{counts: []uint64{earlier.totalCount()}})
+	case earlier.isExplicit():
+		d.explicit, ok = c.enclosingBucket().minus(explicitBuckets{counts: []uint64{earlier.totalCount()}})
+	default:
+		d, ok = c.minusExponential(earlier)
+	}
+	if !ok {
+		return histogram{}, false
+	}
+	sum := c.sum - earlier.sum
+	d.minimum, d.maximum, d.sum = c.minimum, c.maximum, finiteOrNaN(&sum)
+	d.extremesAreBounds = c.extremesAreBounds || c.minimum != c.maximum && !(c.minimum < earlier.minimum && c.maximum > earlier.maximum)
+	return d, true
+}
+
+func (c histogram) minusExponential(earlier histogram) (histogram, bool) {
+	if c.zeroThreshold != earlier.zeroThreshold {
+		c, earlier = alignThresholds(c, earlier)
+	}
+	// a histogram without bins has no meaningful scale
+	if c.scale != earlier.scale && len(earlier.negativeBins)+len(earlier.positiveBins) > 0 {
+		scale := min(c.scale, earlier.scale)
+		c, earlier = c.atScale(scale), earlier.atScale(scale)
+	}
+	if c.zeroCount < earlier.zeroCount {
+		return histogram{}, false
+	}
+	c.zeroCount -= earlier.zeroCount
+	var ok, also bool
+	c.negativeBins, ok = subtractBins(c.negativeBins, earlier.negativeBins)
+	c.positiveBins, also = subtractBins(c.positiveBins, earlier.positiveBins)
+	return c, ok && also
+}
+
+// refine takes a later histogram with the same values as c, and returns the more detailed of the
+// two for use as the checkpoint. better is true if that is an improvement worth a write. A complete
+// scrape must replace a partial scrape, and never the reverse.
+func (c histogram) refine(later histogram) (best histogram, better bool) {
+	best = later
+	switch {
+	case c.isEmpty():
+	case c.isExplicit() != later.isExplicit(), c.isExplicit() && c.explicit.isAtLeastAsFine(later.explicit):
+		best = c
+	default:
+		better = c.isExplicit()
+	}
+	if best.sum = c.sum; !isKnown(c.sum) && isKnown(later.sum) {
+		best.sum, better = later.sum, true
+	}
+	return best, better
+}
+
+func subtractBins(from, earlier []sketch.ExponentialBin) ([]sketch.ExponentialBin, bool) {
+	if slices.Equal(from, earlier) {
+		return nil, true
+	}
+	var buffer [32]sketch.ExponentialBin // usually only a few bins grow between two points
+	bins := buffer[:0]
+	for _, b := range from {
+		if len(earlier) > 0 && earlier[0].Index == b.Index {
+			if earlier[0].Count > b.Count {
+				return nil, false
+			}
+			b.Count -= earlier[0].Count
+			earlier = earlier[1:]
+		}
+		if b.Count > 0 {
+			bins = append(bins, b)
+		}
+	}
+	// earlier is not used up if it has an index that from lacks
+	return append([]sketch.ExponentialBin(nil), bins...), len(earlier) == 0
+}
+
+// toSketch converts the histogram to a sketch.
+func (c histogram) toSketch() (*sketch.Sketch, error) {
+	least, greatest, sum := nilIfNaN(c.minimum), nilIfNaN(c.maximum), nilIfNaN(c.sum)
+	if c.isExplicit() {
+		h := sketch.Explicit{Edges: c.explicit.edges, Counts: c.explicit.counts, Min: least, Max: greatest, Sum: sum, Bounds: c.extremesAreBounds}
+		return h.Sketch(sketch.MaxPrecision)
+	}
+	return exponentialToSketch(sketch.Exponential{
+		Scale: c.scale, Zeros: c.zeroCount, ZeroThreshold: c.zeroThreshold, Negative: c.negativeBins, Positive: c.positiveBins,
+		Min: least, Max: greatest, Sum: sum, Bounds: c.extremesAreBounds,
+	})
+}
+
+// exponentialToSketch returns the values of an exponential histogram as a sketch.
+func exponentialToSketch(h sketch.Exponential) (_ *sketch.Sketch, err error) {
+	if h.ZeroThreshold, err = zeroThreshold(h); err != nil {
+		return nil, err
+	}
+	if h.Zeros == 0 {
+		h.ZeroThreshold = 0
+	}
+	return h.Sketch(sketch.MaxPrecision)
+}
+
+// Bit fields of the first byte of an encoded histogram.
+const (
+	kindMask   = 1<<5 - 1
+	flagHasMin = 1 << 5
+	flagHasMax = 1 << 6
+	flagHasSum = 1 << 7
+
+	thresholdKind = 30
+	explicitKind  = 31
+)
+
+// appendTo appends the encoded histogram to b. The first byte holds the kind in its low 5 bits. Its
+// three high bits are flags for the presence of the minimum, the maximum and the sum.
+//
+//	0             1
+//	+-------------+-----------+-----------+-----------+------+
+//	| kind, flags | minimum,  | maximum,  | sum,      | rest |
+//	|             | 0 or 8 BE | 0 or 8 BE | 0 or 8 BE |      |
+//	+-------------+-----------+-----------+-----------+------+
+//
+//	kind            rest
+//	scale + 11      zeros | negative bins | positive bins
+//	30              scale + 11, 1 byte | threshold, a decimal | zeros | negative bins | positive bins
+//	31              explicit buckets
+//
+// The sum, and kinds 30 and 31, require cluster format 3.
+//
+// A list of bins begins with its length. Unless it is empty, the first index follows as a varint,
+// and then the counts. A count of 0 marks a gap, and is followed by the number of skipped indexes
+// minus one. Most bins therefore take one or two bytes.
+func (c histogram) appendTo(b []byte) []byte {
+	first := len(b)
+	b = append(b, 0)
+	for i, v := range []float64{c.minimum, c.maximum, c.sum} {
+		if isKnown(v) {
+			b[first] |= flagHasMin << i
+			b = binary.BigEndian.AppendUint64(b, math.Float64bits(v))
+		}
+	}
+	switch {
+	case c.isExplicit():
+		b[first] |= explicitKind
+		return c.explicit.appendTo(b)
+	case c.zeroThreshold > 0:
+		b[first] |= thresholdKind
+		b = appendDecimal(append(b, byte(c.scale-minScale)), c.zeroThreshold)
+	default:
+		b[first] |= byte(c.scale - minScale)
+	}
+	b = binary.AppendUvarint(b, c.zeroCount)
+	return appendBins(appendBins(b, c.negativeBins), c.positiveBins)
+}
+
+// sizeHint estimates the length of the encoded histogram in bytes.
+func (c *histogram) sizeHint() int {
+	return 40 + 3*(len(c.negativeBins)+len(c.positiveBins)) + 6*len(c.explicit.edges)
+}
+
+func appendBins(b []byte, bins []sketch.ExponentialBin) []byte {
+	b = binary.AppendUvarint(b, uint64(len(bins)))
+	for i, bin := range bins {
+		if i == 0 {
+			b = binary.AppendVarint(b, int64(bin.Index))
+		} else if skipped := int64(bin.Index) - int64(bins[i-1].Index) - 1; skipped > 0 {
+			b = binary.AppendUvarint(append(b, 0), uint64(skipped-1))
+		}
+		b = binary.AppendUvarint(b, bin.Count)
+	}
+	return b
+}
+
+// readHistogram decodes a histogram written by histogram.appendTo.
+func (r *decoder) readHistogram() histogram {
+	first := r.Byte("kind and flags")
+	float := func(flag byte) float64 {
+		if first&flag == 0 {
+			return math.NaN()
+		}
+		return r.readFloat()
+	}
+	c := histogram{minimum: float(flagHasMin), maximum: float(flagHasMax), sum: float(flagHasSum)}
+	switch kind := first & kindMask; kind {
+	case explicitKind:
+		c.explicit = r.readBuckets()
+		return c
+	case thresholdKind:
+		c.scale, c.zeroThreshold = int(r.Byte("scale"))+minScale, r.readDecimal()
+		r.require(c.zeroThreshold > maxZeroThreshold)
+	default:
+		c.scale = int(kind) + minScale
+	}
+	r.require(c.scale <= sketch.MaxPrecision)
+	left := uint64(maxTotalCount)
+	c.zeroCount = r.readCount(&left)
+	c.negativeBins = r.readBins(&left)
+	c.positiveBins = r.readBins(&left)
+	return c
+}
+
+// readCount reads a count of values and subtracts it from *left. It fails if the count exceeds
+// *left.
+func (r *decoder) readCount(left *uint64) uint64 {
+	n := r.Uvarint("count")
+	r.require(n <= *left)
+	*left -= min(n, *left)
+	return n
+}
+
+func (r *decoder) readBins(left *uint64) []sketch.ExponentialBin {
+	n := r.Uvarint("count")
+	if r.require(n <= uint64(len(r.Rest))); r.Err != nil || n == 0 { // each bin takes at least one byte
+		return nil
+	}
+	bins := r.binBuffer.allocBins(int(n))
+	index := r.Varint("index")
+	r.require(index == int64(int32(index)))
+	for i := 0; i < len(bins) && r.Err == nil; {
+		if i > 0 { // a gap separates two runs of adjacent bins
+			r.require(r.Uvarint("gap") == 0)
+			skipped := r.Uvarint("skipped")
+			r.require(skipped < math.MaxUint32)
+			index += int64(skipped) + 1
+		}
+		run := r.readAdjacentBins(bins[i:], int32(index), left)
+		i, index = i+run, index+int64(run)
+		r.require(run > 0 && index-1 <= math.MaxInt32)
+	}
+	if r.Err != nil {
+		return nil
+	}
+	return bins
+}
+
+// readAdjacentBins reads the counts of adjacent bins until bins is full or a gap follows, and
+// returns how many it read. This loop dominates the time to decode a checkpoint, so it works on
+// local variables.
+func (r *decoder) readAdjacentBins(bins []sketch.ExponentialBin, index int32, left *uint64) (n int) {
+	rest, remaining := r.Rest, *left
+	for ; n < len(bins) && len(rest) > 0 && rest[0] != 0; n++ {
+		count, size := uint64(rest[0]), 1
+		if count >= 0x80 {
+			count, size = binary.Uvarint(rest)
+		}
+		if size <= 0 || rest[size-1] == 0 || count > remaining {
+			r.require(false)
+			return 0
+		}
+		bins[n] = sketch.ExponentialBin{Index: index + int32(n), Count: count}
+		rest, remaining = rest[size:], remaining-count
+	}
+	r.Rest, *left = rest, remaining
+	return n
+}

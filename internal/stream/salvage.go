@@ -1,0 +1,220 @@
+package stream
+
+import (
+	"bytes"
+	"cmp"
+	"slices"
+)
+
+// Regain decides whether salvaged values of a stream are missing from this cluster, which has been
+// restored to an older state. In the lost log, the values changed the stream's checkpoint from the
+// value from (nil for a new stream) to the value to. checkpoint is the stream's current checkpoint.
+// All three must belong to the same key. The verdict is one of:
+//
+//   - Counted: all the values are missing. The caller commits them together with the checkpoint next.
+//   - Repeated, Late: all the values have been counted.
+//   - Conflict: only some of the values have been counted, or it is impossible to decide.
+//
+// In every case, later points of the sender are counted once. The caller must rule out that this
+// cluster has counted the values and then removed the stream's checkpoint.
+func Regain(checkpoint, from, to []byte) (next []byte, verdict Verdict, err error) {
+	own, ownBody := Split(checkpoint)
+	_, fromBody := Split(from)
+	header, toBody := Split(to)
+	if next, verdict, err = salvageBody(ownBody, fromBody, toBody); verdict != Counted || err != nil {
+		return checkpoint, verdict, err
+	}
+	if own.LastMs > header.LastMs {
+		header = own
+	}
+	if header.Sender == 0 {
+		return next, Counted, nil
+	}
+	header.LastMs = max(header.LastMs, ceilMs(lastPointTime(next)))
+	return header.encodeWithBody(next), Counted, nil
+}
+
+// salvageBody implements Regain on checkpoint bodies, without their headers.
+func salvageBody(checkpoint, from, to []byte) (next []byte, verdict Verdict, err error) {
+	switch {
+	case len(to) == 0:
+		return checkpoint, Conflict, ErrCorrupt
+	case bytes.Equal(checkpoint, to):
+		return checkpoint, Repeated, nil
+	case bytes.Equal(checkpoint, from):
+		return to, Counted, nil
+	}
+	switch to[0] {
+	case deltaVersion, deltaSegmentsVersion:
+		next, verdict, err = salvageDelta(checkpoint, from, to)
+	case cumulativeVersion:
+		next, verdict, err = salvageCumulative(checkpoint, from, to)
+	default:
+		next, verdict, err = salvageScraped(checkpoint, from, to)
+	}
+	if verdict != Counted || err != nil {
+		return checkpoint, verdict, err
+	}
+	return next, Counted, nil
+}
+
+// salvageDelta checks whether the intervals that the lost log added to a delta stream are covered
+// by the current checkpoint.
+func salvageDelta(checkpoint, from, to []byte) ([]byte, Verdict, error) {
+	covered, err := decodeCoveredIntervals(checkpoint)
+	before, err1 := decodeCoveredIntervals(from)
+	after, err2 := decodeCoveredIntervals(to)
+	if err := cmp.Or(err, err1, err2); err != nil {
+		return nil, Conflict, err
+	}
+	var all verdictSet
+	for _, in := range after {
+		if in.start == 0 && len(before) == 0 && len(after) > 1 && to[0] == deltaSegmentsVersion {
+			continue // the replay guard of a new stream, which holds no values
+		}
+		for _, b := range before { // subtract the intervals that were covered before the lost write
+			if b.end <= in.start || b.start >= in.end {
+				continue
+			}
+			if b.start > in.start {
+				covered = all.addInterval(covered, interval{in.start, b.start})
+			}
+			in.start = b.end
+		}
+		if in.start < in.end {
+			covered = all.addInterval(covered, in)
+		}
+	}
+	if to[0] == deltaVersion && (len(checkpoint) == 0 || checkpoint[0] == deltaVersion) {
+		return encodeIntervals(covered), all.combined(), nil
+	}
+	segments := make([]deltaSegment, len(covered))
+	for i, in := range covered {
+		segments[i] = deltaSegment{in, true}
+	}
+	return encodeSegments(segments), all.combined(), nil
+}
+
+// decodeCoveredIntervals returns the counted intervals of a delta stream, from either encoding.
+func decodeCoveredIntervals(body []byte) ([]interval, error) {
+	segments, err := decodeSegments(body)
+	return joinSegments(segments), err
+}
+
+// verdictSet holds the verdicts on the parts of one salvaged write.
+type verdictSet [Unheard + 1]bool
+
+func (v *verdictSet) addInterval(covered []interval, in interval) []interval {
+	covered, verdict := addInterval(covered, in)
+	v[verdict] = true
+	return covered
+}
+
+// combined returns the verdict that all parts share, or Conflict if they differ.
+func (v *verdictSet) combined() Verdict {
+	only := Conflict
+	for verdict, present := range v {
+		if present && only != Conflict {
+			return Conflict
+		}
+		if present {
+			only = Verdict(verdict)
+		}
+	}
+	return only
+}
+
+// salvageCumulative compares each run that the lost log changed with the same run in the current
+// checkpoint. A later point of the run includes the salvaged values. They have therefore been
+// counted, unless this cluster began the run with a baseline that came after them.
+func salvageCumulative(checkpoint, from, to []byte) ([]byte, Verdict, error) {
+	runs, err := decodeRuns(checkpoint)
+	before, err1 := decodeRuns(from)
+	after, err2 := decodeRuns(to)
+	if err := cmp.Or(err, err1, err2); err != nil {
+		return nil, Conflict, err
+	}
+	byStart := func(r processRun, start int64) int { return cmp.Compare(r.startedAt, start) }
+	oldest := newestPointAt(runs) - int64(runRetention) // runs whose last point is older than this have been removed
+	var all verdictSet
+	for _, r := range after {
+		var last processRun
+		if i, ok := slices.BinarySearchFunc(before, r.startedAt, byStart); ok {
+			last = before[i]
+		}
+		if last.lastPointAt == r.lastPointAt {
+			continue
+		}
+		i, found := slices.BinarySearchFunc(runs, r.startedAt, byStart)
+		if !found {
+			// this cluster may have counted the run and then removed it
+			if len(runs) > 0 && max(last.lastPointAt, r.startedAt) < oldest {
+				all[Conflict] = true
+				continue
+			}
+			r.countedSince = max(r.countedSince, last.lastPointAt) // values before the salvaged write have not been counted
+			runs = slices.Insert(runs, i, r)
+			all[Counted] = true
+			continue
+		}
+		now := runs[i]
+		started := r.startedAt != 0 // an equal, known start time identifies the same process
+		switch {
+		case now.lastPointAt >= r.lastPointAt && now.lastHistogram.contains(r.lastHistogram) && (started && now.countedSince == 0 || isCountedSince(now.countedSince, r.countedSince, last.lastPointAt)):
+			all[Late] = true
+		case now.lastPointAt < r.lastPointAt && now.lastHistogram.mayEqual(last.lastHistogram) && (started || isCountedSince(now.countedSince, r.countedSince, last.lastPointAt)):
+			r.countedSince = now.countedSince
+			runs[i] = r
+			all[Counted] = true
+		default:
+			all[Conflict] = true
+		}
+	}
+	if len(runs) > maxRuns {
+		return nil, Conflict, nil
+	}
+	return encodeRuns(runs), all.combined(), nil
+}
+
+// isCountedSince reports whether this cluster has been counting the same process as the lost log,
+// from no later than the salvaged values. current and lost are the times since which the two have
+// counted the process, and previousAt is the time of the point before the salvaged values.
+func isCountedSince(current, lost, previousAt int64) bool {
+	return current == lost || lost < current && current <= previousAt
+}
+
+// salvageScraped compares the checkpoints of a scraped stream, without relying on a start time.
+func salvageScraped(checkpoint, from, to []byte) ([]byte, Verdict, error) {
+	now, exists, err := decodeScrapedState(checkpoint)
+	last, _, err1 := decodeScrapedState(from)
+	after, _, err2 := decodeScrapedState(to)
+	if err := cmp.Or(err, err1, err2); err != nil {
+		return nil, Conflict, err
+	}
+	switch {
+	case !exists:
+		after.countedSince = max(after.countedSince, last.lastPointAt) // values before the salvaged write have not been counted
+	case !isCountedSince(now.countedSince, after.countedSince, last.lastPointAt):
+		return nil, Conflict, nil
+	case now.lastPointAt >= after.lastPointAt && now.lastHistogram.contains(after.lastHistogram):
+		return nil, Late, nil
+	case now.lastPointAt < after.lastPointAt && now.lowerCountsSince == 0 && now.lastHistogram.mayEqual(last.lastHistogram):
+		after.countedSince = now.countedSince
+	default:
+		return nil, Conflict, nil
+	}
+	return after.encode(), Counted, nil
+}
+
+// mayEqual reports whether c and o can be histograms of the same values. They may differ in their
+// bucket layout, and one may lack the sum.
+func (c histogram) mayEqual(o histogram) bool {
+	return c.contains(o) && o.contains(c) && (c.sum == o.sum || !isKnown(c.sum) || !isKnown(o.sum))
+}
+
+// contains reports whether c includes all values of earlier, as a later histogram of the same
+// process would.
+func (c histogram) contains(earlier histogram) bool {
+	_, ok := c.minus(earlier)
+	return ok
+}
