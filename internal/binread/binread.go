@@ -14,7 +14,7 @@ import (
 // Done. The field argument of each method names the field in the error.
 type Reader struct {
 	Rest []byte // unread input
-	Err  error  // first failure
+	Err  error  // first decoding error
 
 	// AllowOverlong accepts varints that are not in their shortest form. By default
 	// they are rejected, so that each value has exactly one encoding.
@@ -32,7 +32,7 @@ func (r *Reader) Fail(format string, args ...any) {
 // Done returns the first error. Unread input is an error too.
 func (r *Reader) Done() error {
 	if len(r.Rest) > 0 {
-		r.Fail("%d bytes after its end", len(r.Rest))
+		r.Fail("%d unexpected bytes after the last field", len(r.Rest))
 	}
 	return r.Err
 }
@@ -51,11 +51,11 @@ func (r *Reader) Number(field string, limit uint64) uint64 {
 	v, n := binary.Uvarint(r.Rest)
 	switch {
 	case n <= 0:
-		r.Fail("%s: cut off or too large", field)
+		r.Fail("%s: varint is truncated or too large", field)
 	case n > 1 && r.Rest[n-1] == 0 && !r.AllowOverlong:
-		r.Fail("%s: not in its shortest form", field)
+		r.Fail("%s: varint is not in its shortest form", field)
 	case v > limit:
-		r.Fail("%s: %d, at most %d", field, v, limit)
+		r.Fail("%s: %d exceeds the limit of %d", field, v, limit)
 	default:
 		r.Rest = r.Rest[n:]
 		return v
@@ -79,7 +79,8 @@ func (r *Reader) Uint64(field string) uint64 {
 	return 0
 }
 
-// Bytes reads a varint length of at most limit, and then that many bytes as Next does.
+// Bytes reads a varint length of at most limit, and then that many bytes. The result aliases the
+// input.
 func (r *Reader) Bytes(field string, limit int) []byte {
 	return r.Next(field, int(r.Number(field, uint64(limit))))
 }
@@ -88,7 +89,7 @@ func (r *Reader) Bytes(field string, limit int) []byte {
 // appending to it is safe.
 func (r *Reader) Next(field string, n int) []byte {
 	if uint(n) > uint(len(r.Rest)) {
-		r.Fail("%s: %d bytes, %d are left", field, n, len(r.Rest))
+		r.Fail("%s: need %d bytes, but only %d are left", field, n, len(r.Rest))
 		return nil
 	}
 	b := r.Rest[:n:n]

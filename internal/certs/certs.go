@@ -1,5 +1,5 @@
-// Package certs provides the TLS identities of members and clients. An identity comes
-// from certificate files or from a shared secret, and follows changes to its files.
+// Package certs provides the TLS identities of members and clients. An identity comes from
+// certificate files or from a shared secret, and is reloaded when its files change.
 package certs
 
 import (
@@ -19,173 +19,178 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
-// Member is the organizational unit in the certificates of members. Who has it may speak
-// to others as a member; anybody else is a client.
+// Member is the organisational unit (OU) that marks a member's certificate. A certificate without
+// it identifies a client.
 const Member = "dmt member"
 
-// lookEvery is how often the files are looked at, at most. Less notices a renewal sooner.
-const lookEvery = time.Second
+// reloadInterval is the minimum time between two reads of the certificate files. A shorter interval
+// picks up a renewal sooner.
+const reloadInterval = time.Second
 
-// handshakeTimeout is for a member that accepts connections and then says nothing, as a
-// process does that is paused.
+// handshakeTimeout limits the TLS handshake with a member that accepts connections but does not
+// respond, such as a paused process.
 const handshakeTimeout = 5 * time.Second
 
-// Files name a certificate, its key, and the authority that signed those of all others.
-// All are PEM; the authority may be several certificates. A client that proves who it is
-// by a token needs the authority only.
+// Files holds the paths of a certificate, its key, and the CA that signed the peers' certificates.
+// All are PEM files, and the CA file may hold several certificates. A client that authenticates
+// with a token needs only the CA.
 type Files struct{ Cert, Key, CA string }
 
-// Given reports whether any of them is named.
+// Given reports whether any of the paths is set.
 func (f Files) Given() bool { return f != Files{} }
 
-// Pair is a certificate of this process, if it has one, and the authority that it trusts. It follows the
-// files: each connection has what they held a second before, or what could last be read.
+// Pair holds the trusted CA and, optionally, this process's certificate. It reloads its files at
+// most once a second. If a reload fails, it keeps the last valid contents.
 type Pair struct {
 	files      Files
-	parse      func(fileTexts) (held, error)
-	serverName string // replaces the host name of every member, if set
+	parseFiles func(fileContents) (credentials, error)
+	serverName string // if set, verified in a member's certificate instead of its host name
 
-	mu     sync.Mutex // guards what follows
-	looked time.Time
-	texts  fileTexts // as last read
-	held   held
-	err    error  // of the last try
-	host   string // of the member that it is for, empty for a client
+	mu           sync.Mutex // guards the fields below
+	lastReadAt   time.Time
+	lastContents fileContents // file contents at the last read
+	credentials  credentials
+	reloadErr    error  // error of the last reload, or nil
+	memberHost   string // host name that the certificate must be valid for; empty for a client
 }
 
-type fileTexts struct{ cert, key, ca string }
+type fileContents struct{ cert, key, ca string }
 
-type held struct {
-	chain []*x509.Certificate // verified, from the leaf to the root
-	cert  tls.Certificate
-	ca    *x509.CertPool
+type credentials struct {
+	chain  []*x509.Certificate // verified chain, from the leaf to the root
+	cert   tls.Certificate
+	caPool *x509.CertPool
 }
 
-// Open reads the files, and refuses those that no other member would accept.
+// Open loads the files. It returns an error if the certificate does not verify against the CA,
+// since no member would accept it.
 func Open(f Files) (*Pair, error) {
 	if f.CA == "" || (f.Cert == "") != (f.Key == "") {
-		return nil, errors.New("give the authority (ca) alone, for who has a token, or together with a certificate and its key")
+		return nil, errors.New("give the CA (ca) alone, for a client with a token, or together with a certificate and its key")
 	}
 	p := &Pair{files: f}
-	p.parse = p.parseCertificates
-	return p.load()
+	p.parseFiles = p.parseCertificates
+	return p.initialLoad()
 }
 
-// load reads the files for the first time.
-func (p *Pair) load() (*Pair, error) {
-	if p.now(); p.err != nil {
-		return nil, p.err
+// initialLoad reads the files for the first time.
+func (p *Pair) initialLoad() (*Pair, error) {
+	if p.currentCredentials(); p.reloadErr != nil {
+		return nil, p.reloadErr
 	}
 	return p, nil
 }
 
-// now returns what the files hold.
-func (p *Pair) now() held {
+// currentCredentials returns the last valid contents of the files. It reloads them first if
+// reloadInterval has passed.
+func (p *Pair) currentCredentials() credentials {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if time.Since(p.looked) < lookEvery {
-		return p.held
+	if time.Since(p.lastReadAt) < reloadInterval {
+		return p.credentials
 	}
-	p.looked = time.Now()
-	texts := [3]string{p.texts.cert, p.texts.key, p.texts.ca}
+	p.lastReadAt = time.Now()
+	texts := [3]string{p.lastContents.cert, p.lastContents.key, p.lastContents.ca}
 	for i, name := range []string{p.files.Cert, p.files.Key, p.files.CA} {
-		if name == "" || p.held.ca != nil && fileops.IsStream(name) {
+		if name == "" || p.credentials.caPool != nil && fileops.IsStream(name) {
 			continue
 		}
 		text, err := fileops.ReadSmall(name, fileops.MaxSettingsBytes)
 		if err != nil {
-			p.err = err
-			return p.held
+			p.reloadErr = err
+			return p.credentials
 		}
-		texts[i] = strings.TrimPrefix(string(text), "\ufeff") // which hides the first block
+		texts[i] = strings.TrimPrefix(string(text), "\ufeff") // a byte order mark would hide the first PEM block
 	}
-	// Retry after an error: a certificate that was not yet valid may be by now.
-	if read := (fileTexts{texts[0], texts[1], texts[2]}); read != p.texts || p.err != nil || p.held.ca == nil {
-		p.texts = read
-		var next held
-		if next, p.err = p.parse(read); p.err == nil {
-			p.held = next
+	// Parse unchanged files again after an error: a certificate that was not yet valid may have
+	// become valid.
+	if read := (fileContents{texts[0], texts[1], texts[2]}); read != p.lastContents || p.reloadErr != nil || p.credentials.caPool == nil {
+		p.lastContents = read
+		var next credentials
+		if next, p.reloadErr = p.parseFiles(read); p.reloadErr == nil {
+			p.credentials = next
 		}
 	}
-	return p.held
+	return p.credentials
 }
 
-func (p *Pair) parseCertificates(texts fileTexts) (held, error) {
-	ca, between := x509.NewCertPool(), x509.NewCertPool()
+func (p *Pair) parseCertificates(texts fileContents) (credentials, error) {
+	ca, intermediates := x509.NewCertPool(), x509.NewCertPool()
 	if !ca.AppendCertsFromPEM([]byte(texts.ca)) {
-		return held{}, fmt.Errorf("%s: no certificate in PEM", p.files.CA)
+		return credentials{}, fmt.Errorf("%s: no certificate in PEM format found", p.files.CA)
 	}
 	if p.files.Cert == "" {
-		return held{ca: ca}, nil
+		return credentials{caPool: ca}, nil
 	}
 	cert, err := tls.X509KeyPair([]byte(texts.cert), []byte(texts.key))
 	if err != nil {
-		return held{}, fmt.Errorf("%s, %s: %w", p.files.Cert, p.files.Key, err)
+		return credentials{}, fmt.Errorf("%s, %s: %w", p.files.Cert, p.files.Key, err)
 	}
 	for _, der := range cert.Certificate[1:] {
 		c, err := x509.ParseCertificate(der)
 		if err != nil {
-			return held{}, fmt.Errorf("%s: %w", p.files.Cert, err)
+			return credentials{}, fmt.Errorf("%s: %w", p.files.Cert, err)
 		}
-		between.AddCert(c)
+		intermediates.AddCert(c)
 	}
-	chains, err := cert.Leaf.Verify(x509.VerifyOptions{Roots: ca, Intermediates: between, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
+	chains, err := cert.Leaf.Verify(x509.VerifyOptions{Roots: ca, Intermediates: intermediates, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
 	if err != nil {
-		return held{}, fmt.Errorf("%s, by the authority in %s: %w", p.files.Cert, p.files.CA, err)
+		return credentials{}, fmt.Errorf("verify %s against the CA in %s: %w", p.files.Cert, p.files.CA, err)
 	}
-	if p.host != "" {
-		if err := p.checkHost(cert.Leaf, p.host); err != nil {
-			return held{}, err
+	if p.memberHost != "" {
+		if err := p.checkHost(cert.Leaf, p.memberHost); err != nil {
+			return credentials{}, err
 		}
 	}
 	longest := slices.MaxFunc(chains, func(a, b []*x509.Certificate) int { return chainExpiry(a).Compare(chainExpiry(b)) })
-	return held{longest, cert, ca}, nil
+	return credentials{longest, cert, ca}, nil
 }
 
-// CheckMember says why others would not take this process for the member at an address.
-// If they would, a new certificate is only used when they still do.
+// CheckMember returns an error if other members would not accept this certificate for a member at
+// address. After a successful check, a reloaded certificate is used only if it passes the same
+// check.
 func (p *Pair) CheckMember(address string) error {
 	if p.files.Cert == "" {
-		return errors.New("a member needs a certificate and its key beside the authority (cert, key, ca)")
+		return errors.New("a member needs a certificate and its key in addition to the CA (cert, key, ca)")
 	}
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {
 		return err
 	}
-	leaf := p.now().cert.Leaf
+	leaf := p.currentCredentials().cert.Leaf
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if err := p.checkHost(leaf, host); err != nil {
 		return err
 	}
-	p.host = host
+	p.memberHost = host
 	return nil
 }
 
 func (p *Pair) checkHost(leaf *x509.Certificate, host string) error {
 	if !isMember(leaf) {
-		return fmt.Errorf("%s: the certificate of %q has no organizational unit %q, so that it is a client's; \"dmt cert member\" makes one for a member", p.files.Cert, leaf.Subject.CommonName, Member)
+		return fmt.Errorf("%s: the certificate of %q has no organizational unit %q, so it is a client certificate; \"dmt cert member\" creates a member certificate", p.files.Cert, leaf.Subject.CommonName, Member)
 	}
 	if !slices.Contains(leaf.ExtKeyUsage, x509.ExtKeyUsageServerAuth) && !slices.Contains(leaf.ExtKeyUsage, x509.ExtKeyUsageAny) && len(leaf.ExtKeyUsage) > 0 {
-		return fmt.Errorf("%s: its extended key usages lack server authentication, so that nobody would dial this member", p.files.Cert)
+		return fmt.Errorf("%s: the certificate's extended key usages lack server authentication, so no peer could connect to this member", p.files.Cert)
 	}
 	if err := leaf.VerifyHostname(host); err != nil {
-		return fmt.Errorf("%s: others dial this member at %s: %w; \"dmt cert member HOST...\" takes all its names and addresses", p.files.Cert, host, err)
+		return fmt.Errorf("%s: the certificate must be valid for %s, the address of this member: %w; pass all of the member's names and addresses to \"dmt cert member HOST...\"", p.files.Cert, host, err)
 	}
 	return nil
 }
 
-// Err returns why the current contents of the files are not in use, or nil.
+// Err returns the error that prevents the current contents of the files from being used, or nil.
 func (p *Pair) Err() error {
-	p.now()
+	p.currentCredentials()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.err
+	return p.reloadErr
 }
 
 // Chain returns the certificate of Files.Cert and its issuers. Of several valid chains
 // it returns the one that expires last. The caller must not modify it.
-func (p *Pair) Chain() []*x509.Certificate { return p.now().chain }
+func (p *Pair) Chain() []*x509.Certificate { return p.currentCredentials().chain }
 
 // Expiry returns the earliest expiry in Chain, which must not be empty.
 func (p *Pair) Expiry() time.Time { return chainExpiry(p.Chain()) }
@@ -194,19 +199,19 @@ func chainExpiry(chain []*x509.Certificate) time.Time {
 	return slices.MinFunc(chain, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }).NotAfter
 }
 
-// ServerConfig returns the configuration of a member's port, given the results of Open
-// and OpenSecret; one of them may be nil. Clients may connect without a certificate, but not
-// with one of another CA.
+// ServerConfig returns the TLS configuration of a member's port, given the results of Open and
+// OpenSecret. One of the two may be nil. Clients may connect without a certificate, but not with a
+// certificate from another CA.
 func ServerConfig(certificates, secret *Pair) *tls.Config {
 	forClient := func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		p, clientAuth := certificates, tls.VerifyClientCertIfGiven
 		if p == nil || secret != nil && hello.ServerName == secretServerName {
 			p, clientAuth = secret, tls.RequireAndVerifyClientCert
 		}
-		h := p.now()
+		h := p.currentCredentials()
 		return &tls.Config{
 			MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{h.cert},
-			ClientAuth: clientAuth, ClientCAs: h.ca,
+			ClientAuth: clientAuth, ClientCAs: h.caPool,
 			NextProtos: []string{"h2", "http/1.1"},
 			// Verify each connection against the current CA.
 			SessionTicketsDisabled: true,
@@ -215,20 +220,20 @@ func ServerConfig(certificates, secret *Pair) *tls.Config {
 	return &tls.Config{MinVersion: tls.VersionTLS13, GetConfigForClient: forClient}
 }
 
-// Client returns what a client dials with. It shows the certificate of the moment, and
-// trusts the authority that there was when it was made.
+// Client returns a TLS configuration for dialling members. It presents the certificate that is
+// current at each handshake, but trusts the CA that was loaded when Client was called.
 func (p *Pair) Client() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS12, // for reverse proxies; members accept only 1.3
-		RootCAs:    p.now().ca,
+		RootCAs:    p.currentCredentials().caPool,
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			cert := p.now().cert // without any, one that is empty says so
+			cert := p.currentCredentials().cert // an empty certificate means that the client has none
 			return &cert, nil
 		},
 	}
 }
 
-// Dial returns dial with TLS on top.
+// Dial wraps dial so that its connections use TLS.
 func (p *Pair) Dial(dial func(ctx context.Context, address string) (net.Conn, error)) func(context.Context, string) (net.Conn, error) {
 	return func(ctx context.Context, address string) (net.Conn, error) {
 		host, _, err := net.SplitHostPort(address)
@@ -245,8 +250,8 @@ func (p *Pair) Dial(dial func(ctx context.Context, address string) (net.Conn, er
 		defer cancel()
 		secure := tls.Client(conn, config)
 		if err := secure.HandshakeContext(ctx); err != nil {
-			_ = conn.Close() // the first error says more
-			return nil, fmt.Errorf("TLS with %s: %w", address, err)
+			_ = conn.Close() // the handshake error is the one to report
+			return nil, fmt.Errorf("TLS handshake with %s: %w", address, err)
 		}
 		return secure, nil
 	}

@@ -31,7 +31,7 @@ func TestPair_KeepsTheOldCertificateUntilTheNewOneFits(t *testing.T) {
 	must(err)
 	at := func(what string, want time.Duration, fits bool) {
 		t.Helper()
-		p.looked = time.Time{} // as a second later
+		p.lastReadAt = time.Time{} // as a second later
 		end, err := p.Expiry(), p.Err()
 		if (err == nil) != fits || time.Until(end).Round(time.Hour) != want {
 			t.Errorf("%s: a certificate for %v, %v; want one for %v", what, time.Until(end), err, want)
@@ -56,7 +56,7 @@ func TestPair_KeepsTheOldCertificateUntilTheNewOneFits(t *testing.T) {
 // A paused process accepts connections, and says nothing.
 func TestDial_DoesNotWaitForEver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := &Pair{looked: time.Now()} // it reads no files yet
+		p := &Pair{lastReadAt: time.Now()} // it reads no files yet
 		mine, paused := net.Pipe()
 		defer paused.Close()
 		go io.Copy(io.Discard, paused)
@@ -132,7 +132,7 @@ func TestCheckMember_NeedsBothUsages(t *testing.T) {
 			Subject: pkix.Name{OrganizationalUnit: []string{Member}}, DNSNames: []string{"localhost"},
 			NotAfter: time.Now().Add(time.Hour), ExtKeyUsage: usages,
 		}
-		if err := write(dir, name, template, &ca); err != nil {
+		if err := writeKeyPair(dir, name, template, &ca); err != nil {
 			t.Fatal(err)
 		}
 		p, err := Open(Files{filepath.Join(dir, name+".crt"), filepath.Join(dir, name+".key"), filepath.Join(dir, AuthorityCert)})

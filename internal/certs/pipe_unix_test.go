@@ -26,8 +26,8 @@ func TestPair_ReadsAPipeOnce(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p.looked = time.Time{}
-	if held := p.now(); held.ca == nil || p.err != nil {
-		t.Errorf("second look at a pipe: %v, want the first content and no error", p.err)
+	p.lastReadAt = time.Time{}
+	if held := p.currentCredentials(); held.caPool == nil || p.reloadErr != nil {
+		t.Errorf("second look at a pipe: %v, want the first content and no error", p.reloadErr)
 	}
 }

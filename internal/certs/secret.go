@@ -32,40 +32,41 @@ const (
 	// key, and can test guesses against it offline.
 	minSecretLength = 32
 
-	// maxSecrets allows for a rotation, and rejects most files that hold something else.
+	// maxSecrets is the most secrets that a file may hold. Two allow for a rotation, and the limit
+	// rejects most files with unrelated content.
 	maxSecrets = 2
 )
 
-// OpenSecret returns the identity that is derived from a file with one secret per line.
-// It presents the first secret and accepts all.
+// OpenSecret returns the identity derived from a file with one secret per line. It authenticates
+// with the first secret, and accepts peers that use any of the secrets.
 func OpenSecret(path string) (*Pair, error) {
 	p := &Pair{files: Files{Key: path}, serverName: secretServerName}
-	p.parse = func(texts fileTexts) (held, error) {
+	p.parseFiles = func(texts fileContents) (credentials, error) {
 		h, err := parseSecrets(texts.key)
 		if err != nil {
-			return held{}, fmt.Errorf("%s: %w", path, err)
+			return credentials{}, fmt.Errorf("%s: %w", path, err)
 		}
 		return h, nil
 	}
-	return p.load()
+	return p.initialLoad()
 }
 
-// parseSecrets never quotes the text in an error.
-func parseSecrets(text string) (held, error) {
+// parseSecrets derives credentials from the secrets in text. Its errors never quote the text.
+func parseSecrets(text string) (credentials, error) {
 	secrets := strings.Fields(text)
 	if len(secrets) == 0 || len(secrets) > maxSecrets {
-		return held{}, errors.New("want one secret, or two lines during a rotation; \"openssl rand -hex 32\" generates one")
+		return credentials{}, errors.New("want one secret, or two lines during a rotation; \"openssl rand -hex 32\" generates one")
 	}
-	h := held{ca: x509.NewCertPool()}
+	h := credentials{caPool: x509.NewCertPool()}
 	for i, secret := range secrets {
 		if len(secret) < minSecretLength || strings.ContainsFunc(secret, func(r rune) bool { return r < '!' || r > '~' }) {
-			return held{}, fmt.Errorf("a secret must have at least %d printable ASCII characters; \"openssl rand -hex 32\" generates one", minSecretLength)
+			return credentials{}, fmt.Errorf("a secret must have at least %d printable ASCII characters; \"openssl rand -hex 32\" generates one", minSecretLength)
 		}
 		ca, cert, err := deriveCertificates(secret)
 		if err != nil {
-			return held{}, err
+			return credentials{}, err
 		}
-		h.ca.AddCert(ca)
+		h.caPool.AddCert(ca)
 		if i == 0 {
 			h.cert = cert
 		}

@@ -72,7 +72,7 @@ func TestSecret_BothSidesMustKnowIt(t *testing.T) {
 			t.Helper()
 			write(dialer.files.Key, dialerText)
 			write(server.files.Key, serverText)
-			time.Sleep(lookEvery)
+			time.Sleep(reloadInterval)
 			accepted := make(chan error)
 			go func() {
 				conn, err := l.Accept()

@@ -1,7 +1,7 @@
-// Package display words estimates for people, so that tables, plots and the page agree.
+// Package display formats estimates for people, so that tables, plots and the web UI agree.
 //
-// An open end is written as "inf" or "-inf", or in words. The placeholder that
-// sketch.Estimate holds for it is never shown.
+// An unbounded ("open") end of an interval is written as "inf" or "-inf", or in words. The
+// placeholder that sketch.Estimate holds for it is never shown.
 package display
 
 import (
@@ -12,33 +12,36 @@ import (
 )
 
 const (
-	// wideError is above the error of every precision of a cluster.
-	wideError = 0.025
+	// wideRelativeError is the relative error above which an interval is formatted as wide. It
+	// exceeds the error of every precision that a cluster can have.
+	wideRelativeError = 0.025
 
-	// wideRounding bounds how far rounding moves the value of a wide interval. The shortest
-	// decimal anywhere in the interval would lose the estimate: 1 for 1.4 in (1, 2.5].
-	wideRounding = 0.002
+	// wideRoundingTolerance is the largest relative change that rounding may make to the value of a
+	// wide interval. Choosing the shortest decimal anywhere in the interval would lose the
+	// estimate: 1.4 in (1, 2.5] would become 1.
+	wideRoundingTolerance = 0.002
 )
 
-// Value returns the estimate with few digits, or words such as "above 10" if an end is open.
+// Value formats the estimate with few digits. If its interval is unbounded, it returns words such
+// as "above 10".
 func Value(e sketch.Estimate) string {
 	if e.OpenBelow || e.OpenAbove {
 		return Range(e)
 	}
 	lower, upper := e.Lower, e.Upper
-	if e.MaxRelativeError > wideError && (lower.Cmp(sketch.Number{}) >= 0 || upper.Cmp(sketch.Number{}) <= 0) {
+	if e.MaxRelativeError > wideRelativeError && (lower.Cmp(sketch.Number{}) >= 0 || upper.Cmp(sketch.Number{}) <= 0) {
 		v := e.Value.Float64()
-		if near, err := sketch.Float(v - math.Abs(v)*wideRounding); err == nil && near.Cmp(lower) > 0 {
+		if near, err := sketch.Float(v - math.Abs(v)*wideRoundingTolerance); err == nil && near.Cmp(lower) > 0 {
 			lower = near
 		}
-		if near, err := sketch.Float(v + math.Abs(v)*wideRounding); err == nil && near.Cmp(upper) < 0 {
+		if near, err := sketch.Float(v + math.Abs(v)*wideRoundingTolerance); err == nil && near.Cmp(upper) < 0 {
 			upper = near
 		}
 	}
 	return e.Value.Within(lower, upper)
 }
 
-// Lower returns the lower end of e, rounded down, or "-inf".
+// Lower formats the lower bound of e, rounded down, or "-inf".
 func Lower(e sketch.Estimate) string {
 	if e.OpenBelow {
 		return "-inf"
@@ -46,7 +49,7 @@ func Lower(e sketch.Estimate) string {
 	return e.Lower.Rounded(-1)
 }
 
-// Upper returns the upper end of e, rounded up, or "inf".
+// Upper formats the upper bound of e, rounded up, or "inf".
 func Upper(e sketch.Estimate) string {
 	if e.OpenAbove {
 		return "inf"
@@ -58,7 +61,7 @@ func Upper(e sketch.Estimate) string {
 // "unknown".
 func Range(e sketch.Estimate) string { return Between(Lower(e), Upper(e), e.AboveLower) }
 
-// Between is Range for ends that are text already.
+// Between describes an interval in words, such as "5 to 10", given its formatted bounds.
 func Between(lower, upper string, lowerExcluded bool) string {
 	switch {
 	case lower == "-inf" && upper == "inf":
@@ -73,8 +76,8 @@ func Between(lower, upper string, lowerExcluded bool) string {
 	return lower + " to " + upper
 }
 
-// Extremes returns the least and the greatest value. A bound reads "at least 4" for the
-// least and "at most 10" for the greatest, and an open end as in Range.
+// Extremes formats the minimum and the maximum. If they are not exact, they read "at least 4" and
+// "at most 10". An unbounded extreme is formatted by Range.
 func Extremes(x *window.Extremes) (least, greatest string) {
 	word := func(e sketch.Estimate, open bool, bound string) string {
 		switch {
@@ -88,7 +91,7 @@ func Extremes(x *window.Extremes) (least, greatest string) {
 	return word(x.Min, x.Min.OpenBelow, "at least "+Lower(x.Min)), word(x.Max, x.Max.OpenAbove, "at most "+Upper(x.Max))
 }
 
-// Interval returns the value and the ends of i as Value, Lower and Upper do.
+// Interval formats the value and bounds of i with the functions Value, Lower and Upper.
 func Interval(i window.Interval) (value, lower, upper string) {
 	if texts := i.Rounded(); math.IsInf(i.Value, 0) {
 		return texts[0], texts[1], texts[2]
@@ -102,8 +105,9 @@ func Interval(i window.Interval) (value, lower, upper string) {
 	return Value(e), Lower(e), Upper(e)
 }
 
-// MedianBounds says where missing nodes could put the median of a bounded c: "from 5 to 10",
-// "at or above 10", "at or below 0.005" or "anywhere". number writes an end, rounded outwards.
+// MedianBounds describes where the median could lie if the missing nodes had reported: "from 5 to
+// 10", "at or above 10", "at or below 0.005" or "anywhere". c must have bounds. number formats one
+// bound, rounded outwards.
 func MedianBounds(c *window.Completeness, number func(n sketch.Number, towards int) string) string {
 	switch {
 	case c.OpenBelow && c.OpenAbove:

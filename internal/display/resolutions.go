@@ -15,41 +15,42 @@ import (
 // Manual is the section of the manual on wide intervals.
 const Manual = "docs/histograms.md#narrowing-an-interval"
 
-// explicitScale is the key of explicit buckets. It sorts before every scale.
+// explicitScale is the pseudo-scale under which values in explicit buckets are counted. It sorts
+// before every real scale.
 const explicitScale = math.MinInt
 
-// Widths collects the resolutions behind the wide intervals of any number of results. The
-// zero value is empty.
+// Widths collects the histogram resolutions that cause wide intervals in a set of results, to
+// explain them to the user. The zero value is empty.
 type Widths struct {
-	results, wide int
-	values        map[int]float64 // by scale; overlapping windows could overflow an integer
+	numResults, numWideResults int
+	valueCountByScale          map[int]float64 // keyed by scale; a float because overlapping windows could overflow an integer
 }
 
-// Add counts one result. Its resolutions are nil unless it has a wide interval.
+// Add records one result. resolutions is nil unless the result has a wide interval.
 func (w *Widths) Add(resolutions []sketch.Resolution) {
-	if w.results++; len(resolutions) == 0 {
+	if w.numResults++; len(resolutions) == 0 {
 		return
 	}
-	if w.wide++; w.values == nil {
-		w.values = make(map[int]float64)
+	if w.numWideResults++; w.valueCountByScale == nil {
+		w.valueCountByScale = make(map[int]float64)
 	}
 	for _, r := range resolutions {
 		if r.Explicit {
 			r.Scale = explicitScale
 		}
-		w.values[r.Scale] += float64(r.Count)
+		w.valueCountByScale[r.Scale] += float64(r.Count)
 	}
 }
 
-// AddResults counts results.
+// AddResults records each of the results.
 func (w *Widths) AddResults(results []window.Result) {
 	for i := range results {
 		w.Add(results[i].Resolutions)
 	}
 }
 
-// AddCounts is AddResults for output that shows only counts and histograms: a result whose
-// counts are all exact is not wide, whatever its quantiles are.
+// AddCounts records results for output that shows only counts and histograms. A result whose counts
+// are all exact is not considered wide, regardless of its quantiles.
 func (w *Widths) AddCounts(results []window.Result) {
 	for i := range results {
 		r := &results[i]
@@ -63,24 +64,24 @@ func (w *Widths) AddCounts(results []window.Result) {
 }
 
 // Wide reports whether any result has a wide interval.
-func (w *Widths) Wide() bool { return w.wide > 0 }
+func (w *Widths) Wide() bool { return w.numWideResults > 0 }
 
 // Line explains the wide intervals in one line. It is empty if there are none.
 func (w *Widths) Line() string {
-	switch w.wide {
+	switch w.numWideResults {
 	case 0:
 		return ""
-	case w.results:
-		return fmt.Sprintf("wide intervals: of the values, %s; see %s", w.shares(), Manual)
+	case w.numResults:
+		return fmt.Sprintf("wide intervals: of the values, %s; see %s", w.formatShares(), Manual)
 	}
-	return fmt.Sprintf("wide intervals in %d of %d results: of their values, %s; see %s", w.wide, w.results, w.shares(), Manual)
+	return fmt.Sprintf("wide intervals in %d of %d results: of their values, %s; see %s", w.numWideResults, w.numResults, w.formatShares(), Manual)
 }
 
-// shares lists the resolutions, coarsest first.
-func (w *Widths) shares() string {
-	scales, total := slices.Sorted(maps.Keys(w.values)), 0.0
+// formatShares lists the percentage of values at each resolution, coarsest first.
+func (w *Widths) formatShares() string {
+	scales, total := slices.Sorted(maps.Keys(w.valueCountByScale)), 0.0
 	for _, scale := range scales {
-		total += w.values[scale]
+		total += w.valueCountByScale[scale]
 	}
 	parts := make([]string, len(scales))
 	for i, scale := range scales {
@@ -88,13 +89,14 @@ func (w *Widths) shares() string {
 		if i == 0 {
 			verb = " came"
 		}
-		parts[i] = share(w.values[scale]/total, len(scales) == 1) + verb + " " + resolution(scale)
+		parts[i] = formatPercent(w.valueCountByScale[scale]/total, len(scales) == 1) + verb + " " + describeScale(scale)
 	}
 	return strings.Join(parts, ", ")
 }
 
-// share never rounds a part to none or to all.
-func share(part float64, all bool) string {
+// formatPercent formats a fraction as a percentage. It never rounds to 0 %, and to 100 % only if
+// all is true.
+func formatPercent(part float64, all bool) string {
 	switch {
 	case part < 0.001:
 		return "under 0.1 %"
@@ -104,8 +106,8 @@ func share(part float64, all bool) string {
 	return strings.TrimSuffix(strconv.FormatFloat(100*part, 'f', 1, 64), ".0") + " %"
 }
 
-// resolution names a scale with the width of its bins.
-func resolution(scale int) string {
+// describeScale describes a histogram scale and the width of its bins.
+func describeScale(scale int) string {
 	if scale == explicitScale {
 		return "in explicit buckets"
 	}

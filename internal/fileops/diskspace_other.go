@@ -2,5 +2,5 @@
 
 package fileops
 
-// DiskSpace is unknown on this system.
+// DiskSpace returns -1, -1, because the disk space is unknown on this system.
 func DiskSpace(string) (free, total int64) { return -1, -1 }

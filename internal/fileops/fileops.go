@@ -1,6 +1,6 @@
-// Package fileops provides the file operations that crash-safe stores share: syncing,
-// atomic replacement, and recovery from faults in memory-mapped files. It also reads the
-// small files that users name, within a limit.
+// Package fileops provides the file operations that crash-safe stores share: syncing, atomic
+// replacement, and recovery from faults in memory-mapped files. It also reads small user-supplied
+// files, with a size limit.
 package fileops
 
 import (
@@ -46,7 +46,7 @@ func Replace(path string, perm fs.FileMode, write func(*os.File) error) error {
 		err = os.Rename(temp, path)
 	}
 	if err != nil {
-		_ = os.Remove(temp) // a leftover is harmless, and the first error matters
+		_ = os.Remove(temp) // best effort: a leftover file is harmless, and the first error is the one to report
 	}
 	return err
 }

@@ -8,7 +8,7 @@ import (
 
 // Guard runs fn and converts a panic or a memory fault into an error that wraps
 // ErrPages. bbolt panics on some corrupt pages, and reading a mapped page faults if
-// the disk fails or the file was truncated. Both should be reported as damage instead
+// the disk fails or the file was truncated. Both should be reported as corruption instead
 // of crashing the process.
 func Guard(fn func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
@@ -24,14 +24,15 @@ func Guard(fn func() error) (err error) {
 	return fn()
 }
 
-// ErrPages reports damage to the page structure of a file, as opposed to a record.
+// ErrPages reports corruption in the page structure of a bbolt file, as opposed to a corrupt
+// record.
 var ErrPages = errors.New("page structure")
 
 // callerPanic wraps a panic that Guard must propagate.
 type callerPanic struct{ value any }
 
-// Unguarded runs a callback inside Guard and exempts it: a panic in the callback is a
-// bug rather than damage, so Guard propagates it.
+// Unguarded runs a callback from within Guard, and exempts it from Guard's recovery. A panic in the
+// callback is a bug, not corruption, so Guard propagates it.
 func Unguarded(fn func() error) error {
 	defer func() {
 		if r := recover(); r != nil {

@@ -9,17 +9,17 @@ import (
 
 // Limits for ReadSmall. docs/limits.md states them.
 const (
-	// MaxSecretBytes is for a token or a password, which must fit in an HTTP header.
+	// MaxSecretBytes limits a file with a token or a password, which must fit in an HTTP header.
 	MaxSecretBytes = 64 << 10
 
-	// MaxSettingsBytes is for settings, certificates and keys. The largest usual file is
-	// the CA bundle of an operating system, with less than 1 MiB.
+	// MaxSettingsBytes limits files with settings, certificates and keys. The largest common file
+	// is an operating system's CA bundle, at less than 1 MiB.
 	MaxSettingsBytes = 4 << 20
 )
 
-// ReadSmall is os.ReadFile for a file that a user names. It reads at most limitBytes+1
-// bytes, also from a device or a pipe, and returns an error if there are more than
-// limitBytes. The error does not quote the content.
+// ReadSmall reads a user-supplied file, and returns an error if it is larger than limitBytes. It
+// reads at most limitBytes+1 bytes, even from a device or a pipe. The error does not quote the
+// content.
 func ReadSmall(path string, limitBytes int64) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {

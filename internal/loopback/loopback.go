@@ -17,7 +17,7 @@ import (
 // FreeAddrs returns n distinct, unbound TCP addresses. On systems that have only
 // 127.0.0.1, such as macOS, another program may still take one of them.
 func FreeAddrs(n int) (addrs []string, err error) {
-	var listeners []net.Listener // open until the end, which keeps the ports distinct
+	var listeners []net.Listener // kept open until the function returns, so that the ports are distinct
 	defer func() {
 		for _, l := range listeners {
 			err = errors.Join(err, l.Close())

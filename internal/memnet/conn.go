@@ -24,11 +24,11 @@ type Conn struct {
 	mu            *sync.Mutex // shared with peer; guards the fields below
 	readable      sync.Cond   // wakes Read
 	writable      sync.Cond   // wakes Write
-	received      bytes.Buffer
-	bufferBytes   int // limit of received
+	receiveBuffer bytes.Buffer
+	bufferBytes   int // most bytes that receiveBuffer may hold
 	readDeadline  time.Time
 	writeDeadline time.Time
-	writing       bool // a Write is partly done, so others must wait
+	isWriting     bool // a Write is in progress, so other writers must wait
 	writeClosed   bool
 	closed        bool
 	resetOnClose  bool
@@ -58,11 +58,11 @@ func (c *Conn) Read(p []byte) (int, error) {
 		switch {
 		case c.closed:
 			return 0, opError("read", c.peer.addr, net.ErrClosed)
-		case expired(c.readDeadline):
+		case isExpired(c.readDeadline):
 			return 0, opError("read", c.peer.addr, os.ErrDeadlineExceeded)
-		case c.received.Len() > 0 || len(p) == 0:
+		case c.receiveBuffer.Len() > 0 || len(p) == 0:
 			c.peer.writable.Broadcast()
-			return c.received.Read(p)
+			return c.receiveBuffer.Read(p)
 		case c.peer.closed && c.peer.resetOnClose:
 			return 0, opError("read", c.peer.addr, syscall.ECONNRESET)
 		case c.peer.writeClosed:
@@ -78,25 +78,25 @@ func (c *Conn) Read(p []byte) (int, error) {
 func (c *Conn) Write(p []byte) (n int, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for c.writing {
-		c.writable.Wait() // the current writer has the same deadline
+	for c.isWriting {
+		c.writable.Wait() // needs no timer: the current writer returns at the same deadline
 	}
-	c.writing = true
+	c.isWriting = true
 	defer func() {
-		c.writing = false
+		c.isWriting = false
 		c.writable.Broadcast()
 	}()
 	for {
 		switch {
 		case c.closed:
 			return n, opError("write", c.peer.addr, net.ErrClosed)
-		case expired(c.writeDeadline):
+		case isExpired(c.writeDeadline):
 			return n, opError("write", c.peer.addr, os.ErrDeadlineExceeded)
 		case c.writeClosed || c.peer.closed:
 			return n, opError("write", c.peer.addr, syscall.EPIPE)
 		}
-		if size := min(len(p)-n, c.peer.bufferBytes-c.peer.received.Len()); size > 0 {
-			c.peer.received.Write(p[n : n+size])
+		if size := min(len(p)-n, c.peer.bufferBytes-c.peer.receiveBuffer.Len()); size > 0 {
+			c.peer.receiveBuffer.Write(p[n : n+size])
 			c.peer.readable.Broadcast()
 			n += size
 		}
@@ -109,7 +109,7 @@ func (c *Conn) Write(p []byte) (n int, err error) {
 
 // Close closes both directions and interrupts pending reads and writes.
 func (c *Conn) Close() error {
-	return c.update("close", func() { c.closed, c.writeClosed, c.received = true, true, bytes.Buffer{} })
+	return c.update("close", func() { c.closed, c.writeClosed, c.receiveBuffer = true, true, bytes.Buffer{} })
 }
 
 // CloseWrite closes the sending direction: the peer reads io.EOF.
@@ -158,7 +158,7 @@ func (c *Conn) update(op string, change func()) error {
 	return nil
 }
 
-func expired(deadline time.Time) bool {
+func isExpired(deadline time.Time) bool {
 	return !deadline.IsZero() && !time.Now().Before(deadline)
 }
 
@@ -166,7 +166,7 @@ func expired(deadline time.Time) bool {
 func waitUntil(cond *sync.Cond, deadline time.Time) {
 	if !deadline.IsZero() {
 		timer := time.AfterFunc(time.Until(deadline), func() {
-			cond.L.Lock() // ensures that Wait has begun
+			cond.L.Lock() // taking the lock ensures that Wait has begun
 			defer cond.L.Unlock()
 			cond.Broadcast()
 		})

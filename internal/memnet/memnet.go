@@ -19,7 +19,7 @@ import (
 // Ports are assigned in rotation from the dynamic range of RFC 6335.
 const (
 	firstDynamicPort = 49152
-	dynamicPorts     = 1<<16 - firstDynamicPort
+	numDynamicPorts  = 1<<16 - firstDynamicPort
 )
 
 var loopback = netip.AddrFrom4([4]byte{127, 0, 0, 1})
@@ -27,14 +27,14 @@ var loopback = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 // Network is an isolated address space. The zero value is an empty network.
 // It is safe for concurrent use and needs no closing.
 type Network struct {
-	mu        sync.Mutex // guards the fields below and the state of all listeners
-	listeners map[netip.AddrPort]*listener
-	assigned  int // number of dynamic ports tried for listeners
-	dialed    int // number of connections made
+	mu            sync.Mutex // guards the fields below and the state of all listeners
+	listeners     map[netip.AddrPort]*listener
+	numPortsTried int // number of dynamic ports tried for listeners
+	numDials      int // number of connections made
 }
 
-// Shared is the network of package clustertest, on which tests can start further
-// servers. Parallel tests share it as they share loopback, by listening on port 0.
+// Shared is the network that package clustertest uses. Tests can start further servers on it.
+// Parallel tests avoid conflicts by listening on port 0.
 var Shared Network
 
 // Listen listens on host:port, where host is an IP address or "localhost".
@@ -50,7 +50,7 @@ func (n *Network) Listen(address string) (net.Listener, error) {
 	if addr.Port() == 0 {
 		addr = n.assignPort(addr.Addr())
 	}
-	l := &listener{network: n, addr: addr, changed: sync.NewCond(&n.mu)}
+	l := &listener{network: n, addr: addr, stateChanged: sync.NewCond(&n.mu)}
 	if n.listeners[addr] != nil {
 		return nil, opError("listen", l.Addr(), syscall.EADDRINUSE)
 	}
@@ -78,10 +78,10 @@ func (n *Network) Dial(ctx context.Context, address string) (net.Conn, error) {
 	if l == nil {
 		return nil, opError("dial", remote, syscall.ECONNREFUSED)
 	}
-	client, server := newConnPair(net.TCPAddrFromAddrPort(dynamicPort(loopback, n.dialed)), remote)
-	n.dialed++
+	client, server := newConnPair(net.TCPAddrFromAddrPort(dynamicPort(loopback, n.numDials)), remote)
+	n.numDials++
 	l.backlog = append(l.backlog, server)
-	l.changed.Signal()
+	l.stateChanged.Signal()
 	return client, nil
 }
 
@@ -90,12 +90,12 @@ func (n *Network) DialContext(ctx context.Context, _, address string) (net.Conn,
 	return n.Dial(ctx, address)
 }
 
-// assignPort returns the next dynamic port of ip, skipping those with a
-// listener unless all have one. The caller holds n.mu.
+// assignPort returns the next dynamic port of ip that has no listener, or a port in use if none is
+// free. The caller holds n.mu.
 func (n *Network) assignPort(ip netip.Addr) (addr netip.AddrPort) {
-	for range dynamicPorts {
-		addr = dynamicPort(ip, n.assigned)
-		n.assigned++
+	for range numDynamicPorts {
+		addr = dynamicPort(ip, n.numPortsTried)
+		n.numPortsTried++
 		if n.listeners[addr] == nil {
 			break
 		}
@@ -104,7 +104,7 @@ func (n *Network) assignPort(ip netip.Addr) (addr netip.AddrPort) {
 }
 
 func dynamicPort(ip netip.Addr, i int) netip.AddrPort {
-	return netip.AddrPortFrom(ip, uint16(firstDynamicPort+i%dynamicPorts))
+	return netip.AddrPortFrom(ip, uint16(firstDynamicPort+i%numDynamicPorts))
 }
 
 func parseAddress(address string) (netip.AddrPort, error) {
@@ -123,9 +123,9 @@ type listener struct {
 	network *Network
 	addr    netip.AddrPort
 
-	changed *sync.Cond // uses network.mu, which guards the fields below
-	backlog []*Conn
-	closed  bool
+	stateChanged *sync.Cond // signals a new connection or Close; its lock, network.mu, guards the fields below
+	backlog      []*Conn
+	closed       bool
 }
 
 func (l *listener) Addr() net.Addr { return net.TCPAddrFromAddrPort(l.addr) }
@@ -137,7 +137,7 @@ func (l *listener) Accept() (net.Conn, error) {
 		if l.closed {
 			return nil, opError("accept", l.Addr(), net.ErrClosed)
 		}
-		l.changed.Wait()
+		l.stateChanged.Wait()
 	}
 	c := l.backlog[0]
 	l.backlog[0], l.backlog = nil, l.backlog[1:]
@@ -152,10 +152,10 @@ func (l *listener) Close() error {
 		return opError("close", l.Addr(), net.ErrClosed)
 	}
 	for _, c := range l.backlog {
-		_, _ = c.SetLinger(0), c.Close() // neither fails on an open connection
+		_, _ = c.SetLinger(0), c.Close() // these calls cannot fail on an open connection
 	}
 	l.closed, l.backlog = true, nil
 	delete(l.network.listeners, l.addr)
-	l.changed.Broadcast()
+	l.stateChanged.Broadcast()
 	return nil
 }

@@ -15,8 +15,8 @@ import (
 func TestAnswer_SaysWhatBecameOfPoints(t *testing.T) {
 	var a Answer
 	p := Point{Metric: `latency{route="/"}`}
-	for _, what := range []stream.Verdict{stream.Counted, stream.Repeated, stream.Late} {
-		a.Say(p, what, nil)
+	for _, verdict := range []stream.Verdict{stream.Counted, stream.Repeated, stream.Late} {
+		a.Say(p, verdict, nil)
 	}
 	if a.Text() != "" || a.Encode(Protobuf) != nil {
 		t.Errorf("nothing to say, but: %s", a.Text())
@@ -55,7 +55,7 @@ func TestAnswer_Encode(t *testing.T) {
 func TestAnswer_TextIsBounded(t *testing.T) {
 	var a Answer
 	for i := range 100 {
-		a.refuse(strings.Repeat("\x01é", 1000), 2, intake.NewRefusal("r", fmt.Sprint(i, strings.Repeat("é", 1000))))
+		a.rejectPoints(strings.Repeat("\x01é", 1000), 2, intake.NewRefusal("r", fmt.Sprint(i, strings.Repeat("é", 1000))))
 	}
 	text := a.Text()
 	if len(text) > 8<<10 || !utf8.ValidString(text) || a.Rejected() != 200 || !strings.HasSuffix(text, "refused 184 points for other reasons") {

@@ -10,30 +10,30 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// explicitPoint reads a point of a histogram with explicit buckets.
-func explicitPoint(p *metrics.HistogramDataPoint, t metrics.AggregationTemporality) (stream.Point, *intake.Refusal) {
-	point, why := histogramTimes(p, t)
-	if why != nil || point.End {
-		return point, why
+// convertExplicitPoint converts a data point of a histogram with explicit buckets.
+func convertExplicitPoint(p *metrics.HistogramDataPoint, t metrics.AggregationTemporality) (stream.Point, *intake.Refusal) {
+	point, rejection := convertHistogramHeader(p, t)
+	if rejection != nil || point.End {
+		return point, rejection
 	}
-	h := &sketch.Explicit{Min: exact(p.Min), Max: exact(p.Max), Sum: p.Sum}
-	if h.Edges, h.Counts, why = explicitBuckets(p); why != nil {
-		return point, why
+	h := &sketch.Explicit{Min: nilIfInexact(p.Min), Max: nilIfInexact(p.Max), Sum: p.Sum}
+	if h.Edges, h.Counts, rejection = convertExplicitBuckets(p); rejection != nil {
+		return point, rejection
 	}
 	point.Explicit = h
 	return point, nil
 }
 
-// explicitBuckets returns the buckets of a point as sketch.Explicit has them. It drops the
-// bounds that some SDKs pass on from their configuration although they separate nothing:
-// infinite ones, and repeated ones.
-func explicitBuckets(p *metrics.HistogramDataPoint) (edges []float64, counts []uint64, _ *intake.Refusal) {
+// convertExplicitBuckets returns the buckets of a point in the form of sketch.Explicit. It drops
+// infinite and repeated bounds, which some SDKs copy from their configuration although they
+// separate no values.
+func convertExplicitBuckets(p *metrics.HistogramDataPoint) (edges []float64, counts []uint64, _ *intake.Refusal) {
 	bounds := p.ExplicitBounds
 	if len(p.BucketCounts) == 0 { // only the count, the sum and the extremes are known
 		return nil, []uint64{p.Count}, nil
 	}
-	if why := checkBucketCounts(p); why != nil {
-		return nil, nil, why
+	if rejection := checkBucketCounts(p); rejection != nil {
+		return nil, nil, rejection
 	}
 	edges, counts = make([]float64, 0, len(bounds)), make([]uint64, 1, len(bounds)+1)
 	previous := math.Inf(-1)
@@ -56,25 +56,27 @@ func explicitBuckets(p *metrics.HistogramDataPoint) (edges []float64, counts []u
 	return edges, counts, nil
 }
 
-// checkBucketCounts checks the number of the buckets and their total.
+// checkBucketCounts checks that the number of buckets matches the bounds, and that the bucket
+// counts add up to the point's count.
 func checkBucketCounts(p *metrics.HistogramDataPoint) *intake.Refusal {
 	bounds, buckets := len(p.ExplicitBounds), len(p.BucketCounts)
 	switch {
 	case buckets > intake.MaxBuckets:
 		return errManyBuckets
-	case buckets == bounds && math.IsInf(p.ExplicitBounds[bounds-1], 1): // as Prometheus lists them
+	// +Inf is listed as a bound, in the style of Prometheus
+	case buckets == bounds && math.IsInf(p.ExplicitBounds[bounds-1], 1):
 	case buckets != bounds+1:
 		return errBucketCounts
 	}
 	left := p.Count
 	for _, n := range p.BucketCounts {
 		if n > left {
-			return errCount
+			return errCountMismatch
 		}
 		left -= n
 	}
 	if left > 0 {
-		return errCount
+		return errCountMismatch
 	}
 	return nil
 }

@@ -16,45 +16,46 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-type attributes = []*common.KeyValue
+type attributeList = []*common.KeyValue
 
-// nodeAttributes name the node, the first that is there. service.instance.id comes late, as
-// many SDKs make a random one for each process, which would be a new node at every restart.
+// nodeAttributes are the resource attributes that can supply the node name, in order of preference.
+// service.instance.id is last because many SDKs generate a random ID per process, which would
+// create a new node at every restart.
 var nodeAttributes = []string{"host.name", "k8s.pod.name", "service.instance.id"}
 
-// processAttributes tell apart processes that share an instance ID. At cluster format 1 they
-// are the whole identity of any sender.
+// processAttributes distinguish processes that share an instance ID. At cluster format 1, they and
+// the node make up the whole identity of a sender.
 var processAttributes = []string{"service.namespace", "service.name", "service.instance.id", "host.name", "container.id", "process.pid"}
 
-// nodeOf returns the name of the node that a resource is, a warning or nil, and the refusal of
-// a resource without a name.
-func nodeOf(resource attributes, setting string) (node string, warning, refusal *intake.Refusal) {
+// nodeNameOf returns the node name of a resource, and a warning if the name had to be taken from
+// the service. It returns a refusal if the resource has no valid node name.
+func nodeNameOf(resource attributeList, setting string) (node string, warning, refusal *intake.Refusal) {
 	for _, name := range append([]string{setting}, nodeAttributes...) {
-		if node = textOf(resource, name); node != "" {
+		if node = attributeText(resource, name); node != "" {
 			break
 		}
 	}
 	if node == "" {
-		if node = textOf(resource, "service.name"); node == "" {
+		if node = attributeText(resource, "service.name"); node == "" {
 			return "", nil, errNoNode
 		}
-		warning = warnService
+		warning = warnNodeFromService
 	}
 	if err := window.CheckNode(node); err != nil {
-		return "", nil, intake.NewRefusal("bad_node", "the resource cannot name a node: "+err.Error())
+		return "", nil, intake.NewRefusal("bad_node", "the resource has an invalid node name: "+err.Error())
 	}
 	return node, warning, nil
 }
 
-// textOf returns the value of an attribute as text, and nothing for one that is not there or
-// has several.
-func textOf(from attributes, name string) string {
+// attributeText returns the value of an attribute as text. It returns "" if the attribute is
+// missing or is not a scalar.
+func attributeText(from attributeList, name string) string {
 	if name == "" {
 		return ""
 	}
 	for _, a := range from {
 		if a.GetKey() == name {
-			if _, text, ok := scalar(a.GetValue()); ok {
+			if _, text, ok := formatScalar(a.GetValue()); ok {
 				return text
 			}
 		}
@@ -62,8 +63,9 @@ func textOf(from attributes, name string) string {
 	return ""
 }
 
-// scalar returns the kind and the text of a single value.
-func scalar(v *common.AnyValue) (kind, text string, ok bool) {
+// formatScalar returns a one-letter type code and the text of a scalar value. It returns false for
+// arrays, maps and bytes.
+func formatScalar(v *common.AnyValue) (kind, text string, ok bool) {
 	switch v := v.GetValue().(type) {
 	case *common.AnyValue_StringValue:
 		return "s", v.StringValue, true
@@ -79,42 +81,42 @@ func scalar(v *common.AnyValue) (kind, text string, ok bool) {
 	return "", "", false
 }
 
-// elements returns the values of an array, or the value itself.
-func elements(v *common.AnyValue) []*common.AnyValue {
+// arrayElements returns the elements of an array, or a slice that holds v if v is not an array.
+func arrayElements(v *common.AnyValue) []*common.AnyValue {
 	if a, ok := v.GetValue().(*common.AnyValue_ArrayValue); ok {
 		return a.ArrayValue.GetValues()
 	}
 	return []*common.AnyValue{v}
 }
 
-// maxLabelValues bounds the attribute values of a point, including those in arrays.
-// More distinct values do not fit into a metric.
+// maxLabelValues limits the attribute values of a point, including array elements. More distinct
+// values than this cannot fit in a metric.
 const maxLabelValues = window.MaxMetricBytes / 2
 
-// metricOf returns the metric that a name with attributes is. Names become what intake.Metric
-// makes of them, and an array becomes its values with commas in between.
-func (d *decoder) metricOf(name string, from attributes, resource []window.Label) (window.Metric, *intake.Refusal) {
-	d.labels = d.labels[:0]
+// metricOf builds the metric for an instrument name and a point's attributes. Names are mapped by
+// intake.Metric, and an array becomes a comma-separated value.
+func (d *decoder) metricOf(name string, from attributeList, resource []window.Label) (window.Metric, *intake.Refusal) {
+	d.labelBuffer = d.labelBuffer[:0]
 	values := 0
 	for _, a := range from {
-		for _, v := range elements(a.GetValue()) {
+		for _, v := range arrayElements(a.GetValue()) {
 			if values++; values > maxLabelValues || len(a.GetKey()) > window.MaxMetricBytes {
 				return "", errLabel
 			}
-			_, text, ok := scalar(v)
+			_, text, ok := formatScalar(v)
 			if !ok {
-				return "", errNested
+				return "", errNestedAttribute
 			}
-			d.labels.Add(a.GetKey(), text)
+			d.labelBuffer.Add(a.GetKey(), text)
 		}
 	}
-	if d.labels.Exceed(window.MaxLabels) {
+	if d.labelBuffer.Exceed(window.MaxLabels) {
 		return "", errManyLabels
 	}
 	for _, l := range resource {
-		d.labels.Set(l)
+		d.labelBuffer.Set(l)
 	}
-	m, err := intake.Metric(name, d.labels)
+	m, err := intake.Metric(name, d.labelBuffer)
 	switch {
 	case err == nil:
 		return m, nil
@@ -124,43 +126,44 @@ func (d *decoder) metricOf(name string, from attributes, resource []window.Label
 	return "", errName
 }
 
-// keyVersion begins every key of cluster format 1. Another one makes all streams new ones.
+// keyVersion is the prefix of every stream key at cluster format 1. Changing it would turn all
+// streams into new streams.
 const keyVersion = "1"
 
-// key is what identifies a stream, written so that no two streams have the same bytes: each
-// text follows its length. It does not depend on how a request was encoded.
-type key []byte
+// identityBytes is the serialised identity of a stream. Each string is prefixed with its length, so
+// different streams never have the same bytes. It is independent of the request's encoding.
+type identityBytes []byte
 
-func (k *key) text(s string) { *k = appendText(*k, s) }
+func (k *identityBytes) appendString(s string) { *k = appendLengthPrefixed(*k, s) }
 
-func appendText(b []byte, s string) []byte {
+func appendLengthPrefixed(b []byte, s string) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
-// attributes adds attributes, which mean the same in any order.
-func (k *key) attributes(from attributes) {
+// appendAttributes appends the attributes sorted by key, so that their order does not matter.
+func (k *identityBytes) appendAttributes(from attributeList) {
 	var buffer [16]*common.KeyValue
 	sorted := append(buffer[:0], from...)
 	slices.SortStableFunc(sorted, func(a, b *common.KeyValue) int { return cmp.Compare(a.GetKey(), b.GetKey()) })
 	*k = binary.AppendUvarint(*k, uint64(len(sorted)))
 	for _, a := range sorted {
-		k.text(a.GetKey())
-		values := elements(a.GetValue())
+		k.appendString(a.GetKey())
+		values := arrayElements(a.GetValue())
 		*k = binary.AppendUvarint(*k, uint64(len(values)))
 		for _, v := range values {
-			kind, text, _ := scalar(v)
-			k.text(kind)
-			k.text(text)
+			kind, text, _ := formatScalar(v)
+			k.appendString(kind)
+			k.appendString(text)
 		}
 	}
 }
 
-// prefixHash computes the SHA-256 of keys that begin alike. Most of a key is that of its
-// instrument, which is hashed once.
-type prefixHash struct {
-	digest resumableHash
-	state  []byte // of digest after the prefix
-	result [sha256.Size]byte
+// prefixHasher computes the SHA-256 of many keys with a common prefix. The prefix, which identifies
+// the instrument, is most of each key, and is hashed only once.
+type prefixHasher struct {
+	digest      resumableHash
+	prefixState []byte // saved state of digest after hashing the prefix
+	result      [sha256.Size]byte
 }
 
 type resumableHash interface {
@@ -169,21 +172,21 @@ type resumableHash interface {
 	encoding.BinaryUnmarshaler
 }
 
-func (h *prefixHash) set(prefix key) {
+func (h *prefixHasher) setPrefix(prefix identityBytes) {
 	if h.digest == nil {
-		h.digest = sha256.New().(resumableHash) // as sha256.New documents
+		h.digest = sha256.New().(resumableHash) // sha256.New documents that its result implements these interfaces
 	}
 	h.digest.Reset()
 	h.digest.Write(prefix) // never fails, see hash.Hash
 	var err error
-	if h.state, err = h.digest.AppendBinary(h.state[:0]); err != nil {
+	if h.prefixState, err = h.digest.AppendBinary(h.prefixState[:0]); err != nil {
 		panic("otlp: save the state of SHA-256: " + err.Error())
 	}
 }
 
-// sum returns the SHA-256 of the prefix and the rest of a key.
-func (h *prefixHash) sum(rest key) [sha256.Size]byte {
-	if err := h.digest.UnmarshalBinary(h.state); err != nil {
+// sum returns the SHA-256 of the prefix followed by rest.
+func (h *prefixHasher) sum(rest identityBytes) [sha256.Size]byte {
+	if err := h.digest.UnmarshalBinary(h.prefixState); err != nil {
 		panic("otlp: restore the state of SHA-256: " + err.Error())
 	}
 	h.digest.Write(rest)
@@ -191,15 +194,15 @@ func (h *prefixHash) sum(rest key) [sha256.Size]byte {
 	return h.result
 }
 
-// observeNames passes the names of a point to Options.Collisions, unless the previous point
-// of the instrument had the same.
-func (d *decoder) observeNames(in *instrument, m window.Metric, from attributes) {
+// checkNameCollisions passes the metric and attribute names of a point to Options.Collisions. It
+// does nothing if the instrument's previous point had the same names.
+func (d *decoder) checkNameCollisions(in *instrument, m window.Metric, from attributeList) {
 	c := d.options.Collisions
 	sameKey := func(a, b *common.KeyValue) bool { return a.GetKey() == b.GetKey() }
-	if c == nil || in.observed && slices.EqualFunc(from, in.observedKeys, sameKey) {
+	if c == nil || in.isCollisionChecked && slices.EqualFunc(from, in.lastCheckedAttributes, sameKey) {
 		return
 	}
-	in.observed, in.observedKeys = true, from
+	in.isCollisionChecked, in.lastCheckedAttributes = true, from
 	c.ObserveMetric(m.Name(), in.name)
 	for _, a := range from {
 		c.ObserveLabel(m, a.GetKey())

@@ -1,13 +1,12 @@
-// Package otlp reads what OpenTelemetry sends: it turns an export of metrics into the points
-// of streams, and collects the answer that tells the sender what was not taken, and which
-// setting helps.
+// Package otlp decodes OpenTelemetry metric exports into the points of metric streams. It also
+// builds the response, which lists the rejected points and the settings that would fix them.
 //
-// Histograms are taken as they are, with exponential or explicit buckets. Summaries are
-// refused, as quantiles cannot be merged. Gauges and sums hold one value a point, and are
-// taken if asked for.
+// Histograms are accepted with exponential or explicit buckets. Summaries are rejected, because
+// quantiles cannot be merged. Gauges and sums have one value per point, and are accepted only with
+// Options.Values.
 //
-// The package is pure: no clock, no network, no state. Which values a point adds to those
-// counted before, package stream says.
+// The package uses no clock, network or state. Package stream decides which values of a point are
+// new.
 package otlp
 
 import (
@@ -23,16 +22,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Format is how requests and answers are written.
+// Format is the encoding of requests and responses.
 type Format uint8
 
-// The formats of OTLP. gRPC has Protobuf.
+// The encodings of OTLP. gRPC always uses Protobuf.
 const (
 	Protobuf Format = iota
 	JSON
 )
 
-// FormatOf returns the format that a Content-Type names. It returns false for any other.
+// FormatOf returns the format for a Content-Type, or false if the type is not supported.
 func FormatOf(contentType string) (Format, bool) {
 	mediaType, _, err := mime.ParseMediaType(contentType)
 	if err != nil {
@@ -55,56 +54,56 @@ func (f Format) ContentType() string {
 	return "application/x-protobuf"
 }
 
-// Options say what is taken. The zero value takes histograms only.
+// Options controls how an export is decoded. The zero value accepts only histograms.
 type Options struct {
-	// NodeAttribute is the resource attribute that names the node. Where it is empty, or a
-	// resource does not have it, the first that is there names the node: host.name,
-	// k8s.pod.name, service.instance.id. The last resort is service.name, with a warning.
+	// NodeAttribute is the resource attribute that holds the node name. If it is empty or missing
+	// from a resource, the first of host.name, k8s.pod.name and service.instance.id is used. The
+	// last resort is service.name, with a warning.
 	NodeAttribute string
 
 	// ResourceLabels are the resource attributes that become resource labels, besides the
 	// service and the unit. They must pass CheckResourceLabels.
 	ResourceLabels []string
 
-	// Values takes gauges and sums, each point as one value:
+	// Values enables the ingestion of gauges and sums, with each point as one value:
 	//
-	//   - a gauge, or a sum that may fall, is a reading at the time of the point. A reading
-	//     that is sent again with the same time counts once, with a new time again.
-	//   - a delta sum is the increase in its interval, which counts once.
-	//   - a cumulative sum that only rises is refused: its value is the age of the process more
-	//     than anything else.
+	//  - A gauge or a non-monotonic cumulative sum is a reading at the time of the point.
+	//    Readings are deduplicated by their timestamp.
+	//  - A delta sum is the increase during its interval, and is counted once.
+	//  - A monotonic cumulative sum is rejected, because it mostly reflects the age of the
+	//    process.
 	//
-	// Without it they are left out, and Answer.Ignored counts their points.
+	// If Values is false, these points are skipped and counted in Answer.Ignored.
 	Values bool
 
-	// Collisions, if not nil, observes the names of metrics and labels.
+	// Collisions, if not nil, receives the names of metrics and labels, to detect collisions.
 	Collisions *intake.Collisions
 
 	// Buffers, if not nil, receives the points of one request. It must be empty.
 	Buffers *intake.Buffers
 }
 
-// Point is a point of one stream, as OpenTelemetry identifies it.
+// Point is a decoded data point, with its metric, node and stream identity.
 type Point = intake.Point
 
-// Decode returns the accepted points of an export request in order, and an answer that
-// holds the refusals of all others. An error rejects the whole request permanently. It
-// wraps intake.ErrTooLarge if decoding would take more than intake.MaxDecodedBytes.
+// Decode returns the accepted points of an export request in order, and a response that lists the
+// rejected points. An error rejects the whole request permanently. It wraps intake.ErrTooLarge if
+// decoding would need more than intake.MaxDecodedBytes.
 func Decode(body []byte, f Format, o Options) ([]Point, *Answer, error) {
 	if o.Buffers == nil {
 		o.Buffers = new(intake.Buffers)
 	}
-	d := decoder{options: o, answer: new(Answer)}
-	data, err := unmarshal(body, f, &d.memory)
+	d := decoder{options: o, response: new(Answer)}
+	data, err := unmarshal(body, f, &d.memoryEstimate)
 	if err != nil {
 		return nil, nil, fmt.Errorf("read the export request: %w", err)
 	}
 	for _, r := range data.ResourceMetrics {
-		if d.resource(r); d.err != nil {
+		if d.decodeResource(r); d.err != nil {
 			return nil, nil, fmt.Errorf("read the export request: %w", d.err)
 		}
 	}
-	return o.Buffers.Points(), d.answer, nil
+	return o.Buffers.Points(), d.response, nil
 }
 
 // maxKeyBytes bounds the total size of the stream keys of a request. Each key repeats
@@ -113,139 +112,145 @@ const maxKeyBytes = 256 << 20
 
 // decoder collects the points of a request.
 type decoder struct {
-	options Options
-	answer  *Answer
+	options  Options
+	response *Answer
 
-	memory   intake.Estimate
-	keyBytes int
-	err      error // set once a limit is exceeded; no points are added after that
+	memoryEstimate intake.Estimate
+	totalKeyBytes  int
+	err            error // set once a limit is exceeded; no points are added after that
 
-	current origin
-	labels  intake.Labels // scratch space
+	currentResource resourceInfo
+	labelBuffer     intake.Labels // scratch space
 
-	attributes               key        // of the current point
-	legacyPrefix, namePrefix prefixHash // of the current instrument, with its process and without
+	attributeBuffer                   identityBytes // serialised attributes of the current point
+	legacyKeyHasher, instrumentHasher prefixHasher  // hash the current instrument's key, with and without the process
 }
 
-// instrument holds everything that the points of one metric share.
+// instrument holds the data shared by all points of one OTLP metric.
 type instrument struct {
-	name   string
-	key    key            // process, scope, name, unit and type
-	labels []window.Label // resource labels
-	hashed bool           // the decoder's prefixes are those of key
+	name           string
+	identity       identityBytes  // serialised process, scope, name, unit and type
+	resourceLabels []window.Label // resource labels
+	isPrefixHashed bool           // the decoder's prefix hashers are set to this instrument's key
 
-	observed     bool       // Options.Collisions has seen the name
-	observedKeys attributes // and the keys of these
+	isCollisionChecked    bool          // the name has been passed to Options.Collisions
+	lastCheckedAttributes attributeList // attributes whose keys were last passed to Options.Collisions
 }
 
-func (d *decoder) resource(r *metrics.ResourceMetrics) {
-	d.current = newOrigin(r.GetResource().GetAttributes(), d.options)
+func (d *decoder) decodeResource(r *metrics.ResourceMetrics) {
+	d.currentResource = newResourceInfo(r.GetResource().GetAttributes(), d.options)
 	for _, s := range r.ScopeMetrics {
-		scope := d.copyKey(d.current.process)
-		scope.text(s.GetScope().GetName())
-		scope.text(s.GetScope().GetVersion())
-		scope.attributes(s.GetScope().GetAttributes())
+		scope := d.copyKey(d.currentResource.processIdentity)
+		scope.appendString(s.GetScope().GetName())
+		scope.appendString(s.GetScope().GetVersion())
+		scope.appendAttributes(s.GetScope().GetAttributes())
 		for _, m := range s.Metrics {
-			d.metric(m, d.copyKey(scope))
+			d.decodeMetric(m, d.copyKey(scope))
 		}
 	}
 }
 
-// metric takes the points of a metric. The key holds the scope so far.
-func (d *decoder) metric(m *metrics.Metric, scope key) {
-	in := instrument{name: m.Name, key: scope, labels: appendResourceLabel(d.current.labels, "unit", m.Unit)}
-	in.key.text(m.Name)
-	in.key.text(m.Unit)
+// decodeMetric decodes the points of a metric. scope is the serialised identity of its process and
+// instrumentation scope.
+func (d *decoder) decodeMetric(m *metrics.Metric, scope identityBytes) {
+	in := instrument{name: m.Name, identity: scope, resourceLabels: appendResourceLabel(d.currentResource.labels, "unit", m.Unit)}
+	in.identity.appendString(m.Name)
+	in.identity.appendString(m.Unit)
 	switch data := m.Data.(type) {
 	case *metrics.Metric_ExponentialHistogram:
 		temporality := data.ExponentialHistogram.GetAggregationTemporality()
-		in.key.text(histogramType(temporality))
+		in.identity.appendString(histogramTypeName(temporality))
 		for _, p := range data.ExponentialHistogram.GetDataPoints() {
-			point, why := exponentialPoint(p, temporality, d.options.Buffers)
-			point.Instant = d.current.isInstant(p.Count)
-			d.add(&in, p.Attributes, p.Flags, point, why)
+			point, rejection := convertExponentialPoint(p, temporality, d.options.Buffers)
+			point.Instant = d.currentResource.isInstant(p.Count)
+			d.addPoint(&in, p.Attributes, p.Flags, point, rejection)
 		}
 	case *metrics.Metric_Histogram:
 		temporality := data.Histogram.GetAggregationTemporality()
-		in.key.text(histogramType(temporality))
+		in.identity.appendString(histogramTypeName(temporality))
 		for _, p := range data.Histogram.GetDataPoints() {
-			point, why := explicitPoint(p, temporality)
-			point.Instant = d.current.isInstant(p.Count)
-			d.add(&in, p.Attributes, p.Flags, point, why)
+			point, rejection := convertExplicitPoint(p, temporality)
+			point.Instant = d.currentResource.isInstant(p.Count)
+			d.addPoint(&in, p.Attributes, p.Flags, point, rejection)
 		}
 	case *metrics.Metric_Gauge:
-		in.key.text("gauge")
-		d.values(&in, data.Gauge.GetDataPoints(), reading)
+		in.identity.appendString("gauge")
+		d.decodeNumberPoints(&in, data.Gauge.GetDataPoints(), kindReading)
 	case *metrics.Metric_Sum:
-		in.key.text("sum " + data.Sum.GetAggregationTemporality().String())
-		d.values(&in, data.Sum.GetDataPoints(), sumKind(data.Sum))
+		in.identity.appendString("sum " + data.Sum.GetAggregationTemporality().String())
+		d.decodeNumberPoints(&in, data.Sum.GetDataPoints(), valueKindOfSum(data.Sum))
 	case *metrics.Metric_Summary:
-		d.answer.refuse(m.Name, uint64(len(data.Summary.GetDataPoints())), errSummary)
+		d.response.rejectPoints(m.Name, uint64(len(data.Summary.GetDataPoints())), errSummary)
 	}
 }
 
-// histogramType names the type of a histogram in its key. It is the same for both kinds of
-// buckets, so that a stream continues when a Collector begins or ceases to convert it.
-func histogramType(t metrics.AggregationTemporality) string { return "histogram " + t.String() }
+// histogramTypeName returns the type of a histogram for use in its stream key. It is the same for
+// exponential and explicit buckets, so that a stream continues when a Collector starts or stops
+// converting between them.
+func histogramTypeName(t metrics.AggregationTemporality) string { return "histogram " + t.String() }
 
-// values takes points of single values, if asked for.
-func (d *decoder) values(in *instrument, points []*metrics.NumberDataPoint, kind valueKind) {
+// decodeNumberPoints decodes the points of a gauge or sum, or counts them as ignored unless
+// Options.Values is set.
+func (d *decoder) decodeNumberPoints(in *instrument, points []*metrics.NumberDataPoint, kind valueKind) {
 	if !d.options.Values {
-		d.answer.Ignored += uint64(len(points))
+		d.response.Ignored += uint64(len(points))
 		return
 	}
 	for _, p := range points {
-		point, why := valuePoint(p, kind)
-		d.add(in, p.Attributes, p.Flags, point, why)
+		point, rejection := convertNumberPoint(p, kind)
+		d.addPoint(in, p.Attributes, p.Flags, point, rejection)
 	}
 }
 
-// add takes a point, or refuses it for a reason that is found by now or here. An end marker
-// is never refused, since it has no values to lose.
-func (d *decoder) add(in *instrument, attributes attributes, flags uint32, p stream.Point, why *intake.Refusal) {
-	if !d.chargeKey(in.key) || d.err != nil {
+// addPoint accepts a point, or records its rejection if the caller passes one or the node or labels
+// are invalid. An invalid end marker is dropped silently, because it has no values to lose.
+func (d *decoder) addPoint(in *instrument, attributes attributeList, flags uint32, p stream.Point, rejection *intake.Refusal) {
+	if !d.chargeKeyBytes(in.identity) || d.err != nil {
 		return
 	}
-	r := &d.current
-	why = cmp.Or(why, r.nodeRefused)
+	r := &d.currentResource
+	rejection = cmp.Or(rejection, r.nodeRejection)
 	var m window.Metric
-	if why == nil {
-		m, why = d.metricOf(in.name, attributes, in.labels)
+	if rejection == nil {
+		m, rejection = d.metricOf(in.name, attributes, in.resourceLabels)
 	}
 	switch {
-	case why != nil && !recorded(flags):
+	case rejection != nil && !hasRecordedValue(flags):
 		return
-	case why != nil:
-		d.answer.refuse(in.name, 1, why)
+	case rejection != nil:
+		d.response.rejectPoints(in.name, 1, rejection)
 		return
 	case r.nodeWarning != nil && !p.End:
-		d.answer.warn(in.name, 1, r.nodeWarning)
+		d.response.addWarning(in.name, 1, r.nodeWarning)
 	}
-	d.observeNames(in, m, attributes)
-	point := Point{Metric: m, Node: r.node, Stream: d.identify(in, attributes, p), Point: p}
+	d.checkNameCollisions(in, m, attributes)
+	point := Point{Metric: m, Node: r.node, Stream: d.streamIdentity(in, attributes, p), Point: p}
 	d.options.Buffers.Add(&point)
-	d.err = d.memory.AddPoint(&point)
+	d.err = d.memoryEstimate.AddPoint(&point)
 }
 
-// copyKey returns a copy of k to extend, or nil beyond maxKeyBytes.
-func (d *decoder) copyKey(k key) key {
-	if !d.chargeKey(k) {
+// copyKey returns a copy of k that the caller may append to, or nil if the request has exceeded
+// maxKeyBytes.
+func (d *decoder) copyKey(k identityBytes) identityBytes {
+	if !d.chargeKeyBytes(k) {
 		return nil
 	}
 	return slices.Clone(k)
 }
 
-// chargeKey counts a copy of k, and reports whether that is within maxKeyBytes.
-func (d *decoder) chargeKey(k key) bool {
-	if d.keyBytes+len(k) > maxKeyBytes {
+// chargeKeyBytes adds the size of k to the request's total, and reports whether the total is within
+// maxKeyBytes.
+func (d *decoder) chargeKeyBytes(k identityBytes) bool {
+	if d.totalKeyBytes+len(k) > maxKeyBytes {
 		d.err = intake.ErrTooLarge
 		return false
 	}
-	d.keyBytes += len(k)
+	d.totalKeyBytes += len(k)
 	return true
 }
 
-// recorded tells whether a point has a value. One without says that its stream has ended.
-func recorded(flags uint32) bool {
+// hasRecordedValue reports whether a point's flags allow a value. A point without a value marks the
+// end of its stream.
+func hasRecordedValue(flags uint32) bool {
 	return flags&uint32(metrics.DataPointFlags_DATA_POINT_FLAGS_NO_RECORDED_VALUE_MASK) == 0
 }

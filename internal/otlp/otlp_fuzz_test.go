@@ -52,8 +52,8 @@ func FuzzDecode(f *testing.F) {
 			if err := window.CheckNode(p.Node); err != nil {
 				t.Error(err)
 			}
-			_, _, what, err := stream.Next(nil, p.Point, noon)
-			answer.Say(p, what, err)
+			_, _, verdict, err := stream.Next(nil, p.Point, noon)
+			answer.Say(p, verdict, err)
 		}
 		if text := answer.Text(); len(text) > 8<<10 {
 			t.Errorf("an answer of %d bytes", len(text))

@@ -109,9 +109,9 @@ func TestDecode_TakesExponentialHistograms(t *testing.T) {
 	if p.Metric != `http_duration{http_route="/cart",method="GET"}` || p.Node != "web-1" || !p.Cumulative || p.At != noon.UnixNano() {
 		t.Errorf("read as %+v", p)
 	}
-	adds, _, what, err := stream.Next(nil, p.Point, noon)
-	if err != nil || what != stream.Counted {
-		t.Fatalf("%s, %v", what, err)
+	adds, _, verdict, err := stream.Next(nil, p.Point, noon)
+	if err != nil || verdict != stream.Counted {
+		t.Fatalf("%s, %v", verdict, err)
 	}
 	if e := adds.Quantile(0.5); adds.Count() != 3 || e.Lower != sketch.Int(42) || e.Upper != sketch.Int(42) {
 		t.Errorf("%d values with the median %+v, want 3 and 42", adds.Count(), e)
@@ -162,9 +162,9 @@ func TestDecode_ReadsWhatTheGoSDKSends(t *testing.T) {
 			t.Fatalf("%s: %d points, %+v, %v", file, len(points), answer, err)
 		}
 		p := points[0]
-		adds, next, what, err := stream.Next(memory, p.Point, time.Unix(0, p.At))
-		if err != nil || (what == stream.Counted) != (i < 5) {
-			t.Fatalf("%s: %s, %v", file, what, err)
+		adds, next, verdict, err := stream.Next(memory, p.Point, time.Unix(0, p.At))
+		if err != nil || (verdict == stream.Counted) != (i < 5) {
+			t.Fatalf("%s: %s, %v", file, verdict, err)
 		}
 		if adds != nil {
 			sum.Merge(adds)
@@ -244,20 +244,20 @@ func TestDecode_NamesTheNode(t *testing.T) {
 func TestDecode_StreamsOfTheirOwn(t *testing.T) {
 	of := attrs("host.name=a", "service.instance.id=1")
 	keys := make(map[[16]byte]string)
-	f := func(what string, change func(*metrics.MetricsData), own bool) {
+	f := func(verdict string, change func(*metrics.MetricsData), own bool) {
 		t.Helper()
 		data := request(of, histogram("m.x", delta, fortyTwo(1)))
 		data = proto.CloneOf(data)
 		change(data)
 		points, answer := decode(t, data, Options{})
 		if len(points) != 1 {
-			t.Fatalf("%s: %s", what, answer.Text())
+			t.Fatalf("%s: %s", verdict, answer.Text())
 		}
 		other, found := keys[points[0].Stream.Key]
 		if found == own {
-			t.Errorf("%s has a stream of its own: %v, want %v (%s)", what, !found, own, other)
+			t.Errorf("%s has a stream of its own: %v, want %v (%s)", verdict, !found, own, other)
 		}
-		keys[points[0].Stream.Key] = what
+		keys[points[0].Stream.Key] = verdict
 	}
 	metric := func(d *metrics.MetricsData) *metrics.Metric { return d.ResourceMetrics[0].ScopeMetrics[0].Metrics[0] }
 	point := func(d *metrics.MetricsData) *metrics.ExponentialHistogramDataPoint {
@@ -329,7 +329,7 @@ func TestDecode_RefusesPointsWithAReason(t *testing.T) {
 }
 
 func TestDecode_MemoryFollowsTheSizeOfTheBody(t *testing.T) {
-	f := func(what string, format Format, body []byte, most float64) {
+	f := func(verdict string, format Format, body []byte, most float64) {
 		t.Helper()
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
@@ -338,7 +338,7 @@ func TestDecode_MemoryFollowsTheSizeOfTheBody(t *testing.T) {
 		}
 		runtime.ReadMemStats(&after)
 		if times := float64(after.TotalAlloc-before.TotalAlloc) / float64(len(body)); times > most {
-			t.Errorf("%s: %.0f times the body, want at most %.0f", what, times, most)
+			t.Errorf("%s: %.0f times the body, want at most %.0f", verdict, times, most)
 		}
 	}
 	sdk, err := os.ReadFile("testdata/go-sdk/cumulative-5.bin")

@@ -11,23 +11,25 @@ import (
 )
 
 const (
-	// maxExact is the least integer whose float64 may stand for another one too. SDKs send the
-	// extremes of integers as float64.
-	maxExact = 1 << 53
+	// maxExactFloat is the smallest magnitude at which a float64 may be the rounded form of another
+	// integer. SDKs send the minimum and maximum of integer histograms as float64.
+	maxExactFloat = 1 << 53
 
-	// maxInstantValues is more than a JavaScript program records within a millisecond.
+	// maxInstantValues is the most values that a point with equal start and end times can have and
+	// still be considered new. A JavaScript program cannot record more within one millisecond.
 	maxInstantValues = 10_000
 )
 
-// histogramData is a point of either kind of histogram.
+// histogramData is a data point of an exponential or explicit histogram.
 type histogramData interface {
 	GetStartTimeUnixNano() uint64
 	GetTimeUnixNano() uint64
 	GetFlags() uint32
 }
 
-// histogramTimes reads a point without its values.
-func histogramTimes(p histogramData, t metrics.AggregationTemporality) (stream.Point, *intake.Refusal) {
+// convertHistogramHeader converts the times, temporality and flags of a histogram point, but not
+// its values.
+func convertHistogramHeader(p histogramData, t metrics.AggregationTemporality) (stream.Point, *intake.Refusal) {
 	var point stream.Point
 	switch t {
 	case metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_DELTA:
@@ -37,49 +39,50 @@ func histogramTimes(p histogramData, t metrics.AggregationTemporality) (stream.P
 		return point, errTemporality
 	}
 	var ok bool
-	if point.Start, point.At, ok = times(p.GetStartTimeUnixNano(), p.GetTimeUnixNano()); !ok {
+	if point.Start, point.At, ok = convertTimes(p.GetStartTimeUnixNano(), p.GetTimeUnixNano()); !ok {
 		return point, errTime
 	}
-	point.End = !recorded(p.GetFlags())
+	point.End = !hasRecordedValue(p.GetFlags())
 	return point, nil
 }
 
-// exponentialPoint reads a point of an exponential histogram.
-func exponentialPoint(p *metrics.ExponentialHistogramDataPoint, t metrics.AggregationTemporality, buffers *intake.Buffers) (stream.Point, *intake.Refusal) {
-	point, why := histogramTimes(p, t)
-	if why != nil || point.End {
-		return point, why
+// convertExponentialPoint converts a data point of an exponential histogram.
+func convertExponentialPoint(p *metrics.ExponentialHistogramDataPoint, t metrics.AggregationTemporality, buffers *intake.Buffers) (stream.Point, *intake.Refusal) {
+	point, rejection := convertHistogramHeader(p, t)
+	if rejection != nil || point.End {
+		return point, rejection
 	}
 	if p.ZeroCount > 0 && !(p.ZeroThreshold <= math.MaxFloat64) {
-		return point, errZeros
+		return point, errZeroThreshold
 	}
 	left := p.Count
 	if p.ZeroCount > left {
-		return point, errCount
+		return point, errCountMismatch
 	}
 	left -= p.ZeroCount
-	h := sketch.Exponential{Scale: int(p.Scale), Zeros: p.ZeroCount, ZeroThreshold: p.ZeroThreshold, Min: exact(p.Min), Max: exact(p.Max), Sum: p.Sum}
-	if h.Negative, why = bins(p.Negative, &left, buffers); why != nil {
-		return point, why
+	h := sketch.Exponential{Scale: int(p.Scale), Zeros: p.ZeroCount, ZeroThreshold: p.ZeroThreshold, Min: nilIfInexact(p.Min), Max: nilIfInexact(p.Max), Sum: p.Sum}
+	if h.Negative, rejection = convertBins(p.Negative, &left, buffers); rejection != nil {
+		return point, rejection
 	}
-	if h.Positive, why = bins(p.Positive, &left, buffers); why != nil {
-		return point, why
+	if h.Positive, rejection = convertBins(p.Positive, &left, buffers); rejection != nil {
+		return point, rejection
 	}
 	if left > 0 {
-		return point, errCount
+		return point, errCountMismatch
 	}
 	point.Histogram = h
 	return point, nil
 }
 
-// times converts the times of a point.
-func times(start, at uint64) (int64, int64, bool) {
+// convertTimes converts the start time and timestamp of a point to int64. It returns false on
+// overflow.
+func convertTimes(start, at uint64) (int64, int64, bool) {
 	return int64(start), int64(at), start <= math.MaxInt64 && at <= math.MaxInt64
 }
 
-// bins returns the bins that are not empty. They are numbered as sketch.ExponentialBin is.
-// left is how many of the values of the point are not in bins before.
-func bins(from *metrics.ExponentialHistogramDataPoint_Buckets, left *uint64, buffers *intake.Buffers) ([]sketch.ExponentialBin, *intake.Refusal) {
+// convertBins converts the non-empty buckets to bins with the same indexes. It subtracts their
+// counts from *left, the number of the point's values not yet accounted for.
+func convertBins(from *metrics.ExponentialHistogramDataPoint_Buckets, left *uint64, buffers *intake.Buffers) ([]sketch.ExponentialBin, *intake.Refusal) {
 	used := 0
 	for _, n := range from.GetBucketCounts() {
 		if n > 0 {
@@ -95,7 +98,7 @@ func bins(from *metrics.ExponentialHistogramDataPoint_Buckets, left *uint64, buf
 			continue
 		}
 		if n > *left {
-			return nil, errCount
+			return nil, errCountMismatch
 		}
 		*left -= n
 		index := int64(from.Offset) + int64(i)
@@ -107,53 +110,54 @@ func bins(from *metrics.ExponentialHistogramDataPoint_Buckets, left *uint64, buf
 	return to, nil
 }
 
-// exact returns an extreme unless it may be rounded.
-func exact(v *float64) *float64 {
-	if v == nil || !(math.Abs(*v) < maxExact) {
+// nilIfInexact returns a minimum or maximum, or nil if it is so large that it may have been
+// rounded.
+func nilIfInexact(v *float64) *float64 {
+	if v == nil || !(math.Abs(*v) < maxExactFloat) {
 		return nil
 	}
 	return v
 }
 
-// valueKind is what the value of a point means.
+// valueKind is the meaning of the value of a gauge or sum point.
 type valueKind uint8
 
 const (
-	reading  valueKind = iota // how much there is at the time of the point
-	increase                  // how much came in its interval
-	total                     // how much came since the start
-	unclear
+	kindReading      valueKind = iota // the level at the time of the point
+	kindIncrease                      // the increase during the point's interval
+	kindRunningTotal                  // the running total since the start time
+	kindUnknown
 )
 
-func sumKind(s *metrics.Sum) valueKind {
+func valueKindOfSum(s *metrics.Sum) valueKind {
 	switch s.GetAggregationTemporality() {
 	case metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_DELTA:
-		return increase
+		return kindIncrease
 	case metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_CUMULATIVE:
 		if s.GetIsMonotonic() {
-			return total
+			return kindRunningTotal
 		}
-		return reading
+		return kindReading
 	}
-	return unclear
+	return kindUnknown
 }
 
-// valuePoint reads a point of a single value.
-func valuePoint(p *metrics.NumberDataPoint, kind valueKind) (stream.Point, *intake.Refusal) {
+// convertNumberPoint converts a data point of a gauge or sum.
+func convertNumberPoint(p *metrics.NumberDataPoint, kind valueKind) (stream.Point, *intake.Refusal) {
 	switch kind {
-	case total:
-		return stream.Point{}, errTotal
-	case unclear:
+	case kindRunningTotal:
+		return stream.Point{}, errRunningTotal
+	case kindUnknown:
 		return stream.Point{}, errTemporality
 	}
-	start, at, ok := times(p.StartTimeUnixNano, p.TimeUnixNano)
+	start, at, ok := convertTimes(p.StartTimeUnixNano, p.TimeUnixNano)
 	if !ok {
 		return stream.Point{}, errTime
 	}
-	if kind == reading {
-		start = 0 // it says since when the instrument exists
+	if kind == kindReading {
+		start = 0 // a gauge's start time is only the creation time of the instrument
 	}
-	if !recorded(p.Flags) {
+	if !hasRecordedValue(p.Flags) {
 		return stream.Point{Start: start, At: at, End: true}, nil
 	}
 	var v sketch.Number

@@ -18,7 +18,7 @@ const (
 	instanceID  = "service.instance.id"
 )
 
-// builtinLabels are the resource labels that need no setting.
+// builtinLabels are the resource labels that are always stored, without configuration.
 var builtinLabels = []string{"job", "service_name", "unit"}
 
 // MaxResourceLabels bounds Options.ResourceLabels.
@@ -27,97 +27,102 @@ const MaxResourceLabels = window.MaxResourceLabels - 3
 // CheckResourceLabels returns an error if attributes cannot be Options.ResourceLabels.
 func CheckResourceLabels(attributes []string) error {
 	if len(attributes) > MaxResourceLabels {
-		return fmt.Errorf("%d attributes, at most %d are kept", len(attributes), MaxResourceLabels)
+		return fmt.Errorf("%d resource attributes given, but at most %d can be kept as labels", len(attributes), MaxResourceLabels)
 	}
 	taken := slices.Clone(builtinLabels)
 	for _, a := range attributes {
 		name, ok := intake.LabelName(a)
 		switch {
 		case !ok || len(name) > window.MaxLabelValueBytes:
-			return fmt.Errorf("%.80q cannot name a label", a)
+			return fmt.Errorf("attribute %.80q is not a valid label name", a)
 		case slices.Contains(taken, name):
-			return fmt.Errorf("%q would be the label %s, which is already kept", a, name)
+			return fmt.Errorf("attribute %q maps to the label %s, which is already kept", a, name)
 		}
 		taken = append(taken, name)
 	}
 	return nil
 }
 
-// origin holds everything that the points of one resource share.
-type origin struct {
-	node        string
-	nodeRefused *intake.Refusal // why its points are refused, nil if they are not
-	nodeWarning *intake.Refusal // what to say of each of its points, or nil
-	coarseClock bool            // see stream.Point.Instant
-	labels      []window.Label  // resource labels, without the unit
+// resourceInfo holds the data shared by all points of one OTLP resource.
+type resourceInfo struct {
+	node           string
+	nodeRejection  *intake.Refusal // reason to reject all points of the resource, or nil
+	nodeWarning    *intake.Refusal // warning to report for each point of the resource, or nil
+	hasCoarseClock bool            // the SDK's clock has only millisecond resolution; see stream.Point.Instant
+	labels         []window.Label  // resource labels, without the unit
 
 	sender            *stream.Sender
 	service, instance string
-	process           key // begins the stream keys of cluster format 1
+	processIdentity   identityBytes // prefix of the stream identities at cluster format 1
 
-	processHash, senderHash uint64 // begin the keys of cluster format 1, and those of later ones
-	groupHash               intake.Hasher
+	processHash, senderHash uint64 // stream key prefixes, for cluster format 1 and for later formats
+	groupHasher             intake.Hasher
 }
 
-func newOrigin(from attributes, o Options) origin {
-	r := origin{service: textOf(from, serviceName), instance: textOf(from, instanceID)}
-	r.node, r.nodeWarning, r.nodeRefused = nodeOf(from, o.NodeAttribute)
+func newResourceInfo(from attributeList, o Options) resourceInfo {
+	r := resourceInfo{service: attributeText(from, serviceName), instance: attributeText(from, instanceID)}
+	r.node, r.nodeWarning, r.nodeRejection = nodeNameOf(from, o.NodeAttribute)
 	r.sender = senderOf(from, r.node, o.NodeAttribute)
 
-	// The JavaScript SDK has a clock of milliseconds. A Collector that scrapes such a
-	// program copies its language, and adds the scheme of the target.
-	scraped := textOf(from, "url.scheme")+textOf(from, "http.scheme") != ""
-	language := textOf(from, "telemetry.sdk.language")
-	r.coarseClock = (language == "nodejs" || language == "webjs") && !scraped
+	// The JavaScript SDK's clock has millisecond resolution. That does not apply if a Collector has
+	// scraped the program. The Collector copies the language attribute, but also adds the target's
+	// URL scheme.
+	scraped := attributeText(from, "url.scheme")+attributeText(from, "http.scheme") != ""
+	language := attributeText(from, "telemetry.sdk.language")
+	r.hasCoarseClock = (language == "nodejs" || language == "webjs") && !scraped
 
-	// The Go SDK has no attribute for its node by default, and turns a warning into an error
-	// of every export.
+	// Do not warn the Go SDK. By default it sets no attribute that identifies the node, and it
+	// would turn the warning into an error on every export.
 	if language == "go" {
 		r.nodeWarning = nil
 	}
 
 	job := r.service
-	if namespace := textOf(from, "service.namespace"); namespace != "" && job != "" {
+	if namespace := attributeText(from, "service.namespace"); namespace != "" && job != "" {
 		job = namespace + "/" + job
 	}
 	r.labels = appendResourceLabel(appendResourceLabel(nil, "job", job), "service_name", r.service)
 	for _, name := range o.ResourceLabels {
-		r.labels = appendResourceLabel(r.labels, name, textOf(from, name))
+		r.labels = appendResourceLabel(r.labels, name, attributeText(from, name))
 	}
 
-	r.process.text(keyVersion)
-	r.process.text(r.node)
+	r.processIdentity.appendString(keyVersion)
+	r.processIdentity.appendString(r.node)
 	for _, name := range processAttributes {
-		r.process.text(textOf(from, name))
+		r.processIdentity.appendString(attributeText(from, name))
 	}
-	r.processHash, r.senderHash = intake.Hash(r.process), intake.Hash(binary.BigEndian.AppendUint64(nil, r.sender.ID))
+	r.processHash, r.senderHash = intake.Hash(r.processIdentity), intake.Hash(binary.BigEndian.AppendUint64(nil, r.sender.ID))
 	return r
 }
 
-// isInstant returns stream.Point.Instant for a point of count values.
-func (r *origin) isInstant(count uint64) bool { return r.coarseClock && count <= maxInstantValues }
+// isInstant reports whether a point with count values may be new although its start time equals its
+// timestamp. See stream.Point.Instant.
+func (r *resourceInfo) isInstant(count uint64) bool {
+	return r.hasCoarseClock && count <= maxInstantValues
+}
 
-// appendResourceLabel adds a label unless its value is empty. A value that no label can
-// hold is repaired, because a view cannot drop it as it drops the attribute of a point.
+// appendResourceLabel appends a label unless its value is empty. An invalid value is repaired, not
+// rejected, because an OpenTelemetry view can drop only point attributes, not resource attributes.
 func appendResourceLabel(labels []window.Label, name, value string) []window.Label {
 	if value == "" {
 		return labels
 	}
-	name, _ = intake.LabelName(name) // see CheckResourceLabels
+	name, _ = intake.LabelName(name) // CheckResourceLabels has validated the name
 	return append(slices.Clip(labels), window.Label{Name: window.ResourcePrefix + name, Value: intake.RepairLabelValue(value)})
 }
 
-// senderOf identifies the process of a resource. Without an instance ID all attributes
-// count. With one, the node and the attributes that tell forked workers apart suffice, so
-// that the others may change.
-func senderOf(from attributes, node, nodeAttribute string) *stream.Sender {
-	hasID := textOf(from, instanceID) != ""
+// senderOf identifies the process that a resource describes. Without an instance ID, all attributes
+// are part of the identity. With an instance ID, only the node and the attributes that distinguish
+// forked workers are, so other attributes may change.
+func senderOf(from attributeList, node, nodeAttribute string) *stream.Sender {
+	hasID := attributeText(from, instanceID) != ""
 	s := new(stream.Sender)
 	var identity []uint64
 	for _, a := range from {
 		name := a.GetKey()
 		identifies := !hasID || slices.Contains(processAttributes, name)
-		// An attribute that names the node now may be overruled by one that is added later.
+		// Also record the attributes that can supply the node name. If a preferred attribute is
+		// added later, the node changes, and the sender must still be recognised.
 		if !identifies && name != nodeAttribute && !slices.Contains(nodeAttributes, name) {
 			continue
 		}
@@ -131,8 +136,8 @@ func senderOf(from attributes, node, nodeAttribute string) *stream.Sender {
 		s.Attributes = nil
 	}
 	slices.Sort(identity)
-	b := key("otlp sender")
-	b.text(node)
+	b := identityBytes("otlp sender")
+	b.appendString(node)
 	for _, hash := range identity {
 		b = binary.BigEndian.AppendUint64(b, hash)
 	}
@@ -141,43 +146,44 @@ func senderOf(from attributes, node, nodeAttribute string) *stream.Sender {
 }
 
 func hashAttribute(a *common.KeyValue) uint64 {
-	var b key
-	b.text(a.GetKey())
-	if _, text, ok := scalar(a.GetValue()); ok {
+	var b identityBytes
+	b.appendString(a.GetKey())
+	if _, text, ok := formatScalar(a.GetValue()); ok {
 		return intake.Hash(append(append(b, 0), text...))
 	}
-	// It fails only for text that is not UTF-8, which the decoder has rejected.
+	// Marshalling fails only for invalid UTF-8, which the decoder has already rejected.
 	b, _ = proto.MarshalOptions{Deterministic: true}.MarshalAppend(append(b, 1), a.GetValue())
 	return intake.Hash(b)
 }
 
-// identify returns the identity of the stream of a point with the given attributes.
-func (d *decoder) identify(in *instrument, from attributes, p stream.Point) stream.Identity {
-	r, instrument := &d.current, in.key[len(d.current.process):]
-	if !in.hashed {
-		d.legacyPrefix.set(in.key)
-		d.namePrefix.set(instrument)
-		in.hashed = true
+// streamIdentity returns the identity of the stream that a point with the given attributes belongs
+// to.
+func (d *decoder) streamIdentity(in *instrument, from attributeList, p stream.Point) stream.Identity {
+	r, instrument := &d.currentResource, in.identity[len(d.currentResource.processIdentity):]
+	if !in.isPrefixHashed {
+		d.legacyKeyHasher.setPrefix(in.identity)
+		d.instrumentHasher.setPrefix(instrument)
+		in.isPrefixHashed = true
 	}
-	d.attributes = d.attributes[:0]
-	d.attributes.attributes(from)
-	id := stream.Identity{Legacy: intake.StreamKeyOfSum(r.processHash, d.legacyPrefix.sum(d.attributes)), Sender: r.sender}
-	name := d.namePrefix.sum(d.attributes)
+	d.attributeBuffer = d.attributeBuffer[:0]
+	d.attributeBuffer.appendAttributes(from)
+	id := stream.Identity{Legacy: intake.StreamKeyOfSum(r.processHash, d.legacyKeyHasher.sum(d.attributeBuffer)), Sender: r.sender}
+	name := d.instrumentHasher.sum(d.attributeBuffer)
 	var buffer [256]byte
 	text := append(binary.BigEndian.AppendUint64(buffer[:0], r.sender.ID), name[:]...)
 	if p.Cumulative {
 		id.Key = intake.StreamKey(r.senderHash, binary.BigEndian.AppendUint64(text, uint64(p.Start)))
 		text = append(binary.BigEndian.AppendUint64(text[:0], uint64(p.Start)), instrument...)
-		id.Group = intake.Group(r.groupHash.Hash(text))
+		id.Group = intake.Group(r.groupHasher.Hash(text))
 	} else {
 		id.Key = intake.StreamKey(r.senderHash, text)
 	}
 	if p.Start == 0 {
 		return id
 	}
-	family := appendText(binary.BigEndian.AppendUint64(append(text[:0], name[:]...), uint64(p.Start)), r.service)
+	family := appendLengthPrefixed(binary.BigEndian.AppendUint64(append(text[:0], name[:]...), uint64(p.Start)), r.service)
 	if id.Family = intake.Hash(family); r.instance != "" {
-		id.Family, id.BareFamily = intake.Hash(appendText(family, r.instance)), id.Family
+		id.Family, id.BareFamily = intake.Hash(appendLengthPrefixed(family, r.instance)), id.Family
 	}
 	return id
 }

@@ -14,20 +14,22 @@ import (
 )
 
 const (
-	// messageBytes is about the memory of the largest generated struct, a histogram point.
+	// messageBytes is the memory charged for each protobuf message. It is about the size of the
+	// largest generated struct, a histogram point.
 	messageBytes = 200
 
-	// maxDepth bounds the nesting of messages, and with it the stack. The attributes of
-	// an exemplar are at depth 9.
+	// maxDepth limits the nesting of messages, and so the stack depth. The attributes of an
+	// exemplar are at depth 9.
 	maxDepth = 100
 
-	// maxPackedFields bounds the packed fields of one point, which normally has two.
-	// Unmarshal copies the whole list for each field that continues it.
+	// maxPackedFields limits the packed fields of one point, which normally has two. Unmarshal
+	// copies the whole list for each field that extends it, which takes quadratic time.
 	maxPackedFields = 32
 )
 
-// unmarshal decodes a request after adding its elements to memory. MetricsData has the
-// fields of ExportMetricsServiceRequest, whose package would link gRPC.
+// unmarshal decodes a request, after adding its estimated size to memory. It uses MetricsData,
+// which has the same fields as ExportMetricsServiceRequest, because importing that type would link
+// gRPC.
 func unmarshal(body []byte, f Format, memory *intake.Estimate) (*metrics.MetricsData, error) {
 	data := new(metrics.MetricsData)
 	if f == JSON {
@@ -45,11 +47,11 @@ func unmarshal(body []byte, f Format, memory *intake.Estimate) (*metrics.Metrics
 	return data, proto.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(body, data)
 }
 
-// estimateMessage adds an encoded message of type d to memory. packedFields counts
-// those of the current point.
+// estimateMessage adds the estimated decoded size of message b, of type d, to memory. packedFields
+// counts the packed fields of the current point.
 func estimateMessage(memory *intake.Estimate, b []byte, d protoreflect.MessageDescriptor, depth int, packedFields *int) error {
 	if depth > maxDepth {
-		return errors.New("messages are nested too deeply")
+		return errors.New("protobuf messages are nested too deeply")
 	}
 	fields, elements := d.Fields(), 0
 	for len(b) > 0 {

@@ -9,32 +9,35 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 )
 
-// A classic histogram x is sent as the series x_bucket{le="..."}, x_sum and x_count. Without
-// the suffix and le, their labels are those of the native histogram x, so both forms are
-// one stream. x_count is not read, because it repeats the +Inf bucket.
+// A classic histogram x is sent as the series x_bucket{le="..."}, x_sum and x_count. Without the
+// suffix and the le label, they have the same labels as the native histogram x, so both forms
+// belong to one stream. x_count is ignored, because it repeats the +Inf bucket.
 
 const (
 	edgeLabel = "le"
 
-	// maxEdgeText bounds the le label that is parsed. A float64 in full has under 400 digits.
-	maxEdgeText = 512
+	// maxEdgeTextBytes limits the length of an le label that is parsed. A float64 written out in
+	// full has fewer than 400 digits.
+	maxEdgeTextBytes = 512
 )
 
-// classicSeries is the result of seriesReader.read for the samples of one classic histogram.
+// classicSeries caches the identity of one classic histogram, or the reason for rejecting it, for
+// all its series in a request.
 type classicSeries struct {
 	assembly.Series
-	name    string
-	refusal *intake.Refusal
+	name      string
+	rejection *intake.Refusal
 }
 
-func (d *decoder) takesClassic() bool { return !d.options.IgnoreClassic && !d.options.Flat }
+func (d *decoder) acceptsClassic() bool { return !d.options.IgnoreClassic && !d.options.Flat }
 
-// classicSamples passes the samples of the current series on if they may be part of a classic
-// histogram, and otherwise ignores them. It reports whether they are of a bucket.
-func (d *decoder) classicSamples() (isBucket bool, err error) {
-	t := &d.current
+// addClassicSamples adds the samples of the current series to Request.Classic if they may belong to
+// a classic histogram, and otherwise counts them as ignored. It reports whether the series is a
+// histogram bucket.
+func (d *decoder) addClassicSamples() (isBucket bool, err error) {
+	t := &d.currentSeries
 	name, part, ok := t.classicPart()
-	if !ok || !d.takesClassic() || len(t.samples) == 0 {
+	if !ok || !d.acceptsClassic() || len(t.samples) == 0 {
 		d.ignoreSamples(Samples)
 		return false, nil
 	}
@@ -47,19 +50,20 @@ func (d *decoder) classicSamples() (isBucket bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	if s.Node == "" && strings.Contains(name, ":") { // by convention, the name of a recording rule
+	// by convention, only recording rules have a colon in their name
+	if s.Node == "" && strings.Contains(name, ":") {
 		d.ignoreSamples(ComputedHistograms)
 		return isBucket, nil
 	}
 	part.Series = &s.Series
 	for _, v := range t.samples {
-		part.Value, part.Stale, part.At = v.value, isStale(v.value), pointTime(v.timestamp)
+		part.Value, part.Stale, part.At = v.value, isStale(v.value), timestampToNanos(v.timestamp)
 		part.Start = d.startTime(v.startMs, part.At)
 		switch {
-		case s.refusal != nil:
-			d.request.Report.refuseSample(&part, s.name, s.refusal)
+		case s.rejection != nil:
+			d.request.Report.rejectSample(&part, s.name, s.rejection)
 		case part.At == 0:
-			d.request.Report.refuseSample(&part, s.name, errTime)
+			d.request.Report.rejectSample(&part, s.name, errTime)
 		default:
 			d.request.Classic.Samples = intake.Append(d.request.Classic.Samples, part)
 		}
@@ -67,22 +71,22 @@ func (d *decoder) classicSamples() (isBucket bool, err error) {
 	return isBucket, nil
 }
 
-// ignoreSamples counts the samples of the current series, except for stale markers.
+// ignoreSamples counts the samples of the current series as ignored, except for stale markers.
 func (d *decoder) ignoreSamples(kind Kind) {
-	for _, s := range d.current.samples {
+	for _, s := range d.currentSeries.samples {
 		if !isStale(s.value) {
-			d.request.Report.ignore(kind, 1)
+			d.request.Report.countIgnored(kind, 1)
 		}
 	}
 }
 
-// classicPart returns the name of the histogram that t may belong to, and a sample with the
-// part and the edge.
+// classicPart returns the name of the classic histogram that t may belong to, and a sample with
+// only Part and Edge set.
 func (t *timeSeries) classicPart() (name string, s assembly.Sample, ok bool) {
 	if t.kind == gaugeType || t.kind == summaryType {
 		return "", s, false
 	}
-	full, le := nameOf(t.labels), valueOf(t.labels, edgeLabel)
+	full, le := metricNameOf(t.labels), labelValueOf(t.labels, edgeLabel)
 	if name, ok = strings.CutSuffix(full, "_bucket"); ok {
 		s.Edge, ok = parseEdge(le)
 		return name, s, ok
@@ -95,39 +99,39 @@ func (t *timeSeries) classicPart() (name string, s assembly.Sample, ok bool) {
 	return name, s, ok && le == ""
 }
 
-// parseEdge parses the label le. Exporters spell one edge as 1, 1.0 or 1e0.
+// parseEdge parses the value of an le label. Exporters may write the same edge as 1, 1.0 or 1e0.
 func parseEdge(text string) (float64, bool) {
-	if len(text) > maxEdgeText {
+	if len(text) > maxEdgeTextBytes {
 		return 0, false
 	}
 	edge, err := strconv.ParseFloat(text, 64)
 	return edge, err == nil && edge > math.Inf(-1)
 }
 
-// classicSeriesOf returns the histogram of the current series. It is computed once for all
-// its series in the request.
+// classicSeriesOf returns the classic histogram that the current series belongs to. The result is
+// cached for the histogram's other series in the request.
 func (d *decoder) classicSeriesOf(name string) (*classicSeries, error) {
-	labels := d.current.labels
-	if err := d.memory.Add(labelBytes(labels)); err != nil {
+	labels := d.currentSeries.labels
+	if err := d.memoryEstimate.Add(labelBytes(labels)); err != nil {
 		return nil, err
 	}
-	d.key = appendText(d.key[:0], name)
+	d.keyBuffer = appendLengthPrefixed(d.keyBuffer[:0], name)
 	for _, l := range labels {
 		if l.name != nameLabel && l.name != edgeLabel {
-			d.key = appendText(appendText(d.key, l.name), l.value)
+			d.keyBuffer = appendLengthPrefixed(appendLengthPrefixed(d.keyBuffer, l.name), l.value)
 		}
 	}
-	if s := d.classic[string(d.key)]; s != nil {
+	if s := d.classicByLabels[string(d.keyBuffer)]; s != nil {
 		return s, nil
 	}
-	d.labels = append(d.labels[:0], label{nameLabel, name})
+	d.labelBuffer = append(d.labelBuffer[:0], label{nameLabel, name})
 	for _, l := range labels {
 		if l.name != nameLabel && l.name != edgeLabel {
-			d.labels = append(d.labels, l)
+			d.labelBuffer = append(d.labelBuffer, l)
 		}
 	}
 	s := &classicSeries{name: name}
-	s.Series, s.refusal = d.series.read(d.labels, &d.options)
-	d.classic[string(d.key)] = s
-	return s, d.memory.AddPoint(&intake.Point{Metric: s.Metric})
+	s.Series, s.rejection = d.identifier.identify(d.labelBuffer, &d.options)
+	d.classicByLabels[string(d.keyBuffer)] = s
+	return s, d.memoryEstimate.AddPoint(&intake.Point{Metric: s.Metric})
 }

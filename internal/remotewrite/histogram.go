@@ -14,20 +14,20 @@ import (
 )
 
 const (
-	minSchema     = -4
-	maxSchema     = 8
-	customBuckets = -53 // the schema of histograms with bounds of their own
+	minSchema           = -4
+	maxSchema           = 8
+	customBucketsSchema = -53 // the schema of native histograms with custom bucket bounds
 
-	gaugeHint = 3 // the reset_hint of a histogram that is not cumulative
+	gaugeHint = 3 // the reset_hint value of a gauge histogram
 
-	// staleBits is the NaN that ends a series.
+	// staleBits is the bit pattern of Prometheus' stale marker, a NaN that ends a series.
 	staleBits = 0x7ff0000000000002
 
 	// maxFloatCount bounds a count that is sent as a float, so that it fits an int64.
 	maxFloatCount = 1 << 62
 )
 
-// histogram is a native histogram as both versions send it:
+// histogram is a decoded native histogram. Remote write 1.0 and 2.0 share the message:
 //
 //	message Histogram {
 //	  oneof count { uint64 count_int = 1; double count_float = 2; }
@@ -47,154 +47,157 @@ const (
 //	  int64 start_timestamp = 17; // 2.0 only
 //	}
 type histogram struct {
-	count, zeros       uint64
-	floats             bool // the counts were sent as floats
-	fractional         bool // one of them is not a whole number of values
+	count, zeroCount   uint64
+	hasFloatCounts     bool // the counts were sent as floats
+	isFractional       bool // at least one count is fractional, negative or too large
 	sum                float64
 	schema             int64
 	zeroThreshold      float64
-	negative, positive buckets
-	custom             buckets // only floats: the upper edges of custom buckets
-	hint               uint64
+	negative, positive spanBuckets
+	customEdges        spanBuckets // upper edges of custom buckets; only floatBits is used
+	resetHint          uint64
 	startMs, timestamp int64
 }
 
-// buckets are counts in runs without a gap.
-type buckets struct {
-	spans  []span
-	deltas []uint64 // zigzag, each the difference to the count before
-	floats []uint64 // bits, until histogram.read converts them to deltas
+// spanBuckets holds native histogram buckets as they are sent: spans of adjacent buckets, and their
+// counts.
+type spanBuckets struct {
+	spans     []bucketSpan
+	deltas    []uint64 // zigzag-encoded differences between consecutive counts
+	floatBits []uint64 // counts as float64 bits; histogram.read converts them to deltas
 
-	truncated bool // spans or counts beyond intake.MaxBuckets were skipped
+	isTruncated bool // spans or counts beyond intake.MaxBuckets were skipped
 }
 
-// span is a run of buckets:
+// bucketSpan is a run of adjacent buckets:
 //
 //	message BucketSpan { sint32 offset = 1; uint32 length = 2; }
-type span struct {
-	offset int64  // to the end of the run before, of the first one its index
-	length uint64 // may be 0
+type bucketSpan struct {
+	offset int64  // gap after the previous span; for the first span, its start index
+	length uint64 // number of buckets; may be 0
 }
 
-// emptied returns no buckets, with the buffers of b.
-func (b *buckets) emptied() buckets {
-	return buckets{spans: b.spans[:0], deltas: b.deltas[:0], floats: b.floats[:0]}
+// emptied returns an empty value that reuses the slices of b.
+func (b *spanBuckets) emptied() spanBuckets {
+	return spanBuckets{spans: b.spans[:0], deltas: b.deltas[:0], floatBits: b.floatBits[:0]}
 }
 
-// read replaces h by an encoded histogram, and reuses its buffers.
+// read decodes an encoded histogram into h, reusing the buffers of h.
 func (h *histogram) read(b []byte) error {
-	*h = histogram{negative: h.negative.emptied(), positive: h.positive.emptied(), custom: h.custom.emptied()}
+	*h = histogram{negative: h.negative.emptied(), positive: h.positive.emptied(), customEdges: h.customEdges.emptied()}
 	if err := eachField(b, h.readField); err != nil {
 		return err
 	}
-	for _, b := range []*buckets{&h.negative, &h.positive} {
+	for _, b := range []*spanBuckets{&h.negative, &h.positive} {
 		var last uint64
-		for _, bits := range b.floats {
-			n := h.wholeCount(bits)
+		for _, bits := range b.floatBits {
+			n := h.floatToCount(bits)
 			b.deltas, last = append(b.deltas, protowire.EncodeZigZag(int64(n-last))), n
 		}
 	}
 	return nil
 }
 
-func (h *histogram) readField(f field) error {
+func (h *histogram) readField(f protoField) error {
 	switch {
-	case f.is(1, protowire.VarintType):
+	case f.hasTag(1, protowire.VarintType):
 		h.count = f.bits
-	case f.is(2, protowire.Fixed64Type):
-		h.count = h.wholeCount(f.bits)
-	case f.is(3, protowire.Fixed64Type):
+	case f.hasTag(2, protowire.Fixed64Type):
+		h.count = h.floatToCount(f.bits)
+	case f.hasTag(3, protowire.Fixed64Type):
 		h.sum = math.Float64frombits(f.bits)
-	case f.is(4, protowire.VarintType):
+	case f.hasTag(4, protowire.VarintType):
 		h.schema = protowire.DecodeZigZag(f.bits)
-	case f.is(5, protowire.Fixed64Type):
+	case f.hasTag(5, protowire.Fixed64Type):
 		h.zeroThreshold = math.Float64frombits(f.bits)
-	case f.is(6, protowire.VarintType):
-		h.zeros = f.bits
-	case f.is(7, protowire.Fixed64Type):
-		h.zeros = h.wholeCount(f.bits)
-	case f.is(8, protowire.BytesType):
+	case f.hasTag(6, protowire.VarintType):
+		h.zeroCount = f.bits
+	case f.hasTag(7, protowire.Fixed64Type):
+		h.zeroCount = h.floatToCount(f.bits)
+	case f.hasTag(8, protowire.BytesType):
 		return h.negative.addSpan(f.bytes)
 	case f.number == 9:
 		return h.negative.addDeltas(&f)
 	case f.number == 10:
 		return h.negative.addFloats(&f)
-	case f.is(11, protowire.BytesType):
+	case f.hasTag(11, protowire.BytesType):
 		return h.positive.addSpan(f.bytes)
 	case f.number == 12:
 		return h.positive.addDeltas(&f)
 	case f.number == 13:
 		return h.positive.addFloats(&f)
-	case f.is(14, protowire.VarintType):
-		h.hint = f.bits
-	case f.is(15, protowire.VarintType):
+	case f.hasTag(14, protowire.VarintType):
+		h.resetHint = f.bits
+	case f.hasTag(15, protowire.VarintType):
 		h.timestamp = int64(f.bits)
 	case f.number == 16:
-		return h.custom.addFloats(&f)
-	case f.is(17, protowire.VarintType):
+		return h.customEdges.addFloats(&f)
+	case f.hasTag(17, protowire.VarintType):
 		h.startMs = int64(f.bits)
 	}
 	return nil
 }
 
-// wholeCount converts a count that was sent as a float, or marks the histogram as fractional.
-func (h *histogram) wholeCount(bits uint64) uint64 {
+// floatToCount converts a count that was sent as a float. If it is not a valid integer count, it
+// marks the histogram as fractional and returns 0.
+func (h *histogram) floatToCount(bits uint64) uint64 {
 	v := math.Float64frombits(bits)
-	h.floats = true
+	h.hasFloatCounts = true
 	if v != math.Trunc(v) || v < 0 || v > maxFloatCount {
-		h.fractional = true
+		h.isFractional = true
 		return 0
 	}
 	return uint64(v)
 }
 
-// buckets returns the number of counts and edges.
-func (h *histogram) buckets() int {
-	return len(h.negative.deltas) + len(h.positive.deltas) + len(h.custom.floats)
+// numBuckets returns the number of bucket counts plus the number of custom edges.
+func (h *histogram) numBuckets() int {
+	return len(h.negative.deltas) + len(h.positive.deltas) + len(h.customEdges.floatBits)
 }
 
-func (b *buckets) addFloats(f *field) (err error) {
-	if len(b.floats)+max(1, len(f.bytes)/8) > intake.MaxBuckets {
-		b.truncated = true
+func (b *spanBuckets) addFloats(f *protoField) (err error) {
+	if len(b.floatBits)+max(1, len(f.bytes)/8) > intake.MaxBuckets {
+		b.isTruncated = true
 		return nil
 	}
-	b.floats, err = f.appendFixed64s(b.floats)
+	b.floatBits, err = f.appendFixed64s(b.floatBits)
 	return err
 }
 
-func (b *buckets) addDeltas(f *field) (err error) {
-	n, room := max(1, len(f.bytes)), intake.MaxBuckets-len(b.deltas)
-	if n > room { // a delta takes a byte at least, so only then must they be counted
+func (b *spanBuckets) addDeltas(f *protoField) (err error) {
+	n, remaining := max(1, len(f.bytes)), intake.MaxBuckets-len(b.deltas)
+	if n > remaining { // the byte length is an upper bound; count exactly only if it exceeds the limit
 		n = max(1, intake.CountVarints(f.bytes))
 	}
-	if n > room {
-		b.truncated = true
+	if n > remaining {
+		b.isTruncated = true
 		return nil
 	}
 	b.deltas, err = f.appendVarints(slices.Grow(b.deltas, n))
 	return err
 }
 
-func (b *buckets) addSpan(from []byte) error {
+func (b *spanBuckets) addSpan(from []byte) error {
 	if len(b.spans) == intake.MaxBuckets {
-		b.truncated = true
+		b.isTruncated = true
 		return nil
 	}
-	// Spans are most of the fields of a histogram, and most have a byte for each number.
+	// Fast path: most fields of a histogram are spans, and most spans have a one-byte offset and
+	// length.
 	const offsetTag, lengthTag = 1 << 3, 2 << 3
 	if len(from) == 4 && from[0] == offsetTag && from[2] == lengthTag && from[1]|from[3] < 0x80 {
-		b.spans = append(b.spans, span{protowire.DecodeZigZag(uint64(from[1])), uint64(from[3])})
+		b.spans = append(b.spans, bucketSpan{protowire.DecodeZigZag(uint64(from[1])), uint64(from[3])})
 		return nil
 	}
-	var s span
-	err := eachField(from, func(f field) error {
+	var s bucketSpan
+	err := eachField(from, func(f protoField) error {
 		switch {
-		case f.is(1, protowire.VarintType):
+		case f.hasTag(1, protowire.VarintType):
 			s.offset = protowire.DecodeZigZag(f.bits)
 			if s.offset != int64(int32(s.offset)) {
-				return errors.New("the offset of a span is out of range")
+				return errors.New("the offset of a bucket span is out of range")
 			}
-		case f.is(2, protowire.VarintType):
+		case f.hasTag(2, protowire.VarintType):
 			s.length = f.bits
 		}
 		return nil
@@ -203,7 +206,7 @@ func (b *buckets) addSpan(from []byte) error {
 	return err
 }
 
-// sample is a float sample as both versions send it:
+// sample is a decoded float sample. Remote write 1.0 and 2.0 share the message:
 //
 //	message Sample {
 //	  double value = 1;
@@ -216,13 +219,13 @@ type sample struct {
 }
 
 func readSample(b []byte) (s sample, err error) {
-	err = eachField(b, func(f field) error {
+	err = eachField(b, func(f protoField) error {
 		switch {
-		case f.is(1, protowire.Fixed64Type):
+		case f.hasTag(1, protowire.Fixed64Type):
 			s.value = math.Float64frombits(f.bits)
-		case f.is(2, protowire.VarintType):
+		case f.hasTag(2, protowire.VarintType):
 			s.timestamp = int64(f.bits)
-		case f.is(3, protowire.VarintType):
+		case f.hasTag(3, protowire.VarintType):
 			s.startMs = int64(f.bits)
 		}
 		return nil
@@ -232,124 +235,130 @@ func readSample(b []byte) (s sample, err error) {
 
 func isStale(v float64) bool { return math.Float64bits(v) == staleBits }
 
-// pointTime converts a timestamp to nanoseconds. It returns 0 for one that is out of range.
-func pointTime(ms int64) int64 {
+// timestampToNanos converts a timestamp from milliseconds to nanoseconds. It returns 0 if the
+// timestamp is out of range.
+func timestampToNanos(ms int64) int64 {
 	if ms <= 0 || ms > math.MaxInt64/int64(time.Millisecond) {
 		return 0
 	}
 	return ms * int64(time.Millisecond)
 }
 
-// point returns the histogram as a point of a scraped stream, or why it is none.
-func (h *histogram) point(buffers *intake.Buffers) (stream.Point, *intake.Refusal) {
+// toPoint converts the histogram to a point of a scraped stream, or returns the reason for
+// rejecting it.
+func (h *histogram) toPoint(buffers *intake.Buffers) (stream.Point, *intake.Refusal) {
 	p := stream.Point{Cumulative: true}
-	if p.At = pointTime(h.timestamp); p.At == 0 {
+	if p.At = timestampToNanos(h.timestamp); p.At == 0 {
 		return p, errTime
 	}
 	left := h.count
-	var why *intake.Refusal
-	if h.schema == customBuckets {
-		p.Explicit, why = h.explicit(&left)
+	var rejection *intake.Refusal
+	if h.schema == customBucketsSchema {
+		p.Explicit, rejection = h.toExplicit(&left)
 	} else {
-		p.Histogram, why = h.exponential(&left, buffers)
+		p.Histogram, rejection = h.toExponential(&left, buffers)
 	}
-	if why == nil && left > 0 && !math.IsNaN(h.sum) { // values that are NaN are in the count and in no bucket
-		why = errCount
+	// observed NaNs are included in the count but not in any bucket
+	if rejection == nil && left > 0 && !math.IsNaN(h.sum) {
+		rejection = errCountMismatch
 	}
-	return p, why
+	return p, rejection
 }
 
-// exponential converts a histogram of a standard schema, and subtracts its values from left.
-func (h *histogram) exponential(left *uint64, buffers *intake.Buffers) (e sketch.Exponential, why *intake.Refusal) {
+// toExponential converts a histogram with a standard schema, and subtracts its bucket counts from
+// *left.
+func (h *histogram) toExponential(left *uint64, buffers *intake.Buffers) (e sketch.Exponential, rejection *intake.Refusal) {
 	switch {
 	case h.schema < minSchema || h.schema > maxSchema:
 		return e, errSchema
 	case !(h.zeroThreshold >= 0 && h.zeroThreshold <= math.MaxFloat64):
 		return e, errThreshold
-	case h.zeros > *left:
-		return e, errCount
+	case h.zeroCount > *left:
+		return e, errCountMismatch
 	}
-	*left -= h.zeros
-	e = sketch.Exponential{Scale: int(h.schema), Zeros: h.zeros, ZeroThreshold: h.zeroThreshold, Sum: intake.Finite(h.sum)}
-	if e.Negative, why = h.negative.bins(e.Scale, left, buffers); why == nil {
-		e.Positive, why = h.positive.bins(e.Scale, left, buffers)
+	*left -= h.zeroCount
+	e = sketch.Exponential{Scale: int(h.schema), Zeros: h.zeroCount, ZeroThreshold: h.zeroThreshold, Sum: intake.Finite(h.sum)}
+	if e.Negative, rejection = h.negative.toSketchBins(e.Scale, left, buffers); rejection == nil {
+		e.Positive, rejection = h.positive.toSketchBins(e.Scale, left, buffers)
 	}
-	return e, why
+	return e, rejection
 }
 
-// explicit converts a histogram with custom buckets, and subtracts its values from left.
-// The index of a bucket is that of its upper edge, and the one after the last edge is +Inf.
-func (h *histogram) explicit(left *uint64) (*sketch.Explicit, *intake.Refusal) {
+// toExplicit converts a histogram with custom buckets, and subtracts its bucket counts from *left.
+// Bucket i has the upper edge i, and the bucket after the last edge ends at +Inf.
+func (h *histogram) toExplicit(left *uint64) (*sketch.Explicit, *intake.Refusal) {
 	switch {
-	case h.custom.truncated:
+	case h.customEdges.isTruncated:
 		return nil, errManyBuckets
-	case h.zeros > 0 || len(h.negative.deltas) > 0:
-		return nil, errCustom
+	case h.zeroCount > 0 || len(h.negative.deltas) > 0:
+		return nil, errCustomBuckets
 	}
-	n := len(h.custom.floats)
+	n := len(h.customEdges.floatBits)
 	e := &sketch.Explicit{Edges: make([]float64, n), Counts: make([]uint64, n+1), Sum: intake.Finite(h.sum)}
 	below := math.Inf(-1)
-	for i, bits := range h.custom.floats {
+	for i, bits := range h.customEdges.floatBits {
 		edge := math.Float64frombits(bits)
 		if !(below < edge && edge <= math.MaxFloat64) {
-			return nil, errCustom
+			return nil, errCustomBuckets
 		}
 		e.Edges[i], below = edge, edge
 	}
-	why := h.positive.each(left, func(index int64, count uint64) bool {
+	rejection := h.positive.forEachBucket(left, func(index int64, count uint64) bool {
 		if index < 0 || index > int64(n) {
 			return false
 		}
 		e.Counts[index] += count
 		return true
 	})
-	// The classic form has NaN in its +Inf bucket, and the totals of both forms must agree.
+	// Add observed NaNs to the +Inf bucket, as a classic histogram does, so that the totals of both
+	// forms agree.
 	e.Counts[n] += *left
-	return e, why
+	return e, rejection
 }
 
-// bins returns the buckets that are not empty. The bucket i of Prometheus is (b^(i-1), b^i],
-// which is bin i-1 of a sketch. The first one beyond all floats counts infinite values, which
-// are left out.
-func (b *buckets) bins(schema int, left *uint64, buffers *intake.Buffers) ([]sketch.ExponentialBin, *intake.Refusal) {
+// toSketchBins converts the non-empty buckets to sketch bins. Prometheus' bucket i is (base^(i-1),
+// base^i], which is bin i-1 of a sketch. The first bucket beyond the float64 range counts infinite
+// values, and is dropped.
+func (b *spanBuckets) toSketchBins(schema int, left *uint64, buffers *intake.Buffers) ([]sketch.ExponentialBin, *intake.Refusal) {
 	infinite := int64(1024) << max(0, schema) >> max(0, -schema)
 	bins := buffers.Bins(len(b.deltas))
-	why := b.each(left, func(index int64, count uint64) bool {
+	rejection := b.forEachBucket(left, func(index int64, count uint64) bool {
 		if index--; index != infinite {
 			bins = append(bins, sketch.ExponentialBin{Index: int32(index), Count: count})
 		}
 		return index == int64(int32(index))
 	})
-	return bins, why
+	return bins, rejection
 }
 
-// each calls add for the buckets that are not empty, and subtracts their counts from left.
-// add returns false for an index that is out of range.
-func (b *buckets) each(left *uint64, add func(index int64, count uint64) bool) *intake.Refusal {
-	if b.truncated {
+// forEachBucket calls add for each non-empty bucket, and subtracts the counts from *left. add
+// returns false for an index that is out of range.
+func (b *spanBuckets) forEachBucket(left *uint64, add func(index int64, count uint64) bool) *intake.Refusal {
+	if b.isTruncated {
 		return errManyBuckets
 	}
 	deltas, index, count := b.deltas, int64(0), int64(0)
 	for _, s := range b.spans {
 		index += s.offset
 		if s.length > uint64(len(deltas)) {
-			return errBuckets
+			return errSpanMismatch
 		}
 		for _, delta := range deltas[:s.length] {
-			count += protowire.DecodeZigZag(delta) // what overflows is negative, or more than is left
+			// on overflow, count becomes negative or exceeds *left, and is rejected below
+			count += protowire.DecodeZigZag(delta)
 			if count < 0 || uint64(count) > *left {
-				return errCount
+				return errCountMismatch
 			}
 			*left -= uint64(count)
 			if count > 0 && !add(index, uint64(count)) {
-				return errBuckets
+				return errSpanMismatch
 			}
 			index++
 		}
 		deltas = deltas[s.length:]
 	}
 	if len(deltas) > 0 {
-		return errBuckets
+		return errSpanMismatch
 	}
 	return nil
 }

@@ -1,9 +1,9 @@
-// Package remotewrite decodes the requests of Prometheus' remote write 1.0 and 2.0. It turns
-// native histograms into points of streams, passes the series of classic histograms on to
-// package assembly, and reports what was ignored or refused.
+// Package remotewrite decodes Prometheus remote write 1.0 and 2.0 requests. It converts native
+// histograms to points of metric streams, collects the series of classic histograms for package
+// assembly, and reports ignored and rejected data.
 //
-// The package has no clock, network or state. Package stream decides which values a point
-// adds to those counted before.
+// The package uses no clock, network or state. Package stream decides which values of a point are
+// new.
 package remotewrite
 
 import (
@@ -17,13 +17,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
-// Options say how series are read. The zero value has the default of each.
+// Options controls how series are decoded. The zero value selects the defaults.
 type Options struct {
-	// ReplicaLabels tell the replicas of one Prometheus apart, and are no part of a series.
-	// Nil is __replica__ and prometheus_replica.
+	// ReplicaLabels are the labels that distinguish the replicas of a Prometheus server. They are
+	// not part of a series' identity. Nil means __replica__ and prometheus_replica.
 	ReplicaLabels []string
 
-	// NodeLabel names the node. Empty is instance.
+	// NodeLabel is the label that holds the node name. Empty means "instance".
 	NodeLabel string
 
 	// IgnoreClassic ignores the series of classic histograms.
@@ -33,84 +33,85 @@ type Options struct {
 	// storage.ClusterFormat3 cannot store.
 	Flat bool
 
-	// Collisions, if not nil, observes the names of metrics and labels.
+	// Collisions, if not nil, receives the names of metrics and labels, to detect collisions.
 	Collisions *intake.Collisions
 
 	// Buffers, if not nil, receives the points of one request. It must be empty.
 	Buffers *intake.Buffers
 }
 
-// DefaultReplicaLabels are those that Options.ReplicaLabels has by default.
+// DefaultReplicaLabels returns the default value of Options.ReplicaLabels.
 func DefaultReplicaLabels() []string { return []string{"__replica__", "prometheus_replica"} }
 
-// DefaultNodeLabel is the Options.NodeLabel by default.
+// DefaultNodeLabel is the default value of Options.NodeLabel.
 const DefaultNodeLabel = "instance"
 
 const (
-	// maxHistograms bounds a request. Prometheus sends at most 2,000 by default.
+	// maxHistograms limits the native histograms in one request. Prometheus sends at most 2,000 by
+	// default.
 	maxHistograms = 50_000
 
-	// maxLabels bounds the labels of a series that are read.
+	// maxLabels limits how many labels of a series are read.
 	maxLabels = 1000
 )
 
 // SampleBytes estimates the memory of a sample until it is committed.
 const SampleBytes = 128
 
-// Unfold returns the request in a body, which Prometheus compresses by snappy in the block
-// format. It allocates nothing for a body that would be longer than limit.
+// Unfold decompresses a request body, which Prometheus sends in Snappy's block format. If the
+// result would exceed limit bytes, it returns intake.ErrTooLarge without allocating.
 func Unfold(body []byte, limit int) ([]byte, error) {
 	n, err := snappy.DecodedLen(body)
 	if err != nil {
-		return nil, fmt.Errorf("unfold the write request: %w", err)
+		return nil, fmt.Errorf("decompress the write request: %w", err)
 	}
 	if n > limit {
 		return nil, intake.ErrTooLarge
 	}
 	b, err := snappy.Decode(nil, body)
 	if err != nil {
-		return nil, fmt.Errorf("unfold the write request: %w", err)
+		return nil, fmt.Errorf("decompress the write request: %w", err)
 	}
 	return b, nil
 }
 
-// Request is a decoded request. It shares no memory with the encoded one.
+// Request is a decoded request. It shares no memory with the encoded request.
 type Request struct {
-	// Points are the native histograms and the stale markers, in their order.
+	// Points holds the native histograms and stale markers, in request order.
 	Points []intake.Point
 	// Classic holds the samples that may belong to classic histograms.
 	Classic assembly.Input
-	// Report holds the refusals of other histograms.
+	// Report counts the ignored data and the rejected histograms.
 	Report *Report
 }
 
-// decoder collects a Request from the series of either version.
+// decoder builds a Request from the series of either protocol version.
 type decoder struct {
-	options Options
-	request Request
-	current timeSeries
-	classic map[string]*classicSeries // by the labels of the histogram
-	series  seriesReader
+	options         Options
+	request         Request
+	currentSeries   timeSeries
+	classicByLabels map[string]*classicSeries // keyed by the histogram's serialised name and labels
+	identifier      seriesIdentifier
 
 	// Scratch space.
-	key       []byte  // of classic
-	labels    []label // of a classic histogram
-	histogram histogram
+	keyBuffer       []byte  // key for looking up classicByLabels
+	labelBuffer     []label // labels of the current classic histogram
+	histogramBuffer histogram
 
 	histogramCount int
-	memory         intake.Estimate
+	memoryEstimate intake.Estimate
 }
 
 // timeSeries is one series of a request.
 type timeSeries struct {
-	labels     []label
-	samples    []sample
-	histograms [][]byte
-	kind       metricType // 2.0 only
-	startMs    int64      // 2.0 only: applies to samples and histograms without their own
+	labels            []label
+	samples           []sample
+	encodedHistograms [][]byte
+	kind              metricType // metric type from the metadata; sent only in version 2.0
+	startMs           int64      // default start time of the samples and histograms; sent only in version 2.0
 }
 
-// metricType is the type in the metadata of both versions.
+// metricType is the metric type in remote write metadata. Versions 1.0 and 2.0 use the same values.
 type metricType uint64
 
 const (
@@ -119,8 +120,8 @@ const (
 	summaryType        metricType = 5
 )
 
-// decode runs the reader of one version.
-func decode(o Options, read func(*decoder) error) (*Request, error) {
+// decodeRequest applies the option defaults, and calls read, the parser for one protocol version.
+func decodeRequest(o Options, read func(*decoder) error) (*Request, error) {
 	if o.ReplicaLabels == nil {
 		o.ReplicaLabels = DefaultReplicaLabels()
 	}
@@ -130,7 +131,7 @@ func decode(o Options, read func(*decoder) error) (*Request, error) {
 	if o.Buffers == nil {
 		o.Buffers = new(intake.Buffers)
 	}
-	d := &decoder{options: o, request: Request{Report: new(Report)}, classic: make(map[string]*classicSeries)}
+	d := &decoder{options: o, request: Request{Report: new(Report)}, classicByLabels: make(map[string]*classicSeries)}
 	if err := read(d); err != nil {
 		return nil, fmt.Errorf("read the write request: %w", err)
 	}
@@ -138,10 +139,10 @@ func decode(o Options, read func(*decoder) error) (*Request, error) {
 	return &d.request, nil
 }
 
-// beginSeries empties the current series, and keeps its buffers.
+// beginSeries resets the current series, keeping its buffers.
 func (d *decoder) beginSeries() {
-	t := &d.current
-	*t = timeSeries{labels: t.labels[:0], samples: t.samples[:0], histograms: t.histograms[:0]}
+	t := &d.currentSeries
+	*t = timeSeries{labels: t.labels[:0], samples: t.samples[:0], encodedHistograms: t.encodedHistograms[:0]}
 }
 
 func (d *decoder) addSample(b []byte) error {
@@ -149,58 +150,59 @@ func (d *decoder) addSample(b []byte) error {
 	if err != nil {
 		return err
 	}
-	d.current.samples = append(d.current.samples, s)
+	d.currentSeries.samples = append(d.currentSeries.samples, s)
 	d.request.Report.Written.Samples++
-	return d.memory.Add(SampleBytes)
+	return d.memoryEstimate.Add(SampleBytes)
 }
 
 func (d *decoder) addHistogram(b []byte) error {
 	if d.histogramCount++; d.histogramCount > maxHistograms {
 		return intake.ErrTooLarge
 	}
-	d.current.histograms = append(d.current.histograms, b)
+	d.currentSeries.encodedHistograms = append(d.currentSeries.encodedHistograms, b)
 	d.request.Report.Written.Histograms++
 	return nil
 }
 
 func (d *decoder) addExemplar() {
-	d.request.Report.ignore(Exemplars, 1)
+	d.request.Report.countIgnored(Exemplars, 1)
 	d.request.Report.Written.Exemplars++
 }
 
-// endSeries converts the current series.
+// endSeries converts the current series, once all its fields have been read.
 func (d *decoder) endSeries() error {
-	isBucket, err := d.classicSamples()
+	isBucket, err := d.addClassicSamples()
 	if err != nil {
 		return err
 	}
-	// Prometheus ends a native histogram by either type of sample, and sends the same marker
-	// for gauges and counters.
+	// Prometheus may end a native histogram with a stale marker in either a float sample or a
+	// histogram sample. It sends the same float marker for gauges and counters.
 	var endedMs int64
-	for _, s := range d.current.samples {
+	for _, s := range d.currentSeries.samples {
 		if isStale(s.value) && !isBucket {
 			endedMs = max(endedMs, s.timestamp)
 		}
 	}
-	if len(d.current.histograms) == 0 && endedMs == 0 {
+	if len(d.currentSeries.encodedHistograms) == 0 && endedMs == 0 {
 		return nil
 	}
-	return d.nativeHistograms(endedMs)
+	return d.addNativeHistograms(endedMs)
 }
 
-// nativeHistograms converts the histograms of the current series, and its newest stale marker.
-func (d *decoder) nativeHistograms(endedMs int64) error {
-	t, report := &d.current, d.request.Report
-	if err := d.memory.Add(labelBytes(t.labels)); err != nil {
+// addNativeHistograms converts the histograms of the current series to points, followed by an end
+// marker for its newest stale marker.
+func (d *decoder) addNativeHistograms(endedMs int64) error {
+	t, report := &d.currentSeries, d.request.Report
+	if err := d.memoryEstimate.Add(labelBytes(t.labels)); err != nil {
 		return err
 	}
-	s, seriesRefused := d.series.read(t.labels, &d.options)
-	for _, b := range t.histograms {
-		h := &d.histogram
+	s, seriesRejection := d.identifier.identify(t.labels, &d.options)
+	for _, b := range t.encodedHistograms {
+		h := &d.histogramBuffer
 		if err := h.read(b); err != nil {
 			return err
 		}
-		if err := d.memory.Add(int64(h.buckets()) * intake.BucketBytes); err != nil {
+		if err := d.memoryEstimate.Add(int64(h.numBuckets()) * intake.BucketBytes); err != nil {
 			return err
 		}
 		if isStale(h.sum) {
@@ -208,13 +210,13 @@ func (d *decoder) nativeHistograms(endedMs int64) error {
 			continue
 		}
 		if kind, ok := d.ignoresHistogram(h, &s); ok {
-			report.ignore(kind, 1)
+			report.countIgnored(kind, 1)
 			continue
 		}
-		point, why := h.point(d.options.Buffers)
-		if why = cmp.Or(seriesRefused, why); why != nil {
+		point, rejection := h.toPoint(d.options.Buffers)
+		if rejection = cmp.Or(seriesRejection, rejection); rejection != nil {
 			report.Written.Histograms--
-			report.refuse(nameOf(t.labels), why)
+			report.rejectHistogram(metricNameOf(t.labels), rejection)
 			continue
 		}
 		point.Start = d.startTime(h.startMs, point.At)
@@ -222,29 +224,31 @@ func (d *decoder) nativeHistograms(endedMs int64) error {
 			return err
 		}
 	}
-	if at := pointTime(endedMs); at != 0 && seriesRefused == nil {
+	if at := timestampToNanos(endedMs); at != 0 && seriesRejection == nil {
 		return d.addPoint(&s, stream.Point{At: at, Cumulative: true, End: true})
 	}
 	return nil
 }
 
-// ignoresHistogram returns the kind of a histogram that does not count the values of a process.
+// ignoresHistogram reports whether h is ignored, and as which kind: a gauge histogram, the result
+// of a recording rule, or custom buckets that the cluster cannot store yet.
 func (d *decoder) ignoresHistogram(h *histogram, s *assembly.Series) (Kind, bool) {
 	switch {
-	case h.hint == gaugeHint || d.current.kind == gaugeHistogramType:
+	case h.resetHint == gaugeHint || d.currentSeries.kind == gaugeHistogramType:
 		return GaugeHistograms, true
-	case h.fractional || h.floats && s.Node == "":
+	case h.isFractional || h.hasFloatCounts && s.Node == "":
 		return ComputedHistograms, true
-	case h.schema == customBuckets && d.options.Flat:
+	case h.schema == customBucketsSchema && d.options.Flat:
 		return CustomBuckets, true
 	}
 	return 0, false
 }
 
-// startTime returns the start of a point at time at, or 0 if it is unknown. The start is
-// from the clock of the target, which may be ahead of that of Prometheus.
+// startTime returns the start time of a point with timestamp at, or 0 if unknown. A start time that
+// is not before at is dropped: it comes from the target's clock, which may be ahead of Prometheus'
+// clock.
 func (d *decoder) startTime(ownMs, at int64) int64 {
-	if start := pointTime(cmp.Or(ownMs, d.current.startMs)); start < at && !d.options.Flat {
+	if start := timestampToNanos(cmp.Or(ownMs, d.currentSeries.startMs)); start < at && !d.options.Flat {
 		return start
 	}
 	return 0
@@ -254,5 +258,5 @@ func (d *decoder) addPoint(s *assembly.Series, p stream.Point) error {
 	p.Replica = s.Replica
 	point := intake.Point{Metric: s.Metric, Node: s.Node, Stream: s.Stream, Point: p}
 	d.options.Buffers.Add(&point)
-	return d.memory.AddPoint(&point)
+	return d.memoryEstimate.AddPoint(&point)
 }

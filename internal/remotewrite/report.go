@@ -10,18 +10,20 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
-// Kind is something that is taken and ignored.
+// Kind is a kind of data that is accepted but not stored.
 type Kind uint8
 
-// The kinds. Nothing but a histogram of counts since a start has quantiles for a window.
+// The kinds of ignored data. Only a histogram with cumulative counts yields quantiles for a time
+// window.
 const (
-	Samples Kind = iota // of gauges, counters and summaries, and of classic histograms if those are off
+	// samples of gauges, counters and summaries, and of classic histograms if those are disabled
+	Samples Kind = iota
 	Exemplars
 	Metadata
-	GaugeHistograms    // which are not cumulative
-	ComputedHistograms // results of recording rules: with fractional counts, or without a node
-	CustomBuckets      // only with Options.Flat
-	Kinds              // how many there are
+	GaugeHistograms    // gauge histograms, whose counts are not cumulative
+	ComputedHistograms // results of recording rules, recognised by fractional counts or a missing node label
+	CustomBuckets      // native histograms with custom buckets; ignored only with Options.Flat
+	Kinds              // the number of kinds
 )
 
 // String returns the kind in one word.
@@ -29,95 +31,99 @@ func (k Kind) String() string {
 	return [...]string{"sample", "exemplar", "metadata", "gauge_histogram", "float_histogram", "custom_buckets"}[k]
 }
 
-// Why histograms are refused. Each says what to change where that can be said.
+// Reasons for rejecting a histogram. Where a setting can fix the problem, the message names it.
 var (
-	errTime        = intake.NewRefusal("bad_time", "the time is out of range")
-	errSchema      = intake.NewRefusal("bad_schema", "the schema is none of -4 to 8 and -53")
-	errCount       = intake.NewRefusal("bad_count", "the count is not the sum of the buckets")
-	errBuckets     = intake.NewRefusal("bad_buckets", "the buckets are not those of the spans")
-	errManyBuckets = intake.NewRefusal("too_many_buckets", "there are more than 65,536 buckets or spans; set native_histogram_bucket_limit")
-	errThreshold   = intake.NewRefusal("zero_threshold", "the zero threshold is negative or not finite")
-	errCustom      = intake.NewRefusal("bad_buckets", "custom buckets need finite, ascending edges and only positive spans")
-	errName        = intake.NewRefusal("bad_name", "the metric name is empty or too long, or has characters that cannot be shown")
-	errLabel       = intake.NewRefusal("bad_label", "a label has more than 256 bytes, or characters that cannot be shown; drop it by write_relabel_configs")
-	errManyLabels  = intake.NewRefusal("too_many_labels", "there are more than 64 labels; drop some by write_relabel_configs")
+	errTime          = intake.NewRefusal("bad_time", "the timestamp is out of range")
+	errSchema        = intake.NewRefusal("bad_schema", "the native histogram schema is not supported; want -4 to 8, or -53")
+	errCountMismatch = intake.NewRefusal("bad_count", "the count is not the sum of the buckets")
+	errSpanMismatch  = intake.NewRefusal("bad_buckets", "the bucket counts do not match the bucket spans")
+	errManyBuckets   = intake.NewRefusal("too_many_buckets", "there are more than 65,536 buckets or spans; set native_histogram_bucket_limit")
+	errThreshold     = intake.NewRefusal("zero_threshold", "the zero threshold is negative or not finite")
+	errCustomBuckets = intake.NewRefusal("bad_buckets", "custom buckets need finite, ascending edges and only positive spans")
+	errName          = intake.NewRefusal("bad_name", "the metric name is empty or too long, or has characters that cannot be shown")
+	errLabel         = intake.NewRefusal("bad_label", "a label has more than 256 bytes, or characters that cannot be shown; drop it by write_relabel_configs")
+	errManyLabels    = intake.NewRefusal("too_many_labels", "there are more than 64 labels; drop some by write_relabel_configs")
 )
 
-func noNode(label string) *intake.Refusal {
-	return intake.NewRefusal("no_node", fmt.Sprintf("there is no label %s to name the node; --prometheus-node of dmt serve names another one", label))
+func missingNodeError(label string) *intake.Refusal {
+	return intake.NewRefusal("no_node", fmt.Sprintf("there is no label %s to name the node; choose another label with --prometheus-node of dmt serve", label))
 }
 
 const (
-	// maxNotes is how many reasons a report names. Prometheus logs one line of 1024 bytes.
+	// maxNotes limits the distinct reasons listed in a response. Prometheus logs only one line of
+	// 1024 bytes.
 	maxNotes = 4
 
-	maxNameText   = 60
-	maxReasonText = 180
+	maxNameTextBytes   = 60
+	maxReasonTextBytes = 180
 )
 
-// Report collects what became of the histograms of a request, and what was ignored. The zero
-// value is that of an empty one. It is not safe for concurrent use.
+// Report collects the outcomes of a request's histograms, and counts its ignored data. The zero
+// value describes an empty request. It is not safe for concurrent use.
 type Report struct {
-	// Ignored is how many there were of each kind.
+	// Ignored counts the ignored items, indexed by Kind.
 	Ignored [Kinds]uint64
 
-	// Verdicts count the points by what package stream said of them.
+	// Verdicts counts the points by their verdict from package stream.
 	Verdicts map[stream.Verdict]uint64
 
-	// Refused counts histograms.
+	// Refused is the number of rejected histograms.
 	Refused uint64
 
-	// Written counts everything that was not refused.
+	// Written counts all data that was not rejected.
 	Written Written
 
-	tally intake.Tally
-	notes []note
+	rejectionsByReason intake.Tally
+	notes              []rejectionNote
 }
 
-// Written holds the numbers for the response headers of remote write 2.0. Its specification
-// counts all data that is accepted, whether it is stored or not, and Prometheus takes a
-// response with only zeros for a failure. So ignored data counts too.
+// Written holds the counts for the response headers of remote write 2.0. They include ignored data:
+// the specification counts all accepted data, stored or not, and Prometheus treats a response with
+// only zeros as a failure.
 type Written struct{ Samples, Histograms, Exemplars uint64 }
 
-// note is one reason, and the histograms that it holds for.
-type note struct {
-	why    intake.Refusal
-	metric string // the first
-	points uint64
+// rejectionNote is one reason for rejection, with the number of histograms that it applies to.
+type rejectionNote struct {
+	reason        intake.Refusal
+	firstMetric   string // name of the first affected metric
+	numHistograms uint64
 }
 
-func (r *Report) ignore(k Kind, n int) { r.Ignored[k] += uint64(n) }
+func (r *Report) countIgnored(k Kind, n int) { r.Ignored[k] += uint64(n) }
 
-// Refuse says that a point was not counted, and why.
-func (r *Report) Refuse(p intake.Point, why *intake.Refusal) {
+// Refuse records that a point was rejected, and the reason.
+func (r *Report) Refuse(p intake.Point, rejection *intake.Refusal) {
 	written := &r.Written.Histograms
 	if p.Classic {
-		written = &r.Written.Samples // its other samples may be from other requests
+		written = &r.Written.Samples // subtract only one sample: the others may have come in other requests
 	}
 	*written -= min(1, *written)
-	r.refuse(p.Metric.Name(), why)
+	r.rejectHistogram(p.Metric.Name(), rejection)
 }
 
-// RefuseSample says that a sample of Request.Classic was not assembled, and why.
-func (r *Report) RefuseSample(s *assembly.Sample, why *intake.Refusal) {
-	r.refuseSample(s, s.Series.Metric.Name(), why)
+// RefuseSample records that a sample of Request.Classic was rejected before assembly, and the
+// reason.
+func (r *Report) RefuseSample(s *assembly.Sample, rejection *intake.Refusal) {
+	r.rejectSample(s, s.Series.Metric.Name(), rejection)
 }
 
-// refuseSample refuses a classic histogram once, by its +Inf bucket. Its other samples are
-// ignored: they may be alone in their request, and a sum may be that of a summary.
-func (r *Report) refuseSample(s *assembly.Sample, metric string, why *intake.Refusal) {
+// rejectSample counts a classic histogram as rejected once, at its +Inf bucket. The histogram's
+// other samples are counted as ignored, because they may arrive in separate requests, and a _sum
+// series may belong to a summary.
+func (r *Report) rejectSample(s *assembly.Sample, metric string, rejection *intake.Refusal) {
 	switch {
 	case s.Stale:
 	case s.Part == assembly.Bucket && math.IsInf(s.Edge, 1):
 		r.Written.Samples--
-		r.refuse(metric, why)
+		r.rejectHistogram(metric, rejection)
 	default:
-		r.ignore(Samples, 1)
+		r.countIgnored(Samples, 1)
 	}
 }
 
-// Say takes the verdict or the error of stream.Next. An error must be about the point.
-func (r *Report) Say(p intake.Point, what stream.Verdict, err error) {
+// Say records the verdict or error that stream.Next returned for a point. err must concern the
+// point itself.
+func (r *Report) Say(p intake.Point, verdict stream.Verdict, err error) {
 	if err != nil {
 		r.Refuse(p, intake.NewRefusal(intake.ReasonBadPoint, err.Error()))
 		return
@@ -125,39 +131,39 @@ func (r *Report) Say(p intake.Point, what stream.Verdict, err error) {
 	if r.Verdicts == nil {
 		r.Verdicts = make(map[stream.Verdict]uint64)
 	}
-	r.Verdicts[what]++
+	r.Verdicts[verdict]++
 }
 
-func (r *Report) refuse(metric string, why *intake.Refusal) {
-	metric = strings.Clone(metric) // it may be part of the request
+func (r *Report) rejectHistogram(metric string, rejection *intake.Refusal) {
+	metric = strings.Clone(metric) // the string may point into the request buffer
 	r.Refused++
-	r.tally.Add(intake.Rejected{Reason: why.Reason, Count: 1, Metric: metric, Message: why.Message})
+	r.rejectionsByReason.Add(intake.Rejected{Reason: rejection.Reason, Count: 1, Metric: metric, Message: rejection.Message})
 	for i := range r.notes {
-		if r.notes[i].why == *why {
-			r.notes[i].points++
+		if r.notes[i].reason == *rejection {
+			r.notes[i].numHistograms++
 			return
 		}
 	}
 	if len(r.notes) < maxNotes {
-		r.notes = append(r.notes, note{*why, metric, 1})
+		r.notes = append(r.notes, rejectionNote{*rejection, metric, 1})
 	}
 }
 
 // Tally returns the rejected histograms by reason.
-func (r *Report) Tally() intake.Tally { return r.tally }
+func (r *Report) Tally() intake.Tally { return r.rejectionsByReason }
 
-// Text returns the refusals in one line for people, empty if there are none.
+// Text returns the rejections as one human-readable line. It is empty if there are none.
 func (r *Report) Text() string {
 	if r.Refused == 0 {
 		return ""
 	}
 	parts := make([]string, len(r.notes))
 	for i, n := range r.notes {
-		parts[i] = fmt.Sprintf("%d like %s: %s", n.points, intake.Shorten(n.metric, maxNameText), intake.Shorten(n.why.Message, maxReasonText))
+		parts[i] = fmt.Sprintf("%d like %s: %s", n.numHistograms, intake.Shorten(n.firstMetric, maxNameTextBytes), intake.Shorten(n.reason.Message, maxReasonTextBytes))
 	}
-	what := "histograms were"
+	subject := "histograms were"
 	if r.Refused == 1 {
-		what = "histogram was"
+		subject = "histogram was"
 	}
-	return fmt.Sprintf("%d %s refused, and the others counted. %s", r.Refused, what, strings.Join(parts, ". "))
+	return fmt.Sprintf("%d %s refused, and the others counted. %s", r.Refused, subject, strings.Join(parts, ". "))
 }

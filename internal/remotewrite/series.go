@@ -12,14 +12,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// label refers to the bytes of the request. Text that outlives the decoder must be copied.
+// label is a label whose strings point into the request buffer. They must be copied if they outlive
+// the decoder.
 type label struct{ name, value string }
 
 const nameLabel = "__name__"
 
-func nameOf(labels []label) string { return valueOf(labels, nameLabel) }
+func metricNameOf(labels []label) string { return labelValueOf(labels, nameLabel) }
 
-func valueOf(labels []label, name string) string {
+func labelValueOf(labels []label, name string) string {
 	for _, l := range labels {
 		if l.name == name {
 			return l.value
@@ -28,8 +29,9 @@ func valueOf(labels []label, name string) string {
 	return ""
 }
 
-// labelBytes returns the length of all names and values. The symbols of remote write 2.0 let
-// it exceed the size of the request, so it is charged before the labels are hashed.
+// labelBytes returns the total length of the label names and values. With the symbol table of
+// remote write 2.0, this can exceed the size of the request, so it is added to the memory estimate
+// before the labels are hashed.
 func labelBytes(labels []label) (n int64) {
 	for _, l := range labels {
 		n += int64(len(l.name) + len(l.value))
@@ -37,131 +39,133 @@ func labelBytes(labels []label) (n int64) {
 	return n
 }
 
-// keyVersion begins every key, and tells them from those of other protocols. Another one
-// makes all series new ones.
+// keyVersion is the prefix of every stream identity, and separates remote write from other
+// protocols. Changing it would turn all streams into new streams.
 const keyVersion = "prometheus 1"
 
-// targetLabels identify a scrape target, together with the node. Remote write does not say
-// which labels are the target's, and addresses repeat across clusters. A label that is
-// missing here can make the first scrape of a target look like new series of another one.
+// targetLabels identify a scrape target, together with the node label. Remote write does not mark
+// which labels belong to the target, and instance addresses repeat across clusters. If an
+// identifying label is missing from this list, a target's first scrape can look like new series of
+// another target.
 var targetLabels = []string{"job", DefaultNodeLabel, "cluster", "datacenter", "env", "environment", "namespace", "pod", "prometheus", "region"}
 
-// seriesReader identifies the series of one request. It keeps its buffers, and the results
-// that consecutive series mostly share.
-type seriesReader struct {
-	key, target, process, replica []byte
-	labels                        intake.Labels
-	roles                         []labelRole // of the last series' labels, sorted
-	mapsLabel                     bool        // one of roles has another name in the metric
-	observed                      string      // metric name that was last observed with roles
+// seriesIdentifier derives the metric, node and stream identity from the labels of each series in a
+// request. It reuses its buffers, and caches the results that consecutive series usually share.
+type seriesIdentifier struct {
+	streamIdentity, targetIdentity, processIdentity, replicaIdentity []byte
+	metricLabels                                                     intake.Labels
+	roles                                                            []labelRole // role of each label of the previous series, sorted by name
+	hasRenamedLabel                                                  bool        // at least one label name in roles is changed by the mapping
+	lastCheckedName                                                  string      // metric name last checked for collisions with the current label names
 
 	targetHash, processHash, replicaHash, nameHash intake.Hasher
 
-	sender      *stream.Sender
-	node        string
-	nodeRefused *intake.Refusal
+	sender        *stream.Sender
+	node          string
+	nodeRejection *intake.Refusal
 }
 
-// read sorts the labels of a series and identifies it. The label that names the node is no
-// label of the metric. Nor is instance, where another one names the node: each instance would
-// be a metric of its own.
-func (r *seriesReader) read(labels []label, o *Options) (s assembly.Series, why *intake.Refusal) {
-	name, node := r.split(labels, o)
-	if id := r.targetHash.Hash(r.target); r.sender == nil || r.sender.ID != id {
+// identify sorts the labels of a series, and returns its metric, node and stream identity. The node
+// label is not part of the metric. The instance label is dropped even if another label holds the
+// node name, or each instance would become a separate metric.
+func (r *seriesIdentifier) identify(labels []label, o *Options) (s assembly.Series, rejection *intake.Refusal) {
+	name, node := r.splitLabels(labels, o)
+	if id := r.targetHash.Hash(r.targetIdentity); r.sender == nil || r.sender.ID != id {
 		r.sender = &stream.Sender{ID: id}
 	}
-	if node != r.node || r.node == "" && r.nodeRefused == nil {
-		r.node, r.nodeRefused = strings.Clone(node), checkNode(node, o.NodeLabel)
+	if node != r.node || r.node == "" && r.nodeRejection == nil {
+		r.node, r.nodeRejection = strings.Clone(node), checkNode(node, o.NodeLabel)
 	}
-	key := intake.StreamKey(r.processHash.Hash(r.process), r.key)
+	key := intake.StreamKey(r.processHash.Hash(r.processIdentity), r.streamIdentity)
 	s.Stream = stream.Identity{Key: key, Legacy: key, Sender: r.sender, Group: intake.Group(r.nameHash.Hash([]byte(name)))}
-	s.Node, s.Replica = r.node, r.replicaHash.Hash(r.replica)
+	s.Node, s.Replica = r.node, r.replicaHash.Hash(r.replicaIdentity)
 	switch {
-	case r.nodeRefused != nil:
-		return s, r.nodeRefused
-	case r.labels.Exceed(window.MaxLabels):
+	case r.nodeRejection != nil:
+		return s, r.nodeRejection
+	case r.metricLabels.Exceed(window.MaxLabels):
 		return s, errManyLabels
 	}
 	var err error
-	if s.Metric, err = intake.Metric(name, r.labels); err != nil {
+	if s.Metric, err = intake.Metric(name, r.metricLabels); err != nil {
 		if errors.Is(err, intake.ErrTag) {
 			return s, errLabel
 		}
 		return s, errName
 	}
-	r.observeNames(o.Collisions, s.Metric, name)
+	r.checkNameCollisions(o.Collisions, s.Metric, name)
 	return s, nil
 }
 
-// observeNames passes the names of a series to c, which may be nil. Most senders have only
-// names that need no mapping, and cause no lookups. Nor does a series with the same names
-// as the one before.
-func (r *seriesReader) observeNames(c *intake.Collisions, m window.Metric, name string) {
-	if c == nil || name == r.observed || !c.Active() && !r.mapsLabel && m.Name() == name {
+// checkNameCollisions passes the metric and label names of a series to c, which may be nil. It
+// skips a series with the same names as the previous series. It also skips all series until some
+// name needs mapping, so most senders cause no lookups.
+func (r *seriesIdentifier) checkNameCollisions(c *intake.Collisions, m window.Metric, name string) {
+	if c == nil || name == r.lastCheckedName || !c.Active() && !r.hasRenamedLabel && m.Name() == name {
 		return
 	}
-	r.observed = name
+	r.lastCheckedName = name
 	c.ObserveMetric(m.Name(), name)
 	for i := range r.roles {
 		c.ObserveLabel(m, r.roles[i].name)
 	}
 }
 
-// labelRole says what a label means, which follows from its name.
+// labelRole describes how a label is used, which depends only on its name.
 type labelRole struct {
 	name       string
-	metricName string // the name as a label of a metric
+	mappedName string // the label's name after mapping by intake.LabelName
 
-	replica, process, target bool
+	identifiesReplica, identifiesProcess, identifiesTarget bool
 }
 
 func roleOf(name string, o *Options) labelRole {
 	metricName, ok := intake.LabelName(name)
 	if !ok {
-		metricName = "" // intake.Metric rejects it
+		metricName = "" // intake.Metric rejects an empty label name
 	}
 	return labelRole{
-		name: name, metricName: metricName,
-		replica: slices.Contains(o.ReplicaLabels, name),
-		process: name == DefaultNodeLabel || name == "job",
-		target:  name == o.NodeLabel || slices.Contains(targetLabels, name),
+		name: name, mappedName: metricName,
+		identifiesReplica: slices.Contains(o.ReplicaLabels, name),
+		identifiesProcess: name == DefaultNodeLabel || name == "job",
+		identifiesTarget:  name == o.NodeLabel || slices.Contains(targetLabels, name),
 	}
 }
 
-// sortLabels sorts the labels and sets r.roles to theirs. Most series have the names of the
-// one before, in order, and then there is nothing to do.
-func (r *seriesReader) sortLabels(labels []label, o *Options) {
+// sortLabels sorts the labels by name and updates r.roles to match. Most series have the same
+// sorted names as the previous series, and need no work.
+func (r *seriesIdentifier) sortLabels(labels []label, o *Options) {
 	if slices.EqualFunc(labels, r.roles, func(l label, role labelRole) bool { return l.name == role.name }) {
 		return
 	}
 	slices.SortStableFunc(labels, func(a, b label) int { return strings.Compare(a.name, b.name) })
-	r.roles, r.mapsLabel, r.observed = r.roles[:0], false, ""
+	r.roles, r.hasRenamedLabel, r.lastCheckedName = r.roles[:0], false, ""
 	for _, l := range labels {
 		role := roleOf(l.name, o)
-		r.roles, r.mapsLabel = append(r.roles, role), r.mapsLabel || role.metricName != l.name
+		r.roles, r.hasRenamedLabel = append(r.roles, role), r.hasRenamedLabel || role.mappedName != l.name
 	}
 }
 
-// split sorts the labels and distributes them to the buffers.
-func (r *seriesReader) split(labels []label, o *Options) (name, node string) {
+// splitLabels sorts the labels, and copies them into the buffers for the stream, target, process,
+// replica and metric. It returns the metric name and the node.
+func (r *seriesIdentifier) splitLabels(labels []label, o *Options) (name, node string) {
 	r.sortLabels(labels, o)
-	key, target := appendText(r.key[:0], keyVersion), appendText(r.target[:0], keyVersion)
-	r.process, r.replica, r.labels = r.process[:0], r.replica[:0], r.labels[:0]
+	key, target := appendLengthPrefixed(r.streamIdentity[:0], keyVersion), appendLengthPrefixed(r.targetIdentity[:0], keyVersion)
+	r.processIdentity, r.replicaIdentity, r.metricLabels = r.processIdentity[:0], r.replicaIdentity[:0], r.metricLabels[:0]
 	for i, l := range labels {
 		if l.value == "" {
-			continue // the same as no label
+			continue // an empty value is equivalent to a missing label
 		}
 		role := &r.roles[i]
-		if role.replica {
-			r.replica = appendText(appendText(r.replica, l.name), l.value)
+		if role.identifiesReplica {
+			r.replicaIdentity = appendLengthPrefixed(appendLengthPrefixed(r.replicaIdentity, l.name), l.value)
 			continue
 		}
 		from := len(key)
-		key = appendText(appendText(key, l.name), l.value)
-		if role.process {
-			r.process = appendText(r.process, l.value)
+		key = appendLengthPrefixed(appendLengthPrefixed(key, l.name), l.value)
+		if role.identifiesProcess {
+			r.processIdentity = appendLengthPrefixed(r.processIdentity, l.value)
 		}
-		if role.target {
+		if role.identifiesTarget {
 			target = append(target, key[from:]...)
 		}
 		switch l.name {
@@ -171,24 +175,25 @@ func (r *seriesReader) split(labels []label, o *Options) (name, node string) {
 			name = l.value
 		case DefaultNodeLabel:
 		default:
-			r.labels = append(r.labels, window.Label{Name: role.metricName, Value: l.value})
+			r.metricLabels = append(r.metricLabels, window.Label{Name: role.mappedName, Value: l.value})
 		}
 	}
-	r.key, r.target = key, target
+	r.streamIdentity, r.targetIdentity = key, target
 	return name, node
 }
 
 func checkNode(node, nodeLabel string) *intake.Refusal {
 	if node == "" {
-		return noNode(nodeLabel)
+		return missingNodeError(nodeLabel)
 	}
 	if err := window.CheckNode(node); err != nil {
-		return intake.NewRefusal("bad_node", "the label "+nodeLabel+" cannot name a node: "+err.Error())
+		return intake.NewRefusal("bad_node", "the label "+nodeLabel+" holds an invalid node name: "+err.Error())
 	}
 	return nil
 }
 
-// appendText appends a text behind its length, so that no two lists have the same bytes.
-func appendText(b []byte, s string) []byte {
+// appendLengthPrefixed appends s preceded by its length, so that different lists of strings never
+// have the same bytes.
+func appendLengthPrefixed(b []byte, s string) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }

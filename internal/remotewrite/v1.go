@@ -6,17 +6,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 )
 
-// DecodeV1 reads a request of remote write 1.0. An error means that the request as a whole
-// cannot be read, and that sending it again does not help.
+// DecodeV1 decodes a remote write 1.0 request. An error rejects the whole request, and a retry
+// would fail again.
 //
 //	message WriteRequest { repeated TimeSeries timeseries = 1; repeated MetricMetadata metadata = 3; }
 func DecodeV1(request []byte, o Options) (*Request, error) {
-	return decode(o, func(d *decoder) error {
-		return eachField(request, func(f field) error {
+	return decodeRequest(o, func(d *decoder) error {
+		return eachField(request, func(f protoField) error {
 			switch {
-			case f.is(1, protowire.BytesType):
+			case f.hasTag(1, protowire.BytesType):
 				return d.readSeriesV1(f.bytes)
-			case f.is(3, protowire.BytesType):
+			case f.hasTag(3, protowire.BytesType):
 				return d.readMetadataV1(f.bytes)
 			}
 			return nil
@@ -35,17 +35,17 @@ func DecodeV1(request []byte, o Options) (*Request, error) {
 func (d *decoder) readSeriesV1(b []byte) error {
 	d.beginSeries()
 	b = d.readShortLabels(b)
-	if err := eachField(b, func(f field) error {
+	if err := eachField(b, func(f protoField) error {
 		switch {
-		case f.is(1, protowire.BytesType) && len(d.current.labels) < maxLabels:
+		case f.hasTag(1, protowire.BytesType) && len(d.currentSeries.labels) < maxLabels:
 			l, err := readLabel(f.bytes)
-			d.current.labels = append(d.current.labels, l)
+			d.currentSeries.labels = append(d.currentSeries.labels, l)
 			return err
-		case f.is(2, protowire.BytesType):
+		case f.hasTag(2, protowire.BytesType):
 			return d.addSample(f.bytes)
-		case f.is(3, protowire.BytesType):
+		case f.hasTag(3, protowire.BytesType):
 			d.addExemplar()
-		case f.is(4, protowire.BytesType):
+		case f.hasTag(4, protowire.BytesType):
 			return d.addHistogram(f.bytes)
 		}
 		return nil
@@ -55,10 +55,11 @@ func (d *decoder) readSeriesV1(b []byte) error {
 	return d.endSeries()
 }
 
-// readShortLabels reads the labels at the start of a series while they are short and have just
-// a name and a value, and returns the rest. Such labels are most of a request.
+// readShortLabels is a fast path for the labels at the start of a series, which make up most of a
+// request. It stops at the first field that is not a short label with exactly a name and a value,
+// and returns the remaining bytes.
 func (d *decoder) readShortLabels(series []byte) []byte {
-	t := &d.current
+	t := &d.currentSeries
 	for len(t.labels) < maxLabels {
 		b, rest, isLabel := cutShortField(series, 1)
 		name, b, hasName := cutShortField(b, 1)
@@ -66,7 +67,7 @@ func (d *decoder) readShortLabels(series []byte) []byte {
 		if !isLabel || !hasName || !hasValue || len(b) > 0 {
 			break
 		}
-		t.labels, series = append(t.labels, label{textOf(name), textOf(value)}), rest
+		t.labels, series = append(t.labels, label{unsafeString(name), unsafeString(value)}), rest
 	}
 	return series
 }
@@ -75,35 +76,36 @@ func (d *decoder) readShortLabels(series []byte) []byte {
 //
 //	message Label { string name = 1; string value = 2; }
 func readLabel(b []byte) (l label, err error) {
-	err = eachField(b, func(f field) error {
+	err = eachField(b, func(f protoField) error {
 		switch {
-		case f.is(1, protowire.BytesType):
-			l.name = textOf(f.bytes)
-		case f.is(2, protowire.BytesType):
-			l.value = textOf(f.bytes)
+		case f.hasTag(1, protowire.BytesType):
+			l.name = unsafeString(f.bytes)
+		case f.hasTag(2, protowire.BytesType):
+			l.value = unsafeString(f.bytes)
 		}
 		return nil
 	})
 	return l, err
 }
 
-// readMetadataV1 notes the name of a gauge histogram, whose series look like those of any other:
+// readMetadataV1 records the name of a gauge histogram, which cannot be recognised from its bucket
+// series:
 //
 //	message MetricMetadata { MetricType type = 1; string metric_family_name = 2; }
 func (d *decoder) readMetadataV1(b []byte) error {
 	var kind metricType
 	var name []byte
-	err := eachField(b, func(f field) error {
+	err := eachField(b, func(f protoField) error {
 		switch {
-		case f.is(1, protowire.VarintType):
+		case f.hasTag(1, protowire.VarintType):
 			kind = metricType(f.bits)
-		case f.is(2, protowire.BytesType):
+		case f.hasTag(2, protowire.BytesType):
 			name = f.bytes
 		}
 		return nil
 	})
-	d.request.Report.ignore(Metadata, 1)
-	if kind == gaugeHistogramType && d.takesClassic() {
+	d.request.Report.countIgnored(Metadata, 1)
+	if kind == gaugeHistogramType && d.acceptsClassic() {
 		if m, err := intake.Metric(string(name), nil); err == nil {
 			d.request.Classic.GaugeNames = append(d.request.Classic.GaugeNames, m.Name())
 		}

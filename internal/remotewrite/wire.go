@@ -9,20 +9,22 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// field is one field of a message. Which of its values is set follows from its type.
-type field struct {
-	number protowire.Number
-	kind   protowire.Type
-	bits   uint64 // VarintType, Fixed64Type
-	bytes  []byte // BytesType
+// protoField is one field of a protobuf message. Its wire type determines whether bits or bytes is
+// set.
+type protoField struct {
+	number   protowire.Number
+	wireType protowire.Type
+	bits     uint64 // the value, for VarintType and Fixed64Type
+	bytes    []byte // the value, for BytesType
 }
 
-func (f *field) is(n protowire.Number, kind protowire.Type) bool {
-	return f.number == n && f.kind == kind
+func (f *protoField) hasTag(n protowire.Number, kind protowire.Type) bool {
+	return f.number == n && f.wireType == kind
 }
 
-// eachField calls f for each field of a message, in order. Fields of other types are left out.
-func eachField(b []byte, f func(field) error) error {
+// eachField calls f for each field of a message, in order. Fields that are not varint, fixed64 or
+// length-delimited are passed without a value.
+func eachField(b []byte, f func(protoField) error) error {
 	for len(b) > 0 {
 		number, kind, n := protowire.Number(b[0]>>3), protowire.Type(b[0]&7), 1
 		if b[0] >= 0x80 || number == 0 {
@@ -47,15 +49,16 @@ func eachField(b []byte, f func(field) error) error {
 			return protowire.ParseError(n)
 		}
 		b = b[n:]
-		if err := f(field{number, kind, bits, bytes}); err != nil {
+		if err := f(protoField{number, kind, bits, bytes}); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// cutShortField returns the content of the field that b begins with, if that has a number
-// below 16 and under 128 bytes.
+// cutShortField returns the content of the first field of b, and the bytes after it. It returns
+// false unless the field is length-delimited, shorter than 128 bytes, and has the given number,
+// which must be below 16.
 func cutShortField(b []byte, number byte) (content, rest []byte, ok bool) {
 	if len(b) < 2 || b[0] != number<<3|byte(protowire.BytesType) || b[1] >= 0x80 || int(b[1]) > len(b)-2 {
 		return nil, nil, false
@@ -63,12 +66,12 @@ func cutShortField(b []byte, number byte) (content, rest []byte, ok bool) {
 	return b[2:][:b[1]], b[2:][b[1]:], true
 }
 
-// textOf returns part of a request as a string without copying it.
-func textOf(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
+// unsafeString returns b as a string without copying it.
+func unsafeString(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
 
-// appendVarints appends the values of a repeated number, which may come packed or one by one.
-func (f *field) appendVarints(to []uint64) ([]uint64, error) {
-	switch f.kind {
+// appendVarints appends the values of a repeated varint field, which may be packed or unpacked.
+func (f *protoField) appendVarints(to []uint64) ([]uint64, error) {
+	switch f.wireType {
 	case protowire.VarintType:
 		return append(to, f.bits), nil
 	case protowire.BytesType:
@@ -83,16 +86,17 @@ func (f *field) appendVarints(to []uint64) ([]uint64, error) {
 		}
 		return to, nil
 	}
-	return nil, errors.New("a repeated number of another type")
+	return nil, errors.New("a repeated varint field has the wrong wire type")
 }
 
-// appendFixed64s is appendVarints for the bits of a repeated double.
-func (f *field) appendFixed64s(to []uint64) ([]uint64, error) {
+// appendFixed64s appends the bits of each value of a repeated double field, which may be packed or
+// unpacked.
+func (f *protoField) appendFixed64s(to []uint64) ([]uint64, error) {
 	switch {
-	case f.kind == protowire.Fixed64Type:
+	case f.wireType == protowire.Fixed64Type:
 		return append(to, f.bits), nil
-	case f.kind != protowire.BytesType || len(f.bytes)%8 != 0:
-		return nil, errors.New("a repeated double of another type or length")
+	case f.wireType != protowire.BytesType || len(f.bytes)%8 != 0:
+		return nil, errors.New("a repeated double field has the wrong wire type or length")
 	}
 	to = slices.Grow(to, len(f.bytes)/8)
 	for b := range slices.Chunk(f.bytes, 8) {

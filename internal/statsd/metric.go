@@ -7,12 +7,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// internal begins the tags that clients add for their agent alone: the id of a
-// pod, for instance, which would make a new metric of every pod.
-const internal = "dd.internal."
+// internalTagPrefix marks the tags that DogStatsD clients add only for their agent. They are
+// dropped: a tag such as the pod ID would create a new metric for every pod.
+const internalTagPrefix = "dd.internal."
 
-// Metric returns the metric that the name and the tags of the line stand for, or an
-// *intake.Refusal.
+// Metric maps the line's name and tags to a metric, or returns an *intake.Refusal.
 func (l *Line) Metric() (window.Metric, error) {
 	var buffer [16]window.Label
 	name, labels := splitTags(buffer[:0], l.Name, l.Tags)
@@ -20,8 +19,8 @@ func (l *Line) Metric() (window.Metric, error) {
 	return intake.Metric(name, labels)
 }
 
-// Describe returns the Name and Tags of a Line as intake.Describe does. Lines that differ only
-// in the order or the dialect of their tags have the same description.
+// Describe formats the Name and Tags of a Line with intake.Describe. Lines that differ only in the
+// order or syntax of their tags have the same description.
 func Describe(name, tags string) string {
 	var buffer [16]window.Label
 	return intake.Describe(splitTags(buffer[:0], name, tags))
@@ -35,7 +34,7 @@ func splitTags(labels intake.Labels, fullName, tags string) (string, intake.Labe
 		if !ok {
 			value = "true"
 		}
-		if tag != "" { // else a comma too many
+		if tag != "" { // skip the empty tag that a stray comma produces
 			labels = appendTag(labels, name, value)
 		}
 	}
@@ -46,26 +45,26 @@ func splitTags(labels intake.Labels, fullName, tags string) (string, intake.Labe
 	return name, labels
 }
 
-// cutTags takes tags out of a name, as Influx (name,k=v), Librato (name#k=v),
-// Graphite (name;k=v) and SignalFx (name[k=v]) have them there. A name in which
-// anything is no k=v is only a name.
+// cutTags extracts tags that are embedded in a name, in the syntax of Influx (name,k=v), Librato
+// (name#k=v), Graphite (name;k=v) or SignalFx (name[k=v]). If any part is not of the form k=v, the
+// whole text is the name.
 func cutTags(text string) (name string, tags []string) {
 	at := strings.IndexAny(text, ",#;[")
 	if at < 0 {
 		return text, nil
 	}
-	name, list, between := text[:at], text[at+1:], ","
+	name, list, separator := text[:at], text[at+1:], ","
 	switch text[at] {
 	case ';':
-		between = ";"
+		separator = ";"
 	case '[':
-		inside, behind, ok := strings.Cut(list, "]")
+		inside, after, ok := strings.Cut(list, "]")
 		if !ok {
 			return text, nil
 		}
-		name, list = name+behind, inside
+		name, list = name+after, inside
 	}
-	tags = strings.Split(list, between)
+	tags = strings.Split(list, separator)
 	for _, tag := range tags {
 		if strings.IndexByte(tag, '=') < 1 {
 			return text, nil
@@ -75,7 +74,7 @@ func cutTags(text string) (name string, tags []string) {
 }
 
 func appendTag(labels intake.Labels, name, value string) intake.Labels {
-	if strings.HasPrefix(name, internal) {
+	if strings.HasPrefix(name, internalTagPrefix) {
 		return labels
 	}
 	return append(labels, window.Label{Name: name, Value: value})

@@ -1,20 +1,17 @@
-// Package statsd reads lines of StatsD and DogStatsD.
+// Package statsd parses StatsD and DogStatsD lines.
 //
 //	page.load:320|ms                               a timer
 //	page.load:1.5:2.5:0.2|d|@0.1|#env:prod,canary  three values of a distribution
 //	page.load:320|ms:12|ms|@0.1                    two timers, one of them sampled
-//	page.load,env=prod:320|ms                      a tag in the name, as Influx has it
+//	page.load,env=prod:320|ms                      a tag in the name, in Influx syntax
 //
-// It promises that a line is understood whole or refused with a *intake.Refusal that
-// says in one word why; that what it allocates is bounded by the line; and that
-// a line of a kind that is no measurement (counter, gauge, set, event, service
-// check) is told from a broken one.
+// A line is either parsed completely, or rejected with an *intake.Refusal that gives the reason.
+// Allocations are bounded by the length of the line. Valid lines of types without quantiles
+// (counter, gauge, set, event, service check) are distinguished from malformed lines.
 //
-// Names and tags become metrics as package intake says. A tag without a value has the
-// value "true".
+// Package intake maps names and tags to metrics. A tag without a value gets the value "true".
 //
-// It leaves to others where lines come from, how long they may be, and what is
-// done with them.
+// The caller receives the lines, limits their length, and stores their values.
 package statsd
 
 import (
@@ -25,10 +22,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// Kind is what a line is about.
+// Kind is the StatsD type of a line.
 type Kind uint8
 
-// The kinds of lines. Values are parsed of the first three only.
+// The StatsD types. Values are parsed only for Timer, Histogram and Distribution.
 const (
 	Timer Kind = iota + 1
 	Histogram
@@ -41,48 +38,48 @@ const (
 	ServiceCheck
 )
 
-// String returns the word for a kind.
+// String returns the name of the type.
 func (k Kind) String() string {
 	return [...]string{"none", "timer", "histogram", "distribution", "counter", "gauge", "set", "meter", "event", "service_check"}[k]
 }
 
-// Measured says that lines of this kind carry values to take quantiles of.
+// Measured reports whether lines of this type carry values that have quantiles.
 func (k Kind) Measured() bool { return k >= Timer && k <= Distribution }
 
-// Why lines are refused.
+// Reasons for rejecting a line.
 var (
 	ErrNoName    = intake.NewRefusal("no_name", "no name before the colon")
 	ErrNoValue   = intake.NewRefusal("no_value", "no colon with a value after the name")
 	ErrNoType    = intake.NewRefusal("no_type", "no | with a type after the value")
-	ErrType      = intake.NewRefusal("bad_type", "the type is none of ms, h, d, c, g, s, m")
+	ErrType      = intake.NewRefusal("bad_type", "the type is not one of ms, h, d, c, g, s, m")
 	ErrValue     = intake.NewRefusal("bad_value", "a value is not a finite decimal number")
 	ErrRate      = intake.NewRefusal("bad_rate", "the rate is not a number from 0.000001 to 1")
-	ErrSection   = intake.NewRefusal("bad_section", "a section is none of @rate, #tags, c:container, e:external data")
+	ErrSection   = intake.NewRefusal("bad_section", "a section is not one of @rate, #tags, c:container, e:external data")
 	ErrTimestamp = intake.NewRefusal("timestamp", "timestamps are for counters and gauges only")
 )
 
-// minRate bounds the weight of one value: a line from somewhere may not fill a
-// sketch.
-const minRate = 1e-6
+// minSampleRate is the lowest sample rate accepted. It limits the weight of one value, so that a
+// single line cannot overflow a sketch.
+const minSampleRate = 1e-6
 
-// Line is one parsed line. The zero value is ready, and reuse saves allocations.
-// Name and Tags are parts of the line that was parsed, and keep all of it alive.
+// Line is one parsed line. The zero value is ready for use, and reusing a Line saves allocations.
+// Name and Tags are substrings of the input, and keep all of it in memory.
 type Line struct {
-	Name   string // raw, with the tags that it may hold
+	Name   string // the name as sent, including any embedded tags
 	Values []Value
-	Tags   string // raw, without #
+	Tags   string // the tag section as sent, without the leading #
 }
 
-// Value is one value of a line. Those that share a type that is not measured
-// are one Value, without a number.
+// Value is one value of a line. For a type without quantiles, such as a counter, a whole group of
+// values is represented by one Value without a number.
 type Value struct {
 	Kind   Kind
 	Number sketch.Number
-	Rate   float64 // sample rate, minRate to 1
+	Rate   float64 // sample rate, from minSampleRate to 1
 }
 
-// Parse reads one line, without its line end. Afterwards l holds the line, or
-// nothing of use when an error is returned, which is a *intake.Refusal.
+// Parse parses one line, without its line terminator, into l. Any error is an *intake.Refusal, and
+// leaves the contents of l undefined.
 func (l *Line) Parse(s string) error {
 	*l = Line{Values: l.Values[:0]}
 	switch {
@@ -110,15 +107,15 @@ func (l *Line) Parse(s string) error {
 	return nil
 }
 
-// parseGroup reads values with their type and what says more about them. The
-// rest is another group if there are more: name:1|ms:2|ms.
+// parseGroup parses a list of values, their type, and the optional sections after it. If more is
+// true, rest holds another such group, as in name:1|ms:2|ms.
 func (l *Line) parseGroup(s string) (rest string, more bool, err error) {
 	values, s, ok := strings.Cut(s, "|")
 	if !ok {
 		return "", false, ErrNoType
 	}
 	word, s := cutWord(s)
-	kind, first := kindOf(word), len(l.Values)
+	kind, first := parseKind(word), len(l.Values)
 	switch {
 	case kind == 0:
 		return "", false, ErrType
@@ -159,7 +156,7 @@ func cutWord(s string) (word, rest string) {
 	return s, ""
 }
 
-func kindOf(text string) Kind {
+func parseKind(text string) Kind {
 	switch text {
 	case "ms":
 		return Timer
@@ -192,10 +189,10 @@ func (l *Line) parseValues(s string, kind Kind) error {
 	return nil
 }
 
-// parseSection reads what stands between two bars after the type. Extensions
-// of the protocol look like "word:...", say who sent the line, and are skipped;
-// anything else that is not known might change what the values mean.
-func (l *Line) parseSection(s string, of []Value) error {
+// parseSection parses one |-delimited section after the type, and applies it to values. Protocol
+// extensions of the form "word:..." identify the sender, and are skipped. Any other unknown section
+// is rejected, because it might change the meaning of the values.
+func (l *Line) parseSection(s string, values []Value) error {
 	switch {
 	case s == "":
 		return ErrSection
@@ -204,8 +201,8 @@ func (l *Line) parseSection(s string, of []Value) error {
 		if !ok {
 			return ErrRate
 		}
-		for i := range of {
-			of[i].Rate = rate
+		for i := range values {
+			values[i].Rate = rate
 		}
 	case s[0] == '#':
 		l.Tags = s[1:]
@@ -222,8 +219,8 @@ func (l *Line) parseSection(s string, of []Value) error {
 
 func parseRate(s string) (float64, bool) {
 	if strings.ContainsAny(s, "xXpP_nN") {
-		return 0, false // what ParseFloat also takes for a number
+		return 0, false // reject hexadecimal, underscores, Inf and NaN, which ParseFloat accepts
 	}
 	rate, err := strconv.ParseFloat(s, 64)
-	return rate, err == nil && rate >= minRate && rate <= 1
+	return rate, err == nil && rate >= minSampleRate && rate <= 1
 }

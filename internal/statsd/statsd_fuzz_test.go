@@ -31,7 +31,7 @@ func FuzzParse(f *testing.F) {
 			t.Fatalf("%q: no values", line)
 		}
 		for _, v := range l.Values {
-			if x := v.Number.Float64(); v.Kind.Measured() && (l.Name == "" || v.Rate < minRate || v.Rate > 1 || math.IsNaN(x) || math.IsInf(x, 0)) {
+			if x := v.Number.Float64(); v.Kind.Measured() && (l.Name == "" || v.Rate < minSampleRate || v.Rate > 1 || math.IsNaN(x) || math.IsInf(x, 0)) {
 				t.Fatalf("%q: %+v", line, l)
 			}
 		}

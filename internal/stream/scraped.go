@@ -90,7 +90,7 @@ func (s *scrapedState) applyPoint(p Point, all histogram) (added histogram, verd
 		verdict = Repeated
 	case grew:
 		verdict = Counted
-	case !newStart && s.hidesValues(p):
+	case !newStart && s.mayOmitValues(p):
 		next.countedSince, verdict = p.At, Baseline
 	case !newStart && since == 0:
 		return added, Late, false

@@ -78,6 +78,6 @@ func (s scrapedState) refine(p Point, all histogram) (best histogram, better boo
 // mayOmitValues reports whether p is a native point that may have fewer values than the classic
 // checkpoint s without a restart. A native histogram omits infinite and NaN values from its
 // buckets, and then has no finite sum.
-func (s scrapedState) hidesValues(p Point) bool {
+func (s scrapedState) mayOmitValues(p Point) bool {
 	return s.lastHistogram.isExplicit() && p.Explicit == nil && p.Histogram.Sum == nil
 }

@@ -10,9 +10,9 @@ import (
 	"time"
 )
 
-// hangAfter is the real time after which a test in fake time counts as hung. The longest
-// takes seconds, also under the race detector.
-const hangAfter = 3 * time.Minute
+// hangTimeout is the real time after which a test in fake time is considered hung. The longest such
+// test takes seconds, even under the race detector.
+const hangTimeout = 3 * time.Minute
 
 // InFakeTime is synctest.Test with a watchdog. The fake clock stands still while any goroutine
 // of the bubble spins or waits for a mutex, so no timeout inside can end such a test. The
@@ -20,7 +20,7 @@ const hangAfter = 3 * time.Minute
 func InFakeTime(t *testing.T, test func(*testing.T)) {
 	t.Helper()
 	bubble := make(chan string, 1)
-	watchdog := time.AfterFunc(hangAfter, func() {
+	watchdog := time.AfterFunc(hangTimeout, func() {
 		panic(fmt.Sprintf("%s hangs in fake time\n\n%s", t.Name(), describeBubble(<-bubble)))
 	})
 	defer watchdog.Stop()
@@ -36,7 +36,8 @@ func currentBubble() string {
 	return string(regexp.MustCompile(`synctest bubble \d+\]`).Find(header[:runtime.Stack(header, false)]))
 }
 
-// describeBubble returns the stacks of a bubble's goroutines. Those that stop its clock come last.
+// describeBubble returns the stacks of a synctest bubble's goroutines. The goroutines that keep its
+// fake clock from advancing come last.
 func describeBubble(bubble string) string {
 	dump := make([]byte, 64<<20)
 	var blocked, active []string

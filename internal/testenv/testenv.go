@@ -3,11 +3,12 @@ package testenv
 
 import "os"
 
-// Full reports whether long sweeps run all their rounds. Setting DMT_TEST_FULL
-// to 1 requests that, as .ci/run does.
+// Full reports whether long randomised tests should run all their rounds. This is requested with
+// DMT_TEST_FULL=1, which .ci/run sets.
 func Full() bool { return os.Getenv("DMT_TEST_FULL") == "1" }
 
-// Rounds returns the size of a sweep: full if Full reports true, else quick.
+// Rounds returns the number of rounds for a long test: full if DMT_TEST_FULL=1, and otherwise
+// quick.
 func Rounds(quick, full int) int {
 	if Full() {
 		return full

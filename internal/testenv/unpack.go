@@ -17,7 +17,7 @@ func Unpack(t testing.TB, name string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer func() { _ = f.Close() }() // it was only read
+	defer func() { _ = f.Close() }() // the file was only read, so a close error does not matter
 	z, err := gzip.NewReader(f)
 	if err != nil {
 		t.Fatal(err)
@@ -29,7 +29,7 @@ func Unpack(t testing.TB, name string) string {
 			return dir
 		}
 		if err == nil {
-			err = unpackOne(filepath.Join(dir, filepath.FromSlash(h.Name)), h, r)
+			err = unpackEntry(filepath.Join(dir, filepath.FromSlash(h.Name)), h, r)
 		}
 		if err != nil {
 			t.Fatalf("%s: %v", name, err)
@@ -37,7 +37,7 @@ func Unpack(t testing.TB, name string) string {
 	}
 }
 
-func unpackOne(path string, h *tar.Header, r io.Reader) error {
+func unpackEntry(path string, h *tar.Header, r io.Reader) error {
 	if h.Typeflag == tar.TypeDir {
 		return os.MkdirAll(path, 0o700)
 	}

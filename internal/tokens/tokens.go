@@ -1,8 +1,9 @@
-// Package tokens makes the secrets by which clients prove who they are, and brings one
-// into a cluster through the directory of a member.
+// Package tokens generates and reads the secrets with which clients authenticate. It also
+// implements token reset, which installs an admin token through a file in a member's data
+// directory.
 //
-// A secret is 32 random bytes as text. The cluster keeps its hash only; being random, it
-// needs no salt and no slow hash.
+// A secret is 32 random bytes, encoded as text. The cluster stores only its hash. Because the
+// secret is random, it needs neither a salt nor a slow hash.
 package tokens
 
 import (
@@ -22,25 +23,25 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/shell"
 )
 
-// prefix lets people and scanners of source code tell what a secret is for.
-const prefix = "dmt_"
+// secretPrefix lets people and secret scanners recognise a dmt token.
+const secretPrefix = "dmt_"
 
-// What a token may be for.
+// The roles that a token can have.
 const (
-	RoleRead    = "read"    // questions, lists and pages
-	RoleWrite   = "write"   // to count values
-	RoleAdmin   = "admin"   // everything
-	RoleMetrics = "metrics" // the figures of members, for a monitoring system
+	RoleRead    = "read"    // may run queries, list metrics and use the web UI
+	RoleWrite   = "write"   // may ingest values
+	RoleAdmin   = "admin"   // may do everything
+	RoleMetrics = "metrics" // may scrape the members' own metrics
 )
 
-// New returns a secret.
+// New returns a new random secret.
 func New() string {
 	b := make([]byte, 32)
-	_, _ = rand.Read(b) // never fails
-	return prefix + base64.RawURLEncoding.EncodeToString(b)
+	_, _ = rand.Read(b) // crypto/rand.Read never fails
+	return secretPrefix + base64.RawURLEncoding.EncodeToString(b)
 }
 
-// Hash returns what a cluster keeps of a secret.
+// Hash returns the SHA-256 of a secret, which the cluster stores in its place.
 func Hash(secret string) [sha256.Size]byte { return sha256.Sum256([]byte(secret)) }
 
 // WorldReadable reports whether path is a regular file that all users may read. That
@@ -76,8 +77,8 @@ func Read(path string) (string, error) {
 	return secret, nil
 }
 
-// Parse returns the secret in a text that may have blanks, line ends and the mark of an editor
-// around it. The error does not quote the text.
+// Parse returns the secret in text, without surrounding whitespace or a byte order mark. The error
+// does not quote the text.
 func Parse(text string) (string, error) {
 	secret := strings.TrimSpace(strings.TrimPrefix(text, "\ufeff"))
 	if secret == "" || strings.ContainsFunc(secret, func(r rune) bool { return r <= ' ' || r > '~' }) {
@@ -86,17 +87,17 @@ func Parse(text string) (string, error) {
 	return secret, nil
 }
 
-// Reset asks for a token of an admin. Whoever may write the directory of a member may do
-// everything anyway.
+// Reset is a request to create an admin token, stored as a file in a member's data directory. It
+// needs no authentication, because write access to that directory already gives full control.
 type Reset struct {
 	Name string `json:"name"`
-	Hash string `json:"secret_sha256"` // in hex
+	Hash string `json:"secret_sha256"` // hex-encoded SHA-256 of the secret
 }
 
 func resetPath(dir string) string { return filepath.Join(dir, "token-reset") }
 
-// AskReset leaves a request in the directory of a member, which takes it up when it runs
-// and hears a leader.
+// AskReset writes a reset request into a member's data directory. The member executes it once it is
+// running and has a leader.
 func AskReset(dir, name, secret string) error {
 	hash := Hash(secret)
 	text, err := json.Marshal(Reset{name, hex.EncodeToString(hash[:])})
@@ -107,12 +108,12 @@ func AskReset(dir, name, secret string) error {
 		if _, err := f.Write(append(text, '\n')); err != nil {
 			return err
 		}
-		// The member may run as another user, so override the umask. The hash is no secret.
+		// The member may run as another user, so override the umask. The hash is not confidential.
 		return f.Chmod(0o644)
 	})
 }
 
-// PendingReset returns what is asked for in a directory, nil for nothing.
+// PendingReset returns the reset request in a data directory, or nil if there is none.
 func PendingReset(dir string) (*Reset, error) {
 	text, err := fileops.ReadSmall(resetPath(dir), fileops.MaxSecretBytes)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -128,5 +129,5 @@ func PendingReset(dir string) (*Reset, error) {
 	return r, nil
 }
 
-// EndReset says that a request was granted.
+// EndReset removes the reset request after it has been executed.
 func EndReset(dir string) error { return os.Remove(resetPath(dir)) }

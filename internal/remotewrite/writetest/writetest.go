@@ -1,5 +1,5 @@
-// Package writetest writes requests for tests as Prometheus sends them by remote write,
-// from what its client library counts. Series are built in the form of version 1.0.
+// Package writetest builds Prometheus remote write requests for tests, from the histograms of
+// Prometheus' client library. Series are always built in the encoding of version 1.0.
 package writetest
 
 import (
@@ -13,10 +13,10 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// Folded returns the body of a request with some series.
+// Folded returns a Snappy-compressed request body with the given series.
 func Folded(series ...[]byte) []byte { return snappy.Encode(nil, Request(series...)) }
 
-// Request returns a request with some series, before it is compressed.
+// Request returns an uncompressed request with the given series.
 func Request(series ...[]byte) []byte {
 	var b []byte
 	for _, s := range series {
@@ -25,7 +25,7 @@ func Request(series ...[]byte) []byte {
 	return b
 }
 
-// Labels returns the start of a series, with names and values in turns.
+// Labels begins a series with the given labels, as alternating names and values.
 func Labels(pairs ...string) []byte {
 	var b []byte
 	for i := 0; i < len(pairs); i += 2 {
@@ -37,27 +37,28 @@ func Labels(pairs ...string) []byte {
 
 // Sample appends a single value to a series.
 func Sample(series []byte, at time.Time, v float64) []byte {
-	s := appendFloat(nil, 1, v)
-	return appendMessage(series, 2, appendNumber(s, 2, uint64(at.UnixMilli())))
+	s := appendDoubleField(nil, 1, v)
+	return appendMessage(series, 2, appendVarintField(s, 2, uint64(at.UnixMilli())))
 }
 
-// Histogram appends a native histogram to a series, and fields that are not in h.
+// Histogram appends a native histogram to a series. more holds additional encoded fields of the
+// histogram.
 func Histogram(series []byte, at time.Time, h *dto.Histogram, more ...byte) []byte {
-	b := appendNumber(nil, 1, h.GetSampleCount())
-	b = appendFloat(b, 3, h.GetSampleSum())
-	b = appendNumber(b, 4, protowire.EncodeZigZag(int64(h.GetSchema())))
-	b = appendFloat(b, 5, h.GetZeroThreshold())
-	b = appendNumber(b, 6, h.GetZeroCount())
+	b := appendVarintField(nil, 1, h.GetSampleCount())
+	b = appendDoubleField(b, 3, h.GetSampleSum())
+	b = appendVarintField(b, 4, protowire.EncodeZigZag(int64(h.GetSchema())))
+	b = appendDoubleField(b, 5, h.GetZeroThreshold())
+	b = appendVarintField(b, 6, h.GetZeroCount())
 	b = appendBuckets(b, 8, h.GetNegativeSpan(), h.GetNegativeDelta())
 	b = appendBuckets(b, 11, h.GetPositiveSpan(), h.GetPositiveDelta())
-	b = appendNumber(b, 15, uint64(at.UnixMilli()))
+	b = appendVarintField(b, 15, uint64(at.UnixMilli()))
 	return appendMessage(series, 4, append(b, more...))
 }
 
 func appendBuckets(b []byte, spans protowire.Number, list []*dto.BucketSpan, deltas []int64) []byte {
 	for _, s := range list {
-		span := appendNumber(nil, 1, protowire.EncodeZigZag(int64(s.GetOffset())))
-		b = appendMessage(b, spans, appendNumber(span, 2, uint64(s.GetLength())))
+		span := appendVarintField(nil, 1, protowire.EncodeZigZag(int64(s.GetOffset())))
+		b = appendMessage(b, spans, appendVarintField(span, 2, uint64(s.GetLength())))
 	}
 	var packed []byte
 	for _, d := range deltas {
@@ -70,16 +71,16 @@ func appendMessage(b []byte, n protowire.Number, m []byte) []byte {
 	return protowire.AppendBytes(protowire.AppendTag(b, n, protowire.BytesType), m)
 }
 
-func appendNumber(b []byte, n protowire.Number, v uint64) []byte {
+func appendVarintField(b []byte, n protowire.Number, v uint64) []byte {
 	return protowire.AppendVarint(protowire.AppendTag(b, n, protowire.VarintType), v)
 }
 
-func appendFloat(b []byte, n protowire.Number, v float64) []byte {
+func appendDoubleField(b []byte, n protowire.Number, v float64) []byte {
 	return protowire.AppendFixed64(protowire.AppendTag(b, n, protowire.Fixed64Type), math.Float64bits(v))
 }
 
-// Classic returns the series of a classic histogram at one time: its buckets, sum and count.
-// pairs are the labels besides the name.
+// Classic returns the bucket, sum and count series of one scrape of a classic histogram. pairs
+// holds the other labels, as alternating names and values.
 func Classic(name string, at time.Time, h *dto.Histogram, pairs ...string) (series [][]byte) {
 	add := func(suffix string, v float64, le ...string) {
 		series = append(series, Sample(Labels(slices.Concat([]string{"__name__", name + suffix}, pairs, le)...), at, v))
@@ -93,8 +94,8 @@ func Classic(name string, at time.Time, h *dto.Histogram, pairs ...string) (seri
 	return series
 }
 
-// CustomBuckets appends a native histogram with the buckets of a classic one to a series, and
-// fields that are not in h.
+// CustomBuckets converts the classic buckets of h to a native histogram with custom buckets, and
+// appends it to a series. more holds additional encoded fields of the histogram.
 func CustomBuckets(series []byte, at time.Time, h *dto.Histogram, more ...byte) []byte {
 	custom := &dto.Histogram{SampleCount: h.SampleCount, SampleSum: h.SampleSum, Schema: new(int32(-53))}
 	var edges []byte
@@ -114,15 +115,15 @@ func CustomBuckets(series []byte, at time.Time, h *dto.Histogram, more ...byte) 
 
 // TypeV2 appends the metric type to a series for RequestV2.
 func TypeV2(series []byte, kind uint64) []byte {
-	return appendMessage(series, 5, appendNumber(nil, 1, kind))
+	return appendMessage(series, 5, appendVarintField(nil, 1, kind))
 }
 
-// CreatedV2 appends the start of all its samples to a series for RequestV2.
+// CreatedV2 appends the series-wide start time to a series for RequestV2.
 func CreatedV2(series []byte, start time.Time) []byte {
-	return appendNumber(series, 6, uint64(start.UnixMilli()))
+	return appendVarintField(series, 6, uint64(start.UnixMilli()))
 }
 
-// RequestV2 is Request for remote write 2.0.
+// RequestV2 converts the series to remote write 2.0, and returns an uncompressed request.
 func RequestV2(series ...[]byte) []byte {
 	symbols, refs := appendMessage(nil, 4, nil), map[string]uint64{"": 0}
 	var all []byte
@@ -137,7 +138,7 @@ func RequestV2(series ...[]byte) []byte {
 					}
 					labels = protowire.AppendVarint(labels, refs[string(text)])
 				})
-			case 3, 4: // exemplars and histograms have swapped their numbers
+			case 3, 4: // version 2.0 swaps the field numbers of exemplars and histograms
 				rest = appendMessage(rest, 7-n, message)
 			default:
 				rest = append(rest, whole...)
@@ -148,7 +149,8 @@ func RequestV2(series ...[]byte) []byte {
 	return append(symbols, all...)
 }
 
-// eachField calls f with each field of a valid message, and its content if it has a length.
+// eachField calls f for each field of a valid protobuf message. content is set only for
+// length-delimited fields.
 func eachField(b []byte, f func(n protowire.Number, whole, content []byte)) {
 	for len(b) > 0 {
 		n, kind, size := protowire.ConsumeField(b)

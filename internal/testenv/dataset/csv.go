@@ -16,7 +16,7 @@ import (
 	"testing"
 )
 
-// The two files of a set, and the columns that they begin with.
+// File name suffixes of a data set's two CSV files, and the columns that each file begins with.
 const (
 	rowsSuffix      = ".csv.gz"
 	rowsHeader      = "timestamp,node,value"
@@ -36,7 +36,7 @@ func (s *Set) File(t testing.TB) string {
 		text = fmt.Appendf(text, "%d,%s,%s\n", r.Unix, r.Node, strconv.FormatFloat(r.Value, 'f', -1, 64))
 	}
 	var compressed bytes.Buffer
-	w, _ := gzip.NewWriterLevel(&compressed, gzip.BestSpeed) // the level is valid
+	w, _ := gzip.NewWriterLevel(&compressed, gzip.BestSpeed) // cannot fail for a valid compression level
 	_, err := w.Write(text)
 	path := filepath.Join(t.TempDir(), s.Name+rowsSuffix)
 	if err := errors.Join(err, w.Close(), os.WriteFile(path, compressed.Bytes(), 0o600)); err != nil {
@@ -47,8 +47,8 @@ func (s *Set) File(t testing.TB) string {
 
 func readSet(dir, name string) (*Set, error) {
 	s := &Set{Name: name, path: filepath.Join(dir, name+rowsSuffix)}
-	err := readCSV(s.path, rowsHeader, func(r *record) {
-		s.Rows = append(s.Rows, Row{Unix: r.int(0), Node: r.fields[1], Value: r.float(2)})
+	err := readCSV(s.path, rowsHeader, func(r *csvRecord) {
+		s.Rows = append(s.Rows, Row{Unix: r.parseInt(0), Node: r.fields[1], Value: r.parseFloat(2)})
 	})
 	if err != nil {
 		return nil, fmt.Errorf("read rows of %s: %w", name, err)
@@ -56,10 +56,10 @@ func readSet(dir, name string) (*Set, error) {
 	if !slices.IsSortedFunc(s.Rows, compareTimes) {
 		return nil, fmt.Errorf("%s is not ordered by time", s.path)
 	}
-	err = readCSV(filepath.Join(dir, name+summariesSuffix), summariesHeader, func(r *record) {
+	err = readCSV(filepath.Join(dir, name+summariesSuffix), summariesHeader, func(r *csvRecord) {
 		s.Summaries = append(s.Summaries, Summary{
-			Scope: r.fields[0], Node: r.fields[1], From: r.int(2), To: r.int(3),
-			Count: uint64(r.int(4)), Min: r.float(5), Max: r.float(6), Lower: r.float(7), Upper: r.float(8),
+			Scope: r.fields[0], Node: r.fields[1], From: r.parseInt(2), To: r.parseInt(3),
+			Count: uint64(r.parseInt(4)), Min: r.parseFloat(5), Max: r.parseFloat(6), Lower: r.parseFloat(7), Upper: r.parseFloat(8),
 		})
 	})
 	if err != nil {
@@ -75,7 +75,7 @@ func compareTimes(a, b Row) int { return cmp.Compare(a.Unix, b.Unix) }
 
 // readCSV checks the header of a plain or compressed file and calls visit for
 // each record after it.
-func readCSV(path, header string, visit func(*record)) error {
+func readCSV(path, header string, visit func(*csvRecord)) error {
 	content, err := os.ReadFile(path)
 	if err != nil {
 		return err
@@ -88,7 +88,7 @@ func readCSV(path, header string, visit func(*record)) error {
 	}
 	lines := csv.NewReader(in)
 	lines.ReuseRecord = true
-	var r record
+	var r csvRecord
 	if r.fields, r.err = lines.Read(); r.err != nil || !strings.HasPrefix(strings.Join(r.fields, ","), header) {
 		return errors.Join(fmt.Errorf("header does not begin with %q", header), r.err)
 	}
@@ -103,19 +103,19 @@ func readCSV(path, header string, visit func(*record)) error {
 	return r.err
 }
 
-// record parses the fields of one line and keeps the first error.
-type record struct {
+// csvRecord parses the fields of one CSV line, and keeps the first error.
+type csvRecord struct {
 	fields []string
 	err    error
 }
 
-func (r *record) int(column int) int64 {
+func (r *csvRecord) parseInt(column int) int64 {
 	v, err := strconv.ParseInt(r.fields[column], 10, 64)
 	r.err = cmp.Or(r.err, err)
 	return v
 }
 
-func (r *record) float(column int) float64 {
+func (r *csvRecord) parseFloat(column int) float64 {
 	v, err := strconv.ParseFloat(r.fields[column], 64)
 	r.err = cmp.Or(r.err, err)
 	return v

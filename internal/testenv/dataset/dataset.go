@@ -24,15 +24,15 @@ const AllNodes = "*"
 
 // Row is one measurement.
 type Row struct {
-	Unix  int64 // seconds
+	Unix  int64 // Unix time in seconds
 	Node  string
 	Value float64
 }
 
 // Summary holds the exact statistics of the rows with From <= Unix < To.
 type Summary struct {
-	// Scope is "global" or "node" if the span is that of the whole set. All
-	// other scopes have spans of whole hours.
+	// Scope is "global" or "node" if the summary spans the whole data set. Summaries with other
+	// scopes span whole hours.
 	Scope    string
 	Node     string
 	From, To int64
@@ -48,7 +48,7 @@ type Set struct {
 	Rows      []Row // ordered by time
 	Summaries []Summary
 
-	path string // of the file with the rows; empty if they are generated
+	path string // path of the CSV file with the rows; empty for a generated set
 }
 
 // Each runs f on every set, in parallel subtests. The sets are loaded once per
@@ -77,11 +77,11 @@ var loadOnce = sync.OnceValues(func() ([]*Set, error) {
 	if err != nil {
 		return nil, err
 	}
-	return load(filepath.Join(root, "..", "shared", "data"))
+	return loadSets(filepath.Join(root, "..", "shared", "data"))
 })
 
-// load reads the sets from dir. It generates those that have no file there.
-func load(dir string) ([]*Set, error) {
+// loadSets reads the data sets from dir, and generates each set that has no file there.
+func loadSets(dir string) ([]*Set, error) {
 	var sets []*Set
 	for _, m := range models {
 		if _, err := os.Stat(filepath.Join(dir, m.name+rowsSuffix)); errors.Is(err, fs.ErrNotExist) {

@@ -20,7 +20,7 @@ func TestLoad_GeneratesTheShapesOfTheRealData(t *testing.T) {
 		"seattle_rtt":     {99, 0, 0.006, 0.22, 90.5},
 		"weblog_bytes":    {1674, 0, 0, 12_292, 6.9e7},
 	}
-	sets, err := load(t.TempDir())
+	sets, err := loadSets(t.TempDir())
 	if err != nil || len(sets) != len(measured) {
 		t.Fatalf("load = %d sets, %v, want %d", len(sets), err, len(measured))
 	}
@@ -68,7 +68,7 @@ func TestReadSet_RoundTripsAndRejectsDamage(t *testing.T) {
 	rows := []Row{{10, "a", 7}, {10, "b", -0.1}, {19, "a", 1e9}, {19, "b", 2}, {20, "a", 3}}
 	name := models[0].name
 	dir := filepath.Dir((&Set{Name: name, Rows: rows}).File(t))
-	if _, err := load(dir); err == nil {
+	if _, err := loadSets(dir); err == nil {
 		t.Error("load succeeds with rows but no summaries")
 	}
 	read := func(summaries string) (*Set, error) {

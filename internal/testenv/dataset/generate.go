@@ -12,27 +12,27 @@ const (
 	day  = 24 * hour
 )
 
-// model describes the generated stand-in for a real data set.
-type model struct {
-	name        string
-	rows, nodes int
-	start       int64 // Unix time
+// setModel describes how to generate a substitute for a real data set.
+type setModel struct {
+	name              string
+	numRows, numNodes int
+	startUnix         int64 // start of the generated data, in Unix seconds
 
-	// skew is 1 if all nodes report equally often. With a larger value the
+	// nodeSkew is 1 if all nodes report equally often. With a larger value the
 	// first nodes have more of the rows.
-	skew float64
+	nodeSkew float64
 
-	// draw returns the time, in seconds after start, and the value of a node's
+	// drawRow returns the time, in seconds after start, and the value of a node's
 	// i-th row.
-	draw func(r *rand.Rand, node, i int) (offset int64, value float64)
+	drawRow func(r *rand.Rand, node, i int) (offset int64, value float64)
 }
 
-var models = []model{
-	{name: "flight_delays", rows: 20_000, nodes: 220, start: 978_310_020, skew: 3, draw: drawDelay},
-	{name: "nab_system", rows: 152_965, nodes: 31, start: 1_372_896_000, skew: 1.3, draw: drawSystemMetric},
-	{name: "quake_magnitude", rows: 1_707, nodes: 12, start: 1_517_363_399, skew: 2, draw: drawMagnitude},
-	{name: "seattle_rtt", rows: 417_186, nodes: 99, start: 1_325_376_060, skew: 1, draw: drawRoundTrip},
-	{name: "weblog_bytes", rows: 9_331, nodes: 1_674, start: 1_431_857_100, skew: 2.4, draw: drawResponseSize},
+var models = []setModel{
+	{name: "flight_delays", numRows: 20_000, numNodes: 220, startUnix: 978_310_020, nodeSkew: 3, drawRow: drawDelay},
+	{name: "nab_system", numRows: 152_965, numNodes: 31, startUnix: 1_372_896_000, nodeSkew: 1.3, drawRow: drawSystemMetric},
+	{name: "quake_magnitude", numRows: 1_707, numNodes: 12, startUnix: 1_517_363_399, nodeSkew: 2, drawRow: drawMagnitude},
+	{name: "seattle_rtt", numRows: 417_186, numNodes: 99, startUnix: 1_325_376_060, nodeSkew: 1, drawRow: drawRoundTrip},
+	{name: "weblog_bytes", numRows: 9_331, numNodes: 1_674, startUnix: 1_431_857_100, nodeSkew: 2.4, drawRow: drawResponseSize},
 }
 
 // drawDelay draws integers over 90 days. Nearly half are negative, and the
@@ -77,8 +77,8 @@ func drawMagnitude(r *rand.Rand, node, _ int) (int64, float64) {
 	return offset, round(logNormal(r, 2.1, 0.39)-1, 1+node%2)
 }
 
-// drawRoundTrip draws heavy-tailed decimals. Every node reports about a hundred
-// at once, every 16 minutes for half a day.
+// drawRoundTrip draws heavy-tailed decimals. Every node reports about a hundred values at a time,
+// every 16 minutes for half a day.
 func drawRoundTrip(r *rand.Rand, node, i int) (int64, float64) {
 	offset := int64(i%43) * 16 * 60
 	switch p := r.Float64(); {
@@ -112,25 +112,25 @@ func logNormal(r *rand.Rand, median, sigma float64) float64 {
 
 func round(v float64, decimals int) float64 {
 	unit := math.Pow10(decimals)
-	return float64(int64(math.Round(v*unit))) / unit // through an integer, to avoid -0
+	return float64(int64(math.Round(v*unit))) / unit // convert via an integer to avoid -0
 }
 
-// generate returns the same set on every call.
-func (m model) generate() *Set {
-	r := rand.New(rand.NewPCG(1, uint64(m.rows)))
-	names := make([]string, m.nodes)
+// generate builds the data set from a fixed seed, so every call returns the same rows.
+func (m setModel) generate() *Set {
+	r := rand.New(rand.NewPCG(1, uint64(m.numRows)))
+	names := make([]string, m.numNodes)
 	for i := range names {
 		names[i] = fmt.Sprintf("%c-%d", 'a'+i%7, i) // tests select nodes by their first and last character
 	}
-	rows, counts := make([]Row, m.rows), make([]int, m.nodes)
+	rows, counts := make([]Row, m.numRows), make([]int, m.numNodes)
 	for i := range rows {
 		node := i // every node has at least one row
-		if i >= m.nodes {
-			node = int(float64(m.nodes) * math.Pow(r.Float64(), m.skew))
+		if i >= m.numNodes {
+			node = int(float64(m.numNodes) * math.Pow(r.Float64(), m.nodeSkew))
 		}
-		offset, value := m.draw(r, node, counts[node])
+		offset, value := m.drawRow(r, node, counts[node])
 		counts[node]++
-		rows[i] = Row{Unix: m.start + offset, Node: names[node], Value: value}
+		rows[i] = Row{Unix: m.startUnix + offset, Node: names[node], Value: value}
 	}
 	slices.SortFunc(rows, compareTimes)
 	return &Set{Name: m.name, Rows: rows, Summaries: drawSummaries(r, rows, names)}
@@ -139,8 +139,8 @@ func (m model) generate() *Set {
 // Limits on the summaries of a generated set. More would test more spans, and
 // cost one query each.
 const (
-	maxPerScope   = 500
-	randomWindows = 50
+	maxSummariesPerScope = 500
+	numRandomWindows     = 50
 )
 
 // drawSummaries summarizes the whole set, single nodes, hours and days, and
@@ -153,18 +153,18 @@ func drawSummaries(r *rand.Rand, rows []Row, nodes []string) []Summary {
 	}
 	first, end := rows[0].Unix, rows[len(rows)-1].Unix+1
 	add("global", AllNodes, first, end)
-	for _, node := range sample(r, nodes) {
+	for _, node := range randomSample(r, nodes) {
 		add("node", node, first, end)
 	}
-	for _, from := range sample(r, intervalStarts(rows, hour)) {
+	for _, from := range randomSample(r, intervalStarts(rows, hour)) {
 		add("hour", AllNodes, from, from+hour)
 	}
-	for _, from := range sample(r, intervalStarts(rows, day)) {
+	for _, from := range randomSample(r, intervalStarts(rows, day)) {
 		add("day", AllNodes, from, from+day)
 	}
-	for range randomWindows {
+	for range numRandomWindows {
 		row := rows[r.IntN(len(rows))]
-		reach := 1 + (end-first)/hour>>(1+r.IntN(6)) // in hours
+		reach := 1 + (end-first)/hour>>(1+r.IntN(6)) // maximum extent of the window on each side, in hours
 		from, to := (row.Unix/hour-r.Int64N(reach))*hour, (row.Unix/hour+1+r.Int64N(reach))*hour
 		add("window", AllNodes, from, to)
 		add("node-window", row.Node, from, to)
@@ -204,8 +204,8 @@ func intervalStarts(rows []Row, widthSeconds int64) []int64 {
 	return slices.Compact(starts)
 }
 
-// sample shuffles list and returns at most maxPerScope of its elements.
-func sample[T any](r *rand.Rand, list []T) []T {
+// randomSample shuffles list and returns at most maxSummariesPerScope of its elements.
+func randomSample[T any](r *rand.Rand, list []T) []T {
 	r.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
-	return list[:min(len(list), maxPerScope)]
+	return list[:min(len(list), maxSummariesPerScope)]
 }

@@ -1,0 +1,124 @@
+package certs
+
+import (
+	"crypto"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
+)
+
+// File names of the CA's certificate and key in a certificate directory.
+const (
+	AuthorityCert = "ca.crt"
+	AuthorityKey  = "ca.key"
+)
+
+// caValidityYears is the lifetime of a CA. Replacing the CA requires new certificates for all
+// members and clients.
+const caValidityYears = 10
+
+// MakeAuthority creates a CA, and writes its certificate and key into dir. It fails if dir already
+// contains a CA.
+func MakeAuthority(dir, name string) error {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	if _, err := os.Lstat(filepath.Join(dir, AuthorityKey)); !errors.Is(err, os.ErrNotExist) {
+		return errors.Join(err, fmt.Errorf("%s already contains a CA: replacing it would invalidate all certificates that it has signed", dir))
+	}
+	template := &x509.Certificate{
+		Subject: pkix.Name{CommonName: name}, NotAfter: time.Now().AddDate(caValidityYears, 0, 0),
+		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
+	}
+	return writeKeyPair(dir, "ca", template, nil)
+}
+
+// MakeMember issues a member certificate for the given host names and IP addresses. It writes
+// NAME.crt and NAME.key into dir, which must contain a CA, and replaces existing files.
+func MakeMember(dir, name string, hosts []string, validity time.Duration) error {
+	template := &x509.Certificate{Subject: pkix.Name{CommonName: name, OrganizationalUnit: []string{Member}}, NotAfter: time.Now().Add(validity)}
+	for _, h := range hosts {
+		if ip := net.ParseIP(h); ip != nil {
+			template.IPAddresses = append(template.IPAddresses, ip)
+		} else {
+			template.DNSNames = append(template.DNSNames, h)
+		}
+	}
+	return issueCertificate(dir, name, template)
+}
+
+// MakeClient issues a client certificate. It writes NAME.crt and NAME.key into dir, which must
+// contain a CA, and replaces existing files.
+func MakeClient(dir, name string, validity time.Duration) error {
+	return issueCertificate(dir, name, &x509.Certificate{Subject: pkix.Name{CommonName: name}, NotAfter: time.Now().Add(validity)})
+}
+
+func issueCertificate(dir, name string, template *x509.Certificate) error {
+	if name == "ca" || name != filepath.Base(name) {
+		return fmt.Errorf("invalid certificate name %q: it must be a plain file name other than \"ca\"", name)
+	}
+	ca, err := readCA(dir)
+	if err != nil {
+		return err
+	}
+	template.KeyUsage = x509.KeyUsageDigitalSignature
+	template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
+	return writeKeyPair(dir, name, template, &ca)
+}
+
+func readCA(dir string) (tls.Certificate, error) {
+	cert, err := fileops.ReadSmall(filepath.Join(dir, AuthorityCert), fileops.MaxSettingsBytes)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	key, err := fileops.ReadSmall(filepath.Join(dir, AuthorityKey), fileops.MaxSettingsBytes)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	return tls.X509KeyPair(cert, key)
+}
+
+// writeKeyPair generates a key and a certificate, signed by ca, or self-signed if ca is nil. It
+// writes the certificate last, so that a process that reloads the files then finds a matching pair.
+func writeKeyPair(dir, name string, template *x509.Certificate, ca *tls.Certificate) error {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return err
+	}
+	template.NotBefore = time.Now().Add(-time.Hour) // allow for clock skew
+	parent, signer := template, crypto.PrivateKey(key)
+	if ca != nil {
+		parent, signer = ca.Leaf, ca.PrivateKey
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, parent, key.Public(), signer)
+	if err != nil {
+		return err
+	}
+	secret, err := x509.MarshalPKCS8PrivateKey(key)
+	if err != nil {
+		return err
+	}
+	if err := replacePEMFile(filepath.Join(dir, name+".key"), "PRIVATE KEY", secret, 0o600); err != nil {
+		return err
+	}
+	return replacePEMFile(filepath.Join(dir, name+".crt"), "CERTIFICATE", der, 0o644)
+}
+
+// replacePEMFile atomically writes a file with one PEM block.
+func replacePEMFile(path, kind string, der []byte, mode os.FileMode) error {
+	return fileops.Replace(path, mode, func(f *os.File) error {
+		return pem.Encode(f, &pem.Block{Type: kind, Bytes: der})
+	})
+}

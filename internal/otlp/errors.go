@@ -1,0 +1,34 @@
+package otlp
+
+import "github.com/distributed-median-tracker/dmt/internal/intake"
+
+const (
+	temporalitySetting = "OTEL_EXPORTER_OTLP_METRICS_TEMPORALITY_PREFERENCE=delta"
+	instanceSetting    = "OTEL_RESOURCE_ATTRIBUTES=service.instance.id=..."
+)
+
+// Reasons for rejecting a point. Where the sender can fix the problem, the message explains how.
+var (
+	errSummary         = intake.NewRefusal("summary", "a summary holds precomputed quantiles, which cannot be merged; send a histogram")
+	errRunningTotal    = intake.NewRefusal("running_total", "the running total of a counter has no meaningful quantiles; set "+temporalitySetting)
+	errTemporality     = intake.NewRefusal("no_temporality", "the metric is neither delta nor cumulative")
+	errTime            = intake.NewRefusal("bad_time", "the time of the point is out of range")
+	errCountMismatch   = intake.NewRefusal("bad_count", "the count of the point is not the sum of its buckets")
+	errIndex           = intake.NewRefusal("bad_bucket", "the index of a bucket is out of range")
+	errBounds          = intake.NewRefusal("bad_bucket", "the bucket boundaries are not ascending numbers; correct them in the view or the advice of the instrument")
+	errBucketCounts    = intake.NewRefusal("bad_bucket", "the point does not have one more bucket count than boundaries")
+	errManyBuckets     = intake.NewRefusal("too_many_buckets", "the histogram has more than 65,536 buckets; set a smaller maximum size, or fewer boundaries")
+	errZeroThreshold   = intake.NewRefusal("zero_threshold", "the zero threshold is infinite or not a number")
+	errNotFinite       = intake.NewRefusal("not_finite", "the value is infinite or not a number")
+	errNoValue         = intake.NewRefusal("no_value", "the point has no value")
+	errName            = intake.NewRefusal("bad_name", "the metric name is empty or too long, or has characters that cannot be shown")
+	errLabel           = intake.NewRefusal("bad_label", "an attribute cannot be a label: it has no name, more than 256 bytes, or characters that cannot be shown; leave it out with a view")
+	errManyLabels      = intake.NewRefusal("too_many_labels", "there are more than 64 attributes; leave some out with a view")
+	errNestedAttribute = intake.NewRefusal("nested_attribute", "an attribute holds bytes or a list of attributes, which cannot be a label; leave it out with a view")
+	errNoNode          = intake.NewRefusal("no_node", "the resource has no attribute that identifies its node; set "+instanceSetting)
+	errSharedStream    = intake.NewRefusal(intake.ReasonSharedStream, "the point conflicts with earlier points: several processes send under one identity; give each its own "+instanceSetting+
+		"; forked workers inherit it, so start the SDK in each worker, with its own service.instance.id")
+
+	warnNodeFromService = intake.NewRefusal("node_by_service", "the node is named after the service, so all its processes are one node; set "+instanceSetting)
+	warnBaseline        = intake.NewRefusal("baseline", "the first point of the stream may hold old values; only those from now on are counted")
+)

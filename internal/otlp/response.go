@@ -1,0 +1,175 @@
+package otlp
+
+import (
+	"encoding/json"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
+)
+
+const (
+	// maxNotes limits the distinct reasons listed in a response. SDKs log the text at every export.
+	maxNotes = 8
+
+	maxNameTextBytes   = 80
+	maxReasonTextBytes = 400
+)
+
+// Answer collects the rejections and warnings for the response to one export request. The zero
+// value is the response to a request that was fully accepted. It is not safe for concurrent use.
+type Answer struct {
+	// Ignored is the number of gauge and sum points that were skipped. It is not reported to the
+	// sender: nearly all senders export such points, and would log an error at every export.
+	Ignored uint64
+
+	rejectionsByReason    intake.Tally
+	numRejected           uint64
+	notes                 []responseNote
+	numUnlistedRejections uint64 // points rejected for reasons that did not fit within maxNotes
+}
+
+// responseNote is one rejection or warning in a response, with the number of points that it applies
+// to.
+type responseNote struct {
+	isRejection     bool
+	reason          intake.Refusal
+	firstMetric     string // name of the first affected metric
+	hasOtherMetrics bool   // other metrics are affected too
+	numPoints       uint64
+}
+
+// Refuse records that a point was rejected, and the reason.
+func (a *Answer) Refuse(p Point, rejection *intake.Refusal) {
+	a.rejectPoints(p.Metric.Name(), 1, rejection)
+}
+
+// Say records the verdict or error that stream.Next returned for a point. Errors and conflicts
+// become rejections, a baseline becomes a warning, and other verdicts are not reported. err must
+// concern the point itself.
+func (a *Answer) Say(p Point, verdict stream.Verdict, err error) {
+	switch {
+	case err != nil:
+		a.Refuse(p, intake.NewRefusal(intake.ReasonBadPoint, err.Error()))
+	case verdict == stream.Conflict:
+		a.Refuse(p, errSharedStream)
+	case verdict == stream.Baseline:
+		a.addWarning(p.Metric.Name(), 1, warnBaseline)
+	}
+}
+
+func (a *Answer) rejectPoints(metric string, points uint64, rejection *intake.Refusal) {
+	if points == 0 {
+		return
+	}
+	a.rejectionsByReason.Add(intake.Rejected{Reason: rejection.Reason, Count: points, Metric: metric, Message: rejection.Message})
+	a.numRejected += points
+	if !a.addNote(responseNote{true, *rejection, metric, false, points}) {
+		a.numUnlistedRejections += points
+	}
+}
+
+func (a *Answer) addWarning(metric string, points uint64, rejection *intake.Refusal) {
+	a.addNote(responseNote{false, *rejection, metric, false, points})
+}
+
+// addNote merges n into the note with the same reason, or appends it. It returns false if there are
+// already maxNotes notes.
+func (a *Answer) addNote(n responseNote) bool {
+	for i := range a.notes {
+		if old := &a.notes[i]; old.reason == n.reason && old.isRejection == n.isRejection {
+			old.numPoints += n.numPoints
+			old.hasOtherMetrics = old.hasOtherMetrics || old.firstMetric != n.firstMetric
+			return true
+		}
+	}
+	if len(a.notes) == maxNotes {
+		return false
+	}
+	a.notes = append(a.notes, n)
+	return true
+}
+
+// Tally returns the rejected points by reason.
+func (a *Answer) Tally() intake.Tally { return a.rejectionsByReason }
+
+// Rejected returns the number of rejected points.
+func (a *Answer) Rejected() uint64 { return a.numRejected }
+
+// Text returns the rejections and warnings as a human-readable message of at most 8 KiB. It is
+// empty if there are none.
+func (a *Answer) Text() string {
+	var parts []string
+	for _, n := range a.notes {
+		verb := "noted"
+		if n.isRejection {
+			verb = "refused"
+		}
+		metric := strconv.Quote(intake.Shorten(n.firstMetric, maxNameTextBytes))
+		if n.hasOtherMetrics {
+			metric += " and others"
+		}
+		parts = append(parts, fmt.Sprintf("%s %s of %s: %s", verb, formatPointCount(n.numPoints), metric, intake.Shorten(n.reason.Message, maxReasonTextBytes)))
+	}
+	if a.numUnlistedRejections > 0 {
+		parts = append(parts, fmt.Sprintf("refused %s for other reasons", formatPointCount(a.numUnlistedRejections)))
+	}
+	return strings.Join(parts, ". ")
+}
+
+func formatPointCount(n uint64) string {
+	if n == 1 {
+		return "1 point"
+	}
+	return fmt.Sprintf("%d points", n)
+}
+
+// Encode returns the response as an ExportMetricsServiceResponse:
+//
+//	message ExportMetricsServiceResponse { ExportMetricsPartialSuccess partial_success = 1; }
+//	message ExportMetricsPartialSuccess { int64 rejected_data_points = 1; string error_message = 2; }
+func (a *Answer) Encode(f Format) []byte {
+	text := a.Text()
+	if f == JSON {
+		if text == "" {
+			return []byte("{}")
+		}
+		return mustMarshalJSON(map[string]any{"partialSuccess": map[string]string{
+			"rejectedDataPoints": strconv.FormatUint(a.numRejected, 10), "errorMessage": text,
+		}})
+	}
+	if text == "" {
+		return nil
+	}
+	var partial []byte
+	if a.numRejected > 0 {
+		partial = protowire.AppendVarint(protowire.AppendTag(partial, 1, protowire.VarintType), a.numRejected)
+	}
+	partial = protowire.AppendString(protowire.AppendTag(partial, 2, protowire.BytesType), text)
+	return protowire.AppendBytes(protowire.AppendTag(nil, 1, protowire.BytesType), partial)
+}
+
+// EncodeStatus returns the body of an error response, with a gRPC status code:
+//
+//	message Status { int32 code = 1; string message = 2; }
+func EncodeStatus(f Format, code uint32, message string) []byte {
+	message = strings.ToValidUTF8(message, "?")
+	if f == JSON {
+		return mustMarshalJSON(map[string]any{"code": code, "message": message})
+	}
+	b := protowire.AppendVarint(protowire.AppendTag(nil, 1, protowire.VarintType), uint64(code))
+	return protowire.AppendString(protowire.AppendTag(b, 2, protowire.BytesType), message)
+}
+
+// mustMarshalJSON encodes maps of strings and numbers, which cannot fail.
+func mustMarshalJSON(v any) []byte {
+	b, err := json.Marshal(v)
+	if err != nil {
+		panic("otlp: " + err.Error())
+	}
+	return b
+}
