@@ -112,8 +112,8 @@ type Batch struct {
 	// pending scrapes. The sender must retry them later.
 	Backlog bool
 
-	histograms     []*histogram
-	reportedGroups map[*histogramGroup]bool // groups whose histograms have been added to Heard
+	histograms            []*histogram
+	groupsWithSampleTimes map[*histogramGroup]bool // groups whose histograms have been added to Heard
 }
 
 // Assembler holds classic histograms while their samples arrive. The zero value is ready
@@ -136,8 +136,8 @@ type Assembler struct {
 }
 
 type seriesID struct {
-	streamKey stream.Key
-	replica   uint64
+	streamKey   stream.Key
+	replicaHash uint64
 }
 
 func (s *Series) id() seriesID { return seriesID{s.Stream.Key, s.Replica} }
@@ -180,13 +180,13 @@ func (a *Assembler) Add(in Input, stored map[stream.Key]stream.Layout, now time.
 			if (s.Part == Bucket) != buckets {
 				continue
 			}
-			if h := a.addSample(s, stored, b, now); h != nil && h.lastAddCall != a.numAddCalls {
-				touched, h.lastAddCall = append(touched, h), a.numAddCalls
+			if h := a.addSample(s, stored, b, now); h != nil && h.lastAddCallNumber != a.numAddCalls {
+				touched, h.lastAddCallNumber = append(touched, h), a.numAddCalls
 			}
 		}
 	}
 	for _, h := range touched {
-		a.collectReady(h, b, nil, now)
+		a.collectReadyScrapes(h, b, nil, now)
 	}
 	return a.attachStats(b)
 }
@@ -269,11 +269,11 @@ func (a *Assembler) declareGauges(names []string, now time.Time) {
 func (a *Assembler) Due(now time.Time) *Batch {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	b, s := new(Batch), a.findStalls()
+	b, s := new(Batch), a.findStalledTargets()
 	for e := a.busyHistograms.Front(); e != nil; {
 		h := histogramOf(e)
-		e = e.Next() // advance first, because collectReady may move h to the idle list
-		a.collectReady(h, b, s, now)
+		e = e.Next() // advance first, because collectReadyScrapes may move h to the idle list
+		a.collectReadyScrapes(h, b, s, now)
 	}
 	for a.idleHistograms.Len() > 0 && now.Sub(histogramOf(a.idleHistograms.Front()).lastUsedAt) >= idleTimeout {
 		a.removeHistogram(histogramOf(a.idleHistograms.Front()))
@@ -286,17 +286,17 @@ func (a *Assembler) Due(now time.Time) *Batch {
 	return a.attachStats(b)
 }
 
-// collectReady adds the ready scrapes of a histogram to a batch. A histogram is in at most one
+// collectReadyScrapes adds the ready scrapes of a histogram to a batch. A histogram is in at most one
 // batch at a time, so that its points are committed in order.
-func (a *Assembler) collectReady(h *histogram, b *Batch, s stallTimeByTarget, now time.Time) {
-	h.releasePending(s, now, &a.eventCounts)
+func (a *Assembler) collectReadyScrapes(h *histogram, b *Batch, s stallTimeByTarget, now time.Time) {
+	h.releasePendingScrapes(s, now, &a.eventCounts)
 	if _, declared := a.gaugeDeclaredAtByName[h.Metric.Name()]; !h.isGauge && !declared {
-		h.releaseProvisional()
+		h.releaseProvisionalBaseline()
 	} else if h.numScrapesCommitting == 0 {
 		a.eventCounts[Gauge] += uint64(len(h.readyScrapes))
 		h.readyScrapes = nil
 	}
-	if len(h.readyScrapes) > 0 && h.numScrapesCommitting == 0 && len(b.Points) < maxBatchPoints && !h.awaitsSiblings(now) {
+	if len(h.readyScrapes) > 0 && h.numScrapesCommitting == 0 && len(b.Points) < maxBatchPoints && !h.awaitsOlderSiblingCheckpoint(now) {
 		appeared := h.earliestAppearance(now.Sub(a.lastOverflowAt) < partialScrapeTimeout)
 		for _, c := range h.readyScrapes {
 			b.Points = intake.Append(b.Points, h.toPoint(c, appeared))

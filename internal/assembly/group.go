@@ -23,7 +23,7 @@ type histogramGroup struct {
 	histograms map[*histogram]struct{}
 
 	firstSampleAt          int64 // time of the group's oldest sample
-	partialFirstScrapeAt   int64 // time of the newest sample that showed a histogram's first scrape to be partial
+	lastLateBucketSampleAt int64 // time of the newest sample that showed a histogram's first scrape to be partial
 	hasCheckpoint          bool  // at least one histogram of the group has a checkpoint
 	hasInheritedCheckpoint bool  // a histogram already had a checkpoint from this replica when it was added
 }
@@ -59,16 +59,16 @@ func (a *Assembler) leaveGroup(h *histogram) {
 // group's first scrape gets a provisional checkpoint. So if the group inherited checkpoints from an
 // earlier leader, a histogram without a checkpoint was not in that scrape.
 func (h *histogram) earliestAppearance(lossy bool) int64 {
-	if g := h.group; lossy || !g.hasInheritedCheckpoint && h.firstSampleAt <= max(g.firstSampleAt, g.partialFirstScrapeAt) {
+	if g := h.group; lossy || !g.hasInheritedCheckpoint && h.firstSampleAt <= max(g.firstSampleAt, g.lastLateBucketSampleAt) {
 		return max(1, h.firstSampleAt-int64(maxUnseenAge))
 	}
 	return h.firstSampleAt
 }
 
-// releaseProvisional releases a provisional copy of a group's first scrape each time that scrape
+// releaseProvisionalBaseline releases a provisional copy of a group's first scrape each time that scrape
 // gains samples. The first scrape is the baseline, which no later scrape can replace, so it must
 // not exist only in memory.
-func (h *histogram) releaseProvisional() {
+func (h *histogram) releaseProvisionalBaseline() {
 	if h.hasCheckpoint || h.hasSettledLayout || h.firstSampleAt != h.group.firstSampleAt || len(h.pendingScrapes) == 0 {
 		return
 	}
@@ -80,9 +80,9 @@ func (h *histogram) releaseProvisional() {
 	h.readyScrapes = append(h.readyScrapes, &scrape{startedAt: c.startedAt, scrapedAt: c.scrapedAt, samples: slices.Clone(c.samples), firstArrivalAt: c.firstArrivalAt, isProvisional: true})
 }
 
-// awaitsSiblings reports whether the ready scrapes of h must wait until an older histogram of its
+// awaitsOlderSiblingCheckpoint reports whether the ready scrapes of h must wait until an older histogram of its
 // group has a checkpoint. That checkpoint is the evidence that h is new.
-func (h *histogram) awaitsSiblings(now time.Time) bool {
+func (h *histogram) awaitsOlderSiblingCheckpoint(now time.Time) bool {
 	return !h.group.hasCheckpoint && h.firstSampleAt > h.group.firstSampleAt && now.Sub(h.readyScrapes[0].firstArrivalAt) < partialScrapeTimeout
 }
 
@@ -91,11 +91,11 @@ func (h *histogram) awaitsSiblings(now time.Time) bool {
 // an unknown layout may be incomplete too.
 type stallTimeByTarget map[targetID]int64
 
-type targetID struct{ sender, replica uint64 }
+type targetID struct{ senderID, replicaHash uint64 }
 
 func (s *Series) targetID() targetID { return targetID{s.Stream.Sender.ID, s.Replica} }
 
-func (a *Assembler) findStalls() stallTimeByTarget {
+func (a *Assembler) findStalledTargets() stallTimeByTarget {
 	s := make(stallTimeByTarget)
 	for e := a.busyHistograms.Front(); e != nil; e = e.Next() {
 		if h := histogramOf(e); len(h.pendingScrapes) > 0 && !h.changesLayout(h.pendingScrapes[0]) && !h.isComplete(h.pendingScrapes[0]) {
@@ -106,8 +106,8 @@ func (a *Assembler) findStalls() stallTimeByTarget {
 	return s
 }
 
-// affects reports whether the target of h has a scrape at or before c that lacks samples.
-func (s stallTimeByTarget) affects(h *histogram, c *scrape) bool {
+// isTargetStalled reports whether the target of h has a scrape at or before c that lacks samples.
+func (s stallTimeByTarget) isTargetStalled(h *histogram, c *scrape) bool {
 	at, ok := s[h.targetID()]
 	return ok && at <= c.scrapedAt
 }
@@ -116,13 +116,13 @@ func (s stallTimeByTarget) affects(h *histogram, c *scrape) bool {
 // that still receives samples cannot have been relabelled into the new histogram, even if its
 // checkpoint is old.
 func (b *Batch) reportSampleTimes(g *histogramGroup) {
-	if b.reportedGroups[g] {
+	if b.groupsWithSampleTimes[g] {
 		return
 	}
-	if b.reportedGroups == nil {
-		b.reportedGroups, b.Heard = make(map[*histogramGroup]bool), make(map[stream.Key]int64)
+	if b.groupsWithSampleTimes == nil {
+		b.groupsWithSampleTimes, b.Heard = make(map[*histogramGroup]bool), make(map[stream.Key]int64)
 	}
-	b.reportedGroups[g] = true
+	b.groupsWithSampleTimes[g] = true
 	for h := range g.histograms {
 		b.Heard[h.Stream.Key] = max(b.Heard[h.Stream.Key], h.newestSampleAt)
 	}

@@ -70,11 +70,11 @@ type histogram struct {
 	hasCheckpoint                 bool  // a non-provisional point was committed, or a checkpoint was found
 	isGauge                       bool
 
-	lastUsedAt  time.Time
-	lastAddCall uint64 // value of Assembler.numAddCalls when the last sample was added
-	currentList *list.List
-	listElement *list.Element
-	sizeBytes   int
+	lastUsedAt        time.Time
+	lastAddCallNumber uint64 // value of Assembler.numAddCalls when the last sample was added
+	idleOrBusyList    *list.List
+	listElement       *list.Element
+	sizeBytes         int
 }
 
 // bucketSeries tracks one bucket series, or the sum series, of a classic histogram.
@@ -166,7 +166,7 @@ func (h *histogram) observeEdge(le float64, at int64, now time.Time) bool {
 	}
 	e, g := &h.expectedSeries[i], h.group
 	if e.newestSampleAt == 0 && at > h.firstSampleAt && h.firstSampleAt == g.firstSampleAt && le != sumEdge {
-		g.partialFirstScrapeAt = max(g.partialFirstScrapeAt, at)
+		g.lastLateBucketSampleAt = max(g.lastLateBucketSampleAt, at)
 	}
 	if e.firstSampleAt = min(e.firstSampleAt, at); at > e.newestSampleAt {
 		e.newestSampleAt, e.lastArrivalAt = at, now
@@ -210,16 +210,16 @@ func (c *scrape) isEndMarker() bool {
 	return found && c.samples[i].isStale
 }
 
-// lacks reports whether the scrape is missing an expected sample of series e.
-func (c *scrape) lacks(e bucketSeries) bool {
+// lacksSampleOf reports whether the scrape is missing an expected sample of series e.
+func (c *scrape) lacksSampleOf(e bucketSeries) bool {
 	_, found := c.findSample(e.le)
 	return !found && e.firstSampleAt <= c.scrapedAt
 }
 
-// releasePending moves scrapes from pendingScrapes to readyScrapes, or discards them, until it reaches a scrape
+// releasePendingScrapes moves scrapes from pendingScrapes to readyScrapes, or discards them, until it reaches a scrape
 // that must wait. A scrape that changes the layout always waits if s, the set of lagging targets,
 // is nil.
-func (h *histogram) releasePending(s stallTimeByTarget, now time.Time, events *[Events]uint64) {
+func (h *histogram) releasePendingScrapes(s stallTimeByTarget, now time.Time, events *[Events]uint64) {
 	for len(h.pendingScrapes) > 0 {
 		c := h.pendingScrapes[0]
 		event, ok := Complete, c.isEndMarker()
@@ -241,10 +241,10 @@ func (h *histogram) releasePending(s stallTimeByTarget, now time.Time, events *[
 // c must wait.
 func (h *histogram) classifyScrape(c *scrape, s stallTimeByTarget, now time.Time) (Event, bool) {
 	if h.changesLayout(c) {
-		if s.affects(h, c) && now.Sub(c.firstArrivalAt) < partialScrapeTimeout {
+		if s.isTargetStalled(h, c) && now.Sub(c.firstArrivalAt) < partialScrapeTimeout {
 			c.settleStartedAt = now // the lagging shard may need several requests to catch up
 		}
-		if s == nil || now.Sub(c.settleStartedAt) < settleTime || h.isLagging(c, now) {
+		if s == nil || now.Sub(c.settleStartedAt) < settleTime || h.hasLaggingSeries(c, now) {
 			return 0, false
 		}
 		if h.canSkipFirstScrape(c) {
@@ -260,7 +260,7 @@ func (h *histogram) classifyScrape(c *scrape, s stallTimeByTarget, now time.Time
 	// missing samples are lost.
 	later := slices.IndexFunc(h.pendingScrapes, h.isComplete)
 	if later < 0 {
-		if now.Sub(c.firstArrivalAt) < partialScrapeTimeout || h.isLagging(c, now) {
+		if now.Sub(c.firstArrivalAt) < partialScrapeTimeout || h.hasLaggingSeries(c, now) {
 			return 0, false
 		}
 		h.dropEdgesBefore(c.scrapedAt)
@@ -275,7 +275,7 @@ func (h *histogram) classifyScrape(c *scrape, s stallTimeByTarget, now time.Time
 // isComplete reports whether c has a sample of +Inf and of each expected edge.
 func (h *histogram) isComplete(c *scrape) bool {
 	_, found := c.findSample(infEdge)
-	return found && !slices.ContainsFunc(h.expectedSeries, c.lacks)
+	return found && !slices.ContainsFunc(h.expectedSeries, c.lacksSampleOf)
 }
 
 // changesLayout reports whether c is the first scrape, adds edges, or has stale markers for some
@@ -285,7 +285,7 @@ func (h *histogram) changesLayout(c *scrape) bool {
 		return false
 	}
 	if !h.hasSettledLayout {
-		return !slices.ContainsFunc(h.expectedSeries, func(e bucketSeries) bool { return e.firstSampleAt == 0 && c.lacks(e) })
+		return !slices.ContainsFunc(h.expectedSeries, func(e bucketSeries) bool { return e.firstSampleAt == 0 && c.lacksSampleOf(e) })
 	}
 	return slices.ContainsFunc(h.expectedSeries, func(e bucketSeries) bool { return e.firstSampleAt == c.scrapedAt }) ||
 		slices.ContainsFunc(c.samples, func(v scrapeSample) bool { return v.isStale })
@@ -302,10 +302,10 @@ func (h *histogram) canSkipFirstScrape(c *scrape) bool {
 	return len(next.samples) > len(c.samples) && h.isComplete(next) && next.includesValuesOf(c)
 }
 
-// isLagging reports whether a series that c lacks is still delivering older scrapes.
-func (h *histogram) isLagging(c *scrape, now time.Time) bool {
+// hasLaggingSeries reports whether a series that c lacks is still delivering older scrapes.
+func (h *histogram) hasLaggingSeries(c *scrape, now time.Time) bool {
 	return slices.ContainsFunc(h.expectedSeries, func(e bucketSeries) bool {
-		return e.newestSampleAt < c.scrapedAt && e.lastArrivalAt.After(c.firstArrivalAt) && now.Sub(e.lastArrivalAt) < partialScrapeTimeout && c.lacks(e)
+		return e.newestSampleAt < c.scrapedAt && e.lastArrivalAt.After(c.firstArrivalAt) && now.Sub(e.lastArrivalAt) < partialScrapeTimeout && c.lacksSampleOf(e)
 	})
 }
 

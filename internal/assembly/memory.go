@@ -66,13 +66,13 @@ func (a *Assembler) updateSizeAndList(h *histogram) {
 
 // moveToList moves h to the end of list l, unless h is already in l.
 func (a *Assembler) moveToList(l *list.List, h *histogram) {
-	if h.currentList == l {
+	if h.idleOrBusyList == l {
 		return
 	}
-	if h.currentList != nil {
-		h.currentList.Remove(h.listElement)
+	if h.idleOrBusyList != nil {
+		h.idleOrBusyList.Remove(h.listElement)
 	}
-	h.currentList, h.listElement = l, l.PushBack(h)
+	h.idleOrBusyList, h.listElement = l, l.PushBack(h)
 }
 
 func histogramOf(e *list.Element) *histogram {
@@ -81,7 +81,7 @@ func histogramOf(e *list.Element) *histogram {
 }
 
 func (a *Assembler) removeHistogram(h *histogram) {
-	h.currentList.Remove(h.listElement)
+	h.idleOrBusyList.Remove(h.listElement)
 	a.leaveGroup(h)
 	delete(a.histogramsByID, h.id())
 	a.sizeBytes -= h.sizeBytes
@@ -93,9 +93,9 @@ func (a *Assembler) removeHistogram(h *histogram) {
 type orphanCache struct{ newerGeneration, olderGeneration map[orphanID]orphanSample }
 
 type orphanID struct {
-	streamKey stream.Key
-	replica   uint64
-	sampleAt  int64 // sample time, or 0 for a series that marks a gauge histogram
+	streamKey   stream.Key
+	replicaHash uint64
+	sampleAt    int64 // sample time, or 0 for a series that marks a gauge histogram
 }
 
 type orphanSample struct {

@@ -55,7 +55,7 @@ func OpenSecret(path string) (*Pair, error) {
 func parseSecrets(text string) (credentials, error) {
 	secrets := strings.Fields(text)
 	if len(secrets) == 0 || len(secrets) > maxSecrets {
-		return credentials{}, errors.New("want one secret, or two lines during a rotation; \"openssl rand -hex 32\" generates one")
+		return credentials{}, errors.New("the file must contain one secret, or two lines during a rotation; \"openssl rand -hex 32\" generates one")
 	}
 	h := credentials{caPool: x509.NewCertPool()}
 	for i, secret := range secrets {

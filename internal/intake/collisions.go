@@ -34,9 +34,9 @@ type Collisions struct {
 
 // firstSeenName is the first incoming name that was mapped to a given metric or label.
 type firstSeenName struct {
-	hash    uint64
-	excerpt string
-	warned  bool
+	hash          uint64
+	truncatedName string
+	hasWarned     bool
 }
 
 // NewCollisions returns a Collisions that tracks up to limit metrics and labels, using at most
@@ -53,7 +53,7 @@ func (c *Collisions) Active() bool { return c.hasSeenChangedName.Load() }
 func (c *Collisions) ObserveMetric(metric, incoming string) {
 	if first, collides := c.recordName(maphash.String(c.seed, metric), incoming, metric != incoming); collides {
 		c.log.Warn("different names are counted as one metric; rename one to keep them apart",
-			"metric", excerptOf(metric), "first", first, "second", excerptOf(incoming))
+			"metric", truncatedCopy(metric), "first", first, "second", truncatedCopy(incoming))
 	}
 }
 
@@ -67,7 +67,7 @@ func (c *Collisions) ObserveLabel(m window.Metric, incoming string) {
 	key := maphash.Comparable(c.seed, [2]uint64{maphash.String(c.seed, m.Name()), maphash.Bytes(c.seed, label)})
 	if first, collides := c.recordName(key, incoming, string(label) != incoming); collides {
 		c.log.Warn("different names are counted as one label; rename one to keep them apart",
-			"metric", excerptOf(m.Name()), "label", excerptOf(string(label)), "first", first, "second", excerptOf(incoming))
+			"metric", truncatedCopy(m.Name()), "label", truncatedCopy(string(label)), "first", first, "second", truncatedCopy(incoming))
 	}
 }
 
@@ -83,14 +83,14 @@ func (c *Collisions) recordName(key uint64, incoming string, mapped bool) (first
 	known, ok := c.firstNameByHash[key]
 	switch {
 	case !ok && len(c.firstNameByHash) < c.maxNames:
-		c.firstNameByHash[key] = firstSeenName{hash: hash, excerpt: excerptOf(incoming)}
-	case ok && !known.warned && known.hash != hash:
-		c.firstNameByHash[key] = firstSeenName{warned: true}
-		return known.excerpt, true
+		c.firstNameByHash[key] = firstSeenName{hash: hash, truncatedName: truncatedCopy(incoming)}
+	case ok && !known.hasWarned && known.hash != hash:
+		c.firstNameByHash[key] = firstSeenName{hasWarned: true}
+		return known.truncatedName, true
 	}
 	return "", false
 }
 
-// excerptOf returns a truncated copy of name. It copies because name may point into a large
+// truncatedCopy returns a truncated copy of name. It copies because name may point into a large
 // request.
-func excerptOf(name string) string { return strings.Clone(Shorten(name, maxLoggedNameBytes)) }
+func truncatedCopy(name string) string { return strings.Clone(Shorten(name, maxLoggedNameBytes)) }

@@ -63,7 +63,7 @@ type Intake struct {
 	openTarget       func(window.Metric) Target
 	maxSeries        int
 	log              *slog.Logger
-	seriesBySpelling map[Spelling]*Series
+	seriesByRawName  map[Spelling]*Series
 	seriesByMetric   map[window.Metric]*Series
 	logLimitByReason map[string]*logRateLimit // keyed by rejection reason
 
@@ -76,8 +76,8 @@ type Spelling struct{ Name, Labels string }
 
 // Series is one metric with its labels.
 type Series struct {
-	target      Target
-	weightCarry Carry
+	target          Target
+	sampleRateCarry Carry
 }
 
 // logRateLimit is the state that rate-limits log messages for one rejection reason.
@@ -90,7 +90,7 @@ type logRateLimit struct {
 func New(open func(window.Metric) Target, maxSeries int, log *slog.Logger) *Intake {
 	return &Intake{
 		Refused: make(map[string]uint64), Ignored: make(map[string]uint64), openTarget: open, maxSeries: maxSeries, log: log,
-		seriesBySpelling: make(map[Spelling]*Series), seriesByMetric: make(map[window.Metric]*Series), logLimitByReason: make(map[string]*logRateLimit),
+		seriesByRawName: make(map[Spelling]*Series), seriesByMetric: make(map[window.Metric]*Series), logLimitByReason: make(map[string]*logRateLimit),
 		collisions: NewCollisions(maxSeries, log),
 	}
 }
@@ -98,7 +98,7 @@ func New(open func(window.Metric) Target, maxSeries int, log *slog.Logger) *Inta
 // Series returns the series for a name and labels as received. On a cache miss, it calls metric to
 // build the metric.
 func (in *Intake) Series(spelling Spelling, metric func() (window.Metric, error)) (*Series, error) {
-	if s := in.seriesBySpelling[spelling]; s != nil {
+	if s := in.seriesByRawName[spelling]; s != nil {
 		return s, nil
 	}
 	m, err := metric()
@@ -116,17 +116,17 @@ func (in *Intake) Series(spelling Spelling, metric func() (window.Metric, error)
 	if in.Describe != nil {
 		in.collisions.ObserveMetric(string(m), in.Describe(spelling, m))
 	}
-	if len(in.seriesBySpelling) >= 4*in.maxSeries {
-		clear(in.seriesBySpelling) // bound the cache, which grows if senders keep reordering their labels
+	if len(in.seriesByRawName) >= 4*in.maxSeries {
+		clear(in.seriesByRawName) // bound the cache, which grows if senders keep reordering their labels
 	}
 	// Clone the strings, because substrings of a line would keep its whole packet in memory.
-	in.seriesBySpelling[Spelling{strings.Clone(spelling.Name), strings.Clone(spelling.Labels)}] = s
+	in.seriesByRawName[Spelling{strings.Clone(spelling.Name), strings.Clone(spelling.Labels)}] = s
 	return s, nil
 }
 
 // Add records a value that was sampled at the given rate. A rate of 1 means no sampling.
 func (s *Series) Add(v sketch.Number, rate float64) error {
-	n := s.weightCarry.Weight(rate)
+	n := s.sampleRateCarry.Weight(rate)
 	if i, ok := v.Int64(); ok {
 		s.target.AddIntN(i, n)
 		return nil

@@ -51,8 +51,8 @@ func TestSeries_OneForAllSpellings(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if len(in.seriesBySpelling) > 4*in.maxSeries {
-		t.Errorf("%d spellings remembered, the bound is %d", len(in.seriesBySpelling), 4*in.maxSeries)
+	if len(in.seriesByRawName) > 4*in.maxSeries {
+		t.Errorf("%d spellings remembered, the bound is %d", len(in.seriesByRawName), 4*in.maxSeries)
 	}
 }
 
@@ -190,8 +190,8 @@ func TestCollisions_BoundsItsMemory(t *testing.T) {
 		c.ObserveMetric(fmt.Sprint("m", i), strings.Repeat("x", 10_000))
 	}
 	for _, first := range c.firstNameByHash {
-		if len(c.firstNameByHash) != 10 || len(first.excerpt) > maxLoggedNameBytes {
-			t.Fatalf("%d names, one of %d bytes, want 10 of at most %d", len(c.firstNameByHash), len(first.excerpt), maxLoggedNameBytes)
+		if len(c.firstNameByHash) != 10 || len(first.truncatedName) > maxLoggedNameBytes {
+			t.Fatalf("%d names, one of %d bytes, want 10 of at most %d", len(c.firstNameByHash), len(first.truncatedName), maxLoggedNameBytes)
 		}
 	}
 }

@@ -21,23 +21,23 @@ type Conn struct {
 	addr *net.TCPAddr
 	peer *Conn
 
-	mu            *sync.Mutex // shared with peer; guards the fields below
-	readable      sync.Cond   // wakes Read
-	writable      sync.Cond   // wakes Write
-	receiveBuffer bytes.Buffer
-	bufferBytes   int // most bytes that receiveBuffer may hold
-	readDeadline  time.Time
-	writeDeadline time.Time
-	isWriting     bool // a Write is in progress, so other writers must wait
-	writeClosed   bool
-	closed        bool
-	resetOnClose  bool
+	mu               *sync.Mutex // shared with peer; guards the fields below
+	readable         sync.Cond   // wakes Read
+	writable         sync.Cond   // wakes Write
+	receiveBuffer    bytes.Buffer
+	maxBufferedBytes int // most bytes that receiveBuffer may hold
+	readDeadline     time.Time
+	writeDeadline    time.Time
+	isWriting        bool // a Write is in progress, so other writers must wait
+	writeClosed      bool
+	closed           bool
+	resetOnClose     bool
 }
 
 func newConnPair(clientAddr, serverAddr *net.TCPAddr) (client, server *Conn) {
 	mu := new(sync.Mutex)
 	newConn := func(addr *net.TCPAddr) *Conn {
-		return &Conn{addr: addr, mu: mu, readable: sync.Cond{L: mu}, writable: sync.Cond{L: mu}, bufferBytes: defaultBufferBytes}
+		return &Conn{addr: addr, mu: mu, readable: sync.Cond{L: mu}, writable: sync.Cond{L: mu}, maxBufferedBytes: defaultBufferBytes}
 	}
 	client, server = newConn(clientAddr), newConn(serverAddr)
 	client.peer, server.peer = server, client
@@ -95,7 +95,7 @@ func (c *Conn) Write(p []byte) (n int, err error) {
 		case c.writeClosed || c.peer.closed:
 			return n, opError("write", c.peer.addr, syscall.EPIPE)
 		}
-		if size := min(len(p)-n, c.peer.bufferBytes-c.peer.receiveBuffer.Len()); size > 0 {
+		if size := min(len(p)-n, c.peer.maxBufferedBytes-c.peer.receiveBuffer.Len()); size > 0 {
 			c.peer.receiveBuffer.Write(p[n : n+size])
 			c.peer.readable.Broadcast()
 			n += size
@@ -109,42 +109,42 @@ func (c *Conn) Write(p []byte) (n int, err error) {
 
 // Close closes both directions and interrupts pending reads and writes.
 func (c *Conn) Close() error {
-	return c.update("close", func() { c.closed, c.writeClosed, c.receiveBuffer = true, true, bytes.Buffer{} })
+	return c.updateAndWake("close", func() { c.closed, c.writeClosed, c.receiveBuffer = true, true, bytes.Buffer{} })
 }
 
 // CloseWrite closes the sending direction: the peer reads io.EOF.
 func (c *Conn) CloseWrite() error {
-	return c.update("close", func() { c.writeClosed = true })
+	return c.updateAndWake("close", func() { c.writeClosed = true })
 }
 
 // SetLinger with 0 seconds makes Close reset the connection: the peer reads
 // syscall.ECONNRESET instead of io.EOF.
 func (c *Conn) SetLinger(seconds int) error {
-	return c.update("set", func() { c.resetOnClose = seconds == 0 })
+	return c.updateAndWake("set", func() { c.resetOnClose = seconds == 0 })
 }
 
 // SetReadBuffer sets the amount of unread data at which the peer's writes block.
 func (c *Conn) SetReadBuffer(sizeBytes int) error {
-	return c.update("set", func() { c.bufferBytes = max(sizeBytes, 1) })
+	return c.updateAndWake("set", func() { c.maxBufferedBytes = max(sizeBytes, 1) })
 }
 
 // SetDeadline sets the read and the write deadline.
 func (c *Conn) SetDeadline(t time.Time) error {
-	return c.update("set", func() { c.readDeadline, c.writeDeadline = t, t })
+	return c.updateAndWake("set", func() { c.readDeadline, c.writeDeadline = t, t })
 }
 
 // SetReadDeadline sets the deadline of pending and future reads.
 func (c *Conn) SetReadDeadline(t time.Time) error {
-	return c.update("set", func() { c.readDeadline = t })
+	return c.updateAndWake("set", func() { c.readDeadline = t })
 }
 
 // SetWriteDeadline sets the deadline of pending and future writes.
 func (c *Conn) SetWriteDeadline(t time.Time) error {
-	return c.update("set", func() { c.writeDeadline = t })
+	return c.updateAndWake("set", func() { c.writeDeadline = t })
 }
 
-// update applies change to an open connection and wakes the waiters of both ends.
-func (c *Conn) update(op string, change func()) error {
+// updateAndWake applies change to an open connection and wakes the waiters of both ends.
+func (c *Conn) updateAndWake(op string, change func()) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {

@@ -162,7 +162,7 @@ func (d *decoder) decodeMetric(m *metrics.Metric, scope identityBytes) {
 		in.identity.appendString(histogramTypeName(temporality))
 		for _, p := range data.ExponentialHistogram.GetDataPoints() {
 			point, rejection := convertExponentialPoint(p, temporality, d.options.Buffers)
-			point.Instant = d.currentResource.isInstant(p.Count)
+			point.Instant = d.currentResource.allowsZeroDuration(p.Count)
 			d.addPoint(&in, p.Attributes, p.Flags, point, rejection)
 		}
 	case *metrics.Metric_Histogram:
@@ -170,7 +170,7 @@ func (d *decoder) decodeMetric(m *metrics.Metric, scope identityBytes) {
 		in.identity.appendString(histogramTypeName(temporality))
 		for _, p := range data.Histogram.GetDataPoints() {
 			point, rejection := convertExplicitPoint(p, temporality)
-			point.Instant = d.currentResource.isInstant(p.Count)
+			point.Instant = d.currentResource.allowsZeroDuration(p.Count)
 			d.addPoint(&in, p.Attributes, p.Flags, point, rejection)
 		}
 	case *metrics.Metric_Gauge:
@@ -205,7 +205,7 @@ func (d *decoder) decodeNumberPoints(in *instrument, points []*metrics.NumberDat
 // addPoint accepts a point, or records its rejection if the caller passes one or the node or labels
 // are invalid. An invalid end marker is dropped silently, because it has no values to lose.
 func (d *decoder) addPoint(in *instrument, attributes attributeList, flags uint32, p stream.Point, rejection *intake.Refusal) {
-	if !d.chargeKeyBytes(in.identity) || d.err != nil {
+	if !d.addToKeyBytes(in.identity) || d.err != nil {
 		return
 	}
 	r := &d.currentResource
@@ -232,15 +232,15 @@ func (d *decoder) addPoint(in *instrument, attributes attributeList, flags uint3
 // copyKey returns a copy of k that the caller may append to, or nil if the request has exceeded
 // maxKeyBytes.
 func (d *decoder) copyKey(k identityBytes) identityBytes {
-	if !d.chargeKeyBytes(k) {
+	if !d.addToKeyBytes(k) {
 		return nil
 	}
 	return slices.Clone(k)
 }
 
-// chargeKeyBytes adds the size of k to the request's total, and reports whether the total is within
+// addToKeyBytes adds the size of k to the request's total, and reports whether the total is within
 // maxKeyBytes.
-func (d *decoder) chargeKeyBytes(k identityBytes) bool {
+func (d *decoder) addToKeyBytes(k identityBytes) bool {
 	if d.totalKeyBytes+len(k) > maxKeyBytes {
 		d.err = intake.ErrTooLarge
 		return false

@@ -20,8 +20,8 @@ const (
 	maxInstantValues = 10_000
 )
 
-// histogramData is a data point of an exponential or explicit histogram.
-type histogramData interface {
+// histogramDataPoint is a data point of an exponential or explicit histogram.
+type histogramDataPoint interface {
 	GetStartTimeUnixNano() uint64
 	GetTimeUnixNano() uint64
 	GetFlags() uint32
@@ -29,7 +29,7 @@ type histogramData interface {
 
 // convertHistogramHeader converts the times, temporality and flags of a histogram point, but not
 // its values.
-func convertHistogramHeader(p histogramData, t metrics.AggregationTemporality) (stream.Point, *intake.Refusal) {
+func convertHistogramHeader(p histogramDataPoint, t metrics.AggregationTemporality) (stream.Point, *intake.Refusal) {
 	var point stream.Point
 	switch t {
 	case metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_DELTA:

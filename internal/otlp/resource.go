@@ -51,16 +51,16 @@ type resourceInfo struct {
 	hasCoarseClock bool            // the SDK's clock has only millisecond resolution; see stream.Point.Instant
 	labels         []window.Label  // resource labels, without the unit
 
-	sender            *stream.Sender
-	service, instance string
-	processIdentity   identityBytes // prefix of the stream identities at cluster format 1
+	sender                  *stream.Sender
+	serviceName, instanceID string
+	processIdentity         identityBytes // prefix of the stream identities at cluster format 1
 
 	processHash, senderHash uint64 // stream key prefixes, for cluster format 1 and for later formats
 	groupHasher             intake.Hasher
 }
 
 func newResourceInfo(from attributeList, o Options) resourceInfo {
-	r := resourceInfo{service: attributeText(from, serviceName), instance: attributeText(from, instanceID)}
+	r := resourceInfo{serviceName: attributeText(from, serviceName), instanceID: attributeText(from, instanceID)}
 	r.node, r.nodeWarning, r.nodeRejection = nodeNameOf(from, o.NodeAttribute)
 	r.sender = senderOf(from, r.node, o.NodeAttribute)
 
@@ -77,11 +77,11 @@ func newResourceInfo(from attributeList, o Options) resourceInfo {
 		r.nodeWarning = nil
 	}
 
-	job := r.service
+	job := r.serviceName
 	if namespace := attributeText(from, "service.namespace"); namespace != "" && job != "" {
 		job = namespace + "/" + job
 	}
-	r.labels = appendResourceLabel(appendResourceLabel(nil, "job", job), "service_name", r.service)
+	r.labels = appendResourceLabel(appendResourceLabel(nil, "job", job), "service_name", r.serviceName)
 	for _, name := range o.ResourceLabels {
 		r.labels = appendResourceLabel(r.labels, name, attributeText(from, name))
 	}
@@ -95,9 +95,9 @@ func newResourceInfo(from attributeList, o Options) resourceInfo {
 	return r
 }
 
-// isInstant reports whether a point with count values may be new although its start time equals its
+// allowsZeroDuration reports whether a point with count values may be new although its start time equals its
 // timestamp. See stream.Point.Instant.
-func (r *resourceInfo) isInstant(count uint64) bool {
+func (r *resourceInfo) allowsZeroDuration(count uint64) bool {
 	return r.hasCoarseClock && count <= maxInstantValues
 }
 
@@ -181,9 +181,9 @@ func (d *decoder) streamIdentity(in *instrument, from attributeList, p stream.Po
 	if p.Start == 0 {
 		return id
 	}
-	family := appendLengthPrefixed(binary.BigEndian.AppendUint64(append(text[:0], name[:]...), uint64(p.Start)), r.service)
-	if id.Family = intake.Hash(family); r.instance != "" {
-		id.Family, id.BareFamily = intake.Hash(appendLengthPrefixed(family, r.instance)), id.Family
+	family := appendLengthPrefixed(binary.BigEndian.AppendUint64(append(text[:0], name[:]...), uint64(p.Start)), r.serviceName)
+	if id.Family = intake.Hash(family); r.instanceID != "" {
+		id.Family, id.BareFamily = intake.Hash(appendLengthPrefixed(family, r.instanceID)), id.Family
 	}
 	return id
 }

@@ -29,7 +29,7 @@ type Answer struct {
 
 	rejectionsByReason    intake.Tally
 	numRejected           uint64
-	notes                 []responseNote
+	rejectionsAndWarnings []responseNote
 	numUnlistedRejections uint64 // points rejected for reasons that did not fit within maxNotes
 }
 
@@ -73,24 +73,24 @@ func (a *Answer) rejectPoints(metric string, points uint64, rejection *intake.Re
 	}
 }
 
-func (a *Answer) addWarning(metric string, points uint64, rejection *intake.Refusal) {
-	a.addNote(responseNote{false, *rejection, metric, false, points})
+func (a *Answer) addWarning(metric string, points uint64, warning *intake.Refusal) {
+	a.addNote(responseNote{false, *warning, metric, false, points})
 }
 
 // addNote merges n into the note with the same reason, or appends it. It returns false if there are
 // already maxNotes notes.
 func (a *Answer) addNote(n responseNote) bool {
-	for i := range a.notes {
-		if old := &a.notes[i]; old.reason == n.reason && old.isRejection == n.isRejection {
+	for i := range a.rejectionsAndWarnings {
+		if old := &a.rejectionsAndWarnings[i]; old.reason == n.reason && old.isRejection == n.isRejection {
 			old.numPoints += n.numPoints
 			old.hasOtherMetrics = old.hasOtherMetrics || old.firstMetric != n.firstMetric
 			return true
 		}
 	}
-	if len(a.notes) == maxNotes {
+	if len(a.rejectionsAndWarnings) == maxNotes {
 		return false
 	}
-	a.notes = append(a.notes, n)
+	a.rejectionsAndWarnings = append(a.rejectionsAndWarnings, n)
 	return true
 }
 
@@ -104,7 +104,7 @@ func (a *Answer) Rejected() uint64 { return a.numRejected }
 // empty if there are none.
 func (a *Answer) Text() string {
 	var parts []string
-	for _, n := range a.notes {
+	for _, n := range a.rejectionsAndWarnings {
 		verb := "noted"
 		if n.isRejection {
 			verb = "refused"

@@ -41,15 +41,15 @@ func unmarshal(body []byte, f Format, memory *intake.Estimate) (*metrics.Metrics
 		return data, protojson.UnmarshalOptions{DiscardUnknown: true, RecursionLimit: maxDepth}.Unmarshal(body, data)
 	}
 	var packedFields int
-	if err := estimateMessage(memory, body, data.ProtoReflect().Descriptor(), 1, &packedFields); err != nil {
+	if err := estimateDecodedSize(memory, body, data.ProtoReflect().Descriptor(), 1, &packedFields); err != nil {
 		return nil, err
 	}
 	return data, proto.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(body, data)
 }
 
-// estimateMessage adds the estimated decoded size of message b, of type d, to memory. packedFields
+// estimateDecodedSize adds the estimated decoded size of message b, of type d, to memory. packedFields
 // counts the packed fields of the current point.
-func estimateMessage(memory *intake.Estimate, b []byte, d protoreflect.MessageDescriptor, depth int, packedFields *int) error {
+func estimateDecodedSize(memory *intake.Estimate, b []byte, d protoreflect.MessageDescriptor, depth int, packedFields *int) error {
 	if depth > maxDepth {
 		return errors.New("protobuf messages are nested too deeply")
 	}
@@ -71,7 +71,7 @@ func estimateMessage(memory *intake.Estimate, b []byte, d protoreflect.MessageDe
 			if f.IsList() && f.Name() == "data_points" {
 				*packedFields = 0
 			}
-			if err := estimateMessage(memory, content, f.Message(), depth+1, packedFields); err != nil {
+			if err := estimateDecodedSize(memory, content, f.Message(), depth+1, packedFields); err != nil {
 				return err
 			}
 		case f.IsPacked() && wireType == protowire.BytesType:

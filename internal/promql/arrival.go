@@ -8,75 +8,80 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// This file infers the interval of senders, which is not stored, from the buckets that have
-// their values. Reading those of all nodes would cost more than most queries. So a few nodes are
-// sampled, and the numbers of nodes in the rows of the fleet show whether others are slower.
+// This file infers how often senders report, which is not stored, from the time buckets that hold
+// their values. Reading the buckets of all nodes would cost more than most queries. So a few nodes
+// are sampled, and the node counts in the fleet rows show whether other nodes report less often.
 
 const (
-	// sampledNodes is the number of nodes whose buckets are read. More would slow down every rate.
-	sampledNodes = 3
+	// numSampledNodes is the number of nodes whose buckets are read to infer the reporting
+	// interval. More would slow down every rate query.
+	numSampledNodes = 3
 
-	// usualPeriod, in seconds, is a multiple of all usual intervals.
-	usualPeriod = 60
+	// commonPeriodSeconds is a multiple of all common scrape and export intervals.
+	commonPeriodSeconds = 60
 
-	// jobLabel tells apart the senders on one node, which may have different intervals.
+	// jobLabel distinguishes the senders on one node, which may report at different intervals.
 	jobLabel = "job"
 )
 
-// arrival says how the values of a selection arrive, in seconds. It is zero if they are irregular.
-type arrival struct {
-	interval int64 // 0 if the senders differ in it
-	// period is the shortest window of whole buckets that holds a constant number of the points
-	// of each sender.
-	period int64
+// arrivalPattern describes how often the values of a selector arrive. It is the zero value if they
+// arrive irregularly.
+type arrivalPattern struct {
+	intervalSeconds int64 // the senders' reporting interval; 0 if they have different intervals
+	// periodSeconds is the shortest window of whole buckets that always contains the same number of
+	// points from each sender.
+	periodSeconds int64
 }
 
-// arrivalOf looks at the values of r before a time.
-func (v *evaluation) arrivalOf(r *read, end int64) (a arrival, err error) {
+// inferArrivalPattern infers the reporting interval of the senders of r from the values before the
+// time end.
+func (v *evaluation) inferArrivalPattern(r *sketchQuery, end int64) (a arrivalPattern, err error) {
 	base := int64(v.Tiers.Base())
-	// The short look finds the usual intervals. Where it fails, few buckets have values.
+	// Ten buckets are enough to find the common intervals. If they are not, few buckets have
+	// values, so the longer search is cheap too.
 	for _, buckets := range []int64{10, 150} {
-		starts, err := v.bucketsWithValues(r.selection, window.Span{From: end - buckets*base, To: end})
+		starts, err := v.bucketsWithValues(r.resolvedSelector, window.Span{From: end - buckets*base, To: end})
 		if err != nil {
 			return a, err
 		}
 		for _, list := range starts {
-			switch interval := intervalOf(list); {
+			switch interval := inferInterval(list); {
 			case interval == 0:
-			case a.period == 0:
-				a = arrival{interval, lcm(base, interval)}
-			case interval != a.interval:
-				a = arrival{0, lcm(a.period, interval)}
+			case a.periodSeconds == 0:
+				a = arrivalPattern{interval, lcm(base, interval)}
+			case interval != a.intervalSeconds:
+				a = arrivalPattern{0, lcm(a.periodSeconds, interval)}
 			}
 		}
-		if a.period > 0 {
+		if a.periodSeconds > 0 {
 			break
 		}
 	}
-	if a.period == 0 || a.period%usualPeriod == 0 || r.function != "irate" && wholeSeconds(r.window)%usualPeriod == 0 {
-		return a, nil // usual senders that were not sampled change nothing
+	if a.periodSeconds == 0 || a.periodSeconds%commonPeriodSeconds == 0 || r.rateFunction != "irate" && ceilSeconds(r.rangeDuration)%commonPeriodSeconds == 0 {
+		return a, nil // unsampled senders with a common interval would not change the result
 	}
-	if slower, err := v.hasSlowerSenders(r.selection, a.period, end); slower || err != nil {
-		return arrival{0, lcm(a.period, usualPeriod)}, err
+	if slower, err := v.hasSlowerSenders(r.resolvedSelector, a.periodSeconds, end); slower || err != nil {
+		return arrivalPattern{0, lcm(a.periodSeconds, commonPeriodSeconds)}, err
 	}
 	return a, nil
 }
 
-// sendersQuery counts the values of s for each job.
-func sendersQuery(s *selection) storage.WindowsQuery {
-	if s.has(jobLabel) {
-		return s.query(window.Query{GroupBy: []string{jobLabel}})
+// countByJobQuery returns a query that counts the values of s for each job.
+func countByJobQuery(s *resolvedSelector) storage.WindowsQuery {
+	if s.hasLabel(jobLabel) {
+		return s.storageQuery(window.Query{GroupBy: []string{jobLabel}})
 	}
-	return s.query(window.Query{})
+	return s.storageQuery(window.Query{})
 }
 
-// bucketsWithValues returns, for some senders, the starts of the base buckets with values.
-func (v *evaluation) bucketsWithValues(s *selection, span window.Span) (map[string][]int64, error) {
-	ids, err := v.Source.SomeNodeIDs(v.ctx, s.filter(span), sampledNodes)
+// bucketsWithValues returns the start times of the finest-tier buckets that have values, for each
+// sender on a few sampled nodes.
+func (v *evaluation) bucketsWithValues(s *resolvedSelector, span window.Span) (map[string][]int64, error) {
+	ids, err := v.Source.SomeNodeIDs(v.ctx, s.storageFilter(span), numSampledNodes)
 	if err != nil || len(ids) == 0 {
 		return nil, err
 	}
-	base, q := int64(v.Tiers.Base()), sendersQuery(s)
+	base, q := int64(v.Tiers.Base()), countByJobQuery(s)
 	q.Query.Nodes, q.Query.NodeSyntax, q.Query.ByNode = ids, window.LiteralNodes, true
 	for t := span.From; t < span.To; t += base {
 		q.Windows = append(q.Windows, window.Span{From: t, To: t + base})
@@ -91,14 +96,14 @@ func (v *evaluation) bucketsWithValues(s *selection, span window.Span) (map[stri
 		}
 		return nil
 	})
-	return starts, ignoreUnknown(err)
+	return starts, ignoreUnknownMetric(err)
 }
 
-// hasSlowerSenders reports whether a window of some period lacks nodes that have values in the
-// last usualPeriod.
-func (v *evaluation) hasSlowerSenders(s *selection, period, end int64) (slower bool, _ error) {
-	base, q := int64(v.Tiers.Base()), sendersQuery(s)
-	whole := window.Span{From: end - base*((usualPeriod+base-1)/base), To: end}
+// hasSlowerSenders reports whether some node has values in the last commonPeriodSeconds, but not in
+// every window of length period.
+func (v *evaluation) hasSlowerSenders(s *resolvedSelector, period, end int64) (slower bool, _ error) {
+	base, q := int64(v.Tiers.Base()), countByJobQuery(s)
+	whole := window.Span{From: end - base*((commonPeriodSeconds+base-1)/base), To: end}
 	if period >= whole.Seconds() {
 		return false, nil
 	}
@@ -107,7 +112,7 @@ func (v *evaluation) hasSlowerSenders(s *selection, period, end int64) (slower b
 	}
 	short := len(q.Windows)
 	q.Windows = append(q.Windows, whole)
-	lacking := 0 // nodes, in all groups and short windows
+	lacking := 0 // missing nodes, summed over all groups and short windows
 	err := v.Source.QueryWindows(v.ctx, q, func(part storage.WindowsPart) error {
 		for i := range part.Results {
 			if r := &part.Results[i]; r.Span == whole {
@@ -118,13 +123,13 @@ func (v *evaluation) hasSlowerSenders(s *selection, period, end int64) (slower b
 		}
 		return nil
 	})
-	return lacking > 0, ignoreUnknown(err)
+	return lacking > 0, ignoreUnknownMetric(err)
 }
 
-// intervalOf returns the interval of a sender from the ascending starts of its buckets, or 0 if
-// they are too few or irregular. It looks at pairs of gaps: points every 15 s leave gaps of 10
-// and 20 s in turn.
-func intervalOf(starts []int64) int64 {
+// inferInterval returns a sender's reporting interval from the ascending start times of its
+// buckets, or 0 if they are too few or irregular. It measures pairs of gaps, because points every
+// 15 s leave alternating gaps of 10 and 20 s.
+func inferInterval(starts []int64) int64 {
 	if len(starts) < 4 {
 		return 0
 	}

@@ -12,54 +12,58 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// maxSpellings bounds the texts that a regular expression on le is expanded to. One that
-// matches more selects among the rows of the heat map.
-const maxSpellings = 100
+// maxRegexpExpansions limits the strings to which a regular expression on le is expanded. An
+// expression that matches more strings filters the automatically chosen bucket edges instead.
+const maxRegexpExpansions = 100
 
 const infLabel = "+Inf"
 
-// bucket is a series of a classic histogram: the number of values up to an edge.
-type bucket struct {
-	label string // the value of le
-	edge  sketch.Real
+// leBucket is one bucket series of a classic histogram: the number of values up to an edge.
+type leBucket struct {
+	leValue string // the value of the le label
+	edge    sketch.Real
 }
 
-// bucketFilter is the conditions of a selector on le. A sketch can count up to any edge, so an
-// edge that a condition names exists, whatever the buckets of the senders are.
+// bucketFilter holds a selector's matchers on the le label. A sketch can count the values up to any
+// edge, so every edge that a matcher lists exists, regardless of the senders' buckets.
 type bucketFilter struct {
-	matchers []*labels.Matcher
-	listed   bool     // a matcher lists its edges
-	named    []bucket // those of them that all matchers accept
+	matchers         []*labels.Matcher
+	hasExplicitEdges bool       // some matcher accepts only a finite list of edges
+	listedBuckets    []leBucket // the listed edges that all matchers accept
 }
 
-func (f *bucketFilter) add(m *labels.Matcher) {
+func (f *bucketFilter) addMatcher(m *labels.Matcher) {
 	if matchesAnyValue(m) {
 		return
 	}
 	f.matchers = append(f.matchers, m)
-	if texts, ok := spellings(m); ok && !f.listed {
-		f.listed, f.named = true, parseBuckets(texts)
+	if texts, ok := expandMatcher(m); ok && !f.hasExplicitEdges {
+		f.hasExplicitEdges, f.listedBuckets = true, parseBuckets(texts)
 	}
-	f.named = slices.DeleteFunc(f.named, func(b bucket) bool { return !f.accepts(b) })
+	f.listedBuckets = slices.DeleteFunc(f.listedBuckets, func(b leBucket) bool { return !f.accepts(b) })
 }
 
-// all reports whether there is no condition.
-func (f *bucketFilter) all() bool { return len(f.matchers) == 0 }
+// selectsAll reports whether the filter has no matchers.
+func (f *bucketFilter) selectsAll() bool { return len(f.matchers) == 0 }
 
-// single reports whether at most one bucket is selected.
-func (f *bucketFilter) single() bool { return f.listed && len(f.named) <= 1 }
+// selectsAtMostOne reports whether the filter selects at most one bucket.
+func (f *bucketFilter) selectsAtMostOne() bool {
+	return f.hasExplicitEdges && len(f.listedBuckets) <= 1
+}
 
-// includeInf reports whether the selected buckets may form a histogram.
-func (f *bucketFilter) includeInf() bool { return !f.single() && f.accepts(bucket{label: infLabel}) }
+// mayFormHistogram reports whether the filter selects +Inf and may select another bucket too.
+func (f *bucketFilter) mayFormHistogram() bool {
+	return !f.selectsAtMostOne() && f.accepts(leBucket{leValue: infLabel})
+}
 
-// accepts reports whether a bucket meets all conditions. Prometheus 2 writes le="1" and
-// Prometheus 3 le="1.0", so either form counts.
-func (f *bucketFilter) accepts(b bucket) bool {
-	forms := []string{b.label}
-	if whole, ok := strings.CutSuffix(b.label, ".0"); ok {
+// accepts reports whether a bucket satisfies all matchers. Prometheus 2 writes le="1" and
+// Prometheus 3 writes le="1.0", so both forms are tried.
+func (f *bucketFilter) accepts(b leBucket) bool {
+	forms := []string{b.leValue}
+	if whole, ok := strings.CutSuffix(b.leValue, ".0"); ok {
 		forms = append(forms, whole)
-	} else if !strings.ContainsAny(b.label, ".eEI") {
-		forms = append(forms, b.label+".0")
+	} else if !strings.ContainsAny(b.leValue, ".eEI") {
+		forms = append(forms, b.leValue+".0")
 	}
 	return !slices.ContainsFunc(f.matchers, func(m *labels.Matcher) bool {
 		if m.Type == labels.MatchEqual || m.Type == labels.MatchRegexp {
@@ -69,45 +73,47 @@ func (f *bucketFilter) accepts(b bucket) bool {
 	})
 }
 
-// among returns the selected ones of the buckets with some edges and +Inf.
-func (f *bucketFilter) among(edges []sketch.Number) []bucket {
-	var list []bucket
+// filterEdges returns the buckets that the filter accepts, out of the given edges and +Inf.
+func (f *bucketFilter) filterEdges(edges []sketch.Number) []leBucket {
+	var list []leBucket
 	for _, e := range edges {
-		list = append(list, bucket{strconv.FormatFloat(e.Float64(), 'f', -1, 64), e.Real()})
+		list = append(list, leBucket{strconv.FormatFloat(e.Float64(), 'f', -1, 64), e.Real()})
 	}
-	return slices.DeleteFunc(append(list, bucket{infLabel, sketch.Inf(1)}), func(b bucket) bool { return !f.accepts(b) })
+	return slices.DeleteFunc(append(list, leBucket{infLabel, sketch.Inf(1)}), func(b leBucket) bool { return !f.accepts(b) })
 }
 
-// parseBuckets returns a bucket for each distinct number among the texts, under its shortest text.
-func parseBuckets(texts []string) (list []bucket) {
+// parseBuckets returns one bucket for each distinct number in texts, labelled with the shortest
+// text for that number.
+func parseBuckets(texts []string) (list []leBucket) {
 	slices.SortStableFunc(texts, func(a, b string) int { return len(a) - len(b) })
 	seen := make(map[float64]bool)
 	for _, text := range texts {
 		edge, err := window.ParseThreshold(strings.ToLower(strings.TrimPrefix(text, "+")))
 		if value, floatErr := strconv.ParseFloat(text, 64); err == nil && floatErr == nil && !seen[value] {
-			seen[value], list = true, append(list, bucket{text, edge})
+			seen[value], list = true, append(list, leBucket{text, edge})
 		}
 	}
 	return list
 }
 
-// spellings returns the texts that a matcher accepts, if they are few. An unescaped dot is
-// taken for a dot where a number may have one, as in le=~"0.5|1".
-func spellings(m *labels.Matcher) ([]string, bool) {
+// expandMatcher returns the strings that a matcher accepts, or false if there are too many. An
+// unescaped dot is read as a decimal point where a number can have one, as in le=~"0.5|1".
+func expandMatcher(m *labels.Matcher) ([]string, bool) {
 	if m.Type != labels.MatchRegexp {
 		return []string{m.Value}, m.Type == labels.MatchEqual
 	}
 	tree, err := syntax.Parse(m.Value, syntax.Perl)
-	if err != nil { // the parser has compiled it
+	if err != nil { // not expected: the PromQL parser has already compiled the expression
 		return nil, false
 	}
-	texts, ok := expand(tree.Simplify())
-	return texts, ok && !slices.ContainsFunc(texts, func(text string) bool { // as from le=~"0.."
+	texts, ok := expandRegexp(tree.Simplify())
+	// reject dots that must be wildcards, as in le=~"0.."
+	return texts, ok && !slices.ContainsFunc(texts, func(text string) bool {
 		return strings.Count(text, ".") > 1 || strings.Trim(text, ".") != text
 	})
 }
 
-func expand(re *syntax.Regexp) (texts []string, ok bool) {
+func expandRegexp(re *syntax.Regexp) (texts []string, ok bool) {
 	switch re.Op {
 	case syntax.OpEmptyMatch, syntax.OpBeginText, syntax.OpEndText:
 		return []string{""}, true
@@ -117,7 +123,7 @@ func expand(re *syntax.Regexp) (texts []string, ok bool) {
 		return []string{"."}, true
 	case syntax.OpCharClass:
 		for i := 0; i < len(re.Rune); i += 2 {
-			for r := re.Rune[i]; r <= re.Rune[i+1] && len(texts) <= maxSpellings; r++ {
+			for r := re.Rune[i]; r <= re.Rune[i+1] && len(texts) <= maxRegexpExpansions; r++ {
 				texts = append(texts, string(r))
 			}
 		}
@@ -126,8 +132,8 @@ func expand(re *syntax.Regexp) (texts []string, ok bool) {
 			texts = []string{""}
 		}
 		for _, sub := range re.Sub {
-			more, ok := expand(sub)
-			if texts = append(texts, more...); !ok || len(texts) > maxSpellings {
+			more, ok := expandRegexp(sub)
+			if texts = append(texts, more...); !ok || len(texts) > maxRegexpExpansions {
 				return nil, false
 			}
 		}
@@ -136,15 +142,15 @@ func expand(re *syntax.Regexp) (texts []string, ok bool) {
 	default:
 		return nil, false
 	}
-	return texts, len(texts) <= maxSpellings
+	return texts, len(texts) <= maxRegexpExpansions
 }
 
 func expandConcat(subs []*syntax.Regexp) ([]string, bool) {
-	const maxLength = 64 // more than any number needs
+	const maxLength = 64 // longer than any number
 	texts := []string{""}
 	for _, sub := range subs {
-		ends, ok := expand(sub)
-		if !ok || len(texts)*len(ends) > maxSpellings || len(subs) > maxLength {
+		ends, ok := expandRegexp(sub)
+		if !ok || len(texts)*len(ends) > maxRegexpExpansions || len(subs) > maxLength {
 			return nil, false
 		}
 		var longer []string

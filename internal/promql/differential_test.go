@@ -30,12 +30,12 @@ type reference struct {
 }
 
 var referenceEngine = prom.NewEngine(prom.EngineOpts{
-	Parser: language, MaxSamples: 1e7, Timeout: time.Hour, EnableAtModifier: true, EnableNegativeOffset: true,
+	Parser: promParser, MaxSamples: 1e7, Timeout: time.Hour, EnableAtModifier: true, EnableNegativeOffset: true,
 	NoStepSubqueryIntervalFn: func(int64) int64 { return 60_000 },
 })
 
 func (p *reference) Select(_ context.Context, _ bool, _ *promstorage.SelectHints, matchers ...*labels.Matcher) promstorage.SeriesSet {
-	return &seriesSet{rest: slices.DeleteFunc(slices.Clone(p.series), func(s prom.Series) bool {
+	return &seriesSet{remainingSeries: slices.DeleteFunc(slices.Clone(p.series), func(s prom.Series) bool {
 		return slices.ContainsFunc(matchers, func(m *labels.Matcher) bool { return !m.Matches(s.Metric.Get(m.Name)) })
 	})}
 }
@@ -246,7 +246,7 @@ func compare(t *testing.T, s *store, p *reference, expression string) (found boo
 			}
 			continue
 		}
-		ours, theirs := matrixOf(got), matrixOf(want)
+		ours, upstreamResult := matrixOf(got), matrixOf(want)
 		if got.Raw != nil {
 			if ours, err = decodeSeries(got.Raw, at); err != nil {
 				t.Fatalf("%s: %v", expression, err)
@@ -254,13 +254,13 @@ func compare(t *testing.T, s *store, p *reference, expression string) (found boo
 		}
 		byLabels := func(a, b prom.Series) int { return labels.Compare(a.Metric, b.Metric) }
 		slices.SortFunc(ours, byLabels)
-		slices.SortFunc(theirs, byLabels)
-		if !slices.EqualFunc(ours, theirs, func(a, b prom.Series) bool {
+		slices.SortFunc(upstreamResult, byLabels)
+		if !slices.EqualFunc(ours, upstreamResult, func(a, b prom.Series) bool {
 			return byLabels(a, b) == 0 && slices.EqualFunc(a.Floats, b.Floats, closePoints)
 		}) {
 			t.Errorf("%s at %v:\n       dmt %s\nPrometheus %s", expression, at, textOf(&Result{Value: ours}), textOf(want))
 		}
-		found = found || len(theirs) > 0
+		found = found || len(upstreamResult) > 0
 	}
 	return found
 }

@@ -14,32 +14,34 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 )
 
-// maxEngineNotes bounds the warnings, and the infos, that are taken from the engine.
+// maxEngineNotes limits how many warnings, and how many infos, are copied from the engine's result.
 const maxEngineNotes = 10
 
 var engine = prom.NewEngine(prom.EngineOpts{
-	Parser:     language,
-	MaxSamples: 4 * maxPoints, // an operator holds both operands, a step of each, and its result
-	Timeout:    time.Hour,     // the context of the request ends first
-	// Parts have points at exactly the instants that are evaluated. A longer lookback would
-	// fill their gaps.
+	Parser:     promParser,
+	MaxSamples: 4 * maxPoints, // a binary operator holds both operands, one step of each, and its result
+	Timeout:    time.Hour,     // effectively unlimited: the request's context expires first
+	// Precomputed subexpressions have points at exactly the evaluated instants. A longer lookback
+	// would fill in their gaps.
 	LookbackDelta:            time.Millisecond,
 	EnableAtModifier:         true,
 	EnableNegativeOffset:     true,
-	NoStepSubqueryIntervalFn: func(int64) int64 { return subqueryStep.Milliseconds() },
+	NoStepSubqueryIntervalFn: func(int64) int64 { return defaultSubqueryStep.Milliseconds() },
 })
 
-// leaves holds the results of the parts by synthetic metric name. It is the engine's storage.
-type leaves map[string][]prom.Series
+// precomputedSeries holds the results of the precomputed subexpressions, keyed by a synthetic
+// metric name. It serves as the engine's storage.
+type precomputedSeries map[string][]prom.Series
 
-// add stores the result of a part, and returns the expression that replaces the part.
-func (l leaves) add(series []prom.Series, p part) parser.Expr {
+// add stores the result of subexpression p, and returns the expression that replaces p in the
+// syntax tree.
+func (l precomputedSeries) add(series []prom.Series, p subexpr) parser.Expr {
 	name := "__dmt_part_" + strconv.Itoa(len(l))
 	l[name] = series
 	leaf := &parser.VectorSelector{Name: name}
 	switch {
-	case p.read != nil && p.read.around != nil:
-		return p.read.around(leaf)
+	case p.sketchQuery != nil && p.sketchQuery.wrapResult != nil:
+		return p.sketchQuery.wrapResult(leaf)
 	case (*p.expr).Type() == parser.ValueTypeScalar:
 		return &parser.Call{Func: parser.Functions["scalar"], Args: parser.Expressions{leaf}}
 	}
@@ -47,30 +49,31 @@ func (l leaves) add(series []prom.Series, p part) parser.Expr {
 }
 
 // Querier implements promstorage.Queryable.
-func (l leaves) Querier(int64, int64) (promstorage.Querier, error) {
-	return querier{promstorage.NoopQuerier(), l}, nil
+func (l precomputedSeries) Querier(int64, int64) (promstorage.Querier, error) {
+	return precomputedQuerier{promstorage.NoopQuerier(), l}, nil
 }
 
-type querier struct {
+type precomputedQuerier struct {
 	promstorage.Querier
-	leaves leaves
+	seriesByName precomputedSeries
 }
 
-// Select implements promstorage.Querier. Any selector that is no leaf is of an unknown metric.
-func (q querier) Select(_ context.Context, _ bool, _ *promstorage.SelectHints, matchers ...*labels.Matcher) promstorage.SeriesSet {
-	return &seriesSet{rest: q.leaves[exactName(matchers)]}
+// Select implements promstorage.Querier. A selector without a precomputed result refers to an
+// unknown metric, and yields no series.
+func (q precomputedQuerier) Select(_ context.Context, _ bool, _ *promstorage.SelectHints, matchers ...*labels.Matcher) promstorage.SeriesSet {
+	return &seriesSet{remainingSeries: q.seriesByName[exactMetricName(matchers)]}
 }
 
 type seriesSet struct {
-	current prom.Series
-	rest    []prom.Series
+	current         prom.Series
+	remainingSeries []prom.Series
 }
 
 func (s *seriesSet) Next() bool {
-	if len(s.rest) == 0 {
+	if len(s.remainingSeries) == 0 {
 		return false
 	}
-	s.current, s.rest = s.rest[0], s.rest[1:]
+	s.current, s.remainingSeries = s.remainingSeries[0], s.remainingSeries[1:]
 	return true
 }
 
@@ -78,8 +81,9 @@ func (s *seriesSet) At() promstorage.Series          { return prom.NewStorageSer
 func (*seriesSet) Err() error                        { return nil }
 func (*seriesSet) Warnings() annotations.Annotations { return nil }
 
-// runEngine evaluates an expression whose parts have been replaced.
-func (v *evaluation) runEngine(e parser.Expr, l leaves, at Instants) (*Result, error) {
+// runEngine evaluates an expression whose subexpressions have been replaced by selectors of the
+// precomputed series l.
+func (v *evaluation) runEngine(e parser.Expr, l precomputedSeries, at Instants) (*Result, error) {
 	var q prom.Query
 	var err error
 	if from := time.UnixMilli(at.From); at.Step == 0 {
@@ -88,15 +92,15 @@ func (v *evaluation) runEngine(e parser.Expr, l leaves, at Instants) (*Result, e
 		q, err = engine.NewRangeQuery(v.ctx, l, nil, e.String(), from, time.UnixMilli(at.To), time.Duration(at.Step)*time.Millisecond)
 	}
 	if err != nil {
-		return nil, cmp.Or(v.ctx.Err(), invalid("%v", err))
+		return nil, cmp.Or(v.ctx.Err(), invalidQueryError("%v", err))
 	}
-	// The query is not closed: that would only hand the points of the result to a pool.
+	// The query is deliberately not closed: Close would only return the result's points to a pool.
 	result := q.Exec(v.ctx)
 	if result.Err != nil {
 		if err := v.ctx.Err(); err != nil {
 			return nil, err
 		}
-		return nil, failed("%v", result.Err)
+		return nil, executionError("%v", result.Err)
 	}
 	var notes Notes
 	notes.Warnings, notes.Infos = result.Warnings.AsStrings("", maxEngineNotes, maxEngineNotes)
@@ -106,14 +110,16 @@ func (v *evaluation) runEngine(e parser.Expr, l leaves, at Instants) (*Result, e
 	return &Result{Value: result.Value, Stats: q.Stats()}, nil
 }
 
-// constant returns the value of an expression of numbers and operators.
-func (v *evaluation) constant(e parser.Expr) (value float64, ok bool) {
-	if n, ok := unwrap(e).(*parser.NumberLiteral); ok {
+// evalConstant evaluates an expression that consists only of numbers and operators. It returns
+// false for any other expression.
+func (v *evaluation) evalConstant(e parser.Expr) (value float64, ok bool) {
+	if n, ok := unwrapParens(e).(*parser.NumberLiteral); ok {
 		return n.Val, true
 	}
 	ok = true
 	parser.Inspect(e, func(node parser.Node, _ []parser.Node) error {
-		if _, call := node.(*parser.Call); call { // every other scalar is a call, such as time()
+		// any non-constant scalar involves a function call, such as time()
+		if _, call := node.(*parser.Call); call {
 			ok = false
 		}
 		return nil
@@ -122,7 +128,7 @@ func (v *evaluation) constant(e parser.Expr) (value float64, ok bool) {
 		return 0, false
 	}
 	result, err := v.runEngine(e, nil, Instants{})
-	if err != nil { // it fails again when the whole expression is evaluated
+	if err != nil { // the error is reported later, when the whole expression is evaluated
 		return 0, false
 	}
 	return result.Value.(prom.Scalar).V, true

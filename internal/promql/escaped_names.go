@@ -9,7 +9,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 )
 
-// Ingest escapes the names of metrics and labels that are not ASCII. An expression with the
+// Metric and label names with non-ASCII characters are escaped at ingestion. An expression with the
 // original name would find nothing, so a warning gives the stored name.
 
 // escapeName returns the stored form of a name, and false if the name is ASCII.
@@ -21,23 +21,24 @@ func escapeName(name string) (string, bool) {
 	return metric.Name(), err == nil
 }
 
-// escapeSeriesName is escapeName for a metric name. A suffix such as _bucket is not escaped,
-// because it is not stored.
+// escapeSeriesName returns the stored form of a metric name, and false if the name is ASCII. A
+// suffix such as _bucket is not stored, so it is appended unchanged.
 func escapeSeriesName(name string) (string, bool) {
-	forms := formsOf(name)
+	forms := nameCandidates(name)
 	shortest := forms[len(forms)-1]
 	escaped, ok := escapeName(shortest.name)
-	return escaped + shortest.suffix, ok
+	return escaped + shortest.classicSuffix, ok
 }
 
-// warnEscapedLabels warns of the labels that the expression names and s has only escaped.
-func (v *evaluation) warnEscapedLabels(s *selection) {
-	names := slices.Sorted(maps.Keys(v.mentions.listed))
+// warnEscapedLabels warns about each non-ASCII label name in the expression that the metric s has
+// only in its escaped form.
+func (v *evaluation) warnEscapedLabels(s *resolvedSelector) {
+	names := slices.Sorted(maps.Keys(v.labelUsage.groupingLabelNames))
 	for _, m := range s.selector.LabelMatchers {
 		names = append(names, m.Name)
 	}
 	for _, name := range names {
-		if escaped, ok := escapeName(strings.ReplaceAll(name, ":", "_")); ok && s.has(escaped) {
+		if escaped, ok := escapeName(strings.ReplaceAll(name, ":", "_")); ok && s.hasLabel(escaped) {
 			v.Warn("dmt escapes names that are not ASCII: write %.1000s for the label %.200s", escaped, name)
 		}
 	}

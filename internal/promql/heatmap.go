@@ -13,58 +13,61 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// heatMapRows bounds the rows of a heat map.
-const heatMapRows = 40
+// maxHeatMapRows limits the value ranges (rows) of a heat map.
+const maxHeatMapRows = 40
 
-// HeatMap is a series of native histograms. Its edges are round numbers, or those of classic
-// senders, which the engine's histograms cannot have.
+// HeatMap is a series of histograms, returned to the client as native histograms. It has its own
+// type because its bin edges are round numbers or the edges of classic histograms, which the
+// engine's histogram type cannot represent.
 type HeatMap struct {
 	Labels     labels.Labels
 	Histograms []Histogram
 }
 
-// Histogram is one instant of a heat map.
+// Histogram is the distribution of a heat map at one instant.
 type Histogram struct {
 	T           int64 // Unix milliseconds
 	Count, Sum  float64
-	Bins        []Bin // that are not empty, ascending
+	Bins        []Bin // non-empty bins in ascending order
 	ClosedRight bool
 }
 
-// Bin has the values in [From, To), or in (From, To] with ClosedRight.
+// Bin counts the values in [From, To), or in (From, To] if the histogram is ClosedRight.
 type Bin struct{ From, To, Count float64 }
 
-// planHeatMap returns the read of an expression whose value is histograms, or else nil.
-func (v *evaluation) planHeatMap(root parser.Expr, at Instants) (*read, error) {
-	r, err := v.matchAmount(root, at, false)
+// planHeatMap returns the sketch query for an expression that evaluates to histograms, or nil for
+// any other expression.
+func (v *evaluation) planHeatMap(root parser.Expr, at Instants) (*sketchQuery, error) {
+	r, err := v.matchRateExpr(root, at, false)
 	switch {
-	case r == nil || r.quantity != distribution:
+	case r == nil || r.resultKind != kindDistribution:
 		return nil, err
-	case r.suffix != "_bucket":
+	case r.classicSuffix != "_bucket":
 		return r, nil
-	case r.keeps(LeLabel) || !r.buckets.all() || v.Upstream != nil:
+	case r.keepsLabel(LeLabel) || !r.leFilter.selectsAll() || v.Upstream != nil:
 		return nil, nil
 	}
 	v.Warn("the result is the histogram of %s, where Prometheus adds up cumulative buckets: for numbers, use sum by (le) or %[1]s_count", r.name)
 	return r, nil
 }
 
-// heatMapResult evaluates the read of planHeatMap.
-func (v *evaluation) heatMapResult(r *read, expression string) (*Result, error) {
+// evaluateHeatMap runs the sketch query that planHeatMap returned.
+func (v *evaluation) evaluateHeatMap(r *sketchQuery, expression string) (*Result, error) {
 	if r.bound != estimate {
 		v.Warn("%s has no effect on a histogram: apply histogram_count, histogram_fraction or histogram_quantile", boundLabel)
 		r.bound = estimate
 	}
-	if err := v.settle(r); err != nil {
+	if err := v.inferDeliveryDelay(r); err != nil {
 		return nil, err
 	}
-	edges, closed, err := v.edgesOf(r)
+	edges, closed, err := v.chooseEdges(r)
 	if err != nil {
 		return nil, err
 	}
-	groups, err := evaluateRead(v, r, measure[Histogram, Histogram]{
-		query:   window.Query{Edges: edges, Closed: closed, Stats: []window.Stat{{Kind: window.Sum}}},
-		reading: r.histogramOf, value: r.scaledHistogram, size: 1 + len(edges)/4, // most bins are empty
+	groups, err := runSketchQuery(v, r, windowCalculator[Histogram, Histogram]{
+		query: window.Query{Edges: edges, Closed: closed, Stats: []window.Stat{{Kind: window.Sum}}},
+		// count a quarter of the bins, because most are empty
+		reduceResult: r.histogramOf, computeValue: r.scaledHistogram, pointsPerValue: 1 + len(edges)/4,
 	})
 	if err != nil {
 		return nil, err
@@ -74,27 +77,27 @@ func (v *evaluation) heatMapResult(r *read, expression string) (*Result, error) 
 		m := HeatMap{g.labels, make([]Histogram, len(g.samples))}
 		for i, s := range g.samples {
 			m.Histograms[i] = s.value
-			m.Histograms[i].T = r.at.At(s.instant)
+			m.Histograms[i].T = r.instants.At(s.stepIndex)
 		}
 		result.HeatMaps = append(result.HeatMaps, m)
 	}
-	var theirs *Result
-	if len(groups) == 0 && v.fallBack(r, func(ctx context.Context) (found bool, err error) {
-		theirs, err = v.forward(ctx, expression, r.at)
-		return hasSeries(theirs.Raw), err
+	var upstreamResult *Result
+	if len(groups) == 0 && v.fallBackToUpstream(r, func(ctx context.Context) (found bool, err error) {
+		upstreamResult, err = v.forwardToUpstream(ctx, expression, r.instants)
+		return hasSeries(upstreamResult.Raw), err
 	}) {
-		return theirs, nil
+		return upstreamResult, nil
 	}
 	return result, v.ctx.Err()
 }
 
-func (r *read) histogramOf(result *window.Result) Histogram {
-	h := Histogram{Count: float64(result.Count), Sum: r.statisticOf(result).value, ClosedRight: result.Closed == window.ClosedRight}
+func (r *sketchQuery) histogramOf(result *window.Result) Histogram {
+	h := Histogram{Count: float64(result.Count), Sum: r.sumOrMeanStatsOf(result).value, ClosedRight: result.Closed == window.ClosedRight}
 	least, greatest := extremesOf(result)
 	if !h.ClosedRight {
 		greatest = math.Nextafter(greatest, math.Inf(1))
 	}
-	if result.Histogram == nil { // the first values arrived after the edges were chosen
+	if result.Histogram == nil { // the edges were chosen before the first values arrived
 		h.Bins = []Bin{{least, greatest, h.Count}}
 		return h
 	}
@@ -115,27 +118,28 @@ func (r *read) histogramOf(result *window.Result) Histogram {
 	return h
 }
 
-// scaledHistogram gives a widened window its share of each bin.
-func (r *read) scaledHistogram(h, _ Histogram, w coverage) Histogram {
+// scaledHistogram applies the rate function and constant factors of r to h. If the window was
+// widened to whole time buckets, it also prorates the counts to the requested window.
+func (r *sketchQuery) scaledHistogram(h, _ Histogram, w windowCoverage) Histogram {
 	if h.Count == 0 {
 		return h
 	}
-	scale := r.scaled(float64(w.asked.Intersect(w.Outer).Seconds())/float64(w.Outer.Seconds()), w)
-	bins := make([]Bin, len(h.Bins)) // the reading may serve several windows
+	scale := r.applyRateAndFactors(float64(w.requested.Intersect(w.Outer).Seconds())/float64(w.Outer.Seconds()), w)
+	bins := make([]Bin, len(h.Bins)) // copy the bins, because several windows may share h
 	for i, b := range h.Bins {
 		bins[i] = Bin{b.From, b.To, b.Count * scale}
 	}
 	return Histogram{Count: h.Count * scale, Sum: h.Sum * scale, Bins: bins, ClosedRight: h.ClosedRight}
 }
 
-// edgesOf returns round edges between which all values of r lie, so that all instants have the
-// same rows. For classic histograms they are the senders' edges.
-func (v *evaluation) edgesOf(r *read) (edges []sketch.Number, closed window.Closed, err error) {
-	windows := v.windowsOf(r)
+// chooseEdges returns round bin edges that span all values of r, so that all instants have the same
+// rows. For classic histograms, it returns the senders' edges.
+func (v *evaluation) chooseEdges(r *sketchQuery) (edges []sketch.Number, closed window.Closed, err error) {
+	windows := v.queryWindows(r)
 	if len(windows) == 0 {
 		return nil, 0, nil
 	}
-	q := r.query(window.Query{Bins: heatMapRows, BinScale: window.LogBins, Closed: window.ClosedAuto})
+	q := r.storageQuery(window.Query{Bins: maxHeatMapRows, BinScale: window.LogBins, Closed: window.ClosedAuto})
 	q.Windows = []window.Span{{From: windows[0].From, To: windows[len(windows)-1].To}}
 	err = v.Source.QueryWindows(v.ctx, q, func(part storage.WindowsPart) error {
 		if len(part.Results) > 0 && part.Results[0].Histogram != nil {
@@ -143,35 +147,36 @@ func (v *evaluation) edgesOf(r *read) (edges []sketch.Number, closed window.Clos
 		}
 		return nil
 	})
-	return edges, closed, ignoreUnknown(err)
+	return edges, closed, ignoreUnknownMetric(err)
 }
 
-// bucketsOf returns the buckets that a read of x_bucket selects.
-func (v *evaluation) bucketsOf(r *read, root bool) ([]bucket, error) {
-	if !r.keeps(LeLabel) && !r.buckets.single() {
-		v.Warn("the sum over several le of %s differs from that of Prometheus, unless the senders have exactly these buckets: keep le with sum by (le)", r.written)
+// selectedBuckets returns the le buckets that a query of x_bucket selects.
+func (v *evaluation) selectedBuckets(r *sketchQuery, root bool) ([]leBucket, error) {
+	if !r.keepsLabel(LeLabel) && !r.leFilter.selectsAtMostOne() {
+		v.Warn("the sum over several le of %s differs from that of Prometheus, unless the senders have exactly these buckets: keep le with sum by (le)", r.nameAsWritten)
 	}
-	if r.buckets.listed {
-		return r.buckets.named, nil
+	if r.leFilter.hasExplicitEdges {
+		return r.leFilter.listedBuckets, nil
 	}
 	if !root {
-		v.inform("dmt chooses the le of %s to fit its values: they may differ from those of Prometheus and of other selectors", r.written)
+		v.addInfo("dmt chooses the le of %s to fit its values: they may differ from those of Prometheus and of other selectors", r.nameAsWritten)
 	}
-	edges, _, err := v.edgesOf(r)
-	return r.buckets.among(edges), err
+	edges, _, err := v.chooseEdges(r)
+	return r.leFilter.filterEdges(edges), err
 }
 
-// bucketSeries returns the series of a classic histogram: the number of values up to each le.
-func (v *evaluation) bucketSeries(r *read, root bool) ([]prom.Series, error) {
-	buckets, err := v.bucketsOf(r, root)
+// bucketSeries computes the x_bucket series of a classic histogram: the number of values up to each
+// le.
+func (v *evaluation) bucketSeries(r *sketchQuery, root bool) ([]prom.Series, error) {
+	buckets, err := v.selectedBuckets(r, root)
 	if err != nil || len(buckets) == 0 {
 		return nil, err
 	}
-	groups, err := evaluateRead(v, r, r.bucketMeasure(buckets))
+	groups, err := runSketchQuery(v, r, r.bucketCalculator(buckets))
 	var series []prom.Series
 	for _, g := range groups {
-		if !r.keeps(LeLabel) {
-			series = append(series, seriesOf(g, r.at, func(counts []float64) (total float64) {
+		if !r.keepsLabel(LeLabel) {
+			series = append(series, groupToSeries(g, r.instants, func(counts []float64) (total float64) {
 				for _, n := range counts {
 					total += n
 				}
@@ -181,31 +186,31 @@ func (v *evaluation) bucketSeries(r *read, root bool) ([]prom.Series, error) {
 		}
 		builder := labels.NewBuilder(g.labels)
 		for i, b := range buckets {
-			g.labels = builder.Set(LeLabel, b.label).Labels()
-			series = append(series, seriesOf(g, r.at, func(counts []float64) float64 { return counts[i] }))
+			g.labels = builder.Set(LeLabel, b.leValue).Labels()
+			series = append(series, groupToSeries(g, r.instants, func(counts []float64) float64 { return counts[i] }))
 		}
 	}
 	return series, err
 }
 
-func (r *read) bucketMeasure(buckets []bucket) measure[[]float64, []float64] {
-	m := measure[[]float64, []float64]{needsInner: r.bound != upperBound, size: len(buckets)}
+func (r *sketchQuery) bucketCalculator(buckets []leBucket) windowCalculator[[]float64, []float64] {
+	m := windowCalculator[[]float64, []float64]{needsFullyCoveredBuckets: r.bound != upperBound, pointsPerValue: len(buckets)}
 	for _, b := range buckets {
-		if b.edge.Infinite() <= 0 { // the count needs only the headers of sketches
+		if b.edge.Infinite() <= 0 { // +Inf uses the total count, which needs only the sketch headers
 			m.query.Counts = append(m.query.Counts, window.AtMost(b.edge))
 		}
 	}
-	m.reading = func(result *window.Result) []float64 {
+	m.reduceResult = func(result *window.Result) []float64 {
 		counts, rest := make([]float64, len(buckets)), result.Counts
 		for i, b := range buckets {
 			if counts[i] = float64(result.Count); b.edge.Infinite() <= 0 {
-				counts[i], rest = r.countIn(rest[0]), rest[1:]
+				counts[i], rest = r.pickRangeCount(rest[0]), rest[1:]
 			}
 		}
 		return counts
 	}
 	zeros := make([]float64, len(buckets))
-	m.value = func(outer, inner []float64, w coverage) []float64 {
+	m.computeValue = func(outer, inner []float64, w windowCoverage) []float64 {
 		if outer == nil {
 			outer = zeros
 		}
@@ -214,7 +219,7 @@ func (r *read) bucketMeasure(buckets []bucket) measure[[]float64, []float64] {
 		}
 		counts := make([]float64, len(buckets))
 		for i := range counts {
-			counts[i] = r.counted(outer[i], inner[i], w)
+			counts[i] = r.countInWindow(outer[i], inner[i], w)
 		}
 		return counts
 	}

@@ -12,66 +12,68 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// This file decides the names of labels in PromQL.
+// This file maps between stored labels and label names in PromQL.
 //
-// A label that the metric has itself always wins, as in Prometheus. Otherwise instance and node
-// both mean the node, and exported_node means the metric's label node. So one label may have
-// two names. The engine must see only one, or without (instance) would aggregate nothing. A
-// result therefore has the name that Prometheus uses, unless the expression uses the other.
+// A label that the metric really has always takes precedence, as in Prometheus. Otherwise, instance
+// and node both refer to dmt's node, and exported_node refers to a stored label called node. One
+// label can therefore have two names. The engine must see only one of them, or without (instance)
+// would aggregate nothing. So a result uses Prometheus' name, unless the expression uses the other
+// name.
 
 // Labels with a special meaning.
 const (
 	NameLabel     = "__name__"
-	InstanceLabel = "instance"  // the node, unless the metric has such a label
-	NodeLabel     = "node"      // likewise
-	NodeIDLabel   = "dmt_node"  // the node, for a metric that has both
-	LeLabel       = "le"        // the upper edge of a bucket of x_bucket
-	boundLabel    = "dmt_bound" // selects an end of the certain interval instead of the estimate
-	unitLabel     = "unit"      // the short name of window.UnitLabel
+	InstanceLabel = "instance"  // refers to the node, unless the metric has its own instance label
+	NodeLabel     = "node"      // refers to the node, unless the metric has its own node label
+	NodeIDLabel   = "dmt_node"  // refers to the node even if the metric has instance and node labels
+	LeLabel       = "le"        // the upper edge of a bucket in an x_bucket series
+	boundLabel    = "dmt_bound" // selects a bound of the certified interval instead of the estimate
+	unitLabel     = "unit"      // window.UnitLabel without the resource label prefix
 )
 
-// nodeID stands for the node where the name of a stored label is expected.
-const nodeID = ""
+// nodePseudoLabel represents the node wherever a stored label name is expected.
+const nodePseudoLabel = ""
 
-const exported = "exported_"
+const exportedPrefix = "exported_"
 
 var (
-	labelForm  = regexp.MustCompile(`^[a-zA-Z_][a-zA-Z0-9_]*$`)
-	nodeLabels = []string{InstanceLabel, NodeLabel, NodeIDLabel} // by preference
+	labelNamePattern = regexp.MustCompile(`^[a-zA-Z_][a-zA-Z0-9_]*$`)
+	nodeLabels       = []string{InstanceLabel, NodeLabel, NodeIDLabel} // in order of preference
 )
 
-// shortName returns the name of a stored label without the prefix of resource labels.
-func shortName(stored string) string {
-	if short, ok := strings.CutPrefix(stored, window.ResourcePrefix); ok && labelForm.MatchString(short) {
+// trimResourcePrefix returns a stored label name without the resource label prefix.
+func trimResourcePrefix(stored string) string {
+	if short, ok := strings.CutPrefix(stored, window.ResourcePrefix); ok && labelNamePattern.MatchString(short) {
 		return short
 	}
 	return stored
 }
 
-// exportedName returns the second name of a label such as node or le, and others unchanged.
+// exportedName returns the exported_ alias of a label whose name has a special meaning, such as
+// node or le. It returns other names unchanged.
 func exportedName(label string) string {
-	switch strings.ReplaceAll(label, exported, "") {
+	switch strings.ReplaceAll(label, exportedPrefix, "") {
 	case NodeLabel, LeLabel, boundLabel:
-		return exported + label
+		return exportedPrefix + label
 	}
 	return label
 }
 
-// otherMeaning returns the stored label, or nodeID, that a name stands for in a metric without
-// a label of that name.
-func otherMeaning(name string) string {
+// aliasedLabel returns the stored label, or nodePseudoLabel, that name refers to in a metric
+// that has no label called name.
+func aliasedLabel(name string) string {
 	if slices.Contains(nodeLabels, name) {
-		return nodeID
+		return nodePseudoLabel
 	}
-	if label, ok := strings.CutPrefix(name, exported); ok && exportedName(label) == name {
+	if label, ok := strings.CutPrefix(name, exportedPrefix); ok && exportedName(label) == name {
 		return label
 	}
 	return name
 }
 
-// ShownNames returns the names of a stored label in PromQL, the preferred one first.
+// ShownNames returns the PromQL names of a stored label, with the preferred name first.
 func ShownNames(stored string) []string {
-	label := shortName(stored)
+	label := trimResourcePrefix(stored)
 	switch second := exportedName(label); {
 	case second == label:
 		return []string{label}
@@ -82,37 +84,39 @@ func ShownNames(stored string) []string {
 	}
 }
 
-// storedName returns the stored label that a name in an expression stands for, or nodeID.
-func (s *selection) storedName(name string) string {
-	if s.has(name) {
+// storedName returns the stored label that a PromQL label name refers to, or nodePseudoLabel for
+// the node.
+func (s *resolvedSelector) storedName(name string) string {
+	if s.hasLabel(name) {
 		return name
 	}
-	return otherMeaning(name)
+	return aliasedLabel(name)
 }
 
-// mentions holds the label names that an expression uses.
-type mentions struct {
-	listed    map[string]bool // in by, without, on and ignoring, or as the source of a new label
-	matched   map[string]bool // in matchers, as a name that the metric does not have itself
-	makesNode bool            // label_replace or label_join sets the label node
-	// byUnit has the selectors within by (unit) or on (unit).
-	byUnit map[*parser.VectorSelector]bool
+// labelUsage records which label names an expression uses, and where.
+type labelUsage struct {
+	groupingLabelNames map[string]bool // names in by, without, on or ignoring, and sources of label_replace or label_join
+	aliasesInMatchers  map[string]bool // names used in matchers as an alias, for the node or an exported_ label
+	createsNodeLabel   bool            // label_replace or label_join creates a label called node
+	// isGroupedByUnit marks the selectors that are inside by (unit) or on (unit).
+	isGroupedByUnit map[*parser.VectorSelector]bool
 }
 
-// mentionsOf collects the lists of an expression. Matchers are added as selectors are resolved.
-func mentionsOf(e parser.Expr) mentions {
-	m := mentions{listed: make(map[string]bool), matched: make(map[string]bool), byUnit: make(map[*parser.VectorSelector]bool)}
+// collectLabelUsage collects the label lists of an expression. The names in matchers are added
+// later, as selectors are resolved.
+func collectLabelUsage(e parser.Expr) labelUsage {
+	m := labelUsage{groupingLabelNames: make(map[string]bool), aliasesInMatchers: make(map[string]bool), isGroupedByUnit: make(map[*parser.VectorSelector]bool)}
 	parser.Inspect(e, func(node parser.Node, path []parser.Node) error {
-		names, _ := labelList(node)
+		names, _ := listedLabels(node)
 		for _, name := range names {
-			m.listed[name] = true
+			m.groupingLabelNames[name] = true
 		}
-		if c, ok := node.(*parser.Call); ok && len(names) > 0 && stringOf(c.Args[1]) == NodeLabel && !slices.Contains(names, NodeLabel) {
-			m.makesNode = true
+		if c, ok := node.(*parser.Call); ok && len(names) > 0 && stringLiteralValue(c.Args[1]) == NodeLabel && !slices.Contains(names, NodeLabel) {
+			m.createsNodeLabel = true
 		}
 		if of, ok := node.(*parser.VectorSelector); ok {
-			m.byUnit[of] = slices.ContainsFunc(path, func(outer parser.Node) bool {
-				names, kept := labelList(outer)
+			m.isGroupedByUnit[of] = slices.ContainsFunc(path, func(outer parser.Node) bool {
+				names, kept := listedLabels(outer)
 				return kept && slices.Contains(names, unitLabel)
 			})
 		}
@@ -121,8 +125,9 @@ func mentionsOf(e parser.Expr) mentions {
 	return m
 }
 
-// labelList returns the labels that a node names, and whether it uses rather than drops them.
-func labelList(node parser.Node) (names []string, kept bool) {
+// listedLabels returns the labels listed in a syntax tree node. kept is false if the list excludes
+// labels, as without and ignoring do.
+func listedLabels(node parser.Node) (names []string, kept bool) {
 	switch n := node.(type) {
 	case *parser.AggregateExpr:
 		return n.Grouping, !n.Without
@@ -136,9 +141,10 @@ func labelList(node parser.Node) (names []string, kept bool) {
 	return nil, false
 }
 
-// choose returns those of the names of one label that results have.
-func (m mentions) choose(names []string) []string {
-	for _, used := range []map[string]bool{m.listed, m.matched} {
+// chooseLabelAliases takes the alternative names of one label, and returns the names that the expression
+// uses, or else the preferred name.
+func (m labelUsage) chooseLabelAliases(names []string) []string {
+	for _, used := range []map[string]bool{m.groupingLabelNames, m.aliasesInMatchers} {
 		if some := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !used[name] }); len(some) > 0 {
 			return some
 		}
@@ -146,94 +152,96 @@ func (m mentions) choose(names []string) []string {
 	return names[:1]
 }
 
-// columns are the labels of the results of a read.
-type columns struct {
-	groupBy []string    // stored names
-	names   [][]string  // in PromQL, for each of groupBy
-	node    []string    // names of the node in PromQL; none unless results are by node
-	name    string      // the metric name, if results have it
-	steps   []labelStep // that remain to be applied; nil if choosing the columns has done that
+// resultLabelPlan describes how to build the PromQL labels of a sketch query's results.
+type resultLabelPlan struct {
+	groupBy         []string    // stored names of the labels to group by
+	groupLabelNames [][]string  // PromQL names for each entry of groupBy
+	nodeLabelNames  []string    // PromQL names of the node; empty unless results are grouped by node
+	metricName      string      // value of __name__, or "" if results have no metric name
+	remainingSteps  []labelStep // steps still to apply to each result; nil if groupBy already covers them
 }
 
-// columnsOf returns the labels that remain after the groupings of r.
-func (v *evaluation) columnsOf(r *read) columns {
-	var c columns
+// planResultLabels determines the labels that remain after the aggregations of r.
+func (v *evaluation) planResultLabels(r *sketchQuery) resultLabelPlan {
+	var c resultLabelPlan
 	for _, label := range r.labelNames {
-		// Without this, the rates of two metrics with different units could not be divided.
-		if label == unitLabel && r.onlyResourceUnit && !v.mentions.byUnit[r.selector] {
+		// Hide the unit label by default. Otherwise the rates of two metrics with different units
+		// could not be divided.
+		if label == unitLabel && r.unitIsResourceLabel && !v.labelUsage.isGroupedByUnit[r.selector] {
 			continue
 		}
-		names := slices.DeleteFunc(ShownNames(label), func(name string) bool { return name != label && r.has(name) })
-		if names = v.keptNames(r, names); len(names) > 0 {
-			c.groupBy, c.names = append(c.groupBy, label), append(c.names, names)
+		names := slices.DeleteFunc(ShownNames(label), func(name string) bool { return name != label && r.hasLabel(name) })
+		if names = v.namesKeptInResult(r, names); len(names) > 0 {
+			c.groupBy, c.groupLabelNames = append(c.groupBy, label), append(c.groupLabelNames, names)
 		}
 	}
-	c.node = v.keptNames(r, v.nodeNames(r))
-	if r.withName {
-		c.name = r.written
+	c.nodeLabelNames = v.namesKeptInResult(r, v.nodeLabelNames(r))
+	if r.keepsMetricName {
+		c.metricName = r.nameAsWritten
 	}
-	if r.relabels() {
-		c.steps = r.steps
+	if r.hasRelabeling() {
+		c.remainingSteps = r.labelSteps
 	}
 	return c
 }
 
-// nodeNames returns the names by which an expression may refer to the node in the results of r.
-// Beside series that have a label node of their own, that name means theirs, as in
+// nodeLabelNames returns the label names that may refer to the node in the results of r. If other
+// series in the expression have a real label called node, that name refers to their label, as in
 // ignoring (node), unless r itself groups by it.
-func (v *evaluation) nodeNames(r *read) []string {
-	groupsByNode := slices.ContainsFunc(r.steps, func(s labelStep) bool { return !s.without && slices.Contains(s.names, NodeLabel) })
+func (v *evaluation) nodeLabelNames(r *sketchQuery) []string {
+	groupsByNode := slices.ContainsFunc(r.labelSteps, func(s labelStep) bool { return !s.isWithout && slices.Contains(s.labelNames, NodeLabel) })
 	names := slices.DeleteFunc(slices.Clone(nodeLabels), func(name string) bool {
-		return r.has(name) || name == NodeLabel && (v.hasOwnNode || v.mentions.makesNode) && !groupsByNode
+		return r.hasLabel(name) || name == NodeLabel && (v.hasRealNodeLabel || v.labelUsage.createsNodeLabel) && !groupsByNode
 	})
-	if v.Upstream != nil && slices.Contains(names, NodeLabel) && (v.mentions.listed[NodeLabel] || v.mentions.matched[NodeLabel]) {
-		v.inform("%s has no label node of its own, so node means the instance, unlike in Prometheus", r.written)
+	if v.Upstream != nil && slices.Contains(names, NodeLabel) && (v.labelUsage.groupingLabelNames[NodeLabel] || v.labelUsage.aliasesInMatchers[NodeLabel]) {
+		v.addInfo("%s has no label node of its own, so node means the instance, unlike in Prometheus", r.nameAsWritten)
 	}
 	return names
 }
 
-// keptNames returns the names under which the results of r have a label.
-func (v *evaluation) keptNames(r *read, names []string) []string {
+// namesKeptInResult takes the alternative names of one label, and returns the names that appear in the
+// results of r.
+func (v *evaluation) namesKeptInResult(r *sketchQuery, names []string) []string {
 	if len(names) == 0 {
 		return nil
 	}
-	kept := slices.DeleteFunc(v.mentions.choose(slices.Clone(names)), func(name string) bool { return !r.keeps(name, names...) })
-	if len(names) > 1 && names[1] != NodeIDLabel && slices.Equal(kept, names[:1]) && !v.mentions.listed[names[0]] && r.suffix == "" && v.Upstream == nil {
-		v.aliases[names[0]] = names[1]
+	kept := slices.DeleteFunc(v.labelUsage.chooseLabelAliases(slices.Clone(names)), func(name string) bool { return !r.keepsLabel(name, names...) })
+	if len(names) > 1 && names[1] != NodeIDLabel && slices.Equal(kept, names[:1]) && !v.labelUsage.groupingLabelNames[names[0]] && r.classicSuffix == "" && v.Upstream == nil {
+		v.aliasByLabel[names[0]] = names[1]
 	}
 	return kept
 }
 
 // labelsOf returns the labels of a result.
-func (c columns) labelsOf(group []window.Label, node string) labels.Labels {
-	b := labels.NewScratchBuilder(len(group) + len(c.node))
+func (c resultLabelPlan) labelsOf(group []window.Label, node string) labels.Labels {
+	b := labels.NewScratchBuilder(len(group) + len(c.nodeLabelNames))
 	for i, l := range group {
-		for _, name := range c.names[i] {
+		for _, name := range c.groupLabelNames[i] {
 			if l.Value != "" {
 				b.Add(name, l.Value)
 			}
 		}
 	}
-	for _, name := range c.node {
+	for _, name := range c.nodeLabelNames {
 		b.Add(name, node)
 	}
-	if c.name != "" {
-		b.Add(NameLabel, c.name)
+	if c.metricName != "" {
+		b.Add(NameLabel, c.metricName)
 	}
 	b.Sort()
-	return relabel(b.Labels(), c.steps)
+	return applyLabelSteps(b.Labels(), c.remainingSteps)
 }
 
-// addAliases gives the labels of a result their second names too, which the legends and alert
-// texts that were written for dmt use. This is left out where Prometheus' labels are expected:
-// with an upstream, and for names with the suffix of a classic histogram.
+// addAliases adds the alternative names of labels to a result, such as node for instance, because
+// legends and alert texts written for dmt use them. No aliases are recorded where Prometheus' exact
+// labels are expected: with an upstream, or for a name with a classic histogram suffix.
 func (v *evaluation) addAliases(result *Result) {
-	if len(v.aliases) == 0 {
+	if len(v.aliasByLabel) == 0 {
 		return
 	}
 	add := func(l *labels.Labels) {
 		b := labels.NewBuilder(*l)
-		for name, alias := range v.aliases {
+		for name, alias := range v.aliasByLabel {
 			if !l.Has(alias) {
 				b.Set(alias, l.Get(name))
 			}

@@ -9,25 +9,25 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Selector selects series for the lists of labels, values and series.
+// Selector is a series selector for the APIs that list labels, label values and series.
 type Selector struct{ matchers []*labels.Matcher }
 
 // ParseSelector reads a selector such as {__name__=~"lat.*",node="web-1"}.
 func ParseSelector(s string) (Selector, error) {
-	if err := checkSize(s); err != nil {
+	if err := checkExpressionSize(s); err != nil {
 		return Selector{}, err
 	}
-	matchers, err := language.ParseMetricSelector(s)
+	matchers, err := promParser.ParseMetricSelector(s)
 	if err != nil || len(matchers) == 0 {
-		return Selector{}, invalid("%.200q is no selector of series; write latency_us{route=\"/cart\"}", s)
+		return Selector{}, invalidQueryError("%.200q is not a series selector; write latency_us{route=\"/cart\"}", s)
 	}
 	return Selector{matchers}, nil
 }
 
 // Name returns the metric name that s requires, or "".
-func (s Selector) Name() string { return exactName(s.matchers) }
+func (s Selector) Name() string { return exactMetricName(s.matchers) }
 
-// WithName returns s with the further condition that the name is this one.
+// WithName returns s with an additional matcher that requires the given metric name.
 func (s Selector) WithName(name string) Selector {
 	return Selector{append(slices.Clip(s.matchers), &labels.Matcher{Type: labels.MatchEqual, Name: NameLabel, Value: name})}
 }
@@ -37,8 +37,8 @@ func (s Selector) WithoutName() Selector {
 	return Selector{slices.DeleteFunc(slices.Clone(s.matchers), func(m *labels.Matcher) bool { return m.Name == NameLabel })}
 }
 
-// OfBuckets reports whether a selector names the buckets of a classic histogram. Nothing else
-// has the label le.
+// OfBuckets reports whether s selects the x_bucket series of a classic histogram. Only these series
+// have an le label.
 func (s Selector) OfBuckets() bool { return strings.HasSuffix(s.Name(), "_bucket") }
 
 // AnyName reports whether s has no condition on the name.
@@ -49,7 +49,7 @@ func (s Selector) AnyName() bool {
 // StoredNames returns the only stored names that s may select, or nil if it may select any.
 func (s Selector) StoredNames() []string {
 	if name := s.Name(); name != "" {
-		return storedNames(name)
+		return candidateStoredNames(name)
 	}
 	return nil
 }
@@ -58,31 +58,32 @@ func (s Selector) matchesName(name string) bool {
 	return !slices.ContainsFunc(s.matchers, func(m *labels.Matcher) bool { return m.Name == NameLabel && !m.Matches(name) })
 }
 
-// MatchNames returns the names under which s selects a metric, out of base and the three
-// names of a classic histogram.
+// MatchNames returns the names that s matches, out of base, base_bucket, base_count and base_sum.
 func (s Selector) MatchNames(base string) []string {
 	return slices.DeleteFunc([]string{base, base + "_bucket", base + "_count", base + "_sum"}, func(name string) bool { return !s.matchesName(name) })
 }
 
-// Branch selects the series that meet all of its conditions.
+// Branch is one alternative interpretation of a Selector. It selects the series that meet all of
+// its conditions.
 type Branch struct {
-	Labels []Condition
-	nodes  []*labels.Matcher
+	Labels       []Condition
+	nodeMatchers []*labels.Matcher
 }
 
 // Node returns the condition on the node, or nil if there is none.
-func (b Branch) Node() func(id string) bool { return matchAll(b.nodes) }
+func (b Branch) Node() func(id string) bool { return matchAll(b.nodeMatchers) }
 
-// Meaning is one of the things that a label name stands for.
+// Meaning is one interpretation of a PromQL label name: a stored label, or the node.
 type Meaning struct {
 	Stored string      // the name of a stored label; empty for the node
-	Where  []Condition // select the metrics in which it does
+	Where  []Condition // conditions that select the metrics to which this meaning applies
 }
 
-// MeaningsOf returns the meanings of a label name. No metric has two of them.
+// MeaningsOf returns the possible meanings of a label name. At most one of them applies to any
+// metric.
 func MeaningsOf(name string) []Meaning {
-	switch other := otherMeaning(name); {
-	case !labelForm.MatchString(name) || name == LeLabel || name == boundLabel || shortName(name) != name:
+	switch other := aliasedLabel(name); {
+	case !labelNamePattern.MatchString(name) || name == LeLabel || name == boundLabel || trimResourcePrefix(name) != name:
 		return nil
 	case other != name:
 		return []Meaning{{name, []Condition{HasLabel(name)}}, {other, []Condition{LabelIs(name, "")}}}
@@ -90,17 +91,18 @@ func MeaningsOf(name string) []Meaning {
 	return []Meaning{{Stored: name}}
 }
 
-// maxBranches bounds the branches of a selector, which double with each name that has two meanings.
+// maxBranches limits the interpretations of a selector, whose number doubles with each label name
+// that has two meanings.
 const maxBranches = 64
 
-// Branches returns the conditions of s other than those on the name. A series is selected if
-// it is in one of the branches, which do not overlap.
+// Branches returns the conditions of s, except for those on the metric name, as disjoint
+// alternatives. A series is selected if it matches any branch.
 func (s Selector) Branches() ([]Branch, error) {
 	byName := make(map[string][]*labels.Matcher)
 	var names []string
 	for _, m := range s.matchers {
 		if m.Name != NameLabel && m.Name != LeLabel && m.Name != boundLabel {
-			names, byName[m.Name] = appendNew(names, m.Name), append(byName[m.Name], m)
+			names, byName[m.Name] = appendUnique(names, m.Name), append(byName[m.Name], m)
 		}
 	}
 	branches := []Branch{{}}
@@ -112,20 +114,20 @@ func (s Selector) Branches() ([]Branch, error) {
 		var next []Branch
 		for _, b := range branches {
 			for _, meaning := range meanings {
-				next = append(next, b.with(meaning, matchers))
+				next = append(next, b.withMatchers(meaning, matchers))
 			}
 		}
 		if branches = next; len(branches) > maxBranches {
-			return nil, invalid("the selector has too many labels that begin with %s", exported)
+			return nil, invalidQueryError("the selector has too many labels that begin with %s", exportedPrefix)
 		}
 	}
 	return branches, nil
 }
 
-func (b Branch) with(meaning Meaning, matchers []*labels.Matcher) Branch {
+func (b Branch) withMatchers(meaning Meaning, matchers []*labels.Matcher) Branch {
 	b.Labels = slices.Concat(b.Labels, meaning.Where)
-	if meaning.Stored == nodeID {
-		b.nodes = slices.Concat(b.nodes, matchers)
+	if meaning.Stored == nodePseudoLabel {
+		b.nodeMatchers = slices.Concat(b.nodeMatchers, matchers)
 		return b
 	}
 	for _, m := range matchers {
@@ -134,8 +136,8 @@ func (b Branch) with(meaning Meaning, matchers []*labels.Matcher) Branch {
 	return b
 }
 
-// SeriesLabels returns the labels of a metric under all their names, and the names of its node.
-// A resource label is hidden by an ordinary label of the same name.
+// SeriesLabels returns a metric's labels under all their PromQL names, and the label names that
+// refer to its node. An ordinary label hides a resource label with the same name.
 func SeriesLabels(m window.Metric) (values map[string]string, node []string) {
 	stored := m.Labels()
 	has := func(name string) bool {
@@ -144,7 +146,7 @@ func SeriesLabels(m window.Metric) (values map[string]string, node []string) {
 	values = make(map[string]string, len(stored)+3)
 	for _, l := range stored {
 		for _, name := range ShownNames(l.Name) {
-			if name == l.Name || !has(name) && (shortName(l.Name) == l.Name || !has(shortName(l.Name))) {
+			if name == l.Name || !has(name) && (trimResourcePrefix(l.Name) == l.Name || !has(trimResourcePrefix(l.Name))) {
 				values[name] = l.Value
 			}
 		}

@@ -9,71 +9,77 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 )
 
-// This file recognises the expressions that one query of sketches answers:
+// This file recognises the expressions that a single query of merged sketches can evaluate:
 //
-//	read      = histogram_quantile(c, shape) | histogram_fraction(c, c, shape) | histogram_avg(shape)
+//	query     = histogram_quantile(c, shape) | histogram_fraction(c, c, shape) | histogram_avg(shape)
 //	          | amount | presence
 //	amount    = rate(x[w]) | irate(x[w]) | increase(x[w]) | sum(amount) | amount * c | c * amount
 //	          | amount / c | histogram_count(amount) | histogram_sum(amount)
 //	shape     = amount, which may also have avg for its outermost sum, and "> 0", label_replace
 //	            and label_join anywhere
 //	presence  = absent(x) | absent_over_time(x[w]) | present_over_time(x[w]) | group(x) | count(x)
+//
+// Here c is a constant, x a selector and w a duration. An "amount" must have the right magnitude.
+// For a "shape", only the relative sizes of the histogram's buckets matter.
 
-// quantity is the number that a read gives for each group and window.
-type quantity int
+// resultKind is the kind of value that a sketch query computes for each group and window.
+type resultKind int
 
 const (
-	distribution quantity = iota // x, and x_bucket with its label le
-	count
-	sum
-	quantile
-	fraction
-	mean
-	presence // 1 if the group is live
+	kindDistribution resultKind = iota // a histogram: either x, or x_bucket with its le label
+	kindCount
+	kindSum
+	kindQuantile
+	kindFraction
+	kindMean
+	kindPresence // the value 1 wherever the group has a live series
 )
 
-// read is a subexpression that merged sketches answer.
-type read struct {
-	*selection
-	at       Instants
-	function string        // rate, irate or increase; empty for presence
-	window   time.Duration // 0 for presence at an instant
+// sketchQuery is a PromQL subexpression that is evaluated by querying merged sketches.
+type sketchQuery struct {
+	*resolvedSelector
+	instants      Instants
+	rateFunction  string        // rate, irate or increase; empty for a presence test such as absent(x)
+	rangeDuration time.Duration // range of the selector; 0 for an instant selector
 
-	quantity  quantity
-	arguments [2]float64  // of quantile and fraction
-	steps     []labelStep // from the inside out
+	resultKind   resultKind
+	constantArgs [2]float64  // constant arguments of histogram_quantile or histogram_fraction
+	labelSteps   []labelStep // aggregations and relabellings, innermost first
 
-	factor, divisor float64
-	averaged        bool // the last grouping is an avg, which leaves only the shape right
-	nonEmpty        bool // "> 0" has removed idle groups
+	factor, divisor  float64
+	isAveraged       bool // the outermost aggregation is avg, so only relative bucket sizes are correct
+	dropsEmptyGroups bool // a "> 0" filter removes the groups without values
 
-	withName bool    // results have the label __name__
-	arrival  arrival // set by settle
+	keepsMetricName bool           // results keep the __name__ label
+	arrivalPattern  arrivalPattern // the senders' reporting interval; set by inferDeliveryDelay
 
-	// around returns the expression that the engine applies to the result. It may be nil.
-	around func(parser.Expr) parser.Expr
+	// wrapResult, if not nil, wraps the query's result in the expression that the engine must apply
+	// to it.
+	wrapResult func(parser.Expr) parser.Expr
 }
 
-// labelStep is by (names), without (names), or a relabeling.
+// labelStep is one operation on the labels of a result: by (names), without (names), or a
+// relabelling.
 type labelStep struct {
-	without    bool
-	names      []string
+	isWithout  bool
+	labelNames []string
 	relabeling *relabeling
 }
 
-// keeps reports whether the results of r depend on a label, which may have several names.
-func (r *read) keeps(name string, synonyms ...string) bool {
-	for _, s := range r.steps {
+// keepsLabel reports whether the results of r depend on the given label, which may also be known by
+// synonyms.
+func (r *sketchQuery) keepsLabel(name string, synonyms ...string) bool {
+	for _, s := range r.labelSteps {
 		switch {
 		case s.relabeling != nil:
-			if slices.Contains(s.relabeling.sources, name) {
+			if slices.Contains(s.relabeling.sourceLabels, name) {
 				return true
 			}
-		case s.without:
-			if slices.ContainsFunc(s.names, func(n string) bool { return n == name || slices.Contains(synonyms, n) }) {
+		case s.isWithout:
+			if slices.ContainsFunc(s.labelNames, func(n string) bool { return n == name || slices.Contains(synonyms, n) }) {
 				return false
 			}
-		case !slices.Contains(s.names, name):
+		case !slices.Contains(s.labelNames, name):
 			return false
 		}
 	}
@@ -84,17 +90,17 @@ func takesHistogram(c *parser.Call) bool { return strings.HasPrefix(c.Func.Name,
 
 func histogramOperand(c *parser.Call) *parser.Expr { return &c.Args[len(c.Args)-1] }
 
-// matchRead returns nil if e as a whole is no read.
-func (v *evaluation) matchRead(e parser.Expr, at Instants) (*read, error) {
-	switch n := unwrap(e).(type) {
+// matchSketchQuery returns the sketch query that evaluates all of e, or nil if there is none.
+func (v *evaluation) matchSketchQuery(e parser.Expr, at Instants) (*sketchQuery, error) {
+	switch n := unwrapParens(e).(type) {
 	case *parser.Call:
 		switch n.Func.Name {
 		case "histogram_quantile":
-			return v.matchShape(n, quantile, at)
+			return v.matchHistogramFunction(n, kindQuantile, at)
 		case "histogram_fraction":
-			return v.matchShape(n, fraction, at)
+			return v.matchHistogramFunction(n, kindFraction, at)
 		case "histogram_avg":
-			return v.matchShape(n, mean, at)
+			return v.matchHistogramFunction(n, kindMean, at)
 		case "absent", "absent_over_time", "present_over_time":
 			return v.matchPresenceCall(n, at)
 		}
@@ -103,66 +109,68 @@ func (v *evaluation) matchRead(e parser.Expr, at Instants) (*read, error) {
 			return v.matchPresenceAggregation(n, at)
 		}
 	}
-	return v.matchAmount(e, at, false)
+	return v.matchRateExpr(e, at, false)
 }
 
-func (v *evaluation) matchShape(c *parser.Call, q quantity, at Instants) (*read, error) {
-	r, err := v.matchAmount(*histogramOperand(c), at, true)
-	if r == nil || r.quantity != distribution || !r.buckets.includeInf() {
+func (v *evaluation) matchHistogramFunction(c *parser.Call, q resultKind, at Instants) (*sketchQuery, error) {
+	r, err := v.matchRateExpr(*histogramOperand(c), at, true)
+	if r == nil || r.resultKind != kindDistribution || !r.leFilter.mayFormHistogram() {
 		return nil, err
 	}
 	for i, argument := range c.Args[:len(c.Args)-1] {
 		var ok bool
-		if r.arguments[i], ok = v.constant(argument); !ok {
+		if r.constantArgs[i], ok = v.evalConstant(argument); !ok {
 			return nil, nil
 		}
 	}
-	if !r.buckets.all() {
-		v.inform("%s reads all values of %s, whatever le selects", c.Func.Name, r.written)
+	if !r.leFilter.selectsAll() {
+		v.addInfo("%s reads all values of %s, whatever le selects", c.Func.Name, r.nameAsWritten)
 	}
-	if r.suffix == "_bucket" && !r.keeps(LeLabel) {
-		v.Warn("Prometheus gives no result for %s of %s without le: add le to by (..)", c.Func.Name, r.written)
+	if r.classicSuffix == "_bucket" && !r.keepsLabel(LeLabel) {
+		v.Warn("Prometheus gives no result for %s of %s without le: add le to by (..)", c.Func.Name, r.nameAsWritten)
 	}
-	r.quantity = q
+	r.resultKind = q
 	return r, nil
 }
 
-// matchAmount matches an amount, or a shape.
-func (v *evaluation) matchAmount(e parser.Expr, at Instants, shape bool) (*read, error) {
-	switch n := unwrap(e).(type) {
+// matchRateExpr matches rate, irate or increase of a stored metric, under any sums and constant
+// factors. If shapeOnly is true, only relative bucket sizes matter, so avg, "> 0" and relabelling
+// are allowed too.
+func (v *evaluation) matchRateExpr(e parser.Expr, at Instants, shapeOnly bool) (*sketchQuery, error) {
+	switch n := unwrapParens(e).(type) {
 	case *parser.AggregateExpr:
-		if n.Op != parser.SUM && (!shape || n.Op != parser.AVG) {
+		if n.Op != parser.SUM && (!shapeOnly || n.Op != parser.AVG) {
 			return nil, nil
 		}
-		r, err := v.matchAmount(n.Expr, at, shape)
-		if r == nil || r.averaged {
+		r, err := v.matchRateExpr(n.Expr, at, shapeOnly)
+		if r == nil || r.isAveraged {
 			return nil, err
 		}
-		r.steps, r.averaged = append(r.steps, labelStep{without: n.Without, names: n.Grouping}), n.Op == parser.AVG
+		r.labelSteps, r.isAveraged = append(r.labelSteps, labelStep{isWithout: n.Without, labelNames: n.Grouping}), n.Op == parser.AVG
 		return r, nil
 	case *parser.UnaryExpr:
-		r, err := v.matchAmount(n.Expr, at, shape)
+		r, err := v.matchRateExpr(n.Expr, at, shapeOnly)
 		if r != nil && n.Op == parser.SUB {
 			r.factor = -r.factor
 		}
 		return r, err
 	case *parser.BinaryExpr:
-		return v.matchOperator(n, at, shape)
+		return v.matchOperator(n, at, shapeOnly)
 	case *parser.Call:
 		switch n.Func.Name {
 		case "rate", "irate", "increase":
-			return v.matchRate(n, at)
+			return v.matchRateCall(n, at)
 		case "label_replace", "label_join":
-			if shape {
+			if shapeOnly {
 				return v.matchRelabeling(n, at)
 			}
 		case "histogram_count", "histogram_sum":
-			r, err := v.matchAmount(n.Args[0], at, false)
-			if r == nil || r.quantity != distribution || !r.buckets.all() {
+			r, err := v.matchRateExpr(n.Args[0], at, false)
+			if r == nil || r.resultKind != kindDistribution || !r.leFilter.selectsAll() {
 				return nil, err
 			}
-			if r.quantity = count; n.Func.Name == "histogram_sum" {
-				r.quantity = sum
+			if r.resultKind = kindCount; n.Func.Name == "histogram_sum" {
+				r.resultKind = kindSum
 			}
 			return r, nil
 		}
@@ -170,43 +178,45 @@ func (v *evaluation) matchAmount(e parser.Expr, at Instants, shape bool) (*read,
 	return nil, nil
 }
 
-func (v *evaluation) matchRelabeling(c *parser.Call, at Instants) (*read, error) {
+func (v *evaluation) matchRelabeling(c *parser.Call, at Instants) (*sketchQuery, error) {
 	if _, err := v.checkCost(c, Instants{}); err != nil {
 		return nil, err
 	}
-	r, err := v.matchAmount(c.Args[0], at, true)
+	r, err := v.matchRateExpr(c.Args[0], at, true)
 	if r == nil {
 		return nil, err
 	}
-	l := relabelingOf(c)
+	l := parseRelabeling(c)
 	if l == nil {
 		return nil, nil
 	}
-	r.steps = append(r.steps, labelStep{relabeling: l})
+	r.labelSteps = append(r.labelSteps, labelStep{relabeling: l})
 	return r, nil
 }
 
-func (v *evaluation) matchOperator(n *parser.BinaryExpr, at Instants, shape bool) (*read, error) {
+func (v *evaluation) matchOperator(n *parser.BinaryExpr, at Instants, shapeOnly bool) (*sketchQuery, error) {
 	operand, number := n.LHS, n.RHS
 	if n.Op == parser.MUL && n.LHS.Type() == parser.ValueTypeScalar {
 		operand, number = number, operand
 	}
-	filter := shape && (n.Op == parser.GTR || n.Op == parser.NEQ) && !n.ReturnBool
+	filter := shapeOnly && (n.Op == parser.GTR || n.Op == parser.NEQ) && !n.ReturnBool
 	if n.Op != parser.MUL && n.Op != parser.DIV && !filter || number.Type() != parser.ValueTypeScalar {
 		return nil, nil
 	}
-	r, err := v.matchAmount(operand, at, shape)
+	r, err := v.matchRateExpr(operand, at, shapeOnly)
 	if r == nil {
 		return nil, err
 	}
-	c, ok := v.constant(number)
+	c, ok := v.evalConstant(number)
 	switch {
 	case !ok || filter && c != 0:
 		return nil, nil
 	case filter:
-		r.nonEmpty = true
-	case r.quantity != distribution && (c == 0 || math.IsInf(c, 0)):
-		return nil, nil // an idle series becomes NaN, which a sum of counts would hide
+		r.dropsEmptyGroups = true
+	case r.resultKind != kindDistribution && (c == 0 || math.IsInf(c, 0)):
+		// leave it to the engine: a series without values becomes NaN, which merged counts would
+		// hide
+		return nil, nil
 	case n.Op == parser.MUL:
 		r.factor *= c
 	default:
@@ -215,84 +225,85 @@ func (v *evaluation) matchOperator(n *parser.BinaryExpr, at Instants, shape bool
 	return r, nil
 }
 
-func (v *evaluation) matchRate(c *parser.Call, at Instants) (*read, error) {
-	if _, ok := unwrap(c.Args[0]).(*parser.MatrixSelector); !ok {
+func (v *evaluation) matchRateCall(c *parser.Call, at Instants) (*sketchQuery, error) {
+	if _, ok := unwrapParens(c.Args[0]).(*parser.MatrixSelector); !ok {
 		return nil, nil
 	}
 	r, err := v.matchSelector(c.Args[0], at)
 	if r != nil {
-		r.function, r.quantity = c.Func.Name, quantityOfSuffix[r.suffix]
+		r.rateFunction, r.resultKind = c.Func.Name, resultKindBySuffix[r.classicSuffix]
 	}
 	return r, err
 }
 
-// matchSelector matches a selector of a stored metric, with or without a window.
-func (v *evaluation) matchSelector(e parser.Expr, at Instants) (*read, error) {
-	r := &read{at: at, quantity: presence, factor: 1, divisor: 1}
-	if e = unwrap(e); e.Type() == parser.ValueTypeMatrix {
+// matchSelector matches an instant or range selector of a stored metric.
+func (v *evaluation) matchSelector(e parser.Expr, at Instants) (*sketchQuery, error) {
+	r := &sketchQuery{instants: at, resultKind: kindPresence, factor: 1, divisor: 1}
+	if e = unwrapParens(e); e.Type() == parser.ValueTypeMatrix {
 		matrix, ok := e.(*parser.MatrixSelector)
 		if !ok {
 			return nil, nil
 		}
-		e, r.window = matrix.VectorSelector, matrix.Range
+		e, r.rangeDuration = matrix.VectorSelector, matrix.Range
 	}
 	of, ok := e.(*parser.VectorSelector)
 	if !ok {
 		return nil, nil
 	}
 	var err error
-	if r.selection, err = v.selectionOf(of, r.window, at); err != nil || !r.known() {
+	if r.resolvedSelector, err = v.resolveSelector(of, r.rangeDuration, at); err != nil || !r.isStored() {
 		return nil, err
 	}
 	return r, nil
 }
 
-func (v *evaluation) matchPresenceCall(c *parser.Call, at Instants) (*read, error) {
+func (v *evaluation) matchPresenceCall(c *parser.Call, at Instants) (*sketchQuery, error) {
 	r, err := v.matchSelector(c.Args[0], at)
 	switch {
 	case r == nil:
 		return nil, err
 	case c.Func.Name != "present_over_time":
-		r.steps = []labelStep{{}}
-		r.around = func(e parser.Expr) parser.Expr {
-			// absent takes the labels of its result from the matchers of its operand.
+		r.labelSteps = []labelStep{{}}
+		r.wrapResult = func(e parser.Expr) parser.Expr {
+			// absent() derives the labels of its result from the matchers of its operand.
 			leaf := e.(*parser.VectorSelector)
-			leaf.LabelMatchers = append(leaf.LabelMatchers, r.equalities()...)
+			leaf.LabelMatchers = append(leaf.LabelMatchers, r.equalityMatchers()...)
 			return &parser.Call{Func: parser.Functions["absent"], Args: parser.Expressions{leaf}}
 		}
-	case r.suffix == "_bucket":
+	case r.classicSuffix == "_bucket":
 		return nil, nil
 	}
 	return r, nil
 }
 
-func (v *evaluation) matchPresenceAggregation(n *parser.AggregateExpr, at Instants) (*read, error) {
+func (v *evaluation) matchPresenceAggregation(n *parser.AggregateExpr, at Instants) (*sketchQuery, error) {
 	r, err := v.matchSelector(n.Expr, at)
 	if r == nil {
 		return nil, err
 	}
-	if n.Op == parser.GROUP { // which needs no single series
-		r.steps = []labelStep{{without: n.Without, names: n.Grouping}}
+	if n.Op == parser.GROUP { // group() can merge series, whereas count() needs each series separately
+		r.labelSteps = []labelStep{{isWithout: n.Without, labelNames: n.Grouping}}
 	}
-	r.withName = true
-	r.around = func(e parser.Expr) parser.Expr {
+	r.keepsMetricName = true
+	r.wrapResult = func(e parser.Expr) parser.Expr {
 		return &parser.AggregateExpr{Op: n.Op, Expr: e, Grouping: n.Grouping, Without: n.Without}
 	}
-	if r.suffix == "_bucket" && r.keeps(LeLabel) { // the senders' buckets are not stored as series
+	if r.classicSuffix == "_bucket" && r.keepsLabel(LeLabel) { // the senders' le buckets are not stored as separate series
 		return nil, nil
 	}
 	return r, nil
 }
 
-// unanswerable returns advice if r is no series of numbers, or if these depend on the buckets
-// of the senders.
-func (v *evaluation) unanswerable(r *read, e parser.Expr) (advice string) {
+// unsupportedAdvice returns advice for the user if r cannot be evaluated, and otherwise "". That is
+// the case if r yields histograms where numbers are needed, or if its numbers would depend on the
+// senders' bucket layout.
+func (v *evaluation) unsupportedAdvice(r *sketchQuery, e parser.Expr) (advice string) {
 	switch {
-	case r.quantity != distribution:
+	case r.resultKind != kindDistribution:
 		return ""
-	case r.suffix != "_bucket":
-		return "it is a histogram, where numbers are needed; use histogram_quantile(0.5, " + brief(e) + ") or histogram_count"
-	case !r.keeps(LeLabel) && !r.buckets.single() && (r.buckets.all() || v.Upstream != nil):
+	case r.classicSuffix != "_bucket":
+		return "it is a histogram, where numbers are needed; use histogram_quantile(0.5, " + abbreviateExpr(e) + ") or histogram_count"
+	case !r.keepsLabel(LeLabel) && !r.leFilter.selectsAtMostOne() && (r.leFilter.selectsAll() || v.Upstream != nil):
 		return "a sum of cumulative buckets depends on their number; keep le with sum by (le), or use " + r.name + "_count"
 	}
 	return ""

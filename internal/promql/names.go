@@ -9,8 +9,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// maxUnitWords bounds the words of a unit suffix; bytes_per_second has three. A name is
-// resolved by one lookup for each possible length.
+// maxUnitWords limits the words in a unit suffix; bytes_per_second has three. Resolving a name
+// takes one lookup for each possible suffix length.
 const maxUnitWords = 4
 
 // NameWithUnit returns the name that Prometheus gives an OpenTelemetry histogram, such as
@@ -41,28 +41,30 @@ func UnitName(unit string) string {
 	return new(otlptranslator.UnitNamer).Build(unit)
 }
 
-// target is one meaning of a name in an expression.
-type target struct {
-	name   string   // as stored; empty if there is no such metric
-	suffix string   // "", or a key of quantityOfSuffix
-	units  []string // selected by a unit suffix; nil for all
+// resolvedName is the stored metric that a metric name in an expression refers to.
+type resolvedName struct {
+	name          string   // stored metric name; empty if there is no such metric
+	classicSuffix string   // "_bucket", "_count", "_sum" or ""
+	units         []string // units selected by a suffix such as _seconds; nil means any unit
 }
 
-var quantityOfSuffix = map[string]quantity{"_bucket": distribution, "_count": count, "_sum": sum}
+var resultKindBySuffix = map[string]resultKind{"_bucket": kindDistribution, "_count": kindCount, "_sum": kindSum}
 
-// formsOf returns a name as it is, and without the suffix of a part if it has one.
-func formsOf(name string) []target {
-	forms := []target{{name: name}}
-	for suffix := range quantityOfSuffix {
+// nameCandidates returns the name itself and, if it ends in _bucket, _count or _sum, the name
+// without that suffix.
+func nameCandidates(name string) []resolvedName {
+	forms := []resolvedName{{name: name}}
+	for suffix := range resultKindBySuffix {
 		if base, ok := strings.CutSuffix(name, suffix); ok {
-			forms = append(forms, target{name: base, suffix: suffix})
+			forms = append(forms, resolvedName{name: base, classicSuffix: suffix})
 		}
 	}
 	return forms
 }
 
-// withoutUnit returns the names of which name may be the NameWithUnit, longest first.
-func withoutUnit(name string) (names []string) {
+// trimUnitSuffixes returns the names that remain after removing each possible unit suffix from
+// name, longest first.
+func trimUnitSuffixes(name string) (names []string) {
 	for range maxUnitWords {
 		end := strings.LastIndexByte(name, '_')
 		if end <= 0 {
@@ -74,19 +76,20 @@ func withoutUnit(name string) (names []string) {
 	return names
 }
 
-// storedNames returns the stored names that a name in PromQL may stand for.
-func storedNames(name string) (names []string) {
-	for _, form := range formsOf(name) {
-		names = append(append(names, form.name), withoutUnit(form.name)...)
+// candidateStoredNames returns all stored names that a metric name in PromQL may refer to.
+func candidateStoredNames(name string) (names []string) {
+	for _, form := range nameCandidates(name) {
+		names = append(append(names, form.name), trimUnitSuffixes(form.name)...)
 	}
 	return names
 }
 
-// resolveName sets the target of a selection, unless dmt does not have exactly one such metric.
-func (v *evaluation) resolveName(s *selection) (err error) {
+// resolveName finds the stored metric that a selector refers to. It leaves s unresolved unless
+// exactly one metric matches.
+func (v *evaluation) resolveName(s *resolvedSelector) (err error) {
 	matchers := Selector{s.selector.LabelMatchers}
-	s.written = exactName(matchers.matchers)
-	name := s.written
+	s.nameAsWritten = exactMetricName(matchers.matchers)
+	name := s.nameAsWritten
 	if name == "" {
 		all, err := v.Source.Names(v.ctx, storage.Filter{})
 		if err != nil {
@@ -96,26 +99,27 @@ func (v *evaluation) resolveName(s *selection) (err error) {
 		for stored := range all {
 			found = append(found, matchers.MatchNames(stored)...)
 		}
-		// The upstream may have further metrics that match.
-		if s.ambiguous = len(found) > 1 || len(found) == 1 && v.Upstream != nil; len(found) == 1 && !s.ambiguous {
-			name, s.written = found[0], found[0]
+		// With an upstream, even a single match is ambiguous: the upstream may have more matching
+		// metrics.
+		if s.isAmbiguous = len(found) > 1 || len(found) == 1 && v.Upstream != nil; len(found) == 1 && !s.isAmbiguous {
+			name, s.nameAsWritten = found[0], found[0]
 		}
 	}
 	if name != "" && matchers.matchesName(name) {
-		s.target, err = v.resolve(name)
+		s.resolvedName, err = v.lookupMetric(name)
 	}
 	return err
 }
 
-// resolve returns the meaning of a name. A stored name takes precedence over one with a
-// unit suffix, and a warning names the hidden metric.
-func (v *evaluation) resolve(name string) (target, error) {
-	units, err := v.Source.Names(v.ctx, storage.Filter{Names: storedNames(name)})
+// lookupMetric returns the stored metric that name refers to. An exact match takes precedence over
+// a match with a unit suffix, and a warning names the metric that is hidden.
+func (v *evaluation) lookupMetric(name string) (resolvedName, error) {
+	units, err := v.Source.Names(v.ctx, storage.Filter{Names: candidateStoredNames(name)})
 	if err != nil {
-		return target{}, err
+		return resolvedName{}, err
 	}
-	forms := formsOf(name)
-	var found []target
+	forms := nameCandidates(name)
+	var found []resolvedName
 	for _, t := range forms {
 		if _, ok := units[t.name]; ok {
 			found = append(found, t)
@@ -123,20 +127,20 @@ func (v *evaluation) resolve(name string) (target, error) {
 		}
 	}
 	for _, form := range forms {
-		for _, stored := range withoutUnit(form.name) {
+		for _, stored := range trimUnitSuffixes(form.name) {
 			named := slices.DeleteFunc(slices.Clone(units[stored]), func(unit string) bool { return NameWithUnit(stored, unit) != form.name })
 			if len(named) > 0 {
-				found = append(found, target{name: stored, suffix: form.suffix, units: named})
+				found = append(found, resolvedName{name: stored, classicSuffix: form.classicSuffix, units: named})
 			}
 		}
 	}
 	if len(found) == 0 {
-		return target{}, nil
+		return resolvedName{}, nil
 	}
 	for _, hidden := range found[1:] {
 		if hidden.name != found[0].name {
-			v.Warn("%s is ambiguous: the result is of the metric %s; for the other one, write %s%s{unit=%q}",
-				name, found[0].name, hidden.name, hidden.suffix, hidden.units[0])
+			v.Warn("%s is ambiguous: the result uses the metric %s; for the other one, write %s%s{unit=%q}",
+				name, found[0].name, hidden.name, hidden.classicSuffix, hidden.units[0])
 		}
 	}
 	return found[0], nil

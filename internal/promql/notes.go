@@ -10,43 +10,45 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// This file adds the notes about values that a result lacks.
+// This file adds warnings and infos about values that are missing from a result.
 
 const (
-	// missingAfter is the least number of seconds over which a node is missing: it may report
-	// once a minute.
-	missingAfter = 60
+	// missingAfterSeconds is the minimum time without values after which a node is reported as
+	// missing. A healthy node may report only once a minute.
+	missingAfterSeconds = 60
 
-	// namedMissing is the number of missing nodes that a warning names.
-	namedMissing = 5
+	// maxListedMissingNodes is the most missing nodes that a warning lists by name.
+	maxListedMissingNodes = 5
 )
 
-// noteCoverage notes windows that the stored buckets do not cover exactly.
-func (v *evaluation) noteCoverage(r *read, windows []coverage) error {
+// noteInexactCoverage adds notes if the stored time buckets do not match the requested windows exactly, or
+// if dmt's data begins later than the query.
+func (v *evaluation) noteInexactCoverage(r *sketchQuery, windows []windowCoverage) error {
 	base := v.Tiers.Base()
-	if slices.ContainsFunc(windows, func(w coverage) bool {
-		return !w.Outer.Empty() && (w.Outer.From < base.Floor(w.asked.From) || w.Outer.To > w.asked.To)
+	if slices.ContainsFunc(windows, func(w windowCoverage) bool {
+		return !w.Outer.Empty() && (w.Outer.From < base.Floor(w.requested.From) || w.Outer.To > w.requested.To)
 	}) {
-		v.inform("old data is kept in wider buckets: quantiles are of whole buckets, and counts take a share of those that a window cuts")
+		v.addInfo("old data is kept in wider buckets: quantiles are of whole buckets, and counts take a share of those that a window cuts")
 	}
-	if slices.ContainsFunc(windows, func(w coverage) bool { return w.Expired }) {
-		v.Warn("windows of %s reach beyond the retention: values that have expired are not counted", r.written)
+	if slices.ContainsFunc(windows, func(w windowCoverage) bool { return w.Expired }) {
+		v.Warn("windows of %s reach beyond the retention: values that have expired are not counted", r.nameAsWritten)
 	}
 	if v.Upstream == nil {
 		return nil
 	}
-	from := windows[0].asked.From
-	begin, err := v.dataBegin(r.selection, window.Span{From: from, To: windows[len(windows)-1].asked.To})
+	from := windows[0].requested.From
+	begin, err := v.firstDataTime(r.resolvedSelector, window.Span{From: from, To: windows[len(windows)-1].requested.To})
 	if begin > from {
-		v.Warn("dmt has %s only since %s: earlier values are not taken from the upstream Prometheus", brief(r.selector), window.FormatTime(begin))
+		v.Warn("dmt has %s only since %s: earlier values are not taken from the upstream Prometheus", abbreviateExpr(r.selector), window.FormatTime(begin))
 	}
 	return err
 }
 
-// dataBegin returns when the selected series first had a value or were live, within a span.
-func (v *evaluation) dataBegin(s *selection, span window.Span) (int64, error) {
-	f := s.filter(span)
-	if f.Node == nil { // else only liveness can tell
+// firstDataTime returns the first time within span at which a selected series had a value or was
+// live.
+func (v *evaluation) firstDataTime(s *resolvedSelector, span window.Span) (int64, error) {
+	f := s.storageFilter(span)
+	if f.Node == nil { // FirstValue cannot filter by node, so a node filter relies on liveness alone
 		first, err := v.Source.FirstValue(v.ctx, f)
 		if err != nil || first <= span.From {
 			return span.From, err
@@ -60,32 +62,32 @@ func (v *evaluation) dataBegin(s *selection, span window.Span) (int64, error) {
 	return f.Span.To, err
 }
 
-// noteMissingNodes warns of nodes that are missing in the last window. c is the completeness of
-// that window, or nil if it is not known yet.
-func (v *evaluation) noteMissingNodes(r *read, windows []window.Span, c *window.Completeness) error {
+// noteMissingNodes warns about nodes that are missing from the last window. c is the completeness
+// of that window, or nil if it has not been queried yet.
+func (v *evaluation) noteMissingNodes(r *sketchQuery, windows []window.Span, c *window.Completeness) error {
 	last := windows[len(windows)-1]
-	span := window.Span{From: max(window.MinTime, min(last.From, last.To-missingAfter)), To: last.To}
+	span := window.Span{From: max(window.MinTime, min(last.From, last.To-missingAfterSeconds)), To: last.To}
 	key := fmt.Sprint(r.name, r.selector.LabelMatchers, span)
-	if v.checked[key] || r.quantity == presence {
+	if v.missingNodesChecked[key] || r.resultKind == kindPresence {
 		return nil
 	}
-	v.checked[key] = true
+	v.missingNodesChecked[key] = true
 	if c == nil || span != last {
-		q := r.query(window.Query{})
+		q := r.storageQuery(window.Query{})
 		q.Windows = []window.Span{span}
 		err := v.Source.QueryWindows(v.ctx, q, func(part storage.WindowsPart) error {
 			c = part.Completeness
 			return nil
 		})
 		if err != nil {
-			return ignoreUnknown(err)
+			return ignoreUnknownMetric(err)
 		}
 	}
 	if c == nil || c.Missing == 0 {
 		return nil
 	}
 	var names []string
-	for _, n := range c.MissingNodes[:min(namedMissing, len(c.MissingNodes))] {
+	for _, n := range c.MissingNodes[:min(maxListedMissingNodes, len(c.MissingNodes))] {
 		names = append(names, n.Node)
 	}
 	if len(names) < c.Missing {
@@ -95,9 +97,9 @@ func (v *evaluation) noteMissingNodes(r *read, windows []window.Span, c *window.
 	return nil
 }
 
-// ignoreUnknown drops the error for a metric without values. It may have been deleted since its
-// name was resolved, or have only idle series.
-func ignoreUnknown(err error) error {
+// ignoreUnknownMetric returns nil for window.ErrUnknownMetric. The metric may have been deleted
+// since its name was resolved, or may have only series without values.
+func ignoreUnknownMetric(err error) error {
 	if errors.Is(err, window.ErrUnknownMetric) {
 		return nil
 	}

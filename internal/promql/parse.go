@@ -9,23 +9,23 @@ import (
 	"github.com/prometheus/prometheus/util/strutil"
 )
 
-// Limits of an expression. They are checked before it is parsed, because the parser takes
-// quadratic time in the depth and compiles every regular expression.
+// Limits on an expression. They are checked before parsing, because the parser takes time quadratic
+// in the nesting depth, and compiles every regular expression.
 const (
-	maxExpressionBytes = 2 << 20 // a variable may list thousands of hosts, in several selectors
-	maxTokens          = 20_000
-	maxDepth           = 128  // of parentheses
-	maxOperators       = 1000 // each adds a level to the tree
-	maxRepeated        = 1 << 20
-	maxLargeClasses    = 100 // each takes up to milliseconds to compile
+	maxExpressionBytes    = 2 << 20 // a Grafana variable may expand to thousands of hosts, in several selectors
+	maxTokens             = 20_000
+	maxDepth              = 128  // nesting depth of parentheses
+	maxOperators          = 1000 // each operator adds a level to the syntax tree
+	maxRegexpInstructions = 1 << 20
+	maxSlowClasses        = 100 // one Unicode character class can take milliseconds to compile
 )
 
-var language = parser.NewParser(parser.Options{})
+var promParser = parser.NewParser(parser.Options{})
 
-// checkSize rejects an expression that exceeds a limit. Syntax errors are left to the parser.
-func checkSize(expression string) error {
+// checkExpressionSize rejects an expression that exceeds a limit. Syntax errors are left to the parser.
+func checkExpressionSize(expression string) error {
 	if len(expression) > maxExpressionBytes {
-		return invalid("the expression has %d bytes, the limit is %d: for all values of a variable, use .*", len(expression), maxExpressionBytes)
+		return invalidQueryError("the expression has %d bytes, the limit is %d: for all values of a variable, use .*", len(expression), maxExpressionBytes)
 	}
 	var depth, operators, repeated, classes int
 	lexer := parser.Lex(expression)
@@ -40,24 +40,24 @@ func checkSize(expression string) error {
 		case t == parser.RIGHT_PAREN:
 			depth--
 		case t == parser.STRING:
-			text, _ := strutil.Unquote(token.Val) // the parser reports an error
-			if classes += largeClasses(text); classes > maxLargeClasses {
-				return invalid("the regular expressions have more than %d Unicode classes", maxLargeClasses)
+			text, _ := strutil.Unquote(token.Val) // an invalid string is reported later by the parser
+			if classes += countSlowClasses(text); classes > maxSlowClasses {
+				return invalidQueryError("the regular expressions have more than %d Unicode classes", maxSlowClasses)
 			}
-			repeated += repeatedSize(text)
+			repeated += repetitionProgramSize(text)
 		case t.IsOperator():
 			operators++
 		}
 		switch {
 		case depth > maxDepth:
-			return invalid("the expression is nested more than %d deep", maxDepth)
+			return invalidQueryError("the expression is nested more than %d deep in parentheses", maxDepth)
 		case operators > maxOperators:
-			return invalid("the expression has more than %d operators", maxOperators)
-		case repeated > maxRepeated:
-			return invalid("the regular expressions repeat too much: use * or + instead of {n}")
+			return invalidQueryError("the expression has more than %d operators", maxOperators)
+		case repeated > maxRegexpInstructions:
+			return invalidQueryError("the regular expressions repeat too much: use * or + instead of {n}")
 		}
 	}
-	return invalid("the expression has more than %d tokens", maxTokens)
+	return invalidQueryError("the expression has more than %d tokens", maxTokens)
 }
 
 var (
@@ -65,19 +65,20 @@ var (
 	unicodeRange = regexp.MustCompile(`-(\\x|[^\x00-\x7f])`)
 )
 
-// largeClasses returns at least the number of character classes in a regular expression that
-// are slow to parse: those of Unicode, and wide ranges that ignore case.
-func largeClasses(text string) int {
+// countSlowClasses returns an upper bound on the character classes in a regular expression that are
+// slow to parse: Unicode classes, and wide case-insensitive ranges.
+func countSlowClasses(text string) int {
 	n := strings.Count(text, `\p`) + strings.Count(text, `\P`)
 	if strings.Contains(text, "(?") && foldFlag.MatchString(text) {
-		n += len(unicodeRange.FindAllStringIndex(text, maxLargeClasses+1))
+		n += len(unicodeRange.FindAllStringIndex(text, maxSlowClasses+1))
 	}
 	return n
 }
 
-// repeatedSize returns the approximate number of instructions that a string compiles to, if it
-// is a regular expression with counted repetition. Others compile to about their length.
-func repeatedSize(text string) int {
+// repetitionProgramSize estimates the instructions that text compiles to, if it is a regular
+// expression with counted repetition. It returns 0 for other strings, which compile to about their
+// own length.
+func repetitionProgramSize(text string) int {
 	if !strings.Contains(text, "{") {
 		return 0
 	}
@@ -88,7 +89,8 @@ func repeatedSize(text string) int {
 	return programSize(tree)
 }
 
-// programSize cannot overflow: package syntax limits nested repetitions to 1,000 copies.
+// programSize estimates the instructions that re compiles to. It cannot overflow, because package
+// syntax limits nested repetitions to 1,000 copies.
 func programSize(re *syntax.Regexp) int {
 	size := 1
 	if re.Op == syntax.OpLiteral {
@@ -105,18 +107,19 @@ func programSize(re *syntax.Regexp) int {
 
 // Format returns an expression as Prometheus formats it.
 func Format(expression string) (string, error) {
-	if err := checkSize(expression); err != nil {
+	if err := checkExpressionSize(expression); err != nil {
 		return "", err
 	}
-	e, err := language.ParseExpr(expression)
+	e, err := promParser.ParseExpr(expression)
 	if err != nil {
-		return "", invalid("%v", err)
+		return "", invalidQueryError("%v", err)
 	}
 	return e.Pretty(0), nil
 }
 
-// unwrap returns e without the nodes that do not change its value.
-func unwrap(e parser.Expr) parser.Expr {
+// unwrapParens strips the parentheses and step-invariant wrappers around e, which do not change its
+// value.
+func unwrapParens(e parser.Expr) parser.Expr {
 	for {
 		switch n := e.(type) {
 		case *parser.ParenExpr:
@@ -129,8 +132,8 @@ func unwrap(e parser.Expr) parser.Expr {
 	}
 }
 
-// brief returns the text of an expression for a message.
-func brief(e parser.Expr) string {
+// abbreviateExpr returns the text of an expression, truncated for use in a message.
+func abbreviateExpr(e parser.Expr) string {
 	const limit = 200
 	text := []rune(e.String())
 	if len(text) > limit {

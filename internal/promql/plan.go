@@ -8,40 +8,42 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 )
 
-// origin says where the data of a subexpression comes from.
-type origin int
+// dataSource is the origin of a subexpression's data.
+type dataSource int
 
 const (
-	// fromNowhere: it has no selectors, or there is no upstream and dmt lacks their metrics.
-	fromNowhere origin = iota
-	// fromUpstream: it can be evaluated there as a whole.
+	// fromNowhere means that the subexpression has no selectors, or that its metrics are unknown
+	// and there is no upstream.
+	fromNowhere dataSource = iota
+	// fromUpstream means that the upstream Prometheus can evaluate the whole subexpression.
 	fromUpstream
-	// fromParts: it is a part, or contains parts, and the engine evaluates the rest.
-	fromParts
+	// fromPrecomputed means that the subexpression needs dmt's data. Its operands are precomputed,
+	// and the local engine evaluates the rest.
+	fromPrecomputed
 )
 
-// part is a subexpression that is evaluated before the engine runs, and then replaced by
-// its result.
-type part struct {
-	expr *parser.Expr
-	at   Instants
-	read *read // nil for the upstream
+// subexpr is a subexpression that is evaluated before the engine runs, and then replaced by its
+// result.
+type subexpr struct {
+	expr        *parser.Expr
+	instants    Instants
+	sketchQuery *sketchQuery // nil if the upstream Prometheus evaluates the subexpression
 }
 
-// plan appends the largest subexpressions of *e that sketches can answer to v.parts. Beside
-// these, it appends the largest ones that need only the upstream. So each selector has one
-// source for its whole range.
-func (v *evaluation) plan(e *parser.Expr, at Instants) (origin, error) {
-	r, err := v.matchRead(*e, at)
+// planExpr appends to v.subexprs the largest subexpressions of *e that can be evaluated from sketches.
+// Where these are combined with other metrics, it also appends the largest subexpressions that need
+// only the upstream. Each selector therefore has a single source for its whole range.
+func (v *evaluation) planExpr(e *parser.Expr, at Instants) (dataSource, error) {
+	r, err := v.matchSketchQuery(*e, at)
 	if err = cmp.Or(err, v.ctx.Err()); err != nil {
 		return 0, err
 	}
 	if r != nil {
-		if advice := v.unanswerable(r, *e); advice != "" {
-			return v.refuse(*e, advice)
+		if advice := v.unsupportedAdvice(r, *e); advice != "" {
+			return v.delegateOrReject(*e, advice)
 		}
-		v.parts = append(v.parts, part{e, at, r})
-		return fromParts, nil
+		v.subexprs = append(v.subexprs, subexpr{e, at, r})
+		return fromPrecomputed, nil
 	}
 	switch n := (*e).(type) {
 	case *parser.VectorSelector:
@@ -50,67 +52,69 @@ func (v *evaluation) plan(e *parser.Expr, at Instants) (origin, error) {
 		return v.planSelector(n, n.VectorSelector.(*parser.VectorSelector), at)
 	case *parser.SubqueryExpr:
 		inner := subqueryInstants(n, at)
-		from, err := v.plan(&n.Expr, inner)
-		if err == nil && from == fromParts { // before these are read
+		from, err := v.planExpr(&n.Expr, inner)
+		if err == nil && from == fromPrecomputed { // check the limits before any data is read
 			err = checkSubquery(n, at, inner)
 		}
 		return from, err
 	case *parser.Call:
 		if takesHistogram(n) {
-			return v.planUnmatched(n, at)
+			return v.planUnmatchedHistogramCall(n, at)
 		}
 	}
 	return v.planOperands(*e, at)
 }
 
-// planOperands plans a node that the engine or the upstream evaluates.
-func (v *evaluation) planOperands(e parser.Expr, at Instants) (origin, error) {
-	first := len(v.parts)
-	var all origin
-	var remote []part
+// planOperands plans the operands of an expression that the engine or the upstream evaluates.
+func (v *evaluation) planOperands(e parser.Expr, at Instants) (dataSource, error) {
+	first := len(v.subexprs)
+	var all dataSource
+	var remote []subexpr
 	for _, operand := range operands(e) {
-		from, err := v.plan(operand, at)
+		from, err := v.planExpr(operand, at)
 		if err != nil {
 			return 0, err
 		}
 		if all = max(all, from); from == fromUpstream {
-			remote = append(remote, part{expr: operand, at: at})
+			remote = append(remote, subexpr{expr: operand, instants: at})
 		}
 	}
-	if all != fromParts {
+	if all != fromPrecomputed {
 		return all, nil
 	}
-	if addsUpBuckets(e, v.parts[first:]) {
+	if aggregatesOverChosenEdges(e, v.subexprs[first:]) {
 		const advice = "an aggregation of cumulative buckets depends on their edges; keep le with by (le)"
 		if v.Upstream != nil {
-			v.parts = v.parts[:first]
-			return v.refuse(e, advice)
+			v.subexprs = v.subexprs[:first]
+			return v.delegateOrReject(e, advice)
 		}
-		v.Warn("%s differs from the result of Prometheus: %s", brief(e), advice)
+		v.Warn("%s differs from the result of Prometheus: %s", abbreviateExpr(e), advice)
 	}
 	for _, p := range remote {
-		if (*p.expr).Type() == parser.ValueTypeMatrix { // which a range query cannot return
-			v.parts = v.parts[:first]
-			return v.refuse(e, "its range is of a metric that dmt does not have")
+		// a range query cannot fetch a range vector from the upstream
+		if (*p.expr).Type() == parser.ValueTypeMatrix {
+			v.subexprs = v.subexprs[:first]
+			return v.delegateOrReject(e, "its range selects a metric that dmt does not have")
 		}
 	}
-	v.parts = append(v.parts, remote...)
-	return fromParts, nil
+	v.subexprs = append(v.subexprs, remote...)
+	return fromPrecomputed, nil
 }
 
-// addsUpBuckets reports whether e aggregates over le, and one of its parts has edges that dmt
-// has chosen. The greatest bucket is the same for any edges.
-func addsUpBuckets(e parser.Expr, parts []part) bool {
+// aggregatesOverChosenEdges reports whether e aggregates away the le label of a subexpression whose
+// edges dmt has chosen. max is exempt, because the largest cumulative bucket does not depend on the
+// edges.
+func aggregatesOverChosenEdges(e parser.Expr, parts []subexpr) bool {
 	n, ok := e.(*parser.AggregateExpr)
 	if !ok || n.Op == parser.MAX || n.Op == parser.GROUP || slices.Contains(n.Grouping, LeLabel) != n.Without {
 		return false
 	}
-	return slices.ContainsFunc(parts, func(p part) bool {
-		return p.read != nil && p.read.quantity == distribution && p.read.keeps(LeLabel) && !p.read.buckets.listed
+	return slices.ContainsFunc(parts, func(p subexpr) bool {
+		return p.sketchQuery != nil && p.sketchQuery.resultKind == kindDistribution && p.sketchQuery.keepsLabel(LeLabel) && !p.sketchQuery.leFilter.hasExplicitEdges
 	})
 }
 
-// operands returns the places of the direct subexpressions of e.
+// operands returns pointers to the direct subexpressions of e, so that they can be replaced.
 func operands(e parser.Expr) (list []*parser.Expr) {
 	switch n := e.(type) {
 	case *parser.ParenExpr:
@@ -133,29 +137,29 @@ func operands(e parser.Expr) (list []*parser.Expr) {
 	return list
 }
 
-// planSelector plans a selector that is in no form that sketches can answer.
-func (v *evaluation) planSelector(e parser.Expr, of *parser.VectorSelector, at Instants) (origin, error) {
-	s, err := v.selectionOf(of, 0, at)
+// planSelector plans a selector that is not part of any expression that sketches can evaluate.
+func (v *evaluation) planSelector(e parser.Expr, of *parser.VectorSelector, at Instants) (dataSource, error) {
+	s, err := v.resolveSelector(of, 0, at)
 	switch {
 	case err != nil:
 		return 0, err
-	case s.known() && e.Type() == parser.ValueTypeMatrix:
-		return v.refuse(e, "dmt stores the values of each window, not samples; use rate, irate or increase, as in histogram_quantile(1, sum(rate("+s.name+"[1h]))) for the maximum")
-	case s.known():
-		return v.refuse(e, "without a window it would be all values since the process started; use rate("+s.name+s.suffix+"[5m]) or increase")
-	case s.ambiguous:
-		return v.refuse(e, "a pattern may match several metrics; name one, and combine the results with or")
+	case s.isStored() && e.Type() == parser.ValueTypeMatrix:
+		return v.delegateOrReject(e, "dmt stores the values of each window, not samples; use rate, irate or increase, as in histogram_quantile(1, sum(rate("+s.name+"[1h]))) for the maximum")
+	case s.isStored():
+		return v.delegateOrReject(e, "without a window it would be all values since the process started; use rate("+s.name+s.classicSuffix+"[5m]) or increase")
+	case s.isAmbiguous:
+		return v.delegateOrReject(e, "a pattern may match several metrics; name one, and combine the results with or")
 	case v.Upstream != nil:
 		return fromUpstream, nil
 	}
-	v.WarnUnknown(cmp.Or(s.written, brief(of)))
+	v.WarnUnknown(cmp.Or(s.nameAsWritten, abbreviateExpr(of)))
 	return fromNowhere, nil
 }
 
-// planUnmatched plans a function of a histogram that matchRead has not matched. The engine must
-// not get stored histograms: it would interpolate between the rows of a heat map.
-func (v *evaluation) planUnmatched(c *parser.Call, at Instants) (origin, error) {
-	stored, err := v.readsStored(*histogramOperand(c), at)
+// planUnmatchedHistogramCall plans a histogram_* call that matchSketchQuery did not recognise.
+// Stored histograms must not reach the engine, which would interpolate within coarse buckets.
+func (v *evaluation) planUnmatchedHistogramCall(c *parser.Call, at Instants) (dataSource, error) {
+	stored, err := v.selectsStoredMetric(*histogramOperand(c), at)
 	if err != nil {
 		return 0, err
 	}
@@ -163,43 +167,45 @@ func (v *evaluation) planUnmatched(c *parser.Call, at Instants) (origin, error) 
 		return v.planOperands(c, at)
 	}
 	if c.Func.Name == "histogram_stddev" || c.Func.Name == "histogram_stdvar" {
-		return v.refuse(c, "use the interquartile range, histogram_quantile(0.75, ..) - histogram_quantile(0.25, ..)")
+		return v.delegateOrReject(c, "use the interquartile range, histogram_quantile(0.75, ..) - histogram_quantile(0.25, ..)")
 	}
-	return v.refuse(c, c.Func.Name+" needs constant numbers and merged values, as in sum by (le) (rate(x_bucket[5m])); apply other functions and operators to its result")
+	return v.delegateOrReject(c, c.Func.Name+" needs constant numbers and merged values, as in sum by (le) (rate(x_bucket[5m])); apply other functions and operators to its result")
 }
 
-// readsStored reports whether an expression has a selector of a stored metric.
-func (v *evaluation) readsStored(e parser.Expr, at Instants) (found bool, err error) {
+// selectsStoredMetric reports whether an expression contains a selector of a metric that dmt
+// stores.
+func (v *evaluation) selectsStoredMetric(e parser.Expr, at Instants) (found bool, err error) {
 	parser.Inspect(e, func(node parser.Node, _ []parser.Node) error {
 		if of, ok := node.(*parser.VectorSelector); ok && !found {
-			var s *selection
-			s, err = v.selectionOf(of, 0, at)
-			found = err == nil && s.known()
+			var s *resolvedSelector
+			s, err = v.resolveSelector(of, 0, at)
+			found = err == nil && s.isStored()
 		}
-		return err // which ends the walk
+		return err // a non-nil error stops the traversal
 	})
 	return found, err
 }
 
-// refuse leaves an expression that sketches cannot answer to the upstream, or fails with advice.
-func (v *evaluation) refuse(e parser.Expr, advice string) (origin, error) {
+// delegateOrReject handles an expression that sketches cannot evaluate. It assigns the expression
+// to the upstream if there is one, and otherwise returns an error with the advice.
+func (v *evaluation) delegateOrReject(e parser.Expr, advice string) (dataSource, error) {
 	if v.Upstream == nil {
-		return 0, invalid("%s cannot be answered from sketches: %s", brief(e), advice)
+		return 0, invalidQueryError("%s cannot be answered from sketches: %s", abbreviateExpr(e), advice)
 	}
-	v.inform("%s comes from the upstream Prometheus, without any values that only dmt has: %s", brief(e), advice)
+	v.addInfo("%s comes from the upstream Prometheus, without any values that only dmt has: %s", abbreviateExpr(e), advice)
 	return fromUpstream, nil
 }
 
-// subqueryStep is the step of a subquery that states none: the default evaluation interval of
-// Prometheus.
-const subqueryStep = time.Minute
+// defaultSubqueryStep is the step of a subquery that does not specify one. It equals Prometheus'
+// default evaluation interval.
+const defaultSubqueryStep = time.Minute
 
 // subqueryInstants returns the instants at which the engine evaluates the operand of a subquery.
 func subqueryInstants(n *parser.SubqueryExpr, at Instants) Instants {
 	if n.Timestamp != nil {
 		at = Instants{From: *n.Timestamp, To: *n.Timestamp}
 	}
-	step, offset := max(1, cmp.Or(n.Step, subqueryStep).Milliseconds()), n.OriginalOffset.Milliseconds()
+	step, offset := max(1, cmp.Or(n.Step, defaultSubqueryStep).Milliseconds()), n.OriginalOffset.Milliseconds()
 	after := at.From - offset - n.Range.Milliseconds()
 	first := after / step * step
 	if first <= after {

@@ -1,12 +1,13 @@
 // Package promql evaluates PromQL on sketches, with the parser and engine of Prometheus.
 //
-// An expression is split into parts (plan.go). A part that reads a stored histogram, such as
-// histogram_quantile(0.9, sum by (le) (rate(x_bucket[5m]))), becomes a query of merged sketches.
-// A part that reads other metrics goes to the upstream Prometheus, if there is one. The engine
-// gets the results as series of floats and evaluates the rest. It never sees a histogram, so it
-// never interpolates, and dmt_bound stays certain.
+// An expression is split into subexpressions (plan.go). A subexpression that reads a stored
+// histogram, such as histogram_quantile(0.9, sum by (le) (rate(x_bucket[5m]))), becomes a query of
+// merged sketches. A subexpression that reads other metrics is sent to the upstream Prometheus, if
+// there is one. The engine receives the results as float series, and evaluates the rest. It never
+// sees a histogram and so never interpolates, which keeps the bounds selected by dmt_bound
+// certified.
 //
-// The package decides nothing about permissions. docs/grafana.md describes the semantics.
+// The caller checks permissions. docs/grafana.md describes the semantics.
 package promql
 
 import (
@@ -26,12 +27,13 @@ import (
 )
 
 const (
-	// maxPoints bounds the points of all parts of an expression. Each takes about 50 bytes on
-	// its way through the engine.
+	// maxPoints limits the total points of an expression's precomputed subexpressions. Each point
+	// takes about 50 bytes while the engine processes it.
 	maxPoints = 1 << 22
 
-	// maxParts bounds the parts of an expression, each of which takes a few queries.
-	maxParts = 50
+	// maxSubexprs limits the precomputed subexpressions of an expression. Each needs a few storage
+	// queries.
+	maxSubexprs = 50
 )
 
 // Source reads the stored metrics. storage.DB implements it, and documents the methods.
@@ -74,15 +76,16 @@ func (i Instants) Len() int {
 // At returns the nth instant.
 func (i Instants) At(n int) int64 { return i.From + int64(n)*i.Step }
 
-// Notes are shown beside a result. Warnings say that it may be incomplete or wrong.
+// Notes holds the warnings and infos that accompany a result. A warning means that the result may
+// be incomplete or wrong.
 type Notes struct{ Warnings, Infos []string }
 
-// Warn adds a warning, unless it is there already.
+// Warn adds a warning, unless it is a duplicate.
 func (n *Notes) Warn(format string, args ...any) {
-	n.Warnings = appendNew(n.Warnings, fmt.Sprintf(format, args...))
+	n.Warnings = appendUnique(n.Warnings, fmt.Sprintf(format, args...))
 }
 
-// WarnUnknown warns of a metric that dmt does not have, and cannot take from an upstream.
+// WarnUnknown warns about a metric that dmt does not store and cannot fetch from an upstream.
 func (n *Notes) WarnUnknown(name string) {
 	if escaped, ok := escapeSeriesName(name); ok {
 		n.Warn("there is no metric %.200s: dmt escapes names that are not ASCII, so write %.1000s", name, escaped)
@@ -91,16 +94,16 @@ func (n *Notes) WarnUnknown(name string) {
 	n.Warn("there is no metric %.200s: dmt stores only histograms, and other metrics need --prometheus-upstream and a token without limits", name)
 }
 
-func (n *Notes) inform(format string, args ...any) {
-	n.Infos = appendNew(n.Infos, fmt.Sprintf(format, args...))
+func (n *Notes) addInfo(format string, args ...any) {
+	n.Infos = appendUnique(n.Infos, fmt.Sprintf(format, args...))
 }
 
-// Merge adds the notes of other that are not there already.
+// Merge adds the notes of other, skipping duplicates.
 func (n *Notes) Merge(other Notes) {
-	n.Warnings, n.Infos = appendNew(n.Warnings, other.Warnings...), appendNew(n.Infos, other.Infos...)
+	n.Warnings, n.Infos = appendUnique(n.Warnings, other.Warnings...), appendUnique(n.Infos, other.Infos...)
 }
 
-func appendNew(list []string, more ...string) []string {
+func appendUnique(list []string, more ...string) []string {
 	for _, s := range more {
 		if !slices.Contains(list, s) {
 			list = append(list, s)
@@ -109,18 +112,19 @@ func appendNew(list []string, more ...string) []string {
 	return list
 }
 
-// Result is the value of an expression: Value, or else Raw, or else HeatMaps.
+// Result is the value of an expression. It is in Value if that is set, otherwise in Raw if that is
+// set, and otherwise in HeatMaps.
 type Result struct {
 	Value    parser.Value
-	Raw      json.RawMessage // the upstream's data for the whole expression
+	Raw      json.RawMessage // the upstream's response data, if it evaluated the whole expression
 	HeatMaps []HeatMap
-	Stats    *stats.Statistics // of the engine, with Value
+	Stats    *stats.Statistics // the engine's statistics; set only together with Value
 	Notes
 }
 
 // LabelValues returns the values of a label in a result that is a vector of floats.
 func (r *Result) LabelValues(name string) (values []string) {
-	vector, _ := r.Value.(prom.Vector) // or it has no such values
+	vector, _ := r.Value.(prom.Vector) // any other result type yields no label values
 	for _, s := range vector {
 		values = append(values, s.Metric.Get(name))
 	}
@@ -136,9 +140,11 @@ type Error struct {
 
 func (e *Error) Error() string { return e.Message }
 
-func invalid(format string, args ...any) error { return &Error{Message: fmt.Sprintf(format, args...)} }
+func invalidQueryError(format string, args ...any) error {
+	return &Error{Message: fmt.Sprintf(format, args...)}
+}
 
-func failed(format string, args ...any) error {
+func executionError(format string, args ...any) error {
 	return &Error{Message: fmt.Sprintf(format, args...), Execution: true}
 }
 
@@ -148,36 +154,36 @@ type evaluation struct {
 	Notes
 	ctx context.Context
 
-	selections map[*parser.VectorSelector]*selection
-	parts      []part
-	mentions   mentions
-	aliases    map[string]string // see addAliases
-	hasOwnNode bool              // some series has a label node that is not dmt's node
-	latest     int64             // see settle
+	selectionsBySelector map[*parser.VectorSelector]*resolvedSelector
+	subexprs             []subexpr
+	labelUsage           labelUsage
+	aliasByLabel         map[string]string // alternative name to add to the result, keyed by label name
+	hasRealNodeLabel     bool              // some series has a real label called node, distinct from dmt's node
+	latestWindowEnd      int64             // Unix time at which windows ending near the present are cut off
 
-	checked     map[string]bool // for missing nodes, by selector and window
-	fallbackErr error           // of the first fallback that failed
-	points      int             // see maxPoints
-	cells       int             // see maxCells
-	widths      display.Widths
+	missingNodesChecked map[string]bool // selectors and windows already checked for missing nodes
+	fallbackErr         error           // error of the first failed fallback to the upstream
+	numPoints           int             // points held so far, limited by maxPoints
+	numSeriesSteps      int             // series times steps so far, limited by maxSeriesSteps
+	wideIntervals       display.Widths
 }
 
-// Eval evaluates an expression. Errors other than *Error are those of the Source, the Upstream
+// Eval evaluates an expression. Any error that is not an *Error comes from the Source, the Upstream
 // or the context.
 func (e Evaluator) Eval(ctx context.Context, expression string, at Instants) (*Result, error) {
-	if err := checkSize(expression); err != nil {
+	if err := checkExpressionSize(expression); err != nil {
 		return nil, err
 	}
 	v := &evaluation{
 		Evaluator: e, ctx: ctx,
-		selections: make(map[*parser.VectorSelector]*selection), aliases: make(map[string]string), checked: make(map[string]bool),
+		selectionsBySelector: make(map[*parser.VectorSelector]*resolvedSelector), aliasByLabel: make(map[string]string), missingNodesChecked: make(map[string]bool),
 	}
 	result, err := v.evaluate(expression, at)
 	if err != nil {
 		return nil, err
 	}
-	if v.widths.Wide() {
-		v.inform("%s", v.widths.Line())
+	if v.wideIntervals.Wide() {
+		v.addInfo("%s", v.wideIntervals.Line())
 	}
 	v.addAliases(result)
 	result.Notes = v.Notes
@@ -185,31 +191,31 @@ func (e Evaluator) Eval(ctx context.Context, expression string, at Instants) (*R
 }
 
 func (v *evaluation) evaluate(expression string, at Instants) (*Result, error) {
-	root, err := language.ParseExpr(expression)
+	root, err := promParser.ParseExpr(expression)
 	if err == nil {
-		// This resolves start(), end() and arithmetic on durations.
+		// PreprocessExpr resolves start(), end() and arithmetic on durations.
 		root, err = prom.PreprocessExpr(root, time.UnixMilli(at.From), time.UnixMilli(at.To), time.Duration(at.Step)*time.Millisecond)
 	}
 	if err != nil {
 		return v.forwardUnparsed(expression, at, err)
 	}
-	v.mentions = mentionsOf(root)
+	v.labelUsage = collectLabelUsage(root)
 	if h, err := v.planHeatMap(root, at); h != nil || err != nil {
 		if err != nil {
 			return nil, err
 		}
-		return v.heatMapResult(h, expression)
+		return v.evaluateHeatMap(h, expression)
 	}
-	from, err := v.plan(&root, at)
+	from, err := v.planExpr(&root, at)
 	switch {
 	case err != nil:
 		return nil, err
 	case from == fromUpstream:
-		return v.forward(v.ctx, expression, at)
-	case len(v.parts) > maxParts:
-		return nil, invalid("the expression reads %d selectors, the limit is %d: split it", len(v.parts), maxParts)
+		return v.forwardToUpstream(v.ctx, expression, at)
+	case len(v.subexprs) > maxSubexprs:
+		return nil, invalidQueryError("the expression reads %d selectors, the limit is %d: split it", len(v.subexprs), maxSubexprs)
 	}
-	leaves, err := v.replaceParts(&root)
+	leaves, err := v.precomputeSubexprs(&root)
 	if err == nil {
 		_, err = v.checkCost(root, at)
 	}
@@ -219,42 +225,44 @@ func (v *evaluation) evaluate(expression string, at Instants) (*Result, error) {
 	return v.runEngine(root, leaves, at)
 }
 
-// replaceParts evaluates the parts of an expression, and puts leaves in their places. Those of the
-// upstream go first, because the names of dmt's labels depend on theirs.
-func (v *evaluation) replaceParts(root *parser.Expr) (leaves, error) {
-	var remote, local []part
-	var reads []*read
-	for _, p := range v.parts {
-		if p.read == nil {
+// precomputeSubexprs evaluates the planned subexpressions, and replaces each with a selector of its
+// result. Upstream subexpressions go first, because their labels determine the label names in dmt's
+// results.
+func (v *evaluation) precomputeSubexprs(root *parser.Expr) (precomputedSeries, error) {
+	var remote, local []subexpr
+	var reads []*sketchQuery
+	for _, p := range v.subexprs {
+		if p.sketchQuery == nil {
 			remote = append(remote, p)
 		} else {
-			local, reads = append(local, p), append(reads, p.read)
+			local, reads = append(local, p), append(reads, p.sketchQuery)
 		}
 	}
-	if err := v.settle(reads...); err != nil {
+	if err := v.inferDeliveryDelay(reads...); err != nil {
 		return nil, err
 	}
-	all := make(leaves)
+	all := make(precomputedSeries)
 	for _, p := range append(remote, local...) {
-		series, err := v.evaluatePart(p, p.expr == root)
+		series, err := v.evaluateSubexpr(p, p.expr == root)
 		if err == nil {
-			err = v.reserve(len(series), p.at)
+			err = v.addToSeriesSteps(len(series), p.instants)
 		}
 		if err != nil {
 			return nil, err
 		}
-		if p.read == nil && slices.ContainsFunc(series, func(s prom.Series) bool { return s.Metric.Has(NodeLabel) }) {
-			v.hasOwnNode = true
+		if p.sketchQuery == nil && slices.ContainsFunc(series, func(s prom.Series) bool { return s.Metric.Has(NodeLabel) }) {
+			v.hasRealNodeLabel = true
 		}
 		*p.expr = all.add(series, p)
 	}
 	return all, nil
 }
 
-// hold counts points that are kept, and fails beyond the limit.
-func (v *evaluation) hold(points int) error {
-	if v.points += points; v.points > maxPoints {
-		return failed("the expression reads more than %d points: select fewer series, aggregate with sum by (..), or use a longer step", maxPoints)
+// addToPointCount adds to the number of points held in memory, and fails if the total exceeds
+// maxPoints.
+func (v *evaluation) addToPointCount(points int) error {
+	if v.numPoints += points; v.numPoints > maxPoints {
+		return executionError("the expression reads more than %d points: select fewer series, aggregate with sum by (..), or use a longer step", maxPoints)
 	}
 	return nil
 }

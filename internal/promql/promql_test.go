@@ -206,7 +206,7 @@ func TestEval_Limits(t *testing.T) {
 			t.Errorf("%.60s = %v, want %q", expression, err, want)
 		}
 	}
-	f(strings.Repeat("rate(x_count[5m]) + ", maxParts+1)+"1", instant(60), "51 selectors")
+	f(strings.Repeat("rate(x_count[5m]) + ", maxSubexprs+1)+"1", instant(60), "51 selectors")
 	f(strings.Repeat("(", maxDepth+1)+"1"+strings.Repeat(")", maxDepth+1), instant(60), "nested")
 	f(strings.Repeat("-", maxOperators+1)+"1", instant(60), "operators")
 	f("x{"+strings.Repeat(`a="b",`, maxTokens)+"}", instant(60), "more than")
@@ -321,7 +321,7 @@ func TestEval_IdleNodesDoNotHideTheInterval(t *testing.T) {
 	s := newStore(t, window.ForeverTiers())
 	for at := begin + 3; at < begin+610; at += 15 {
 		s.add(`pay{code="200"}`, "busy", at, 1)
-		for i := range sampledNodes {
+		for i := range numSampledNodes {
 			s.add(`pay{code="500"}`, fmt.Sprint("idle", i), at)
 		}
 	}

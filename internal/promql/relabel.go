@@ -12,40 +12,41 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// This file handles label_replace and label_join below a quantile. The engine cannot apply them
-// there, because the sum around them must merge sketches. So the store groups by their sources,
-// and merges the groups that end up with the same labels.
+// This file handles label_replace and label_join inside histogram_quantile and similar functions.
+// The engine cannot apply them there, because the enclosing sum must merge sketches. So the store
+// groups by the source labels, and merges the groups that end up with the same labels.
 
-// errNodesCollide says that a new label is made from the node, and gives several results the
-// same labels. The store merges either all nodes or none.
-var errNodesCollide = errors.New("several series get the same labels; dmt cannot merge them by a label that is made from the node, so group by instance")
+// errNodesCollide reports that a label derived from the node gives several results the same labels.
+// The store cannot merge them: it merges either all nodes or none.
+var errNodesCollide = errors.New("several series get the same labels; dmt cannot merge them by a label that is derived from the node, so group by instance")
 
 // relabeling is a call of label_replace or label_join.
 type relabeling struct {
-	target  string
-	sources []string
-	text    string         // the replacement, or the separator
-	pattern *regexp.Regexp // nil for label_join
+	targetLabel            string
+	sourceLabels           []string
+	replacementOrSeparator string         // the replacement of label_replace, or the separator of label_join
+	pattern                *regexp.Regexp // nil for label_join
 }
 
-// relabelingOf returns nil if the call is invalid, or involves le.
-func relabelingOf(c *parser.Call) *relabeling {
-	argument := func(i int) string { return stringOf(c.Args[i]) }
-	l := &relabeling{target: argument(1), text: argument(2), sources: sourceLabels(c)}
+// parseRelabeling parses a label_replace or label_join call. It returns nil if the call is invalid,
+// involves le, or sets the metric name.
+func parseRelabeling(c *parser.Call) *relabeling {
+	argument := func(i int) string { return stringLiteralValue(c.Args[i]) }
+	l := &relabeling{targetLabel: argument(1), replacementOrSeparator: argument(2), sourceLabels: sourceLabels(c)}
 	if c.Func.Name == "label_replace" {
 		var err error
 		if l.pattern, err = regexp.Compile("^(?s:" + argument(4) + ")$"); err != nil {
 			return nil
 		}
 	}
-	if l.target == "" || l.target == LeLabel || l.target == NameLabel || slices.Contains(l.sources, LeLabel) {
+	if l.targetLabel == "" || l.targetLabel == LeLabel || l.targetLabel == NameLabel || slices.Contains(l.sourceLabels, LeLabel) {
 		return nil
 	}
 	return l
 }
 
-// stringOf returns the value of an argument of type string. PromQL has only literals of it.
-func stringOf(e parser.Expr) string { return unwrap(e).(*parser.StringLiteral).Val }
+// stringLiteralValue returns the value of a string argument. In PromQL, strings are always literals.
+func stringLiteralValue(e parser.Expr) string { return unwrapParens(e).(*parser.StringLiteral).Val }
 
 // sourceLabels returns the labels that a call of label_replace or label_join reads.
 func sourceLabels(c *parser.Call) (names []string) {
@@ -57,51 +58,52 @@ func sourceLabels(c *parser.Call) (names []string) {
 		arguments = c.Args[3:]
 	}
 	for _, argument := range arguments {
-		names = append(names, stringOf(argument))
+		names = append(names, stringLiteralValue(argument))
 	}
 	return names
 }
 
 func (l *relabeling) apply(b *labels.Builder) {
-	values := make([]string, len(l.sources))
-	for i, source := range l.sources {
+	values := make([]string, len(l.sourceLabels))
+	for i, source := range l.sourceLabels {
 		values[i] = b.Get(source)
 	}
 	if l.pattern == nil {
-		b.Set(l.target, strings.Join(values, l.text))
+		b.Set(l.targetLabel, strings.Join(values, l.replacementOrSeparator))
 	} else if match := l.pattern.FindStringSubmatchIndex(values[0]); match != nil {
-		b.Set(l.target, string(l.pattern.ExpandString(nil, l.text, values[0], match)))
+		b.Set(l.targetLabel, string(l.pattern.ExpandString(nil, l.replacementOrSeparator, values[0], match)))
 	}
 }
 
-// relabels reports whether r has a relabeling.
-func (r *read) relabels() bool {
-	return slices.ContainsFunc(r.steps, func(s labelStep) bool { return s.relabeling != nil })
+// hasRelabeling reports whether r includes label_replace or label_join.
+func (r *sketchQuery) hasRelabeling() bool {
+	return slices.ContainsFunc(r.labelSteps, func(s labelStep) bool { return s.relabeling != nil })
 }
 
-// relabel applies all steps to some labels.
-func relabel(l labels.Labels, steps []labelStep) labels.Labels {
+// applyLabelSteps applies the aggregations and relabellings in steps to a label set.
+func applyLabelSteps(l labels.Labels, steps []labelStep) labels.Labels {
 	for _, s := range steps {
 		b := labels.NewBuilder(l)
 		switch {
 		case s.relabeling != nil:
 			s.relabeling.apply(b)
-		case s.without:
-			b.Del(s.names...)
+		case s.isWithout:
+			b.Del(s.labelNames...)
 		default:
-			b.Keep(s.names...)
+			b.Keep(s.labelNames...)
 		}
 		l = b.Labels()
 	}
 	return l
 }
 
-// groupKey returns the function by which the store merges groups, or nil if it must not.
-func (c columns) groupKey() func([]window.Label) string {
-	dependsOnNode := slices.ContainsFunc(c.steps, func(s labelStep) bool {
-		return s.relabeling != nil && slices.ContainsFunc(s.relabeling.sources, func(name string) bool { return slices.Contains(c.node, name) })
+// groupKeyFunc returns the function by which the store merges groups that have equal labels after
+// relabelling. It returns nil if there is no relabelling, or if the new labels depend on the node.
+func (c resultLabelPlan) groupKeyFunc() func([]window.Label) string {
+	dependsOnNode := slices.ContainsFunc(c.remainingSteps, func(s labelStep) bool {
+		return s.relabeling != nil && slices.ContainsFunc(s.relabeling.sourceLabels, func(name string) bool { return slices.Contains(c.nodeLabelNames, name) })
 	})
-	if c.steps == nil || dependsOnNode {
+	if c.remainingSteps == nil || dependsOnNode {
 		return nil
 	}
 	return func(group []window.Label) string { return string(c.labelsOf(group, "").Bytes(nil)) }

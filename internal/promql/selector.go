@@ -14,19 +14,19 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// bound selects the estimate, or an end of its certain interval.
-type bound int
+// boundChoice selects the estimate, or the lower or upper bound of its certified interval.
+type boundChoice int
 
 const (
-	estimate bound = iota
+	estimate boundChoice = iota
 	lowerBound
 	upperBound
 )
 
-var boundNames = map[string]bound{"value": estimate, "lower": lowerBound, "upper": upperBound}
+var boundsByName = map[string]boundChoice{"value": estimate, "lower": lowerBound, "upper": upperBound}
 
-// pick returns the number that b selects.
-func (b bound) pick(lower, value, upper float64) float64 {
+// pick returns lower, value or upper, according to b.
+func (b boundChoice) pick(lower, value, upper float64) float64 {
 	switch b {
 	case lowerBound:
 		return lower
@@ -36,36 +36,37 @@ func (b bound) pick(lower, value, upper float64) float64 {
 	return value
 }
 
-// selection is a selector, resolved against the stored metrics.
-type selection struct {
-	target
-	selector  *parser.VectorSelector
-	written   string // the name in the expression; empty if it has none
-	ambiguous bool   // its conditions on the name match a stored metric, and maybe others
+// resolvedSelector is a PromQL selector, resolved against the stored metrics.
+type resolvedSelector struct {
+	resolvedName
+	selector      *parser.VectorSelector
+	nameAsWritten string // the metric name as written in the expression; empty if the selector has none
+	isAmbiguous   bool   // the name matchers match a stored metric and possibly other metrics
 
-	labelNames       []string // of the stored metrics, without the prefix of resource labels
-	onlyResourceUnit bool     // the label unit is not an ordinary one
-	conditions       []storage.LabelCondition
-	nodes            []*labels.Matcher
-	buckets          bucketFilter
-	bound            bound
-	empty            bool // a condition rules out every series
+	labelNames          []string // label names of the stored metrics, without the resource label prefix
+	unitIsResourceLabel bool     // the metric has no ordinary label called unit
+	conditions          []storage.LabelCondition
+	nodeMatchers        []*labels.Matcher
+	leFilter            bucketFilter
+	bound               boundChoice
+	matchesNothing      bool // a matcher excludes every series
 }
 
-// known reports whether dmt has the metric.
-func (s *selection) known() bool { return s.name != "" }
+// isStored reports whether dmt stores the selected metric.
+func (s *resolvedSelector) isStored() bool { return s.name != "" }
 
-// has reports whether the metric has a label of its own.
-func (s *selection) has(label string) bool { return slices.Contains(s.labelNames, label) }
+// hasLabel reports whether the stored metric has a label with this name.
+func (s *resolvedSelector) hasLabel(label string) bool { return slices.Contains(s.labelNames, label) }
 
-// selectionOf resolves a selector that has a window, or 0, and is evaluated at some instants.
-func (v *evaluation) selectionOf(of *parser.VectorSelector, length time.Duration, at Instants) (*selection, error) {
-	if s := v.selections[of]; s != nil {
+// resolveSelector resolves a selector for evaluation at the given instants, and caches the result.
+// length is the selector's range, or 0 for an instant selector.
+func (v *evaluation) resolveSelector(of *parser.VectorSelector, length time.Duration, at Instants) (*resolvedSelector, error) {
+	if s := v.selectionsBySelector[of]; s != nil {
 		return s, nil
 	}
-	s := &selection{selector: of}
-	v.selections[of] = s
-	if err := v.resolveName(s); err != nil || !s.known() {
+	s := &resolvedSelector{selector: of}
+	v.selectionsBySelector[of] = s
+	if err := v.resolveName(s); err != nil || !s.isStored() {
 		return s, err
 	}
 	if s.units != nil {
@@ -73,17 +74,17 @@ func (v *evaluation) selectionOf(of *parser.VectorSelector, length time.Duration
 	}
 	// The margin covers windows that are widened to whole buckets.
 	margin := int64(max(window.Day, v.Tiers[len(v.Tiers)-1].Width))
-	span := window.Span{From: s.timeOf(at.From) - wholeSeconds(length) - margin, To: s.timeOf(at.To) + margin}
+	span := window.Span{From: s.effectiveTime(at.From) - ceilSeconds(length) - margin, To: s.effectiveTime(at.To) + margin}
 	stored, err := v.Source.LabelNames(v.ctx, storage.Filter{Names: []string{s.name}, Labels: s.conditions, Span: span})
 	if err != nil {
 		return nil, err
 	}
-	s.onlyResourceUnit = !slices.Contains(stored, unitLabel)
+	s.unitIsResourceLabel = !slices.Contains(stored, unitLabel)
 	for _, name := range stored {
-		s.labelNames = append(s.labelNames, shortName(name))
+		s.labelNames = append(s.labelNames, trimResourcePrefix(name))
 	}
 	s.labelNames = slices.Compact(slices.Sorted(slices.Values(s.labelNames)))
-	v.hasOwnNode = v.hasOwnNode || s.has(NodeLabel)
+	v.hasRealNodeLabel = v.hasRealNodeLabel || s.hasLabel(NodeLabel)
 	v.warnEscapedLabels(s)
 	for _, m := range of.LabelMatchers {
 		if err := v.addMatcher(s, m); err != nil {
@@ -93,8 +94,9 @@ func (v *evaluation) selectionOf(of *parser.VectorSelector, length time.Duration
 	return s, nil
 }
 
-// timeOf returns the Unix second at which the selector is read for an instant.
-func (s *selection) timeOf(instant int64) int64 {
+// effectiveTime returns the Unix second at which the selector is evaluated for an instant, after
+// applying @ and offset.
+func (s *resolvedSelector) effectiveTime(instant int64) int64 {
 	if s.selector.Timestamp != nil {
 		instant = *s.selector.Timestamp
 	}
@@ -102,34 +104,34 @@ func (s *selection) timeOf(instant int64) int64 {
 	return min(max(t, window.MinTime+int64(window.Day)), window.MaxTime-int64(window.Day))
 }
 
-func wholeSeconds(d time.Duration) int64 { return int64(math.Ceil(d.Seconds())) }
+func ceilSeconds(d time.Duration) int64 { return int64(math.Ceil(d.Seconds())) }
 
-func (v *evaluation) addMatcher(s *selection, m *labels.Matcher) error {
+func (v *evaluation) addMatcher(s *resolvedSelector, m *labels.Matcher) error {
 	switch label := s.storedName(m.Name); {
 	case m.Name == NameLabel:
 	case m.Name == boundLabel:
 		var ok bool
-		if s.bound, ok = boundNames[m.Value]; !ok || m.Type != labels.MatchEqual {
-			return invalid("%.100s: write %s=\"lower\" or \"upper\"", m, boundLabel)
+		if s.bound, ok = boundsByName[m.Value]; !ok || m.Type != labels.MatchEqual {
+			return invalidQueryError("%.100s: write %s=\"lower\" or \"upper\"", m, boundLabel)
 		}
-	case m.Name == LeLabel && s.suffix == "_bucket":
-		s.buckets.add(m)
-	case label == nodeID:
-		if v.mentions.matched[m.Name] = true; !matchesAnyValue(m) {
-			s.nodes = append(s.nodes, m)
+	case m.Name == LeLabel && s.classicSuffix == "_bucket":
+		s.leFilter.addMatcher(m)
+	case label == nodePseudoLabel:
+		if v.labelUsage.aliasesInMatchers[m.Name] = true; !matchesAnyValue(m) {
+			s.nodeMatchers = append(s.nodeMatchers, m)
 		}
-	case m.Name == LeLabel || !labelForm.MatchString(label): // no series has it
-		s.empty = s.empty || !m.Matches("")
+	case m.Name == LeLabel || !labelNamePattern.MatchString(label): // no stored series can have this label
+		s.matchesNothing = s.matchesNothing || !m.Matches("")
 	default:
 		if label != m.Name {
-			v.mentions.matched[m.Name] = true
+			v.labelUsage.aliasesInMatchers[m.Name] = true
 		}
 		s.conditions = append(s.conditions, Condition{label, m})
 	}
 	return nil
 }
 
-// matchesAnyValue recognises the usual conditions that every value but the empty one meets.
+// matchesAnyValue recognises the common matchers that accept every non-empty value, such as =~".*".
 func matchesAnyValue(m *labels.Matcher) bool {
 	if m.Type == labels.MatchRegexp {
 		return m.Value == ".*" || m.Value == ".+"
@@ -137,8 +139,8 @@ func matchesAnyValue(m *labels.Matcher) bool {
 	return m.Type != labels.MatchEqual && m.Value == ""
 }
 
-// exactName returns the metric name that the matchers require, or "".
-func exactName(matchers []*labels.Matcher) string {
+// exactMetricName returns the metric name that the matchers require, or "".
+func exactMetricName(matchers []*labels.Matcher) string {
 	for _, m := range matchers {
 		if values := exactValues(m); m.Name == NameLabel && len(values) == 1 {
 			return values[0]
@@ -147,7 +149,7 @@ func exactName(matchers []*labels.Matcher) string {
 	return ""
 }
 
-// exactValues returns the only values that m matches, or nil if they are not known.
+// exactValues returns the list of values that m matches, or nil if m is not equivalent to a list.
 func exactValues(m *labels.Matcher) []string {
 	switch m.Type {
 	case labels.MatchEqual:
@@ -158,30 +160,30 @@ func exactValues(m *labels.Matcher) []string {
 	return nil
 }
 
-// equalities returns the matchers that name the value of a label other than the metric name.
-func (s *selection) equalities() []*labels.Matcher {
+// equalityMatchers returns the selector's = matchers, except on the metric name.
+func (s *resolvedSelector) equalityMatchers() []*labels.Matcher {
 	return slices.DeleteFunc(slices.Clone(s.selector.LabelMatchers), func(m *labels.Matcher) bool {
 		return m.Name == NameLabel || m.Type != labels.MatchEqual
 	})
 }
 
-// filter selects the series of s in a span.
-func (s *selection) filter(span window.Span) storage.Filter {
-	return storage.Filter{Names: []string{s.name}, Labels: s.conditions, Node: matchAll(s.nodes), Span: span}
+// storageFilter returns a filter for the series of s within span.
+func (s *resolvedSelector) storageFilter(span window.Span) storage.Filter {
+	return storage.Filter{Names: []string{s.name}, Labels: s.conditions, Node: matchAll(s.nodeMatchers), Span: span}
 }
 
-// query returns a query of the series of s, without windows.
-func (s *selection) query(q window.Query) storage.WindowsQuery {
-	for _, m := range s.nodes { // nodes that are named are looked up instead of searched
+// storageQuery returns a query for the series of s. The caller sets its windows.
+func (s *resolvedSelector) storageQuery(q window.Query) storage.WindowsQuery {
+	for _, m := range s.nodeMatchers { // look up explicitly listed nodes directly, instead of scanning all nodes
 		ids := exactValues(m)
-		if len(ids) > 0 && len(ids) <= window.MaxGlobs && !slices.ContainsFunc(ids, isNoNodeID) {
+		if len(ids) > 0 && len(ids) <= window.MaxGlobs && !slices.ContainsFunc(ids, isInvalidNodeID) {
 			q.Nodes, q.NodeSyntax = ids, window.LiteralNodes
 		}
 	}
-	return storage.WindowsQuery{Name: s.name, Labels: s.conditions, Node: matchAll(s.nodes), Query: q}
+	return storage.WindowsQuery{Name: s.name, Labels: s.conditions, Node: matchAll(s.nodeMatchers), Query: q}
 }
 
-func isNoNodeID(id string) bool { return window.CheckNode(id) != nil }
+func isInvalidNodeID(id string) bool { return window.CheckNode(id) != nil }
 
 // matchAll returns the conjunction of matchers, or nil if there are none.
 func matchAll(matchers []*labels.Matcher) func(string) bool {
@@ -207,10 +209,11 @@ func (c Condition) Equals() (string, bool) {
 	return c.matcher.Value, c.matcher.Type == labels.MatchEqual
 }
 
-// Match reports whether a value meets the condition. That of an absent label is empty.
+// Match reports whether a label value meets the condition. An absent label has the value "".
 func (c Condition) Match(value string) bool { return c.matcher.Matches(value) }
 
-// LabelIs returns the condition that a label has a value. The empty value means its absence.
+// LabelIs returns the condition that a label has the given value. The value "" matches an absent
+// label.
 func LabelIs(label, value string) Condition {
 	return Condition{label, &labels.Matcher{Type: labels.MatchEqual, Value: value}}
 }
@@ -220,7 +223,7 @@ func HasLabel(label string) Condition {
 	return Condition{label, &labels.Matcher{Type: labels.MatchNotEqual}}
 }
 
-// UnitIn returns the condition that a metric states one of the units.
+// UnitIn returns the condition that a metric has one of the given units.
 func UnitIn(units ...string) Condition {
 	if len(units) == 1 {
 		return LabelIs(window.UnitLabel, units[0])

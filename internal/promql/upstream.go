@@ -17,27 +17,27 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// forward evaluates the whole expression on the upstream.
-func (v *evaluation) forward(ctx context.Context, expression string, at Instants) (*Result, error) {
+// forwardToUpstream evaluates the whole expression on the upstream Prometheus.
+func (v *evaluation) forwardToUpstream(ctx context.Context, expression string, at Instants) (*Result, error) {
 	data, notes, err := v.Upstream(ctx, expression, at)
 	v.Merge(notes)
 	return &Result{Raw: data}, err
 }
 
-// forwardUnparsed handles an expression that our parser rejects. The upstream may be another
-// version or product, with more functions.
+// forwardUnparsed forwards an expression that dmt's parser rejects. The upstream may be a different
+// version or product that supports more functions.
 func (v *evaluation) forwardUnparsed(expression string, at Instants, parseErr error) (*Result, error) {
 	if v.Upstream != nil {
-		if result, err := v.forward(v.ctx, expression, at); err == nil {
-			v.inform("the result comes from the upstream Prometheus, because dmt cannot parse the expression: %v", parseErr)
+		if result, err := v.forwardToUpstream(v.ctx, expression, at); err == nil {
+			v.addInfo("the result comes from the upstream Prometheus, because dmt cannot parse the expression: %v", parseErr)
 			return result, nil
 		}
 	}
-	return nil, invalid("%v", parseErr)
+	return nil, invalidQueryError("%v", parseErr)
 }
 
-// upstreamSeries evaluates a subexpression on the upstream. A subquery may have more instants
-// than one request.
+// upstreamSeries evaluates a subexpression on the upstream. It splits the range into several
+// requests if a subquery has more steps than one request allows.
 func (v *evaluation) upstreamSeries(ctx context.Context, e parser.Expr, at Instants) ([]prom.Series, error) {
 	var all []prom.Series
 	positions := make(map[string]int)
@@ -50,10 +50,10 @@ func (v *evaluation) upstreamSeries(ctx context.Context, e parser.Expr, at Insta
 		v.Merge(notes)
 		series, err := decodeSeries(data, piece)
 		if err != nil {
-			return nil, failed("%s from the upstream Prometheus: %v", brief(e), err)
+			return nil, executionError("%s from the upstream Prometheus: %v", abbreviateExpr(e), err)
 		}
 		for _, s := range series {
-			if err := v.hold(len(s.Floats)); err != nil {
+			if err := v.addToPointCount(len(s.Floats)); err != nil {
 				return nil, err
 			}
 			key := string(s.Metric.Bytes(nil))
@@ -67,12 +67,13 @@ func (v *evaluation) upstreamSeries(ctx context.Context, e parser.Expr, at Insta
 	return all, nil
 }
 
-// maxOptionalWait bounds the wait for an upstream that dmt's own panels can do without. With a
-// larger value they load more slowly while it hangs. With a smaller one, its slow answers are lost.
+// maxOptionalWait limits the wait for upstream data that a response does not strictly need. With a
+// larger value, panels that use only dmt's data load slowly while the upstream hangs. With a
+// smaller value, slow upstream responses are lost.
 const maxOptionalWait = 10 * time.Second
 
-// Optionally calls the upstream for something that a response can do without. It leaves at least
-// half of the time of ctx for the rest.
+// Optionally runs call, an upstream request that the response does not strictly need, with a short
+// timeout. It leaves at least half of the time remaining in ctx for other work.
 func Optionally(ctx context.Context, call func(context.Context) error) error {
 	wait := maxOptionalWait
 	if deadline, ok := ctx.Deadline(); ok {
@@ -87,43 +88,44 @@ func Optionally(ctx context.Context, call func(context.Context) error) error {
 	return err
 }
 
-// fallBack calls ask for a read without any series: the upstream may have label sets that it
-// does not send to dmt, and times before it began to. It reports whether ask has succeeded. A
-// failure is only a warning, because dmt's own panels must work while the upstream is down.
-func (v *evaluation) fallBack(r *read, ask func(context.Context) (found bool, err error)) bool {
+// fallBackToUpstream calls queryUpstream when r has found no series in dmt. The upstream may have
+// label sets that it does not send to dmt, or data from before it began sending. The result reports
+// whether the call succeeded. A failure is only a warning, because queries of dmt's data must work
+// while the upstream is down.
+func (v *evaluation) fallBackToUpstream(r *sketchQuery, queryUpstream func(context.Context) (found bool, err error)) bool {
 	if v.Upstream == nil || r.bound != estimate {
 		return false
 	}
 	var found bool
 	if v.fallbackErr == nil {
 		v.fallbackErr = Optionally(v.ctx, func(ctx context.Context) (err error) {
-			found, err = ask(ctx)
+			found, err = queryUpstream(ctx)
 			return err
 		})
 	}
 	switch {
 	case v.fallbackErr != nil:
-		v.Warn("dmt has no series of %s in this time; %v", brief(r.selector), v.fallbackErr)
-	case found && r.quantity != presence:
-		v.inform("%s comes from the upstream Prometheus: dmt has no such series in this time", brief(r.selector))
+		v.Warn("dmt has no series of %s in this time; %v", abbreviateExpr(r.selector), v.fallbackErr)
+	case found && r.resultKind != kindPresence:
+		v.addInfo("%s comes from the upstream Prometheus: dmt has no such series in this time", abbreviateExpr(r.selector))
 	}
 	return v.fallbackErr == nil
 }
 
-// point is a sample in the JSON of Prometheus: [1790000000.5, "2"].
-type point prom.FPoint
+// jsonSample is a sample in the JSON format of Prometheus' API: [1790000000.5, "2"].
+type jsonSample prom.FPoint
 
 // UnmarshalJSON implements json.Unmarshaler.
-func (p *point) UnmarshalJSON(text []byte) error {
+func (p *jsonSample) UnmarshalJSON(text []byte) error {
 	const space = " \t\r\n"
 	timeText, valueText, _ := bytes.Cut(text, []byte(","))
 	seconds, timeErr := strconv.ParseFloat(string(bytes.Trim(timeText, "["+space)), 64)
 	value, valueErr := strconv.ParseFloat(string(bytes.Trim(valueText, `"]`+space)), 64)
 	if timeErr != nil || valueErr != nil {
-		return fmt.Errorf("%.60s is no sample", text)
+		return fmt.Errorf("%.60s is not a valid sample", text)
 	}
 	if math.IsNaN(value) {
-		value = math.NaN() // never a stale marker
+		value = math.NaN() // use the canonical NaN, so that it cannot be a stale marker
 	}
 	p.T, p.F = int64(math.Round(seconds*1000)), value
 	return nil
@@ -132,12 +134,12 @@ func (p *point) UnmarshalJSON(text []byte) error {
 // jsonSeries is an element of a vector or matrix.
 type jsonSeries struct {
 	Metric                map[string]string
-	Value                 *point
-	Values                []point
+	Value                 *jsonSample
+	Values                []jsonSample
 	Histogram, Histograms json.RawMessage
 }
 
-// decodeSeries reads a scalar, vector or matrix whose points must be at the instants.
+// decodeSeries decodes a scalar, vector or matrix, whose points must lie on the given instants.
 func decodeSeries(data json.RawMessage, at Instants) ([]prom.Series, error) {
 	var result struct {
 		ResultType string
@@ -162,25 +164,25 @@ func decodeSeries(data json.RawMessage, at Instants) ([]prom.Series, error) {
 	}
 	series := make([]prom.Series, len(list))
 	for i, s := range list {
-		if series[i], err = s.series(at); err != nil {
+		if series[i], err = s.toPromSeries(at); err != nil {
 			return nil, err
 		}
 	}
 	return series, nil
 }
 
-func (s jsonSeries) series(at Instants) (prom.Series, error) {
+func (s jsonSeries) toPromSeries(at Instants) (prom.Series, error) {
 	if s.Histogram != nil || s.Histograms != nil {
 		return prom.Series{}, errors.New("native histograms cannot be combined with results of dmt: apply histogram_count or histogram_quantile first")
 	}
 	if s.Value != nil {
-		s.Values = []point{*s.Value}
+		s.Values = []jsonSample{*s.Value}
 	}
 	floats, next := make([]prom.FPoint, len(s.Values)), at.From
 	for i, p := range s.Values {
-		// The engine would silently ignore such a point.
+		// Reject a point that is off the step grid, because the engine would silently ignore it.
 		if p.T < next || p.T > at.To || at.Step > 0 && (p.T-at.From)%at.Step != 0 {
-			return prom.Series{}, errors.New("its points are not at the requested times: turn off the alignment of steps in its query frontend")
+			return prom.Series{}, errors.New("the upstream's points are not at the requested times: turn off the alignment of steps in its query frontend")
 		}
 		floats[i], next = prom.FPoint(p), p.T+1
 	}

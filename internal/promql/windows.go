@@ -7,85 +7,88 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Times in seconds.
+// Durations in seconds that determine where query windows end.
 const (
-	// clockSkew is how far an instant may be ahead of the member's clock and still mean now.
-	clockSkew = 60
+	// clockSkewSeconds is how far an instant may be ahead of the member's clock and still be
+	// treated as the present.
+	clockSkewSeconds = 60
 
-	// deliveryDelay is how long a bucket that has ended may still get values from regular
-	// senders. Prometheus sends a sample up to 5 s after its scrape.
-	deliveryDelay = 10
+	// deliveryDelaySeconds is how long after its end a time bucket may still receive values from
+	// periodic senders. Prometheus sends a sample up to 5 s after its scrape.
+	deliveryDelaySeconds = 10
 
-	// pendingGap is how long it is unknown whether a silent series has another signal coming. It
-	// is the longest gap in the store's liveness.
-	pendingGap = 150
+	// livenessGapSeconds is the longest silence after which the store still considers a series
+	// continuously live. For that long, it is unknown whether a silent series has ended.
+	livenessGapSeconds = 150
 
-	// steadyWindow is a window so long that one more or less of the senders' points does not show.
-	steadyWindow = 2 * 3600
+	// steadyWindowSeconds is the window length from which one point more or less per sender has no
+	// visible effect on a rate.
+	steadyWindowSeconds = 2 * 3600
 )
 
-// settle finds out how the values of the reads of an expression arrive. If a count depends on
-// regular senders, all windows leave out the newest deliveryDelay. Otherwise a rate would dip
-// while a scrape is on its way, and its share of another rate would too.
-func (v *evaluation) settle(reads ...*read) error {
-	v.latest = v.Now.Unix()
+// inferDeliveryDelay infers the senders' reporting intervals for an expression's sketch queries. If
+// any count depends on periodic senders, all windows exclude the last deliveryDelaySeconds.
+// Otherwise a rate would dip while a scrape is in flight, and so would its ratio to another rate.
+func (v *evaluation) inferDeliveryDelay(reads ...*sketchQuery) error {
+	v.latestWindowEnd = v.Now.Unix()
 	delay := int64(0)
 	for _, r := range reads {
-		counted := r.quantity == count || r.quantity == sum || r.quantity == distribution
-		length, windows := wholeSeconds(r.window), v.windowsOf(r)
-		if len(windows) == 0 || r.function != "irate" && (!counted || length >= steadyWindow) {
+		counted := r.resultKind == kindCount || r.resultKind == kindSum || r.resultKind == kindDistribution
+		length, windows := ceilSeconds(r.rangeDuration), v.queryWindows(r)
+		if len(windows) == 0 || r.rateFunction != "irate" && (!counted || length >= steadyWindowSeconds) {
 			continue
 		}
 		var err error
-		if r.arrival, err = v.arrivalOf(r, min(windows[len(windows)-1].To, v.Tiers.Base().Floor(v.latest-deliveryDelay))); err != nil {
+		if r.arrivalPattern, err = v.inferArrivalPattern(r, min(windows[len(windows)-1].To, v.Tiers.Base().Floor(v.latestWindowEnd-deliveryDelaySeconds))); err != nil {
 			return err
 		}
-		if r.arrival.period > 0 || r.function == "irate" {
-			delay = deliveryDelay
+		if r.arrivalPattern.periodSeconds > 0 || r.rateFunction == "irate" {
+			delay = deliveryDelaySeconds
 		}
-		v.noteRipple(r, length)
+		v.noteWindowIntervalMismatch(r, length)
 	}
-	v.latest -= delay
+	v.latestWindowEnd -= delay
 	return nil
 }
 
-// noteRipple notes a window that does not fit the interval of the senders.
-func (v *evaluation) noteRipple(r *read, length int64) {
-	a := r.arrival
-	if a.period <= int64(v.Tiers.Base()) || length%a.period == 0 || r.function == "irate" && a.period < length {
+// noteWindowIntervalMismatch adds an info if the window is not a multiple of the senders' interval, which makes
+// counts oscillate.
+func (v *evaluation) noteWindowIntervalMismatch(r *sketchQuery, length int64) {
+	a := r.arrivalPattern
+	if a.periodSeconds <= int64(v.Tiers.Base()) || length%a.periodSeconds == 0 || r.rateFunction == "irate" && a.periodSeconds < length {
 		return
 	}
 	text := func(seconds int64) string { return window.FormatDuration(time.Duration(seconds) * time.Second) }
 	how := "at different intervals"
-	if a.interval > 0 {
-		how = "every " + text(a.interval)
+	if a.intervalSeconds > 0 {
+		how = "every " + text(a.intervalSeconds)
 	}
-	v.inform("values of %s arrive %s, so counts over %s ripple: use a multiple of %[4]s as the window, and set the scrape interval of the data source to %[4]s",
-		r.written, how, text(length), text(a.period))
+	v.addInfo("values of %s arrive %s, so counts over %s ripple: use a multiple of %[4]s as the window, and set the scrape interval of the data source to %[4]s",
+		r.nameAsWritten, how, text(length), text(a.periodSeconds))
 }
 
-// windowsOf returns the windows of the first instants of r. A window ends with the last bucket
-// that is complete at its instant. A graph ends with the present, although Grafana may ask up to
-// the end of the year.
-func (v *evaluation) windowsOf(r *read) []window.Span {
-	if r.empty {
+// queryWindows returns the query window for each instant of r. A window ends with the last time bucket
+// that is complete at its instant. A range query stops at the present, although Grafana may request
+// instants up to the end of the year.
+func (v *evaluation) queryWindows(r *sketchQuery) []window.Span {
+	if r.matchesNothing {
 		return nil
 	}
-	base, now, length := v.Tiers.Base(), v.Now.Unix(), wholeSeconds(r.window)
+	base, now, length := v.Tiers.Base(), v.Now.Unix(), ceilSeconds(r.rangeDuration)
 	switch {
-	case r.window == 0:
+	case r.rangeDuration == 0:
 		length = int64(base)
-	case r.function == "irate":
-		length = min(length, cmp.Or(r.arrival.period, usualPeriod))
+	case r.rateFunction == "irate":
+		length = min(length, cmp.Or(r.arrivalPattern.periodSeconds, commonPeriodSeconds))
 	}
-	windows := make([]window.Span, 0, r.at.Len())
-	for i := range r.at.Len() {
-		t := r.timeOf(r.at.At(i))
-		if base.Floor(t) > now && r.at.Len() > 1 && r.selector.Timestamp == nil {
+	windows := make([]window.Span, 0, r.instants.Len())
+	for i := range r.instants.Len() {
+		t := r.effectiveTime(r.instants.At(i))
+		if base.Floor(t) > now && r.instants.Len() > 1 && r.selector.Timestamp == nil {
 			break
 		}
-		if t <= now+clockSkew {
-			t = min(t, v.latest)
+		if t <= now+clockSkewSeconds {
+			t = min(t, v.latestWindowEnd)
 		}
 		windows = append(windows, window.Span{From: max(window.MinTime, base.Floor(t)-length), To: base.Floor(t)})
 	}

@@ -36,13 +36,13 @@ func (d *decoder) acceptsClassic() bool { return !d.options.IgnoreClassic && !d.
 // histogram bucket.
 func (d *decoder) addClassicSamples() (isBucket bool, err error) {
 	t := &d.currentSeries
-	name, part, ok := t.classicPart()
+	name, part, ok := t.parseClassicSeriesName()
 	if !ok || !d.acceptsClassic() || len(t.samples) == 0 {
 		d.ignoreSamples(Samples)
 		return false, nil
 	}
 	isBucket = part.Part == assembly.Bucket
-	if t.kind == gaugeHistogramType {
+	if t.metricType == gaugeHistogramType {
 		d.ignoreSamples(GaugeHistograms)
 		return isBucket, nil
 	}
@@ -57,7 +57,7 @@ func (d *decoder) addClassicSamples() (isBucket bool, err error) {
 	}
 	part.Series = &s.Series
 	for _, v := range t.samples {
-		part.Value, part.Stale, part.At = v.value, isStale(v.value), timestampToNanos(v.timestamp)
+		part.Value, part.Stale, part.At = v.value, isStale(v.value), timestampToNanos(v.timestampMs)
 		part.Start = d.startTime(v.startMs, part.At)
 		switch {
 		case s.rejection != nil:
@@ -80,10 +80,10 @@ func (d *decoder) ignoreSamples(kind Kind) {
 	}
 }
 
-// classicPart returns the name of the classic histogram that t may belong to, and a sample with
+// parseClassicSeriesName returns the name of the classic histogram that t may belong to, and a sample with
 // only Part and Edge set.
-func (t *timeSeries) classicPart() (name string, s assembly.Sample, ok bool) {
-	if t.kind == gaugeType || t.kind == summaryType {
+func (t *timeSeries) parseClassicSeriesName() (name string, s assembly.Sample, ok bool) {
+	if t.metricType == gaugeType || t.metricType == summaryType {
 		return "", s, false
 	}
 	full, le := metricNameOf(t.labels), labelValueOf(t.labels, edgeLabel)
@@ -131,7 +131,7 @@ func (d *decoder) classicSeriesOf(name string) (*classicSeries, error) {
 		}
 	}
 	s := &classicSeries{name: name}
-	s.Series, s.rejection = d.identifier.identify(d.labelBuffer, &d.options)
+	s.Series, s.rejection = d.seriesIdentifier.identify(d.labelBuffer, &d.options)
 	d.classicByLabels[string(d.keyBuffer)] = s
 	return s, d.memoryEstimate.AddPoint(&intake.Point{Metric: s.Metric})
 }

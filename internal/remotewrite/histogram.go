@@ -47,24 +47,24 @@ const (
 //	  int64 start_timestamp = 17; // 2.0 only
 //	}
 type histogram struct {
-	count, zeroCount   uint64
-	hasFloatCounts     bool // the counts were sent as floats
-	isFractional       bool // at least one count is fractional, negative or too large
-	sum                float64
-	schema             int64
-	zeroThreshold      float64
-	negative, positive spanBuckets
-	customEdges        spanBuckets // upper edges of custom buckets; only floatBits is used
-	resetHint          uint64
-	startMs, timestamp int64
+	count, zeroCount                 uint64
+	hasFloatCounts                   bool // the counts were sent as floats
+	isFractional                     bool // at least one count is fractional, negative or too large
+	sum                              float64
+	schema                           int64
+	zeroThreshold                    float64
+	negativeBuckets, positiveBuckets spanBuckets
+	customEdges                      spanBuckets // upper edges of custom buckets; only floatCountBits is used
+	resetHint                        uint64
+	startMs, timestampMs             int64
 }
 
 // spanBuckets holds native histogram buckets as they are sent: spans of adjacent buckets, and their
 // counts.
 type spanBuckets struct {
-	spans     []bucketSpan
-	deltas    []uint64 // zigzag-encoded differences between consecutive counts
-	floatBits []uint64 // counts as float64 bits; histogram.read converts them to deltas
+	spans          []bucketSpan
+	countDeltas    []uint64 // zigzag-encoded differences between consecutive counts
+	floatCountBits []uint64 // counts as float64 bits; histogram.read converts them to deltas
 
 	isTruncated bool // spans or counts beyond intake.MaxBuckets were skipped
 }
@@ -77,22 +77,22 @@ type bucketSpan struct {
 	length uint64 // number of buckets; may be 0
 }
 
-// emptied returns an empty value that reuses the slices of b.
-func (b *spanBuckets) emptied() spanBuckets {
-	return spanBuckets{spans: b.spans[:0], deltas: b.deltas[:0], floatBits: b.floatBits[:0]}
+// resetKeepingBuffers returns an empty value that reuses the slices of b.
+func (b *spanBuckets) resetKeepingBuffers() spanBuckets {
+	return spanBuckets{spans: b.spans[:0], countDeltas: b.countDeltas[:0], floatCountBits: b.floatCountBits[:0]}
 }
 
 // read decodes an encoded histogram into h, reusing the buffers of h.
 func (h *histogram) read(b []byte) error {
-	*h = histogram{negative: h.negative.emptied(), positive: h.positive.emptied(), customEdges: h.customEdges.emptied()}
+	*h = histogram{negativeBuckets: h.negativeBuckets.resetKeepingBuffers(), positiveBuckets: h.positiveBuckets.resetKeepingBuffers(), customEdges: h.customEdges.resetKeepingBuffers()}
 	if err := eachField(b, h.readField); err != nil {
 		return err
 	}
-	for _, b := range []*spanBuckets{&h.negative, &h.positive} {
+	for _, b := range []*spanBuckets{&h.negativeBuckets, &h.positiveBuckets} {
 		var last uint64
-		for _, bits := range b.floatBits {
+		for _, bits := range b.floatCountBits {
 			n := h.floatToCount(bits)
-			b.deltas, last = append(b.deltas, protowire.EncodeZigZag(int64(n-last))), n
+			b.countDeltas, last = append(b.countDeltas, protowire.EncodeZigZag(int64(n-last))), n
 		}
 	}
 	return nil
@@ -101,39 +101,39 @@ func (h *histogram) read(b []byte) error {
 func (h *histogram) readField(f protoField) error {
 	switch {
 	case f.hasTag(1, protowire.VarintType):
-		h.count = f.bits
+		h.count = f.numericValue
 	case f.hasTag(2, protowire.Fixed64Type):
-		h.count = h.floatToCount(f.bits)
+		h.count = h.floatToCount(f.numericValue)
 	case f.hasTag(3, protowire.Fixed64Type):
-		h.sum = math.Float64frombits(f.bits)
+		h.sum = math.Float64frombits(f.numericValue)
 	case f.hasTag(4, protowire.VarintType):
-		h.schema = protowire.DecodeZigZag(f.bits)
+		h.schema = protowire.DecodeZigZag(f.numericValue)
 	case f.hasTag(5, protowire.Fixed64Type):
-		h.zeroThreshold = math.Float64frombits(f.bits)
+		h.zeroThreshold = math.Float64frombits(f.numericValue)
 	case f.hasTag(6, protowire.VarintType):
-		h.zeroCount = f.bits
+		h.zeroCount = f.numericValue
 	case f.hasTag(7, protowire.Fixed64Type):
-		h.zeroCount = h.floatToCount(f.bits)
+		h.zeroCount = h.floatToCount(f.numericValue)
 	case f.hasTag(8, protowire.BytesType):
-		return h.negative.addSpan(f.bytes)
+		return h.negativeBuckets.addSpan(f.bytes)
 	case f.number == 9:
-		return h.negative.addDeltas(&f)
+		return h.negativeBuckets.addDeltas(&f)
 	case f.number == 10:
-		return h.negative.addFloats(&f)
+		return h.negativeBuckets.addFloats(&f)
 	case f.hasTag(11, protowire.BytesType):
-		return h.positive.addSpan(f.bytes)
+		return h.positiveBuckets.addSpan(f.bytes)
 	case f.number == 12:
-		return h.positive.addDeltas(&f)
+		return h.positiveBuckets.addDeltas(&f)
 	case f.number == 13:
-		return h.positive.addFloats(&f)
+		return h.positiveBuckets.addFloats(&f)
 	case f.hasTag(14, protowire.VarintType):
-		h.resetHint = f.bits
+		h.resetHint = f.numericValue
 	case f.hasTag(15, protowire.VarintType):
-		h.timestamp = int64(f.bits)
+		h.timestampMs = int64(f.numericValue)
 	case f.number == 16:
 		return h.customEdges.addFloats(&f)
 	case f.hasTag(17, protowire.VarintType):
-		h.startMs = int64(f.bits)
+		h.startMs = int64(f.numericValue)
 	}
 	return nil
 }
@@ -152,20 +152,20 @@ func (h *histogram) floatToCount(bits uint64) uint64 {
 
 // numBuckets returns the number of bucket counts plus the number of custom edges.
 func (h *histogram) numBuckets() int {
-	return len(h.negative.deltas) + len(h.positive.deltas) + len(h.customEdges.floatBits)
+	return len(h.negativeBuckets.countDeltas) + len(h.positiveBuckets.countDeltas) + len(h.customEdges.floatCountBits)
 }
 
 func (b *spanBuckets) addFloats(f *protoField) (err error) {
-	if len(b.floatBits)+max(1, len(f.bytes)/8) > intake.MaxBuckets {
+	if len(b.floatCountBits)+max(1, len(f.bytes)/8) > intake.MaxBuckets {
 		b.isTruncated = true
 		return nil
 	}
-	b.floatBits, err = f.appendFixed64s(b.floatBits)
+	b.floatCountBits, err = f.appendFixed64s(b.floatCountBits)
 	return err
 }
 
 func (b *spanBuckets) addDeltas(f *protoField) (err error) {
-	n, remaining := max(1, len(f.bytes)), intake.MaxBuckets-len(b.deltas)
+	n, remaining := max(1, len(f.bytes)), intake.MaxBuckets-len(b.countDeltas)
 	if n > remaining { // the byte length is an upper bound; count exactly only if it exceeds the limit
 		n = max(1, intake.CountVarints(f.bytes))
 	}
@@ -173,7 +173,7 @@ func (b *spanBuckets) addDeltas(f *protoField) (err error) {
 		b.isTruncated = true
 		return nil
 	}
-	b.deltas, err = f.appendVarints(slices.Grow(b.deltas, n))
+	b.countDeltas, err = f.appendVarints(slices.Grow(b.countDeltas, n))
 	return err
 }
 
@@ -193,12 +193,12 @@ func (b *spanBuckets) addSpan(from []byte) error {
 	err := eachField(from, func(f protoField) error {
 		switch {
 		case f.hasTag(1, protowire.VarintType):
-			s.offset = protowire.DecodeZigZag(f.bits)
+			s.offset = protowire.DecodeZigZag(f.numericValue)
 			if s.offset != int64(int32(s.offset)) {
 				return errors.New("the offset of a bucket span is out of range")
 			}
 		case f.hasTag(2, protowire.VarintType):
-			s.length = f.bits
+			s.length = f.numericValue
 		}
 		return nil
 	})
@@ -214,19 +214,19 @@ func (b *spanBuckets) addSpan(from []byte) error {
 //	  int64 start_timestamp = 3; // 2.0 only
 //	}
 type sample struct {
-	value              float64
-	startMs, timestamp int64
+	value                float64
+	startMs, timestampMs int64
 }
 
 func readSample(b []byte) (s sample, err error) {
 	err = eachField(b, func(f protoField) error {
 		switch {
 		case f.hasTag(1, protowire.Fixed64Type):
-			s.value = math.Float64frombits(f.bits)
+			s.value = math.Float64frombits(f.numericValue)
 		case f.hasTag(2, protowire.VarintType):
-			s.timestamp = int64(f.bits)
+			s.timestampMs = int64(f.numericValue)
 		case f.hasTag(3, protowire.VarintType):
-			s.startMs = int64(f.bits)
+			s.startMs = int64(f.numericValue)
 		}
 		return nil
 	})
@@ -248,7 +248,7 @@ func timestampToNanos(ms int64) int64 {
 // rejecting it.
 func (h *histogram) toPoint(buffers *intake.Buffers) (stream.Point, *intake.Refusal) {
 	p := stream.Point{Cumulative: true}
-	if p.At = timestampToNanos(h.timestamp); p.At == 0 {
+	if p.At = timestampToNanos(h.timestampMs); p.At == 0 {
 		return p, errTime
 	}
 	left := h.count
@@ -278,8 +278,8 @@ func (h *histogram) toExponential(left *uint64, buffers *intake.Buffers) (e sket
 	}
 	*left -= h.zeroCount
 	e = sketch.Exponential{Scale: int(h.schema), Zeros: h.zeroCount, ZeroThreshold: h.zeroThreshold, Sum: intake.Finite(h.sum)}
-	if e.Negative, rejection = h.negative.toSketchBins(e.Scale, left, buffers); rejection == nil {
-		e.Positive, rejection = h.positive.toSketchBins(e.Scale, left, buffers)
+	if e.Negative, rejection = h.negativeBuckets.toSketchBins(e.Scale, left, buffers); rejection == nil {
+		e.Positive, rejection = h.positiveBuckets.toSketchBins(e.Scale, left, buffers)
 	}
 	return e, rejection
 }
@@ -290,20 +290,20 @@ func (h *histogram) toExplicit(left *uint64) (*sketch.Explicit, *intake.Refusal)
 	switch {
 	case h.customEdges.isTruncated:
 		return nil, errManyBuckets
-	case h.zeroCount > 0 || len(h.negative.deltas) > 0:
+	case h.zeroCount > 0 || len(h.negativeBuckets.countDeltas) > 0:
 		return nil, errCustomBuckets
 	}
-	n := len(h.customEdges.floatBits)
+	n := len(h.customEdges.floatCountBits)
 	e := &sketch.Explicit{Edges: make([]float64, n), Counts: make([]uint64, n+1), Sum: intake.Finite(h.sum)}
 	below := math.Inf(-1)
-	for i, bits := range h.customEdges.floatBits {
+	for i, bits := range h.customEdges.floatCountBits {
 		edge := math.Float64frombits(bits)
 		if !(below < edge && edge <= math.MaxFloat64) {
 			return nil, errCustomBuckets
 		}
 		e.Edges[i], below = edge, edge
 	}
-	rejection := h.positive.forEachBucket(left, func(index int64, count uint64) bool {
+	rejection := h.positiveBuckets.forEachBucket(left, func(index int64, count uint64) bool {
 		if index < 0 || index > int64(n) {
 			return false
 		}
@@ -321,7 +321,7 @@ func (h *histogram) toExplicit(left *uint64) (*sketch.Explicit, *intake.Refusal)
 // values, and is dropped.
 func (b *spanBuckets) toSketchBins(schema int, left *uint64, buffers *intake.Buffers) ([]sketch.ExponentialBin, *intake.Refusal) {
 	infinite := int64(1024) << max(0, schema) >> max(0, -schema)
-	bins := buffers.Bins(len(b.deltas))
+	bins := buffers.Bins(len(b.countDeltas))
 	rejection := b.forEachBucket(left, func(index int64, count uint64) bool {
 		if index--; index != infinite {
 			bins = append(bins, sketch.ExponentialBin{Index: int32(index), Count: count})
@@ -337,7 +337,7 @@ func (b *spanBuckets) forEachBucket(left *uint64, add func(index int64, count ui
 	if b.isTruncated {
 		return errManyBuckets
 	}
-	deltas, index, count := b.deltas, int64(0), int64(0)
+	deltas, index, count := b.countDeltas, int64(0), int64(0)
 	for _, s := range b.spans {
 		index += s.offset
 		if s.length > uint64(len(deltas)) {

@@ -87,11 +87,11 @@ type Request struct {
 
 // decoder builds a Request from the series of either protocol version.
 type decoder struct {
-	options         Options
-	request         Request
-	currentSeries   timeSeries
-	classicByLabels map[string]*classicSeries // keyed by the histogram's serialised name and labels
-	identifier      seriesIdentifier
+	options          Options
+	request          Request
+	currentSeries    timeSeries
+	classicByLabels  map[string]*classicSeries // keyed by the histogram's serialised name and labels
+	seriesIdentifier seriesIdentifier
 
 	// Scratch space.
 	keyBuffer       []byte  // key for looking up classicByLabels
@@ -107,7 +107,7 @@ type timeSeries struct {
 	labels            []label
 	samples           []sample
 	encodedHistograms [][]byte
-	kind              metricType // metric type from the metadata; sent only in version 2.0
+	metricType        metricType // metric type from the metadata; sent only in version 2.0
 	startMs           int64      // default start time of the samples and histograms; sent only in version 2.0
 }
 
@@ -180,7 +180,7 @@ func (d *decoder) endSeries() error {
 	var endedMs int64
 	for _, s := range d.currentSeries.samples {
 		if isStale(s.value) && !isBucket {
-			endedMs = max(endedMs, s.timestamp)
+			endedMs = max(endedMs, s.timestampMs)
 		}
 	}
 	if len(d.currentSeries.encodedHistograms) == 0 && endedMs == 0 {
@@ -196,7 +196,7 @@ func (d *decoder) addNativeHistograms(endedMs int64) error {
 	if err := d.memoryEstimate.Add(labelBytes(t.labels)); err != nil {
 		return err
 	}
-	s, seriesRejection := d.identifier.identify(t.labels, &d.options)
+	s, seriesRejection := d.seriesIdentifier.identify(t.labels, &d.options)
 	for _, b := range t.encodedHistograms {
 		h := &d.histogramBuffer
 		if err := h.read(b); err != nil {
@@ -206,7 +206,7 @@ func (d *decoder) addNativeHistograms(endedMs int64) error {
 			return err
 		}
 		if isStale(h.sum) {
-			endedMs = max(endedMs, h.timestamp)
+			endedMs = max(endedMs, h.timestampMs)
 			continue
 		}
 		if kind, ok := d.ignoresHistogram(h, &s); ok {
@@ -234,7 +234,7 @@ func (d *decoder) addNativeHistograms(endedMs int64) error {
 // of a recording rule, or custom buckets that the cluster cannot store yet.
 func (d *decoder) ignoresHistogram(h *histogram, s *assembly.Series) (Kind, bool) {
 	switch {
-	case h.resetHint == gaugeHint || d.currentSeries.kind == gaugeHistogramType:
+	case h.resetHint == gaugeHint || d.currentSeries.metricType == gaugeHistogramType:
 		return GaugeHistograms, true
 	case h.isFractional || h.hasFloatCounts && s.Node == "":
 		return ComputedHistograms, true

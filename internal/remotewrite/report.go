@@ -74,7 +74,7 @@ type Report struct {
 	Written Written
 
 	rejectionsByReason intake.Tally
-	notes              []rejectionNote
+	rejectionNotes     []rejectionNote
 }
 
 // Written holds the counts for the response headers of remote write 2.0. They include ignored data:
@@ -138,14 +138,14 @@ func (r *Report) rejectHistogram(metric string, rejection *intake.Refusal) {
 	metric = strings.Clone(metric) // the string may point into the request buffer
 	r.Refused++
 	r.rejectionsByReason.Add(intake.Rejected{Reason: rejection.Reason, Count: 1, Metric: metric, Message: rejection.Message})
-	for i := range r.notes {
-		if r.notes[i].reason == *rejection {
-			r.notes[i].numHistograms++
+	for i := range r.rejectionNotes {
+		if r.rejectionNotes[i].reason == *rejection {
+			r.rejectionNotes[i].numHistograms++
 			return
 		}
 	}
-	if len(r.notes) < maxNotes {
-		r.notes = append(r.notes, rejectionNote{*rejection, metric, 1})
+	if len(r.rejectionNotes) < maxNotes {
+		r.rejectionNotes = append(r.rejectionNotes, rejectionNote{*rejection, metric, 1})
 	}
 }
 
@@ -157,8 +157,8 @@ func (r *Report) Text() string {
 	if r.Refused == 0 {
 		return ""
 	}
-	parts := make([]string, len(r.notes))
-	for i, n := range r.notes {
+	parts := make([]string, len(r.rejectionNotes))
+	for i, n := range r.rejectionNotes {
 		parts[i] = fmt.Sprintf("%d like %s: %s", n.numHistograms, intake.Shorten(n.firstMetric, maxNameTextBytes), intake.Shorten(n.reason.Message, maxReasonTextBytes))
 	}
 	subject := "histograms were"

@@ -54,11 +54,11 @@ var targetLabels = []string{"job", DefaultNodeLabel, "cluster", "datacenter", "e
 type seriesIdentifier struct {
 	streamIdentity, targetIdentity, processIdentity, replicaIdentity []byte
 	metricLabels                                                     intake.Labels
-	roles                                                            []labelRole // role of each label of the previous series, sorted by name
-	hasRenamedLabel                                                  bool        // at least one label name in roles is changed by the mapping
-	lastCheckedName                                                  string      // metric name last checked for collisions with the current label names
+	labelRoles                                                       []labelRole // role of each label of the previous series, sorted by name
+	hasRenamedLabel                                                  bool        // at least one label name in labelRoles is changed by the mapping
+	lastCollisionCheckedName                                         string      // metric name last checked for collisions with the current label names
 
-	targetHash, processHash, replicaHash, nameHash intake.Hasher
+	targetHasher, processHasher, replicaHasher, nameHasher intake.Hasher
 
 	sender        *stream.Sender
 	node          string
@@ -70,15 +70,15 @@ type seriesIdentifier struct {
 // node name, or each instance would become a separate metric.
 func (r *seriesIdentifier) identify(labels []label, o *Options) (s assembly.Series, rejection *intake.Refusal) {
 	name, node := r.splitLabels(labels, o)
-	if id := r.targetHash.Hash(r.targetIdentity); r.sender == nil || r.sender.ID != id {
+	if id := r.targetHasher.Hash(r.targetIdentity); r.sender == nil || r.sender.ID != id {
 		r.sender = &stream.Sender{ID: id}
 	}
 	if node != r.node || r.node == "" && r.nodeRejection == nil {
 		r.node, r.nodeRejection = strings.Clone(node), checkNode(node, o.NodeLabel)
 	}
-	key := intake.StreamKey(r.processHash.Hash(r.processIdentity), r.streamIdentity)
-	s.Stream = stream.Identity{Key: key, Legacy: key, Sender: r.sender, Group: intake.Group(r.nameHash.Hash([]byte(name)))}
-	s.Node, s.Replica = r.node, r.replicaHash.Hash(r.replicaIdentity)
+	key := intake.StreamKey(r.processHasher.Hash(r.processIdentity), r.streamIdentity)
+	s.Stream = stream.Identity{Key: key, Legacy: key, Sender: r.sender, Group: intake.Group(r.nameHasher.Hash([]byte(name)))}
+	s.Node, s.Replica = r.node, r.replicaHasher.Hash(r.replicaIdentity)
 	switch {
 	case r.nodeRejection != nil:
 		return s, r.nodeRejection
@@ -100,13 +100,13 @@ func (r *seriesIdentifier) identify(labels []label, o *Options) (s assembly.Seri
 // skips a series with the same names as the previous series. It also skips all series until some
 // name needs mapping, so most senders cause no lookups.
 func (r *seriesIdentifier) checkNameCollisions(c *intake.Collisions, m window.Metric, name string) {
-	if c == nil || name == r.lastCheckedName || !c.Active() && !r.hasRenamedLabel && m.Name() == name {
+	if c == nil || name == r.lastCollisionCheckedName || !c.Active() && !r.hasRenamedLabel && m.Name() == name {
 		return
 	}
-	r.lastCheckedName = name
+	r.lastCollisionCheckedName = name
 	c.ObserveMetric(m.Name(), name)
-	for i := range r.roles {
-		c.ObserveLabel(m, r.roles[i].name)
+	for i := range r.labelRoles {
+		c.ObserveLabel(m, r.labelRoles[i].name)
 	}
 }
 
@@ -131,17 +131,17 @@ func roleOf(name string, o *Options) labelRole {
 	}
 }
 
-// sortLabels sorts the labels by name and updates r.roles to match. Most series have the same
+// sortLabels sorts the labels by name and updates r.labelRoles to match. Most series have the same
 // sorted names as the previous series, and need no work.
 func (r *seriesIdentifier) sortLabels(labels []label, o *Options) {
-	if slices.EqualFunc(labels, r.roles, func(l label, role labelRole) bool { return l.name == role.name }) {
+	if slices.EqualFunc(labels, r.labelRoles, func(l label, role labelRole) bool { return l.name == role.name }) {
 		return
 	}
 	slices.SortStableFunc(labels, func(a, b label) int { return strings.Compare(a.name, b.name) })
-	r.roles, r.hasRenamedLabel, r.lastCheckedName = r.roles[:0], false, ""
+	r.labelRoles, r.hasRenamedLabel, r.lastCollisionCheckedName = r.labelRoles[:0], false, ""
 	for _, l := range labels {
 		role := roleOf(l.name, o)
-		r.roles, r.hasRenamedLabel = append(r.roles, role), r.hasRenamedLabel || role.mappedName != l.name
+		r.labelRoles, r.hasRenamedLabel = append(r.labelRoles, role), r.hasRenamedLabel || role.mappedName != l.name
 	}
 }
 
@@ -155,7 +155,7 @@ func (r *seriesIdentifier) splitLabels(labels []label, o *Options) (name, node s
 		if l.value == "" {
 			continue // an empty value is equivalent to a missing label
 		}
-		role := &r.roles[i]
+		role := &r.labelRoles[i]
 		if role.identifiesReplica {
 			r.replicaIdentity = appendLengthPrefixed(appendLengthPrefixed(r.replicaIdentity, l.name), l.value)
 			continue

@@ -98,7 +98,7 @@ func (d *decoder) readMetadataV1(b []byte) error {
 	err := eachField(b, func(f protoField) error {
 		switch {
 		case f.hasTag(1, protowire.VarintType):
-			kind = metricType(f.bits)
+			kind = metricType(f.numericValue)
 		case f.hasTag(2, protowire.BytesType):
 			name = f.bytes
 		}

@@ -79,7 +79,7 @@ func (r *readerV2) readSeries(b []byte) error {
 		case f.hasTag(5, protowire.BytesType):
 			return r.readMetadata(f.bytes)
 		case f.hasTag(6, protowire.VarintType):
-			r.currentSeries.startMs = int64(f.bits)
+			r.currentSeries.startMs = int64(f.numericValue)
 		}
 		return nil
 	}); err != nil {
@@ -120,7 +120,7 @@ func (r *readerV2) resolveLabels() error {
 func (r *readerV2) readMetadata(b []byte) error {
 	return eachField(b, func(f protoField) error {
 		if f.hasTag(1, protowire.VarintType) {
-			r.currentSeries.kind = metricType(f.bits)
+			r.currentSeries.metricType = metricType(f.numericValue)
 		}
 		return nil
 	})

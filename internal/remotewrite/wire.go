@@ -9,13 +9,13 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// protoField is one field of a protobuf message. Its wire type determines whether bits or bytes is
+// protoField is one field of a protobuf message. Its wire type determines whether numericValue or bytes is
 // set.
 type protoField struct {
-	number   protowire.Number
-	wireType protowire.Type
-	bits     uint64 // the value, for VarintType and Fixed64Type
-	bytes    []byte // the value, for BytesType
+	number       protowire.Number
+	wireType     protowire.Type
+	numericValue uint64 // the value, for VarintType and Fixed64Type
+	bytes        []byte // the value, for BytesType
 }
 
 func (f *protoField) hasTag(n protowire.Number, kind protowire.Type) bool {
@@ -73,7 +73,7 @@ func unsafeString(b []byte) string { return unsafe.String(unsafe.SliceData(b), l
 func (f *protoField) appendVarints(to []uint64) ([]uint64, error) {
 	switch f.wireType {
 	case protowire.VarintType:
-		return append(to, f.bits), nil
+		return append(to, f.numericValue), nil
 	case protowire.BytesType:
 		for b := f.bytes; len(b) > 0; {
 			v, n := uint64(b[0]), 1
@@ -94,7 +94,7 @@ func (f *protoField) appendVarints(to []uint64) ([]uint64, error) {
 func (f *protoField) appendFixed64s(to []uint64) ([]uint64, error) {
 	switch {
 	case f.wireType == protowire.Fixed64Type:
-		return append(to, f.bits), nil
+		return append(to, f.numericValue), nil
 	case f.wireType != protowire.BytesType || len(f.bytes)%8 != 0:
 		return nil, errors.New("a repeated double field has the wrong wire type or length")
 	}

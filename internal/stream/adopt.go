@@ -35,19 +35,19 @@ func (st *Stream) adoptCheckpoint(p Point) error {
 		return ErrDeferred
 	}
 	for _, m := range relatives {
-		if adopted, err := st.adoptRelative(m, p); adopted || err != nil {
+		if adopted, err := st.adoptRelatedCheckpoint(m, p); adopted || err != nil {
 			return err
 		}
 	}
 	if id.Legacy == id.Key {
 		return nil
 	}
-	return st.adoptLegacy(p)
+	return st.adoptFormat1Checkpoint(p)
 }
 
-// adoptRelative takes over the checkpoint of m, a stream whose sender has more or fewer attributes,
+// adoptRelatedCheckpoint takes over the checkpoint of m, a stream whose sender has more or fewer attributes,
 // if both streams come from the same process.
-func (st *Stream) adoptRelative(m Member, p Point) (bool, error) {
+func (st *Stream) adoptRelatedCheckpoint(m Member, p Point) (bool, error) {
 	other, err := st.session.loadSender(m.Sender)
 	if err != nil || !isSubsetOrSuperset(other.attributeHashes, st.id.Sender.Attributes) {
 		return false, err
@@ -66,21 +66,21 @@ func (st *Stream) adoptRelative(m Member, p Point) (bool, error) {
 			return false, err
 		}
 	}
-	st.state.Header, st.state.checkpointBody, st.oldKeyWrite = header, body, &Write{Key: m.Key, Before: stored}
+	st.state.Header, st.state.checkpointBody, st.adoptedKeyRemoval = header, body, &Write{Key: m.Key, Before: stored}
 	return true, nil
 }
 
-// adoptLegacy takes over the stream's part of a checkpoint from cluster format 1. That format
+// adoptFormat1Checkpoint takes over the stream's part of a checkpoint from cluster format 1. That format
 // stores the points of all start times of a cumulative stream together, whereas later formats have
 // one checkpoint per start time.
-func (st *Stream) adoptLegacy(p Point) error {
+func (st *Stream) adoptFormat1Checkpoint(p Point) error {
 	stored, err := st.session.readMark(st.id.Legacy)
 	if err != nil || stored == nil {
 		return err
 	}
 	source := &Write{Key: st.id.Legacy, Before: stored}
 	if !p.Cumulative {
-		st.state.checkpointBody, st.oldKeyWrite = stored, source
+		st.state.checkpointBody, st.adoptedKeyRemoval = stored, source
 		return nil
 	}
 	runs, err := decodeRuns(stored)
@@ -91,7 +91,7 @@ func (st *Stream) adoptLegacy(p Point) error {
 	if i < 0 || p.Start != 0 && !runs[i].mayBeSameProcess(p) {
 		return nil
 	}
-	st.state.checkpointBody, st.oldKeyWrite = encodeRuns(runs[i:i+1]), source
+	st.state.checkpointBody, st.adoptedKeyRemoval = encodeRuns(runs[i:i+1]), source
 	if runs = slices.Delete(runs, i, i+1); len(runs) > 0 {
 		source.After = encodeRuns(runs)
 	}

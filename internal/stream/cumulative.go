@@ -34,7 +34,7 @@ type processRun struct {
 	lastHistogram          histogram
 }
 
-// nextCumulative subtracts the last point with the same start time from p. From cluster format 2
+// applyCumulativePoint subtracts the last point with the same start time from p. From cluster format 2
 // on, a checkpoint has only one run, and Stream.applyFirstPoint handles the first point.
 //
 // An unknown start time begins a new run. The run's first point is counted in full if none of its
@@ -46,7 +46,7 @@ type processRun struct {
 // processes send under one identity. Forked workers do so, because they inherit their parent's
 // start time and identity. Counting each of their points in full would count the same values
 // repeatedly.
-func nextCumulative(checkpoint []byte, p Point, now time.Time, buf *binBuffer) (*sketch.Sketch, []byte, Verdict, error) {
+func applyCumulativePoint(checkpoint []byte, p Point, now time.Time, buf *binBuffer) (*sketch.Sketch, []byte, Verdict, error) {
 	runs, err := buf.decodeRuns(checkpoint)
 	if err != nil {
 		return nil, nil, 0, err
@@ -74,7 +74,7 @@ func nextCumulative(checkpoint []byte, p Point, now time.Time, buf *binBuffer) (
 		switch {
 		case grew && d.isEmpty():
 			var better bool
-			if all, better = runs[i].lastHistogram.refine(all); !better && p.At-runs[i].lastPointAt < int64(Refresh) {
+			if all, better = runs[i].lastHistogram.chooseFinerHistogram(all); !better && p.At-runs[i].lastPointAt < int64(Refresh) {
 				return nil, checkpoint, Repeated, nil
 			}
 			verdict = Repeated
@@ -172,12 +172,12 @@ func (buf *binBuffer) decodeRuns(b []byte) ([]processRun, error) {
 		next := processRun{startedAt: r.readTime(start)}
 		next.lastPointAt = r.readTime(next.startedAt)
 		if since := r.Uvarint("since"); since > 0 {
-			r.require(since-1 <= uint64(next.lastPointAt-next.startedAt))
+			r.failUnless(since-1 <= uint64(next.lastPointAt-next.startedAt))
 			next.countedSince = next.startedAt + int64(since-1)
-			r.require(next.countedSince > 0)
+			r.failUnless(next.countedSince > 0)
 		}
 		next.lastHistogram = r.readHistogram()
-		r.require((len(runs) == 0 || start < next.startedAt) && len(runs) < maxRuns)
+		r.failUnless((len(runs) == 0 || start < next.startedAt) && len(runs) < maxRuns)
 		runs = append(runs, next)
 		start = next.startedAt
 	}

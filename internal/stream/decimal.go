@@ -91,11 +91,11 @@ func (r *decoder) readDecimal() float64 {
 	text := append(strconv.AppendUint(buf[:0], digits, 10), 'e')
 	text = strconv.AppendInt(text, exponent, 10)
 	v, err := strconv.ParseFloat(string(text), 64)
-	if r.require(err == nil); r.Err != nil {
+	if r.failUnless(err == nil); r.Err != nil {
 		return 0
 	}
 	v *= sign
 	shortest, shortestTag := toDecimal(v)
-	r.require(digits == shortest && tag == shortestTag)
+	r.failUnless(digits == shortest && tag == shortestTag)
 	return v
 }

@@ -55,7 +55,7 @@ func (buf *binBuffer) allocBins(n int) []sketch.ExponentialBin {
 	return buf.bins[buf.numUsed-n : buf.numUsed : buf.numUsed]
 }
 
-func (r *decoder) require(ok bool) {
+func (r *decoder) failUnless(ok bool) {
 	if !ok {
 		r.Fail("invalid value")
 	}
@@ -77,6 +77,6 @@ func (r *decoder) readUint32() uint32 {
 // readFloat reads a float64, and rejects infinities, NaN and -0.
 func (r *decoder) readFloat() float64 {
 	v := math.Float64frombits(r.Uint64("float"))
-	r.require(math.Abs(v) <= math.MaxFloat64 && (v != 0 || !math.Signbit(v)))
+	r.failUnless(math.Abs(v) <= math.MaxFloat64 && (v != 0 || !math.Signbit(v)))
 	return v
 }

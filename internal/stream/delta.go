@@ -17,7 +17,7 @@ const maxIntervals = 64
 // time before end.
 type interval struct{ start, end int64 }
 
-// nextDelta counts a delta point if its interval overlaps no counted interval. If the whole
+// applyDeltaPointFormat1 counts a delta point if its interval overlaps no counted interval. If the whole
 // interval was already counted, the point is a duplicate.
 //
 // A partial overlap is a conflict. Each point of a process starts where the previous point ended,
@@ -31,7 +31,7 @@ type interval struct{ start, end int64 }
 //
 // A point that only looks like a duplicate is lost silently. This happens if a process's clock is
 // set back, and it sends new values for an interval that it has already reported.
-func nextDelta(checkpoint []byte, p Point) (*sketch.Sketch, []byte, Verdict, error) {
+func applyDeltaPointFormat1(checkpoint []byte, p Point) (*sketch.Sketch, []byte, Verdict, error) {
 	covered, err := decodeIntervals(checkpoint)
 	if err != nil {
 		return nil, nil, 0, err
@@ -119,7 +119,7 @@ func decodeIntervals(b []byte) ([]interval, error) {
 	for len(r.Rest) > 0 {
 		c := interval{start: r.readTime(end)}
 		c.end = r.readTime(c.start)
-		r.require(c.start < c.end && (end == 0 || end < c.start) && len(covered) < maxIntervals)
+		r.failUnless(c.start < c.end && (end == 0 || end < c.start) && len(covered) < maxIntervals)
 		covered = append(covered, c)
 		end = c.end
 	}

@@ -41,7 +41,7 @@ func newExplicitHistogram(h *sketch.Explicit) (histogram, error) {
 	if len(h.Counts) != len(h.Edges)+1 {
 		return histogram{}, fmt.Errorf("the histogram has %d counts for %d edges, want one more count than edges", len(h.Counts), len(h.Edges))
 	}
-	c := histogram{explicit: newEmptyBuckets(len(h.Edges)), minimum: finiteOrNaN(h.Min), maximum: finiteOrNaN(h.Max), sum: finiteOrNaN(h.Sum), extremesAreBounds: h.Bounds}
+	c := histogram{explicitBuckets: newEmptyBuckets(len(h.Edges)), minimum: finiteOrNaN(h.Min), maximum: finiteOrNaN(h.Max), sum: finiteOrNaN(h.Sum), extremesAreBounds: h.Bounds}
 	given, left := explicitBuckets{h.Edges, h.Counts}, uint64(maxTotalCount)
 	for i, n := range h.Counts {
 		low, high := given.bucketEdges(i)
@@ -52,7 +52,7 @@ func newExplicitHistogram(h *sketch.Explicit) (histogram, error) {
 			return histogram{}, errCountsTooLarge
 		}
 		left -= n
-		c.explicit.appendBucket(low, high, n)
+		c.explicitBuckets.appendBucket(low, high, n)
 	}
 	return c, nil
 }
@@ -98,7 +98,7 @@ type sharedEdge struct {
 // sharedEdges returns each edge of b at which the earlier point's cumulative count is known, with
 // the increase of that count.
 func (b explicitBuckets) sharedEdges(earlier explicitBuckets) []sharedEdge {
-	cuts := make([]sharedEdge, 0, len(b.counts))
+	edges := make([]sharedEdge, 0, len(b.counts))
 	growth, next := int64(0), 0 // next is the first bucket of earlier that has not been subtracted yet
 	for i, n := range b.counts {
 		growth += int64(n)
@@ -112,10 +112,10 @@ func (b explicitBuckets) sharedEdges(earlier explicitBuckets) []sharedEdge {
 			growth -= int64(earlier.counts[next])
 		}
 		if shared {
-			cuts = append(cuts, sharedEdge{i + 1, growth})
+			edges = append(edges, sharedEdge{i + 1, growth})
 		}
 	}
-	return cuts
+	return edges
 }
 
 // minus subtracts an earlier point from b. It returns false if earlier has values that b lacks.
@@ -123,12 +123,12 @@ func (b explicitBuckets) minus(earlier explicitBuckets) (explicitBuckets, bool) 
 	if b.isIdentical(earlier) {
 		return newEmptyBuckets(0), true
 	}
-	cuts, ok := dropCrossedEdges(b.sharedEdges(earlier), int64(earlier.totalCount()/movedValuesDivisor))
+	edges, ok := dropNonMonotonicEdges(b.sharedEdges(earlier), int64(earlier.totalCount()/movedValuesDivisor))
 	if !ok {
 		return explicitBuckets{}, false
 	}
 	d, last := newEmptyBuckets(len(b.edges)), sharedEdge{}
-	for _, c := range cuts {
+	for _, c := range edges {
 		// Narrow the range between two shared edges by leaving out an empty bucket at either end.
 		from, to := last.numBucketsBelow, c.numBucketsBelow-1
 		if from < to && b.counts[from] == 0 {
@@ -145,19 +145,19 @@ func (b explicitBuckets) minus(earlier explicitBuckets) (explicitBuckets, bool) 
 	return d, true
 }
 
-// dropCrossedEdges removes the shared edges across which values have moved to lower buckets, so
+// dropNonMonotonicEdges removes the shared edges across which values have moved to lower buckets, so
 // that the increase is monotonic over the remaining edges. It returns false if the cumulative count
 // at an edge has fallen, or if more than limit values have moved.
-func dropCrossedEdges(cuts []sharedEdge, limit int64) ([]sharedEdge, bool) {
-	kept, most := cuts[:0], int64(0)
-	for i, c := range cuts {
+func dropNonMonotonicEdges(edges []sharedEdge, limit int64) ([]sharedEdge, bool) {
+	kept, most := edges[:0], int64(0)
+	for i, c := range edges {
 		if c.countIncrease < 0 || most-c.countIncrease > limit {
 			return nil, false
 		}
 		for len(kept) > 0 && kept[len(kept)-1].countIncrease > c.countIncrease {
 			kept = kept[:len(kept)-1]
 		}
-		if c.countIncrease >= most || i == len(cuts)-1 {
+		if c.countIncrease >= most || i == len(edges)-1 {
 			kept = append(kept, c)
 		}
 		most = max(most, c.countIncrease)
@@ -171,8 +171,8 @@ func (b explicitBuckets) isAtLeastAsFine(o explicitBuckets) bool {
 	if b.isIdentical(o) {
 		return true
 	}
-	cuts := o.sharedEdges(b)
-	return len(cuts) == len(o.counts) && !slices.ContainsFunc(cuts, func(c sharedEdge) bool { return c.countIncrease != 0 })
+	edges := o.sharedEdges(b)
+	return len(edges) == len(o.counts) && !slices.ContainsFunc(edges, func(c sharedEdge) bool { return c.countIncrease != 0 })
 }
 
 func (b explicitBuckets) isIdentical(o explicitBuckets) bool {
@@ -233,7 +233,7 @@ func (r *decoder) readBuckets() explicitBuckets {
 	b := explicitBuckets{make([]float64, 0, n), append(make([]uint64, 0, n+1), r.readCount(&left))}
 	for i := range int(n) {
 		edge, count := r.readDecimal(), r.readCount(&left)
-		r.require((i == 0 || b.edges[i-1] < edge) && b.counts[i]+count > 0)
+		r.failUnless((i == 0 || b.edges[i-1] < edge) && b.counts[i]+count > 0)
 		b.edges, b.counts = append(b.edges, edge), append(b.counts, count)
 	}
 	return b

@@ -63,8 +63,8 @@ func difference(t *testing.T, earlier, later Point) string {
 		return "decrease"
 	}
 	var parts []string
-	for i, n := range d.explicit.counts {
-		if low, high := d.explicit.bucketEdges(i); n > 0 {
+	for i, n := range d.explicitBuckets.counts {
+		if low, high := d.explicitBuckets.bucketEdges(i); n > 0 {
 			parts = append(parts, fmt.Sprintf("%d in (%v, %v]", n, low, high))
 		}
 	}

@@ -75,7 +75,7 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 		// against it.
 		r.Verdict, r.Baseline = Baseline, Forgotten
 		return nil
-	case p.Replica != 0 && sender.exists && p.Replica != sender.firstReplica && p.At > sender.firstPointAt && p.At-sender.firstPointAt < int64(firstReplicaPeriod):
+	case p.Replica != 0 && sender.exists && p.Replica != sender.firstReplicaHash && p.At > sender.firstPointAt && p.At-sender.firstPointAt < int64(firstReplicaPeriod):
 		r.Verdict = Unheard
 		return nil
 	}
@@ -113,7 +113,7 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 func applyFirstDelta(p Point, sender *senderRecord, r *Result) error {
 	in, cutoff := intervalOf(p), sender.replayCutoff()
 	var err error
-	if r.Adds, r.nextState.checkpointBody, r.Verdict, err = nextDeltaSegment(nil, p); err != nil || r.nextState.checkpointBody == nil {
+	if r.Adds, r.nextState.checkpointBody, r.Verdict, err = applyDeltaPoint(nil, p); err != nil || r.nextState.checkpointBody == nil {
 		return r.recordInvalid(err)
 	}
 	// Also reject a point that starts before the last point of the sender's removed streams. It may
@@ -135,7 +135,7 @@ func firstCheckpointBody(p Point, all histogram, whole bool) []byte {
 		since = max(1, p.At-1)
 	}
 	if p.Replica != 0 {
-		return scrapedState{lastPointAt: p.At, countedSince: since, startedAt: p.Start, activeReplica: p.Replica, lastHistogram: all}.encode()
+		return scrapedState{lastPointAt: p.At, countedSince: since, startedAt: p.Start, activeReplicaHash: p.Replica, lastHistogram: all}.encode()
 	}
 	if whole && p.Start != 0 {
 		since = 0
@@ -166,7 +166,7 @@ func (st *Stream) hasOnlyNewValues(p Point, all histogram, sender *cachedSender)
 	if err := g.load(st.session.store); err != nil {
 		return false, 0, err
 	}
-	if !young && p.Start < sender.firstPointAt && !g.hasStreamBefore(appeared) && !g.restartedNear(appeared, sender.lastRestartAt) {
+	if !young && p.Start < sender.firstPointAt && !g.hasStreamBefore(appeared) && !g.hasRestartNear(appeared, sender.lastRestartAt) {
 		return false, Ambiguous, nil // the sender's whole metric is new, as after the removal of a filter
 	}
 	return !g.mayBeRelabelled(p, all, sender.lastRestartAt, st.session.lastPointAtByKey), Ambiguous, nil
@@ -180,8 +180,8 @@ type streamGroupKey struct {
 // streamGroup holds the streams of one sender, metric name and start time.
 type streamGroup struct {
 	streamGroupKey
-	loaded, tooLarge bool
-	members          []groupMember // includes the streams that this session has created
+	isLoaded, exceedsSizeLimit bool
+	members                    []groupMember // includes the streams that this session has created
 }
 
 type groupMember struct {
@@ -200,11 +200,11 @@ func (s *Session) groupFor(id Identity) *streamGroup {
 
 // load reads the group's checkpoints from the store. Later calls do nothing.
 func (g *streamGroup) load(store Store) error {
-	if g.loaded {
+	if g.isLoaded {
 		return nil
 	}
 	members, total := store.StreamGroup(g.senderID, g.groupHash, maxGroupSize)
-	if g.loaded, g.tooLarge = true, total > maxGroupSize; g.tooLarge {
+	if g.isLoaded, g.exceedsSizeLimit = true, total > maxGroupSize; g.exceedsSizeLimit {
 		return nil
 	}
 	keys := make([]Key, len(members))
@@ -227,7 +227,7 @@ func (g *streamGroup) load(store Store) error {
 // addMember adds a stream to the group. It skips an empty body, which means that the checkpoint has been
 // removed since the group was listed.
 func (g *streamGroup) addMember(key Key, header Header, body []byte) error {
-	if g.tooLarge = g.tooLarge || len(g.members) >= maxGroupSize; g.tooLarge || len(body) == 0 {
+	if g.exceedsSizeLimit = g.exceedsSizeLimit || len(g.members) >= maxGroupSize; g.exceedsSizeLimit || len(body) == 0 {
 		return nil
 	}
 	ended := header.EndedMs * int64(time.Millisecond)
@@ -254,10 +254,10 @@ func (g *streamGroup) hasStreamBefore(t int64) bool {
 	return false
 }
 
-// restartedNear reports whether a stream of the group revealed the sender's last restart in the
+// hasRestartNear reports whether a stream of the group revealed the sender's last restart in the
 // scrape at time t or shortly after. Such a stream existed before t, although the restart has reset
 // the time since which it is counted.
-func (g *streamGroup) restartedNear(t, restarted int64) bool {
+func (g *streamGroup) hasRestartNear(t, restarted int64) bool {
 	return restarted-t < int64(scrapeSlack) && slices.ContainsFunc(g.members, func(m groupMember) bool { return m.countedSince == restarted-1 })
 }
 
@@ -281,17 +281,17 @@ func (g *streamGroup) mayBeRelabelled(p Point, all histogram, restarted int64, l
 		case p.Replica != 0 && p.Start != 0 && m.startedAt != 0 && p.Start > seen:
 		case m.endedAt != 0 && (m.endedAt <= restarted || lastGroupActivity-m.endedAt > int64(scrapeSlack)):
 		case lastGroupActivity-seen > int64(2*Refresh):
-		case all.mayExtend(m.lastHistogram):
+		case all.mayBeLaterStateOf(m.lastHistogram):
 			return true
 		}
 	}
-	return g.tooLarge
+	return g.exceedsSizeLimit
 }
 
-// mayExtend reports whether c may be a later state of the same series as earlier. With equal totals
+// mayBeLaterStateOf reports whether c may be a later state of the same series as earlier. With equal totals
 // it also compares the sums, because in wide buckets the first values of two series often differ
 // only in their sums.
-func (c histogram) mayExtend(earlier histogram) bool {
+func (c histogram) mayBeLaterStateOf(earlier histogram) bool {
 	if c.totalCount() == earlier.totalCount() {
 		return c.mayEqual(earlier)
 	}

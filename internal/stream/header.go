@@ -72,15 +72,15 @@ func Split(checkpoint []byte) (h Header, body []byte) {
 	h.LastMs = int64(r.Number("last", uint64(maxMs)))
 	if flags&hasGroup != 0 {
 		h.Group = r.readUint32()
-		r.require(h.Group != 0)
+		r.failUnless(h.Group != 0)
 	}
 	if flags&hasFamily != 0 {
 		h.Family = r.Uint64("family")
-		r.require(h.Family != 0)
+		r.failUnless(h.Family != 0)
 	}
 	if flags&hasEnd != 0 {
 		h.EndedMs = int64(r.Number("ended", uint64(maxMs)))
-		r.require(h.EndedMs != 0)
+		r.failUnless(h.EndedMs != 0)
 	}
 	if r.Err != nil || flags&^headerFlags != 0 || h.Sender == 0 || len(r.Rest) == 0 {
 		return Header{}, checkpoint

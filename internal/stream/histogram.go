@@ -31,7 +31,7 @@ type histogram struct {
 	zeroThreshold              float64 // upper bound of the zero bucket; 0 or above maxZeroThreshold
 	negativeBins, positiveBins []sketch.ExponentialBin
 
-	explicit explicitBuckets // explicit buckets; if present, the exponential fields are zero
+	explicitBuckets explicitBuckets // explicit buckets; if present, the exponential fields are zero
 
 	minimum, maximum, sum float64 // NaN if unknown
 	extremesAreBounds     bool    // the minimum and maximum are only bounds; always false in a checkpoint
@@ -52,7 +52,7 @@ func newHistogram(p Point) (c histogram, err error) {
 
 func newExponentialHistogram(h sketch.Exponential) (histogram, error) {
 	if h.Scale < minScale || h.Scale > maxScale {
-		return histogram{}, fmt.Errorf("scale %d is not in %d..%d", h.Scale, minScale, maxScale)
+		return histogram{}, fmt.Errorf("histogram scale %d is not in %d..%d", h.Scale, minScale, maxScale)
 	}
 	total := h.Zeros
 	for _, bins := range [][]sketch.ExponentialBin{h.Negative, h.Positive} {
@@ -143,15 +143,15 @@ func (c histogram) atScale(scale int) histogram {
 	return c
 }
 
-func (c *histogram) isExplicit() bool { return c.explicit.counts != nil }
+func (c *histogram) isExplicit() bool { return c.explicitBuckets.counts != nil }
 
 func (c *histogram) isEmpty() bool {
-	return c.zeroCount == 0 && len(c.negativeBins)+len(c.positiveBins) == 0 && c.explicit.totalCount() == 0
+	return c.zeroCount == 0 && len(c.negativeBins)+len(c.positiveBins) == 0 && c.explicitBuckets.totalCount() == 0
 }
 
 // totalCount returns the number of values.
 func (c *histogram) totalCount() uint64 {
-	n := c.zeroCount + c.explicit.totalCount()
+	n := c.zeroCount + c.explicitBuckets.totalCount()
 	for _, bins := range [][]sketch.ExponentialBin{c.negativeBins, c.positiveBins} {
 		for _, b := range bins {
 			n += b.Count
@@ -176,11 +176,11 @@ func (c histogram) minus(earlier histogram) (d histogram, ok bool) {
 	case earlier.isEmpty():
 		return c, true
 	case c.isExplicit() && earlier.isExplicit():
-		d.explicit, ok = c.explicit.minus(earlier.explicit)
+		d.explicitBuckets, ok = c.explicitBuckets.minus(earlier.explicitBuckets)
 	case c.isExplicit(): // explicit and exponential buckets share no edges, so subtract the totals
-		d.explicit, ok = c.explicit.minus(explicitBuckets{counts: []uint64{earlier.totalCount()}})
+		d.explicitBuckets, ok = c.explicitBuckets.minus(explicitBuckets{counts: []uint64{earlier.totalCount()}})
 	case earlier.isExplicit():
-		d.explicit, ok = c.enclosingBucket().minus(explicitBuckets{counts: []uint64{earlier.totalCount()}})
+		d.explicitBuckets, ok = c.enclosingBucket().minus(explicitBuckets{counts: []uint64{earlier.totalCount()}})
 	default:
 		d, ok = c.minusExponential(earlier)
 	}
@@ -212,14 +212,14 @@ func (c histogram) minusExponential(earlier histogram) (histogram, bool) {
 	return c, ok && also
 }
 
-// refine takes a later histogram with the same values as c, and returns the more detailed of the
+// chooseFinerHistogram takes a later histogram with the same values as c, and returns the more detailed of the
 // two for use as the checkpoint. better is true if that is an improvement worth a write. A complete
 // scrape must replace a partial scrape, and never the reverse.
-func (c histogram) refine(later histogram) (best histogram, better bool) {
+func (c histogram) chooseFinerHistogram(later histogram) (best histogram, better bool) {
 	best = later
 	switch {
 	case c.isEmpty():
-	case c.isExplicit() != later.isExplicit(), c.isExplicit() && c.explicit.isAtLeastAsFine(later.explicit):
+	case c.isExplicit() != later.isExplicit(), c.isExplicit() && c.explicitBuckets.isAtLeastAsFine(later.explicitBuckets):
 		best = c
 	default:
 		better = c.isExplicit()
@@ -256,7 +256,7 @@ func subtractBins(from, earlier []sketch.ExponentialBin) ([]sketch.ExponentialBi
 func (c histogram) toSketch() (*sketch.Sketch, error) {
 	least, greatest, sum := nilIfNaN(c.minimum), nilIfNaN(c.maximum), nilIfNaN(c.sum)
 	if c.isExplicit() {
-		h := sketch.Explicit{Edges: c.explicit.edges, Counts: c.explicit.counts, Min: least, Max: greatest, Sum: sum, Bounds: c.extremesAreBounds}
+		h := sketch.Explicit{Edges: c.explicitBuckets.edges, Counts: c.explicitBuckets.counts, Min: least, Max: greatest, Sum: sum, Bounds: c.extremesAreBounds}
 		return h.Sketch(sketch.MaxPrecision)
 	}
 	return exponentialToSketch(sketch.Exponential{
@@ -318,7 +318,7 @@ func (c histogram) appendTo(b []byte) []byte {
 	switch {
 	case c.isExplicit():
 		b[first] |= explicitKind
-		return c.explicit.appendTo(b)
+		return c.explicitBuckets.appendTo(b)
 	case c.zeroThreshold > 0:
 		b[first] |= thresholdKind
 		b = appendDecimal(append(b, byte(c.scale-minScale)), c.zeroThreshold)
@@ -331,7 +331,7 @@ func (c histogram) appendTo(b []byte) []byte {
 
 // sizeHint estimates the length of the encoded histogram in bytes.
 func (c *histogram) sizeHint() int {
-	return 40 + 3*(len(c.negativeBins)+len(c.positiveBins)) + 6*len(c.explicit.edges)
+	return 40 + 3*(len(c.negativeBins)+len(c.positiveBins)) + 6*len(c.explicitBuckets.edges)
 }
 
 func appendBins(b []byte, bins []sketch.ExponentialBin) []byte {
@@ -359,15 +359,15 @@ func (r *decoder) readHistogram() histogram {
 	c := histogram{minimum: float(flagHasMin), maximum: float(flagHasMax), sum: float(flagHasSum)}
 	switch kind := first & kindMask; kind {
 	case explicitKind:
-		c.explicit = r.readBuckets()
+		c.explicitBuckets = r.readBuckets()
 		return c
 	case thresholdKind:
 		c.scale, c.zeroThreshold = int(r.Byte("scale"))+minScale, r.readDecimal()
-		r.require(c.zeroThreshold > maxZeroThreshold)
+		r.failUnless(c.zeroThreshold > maxZeroThreshold)
 	default:
 		c.scale = int(kind) + minScale
 	}
-	r.require(c.scale <= sketch.MaxPrecision)
+	r.failUnless(c.scale <= sketch.MaxPrecision)
 	left := uint64(maxTotalCount)
 	c.zeroCount = r.readCount(&left)
 	c.negativeBins = r.readBins(&left)
@@ -379,29 +379,29 @@ func (r *decoder) readHistogram() histogram {
 // *left.
 func (r *decoder) readCount(left *uint64) uint64 {
 	n := r.Uvarint("count")
-	r.require(n <= *left)
+	r.failUnless(n <= *left)
 	*left -= min(n, *left)
 	return n
 }
 
 func (r *decoder) readBins(left *uint64) []sketch.ExponentialBin {
 	n := r.Uvarint("count")
-	if r.require(n <= uint64(len(r.Rest))); r.Err != nil || n == 0 { // each bin takes at least one byte
+	if r.failUnless(n <= uint64(len(r.Rest))); r.Err != nil || n == 0 { // each bin takes at least one byte
 		return nil
 	}
 	bins := r.binBuffer.allocBins(int(n))
 	index := r.Varint("index")
-	r.require(index == int64(int32(index)))
+	r.failUnless(index == int64(int32(index)))
 	for i := 0; i < len(bins) && r.Err == nil; {
 		if i > 0 { // a gap separates two runs of adjacent bins
-			r.require(r.Uvarint("gap") == 0)
+			r.failUnless(r.Uvarint("gap") == 0)
 			skipped := r.Uvarint("skipped")
-			r.require(skipped < math.MaxUint32)
+			r.failUnless(skipped < math.MaxUint32)
 			index += int64(skipped) + 1
 		}
 		run := r.readAdjacentBins(bins[i:], int32(index), left)
 		i, index = i+run, index+int64(run)
-		r.require(run > 0 && index-1 <= math.MaxInt32)
+		r.failUnless(run > 0 && index-1 <= math.MaxInt32)
 	}
 	if r.Err != nil {
 		return nil
@@ -420,7 +420,7 @@ func (r *decoder) readAdjacentBins(bins []sketch.ExponentialBin, index int32, le
 			count, size = binary.Uvarint(rest)
 		}
 		if size <= 0 || rest[size-1] == 0 || count > remaining {
-			r.require(false)
+			r.failUnless(false)
 			return 0
 		}
 		bins[n] = sketch.ExponentialBin{Index: index + int32(n), Count: count}

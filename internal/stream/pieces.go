@@ -20,11 +20,11 @@ type deltaSegment struct {
 	isMerged bool
 }
 
-// nextDeltaSegment counts a delta point at cluster format 2 or later, if its interval overlaps no
+// applyDeltaPoint counts a delta point at cluster format 2 or later, if its interval overlaps no
 // counted interval. An overlapping point that cannot share its start time with any counted point
 // comes from another process, and gets the verdict Concurrent. Other overlapping points are
-// duplicates or conflicts, as in nextDelta.
-func nextDeltaSegment(checkpoint []byte, p Point) (*sketch.Sketch, []byte, Verdict, error) {
+// duplicates or conflicts, as in applyDeltaPointFormat1.
+func applyDeltaPoint(checkpoint []byte, p Point) (*sketch.Sketch, []byte, Verdict, error) {
 	segments, err := decodeSegments(checkpoint)
 	if err != nil {
 		return nil, nil, 0, err
@@ -122,9 +122,9 @@ func decodeSegments(b []byte) (segments []deltaSegment, err error) {
 	for r.Err == nil && len(r.Rest) > 0 {
 		gap := r.Uvarint("gap")
 		c := deltaSegment{interval{start: end + int64(gap>>1)}, gap&1 == 1}
-		r.require(c.start >= end)
+		r.failUnless(c.start >= end)
 		c.end = r.readTime(max(0, c.start))
-		r.require(c.start < c.end && len(segments) < maxIntervals)
+		r.failUnless(c.start < c.end && len(segments) < maxIntervals)
 		segments, end = append(segments, c), c.end
 	}
 	if r.Err != nil || len(segments) == 0 {

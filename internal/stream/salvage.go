@@ -21,7 +21,7 @@ func Regain(checkpoint, from, to []byte) (next []byte, verdict Verdict, err erro
 	own, ownBody := Split(checkpoint)
 	_, fromBody := Split(from)
 	header, toBody := Split(to)
-	if next, verdict, err = salvageBody(ownBody, fromBody, toBody); verdict != Counted || err != nil {
+	if next, verdict, err = salvageCheckpointBody(ownBody, fromBody, toBody); verdict != Counted || err != nil {
 		return checkpoint, verdict, err
 	}
 	if own.LastMs > header.LastMs {
@@ -34,8 +34,8 @@ func Regain(checkpoint, from, to []byte) (next []byte, verdict Verdict, err erro
 	return header.encodeWithBody(next), Counted, nil
 }
 
-// salvageBody implements Regain on checkpoint bodies, without their headers.
-func salvageBody(checkpoint, from, to []byte) (next []byte, verdict Verdict, err error) {
+// salvageCheckpointBody implements Regain on checkpoint bodies, without their headers.
+func salvageCheckpointBody(checkpoint, from, to []byte) (next []byte, verdict Verdict, err error) {
 	switch {
 	case len(to) == 0:
 		return checkpoint, Conflict, ErrCorrupt
@@ -86,13 +86,13 @@ func salvageDelta(checkpoint, from, to []byte) ([]byte, Verdict, error) {
 		}
 	}
 	if to[0] == deltaVersion && (len(checkpoint) == 0 || checkpoint[0] == deltaVersion) {
-		return encodeIntervals(covered), all.combined(), nil
+		return encodeIntervals(covered), all.combinedVerdict(), nil
 	}
 	segments := make([]deltaSegment, len(covered))
 	for i, in := range covered {
 		segments[i] = deltaSegment{in, true}
 	}
-	return encodeSegments(segments), all.combined(), nil
+	return encodeSegments(segments), all.combinedVerdict(), nil
 }
 
 // decodeCoveredIntervals returns the counted intervals of a delta stream, from either encoding.
@@ -110,8 +110,8 @@ func (v *verdictSet) addInterval(covered []interval, in interval) []interval {
 	return covered
 }
 
-// combined returns the verdict that all parts share, or Conflict if they differ.
-func (v *verdictSet) combined() Verdict {
+// combinedVerdict returns the verdict that all parts share, or Conflict if they differ.
+func (v *verdictSet) combinedVerdict() Verdict {
 	only := Conflict
 	for verdict, present := range v {
 		if present && only != Conflict {
@@ -160,9 +160,9 @@ func salvageCumulative(checkpoint, from, to []byte) ([]byte, Verdict, error) {
 		now := runs[i]
 		started := r.startedAt != 0 // an equal, known start time identifies the same process
 		switch {
-		case now.lastPointAt >= r.lastPointAt && now.lastHistogram.contains(r.lastHistogram) && (started && now.countedSince == 0 || isCountedSince(now.countedSince, r.countedSince, last.lastPointAt)):
+		case now.lastPointAt >= r.lastPointAt && now.lastHistogram.contains(r.lastHistogram) && (started && now.countedSince == 0 || wasCountingSameProcess(now.countedSince, r.countedSince, last.lastPointAt)):
 			all[Late] = true
-		case now.lastPointAt < r.lastPointAt && now.lastHistogram.mayEqual(last.lastHistogram) && (started || isCountedSince(now.countedSince, r.countedSince, last.lastPointAt)):
+		case now.lastPointAt < r.lastPointAt && now.lastHistogram.mayEqual(last.lastHistogram) && (started || wasCountingSameProcess(now.countedSince, r.countedSince, last.lastPointAt)):
 			r.countedSince = now.countedSince
 			runs[i] = r
 			all[Counted] = true
@@ -173,13 +173,13 @@ func salvageCumulative(checkpoint, from, to []byte) ([]byte, Verdict, error) {
 	if len(runs) > maxRuns {
 		return nil, Conflict, nil
 	}
-	return encodeRuns(runs), all.combined(), nil
+	return encodeRuns(runs), all.combinedVerdict(), nil
 }
 
-// isCountedSince reports whether this cluster has been counting the same process as the lost log,
+// wasCountingSameProcess reports whether this cluster has been counting the same process as the lost log,
 // from no later than the salvaged values. current and lost are the times since which the two have
 // counted the process, and previousAt is the time of the point before the salvaged values.
-func isCountedSince(current, lost, previousAt int64) bool {
+func wasCountingSameProcess(current, lost, previousAt int64) bool {
 	return current == lost || lost < current && current <= previousAt
 }
 
@@ -194,7 +194,7 @@ func salvageScraped(checkpoint, from, to []byte) ([]byte, Verdict, error) {
 	switch {
 	case !exists:
 		after.countedSince = max(after.countedSince, last.lastPointAt) // values before the salvaged write have not been counted
-	case !isCountedSince(now.countedSince, after.countedSince, last.lastPointAt):
+	case !wasCountingSameProcess(now.countedSince, after.countedSince, last.lastPointAt):
 		return nil, Conflict, nil
 	case now.lastPointAt >= after.lastPointAt && now.lastHistogram.contains(after.lastHistogram):
 		return nil, Late, nil

@@ -18,14 +18,14 @@ const replicaTimeout = 30 * time.Second
 type scrapedState struct {
 	lastPointAt       int64     // time of the active replica's last point
 	countedSince      int64     // values of the process after this time are counted
-	activeReplica     uint64    // hash of the active Prometheus replica
+	activeReplicaHash uint64    // hash of the active Prometheus replica
 	lowerCountsSince  int64     // time of the first point with lower counts after a replica takeover, or 0
 	startedAt         int64     // start time of the histogram, or 0 if unknown
 	classicAheadSince int64     // time of the first classic point since the last native point, or 0
 	lastHistogram     histogram // histogram of the last counted point
 }
 
-// nextScraped subtracts the last counted point from p. The two may come from different Prometheus
+// applyScrapedPoint subtracts the last counted point from p. The two may come from different Prometheus
 // replicas, because all replicas scrape the same counters.
 //
 // The active replica is stored per stream, not globally. It therefore changes atomically with the
@@ -36,7 +36,7 @@ type scrapedState struct {
 // replica. A point from another replica may be older than its timestamp suggests. It is treated as
 // late until the counts have stayed lower for replicaTimeout. A new start time shows a restart
 // regardless of the counts.
-func nextScraped(checkpoint []byte, p Point, buf *binBuffer) (adds *sketch.Sketch, body []byte, verdict Verdict, restarted bool, err error) {
+func applyScrapedPoint(checkpoint []byte, p Point, buf *binBuffer) (adds *sketch.Sketch, body []byte, verdict Verdict, restarted bool, err error) {
 	last, exists, err := buf.decodeScrapedState(checkpoint)
 	if err != nil {
 		return nil, nil, 0, false, err
@@ -68,23 +68,23 @@ func (s *scrapedState) applyPoint(p Point, all histogram) (added histogram, verd
 		return histogram{}, Unheard, false
 	}
 	if p.Classic {
-		if waiting, wait := s.awaitNative(p, all); wait {
+		if waiting, wait := s.deferToNativeForm(p, all); wait {
 			*s = waiting
 			return histogram{}, Unheard, true
 		}
 	}
-	next := scrapedState{lastPointAt: p.At, countedSince: s.countedSince, startedAt: p.Start, activeReplica: p.Replica, lastHistogram: all}
+	next := scrapedState{lastPointAt: p.At, countedSince: s.countedSince, startedAt: p.Start, activeReplicaHash: p.Replica, lastHistogram: all}
 	added, grew := all.minus(s.lastHistogram)
 	newStart := s.restartedBy(p)
 	grew = grew && !newStart
 	same, better := grew && added.isEmpty(), false
 	if same {
-		next.lastHistogram, better = s.refine(p, all)
+		next.lastHistogram, better = s.chooseFinerHistogram(p, all)
 	}
 	switch since := p.At - s.lastPointAt; {
 	case same && !better && s.lowerCountsSince == 0 && s.classicAheadSince == 0 && since < int64(Refresh):
 		return added, Repeated, false // no new values, from whichever replica
-	case p.Replica != s.activeReplica && since < int64(replicaTimeout):
+	case p.Replica != s.activeReplicaHash && since < int64(replicaTimeout):
 		return added, Unheard, false
 	case same:
 		verdict = Repeated
@@ -94,7 +94,7 @@ func (s *scrapedState) applyPoint(p Point, all histogram) (added histogram, verd
 		next.countedSince, verdict = p.At, Baseline
 	case !newStart && since == 0:
 		return added, Late, false
-	case !newStart && s.mayLag(p):
+	case !newStart && s.mayBeFromLaggingReplica(p):
 		next.lowerCountsSince, next.startedAt, next.lastHistogram, verdict = cmp.Or(s.lowerCountsSince, p.At), s.startedAt, s.lastHistogram, Late
 		if p.Classic {
 			next.classicAheadSince = s.classicAheadSince
@@ -109,11 +109,11 @@ func (s *scrapedState) applyPoint(p Point, all histogram) (added histogram, verd
 	return added, verdict, true
 }
 
-// mayLag reports whether a point with fewer values than s may be an outdated scrape by another
+// mayBeFromLaggingReplica reports whether a point with fewer values than s may be an outdated scrape by another
 // replica, and not a restart.
-func (s scrapedState) mayLag(p Point) bool {
+func (s scrapedState) mayBeFromLaggingReplica(p Point) bool {
 	if s.lowerCountsSince == 0 {
-		return p.Replica != s.activeReplica
+		return p.Replica != s.activeReplicaHash
 	}
 	return p.At-s.lowerCountsSince < int64(replicaTimeout)
 }
@@ -141,20 +141,22 @@ func (s scrapedState) restartedBy(p Point) bool { return s.startedAt != 0 && p.S
 func (s scrapedState) encode() []byte {
 	b := binary.AppendUvarint(append(make([]byte, 0, 32+s.lastHistogram.sizeHint()), scrapedVersion), uint64(s.lastPointAt))
 	b = binary.AppendUvarint(b, uint64(s.lastPointAt-s.countedSince))
-	b = binary.BigEndian.AppendUint64(b, s.activeReplica)
+	b = binary.BigEndian.AppendUint64(b, s.activeReplicaHash)
 	doubt := uint64(0)
 	if s.lowerCountsSince != 0 {
 		doubt = uint64(s.lastPointAt-s.lowerCountsSince) + 1
 	}
-	if b = binary.AppendUvarint(b, doubt); s.needsVersion2() {
+	if b = binary.AppendUvarint(b, doubt); s.needsExtendedEncoding() {
 		b[0] = scrapedVersion2
 		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(s.startedAt)), uint64(s.classicAheadSince))
 	}
 	return s.lastHistogram.appendTo(b)
 }
 
-// needsVersion2 reports whether s has fields that only the 0x32 encoding can store.
-func (s scrapedState) needsVersion2() bool { return s.startedAt != 0 || s.classicAheadSince != 0 }
+// needsExtendedEncoding reports whether s has fields that only the 0x32 encoding can store.
+func (s scrapedState) needsExtendedEncoding() bool {
+	return s.startedAt != 0 || s.classicAheadSince != 0
+}
 
 // decodeScrapedState decodes the checkpoint body of a scraped stream. It returns false if the body
 // is empty, as for a new stream.
@@ -173,19 +175,19 @@ func (buf *binBuffer) decodeScrapedState(b []byte) (s scrapedState, exists bool,
 	}
 	s.lastPointAt = r.readTime(0)
 	after := r.Uvarint("after")
-	r.require(after < uint64(s.lastPointAt))
+	r.failUnless(after < uint64(s.lastPointAt))
 	s.countedSince = s.lastPointAt - int64(after)
-	s.activeReplica = r.Uint64("replica")
+	s.activeReplicaHash = r.Uint64("replica")
 	if doubt := r.Uvarint("doubt"); doubt > 0 {
-		r.require(doubt <= uint64(s.lastPointAt))
+		r.failUnless(doubt <= uint64(s.lastPointAt))
 		s.lowerCountsSince = s.lastPointAt - int64(doubt-1)
 	}
 	if version == scrapedVersion2 {
 		s.startedAt, s.classicAheadSince = r.readTime(0), r.readTime(0)
-		r.require(s.needsVersion2() && s.startedAt <= s.lastPointAt)
+		r.failUnless(s.needsExtendedEncoding() && s.startedAt <= s.lastPointAt)
 	}
 	s.lastHistogram = r.readHistogram()
-	if r.Err != nil || len(r.Rest) > 0 || s.lastPointAt == 0 || s.activeReplica == 0 {
+	if r.Err != nil || len(r.Rest) > 0 || s.lastPointAt == 0 || s.activeReplicaHash == 0 {
 		return scrapedState{}, false, ErrCorrupt
 	}
 	return s, true, nil

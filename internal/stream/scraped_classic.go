@@ -30,9 +30,9 @@ func LayoutOf(checkpoint []byte) Layout {
 	_, body := Split(checkpoint)
 	s, _, _ := decodeScrapedState(body)
 	if !s.lastHistogram.isExplicit() {
-		return Layout{Replica: s.activeReplica}
+		return Layout{Replica: s.activeReplicaHash}
 	}
-	return Layout{s.lastHistogram.explicit.edges, isKnown(s.lastHistogram.sum), s.activeReplica}
+	return Layout{s.lastHistogram.explicitBuckets.edges, isKnown(s.lastHistogram.sum), s.activeReplicaHash}
 }
 
 // isNativeActive reports whether a scraped stream's checkpoint holds a native histogram, and no
@@ -42,18 +42,18 @@ func isNativeActive(body []byte) bool {
 	return exists && !s.lastHistogram.isExplicit() && s.classicAheadSince == 0
 }
 
-// awaitNative decides whether a classic point, which is not older than the checkpoint s, must defer
+// deferToNativeForm decides whether a classic point, which is not older than the checkpoint s, must defer
 // to the native form. If wait is true, the point adds no values, and next replaces s.
-func (s scrapedState) awaitNative(p Point, all histogram) (next scrapedState, wait bool) {
+func (s scrapedState) deferToNativeForm(p Point, all histogram) (next scrapedState, wait bool) {
 	switch {
 	case s.lastHistogram.isExplicit():
 		return s, false
 	case p.At == s.lastPointAt:
 		return s, true
-	case p.Replica == s.activeReplica && s.lowerCountsSince == 0 && (all.totalCount() < s.lastHistogram.totalCount() || s.restartedBy(p)):
+	case p.Replica == s.activeReplicaHash && s.lowerCountsSince == 0 && (all.totalCount() < s.lastHistogram.totalCount() || s.restartedBy(p)):
 		// Record the restart now: the counts may have caught up when the wait is over.
 		none, _ := newHistogram(Point{}) // an empty histogram is always valid
-		return scrapedState{lastPointAt: p.At - 1, countedSince: p.At - 1, startedAt: min(p.Start, p.At-1), activeReplica: p.Replica, classicAheadSince: p.At, lastHistogram: none}, true
+		return scrapedState{lastPointAt: p.At - 1, countedSince: p.At - 1, startedAt: min(p.Start, p.At-1), activeReplicaHash: p.Replica, classicAheadSince: p.At, lastHistogram: none}, true
 	case s.classicAheadSince != 0:
 		return s, p.At-s.classicAheadSince < int64(nativeTimeout)
 	case all.totalCount() == s.lastHistogram.totalCount():
@@ -63,12 +63,12 @@ func (s scrapedState) awaitNative(p Point, all histogram) (next scrapedState, wa
 	return s, true
 }
 
-// refine chooses the histogram to keep in the checkpoint when p adds no values. The point may be
+// chooseFinerHistogram chooses the histogram to keep in the checkpoint when p adds no values. The point may be
 // classic while the checkpoint is native, or the reverse.
-func (s scrapedState) refine(p Point, all histogram) (best histogram, better bool) {
+func (s scrapedState) chooseFinerHistogram(p Point, all histogram) (best histogram, better bool) {
 	switch {
 	case s.lastHistogram.isExplicit() == all.isExplicit():
-		return s.lastHistogram.refine(all)
+		return s.lastHistogram.chooseFinerHistogram(all)
 	case p.Classic && s.classicAheadSince == 0:
 		return s.lastHistogram, false
 	}

@@ -22,8 +22,8 @@ type Sender struct {
 // senderRecord is the stored state of a sender. It exists as long as any stream of the sender has a
 // checkpoint. Its times are point timestamps in Unix nanoseconds.
 type senderRecord struct {
-	firstPointAt int64  // time of the sender's first point
-	firstReplica uint64 // Prometheus replica that sent the first point
+	firstPointAt     int64  // time of the sender's first point
+	firstReplicaHash uint64 // Prometheus replica that sent the first point
 
 	initialWatermark     int64 // newest point of any removed stream in the cluster when the record was created
 	newestRemovedPointAt int64 // newest point of this sender's streams that were removed later, or 0
@@ -55,7 +55,7 @@ func IsSenderKey(k Key) bool { return string(k[8:]) == senderKeySuffix }
 //	| 0x51 | replica, 8 BE | since | floor | forgotten | restarted | attributes, 4 BE each |
 //	+------+---------------+-------+-------+-----------+-----------+-----------------------+
 func (s *senderRecord) encode() []byte {
-	b := binary.BigEndian.AppendUint64([]byte{senderVersion}, s.firstReplica)
+	b := binary.BigEndian.AppendUint64([]byte{senderVersion}, s.firstReplicaHash)
 	for _, t := range []int64{s.firstPointAt, s.initialWatermark, s.newestRemovedPointAt, s.lastRestartAt} {
 		b = binary.AppendUvarint(b, uint64(t))
 	}
@@ -67,11 +67,11 @@ func (s *senderRecord) encode() []byte {
 
 func decodeSender(b []byte) (senderRecord, error) {
 	r := newDecoder(b)
-	r.require(r.Byte("version") == senderVersion)
-	s := senderRecord{firstReplica: r.Uint64("replica"), firstPointAt: r.readTime(0), initialWatermark: r.readTime(0), newestRemovedPointAt: r.readTime(0), lastRestartAt: r.readTime(0)}
+	r.failUnless(r.Byte("version") == senderVersion)
+	s := senderRecord{firstReplicaHash: r.Uint64("replica"), firstPointAt: r.readTime(0), initialWatermark: r.readTime(0), newestRemovedPointAt: r.readTime(0), lastRestartAt: r.readTime(0)}
 	for r.Err == nil && len(r.Rest) > 0 {
 		a, n := r.readUint32(), len(s.attributeHashes)
-		r.require(n < MaxSenderAttributes && (n == 0 || s.attributeHashes[n-1] < a))
+		r.failUnless(n < MaxSenderAttributes && (n == 0 || s.attributeHashes[n-1] < a))
 		s.attributeHashes = append(s.attributeHashes, a)
 	}
 	if r.Err != nil {

@@ -179,8 +179,8 @@ type Stream struct {
 	storedCheckpoint []byte
 	state            streamState
 
-	oldKeyWrite *Write // removes the adopted state from its old key; nil if nothing was adopted
-	familySize  int    // number of streams with the same Identity.Family when this new stream was opened
+	adoptedKeyRemoval *Write // removes the adopted state from its old key; nil if nothing was adopted
+	familySize        int    // number of streams with the same Identity.Family when this new stream was opened
 }
 
 // streamState is the part of a Stream that changes as points are applied.
@@ -188,14 +188,14 @@ type streamState struct {
 	Header
 	checkpointBody []byte
 
-	firstChange   pointOrigin // time and replica of the first point that changed the body
-	lastRestartAt int64       // time of the newest point that revealed a restart
+	firstAppliedPoint pointOrigin // time and replica of the first point that changed the body
+	lastRestartAt     int64       // time of the newest point that revealed a restart
 }
 
 // pointOrigin holds the timestamp of a point and the Prometheus replica that sent it.
 type pointOrigin struct {
-	timestamp int64
-	replica   uint64
+	timestamp   int64
+	replicaHash uint64
 }
 
 // Result is the outcome of one point.
@@ -248,8 +248,8 @@ func (st *Stream) Next(p Point) (Result, error) {
 	if !bytes.Equal(n.checkpointBody, st.state.checkpointBody) {
 		n.LastMs = max(n.LastMs, ceilMs(p.At))
 	}
-	if n.firstChange.timestamp == 0 && n.checkpointBody != nil {
-		n.firstChange = pointOrigin{p.At, p.Replica}
+	if n.firstAppliedPoint.timestamp == 0 && n.checkpointBody != nil {
+		n.firstAppliedPoint = pointOrigin{p.At, p.Replica}
 	}
 	switch {
 	case st.id.isSideStream:
@@ -275,8 +275,8 @@ func (st *Stream) applyEndMarker(p Point, r *Result) {
 		r.Verdict = Late
 	default:
 		r.Verdict, r.nextState.EndedMs = Ended, max(at, st.state.EndedMs)
-		if r.nextState.firstChange.timestamp == 0 && st.state.checkpointBody != nil {
-			r.nextState.firstChange = pointOrigin{p.At, p.Replica}
+		if r.nextState.firstAppliedPoint.timestamp == 0 && st.state.checkpointBody != nil {
+			r.nextState.firstAppliedPoint = pointOrigin{p.At, p.Replica}
 		}
 	}
 }
@@ -291,13 +291,13 @@ func (st *Stream) applyLaterPoint(p Point, r *Result) error {
 			p.Classic = false // the native form ended in this scrape, so do not wait for a native point
 		}
 		var restarted bool
-		if r.Adds, r.nextState.checkpointBody, r.Verdict, restarted, err = nextScraped(body, p, &st.session.binBuffer); restarted {
+		if r.Adds, r.nextState.checkpointBody, r.Verdict, restarted, err = applyScrapedPoint(body, p, &st.session.binBuffer); restarted {
 			r.nextState.lastRestartAt = p.At
 		}
 	case p.Cumulative:
-		r.Adds, r.nextState.checkpointBody, r.Verdict, err = nextCumulative(body, p, st.session.now, &st.session.binBuffer)
+		r.Adds, r.nextState.checkpointBody, r.Verdict, err = applyCumulativePoint(body, p, st.session.now, &st.session.binBuffer)
 	default:
-		r.Adds, r.nextState.checkpointBody, r.Verdict, err = nextDeltaSegment(body, p)
+		r.Adds, r.nextState.checkpointBody, r.Verdict, err = applyDeltaPoint(body, p)
 	}
 	return r.recordInvalid(err)
 }
@@ -319,7 +319,7 @@ func (st *Stream) Change() (Change, error) {
 	old, oldBody := Split(st.storedCheckpoint)
 	joins := old.Sender == 0 // the checkpoint is not yet linked to a sender record
 	unchanged := bytes.Equal(n.checkpointBody, oldBody) && n.EndedMs == old.EndedMs
-	if n.checkpointBody == nil || unchanged && !joins || joins && n.firstChange.timestamp == 0 {
+	if n.checkpointBody == nil || unchanged && !joins || joins && n.firstAppliedPoint.timestamp == 0 {
 		return Change{}, nil
 	}
 	if n.LastMs == 0 { // a checkpoint from cluster format 1 has no header
@@ -333,8 +333,8 @@ func (st *Stream) Change() (Change, error) {
 		n.Family = st.id.Family
 	}
 	c := Change{Writes: []Write{{Key: st.id.Key, Before: st.storedCheckpoint, After: n.encodeWithBody(n.checkpointBody)}}}
-	if st.oldKeyWrite != nil {
-		c.Writes = append(c.Writes, *st.oldKeyWrite)
+	if st.adoptedKeyRemoval != nil {
+		c.Writes = append(c.Writes, *st.adoptedKeyRemoval)
 	}
 	if st.storedCheckpoint == nil {
 		if err := st.registerNewStream(&c); err != nil {
@@ -349,7 +349,7 @@ func (st *Stream) Change() (Change, error) {
 		return Change{}, err
 	}
 	if !sender.exists {
-		sender.firstPointAt, sender.firstReplica, sender.attributeHashes = n.firstChange.timestamp, n.firstChange.replica, st.id.Sender.Attributes
+		sender.firstPointAt, sender.firstReplicaHash, sender.attributeHashes = n.firstAppliedPoint.timestamp, n.firstAppliedPoint.replicaHash, st.id.Sender.Attributes
 	}
 	sender.lastRestartAt = max(sender.lastRestartAt, n.lastRestartAt)
 	c.Sender = sender.prepareWrite()
@@ -359,7 +359,7 @@ func (st *Stream) Change() (Change, error) {
 // registerNewStream makes a new checkpoint visible to the streams that the session opens later.
 func (st *Stream) registerNewStream(c *Change) error {
 	s := st.session
-	if f := st.id.Family; f != 0 && st.oldKeyWrite == nil {
+	if f := st.id.Family; f != 0 && st.adoptedKeyRemoval == nil {
 		// Prevent two concurrent requests from creating the same stream under different sender
 		// attributes.
 		if size := st.familySize + len(s.newSendersByFamily[f]); size < maxSerializedFamilySize {

@@ -159,11 +159,11 @@ func Next(checkpoint []byte, p Point, now time.Time) (adds *sketch.Sketch, next 
 	}
 	switch {
 	case p.Replica != 0:
-		adds, next, verdict, _, err = nextScraped(checkpoint, p, nil)
+		adds, next, verdict, _, err = applyScrapedPoint(checkpoint, p, nil)
 	case p.Cumulative:
-		adds, next, verdict, err = nextCumulative(checkpoint, p, now, nil)
+		adds, next, verdict, err = applyCumulativePoint(checkpoint, p, now, nil)
 	default:
-		adds, next, verdict, err = nextDelta(checkpoint, p)
+		adds, next, verdict, err = applyDeltaPointFormat1(checkpoint, p)
 	}
 	if err != nil {
 		return nil, checkpoint, Conflict, err
@@ -194,7 +194,7 @@ func Check(checkpoint []byte) error {
 func Layered(checkpoint []byte) bool {
 	_, body := Split(checkpoint)
 	if s, exists, _ := decodeScrapedState(body); exists {
-		return s.needsVersion2() || s.lastHistogram.needsFormat3()
+		return s.needsExtendedEncoding() || s.lastHistogram.needsFormat3()
 	}
 	runs, _ := decodeRuns(body) // a checkpoint of another kind yields no runs
 	return slices.ContainsFunc(runs, func(r processRun) bool { return r.lastHistogram.needsFormat3() })

@@ -90,7 +90,7 @@ func readCSV(path, header string, visit func(*csvRecord)) error {
 	lines.ReuseRecord = true
 	var r csvRecord
 	if r.fields, r.err = lines.Read(); r.err != nil || !strings.HasPrefix(strings.Join(r.fields, ","), header) {
-		return errors.Join(fmt.Errorf("header does not begin with %q", header), r.err)
+		return errors.Join(fmt.Errorf("CSV header does not begin with %q", header), r.err)
 	}
 	for r.err == nil {
 		if r.fields, r.err = lines.Read(); r.err == nil {

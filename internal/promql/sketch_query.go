@@ -1,0 +1,278 @@
+package promql
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/prometheus/prometheus/model/labels"
+
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// This file runs the storage queries for one sketchQuery:
+//
+//  1. All windows are queried. The store widens a window that cuts through time buckets to
+//     whole buckets. This is the "outer" window.
+//  2. If needed, the buckets entirely inside each widened window are queried too. This is the
+//     "inner" window. The true result lies between the inner and outer results.
+//  3. A group that was live in a window but has no values gets the value of an empty series.
+
+// maxEstimatesPerQuery limits the windows of one storage query times the estimates per window. It
+// is below the store's own limit.
+const maxEstimatesPerQuery = 400_000
+
+// windowCalculator computes one value of type V for each window. Each storage result is first reduced
+// to a much smaller reading of type R, so that the results need not be kept. The zero R represents
+// a window without values.
+type windowCalculator[R, V any] struct {
+	query                    window.Query
+	reduceResult             func(*window.Result) R
+	needsFullyCoveredBuckets bool
+	// computeValue combines the readings of the overlapping (outer) and fully covered (inner) time
+	// buckets. It receives the same reading twice if the window was not widened, or if
+	// needsFullyCoveredBuckets is false.
+	computeValue   func(outer, inner R, w windowCoverage) V
+	pointsPerValue int // how many points one value counts as, against maxPoints; 0 means 1
+}
+
+// windowCoverage pairs a requested window with the stored time buckets that represent it.
+type windowCoverage struct {
+	requested window.Span
+	storage.StoredWindow
+}
+
+func (c windowCoverage) isWidened() bool { return c.Inner != c.Outer }
+
+// stepSample is the value at one evaluation step, identified by its index.
+type stepSample[T any] struct {
+	stepIndex int
+	value     T
+}
+
+// labelGroup holds the samples of one label set, in time order.
+type labelGroup[T any] struct {
+	labels  labels.Labels
+	samples []stepSample[T]
+}
+
+// groupsByLabels holds result groups, keyed by their serialised labels.
+type groupsByLabels[T any] map[string]*labelGroup[T]
+
+func (all groupsByLabels[T]) getOrCreate(l labels.Labels) *labelGroup[T] {
+	key := string(l.Bytes(nil))
+	if all[key] == nil {
+		all[key] = &labelGroup[T]{labels: l}
+	}
+	return all[key]
+}
+
+// runSketchQuery runs r and returns the groups that have at least one sample, sorted by their
+// labels.
+func runSketchQuery[R, V any](v *evaluation, r *sketchQuery, m windowCalculator[R, V]) ([]labelGroup[V], error) {
+	requested := v.queryWindows(r)
+	if len(requested) == 0 {
+		return nil, nil
+	}
+	c := v.planResultLabels(r)
+	m.query.GroupBy, m.query.ByNode = c.groupBy, len(c.nodeLabelNames) > 0
+	outer := windowFetcher[R, V]{evaluation: v, calculator: m, labelPlan: c, groups: make(groupsByLabels[R])}
+	if err := outer.fetchWindows(r, requested); err != nil {
+		return nil, err
+	}
+	windows := make([]windowCoverage, len(requested))
+	for i := range windows {
+		windows[i] = windowCoverage{requested[i], outer.storedWindows[i]}
+	}
+	inner, err := outer.fetchFullyCoveredBuckets(r, windows)
+	if err != nil {
+		return nil, err
+	}
+	if err := outer.addIdleSamples(r, windows); err != nil {
+		return nil, err
+	}
+	var list []labelGroup[V]
+	for _, key := range slices.Collect(maps.Keys(outer.groups)) {
+		if g := outer.groups[key]; len(g.samples) > 0 {
+			list = append(list, m.computeGroupValues(g, inner[key], windows))
+		}
+		delete(outer.groups, key)
+	}
+	slices.SortFunc(list, func(a, b labelGroup[V]) int { return labels.Compare(a.labels, b.labels) })
+	if len(list) > 0 {
+		if err := v.noteInexactCoverage(r, windows); err != nil {
+			return nil, err
+		}
+	}
+	return list, v.noteMissingNodes(r, requested, outer.completeness)
+}
+
+// computeGroupValues computes a group's values from its readings. inner is nil if the group has no
+// values in fully covered time buckets.
+func (m windowCalculator[R, V]) computeGroupValues(outer, inner *labelGroup[R], windows []windowCoverage) labelGroup[V] {
+	var rest []stepSample[R]
+	if inner != nil {
+		rest = inner.samples
+	}
+	g := labelGroup[V]{outer.labels, make([]stepSample[V], len(outer.samples))}
+	for i, s := range outer.samples {
+		within, w := s.value, windows[s.stepIndex]
+		if m.needsFullyCoveredBuckets && w.isWidened() {
+			for len(rest) > 0 && rest[0].stepIndex < s.stepIndex {
+				rest = rest[1:]
+			}
+			if within = *new(R); len(rest) > 0 && rest[0].stepIndex == s.stepIndex {
+				within = rest[0].value
+			}
+		}
+		g.samples[i] = stepSample[V]{s.stepIndex, m.computeValue(s.value, within, w)}
+	}
+	return g
+}
+
+// windowFetcher queries the store, and collects the readings for a list of windows.
+type windowFetcher[R, V any] struct {
+	*evaluation
+	calculator    windowCalculator[R, V]
+	labelPlan     resultLabelPlan
+	groups        groupsByLabels[R]
+	storedWindows []storage.StoredWindow // stored time buckets for each requested window
+	completeness  *window.Completeness
+}
+
+func (f *windowFetcher[R, V]) fetchWindows(r *sketchQuery, windows []window.Span) error {
+	q := r.storageQuery(f.calculator.query)
+	q.GroupKey = f.labelPlan.groupKeyFunc()
+	f.storedWindows = make([]storage.StoredWindow, len(windows))
+	first := 0
+	for q.Windows = range slices.Chunk(windows, maxEstimatesPerQuery/max(1, q.Query.Estimates())) {
+		err := f.Source.QueryWindows(f.ctx, q, func(part storage.WindowsPart) error {
+			copy(f.storedWindows[first:], part.Windows)
+			f.completeness = part.Completeness
+			f.noteMixedUnitsAndWideIntervals(r, q.Query, &part.Answer)
+			return f.addResults(part, first)
+		})
+		if err := ignoreUnknownMetric(err); err != nil {
+			return err
+		}
+		first += len(q.Windows)
+	}
+	return nil
+}
+
+// addResults assigns storage results to their windows, whose indexes start at first. Several
+// windows may have been widened to the same span, and share one result.
+func (f *windowFetcher[R, V]) addResults(part storage.WindowsPart, first int) error {
+	var g *labelGroup[R]
+	var next int
+	for i := range part.Results {
+		result := &part.Results[i]
+		if i == 0 || result.Node != part.Results[i-1].Node || !slices.Equal(result.Labels, part.Results[i-1].Labels) {
+			g, next = f.groups.getOrCreate(f.labelPlan.labelsOf(result.Labels, result.Node)), 0
+			if len(g.samples) > 0 && g.samples[len(g.samples)-1].stepIndex >= first {
+				return errNodesCollide
+			}
+		}
+		for next < len(part.Windows) && part.Windows[next].Outer != result.Span {
+			next++
+		}
+		if next == len(part.Windows) {
+			return fmt.Errorf("the store returned a result for %v, which is not a requested window", result.Span)
+		}
+		reading, before := f.calculator.reduceResult(result), len(g.samples)
+		for ; next < len(part.Windows) && part.Windows[next].Outer == result.Span; next++ {
+			g.samples = append(g.samples, stepSample[R]{first + next, reading})
+		}
+		if err := f.addToPointCount((len(g.samples) - before) * max(1, f.calculator.pointsPerValue)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// fetchFullyCoveredBuckets returns, for each widened window, the readings of the time buckets that lie
+// entirely inside it.
+func (f *windowFetcher[R, V]) fetchFullyCoveredBuckets(r *sketchQuery, windows []windowCoverage) (groupsByLabels[R], error) {
+	var spans []window.Span
+	var instants []int
+	for i, w := range windows {
+		if w.isWidened() && !w.Inner.Empty() {
+			spans, instants = append(spans, w.Inner), append(instants, i)
+		}
+	}
+	if !f.calculator.needsFullyCoveredBuckets || len(spans) == 0 || len(f.groups) == 0 {
+		return nil, nil
+	}
+	// Do not count these readings against maxPoints. They are temporary, and never outnumber the
+	// readings of the widened windows.
+	held := f.numPoints
+	f.numPoints = 0
+	defer func() { f.numPoints = held }()
+	inner := windowFetcher[R, V]{evaluation: f.evaluation, calculator: f.calculator, labelPlan: f.labelPlan, groups: make(groupsByLabels[R])}
+	if err := inner.fetchWindows(r, spans); err != nil {
+		return nil, err
+	}
+	for _, g := range inner.groups {
+		// Buckets may have expired between the two queries.
+		g.samples = slices.DeleteFunc(g.samples, func(s stepSample[R]) bool {
+			return inner.storedWindows[s.stepIndex].Inner != inner.storedWindows[s.stepIndex].Outer
+		})
+		for i := range g.samples {
+			g.samples[i].stepIndex = instants[g.samples[i].stepIndex]
+		}
+	}
+	return inner.groups, nil
+}
+
+// addIdleSamples adds a zero reading for each window in which a group was live but had no values.
+func (f *windowFetcher[R, V]) addIdleSamples(r *sketchQuery, windows []windowCoverage) error {
+	q := f.calculator.query
+	span := window.Span{From: windows[0].requested.From, To: windows[len(windows)-1].requested.To}
+	if r.dropsEmptyGroups || len(q.GroupBy) == 0 && !q.ByNode && len(f.groups.getOrCreate(f.labelPlan.labelsOf(nil, "")).samples) == len(windows) {
+		return nil
+	}
+	filter := r.storageFilter(span)
+	if since := f.Now.Unix() - livenessGapSeconds; r.rangeDuration == 0 && span.To > since {
+		filter.PendingSince, filter.Span.From = since, min(span.From, since)
+	}
+	live, err := f.Source.LiveGroups(f.ctx, filter, q.GroupBy, q.ByNode)
+	if err != nil {
+		return err
+	}
+	for _, l := range live {
+		g := f.groups.getOrCreate(f.labelPlan.labelsOf(l.Labels, l.Node))
+		present, spans := len(g.samples), l.Spans
+		for i, next := 0, 0; i < len(windows) && len(spans) > 0 && present < len(windows); i++ {
+			for len(spans) > 0 && spans[0].To <= windows[i].requested.From {
+				spans = spans[1:]
+			}
+			if next < present && g.samples[next].stepIndex == i {
+				next++
+			} else if len(spans) > 0 && spans[0].From < windows[i].requested.To {
+				g.samples = append(g.samples, stepSample[R]{stepIndex: i})
+			}
+		}
+		if err := f.addToPointCount((len(g.samples) - present) * max(1, f.calculator.pointsPerValue)); err != nil {
+			return err
+		}
+		if len(g.samples) > present {
+			slices.SortFunc(g.samples, func(a, b stepSample[R]) int { return cmp.Compare(a.stepIndex, b.stepIndex) })
+		}
+	}
+	return nil
+}
+
+// noteMixedUnitsAndWideIntervals warns about mixed units in a result, and records its wide intervals.
+func (v *evaluation) noteMixedUnitsAndWideIntervals(r *sketchQuery, q window.Query, a *window.Answer) {
+	if len(a.Units) > 0 {
+		v.Warn("%s mixes the units %s: select one with unit=%q, or group by unit", r.name, strings.Join(a.Units, ", "), a.Units[0])
+	}
+	if len(q.Quantiles) > 0 {
+		v.wideIntervals.AddResults(a.Results)
+	} else if len(q.Counts) > 0 {
+		v.wideIntervals.AddCounts(a.Results)
+	}
+}
