@@ -19,7 +19,7 @@ var noon = time.Date(2026, 12, 20, 12, 0, 0, 0, time.UTC)
 // scrapeTime returns the time of scrape k.
 func scrapeTime(k int) int64 { return noon.Add(time.Duration(k) * 15 * time.Second).UnixNano() }
 
-// labelSet returns a histogram of the only target and metric name.
+// labelSet returns the n-th histogram of the tests' single target and metric name.
 func labelSet(n int) *Series {
 	s := &Series{Metric: window.Metric(fmt.Sprintf(`lat{set="%d"}`, n)), Node: "a", Replica: 1, Stream: stream.Identity{Sender: &stream.Sender{ID: 1}, Group: 1}}
 	binary.BigEndian.PutUint64(s.Stream.Key[:], uint64(n))
@@ -39,7 +39,7 @@ func samples(s *Series, k int, text string) (in Input) {
 	return in
 }
 
-// fixture drives an Assembler, and commits its batches at once.
+// fixture drives an Assembler, and commits each batch immediately.
 type fixture struct {
 	Assembler
 	t      *testing.T
@@ -50,7 +50,7 @@ type fixture struct {
 
 func newFixture(t *testing.T) *fixture { return &fixture{t: t, now: noon} }
 
-// settledFixture has released scrape 0 of label set 0.
+// settledFixture returns a fixture that has already released scrape 0 of label set 0.
 func settledFixture(t *testing.T) *fixture {
 	f := newFixture(t)
 	f.send(0, "1=0 2=0 inf=0 sum=0", "")
@@ -130,7 +130,7 @@ func TestAssembler_WaitsOnlyForTheFirstScrape(t *testing.T) {
 
 func TestAssembler_WaitsForAShardWhileItMakesProgress(t *testing.T) {
 	f := settledFixture(t)
-	const lag = 12 // scrapes, more than partialScrapeTimeout
+	const lag = 12 // the lag in scrapes; longer than partialScrapeTimeout
 	for k := 1; k <= lag; k++ {
 		f.send(k, "1=0 inf=0 sum=0", "")
 	}
@@ -140,7 +140,7 @@ func TestAssembler_WaitsForAShardWhileItMakesProgress(t *testing.T) {
 	}
 }
 
-func TestAssembler_UsesAPartialScrapeOnlyIfNothingCoversIt(t *testing.T) {
+func TestAssembler_ReleasesPartialScrapeOnlyAsLastResort(t *testing.T) {
 	f := settledFixture(t)
 	f.send(1, "1=1 inf=2", "")
 	f.send(2, "1=1 2=2 inf=3 sum=6", "2:[1 2][1 1 1]6")
@@ -150,7 +150,7 @@ func TestAssembler_UsesAPartialScrapeOnlyIfNothingCoversIt(t *testing.T) {
 	f.send(4, "1=1 2=1 inf=1 sum=1", "3:[2][4 1] 4:[1 2][1 0 0]1") // a restart
 	f.send(5, "1=2 inf=2", "")
 	f.send(6, "1=stale 2=stale inf=stale sum=stale", "5:[1][2 0] 6:end")
-	f.send(7, "1=2 2=2 inf=2 sum=2", "7:[1 2][2 0 0]2") // the layout has outlasted a failed scrape
+	f.send(7, "1=2 2=2 inf=2 sum=2", "7:[1 2][2 0 0]2") // the layout has survived a failed scrape
 
 	f.send(8, "1=3 inf=3", "")
 	f.send(9, "1=4", "")
@@ -166,7 +166,7 @@ func TestAssembler_TakesTheLayoutFromTheCheckpoint(t *testing.T) {
 	if keys := f.Unknown(samples(labelSet(0), 0, "1=0 2=0")); len(keys) != 1 {
 		t.Errorf("Unknown = %x, want one key", keys)
 	}
-	f.send(0, "2=1 inf=1", "") // the former leader has the rest
+	f.send(0, "2=1 inf=1", "") // the other buckets went to the previous leader
 	f.wait(time.Minute, "")
 	f.send(1, "1=2 inf=2", "") // the checkpoint omits the edge 2
 	f.send(1, "2=2", "")
@@ -178,24 +178,24 @@ func TestAssembler_FollowsChangesOfLayout(t *testing.T) {
 	f.send(1, "1=stale 2=1 3=1 inf=1 sum=1", "")
 	f.send(1, "4=1", "")
 	f.wait(settleTime, "1:[2 3 4][1 0 0 0]1")
-	f.send(0, "1=0", "") // a repeated request
+	f.send(0, "1=0", "") // a retried request
 	f.send(2, "2=1 3=1 4=1 inf=1 sum=1", "2:[2 3 4][1 0 0 0]1")
 
 	f.send(3, "2=stale 2.0=1 3=1 4=1 inf=1 sum=1", "3:[2 3 4][1 0 0 0]1")
 
-	f.send(4, "5=1 inf=1 sum=1", "") // without stale markers
+	f.send(4, "5=1 inf=1 sum=1", "") // the edges change without stale markers
 	f.wait(settleTime, "4:[5][1 0]1")
 
-	f.send(5, "inf=2 sum=2", "") // like a shard that is stuck
+	f.send(5, "inf=2 sum=2", "") // a bucket is missing, as if its shard were stuck
 	f.send(6, "inf=3 sum=3", "")
 	f.wait(partialScrapeTimeout, "6:[][3]3")
 	f.send(7, "inf=4 sum=4", "7:[][4]4")
-	f.send(5, "5=2", "") // it was one
+	f.send(5, "5=2", "") // the stuck shard delivers after all
 	f.send(8, "inf=4 sum=4", "")
 	f.send(8, "5=4", "8:[5][4 0]4")
 }
 
-func TestAssembler_DiscardsWhatIsNoCumulativeCount(t *testing.T) {
+func TestAssembler_DiscardsInvalidAndGaugeHistograms(t *testing.T) {
 	f := settledFixture(t)
 	for k, text := range []string{"1=0.5 2=1 inf=1", "1=2 2=1 inf=2", "1=-1 2=0 inf=0", "1=0 2=0 inf=nan", "1=0 2=0 inf=inf"} {
 		f.send(1+k, text+" sum=0", "")
@@ -227,7 +227,7 @@ func TestAssembler_CommitsInOrderAndRetries(t *testing.T) {
 	f.wait(time.Hour, "")
 }
 
-func TestAssembler_TellsWhenALabelSetAppeared(t *testing.T) {
+func TestAssembler_ReportsWhenALabelSetAppeared(t *testing.T) {
 	appeared := func(firstScrape string) int64 {
 		f := newFixture(t)
 		f.send(0, firstScrape, "")
@@ -235,7 +235,7 @@ func TestAssembler_TellsWhenALabelSetAppeared(t *testing.T) {
 		f.send(1, "1=1 inf=1", "")
 		b := f.Due(noon.Add(settleTime))
 		if got := b.Heard[labelSet(0).Stream.Key]; got != scrapeTime(1) {
-			t.Errorf("the sibling was heard at %d, want %d", got, scrapeTime(1))
+			t.Errorf("the sibling's newest sample is at %d, want %d", got, scrapeTime(1))
 		}
 		return b.Points[len(b.Points)-1].Appeared
 	}
@@ -247,8 +247,8 @@ func TestAssembler_TellsWhenALabelSetAppeared(t *testing.T) {
 	}
 }
 
-// When classic intake begins, one replica's first scrape is cut short. A label set that it
-// has missed is no newer for the other replica.
+// When the ingestion of classic histograms starts, one replica's first scrape arrives only in part.
+// A label set missing from that scrape must not look new to the other replica.
 func TestAssembler_InheritsNothingFromAnotherReplica(t *testing.T) {
 	for replica, want := range map[uint64]int64{1: scrapeTime(0), 2: scrapeTime(0) - int64(maxUnseenAge)} {
 		f := newFixture(t)
@@ -261,7 +261,7 @@ func TestAssembler_InheritsNothingFromAnotherReplica(t *testing.T) {
 	}
 }
 
-func TestAssembler_OffersAFirstScrapeAsBaselineAtOnce(t *testing.T) {
+func TestAssembler_ReleasesProvisionalBaselineImmediately(t *testing.T) {
 	f := newFixture(t)
 	for _, c := range []struct {
 		set, scrape int

@@ -11,21 +11,21 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
-// cluster stands for the replicated state: it applies points with a stream.Session.
-type cluster struct {
+// fakeCluster simulates the replicated state, and applies points with a stream.Session.
+type fakeCluster struct {
 	t           *testing.T
 	checkpoints map[stream.Key][]byte
 	counted     uint64
 }
 
-func (c *cluster) Read(keys []stream.Key) (values [][]byte, _ error) {
+func (c *fakeCluster) Read(keys []stream.Key) (values [][]byte, _ error) {
 	for _, k := range keys {
 		values = append(values, c.checkpoints[k])
 	}
 	return values, nil
 }
 
-func (c *cluster) StreamGroup(uint64, uint32, int) (members []stream.Member, _ int) {
+func (c *fakeCluster) StreamGroup(uint64, uint32, int) (members []stream.Member, _ int) {
 	for k := range c.checkpoints {
 		if !stream.IsSenderKey(k) {
 			members = append(members, stream.Member{Key: k, Sender: 1})
@@ -34,10 +34,10 @@ func (c *cluster) StreamGroup(uint64, uint32, int) (members []stream.Member, _ i
 	return members, len(members)
 }
 
-func (c *cluster) StreamFamily(uint64, int) ([]stream.Member, int) { return nil, 0 }
-func (c *cluster) ForgottenMs() int64                              { return 0 }
+func (c *fakeCluster) StreamFamily(uint64, int) ([]stream.Member, int) { return nil, 0 }
+func (c *fakeCluster) ForgottenMs() int64                              { return 0 }
 
-func (c *cluster) layouts(keys []stream.Key) map[stream.Key]stream.Layout {
+func (c *fakeCluster) layouts(keys []stream.Key) map[stream.Key]stream.Layout {
 	layouts := make(map[stream.Key]stream.Layout)
 	for _, k := range keys {
 		if checkpoint := c.checkpoints[k]; checkpoint != nil {
@@ -47,7 +47,7 @@ func (c *cluster) layouts(keys []stream.Key) map[stream.Key]stream.Layout {
 	return layouts
 }
 
-func (c *cluster) commit(b *Batch, now time.Time) {
+func (c *fakeCluster) commit(b *Batch, now time.Time) {
 	for _, p := range b.Points {
 		st, err := stream.NewSession(c, now, b.Heard).Open(p.Stream, c.checkpoints[p.Stream.Key], p.Point)
 		if err != nil {
@@ -73,32 +73,33 @@ func (c *cluster) commit(b *Batch, now time.Time) {
 	}
 }
 
-// shard is a queue of Prometheus. It sends in order, but stalls now and then.
+// shard simulates a remote write queue of Prometheus. It sends in order, but stalls at random.
 type shard struct {
-	queue   []Sample
-	resumes int // second
+	queue          []Sample
+	resumeAtSecond int // simulated second at which the shard sends again
 }
 
 // Two replicas with four shards each scrape a target whose label sets appear over time. Shards
-// stall for several scrapes, requests are repeated, commits fail with or without effect, and
-// the leader changes. Every value since the first scrape counts once, from complete scrapes.
-func TestAssembler_CountsLikeTheSender(t *testing.T) {
+// stall for several scrapes, requests are retried, commits fail with or without effect, and the
+// leader changes. Every value after the first scrape must be counted once, and only from complete
+// scrapes.
+func TestAssembler_CountsEachValueOnceUnderFaults(t *testing.T) {
 	const (
 		seconds  = 900
 		quiet    = 200 // seconds without faults at the beginning and at the end
 		sets     = 6
-		maxStall = 60 // seconds
+		maxStall = 60 // in seconds
 	)
 	edges := []float64{1, 2, 3, 4, 5, math.Inf(1)}
 	for seed := range uint64(16) {
 		random := rand.New(rand.NewPCG(seed, 0))
-		c := &cluster{t: t, checkpoints: make(map[stream.Key][]byte)}
+		c := &fakeCluster{t: t, checkpoints: make(map[stream.Key][]byte)}
 		var a Assembler
 		var shards [2][4]shard
 		var counts [sets][6]float64
 		var observed uint64
 		born := [sets]int{0, 0, 20, 300, 450, 600}
-		counts[0] = [6]float64{7, 7, 7, 7, 7, 7} // history
+		counts[0] = [6]float64{7, 7, 7, 7, 7, 7} // old values from before the first scrape
 		for second := range seconds {
 			now, faults := noon.Add(time.Duration(second)*time.Second), second > quiet && second < seconds-quiet
 			if set := random.IntN(sets); second > born[set] && second < seconds-quiet {
@@ -130,21 +131,23 @@ func TestAssembler_CountsLikeTheSender(t *testing.T) {
 				}
 				for i := range shards[replica] {
 					q := &shards[replica][i]
-					if second < q.resumes {
+					if second < q.resumeAtSecond {
 						continue
 					}
 					in := Input{Samples: slices.Clone(q.queue)}
 					commit(a.Add(in, c.layouts(a.Unknown(in)), now))
-					if !faults || random.IntN(5) > 0 { // otherwise the response is lost
+					// otherwise the response is lost, and the shard resends its queue
+					if !faults || random.IntN(5) > 0 {
 						q.queue = nil
 					}
-					if q.resumes = second + 1 + random.IntN(5); faults && random.IntN(100) == 0 {
-						q.resumes += random.IntN(maxStall)
+					if q.resumeAtSecond = second + 1 + random.IntN(5); faults && random.IntN(100) == 0 {
+						q.resumeAtSecond += random.IntN(maxStall)
 					}
 				}
 			}
 			commit(a.Due(now))
-			if faults && random.IntN(150) == 0 || second == int(seed) { // also during the first scrapes
+			// a leader change, also during the first scrapes
+			if faults && random.IntN(150) == 0 || second == int(seed) {
 				a.Reset()
 			}
 		}

@@ -54,15 +54,15 @@ func TestReader_ReportsTheFirstError(t *testing.T) {
 			t.Errorf("read %+v after an error, want zeros", got)
 		}
 	}
-	f("", "kind: 1 bytes, 0 are left")
-	f("\x07\x80", "count: cut off or too large")
-	f("\x07"+strings.Repeat("\xff", 9)+"\x02", "count: cut off or too large")
-	f("\x07\x81\x00", "count: not in its shortest form")
-	f("\x07\x01\x80\x00", "offset: not in its shortest form")
-	f("\x07\x01\x01\x05abcde", "name: 5, at most 4")
-	f("\x07\x01\x01\x04abc", "name: 4 bytes, 3 are left")
-	f(sample[:len(sample)-1], "hash: 8 bytes, 7 are left")
-	f(sample+"xy", "2 bytes after its end")
+	f("", "kind: need 1 bytes, but only 0 are left")
+	f("\x07\x80", "count: varint is truncated or too large")
+	f("\x07"+strings.Repeat("\xff", 9)+"\x02", "count: varint is truncated or too large")
+	f("\x07\x81\x00", "count: varint is not in its shortest form")
+	f("\x07\x01\x80\x00", "offset: varint is not in its shortest form")
+	f("\x07\x01\x01\x05abcde", "name: 5 exceeds the limit of 4")
+	f("\x07\x01\x01\x04abc", "name: need 4 bytes, but only 3 are left")
+	f(sample[:len(sample)-1], "hash: need 8 bytes, but only 7 are left")
+	f(sample+"xy", "2 unexpected bytes after the last field")
 }
 
 func TestReader_AllowOverlong(t *testing.T) {

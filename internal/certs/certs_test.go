@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-func TestPair_KeepsTheOldCertificateUntilTheNewOneFits(t *testing.T) {
+func TestPair_KeepsOldCertificateUntilNewOneIsValid(t *testing.T) {
 	dir := t.TempDir()
 	file := func(name string) string { return filepath.Join(dir, name) }
 	must := func(err error) {
@@ -29,12 +29,12 @@ func TestPair_KeepsTheOldCertificateUntilTheNewOneFits(t *testing.T) {
 	must(MakeMember(dir, "b", []string{"localhost"}, 2*time.Hour))
 	p, err := Open(Files{file("a.crt"), file("a.key"), file(AuthorityCert)})
 	must(err)
-	at := func(what string, want time.Duration, fits bool) {
+	at := func(step string, want time.Duration, wantValid bool) {
 		t.Helper()
-		p.lastReadAt = time.Time{} // as a second later
+		p.lastReadAt = time.Time{} // force a reload, as if a second had passed
 		end, err := p.Expiry(), p.Err()
-		if (err == nil) != fits || time.Until(end).Round(time.Hour) != want {
-			t.Errorf("%s: a certificate for %v, %v; want one for %v", what, time.Until(end), err, want)
+		if (err == nil) != wantValid || time.Until(end).Round(time.Hour) != want {
+			t.Errorf("%s: a certificate for %v, %v; want one for %v", step, time.Until(end), err, want)
 		}
 	}
 	at("at first", time.Hour, true)
@@ -43,31 +43,31 @@ func TestPair_KeepsTheOldCertificateUntilTheNewOneFits(t *testing.T) {
 	must(os.Rename(file("b.crt"), file("a.crt")))
 	at("with both", 2*time.Hour, true)
 
-	// A member does not take what would lock it out.
+	// A member must not load a certificate that other members would reject.
 	must(p.CheckMember("localhost:7171"))
 	must(MakeMember(dir, "a", []string{"elsewhere"}, 3*time.Hour))
-	at("with that of another member", 2*time.Hour, false)
+	at("with another member's certificate", 2*time.Hour, false)
 	must(MakeClient(dir, "a", 3*time.Hour))
-	at("with that of a client", 2*time.Hour, false)
+	at("with a client certificate", 2*time.Hour, false)
 	must(MakeMember(dir, "a", []string{"localhost"}, 3*time.Hour))
 	at("with its own", 3*time.Hour, true)
 }
 
-// A paused process accepts connections, and says nothing.
-func TestDial_DoesNotWaitForEver(t *testing.T) {
+// A paused process accepts connections, but never responds.
+func TestDial_HandshakeTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := &Pair{lastReadAt: time.Now()} // it reads no files yet
+		p := &Pair{lastReadAt: time.Now()} // a recent read time keeps the Pair from reading any files
 		mine, paused := net.Pipe()
 		defer paused.Close()
 		go io.Copy(io.Discard, paused)
 		dial := p.Dial(func(context.Context, string) (net.Conn, error) { return mine, nil })
 		if _, err := dial(context.Background(), "localhost:7171"); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("dial: %v, want that time ran out", err)
+			t.Errorf("dial: %v, want a deadline error", err)
 		}
 	})
 }
 
-func TestOpen_RefusesWhatNobodyWouldAccept(t *testing.T) {
+func TestOpen_RejectsUnusableCertificates(t *testing.T) {
 	mine, other := t.TempDir(), t.TempDir()
 	for _, dir := range []string{mine, other} {
 		if err := MakeAuthority(dir, "test"); err != nil {
@@ -80,9 +80,9 @@ func TestOpen_RefusesWhatNobodyWouldAccept(t *testing.T) {
 	if err := MakeClient(mine, "late", -time.Minute); err != nil {
 		t.Fatal(err)
 	}
-	f := func(cert, key, ca string, fine bool) {
+	f := func(cert, key, ca string, wantOK bool) {
 		t.Helper()
-		if _, err := Open(Files{cert, key, ca}); (err == nil) != fine {
+		if _, err := Open(Files{cert, key, ca}); (err == nil) != wantOK {
 			t.Errorf("Open(%s, %s, %s) = %v", cert, key, ca, err)
 		}
 	}
@@ -95,7 +95,7 @@ func TestOpen_RefusesWhatNobodyWouldAccept(t *testing.T) {
 	f(in(mine, "c.crt"), "", in(mine, AuthorityCert), false)
 	f(in(mine, "c.crt"), in(mine, "c.key"), "", false)
 
-	// Editors mark a file at its start, where the first certificate begins.
+	// Some editors add a byte order mark, directly before the first certificate.
 	text, err := os.ReadFile(in(mine, AuthorityCert))
 	if err != nil {
 		t.Fatal(err)
@@ -105,7 +105,7 @@ func TestOpen_RefusesWhatNobodyWouldAccept(t *testing.T) {
 	}
 	f(in(mine, "c.crt"), in(mine, "c.key"), in(mine, "marked"), true)
 
-	// Who has a token needs no certificate. A member does.
+	// A client with a token needs no certificate, but a member does.
 	f("", "", in(mine, AuthorityCert), true)
 	f("", "", in(mine, "c.key"), false)
 	p, err := Open(Files{CA: in(mine, AuthorityCert)})
@@ -113,7 +113,7 @@ func TestOpen_RefusesWhatNobodyWouldAccept(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := p.CheckMember("localhost:7171"); err == nil {
-		t.Error("a member does without a certificate")
+		t.Error("CheckMember accepts a member without a certificate")
 	}
 }
 
@@ -126,7 +126,7 @@ func TestCheckMember_NeedsBothUsages(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := func(name string, fine bool, usages ...x509.ExtKeyUsage) {
+	f := func(name string, wantOK bool, usages ...x509.ExtKeyUsage) {
 		t.Helper()
 		template := &x509.Certificate{
 			Subject: pkix.Name{OrganizationalUnit: []string{Member}}, DNSNames: []string{"localhost"},
@@ -139,7 +139,7 @@ func TestCheckMember_NeedsBothUsages(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := p.CheckMember("localhost:1"); (err == nil) != fine {
+		if err := p.CheckMember("localhost:1"); (err == nil) != wantOK {
 			t.Errorf("usages %v: %v", usages, err)
 		}
 	}

@@ -15,7 +15,7 @@ func TestPair_ReadsAPipeOnce(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = r.Close() }) // only read
+	t.Cleanup(func() { _ = r.Close() }) // the pipe was only read, so a close error does not matter
 	if _, err := w.WriteString(strings.Repeat("s", minSecretLength)); err != nil {
 		t.Fatal(err)
 	}
@@ -28,6 +28,6 @@ func TestPair_ReadsAPipeOnce(t *testing.T) {
 	}
 	p.lastReadAt = time.Time{}
 	if held := p.currentCredentials(); held.caPool == nil || p.reloadErr != nil {
-		t.Errorf("second look at a pipe: %v, want the first content and no error", p.reloadErr)
+		t.Errorf("second read of a pipe: %v, want the first content and no error", p.reloadErr)
 	}
 }

@@ -44,7 +44,7 @@ func TestOpenSecret_Invalid(t *testing.T) {
 	}
 }
 
-func TestSecret_BothSidesMustKnowIt(t *testing.T) {
+func TestSecret_BothPeersMustShareIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		write := func(path, text string) {
 			if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
@@ -94,8 +94,8 @@ func TestSecret_BothSidesMustKnowIt(t *testing.T) {
 		ab, ba := secretA+"\n"+secretB, secretB+"\n"+secretA
 		f(secretA, secretA, true)
 		f(secretA, secretB, false)
-		f(ab, secretB, false) // only the server objects
-		f(secretB, ab, false) // only the dialer objects
+		f(ab, secretB, false) // only the server rejects its peer
+		f(secretB, ab, false) // only the dialer rejects its peer
 		f(ab, ba, true)
 		f(secretB, ba, true)
 		f(secretB, "", true) // the last valid contents stay in use

@@ -8,8 +8,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// estimate returns an estimate whose infinite ends are open. One that is open above
-// excludes its lower end if that is 10.
+// estimate returns an estimate whose infinite bounds are marked as open. If the upper bound is
+// infinite and the lower bound is 10, the lower bound is exclusive.
 func estimate(value, lower, upper float64) sketch.Estimate {
 	e := sketch.Estimate{OpenBelow: math.IsInf(lower, 0), OpenAbove: math.IsInf(upper, 0), Exact: lower == upper}
 	e.Value, _ = sketch.Float(value)
@@ -37,7 +37,7 @@ func TestValue_WordsAndDigits(t *testing.T) {
 	}
 }
 
-func TestExtremes_SayWhatIsABound(t *testing.T) {
+func TestExtremes_MarksBounds(t *testing.T) {
 	f := func(least, greatest sketch.Estimate, want string) {
 		t.Helper()
 		if a, b := Extremes(&window.Extremes{Min: least, Max: greatest}); a+", "+b != want {

@@ -11,7 +11,7 @@ import (
 
 func TestOpenBolt_EmptiesOnlyItsOwnFragment(t *testing.T) {
 	const page = 4096
-	f := func(what string, before, after int, cause error, want int64) {
+	f := func(name string, before, after int, cause error, want int64) {
 		t.Helper()
 		path := filepath.Join(t.TempDir(), "db")
 		if err := os.WriteFile(path, make([]byte, before), 0o600); err != nil {
@@ -19,7 +19,7 @@ func TestOpenBolt_EmptiesOnlyItsOwnFragment(t *testing.T) {
 		}
 		err := OpenBolt(path, page, func() error { return errors.Join(cause, os.Truncate(path, int64(after))) })
 		if !errors.Is(err, cause) || Size(path) != want {
-			t.Errorf("%s: OpenBolt = %v and leaves %d bytes, want %v and %d", what, err, Size(path), cause, want)
+			t.Errorf("%s: OpenBolt = %v and leaves %d bytes, want %v and %d", name, err, Size(path), cause, want)
 		}
 	}
 	full := &fs.PathError{Op: "write", Err: syscall.ENOSPC}

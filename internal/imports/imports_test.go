@@ -1,5 +1,5 @@
-// Package imports holds no code: its test keeps the one direction in which
-// the packages of this module may import each other.
+// Package imports has only tests. They enforce the allowed direction of imports between the
+// packages of this module.
 package imports
 
 import (
@@ -12,8 +12,8 @@ import (
 
 const module = "github.com/distributed-median-tracker/dmt/"
 
-// deps returns the packages that the named ones import: directly, or with
-// -deps among the flags also through others. Tests do not count.
+// deps runs go list with args, and returns the direct imports of each listed package, ignoring
+// tests. With -deps, indirect dependencies are listed too.
 func deps(t *testing.T, args ...string) map[string][]string {
 	t.Helper()
 	cmd := exec.Command("go", append([]string{"list", "-f", "{{.ImportPath}} {{join .Imports \" \"}} {{if .Standard}}std{{end}}"}, args...)...)
@@ -55,13 +55,13 @@ func TestImports_PointOneWay(t *testing.T) {
 	for pkg, imports := range deps(t, "./window/...") {
 		for _, i := range imports {
 			if i != module+"window/sketch" && strings.Contains(i, ".") {
-				t.Errorf("%s imports %s; window is the standard library and itself", pkg, i)
+				t.Errorf("%s imports %s; window may import only the standard library and window/sketch", pkg, i)
 			}
 		}
 	}
 	for _, i := range deps(t, "./internal/plot")["internal/plot"] {
 		if strings.Contains(i, ".") && !matches(i, []string{module + "window", module + "window/sketch", module + "internal/display", "github.com/guptarohit/asciigraph"}) {
-			t.Errorf("internal/plot imports %s; it draws what window says, wherever that came from", i)
+			t.Errorf("internal/plot imports %s; it must draw the results of package window, independently of their source", i)
 		}
 	}
 	for pkg := range deps(t, "-deps", "./internal/otlp") {
@@ -95,8 +95,8 @@ func TestImports_ClientLinksTwoModules(t *testing.T) {
 	}
 }
 
-// The module of Prometheus requires the SDKs of its service discovery, and some of its versions
-// reach them from the engine.
+// The Prometheus module requires cloud SDKs for its service discovery, and in some versions the
+// PromQL engine imports them indirectly.
 func TestImports_BinaryLinksNoCloudSDK(t *testing.T) {
 	sdk := regexp.MustCompile(`(?i)k8s\.io|aws|azure|cloud|digitalocean|docker|moby|consul|nomad|linode|scaleway|vultr|ovh|google\.golang\.org/(api|grpc)$|oauth2`)
 	for _, path := range modulesOf(t, "./cmd/dmt") {
@@ -106,8 +106,8 @@ func TestImports_BinaryLinksNoCloudSDK(t *testing.T) {
 	}
 }
 
-// matches says whether pkg is one of list; an entry that ends in a slash
-// stands for everything below it.
+// matches reports whether pkg is in list. An entry that ends in a slash matches every package below
+// it.
 func matches(pkg string, list []string) bool {
 	for _, l := range list {
 		if pkg == l || strings.HasSuffix(l, "/") && strings.HasPrefix(pkg, l) {

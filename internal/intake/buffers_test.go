@@ -15,7 +15,7 @@ func TestBuffers_BinsDoNotOverlap(t *testing.T) {
 		for n := range binsPerChunk/8 + 2 {
 			var p Point
 			p.Histogram.Positive = b.Bins(n)
-			for range n + n%2 { // one too many must not reach the next point
+			for range n + n%2 { // appending one bin too many must not overwrite the next point's bins
 				p.Histogram.Positive = append(p.Histogram.Positive, sketch.ExponentialBin{Index: int32(n)})
 			}
 			b.Add(&p)

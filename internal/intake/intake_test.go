@@ -13,15 +13,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// sum is a target that adds up how many values came.
-type sum uint64
+// countingTarget is a Target that counts the values added to it.
+type countingTarget uint64
 
-func (s *sum) AddIntN(_ int64, n uint64)      { *s += sum(n) }
-func (s *sum) AddN(_ float64, n uint64) error { *s += sum(n); return nil }
+func (s *countingTarget) AddIntN(_ int64, n uint64)      { *s += countingTarget(n) }
+func (s *countingTarget) AddN(_ float64, n uint64) error { *s += countingTarget(n); return nil }
 
-func TestSeries_OneForAllSpellings(t *testing.T) {
-	got := make(map[window.Metric]*sum)
-	in := New(func(m window.Metric) Target { got[m] = new(sum); return got[m] }, 2, slog.New(slog.DiscardHandler))
+func TestSeries_EquivalentNamesShareASeries(t *testing.T) {
+	got := make(map[window.Metric]*countingTarget)
+	in := New(func(m window.Metric) Target { got[m] = new(countingTarget); return got[m] }, 2, slog.New(slog.DiscardHandler))
 	add := func(name, labels string) error {
 		s, err := in.Series(Spelling{name, labels}, func() (window.Metric, error) {
 			var all Labels
@@ -44,7 +44,7 @@ func TestSeries_OneForAllSpellings(t *testing.T) {
 		t.Errorf("counted %v, want three values of weight 2 in one series and one in another", got)
 	}
 	if err := add("third", ""); err != errTooManySeries {
-		t.Errorf("past the most series: %v", err)
+		t.Errorf("beyond the series limit: %v", err)
 	}
 	for i := range 100 {
 		if err := add("second", strings.Repeat(" ", i)); err != nil {
@@ -56,7 +56,7 @@ func TestSeries_OneForAllSpellings(t *testing.T) {
 	}
 }
 
-func TestMetric_RefusesWithAReason(t *testing.T) {
+func TestMetric_RejectsWithAReason(t *testing.T) {
 	f := func(name, label string, want error) {
 		t.Helper()
 		var labels Labels
@@ -97,7 +97,7 @@ func TestLabels_ExceedCountsNames(t *testing.T) {
 	}
 }
 
-func TestRefuse_LogsOncePerReasonAndWhile(t *testing.T) {
+func TestRefuse_RateLimitsLoggingPerReason(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		in := New(nil, 10, slog.New(slog.NewTextHandler(&log, nil)))
@@ -148,7 +148,8 @@ func TestMetric_EscapesNamesThatAreNotASCII(t *testing.T) {
 	f(strings.Repeat("支", window.MaxMetricBytes/6+1), "k", "")
 }
 
-// Two names become one only by the rules for ASCII, or if one spells out _uHEX_. Both give a warning.
+// Two names map to the same metric only through ASCII punctuation, or if one of them literally
+// contains _uHEX_. Both cases log a warning.
 func TestMetric_NamesThatDifferBeyondASCIINeverMerge(t *testing.T) {
 	seen := make(map[window.Metric]string)
 	var extend func(name string)

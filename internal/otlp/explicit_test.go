@@ -16,7 +16,7 @@ func explicitHistogram(name string, t metrics.AggregationTemporality, p ...*metr
 	return &metrics.Metric{Name: name, Data: &metrics.Metric_Histogram{Histogram: &metrics.Histogram{AggregationTemporality: t, DataPoints: p}}}
 }
 
-// inBuckets has the times and attributes of fortyTwo.
+// inBuckets returns a point with explicit buckets, and the same times and attributes as fortyTwo.
 func inBuckets(count uint64, bounds []float64, counts ...uint64) *metrics.HistogramDataPoint {
 	return &metrics.HistogramDataPoint{
 		StartTimeUnixNano: nanos(-60), TimeUnixNano: nanos(0), Attributes: fortyTwo(0).Attributes,
@@ -27,10 +27,10 @@ func inBuckets(count uint64, bounds []float64, counts ...uint64) *metrics.Histog
 func TestDecode_ExplicitBuckets(t *testing.T) {
 	f := func(p *metrics.HistogramDataPoint, want string) {
 		t.Helper()
-		points, answer := decode(t, request(attrs("host.name=a"), explicitHistogram("m", delta, p)), Options{})
+		points, response := decode(t, request(attrs("host.name=a"), explicitHistogram("m", delta, p)), Options{})
 		var got string
 		if len(points) == 0 {
-			got = answer.Tally()[0].Reason
+			got = response.Tally()[0].Reason
 		} else {
 			got = fmt.Sprint(points[0].Explicit.Edges, points[0].Explicit.Counts)
 		}
@@ -64,10 +64,10 @@ func TestDecode_BothKindsOfBucketsAreOneStream(t *testing.T) {
 		explicit, exponential, ended := inBuckets(2, []float64{50}, 2, 0), fortyTwo(2), inBuckets(7, []float64{2, 1})
 		explicit.Min, explicit.Max, explicit.Sum = new(41.0), new(43.0), new(84.0)
 		exponential.Sum, exponential.ZeroThreshold, ended.Flags = explicit.Sum, 0.5, 1
-		points, answer := decode(t, request(attrs("host.name=a", "telemetry.sdk.language=nodejs"),
+		points, response := decode(t, request(attrs("host.name=a", "telemetry.sdk.language=nodejs"),
 			explicitHistogram("m", temporality, explicit, ended), histogram("m", temporality, exponential)), Options{})
-		if len(points) != 3 || answer.Text() != "" {
-			t.Fatalf("%d points and the answer %q, want 3 and none", len(points), answer.Text())
+		if len(points) != 3 || response.Text() != "" {
+			t.Fatalf("%d points and the answer %q, want 3 and none", len(points), response.Text())
 		}
 		for _, p := range points {
 			if !reflect.DeepEqual(p.Stream, points[2].Stream) || p.Metric != points[2].Metric || p.Cumulative != (temporality == cumulative) || !p.Instant {

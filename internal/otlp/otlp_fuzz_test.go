@@ -14,8 +14,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// FuzzDecode reads any body. Points have metrics and nodes that the rest of the program takes,
-// and what package stream makes of them is no panic.
+// FuzzDecode decodes arbitrary bodies. It checks that each point has a valid metric and node, and
+// that package stream does not panic on it.
 func FuzzDecode(f *testing.F) {
 	files, err := filepath.Glob("testdata/go-sdk/*.bin")
 	if err != nil {
@@ -41,7 +41,7 @@ func FuzzDecode(f *testing.F) {
 		if json {
 			format = JSON
 		}
-		points, answer, err := Decode(body, format, Options{Values: true})
+		points, response, err := Decode(body, format, Options{Values: true})
 		if err != nil {
 			return
 		}
@@ -53,11 +53,11 @@ func FuzzDecode(f *testing.F) {
 				t.Error(err)
 			}
 			_, _, verdict, err := stream.Next(nil, p.Point, noon)
-			answer.Say(p, verdict, err)
+			response.Say(p, verdict, err)
 		}
-		if text := answer.Text(); len(text) > 8<<10 {
-			t.Errorf("an answer of %d bytes", len(text))
+		if text := response.Text(); len(text) > 8<<10 {
+			t.Errorf("the response text has %d bytes", len(text))
 		}
-		answer.Encode(format)
+		response.Encode(format)
 	})
 }

@@ -34,7 +34,7 @@ func nanos(seconds int) uint64 {
 	return uint64(noon.Add(time.Duration(seconds) * time.Second).UnixNano())
 }
 
-// attrs makes attributes of "name=value" texts.
+// attrs builds attributes from "name=value" strings.
 func attrs(pairs ...string) []*common.KeyValue {
 	var list []*common.KeyValue
 	for _, p := range pairs {
@@ -48,7 +48,7 @@ func text(s string) *common.AnyValue {
 	return &common.AnyValue{Value: &common.AnyValue_StringValue{StringValue: s}}
 }
 
-// request is one resource with metrics in one scope.
+// request returns an export with one resource and one scope.
 func request(of []*common.KeyValue, m ...*metrics.Metric) *metrics.MetricsData {
 	return &metrics.MetricsData{ResourceMetrics: []*metrics.ResourceMetrics{{
 		Resource:     &resource.Resource{Attributes: of},
@@ -62,7 +62,7 @@ func histogram(name string, t metrics.AggregationTemporality, p ...*metrics.Expo
 	}}
 }
 
-// fortyTwo is what SDKs send for the value 42, so many times.
+// fortyTwo returns the data point that an SDK sends for n occurrences of the value 42.
 func fortyTwo(n uint64) *metrics.ExponentialHistogramDataPoint {
 	return &metrics.ExponentialHistogramDataPoint{
 		StartTimeUnixNano: nanos(-60), TimeUnixNano: nanos(0), Count: n, Scale: 20, Min: proto.Float64(42), Max: proto.Float64(42),
@@ -71,14 +71,14 @@ func fortyTwo(n uint64) *metrics.ExponentialHistogramDataPoint {
 	}
 }
 
-// decode reads a request in both formats, which must agree.
+// decode decodes a request as both protobuf and JSON, and checks that the results agree.
 func decode(t *testing.T, data *metrics.MetricsData, o Options) ([]Point, *Answer) {
 	t.Helper()
 	b, err := proto.Marshal(data)
 	if err != nil {
 		t.Fatal(err)
 	}
-	points, answer, err := Decode(b, Protobuf, o)
+	points, response, err := Decode(b, Protobuf, o)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -89,21 +89,21 @@ func decode(t *testing.T, data *metrics.MetricsData, o Options) ([]Point, *Answe
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(again) != len(points) || same.Text() != answer.Text() {
-		t.Fatalf("JSON gives %d points and says %q, protobuf %d and %q", len(again), same.Text(), len(points), answer.Text())
+	if len(again) != len(points) || same.Text() != response.Text() {
+		t.Fatalf("JSON gives %d points and says %q, protobuf %d and %q", len(again), same.Text(), len(points), response.Text())
 	}
 	for i := range points {
 		if !reflect.DeepEqual(again[i], points[i]) {
 			t.Errorf("point %d is %+v in JSON, %+v in protobuf", i, again[i], points[i])
 		}
 	}
-	return points, answer
+	return points, response
 }
 
-func TestDecode_TakesExponentialHistograms(t *testing.T) {
-	points, answer := decode(t, request(attrs("host.name=web-1"), histogram("http.duration", cumulative, fortyTwo(3))), Options{})
-	if len(points) != 1 || answer.Text() != "" || len(answer.Encode(Protobuf)) != 0 || string(answer.Encode(JSON)) != "{}" {
-		t.Fatalf("%d points, and the answer %q", len(points), answer.Text())
+func TestDecode_AcceptsExponentialHistograms(t *testing.T) {
+	points, response := decode(t, request(attrs("host.name=web-1"), histogram("http.duration", cumulative, fortyTwo(3))), Options{})
+	if len(points) != 1 || response.Text() != "" || len(response.Encode(Protobuf)) != 0 || string(response.Encode(JSON)) != "{}" {
+		t.Fatalf("%d points, and the answer %q", len(points), response.Text())
 	}
 	p := points[0]
 	if p.Metric != `http_duration{http_route="/cart",method="GET"}` || p.Node != "web-1" || !p.Cumulative || p.At != noon.UnixNano() {
@@ -118,7 +118,7 @@ func TestDecode_TakesExponentialHistograms(t *testing.T) {
 	}
 }
 
-func TestDecode_TakesValuesIfAskedFor(t *testing.T) {
+func TestDecode_AcceptsGaugesAndSumsIfEnabled(t *testing.T) {
 	number := func(v float64) []*metrics.NumberDataPoint {
 		return []*metrics.NumberDataPoint{{StartTimeUnixNano: nanos(-60), TimeUnixNano: nanos(0), Value: &metrics.NumberDataPoint_AsDouble{AsDouble: v}}}
 	}
@@ -129,13 +129,13 @@ func TestDecode_TakesValuesIfAskedFor(t *testing.T) {
 		&metrics.Metric{Name: "gauge", Data: &metrics.Metric_Gauge{Gauge: &metrics.Gauge{DataPoints: number(7.5)}}},
 		sum(delta, true), sum(cumulative, false), sum(cumulative, true),
 		&metrics.Metric{Name: "nan", Data: &metrics.Metric_Gauge{Gauge: &metrics.Gauge{DataPoints: number(math.NaN())}}})
-	points, answer := decode(t, data, Options{})
-	if len(points) != 0 || answer.Ignored != 5 || answer.Text() != "" {
-		t.Errorf("not asked for: %d points, %d ignored, %q", len(points), answer.Ignored, answer.Text())
+	points, response := decode(t, data, Options{})
+	if len(points) != 0 || response.Ignored != 5 || response.Text() != "" {
+		t.Errorf("without Options.Values: %d points, %d ignored, %q", len(points), response.Ignored, response.Text())
 	}
-	points, answer = decode(t, data, Options{Values: true})
-	if len(points) != 3 || rejectedFor(answer, "running_total") != 1 || rejectedFor(answer, "not_finite") != 1 {
-		t.Fatalf("%d points, %q", len(points), answer.Text())
+	points, response = decode(t, data, Options{Values: true})
+	if len(points) != 3 || rejectedFor(response, "running_total") != 1 || rejectedFor(response, "not_finite") != 1 {
+		t.Fatalf("%d points, %q", len(points), response.Text())
 	}
 	for i, start := range []int64{0, int64(nanos(-60)), 0} {
 		if points[i].Start != start || points[i].Value == nil || points[i].Cumulative {
@@ -144,47 +144,47 @@ func TestDecode_TakesValuesIfAskedFor(t *testing.T) {
 	}
 }
 
-// What the Go SDK 1.48.0 sent at five exports and at its shutdown: 100 values, 0 and -3 before
-// each export, over ever more octaves.
-func TestDecode_ReadsWhatTheGoSDKSends(t *testing.T) {
+// The test data was captured from the Go SDK 1.48.0, at five exports and at shutdown. Before each
+// export, the program recorded 0, -3 and 100 other values, over a growing range.
+func TestDecode_ReadsGoSDKExports(t *testing.T) {
 	files, err := filepath.Glob("testdata/go-sdk/cumulative-*.bin")
 	if err != nil || len(files) != 6 {
 		t.Fatalf("%d files, %v", len(files), err)
 	}
-	sum, memory := sketch.New(sketch.MaxPrecision), []byte(nil)
+	sum, checkpoint := sketch.New(sketch.MaxPrecision), []byte(nil)
 	for i, file := range files {
 		body, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
 		}
-		points, answer, err := Decode(body, Protobuf, Options{})
-		if err != nil || len(points) != 2 || points[1].Explicit == nil || answer.Rejected() != 0 || answer.Ignored != 1 {
-			t.Fatalf("%s: %d points, %+v, %v", file, len(points), answer, err)
+		points, response, err := Decode(body, Protobuf, Options{})
+		if err != nil || len(points) != 2 || points[1].Explicit == nil || response.Rejected() != 0 || response.Ignored != 1 {
+			t.Fatalf("%s: %d points, %+v, %v", file, len(points), response, err)
 		}
 		p := points[0]
-		adds, next, verdict, err := stream.Next(memory, p.Point, time.Unix(0, p.At))
+		adds, next, verdict, err := stream.Next(checkpoint, p.Point, time.Unix(0, p.At))
 		if err != nil || (verdict == stream.Counted) != (i < 5) {
 			t.Fatalf("%s: %s, %v", file, verdict, err)
 		}
 		if adds != nil {
 			sum.Merge(adds)
 		}
-		memory = next
+		checkpoint = next
 	}
 	if sum.Count() != 510 || sum.Zeros() != 5 || sum.Min() != sketch.Int(-3) || sum.Max().Float64() != math.Exp(7.92) || sum.Cap() != 3 {
 		t.Errorf("%d values from %v to %v at scale %d", sum.Count(), sum.Min(), sum.Max(), sum.Cap())
 	}
 }
 
-func TestDecode_JSONAsTheSpecificationHasIt(t *testing.T) {
+func TestDecode_JSONFollowsTheSpecification(t *testing.T) {
 	body := `{"resourceMetrics":[{"resource":{"attributes":[{"key":"host.name","value":{"stringValue":"a"}}],"new":1},
 	"scopeMetrics":[{"metrics":[{"name":"m","exponentialHistogram":{"aggregationTemporality":1,"dataPoints":[{
 	"startTimeUnixNano":"1000","timeUnixNano":2000,"count":"3","scale":0,"zeroCount":1,"flags":0,
 	"positive":{"offset":-1,"bucketCounts":["1",1]},"later":{"x":[]},
 	"exemplars":[{"timeUnixNano":"1","asInt":"5","traceId":"5b8efff798038103d269b633813fc60c","spanId":"eee19b7ec3c1b174"}]}]}}]}]}]}`
-	points, answer, err := Decode([]byte(body), JSON, Options{})
-	if err != nil || len(points) != 1 || answer.Text() != "" {
-		t.Fatalf("%d points, %v, %v", len(points), answer, err)
+	points, response, err := Decode([]byte(body), JSON, Options{})
+	if err != nil || len(points) != 1 || response.Text() != "" {
+		t.Fatalf("%d points, %v, %v", len(points), response, err)
 	}
 	want := stream.Point{Start: 1000, At: 2000, Histogram: sketch.Exponential{
 		Zeros: 1, Positive: []sketch.ExponentialBin{{Index: -1, Count: 1}, {Index: 0, Count: 1}},
@@ -202,11 +202,12 @@ func TestDecode_JSONAsTheSpecificationHasIt(t *testing.T) {
 	}
 }
 
-// SDKs put powers of two into the bin below them: the upper bound is inside.
+// SDKs count a power of two in the bin below it, because bins include their upper bound.
 func TestDecode_PowersOfTwoAreUpperBounds(t *testing.T) {
 	for scale := range int32(21) {
 		p := fortyTwo(1)
-		p.Min, p.Max, p.Scale, p.Positive.Offset = nil, nil, scale, 3<<scale-1 // as an SDK has 8
+		// the bin in which an SDK counts the value 8
+		p.Min, p.Max, p.Scale, p.Positive.Offset = nil, nil, scale, 3<<scale-1
 		points, _ := decode(t, request(attrs("host.name=a"), histogram("m", delta, p)), Options{})
 		s, err := points[0].Histogram.Sketch(sketch.MaxPrecision)
 		if err != nil {
@@ -221,13 +222,13 @@ func TestDecode_PowersOfTwoAreUpperBounds(t *testing.T) {
 func TestDecode_NamesTheNode(t *testing.T) {
 	f := func(setting, node, warning string, of ...string) {
 		t.Helper()
-		points, answer := decode(t, request(attrs(of...), histogram("m", delta, fortyTwo(1))), Options{NodeAttribute: setting})
+		points, response := decode(t, request(attrs(of...), histogram("m", delta, fortyTwo(1))), Options{NodeAttribute: setting})
 		got := ""
 		if len(points) == 1 {
 			got = points[0].Node
 		}
-		if got != node || !strings.Contains(answer.Text(), warning) || (warning == "") != (answer.Text() == "") || answer.Rejected() != uint64(1-len(points)) {
-			t.Errorf("%v is node %q, and the sender told %q; want %q, %q", of, got, answer.Text(), node, warning)
+		if got != node || !strings.Contains(response.Text(), warning) || (warning == "") != (response.Text() == "") || response.Rejected() != uint64(1-len(points)) {
+			t.Errorf("%v is node %q, and the response is %q; want %q, %q", of, got, response.Text(), node, warning)
 		}
 	}
 	f("", "h", "", "service.name=s", "service.instance.id=i", "k8s.pod.name=p", "host.name=h")
@@ -241,23 +242,23 @@ func TestDecode_NamesTheNode(t *testing.T) {
 	f("", "", "not printable", "host.name=a\x00")
 }
 
-func TestDecode_StreamsOfTheirOwn(t *testing.T) {
+func TestDecode_StreamIdentity(t *testing.T) {
 	of := attrs("host.name=a", "service.instance.id=1")
 	keys := make(map[[16]byte]string)
-	f := func(verdict string, change func(*metrics.MetricsData), own bool) {
+	f := func(name string, change func(*metrics.MetricsData), own bool) {
 		t.Helper()
 		data := request(of, histogram("m.x", delta, fortyTwo(1)))
 		data = proto.CloneOf(data)
 		change(data)
-		points, answer := decode(t, data, Options{})
+		points, response := decode(t, data, Options{})
 		if len(points) != 1 {
-			t.Fatalf("%s: %s", verdict, answer.Text())
+			t.Fatalf("%s: %s", name, response.Text())
 		}
 		other, found := keys[points[0].Stream.Key]
 		if found == own {
-			t.Errorf("%s has a stream of its own: %v, want %v (%s)", verdict, !found, own, other)
+			t.Errorf("%s has a stream of its own: %v, want %v (%s)", name, !found, own, other)
 		}
-		keys[points[0].Stream.Key] = verdict
+		keys[points[0].Stream.Key] = name
 	}
 	metric := func(d *metrics.MetricsData) *metrics.Metric { return d.ResourceMetrics[0].ScopeMetrics[0].Metrics[0] }
 	point := func(d *metrics.MetricsData) *metrics.ExponentialHistogramDataPoint {
@@ -271,7 +272,7 @@ func TestDecode_StreamsOfTheirOwn(t *testing.T) {
 	}, false)
 	f("another order", func(d *metrics.MetricsData) { a := point(d).Attributes; a[0], a[1] = a[1], a[0] }, false)
 	f("a description", func(d *metrics.MetricsData) { metric(d).Description = "d" }, false)
-	f("what a Collector adds", func(d *metrics.MetricsData) {
+	f("an attribute added by a Collector", func(d *metrics.MetricsData) {
 		r := d.ResourceMetrics[0].Resource
 		r.Attributes = append(r.Attributes, attrs("k8s.pod.name=p")...)
 	}, false)
@@ -288,14 +289,14 @@ func TestDecode_StreamsOfTheirOwn(t *testing.T) {
 	f("another node", func(d *metrics.MetricsData) { d.ResourceMetrics[0].Resource.Attributes[0].Value = text("b") }, true)
 }
 
-func TestDecode_RefusesPointsWithAReason(t *testing.T) {
+func TestDecode_RejectsPointsWithAReason(t *testing.T) {
 	f := func(reason string, change func(*metrics.ExponentialHistogramDataPoint)) {
 		t.Helper()
 		bad := fortyTwo(2)
 		change(bad)
-		points, answer := decode(t, request(attrs("host.name=a"), histogram("m", delta, bad, fortyTwo(1))), Options{})
-		if len(points) != 1 || rejectedFor(answer, reason) != 1 || answer.Rejected() != 1 {
-			t.Errorf("%d points taken, want 1 and the reason %s: %s", len(points), reason, answer.Text())
+		points, response := decode(t, request(attrs("host.name=a"), histogram("m", delta, bad, fortyTwo(1))), Options{})
+		if len(points) != 1 || rejectedFor(response, reason) != 1 || response.Rejected() != 1 {
+			t.Errorf("%d points taken, want 1 and the reason %s: %s", len(points), reason, response.Text())
 		}
 	}
 	type point = metrics.ExponentialHistogramDataPoint
@@ -316,20 +317,20 @@ func TestDecode_RefusesPointsWithAReason(t *testing.T) {
 	f("nested_attribute", func(p *point) {
 		p.Attributes = []*common.KeyValue{{Key: "a", Value: &common.AnyValue{Value: &common.AnyValue_BytesValue{}}}}
 	})
-	points, answer := decode(t, request(attrs("host.name=a"), histogram("", delta, fortyTwo(1)), histogram("m", 0, fortyTwo(1))), Options{})
-	if len(points) != 0 || rejectedFor(answer, "bad_name") != 1 || rejectedFor(answer, "no_temporality") != 1 {
-		t.Errorf("%d points, %s", len(points), answer.Text())
+	points, response := decode(t, request(attrs("host.name=a"), histogram("", delta, fortyTwo(1)), histogram("m", 0, fortyTwo(1))), Options{})
+	if len(points) != 0 || rejectedFor(response, "bad_name") != 1 || rejectedFor(response, "no_temporality") != 1 {
+		t.Errorf("%d points, %s", len(points), response.Text())
 	}
-	// A point without a value ends a stream, and is nothing to complain about.
+	// A point without a value ends its stream, and is not reported as an error.
 	ended := fortyTwo(1)
 	ended.Flags = 1
-	if points, answer = decode(t, request(attrs("host.name=a"), histogram("m", delta, ended)), Options{}); len(points) != 1 || !points[0].End || answer.Text() != "" {
-		t.Errorf("%d points, %s", len(points), answer.Text())
+	if points, response = decode(t, request(attrs("host.name=a"), histogram("m", delta, ended)), Options{}); len(points) != 1 || !points[0].End || response.Text() != "" {
+		t.Errorf("%d points, %s", len(points), response.Text())
 	}
 }
 
-func TestDecode_MemoryFollowsTheSizeOfTheBody(t *testing.T) {
-	f := func(verdict string, format Format, body []byte, most float64) {
+func TestDecode_MemoryIsProportionalToBodySize(t *testing.T) {
+	f := func(name string, format Format, body []byte, most float64) {
 		t.Helper()
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
@@ -338,7 +339,7 @@ func TestDecode_MemoryFollowsTheSizeOfTheBody(t *testing.T) {
 		}
 		runtime.ReadMemStats(&after)
 		if times := float64(after.TotalAlloc-before.TotalAlloc) / float64(len(body)); times > most {
-			t.Errorf("%s: %.0f times the body, want at most %.0f", verdict, times, most)
+			t.Errorf("%s: %.0f times the body, want at most %.0f", name, times, most)
 		}
 	}
 	sdk, err := os.ReadFile("testdata/go-sdk/cumulative-5.bin")

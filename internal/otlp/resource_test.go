@@ -15,9 +15,9 @@ func pointOf(t *testing.T, o Options, unit string, resource ...string) Point {
 	m := histogram("m", cumulative, fortyTwo(1))
 	m.Unit, m.GetExponentialHistogram().DataPoints[0].Attributes = unit, nil
 	m.GetExponentialHistogram().DataPoints[0].StartTimeUnixNano = 1
-	points, answer := decode(t, request(attrs(resource...), m), o)
+	points, response := decode(t, request(attrs(resource...), m), o)
 	if len(points) != 1 {
-		t.Fatalf("Decode(%q) = %d points: %s", resource, len(points), answer.Text())
+		t.Fatalf("Decode(%q) = %d points: %s", resource, len(points), response.Text())
 	}
 	return points[0]
 }
@@ -50,7 +50,7 @@ func TestDecode_WholeResourceIdentifiesASenderWithoutID(t *testing.T) {
 	if blue.Key == green.Key || blue.Legacy != green.Legacy || blue.Family != green.Family || withID.BareFamily != blue.Family {
 		t.Errorf("identities = %+v, %+v, %+v, want distinct keys in one family", blue, green, withID)
 	}
-	// Stored checkpoints depend on these.
+	// Stored checkpoints depend on these hashes, so they must not change.
 	if got, want := fmt.Sprintf("%x %x %x %x %x", blue.Key, blue.Sender.ID, blue.Sender.Attributes, blue.Group, blue.Family),
 		"c929fca5f32afa24924bef79607852a2 2e9e48a6d69635f6 [1db1d94b 579a3583 86e194b6] 709a97fd d774470ce6a3e76e"; got != want {
 		t.Errorf("identity = %s, want %s", got, want)
@@ -60,7 +60,7 @@ func TestDecode_WholeResourceIdentifiesASenderWithoutID(t *testing.T) {
 	}
 }
 
-func TestDecode_OnlyJavaScriptStartsAtItsOwnTime(t *testing.T) {
+func TestDecode_OnlyJavaScriptPointsAreInstant(t *testing.T) {
 	for resource, want := range map[string]bool{
 		"telemetry.sdk.language=nodejs": true, "telemetry.sdk.language=go": false, "telemetry.sdk.language=nodejs url.scheme=http": false,
 	} {

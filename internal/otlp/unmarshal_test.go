@@ -48,7 +48,7 @@ func TestDecode_RejectsHugeRequestsBeforeAllocating(t *testing.T) {
 	f("empty resources", JSON, []byte(`{"resourceMetrics":[{}`+strings.Repeat(",{}", 700_000)+`]}`), tooLarge)
 }
 
-// Neither points nor the names that each of them repeats take much space in a request.
+// A small request can hold very many empty points, or one long name that every point's key repeats.
 func TestDecode_BoundsPointsAndTheirKeys(t *testing.T) {
 	f := func(name string, points int) {
 		t.Helper()
@@ -61,9 +61,9 @@ func TestDecode_BoundsPointsAndTheirKeys(t *testing.T) {
 }
 
 func TestDecode_BoundsTheBucketsOfAPoint(t *testing.T) {
-	points, answer, err := Decode(exportWithPoints("m", nest(bytes.Repeat([]byte{1}, intake.MaxBuckets+1), 8, 2), 1), Protobuf, Options{})
-	if err != nil || len(points) != 0 || rejectedFor(answer, "too_many_buckets") != 1 {
-		t.Errorf("Decode = %d points, %+v, %v, want too_many_buckets", len(points), answer, err)
+	points, response, err := Decode(exportWithPoints("m", nest(bytes.Repeat([]byte{1}, intake.MaxBuckets+1), 8, 2), 1), Protobuf, Options{})
+	if err != nil || len(points) != 0 || rejectedFor(response, "too_many_buckets") != 1 {
+		t.Errorf("Decode = %d points, %+v, %v, want too_many_buckets", len(points), response, err)
 	}
 }
 

@@ -19,14 +19,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// These tests give the same scrapes to dmt and, as classic histograms with narrow buckets, to
-// the engine of Prometheus with its default settings.
+// These tests feed the same scrapes to dmt and to Prometheus' engine with its default settings, and
+// compare the results. Prometheus gets classic histograms with narrow buckets.
 
-// reference is a Prometheus in memory.
-type reference struct {
+// referencePrometheus is an in-memory Prometheus.
+type referencePrometheus struct {
 	promstorage.Querier
-	series []prom.Series
-	asked  []string // as an upstream
+	series          []prom.Series
+	receivedQueries []string // expressions received in the role of an upstream
 }
 
 var referenceEngine = prom.NewEngine(prom.EngineOpts{
@@ -34,13 +34,13 @@ var referenceEngine = prom.NewEngine(prom.EngineOpts{
 	NoStepSubqueryIntervalFn: func(int64) int64 { return 60_000 },
 })
 
-func (p *reference) Select(_ context.Context, _ bool, _ *promstorage.SelectHints, matchers ...*labels.Matcher) promstorage.SeriesSet {
+func (p *referencePrometheus) Select(_ context.Context, _ bool, _ *promstorage.SelectHints, matchers ...*labels.Matcher) promstorage.SeriesSet {
 	return &seriesSet{remainingSeries: slices.DeleteFunc(slices.Clone(p.series), func(s prom.Series) bool {
 		return slices.ContainsFunc(matchers, func(m *labels.Matcher) bool { return !m.Matches(s.Metric.Get(m.Name)) })
 	})}
 }
 
-func (p *reference) eval(expression string, at Instants) (*Result, error) {
+func (p *referencePrometheus) eval(expression string, at Instants) (*Result, error) {
 	ctx, from := context.Background(), time.UnixMilli(at.From)
 	store := promstorage.QueryableFunc(func(int64, int64) (promstorage.Querier, error) { return p, nil })
 	q, err := referenceEngine.NewInstantQuery(ctx, store, nil, expression, from)
@@ -54,9 +54,9 @@ func (p *reference) eval(expression string, at Instants) (*Result, error) {
 	return &Result{Value: r.Value}, r.Err
 }
 
-// query is an Upstream.
-func (p *reference) query(_ context.Context, expression string, at Instants) (json.RawMessage, Notes, error) {
-	p.asked = append(p.asked, expression)
+// query implements Upstream.
+func (p *referencePrometheus) query(_ context.Context, expression string, at Instants) (json.RawMessage, Notes, error) {
+	p.receivedQueries = append(p.receivedQueries, expression)
 	if at.Len()-1 > 11_000 {
 		return nil, Notes{}, fmt.Errorf("%d steps", at.Len()-1)
 	}
@@ -68,11 +68,11 @@ func (p *reference) query(_ context.Context, expression string, at Instants) (js
 	return fmt.Appendf(nil, `{"resultType":%q,"result":%s}`, r.Value.Type(), result), Notes{}, err
 }
 
-// scrapes are every 10 s, from half an hour before begin.
+// Scrapes happen every 10 s, starting half an hour before begin.
 const firstScrape, lastScrape = begin - 1795, begin + 605
 
 // addFloats adds a series with a value for each scrape.
-func (p *reference) addFloats(name string, l labels.Labels, value func(at int64) float64) {
+func (p *referencePrometheus) addFloats(name string, l labels.Labels, value func(at int64) float64) {
 	s := prom.Series{Metric: labels.NewBuilder(l).Set(NameLabel, name).Labels()}
 	for at := firstScrape; at <= lastScrape; at += 10 {
 		s.Floats = append(s.Floats, prom.FPoint{T: at * 1000, F: value(at)})
@@ -82,9 +82,9 @@ func (p *reference) addFloats(name string, l labels.Labels, value func(at int64)
 
 var scrapedValues = []float64{0.0031, 0.043, 0.37, 1.7, 43}
 
-// addHistogram adds a histogram that gets the counts of scrapedValues, times a load, with each
-// scrape. It goes to dmt too unless s is nil.
-func (p *reference) addHistogram(s *store, metric, instance string, counts []int, load func(at int64) int) {
+// addHistogram adds a histogram that gains counts[i] * load(at) occurrences of scrapedValues[i] at
+// each scrape. Unless s is nil, the same values are added to dmt.
+func (p *referencePrometheus) addHistogram(s *testStore, metric, instance string, counts []int, load func(at int64) int) {
 	var values []float64
 	for i, n := range counts {
 		values = append(values, repeat(scrapedValues[i], n)...)
@@ -118,9 +118,10 @@ func (p *reference) addHistogram(s *store, metric, instance string, counts []int
 	}
 }
 
-// scrapedShop returns dmt with the histograms of a small fleet, and a Prometheus with all its metrics.
-func scrapedShop(t *testing.T) (*store, *reference) {
-	s, p := newStore(t, window.ForeverTiers()), &reference{Querier: promstorage.NoopQuerier()}
+// scrapedShop returns a dmt store with the histograms of a small fleet, and a Prometheus with all
+// metrics of that fleet.
+func scrapedShop(t *testing.T) (*testStore, *referencePrometheus) {
+	s, p := newStore(t, window.ForeverTiers()), &referencePrometheus{Querier: promstorage.NoopQuerier()}
 	counts := [][]int{{2, 9, 3, 2, 1}, {1, 2, 13, 4, 3}}
 	steady := func(n int) func(int64) int { return func(int64) int { return n } }
 	for i, instance := range []string{"a:80", "b:80", "c:80"} {
@@ -149,7 +150,7 @@ var expandLetters = strings.NewReplacer(
 	"$Q", `histogram_quantile(0.5, sum by (le, route) (rate(lat_bucket{job="shop"}[1m])))`,
 ).Replace
 
-// ownExpressions need no upstream.
+// ownExpressions can be evaluated without an upstream.
 var ownExpressions = strings.Split(expandLetters(`$C
 $Q
 histogram_quantile(0.9, $B)
@@ -196,7 +197,8 @@ present_over_time(kube_count[5m])
 count by (route) (lat_count{job="shop"})
 group by (code) (idle_bucket)`), "\n")
 
-// mixedExpressions read metrics that only Prometheus has, or have forms that sketches cannot answer.
+// mixedExpressions read metrics that only Prometheus has, or have forms that sketches cannot
+// evaluate.
 var mixedExpressions = strings.Split(expandLetters(`up == 0
 sum by (instance) ($C) / on (instance) rate(cpu_seconds_total[1m])
 $C * on (instance) group_left (version) build_info
@@ -217,7 +219,8 @@ absent(lat_count{job="unsent"})
 quantile_over_time(scalar(sum($C)) / 1000, up[5m])
 {__name__=~"up|build_info"}`), "\n")
 
-// randomExpression combines rounded rates, which are equal on both sides.
+// randomExpression builds a random expression from rates that are rounded, so that they are equal
+// in dmt and Prometheus.
 func randomExpression(random *rand.Rand, depth int, leaves []string) string {
 	choose := func(list ...string) string { return list[random.IntN(len(list))] }
 	if depth == 0 {
@@ -234,8 +237,9 @@ func randomExpression(random *rand.Rand, depth int, leaves []string) string {
 	)
 }
 
-// compare reports whether Prometheus has any series.
-func compare(t *testing.T, s *store, p *reference, expression string) (found bool) {
+// compare checks that dmt and Prometheus agree on an expression. It reports whether Prometheus
+// returned any series.
+func compare(t *testing.T, s *testStore, p *referencePrometheus, expression string) (found bool) {
 	t.Helper()
 	for _, at := range []Instants{instant(600), graph(300, 570, 45)} {
 		want, wantErr := p.eval(expression, at)
@@ -246,7 +250,7 @@ func compare(t *testing.T, s *store, p *reference, expression string) (found boo
 			}
 			continue
 		}
-		ours, upstreamResult := matrixOf(got), matrixOf(want)
+		ours, expected := matrixOf(got), matrixOf(want)
 		if got.Raw != nil {
 			if ours, err = decodeSeries(got.Raw, at); err != nil {
 				t.Fatalf("%s: %v", expression, err)
@@ -254,23 +258,23 @@ func compare(t *testing.T, s *store, p *reference, expression string) (found boo
 		}
 		byLabels := func(a, b prom.Series) int { return labels.Compare(a.Metric, b.Metric) }
 		slices.SortFunc(ours, byLabels)
-		slices.SortFunc(upstreamResult, byLabels)
-		if !slices.EqualFunc(ours, upstreamResult, func(a, b prom.Series) bool {
+		slices.SortFunc(expected, byLabels)
+		if !slices.EqualFunc(ours, expected, func(a, b prom.Series) bool {
 			return byLabels(a, b) == 0 && slices.EqualFunc(a.Floats, b.Floats, closePoints)
 		}) {
 			t.Errorf("%s at %v:\n       dmt %s\nPrometheus %s", expression, at, textOf(&Result{Value: ours}), textOf(want))
 		}
-		found = found || len(upstreamResult) > 0
+		found = found || len(expected) > 0
 	}
 	return found
 }
 
-// closePoints allows for the width of a bin, twice.
+// closePoints reports whether two points agree to within twice the width of a bin.
 func closePoints(a, b prom.FPoint) bool {
 	return a.T == b.T && (a.F == b.F || math.IsNaN(a.F) && math.IsNaN(b.F) || math.Abs(a.F-b.F) <= 0.011*math.Abs(b.F)+1e-9 && !math.IsInf(b.F, 0))
 }
 
-func compareAll(t *testing.T, s *store, p *reference, fixed, leaves []string) {
+func compareAll(t *testing.T, s *testStore, p *referencePrometheus, fixed, leaves []string) {
 	t.Helper()
 	for _, expression := range fixed {
 		if !compare(t, s, p, expression) && !strings.HasPrefix(expression, "absent") {
@@ -294,7 +298,7 @@ func TestEval_AgreesWithItsUpstream(t *testing.T) {
 	s, p := scrapedShop(t)
 	s.upstream = p.query
 	compareAll(t, s, p, slices.Concat(ownExpressions, mixedExpressions), append(ownLeaves, "up", "rate(cpu_seconds_total[1m])", "sum(build_info)"))
-	for _, expression := range p.asked {
+	for _, expression := range p.receivedQueries {
 		if strings.Contains(expression, `job="shop"`) && !strings.HasPrefix(expression, "quantile_over_time") {
 			t.Errorf("the upstream was asked for %s, which dmt has", expression)
 		}

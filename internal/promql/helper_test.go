@@ -16,11 +16,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// begin is when the values of tests begin: a midnight.
+// begin is the Unix time, at midnight, at which the tests' data begins.
 const begin int64 = 1_790_035_200
 
-// store is a real store whose clock the test sets.
-type store struct {
+// testStore is a real store whose clock the test controls.
+type testStore struct {
 	t     testing.TB
 	db    *storage.DB
 	tiers window.Tiers
@@ -32,20 +32,20 @@ type store struct {
 }
 
 // newStore returns a store whose clock is a little more than ten minutes after begin.
-func newStore(t testing.TB, tiers window.Tiers) *store {
+func newStore(t testing.TB, tiers window.Tiers) *testStore {
 	t.Helper()
 	db, err := storage.Open(filepath.Join(t.TempDir(), "state.db"), storage.Options{FlushEvery: -1})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = db.Kill() })
-	s := &store{t: t, db: db, tiers: tiers, now: begin + 615}
+	s := &testStore{t: t, db: db, tiers: tiers, now: begin + 615}
 	s.apply(&storage.Entry{Kind: storage.KindInit, Cluster: &storage.Cluster{ID: "test", Precision: sketch.DefaultPrecision, Tiers: tiers}})
 	s.apply(&storage.Entry{Kind: storage.KindFormat, Format: storage.LatestClusterFormat()})
 	return s
 }
 
-func (s *store) apply(e *storage.Entry) {
+func (s *testStore) apply(e *storage.Entry) {
 	s.t.Helper()
 	s.index++
 	e.Index, e.Term, e.ClockMs = s.index, 1, s.now*1000
@@ -55,8 +55,8 @@ func (s *store) apply(e *storage.Entry) {
 	}
 }
 
-// add stores values of a series, or reports it if there are none.
-func (s *store) add(metric, node string, at int64, values ...float64) {
+// add stores values of a series, or a liveness report if there are no values.
+func (s *testStore) add(metric, node string, at int64, values ...float64) {
 	s.t.Helper()
 	m, err := window.ParseMetric(metric)
 	if err != nil {
@@ -80,26 +80,26 @@ func (s *store) add(metric, node string, at int64, values ...float64) {
 	s.pending.Deltas = append(s.pending.Deltas, storage.Delta{Metric: string(m), Node: node, Start: start, Sketch: encoded, Count: k.Count()})
 }
 
-func (s *store) commit() {
+func (s *testStore) commit() {
 	if len(s.pending.Deltas)+len(s.pending.Reports) > 0 {
 		s.apply(&storage.Entry{Kind: storage.KindMarked, Marked: []storage.Marked{s.pending}})
 		s.pending = storage.Marked{}
 	}
 }
 
-// advance moves the clock, which expires buckets.
-func (s *store) advance(seconds int64) {
+// advance moves the clock forward, which expires old buckets.
+func (s *testStore) advance(seconds int64) {
 	s.commit()
 	s.now += seconds
 	s.apply(&storage.Entry{Kind: storage.KindAcceptClock})
 }
 
-func (s *store) eval(expression string, at Instants) (*Result, error) {
+func (s *testStore) eval(expression string, at Instants) (*Result, error) {
 	s.commit()
 	return Evaluator{Source: s.db, Upstream: s.upstream, Now: time.Unix(s.now, 0), Tiers: s.tiers}.Eval(context.Background(), expression, at)
 }
 
-func (s *store) mustEval(expression string, at Instants) *Result {
+func (s *testStore) mustEval(expression string, at Instants) *Result {
 	s.t.Helper()
 	r, err := s.eval(expression, at)
 	if err != nil {
@@ -108,14 +108,14 @@ func (s *store) mustEval(expression string, at Instants) *Result {
 	return r
 }
 
-// instant and graph take seconds since begin.
+// instant returns the Instants of an instant query. Like graph, it takes seconds since begin.
 func instant(t int64) Instants { return graph(t, t, 0) }
 
 func graph(from, to, step int64) Instants {
 	return Instants{From: (begin + from) * 1000, To: (begin + to) * 1000, Step: step * 1000}
 }
 
-// matrixOf returns any result of floats as a matrix.
+// matrixOf converts a scalar, vector or matrix result to a matrix.
 func matrixOf(r *Result) (m prom.Matrix) {
 	switch value := r.Value.(type) {
 	case prom.Scalar:
@@ -144,8 +144,9 @@ func textOf(r *Result) string {
 	return strings.Join(lines, "; ")
 }
 
-// want compares the textOf a result, and returns its notes other than of missing nodes.
-func (s *store) want(expression string, at Instants, want string) (notes string) {
+// want checks the result of an expression, formatted by textOf. It returns the result's notes,
+// except for those about missing nodes.
+func (s *testStore) want(expression string, at Instants, want string) (notes string) {
 	s.t.Helper()
 	r := s.mustEval(expression, at)
 	if got := textOf(r); got != want {
@@ -154,8 +155,9 @@ func (s *store) want(expression string, at Instants, want string) (notes string)
 	return strings.Join(slices.DeleteFunc(append(r.Warnings, r.Infos...), func(n string) bool { return strings.Contains(n, "nodes are missing") }), "\n")
 }
 
-// wantNoted is want with a text that the notes contain. If it is empty, there must be none.
-func (s *store) wantNoted(expression string, at Instants, want, note string) {
+// wantNoted checks the result of an expression, and that its notes contain note. If note is empty,
+// there must be no notes.
+func (s *testStore) wantNoted(expression string, at Instants, want, note string) {
 	s.t.Helper()
 	if notes := s.want(expression, at, want); !strings.Contains(notes, note) || note == "" && notes != "" {
 		s.t.Errorf("%.200s has the notes %q, want %q", expression, notes, note)

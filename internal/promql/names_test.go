@@ -14,7 +14,7 @@ func TestNameWithUnit(t *testing.T) {
 		if got := NameWithUnit(m.Name(), m.Unit()); got != want {
 			t.Errorf("NameWithUnit(%s) = %q, want %q", m, got, want)
 		}
-		if want != "" { // every listed name resolves
+		if want != "" { // every name that is listed must also resolve in a query
 			storeOf(t, string(m)).want("sum(increase("+want+"_count[1m]))", instant(600), "{} 1")
 		}
 	}
@@ -32,8 +32,9 @@ func TestNameWithUnit(t *testing.T) {
 	f("_", "s", "")
 }
 
-// storeOf has 1 value of the first metric, 2 of the second, 4 of the third, and so on.
-func storeOf(t *testing.T, metrics ...string) *store {
+// storeOf returns a store with 1 value of the first metric, 2 of the second, 4 of the third, and so
+// on.
+func storeOf(t *testing.T, metrics ...string) *testStore {
 	s := newStore(t, window.ForeverTiers())
 	for i, metric := range metrics {
 		s.add(metric, "n", begin+590, repeat(1, 1<<i)...)

@@ -17,17 +17,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-type measured struct {
+type measurement struct {
 	route, node string
 	at          int64
 	value       float64
 }
 
-// addRandom stores ten minutes of three nodes and two routes.
-func addRandom(s *store, random *rand.Rand) (all []measured) {
+// addRandom stores ten minutes of random values for three nodes and two routes.
+func addRandom(s *testStore, random *rand.Rand) (all []measurement) {
 	for at := begin; at < begin+600; at++ {
 		for n := range 3 {
-			m := measured{[]string{"/cart", "/pay"}[random.IntN(2)], fmt.Sprint("web-", n+1), at, float64(1000*n + random.IntN(1000))}
+			m := measurement{[]string{"/cart", "/pay"}[random.IntN(2)], fmt.Sprint("web-", n+1), at, float64(1000*n + random.IntN(1000))}
 			s.add(`lat{route="`+m.route+`"}`, m.node, at, m.value)
 			all = append(all, m)
 		}
@@ -81,8 +81,9 @@ func TestEval_EqualsSortedValues(t *testing.T) {
 	}
 }
 
-// counting returns a store with the values 1 to 60, one each second, of two nodes in turn.
-func counting(t *testing.T) *store {
+// newCountingStore returns a store with the values 1 to 60, one per second, alternating between two
+// nodes.
+func newCountingStore(t *testing.T) *testStore {
 	s := newStore(t, window.ForeverTiers())
 	for i := range int64(60) {
 		s.add("x", fmt.Sprint("n", i%2), begin+i, float64(i+1))
@@ -91,7 +92,7 @@ func counting(t *testing.T) *store {
 }
 
 func TestEval_Numbers(t *testing.T) {
-	s := counting(t)
+	s := newCountingStore(t)
 	s.add("own_sum", "n0", begin, 8)
 	f := func(expression, want string) {
 		t.Helper()
@@ -123,12 +124,12 @@ func TestEval_Numbers(t *testing.T) {
 	f(`sum(rate(x_count{node=~"n.",node=~".1"}[1m]))`, "{} 0.5")
 	f(`rate(x_count{"http.route"="/"}[5m])`, "")
 	f(`rate(x_count{le="1"}[5m])`, "")
-	f("histogram_avg(sum(rate(own_sum[1m])))", "{} 8") // a metric of its own
+	f("histogram_avg(sum(rate(own_sum[1m])))", "{} 8") // own_sum is a stored metric, not the _sum of a histogram
 	f("sum(increase(x_bucket[1m])) by (le) > 30", `{le="+Inf"} 60; {le="31.5"} 31; {le="40"} 40; {le="50"} 50; {le="63"} 60`)
 }
 
 func TestEval_Buckets(t *testing.T) {
-	s := counting(t)
+	s := newCountingStore(t)
 	f := func(matchers, want, note string) {
 		t.Helper()
 		s.wantNoted(`sum by (le) (increase(x_bucket{`+matchers+`}[1m]))`, instant(60), want, note)
@@ -150,7 +151,7 @@ func TestEval_Buckets(t *testing.T) {
 }
 
 func TestEval_HeatMap(t *testing.T) {
-	s := counting(t)
+	s := newCountingStore(t)
 	s.add("x", "n0", begin+80)
 	r := s.mustEval("sum(increase(x{node='n0'}[20s]))", graph(20, 80, 60))
 	want := []Histogram{
@@ -168,8 +169,8 @@ func TestEval_HeatMap(t *testing.T) {
 	}
 }
 
-func TestEval_RefusesWithAdvice(t *testing.T) {
-	s := counting(t)
+func TestEval_RejectsWithAdvice(t *testing.T) {
+	s := newCountingStore(t)
 	s.add("y", "n0", begin, 1)
 	f := func(expression, want string) {
 		t.Helper()
@@ -199,7 +200,7 @@ func TestEval_RefusesWithAdvice(t *testing.T) {
 }
 
 func TestEval_Limits(t *testing.T) {
-	s := counting(t)
+	s := newCountingStore(t)
 	f := func(expression string, at Instants, want string) {
 		t.Helper()
 		if _, err := s.eval(expression, at); err == nil || !strings.Contains(err.Error(), want) {
@@ -232,7 +233,7 @@ func TestEval_Limits(t *testing.T) {
 }
 
 func TestEval_Notes(t *testing.T) {
-	s := counting(t)
+	s := newCountingStore(t)
 	s.add("x", "n0", begin+90, 1)
 	r := s.mustEval("histogram_quantile(0.5, sum(rate(x[1m]))) + sum(rate(no[1m]))", graph(60, 120, 10))
 	if len(r.Warnings) != 2 || !strings.HasPrefix(r.Warnings[0], "there is no metric no:") || r.Warnings[1] != "1 of 2 nodes are missing at the end: n1" {
@@ -240,8 +241,8 @@ func TestEval_Notes(t *testing.T) {
 	}
 }
 
-// Grafana asks for "this year" up to its end, for days that begin at midnight somewhere, and
-// for last week's values beside today's.
+// Grafana queries "this year" up to the end of the year, days that begin at midnight in any time
+// zone, and last week's values next to today's.
 func TestEval_AnyStepUpToThePresent(t *testing.T) {
 	s := newStore(t, window.ForeverTiers())
 	addRandom(s, rand.New(rand.NewPCG(1, 1)))
@@ -249,7 +250,7 @@ func TestEval_AnyStepUpToThePresent(t *testing.T) {
 	s.want("sum(increase(lat_count[12h]))", graph(600-400*43200, 600+20*43200, 43200), "{} 1800")
 	s.want("sum(increase(lat_count[1m] offset 5m))", graph(360-400*43200, 360, 43200), "{} 180")
 	s.want("sum(increase(lat_count[1d]))", graph(600-30*86410, 600, 86410), "{} 1800")
-	// An instant in the future keeps its window, unless the caller's clock is just ahead.
+	// An instant in the future keeps its own window, unless it is within the allowed clock skew.
 	s.want("sum(increase(lat_count[1d]))", instant(86400+300), "{} 900")
 	s.want("sum(increase(lat_count[1m]))", instant(86400), "")
 	s.want("sum(increase(lat_count[1m]))", instant(640), "{} 180")
@@ -277,7 +278,7 @@ func TestEval_IdleSeriesAreZero(t *testing.T) {
 	s.want(`absent_over_time(pay_count{code="500"}[1m])`, instant(600), "")
 }
 
-func TestEval_SteadyTrafficIsSteadyOrNoted(t *testing.T) {
+func TestEval_SteadyTrafficGivesSteadyRateOrNote(t *testing.T) {
 	for _, every := range []int64{5, 10, 15, 20, 30, 45, 60, 120} {
 		s := newStore(t, window.ForeverTiers())
 		for at := begin - 1797; at < begin+610; at += every {
@@ -331,7 +332,7 @@ func TestEval_IdleNodesDoNotHideTheInterval(t *testing.T) {
 func TestEval_WaitsForTheLastScrape(t *testing.T) {
 	s := newStore(t, window.ForeverTiers())
 	s.now = begin + 602
-	for at := begin + 58; at < begin+598; at += 60 { // that of 598 is on its way
+	for at := begin + 58; at < begin+598; at += 60 { // the scrape at second 598 is still in flight
 		s.add("pay", "a", at, repeat(1, 60)...)
 	}
 	s.add("once", "a", begin+598, 1)
@@ -362,10 +363,10 @@ func TestEval_IrateFollowsTheNewestValues(t *testing.T) {
 	s.add("pay", "a", begin+588, repeat(9, 1500)...)
 	s.want("sum(irate(pay_count[5m]))", graph(570, 600, 30), "{} 1 100")
 	s.want("histogram_quantile(0.01, sum(irate(pay[5m])))", instant(600), "{} 9")
-	s.want("sum(irate(pay_count[5m]))", instant(615), "{} 100") // the scrape at 603 is still on its way
+	s.want("sum(irate(pay_count[5m]))", instant(615), "{} 100") // the scrape at second 603 is still in flight
 }
 
-func TestEval_AllOfThousandsOfHosts(t *testing.T) {
+func TestEval_MatchesThousandsOfHosts(t *testing.T) {
 	s := newStore(t, window.ForeverTiers())
 	var hosts []string
 	for i := range 5000 {

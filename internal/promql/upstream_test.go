@@ -10,15 +10,15 @@ import (
 	"time"
 )
 
-func answering(data string) Upstream {
+func fixedUpstream(data string) Upstream {
 	return func(context.Context, string, Instants) (json.RawMessage, Notes, error) {
 		return json.RawMessage(data), Notes{Infos: []string{"theirs"}}, nil
 	}
 }
 
 func TestEval_NotesTheSource(t *testing.T) {
-	s := counting(t)
-	s.upstream = answering(`{"resultType":"vector","result":[{"metric":{},"value":[1790035260,"7"]}]}`)
+	s := newCountingStore(t)
+	s.upstream = fixedUpstream(`{"resultType":"vector","result":[{"metric":{},"value":[1790035260,"7"]}]}`)
 	f := func(expression, want, note string) {
 		t.Helper()
 		s.wantNoted(expression, instant(60), want, note)
@@ -36,9 +36,9 @@ func TestEval_NotesTheSource(t *testing.T) {
 	f("holt_winters(other[1h], 0.1, 0.1)", "", "dmt cannot parse")
 }
 
-func TestEval_OwnPanelsWorkWithoutTheUpstream(t *testing.T) {
+func TestEval_StoredMetricsWorkWhileUpstreamIsDown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := counting(t)
+		s := newCountingStore(t)
 		down := errors.New("connection refused")
 		s.upstream = func(context.Context, string, Instants) (json.RawMessage, Notes, error) { return nil, Notes{}, down }
 		const errorRatio = `(sum(rate(x_count{code="500"}[1m])) or sum(rate(x_count{code="503"}[1m])) or vector(0)) / sum(rate(x_count[1m]))`
@@ -65,14 +65,14 @@ func TestEval_OwnPanelsWorkWithoutTheUpstream(t *testing.T) {
 }
 
 func TestEval_RejectsUpstreamResultsThatWouldBeMisread(t *testing.T) {
-	s := counting(t)
+	s := newCountingStore(t)
 	for data, want := range map[string]string{
 		`{"resultType":"matrix","result":[{"metric":{},"values":[[1790035255,"1"]]}]}`:               "not at the requested times",
 		`{"resultType":"matrix","result":[{"metric":{},"histograms":[[1790035260,{"count":"1"}]]}]}`: "native histograms",
-		`{"resultType":"matrix","result":[{"metric":{},"values":[[1790035260]]}]}`:                   "no sample",
+		`{"resultType":"matrix","result":[{"metric":{},"values":[[1790035260]]}]}`:                   "not a valid sample",
 		`null`: "unexpected result type",
 	} {
-		s.upstream = answering(data)
+		s.upstream = fixedUpstream(data)
 		if _, err := s.eval("sum(rate(x_count[1m])) + other", graph(30, 60, 30)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %q", data, err, want)
 		}

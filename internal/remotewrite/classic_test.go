@@ -15,13 +15,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/remotewrite/writetest"
 )
 
-func named(name string, v float64, pairs ...string) []byte {
+func floatSeries(name string, v float64, pairs ...string) []byte {
 	return writetest.Sample(writetest.Labels(append([]string{"__name__", name}, pairs...)...), noon, v)
 }
 
-func TestDecode_ClassicIsTheStreamOfItsNativeForm(t *testing.T) {
-	series := writetest.Classic("lat", noon, observedClassic(t, 1, 3), "instance", "a", "prometheus_replica", "b", "path", "/")
-	r := decodeBoth(t, Options{}, append(series, writetest.Histogram(lat("path", "/", "prometheus_replica", "b"), noon, observed(t, 1.1, 1, 3)))...)
+func TestDecode_ClassicAndNativeFormsShareAStream(t *testing.T) {
+	series := writetest.Classic("lat", noon, classicHistogramOf(t, 1, 3), "instance", "a", "prometheus_replica", "b", "path", "/")
+	r := decodeBoth(t, Options{}, append(series, writetest.Histogram(latLabels("path", "/", "prometheus_replica", "b"), noon, nativeHistogramOf(t, 1.1, 1, 3)))...)
 	native := r.Points[0]
 	want := &assembly.Series{Metric: `lat{path="/"}`, Node: "a", Stream: native.Stream, Replica: native.Replica}
 	at := noon.UnixNano()
@@ -46,7 +46,7 @@ func TestDecode_Edges(t *testing.T) {
 		"": "", "NaN": "", "-Inf": "", "1e999": "", "fast": "",
 	} {
 		got := ""
-		for _, s := range decodeBoth(t, Options{}, named("lat_bucket", 1, "instance", "a", "le", le)).Classic.Samples {
+		for _, s := range decodeBoth(t, Options{}, floatSeries("lat_bucket", 1, "instance", "a", "le", le)).Classic.Samples {
 			got = fmt.Sprint(s.Edge)
 		}
 		if got != want {
@@ -56,18 +56,18 @@ func TestDecode_Edges(t *testing.T) {
 }
 
 func TestDecode_ClassicWithoutANode(t *testing.T) {
-	h := observedClassic(t, 1)
+	h := classicHistogramOf(t, 1)
 	if r := decodeBoth(t, Options{}, writetest.Classic("lat", noon, h)...).Report; r.Refused != 1 || r.Tally()[0].Reason != "no_node" || r.Written.Samples != 4 {
 		t.Errorf("Decode(histogram) = %+v, want one refusal", r)
 	}
-	if r := decodeBoth(t, Options{}, append(writetest.Classic("job:lat", noon, h), named("bytes_sum", 1))...).Report; r.Refused != 0 {
+	if r := decodeBoth(t, Options{}, append(writetest.Classic("job:lat", noon, h), floatSeries("bytes_sum", 1))...).Report; r.Refused != 0 {
 		t.Errorf("Decode(recording rule, counter) = %+v, want no refusal", r)
 	}
 }
 
 func TestDecode_ClassicStaleMarkers(t *testing.T) {
 	stale := math.Float64frombits(staleBits)
-	r := decodeBoth(t, Options{}, named("lat_bucket", stale, "instance", "a", "le", "+Inf"), named("lat_sum", stale, "instance", "a"))
+	r := decodeBoth(t, Options{}, floatSeries("lat_bucket", stale, "instance", "a", "le", "+Inf"), floatSeries("lat_sum", stale, "instance", "a"))
 	if s := r.Classic.Samples; len(s) != 2 || !s[0].Stale || !s[1].Stale {
 		t.Errorf("Decode = %+v, want two stale samples", s)
 	}
@@ -77,14 +77,14 @@ func TestDecode_ClassicStaleMarkers(t *testing.T) {
 }
 
 func TestDecode_RecognisesGaugeHistograms(t *testing.T) {
-	bucket := func() []byte { return named("lat_bucket", 1, "instance", "a", "le", "+Inf") }
+	bucket := func() []byte { return floatSeries("lat_bucket", 1, "instance", "a", "le", "+Inf") }
 	for kind, want := range map[metricType]int{0: 1, 1: 1, gaugeType: 0, 3: 1, gaugeHistogramType: 0, summaryType: 0} {
 		if got := decodeV2(t, Options{}, writetest.TypeV2(bucket(), uint64(kind))).Classic.Samples; len(got) != want {
 			t.Errorf("DecodeV2(type %d) has %d samples, want %d", kind, len(got), want)
 		}
 	}
 	metadata := []byte{3<<3 | 2, 7, 1 << 3, byte(gaugeHistogramType), 2<<3 | 2, 3, 'a', '.', 'b'}
-	r, err := DecodeV1(append(writetest.Request(named("lat_gcount", 1, "instance", "a")), metadata...), Options{})
+	r, err := DecodeV1(append(writetest.Request(floatSeries("lat_gcount", 1, "instance", "a")), metadata...), Options{})
 	if err != nil || !slices.Equal(r.Classic.GaugeNames, []string{"a_b"}) || r.Classic.Samples[0].Part != assembly.GaugeMark {
 		t.Errorf("DecodeV1 = %+v, %v, want the name a_b and a gauge mark", r, err)
 	}
@@ -93,9 +93,9 @@ func TestDecode_RecognisesGaugeHistograms(t *testing.T) {
 // BenchmarkClassic decodes and assembles a scrape of 8,000 samples, with each histogram spread
 // over four shards.
 func BenchmarkClassic(b *testing.B) {
-	h := observedClassic(b, 1, 3)
+	h := classicHistogramOf(b, 1, 3)
 	for i := range 9 {
-		h.Bucket = append(h.Bucket, observedClassic(b, 1, 3).Bucket[1])
+		h.Bucket = append(h.Bucket, classicHistogramOf(b, 1, 3).Bucket[1])
 		h.Bucket[2+i].UpperBound = new(float64(3 + i))
 	}
 	var a assembly.Assembler
@@ -122,12 +122,12 @@ func BenchmarkClassic(b *testing.B) {
 	b.ReportMetric(float64(b.Elapsed())/float64(8000*b.N), "ns/sample")
 }
 
-// BenchmarkCollisions decodes 5,000 label sets on all cores. With "mapped", some sender has
-// had a name that needs mapping, so that the names of all series are watched.
+// BenchmarkCollisions decodes 5,000 label sets on all cores. In "mapped", an earlier name needed
+// mapping, so the names of all series are checked for collisions.
 func BenchmarkCollisions(b *testing.B) {
 	const labelSets = 5000
 	var request []byte
-	h := observedClassic(b, 1, 3)
+	h := classicHistogramOf(b, 1, 3)
 	for set := range labelSets {
 		name := fmt.Sprintf("http_%d_seconds", set/100)
 		request = append(request, writetest.Request(writetest.Classic(name, noon, h,
@@ -158,16 +158,16 @@ func TestDecode_EscapesNamesAndWarnsOfCollisions(t *testing.T) {
 	var log strings.Builder
 	o := Options{Collisions: intake.NewCollisions(100, slog.New(slog.NewTextHandler(&log, nil)))}
 	for range 2 {
-		decodeV2(t, o, named("a_b_bucket", 1, "le", "1", "instance", "n"), named("a.b_bucket", 1, "le", "1", "instance", "n"))
+		decodeV2(t, o, floatSeries("a_b_bucket", 1, "le", "1", "instance", "n"), floatSeries("a.b_bucket", 1, "le", "1", "instance", "n"))
 	}
 	if want := "metric=a_b first=a.b second=a_b\n"; !strings.HasSuffix(log.String(), want) || strings.Count(log.String(), "\n") != 1 {
 		t.Errorf("log = %s, want one line with %s", &log, want)
 	}
-	decodeV2(t, o, named("c_bucket", 1, "le", "1", "instance", "n", "k.1", "x"), named("c_bucket", 1, "le", "1", "instance", "n", "k_1", "y"))
+	decodeV2(t, o, floatSeries("c_bucket", 1, "le", "1", "instance", "n", "k.1", "x"), floatSeries("c_bucket", 1, "le", "1", "instance", "n", "k_1", "y"))
 	if want := "metric=c label=k_1 first=k.1 second=k_1\n"; !strings.HasSuffix(log.String(), want) {
 		t.Errorf("log = %s, want a last line with %s", &log, want)
 	}
-	r := decodeV2(t, o, named("支付_bucket", 1, "le", "1", "instance", "n", "区", "x"))
+	r := decodeV2(t, o, floatSeries("支付_bucket", 1, "le", "1", "instance", "n", "区", "x"))
 	if got, want := r.Classic.Samples[0].Series.Metric, `_u652f__u4ed8_{_u533a_="x"}`; string(got) != want {
 		t.Errorf("metric = %s, want %s", got, want)
 	}

@@ -24,18 +24,18 @@ import (
 
 var noon = time.Date(2026, 12, 20, 12, 0, 0, 0, time.UTC)
 
-// observed is the native histogram of values, as the client library of Prometheus makes it.
-func observed(t testing.TB, factor float64, values ...float64) *dto.Histogram {
+// nativeHistogramOf returns the native histogram of values, as built by Prometheus' client library.
+func nativeHistogramOf(t testing.TB, factor float64, values ...float64) *dto.Histogram {
 	return observe(t, prometheus.HistogramOpts{Name: "x", NativeHistogramBucketFactor: factor}, values)
 }
 
-// observedClassic is observed for the edges 1 and 2.5.
-func observedClassic(t testing.TB, values ...float64) *dto.Histogram {
+// classicHistogramOf returns the classic histogram of values, with the edges 1 and 2.5.
+func classicHistogramOf(t testing.TB, values ...float64) *dto.Histogram {
 	return observe(t, prometheus.HistogramOpts{Name: "x", Buckets: []float64{1, 2.5}}, values)
 }
 
-// lat returns the labels of a native histogram.
-func lat(more ...string) []byte {
+// latLabels begins a series named lat on instance a, with any further labels.
+func latLabels(more ...string) []byte {
 	return writetest.Labels(append([]string{"__name__", "lat", "instance", "a"}, more...)...)
 }
 
@@ -51,7 +51,7 @@ func observe(t testing.TB, o prometheus.HistogramOpts, values []float64) *dto.Hi
 	return m.Histogram
 }
 
-// decodeBoth decodes series in both versions, which must agree.
+// decodeBoth decodes the series with both protocol versions, and checks that the results agree.
 func decodeBoth(t testing.TB, o Options, series ...[]byte) *Request {
 	t.Helper()
 	body, err := Unfold(writetest.Folded(series...), 1<<20)
@@ -96,7 +96,7 @@ func doubleField(n protowire.Number, v float64) []byte {
 func TestDecode_BinsHoldTheirValues(t *testing.T) {
 	for _, factor := range []float64{1.002, 1.01, 1.1, 2, 4, 300, 70000} {
 		for _, v := range []float64{1, 2, 1024, 0.5, 0.3, 7, 1e300, 1e-30, math.MaxFloat64, -1, -2, -0.7, 0} {
-			points, report := decodePoints(t, Options{}, writetest.Histogram(writetest.Labels("__name__", "x", "instance", "a"), noon, observed(t, factor, v, v)))
+			points, report := decodePoints(t, Options{}, writetest.Histogram(writetest.Labels("__name__", "x", "instance", "a"), noon, nativeHistogramOf(t, factor, v, v)))
 			if len(points) != 1 || report.Refused != 0 {
 				t.Fatalf("%v at %v: %d points, %s", v, factor, len(points), report.Text())
 			}
@@ -118,9 +118,9 @@ func TestDecode_BinsHoldTheirValues(t *testing.T) {
 	}
 }
 
-func TestDecode_LeavesOutWhatIsNoNumber(t *testing.T) {
+func TestDecode_DropsNaNAndInfiniteValues(t *testing.T) {
 	for _, factor := range []float64{1.002, 1.1, 70000} {
-		h := observed(t, factor, 5, math.Inf(1), math.Inf(-1), math.NaN(), math.MaxFloat64)
+		h := nativeHistogramOf(t, factor, 5, math.Inf(1), math.Inf(-1), math.NaN(), math.MaxFloat64)
 		points, report := decodePoints(t, Options{}, writetest.Histogram(writetest.Labels("__name__", "x", "instance", "a"), noon, h))
 		if len(points) != 1 {
 			t.Fatal(report.Text())
@@ -132,7 +132,7 @@ func TestDecode_LeavesOutWhatIsNoNumber(t *testing.T) {
 }
 
 func TestDecode_Series(t *testing.T) {
-	h := observed(t, 1.1, 3)
+	h := nativeHistogramOf(t, 1.1, 3)
 	of := func(o Options, pairs ...string) intake.Point {
 		t.Helper()
 		points, report := decodePoints(t, o, writetest.Histogram(writetest.Labels(pairs...), noon, h))
@@ -158,9 +158,9 @@ func TestDecode_Series(t *testing.T) {
 	}
 }
 
-func TestDecode_IgnoresAndRefuses(t *testing.T) {
+func TestDecode_IgnoresAndRejects(t *testing.T) {
 	labels := func() []byte { return writetest.Labels("__name__", "lat", "instance", "a") }
-	good := observed(t, 1.1, 3)
+	good := nativeHistogramOf(t, 1.1, 3)
 	f := func(series []byte, ignored Kind, refused string) {
 		t.Helper()
 		points, report := decodePoints(t, Options{}, series, writetest.Histogram(labels(), noon, good))
@@ -190,38 +190,38 @@ func TestDecode_IgnoresAndRefuses(t *testing.T) {
 	f(writetest.Histogram(labels(), noon, good, doubleField(2, 0.5)...), ComputedHistograms, "")
 	f(writetest.Histogram(writetest.Labels("__name__", "lat"), noon, good, doubleField(2, 1)...), ComputedHistograms, "")
 
-	f(writetest.Histogram(labels(), noon, good, varintField(4, protowire.EncodeZigZag(9))...), Kinds, "1 like lat: the schema")
+	f(writetest.Histogram(labels(), noon, good, varintField(4, protowire.EncodeZigZag(9))...), Kinds, "1 like lat: the native histogram schema")
 	f(writetest.Histogram(labels(), noon, good, varintField(1, 7)...), Kinds, "the count")
-	f(writetest.Histogram(labels(), noon, good, varintField(12, 7)...), Kinds, "the buckets")
+	f(writetest.Histogram(labels(), noon, good, varintField(12, 7)...), Kinds, "the bucket counts")
 	f(writetest.Histogram(labels(), time.UnixMilli(-1), good), Kinds, "the time")
 	f(writetest.Histogram(writetest.Labels("__name__", "lat\nx"), noon, good), Kinds, "1 like lat x: there is no label instance")
 	f(writetest.Histogram(writetest.Labels("__name__", "lat", "instance", "a", "b", strings.Repeat("x", 257)), noon, good), Kinds, "a label has more")
-	wide := observed(t, 1.1, 0)
+	wide := nativeHistogramOf(t, 1.1, 0)
 	*wide.ZeroThreshold = -1e-3
 	f(writetest.Histogram(labels(), noon, wide), Kinds, "zero threshold")
 }
 
-func TestUnfold_LooksAtTheLengthFirst(t *testing.T) {
+func TestUnfold_ChecksTheLengthFirst(t *testing.T) {
 	if _, err := Unfold(snappy.Encode(nil, make([]byte, 1001)), 1000); !errors.Is(err, intake.ErrTooLarge) {
 		t.Errorf("%v, want ErrTooLarge", err)
 	}
 	if _, err := Unfold([]byte{0xff, 0xff, 0xff, 0xff, 0x0f}, 1000); err == nil {
-		t.Error("4 GB were unfolded")
+		t.Error("Unfold accepted a length of 4 GB")
 	}
 	if _, err := Unfold([]byte("nonsense"), 1000); err == nil {
-		t.Error("nonsense was unfolded")
+		t.Error("Unfold accepted invalid input")
 	}
 }
 
-func TestDecode_BoundsWhatItReads(t *testing.T) {
+func TestDecode_LimitsHistogramsAndBuckets(t *testing.T) {
 	series := writetest.Labels("__name__", "lat", "instance", "a")
 	for range maxHistograms + 1 {
-		series = append(series, 4<<3|2, 0) // an empty one
+		series = append(series, 4<<3|2, 0) // an empty histogram
 	}
 	if _, err := DecodeV1(writetest.Request(series), Options{}); !errors.Is(err, intake.ErrTooLarge) {
 		t.Errorf("%v, want ErrTooLarge", err)
 	}
-	h := observed(t, 1.1, 3)
+	h := nativeHistogramOf(t, 1.1, 3)
 	h.PositiveDelta = make([]int64, intake.MaxBuckets)
 	if _, err := DecodeV1(bytes.Repeat(writetest.Request(writetest.Histogram(nil, noon, h)), 100), Options{}); !errors.Is(err, intake.ErrTooLarge) {
 		t.Errorf("%v, want ErrTooLarge", err)
@@ -229,7 +229,7 @@ func TestDecode_BoundsWhatItReads(t *testing.T) {
 }
 
 func TestDecode_RejectsHugeHistogramsBeforeAllocating(t *testing.T) {
-	labels, h := writetest.Labels("__name__", "lat", "instance", "a"), observed(t, 1.1, 3)
+	labels, h := writetest.Labels("__name__", "lat", "instance", "a"), nativeHistogramOf(t, 1.1, 3)
 	for name, fields := range map[string][]byte{
 		"spans":           bytes.Repeat([]byte{11<<3 | 2, 0}, 1<<20),
 		"unpacked deltas": bytes.Repeat([]byte{12 << 3, 0}, 1<<20),
@@ -254,9 +254,9 @@ func TestDecode_RejectsHugeHistogramsBeforeAllocating(t *testing.T) {
 }
 
 func TestDecode_KeepsSumAndZeroThreshold(t *testing.T) {
-	h := observed(t, 1.1, 0, 3)
+	h := nativeHistogramOf(t, 1.1, 0, 3)
 	*h.ZeroThreshold = 1e-3
-	points, _ := decodePoints(t, Options{}, writetest.Histogram(lat(), noon, h), writetest.Histogram(lat(), noon, observed(t, 1.1, math.Inf(1))))
+	points, _ := decodePoints(t, Options{}, writetest.Histogram(latLabels(), noon, h), writetest.Histogram(latLabels(), noon, nativeHistogramOf(t, 1.1, math.Inf(1))))
 	if got := points[0].Histogram; got.Sum == nil || *got.Sum != 3 || got.ZeroThreshold != 1e-3 || got.Zeros != 1 {
 		t.Errorf("Decode = %+v, want the sum 3 and one value up to 0.001", got)
 	}
@@ -266,23 +266,23 @@ func TestDecode_KeepsSumAndZeroThreshold(t *testing.T) {
 }
 
 func TestDecode_CountsWholeFloats(t *testing.T) {
-	h := observed(t, 2, -3, 0, 1, 1, 2)
-	want, _ := decodePoints(t, Options{}, writetest.Histogram(lat(), noon, h))
+	h := nativeHistogramOf(t, 2, -3, 0, 1, 1, 2)
+	want, _ := decodePoints(t, Options{}, writetest.Histogram(latLabels(), noon, h))
 	h.NegativeDelta, h.PositiveDelta = nil, nil
 	floats := slices.Concat(doubleField(2, 5), doubleField(7, 1), doubleField(10, 1), doubleField(13, 2), doubleField(13, 1))
-	if got, report := decodePoints(t, Options{}, writetest.Histogram(lat(), noon, h, floats...)); !reflect.DeepEqual(got, want) {
+	if got, report := decodePoints(t, Options{}, writetest.Histogram(latLabels(), noon, h, floats...)); !reflect.DeepEqual(got, want) {
 		t.Errorf("Decode(float histogram) = %+v, %q, want %+v", got, report.Text(), want)
 	}
 	for _, count := range []float64{0.5, -1, 1e30, math.NaN()} {
-		if _, report := decodePoints(t, Options{}, writetest.Histogram(lat(), noon, h, doubleField(13, count)...)); report.Ignored[ComputedHistograms] != 1 {
+		if _, report := decodePoints(t, Options{}, writetest.Histogram(latLabels(), noon, h, doubleField(13, count)...)); report.Ignored[ComputedHistograms] != 1 {
 			t.Errorf("Decode(count %v) = %+v, want it ignored", count, report)
 		}
 	}
 }
 
 func TestDecode_CustomBuckets(t *testing.T) {
-	h := observedClassic(t, 0.5, 1, 7, 7, math.NaN())
-	points, _ := decodePoints(t, Options{IgnoreClassic: true}, writetest.CustomBuckets(lat(), noon, observedClassic(t, 0.5, 1, 7)), writetest.CustomBuckets(lat(), noon, h))
+	h := classicHistogramOf(t, 0.5, 1, 7, 7, math.NaN())
+	points, _ := decodePoints(t, Options{IgnoreClassic: true}, writetest.CustomBuckets(latLabels(), noon, classicHistogramOf(t, 0.5, 1, 7)), writetest.CustomBuckets(latLabels(), noon, h))
 	for i, want := range []*sketch.Explicit{
 		{Edges: []float64{1, 2.5}, Counts: []uint64{2, 0, 1}, Sum: new(8.5)},
 		{Edges: []float64{1, 2.5}, Counts: []uint64{2, 0, 3}},
@@ -291,7 +291,7 @@ func TestDecode_CustomBuckets(t *testing.T) {
 			t.Errorf("Decode = %+v, want %+v", points[i].Explicit, want)
 		}
 	}
-	if _, report := decodePoints(t, Options{Flat: true}, writetest.CustomBuckets(lat(), noon, h)); report.Ignored[CustomBuckets] != 1 {
+	if _, report := decodePoints(t, Options{Flat: true}, writetest.CustomBuckets(latLabels(), noon, h)); report.Ignored[CustomBuckets] != 1 {
 		t.Errorf("Decode(Flat) = %+v, want custom buckets ignored", report)
 	}
 	for name, more := range map[string][]byte{
@@ -300,20 +300,20 @@ func TestDecode_CustomBuckets(t *testing.T) {
 		"zero bucket":        varintField(6, 1),
 		"bucket beyond +Inf": slices.Concat([]byte{11<<3 | 2, 2}, varintField(2, 1), varintField(12, 0), varintField(1, 8)),
 	} {
-		if _, report := decodePoints(t, Options{}, writetest.CustomBuckets(lat(), noon, h, more...)); report.Refused != 1 || report.Tally()[0].Reason != "bad_buckets" {
+		if _, report := decodePoints(t, Options{}, writetest.CustomBuckets(latLabels(), noon, h, more...)); report.Refused != 1 || report.Tally()[0].Reason != "bad_buckets" {
 			t.Errorf("Decode(%s) = %+v, want bad_buckets", name, report)
 		}
 	}
 }
 
 func fuzzSeeds(t testing.TB) [][][]byte {
-	labels := func() []byte { return lat("prometheus_replica", "b") }
+	labels := func() []byte { return latLabels("prometheus_replica", "b") }
 	return [][][]byte{
 		{writetest.Sample(labels(), noon, 1)},
-		{writetest.Histogram(labels(), noon, observed(t, 1.1, 1, 2, 3, -5, 0, math.Inf(1)))},
-		{writetest.Histogram(labels(), noon, observed(t, 70000, 1, 1e300), doubleField(13, 1)...)},
-		{writetest.CreatedV2(writetest.TypeV2(writetest.CustomBuckets(labels(), noon, observedClassic(t, 1, 3)), 3), noon.Add(-time.Hour))},
-		writetest.Classic("lat", noon, observedClassic(t, 1, 3), "instance", "a"),
+		{writetest.Histogram(labels(), noon, nativeHistogramOf(t, 1.1, 1, 2, 3, -5, 0, math.Inf(1)))},
+		{writetest.Histogram(labels(), noon, nativeHistogramOf(t, 70000, 1, 1e300), doubleField(13, 1)...)},
+		{writetest.CreatedV2(writetest.TypeV2(writetest.CustomBuckets(labels(), noon, classicHistogramOf(t, 1, 3)), 3), noon.Add(-time.Hour))},
+		writetest.Classic("lat", noon, classicHistogramOf(t, 1, 3), "instance", "a"),
 	}
 }
 
@@ -331,7 +331,8 @@ func FuzzDecodeV2(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) { checkDecoded(t, DecodeV2, b) })
 }
 
-// checkDecoded checks that the points of any request, also the assembled ones, are well formed.
+// checkDecoded checks that all points of a request, including assembled classic histograms, are
+// well formed.
 func checkDecoded(t *testing.T, decode func([]byte, Options) (*Request, error), b []byte) {
 	r, err := decode(b, Options{})
 	if err != nil {

@@ -21,7 +21,7 @@ func TestDecode_IdentityDependsOnTheSeriesAlone(t *testing.T) {
 		if err != nil || len(r.Points) != len(all) {
 			t.Fatalf("DecodeV1 = %+v, %v, want %d points", r, err, len(all))
 		}
-		clear(request) // no point may refer to it
+		clear(request) // overwrite the request, to check that no point refers to its memory
 		for _, p := range r.Points {
 			identities = append(identities, fmt.Sprintf("%s %s %x %x %x %x", p.Metric, p.Node, p.Stream.Key, p.Stream.Sender.ID, p.Stream.Group, p.Replica))
 		}
@@ -44,7 +44,7 @@ func TestDecode_IdentityDependsOnTheSeriesAlone(t *testing.T) {
 			t.Errorf("%q after other series = %s, want %s", labels, together[i], alone)
 		}
 	}
-	// Stored checkpoints depend on these.
+	// Stored checkpoints depend on these hashes, so they must not change.
 	if want := `m{job="j",route="/"} a 1f1fd49ddccbee9b481d831a23aa20d4 479fa0097634fb9d 62c66a7a e3b0c44298fc1c14`; together[0] != want {
 		t.Errorf("identity = %s, want %s", together[0], want)
 	}

@@ -18,8 +18,8 @@ func message(n protowire.Number, content ...byte) []byte {
 	return protowire.AppendBytes(protowire.AppendTag(nil, n, protowire.BytesType), content)
 }
 
-func TestDecodeV2_Starts(t *testing.T) {
-	h, hour, minute := observed(t, 1.1, 3), noon.Add(-time.Hour), noon.Add(-time.Minute)
+func TestDecodeV2_StartTimes(t *testing.T) {
+	h, hour, minute := nativeHistogramOf(t, 1.1, 3), noon.Add(-time.Hour), noon.Add(-time.Minute)
 	ms := func(t time.Time) uint64 { return uint64(t.UnixMilli()) }
 	bucket := func(more ...byte) []byte {
 		labels := writetest.Labels("__name__", "lat_bucket", "instance", "a", "le", "+Inf")
@@ -29,10 +29,10 @@ func TestDecodeV2_Starts(t *testing.T) {
 		series []byte
 		want   int64
 	}{
-		"histogram":            {writetest.Histogram(lat(), noon, h, varintField(17, ms(hour))...), hour.UnixNano()},
-		"series":               {writetest.CreatedV2(writetest.Histogram(lat(), noon, h), hour), hour.UnixNano()},
-		"both":                 {writetest.CreatedV2(writetest.Histogram(lat(), noon, h, varintField(17, ms(minute))...), hour), minute.UnixNano()},
-		"a clock that's ahead": {writetest.Histogram(lat(), noon, h, varintField(17, ms(noon)+1)...), 0},
+		"histogram":            {writetest.Histogram(latLabels(), noon, h, varintField(17, ms(hour))...), hour.UnixNano()},
+		"series":               {writetest.CreatedV2(writetest.Histogram(latLabels(), noon, h), hour), hour.UnixNano()},
+		"both":                 {writetest.CreatedV2(writetest.Histogram(latLabels(), noon, h, varintField(17, ms(minute))...), hour), minute.UnixNano()},
+		"a clock that's ahead": {writetest.Histogram(latLabels(), noon, h, varintField(17, ms(noon)+1)...), 0},
 		"sample":               {bucket(varintField(3, ms(minute))...), minute.UnixNano()},
 		"series of a sample":   {writetest.CreatedV2(bucket(), hour), hour.UnixNano()},
 	} {
@@ -50,10 +50,10 @@ func TestDecodeV2_Starts(t *testing.T) {
 	}
 }
 
-func TestDecodeV2_CountsAllButRefusalsAsWritten(t *testing.T) {
-	h := observed(t, 1.1, 3)
-	r := decodeV2(t, Options{}, named("up", 1), append(writetest.Histogram(lat(), noon, h), message(3)...),
-		writetest.Histogram(lat(), noon, h, varintField(14, gaugeHint)...), writetest.Histogram(writetest.Labels("__name__", "lat"), noon, h))
+func TestDecodeV2_CountsAllButRejectionsAsWritten(t *testing.T) {
+	h := nativeHistogramOf(t, 1.1, 3)
+	r := decodeV2(t, Options{}, floatSeries("up", 1), append(writetest.Histogram(latLabels(), noon, h), message(3)...),
+		writetest.Histogram(latLabels(), noon, h, varintField(14, gaugeHint)...), writetest.Histogram(writetest.Labels("__name__", "lat"), noon, h))
 	if got, want := r.Report.Written, (Written{Samples: 1, Histograms: 2, Exemplars: 1}); got != want {
 		t.Errorf("Written = %+v, want %+v", got, want)
 	}
@@ -68,7 +68,7 @@ func TestDecodeV2_ChecksSymbols(t *testing.T) {
 		"symbol 2":     slices.Concat(symbols, series(1, 2)),
 		"first symbol": message(4, 'a'),
 		"1000 labels":  slices.Concat(symbols, series(make([]byte, 2002)...)),
-		"1.0":          writetest.Request(named("up", 1)),
+		"1.0":          writetest.Request(floatSeries("up", 1)),
 	} {
 		if _, err := DecodeV2(request, Options{}); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("DecodeV2 = %v, want %q", err, want)
@@ -76,7 +76,7 @@ func TestDecodeV2_ChecksSymbols(t *testing.T) {
 	}
 }
 
-// A long symbol costs its length at every use.
+// The length of a symbol is added to the memory estimate at every use.
 func TestDecodeV2_BoundsTheExpansionOfSymbols(t *testing.T) {
 	refs := bytes.Repeat([]byte{1}, 2*maxLabels)
 	request := slices.Concat(message(4), message(4, make([]byte, 1<<17)...), message(5, append(message(1, refs...), message(3)...)...))

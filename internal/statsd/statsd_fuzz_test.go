@@ -9,9 +9,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// FuzzParse feeds lines from anywhere: each is understood or refused with a
-// reason, and what is understood has sound values, a sound rate, and a metric
-// that the cluster would take.
+// FuzzParse checks that any line is either parsed or rejected with a reason. A parsed line must
+// have finite values, a valid rate and a valid metric.
 func FuzzParse(f *testing.F) {
 	for _, line := range []string{
 		"", "a:1|ms", "a.b:1:2:3|d|@0.1|#x:y,z|c:id", "_e{1,1}:a|b", "_sc|a|0", "a:1|c|T1",
@@ -24,7 +23,7 @@ func FuzzParse(f *testing.F) {
 		var l Line
 		err := l.Parse(line)
 		if err != nil {
-			named(t, err)
+			requireReason(t, err)
 			return
 		}
 		if len(l.Values) == 0 {
@@ -40,7 +39,7 @@ func FuzzParse(f *testing.F) {
 		}
 		m, err := l.Metric()
 		if err != nil {
-			named(t, err)
+			requireReason(t, err)
 			return
 		}
 		if again, err := window.ParseMetric(string(m)); err != nil || again != m {
@@ -49,7 +48,7 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-func named(t *testing.T, err error) {
+func requireReason(t *testing.T, err error) {
 	t.Helper()
 	if bad := (*intake.Refusal)(nil); !errors.As(err, &bad) || bad.Reason == "" || bad.Message == "" {
 		t.Fatalf("refused without a reason: %v", err)

@@ -11,8 +11,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// spell writes down a parsed line, with its metric, or why there is none.
-func spell(line string) string {
+// describeLine parses a line, and returns its metric and values as text, or the reason for
+// rejecting it.
+func describeLine(line string) string {
 	var l Line
 	err := l.Parse(line)
 	var m window.Metric
@@ -43,13 +44,12 @@ func spell(line string) string {
 	return strings.Join(words, " ")
 }
 
-// TestParse_Conforms holds the lines that the protocol's documents give as
-// examples, of StatsD (github.com/statsd/statsd) and of DogStatsD 1.0 to 1.3,
-// and what clients are known to send besides.
+// TestParse_Conforms checks the examples in the documentation of StatsD (github.com/statsd/statsd)
+// and DogStatsD 1.0 to 1.3, and other lines that clients are known to send.
 func TestParse_Conforms(t *testing.T) {
 	f := func(line, want string) {
 		t.Helper()
-		if got := spell(line); got != want {
+		if got := describeLine(line); got != want {
 			t.Errorf("%q is %s, want %s", line, got, want)
 		}
 	}
@@ -82,7 +82,7 @@ func TestParse_Conforms(t *testing.T) {
 	f("_e{21,36}:An exception occurred|Cannot parse CSV file from 10.0.0.17|t:warning|#err_type:bad_file", "event")
 	f("_sc|Redis connection|2|#env:dev|m:Redis connection timed out after 10s", "service_check")
 
-	// Numbers: integers stay integers, decimals are what they say.
+	// Numbers: integers stay integers, and decimals keep their value.
 	f("a:-3|ms", "a timer -3")
 	f("a:0|ms", "a timer 0")
 	f("a:9223372036854775807|d", "a distribution 9223372036854775807")
@@ -91,12 +91,12 @@ func TestParse_Conforms(t *testing.T) {
 	f("a:1e3|ms", "a timer 1000")
 	f("a:+7|ms", "a timer 7")
 
-	// Order of sections, and those that say nothing new.
+	// Sections in any order, and sections that have no effect.
 	f("a:1|ms|#b:c|@0.5", `a{b="c"} timer 1@0.5`)
 	f("a:1|ms|@1", "a timer 1")
 	f("a:1|ms|@1.0|#", "a timer 1")
 
-	// Names and tags become those of this system.
+	// Names and tags are mapped to dmt metrics and labels.
 	f("web-1.page load/ms:1|ms", "web_1_page_load_ms timer 1")
 	f("2xx:1|ms", "_2xx timer 1")
 	f("größe:1|ms", "gr_uf6__udf_e timer 1")
@@ -108,13 +108,13 @@ func TestParse_Conforms(t *testing.T) {
 	f("a:1|ms|#kube.pod-name:p,1st:x", `a{_1st="x",kube_pod_name="p"} timer 1`)
 	f("a:1|ms|#b:ü", `a{b="ü"} timer 1`)
 
-	// One key with several values, and keys that clients add for their agent.
+	// Tags with several values, and internal tags that clients add for their agent.
 	f("a:1|ms|#team:b,team:a,x:y,team:b", `a{team="a,b",x="y"} timer 1`)
 	f("a:1|ms|#b.c:1,b-c:2", `a{b_c="1,2"} timer 1`)
 	f("a:1|ms|#dd.internal.entity_id:8d5e,dd.internal.card:low,x:y", `a{x="y"} timer 1`)
 	f("a:1|ms|#dd.internal.entity_id:8d5e", "a timer 1")
 
-	// Values with types of their own.
+	// Several groups of values, each with its own type.
 	f("a:1|ms:2|ms|@0.5:3|ms", "a timer 1 2@0.5 3")
 	f("a:1:2|ms:3|h", "a timer 1 2 histogram 3")
 	f("a:1|c:2|ms:3|c|@0.1:4|g", "a counter timer 2 counter gauge")
@@ -134,10 +134,10 @@ func TestParse_Conforms(t *testing.T) {
 	f("a[x=y:1|ms", "a_x_y timer 1")
 }
 
-func TestParse_RefusesWithAReason(t *testing.T) {
+func TestParse_RejectsWithAReason(t *testing.T) {
 	f := func(line, reason string) {
 		t.Helper()
-		if got := spell(line); got != "refused: "+reason {
+		if got := describeLine(line); got != "refused: "+reason {
 			t.Errorf("%.60q is %s, want it refused: %s", line, got, reason)
 		}
 	}

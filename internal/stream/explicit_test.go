@@ -16,7 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// inBuckets is a point with explicit buckets, given as counts and edges in turns.
+// inBuckets returns a point with explicit buckets, given as alternating counts and edges.
 func inBuckets(numbers ...float64) Point {
 	h := new(sketch.Explicit)
 	for i, v := range numbers {
@@ -46,11 +46,11 @@ func (p Point) scrapedAt(seconds float64) Point {
 	return p
 }
 
-func mustCounts(t *testing.T, p Point) histogram {
+func mustHistogram(t *testing.T, p Point) histogram {
 	t.Helper()
 	c, err := newHistogram(p)
 	if err != nil {
-		t.Fatalf("newCounts(%+v) = %v", p, err)
+		t.Fatalf("newHistogram(%+v) = %v", p, err)
 	}
 	return c
 }
@@ -58,7 +58,7 @@ func mustCounts(t *testing.T, p Point) histogram {
 // difference describes the values that later adds to earlier.
 func difference(t *testing.T, earlier, later Point) string {
 	t.Helper()
-	d, ok := mustCounts(t, later).minus(mustCounts(t, earlier))
+	d, ok := mustHistogram(t, later).minus(mustHistogram(t, earlier))
 	if !ok {
 		return "decrease"
 	}
@@ -81,11 +81,11 @@ func difference(t *testing.T, earlier, later Point) string {
 	return strings.Join(parts, ", ")
 }
 
-func TestCounts_Minus(t *testing.T) {
-	f := func(verdict string, earlier, later Point, want string) {
+func TestHistogram_Minus(t *testing.T) {
+	f := func(name string, earlier, later Point, want string) {
 		t.Helper()
 		if got := difference(t, earlier, later); got != want {
-			t.Errorf("%s: %q, want %q", verdict, got, want)
+			t.Errorf("%s: %q, want %q", name, got, want)
 		}
 	}
 	b := inBuckets
@@ -101,7 +101,7 @@ func TestCounts_Minus(t *testing.T) {
 	f("a value that was scraped in too high a bucket", b(50, 10, 50, 20, 9, 30, 0), b(53, 10, 49, 20, 10, 30, 1), "3 in (-Inf, 30], 1 in (30, +Inf]")
 	f("the same in the last bucket", b(50, 10, 1), b(53, 10, 0), "2 in (-Inf, 10]")
 
-	e := func(counts ...uint64) Point { return Point{Histogram: seen(counts...)} }
+	e := func(counts ...uint64) Point { return Point{Histogram: withBinCounts(counts...)} }
 	f("to explicit", e(1, 2), b(0, 1, 4, 2.5, 1, 5, 0), "2 in (1, 5]")
 	f("to exponential", b(0, 1, 3, 5, 0), e(1, 2, 4), "4 in (1, 8]")
 	f("to exponential, and fewer", b(0, 1, 3, 5, 0), e(1, 1), "decrease")
@@ -114,7 +114,7 @@ func TestCounts_Minus(t *testing.T) {
 	f("a sum that overflows", e(1).withSum(-math.MaxFloat64), e(2).withSum(math.MaxFloat64), "1 in bin (1, 2]")
 
 	z := func(scale int, threshold float64, zeros uint64, counts ...uint64) Point {
-		h := seen(counts...)
+		h := withBinCounts(counts...)
 		h.Scale, h.ZeroThreshold, h.Zeros = scale, threshold, zeros
 		return Point{Histogram: h}
 	}
@@ -129,12 +129,13 @@ func TestCounts_Minus(t *testing.T) {
 }
 
 func TestScraped_KeepsTheFinerOfEqualPoints(t *testing.T) {
-	m := memory{t: t}
+	m := testStream{t: t}
 	upper := func(s *sketch.Sketch) float64 { return s.Quantile(1).Upper.Float64() }
 	m.send(inBuckets(5, 20, 0).scrapedAt(0), Baseline, 0)
-	m.send(inBuckets(2, 10, 3, 20, 0).withSum(50).scrapedAt(0), Repeated, 0) // the rest of the scrape
-	whole := m.bytes
-	if m.send(inBuckets(5).scrapedAt(15), Repeated, 0); !bytes.Equal(m.bytes, whole) {
+	// the same scrape, now with all its buckets
+	m.send(inBuckets(2, 10, 3, 20, 0).withSum(50).scrapedAt(0), Repeated, 0)
+	whole := m.checkpoint
+	if m.send(inBuckets(5).scrapedAt(15), Repeated, 0); !bytes.Equal(m.checkpoint, whole) {
 		t.Errorf("a partial scrape without new values has changed the checkpoint")
 	}
 	if s := m.send(inBuckets(3, 10, 3, 20, 0).scrapedAt(30), Counted, 1); upper(s) != 10 {
@@ -143,36 +144,37 @@ func TestScraped_KeepsTheFinerOfEqualPoints(t *testing.T) {
 	m.send(inBuckets(1, 10, 0, 20, 1).scrapedAt(45), Counted, 2) // a restart
 }
 
-// An idle stream learns its sum at the upgrade, so that its next values have one.
+// After the upgrade to cluster format 3, an idle stream stores its sum, so that its next values
+// have a sum too.
 func TestCumulative_GainsASum(t *testing.T) {
-	m := memory{t: t}
-	p := Point{Histogram: seen(2)}
+	m := testStream{t: t}
+	p := Point{Histogram: withBinCounts(2)}
 	m.send(p.cumulativeAt(0), Counted, 2)
-	if Layered(m.bytes) {
-		t.Errorf("Layered(%x) = true without a sum", m.bytes)
+	if Layered(m.checkpoint) {
+		t.Errorf("Layered(%x) = true without a sum", m.checkpoint)
 	}
 	m.send(p.withSum(3).cumulativeAt(10), Repeated, 0)
-	if runs, err := decodeRuns(m.bytes); err != nil || runs[0].lastHistogram.sum != 3 || !Layered(m.bytes) {
-		t.Errorf("checkpoint %x, %v, want it layered with the sum 3", m.bytes, err)
+	if runs, err := decodeRuns(m.checkpoint); err != nil || runs[0].lastHistogram.sum != 3 || !Layered(m.checkpoint) {
+		t.Errorf("checkpoint %x, %v, want it layered with the sum 3", m.checkpoint, err)
 	}
 }
 
 func TestPoint_Flat(t *testing.T) {
-	f := func(verdict string, p Point, want bool) {
+	f := func(name string, p Point, want bool) {
 		t.Helper()
 		p, ok := p.withSum(1.5).Flat()
 		if ok != want {
-			t.Errorf("%s: Flat = %v, want %v", verdict, ok, want)
+			t.Errorf("%s: Flat = %v, want %v", name, ok, want)
 		}
 		for _, p := range []Point{p.cumulativeAt(0), p.scrapedAt(0)} {
 			adds, next, _, err := Next(nil, p, noon)
 			if err != nil || ok && (Layered(next) || adds != nil && adds.Layered()) {
-				t.Errorf("%s: Next = %v, %x, %v, want nothing layered", verdict, adds, next, err)
+				t.Errorf("%s: Next = %v, %x, %v, want nothing layered", name, adds, next, err)
 			}
 		}
 	}
 	threshold := func(t float64, zeros uint64) Point {
-		return Point{Histogram: sketch.Exponential{ZeroThreshold: t, Zeros: zeros, Positive: seen(1).Positive}}
+		return Point{Histogram: sketch.Exponential{ZeroThreshold: t, Zeros: zeros, Positive: withBinCounts(1).Positive}}
 	}
 	f("explicit buckets", inBuckets(1), false)
 	f("the default threshold", threshold(0x1p-128, 1), true)
@@ -180,8 +182,8 @@ func TestPoint_Flat(t *testing.T) {
 	f("a threshold with zeros", threshold(0.5, 1), false)
 }
 
-func TestNext_RefusesBadBuckets(t *testing.T) {
-	for verdict, p := range map[string]Point{
+func TestNext_RejectsInvalidBuckets(t *testing.T) {
+	for name, p := range map[string]Point{
 		"no counts":              {Explicit: new(sketch.Explicit)},
 		"a count too few":        inBuckets(1, 10),
 		"descending edges":       inBuckets(1, 10, 0, 5, 0),
@@ -195,22 +197,22 @@ func TestNext_RefusesBadBuckets(t *testing.T) {
 		p.At = at(0)
 		for _, p := range []Point{p, p.cumulativeAt(0), p.scrapedAt(0)} {
 			if _, next, _, err := Next(nil, p, noon); err == nil || next != nil {
-				t.Errorf("%s: Next = %x, %v, want an error", verdict, next, err)
+				t.Errorf("%s: Next = %x, %v, want an error", name, next, err)
 			}
 		}
 	}
 }
 
-// layeredCheckpoints are pinned: clusters keep these bytes.
+// layeredCheckpoints pins the encodings of cluster format 3, which clusters store.
 var layeredCheckpoints = []string{
 	"21" + "e807" + "64" + "00" + "9f" + "4004000000000000" + "04" + "01" + "0f03" + "00" + "050a" + "ac02" + "190a" + "00" + "0110" + "02",
 	"31" + "cc08" + "00" + "000000000000000b" + "00" + "9e" + "4004000000000000" + "0e" + "010a" + "03" + "00" + "01" + "00" + "05",
 }
 
-func TestMemory_LayeredFormat(t *testing.T) {
+func TestCheckpoint_Format3BytesArePinned(t *testing.T) {
 	explicit := inBuckets(1, -1.5, 0, 0, 0, 0.005, 300, 0.025, 0, 7, 0, 10000, 2).withSum(2.5)
 	explicit.Start = 1000
-	threshold := Point{Replica: 11, Histogram: sketch.Exponential{Scale: 3, Zeros: 3, ZeroThreshold: 0.001, Positive: seen(5).Positive}}.withSum(2.5)
+	threshold := Point{Replica: 11, Histogram: sketch.Exponential{Scale: 3, Zeros: 3, ZeroThreshold: 0.001, Positive: withBinCounts(5).Positive}}.withSum(2.5)
 	for i, p := range []Point{explicit, threshold} {
 		p.At, p.Cumulative = 1100, true
 		_, next, _, err := Next(nil, p, time.Unix(0, 2000))
@@ -228,7 +230,8 @@ func TestDecimal_RoundTrips(t *testing.T) {
 			t.Errorf("decimal = %v, %v, want %v", got, r.Err, v)
 		}
 	})
-	for _, other := range []string{"0a00", "0001", "0004", "01d409", "019e0a"} { // 10e0, -0, 0e1, 1e309, 1e-328
+	// non-canonical or out of range: 10e0, -0, 0e1, 1e309, 1e-328
+	for _, other := range []string{"0a00", "0001", "0004", "01d409", "019e0a"} {
 		b, _ := hex.DecodeString(other)
 		r := newDecoder(b)
 		if r.readDecimal(); r.Err == nil {
@@ -237,7 +240,7 @@ func TestDecimal_RoundTrips(t *testing.T) {
 	}
 }
 
-func TestDecimal_ShortNumbersAreAsStrconvHasThem(t *testing.T) {
+func TestDecimal_FastPathMatchesStrconv(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		digits := rapid.Uint64Range(0, 1e17).Draw(t, "digits") / uint64(math.Pow10(rapid.IntRange(0, 17).Draw(t, "cut")))
 		text := fmt.Sprintf("%de%d", digits, rapid.IntRange(-16, 16).Draw(t, "exponent"))
@@ -258,7 +261,7 @@ func TestDecimal_ShortNumbersAreAsStrconvHasThem(t *testing.T) {
 	})
 }
 
-// anyHistogram puts values into a histogram of any kind, layout and threshold.
+// anyHistogram puts values into a histogram of random kind, layout and zero threshold.
 func anyHistogram(t *rapid.T, values []float64) Point {
 	if rapid.Bool().Draw(t, "exponential") {
 		threshold := rapid.SampledFrom([]float64{0, 0, 0.3, 1, math.Sqrt2, 4, 100}).Draw(t, "threshold")
@@ -283,7 +286,7 @@ func anyHistogram(t *rapid.T, values []float64) Point {
 	return Point{Explicit: h}
 }
 
-// Each point of a process has another layout, and they arrive in any order.
+// Each point of a process has a different layout, and the points arrive in random order.
 func TestCumulative_AnyLayoutsCountOnceWithinTheirIntervals(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var points []Point
@@ -292,11 +295,11 @@ func TestCumulative_AnyLayoutsCountOnceWithinTheirIntervals(t *testing.T) {
 			all = append(all, values.Draw(t, "values")...)
 			points = append(points, anyHistogram(t, all).cumulativeAt(float64(i)))
 		}
-		got := deliver(t, points)
+		got := deliverShuffled(t, points)
 		if got.Count() != uint64(len(all)) {
 			t.Fatalf("%d values are counted, want %d", got.Count(), len(all))
 		}
-		// The k-th value lies between the k-th lower end and the k-th upper end.
+		// The k-th value must lie between the k-th lower bound and the k-th upper bound.
 		var lower, upper []float64
 		for b := range got.Bins() {
 			for range b.Count {
@@ -315,11 +318,11 @@ func TestCumulative_AnyLayoutsCountOnceWithinTheirIntervals(t *testing.T) {
 }
 
 func TestRegain_ComparesAcrossLayouts(t *testing.T) {
-	checkpoint := func(points ...Point) (memory []byte) {
+	checkpoint := func(points ...Point) (checkpoint []byte) {
 		for _, p := range points {
-			_, memory, _, _ = Next(memory, p, noon)
+			_, checkpoint, _, _ = Next(checkpoint, p, noon)
 		}
-		return memory
+		return checkpoint
 	}
 	for _, when := range []func(Point, float64) Point{Point.cumulativeAt, Point.scrapedAt} {
 		first, refined := when(inBuckets(5), 0), when(inBuckets(2, 10, 3).withSum(60), 1)

@@ -32,8 +32,9 @@ func histogramOf(scale int, values []float64) sketch.Exponential {
 	return h
 }
 
-// same checks that a sum of points is what one histogram of all values would be.
-func same(t *rapid.T, got *sketch.Sketch, values []float64, coarsest int) {
+// checkEqualsValues checks that got, the merge of all counted points, equals one histogram of all
+// values.
+func checkEqualsValues(t *rapid.T, got *sketch.Sketch, values []float64, coarsest int) {
 	if got.Cap() < min(coarsest, sketch.MaxPrecision) {
 		t.Errorf("cap %d, but no point is coarser than %d", got.Cap(), coarsest)
 	}
@@ -53,7 +54,7 @@ func same(t *rapid.T, got *sketch.Sketch, values []float64, coarsest int) {
 	if !slices.Equal(counts(got), counts(want)) {
 		t.Errorf("bins of %v values, want %v", counts(got), counts(want))
 	}
-	// The k-th value lies in the k-th bin: so each quantile lies in its interval.
+	// If the k-th value lies in the bin of rank k, every quantile lies in its interval.
 	slices.Sort(values)
 	rest := values
 	for b := range got.Bins() {
@@ -73,21 +74,22 @@ var (
 	}), 0, 10)
 )
 
-// deliver sends points in some order, some of them several times, and returns the sum.
-func deliver(t *rapid.T, points []Point) *sketch.Sketch {
+// deliverShuffled applies the points in random order, with some duplicates, and returns the merge
+// of the counted values.
+func deliverShuffled(t *rapid.T, points []Point) *sketch.Sketch {
 	sent := rapid.Permutation(points).Draw(t, "order")
 	sent = append(sent, rapid.SliceOfN(rapid.SampledFrom(points), 0, 5).Draw(t, "repeats")...)
 	sum := sketch.New(sketch.MaxPrecision)
-	var memory []byte
+	var checkpoint []byte
 	for _, p := range sent {
-		adds, next, verdict, err := Next(memory, p, noon)
+		adds, next, verdict, err := Next(checkpoint, p, noon)
 		if err != nil || verdict == Conflict || verdict == Baseline {
 			t.Fatalf("%+v: %s, %v", p, verdict, err)
 		}
 		if adds != nil {
 			sum.Merge(adds)
 		}
-		memory = next
+		checkpoint = next
 	}
 	return sum
 }
@@ -103,12 +105,12 @@ func TestDelta_AnySplitInAnyOrderGivesTheSum(t *testing.T) {
 			p := Point{Start: now, At: now + rapid.SampledFrom([]int64{1, 1e10}).Draw(t, "length"), Histogram: histogramOf(scale, some)}
 			points, all, coarsest, now = append(points, p), append(all, some...), min(coarsest, scale), p.At
 		}
-		same(t, deliver(t, points), all, coarsest)
+		checkEqualsValues(t, deliverShuffled(t, points), all, coarsest)
 	})
 }
 
-// Processes that share an identity, one after the other or at the same time, say all of their
-// values again in every point, at any scale.
+// Processes that share an identity, in sequence or concurrently, repeat all their values in every
+// point, at random scales.
 func TestCumulative_AnyPointsInAnyOrderGiveTheSum(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var points []Point
@@ -127,6 +129,6 @@ func TestCumulative_AnyPointsInAnyOrderGiveTheSum(t *testing.T) {
 			}
 			all = append(all, own...)
 		}
-		same(t, deliver(t, points), all, coarsest)
+		checkEqualsValues(t, deliverShuffled(t, points), all, coarsest)
 	})
 }

@@ -142,11 +142,11 @@ func (s scrapedState) encode() []byte {
 	b := binary.AppendUvarint(append(make([]byte, 0, 32+s.lastHistogram.sizeHint()), scrapedVersion), uint64(s.lastPointAt))
 	b = binary.AppendUvarint(b, uint64(s.lastPointAt-s.countedSince))
 	b = binary.BigEndian.AppendUint64(b, s.activeReplicaHash)
-	doubt := uint64(0)
+	conflicting := uint64(0)
 	if s.lowerCountsSince != 0 {
-		doubt = uint64(s.lastPointAt-s.lowerCountsSince) + 1
+		conflicting = uint64(s.lastPointAt-s.lowerCountsSince) + 1
 	}
-	if b = binary.AppendUvarint(b, doubt); s.needsExtendedEncoding() {
+	if b = binary.AppendUvarint(b, conflicting); s.needsExtendedEncoding() {
 		b[0] = scrapedVersion2
 		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(s.startedAt)), uint64(s.classicAheadSince))
 	}
@@ -178,9 +178,9 @@ func (buf *binBuffer) decodeScrapedState(b []byte) (s scrapedState, exists bool,
 	r.failUnless(after < uint64(s.lastPointAt))
 	s.countedSince = s.lastPointAt - int64(after)
 	s.activeReplicaHash = r.Uint64("replica")
-	if doubt := r.Uvarint("doubt"); doubt > 0 {
-		r.failUnless(doubt <= uint64(s.lastPointAt))
-		s.lowerCountsSince = s.lastPointAt - int64(doubt-1)
+	if conflicting := r.Uvarint("doubt"); conflicting > 0 {
+		r.failUnless(conflicting <= uint64(s.lastPointAt))
+		s.lowerCountsSince = s.lastPointAt - int64(conflicting-1)
 	}
 	if version == scrapedVersion2 {
 		s.startedAt, s.classicAheadSince = r.readTime(0), r.readTime(0)

@@ -9,64 +9,64 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-const a, b = 1, 2 // replicas
+const a, b = 1, 2 // hashes of two Prometheus replicas
 
 func scrapedBy(replica uint64, seconds float64, counts ...uint64) Point {
-	return Point{Cumulative: true, Replica: replica, At: at(seconds), Histogram: seen(counts...)}
+	return Point{Cumulative: true, Replica: replica, At: at(seconds), Histogram: withBinCounts(counts...)}
 }
 
 func TestScraped_CountsFromTheFirstPointOn(t *testing.T) {
-	m := memory{t: t}
+	m := testStream{t: t}
 	m.send(scrapedBy(a, -100, 7, 1), Baseline, 0)
 	m.send(scrapedBy(a, -85, 7, 3), Counted, 2)
 	m.send(scrapedBy(a, -100, 7, 1), Late, 0)
 	m.send(scrapedBy(a, -85, 7, 3), Repeated, 0)
-	m.send(scrapedBy(a, -70, 2, 4), Counted, 6) // the process started again
+	m.send(scrapedBy(a, -70, 2, 4), Counted, 6) // the process has restarted
 	m.send(scrapedBy(a, -55, 2, 4), Repeated, 0)
-	m.send(scrapedBy(a, -40), Repeated, 0) // and again, without a value yet
+	m.send(scrapedBy(a, -40), Repeated, 0) // another restart, with no values yet
 	m.send(scrapedBy(a, -25, 2, 4), Counted, 6)
 }
 
-func TestScraped_OneReplicaIsHeardWhileItSends(t *testing.T) {
-	m := memory{t: t}
+func TestScraped_OneReplicaStaysActiveWhileItSends(t *testing.T) {
+	m := testStream{t: t}
 	m.send(scrapedBy(a, -200, 10), Baseline, 0)
 	m.send(scrapedBy(b, -195, 12), Unheard, 0)
 	m.send(scrapedBy(a, -185, 15), Counted, 5)
 	m.send(scrapedBy(b, -180, 16), Unheard, 0)
 	m.send(scrapedBy(b, -165, 19), Unheard, 0)
-	m.send(scrapedBy(b, -155, 20), Counted, 5) // the other one is silent
+	m.send(scrapedBy(b, -155, 20), Counted, 5) // the active replica has timed out
 	m.send(scrapedBy(a, -154, 21), Unheard, 0)
-	m.send(scrapedBy(b, -140, 3), Counted, 3) // its own counts fell
+	m.send(scrapedBy(b, -140, 3), Counted, 3) // a restart: the active replica's own counts have decreased
 }
 
-func TestScraped_SmallerAfterASwitchIsLateAtFirst(t *testing.T) {
-	m := memory{t: t}
+func TestScraped_LowerCountsAfterTakeoverAreLateAtFirst(t *testing.T) {
+	m := testStream{t: t}
 	m.send(scrapedBy(a, -200, 10), Baseline, 0)
-	m.send(scrapedBy(b, -160, 9), Late, 0) // its clock is ahead
+	m.send(scrapedBy(b, -160, 9), Late, 0) // this replica's clock is ahead
 	m.send(scrapedBy(a, -180, 11), Late, 0)
 	m.send(scrapedBy(b, -145, 12), Counted, 2)
 
 	m.send(scrapedBy(a, -100, 1), Late, 0)
 	m.send(scrapedBy(a, -85, 2), Late, 0)
 	m.send(scrapedBy(a, -71, 3), Late, 0)
-	m.send(scrapedBy(a, -70, 4), Counted, 4) // the process did start again
+	m.send(scrapedBy(a, -70, 4), Counted, 4) // the counts have stayed lower, so the process did restart
 	m.send(scrapedBy(a, -55, 5), Counted, 1)
 
-	// Replicas with long intervals take turns, and see a restart all the same.
+	// With long scrape intervals the replicas alternate, and a restart is still detected.
 	m.send(scrapedBy(b, 0, 1), Late, 0)
 	m.send(scrapedBy(a, 60, 2), Counted, 2)
 }
 
-// Replicas that scrape at any time, fail at any time and are late at any time add up to what
-// the process counted between the first scrape and the last.
+// Replicas scrape, fail and deliver late at random. The counted values must add up to the process's
+// increase between the first and last scrape.
 func TestScraped_AnyReplicasGiveTheSum(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		var memory []byte
+		var checkpoint []byte
 		sum, first, now := uint64(0), uint64(0), -3000.0
 		total := rapid.Uint64Range(0, 9).Draw(t, "before")
 		send := func(p Point) {
 			t.Helper()
-			adds, next, verdict, err := Next(memory, p, noon)
+			adds, next, verdict, err := Next(checkpoint, p, noon)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -76,7 +76,7 @@ func TestScraped_AnyReplicasGiveTheSum(t *testing.T) {
 			if adds != nil {
 				sum += adds.Count()
 			}
-			memory = next
+			checkpoint = next
 		}
 		var sent []Point
 		for range rapid.IntRange(1, 40).Draw(t, "scrapes") {
@@ -99,21 +99,21 @@ func TestScraped_AnyReplicasGiveTheSum(t *testing.T) {
 	})
 }
 
-func TestScraped_Refuses(t *testing.T) {
-	_, other, _, err := Next(nil, Point{At: at(0), Cumulative: true, Histogram: seen(1)}, noon)
+func TestScraped_RejectsInvalidPoints(t *testing.T) {
+	_, other, _, err := Next(nil, Point{At: at(0), Cumulative: true, Histogram: withBinCounts(1)}, noon)
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := func(verdict string, memory []byte, change func(*Point)) {
+	f := func(name string, checkpoint []byte, change func(*Point)) {
 		t.Helper()
 		p := scrapedBy(a, 0, 1)
 		change(&p)
-		if adds, next, _, err := Next(memory, p, noon); err == nil || adds != nil || !bytes.Equal(next, memory) {
-			t.Errorf("%s: %v, %v", verdict, adds, err)
+		if adds, next, _, err := Next(checkpoint, p, noon); err == nil || adds != nil || !bytes.Equal(next, checkpoint) {
+			t.Errorf("%s: %v, %v", name, adds, err)
 		}
 	}
 	f("a later start", nil, func(p *Point) { p.Start = at(1) })
-	f("a difference", nil, func(p *Point) { p.Cumulative = false })
+	f("a delta point", nil, func(p *Point) { p.Cumulative = false })
 	f("a scale out of range", nil, func(p *Point) { p.Histogram = sketch.Exponential{Scale: 21} })
-	f("the memory of another kind", other, func(*Point) {})
+	f("a checkpoint of another kind", other, func(*Point) {})
 }

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// fakeStore applies changes without concurrency.
+// fakeStore is an in-memory Store that applies changes sequentially.
 type fakeStore struct {
 	t           *testing.T
 	values      map[Key][]byte
@@ -47,7 +47,8 @@ func (s *fakeStore) ForgottenMs() int64 { return s.forgottenMs }
 
 func (s *fakeStore) session() *Session { return NewSession(s, noon.Add(24*time.Hour), nil) }
 
-// send applies a point, and compares the number of values added or the verdict.
+// send applies and commits a point. want is the number of values added, the cause of a baseline, or
+// the verdict.
 func (s *fakeStore) send(id Identity, p Point, want string) {
 	s.t.Helper()
 	st, err := s.session().Open(id, s.values[id.Key], p)
@@ -107,7 +108,7 @@ func identityOf(series string, attributes ...uint32) Identity {
 	return id
 }
 
-// scrapedIdentity is identityOf for remote write.
+// scrapedIdentity returns the identity of a remote write series.
 func scrapedIdentity(series string) Identity {
 	id := identityOf(series)
 	id.Legacy, id.Family = id.Key, 0
@@ -120,26 +121,26 @@ func deltaIdentity() Identity {
 	return id
 }
 
-func sinceStart(start, seconds float64, counts ...uint64) Point {
-	return Point{Start: at(start), At: at(seconds), Cumulative: true, Histogram: seen(counts...)}
+func cumulativePoint(start, seconds float64, counts ...uint64) Point {
+	return Point{Start: at(start), At: at(seconds), Cumulative: true, Histogram: withBinCounts(counts...)}
 }
 
-func increment(start, seconds float64, counts ...uint64) Point {
-	return Point{Start: at(start), At: at(seconds), Histogram: seen(counts...)}
+func deltaPoint(start, seconds float64, counts ...uint64) Point {
+	return Point{Start: at(start), At: at(seconds), Histogram: withBinCounts(counts...)}
 }
 
-func TestSession_JudgesFirstPointsByTheirOwnTime(t *testing.T) {
+func TestSession_ClassifiesFirstPointsByTheirTimestamp(t *testing.T) {
 	s := newFakeStore(t)
-	s.send(identityOf("a", 1), sinceStart(0, 60, 5), "5") // arrives a day late
-	s.send(identityOf("a", 2), sinceStart(0, 700, 5), "unknown_age")
-	s.send(identityOf("a", 3), sinceStart(60, 60, 5), "unknown_age")
-	s.send(identityOf("a", 3), sinceStart(60, 90, 7), "2")
-	instant := sinceStart(60, 60, 5)
+	s.send(identityOf("a", 1), cumulativePoint(0, 60, 5), "5") // the point arrives a day late
+	s.send(identityOf("a", 2), cumulativePoint(0, 700, 5), "unknown_age")
+	s.send(identityOf("a", 3), cumulativePoint(60, 60, 5), "unknown_age")
+	s.send(identityOf("a", 3), cumulativePoint(60, 90, 7), "2")
+	instant := cumulativePoint(60, 60, 5)
 	instant.Instant = true
 	s.send(identityOf("a", 4), instant, "5")
 }
 
-func TestSession_CountsLaterSeriesButNoHistory(t *testing.T) {
+func TestSession_CountsNewSeriesButNotOldValues(t *testing.T) {
 	s := newFakeStore(t)
 	s.send(scrapedIdentity("200"), scrapedBy(1, 0, 100), "unknown_age")
 	s.send(scrapedIdentity("404"), scrapedBy(2, 7, 0, 30), "unheard") // the other replica's first scrape
@@ -153,7 +154,7 @@ func TestSession_CountsLaterSeriesButNoHistory(t *testing.T) {
 	s.send(otherName, scrapedBy(1, 300, 1), "ambiguous")
 }
 
-func TestSession_TellsNewSeriesApartByTheirSums(t *testing.T) {
+func TestSession_DistinguishesNewSeriesByTheirSums(t *testing.T) {
 	s := newFakeStore(t)
 	s.send(scrapedIdentity("200"), inBuckets(100, 5, 0).scrapedAt(0), "unknown_age")
 	s.send(scrapedIdentity("500"), inBuckets(1, 5, 0).withSum(0.3).scrapedAt(15), "1")
@@ -161,13 +162,13 @@ func TestSession_TellsNewSeriesApartByTheirSums(t *testing.T) {
 	s.send(scrapedIdentity("5xx"), inBuckets(1, 5, 0).withSum(0.7).scrapedAt(45), "ambiguous")
 }
 
-func TestSession_ForgottenStreamsCountNothingAgain(t *testing.T) {
+func TestSession_RemovedStreamsAreNotCountedAgain(t *testing.T) {
 	s := newFakeStore(t)
 	ok, failed, deltas := scrapedIdentity("200"), scrapedIdentity("504"), deltaIdentity()
 	s.send(ok, scrapedBy(1, 0, 100), "unknown_age")
 	s.send(failed, scrapedBy(1, 15, 0, 5), "5")
 	s.send(failed, scrapedBy(1, 30, 0, 8), "3")
-	s.send(deltas, increment(0, 20, 4), "4")
+	s.send(deltas, deltaPoint(0, 20, 4), "4")
 	s.forget(failed)
 	s.forget(deltas)
 
@@ -175,25 +176,25 @@ func TestSession_ForgottenStreamsCountNothingAgain(t *testing.T) {
 	s.send(failed, scrapedBy(1, 30, 0, 8), "forgotten")
 	s.send(failed, scrapedBy(1, 45, 0, 9), "forgotten")
 	s.send(failed, scrapedBy(1, 60, 0, 10), "1")
-	s.send(deltas, increment(0, 20, 4), "invalid")
-	s.send(deltas, increment(20, 40, 2), "2")
-	s.send(deltas, increment(0, 20, 4), "conflict")
-	s.send(identityOf("a", 2), sinceStart(10, 60, 5), "forgotten")
-	s.send(identityOf("a", 3), sinceStart(31, 60, 5), "5")
+	s.send(deltas, deltaPoint(0, 20, 4), "invalid")
+	s.send(deltas, deltaPoint(20, 40, 2), "2")
+	s.send(deltas, deltaPoint(0, 20, 4), "conflict")
+	s.send(identityOf("a", 2), cumulativePoint(10, 60, 5), "forgotten")
+	s.send(identityOf("a", 3), cumulativePoint(31, 60, 5), "5")
 
 	// After a restart, no series can hold values that were counted.
 	s.send(ok, scrapedBy(1, 75, 2), "2")
 	s.send(scrapedIdentity("503"), scrapedBy(1, 90, 0, 0, 7), "7")
 }
 
-func TestSession_AttributesComeAndGo(t *testing.T) {
+func TestSession_FollowsAddedAndRemovedAttributes(t *testing.T) {
 	s := newFakeStore(t)
 	bare, full, other := identityOf("a", 1), identityOf("a", 1, 2), identityOf("a", 1, 3)
-	s.send(full, sinceStart(0, 20, 5), "5")
-	s.send(other, sinceStart(0, 20, 6), "6")
-	s.send(bare, sinceStart(0, 30, 5, 1), "1")
-	s.send(full, sinceStart(0, 20, 5), "late")
-	s.send(full, sinceStart(0, 40, 5, 3), "2")
+	s.send(full, cumulativePoint(0, 20, 5), "5")
+	s.send(other, cumulativePoint(0, 20, 6), "6")
+	s.send(bare, cumulativePoint(0, 30, 5, 1), "1")
+	s.send(full, cumulativePoint(0, 20, 5), "late")
+	s.send(full, cumulativePoint(0, 40, 5, 3), "2")
 	if _, n := s.StreamFamily(bare.Family, 0); n != 2 {
 		t.Errorf("%d checkpoints, want 2", n)
 	}
@@ -210,36 +211,36 @@ func TestSession_ContinuesCheckpointsOfFormat1(t *testing.T) {
 	}
 	first, second, deltas, scraped := identityOf("a", 1), identityOf("a", 1), deltaIdentity(), scrapedIdentity("s")
 	second.Key[15], second.Family = 1, 7
-	legacy(first, sinceStart(0, 20, 5))
-	legacy(second, sinceStart(10, 20, 50))
-	legacy(deltas, increment(0, 20, 4))
+	legacy(first, cumulativePoint(0, 20, 5))
+	legacy(second, cumulativePoint(10, 20, 50))
+	legacy(deltas, deltaPoint(0, 20, 4))
 	legacy(scraped, scrapedBy(1, 20, 4))
 
-	s.send(first, sinceStart(0, 20, 5), "repeated")
-	s.send(first, sinceStart(0, 30, 7), "2")
-	s.send(second, sinceStart(10, 30, 53), "3")
-	s.send(deltas, increment(0, 20, 4), "repeated")
-	s.send(deltas, increment(20, 30, 1), "1")
+	s.send(first, cumulativePoint(0, 20, 5), "repeated")
+	s.send(first, cumulativePoint(0, 30, 7), "2")
+	s.send(second, cumulativePoint(10, 30, 53), "3")
+	s.send(deltas, deltaPoint(0, 20, 4), "repeated")
+	s.send(deltas, deltaPoint(20, 30, 1), "1")
 	s.send(scraped, scrapedBy(1, 35, 6), "2")
 	if s.values[first.Legacy] != nil || s.values[deltas.Legacy] != nil {
 		t.Error("a checkpoint of format 1 is left")
 	}
 }
 
-func TestSession_TellsOverlappingDeltaJobsApart(t *testing.T) {
+func TestSession_SeparatesOverlappingDeltaJobs(t *testing.T) {
 	s := newFakeStore(t)
 	id := deltaIdentity()
-	s.send(id, increment(0, 30, 1), "1")
-	for _, p := range []Point{increment(5, 10, 2), increment(20, 40, 2), increment(-5, 30, 2)} {
+	s.send(id, deltaPoint(0, 30, 1), "1")
+	for _, p := range []Point{deltaPoint(5, 10, 2), deltaPoint(20, 40, 2), deltaPoint(-5, 30, 2)} {
 		s.send(id, p, "concurrent")
 		s.send(id.Side(p.Start), p, "2")
 		s.send(id.Side(p.Start), p, "repeated")
 	}
-	s.send(id, increment(0, 40, 3), "conflict")
+	s.send(id, deltaPoint(0, 40, 3), "conflict")
 	for i := 1.0; i < 100; i++ {
-		s.send(id, increment(30*i, 30*i+30, 1), "1")
+		s.send(id, deltaPoint(30*i, 30*i+30, 1), "1")
 	}
-	s.send(id, increment(60, 90, 1), "repeated")
+	s.send(id, deltaPoint(60, 90, 1), "repeated")
 	if n := len(s.values[id.Key]); n > 100 {
 		t.Errorf("the checkpoint has %d bytes, want at most 100", n)
 	}
@@ -281,7 +282,8 @@ func TestCheckpoint_BytesArePinned(t *testing.T) {
 	}
 }
 
-// FuzzCheckpoint checks that headers, pieces and sender records have one encoding each.
+// FuzzCheckpoint checks that headers, delta segments and sender records each have exactly one
+// encoding.
 func FuzzCheckpoint(f *testing.F) {
 	for _, seed := range []string{pinnedCheckpoint, pinnedSender} {
 		b, err := hex.DecodeString(seed)
@@ -296,7 +298,7 @@ func FuzzCheckpoint(f *testing.F) {
 			t.Errorf("checkpoint %x is also %x", b, h.encodeWithBody(body))
 		}
 		if segments, err := decodeSegments(body); err == nil && slices.Index(body, deltaSegmentsVersion) == 0 && !bytes.Equal(encodeSegments(segments), body) {
-			t.Errorf("pieces %x are also %x", body, encodeSegments(segments))
+			t.Errorf("segments %x are re-encoded as %x", body, encodeSegments(segments))
 		}
 		if s, err := decodeSender(b); err == nil && !bytes.Equal(s.encode(), b) {
 			t.Errorf("sender %x is also %x", b, s.encode())

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-func TestLoad_GeneratesTheShapesOfTheRealData(t *testing.T) {
+func TestLoadSets_GeneratesTheShapesOfTheRealData(t *testing.T) {
 	measured := map[string]struct {
 		nodes                       int
 		negative, zero, median, max float64
@@ -22,13 +22,13 @@ func TestLoad_GeneratesTheShapesOfTheRealData(t *testing.T) {
 	}
 	sets, err := loadSets(t.TempDir())
 	if err != nil || len(sets) != len(measured) {
-		t.Fatalf("load = %d sets, %v, want %d", len(sets), err, len(measured))
+		t.Fatalf("loadSets = %d sets, %v, want %d", len(sets), err, len(measured))
 	}
 	for _, s := range sets {
-		f := func(what string, got, want, factor float64) {
+		f := func(statistic string, got, want, factor float64) {
 			t.Helper()
 			if got < want/factor || got > want*factor {
-				t.Errorf("%s: %s = %v, want %v within a factor of %v", s.Name, what, got, want, factor)
+				t.Errorf("%s: %s = %v, want %v within a factor of %v", s.Name, statistic, got, want, factor)
 			}
 		}
 		var negative, zero float64
@@ -69,7 +69,7 @@ func TestReadSet_RoundTripsAndRejectsDamage(t *testing.T) {
 	name := models[0].name
 	dir := filepath.Dir((&Set{Name: name, Rows: rows}).File(t))
 	if _, err := loadSets(dir); err == nil {
-		t.Error("load succeeds with rows but no summaries")
+		t.Error("loadSets succeeds with rows but no summaries")
 	}
 	read := func(summaries string) (*Set, error) {
 		if err := os.WriteFile(filepath.Join(dir, name+summariesSuffix), []byte(summaries), 0o600); err != nil {

@@ -12,19 +12,19 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// shortTiers keep each width for less time than the tests have data for.
+// shortTiers have retentions shorter than the span of the test data.
 var shortTiers = window.Tiers{{Width: 10, KeepNode: 600, KeepFleet: 600}, {Width: 60, KeepNode: 1800, KeepFleet: 3600}, {Width: 600, KeepNode: 7200, KeepFleet: 10800}}
 
 func TestEval_BoundsHoldForWidenedAndExpiredWindows(t *testing.T) {
 	seed := testenv.Seed(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	s := newStore(t, shortTiers)
-	var all []measured
+	var all []measurement
 	for ; s.now < begin+4*3600; s.advance(600) {
-		for range random.IntN(6) { // bursts, so that no estimate is right
+		for range random.IntN(6) { // values arrive in bursts, so that prorated estimates are inexact
 			at, centre := s.now-1-random.Int64N(600), random.NormFloat64()*100
 			for range 1 + random.IntN(30) {
-				all = append(all, measured{at: at, value: math.Round(centre + random.NormFloat64()*20)})
+				all = append(all, measurement{at: at, value: math.Round(centre + random.NormFloat64()*20)})
 				s.add("x", "a", at, all[len(all)-1].value)
 			}
 		}
@@ -89,7 +89,7 @@ func TestEval_NeverScalesCountsUp(t *testing.T) {
 	}
 	s.want("sum(rate(x_count[30d])) * 30d", instant(600), "{} 1000")
 
-	s.advance(5000) // only the bucket of ten minutes is left
+	s.advance(5000) // only the ten-minute bucket is left
 	s.wantNoted(`sum(increase(x_count[1m]))`, instant(540), "{} 100", "wider buckets")
 	s.want(`sum(increase(x_count{dmt_bound="lower"}[1m]))`, instant(540), "{} 0")
 	s.want(`sum(increase(x_count{dmt_bound="upper"}[1m]))`, instant(540), "{} 1000")

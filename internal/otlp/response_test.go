@@ -12,18 +12,18 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
-func TestAnswer_SaysWhatBecameOfPoints(t *testing.T) {
+func TestAnswer_ReportsVerdicts(t *testing.T) {
 	var a Answer
 	p := Point{Metric: `latency{route="/"}`}
 	for _, verdict := range []stream.Verdict{stream.Counted, stream.Repeated, stream.Late} {
 		a.Say(p, verdict, nil)
 	}
 	if a.Text() != "" || a.Encode(Protobuf) != nil {
-		t.Errorf("nothing to say, but: %s", a.Text())
+		t.Errorf("Text = %q, want it empty", a.Text())
 	}
 	a.Say(p, stream.Baseline, nil)
 	if a.Rejected() != 0 || !strings.HasPrefix(a.Text(), `noted 1 point of "latency": `) {
-		t.Errorf("of a baseline: %d rejected, %s", a.Rejected(), a.Text())
+		t.Errorf("after a baseline: %d rejected, %s", a.Rejected(), a.Text())
 	}
 	a.Say(p, stream.Conflict, nil)
 	a.Say(Point{Metric: "size"}, stream.Conflict, nil)
@@ -51,7 +51,7 @@ func TestAnswer_Encode(t *testing.T) {
 	}
 }
 
-// SDKs log the text, and gRPC has a limit for it.
+// The text must be short, because SDKs log it and gRPC limits its size.
 func TestAnswer_TextIsBounded(t *testing.T) {
 	var a Answer
 	for i := range 100 {

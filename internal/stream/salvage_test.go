@@ -11,33 +11,35 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// ledger knows each value that a stream has counted: the n-th of a process.
-type ledger struct {
-	memory  []byte
-	values  map[string]bool
-	twice   string
-	entries []regained
+// valueLedger tracks each individual value that one cluster has counted for a stream, to detect
+// double counting.
+type valueLedger struct {
+	checkpoint    []byte
+	countedValues map[string]bool
+	countedTwice  string
+	entries       []loggedWrite
 }
 
-// regained is what the log of a history has of values that it has counted.
-type regained struct {
+// loggedWrite is one log entry of a stream: the checkpoint before and after, and the values
+// counted.
+type loggedWrite struct {
 	from, to []byte
 	values   []string
 }
 
-func (l *ledger) count(values []string) {
+func (l *valueLedger) recordCounted(values []string) {
 	for _, v := range values {
-		if l.values[v] {
-			l.twice = v
+		if l.countedValues[v] {
+			l.countedTwice = v
 		}
-		l.values[v] = true
+		l.countedValues[v] = true
 	}
 }
 
-// send sends a point of a process that has recorded so many values.
-func (l *ledger) send(t *rapid.T, p Point, process int, total uint64) {
+// send applies a point of a process that has recorded total values so far.
+func (l *valueLedger) send(t *rapid.T, p Point, process int, total uint64) {
 	t.Helper()
-	adds, next, _, err := Next(l.memory, p, time.Unix(0, p.At))
+	adds, next, _, err := Next(l.checkpoint, p, time.Unix(0, p.At))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -46,47 +48,47 @@ func (l *ledger) send(t *rapid.T, p Point, process int, total uint64) {
 		for n := total - adds.Count(); n < total; n++ {
 			values = append(values, fmt.Sprintf("%d of process %d", n, process))
 		}
-		l.count(values)
-		l.entries = append(l.entries, regained{l.memory, next, values})
+		l.recordCounted(values)
+		l.entries = append(l.entries, loggedWrite{l.checkpoint, next, values})
 	}
-	l.memory = next
+	l.checkpoint = next
 }
 
-// A history ends, and the cluster goes on from an older state of it, with the senders. What the
-// end of that history has counted is counted once by then, or known to be in doubt: whatever
-// the cluster hears before or after.
+// The cluster is restored to an older state, and the senders continue. After salvage, each value of
+// the lost log is either counted once or reported as a conflict, whichever points arrive before or
+// after the salvage.
 func TestRegain_CountsOnce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		kind := rapid.SampledFrom([]string{"delta", "cumulative", "scraped"}).Draw(t, "kind")
 		explicit := rapid.Bool().Draw(t, "explicit")
-		old, now := &ledger{values: make(map[string]bool)}, &ledger{values: make(map[string]bool)}
-		process, total, told := 0, uint64(0), uint64(0)
+		old, now := &valueLedger{countedValues: make(map[string]bool)}, &valueLedger{countedValues: make(map[string]bool)}
+		process, total, reported := 0, uint64(0), uint64(0)
 		clock := -7000.0
 		start, last := clock, clock
-		step := func(to ...*ledger) {
+		step := func(to ...*valueLedger) {
 			if rapid.IntRange(0, 5).Draw(t, "restart") == 0 {
-				process, total, told = process+1, 0, 0
+				process, total, reported = process+1, 0, 0
 				start, last = clock, clock
 			}
 			total += rapid.Uint64Range(0, 3).Draw(t, "values")
 			clock += rapid.SampledFrom([]float64{10, 10, 10, 700}).Draw(t, "interval")
-			p := Point{Start: at(start), At: at(clock), Cumulative: true, Histogram: seen(total)}
+			p := Point{Start: at(start), At: at(clock), Cumulative: true, Histogram: withBinCounts(total)}
 			switch kind {
 			case "delta":
-				p = Point{Start: at(last), At: at(clock), Histogram: seen(total - told)}
+				p = Point{Start: at(last), At: at(clock), Histogram: withBinCounts(total - reported)}
 			case "scraped":
-				// That a process started again shows by its smaller counts alone.
+				// A scraped process reveals a restart only by its lower counts.
 				p.Histogram = sketch.Exponential{Positive: []sketch.ExponentialBin{{Index: int32(process), Count: total}}}
 				p.Start, p.Replica = 0, rapid.Uint64Range(a, b).Draw(t, "replica")
 			}
-			if explicit && kind != "delta" { // with an edge that comes and goes
+			if explicit && kind != "delta" { // use a bucket edge that appears and disappears
 				low := float64(process)
 				p.Explicit = inBuckets(0, low, float64(total), low+1, 0).Explicit
 				if rapid.Bool().Draw(t, "edge") {
 					p.Explicit = inBuckets(0, low, float64(total), low+0.5, 0, low+1, 0).withSum(float64(total) * (low + 0.25)).Explicit
 				}
 			}
-			last, told = clock, total
+			last, reported = clock, total
 			for _, l := range to {
 				l.send(t, p, process, total)
 			}
@@ -101,41 +103,43 @@ func TestRegain_CountsOnce(t *testing.T) {
 		for range steps.Draw(t, "after") {
 			step(now)
 		}
-		doubt := make(map[string]bool)
+		conflicting := make(map[string]bool)
 		for _, e := range old.entries {
-			next, verdict, err := Regain(now.memory, e.from, e.to)
+			next, verdict, err := Regain(now.checkpoint, e.from, e.to)
 			if err != nil {
 				t.Fatal(err)
 			}
 			switch verdict {
 			case Counted:
-				now.count(e.values)
+				now.recordCounted(e.values)
 			case Conflict:
 				for _, v := range e.values {
-					doubt[v] = true
+					conflicting[v] = true
 				}
 			}
-			now.memory = next
+			now.checkpoint = next
 		}
 		for range steps.Draw(t, "later") {
 			step(now)
 		}
-		if now.twice != "" {
-			t.Errorf("%s: value %s is counted twice", kind, now.twice)
+		if now.countedTwice != "" {
+			t.Errorf("%s: value %s is counted twice", kind, now.countedTwice)
 		}
-		for v := range old.values {
-			if !now.values[v] && !doubt[v] {
-				t.Errorf("%s: value %s is lost without a word", kind, v)
+		for v := range old.countedValues {
+			if !now.countedValues[v] && !conflicting[v] {
+				t.Errorf("%s: value %s is lost silently", kind, v)
 			}
 		}
 	})
 }
 
-// What a member that was stopped knows better than the others, as it mostly is.
+// The typical cases of salvage, in which a stopped member has writes that the cluster lacks.
 func TestRegain_Verdicts(t *testing.T) {
-	delta := func(start, end float64) Point { return Point{Start: at(start), At: at(end), Histogram: seen(1)} }
+	delta := func(start, end float64) Point {
+		return Point{Start: at(start), At: at(end), Histogram: withBinCounts(1)}
+	}
 	cumulative := func(start, end float64, n uint64) Point {
-		return Point{Start: at(start), At: at(end), Cumulative: true, Histogram: seen(n)}
+		return Point{Start: at(start), At: at(end), Cumulative: true, Histogram: withBinCounts(n)}
 	}
 	after := func(points ...Point) []byte {
 		var checkpoint []byte
@@ -148,14 +152,14 @@ func TestRegain_Verdicts(t *testing.T) {
 		}
 		return checkpoint
 	}
-	f := func(verdict string, checkpoint, from, to []byte, want Verdict) {
+	f := func(name string, checkpoint, from, to []byte, want Verdict) {
 		t.Helper()
 		next, got, err := Regain(checkpoint, from, to)
 		if got != want || err != nil {
-			t.Errorf("%s: %s, %v, want %s", verdict, got, err, want)
+			t.Errorf("%s: %s, %v, want %s", name, got, err, want)
 		}
 		if _, again, err := Regain(next, from, to); got == Counted && (again != Repeated && again != Late || err != nil) {
-			t.Errorf("%s: %s when it is regained again, %v", verdict, again, err)
+			t.Errorf("%s: %s when it is salvaged again, %v", name, again, err)
 		}
 	}
 	f("delta, and nothing since", after(delta(0, 10)), after(delta(0, 10)), after(delta(0, 20)), Counted)
@@ -173,7 +177,7 @@ func TestRegain_Verdicts(t *testing.T) {
 	f("a process that may be forgotten", after(cumulative(-6000, 0, 1)), nil, after(cumulative(-6010, -5000, 1)), Conflict)
 	f("a process that may be forgotten with a part", after(cumulative(-60, 0, 1)), after(cumulative(-6000, -2000, 1)), after(cumulative(-6000, -2000, 1), cumulative(-6000, -1000, 3)), Conflict)
 	unknown := func(end float64, n uint64) Point {
-		return Point{At: at(end), Cumulative: true, Histogram: seen(n)}
+		return Point{At: at(end), Cumulative: true, Histogram: withBinCounts(n)}
 	}
 	f("a new process of which only this point came again", after(unknown(-90, 1)), after(unknown(-100, 3)), after(unknown(-100, 3), unknown(-90, 1)), Conflict)
 
@@ -185,6 +189,6 @@ func TestRegain_Verdicts(t *testing.T) {
 	f("scraped, and only the first point of a new process came again", after(again), after(scraped), after(scraped, again), Conflict)
 
 	if _, _, err := Regain(after(scraped), after(first), after(delta(0, 10))); !errors.Is(err, ErrCorrupt) {
-		t.Errorf("memories of several kinds: %v", err)
+		t.Errorf("checkpoints of different kinds: %v", err)
 	}
 }
