@@ -7,19 +7,19 @@ import (
 	"strings"
 )
 
-// An access log has fields separated by spaces, a time in brackets, and text in quotes. It has
-// no header, so its columns get the names of the combined format of nginx and Apache.
+// An access log has space-separated fields, a time in square brackets, and quoted text. It has no
+// header, so its columns are named after the combined log format of nginx and Apache.
 //
-// The time counts as two columns and the request as three. Up to the number of bytes, the
-// columns therefore have the numbers that awk gives them.
+// The time is split into two columns and the request into three. Up to the response size, the
+// column numbers therefore match awk's field numbers.
 const (
-	logTime   = "time_local"
-	logZone   = "time_zone"
-	logMethod = "method"
+	logTimeColumn   = "time_local"
+	logZoneColumn   = "time_zone"
+	logMethodColumn = "method"
 )
 
-// nextLogField cuts the first field off a line. Spaces in brackets and quotes belong to the
-// field, and so do those in a list of nginx, such as the upstream times "0.1, 0.2 : 0.3".
+// nextLogField splits the first field off a line. A field may contain spaces inside brackets or
+// quotes, or inside an nginx list such as the upstream times "0.1, 0.2 : 0.3".
 func nextLogField(line string) (field, rest string) {
 	closing := byte(0)
 	for i := 0; i < len(line); i++ {
@@ -43,8 +43,8 @@ func nextLogField(line string) (field, rest string) {
 	return line, ""
 }
 
-// enclosed returns s without the two characters around it, if it has them.
-func enclosed(s string, opening, closing byte) (string, bool) {
+// trimEnclosing removes the opening and closing character from s, and reports whether s had both.
+func trimEnclosing(s string, opening, closing byte) (string, bool) {
 	if len(s) >= 2 && s[0] == opening && s[len(s)-1] == closing {
 		return s[1 : len(s)-1], true
 	}
@@ -63,14 +63,14 @@ func splitLogLine(cells []string, line string, columns []string) []string {
 		if len(field) > len(name) && field[len(name)] == '=' && strings.HasPrefix(field, name) {
 			field, name = field[len(name)+1:], ""
 		}
-		field, _ = enclosed(field, '"', '"')
+		field, _ = trimEnclosing(field, '"', '"')
 		switch name {
-		case logTime:
-			if field, _ = enclosed(field, '[', ']'); next == logZone {
+		case logTimeColumn:
+			if field, _ = trimEnclosing(field, '[', ']'); next == logZoneColumn {
 				date, zone, _ := strings.Cut(field, " ")
 				cells, field = append(cells, date), zone
 			}
-		case logMethod:
+		case logMethodColumn:
 			method, target, _ := strings.Cut(field, " ")
 			if field = ""; strings.Contains(target, " HTTP/") {
 				field = target[strings.LastIndex(target, " HTTP/")+1:]
@@ -84,54 +84,55 @@ func splitLogLine(cells []string, line string, columns []string) []string {
 }
 
 var (
-	logRequest = regexp.MustCompile(`^"[A-Z]+ \S.*"$`)
-	logKey     = regexp.MustCompile(`^([A-Za-z_][\w.-]{0,63})=`)
+	logRequestPattern = regexp.MustCompile(`^"[A-Z]+ \S.*"$`)
+	logKeyPattern     = regexp.MustCompile(`^([A-Za-z_][\w.-]{0,63})=`)
 )
 
-// logColumnsOf names the columns of a line, or returns nil if it has no time in brackets.
-// Columns without a known meaning are named by their key, as in rt=0.25, or their number.
+// logColumnsOf returns the column names for an access log line, or nil if the line has no time in
+// brackets. An unrecognised column is named after its key, as in rt=0.25, or else by its number.
 func logColumnsOf(line string) []string {
 	var columns, expected []string
 	for rest := strings.TrimLeft(line, " "); rest != ""; {
 		var field string
 		field, rest = nextLogField(rest)
-		inner, inBrackets := enclosed(field, '[', ']')
-		_, quoted := enclosed(field, '"', '"')
-		timed := slices.Contains(columns[:min(len(columns), maxListed)], logTime)
+		inner, inBrackets := trimEnclosing(field, '[', ']')
+		_, quoted := trimEnclosing(field, '"', '"')
+		timed := slices.Contains(columns[:min(len(columns), maxListedItems)], logTimeColumn)
 		switch {
-		case !timed && (len(columns) == maxListed || !inBrackets && kindOf(field).isTime()):
+		case !timed && (len(columns) == maxListedItems || !inBrackets && classifyCell(field).isTime()):
 			return nil
-		case !timed && inBrackets && kindOf(inner) == aDate:
+		case !timed && inBrackets && classifyCell(inner) == kindDate:
 			if len(columns) == 3 {
 				columns = []string{"remote_addr", "ident", "remote_user"}
 			}
-			if columns = append(columns, logTime); strings.Contains(inner, " ") {
-				columns = append(columns, logZone)
+			if columns = append(columns, logTimeColumn); strings.Contains(inner, " ") {
+				columns = append(columns, logZoneColumn)
 			}
-		case expected == nil && logRequest.MatchString(field):
-			columns = append(columns, logMethod, "path", "protocol")
+		case expected == nil && logRequestPattern.MatchString(field):
+			columns = append(columns, logMethodColumn, "path", "protocol")
 			expected = []string{"status", "bytes", "referer", "user_agent"}
 		case len(expected) > 2 && (isDigits(field) || field == "-"), len(expected) > 0 && len(expected) <= 2 && quoted:
 			columns, expected = append(columns, expected[0]), expected[1:]
 		default:
 			name := strconv.Itoa(len(columns) + 1)
-			if m := logKey.FindStringSubmatch(field); m != nil {
+			if m := logKeyPattern.FindStringSubmatch(field); m != nil {
 				name = m[1]
 			}
 			columns, expected = append(columns, name), expected[:0]
 		}
 	}
-	if !slices.Contains(columns, logTime) {
+	if !slices.Contains(columns, logTimeColumn) {
 		return nil
 	}
 	return columns
 }
 
-// detectLogColumns returns the columns of an access log, or nil unless at least half of the
-// first lines have a time in brackets. The most frequent form of a line decides.
+// detectLogColumns returns the column names of an access log. It returns nil unless at least half
+// of the first lines have a time in brackets. If the lines differ, the most frequent set of columns
+// is used.
 func detectLogColumns(sample []byte) (best []string) {
-	lines := readSample(sample[:min(len(sample), topSize)], len(sample) <= topSize, dialect{})
-	lines = slices.DeleteFunc(lines[:min(len(lines), headerWithin)], func(r record) bool { return r.text[0] == '#' })
+	lines := readSample(sample[:min(len(sample), dialectSampleBytes)], len(sample) <= dialectSampleBytes, dialect{})
+	lines = slices.DeleteFunc(lines[:min(len(lines), maxHeaderSearchRows)], func(r sampleRow) bool { return r.text[0] == '#' })
 	seen, most, matching := map[string]int{}, 0, 0
 	for _, line := range lines {
 		if columns := logColumnsOf(line.text); columns != nil {

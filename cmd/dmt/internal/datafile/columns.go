@@ -8,49 +8,53 @@ import (
 	"strings"
 )
 
-// The usual names of columns, as plainName writes them. The first one wins where the header
-// has it in exactly this spelling; of the others there may be only one.
+// The usual column names, normalised as by canonicalName. A column spelled exactly like the first
+// name of a list is always chosen. Otherwise only one column may match the list.
 var (
 	timeNames  = []string{"timestamp", "time", "date", "datetime", "ts", "t", "epoch", "unixtime", "unix", "when", "at"}
 	nodeNames  = []string{"node", "nodename", "nodeid", "host", "hostname", "instance", "server", "servername", "machine", "computer", "series"}
 	valueNames = []string{"value", "latency", "elapsed", "duration", "responsetime", "rtt"}
 
-	// otherValueNames count only if no column has one of valueNames.
-	otherValueNames = []string{"metricvalue", "requesttime", "timetaken", "rt"}
+	// fallbackValueNames are tried only if no column matches valueNames.
+	fallbackValueNames = []string{"metricvalue", "requesttime", "timetaken", "rt"}
 )
 
-func isUsualName(name string) bool {
-	plain := plainName(name)
+func isUsualColumnName(name string) bool {
+	plain := canonicalName(name)
 	return slices.Contains(timeNames, plain) || slices.Contains(nodeNames, plain) || slices.Contains(valueNames, plain)
 }
 
-// qualifiesValue reports whether a column may give the unit or the measurement of each value.
-func qualifiesValue(name string) bool {
-	return measurementRank(name) != notMeasurement || strings.TrimSuffix(plainName(name), "s") == "unit"
+// isUnitOrMeasurementColumn reports whether the column name suggests that its cells give the unit
+// of each value, or the name of the measured quantity.
+func isUnitOrMeasurementColumn(name string) bool {
+	return rateMeasurementName(name) != notMeasurement || strings.TrimSuffix(canonicalName(name), "s") == "unit"
 }
 
-// noColumn is the value of --node-column and --time-column that leaves the node to --node, and
-// the time to --at.
+// noColumn is the value of --node-column or --time-column for a file that has no such column. The
+// node then comes from --node, or the time from --at.
 const noColumn = "none"
 
-// columns are positions in a row; -1 where there is no such column.
-type columns struct {
-	time, node, value int
-	timeRest          []int        // further parts of the time: clock, AM or PM, zone
-	nodes             []string     // wide: the node of each column, "" for other columns
-	nodeUnits         []statedUnit // wide: the unit in the name of each column
+// columnIndexes holds the positions of the time, node and value in a row. A missing column has the
+// index -1.
+type columnIndexes struct {
+	timeColumn, nodeColumn, valueColumn int
+	extraTimeColumns                    []int        // columns with further parts of the time: time of day, AM or PM, zone
+	nodeByColumn                        []string     // in a wide file, the node of each column, or "" if the column is not a node
+	unitByColumn                        []statedUnit // in a wide file, the unit stated in the name of each column
 }
 
-var noColumns = columns{time: -1, node: -1, value: -1}
+var noColumns = columnIndexes{timeColumn: -1, nodeColumn: -1, valueColumn: -1}
 
-func (c *columns) isTime(i int) bool { return i == c.time || slices.Contains(c.timeRest, i) }
+func (c *columnIndexes) isTimeColumn(i int) bool {
+	return i == c.timeColumn || slices.Contains(c.extraTimeColumns, i)
+}
 
-// valueColumns returns the positions of all columns of values.
-func (c *columns) valueColumns() (positions []int) {
-	if c.nodes == nil {
-		return []int{c.value}
+// valueColumns returns the indexes of all columns that hold values.
+func (c *columnIndexes) valueColumns() (positions []int) {
+	if c.nodeByColumn == nil {
+		return []int{c.valueColumn}
 	}
-	for i, node := range c.nodes {
+	for i, node := range c.nodeByColumn {
 		if node != "" {
 			positions = append(positions, i)
 		}
@@ -58,79 +62,83 @@ func (c *columns) valueColumns() (positions []int) {
 	return positions
 }
 
-// timeText returns the time of a row, from one column or several.
-func (c *columns) timeText(cells []string) string {
-	text := plainCell(cells[c.time])
-	for _, i := range c.timeRest {
-		if part := plainCell(cells[i]); part != "" {
+// timeText returns the text of a row's time, joining the cells if it spans several columns.
+func (c *columnIndexes) timeText(cells []string) string {
+	text := normaliseCell(cells[c.timeColumn])
+	for _, i := range c.extraTimeColumns {
+		if part := normaliseCell(cells[i]); part != "" {
 			text += " " + part
 		}
 	}
 	return text
 }
 
-// named finds columns by their names. A column that a flag names must exist.
-func (d *detector) named(header []string) (c columns, err error) {
+// findColumnsByName finds the time, node and value columns by their names. It fails if a flag names
+// a column that does not exist.
+func (d *formatDetector) findColumnsByName(header []string) (c columnIndexes, err error) {
 	c = noColumns
-	// Nested keys, and a value called "time" in a file without times, are not found by a usual name.
+	// Exclude two kinds of column from the search by usual name: nested JSON keys, and a value
+	// column that is called "time" in a file without timestamps.
 	usual := slices.Clone(header)
 	for i, name := range header {
-		if d.nested[name] || !d.At.IsZero() && (strings.EqualFold(name, d.ValueColumn) || d.ValueColumn == strconv.Itoa(i+1)) {
+		if d.isNestedKey[name] || !d.At.IsZero() && (strings.EqualFold(name, d.ValueColumn) || d.ValueColumn == strconv.Itoa(i+1)) {
 			usual[i] = ""
 		}
 	}
-	find := func(asked, flag string, names []string) (int, error) {
-		if asked != "" {
-			return findColumn(header, asked, flag)
+	find := func(requested, flag string, names []string) (int, error) {
+		if requested != "" {
+			return findColumn(header, requested, flag)
 		}
-		return findUsual(usual, flag, names)
+		return findUsualColumn(usual, flag, names)
 	}
-	if !d.timeless {
-		if c.time, c.timeRest, err = findTime(header, usual, d.TimeColumn); err != nil {
+	if !d.hasNoTimeColumn {
+		if c.timeColumn, c.extraTimeColumns, err = findTimeColumns(header, usual, d.TimeColumn); err != nil {
 			return noColumns, err
 		}
-		if c.time < 0 && !d.At.IsZero() { // small numbers under "Time (min)" are not found by content
-			c.time = slices.IndexFunc(usual, func(name string) bool { return slices.Contains(timeNames, stemName(name)) })
+		// detection by content would miss small offsets in a column such as "Time (min)"
+		if c.timeColumn < 0 && !d.At.IsZero() {
+			c.timeColumn = slices.IndexFunc(usual, func(name string) bool { return slices.Contains(timeNames, nameStem(name)) })
 		}
 	}
 	if d.Wide {
 		return c, nil
 	}
 	if d.NodeColumn != noColumn || slices.Contains(header, noColumn) {
-		if c.node, err = find(d.NodeColumn, "--node-column", nodeNames); err != nil {
+		if c.nodeColumn, err = find(d.NodeColumn, "--node-column", nodeNames); err != nil {
 			return c, err
 		}
 	}
 	names := valueNames
-	if isJMeter(header) {
-		names = []string{"elapsed"} // of which the latency is a part
+	if isJMeterHeader(header) {
+		names = []string{"elapsed"} // JMeter's "latency" is only a part of "elapsed"
 	}
-	c.value, err = find(d.ValueColumn, "--value-column", names)
+	c.valueColumn, err = find(d.ValueColumn, "--value-column", names)
 	return c, err
 }
 
-// findTime finds the columns that --time-column names in header, or else a usual name in usual.
-func findTime(header, usual []string, asked string) (first int, rest []int, err error) {
-	if asked == "" {
-		if first, err = findUsual(usual, "--time-column", timeNames); err == nil {
-			if first >= 0 && plainName(usual[first]) == "date" {
-				if clock := slices.IndexFunc(usual, func(name string) bool { return stemName(name) == "time" && zoneInName(name) != "" }); clock >= 0 {
-					return first, []int{clock}, nil // "Time (CET)"
+// findTimeColumns returns the columns of header that --time-column names. Without that flag, it
+// searches usual for one of timeNames.
+func findTimeColumns(header, usual []string, requested string) (first int, rest []int, err error) {
+	if requested == "" {
+		if first, err = findUsualColumn(usual, "--time-column", timeNames); err == nil {
+			if first >= 0 && canonicalName(usual[first]) == "date" {
+				if clock := slices.IndexFunc(usual, func(name string) bool { return nameStem(name) == "time" && zoneInName(name) != "" }); clock >= 0 {
+					return first, []int{clock}, nil // the time of day is in a column such as "Time (CET)"
 				}
 			}
 			return first, nil, nil
 		}
-		// "Date" and "Time" together are one time.
-		date := slices.IndexFunc(usual, func(name string) bool { return plainName(name) == "date" })
-		clock := slices.IndexFunc(usual, func(name string) bool { return plainName(name) == "time" })
+		// Separate "Date" and "Time" columns together make up the timestamp.
+		date := slices.IndexFunc(usual, func(name string) bool { return canonicalName(name) == "date" })
+		clock := slices.IndexFunc(usual, func(name string) bool { return canonicalName(name) == "time" })
 		if date < 0 || clock < 0 {
 			return -1, nil, err
 		}
 		return date, []int{clock}, nil
 	}
-	parts := []string{asked}
-	if !slices.Contains(header, asked) {
-		parts = strings.Split(asked, ",")
+	parts := []string{requested}
+	if !slices.Contains(header, requested) {
+		parts = strings.Split(requested, ",")
 	}
 	for _, part := range parts {
 		i, err := findColumn(header, part, "--time-column")
@@ -142,77 +150,77 @@ func findTime(header, usual []string, asked string) (first int, rest []int, err 
 	return rest[0], rest[1:], nil
 }
 
-// isJMeter reports whether JMeter wrote the header.
-func isJMeter(header []string) bool {
+// isJMeterHeader reports whether the header is that of a JMeter results file.
+func isJMeterHeader(header []string) bool {
 	for _, name := range []string{"timestamp", "elapsed", "label", "latency"} {
-		if !slices.ContainsFunc(header, func(h string) bool { return plainName(h) == name }) {
+		if !slices.ContainsFunc(header, func(h string) bool { return canonicalName(h) == name }) {
 			return false
 		}
 	}
 	return true
 }
 
-// findUsual returns the column with one of the usual names, or -1.
-func findUsual(header []string, flag string, usual []string) (int, error) {
-	if i, err := onlyOne(header, flag, func(name string) bool { return name == usual[0] }); i >= 0 || err != nil {
+// findUsualColumn returns the index of the column that has one of the usual names, or -1.
+func findUsualColumn(header []string, flag string, usual []string) (int, error) {
+	if i, err := findUniqueColumn(header, flag, func(name string) bool { return name == usual[0] }); i >= 0 || err != nil {
 		return i, err
 	}
-	return onlyOne(header, flag, func(name string) bool { return slices.Contains(usual, plainName(name)) })
+	return findUniqueColumn(header, flag, func(name string) bool { return slices.Contains(usual, canonicalName(name)) })
 }
 
-// findColumn returns the column that a flag names, by name or by its number from 1.
-func findColumn(header []string, asked, flag string) (int, error) {
-	if i := slices.Index(header, asked); i >= 0 && asked != "" {
+// findColumn returns the index of the column that a flag refers to, by name or by 1-based number.
+func findColumn(header []string, requested, flag string) (int, error) {
+	if i := slices.Index(header, requested); i >= 0 && requested != "" {
 		return i, nil
 	}
 	same := func(name string) bool {
-		return asked != "" && strings.EqualFold(strings.TrimSpace(name), strings.TrimSpace(asked))
+		return requested != "" && strings.EqualFold(strings.TrimSpace(name), strings.TrimSpace(requested))
 	}
-	if i, err := onlyOne(header, flag, same); i >= 0 || err != nil {
+	if i, err := findUniqueColumn(header, flag, same); i >= 0 || err != nil {
 		return i, err
 	}
-	if n, err := strconv.Atoi(asked); err == nil && 1 <= n && n <= len(header) {
+	if n, err := strconv.Atoi(requested); err == nil && 1 <= n && n <= len(header) {
 		return n - 1, nil
 	}
 	if !slices.ContainsFunc(header, func(name string) bool { return name != "" }) {
-		return -1, fmt.Errorf("%s: no column %.80q: the file has no header, and its columns have the numbers 1 to %d", flag, asked, len(header))
+		return -1, fmt.Errorf("%s: no column %.80q: the file has no header, and its columns have the numbers 1 to %d", flag, requested, len(header))
 	}
-	// The likely candidates come first, as the list is cut.
+	// List similar names first, because the list in the error is truncated.
 	var similar, others []string
 	for _, name := range header {
-		if strings.Contains(strings.ToLower(name), strings.ToLower(leafName(asked))) {
+		if strings.Contains(strings.ToLower(name), strings.ToLower(leafName(requested))) {
 			similar = append(similar, name)
 		} else {
 			others = append(others, name)
 		}
 	}
-	return -1, fmt.Errorf("%s: no column %.80q in the header %s", flag, asked, list(append(similar, others...)))
+	return -1, fmt.Errorf("%s: no column %.80q in the header %s", flag, requested, quoteList(append(similar, others...)))
 }
 
-func onlyOne(header []string, flag string, fits func(string) bool) (int, error) {
-	first := slices.IndexFunc(header, fits)
+func findUniqueColumn(header []string, flag string, matches func(string) bool) (int, error) {
+	first := slices.IndexFunc(header, matches)
 	if first < 0 {
 		return -1, nil
 	}
-	if second := slices.IndexFunc(header[first+1:], fits); second >= 0 {
-		return -1, ambiguousf("the columns %.80q and %.80q both fit: choose one with %s", header[first], header[first+1+second], flag)
+	if second := slices.IndexFunc(header[first+1:], matches); second >= 0 {
+		return -1, ambiguousErrorf("the columns %.80q and %.80q both match: choose one with %s", header[first], header[first+1+second], flag)
 	}
 	return first, nil
 }
 
-// columnRef returns the text by which a flag selects column i: its name, or its number if
-// the name is missing, long or not unique.
+// columnRef returns the flag value that selects column i. That is the column's name, or its number
+// if the name is missing, too long or not unique.
 func columnRef(header []string, i int) string {
 	if i < len(header) {
 		name := strings.TrimSpace(header[i])
-		if found, err := findColumn(header, name, ""); err == nil && found == i && len(name) <= maxKeyPath && !strings.ContainsAny(name, ",=") {
+		if found, err := findColumn(header, name, ""); err == nil && found == i && len(name) <= maxKeyPathBytes && !strings.ContainsAny(name, ",=") {
 			return name
 		}
 	}
 	return strconv.Itoa(i + 1)
 }
 
-// columnRefs joins the references to several columns as --time-column takes them.
+// columnRefs returns the comma-separated --time-column value that selects several columns.
 func columnRefs(header []string, positions ...int) string {
 	refs := make([]string, len(positions))
 	for n, i := range positions {
@@ -221,13 +229,14 @@ func columnRefs(header []string, positions ...int) string {
 	return strings.Join(refs, ",")
 }
 
-// errNoTimeColumn says that a file has no times. With --at it is read again without them.
+// errNoTimeColumn reports that a file has no timestamps. If --at is set, detection is retried
+// without a time column.
 var errNoTimeColumn = errors.New("no column for the time")
 
-func noTimeColumn(cells []string) error {
+func noTimeColumnError(cells []string) error {
 	row := "header"
 	if slices.ContainsFunc(cells, isQuantity) {
 		row = "first row"
 	}
-	return fmt.Errorf("%w in the %s %s: name it with --time-column, or state the time of all rows with --at TIME", errNoTimeColumn, row, list(cells))
+	return fmt.Errorf("%w in the %s %s: name it with --time-column, or state the time of all rows with --at TIME", errNoTimeColumn, row, quoteList(cells))
 }

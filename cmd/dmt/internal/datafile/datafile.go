@@ -1,13 +1,19 @@
-// Package datafile reads measurements from files the way monitoring systems,
-// databases and spreadsheets write them: delimited text in any usual dialect,
-// JSON lines, access logs, a column for each node, compressed, in any encoding.
+// Package datafile reads measurements from files as monitoring systems, databases and spreadsheets
+// write them. It supports delimited text in the usual dialects, JSON lines, access logs and wide
+// files (one column per node). A file may be compressed and may use any common character encoding.
 //
-// Open detects the form of a file from a sample: its dialect (detect.go), its header
-// (header.go), its columns by name (columns.go) or by content (guess.go), and how times and
-// numbers are written (learn.go). A Reader then applies that form to each row.
+// Open detects the format of a file from a sample, in these steps:
 //
-// The same content and options always give the same rows and the same refusals. Content
-// with two readings gives an error that names both and the flag that decides.
+//  1. Decompress the content and convert it to UTF-8 (source.go).
+//  2. Find the dialect: JSON lines, an access log, or a delimiter (detect.go).
+//  3. Find the header (header.go).
+//  4. Find the time, node and value columns by name (columns.go), or else by content (guess.go).
+//  5. Infer how times and numbers are written, and their units (infer.go).
+//
+// A Reader then parses each row in that format.
+//
+// The same content and options always produce the same rows and the same rejections. Ambiguous
+// content is never guessed at: the error names both interpretations and the flag that selects one.
 package datafile
 
 import (
@@ -24,59 +30,60 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// Options say what is known about a file. The zero value leaves all of it to
-// the content.
+// Options describe the format of a file. With the zero value, the whole format is detected from the
+// content.
 type Options struct {
-	// TimeColumn, NodeColumn and ValueColumn are names in the header, or numbers
-	// from 1. Empty means the usual names, see columns.go. TimeColumn may list several
-	// columns with commas. "none" leaves the node to Node, and the time to At.
+	// TimeColumn, NodeColumn and ValueColumn are names in the header, or 1-based column numbers. If
+	// empty, the usual names in columns.go are tried. TimeColumn may list several columns,
+	// separated by commas. With "none", the node is taken from Node and the time from At.
 	TimeColumn, NodeColumn, ValueColumn string
 
 	// LabelColumns have the form [LABEL=]COLUMN. Their cells become labels of Metric.
 	LabelColumns []string
 
-	// Metric is the measured quantity. Values are counted in the unit that its name states,
-	// as in latency_ms, if they have one that can be converted to it.
+	// Metric is the metric to ingest into. If its name states a unit, as latency_ms does, values
+	// with a compatible unit are converted to that unit.
 	Metric string
 
-	// Unit is the unit of bare numbers. It overrides the header; "none" ignores the header.
+	// Unit is the unit of numbers that are written without one. It overrides a unit in the header;
+	// "none" ignores the header's unit.
 	Unit string
 
-	// Node is the node of files without a column for it.
+	// Node is the node of all rows in a file that has no node column.
 	Node string
 
-	// At is the time of all rows of a file without times, or the time from which small
-	// times count. The zero time means neither.
+	// At is the time of all rows in a file that has no time column. If the time column holds small
+	// numbers, they are offsets from At. The zero time disables both uses.
 	At time.Time
 
-	// Wide says that each column beside the time is a node.
+	// Wide means that every column except the time holds the values of one node.
 	Wide bool
 
-	// Where has conditions COLUMN=VALUE and COLUMN!=VALUE. A row is read if it has one of
-	// the values for each column, and none of the excluded ones.
+	// Where holds row filters of the form COLUMN=VALUE or COLUMN!=VALUE. For each filtered column,
+	// a row must have one of the wanted values and none of the excluded values.
 	Where []string
 
-	// Delimiter separates fields: comma, semicolon, tab, pipe, space or one character.
-	// Empty means that the content tells.
+	// Delimiter is the field separator: comma, semicolon, tab, pipe, space or a single character.
+	// If empty, it is detected from the content.
 	Delimiter string
 
-	// Quotes is "csv" if quotes always enclose a cell, "none" if they are text, or empty
-	// where the content tells.
+	// Quotes is "csv" if quotes always enclose a cell, or "none" if they are literal text. If
+	// empty, the quoting is detected from the content.
 	Quotes string
 
-	// Encoding is a name like windows-1252. Empty means UTF-8, or UTF-16 where
-	// the content begins like it.
+	// Encoding is a character encoding such as windows-1252. If empty, the file is read as UTF-8,
+	// or as UTF-16 if its first bytes look like UTF-16.
 	Encoding string
 
-	// Decimal is the decimal mark: point, comma, or empty where the content tells.
+	// Decimal is the decimal mark, "point" or "comma". If empty, it is detected from the content.
 	Decimal string
 
-	// TimeFormat is one of TimeFormats, or empty where the content tells.
+	// TimeFormat is one of TimeFormats. If empty, it is detected from the content.
 	TimeFormat string
 
-	// Location is the zone of times that name none. Nil and time.Local give way to a zone
-	// in the header, as in "Time (UTC)". With nil, a zone that the file states and that
-	// cannot be applied is an error.
+	// Location is the time zone of timestamps that have no zone. If it is nil or time.Local, a zone
+	// in the header, as in "Time (UTC)", takes precedence. If it is nil, an unrecognised zone in
+	// the header is an error.
 	Location *time.Location
 }
 
@@ -88,7 +95,7 @@ const (
 
 // Row is one measurement.
 type Row struct {
-	Line  int // where it begins in the file, from 1
+	Line  int // 1-based line on which the row begins
 	Unix  int64
 	Node  string
 	Value sketch.Number
@@ -96,18 +103,18 @@ type Row struct {
 	// Metric is Options.Metric with the labels of this row. It is empty without LabelColumns.
 	Metric string
 
-	// Stored is set instead of Value in a row of "dmt export".
+	// Stored is set instead of Value if the file was written by "dmt export".
 	Stored *Stored
 }
 
-// RefusedRow is an error about one row. Reading continues after it.
+// RefusedRow is the error for a single rejected row. Reading can continue after it.
 type RefusedRow struct {
 	Line int
-	Text string // of the row, in UTF-8; cut where it is longer than a row may be
+	Text string // the row's text in UTF-8, truncated if the row exceeds the size limit
 	Err  error
 
-	// Header is the header that applies to the row, if that is another one than for the
-	// refused row before it, or than in File.Top.
+	// Header is the header that applies to the row. It is empty if the header is unchanged since
+	// the previous rejected row or, for the first rejected row, since File.Top.
 	Header string
 }
 
@@ -115,15 +122,15 @@ func (e *RefusedRow) Error() string { return fmt.Sprintf("line %d: %v", e.Line, 
 
 func (e *RefusedRow) Unwrap() error { return e.Err }
 
-func isRefused(err error) bool {
+func isRejectedRow(err error) bool {
 	_, ok := errors.AsType[*RefusedRow](err)
 	return ok
 }
 
-// AmbiguousError says that a file has two readings. No row should be counted
-// before the flag that it names has decided.
+// AmbiguousError reports that a file can be interpreted in two ways. Its text names the flag that
+// selects one. The caller should ingest no rows of the file.
 type AmbiguousError struct {
-	Line int // 0: the whole file
+	Line int // 1-based line number, or 0 if the error concerns the whole file
 	Text string
 }
 
@@ -134,7 +141,7 @@ func (e *AmbiguousError) Error() string {
 	return fmt.Sprintf("line %d: %s", e.Line, e.Text)
 }
 
-func ambiguousf(format string, args ...any) error {
+func ambiguousErrorf(format string, args ...any) error {
 	return &AmbiguousError{Text: fmt.Sprintf(format, args...)}
 }
 
@@ -143,25 +150,25 @@ func isAmbiguous(err error) bool {
 	return ok
 }
 
-// File is a file whose form is known. It can be read any number of times.
+// File is a data file whose format has been detected. It can be read any number of times.
 type File struct {
-	source
-	form form
+	fileSource
+	format fileFormat
 }
 
-// Open detects the form of a file from its first mebibyte. If the name is "-" or that of no
-// regular file, the content comes from stream, and is kept in a temporary file until Close.
+// Open detects the format of a file from its first mebibyte. If name is "-" or is not a regular
+// file, the content is copied from stream to a temporary file, which Close removes.
 func Open(name string, stream io.Reader, o Options) (_ *File, err error) {
 	if err := o.Check(); err != nil {
 		return nil, err
 	}
 	f := &File{}
-	if f.source, err = newSource(name, stream, o.Encoding); err != nil {
+	if f.fileSource, err = newFileSource(name, stream, o.Encoding); err != nil {
 		return nil, err
 	}
-	sample, whole, err := f.sample()
+	sample, whole, err := f.readPrefix()
 	if err == nil {
-		f.form, err = detect(o, name, sample, whole)
+		f.format, err = detectFormat(o, name, sample, whole)
 	}
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
@@ -169,12 +176,12 @@ func Open(name string, stream io.Reader, o Options) (_ *File, err error) {
 	return f, nil
 }
 
-// Check rejects invalid options, and names their flag.
+// Check validates the options. The error names the flag of the invalid option.
 func (o *Options) Check() error {
-	if _, err := o.delimiter(); err != nil {
+	if _, err := o.parseDelimiter(); err != nil {
 		return err
 	}
-	if _, err := charset(o.Encoding); err != nil {
+	if _, err := lookupEncoding(o.Encoding); err != nil {
 		return err
 	}
 	if o.Decimal != "" && o.Decimal != "point" && o.Decimal != "comma" {
@@ -184,15 +191,15 @@ func (o *Options) Check() error {
 		return fmt.Errorf("--quotes: %q is neither csv nor none", o.Quotes)
 	}
 	if o.Unit != "" && o.Unit != noUnit && !isUnit(o.Unit) {
-		return fmt.Errorf("--unit: %q is not known; use one like ns, us, ms, s, min, h, d or bytes, or none", o.Unit)
+		return fmt.Errorf("--unit: %q is not known; use a unit like ns, us, ms, s, min, h, d or bytes, or none", o.Unit)
 	}
 	for _, where := range o.Where {
 		if !strings.Contains(where, "=") {
 			return fmt.Errorf("--where: %q is not COLUMN=VALUE", where)
 		}
 	}
-	if _, ok := timeFormats[o.TimeFormat]; !ok {
-		return fmt.Errorf("--time-format: %q is none of %s", o.TimeFormat, TimeFormats)
+	if _, ok := timeFormatDescriptions[o.TimeFormat]; !ok {
+		return fmt.Errorf("--time-format: %q is not one of %s", o.TimeFormat, TimeFormats)
 	}
 	return nil
 }
@@ -203,16 +210,16 @@ func (o *Options) metricName() string {
 	return name
 }
 
-// namesColumns reports whether a flag names the column of the time, node or value.
-func (o *Options) namesColumns() bool { return o.TimeColumn+o.NodeColumn+o.ValueColumn != "" }
+// hasColumnFlags reports whether a flag selects the time, node or value column.
+func (o *Options) hasColumnFlags() bool { return o.TimeColumn+o.NodeColumn+o.ValueColumn != "" }
 
-// describesRows reports whether any flag says how to read the rows of a file.
-func (o *Options) describesRows() bool {
-	return o.namesColumns() || o.Wide || len(o.Where)+len(o.LabelColumns) > 0 || o.Node+o.Decimal+o.TimeFormat+o.Unit != "" || !o.At.IsZero()
+// hasRowParsingFlags reports whether any flag that controls the parsing of rows is set.
+func (o *Options) hasRowParsingFlags() bool {
+	return o.hasColumnFlags() || o.Wide || len(o.Where)+len(o.LabelColumns) > 0 || o.Node+o.Decimal+o.TimeFormat+o.Unit != "" || !o.At.IsZero()
 }
 
-// flaggedColumns returns the columns that any flag names.
-func (o *Options) flaggedColumns() []string {
+// columnsNamedByFlags returns the names of all columns that flags refer to.
+func (o *Options) columnsNamedByFlags() []string {
 	names := append(strings.Split(o.TimeColumn, ","), o.ValueColumn)
 	if o.NodeColumn != noColumn {
 		names = append(names, o.NodeColumn)
@@ -222,13 +229,13 @@ func (o *Options) flaggedColumns() []string {
 		names = append(names, name)
 	}
 	for _, label := range o.LabelColumns {
-		_, name := cutLabel(label)
+		_, name := splitLabelFlag(label)
 		names = append(names, name)
 	}
 	return slices.DeleteFunc(names, func(name string) bool { return name == "" })
 }
 
-func charset(name string) (encoding.Encoding, error) {
+func lookupEncoding(name string) (encoding.Encoding, error) {
 	if name == "" {
 		return nil, nil
 	}
@@ -239,5 +246,6 @@ func charset(name string) (encoding.Encoding, error) {
 	return e, nil
 }
 
-// HasSketches reports whether "dmt export" wrote the file: all rows have Stored.
-func (f *File) HasSketches() bool { return f.form.sketches }
+// HasSketches reports whether the file was written by "dmt export". If so, every row has Stored
+// set.
+func (f *File) HasSketches() bool { return f.format.hasSketches }

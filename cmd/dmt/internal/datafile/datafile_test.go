@@ -154,7 +154,7 @@ func TestOpen_TwoReadingsAreRefused(t *testing.T) {
 	f := func(text, flag string) {
 		t.Helper()
 		rows, form, err := readAll(strings.NewReader(text), Options{})
-		if two := (*AmbiguousError)(nil); !errors.As(err, &two) || !strings.Contains(err.Error(), flag) || len(rows) > 0 {
+		if ambiguous := (*AmbiguousError)(nil); !errors.As(err, &ambiguous) || !strings.Contains(err.Error(), flag) || len(rows) > 0 {
 			t.Errorf("%q gives %q, %v (%s); want an error that names %s", text, rows, err, form, flag)
 		}
 	}
@@ -192,7 +192,7 @@ func TestOpen_SaysWhatIsMissing(t *testing.T) {
 	}
 	f("12\n13.5\n", "dmt add METRIC -")
 	f("2026-11-23T10:00:00Z web-1 GET /x 200 12ms\n2026-11-23T10:00:01Z web-2 GET /y 200 7ms\n", "--node-column")
-	f(strings.Repeat("\x00", 4*maxRecord), "no column for the time")
+	f(strings.Repeat("\x00", 4*maxRowBytes), "no column for the time")
 	f("", "empty")
 	f("\n \n", "empty")
 	f("a,b,c\n1,2,3\n", "--time-column")
@@ -257,7 +257,7 @@ func TestRead_ColumnsByNumberWithoutAHeader(t *testing.T) {
 func TestRead_SeveralMeasurementsAreRefused(t *testing.T) {
 	const text = ",result,table,_time,_value,_field,host\n,,0,2026-11-23T10:00:00Z,12.5,user,web-1\n\n,result,table,_time,_value,_field,host\n,,1,2026-11-23T10:00:00Z,7,system,web-1\n"
 	rows, _, err := readAll(strings.NewReader(text), Options{})
-	if two := (*AmbiguousError)(nil); !errors.As(err, &two) || two.Line != 5 || !strings.Contains(err.Error(), "--where _field=system") {
+	if ambiguous := (*AmbiguousError)(nil); !errors.As(err, &ambiguous) || ambiguous.Line != 5 || !strings.Contains(err.Error(), "--where _field=system") {
 		t.Errorf("two fields give %q, %v", rows, err)
 	}
 	check(t, text, Options{Where: []string{"_field=system"}}, "1795428000 web-1 7")
@@ -291,8 +291,8 @@ func TestRead_OneBadLineCostsOneRow(t *testing.T) {
 	f("1795428000,\"a\"b,2\n"+good, "refused 3", "1795428000 b 2")
 	f("1795428000,a\n1795428000,a,2,3\n"+good, "refused 3", "refused 4", "1795428000 b 2")
 	f("noon,a,2\n5,a,2\n1795428000,a,many\n1795428000,,2\n1795428000,a,NaN\n1795428000,a,0x10\n"+good, "refused 3", "refused 4", "refused 5", "refused 6", "refused 7", "refused 8", "1795428000 b 2")
-	f("1795428000,a,"+strings.Repeat("1", 3*maxRecord)+"\n"+good, "refused 3", "1795428000 b 2")
-	f("1795428000,a,"+strings.Repeat("1", 3*maxRecord), "refused 3")
+	f("1795428000,a,"+strings.Repeat("1", 3*maxRowBytes)+"\n"+good, "refused 3", "1795428000 b 2")
+	f("1795428000,a,"+strings.Repeat("1", 3*maxRowBytes), "refused 3")
 	f("Total,,3\n", "refused 3")
 	f("# none,a,3\n#######,a,3\n", "refused 4") // a time that was wider than its column
 	check(t, "time,web-1,web-2\n1795428000,950 ms,\n1795428000,5 ms,7 ms\n1795428000,5 %,7 ms\n1795428000,,0\n", Options{}, "1795428000 web-1 950", "1795428000 web-1 5", "1795428000 web-2 7", "refused 4", "refused 5")
@@ -330,7 +330,7 @@ func TestRefusedRow_HasTheTextOfTheRow(t *testing.T) {
 // A node for each column makes long lines.
 func TestRead_HeaderAlmostAsLongAsTheSample(t *testing.T) {
 	var names strings.Builder
-	const columns = maxRecord / 205
+	const columns = maxRowBytes / 205
 	for i := range columns {
 		fmt.Fprintf(&names, ",%0204d", i)
 	}

@@ -9,81 +9,85 @@ import (
 	"time"
 )
 
-// date is a text taken apart. What its parts are, its order says.
-type date struct {
-	part, width [3]int
-	month       int  // which part was written as a name, or -1
-	separator   byte // behind the first part
+// parsedDate is a date and time split into numbers. The order of year, month and day is decided
+// later.
+type parsedDate struct {
+	parts, digitCounts [3]int
+	monthNameIndex     int  // index of the part that was written as a month name, or -1
+	separator          byte // character after the first part of the date
 
 	hour, minute, second int
 
-	zoned  bool
-	offset int    // seconds east of Greenwich
-	zone   string // an abbreviation such as CET, or a name such as Europe/Berlin
+	hasUTCOffset     bool
+	utcOffsetSeconds int    // UTC offset in seconds, positive to the east
+	zoneName         string // zone abbreviation such as CET, or zone name such as Europe/Berlin
 }
 
-// year returns the part that can be nothing else.
-func (d *date) year() int { return max(d.part[0], d.part[1], d.part[2]) }
+// year returns the largest part of the date, which must be the year.
+func (d *parsedDate) year() int { return max(d.parts[0], d.parts[1], d.parts[2]) }
 
-// order tells the order of the parts from the text alone, or returns "".
-func (d *date) order() string {
+// inferOrder returns "ymd", "dmy" or "mdy" if the text alone determines the order of the parts, or
+// else "".
+func (d *parsedDate) inferOrder() string {
 	switch {
-	case d.width[0] == 4:
+	case d.digitCounts[0] == 4:
 		return "ymd"
-	case d.width[2] != 4: // years of two digits could be anything
+	case d.digitCounts[2] != 4: // a two-digit year could be any of the three parts
 		return ""
-	case d.month == 0:
+	case d.monthNameIndex == 0:
 		return "mdy"
-	case d.month == 1, d.separator == '.', d.part[0] > 12, d.part[0] == d.part[1]:
+	case d.monthNameIndex == 1, d.separator == '.', d.parts[0] > 12, d.parts[0] == d.parts[1]:
 		return "dmy"
-	case d.part[1] > 12:
+	case d.parts[1] > 12:
 		return "mdy"
 	}
 	return ""
 }
 
-func (d *date) show(order string) string {
-	t, err := d.in(order)
+func (d *parsedDate) formatInOrder(order string) string {
+	t, err := d.toTime(order)
 	if err != nil {
-		return "no date"
+		return "an invalid date"
 	}
 	return t.Format("2 January 2006")
 }
 
-// in returns the time, as if in UTC, if the parts have that order.
-func (d *date) in(order string) (time.Time, error) {
+// toTime interprets the parts in the given order, and returns the wall-clock time as a time in UTC.
+func (d *parsedDate) toTime(order string) (time.Time, error) {
 	var year, month, day int
 	for i := range 3 {
 		switch order[i] {
 		case 'y':
-			if year = d.part[i]; d.width[i] <= 2 {
+			if year = d.parts[i]; d.digitCounts[i] <= 2 {
 				year += 2000
-				if d.part[i] >= 70 {
+				if d.parts[i] >= 70 {
 					year -= 100
 				}
 			}
 		case 'm':
-			month = d.part[i]
+			month = d.parts[i]
 		case 'd':
-			day = d.part[i]
+			day = d.parts[i]
 		}
 	}
 	if month < 1 || month > 12 || day < 1 || day > 31 || d.hour > 23 || d.minute > 59 || d.second > 59 {
-		return time.Time{}, fmt.Errorf("no such %s", timeFormats[order])
+		return time.Time{}, fmt.Errorf("not a valid %s date", timeFormatDescriptions[order])
 	}
 	t := time.Date(year, time.Month(month), day, d.hour, d.minute, d.second, 0, time.UTC)
 	if t.Day() != day {
-		return time.Time{}, errors.New("the month has no such day")
+		return time.Time{}, errors.New("day is out of range for the month")
 	}
 	return t, nil
 }
 
-func isCompact(s string) bool { return (len(s) == 8 || len(s) == 12 || len(s) == 14) && isDigits(s) }
+func isCompactDate(s string) bool {
+	return (len(s) == 8 || len(s) == 12 || len(s) == 14) && isDigits(s)
+}
 
-// compactDate reads a date whose 8 digits stand together, with 4 or 6 more for
-// the time of day.
-func compactDate(s, order string) (d date, ok bool) {
-	if !isCompact(s) {
+// parseCompactDate parses a date of 8 digits without separators, optionally followed by 4 or 6
+// digits for the time of day.
+func parseCompactDate(s, order string) (d parsedDate, ok bool) {
+	if !isCompactDate(s) {
 		return d, false
 	}
 	for i, part := range order {
@@ -91,8 +95,8 @@ func compactDate(s, order string) (d date, ok bool) {
 		if part == 'y' {
 			width = 4
 		}
-		d.part[i], _ = strconv.Atoi(s[:width]) // digits, as checked above
-		d.width[i], s = width, s[width:]
+		d.parts[i], _ = strconv.Atoi(s[:width]) // cannot fail: s holds only digits
+		d.digitCounts[i], s = width, s[width:]
 	}
 	for _, to := range []*int{&d.hour, &d.minute, &d.second} {
 		if s != "" {
@@ -100,90 +104,91 @@ func compactDate(s, order string) (d date, ok bool) {
 			s = s[2:]
 		}
 	}
-	d.month = -1
-	_, err := d.in(order)
+	d.monthNameIndex = -1
+	_, err := d.toTime(order)
 	return d, err == nil
 }
 
-var errNoTime = errors.New("neither unix time nor a date")
+var errNotTime = errors.New("neither unix time nor a date")
 
-// rewritten are forms whose parts stand in another order, or together.
-var rewritten = []struct {
-	form *regexp.Regexp
-	as   string
+// dateRewrites convert unusual date layouts to a layout that parseDateParts accepts.
+var dateRewrites = []struct {
+	pattern     *regexp.Regexp
+	replacement string
 }{
-	{regexp.MustCompile(`^(?:[A-Za-z]{3} )?([A-Za-z]{3}) +(\d+) ([\d:]+)( [A-Za-z]+)? (\d{4})$`), "$1 $2 $5 $3$4"}, // what date prints
+	// output of the Unix date command
+	{regexp.MustCompile(`^(?:[A-Za-z]{3} )?([A-Za-z]{3}) +(\d+) ([\d:]+)( [A-Za-z]+)? (\d{4})$`), "$1 $2 $5 $3$4"},
 	{regexp.MustCompile(`^(\d{4})(\d\d)(\d\d)[Tt](\d\d)(\d\d)(\d\d)`), "$1-$2-${3}T$4:$5:$6"},
 }
 
-// sameZone is what may stand behind an offset and only says it again.
-var sameZone = regexp.MustCompile(`^ *(\[[^\]]+\]|\([^)]+\)|[A-Z]{3,5})$`)
+// redundantZoneSuffix matches a zone name that follows a numeric UTC offset and can be ignored.
+var redundantZoneSuffix = regexp.MustCompile(`^ *(\[[^\]]+\]|\([^)]+\)|[A-Z]{3,5})$`)
 
-// parseDate takes a date apart that people or programs write.
-func parseDate(s string) (date, error) {
+// parseDate parses a date, with optional time of day and zone, in any of the common layouts.
+func parseDate(s string) (parsedDate, error) {
 	if len(s) > 2 && s[0] == '[' && s[len(s)-1] == ']' {
 		s = s[1 : len(s)-1]
 	}
-	d, err := parseParts(s)
-	for _, r := range rewritten {
-		if err != nil && r.form.MatchString(s) {
-			return parseParts(r.form.ReplaceAllString(s, r.as))
+	d, err := parseDateParts(s)
+	for _, r := range dateRewrites {
+		if err != nil && r.pattern.MatchString(s) {
+			return parseDateParts(r.pattern.ReplaceAllString(s, r.replacement))
 		}
 	}
 	return d, err
 }
 
-// parseParts reads three parts, of which one may be the name of a month, the time of
-// day, and the zone.
-func parseParts(s string) (d date, err error) {
-	p := scanner{s}
-	if word := p.word(); word != "" {
+// parseDateParts parses the three parts of a date, one of which may be a month name. A time of day
+// and a zone may follow.
+func parseDateParts(s string) (d parsedDate, err error) {
+	p := dateScanner{s}
+	if word := p.scanWord(); word != "" {
 		if len(word) >= 3 && strings.Contains("monday tuesday wednesday thursday friday saturday sunday", strings.ToLower(word)) {
-			p.skip(", ")
+			p.skipAny(", ")
 		} else {
-			p.s = s
+			p.rest = s
 		}
 	}
-	d.month = -1
+	d.monthNameIndex = -1
 	for i := range 3 {
-		if d.part[i], d.width[i] = p.number(); d.width[i] == 0 {
-			if d.part[i] = monthNamed(p.word()); d.part[i] == 0 || d.month >= 0 {
-				return d, errNoTime
+		if d.parts[i], d.digitCounts[i] = p.scanNumber(); d.digitCounts[i] == 0 {
+			if d.parts[i] = monthNumber(p.scanWord()); d.parts[i] == 0 || d.monthNameIndex >= 0 {
+				return d, errNotTime
 			}
-			d.month = i
+			d.monthNameIndex = i
 		}
-		if i == 0 && p.s != "" {
-			d.separator = p.s[0]
+		if i == 0 && p.rest != "" {
+			d.separator = p.rest[0]
 		}
-		if i < 2 && p.skip("-/., ") == 0 {
-			return d, errNoTime
+		if i < 2 && p.skipAny("-/., ") == 0 {
+			return d, errNotTime
 		}
 	}
-	if p.s == "" {
+	if p.rest == "" {
 		return d, nil
 	}
-	if p.s[0] == ':' && d.width[0] < 4 && d.width[2] < 4 {
-		return d, errors.New("a date without its year") // the last part is the hour
+	if p.rest[0] == ':' && d.digitCounts[0] < 4 && d.digitCounts[2] < 4 {
+		return d, errors.New("date has no year") // the third number was the hour, not a part of the date
 	}
-	if p.skip(" Tt_,:@") == 0 {
-		return d, errNoTime
+	if p.skipAny(" Tt_,:@") == 0 {
+		return d, errNotTime
 	}
-	if err := p.clock(&d); err != nil {
+	if err := p.scanTimeOfDay(&d); err != nil {
 		return d, err
 	}
-	p.skip(" ")
-	if err := p.zone(&d); err != nil {
+	p.skipAny(" ")
+	if err := p.scanZone(&d); err != nil {
 		return d, err
 	}
-	if p.s != "" && !(d.zoned && sameZone.MatchString(p.s)) {
-		return d, fmt.Errorf("%.40q after the time", p.s)
+	if p.rest != "" && !(d.hasUTCOffset && redundantZoneSuffix.MatchString(p.rest)) {
+		return d, fmt.Errorf("unexpected text %.40q after the time", p.rest)
 	}
 	return d, nil
 }
 
-// monthNamed returns the number of a month, by its English name or three letters
-// of it, or 0.
-func monthNamed(word string) int {
+// monthNumber returns the number of the month whose English name starts with word, or 0. The word
+// must have at least three letters.
+func monthNumber(word string) int {
 	if len(word) >= 3 {
 		for m := time.January; m <= time.December; m++ {
 			if name := m.String(); len(word) <= len(name) && strings.EqualFold(word, name[:len(word)]) {
@@ -194,115 +199,115 @@ func monthNamed(word string) int {
 	return 0
 }
 
-// scanner takes a text apart from its front.
-type scanner struct{ s string }
+// dateScanner consumes the text of a date from left to right.
+type dateScanner struct{ rest string }
 
-// number takes up to nine digits.
-func (p *scanner) number() (n, width int) {
-	for width < len(p.s) && width < 9 && isDigit(p.s[width]) {
-		n = n*10 + int(p.s[width]-'0')
+// scanNumber consumes up to nine digits, and returns their value and count.
+func (p *dateScanner) scanNumber() (n, width int) {
+	for width < len(p.rest) && width < 9 && isDigit(p.rest[width]) {
+		n = n*10 + int(p.rest[width]-'0')
 		width++
 	}
-	p.s = p.s[width:]
+	p.rest = p.rest[width:]
 	return n, width
 }
 
-func (p *scanner) word() string {
+func (p *dateScanner) scanWord() string {
 	n := 0
-	for n < len(p.s) && (p.s[n]|0x20 >= 'a' && p.s[n]|0x20 <= 'z') {
+	for n < len(p.rest) && (p.rest[n]|0x20 >= 'a' && p.rest[n]|0x20 <= 'z') {
 		n++
 	}
-	word := p.s[:n]
-	p.s = p.s[n:]
+	word := p.rest[:n]
+	p.rest = p.rest[n:]
 	return word
 }
 
-// skip drops characters of a set and returns how many.
-func (p *scanner) skip(set string) int {
+// skipAny consumes leading characters that are in set, and returns their count.
+func (p *dateScanner) skipAny(set string) int {
 	n := 0
-	for n < len(p.s) && strings.IndexByte(set, p.s[n]) >= 0 {
+	for n < len(p.rest) && strings.IndexByte(set, p.rest[n]) >= 0 {
 		n++
 	}
-	p.s = p.s[n:]
+	p.rest = p.rest[n:]
 	return n
 }
 
-// halfDay is AM, p.m. or a. m. behind a time of day.
-var halfDay = regexp.MustCompile(`^ *([AaPp])\.? ?[Mm]\b\.?`)
+// meridiemPattern matches AM or PM after a time of day, also spelled as "p.m." or "a. m.".
+var meridiemPattern = regexp.MustCompile(`^ *([AaPp])\.? ?[Mm]\b\.?`)
 
-// clock reads 10:00, 10:00:59, 10:00:59.123 and 10:00 PM.
-func (p *scanner) clock(d *date) error {
+// scanTimeOfDay consumes a time such as 10:00, 10:00:59, 10:00:59.123 or 10:00 PM.
+func (p *dateScanner) scanTimeOfDay(d *parsedDate) error {
 	for i, to := range []*int{&d.hour, &d.minute, &d.second} {
 		if i > 0 {
-			if p.s == "" || p.s[0] != ':' {
+			if p.rest == "" || p.rest[0] != ':' {
 				if i == 1 {
-					return errors.New("an hour without minutes")
+					return errors.New("time of day has an hour but no minutes")
 				}
 				break
 			}
-			p.s = p.s[1:]
+			p.rest = p.rest[1:]
 		}
 		var width int
-		if *to, width = p.number(); width == 0 || width > 2 {
-			return errors.New("no time of day")
+		if *to, width = p.scanNumber(); width == 0 || width > 2 {
+			return errors.New("invalid time of day")
 		}
-		if i == 2 && p.s != "" && (p.s[0] == '.' || p.s[0] == ',') {
-			p.s = p.s[1:]
-			if _, width = p.number(); width == 0 {
-				return errors.New("no time of day")
+		if i == 2 && p.rest != "" && (p.rest[0] == '.' || p.rest[0] == ',') {
+			p.rest = p.rest[1:]
+			if _, width = p.scanNumber(); width == 0 {
+				return errors.New("invalid time of day")
 			}
 		}
 	}
-	half := halfDay.FindStringSubmatch(p.s)
+	half := meridiemPattern.FindStringSubmatch(p.rest)
 	if half == nil {
 		return nil
 	}
 	if d.hour < 1 || d.hour > 12 {
-		return errors.New("no such hour")
+		return errors.New("hour must be 1 to 12 with AM or PM")
 	}
 	d.hour %= 12
 	if half[1] == "p" || half[1] == "P" {
 		d.hour += 12
 	}
-	p.s = p.s[len(half[0]):]
+	p.rest = p.rest[len(half[0]):]
 	return nil
 }
 
-// zone reads Z, UTC, +01:00, +0100, +01 and UTC+1. Other names are left to the
-// caller.
-func (p *scanner) zone(d *date) error {
-	if word := p.word(); word != "" {
+// scanZone consumes a zone such as Z, UTC, +01:00, +0100, +01 or UTC+1. It stores any other zone
+// name in d for the caller to resolve.
+func (p *dateScanner) scanZone(d *parsedDate) error {
+	if word := p.scanWord(); word != "" {
 		if u := strings.ToUpper(word); u != "Z" && u != "UTC" && u != "GMT" {
-			if d.zone = word; strings.HasPrefix(p.s, "/") {
-				d.zone, p.s = word+p.s, ""
+			if d.zoneName = word; strings.HasPrefix(p.rest, "/") {
+				d.zoneName, p.rest = word+p.rest, ""
 			}
 			return nil
 		}
-		d.zoned = true
+		d.hasUTCOffset = true
 	}
-	if p.s == "" || p.s[0] != '+' && p.s[0] != '-' {
+	if p.rest == "" || p.rest[0] != '+' && p.rest[0] != '-' {
 		return nil
 	}
 	sign := 1
-	if p.s[0] == '-' {
+	if p.rest[0] == '-' {
 		sign = -1
 	}
-	p.s = p.s[1:]
-	hours, width := p.number()
+	p.rest = p.rest[1:]
+	hours, width := p.scanNumber()
 	minutes := 0
 	switch {
 	case width == 4:
 		hours, minutes = hours/100, hours%100
 	case width != 1 && width != 2:
-		return errors.New("no such zone")
-	case p.skip(":") > 0:
-		if minutes, width = p.number(); width != 2 {
-			return errors.New("no such zone")
+		return errors.New("invalid time zone offset")
+	case p.skipAny(":") > 0:
+		if minutes, width = p.scanNumber(); width != 2 {
+			return errors.New("invalid time zone offset")
 		}
 	}
 	if hours > 23 || minutes > 59 {
-		return errors.New("no such zone")
+		return errors.New("invalid time zone offset")
 	}
-	d.zoned, d.offset = true, sign*(hours*3600+minutes*60)
+	d.hasUTCOffset, d.utcOffsetSeconds = true, sign*(hours*3600+minutes*60)
 	return nil
 }

@@ -10,118 +10,122 @@ import (
 	"unicode/utf8"
 )
 
-// topSize is how much of the sample tells delimiter and columns, unless its lines are
-// long. All of it tells what times and numbers mean, which only a rare row may show.
-const topSize = 64 << 10
+// dialectSampleBytes is the length of the sample prefix from which the delimiter and columns are
+// detected. It is extended if the lines are long. Time and number formats are inferred from the
+// whole sample, because only a rare row may disambiguate them.
+const dialectSampleBytes = 64 << 10
 
-// headerWithin is how many rows may stand above the header.
-const headerWithin = 100
+// maxHeaderSearchRows is the number of leading rows that are searched for the header.
+const maxHeaderSearchRows = 100
 
 // maxColumns bounds the memory and time that detection takes for each row.
 const maxColumns = 100_000
 
-// record is one row of a sample.
-type record struct {
-	line  int
-	text  string
-	cells []string
+// sampleRow is one row of the sample, split into cells.
+type sampleRow struct {
+	lineNumber int
+	text       string
+	cells      []string
 }
 
-// detector holds the options and the findings of one attempt to detect the form of a file.
-type detector struct {
+// formatDetector holds the options and intermediate results of one attempt to detect a file's
+// format.
+type formatDetector struct {
 	Options
-	fileName string
-	notes    *notes // of a file of rejected rows, or nil
+	fileName    string
+	formatNotes *formatNotes // format notes at the top of a file of rejected rows; nil for other files
 
-	timeless      bool // the file has no times; all rows are at Options.At
-	isLog         bool // the file is an access log
-	foreignHeader bool // the header has no usual name for the time or the node
+	hasNoTimeColumn       bool // the file has no timestamps, so all rows get the time Options.At
+	isAccessLog           bool // the file is an access log
+	headerLacksUsualNames bool // the header has none of the usual names for the time or node column
 
-	nested      map[string]bool // for each key of JSON lines, whether it is nested
-	tooManyKeys bool            // nested lacks some keys
+	isNestedKey    map[string]bool // for each JSON key, whether it occurs only inside a nested object
+	hasTooManyKeys bool            // the limit on JSON keys was reached, so some keys were not collected
 }
 
-// detect returns the form of a file that begins with the sample, or is it.
-func detect(o Options, name string, sample []byte, whole bool) (form, error) {
+// detectFormat detects the format of a file from a sample of its start. whole is true if the sample
+// is the entire file.
+func detectFormat(o Options, name string, sample []byte, whole bool) (fileFormat, error) {
 	n, sample, err := cutNotes(sample)
 	if err != nil {
-		return form{}, err
+		return fileFormat{}, err
 	}
 	timeless := o.TimeColumn == noColumn && !o.At.IsZero()
 	if timeless {
 		o.TimeColumn = ""
 	}
-	d := detector{Options: o, fileName: name, notes: n, timeless: timeless}
-	if n != nil && n.flags != nil {
-		d.timeless = n.timeless && o.TimeColumn == ""
-		if d.Options, err = n.apply(o, true); err != nil {
-			return form{}, err
+	d := formatDetector{Options: o, fileName: name, formatNotes: n, hasNoTimeColumn: timeless}
+	if n != nil && n.flagValues != nil {
+		d.hasNoTimeColumn = n.hasNoTimeColumn && o.TimeColumn == ""
+		if d.Options, err = n.applyToOptions(o, true); err != nil {
+			return fileFormat{}, err
 		}
-		if f, err := d.detectLikeSource(sample, whole); err == nil || n.delimiter == 0 || n.logColumns != nil {
+		if f, err := d.detectFromNotes(sample, whole); err == nil || n.delimiter == 0 || n.logColumns != nil {
 			return f, err
 		}
-		if d.Options, err = n.apply(o, false); err != nil {
-			return form{}, err
+		if d.Options, err = n.applyToOptions(o, false); err != nil {
+			return fileFormat{}, err
 		}
 	}
-	f, err := d.detect(sample, whole)
+	f, err := d.detectFromContent(sample, whole)
 	if errors.Is(err, errNoTimeColumn) && !d.At.IsZero() && d.TimeColumn == "" {
-		d.timeless = true
-		return d.detect(sample, whole)
+		d.hasNoTimeColumn = true
+		return d.detectFromContent(sample, whole)
 	}
 	return f, err
 }
 
-// detectLikeSource reads a file of rejected rows in the dialect of its source.
-func (d detector) detectLikeSource(sample []byte, whole bool) (form, error) {
-	if d.notes.delimiter == 0 {
+// detectFromNotes detects the format of a file of rejected rows, using the dialect that its notes
+// record for the original file.
+func (d formatDetector) detectFromNotes(sample []byte, whole bool) (fileFormat, error) {
+	if d.formatNotes.delimiter == 0 {
 		return d.detectJSON(sample, whole, 0)
 	}
-	dia := dialect{delimiter: d.notes.delimiter, quotes: d.Quotes, logColumns: d.notes.logColumns}
-	if asked, _ := d.delimiter(); asked != 0 { // Check has validated it
-		dia.delimiter = asked
+	dia := dialect{delimiter: d.formatNotes.delimiter, quoteMode: d.Quotes, logColumns: d.formatNotes.logColumns}
+	if requested, _ := d.parseDelimiter(); requested != 0 { // Options.Check has validated the delimiter
+		dia.delimiter = requested
 	}
 	rows := readSample(sample, whole, dia)
 	f, _, err := d.detectTable(rows, dia)
 	if err != nil {
 		return f, err
 	}
-	return f, f.learn(rows)
+	return f, f.inferCellFormats(rows)
 }
 
-func (d detector) detect(sample []byte, whole bool) (form, error) {
+func (d formatDetector) detectFromContent(sample []byte, whole bool) (fileFormat, error) {
 	start := bytes.TrimLeft(sample, " \t\r\n")
 	if len(start) == 0 {
-		return form{}, errors.New("empty: no header")
+		return fileFormat{}, errors.New("file is empty: no header")
 	}
-	asked, err := d.delimiter()
+	requested, err := d.parseDelimiter()
 	if err != nil {
-		return form{}, err
+		return fileFormat{}, err
 	}
-	if first := firstObject(sample); asked == 0 && (first > 0 || start[0] == '{') {
+	if first := firstJSONObjectLine(sample); requested == 0 && (first > 0 || start[0] == '{') {
 		return d.detectJSON(sample, whole, first)
 	}
-	if asked == 0 && start[0] == '[' && (bytes.HasPrefix(bytes.TrimLeft(start[1:], " \t\r\n"), []byte("{"))) {
-		return form{}, errors.New(withFile("a JSON array: run jq -c '.[]' FILE | dmt load - with the same flags", d.fileName))
+	if requested == 0 && start[0] == '[' && (bytes.HasPrefix(bytes.TrimLeft(start[1:], " \t\r\n"), []byte("{"))) {
+		return fileFormat{}, errors.New(insertFileName("file is a JSON array: run jq -c '.[]' FILE | dmt load - with the same flags", d.fileName))
 	}
 	top := sample
-	for size := topSize; size < len(sample); size *= 2 {
-		if bytes.Count(sample[:size], []byte("\n")) > headerWithin {
+	for size := dialectSampleBytes; size < len(sample); size *= 2 {
+		if bytes.Count(sample[:size], []byte("\n")) > maxHeaderSearchRows {
 			top = sample[:size]
 			break
 		}
 	}
-	f, err := d.detectDialect(top, whole && len(top) == len(sample), asked)
+	f, err := d.detectDialect(top, whole && len(top) == len(sample), requested)
 	if err != nil {
 		return f, err
 	}
-	return f, f.learn(readSample(sample, whole, f.dialect))
+	return f, f.inferCellFormats(readSample(sample, whole, f.dialect))
 }
 
-// detectDialect tries the dialects of a table. One is right if the columns are found with it.
-// If none is, the one that gives the most columns has the best error.
-func (d detector) detectDialect(top []byte, whole bool, asked byte) (form, error) {
-	if asked == 0 || asked == ' ' {
+// detectDialect tries each candidate delimiter, and accepts the one with which the columns can be
+// identified. If all fail, it returns the error of the delimiter that produced the most columns.
+func (d formatDetector) detectDialect(top []byte, whole bool, requested byte) (fileFormat, error) {
+	if requested == 0 || requested == ' ' {
 		if columns := detectLogColumns(top); columns != nil {
 			dia := dialect{delimiter: ' ', logColumns: columns}
 			f, _, err := d.detectTable(readSample(top, whole, dia), dia)
@@ -129,63 +133,64 @@ func (d detector) detectDialect(top []byte, whole bool, asked byte) (form, error
 		}
 	}
 	candidates := []byte{',', ';', '\t', '|', ' '}
-	if asked != 0 {
-		candidates = []byte{asked}
+	if requested != 0 {
+		candidates = []byte{requested}
 	} else if hint, ok := hintedDelimiter(top); ok {
 		candidates = []byte{hint}
 	}
-	var found []form
+	var found []fileFormat
 	var failed error
 	most := -1
 	for _, delimiter := range candidates {
-		// Text in other tables has spaces too.
+		// Try the space only as a last resort, because cells of other formats contain spaces too.
 		fallback := delimiter == ' ' && len(candidates) > 1
 		if fallback && most > 1 {
 			break
 		}
-		dia := dialect{delimiter: delimiter, quotes: d.Quotes}
+		dia := dialect{delimiter: delimiter, quoteMode: d.Quotes}
 		rows := readSample(top, whole, dia)
-		if fallback && !d.timeless && d.TimeColumn == "" && !slices.ContainsFunc(rows, func(r record) bool { return hasTime(r.cells) }) {
-			if len(rows) > 0 && kindOf(rows[0].text) == aNumber {
-				failed = fmt.Errorf("%w: state the time of all numbers with --at TIME, or count them as of now with dmt add METRIC - --node NODE", errNoTimeColumn)
+		if fallback && !d.hasNoTimeColumn && d.TimeColumn == "" && !slices.ContainsFunc(rows, func(r sampleRow) bool { return hasTime(r.cells) }) {
+			if len(rows) > 0 && classifyCell(rows[0].text) == kindNumber {
+				failed = fmt.Errorf("%w: state the time of all numbers with --at TIME, or add them with the current time using dmt add METRIC - --node NODE", errNoTimeColumn)
 			}
 			break
 		}
 		f, fields, err := d.detectTable(rows, dia)
 		if err == nil {
 			found = append(found, f)
-		} else if failed == nil || fields > most || fields == most && fields > 1 { // commas could be those of decimals
+		} else if failed == nil || fields > most || fields == most && fields > 1 { // on a tie prefer the later delimiter's error, as the commas may be decimal marks
 			failed = err
 		}
 		most = max(most, fields)
 	}
 	if len(found) > 0 && len(candidates) > 1 {
-		// Any delimiter reads a file as a single column.
+		// Any delimiter can read a file as a single column. Accept that result only if no delimiter
+		// gives more columns.
 		single := found[:1]
-		if found = slices.DeleteFunc(slices.Clone(found), func(f form) bool { return f.fields == 1 }); most <= 1 {
+		if found = slices.DeleteFunc(slices.Clone(found), func(f fileFormat) bool { return f.fieldCount == 1 }); most <= 1 {
 			found = single
 		}
 	}
 	switch len(found) {
 	case 0:
-		return form{}, failed
+		return fileFormat{}, failed
 	case 1:
 		return found[0], nil
 	}
-	return form{}, ambiguousf("fields could be separated by %s or %s: say --delimiter", delimiterName(found[0].delimiter), delimiterName(found[1].delimiter))
+	return fileFormat{}, ambiguousErrorf("fields could be separated by %s or %s: use --delimiter", delimiterName(found[0].delimiter), delimiterName(found[1].delimiter))
 }
 
-var fieldsLine = regexp.MustCompile(`(?m)^(#[Ff]ields[:\t].*)\n(?:#.*\n)*([^#\s].*)`)
+var fieldsLinePattern = regexp.MustCompile(`(?m)^(#[Ff]ields[:\t].*)\n(?:#.*\n)*([^#\s].*)`)
 
-// hintedDelimiter returns the delimiter that a file states: "sep=;" for Excel, or a
-// "#Fields:" line above rows with tabs or spaces.
+// hintedDelimiter returns the delimiter that the file declares, if any. It recognises Excel's
+// "sep=;" line, and a "#Fields:" line above tab- or space-separated rows.
 func hintedDelimiter(top []byte) (byte, bool) {
 	line, _, _ := bytes.Cut(bytes.TrimLeft(top, " \t\r\n"), []byte("\n"))
 	line = bytes.Trim(line, "\"\r ")
 	if len(line) == 5 && bytes.EqualFold(line[:4], []byte("sep=")) {
 		return line[4], true
 	}
-	m := fieldsLine.FindSubmatch(top[:min(len(top), topSize)])
+	m := fieldsLinePattern.FindSubmatch(top[:min(len(top), dialectSampleBytes)])
 	if m == nil {
 		return 0, false
 	}
@@ -196,78 +201,79 @@ func hintedDelimiter(top []byte) (byte, bool) {
 	return ' ', ok && len(bytes.Fields(m[2])) == len(names)
 }
 
-// readSample returns the rows of a sample that have any data.
-func readSample(sample []byte, whole bool, d dialect) []record {
-	var rows []record
-	r := newRecords(bytes.NewReader(sample), d)
+// readSample splits a sample into rows, omitting invalid rows and separator lines.
+func readSample(sample []byte, whole bool, d dialect) []sampleRow {
+	var rows []sampleRow
+	r := newRowSplitter(bytes.NewReader(sample), d)
 	for {
-		err := r.next()
-		if err != nil && !isRefused(err) && !isAmbiguous(err) {
+		err := r.readRow()
+		if err != nil && !isRejectedRow(err) && !isAmbiguous(err) {
 			break
 		}
-		if err == nil && !isRuler(r.text) {
-			rows = append(rows, record{r.line, r.text, slices.Clone(r.cells)})
+		if err == nil && !isSeparatorLine(r.text) {
+			rows = append(rows, sampleRow{r.lineNumber, r.text, slices.Clone(r.cells)})
 		}
 	}
 	if !whole && len(rows) > 1 {
-		rows = rows[:len(rows)-1] // cut by the end of the sample
+		rows = rows[:len(rows)-1] // the end of the sample may have truncated the last row
 	}
 	return rows
 }
 
-// detectTable finds the header and the columns. It also returns how many fields the best
-// candidate for a header has.
-func (d detector) detectTable(rows []record, dia dialect) (f form, fields int, err error) {
-	f = d.newForm(dia)
-	if slices.ContainsFunc(rows[:min(len(rows), headerWithin)], func(r record) bool { return len(r.cells) > maxColumns }) {
-		return f, maxColumns, fmt.Errorf("more than %d columns: split the file, or write a row for each value", maxColumns)
+// detectTable finds the header and the columns for one dialect. It also returns the number of
+// fields in the best candidate for the header.
+func (d formatDetector) detectTable(rows []sampleRow, dia dialect) (f fileFormat, fields int, err error) {
+	f = d.newFormat(dia)
+	if slices.ContainsFunc(rows[:min(len(rows), maxHeaderSearchRows)], func(r sampleRow) bool { return len(r.cells) > maxColumns }) {
+		return f, maxColumns, fmt.Errorf("file has more than %d columns: split the file, or write a row for each value", maxColumns)
 	}
 	above, data, err := d.findLayout(&f, rows)
 	if err != nil {
-		return f, fieldsOf(rows), err
+		return f, medianFieldCount(rows), err
 	}
-	var full []record
+	var full []sampleRow
 	for _, r := range data {
-		if f.fitRow(&r.cells) && !isCommentRow(r) {
+		if f.alignRowToHeader(&r.cells) && !isCommentRow(r) {
 			full = append(full, r)
 		}
 	}
-	if f.names == nil && d.notes == nil && 2*len(full) < len(rows) {
-		return f, fieldsOf(rows), fmt.Errorf("%w in a header, and most rows have not %d fields as line %d", errNoTimeColumn, f.fields, data[0].line)
+	if f.columnNames == nil && d.formatNotes == nil && 2*len(full) < len(rows) {
+		return f, medianFieldCount(rows), fmt.Errorf("%w in any header, and most rows do not have the %d fields of line %d", errNoTimeColumn, f.fieldCount, data[0].lineNumber)
 	}
-	if f.columns, err = d.byContent(f.columns, f.names, aboveLaterHeader(full, f.names)); err != nil {
-		return f, f.fields, err
+	if f.columnIndexes, err = d.findColumnsByContent(f.columnIndexes, f.columnNames, rowsBeforeLaterHeader(full, f.columnNames)); err != nil {
+		return f, f.fieldCount, err
 	}
-	if d.timeless && d.notes == nil && f.value >= 0 && !slices.ContainsFunc(full, func(r record) bool { return isQuantity(r.cells[f.value]) }) {
-		return f, f.fields, fmt.Errorf("%s has no numbers", f.describe(f.value))
+	if d.hasNoTimeColumn && d.formatNotes == nil && f.valueColumn >= 0 && !slices.ContainsFunc(full, func(r sampleRow) bool { return isQuantity(r.cells[f.valueColumn]) }) {
+		return f, f.fieldCount, fmt.Errorf("%s has no numbers", f.describeColumn(f.valueColumn))
 	}
-	if f.headerText != "" && len(full) > 0 && full[0].line == data[0].line && f.isUnitsRow(full[0].cells) {
-		f.first = full[0].line + 1
+	if f.headerText != "" && len(full) > 0 && full[0].lineNumber == data[0].lineNumber && f.isUnitsRow(full[0].cells) {
+		f.firstDataLine = full[0].lineNumber + 1
 		f.setUnitsRow(full[0].text, full[0].cells)
 	}
-	f.checkAbove(above)
-	_, _, err = f.bindRows() // a flag may name a column that only another delimiter gives
-	return f, f.fields, err
+	f.checkRowsAboveData(above)
+	_, _, err = f.newRowProcessors() // fails if a flag names a column that exists only with another delimiter
+	return f, f.fieldCount, err
 }
 
-// checkAbove finds the rows above the data that are no titles.
-func (f *form) checkAbove(above []record) {
+// checkRowsAboveData examines the rows before the first data row. It records those that look like
+// data, and warns about those that have a time and a number in other columns.
+func (f *fileFormat) checkRowsAboveData(above []sampleRow) {
 	skipped := 0
 	for _, r := range above {
-		if fit(&r.cells, f.fields) && !isCommentRow(r) && f.looksLikeData(r.cells) {
-			f.misplaced = append(f.misplaced, r.line)
-		} else if isMeasurement(r) && skipped == 0 {
-			skipped = r.line
+		if trimToFieldCount(&r.cells, f.fieldCount) && !isCommentRow(r) && f.looksLikeData(r.cells) {
+			f.misplacedDataLines = append(f.misplacedDataLines, r.lineNumber)
+		} else if isMeasurementRow(r) && skipped == 0 {
+			skipped = r.lineNumber
 		}
 	}
 	if skipped > 0 {
-		f.warnf("line %d has a time and a number, but is skipped like all lines above line %d, because it has other columns", skipped, f.first)
+		f.warnf("line %d has a time and a number, but is skipped like all lines above line %d, because it has other columns", skipped, f.firstDataLine)
 	}
 }
 
-// isRuler tells whether a row is only there to be seen: empty, bare delimiters, or
-// a line of dashes.
-func isRuler(s string) bool {
+// isSeparatorLine reports whether a line has no letters or digits: it is empty, or has only
+// delimiters or dashes.
+func isSeparatorLine(s string) bool {
 	for i := range len(s) {
 		if c := s[i]; isDigit(c) || c|0x20 >= 'a' && c|0x20 <= 'z' || c >= utf8.RuneSelf {
 			return false
@@ -276,10 +282,10 @@ func isRuler(s string) bool {
 	return true
 }
 
-// fieldsOf returns how many fields most of the first rows have at least.
-func fieldsOf(rows []record) int {
+// medianFieldCount returns the median number of fields in the first rows.
+func medianFieldCount(rows []sampleRow) int {
 	var n []int
-	for _, r := range rows[:min(len(rows), headerWithin)] {
+	for _, r := range rows[:min(len(rows), maxHeaderSearchRows)] {
 		n = append(n, len(r.cells))
 	}
 	slices.Sort(n)
@@ -289,8 +295,9 @@ func fieldsOf(rows []record) int {
 	return n[len(n)/2]
 }
 
-// fit makes a row as long as the header: empty cells behind it do not count.
-func fit(cells *[]string, fields int) bool {
+// trimToFieldCount drops surplus empty cells from the end of a row, and reports whether the row
+// then has the given number of fields.
+func trimToFieldCount(cells *[]string, fields int) bool {
 	for len(*cells) > fields && strings.TrimSpace((*cells)[len(*cells)-1]) == "" {
 		*cells = (*cells)[:len(*cells)-1]
 	}

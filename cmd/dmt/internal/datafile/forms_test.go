@@ -116,7 +116,7 @@ func TestRead_EveryFormGivesTheSameRows(t *testing.T) {
 			write(map[string]string{"time": times[spelling](at), "node": SheetText(id), "value": number, "comment": pick(t, "comment", []string{"", "x", "a" + newline + "b"})})
 		}
 		o := Options{}
-		if _, ok := timeFormats[spelling]; ok {
+		if _, ok := timeFormatDescriptions[spelling]; ok {
 			o.TimeFormat = spelling
 		}
 		if storage == "windows-1252" {

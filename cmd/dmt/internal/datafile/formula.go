@@ -2,15 +2,15 @@ package datafile
 
 import "strings"
 
-// isFormula tells whether a spreadsheet takes a text for a formula, or would if the
-// apostrophes before it were not there.
+// isFormula reports whether a spreadsheet would treat s as a formula, ignoring any leading
+// apostrophes.
 func isFormula(s string) bool {
 	s = strings.TrimLeft(s, "'")
 	return s != "" && strings.IndexByte("=+-@", s[0]) >= 0
 }
 
-// SheetText returns a text so that a spreadsheet shows it and does not run it as a
-// formula: with an apostrophe in front if it begins like one.
+// SheetText escapes s so that a spreadsheet displays it instead of running it as a formula. It
+// prefixes an apostrophe if s starts like a formula.
 func SheetText(s string) string {
 	if isFormula(s) {
 		return "'" + s
@@ -18,7 +18,7 @@ func SheetText(s string) string {
 	return s
 }
 
-// PlainText takes off what SheetText put in front.
+// PlainText removes the apostrophe that SheetText added, if any.
 func PlainText(s string) string {
 	if strings.HasPrefix(s, "'") && isFormula(s) {
 		return s[1:]

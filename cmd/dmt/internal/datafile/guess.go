@@ -11,43 +11,44 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/shell"
 )
 
-// guesser finds the columns that have no usual name by their content. It accepts a column
-// only if no other one competes with it.
-type guesser struct {
-	*detector
-	columns
-	header []string // nil if there is none
-	rows   []record
-	kinds  []kind
-	labels []labelColumn
+// columnGuesser identifies columns by their content when they have none of the usual names. It
+// accepts a column only if it is the only plausible candidate.
+type columnGuesser struct {
+	*formatDetector
+	columnIndexes
+	header       []string // column names; nil if the file has no header
+	rows         []sampleRow
+	columnKinds  []cellKind
+	labelColumns []labelColumn
 }
 
-// byContent completes the columns that names did not tell. All rows have the same length.
-func (d *detector) byContent(c columns, header []string, rows []record) (_ columns, err error) {
-	if c.value >= 0 && (c.time >= 0 || d.timeless) && (c.node >= 0 || d.Node != "") && len(rows) == 0 {
+// findColumnsByContent fills in the columns that were not found by name. All rows must have the
+// same number of cells.
+func (d *formatDetector) findColumnsByContent(c columnIndexes, header []string, rows []sampleRow) (_ columnIndexes, err error) {
+	if c.valueColumn >= 0 && (c.timeColumn >= 0 || d.hasNoTimeColumn) && (c.nodeColumn >= 0 || d.Node != "") && len(rows) == 0 {
 		return c, nil
 	}
 	if len(rows) == 0 {
-		return c, fmt.Errorf("no row below the header has its %d fields", len(header))
+		return c, fmt.Errorf("no row has the %d fields that the header has", len(header))
 	}
-	g := &guesser{detector: d, columns: c, header: header, rows: rows[:min(len(rows), kindRows)], kinds: kindsOf(rows)}
-	if g.labels, err = findLabels(d.LabelColumns, namesOrBlanks(header, len(g.kinds))); err != nil {
+	g := &columnGuesser{formatDetector: d, columnIndexes: c, header: header, rows: rows[:min(len(rows), kindSampleRows)], columnKinds: inferColumnKinds(rows)}
+	if g.labelColumns, err = findLabelColumns(d.LabelColumns, namesOrBlanks(header, len(g.columnKinds))); err != nil {
 		return c, err
 	}
-	if !d.timeless {
-		if err := g.guessTime(); err != nil {
+	if !d.hasNoTimeColumn {
+		if err := g.guessTimeColumn(); err != nil {
 			return c, err
 		}
 	}
 	if header != nil && g.isWide() {
-		err = g.setWide(header, g.notNodes())
-		return g.columns, err
+		err = g.setWideColumns(header, g.nonNodeColumns())
+		return g.columnIndexes, err
 	}
-	if err := g.guessNode(); err != nil {
+	if err := g.guessNodeColumn(); err != nil {
 		return c, err
 	}
-	err = g.guessValue()
-	return g.columns, err
+	err = g.guessValueColumn()
+	return g.columnIndexes, err
 }
 
 func namesOrBlanks(header []string, fields int) []string {
@@ -57,248 +58,260 @@ func namesOrBlanks(header []string, fields int) []string {
 	return header
 }
 
-func (g *guesser) name(i int) string {
+func (g *columnGuesser) columnName(i int) string {
 	if g.header == nil {
 		return strconv.Itoa(i + 1)
 	}
 	return strings.TrimSpace(g.header[i])
 }
 
-// list names columns in a message. One that has only a number comes with its first cell.
-func (g *guesser) list(positions []int) string {
-	return listWith(positions, func(i int) string {
-		if name := g.name(i); name != strconv.Itoa(i+1) {
-			return quoteShort(name)
+// listColumns formats columns for a message. An unnamed column is shown as its number and first
+// cell.
+func (g *columnGuesser) listColumns(positions []int) string {
+	return formatList(positions, func(i int) string {
+		if name := g.columnName(i); name != strconv.Itoa(i+1) {
+			return quoteTruncated(name)
 		}
-		return fmt.Sprintf("%d (%s)", i+1, quoteShort(g.rows[0].cells[i]))
+		return fmt.Sprintf("%d (%s)", i+1, quoteTruncated(g.rows[0].cells[i]))
 	})
 }
 
-// firstCells returns the header, or else the first row.
-func (g *guesser) firstCells() []string {
+// firstCells returns the header, or the first row if there is no header.
+func (g *columnGuesser) firstCells() []string {
 	if g.header == nil {
 		return g.rows[0].cells
 	}
 	return g.header
 }
 
-func (g *guesser) isUsed(i int) bool {
-	return g.isTime(i) || i == g.node || i == g.value || slices.ContainsFunc(g.labels, func(l labelColumn) bool { return l.column == i })
+func (g *columnGuesser) isColumnAssigned(i int) bool {
+	return g.isTimeColumn(i) || i == g.nodeColumn || i == g.valueColumn || slices.ContainsFunc(g.labelColumns, func(l labelColumn) bool { return l.columnIndex == i })
 }
 
-// unused returns the columns without a role that fit, at the top level or nested in JSON.
-func (g *guesser) unused(nested bool, fits func(i int) bool) (positions []int) {
-	for i := range g.kinds {
-		if !g.isUsed(i) && (g.header != nil && g.nested[g.header[i]]) == nested && fits(i) {
+// unassignedColumns returns the columns that have no role yet and satisfy matches. It considers
+// only nested JSON keys if nested is true, and only top-level columns otherwise.
+func (g *columnGuesser) unassignedColumns(nested bool, matches func(i int) bool) (positions []int) {
+	for i := range g.columnKinds {
+		if !g.isColumnAssigned(i) && (g.header != nil && g.isNestedKey[g.header[i]]) == nested && matches(i) {
 			positions = append(positions, i)
 		}
 	}
 	return positions
 }
 
-func (g *guesser) isNumber(i int) bool { return g.kinds[i].isNumber() }
+func (g *columnGuesser) isNumberColumn(i int) bool { return g.columnKinds[i].isNumber() }
 
-func (g *guesser) guessTime() error {
-	if g.time < 0 {
-		isTime := func(i int) bool { return g.kinds[i].isTime() }
-		times := g.unused(false, isTime)
+func (g *columnGuesser) guessTimeColumn() error {
+	if g.timeColumn < 0 {
+		isTime := func(i int) bool { return g.columnKinds[i].isTime() }
+		times := g.unassignedColumns(false, isTime)
 		if len(times) == 0 {
-			times = g.unused(true, isTime)
+			times = g.unassignedColumns(true, isTime)
 		}
 		if len(times) == 0 && g.header != nil {
-			times = g.unused(false, func(i int) bool { return slices.Contains(timeNames, stemName(g.header[i])) })
+			times = g.unassignedColumns(false, func(i int) bool { return slices.Contains(timeNames, nameStem(g.header[i])) })
 		}
 		switch {
 		case len(times) == 0:
-			return noTimeColumn(g.firstCells())
+			return noTimeColumnError(g.firstCells())
 		case len(times) > 1:
-			return ambiguousf("the columns %s could all be the time: choose one with --time-column", g.list(times))
-		case !g.At.IsZero() && g.kinds[times[0]] == aStamp:
-			return ambiguousf("%s could be Unix times or other large numbers: leave out --at if they are times, or say --time-column none", g.list(times))
-		case g.tooManyKeys:
-			return fmt.Errorf("more than %d different keys: name the time with --time-column", maxKeys)
+			return ambiguousErrorf("the columns %s could all be the time: choose one with --time-column", g.listColumns(times))
+		case !g.At.IsZero() && g.columnKinds[times[0]] == kindUnixTime:
+			return ambiguousErrorf("%s could be Unix times or other large numbers: leave out --at if they are times, or use --time-column none", g.listColumns(times))
+		case g.hasTooManyKeys:
+			return fmt.Errorf("file has more than %d different keys: name the time with --time-column", maxJSONKeys)
 		}
-		g.time = times[0]
+		g.timeColumn = times[0]
 	}
-	if len(g.timeRest) > 0 || g.TimeColumn != "" {
+	if len(g.extraTimeColumns) > 0 || g.TimeColumn != "" {
 		return nil
 	}
 	for _, r := range g.rows[:min(len(g.rows), 10)] {
-		for _, i := range g.unused(false, func(i int) bool { return strings.Contains(r.cells[i], ":") && kindOf(r.cells[i]).isText() }) {
-			if _, err := parseDate(g.timeText(r.cells) + " " + plainCell(r.cells[i])); err == nil {
-				return ambiguousf("times could be the dates of %.80q with the clock of %.80q, or those dates alone: say --time-column %s or --time-column %s",
-					g.name(g.time), g.name(i), shell.Quote(columnRefs(g.header, g.time, i)), shell.Quote(columnRef(g.header, g.time)))
+		for _, i := range g.unassignedColumns(false, func(i int) bool { return strings.Contains(r.cells[i], ":") && classifyCell(r.cells[i]).isText() }) {
+			if _, err := parseDate(g.timeText(r.cells) + " " + normaliseCell(r.cells[i])); err == nil {
+				return ambiguousErrorf("times could be the dates of %.80q with the time of day in %.80q, or those dates alone: use --time-column %s or --time-column %s",
+					g.columnName(g.timeColumn), g.columnName(i), shell.Quote(columnRefs(g.header, g.timeColumn, i)), shell.Quote(columnRef(g.header, g.timeColumn)))
 			}
 		}
 	}
 	return nil
 }
 
-// guessNode accepts the only column of text in a file whose header, if any, has no usual name.
-func (g *guesser) guessNode() error {
-	if g.node >= 0 || g.Node != "" {
+// guessNodeColumn picks the only text column as the node. It does so only if the file has no header, or
+// the header has none of the usual names.
+func (g *columnGuesser) guessNodeColumn() error {
+	if g.nodeColumn >= 0 || g.Node != "" {
 		return nil
 	}
-	texts := g.unused(false, func(i int) bool { return g.kinds[i].isText() })
-	numbers := g.unused(false, g.isNumber)
-	if g.foreignHeader && g.value >= 0 && g.ValueColumn == "" {
-		numbers = append(numbers, g.value)
+	texts := g.unassignedColumns(false, func(i int) bool { return g.columnKinds[i].isText() })
+	numbers := g.unassignedColumns(false, g.isNumberColumn)
+	if g.headerLacksUsualNames && g.valueColumn >= 0 && g.ValueColumn == "" {
+		numbers = append(numbers, g.valueColumn)
 	}
-	if (g.header == nil || g.foreignHeader) && len(texts) == 1 && len(numbers) == 1 && g.NodeColumn == "" {
-		g.node = texts[0]
+	if (g.header == nil || g.headerLacksUsualNames) && len(texts) == 1 && len(numbers) == 1 && g.NodeColumn == "" {
+		g.nodeColumn = texts[0]
 		return nil
 	}
 	wide := ""
-	if g.header != nil && g.nested == nil && !g.isLog && g.value < 0 && len(g.namedValues(false)) == 0 {
+	if g.header != nil && g.isNestedKey == nil && !g.isAccessLog && g.valueColumn < 0 && len(g.valueColumnsByName(false)) == 0 {
 		if len(numbers) > 1 {
-			return ambiguousf("the columns %s could be measurements of one node (--node NAME --value-column COLUMN) or nodes (--wide)", g.list(numbers))
+			return ambiguousErrorf("the columns %s could be measurements of one node (--node NAME --value-column COLUMN) or nodes (--wide)", g.listColumns(numbers))
 		}
-		wide = ", or say with --wide that each column is a node"
+		wide = ", or use --wide if each column is a node"
 	}
-	return fmt.Errorf("no column for the node in %s: state the node of all rows with --node NAME, or name the column with --node-column%s", list(g.firstCells()), wide)
+	return fmt.Errorf("no column for the node in %s: state the node of all rows with --node NAME, or name the column with --node-column%s", quoteList(g.firstCells()), wide)
 }
 
-// namedValues returns the columns with a usual name in another spelling, such as durationMs.
-func (g *guesser) namedValues(nested bool) []int {
-	return g.unused(nested, func(i int) bool {
-		name := g.name(i)
+// valueColumnsByName returns the numeric columns whose name is a variant of a usual value name,
+// such as durationMs.
+func (g *columnGuesser) valueColumnsByName(nested bool) []int {
+	return g.unassignedColumns(nested, func(i int) bool {
+		name := g.columnName(i)
 		if nested {
 			name = leafName(name)
 		}
-		stem := stemName(name)
-		return (g.isNumber(i) || g.kinds[i] == aQuantity) && !g.isSecondTime(i) && (slices.Contains(valueNames, stem) || slices.Contains(otherValueNames, stem))
+		stem := nameStem(name)
+		return (g.isNumberColumn(i) || g.columnKinds[i] == kindQuantity) && !g.isSecondTimeColumn(i) && (slices.Contains(valueNames, stem) || slices.Contains(fallbackValueNames, stem))
 	})
 }
 
-func (g *guesser) guessValue() error {
-	if g.value >= 0 {
-		return g.checkUsualName()
+func (g *columnGuesser) guessValueColumn() error {
+	if g.valueColumn >= 0 {
+		return g.checkValueFoundByName()
 	}
-	if g.tooManyKeys {
-		return fmt.Errorf("more than %d different keys: name the value with --value-column", maxKeys)
+	if g.hasTooManyKeys {
+		return fmt.Errorf("file has more than %d different keys: name the value with --value-column", maxJSONKeys)
 	}
-	numbers, named := g.unused(false, g.isNumber), g.namedValues(false)
-	if len(named) == 0 && !slices.ContainsFunc(numbers, func(i int) bool { return !g.isIdentifier(i) }) {
-		// Beside "level", res.duration is the value, but battery.value need not be.
-		named = slices.DeleteFunc(g.namedValues(true), func(i int) bool { return len(numbers) > 0 && stemName(leafName(g.name(i))) == valueNames[0] })
+	numbers, named := g.unassignedColumns(false, g.isNumberColumn), g.valueColumnsByName(false)
+	if len(named) == 0 && !slices.ContainsFunc(numbers, func(i int) bool { return !g.isIdentifierColumn(i) }) {
+		// If the top level has only identifiers such as "level", look at nested keys. A key like
+		// res.duration is then the value, but a generic one like battery.value may not be.
+		named = slices.DeleteFunc(g.valueColumnsByName(true), func(i int) bool { return len(numbers) > 0 && nameStem(leafName(g.columnName(i))) == valueNames[0] })
 	}
-	if len(named) == 1 && !slices.ContainsFunc(numbers, func(i int) bool { return i != named[0] && g.matchesMetric(i) }) {
-		g.value = named[0]
+	if len(named) == 1 && !slices.ContainsFunc(numbers, func(i int) bool { return i != named[0] && g.matchesMetricName(i) }) {
+		g.valueColumn = named[0]
 		return nil
 	}
 	if len(numbers) == 0 {
-		numbers = g.unused(false, func(i int) bool { return g.kinds[i] == aQuantity })
+		numbers = g.unassignedColumns(false, func(i int) bool { return g.columnKinds[i] == kindQuantity })
 	}
 	if len(numbers) == 1 {
-		g.value = numbers[0]
-		return g.checkGuess()
+		g.valueColumn = numbers[0]
+		return g.checkGuessedValue()
 	}
-	numbers = append(numbers, g.unused(true, g.isNumber)...)
+	numbers = append(numbers, g.unassignedColumns(true, g.isNumberColumn)...)
 	if len(numbers) == 0 {
-		return fmt.Errorf("no column for the value in %s: name it with --value-column", list(g.firstCells()))
+		return fmt.Errorf("no column for the value in %s: name it with --value-column", quoteList(g.firstCells()))
 	}
-	return ambiguousf("the value could be in %s: choose the column with --value-column", g.list(append(numbers, g.rivals()...)))
+	return ambiguousErrorf("the value could be in %s: choose the column with --value-column", g.listColumns(append(numbers, g.otherValueCandidates()...)))
 }
 
-// checkUsualName returns an error if the value was found by a name such as "elapsed", although
-// the metric is no duration and has the name of another column.
-func (g *guesser) checkUsualName() error {
-	if g.ValueColumn != "" || plainName(g.name(g.value)) == valueNames[0] || lookupUnit(unitInName(g.metricName()).known).dimension == duration ||
+// checkValueFoundByName guards against a wrong match on a duration name such as "elapsed". It fails
+// if the metric is not a duration and is named after another column.
+func (g *columnGuesser) checkValueFoundByName() error {
+	if g.ValueColumn != "" || canonicalName(g.columnName(g.valueColumn)) == valueNames[0] || lookupUnit(unitInName(g.metricName()).knownUnit).dimension == dimensionDuration ||
 		slices.ContainsFunc(splitWords(g.metricName()), func(word string) bool { return isValueName(word) || isDurationWord(word) }) {
 		return nil
 	}
-	if others := g.unused(false, func(i int) bool { return g.isNumber(i) && g.matchesMetric(i) && !g.isIdentifier(i) }); len(others) > 0 {
-		return ambiguousf("the value could be in %s: choose the column with --value-column", g.list(append(others, g.value)))
+	if others := g.unassignedColumns(false, func(i int) bool { return g.isNumberColumn(i) && g.matchesMetricName(i) && !g.isIdentifierColumn(i) }); len(others) > 0 {
+		return ambiguousErrorf("the value could be in %s: choose the column with --value-column", g.listColumns(append(others, g.valueColumn)))
 	}
 	return nil
 }
 
-// checkGuess returns an error if the only column of numbers is unlikely to be the measurement.
-func (g *guesser) checkGuess() error {
-	have := lookupUnit(unitInName(g.name(g.value)).known).dimension
-	want := lookupUnit(unitInName(g.metricName()).known).dimension
-	rivals, doubt := g.rivals(), ""
+// checkGuessedValue returns an error if the only numeric column is unlikely to be the measurement.
+func (g *columnGuesser) checkGuessedValue() error {
+	have := lookupUnit(unitInName(g.columnName(g.valueColumn)).knownUnit).dimension
+	want := lookupUnit(unitInName(g.metricName()).knownUnit).dimension
+	candidates, objection := g.otherValueCandidates(), ""
 	switch {
-	case g.matchesMetric(g.value) && (want != duration || !g.isIdentifier(g.value)):
+	case g.matchesMetricName(g.valueColumn) && (want != dimensionDuration || !g.isIdentifierColumn(g.valueColumn)):
 		return nil
-	case have != size && g.isSecondTime(g.value):
-		doubt = "looks like another time"
-	case have == size && want == duration, have == duration && want == size:
-		doubt = "does not have the unit of the metric"
-	case have != noDimension, isValueName(g.name(g.value)) && (len(g.name(g.value)) > 1 || want != duration): // "v" is also a version
+	case have != dimensionSize && g.isSecondTimeColumn(g.valueColumn):
+		objection = "looks like another time"
+	case have == dimensionSize && want == dimensionDuration, have == dimensionDuration && want == dimensionSize:
+		objection = "does not have the unit of the metric"
+	// a column named "v" may also be a version
+	case have != noDimension, isValueName(g.columnName(g.valueColumn)) && (len(g.columnName(g.valueColumn)) > 1 || want != dimensionDuration):
 		return nil
-	case g.isIdentifier(g.value):
-		doubt = "looks like an ID or a code"
-	case len(rivals) > 0 && want == duration, slices.ContainsFunc(rivals, func(i int) bool { return g.matchesMetric(i) || isValueName(leafName(g.name(i))) }):
-		doubt = "may not be the measurement"
+	case g.isIdentifierColumn(g.valueColumn):
+		objection = "looks like an ID or a code"
+	case len(candidates) > 0 && want == dimensionDuration, slices.ContainsFunc(candidates, func(i int) bool { return g.matchesMetricName(i) || isValueName(leafName(g.columnName(i))) }):
+		objection = "may not be the measurement"
 	default:
 		return nil
 	}
 	advice := "name the right column with --value-column"
-	if len(rivals) > 0 {
-		advice = "say --value-column " + shell.Quote(columnRef(g.header, rivals[0]))
+	if len(candidates) > 0 {
+		advice = "use --value-column " + shell.Quote(columnRef(g.header, candidates[0]))
 	}
-	return ambiguousf("%.80q is the only column of numbers, but %s: %s, or confirm it with --value-column %s",
-		g.name(g.value), doubt, advice, shell.Quote(columnRef(g.header, g.value)))
+	return ambiguousErrorf("%.80q is the only column of numbers, but %s: %s, or confirm it with --value-column %s",
+		g.columnName(g.valueColumn), objection, advice, shell.Quote(columnRef(g.header, g.valueColumn)))
 }
 
-// isValueName reports whether a name is one that logs and databases give to a measured value.
+// isValueName reports whether logs and databases commonly use the name for a measured value.
 func isValueName(name string) bool {
-	stem := stemName(name)
+	stem := nameStem(name)
 	return slices.Contains(valueNames, stem) || slices.Contains([]string{"v", "val", "runtime", "took", "dur", "dauer", "wait", "exectime", "executiontime", "querytime", "totaltime"}, stem)
 }
 
-// rivals returns the columns that may be the measurement although they are not plain numbers
-// at the top level.
-func (g *guesser) rivals() []int {
-	saysValue := func(name string) bool {
-		return unitInName(name).known != "" || slices.Contains(valueNames, stemName(name))
+// otherValueCandidates returns the columns that could hold the measurement although they are nested
+// or are not plain numbers.
+func (g *columnGuesser) otherValueCandidates() []int {
+	suggestsValue := func(name string) bool {
+		return unitInName(name).knownUnit != "" || slices.Contains(valueNames, nameStem(name))
 	}
 	return append(
-		g.unused(false, func(i int) bool {
-			return g.kinds[i] == aQuantity && !hasIdentifierName(g.name(i)) ||
-				!g.isNumber(i) && g.kinds[i] != aDate && lookupUnit(unitInName(g.name(i)).known).dimension == duration && len(splitWords(g.name(i))) > 1
+		g.unassignedColumns(false, func(i int) bool {
+			return g.columnKinds[i] == kindQuantity && !hasIdentifierName(g.columnName(i)) ||
+				!g.isNumberColumn(i) && g.columnKinds[i] != kindDate && lookupUnit(unitInName(g.columnName(i)).knownUnit).dimension == dimensionDuration && len(splitWords(g.columnName(i))) > 1
 		}),
-		g.unused(true, func(i int) bool { return g.kinds[i] != aText && g.kinds[i] != aDate && saysValue(leafName(g.name(i))) })...)
+		g.unassignedColumns(true, func(i int) bool {
+			return g.columnKinds[i] != kindText && g.columnKinds[i] != kindDate && suggestsValue(leafName(g.columnName(i)))
+		})...)
 }
 
-// matchesMetric reports whether the name of the metric has all words of the name of column i.
-func (g *guesser) matchesMetric(i int) bool {
-	metric, words := splitWords(strings.ToLower(g.metricName())), splitWords(g.name(i))
+// matchesMetricName reports whether every word in the name of column i also occurs in the metric
+// name.
+func (g *columnGuesser) matchesMetricName(i int) bool {
+	metric, words := splitWords(strings.ToLower(g.metricName())), splitWords(g.columnName(i))
 	return len(words) > 0 && !slices.ContainsFunc(words, func(word string) bool { return !slices.Contains(metric, strings.ToLower(word)) })
 }
 
 var (
-	// identifierWords end the names of columns whose integers are not measured.
+	// identifierWords are final words of column names that mark integer IDs or codes, not
+	// measurements.
 	identifierWords = strings.Fields("id pid spid ppid tid uid gid status code errno port seq severity version")
-	// identifierName matches further names in the form of plainName. The empty name is an index.
-	identifierName = regexp.MustCompile(`^((log)?level|lvl|priority|(status|exit|return|response|error)code|rc|sequence|index|idx|no|nr|(line|row|seq)(no|num|number)?|` +
+	// identifierNamePattern matches other names of ID columns, normalised as by canonicalName. An
+	// unnamed column counts as a row index.
+	identifierNamePattern = regexp.MustCompile(`^((log)?level|lvl|priority|(status|exit|return|response|error)code|rc|sequence|index|idx|no|nr|(line|row|seq)(no|num|number)?|` +
 		`thread|worker|table|shard|partition|year|month|attempt|iteration|vu|(user|thread|request|process|trace|session|job|query|conn)id|unnamed\d+|)$`)
 )
 
 func hasIdentifierName(name string) bool {
 	words := splitWords(name)
-	return identifierName.MatchString(plainName(name)) || slices.Contains(identifierWords, strings.ToLower(words[len(words)-1]))
+	return identifierNamePattern.MatchString(canonicalName(name)) || slices.Contains(identifierWords, strings.ToLower(words[len(words)-1]))
 }
 
-func (g *guesser) isIdentifier(i int) bool {
-	return hasIdentifierName(g.name(i)) && !slices.ContainsFunc(g.rows, func(r record) bool {
-		n, ok := parseDecimal(plainCell(r.cells[i]))
-		return ok && n.fraction
+func (g *columnGuesser) isIdentifierColumn(i int) bool {
+	return hasIdentifierName(g.columnName(i)) && !slices.ContainsFunc(g.rows, func(r sampleRow) bool {
+		n, ok := parseDecimal(normaliseCell(r.cells[i]))
+		return ok && n.hasFraction
 	})
 }
 
-// isSecondTime reports whether column i has Unix times within a year of those of their rows.
-func (g *guesser) isSecondTime(i int) bool {
-	if g.kinds[i] != aStamp || g.time < 0 {
+// isSecondTimeColumn reports whether column i holds Unix times that are all within a year of their
+// row's timestamp.
+func (g *columnGuesser) isSecondTimeColumn(i int) bool {
+	if g.columnKinds[i] != kindUnixTime || g.timeColumn < 0 {
 		return false
 	}
 	const year = 366 * 86400
-	times, near := timeReader{format: g.TimeFormat, loc: time.UTC}, 0
+	times, near := timeParser{format: g.TimeFormat, loc: time.UTC}, 0
 	for _, r := range g.rows {
-		at, err := times.read(g.timeText(r.cells))
-		n, ok := parseDecimal(plainCell(r.cells[i]))
-		if other := n.seconds(perSecond[unixUnit(n.whole)]); err == nil && ok {
+		at, err := times.parseTime(g.timeText(r.cells))
+		n, ok := parseDecimal(normaliseCell(r.cells[i]))
+		if other := n.toSeconds(unitsPerSecond[inferUnixUnit(n.integerPart)]); err == nil && ok {
 			if other < at-year || other > at+year {
 				return false
 			}

@@ -96,11 +96,11 @@ func TestWarnings_FlagsWithoutEffect(t *testing.T) {
 
 func TestOpen_Limits(t *testing.T) {
 	var lines, keys strings.Builder
-	for i := range 20 * maxKeys {
+	for i := range 20 * maxJSONKeys {
 		fmt.Fprintf(&lines, `{"time":1795428000,"host":"a","value":1,"request_%d":1}`+"\n", i)
 		fmt.Fprintf(&keys, `"k%d":"x",`, i)
 	}
-	if rows, _, err := readAll(strings.NewReader(lines.String()), Options{}); err != nil || len(rows) != 20*maxKeys {
+	if rows, _, err := readAll(strings.NewReader(lines.String()), Options{}); err != nil || len(rows) != 20*maxJSONKeys {
 		t.Errorf("a new key in each line gives %d rows, %v", len(rows), err)
 	}
 	line := "{" + keys.String() + `"time":1795428000,"host":"a","took":12}`

@@ -19,24 +19,24 @@ func cutFieldsLine(text string) (names []string, ok bool) {
 	return strings.Fields(text[len(prefix)+1:]), true
 }
 
-// headerNames returns the cells of a row as names of columns.
-func headerNames(r record) []string {
+// headerNames returns the column names of a header row.
+func headerNames(r sampleRow) []string {
 	if names, ok := cutFieldsLine(r.text); ok {
 		return names
 	}
 	names := slices.Clone(r.cells)
 	if strings.HasPrefix(r.text, "#") && len(names) > 0 {
-		names[0] = strings.TrimLeft(names[0], "# ") // sadf writes its header as a comment
+		names[0] = strings.TrimLeft(names[0], "# ") // sysstat's sadf writes its header as a comment
 	}
 	return names
 }
 
-// sheetError matches the cells that a spreadsheet saves for an error, or for a time that was
-// wider than its column.
-var sheetError = regexp.MustCompile(`^(#{3,}|#[\p{Lu}¡¿/0_ ]+[!?]|#N/?[AVDB])$`)
+// spreadsheetErrorPattern matches spreadsheet error cells such as #N/A, and the "###" that replaces
+// a time too wide for its column.
+var spreadsheetErrorPattern = regexp.MustCompile(`^(#{3,}|#[\p{Lu}¡¿/0_ ]+[!?]|#N/?[AVDB])$`)
 
-// isComment reports whether an invalid row is a comment.
-func isComment(r record) bool {
+// isComment reports whether a row that failed to parse is a comment.
+func isComment(r sampleRow) bool {
 	if !strings.HasPrefix(r.text, "#") {
 		return false
 	}
@@ -44,209 +44,217 @@ func isComment(r record) bool {
 		return true
 	}
 	first := strings.TrimSpace(r.cells[0])
-	return !sheetError.MatchString(first) || len(r.cells) < 2 && strings.Trim(first, "#") == ""
+	return !spreadsheetErrorPattern.MatchString(first) || len(r.cells) < 2 && strings.Trim(first, "#") == ""
 }
 
 // isCommentRow reports whether a row of the sample is a comment and cannot be data.
-func isCommentRow(r record) bool {
+func isCommentRow(r sampleRow) bool {
 	return isComment(r) && (strings.HasPrefix(r.text, "# ") || !hasTime(r.cells))
 }
 
 func isQuantity(cell string) bool {
-	k := kindOf(cell)
-	return k.isNumber() || k == aQuantity
+	k := classifyCell(cell)
+	return k.isNumber() || k == kindQuantity
 }
 
-// findLayout sets the names, the number of fields, the first line of data and the columns
-// that names identify. It returns the rows above the header and those below it.
-func (d *detector) findLayout(f *form, rows []record) (above, data []record, err error) {
+// findLayout locates the header. It sets the column names, the field count, the first data line and
+// the columns that can be found by name. It returns the rows above and below the header.
+func (d *formatDetector) findLayout(f *fileFormat, rows []sampleRow) (above, data []sampleRow, err error) {
 	switch {
 	case f.logColumns != nil:
-		d.isLog, f.names, f.fields = true, f.logColumns, len(f.logColumns)
+		d.isAccessLog, f.columnNames, f.fieldCount = true, f.logColumns, len(f.logColumns)
 		if d.TimeColumn == "" {
-			d.TimeColumn = logTime
+			d.TimeColumn = logTimeColumn
 		}
-		f.columns, err = d.named(f.names)
-		if zone := slices.Index(f.names, logZone); err == nil && zone == f.time+1 && len(f.timeRest) == 0 {
-			f.timeRest = []int{zone}
+		f.columnIndexes, err = d.findColumnsByName(f.columnNames)
+		if zone := slices.Index(f.columnNames, logZoneColumn); err == nil && zone == f.timeColumn+1 && len(f.extraTimeColumns) == 0 {
+			f.extraTimeColumns = []int{zone}
 		}
 		return nil, rows, err
-	case d.notes != nil && d.notes.fields > 0:
-		f.fields = d.notes.fields
-		if !slices.ContainsFunc(rows, func(r record) bool { return len(r.cells) > 1 || f.fields == 1 }) {
-			return nil, nil, errors.New("no row has the delimiter")
+	case d.formatNotes != nil && d.formatNotes.fieldCount > 0:
+		f.fieldCount = d.formatNotes.fieldCount
+		if !slices.ContainsFunc(rows, func(r sampleRow) bool { return len(r.cells) > 1 || f.fieldCount == 1 }) {
+			return nil, nil, errors.New("no row contains the delimiter of the original file")
 		}
-		f.columns, err = d.named(make([]string, f.fields))
+		f.columnIndexes, err = d.findColumnsByName(make([]string, f.fieldCount))
 		return nil, rows, err
 	}
-	header, err := d.findHeader(f, rows[:min(len(rows), headerWithin)])
+	header, err := d.findHeader(f, rows[:min(len(rows), maxHeaderSearchRows)])
 	first := d.firstDataRow(rows)
-	// A short row that lacks the columns of the flags is a title.
+	// Treat a candidate as a title, not a header, if it is shorter than the data rows and lacks the
+	// columns that the flags name.
 	if header >= 0 && (err == nil || first < 0 || len(headerNames(rows[header])) >= len(rows[first].cells)) {
 		f.setHeader(rows[header])
 		return rows[:header], rows[header+1:], err
 	}
 	if first >= 0 {
-		// Between spaces, a title may have as many words as the rows have cells.
-		if header = headerAbove(rows, first); header >= 0 && (f.delimiter != ' ' || d.namesColumns() || strings.ContainsAny(rows[header].text, "([_")) {
-			d.foreignHeader = true
+		// In a space-separated file, a title may happen to have one word per column. Require more
+		// evidence that the row is a header.
+		if header = findHeaderAbove(rows, first); header >= 0 && (f.delimiter != ' ' || d.hasColumnFlags() || strings.ContainsAny(rows[header].text, "([_")) {
+			d.headerLacksUsualNames = true
 			f.setHeader(rows[header])
-			f.columns, err = d.named(f.names)
+			f.columnIndexes, err = d.findColumnsByName(f.columnNames)
 			return rows[:header], rows[header+1:], err
 		}
-		f.fields, f.first = len(rows[first].cells), rows[first].line
-		f.columns, err = d.named(make([]string, f.fields))
+		f.fieldCount, f.firstDataLine = len(rows[first].cells), rows[first].lineNumber
+		f.columnIndexes, err = d.findColumnsByName(make([]string, f.fieldCount))
 		return rows[:first], rows[first:], err
 	}
 	if len(rows) == 0 {
-		return nil, nil, noTimeColumn(nil)
+		return nil, nil, noTimeColumnError(nil)
 	}
-	if d.timeless {
-		return nil, nil, fmt.Errorf("no numbers below %s", list(rows[0].cells))
+	if d.hasNoTimeColumn {
+		return nil, nil, fmt.Errorf("no numbers below the header %s", quoteList(rows[0].cells))
 	}
-	if _, err := d.named(rows[0].cells); err != nil && d.namesColumns() {
+	if _, err := d.findColumnsByName(rows[0].cells); err != nil && d.hasColumnFlags() {
 		return nil, nil, err
 	}
-	return nil, nil, noTimeColumn(rows[0].cells)
+	return nil, nil, noTimeColumnError(rows[0].cells)
 }
 
-func (f *form) setHeader(r record) {
-	f.names, f.headerText = headerNames(r), r.text
-	f.fields, f.first = len(f.names), r.line+1
+func (f *fileFormat) setHeader(r sampleRow) {
+	f.columnNames, f.headerText = headerNames(r), r.text
+	f.fieldCount, f.firstDataLine = len(f.columnNames), r.lineNumber+1
 }
 
-// isData reports whether a row has a time. If --time-column is a number, any number in that
-// column is one. Such a row must have the usual number of fields, so that a title is not data.
-func (d *detector) isData(cells []string, usualFields int) bool {
-	if d.timeless {
+// isDataRow reports whether a row has a time. If --time-column is a column number, any number in
+// that column counts as a time. The row must then also have the usual number of fields, so that a
+// title is not mistaken for data.
+func (d *formatDetector) isDataRow(cells []string, usualFields int) bool {
+	if d.hasNoTimeColumn {
 		return len(cells) >= usualFields && slices.ContainsFunc(cells, isQuantity)
 	}
 	if d.TimeColumn != "" && len(cells) >= usualFields {
-		if i, _, err := findTime(make([]string, len(cells)), nil, d.TimeColumn); err == nil && isQuantity(cells[i]) {
+		if i, _, err := findTimeColumns(make([]string, len(cells)), nil, d.TimeColumn); err == nil && isQuantity(cells[i]) {
 			return true
 		}
 	}
 	return hasTime(cells)
 }
 
-func (d *detector) firstDataRow(rows []record) int {
-	usual := fieldsOf(rows)
-	return slices.IndexFunc(rows, func(r record) bool { return d.isData(r.cells, usual) && !isCommentRow(r) })
+func (d *formatDetector) firstDataRow(rows []sampleRow) int {
+	usual := medianFieldCount(rows)
+	return slices.IndexFunc(rows, func(r sampleRow) bool { return d.isDataRow(r.cells, usual) && !isCommentRow(r) })
 }
 
-// findHeader returns the row that names the columns: a "#Fields:" line, the first row that
-// names all of them, or else the first that names the time or the node and stands above data.
-// It returns -1 if there is none. The error is that of the flags for the returned row.
-func (d *detector) findHeader(f *form, rows []record) (best int, err error) {
-	best, usual := -1, fieldsOf(rows)
+// findHeader returns the index of the header row, or -1. The header is a "#Fields:" line or the
+// first row that names all required columns. Failing that, it is the first row that names the time
+// or node column and precedes data. The error reports flags that do not match the returned row.
+func (d *formatDetector) findHeader(f *fileFormat, rows []sampleRow) (best int, err error) {
+	best, usual := -1, medianFieldCount(rows)
 	for i, r := range rows {
 		names := headerNames(r)
-		c, namedErr := d.named(names)
-		complete := namedErr == nil && d.isComplete(c)
+		c, namedErr := d.findColumnsByName(names)
+		complete := namedErr == nil && d.hasAllColumns(c)
 		if _, declared := cutFieldsLine(r.text); declared {
-			if d.notes == nil && !startsWithData(rows[i+1:], len(names)) {
-				continue // an ordinary comment
+			if d.formatNotes == nil && !startsWithData(rows[i+1:], len(names)) {
+				continue // no matching data follows, so this line is an ordinary comment
 			}
-			f.columns = c
+			f.columnIndexes = c
 			return i, namedErr
 		}
-		if d.isData(names, usual) && !d.namesTime(c, names) {
+		if d.isDataRow(names, usual) && !d.hasTimeColumnName(c, names) {
 			if complete && best < 0 {
-				return -1, nil // columns are named by number
+				return -1, nil // the flags select columns by number, and the file has no header
 			}
-			if i > 0 && areMeasurements(rows[i-1], r) && d.canRead(best, err, rows, i) {
-				return best, nil // any further header is a later one
+			if i > 0 && areMeasurementRows(rows[i-1], r) && d.canParseRow(best, err, rows, i) {
+				return best, nil // the data has begun, so any header further down belongs to a concatenated file
 			}
 			continue
 		}
-		if complete && !d.hasNumberedValue(c, names) {
-			f.columns = c
+		if complete && !d.hasValueInNumberedColumn(c, names) {
+			f.columnIndexes = c
 			return i, nil
 		}
 		if complete || hasTime(names) || len(names) < 2 {
 			continue
 		}
-		c, ok := d.partialHeader(c, namedErr, names, rows[i+1:], usual)
+		c, ok := d.checkPartialHeader(c, namedErr, names, rows[i+1:], usual)
 		if ok && (best < 0 || err != nil && len(names) > len(rows[best].cells)) {
-			best, f.columns, err = i, c, namedErr
+			best, f.columnIndexes, err = i, c, namedErr
 		}
 	}
 	return best, err
 }
 
-// isComplete reports whether no column is left to be found by content.
-func (d *detector) isComplete(c columns) bool {
-	if c.time < 0 && !d.timeless {
+// hasAllColumns reports whether all required columns are known, so that none must be guessed from
+// the content.
+func (d *formatDetector) hasAllColumns(c columnIndexes) bool {
+	if c.timeColumn < 0 && !d.hasNoTimeColumn {
 		return false
 	}
-	return c.value >= 0 && (c.node >= 0 || d.Node != "") || d.notes != nil && d.Wide
+	return c.valueColumn >= 0 && (c.nodeColumn >= 0 || d.Node != "") || d.formatNotes != nil && d.Wide
 }
 
-// namesTime reports whether a row has a name in the column of the time, and not a time.
-func (d *detector) namesTime(c columns, cells []string) bool {
-	if c.time < 0 || !kindOf(cells[c.time]).isText() {
+// hasTimeColumnName reports whether the row's cell in the time column is a name rather than a
+// timestamp.
+func (d *formatDetector) hasTimeColumnName(c columnIndexes, cells []string) bool {
+	if c.timeColumn < 0 || !classifyCell(cells[c.timeColumn]).isText() {
 		return false
 	}
-	return !isDigits(d.TimeColumn) || !strings.ContainsAny(cells[c.time], "0123456789")
+	return !isDigits(d.TimeColumn) || !strings.ContainsAny(cells[c.timeColumn], "0123456789")
 }
 
-// hasNumberedValue reports whether a row is data with an invalid time: --value-column is a
-// number, and the row has a value there.
-func (d *detector) hasNumberedValue(c columns, cells []string) bool {
-	return isDigits(d.ValueColumn) && c.value >= 0 && isQuantity(cells[c.value]) && !slices.Contains(timeNames, plainName(cells[max(c.time, 0)]))
+// hasValueInNumberedColumn reports whether --value-column is a column number and the row has a
+// value in that column. Such a row is data with an invalid time, not a header.
+func (d *formatDetector) hasValueInNumberedColumn(c columnIndexes, cells []string) bool {
+	return isDigits(d.ValueColumn) && c.valueColumn >= 0 && isQuantity(cells[c.valueColumn]) && !slices.Contains(timeNames, canonicalName(cells[max(c.timeColumn, 0)]))
 }
 
-// partialHeader reports whether a row that names only some columns may be the header of the
-// rows below it. One that fails the flags may be, so that its error is reported.
-func (d *detector) partialHeader(c columns, namedErr error, names []string, below []record, usualFields int) (columns, bool) {
+// checkPartialHeader reports whether a row that names only some of the columns can be the header of
+// the rows below it. A row that does not match the flags also qualifies, so that the mismatch is
+// reported.
+func (d *formatDetector) checkPartialHeader(c columnIndexes, namedErr error, names []string, below []sampleRow, usualFields int) (columnIndexes, bool) {
 	if len(below) > 0 && len(below[0].cells) < len(names) {
 		return c, false
 	}
 	if namedErr != nil {
-		return c, c.time >= 0 || !slices.ContainsFunc(names, isQuantity)
+		return c, c.timeColumn >= 0 || !slices.ContainsFunc(names, isQuantity)
 	}
-	if c.time < 0 && len(below) > 0 && !d.timeless && (names[0] == "" || len(names) > 2) && isSeries(below[0].cells, len(names)) {
-		c.time = 0 // whatever it is called; pandas has no name for its index
+	if c.timeColumn < 0 && len(below) > 0 && !d.hasNoTimeColumn && (names[0] == "" || len(names) > 2) && isTimeSeriesRow(below[0].cells, len(names)) {
+		c.timeColumn = 0 // the first column is the time regardless of its name; pandas leaves its index unnamed
 	}
-	isData := func(r record) bool { return d.isData(r.cells, usualFields) }
-	return c, c.time >= 0 || c.node >= 0 && slices.ContainsFunc(below[:min(len(below), 2)], isData)
+	isData := func(r sampleRow) bool { return d.isDataRow(r.cells, usualFields) }
+	return c, c.timeColumn >= 0 || c.nodeColumn >= 0 && slices.ContainsFunc(below[:min(len(below), 2)], isData)
 }
 
-func areMeasurements(a, b record) bool {
-	return len(a.cells) == len(b.cells) && isMeasurement(a) && isMeasurement(b)
+func areMeasurementRows(a, b sampleRow) bool {
+	return len(a.cells) == len(b.cells) && isMeasurementRow(a) && isMeasurementRow(b)
 }
 
-// startsWithData reports whether the first row that is no comment has a time and so many fields.
-func startsWithData(rows []record, fields int) bool {
-	i := slices.IndexFunc(rows, func(r record) bool { return !isComment(r) })
+// startsWithData reports whether the first non-comment row has a time and the given number of
+// fields.
+func startsWithData(rows []sampleRow, fields int) bool {
+	i := slices.IndexFunc(rows, func(r sampleRow) bool { return !isComment(r) })
 	return i >= 0 && len(rows[i].cells) == fields && hasTime(rows[i].cells)
 }
 
-// isMeasurement reports whether a row has a time and a number.
-func isMeasurement(r record) bool {
-	at := slices.IndexFunc(r.cells, func(cell string) bool { return kindOf(cell).isTime() })
+// isMeasurementRow reports whether a row has a time and a number.
+func isMeasurementRow(r sampleRow) bool {
+	at := slices.IndexFunc(r.cells, func(cell string) bool { return classifyCell(cell).isTime() })
 	if at < 0 || isComment(r) {
 		return false
 	}
 	after := r.cells[at+1:]
-	if len(after) > 0 && kindOf(r.cells[at]+" "+after[0]) == aDate {
-		after = after[1:] // the clock
+	if len(after) > 0 && classifyCell(r.cells[at]+" "+after[0]) == kindDate {
+		after = after[1:] // skip the time of day that follows the date
 	}
 	return slices.ContainsFunc(r.cells[:at], isQuantity) || slices.ContainsFunc(after, isQuantity)
 }
 
-// canRead reports whether row i can be read by the best header so far, or without any.
-func (d *detector) canRead(best int, bestErr error, rows []record, i int) bool {
+// canParseRow reports whether row i can be parsed with the best header found so far, or without a
+// header if none was found.
+func (d *formatDetector) canParseRow(best int, bestErr error, rows []sampleRow, i int) bool {
 	if best >= 0 {
 		return bestErr == nil && len(headerNames(rows[best])) == len(rows[i].cells)
 	}
-	_, err := d.named(make([]string, len(rows[i].cells)))
-	return err == nil && len(rows[i].cells) >= fieldsOf(rows)
+	_, err := d.findColumnsByName(make([]string, len(rows[i].cells)))
+	return err == nil && len(rows[i].cells) >= medianFieldCount(rows)
 }
 
-// headerAbove returns the row of names directly above the first row of data, or above a row
-// of units there. It returns -1 if there is none.
-func headerAbove(rows []record, first int) int {
+// findHeaderAbove returns the index of a row of names directly above the first data row, or -1. A
+// row of units may lie between the two.
+func findHeaderAbove(rows []sampleRow, first int) int {
 	fields := len(rows[first].cells)
 	for i := first - 1; i >= max(first-2, 0); i-- {
 		names := rows[i].cells
@@ -263,48 +271,51 @@ func headerAbove(rows []record, first int) int {
 	return -1
 }
 
-// aboveLaterHeader cuts rows at the first header that differs from names, because the rows
-// below it say nothing about these columns.
-func aboveLaterHeader(rows []record, names []string) []record {
-	for i, r := range rows[:min(len(rows), kindRows)] {
+// rowsBeforeLaterHeader truncates rows at the first header that differs from names. The rows below
+// that header have other columns, and would mislead detection.
+func rowsBeforeLaterHeader(rows []sampleRow, names []string) []sampleRow {
+	for i, r := range rows[:min(len(rows), kindSampleRows)] {
 		if i > 0 && !hasTime(r.cells) && !slices.ContainsFunc(r.cells, isQuantity) && !slices.Equal(r.cells, names) &&
-			slices.ContainsFunc(r.cells, func(name string) bool { return slices.Contains(timeNames, plainName(name)) }) {
+			slices.ContainsFunc(r.cells, func(name string) bool { return slices.Contains(timeNames, canonicalName(name)) }) {
 			return rows[:i]
 		}
 	}
 	return rows
 }
 
-// isSeries reports whether a row has a time and then only numbers or gaps.
-func isSeries(cells []string, fields int) bool {
-	return fit(&cells, fields) && hasTime(cells[:1]) && !slices.ContainsFunc(cells[1:], func(c string) bool { return kindOf(c) > aStamp })
+// isTimeSeriesRow reports whether a row has a time followed only by numbers or missing values.
+func isTimeSeriesRow(cells []string, fields int) bool {
+	return trimToFieldCount(&cells, fields) && hasTime(cells[:1]) && !slices.ContainsFunc(cells[1:], func(c string) bool { return classifyCell(c) > kindUnixTime })
 }
 
-// isUnitsRow reports whether the row below the header has neither a time nor a value.
-func (l *layout) isUnitsRow(cells []string) bool {
-	if l.time < 0 {
+// isUnitsRow reports whether the row below the header is a row of units, which has neither a time
+// nor a value.
+func (l *columnLayout) isUnitsRow(cells []string) bool {
+	if l.timeColumn < 0 {
 		return slices.ContainsFunc(l.valueColumns(), func(i int) bool { return isUnit(strings.Trim(cells[i], " ()[]")) })
 	}
-	if slices.ContainsFunc(cells, func(cell string) bool { return l.sameName(l.time, cell) }) &&
-		slices.ContainsFunc(cells, func(cell string) bool { return !l.sameName(l.time, cell) && unitBelow(cell).unknown != "" }) {
-		return false // another header
+	if slices.ContainsFunc(cells, func(cell string) bool { return l.isNameOfColumn(l.timeColumn, cell) }) &&
+		slices.ContainsFunc(cells, func(cell string) bool {
+			return !l.isNameOfColumn(l.timeColumn, cell) && parseUnitsRowCell(cell).unrecognisedText != ""
+		}) {
+		return false // the row is a second header
 	}
-	if l.node >= 0 && plainCell(cells[l.node]) != "" && len(plainCell(cells[l.value])) > 1 && isGap(plainCell(cells[l.value])) {
-		return false // a row whose value is n/a
+	if l.nodeColumn >= 0 && normaliseCell(cells[l.nodeColumn]) != "" && len(normaliseCell(cells[l.valueColumn])) > 1 && isMissingValue(normaliseCell(cells[l.valueColumn])) {
+		return false // the row is data with a missing value, such as n/a
 	}
-	if strings.ContainsAny(cells[l.time], "0123456789") && !isZone(strings.Trim(cells[l.time], " ()[]")) {
+	if strings.ContainsAny(cells[l.timeColumn], "0123456789") && !isZone(strings.Trim(cells[l.timeColumn], " ()[]")) {
 		return false
 	}
 	return !slices.ContainsFunc(l.valueColumns(), func(i int) bool { return strings.ContainsAny(cells[i], "0123456789") })
 }
 
-func (l *layout) setUnitsRow(text string, cells []string) {
+func (l *columnLayout) setUnitsRow(text string, cells []string) {
 	l.headerText, l.unitsRow = l.headerText+"\n"+text, slices.Clone(cells)
 }
 
-// looksLikeData reports whether a row above the data has a value, and is therefore no title.
-// Above a header it must have a time too.
-func (l *layout) looksLikeData(cells []string) bool {
+// looksLikeData reports whether a row before the first data row has a value, and so is not a title.
+// If the file has a header, the row must also have a time.
+func (l *columnLayout) looksLikeData(cells []string) bool {
 	return slices.ContainsFunc(l.valueColumns(), func(i int) bool { return isQuantity(cells[i]) }) &&
-		(l.names == nil || l.time >= 0 && kindOf(cells[l.time]).isTime())
+		(l.columnNames == nil || l.timeColumn >= 0 && classifyCell(cells[l.timeColumn]).isTime())
 }

@@ -14,15 +14,17 @@ import (
 )
 
 const (
-	// maxKeys is the number of JSON keys that are examined to find the columns. Memory grows
-	// with it times kindRows. Further keys are found only by a usual name or a flag.
-	maxKeys = 500
+	// maxJSONKeys is the number of JSON keys that are examined to find the columns. Memory use is
+	// proportional to maxJSONKeys × kindSampleRows. Keys beyond the limit are found only by a usual
+	// name or a flag.
+	maxJSONKeys = 500
 
-	// maxSampleCells bounds the memory of the rows that show how times and numbers are written.
+	// maxSampleCells limits the memory of the sample rows from which time and number formats are
+	// inferred.
 	maxSampleCells = 500_000
 
-	// maxKeyPath bounds the length of a nested key, such as data.tags.status, in bytes.
-	maxKeyPath = 256
+	// maxKeyPathBytes limits the length of the path of a nested key, such as data.tags.status.
+	maxKeyPathBytes = 256
 )
 
 // walkObject calls visit for each key of a valid JSON object, and for the keys of a nested
@@ -30,7 +32,7 @@ const (
 func walkObject(object gjson.Result, prefix string, visit func(path string, nested bool, value gjson.Result) bool) {
 	object.ForEach(func(key, value gjson.Result) bool {
 		path := prefix + key.Str
-		if visit(path, prefix != "", value) && value.IsObject() && len(path) < maxKeyPath {
+		if visit(path, prefix != "", value) && value.IsObject() && len(path) < maxKeyPathBytes {
 			walkObject(value, path+".", visit)
 		}
 		return true
@@ -39,10 +41,10 @@ func walkObject(object gjson.Result, prefix string, visit func(path string, nest
 
 func parseObject(line string) (gjson.Result, error) {
 	if !utf8.ValidString(line) {
-		return gjson.Result{}, errors.New("not UTF-8, as JSON is: see --encoding")
+		return gjson.Result{}, errors.New("JSON line is not valid UTF-8: see --encoding")
 	}
 	line = strings.TrimPrefix(line, "\ufeff")
-	// encoding/json validates, because gjson has no limit on nesting and no error text.
+	// Validate with encoding/json, because gjson has no nesting limit and no error messages.
 	if !json.Valid([]byte(line)) {
 		return gjson.Result{}, fmt.Errorf("not a JSON object: %w", json.Unmarshal([]byte(line), &struct{}{}))
 	}
@@ -53,61 +55,64 @@ func parseObject(line string) (gjson.Result, error) {
 	return object, nil
 }
 
-// keyReader extracts some keys of JSON lines as cells.
-type keyReader struct {
-	columns map[string]int
-	parents map[string]bool // objects that hold a wanted key
-	wanted  []int
-	cells   []string
+// jsonCellReader extracts selected keys from JSON lines and returns their values as cells.
+type jsonCellReader struct {
+	columnByKey   map[string]int
+	parentPaths   map[string]bool // paths of the nested objects that contain a wanted key
+	wantedColumns []int
+	cells         []string
 }
 
-// newKeyReader returns a reader of names[i] for each i in wanted. Other cells stay empty.
-func newKeyReader(names []string, wanted []int) *keyReader {
-	k := &keyReader{columns: map[string]int{}, parents: map[string]bool{}, wanted: wanted, cells: make([]string, len(names))}
+// newJSONCellReader returns a reader that extracts the key names[i] for each i in wanted. The other
+// cells stay empty.
+func newJSONCellReader(names []string, wanted []int) *jsonCellReader {
+	k := &jsonCellReader{columnByKey: map[string]int{}, parentPaths: map[string]bool{}, wantedColumns: wanted, cells: make([]string, len(names))}
 	for _, column := range wanted {
 		name := names[column]
-		k.columns[name] = column
-		for i := range min(len(name), maxKeyPath) {
+		k.columnByKey[name] = column
+		for i := range min(len(name), maxKeyPathBytes) {
 			if name[i] == '.' {
-				k.parents[name[:i]] = true
+				k.parentPaths[name[:i]] = true
 			}
 		}
 	}
 	return k
 }
 
-// read returns the cells of a line. They are valid until the next call.
-func (k *keyReader) read(line string) ([]string, error) {
+// readCells returns the cells of a line. They are valid until the next call.
+func (k *jsonCellReader) readCells(line string) ([]string, error) {
 	object, err := parseObject(line)
 	if err != nil {
 		return nil, err
 	}
-	for _, i := range k.wanted {
+	for _, i := range k.wantedColumns {
 		k.cells[i] = ""
 	}
 	walkObject(object, "", func(path string, _ bool, value gjson.Result) bool {
-		if i, ok := k.columns[path]; ok {
+		if i, ok := k.columnByKey[path]; ok {
 			if k.cells[i] = value.Raw; value.Type == gjson.String || value.Type == gjson.Null {
 				k.cells[i] = value.Str
 			}
 		}
-		return value.Type == gjson.JSON && k.parents[path]
+		return value.Type == gjson.JSON && k.parentPaths[path]
 	})
 	return k.cells, nil
 }
 
-// isDeclaration reports whether a JSON line only declares a metric, as k6 writes one before
-// the first value of each.
-func isDeclaration(line string) bool {
+// isK6Declaration reports whether a JSON line is the declaration that k6 writes before the first
+// value of each metric.
+func isK6Declaration(line string) bool {
 	return gjson.Get(line, "type").Str == "Metric" && gjson.Get(line, "data.contains").Exists() && !gjson.Get(line, "data.value").Exists()
 }
 
-// prometheusRows turns the response of the Prometheus API to a range query into rows.
-const prometheusRows = `jq -c '.data.result[] | .metric as $m | .values[] | {time: .[0], node: $m.instance, metric: $m.__name__, value: .[1]}' FILE | dmt load -`
+// prometheusToRowsCommand is the shell command that converts a Prometheus range query response to
+// rows and loads them.
+const prometheusToRowsCommand = `jq -c '.data.result[] | .metric as $m | .values[] | {time: .[0], node: $m.instance, metric: $m.__name__, value: .[1]}' FILE | dmt load -`
 
-// firstObject returns the line where JSON lines begin, or 0. Titles may stand above.
-func firstObject(sample []byte) (first int) {
-	for i, line := range bytes.SplitN(sample, []byte("\n"), headerWithin) {
+// firstJSONObjectLine returns the 1-based line on which the JSON objects begin, or 0 if there are
+// none. Title lines may precede them.
+func firstJSONObjectLine(sample []byte) (first int) {
+	for i, line := range bytes.SplitN(sample, []byte("\n"), maxHeaderSearchRows) {
 		if !bytes.HasPrefix(bytes.TrimLeft(line, " \t"), []byte("{")) {
 			continue
 		}
@@ -121,98 +126,100 @@ func firstObject(sample []byte) (first int) {
 	return 0
 }
 
-// collectKeys returns the sorted keys of the first rows. Of any row, it adds those that flags
-// name, and those that give the unit or the measurement.
-func (d *detector) collectKeys(rows []record) []string {
+// collectKeys returns the sorted keys of the first rows. From all other rows it adds the keys that
+// flags name, and the keys that give the unit or the name of the measurement.
+func (d *formatDetector) collectKeys(rows []sampleRow) []string {
 	flagged := map[string]bool{}
-	for _, name := range d.flaggedColumns() {
+	for _, name := range d.columnsNamedByFlags() {
 		flagged[strings.ToLower(name)] = true
 	}
-	d.nested = map[string]bool{}
+	d.isNestedKey = map[string]bool{}
 	for i, r := range rows {
 		object, err := parseObject(r.text)
 		if err != nil {
-			continue // reading rejects it
+			continue // the Reader rejects this line later
 		}
 		walkObject(object, "", func(path string, nested bool, _ gjson.Result) bool {
-			wasNested, known := d.nested[path]
+			wasNested, known := d.isNestedKey[path]
 			switch {
 			case known:
-				d.nested[path] = wasNested && nested
-			case len(d.nested) >= 3*maxKeys:
-				d.tooManyKeys = true
-			case flagged[strings.ToLower(path)], !nested && qualifiesValue(path):
-				d.nested[path] = nested
-			case i >= kindRows:
-			case len(d.nested) < maxKeys, !nested && isUsualName(path):
-				d.nested[path] = nested
+				d.isNestedKey[path] = wasNested && nested
+			case len(d.isNestedKey) >= 3*maxJSONKeys:
+				d.hasTooManyKeys = true
+			case flagged[strings.ToLower(path)], !nested && isUnitOrMeasurementColumn(path):
+				d.isNestedKey[path] = nested
+			case i >= kindSampleRows:
+			case len(d.isNestedKey) < maxJSONKeys, !nested && isUsualColumnName(path):
+				d.isNestedKey[path] = nested
 			case !nested:
-				d.tooManyKeys = true
+				d.hasTooManyKeys = true
 			}
 			return true
 		})
 	}
-	if d.notes != nil && len(d.nested) > 0 {
-		for _, name := range d.flaggedColumns() { // the rejected rows may all lack one
-			if !slices.ContainsFunc(slices.Collect(maps.Keys(d.nested)), func(key string) bool { return strings.EqualFold(key, name) }) {
-				d.nested[name] = true
+	if d.formatNotes != nil && len(d.isNestedKey) > 0 {
+		// add the flags' keys, because one may be missing from every rejected row
+		for _, name := range d.columnsNamedByFlags() {
+			if !slices.ContainsFunc(slices.Collect(maps.Keys(d.isNestedKey)), func(key string) bool { return strings.EqualFold(key, name) }) {
+				d.isNestedKey[name] = true
 			}
 		}
 	}
-	return slices.Sorted(maps.Keys(d.nested))
+	return slices.Sorted(maps.Keys(d.isNestedKey))
 }
 
-// detectJSON finds the columns of JSON lines that begin in line first.
-func (d detector) detectJSON(sample []byte, whole bool, first int) (form, error) {
-	f := d.newForm(dialect{})
-	f.first = first
+// detectJSON finds the columns of a file of JSON lines. first is the line number of its first
+// object.
+func (d formatDetector) detectJSON(sample []byte, whole bool, first int) (fileFormat, error) {
+	f := d.newFormat(dialect{})
+	f.firstDataLine = first
 	rows := readSample(sample, whole, f.dialect)
-	f.names = d.collectKeys(rows)
-	f.fields, f.nested = len(f.names), d.nested
-	has := func(key string) bool { return slices.Contains(f.names, key) }
+	f.columnNames = d.collectKeys(rows)
+	f.fieldCount, f.isNestedKey = len(f.columnNames), d.isNestedKey
+	has := func(key string) bool { return slices.Contains(f.columnNames, key) }
 	switch {
-	case f.fields == 0:
+	case f.fieldCount == 0:
 		return f, errors.New("no line is a JSON object: write an object per line, as jq -c . does")
 	case has("sketch") && has("metric") && has("start"):
-		if d.describesRows() {
-			return f, errors.New("written by dmt export, with metric, time and node in each line: load it without flags that say how to read it")
+		if d.hasRowParsingFlags() {
+			return f, errors.New("file was written by dmt export, with metric, time and node in each line: load it without flags that describe its format")
 		}
-		f.sketches = true
+		f.hasSketches = true
 		return f, nil
 	case has("status") && has("data.result"):
-		return f, errors.New(withFile("a response of Prometheus: run "+prometheusRows+" with the same flags", d.fileName))
+		return f, errors.New(insertFileName("file is a Prometheus API response: run "+prometheusToRowsCommand+" with the same flags", d.fileName))
 	}
-	all := make([]int, f.fields)
+	all := make([]int, f.fieldCount)
 	for i := range all {
 		all[i] = i
 	}
-	c, err := d.named(f.names)
+	c, err := d.findColumnsByName(f.columnNames)
 	if err != nil {
 		return f, err
 	}
-	objects := readObjects(rows, newKeyReader(f.names, all), max(kindRows, maxSampleCells/f.fields))
-	if f.columns, err = d.byContent(c, f.names, objects); err != nil {
+	objects := readObjects(rows, newJSONCellReader(f.columnNames, all), max(kindSampleRows, maxSampleCells/f.fieldCount))
+	if f.columnIndexes, err = d.findColumnsByContent(c, f.columnNames, objects); err != nil {
 		return f, err
 	}
-	if f.nodes != nil {
+	if f.nodeByColumn != nil {
 		return f, errors.New("JSON lines need a key for the node and one for the value: name them with --node-column and --value-column")
 	}
 	for _, r := range rows {
-		if r.line < first && strings.HasSuffix(r.text, "}") && r.text[0] != '#' {
-			f.misplaced = append(f.misplaced, r.line)
+		if r.lineNumber < first && strings.HasSuffix(r.text, "}") && r.text[0] != '#' {
+			f.misplacedDataLines = append(f.misplacedDataLines, r.lineNumber)
 		}
 	}
-	return f, f.learn(objects)
+	return f, f.inferCellFormats(objects)
 }
 
 // readObjects returns the cells of at most limit rows.
-func readObjects(rows []record, keys *keyReader, limit int) (objects []record) {
+func readObjects(rows []sampleRow, keys *jsonCellReader, limit int) (objects []sampleRow) {
 	for _, r := range rows {
 		if len(objects) == limit {
 			break
 		}
-		if cells, err := keys.read(r.text); err == nil {
-			objects = append(objects, record{r.line, r.text, slices.Clone(cells)})
+		if cells, err := keys.readCells(r.text); err == nil {
+			objects = append(objects, sampleRow{r.lineNumber, r.text, slices.Clone(cells)})
 		}
 	}
 	return objects

@@ -6,57 +6,57 @@ import (
 	"strings"
 )
 
-// kind is the type of a cell, or of most cells of a column.
-type kind int
+// cellKind is the data type of a cell, or of the majority of the cells in a column.
+type cellKind int
 
 const (
-	nothing kind = iota // empty, or a marker such as "null"
-	aNumber
-	aStamp // a number that is large enough for a Unix time
-	aDate
-	aQuantity // text that may be a measurement: an interval, or a number with an unusual unit
-	aText
+	kindMissing cellKind = iota // an empty cell, or a marker for a missing value such as "null"
+	kindNumber
+	kindUnixTime // a number large enough to be a Unix time
+	kindDate
+	kindQuantity // text that may be a measurement: a duration, or a number with an unusual unit
+	kindText
 )
 
-func (k kind) isNumber() bool { return k == aNumber || k == aStamp }
-func (k kind) isTime() bool   { return k == aStamp || k == aDate }
-func (k kind) isText() bool   { return k >= aQuantity }
+func (k cellKind) isNumber() bool { return k == kindNumber || k == kindUnixTime }
+func (k cellKind) isTime() bool   { return k == kindUnixTime || k == kindDate }
+func (k cellKind) isText() bool   { return k >= kindQuantity }
 
-// quantityText matches "12 parsecs", "1.5x", "21°", "<5" and "$12", but not the IDs "5xx" and "3f".
-var quantityText = regexp.MustCompile(`^(?:[<>~$€£] ?-?\d[\d.,]*|-?\d[\d.,]* [^\d\s]{1,12}|-?\d+[.,]\d+[^\d\s.,]{1,12}|-?\d+[^\w\s.,:-]\pL{0,12}|\d+:\d\d(?:\.\d+)?)$`)
+// quantityPattern matches "12 parsecs", "1.5x", "21°", "<5" and "$12", but not the IDs "5xx" and "3f".
+var quantityPattern = regexp.MustCompile(`^(?:[<>~$€£] ?-?\d[\d.,]*|-?\d[\d.,]* [^\d\s]{1,12}|-?\d+[.,]\d+[^\d\s.,]{1,12}|-?\d+[^\w\s.,:-]\pL{0,12}|\d+:\d\d(?:\.\d+)?)$`)
 
-func kindOf(cell string) kind {
-	cell = plainCell(cell)
-	if isGap(cell) {
-		return nothing
+func classifyCell(cell string) cellKind {
+	cell = normaliseCell(cell)
+	if isMissingValue(cell) {
+		return kindMissing
 	}
 	if n, ok := parseDecimal(cell); ok {
-		if n.whole > minUnixGuess {
-			return aStamp
+		if n.integerPart > minPlausibleUnixTime {
+			return kindUnixTime
 		}
-		return aNumber
+		return kindNumber
 	}
-	if plainNumber(cell, '.', ',') != "" || plainNumber(cell, ',', '.') != "" {
-		return aNumber
+	if normaliseNumber(cell, '.', ',') != "" || normaliseNumber(cell, ',', '.') != "" {
+		return kindNumber
 	}
 	if _, err := parseDate(cell); err == nil {
-		return aDate
+		return kindDate
 	}
-	if unit := unitOf(cell); unit != "" {
-		if k := kindOf(strings.TrimSuffix(cell, unit)); k.isNumber() && isBasicUnit(unit) {
+	if unit := unitSuffix(cell); unit != "" {
+		if k := classifyCell(strings.TrimSuffix(cell, unit)); k.isNumber() && isBasicUnit(unit) {
 			return k
 		} else if k.isNumber() {
-			return aQuantity
+			return kindQuantity
 		}
 	}
-	if _, ok := parseInterval(cell); ok || len(cell) < maxInterval && quantityText.MatchString(cell) {
-		return aQuantity
+	if _, ok := parseInterval(cell); ok || len(cell) < maxIntervalBytes && quantityPattern.MatchString(cell) {
+		return kindQuantity
 	}
-	return aText
+	return kindText
 }
 
-// isGap reports whether a cell says that there is no value.
-func isGap(cell string) bool {
+// isMissingValue reports whether a cell is empty or holds a marker such as "null" or "n/a".
+func isMissingValue(cell string) bool {
 	if cell == "" || isDigit(cell[0]) {
 		return cell == ""
 	}
@@ -68,39 +68,39 @@ func isGap(cell string) bool {
 }
 
 func hasTime(cells []string) bool {
-	return slices.ContainsFunc(cells, func(c string) bool { return kindOf(c).isTime() })
+	return slices.ContainsFunc(cells, func(c string) bool { return classifyCell(c).isTime() })
 }
 
-// kindRows is the number of rows that decide the kinds of the columns.
-const kindRows = 1000
+// kindSampleRows is the number of rows from which the data type of each column is inferred.
+const kindSampleRows = 1000
 
-// kindsOf returns the kind of each column. The majority decides, so that a single odd cell
-// costs only its row.
-func kindsOf(rows []record) []kind {
-	var cells [][aText + 1]uint16 // for each column, the number of cells of each kind
-	for _, r := range rows[:min(len(rows), kindRows)] {
+// inferColumnKinds returns the data type of each column. The majority of the cells decides, so a
+// single malformed cell causes only its own row to be rejected.
+func inferColumnKinds(rows []sampleRow) []cellKind {
+	var cells [][kindText + 1]uint16 // for each column, the number of cells of each kind
+	for _, r := range rows[:min(len(rows), kindSampleRows)] {
 		for i, cell := range r.cells {
 			if i == len(cells) {
-				cells = append(cells, [aText + 1]uint16{})
+				cells = append(cells, [kindText + 1]uint16{})
 			}
-			cells[i][kindOf(cell)]++
+			cells[i][classifyCell(cell)]++
 		}
 	}
-	kinds := make([]kind, len(cells))
+	kinds := make([]cellKind, len(cells))
 	for i, n := range cells {
-		numbers, texts := n[aNumber]+n[aStamp], n[aQuantity]+n[aText]
+		numbers, texts := n[kindNumber]+n[kindUnixTime], n[kindQuantity]+n[kindText]
 		switch {
-		case numbers+n[aDate]+texts == 0:
-		case texts > numbers+n[aDate] && n[aQuantity] > n[aText]:
-			kinds[i] = aQuantity
-		case texts > numbers+n[aDate]:
-			kinds[i] = aText
-		case n[aDate] >= numbers:
-			kinds[i] = aDate
-		case n[aNumber] > 0:
-			kinds[i] = aNumber
+		case numbers+n[kindDate]+texts == 0:
+		case texts > numbers+n[kindDate] && n[kindQuantity] > n[kindText]:
+			kinds[i] = kindQuantity
+		case texts > numbers+n[kindDate]:
+			kinds[i] = kindText
+		case n[kindDate] >= numbers:
+			kinds[i] = kindDate
+		case n[kindNumber] > 0:
+			kinds[i] = kindNumber
 		default:
-			kinds[i] = aStamp
+			kinds[i] = kindUnixTime
 		}
 	}
 	return kinds

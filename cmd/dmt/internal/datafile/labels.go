@@ -12,66 +12,66 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// maxLabelSets bounds the metrics that one file creates. A column of request IDs would
-// otherwise use up the cluster's limit of metrics.
+// maxLabelSets limits the number of metrics that one file can create. A label column of request IDs
+// would otherwise exhaust the cluster's limit on metrics.
 const maxLabelSets = 10_000
 
 var errTooManyLabelSets = fmt.Errorf("the label columns have more than %d combinations of values: leave out the --label-column that has IDs or full URLs", maxLabelSets)
 
 // labelColumn is a column whose cells become the values of a label.
 type labelColumn struct {
-	label  string
-	ref    string // the column, as a flag names it
-	column int    // -1 below a header that lacks it
-	filled bool   // a row had a value for it
+	labelName       string
+	flagRef         string // name or number by which a flag selects the column
+	columnIndex     int    // column index, or -1 if the current header lacks the column
+	hasNonEmptyCell bool   // at least one row had a non-empty cell in this column
 }
 
 var (
-	labelName    = regexp.MustCompile(`^[a-zA-Z_][a-zA-Z0-9_]*$`)
-	notLabelName = regexp.MustCompile(`[ -/:-@\[-^{-~]+`)
+	labelNamePattern        = regexp.MustCompile(`^[a-zA-Z_][a-zA-Z0-9_]*$`)
+	labelPunctuationPattern = regexp.MustCompile(`[ -/:-@\[-^{-~]+`)
 )
 
-// cutLabel splits [LABEL=]COLUMN.
-func cutLabel(text string) (label, column string) {
-	if label, column, ok := strings.Cut(text, "="); ok && labelName.MatchString(label) {
+// splitLabelFlag splits [LABEL=]COLUMN.
+func splitLabelFlag(text string) (label, column string) {
+	if label, column, ok := strings.Cut(text, "="); ok && labelNamePattern.MatchString(label) {
 		return label, column
 	}
 	return "", text
 }
 
-// findLabels resolves the values of --label-column. Without LABEL=, the label is the name of
-// the column or the last part of a nested key, with _ for punctuation.
-func findLabels(flags, header []string) (labels []labelColumn, err error) {
+// findLabelColumns resolves the values of --label-column. Without a LABEL= prefix, the label is
+// named after the column or the last part of a nested key. Punctuation in the name becomes "_".
+func findLabelColumns(flags, header []string) (labels []labelColumn, err error) {
 	for _, text := range flags {
-		label, name := cutLabel(text)
+		label, name := splitLabelFlag(text)
 		column, err := findColumn(header, name, "--label-column")
 		if err != nil {
 			return nil, err
 		}
 		ref := columnRef(header, column)
 		if label == "" {
-			label = strings.Trim(notLabelName.ReplaceAllString(leafName(header[column]), "_"), "_")
+			label = strings.Trim(labelPunctuationPattern.ReplaceAllString(leafName(header[column]), "_"), "_")
 		}
-		if !labelName.MatchString(label) || slices.ContainsFunc(labels, func(l labelColumn) bool { return l.label == label }) {
-			return nil, fmt.Errorf("the column %.80q needs a label name of its own: say --label-column %s", ref, shell.Quote("NAME="+ref))
+		if !labelNamePattern.MatchString(label) || slices.ContainsFunc(labels, func(l labelColumn) bool { return l.labelName == label }) {
+			return nil, fmt.Errorf("the column %.80q needs a valid, unique label name: use --label-column %s", ref, shell.Quote("NAME="+ref))
 		}
-		labels = append(labels, labelColumn{label: label, ref: ref, column: column})
+		labels = append(labels, labelColumn{labelName: label, flagRef: ref, columnIndex: column})
 	}
 	return labels, nil
 }
 
-// labeller builds the metric of each row.
-type labeller struct {
-	columns []labelColumn
-	metric  window.Metric
-	metrics map[string]string // by the cells of the label columns
-	key     []byte
+// rowLabeller builds each row's metric from the base metric and the row's label columns.
+type rowLabeller struct {
+	columns       []labelColumn
+	baseMetric    window.Metric
+	metricByCells map[string]string // cache of built metrics, keyed by the joined cells of the label columns
+	cacheKeyBuf   []byte
 }
 
-func newLabeller(f *form) (*labeller, error) {
-	columns, err := findLabels(f.options.LabelColumns, namesOrBlanks(f.names, f.fields))
+func newRowLabeller(f *fileFormat) (*rowLabeller, error) {
+	columns, err := findLabelColumns(f.options.LabelColumns, namesOrBlanks(f.columnNames, f.fieldCount))
 	if err != nil || columns == nil {
-		return &labeller{}, err
+		return &rowLabeller{}, err
 	}
 	metric, err := window.ParseMetric(f.options.Metric)
 	if err != nil {
@@ -79,67 +79,68 @@ func newLabeller(f *form) (*labeller, error) {
 	}
 	labels := metric.Labels()
 	for _, c := range columns {
-		if c.column == f.value {
-			return nil, fmt.Errorf("--label-column: %s has the values", f.describe(c.column))
+		if c.columnIndex == f.valueColumn {
+			return nil, fmt.Errorf("--label-column: %s holds the values and cannot also be a label", f.describeColumn(c.columnIndex))
 		}
-		labels = append(labels, window.Label{Name: c.label, Value: "x"})
+		labels = append(labels, window.Label{Name: c.labelName, Value: "x"})
 	}
 	if _, err := window.NewMetric(metric.Name(), labels...); err != nil {
 		return nil, fmt.Errorf("--label-column: %w", err)
 	}
-	return &labeller{columns: columns, metric: metric, metrics: map[string]string{}}, nil
+	return &rowLabeller{columns: columns, baseMetric: metric, metricByCells: map[string]string{}}, nil
 }
 
-// rebind finds the columns again below another header.
-func (l *labeller) rebind(header []string) {
+// resolveColumns looks up the label columns again after the header has changed.
+func (l *rowLabeller) resolveColumns(header []string) {
 	for i := range l.columns {
-		l.columns[i].column, _ = findColumn(header, l.columns[i].ref, "") // a missing column is empty
+		// a missing column gets index -1 and is treated as empty
+		l.columns[i].columnIndex, _ = findColumn(header, l.columns[i].flagRef, "")
 	}
 }
 
-// metricOf returns the metric of a row, or "" if there are no label columns. An empty cell
-// gives no label, as in Prometheus.
-func (l *labeller) metricOf(cells []string) (string, error) {
+// metricForRow returns the metric of a row, or "" if there are no label columns. As in Prometheus,
+// an empty value means that the label is absent.
+func (l *rowLabeller) metricForRow(cells []string) (string, error) {
 	if l.columns == nil {
 		return "", nil
 	}
-	l.key = l.key[:0]
+	l.cacheKeyBuf = l.cacheKeyBuf[:0]
 	for _, c := range l.columns {
-		if c.column >= 0 {
-			l.key = append(l.key, strings.TrimSpace(cells[c.column])...)
+		if c.columnIndex >= 0 {
+			l.cacheKeyBuf = append(l.cacheKeyBuf, strings.TrimSpace(cells[c.columnIndex])...)
 		}
-		l.key = append(l.key, 0xff) // not in valid UTF-8
+		l.cacheKeyBuf = append(l.cacheKeyBuf, 0xff) // separator byte that cannot occur in valid UTF-8
 	}
-	if metric, ok := l.metrics[string(l.key)]; ok {
+	if metric, ok := l.metricByCells[string(l.cacheKeyBuf)]; ok {
 		return metric, nil
 	}
-	labels := l.metric.Labels()
+	labels := l.baseMetric.Labels()
 	for i, c := range l.columns {
-		if c.column < 0 {
+		if c.columnIndex < 0 {
 			continue
 		}
-		value, err := cleanText(cells[c.column])
+		value, err := normaliseName(cells[c.columnIndex])
 		if err == nil && (len(value) > window.MaxLabelValueBytes || strings.ContainsFunc(value, func(r rune) bool { return r != '\n' && !unicode.IsPrint(r) })) {
 			err = fmt.Errorf("%.40q is longer than %d bytes or not printable", value, window.MaxLabelValueBytes)
 		}
 		if err != nil {
-			return "", fmt.Errorf("label %s: %w", c.label, err)
+			return "", fmt.Errorf("label %s: %w", c.labelName, err)
 		}
 		if value != "" {
-			labels, l.columns[i].filled = append(labels, window.Label{Name: c.label, Value: value}), true
+			labels, l.columns[i].hasNonEmptyCell = append(labels, window.Label{Name: c.labelName, Value: value}), true
 		}
 	}
-	metric, err := window.NewMetric(l.metric.Name(), labels...)
+	metric, err := window.NewMetric(l.baseMetric.Name(), labels...)
 	if err != nil {
 		return "", err
 	}
-	// NewMetric shortens values to fit, which would merge different ones.
+	// NewMetric truncates label values that are too long, which would merge distinct label sets.
 	if slices.ContainsFunc(metric.Labels(), func(got window.Label) bool { return !slices.Contains(labels, got) }) {
 		return "", fmt.Errorf("the labels are longer than %d bytes together", window.MaxMetricBytes)
 	}
-	if len(l.metrics) == maxLabelSets {
+	if len(l.metricByCells) == maxLabelSets {
 		return "", errTooManyLabelSets
 	}
-	l.metrics[string(l.key)] = string(metric)
+	l.metricByCells[string(l.cacheKeyBuf)] = string(metric)
 	return string(metric), nil
 }

@@ -15,7 +15,7 @@ func splitWords(name string) []string {
 	var b strings.Builder
 	previous := ' '
 	for _, r := range name {
-		if unicode.IsUpper(r) && unicode.IsLower(previous) && r != 'B' { // but not kB or MiB
+		if unicode.IsUpper(r) && unicode.IsLower(previous) && r != 'B' { // do not split units such as kB or MiB
 			b.WriteByte(' ')
 		}
 		b.WriteRune(r)
@@ -26,9 +26,9 @@ func splitWords(name string) []string {
 
 func isPunctuation(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) }
 
-// plainName returns a name in lower case, without punctuation and without a basic unit or
-// "UTC" at its end: "Response Time (ms)" becomes responsetime.
-func plainName(name string) string {
+// canonicalName converts a column name to lower case, and removes punctuation and a trailing basic
+// unit or "UTC". For example, "Response Time (ms)" becomes responsetime.
+func canonicalName(name string) string {
 	words := strings.FieldsFunc(strings.ToLower(name), isPunctuation)
 	if last := len(words) - 1; last > 0 && (isBasicUnit(words[last]) || words[last] == "utc" || words[last] == "gmt") {
 		words = words[:last]
@@ -36,35 +36,35 @@ func plainName(name string) string {
 	return strings.Join(words, "")
 }
 
-// stemName is plainName without any brackets, unit or zone: "Duration (min)" and durationMs
-// both become duration.
-func stemName(name string) string {
-	unit, zone := unitInName(name).known, zoneInName(name)
-	words := splitWords(bracketed.ReplaceAllString(name, " "))
+// nameStem converts a column name to lower case, and removes punctuation, bracketed text and any
+// unit or time zone. For example, "Duration (min)" and durationMs both become duration.
+func nameStem(name string) string {
+	unit, zone := unitInName(name).knownUnit, zoneInName(name)
+	words := splitWords(bracketedTextPattern.ReplaceAllString(name, " "))
 	words = slices.DeleteFunc(words, func(word string) bool { return word == unit || word == zone || word == "in" && unit != "" })
 	return strings.ToLower(strings.Join(words, ""))
 }
 
-// Bounds of the names and values from a file that a message lists.
+// Limits on the number and the length of the names or values that a message quotes from a file.
 const (
-	maxListed     = 20
-	maxListedText = 40
+	maxListedItems      = 20
+	maxListedItemLength = 40
 )
 
-// list formats texts from a file for a message of bounded length.
-func list(texts []string) string { return listWith(texts, quoteShort) }
+// quoteList quotes and joins texts from a file, truncating them to keep the message short.
+func quoteList(texts []string) string { return formatList(texts, quoteTruncated) }
 
-func listWith[T string | int](items []T, format func(T) string) string {
+func formatList[T string | int](items []T, format func(T) string) string {
 	var parts []string
-	for _, item := range items[:min(len(items), maxListed)] {
+	for _, item := range items[:min(len(items), maxListedItems)] {
 		parts = append(parts, format(item))
 	}
-	if len(items) > maxListed {
-		return fmt.Sprintf("%s and %d more", strings.Join(parts, ", "), len(items)-maxListed)
+	if len(items) > maxListedItems {
+		return fmt.Sprintf("%s and %d more", strings.Join(parts, ", "), len(items)-maxListedItems)
 	}
 	return strings.Join(parts, ", ")
 }
 
-func quoteShort(text string) string {
-	return strconv.Quote(intake.Shorten(strings.TrimSpace(text), maxListedText))
+func quoteTruncated(text string) string {
+	return strconv.Quote(intake.Shorten(strings.TrimSpace(text), maxListedItemLength))
 }

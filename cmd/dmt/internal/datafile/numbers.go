@@ -10,53 +10,53 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// numberReader reads the values of a file.
-type numberReader struct {
-	decimal string // point or comma; empty until a value has told
-	commas  bool   // commas stand between fields, so that a bare point is one
-	sawMark bool   // a number had a point or a comma
+// numberParser parses the value cells of a file.
+type numberParser struct {
+	decimalMark         string // decimal mark, "point" or "comma"; empty until a value reveals it
+	assumesDecimalPoint bool   // the file's syntax implies that a lone point is a decimal point, as with comma-separated fields
+	sawPointOrComma     bool   // at least one number contained a point or a comma
 
-	unit   string // after most numbers, or empty
-	target string // the unit in which values are counted, or empty
+	cellUnit   string // unit written after most of the numbers, or empty
+	targetUnit string // unit to which values are converted for ingestion, or empty
 }
 
-// number returns the value of a text without a unit.
-func (r *numberReader) number(s string) (sketch.Number, error) {
+// parseNumber parses the text of a number that has no unit.
+func (r *numberParser) parseNumber(s string) (sketch.Number, error) {
 	point := strings.IndexByte(s, '.')
-	r.sawMark = r.sawMark || point >= 0 || strings.IndexByte(s, ',') >= 0
-	if point >= 0 && (r.decimal == "point" || r.commas && r.decimal == "") && isDigits(strings.TrimPrefix(s[:point], "-")) && isDigits(s[point+1:]) {
+	r.sawPointOrComma = r.sawPointOrComma || point >= 0 || strings.IndexByte(s, ',') >= 0
+	if point >= 0 && (r.decimalMark == "point" || r.assumesDecimalPoint && r.decimalMark == "") && isDigits(strings.TrimPrefix(s[:point], "-")) && isDigits(s[point+1:]) {
 		if v, err := strconv.ParseFloat(s, 64); err == nil {
-			return sketch.Float(v) // what ParseNumber does after a try as an integer
+			return sketch.Float(v) // fast path: skips the attempt of sketch.ParseNumber to parse an integer
 		}
 	}
-	if strings.IndexByte(s, ',') < 0 && (r.decimal == "point" || r.commas && r.decimal == "" || point < 0) {
+	if strings.IndexByte(s, ',') < 0 && (r.decimalMark == "point" || r.assumesDecimalPoint && r.decimalMark == "" || point < 0) {
 		if v, err := sketch.ParseNumber(s); err == nil {
 			return v, nil
 		}
 	}
-	if r.decimal == "comma" && strings.IndexByte(s, '.') < 0 {
+	if r.decimalMark == "comma" && strings.IndexByte(s, '.') < 0 {
 		if v, err := sketch.ParseNumber(strings.Replace(s, ",", ".", 1)); err == nil {
 			return v, nil
 		}
 	}
-	if r.decimal == "" {
-		r.decimal = decimalOf(s)
+	if r.decimalMark == "" {
+		r.decimalMark = inferDecimalMarkOf(s)
 	}
 	plain := ""
-	switch r.decimal {
+	switch r.decimalMark {
 	case "comma":
-		plain = plainNumber(s, ',', '.')
+		plain = normaliseNumber(s, ',', '.')
 	case "point":
-		plain = plainNumber(s, '.', ',')
+		plain = normaliseNumber(s, '.', ',')
 	default:
-		if plain = plainNumber(s, '.', ','); plain != "" && plain != plainNumber(s, ',', '.') {
-			return sketch.Number{}, ambiguousf("value %.40s could be %.40s or %.40s: say --decimal point or comma", s, plain, plainNumber(s, ',', '.'))
+		if plain = normaliseNumber(s, '.', ','); plain != "" && plain != normaliseNumber(s, ',', '.') {
+			return sketch.Number{}, ambiguousErrorf("value %.40s could be %.40s or %.40s: use --decimal point or comma", s, plain, normaliseNumber(s, ',', '.'))
 		}
 	}
 	if plain == "" {
-		other := map[string]string{"point": "comma", "comma": "point"}[r.decimal]
-		if decimalOf(s) == other && other != "" {
-			return sketch.Number{}, fmt.Errorf("value %.40q has a decimal %s, others have a decimal %s: see --decimal", s, other, r.decimal)
+		other := map[string]string{"point": "comma", "comma": "point"}[r.decimalMark]
+		if inferDecimalMarkOf(s) == other && other != "" {
+			return sketch.Number{}, fmt.Errorf("value %.40q has a decimal %s, others have a decimal %s: see --decimal", s, other, r.decimalMark)
 		}
 		return sketch.Number{}, fmt.Errorf("value %.40q is not a finite decimal number", s)
 	}
@@ -76,9 +76,9 @@ func isDigits(s string) bool {
 	return s != ""
 }
 
-// decimalOf tells what stands before the decimals of a number, if the number
-// alone tells it: 12,5 but not 1,234.
-func decimalOf(s string) string {
+// inferDecimalMarkOf returns "point" or "comma" if the number alone reveals its decimal mark, as
+// 12,5 does. For an ambiguous number such as 1,234 it returns "".
+func inferDecimalMarkOf(s string) string {
 	i := strings.IndexAny(s, ".,")
 	if i < 0 {
 		return ""
@@ -86,7 +86,7 @@ func decimalOf(s string) string {
 	if isDigits(strings.TrimPrefix(s[:i], "-")) && isDigits(s[i+1:]) && len(s)-i-1 != 3 {
 		return map[byte]string{'.': "point", ',': "comma"}[s[i]]
 	}
-	point, comma := plainNumber(s, '.', ','), plainNumber(s, ',', '.')
+	point, comma := normaliseNumber(s, '.', ','), normaliseNumber(s, ',', '.')
 	switch {
 	case point != "" && comma == "":
 		return "point"
@@ -96,24 +96,27 @@ func decimalOf(s string) string {
 	return ""
 }
 
-// typed has what word processors and locales write for characters of numbers.
-var typed = strings.NewReplacer("\u2212", "-", "\u00a0", " ", "\u202f", " ", "\u2009", " ", "\u2019", "'")
+// typographicReplacer replaces typographic minus signs, spaces and apostrophes in numbers with
+// their ASCII equivalents.
+var typographicReplacer = strings.NewReplacer("\u2212", "-", "\u00a0", " ", "\u202f", " ", "\u2009", " ", "\u2019", "'")
 
-// plainCell returns the text of a time or number in ASCII where that means the same,
-// without the spaces around it and the NULs that fill up columns of a fixed width.
-func plainCell(s string) string {
+// normaliseCell converts the text of a time or number to ASCII where an equivalent exists. It trims
+// surrounding spaces, and the NUL bytes that pad fixed-width columns.
+func normaliseCell(s string) string {
 	if isASCII(s) {
-		if s == "" || s[0] > ' ' && s[len(s)-1] > ' ' { // Trim is slow to find that out
+		// fast path: strings.Trim is slow even if there is nothing to trim
+		if s == "" || s[0] > ' ' && s[len(s)-1] > ' ' {
 			return s
 		}
 		return strings.Trim(s, " \t\r\n\x00")
 	}
-	return strings.TrimSpace(width.Narrow.String(typed.Replace(s)))
+	return strings.TrimSpace(width.Narrow.String(typographicReplacer.Replace(s)))
 }
 
-// plainNumber writes a number as sketch.ParseNumber reads it, or returns "". It has
-// decimals behind point, and thousands set apart by group, a space or an apostrophe.
-func plainNumber(s string, point, group byte) string {
+// normaliseNumber rewrites a number in the syntax of sketch.ParseNumber, or returns "" if it is
+// invalid. point is the decimal mark. Thousands may be separated by group, a space or an
+// apostrophe.
+func normaliseNumber(s string, point, group byte) string {
 	digits := strings.TrimLeft(s, "+-")
 	if len(s)-len(digits) > 1 {
 		return ""

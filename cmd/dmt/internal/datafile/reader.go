@@ -19,338 +19,345 @@ import (
 
 // Reader reads the rows of a file, from the first to the last.
 type Reader struct {
-	form      form // with the layout of the latest header
-	first     firstHeader
-	text      *text
-	records   *records
-	keys      *keyReader // of JSON lines
-	selection *selection
-	labeller  *labeller
-	nodes     map[string]string // valid nodes, by the text of their cell
-	rows      []Row             // of the current line, in files with a column per node
+	format         fileFormat // the file's format, with the layout of the most recent header
+	firstHeader    firstHeaderInfo
+	decodedText    *textReader
+	splitter       *rowSplitter
+	jsonReader     *jsonCellReader // extracts the cells from JSON lines; nil for other formats
+	filter         *rowFilter
+	labeller       *rowLabeller
+	nodeNameByCell map[string]string // cache of validated node names, keyed by cell text
+	pendingRows    []Row             // rows of the current line not yet returned; only wide files have several per line
 
-	headerErr     error  // why the rows below the latest header are rejected, or nil
-	afterHeader   bool   // the previous line was a header
-	refusedHeader string // the header of the last refused row
-	unknownUnits  []string
+	headerErr          error  // why the rows below the latest header are rejected, or nil
+	isAfterHeader      bool   // whether the previous line was a header
+	lastRejectedHeader string // header that applied to the last rejected row
+	unknownUnits       []string
 }
 
-// Rows returns the rows of the file from its start. Every byte read from the file
-// is written to progress.
+// Rows returns a Reader positioned at the start of the file. Every byte read from the file is also
+// written to progress.
 func (f *File) Rows(progress io.Writer) (_ *Reader, err error) {
-	r := &Reader{form: f.form, first: newFirstHeader(f.form.layout), refusedHeader: f.form.headerText, nodes: map[string]string{}}
-	r.form.times.seen = slices.Clone(f.form.times.seen)
-	if r.selection, r.labeller, err = r.form.bindRows(); err != nil {
+	r := &Reader{format: f.format, firstHeader: newFirstHeaderInfo(f.format.columnLayout), lastRejectedHeader: f.format.headerText, nodeNameByCell: map[string]string{}}
+	r.format.timeParser.seenFormats = slices.Clone(f.format.timeParser.seenFormats)
+	if r.filter, r.labeller, err = r.format.newRowProcessors(); err != nil {
 		return nil, err
 	}
-	if r.form.delimiter == 0 {
-		r.keys = newKeyReader(r.form.names, r.usedColumns())
+	if r.format.delimiter == 0 {
+		r.jsonReader = newJSONCellReader(r.format.columnNames, r.usedColumns())
 	}
-	if r.text, err = f.open(progress); err != nil {
+	if r.decodedText, err = f.open(progress); err != nil {
 		return nil, err
 	}
-	r.records = newRecords(r.text, f.form.dialect)
-	r.records.fields = f.form.fields
+	r.splitter = newRowSplitter(r.decodedText, f.format.dialect)
+	r.splitter.headerFieldCount = f.format.fieldCount
 	return r, nil
 }
 
 func (r *Reader) usedColumns() []int {
-	f := &r.form
-	used := append([]int{f.time, f.node, f.value, f.unit}, f.timeRest...)
-	for _, c := range r.selection.conditions {
-		used = append(used, c.column)
+	f := &r.format
+	used := append([]int{f.timeColumn, f.nodeColumn, f.valueColumn, f.unitColumn}, f.extraTimeColumns...)
+	for _, c := range r.filter.conditions {
+		used = append(used, c.columnIndex)
 	}
-	for _, g := range r.selection.guards {
-		used = append(used, g.column)
+	for _, g := range r.filter.measurementColumns {
+		used = append(used, g.columnIndex)
 	}
 	for _, c := range r.labeller.columns {
-		used = append(used, c.column)
+		used = append(used, c.columnIndex)
 	}
 	return slices.DeleteFunc(used, func(i int) bool { return i < 0 })
 }
 
-// Close ends the reading.
-func (r *Reader) Close() error { return r.text.Close() }
+// Close releases the open file and its decompressor.
+func (r *Reader) Close() error { return r.decodedText.Close() }
 
-// Unterminated reports whether the row that Read has just returned had no line end. A program
-// may have been in the middle of writing it.
-func (r *Reader) Unterminated() bool { return r.records.unterminated }
+// Unterminated reports whether the row that Read last returned had no line ending. Such a row may
+// be incomplete, because another program may still have been writing it.
+func (r *Reader) Unterminated() bool { return r.splitter.isUnterminated }
 
-// Read returns the next row, and io.EOF after the last one. The error is a *RefusedRow for a
-// row without a measurement, after which reading continues, and an *AmbiguousError for a
-// row with two readings.
+// Read returns the next row, or io.EOF after the last one. For an invalid row the error is a
+// *RefusedRow, and reading can continue. For a row with two interpretations it is an
+// *AmbiguousError.
 func (r *Reader) Read() (Row, error) {
-	row, err := r.read()
+	row, err := r.readRow()
 	if err == nil {
 		return row, nil
 	}
-	if refused, ok := errors.AsType[*RefusedRow](err); ok && r.refusedHeader != r.form.headerText && r.headerErr == nil {
-		refused.Header, r.refusedHeader = r.form.headerText, r.form.headerText
+	if refused, ok := errors.AsType[*RefusedRow](err); ok && r.lastRejectedHeader != r.format.headerText && r.headerErr == nil {
+		refused.Header, r.lastRejectedHeader = r.format.headerText, r.format.headerText
 	}
-	if mixed, ok := errors.AsType[*mixedError](err); ok {
-		line := r.records.line
-		for range kindRows { // to list more than two of the measurements
-			if _, err := r.read(); err != nil && !isRefused(err) && !errors.As(err, new(*mixedError)) {
+	if mixed, ok := errors.AsType[*mixedMeasurementsError](err); ok {
+		line := r.splitter.lineNumber
+		for range kindSampleRows { // read on, so that the error can list more than the first two measurements
+			if _, err := r.readRow(); err != nil && !isRejectedRow(err) && !errors.As(err, new(*mixedMeasurementsError)) {
 				break
 			}
 		}
-		return Row{}, &AmbiguousError{line, r.selection.explain(mixed)}
+		return Row{}, &AmbiguousError{line, r.filter.mixedErrorText(mixed)}
 	}
 	return Row{}, err
 }
 
-func (r *Reader) read() (Row, error) {
-	for len(r.rows) == 0 {
-		err := r.records.next()
-		if err != nil && !isRefused(err) && !isAmbiguous(err) {
+func (r *Reader) readRow() (Row, error) {
+	for len(r.pendingRows) == 0 {
+		err := r.splitter.readRow()
+		if err != nil && !isRejectedRow(err) && !isAmbiguous(err) {
 			if !errors.Is(err, io.EOF) {
-				err = fmt.Errorf("line %d: %w", r.records.newlines+1, err)
+				err = fmt.Errorf("line %d: %w", r.splitter.consumedLineCount+1, err)
 			}
 			return Row{}, err
 		}
-		if r.records.line < r.form.first && !isAmbiguous(err) {
-			if slices.Contains(r.form.misplaced, r.records.line) {
-				return Row{}, r.records.refuse(errors.New("looks like data, but stands above the header or the first valid row"))
+		if r.splitter.lineNumber < r.format.firstDataLine && !isAmbiguous(err) {
+			if slices.Contains(r.format.misplacedDataLines, r.splitter.lineNumber) {
+				return Row{}, r.splitter.rejectRow(errors.New("row looks like data, but comes before the header or the first valid row"))
 			}
 			continue
 		}
 		if err != nil {
 			return Row{}, err
 		}
-		if isRuler(r.records.text) {
+		if isSeparatorLine(r.splitter.text) {
 			continue
 		}
-		if r.afterHeader && !r.isComment() {
-			if r.afterHeader = false; r.followUnitsRow() {
+		if r.isAfterHeader && !r.isCommentLine() {
+			if r.isAfterHeader = false; r.tryUnitsRow() {
 				continue
 			}
-			if r.form.awaitsUnits {
-				if err := r.form.bindStated(&r.first); err != nil {
-					r.headerErr = fmt.Errorf("below another header: %s", err.Error())
+			if r.format.isAwaitingUnitsRow {
+				if err := r.format.applyHeaderZoneAndUnits(&r.firstHeader); err != nil {
+					r.headerErr = fmt.Errorf("row is below a later header that cannot be used: %s", err.Error())
 				}
 			}
 		}
-		row, err := r.row()
-		if err == nil && r.form.nodes == nil {
+		row, err := r.parseRow()
+		if err == nil && r.format.nodeByColumn == nil {
 			return row, nil
 		}
 		if err != nil && !errors.Is(err, errFiltered) {
-			if err = r.classify(err); err != nil {
+			if err = r.classifyLineError(err); err != nil {
 				return Row{}, err
 			}
 		}
 	}
-	row := r.rows[0]
-	r.rows = r.rows[1:]
+	row := r.pendingRows[0]
+	r.pendingRows = r.pendingRows[1:]
 	return row, nil
 }
 
-// footer matches the lines that psql and other database clients print below a table.
-var footer = regexp.MustCompile(`^\s*(\(\d+ \pL+( \pL+)?\)|\d+ rows? in set.*|Time: [\d.,]+ ms.*)[\s,;|]*$`)
+// tableFooter matches the lines that psql and other database clients print below a table.
+var tableFooter = regexp.MustCompile(`^\s*(\(\d+ \pL+( \pL+)?\)|\d+ rows? in set.*|Time: [\d.,]+ ms.*)[\s,;|]*$`)
 
-// classify returns the error for a line without a measurement, or nil if none was expected in it.
-func (r *Reader) classify(err error) error {
-	if errors.As(err, new(*mixedError)) {
+// classifyLineError returns the error to report for a line that failed to parse. It returns nil if
+// the line is not data: a header, a comment, a footer or a filtered row.
+func (r *Reader) classifyLineError(err error) error {
+	if errors.As(err, new(*mixedMeasurementsError)) {
 		return err
 	}
 	if errors.Is(err, errTooManyLabelSets) {
-		return fmt.Errorf("line %d: %w", r.records.line, err)
+		return fmt.Errorf("line %d: %w", r.splitter.lineNumber, err)
 	}
-	if headerErr := r.followHeader(); headerErr == nil {
+	if headerErr := r.tryLaterHeader(); headerErr == nil {
 		return nil
 	} else if !errors.Is(headerErr, errNotHeader) {
-		return r.records.refuse(headerErr)
+		return r.splitter.rejectRow(headerErr)
 	}
-	if errors.Is(err, errFilteredInvalid) || r.isComment() || footer.MatchString(r.records.text) || r.keys != nil && isDeclaration(r.records.text) {
+	if errors.Is(err, errFilteredInvalid) || r.isCommentLine() || tableFooter.MatchString(r.splitter.text) || r.jsonReader != nil && isK6Declaration(r.splitter.text) {
 		return nil
 	}
-	if two, ok := errors.AsType[*AmbiguousError](err); ok {
-		return &AmbiguousError{r.records.line, two.Text}
+	if ambiguous, ok := errors.AsType[*AmbiguousError](err); ok {
+		return &AmbiguousError{r.splitter.lineNumber, ambiguous.Text}
 	}
-	return r.records.refuse(err)
+	return r.splitter.rejectRow(err)
 }
 
-func (r *Reader) isComment() bool {
-	return isComment(record{text: r.records.text, cells: r.records.cells})
+func (r *Reader) isCommentLine() bool {
+	return isComment(sampleRow{text: r.splitter.text, cells: r.splitter.cells})
 }
 
-// cells returns as many cells of the current line as the header has.
-func (r *Reader) cells() ([]string, error) {
-	f, cells := &r.form, r.records.cells
-	if r.keys != nil {
-		return r.keys.read(r.records.text)
+// currentCells returns the cells of the current line. It fails unless their number can be made to
+// match the header.
+func (r *Reader) currentCells() ([]string, error) {
+	f, cells := &r.format, r.splitter.cells
+	if r.jsonReader != nil {
+		return r.jsonReader.readCells(r.splitter.text)
 	}
-	if !f.fitRow(&cells) {
+	if !f.alignRowToHeader(&cells) {
 		found := len(cells)
-		if f.delimiter == ' ' && f.logColumns == nil && f.quotes == "" && strings.Contains(r.records.text, `"`) {
-			return nil, fmt.Errorf("%d fields, the header has %d: say --quotes csv if text in quotes is one field", found, f.fields)
+		if f.delimiter == ' ' && f.logColumns == nil && f.quoteMode == "" && strings.Contains(r.splitter.text, `"`) {
+			return nil, fmt.Errorf("row has %d fields, the header has %d: use --quotes csv if text in quotes is one field", found, f.fieldCount)
 		}
-		if found < f.fields && r.records.splitLiterally() {
-			cells = r.records.cells
+		if found < f.fieldCount && r.splitter.splitLiterally() {
+			cells = r.splitter.cells
 		}
-		if !fit(&cells, f.fields) {
-			return nil, fmt.Errorf("%d fields, the header has %d", found, f.fields)
+		if !trimToFieldCount(&cells, f.fieldCount) {
+			return nil, fmt.Errorf("row has %d fields, the header has %d", found, f.fieldCount)
 		}
 	}
-	if n := len(r.records.cells); n > f.fields {
-		if number := f.splitNumber(cells); number != "" {
-			return nil, fmt.Errorf("%d fields, the header has %d: if %.40q is one number, put it in quotes; if it is two, say --delimiter comma", n, f.fields, number)
+	if n := len(r.splitter.cells); n > f.fieldCount {
+		if number := f.findSplitNumber(cells); number != "" {
+			return nil, fmt.Errorf("row has %d fields, the header has %d: if %.40q is one number, put it in quotes; if it is two, use --delimiter comma", n, f.fieldCount, number)
 		}
 	}
 	return cells, nil
 }
 
-// errFilteredInvalid is errFiltered for a line that may also be a header.
-var errFilteredInvalid = errors.New("invalid, and left out by --where")
+// errFilteredInvalid marks a line that --where excludes and that also fails to parse, so it may be
+// a header.
+var errFilteredInvalid = errors.New("row is invalid and excluded by --where")
 
-// row reads the current line, into r.rows if each node has a column.
-func (r *Reader) row() (row Row, err error) {
-	f := &r.form
+// parseRow parses the current line. For a wide file it stores one row per node in r.pendingRows.
+func (r *Reader) parseRow() (row Row, err error) {
+	f := &r.format
 	switch {
-	case f.sketches:
-		return r.stored()
+	case f.hasSketches:
+		return r.parseExportedRow()
 	case r.headerErr != nil:
 		return row, r.headerErr
-	case f.awaitsUnits, (f.time < 0 || f.logColumns != nil) && r.isComment():
-		return row, errors.New("a comment")
+	case f.isAwaitingUnitsRow, (f.timeColumn < 0 || f.logColumns != nil) && r.isCommentLine():
+		return row, errors.New("line is a comment")
 	}
-	cells, err := r.cells()
+	cells, err := r.currentCells()
 	if err != nil {
 		return row, err
 	}
-	row.Line, row.Unix = r.records.line, f.options.At.Unix()
-	if f.time >= 0 {
-		row.Unix, err = f.times.read(f.timeText(cells))
-	} else if f.value >= 0 && r.keys == nil && kindOf(cells[f.value]) == aText {
-		err = fmt.Errorf("value %.40q is not a finite decimal number", cells[f.value])
+	row.Line, row.Unix = r.splitter.lineNumber, f.options.At.Unix()
+	if f.timeColumn >= 0 {
+		row.Unix, err = f.timeParser.parseTime(f.timeText(cells))
+	} else if f.valueColumn >= 0 && r.jsonReader == nil && classifyCell(cells[f.valueColumn]) == kindText {
+		err = fmt.Errorf("value %.40q is not a finite decimal number", cells[f.valueColumn])
 	}
 	if err != nil {
-		if !r.selection.wouldMatch(cells) {
+		if !r.filter.matches(cells) {
 			err = errFilteredInvalid
 		}
 		return row, err
 	}
-	if !r.selection.matches(cells) {
+	if !r.filter.matchAndRecord(cells) {
 		return row, errFiltered
 	}
-	if err := r.selection.checkMeasurement(cells); err != nil {
+	if err := r.filter.checkMeasurement(cells); err != nil {
 		return row, err
 	}
-	if row.Metric, err = r.labeller.metricOf(cells); err != nil {
+	if row.Metric, err = r.labeller.metricForRow(cells); err != nil {
 		return row, err
 	}
-	if f.nodes != nil {
-		return row, r.wide(row, cells)
+	if f.nodeByColumn != nil {
+		return row, r.parseWideRow(row, cells)
 	}
-	if row.Node, err = r.node(cells); err != nil {
+	if row.Node, err = r.parseNode(cells); err != nil {
 		return row, err
 	}
-	if f.unit >= 0 {
-		if unit := plainCell(cells[f.unit]); !isGap(unit) && !isUnit(unit) {
-			if err := r.noteUnknownUnit(unit); err != nil {
+	if f.unitColumn >= 0 {
+		if unit := normaliseCell(cells[f.unitColumn]); !isMissingValue(unit) && !isUnit(unit) {
+			if err := r.handleUnknownUnit(unit); err != nil {
 				return row, err
 			}
 		}
 	}
-	row.Value, err = f.numbers.read(f.numberText(cells, f.value), f.conversions[f.value])
-	if cell := strings.TrimSpace(cells[f.value]); err != nil && isGap(cell) {
-		err = fmt.Errorf("%w; --where %s leaves such rows out", err, shell.Quote(columnRef(f.names, f.value)+"!="+cell))
+	row.Value, err = f.numberParser.parseValue(f.numberText(cells, f.valueColumn), f.conversions[f.valueColumn])
+	if cell := strings.TrimSpace(cells[f.valueColumn]); err != nil && isMissingValue(cell) {
+		err = fmt.Errorf("%w; --where %s leaves such rows out", err, shell.Quote(columnRef(f.columnNames, f.valueColumn)+"!="+cell))
 	}
 	return row, err
 }
 
-func (r *Reader) node(cells []string) (string, error) {
-	f := &r.form
-	if f.node < 0 {
-		return r.cleanNode(f.options.Node)
+func (r *Reader) parseNode(cells []string) (string, error) {
+	f := &r.format
+	if f.nodeColumn < 0 {
+		return r.cachedNodeName(f.options.Node)
 	}
-	cell := cells[f.node]
-	if r.keys != nil && strings.HasPrefix(cell, "{") && json.Valid([]byte(cell)) {
+	cell := cells[f.nodeColumn]
+	if r.jsonReader != nil && strings.HasPrefix(cell, "{") && json.Valid([]byte(cell)) {
 		key := "KEY"
 		if gjson.Get(cell, "name").Exists() {
 			key = "name"
 		}
-		return "", fmt.Errorf("node %.40q is an object: name one of its keys, as with --node-column %s", cell, shell.Quote(columnRef(f.names, f.node)+"."+key))
+		return "", fmt.Errorf("node %.40q is an object: name one of its keys, as with --node-column %s", cell, shell.Quote(columnRef(f.columnNames, f.nodeColumn)+"."+key))
 	}
-	if r.records.literal && strings.HasPrefix(strings.TrimSpace(cell), `"`) {
+	if r.splitter.hasLiteralQuotes && strings.HasPrefix(strings.TrimSpace(cell), `"`) {
 		return "", fmt.Errorf("node %.40q has a stray quote", cell)
 	}
-	return r.cleanNode(cell)
+	return r.cachedNodeName(cell)
 }
 
-// maxCachedNodes bounds the memory of Reader.nodes.
+// maxCachedNodes limits the size of the Reader's cache of node names.
 const maxCachedNodes = 10_000
 
-// cleanNode is the function of that name with a cache. Nodes repeat, and checking them for
-// each row takes a tenth of a load.
-func (r *Reader) cleanNode(cell string) (string, error) {
-	if node, ok := r.nodes[cell]; ok {
+// cachedNodeName validates and normalises a node name, and caches the result. Node names repeat,
+// and validating each row's name would take a tenth of the load time.
+func (r *Reader) cachedNodeName(cell string) (string, error) {
+	if node, ok := r.nodeNameByCell[cell]; ok {
 		return node, nil
 	}
-	node, err := cleanNode(cell)
-	if err == nil && len(r.nodes) < maxCachedNodes && len(cell) <= window.MaxNodeBytes {
-		r.nodes[strings.Clone(cell)] = strings.Clone(node) // both may be parts of a long line
+	node, err := normaliseNodeName(cell)
+	if err == nil && len(r.nodeNameByCell) < maxCachedNodes && len(cell) <= window.MaxNodeBytes {
+		// clone, so that the cache does not keep a long line in memory
+		r.nodeNameByCell[strings.Clone(cell)] = strings.Clone(node)
 	}
 	return node, err
 }
 
-// splitNumber returns two cells that may be one number with a comma, in a row that had too
-// many. The empty cell at its end would then be the last column, and the value be misread.
-func (f *form) splitNumber(cells []string) string {
+// findSplitNumber looks for a number that was split at its own comma, in a row that had too many
+// cells. It returns the rejoined number, or "". Such a row would otherwise be accepted if its last
+// column is empty, and its value would be misread.
+func (f *fileFormat) findSplitNumber(cells []string) string {
 	if f.delimiter != ',' || f.options.Delimiter != "" {
 		return ""
 	}
-	for i := 0; i+1 < len(cells) && (f.nodes != nil || i <= max(f.value, f.node)); i++ {
+	for i := 0; i+1 < len(cells) && (f.nodeByColumn != nil || i <= max(f.valueColumn, f.nodeColumn)); i++ {
 		both := cells[i] + "," + cells[i+1]
-		if i == f.time || i == f.node || !commaNumber.MatchString(both) {
+		if i == f.timeColumn || i == f.nodeColumn || !commaNumber.MatchString(both) {
 			continue
 		}
-		if k := kindOf(cells[i+1]); k == aNumber || k == aStamp && i+1 != f.time { // many decimals look like a time
+		// a long fractional part can look like a Unix time
+		if k := classifyCell(cells[i+1]); k == kindNumber || k == kindUnixTime && i+1 != f.timeColumn {
 			return both
 		}
 	}
 	return ""
 }
 
-// commaNumber is how a number begins that has a comma before its decimals or between thousands.
+// commaNumber matches the start of a number that uses a comma as decimal mark or thousands
+// separator.
 var commaNumber = regexp.MustCompile(`^\s*[-+−]?(\d+|\d{1,3}(\.\d{3})+),\d`)
 
-// wide makes a row of each cell that has a value. A cell that cannot be read
-// refuses the line, so that the corrected line can be loaded for itself.
-func (r *Reader) wide(row Row, cells []string) (err error) {
-	r.rows = r.rows[:0]
-	for i, node := range r.form.nodes {
-		cell := plainCell(cells[i])
-		if node == "" || isGap(cell) {
+// parseWideRow queues one row for each non-empty value cell. One invalid cell rejects the whole
+// line, so that the corrected line can be loaded again without duplicating values.
+func (r *Reader) parseWideRow(row Row, cells []string) (err error) {
+	r.pendingRows = r.pendingRows[:0]
+	for i, node := range r.format.nodeByColumn {
+		cell := normaliseCell(cells[i])
+		if node == "" || isMissingValue(cell) {
 			continue
 		}
-		if row.Node, err = r.cleanNode(node); err == nil {
-			row.Value, err = r.form.numbers.read(cell, r.form.conversions[i])
+		if row.Node, err = r.cachedNodeName(node); err == nil {
+			row.Value, err = r.format.numberParser.parseValue(cell, r.format.conversions[i])
 		}
 		if err != nil {
-			r.rows = r.rows[:0]
+			r.pendingRows = r.pendingRows[:0]
 			return fmt.Errorf("column %.80q: %w", node, err)
 		}
-		r.rows = append(r.rows, row)
+		r.pendingRows = append(r.pendingRows, row)
 	}
 	return nil
 }
 
-// cleanText returns a name as the cluster should know it: without spaces around it, and
-// with accents as most systems write them.
-func cleanText(s string) (string, error) {
+// normaliseName trims a node name or label value and converts it to Unicode normal form NFC. It
+// rejects invalid UTF-8.
+func normaliseName(s string) (string, error) {
 	s = PlainText(strings.TrimSpace(strings.TrimRight(s, "\x00 ")))
 	if isASCII(s) {
 		return s, nil
 	}
 	if strings.ContainsRune(s, utf8.RuneError) {
-		return s, fmt.Errorf("%.40q is not UTF-8, or damaged: see --encoding", s)
+		return s, fmt.Errorf("%.40q is not valid UTF-8: see --encoding", s)
 	}
 	return norm.NFC.String(s), nil
 }
 
-func cleanNode(s string) (string, error) {
-	s, err := cleanText(s)
+func normaliseNodeName(s string) (string, error) {
+	s, err := normaliseName(s)
 	if err != nil {
 		return s, fmt.Errorf("node %w", err)
 	}

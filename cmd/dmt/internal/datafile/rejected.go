@@ -14,52 +14,54 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 )
 
-// A file of rejected rows begins with two notes that say how its source was read:
+// A file of rejected rows begins with two comment lines, the format notes, that record how the
+// original file was parsed:
 //
 //	#unit=ms
 //	#read=decimal=comma&delimiter=59&node-column=Host&time-column=Time&time-format=dmy&value-column=3
 //
-// A few invalid rows are poor evidence: on their own, rows that were rejected for another unit
-// or decimal mark would agree on that one. The second note is a URL query, which has no
-// delimiter or quote for a spreadsheet to change. Its keys are the names of flags, and those
-// in notes.decode. Older files have only the first note.
+// The format cannot be detected from the rejected rows alone. Rows that were rejected for using
+// another unit or decimal mark would all agree on the wrong one. The second note is a URL query,
+// which has no delimiter or quote that a spreadsheet could change. Its keys are flag names, and the
+// keys that formatNotes.decode reads. Files from older versions have only the first note.
 const (
-	unitNote = "#unit="
-	readNote = "#read="
-	noUnit   = "none"
+	unitNotePrefix = "#unit="
+	readNotePrefix = "#read="
+	noUnit         = "none"
 )
 
-// notes is the part of the notes that no flag expresses.
-type notes struct {
-	unit       string
-	delimiter  byte
-	fields     int      // of a source without a header
-	logColumns []string // of an access log
-	unitColumn int      // from 1; 0 if there is none
-	offsetUnit string
-	timeless   bool
-	wide       bool
-	skipped    []int // of a wide source, the columns that are not nodes
-	flags      url.Values
+// formatNotes holds the decoded notes at the top of a file of rejected rows. They record how the
+// original file was parsed.
+type formatNotes struct {
+	cellUnit        string
+	delimiter       byte
+	fieldCount      int      // number of fields, if the original file had no header
+	logColumns      []string // column names, if the original file was an access log
+	unitColumn      int      // 1-based number of the unit column, or 0 if there is none
+	timeOffsetUnit  string
+	hasNoTimeColumn bool
+	isWide          bool
+	nonNodeColumns  []int // if the original file was wide, the indexes of its columns that are not nodes
+	flagValues      url.Values
 }
 
-// Top returns the lines that belong above rejected rows in a file of their own: the notes,
-// and the header if there is one.
+// Top returns the first lines for a file of rows rejected from f: the format notes, and the header
+// if there is one.
 func (f *File) Top() string {
-	top := unitNote + cmp.Or(f.form.numbers.unit, noUnit) + "\n"
-	if !f.form.sketches {
-		top += readNote + f.form.encodeNotes() + "\n"
+	top := unitNotePrefix + cmp.Or(f.format.numberParser.cellUnit, noUnit) + "\n"
+	if !f.format.hasSketches {
+		top += readNotePrefix + f.format.encodeNotes() + "\n"
 	}
-	if f.form.headerText != "" {
-		top += f.form.headerText + "\n"
+	if f.format.headerText != "" {
+		top += f.format.headerText + "\n"
 	}
 	return top
 }
 
 // HasRejectedRows reports whether the file holds rows that an earlier load rejected.
-func (f *File) HasRejectedRows() bool { return f.form.notes != nil }
+func (f *File) HasRejectedRows() bool { return f.format.formatNotes != nil }
 
-func (f *form) encodeNotes() string {
+func (f *fileFormat) encodeNotes() string {
 	o := &f.options
 	v := url.Values{"where": o.Where, "label-column": o.LabelColumns, "log": f.logColumns}
 	set := func(key, value string) {
@@ -68,9 +70,9 @@ func (f *form) encodeNotes() string {
 		}
 	}
 	set("delimiter", strconv.Itoa(int(f.delimiter)))
-	set("decimal", f.numbers.decimal)
-	set("time-format", f.times.format)
-	set("offset-unit", f.times.offsetUnit.symbol)
+	set("decimal", f.numberParser.decimalMark)
+	set("time-format", f.timeParser.format)
+	set("offset-unit", f.timeParser.offsetUnit.symbol)
 	set("quotes", o.Quotes)
 	set("unit", o.Unit)
 	set("node", o.Node)
@@ -80,23 +82,23 @@ func (f *form) encodeNotes() string {
 	if !o.At.IsZero() {
 		set("at", strconv.FormatInt(o.At.Unix(), 10))
 	}
-	if f.names == nil {
-		set("fields", strconv.Itoa(f.fields))
+	if f.columnNames == nil {
+		set("fields", strconv.Itoa(f.fieldCount))
 	}
-	if f.unit >= 0 && f.delimiter != 0 {
-		set("unit-column", strconv.Itoa(f.unit+1))
+	if f.unitColumn >= 0 && f.delimiter != 0 {
+		set("unit-column", strconv.Itoa(f.unitColumn+1))
 	}
-	if f.time >= 0 {
-		set("time-column", columnRefs(f.names, append([]int{f.time}, f.timeRest...)...))
+	if f.timeColumn >= 0 {
+		set("time-column", columnRefs(f.columnNames, append([]int{f.timeColumn}, f.extraTimeColumns...)...))
 	}
-	if f.nodes == nil {
-		set("value-column", columnRef(f.names, f.value))
+	if f.nodeByColumn == nil {
+		set("value-column", columnRef(f.columnNames, f.valueColumn))
 		set("node-column", noColumn)
 	}
-	if f.node >= 0 {
-		set("node-column", columnRef(f.names, f.node))
+	if f.nodeColumn >= 0 {
+		set("node-column", columnRef(f.columnNames, f.nodeColumn))
 	}
-	for i, node := range f.nodes {
+	for i, node := range f.nodeByColumn {
 		if node == "" {
 			v.Add("skip", strconv.Itoa(i))
 		}
@@ -104,30 +106,30 @@ func (f *form) encodeNotes() string {
 	return v.Encode()
 }
 
-// cutNotes returns the notes at the top of a sample, or nil, and the sample with empty lines
-// in their place.
-func cutNotes(sample []byte) (_ *notes, rest []byte, err error) {
-	unit, rest, ok := cutNote(sample, unitNote)
+// cutNotes decodes the format notes at the top of a sample, and returns nil if there are none. It
+// also returns the sample with the notes replaced by empty lines, which preserves line numbers.
+func cutNotes(sample []byte) (_ *formatNotes, rest []byte, err error) {
+	unit, rest, ok := cutNote(sample, unitNotePrefix)
 	if !ok {
 		return nil, sample, nil
 	}
-	n := &notes{}
+	n := &formatNotes{}
 	if unit != noUnit {
-		n.unit = unit
+		n.cellUnit = unit
 	}
 	second := bytes.TrimLeft(rest, "\r\n")
-	query, after, ok := cutNote(second, readNote)
+	query, after, ok := cutNote(second, readNotePrefix)
 	if !ok {
 		return n, rest, nil
 	}
 	if err := n.decode(query); err != nil {
-		return nil, nil, fmt.Errorf("line 2: the note %s is damaged: remove the line, and give the flags of the original load: %.200w", readNote, err)
+		return nil, nil, fmt.Errorf("line 2: the note %s is corrupt: remove the line, and give the flags of the original load: %.200w", readNotePrefix, err)
 	}
 	return n, slices.Concat(rest[:len(rest)-len(second)], after), nil
 }
 
-// cutNote cuts the first line off a text if it has the prefix. A spreadsheet may have put
-// delimiters after the note.
+// cutNote splits off the first line of text if that line has the prefix. It trims any delimiters
+// that a spreadsheet appended to the line.
 func cutNote(text []byte, prefix string) (note string, rest []byte, ok bool) {
 	if !bytes.HasPrefix(text, []byte(prefix)) {
 		return "", text, false
@@ -139,36 +141,37 @@ func cutNote(text []byte, prefix string) (note string, rest []byte, ok bool) {
 	return strings.TrimRight(string(text[len(prefix):end]), ",;|\t "), text[end:], true
 }
 
-func (n *notes) decode(query string) (err error) {
-	if n.flags, err = url.ParseQuery(query); err != nil {
+func (n *formatNotes) decode(query string) (err error) {
+	if n.flagValues, err = url.ParseQuery(query); err != nil {
 		return err
 	}
 	number := func(text string, limit int) int {
 		i, parseErr := strconv.Atoi(cmp.Or(text, "0"))
 		if parseErr != nil || i < 0 || i > limit {
-			err = errors.Join(err, fmt.Errorf("%.20q is no number up to %d", text, limit))
+			err = errors.Join(err, fmt.Errorf("%.20q is not a number from 0 to %d", text, limit))
 		}
 		return i
 	}
-	v := n.flags
-	n.delimiter, n.fields = byte(number(v.Get("delimiter"), 127)), number(v.Get("fields"), maxColumns)
-	n.logColumns, n.offsetUnit, n.unitColumn = v["log"], v.Get("offset-unit"), number(v.Get("unit-column"), maxColumns)
-	n.timeless, n.wide = !v.Has("time-column"), !v.Has("value-column")
+	v := n.flagValues
+	n.delimiter, n.fieldCount = byte(number(v.Get("delimiter"), 127)), number(v.Get("fields"), maxColumns)
+	n.logColumns, n.timeOffsetUnit, n.unitColumn = v["log"], v.Get("offset-unit"), number(v.Get("unit-column"), maxColumns)
+	n.hasNoTimeColumn, n.isWide = !v.Has("time-column"), !v.Has("value-column")
 	for _, text := range v["skip"] {
-		n.skipped = append(n.skipped, number(text, maxColumns))
+		n.nonNodeColumns = append(n.nonNodeColumns, number(text, maxColumns))
 	}
 	return err
 }
 
-// apply fills in the options that no flag has set. The time of --at is always that of the
-// source, because "now" has moved on. If a spreadsheet has saved the file with another
-// delimiter, it may have rewritten numbers and dates too.
-func (n *notes) apply(o Options, sameDelimiter bool) (_ Options, err error) {
-	v := n.flags
+// applyToOptions fills in the options that no flag has set. The recorded --at time always wins,
+// because a relative time such as "now" would have changed. If a spreadsheet saved the file with
+// another delimiter, it may also have rewritten numbers and dates, so their recorded formats are
+// ignored.
+func (n *formatNotes) applyToOptions(o Options, sameDelimiter bool) (_ Options, err error) {
+	v := n.flagValues
 	for key, option := range map[string]*string{"time-column": &o.TimeColumn, "quotes": &o.Quotes, "unit": &o.Unit, "node": &o.Node} {
 		*option = cmp.Or(*option, v.Get(key))
 	}
-	if o.Wide = o.Wide || n.wide && o.ValueColumn == ""; !o.Wide {
+	if o.Wide = o.Wide || n.isWide && o.ValueColumn == ""; !o.Wide {
 		o.NodeColumn, o.ValueColumn = cmp.Or(o.NodeColumn, v.Get("node-column")), cmp.Or(o.ValueColumn, v.Get("value-column"))
 	}
 	if sameDelimiter {
@@ -191,7 +194,7 @@ func (n *notes) apply(o Options, sameDelimiter bool) (_ Options, err error) {
 		o.At = time.Unix(at, 0)
 	}
 	if err = cmp.Or(err, o.Check()); err != nil {
-		return o, fmt.Errorf("line 2: the note %s is damaged: %.200w", readNote, err)
+		return o, fmt.Errorf("line 2: the note %s is corrupt: %.200w", readNotePrefix, err)
 	}
 	return o, nil
 }

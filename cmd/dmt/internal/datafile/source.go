@@ -17,95 +17,98 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/shell"
 )
 
-// sampleSize is how much of a file decides how it is written. A larger sample
-// finds a telling row later in the file, a smaller one begins sooner.
-const sampleSize = 1 << 20
+// sampleBytes is the size of the prefix from which a file's format is detected. A larger sample is
+// more likely to contain a row that resolves an ambiguity; with a smaller one, the load starts
+// sooner.
+const sampleBytes = 1 << 20
 
-// source is the content of a file, which can be opened again and again.
-type source struct {
-	name     string
-	encoding string
-	kept     *os.File // a copy of what can be read only once, or nil
-	size     int64
+// fileSource is the content of a file, which can be opened any number of times.
+type fileSource struct {
+	name      string
+	encoding  string
+	tempCopy  *os.File // temporary copy of input that can be read only once, such as stdin; otherwise nil
+	sizeBytes int64
 }
 
-func newSource(name string, stream io.Reader, encoding string) (source, error) {
-	s := source{name: name, encoding: encoding}
+func newFileSource(name string, stream io.Reader, encoding string) (fileSource, error) {
+	s := fileSource{name: name, encoding: encoding}
 	if name == "-" {
-		return s, s.keep(stream)
+		return s, s.copyToTempFile(stream)
 	}
 	info, err := os.Stat(name)
 	if err != nil {
 		return s, err
 	}
 	if info.IsDir() {
-		return s, errors.New("a directory")
+		return s, errors.New("path is a directory")
 	}
-	if s.size = info.Size(); info.Mode().IsRegular() && s.size > 0 { // the files of /proc have no size
+	// files in /proc report a size of 0, and must be copied
+	if s.sizeBytes = info.Size(); info.Mode().IsRegular() && s.sizeBytes > 0 {
 		return s, nil
 	}
-	return s, s.keep(stream)
+	return s, s.copyToTempFile(stream)
 }
 
-// keep copies what can be read only once to a temporary file.
-func (s *source) keep(in io.Reader) (err error) {
-	if s.kept, err = os.CreateTemp("", "dmt-load-*"); err != nil {
+// copyToTempFile copies input that can be read only once to a temporary file.
+func (s *fileSource) copyToTempFile(in io.Reader) (err error) {
+	if s.tempCopy, err = os.CreateTemp("", "dmt-load-*"); err != nil {
 		return err
 	}
-	// The file stays readable until it is closed, however this process ends.
-	// Where an open file cannot be removed, Close does it.
-	_ = os.Remove(s.kept.Name())
-	if s.size, err = io.Copy(s.kept, in); err != nil {
+	// Unlink the file now, so that it disappears even if the process crashes. It stays readable
+	// until it is closed. On systems that cannot remove an open file, Close removes it.
+	_ = os.Remove(s.tempCopy.Name())
+	if s.sizeBytes, err = io.Copy(s.tempCopy, in); err != nil {
 		return errors.Join(err, s.Close())
 	}
 	return nil
 }
 
-// Close forgets what was kept of stdin.
-func (s *source) Close() error {
-	if s.kept == nil {
+// Close removes the temporary copy of the input, if there is one.
+func (s *fileSource) Close() error {
+	if s.tempCopy == nil {
 		return nil
 	}
-	err := s.kept.Close()
-	if again := os.Remove(s.kept.Name()); again != nil && !errors.Is(again, os.ErrNotExist) {
+	err := s.tempCopy.Close()
+	if again := os.Remove(s.tempCopy.Name()); again != nil && !errors.Is(again, os.ErrNotExist) {
 		err = errors.Join(err, again)
 	}
-	s.kept = nil
+	s.tempCopy = nil
 	return err
 }
 
-// Size returns how many bytes the file has, compressed if it is.
-func (s *source) Size() int64 { return s.size }
+// Size returns the size of the file in bytes, before any decompression.
+func (s *fileSource) Size() int64 { return s.sizeBytes }
 
-// text is content in UTF-8, decompressed.
-type text struct {
+// textReader reads the content of a file, decompressed and converted to UTF-8.
+type textReader struct {
 	io.Reader
-	close   []func() error
-	recoded bool // --encoding was applied; a byte order mark overrides it
+	closeFuncs       []func() error
+	usedEncodingFlag bool // --encoding was applied; false if a byte order mark took precedence
 }
 
-func (t *text) Close() error {
+func (t *textReader) Close() error {
 	var err error
-	for _, f := range t.close {
+	for _, f := range t.closeFuncs {
 		err = errors.Join(err, f())
 	}
 	return err
 }
 
-// open returns the text from its start. Every byte read from the file is told
-// to progress.
-func (s *source) open(progress io.Writer) (_ *text, err error) {
-	t := &text{}
+// open returns a reader of the decoded text from its start. Every byte read from the file is also
+// written to progress.
+func (s *fileSource) open(progress io.Writer) (_ *textReader, err error) {
+	t := &textReader{}
 	var raw io.Reader
-	if s.kept != nil {
-		raw = io.NewSectionReader(s.kept, 0, s.size)
+	if s.tempCopy != nil {
+		raw = io.NewSectionReader(s.tempCopy, 0, s.sizeBytes)
 	} else {
 		f, err := os.Open(s.name)
 		if err != nil {
 			return nil, err
 		}
-		// Every reading sees the same bytes, even of a log that is being written.
-		raw, t.close = io.NewSectionReader(f, 0, s.size), append(t.close, f.Close)
+		// Stop at the size recorded by Open, so that every pass reads the same bytes even if the
+		// file is growing.
+		raw, t.closeFuncs = io.NewSectionReader(f, 0, s.sizeBytes), append(t.closeFuncs, f.Close)
 	}
 	if err := t.decode(io.TeeReader(raw, progress), s.name, s.encoding); err != nil {
 		return nil, errors.Join(err, t.Close())
@@ -113,8 +116,9 @@ func (s *source) open(progress io.Writer) (_ *text, err error) {
 	return t, nil
 }
 
-// foreign are files that begin like this and are no text, with what to do.
-var foreign = []struct{ magic, hint string }{
+// unsupportedFormats lists the magic numbers of file types that cannot be loaded, each with advice
+// for the user.
+var unsupportedFormats = []struct{ magic, hint string }{
 	{"PK\x03\x04", "a workbook or a zip archive: save the sheet as CSV, or unpack the archive"},
 	{"\xd0\xcf\x11\xe0", "a workbook: save the sheet as CSV"},
 	{"BZh", "compressed with bzip2: run bzip2 -dc FILE | dmt load - with the same flags"},
@@ -124,18 +128,19 @@ var foreign = []struct{ magic, hint string }{
 	{"SQLite format 3", "a SQLite database: export the table as CSV"},
 }
 
-// withFile puts the name of the file into a command that the user is advised to run.
-func withFile(advice, name string) string {
+// insertFileName replaces the placeholder FILE in a suggested shell command with the quoted file
+// name.
+func insertFileName(advice, name string) string {
 	if name == "-" {
 		return advice
 	}
 	return strings.Replace(advice, "FILE", shell.Quote(name), 1)
 }
 
-// decode decompresses and converts to UTF-8. Content tells what it is, whatever
-// the name of the file.
-func (t *text) decode(in io.Reader, name, encoding string) error {
-	b := bufio.NewReaderSize(in, readSize)
+// decode sets up decompression and conversion to UTF-8. It recognises the format by the content,
+// not by the file name.
+func (t *textReader) decode(in io.Reader, name, encoding string) error {
+	b := bufio.NewReaderSize(in, readChunkBytes)
 	magic, err := b.Peek(4)
 	if err != nil && !errors.Is(err, io.EOF) {
 		return err
@@ -146,22 +151,22 @@ func (t *text) decode(in io.Reader, name, encoding string) error {
 		if err != nil {
 			return err
 		}
-		b = bufio.NewReaderSize(z, readSize)
+		b = bufio.NewReaderSize(z, readChunkBytes)
 	case bytes.Equal(magic, []byte{0x28, 0xb5, 0x2f, 0xfd}):
 		z, err := zstd.NewReader(b)
 		if err != nil {
 			return err
 		}
-		t.close = append(t.close, func() error { z.Close(); return nil })
-		b = bufio.NewReaderSize(z, readSize)
+		t.closeFuncs = append(t.closeFuncs, func() error { z.Close(); return nil })
+		b = bufio.NewReaderSize(z, readChunkBytes)
 	}
 	start, err := b.Peek(16)
 	if err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
-	for _, f := range foreign {
+	for _, f := range unsupportedFormats {
 		if bytes.HasPrefix(start, []byte(f.magic)) {
-			return errors.New(withFile(f.hint, name))
+			return errors.New(insertFileName(f.hint, name))
 		}
 	}
 	t.Reader = b
@@ -177,36 +182,37 @@ func (t *text) decode(in io.Reader, name, encoding string) error {
 	case bytes.HasPrefix(start, []byte("\xfe\xff")), len(start) > 1 && start[0] == 0 && start[1] != 0:
 		utf16(unicode.BigEndian)
 	case encoding != "":
-		e, err := charset(encoding)
+		e, err := lookupEncoding(encoding)
 		if err != nil {
 			return err
 		}
-		t.Reader, t.recoded = transform.NewReader(b, e.NewDecoder()), true
+		t.Reader, t.usedEncodingFlag = transform.NewReader(b, e.NewDecoder()), true
 	}
 	return nil
 }
 
-// sample returns the beginning of the text, and whether that is all of it.
-func (s *source) sample() ([]byte, bool, error) {
+// readPrefix returns the start of the decoded text, and whether that is the whole text.
+func (s *fileSource) readPrefix() ([]byte, bool, error) {
 	t, err := s.open(io.Discard)
 	if err != nil {
 		return nil, false, err
 	}
-	size := sampleSize
-	b, err := io.ReadAll(io.LimitReader(t, sampleSize+1))
+	size := sampleBytes
+	b, err := io.ReadAll(io.LimitReader(t, sampleBytes+1))
 	if err == nil && bytes.Count(b, []byte("\n")) < 3 {
-		// Header and first row, each as long as a row may be, are in it then.
-		size += 2 * maxRecord
+		// The lines are very long. Extend the sample so that it holds a header and one row of the
+		// maximum size.
+		size += 2 * maxRowBytes
 		var more []byte
-		more, err = io.ReadAll(io.LimitReader(t, 2*maxRecord))
+		more, err = io.ReadAll(io.LimitReader(t, 2*maxRowBytes))
 		b = append(b, more...)
 	}
 	if len(b) > 0 && err != nil {
-		// What can be read decides; reading it all will report the error.
+		// Detect the format from the part that is readable. The full read reports the error later.
 		err = nil
 	}
 	if err != nil {
-		err = fmt.Errorf("nothing can be read: %w", err)
+		err = fmt.Errorf("read the start of the file: %w", err)
 	}
 	return b[:min(len(b), size)], len(b) <= size, errors.Join(err, t.Close())
 }

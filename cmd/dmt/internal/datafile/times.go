@@ -14,38 +14,39 @@ import (
 // TimeFormats are the values of Options.TimeFormat.
 const TimeFormats = "s, ms, us, ns, excel, ymd, dmy, mdy"
 
-// timeFormats has what is said of a file in each format. Numbers are Unix time in
-// the first four, and days of a spreadsheet in excel; the others are the order of
-// year, month and day, also where they are written without anything between.
-var timeFormats = map[string]string{
+// timeFormatDescriptions maps each time format to its description in messages. The formats s, ms,
+// us and ns are Unix times, and excel is a spreadsheet's day number. The others give the order of
+// year, month and day, with or without separators.
+var timeFormatDescriptions = map[string]string{
 	"": "", "s": "unix seconds", "ms": "unix milliseconds", "us": "unix microseconds", "ns": "unix nanoseconds",
 	"excel": "days of a spreadsheet", "ymd": "year-month-day", "dmy": "day-month-year", "mdy": "month-day-year",
 }
 
-// perSecond is how many of a unit a second has.
-var perSecond = map[string]int64{"s": 1, "ms": 1e3, "us": 1e6, "ns": 1e9}
+// unitsPerSecond maps each unit of Unix time to the number of such units in a second.
+var unitsPerSecond = map[string]int64{"s": 1, "ms": 1e3, "us": 1e6, "ns": 1e9}
 
-// timeReader reads the times of one column.
-type timeReader struct {
-	format string // as asked for, or dmy or mdy once the content has told
-	loc    *time.Location
-	sure   bool // other rows have times with one reading
+// timeParser parses the cells of the time column.
+type timeParser struct {
+	format              string // value of --time-format, or "dmy" or "mdy" if inferred from the sample
+	loc                 *time.Location
+	hasUnambiguousTimes bool // other rows have unambiguous times, so an ambiguous time rejects only its row
 
-	unknownZone error          // set if the header states a zone that loc may not be
-	cellZone    *time.Location // the last zone that a cell named
+	unknownZoneErr error          // error to return if the header states a time zone that could not be resolved
+	lastCellZone   *time.Location // cache of the last time zone that a cell named
 
-	start      time.Time // of --at
-	offsetUnit unit      // set if times are offsets from start
-	statedUnit unit      // in the name of the column
+	offsetOrigin time.Time // time given by --at
+	offsetUnit   unit      // unit of the times if they are offsets from --at; otherwise zero
+	headerUnit   unit      // unit stated in the name of the time column
 
-	seen        []string // the formats of the times that were read
-	unzoned     bool     // a time without zone was read
-	abbreviated bool     // a time with a zone such as CET was read
+	seenFormats         []string // formats of the times parsed so far
+	sawTimeWithoutZone  bool     // at least one time had no zone
+	sawZoneAbbreviation bool     // at least one time had a zone abbreviation such as CET
 }
 
-// read returns the Unix time of a text.
-func (r *timeReader) read(s string) (int64, error) {
-	unix, err := r.parse(s)
+// parseTime parses a time cell and returns Unix seconds. It rejects times outside the years 1 to
+// 9999.
+func (r *timeParser) parseTime(s string) (int64, error) {
+	unix, err := r.parseAnyFormat(s)
 	if err != nil {
 		return 0, err
 	}
@@ -55,64 +56,64 @@ func (r *timeReader) read(s string) (int64, error) {
 	return unix, nil
 }
 
-func (r *timeReader) parse(s string) (int64, error) {
-	if r.offsetUnit.dimension == duration {
-		return r.offset(s)
+func (r *timeParser) parseAnyFormat(s string) (int64, error) {
+	if r.offsetUnit.dimension == dimensionDuration {
+		return r.parseOffset(s)
 	}
 	n, ok := parseDecimal(s)
 	if !ok {
 		d, err := parseDate(s)
-		if err != nil && kindOf(s) == aNumber {
+		if err != nil && classifyCell(s) == kindNumber {
 			return 0, fmt.Errorf("time %.40q was rounded, perhaps by a spreadsheet: show the column as whole numbers there, and save it again", s)
 		}
-		if _, relative := parseElapsed(s); relative && !r.sure {
-			return 0, ambiguousf("time %.40q has no date: state the time that it counts from with --at TIME", s)
+		if _, relative := parseElapsed(s); relative && !r.hasUnambiguousTimes {
+			return 0, ambiguousErrorf("time %.40q has no date: give the start time for such offsets with --at TIME", s)
 		}
 		if err != nil {
 			return 0, fmt.Errorf("time %.40q: %w", s, err)
 		}
-		return r.unix(&d, s)
+		return r.dateToUnix(&d, s)
 	}
 	format := r.format
 	switch format {
 	case "excel":
-		r.unzoned = true
-		r.note(format)
-		if r.unknownZone != nil {
-			return 0, r.unknownZone
+		r.sawTimeWithoutZone = true
+		r.recordFormat(format)
+		if r.unknownZoneErr != nil {
+			return 0, r.unknownZoneErr
 		}
-		return r.days(s)
+		return r.parseSpreadsheetDay(s)
 	case "ymd", "dmy", "mdy":
-		d, ok := compactDate(s, format)
+		d, ok := parseCompactDate(s, format)
 		if !ok {
-			return 0, fmt.Errorf("time %.40q is not %s", s, timeFormats[format])
+			return 0, fmt.Errorf("time %.40q is not %s", s, timeFormatDescriptions[format])
 		}
-		return r.unix(&d, s)
+		return r.dateToUnix(&d, s)
 	case "":
-		if err := r.maybeDate(s, n); err != nil {
+		if err := r.checkNotAmbiguous(s, n); err != nil {
 			return 0, err
 		}
-		format = unixUnit(n.whole)
-		if u := r.statedUnit; u.dimension == duration && u.symbol != format && n.seconds(perSecond[format]) < minUnixGuess && !r.sure {
-			return 0, ambiguousf("time %.40s is in %s, and too small for Unix time: state the time that it counts from with --at TIME", s, u.symbol)
+		format = inferUnixUnit(n.integerPart)
+		if u := r.headerUnit; u.dimension == dimensionDuration && u.symbol != format && n.toSeconds(unitsPerSecond[format]) < minPlausibleUnixTime && !r.hasUnambiguousTimes {
+			return 0, ambiguousErrorf("time %.40s is in %s, and too small for Unix time: give the start time for such offsets with --at TIME", s, u.symbol)
 		}
 	}
-	r.note(format)
-	return n.seconds(perSecond[format]), nil
+	r.recordFormat(format)
+	return n.toSeconds(unitsPerSecond[format]), nil
 }
 
-func (r *timeReader) note(format string) {
-	if !slices.Contains(r.seen, format) {
-		r.seen = append(r.seen, format)
+func (r *timeParser) recordFormat(format string) {
+	if !slices.Contains(r.seenFormats, format) {
+		r.seenFormats = append(r.seenFormats, format)
 	}
 }
 
-// unixUnit tells the unit of Unix time by its size: each is far from what the
-// others mean by the same number.
-func unixUnit(n int64) string {
+// inferUnixUnit infers the unit of a Unix time from its magnitude. Plausible times in different
+// units are a factor of 1000 apart.
+func inferUnixUnit(n int64) string {
 	switch {
 	case n > -1e11 && n < 1e11:
-		return "s" // up to the year 5138
+		return "s" // covers times up to the year 5138
 	case n > -1e14 && n < 1e14:
 		return "ms"
 	case n > -1e17 && n < 1e17:
@@ -121,101 +122,105 @@ func unixUnit(n int64) string {
 	return "ns"
 }
 
-// minUnixGuess is the year 1985. Smaller numbers are not taken for Unix time on their own.
-const minUnixGuess = 5e8
+// minPlausibleUnixTime is a time in 1985. A smaller number is not assumed to be a Unix time without
+// further evidence.
+const minPlausibleUnixTime = 5e8
 
-// offset returns the time of a cell that counts from the time of --at.
-func (r *timeReader) offset(s string) (int64, error) {
+// parseOffset parses a cell as an offset from --at, and returns Unix seconds.
+func (r *timeParser) parseOffset(s string) (int64, error) {
 	u := r.offsetUnit
 	n, err := strconv.ParseFloat(strings.Replace(s, ",", ".", 1), 64)
-	seconds := n * float64(u.factor) / math.Pow10(-u.exponent)
+	seconds := n * float64(u.secondsFactor) / math.Pow10(-u.decimalExponent)
 	if err != nil {
 		var ok bool
 		if seconds, ok = parseElapsed(s); !ok {
 			return 0, fmt.Errorf("time %.40q is not an offset from --at, as the others are", s)
 		}
 	}
-	if !(math.Abs(seconds) < maxOffset) {
+	if !(math.Abs(seconds) < maxOffsetSeconds) {
 		return 0, fmt.Errorf("time %.40q is more than three years from --at", s)
 	}
-	return r.start.Unix() + int64(math.Floor(seconds)), nil
+	return r.offsetOrigin.Unix() + int64(math.Floor(seconds)), nil
 }
 
-// parseElapsed returns the seconds in an interval, or since midnight for a clock with AM or PM.
+// parseElapsed returns the length of a duration in seconds. For a time of day with AM or PM, it
+// returns the seconds since midnight.
 func parseElapsed(s string) (seconds float64, ok bool) {
 	if seconds, ok = parseInterval(s); ok || !strings.HasSuffix(strings.ToUpper(s), "M") {
 		return seconds, ok
 	}
-	var d date
-	p := scanner{s}
-	if err := p.clock(&d); err != nil || p.s != "" {
+	var d parsedDate
+	p := dateScanner{s}
+	if err := p.scanTimeOfDay(&d); err != nil || p.rest != "" {
 		return 0, false
 	}
 	return float64(3600*d.hour + 60*d.minute + d.second), true
 }
 
-// maxOffset is the number of seconds from which a time is no offset from --at.
-const maxOffset = 1e8
+// maxOffsetSeconds is the exclusive limit on an offset from --at, about three years.
+const maxOffsetSeconds = 1e8
 
-// maxDays is the last day of a spreadsheet, 9999-12-31.
-const maxDays = 2_958_465
+// maxSpreadsheetDay is the spreadsheet day number of 9999-12-31.
+const maxSpreadsheetDay = 2_958_465
 
-// maybeDate refuses numbers that could also be a date.
-func (r *timeReader) maybeDate(s string, n decimal) error {
-	if 0 <= n.whole && n.whole <= maxDays && r.sure {
+// checkNotAmbiguous rejects a Unix time that could also be a spreadsheet day number or a date
+// without separators.
+func (r *timeParser) checkNotAmbiguous(s string, n truncatedDecimal) error {
+	if 0 <= n.integerPart && n.integerPart <= maxSpreadsheetDay && r.hasUnambiguousTimes {
 		return fmt.Errorf("time %.40s is too small, it could be a day of a spreadsheet: see --time-format", s)
 	}
-	if 0 <= n.whole && n.whole <= maxDays {
-		days, err := r.days(s)
+	if 0 <= n.integerPart && n.integerPart <= maxSpreadsheetDay {
+		days, err := r.parseSpreadsheetDay(s)
 		if err != nil {
 			return err
 		}
-		return ambiguousf("time %.40s could be an offset from the start of a run (say --at TIME --time-format s, ms, us or ns), "+
+		return ambiguousErrorf("time %.40s could be an offset from the start of a run (use --at TIME --time-format s, ms, us or ns), "+
 			"a day of a spreadsheet (%s: --time-format excel) or unix seconds (%s: --time-format s)",
-			s, time.Unix(days, 0).In(r.loc).Format("2006-01-02 15:04"), time.Unix(n.whole, 0).UTC().Format("2006-01-02 15:04 UTC"))
+			s, time.Unix(days, 0).In(r.loc).Format("2006-01-02 15:04"), time.Unix(n.integerPart, 0).UTC().Format("2006-01-02 15:04 UTC"))
 	}
-	if !isCompact(s) {
+	if !isCompactDate(s) {
 		return nil
 	}
-	if d, ok := compactDate(s, "ymd"); ok && d.year() >= 1900 && d.year() < 2100 {
-		unit := unixUnit(n.whole)
-		return ambiguousf("time %s could be a date (%04d-%02d-%02d) or %s (%s): say --time-format ymd or %s",
-			s, d.part[0], d.part[1], d.part[2], timeFormats[unit], time.Unix(n.seconds(perSecond[unit]), 0).UTC().Format("2006-01-02 15:04 UTC"), unit)
+	if d, ok := parseCompactDate(s, "ymd"); ok && d.year() >= 1900 && d.year() < 2100 {
+		unit := inferUnixUnit(n.integerPart)
+		return ambiguousErrorf("time %s could be a date (%04d-%02d-%02d) or %s (%s): use --time-format ymd or %s",
+			s, d.parts[0], d.parts[1], d.parts[2], timeFormatDescriptions[unit], time.Unix(n.toSeconds(unitsPerSecond[unit]), 0).UTC().Format("2006-01-02 15:04 UTC"), unit)
 	}
 	return nil
 }
 
-// days reads a day of a spreadsheet, counted from 1899-12-30, to the second.
-func (r *timeReader) days(s string) (int64, error) {
+// parseSpreadsheetDay converts a spreadsheet day number, counted from 1899-12-30, to Unix seconds.
+func (r *timeParser) parseSpreadsheetDay(s string) (int64, error) {
 	days, err := strconv.ParseFloat(strings.Replace(s, ",", ".", 1), 64)
-	if err != nil || days < 0 || days > maxDays+1 {
-		return 0, fmt.Errorf("time %.40q is no day of a spreadsheet", s)
+	if err != nil || days < 0 || days > maxSpreadsheetDay+1 {
+		return 0, fmt.Errorf("time %.40q is not a spreadsheet day number", s)
 	}
 	whole := math.Floor(days)
 	seconds := int(math.Round((days - whole) * 86400))
 	return time.Date(1899, 12, 30+int(whole), 0, 0, seconds, 0, r.loc).Unix(), nil
 }
 
-// decimal is a plain number, whose decimals are only known to be there or not.
-type decimal struct {
-	whole    int64
-	negative bool
-	fraction bool // not 0
+// truncatedDecimal is the integer part of a decimal number, with its sign and whether it had a
+// fraction.
+type truncatedDecimal struct {
+	integerPart int64
+	isNegative  bool
+	hasFraction bool // the digits after the decimal mark are not all zero
 }
 
-// parseDecimal reads an integer, with decimals behind a point or a comma.
-func parseDecimal(s string) (d decimal, ok bool) {
+// parseDecimal parses an integer that is optionally followed by a point or comma and a fraction.
+func parseDecimal(s string) (d truncatedDecimal, ok bool) {
 	digits := strings.TrimPrefix(s, "-")
-	d.negative = len(digits) < len(s)
+	d.isNegative = len(digits) < len(s)
 	i := 0
 	for ; i < len(digits) && isDigit(digits[i]); i++ {
-		if d.whole > math.MaxInt64/10-1 {
+		if d.integerPart > math.MaxInt64/10-1 {
 			return d, false
 		}
-		d.whole = d.whole*10 + int64(digits[i]-'0')
+		d.integerPart = d.integerPart*10 + int64(digits[i]-'0')
 	}
-	if d.negative {
-		d.whole = -d.whole
+	if d.isNegative {
+		d.integerPart = -d.integerPart
 	}
 	if i == len(digits) {
 		return d, i > 0
@@ -225,19 +230,19 @@ func parseDecimal(s string) (d decimal, ok bool) {
 	}
 	for _, c := range []byte(digits[i+1:]) {
 		if c == 'e' || c == 'E' {
-			return parseDecimal(unscaled(s))
+			return parseDecimal(expandExponent(s))
 		}
 		if !isDigit(c) {
 			return d, false
 		}
-		d.fraction = d.fraction || c != '0'
+		d.hasFraction = d.hasFraction || c != '0'
 	}
 	return d, true
 }
 
-// unscaled writes a number without its exponent, like 1.795428000e+09, or returns "" if
-// digits before its point are missing.
-func unscaled(s string) string {
+// expandExponent rewrites a number such as 1.795428000e+09 without its exponent. It returns "" if
+// the mantissa has too few digits to give the whole integer part.
+func expandExponent(s string) string {
 	i := strings.IndexAny(s, "eE")
 	whole, fraction, _ := strings.Cut(strings.Replace(s[:i], ",", ".", 1), ".")
 	n, err := strconv.Atoi(s[i+1:])
@@ -249,56 +254,57 @@ func unscaled(s string) string {
 
 func isDigit(c byte) bool { return '0' <= c && c <= '9' }
 
-// seconds rounds down, as the fraction of a second is dropped.
-func (d decimal) seconds(perSecond int64) int64 {
-	s := d.whole / perSecond
-	if d.negative && (d.fraction || d.whole%perSecond != 0) {
+// toSeconds converts the number to whole seconds, rounding down.
+func (d truncatedDecimal) toSeconds(perSecond int64) int64 {
+	s := d.integerPart / perSecond
+	if d.isNegative && (d.hasFraction || d.integerPart%perSecond != 0) {
 		s--
 	}
 	return s
 }
 
-func (r *timeReader) unix(d *date, s string) (int64, error) {
-	order := d.order()
+func (r *timeParser) dateToUnix(d *parsedDate, s string) (int64, error) {
+	order := d.inferOrder()
 	switch {
-	case order == "ymd", d.month >= 0 && order != "": // says it all
+	// the text determines the order, so --time-format is not needed
+	case order == "ymd", d.monthNameIndex >= 0 && order != "":
 	case len(r.format) == 3:
 		order = r.format
-	case order == "" && d.width[2] != 4:
-		return 0, ambiguousf("time %.40q has a year of two digits: say --time-format ymd, dmy or mdy", s)
+	case order == "" && d.digitCounts[2] != 4:
+		return 0, ambiguousErrorf("time %.40q has a year of two digits: use --time-format ymd, dmy or mdy", s)
 	case order == "":
-		return 0, ambiguousf("time %.40q could be %s or %s: say --time-format dmy or mdy", s, d.show("dmy"), d.show("mdy"))
+		return 0, ambiguousErrorf("time %.40q could be %s or %s: use --time-format dmy or mdy", s, d.formatInOrder("dmy"), d.formatInOrder("mdy"))
 	}
-	t, err := d.in(order)
+	t, err := d.toTime(order)
 	if err != nil {
 		return 0, fmt.Errorf("time %.40q: %w", s, err)
 	}
-	if !d.zoned {
-		if t, err = r.local(t, d.zone); err != nil {
+	if !d.hasUTCOffset {
+		if t, err = r.resolveWallTime(t, d.zoneName); err != nil {
 			return 0, err
 		}
 	}
-	r.note(order)
-	r.unzoned = r.unzoned || !d.zoned && d.zone == ""
-	r.abbreviated = r.abbreviated || d.zone != "" && !strings.Contains(d.zone, "/")
-	return t.Unix() - int64(d.offset), nil
+	r.recordFormat(order)
+	r.sawTimeWithoutZone = r.sawTimeWithoutZone || !d.hasUTCOffset && d.zoneName == ""
+	r.sawZoneAbbreviation = r.sawZoneAbbreviation || d.zoneName != "" && !strings.Contains(d.zoneName, "/")
+	return t.Unix() - int64(d.utcOffsetSeconds), nil
 }
 
-// local returns when the clocks of the zone show what t has in UTC. The name of a
-// zone like CET or CEST has to be the one that they have then.
-func (r *timeReader) local(wall time.Time, zone string) (time.Time, error) {
+// resolveWallTime returns the instant at which local clocks show the date and time that wall has in
+// UTC. A zone abbreviation such as CET or CEST must be the one in effect at that instant.
+func (r *timeParser) resolveWallTime(wall time.Time, zone string) (time.Time, error) {
 	loc := r.loc
 	if strings.Contains(zone, "/") {
-		if r.cellZone == nil || r.cellZone.String() != zone {
+		if r.lastCellZone == nil || r.lastCellZone.String() != zone {
 			named, err := loadZone(zone)
 			if err != nil {
 				return wall, err
 			}
-			r.cellZone = named
+			r.lastCellZone = named
 		}
-		loc, zone = r.cellZone, ""
-	} else if zone == "" && r.unknownZone != nil {
-		return wall, r.unknownZone
+		loc, zone = r.lastCellZone, ""
+	} else if zone == "" && r.unknownZoneErr != nil {
+		return wall, r.unknownZoneErr
 	}
 	t := time.Date(wall.Year(), wall.Month(), wall.Day(), wall.Hour(), wall.Minute(), wall.Second(), 0, loc)
 	if zone != "" {
@@ -307,13 +313,13 @@ func (r *timeReader) local(wall time.Time, zone string) (time.Time, error) {
 				return t, nil
 			}
 		}
-		return t, fmt.Errorf("time %s has the zone %.40s, which is not that of %s: see --tz", wall.Format(time.DateTime), zone, r.loc)
+		return t, fmt.Errorf("time %s has the zone %.40s, which %s does not use at that time: see --tz", wall.Format(time.DateTime), zone, r.loc)
 	}
 	const near = 24 * time.Hour
 	if from, to := t.ZoneBounds(); (from.IsZero() || t.Sub(from) > near) && (to.IsZero() || to.Sub(t) > near) {
 		return t, nil
 	}
-	// ReadTime knows the hours that clocks skip or show twice.
+	// Near a daylight saving change, use ReadTime, which handles skipped and repeated hours.
 	t, _, err := window.ReadTime(wall.Format(time.DateTime), time.Time{}, loc)
 	return t, err
 }

@@ -74,14 +74,14 @@ func TestRead_RefusedRowsKeepTheUnitOfTheirFile(t *testing.T) {
 
 func TestUnitInName(t *testing.T) {
 	for name, want := range map[string]statedUnit{
-		"latency_ms": {known: "ms"}, "durationMs": {known: "Ms"}, "Latency / s": {known: "s"}, "Duration (min)": {known: "min"}, "wait [h]": {known: "h"},
-		"Latency (avg, ms)": {known: "ms"}, "Latency (ms) p99": {known: "ms"}, "latency_ms_p99": {known: "ms"}, "Time (ms/op)": {known: "ms"},
-		"time in min": {known: "min"}, "age_days": {known: "days"}, "time_per_request_ms": {known: "ms"}, "size_kB": {known: "kB"}, "Dauer (Sek.)": {known: "Sek"},
+		"latency_ms": {knownUnit: "ms"}, "durationMs": {knownUnit: "Ms"}, "Latency / s": {knownUnit: "s"}, "Duration (min)": {knownUnit: "min"}, "wait [h]": {knownUnit: "h"},
+		"Latency (avg, ms)": {knownUnit: "ms"}, "Latency (ms) p99": {knownUnit: "ms"}, "latency_ms_p99": {knownUnit: "ms"}, "Time (ms/op)": {knownUnit: "ms"},
+		"time in min": {knownUnit: "min"}, "age_days": {knownUnit: "days"}, "time_per_request_ms": {knownUnit: "ms"}, "size_kB": {knownUnit: "kB"}, "Dauer (Sek.)": {knownUnit: "Sek"},
 
-		"rtt_min": {ambiguous: "min"}, "wait_h": {ambiguous: "h"}, "Delay (10 ms)": {ambiguous: "10 ms"}, "Time (1/100 s)": {ambiguous: "1/100 s"},
-		"Wind (m/s)": {}, "Rate (MB/s)": {}, "CPUs": {}, "RTTMs": {known: "Ms"}, "durationNano": {known: "Nano"}, "Latency (client)": {unknown: "client"},
-		"Latency (last hour)": {unknown: "last hour"}, "cpu_ns_default": {unknown: "ns"}, "ms_sql": {unknown: "ms"}, "RTT (min)": {ambiguous: "min"},
-		"Seconds_Behind_Master": {known: "Seconds"}, "usec_per_call": {known: "usec"}, "ns/op": {known: "ns"}, "wait_us_avg": {known: "us"},
+		"rtt_min": {ambiguousWord: "min"}, "wait_h": {ambiguousWord: "h"}, "Delay (10 ms)": {ambiguousWord: "10 ms"}, "Time (1/100 s)": {ambiguousWord: "1/100 s"},
+		"Wind (m/s)": {}, "Rate (MB/s)": {}, "CPUs": {}, "RTTMs": {knownUnit: "Ms"}, "durationNano": {knownUnit: "Nano"}, "Latency (client)": {unrecognisedText: "client"},
+		"Latency (last hour)": {unrecognisedText: "last hour"}, "cpu_ns_default": {unrecognisedText: "ns"}, "ms_sql": {unrecognisedText: "ms"}, "RTT (min)": {ambiguousWord: "min"},
+		"Seconds_Behind_Master": {knownUnit: "Seconds"}, "usec_per_call": {knownUnit: "usec"}, "ns/op": {knownUnit: "ns"}, "wait_us_avg": {knownUnit: "us"},
 
 		"latency_business_hours": {}, "latency_last_hour": {}, "requests_per_second": {}, "Pages/sec": {}, "Latency (p99)": {}, "cpu_us_east": {}, "sales_7_days": {}, "items": {},
 	} {
@@ -140,7 +140,7 @@ func TestRead_StatedUnitsAreAppliedOrRefused(t *testing.T) {
 	warn(t, table("time,host,value", "a,900 ms", "a,1.1 s", "a,1.2 s"), Options{Metric: "m"}, "counted in s")
 	warn(t, table("time,host,size_kb", "a,9"), Options{Metric: "m_ms", ValueColumn: "3"}, "the values are in kb")
 	warn(t, table("time,host,value", "a,9 ms"), Options{Metric: "m_ms", Unit: "s"}, "--unit has no effect")
-	check(t, strings.Repeat(`{"time":1795428000,"host":"a","value":1}`+"\n", kindRows)+`{"time":1795428000,"host":"a","value":2,"unit":"s"}`,
+	check(t, strings.Repeat(`{"time":1795428000,"host":"a","value":1}`+"\n", kindSampleRows)+`{"time":1795428000,"host":"a","value":2,"unit":"s"}`,
 		Options{Metric: "m_ms", Where: []string{"value=2"}}, at("a 2000")...)
 	warn(t, table("time,host,RTT (min)", "a,2"), Options{Metric: "rtt_ms"}, "taken for the minimum")
 	refuse(t, table("time,host,Latency (day)", "a,2"), seconds, "--unit none")

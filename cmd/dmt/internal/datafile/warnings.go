@@ -7,55 +7,55 @@ import (
 	"time"
 )
 
-// Warnings returns the doubts about a file that do not prevent its load, and names the flags
-// that had no effect on it. It is complete once all rows were read.
+// Warnings returns the problems that do not prevent the load, including flags that had no effect.
+// The list is complete only after all rows have been read.
 func (r *Reader) Warnings() []string {
-	f := r.form
-	f.layout = r.first.layout
-	if !f.sketches {
-		for _, text := range r.selection.mixedWarnings() {
+	f := r.format
+	f.columnLayout = r.firstHeader.columnLayout
+	if !f.hasSketches {
+		for _, text := range r.filter.mixedWarnings() {
 			f.warnf("%s", text)
 		}
-		if line := r.records.strayQuote; line > 0 {
-			f.warnf("line %d: quotes are read as text, because the cell would hold the rows below it; --quotes csv reads it as one cell", line)
+		if line := r.splitter.firstStrayQuoteLine; line > 0 {
+			f.warnf("line %d: quotes are read as text, because the cell would contain the rows below it; --quotes csv reads it as one cell", line)
 		}
-		if units := r.unknownUnits; len(units) > 1 || len(units) == 1 && lookupUnit(f.numbers.target).dimension == duration {
-			f.warnf("the column of units has %s, which cannot be converted, so the numbers are counted as they are; see --where", list(units))
+		if units := r.unknownUnits; len(units) > 1 || len(units) == 1 && lookupUnit(f.numberParser.targetUnit).dimension == dimensionDuration {
+			f.warnf("the column of units has %s, which cannot be converted, so the numbers are ingested unchanged; see --where", quoteList(units))
 		}
 	}
-	if f.notes != nil { // the flags were meant for the source
+	if f.formatNotes != nil { // skip the flag warnings: the flags were meant for the original file, not its rejected rows
 		return f.warnings
 	}
-	if f.options.Encoding != "" && !r.text.recoded && !strings.HasPrefix(strings.ToLower(f.options.Encoding), "utf") {
+	if f.options.Encoding != "" && !r.decodedText.usedEncodingFlag && !strings.HasPrefix(strings.ToLower(f.options.Encoding), "utf") {
 		f.warnf("--encoding has no effect: the file declares its encoding")
 	}
 	if f.options.Quotes != "" && (f.delimiter == 0 || f.logColumns != nil) {
 		f.warnf("--quotes has no effect on JSON lines and access logs")
 	}
-	f.warnOfTimeFlags()
-	if !f.sketches {
-		f.warnOfColumnFlags()
-		if f.options.Decimal != "" && !f.numbers.sawMark {
+	f.warnAboutTimeFlags()
+	if !f.hasSketches {
+		f.warnAboutColumnFlags()
+		if f.options.Decimal != "" && !f.numberParser.sawPointOrComma {
 			f.warnf("--decimal has no effect: no value has a point or a comma")
 		}
 		for _, c := range r.labeller.columns {
-			if !c.filled && len(r.labeller.metrics) > 0 {
-				f.warnf("--label-column has no effect for %s: the column %q is empty", c.label, c.ref)
+			if !c.hasNonEmptyCell && len(r.labeller.metricByCells) > 0 {
+				f.warnf("--label-column has no effect for %s: the column %q is empty", c.labelName, c.flagRef)
 			}
 		}
-		if isUnit(f.options.Unit) && f.numbers.target == f.options.Unit && !isUnit(unitInName(f.options.metricName()).known) {
+		if isUnit(f.options.Unit) && f.numberParser.targetUnit == f.options.Unit && !isUnit(unitInName(f.options.metricName()).knownUnit) {
 			f.warnf("--unit %s converts nothing: the name of the metric states no unit, as latency_ms does", f.options.Unit)
 		}
-		return append(f.warnings, r.selection.unusedWarnings()...)
+		return append(f.warnings, r.filter.unmatchedWarnings()...)
 	}
 	return f.warnings
 }
 
-func (f *form) warnOfColumnFlags() {
+func (f *fileFormat) warnAboutColumnFlags() {
 	o := &f.options
-	if f.nodes == nil {
-		if o.Node != "" && f.node >= 0 {
-			f.warnf("--node has no effect: the nodes are taken from %s. Say --node-column none to count all rows for --node", f.describe(f.node))
+	if f.nodeByColumn == nil {
+		if o.Node != "" && f.nodeColumn >= 0 {
+			f.warnf("--node has no effect: the nodes are taken from %s. Use --node-column none to assign all rows to --node", f.describeColumn(f.nodeColumn))
 		}
 		return
 	}
@@ -64,40 +64,41 @@ func (f *form) warnOfColumnFlags() {
 			f.warnf("%s has no effect with --wide: each column is a node", flag[0])
 		}
 	}
-	if i, _ := findUsual(f.names, "", nodeNames); i >= 0 { // two are as unclear as none
-		f.warnf("--wide ignores the nodes in %s: each other column is counted as a node", f.describe(i))
+	if i, _ := findUsualColumn(f.columnNames, "", nodeNames); i >= 0 { // an ambiguous match counts as no match
+		f.warnf("--wide ignores the nodes in %s: each other column is treated as a node", f.describeColumn(i))
 	}
 }
 
-func (f *form) warnOfTimeFlags() {
-	o, t := &f.options, &f.times
-	relative := !f.sketches && (f.time < 0 || t.offsetUnit.dimension == duration)
-	if !relative && !f.sketches && t.seen == nil {
-		return // no row had a time
+func (f *fileFormat) warnAboutTimeFlags() {
+	o, t := &f.options, &f.timeParser
+	relative := !f.hasSketches && (f.timeColumn < 0 || t.offsetUnit.dimension == dimensionDuration)
+	if !relative && !f.hasSketches && t.seenFormats == nil {
+		return // no time was parsed, so the effect of the flags is unknown
 	}
 	if !o.At.IsZero() && !relative {
-		f.warnf("--at has no effect: the rows have their own times in %s", f.describe(f.time))
+		f.warnf("--at has no effect: the rows have their own times in %s", f.describeColumn(f.timeColumn))
 	}
-	if o.TimeFormat != "" && !slices.Contains(t.seen, o.TimeFormat) && t.offsetUnit.symbol != o.TimeFormat {
+	if o.TimeFormat != "" && !slices.Contains(t.seenFormats, o.TimeFormat) && t.offsetUnit.symbol != o.TimeFormat {
 		f.warnf("--time-format %s has no effect: no time is written that way", o.TimeFormat)
 	}
-	switch stated := f.statedZone(); {
-	case o.Location == nil || relative: // --tz also applies to --at
-	case !t.unzoned && !t.abbreviated:
+	switch stated := f.headerZone(); {
+	case o.Location == nil || relative: // with relative times, --tz still has an effect on --at
+	case !t.sawTimeWithoutZone && !t.sawZoneAbbreviation:
 		f.warnf("--tz has no effect: all times are Unix times or state their zone")
-	case o.Location != time.Local && differentZone(stated, o.Location):
+	case o.Location != time.Local && isDifferentZone(stated, o.Location):
 		f.warnf("--tz %s overrides the zone %s that the header states", o.Location, stated)
 	case o.Location == time.Local && t.loc != time.Local:
 		f.warnf("--tz local has no effect: the header states the zone %s", stated)
 	}
 }
 
-// noteUnknownUnit handles a cell in the column of units that is no known unit.
-func (r *Reader) noteUnknownUnit(cell string) error {
-	if r.form.strictUnits {
-		return fmt.Errorf("unit %.40q is not known: convert the value to %s", cell, r.form.numbers.target)
+// handleUnknownUnit handles an unrecognised unit in the unit column. It rejects the row if other
+// rows have known units, and otherwise records the unit for a warning.
+func (r *Reader) handleUnknownUnit(cell string) error {
+	if r.format.rejectsUnknownUnits {
+		return fmt.Errorf("unit %.40q is not known: convert the value to %s", cell, r.format.numberParser.targetUnit)
 	}
-	if len(r.unknownUnits) < maxListed && !slices.Contains(r.unknownUnits, cell) {
+	if len(r.unknownUnits) < maxListedItems && !slices.Contains(r.unknownUnits, cell) {
 		r.unknownUnits = append(r.unknownUnits, cell)
 	}
 	return nil

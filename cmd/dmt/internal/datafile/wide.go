@@ -8,88 +8,92 @@ import (
 	"strings"
 )
 
-// A wide file has a column for each node.
+// A wide file has one column of values for each node.
 
-// isWide reports whether each column of numbers is a node. Unless --wide says so, the file
-// must have no other columns, and the names must look like nodes.
-func (g *guesser) isWide() bool {
+// isWide reports whether each numeric column is a node. Without --wide, the file must have no text
+// columns, and the column names must look like node names.
+func (g *columnGuesser) isWide() bool {
 	if g.Wide {
 		return true
 	}
-	if g.node >= 0 || g.value >= 0 || g.Node != "" || g.isLog || len(g.unused(false, func(i int) bool { return g.kinds[i] == aText })) > 0 {
+	if g.nodeColumn >= 0 || g.valueColumn >= 0 || g.Node != "" || g.isAccessLog || len(g.unassignedColumns(false, func(i int) bool { return g.columnKinds[i] == kindText })) > 0 {
 		return false
 	}
 	var names []string
-	for _, i := range g.unused(false, func(i int) bool { return g.isNumber(i) || g.kinds[i] == aQuantity }) {
+	for _, i := range g.unassignedColumns(false, func(i int) bool { return g.isNumberColumn(i) || g.columnKinds[i] == kindQuantity }) {
 		names = append(names, g.header[i])
 	}
-	return looksLikeNodes(names) && (len(names) > 1 || labelledNode(names[0]) != "")
+	return looksLikeNodes(names) && (len(names) > 1 || nodeFromLabel(names[0]) != "")
 }
 
-// notNodes returns, for each column, whether a wide file has no values in it.
-func (g *guesser) notNodes() []bool {
+// nonNodeColumns reports, for each column of a wide file, whether it is something other than a
+// node's values.
+func (g *columnGuesser) nonNodeColumns() []bool {
 	skip := make([]bool, len(g.header))
 	for i, name := range g.header {
-		skip[i] = g.isUsed(i) || g.kinds[i] == aText || name == "" && g.kinds[i] == nothing
-		if g.notes != nil && g.notes.wide { // the invalid cells would make a node look like text
-			skip[i] = g.isUsed(i) || slices.Contains(g.notes.skipped, i)
+		skip[i] = g.isColumnAssigned(i) || g.columnKinds[i] == kindText || name == "" && g.columnKinds[i] == kindMissing
+		// trust the notes: in rejected rows, invalid cells can make a node's column look like text
+		if g.formatNotes != nil && g.formatNotes.isWide {
+			skip[i] = g.isColumnAssigned(i) || slices.Contains(g.formatNotes.nonNodeColumns, i)
 		}
 	}
 	return skip
 }
 
-// looksLikeNodes reports whether all names have the label of a different node and the same
-// measurement, or are all host names.
+// looksLikeNodes reports whether the column names identify nodes. Either all are host names, or all
+// name the same measurement with a different node label.
 func looksLikeNodes(names []string) bool {
 	labels, stems := map[string]bool{}, map[string]int{}
 	for _, name := range names {
-		labels[labelledNode(name)] = true
-		stems[strings.TrimRight(withoutUnit(name), "0123456789")]++
+		labels[nodeFromLabel(name)] = true
+		stems[strings.TrimRight(trimUnitSuffix(name), "0123456789")]++
 	}
 	if len(names) == 0 || !labels[""] {
 		return len(names) > 0 && len(labels) == len(names) &&
-			!slices.ContainsFunc(names, func(name string) bool { return measurementOf(name) != measurementOf(names[0]) })
+			!slices.ContainsFunc(names, func(name string) bool { return measurementInName(name) != measurementInName(names[0]) })
 	}
-	return !slices.ContainsFunc(names, func(name string) bool { return !isHostName(withoutUnit(name), stems) })
+	return !slices.ContainsFunc(names, func(name string) bool { return !isHostName(trimUnitSuffix(name), stems) })
 }
 
 var (
-	// measureWord matches names that have the word of a measurement.
-	measureWord = regexp.MustCompile(`(?i)^(.*[^a-z])?(t?p\d\d+|pm\d+|pct|ldavg|field|col|column|\d\d+(th|%)|min|max|avg|average|mean|median|sum|total|count|rate|cpu|load|mem|memory|disk|usage|used|free|idle|user|system|core|temp|http|read|write|rx|tx|eth|requests?|errors?|bytes|packets|latency|duration|temperature|status|code|size|id|port|pid)([^a-z].*)?$`)
-	// numberedHost matches web-1, "Server 2", api-7d9f8-x2k, eu-west-1a, fra01, redis1 and web:9100.
-	numberedHost = regexp.MustCompile(`(?i)^[\pL\x{FFFD}][\pL\x{FFFD}\d_-]*(-\pL*\d[\pL\d-]*|[ _]\d+|0\d+|:\d+)$|^\pL{4,}\d+$`)
-	// roleHost matches names that consist of the usual words for hosts: db1, k8s-master, db.prod.
-	roleHost = regexp.MustCompile(`(?i)^((web|www|db|pg|zk|app|api|node|host|srv|server|k8s|master|worker|primary|replica|cache|proxy|lb|gw|ns|mx|vm|pc|prod|staging|dev|test)(\d+\pL?)?[._-]?)+$`)
-	// domainName matches names below a usual top-level domain or that of a country.
-	domainName = regexp.MustCompile(`(?i)^([\pL\d-]+\.)+(com|org|net|edu|gov|dev|app|cloud|local|localdomain|internal|lan|corp|home|example|test|[a-z]{2})$`)
-	notCountry = regexp.MustCompile(`(?i)^[^.]+\.(in|up|ok|ms|ns|us|kb|mb|gb)$`)
-	hostPort   = regexp.MustCompile(`^(.*[.\]].*):\d+$`)
+	// measurementWordPattern matches names that contain a word typical of measurements, such as cpu
+	// or p99.
+	measurementWordPattern = regexp.MustCompile(`(?i)^(.*[^a-z])?(t?p\d\d+|pm\d+|pct|ldavg|field|col|column|\d\d+(th|%)|min|max|avg|average|mean|median|sum|total|count|rate|cpu|load|mem|memory|disk|usage|used|free|idle|user|system|core|temp|http|read|write|rx|tx|eth|requests?|errors?|bytes|packets|latency|duration|temperature|status|code|size|id|port|pid)([^a-z].*)?$`)
+	// numberedHostPattern matches web-1, "Server 2", api-7d9f8-x2k, eu-west-1a, fra01, redis1 and web:9100.
+	numberedHostPattern = regexp.MustCompile(`(?i)^[\pL\x{FFFD}][\pL\x{FFFD}\d_-]*(-\pL*\d[\pL\d-]*|[ _]\d+|0\d+|:\d+)$|^\pL{4,}\d+$`)
+	// roleHostPattern matches names made of common host role words, such as db1, k8s-master or
+	// db.prod.
+	roleHostPattern = regexp.MustCompile(`(?i)^((web|www|db|pg|zk|app|api|node|host|srv|server|k8s|master|worker|primary|replica|cache|proxy|lb|gw|ns|mx|vm|pc|prod|staging|dev|test)(\d+\pL?)?[._-]?)+$`)
+	// domainNamePattern matches names that end in a common or two-letter top-level domain.
+	domainNamePattern         = regexp.MustCompile(`(?i)^([\pL\d-]+\.)+(com|org|net|edu|gov|dev|app|cloud|local|localdomain|internal|lan|corp|home|example|test|[a-z]{2})$`)
+	falseCountrySuffixPattern = regexp.MustCompile(`(?i)^[^.]+\.(in|up|ok|ms|ns|us|kb|mb|gb)$`)
+	hostPortPattern           = regexp.MustCompile(`^(.*[.\]].*):\d+$`)
 )
 
-// isHostName reports whether a name is an address, a URL, a domain name or a numbered host. Letters
-// and a number, such as co2, are a host only if other columns have the same letters.
+// isHostName reports whether a name is an IP address, a URL, a domain name or a numbered host. A
+// short name with a number, such as co2, is a host only if another column has the same prefix.
 func isHostName(name string, stems map[string]int) bool {
 	if strings.Contains(name, "://") {
 		return true
 	}
-	host := hostPort.ReplaceAllString(name, "$1")
+	host := hostPortPattern.ReplaceAllString(name, "$1")
 	if _, err := netip.ParseAddr(strings.Trim(host, "[]")); err == nil {
 		return true
 	}
-	if measureWord.MatchString(host) {
+	if measurementWordPattern.MatchString(host) {
 		return false
 	}
 	first, _, _ := strings.Cut(host, ".")
 	stem := strings.TrimRight(name, "0123456789")
-	return domainName.MatchString(host) && !notCountry.MatchString(host) || roleHost.MatchString(first) && first != host && strings.ContainsAny(first, "0123456789") ||
-		roleHost.MatchString(host) && strings.ContainsAny(host, "0123456789.") || numberedHost.MatchString(first) && !strings.Contains(host[len(first):], " ") ||
+	return domainNamePattern.MatchString(host) && !falseCountrySuffixPattern.MatchString(host) || roleHostPattern.MatchString(first) && first != host && strings.ContainsAny(first, "0123456789") ||
+		roleHostPattern.MatchString(host) && strings.ContainsAny(host, "0123456789.") || numberedHostPattern.MatchString(first) && !strings.Contains(host[len(first):], " ") ||
 		stem != name && stems[stem] > 1 && len(splitWords(stem)) == 1 && !isDigits(splitWords(stem)[0])
 }
 
-// withoutUnit returns a name without a unit in brackets at its end: "web-1 (ms)" is web-1.
-func withoutUnit(name string) string {
+// trimUnitSuffix removes a bracketed unit from the end of a name, so "web-1 (ms)" becomes web-1.
+func trimUnitSuffix(name string) string {
 	name = strings.TrimSpace(name)
-	for _, at := range bracketed.FindAllStringSubmatchIndex(name, 4) {
+	for _, at := range bracketedTextPattern.FindAllStringSubmatchIndex(name, 4) {
 		if at[0] > 0 && at[1] == len(name) && isUnit(name[at[2]:at[3]]) {
 			return strings.TrimSpace(name[:at[0]])
 		}
@@ -97,9 +101,10 @@ func withoutUnit(name string) string {
 	return name
 }
 
-// setWide names the node of each column that is not skipped, by its label if those differ.
-func (c *columns) setWide(header []string, skip []bool) error {
-	c.nodes, c.nodeUnits = make([]string, len(header)), make([]statedUnit, len(header))
+// setWideColumns assigns a node to each column that is not skipped. If every column name has a
+// distinct node label, the label is the node. Otherwise the column name is.
+func (c *columnIndexes) setWideColumns(header []string, skip []bool) error {
+	c.nodeByColumn, c.unitByColumn = make([]string, len(header)), make([]statedUnit, len(header))
 	short := make([]string, len(header))
 	seen, labels, allHaveUnits := map[string]int{}, map[string]bool{}, true
 	for i, name := range header {
@@ -107,56 +112,59 @@ func (c *columns) setWide(header []string, skip []bool) error {
 			continue
 		}
 		if first, again := seen[name]; again {
-			return ambiguousf("the columns %d and %d are both %.80q: choose one with --value-column %d --node NAME, without --wide", first+1, i+1, name, first+1)
+			return ambiguousErrorf("the columns %d and %d are both %.80q: choose one with --value-column %d --node NAME, without --wide", first+1, i+1, name, first+1)
 		}
 		seen[name] = i
-		c.nodes[i], short[i] = name, labelledNode(name)
+		c.nodeByColumn[i], short[i] = name, nodeFromLabel(name)
 		labels[short[i]] = true
-		c.nodeUnits[i] = unitInName(measurementOf(name))
-		allHaveUnits = allHaveUnits && c.nodeUnits[i].known != ""
+		c.unitByColumn[i] = unitInName(measurementInName(name))
+		allHaveUnits = allHaveUnits && c.unitByColumn[i].knownUnit != ""
 	}
 	if len(seen) == 0 {
-		return fmt.Errorf("no column of numbers beside the time in %s", list(header))
+		return fmt.Errorf("no column of numbers beside the time in %s", quoteList(header))
 	}
 	if len(labels) == len(seen) && !labels[""] {
-		c.nodes = short
+		c.nodeByColumn = short
 		return nil
 	}
 	bare := map[string]bool{}
 	for _, i := range c.valueColumns() {
-		// In web-us and "web (us)" beside web-eu, "us" is no unit.
-		if !allHaveUnits && (strings.EqualFold(c.nodeUnits[i].known, "us") || withoutUnit(header[i]) == strings.TrimSpace(header[i])) {
-			c.nodeUnits[i] = statedUnit{}
-		} else if name := withoutUnit(header[i]); name != strings.TrimSpace(header[i]) {
-			c.nodes[i] = name
+		// Unless all columns have units, the "us" in web-us or "web (us)" is a region and not
+		// microseconds.
+		if !allHaveUnits && (strings.EqualFold(c.unitByColumn[i].knownUnit, "us") || trimUnitSuffix(header[i]) == strings.TrimSpace(header[i])) {
+			c.unitByColumn[i] = statedUnit{}
+		} else if name := trimUnitSuffix(header[i]); name != strings.TrimSpace(header[i]) {
+			c.nodeByColumn[i] = name
 		}
-		if bare[c.nodes[i]] {
-			return ambiguousf("two columns are for the node %.80q: choose one with --value-column %d --node NAME, without --wide", c.nodes[i], i+1)
+		if bare[c.nodeByColumn[i]] {
+			return ambiguousErrorf("two columns are for the node %.80q: choose one with --value-column %d --node NAME, without --wide", c.nodeByColumn[i], i+1)
 		}
-		bare[c.nodes[i]] = true
+		bare[c.nodeByColumn[i]] = true
 	}
 	return nil
 }
 
-// nodeLabel matches the node in the column names of Prometheus and Grafana,
-// up{instance="web-1:9100",job="node"}, and of Windows, \\WEB-1\Memory\Available Bytes.
-var nodeLabel = regexp.MustCompile(`[{,]\s*(?:instance|node|host|hostname)\s*[=:]\s*"?([^",}]+)"?|^\\\\([^\\]+)\\`)
+// nodeLabelPattern extracts the node from a Prometheus or Grafana column name such as
+// up{instance="web-1:9100",job="node"}, or from a Windows counter such as \\WEB-1\Memory\Available
+// Bytes.
+var nodeLabelPattern = regexp.MustCompile(`[{,]\s*(?:instance|node|host|hostname)\s*[=:]\s*"?([^",}]+)"?|^\\\\([^\\]+)\\`)
 
-func labelledNode(name string) string {
-	if m := nodeLabel.FindStringSubmatch(name); m != nil {
+func nodeFromLabel(name string) string {
+	if m := nodeLabelPattern.FindStringSubmatch(name); m != nil {
 		return m[1] + m[2]
 	}
 	return ""
 }
 
-var nameLabel = regexp.MustCompile(`__name__="([^"]*)"`)
+var nameLabelPattern = regexp.MustCompile(`__name__="([^"]*)"`)
 
-// measurementOf returns the part of a column's name that is not the label of its node.
-func measurementOf(name string) string {
-	switch m := nameLabel.FindStringSubmatch(name); {
+// measurementInName returns the part of a column name that identifies the measurement, without the
+// node label.
+func measurementInName(name string) string {
+	switch m := nameLabelPattern.FindStringSubmatch(name); {
 	case m != nil:
 		return m[1]
-	case labelledNode(name) == "":
+	case nodeFromLabel(name) == "":
 		return name
 	case strings.HasPrefix(name, `\\`):
 		_, counter, _ := strings.Cut(name[2:], `\`)

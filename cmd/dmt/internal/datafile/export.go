@@ -1,0 +1,127 @@
+package datafile
+
+import (
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strconv"
+	"time"
+	"unicode/utf8"
+
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// Stored is a sketch exported from a cluster, with its metric and bucket width.
+type Stored struct {
+	Metric string
+	Width  window.Width // width of the bucket, which starts at the row's time
+	Sketch *sketch.Sketch
+}
+
+// AppendStored appends the JSON line that "dmt export" writes for a row, including the newline. The
+// fields count, min, max and bins are derived from the sketch, for the use of other programs.
+//
+// The lower and upper bounds of a bin are inclusive. Counts are always strings, and so are integers
+// beyond 2^53. An unbounded end is "-inf" or "inf", followed by "open_below" or "open_above". The
+// field "bounds" means that min and max are only bounds, not exact values. "encoding":2 marks a
+// layered sketch, whose bins may overlap.
+//
+//	{"metric":"m","node":"a","start":"2026-11-23T10:00:00Z","width":"10s","count":"3","min":1,"max":9,
+//	 "bins":[{"lower":1,"upper":1,"count":"2"},{"lower":9,"upper":9,"count":"1"}],"sketch":"BASE64"}
+func AppendStored(b []byte, r *Row) ([]byte, error) {
+	s := r.Stored.Sketch
+	encoded, err := s.MarshalBinary()
+	if err != nil {
+		return b, err
+	}
+	b = appendJSONString(append(b, `{"metric":`...), r.Stored.Metric)
+	b = appendJSONString(append(b, `,"node":`...), r.Node)
+	b = appendJSONString(append(b, `,"start":`...), window.FormatTime(r.Unix))
+	b = appendJSONString(append(b, `,"width":`...), window.FormatDuration(time.Duration(r.Stored.Width)*time.Second))
+	b = appendCount(append(b, ','), s.Count())
+	x := window.ExtremesOf(s)
+	b = appendBounds(append(b, ','), `"min":`, s.Min(), `,"max":`, s.Max(), x != nil && x.Min.OpenBelow, x != nil && x.Max.OpenAbove)
+	if x != nil {
+		b = append(b, `,"bounds":true`...)
+	}
+	if s.Layered() {
+		b = append(b, `,"encoding":2`...)
+	}
+	b = append(b, `,"bins":`...)
+	before := byte('[')
+	for bin := range s.Bins() {
+		b = appendBounds(append(b, before), `{"lower":`, bin.Lower, `,"upper":`, bin.Upper, bin.OpenBelow, bin.OpenAbove)
+		b = append(appendCount(append(b, ','), bin.Count), '}')
+		before = ','
+	}
+	b = base64.StdEncoding.AppendEncode(append(b, `],"sketch":"`...), encoded)
+	return append(b, "\"}\n"...), nil
+}
+
+func appendJSONString(b []byte, s string) []byte {
+	text, _ := json.Marshal(s) // never fails for a string
+	return append(b, text...)
+}
+
+func appendNumber(b []byte, n sketch.Number) []byte {
+	text, _ := n.MarshalJSON() // marshalling a Number cannot fail
+	return append(b, text...)
+}
+
+// appendBounds appends a lower and an upper bound under the given JSON keys, and marks each
+// unbounded end.
+func appendBounds(b []byte, lowerKey string, lower sketch.Number, upperKey string, upper sketch.Number, openBelow, openAbove bool) []byte {
+	if b = append(b, lowerKey...); openBelow {
+		b = append(b, `"-inf","open_below":true`...)
+	} else {
+		b = appendNumber(b, lower)
+	}
+	if b = append(b, upperKey...); openAbove {
+		return append(b, `"inf","open_above":true`...)
+	}
+	return appendNumber(b, upper)
+}
+
+func appendCount(b []byte, n uint64) []byte {
+	return append(strconv.AppendUint(append(b, `"count":"`...), n, 10), '"')
+}
+
+// parseExportedRow parses the current line of a file written by "dmt export".
+func (r *Reader) parseExportedRow() (row Row, err error) {
+	if !utf8.ValidString(r.splitter.text) {
+		return row, errors.New("JSON line is not valid UTF-8")
+	}
+	var line struct {
+		Metric, Node, Start, Width string
+		Count                      *uint64 `json:"count,string"`
+		Sketch                     []byte
+	}
+	if err := json.Unmarshal([]byte(r.splitter.text), &line); err != nil {
+		return row, fmt.Errorf("line is not in the format of dmt export: %w", err)
+	}
+	metric, err := window.ParseMetric(line.Metric)
+	if err != nil {
+		return row, err
+	}
+	if err := window.CheckNode(line.Node); err != nil {
+		return row, err
+	}
+	start, err := time.Parse(time.RFC3339, line.Start)
+	if err != nil {
+		return row, fmt.Errorf("start %.40q is not an RFC 3339 time", line.Start)
+	}
+	width, err := window.ParseDuration(line.Width)
+	if err != nil || width < time.Second || width > 24*time.Hour || width%time.Second != 0 {
+		return row, fmt.Errorf("width %.40q is not a whole number of seconds between 1s and 1d", line.Width)
+	}
+	s := new(sketch.Sketch)
+	if err := s.UnmarshalBinary(line.Sketch); err != nil {
+		return row, err
+	}
+	if s.Count() == 0 || line.Count != nil && *line.Count != s.Count() {
+		return row, fmt.Errorf("sketch has %d values, but must be non-empty and match the line's count", s.Count())
+	}
+	return Row{Line: r.splitter.lineNumber, Unix: start.Unix(), Node: line.Node, Stored: &Stored{string(metric), window.Width(width / time.Second), s}}, nil
+}

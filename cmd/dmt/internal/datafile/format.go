@@ -1,0 +1,220 @@
+package datafile
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/distributed-median-tracker/dmt/internal/intake"
+)
+
+// columnLayout describes the columns of the rows below one header.
+type columnLayout struct {
+	columnIndexes
+	unitColumn  int      // index of the column that gives the unit of each value, or -1
+	columnNames []string // column names from the header; nil if there is no header
+	fieldCount  int
+	headerText  string
+	unitsRow    []string // cells of the row of units below the header, or nil
+
+	conversions        []unitConversion // conversion from each column's unit to the target unit
+	hasUnit            bool             // the header or --unit states the unit of the values
+	isAwaitingUnitsRow bool             // a row of units is expected next; conversions is unset until it is read
+}
+
+// fileFormat is the result of detection: everything needed to parse the rows of a file.
+type fileFormat struct {
+	dialect
+	columnLayout
+	options     Options
+	formatNotes *formatNotes // format notes at the top of a file of rejected rows; nil for other files
+
+	firstDataLine      int             // 1-based line on which the data begins
+	misplacedDataLines []int           // numbers of the lines before firstDataLine that look like data
+	isNestedKey        map[string]bool // for each JSON key, whether it occurs only inside a nested object
+	hasSketches        bool            // the file was written by "dmt export"
+
+	timeParser          timeParser
+	numberParser        numberParser
+	rejectsUnknownUnits bool // the unit column holds known units, so a row with an unknown unit is rejected
+
+	warnings []string
+}
+
+func (d *formatDetector) newFormat(dia dialect) fileFormat {
+	return fileFormat{dialect: dia, columnLayout: columnLayout{columnIndexes: noColumns, unitColumn: -1}, options: d.Options, formatNotes: d.formatNotes}
+}
+
+// newRowProcessors returns a new row filter and labeller. Both keep state across the rows of one
+// pass over the file.
+func (f *fileFormat) newRowProcessors() (*rowFilter, *rowLabeller, error) {
+	l, err := newRowLabeller(f)
+	if err != nil {
+		return nil, nil, err
+	}
+	s, err := newRowFilter(f, l.columns)
+	return s, l, err
+}
+
+func (f *fileFormat) warnf(format string, args ...any) {
+	if text := fmt.Sprintf(format, args...); len(f.warnings) < maxListedItems && !slices.Contains(f.warnings, text) {
+		f.warnings = append(slices.Clip(f.warnings), text)
+	}
+}
+
+var delimiterByName = map[string]byte{"comma": ',', "semicolon": ';', "tab": '\t', "pipe": '|', "space": ' '}
+
+// parseDelimiter returns the byte that Options.Delimiter stands for, or 0 if the option is empty.
+func (o *Options) parseDelimiter() (byte, error) {
+	if d := delimiterByName[o.Delimiter]; d != 0 || o.Delimiter == "" {
+		return d, nil
+	}
+	if o.Delimiter == `\t` {
+		return '\t', nil
+	}
+	if c := o.Delimiter[0]; len(o.Delimiter) == 1 && c != '"' && c != '\r' && c != '\n' && c < utf8.RuneSelf && !isDigit(c) {
+		return c, nil
+	}
+	return 0, fmt.Errorf("--delimiter: %q is not comma, semicolon, tab, pipe, space or a single character", o.Delimiter)
+}
+
+func delimiterName(d byte) string {
+	for name, c := range delimiterByName {
+		if c == d {
+			return name
+		}
+	}
+	return fmt.Sprintf("%q", d)
+}
+
+// alignRowToHeader adjusts the cells of a row to the header's number of fields, and reports whether
+// that succeeded. In a space-separated file it first joins the date and the time of day, which
+// share one header field.
+func (f *fileFormat) alignRowToHeader(cells *[]string) bool {
+	if extra := len(*cells) - f.fieldCount; extra > 0 && f.delimiter == ' ' && f.headerText != "" && f.timeColumn >= 0 && len(f.extraTimeColumns) == 0 {
+		text := strings.Join((*cells)[f.timeColumn:f.timeColumn+extra+1], " ")
+		if _, err := parseDate(text); err == nil {
+			*cells = slices.Concat((*cells)[:f.timeColumn], []string{text}, (*cells)[f.timeColumn+extra+1:])
+		}
+	}
+	return trimToFieldCount(cells, f.fieldCount)
+}
+
+// numberText returns the text of the number in column i. If the row has a unit column, the unit is
+// appended.
+func (l *columnLayout) numberText(cells []string, i int) string {
+	text := normaliseCell(cells[i])
+	if i == l.valueColumn && l.unitColumn >= 0 && text != "" && isDigit(text[len(text)-1]) {
+		if unit := normaliseCell(cells[l.unitColumn]); isUnit(unit) {
+			return text + " " + unit
+		}
+	}
+	return text
+}
+
+// quoteName returns the quoted name of column i, or its number if it has no name.
+func (l *columnLayout) quoteName(i int) string {
+	if l.columnNames == nil || l.columnNames[i] == strconv.Itoa(i+1) {
+		return strconv.Itoa(i + 1)
+	}
+	return strconv.Quote(intake.Shorten(strings.TrimSpace(l.columnNames[i]), 80))
+}
+
+// describeColumn returns a phrase that identifies column i in a message.
+func (l *columnLayout) describeColumn(i int) string { return "the column " + l.quoteName(i) }
+
+// Form returns a one-line description of the detected format. It is complete only after all rows
+// have been read.
+func (r *Reader) Form() string {
+	f := r.format
+	f.columnLayout = r.firstHeader.columnLayout
+	var b strings.Builder
+	switch {
+	case f.hasSketches:
+		return "sketches, as dmt export writes them"
+	case f.logColumns != nil:
+		b.WriteString("access log; ")
+	case f.delimiter == 0:
+		b.WriteString("JSON lines; ")
+	default:
+		b.WriteString(delimiterName(f.delimiter) + "-separated; ")
+	}
+	b.WriteString(f.describeTime() + ", " + f.describeValues())
+	for _, c := range r.filter.conditions {
+		if c.wantedValues != nil {
+			fmt.Fprintf(&b, " where %q is %s", c.flagRef, strings.Join(c.wantedValues, " or "))
+		}
+		if c.excludedValues != nil {
+			fmt.Fprintf(&b, " where %q is not %s", c.flagRef, strings.Join(c.excludedValues, " or "))
+		}
+	}
+	for _, g := range r.filter.measurementColumns {
+		if seen := r.filter.measurementsByColumn[g.canonicalName]; g.failsIfMixed && !g.mayHoldURLs && len(seen) == 1 {
+			fmt.Fprintf(&b, " where %q is %s", intake.Shorten(g.name, 80), intake.Shorten(seen[0], 80))
+		}
+	}
+	if unit := cmp.Or(f.numberParser.cellUnit, strings.TrimSuffix(f.options.Unit, noUnit)); unit != "" {
+		b.WriteString(" in " + unit)
+	}
+	if c, _ := findConversion(f.numberParser.cellUnit, f.numberParser.targetUnit); c != (unitConversion{}) || slices.ContainsFunc(f.conversions, func(c unitConversion) bool { return c != unitConversion{} }) {
+		b.WriteString(" counted in " + f.numberParser.targetUnit)
+	}
+	if f.numberParser.decimalMark == "comma" {
+		b.WriteString(" with decimal commas")
+	}
+	for i, c := range r.labeller.columns {
+		b.WriteString([]string{", labels ", " and "}[min(i, 1)] + c.labelName)
+	}
+	return b.String()
+}
+
+func (f *fileFormat) describeTime() string {
+	if f.timeColumn < 0 {
+		return "time of --at for all rows"
+	}
+	text := "time " + f.quoteName(f.timeColumn)
+	for _, i := range f.extraTimeColumns {
+		text += " and " + f.quoteName(i)
+	}
+	if unit := f.timeParser.offsetUnit.symbol; unit != "" {
+		return text + " (" + unit + " after --at)"
+	}
+	if f.timeParser.seenFormats == nil {
+		return text
+	}
+	for i, format := range f.timeParser.seenFormats {
+		text += []string{" (", " and "}[min(i, 1)] + timeFormatDescriptions[format]
+	}
+	if f.timeParser.sawTimeWithoutZone {
+		text += ", " + strings.Replace(f.timeParser.loc.String(), "Local", "local", 1) + " time"
+	}
+	return text + ")"
+}
+
+func (f *fileFormat) describeValues() string {
+	switch {
+	case f.nodeColumn >= 0:
+		return fmt.Sprintf("node %s, value %s", f.quoteName(f.nodeColumn), f.quoteName(f.valueColumn))
+	case f.nodeByColumn == nil:
+		return fmt.Sprintf("node %s for all rows, value %s", f.options.Node, f.quoteName(f.valueColumn))
+	}
+	var nodes, without []string
+	for i, node := range f.nodeByColumn {
+		if node != "" {
+			nodes = append(nodes, intake.Shorten(node, 80))
+		} else if !f.isTimeColumn(i) && f.columnNames[i] != "" {
+			without = append(without, f.columnNames[i])
+		}
+	}
+	text := fmt.Sprintf("%d nodes with a column each: %s", len(nodes), strings.Join(nodes[:min(len(nodes), 3)], ", "))
+	if len(nodes) > 3 {
+		text += ", ..."
+	}
+	if without != nil {
+		text += ", without " + quoteList(without)
+	}
+	return text
+}

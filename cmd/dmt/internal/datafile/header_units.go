@@ -1,0 +1,252 @@
+package datafile
+
+import (
+	"cmp"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// statedUnit is the unit found in the name of a column or metric. At most one field is set.
+type statedUnit struct {
+	knownUnit        string
+	ambiguousWord    string // a word that may or may not be a unit, such as "min" in rtt_min
+	unrecognisedText string // bracketed text that is not a known unit, or a unit in the middle of the name
+}
+
+var bracketedTextPattern = regexp.MustCompile(`[(\[（［]([^()\[\]（）［］]*)[)\]）］]`)
+
+// unitInName extracts the unit from a name such as latency_ms, durationMs, "Duration (min)" or
+// "Time [ms/op]". A rate such as "Wind (m/s)" or requests_per_second has no known unit.
+func unitInName(name string) (found statedUnit) {
+	outside := bracketedTextPattern.ReplaceAllString(name, " ")
+	for _, m := range bracketedTextPattern.FindAllStringSubmatch(name, 4) {
+		found = unitInBrackets(strings.TrimSpace(m[1]))
+		if slices.Contains([]string{"min", "hour", "day", "week"}, strings.ToLower(strings.Trim(m[1], " ."))) && !longDurationPattern.MatchString(outside) {
+			// in "RTT (min)" or "Latency (day)" the word is probably not a unit
+			found = statedUnit{ambiguousWord: found.knownUnit}
+		}
+		if found.knownUnit != "" {
+			return found
+		}
+	}
+	inWords := unitInWords(outside)
+	if inWords.knownUnit != "" || found == (statedUnit{}) || inWords.ambiguousWord != "" && found.ambiguousWord == "" {
+		return inWords
+	}
+	return found
+}
+
+var (
+	// statisticWordPattern matches words that name an aggregation, such as max or p99.
+	statisticWordPattern = regexp.MustCompile(`(?i)^(max|maximum|avg|average|mean|median|sum|total|p\d+)$`)
+	// longDurationPattern matches the names of quantities that are plausibly measured in minutes or
+	// longer units.
+	longDurationPattern = regexp.MustCompile(`(?i)^\W*(time|t|zeit)\W*$|duration|dauer|elapsed|runtime|uptime|downtime|\bage\b|wait`)
+	// shortDurationPattern matches the names of quantities that are too short to be measured in
+	// minutes.
+	shortDurationPattern = regexp.MustCompile(`(?i)latency|rtt|ping|jitter|^\s*min\s*$`)
+	// attachedUnitPattern matches a unit attached directly to a duration word, as in durationms or
+	// RTTMs. Other words are not split, so that "CPUs" does not yield "us".
+	attachedUnitPattern = regexp.MustCompile(`(?i)(duration|latency|time|elapsed|rtt|delay|p\d\d+)(ms|us|ns|secs?|seconds|millis)$`)
+	// After one of the periodWords, a time unit names a period and not a unit, as in
+	// latency_business_hours.
+	periodWords = strings.Fields("all last past by business office working work peak off after two three four seven thirty")
+)
+
+func unitInBrackets(text string) statedUnit {
+	if above, below, isRate := strings.Cut(strings.Replace(text, " per ", "/", 1), "/"); isRate && !isDigits(above) {
+		if above = strings.TrimSpace(above); isUnit(above) && len(above) > 1 && !isUnit(strings.TrimSpace(below)) {
+			return statedUnit{knownUnit: above} // a unit per operation, such as ms/op
+		}
+		return statedUnit{}
+	}
+	words := strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(" ,;.:_", r) })
+	words = slices.DeleteFunc(words, func(word string) bool { return word == "in" || statisticWordPattern.MatchString(word) })
+	for i, word := range slices.Backward(words) {
+		switch {
+		case isUnit(word) && i > 0 && strings.EqualFold(words[i-1], "per"):
+			return statedUnit{unrecognisedText: text}
+		case isBasicUnit(word) && i > 0 && strings.Trim(words[i-1], "0123456789/×x*") == "":
+			return statedUnit{ambiguousWord: text} // may be a step such as "10 ms" or a window such as "10 s"
+		case isBasicUnit(word), isUnit(word) && len(words) == 1:
+			return statedUnit{knownUnit: word}
+		}
+	}
+	if len(words) == 0 {
+		return statedUnit{}
+	}
+	return statedUnit{unrecognisedText: text}
+}
+
+func unitInWords(name string) (found statedUnit) {
+	words := splitWords(strings.ReplaceAll(attachedUnitPattern.ReplaceAllString(name, "$1 $2"), "/", " slash "))
+	for n := len(words); n > 1 && (statisticWordPattern.MatchString(words[n-1]) || words[n-1] == "min" && isBasicUnit(words[n-2])); n-- {
+		words = words[:n-1] // drop a trailing statistic, as in latency_ms_p99
+	}
+	word := func(i int) string {
+		if i < 0 || i >= len(words) {
+			return ""
+		}
+		return strings.ToLower(words[i])
+	}
+	for i, unit := range slices.Backward(words) {
+		u, before, after := lookupUnit(unit), word(i-1), word(i+1)
+		spelledOut := len(unit) > 3 && (strings.HasSuffix(word(i), "s") || strings.HasSuffix(word(i), "sec") || strings.HasSuffix(word(i), "en")) || word(i) == "hrs"
+		switch {
+		case u.dimension == noDimension:
+		case before == "per", before == "slash" && u.decimalExponent == 0 && !isDurationWord(word(i-2)):
+			return statedUnit{} // a rate such as Pages/sec has no known unit; "Latency / s" is not a rate
+		case after == "" && (isBasicUnit(unit) || u.dimension >= dimensionTemperature):
+			return statedUnit{knownUnit: unit}
+		case !u.dimension.isTime() || isDigits(before) || slices.Contains(periodWords, before):
+		case after == "" && (spelledOut || before == "in"), i == 0 && spelledOut, (after == "per" || after == "slash") && len(unit) > 1:
+			return statedUnit{knownUnit: unit} // as in age_days, hours_worked or ns/op
+		case after == "" && u.dimension == dimensionDuration:
+			return statedUnit{ambiguousWord: unit}
+		case spelledOut || word(i) == "ms" || word(i) == "ns":
+			found = statedUnit{unrecognisedText: unit} // a unit in the middle of the name, as in cpu_ns_default
+		}
+	}
+	return found
+}
+
+func isDurationWord(word string) bool {
+	return slices.Contains([]string{"t", "time", "latency", "duration", "elapsed", "delay", "rtt"}, word)
+}
+
+// parseUnitsRowCell parses a cell of the row of units below the header.
+func parseUnitsRowCell(cell string) statedUnit {
+	if cell = strings.Trim(cell, " ()[]"); cell == "" {
+		return statedUnit{}
+	}
+	return unitInBrackets(cell)
+}
+
+// headerUnit returns the unit that the header states for column i. A row of units takes precedence
+// over the column name.
+func (l *columnLayout) headerUnit(i int) statedUnit {
+	if l.columnNames == nil {
+		return statedUnit{}
+	}
+	stated := unitInName(l.columnNames[i])
+	if l.nodeByColumn != nil {
+		stated = l.unitByColumn[i]
+	} else if strings.EqualFold(stated.knownUnit+stated.ambiguousWord, "min") && l.minMeansMinimum(l.columnNames[i]) {
+		stated = statedUnit{}
+	}
+	if l.unitsRow != nil {
+		if below := parseUnitsRowCell(l.unitsRow[i]); below.knownUnit != "" || stated.knownUnit == "" && below != (statedUnit{}) {
+			return below
+		}
+	}
+	return stated
+}
+
+// minMeansMinimum reports whether "min" in a column name means minimum rather than minutes. It does
+// if another column has the same name with "max" or "avg" in place of "min".
+func (l *columnLayout) minMeansMinimum(name string) bool {
+	name = strings.ToLower(name)
+	at := strings.LastIndex(name, "min")
+	return at >= 0 && slices.ContainsFunc(l.columnNames, func(other string) bool {
+		rest, ok := strings.CutPrefix(strings.ToLower(other), name[:at])
+		return ok && statisticWordPattern.MatchString(strings.TrimSuffix(rest, name[at+len("min"):]))
+	})
+}
+
+// columnUnit returns the unit of the unitless numbers in column i, or "". An ambiguous unit in the
+// header is an error if it would change the values.
+func (f *fileFormat) columnUnit(i int) (string, error) {
+	stated, flag := f.headerUnit(i), f.options.Unit
+	wanted := lookupUnit(unitInName(f.options.metricName()).knownUnit)
+	switch {
+	case flag == noUnit:
+		return "", nil
+	case flag != "" && f.nodeByColumn != nil:
+		return cmp.Or(stated.knownUnit, flag), nil
+	case flag != "":
+		if stated.knownUnit != "" && lookupUnit(stated.knownUnit) != lookupUnit(flag) {
+			f.warnf("--unit %s overrides the %s that the header states for %s", flag, stated.knownUnit, f.describeColumn(i))
+		}
+		return flag, nil
+	case wanted.dimension != noDimension && lookupUnit(stated.ambiguousWord+stated.unrecognisedText) == wanted:
+		return "", nil // the values are the same whether or not the word is a unit
+	case strings.EqualFold(stated.ambiguousWord, "min") && wanted.decimalExponent < 0 && shortDurationPattern.MatchString(f.columnNames[i]):
+		f.warnf("%q in the header of %s is interpreted as the minimum; use --unit min if it is the unit", stated.ambiguousWord, f.describeColumn(i))
+	case stated.ambiguousWord != "" && wanted.dimension == dimensionDuration:
+		unit := "UNIT"
+		if isUnit(stated.ambiguousWord) {
+			unit = stated.ambiguousWord
+		}
+		return "", ambiguousErrorf("%.40q in the header of %s may or may not be the unit: use --unit %s, or --unit none to ingest the numbers unchanged",
+			stated.ambiguousWord, f.describeColumn(i), unit)
+	case stated.unrecognisedText != "" && wanted.dimension != noDimension:
+		f.warnf("%.40q in the header of %s is not recognised as a unit, so the numbers are ingested unchanged; see --unit", stated.unrecognisedText, f.describeColumn(i))
+	}
+	return stated.knownUnit, nil
+}
+
+// firstValueUnit returns the unit of the first value column that has a unit, or "".
+func (f *fileFormat) firstValueUnit() (string, error) {
+	for _, i := range f.valueColumns() {
+		if unit, err := f.columnUnit(i); unit != "" || err != nil {
+			return unit, err
+		}
+	}
+	return "", nil
+}
+
+// setConversions sets the conversion from each value column to the target unit. If required is
+// true, a column without a unit is an error.
+func (f *fileFormat) setConversions(required bool) error {
+	f.conversions = make([]unitConversion, f.fieldCount)
+	for _, i := range f.valueColumns() {
+		unit, err := f.columnUnit(i)
+		if err != nil {
+			return err
+		}
+		if unit == "" && required {
+			return ambiguousErrorf("%s has no unit, and other values have one: state it with --unit", f.describeColumn(i))
+		}
+		var ok bool
+		if f.conversions[i], ok = findConversion(unit, f.numberParser.targetUnit); !ok {
+			return fmt.Errorf("%s is in %s, and other values are not: load it separately", f.describeColumn(i), unit)
+		}
+	}
+	return nil
+}
+
+// findUnitColumn returns the index of the column that gives the unit of each value, or -1. With a
+// header, that column has a name such as unit or latency_unit. Without one, it is the column after
+// the value, provided that it holds mostly units.
+func (l *columnLayout) findUnitColumn(rows []sampleRow) int {
+	if l.valueColumn < 0 {
+		return -1
+	}
+	if next := l.valueColumn + 1; l.columnNames == nil || isDigits(l.columnNames[l.valueColumn]) {
+		if next == l.fieldCount || next == l.nodeColumn {
+			return -1
+		}
+		known := 0
+		for _, r := range rows[:min(len(rows), kindSampleRows)] {
+			if cell := normaliseCell(r.cells[next]); isUnit(cell) && !slices.Contains([]string{"d", "h", "us", "US"}, cell) {
+				known++
+			} else if cell != "" && !isUnit(cell) {
+				known--
+			}
+		}
+		if known <= 0 {
+			return -1
+		}
+		return next
+	}
+	value := canonicalName(l.columnNames[l.valueColumn])
+	parent := canonicalName(l.columnNames[l.valueColumn][:strings.LastIndexByte(l.columnNames[l.valueColumn], '.')+1])
+	for _, name := range []string{value + "unit", parent + "unit", "unit", "timeunit", "uom", "unitofmeasure", "unitofmeasurement", "einheit"} {
+		if i := slices.IndexFunc(l.columnNames, func(n string) bool { return strings.TrimSuffix(canonicalName(n), "s") == name }); i >= 0 && i != l.nodeColumn {
+			return i
+		}
+	}
+	return -1
+}

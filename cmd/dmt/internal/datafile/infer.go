@@ -1,0 +1,348 @@
+package datafile
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"unicode/utf8"
+
+	"golang.org/x/text/encoding/charmap"
+
+	"github.com/distributed-median-tracker/dmt/internal/shell"
+)
+
+// inferCellFormats infers from the sample how times and numbers are written, and checks the
+// encoding of the node names. The majority of the rows decides, so a single malformed row does not
+// affect the others.
+func (f *fileFormat) inferCellFormats(rows []sampleRow) error {
+	selected, _, err := f.newRowProcessors()
+	if err != nil {
+		return err
+	}
+	var chosen []sampleRow
+	data := make([]sampleRow, 0, len(rows))
+	for _, r := range rows {
+		if r.lineNumber >= f.firstDataLine && f.alignRowToHeader(&r.cells) && (f.delimiter == 0 || !isCommentRow(r)) {
+			if data = append(data, r); selected.conditions != nil && selected.matches(r.cells) {
+				chosen = append(chosen, r)
+			}
+		}
+	}
+	if chosen == nil {
+		chosen = data
+	}
+	if err := f.checkEncoding(data); err != nil {
+		return err
+	}
+	if err := f.inferTimeFormat(data); err != nil {
+		return err
+	}
+	if f.unitColumn = f.findUnitColumn(chosen); f.formatNotes != nil && 0 < f.formatNotes.unitColumn && f.formatNotes.unitColumn <= f.fieldCount && f.unitColumn < 0 {
+		f.unitColumn = f.formatNotes.unitColumn - 1
+	}
+	f.inferDecimalMark(data)
+	return f.inferUnits(chosen)
+}
+
+// checkEncoding returns an error if some node names are not ASCII and none of those is valid UTF-8.
+func (f *fileFormat) checkEncoding(data []sampleRow) error {
+	var nodes []sampleRow
+	for _, node := range f.nodeByColumn {
+		nodes = append(nodes, sampleRow{text: node})
+	}
+	for _, r := range data {
+		if f.nodeColumn >= 0 && !isASCII(r.cells[f.nodeColumn]) {
+			nodes = append(nodes, sampleRow{lineNumber: r.lineNumber, text: r.cells[f.nodeColumn]})
+		}
+	}
+	nodes = slices.DeleteFunc(nodes, func(r sampleRow) bool { return isASCII(r.text) })
+	if len(nodes) == 0 || slices.ContainsFunc(nodes, func(r sampleRow) bool { return utf8.ValidString(r.text) }) {
+		return nil
+	}
+	node := nodes[0].text
+	western, _ := charmap.Windows1252.NewDecoder().String(node)  // cannot fail: every byte decodes in this encoding
+	cyrillic, _ := charmap.Windows1251.NewDecoder().String(node) // cannot fail either
+	return &AmbiguousError{nodes[0].lineNumber, fmt.Sprintf("node %.40q is not UTF-8; it is %.40s in windows-1252 and %.40s in windows-1251: use --encoding", node, western, cyrillic)}
+}
+
+func (f *fileFormat) inferDecimalMark(data []sampleRow) {
+	f.numberParser = numberParser{decimalMark: f.options.Decimal, assumesDecimalPoint: f.delimiter == ',' || f.delimiter == 0 || f.logColumns != nil || f.isW3CLog()}
+	seen := map[string]int{}
+	columns := f.valueColumns()
+	for _, r := range data {
+		for _, i := range columns {
+			text := normaliseCell(r.cells[i])
+			seen[inferDecimalMarkOf(strings.TrimSpace(strings.TrimSuffix(text, unitSuffix(text))))]++
+		}
+	}
+	if f.numberParser.decimalMark == "" && seen["point"]+seen["comma"] > 0 {
+		f.numberParser.decimalMark = moreFrequent(seen, "comma", "point")
+	}
+}
+
+// isW3CLog reports whether the header is a "#Fields:" line. Such logs are in UTC.
+func (l *columnLayout) isW3CLog() bool {
+	_, ok := cutFieldsLine(l.headerText)
+	return ok
+}
+
+func (f *fileFormat) inferUnits(data []sampleRow) error {
+	inUnit, numbers := map[string]int{}, 0
+	columns := f.valueColumns()
+	for _, r := range data {
+		for _, i := range columns {
+			text := f.numberText(r.cells, i)
+			if isMissingValue(text) {
+				continue
+			}
+			unit := unitSuffix(text)
+			if number := strings.TrimSuffix(text, unit); strings.Trim(number, "0123456789.,+- ") != "" {
+				if _, isInterval := parseInterval(text); isInterval {
+					unit = "s"
+				}
+			}
+			inUnit[unit]++
+			numbers++
+		}
+		f.rejectsUnknownUnits = f.rejectsUnknownUnits || f.unitColumn >= 0 && len(normaliseCell(r.cells[f.unitColumn])) > 1 && isUnit(normaliseCell(r.cells[f.unitColumn]))
+	}
+	bare := inUnit[""]
+	if 2*bare < numbers {
+		delete(inUnit, "")
+		f.numberParser.cellUnit = slices.MaxFunc(slices.Sorted(maps.Keys(inUnit)), func(a, b string) int { return inUnit[a] - inUnit[b] })
+	}
+	if f.formatNotes != nil {
+		f.numberParser.cellUnit = f.formatNotes.cellUnit
+	}
+	if isUnit(f.options.Unit) {
+		if bare == 0 && numbers > 0 && f.formatNotes == nil {
+			f.warnf("--unit has no effect: each value has its own unit")
+		}
+		f.numberParser.cellUnit = "" // --unit gives the unit of numbers that have none
+	}
+	stated, err := f.firstValueUnit()
+	if err != nil {
+		return err
+	}
+	if f.nodeByColumn != nil && stated != "" {
+		f.numberParser.cellUnit = ""
+	}
+	source := cmp.Or(stated, f.numberParser.cellUnit)
+	if err := f.numberParser.chooseTargetUnit(stated, f.options.metricName()); err != nil {
+		return err
+	}
+	f.warnAboutTargetUnit(source, stated == "" && len(inUnit) > 1)
+	f.hasUnit = stated != ""
+	return f.setConversions(f.hasUnit && lookupUnit(stated).dimension == dimensionDuration)
+}
+
+// warnAboutTargetUnit warns if the metric name is unclear about the unit of the values, or
+// contradicts it.
+func (f *fileFormat) warnAboutTargetUnit(source string, cellsDiffer bool) {
+	inMetric := unitInName(f.options.metricName())
+	have, want := lookupUnit(source), lookupUnit(inMetric.knownUnit)
+	switch doubtful := inMetric.ambiguousWord + inMetric.unrecognisedText; {
+	case doubtful != "" && have.dimension == dimensionDuration && have != lookupUnit(doubtful):
+		f.warnf("%q in the name of the metric is not recognised as a unit, so values are ingested in %s; end the name in a unit such as _ms or _minutes", doubtful, source)
+	case have.dimension == dimensionSize && want.dimension == dimensionDuration, have.dimension == dimensionDuration && want.dimension == dimensionSize:
+		f.warnf("the values are in %s, but the name of the metric states %s; see --value-column", source, inMetric.knownUnit)
+	case cellsDiffer && have.dimension == dimensionDuration && want.dimension == noDimension:
+		f.warnf("values are ingested in %s, the most frequent unit in the file. Another file may differ: end the name of the metric in a unit such as _ms", source)
+	}
+}
+
+// headerZone returns the time zone that the header states, or "".
+func (l *columnLayout) headerZone() string {
+	if l.columnNames == nil || l.timeColumn < 0 {
+		return ""
+	}
+	for _, i := range append([]int{l.timeColumn}, l.extraTimeColumns...) {
+		below := ""
+		if l.unitsRow != nil {
+			below = "(" + strings.Trim(l.unitsRow[i], " ()[]") + ")"
+		}
+		if zone := cmp.Or(zoneInName(below), zoneInName(l.columnNames[i])); zone != "" {
+			return zone
+		}
+	}
+	if l.isW3CLog() {
+		return "UTC"
+	}
+	return ""
+}
+
+// applyTimeHeader applies the time zone and unit that the header states for the time column.
+func (f *fileFormat) applyTimeHeader() {
+	f.timeParser.setZone(f.options.Location, f.headerZone())
+	f.timeParser.headerUnit = unit{}
+	if f.timeColumn >= 0 && f.columnNames != nil {
+		stated := unitInName(f.columnNames[f.timeColumn]).knownUnit
+		if f.unitsRow != nil {
+			stated = cmp.Or(parseUnitsRowCell(f.unitsRow[f.timeColumn]).knownUnit, stated)
+		}
+		f.timeParser.headerUnit = lookupUnit(stated)
+	}
+}
+
+func (f *fileFormat) inferTimeFormat(data []sampleRow) error {
+	f.timeParser = timeParser{format: f.options.TimeFormat, offsetOrigin: f.options.At}
+	f.applyTimeHeader()
+	if f.timeColumn < 0 {
+		return nil
+	}
+	if f.formatNotes != nil && f.formatNotes.flagValues != nil {
+		f.timeParser.offsetUnit = lookupUnit(f.formatNotes.timeOffsetUnit)
+	} else if first := f.firstRowWithTime(data); first != nil {
+		if err := cmp.Or(f.checkDateColumn(first), f.inferTimeOffsets(first)); err != nil {
+			return err
+		}
+	}
+	seen := map[string]int{}
+	for _, r := range data {
+		if d, err := parseDate(f.timeText(r.cells)); err == nil && d.monthNameIndex < 0 && d.parts[0] != d.parts[1] {
+			seen[d.inferOrder()]++
+		}
+	}
+	if f.timeParser.format == "" && seen["dmy"] != seen["mdy"] {
+		f.timeParser.format = moreFrequent(seen, "dmy", "mdy")
+	}
+	if err := f.checkAnyTimeUnambiguous(data); err != nil {
+		return err
+	}
+	return f.checkTimeSuffix(data[:min(len(data), kindSampleRows)])
+}
+
+// firstRowWithTime returns the first row whose time cell is a number, a date or a time of day, or
+// nil.
+func (f *fileFormat) firstRowWithTime(data []sampleRow) *sampleRow {
+	for i, r := range data {
+		text := f.timeText(r.cells)
+		if _, isClock := parseElapsed(text); isClock || !slices.Contains([]cellKind{kindText, kindMissing}, classifyCell(text)) {
+			return &data[i]
+		}
+	}
+	return nil
+}
+
+// checkDateColumn returns an error if the row's time column holds only a time of day while another
+// column holds the date.
+func (f *fileFormat) checkDateColumn(r *sampleRow) error {
+	if len(f.extraTimeColumns) > 0 || !strings.Contains(r.cells[f.timeColumn], ":") {
+		return nil
+	}
+	for i, cell := range r.cells {
+		if _, err := parseDate(normaliseCell(cell) + " " + f.timeText(r.cells)); err == nil && i != f.timeColumn && classifyCell(cell) == kindDate {
+			return ambiguousErrorf("%s has only the time of day: use --time-column %s", f.describeColumn(f.timeColumn), shell.Quote(columnRefs(f.columnNames, i, f.timeColumn)))
+		}
+	}
+	return nil
+}
+
+// inferTimeOffsets decides whether the times are offsets from --at. They are if the first time is
+// small.
+func (f *fileFormat) inferTimeOffsets(first *sampleRow) error {
+	if f.options.At.IsZero() || f.options.TimeFormat != "" && unitsPerSecond[f.options.TimeFormat] == 0 {
+		return nil
+	}
+	text := f.timeText(first.cells)
+	trial := f.timeParser
+	trial.offsetUnit = cmp.Or(lookupUnit(f.options.TimeFormat), f.timeParser.headerUnit)
+	if _, isInterval := parseElapsed(text); isInterval && trial.offsetUnit.dimension != dimensionDuration {
+		trial.offsetUnit = unitBySpelling["s"]
+	}
+	if trial.offsetUnit.dimension != dimensionDuration {
+		if classifyCell(text) == kindNumber {
+			return &AmbiguousError{first.lineNumber, fmt.Sprintf("time %.40s is an offset from --at in an unknown unit: use --time-format s, ms, us or ns", text)}
+		}
+		return nil
+	}
+	if _, err := trial.parseOffset(text); err == nil {
+		f.timeParser = trial
+	}
+	return nil
+}
+
+// checkAnyTimeUnambiguous returns nil if at least one time in the sample parses unambiguously.
+// Otherwise it returns the first *AmbiguousError, if any.
+func (f *fileFormat) checkAnyTimeUnambiguous(data []sampleRow) (first error) {
+	f.timeParser.hasUnambiguousTimes = f.formatNotes != nil && f.formatNotes.flagValues != nil
+	for _, r := range data {
+		_, err := f.timeParser.parseTime(f.timeText(r.cells))
+		if err == nil {
+			f.timeParser.hasUnambiguousTimes = true
+			return nil
+		}
+		if ambiguous, ok := errors.AsType[*AmbiguousError](err); ok && first == nil {
+			first = &AmbiguousError{r.lineNumber, ambiguous.Text}
+		}
+	}
+	return first
+}
+
+// checkTimeSuffix returns an error if another column holds AM/PM markers or time zones that would
+// change the times. It examines the column after the time, and columns with a name such as
+// "timezone".
+func (f *fileFormat) checkTimeSuffix(data []sampleRow) error {
+	parts := append([]int{f.timeColumn}, f.extraTimeColumns...)
+	zoneIsOpen := f.options.Location == nil && f.headerZone() == ""
+	for i := range f.fieldCount {
+		named := f.columnNames != nil && slices.Contains([]string{"tz", "timezone", "utcoffset", "tzoffset"}, canonicalName(f.columnNames[i]))
+		follows := i == parts[len(parts)-1]+1 && f.delimiter != 0
+		if !named && !follows || f.isTimeColumn(i) || i == f.nodeColumn || i == f.valueColumn {
+			continue
+		}
+		for _, r := range data {
+			suffix, orFlag := normaliseCell(r.cells[i]), ""
+			// A cell such as -1200 counts as a zone only in a column that is named like a zone, or
+			// in a file without a header.
+			if zoneIsOpen && isZone(suffix) && (named || f.columnNames == nil && len(suffix) > len("+02") || !classifyCell(suffix).isNumber()) {
+				orFlag = ", or name the zone of all times with --tz"
+			} else if !strings.EqualFold(suffix, "am") && !strings.EqualFold(suffix, "pm") {
+				continue
+			}
+			if f.timeParser.isChangedBySuffix(f.timeText(r.cells), suffix) {
+				return &AmbiguousError{r.lineNumber, fmt.Sprintf("%.40q in %s may belong to the time: use --time-column %s%s",
+					suffix, f.describeColumn(i), shell.Quote(columnRefs(f.columnNames, append(parts, i)...)), orFlag)}
+			}
+		}
+	}
+	return nil
+}
+
+// isChangedBySuffix reports whether appending suffix to a time without a zone changes the instant
+// that it denotes.
+func (r *timeParser) isChangedBySuffix(text, suffix string) bool {
+	if r.offsetUnit.dimension == dimensionDuration {
+		alone, _ := parseElapsed(text) // 0 for an invalid time, whose row is rejected later
+		joined, ok := parseElapsed(text + " " + suffix)
+		return ok && joined != alone
+	}
+	d, err := parseDate(text)
+	if _, joinErr := parseDate(text + " " + suffix); err != nil || joinErr != nil || d.hasUTCOffset || d.zoneName != "" {
+		return false
+	}
+	trial := *r
+	trial.seenFormats = nil
+	alone, err := trial.parseTime(text)
+	joined, joinErr := trial.parseTime(text + " " + suffix)
+	return err == nil && (joinErr != nil || joined != alone)
+}
+
+func moreFrequent(seen map[string]int, a, b string) string {
+	if seen[a] > seen[b] {
+		return a
+	}
+	return b
+}
+
+func isASCII(s string) bool {
+	for i := range len(s) {
+		if s[i] >= utf8.RuneSelf {
+			return false
+		}
+	}
+	return true
+}

@@ -1,0 +1,387 @@
+package datafile
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+)
+
+const (
+	// maxRowBytes limits the size of a row in memory. It also limits how far the search for a
+	// closing quote goes.
+	maxRowBytes = 1 << 20
+
+	// maxMultilineCells limits the number of cells in one row that may span several lines.
+	maxMultilineCells = 100
+
+	// readChunkBytes is the size of each read from the file.
+	readChunkBytes = 64 << 10
+)
+
+// dialect describes how a line is split into cells.
+type dialect struct {
+	delimiter  byte     // field separator, or 0 for JSON lines
+	quoteMode  string   // value of Options.Quotes: "csv", "none" or empty
+	logColumns []string // column names of an access log; nil for other formats
+}
+
+// rowSplitter splits text into rows and cells. A row ends at a line ending (LF, CRLF or CR), unless
+// that is inside a quoted cell. If a quote is never closed, the row ends with its first line. A
+// stray quote therefore loses one row, not the rest of the file.
+type rowSplitter struct {
+	in io.Reader
+	dialect
+	headerFieldCount int // number of fields in the header, or 0 if not yet known
+
+	buf               []byte
+	start, end        int // buf[start:end] holds the bytes not yet consumed
+	readErr           error
+	consumedLineCount int  // number of line endings consumed so far
+	isAfterCR         bool // the last consumed byte was a CR, so a following LF is part of the same line ending
+
+	lineNumber int    // 1-based line on which the current row begins
+	text       string // text of the current row
+	cells      []string
+
+	hasLiteralQuotes    bool // quotes in the current row were read as literal text
+	isUnterminated      bool // the current row has no line ending
+	firstStrayQuoteLine int  // first line with an opening quote whose cell would have contained other rows, or 0
+}
+
+func newRowSplitter(in io.Reader, d dialect) *rowSplitter {
+	return &rowSplitter{in: in, dialect: d, buf: make([]byte, 2*readChunkBytes)}
+}
+
+// fillBuffer reads more input into the buffer, and reports whether it read any.
+func (r *rowSplitter) fillBuffer() bool {
+	if r.readErr != nil {
+		return false
+	}
+	if len(r.buf)-r.end < readChunkBytes {
+		if r.end-r.start > len(r.buf)/2 {
+			r.buf = append(r.buf, make([]byte, len(r.buf))...)
+		}
+		r.end = copy(r.buf, r.buf[r.start:r.end])
+		r.start = 0
+	}
+	for range 100 {
+		n, err := r.in.Read(r.buf[r.end:min(len(r.buf), r.end+readChunkBytes)])
+		r.end += n
+		r.readErr = err
+		if n > 0 || err != nil {
+			return n > 0
+		}
+	}
+	r.readErr = io.ErrNoProgress
+	return false
+}
+
+// findLineEnd finds the end of the line that contains offset i. Both i and end are relative to the
+// first unconsumed byte. width is the length of the line ending, which is 0 at the end of the file.
+// If the line exceeds maxRowBytes, end is -1.
+func (r *rowSplitter) findLineEnd(i int) (end, width int) {
+	for {
+		rest := r.buf[r.start+i : r.end]
+		n := bytes.IndexByte(rest, '\n')
+		if n >= 0 {
+			rest = rest[:n]
+		}
+		cr := bytes.IndexByte(rest, '\r')
+		switch {
+		case cr >= 0 && cr == n-1:
+			return i + cr, 2
+		case cr >= 0:
+			return i + cr, 1 // if an LF follows in unread input, the next call of readRow skips it
+		case n >= 0:
+			return i + n, 1
+		case len(rest)+i > maxRowBytes:
+			return -1, 0
+		}
+		i += len(rest)
+		if !r.fillBuffer() {
+			return i, 0
+		}
+	}
+}
+
+// consume advances past n bytes and a line ending of the given width.
+func (r *rowSplitter) consume(n, width int) {
+	r.isAfterCR = width == 1 && r.buf[r.start+n] == '\r'
+	r.start += n + width
+	r.isUnterminated = width == 0
+	if width > 0 {
+		r.consumedLineCount++
+	}
+}
+
+// readRow reads the next row into lineNumber, text and cells. It returns a *RefusedRow if the row
+// cannot be split, an *AmbiguousError if its quoting is ambiguous, and io.EOF at the end. After any
+// other error, the rest of the file is unreadable.
+func (r *rowSplitter) readRow() error {
+	if r.start == r.end && !r.fillBuffer() {
+		return r.readErr
+	}
+	if r.isAfterCR && r.buf[r.start] == '\n' {
+		r.start++
+		r.isAfterCR = false
+		return r.readRow()
+	}
+	r.lineNumber = r.consumedLineCount + 1
+	end, width := r.findLineEnd(0)
+	if end < 0 {
+		return r.skipLongLine()
+	}
+	if r.readErr != nil && !errors.Is(r.readErr, io.EOF) && width == 0 {
+		return r.readErr // a read error truncated the row
+	}
+	line := string(r.buf[r.start : r.start+end])
+	r.text, r.hasLiteralQuotes = line, false
+	err := r.splitCells()
+	if errors.Is(err, errOpenQuote) {
+		if last, lastWidth := r.extendMultilineRow(end); last >= 0 {
+			if r.quoteMode == quotesCSV || !r.quotedCellContainsRow(line, r.text[end:]) {
+				r.consumedLineCount += countLineEndings(r.text[end:])
+				r.consume(last, lastWidth)
+				return nil
+			}
+			r.firstStrayQuoteLine = cmp.Or(r.firstStrayQuoteLine, r.lineNumber)
+			err = &AmbiguousError{r.lineNumber, `a quote (") opens a cell that would contain the rows below it: use --quotes none if quotes are text, or --quotes csv if it is one cell`}
+		}
+		r.text = line
+	}
+	r.consume(end, width)
+	if err == nil || r.splitLiterally() {
+		return nil
+	}
+	if isAmbiguous(err) {
+		return err
+	}
+	return r.rejectRow(err)
+}
+
+// extendMultilineRow continues a row whose first line ends at offset end inside a quoted cell. It
+// returns the end of the row's last line, or -1 if the row is invalid. It may stop early if the
+// quoted cell contains something that looks like another row.
+func (r *rowSplitter) extendMultilineRow(end int) (last, width int) {
+	first := string(r.buf[r.start : r.start+end])
+	for range maxMultilineCells {
+		previous := end
+		if end, width = r.findClosingQuoteLine(end); end < 0 {
+			break
+		}
+		// Split only the added lines, as the continuation of a quoted cell. Splitting the whole row
+		// again each time would be slow if every line closes one quote and opens another.
+		added := string(r.buf[r.start+previous : r.start+end])
+		r.text = string(r.delimiter) + `"` + added
+		err := r.splitCells()
+		if errors.Is(err, errOpenQuote) && !(r.mayLackQuoting() && r.quotedCellContainsRow(first, added)) {
+			continue
+		}
+		if errors.Is(err, errTextAfterQuote) {
+			break
+		}
+		r.text = string(r.buf[r.start : r.start+end])
+		if splitErr := r.splitCells(); splitErr == nil || err != nil {
+			return end, width
+		}
+		break
+	}
+	return -1, 0
+}
+
+// quotedCellContainsRow reports whether any line of rest, the continuation of a quoted cell, looks
+// like a data row. If the first line has a time, the candidate needs a time too, and either the
+// header's field count or a number in the same column as the first line. If the first line has no
+// time, the candidate needs both the field count and the number.
+func (r *rowSplitter) quotedCellContainsRow(first, rest string) bool {
+	shape := r.splitLeniently(first)
+	for line := range strings.FieldsFuncSeq(rest, func(c rune) bool { return c == '\n' || c == '\r' }) {
+		cells := r.splitLeniently(line)
+		fields := cmp.Or(r.headerFieldCount, len(shape))
+		if len(cells) < max(fields, 2) {
+			continue
+		}
+		sameNumber := false
+		for i, cell := range cells[:min(len(cells), len(shape))] {
+			sameNumber = sameNumber || classifyCell(cell) == kindNumber && classifyCell(shape[i]) == kindNumber
+		}
+		if hasTime(shape) && hasTime(cells) && (len(cells) == fields || sameNumber) || !hasTime(shape) && len(cells) == fields && sameNumber {
+			return true
+		}
+	}
+	return false
+}
+
+// splitLeniently splits a line into cells, treating quotes that do not enclose a cell as literal
+// text.
+func (r *rowSplitter) splitLeniently(line string) (cells []string) {
+	for {
+		cell, after, err := r.cutCell(line)
+		if err != nil {
+			cell, _, _ = strings.Cut(line, string(r.delimiter))
+			after = line[len(cell):]
+		}
+		if cells = append(cells, cell); after == "" {
+			return cells
+		}
+		line = after[1:]
+	}
+}
+
+// mayLackQuoting reports whether quotes may be literal text. Databases write tab- and
+// pipe-separated output without quoting.
+func (d *dialect) mayLackQuoting() bool {
+	return d.quoteMode != quotesCSV && (d.delimiter == '\t' || d.delimiter == '|')
+}
+
+// splitLiterally splits the current row again with quotes as literal text, if the dialect allows
+// that. It reports whether it succeeded.
+func (r *rowSplitter) splitLiterally() bool {
+	if !r.mayLackQuoting() || strings.ContainsAny(r.text, "\r\n") {
+		return false
+	}
+	r.hasLiteralQuotes = true
+	return r.splitCells() == nil
+}
+
+func (r *rowSplitter) rejectRow(err error) error {
+	return &RefusedRow{Line: r.lineNumber, Text: r.text, Err: err}
+}
+
+// skipLongLine discards a line that exceeds maxRowBytes, and returns the error that rejects it.
+func (r *rowSplitter) skipLongLine() error {
+	r.text = string(r.buf[r.start : r.start+readChunkBytes])
+	for {
+		r.start = r.end
+		if !r.fillBuffer() {
+			break
+		}
+		if end, width := r.findLineEnd(0); width > 0 {
+			r.consume(end, width)
+			break
+		}
+	}
+	return r.rejectRow(fmt.Errorf("row is longer than %d bytes", maxRowBytes))
+}
+
+// findClosingQuoteLine finds the quote that closes the cell that is open at offset i. It returns
+// the end of that quote's line, or -1.
+func (r *rowSplitter) findClosingQuoteLine(i int) (end, width int) {
+	for {
+		n := bytes.IndexByte(r.buf[r.start+i:r.end], '"')
+		if n < 0 {
+			i = r.end - r.start
+			if i > maxRowBytes || !r.fillBuffer() {
+				return -1, 0
+			}
+			continue
+		}
+		i += n + 1
+		if r.start+i == r.end {
+			r.fillBuffer()
+		}
+		if r.start+i == r.end || r.buf[r.start+i] != '"' {
+			return r.findLineEnd(i)
+		}
+		i++
+	}
+}
+
+// countLineEndings counts LF, CRLF and CR line endings.
+func countLineEndings(s string) int {
+	return strings.Count(s, "\n") + strings.Count(s, "\r") - strings.Count(s, "\r\n")
+}
+
+var (
+	errOpenQuote      = errors.New(`a quote (") is not closed`)
+	errTextAfterQuote = errors.New(`unexpected text after a closing quote (")`)
+)
+
+// splitCells splits the text of the current row into cells.
+func (r *rowSplitter) splitCells() error {
+	r.cells = r.cells[:0]
+	if r.delimiter == 0 {
+		return nil
+	}
+	rest := strings.TrimPrefix(r.text, "\ufeff") // concatenated files can have a byte order mark in the middle
+	if r.logColumns != nil || r.delimiter == ' ' && r.quoteMode == quotesCSV {
+		r.cells = splitLogLine(r.cells, rest, r.logColumns)
+		return nil
+	}
+	if r.delimiter == ' ' {
+		r.cells = append(r.cells, strings.Fields(rest)...)
+		return nil
+	}
+	if r.hasLiteralQuotes || r.quoteMode == quotesNone || strings.IndexByte(rest, '"') < 0 {
+		for {
+			i := strings.IndexByte(rest, r.delimiter)
+			if i < 0 {
+				r.cells = append(r.cells, rest)
+				return nil
+			}
+			r.cells = append(r.cells, rest[:i])
+			rest = rest[i+1:]
+		}
+	}
+	for {
+		cell, remainder, err := r.cutCell(rest)
+		if err != nil {
+			return err
+		}
+		r.cells = append(r.cells, cell)
+		if remainder == "" {
+			return r.splitSingleCellRow()
+		}
+		rest = remainder[1:] // skip the delimiter
+	}
+}
+
+// splitSingleCellRow splits a row that a spreadsheet saved as one quoted cell.
+func (r *rowSplitter) splitSingleCellRow() error {
+	if len(r.cells) > 1 || strings.IndexByte(r.cells[0], r.delimiter) < 0 {
+		return nil
+	}
+	text := r.text
+	defer func() { r.text = text }()
+	r.text = r.cells[0]
+	return r.splitCells()
+}
+
+// cutCell splits the first cell, quoted or not, off s. The remainder is empty or begins with the
+// delimiter.
+func (r *rowSplitter) cutCell(s string) (cell, remainder string, err error) {
+	inner := strings.TrimLeft(s, " ")
+	if inner == "" || inner[0] != '"' {
+		i := strings.IndexByte(s, r.delimiter)
+		if i < 0 {
+			return s, "", nil
+		}
+		return s[:i], s[i:], nil
+	}
+	inner = inner[1:]
+	doubled := false
+	for i := 0; ; i++ {
+		n := strings.IndexByte(inner[i:], '"')
+		if n < 0 {
+			return "", "", errOpenQuote
+		}
+		i += n
+		if i+1 < len(inner) && inner[i+1] == '"' {
+			i++
+			doubled = true
+			continue
+		}
+		cell, remainder = inner[:i], strings.TrimLeft(inner[i+1:], " ")
+		break
+	}
+	if remainder != "" && remainder[0] != r.delimiter {
+		return "", "", errTextAfterQuote
+	}
+	if doubled {
+		cell = strings.ReplaceAll(cell, `""`, `"`)
+	}
+	return cell, remainder, nil
+}
