@@ -2,61 +2,65 @@ package plot
 
 import "strconv"
 
-// A fluid picture takes the width of its place in an HTML page, while its text keeps its
-// size. Its viewport is the part inside the axes, and the labels overflow into CSS margins.
-// Text and rectangles on the time axis have their x in percent. Paths cannot, so they are
-// in a nested svg element that is stretched.
+// A fluid chart stretches to the width of its HTML container, while its text keeps a fixed size.
+// Its viewport is the plot area, and the axis labels overflow into CSS margins. Text and rectangles
+// give their x coordinate as a percentage. SVG paths cannot do that, so they are drawn in a nested
+// svg element that is stretched.
 
-// fluidWidth is the width of the coordinates of a fluid picture. Cells are rounded to them,
-// so a smaller one makes steps visibly uneven, and a larger one needs more digits.
+// fluidWidth is the width of a fluid chart's coordinate system. Heat map cells are rounded to whole
+// coordinates, so a smaller width makes steps visibly uneven. A larger one needs more digits.
 const fluidWidth = 1800
 
-// fluidTicks are the sets of time labels, of which fluidStyle shows one.
-var fluidTicks = []struct {
-	class string
-	most  int
+// fluidTickSets are the sets of time labels for narrow, medium and wide screens. The media queries
+// in fluidStyle show exactly one set.
+var fluidTickSets = []struct {
+	class    string
+	maxTicks int
 }{{"dmt-narrow", 3}, {"dmt-medium", 7}, {"dmt-wide", 14}}
 
 const fluidStyle = `.dmt-stretched path{vector-effect:non-scaling-stroke}
 @media (min-width:720px){.dmt-narrow{display:none}}@media (max-width:719.9px),(min-width:1300px){.dmt-medium{display:none}}@media (max-width:1299.9px){.dmt-wide{display:none}}`
 
-// across writes a position or a length along the time axis.
-func (d *drawing) across(x float64) string {
-	if d.o.Fluid {
+// formatX formats an x coordinate or a width: as a percentage in a fluid chart, otherwise in
+// pixels.
+func (d *svgBuilder) formatX(x float64) string {
+	if d.opts.Fluid {
 		return strconv.FormatFloat(x/fluidWidth*100, 'f', 2, 64) + "%"
 	}
-	return px(x)
+	return formatPixels(x)
 }
 
-// stretched calls draw for paths that follow the time axis.
-func (d *drawing) stretched(draw func()) {
-	if d.o.Fluid {
-		d.put(`<svg class="dmt-stretched" viewBox="0 0 %d %d" preserveAspectRatio="none" overflow="visible">`+"\n", fluidWidth, d.o.Height)
+// inStretchedGroup runs draw so that its paths stretch with the width of a fluid chart. For a
+// fixed-width chart it just calls draw.
+func (d *svgBuilder) inStretchedGroup(draw func()) {
+	if d.opts.Fluid {
+		d.printf(`<svg class="dmt-stretched" viewBox="0 0 %d %d" preserveAspectRatio="none" overflow="visible">`+"\n", fluidWidth, d.opts.Height)
 		defer d.WriteString("</svg>\n")
 	}
 	draw()
 }
 
-// inLegend calls draw for the legend, which uses the coordinates of a picture with a title.
-func (d *drawing) inLegend(draw func()) {
-	if d.o.Fluid {
-		d.put(`<g transform="translate(%s -30)">`+"\n", px(-d.margin-12))
+// inLegendGroup runs draw with the legend's coordinate system. A fluid chart has no title, so its
+// legend is shifted up.
+func (d *svgBuilder) inLegendGroup(draw func()) {
+	if d.opts.Fluid {
+		d.printf(`<g transform="translate(%s -30)">`+"\n", formatPixels(-d.fluidLeftMargin-12))
 		defer d.WriteString("</g>\n")
 	}
 	draw()
 }
 
-// fluidTimes draws the labels of the time axis for each width of the screen.
-func (d *drawing) fluidTimes() {
-	for _, set := range fluidTicks {
-		d.put(`<g class="%s">`+"\n", set.class)
-		for _, t := range timeTicks(d.Span, d.o.Zone, set.most) {
-			x, anchor := d.x(t.unix), "middle"
-			if fluidWidth-x < fluidWidth/float64(4*set.most) {
-				anchor = "end" // there is no margin on the right
+// drawFluidTimeTicks draws one set of time axis labels for each class of screen width.
+func (d *svgBuilder) drawFluidTimeTicks() {
+	for _, set := range fluidTickSets {
+		d.printf(`<g class="%s">`+"\n", set.class)
+		for _, t := range timeTicks(d.Span, d.opts.Zone, set.maxTicks) {
+			x, anchor := d.timeToX(t.unixSeconds), "middle"
+			if fluidWidth-x < fluidWidth/float64(4*set.maxTicks) {
+				anchor = "end" // right-align the label, because the chart has no right margin
 			}
-			d.put(`<rect x="%s" y="%s" width="1" height="5" %s/>`, d.across(x), px(d.bottom), quietLook)
-			d.textAt(d.across(x), d.bottom+18, quietLook+` text-anchor="`+anchor+`"`, t.label)
+			d.printf(`<rect x="%s" y="%s" width="1" height="5" %s/>`, d.formatX(x), formatPixels(d.bottom), mutedTextAttrs)
+			d.drawTextAt(d.formatX(x), d.bottom+18, mutedTextAttrs+` text-anchor="`+anchor+`"`, t.label)
 		}
 		d.WriteString("</g>\n")
 	}

@@ -14,30 +14,32 @@ import (
 )
 
 const (
-	// heatLevels is the number of colours. Each is one path, and neighbouring cells of one
-	// colour are one rectangle, so more colours make a larger file.
+	// heatLevels is the number of colours in a heat map. Each colour is one SVG path, and adjacent
+	// cells of one colour are merged into a rectangle. More colours therefore make a larger file.
 	heatLevels = 24
 
-	// saturatedShare is the share of the cells that may exceed the end of the colour scale.
-	// Without it, one spike leaves only the faintest colours for everything else.
+	// saturatedShare is the fraction of the cells that may exceed the top of the colour scale.
+	// Without this allowance, one spike would push all other cells into the faintest colours.
 	saturatedShare = 0.02
 
-	// heatGamma bends the colour scale. At 1 the tails vanish, and at 0.5 the valleys between
-	// modes begin to.
+	// heatGamma is the exponent that maps density to colour. At 1 the tails of the distribution
+	// become invisible. At 0.5 the valleys between modes start to disappear.
 	heatGamma = 0.8
 
-	// outerRowHeight is the height of a row beyond the value axis, as a share of the whole.
+	// outerRowHeight is the height of an overflow row above or below the value axis, as a fraction
+	// of the plot's height.
 	outerRowHeight = 0.04
 
-	// labelHeight is the least distance between two labels of the value axis, in pixels.
-	labelHeight = 14
+	// minLabelSpacingPixels is the minimum distance between two labels of the value axis.
+	minLabelSpacingPixels = 14
 )
 
-// The colour scales run from few to many values. Their lightness is monotonic, so they can
-// be read without colour vision, and their first colour differs from the background.
+// The colour scales for light and dark mode run from low to high density. Their lightness is
+// monotonic, so they are readable without colour vision. Their first colour differs from the
+// background.
 var (
-	lightHeat = [][3]float64{{253, 236, 190}, {253, 187, 104}, {243, 120, 76}, {205, 60, 98}, {134, 33, 122}, {45, 17, 88}}
-	darkHeat  = [][3]float64{{42, 28, 84}, {106, 31, 122}, {178, 52, 106}, {234, 98, 66}, {251, 170, 60}, {252, 250, 180}}
+	lightModeHeatColours = [][3]float64{{253, 236, 190}, {253, 187, 104}, {243, 120, 76}, {205, 60, 98}, {134, 33, 122}, {45, 17, 88}}
+	darkModeHeatColours  = [][3]float64{{42, 28, 84}, {106, 31, 122}, {178, 52, 106}, {234, 98, 66}, {251, 170, 60}, {252, 250, 180}}
 )
 
 // heatColour returns the colour of a level from 1 to heatLevels.
@@ -48,142 +50,143 @@ func heatColour(scale [][3]float64, level int) string {
 	return fmt.Sprintf("#%02x%02x%02x", channel(0), channel(1), channel(2))
 }
 
-func heatLook(level int) string {
-	return fmt.Sprintf(`class="dmt-heat%d" fill="%s"`, level, heatColour(lightHeat, level))
+func heatAttrs(level int) string {
+	return fmt.Sprintf(`class="dmt-heat%d" fill="%s"`, level, heatColour(lightModeHeatColours, level))
 }
 
-// cell is the rows from ≤ row < to of one step.
-type cell struct {
-	from, to int
-	count    uint64
-	exact    bool
-	density  float64 // values per second and height
+// heatCell is one coloured rectangle of a heat map. It covers the rows fromRow ≤ row < toRow of one
+// step.
+type heatCell struct {
+	fromRow, toRow int
+	valueCount     uint64
+	isExact        bool
+	density        float64 // number of values per second, divided by the cell's height
 }
 
-// cellsOf returns the cells of a step that have values, from the bottom up. bounds are the
-// heights of the rows' ends.
+// cellsOfStep returns the non-empty cells of a step, from bottom to top. bounds holds the heights
+// of the row boundaries.
 //
-// On a value axis, rows that divide one bin of the step's sketch become one cell. They are
-// recognized by their ranks: an edge is dropped if it cuts a bin and no other bin begins
-// in the row above it.
-func (h Heatmap) cellsOf(point int, bounds []float64) (cells []cell) {
+// If the heat map has a value axis, rows that split a single bin of the step's sketch are merged
+// into one cell. The ranks reveal such rows: an edge is dropped if it lies inside a bin and no
+// other bin begins in the row above it.
+func (h Heatmap) cellsOfStep(point int, bounds []float64) (cells []heatCell) {
 	histogram := h.histograms[point]
-	c := cell{}
-	for row := range h.rows {
-		bin := h.first + row
-		c.to, c.count = row+1, c.count+histogram.Counts[bin].Value
-		if h.layout.axis != nil && bin > 0 && bin+1 < len(histogram.Below) {
+	c := heatCell{}
+	for row := range h.rowCount {
+		bin := h.firstBin + row
+		c.toRow, c.valueCount = row+1, c.valueCount+histogram.Counts[bin].Value
+		if h.rowLayout.valueAxis != nil && bin > 0 && bin+1 < len(histogram.Below) {
 			if top := histogram.Below[bin]; !top.Exact() && histogram.Below[bin+1].Upper == top.Upper {
 				continue
 			}
 		}
-		if c.count > 0 {
-			bottom := h.first + c.from - 1
-			c.exact = (bottom < 0 || histogram.Below[bottom].Exact()) && (bin == len(histogram.Below) || histogram.Below[bin].Exact())
+		if c.valueCount > 0 {
+			bottom := h.firstBin + c.fromRow - 1
+			c.isExact = (bottom < 0 || histogram.Below[bottom].Exact()) && (bin == len(histogram.Below) || histogram.Below[bin].Exact())
 			seconds := max(h.series.Points[point].Span.Seconds(), 1)
-			c.density = float64(c.count) / float64(seconds) / max(bounds[c.to]-bounds[c.from], 1e-9)
+			c.density = float64(c.valueCount) / float64(seconds) / max(bounds[c.toRow]-bounds[c.fromRow], 1e-9)
 			cells = append(cells, c)
 		}
-		c = cell{from: row + 1}
+		c = heatCell{fromRow: row + 1}
 	}
 	return cells
 }
 
-// outerRows returns the heights of the rows below and above the value axis, or 0 for one that
-// has no values.
-func (h Heatmap) outerRows() (below, above float64) {
-	if h.first == 0 {
+// outerRowHeights returns the heights of the overflow rows below and above the value axis. An empty
+// overflow row has height 0.
+func (h Heatmap) outerRowHeights() (below, above float64) {
+	if h.firstBin == 0 {
 		below = outerRowHeight
 	}
-	if h.first+h.rows > len(h.layout.edges) {
+	if h.firstBin+h.rowCount > len(h.rowLayout.edges) {
 		above = outerRowHeight
 	}
 	return below, above
 }
 
-// bounds returns the heights of the rows' ends, from 0 to 1.
-func (h Heatmap) bounds() []float64 {
-	bounds := make([]float64, h.rows+1)
-	below, above := h.outerRows()
-	for i := 1; i <= h.rows; i++ {
-		bounds[i] = float64(i) / float64(h.rows)
-		if h.layout.axis != nil && i < h.rows {
-			bounds[i] = below + float64((1-below-above)*h.layout.axis.at(h.layout.edges[h.first+i-1].Float64()))
+// rowBoundaries returns the heights of the row boundaries, from 0 at the bottom to 1 at the top.
+func (h Heatmap) rowBoundaries() []float64 {
+	bounds := make([]float64, h.rowCount+1)
+	below, above := h.outerRowHeights()
+	for i := 1; i <= h.rowCount; i++ {
+		bounds[i] = float64(i) / float64(h.rowCount)
+		if h.rowLayout.valueAxis != nil && i < h.rowCount {
+			bounds[i] = below + float64((1-below-above)*h.rowLayout.valueAxis.heightOf(h.rowLayout.edges[h.firstBin+i-1].Float64()))
 		}
 	}
 	return bounds
 }
 
-// ticks returns the labels of the value axis, as many as fit into a height in pixels.
-func (h Heatmap) ticks(height float64) (ticks []tick) {
+// valueTicks returns as many labels for the value axis as fit into the given height in pixels.
+func (h Heatmap) valueTicks(height float64) (ticks []valueTick) {
 	add := func(at float64, prefix, label string) {
-		if !slices.ContainsFunc(ticks, func(t tick) bool { return math.Abs(t.at-at)*height < labelHeight }) {
-			ticks = append(ticks, tick{at: at, label: prefix + h.series.Unit.Format(label)})
+		if !slices.ContainsFunc(ticks, func(t valueTick) bool { return math.Abs(t.height-at)*height < minLabelSpacingPixels }) {
+			ticks = append(ticks, valueTick{height: at, label: prefix + h.series.Unit.Format(label)})
 		}
 	}
-	if h.layout.axis == nil {
-		for i := range h.layout.edges {
-			add(float64(i+1-h.first)/float64(max(1, h.rows)), "", h.layout.edgeText(i, false))
+	if h.rowLayout.valueAxis == nil {
+		for i := range h.rowLayout.edges {
+			add(float64(i+1-h.firstBin)/float64(max(1, h.rowCount)), "", h.rowLayout.edgeText(i, false))
 		}
 		return ticks
 	}
-	below, above := h.outerRows()
-	if below > 0 && h.layout.zeros {
+	below, above := h.outerRowHeights()
+	if below > 0 && h.rowLayout.hasZeroRow {
 		add(below/2, "", "0")
 	} else if below > 0 {
-		add(below/2, "≤ ", h.layout.edgeLabel(0))
+		add(below/2, "≤ ", h.rowLayout.edgeLabel(0))
 	}
 	if above > 0 {
-		add(1-above/2, "> ", h.layout.edgeLabel(len(h.layout.edges)-1))
+		add(1-above/2, "> ", h.rowLayout.edgeLabel(len(h.rowLayout.edges)-1))
 	}
-	for _, t := range h.layout.axis.ticks {
-		add(below+float64((1-below-above)*t.at), "", t.label)
+	for _, t := range h.rowLayout.valueAxis.ticks {
+		add(below+float64((1-below-above)*t.height), "", t.label)
 	}
 	return ticks
 }
 
-// Labels returns the length of the longest label of the value axis: see SVGOptions.Labels.
-func (h Heatmap) Labels() int { return longestLabel(h.ticks(MaxHeight)) }
+// Labels returns the length of the longest label on the value axis, for use in SVGOptions.Labels.
+func (h Heatmap) Labels() int { return longestLabel(h.valueTicks(MaxHeight)) }
 
-// SVG returns the heatmap as a document, or as a part of an HTML page. Unless it has Rows
-// with a value axis, all rows are equally high, whatever they span. The colour of a cell
-// shows its number of values relative to its area.
+// SVG renders the heat map as a standalone document or for embedding in HTML. All rows have the
+// same height, unless the heat map was built from Rows with a value axis. A cell's colour shows its
+// number of values relative to its area.
 func (h Heatmap) SVG(o SVGOptions) []byte {
 	o = o.withDefaults()
-	d := &drawing{Series: h.series, o: o}
-	d.frame()
-	d.axis.ticks = h.ticks(d.bottom - d.top)
-	d.frame() // again, for the width of the labels
-	bounds := h.bounds()
-	cells := make([][]cell, len(h.series.Points))
-	most := uint64(1)
+	d := &svgBuilder{Series: h.series, opts: o}
+	d.computePlotArea()
+	d.axis.ticks = h.valueTicks(d.bottom - d.top)
+	d.computePlotArea() // recompute the margins now that the labels are known
+	bounds := h.rowBoundaries()
+	cells := make([][]heatCell, len(h.series.Points))
+	limit := uint64(1)
 	for i := range cells {
-		cells[i] = h.cellsOf(i, bounds)
+		cells[i] = h.cellsOfStep(i, bounds)
 		for _, c := range cells[i] {
-			most = max(most, c.count)
+			limit = max(limit, c.valueCount)
 		}
 	}
-	d.head(h.summary(o.Zone, most))
-	d.gaps()
-	d.grid()
-	d.cells(cells, bounds, h.fullDensity(cells))
-	d.mark()
-	d.titles()
-	d.heatLegend(most)
-	d.steps(h.rowData(bounds), func(i int) (string, string) {
-		return "values " + grouped(strconv.FormatUint(h.series.Points[i].Count, 10)), cellData(cells[i])
+	d.writeHeader(h.description(o.Zone, limit))
+	d.drawGaps()
+	d.drawAxes()
+	d.drawHeatCells(cells, bounds, h.saturationDensity(cells))
+	d.drawMarkedSpan()
+	d.drawTitleAndCaption()
+	d.drawHeatLegend(limit)
+	d.drawHoverAreas(h.rowData(bounds), func(i int) (string, string) {
+		return "values " + groupThousands(strconv.FormatUint(h.series.Points[i].Count, 10)), cellData(cells[i])
 	})
 	d.WriteString("</svg>\n")
 	return d.Bytes()
 }
 
-// fullDensity returns the density at the end of the colour scale. Rows beyond a value axis
-// do not count, because their height is arbitrary.
-func (h Heatmap) fullDensity(cells [][]cell) float64 {
+// saturationDensity returns the density at the top of the colour scale. It ignores the overflow
+// rows, because their height is arbitrary.
+func (h Heatmap) saturationDensity(cells [][]heatCell) float64 {
 	var densities []float64
 	for _, step := range cells {
 		for _, c := range step {
-			if bin := h.first + c.from; h.layout.axis == nil || bin > 0 && bin < len(h.layout.edges) {
+			if bin := h.firstBin + c.fromRow; h.rowLayout.valueAxis == nil || bin > 0 && bin < len(h.rowLayout.edges) {
 				densities = append(densities, c.density)
 			}
 		}
@@ -195,102 +198,103 @@ func (h Heatmap) fullDensity(cells [][]cell) float64 {
 	return densities[int(saturatedShare*float64(len(densities)))]
 }
 
-// level returns the colour of a cell, from 1 to heatLevels.
-func (c cell) level(full float64) int {
-	return max(1, int(math.Ceil(near(heatLevels*math.Pow(min(c.density/full, 1), heatGamma)))))
+// colourLevel returns the colour of a cell, from 1 to heatLevels.
+func (c heatCell) colourLevel(full float64) int {
+	return max(1, int(math.Ceil(snapToInteger(heatLevels*math.Pow(min(c.density/full, 1), heatGamma)))))
 }
 
-func (d *drawing) cells(cells [][]cell, bounds []float64, full float64) {
+func (d *svgBuilder) drawHeatCells(cells [][]heatCell, bounds []float64, full float64) {
 	perPixel := 10.0
-	if d.o.Fluid {
-		perPixel = 1 // shortens the paths by a third
+	if d.opts.Fluid {
+		perPixel = 1 // whole coordinates make the SVG paths a third shorter
 	}
 	round := func(v float64) float64 { return math.Round(v * perPixel) }
 	text := func(v float64) string { return strconv.FormatFloat(v/perPixel, 'f', -1, 64) }
 	y := func(row int) float64 { return round(d.bottom - float64(bounds[row]*(d.bottom-d.top))) }
 	var paths [heatLevels + 1]strings.Builder
 	for i, step := range cells {
-		left, right := round(d.x(d.Points[i].Span.From)), round(d.x(d.Points[i].Span.To))
+		left, right := round(d.timeToX(d.Points[i].Span.From)), round(d.timeToX(d.Points[i].Span.To))
 		x, width := text(left), text(max(1, right-left))
 		for k := 0; k < len(step); {
-			from, to, level := step[k].from, step[k].to, step[k].level(full)
-			for k++; k < len(step) && step[k].from == to && step[k].level(full) == level; k++ {
-				to = step[k].to
+			from, to, level := step[k].fromRow, step[k].toRow, step[k].colourLevel(full)
+			for k++; k < len(step) && step[k].fromRow == to && step[k].colourLevel(full) == level; k++ {
+				to = step[k].toRow
 			}
 			fmt.Fprintf(&paths[level], "M%s %sh%sv%sH%sZ", x, text(y(to)), width, text(max(1, y(from)-y(to))), x)
 		}
 	}
 	d.WriteString("<style>@media (prefers-color-scheme:dark){")
 	for level := 1; level <= heatLevels; level++ {
-		d.put(".dmt-heat%d{fill:%s}", level, heatColour(darkHeat, level))
+		d.printf(".dmt-heat%d{fill:%s}", level, heatColour(darkModeHeatColours, level))
 	}
 	d.WriteString("}</style>\n")
-	d.stretched(func() {
+	d.inStretchedGroup(func() {
 		for level := range paths {
 			if paths[level].Len() > 0 {
-				d.put(`<path d="%s" %s shape-rendering="crispEdges"/>`+"\n", paths[level].String(), heatLook(level))
+				d.printf(`<path d="%s" %s shape-rendering="crispEdges"/>`+"\n", paths[level].String(), heatAttrs(level))
 			}
 		}
 	})
 }
 
-// heatLegend shows the colour scale, and the most values that a cell has.
-func (d *drawing) heatLegend(most uint64) {
+// drawHeatLegend draws the colour scale and the largest count of any cell.
+func (d *svgBuilder) drawHeatLegend(limit uint64) {
 	const width = 5
-	d.inLegend(func() {
+	d.inLegendGroup(func() {
 		for level := 1; level <= heatLevels; level++ {
-			d.put(`<rect x="%d" y="32" width="%d" height="11" %s/>`+"\n", 12+width*(level-1), width, heatLook(level))
+			d.printf(`<rect x="%d" y="32" width="%d" height="11" %s/>`+"\n", 12+width*(level-1), width, heatAttrs(level))
 		}
-		text := number(most, "value") + " a cell"
-		if most > 1 {
+		text := formatCount(limit, "value") + " a cell"
+		if limit > 1 {
 			text = "1 to " + text
 		}
-		d.text(12+width*heatLevels+8, 42, quietLook, text)
+		d.drawText(12+width*heatLevels+8, 42, mutedTextAttrs, text)
 	})
 }
 
-// rowData describes the rows to a script, from the bottom up, as a JSON array of
-// [height of the top, lower end, upper end]. An open row has the same words for both ends.
+// rowData encodes the rows for the web UI's script. The result is a JSON array with one [height of
+// the top, lower edge, upper edge] per row, from bottom to top. An unbounded row has the same text,
+// such as "above 5", for both edges.
 func (h Heatmap) rowData(bounds []float64) string {
-	rows := make([][3]any, h.rows)
+	rows := make([][3]any, h.rowCount)
 	for row := range rows {
 		var from, to string
-		switch bin := h.first + row; {
-		case bin == 0 && h.layout.zeros:
+		switch bin := h.firstBin + row; {
+		case bin == 0 && h.rowLayout.hasZeroRow:
 			from, to = "0", "0"
 		case bin == 0:
-			from = map[window.Closed]string{window.ClosedLeft: "below ", window.ClosedRight: "at most "}[h.layout.closed] + h.layout.edgeText(0, false)
+			from = map[window.Closed]string{window.ClosedLeft: "below ", window.ClosedRight: "at most "}[h.rowLayout.closedSide] + h.rowLayout.edgeText(0, false)
 			to = from
-		case bin == len(h.layout.edges):
-			from = map[window.Closed]string{window.ClosedLeft: "at least ", window.ClosedRight: "above "}[h.layout.closed] + h.layout.edgeText(bin-1, false)
+		case bin == len(h.rowLayout.edges):
+			from = map[window.Closed]string{window.ClosedLeft: "at least ", window.ClosedRight: "above "}[h.rowLayout.closedSide] + h.rowLayout.edgeText(bin-1, false)
 			to = from
 		default:
-			from, to = h.layout.edgeText(bin-1, true), h.layout.edgeText(bin, false)
+			from, to = h.rowLayout.edgeText(bin-1, true), h.rowLayout.edgeText(bin, false)
 		}
 		rows[row] = [3]any{math.Round(bounds[row+1]*1e4) / 1e4, h.series.Unit.Format(from), h.series.Unit.Format(to)}
 	}
-	text, _ := json.Marshal(rows) // strings and finite numbers
+	text, _ := json.Marshal(rows) // cannot fail: rows holds only strings and finite numbers
 	return string(text)
 }
 
-// cellData lists the counts of a step for a script: one field for each row, from the bottom
-// up, separated by commas. A field is empty for no values, begins with ~ for an estimate,
-// and is ^ if the row belongs to the cell below it.
-func cellData(cells []cell) string {
+// cellData encodes the counts of a step for the web UI's script, as one comma-separated field per
+// row from bottom to top. A field is empty if the row has no values, and begins with ~ if the count
+// is an estimate. It is ^ if the row is merged into the cell below.
+func cellData(cells []heatCell) string {
 	var fields []string
 	for _, c := range cells {
-		fields = append(fields, make([]string, c.from-len(fields))...)
-		count := strconv.FormatUint(c.count, 10)
-		if !c.exact {
+		fields = append(fields, make([]string, c.fromRow-len(fields))...)
+		count := strconv.FormatUint(c.valueCount, 10)
+		if !c.isExact {
 			count = "~" + count
 		}
-		fields = append(append(fields, count), slices.Repeat([]string{"^"}, c.to-c.from-1)...)
+		fields = append(append(fields, count), slices.Repeat([]string{"^"}, c.toRow-c.fromRow-1)...)
 	}
 	return strings.Join(fields, ",")
 }
 
-// summary says in words what the picture shows.
-func (h Heatmap) summary(zone *time.Location, most uint64) string {
-	return fmt.Sprintf("Heatmap of %s, a histogram of %s for each step: %s; a cell has %s at most.", clean(h.series.Metric), number(uint64(h.rows), "bin"),
-		h.series.caption(zone), number(most, "value"))
+// description returns a text alternative for the chart, for screen readers.
+func (h Heatmap) description(zone *time.Location, limit uint64) string {
+	return fmt.Sprintf("Heatmap of %s, a histogram of %s for each step: %s; a cell has %s at most.", escapeUnprintable(h.series.Metric), formatCount(uint64(h.rowCount), "bin"),
+		h.series.caption(zone), formatCount(limit, "value"))
 }

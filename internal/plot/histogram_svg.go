@@ -8,33 +8,34 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// The looks of counts: for certain, and what may be more.
+// The SVG attributes of a bar: solid up to the lower bound of its count, and translucent up to the
+// upper bound.
 const (
-	solidLook = `class="dmt-certain" fill="#0550ae" fill-opacity="0.8"`
-	openLook  = `class="dmt-certain" fill="#0550ae" fill-opacity="0.3"`
+	solidBarAttrs     = `class="dmt-certain" fill="#0550ae" fill-opacity="0.8"`
+	uncertainBarAttrs = `class="dmt-certain" fill="#0550ae" fill-opacity="0.3"`
 )
 
-// SVG returns the histogram as a document, or as a part of an HTML page. All
-// bins are equally wide in the picture, whatever they span.
+// SVG renders the histogram as a standalone document or for embedding in HTML. All bars have the
+// same width, regardless of the range of their bin.
 func (h Histogram) SVG(o SVGOptions) []byte {
 	o = o.withDefaults()
-	d := &drawing{Series: Series{Metric: h.Metric, Span: h.Span}, o: o}
-	d.axis = newAxis([]float64{0, float64(h.most())}, Linear, o.Height/50)
-	d.frame()
-	d.head(h.summary(o))
-	d.values()
-	d.bars(h)
-	d.edges(h)
-	d.title()
-	d.legend(swatch{"values, for certain", boxShape + solidLook}, swatch{"and perhaps", boxShape + openLook})
-	d.text(12, float64(o.Height)-10, quietLook, shortened(h.caption(o.Zone), int(float64(o.Width-24)/narrow)))
+	d := &svgBuilder{Series: Series{Metric: h.Metric, Span: h.Span}, opts: o}
+	d.axis = newValueAxis([]float64{0, float64(h.maxBarCount())}, Linear, o.Height/50)
+	d.computePlotArea()
+	d.writeHeader(h.description(o))
+	d.drawValueGrid()
+	d.drawBars(h)
+	d.drawEdgeLabels(h)
+	d.drawTitle()
+	d.drawLegend(legendEntry{"values, for certain", legendBoxSymbol + solidBarAttrs}, legendEntry{"and perhaps", legendBoxSymbol + uncertainBarAttrs})
+	d.drawText(12, float64(o.Height)-10, mutedTextAttrs, truncateRunes(h.caption(o.Zone), int(float64(o.Width-24)/textCharWidthPixels)))
 	d.WriteString("</svg>\n")
 	return d.Bytes()
 }
 
-// summary says in words what the picture shows.
-func (h Histogram) summary(o SVGOptions) string {
-	text := fmt.Sprintf("Histogram of %s: %s.", clean(h.Metric), h.caption(o.Zone))
+// description returns a text alternative for the chart, for screen readers.
+func (h Histogram) description(o SVGOptions) string {
+	text := fmt.Sprintf("Histogram of %s: %s.", escapeUnprintable(h.Metric), h.caption(o.Zone))
 	best := 0
 	for i, b := range h.Bars {
 		if b.Value > h.Bars[best].Value {
@@ -43,56 +44,56 @@ func (h Histogram) summary(o SVGOptions) string {
 	}
 	if len(h.Bars) > 0 {
 		b := h.Bars[best]
-		text += fmt.Sprintf(" Most, %s, are from %s up to %s.", part(b.Value, h.Count), edge(b.From), edge(b.To))
+		text += fmt.Sprintf(" Most, %s, are from %s up to %s.", formatPercent(b.Value, h.Count), formatEdge(b.From), formatEdge(b.To))
 	}
 	return text
 }
 
-// bars draws the counts, each with its numbers for who points at it.
-func (d *drawing) bars(h Histogram) {
-	wide := (d.right - d.left) / float64(max(1, len(h.Bars)))
-	gap := min(2, wide/8)
+// drawBars draws the bars, each with a tooltip that gives its range and count.
+func (d *svgBuilder) drawBars(h Histogram) {
+	width := (d.right - d.left) / float64(max(1, len(h.Bars)))
+	gap := min(2, width/8)
 	interval := "[%s, %s)"
 	if h.Closed == window.ClosedRight {
 		interval = "(%s, %s]"
 	}
 	for i, b := range h.Bars {
-		x := d.left + float64(float64(i)*wide)
-		low, high := d.y(float64(b.Lower)), d.y(float64(b.Upper))
-		d.put(`<g><title>`)
-		d.escape(fmt.Sprintf(interval+": %s, %s, %s", edge(b.From), edge(b.To), grouped(strconv.FormatUint(b.Value, 10)), part(b.Value, h.Count), certain(b.Ranks)))
-		d.put("</title>")
-		d.put(`<rect x="%s" y="%s" width="%s" height="%s" %s/>`, px(x+gap/2), px(low), px(wide-gap), px(d.bottom-low), solidLook)
+		x := d.left + float64(float64(i)*width)
+		low, high := d.valueToY(float64(b.Lower)), d.valueToY(float64(b.Upper))
+		d.printf(`<g><title>`)
+		d.writeEscaped(fmt.Sprintf(interval+": %s, %s, %s", formatEdge(b.From), formatEdge(b.To), groupThousands(strconv.FormatUint(b.Value, 10)), formatPercent(b.Value, h.Count), formatCountBounds(b.Ranks)))
+		d.printf("</title>")
+		d.printf(`<rect x="%s" y="%s" width="%s" height="%s" %s/>`, formatPixels(x+gap/2), formatPixels(low), formatPixels(width-gap), formatPixels(d.bottom-low), solidBarAttrs)
 		if b.Upper > b.Lower {
-			d.put(`<rect x="%s" y="%s" width="%s" height="%s" %s/>`, px(x+gap/2), px(high), px(wide-gap), px(low-high), openLook)
+			d.printf(`<rect x="%s" y="%s" width="%s" height="%s" %s/>`, formatPixels(x+gap/2), formatPixels(high), formatPixels(width-gap), formatPixels(low-high), uncertainBarAttrs)
 		}
-		d.put("</g>\n")
+		d.printf("</g>\n")
 	}
 }
 
-// edges labels the bounds of the bars, as many as there is room for.
-func (d *drawing) edges(h Histogram) {
-	d.put(`<path d="M%s %sH%s" %s/>`+"\n", px(d.left), px(d.bottom), px(d.right), gapLook)
+// drawEdgeLabels labels as many of the bin edges as fit.
+func (d *svgBuilder) drawEdgeLabels(h Histogram) {
+	d.printf(`<path d="M%s %sH%s" %s/>`+"\n", formatPixels(d.left), formatPixels(d.bottom), formatPixels(d.right), axisLineAttrs)
 	labels := make([]string, 0, len(h.Bars)+1)
 	longest := 0
 	for i, b := range h.Bars {
-		if labels = append(labels, edge(b.From)); i == len(h.Bars)-1 {
-			labels = append(labels, edge(b.To))
+		if labels = append(labels, formatEdge(b.From)); i == len(h.Bars)-1 {
+			labels = append(labels, formatEdge(b.To))
 		}
 	}
 	for _, l := range labels {
 		longest = max(longest, utf8.RuneCountInString(l))
 	}
-	wide := (d.right - d.left) / float64(max(1, len(h.Bars)))
+	width := (d.right - d.left) / float64(max(1, len(h.Bars)))
 	every := 1
-	for float64(every)*wide < character*float64(longest)+8 {
+	for float64(every)*width < digitWidthPixels*float64(longest)+8 {
 		every++
 	}
 	for i := 0; i < len(labels); i += every {
-		x := d.left + float64(float64(i)*wide)
-		d.put(`<path d="M%s %sv5" %s/>`+"\n", px(x), px(d.bottom), gapLook)
-		half := character * float64(utf8.RuneCountInString(labels[i])) / 2
-		x = min(max(x, half+4), float64(d.o.Width)-half-4)
-		d.text(x, d.bottom+18, quietLook+` text-anchor="middle"`, labels[i])
+		x := d.left + float64(float64(i)*width)
+		d.printf(`<path d="M%s %sv5" %s/>`+"\n", formatPixels(x), formatPixels(d.bottom), axisLineAttrs)
+		half := digitWidthPixels * float64(utf8.RuneCountInString(labels[i])) / 2
+		x = min(max(x, half+4), float64(d.opts.Width)-half-4)
+		d.drawText(x, d.bottom+18, mutedTextAttrs+` text-anchor="middle"`, labels[i])
 	}
 }

@@ -103,11 +103,11 @@ func TestHeatmap_Golden(t *testing.T) {
 
 func TestHistogram_IsXMLWithoutScriptsWhateverTheNames(t *testing.T) {
 	allowed := []string{"svg", "title", "desc", "style", "defs", "pattern", "rect", "path", "text", "g"}
-	wide := []sketch.Number{float(-math.MaxFloat64), float(5e-324), sketch.Int(0), sketch.Int(math.MaxInt64), float(math.MaxFloat64)}
-	h := histogram(t, hostileName, window.Query{Edges: wide[2:4]}, wide)
+	width := []sketch.Number{float(-math.MaxFloat64), float(5e-324), sketch.Int(0), sketch.Int(math.MaxInt64), float(math.MaxFloat64)}
+	h := histogram(t, hostileName, window.Query{Edges: width[2:4]}, width)
 	for name, svg := range map[string][]byte{
 		"histogram": h.SVG(SVGOptions{Width: 500}),
-		"wide":      histogram(t, hostileName, window.Query{Bins: 5}, wide).SVG(SVGOptions{Width: 500}),
+		"wide":      histogram(t, hostileName, window.Query{Bins: 5}, width).SVG(SVGOptions{Width: 500}),
 		"heatmap":   heatmap(t, hostileName, roundEdges(0, 100, 1000)).SVG(SVGOptions{Width: 500}),
 	} {
 		for _, e := range parse(t, svg) {
@@ -134,7 +134,7 @@ func TestHistogram_IsXMLWithoutScriptsWhateverTheNames(t *testing.T) {
 func TestHeatmap_GapsStayEmptyAndCellsAreDrawn(t *testing.T) {
 	h := heatmap(t, "m", roundEdges(0, 500, 10))
 	lines := strings.Split(h.Terminal(TerminalOptions{Width: 80}), "\n")
-	for _, line := range lines[1 : 1+h.rows] {
+	for _, line := range lines[1 : 1+h.rowCount] {
 		_, cells, ok := strings.Cut(line, "┤")
 		if !ok {
 			t.Fatalf("%q is no row", line)
@@ -146,12 +146,12 @@ func TestHeatmap_GapsStayEmptyAndCellsAreDrawn(t *testing.T) {
 		}
 	}
 	for i, histogram := range h.histograms {
-		drawn := make([]uint64, h.rows)
-		for _, c := range h.cellsOf(i, h.bounds()) {
-			drawn[c.from] = c.count
+		drawn := make([]uint64, h.rowCount)
+		for _, c := range h.cellsOfStep(i, h.rowBoundaries()) {
+			drawn[c.fromRow] = c.valueCount
 		}
-		for row := range h.rows {
-			if count := histogram.Counts[h.first+row].Value; drawn[row] != count || (h.level(i, row, len(shades)-1) > 0) != (count > 0) {
+		for row := range h.rowCount {
+			if count := histogram.Counts[h.firstBin+row].Value; drawn[row] != count || (h.shadeLevel(i, row, len(shadeRunes)-1) > 0) != (count > 0) {
 				t.Errorf("step %d, row %d: %d values, drawn %d", i, row, count, drawn[row])
 			}
 		}
@@ -193,10 +193,10 @@ func TestHistogramOf_RefusesWhatIsNone(t *testing.T) {
 }
 
 func TestBar_IsAsLongAsTheCount(t *testing.T) {
-	f := func(lower, upper, most uint64, want string) {
+	f := func(lower, upper, limit uint64, want string) {
 		t.Helper()
-		if got := bar(sketch.Ranks{Lower: lower, Upper: upper, Value: lower}, most, 10); got != want {
-			t.Errorf("bar of %d to %d of %d = %q, want %q", lower, upper, most, got, want)
+		if got := terminalBar(sketch.Ranks{Lower: lower, Upper: upper, Value: lower}, limit, 10); got != want {
+			t.Errorf("bar of %d to %d of %d = %q, want %q", lower, upper, limit, got, want)
 		}
 	}
 	f(0, 0, 100, "")
@@ -208,7 +208,7 @@ func TestBar_IsAsLongAsTheCount(t *testing.T) {
 	f(41, 59, 100, "████▒▒")
 	f(0, 1<<62, 1<<62, "▒▒▒▒▒▒▒▒▒▒")
 	for n := range uint64(101) {
-		if got := utf8.RuneCountInString(bar(sketch.Ranks{Lower: n / 2, Upper: n}, 100, 10)); got > 10 {
+		if got := utf8.RuneCountInString(terminalBar(sketch.Ranks{Lower: n / 2, Upper: n}, 100, 10)); got > 10 {
 			t.Errorf("a bar of %d columns", got)
 		}
 	}
@@ -222,11 +222,11 @@ func TestEdge_IsReadable(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := edge(x); got != want {
+		if got := formatEdge(x); got != want {
 			t.Errorf("edge(%s) = %s, want %s", text, got, want)
 		}
 	}
-	if got := fmt.Sprint(part(1, 3)); got != "33.33 %" {
+	if got := fmt.Sprint(formatPercent(1, 3)); got != "33.33 %" {
 		t.Errorf("part(1, 3) = %s", got)
 	}
 }

@@ -1,14 +1,14 @@
-// Package plot draws the series of one metric, as SVG and for a terminal: the
-// median with the interval certain to hold it, the middle half of the values
-// (p25 to p75) and p99.
+// Package plot draws query results as SVG and as text for a terminal. A Series shows the median
+// with its certified interval, the interquartile range (p25 to p75) and p99 over time. A Histogram
+// shows one distribution, and a Heatmap shows the distribution over time.
 //
-// It promises that a picture shows what was answered and nothing else: no point
-// is averaged, interpolated over a gap or left out, and where there is no data
-// it says so. The same series and options give the same bytes. Names may be
-// hostile: an SVG is valid XML without scripts and without anything that is
-// fetched, and a terminal is not steered.
+// A chart shows exactly the query result. No point is averaged, interpolated or omitted, and gaps
+// in the data are marked. The same input and options always produce the same bytes.
 //
-// It leaves to others what is asked, and in which steps; Step only proposes one.
+// Metric and node names are untrusted. An SVG is always valid XML without scripts or external
+// references, and names cannot send control sequences to a terminal.
+//
+// The caller runs the query and chooses its step. Step suggests a suitable one.
 package plot
 
 import (
@@ -24,41 +24,41 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// Quantiles returns what a query must ask for to be drawn.
+// Quantiles returns the quantiles that a query must request for its result to be drawn as a Series.
 func Quantiles() []float64 { return []float64{0.25, 0.5, 0.75, 0.99} }
 
-// Series is one metric over time. Points are sorted and do not overlap; a step
-// without one has no data.
+// Series holds the quantiles of one metric over time. Points are sorted by time and do not overlap.
+// A step without a point has no data.
 type Series struct {
 	Metric string
-	Span   window.Span // of the time axis
+	Span   window.Span // range of the time axis
 	Step   window.Width
-	Zone   window.Zone // whose days steps of a day or more follow
-	Unit   Unit        // labels the values in an SVG
+	Zone   window.Zone // time zone to whose days steps of a day or more are aligned
+	Unit   Unit        // unit shown with the values in an SVG
 	Points []Point
 }
 
-// Point is the answer of one step.
+// Point holds the query result for one step.
 type Point struct {
 	Span   window.Span
 	Count  uint64
-	Lower  sketch.Estimate // p25
+	Lower  sketch.Estimate // the first quartile, p25
 	Median sketch.Estimate
-	Upper  sketch.Estimate // p75
-	Tail   sketch.Estimate // p99
+	Upper  sketch.Estimate // the third quartile, p75
+	Tail   sketch.Estimate // the 99th percentile
 }
 
-// FromAnswer returns the series of an answer to a query with a step and
-// Quantiles, over all nodes together. Any other answer is refused.
+// FromAnswer builds a Series from the result of a query. The query must have a step, request
+// Quantiles, and merge all nodes. Any other result is an error.
 func FromAnswer(a window.Answer, step window.Width) (Series, error) {
 	s := Series{Metric: string(a.Metric), Span: a.Span, Step: step}
 	if step <= 0 {
-		return Series{}, fmt.Errorf("plot %s: a step of %d s", clean(s.Metric), int64(step))
+		return Series{}, fmt.Errorf("plot %s: step is %d s, must be positive", escapeUnprintable(s.Metric), int64(step))
 	}
 	end := a.Span.From
 	for _, r := range a.Results {
 		if r.Node != window.AllNodes || r.Span.From < end || r.Span.To > a.Span.To || r.Span.Empty() {
-			return Series{}, fmt.Errorf("plot %s: node %q in %v is no next step of one series", clean(s.Metric), r.Node, r.Span)
+			return Series{}, fmt.Errorf("plot %s: result for node %q in %v is not the next step of a series over all nodes", escapeUnprintable(s.Metric), r.Node, r.Span)
 		}
 		end = r.Span.To
 		p := Point{Span: r.Span, Count: r.Count}
@@ -66,10 +66,10 @@ func FromAnswer(a window.Answer, step window.Width) (Series, error) {
 			q := Quantiles()[i]
 			found, ok := r.Quantile(q)
 			if !ok {
-				return Series{}, fmt.Errorf("plot %s: no quantile %v in %v", clean(s.Metric), q, r.Span)
+				return Series{}, fmt.Errorf("plot %s: no quantile %v in %v", escapeUnprintable(s.Metric), q, r.Span)
 			}
 			if found.Empty {
-				return Series{}, fmt.Errorf("plot %s: nothing in %v", clean(s.Metric), r.Span)
+				return Series{}, fmt.Errorf("plot %s: no values in %v", escapeUnprintable(s.Metric), r.Span)
 			}
 			*e = found
 		}
@@ -78,30 +78,32 @@ func FromAnswer(a window.Answer, step window.Width) (Series, error) {
 	return s, nil
 }
 
-// steps returns how many steps the time axis has.
-func (s Series) steps() int {
+// stepCount returns the number of steps on the time axis.
+func (s Series) stepCount() int {
 	if s.Span.Empty() {
 		return 0
 	}
-	return s.step(s.Span.To-1) + 1
+	return s.stepIndexAt(s.Span.To-1) + 1
 }
 
-// cuts returns where the steps begin.
-func (s Series) cuts() window.Steps {
+// stepBoundaries returns the division of time into the steps of the series.
+func (s Series) stepBoundaries() window.Steps {
 	return window.Query{Step: s.Step.Duration(), Zone: s.Zone}.Steps(nil)
 }
 
-// step returns which step holds time t.
-func (s Series) step(t int64) int { return int(s.cuts().Number(t) - s.cuts().Number(s.Span.From)) }
-
-// stepOf returns the step of a point, its first one where it has several. Its middle
-// tells, since midnight of UTC may stand for another one.
-func (s Series) stepOf(p Point) int {
-	return s.step(p.Span.From + min(int64(s.Step), p.Span.Seconds())/2)
+// stepIndexAt returns the index of the step that contains time t.
+func (s Series) stepIndexAt(t int64) int {
+	return int(s.stepBoundaries().Number(t) - s.stepBoundaries().Number(s.Span.From))
 }
 
-// runs returns the points in groups that have no gap inside.
-func (s Series) runs() [][]Point {
+// stepIndexOf returns the index of the first step that a point covers. It uses a time in the middle
+// of that step, because the point may be aligned to UTC days rather than to the days of the zone.
+func (s Series) stepIndexOf(p Point) int {
+	return s.stepIndexAt(p.Span.From + min(int64(s.Step), p.Span.Seconds())/2)
+}
+
+// contiguousRuns splits the points into groups of consecutive steps without gaps.
+func (s Series) contiguousRuns() [][]Point {
 	var runs [][]Point
 	for i, p := range s.Points {
 		if i == 0 || s.Points[i-1].Span.To != p.Span.From {
@@ -113,8 +115,8 @@ func (s Series) runs() [][]Point {
 	return runs
 }
 
-// gaps returns the spans without data, those at the ends of the axis included.
-func (s Series) gaps() []window.Span {
+// emptySpans returns the spans without data, including any at either end of the time axis.
+func (s Series) emptySpans() []window.Span {
 	var gaps []window.Span
 	end := s.Span.From
 	for _, p := range s.Points {
@@ -129,20 +131,20 @@ func (s Series) gaps() []window.Span {
 	return gaps
 }
 
-// headroom extends the value axis beyond an estimate that is open above, by this part of
-// its value, so that its interval and its arrow can be seen.
-const headroom = 0.1
+// openEndHeadroom extends the value axis above an estimate that has no upper bound, as a fraction
+// of the estimate. It keeps the interval and its arrow visible.
+const openEndHeadroom = 0.1
 
-// top returns the highest quantile that is drawn.
-func (p Point) top(tail bool) sketch.Estimate {
+// highestDrawn returns the highest quantile that is drawn: p99 if tail is true, otherwise p75.
+func (p Point) highestDrawn(tail bool) sketch.Estimate {
 	if tail {
 		return p.Tail
 	}
 	return p.Upper
 }
 
-// certain returns the interval of the median. An open end is infinite.
-func (p Point) certain() (lower, upper float64) {
+// medianInterval returns the certified interval of the median. An unbounded end is infinite.
+func (p Point) medianInterval() (lower, upper float64) {
 	lower, upper = p.Median.Lower.Float64(), p.Median.Upper.Float64()
 	if p.Median.OpenBelow {
 		lower = math.Inf(-1)
@@ -153,9 +155,9 @@ func (p Point) certain() (lower, upper float64) {
 	return lower, upper
 }
 
-// openNote names the lowest quantile that is open above in some step, since it and those
-// above it are drawn too low there. It is empty if there is none.
-func (s Series) openNote(tail bool) string {
+// unboundedNote returns a note about the lowest quantile that has no upper bound in some step, or
+// "" if there is none. In such steps, that quantile and all higher ones may be drawn too low.
+func (s Series) unboundedNote(tail bool) string {
 	names := []string{"p25", "the median", "p75", "p99"}
 	if !tail {
 		names = names[:3]
@@ -170,15 +172,14 @@ func (s Series) openNote(tail bool) string {
 			}
 		}
 		if steps > 0 {
-			return fmt.Sprintf("%s is %s in %s, and may be higher than drawn", name, display.Range(least), number(steps, "step"))
+			return fmt.Sprintf("%s is %s in %s, and may be higher than drawn", name, display.Range(least), formatCount(steps, "step"))
 		}
 	}
 	return ""
 }
 
-// values returns everything that must find its place on the value axis, with or without
-// the tail.
-func (s Series) values(tail bool) []float64 {
+// axisValues returns all values that the value axis must cover. It includes p99 if tail is true.
+func (s Series) axisValues(tail bool) []float64 {
 	values := make([]float64, 0, 6*len(s.Points))
 	for _, p := range s.Points {
 		values = append(values, p.Lower.Float64(), p.Median.Float64(), p.Upper.Float64())
@@ -191,57 +192,58 @@ func (s Series) values(tail bool) []float64 {
 		if tail {
 			values = append(values, p.Tail.Float64())
 		}
-		if top := p.top(tail); top.OpenAbove {
+		if top := p.highestDrawn(tail); top.OpenAbove {
 			v := top.Float64()
-			values = append(values, min(v+math.Abs(v)*headroom, math.MaxFloat64))
+			values = append(values, min(v+math.Abs(v)*openEndHeadroom, math.MaxFloat64))
 		}
 	}
 	return values
 }
 
-// summary says in words what the picture shows.
-func (s Series) summary(o SVGOptions) string {
+// description returns a text alternative for the chart, for screen readers.
+func (s Series) description(o SVGOptions) string {
 	var b strings.Builder
 	parts := "Median, middle half (p25 to p75) and p99"
 	if o.NoTail {
 		parts = "Median and middle half (p25 to p75)"
 	}
-	fmt.Fprintf(&b, "%s of %s, %s: ", parts, clean(s.Metric), s.caption(o.Zone))
+	fmt.Fprintf(&b, "%s of %s, %s: ", parts, escapeUnprintable(s.Metric), s.caption(o.Zone))
 	if len(s.Points) == 0 {
 		b.WriteString("no data.")
 		return b.String()
 	}
-	least, most := s.Points[0].Median, s.Points[0].Median
+	least, limit := s.Points[0].Median, s.Points[0].Median
 	for _, p := range s.Points {
 		if p.Median.Value.Cmp(least.Value) < 0 {
 			least = p.Median
 		}
-		if p.Median.Value.Cmp(most.Value) > 0 {
-			most = p.Median
+		if p.Median.Value.Cmp(limit.Value) > 0 {
+			limit = p.Median
 		}
 	}
 	last := s.Points[len(s.Points)-1].Median
-	fmt.Fprintf(&b, "the median moves between %s and %s; at last it is %s", inFull(least), inFull(most), inFull(last))
+	fmt.Fprintf(&b, "the median moves between %s and %s; at last it is %s", formatFullValue(least), formatFullValue(limit), formatFullValue(last))
 	if !last.OpenBelow && !last.OpenAbove {
 		fmt.Fprintf(&b, ", and certainly in [%v, %v]", last.Lower, last.Upper)
 	}
-	if note := s.openNote(!o.NoTail); note != "" {
+	if note := s.unboundedNote(!o.NoTail); note != "" {
 		b.WriteString("; " + note)
 	}
 	b.WriteString(".")
 	return b.String()
 }
 
-// inFull writes the value of e with all its digits, or its open interval in words.
-func inFull(e sketch.Estimate) string {
+// formatFullValue formats the value of e with all its digits. If e is unbounded, it describes the
+// interval instead.
+func formatFullValue(e sketch.Estimate) string {
 	if e.OpenBelow || e.OpenAbove {
 		return display.Range(e)
 	}
 	return e.Value.String()
 }
 
-// caption says what the axes do not: the whole span, the step, how much of it
-// there is.
+// caption describes the time span, the step, the number of steps with data and the number of
+// values.
 func (s Series) caption(zone *time.Location) string {
 	const layout = "2006-01-02 15:04:05 -0700"
 	from, to := time.Unix(s.Span.From, 0).In(zone), time.Unix(s.Span.To, 0).In(zone)
@@ -250,34 +252,34 @@ func (s Series) caption(zone *time.Location) string {
 		count += p.Count
 	}
 	return fmt.Sprintf("%s to %s, %d of %d steps of %v have data, %s",
-		from.Format(layout), to.Format(layout), len(s.Points), s.steps(), s.Step, number(count, "value"))
+		from.Format(layout), to.Format(layout), len(s.Points), s.stepCount(), s.Step, formatCount(count, "value"))
 }
 
-// number says how many there are of something.
-func number(n uint64, of string) string {
+// formatCount formats n followed by a noun, which gets a plural "s" unless n is 1.
+func formatCount(n uint64, noun string) string {
 	if n != 1 {
-		of += "s"
+		noun += "s"
 	}
-	return grouped(strconv.FormatUint(n, 10)) + " " + of
+	return groupThousands(strconv.FormatUint(n, 10)) + " " + noun
 }
 
-// grouped writes digits in threes.
-func grouped(digits string) string {
+// groupThousands inserts commas between groups of three digits.
+func groupThousands(digits string) string {
 	for i := len(digits) - 3; i > 0; i -= 3 {
 		digits = digits[:i] + "," + digits[i:]
 	}
 	return digits
 }
 
-// clean returns a name with everything that is not a visible character escaped,
-// as Go does: terminals obey control characters, XML has no place for them, and
-// marks that turn the direction of text make one name look like another.
-func clean(s string) string {
+// escapeUnprintable escapes the unprintable characters of a name in Go syntax. Control characters
+// would be interpreted by terminals and are invalid in XML. Bidirectional marks could make one name
+// look like another.
+func escapeUnprintable(s string) string {
 	var b strings.Builder
 	for i, r := range s {
 		switch {
 		case r == unicode.ReplacementChar && !strings.HasPrefix(s[i:], string(unicode.ReplacementChar)):
-			fmt.Fprintf(&b, `\x%02x`, s[i]) // a byte that is no UTF-8
+			fmt.Fprintf(&b, `\x%02x`, s[i]) // invalid UTF-8
 		case unicode.IsPrint(r), r == unicode.ReplacementChar:
 			b.WriteRune(r)
 		default:
@@ -288,18 +290,18 @@ func clean(s string) string {
 	return b.String()
 }
 
-// shortened cuts a text to so many characters.
-func shortened(s string, most int) string {
+// truncateRunes truncates s to at most limit characters, the last of which is then an ellipsis.
+func truncateRunes(s string, limit int) string {
 	runes := []rune(s)
-	if len(runes) <= most {
+	if len(runes) <= limit {
 		return s
 	}
-	return string(runes[:max(0, most-1)]) + "…"
+	return string(runes[:max(0, limit-1)]) + "…"
 }
 
-// near returns x as a whole number where it is one but for the rounding of a
+// snapToInteger rounds x if it is within 1e-9 of an integer. This removes the rounding error of a
 // logarithm.
-func near(x float64) float64 {
+func snapToInteger(x float64) float64 {
 	if r := math.Round(x); math.Abs(x-r) < 1e-9 {
 		return r
 	}

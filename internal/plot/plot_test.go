@@ -152,12 +152,12 @@ func TestFromAnswer_RefusesWhatIsNoSeries(t *testing.T) {
 }
 
 func TestStep_IsRoundAndFits(t *testing.T) {
-	f := func(seconds int64, base window.Width, most int, want window.Width) {
+	f := func(seconds int64, base window.Width, limit int, want window.Width) {
 		t.Helper()
 		from := at("2026-11-23 10:00:00")
 		span := window.Span{From: from, To: from + seconds}
-		if got := Step(span, base, most); got != want || Steps(span, got) > most || got%base != 0 {
-			t.Errorf("Step(%d s, %v, %d) = %v with %d points, want %v", seconds, base, most, got, Steps(span, got), want)
+		if got := Step(span, base, limit); got != want || Steps(span, got) > limit || got%base != 0 {
+			t.Errorf("Step(%d s, %v, %d) = %v with %d points, want %v", seconds, base, limit, got, Steps(span, got), want)
 		}
 	}
 	f(10, 10, 300, 10)
@@ -186,7 +186,7 @@ func TestStep_IsRoundAndFits(t *testing.T) {
 func TestClean_LeavesNothingInvisible(t *testing.T) {
 	f := func(in, want string) {
 		t.Helper()
-		if got := clean(in); got != want {
+		if got := escapeUnprintable(in); got != want {
 			t.Errorf("clean(%q) = %q, want %q", in, got, want)
 		}
 	}

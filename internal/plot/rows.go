@@ -9,59 +9,60 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// A heat map with fine rows takes two queries. The first one, prepared by SurveyQuery,
-// returns a rough histogram of the whole window. RowsOf derives a value axis and its edges
-// from that, and the second query counts each step between those edges.
+// A heat map with fine rows needs two queries. The first one, the survey, is prepared by
+// SurveyQuery and returns a rough histogram of the whole window. RowsOf derives the value axis and
+// the row edges from it. The second query counts the values of each step between those edges.
 //
-// Classic histograms with shared edges get one row for each bucket. Other values get a
-// linear or logarithmic axis. The edges of a logarithmic one are edges of the sketches' bins,
-// so that its counts are exact. Where a step has coarser bins than the rows, Heatmap.cellsOf
-// joins them again.
+// Classic histograms with the same bucket edges get one row per histogram bucket. Other data gets a
+// linear or logarithmic axis. The row edges of a logarithmic axis are also edges of the sketches'
+// bins, so the counts are exact. If a step's bins are coarser than the rows, Heatmap.cellsOfStep
+// merges the rows again.
 
 const (
-	// maxRows bounds the rows on the axis. More would be thinner than three pixels on the page,
-	// and fewer would blur modes that are close together.
-	maxRows = 128
+	// maxHeatmapRows limits the number of rows. More rows would be thinner than three pixels in the
+	// web UI, and fewer would blur modes that are close together.
+	maxHeatmapRows = 128
 
-	// outlierShare is the share of the values at either end that may lie beyond the axis, in
-	// a row of their own. A larger share hides more of the tail, and with a smaller one a
-	// few extreme values squeeze all others into some rows.
+	// outlierShare is the fraction of the values at each end that may fall into an overflow row
+	// beyond the axis. A larger fraction hides more of the tail. With a smaller one, a few extreme
+	// values squeeze all others into a few rows.
 	outlierShare = 0.001
 
-	// outlierReach is how far the axis extends towards those outliers, relative to its
-	// length without them.
+	// outlierReach is how far the axis extends towards the outliers, as a fraction of its length
+	// without them.
 	outlierReach = 0.5
 
-	// minLogRatio is the least ratio of the ends of a logarithmic axis. A shorter one would
-	// have fewer than three ticks.
+	// minLogRatio is the smallest ratio of highest to lowest value for which the axis is
+	// logarithmic. A shorter logarithmic axis would have fewer than three ticks.
 	minLogRatio = 8
 
-	// maxLinearInteger is the greatest value of integers that always get a linear axis, on
-	// which each of them has a row.
+	// maxLinearInteger is the limit up to which integer data always gets a linear axis, with one
+	// row per integer.
 	maxLinearInteger = 100
 )
 
 // Rows is the layout of a heat map's value axis.
 type Rows struct {
-	edges  []sketch.Number
-	closed window.Closed
+	edges      []sketch.Number
+	closedSide window.Closed
 
-	// axis spans the first to the last edge. It is nil if all rows are equally high.
-	axis     *axis
-	integers bool // all values are, and the edges lie halfway between them
-	zeros    bool // the values below the first edge are all 0
+	// valueAxis runs from the first edge to the last. It is nil if all rows have the same height.
+	valueAxis       *valueAxis
+	hasOnlyIntegers bool // all values are integers, and the edges lie halfway between integers
+	hasZeroRow      bool // all values below the first edge are 0
 }
 
-// SurveyQuery returns q with the questions that RowsOf needs.
+// SurveyQuery returns q changed to request the quantiles and rough histogram that RowsOf needs.
 func SurveyQuery(q window.Query) window.Query {
-	q.Step, q.Quantiles, q.Method = 0, Quantiles(), window.NearestRank // see hasIntegers
+	// hasOnlyIntegers relies on nearest-rank quantiles
+	q.Step, q.Quantiles, q.Method = 0, Quantiles(), window.NearestRank
 	q.Bins, q.BinScale, q.Closed = window.MaxEdges, window.LogBins, window.ClosedAuto
 	return q
 }
 
-// Query returns q with the edges of the rows.
+// Query returns q changed to count the values between the row edges.
 func (r Rows) Query(q window.Query) window.Query {
-	q.Edges, q.Closed = r.edges, r.closed
+	q.Edges, q.Closed = r.edges, r.closedSide
 	return q
 }
 
@@ -73,59 +74,61 @@ func RowsOf(survey window.Result) (Rows, bool) {
 		return Rows{}, false
 	}
 	if hasSharedBuckets(survey) {
-		return Rows{edges: h.Edges, closed: window.ClosedRight}, true
+		return Rows{edges: h.Edges, closedSide: window.ClosedRight}, true
 	}
 	first, last := h.Edges[0].Float64(), h.Edges[len(h.Edges)-1].Float64()
-	low, high := min(max(survey.Min.Float64(), first), last), max(min(survey.Max.Float64(), last), first) // they may be open
+	// clamp to the edges, because min and max may be unbounded
+	low, high := min(max(survey.Min.Float64(), first), last), max(min(survey.Max.Float64(), last), first)
 	open := survey.Extremes != nil && survey.Extremes.Max.OpenAbove && survey.Extremes.Max.Lower.Float64() > low
 	if open {
 		high = min(high, survey.Extremes.Max.Lower.Float64())
 	}
-	r := Rows{closed: window.ClosedRight, integers: hasIntegers(survey)}
+	r := Rows{closedSide: window.ClosedRight, hasOnlyIntegers: hasOnlyIntegers(survey)}
 	edges, log := r.chooseEdges(survey, low, high)
-	if open && edges[len(edges)-1] > high { // the open bucket belongs beyond the axis
+	if open && edges[len(edges)-1] > high { // put the unbounded histogram bucket into the overflow row
 		edges = append(slices.DeleteFunc(edges, func(e float64) bool { return e >= high }), high)
 	}
 	r.setEdges(edges, log)
 	return r, len(r.edges) > 1
 }
 
-// chooseEdges returns the edges for values from low to high, and whether they are
-// logarithmic. It sets r.zeros.
+// chooseEdges returns the row edges for values from low to high, and whether they are logarithmic.
+// It also sets r.hasZeroRow.
 func (r *Rows) chooseEdges(survey window.Result, low, high float64) (edges []float64, log bool) {
-	if low < 0 || high == 0 || r.integers && high <= maxLinearInteger {
+	if low < 0 || high == 0 || r.hasOnlyIntegers && high <= maxLinearInteger {
 		same := func(v float64) float64 { return v }
-		from, to := withoutOutliers(survey, 0, low, high, same, same)
-		return linearEdges(from, to, r.integers), false
+		from, to := rangeWithoutOutliers(survey, 0, low, high, same, same)
+		return linearEdges(from, to, r.hasOnlyIntegers), false
 	}
 	start, rough := 0, survey.Histogram.Edges
 	if rough[0].Float64() == 0 && len(rough) > 1 {
-		start = 1 // zeros have no place on a logarithmic axis
+		start = 1 // skip the zeros, which a logarithmic axis cannot show
 	}
 	nearest := min(max(low, rough[start].Float64()), high)
-	from, to := withoutOutliers(survey, start, nearest, high, math.Log2, math.Exp2)
+	from, to := rangeWithoutOutliers(survey, start, nearest, high, math.Log2, math.Exp2)
 	if from > 0 && to/minLogRatio >= from {
-		if edges := binEdges(from, to); edges != nil {
-			r.zeros = low == 0 && from == nearest && survey.Extremes == nil
+		if edges := exponentialBinEdges(from, to); edges != nil {
+			r.hasZeroRow = low == 0 && from == nearest && survey.Extremes == nil
 			return edges, true
 		}
 	}
 	if low == 0 {
 		from = 0
 	}
-	return linearEdges(from, to, r.integers), false
+	return linearEdges(from, to, r.hasOnlyIntegers), false
 }
 
-// hasSharedBuckets reports whether the survey's edges are those of classic histograms.
+// hasSharedBuckets reports whether the survey covers only classic histograms, and its edges are
+// their common bucket edges.
 func hasSharedBuckets(survey window.Result) bool {
 	return survey.Closed == window.ClosedRight &&
 		!slices.ContainsFunc(survey.Histogram.Below, func(r sketch.Ranks) bool { return !r.Exact() }) &&
 		!slices.ContainsFunc(survey.Resolutions, func(r sketch.Resolution) bool { return !r.Explicit })
 }
 
-// hasIntegers reports whether all values are small integers. A result does not state that,
-// but only then are the ends of its intervals integers.
-func hasIntegers(survey window.Result) bool {
+// hasOnlyIntegers reports whether all values are integers of at most 2^50. A result does not state
+// this directly, but the ends of its intervals are integers only in that case.
+func hasOnlyIntegers(survey window.Result) bool {
 	numbers := []sketch.Number{survey.Min, survey.Max}
 	for _, e := range survey.Estimates {
 		numbers = append(numbers, e.Lower, e.Upper)
@@ -136,10 +139,10 @@ func hasIntegers(survey window.Result) bool {
 	})
 }
 
-// withoutOutliers narrows the range from low to high if a few values lie far from all others.
-// It ignores the values below the edge with the index start. Distances are measured after
-// applying scale, whose inverse is unscale.
-func withoutOutliers(survey window.Result, start int, low, high float64, scale, unscale func(float64) float64) (from, to float64) {
+// rangeWithoutOutliers narrows the range from low to high if a few values lie far from all the
+// others. It ignores the values below the edge at index start. It measures distances after applying
+// scale, whose inverse is unscale.
+func rangeWithoutOutliers(survey window.Result, start int, low, high float64, scale, unscale func(float64) float64) (from, to float64) {
 	h := survey.Histogram
 	ignored := h.Below[start].Value
 	few := uint64(outlierShare * float64(survey.Count-ignored))
@@ -159,19 +162,19 @@ func withoutOutliers(survey window.Result, start int, low, high float64, scale, 
 	return max(low, min(from, unscale(scale(from)-reach))), min(high, max(to, unscale(scale(to)+reach)))
 }
 
-// binEdges returns the upper ends of exponential bins, from the one below low to the one that
-// holds high, at the finest scale that gives at most maxRows rows. It returns nil near the
-// limits of a float64, where no such bins exist.
-func binEdges(low, high float64) []float64 {
-	const margin = 1e-9 // exceeds the rounding error of the logarithms
+// exponentialBinEdges returns the upper edges of the exponential bins from just below low up to the
+// bin that contains high. It uses the finest scale that needs at most maxHeatmapRows rows. It
+// returns nil near the limits of float64, where no such bins exist.
+func exponentialBinEdges(low, high float64) []float64 {
+	const margin = 1e-9 // larger than the rounding error of the logarithms
 	for scale := sketch.MaxPrecision; ; scale-- {
 		first := math.Floor(math.Ldexp(math.Log2(low)-margin, scale))
 		last := math.Ceil(math.Ldexp(math.Log2(high)+margin, scale))
-		if last-first > maxRows {
+		if last-first > maxHeatmapRows {
 			continue
 		}
-		// Computing the powers here could be off by one float, and cut a bin. So read them from
-		// a sketch that has a value in each bin.
+		// An edge computed here as a power could be off by one ulp, and would then split a bin.
+		// Read the exact edges from a sketch that has a value in every bin.
 		h := sketch.Exponential{Scale: scale}
 		for i := int32(first); i <= int32(last); i++ {
 			h.Positive = append(h.Positive, sketch.ExponentialBin{Index: i - 1, Count: 1})
@@ -188,10 +191,10 @@ func binEdges(low, high float64) []float64 {
 	}
 }
 
-// linearEdges returns round, equidistant edges from below low up to high at least.
+// linearEdges returns round, evenly spaced edges that start below low and reach at least high.
 func linearEdges(low, high float64, integers bool) (edges []float64) {
 	if integers {
-		const minSpan = 4 // a single integer would fill the whole height
+		const minSpan = 4 // without padding, a single integer would fill the whole height
 		pad := math.Ceil(max(0, minSpan-(high-low)) / 2)
 		if low < 0 || low >= pad {
 			low -= pad
@@ -199,9 +202,10 @@ func linearEdges(low, high float64, integers bool) (edges []float64) {
 		high += pad
 	}
 	if low < high {
-		low = max(low-(high/2-low/2)/1e3, -math.MaxFloat64) // a row excludes its lower edge
+		// start slightly lower, because a row excludes its lower edge
+		low = max(low-(high/2-low/2)/1e3, -math.MaxFloat64)
 	}
-	for _, t := range linearAxis(low, high, maxRows-2).ticks {
+	for _, t := range linearAxis(low, high, maxHeatmapRows-2).ticks {
 		edges = append(edges, t.value)
 	}
 	return edges
@@ -210,7 +214,7 @@ func linearEdges(low, high float64, integers bool) (edges []float64) {
 // setEdges sets the edges and the axis that they span.
 func (r *Rows) setEdges(edges []float64, log bool) {
 	for _, e := range edges {
-		if r.integers {
+		if r.hasOnlyIntegers {
 			e = math.Floor(e) + 0.5
 		}
 		if n, err := sketch.Float(e); err == nil && (r.edges == nil || r.edges[len(r.edges)-1].Cmp(n) < 0) {
@@ -222,28 +226,29 @@ func (r *Rows) setEdges(edges []float64, log bool) {
 	}
 	low, high := r.edges[0].Float64(), r.edges[len(r.edges)-1].Float64()
 	const ticks = 10
-	var a axis
+	var a valueAxis
 	if log {
-		a = axis{log: true, lo: math.Log10(low), hi: math.Log10(high)}
+		a = valueAxis{isLogarithmic: true, lo: math.Log10(low), hi: math.Log10(high)}
 		a.ticks = logTicks(a.lo, a.hi, 2*ticks)
 	} else {
 		a = linearAxis(low, high, ticks)
 		a.lo, a.hi = low, high
 	}
-	a.ticks = slices.DeleteFunc(a.ticks, func(t tick) bool {
-		return t.value < low || t.value > high || r.integers && t.value != math.Floor(t.value)
+	a.ticks = slices.DeleteFunc(a.ticks, func(t valueTick) bool {
+		return t.value < low || t.value > high || r.hasOnlyIntegers && t.value != math.Floor(t.value)
 	})
 	for i, t := range a.ticks {
-		if a.ticks[i].at = a.at(t.value); r.integers && !log {
-			a.ticks[i].label = decimal(t.value, 0)
+		if a.ticks[i].height = a.heightOf(t.value); r.hasOnlyIntegers && !log {
+			a.ticks[i].label = formatDecimal(t.value, 0)
 		}
 	}
-	r.axis = &a
+	r.valueAxis = &a
 }
 
-// logTicks returns ticks between two decades: at 1, 2 and 5 if that gives about as many as
-// wanted, else at powers of ten. It does not set their positions.
-func logTicks(lo, hi float64, wanted int) (ticks []tick) {
+// logTicks returns ticks for the values from 10^lo to 10^hi, without their positions. The ticks are
+// at 1, 2 and 5 times each power of ten, or only at powers of ten if that would give more than
+// wanted.
+func logTicks(lo, hi float64, wanted int) (ticks []valueTick) {
 	multiples := []float64{1, 2, 5}
 	if 3*(hi-lo) > float64(wanted) {
 		multiples = multiples[:1]
@@ -252,38 +257,38 @@ func logTicks(lo, hi float64, wanted int) (ticks []tick) {
 	for d := int(math.Floor(lo)); d <= int(math.Ceil(hi)); d++ {
 		for _, m := range multiples {
 			if d%every == 0 {
-				ticks = append(ticks, tick{value: power(m, d), label: powerLabel(m, d)})
+				ticks = append(ticks, valueTick{value: timesPowerOfTen(m, d), label: powerLabel(m, d)})
 			}
 		}
 	}
 	return ticks
 }
 
-// edgeLabel is edgeText for the axis, where the digits of a large integer would take too
-// much width.
+// edgeLabel formats edge i for the value axis. On a logarithmic axis it rounds large integers,
+// whose digits would be too wide.
 func (r Rows) edgeLabel(i int) string {
-	if r.axis.log && r.edges[i].Float64() > 1000 {
-		r.integers = false
+	if r.valueAxis.isLogarithmic && r.edges[i].Float64() > 1000 {
+		r.hasOnlyIntegers = false
 	}
 	return r.edgeText(i, false)
 }
 
-// edgeText writes the edge with an index, as the lower or the upper end of a row.
+// edgeText formats edge i as the lower or the upper end of a row.
 func (r Rows) edgeText(i int, lower bool) string {
 	v, digits := r.edges[i].Float64(), 15
 	switch {
-	case r.axis == nil:
-		return edge(r.edges[i].Real())
-	case r.integers && lower:
-		return decimal(v+0.5, 0)
-	case r.integers:
-		return decimal(v-0.5, 0)
-	case r.axis.log:
-		digits = 3 // rows are at least 2 % wide
+	case r.valueAxis == nil:
+		return formatEdge(r.edges[i].Real())
+	case r.hasOnlyIntegers && lower:
+		return formatDecimal(v+0.5, 0)
+	case r.hasOnlyIntegers:
+		return formatDecimal(v-0.5, 0)
+	case r.valueAxis.isLogarithmic:
+		digits = 3 // three digits suffice, because adjacent edges differ by at least 2 %
 	}
 	text := strconv.FormatFloat(v, 'g', digits, 64)
 	if rounded, err := strconv.ParseFloat(text, 64); err == nil && math.Abs(v) >= 1e-4 && math.Abs(v) < 1e15 {
-		return decimal(rounded, -1)
+		return formatDecimal(rounded, -1)
 	}
 	return text
 }

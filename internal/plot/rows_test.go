@@ -37,15 +37,15 @@ func fineHeatmap(t *testing.T, steps ...*sketch.Sketch) Heatmap {
 	}
 	for i, s := range steps {
 		var drawn uint64
-		for _, c := range h.cellsOf(i, h.bounds()) {
-			drawn += c.count
+		for _, c := range h.cellsOfStep(i, h.rowBoundaries()) {
+			drawn += c.valueCount
 		}
 		if drawn != s.Count() {
 			t.Errorf("the cells of step %d have %d values, want %d", i, drawn, s.Count())
 		}
 	}
-	if bounds := h.bounds(); !slices.IsSorted(bounds) || bounds[0] != 0 || bounds[h.rows] != 1 || h.rows > maxRows+2 {
-		t.Errorf("bounds of %d rows = %v, want them to rise from 0 to 1", h.rows, bounds)
+	if bounds := h.rowBoundaries(); !slices.IsSorted(bounds) || bounds[0] != 0 || bounds[h.rowCount] != 1 || h.rowCount > maxHeatmapRows+2 {
+		t.Errorf("bounds of %d rows = %v, want them to rise from 0 to 1", h.rowCount, bounds)
 	}
 	if svg := string(h.SVG(SVGOptions{Fluid: true, Steps: true})); strings.Contains(svg, "NaN") || strings.Contains(svg, "Inf") {
 		t.Errorf("a coordinate is not finite in\n%s", svg)
@@ -76,22 +76,22 @@ func modes(medians ...float64) (values []float64) {
 }
 
 // cellAt returns the cell of a step that holds v.
-func cellAt(h Heatmap, step int, v float64) cell {
-	bin := slices.IndexFunc(h.layout.edges, func(e sketch.Number) bool { return v <= e.Float64() })
+func cellAt(h Heatmap, step int, v float64) heatCell {
+	bin := slices.IndexFunc(h.rowLayout.edges, func(e sketch.Number) bool { return v <= e.Float64() })
 	if bin < 0 {
-		bin = len(h.layout.edges)
+		bin = len(h.rowLayout.edges)
 	}
-	for _, c := range h.cellsOf(step, h.bounds()) {
-		if c.from <= bin-h.first && bin-h.first < c.to {
+	for _, c := range h.cellsOfStep(step, h.rowBoundaries()) {
+		if c.fromRow <= bin-h.firstBin && bin-h.firstBin < c.toRow {
 			return c
 		}
 	}
-	return cell{}
+	return heatCell{}
 }
 
 func labelsOf(h Heatmap) string {
 	var labels []string
-	for _, t := range h.ticks(400) {
+	for _, t := range h.valueTicks(400) {
 		labels = append(labels, t.label)
 	}
 	return strings.Join(labels, "|")
@@ -109,27 +109,27 @@ func classic(t *testing.T, bounds []float64, counts ...uint64) *sketch.Sketch {
 func TestRows_ShowThreeModes(t *testing.T) {
 	values := modes(0.02, 0.08, 0.2)
 	h := fineHeatmap(t, sketchOf(t, values...))
-	cells := h.cellsOf(0, h.bounds())
-	level := func(v float64) int { return cellAt(h, 0, v).level(h.fullDensity([][]cell{cells})) }
+	cells := h.cellsOfStep(0, h.rowBoundaries())
+	level := func(v float64) int { return cellAt(h, 0, v).colourLevel(h.saturationDensity([][]heatCell{cells})) }
 	for _, valley := range [][3]float64{{0.02, 0.04, 0.08}, {0.08, 0.126, 0.2}} {
 		if left, middle, right := level(valley[0]), level(valley[1]), level(valley[2]); middle+6 > min(left, right) {
 			t.Errorf("levels at %v = %d, %d, %d, want a valley of 6 levels", valley, left, middle, right)
 		}
 	}
-	if h.rows < maxRows/2 {
-		t.Errorf("%d rows, want at least %d", h.rows, maxRows/2)
+	if h.rowCount < maxHeatmapRows/2 {
+		t.Errorf("%d rows, want at least %d", h.rowCount, maxHeatmapRows/2)
 	}
 	for _, c := range cells {
-		from, _ := h.row(c.from)
-		_, to := h.row(c.to - 1)
+		from, _ := h.rowRange(c.fromRow)
+		_, to := h.rowRange(c.toRow - 1)
 		var want uint64
 		for _, v := range values {
 			if from.Float64() < v && v <= to.Float64() {
 				want++
 			}
 		}
-		if !c.exact || c.count != want {
-			t.Errorf("cell (%v, %v] has %d values, exact %v, want exactly %d", from, to, c.count, c.exact, want)
+		if !c.isExact || c.valueCount != want {
+			t.Errorf("cell (%v, %v] has %d values, exact %v, want exactly %d", from, to, c.valueCount, c.isExact, want)
 		}
 	}
 	if got, want := labelsOf(h), "10 ms|20 ms|50 ms|100 ms|200 ms|500 ms"; !strings.Contains(got, want) {
@@ -141,7 +141,7 @@ func TestRows_AreNoFinerThanTheData(t *testing.T) {
 	bounds := []float64{0.01, 0.025, 0.1, 0.25}
 	buckets := classic(t, bounds, 5, 100, 200, 50, 7)
 	h := fineHeatmap(t, buckets)
-	if got, want := cellData(h.cellsOf(0, h.bounds())), "5,100,200,50,7"; got != want || labelsOf(h) != "10 ms|25 ms|100 ms|250 ms" {
+	if got, want := cellData(h.cellsOfStep(0, h.rowBoundaries())), "5,100,200,50,7"; got != want || labelsOf(h) != "10 ms|25 ms|100 ms|250 ms" {
 		t.Errorf("classic cells = %s at %s, want %s at the buckets' edges", got, labelsOf(h), want)
 	}
 
@@ -151,22 +151,22 @@ func TestRows_AreNoFinerThanTheData(t *testing.T) {
 	}
 	coarse.Separate()
 	h = fineHeatmap(t, sketchOf(t, modes(0.02, 0.2)...), coarse, buckets)
-	if c := cellAt(h, 0, 0.02); c.to-c.from != 1 {
-		t.Errorf("a cell of the fine step has %d rows, want 1", c.to-c.from)
+	if c := cellAt(h, 0, 0.02); c.toRow-c.fromRow != 1 {
+		t.Errorf("a cell of the fine step has %d rows, want 1", c.toRow-c.fromRow)
 	}
 	c := cellAt(h, 1, 0.04)
-	from, _ := h.row(c.from)
-	if _, to := h.row(c.to - 1); c.count != 900 || !c.exact || from.Float64() != 1.0/32 || to.Float64() != 1.0/16 {
+	from, _ := h.rowRange(c.fromRow)
+	if _, to := h.rowRange(c.toRow - 1); c.valueCount != 900 || !c.isExact || from.Float64() != 1.0/32 || to.Float64() != 1.0/16 {
 		t.Errorf("the cell of a coarse bin is %+v, (%v, %v], want exactly 900 in (1/32, 1/16]", c, from, to)
 	}
-	if c := cellAt(h, 2, 0.03); c != cellAt(h, 2, 0.09) || c.exact || c == cellAt(h, 2, 0.02) {
-		t.Errorf("a classic bucket beside fine steps is not one estimated cell: %s", cellData(h.cellsOf(2, h.bounds())))
+	if c := cellAt(h, 2, 0.03); c != cellAt(h, 2, 0.09) || c.isExact || c == cellAt(h, 2, 0.02) {
+		t.Errorf("a classic bucket beside fine steps is not one estimated cell: %s", cellData(h.cellsOfStep(2, h.rowBoundaries())))
 	}
 
 	mixed := classic(t, []float64{0.003, 0.03, 0.2}, 1, 100, 100, 3)
 	mixed.Merge(buckets)
 	h = fineHeatmap(t, mixed)
-	if cells := h.cellsOf(0, h.bounds()); len(cells) > 8 || cellAt(h, 0, 1e9).count < 7 {
+	if cells := h.cellsOfStep(0, h.rowBoundaries()); len(cells) > 8 || cellAt(h, 0, 1e9).valueCount < 7 {
 		t.Errorf("cells of two layouts = %s, want at most 8, and the open bucket in the last", cellData(cells))
 	}
 }
@@ -175,8 +175,8 @@ func TestRows_Axis(t *testing.T) {
 	f := func(what string, wantLog bool, want string, values ...float64) {
 		t.Helper()
 		h := fineHeatmap(t, sketchOf(t, values...))
-		if got := labelsOf(h); h.layout.axis.log != wantLog || !strings.Contains("|"+got+"|", want) {
-			t.Errorf("%s: logarithmic %v with %s, want %v with %s", what, h.layout.axis.log, got, wantLog, want)
+		if got := labelsOf(h); h.rowLayout.valueAxis.isLogarithmic != wantLog || !strings.Contains("|"+got+"|", want) {
+			t.Errorf("%s: logarithmic %v with %s, want %v with %s", what, h.rowLayout.valueAxis.isLogarithmic, got, wantLog, want)
 		}
 	}
 	f("zeros", true, "|0 s|5 ms|", append(modes(0.02, 0.2), make([]float64, 90_000)...)...)
@@ -197,8 +197,8 @@ func TestRows_GiveEachIntegerOneRow(t *testing.T) {
 		values = append(values, float64(v+1))
 	}
 	h := fineHeatmap(t, sketchOf(t, values...))
-	if cells := h.cellsOf(0, h.bounds()); cells[9].to != 10 || !strings.Contains(h.rowData(h.bounds()), `"3 s","3 s"`) {
-		t.Errorf("cells of 1 to 1000 = %s in %s, want no gaps between them", cellData(cells), h.rowData(h.bounds()))
+	if cells := h.cellsOfStep(0, h.rowBoundaries()); cells[9].toRow != 10 || !strings.Contains(h.rowData(h.rowBoundaries()), `"3 s","3 s"`) {
+		t.Errorf("cells of 1 to 1000 = %s in %s, want no gaps between them", cellData(cells), h.rowData(h.rowBoundaries()))
 	}
 }
 

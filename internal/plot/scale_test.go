@@ -14,12 +14,12 @@ func TestAxis_HasRoundTicks(t *testing.T) {
 		t.Helper()
 		var labels []string
 		last := -1.0
-		for _, tick := range newAxis([]float64{lo, hi}, s, ticks).ticks {
+		for _, tick := range newValueAxis([]float64{lo, hi}, s, ticks).ticks {
 			labels = append(labels, tick.label)
-			if last >= 0 && tick.at == last {
+			if last >= 0 && tick.height == last {
 				t.Errorf("[%v, %v]: two ticks at %v", lo, hi, last)
 			}
-			last = tick.at
+			last = tick.height
 		}
 		if got := strings.Join(labels, " "); got != want {
 			t.Errorf("ticks of [%v, %v]: %s, want %s", lo, hi, got, want)
@@ -57,8 +57,8 @@ func TestAxis_KeepsTheOrderOfValues(t *testing.T) {
 	for _, values := range [][]float64{
 		{1, 2, 3}, {-3, -2, -1}, {1, 30, 50_000}, {-50_000, -30, -1}, {-1e308, 0, 1e308}, {1e-300, 1, 1e300}, {-2, 0, 5},
 	} {
-		a := newAxis(values, Auto, 5)
-		if low, mid, high := a.at(values[0]), a.at(values[1]), a.at(values[2]); low >= mid || mid >= high || low < 0 || high > 1 {
+		a := newValueAxis(values, Auto, 5)
+		if low, mid, high := a.heightOf(values[0]), a.heightOf(values[1]), a.heightOf(values[2]); low >= mid || mid >= high || low < 0 || high > 1 {
 			t.Errorf("%v are at %v, %v, %v", values, low, mid, high)
 		}
 	}
@@ -69,11 +69,11 @@ func TestTimeTicks_AreRoundInTheZone(t *testing.T) {
 	if err != nil {
 		t.Skip("no time zones on this machine:", err)
 	}
-	f := func(from, to string, zone *time.Location, most int, want string) {
+	f := func(from, to string, zone *time.Location, limit int, want string) {
 		t.Helper()
 		var labels []string
-		for _, tick := range timeTicks(window.Span{From: at(from), To: at(to)}, zone, most) {
-			if tick.unix < at(from) || tick.unix > at(to) {
+		for _, tick := range timeTicks(window.Span{From: at(from), To: at(to)}, zone, limit) {
+			if tick.unixSeconds < at(from) || tick.unixSeconds > at(to) {
 				t.Errorf("%s lies outside of %s to %s", tick.label, from, to)
 			}
 			labels = append(labels, tick.label)
@@ -103,13 +103,13 @@ func TestTimeTicks_AreRoundInTheZone(t *testing.T) {
 
 func TestTimeTicks_AreFewAndRise(t *testing.T) {
 	for seconds := int64(1); seconds < 300*365*86400; seconds = seconds*17/10 + 1 {
-		for _, most := range []int{1, 3, 10, 100} {
-			ticks := timeTicks(window.Span{From: 1795428000, To: 1795428000 + seconds}, time.UTC, most)
-			if len(ticks) > most+1 {
-				t.Errorf("%d ticks over %d s, want at most %d", len(ticks), seconds, most+1)
+		for _, limit := range []int{1, 3, 10, 100} {
+			ticks := timeTicks(window.Span{From: 1795428000, To: 1795428000 + seconds}, time.UTC, limit)
+			if len(ticks) > limit+1 {
+				t.Errorf("%d ticks over %d s, want at most %d", len(ticks), seconds, limit+1)
 			}
 			for i := range ticks[min(1, len(ticks)):] {
-				if ticks[i].unix >= ticks[i+1].unix {
+				if ticks[i].unixSeconds >= ticks[i+1].unixSeconds {
 					t.Errorf("tick %v before %v", ticks[i], ticks[i+1])
 				}
 			}

@@ -13,7 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Bounds of an SVG, in pixels. Smaller ones have no room for their labels.
+// Limits on the size of an SVG, in pixels. A smaller chart could not fit its labels.
 const (
 	MinWidth  = 320
 	MaxWidth  = 10_000
@@ -21,108 +21,109 @@ const (
 	MaxHeight = 10_000
 )
 
-// SVGOptions tune an SVG. The zero value is right for a report.
+// SVGOptions configure an SVG chart. The zero value suits a standalone file.
 type SVGOptions struct {
-	// Width and Height are in pixels and kept within the bounds above. 0 means
-	// 900 and 360.
+	// Width and Height are in pixels, and are clamped to MinWidth..MaxWidth and
+	// MinHeight..MaxHeight. The defaults are 900 and 360.
 	Width, Height int
-	// Fluid makes a picture for an HTML page that fills the available width, and has no title
-	// or caption. Width is ignored. It applies to a Series and a Heatmap.
+	// Fluid produces a chart for an HTML page that fills the available width and has no title or
+	// caption. Width is then ignored. Fluid applies to Series and Heatmap.
 	Fluid bool
-	// Labels is how many characters the value axis has room for at least, so that pictures
-	// below each other have one time axis.
+	// Labels is the minimum width of the value axis labels, in characters. Stacked charts with the
+	// same value have aligned time axes.
 	Labels int
-	// Scale is that of the values.
+	// Scale is the scale of the value axis.
 	Scale Scale
-	// NoTail leaves p99 out, beside which the median of a heavy tail looks flat.
+	// NoTail omits p99. With a heavy tail, p99 stretches the axis so much that the median looks
+	// flat.
 	NoTail bool
-	// Zone is that of the times. Nil means UTC.
+	// Zone is the time zone of the time labels. Nil means UTC.
 	Zone *time.Location
-	// Steps adds an area for each step that has data, with its times and what is said of
-	// it, for a page that shows figures under the pointer.
+	// Steps adds an invisible area with a tooltip and a time span over each step that has data, for
+	// interactive pages.
 	Steps bool
-	// Marked is a part of the time that is pointed out, if it is not empty.
+	// Marked is a time span to highlight. An empty span highlights nothing.
 	Marked window.Span
-	// ID begins the ids of the elements, which must differ between the pictures
-	// of one page: letters, digits and dashes. Empty means "dmt".
+	// ID is the prefix of the element IDs, and must be unique among the charts of one page. It may
+	// contain letters, digits and dashes. The default is "dmt".
 	ID string
 }
 
-// style colours a picture, for light and for dark surroundings. A page around
-// it can set the variables itself. Programs that know no variables take the
-// attributes of the elements, which are the light colours.
-const style = `.dmt-plot{--dmt-back:#ffffff;--dmt-text:#1f2328;--dmt-quiet:#59636e;--dmt-grid:#d8dee4;--dmt-gap:#818b98;--dmt-band:#54aeff;--dmt-median:#0550ae;--dmt-tail:#bc4c00}
+// chartCSS defines the colours for light and dark mode as CSS variables, which an enclosing page
+// may override. Viewers without CSS variables use the elements' own attributes, which have the
+// light colours.
+const chartCSS = `.dmt-plot{--dmt-back:#ffffff;--dmt-text:#1f2328;--dmt-quiet:#59636e;--dmt-grid:#d8dee4;--dmt-gap:#818b98;--dmt-band:#54aeff;--dmt-median:#0550ae;--dmt-tail:#bc4c00}
 @media (prefers-color-scheme:dark){.dmt-plot{--dmt-back:#0d1117;--dmt-text:#e6edf3;--dmt-quiet:#9198a1;--dmt-grid:#30363d;--dmt-gap:#9198a1;--dmt-band:#388bfd;--dmt-median:#a5d6ff;--dmt-tail:#ffa657}}
 .dmt-back{fill:var(--dmt-back)}.dmt-text{fill:var(--dmt-text)}.dmt-quiet{fill:var(--dmt-quiet)}.dmt-grid{stroke:var(--dmt-grid)}.dmt-gap{stroke:var(--dmt-gap)}
 .dmt-band{fill:var(--dmt-band)}.dmt-certain{fill:var(--dmt-median)}.dmt-median{stroke:var(--dmt-median)}.dmt-tail{stroke:var(--dmt-tail)}`
 
-// The looks of the parts, shared by picture and legend. The certified interval
-// has an edge, because it is often thinner than a pixel.
+// The SVG attributes of each part of a chart, shared by the plot and its legend.
 const (
-	bandLook    = `class="dmt-band" fill="#54aeff" fill-opacity="0.25"`
-	certainLook = `class="dmt-certain" fill="#0550ae" fill-opacity="0.35"`
-	medianLook  = `class="dmt-median" fill="none" stroke="#0550ae" stroke-width="1.6" stroke-linejoin="round"`
-	tailLook    = `class="dmt-tail" fill="none" stroke="#bc4c00" stroke-width="1.2" stroke-linejoin="round" stroke-dasharray="4 2"`
-	textLook    = `class="dmt-text" fill="#1f2328"`
-	quietLook   = `class="dmt-quiet" fill="#59636e"`
-	gridLook    = `class="dmt-grid" stroke="#d8dee4"`
-	gapLook     = `class="dmt-gap" stroke="#818b98"`
+	quartileBandAttrs      = `class="dmt-band" fill="#54aeff" fill-opacity="0.25"`
+	certifiedIntervalAttrs = `class="dmt-certain" fill="#0550ae" fill-opacity="0.35"`
+	medianLineAttrs        = `class="dmt-median" fill="none" stroke="#0550ae" stroke-width="1.6" stroke-linejoin="round"`
+	p99LineAttrs           = `class="dmt-tail" fill="none" stroke="#bc4c00" stroke-width="1.2" stroke-linejoin="round" stroke-dasharray="4 2"`
+	textAttrs              = `class="dmt-text" fill="#1f2328"`
+	mutedTextAttrs         = `class="dmt-quiet" fill="#59636e"`
+	gridLineAttrs          = `class="dmt-grid" stroke="#d8dee4"`
+	axisLineAttrs          = `class="dmt-gap" stroke="#818b98"`
 )
 
-// How wide characters are, about: digits at most, and running text.
-const character, narrow = 7.0, 6.2
+// Approximate character widths in pixels: the maximum for a digit, and the average for running
+// text.
+const digitWidthPixels, textCharWidthPixels = 7.0, 6.2
 
-// SVG returns the picture as a document, or as a part of an HTML page.
+// SVG renders the series as a standalone document or for embedding in HTML.
 func (s Series) SVG(o SVGOptions) []byte {
 	o = o.withDefaults()
-	d := &drawing{Series: s, o: o, axis: s.axis(o)}
-	d.frame()
-	d.head(s.summary(o))
-	d.gaps()
-	d.mark()
-	d.grid()
+	d := &svgBuilder{Series: s, opts: o, axis: s.valueAxis(o)}
+	d.computePlotArea()
+	d.writeHeader(s.description(o))
+	d.drawGaps()
+	d.drawMarkedSpan()
+	d.drawAxes()
 	open := false
-	d.stretched(func() {
-		d.curves()
-		open = d.arrows()
+	d.inStretchedGroup(func() {
+		d.drawCurves()
+		open = d.drawUnboundedArrows()
 	})
-	d.titles()
-	swatches := []swatch{{"median", lineShape + medianLook}, {"certified interval", boxShape + certainLook}, {"p25 to p75", boxShape + bandLook}, {"p99", lineShape + tailLook}}
+	d.drawTitleAndCaption()
+	entries := []legendEntry{{"median", legendLineSymbol + medianLineAttrs}, {"certified interval", legendBoxSymbol + certifiedIntervalAttrs}, {"p25 to p75", legendBoxSymbol + quartileBandAttrs}, {"p99", legendLineSymbol + p99LineAttrs}}
 	if o.Fluid {
-		swatches[1].name = "interval" // the width may be that of a phone
+		entries[1].name = "interval" // use a shorter name, because the screen may be as narrow as a phone
 	}
 	if o.NoTail {
-		swatches = swatches[:3]
+		entries = entries[:3]
 	}
 	if open {
-		swatches = slices.Insert(swatches, 1, swatch{"no upper bound", arrowShape + quietLook})
+		entries = slices.Insert(entries, 1, legendEntry{"no upper bound", legendArrowSymbol + mutedTextAttrs})
 	}
-	d.inLegend(func() { d.legend(swatches...) })
-	d.steps("", func(i int) (string, string) { return s.readout(i), "" })
+	d.inLegendGroup(func() { d.drawLegend(entries...) })
+	d.drawHoverAreas("", func(i int) (string, string) { return s.tooltip(i), "" })
 	d.WriteString("</svg>\n")
 	return d.Bytes()
 }
 
-// axis returns the value axis, with units.
-func (s Series) axis(o SVGOptions) axis {
-	a := newAxis(s.values(!o.NoTail), o.Scale, o.Height/50)
+// valueAxis returns the value axis, with units in its labels.
+func (s Series) valueAxis(o SVGOptions) valueAxis {
+	a := newValueAxis(s.axisValues(!o.NoTail), o.Scale, o.Height/50)
 	for i, t := range a.ticks {
 		a.ticks[i].label = s.Unit.Format(t.label)
 	}
 	return a
 }
 
-// Labels returns the length of the longest label of the value axis: see SVGOptions.Labels.
-func (s Series) Labels(o SVGOptions) int { return longestLabel(s.axis(o.withDefaults()).ticks) }
+// Labels returns the length of the longest label on the value axis, for use in SVGOptions.Labels.
+func (s Series) Labels(o SVGOptions) int { return longestLabel(s.valueAxis(o.withDefaults()).ticks) }
 
-func longestLabel(ticks []tick) (longest int) {
+func longestLabel(ticks []valueTick) (longest int) {
 	for _, t := range ticks {
 		longest = max(longest, utf8.RuneCountInString(t.label))
 	}
 	return longest
 }
 
-// withDefaults fills in what is 0 and keeps the size within its bounds.
+// withDefaults replaces zero fields with their defaults and clamps the size.
 func (o SVGOptions) withDefaults() SVGOptions {
 	if o.Width == 0 {
 		o.Width = 900
@@ -143,218 +144,227 @@ func (o SVGOptions) withDefaults() SVGOptions {
 	return o
 }
 
-// frame finds the part inside the axes, given the labels of the value axis.
-func (d *drawing) frame() {
-	labels := character * float64(max(d.o.Labels, longestLabel(d.axis.ticks)))
-	if d.o.Fluid {
-		d.margin, d.left, d.right, d.top, d.bottom = 14+labels, 0, fluidWidth, 26, float64(d.o.Height)-24
+// computePlotArea sets the margins around the plot area, leaving space for the labels of the value
+// axis.
+func (d *svgBuilder) computePlotArea() {
+	labels := digitWidthPixels * float64(max(d.opts.Labels, longestLabel(d.axis.ticks)))
+	if d.opts.Fluid {
+		d.fluidLeftMargin, d.left, d.right, d.top, d.bottom = 14+labels, 0, fluidWidth, 26, float64(d.opts.Height)-24
 		return
 	}
-	d.left, d.right = 18+labels, float64(d.o.Width)-18
-	d.top, d.bottom = 56, float64(d.o.Height)-46
+	d.left, d.right = 18+labels, float64(d.opts.Width)-18
+	d.top, d.bottom = 56, float64(d.opts.Height)-46
 }
 
-// title writes the name of the metric.
-func (d *drawing) title() {
-	d.text(12, 22, textLook+` font-size="15" font-weight="600"`, shortened(clean(d.Metric), (d.o.Width-24)/9))
+// drawTitle draws the metric name as the title.
+func (d *svgBuilder) drawTitle() {
+	d.drawText(12, 22, textAttrs+` font-size="15" font-weight="600"`, truncateRunes(escapeUnprintable(d.Metric), (d.opts.Width-24)/9))
 }
 
-// titles writes the title and the caption, which a fluid picture leaves to its page.
-func (d *drawing) titles() {
-	if !d.o.Fluid {
-		d.title()
-		d.text(12, float64(d.o.Height)-10, quietLook, d.caption())
+// drawTitleAndCaption draws the title and the caption, except in a fluid chart, whose page provides
+// them.
+func (d *svgBuilder) drawTitleAndCaption() {
+	if !d.opts.Fluid {
+		d.drawTitle()
+		d.drawText(12, float64(d.opts.Height)-10, mutedTextAttrs, d.caption())
 	}
 }
 
-// drawing is an SVG on its way.
-type drawing struct {
+// svgBuilder accumulates the SVG markup of one chart.
+type svgBuilder struct {
 	bytes.Buffer
 	Series
-	o                        SVGOptions
-	axis                     axis
-	left, right, top, bottom float64 // of the part inside the axes
-	margin                   float64 // left of a fluid picture, for its labels
+	opts                     SVGOptions
+	axis                     valueAxis
+	left, right, top, bottom float64 // pixel coordinates of the plot area, which lies inside the axes
+	fluidLeftMargin          float64 // width of the CSS margin that holds a fluid chart's value labels
 }
 
-// x returns where a time is.
-func (d *drawing) x(unix int64) float64 {
+// timeToX returns the x coordinate of a Unix time.
+func (d *svgBuilder) timeToX(unix int64) float64 {
 	part := float64(unix-d.Span.From) / float64(max(1, d.Span.Seconds()))
 	return d.left + float64(part*(d.right-d.left))
 }
 
-// y returns where a value is.
-func (d *drawing) y(v float64) float64 {
-	return d.bottom - float64(d.axis.at(v)*(d.bottom-d.top))
+// valueToY returns the y coordinate of a value.
+func (d *svgBuilder) valueToY(v float64) float64 {
+	return d.bottom - float64(d.axis.heightOf(v)*(d.bottom-d.top))
 }
 
-// px writes a coordinate: a tenth of a pixel is nothing that anybody sees.
-func px(v float64) string { return strconv.FormatFloat(v, 'f', 1, 64) }
+// formatPixels formats a coordinate to a tenth of a pixel. Finer differences are invisible.
+func formatPixels(v float64) string { return strconv.FormatFloat(v, 'f', 1, 64) }
 
-func (d *drawing) put(format string, args ...any) { fmt.Fprintf(&d.Buffer, format, args...) }
+func (d *svgBuilder) printf(format string, args ...any) { fmt.Fprintf(&d.Buffer, format, args...) }
 
-// escape writes text from outside.
-func (d *drawing) escape(s string) {
-	// A buffer takes everything.
+// writeEscaped writes untrusted text with XML escaping.
+func (d *svgBuilder) writeEscaped(s string) {
+	// Writing to a bytes.Buffer cannot fail.
 	_ = xml.EscapeText(&d.Buffer, []byte(s))
 }
 
-func (d *drawing) text(x, y float64, look, text string) { d.textAt(px(x), y, look, text) }
+func (d *svgBuilder) drawText(x, y float64, attrs, text string) {
+	d.drawTextAt(formatPixels(x), y, attrs, text)
+}
 
-func (d *drawing) textAt(x string, y float64, look, text string) {
-	d.put(`<text x="%s" y="%s" %s>`, x, px(y), look)
-	d.escape(text)
+func (d *svgBuilder) drawTextAt(x string, y float64, attrs, text string) {
+	d.printf(`<text x="%s" y="%s" %s>`, x, formatPixels(y), attrs)
+	d.writeEscaped(text)
 	d.WriteString("</text>\n")
 }
 
-// head begins the document: a description for readers, colours, the ground.
-func (d *drawing) head(description string) {
-	size, css := fmt.Sprintf(`viewBox="0 0 %d %d" width="%d"`, d.o.Width, d.o.Height, d.o.Width), style
-	if d.o.Fluid {
-		size = fmt.Sprintf(`style="margin-left:%spx;width:calc(100%% - %[1]spx);overflow:visible"`, px(d.margin))
+// writeHeader begins the SVG document with its accessible description, styles and background.
+func (d *svgBuilder) writeHeader(description string) {
+	size, css := fmt.Sprintf(`viewBox="0 0 %d %d" width="%d"`, d.opts.Width, d.opts.Height, d.opts.Width), chartCSS
+	if d.opts.Fluid {
+		size = fmt.Sprintf(`style="margin-left:%spx;width:calc(100%% - %[1]spx);overflow:visible"`, formatPixels(d.fluidLeftMargin))
 		css += "\n" + fluidStyle
 	}
-	d.put(`<svg xmlns="http://www.w3.org/2000/svg" class="dmt-plot" %s height="%d" role="img" aria-labelledby="%s-title %s-desc" font-family="system-ui,-apple-system,'Segoe UI',Roboto,'DejaVu Sans',sans-serif" font-size="12">`+"\n",
-		size, d.o.Height, d.o.ID, d.o.ID)
-	d.put(`<title id="%s-title">`, d.o.ID)
-	d.escape(clean(d.Metric))
-	d.put("</title>\n"+`<desc id="%s-desc">`, d.o.ID)
-	d.escape(description)
-	d.put("</desc>\n<style>%s</style>\n", css)
-	d.put(`<defs><pattern id="%s-gap" width="7" height="7" patternUnits="userSpaceOnUse" patternTransform="rotate(45)"><path d="M0 0V7" %s stroke-opacity="0.35"/></pattern></defs>`+"\n", d.o.ID, gapLook)
-	if !d.o.Fluid {
-		d.put(`<rect width="%d" height="%d" class="dmt-back" fill="#ffffff"/>`+"\n", d.o.Width, d.o.Height)
+	d.printf(`<svg xmlns="http://www.w3.org/2000/svg" class="dmt-plot" %s height="%d" role="img" aria-labelledby="%s-title %s-desc" font-family="system-ui,-apple-system,'Segoe UI',Roboto,'DejaVu Sans',sans-serif" font-size="12">`+"\n",
+		size, d.opts.Height, d.opts.ID, d.opts.ID)
+	d.printf(`<title id="%s-title">`, d.opts.ID)
+	d.writeEscaped(escapeUnprintable(d.Metric))
+	d.printf("</title>\n"+`<desc id="%s-desc">`, d.opts.ID)
+	d.writeEscaped(description)
+	d.printf("</desc>\n<style>%s</style>\n", css)
+	d.printf(`<defs><pattern id="%s-gap" width="7" height="7" patternUnits="userSpaceOnUse" patternTransform="rotate(45)"><path d="M0 0V7" %s stroke-opacity="0.35"/></pattern></defs>`+"\n", d.opts.ID, axisLineAttrs)
+	if !d.opts.Fluid {
+		d.printf(`<rect width="%d" height="%d" class="dmt-back" fill="#ffffff"/>`+"\n", d.opts.Width, d.opts.Height)
 	}
 }
 
-// caption returns the line at the bottom: as much as fits, all of it is in the
-// description.
-func (d *drawing) caption() string {
-	fits := int(float64(d.o.Width-24) / narrow)
-	if all := d.Series.caption(d.o.Zone); len(all) <= fits {
+// caption returns the line of text below the chart, shortened to fit. The accessible description
+// has the full text.
+func (d *svgBuilder) caption() string {
+	fits := int(float64(d.opts.Width-24) / textCharWidthPixels)
+	if all := d.Series.caption(d.opts.Zone); len(all) <= fits {
 		return all
 	}
 	const layout = "2006-01-02 15:04"
-	from, to := time.Unix(d.Span.From, 0).In(d.o.Zone), time.Unix(d.Span.To, 0).In(d.o.Zone)
-	return shortened(from.Format(layout)+" to "+to.Format(layout+" -0700"), fits)
+	from, to := time.Unix(d.Span.From, 0).In(d.opts.Zone), time.Unix(d.Span.To, 0).In(d.opts.Zone)
+	return truncateRunes(from.Format(layout)+" to "+to.Format(layout+" -0700"), fits)
 }
 
-// gaps shades where there is no data, and says so where there is room.
-func (d *drawing) gaps() {
-	for _, gap := range d.Series.gaps() {
-		from, to := d.x(gap.From), d.x(gap.To)
-		d.put(`<rect x="%s" y="%s" width="%s" height="%s" fill="url(#%s-gap)"/>`+"\n", d.across(from), px(d.top), d.across(to-from), px(d.bottom-d.top), d.o.ID)
-		if to-from > 60 && (!d.o.Fluid || to-from > fluidWidth/5) {
-			d.textAt(d.across((from+to)/2), (d.top+d.bottom)/2, quietLook+` text-anchor="middle"`, "no data")
+// drawGaps hatches the spans without data, and labels those that are wide enough with "no data".
+func (d *svgBuilder) drawGaps() {
+	for _, gap := range d.Series.emptySpans() {
+		from, to := d.timeToX(gap.From), d.timeToX(gap.To)
+		d.printf(`<rect x="%s" y="%s" width="%s" height="%s" fill="url(#%s-gap)"/>`+"\n", d.formatX(from), formatPixels(d.top), d.formatX(to-from), formatPixels(d.bottom-d.top), d.opts.ID)
+		if to-from > 60 && (!d.opts.Fluid || to-from > fluidWidth/5) {
+			d.drawTextAt(d.formatX((from+to)/2), (d.top+d.bottom)/2, mutedTextAttrs+` text-anchor="middle"`, "no data")
 		}
 	}
 }
 
-// values draws a line for each round value.
-func (d *drawing) values() {
+// drawValueGrid draws a horizontal grid line and a label for each tick of the value axis.
+func (d *svgBuilder) drawValueGrid() {
 	for _, t := range d.axis.ticks {
-		y := d.bottom - float64(t.at*(d.bottom-d.top))
-		d.rule(y, gridLook)
-		d.text(d.left-8, y+4, quietLook+` text-anchor="end"`, t.label)
+		y := d.bottom - float64(t.height*(d.bottom-d.top))
+		d.drawHorizontalLine(y, gridLineAttrs)
+		d.drawText(d.left-8, y+4, mutedTextAttrs+` text-anchor="end"`, t.label)
 	}
 }
 
-// rule draws a line along the whole time axis.
-func (d *drawing) rule(y float64, look string) {
-	d.stretched(func() { d.put(`<path d="M%s %sH%s" %s/>`+"\n", px(d.left), px(y), px(d.right), look) })
+// drawHorizontalLine draws a line at height y across the whole plot area.
+func (d *svgBuilder) drawHorizontalLine(y float64, attrs string) {
+	d.inStretchedGroup(func() {
+		d.printf(`<path d="M%s %sH%s" %s/>`+"\n", formatPixels(d.left), formatPixels(y), formatPixels(d.right), attrs)
+	})
 }
 
-// grid draws the axes: a line for each round value and a notch for each round
-// time.
-func (d *drawing) grid() {
-	d.values()
-	d.rule(d.bottom, gapLook)
-	if d.o.Fluid {
-		d.fluidTimes()
+// drawAxes draws the grid lines of the value axis and the ticks of the time axis.
+func (d *svgBuilder) drawAxes() {
+	d.drawValueGrid()
+	d.drawHorizontalLine(d.bottom, axisLineAttrs)
+	if d.opts.Fluid {
+		d.drawFluidTimeTicks()
 		return
 	}
-	for _, t := range timeTicks(d.Span, d.o.Zone, int(d.right-d.left)/80) {
-		x := d.x(t.unix)
-		d.put(`<path d="M%s %sv5" %s/>`+"\n", px(x), px(d.bottom), gapLook)
-		// Labels at the ends stay inside the picture.
-		half := character * float64(len(t.label)) / 2
-		x = min(max(x, half+4), float64(d.o.Width)-half-4)
-		d.text(x, d.bottom+18, quietLook+` text-anchor="middle"`, t.label)
+	for _, t := range timeTicks(d.Span, d.opts.Zone, int(d.right-d.left)/80) {
+		x := d.timeToX(t.unixSeconds)
+		d.printf(`<path d="M%s %sv5" %s/>`+"\n", formatPixels(x), formatPixels(d.bottom), axisLineAttrs)
+		// Keep the labels at the ends inside the image.
+		half := digitWidthPixels * float64(len(t.label)) / 2
+		x = min(max(x, half+4), float64(d.opts.Width)-half-4)
+		d.drawText(x, d.bottom+18, mutedTextAttrs+` text-anchor="middle"`, t.label)
 	}
 }
 
-// curves draws the points. Each step stands at its middle; the first and the
-// last of a run reach to the ends of their steps, so that one alone is seen.
-func (d *drawing) curves() {
-	for _, run := range d.runs() {
-		d.band(run, bandLook, func(p Point) (float64, float64) { return p.Lower.Float64(), p.Upper.Float64() })
-		d.band(run, certainLook, Point.certain)
-		if !d.o.NoTail {
-			d.line(run, tailLook, func(p Point) float64 { return p.Tail.Float64() })
+// drawCurves draws the quantile lines and bands. Each point is placed at the middle of its step. A
+// run of points extends to the outer edges of its first and last step, so that an isolated point is
+// visible.
+func (d *svgBuilder) drawCurves() {
+	for _, run := range d.contiguousRuns() {
+		d.drawBand(run, quartileBandAttrs, func(p Point) (float64, float64) { return p.Lower.Float64(), p.Upper.Float64() })
+		d.drawBand(run, certifiedIntervalAttrs, Point.medianInterval)
+		if !d.opts.NoTail {
+			d.drawLine(run, p99LineAttrs, func(p Point) float64 { return p.Tail.Float64() })
 		}
-		d.line(run, medianLook, func(p Point) float64 { return p.Median.Float64() })
+		d.drawLine(run, medianLineAttrs, func(p Point) float64 { return p.Median.Float64() })
 	}
 }
 
-// arrows marks each step whose highest quantile is open above, and reports whether there is one.
-func (d *drawing) arrows() bool {
+// drawUnboundedArrows draws an arrow over each step whose highest quantile has no upper bound. It
+// reports whether it drew any.
+func (d *svgBuilder) drawUnboundedArrows() bool {
 	var path strings.Builder
 	for _, p := range d.Points {
-		if top := p.top(!d.o.NoTail); top.OpenAbove {
-			x, y := (d.x(p.Span.From)+d.x(p.Span.To))/2, d.y(top.Float64())
-			fmt.Fprintf(&path, "M%s %sH%sL%s %sZ", px(x-3), px(y-3), px(x+3), px(x), px(y-9))
+		if top := p.highestDrawn(!d.opts.NoTail); top.OpenAbove {
+			x, y := (d.timeToX(p.Span.From)+d.timeToX(p.Span.To))/2, d.valueToY(top.Float64())
+			fmt.Fprintf(&path, "M%s %sH%sL%s %sZ", formatPixels(x-3), formatPixels(y-3), formatPixels(x+3), formatPixels(x), formatPixels(y-9))
 		}
 	}
 	if path.Len() > 0 {
-		d.put(`<path d="%s" %s/>`+"\n", path.String(), quietLook)
+		d.printf(`<path d="%s" %s/>`+"\n", path.String(), mutedTextAttrs)
 	}
 	return path.Len() > 0
 }
 
-func (d *drawing) line(run []Point, look string, value func(Point) float64) {
-	d.put(`<path d="M%s" %s/>`+"\n", strings.Join(d.trace(run, value), "L"), look)
+func (d *svgBuilder) drawLine(run []Point, attrs string, value func(Point) float64) {
+	d.printf(`<path d="M%s" %s/>`+"\n", strings.Join(d.curveVertices(run, value), "L"), attrs)
 }
 
-func (d *drawing) band(run []Point, look string, values func(Point) (lower, upper float64)) {
-	lower := d.trace(run, func(p Point) float64 { lower, _ := values(p); return lower })
-	upper := d.trace(run, func(p Point) float64 { _, upper := values(p); return upper })
+func (d *svgBuilder) drawBand(run []Point, attrs string, values func(Point) (lower, upper float64)) {
+	lower := d.curveVertices(run, func(p Point) float64 { lower, _ := values(p); return lower })
+	upper := d.curveVertices(run, func(p Point) float64 { _, upper := values(p); return upper })
 	slices.Reverse(lower)
-	d.put(`<path d="M%sZ" %s/>`+"\n", strings.Join(append(upper, lower...), "L"), look)
+	d.printf(`<path d="M%sZ" %s/>`+"\n", strings.Join(append(upper, lower...), "L"), attrs)
 }
 
-// trace returns the corners of a curve.
-func (d *drawing) trace(run []Point, value func(Point) float64) []string {
+// curveVertices returns the vertices of a curve as SVG coordinate pairs.
+func (d *svgBuilder) curveVertices(run []Point, value func(Point) float64) []string {
 	corners := make([]string, 0, len(run)+2)
-	corner := func(x float64, p Point) { corners = append(corners, px(x)+" "+px(d.y(value(p)))) }
-	last := run[len(run)-1]
-	corner(d.x(run[0].Span.From), run[0])
-	for _, p := range run {
-		corner((d.x(p.Span.From)+d.x(p.Span.To))/2, p)
+	corner := func(x float64, p Point) {
+		corners = append(corners, formatPixels(x)+" "+formatPixels(d.valueToY(value(p))))
 	}
-	corner(d.x(last.Span.To), last)
+	last := run[len(run)-1]
+	corner(d.timeToX(run[0].Span.From), run[0])
+	for _, p := range run {
+		corner((d.timeToX(p.Span.From)+d.timeToX(p.Span.To))/2, p)
+	}
+	corner(d.timeToX(last.Span.To), last)
 	return corners
 }
 
-// The shapes of a legend, which begin at an x.
+// The legend symbols, as unfinished SVG elements with a format verb for the x coordinate.
 const (
-	lineShape  = `<path d="M%s 38h20" `
-	boxShape   = `<rect x="%s" y="32" width="20" height="11" `
-	arrowShape = `<path d="M%s 42h10l-5 -9Z" `
+	legendLineSymbol  = `<path d="M%s 38h20" `
+	legendBoxSymbol   = `<rect x="%s" y="32" width="20" height="11" `
+	legendArrowSymbol = `<path d="M%s 42h10l-5 -9Z" `
 )
 
-// swatch is a shape and its look, with what it stands for.
-type swatch struct{ name, shape string }
+// legendEntry is one item of the legend: its label and the SVG markup of its symbol.
+type legendEntry struct{ name, symbolMarkup string }
 
-// legend names the parts below the title, as many as fit into the width.
-func (d *drawing) legend(swatches ...swatch) {
+// drawLegend draws as many legend entries below the title as fit the width.
+func (d *svgBuilder) drawLegend(entries ...legendEntry) {
 	x := 12.0
-	for _, s := range swatches {
-		wide := 26 + narrow*float64(len(s.name))
-		if x+wide > float64(d.o.Width) {
+	for _, s := range entries {
+		width := 26 + textCharWidthPixels*float64(len(s.name))
+		if x+width > float64(d.opts.Width) {
 			return
 		}
-		d.put(s.shape+"/>\n", px(x))
-		d.text(x+26, 42, quietLook, s.name)
-		x += wide + 18
+		d.printf(s.symbolMarkup+"/>\n", formatPixels(x))
+		d.drawText(x+26, 42, mutedTextAttrs, s.name)
+		x += width + 18
 	}
 }

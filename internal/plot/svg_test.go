@@ -89,7 +89,7 @@ func TestSVG_IsXMLWithoutScriptsWhateverTheNames(t *testing.T) {
 				}
 			}
 		}
-		if title != clean(s.Metric) || !strings.Contains(desc, clean(s.Metric)) || !strings.Contains(desc, "certainly in [") {
+		if title != escapeUnprintable(s.Metric) || !strings.Contains(desc, escapeUnprintable(s.Metric)) || !strings.Contains(desc, "certainly in [") {
 			t.Errorf("title %q, description %q of %q", title, desc, s.Metric)
 		}
 	}
@@ -200,7 +200,7 @@ func TestSeries_OpenEnds(t *testing.T) {
 	s := series(t, "m", "2026-11-23 10:00:00", window.Minute, 3, func(int) []sketch.Number { return []sketch.Number{float(0.5), float(3)} })
 	s.Points[1].Median, s.Points[1].Upper, s.Points[1].Tail = classic.Median(), classic.Median(), classic.Median()
 	s.Points[2].Lower, s.Points[2].Median = classic.Quantile(0), classic.Quantile(0)
-	if values := s.values(true); slices.Min(values) < 0 || slices.Max(values) != 11 {
+	if values := s.axisValues(true); slices.Min(values) < 0 || slices.Max(values) != 11 {
 		t.Errorf("the axis holds %v, want 0 to 11", values)
 	}
 	for _, scale := range []Scale{Linear, Log} {

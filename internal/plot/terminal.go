@@ -9,7 +9,7 @@ import (
 	"github.com/guptarohit/asciigraph"
 )
 
-// Bounds of a picture for a terminal, in characters.
+// Limits on the size of a terminal chart, in characters.
 const (
 	MinColumns = 40
 	MaxColumns = 2_000
@@ -17,40 +17,39 @@ const (
 	MaxRows    = 200
 )
 
-// Margin is how many columns the value axis takes as a rule; the others are for
+// Margin is the typical width of the value axis in columns. The remaining columns are available for
 // points.
 const Margin = 14
 
-// TerminalOptions tune a picture for a terminal. The zero value is right for
-// one of 80 columns.
+// TerminalOptions configure a terminal chart. The zero value suits a terminal of 80 columns.
 type TerminalOptions struct {
-	// Width and Height are in characters, Height without axis and text, and
-	// kept within the bounds above. 0 means 80 and 15. A series with more steps
-	// than fit becomes wider: steps are not put together.
+	// Width and Height are in characters, and are clamped to MinColumns..MaxColumns and
+	// MinRows..MaxRows. Height excludes the time axis and captions. The defaults are 80 and 15.
+	// Steps are never merged, so a series with too many steps exceeds Width.
 	Width, Height int
-	// Scale is that of the values.
+	// Scale is the scale of the value axis.
 	Scale Scale
-	// Zone is that of the times. Nil means UTC.
+	// Zone is the time zone of the time labels. Nil means UTC.
 	Zone *time.Location
-	// Colour lets the lines be told apart by colours too.
+	// Colour draws the lines in ANSI colours.
 	Colour bool
 }
 
-// curve is one line of the picture; later ones are drawn over earlier ones.
-type curve struct {
-	name   string
-	colour asciigraph.AnsiColor
-	look   asciigraph.CharSet
-	value  func(Point) float64
+// terminalCurve describes how one quantile line is drawn. Later curves are drawn over earlier ones.
+type terminalCurve struct {
+	name       string
+	colour     asciigraph.AnsiColor
+	charSet    asciigraph.CharSet
+	quantileOf func(Point) float64
 }
 
-func curves() []curve {
-	// A line that begins behind a gap must not reach into it, and one that ends
-	// before the next must be seen to its end.
+func terminalCurves() []terminalCurve {
+	// Set the line caps so that a line neither extends into the gap before it nor stops short of
+	// the gap after it.
 	median := asciigraph.CharSet{StartCap: " ", EndCap: "─"}
 	dots, cross := asciigraph.CreateCharSet("·"), asciigraph.CreateCharSet("×")
 	dots.StartCap, cross.StartCap = " ", " "
-	return []curve{
+	return []terminalCurve{
 		{"p99", asciigraph.DarkOrange, cross, func(p Point) float64 { return p.Tail.Float64() }},
 		{"p25", asciigraph.SteelBlue, dots, func(p Point) float64 { return p.Lower.Float64() }},
 		{"p75", asciigraph.SteelBlue, dots, func(p Point) float64 { return p.Upper.Float64() }},
@@ -58,7 +57,7 @@ func curves() []curve {
 	}
 }
 
-// withDefaults fills in what is 0 and keeps the size within its bounds.
+// withDefaults replaces zero fields with their defaults and clamps the size.
 func (o TerminalOptions) withDefaults() TerminalOptions {
 	if o.Width == 0 {
 		o.Width = 80
@@ -73,19 +72,19 @@ func (o TerminalOptions) withDefaults() TerminalOptions {
 	return o
 }
 
-// Terminal returns the picture as lines of text.
+// Terminal renders the series as lines of text.
 func (s Series) Terminal(o TerminalOptions) string {
 	o = o.withDefaults()
-	v := newAxis(s.values(true), o.Scale, o.Height/3)
-	labels, left := v.labels(o.Height)
-	// A step is some columns wide, all of them the same number.
-	wide := max(1, (o.Width-left)/max(1, s.steps()))
+	v := newValueAxis(s.axisValues(true), o.Scale, o.Height/3)
+	labels, left := v.rowLabels(o.Height)
+	// Every step gets the same whole number of columns.
+	width := max(1, (o.Width-left)/max(1, s.stepCount()))
 	var lines [][]float64
 	var colours []asciigraph.AnsiColor
 	var looks []asciigraph.CharSet
-	for _, c := range curves() {
-		lines = append(lines, s.columns(wide, func(p Point) float64 { return v.at(c.value(p)) * float64(o.Height) }))
-		looks = append(looks, c.look)
+	for _, c := range terminalCurves() {
+		lines = append(lines, s.columnHeights(width, func(p Point) float64 { return v.heightOf(c.quantileOf(p)) * float64(o.Height) }))
+		looks = append(looks, c.charSet)
 		if o.Colour {
 			colours = append(colours, c.colour)
 		}
@@ -95,25 +94,25 @@ func (s Series) Terminal(o TerminalOptions) string {
 		asciigraph.YAxisValueFormatter(func(row float64) string { return labels[int(math.Round(row))] }),
 		asciigraph.SeriesColors(colours...), asciigraph.SeriesChars(looks...))
 	var b strings.Builder
-	b.WriteString(clean(s.Metric) + "  " + s.legend(o.Colour) + "\n")
+	b.WriteString(escapeUnprintable(s.Metric) + "  " + s.terminalLegend(o.Colour) + "\n")
 	b.WriteString(body + "\n")
-	b.WriteString(s.timeAxis(left, wide, o.Zone))
+	b.WriteString(s.terminalTimeAxis(left, width, o.Zone))
 	b.WriteString(s.caption(o.Zone) + "\n")
-	if note := s.openNote(true); note != "" {
+	if note := s.unboundedNote(true); note != "" {
 		b.WriteString(note + "\n")
 	}
 	return b.String()
 }
 
-// labels returns the text for each row, the lowest first, empty where there is
-// no round value, and how many columns all of that and the axis take.
-func (a axis) labels(rows int) (labels []string, left int) {
+// rowLabels returns the label of each terminal row from bottom to top, which is blank if the row
+// has no tick. It also returns the width of the labels and the axis in columns.
+func (a valueAxis) rowLabels(rows int) (labels []string, left int) {
 	labels = make([]string, rows+1)
 	for _, t := range a.ticks {
-		labels[int(math.Round(t.at*float64(rows)))] = t.label
+		labels[int(math.Round(t.height*float64(rows)))] = t.label
 		left = max(left, utf8.RuneCountInString(t.label))
 	}
-	// asciigraph puts narrower labels elsewhere.
+	// asciigraph misaligns labels narrower than two columns.
 	left = max(left, 2)
 	for i, l := range labels {
 		labels[i] = strings.Repeat(" ", left-utf8.RuneCountInString(l)) + l
@@ -121,16 +120,16 @@ func (a axis) labels(rows int) (labels []string, left int) {
 	return labels, left + 3
 }
 
-// columns returns one height per column, NaN where there is no data. One more
-// than there are columns: a line of asciigraph goes from one to the next.
-func (s Series) columns(wide int, height func(Point) float64) []float64 {
-	list := make([]float64, s.steps()*wide+1)
+// columnHeights returns one height per terminal column, or NaN where there is no data. It appends
+// one extra height, because asciigraph draws each column as a segment between two heights.
+func (s Series) columnHeights(width int, height func(Point) float64) []float64 {
+	list := make([]float64, s.stepCount()*width+1)
 	for i := range list {
 		list[i] = math.NaN()
 	}
 	for _, p := range s.Points {
-		at := s.stepOf(p) * wide
-		for i := range wide {
+		at := s.stepIndexOf(p) * width
+		for i := range width {
 			list[at+i] = height(p)
 		}
 	}
@@ -138,16 +137,16 @@ func (s Series) columns(wide int, height func(Point) float64) []float64 {
 	return list
 }
 
-// timeAxis returns the line below the picture, with its labels.
-func (s Series) timeAxis(left, wide int, zone *time.Location) string {
-	columns := s.steps() * wide
+// terminalTimeAxis returns the time axis and its labels as two lines of text.
+func (s Series) terminalTimeAxis(left, width int, zone *time.Location) string {
+	columns := s.stepCount() * width
 	line := []rune(strings.Repeat(" ", left-1) + "└" + strings.Repeat("─", columns))
 	labels := []rune(strings.Repeat(" ", left+columns+8))
 	free := 0
 	for _, t := range timeTicks(s.Span, zone, columns/10) {
-		// The column in which the time begins.
-		seconds := t.unix - s.cuts().At(t.unix).From
-		column := s.step(t.unix)*wide + min(int(seconds*int64(wide)/int64(s.Step)), wide-1)
+		// Find the column that contains the tick's time.
+		seconds := t.unixSeconds - s.stepBoundaries().At(t.unixSeconds).From
+		column := s.stepIndexAt(t.unixSeconds)*width + min(int(seconds*int64(width)/int64(s.Step)), width-1)
 		if column >= columns {
 			continue
 		}
@@ -162,8 +161,8 @@ func (s Series) timeAxis(left, wide int, zone *time.Location) string {
 	return string(line) + "\n" + strings.TrimRight(string(labels), " ") + "\n"
 }
 
-// legend shows what each line looks like.
-func (s Series) legend(colour bool) string {
+// terminalLegend returns the legend, which shows the characters used for each line.
+func (s Series) terminalLegend(colour bool) string {
 	paint := func(c asciigraph.AnsiColor, text string) string {
 		if !colour {
 			return text

@@ -29,10 +29,10 @@ func TestTerminal_GapsStayEmpty(t *testing.T) {
 		axis++
 	}
 	left := utf8.RuneCountInString(body[axis][:strings.Index(body[axis], "└")]) + 1
-	wide := (60 - left) / 12
+	width := (60 - left) / 12
 	for _, line := range body[:axis] {
 		for i, r := range []rune(line) {
-			if column := i - left; column >= 0 && column/wide%3 == 1 && r != ' ' {
+			if column := i - left; column >= 0 && column/width%3 == 1 && r != ' ' {
 				t.Errorf("%q in column %d, which has no data:\n%s", r, column, strings.Join(body, "\n"))
 			}
 		}
@@ -41,7 +41,7 @@ func TestTerminal_GapsStayEmpty(t *testing.T) {
 		drawn := false
 		for _, line := range body[:axis] {
 			for i, r := range []rune(line) {
-				drawn = drawn || i >= left && (i-left)/wide == step && r != ' '
+				drawn = drawn || i >= left && (i-left)/width == step && r != ' '
 			}
 		}
 		if drawn != (step%3 != 1) {

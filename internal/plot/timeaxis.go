@@ -6,92 +6,93 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// timeTick is a round time on the time axis.
+// timeTick is a labelled tick on the time axis.
 type timeTick struct {
-	unix  int64
-	label string
+	unixSeconds int64
+	label       string
 }
 
-// pace is a distance between round times, of one unit.
-type pace struct {
-	seconds             int64 // within a day, or about as long as the units below
+// tickInterval is a distance between time ticks, as a number of seconds, days, months or years.
+type tickInterval struct {
+	seconds             int64 // length of the interval; only approximate if days, months or years is set
 	days, months, years int
 }
 
-var paces = func() []pace {
-	var list []pace
+var tickIntervals = func() []tickInterval {
+	var list []tickInterval
 	for _, s := range []int64{1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 2 * 3600, 3 * 3600, 6 * 3600, 12 * 3600} {
-		list = append(list, pace{seconds: s})
+		list = append(list, tickInterval{seconds: s})
 	}
 	for _, d := range []int{1, 2, 7} {
-		list = append(list, pace{seconds: int64(d) * 86400, days: d})
+		list = append(list, tickInterval{seconds: int64(d) * 86400, days: d})
 	}
 	for _, m := range []int{1, 3, 6} {
-		list = append(list, pace{seconds: int64(m) * 31 * 86400, months: m})
+		list = append(list, tickInterval{seconds: int64(m) * 31 * 86400, months: m})
 	}
 	for tens := 1; tens <= 1000; tens *= 10 {
 		for _, y := range []int{1, 2, 5} {
-			list = append(list, pace{seconds: int64(y*tens) * 366 * 86400, years: y * tens})
+			list = append(list, tickInterval{seconds: int64(y*tens) * 366 * 86400, years: y * tens})
 		}
 	}
 	return list
 }()
 
-// timeTicks returns round times of a zone inside a span, at most so many and
-// perhaps one more.
-func timeTicks(span window.Span, zone *time.Location, most int) []timeTick {
-	p := paces[len(paces)-1]
-	for _, candidate := range paces {
-		if span.Seconds()/candidate.seconds <= int64(most) {
+// timeTicks returns ticks at round times in zone within span. It returns at most limit+1 ticks.
+func timeTicks(span window.Span, zone *time.Location, limit int) []timeTick {
+	p := tickIntervals[len(tickIntervals)-1]
+	for _, candidate := range tickIntervals {
+		if span.Seconds()/candidate.seconds <= int64(limit) {
 			p = candidate
 			break
 		}
 	}
 	var ticks []timeTick
 	last := span.From - 1
-	for t := p.first(time.Unix(span.From, 0).In(zone)); t.Unix() <= span.To; t = p.next(t) {
-		// Where clocks are put forward, two dates may name one time.
+	for t := p.firstTick(time.Unix(span.From, 0).In(zone)); t.Unix() <= span.To; t = p.nextTick(t) {
+		// Skip duplicates: when clocks are put forward, two wall-clock times can denote the same
+		// instant.
 		if unix := t.Unix(); unix > last {
-			ticks = append(ticks, timeTick{unix, p.label(t)})
+			ticks = append(ticks, timeTick{unix, p.tickLabel(t)})
 			last = unix
 		}
 	}
 	return ticks
 }
 
-// first returns a round time that is not after t.
-func (p pace) first(t time.Time) time.Time {
+// firstTick returns a round time at or before t.
+func (p tickInterval) firstTick(t time.Time) time.Time {
 	y, m, d := t.Date()
 	switch {
 	case p.years > 0:
 		return time.Date(y-y%p.years, 1, 1, 0, 0, 0, 0, t.Location())
 	case p.months > 0:
 		return time.Date(y, m-(m-1)%time.Month(p.months), 1, 0, 0, 0, 0, t.Location())
-	case p.days == 7: // Mondays
+	case p.days == 7: // weekly ticks fall on Mondays
 		return time.Date(y, m, d-(int(t.Weekday())+6)%7, 0, 0, 0, 0, t.Location())
 	case p.days > 0:
-		// Every other day of the calendar, whichever month it is.
+		// Count days from the Unix epoch, so that the spacing continues across month boundaries.
 		midnight := time.Date(y, m, d, 0, 0, 0, 0, time.UTC).Unix()
 		since := midnight - (window.Day * window.Width(p.days)).Floor(midnight)
 		return time.Date(y, m, d-int(since/int64(window.Day)), 0, 0, 0, 0, t.Location())
 	}
-	return p.floor(t)
+	return p.floorTimeOfDay(t)
 }
 
-// floor returns the round time of day at or before t.
-func (p pace) floor(t time.Time) time.Time {
+// floorTimeOfDay returns the round time of day at or before t.
+func (p tickInterval) floorTimeOfDay(t time.Time) time.Time {
 	y, m, d := t.Date()
 	since := (t.Hour()*3600 + t.Minute()*60 + t.Second()) % int(p.seconds)
 	if p.seconds > 3600 {
 		return time.Date(y, m, d, t.Hour(), t.Minute(), t.Second()-since, 0, t.Location())
 	}
-	// Where clocks are put back an hour has two times, and a date names only one.
+	// Subtract instead of calling time.Date, which is ambiguous in the repeated hour when clocks
+	// are put back.
 	return t.Add(-time.Duration(since) * time.Second)
 }
 
-// next returns the round time after t. Where clocks are put forward or back it
-// is still a whole hour.
-func (p pace) next(t time.Time) time.Time {
+// nextTick returns the round time after t. Ticks stay on whole hours across daylight saving
+// changes.
+func (p tickInterval) nextTick(t time.Time) time.Time {
 	y, m, d := t.Date()
 	switch {
 	case p.days > 0 || p.months > 0 || p.years > 0:
@@ -102,8 +103,8 @@ func (p pace) next(t time.Time) time.Time {
 	return t.Add(time.Duration(p.seconds) * time.Second)
 }
 
-// label writes a round time with what changes between ticks.
-func (p pace) label(t time.Time) string {
+// tickLabel formats t with only the fields that change from tick to tick.
+func (p tickInterval) tickLabel(t time.Time) string {
 	midnight := t.Hour() == 0 && t.Minute() == 0 && t.Second() == 0
 	switch {
 	case p.years > 0, p.days > 0 && t.YearDay() == 1:

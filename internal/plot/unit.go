@@ -10,10 +10,10 @@ import (
 // unchanged.
 type Unit struct {
 	symbol string
-	// scaled lists the symbols of a unit that has prefixes, each 1000 times the previous one.
-	// symbol is scaled[index].
-	scaled []string
-	index  int
+	// prefixedSymbols lists the unit's symbols with SI prefixes, each 1000 times the previous one.
+	// It is nil for a unit without prefixes. symbol equals prefixedSymbols[symbolIndex].
+	prefixedSymbols []string
+	symbolIndex     int
 }
 
 var (
@@ -23,7 +23,8 @@ var (
 
 func scaledUnit(symbols []string, index int) Unit { return Unit{symbols[index], symbols, index} }
 
-// knownUnits has the UCUM codes of OpenTelemetry and the suffixes of Prometheus.
+// knownUnits maps the UCUM unit codes of OpenTelemetry and the name suffixes of Prometheus to
+// units.
 var knownUnits = map[string]Unit{
 	"ns": scaledUnit(timeSymbols, 0), "nanoseconds": scaledUnit(timeSymbols, 0),
 	"us": scaledUnit(timeSymbols, 1), "microseconds": scaledUnit(timeSymbols, 1),
@@ -33,12 +34,12 @@ var knownUnits = map[string]Unit{
 	"percent": {symbol: "%"}, "celsius": {symbol: "°C"},
 }
 
-// maxUnitLength bounds a stated unit, in characters. It is repeated at every tick, so a
-// longer one takes width from the graph.
+// maxUnitLength limits the length of an unrecognised unit, in characters. The unit is repeated at
+// every tick, so a longer one would narrow the chart.
 const maxUnitLength = 8
 
-// UnitOf returns the unit that the sender has stated or, without one, the unit that the
-// last word of the metric's name implies.
+// UnitOf returns the unit that the sender stated. If stated is empty, it derives the unit from the
+// last word of the metric name.
 func UnitOf(name, stated string) Unit {
 	if stated == "" {
 		if at := strings.LastIndexByte(name, '_'); at >= 0 {
@@ -49,16 +50,16 @@ func UnitOf(name, stated string) Unit {
 	if u, ok := knownUnits[stated]; ok {
 		return u
 	}
-	if stated == "1" || strings.HasPrefix(stated, "{") { // dimensionless in UCUM
+	if stated == "1" || strings.HasPrefix(stated, "{") { // UCUM writes dimensionless units as "1" or in braces
 		return Unit{}
 	}
-	return Unit{symbol: shortened(clean(stated), maxUnitLength)}
+	return Unit{symbol: truncateRunes(escapeUnprintable(stated), maxUnitLength)}
 }
 
 var numberPattern = regexp.MustCompile(`-?\d+(,\d{3})*(\.\d+)?(e[-+]?\d+)?`)
 
-// Format adds the unit to each number in text: "0.02 to 1.5" becomes "20 ms to 1.5 s". It
-// only moves the decimal point, so a bound stays a bound.
+// Format appends the unit to each number in text, so "0.02 to 1.5" becomes "20 ms to 1.5 s". It
+// moves the decimal point but never rounds, so certified bounds remain valid.
 func (u Unit) Format(text string) string {
 	if u.symbol == "" {
 		return text
@@ -68,19 +69,19 @@ func (u Unit) Format(text string) string {
 
 func (u Unit) formatNumber(text string) string {
 	v, err := strconv.ParseFloat(strings.ReplaceAll(text, ",", ""), 64)
-	if err != nil || v == 0 || u.scaled == nil {
+	if err != nil || v == 0 || u.prefixedSymbols == nil {
 		return text + " " + u.symbol
 	}
 	mantissa, power, _ := strings.Cut(strconv.FormatFloat(v, 'e', -1, 64), "e")
-	exponent, _ := strconv.Atoi(power) // FormatFloat writes digits
-	exponent += 3 * u.index            // of the smallest symbol
-	index := min(max(exponent/3, 0), len(u.scaled)-1)
+	exponent, _ := strconv.Atoi(power) // cannot fail: FormatFloat writes a numeric exponent
+	exponent += 3 * u.symbolIndex      // make the exponent relative to the smallest prefixed unit
+	index := min(max(exponent/3, 0), len(u.prefixedSymbols)-1)
 	exponent -= 3 * index
-	const exactDigits = 15 // a float64 preserves so many decimal digits
+	const exactDigits = 15 // number of decimal digits that a float64 preserves
 	digits := len(strings.NewReplacer("-", "", ".", "").Replace(mantissa))
 	if exponent < -3 || exponent > 8 || digits > exactDigits || v >= 1e15 || v <= -1e15 {
 		return text + " " + u.symbol
 	}
 	v, _ = strconv.ParseFloat(mantissa+"e"+strconv.Itoa(exponent), 64)
-	return decimal(v, -1) + " " + u.scaled[index]
+	return formatDecimal(v, -1) + " " + u.prefixedSymbols[index]
 }

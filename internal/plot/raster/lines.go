@@ -10,17 +10,19 @@ import (
 	"golang.org/x/image/vector"
 )
 
-// point is one of the SVG, line goes straight from one to the next.
+// point is a position in SVG coordinates, and polyline is a sequence of points joined by straight
+// segments.
 type (
-	point struct{ x, y float64 }
-	line  []point
+	point    struct{ x, y float64 }
+	polyline []point
 )
 
 func distance(a, b point) float64 { return math.Hypot(b.x-a.x, b.y-a.y) }
 
-// parsePath reads M, L, H, V and Z, and l, h and v.
-func parsePath(d string) ([]line, error) {
-	var lines []line
+// parsePath parses SVG path data. It supports the commands M, L, H, V and Z, and the relative l, h
+// and v.
+func parsePath(d string) ([]polyline, error) {
+	var lines []polyline
 	for len(d) > 0 {
 		command := d[0]
 		end := strings.IndexFunc(d[1:], func(r rune) bool { return r >= 'A' })
@@ -34,26 +36,26 @@ func parsePath(d string) ([]line, error) {
 		for _, field := range strings.Fields(arguments) {
 			v, err := strconv.ParseFloat(field, 64)
 			if err != nil {
-				return nil, fmt.Errorf("path: %q is no number", field)
+				return nil, fmt.Errorf("path argument %q is not a number", field)
 			}
 			numbers = append(numbers, v)
 		}
 		var err error
-		if lines, err = step(lines, command, numbers); err != nil {
+		if lines, err = applyPathCommand(lines, command, numbers); err != nil {
 			return nil, err
 		}
 	}
 	return lines, nil
 }
 
-// step carries out one command of a path.
-func step(lines []line, command byte, numbers []float64) ([]line, error) {
+// applyPathCommand executes one SVG path command, extending lines.
+func applyPathCommand(lines []polyline, command byte, numbers []float64) ([]polyline, error) {
 	want := map[byte]int{'M': 2, 'L': 2, 'l': 2, 'H': 1, 'V': 1, 'h': 1, 'v': 1, 'Z': 0}
 	if n, known := want[command]; !known || len(numbers) != n || len(lines) == 0 && command != 'M' {
-		return nil, fmt.Errorf("path: %c with %d numbers", command, len(numbers))
+		return nil, fmt.Errorf("path command %c with %d arguments is unsupported or misplaced", command, len(numbers))
 	}
 	if command == 'M' {
-		return append(lines, line{{numbers[0], numbers[1]}}), nil
+		return append(lines, polyline{{numbers[0], numbers[1]}}), nil
 	}
 	last := &lines[len(lines)-1]
 	at := (*last)[len(*last)-1]
@@ -82,23 +84,23 @@ func parseDashes(text string) ([]float64, error) {
 	for _, field := range strings.Fields(text) {
 		v, err := strconv.ParseFloat(field, 64)
 		if err != nil || v <= 0 {
-			return nil, fmt.Errorf("stroke-dasharray: %q", text)
+			return nil, fmt.Errorf("stroke-dasharray %q is not a list of positive numbers", text)
 		}
 		dashes = append(dashes, v)
 	}
 	return dashes, nil
 }
 
-// dashed cuts lines into dashes, which are as long as the first, third … number, with
-// gaps between them as long as the others.
-func dashed(lines []line, dashes []float64) []line {
+// splitIntoDashes cuts polylines into dashes. As in stroke-dasharray, dashes gives the lengths of
+// the dashes and gaps alternately.
+func splitIntoDashes(lines []polyline, dashes []float64) []polyline {
 	if len(dashes) == 0 {
 		return lines
 	}
-	var out []line
+	var out []polyline
 	for _, l := range lines {
 		i, left := 0, dashes[0]
-		dash := line{l[0]}
+		dash := polyline{l[0]}
 		for k := 1; k < len(l); k++ {
 			from, to := l[k-1], l[k]
 			for length := distance(from, to); length > left; length = distance(from, to) {
@@ -107,7 +109,7 @@ func dashed(lines []line, dashes []float64) []line {
 					out = append(out, append(dash, from))
 				}
 				i++
-				left, dash = dashes[i%len(dashes)], line{from}
+				left, dash = dashes[i%len(dashes)], polyline{from}
 			}
 			left -= distance(from, to)
 			dash = append(dash, to)
@@ -119,11 +121,11 @@ func dashed(lines []line, dashes []float64) []line {
 	return out
 }
 
-// stroked returns the outlines of lines of some width: a rectangle for each piece and
-// a disc where two meet. All go round the same way, so that where they overlap the
-// line is no darker.
-func stroked(lines []line, width float64) []line {
-	var out []line
+// strokeOutlines returns the polygons that make up a stroke of the given width: a rectangle per
+// segment and a disc at each joint. All have the same winding direction, so that overlaps are not
+// painted darker.
+func strokeOutlines(lines []polyline, width float64) []polyline {
+	var out []polyline
 	half := width / 2
 	for _, l := range lines {
 		for i := 1; i < len(l); i++ {
@@ -133,18 +135,18 @@ func stroked(lines []line, width float64) []line {
 				continue
 			}
 			x, y := -(b.y-a.y)/length*half, (b.x-a.x)/length*half
-			out = append(out, line{{a.x + x, a.y + y}, {a.x - x, a.y - y}, {b.x - x, b.y - y}, {b.x + x, b.y + y}})
+			out = append(out, polyline{{a.x + x, a.y + y}, {a.x - x, a.y - y}, {b.x - x, b.y - y}, {b.x + x, b.y + y}})
 			if i < len(l)-1 && half > 0.5 {
-				out = append(out, disc(b, half))
+				out = append(out, discPolygon(b, half))
 			}
 		}
 	}
 	return out
 }
 
-func disc(at point, radius float64) line {
+func discPolygon(at point, radius float64) polyline {
 	const corners = 12
-	l := make(line, corners)
+	l := make(polyline, corners)
 	for i := range l {
 		sin, cos := math.Sincos(2 * math.Pi * float64(i) / corners)
 		l[i] = point{at.x + radius*cos, at.y + radius*sin}
@@ -152,23 +154,23 @@ func disc(at point, radius float64) line {
 	return l
 }
 
-// boundsOf is where lines are in the PNG.
-func boundsOf(lines []line) image.Rectangle {
+// pixelBounds returns the bounding box of the polylines in PNG pixels.
+func pixelBounds(lines []polyline) image.Rectangle {
 	var r image.Rectangle
 	for _, l := range lines {
 		for _, p := range l {
-			x, y := p.x*density, p.y*density
+			x, y := p.x*pixelRatio, p.y*pixelRatio
 			r = r.Union(image.Rect(int(math.Floor(x)), int(math.Floor(y)), int(math.Ceil(x))+1, int(math.Ceil(y))+1))
 		}
 	}
 	return r
 }
 
-func rasterize(lines []line, bounds image.Rectangle) *vector.Rasterizer {
+func rasterize(lines []polyline, bounds image.Rectangle) *vector.Rasterizer {
 	r := vector.NewRasterizer(bounds.Dx(), bounds.Dy())
 	for _, l := range lines {
 		for i, p := range l {
-			x, y := float32(p.x*density)-float32(bounds.Min.X), float32(p.y*density)-float32(bounds.Min.Y)
+			x, y := float32(p.x*pixelRatio)-float32(bounds.Min.X), float32(p.y*pixelRatio)-float32(bounds.Min.Y)
 			if i == 0 {
 				r.MoveTo(x, y)
 			} else {

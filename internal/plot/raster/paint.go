@@ -6,33 +6,33 @@ import (
 	"math"
 )
 
-// shade is a colour 0xRRGGBB of some opacity.
-func shade(rgb uint32, opacity float64) color.NRGBA {
+// rgbWithOpacity returns the colour 0xRRGGBB with an opacity from 0 to 1.
+func rgbWithOpacity(rgb uint32, opacity float64) color.NRGBA {
 	return color.NRGBA{R: uint8(rgb >> 16), G: uint8(rgb >> 8), B: uint8(rgb), A: uint8(math.Round(opacity * 255))}
 }
 
-// hatch is the pattern for times without data: thin lines from below left to above
-// right, seven pixels apart.
-type hatch struct{}
+// hatchPattern is the fill for time spans without data: thin rising diagonal lines, seven SVG
+// pixels apart.
+type hatchPattern struct{}
 
 const (
 	hatchColour  = 0x818b98
 	hatchOpacity = 0.35
-	hatchEvery   = 7 * density
-	hatchWidth   = density
+	hatchSpacing = 7 * pixelRatio
+	hatchWidth   = pixelRatio
 )
 
-func (hatch) ColorModel() color.Model { return color.NRGBAModel }
+func (hatchPattern) ColorModel() color.Model { return color.NRGBAModel }
 
-func (hatch) Bounds() image.Rectangle { return image.Rect(-1e9, -1e9, 1e9, 1e9) }
+func (hatchPattern) Bounds() image.Rectangle { return image.Rect(-1e9, -1e9, 1e9, 1e9) }
 
-// At is soft at the edges of a line.
-func (hatch) At(x, y int) color.Color {
-	across := math.Mod(float64(x+y)/math.Sqrt2, hatchEvery)
+// At returns the colour of a pixel. The edges of the lines are anti-aliased.
+func (hatchPattern) At(x, y int) color.Color {
+	across := math.Mod(float64(x+y)/math.Sqrt2, hatchSpacing)
 	if across < 0 {
-		across += hatchEvery
+		across += hatchSpacing
 	}
-	distance := math.Min(across, hatchEvery-across)
+	distance := math.Min(across, hatchSpacing-across)
 	covered := math.Max(0, math.Min(1, hatchWidth/2+0.5-distance))
-	return shade(hatchColour, hatchOpacity*covered)
+	return rgbWithOpacity(hatchColour, hatchOpacity*covered)
 }

@@ -1,9 +1,9 @@
-// Package raster turns the pictures of package plot into PNG, for chats, tickets and
-// slides that show no SVG.
+// Package raster converts the SVG charts of package plot to PNG, for chat tools, ticket systems and
+// slides that cannot display SVG.
 //
-// It reads what package plot writes and nothing else: rectangles, paths of straight
-// lines, text, one pattern. Anything new there is an error here, not a hole in the
-// picture. Colours are those of light surroundings.
+// It supports only the SVG that package plot writes: rectangles, paths of straight lines, text and
+// one hatch pattern. An unsupported element is an error, so it cannot silently go missing from the
+// image. Charts are drawn in the light-mode colours.
 package raster
 
 import (
@@ -18,14 +18,14 @@ import (
 	"strings"
 )
 
-// density is how many pixels of a PNG stand for one of the SVG, in each direction, so
-// that it is sharp on the screens of today.
-const density = 2
+// pixelRatio is the number of PNG pixels per SVG pixel in each direction. It keeps the image sharp
+// on high-density screens.
+const pixelRatio = 2
 
-// maxSide bounds a picture, in pixels of the SVG.
-const maxSide = 10_000
+// maxSidePixels limits the width and height of a chart, in SVG pixels.
+const maxSidePixels = 10_000
 
-// PNG draws an SVG of package plot.
+// PNG renders an SVG written by package plot as a PNG image.
 func PNG(svg []byte) ([]byte, error) {
 	d := xml.NewDecoder(bytes.NewReader(svg))
 	var c *canvas
@@ -41,134 +41,135 @@ func PNG(svg []byte) ([]byte, error) {
 		if !ok {
 			continue
 		}
-		e := element{name: start.Name.Local, attributes: start.Attr}
+		e := svgElement{name: start.Name.Local, attributes: start.Attr}
 		if c == nil {
 			c, err = newCanvas(&e)
 		} else {
-			err = c.element(d, &e)
+			err = c.drawElement(d, &e)
 		}
-		if err = errors.Join(err, e.err); err != nil {
+		if err = errors.Join(err, e.parseErr); err != nil {
 			return nil, fmt.Errorf("raster: <%s>: %w", e.name, err)
 		}
 	}
 	if c == nil {
-		return nil, errors.New("raster: empty")
+		return nil, errors.New("raster: SVG has no elements")
 	}
 	var b bytes.Buffer
 	err := png.Encode(&b, c.image)
 	return b.Bytes(), err
 }
 
-// element is one of the SVG. It keeps the first number that is none.
-type element struct {
+// svgElement is a start tag with its attributes. It records the first error from parsing a numeric
+// attribute.
+type svgElement struct {
 	name       string
 	attributes []xml.Attr
-	err        error
+	parseErr   error
 }
 
-// get returns an attribute, or what it is without one.
-func (e *element) get(name, without string) string {
+// attr returns the value of an attribute, or fallback if it is absent.
+func (e *svgElement) attr(name, fallback string) string {
 	for _, a := range e.attributes {
 		if a.Name.Local == name {
 			return a.Value
 		}
 	}
-	return without
+	return fallback
 }
 
-func (e *element) number(name string, without float64) float64 {
-	text := e.get(name, "")
+func (e *svgElement) numberAttr(name string, fallback float64) float64 {
+	text := e.attr(name, "")
 	if text == "" {
-		return without
+		return fallback
 	}
 	v, err := strconv.ParseFloat(text, 64)
-	if err != nil && e.err == nil {
-		e.err = fmt.Errorf("%s=%q is no number", name, text)
+	if err != nil && e.parseErr == nil {
+		e.parseErr = fmt.Errorf("attribute %s=%q is not a number", name, text)
 	}
 	return v
 }
 
-// canvas is a picture on its way.
+// canvas is the image being drawn, with its font cache.
 type canvas struct {
 	image *image.RGBA
-	faces faces
+	fonts fontCache
 }
 
-func newCanvas(e *element) (*canvas, error) {
-	width, height := e.number("width", 0), e.number("height", 0)
-	if e.name != "svg" || width < 1 || width > maxSide || height < 1 || height > maxSide {
-		return nil, fmt.Errorf("no picture of %v x %v", width, height)
+func newCanvas(e *svgElement) (*canvas, error) {
+	width, height := e.numberAttr("width", 0), e.numberAttr("height", 0)
+	if e.name != "svg" || width < 1 || width > maxSidePixels || height < 1 || height > maxSidePixels {
+		return nil, fmt.Errorf("root element must be an svg of a supported size, got size %v x %v", width, height)
 	}
-	return &canvas{image: image.NewRGBA(image.Rect(0, 0, int(width)*density, int(height)*density)), faces: make(faces)}, nil
+	return &canvas{image: image.NewRGBA(image.Rect(0, 0, int(width)*pixelRatio, int(height)*pixelRatio)), fonts: make(fontCache)}, nil
 }
 
-// element draws one, or skips what is for readers and for programs that know styles.
-func (c *canvas) element(d *xml.Decoder, e *element) error {
+// drawElement draws one SVG element. It skips descriptions, styles and definitions.
+func (c *canvas) drawElement(d *xml.Decoder, e *svgElement) error {
 	switch e.name {
 	case "title", "desc", "style", "defs":
 		return d.Skip()
 	case "g":
-		return nil // what is in it comes next
+		return nil // the children of a group follow as separate tokens
 	case "rect":
-		x, y, w, h := e.number("x", 0), e.number("y", 0), e.number("width", 0), e.number("height", 0)
-		return c.shape(e, []line{{{x, y}, {x + w, y}, {x + w, y + h}, {x, y + h}, {x, y}}})
+		x, y, w, h := e.numberAttr("x", 0), e.numberAttr("y", 0), e.numberAttr("width", 0), e.numberAttr("height", 0)
+		return c.drawShape(e, []polyline{{{x, y}, {x + w, y}, {x + w, y + h}, {x, y + h}, {x, y}}})
 	case "path":
-		lines, err := parsePath(e.get("d", ""))
+		lines, err := parsePath(e.attr("d", ""))
 		if err != nil {
 			return err
 		}
-		return c.shape(e, lines)
+		return c.drawShape(e, lines)
 	case "text":
 		text, err := d.Token()
 		if err != nil {
 			return err
 		}
-		content, _ := text.(xml.CharData) // an empty one has none
-		return c.text(e, string(content))
+		content, _ := text.(xml.CharData) // an empty text element has no character data
+		return c.drawText(e, string(content))
 	}
-	return errors.New("unknown element")
+	return errors.New("unsupported SVG element")
 }
 
-// shape fills lines and draws along them.
-func (c *canvas) shape(e *element, lines []line) error {
-	if look := e.get("fill", "none"); look != "none" {
-		paint, err := paintOf(look, e.number("fill-opacity", 1))
+// drawShape fills and strokes polylines as the element's attributes specify.
+func (c *canvas) drawShape(e *svgElement, lines []polyline) error {
+	if value := e.attr("fill", "none"); value != "none" {
+		paint, err := parsePaint(value, e.numberAttr("fill-opacity", 1))
 		if err != nil {
 			return err
 		}
-		c.fill(lines, paint)
+		c.fillPolygons(lines, paint)
 	}
-	if look := e.get("stroke", "none"); look != "none" {
-		paint, err := paintOf(look, e.number("stroke-opacity", 1))
+	if value := e.attr("stroke", "none"); value != "none" {
+		paint, err := parsePaint(value, e.numberAttr("stroke-opacity", 1))
 		if err != nil {
 			return err
 		}
-		dashes, err := parseDashes(e.get("stroke-dasharray", ""))
+		dashes, err := parseDashes(e.attr("stroke-dasharray", ""))
 		if err != nil {
 			return err
 		}
-		c.fill(stroked(dashed(lines, dashes), e.number("stroke-width", 1)), paint)
+		c.fillPolygons(strokeOutlines(splitIntoDashes(lines, dashes), e.numberAttr("stroke-width", 1)), paint)
 	}
 	return nil
 }
 
-// fill paints what is inside of closed lines that all go round the same way.
-func (c *canvas) fill(lines []line, paint image.Image) {
-	bounds := boundsOf(lines).Intersect(c.image.Bounds())
+// fillPolygons fills closed polylines, which must all have the same winding direction.
+func (c *canvas) fillPolygons(lines []polyline, paint image.Image) {
+	bounds := pixelBounds(lines).Intersect(c.image.Bounds())
 	if bounds.Empty() {
 		return
 	}
 	rasterize(lines, bounds).Draw(c.image, bounds, paint, bounds.Min)
 }
 
-// paintOf reads a colour, or the pattern for times without data.
-func paintOf(look string, opacity float64) (image.Image, error) {
-	if strings.HasPrefix(look, "url(#") {
-		return hatch{}, nil
+// parsePaint parses a fill or stroke value: a #RRGGBB colour, or a reference to the hatch pattern.
+func parsePaint(value string, opacity float64) (image.Image, error) {
+	if strings.HasPrefix(value, "url(#") {
+		return hatchPattern{}, nil
 	}
-	colour, err := strconv.ParseUint(strings.TrimPrefix(look, "#"), 16, 32)
-	if err != nil || len(look) != 7 {
-		return nil, fmt.Errorf("%q is no colour", look)
+	colour, err := strconv.ParseUint(strings.TrimPrefix(value, "#"), 16, 32)
+	if err != nil || len(value) != 7 {
+		return nil, fmt.Errorf("%q is not a colour of the form #RRGGBB", value)
 	}
-	return image.NewUniform(shade(uint32(colour), opacity)), nil
+	return image.NewUniform(rgbWithOpacity(uint32(colour), opacity)), nil
 }

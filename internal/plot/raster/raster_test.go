@@ -59,7 +59,7 @@ const ground = `<svg width="100" height="100"><rect width="100" height="100" fil
 func TestPNG_Shapes(t *testing.T) {
 	at := func(elements string, x, y int, want color.NRGBA) {
 		t.Helper()
-		got := color.NRGBAModel.Convert(draw(t, ground+elements+"</svg>").At(density*x, density*y)).(color.NRGBA)
+		got := color.NRGBAModel.Convert(draw(t, ground+elements+"</svg>").At(pixelRatio*x, pixelRatio*y)).(color.NRGBA)
 		near := func(a, b uint8) bool { return max(a, b)-min(a, b) <= 2 }
 		if !near(got.R, want.R) || !near(got.G, want.G) || !near(got.B, want.B) || got.A != 255 {
 			t.Errorf("%s: %v at %d, %d, want %v", elements, got, x, y, want)
@@ -86,8 +86,8 @@ func TestPNG_Shapes(t *testing.T) {
 func TestPNG_Text(t *testing.T) {
 	for anchor, want := range map[string][2]bool{"start": {false, true}, "middle": {true, true}, "end": {true, false}} {
 		img := draw(t, ground+`<text x="50" y="50" fill="#000000" text-anchor="`+anchor+`">median</text></svg>`)
-		left := ink(img, image.Rect(0, 0, 50*density, 100*density)) > 30
-		right := ink(img, image.Rect(50*density, 0, 100*density, 100*density)) > 30
+		left := ink(img, image.Rect(0, 0, 50*pixelRatio, 100*pixelRatio)) > 30
+		right := ink(img, image.Rect(50*pixelRatio, 0, 100*pixelRatio, 100*pixelRatio)) > 30
 		if [2]bool{left, right} != want {
 			t.Errorf("%s: text on the left %v and on the right %v, want %v", anchor, left, right, want)
 		}

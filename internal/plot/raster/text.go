@@ -10,10 +10,10 @@ import (
 	"golang.org/x/image/math/fixed"
 )
 
-// faces are the fonts of one picture, by weight and size.
-type faces map[string]font.Face
+// fontCache holds the font faces of one image, keyed by weight and size.
+type fontCache map[string]font.Face
 
-func (f faces) get(weight string, size float64) (font.Face, error) {
+func (f fontCache) faceFor(weight string, size float64) (font.Face, error) {
 	name := fmt.Sprint(weight, size)
 	if face := f[name]; face != nil {
 		return face, nil
@@ -26,8 +26,8 @@ func (f faces) get(weight string, size float64) (font.Face, error) {
 	if err != nil {
 		return nil, err
 	}
-	// A point is a pixel at 72 DPI.
-	face, err := opentype.NewFace(parsed, &opentype.FaceOptions{Size: size * density, DPI: 72, Hinting: font.HintingFull})
+	// At 72 DPI, one point is one pixel.
+	face, err := opentype.NewFace(parsed, &opentype.FaceOptions{Size: size * pixelRatio, DPI: 72, Hinting: font.HintingFull})
 	if err != nil {
 		return nil, err
 	}
@@ -35,24 +35,25 @@ func (f faces) get(weight string, size float64) (font.Face, error) {
 	return face, nil
 }
 
-// text writes a line of text. 12 pixels is the size that the whole picture has.
-func (c *canvas) text(e *element, text string) error {
-	face, err := c.faces.get(e.get("font-weight", ""), e.number("font-size", 12))
+// drawText draws one line of text. The default font size is 12 pixels, as set on the root element
+// by package plot.
+func (c *canvas) drawText(e *svgElement, text string) error {
+	face, err := c.fonts.faceFor(e.attr("font-weight", ""), e.numberAttr("font-size", 12))
 	if err != nil {
 		return err
 	}
-	paint, err := paintOf(e.get("fill", "#000000"), 1)
+	paint, err := parsePaint(e.attr("fill", "#000000"), 1)
 	if err != nil {
 		return err
 	}
-	x := fixed.Int26_6(e.number("x", 0) * density * 64)
-	switch wide := font.MeasureString(face, text); e.get("text-anchor", "start") {
+	x := fixed.Int26_6(e.numberAttr("x", 0) * pixelRatio * 64)
+	switch wide := font.MeasureString(face, text); e.attr("text-anchor", "start") {
 	case "middle":
 		x -= wide / 2
 	case "end":
 		x -= wide
 	}
-	pen := font.Drawer{Dst: c.image, Src: paint, Face: face, Dot: fixed.Point26_6{X: x, Y: fixed.Int26_6(e.number("y", 0) * density * 64)}}
+	pen := font.Drawer{Dst: c.image, Src: paint, Face: face, Dot: fixed.Point26_6{X: x, Y: fixed.Int26_6(e.numberAttr("y", 0) * pixelRatio * 64)}}
 	pen.DrawString(text)
 	return nil
 }

@@ -1,3 +1,3 @@
-// Package browser tests the pages of a member in Chromium. It is a module of its own, so
-// that nobody who uses dmt inherits what drives the browser.
+// Package browser tests the web UI in Chromium. It is a separate module, so that users of dmt do
+// not depend on the browser automation library.
 package browser

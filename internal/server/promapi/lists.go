@@ -17,23 +17,25 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// This file lists label names, label values and metadata. Each list is the union of dmt's and
-// the upstream's.
+// This file serves the lists of label names, label values and metadata. Each list is the union of
+// dmt's own entries and those of the upstream Prometheus.
 
-// maxListed bounds the lists of labels, values and series: as many as Grafana asks for.
-const maxListed = 40_000
+// maxListEntries limits the lists of labels, values and series. It equals the limit that Grafana
+// requests.
+const maxListEntries = 40_000
 
-func (p *request) listLimit() int {
-	if p.limit > 0 {
-		return min(p.limit, maxListed)
+func (p *apiRequest) listLimit() int {
+	if p.resultLimit > 0 {
+		return min(p.resultLimit, maxListEntries)
 	}
-	return maxListed
+	return maxListEntries
 }
 
-// truncate returns how many of n items are listed, and warns if there are more.
-func (p *request) truncate(n int) int {
+// applyListLimit returns how many of n entries may be listed, and adds a warning if that is fewer
+// than n.
+func (p *apiRequest) applyListLimit(n int) int {
 	if n > p.listLimit() {
-		p.Warn("there are more than %d, which are not listed: narrow the selector", p.listLimit())
+		p.Warn("the list has more than %d entries, and the rest are not listed: narrow the selector", p.listLimit())
 	}
 	return min(n, p.listLimit())
 }
@@ -43,26 +45,28 @@ func sortedSet(list []string) []string {
 	return slices.Compact(list)
 }
 
-// union responds with the sorted set of dmt's strings and those that the upstream lists at a path.
-func (p *request) union(path string, own []string) (data, error) {
+// mergeWithUpstream returns a response with the sorted union of own and the upstream's list at
+// path.
+func (p *apiRequest) mergeWithUpstream(path string, own []string) (dataWriter, error) {
 	var theirs []string
-	err := p.upstreamList(path, len(own) > 0, &theirs, listParameters...)
-	return p.set(append(own, theirs...)), err
+	err := p.fetchUpstreamList(path, len(own) > 0, &theirs, listParameters...)
+	return p.sortedListResponse(append(own, theirs...)), err
 }
 
-func (p *request) set(list []string) data {
+func (p *apiRequest) sortedListResponse(list []string) dataWriter {
 	list = sortedSet(append([]string{}, list...))
-	return text(jsonText(list[:p.truncate(len(list))]))
+	return textData(jsonText(list[:p.applyListLimit(len(list))]))
 }
 
-// collect concatenates the strings that list returns for the request's filters.
-func (p *request) collect(list func(*selection, storage.Filter) ([]string, error)) (all []string, _ error) {
-	selections, err := p.selections()
+// collectFromFilters calls list for each storage filter of the request's selectors, and
+// concatenates the results.
+func (p *apiRequest) collectFromFilters(list func(*selectorBranch, storage.Filter) ([]string, error)) (all []string, _ error) {
+	branches, err := p.selectorBranches()
 	if err != nil {
 		return nil, err
 	}
-	for _, s := range selections {
-		filters, err := p.filtersOf(s)
+	for _, s := range branches {
+		filters, err := p.storageFiltersFor(s)
 		if err != nil {
 			return nil, err
 		}
@@ -77,13 +81,13 @@ func (p *request) collect(list func(*selection, storage.Filter) ([]string, error
 	return all, nil
 }
 
-func (p *request) labelNames() (data, error) {
-	own, err := p.collect(func(s *selection, f storage.Filter) ([]string, error) {
+func (p *apiRequest) labelNames() (dataWriter, error) {
+	own, err := p.collectFromFilters(func(s *selectorBranch, f storage.Filter) ([]string, error) {
 		stored, err := p.reader.LabelNames(p.ctx, f)
 		if err != nil {
 			return nil, err
 		}
-		if len(stored) == 0 { // there may be metrics without labels
+		if len(stored) == 0 { // check whether metrics without any labels match
 			if names, err := p.reader.Names(p.ctx, f); err != nil || len(names) == 0 {
 				return nil, err
 			}
@@ -92,7 +96,7 @@ func (p *request) labelNames() (data, error) {
 		for _, label := range stored {
 			names = append(names, promql.ShownNames(label)...)
 		}
-		if s.OfBuckets() || s.Name() == "" && !s.ofTargets {
+		if s.OfBuckets() || s.Name() == "" && !s.isUpSelector {
 			names = append(names, promql.LeLabel)
 		}
 		return names, nil
@@ -100,14 +104,14 @@ func (p *request) labelNames() (data, error) {
 	if err != nil {
 		return nil, err
 	}
-	return p.union("labels", own)
+	return p.mergeWithUpstream("labels", own)
 }
 
-func (p *request) labelValues() (data, error) {
-	path := "label/" + url.PathEscape(p.label) + "/values"
-	label := model.UnescapeName(p.label, model.ValueEncodingEscaping)
+func (p *apiRequest) labelValues() (dataWriter, error) {
+	path := "label/" + url.PathEscape(p.labelName) + "/values"
+	label := model.UnescapeName(p.labelName, model.ValueEncodingEscaping)
 	if stored, ok := intake.LabelName(label); ok && strings.ContainsFunc(label, func(r rune) bool { return r > unicode.MaxASCII }) {
-		label = stored // a name that is not ASCII is stored escaped
+		label = stored // non-ASCII label names are stored in escaped form
 	}
 	var own []string
 	var err error
@@ -117,30 +121,33 @@ func (p *request) labelValues() (data, error) {
 	case promql.NameLabel:
 		own, err = p.metricNames()
 	default:
-		own, err = p.collect(func(s *selection, f storage.Filter) ([]string, error) {
+		own, err = p.collectFromFilters(func(s *selectorBranch, f storage.Filter) ([]string, error) {
 			meanings := promql.MeaningsOf(label)
-			if label == promql.NodeLabel && (s.ofTargets || p.upstream != nil && s.AnyName()) {
-				meanings = meanings[:1] // Prometheus' list of Kubernetes nodes must not get dmt's nodes
+			if label == promql.NodeLabel && (s.isUpSelector || p.upstream != nil && s.AnyName()) {
+				meanings = meanings[:1] // "node" means a Kubernetes node here, so do not add dmt's node IDs
 			}
-			return p.valuesOf(f, meanings)
+			return p.listLabelValues(f, meanings)
 		})
 	}
 	if err != nil {
 		return nil, err
 	}
-	return p.union(path, own)
+	return p.mergeWithUpstream(path, own)
 }
 
-// valuesOf lists the values of a label name with some meanings.
-func (p *request) valuesOf(f storage.Filter, meanings []promql.Meaning) (all []string, _ error) {
+// listLabelValues lists the values of a PromQL label. Each of meanings maps the label to a stored
+// label or to the node ID.
+func (p *apiRequest) listLabelValues(f storage.Filter, meanings []promql.Meaning) (all []string, _ error) {
 	for _, meaning := range meanings {
-		f := narrow(f, meaning.Where...)
+		f := withConditions(f, meaning.Where...)
 		var values []string
 		var err error
 		if meaning.Stored == "" {
 			values, err = p.reader.NodeIDs(p.ctx, f)
 		} else {
-			if meaning.Stored == promql.InstanceLabel && f.Node == nil { // like a node, it is listed only if a single series is in the span
+			// a node filter makes the store list an instance only if it has a series in the span,
+			// as for node IDs
+			if meaning.Stored == promql.InstanceLabel && f.Node == nil {
 				f.Node = func(string) bool { return true }
 			}
 			values, err = p.reader.LabelValues(p.ctx, f, meaning.Stored)
@@ -153,35 +160,36 @@ func (p *request) valuesOf(f storage.Filter, meanings []promql.Meaning) (all []s
 	return all, nil
 }
 
-func (p *request) metricNames() ([]string, error) {
-	selections, err := p.selections()
+func (p *apiRequest) metricNames() ([]string, error) {
+	branches, err := p.selectorBranches()
 	if err != nil {
 		return nil, err
 	}
-	names, err := p.selectedNames(selections, "")
+	names, err := p.selectedNames(branches, "")
 	list := make([]string, len(names))
 	for i, n := range names {
-		list[i] = n.shown
+		list[i] = n.shownName
 	}
 	return list, err
 }
 
-// bucketEdges lists the values of the label le, which dashboards offer in variables. Those of
-// the upstream are preferred: dmt counts up to any edge, and the upstream only up to its own.
-func (p *request) bucketEdges(path string) (data, error) {
+// bucketEdges lists the values of the label le, for dashboard variables. It prefers the upstream's
+// edges, because dmt can count up to any edge while the upstream can use only its own.
+func (p *apiRequest) bucketEdges(path string) (dataWriter, error) {
 	own, err := p.ownBucketEdges()
 	if err != nil {
 		return nil, err
 	}
 	var theirs []string
-	if err = p.upstreamList(path, len(own) > 0, &theirs, listParameters...); len(theirs) > 0 {
+	if err = p.fetchUpstreamList(path, len(own) > 0, &theirs, listParameters...); len(theirs) > 0 {
 		own = theirs
 	}
-	return p.set(own), err
+	return p.sortedListResponse(own), err
 }
 
-// ownBucketEdges returns the edges of a heat map of the requested range, by default the last hour.
-func (p *request) ownBucketEdges() (list []string, _ error) {
+// ownBucketEdges returns the bucket edges that dmt would use for a heat map of the requested range.
+// The default range is the last hour.
+func (p *apiRequest) ownBucketEdges() (list []string, _ error) {
 	now := p.reader.Now().UnixMilli()
 	to, err := p.timeParameter("end", now)
 	if err != nil {
@@ -192,7 +200,7 @@ func (p *request) ownBucketEdges() (list []string, _ error) {
 	if err != nil {
 		return nil, err
 	}
-	const maxSeconds = 200 * 365 * 86400 // a duration has room for 292 years
+	const maxSeconds = 200 * 365 * 86400 // stays within the 292 years of a time.Duration
 	for _, selector := range p.form["match[]"] {
 		sel, _, err := p.parseSelector(selector)
 		if err != nil {
@@ -202,7 +210,7 @@ func (p *request) ownBucketEdges() (list []string, _ error) {
 			continue
 		}
 		expression := fmt.Sprintf("sum by (le) (increase(%s\n[%ds]))", selector, min(max(1, (to-from)/1000), maxSeconds))
-		r, err := p.eval(expression, promql.Instants{From: to, To: to}, nil)
+		r, err := p.evalExpression(expression, promql.Instants{From: to, To: to}, nil)
 		if err != nil {
 			return nil, err
 		}
@@ -211,33 +219,34 @@ func (p *request) ownBucketEdges() (list []string, _ error) {
 	return list, nil
 }
 
-// metadata lists the type and unit of each metric. The upstream's entries win: they have a help text.
-func (p *request) metadata() (data, error) {
+// metadata lists the type and unit of each metric. The upstream's entries take precedence, because
+// they include a help text.
+func (p *apiRequest) metadata() (dataWriter, error) {
 	type entry struct {
 		Type string `json:"type"`
 		Help string `json:"help"`
 		Unit string `json:"unit"`
 	}
-	selections, err := p.selections()
+	branches, err := p.selectorBranches()
 	if err != nil {
 		return nil, err
 	}
 	only := p.form.Get("metric")
-	names, err := p.selectedNames(selections, only)
+	names, err := p.selectedNames(branches, only)
 	if err != nil {
 		return nil, err
 	}
 	all := make(map[string]json.RawMessage)
 	for _, n := range names {
-		if !n.classic || only != "" {
-			all[n.shown] = json.RawMessage(jsonText([]entry{{Type: "histogram", Unit: promql.UnitName(n.unit)}}))
+		if !n.hasClassicSuffix || only != "" {
+			all[n.shownName] = json.RawMessage(jsonText([]entry{{Type: "histogram", Unit: promql.UnitName(n.unit)}}))
 		}
 	}
 	var theirs map[string]json.RawMessage
-	err = p.upstreamList("metadata", len(all) > 0, &theirs, "metric", "limit", "limit_per_metric")
+	err = p.fetchUpstreamList("metadata", len(all) > 0, &theirs, "metric", "limit", "limit_per_metric")
 	maps.Copy(all, theirs)
 	for _, name := range slices.Sorted(maps.Keys(all))[min(len(all), p.listLimit()):] {
 		delete(all, name)
 	}
-	return text(jsonText(all)), err
+	return textData(jsonText(all)), err
 }

@@ -33,8 +33,8 @@ const (
 	// write timeout.
 	requestTimeout = 60 * time.Second
 
-	// apiVersion is the reported version of Prometheus. Grafana selects its requests by
-	// it.
+	// apiVersion is the Prometheus version that dmt reports. Grafana uses it to decide which API
+	// features to call.
 	apiVersion = "3.0.0"
 )
 
@@ -50,55 +50,60 @@ type Reader interface {
 }
 
 type handler struct {
-	reader   Reader
-	upstream *upstream.Client
-	errs     rpcerr.Mapper
-	metrics  *metrics.Metrics
+	reader      Reader
+	upstream    *upstream.Client
+	errorMapper rpcerr.Mapper
+	metrics     *metrics.Metrics
 }
 
-// request is one API call. The member has already caught up, so all of its reads are stale reads.
-type request struct {
-	reader   Reader
-	upstream *upstream.Client // nil if there is none, or the caller's token is limited
-	ctx      context.Context  // scoped to the HTTP request
-	form     url.Values
-	label    string // label name in the path
-	limit    int    // of series or list items; 0 for none
+// apiRequest is the state of one API call. The member has already waited for the requested read
+// level, so all further reads are local.
+type apiRequest struct {
+	reader Reader
+	// nil if no upstream is configured, or the caller's token is restricted to some metrics
+	upstream    *upstream.Client
+	ctx         context.Context // ends with the HTTP request or its timeout
+	form        url.Values
+	labelName   string // label name from the URL path of a label values request
+	resultLimit int    // maximum number of series or list entries; 0 means no limit
 
-	promql.Notes // of the response
+	promql.Notes // warnings and infos to include in the response
 }
 
-// data writes the field "data" of a successful response. Writes fail only if the client has
-// disconnected, so their errors are dropped.
-type data func(*bufio.Writer)
+// dataWriter writes the "data" field of a successful response. Writes fail only if the client has
+// disconnected, so their errors are ignored.
+type dataWriter func(*bufio.Writer)
 
-type endpoint func(*request) (data, error)
+type endpointFunc func(*apiRequest) (dataWriter, error)
 
-func text(s string) data { return func(w *bufio.Writer) { _, _ = w.WriteString(s) } }
+func textData(s string) dataWriter { return func(w *bufio.Writer) { _, _ = w.WriteString(s) } }
 
-func raw(b json.RawMessage) data { return func(w *bufio.Writer) { _, _ = w.Write(b) } }
+func rawJSONData(b json.RawMessage) dataWriter { return func(w *bufio.Writer) { _, _ = w.Write(b) } }
 
-func constant(s string) endpoint { return func(*request) (data, error) { return text(s), nil } }
+func constantEndpoint(s string) endpointFunc {
+	return func(*apiRequest) (dataWriter, error) { return textData(s), nil }
+}
 
-// Routes returns the rows of the route table for this API. prometheus may be nil.
+// Routes returns the routes of the Prometheus query API. prometheus is the upstream client, and may
+// be nil.
 func Routes(reader Reader, prometheus *upstream.Client, errs rpcerr.Mapper, m *metrics.Metrics) []route.Route {
-	h := &handler{reader: reader, upstream: prometheus, errs: errs, metrics: m}
+	h := &handler{reader: reader, upstream: prometheus, errorMapper: errs, metrics: m}
 	var routes []route.Route
-	for path, e := range map[string]endpoint{
-		"query":               (*request).query,
-		"query_range":         (*request).queryRange,
-		"format_query":        (*request).formatQuery,
-		"labels":              (*request).labelNames,
-		"label/{name}/values": (*request).labelValues,
-		"series":              (*request).series,
-		"metadata":            (*request).metadata,
-		"query_exemplars":     fromUpstream("query_exemplars", `[]`, "query", "start", "end"),
-		"rules":               fromUpstream("rules", `{"groups":[]}`, ruleParameters...),
-		"alerts":              fromUpstream("alerts", `{"alerts":[]}`),
-		// These describe the member. Those of the upstream would reveal its configuration.
-		"status/buildinfo": constant(`{"version":"` + apiVersion + `"}`),
-		"status/flags":     constant(`{}`),
-		"targets":          constant(`{"activeTargets":[],"droppedTargets":[]}`),
+	for path, e := range map[string]endpointFunc{
+		"query":               (*apiRequest).instantQuery,
+		"query_range":         (*apiRequest).queryRange,
+		"format_query":        (*apiRequest).formatQuery,
+		"labels":              (*apiRequest).labelNames,
+		"label/{name}/values": (*apiRequest).labelValues,
+		"series":              (*apiRequest).listSeries,
+		"metadata":            (*apiRequest).metadata,
+		"query_exemplars":     upstreamOnlyEndpoint("query_exemplars", `[]`, "query", "start", "end"),
+		"rules":               upstreamOnlyEndpoint("rules", `{"groups":[]}`, ruleParameters...),
+		"alerts":              upstreamOnlyEndpoint("alerts", `{"alerts":[]}`),
+		// Never forward these to the upstream, whose responses would reveal its configuration.
+		"status/buildinfo": constantEndpoint(`{"version":"` + apiVersion + `"}`),
+		"status/flags":     constantEndpoint(`{}`),
+		"targets":          constantEndpoint(`{"activeTargets":[],"droppedTargets":[]}`),
 	} {
 		routes = append(routes, route.Route{
 			Pattern: pathPrefix + path, Methods: []string{http.MethodGet, http.MethodPost}, Permission: route.Read, WriteError: writeError,
@@ -108,13 +113,13 @@ func Routes(reader Reader, prometheus *upstream.Client, errs rpcerr.Mapper, m *m
 	return routes
 }
 
-func (h *handler) serve(w http.ResponseWriter, r *http.Request, path string, e endpoint) {
+func (h *handler) serve(w http.ResponseWriter, r *http.Request, path string, e endpointFunc) {
 	began := time.Now()
-	write, notes, err := h.call(r, path, e)
-	err = h.errs.Map(classify(err))
+	write, notes, err := h.callEndpoint(r, path, e)
+	err = h.errorMapper.Map(withConnectCode(err))
 	h.metrics.ObserveRequest(r.Context(), path, false, time.Since(began), err)
 	if err != nil {
-		writeError(w, r, h.errs.ConnectError(err))
+		writeError(w, r, h.errorMapper.ConnectError(err))
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
@@ -122,32 +127,32 @@ func (h *handler) serve(w http.ResponseWriter, r *http.Request, path string, e e
 	to, end := route.Compress(w, r)
 	defer end()
 	b := bufio.NewWriter(to)
-	text(`{"status":"success","data":`)(b)
+	textData(`{"status":"success","data":`)(b)
 	write(b)
 	if len(notes.Warnings) > 0 {
-		text(`,"warnings":` + jsonText(notes.Warnings))(b)
+		textData(`,"warnings":` + jsonText(notes.Warnings))(b)
 	}
 	if len(notes.Infos) > 0 {
-		text(`,"infos":` + jsonText(notes.Infos))(b)
+		textData(`,"infos":` + jsonText(notes.Infos))(b)
 	}
-	text("}\n")(b)
-	_ = b.Flush() // see data
+	textData("}\n")(b)
+	_ = b.Flush() // fails only if the client has disconnected
 }
 
-// call reads the parameters that all endpoints have, waits for the read level, and runs e.
-func (h *handler) call(r *http.Request, path string, e endpoint) (data, promql.Notes, error) {
+// callEndpoint parses the common parameters, waits for the requested read level, and runs e.
+func (h *handler) callEndpoint(r *http.Request, path string, e endpointFunc) (dataWriter, promql.Notes, error) {
 	if h.upstream != nil && upstream.IsForwarded(r) {
 		return nil, promql.Notes{}, connect.NewError(connect.CodeUnavailable,
 			errors.New("this member has an upstream itself, which may be a loop: point --prometheus-upstream at a Prometheus"))
 	}
 	if err := r.ParseForm(); err != nil {
-		return nil, promql.Notes{}, invalid("parameters: %v", err)
+		return nil, promql.Notes{}, badRequestErrorf("parameters: %v", err)
 	}
-	p := &request{reader: h.reader, form: r.Form, label: r.PathValue("name")}
+	p := &apiRequest{reader: h.reader, form: r.Form, labelName: r.PathValue("name")}
 	if !auth.CallerOf(r.Context()).Scoped {
 		p.upstream = h.upstream
 	}
-	timeout, err := p.commonParameters(path)
+	timeout, err := p.parseCommonParameters(path)
 	if err != nil {
 		return nil, promql.Notes{}, err
 	}
@@ -165,13 +170,13 @@ func (h *handler) call(r *http.Request, path string, e endpoint) (data, promql.N
 	return write, p.Notes, err
 }
 
-func invalid(format string, args ...any) error {
+func badRequestErrorf(format string, args ...any) error {
 	return &promql.Error{Message: fmt.Sprintf(format, args...)}
 }
 
-// classify gives the errors of expressions and of the upstream the codes that writeError maps
-// to their status.
-func classify(err error) error {
+// withConnectCode wraps an error from PromQL or from the upstream in the Connect code that
+// writeError maps to the right HTTP status.
+func withConnectCode(err error) error {
 	var ours *promql.Error
 	var theirs *upstream.Error
 	switch {
@@ -187,7 +192,7 @@ func classify(err error) error {
 	return err
 }
 
-// jsonText encodes strings, valid JSON, statistics, and collections of these.
+// jsonText returns the JSON encoding of v, which must be of a type whose encoding cannot fail.
 func jsonText(v any) string {
 	b, _ := json.Marshal(v) // cannot fail for these types
 	return string(b)

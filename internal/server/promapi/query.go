@@ -13,7 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-func (p *request) query() (data, error) {
+func (p *apiRequest) instantQuery() (dataWriter, error) {
 	at, err := p.timeParameter("time", p.reader.Now().UnixMilli())
 	if err != nil {
 		return nil, err
@@ -21,11 +21,11 @@ func (p *request) query() (data, error) {
 	return p.evalQueryParameter(promql.Instants{From: at, To: at})
 }
 
-func (p *request) queryRange() (data, error) {
+func (p *apiRequest) queryRange() (dataWriter, error) {
 	var ends [2]int64
 	for i, name := range []string{"start", "end"} {
 		if p.form.Get(name) == "" {
-			return nil, invalid("%s: there is no time", name)
+			return nil, badRequestErrorf("%s: parameter is missing", name)
 		}
 		var err error
 		if ends[i], err = p.timeParameter(name, 0); err != nil {
@@ -38,44 +38,45 @@ func (p *request) queryRange() (data, error) {
 	case err != nil:
 		return nil, err
 	case at.Step <= 0 || at.To < at.From:
-		return nil, invalid("step has to be more than 0, and start not after end")
+		return nil, badRequestErrorf("step must be positive, and start must not be after end")
 	case at.Len()-1 > window.MaxPoints:
-		return nil, invalid("%d steps, at most %d are answered: use a longer step", at.Len()-1, window.MaxPoints)
+		return nil, badRequestErrorf("range has %d steps, at most %d are allowed: use a longer step", at.Len()-1, window.MaxPoints)
 	}
 	return p.evalQueryParameter(at)
 }
 
-func (p *request) formatQuery() (data, error) {
+func (p *apiRequest) formatQuery() (dataWriter, error) {
 	formatted, err := promql.Format(p.form.Get("query"))
-	return text(jsonText(formatted)), err
+	return textData(jsonText(formatted)), err
 }
 
-func (p *request) evalQueryParameter(at promql.Instants) (data, error) {
+func (p *apiRequest) evalQueryParameter(at promql.Instants) (dataWriter, error) {
 	expression := p.form.Get("query")
 	if strings.TrimSpace(expression) == "" {
-		return nil, invalid("query: there is no expression")
+		return nil, badRequestErrorf("query: expression is empty")
 	}
-	if max(-at.From, at.To) > math.MaxInt64/int64(time.Millisecond) { // the engine counts nanoseconds
-		return nil, invalid("the time of a query must lie between the years 1678 and 2262")
+	// the PromQL engine stores times as int64 nanoseconds
+	if max(-at.From, at.To) > math.MaxInt64/int64(time.Millisecond) {
+		return nil, badRequestErrorf("the time of a query must lie between the years 1678 and 2262")
 	}
 	var prometheus promql.Upstream
 	if p.upstream != nil {
 		prometheus = p.queryUpstream
 	}
-	r, err := p.eval(expression, at, prometheus)
+	r, err := p.evalExpression(expression, at, prometheus)
 	if err != nil {
 		return nil, err
 	}
 	if p.Merge(r.Notes); r.Raw != nil {
-		return raw(r.Raw), nil
+		return rawJSONData(r.Raw), nil
 	}
 	switch value := r.Value.(type) {
 	case prom.Vector:
-		r.Value = firstSeriesOf(p, value)
+		r.Value = applySeriesLimit(p, value)
 	case prom.Matrix:
-		r.Value = firstSeriesOf(p, value)
+		r.Value = applySeriesLimit(p, value)
 	}
-	r.HeatMaps = firstSeriesOf(p, r.HeatMaps)
+	r.HeatMaps = applySeriesLimit(p, r.HeatMaps)
 	var statistics string
 	if p.form.Get("stats") != "" && r.Stats != nil {
 		statistics = jsonText(stats.NewQueryStats(r.Stats))
@@ -83,16 +84,17 @@ func (p *request) evalQueryParameter(at promql.Instants) (data, error) {
 	return func(w *bufio.Writer) { writeResult(w, r, at.Step > 0, statistics) }, nil
 }
 
-// firstSeriesOf applies the parameter limit to the series of a result.
-func firstSeriesOf[S ~[]E, E any](p *request, list S) S {
-	if p.limit == 0 || len(list) <= p.limit {
+// applySeriesLimit truncates the series of a result to the request's limit parameter, and adds a
+// warning if it drops any.
+func applySeriesLimit[S ~[]E, E any](p *apiRequest, list S) S {
+	if p.resultLimit == 0 || len(list) <= p.resultLimit {
 		return list
 	}
 	p.Warn("results truncated due to limit")
-	return list[:p.limit]
+	return list[:p.resultLimit]
 }
 
-func (p *request) eval(expression string, at promql.Instants, prometheus promql.Upstream) (*promql.Result, error) {
+func (p *apiRequest) evalExpression(expression string, at promql.Instants, prometheus promql.Upstream) (*promql.Result, error) {
 	tiers, err := p.reader.Tiers()
 	if err != nil {
 		return nil, err

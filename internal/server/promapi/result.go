@@ -11,112 +11,114 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 )
 
-// writeResult writes the value of an expression, and the JSON of its statistics unless that is
-// empty. Times are numbers and values are strings, as Grafana requires.
+// writeResult writes the value of an expression, followed by its statistics unless stats is empty.
+// Times are numbers and values are strings, as Grafana requires.
 //
 //	{"resultType":"matrix","result":[{"metric":{"job":"a"},"values":[[1790000000,"1.5"]]}]}
 //	{"resultType":"vector","result":[{"metric":{"job":"a"},"value":[1790000000.123,"1.5"]}]}
 //	{"resultType":"scalar","result":[1790000000,"2"]}
 //
-// In place of value and values, histogram and histograms have objects: see histogram.
-func writeResult(to *bufio.Writer, r *promql.Result, graph bool, stats string) {
-	w := resultWriter{Writer: to, times: make(map[int64]string), edges: make(map[uint64]string)}
+// Histogram results have the fields "histogram" and "histograms" instead of "value" and "values".
+// See writeHistogram for their format.
+func writeResult(to *bufio.Writer, r *promql.Result, isRangeQuery bool, stats string) {
+	w := resultWriter{Writer: to, timeTextByMillis: make(map[int64]string), edgeTextByBits: make(map[uint64]string)}
 	switch value := r.Value.(type) {
 	case prom.Scalar:
-		w.text(`{"resultType":"scalar","result":`)
-		w.value(value.T, value.V)
+		w.writeText(`{"resultType":"scalar","result":`)
+		w.writeSample(value.T, value.V)
 	case prom.String:
-		w.text(`{"resultType":"string","result":`)
-		w.time(value.T)
-		w.text(jsonText(value.V) + "]")
+		w.writeText(`{"resultType":"string","result":`)
+		w.beginSample(value.T)
+		w.writeText(jsonText(value.V) + "]")
 	case prom.Vector:
-		w.text(`{"resultType":"vector","result":`)
+		w.writeText(`{"resultType":"vector","result":`)
 		writeList(&w, value, func(s prom.Sample) {
-			w.metric(s.Metric, "value")
-			w.value(s.T, s.F)
-			w.text("}")
+			w.beginSeries(s.Metric, "value")
+			w.writeSample(s.T, s.F)
+			w.writeText("}")
 		})
 	case prom.Matrix:
-		w.text(`{"resultType":"matrix","result":`)
+		w.writeText(`{"resultType":"matrix","result":`)
 		writeList(&w, value, func(s prom.Series) {
-			w.metric(s.Metric, "values")
-			writeList(&w, s.Floats, func(p prom.FPoint) { w.value(p.T, p.F) })
-			w.text("}")
+			w.beginSeries(s.Metric, "values")
+			writeList(&w, s.Floats, func(p prom.FPoint) { w.writeSample(p.T, p.F) })
+			w.writeText("}")
 		})
 	default:
-		w.heatMaps(r.HeatMaps, graph)
+		w.writeHeatMaps(r.HeatMaps, isRangeQuery)
 	}
 	if stats != "" {
-		w.text(`,"stats":` + stats)
+		w.writeText(`,"stats":` + stats)
 	}
-	w.text("}")
+	w.writeText("}")
 }
 
-func (w *resultWriter) heatMaps(list []promql.HeatMap, graph bool) {
-	if graph {
-		w.text(`{"resultType":"matrix","result":`)
+func (w *resultWriter) writeHeatMaps(list []promql.HeatMap, isRangeQuery bool) {
+	if isRangeQuery {
+		w.writeText(`{"resultType":"matrix","result":`)
 	} else {
-		w.text(`{"resultType":"vector","result":`)
+		w.writeText(`{"resultType":"vector","result":`)
 	}
 	writeList(w, list, func(m promql.HeatMap) {
-		if graph {
-			w.metric(m.Labels, "histograms")
-			writeList(w, m.Histograms, w.histogram)
+		if isRangeQuery {
+			w.beginSeries(m.Labels, "histograms")
+			writeList(w, m.Histograms, w.writeHistogram)
 		} else {
-			w.metric(m.Labels, "histogram")
-			w.histogram(m.Histograms[0])
+			w.beginSeries(m.Labels, "histogram")
+			w.writeHistogram(m.Histograms[0])
 		}
-		w.text("}")
+		w.writeText("}")
 	})
 }
 
 func writeList[T any](w *resultWriter, list []T, write func(T)) {
-	w.text("[")
+	w.writeText("[")
 	for i := range list {
 		if i > 0 {
-			w.text(",")
+			w.writeText(",")
 		}
 		write(list[i])
 	}
-	w.text("]")
+	w.writeText("]")
 }
 
 type resultWriter struct {
 	*bufio.Writer
 	scratch []byte
 
-	// Formatting a number is the largest part of the work, and these repeat in every series.
-	times map[int64]string  // by Unix milliseconds
-	edges map[uint64]string // of histogram bins, by their bits
+	// Formatting numbers is most of the work, and timestamps and bin edges repeat in every series,
+	// so their text is cached.
+	timeTextByMillis map[int64]string  // formatted timestamps, keyed by Unix milliseconds
+	edgeTextByBits   map[uint64]string // formatted histogram bin edges, keyed by their float64 bits
 }
 
-func (w *resultWriter) text(s string) { _, _ = w.WriteString(s) } // fails only if the client has disconnected
+func (w *resultWriter) writeText(s string) { _, _ = w.WriteString(s) } // fails only if the client has disconnected
 
-// metric begins the object of a series, up to the value of its second field.
-func (w *resultWriter) metric(all labels.Labels, field string) {
-	w.text(`{"metric":{`)
+// beginSeries writes the start of a series object: its labels and the key of the given field.
+func (w *resultWriter) beginSeries(all labels.Labels, field string) {
+	w.writeText(`{"metric":{`)
 	comma := ""
 	all.Range(func(l labels.Label) {
-		w.text(comma + jsonText(l.Name) + ":" + jsonText(l.Value))
+		w.writeText(comma + jsonText(l.Name) + ":" + jsonText(l.Value))
 		comma = ","
 	})
-	w.text(`},"` + field + `":`)
+	w.writeText(`},"` + field + `":`)
 }
 
-// time begins a sample.
-func (w *resultWriter) time(ms int64) {
-	text, ok := w.times[ms]
+// beginSample writes the opening bracket and the timestamp of a sample.
+func (w *resultWriter) beginSample(ms int64) {
+	text, ok := w.timeTextByMillis[ms]
 	if !ok {
 		text = "[" + secondsText(ms) + ","
-		w.times[ms] = text
+		w.timeTextByMillis[ms] = text
 	}
-	w.text(text)
+	w.writeText(text)
 }
 
 func secondsText(ms int64) string { return strconv.FormatFloat(float64(ms)/1000, 'f', -1, 64) }
 
-// format returns a number as a JSON string, which is valid until the next call.
-func (w *resultWriter) format(f float64) []byte {
+// formatNumber returns f as a JSON string. The result is valid until the next call.
+func (w *resultWriter) formatNumber(f float64) []byte {
 	form := byte('f')
 	if abs := math.Abs(f); abs != 0 && (abs < 1e-6 || abs >= 1e21) {
 		form = 'e'
@@ -125,50 +127,52 @@ func (w *resultWriter) format(f float64) []byte {
 	return w.scratch
 }
 
-func (w *resultWriter) number(f float64) { _, _ = w.Write(w.format(f)) } // see text
+// fails only if the client has disconnected
+func (w *resultWriter) writeNumber(f float64) { _, _ = w.Write(w.formatNumber(f)) }
 
-// maxEdges bounds resultWriter.edges: the outer edges differ from histogram to histogram.
-const maxEdges = 1024
+// maxCachedEdges limits the cache of formatted bin edges, which would otherwise grow with the
+// outermost edges of every histogram.
+const maxCachedEdges = 1024
 
-// edge is number for an edge of a bin.
-func (w *resultWriter) edge(f float64) {
-	text, ok := w.edges[math.Float64bits(f)]
+// writeBinEdge writes a bin edge as a JSON string, using the cache.
+func (w *resultWriter) writeBinEdge(f float64) {
+	text, ok := w.edgeTextByBits[math.Float64bits(f)]
 	if !ok {
-		if text = string(w.format(f)); len(w.edges) < maxEdges {
-			w.edges[math.Float64bits(f)] = text
+		if text = string(w.formatNumber(f)); len(w.edgeTextByBits) < maxCachedEdges {
+			w.edgeTextByBits[math.Float64bits(f)] = text
 		}
 	}
-	w.text(text)
+	w.writeText(text)
 }
 
-func (w *resultWriter) value(ms int64, f float64) {
-	w.time(ms)
-	w.number(f)
-	w.text("]")
+func (w *resultWriter) writeSample(ms int64, f float64) {
+	w.beginSample(ms)
+	w.writeNumber(f)
+	w.writeText("]")
 }
 
-// histogram writes h as
-// [time,{"count":"6","sum":"12.5","buckets":[[1,"1","2","2"]]}]. The 1 means that a
-// bucket is closed on the left and open on the right.
-func (w *resultWriter) histogram(h promql.Histogram) {
-	w.time(h.T)
-	w.text(`{"count":`)
-	w.number(h.Count)
-	w.text(`,"sum":`)
-	w.number(h.Sum)
-	w.text(`,"buckets":`)
+// writeHistogram writes h as [time,{"count":"6","sum":"12.5","buckets":[[1,"1","2","2"]]}]. The
+// leading 1 of a bucket means that it includes its lower edge and excludes its upper edge; 0 means
+// the reverse.
+func (w *resultWriter) writeHistogram(h promql.Histogram) {
+	w.beginSample(h.T)
+	w.writeText(`{"count":`)
+	w.writeNumber(h.Count)
+	w.writeText(`,"sum":`)
+	w.writeNumber(h.Sum)
+	w.writeText(`,"buckets":`)
 	writeList(w, h.Bins, func(b promql.Bin) {
 		if h.ClosedRight {
-			w.text("[0,")
+			w.writeText("[0,")
 		} else {
-			w.text("[1,")
+			w.writeText("[1,")
 		}
-		w.edge(b.From)
-		w.text(",")
-		w.edge(b.To)
-		w.text(",")
-		w.number(b.Count)
-		w.text("]")
+		w.writeBinEdge(b.From)
+		w.writeText(",")
+		w.writeBinEdge(b.To)
+		w.writeText(",")
+		w.writeNumber(b.Count)
+		w.writeText("]")
 	})
-	w.text("}]")
+	w.writeText("}]")
 }

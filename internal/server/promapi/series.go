@@ -10,52 +10,54 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// labelSet is the labels of a series, with its name.
+// labelSet holds the labels of a series, including __name__.
 type labelSet map[string]string
 
-// series lists series. Those of a name that the upstream has too are taken from there: their
-// labels would differ only in the further names of the node.
-func (p *request) series() (data, error) {
+// listSeries serves the series endpoint. If the upstream has a metric of the same name, only the
+// upstream's series are listed for it. dmt's series would differ only in the extra labels for the
+// node.
+func (p *apiRequest) listSeries() (dataWriter, error) {
 	if len(p.form["match[]"]) == 0 {
-		return nil, invalid("match[]: there is no selector")
+		return nil, badRequestErrorf("match[]: at least one selector is required")
 	}
-	selections, err := p.selections()
+	branches, err := p.selectorBranches()
 	if err != nil {
 		return nil, err
 	}
-	names, err := p.selectedNames(selections, "")
+	names, err := p.selectedNames(branches, "")
 	if err != nil {
 		return nil, err
 	}
 	var others []labelSet
-	if err := p.upstreamList("series", len(names) > 0, &others, listParameters...); err != nil {
+	if err := p.fetchUpstreamList("series", len(names) > 0, &others, listParameters...); err != nil {
 		return nil, err
 	}
 	theirs := make(map[string]bool)
 	for _, s := range others {
 		theirs[s[promql.NameLabel]] = true
 	}
-	own, err := p.firstSeries(slices.DeleteFunc(names, func(n selectedName) bool { return theirs[n.shown] }), p.listLimit()+1)
+	own, err := p.firstSeries(slices.DeleteFunc(names, func(n selectedName) bool { return theirs[n.shownName] }), p.listLimit()+1)
 	if err != nil {
 		return nil, err
 	}
-	targets, err := p.targets(selections)
+	targets, err := p.syntheticUpSeries(branches)
 	if err != nil {
 		return nil, err
 	}
 	others = append(others, targets...)
-	n := p.truncate(len(own) + len(others))
+	n := p.applyListLimit(len(own) + len(others))
 	own = own[:min(n, len(own))]
 	return func(w *bufio.Writer) { writeSeries(w, own, others[:n-len(own)]) }, nil
 }
 
-// targets returns a series of up for each job and instance that the selections of up select.
-func (p *request) targets(selections []*selection) ([]labelSet, error) {
+// syntheticUpSeries returns one "up" series for each job and instance that the selectors for "up"
+// match.
+func (p *apiRequest) syntheticUpSeries(branches []*selectorBranch) ([]labelSet, error) {
 	const jobLabel = "job"
 	var list []labelSet
 	listed := make(map[[2]string]bool)
-	for _, s := range selections {
-		if !s.ofTargets {
+	for _, s := range branches {
+		if !s.isUpSelector {
 			continue
 		}
 		jobs, err := p.reader.LabelValues(p.ctx, s.filter, jobLabel)
@@ -63,12 +65,12 @@ func (p *request) targets(selections []*selection) ([]labelSet, error) {
 			return nil, err
 		}
 		for _, job := range sortedSet(append(jobs, "")) {
-			instances, err := p.valuesOf(narrow(s.filter, promql.LabelIs(jobLabel, job)), promql.MeaningsOf(promql.InstanceLabel))
+			instances, err := p.listLabelValues(withConditions(s.filter, promql.LabelIs(jobLabel, job)), promql.MeaningsOf(promql.InstanceLabel))
 			if err != nil || len(list) > p.listLimit() {
 				return list, err
 			}
 			for _, instance := range sortedSet(instances) {
-				target := labelSet{promql.NameLabel: upName, promql.InstanceLabel: instance}
+				target := labelSet{promql.NameLabel: upMetricName, promql.InstanceLabel: instance}
 				if job != "" {
 					target[jobLabel] = job
 				}
@@ -87,15 +89,15 @@ type listedSeries struct {
 	name *selectedName
 }
 
-// compareSeries orders by metric, then the stored name before the one with a unit, then by
-// selector and node.
+// compareSeries orders series by metric, unit, selector and node. The stored name has no unit, so
+// it sorts first.
 func compareSeries(a, b listedSeries) int {
 	return cmp.Or(strings.Compare(string(a.Metric), string(b.Metric)), strings.Compare(a.name.unit, b.name.unit),
-		a.name.selector-b.name.selector, strings.Compare(a.Node, b.Node))
+		a.name.selectorIndex-b.name.selectorIndex, strings.Compare(a.Node, b.Node))
 }
 
-// firstSeries returns the first n series of the names, without duplicates.
-func (p *request) firstSeries(names []selectedName, n int) ([]listedSeries, error) {
+// firstSeries returns the first n distinct series that have one of the names.
+func (p *apiRequest) firstSeries(names []selectedName, n int) ([]listedSeries, error) {
 	type key struct {
 		storage.Series
 		shown string
@@ -108,13 +110,13 @@ func (p *request) firstSeries(names []selectedName, n int) ([]listedSeries, erro
 		}
 		merge := len(list) > 0
 		for _, s := range found {
-			list = append(list, listedSeries{s, group.names[s.Metric.Name()]})
+			list = append(list, listedSeries{s, group.byStoredName[s.Metric.Name()]})
 		}
 		if merge {
 			slices.SortFunc(list, compareSeries)
 			listed := make(map[key]bool, len(list))
 			list = slices.DeleteFunc(list, func(s listedSeries) bool {
-				k := key{s.Series, s.name.shown}
+				k := key{s.Series, s.name.shownName}
 				again := listed[k]
 				listed[k] = true
 				return again
@@ -125,29 +127,31 @@ func (p *request) firstSeries(names []selectedName, n int) ([]listedSeries, erro
 	return list, nil
 }
 
-// writeSeries writes a list of objects with the labels of each series, sorted by name.
+// writeSeries writes a JSON array with one object per series. Each object has the series' labels,
+// sorted by name.
 func writeSeries(to *bufio.Writer, own []listedSeries, others []labelSet) {
-	// Quotes within a value are escaped, so only the label of a node looks like this.
+	// A NUL byte is the placeholder for the node ID. Quotes inside values are escaped, so this text
+	// can occur only at a placeholder.
 	const marker = `":"\u0000"`
 	w := resultWriter{Writer: to}
-	w.text("[")
+	w.writeText("[")
 	comma := ""
-	var around []string // the object of the current metric and name, cut at the values of the node
+	var around []string // JSON object of the current metric and name, split at the placeholders for the node ID
 	for i, s := range own {
 		if i == 0 || s.Metric != own[i-1].Metric || s.name != own[i-1].name {
 			labels, nodeNames := promql.SeriesLabels(s.Metric)
 			for _, name := range nodeNames {
 				labels[name] = "\x00"
 			}
-			labels[promql.NameLabel] = s.name.shown
+			labels[promql.NameLabel] = s.name.shownName
 			around = strings.Split(jsonText(labels), marker)
 		}
-		w.text(comma + strings.Join(around, `":`+jsonText(s.Node)))
+		w.writeText(comma + strings.Join(around, `":`+jsonText(s.Node)))
 		comma = ","
 	}
 	for _, labels := range others {
-		w.text(comma + jsonText(labels))
+		w.writeText(comma + jsonText(labels))
 		comma = ","
 	}
-	w.text("]")
+	w.writeText("]")
 }

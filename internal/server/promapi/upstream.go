@@ -11,16 +11,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 )
 
-// This file makes the calls to the upstream Prometheus. Only the parameters that are named here
-// are passed on: another one, such as a tenant, could widen the caller's access.
+// This file calls the upstream Prometheus. Only the parameters named here are forwarded, because
+// any other one, such as a tenant, could widen the caller's access.
 
 var (
 	listParameters = []string{"match[]", "start", "end", "limit"}
 	ruleParameters = []string{"type", "rule_name[]", "rule_group[]", "file[]", "exclude_alerts", "match[]", "group_limit", "group_next_token"}
 )
 
-// formOf returns some of the request's parameters.
-func (p *request) formOf(names ...string) url.Values {
+// pickParameters returns the request's parameters with the given names.
+func (p *apiRequest) pickParameters(names ...string) url.Values {
 	form := make(url.Values)
 	for _, name := range names {
 		if p.form.Has(name) {
@@ -30,11 +30,12 @@ func (p *request) formOf(names ...string) url.Values {
 	return form
 }
 
-// queryUpstream is a promql.Upstream.
-func (p *request) queryUpstream(ctx context.Context, expression string, at promql.Instants) (json.RawMessage, promql.Notes, error) {
-	path, form := "query", p.formOf("timeout", "lookback_delta")
-	if expression == p.form.Get("query") { // a limit on a part would change the result
-		form = p.formOf("timeout", "lookback_delta", "limit", "stats")
+// queryUpstream evaluates an expression at the upstream Prometheus. It implements promql.Upstream.
+func (p *apiRequest) queryUpstream(ctx context.Context, expression string, at promql.Instants) (json.RawMessage, promql.Notes, error) {
+	path, form := "query", p.pickParameters("timeout", "lookback_delta")
+	// forward the limit only with the whole query; limiting a subexpression would change the result
+	if expression == p.form.Get("query") {
+		form = p.pickParameters("timeout", "lookback_delta", "limit", "stats")
 	}
 	if form.Set("query", expression); at.Step == 0 {
 		form.Set("time", secondsText(at.From))
@@ -48,26 +49,27 @@ func (p *request) queryUpstream(ctx context.Context, expression string, at promq
 	return res.Data, promql.Notes{Warnings: res.Warnings, Infos: res.Infos}, err
 }
 
-// fromUpstream returns an endpoint of which dmt has no data itself.
-func fromUpstream(path, empty string, parameters ...string) endpoint {
-	return func(p *request) (data, error) {
+// upstreamOnlyEndpoint returns an endpoint that forwards to the upstream. Without an upstream, it
+// responds with the JSON text empty.
+func upstreamOnlyEndpoint(path, empty string, parameters ...string) endpointFunc {
+	return func(p *apiRequest) (dataWriter, error) {
 		if p.upstream == nil {
-			return text(empty), nil
+			return textData(empty), nil
 		}
-		res, err := p.upstream.Call(p.ctx, path, p.formOf(parameters...))
+		res, err := p.upstream.Call(p.ctx, path, p.pickParameters(parameters...))
 		p.Merge(promql.Notes{Warnings: res.Warnings, Infos: res.Infos})
-		return raw(res.Data), err
+		return rawJSONData(res.Data), err
 	}
 }
 
-// upstreamList decodes the upstream's part of a list into list, if there is an upstream. If dmt
-// has a part of its own, a failure is only a warning.
-func (p *request) upstreamList(path string, haveOwn bool, list any, parameters ...string) error {
+// fetchUpstreamList decodes the upstream's entries into list. It does nothing if there is no
+// upstream. If dmt has entries of its own (haveOwn), a failure only adds a warning.
+func (p *apiRequest) fetchUpstreamList(path string, haveOwn bool, list any, parameters ...string) error {
 	if p.upstream == nil {
 		return nil
 	}
 	call := func(ctx context.Context) error {
-		res, err := p.upstream.Call(ctx, path, p.formOf(parameters...))
+		res, err := p.upstream.Call(ctx, path, p.pickParameters(parameters...))
 		if err != nil {
 			return err
 		}

@@ -1,7 +1,7 @@
-// Package proxy interprets the traces that reverse proxies leave on a request.
+// Package proxy interprets the headers and other signs that reverse proxies add to a request.
 //
-// Any client can forge these traces. They are therefore believed from anyone where
-// they only restrict the request, and otherwise from trusted addresses alone.
+// Any client can forge these signs. A sign that can only restrict a request is therefore accepted
+// from any address. All others are accepted only from trusted proxies.
 package proxy
 
 import (
@@ -60,7 +60,7 @@ func (t Trusted) ClientAddress(r *http.Request) string {
 	return client
 }
 
-// parseHop parses an IP address with an optional port. Other text gives the zero Addr.
+// parseHop parses an IP address with an optional port. It returns the zero Addr for any other text.
 func parseHop(text string) netip.Addr {
 	text = strings.TrimSpace(text)
 	if ip, err := netip.ParseAddr(text); err == nil {
@@ -72,15 +72,16 @@ func parseHop(text string) netip.Addr {
 	return netip.Addr{}
 }
 
-// traceHeaders are added by common proxies, besides those named X-Forwarded-*.
-var traceHeaders = []string{"Forwarded", "Via", "X-Real-Ip", "X-Client-Ip", "True-Client-Ip", "Cf-Connecting-Ip"}
+// proxyHeaders are the headers that common proxies add, in addition to X-Forwarded-*.
+var proxyHeaders = []string{"Forwarded", "Via", "X-Real-Ip", "X-Client-Ip", "True-Client-Ip", "Cf-Connecting-Ip"}
 
-// Trace names a sign that r did not come directly from a member, or returns "" if
-// there is none. Members use persistent HTTP/1.1 connections. That exposes nginx with
-// its default settings, which adds no header.
+// Trace describes the evidence that r came through a proxy and not directly from a member, or
+// returns "" if there is none. Members always use persistent HTTP/1.1 connections, so any other
+// kind of connection counts as evidence. This detects nginx with its default settings, which adds
+// no header.
 func Trace(r *http.Request) string {
 	for name := range r.Header {
-		if strings.HasPrefix(name, "X-Forwarded-") || slices.Contains(traceHeaders, name) {
+		if strings.HasPrefix(name, "X-Forwarded-") || slices.Contains(proxyHeaders, name) {
 			return "proxy headers"
 		}
 	}
@@ -93,8 +94,8 @@ func Trace(r *http.Request) string {
 	return ""
 }
 
-// UsesHTTPS reports whether the client claims to have reached this server, or a proxy
-// in front of it, over TLS. The Origin of a browser covers proxies that add no header.
+// UsesHTTPS reports whether the client claims to have reached this server, or a proxy in front of
+// it, over TLS. If a proxy adds no header, the browser's Origin header still reveals the scheme.
 func UsesHTTPS(r *http.Request) bool {
 	header := func(name string) string { return strings.ToLower(r.Header.Get(name)) }
 	return r.TLS != nil ||

@@ -15,8 +15,8 @@ import (
 	"time"
 )
 
-// DefaultTimeout is half of the time that a PromQL request may take, so that the
-// caller learns that the upstream is at fault. A smaller one fails slow queries.
+// DefaultTimeout is half the timeout of a PromQL request, so that the caller gets an error that
+// names the upstream as the cause. A smaller value would fail slow queries.
 const DefaultTimeout = 30 * time.Second
 
 // Config holds the operator's settings. Only URL is required.
@@ -25,35 +25,35 @@ type Config struct {
 	// prefix, and a user and password for basic auth.
 	URL string
 
-	// TokenFile holds a bearer token. It excludes basic auth.
+	// TokenFile is the path of a file with a bearer token. It cannot be combined with basic auth.
 	TokenFile string
 
 	// User and PasswordFile are for basic auth.
 	User, PasswordFile string
 
-	// CAFile replaces the CAs of the system. CertFile and KeyFile hold a client
-	// certificate. All are PEM.
+	// CAFile replaces the system's CA certificates. CertFile and KeyFile hold a client certificate
+	// and its key. All three are PEM files.
 	CAFile, CertFile, KeyFile string
 
 	// Headers are added to every request. Each has the form "Name: value".
 	Headers []string
 
-	// Timeout bounds a call, including its time in the queue. Zero is DefaultTimeout.
+	// Timeout limits a call, including its time in the queue. Zero means DefaultTimeout.
 	Timeout time.Duration
 
-	// Dial opens connections. Nil is net.Dialer.
+	// Dial opens connections. If it is nil, a net.Dialer is used.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 
-	// Logger receives warnings about credential files. Nil discards.
+	// Logger receives warnings about credential files. If it is nil, they are discarded.
 	Logger *slog.Logger
 
 	// Observe receives the result and duration of every call. It may be nil.
 	Observe func(Result, time.Duration)
 }
 
-// SettingError is an invalid setting. It never quotes a secret.
+// SettingError reports an invalid setting. It never quotes a secret.
 type SettingError struct {
-	Suffix string // of the flag, after --prometheus-upstream
+	Suffix string // part of the flag's name after --prometheus-upstream, such as "-ca"
 	Err    error
 }
 
@@ -73,7 +73,7 @@ func (c Config) Check() error {
 	hasTLSFiles := cmp.Or(c.CAFile, c.CertFile, c.KeyFile) != ""
 	if c.URL == "" {
 		if hasTLSFiles || c.HasCredentials() {
-			return settingErrorf("", "not set, but other settings of the upstream are; give its URL, or remove them")
+			return settingErrorf("", "not set, but other upstream settings are; set the upstream's URL, or remove those settings")
 		}
 		return nil
 	}
@@ -106,8 +106,8 @@ func (c Config) HasCredentials() bool {
 	return cmp.Or(c.TokenFile, c.User, c.PasswordFile, c.CertFile) != "" || len(c.Headers) > 0 || strings.Contains(c.URL, "@")
 }
 
-// parseURL does not quote text in its errors: in a malformed URL, any part may
-// be a password.
+// parseURL parses and validates the upstream's URL. Its errors never quote the URL, because any
+// part of a malformed URL may be a password.
 func parseURL(text string) (*url.URL, error) {
 	u, err := url.Parse(text)
 	switch {
@@ -121,7 +121,7 @@ func parseURL(text string) (*url.URL, error) {
 	return u, nil
 }
 
-// reservedHeaders are set by the client or by net/http.
+// reservedHeaders cannot be configured, because the Client or net/http sets them.
 var reservedHeaders = []string{
 	"Accept", "Accept-Encoding", "Connection", "Content-Encoding", "Content-Length", "Content-Type", "Host", "Transfer-Encoding", "Upgrade", loopHeader,
 }
@@ -154,8 +154,8 @@ func splitHeader(line string) (name, value string, ok bool) {
 
 func isControl(r rune) bool { return r < ' ' || r == 0x7f }
 
-// CheckNotSelf returns a *SettingError if the URL plainly names one of the member's own
-// addresses, each a host:port. It resolves no names: IsForwarded detects other loops.
+// CheckNotSelf returns a *SettingError if the URL points at one of the member's own host:port
+// addresses. It does not resolve host names. IsForwarded detects the loops that this check misses.
 func (c Config) CheckNotSelf(addresses ...string) error {
 	u, err := parseURL(c.URL)
 	if err != nil {
@@ -164,15 +164,15 @@ func (c Config) CheckNotSelf(addresses ...string) error {
 	port := cmp.Or(u.Port(), map[string]string{"http": "80", "https": "443"}[u.Scheme])
 	for _, address := range addresses {
 		ownHost, ownPort, err := net.SplitHostPort(address)
-		if err == nil && ownPort == port && reaches(u.Hostname(), ownHost) {
+		if err == nil && ownPort == port && reachesListener(u.Hostname(), ownHost) {
 			return settingErrorf("", "%s is this member's own address; give the URL of your Prometheus", u.Host)
 		}
 	}
 	return nil
 }
 
-// reaches reports whether dialing host connects to a listener on ownHost.
-func reaches(host, ownHost string) bool {
+// reachesListener reports whether dialling host connects to a listener on ownHost.
+func reachesListener(host, ownHost string) bool {
 	normalize := func(h string) string {
 		if h = strings.TrimSuffix(strings.ToLower(h), "."); h == "localhost" {
 			return "127.0.0.1"
@@ -180,13 +180,13 @@ func reaches(host, ownHost string) bool {
 		return cmp.Or(h, "0.0.0.0")
 	}
 	host, ownHost = normalize(host), normalize(ownHost)
-	ip, _ := netip.ParseAddr(host) // a name gives the zero Addr, which is neither loopback nor unspecified
+	ip, _ := netip.ParseAddr(host) // a host name gives the zero Addr, which is neither loopback nor unspecified
 	ownIP, _ := netip.ParseAddr(ownHost)
 	return host == ownHost || ownIP.IsUnspecified() && (ip.IsLoopback() || ip.IsUnspecified())
 }
 
-// redacted replaces a secret, as in url.URL.Redacted.
-const redacted = "xxxxx"
+// redactedText is the placeholder for a secret, as in url.URL.Redacted.
+const redactedText = "xxxxx"
 
 // RedactURL hides the user, password and query of a URL, which may be malformed.
 // The user is hidden because some services expect a token there.
@@ -197,13 +197,13 @@ func RedactURL(text string) string {
 	}
 	at, query := strings.LastIndexByte(text, '@'), strings.IndexAny(text, "?#")
 	if 0 <= query && query < at {
-		return scheme + redacted
+		return scheme + redactedText
 	}
 	if query >= 0 {
-		text = text[:query+1] + redacted
+		text = text[:query+1] + redactedText
 	}
 	if at >= 0 {
-		text = redacted + text[at:]
+		text = redactedText + text[at:]
 	}
 	return scheme + text
 }
@@ -215,11 +215,11 @@ const tenantHeader = "X-Scope-Orgid"
 func RedactHeader(line string) string {
 	switch name, _, ok := splitHeader(line); {
 	case !ok:
-		return redacted
+		return redactedText
 	case name == tenantHeader:
 		return line
 	default:
-		return name + ": " + redacted
+		return name + ": " + redactedText
 	}
 }
 

@@ -18,63 +18,66 @@ import (
 )
 
 const (
-	// reloadInterval is the least time between two reads of the credential files. A
-	// smaller one notices a rotation sooner, and reads more often.
+	// reloadInterval is the minimum time between two reads of the credential files. A smaller value
+	// notices a rotation sooner, at the cost of more reads.
 	reloadInterval = time.Second
 
-	// connectTimeout bounds a dial and a TLS handshake. A smaller one reports a dead
-	// upstream sooner, and fails on a lossy network.
+	// connectTimeout limits a dial and a TLS handshake. A smaller value reports a dead upstream
+	// sooner, but may fail on a lossy network.
 	connectTimeout = 5 * time.Second
 
-	// idleTimeout closes unused connections. It outlasts the usual refresh
-	// interval of a dashboard.
+	// idleTimeout is the time after which an unused connection is closed. It is longer than the
+	// usual refresh interval of a dashboard.
 	idleTimeout = 90 * time.Second
 
 	// maxHeaderBytes bounds the header of a response.
 	maxHeaderBytes = 64 << 10
 )
 
-// credentials are immutable, and built from one version of the files.
+// credentials holds the request headers and the transport built from one version of the credential
+// files. It is immutable.
 type credentials struct {
 	header    http.Header
 	transport *http.Transport
-	secrets   []string // longest first
+	secrets   []string // texts to redact from upstream messages, longest first
 }
 
-// scrub hides the secrets in a text from the upstream, which may echo a request.
-func (c *credentials) scrub(text string) string {
+// redactSecrets hides the secrets in a message from the upstream, which may have echoed the
+// request.
+func (c *credentials) redactSecrets(text string) string {
 	for _, s := range c.secrets {
-		text = strings.ReplaceAll(text, s, redacted)
+		text = strings.ReplaceAll(text, s, redactedText)
 	}
 	return text
 }
 
-// fileTexts holds the contents of the credential files.
-type fileTexts struct{ token, password, ca, cert, key string }
+// credentialFileContents holds the contents of the credential files.
+type credentialFileContents struct{ token, password, ca, cert, key string }
 
-// credentialLoader follows changes to the credential files. While they are
-// unusable, as in the middle of a rotation, it keeps the previous credentials.
+// credentialLoader reloads the credential files when they change. While they are unusable, for
+// example during a rotation, it keeps the previous credentials.
 type credentialLoader struct {
-	cfg  Config
-	user *url.Userinfo // from the URL, or nil
+	cfg         Config
+	urlUserinfo *url.Userinfo // user and password from the URL, or nil
 
-	mu       sync.Mutex // guards the fields below
-	loadedAt time.Time
-	texts    fileTexts
-	current  *credentials
-	failing  bool // the last reload failed, and that was logged
+	mu              sync.Mutex // guards the fields below
+	loadedAt        time.Time
+	fileContents    credentialFileContents
+	current         *credentials
+	isReloadFailing bool // the last reload failed, and that was logged
 }
 
-// get returns the current credentials. The first call of load must have succeeded.
-func (l *credentialLoader) get() *credentials {
+// currentCredentials returns the credentials, reloading the files if reloadInterval has passed. The
+// first call of load must have succeeded.
+func (l *credentialLoader) currentCredentials() *credentials {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if time.Since(l.loadedAt) >= reloadInterval {
 		err := l.load()
-		if err != nil && !l.failing {
+		if err != nil && !l.isReloadFailing {
 			l.cfg.Logger.Warn("cannot reload the credentials of the upstream Prometheus; keeping the previous ones", "error", err)
 		}
-		l.failing = err != nil
+		l.isReloadFailing = err != nil
 	}
 	return l.current
 }
@@ -85,11 +88,12 @@ func (l *credentialLoader) closeIdleConnections() {
 	l.current.transport.CloseIdleConnections()
 }
 
-// load reads the files. The caller holds mu, or has not shared l yet.
+// load reads the credential files, and rebuilds the credentials if they have changed. The caller
+// must hold mu, unless l is not yet shared.
 func (l *credentialLoader) load() error {
 	l.loadedAt = time.Now()
 	texts, err := l.readFiles()
-	if err != nil || l.current != nil && texts == l.texts {
+	if err != nil || l.current != nil && texts == l.fileContents {
 		return err
 	}
 	next := &credentials{}
@@ -102,12 +106,12 @@ func (l *credentialLoader) load() error {
 	if l.current != nil {
 		l.current.transport.CloseIdleConnections()
 	}
-	l.texts, l.current = texts, next
+	l.fileContents, l.current = texts, next
 	return nil
 }
 
-func (l *credentialLoader) readFiles() (fileTexts, error) {
-	texts := l.texts
+func (l *credentialLoader) readFiles() (credentialFileContents, error) {
+	texts := l.fileContents
 	for _, f := range []struct {
 		suffix, path string
 		text         *string
@@ -127,17 +131,18 @@ func (l *credentialLoader) readFiles() (fileTexts, error) {
 		}
 		content, err := fileops.ReadSmall(f.path, f.limitBytes)
 		if err != nil {
-			return fileTexts{}, &SettingError{f.suffix, err}
+			return credentialFileContents{}, &SettingError{f.suffix, err}
 		}
 		if *f.text = strings.TrimSpace(strings.TrimPrefix(string(content), "\ufeff")); *f.text == "" {
-			return fileTexts{}, settingErrorf(f.suffix, "%s is empty", f.path)
+			return credentialFileContents{}, settingErrorf(f.suffix, "%s is empty", f.path)
 		}
 	}
 	return texts, nil
 }
 
-// buildHeader returns the header of every request, and the secrets in it.
-func (l *credentialLoader) buildHeader(texts fileTexts) (header http.Header, secrets []string, err error) {
+// buildHeader returns the HTTP headers to send with every request, and the secrets that they
+// contain.
+func (l *credentialLoader) buildHeader(texts credentialFileContents) (header http.Header, secrets []string, err error) {
 	if header, err = parseHeaders(l.cfg.Headers); err != nil {
 		return nil, nil, err
 	}
@@ -147,9 +152,9 @@ func (l *credentialLoader) buildHeader(texts fileTexts) (header http.Header, sec
 		}
 	}
 	user, password := l.cfg.User, texts.password
-	if l.user != nil {
-		user = l.user.Username()
-		password, _ = l.user.Password()
+	if l.urlUserinfo != nil {
+		user = l.urlUserinfo.Username()
+		password, _ = l.urlUserinfo.Password()
 	}
 	switch {
 	case strings.ContainsFunc(texts.token, isControl):
@@ -169,9 +174,9 @@ func (l *credentialLoader) buildHeader(texts fileTexts) (header http.Header, sec
 	return header, secrets, nil
 }
 
-// buildTransport returns a transport that speaks HTTP/1.1, where a canceled call closes
-// its connection. With HTTP/2, later calls would reuse a connection that is dead.
-func (l *credentialLoader) buildTransport(texts fileTexts) (*http.Transport, error) {
+// buildTransport returns a transport that uses only HTTP/1.1, where cancelling a call closes its
+// connection. With HTTP/2, later calls would reuse a dead connection.
+func (l *credentialLoader) buildTransport(texts credentialFileContents) (*http.Transport, error) {
 	config := &tls.Config{MinVersion: tls.VersionTLS12}
 	if texts.ca != "" {
 		config.RootCAs = x509.NewCertPool()
@@ -187,13 +192,13 @@ func (l *credentialLoader) buildTransport(texts fileTexts) (*http.Transport, err
 		config.Certificates = []tls.Certificate{cert}
 	}
 	return &http.Transport{
-		// A dial outlives the call that began it, so it needs its own bounds.
+		// A dial can outlive the call that started it, so it needs its own timeout.
 		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
 			ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 			defer cancel()
 			return l.cfg.Dial(ctx, network, address)
 		},
-		MaxConnsPerHost: maxCalls, MaxIdleConnsPerHost: maxCalls, IdleConnTimeout: idleTimeout,
+		MaxConnsPerHost: maxConcurrentCalls, MaxIdleConnsPerHost: maxConcurrentCalls, IdleConnTimeout: idleTimeout,
 		TLSClientConfig: config, TLSHandshakeTimeout: connectTimeout,
 		MaxResponseHeaderBytes: maxHeaderBytes,
 	}, nil

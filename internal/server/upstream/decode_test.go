@@ -20,7 +20,7 @@ func FuzzDecode(f *testing.F) {
 	f.Add(uint16(200), "text/html", "null")
 	creds := &credentials{secrets: []string{"HUNTER2"}}
 	f.Fuzz(func(t *testing.T, status uint16, header, body string) {
-		res, err := decode(int(status), http.Header{"Content-Type": {header}, "Location": {header}}, []byte(body), creds.scrub)
+		res, err := decodeResponse(int(status), http.Header{"Content-Type": {header}, "Location": {header}}, []byte(body), creds.redactSecrets)
 		texts := slices.Concat(res.Warnings, res.Infos)
 		if err != nil {
 			e := err.(*Error)

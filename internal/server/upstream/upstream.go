@@ -1,11 +1,13 @@
-// Package upstream calls the HTTP API of the Prometheus that a member stands in front of.
+// Package upstream is the client for the Prometheus server to which a member forwards queries that
+// dmt cannot evaluate.
 //
-// The address and credentials come only from Config. A call takes a path and a form,
-// so no header of the member's own caller can reach the upstream. Redirects are never
-// followed, and every request carries a header by which members detect a loop.
+// The address and credentials come only from Config. A call takes just a path and a form, so no
+// header from the member's own caller can reach the upstream. Redirects are never followed. Every
+// request carries a header with which members detect a forwarding loop.
 //
-// Three limits bound the cost of a slow upstream or of large responses: maxCalls run at
-// once, maxQueued wait, and maxLargeReads read more than smallResponseBytes.
+// Three limits bound the cost of a slow upstream or of large responses. At most maxConcurrentCalls
+// calls run, and at most maxQueuedCalls wait. At most maxLargeReads calls read a body larger than
+// smallResponseBytes at the same time.
 package upstream
 
 import (
@@ -27,28 +29,29 @@ import (
 )
 
 const (
-	// maxCalls stays below the 20 queries that Prometheus runs at once by default.
-	// A smaller value makes dashboards load more slowly.
-	maxCalls = 16
+	// maxConcurrentCalls stays below Prometheus' default limit of 20 concurrent queries. A smaller
+	// value makes dashboards load more slowly.
+	maxConcurrentCalls = 16
 
-	// maxQueued holds the panels of several dashboards. A larger value keeps more
+	// maxQueuedCalls is enough for the panels of several dashboards. A larger value keeps more
 	// requests open while the upstream hangs.
-	maxQueued = 256
+	maxQueuedCalls = 256
 
-	// maxResponseBytes bounds a response after decompression, to about a million
-	// samples. A larger value answers more queries, and needs more memory.
+	// maxResponseBytes limits a decompressed response to about a million samples. A larger value
+	// allows larger queries, and needs more memory.
 	maxResponseBytes = 32 << 20
 
-	// Only maxLargeReads calls read more than smallResponseBytes at once. This
-	// bounds all bodies together to 78 MiB instead of 512 MiB.
+	// At most maxLargeReads calls may read more than smallResponseBytes at the same time. This
+	// limits the total size of all bodies to 78 MiB instead of 512 MiB.
 	smallResponseBytes = 1 << 20
 	maxLargeReads      = 2
 )
 
-// loopHeader marks every request of a Client.
+// loopHeader is sent with every request to the upstream, so that a member that receives it can
+// detect a forwarding loop.
 const loopHeader = "Dmt-Upstream-Request"
 
-// IsForwarded reports whether r comes from the Client of some member.
+// IsForwarded reports whether r was sent by the upstream Client of a member.
 func IsForwarded(r *http.Request) bool { return r.Header.Get(loopHeader) != "" }
 
 // Response is a successful response. Data is valid JSON, and null if there was none.
@@ -57,10 +60,10 @@ type Response struct {
 	Warnings, Infos []string
 }
 
-// Error is a failed call, in the terms of the Prometheus API. If the query is at
-// fault, Status and Type are 400 and "bad_data", or 422 and "execution". Otherwise
-// they are 503, and "unavailable" or "timeout". Message names the upstream and
-// the cause, and contains no credential.
+// Error describes a failed call in the terms of the Prometheus API. If the query is at fault,
+// Status and Type are 400 and "bad_data", or 422 and "execution". Otherwise Status is 503, and Type
+// is "unavailable" or "timeout". Message names the upstream and the cause, and contains no
+// credentials.
 type Error struct {
 	Status  int
 	Type    string
@@ -89,24 +92,25 @@ func Results() []Result {
 }
 
 var (
-	errTooLarge = errors.New("response too large")
-	errOverload = errors.New("queue full")
-	errTimeout  = errors.New("timeout")
-	errClosed   = errors.New("client closed")
+	errTooLarge = errors.New("upstream response is too large")
+	errOverload = errors.New("too many upstream calls are queued")
+	errTimeout  = errors.New("upstream call timed out")
+	errClosed   = errors.New("upstream client is closed")
 )
 
 // Client calls one upstream. It is safe for concurrent use.
 type Client struct {
-	base        string // the URL without credentials or a trailing slash
+	baseURL     string // the URL without credentials or a trailing slash
 	timeout     time.Duration
-	observe     func(Result, time.Duration)
+	observeCall func(Result, time.Duration)
 	credentials *credentialLoader
 
-	// Semaphores, acquired in this order.
-	admitted, running, readingLarge chan struct{}
+	// These semaphores limit queued plus running calls, running calls, and reads of large bodies.
+	// They are acquired in this order.
+	admissionSlots, runningSlots, largeReadSlots chan struct{}
 
-	closed context.Context
-	close  context.CancelFunc
+	closedCtx   context.Context
+	cancelCalls context.CancelFunc
 }
 
 // New checks cfg and reads the credential files. It does not contact the upstream.
@@ -123,27 +127,27 @@ func New(cfg Config) (*Client, error) {
 	if cfg.Dial == nil {
 		cfg.Dial = new(net.Dialer).DialContext
 	}
-	loader := &credentialLoader{cfg: cfg, user: u.User}
+	loader := &credentialLoader{cfg: cfg, urlUserinfo: u.User}
 	if err := loader.load(); err != nil {
 		return nil, err
 	}
 	u.User = nil
 	c := &Client{
-		base: strings.TrimRight(u.String(), "/"), timeout: cmp.Or(cfg.Timeout, DefaultTimeout), observe: cfg.Observe, credentials: loader,
-		admitted: make(chan struct{}, maxCalls+maxQueued), running: make(chan struct{}, maxCalls), readingLarge: make(chan struct{}, maxLargeReads),
+		baseURL: strings.TrimRight(u.String(), "/"), timeout: cmp.Or(cfg.Timeout, DefaultTimeout), observeCall: cfg.Observe, credentials: loader,
+		admissionSlots: make(chan struct{}, maxConcurrentCalls+maxQueuedCalls), runningSlots: make(chan struct{}, maxConcurrentCalls), largeReadSlots: make(chan struct{}, maxLargeReads),
 	}
-	c.closed, c.close = context.WithCancel(context.Background())
+	c.closedCtx, c.cancelCalls = context.WithCancel(context.Background())
 	return c, nil
 }
 
 // String returns the URL of the upstream without credentials.
-func (c *Client) String() string { return c.base }
+func (c *Client) String() string { return c.baseURL }
 
 // Close fails current and future calls, and closes the connections. It is
 // idempotent, and does nothing on a nil Client.
 func (c *Client) Close() {
 	if c != nil {
-		c.close()
+		c.cancelCalls()
 		c.credentials.closeIdleConnections()
 	}
 }
@@ -156,10 +160,10 @@ func (c *Client) Call(ctx context.Context, path string, form url.Values) (Respon
 	defer cancel()
 	bounded, abort := context.WithCancelCause(bounded)
 	defer abort(nil)
-	defer context.AfterFunc(c.closed, func() { abort(errClosed) })()
+	defer context.AfterFunc(c.closedCtx, func() { abort(errClosed) })()
 
-	creds := c.credentials.get()
-	res, err := c.call(bounded, creds, path, form)
+	creds := c.credentials.currentCredentials()
+	res, err := c.sendAndDecode(bounded, creds, path, form)
 	result := ResultOK
 	switch {
 	case err == nil:
@@ -167,30 +171,30 @@ func (c *Client) Call(ctx context.Context, path string, form url.Values) (Respon
 		result, err = ResultCanceled, ctx.Err()
 	default:
 		var e *Error
-		result, e = c.classify(cmp.Or(context.Cause(bounded), err))
-		e.Message = fmt.Sprintf("upstream Prometheus at %s: %s", c.base, e.Message)
+		result, e = c.classifyError(cmp.Or(context.Cause(bounded), err))
+		e.Message = fmt.Sprintf("upstream Prometheus at %s: %s", c.baseURL, e.Message)
 		err = e
 	}
-	if c.observe != nil {
-		c.observe(result, time.Since(began))
+	if c.observeCall != nil {
+		c.observeCall(result, time.Since(began))
 	}
 	return res, err
 }
 
-func (c *Client) call(ctx context.Context, creds *credentials, path string, form url.Values) (Response, error) {
-	if c.closed.Err() != nil {
+func (c *Client) sendAndDecode(ctx context.Context, creds *credentials, path string, form url.Values) (Response, error) {
+	if c.closedCtx.Err() != nil {
 		return Response{}, errClosed
 	}
 	select {
-	case c.admitted <- struct{}{}:
-		defer release(c.admitted)
+	case c.admissionSlots <- struct{}{}:
+		defer releaseSlot(c.admissionSlots)
 	default:
 		return Response{}, errOverload
 	}
-	if err := acquire(ctx, c.running); err != nil {
+	if err := acquireSlot(ctx, c.runningSlots); err != nil {
 		return Response{}, err
 	}
-	defer release(c.running)
+	defer releaseSlot(c.runningSlots)
 
 	req, err := c.newRequest(ctx, creds.header, path, form)
 	if err != nil {
@@ -199,38 +203,38 @@ func (c *Client) call(ctx context.Context, creds *credentials, path string, form
 	// Unlike http.Client, a transport follows no redirects and keeps no cookies.
 	res, err := creds.transport.RoundTrip(req)
 	if err != nil {
-		return Response{}, describeTransportError(err, creds.scrub)
+		return Response{}, describeTransportError(err, creds.redactSecrets)
 	}
-	defer func() { _ = res.Body.Close() }() // only read
+	defer func() { _ = res.Body.Close() }() // the body was only read, so a close error does not matter
 
 	var body bytes.Buffer
 	_, err = body.ReadFrom(io.LimitReader(res.Body, smallResponseBytes))
 	if err == nil && body.Len() == smallResponseBytes && res.StatusCode == http.StatusOK {
-		if err := acquire(ctx, c.readingLarge); err != nil {
+		if err := acquireSlot(ctx, c.largeReadSlots); err != nil {
 			return Response{}, err
 		}
-		defer release(c.readingLarge)
-		return decodeLarge(res, body.Bytes(), creds.scrub)
+		defer releaseSlot(c.largeReadSlots)
+		return decodeLargeResponse(res, body.Bytes(), creds.redactSecrets)
 	}
 	if err != nil {
-		return Response{}, describeTransportError(err, creds.scrub)
+		return Response{}, describeTransportError(err, creds.redactSecrets)
 	}
-	return decode(res.StatusCode, res.Header, body.Bytes(), creds.scrub)
+	return decodeResponse(res.StatusCode, res.Header, body.Bytes(), creds.redactSecrets)
 }
 
-// decodeLarge reads and decodes the rest of a response whose body began with head.
-func decodeLarge(res *http.Response, head []byte, scrub func(string) string) (Response, error) {
+// decodeLargeResponse reads and decodes the rest of a response whose body began with head.
+func decodeLargeResponse(res *http.Response, head []byte, redact func(string) string) (Response, error) {
 	body, err := io.ReadAll(io.LimitReader(io.MultiReader(bytes.NewReader(head), res.Body), maxResponseBytes+1))
 	switch {
 	case err != nil:
-		return Response{}, describeTransportError(err, scrub)
+		return Response{}, describeTransportError(err, redact)
 	case len(body) > maxResponseBytes:
 		return Response{}, errTooLarge
 	}
-	return decode(res.StatusCode, res.Header, body, scrub)
+	return decodeResponse(res.StatusCode, res.Header, body, redact)
 }
 
-func acquire(ctx context.Context, semaphore chan<- struct{}) error {
+func acquireSlot(ctx context.Context, semaphore chan<- struct{}) error {
 	select {
 	case semaphore <- struct{}{}:
 		return nil
@@ -239,18 +243,19 @@ func acquire(ctx context.Context, semaphore chan<- struct{}) error {
 	}
 }
 
-func release(semaphore <-chan struct{}) { <-semaphore }
+func releaseSlot(semaphore <-chan struct{}) { <-semaphore }
 
-// postPaths accept POST in Prometheus 2 and 3, which keeps long queries out of the URL.
+// postPaths are the endpoints that accept POST in Prometheus 2 and 3. POST keeps long queries out
+// of the URL.
 var postPaths = []string{"query", "query_range", "query_exemplars", "labels", "series", "format_query"}
 
 func (c *Client) newRequest(ctx context.Context, header http.Header, path string, form url.Values) (*http.Request, error) {
 	// A label name is part of the path, and a proxy would resolve ".." in it.
 	unescaped, err := url.PathUnescape(path)
 	if err != nil || strings.ContainsAny(path, "?#") || slices.Contains(strings.Split(unescaped, "/"), "..") {
-		return nil, badData(fmt.Sprintf("invalid API path %q", path))
+		return nil, badDataError(fmt.Sprintf("invalid API path %q", path))
 	}
-	method, target, body := http.MethodGet, c.base+"/api/v1/"+path, io.Reader(nil)
+	method, target, body := http.MethodGet, c.baseURL+"/api/v1/"+path, io.Reader(nil)
 	if slices.Contains(postPaths, path) {
 		method, body = http.MethodPost, strings.NewReader(form.Encode())
 	} else if len(form) > 0 {
@@ -258,40 +263,42 @@ func (c *Client) newRequest(ctx context.Context, header http.Header, path string
 	}
 	req, err := http.NewRequestWithContext(ctx, method, target, body)
 	if err != nil {
-		return nil, badData(fmt.Sprintf("invalid API path %q", path))
+		return nil, badDataError(fmt.Sprintf("invalid API path %q", path))
 	}
 	req.Header = header.Clone()
 	if method == http.MethodPost {
 		req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-		// Lets net/http retry if the upstream has closed an idle connection. It is not sent.
+		// A nil Idempotency-Key is not sent, but lets net/http retry the POST if the upstream has
+		// closed an idle connection.
 		req.Header["Idempotency-Key"] = nil
 	}
 	return req, nil
 }
 
-// classify converts the error of a call whose caller is still waiting.
-func (c *Client) classify(err error) (Result, *Error) {
+// classifyError converts the error of a call that the caller did not cancel into a Result and an
+// *Error.
+func (c *Client) classifyError(err error) (Result, *Error) {
 	var e *Error
 	switch {
 	case errors.Is(err, errTooLarge):
-		return ResultTooLarge, execution(fmt.Sprintf(
+		return ResultTooLarge, executionError(fmt.Sprintf(
 			"the response exceeds %d MiB; select fewer series, aggregate them, or use a shorter range or a larger step", maxResponseBytes>>20))
 	case errors.Is(err, errOverload):
-		return ResultOverload, unavailable(fmt.Sprintf("%d requests are already waiting for it; check its load, and retry", maxCalls+maxQueued))
+		return ResultOverload, unavailableError(fmt.Sprintf("%d requests are already waiting for it; check its load, and retry", maxConcurrentCalls+maxQueuedCalls))
 	case errors.Is(err, errTimeout):
-		return ResultTimeout, timeout(fmt.Sprintf(
+		return ResultTimeout, timeoutError(fmt.Sprintf(
 			"no complete response within %v; check its load, narrow the query, or raise --prometheus-upstream-timeout", c.timeout))
-	case !errors.As(err, &e): // errClosed
-		return ResultUnavailable, unavailable("the request was aborted because this member is stopping; retry")
-	case e.Type == typeTimeout:
+	case !errors.As(err, &e): // the only remaining error is errClosed
+		return ResultUnavailable, unavailableError("the request was aborted because this member is stopping; retry")
+	case e.Type == errorTypeTimeout:
 		return ResultTimeout, e
-	case e.Type == typeUnavailable:
+	case e.Type == errorTypeUnavailable:
 		return ResultUnavailable, e
 	}
 	return ResultBadQuery, e
 }
 
-func describeTransportError(err error, scrub func(string) string) *Error {
+func describeTransportError(err error, redact func(string) string) *Error {
 	advice := "check that it is running, and that --prometheus-upstream is its address"
 	var (
 		unverified *tls.CertificateVerificationError
@@ -303,8 +310,8 @@ func describeTransportError(err error, scrub func(string) string) *Error {
 		advice = "check the host name in --prometheus-upstream, and give its CA with --prometheus-upstream-ca"
 	case errors.As(err, &notTLS):
 		advice = "if it does not use TLS, begin --prometheus-upstream with http://"
-	case errors.As(err, &op) && op.Op == "remote error": // a TLS alert
+	case errors.As(err, &op) && op.Op == "remote error": // the upstream sent a TLS alert
 		advice = "if it requires a client certificate, check --prometheus-upstream-cert"
 	}
-	return unavailable(fmt.Sprintf("%s; %s", shorten(scrub(err.Error()), maxMessageBytes), advice))
+	return unavailableError(fmt.Sprintf("%s; %s", truncateText(redact(err.Error()), maxMessageBytes), advice))
 }

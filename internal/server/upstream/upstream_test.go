@@ -195,15 +195,15 @@ func TestCall_BoundsAHangingUpstream(t *testing.T) {
 			hang(w, r)
 		})
 		var calls sync.WaitGroup
-		for range maxCalls + maxQueued {
+		for range maxConcurrentCalls + maxQueuedCalls {
 			calls.Go(func() {
 				_, err := c.Call(t.Context(), "query", nil)
 				wantError(t, err, 503, "timeout", "within 30s")
 			})
 		}
 		synctest.Wait()
-		if n := arrived.Load(); n != maxCalls {
-			t.Errorf("%d requests reached the upstream, want %d", n, maxCalls)
+		if n := arrived.Load(); n != maxConcurrentCalls {
+			t.Errorf("%d requests reached the upstream, want %d", n, maxConcurrentCalls)
 		}
 		_, err := c.Call(t.Context(), "query", nil)
 		wantError(t, err, 503, "unavailable", "already waiting")
@@ -213,7 +213,7 @@ func TestCall_BoundsAHangingUpstream(t *testing.T) {
 		if _, err := c.Call(t.Context(), "query", nil); err != nil {
 			t.Errorf("Call after recovery: %v", err)
 		}
-		if want := (map[Result]int{ResultTimeout: maxCalls + maxQueued, ResultOverload: 1, ResultOK: 1}); !maps.Equal(results, want) {
+		if want := (map[Result]int{ResultTimeout: maxConcurrentCalls + maxQueuedCalls, ResultOverload: 1, ResultOK: 1}); !maps.Equal(results, want) {
 			t.Errorf("observed %v, want %v", results, want)
 		}
 	})
@@ -237,8 +237,8 @@ func TestCall_LargeResponsesDoNotBlockSmallOnes(t *testing.T) {
 			})
 		}
 		synctest.Wait()
-		if _, err := c.Call(t.Context(), "rules", nil); err != nil || len(c.readingLarge) != maxLargeReads {
-			t.Errorf("Call = %v beside %d large reads, want success beside %d", err, len(c.readingLarge), maxLargeReads)
+		if _, err := c.Call(t.Context(), "rules", nil); err != nil || len(c.largeReadSlots) != maxLargeReads {
+			t.Errorf("Call = %v beside %d large reads, want success beside %d", err, len(c.largeReadSlots), maxLargeReads)
 		}
 		calls.Wait()
 	})

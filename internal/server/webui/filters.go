@@ -14,36 +14,38 @@ import (
 )
 
 const (
-	// maxFilters and maxFilterValues bound the menus of label values. Each value adds a link
-	// to every refresh; the others are found by the menu's search.
-	maxFilters      = 24
+	// maxFilterMenus limits the number of label menus, and maxFilterValues the values in each.
+	// Every value adds a link to each refresh. Further values can be found with the menu's search
+	// field.
+	maxFilterMenus  = 24
 	maxFilterValues = 60
 
-	// maxMenuBytes bounds the links of one menu. Each repeats the page's URL, which a client
-	// can make long.
+	// maxMenuBytes limits the total size of the links in one menu. Each link repeats the page's
+	// URL, whose length the client controls.
 	maxMenuBytes = 64 << 10
 
-	// findLabel and findText are the URL parameters of that search.
-	findLabel, findText = "label", "find"
+	// searchLabelParam and searchTextParam are the URL parameters for the search within a label
+	// menu.
+	searchLabelParam, searchTextParam = "label", "find"
 )
 
-// filterView is the menu of one label.
+// filterView is the template data for the menu that filters by one label.
 type filterView struct {
 	Label   string
 	Current string     // the selector's conditions on the label, such as ="GET"
-	Clear   string     // URL without these conditions
-	Values  []pageLink // each replaces them
-	Total   int        // number of values
-	Left    int        // values that match the search and are not listed
+	Clear   string     // URL of the page without the conditions on this label
+	Values  []pageLink // one link per value, which replaces the conditions on this label
+	Total   int        // number of values that the label has
+	Left    int        // number of values that match the search but are not listed
 
 	Search []formField // hidden fields of the search form; nil if all values are listed
-	Find   string      // text of the search
+	Find   string      // text in the menu's search field
 }
 
 type formField struct{ Name, Value string }
 
-// condition is a condition of a selector, with its text.
-type condition struct {
+// selectorCondition is one label condition of a selector, with its source text.
+type selectorCondition struct {
 	window.Condition
 	text string
 }
@@ -51,20 +53,22 @@ type condition struct {
 // conditionPattern matches one condition in the canonical text of a selector.
 var conditionPattern = regexp.MustCompile(`\w+(?:=~|!~|!=|=)"(?:[^"\\]|\\.)*"`)
 
-// conditionsOf returns the conditions of sel. Those of a single metric are its labels.
-func conditionsOf(sel window.Selector) []condition {
-	var list []condition
+// conditionsOf returns the label conditions of sel. If sel names a single metric, each of its
+// labels is an equality condition.
+func conditionsOf(sel window.Selector) []selectorCondition {
+	var list []selectorCondition
 	for _, text := range conditionPattern.FindAllString(sel.String(), -1) {
 		if one, err := window.ParseSelector("m{" + text + ",*}"); err == nil {
-			list = append(list, condition{one.Conditions()[0], text})
+			list = append(list, selectorCondition{one.Conditions()[0], text})
 		}
 	}
 	return list
 }
 
-// openSelector returns the selector of the metrics of a name that meet conditions and have
-// labels, whatever their other labels are. It returns "" if that exceeds a limit.
-func openSelector(name string, conditions []condition, labels ...window.Label) string {
+// wildcardSelector builds a selector for the metrics of a name that meet conditions and have the
+// given labels, regardless of their other labels. It returns "" if the selector would exceed a
+// limit.
+func wildcardSelector(name string, conditions []selectorCondition, labels ...window.Label) string {
 	var texts []string
 	for _, c := range conditions {
 		texts = append(texts, c.text)
@@ -79,8 +83,9 @@ func openSelector(name string, conditions []condition, labels ...window.Label) s
 	return sel.String()
 }
 
-// filterOf selects the metrics of a name that meet conditions and have values in span.
-func filterOf(name string, conditions []condition, span window.Span) storage.Filter {
+// storageFilter returns a filter for the metrics of a name that meet conditions and have values in
+// span.
+func storageFilter(name string, conditions []selectorCondition, span window.Span) storage.Filter {
 	f := storage.Filter{Names: []string{name}, Span: span}
 	for _, c := range conditions {
 		f.Labels = append(f.Labels, c.Condition)
@@ -88,8 +93,8 @@ func filterOf(name string, conditions []condition, span window.Span) storage.Fil
 	return f
 }
 
-// shortLabel returns a label's name without the resource prefix, unless stored has an
-// ordinary label of that name.
+// shortLabel returns a label name without the resource prefix, unless that would collide with an
+// ordinary label in stored.
 func shortLabel(name string, stored []string) string {
 	short := strings.TrimPrefix(name, window.ResourcePrefix)
 	if _, err := window.ParseMetric(short); err != nil || slices.Contains(stored, short) {
@@ -98,16 +103,16 @@ func shortLabel(name string, stored []string) string {
 	return short
 }
 
-// filters returns a menu for each label of the selected metrics, and for each label that the
-// selector mentions. A menu lists the values that occur in span together with the conditions
-// on the other labels. The page is useful without menus, so errors only omit them.
-func (ui *UI) filters(ctx context.Context, form url.Values, span window.Span, find formField) []filterView {
+// buildFilterMenus returns a menu for each label of the selected metrics and each label in the
+// selector. A menu lists the values that occur in span in metrics that meet the conditions on the
+// other labels. On an error it returns no menus, because the page is useful without them.
+func (ui *UI) buildFilterMenus(ctx context.Context, form url.Values, span window.Span, find formField) []filterView {
 	sel, err := api.SelectorFromProto(form.Get("metric"))
 	if err != nil {
 		return nil
 	}
 	conditions := conditionsOf(sel)
-	stored, err := ui.Reader.LabelNames(ctx, filterOf(sel.Name(), conditions, span))
+	stored, err := ui.Reader.LabelNames(ctx, storageFilter(sel.Name(), conditions, span))
 	if err != nil {
 		return nil
 	}
@@ -120,9 +125,9 @@ func (ui *UI) filters(ctx context.Context, form url.Values, span window.Span, fi
 	}
 	labels = slices.Compact(slices.Sorted(slices.Values(labels)))
 	var menus []filterView
-	for _, label := range labels[:min(len(labels), maxFilters)] {
+	for _, label := range labels[:min(len(labels), maxFilterMenus)] {
 		menu := filterView{Label: label}
-		var own, others []condition
+		var own, others []selectorCondition
 		for _, c := range conditions {
 			if shortLabel(c.Label(), stored) == label {
 				own = append(own, c)
@@ -130,30 +135,31 @@ func (ui *UI) filters(ctx context.Context, form url.Values, span window.Span, fi
 				others = append(others, c)
 			}
 		}
-		values, err := ui.Reader.LabelValues(ctx, filterOf(sel.Name(), others, span), label)
+		values, err := ui.Reader.LabelValues(ctx, storageFilter(sel.Name(), others, span), label)
 		if err != nil {
 			return nil
 		}
 		if find.Name == label {
 			menu.Find = find.Value
 		}
-		menu.fill(form, sel.Name(), own, others, values)
+		menu.fillLinks(form, sel.Name(), own, others, values)
 		menus = append(menus, menu)
 	}
 	return menus
 }
 
-// fill sets the links of a menu. own are the selector's conditions on its label.
-func (menu *filterView) fill(form url.Values, name string, own, others []condition, values []string) {
+// fillLinks sets the links of a menu. own holds the selector's conditions on the menu's label, and
+// others holds the remaining conditions.
+func (menu *filterView) fillLinks(form url.Values, name string, own, others []selectorCondition, values []string) {
 	var current []string
 	for _, c := range own {
 		current = append(current, strings.TrimPrefix(c.text, c.Label()))
 	}
 	if menu.Current = strings.Join(current, ", "); len(own) > 0 {
-		menu.Clear = metricLink(form, "metric", openSelector(name, others))
+		menu.Clear = metricLink(form, "metric", wildcardSelector(name, others))
 	}
 	if menu.Total = len(values); menu.Total > maxFilterValues || menu.Find != "" {
-		hidden := withParams(form, findLabel, menu.Label)
+		hidden := withParams(form, searchLabelParam, menu.Label)
 		for _, param := range slices.Sorted(maps.Keys(hidden)) {
 			for _, value := range hidden[param] {
 				menu.Search = append(menu.Search, formField{param, value})
@@ -167,8 +173,8 @@ func (menu *filterView) fill(form url.Values, name string, own, others []conditi
 		}
 		if len(menu.Values) == maxFilterValues || size > maxMenuBytes {
 			menu.Left++
-		} else if selector := openSelector(name, others, window.Label{Name: menu.Label, Value: value}); selector != "" {
-			chosen := len(own) > 0 && !slices.ContainsFunc(own, func(c condition) bool { return !c.Match(value) })
+		} else if selector := wildcardSelector(name, others, window.Label{Name: menu.Label, Value: value}); selector != "" {
+			chosen := len(own) > 0 && !slices.ContainsFunc(own, func(c selectorCondition) bool { return !c.Match(value) })
 			link := metricLink(form, "metric", selector)
 			menu.Values, size = append(menu.Values, pageLink{value, link, chosen}), size+len(link)
 		}

@@ -15,18 +15,18 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// graphs holds the pictures of a window, which have the same steps.
-type graphs struct {
-	series   plot.Series
-	heat     *plot.Heatmap // nil if it was not requested, or there is no histogram
-	utcUntil int64         // up to this time, days are UTC days
+// metricGraphs holds the two charts of the metric page, which share their steps.
+type metricGraphs struct {
+	series       plot.Series
+	heatmap      *plot.Heatmap // nil if no heat map was requested, or the result has no histogram
+	utcDaysUntil int64         // Unix time up to which day-long steps follow UTC instead of the page's time zone
 }
 
-// queryGraphs queries the medians and optionally the heat map, by default with the smallest
-// step that fits.
-func (ui *UI) queryGraphs(ctx context.Context, form url.Values, withHeat bool) (g graphs, err error) {
+// queryGraphs runs the queries for the median chart and, if withHeat is true, the heat map. By
+// default it uses the smallest step that gives at most plot.MaxPoints points.
+func (ui *UI) queryGraphs(ctx context.Context, form url.Values, withHeat bool) (g metricGraphs, err error) {
 	now := ui.Reader.Now()
-	q, err := api.QueryFromProto(queryOf(form), now)
+	q, err := api.QueryFromProto(queryFromForm(form), now)
 	if err != nil {
 		return g, err
 	}
@@ -61,17 +61,17 @@ func (ui *UI) queryGraphs(ctx context.Context, form url.Values, withHeat bool) (
 	if g.series, err = plot.FromAnswer(res, window.Width(q.Step/time.Second)); err != nil {
 		return g, err
 	}
-	g.series.Zone, g.series.Unit, g.utcUntil = q.Zone, ui.unitOf(ctx, res), res.UTCUntil
+	g.series.Zone, g.series.Unit, g.utcDaysUntil = q.Zone, ui.unitOf(ctx, res), res.UTCUntil
 	if withHeat {
-		if heat, err := rows.Heatmap(res, g.series); err == nil { // the page is useful without it
-			g.heat = &heat
+		if heat, err := rows.Heatmap(res, g.series); err == nil { // on an error, show the page without the heat map
+			g.heatmap = &heat
 		}
 	}
 	return g, nil
 }
 
-// unitOf returns the unit of the values in a. It is unknown if the selected metrics state
-// several.
+// unitOf returns the unit of the values in a. It returns the unknown unit if the selected metrics
+// have different units.
 func (ui *UI) unitOf(ctx context.Context, a window.Answer) plot.Unit {
 	sel, err := window.ParseSelector(string(a.Metric))
 	if err != nil || len(a.Units) > 0 {
@@ -88,7 +88,7 @@ func (ui *UI) unitOf(ctx context.Context, a window.Answer) plot.Unit {
 				units = append(units, m.Metric.Unit())
 			}
 		}
-	} else if units, err = ui.Reader.LabelValues(ctx, filterOf(sel.Name(), conditionsOf(sel), a.Span), window.UnitLabel); err != nil {
+	} else if units, err = ui.Reader.LabelValues(ctx, storageFilter(sel.Name(), conditionsOf(sel), a.Span), window.UnitLabel); err != nil {
 		return plot.Unit{}
 	}
 	slices.Sort(units)

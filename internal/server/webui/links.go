@@ -16,15 +16,16 @@ type pageLink struct {
 	Chosen     bool
 }
 
-// allTime is the value of "last" for an unbounded window.
+// allTime is the value of the URL parameter "last" for an unbounded window.
 const allTime = "all"
 
-// pageWindows are the preset windows, by the parameter "last".
-var pageWindows = []struct{ last, text string }{
+// presetWindows lists the windows that the page offers, each with its value of the URL parameter
+// "last".
+var presetWindows = []struct{ last, text string }{
 	{"15m", "15 minutes"}, {"1h", "hour"}, {"6h", "6 hours"}, {"1d", "day"}, {"7d", "7 days"}, {"30d", "30 days"}, {allTime, "all time"},
 }
 
-// defaultWindow applies if the URL has no window.
+// defaultWindow is the value of the URL parameter "last" if the URL specifies no window.
 const defaultWindow = "1h"
 
 // withParams returns a copy of form with changes, given as pairs of name and value.
@@ -44,7 +45,8 @@ func withParams(form url.Values, changes ...string) url.Values {
 	return other
 }
 
-// metricLink returns the URL of the metric page for form with changes.
+// metricLink returns the URL of the metric page with the parameters in form, modified by changes as
+// in withParams.
 func metricLink(form url.Values, changes ...string) string {
 	return "./metric?" + withParams(form, changes...).Encode()
 }
@@ -52,15 +54,15 @@ func metricLink(form url.Values, changes ...string) string {
 // windowLinks returns the links to the preset windows.
 func windowLinks(form url.Values) []pageLink {
 	var links []pageLink
-	for _, w := range pageWindows {
+	for _, w := range presetWindows {
 		links = append(links, pageLink{w.text, metricLink(form, "last", w.last, "from", "", "to", "", "at", ""), w.last == form.Get("last")})
 	}
 	return links
 }
 
-// moveLinks returns the links that pan and zoom span. Zooming in centers on the
-// marked span, if any. No window ends in the future.
-func moveLinks(form url.Values, span, marked window.Span, now int64) []pageLink {
+// panAndZoomLinks returns the links that pan and zoom the window span. Zooming in centres on the
+// marked span, if any. No link leads to a window that ends in the future.
+func panAndZoomLinks(form url.Values, span, marked window.Span, now int64) []pageLink {
 	length := span.Seconds()
 	middle := span.From + length/2
 	if !marked.Empty() {
@@ -87,8 +89,9 @@ func moveLinks(form url.Values, span, marked window.Span, now int64) []pageLink 
 // urlTime formats a time for a URL.
 func urlTime(unix int64) string { return time.Unix(unix, 0).UTC().Format("2006-01-02T15:04:05Z") }
 
-// zonedTime reformats an absolute time in zone. It includes the offset, so that the
-// instant survives a change of zone. Relative and local times stay unchanged.
+// zonedTime reformats an absolute time in zone. It includes the UTC offset, so that the text
+// denotes the same instant if the user changes the zone. Relative and local times are returned
+// unchanged.
 func zonedTime(text string, now time.Time, zone *time.Location) string {
 	t, form, err := window.ReadTime(text, now, zone)
 	if err != nil || form != window.TimeZoned && form != window.TimeUnix {
@@ -97,8 +100,8 @@ func zonedTime(text string, now time.Time, zone *time.Location) string {
 	return t.In(zone).Format("2006-01-02 15:04:05Z07:00")
 }
 
-// markedSpan parses the parameter "at", written from/to, which restricts the tables
-// to a part of the window. The span is empty without it.
+// markedSpan parses the URL parameter "at", of the form FROM/TO, which restricts the tables to a
+// part of the window. It returns an empty span if the parameter is absent.
 func markedSpan(form url.Values, now time.Time) (window.Span, error) {
 	text := form.Get("at")
 	if text == "" {
@@ -106,38 +109,39 @@ func markedSpan(form url.Values, now time.Time) (window.Span, error) {
 	}
 	from, to, _ := strings.Cut(text, "/")
 	marked := url.Values{"metric": form["metric"], "from": {from}, "to": {to}}
-	q, err := api.QueryFromProto(queryOf(marked), now)
+	q, err := api.QueryFromProto(queryFromForm(marked), now)
 	if err != nil {
 		return window.Span{}, err
 	}
 	return q.Span.At(now)
 }
 
-// foundView points to existing data when the window is empty.
-type foundView struct {
+// existingDataView is the template data that links to the metric's data when the selected window is
+// empty.
+type existingDataView struct {
 	From, To string
 	Links    []pageLink
 }
 
-// findData looks for data of the metric at any time, and then of any node. It
-// returns nil if there is none.
-func (ui *UI) findData(ctx context.Context, form url.Values, zone *time.Location) *foundView {
+// findExistingData looks for data of the metric at any time, first for the selected nodes and then
+// for all nodes. It returns nil if there is none.
+func (ui *UI) findExistingData(ctx context.Context, form url.Values, zone *time.Location) *existingDataView {
 	ever := url.Values{"metric": form["metric"], "node": form["node"]}
-	res, err := ui.query(ctx, queryOf(ever))
+	res, err := ui.runQuery(ctx, queryFromForm(ever))
 	if err != nil || len(res.Results) == 0 {
 		if form.Get("node") == "" {
 			return nil
 		}
 		delete(ever, "node")
-		if res, err = ui.query(ctx, queryOf(ever)); err != nil || len(res.Results) == 0 {
+		if res, err = ui.runQuery(ctx, queryFromForm(ever)); err != nil || len(res.Results) == 0 {
 			return nil
 		}
 		form = url.Values{"metric": form["metric"], "tz": form["tz"]}
 	}
 	span := res.Span
 	from := max(span.From, span.To-int64(time.Hour/time.Second))
-	return &foundView{pageTime(span.From, zone), pageTime(span.To, zone), []pageLink{
-		{Text: "Show the newest of it", Link: metricLink(form, "last", "", "at", "", "from", urlTime(from), "to", urlTime(span.To))},
-		{Text: "Show all of it", Link: metricLink(form, "last", allTime, "at", "", "from", "", "to", "")},
+	return &existingDataView{formatPageTime(span.From, zone), formatPageTime(span.To, zone), []pageLink{
+		{Text: "Show the latest data", Link: metricLink(form, "last", "", "at", "", "from", urlTime(from), "to", urlTime(span.To))},
+		{Text: "Show all data", Link: metricLink(form, "last", allTime, "at", "", "from", "", "to", "")},
 	}}
 }

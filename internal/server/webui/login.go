@@ -17,13 +17,13 @@ const (
 	loginPath  = "/login"
 	logoutPath = "/logout"
 
-	// maxForm bounds the login form, far above the size of a token.
-	maxForm = 8 << 10
+	// maxLoginFormBytes limits the body of the login form. It is far larger than a token.
+	maxLoginFormBytes = 8 << 10
 )
 
-// login is the page that asks for a token.
-type login struct {
-	layout
+// loginView is the template data for the login page.
+type loginView struct {
+	layoutView
 	To      string // redirect target after the login
 	Problem string
 }
@@ -34,19 +34,19 @@ func (ui *UI) serveLogin(w http.ResponseWriter, r *http.Request) {
 		ui.loginPage(http.StatusOK, r.URL.Query().Get("to"), "").write(w, r)
 		return
 	}
-	r.Body = http.MaxBytesReader(w, r.Body, maxForm)
+	r.Body = http.MaxBytesReader(w, r.Body, maxLoginFormBytes)
 	to, secret := r.FormValue("to"), strings.TrimSpace(r.FormValue("token"))
 	if err := ui.Auth.CheckLogin(r, secret); err != nil {
 		ui.loginPage(api.HTTPStatus(connect.CodeOf(err)), to, messageOf(err)).write(w, r)
 		return
 	}
-	setCookie(w, r, secret, 0)
-	redirect(w, localPath(to))
+	setTokenCookie(w, r, secret, 0)
+	redirectRelative(w, safeRedirectPath(to))
 }
 
 // loginPage renders the form. It is public, so it shows nothing about the cluster.
-func (ui *UI) loginPage(status int, to, problem string) *page {
-	p, err := render("login.html", login{layout{Title: "Log in"}, to, problem})
+func (ui *UI) loginPage(status int, to, problem string) *renderedPage {
+	p, err := renderTemplate("login.html", loginView{layoutView{Title: "Log in"}, to, problem})
 	if err != nil {
 		return ui.errorPage(err)
 	}
@@ -55,40 +55,40 @@ func (ui *UI) loginPage(status int, to, problem string) *page {
 }
 
 func serveLogout(w http.ResponseWriter, r *http.Request) {
-	setCookie(w, r, "", -1)
-	redirect(w, loginPath)
+	setTokenCookie(w, r, "", -1)
+	redirectRelative(w, loginPath)
 }
 
-// redirect sends the browser to a path of this server. Unlike http.Redirect, it keeps
-// the location relative.
-func redirect(w http.ResponseWriter, path string) {
+// redirectRelative redirects the browser to a path on this server. Unlike http.Redirect, it keeps
+// the location relative, which works behind a proxy with a path prefix.
+func redirectRelative(w http.ResponseWriter, path string) {
 	w.Header().Set("Location", "."+path)
 	w.WriteHeader(http.StatusSeeOther)
 }
 
-// setCookie stores a token in a same-site session cookie that scripts cannot read. A
-// negative maxAge deletes it. Without a Path, browsers confine the cookie to the
-// directory of the login page, away from other applications behind the same proxy.
-func setCookie(w http.ResponseWriter, r *http.Request, secret string, maxAge int) {
+// setTokenCookie stores a token in a same-site session cookie that scripts cannot read. A negative
+// maxAge deletes the cookie. The cookie has no Path, so browsers restrict it to the directory of
+// the login page. Other applications behind the same proxy therefore do not receive it.
+func setTokenCookie(w http.ResponseWriter, r *http.Request, secret string, maxAge int) {
 	http.SetCookie(w, &http.Cookie{Name: auth.CookieName, Value: secret, MaxAge: maxAge, HttpOnly: true, Secure: proxy.UsesHTTPS(r), SameSite: http.SameSiteStrictMode})
 }
 
-// rejectPage writes the error of a page request, or redirects to the login form
-// if a token would help.
-func (ui *UI) rejectPage(w http.ResponseWriter, r *http.Request, err *connect.Error) {
+// writePageError responds to a rejected page request. It redirects to the login form if the request
+// lacks a valid token.
+func (ui *UI) writePageError(w http.ResponseWriter, r *http.Request, err *connect.Error) {
 	switch {
 	case !route.IsPageView(r):
 		route.WriteRPCError(w, r, err)
 	case err.Code() == connect.CodeUnauthenticated && ui.Auth.HasTokens():
-		redirect(w, loginPath+"?to="+url.QueryEscape(r.URL.RequestURI()))
+		redirectRelative(w, loginPath+"?to="+url.QueryEscape(r.URL.RequestURI()))
 	default:
 		route.WriteTextError(w, r, err)
 	}
 }
 
-// localPath returns to if it is a path on this site, and "/" otherwise, to prevent
+// safeRedirectPath returns to if it is a path on this site, and "/" otherwise, to prevent
 // open redirects.
-func localPath(to string) string {
+func safeRedirectPath(to string) string {
 	if !strings.HasPrefix(to, "/") || strings.HasPrefix(to, "//") || strings.ContainsAny(to, "\\\r\n\t") {
 		return "/"
 	}

@@ -17,35 +17,38 @@ import (
 )
 
 const (
-	// maxAutoCompareNodes is the most nodes that a page compares by default. On every
-	// refresh, each costs 0.1 ms per hour of data.
+	// maxAutoCompareNodes is the largest number of nodes that the metric page compares by default.
+	// Each node costs 0.1 ms per hour of data on every refresh.
 	maxAutoCompareNodes = 2000
 
-	// maxNodeRows and maxMissingRows bound the tables.
+	// maxNodeRows limits the rows of the node comparison, and maxMissingRows those of the table of
+	// missing nodes.
 	maxNodeRows    = 20
 	maxMissingRows = 10
 )
 
-// missingView lists the nodes that are missing from the window.
-type missingView struct {
+// missingNodesView is the template data for the nodes that reported earlier but have no values in
+// the window.
+type missingNodesView struct {
 	Missing, Expected int
-	From, To          string // the earlier span in which they reported
-	Nodes             []missingLine
-	Left              int    // nodes that are not listed
+	From, To          string // the earlier span in which the expected nodes reported
+	Nodes             []missingNodeRow
+	Left              int    // number of missing nodes that are not listed
 	Values            string // estimated number of missing values; empty if unknown
-	Bounds            string // where the median lies for any missing values; empty if unbounded
+	Bounds            string // bounds on the median, whatever the missing values were; empty if there are no bounds
 }
 
-type missingLine struct{ Node, LastSeen string }
+type missingNodeRow struct{ Node, LastSeen string }
 
-// newMissingView returns nil if no nodes are expected.
-func newMissingView(c *window.Completeness, zone *time.Location) *missingView {
+// newMissingNodesView builds the view from a completeness report. It returns nil if no nodes are
+// expected.
+func newMissingNodesView(c *window.Completeness, zone *time.Location) *missingNodesView {
 	if c == nil || c.Expected == 0 {
 		return nil
 	}
-	v := &missingView{Missing: c.Missing, Expected: c.Expected, From: pageTime(c.Before.From, zone), To: pageTime(c.Before.To, zone)}
+	v := &missingNodesView{Missing: c.Missing, Expected: c.Expected, From: formatPageTime(c.Before.From, zone), To: formatPageTime(c.Before.To, zone)}
 	for _, n := range c.MissingNodes[:min(maxMissingRows, len(c.MissingNodes))] {
-		v.Nodes = append(v.Nodes, missingLine{n.Node, pageTime(n.LastSeen, zone)})
+		v.Nodes = append(v.Nodes, missingNodeRow{n.Node, formatPageTime(n.LastSeen, zone)})
 	}
 	v.Left = c.Missing - len(v.Nodes)
 	if !c.Unknown {
@@ -57,18 +60,19 @@ func newMissingView(c *window.Completeness, zone *time.Location) *missingView {
 	return v
 }
 
-// nodesView compares the nodes of a window.
+// nodesView is the template data for the table that compares the nodes of a window.
 type nodesView struct {
-	Link    string // requests the comparison if there are too many nodes
+	Link    string // URL that requests the comparison; set if there are too many nodes to compare by default
 	Problem string // error shown instead of the table
 
-	Columns []column
-	Nodes   []nodeLine // the first rows in the selected order
-	Left    int        // nodes that are not listed
+	Columns []columnHeader
+	Nodes   []nodeRow // the first rows in the selected order
+	Left    int       // number of nodes that are not listed
 }
 
-// nodeLine is a node with its median and its effect on the fleet's median.
-type nodeLine struct {
+// nodeRow is a row of the node comparison: a node's median and its effect on the median of all
+// nodes.
+type nodeRow struct {
 	pageLink
 	Count, Share, Median, Within, Shift, ShiftWithin, Distance string
 }
@@ -89,14 +93,14 @@ func (ui *UI) compareNodes(ctx context.Context, form url.Values, q *dmtv1.QueryR
 	return newNodesView(o, form), nil
 }
 
-var nodeColumns = []sortable[window.Outlier]{
+var nodeColumns = []columnSpec[window.Outlier]{
 	{"node", "Node", false, func(a, b window.Outlier) int { return strings.Compare(a.Node, b.Node) }},
 	{"values", "Values", true, func(a, b window.Outlier) int { return cmp.Compare(b.Count, a.Count) }},
-	{text: "Share", number: true},
+	{title: "Share", isNumeric: true},
 	{"median", "Its median", true, func(a, b window.Outlier) int { return b.Median.Value.Cmp(a.Median.Value) }},
-	{text: "certainly", number: true},
+	{title: "Certified interval", isNumeric: true},
 	{"", "Moves the median by", true, func(a, b window.Outlier) int { return cmp.Compare(math.Abs(b.Shift.Value), math.Abs(a.Shift.Value)) }},
-	{text: "certainly", number: true},
+	{title: "Certified interval", isNumeric: true},
 	{"distance", "Distance in MADs", true, func(a, b window.Outlier) int { return cmp.Compare(b.Distance, a.Distance) }},
 }
 
@@ -104,13 +108,13 @@ func newNodesView(o window.Outliers, form url.Values) *nodesView {
 	v := &nodesView{Left: max(0, len(o.List)-maxNodeRows)}
 	v.Columns = sortTable(o.List, nodeColumns, form.Get("sort"), func(by string) string { return metricLink(form, "sort", by) })
 	for _, n := range o.List[:len(o.List)-v.Left] {
-		line := nodeLine{
+		line := nodeRow{
 			pageLink: pageLink{Text: n.Node, Link: metricLink(form, "node", nodeParameter(n.Node))},
 			Count:    strconv.FormatUint(n.Count, 10), Share: strconv.FormatFloat(100*n.Share, 'f', 2, 64) + " %",
 			Median: display.Value(n.Median), Within: display.Range(n.Median),
 			Shift: "-", ShiftWithin: "-", Distance: strconv.FormatFloat(n.Distance, 'f', 1, 64),
 		}
-		if n.Shift.Defined() { // undefined for a single node
+		if n.Shift.Defined() { // the shift of the median is undefined if there is only one node
 			shift, lower, upper := display.Interval(n.Shift)
 			line.Shift, line.ShiftWithin = shift, display.Between(lower, upper, false)
 		}
@@ -119,8 +123,9 @@ func newNodesView(o window.Outliers, form url.Values) *nodesView {
 	return v
 }
 
-// nodeParameter returns the text that selects only an existing node. That is its name, unless
-// the name has a wildcard. Escaping the others would be wrong: the result may name another node.
+// nodeParameter returns the value of the URL parameter "node" that selects only the existing
+// node id. A name with * or ? is escaped. An ambiguous name, which has only [ or \, is already
+// read literally because the node exists, and its escaped form could name another node.
 func nodeParameter(id string) string {
 	if window.AmbiguousNode(id) {
 		return id

@@ -24,48 +24,49 @@ const (
 	// maxPageMetrics bounds the rows of the overview.
 	maxPageMetrics = 200
 
-	// maxSummedMetrics is the most label sets whose counters the overview reads, unless it
-	// has to sort by them. Each costs 3 µs on every refresh and every key of a search.
+	// maxSummedMetrics is the largest number of label sets whose counts the overview adds up,
+	// unless it must sort by them. Each label set costs 3 µs on every refresh and on every
+	// keystroke of a search.
 	maxSummedMetrics = 50_000
 )
 
-// overview is the template data of the start page.
-type overview struct {
-	layout
-	Alarms   []string // with details
+// overviewView is the template data for the start page.
+type overviewView struct {
+	layoutView
+	Alarms   []string // active alarms, each with its details
 	Search   string
 	Sort     string
 	Name     string // if set, the table lists the label sets of this name
 	AllNames string // URL of the same search without Name
-	Problem  string // error in the search
-	Columns  []column
-	Metrics  []metricLine
-	Left     int  // rows that are not listed
-	Unsummed bool // the rows have no counters
-	Members  []memberLine
-	CanLose  int // voter failures tolerated; -1 if unknown
+	Problem  string // error message if the search is invalid
+	Columns  []columnHeader
+	Metrics  []metricTableRow
+	Left     int  // number of matching rows that are not listed
+	Unsummed bool // the rows have no counts, because there are too many label sets to add up
+	Members  []memberRow
+	CanLose  int // number of voter failures that the cluster tolerates; -1 if unknown
 }
 
-type metricLine struct{ Name, Link, Sets, SetsLink, Count, Nodes, First, Last string }
+type metricTableRow struct{ Name, Link, Sets, SetsLink, Count, Nodes, First, Last string }
 
-// metricRow is one label set, or the sum of several of one name. Then Metric is only the
-// name, and Nodes is the maximum.
-type metricRow struct {
+// metricSummary holds the counts of one label set, or the sum over several label sets of one name.
+// For a sum, Metric is just the name and Nodes is the maximum.
+type metricSummary struct {
 	storage.MetricInfo
-	sets int
+	labelSetCount int
 }
 
-type memberLine struct {
+type memberRow struct {
 	ID, Address, Role, Applied, FreeDisk, Skew string
 	Bad                                        bool
 }
 
-// overviewPage lists metrics and members. It works without a leader, when operators
-// need it most.
-func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*page, error) {
+// overviewPage lists the metrics and the members. It works without a leader, because operators need
+// it most then.
+func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*renderedPage, error) {
 	began := time.Now()
 	status := ui.Status(ctx)
-	data := overview{layout: ui.newLayout("Distributed Median Tracker"), Alarms: alarmLines(status)}
+	data := overviewView{layoutView: ui.newLayout("Distributed Median Tracker"), Alarms: alarmLines(status)}
 	data.Search, data.Sort, data.Name = form.Get("q"), form.Get("sort"), form.Get("name")
 	data.AllNames = "./?" + withParams(form, "name", "").Encode()
 	rows, total, err := ui.findMetrics(ctx, data.Search, data.Name, data.Sort)
@@ -78,14 +79,14 @@ func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*page, error) 
 	}
 	data.Columns = sortTable(rows, metricColumns, data.Sort, func(by string) string { return "./?" + withParams(form, "sort", by).Encode() })
 	for _, row := range rows[:min(len(rows), maxPageMetrics)] {
-		data.Metrics = append(data.Metrics, newMetricLine(row, form))
+		data.Metrics = append(data.Metrics, newMetricTableRow(row, form))
 		data.Unsummed = data.Unsummed || row.Count == 0
 	}
 	data.Left = total - len(data.Metrics)
 	for _, m := range status.GetMembers() {
-		line := newMemberLine(m)
+		line := newMemberRow(m)
 		if status.GetLeaderId() == "" {
-			line.Skew = "-" // only a leader measures skew
+			line.Skew = "-" // clock skew is unknown, because only a leader measures it
 		}
 		data.Members = append(data.Members, line)
 	}
@@ -94,11 +95,11 @@ func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*page, error) 
 		data.CanLose = int(*n)
 	}
 	data.throttleRefresh(time.Since(began))
-	return render("overview.html", data)
+	return renderTemplate("overview.html", data)
 }
 
-// alarmLines returns one line for each detail of an alarm, or its name if it has
-// none.
+// alarmLines returns one line for each detail of each alarm. An alarm without details gets a line
+// with just its name.
 func alarmLines(s *dmtv1.StatusResponse) []string {
 	var lines []string
 	for _, name := range s.GetAlarms() {
@@ -115,8 +116,8 @@ func alarmLines(s *dmtv1.StatusResponse) []string {
 	return lines
 }
 
-func newMemberLine(m *dmtv1.Member) memberLine {
-	line := memberLine{
+func newMemberRow(m *dmtv1.Member) memberRow {
+	line := memberRow{
 		ID: m.GetId(), Address: m.GetAddress(), Role: "voter", Applied: strconv.FormatUint(m.GetAppliedIndex(), 10),
 		FreeDisk: fmt.Sprintf("%.1f GiB", float64(m.GetFreeDiskBytes())/(1<<30)),
 		Skew:     (time.Duration(m.GetClockSkewMs()) * time.Millisecond).String(),
@@ -133,9 +134,9 @@ func newMemberLine(m *dmtv1.Member) memberLine {
 	return line
 }
 
-// newMatcher compiles a search. Text with braces is a selector. Otherwise a metric
+// newSearchMatcher compiles a search. Text that contains a brace is a selector. Otherwise a metric
 // must contain every word, ignoring case.
-func newMatcher(search string) (func(window.Metric) bool, error) {
+func newSearchMatcher(search string) (func(window.Metric) bool, error) {
 	if strings.Contains(search, "{") {
 		sel, err := api.SelectorFromProto(strings.TrimSpace(search))
 		return sel.Match, err
@@ -145,16 +146,17 @@ func newMatcher(search string) (func(window.Metric) bool, error) {
 		return func(window.Metric) bool { return true }, nil
 	}
 	return func(m window.Metric) bool {
-		name := strings.ToLower(strings.ReplaceAll(string(m), window.ResourcePrefix, "")) // faster than Short
+		// removes the resource prefixes faster than Metric.Short does
+		name := strings.ToLower(strings.ReplaceAll(string(m), window.ResourcePrefix, ""))
 		return !slices.ContainsFunc(words, func(w string) bool { return !strings.Contains(name, w) })
 	}, nil
 }
 
-// findMetrics returns the rows for a search, and their number if only the first are returned.
-// There is a row for each name. If a name is given or the search is a selector, there is one
-// for each label set.
-func (ui *UI) findMetrics(ctx context.Context, search, name, order string) (rows []metricRow, total int, err error) {
-	matchSearch, err := newMatcher(search)
+// findMetrics returns the rows that match a search, and their total number, which may exceed the
+// number returned. There is one row per metric name. If name is set or the search is a selector,
+// there is one row per label set instead.
+func (ui *UI) findMetrics(ctx context.Context, search, name, order string) (rows []metricSummary, total int, err error) {
+	matchSearch, err := newSearchMatcher(search)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -181,14 +183,14 @@ func (ui *UI) findMetrics(ctx context.Context, search, name, order string) (rows
 		return sumByName(list, sets), len(sets), nil
 	}
 	for _, m := range list {
-		rows = append(rows, metricRow{m, 1})
+		rows = append(rows, metricSummary{m, 1})
 	}
 	return rows, total, nil
 }
 
-// sumByName returns a row for each name in sets, which counts its label sets, with the
-// counters in list.
-func sumByName(list []storage.MetricInfo, sets map[string]int) []metricRow {
+// sumByName returns one row per metric name in sets, which maps each name to its number of label
+// sets. Each row sums the counts of that name in list.
+func sumByName(list []storage.MetricInfo, sets map[string]int) []metricSummary {
 	sums := make(map[string]storage.MetricInfo, len(sets))
 	for _, m := range list {
 		name := m.Metric.Name()
@@ -198,10 +200,10 @@ func sumByName(list []storage.MetricInfo, sets map[string]int) []metricRow {
 		}
 		sums[name] = m
 	}
-	rows := make([]metricRow, 0, len(sets))
+	rows := make([]metricSummary, 0, len(sets))
 	for _, name := range slices.Sorted(maps.Keys(sets)) {
-		row := metricRow{sums[name], sets[name]}
-		if row.sets > 1 || row.Count == 0 {
+		row := metricSummary{sums[name], sets[name]}
+		if row.labelSetCount > 1 || row.Count == 0 {
 			row.Metric = window.Metric(name)
 		}
 		rows = append(rows, row)
@@ -209,27 +211,27 @@ func sumByName(list []storage.MetricInfo, sets map[string]int) []metricRow {
 	return rows
 }
 
-func newMetricLine(row metricRow, form url.Values) metricLine {
+func newMetricTableRow(row metricSummary, form url.Values) metricTableRow {
 	name := string(row.Metric.Short())
-	line := metricLine{Name: name, Link: metricLink(nil, "metric", name), Sets: strconv.Itoa(row.sets), Count: "-", Nodes: "-", First: "-", Last: "-"}
-	if row.sets > 1 || row.Count == 0 {
+	line := metricTableRow{Name: name, Link: metricLink(nil, "metric", name), Sets: strconv.Itoa(row.labelSetCount), Count: "-", Nodes: "-", First: "-", Last: "-"}
+	if row.labelSetCount > 1 || row.Count == 0 {
 		line.Link, line.SetsLink = metricLink(nil, "metric", name+"{*}"), "./?"+withParams(form, "name", name).Encode()
 	}
 	if row.Count > 0 {
 		line.Count, line.Nodes = strconv.FormatUint(row.Count, 10), strconv.Itoa(row.Nodes)
-		line.First, line.Last = pageTime(row.Span.From, time.UTC), pageTime(row.Span.To, time.UTC)
-		if row.sets > 1 {
+		line.First, line.Last = formatPageTime(row.Span.From, time.UTC), formatPageTime(row.Span.To, time.UTC)
+		if row.labelSetCount > 1 {
 			line.Nodes = "≥\u00a0" + line.Nodes
 		}
 	}
 	return line
 }
 
-var metricColumns = []sortable[metricRow]{
-	{"", "Metric", false, func(a, b metricRow) int { return strings.Compare(string(a.Metric), string(b.Metric)) }},
-	{"sets", "Label sets", true, func(a, b metricRow) int { return cmp.Compare(b.sets, a.sets) }},
-	{"values", "Values", true, func(a, b metricRow) int { return cmp.Compare(b.Count, a.Count) }},
-	{"nodes", "Nodes", true, func(a, b metricRow) int { return cmp.Compare(b.Nodes, a.Nodes) }},
-	{"first", "First", false, func(a, b metricRow) int { return cmp.Compare(a.Span.From, b.Span.From) }},
-	{"last", "Last", false, func(a, b metricRow) int { return cmp.Compare(b.Span.To, a.Span.To) }},
+var metricColumns = []columnSpec[metricSummary]{
+	{"", "Metric", false, func(a, b metricSummary) int { return strings.Compare(string(a.Metric), string(b.Metric)) }},
+	{"sets", "Label sets", true, func(a, b metricSummary) int { return cmp.Compare(b.labelSetCount, a.labelSetCount) }},
+	{"values", "Values", true, func(a, b metricSummary) int { return cmp.Compare(b.Count, a.Count) }},
+	{"nodes", "Nodes", true, func(a, b metricSummary) int { return cmp.Compare(b.Nodes, a.Nodes) }},
+	{"first", "First", false, func(a, b metricSummary) int { return cmp.Compare(a.Span.From, b.Span.From) }},
+	{"last", "Last", false, func(a, b metricSummary) int { return cmp.Compare(b.Span.To, a.Span.To) }},
 }

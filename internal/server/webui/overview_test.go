@@ -60,7 +60,7 @@ func TestFindMetrics_SumsAllLabelSetsOrNone(t *testing.T) {
 		t.Helper()
 		ui := &UI{Reader: manySets{sets: sets}}
 		rows, total, err := ui.findMetrics(t.Context(), "", "", order)
-		if err != nil || total != 1 || len(rows) != 1 || rows[0].Metric != "lat" || rows[0].sets != sets || rows[0].Count != want {
+		if err != nil || total != 1 || len(rows) != 1 || rows[0].Metric != "lat" || rows[0].labelSetCount != sets || rows[0].Count != want {
 			t.Errorf("findMetrics of %d label sets by %q = %v, %d, %v, want one row with %d values", sets, order, rows, total, err, want)
 		}
 	}

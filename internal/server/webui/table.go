@@ -5,36 +5,36 @@ import (
 	"strings"
 )
 
-// sortable defines a table column.
-type sortable[T any] struct {
-	name, text string // name is the value of the parameter "sort"
-	number     bool
-	compare    func(a, b T) int // nil if the column cannot be sorted
+// columnSpec defines a table column and its sort order.
+type columnSpec[T any] struct {
+	sortKey, title string // sortKey is the value of the URL parameter "sort"; title is the header text
+	isNumeric      bool
+	compare        func(a, b T) int // nil if the column cannot be sorted
 }
 
-// column is a column header. Its link sorts by the column, or reverses the current
-// order.
-type column struct {
+// columnHeader is the header of a table column. Its link sorts by the column, or reverses the
+// current order.
+type columnHeader struct {
 	pageLink
 	Number bool
 }
 
 // sortTable sorts list by the named column, in reverse if by starts with a minus,
 // and returns the headers.
-func sortTable[T any](list []T, columns []sortable[T], by string, link func(by string) string) []column {
+func sortTable[T any](list []T, columns []columnSpec[T], by string, link func(by string) string) []columnHeader {
 	by, reverse := strings.CutPrefix(by, "-")
-	headers := make([]column, len(columns))
+	headers := make([]columnHeader, len(columns))
 	for i, c := range columns {
-		headers[i] = column{pageLink{Text: c.text}, c.number}
+		headers[i] = columnHeader{pageLink{Text: c.title}, c.isNumeric}
 		if c.compare == nil {
 			continue
 		}
-		headers[i].Link, headers[i].Chosen = link(c.name), c.name == by
+		headers[i].Link, headers[i].Chosen = link(c.sortKey), c.sortKey == by
 		if !headers[i].Chosen {
 			continue
 		}
 		if !reverse {
-			headers[i].Link = link("-" + c.name)
+			headers[i].Link = link("-" + c.sortKey)
 		}
 		headers[i].Text += map[bool]string{false: "\u00a0↓", true: "\u00a0↑"}[reverse]
 		slices.SortStableFunc(list, func(a, b T) int {

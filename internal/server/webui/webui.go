@@ -1,9 +1,9 @@
-// Package webui serves the pages for browsers: the overview, the page of a
-// metric, its plot and the login.
+// Package webui serves the web UI: the overview, the metric page, its chart as an SVG file, and the
+// login page.
 //
-// Pages load nothing from other sites and escape every name. They work without
-// JavaScript, which only makes them update faster. All links are relative, so that a
-// proxy can serve the pages under any path.
+// Pages load nothing from other sites, and escape every name. They work without JavaScript, which
+// only makes them update faster. All links are relative, so that a proxy can serve the pages under
+// any path.
 package webui
 
 import (
@@ -29,21 +29,21 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// pages holds the templates and the script.
+// pageFiles holds the templates and the script.
 //
 //go:embed pages
-var pages embed.FS
+var pageFiles embed.FS
 
-var pageTemplates = template.Must(template.ParseFS(pages, "pages/*.html"))
+var pageTemplates = template.Must(template.ParseFS(pageFiles, "pages/*.html"))
 
 const (
-	// pageTimeout bounds the work for one page.
+	// pageTimeout limits the time to build one page.
 	pageTimeout = 15 * time.Second
 
 	// refreshSeconds is the refresh interval of an open page.
 	refreshSeconds = 10
 
-	// maxRefreshSeconds is the longest interval, for slow pages.
+	// maxRefreshSeconds is the longest refresh interval, which applies to slow pages.
 	maxRefreshSeconds = 60
 
 	scriptPath = "/page.js"
@@ -83,31 +83,31 @@ type UI struct {
 	Auth   Authenticator
 	Errors rpcerr.Mapper
 
-	// Status returns the cluster status, as far as the caller may see it.
+	// Status returns the cluster status, limited to the parts that the caller may see.
 	Status func(context.Context) *dmtv1.StatusResponse
 
 	MemberID, Version string
 	ClusterID         func() string
 }
 
-// Routes returns the rows of the route table for the web UI.
+// Routes returns the routes of the web UI.
 func (ui *UI) Routes() []route.Route {
 	get, post := []string{http.MethodGet}, []string{http.MethodPost}
 	view := func(pattern string, build pageBuilder) route.Route {
-		return route.Route{Pattern: pattern, Methods: get, Permission: route.Read, Kind: route.Page, Handler: ui.servePage(build), WriteError: ui.rejectPage}
+		return route.Route{Pattern: pattern, Methods: get, Permission: route.Read, Kind: route.Page, Handler: ui.servePage(build), WriteError: ui.writePageError}
 	}
 	return []route.Route{
 		view("/{$}", ui.overviewPage),
 		view("/metric", ui.metricPage),
 		view("/plot.svg", ui.plotPage),
-		{Pattern: scriptPath, Methods: get, Permission: route.Public, Handler: ui.servePage(script)}, // the login page loads it too
+		{Pattern: scriptPath, Methods: get, Permission: route.Public, Handler: ui.servePage(scriptPage)}, // the login page loads it too
 		{Pattern: loginPath, Methods: slices.Concat(get, post), Permission: route.Public, Handler: http.HandlerFunc(ui.serveLogin)},
 		{Pattern: logoutPath, Methods: post, Permission: route.Public, Handler: http.HandlerFunc(serveLogout)},
 	}
 }
 
 // pageBuilder renders a page for the given URL parameters.
-type pageBuilder func(context.Context, url.Values) (*page, error)
+type pageBuilder func(context.Context, url.Values) (*renderedPage, error)
 
 func (ui *UI) servePage(build pageBuilder) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
@@ -121,19 +121,19 @@ func (ui *UI) servePage(build pageBuilder) http.HandlerFunc {
 	}
 }
 
-func script(context.Context, url.Values) (*page, error) {
-	body, err := pages.ReadFile("pages/page.js")
-	return &page{http.StatusOK, "text/javascript; charset=utf-8", body}, err
+func scriptPage(context.Context, url.Values) (*renderedPage, error) {
+	body, err := pageFiles.ReadFile("pages/page.js")
+	return &renderedPage{http.StatusOK, "text/javascript; charset=utf-8", body}, err
 }
 
-// page is a rendered response.
-type page struct {
+// renderedPage is a complete HTTP response, ready to be written.
+type renderedPage struct {
 	status      int
 	contentType string
 	body        []byte
 }
 
-func (p *page) write(w http.ResponseWriter, r *http.Request) {
+func (p *renderedPage) write(w http.ResponseWriter, r *http.Request) {
 	for name, value := range pageHeaders {
 		w.Header().Set(name, value)
 	}
@@ -144,22 +144,22 @@ func (p *page) write(w http.ResponseWriter, r *http.Request) {
 	_, _ = to.Write(p.body) // fails only if the client has disconnected
 }
 
-// render fills in a template.
-func render(name string, data any) (*page, error) {
+// renderTemplate executes the named HTML template.
+func renderTemplate(name string, data any) (*renderedPage, error) {
 	var b bytes.Buffer
 	if err := pageTemplates.ExecuteTemplate(&b, name, data); err != nil {
 		return nil, err
 	}
-	return &page{http.StatusOK, "text/html; charset=utf-8", b.Bytes()}, nil
+	return &renderedPage{http.StatusOK, "text/html; charset=utf-8", b.Bytes()}, nil
 }
 
-// errorPage is the page for an error.
-func (ui *UI) errorPage(err error) *page {
+// errorPage returns a plain-text response with the error's message and HTTP status.
+func (ui *UI) errorPage(err error) *renderedPage {
 	err = ui.Errors.Map(err)
-	return &page{api.HTTPStatus(connect.CodeOf(err)), "text/plain; charset=utf-8", []byte(messageOf(err) + "\n")}
+	return &renderedPage{api.HTTPStatus(connect.CodeOf(err)), "text/plain; charset=utf-8", []byte(messageOf(err) + "\n")}
 }
 
-// messageOf is the text of an error without its code.
+// messageOf returns the message of an error without its Connect code.
 func messageOf(err error) string {
 	var ce *connect.Error
 	if errors.As(err, &ce) {
@@ -168,29 +168,29 @@ func messageOf(err error) string {
 	return rpcerr.Message(err)
 }
 
-// layout is the template data that all pages share.
-type layout struct {
+// layoutView is the template data that all pages share.
+type layoutView struct {
 	Title                    string
 	Refresh                  int
 	Member, Cluster, Version string
-	Zone                     string // time zone
+	Zone                     string // name of the time zone in which the page shows times
 	Tokens                   bool   // the cluster has tokens, so offer a logout
 }
 
-func (ui *UI) newLayout(title string) layout {
-	return layout{title, refreshSeconds, ui.MemberID, ui.ClusterID(), ui.Version, "UTC", ui.Auth.HasTokens()}
+func (ui *UI) newLayout(title string) layoutView {
+	return layoutView{title, refreshSeconds, ui.MemberID, ui.ClusterID(), ui.Version, "UTC", ui.Auth.HasTokens()}
 }
 
 // throttleRefresh lengthens the refresh interval of a slow page, so that an open tab
 // cannot keep the member busy.
-func (f *layout) throttleRefresh(took time.Duration) {
+func (f *layoutView) throttleRefresh(took time.Duration) {
 	if f.Refresh > 0 {
 		f.Refresh = min(max(f.Refresh, int(10*took.Seconds())), maxRefreshSeconds)
 	}
 }
 
-// query parses and evaluates q.
-func (ui *UI) query(ctx context.Context, q *dmtv1.QueryRequest) (window.Answer, error) {
+// runQuery parses and evaluates q.
+func (ui *UI) runQuery(ctx context.Context, q *dmtv1.QueryRequest) (window.Answer, error) {
 	now := ui.Reader.Now()
 	parsed, err := api.QueryFromProto(q, now)
 	if err != nil {
@@ -199,8 +199,8 @@ func (ui *UI) query(ctx context.Context, q *dmtv1.QueryRequest) (window.Answer, 
 	return ui.Reader.Query(ctx, parsed, now)
 }
 
-// plotPage serves the plot as an SVG file.
-func (ui *UI) plotPage(ctx context.Context, form url.Values) (*page, error) {
+// plotPage serves the median chart as an SVG file.
+func (ui *UI) plotPage(ctx context.Context, form url.Values) (*renderedPage, error) {
 	zone, err := api.LoadZone(form.Get("tz"))
 	if err != nil {
 		return nil, err
@@ -209,19 +209,19 @@ func (ui *UI) plotPage(ctx context.Context, form url.Values) (*page, error) {
 	if err != nil {
 		return nil, err
 	}
-	if notice != "" { // an image cannot carry the notice
-		return nil, connect.NewError(connect.CodeUnavailable, errors.New(notice+`; add "&read=stale" to the address for a picture of these`))
+	if notice != "" { // fail instead, because an image cannot display the notice about stale data
+		return nil, connect.NewError(connect.CodeUnavailable, errors.New(notice+`; add "&read=stale" to the address to plot this data anyway`))
 	}
 	g, err := ui.queryGraphs(ctx, form, false)
 	if err != nil {
 		return nil, err
 	}
-	return &page{http.StatusOK, "image/svg+xml", g.series.SVG(plot.SVGOptions{Zone: zone, NoTail: form.Get("p99") == "off"})}, nil
+	return &renderedPage{http.StatusOK, "image/svg+xml", g.series.SVG(plot.SVGOptions{Zone: zone, NoTail: form.Get("p99") == "off"})}, nil
 }
 
-// queryOf builds the query of a page from its URL. It is a stale read, because
-// CatchUp has already run.
-func queryOf(form url.Values) *dmtv1.QueryRequest {
+// queryFromForm builds a page's query from its URL parameters. The query is a stale read, because
+// CatchUp has already waited for the requested read level.
+func queryFromForm(form url.Values) *dmtv1.QueryRequest {
 	q := &dmtv1.QueryRequest{
 		Metric: form.Get("metric"), Last: form.Get("last"), From: form.Get("from"), To: form.Get("to"),
 		Step: form.Get("step"), Read: window.Stale.String(), Tz: form.Get("tz"),

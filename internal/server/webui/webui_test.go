@@ -120,7 +120,7 @@ func TestLocalPath_PreventsOpenRedirects(t *testing.T) {
 	for to, want := range map[string]string{
 		"/metric?metric=m": "/metric?metric=m", "": "/", "//example.org": "/", `/\example.org`: "/", "/\t/example.org": "/", "https://example.org": "/",
 	} {
-		if got := localPath(to); got != want {
+		if got := safeRedirectPath(to); got != want {
 			t.Errorf("localPath(%q) = %q, want %q", to, got, want)
 		}
 	}

@@ -1,70 +1,72 @@
-// What this script adds to the pages, which are whole without it: it keeps them up to date
-// in place, follows links within them without a jump, searches while somebody types, and
-// reads times off the graphs. Everything that it shows is a page of the server at an
-// address of its own.
+// The pages work without this script. It adds in-place refresh, navigation without a full
+// reload, search as you type, and tooltips and zooming on the charts. Every state that it
+// displays is a server-rendered page with its own URL.
 'use strict';
 
-const answerWithin = 20_000; // ms, more than the server takes for a page
+const requestTimeoutMs = 20_000; // longer than the server's timeout for a page
 const main = document.querySelector('main');
 const notice = document.getElementById('notice');
-let asking = null; // the request under way: a newer one takes its place
-let timer = 0;
-let typed = null; // the field that somebody has changed since the last request
+let pendingRequest = null; // AbortController of the current request; a newer request aborts it
+let refreshTimer = 0;
+let editedInput = null; // input that the user has edited since the last request
 
-// show asks for a page of this path and puts it in place of what is shown. how is 'push' or
-// 'replace', for the history, or 'stay' for the same page anew.
-async function show(address, how) {
-  clearTimeout(timer);
-  asking?.abort();
-  typed = null;
-  const mine = asking = new AbortController();
-  const late = setTimeout(() => mine.abort(), answerWithin);
+// loadPage fetches a page with the current path and updates the document to match it. mode is
+// 'push' or 'replace' to change the history, 'back' after history navigation, or 'stay' to
+// refresh the current page.
+async function loadPage(address, mode) {
+  clearTimeout(refreshTimer);
+  pendingRequest?.abort();
+  editedInput = null;
+  const request = pendingRequest = new AbortController();
+  const timeoutTimer = setTimeout(() => request.abort(), requestTimeoutMs);
   try {
-    const answer = await fetch(address, { signal: mine.signal });
-    const text = await answer.text();
-    const html = answer.headers.get('Content-Type')?.startsWith('text/html');
-    if (html && new URL(answer.url).pathname !== location.pathname) {
-      location.assign(answer.url); // to log in
+    const response = await fetch(address, { signal: request.signal });
+    const text = await response.text();
+    const html = response.headers.get('Content-Type')?.startsWith('text/html');
+    if (html && new URL(response.url).pathname !== location.pathname) {
+      location.assign(response.url); // redirected to the login page
       return;
     }
     const page = new DOMParser().parseFromString(text, 'text/html');
-    if (!html || (how === 'stay' && !answer.ok)) throw new Error((page.querySelector('main > .bad') ?? page.body).textContent.slice(0, 300));
-    if (how === 'push') history.pushState(null, '', address);
-    if (how === 'replace') history.replaceState(null, '', address);
+    if (!html || (mode === 'stay' && !response.ok)) throw new Error((page.querySelector('main > .bad') ?? page.body).textContent.slice(0, 300));
+    if (mode === 'push') history.pushState(null, '', address);
+    if (mode === 'replace') history.replaceState(null, '', address);
     document.title = page.title;
     Object.assign(main.dataset, page.querySelector('main').dataset);
-    updateChildren(main, prepared(page.querySelector('main')));
-    if (!dragged?.area.isConnected) dragged = null;
+    updateChildren(main, prepareCharts(page.querySelector('main')));
+    if (!dragStart?.area.isConnected) dragStart = null;
     notice.textContent = '';
-    point();
+    updateTooltip();
   } catch (err) {
-    if (asking !== mine) return;
-    const why = err instanceof TypeError || err.name === 'AbortError' ? 'this member does not answer' : err.message.trim();
-    notice.textContent = `Not up to date: ${why}. Trying again.`;
+    if (pendingRequest !== request) return;
+    const reason = err instanceof TypeError || err.name === 'AbortError' ? 'this member is not responding' : err.message.trim();
+    notice.textContent = `Not up to date: ${reason}. Retrying.`;
   } finally {
-    clearTimeout(late);
-    if (asking === mine) {
-      asking = null;
-      again();
+    clearTimeout(timeoutTimer);
+    if (pendingRequest === request) {
+      pendingRequest = null;
+      scheduleRefresh();
     }
   }
 }
 
-// again looks for news after a while, and not before somebody looks at the page.
-function again() {
-  clearTimeout(timer);
+// scheduleRefresh starts the refresh timer. The refresh is postponed while the tab is hidden or
+// the user is dragging.
+function scheduleRefresh() {
+  clearTimeout(refreshTimer);
   const seconds = Number(main.dataset.refresh);
-  if (seconds > 0) timer = setTimeout(() => document.hidden || dragged ? again() : show(location.href, 'stay'), seconds * 1000);
+  if (seconds > 0) refreshTimer = setTimeout(() => document.hidden || dragStart ? scheduleRefresh() : loadPage(location.href, 'stay'), seconds * 1000);
 }
 
 // updateChildren makes the children of parent equal to those of source. It updates nodes in
 // place, which preserves focus, scroll position and typed text.
 //
-// Children are paired by id, and by position between those with an id. So an element that
-// holds such state needs an id if a sibling before it, such as an alarm, can come and go.
+// Children with an id are matched by id, and the others by their position between those. An
+// element with such state therefore needs an id if an earlier sibling, such as an alarm, can
+// appear or disappear.
 function updateChildren(parent, source) {
   const ids = new Set([...source.children].map((child) => child.id).filter(Boolean));
-  const kept = new Map([...parent.children].filter((child) => ids.has(child.id)).map((child) => [child.id, child]));
+  const existingById = new Map([...parent.children].filter((child) => ids.has(child.id)).map((child) => [child.id, child]));
   let next = parent.firstChild;
   const removeUntil = (end) => {
     while (next && next !== end) {
@@ -74,8 +76,8 @@ function updateChildren(parent, source) {
     }
   };
   for (const node of [...source.childNodes]) {
-    if (kept.has(node.id)) removeUntil(kept.get(node.id));
-    if (!next || (kept.has(next.id) && next.id !== node.id)) {
+    if (existingById.has(node.id)) removeUntil(existingById.get(node.id));
+    if (!next || (existingById.has(next.id) && next.id !== node.id)) {
       parent.insertBefore(node, next);
       continue;
     }
@@ -93,21 +95,21 @@ function updateNode(old, source) {
     if (old.nodeValue !== source.nodeValue) old.nodeValue = source.nodeValue;
     return;
   }
-  // A menu stays open, and in its place.
+  // Keep an open menu open and in position.
   if (old.matches('details')) source.toggleAttribute('open', old.open);
   if (old.matches('.menu')) source.style.translate = old.style.translate;
   for (const { name } of [...old.attributes]) if (!source.hasAttribute(name)) old.removeAttribute(name);
   for (const { name, value } of source.attributes) {
     if (old.getAttribute(name) === value) continue;
     old.setAttribute(name, value);
-    if (name === 'value' && old !== typed) old.value = value;
+    if (name === 'value' && old !== editedInput) old.value = value;
   }
   updateChildren(old, source);
 }
 
-// prepared makes the picture one that can be pointed at, also by keys. What browsers would
-// show under the pointer, the readout shows.
-function prepared(page) {
+// prepareCharts makes the median chart focusable for keyboard use. It moves each step's native
+// tooltip into a data attribute, from which updateTooltip displays it.
+function prepareCharts(page) {
   page.querySelector('#picture')?.setAttribute('tabindex', '0');
   for (const step of page.querySelectorAll('.dmt-step')) {
     step.dataset.text = step.textContent;
@@ -116,9 +118,9 @@ function prepared(page) {
   return page;
 }
 
-// Links and forms, whose addresses are the same with and without this script.
+// Links and forms. They lead to the same URLs with and without this script.
 
-function addressOf(form) {
+function urlOf(form) {
   const fields = [...new FormData(form)].filter(([, value]) => value !== '');
   return `${form.getAttribute('action')}?${new URLSearchParams(fields)}`;
 }
@@ -128,12 +130,12 @@ main.addEventListener('click', (event) => {
   if (!link || event.button || event.ctrlKey || event.metaKey || event.shiftKey || event.altKey) return;
   if (link.origin !== location.origin || link.pathname !== location.pathname) return;
   event.preventDefault();
-  clearTimeout(typing);
+  clearTimeout(searchTimer);
   closeMenu();
-  show(link.href, 'push');
+  loadPage(link.href, 'push');
 });
 
-// closeMenu closes the open menu of label values, and keeps the focus visible.
+// closeMenu closes the open menu of label values. If the focus was inside, it moves to the menu's button.
 function closeMenu() {
   const menu = main.querySelector('details[open]');
   if (menu?.contains(document.activeElement)) menu.querySelector('summary').focus();
@@ -145,52 +147,51 @@ addEventListener('keydown', (event) => event.key === 'Escape' && closeMenu());
 main.addEventListener('toggle', ({ target }) => {
   const menu = target.open && target.querySelector('.menu');
   if (!menu) return;
-  menu.style.translate = ''; // a menu at the end of a line must not leave the screen
+  menu.style.translate = ''; // measure the menu unshifted, then shift it left to keep it on the screen
   menu.style.translate = `${Math.min(0, document.documentElement.clientWidth - 8 - menu.getBoundingClientRect().right)}px`;
 }, true);
 
 main.addEventListener('submit', (event) => {
   if (event.target.method !== 'get') return;
   event.preventDefault();
-  show(addressOf(event.target), 'push');
+  loadPage(urlOf(event.target), 'push');
 });
 
-let typing = 0;
+let searchTimer = 0;
 main.addEventListener('input', (event) => {
-  typed = event.target;
+  editedInput = event.target;
   const form = event.target.form;
   if (!form?.hasAttribute('data-typing')) return;
-  clearTimeout(typing);
-  typing = setTimeout(() => show(addressOf(form), 'replace'), 150);
+  clearTimeout(searchTimer);
+  searchTimer = setTimeout(() => loadPage(urlOf(form), 'replace'), 150);
 });
 
-addEventListener('popstate', () => show(location.href, 'back'));
-document.addEventListener('visibilitychange', () => document.hidden || main.dataset.refresh === '0' || show(location.href, 'stay'));
+addEventListener('popstate', () => loadPage(location.href, 'back'));
+document.addEventListener('visibilitychange', () => document.hidden || main.dataset.refresh === '0' || loadPage(location.href, 'stay'));
 
-// The graphs: what is pointed at is a span of time, which all of them show. A click leads to
-// the page of a step, a drag to that of the time dragged over, by mouse as by finger. A
-// finger that moves up or down scrolls the page instead, and the browser takes the pointer
-// back.
+// The charts. Hovering highlights the same time span in all of them. A click marks a step, and a
+// horizontal drag zooms in, with a mouse or by touch. A vertical touch drag scrolls the page
+// instead, and the browser then cancels the pointer.
 
-const floating = (kind) => {
+const createOverlay = (kind) => {
   const element = document.createElement('div');
   element.className = kind;
   element.hidden = true;
   return document.body.appendChild(element);
 };
-const cursors = [floating('cursor'), floating('cursor')], readout = floating('readout');
-readout.setAttribute('role', 'status');
+const cursors = [createOverlay('cursor'), createOverlay('cursor')], tooltip = createOverlay('readout');
+tooltip.setAttribute('role', 'status');
 
-let pointed = null; // { from, to } in unix seconds
-let beside = null; // the area that the readout is in
-let height = null; // of the pointer in that area, from 0 at the bottom to 1
-let dragged = null; // where a drag began: { area, x, time }
+let hoveredSpan = null; // time span under the pointer: { from, to } in Unix seconds
+let tooltipArea = null; // plot area in which the tooltip is shown
+let pointerHeight = null; // height of the pointer in that area, from 0 at the bottom to 1 at the top
+let dragStart = null; // start of the current drag: { area, x, time }
 
-// areas are the parts inside the axes of the graphs, the medians first.
-const areas = () => [...document.querySelectorAll('.dmt-area')];
-const areaOf = (event) => areas().find((a) => a.closest('figure').contains(event.target));
+// plotAreas returns the plot area of each chart, starting with the median chart.
+const plotAreas = () => [...document.querySelectorAll('.dmt-area')];
+const areaOf = (event) => plotAreas().find((a) => a.closest('figure').contains(event.target));
 const spanOf = (element) => ({ from: Number(element.dataset.from), to: Number(element.dataset.to) });
-const steps = (area) => [...area.parentNode.querySelectorAll('.dmt-step')];
+const stepsOf = (area) => [...area.parentNode.querySelectorAll('.dmt-step')];
 
 function timeAt(area, x) {
   const box = area.getBoundingClientRect(), { from, to } = spanOf(area);
@@ -202,16 +203,16 @@ function heightAt(area, y) {
   return Math.min(1, Math.max(0, (box.bottom - y) / box.height));
 }
 
-const stepAt = (area, time) => steps(area).find((s) => Number(s.dataset.from) <= time && time < Number(s.dataset.to));
-const clock = (time) => new Date(time * 1000).toLocaleString('sv-SE', { timeZone: main.dataset.zone }); // 2026-12-20 21:58:00
-const inAddress = (time) => new Date(time * 1000).toISOString().slice(0, 19) + 'Z';
+const stepAt = (area, time) => stepsOf(area).find((s) => Number(s.dataset.from) <= time && time < Number(s.dataset.to));
+const formatLocalTime = (time) => new Date(time * 1000).toLocaleString('sv-SE', { timeZone: main.dataset.zone }); // the Swedish locale gives 2026-12-20 21:58:00
+const formatUrlTime = (time) => new Date(time * 1000).toISOString().slice(0, 19) + 'Z';
 
-// cellText describes the cell of a heat map under the pointer. Package plot documents the
-// attributes, at rowData and cellData.
+// cellText describes the heat map cell under the pointer. The format of the data attributes is
+// documented at rowData and cellData in package plot.
 function cellText(area, step) {
-  if (!area.dataset.rows || height === null) return '';
+  if (!area.dataset.rows || pointerHeight === null) return '';
   const rows = JSON.parse(area.dataset.rows), cells = step.dataset.cells.split(',');
-  let first = rows.findIndex(([top]) => top >= height), last = first;
+  let first = rows.findIndex(([top]) => top >= pointerHeight), last = first;
   if (first < 0) return '';
   while (cells[first] === '^') first--;
   while (cells[last + 1] === '^') last++;
@@ -221,106 +222,106 @@ function cellText(area, step) {
   return `\n${from === to ? from : `${from} to ${to}`}: ${count[0] === '~' ? 'about ' : ''}${n.toLocaleString('en')} (${share} %)`;
 }
 
-// point shows what is pointed at, or nothing.
-function point(span = pointed, area = beside) {
-  const shown = areas();
-  pointed = span;
-  beside = shown.includes(area) ? area : shown[0];
-  readout.hidden = !pointed || !beside;
+// updateTooltip highlights a time span and shows its tooltip. A null span hides both.
+function updateTooltip(span = hoveredSpan, area = tooltipArea) {
+  const shown = plotAreas();
+  hoveredSpan = span;
+  tooltipArea = shown.includes(area) ? area : shown[0];
+  tooltip.hidden = !hoveredSpan || !tooltipArea;
   cursors.forEach((cursor, i) => {
-    cursor.hidden = readout.hidden || !shown[i];
-    if (!cursor.hidden) cover(cursor, shown[i]);
+    cursor.hidden = tooltip.hidden || !shown[i];
+    if (!cursor.hidden) positionCursor(cursor, shown[i]);
   });
-  if (readout.hidden) return;
-  const within = steps(beside).filter((s) => Number(s.dataset.from) < pointed.to && pointed.from < Number(s.dataset.to));
-  if (pointed.from === pointed.to) readout.textContent = `${clock(pointed.from)}\nno data`;
-  else if (within.length === 1) readout.textContent = within[0].dataset.text + cellText(beside, within[0]);
-  else readout.textContent = `${clock(pointed.from)} to\n${clock(pointed.to)}`;
-  const { left, right } = cursors[shown.indexOf(beside)].getBoundingClientRect();
-  const wide = readout.offsetWidth, room = document.documentElement.clientWidth;
-  const x = right + 12 + wide < room ? right + 12 : left - 12 - wide;
-  const box = beside.getBoundingClientRect(), above = beside.dataset.rows && height !== null ? (1 - height) * (box.height - readout.offsetHeight) : 4;
-  Object.assign(readout.style, { left: `${Math.max(4, Math.min(x, room - wide - 4)) + scrollX}px`, top: `${box.top + above + scrollY}px` });
+  if (tooltip.hidden) return;
+  const within = stepsOf(tooltipArea).filter((s) => Number(s.dataset.from) < hoveredSpan.to && hoveredSpan.from < Number(s.dataset.to));
+  if (hoveredSpan.from === hoveredSpan.to) tooltip.textContent = `${formatLocalTime(hoveredSpan.from)}\nno data`;
+  else if (within.length === 1) tooltip.textContent = within[0].dataset.text + cellText(tooltipArea, within[0]);
+  else tooltip.textContent = `${formatLocalTime(hoveredSpan.from)} to\n${formatLocalTime(hoveredSpan.to)}`;
+  const { left, right } = cursors[shown.indexOf(tooltipArea)].getBoundingClientRect();
+  const tooltipWidth = tooltip.offsetWidth, viewportWidth = document.documentElement.clientWidth;
+  const x = right + 12 + tooltipWidth < viewportWidth ? right + 12 : left - 12 - tooltipWidth;
+  const box = tooltipArea.getBoundingClientRect(), above = tooltipArea.dataset.rows && pointerHeight !== null ? (1 - pointerHeight) * (box.height - tooltip.offsetHeight) : 4;
+  Object.assign(tooltip.style, { left: `${Math.max(4, Math.min(x, viewportWidth - tooltipWidth - 4)) + scrollX}px`, top: `${box.top + above + scrollY}px` });
 }
 
-// cover lays a cursor over what is pointed at in an area.
-function cover(cursor, area) {
+// positionCursor places a highlight over the hovered time span in a plot area.
+function positionCursor(cursor, area) {
   const box = area.getBoundingClientRect(), all = spanOf(area);
   const x = (time) => box.left + (Math.min(all.to, Math.max(all.from, time)) - all.from) / (all.to - all.from) * box.width;
-  const left = x(pointed.from), width = Math.max(1, x(pointed.to) - left);
+  const left = x(hoveredSpan.from), width = Math.max(1, x(hoveredSpan.to) - left);
   Object.assign(cursor.style, { left: `${left + scrollX}px`, width: `${width}px`, top: `${box.top + scrollY}px`, height: `${box.height}px` });
 }
 
-function go(changes) {
+function navigate(changes) {
   const address = new URL(location.href);
   for (const [name, value] of Object.entries(changes)) {
     if (value) address.searchParams.set(name, value);
     else address.searchParams.delete(name);
   }
-  show(address.href, 'push');
+  loadPage(address.href, 'push');
 }
 
-const zoom = ({ from, to }) => go({ from: inAddress(Math.floor(from)), to: inAddress(Math.ceil(to)), last: '', at: '' });
-const mark = ({ from, to }) => go({ at: `${inAddress(from)}/${inAddress(to)}` });
+const zoomTo = ({ from, to }) => navigate({ from: formatUrlTime(Math.floor(from)), to: formatUrlTime(Math.ceil(to)), last: '', at: '' });
+const markSpan = ({ from, to }) => navigate({ at: `${formatUrlTime(from)}/${formatUrlTime(to)}` });
 
 addEventListener('pointerdown', (event) => {
   const area = event.isPrimary && !event.button && areaOf(event);
-  dragged = area ? { area, x: event.clientX, time: timeAt(area, event.clientX) } : null;
-  if (area) event.preventDefault(); // no selection of text
-  else point(null);
+  dragStart = area ? { area, x: event.clientX, time: timeAt(area, event.clientX) } : null;
+  if (area) event.preventDefault(); // do not select text while dragging
+  else updateTooltip(null);
 });
 
-const far = (event) => Math.abs(event.clientX - dragged.x) > 5;
+const isDrag = (event) => Math.abs(event.clientX - dragStart.x) > 5;
 
 addEventListener('pointermove', (event) => {
-  const area = dragged?.area ?? areaOf(event);
+  const area = dragStart?.area ?? areaOf(event);
   if (area) {
-    height = heightAt(area, event.clientY);
+    pointerHeight = heightAt(area, event.clientY);
     const time = timeAt(area, event.clientX), step = stepAt(area, time);
-    if (dragged && far(event)) point({ from: Math.min(dragged.time, time), to: Math.max(dragged.time, time) }, area);
-    else point(step ? spanOf(step) : { from: time, to: time }, area);
-  } else if (pointed && document.activeElement?.id !== 'picture') {
-    point(null);
+    if (dragStart && isDrag(event)) updateTooltip({ from: Math.min(dragStart.time, time), to: Math.max(dragStart.time, time) }, area);
+    else updateTooltip(step ? spanOf(step) : { from: time, to: time }, area);
+  } else if (hoveredSpan && document.activeElement?.id !== 'picture') {
+    updateTooltip(null);
   }
 });
 
 addEventListener('pointerup', (event) => {
-  if (!dragged) return;
-  const { area, time } = dragged, end = timeAt(area, event.clientX), step = stepAt(area, end), zoomed = far(event);
-  dragged = null;
+  if (!dragStart) return;
+  const { area, time } = dragStart, end = timeAt(area, event.clientX), step = stepAt(area, end), zoomed = isDrag(event);
+  dragStart = null;
   if (zoomed) {
-    point(null);
-    zoom({ from: Math.min(time, end), to: Math.max(time, end) });
+    updateTooltip(null);
+    zoomTo({ from: Math.min(time, end), to: Math.max(time, end) });
   } else if (step) {
-    height = heightAt(area, event.clientY);
-    point(spanOf(step), area);
-    mark(pointed);
+    pointerHeight = heightAt(area, event.clientY);
+    updateTooltip(spanOf(step), area);
+    markSpan(hoveredSpan);
   }
 });
 
 addEventListener('pointercancel', () => {
-  dragged = null;
-  point(null);
+  dragStart = null;
+  updateTooltip(null);
 });
 
 main.addEventListener('keydown', (event) => {
-  const medians = areas()[0];
+  const medians = plotAreas()[0];
   if (event.target.id !== 'picture' || !medians) return;
-  const list = steps(medians), by = { ArrowLeft: -1, ArrowRight: 1 }[event.key];
+  const list = stepsOf(medians), by = { ArrowLeft: -1, ArrowRight: 1 }[event.key];
   if (by && list.length) {
-    const at = pointed ? list.findIndex((s) => Number(s.dataset.to) > pointed.from) : -1;
+    const at = hoveredSpan ? list.findIndex((s) => Number(s.dataset.to) > hoveredSpan.from) : -1;
     const next = at < 0 ? (by > 0 ? 0 : list.length - 1) : Math.min(list.length - 1, Math.max(0, at + by));
-    point(spanOf(list[next]), medians);
-  } else if (event.key === 'Enter' && pointed) {
-    mark(pointed);
+    updateTooltip(spanOf(list[next]), medians);
+  } else if (event.key === 'Enter' && hoveredSpan) {
+    markSpan(hoveredSpan);
   } else if (event.key === 'Escape') {
-    point(null);
+    updateTooltip(null);
   } else {
     return;
   }
   event.preventDefault();
 });
-addEventListener('resize', () => point());
+addEventListener('resize', () => updateTooltip());
 
-prepared(main);
-again();
+prepareCharts(main);
+scheduleRefresh();

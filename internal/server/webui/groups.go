@@ -17,9 +17,9 @@ import (
 // maxGroupRows bounds the table of groups.
 const maxGroupRows = 100
 
-// labelsOf returns a group-by link for each label of the selected metrics. The link
-// of the active label removes the grouping.
-func (ui *UI) labelsOf(ctx context.Context, form url.Values) []pageLink {
+// groupByLinks returns a group-by link for each label of the selected metrics. The link of the
+// active label removes the grouping.
+func (ui *UI) groupByLinks(ctx context.Context, form url.Values) []pageLink {
 	sel, err := api.SelectorFromProto(form.Get("metric"))
 	if err != nil {
 		return nil // the page's main query reports the error
@@ -39,12 +39,12 @@ func (ui *UI) labelsOf(ctx context.Context, form url.Values) []pageLink {
 	return links
 }
 
-// groupableLabels returns the short names of the labels in which the selected metrics may
-// differ. A name may repeat.
+// groupableLabels returns the labels in which the selected metrics may differ, without the resource
+// prefix. The result may contain duplicates.
 func (ui *UI) groupableLabels(ctx context.Context, sel window.Selector) (names []string, err error) {
 	own, closed := sel.Metric()
 	if !closed {
-		stored, err := ui.Reader.LabelNames(ctx, filterOf(sel.Name(), conditionsOf(sel), window.Span{}))
+		stored, err := ui.Reader.LabelNames(ctx, storageFilter(sel.Name(), conditionsOf(sel), window.Span{}))
 		for _, name := range stored {
 			names = append(names, shortLabel(name, stored))
 		}
@@ -54,7 +54,7 @@ func (ui *UI) groupableLabels(ctx context.Context, sel window.Selector) (names [
 	if err != nil || len(variants) < 2 {
 		return nil, err
 	}
-	fixed := own.Short().Labels() // these have a single value
+	fixed := own.Short().Labels() // the selector fixes the values of these labels, so grouping by them is pointless
 	for _, m := range variants {
 		for _, l := range m.Metric.Short().Labels() {
 			if !slices.ContainsFunc(fixed, func(f window.Label) bool { return f.Name == l.Name }) {
@@ -65,8 +65,8 @@ func (ui *UI) groupableLabels(ctx context.Context, sel window.Selector) (names [
 	return names, nil
 }
 
-// groupLine is a row of the table of groups.
-type groupLine struct {
+// groupRow is a row of the table of groups.
+type groupRow struct {
 	pageLink
 	Count, Nodes, Median, Lower, Upper string
 }
@@ -74,19 +74,20 @@ type groupLine struct {
 // groupsView is the table of groups.
 type groupsView struct {
 	By     string
-	Lines  []groupLine
+	Lines  []groupRow
 	Left   int
 	Widths display.Widths
 }
 
-// groups evaluates q grouped by the labels in the parameter "by".
-func (ui *UI) groups(ctx context.Context, form url.Values, q *dmtv1.QueryRequest) (*groupsView, error) {
+// queryGroups evaluates q grouped by the labels in the URL parameter "by". It returns nil if there
+// are none.
+func (ui *UI) queryGroups(ctx context.Context, form url.Values, q *dmtv1.QueryRequest) (*groupsView, error) {
 	by := strings.FieldsFunc(form.Get("by"), func(r rune) bool { return r == ',' || r == ' ' })
 	if len(by) == 0 {
 		return nil, nil
 	}
 	q.GroupBy = by
-	res, err := ui.query(ctx, q)
+	res, err := ui.runQuery(ctx, q)
 	q.GroupBy = nil
 	if err != nil {
 		return nil, err
@@ -94,7 +95,7 @@ func (ui *UI) groups(ctx context.Context, form url.Values, q *dmtv1.QueryRequest
 	v := &groupsView{By: strings.Join(by, ", "), Left: max(0, len(res.Results)-maxGroupRows)}
 	for _, r := range res.Results[:len(res.Results)-v.Left] {
 		v.Widths.Add(r.Resolutions)
-		line := groupLine{pageLink: pageLink{Text: labelsText(r.Labels), Link: groupLink(form, r.Labels)}, Count: strconv.FormatUint(r.Count, 10), Nodes: strconv.Itoa(r.Nodes)}
+		line := groupRow{pageLink: pageLink{Text: labelsText(r.Labels), Link: groupLink(form, r.Labels)}, Count: strconv.FormatUint(r.Count, 10), Nodes: strconv.Itoa(r.Nodes)}
 		if e, ok := r.Quantile(0.5); ok {
 			line.Median, line.Lower, line.Upper = display.Value(e), display.Lower(e), display.Upper(e)
 		}
@@ -103,8 +104,8 @@ func (ui *UI) groups(ctx context.Context, form url.Values, q *dmtv1.QueryRequest
 	return v, nil
 }
 
-// labelsText writes labels as in a selector. Their values are printable, so Go quotes them
-// in the same way.
+// labelsText formats labels in selector syntax. Label values are printable, so Go's quoting matches
+// the selector's.
 func labelsText(labels []window.Label) string {
 	texts := make([]string, len(labels))
 	for i, l := range labels {
@@ -113,8 +114,8 @@ func labelsText(labels []window.Label) string {
 	return strings.Join(texts, ",")
 }
 
-// groupLink returns the URL of one group, or "" if the page's selector cannot be
-// extended by its labels.
+// groupLink returns the URL of the metric page for one group, or "" if the page's selector cannot
+// be extended with the group's labels.
 func groupLink(form url.Values, labels []window.Label) string {
 	sel, err := api.SelectorFromProto(form.Get("metric"))
 	if err != nil {
@@ -122,10 +123,10 @@ func groupLink(form url.Values, labels []window.Label) string {
 	}
 	var selector string
 	if m, closed := sel.Metric(); !closed {
-		selector = openSelector(sel.Name(), conditionsOf(sel), labels...)
+		selector = wildcardSelector(sel.Name(), conditionsOf(sel), labels...)
 	} else {
-		// The groups of a closed selector differ in resource labels. Only the stored name
-		// of one can select its absence.
+		// The selector names a single metric, so its groups differ only in resource labels.
+		// Selecting the absence of a resource label requires its prefixed name.
 		all := m.Labels()
 		for _, l := range labels {
 			if l.Value == "" && !l.IsResource() {
