@@ -98,9 +98,9 @@ var nodeColumns = []columnSpec[window.Outlier]{
 	{"values", "Values", true, func(a, b window.Outlier) int { return cmp.Compare(b.Count, a.Count) }},
 	{title: "Share", isNumeric: true},
 	{"median", "Its median", true, func(a, b window.Outlier) int { return b.Median.Value.Cmp(a.Median.Value) }},
-	{title: "Certified interval", isNumeric: true},
+	{title: "certainly", isNumeric: true},
 	{"", "Moves the median by", true, func(a, b window.Outlier) int { return cmp.Compare(math.Abs(b.Shift.Value), math.Abs(a.Shift.Value)) }},
-	{title: "Certified interval", isNumeric: true},
+	{title: "certainly", isNumeric: true},
 	{"distance", "Distance in MADs", true, func(a, b window.Outlier) int { return cmp.Compare(b.Distance, a.Distance) }},
 }
 

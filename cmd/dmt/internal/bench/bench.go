@@ -1,6 +1,8 @@
-// Package bench is the command that measures a cluster. A file has the scenarios of one
-// kind, as ingest.go, query.go, faults.go and fleet*.go; load.go and producer.go make the load, and
-// cluster.go and process.go the members that --local starts.
+// Package bench implements "dmt bench", which measures the performance of a cluster.
+//
+// The scenarios are in ingest.go, query.go, faults.go and fleet*.go. The load generator is in
+// load.go, producer.go and rawconn.go. The members that --local starts are managed by cluster.go
+// and process.go, and preload.go gives them their initial data.
 package bench
 
 import (
@@ -21,145 +23,146 @@ import (
 
 type options struct {
 	cli.Asker
-	scenarios []string
+	scenarioNames []string
 
-	local      bool
-	dir        string
-	retention  string
-	precision  int
-	cpuProfile string
+	isLocal       bool
+	parentDir     string
+	retention     string
+	precision     int
+	cpuProfileDir string
 
-	duration, warmUp, maxLoad time.Duration
-	clients                   int
-	batch                     int
-	nodes, metrics            int
-	rate                      float64
-	rounds                    int
-	size                      int
-	targetLeader              bool
-	seed                      uint64
+	duration, warmUp, maxLoadTime time.Duration
+	clientCount                   int
+	batchSize                     int
+	nodeCount, metricsPerNode     int
+	sketchesPerSecond             float64
+	failoverRounds                int
+	dataSizeMiB                   int
+	writesToLeader                bool
+	seed                          uint64
 
 	fleet fleetOptions
 }
 
-// scenario is one thing that bench measures.
+// scenario is one benchmark that can be named on the command line.
 type scenario struct {
-	name     string
-	local    bool // needs members that it may kill
-	separate bool // is not part of "all"
-	run      func(*bench, context.Context) error
-	start    func(*bench, context.Context) error // starts the members for --local; nil: three empty ones
+	name              string
+	needsLocal        bool // the scenario needs its own members, which it may kill
+	isExcludedFromAll bool // the scenario runs only if it is named, not as part of "all"
+	run               func(*scenarioRun, context.Context) error
+	// starts the members for --local; if nil, three empty members are started
+	startMembers func(*scenarioRun, context.Context) error
 }
 
-func scenarios() []scenario {
-	with := func(data func(*options) stock) func(*bench, context.Context) error {
-		return func(b *bench, ctx context.Context) error { return b.preloadedCluster(ctx, data(b.args)) }
+func allScenarios() []scenario {
+	with := func(data func(*options) preloadSpec) func(*scenarioRun, context.Context) error {
+		return func(b *scenarioRun, ctx context.Context) error { return b.startPreloadedCluster(ctx, data(b.opts)) }
 	}
 	return []scenario{
-		{name: "ingest", run: (*bench).ingest},
-		{name: "single", run: (*bench).single},
-		{name: "paced", run: (*bench).paced},
-		{name: "query", run: (*bench).query},
-		{name: "nodes", local: true, run: (*bench).byNodes, start: with(tenThousand)},
-		{name: "disk", run: (*bench).disk, start: with(stockOf)},
-		{name: "failover", local: true, run: (*bench).failover},
-		{name: "restart", local: true, run: (*bench).restart, start: with(stockOf)},
-		{name: "catchup", local: true, run: (*bench).catchup, start: with(stockOf)},
-		{name: "fleet", separate: true, run: (*bench).fleet, start: (*bench).startFleetMembers},
+		{name: "ingest", run: (*scenarioRun).runIngest},
+		{name: "single", run: (*scenarioRun).runSingle},
+		{name: "paced", run: (*scenarioRun).runPaced},
+		{name: "query", run: (*scenarioRun).runQuery},
+		{name: "nodes", needsLocal: true, run: (*scenarioRun).runNodes, startMembers: with(largeFleetPreloadSpec)},
+		{name: "disk", run: (*scenarioRun).runDisk, startMembers: with(preloadSpecForSize)},
+		{name: "failover", needsLocal: true, run: (*scenarioRun).runFailover},
+		{name: "restart", needsLocal: true, run: (*scenarioRun).runRestart, startMembers: with(preloadSpecForSize)},
+		{name: "catchup", needsLocal: true, run: (*scenarioRun).runCatchup, startMembers: with(preloadSpecForSize)},
+		{name: "fleet", isExcludedFromAll: true, run: (*scenarioRun).runFleet, startMembers: (*scenarioRun).startFleetMembers},
 	}
 }
 
-// New returns the command bench. Its members run the command serve.
+// New returns the "bench" command. The members that it starts run the given serve command.
 func New(s cli.Streams, serve *cobra.Command) *cobra.Command {
 	a := &options{}
 	cmd := &cobra.Command{
 		Use:   "bench SCENARIO...",
-		Short: "Measure how fast a cluster is",
-		Long: `Bench puts load on a cluster and prints what it measures: with --local on three members of
-its own for each scenario, else on the cluster at --addr, where the data stays. Scenarios
-are ` + strings.Join(scenarioNames(), ", ") + `, or all.
+		Short: "Measure the throughput and latency of a cluster",
+		Long: `Bench puts load on a cluster and prints the measurements. With --local, it starts three
+members for each scenario. Otherwise it uses the cluster at --addr, and leaves its data there.
+The scenarios are ` + strings.Join(allScenarioNames(), ", ") + `, or all.
 
 Fleet is not part of all. It sends the histograms of a simulated Kubernetes fleet by
 remote write, and runs the queries of a dashboard. With --local it starts one member,
 and with --baseline a second one of another build, which gets the same data and queries.
 --baseline-prometheus compares with a Prometheus server instead.
 
-docs/benchmarks.md describes the scenarios. Those that kill members need --local.`,
+docs/benchmarks.md describes the scenarios. Scenarios that kill members need --local.`,
 		Example: `  dmt bench all --local
   dmt bench ingest --addr 10.0.0.1:7171,10.0.0.2:7171 --clients 16 --batch 1000
   dmt bench fleet --local --series 2000 --baseline ./dmt-old`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return errors.New("SCENARIO is missing: " + strings.Join(scenarioNames(), ", ") + " or all")
+				return errors.New("SCENARIO is missing: " + strings.Join(allScenarioNames(), ", ") + " or all")
 			}
 			return nil
 		},
-		ValidArgs: append(scenarioNames(), "all"),
+		ValidArgs: append(allScenarioNames(), "all"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			a.scenarios = args
-			return run(cmd.Context(), s, a)
+			a.scenarioNames = args
+			return runScenarios(cmd.Context(), s, a)
 		},
 	}
-	a.declare(cmd)
-	a.fleet.declare(cmd)
+	a.declareFlags(cmd)
+	a.fleet.declareFlags(cmd)
 	a.Asker.Flags(cmd)
 	cmd.AddCommand(newMemberCmd(s, serve))
 	return cmd
 }
 
-func (a *options) declare(cmd *cobra.Command) {
+func (a *options) declareFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.BoolVar(&a.local, "local", false, "start three members for each scenario, or one for fleet, instead of using --addr")
-	f.StringVar(&a.dir, "dir", "", "with --local: `directory` in which theirs are made and removed (default: the system's for temporary files)")
-	f.StringVar(&a.retention, "retention", "forever", "with --local: standard, forever or a `file`")
-	f.IntVar(&a.precision, "precision", 7, "with --local: of stored sketches, 5 to 8")
-	f.StringVar(&a.cpuProfile, "cpu-profile", "", "with --local: `directory` for a CPU profile of each member; in fleet, of the live phase and of each query, repeated for --duration")
+	f.BoolVar(&a.isLocal, "local", false, "start three members for each scenario, or one for fleet, instead of using --addr")
+	f.StringVar(&a.parentDir, "dir", "", "with --local: `directory` for the members' temporary data (default: the system's temporary directory)")
+	f.StringVar(&a.retention, "retention", "forever", "with --local: retention of the members: standard, forever or a `file`")
+	f.IntVar(&a.precision, "precision", 7, "with --local: precision of the stored sketches, 5 to 8")
+	f.StringVar(&a.cpuProfileDir, "cpu-profile", "", "with --local: `directory` for a CPU profile of each member; fleet instead profiles the live phase, and each query for --duration")
 	cli.DurationVar(f, &a.duration, "duration", 10*time.Second, "how long each load is measured, up to 10m")
-	cli.DurationVar(f, &a.warmUp, "warm-up", 0, "how long a load goes on before it is measured (default: a quarter of --duration); with 100s, members roll up as much as they take in")
-	cli.DurationVar(f, &a.maxLoad, "max-load", 2*time.Minute, "most time that a scenario spends on writing the data that it then measures; it says what fitted in")
-	f.IntVar(&a.clients, "clients", 0, "`number` of clients at once (default 8 with batches, 256 with single sketches, 1 in fleet)")
-	f.IntVar(&a.batch, "batch", 500, "sketches in a batch")
-	f.IntVar(&a.nodes, "nodes", 0, "`number` of nodes that ship sketches (default 100000 written in ingest, 100 for each client in single, 1000 asked in query)")
-	f.IntVar(&a.metrics, "metrics", 64, "`number` of metrics that a node has at most: it ships one sketch of each in a bucket, and only where all are used up another one")
-	f.Float64Var(&a.rate, "rate", 0, "sketches per second in paced (default: half of what single reaches)")
-	f.IntVar(&a.rounds, "rounds", 10, "leaders killed in failover")
-	f.IntVar(&a.size, "size", 64, "`MiB` of sketches in disk, restart and catchup; with --local members have them before they start, made in a minute a GiB")
-	f.BoolVar(&a.targetLeader, "target-leader", false, "send writes to the leader instead of to any member, which passes them on")
+	cli.DurationVar(f, &a.warmUp, "warm-up", 0, "how long a load runs before it is measured (default: a quarter of --duration); after 100s, rollups have reached a steady state")
+	cli.DurationVar(f, &a.maxLoadTime, "max-load", 2*time.Minute, "maximum time that a scenario spends writing its test data; the results note if the data is incomplete")
+	f.IntVar(&a.clientCount, "clients", 0, "`number` of concurrent clients (default 8 with batches, 256 with single sketches, 1 in fleet)")
+	f.IntVar(&a.batchSize, "batch", 500, "sketches per batch")
+	f.IntVar(&a.nodeCount, "nodes", 0, "`number` of nodes that send sketches (default 100000 in ingest, 100 per client in single, 1000 in query)")
+	f.IntVar(&a.metricsPerNode, "metrics", 64, "maximum `number` of metrics per node; a node sends a second sketch for a metric and bucket only after it has used all its metrics")
+	f.Float64Var(&a.sketchesPerSecond, "rate", 0, "sketches per second in paced (default: half the throughput of single)")
+	f.IntVar(&a.failoverRounds, "rounds", 10, "how many times failover kills the leader")
+	f.IntVar(&a.dataSizeMiB, "size", 64, "`MiB` of sketches in disk, restart and catchup; with --local they are preloaded, which takes a minute per GiB")
+	f.BoolVar(&a.writesToLeader, "target-leader", false, "send writes to the leader instead of to any member, which forwards them")
 	f.Uint64Var(&a.seed, "seed", 0, "`seed` of the values (default: random, and printed)")
 	cli.Must(cmd.MarkFlagDirname("dir"))
 	cli.Must(cmd.MarkFlagDirname("cpu-profile"))
 }
 
-func scenarioNames() []string {
+func allScenarioNames() []string {
 	var names []string
-	for _, sc := range scenarios() {
+	for _, sc := range allScenarios() {
 		names = append(names, sc.name)
 	}
 	return names
 }
 
-// chosen returns the scenarios that were named, in their own order.
-func (a *options) chosen() ([]scenario, error) {
-	all := slices.Contains(a.scenarios, "all")
-	for _, name := range a.scenarios {
-		if name != "all" && !slices.Contains(scenarioNames(), name) {
-			return nil, cli.Usagef("scenario: %q is none of %s, all", name, strings.Join(scenarioNames(), ", "))
+// selectedScenarios returns the scenarios named on the command line, in the order of allScenarios.
+func (a *options) selectedScenarios() ([]scenario, error) {
+	all := slices.Contains(a.scenarioNames, "all")
+	for _, name := range a.scenarioNames {
+		if name != "all" && !slices.Contains(allScenarioNames(), name) {
+			return nil, cli.Usagef("scenario: %q is not one of %s, all", name, strings.Join(allScenarioNames(), ", "))
 		}
 	}
 	var list []scenario
-	for _, sc := range scenarios() {
-		named := slices.Contains(a.scenarios, sc.name)
+	for _, sc := range allScenarios() {
+		named := slices.Contains(a.scenarioNames, sc.name)
 		switch {
-		case named && sc.local && !a.local:
+		case named && sc.needsLocal && !a.isLocal:
 			return nil, cli.Usagef("%s: kills members, and so needs --local", sc.name)
-		case named, all && !sc.separate && (a.local || !sc.local):
+		case named, all && !sc.isExcludedFromAll && (a.isLocal || !sc.needsLocal):
 			list = append(list, sc)
 		}
 	}
 	return list, nil
 }
 
-func (a *options) check() error {
+func (a *options) validate() error {
 	if _, err := member.ReadRetention(a.retention); err != nil {
 		return err
 	}
@@ -168,32 +171,32 @@ func (a *options) check() error {
 		return cli.Usagef("--duration: %v is not between 1s and 10m", a.duration)
 	case a.warmUp < 0 || a.warmUp > 10*time.Minute:
 		return cli.Usagef("--warm-up: %v is not between 0 and 10m", a.warmUp)
-	case a.maxLoad < time.Second || a.maxLoad > time.Hour:
-		return cli.Usagef("--max-load: %v is not between 1s and 1h", a.maxLoad)
-	case a.rate < 0 || a.rate > 1e6:
-		return cli.Usagef("--rate: %v is not in 0..1000000", a.rate)
+	case a.maxLoadTime < time.Second || a.maxLoadTime > time.Hour:
+		return cli.Usagef("--max-load: %v is not between 1s and 1h", a.maxLoadTime)
+	case a.sketchesPerSecond < 0 || a.sketchesPerSecond > 1e6:
+		return cli.Usagef("--rate: %v is not in 0..1000000", a.sketchesPerSecond)
 	case a.Timeout <= 0:
 		return cli.Usagef("--timeout: %v is not positive", a.Timeout)
-	case !a.local && (a.dir != "" || a.cpuProfile != ""):
-		return cli.Usagef("--dir, --cpu-profile: are for --local")
+	case !a.isLocal && (a.parentDir != "" || a.cpuProfileDir != ""):
+		return cli.Usagef("--dir, --cpu-profile: can be used only with --local")
 	}
 	return errors.Join(
-		checkRange("clients", a.clients, 0, 4096), checkRange("batch", a.batch, 1, 10_000), checkRange("nodes", a.nodes, 0, 999_999), checkRange("metrics", a.metrics, 1, 1000),
-		checkRange("rounds", a.rounds, 1, 1000), checkRange("size", a.size, 1, 16<<10), checkRange("precision", a.precision, 5, 8), a.checkFleet())
+		checkRange("clients", a.clientCount, 0, 4096), checkRange("batch", a.batchSize, 1, 10_000), checkRange("nodes", a.nodeCount, 0, 999_999), checkRange("metrics", a.metricsPerNode, 1, 1000),
+		checkRange("rounds", a.failoverRounds, 1, 1000), checkRange("size", a.dataSizeMiB, 1, 16<<10), checkRange("precision", a.precision, 5, 8), a.checkFleet())
 }
 
-func checkRange(flag string, n, least, most int) error {
-	if n < least || n > most {
-		return cli.Usagef("--%s: %d is not in %d..%d", flag, n, least, most)
+func checkRange(flag string, n, minimum, maximum int) error {
+	if n < minimum || n > maximum {
+		return cli.Usagef("--%s: %d is not in %d..%d", flag, n, minimum, maximum)
 	}
 	return nil
 }
 
-func run(ctx context.Context, s cli.Streams, a *options) error {
-	if err := a.check(); err != nil {
+func runScenarios(ctx context.Context, s cli.Streams, a *options) error {
+	if err := a.validate(); err != nil {
 		return err
 	}
-	list, err := a.chosen()
+	list, err := a.selectedScenarios()
 	if err != nil {
 		return err
 	}
@@ -201,9 +204,9 @@ func run(ctx context.Context, s cli.Streams, a *options) error {
 		a.seed = rand.Uint64()
 	}
 	cli.Say(s.Err, "seed %d", a.seed)
-	r := newFigures(s, &a.Output)
+	r := newResultPrinter(s, &a.Output)
 	for _, sc := range list {
-		if err = a.one(ctx, s, sc, r); err != nil {
+		if err = a.runScenario(ctx, s, sc, r); err != nil {
 			err = fmt.Errorf("%s: %w", sc.name, err)
 			break
 		}
@@ -214,41 +217,42 @@ func run(ctx context.Context, s cli.Streams, a *options) error {
 	return errors.Join(a.Where(err), r.finish(a.seed))
 }
 
-// one measures one scenario, on a cluster of its own if they are local.
-func (a *options) one(ctx context.Context, s cli.Streams, sc scenario, r *figures) (err error) {
-	b := &bench{args: a, streams: s, scenario: sc.name, figures: r}
+// runScenario runs one scenario. With --local it starts a new cluster for the scenario, and stops
+// it afterwards.
+func (a *options) runScenario(ctx context.Context, s cli.Streams, sc scenario, r *resultPrinter) (err error) {
+	b := &scenarioRun{opts: a, streams: s, scenarioName: sc.name, results: r}
 	addrs := a.Addrs
 	o := client.Options{Logger: cli.Discard, MaxMetrics: -1}
-	if a.local {
+	if a.isLocal {
 		defer func() {
-			for _, c := range []*cluster{b.baseline, b.local} {
+			for _, c := range []*localCluster{b.baselineCluster, b.localCluster} {
 				if c != nil {
 					err = errors.Join(err, c.close())
 				}
 			}
 		}()
-		if sc.start != nil {
-			err = sc.start(b, ctx)
+		if sc.startMembers != nil {
+			err = sc.startMembers(b, ctx)
 		} else {
-			b.local, err = startCluster(ctx, a)
+			b.localCluster, err = startCluster(ctx, a)
 		}
 		if err != nil {
 			return err
 		}
-		addrs = b.local.addrs()
+		addrs = b.localCluster.addrs()
 	} else {
 		if b.token, err = a.Token.Secret(); err != nil {
 			return err
 		}
-		if b.secure, err = a.Secure.TLS(); err != nil {
+		if b.tlsConfig, err = a.Secure.TLS(); err != nil {
 			return err
 		}
-		o.Token, o.TLS = b.token, b.secure
+		o.Token, o.TLS = b.token, b.tlsConfig
 	}
 	if b.client, err = client.New(addrs, o); err != nil {
 		return cli.UsageError{Err: fmt.Errorf("--addr: %w", err)}
 	}
-	// Only questions go through it, so there is nothing to be flushed.
+	// The client is used only for queries, so Close has nothing to flush.
 	defer func() { err = errors.Join(err, b.client.Close(context.WithoutCancel(ctx))) }()
 	if err := b.prepare(ctx, addrs); err != nil {
 		return err

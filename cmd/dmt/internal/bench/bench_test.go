@@ -24,8 +24,8 @@ import (
 func TestBench_ChoosesScenarios(t *testing.T) {
 	f := func(local bool, asked, want string) {
 		t.Helper()
-		a := &options{local: local, scenarios: strings.Fields(asked)}
-		list, err := a.chosen()
+		a := &options{isLocal: local, scenarioNames: strings.Fields(asked)}
+		list, err := a.selectedScenarios()
 		var names []string
 		for _, sc := range list {
 			names = append(names, sc.name)
@@ -50,7 +50,7 @@ func TestBench_ChoosesScenarios(t *testing.T) {
 func TestFigureText_ThreeDigitsThatMeanSomething(t *testing.T) {
 	f := func(v float64, want string) {
 		t.Helper()
-		if got := figureText(v); got != want {
+		if got := formatResultValue(v); got != want {
 			t.Errorf("%v is shown as %s, want %s", v, got, want)
 		}
 	}
@@ -83,11 +83,11 @@ func (s *stub) Ingest(_ context.Context, req *connect.Request[dmtv1.IngestReques
 }
 
 // against returns a bench whose only member is the stub.
-func against(t *testing.T, s *stub) *bench {
+func against(t *testing.T, s *stub) *scenarioRun {
 	t.Helper()
 	_, handler := dmtv1connect.NewTrackerHandler(s)
 	b := serving(t, handler)
-	b.metric, b.samples, b.targets = "m", make([][]byte, sampleCount), []target{b.target(b.addrs[0])}
+	b.metric, b.sampleSketches, b.writeTargets = "m", make([][]byte, sampleSketchCount), []writeTarget{b.newWriteTarget(b.addrs[0])}
 	return b
 }
 
@@ -99,26 +99,26 @@ func TestProducer_RepeatsABatchUnderItsNumber(t *testing.T) {
 		return nil
 	}}
 	b := against(t, s)
-	p := b.producer(0)
+	p := b.newProducer(0)
 	for range 2 {
-		p.add("m", 1, 0)
-		if _, err := p.send(t.Context()); err != nil {
+		p.addSketch("m", 1, 0)
+		if _, err := p.sendBatch(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if got := fmt.Sprint(s.seen); got != "[1 1 2 2]" || b.retries.Load() != 2 {
-		t.Errorf("batches came as %s with %d retries, want [1 1 2 2] with 2", got, b.retries.Load())
+	if got := fmt.Sprint(s.seen); got != "[1 1 2 2]" || b.retryCount.Load() != 2 {
+		t.Errorf("batches came as %s with %d retries, want [1 1 2 2] with 2", got, b.retryCount.Load())
 	}
 	s.take = func(int) error { return connect.NewError(connect.CodeInvalidArgument, errors.New("no")) }
-	if _, err := p.send(t.Context()); cli.ExitCode(err) != cli.ExitRefused {
+	if _, err := p.sendBatch(t.Context()); cli.ExitCode(err) != cli.ExitRefused {
 		t.Errorf("a refusal: %v, want exit code 5 at once", err)
 	}
 	s.take = func(int) error { return nil }
-	if err := refusedIn(&dmtv1.IngestResponse{Results: []*dmtv1.BatchResult{{RefusedCount: 1, Refused: []*dmtv1.Refusal{{Reason: "too_old"}}}}}); err == nil {
+	if err := rejectionError(&dmtv1.IngestResponse{Results: []*dmtv1.BatchResult{{RefusedCount: 1, Refused: []*dmtv1.Refusal{{Reason: "too_old"}}}}}); err == nil {
 		t.Error("refused entries go unnoticed")
 	}
 	var refused *client.RefusedError
-	if !errors.As(refusedIn(&dmtv1.IngestResponse{Results: []*dmtv1.BatchResult{{RefusedCount: 3}}}), &refused) || refused.Sketches != 3 {
+	if !errors.As(rejectionError(&dmtv1.IngestResponse{Results: []*dmtv1.BatchResult{{RefusedCount: 3}}}), &refused) || refused.Sketches != 3 {
 		t.Errorf("refused entries: %+v", refused)
 	}
 }
@@ -133,15 +133,15 @@ func TestDrive_AStallIsSeenByAllWhoWereDue(t *testing.T) {
 		}
 		return nil
 	}}
-	got, err := against(t, s).drive(t.Context(), load{duration: time.Second, clients: 2, batch: 1, nodes: 10, rate: 100})
+	got, err := against(t, s).runLoad(t.Context(), loadSpec{duration: time.Second, clientCount: 2, batchSize: 1, nodeCount: 10, sketchesPerSecond: 100})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got.calls != 100 {
-		t.Errorf("%d calls in a second at 100/s", got.calls)
+	if got.callCount != 100 {
+		t.Errorf("%d calls in a second at 100/s", got.callCount)
 	}
 	// Some 40 calls fell due during the stall, and waited half of it on average.
-	if p80 := got.ms(0.8); p80 < 100 {
+	if p80 := got.latencyMillis(0.8); p80 < 100 {
 		t.Errorf("p80 = %.0f ms around a stall of %v: those who were due do not see it", p80, stall)
 	}
 }
@@ -149,9 +149,9 @@ func TestDrive_AStallIsSeenByAllWhoWereDue(t *testing.T) {
 func TestFill_WritesEveryBucketOnceInOrder(t *testing.T) {
 	s := &stub{take: func(int) error { return nil }}
 	b := against(t, s)
-	b.args.batch, b.args.clients, b.args.seed = 4, 3, 1
-	got, err := b.fill(t.Context(), 10, 0, 7, time.Minute)
-	if err != nil || got.buckets != 7 || got.sketches != 70 || got.perSecond <= 0 {
+	b.opts.batchSize, b.opts.clientCount, b.opts.seed = 4, 3, 1
+	got, err := b.backfill(t.Context(), 10, 0, 7, time.Minute)
+	if err != nil || got.completeBucketCount != 7 || got.sketchCount != 70 || got.sketchesPerSecond <= 0 {
 		t.Fatalf("fill = %+v, %v, want all 7 buckets", got, err)
 	}
 	if len(s.seen) != 3*7 {
@@ -163,51 +163,51 @@ func TestFill_WritesEveryBucketOnceInOrder(t *testing.T) {
 // spend CPU time on it, so it belongs to the work and to the elapsed time.
 func TestDrive_CountsTheCallsInFlightAtTheEnd(t *testing.T) {
 	const serviceTime = 10 * time.Millisecond
-	f := func(l load) {
+	f := func(l loadSpec) {
 		t.Helper()
 		s := &stub{take: func(int) error {
 			time.Sleep(serviceTime) // one call at a time
 			return nil
 		}}
-		got, err := against(t, s).drive(t.Context(), l)
+		got, err := against(t, s).runLoad(t.Context(), l)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got.calls != uint64(len(s.seen)) {
-			t.Errorf("drive(%+v) counts %d calls, the member served %d", l, got.calls, len(s.seen))
+		if got.callCount != uint64(len(s.seen)) {
+			t.Errorf("drive(%+v) counts %d calls, the member served %d", l, got.callCount, len(s.seen))
 		}
 		if busy := time.Duration(len(s.seen)) * serviceTime; got.elapsed < busy {
 			t.Errorf("drive(%+v) reports %v, the member was busy for %v", l, got.elapsed, busy)
 		}
 	}
-	f(load{duration: 30 * time.Millisecond, clients: 10, batch: 1, nodes: 10})
-	f(load{duration: 30 * time.Millisecond, clients: 10, batch: 1, nodes: 10, rate: 300})
+	f(loadSpec{duration: 30 * time.Millisecond, clientCount: 10, batchSize: 1, nodeCount: 10})
+	f(loadSpec{duration: 30 * time.Millisecond, clientCount: 10, batchSize: 1, nodeCount: 10, sketchesPerSecond: 300})
 }
 
 func TestDrive_CountsOnlyItsOwnRetries(t *testing.T) {
 	b := against(t, &stub{take: func(int) error { return nil }})
-	b.retries.Store(5) // of the warm-up
-	got, err := b.drive(t.Context(), load{duration: time.Millisecond, clients: 1, batch: 1, nodes: 1})
-	if err != nil || got.retries != 0 {
+	b.retryCount.Store(5) // of the warm-up
+	got, err := b.runLoad(t.Context(), loadSpec{duration: time.Millisecond, clientCount: 1, batchSize: 1, nodeCount: 1})
+	if err != nil || got.retryCount != 0 {
 		t.Errorf("drive = %+v, %v, want no retries", got, err)
 	}
 }
 
 func TestFill_CountsAnIncompleteBucket(t *testing.T) {
-	const within = 200 * time.Millisecond
+	const timeout = 200 * time.Millisecond
 	s := &stub{take: func(call int) error {
 		if call == 4 {
-			time.Sleep(within)
+			time.Sleep(timeout)
 		}
 		return nil
 	}}
 	b := against(t, s)
-	b.args.batch, b.args.clients = 4, 1
-	got, err := b.fill(t.Context(), 10, 0, 7, within)
+	b.opts.batchSize, b.opts.clientCount = 4, 1
+	got, err := b.backfill(t.Context(), 10, 0, 7, timeout)
 	if len(s.seen) < 4 {
 		t.Skip("the machine stalled before the second bucket")
 	}
-	if err != nil || got.buckets != 1 || got.sketches != 14 {
+	if err != nil || got.completeBucketCount != 1 || got.sketchCount != 14 {
 		t.Errorf("fill = %+v, %v, want one bucket of 10 sketches, and 4 more", got, err)
 	}
 }
@@ -235,17 +235,17 @@ func TestSettled_WaitsForTheRunningFlush(t *testing.T) {
 		}
 	})
 	b := serving(t, mux)
-	if got, err := b.settled(t.Context()); got != 900 || err != nil {
+	if got, err := b.waitForFlushedSize(t.Context()); got != 900 || err != nil {
 		t.Errorf("settled = %d, %v, want the 900 bytes after the flush", got, err)
 	}
 }
 
 // serving returns a bench whose only member is a handler.
-func serving(t *testing.T, h http.Handler) *bench {
+func serving(t *testing.T, h http.Handler) *scenarioRun {
 	t.Helper()
 	srv := httptest.NewServer(h)
 	t.Cleanup(srv.Close)
-	b := &bench{args: &options{}, transport: &http.Transport{}, addrs: []string{srv.URL}, streams: cli.Streams{Err: io.Discard}}
+	b := &scenarioRun{opts: &options{}, transport: &http.Transport{}, addrs: []string{srv.URL}, streams: cli.Streams{Err: io.Discard}}
 	t.Cleanup(b.transport.CloseIdleConnections)
 	return b
 }

@@ -4,5 +4,6 @@ package bench
 
 import "io/fs"
 
-// onDisk returns the size of a file: what it takes, this system does not tell.
-func onDisk(info fs.FileInfo) int64 { return info.Size() }
+// allocatedBytes returns the size of a file, because this system does not report its allocated
+// blocks.
+func allocatedBytes(info fs.FileInfo) int64 { return info.Size() }

@@ -7,9 +7,10 @@ import (
 	"syscall"
 )
 
-// onDisk returns what a file takes on the disk. Databases ask for room ahead in
-// large steps, which file systems hand out only when it is written to.
-func onDisk(info fs.FileInfo) int64 {
+// allocatedBytes returns the disk space that a file occupies. That can be less than its size,
+// because a database grows its file in large steps, and the file system allocates blocks only when
+// they are written.
+func allocatedBytes(info fs.FileInfo) int64 {
 	if st, ok := info.Sys().(*syscall.Stat_t); ok {
 		return st.Blocks * 512
 	}

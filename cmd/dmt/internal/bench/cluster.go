@@ -17,66 +17,66 @@ import (
 const (
 	clusterSize = 3
 
-	// patience bounds the wait for a member or an election.
-	patience  = 30 * time.Second
-	pollEvery = 5 * time.Millisecond
+	// waitTimeout limits the wait for a member to start or for a leader to be elected.
+	waitTimeout  = 30 * time.Second
+	pollInterval = 5 * time.Millisecond
 )
 
-// cluster is a cluster of processes in a temporary directory.
-type cluster struct {
-	args    *options
-	dir     string
-	members []*process
-	profile string // directory for a CPU profile of each member's whole run; empty for none
-	keep    bool   // close leaves the files
+// localCluster is a cluster of child processes with their data in one directory.
+type localCluster struct {
+	opts          *options
+	dir           string
+	members       []*memberProcess
+	cpuProfileDir string // directory for a CPU profile of each member's whole run; empty disables profiling
+	keepFiles     bool   // close does not remove the data directory
 
-	prometheus bool // the only process is a Prometheus server
+	isPrometheus bool // the only process is a Prometheus server, not a dmt member
 }
 
-// startCluster starts the members and waits until all of them vote.
-func startCluster(ctx context.Context, a *options) (*cluster, error) {
-	dir, err := os.MkdirTemp(a.dir, "dmt-bench-")
+// startCluster starts three members and waits until all of them are voters.
+func startCluster(ctx context.Context, a *options) (*localCluster, error) {
+	dir, err := os.MkdirTemp(a.parentDir, "dmt-bench-")
 	if err != nil {
 		return nil, err
 	}
-	c := &cluster{args: a, dir: dir, profile: a.cpuProfile}
-	if err := c.form(ctx); err != nil {
+	c := &localCluster{opts: a, dir: dir, cpuProfileDir: a.cpuProfileDir}
+	if err := c.bootstrap(ctx); err != nil {
 		return nil, errors.Join(err, c.close())
 	}
 	return c, nil
 }
 
-func (c *cluster) form(ctx context.Context) error {
+func (c *localCluster) bootstrap(ctx context.Context) error {
 	addrs, err := loopback.FreeAddrs(clusterSize)
 	if err != nil {
 		return err
 	}
 	for _, addr := range addrs {
-		m := c.place(addr)
+		m := c.addMember(addr)
 		m.flags = append(m.flags, "--join", strings.Join(addrs, ","), "--bootstrap-expect", fmt.Sprint(clusterSize))
 		if err := m.start(); err != nil {
 			return err
 		}
 	}
-	return c.waitVoters(ctx, clusterSize, patience)
+	return c.waitForVoters(ctx, clusterSize, waitTimeout)
 }
 
-// place makes room for a member at addr.
-func (c *cluster) place(addr string) *process {
+// addMember adds a member at addr to the cluster and sets its flags, without starting it.
+func (c *localCluster) addMember(addr string) *memberProcess {
 	name := member.Name(len(c.members))
-	m := &process{name: name, addr: addr, dir: filepath.Join(c.dir, name)}
+	m := &memberProcess{name: name, addr: addr, dir: filepath.Join(c.dir, name)}
 	m.flags = []string{
 		"bench", "member", "--id", name, "--dir", m.dir, "--addr", addr, "--log-level", "warn",
-		"--retention", c.args.retention, "--precision", fmt.Sprint(c.args.precision),
+		"--retention", c.opts.retention, "--precision", fmt.Sprint(c.opts.precision),
 	}
-	if c.profile != "" {
-		m.flags = append(m.flags, "--cpu-profile", filepath.Join(c.profile, name+".cpu"))
+	if c.cpuProfileDir != "" {
+		m.flags = append(m.flags, "--cpu-profile", filepath.Join(c.cpuProfileDir, name+".cpu"))
 	}
 	c.members = append(c.members, m)
 	return m
 }
 
-func (c *cluster) addrs() []string {
+func (c *localCluster) addrs() []string {
 	var addrs []string
 	for _, m := range c.members {
 		addrs = append(addrs, m.addr)
@@ -84,46 +84,47 @@ func (c *cluster) addrs() []string {
 	return addrs
 }
 
-// close ends all processes, and removes their files unless they are to be kept. Members
-// whose profile or files are wanted stop cleanly; the others are killed.
-func (c *cluster) close() error {
+// close ends all processes, and removes their files unless keepFiles is set. Members are stopped
+// cleanly if their profile or files are needed, and killed otherwise.
+func (c *localCluster) close() error {
 	var errs []error
 	for _, m := range c.members {
-		if c.profile != "" || c.keep {
+		if c.cpuProfileDir != "" || c.keepFiles {
 			errs = append(errs, m.stop())
 		} else {
 			errs = append(errs, m.kill())
 		}
 	}
-	if !c.keep {
+	if !c.keepFiles {
 		errs = append(errs, os.RemoveAll(c.dir))
 	}
 	return errors.Join(errs...)
 }
 
-// until repeats f until it succeeds, and says what was missing when it does not
-// in time.
-func until(ctx context.Context, within time.Duration, what string, f func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, within)
+// pollUntil calls f repeatedly until it succeeds. On timeout it returns the last error of f,
+// prefixed with the description.
+func pollUntil(ctx context.Context, timeout time.Duration, description string, f func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	for {
 		err := f(ctx)
 		if err == nil {
 			return nil
 		}
-		if serr := sleepUntil(ctx, time.Now().Add(pollEvery)); serr != nil {
-			return fmt.Errorf("%s: %w", what, err)
+		if serr := sleepUntil(ctx, time.Now().Add(pollInterval)); serr != nil {
+			return fmt.Errorf("%s: %w", description, err)
 		}
 	}
 }
 
-// await is until, but fails as soon as a member exits unexpectedly.
-func (c *cluster) await(ctx context.Context, within time.Duration, what string, f func(context.Context) error) error {
+// pollWhileRunning calls f repeatedly until it succeeds or the timeout passes. It fails at once if
+// a member exits unexpectedly.
+func (c *localCluster) pollWhileRunning(ctx context.Context, timeout time.Duration, description string, f func(context.Context) error) error {
 	ctx, abort := context.WithCancel(ctx)
 	defer abort()
-	return until(ctx, within, what, func(ctx context.Context) error {
+	return pollUntil(ctx, timeout, description, func(ctx context.Context) error {
 		for _, m := range c.members {
-			if err := m.exitError(); err != nil {
+			if err := m.checkUnexpectedExit(); err != nil {
 				abort()
 				return err
 			}
@@ -132,15 +133,15 @@ func (c *cluster) await(ctx context.Context, within time.Duration, what string, 
 	})
 }
 
-// waitVoters waits until every member sees a leader and so many votes, and has applied the
-// entry that forms the cluster.
-func (c *cluster) waitVoters(ctx context.Context, n int, within time.Duration) error {
-	return c.await(ctx, within, fmt.Sprintf("a cluster of %d", n), func(ctx context.Context) error {
+// waitForVoters waits until every running member sees a leader and n voters, and has applied the
+// bootstrap entry.
+func (c *localCluster) waitForVoters(ctx context.Context, n int, timeout time.Duration) error {
+	return c.pollWhileRunning(ctx, timeout, fmt.Sprintf("wait for a cluster of %d", n), func(ctx context.Context) error {
 		for _, m := range c.members {
 			if m.cmd == nil {
 				continue
 			}
-			st, err := m.status(ctx)
+			st, err := m.fetchStatus(ctx)
 			if err != nil {
 				return err
 			}
@@ -151,24 +152,24 @@ func (c *cluster) waitVoters(ctx context.Context, n int, within time.Duration) e
 				}
 			}
 			if st.GetLeaderId() == "" || voters != n {
-				return fmt.Errorf("%s counts %d votes of %d, leader %q", m.addr, voters, n, st.GetLeaderId())
+				return fmt.Errorf("%s sees %d voters, want %d; its leader is %q", m.addr, voters, n, st.GetLeaderId())
 			}
 			if st.GetPrecision() == 0 {
-				return fmt.Errorf("%s has not applied the first entry", m.addr)
+				return fmt.Errorf("%s has not applied the bootstrap entry", m.addr)
 			}
 		}
 		return nil
 	})
 }
 
-// leader returns the member that leads.
-func (c *cluster) leader(ctx context.Context) (leader *process, err error) {
-	err = c.await(ctx, patience, "leader", func(ctx context.Context) error {
+// findLeader waits for a running leader and returns its process.
+func (c *localCluster) findLeader(ctx context.Context) (leader *memberProcess, err error) {
+	err = c.pollWhileRunning(ctx, waitTimeout, "wait for a leader", func(ctx context.Context) error {
 		for _, m := range c.members {
 			if m.cmd == nil {
 				continue
 			}
-			st, err := m.status(ctx)
+			st, err := m.fetchStatus(ctx)
 			if err != nil {
 				return err
 			}
@@ -179,14 +180,14 @@ func (c *cluster) leader(ctx context.Context) (leader *process, err error) {
 				}
 			}
 		}
-		return errors.New("nobody leads")
+		return errors.New("no running member is the leader")
 	})
 	return leader, err
 }
 
-// follower returns a member that does not lead.
-func (c *cluster) follower(ctx context.Context) (*process, error) {
-	leader, err := c.leader(ctx)
+// findFollower returns a running member that is not the leader.
+func (c *localCluster) findFollower(ctx context.Context) (*memberProcess, error) {
+	leader, err := c.findLeader(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -195,12 +196,12 @@ func (c *cluster) follower(ctx context.Context) (*process, error) {
 			return m, nil
 		}
 	}
-	return nil, errors.New("no follower")
+	return nil, errors.New("no follower is running")
 }
 
-// diskBytes returns what the files of the greatest member take, its database
-// alone or all of them.
-func (c *cluster) diskBytes() (state, all int64, err error) {
+// diskBytes returns the largest disk usage of any member, for its state file alone and for all its
+// files.
+func (c *localCluster) diskBytes() (state, all int64, err error) {
 	for _, m := range c.members {
 		var sum int64
 		err := filepath.WalkDir(m.dir, func(_ string, d fs.DirEntry, err error) error {
@@ -209,14 +210,14 @@ func (c *cluster) diskBytes() (state, all int64, err error) {
 			}
 			info, err := d.Info()
 			if errors.Is(err, fs.ErrNotExist) {
-				return nil // removed meanwhile
+				return nil // the file was removed during the walk
 			}
 			if err != nil {
 				return err
 			}
-			sum += onDisk(info)
+			sum += allocatedBytes(info)
 			if d.Name() == "state.db" {
-				state = max(state, onDisk(info))
+				state = max(state, allocatedBytes(info))
 			}
 			return nil
 		})

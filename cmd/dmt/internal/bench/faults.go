@@ -14,23 +14,24 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// failoverLoad is how many calls at once go on while leaders die.
-const failoverLoad = 8
+// failoverClientCount is the number of clients that generate background load while leaders are
+// killed.
+const failoverClientCount = 8
 
-// failover kills the leader again and again, under load, and measures the time
-// until a write is acknowledged that was begun after that.
-func (b *bench) failover(ctx context.Context) error {
+// runFailover repeatedly kills the leader under load. It measures the time from each kill until a
+// new write is acknowledged.
+func (b *scenarioRun) runFailover(ctx context.Context) error {
 	ctx, stop := context.WithCancel(ctx)
 	background := make(chan error, 1)
 	go func() {
-		_, err := b.drive(ctx, load{duration: time.Hour, clients: failoverLoad, batch: 1, nodes: 1000, rate: 200})
+		_, err := b.runLoad(ctx, loadSpec{duration: time.Hour, clientCount: failoverClientCount, batchSize: 1, nodeCount: 1000, sketchesPerSecond: 200})
 		background <- err
 	}()
 	var times sketch.Sketch
 	var err error
-	for round := range b.args.rounds {
+	for round := range b.opts.failoverRounds {
 		var took time.Duration
-		if took, err = b.failoverOnce(ctx, round); err != nil {
+		if took, err = b.measureOneFailover(ctx, round); err != nil {
 			break
 		}
 		times.AddInt(int64(took))
@@ -42,124 +43,126 @@ func (b *bench) failover(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	b.report("worst", times.Quantile(1).Float64()/1e6, "ms", "of %d leaders killed under a load of 200 calls/s", times.Count())
-	b.report("median", times.Median().Float64()/1e6, "ms", "")
+	b.reportResult("worst", times.Quantile(1).Float64()/1e6, "ms", "of %d leaders killed under a load of 200 calls/s", times.Count())
+	b.reportResult("median", times.Median().Float64()/1e6, "ms", "")
 	return nil
 }
 
-func (b *bench) failoverOnce(ctx context.Context, round int) (time.Duration, error) {
-	leader, err := b.local.leader(ctx)
+func (b *scenarioRun) measureOneFailover(ctx context.Context, round int) (time.Duration, error) {
+	leader, err := b.localCluster.findLeader(ctx)
 	if err != nil {
 		return 0, err
 	}
-	p := b.without(leader).producer(round)
+	p := b.withoutMember(leader).newProducer(round)
 	defer p.close()
-	p.add(b.metric, round, b.bucket())
+	p.addSketch(b.metric, round, b.currentBucket())
 	killed := time.Now()
 	if err := leader.kill(); err != nil {
 		return 0, err
 	}
-	writing, cancel := context.WithTimeout(ctx, patience)
+	writing, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
-	if _, err := p.send(writing); err != nil {
-		return 0, fmt.Errorf("after the leader was killed: %w", err)
+	if _, err := p.sendBatch(writing); err != nil {
+		return 0, fmt.Errorf("write after the leader was killed: %w", err)
 	}
 	took := time.Since(killed)
-	b.say("%d of %d: %d ms", round+1, b.args.rounds, took.Milliseconds())
+	b.printProgress("%d of %d: %d ms", round+1, b.opts.failoverRounds, took.Milliseconds())
 	if err := leader.start(); err != nil {
 		return 0, err
 	}
-	return took, b.local.caughtUp(ctx, leader, patience)
+	return took, b.localCluster.waitUntilCaughtUp(ctx, leader, waitTimeout)
 }
 
-// without is the bench as seen by a producer that knows who is dead: trying
-// that one first would cost nothing, but say nothing either.
-func (b *bench) without(m *process) *bench {
-	alive := &bench{args: b.args, transport: b.transport, samples: b.samples, clusterID: b.clusterID, ahead: b.ahead}
-	for _, other := range b.local.members {
+// withoutMember returns a copy of the run whose producers do not send to member m. Trying a killed
+// member first would fail at once, and add nothing to the measurement.
+func (b *scenarioRun) withoutMember(m *memberProcess) *scenarioRun {
+	alive := &scenarioRun{opts: b.opts, transport: b.transport, sampleSketches: b.sampleSketches, clusterID: b.clusterID, clockOffset: b.clockOffset}
+	for _, other := range b.localCluster.members {
 		if other != m {
-			alive.targets = append(alive.targets, b.target(other.addr))
+			alive.writeTargets = append(alive.writeTargets, b.newWriteTarget(other.addr))
 		}
 	}
 	return alive
 }
 
-// caughtUp waits until a member has applied what the leader had when asked.
-func (c *cluster) caughtUp(ctx context.Context, m *process, within time.Duration) error {
-	leader, err := c.leader(ctx)
+// waitUntilCaughtUp waits until member m has applied all entries that the leader had committed at
+// the time of the call.
+func (c *localCluster) waitUntilCaughtUp(ctx context.Context, m *memberProcess, timeout time.Duration) error {
+	leader, err := c.findLeader(ctx)
 	if err != nil {
 		return err
 	}
-	st, err := leader.status(ctx)
+	st, err := leader.fetchStatus(ctx)
 	if err != nil {
 		return err
 	}
-	return c.await(ctx, within, m.addr+" to catch up", func(ctx context.Context) error {
-		own, err := m.status(ctx)
+	return c.pollWhileRunning(ctx, timeout, "wait for "+m.addr+" to catch up", func(ctx context.Context) error {
+		own, err := m.fetchStatus(ctx)
 		if err != nil {
 			return err
 		}
 		if own.GetAppliedIndex() < st.GetCommitIndex() {
-			return fmt.Errorf("applied %d of %d", own.GetAppliedIndex(), st.GetCommitIndex())
+			return fmt.Errorf("member has applied index %d, the leader had committed %d", own.GetAppliedIndex(), st.GetCommitIndex())
 		}
 		return nil
 	})
 }
 
-// restart kills and stops a member with data, and measures how long it takes
-// from its start to its first answer, which has to be as new as any.
-func (b *bench) restart(ctx context.Context) error {
-	rows := b.data.rows()
-	m, err := b.local.follower(ctx)
+// runRestart restarts a member that has data, once after a kill and once after a clean stop. It
+// measures the time from the start until the first linearizable query succeeds.
+func (b *scenarioRun) runRestart(ctx context.Context) error {
+	rows := b.preloadedData.rowCount()
+	m, err := b.localCluster.findFollower(ctx)
 	if err != nil {
 		return err
 	}
-	disk, _, err := b.local.diskBytes()
+	disk, _, err := b.localCluster.diskBytes()
 	if err != nil {
 		return err
 	}
 	for _, end := range []struct {
-		name string
-		how  func() error
+		name     string
+		shutDown func() error
 	}{{"after_kill", m.kill}, {"after_stop", m.stop}} {
-		if err := end.how(); err != nil {
+		if err := end.shutDown(); err != nil {
 			return err
 		}
 		began := time.Now()
 		if err := m.start(); err != nil {
 			return err
 		}
-		if err := b.local.await(ctx, patience, "answer of "+m.addr, func(ctx context.Context) error { return b.answers(ctx, m, rows) }); err != nil {
+		if err := b.localCluster.pollWhileRunning(ctx, waitTimeout, "wait for a query result from "+m.addr, func(ctx context.Context) error { return b.checkHasAllValues(ctx, m, rows) }); err != nil {
 			return err
 		}
-		b.report(end.name, time.Since(began).Seconds()*1e3, "ms", "to the first linearizable answer, over all of it; %s of database", cli.Size(disk))
+		b.reportResult(end.name, time.Since(began).Seconds()*1e3, "ms", "to the first linearizable answer, over all of it; %s of database", cli.Size(disk))
 	}
 	return nil
 }
 
-// answers says whether a member answers, and with everything.
-func (b *bench) answers(ctx context.Context, m *process, rows int) error {
-	ctx, cancel := context.WithTimeout(ctx, tryFor)
+// checkHasAllValues queries member m, and returns an error unless the result includes the values of
+// all rows.
+func (b *scenarioRun) checkHasAllValues(ctx context.Context, m *memberProcess, rows int) error {
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	res, err := m.tracker().Query(ctx, connect.NewRequest(&dmtv1.QueryRequest{Metric: b.metric}))
+	res, err := m.trackerClient().Query(ctx, connect.NewRequest(&dmtv1.QueryRequest{Metric: b.metric}))
 	if err != nil {
-		return fmt.Errorf("%w; it says %s", err, m.stderr)
+		return fmt.Errorf("%w; the member's stderr: %s", err, m.stderr)
 	}
 	var got uint64
 	for _, r := range res.Msg.GetResults() {
 		got += r.GetCount()
 	}
-	if want := uint64(rows) * sampleValues; got < want {
-		return cli.Failuref("%s counts %d values, %d were acknowledged", m.addr, got, want)
+	if want := uint64(rows) * valuesPerSketch; got < want {
+		return cli.Failuref("%s has %d values, but %d were acknowledged", m.addr, got, want)
 	}
 	return nil
 }
 
-// catchup starts an empty member and measures until it has applied what was
+// runCatchup adds an empty member, and measures the time until it has applied all entries that were
 // committed when it started.
-func (b *bench) catchup(ctx context.Context) error {
-	rows := b.data.rows()
-	disk, _, err := b.local.diskBytes()
+func (b *scenarioRun) runCatchup(ctx context.Context) error {
+	rows := b.preloadedData.rowCount()
+	disk, _, err := b.localCluster.diskBytes()
 	if err != nil {
 		return err
 	}
@@ -167,8 +170,8 @@ func (b *bench) catchup(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	join := b.local.addrs()
-	m := b.local.place(addrs[0])
+	join := b.localCluster.addrs()
+	m := b.localCluster.addMember(addrs[0])
 	for _, addr := range join {
 		m.flags = append(m.flags, "--join", addr)
 	}
@@ -176,12 +179,12 @@ func (b *bench) catchup(ctx context.Context) error {
 	if err := m.start(); err != nil {
 		return err
 	}
-	if err := b.local.caughtUp(ctx, m, b.args.maxLoad); err != nil {
+	if err := b.localCluster.waitUntilCaughtUp(ctx, m, b.opts.maxLoadTime); err != nil {
 		return err
 	}
 	took := time.Since(began)
-	payload := float64(rows) * b.mean / (1 << 20)
-	b.report("empty_member", took.Seconds()*1e3, "ms", "%s of database elsewhere", cli.Size(disk))
-	b.report("rate", payload/took.Seconds(), "MiB/s", "of sketches, of which there are %.0f MiB", payload)
-	return b.local.waitVoters(ctx, clusterSize+1, patience)
+	payload := float64(rows) * b.meanSketchBytes / (1 << 20)
+	b.reportResult("empty_member", took.Seconds()*1e3, "ms", "%s of database elsewhere", cli.Size(disk))
+	b.reportResult("rate", payload/took.Seconds(), "MiB/s", "of sketches, of which there are %.0f MiB", payload)
+	return b.localCluster.waitForVoters(ctx, clusterSize+1, waitTimeout)
 }

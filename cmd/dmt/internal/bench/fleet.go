@@ -24,91 +24,95 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// The directory of --keep has the member under test, and these.
+// The --keep directory holds these entries, in addition to the data directory of the member under
+// test.
 const (
 	baselineDir  = "baseline"
 	manifestFile = "fleet.json"
 )
 
-// manifest describes the data that a run has sent.
-type manifest struct {
+// fleetManifest describes the data that a run of the fleet scenario has sent.
+type fleetManifest struct {
 	fleet.Config
 	fleet.Totals
-	End int64 `json:"end"` // Unix time after the last scrape
+	End int64 `json:"end"` // Unix time just after the last scrape
 }
 
-// fleetRun is one run of the scenario fleet.
+// fleetRun is one run of the fleet scenario.
 type fleetRun struct {
-	*bench
+	*scenarioRun
 	options  *fleetOptions
-	subjects []*subject // the build under test, then the baseline if there is one
-	sent     manifest
+	servers  []*measuredServer // the build under test, then the baseline if there is one
+	sentData fleetManifest
 }
 
-// startFleetMembers starts a cluster of one member for each build.
-func (b *bench) startFleetMembers(ctx context.Context) error {
-	o := &b.args.fleet
-	dir, err := b.args.fleetDir()
+// startFleetMembers starts a single-member cluster for the build under test, and one for the
+// baseline if there is one.
+func (b *scenarioRun) startFleetMembers(ctx context.Context) error {
+	o := &b.opts.fleet
+	dir, err := b.opts.fleetDir()
 	if err != nil {
 		return err
 	}
-	b.local = &cluster{args: b.args, dir: dir, keep: o.keep+o.reuse != ""}
-	if err := b.local.startAlone(ctx, ""); err != nil || o.baseline+o.prometheus == "" {
+	b.localCluster = &localCluster{opts: b.opts, dir: dir, keepFiles: o.keepDir+o.reuseDir != ""}
+	if err := b.localCluster.startSingleMember(ctx, ""); err != nil || o.baselineBinary+o.prometheusBinary == "" {
 		return err
 	}
-	b.baseline = &cluster{args: b.args, dir: filepath.Join(dir, baselineDir), keep: b.local.keep}
-	if o.prometheus != "" {
-		if err := b.baseline.startPrometheus(ctx, o.prometheus); err != nil {
+	b.baselineCluster = &localCluster{opts: b.opts, dir: filepath.Join(dir, baselineDir), keepFiles: b.localCluster.keepFiles}
+	if o.prometheusBinary != "" {
+		if err := b.baselineCluster.startPrometheus(ctx, o.prometheusBinary); err != nil {
 			return fmt.Errorf("--baseline-prometheus: %w", err)
 		}
 		return nil
 	}
-	if err := b.baseline.startAlone(ctx, o.baseline); err != nil {
+	if err := b.baselineCluster.startSingleMember(ctx, o.baselineBinary); err != nil {
 		return fmt.Errorf("--baseline: %w", err)
 	}
 	return nil
 }
 
-// fleetDir returns the directory for the members: a new one, or that of --reuse.
+// fleetDir returns the data directory for the fleet scenario. It is the --reuse or --keep
+// directory, or else a new temporary one.
 func (a *options) fleetDir() (string, error) {
 	o := &a.fleet
 	switch {
-	case o.reuse != "":
-		if _, err := readManifest(o.reuse); err != nil {
+	case o.reuseDir != "":
+		if _, err := readManifest(o.reuseDir); err != nil {
 			return "", err
 		}
-		if _, err := os.Stat(filepath.Join(o.reuse, baselineDir)); err != nil && o.baseline != "" {
+		if _, err := os.Stat(filepath.Join(o.reuseDir, baselineDir)); err != nil && o.baselineBinary != "" {
 			return "", cli.Usagef("--reuse: the run with --keep needs --baseline too: %v", err)
 		}
-		return o.reuse, nil
-	case o.keep != "":
-		entries, err := os.ReadDir(o.keep)
+		return o.reuseDir, nil
+	case o.keepDir != "":
+		entries, err := os.ReadDir(o.keepDir)
 		if len(entries) > 0 {
-			return "", cli.Usagef("--keep: %s is not empty; --reuse queries the data of an earlier run", o.keep)
+			return "", cli.Usagef("--keep: %s is not empty; --reuse queries the data of an earlier run", o.keepDir)
 		}
 		if errors.Is(err, fs.ErrNotExist) {
-			err = os.MkdirAll(o.keep, 0o750)
+			err = os.MkdirAll(o.keepDir, 0o750)
 		}
-		return o.keep, err
+		return o.keepDir, err
 	}
-	return os.MkdirTemp(a.dir, "dmt-bench-")
+	return os.MkdirTemp(a.parentDir, "dmt-bench-")
 }
 
-// startAlone starts the only member of a cluster. An empty binary is this program.
-func (c *cluster) startAlone(ctx context.Context, binary string) error {
+// startSingleMember starts the only member of a cluster. If binary is empty, it runs the current
+// executable.
+func (c *localCluster) startSingleMember(ctx context.Context, binary string) error {
 	addrs, err := loopback.FreeAddrs(1)
 	if err != nil {
 		return err
 	}
-	m := c.place(addrs[0])
+	m := c.addMember(addrs[0])
 	m.binary = binary
 	if err := m.start(); err != nil {
 		return err
 	}
-	return c.waitVoters(ctx, 1, max(patience, c.args.maxLoad))
+	return c.waitForVoters(ctx, 1, max(waitTimeout, c.opts.maxLoadTime))
 }
 
-func readManifest(dir string) (m manifest, err error) {
+func readManifest(dir string) (m fleetManifest, err error) {
 	path := filepath.Join(dir, manifestFile)
 	text, err := fileops.ReadSmall(path, fileops.MaxSettingsBytes)
 	if err != nil {
@@ -123,7 +127,7 @@ func readManifest(dir string) (m manifest, err error) {
 	return m, nil
 }
 
-func (m manifest) write(dir string) error {
+func (m fleetManifest) write(dir string) error {
 	text, err := json.Marshal(m)
 	if err != nil {
 		return err
@@ -131,19 +135,20 @@ func (m manifest) write(dir string) error {
 	return os.WriteFile(filepath.Join(dir, manifestFile), append(text, '\n'), 0o600)
 }
 
-// fleet sends a labelled fleet by remote write, and runs the queries of a dashboard. A failed
-// query or a wrong count of the build under test fails the run, after all figures are reported.
-func (b *bench) fleet(ctx context.Context) error {
-	r := &fleetRun{bench: b, options: &b.args.fleet}
-	if b.local == nil {
-		r.subjects = []*subject{{bench: b, name: "the cluster", url: strings.TrimSuffix(b.url(b.args.Addrs[0]), "/")}}
+// runFleet sends the histograms of a simulated fleet by remote write, and runs the queries of a
+// dashboard. If the build under test fails a query or has the wrong number of values, the run fails
+// after reporting all results.
+func (b *scenarioRun) runFleet(ctx context.Context) error {
+	r := &fleetRun{scenarioRun: b, options: &b.opts.fleet}
+	if b.localCluster == nil {
+		r.servers = []*measuredServer{{run: b, name: "the cluster", url: strings.TrimSuffix(b.memberURL(b.opts.Addrs[0]), "/")}}
 	} else {
-		r.subjects = []*subject{b.subjectOf("the member", b.local)}
+		r.servers = []*measuredServer{b.newMeasuredServer("the member", b.localCluster)}
 	}
-	if b.baseline != nil {
-		r.subjects = append(r.subjects, b.subjectOf("the baseline", b.baseline))
+	if b.baselineCluster != nil {
+		r.servers = append(r.servers, b.newMeasuredServer("the baseline", b.baselineCluster))
 	}
-	if dir := b.args.cpuProfile; dir != "" {
+	if dir := b.opts.cpuProfileDir; dir != "" {
 		if err := os.MkdirAll(dir, 0o750); err != nil {
 			return err
 		}
@@ -158,116 +163,119 @@ func (b *bench) fleet(ctx context.Context) error {
 	if err := r.reportMemory("peak_resident", "VmHWM", "the most of the whole run, with mapped pages of files"); err != nil {
 		return err
 	}
-	err = errors.Join(r.checkCount(ctx), r.reportSpace(ctx))
+	err = errors.Join(r.checkValueCount(ctx), r.reportDiskSpace(ctx))
 	if len(failed) > 0 {
 		err = errors.Join(err, cli.Failuref("queries failed: %s", strings.Join(failed, ", ")))
 	}
 	return err
 }
 
-// provideData sends the fleet or finds it in --reuse, and waits until the members are idle.
+// provideData sends the fleet's data, or reads its manifest from --reuse. It then waits until the
+// servers are idle.
 func (r *fleetRun) provideData(ctx context.Context) (err error) {
 	o := r.options
-	if o.reuse != "" {
-		if r.sent, err = readManifest(o.reuse); err != nil {
+	if o.reuseDir != "" {
+		if r.sentData, err = readManifest(o.reuseDir); err != nil {
 			return err
 		}
-		return r.settle(ctx)
+		return r.waitUntilSettled(ctx)
 	}
 	c := o.config()
-	c.Name, c.Seed, c.Begin = "http_seconds", r.args.seed, r.now().Add(-o.history).Unix()
-	if o.history >= time.Minute {
-		c.Begin -= c.Begin % 60 // so that a seed gives the same buckets in every run
+	c.Name, c.Seed, c.Begin = "http_seconds", r.opts.seed, r.logClockNow().Add(-o.historyDuration).Unix()
+	if o.historyDuration >= time.Minute {
+		c.Begin -= c.Begin % 60 // align to a minute, so that a seed produces the same buckets in every run
 	}
-	if r.local == nil {
-		c.Name = fmt.Sprintf("bench_%08x_seconds", rand.Uint32()) // the cluster has other data
+	if r.localCluster == nil {
+		// use a unique name, because an existing cluster has other data
+		c.Name = fmt.Sprintf("bench_%08x_seconds", rand.Uint32())
 	}
-	r.sent = manifest{Config: c, End: c.Begin}
-	if err := r.ingest(ctx, fleet.New(c)); err != nil || o.keep == "" {
+	r.sentData = fleetManifest{Config: c, End: c.Begin}
+	if err := r.ingest(ctx, fleet.New(c)); err != nil || o.keepDir == "" {
 		return err
 	}
-	return r.sent.write(o.keep)
+	return r.sentData.write(o.keepDir)
 }
 
-// reading is the value of a figure for one subject.
-type reading struct {
-	value   float64
-	note    string
-	missing bool
+// targetMeasurement is the value of one result for one measured server.
+type targetMeasurement struct {
+	value     float64
+	note      string
+	isMissing bool
 }
 
-// compare reports a figure of the build under test, of the baseline, and the ratio of the
-// baseline to the build under test. read is called with the index of each subject.
-func (r *fleetRun) compare(name, unit string, read func(i int) reading) {
+// reportComparison reports a result for the build under test, for the baseline, and their ratio
+// baseline/test. read is called with the index of each server.
+func (r *fleetRun) reportComparison(name, unit string, read func(i int) targetMeasurement) {
 	own := read(0)
-	if !own.missing {
-		r.report(name, own.value, unit, "%s", own.note)
+	if !own.isMissing {
+		r.reportResult(name, own.value, unit, "%s", own.note)
 	}
-	if len(r.subjects) == 1 {
+	if len(r.servers) == 1 {
 		return
 	}
 	base := read(1)
-	if base.missing {
+	if base.isMissing {
 		return
 	}
-	r.report(name+"_base", base.value, unit, "%s", base.note)
-	if !own.missing && own.value > 0 {
-		r.report(name+"_ratio", base.value/own.value, "times", "%s / %s %s", figureText(base.value), figureText(own.value), unit)
+	r.reportResult(name+"_base", base.value, unit, "%s", base.note)
+	if !own.isMissing && own.value > 0 {
+		r.reportResult(name+"_ratio", base.value/own.value, "times", "%s / %s %s", formatResultValue(base.value), formatResultValue(own.value), unit)
 	}
 }
 
-// reportMemory reports a field of /proc/PID/status.
+// reportMemory reports a memory field of /proc/PID/status for each server.
 func (r *fleetRun) reportMemory(name, field, note string) error {
-	if !r.subjects[0].metered {
+	if !r.servers[0].hasProcessCounters {
 		return nil
 	}
 	var kib []uint64
-	for _, s := range r.subjects {
-		n, err := procField(fmt.Sprintf("/proc/%d/status", s.pid), field)
+	for _, s := range r.servers {
+		n, err := readProcField(fmt.Sprintf("/proc/%d/status", s.pid), field)
 		if err != nil {
-			return s.explain(err)
+			return s.annotateError(err)
 		}
 		kib = append(kib, n)
 	}
-	r.compare(name, "MiB", func(i int) reading { return reading{value: float64(kib[i]) / 1024, note: note} })
+	r.reportComparison(name, "MiB", func(i int) targetMeasurement { return targetMeasurement{value: float64(kib[i]) / 1024, note: note} })
 	return nil
 }
 
-// checkCount compares the number of values in each subject with the number that was sent.
-// Only the build under test must have it right.
-func (r *fleetRun) checkCount(ctx context.Context) error {
-	r.report("values_sent", float64(r.sent.Values), "values", "in %s points of %s, without the first scrape of each pod", cli.Grouped(r.sent.Points), r.sent.Name)
+// checkValueCount compares the number of values in each server with the number that was sent. A
+// mismatch is an error only for the build under test.
+func (r *fleetRun) checkValueCount(ctx context.Context) error {
+	r.reportResult("values_sent", float64(r.sentData.Values), "values", "in %s points of %s, without the first scrape of each pod", cli.Grouped(r.sentData.Points), r.sentData.Name)
 	var failure error
-	for i, s := range r.subjects {
+	for i, s := range r.servers {
 		if s.isPrometheus() {
-			continue // it stores totals, not values
+			continue // Prometheus stores cumulative totals, so it has no comparable count
 		}
-		count, err := s.countValues(ctx, r.sent.Name)
+		count, err := s.countValues(ctx, r.sentData.Name)
 		if err == nil {
 			note := "as sent"
-			if count != r.sent.Values {
-				note, err = "NOT AS SENT", cli.Failuref("%s counts %d values, %d were sent", s.name, count, r.sent.Values)
+			if count != r.sentData.Values {
+				note, err = "NOT AS SENT", cli.Failuref("%s has %d values, but %d were sent", s.name, count, r.sentData.Values)
 			}
-			r.report("values_counted"+subjectSuffix[i], float64(count), "values", "%s", note)
+			r.reportResult("values_counted"+resultSuffixByServer[i], float64(count), "values", "%s", note)
 		}
 		if i == 0 {
 			failure = err
 		} else if err != nil {
-			r.say("%v", err)
+			r.printProgress("%v", err)
 		}
 	}
 	return failure
 }
 
-// subjectSuffix ends the name of a figure, by the index of its subject.
-var subjectSuffix = [...]string{"", "_base"}
+// resultSuffixByServer is appended to the name of a result: nothing for the build under test, and
+// "_base" for the baseline.
+var resultSuffixByServer = [...]string{"", "_base"}
 
-func (s *subject) countValues(ctx context.Context, name string) (count uint64, err error) {
+func (s *measuredServer) countValues(ctx context.Context, name string) (count uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, s.requestTimeout())
 	defer cancel()
-	res, err := s.bench.tracker(s.url).Query(ctx, connect.NewRequest(&dmtv1.QueryRequest{Metric: name + "{*}"}))
+	res, err := s.run.trackerClient(s.url).Query(ctx, connect.NewRequest(&dmtv1.QueryRequest{Metric: name + "{*}"}))
 	if err != nil {
-		return 0, s.explain(fmt.Errorf("count values: %w", err))
+		return 0, s.annotateError(fmt.Errorf("count values: %w", err))
 	}
 	for _, result := range res.Msg.GetResults() {
 		count += result.GetCount()
@@ -275,21 +283,21 @@ func (s *subject) countValues(ctx context.Context, name string) (count uint64, e
 	return count, nil
 }
 
-// reportSpace stops the local members, which flushes them, and measures their files.
-func (r *fleetRun) reportSpace(ctx context.Context) error {
-	if r.local == nil {
+// reportDiskSpace stops the local members, which flushes their data, and measures their files.
+func (r *fleetRun) reportDiskSpace(ctx context.Context) error {
+	if r.localCluster == nil {
 		return nil
 	}
-	points := float64(r.sent.Points)
-	var used, pages, directory []reading
-	for _, s := range r.subjects {
+	points := float64(r.sentData.Points)
+	var used, pages, directory []targetMeasurement
+	for _, s := range r.servers {
 		if s.isPrometheus() {
 			size, err := s.snapshotBytes(ctx)
 			if err != nil {
 				return err
 			}
-			pages = append(pages, reading{value: float64(size) / points, note: "blocks of a snapshot, with their index"})
-			used, directory = append(used, reading{missing: true}), append(directory, reading{missing: true})
+			pages = append(pages, targetMeasurement{value: float64(size) / points, note: "blocks of a snapshot, with their index"})
+			used, directory = append(used, targetMeasurement{isMissing: true}), append(directory, targetMeasurement{isMissing: true})
 			continue
 		}
 		m := s.cluster.members[0]
@@ -306,16 +314,17 @@ func (r *fleetRun) reportSpace(ctx context.Context) error {
 		}
 		used = append(used, spacePerPoint(tables, points, "keys and values", func(t storage.TableSpace) int64 { return t.UsedBytes }))
 		pages = append(pages, spacePerPoint(tables, points, "with page slack", func(t storage.TableSpace) int64 { return t.PageBytes }))
-		directory = append(directory, reading{value: float64(all) / points, note: cli.Size(all) + ", with free pages and the Raft log"})
+		directory = append(directory, targetMeasurement{value: float64(all) / points, note: cli.Size(all) + ", with free pages and the Raft log"})
 	}
-	r.compare("stored_rows", "B/point", func(i int) reading { return used[i] })
-	r.compare("stored_pages", "B/point", func(i int) reading { return pages[i] })
-	r.compare("stored_directory", "B/point", func(i int) reading { return directory[i] })
+	r.reportComparison("stored_rows", "B/point", func(i int) targetMeasurement { return used[i] })
+	r.reportComparison("stored_pages", "B/point", func(i int) targetMeasurement { return pages[i] })
+	r.reportComparison("stored_directory", "B/point", func(i int) targetMeasurement { return directory[i] })
 	return nil
 }
 
-// spacePerPoint adds up all tables, and names those with at least a fiftieth of the sum.
-func spacePerPoint(tables []storage.TableSpace, points float64, note string, size func(storage.TableSpace) int64) reading {
+// spacePerPoint returns the total size of all tables per point. Its note lists the tables that make
+// up at least 2 % of the total.
+func spacePerPoint(tables []storage.TableSpace, points float64, note string, size func(storage.TableSpace) int64) targetMeasurement {
 	slices.SortFunc(tables, func(a, b storage.TableSpace) int { return cmp.Compare(size(b), size(a)) })
 	var sum int64
 	for _, t := range tables {
@@ -324,8 +333,8 @@ func spacePerPoint(tables []storage.TableSpace, points float64, note string, siz
 	var largest []string
 	for _, t := range tables {
 		if 50*size(t) >= sum {
-			largest = append(largest, t.Name+" "+figureText(float64(size(t))/points))
+			largest = append(largest, t.Name+" "+formatResultValue(float64(size(t))/points))
 		}
 	}
-	return reading{value: float64(sum) / points, note: note + ": " + strings.Join(largest, ", ")}
+	return targetMeasurement{value: float64(sum) / points, note: note + ": " + strings.Join(largest, ", ")}
 }

@@ -13,22 +13,24 @@ import (
 
 // startPrometheus starts a Prometheus server as the only process of c, and waits until it is ready.
 // It has default settings, except that it accepts remote write and can take a snapshot.
-func (c *cluster) startPrometheus(ctx context.Context, binary string) error {
+func (c *localCluster) startPrometheus(ctx context.Context, binary string) error {
 	addrs, err := loopback.FreeAddrs(1)
 	if err != nil {
 		return err
 	}
-	p := &process{name: "Prometheus", addr: addrs[0], dir: c.dir, binary: binary}
+	p := &memberProcess{name: "Prometheus", addr: addrs[0], dir: c.dir, binary: binary}
 	p.flags = []string{
 		"--config.file=" + os.DevNull, "--storage.tsdb.path=" + p.dir, "--web.listen-address=" + p.addr,
 		"--web.enable-remote-write-receiver", "--web.enable-admin-api", "--log.level=warn",
-		"--query.timeout=110s", // below subject.requestTimeout, so that the server reports a slow query
+		// shorter than the benchmark's request timeout, so that Prometheus itself reports a slow
+		// query
+		"--query.timeout=110s",
 	}
-	c.members, c.prometheus = []*process{p}, true
+	c.members, c.isPrometheus = []*memberProcess{p}, true
 	if err := p.start(); err != nil {
 		return err
 	}
-	return c.await(ctx, patience, "a ready Prometheus", func(ctx context.Context) error {
+	return c.pollWhileRunning(ctx, waitTimeout, "wait for Prometheus to be ready", func(ctx context.Context) error {
 		req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+p.addr+"/-/ready", nil)
 		if err != nil {
 			return err
@@ -45,20 +47,20 @@ func (c *cluster) startPrometheus(ctx context.Context, binary string) error {
 	})
 }
 
-// isPrometheus reports whether the subject is a Prometheus server instead of a dmt member.
-func (s *subject) isPrometheus() bool { return s.cluster != nil && s.cluster.prometheus }
+// isPrometheus reports whether the server is Prometheus rather than a dmt member.
+func (s *measuredServer) isPrometheus() bool { return s.cluster != nil && s.cluster.isPrometheus }
 
-// snapshotBytes returns the size of Prometheus' data as compacted blocks. Its directory would
-// overstate that, because recent data are still in the write-ahead log.
-func (s *subject) snapshotBytes(ctx context.Context) (size int64, err error) {
+// snapshotBytes returns the size of Prometheus' data as compacted blocks. The size of its data
+// directory would overstate that, because recent data is still in the write-ahead log.
+func (s *measuredServer) snapshotBytes(ctx context.Context) (size int64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, s.requestTimeout())
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, s.url+"/api/v1/admin/tsdb/snapshot", nil)
 	if err != nil {
 		return 0, err
 	}
-	if _, err := s.bench.do(req); err != nil {
-		return 0, s.explain(fmt.Errorf("take snapshot: %w", err))
+	if _, err := s.run.doRequest(req); err != nil {
+		return 0, s.annotateError(fmt.Errorf("take snapshot: %w", err))
 	}
 	err = filepath.WalkDir(filepath.Join(s.cluster.dir, "snapshots"), func(_ string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {

@@ -12,35 +12,36 @@ import (
 )
 
 const (
-	// repeatBudget is the wall time after which a subject does not repeat a query again.
+	// repeatBudget is the total wall time after which a query is no longer repeated on a server.
 	repeatBudget = 2 * time.Second
 
-	// accountingDelay lets the server's threads go to sleep after a response. The kernel
-	// adds the time of a running thread to its process only at the next tick.
-	accountingDelay = 2 * time.Millisecond
+	// cpuAccountingDelay lets the server's threads go to sleep before their CPU time is read. The
+	// kernel adds a running thread's time to its process only at the next tick.
+	cpuAccountingDelay = 2 * time.Millisecond
 )
 
-// trial is the cost of one execution of a query.
-type trial struct{ cpu, wall time.Duration }
+// queryCost is the CPU time and wall time of one execution of a query.
+type queryCost struct{ cpuTime, wallTime time.Duration }
 
-// trials are the executions of one query on one subject.
-type trials struct {
-	first   trial
-	repeats []trial
-	spent   time.Duration // wall time of all
+// queryExecutions records all executions of one query on one server.
+type queryExecutions struct {
+	firstCost     queryCost
+	repeatCosts   []queryCost
+	totalWallTime time.Duration // total wall time of all executions
 
-	answer  *fleet.Answer // of the first
-	failure *statusError  // of the last; a query that has failed is not repeated
-	flushed bool          // a flush overlapped the first
+	firstResult     *fleet.Answer // result of the first execution
+	failure         *statusError  // error of the last execution; a failed query is not repeated
+	overlappedFlush bool          // a flush ran during the first execution
 }
 
-// runQueries measures the selected queries, and returns the names of those that the build
-// under test failed to answer.
+// runQueries measures the selected queries, and returns the names of those that failed on the build
+// under test.
 func (r *fleetRun) runQueries(ctx context.Context) (failed []string, err error) {
-	// Grafana aligns a graph to its step. 30 s suit both the default step and the buckets of 10 s.
-	end := r.sent.End - r.sent.End%30
-	queries := slices.DeleteFunc(r.sent.Queries(end, seconds(r.options.step)), func(q fleet.Query) bool {
-		return !r.options.selected.MatchString(q.Name)
+	// Grafana aligns a graph to its step. A multiple of 30 s is aligned with both the default step
+	// and the 10 s buckets.
+	end := r.sentData.End - r.sentData.End%30
+	queries := slices.DeleteFunc(r.sentData.Queries(end, wholeSeconds(r.options.queryStep)), func(q fleet.Query) bool {
+		return !r.options.queryRegexp.MatchString(q.Name)
 	})
 	var differing []string
 	for _, q := range queries {
@@ -52,164 +53,167 @@ func (r *fleetRun) runQueries(ctx context.Context) (failed []string, err error) 
 		if results[0].failure != nil {
 			failed = append(failed, q.Name)
 		}
-		if len(results) > 1 && results[0].answer != nil && results[1].answer != nil {
-			if diff := results[0].answer.Diff(results[1].answer); diff != "" {
-				r.report(q.Name+"_differs", 1, "answers", "DIFFERS FROM THE BASELINE: %s", diff)
+		if len(results) > 1 && results[0].firstResult != nil && results[1].firstResult != nil {
+			if diff := results[0].firstResult.Diff(results[1].firstResult); diff != "" {
+				r.reportResult(q.Name+"_differs", 1, "answers", "DIFFERS FROM THE BASELINE: %s", diff)
 				differing = append(differing, q.Name)
 			}
 		}
 	}
-	if len(r.subjects) > 1 {
-		r.report("answers_differing", float64(len(differing)), "answers", "%s", strings.Join(differing, ", "))
+	if len(r.servers) > 1 {
+		r.reportResult("answers_differing", float64(len(differing)), "answers", "%s", strings.Join(differing, ", "))
 	}
-	if r.args.cpuProfile != "" {
+	if r.opts.cpuProfileDir != "" {
 		err = r.profileQueries(ctx, slices.DeleteFunc(queries, func(q fleet.Query) bool { return slices.Contains(failed, q.Name) }))
 	}
 	return failed, err
 }
 
-// measureQuery runs a query on the subjects in turns, so that they meet the same noise.
-func (r *fleetRun) measureQuery(ctx context.Context, q fleet.Query) ([]trials, error) {
-	results := make([]trials, len(r.subjects))
-	for i, s := range r.subjects {
-		if err := s.queryFirst(ctx, q, &results[i]); err != nil {
+// measureQuery runs a query on each server in turn, so that background noise affects all of them
+// alike.
+func (r *fleetRun) measureQuery(ctx context.Context, q fleet.Query) ([]queryExecutions, error) {
+	results := make([]queryExecutions, len(r.servers))
+	for i, s := range r.servers {
+		if err := s.measureFirstExecution(ctx, q, &results[i]); err != nil {
 			return nil, err
 		}
 	}
-	for range r.options.repeats {
-		for i, s := range r.subjects {
+	for range r.options.maxRepeats {
+		for i, s := range r.servers {
 			t := &results[i]
-			if t.failure != nil || t.spent > repeatBudget {
+			if t.failure != nil || t.totalWallTime > repeatBudget {
 				continue
 			}
-			cost, _, err := s.query(ctx, q)
+			cost, _, err := s.executeQuery(ctx, q)
 			if err != nil && !errors.As(err, &t.failure) {
 				return nil, err
 			}
-			t.repeats, t.spent = append(t.repeats, cost), t.spent+cost.wall
+			t.repeatCosts, t.totalWallTime = append(t.repeatCosts, cost), t.totalWallTime+cost.wallTime
 		}
 	}
 	return results, nil
 }
 
-func (s *subject) queryFirst(ctx context.Context, q fleet.Query, t *trials) error {
-	if err := s.awaitIdle(ctx, queryWindow); err != nil {
+func (s *measuredServer) measureFirstExecution(ctx context.Context, q fleet.Query, t *queryExecutions) error {
+	if err := s.awaitIdle(ctx, idleWindowBetweenQueries); err != nil {
 		return err
 	}
-	before, err := s.flushState(ctx)
+	before, err := s.readFlushState(ctx)
 	if err != nil {
 		return err
 	}
-	// Reading the metrics may have started a garbage collection.
-	if err := s.awaitIdle(ctx, queryWindow); err != nil {
+	// Scraping the member's metrics may have triggered a garbage collection, so wait again.
+	if err := s.awaitIdle(ctx, idleWindowBetweenQueries); err != nil {
 		return err
 	}
-	cost, body, err := s.query(ctx, q)
+	cost, body, err := s.executeQuery(ctx, q)
 	if err != nil && !errors.As(err, &t.failure) {
 		return err
 	}
-	after, err := s.flushState(ctx)
+	after, err := s.readFlushState(ctx)
 	if err != nil {
 		return err
 	}
-	t.first, t.spent, t.flushed = cost, cost.wall, after.running || after.count != before.count
+	t.firstCost, t.totalWallTime, t.overlappedFlush = cost, cost.wallTime, after.isFlushing || after.flushCount != before.flushCount
 	if t.failure == nil {
-		t.answer, err = fleet.ParseAnswer(body)
+		t.firstResult, err = fleet.ParseAnswer(body)
 	}
 	return err
 }
 
-// query runs a query once. The cost is valid with a *statusError too.
-func (s *subject) query(ctx context.Context, q fleet.Query) (trial, []byte, error) {
+// executeQuery runs a query once. The returned cost is also valid if the error is a *statusError.
+func (s *measuredServer) executeQuery(ctx context.Context, q fleet.Query) (queryCost, []byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.requestTimeout())
 	defer cancel()
-	time.Sleep(accountingDelay)
-	before, err := s.counters()
+	time.Sleep(cpuAccountingDelay)
+	before, err := s.currentCounters()
 	if err != nil {
-		return trial{}, nil, err
+		return queryCost{}, nil, err
 	}
 	began := time.Now()
-	body, queryErr := s.bench.get(ctx, s.url+q.Path)
+	body, queryErr := s.run.httpGet(ctx, s.url+q.Path)
 	wall := time.Since(began)
 	if queryErr != nil && !errors.As(queryErr, new(*statusError)) {
-		return trial{}, nil, s.explain(queryErr)
+		return queryCost{}, nil, s.annotateError(queryErr)
 	}
-	time.Sleep(accountingDelay)
-	after, err := s.counters()
+	time.Sleep(cpuAccountingDelay)
+	after, err := s.currentCounters()
 	if err != nil {
-		return trial{}, nil, err
+		return queryCost{}, nil, err
 	}
-	return trial{cpu: after.cpu - before.cpu, wall: wall}, body, queryErr
+	return queryCost{cpuTime: after.cpuTime - before.cpuTime, wallTime: wall}, body, queryErr
 }
 
-// reportQuery leaves out the cost of a query that the build under test has failed. That of
-// a failed baseline is reported, since it is a lower bound.
-func (r *fleetRun) reportQuery(name string, results []trials) {
+// reportQuery reports the cost of a query on each server. If the query failed on the build under
+// test, that cost is omitted. The cost of a failure on the baseline is reported, because it is a
+// lower bound.
+func (r *fleetRun) reportQuery(name string, results []queryExecutions) {
 	for i, t := range results {
 		if t.failure != nil {
-			r.report(name+"_failed"+subjectSuffix[i], 1, "queries", "FAILED after %.1f s: %v", t.spent.Seconds(), t.failure)
+			r.reportResult(name+"_failed"+resultSuffixByServer[i], 1, "queries", "FAILED after %.1f s: %v", t.totalWallTime.Seconds(), t.failure)
 		}
 	}
-	compare := func(figure string, read func(trials) reading) {
-		r.compare(name+figure, "ms", func(i int) reading {
+	compare := func(figure string, read func(queryExecutions) targetMeasurement) {
+		r.reportComparison(name+figure, "ms", func(i int) targetMeasurement {
 			v := read(results[i])
-			v.missing = v.missing || i == 0 && results[i].failure != nil
+			v.isMissing = v.isMissing || i == 0 && results[i].failure != nil
 			return v
 		})
 	}
-	if r.subjects[0].metered {
-		compare("_first", func(t trials) reading {
+	if r.servers[0].hasProcessCounters {
+		compare("_first", func(t queryExecutions) targetMeasurement {
 			note := "CPU"
-			if t.flushed {
+			if t.overlappedFlush {
 				note += ", including a flush"
 			}
-			return reading{value: milliseconds(t.first.cpu), note: note}
+			return targetMeasurement{value: milliseconds(t.firstCost.cpuTime), note: note}
 		})
-		compare("_repeat", func(t trials) reading {
-			return reading{value: milliseconds(t.median().cpu), note: fmt.Sprintf("CPU, median of %d", len(t.repeats)), missing: len(t.repeats) == 0}
+		compare("_repeat", func(t queryExecutions) targetMeasurement {
+			return targetMeasurement{value: milliseconds(t.medianCost().cpuTime), note: fmt.Sprintf("CPU, median of %d", len(t.repeatCosts)), isMissing: len(t.repeatCosts) == 0}
 		})
 	}
-	compare("_wall", func(t trials) reading {
+	compare("_wall", func(t queryExecutions) targetMeasurement {
 		note := "first"
-		if len(t.repeats) > 0 {
-			note += ", then " + figureText(milliseconds(t.median().wall))
+		if len(t.repeatCosts) > 0 {
+			note += ", then " + formatResultValue(milliseconds(t.medianCost().wallTime))
 		}
-		if t.answer != nil {
-			note += "; " + t.answer.Summary
+		if t.firstResult != nil {
+			note += "; " + t.firstResult.Summary
 		}
-		return reading{value: milliseconds(t.first.wall), note: note}
+		return targetMeasurement{value: milliseconds(t.firstCost.wallTime), note: note}
 	})
 }
 
-// median returns the median CPU time and the median wall time of the repeats, or zeros.
-func (t trials) median() trial {
-	n := len(t.repeats)
+// medianCost returns the median CPU time and the median wall time of the repeats, or zeros if there
+// were none.
+func (t queryExecutions) medianCost() queryCost {
+	n := len(t.repeatCosts)
 	if n == 0 {
-		return trial{}
+		return queryCost{}
 	}
 	var cpu, wall []time.Duration
-	for _, one := range t.repeats {
-		cpu, wall = append(cpu, one.cpu), append(wall, one.wall)
+	for _, one := range t.repeatCosts {
+		cpu, wall = append(cpu, one.cpuTime), append(wall, one.wallTime)
 	}
 	slices.Sort(cpu)
 	slices.Sort(wall)
-	return trial{cpu: (cpu[(n-1)/2] + cpu[n/2]) / 2, wall: (wall[(n-1)/2] + wall[n/2]) / 2}
+	return queryCost{cpuTime: (cpu[(n-1)/2] + cpu[n/2]) / 2, wallTime: (wall[(n-1)/2] + wall[n/2]) / 2}
 }
 
 func milliseconds(d time.Duration) float64 { return d.Seconds() * 1e3 }
 
-// profileQueries repeats each query for --duration under the profiler. It runs after all
-// measurements, which it would disturb.
+// profileQueries repeats each query for --duration under the CPU profiler. It must run after all
+// measurements, because profiling would distort them.
 func (r *fleetRun) profileQueries(ctx context.Context, queries []fleet.Query) error {
-	s := r.subjects[0]
+	s := r.servers[0]
 	for _, q := range queries {
-		r.say("profiling %s for %v", q.Name, r.args.duration)
-		err := r.profile(ctx, q.Name, r.args.duration, func() error {
-			ctx, cancel := context.WithTimeout(ctx, r.args.duration+s.requestTimeout())
+		r.printProgress("profiling %s for %v", q.Name, r.opts.duration)
+		err := r.runWithProfile(ctx, q.Name, r.opts.duration, func() error {
+			ctx, cancel := context.WithTimeout(ctx, r.opts.duration+s.requestTimeout())
 			defer cancel()
-			for end := time.Now().Add(r.args.duration); time.Now().Before(end); {
-				if _, err := r.get(ctx, s.url+q.Path); err != nil {
-					return s.explain(fmt.Errorf("%s: %w", q.Name, err))
+			for end := time.Now().Add(r.opts.duration); time.Now().Before(end); {
+				if _, err := r.httpGet(ctx, s.url+q.Path); err != nil {
+					return s.annotateError(fmt.Errorf("%s: %w", q.Name, err))
 				}
 			}
 			return nil

@@ -19,11 +19,11 @@ func TestSubject_RetriesAndCountsLikePrometheus(t *testing.T) {
 		}
 		close(next)
 		b := serving(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(<-next) }))
-		s := &subject{bench: b, url: b.addrs[0]}
-		err := s.write(t.Context(), nil)
-		if (err != nil) != wantErr || s.retried.Load() != wantRetried || s.rejected.Load() != wantRejected {
+		s := &measuredServer{run: b, url: b.addrs[0]}
+		err := s.sendRemoteWrite(t.Context(), nil)
+		if (err != nil) != wantErr || s.retriedCount.Load() != wantRetried || s.rejectedCount.Load() != wantRejected {
 			t.Errorf("write with statuses %v = %v, %d retried, %d rejected; want error %v, %d, %d",
-				statuses, err, s.retried.Load(), s.rejected.Load(), wantErr, wantRetried, wantRejected)
+				statuses, err, s.retriedCount.Load(), s.rejectedCount.Load(), wantErr, wantRetried, wantRejected)
 		}
 	}
 	f([]int{204}, 0, 0, false)
@@ -33,7 +33,7 @@ func TestSubject_RetriesAndCountsLikePrometheus(t *testing.T) {
 }
 
 func TestFleet_FlagsDifferentAnswersAndFailedQueries(t *testing.T) {
-	answering := func(value, failAt string) *subject {
+	answering := func(value, failAt string) *measuredServer {
 		b := serving(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			switch {
 			case strings.Contains(r.URL.Path, failAt):
@@ -44,21 +44,21 @@ func TestFleet_FlagsDifferentAnswersAndFailedQueries(t *testing.T) {
 				fmt.Fprintf(w, `{"data":{"result":[{"metric":{},"value":[0,%q]}]}}`, value)
 			}
 		}))
-		return &subject{bench: b, url: b.addrs[0]}
+		return &measuredServer{run: b, url: b.addrs[0]}
 	}
 	own, base := answering("1", "/service/"), answering("2", "/instance/")
-	o := &fleetOptions{series: 50, pods: 1, lifetime: 1e9, step: 1e9, queries: "p99_5m|list"}
+	o := &fleetOptions{seriesCount: 50, podsPerService: 1, podLifetime: 1e9, queryStep: 1e9, queryPattern: "p99_5m|list"}
 	if err := o.compileQueries(); err != nil {
 		t.Fatal(err)
 	}
-	own.bench.figures = newFigures(cli.Streams{}, &cli.Output{Format: "json"})
-	r := &fleetRun{bench: own.bench, options: o, subjects: []*subject{own, base}, sent: manifest{Config: o.config()}}
+	own.run.results = newResultPrinter(cli.Streams{}, &cli.Output{Format: "json"})
+	r := &fleetRun{scenarioRun: own.run, options: o, servers: []*measuredServer{own, base}, sentData: fleetManifest{Config: o.config()}}
 	failed, err := r.runQueries(t.Context())
 	if err != nil || fmt.Sprint(failed) != "[list_services]" {
 		t.Errorf("runQueries = %v, %v, want list_services to fail", failed, err)
 	}
 	var got []string
-	for _, f := range r.figures.list {
+	for _, f := range r.results.results {
 		got = append(got, f.Figure)
 	}
 	const want = "p99_5m_wall p99_5m_wall_base p99_5m_wall_ratio p99_5m_differs list_services_failed list_services_wall_base " +

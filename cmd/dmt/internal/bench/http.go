@@ -11,7 +11,7 @@ import (
 	"strings"
 )
 
-// statusError is a response whose status is not 2xx.
+// statusError reports an HTTP response whose status is not 2xx.
 type statusError struct {
 	code int
 	body []byte
@@ -21,9 +21,10 @@ func (e *statusError) Error() string {
 	return fmt.Sprintf("status %d: %.200s", e.code, bytes.TrimSpace(e.body))
 }
 
-// do sends a request with the token, and returns the body of a successful response.
-func (b *bench) do(req *http.Request) ([]byte, error) {
-	res, err := b.known().RoundTrip(req)
+// doRequest sends an HTTP request with the access token, and returns the body of a successful
+// response.
+func (b *scenarioRun) doRequest(req *http.Request) ([]byte, error) {
+	res, err := b.authenticatedTransport().RoundTrip(req)
 	if err != nil {
 		return nil, err
 	}
@@ -37,17 +38,17 @@ func (b *bench) do(req *http.Request) ([]byte, error) {
 	return body, nil
 }
 
-func (b *bench) get(ctx context.Context, url string) ([]byte, error) {
+func (b *scenarioRun) httpGet(ctx context.Context, url string) ([]byte, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return nil, err
 	}
-	return b.do(req)
+	return b.doRequest(req)
 }
 
-// scrape returns the metrics of the member at a URL, by their name with labels.
-func (b *bench) scrape(ctx context.Context, member string) (map[string]float64, error) {
-	body, err := b.get(ctx, member+"/metrics")
+// scrapeMetrics returns the Prometheus metrics of the member at a URL, keyed by name and labels.
+func (b *scenarioRun) scrapeMetrics(ctx context.Context, member string) (map[string]float64, error) {
+	body, err := b.httpGet(ctx, member+"/metrics")
 	if err != nil {
 		return nil, fmt.Errorf("read metrics: %w", err)
 	}

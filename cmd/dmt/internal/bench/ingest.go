@@ -16,136 +16,139 @@ import (
 )
 
 const (
-	ingestClients = 8
-	ingestNodes   = 100_000
-	singleClients = 256
+	defaultIngestClients = 8
+	defaultIngestNodes   = 100_000
+	defaultSingleClients = 256
 
-	fillClients = 8
+	defaultBackfillClients = 8
 )
 
-// warm lets the cluster learn the nodes and open its files before it counts.
-func (b *bench) warm(ctx context.Context, l load) error {
-	if l.duration = b.args.warmUp; l.duration == 0 {
-		l.duration = max(500*time.Millisecond, b.args.duration/4)
+// warmUp runs the load unmeasured, so that the cluster has registered the nodes and opened its
+// files before the measurement.
+func (b *scenarioRun) warmUp(ctx context.Context, l loadSpec) error {
+	if l.duration = b.opts.warmUp; l.duration == 0 {
+		l.duration = max(500*time.Millisecond, b.opts.duration/4)
 	}
-	b.say("warming up for %v", l.duration)
-	_, err := b.drive(ctx, l)
+	b.printProgress("warming up for %v", l.duration)
+	_, err := b.runLoad(ctx, l)
 	return err
 }
 
-// ingest sends batches as fast as they are acknowledged.
-func (b *bench) ingest(ctx context.Context) error {
-	a := b.args
-	l := load{duration: a.duration, clients: cmp.Or(a.clients, ingestClients), batch: a.batch, nodes: cmp.Or(a.nodes, ingestNodes), metrics: a.metrics}
+// runIngest measures the throughput of batches, sending each as soon as the previous one is
+// acknowledged.
+func (b *scenarioRun) runIngest(ctx context.Context) error {
+	a := b.opts
+	l := loadSpec{duration: a.duration, clientCount: cmp.Or(a.clientCount, defaultIngestClients), batchSize: a.batchSize, nodeCount: cmp.Or(a.nodeCount, defaultIngestNodes), metricsPerNode: a.metricsPerNode}
 	began := time.Now()
-	if err := b.warm(ctx, l); err != nil {
+	if err := b.warmUp(ctx, l); err != nil {
 		return err
 	}
-	b.say("%d clients, batches of %d, for %v", l.clients, l.batch, l.duration)
-	before, seen := b.usage(), b.watchMemory()
-	got, err := b.drive(ctx, l)
-	most := seen()
+	b.printProgress("%d clients, batches of %d, for %v", l.clientCount, l.batchSize, l.duration)
+	before, stopWatching := b.readResourceUsage(), b.watchMemory()
+	got, err := b.runLoad(ctx, l)
+	maximum := stopWatching()
 	if err != nil {
 		return err
 	}
-	after := b.usage()
-	b.report("sketches", got.perSecond(), "sketches/s", "%d clients, batches of %d", l.clients, l.batch)
-	b.report("values", got.perSecond()*sampleValues, "values/s", "%d in each sketch", sampleValues)
-	b.acks(got)
-	b.report("sketch_bytes", b.mean, "B/sketch", "encoded")
-	b.report("wire_bytes", float64(got.wire)/float64(got.sketches), "B/sketch", "with metric, node and time, uncompressed")
+	after := b.readResourceUsage()
+	b.reportResult("sketches", got.sketchesPerSecond(), "sketches/s", "%d clients, batches of %d", l.clientCount, l.batchSize)
+	b.reportResult("values", got.sketchesPerSecond()*valuesPerSketch, "values/s", "%d in each sketch", valuesPerSketch)
+	b.reportAckLatency(got)
+	b.reportResult("sketch_bytes", b.meanSketchBytes, "B/sketch", "encoded")
+	b.reportResult("wire_bytes", float64(got.requestBytes)/float64(got.sketchCount), "B/sketch", "with metric, node and time, uncompressed")
 	b.reportUsage(before, after, got)
-	b.reportMemory(most)
-	b.reportRolling(ctx, began)
+	b.reportMemory(maximum)
+	b.reportRollupLag(ctx, began)
 	return nil
 }
 
-// acks reports how long acknowledgements took.
-func (b *bench) acks(got *loaded) {
-	b.report("ack_p50", got.ms(0.5), "ms", "%s calls", cli.Grouped(got.calls))
-	b.report("ack_p99", got.ms(0.99), "ms", "max %.1f ms, %d retries", got.ms(1), got.retries)
+// reportAckLatency reports the median and p99 of the acknowledgement latency.
+func (b *scenarioRun) reportAckLatency(got *loadResult) {
+	b.reportResult("ack_p50", got.latencyMillis(0.5), "ms", "%s calls", cli.Grouped(got.callCount))
+	b.reportResult("ack_p99", got.latencyMillis(0.99), "ms", "max %.1f ms, %d retries", got.latencyMillis(1), got.retryCount)
 }
 
-func (b *bench) singleLoad() load {
-	clients := cmp.Or(b.args.clients, singleClients)
-	return load{duration: b.args.duration, clients: clients, batch: 1, nodes: cmp.Or(b.args.nodes, 100*clients), metrics: b.args.metrics}
+func (b *scenarioRun) singleSketchLoad() loadSpec {
+	clients := cmp.Or(b.opts.clientCount, defaultSingleClients)
+	return loadSpec{duration: b.opts.duration, clientCount: clients, batchSize: 1, nodeCount: cmp.Or(b.opts.nodeCount, 100*clients), metricsPerNode: b.opts.metricsPerNode}
 }
 
-// single sends sketches one by one.
-func (b *bench) single(ctx context.Context) error {
-	l := b.singleLoad()
-	if err := b.warm(ctx, l); err != nil {
+// runSingle measures the throughput with one sketch per request.
+func (b *scenarioRun) runSingle(ctx context.Context) error {
+	l := b.singleSketchLoad()
+	if err := b.warmUp(ctx, l); err != nil {
 		return err
 	}
-	b.say("%d clients, for %v", l.clients, l.duration)
-	before, seen := b.usage(), b.watchMemory()
-	got, err := b.drive(ctx, l)
-	most := seen()
+	b.printProgress("%d clients, for %v", l.clientCount, l.duration)
+	before, stopWatching := b.readResourceUsage(), b.watchMemory()
+	got, err := b.runLoad(ctx, l)
+	maximum := stopWatching()
 	if err != nil {
 		return err
 	}
-	after := b.usage()
-	b.report("sketches", got.perSecond(), "sketches/s", "%d clients, one sketch in each call", l.clients)
-	b.acks(got)
+	after := b.readResourceUsage()
+	b.reportResult("sketches", got.sketchesPerSecond(), "sketches/s", "%d clients, one sketch in each call", l.clientCount)
+	b.reportAckLatency(got)
 	b.reportUsage(before, after, got)
-	b.reportMemory(most)
+	b.reportMemory(maximum)
 	return nil
 }
 
-// paced measures acknowledgements under a load that the cluster can carry.
-func (b *bench) paced(ctx context.Context) error {
-	l := b.singleLoad()
-	if l.rate = b.args.rate; l.rate == 0 {
+// runPaced measures the acknowledgement latency at a fixed rate that the cluster can sustain.
+func (b *scenarioRun) runPaced(ctx context.Context) error {
+	l := b.singleSketchLoad()
+	if l.sketchesPerSecond = b.opts.sketchesPerSecond; l.sketchesPerSecond == 0 {
 		full := l
 		full.duration = max(time.Second, l.duration/3)
-		b.say("finding the most, for %v", full.duration)
-		if err := b.warm(ctx, full); err != nil {
+		b.printProgress("measuring the maximum rate for %v", full.duration)
+		if err := b.warmUp(ctx, full); err != nil {
 			return err
 		}
-		got, err := b.drive(ctx, full)
+		got, err := b.runLoad(ctx, full)
 		if err != nil {
 			return err
 		}
-		l.rate = got.perSecond() / 2
+		l.sketchesPerSecond = got.sketchesPerSecond() / 2
 	}
-	b.say("%.0f sketches/s from %d clients, for %v", l.rate, l.clients, l.duration)
-	got, err := b.drive(ctx, l)
+	b.printProgress("%.0f sketches/s from %d clients, for %v", l.sketchesPerSecond, l.clientCount, l.duration)
+	got, err := b.runLoad(ctx, l)
 	if err != nil {
 		return err
 	}
-	b.report("rate", float64(got.sketches)/l.duration.Seconds(), "sketches/s", "offered by %d clients, one sketch in each call", l.clients)
-	b.report("sketches", got.perSecond(), "sketches/s", "acknowledged; below the rate if the cluster does not keep up")
-	b.acks(got)
+	b.reportResult("rate", float64(got.sketchCount)/l.duration.Seconds(), "sketches/s", "offered by %d clients, one sketch in each call", l.clientCount)
+	b.reportResult("sketches", got.sketchesPerSecond(), "sketches/s", "acknowledged; below the rate if the cluster does not keep up")
+	b.reportAckLatency(got)
 	return nil
 }
 
-// filled is the outcome of a fill.
-type filled struct {
-	buckets   int // that are complete
-	sketches  int // including those of a last, incomplete bucket
-	perSecond float64
+// backfillResult describes how much data backfill wrote.
+type backfillResult struct {
+	completeBucketCount int // number of buckets that were written for all nodes
+	sketchCount         int // number of sketches written, including those of an incomplete last bucket
+	sketchesPerSecond   float64
 }
 
-// fill writes nodes x buckets sketches in the order of time, as many as fit into the time.
-func (b *bench) fill(ctx context.Context, nodes int, from int64, buckets int, within time.Duration) (filled, error) {
-	size := min(b.args.batch, nodes)
-	per := (nodes + size - 1) / size // batches in a bucket
-	b.say("writing %s sketches, in %v at most", cli.Grouped(uint64(nodes)*uint64(buckets)), within)
+// backfill writes one sketch per node for each of the buckets, in time order. It stops early when
+// the timeout has passed.
+func (b *scenarioRun) backfill(ctx context.Context, nodes int, from int64, buckets int, timeout time.Duration) (backfillResult, error) {
+	size := min(b.opts.batchSize, nodes)
+	per := (nodes + size - 1) / size // number of batches per bucket
+	b.printProgress("writing %s sketches, in %v at most", cli.Grouped(uint64(nodes)*uint64(buckets)), timeout)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	began := time.Now()
 	var taken atomic.Int64
 	var clients sync.WaitGroup
-	for i := range cmp.Or(b.args.clients, fillClients) {
+	for i := range cmp.Or(b.opts.clientCount, defaultBackfillClients) {
 		clients.Go(func() {
-			p := b.producer(i)
+			p := b.newProducer(i)
 			defer p.close()
-			for time.Since(began) < within {
+			for time.Since(began) < timeout {
 				k := int(taken.Add(1) - 1)
 				if k >= per*buckets {
 					return
 				}
-				if err := b.fillBatch(ctx, p, k/per, k%per*size, size, nodes, from); err != nil {
+				if err := b.sendBackfillBatch(ctx, p, k/per, k%per*size, size, nodes, from); err != nil {
 					cancel(err)
 					return
 				}
@@ -154,48 +157,48 @@ func (b *bench) fill(ctx context.Context, nodes int, from int64, buckets int, wi
 	}
 	clients.Wait()
 	if err := context.Cause(ctx); err != nil {
-		return filled{}, err
+		return backfillResult{}, err
 	}
 	batches := min(int(taken.Load()), per*buckets)
 	done := batches / per
 	if done == 0 {
-		return filled{}, cli.Failuref("not one bucket of %d nodes was written in %v", nodes, within)
+		return backfillResult{}, cli.Failuref("could not write a complete bucket for %d nodes within %v", nodes, timeout)
 	}
 	sketches := done*nodes + batches%per*size
-	return filled{done, sketches, float64(sketches) / time.Since(began).Seconds()}, nil
+	return backfillResult{done, sketches, float64(sketches) / time.Since(began).Seconds()}, nil
 }
 
-func (b *bench) fillBatch(ctx context.Context, p *producer, bucket, first, size, nodes int, from int64) error {
+func (b *scenarioRun) sendBackfillBatch(ctx context.Context, p *producer, bucket, first, size, nodes int, from int64) error {
 	for node := first; node < min(first+size, nodes); node++ {
-		p.add(b.metric, node, from+10*int64(bucket))
+		p.addSketch(b.metric, node, from+10*int64(bucket))
 	}
-	_, err := p.send(ctx)
+	_, err := p.sendBatch(ctx)
 	return err
 }
 
-// fillSize writes --size MiB of sketches, and returns how many those are.
-func (b *bench) fillSize(ctx context.Context) (rows int, err error) {
+// backfillToSize writes --size MiB of sketches, and returns their number.
+func (b *scenarioRun) backfillToSize(ctx context.Context) (rows int, err error) {
 	const nodes = 100
-	buckets := max(1, int(float64(b.args.size<<20)/b.mean/nodes))
-	from := b.bucket() - 10*int64(buckets) - 60
-	done, err := b.fill(ctx, nodes, from, buckets, b.args.maxLoad)
-	return done.sketches, err
+	buckets := max(1, int(float64(b.opts.dataSizeMiB<<20)/b.meanSketchBytes/nodes))
+	from := b.currentBucket() - 10*int64(buckets) - 60
+	done, err := b.backfill(ctx, nodes, from, buckets, b.opts.maxLoadTime)
+	return done.sketchCount, err
 }
 
-// disk writes a known number of rows and looks at how much the files grew.
-func (b *bench) disk(ctx context.Context) error {
-	if b.data != nil {
-		return b.diskOfStock()
+// runDisk writes a known number of rows and measures the growth of the state file.
+func (b *scenarioRun) runDisk(ctx context.Context) error {
+	if b.preloadedData != nil {
+		return b.reportPreloadedDiskUsage()
 	}
-	before, err := b.settled(ctx)
+	before, err := b.waitForFlushedSize(ctx)
 	if err != nil {
 		return err
 	}
-	rows, err := b.fillSize(ctx)
+	rows, err := b.backfillToSize(ctx)
 	if err != nil {
 		return err
 	}
-	after, err := b.settled(ctx)
+	after, err := b.waitForFlushedSize(ctx)
 	if err != nil {
 		return err
 	}
@@ -203,28 +206,28 @@ func (b *bench) disk(ctx context.Context) error {
 	return nil
 }
 
-// diskOfStock looks at the files of members that got their data in the order of
-// time, and rolled it up as they went.
-func (b *bench) diskOfStock() error {
-	state, _, err := b.local.diskBytes()
+// reportPreloadedDiskUsage reports the state file size of preloaded members. They applied their
+// data in time order, and rolled it up along the way.
+func (b *scenarioRun) reportPreloadedDiskUsage() error {
+	state, _, err := b.localCluster.diskBytes()
 	if err != nil {
 		return err
 	}
-	b.reportDisk(state, b.data.rows(), "")
+	b.reportDisk(state, b.preloadedData.rowCount(), "")
 	return nil
 }
 
-func (b *bench) reportDisk(bytes int64, rows int, more string) {
-	b.report("state_bytes", float64(bytes)/float64(rows), "B/row", "%s sketches of %.0f bytes; all tiers and free pages included%s", cli.Grouped(uint64(rows)), b.mean, more)
+func (b *scenarioRun) reportDisk(bytes int64, rows int, more string) {
+	b.reportResult("state_bytes", float64(bytes)/float64(rows), "B/row", "%s sketches of %.0f bytes; all tiers and free pages included%s", cli.Grouped(uint64(rows)), b.meanSketchBytes, more)
 }
 
-// settled waits until what was counted is in the database files of all members,
-// not only in their logs, and returns the size of the greatest.
-func (b *bench) settled(ctx context.Context) (int64, error) {
+// waitForFlushedSize waits until all members have flushed the ingested data to their state files.
+// It returns the size of the largest state file.
+func (b *scenarioRun) waitForFlushedSize(ctx context.Context) (int64, error) {
 	const quiet = 64 << 10
-	b.say("waiting until it is in the files")
-	err := until(ctx, patience, "written data", func(ctx context.Context) error {
-		all, err := b.statuses(ctx)
+	b.printProgress("waiting until the data is flushed")
+	err := pollUntil(ctx, waitTimeout, "wait for the flush", func(ctx context.Context) error {
+		all, err := b.fetchStatuses(ctx)
 		var commit uint64
 		for _, st := range all {
 			commit = max(commit, st.GetCommitIndex())
@@ -232,9 +235,9 @@ func (b *bench) settled(ctx context.Context) (int64, error) {
 		for _, st := range all {
 			switch {
 			case st.GetAppliedIndex() < commit:
-				return fmt.Errorf("%s has applied %d of %d", st.GetId(), st.GetAppliedIndex(), commit)
+				return fmt.Errorf("%s has applied index %d, the commit index is %d", st.GetId(), st.GetAppliedIndex(), commit)
 			case st.GetHeadBytes() > quiet:
-				return fmt.Errorf("%s has %s in memory", st.GetId(), cli.Size(st.GetHeadBytes()))
+				return fmt.Errorf("%s still has %s of unflushed data", st.GetId(), cli.Size(st.GetHeadBytes()))
 			}
 		}
 		return err
@@ -244,23 +247,23 @@ func (b *bench) settled(ctx context.Context) (int64, error) {
 	}
 	// The head is empty from the start of a flush, but the file grows only at its end.
 	for _, addr := range b.addrs {
-		if err := until(ctx, patience, "written data", func(ctx context.Context) error { return b.checkNotFlushing(ctx, addr) }); err != nil {
+		if err := pollUntil(ctx, waitTimeout, "wait for the flush", func(ctx context.Context) error { return b.checkNotFlushing(ctx, addr) }); err != nil {
 			return 0, err
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
-	all, err := b.statuses(ctx)
-	var most int64
+	all, err := b.fetchStatuses(ctx)
+	var maximum int64
 	for _, st := range all {
-		most = max(most, st.GetDataBytes())
+		maximum = max(maximum, st.GetDataBytes())
 	}
-	return most, err
+	return maximum, err
 }
 
-func (b *bench) statuses(ctx context.Context) (all []*dmtv1.StatusResponse, err error) {
+func (b *scenarioRun) fetchStatuses(ctx context.Context) (all []*dmtv1.StatusResponse, err error) {
 	for _, addr := range b.addrs {
-		st, err := b.tracker(addr).Status(ctx, connect.NewRequest(&dmtv1.StatusRequest{}))
+		st, err := b.trackerClient(addr).Status(ctx, connect.NewRequest(&dmtv1.StatusRequest{}))
 		if err != nil {
 			return nil, err
 		}
@@ -269,12 +272,13 @@ func (b *bench) statuses(ctx context.Context) (all []*dmtv1.StatusResponse, err 
 	return all, nil
 }
 
-// checkNotFlushing only warns about a member whose metrics a proxy or the token hides.
-func (b *bench) checkNotFlushing(ctx context.Context, addr string) error {
-	metrics, err := b.scrape(ctx, b.url(addr))
+// checkNotFlushing returns an error while the member at addr is flushing. If a proxy or the token
+// denies access to its metrics, it only prints a warning.
+func (b *scenarioRun) checkNotFlushing(ctx context.Context, addr string) error {
+	metrics, err := b.scrapeMetrics(ctx, b.memberURL(addr))
 	switch {
 	case errors.As(err, new(*statusError)):
-		b.say("cannot tell whether %s is still flushing: %v", addr, err)
+		b.printProgress("cannot tell whether %s is still flushing: %v", addr, err)
 		return nil
 	case metrics["dmt_store_flushing"] > 0:
 		return fmt.Errorf("%s is flushing", addr)

@@ -21,223 +21,227 @@ import (
 )
 
 const (
-	sampleValues = 1000 // in each sketch
-	sampleCount  = 512  // different sketches
-	sampleSigma  = 1    // of the lognormal values: a decade and a half from 5 to 95 %
+	valuesPerSketch   = 1000 // number of values in each generated sketch
+	sampleSketchCount = 512  // number of distinct generated sketches
+	sampleSigma       = 1    // sigma of the lognormal values, so p5 to p95 spans about a decade and a half
 
-	// tryFor bounds one try of a request; pauseFor is the wait before the
-	// next where the cluster asks for none.
-	tryFor   = 5 * time.Second
-	pauseFor = 2 * time.Millisecond
+	// attemptTimeout limits one attempt of a request. minRetryPause is the wait before the next
+	// attempt if the cluster specifies none.
+	attemptTimeout = 5 * time.Second
+	minRetryPause  = 2 * time.Millisecond
 )
 
-// bench is one scenario that runs.
-type bench struct {
-	args     *options
-	streams  cli.Streams
-	scenario string
-	figures  *figures
-	local    *cluster // nil: somebody else's
-	baseline *cluster // of another build, in the scenario fleet; nil for none
-	client   *client.Client
+// scenarioRun holds the state of one running scenario.
+type scenarioRun struct {
+	opts            *options
+	streams         cli.Streams
+	scenarioName    string
+	results         *resultPrinter
+	localCluster    *localCluster // nil if the scenario uses the existing cluster at --addr
+	baselineCluster *localCluster // the server that the fleet scenario compares with, or nil
+	client          *client.Client
 
-	metric    string
-	transport *http.Transport
-	token     string      // empty for none
-	secure    *tls.Config // nil without TLS
-	addrs     []string    // of the members
-	targets   []target    // of writes
-	clusterID string
-	ahead     time.Duration // log clock minus the clock here
-	samples   [][]byte
-	mean      float64  // bytes of a sample
-	data      *dataset // that members had before they started; nil: none
-	retries   atomic.Uint64
-	drives    atomic.Int32 // loads begun
+	metric           string
+	transport        *http.Transport
+	token            string        // access token; empty if none is needed
+	tlsConfig        *tls.Config   // nil if the connection does not use TLS
+	addrs            []string      // addresses of the members
+	writeTargets     []writeTarget // members to which writes are sent
+	clusterID        string
+	clockOffset      time.Duration // the cluster's log clock minus the local clock
+	sampleSketches   [][]byte
+	meanSketchBytes  float64  // mean size of an encoded sample sketch
+	preloadedData    *dataset // data that the members were preloaded with, or nil
+	retryCount       atomic.Uint64
+	startedLoadCount atomic.Int32 // number of loads started so far
 }
 
-// prepare asks the cluster how it wants its sketches, and makes them.
-func (b *bench) prepare(ctx context.Context, addrs []string) error {
-	asking, cancel := context.WithTimeout(ctx, b.args.Timeout)
+// prepare reads the cluster's ID, clock and precision, sets up the write targets, and generates the
+// sample sketches.
+func (b *scenarioRun) prepare(ctx context.Context, addrs []string) error {
+	requestCtx, cancel := context.WithTimeout(ctx, b.opts.Timeout)
 	defer cancel()
-	st, err := b.client.Status(asking)
+	st, err := b.client.Status(requestCtx)
 	if err != nil {
 		return err
 	}
 	if st.Precision == 0 {
-		return errors.New("the cluster is still being formed: try again")
+		return errors.New("the cluster is still bootstrapping: try again")
 	}
-	b.clusterID, b.ahead = st.ClusterID, time.Until(st.Clock)
+	b.clusterID, b.clockOffset = st.ClusterID, time.Until(st.Clock)
 	if b.metric == "" {
-		b.metric = fmt.Sprintf(`bench{run="%08x",scenario=%q}`, rand.Uint32(), b.scenario)
+		b.metric = fmt.Sprintf(`bench{run="%08x",scenario=%q}`, rand.Uint32(), b.scenarioName)
 	}
-	b.transport = &http.Transport{MaxIdleConnsPerHost: 8192, DisableCompression: true, TLSClientConfig: b.secure.Clone()}
+	b.transport = &http.Transport{MaxIdleConnsPerHost: 8192, DisableCompression: true, TLSClientConfig: b.tlsConfig.Clone()}
 	b.addrs = addrs
 	for _, addr := range addrs {
-		b.targets = append(b.targets, b.target(addr))
+		b.writeTargets = append(b.writeTargets, b.newWriteTarget(addr))
 	}
-	if b.args.targetLeader && st.LeaderAddress != "" {
-		b.targets = []target{b.target(st.LeaderAddress)}
+	if b.opts.writesToLeader && st.LeaderAddress != "" {
+		b.writeTargets = []writeTarget{b.newWriteTarget(st.LeaderAddress)}
 	}
 	b.makeSamples(st.Precision)
 	return nil
 }
 
-// makeSamples makes the sketches, unless they are there.
-func (b *bench) makeSamples(precision int) {
-	if b.samples != nil {
+// makeSamples generates the sample sketches, unless they already exist.
+func (b *scenarioRun) makeSamples(precision int) {
+	if b.sampleSketches != nil {
 		return
 	}
-	random := rand.New(rand.NewPCG(b.args.seed, 1))
-	b.samples = make([][]byte, sampleCount)
-	for i := range b.samples {
+	random := rand.New(rand.NewPCG(b.opts.seed, 1))
+	b.sampleSketches = make([][]byte, sampleSketchCount)
+	for i := range b.sampleSketches {
 		s := sketch.New(precision)
-		mu := 9 + 2*random.Float64() // of this node: 8 to 60 thousand
-		for range sampleValues {
+		mu := 9 + 2*random.Float64() // logarithm of this sketch's median, which lies between 8,000 and 60,000
+		for range valuesPerSketch {
 			s.AddInt(int64(math.Exp(mu + sampleSigma*random.NormFloat64())))
 		}
-		b.samples[i], _ = s.AppendBinary(nil) // the error is always nil
-		b.mean += float64(len(b.samples[i])) / sampleCount
+		b.sampleSketches[i], _ = s.AppendBinary(nil) // the error is always nil
+		b.meanSketchBytes += float64(len(b.sampleSketches[i])) / sampleSketchCount
 	}
 }
 
-// sample is what a node measured in a bucket.
-func (b *bench) sample(node int, start int64) []byte {
-	return b.samples[(node*31+int(start/10))%sampleCount]
+// sampleSketch returns the encoded sketch that a node sends for the bucket at start.
+func (b *scenarioRun) sampleSketch(node int, start int64) []byte {
+	return b.sampleSketches[(node*31+int(start/10))%sampleSketchCount]
 }
 
-// tracker is the wire to one member.
-func (b *bench) tracker(addr string) dmtv1connect.TrackerClient {
-	return dmtv1connect.NewTrackerClient(&http.Client{Transport: b.known()}, b.url(addr))
+// trackerClient returns an RPC client for one member.
+func (b *scenarioRun) trackerClient(addr string) dmtv1connect.TrackerClient {
+	return dmtv1connect.NewTrackerClient(&http.Client{Transport: b.authenticatedTransport()}, b.memberURL(addr))
 }
 
-// url returns an address with its scheme.
-func (b *bench) url(addr string) string {
+// memberURL returns an address with its URL scheme.
+func (b *scenarioRun) memberURL(addr string) string {
 	switch {
 	case strings.HasPrefix(addr, "http://"), strings.HasPrefix(addr, "https://"):
 		return addr
-	case b.secure != nil:
+	case b.tlsConfig != nil:
 		return "https://" + addr
 	}
 	return "http://" + addr
 }
 
-// known is the transport with the token.
-func (b *bench) known() http.RoundTripper {
+// authenticatedTransport returns the HTTP transport, wrapped to send the access token if there is
+// one.
+func (b *scenarioRun) authenticatedTransport() http.RoundTripper {
 	if b.token == "" {
 		return b.transport
 	}
-	return withToken{b.transport, b.token}
+	return bearerTransport{b.transport, b.token}
 }
 
-type withToken struct {
+type bearerTransport struct {
 	http.RoundTripper
 	token string
 }
 
-func (t withToken) RoundTrip(r *http.Request) (*http.Response, error) {
-	r = r.Clone(r.Context()) // a RoundTripper may not change it
+func (t bearerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	r = r.Clone(r.Context()) // a RoundTripper must not modify the original request
 	r.Header.Set("Authorization", "Bearer "+t.token)
 	return t.RoundTripper.RoundTrip(r)
 }
 
-func (b *bench) say(format string, args ...any) {
-	cli.Say(b.streams.Err, b.scenario+": "+format, args...)
+func (b *scenarioRun) printProgress(format string, args ...any) {
+	cli.Say(b.streams.Err, b.scenarioName+": "+format, args...)
 }
 
-func (b *bench) report(name string, value float64, unit, note string, args ...any) {
-	b.figures.add(figure{Scenario: b.scenario, Figure: name, Value: value, Unit: unit, Note: fmt.Sprintf(note, args...)})
+func (b *scenarioRun) reportResult(name string, value float64, unit, note string, args ...any) {
+	b.results.addResult(benchResult{Scenario: b.scenarioName, Figure: name, Value: value, Unit: unit, Note: fmt.Sprintf(note, args...)})
 }
 
-// now is the log clock.
-func (b *bench) now() time.Time { return time.Now().Add(b.ahead) }
+// logClockNow returns the current time of the cluster's log clock.
+func (b *scenarioRun) logClockNow() time.Time { return time.Now().Add(b.clockOffset) }
 
-// bucket is the one that is being filled.
-func (b *bench) bucket() int64 { return window.TenSeconds.Floor(b.now().Unix()) }
+// currentBucket returns the start of the current ten-second bucket.
+func (b *scenarioRun) currentBucket() int64 { return window.TenSeconds.Floor(b.logClockNow().Unix()) }
 
-// load is what to put on a cluster.
-type load struct {
-	duration time.Duration
-	clients  int
-	batch    int
-	nodes    int     // different ones; each client has its share
-	metrics  int     // that a node has at most; 0 is one
-	first    int     // of the metrics: each load has its own, or two would meet in a bucket
-	rate     float64 // sketches per second; 0 is as fast as they are acknowledged
+// loadSpec describes a write load.
+type loadSpec struct {
+	duration          time.Duration
+	clientCount       int
+	batchSize         int
+	nodeCount         int     // number of distinct nodes, which are divided among the clients
+	metricsPerNode    int     // maximum number of metrics per node; 0 means 1
+	firstMetricIndex  int     // index of the load's first metric; loads use separate metrics so that they never share a row
+	sketchesPerSecond float64 // 0 means as fast as the cluster acknowledges
 }
 
-// loaded is the outcome of a load. All fields cover the same interval: from its start
-// to its last acknowledgement, and at least its duration.
-type loaded struct {
-	sketches, calls uint64
-	wire            uint64 // bytes of requests
-	retries         uint64
-	elapsed         time.Duration
-	latency         *sketch.Sketch // nanoseconds
+// loadResult is the outcome of a load. All fields cover the same interval, from the load's start to
+// its last acknowledgement. That interval is at least the load's duration.
+type loadResult struct {
+	sketchCount, callCount uint64
+	requestBytes           uint64 // total size of the request bodies
+	retryCount             uint64
+	elapsed                time.Duration
+	ackLatency             *sketch.Sketch // acknowledgement latencies in nanoseconds
 }
 
-func (l *loaded) perSecond() float64 { return float64(l.sketches) / l.elapsed.Seconds() }
+func (l *loadResult) sketchesPerSecond() float64 { return float64(l.sketchCount) / l.elapsed.Seconds() }
 
-func (l *loaded) ms(q float64) float64 { return l.latency.Quantile(q).Float64() / 1e6 }
+func (l *loadResult) latencyMillis(q float64) float64 {
+	return l.ackLatency.Quantile(q).Float64() / 1e6
+}
 
-// drive puts a load on the cluster. At a rate, a call is due at its time
-// whether those before it are acknowledged or not, and its latency counts from
-// then: a stall is seen by everybody who would have called during it.
+// runLoad puts a write load on the cluster. With a fixed rate, each call has a scheduled time,
+// regardless of whether earlier calls were acknowledged. Its latency is measured from that time,
+// which avoids coordinated omission.
 //
-// No call starts after the duration, unless none was acknowledged yet. Calls in flight at
-// that time are awaited and counted: the members work on them, and they are the slowest.
-func (b *bench) drive(ctx context.Context, l load) (*loaded, error) {
+// No call starts after the duration, unless none has been acknowledged yet. Calls in flight at that
+// time are awaited and included, because the members do work on them and they are the slowest.
+func (b *scenarioRun) runLoad(ctx context.Context, l loadSpec) (*loadResult, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	began, retriesBefore := time.Now(), b.retries.Load()
-	var due atomic.Int64 // calls handed out, at a rate
+	began, retriesBefore := time.Now(), b.retryCount.Load()
+	var due atomic.Int64 // number of calls scheduled so far, if the load has a fixed rate
 	var mu sync.Mutex    // guards total
-	l.first = int(b.drives.Add(1)-1) * l.metrics
-	total := &loaded{latency: new(sketch.Sketch), elapsed: l.duration}
+	l.firstMetricIndex = int(b.startedLoadCount.Add(1)-1) * l.metricsPerNode
+	total := &loadResult{ackLatency: new(sketch.Sketch), elapsed: l.duration}
 	var anyAcked atomic.Bool
 	var clients sync.WaitGroup
-	for i := range l.clients {
+	for i := range l.clientCount {
 		clients.Go(func() {
-			mine := &loaded{latency: new(sketch.Sketch)}
-			if err := b.oneClient(ctx, l, i, began, &due, &anyAcked, mine); err != nil {
+			clientResult := &loadResult{ackLatency: new(sketch.Sketch)}
+			if err := b.runLoadClient(ctx, l, i, began, &due, &anyAcked, clientResult); err != nil {
 				cancel(err)
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			total.sketches, total.calls, total.wire = total.sketches+mine.sketches, total.calls+mine.calls, total.wire+mine.wire
-			total.elapsed = max(total.elapsed, mine.elapsed)
-			total.latency.Merge(mine.latency)
+			total.sketchCount, total.callCount, total.requestBytes = total.sketchCount+clientResult.sketchCount, total.callCount+clientResult.callCount, total.requestBytes+clientResult.requestBytes
+			total.elapsed = max(total.elapsed, clientResult.elapsed)
+			total.ackLatency.Merge(clientResult.ackLatency)
 		})
 	}
 	clients.Wait()
 	if err := context.Cause(ctx); err != nil {
 		return nil, err
 	}
-	total.retries = b.retries.Load() - retriesBefore
+	total.retryCount = b.retryCount.Load() - retriesBefore
 	return total, nil
 }
 
-// oneClient is one client of a load: the ith of them, with nodes of its own.
-func (b *bench) oneClient(ctx context.Context, l load, i int, began time.Time, due *atomic.Int64, anyAcked *atomic.Bool, out *loaded) error {
-	p := b.producer(i)
+// runLoadClient runs client number i of a load. Each client has its own nodes.
+func (b *scenarioRun) runLoadClient(ctx context.Context, l loadSpec, i int, began time.Time, due *atomic.Int64, anyAcked *atomic.Bool, out *loadResult) error {
+	p := b.newProducer(i)
 	defer p.close()
-	turns := b.turns(l, i)
+	cursor := b.newSeriesCursor(l, i)
 	var latency sketch.Recorder
-	defer func() { out.latency = latency.Drain() }()
+	defer func() { out.ackLatency = latency.Drain() }()
 	end := began.Add(l.duration)
 	for {
 		start := time.Now()
-		if l.rate > 0 {
-			start = began.Add(time.Duration(float64(due.Add(1)-1) * float64(l.batch) / l.rate * 1e9))
+		if l.sketchesPerSecond > 0 {
+			start = began.Add(time.Duration(float64(due.Add(1)-1) * float64(l.batchSize) / l.sketchesPerSecond * 1e9))
 		}
-		if !start.Before(end) && (l.rate > 0 || anyAcked.Load()) {
+		if !start.Before(end) && (l.sketchesPerSecond > 0 || anyAcked.Load()) {
 			return nil
 		}
 		if err := sleepUntil(ctx, start); err != nil {
-			return nil // somebody else failed
+			return nil // another client failed, and reports its error
 		}
-		turns.fill(p, b.bucket(), l.batch)
-		wire, err := p.send(ctx)
+		cursor.fillBatch(p, b.currentBucket(), l.batchSize)
+		wire, err := p.sendBatch(ctx)
 		if err != nil {
 			return err
 		}
@@ -245,39 +249,41 @@ func (b *bench) oneClient(ctx context.Context, l load, i int, began time.Time, d
 		anyAcked.Store(true)
 		out.elapsed = acked.Sub(began)
 		latency.AddInt(int64(acked.Sub(start)))
-		out.sketches, out.calls, out.wire = out.sketches+uint64(l.batch), out.calls+1, out.wire+uint64(wire)
+		out.sketchCount, out.callCount, out.requestBytes = out.sketchCount+uint64(l.batchSize), out.callCount+1, out.requestBytes+uint64(wire)
 	}
 }
 
-// turns says whose sketch is next: a node ships one of each metric in a bucket.
-// Where a load is more than its nodes have with one metric, they have more.
-type turns struct {
-	metrics      []string
-	first, own   int // the nodes of this client
-	bucket       int64
-	node, series int // where it is in this bucket
+// seriesCursor chooses the node and metric of a client's next sketch. It goes through all nodes
+// with one metric before it moves to the next metric, and restarts with each bucket. A series thus
+// gets one sketch per bucket, as in real use.
+type seriesCursor struct {
+	metrics                []string
+	firstNode, nodeCount   int // the client's nodes are the nodeCount nodes that start at firstNode
+	bucketStart            int64
+	nodeIndex, metricIndex int // position of the next sketch within the current bucket
 }
 
-func (b *bench) turns(l load, client int) *turns {
-	own := max(l.nodes/l.clients, 1)
-	return &turns{metrics: b.series(l.first, max(l.metrics, 1)), first: client * own, own: own}
+func (b *scenarioRun) newSeriesCursor(l loadSpec, client int) *seriesCursor {
+	own := max(l.nodeCount/l.clientCount, 1)
+	return &seriesCursor{metrics: b.metricNames(l.firstMetricIndex, max(l.metricsPerNode, 1)), firstNode: client * own, nodeCount: own}
 }
 
-// fill puts the next n sketches into a batch.
-func (t *turns) fill(p *producer, bucket int64, n int) {
-	if bucket != t.bucket {
-		t.bucket, t.node, t.series = bucket, 0, 0
+// fillBatch adds the next n sketches to the producer's batch.
+func (t *seriesCursor) fillBatch(p *producer, bucket int64, n int) {
+	if bucket != t.bucketStart {
+		t.bucketStart, t.nodeIndex, t.metricIndex = bucket, 0, 0
 	}
 	for range n {
-		p.add(t.metrics[t.series], t.first+t.node, bucket)
-		if t.node++; t.node == t.own {
-			t.node, t.series = 0, (t.series+1)%len(t.metrics)
+		p.addSketch(t.metrics[t.metricIndex], t.firstNode+t.nodeIndex, bucket)
+		if t.nodeIndex++; t.nodeIndex == t.nodeCount {
+			t.nodeIndex, t.metricIndex = 0, (t.metricIndex+1)%len(t.metrics)
 		}
 	}
 }
 
-// series returns n metrics from a number on. The first of all is b.metric.
-func (b *bench) series(from, n int) (metrics []string) {
+// metricNames returns n metric names, starting at index from. Index 0 is b.metric, and the others
+// add a "part" label to it.
+func (b *scenarioRun) metricNames(from, n int) (metrics []string) {
 	name, labels, _ := strings.Cut(b.metric, "{")
 	for i := from; i < from+n; i++ {
 		if i == 0 {

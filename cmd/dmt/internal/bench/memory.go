@@ -6,31 +6,31 @@ import (
 	"time"
 )
 
-// memory is what members have of the machine's memory.
-type memory struct {
-	resident uint64 // bytes, with the pages of files that are mapped
-	own      uint64 // bytes, without: what nobody can take back
+// memoryUsage is the resident memory of a member process.
+type memoryUsage struct {
+	residentBytes  uint64 // resident memory, including pages of memory-mapped files
+	anonymousBytes uint64 // resident memory without file pages, which the kernel could reclaim
 }
 
-// memoryEvery is how often it is looked at. Peaks are those of flushes, which
-// take longer.
-const memoryEvery = 100 * time.Millisecond
+// memoryPollInterval is how often the members' memory is sampled. That catches the peaks, because
+// they are caused by flushes, which last longer.
+const memoryPollInterval = 100 * time.Millisecond
 
-// watchMemory follows the members of a local cluster until what it returns is
-// called, which gives the most that any of them had; 0 where it is not known.
-func (b *bench) watchMemory() func() memory {
-	if b.local == nil {
-		return func() memory { return memory{} }
+// watchMemory starts sampling the memory of the local members. The returned function stops the
+// sampling and returns the peak of any member, or zeros if that is unknown.
+func (b *scenarioRun) watchMemory() func() memoryUsage {
+	if b.localCluster == nil {
+		return func() memoryUsage { return memoryUsage{} }
 	}
-	var most memory
+	var maximum memoryUsage
 	var watching sync.WaitGroup
 	stop := make(chan struct{})
 	watching.Go(func() {
-		every := time.NewTicker(memoryEvery)
+		every := time.NewTicker(memoryPollInterval)
 		defer every.Stop()
 		for {
-			now := b.local.memory()
-			most.resident, most.own = max(most.resident, now.resident), max(most.own, now.own)
+			now := b.localCluster.maxMemberMemory()
+			maximum.residentBytes, maximum.anonymousBytes = max(maximum.residentBytes, now.residentBytes), max(maximum.anonymousBytes, now.anonymousBytes)
 			select {
 			case <-every.C:
 			case <-stop:
@@ -38,34 +38,34 @@ func (b *bench) watchMemory() func() memory {
 			}
 		}
 	})
-	return func() memory {
+	return func() memoryUsage {
 		close(stop)
 		watching.Wait()
-		return most
+		return maximum
 	}
 }
 
-// memory returns what the member with the most has.
-func (c *cluster) memory() (most memory) {
+// maxMemberMemory returns the largest current memory usage of any member.
+func (c *localCluster) maxMemberMemory() (maximum memoryUsage) {
 	for _, m := range c.members {
 		if m.cmd == nil {
 			continue
 		}
 		status := fmt.Sprintf("/proc/%d/status", m.cmd.Process.Pid)
-		all, err := procField(status, "VmRSS")
-		own, oerr := procField(status, "RssAnon")
+		all, err := readProcField(status, "VmRSS")
+		own, oerr := readProcField(status, "RssAnon")
 		if err != nil || oerr != nil {
-			continue // another system, or it ended just now
+			continue // the system has no /proc, or the process has just exited
 		}
-		most.resident, most.own = max(most.resident, all<<10), max(most.own, own<<10)
+		maximum.residentBytes, maximum.anonymousBytes = max(maximum.residentBytes, all<<10), max(maximum.anonymousBytes, own<<10)
 	}
-	return most
+	return maximum
 }
 
-func (b *bench) reportMemory(most memory) {
-	if most.resident == 0 {
+func (b *scenarioRun) reportMemory(maximum memoryUsage) {
+	if maximum.residentBytes == 0 {
 		return
 	}
-	b.report("member_resident", float64(most.resident)/(1<<20), "MiB", "of memory, the greatest member at its most, with the pages of its files that are mapped")
-	b.report("member_own", float64(most.own)/(1<<20), "MiB", "the same without those pages, which the system takes back when it needs them")
+	b.reportResult("member_resident", float64(maximum.residentBytes)/(1<<20), "MiB", "peak memory of the largest member, including memory-mapped file pages")
+	b.reportResult("member_own", float64(maximum.anonymousBytes)/(1<<20), "MiB", "the same without the file pages, which the system can reclaim")
 }

@@ -16,75 +16,77 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// stock is data that members of a local cluster have before they start: so many
-// nodes, each with one sketch in so many buckets up to a few minutes ago.
-type stock struct {
-	nodes, buckets int
+// preloadSpec describes the data that a local cluster starts with. Each node has one sketch in each
+// bucket, and the last bucket ended a few minutes ago.
+type preloadSpec struct {
+	nodeCount, bucketCount int
 }
 
-// stockOf returns a stock of --size MiB of sketches.
-func stockOf(a *options) stock {
+// preloadSpecForSize returns a specification for --size MiB of sketches.
+func preloadSpecForSize(a *options) preloadSpec {
 	const nodes = 1000
-	return stock{nodes, max(1, int(float64(a.size<<20)/approximateSketch/nodes))}
+	return preloadSpec{nodes, max(1, int(float64(a.dataSizeMiB<<20)/approximateSketchBytes/nodes))}
 }
 
 const (
-	// approximateSketch is about the size of a sketch at the default precision.
-	approximateSketch = 260
+	// approximateSketchBytes is the typical size of an encoded sketch at the default precision.
+	approximateSketchBytes = 260
 
-	// preloadBatch is how many sketches go into one entry, as clients send them.
-	preloadBatch = 500
+	// preloadBatchSize is the number of sketches per log entry, as in a typical client batch.
+	preloadBatchSize = 500
 
-	// agoSeconds is how far back the data ends: all of it is rolled up.
-	agoSeconds = 300
+	// preloadAgeSeconds is how long ago the preloaded data ends. That is long enough for all of it
+	// to be rolled up.
+	preloadAgeSeconds = 300
 )
 
-// preloadedCluster makes a cluster whose first member has the data, and the
-// others too, from it. Through the front door that would take the better part of
-// an hour for what a restart is measured with; so a member is founded at the time
-// when the data begin, stopped, and its state brought on by the entries that it
-// would have got from its log, in their order and with their clocks. The first member
-// is restored from that.
-func (b *bench) preloadedCluster(ctx context.Context, f stock) (err error) {
-	dir, err := os.MkdirTemp(b.args.dir, "dmt-bench-")
+// startPreloadedCluster starts a cluster that already holds data. Ingesting enough data for the
+// restart scenario through the API would take most of an hour, so it works offline:
+//
+//  1. Bootstrap a temporary member with its clock set to the start of the data, and stop it.
+//  2. Apply the batches directly to its state file, with the order and clocks of a real log.
+//  3. Restore the first member from that state file, and start it.
+//  4. Start the other members, which join and receive a snapshot.
+func (b *scenarioRun) startPreloadedCluster(ctx context.Context, f preloadSpec) (err error) {
+	dir, err := os.MkdirTemp(b.opts.parentDir, "dmt-bench-")
 	if err != nil {
 		return err
 	}
-	b.local = &cluster{args: b.args, dir: dir, profile: b.args.cpuProfile}
+	b.localCluster = &localCluster{opts: b.opts, dir: dir, cpuProfileDir: b.opts.cpuProfileDir}
 	addrs, err := loopback.FreeAddrs(clusterSize)
 	if err != nil {
 		return err
 	}
-	first := b.local.place(addrs[0])
+	first := b.localCluster.addMember(addrs[0])
 	d, err := b.preload(ctx, first, f)
 	if err != nil {
 		return err
 	}
-	b.data = d
+	b.preloadedData = d
 	if err := first.start(); err != nil {
 		return err
 	}
-	if err := b.local.waitVoters(ctx, 1, b.args.maxLoad); err != nil {
+	if err := b.localCluster.waitForVoters(ctx, 1, b.opts.maxLoadTime); err != nil {
 		return err
 	}
 	for _, addr := range addrs[1:] {
-		m := b.local.place(addr)
+		m := b.localCluster.addMember(addr)
 		m.flags = append(m.flags, "--join", addrs[0])
 		if err := m.start(); err != nil {
 			return err
 		}
 	}
-	b.say("the others take it over")
-	return b.local.waitVoters(ctx, clusterSize, b.args.maxLoad)
+	b.printProgress("copying the data to the other members")
+	return b.localCluster.waitForVoters(ctx, clusterSize, b.opts.maxLoadTime)
 }
 
-// preload founds a member and fills its state.
-func (b *bench) preload(ctx context.Context, m *process, f stock) (*dataset, error) {
-	b.makeSamples(b.args.precision)
+// preload creates the data directory of member m, with the data that f specifies.
+func (b *scenarioRun) preload(ctx context.Context, m *memberProcess, f preloadSpec) (*dataset, error) {
+	b.makeSamples(b.opts.precision)
 	base := window.TenSeconds
-	from := base.Floor(time.Now().Unix()) - agoSeconds - int64(base)*int64(f.buckets+queryShifts)
-	source := process{name: m.name, addr: m.addr, dir: m.dir + "-source"}
-	if err := b.found(ctx, &source, time.Unix(from, 0)); err != nil {
+	from := base.Floor(time.Now().Unix()) - preloadAgeSeconds - int64(base)*int64(f.bucketCount+queryWindowShifts)
+	source := memberProcess{name: m.name, addr: m.addr, dir: m.dir + "-source"}
+	if err := b.bootstrapInPast(ctx, &source, time.Unix(from, 0)); err != nil {
 		return nil, err
 	}
 	state := source.stateFile()
@@ -92,10 +94,10 @@ func (b *bench) preload(ctx context.Context, m *process, f stock) (*dataset, err
 	if err != nil {
 		return nil, err
 	}
-	b.metric = fmt.Sprintf(`bench{run="%08x",scenario=%q}`, time.Now().UnixNano()&0xffffffff, b.scenario)
-	b.say("making %s sketches of %s nodes", cli.Grouped(uint64(f.nodes)*uint64(f.buckets+queryShifts)), cli.Grouped(uint64(f.nodes)))
-	d := &dataset{metric: b.metric, nodes: f.nodes, from: from, buckets: f.buckets, wanted: f.buckets}
-	if err := errors.Join(b.applyFleet(ctx, db, d), db.Close()); err != nil {
+	b.metric = fmt.Sprintf(`bench{run="%08x",scenario=%q}`, time.Now().UnixNano()&0xffffffff, b.scenarioName)
+	b.printProgress("generating %s sketches for %s nodes", cli.Grouped(uint64(f.nodeCount)*uint64(f.bucketCount+queryWindowShifts)), cli.Grouped(uint64(f.nodeCount)))
+	d := &dataset{metric: b.metric, nodeCount: f.nodeCount, firstBucketStart: from, bucketCount: f.bucketCount, requestedBucketCount: f.bucketCount}
+	if err := errors.Join(b.applyDataset(ctx, db, d), db.Close()); err != nil {
 		return nil, err
 	}
 	if _, err := raftfsm.Restore(ctx, state, m.dir, raftfsm.RestoreOptions{ID: m.name}); err != nil {
@@ -104,9 +106,10 @@ func (b *bench) preload(ctx context.Context, m *process, f stock) (*dataset, err
 	return d, os.RemoveAll(source.dir)
 }
 
-// found starts a cluster of one, at a time in the past, and stops it.
-func (b *bench) found(ctx context.Context, m *process, at time.Time) error {
-	tiers, err := member.ReadRetention(b.args.retention)
+// bootstrapInPast bootstraps a single-member cluster whose clock starts at the given time, and
+// stops it again.
+func (b *scenarioRun) bootstrapInPast(ctx context.Context, m *memberProcess, at time.Time) error {
+	tiers, err := member.ReadRetention(b.opts.retention)
 	if err != nil {
 		return err
 	}
@@ -114,7 +117,7 @@ func (b *bench) found(ctx context.Context, m *process, at time.Time) error {
 	srv, err := server.Start(ctx, server.Options{
 		Listen: m.addr,
 		Raft: raftfsm.Options{
-			Dir: m.dir, ID: m.name, Precision: b.args.precision, Tiers: tiers, Version: cli.Version(),
+			Dir: m.dir, ID: m.name, Precision: b.opts.precision, Tiers: tiers, Version: cli.Version(),
 			Now: func() time.Time { return at.Add(time.Since(began)) },
 		},
 	})
@@ -124,9 +127,9 @@ func (b *bench) found(ctx context.Context, m *process, at time.Time) error {
 	return errors.Join(srv.WaitReady(ctx), srv.Shutdown(ctx))
 }
 
-// applyFleet brings the state on by the entries of the data set, one sketch of
-// each node for each bucket, and by the time that has gone by since.
-func (b *bench) applyFleet(ctx context.Context, db *storage.DB, d *dataset) error {
+// applyDataset applies one sketch per node and bucket directly to the state file. It then applies
+// ticks that advance the log clock to the present.
+func (b *scenarioRun) applyDataset(ctx context.Context, db *storage.DB, d *dataset) error {
 	index, term := db.Applied()
 	apply := func(clock int64, batches ...storage.Batch) error {
 		index++
@@ -136,23 +139,23 @@ func (b *bench) applyFleet(ctx context.Context, db *storage.DB, d *dataset) erro
 		}
 		outcomes, err := db.Apply(e)
 		if err == nil && len(outcomes) > 0 && outcomes[0].Status != storage.Applied {
-			err = cli.Failuref("a batch of the data set is %v", outcomes[0].Status)
+			err = cli.Failuref("a preloaded batch was not applied: its status is %v", outcomes[0].Status)
 		}
 		if current, limit := db.HeadBytes(); err == nil && current > limit {
 			err = db.Flush(ctx)
 		}
 		return errors.Join(err, ctx.Err())
 	}
-	p := b.producerID()
-	for k := range d.buckets + queryShifts {
-		start := d.from + 10*int64(k)
-		for at := 0; at < d.nodes; at += preloadBatch {
+	p := b.newUnconnectedProducer()
+	for k := range d.bucketCount + queryWindowShifts {
+		start := d.firstBucketStart + 10*int64(k)
+		for at := 0; at < d.nodeCount; at += preloadBatchSize {
 			p.seq++
 			batch := storage.Batch{Producer: storage.ProducerID(p.id), Seq: p.seq, SeenMs: start * 1000, Hash: p.seq}
-			for node := at; node < min(at+preloadBatch, d.nodes); node++ {
+			for node := at; node < min(at+preloadBatchSize, d.nodeCount); node++ {
 				name := appendNodeName(nil, node)
 				batch.Deltas = append(batch.Deltas, storage.Delta{
-					Metric: d.metric, Node: string(name), Start: start, Sketch: b.sample(node, start), Count: sampleValues,
+					Metric: d.metric, Node: string(name), Start: start, Sketch: b.sampleSketch(node, start), Count: valuesPerSketch,
 				})
 			}
 			if err := apply(start+10, batch); err != nil {
@@ -160,7 +163,7 @@ func (b *bench) applyFleet(ctx context.Context, db *storage.DB, d *dataset) erro
 			}
 		}
 	}
-	for clock := d.from; clock < time.Now().Unix(); clock += 600 {
+	for clock := d.firstBucketStart; clock < time.Now().Unix(); clock += 600 {
 		if err := apply(clock); err != nil {
 			return err
 		}

@@ -24,8 +24,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 )
 
-// newMemberCmd makes of serve what bench starts as a member: it ends with its stdin,
-// so that none is left behind whatever becomes of bench.
+// newMemberCmd turns the serve command into the hidden "bench member" command. That command exits
+// when its stdin is closed, so no member outlives the benchmark, even if the benchmark is killed.
 func newMemberCmd(s cli.Streams, cmd *cobra.Command) *cobra.Command {
 	serve := cmd.RunE
 	cmd.Use, cmd.Hidden = "member", true
@@ -33,10 +33,10 @@ func newMemberCmd(s cli.Streams, cmd *cobra.Command) *cobra.Command {
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
 		ctx, cancel := context.WithCancel(cmd.Context())
 		defer cancel()
-		// It is left behind when the member stops for another reason: a read
-		// cannot be called off, and the process is at its end.
+		// This goroutine leaks if the member stops for another reason. A read from stdin cannot be
+		// cancelled, and the process is about to exit anyway.
 		go func() {
-			_, _ = io.Copy(io.Discard, s.In) // whatever ends it, nobody is there any more
+			_, _ = io.Copy(io.Discard, s.In) // EOF and errors both mean that the parent process is gone
 			cancel()
 		}()
 		if *profile != "" {
@@ -58,30 +58,30 @@ func newMemberCmd(s cli.Streams, cmd *cobra.Command) *cobra.Command {
 	return cmd
 }
 
-// process is one place in it. Its files and address outlive the processes
-// that run there one after another.
-type process struct {
+// memberProcess is one member of a local cluster. It keeps its directory and address across
+// restarts of its process.
+type memberProcess struct {
 	name, addr, dir string
-	binary          string // empty for this program
+	binary          string // path of the executable; empty means the current one
 	flags           []string
-	cmd             *exec.Cmd     // nil while it is down
+	cmd             *exec.Cmd     // nil while the member is not running
 	exited          chan struct{} // closed when cmd has exited
 	stdin           io.Closer
-	stderr          *tail
+	stderr          *stderrTail
 }
 
-// start starts a process on the files of the member.
-func (m *process) start() error {
+// start starts the member's process on its data directory.
+func (m *memberProcess) start() error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	m.stderr = &tail{}
+	m.stderr = &stderrTail{}
 	cmd := exec.Command(cmp.Or(m.binary, self), m.flags...)
-	cmd.Args[0] = "dmt" // a test binary is dmt by this name
+	cmd.Args[0] = "dmt" // a test binary acts as dmt only under this name
 	cmd.Stderr = m.stderr
 	for _, v := range os.Environ() {
-		if !strings.HasPrefix(v, "DMT_") { // those are for bench, not for members
+		if !strings.HasPrefix(v, "DMT_") { // DMT_ variables configure the benchmark, and must not reach the members
 			cmd.Env = append(cmd.Env, v)
 		}
 	}
@@ -93,18 +93,19 @@ func (m *process) start() error {
 	}
 	exited := make(chan struct{})
 	go func() {
-		_ = cmd.Wait() // exitError reports cmd.ProcessState
+		_ = cmd.Wait() // checkUnexpectedExit reports the exit status from cmd.ProcessState
 		close(exited)
 	}()
 	m.cmd, m.exited = cmd, exited
 	return nil
 }
 
-// stateFile returns the path of the member's database.
-func (m *process) stateFile() string { return filepath.Join(m.dir, "group-0", "state.db") }
+// stateFile returns the path of the member's state file.
+func (m *memberProcess) stateFile() string { return filepath.Join(m.dir, "group-0", "state.db") }
 
-// exitError reports, once, that the process has exited without kill or stop.
-func (m *process) exitError() error {
+// checkUnexpectedExit returns an error if the process has exited without a call of kill or stop. It
+// reports each exit only once.
+func (m *memberProcess) checkUnexpectedExit() error {
 	if m.cmd == nil {
 		return nil
 	}
@@ -118,69 +119,69 @@ func (m *process) exitError() error {
 	}
 }
 
-// kill ends the process as kill -9 does.
-func (m *process) kill() error { return m.end((*os.Process).Kill) }
+// kill ends the process with SIGKILL, and waits for it to exit.
+func (m *memberProcess) kill() error { return m.terminate((*os.Process).Kill) }
 
-// stop asks the process to end.
-func (m *process) stop() error {
-	return m.end(func(p *os.Process) error { return p.Signal(syscall.SIGTERM) })
+// stop sends SIGTERM, and waits for the process to exit.
+func (m *memberProcess) stop() error {
+	return m.terminate(func(p *os.Process) error { return p.Signal(syscall.SIGTERM) })
 }
 
-func (m *process) end(how func(*os.Process) error) error {
+func (m *memberProcess) terminate(sendSignal func(*os.Process) error) error {
 	if m.cmd == nil {
 		return nil
 	}
 	proc := m.cmd.Process
-	err := how(proc)
-	hung := time.AfterFunc(patience, func() { _ = proc.Kill() }) // it may have ended just now
+	err := sendSignal(proc)
+	hung := time.AfterFunc(waitTimeout, func() { _ = proc.Kill() }) // fails only if the process has just exited
 	defer hung.Stop()
 	<-m.exited
 	if errors.Is(err, os.ErrProcessDone) {
-		return m.exitError()
+		return m.checkUnexpectedExit()
 	}
 	m.cmd = nil
 	return err
 }
 
-// tracker is the wire to the member. A client would wait between its tries for
-// longer than what is measured here takes.
-func (m *process) tracker() dmtv1connect.TrackerClient {
+// trackerClient returns a plain RPC client for the member. Package client is unsuitable here,
+// because its retry backoff is longer than the times being measured.
+func (m *memberProcess) trackerClient() dmtv1connect.TrackerClient {
 	return dmtv1connect.NewTrackerClient(http.DefaultClient, "http://"+m.addr)
 }
 
-// status asks the member once.
-func (m *process) status(ctx context.Context) (*dmtv1.StatusResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, tryFor)
+// fetchStatus requests the member's status, without retries.
+func (m *memberProcess) fetchStatus(ctx context.Context) (*dmtv1.StatusResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	res, err := m.tracker().Status(ctx, connect.NewRequest(&dmtv1.StatusRequest{}))
+	res, err := m.trackerClient().Status(ctx, connect.NewRequest(&dmtv1.StatusRequest{}))
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w; it says %s", m.addr, err, m.stderr)
+		return nil, fmt.Errorf("status of %s: %w; its stderr: %s", m.addr, err, m.stderr)
 	}
 	return res.Msg, nil
 }
 
-// maxTail is how much of a member's stderr is kept.
-const maxTail = 2 << 10
+// maxStderrTailBytes is how much of the end of a member's stderr is kept.
+const maxStderrTailBytes = 2 << 10
 
-// tail keeps the end of what a member writes to stderr.
-type tail struct {
-	mu  sync.Mutex // guards end
-	end []byte
+// stderrTail keeps the last bytes that a member wrote to stderr.
+type stderrTail struct {
+	mu        sync.Mutex // guards end
+	lastBytes []byte
 }
 
-func (t *tail) Write(p []byte) (int, error) {
+func (t *stderrTail) Write(p []byte) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.end = append(t.end, p...)
-	t.end = t.end[max(0, len(t.end)-maxTail):]
+	t.lastBytes = append(t.lastBytes, p...)
+	t.lastBytes = t.lastBytes[max(0, len(t.lastBytes)-maxStderrTailBytes):]
 	return len(p), nil
 }
 
-func (t *tail) String() string {
+func (t *stderrTail) String() string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if text := strings.TrimSpace(string(t.end)); text != "" {
+	if text := strings.TrimSpace(string(t.lastBytes)); text != "" {
 		return text
 	}
-	return "nothing"
+	return "(empty)"
 }

@@ -19,72 +19,72 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 )
 
-// target is a member that takes writes.
-type target struct {
-	direct string // host:port for wire, empty where it needs another client
-	client dmtv1connect.TrackerClient
+// writeTarget is a member to which a producer sends batches.
+type writeTarget struct {
+	rawAddr string // host:port for a raw HTTP connection; empty if the URL requires the RPC client
+	client  dmtv1connect.TrackerClient
 }
 
-func (b *bench) target(addr string) target {
-	t := target{direct: addr, client: b.tracker(addr)}
+func (b *scenarioRun) newWriteTarget(addr string) writeTarget {
+	t := writeTarget{rawAddr: addr, client: b.trackerClient(addr)}
 	if strings.Contains(addr, "://") {
-		t.direct = ""
-		if u, err := url.Parse(addr); err == nil && u.Scheme == "http" && b.secure == nil && u.Port() != "" && strings.Trim(u.Path, "/") == "" {
-			t.direct = u.Host
+		t.rawAddr = ""
+		if u, err := url.Parse(addr); err == nil && u.Scheme == "http" && b.tlsConfig == nil && u.Port() != "" && strings.Trim(u.Path, "/") == "" {
+			t.rawAddr = u.Host
 		}
 	}
 	return t
 }
 
-// producer sends batches one after the other, each until it is acknowledged.
+// producer sends one batch at a time, and retries each until it is acknowledged.
 type producer struct {
-	bench *bench
-	id    [api.ProducerBytes]byte
-	seq   uint64
-	at    int // of bench.targets
-	wire  wire
+	run         *scenarioRun
+	id          [api.ProducerBytes]byte
+	seq         uint64
+	targetIndex int // index of the current member in scenarioRun.writeTargets
+	conn        rawIngestConn
 
-	entries []byte // of the next batch, as they are on the wire
-	request []byte
+	pendingEntries []byte // protobuf-encoded entries of the next batch
+	encodedRequest []byte
 }
 
-func (b *bench) producer(i int) *producer {
-	p := b.producerID()
-	p.at = i % len(b.targets)
+func (b *scenarioRun) newProducer(i int) *producer {
+	p := b.newUnconnectedProducer()
+	p.targetIndex = i % len(b.writeTargets)
 	return p
 }
 
-// producerID is a producer that has nobody to send to.
-func (b *bench) producerID() *producer {
-	p := &producer{bench: b, wire: wire{token: b.token, secure: b.secure}}
-	// It never fails: it ends the process where it cannot work.
+// newUnconnectedProducer returns a producer with a random ID, without choosing a member to send to.
+func (b *scenarioRun) newUnconnectedProducer() *producer {
+	p := &producer{run: b, conn: rawIngestConn{token: b.token, tlsConfig: b.tlsConfig}}
+	// crypto/rand.Read never returns an error; it crashes the process instead.
 	_, _ = crand.Read(p.id[:])
 	return p
 }
 
-// close ends its connection.
-func (p *producer) close() { p.wire.close() }
+// close closes the producer's connection.
+func (p *producer) close() { p.conn.close() }
 
-// add puts the sketch of a node into the next batch. The bytes are those that
-// protobuf gives, without its messages.
-func (p *producer) add(metric string, node int, start int64) {
-	b := p.bench
-	sketch := b.sample(node, start)
+// addSketch adds a node's sketch to the next batch. It writes the protobuf encoding directly,
+// without allocating messages.
+func (p *producer) addSketch(metric string, node int, start int64) {
+	b := p.run
+	sketch := b.sampleSketch(node, start)
 	zigzag := protowire.EncodeZigZag(start)
 	size := 4 + protowire.SizeBytes(len(metric)) + protowire.SizeBytes(nodeNameLen) + protowire.SizeVarint(zigzag) + protowire.SizeBytes(len(sketch))
-	e := protowire.AppendTag(p.entries, 4, protowire.BytesType)
+	e := protowire.AppendTag(p.pendingEntries, 4, protowire.BytesType)
 	e = protowire.AppendVarint(e, uint64(size))
 	e = protowire.AppendString(protowire.AppendTag(e, 1, protowire.BytesType), metric)
 	e = protowire.AppendVarint(protowire.AppendTag(e, 2, protowire.BytesType), nodeNameLen)
 	e = appendNodeName(e, node)
 	e = protowire.AppendVarint(protowire.AppendTag(e, 3, protowire.VarintType), zigzag)
-	p.entries = protowire.AppendBytes(protowire.AppendTag(e, 4, protowire.BytesType), sketch)
+	p.pendingEntries = protowire.AppendBytes(protowire.AppendTag(e, 4, protowire.BytesType), sketch)
 }
 
-// nodeNameLen is the length of what appendNodeName appends.
+// nodeNameLen is the length of every generated node name.
 const nodeNameLen = 11
 
-// appendNodeName appends the name of a node below 10^6.
+// appendNodeName appends the name for a node number, which must be less than 10^6.
 func appendNodeName(b []byte, node int) []byte {
 	b = append(b, "node-000000"...)
 	for at := len(b) - 1; node > 0; at, node = at-1, node/10 {
@@ -93,64 +93,64 @@ func appendNodeName(b []byte, node int) []byte {
 	return b
 }
 
-// send returns when the batch that was put together is counted, with the bytes
-// of one request. It gives up where nobody takes it for longer than any election
-// lasts.
-func (p *producer) send(ctx context.Context) (int, error) {
-	b := p.bench
+// sendBatch sends the pending batch, retries until it is acknowledged, and returns the size of the
+// request. It gives up after waitTimeout, which is longer than any election.
+func (p *producer) sendBatch(ctx context.Context) (int, error) {
+	b := p.run
 	p.seq++
 	batch := protowire.AppendBytes(protowire.AppendTag(nil, 1, protowire.BytesType), p.id[:])
 	batch = protowire.AppendVarint(protowire.AppendTag(batch, 2, protowire.VarintType), p.seq)
-	batch = protowire.AppendVarint(protowire.AppendTag(batch, 3, protowire.VarintType), protowire.EncodeZigZag(b.now().UnixMilli()))
+	batch = protowire.AppendVarint(protowire.AppendTag(batch, 3, protowire.VarintType), protowire.EncodeZigZag(b.logClockNow().UnixMilli()))
 	if b.clusterID != "" {
 		batch = protowire.AppendString(protowire.AppendTag(batch, 5, protowire.BytesType), b.clusterID)
 	}
-	p.request = protowire.AppendVarint(protowire.AppendTag(p.request[:0], 1, protowire.BytesType), uint64(len(batch)+len(p.entries)))
-	p.request = append(append(p.request, batch...), p.entries...)
-	p.entries = p.entries[:0]
+	p.encodedRequest = protowire.AppendVarint(protowire.AppendTag(p.encodedRequest[:0], 1, protowire.BytesType), uint64(len(batch)+len(p.pendingEntries)))
+	p.encodedRequest = append(append(p.encodedRequest, batch...), p.pendingEntries...)
+	p.pendingEntries = p.pendingEntries[:0]
 	for began := time.Now(); ; {
-		res, err := p.try(ctx)
+		res, err := p.attemptSend(ctx)
 		if err == nil {
-			return len(p.request), refusedIn(res)
+			return len(p.encodedRequest), rejectionError(res)
 		}
 		if ctx.Err() != nil {
 			return 0, ctx.Err()
 		}
-		wait, final := retryIn(err)
+		wait, final := retryDelay(err)
 		if final != nil {
 			return 0, final
 		}
-		if time.Since(began) > patience {
-			return 0, fmt.Errorf("no member has taken a batch for %v: %w", patience, err)
+		if time.Since(began) > waitTimeout {
+			return 0, fmt.Errorf("no member has accepted a batch for %v: %w", waitTimeout, err)
 		}
-		b.retries.Add(1)
-		p.at = (p.at + 1) % len(b.targets)
+		b.retryCount.Add(1)
+		p.targetIndex = (p.targetIndex + 1) % len(b.writeTargets)
 		if err := sleepUntil(ctx, time.Now().Add(wait)); err != nil {
 			return 0, err
 		}
 	}
 }
 
-// try sends the request to one member. What goes wrong on the quick way is asked
-// again on the other, under the same number, for an error that says what.
-func (p *producer) try(ctx context.Context) (*dmtv1.IngestResponse, error) {
-	t := p.bench.targets[p.at]
+// attemptSend sends the request to the current member. If the raw connection fails, it resends the
+// request with the RPC client to get a detailed error. The sequence number stays the same, so the
+// batch is not ingested twice.
+func (p *producer) attemptSend(ctx context.Context) (*dmtv1.IngestResponse, error) {
+	t := p.run.writeTargets[p.targetIndex]
 	res := &dmtv1.IngestResponse{}
-	if t.direct != "" {
-		answer, err := p.wire.post(ctx, t.direct, p.request)
+	if t.rawAddr != "" {
+		response, err := p.conn.post(ctx, t.rawAddr, p.encodedRequest)
 		if err == nil {
-			err = proto.Unmarshal(answer, res)
+			err = proto.Unmarshal(response, res)
 		}
-		if err == nil || errors.As(err, new(busyError)) {
+		if err == nil || errors.As(err, new(overloadedError)) {
 			return res, err
 		}
-		p.bench.retries.Add(1)
+		p.run.retryCount.Add(1)
 	}
 	req := &dmtv1.IngestRequest{}
-	if err := proto.Unmarshal(p.request, req); err != nil {
+	if err := proto.Unmarshal(p.encodedRequest, req); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, tryFor)
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
 	full, err := t.client.Ingest(ctx, connect.NewRequest(req))
 	if err != nil {
@@ -159,11 +159,12 @@ func (p *producer) try(ctx context.Context) (*dmtv1.IngestResponse, error) {
 	return full.Msg, nil
 }
 
-// refusedIn says that entries were refused, which no load should bring about.
-func refusedIn(res *dmtv1.IngestResponse) error {
+// rejectionError returns an error if the cluster rejected any entry, which should never happen in a
+// benchmark.
+func rejectionError(res *dmtv1.IngestResponse) error {
 	for _, r := range res.GetResults() {
 		if r.GetRefusedCount() > 0 {
-			e := &client.RefusedError{Sketches: r.GetRefusedCount(), Message: "entries refused"}
+			e := &client.RefusedError{Sketches: r.GetRefusedCount(), Message: "entries rejected"}
 			if len(r.GetRefused()) > 0 {
 				e.Reason, e.Message = r.GetRefused()[0].GetReason(), r.GetRefused()[0].GetMessage()
 			}
@@ -173,11 +174,12 @@ func refusedIn(res *dmtv1.IngestResponse) error {
 	return nil
 }
 
-// retryIn says when to try again after an error, or that it is no use.
-func retryIn(err error) (time.Duration, error) {
-	var busy busyError
+// retryDelay returns how long to wait before retrying after err. If a retry cannot succeed, it
+// returns an error instead.
+func retryDelay(err error) (time.Duration, error) {
+	var busy overloadedError
 	if errors.As(err, &busy) {
-		return busy.after, nil
+		return busy.retryAfter, nil
 	}
 	detail, _ := api.FromError(err)
 	switch connect.CodeOf(err) {
@@ -185,5 +187,5 @@ func retryIn(err error) (time.Duration, error) {
 		connect.CodeUnimplemented, connect.CodePermissionDenied, connect.CodeUnauthenticated:
 		return 0, &client.RefusedError{Reason: detail.GetReason(), Field: detail.GetField(), Message: err.Error()}
 	}
-	return max(pauseFor, time.Duration(detail.GetRetryAfterMs())*time.Millisecond), nil
+	return max(minRetryPause, time.Duration(detail.GetRetryAfterMs())*time.Millisecond), nil
 }

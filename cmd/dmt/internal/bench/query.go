@@ -14,180 +14,188 @@ import (
 )
 
 const (
-	// The windows asked end at different buckets, as those of real questions
-	// do: this many of them.
-	queryShifts = 6
+	// queryWindowShifts is the number of different buckets at which successive query windows end.
+	// Real queries also vary in this way.
+	queryWindowShifts = 6
 
 	minQueries, maxQueries = 5, 2000
 )
 
-// dataset is a fleet that was written for questions.
+// dataset describes data that was written for the query scenarios.
 type dataset struct {
-	metric  string
-	nodes   int
-	from    int64
-	buckets int // of each node, without those for shifts
-	wanted  int // buckets that were wanted
-	perSec  float64
+	metric               string
+	nodeCount            int
+	firstBucketStart     int64
+	bucketCount          int // buckets per node in a query window; queryWindowShifts more were written
+	requestedBucketCount int // number of buckets requested, which may be more than were written in time
+	sketchesPerSecond    float64
 }
 
-// write fills a dataset that ends a few minutes ago.
-func (b *bench) write(ctx context.Context, nodes int, span, within time.Duration) (*dataset, error) {
+// writeDataset writes a dataset that ends a few minutes ago.
+func (b *scenarioRun) writeDataset(ctx context.Context, nodes int, span, timeout time.Duration) (*dataset, error) {
 	wanted := int(span / (10 * time.Second))
-	d := &dataset{nodes: nodes, wanted: wanted}
+	d := &dataset{nodeCount: nodes, requestedBucketCount: wanted}
 	b.metric = fmt.Sprintf(`bench{run="%08x",scenario="query"}`, time.Now().UnixNano()&0xffffffff)
 	d.metric = b.metric
-	d.from = b.bucket() - 300 - 10*int64(wanted+queryShifts)
-	done, err := b.fill(ctx, nodes, d.from, wanted+queryShifts, within)
-	d.buckets, d.perSec = done.buckets-queryShifts, done.perSecond
-	if err == nil && d.buckets < 1 {
-		err = cli.Failuref("only %d buckets of %d nodes were written in %v; --max-load allows more", done.buckets, nodes, within)
+	d.firstBucketStart = b.currentBucket() - 300 - 10*int64(wanted+queryWindowShifts)
+	done, err := b.backfill(ctx, nodes, d.firstBucketStart, wanted+queryWindowShifts, timeout)
+	d.bucketCount, d.sketchesPerSecond = done.completeBucketCount-queryWindowShifts, done.sketchesPerSecond
+	if err == nil && d.bucketCount < 1 {
+		err = cli.Failuref("only %d buckets of %d nodes were written in %v; --max-load allows more", done.completeBucketCount, nodes, timeout)
 	}
 	return d, err
 }
 
-// note says what a question was about where that is less than was wanted.
-func (d *dataset) note() string {
-	if d.buckets == d.wanted {
+// incompleteNote returns a note for the results if less data was written than requested, or else
+// "".
+func (d *dataset) incompleteNote() string {
+	if d.bucketCount == d.requestedBucketCount {
 		return ""
 	}
 	return fmt.Sprintf("only %v of %v were written within --max-load; ",
-		time.Duration(d.buckets)*10*time.Second, time.Duration(d.wanted)*10*time.Second)
+		time.Duration(d.bucketCount)*10*time.Second, time.Duration(d.requestedBucketCount)*10*time.Second)
 }
 
-// rows is how many sketches were written.
-func (d *dataset) rows() int { return d.nodes * (d.buckets + queryShifts) }
+// rowCount returns the number of sketches that were written.
+func (d *dataset) rowCount() int { return d.nodeCount * (d.bucketCount + queryWindowShifts) }
 
-// ask is a question about the last buckets of the dataset, the ith time.
-func (d *dataset) ask(i, buckets int) window.Query {
-	to := d.from + 10*int64(d.buckets+i%queryShifts)
+// windowQuery returns the query for repetition i. It covers the given number of buckets at the end
+// of the dataset, shifted according to i.
+func (d *dataset) windowQuery(i, buckets int) window.Query {
+	to := d.firstBucketStart + 10*int64(d.bucketCount+i%queryWindowShifts)
 	return window.Query{Metric: window.Metric(d.metric), Span: window.Span{From: to - 10*int64(buckets), To: to}}
 }
 
-// query writes two fleets and asks about them.
-func (b *bench) query(ctx context.Context) error {
-	wide, err := b.write(ctx, cmp.Or(b.args.nodes, 1000), time.Hour, b.args.maxLoad/2)
+// runQuery writes two datasets, one with many nodes and one with a long history, and measures
+// queries on them.
+func (b *scenarioRun) runQuery(ctx context.Context) error {
+	wide, err := b.writeDataset(ctx, cmp.Or(b.opts.nodeCount, 1000), time.Hour, b.opts.maxLoadTime/2)
 	if err != nil {
 		return err
 	}
-	long, err := b.write(ctx, 100, 24*time.Hour, b.args.maxLoad/2)
+	long, err := b.writeDataset(ctx, 100, 24*time.Hour, b.opts.maxLoadTime/2)
 	if err != nil {
 		return err
 	}
-	if _, err := b.settled(ctx); err != nil {
+	if _, err := b.waitForFlushedSize(ctx); err != nil {
 		return err
 	}
 	fleet := func(d *dataset) func(int) window.Query {
-		return func(i int) window.Query { return d.ask(i, d.buckets) }
+		return func(i int) window.Query { return d.windowQuery(i, d.bucketCount) }
 	}
-	type question struct {
-		name   string
-		d      *dataset
-		ask    func(int) window.Query
-		values int // of each answer, all its results together
+	type queryCase struct {
+		name        string
+		d           *dataset
+		makeQuery   func(int) window.Query
+		sketchCount int // number of written sketches that each response must cover
 	}
-	sixHours := min(long.buckets, 6*360)
-	for _, q := range []question{
-		{fmt.Sprintf("fleet_%dx1h", wide.nodes), wide, fleet(wide), wide.nodes * wide.buckets},
-		{"fleet_100x24h", long, fleet(long), long.nodes * long.buckets},
-		{fmt.Sprintf("by_node_%dx1h", wide.nodes), wide, func(i int) window.Query {
-			q := wide.ask(i, wide.buckets)
+	sixHours := min(long.bucketCount, 6*360)
+	for _, q := range []queryCase{
+		{fmt.Sprintf("fleet_%dx1h", wide.nodeCount), wide, fleet(wide), wide.nodeCount * wide.bucketCount},
+		{"fleet_100x24h", long, fleet(long), long.nodeCount * long.bucketCount},
+		{fmt.Sprintf("by_node_%dx1h", wide.nodeCount), wide, func(i int) window.Query {
+			q := wide.windowQuery(i, wide.bucketCount)
 			q.ByNode = true
 			return q
-		}, wide.nodes * wide.buckets},
+		}, wide.nodeCount * wide.bucketCount},
 		{"one_node_24h", long, func(i int) window.Query {
-			q := long.ask(i, long.buckets)
-			q.Nodes = []string{fmt.Sprintf("node-%06d", i%long.nodes)}
+			q := long.windowQuery(i, long.bucketCount)
+			q.Nodes = []string{fmt.Sprintf("node-%06d", i%long.nodeCount)}
 			return q
-		}, long.buckets},
+		}, long.bucketCount},
 		{"fleet_per_minute_6h", long, func(i int) window.Query {
-			q := long.ask(0, sixHours)
+			q := long.windowQuery(0, sixHours)
 			q.Step = time.Minute
 			return q
-		}, long.nodes * sixHours},
+		}, long.nodeCount * sixHours},
 	} {
-		if err := b.time(ctx, q.name, q.d, q.ask, q.values); err != nil {
+		if err := b.measureQueryLatency(ctx, q.name, q.d, q.makeQuery, q.sketchCount); err != nil {
 			return err
 		}
 	}
-	return b.whileIngesting(ctx, wide, fleet(wide))
+	return b.measureQueryUnderIngest(ctx, wide, fleet(wide))
 }
 
-// tenThousand is the fleet whose nodes are asked one by one.
-func tenThousand(a *options) stock { return stock{cmp.Or(a.nodes, 10_000), 360} }
+// largeFleetPreloadSpec returns the data for the nodes scenario: by default, one hour of 10,000
+// nodes.
+func largeFleetPreloadSpec(a *options) preloadSpec {
+	return preloadSpec{cmp.Or(a.nodeCount, 10_000), 360}
+}
 
-// byNodes asks each node of a large fleet for its own median, and all of them
-// for that of the fleet.
-func (b *bench) byNodes(ctx context.Context) error {
-	d := b.data
-	all := d.nodes * d.buckets
-	fleet := func(i int) window.Query { return d.ask(i, d.buckets) }
+// runNodes measures two queries on a large fleet: the median of all nodes, and the median of each
+// node.
+func (b *scenarioRun) runNodes(ctx context.Context) error {
+	d := b.preloadedData
+	all := d.nodeCount * d.bucketCount
+	fleet := func(i int) window.Query { return d.windowQuery(i, d.bucketCount) }
 	byNode := func(i int) window.Query {
 		q := fleet(i)
 		q.ByNode = true
 		return q
 	}
-	if err := b.time(ctx, fmt.Sprintf("fleet_%dx1h", d.nodes), d, fleet, all); err != nil {
+	if err := b.measureQueryLatency(ctx, fmt.Sprintf("fleet_%dx1h", d.nodeCount), d, fleet, all); err != nil {
 		return err
 	}
-	return b.time(ctx, fmt.Sprintf("by_node_%dx1h", d.nodes), d, byNode, all)
+	return b.measureQueryLatency(ctx, fmt.Sprintf("by_node_%dx1h", d.nodeCount), d, byNode, all)
 }
 
-// whileIngesting asks while half of the load comes in that the filling reached.
-func (b *bench) whileIngesting(ctx context.Context, d *dataset, ask func(int) window.Query) error {
-	rate := d.perSec / 2
-	b.say("ingesting %.0f sketches/s besides", rate)
+// measureQueryUnderIngest measures a query while sketches are ingested at half the rate at which
+// the dataset was written.
+func (b *scenarioRun) measureQueryUnderIngest(ctx context.Context, d *dataset, makeQuery func(int) window.Query) error {
+	rate := d.sketchesPerSecond / 2
+	b.printProgress("ingesting %.0f sketches/s in the background", rate)
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	b.metric = fmt.Sprintf(`bench{run="%08x",scenario="query_ingest"}`, time.Now().UnixNano()&0xffffffff)
-	var besides sync.WaitGroup
+	var background sync.WaitGroup
 	var loadErr error
-	besides.Go(func() {
-		_, loadErr = b.drive(ctx, load{duration: time.Hour, clients: ingestClients, batch: 250, nodes: 10_000, rate: rate})
+	background.Go(func() {
+		_, loadErr = b.runLoad(ctx, loadSpec{duration: time.Hour, clientCount: defaultIngestClients, batchSize: 250, nodeCount: 10_000, sketchesPerSecond: rate})
 	})
-	err := sleepUntil(ctx, time.Now().Add(b.args.duration/8))
+	err := sleepUntil(ctx, time.Now().Add(b.opts.duration/8))
 	if err == nil {
-		err = b.time(ctx, fmt.Sprintf("fleet_%dx1h_ingesting", d.nodes), d, ask, d.nodes*d.buckets)
+		err = b.measureQueryLatency(ctx, fmt.Sprintf("fleet_%dx1h_ingesting", d.nodeCount), d, makeQuery, d.nodeCount*d.bucketCount)
 	}
 	stop()
-	besides.Wait()
+	background.Wait()
 	if !errors.Is(loadErr, context.Canceled) {
 		err = errors.Join(err, loadErr)
 	}
 	return err
 }
 
-// time asks one question again and again, and checks that every answer counts
-// what was written.
-func (b *bench) time(ctx context.Context, name string, d *dataset, ask func(int) window.Query, sketches int) error {
-	b.say("asking %s", name)
+// measureQueryLatency runs one query repeatedly and reports its latency. It checks that every
+// result has the number of values that were written.
+func (b *scenarioRun) measureQueryLatency(ctx context.Context, name string, d *dataset, makeQuery func(int) window.Query, sketches int) error {
+	b.printProgress("running query %s", name)
 	var latency sketch.Recorder
 	began := time.Now()
 	merged := 0
 	for i := range maxQueries {
-		if i >= minQueries && time.Since(began) > max(200*time.Millisecond, b.args.duration/6) {
+		if i >= minQueries && time.Since(began) > max(200*time.Millisecond, b.opts.duration/6) {
 			break
 		}
-		q := ask(i)
-		asking, cancel := context.WithTimeout(ctx, b.args.Timeout)
+		q := makeQuery(i)
+		requestCtx, cancel := context.WithTimeout(ctx, b.opts.Timeout)
 		start := time.Now()
-		answer, err := b.client.Query(asking, q)
+		response, err := b.client.Query(requestCtx, q)
 		took := time.Since(start)
 		cancel()
 		if err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
-		// Where old data is kept in coarse buckets only, the window is widened.
-		got, want := answer.Count(), uint64(sketches)*sampleValues
-		if got < want || got > want && answer.Span == q.Span {
-			return cli.Failuref("%s: the answer counts %d values, %d were written", name, got, want)
+		// A result may have more values if its window was widened, which happens where only wide
+		// buckets are retained.
+		got, want := response.Count(), uint64(sketches)*valuesPerSketch
+		if got < want || got > want && response.Span == q.Span {
+			return cli.Failuref("%s: the result has %d values, but %d were written", name, got, want)
 		}
-		merged = answer.BucketsMerged
+		merged = response.BucketsMerged
 		latency.AddInt(int64(took))
 	}
 	s := latency.Drain()
 	ms := func(q float64) float64 { return s.Quantile(q).Float64() / 1e6 }
-	b.report(name+"_p50", ms(0.5), "ms", "%s%s buckets merged", d.note(), cli.Grouped(uint64(merged)))
-	b.report(name+"_p99", ms(0.99), "ms", "%s questions", cli.Grouped(s.Count()))
+	b.reportResult(name+"_p50", ms(0.5), "ms", "%s%s buckets merged", d.incompleteNote(), cli.Grouped(uint64(merged)))
+	b.reportResult(name+"_p99", ms(0.99), "ms", "%s questions", cli.Grouped(s.Count()))
 	return nil
 }

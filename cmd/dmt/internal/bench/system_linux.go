@@ -22,12 +22,13 @@ func processCPU(pid int) (time.Duration, error) {
 	return time.Duration(t.Nano()), nil
 }
 
-// sectorBytes is the unit in which Linux counts, whatever the disk's own is.
+// sectorBytes is the unit of Linux's block device statistics, regardless of the disk's own sector
+// size.
 const sectorBytes = 512
 
-// deviceWritten returns how many bytes the disk under a directory was sent so
-// far, by all processes; 0 where the system does not tell.
-func deviceWritten(dir string) uint64 {
+// deviceWrittenBytes returns the bytes that all processes have written so far to the block device
+// that holds dir, or 0 if that is unknown.
+func deviceWrittenBytes(dir string) uint64 {
 	info, err := os.Stat(dir)
 	if err != nil {
 		return 0
@@ -41,7 +42,8 @@ func deviceWritten(dir string) uint64 {
 	if err != nil {
 		return 0
 	}
-	// The seventh field: see Documentation/block/stat.rst of the kernel.
+	// The seventh field is the number of sectors written; see the kernel's
+	// Documentation/block/stat.rst.
 	fields := strings.Fields(string(b))
 	if len(fields) < 7 {
 		return 0

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// processCPU is known on Linux only.
+// processCPU is implemented only on Linux.
 func processCPU(int) (time.Duration, error) { return 0, errors.ErrUnsupported }
 
-// deviceWritten is known on Linux only.
-func deviceWritten(string) uint64 { return 0 }
+// deviceWrittenBytes is implemented only on Linux.
+func deviceWrittenBytes(string) uint64 { return 0 }

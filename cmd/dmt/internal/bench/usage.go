@@ -8,44 +8,44 @@ import (
 	"time"
 )
 
-// usage is what the members of a local cluster took from the machine so far,
-// as far as it tells: Linux does, in /proc.
-type usage struct {
-	at      time.Time
-	cpu     time.Duration // of all of them
-	own     time.Duration // of this process, which makes the load
-	device  uint64        // bytes sent to the disk by everybody
-	written uint64        // bytes sent to the disks by all of them
-	members int           // that were looked at; 0: not known
+// resourceUsage is the cumulative CPU time and disk writes of a local cluster. It is available only
+// on Linux, from /proc.
+type resourceUsage struct {
+	takenAt             time.Time
+	membersCPUTime      time.Duration // CPU time of all members together
+	generatorCPUTime    time.Duration // CPU time of this process, which generates the load
+	deviceWrittenBytes  uint64        // bytes written to the block device by all processes
+	membersWrittenBytes uint64        // bytes written to disk by all members together
+	memberCount         int           // number of members measured; 0 if the usage is unknown
 }
 
-func (b *bench) usage() usage {
-	u := usage{at: time.Now()}
-	if b.local == nil {
+func (b *scenarioRun) readResourceUsage() resourceUsage {
+	u := resourceUsage{takenAt: time.Now()}
+	if b.localCluster == nil {
 		return u
 	}
-	for _, m := range b.local.members {
+	for _, m := range b.localCluster.members {
 		if m.cmd == nil {
 			continue
 		}
 		proc := fmt.Sprintf("/proc/%d/", m.cmd.Process.Pid)
 		cpu, err := processCPU(m.cmd.Process.Pid)
-		written, werr := procField(proc+"io", "write_bytes")
+		written, werr := readProcField(proc+"io", "write_bytes")
 		if err != nil || werr != nil {
-			return usage{} // another system, which does not tell
+			return resourceUsage{} // this system does not provide the counters
 		}
-		u.cpu, u.written, u.members = u.cpu+cpu, u.written+written, u.members+1
+		u.membersCPUTime, u.membersWrittenBytes, u.memberCount = u.membersCPUTime+cpu, u.membersWrittenBytes+written, u.memberCount+1
 	}
 	var err error
-	if u.own, err = processCPU(os.Getpid()); err != nil {
-		return usage{}
+	if u.generatorCPUTime, err = processCPU(os.Getpid()); err != nil {
+		return resourceUsage{}
 	}
-	u.device = deviceWritten(b.local.dir)
+	u.deviceWrittenBytes = deviceWrittenBytes(b.localCluster.dir)
 	return u
 }
 
-// procField reads the number behind "name:".
-func procField(path, name string) (uint64, error) {
+// readProcField returns the number that follows "name:" in a /proc file.
+func readProcField(path, name string) (uint64, error) {
 	b, err := os.ReadFile(path)
 	if err != nil {
 		return 0, err
@@ -55,23 +55,24 @@ func procField(path, name string) (uint64, error) {
 			return strconv.ParseUint(strings.Fields(rest)[0], 10, 64)
 		}
 	}
-	return 0, fmt.Errorf("%s: no %s", path, name)
+	return 0, fmt.Errorf("%s has no field %s", path, name)
 }
 
-// reportUsage reports the cost of a load. No other load may run between before and after.
-func (b *bench) reportUsage(before, after usage, got *loaded) {
-	if before.members == 0 || before.members != after.members {
+// reportUsage reports the CPU time and disk writes of a load. No other load may run between the
+// snapshots before and after.
+func (b *scenarioRun) reportUsage(before, after resourceUsage, got *loadResult) {
+	if before.memberCount == 0 || before.memberCount != after.memberCount {
 		return
 	}
-	n := float64(after.members)
-	payload := float64(got.sketches) * b.mean
-	elapsed := after.at.Sub(before.at).Seconds()
-	cpu := after.cpu - before.cpu
-	b.report("member_cpu", cpu.Seconds()*1e6/float64(got.sketches), "us/sketch", "all %d members together, %.2f cores", after.members, cpu.Seconds()/elapsed)
-	own := after.own - before.own
-	b.report("generator_cpu", own.Seconds()*1e6/float64(got.sketches), "us/sketch", "bench itself, %.2f cores", own.Seconds()/elapsed)
-	if device := after.device - before.device; device > 0 && before.device > 0 {
-		b.report("device_written", float64(device)/n/payload, "B/B", "bytes to the disk by everybody on this machine, for each byte of sketches and member")
+	n := float64(after.memberCount)
+	payload := float64(got.sketchCount) * b.meanSketchBytes
+	elapsed := after.takenAt.Sub(before.takenAt).Seconds()
+	cpu := after.membersCPUTime - before.membersCPUTime
+	b.reportResult("member_cpu", cpu.Seconds()*1e6/float64(got.sketchCount), "us/sketch", "all %d members together, %.2f cores", after.memberCount, cpu.Seconds()/elapsed)
+	own := after.generatorCPUTime - before.generatorCPUTime
+	b.reportResult("generator_cpu", own.Seconds()*1e6/float64(got.sketchCount), "us/sketch", "bench itself, %.2f cores", own.Seconds()/elapsed)
+	if device := after.deviceWrittenBytes - before.deviceWrittenBytes; device > 0 && before.deviceWrittenBytes > 0 {
+		b.reportResult("device_written", float64(device)/n/payload, "B/B", "bytes written to the disk by all processes, per byte of sketches and per member")
 	}
-	b.report("member_written", float64(after.written-before.written)/n/payload, "B/B", "the same as the kernel counts it for each member: pages that are written to, whole")
+	b.reportResult("member_written", float64(after.membersWrittenBytes-before.membersWrittenBytes)/n/payload, "B/B", "the same from the kernel's per-process counters, which count whole dirtied pages")
 }

@@ -8,33 +8,36 @@ import (
 	"strings"
 )
 
-// tolerance is the relative difference that another order of additions may cause.
-const tolerance = 1e-9
+// relativeTolerance is the relative difference between two results that a different order of
+// additions can cause.
+const relativeTolerance = 1e-9
 
 // Answer is a successful response to a Query, reduced to its numbers.
 type Answer struct {
-	// Summary is one line for people.
+	// Summary is a one-line description of the response.
 	Summary string
 
-	numbers map[position]float64
+	numberByKey map[numberKey]float64
 }
 
-// position names one number of an answer.
-type position struct {
-	series string // its labels, or a label value
-	time   string
-	part   string // of a histogram
+// numberKey identifies one number in a query result.
+type numberKey struct {
+	seriesLabels  string // labels of the series, or a value from a list of label values
+	timestamp     string
+	histogramPart string // for a histogram, "count", "sum" or the range of a bin; otherwise empty
 }
 
-func (p position) String() string { return strings.TrimSpace(p.series + " " + p.time + " " + p.part) }
+func (p numberKey) String() string {
+	return strings.TrimSpace(p.seriesLabels + " " + p.timestamp + " " + p.histogramPart)
+}
 
-// sample is a time and a number or histogram.
-type sample [2]json.RawMessage
+// rawSample is the JSON of a timestamp and of its value, which is a number or a histogram.
+type rawSample [2]json.RawMessage
 
 type resultSeries struct {
 	Metric             map[string]string
-	Value, Histogram   *sample
-	Values, Histograms []sample
+	Value, Histogram   *rawSample
+	Values, Histograms []rawSample
 }
 
 // ParseAnswer decodes the body of a response with status 200.
@@ -46,7 +49,7 @@ func ParseAnswer(body []byte) (*Answer, error) {
 	if err := json.Unmarshal(body, &response); err != nil {
 		return nil, fmt.Errorf("decode response: %w", err)
 	}
-	a := &Answer{numbers: map[position]float64{}}
+	a := &Answer{numberByKey: map[numberKey]float64{}}
 	read := a.readSeries
 	if strings.HasPrefix(string(response.Data), "[") {
 		read = a.readLabelValues
@@ -66,7 +69,7 @@ func (a *Answer) readLabelValues(data []byte) error {
 		return err
 	}
 	for _, v := range values {
-		a.numbers[position{series: v}]++
+		a.numberByKey[numberKey{seriesLabels: v}]++
 	}
 	a.Summary = fmt.Sprintf("%d label values", len(values))
 	return nil
@@ -80,14 +83,15 @@ func (a *Answer) readSeries(data []byte) error {
 	points, last := 0, ""
 	for i, s := range d.Result {
 		samples := append(s.Values, s.Histograms...)
-		for _, one := range []*sample{s.Value, s.Histogram} {
+		for _, one := range []*rawSample{s.Value, s.Histogram} {
 			if one != nil {
 				samples = append(samples, *one)
 			}
 		}
-		labels := "{" + strings.TrimSuffix(strings.TrimPrefix(fmt.Sprint(s.Metric), "map["), "]") + "}" // fmt sorts the keys
+		// fmt prints map keys in sorted order, so the text is canonical
+		labels := "{" + strings.TrimSuffix(strings.TrimPrefix(fmt.Sprint(s.Metric), "map["), "]") + "}"
 		for k, one := range samples {
-			v, err := a.readSample(position{series: labels, time: string(one[0])}, one[1])
+			v, err := a.readSample(numberKey{seriesLabels: labels, timestamp: string(one[0])}, one[1])
 			if err != nil {
 				return err
 			}
@@ -102,13 +106,13 @@ func (a *Answer) readSeries(data []byte) error {
 }
 
 // readSample stores a number or a histogram, and returns the number or the histogram's count.
-func (a *Answer) readSample(at position, value json.RawMessage) (float64, error) {
+func (a *Answer) readSample(at numberKey, value json.RawMessage) (float64, error) {
 	if !strings.HasPrefix(string(value), "{") {
 		return a.readNumber(at, "", value)
 	}
 	var h struct {
 		Count, Sum json.RawMessage
-		Buckets    [][4]json.RawMessage // boundary rule, lower edge, upper edge, count
+		Buckets    [][4]json.RawMessage // each bucket is: boundary rule, lower edge, upper edge, count
 	}
 	if err := json.Unmarshal(value, &h); err != nil {
 		return 0, err
@@ -124,26 +128,26 @@ func (a *Answer) readSample(at position, value json.RawMessage) (float64, error)
 	return a.readNumber(at, "count", h.Count)
 }
 
-func (a *Answer) readNumber(at position, part string, quoted json.RawMessage) (float64, error) {
-	at.part = part
+func (a *Answer) readNumber(at numberKey, part string, quoted json.RawMessage) (float64, error) {
+	at.histogramPart = part
 	v, err := strconv.ParseFloat(strings.Trim(string(quoted), `"`), 64)
-	a.numbers[at] = v
+	a.numberByKey[at] = v
 	return v, err
 }
 
-// Diff describes how two answers differ, and is empty if they agree. It ignores the order
-// of series, warnings and rounding errors.
+// Diff describes how two results differ, and returns "" if they agree. It ignores warnings,
+// rounding errors and the order of the series.
 func (a *Answer) Diff(b *Answer) string {
 	var shared, unequal int
 	var worst float64
-	var worstAt position
-	for at, x := range a.numbers {
-		y, ok := b.numbers[at]
+	var worstAt numberKey
+	for at, x := range a.numberByKey {
+		y, ok := b.numberByKey[at]
 		if !ok {
 			continue
 		}
 		shared++
-		if d := relativeDifference(x, y); d > tolerance {
+		if d := relativeDifference(x, y); d > relativeTolerance {
 			unequal++
 			if d > worst {
 				worst, worstAt = d, at
@@ -154,8 +158,8 @@ func (a *Answer) Diff(b *Answer) string {
 	if unequal > 0 {
 		parts = append(parts, fmt.Sprintf("%d of %d numbers differ, by up to %.3g %% at %v", unequal, shared, 100*worst, worstAt))
 	}
-	if unpaired := len(a.numbers) + len(b.numbers) - 2*shared; unpaired > 0 {
-		parts = append(parts, fmt.Sprintf("%d numbers are in only one answer", unpaired))
+	if unpaired := len(a.numberByKey) + len(b.numberByKey) - 2*shared; unpaired > 0 {
+		parts = append(parts, fmt.Sprintf("%d numbers are in only one result", unpaired))
 	}
 	return strings.Join(parts, "; ")
 }
@@ -167,5 +171,5 @@ func relativeDifference(x, y float64) float64 {
 	if d := math.Abs(x-y) / max(math.Abs(x), math.Abs(y)); !math.IsNaN(d) {
 		return d
 	}
-	return math.Inf(1) // one of them is not finite
+	return math.Inf(1) // x or y is infinite or NaN
 }

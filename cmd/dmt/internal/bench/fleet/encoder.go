@@ -8,95 +8,96 @@ import (
 )
 
 const (
-	// pointsPerRequest is the default max_samples_per_send of Prometheus. A request ends
-	// with the pod that reaches it.
+	// pointsPerRequest is Prometheus' default max_samples_per_send. A request is closed after the
+	// pod whose points reach this number.
 	pointsPerRequest = 2000
 
-	// zeroThreshold is the default of Prometheus' Go client.
+	// zeroThreshold is the width of a native histogram's zero bucket, as in the defaults of
+	// Prometheus' Go client.
 	zeroThreshold = 0x1p-128
 )
 
 type seriesID struct{ name, pod, route, service, status string }
 
-// encoder builds remote write 1.0 requests without allocating for each point:
+// remoteWriteEncoder builds remote write 1.0 requests without allocating for each point:
 //
 //	WriteRequest { 1: TimeSeries }
 //	TimeSeries   { 1: Label { 1: name, 2: value }, 4: Histogram }
 //	Histogram    { 1: count, 3: sum, 4: schema, 5: zero threshold, 6: zero count,
 //	               11: Span { 1: offset, 2: length }, 12: deltas, 15: milliseconds }
-type encoder struct {
-	done    [][]byte // compressed requests
-	request []byte
-	points  int // in request
+type remoteWriteEncoder struct {
+	finishedRequests [][]byte // finished requests, compressed with snappy
+	openRequest      []byte
+	openPointCount   int // number of points in the open request
 
-	series, point, inner, deltas []byte // scratch space
+	seriesBuf, pointBuf, nestedBuf, deltasBuf []byte // buffers that are reused for the nested protobuf messages
 }
 
-// add appends a point to the open request. firstBin is the index of h.bins[0].
-func (e *encoder) add(id seriesID, h *histogram, firstBin int, unixMs int64) {
-	e.series = e.series[:0]
+// addPoint appends a point to the open request. firstBin is the index of h.bins[0].
+func (e *remoteWriteEncoder) addPoint(id seriesID, h *histogram, firstBin int, unixMs int64) {
+	e.seriesBuf = e.seriesBuf[:0]
 	for _, label := range [...][2]string{
 		{"__name__", id.name}, {"instance", id.pod}, {"route", id.route}, {"service", id.service}, {"status", id.status},
 	} {
-		e.inner = protowire.AppendString(protowire.AppendTag(e.inner[:0], 1, protowire.BytesType), label[0])
-		e.inner = protowire.AppendString(protowire.AppendTag(e.inner, 2, protowire.BytesType), label[1])
-		e.series = appendBytes(e.series, 1, e.inner)
+		e.nestedBuf = protowire.AppendString(protowire.AppendTag(e.nestedBuf[:0], 1, protowire.BytesType), label[0])
+		e.nestedBuf = protowire.AppendString(protowire.AppendTag(e.nestedBuf, 2, protowire.BytesType), label[1])
+		e.seriesBuf = appendBytes(e.seriesBuf, 1, e.nestedBuf)
 	}
-	e.point = appendVarint(e.point[:0], 1, h.count)
-	e.point = appendDouble(e.point, 3, h.sum)
-	e.point = appendVarint(e.point, 4, protowire.EncodeZigZag(schema))
-	e.point = appendDouble(e.point, 5, zeroThreshold)
-	e.point = appendVarint(e.point, 6, 0)
+	e.pointBuf = appendVarint(e.pointBuf[:0], 1, h.count)
+	e.pointBuf = appendDouble(e.pointBuf, 3, h.sum)
+	e.pointBuf = appendVarint(e.pointBuf, 4, protowire.EncodeZigZag(nativeSchema))
+	e.pointBuf = appendDouble(e.pointBuf, 5, zeroThreshold)
+	e.pointBuf = appendVarint(e.pointBuf, 6, 0)
 	e.appendBins(h, firstBin)
-	e.point = appendVarint(e.point, 15, uint64(unixMs))
-	e.series = appendBytes(e.series, 4, e.point)
-	e.request = appendBytes(e.request, 1, e.series)
-	e.points++
+	e.pointBuf = appendVarint(e.pointBuf, 15, uint64(unixMs))
+	e.seriesBuf = appendBytes(e.seriesBuf, 4, e.pointBuf)
+	e.openRequest = appendBytes(e.openRequest, 1, e.seriesBuf)
+	e.openPointCount++
 }
 
 // appendBins appends a span for each run of non-empty bins to e.point, and then their deltas.
-func (e *encoder) appendBins(h *histogram, firstBin int) {
-	e.deltas = e.deltas[:0]
+func (e *remoteWriteEncoder) appendBins(h *histogram, firstBin int) {
+	e.deltasBuf = e.deltasBuf[:0]
 	var previous int64
 	gap, length := firstBin, 0
 	for i := range binCount + 1 {
 		if i < binCount && h.bins[i] > 0 {
 			n := int64(h.bins[i])
-			e.deltas = protowire.AppendVarint(e.deltas, protowire.EncodeZigZag(n-previous))
+			e.deltasBuf = protowire.AppendVarint(e.deltasBuf, protowire.EncodeZigZag(n-previous))
 			previous = n
 			length++
 			continue
 		}
 		if length > 0 {
-			e.inner = appendVarint(e.inner[:0], 1, protowire.EncodeZigZag(int64(gap)))
-			e.inner = appendVarint(e.inner, 2, uint64(length))
-			e.point = appendBytes(e.point, 11, e.inner)
+			e.nestedBuf = appendVarint(e.nestedBuf[:0], 1, protowire.EncodeZigZag(int64(gap)))
+			e.nestedBuf = appendVarint(e.nestedBuf, 2, uint64(length))
+			e.pointBuf = appendBytes(e.pointBuf, 11, e.nestedBuf)
 			gap, length = 0, 0
 		}
 		gap++
 	}
-	e.point = appendBytes(e.point, 12, e.deltas)
+	e.pointBuf = appendBytes(e.pointBuf, 12, e.deltasBuf)
 }
 
-// endPod closes the open request if it is full.
-func (e *encoder) endPod() {
-	if e.points >= pointsPerRequest {
+// endPod is called after the points of each pod. It closes the open request if that is full.
+func (e *remoteWriteEncoder) endPod() {
+	if e.openPointCount >= pointsPerRequest {
 		e.closeRequest()
 	}
 }
 
-func (e *encoder) closeRequest() {
-	e.done = append(e.done, snappy.Encode(nil, e.request))
-	e.request, e.points = e.request[:0], 0
+func (e *remoteWriteEncoder) closeRequest() {
+	e.finishedRequests = append(e.finishedRequests, snappy.Encode(nil, e.openRequest))
+	e.openRequest, e.openPointCount = e.openRequest[:0], 0
 }
 
-// drain returns all requests since the last call.
-func (e *encoder) drain() [][]byte {
-	if e.points > 0 {
+// drain closes the open request and returns all requests built since the last call.
+func (e *remoteWriteEncoder) drain() [][]byte {
+	if e.openPointCount > 0 {
 		e.closeRequest()
 	}
-	done := e.done
-	e.done = nil
+	done := e.finishedRequests
+	e.finishedRequests = nil
 	return done
 }
 

@@ -77,7 +77,7 @@ func TestPoisson_HasItsMeanAndVariance(t *testing.T) {
 	for _, mean := range []float64{0.1, 3, 39, 500} {
 		var sum, squares float64
 		for range draws {
-			d := float64(poisson(r, mean)) - mean
+			d := float64(drawPoisson(r, mean)) - mean
 			sum, squares = sum+d, squares+d*d
 		}
 		if math.Abs(sum/draws) > 4*math.Sqrt(mean/draws) || math.Abs(squares/draws/mean-1) > 0.1 {
@@ -89,8 +89,8 @@ func TestPoisson_HasItsMeanAndVariance(t *testing.T) {
 func TestEncoder_AgreesWithTheTestEncoder(t *testing.T) {
 	h := histogram{count: 10, sum: 1.5}
 	h.bins[2], h.bins[3], h.bins[binCount-1] = 5, 1, 4
-	var e encoder
-	e.add(seriesID{name: "m", pod: "p", route: "/r", service: "s", status: "200"}, &h, -50, 7000)
+	var e remoteWriteEncoder
+	e.addPoint(seriesID{name: "m", pod: "p", route: "/r", service: "s", status: "200"}, &h, -50, 7000)
 	series := writetest.Histogram(
 		writetest.Labels("__name__", "m", "instance", "p", "route", "/r", "service", "s", "status", "200"), time.Unix(7, 0),
 		&dto.Histogram{
@@ -101,8 +101,8 @@ func TestEncoder_AgreesWithTheTestEncoder(t *testing.T) {
 	// Unlike Prometheus, writetest also writes the empty list of negative deltas.
 	want := bytes.Replace(series, []byte{9<<3 | 2, 0}, nil, 1)
 	want[bytes.Index(want, []byte("200"))+4] -= 2 // the length of the histogram
-	if want := writetest.Request(want); !bytes.Equal(e.request, want) {
-		t.Errorf("request is\n%x, want\n%x", e.request, want)
+	if want := writetest.Request(want); !bytes.Equal(e.openRequest, want) {
+		t.Errorf("request is\n%x, want\n%x", e.openRequest, want)
 	}
 }
 

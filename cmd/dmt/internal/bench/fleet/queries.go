@@ -6,16 +6,16 @@ import (
 	"strconv"
 )
 
-// graphSteps is the number of points of a graph.
+// graphSteps is the number of points in each range query.
 const graphSteps = 240
 
-// Query is the request of one dashboard panel to the HTTP API of Prometheus.
+// Query is the request that one dashboard panel sends to the Prometheus HTTP API.
 type Query struct {
 	Name string
-	Path string // with the query string
+	Path string // URL path, including the query string
 }
 
-// Queries returns the panels of a dashboard that ends at a Unix time.
+// Queries returns the queries of a typical dashboard whose time range ends at Unix time end.
 func (c Config) Queries(end, stepSeconds int64) []Query {
 	text := func(n int64) string { return strconv.FormatInt(n, 10) }
 	start := end - (graphSteps-1)*stepSeconds

@@ -1,0 +1,144 @@
+package bench
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"strconv"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+)
+
+// rawIngestConn is a minimal HTTP/1.1 client that sends ingest requests one at a time over a
+// persistent connection. The load generator shares its cores with the members, and a call through
+// net/http costs it as much CPU as the member spends on the request. This client sends the same
+// bytes for a tenth of that cost.
+//
+// It understands only success and "retry later" responses. Any other response is an error, and
+// producer.attemptSend then resends the request with the full RPC client.
+type rawIngestConn struct {
+	token     string      // access token; empty if none is needed
+	tlsConfig *tls.Config // nil if the connection does not use TLS
+
+	addr           string
+	conn           net.Conn
+	deadline       time.Time // the deadline that is currently set on conn
+	responseReader *bufio.Reader
+	buf            []byte
+}
+
+const connBufferBytes = 4 << 10
+
+// overloadedError reports a 429 response, with the delay from its Retry-After header.
+type overloadedError struct{ retryAfter time.Duration }
+
+func (e overloadedError) Error() string { return fmt.Sprintf("overloaded: retry in %v", e.retryAfter) }
+
+// post sends an ingest request and returns the response body, which is valid until the next call.
+// It closes the connection after any error other than an overloadedError.
+func (w *rawIngestConn) post(ctx context.Context, addr string, body []byte) ([]byte, error) {
+	if w.conn == nil || w.addr != addr {
+		w.close()
+		conn, err := w.dial(ctx, addr)
+		if err != nil {
+			return nil, err
+		}
+		w.addr, w.conn, w.deadline, w.responseReader = addr, conn, time.Time{}, bufio.NewReaderSize(conn, connBufferBytes)
+	}
+	response, err := w.roundTrip(body)
+	if err != nil && !errors.As(err, new(overloadedError)) {
+		w.close()
+	}
+	return response, err
+}
+
+func (w *rawIngestConn) dial(ctx context.Context, addr string) (net.Conn, error) {
+	dialer := &net.Dialer{Timeout: attemptTimeout}
+	if w.tlsConfig == nil {
+		return dialer.DialContext(ctx, "tcp", addr)
+	}
+	return (&tls.Dialer{NetDialer: dialer, Config: w.tlsConfig}).DialContext(ctx, "tcp", addr)
+}
+
+func (w *rawIngestConn) close() {
+	if w.conn != nil {
+		_ = w.conn.Close() // the connection is being discarded, so a close error does not matter
+		w.conn = nil
+	}
+}
+
+func (w *rawIngestConn) roundTrip(body []byte) ([]byte, error) {
+	w.buf = append(w.buf[:0], "POST "+dmtv1connect.TrackerIngestProcedure+" HTTP/1.1\r\nHost: "...)
+	w.buf = append(w.buf, w.addr...)
+	if w.token != "" {
+		w.buf = append(append(w.buf, "\r\nAuthorization: Bearer "...), w.token...)
+	}
+	w.buf = append(w.buf, "\r\nContent-Type: application/proto\r\nConnect-Protocol-Version: 1\r\nContent-Length: "...)
+	w.buf = strconv.AppendInt(w.buf, int64(len(body)), 10)
+	w.buf = append(append(w.buf, "\r\n\r\n"...), body...)
+	// renew the deadline only occasionally; doing so for each request measurably slows the
+	// generator
+	if now := time.Now(); w.deadline.Sub(now) < attemptTimeout/2 {
+		w.deadline = now.Add(attemptTimeout)
+		if err := w.conn.SetDeadline(w.deadline); err != nil {
+			return nil, err
+		}
+	}
+	if _, err := w.conn.Write(w.buf); err != nil {
+		return nil, err
+	}
+	length, after, err := w.readResponseHeader()
+	if err != nil {
+		return nil, err
+	}
+	w.buf = append(w.buf[:0], make([]byte, length)...)
+	if _, err = io.ReadFull(w.responseReader, w.buf); err == nil && after > 0 {
+		err = overloadedError{after}
+	}
+	return w.buf, err
+}
+
+// readResponseHeader reads the status line and headers. It returns the length of the body and, for
+// a 429 response, the delay before a retry.
+func (w *rawIngestConn) readResponseHeader() (length int, after time.Duration, err error) {
+	status, err := w.responseReader.ReadSlice('\n')
+	if err != nil {
+		return 0, 0, err
+	}
+	busy := bytes.HasPrefix(status, []byte("HTTP/1.1 429 "))
+	if !busy && !bytes.HasPrefix(status, []byte("HTTP/1.1 200 ")) {
+		return 0, 0, fmt.Errorf("unexpected response status: %s", bytes.TrimSpace(status))
+	}
+	length = -1
+	seconds := 0
+	for {
+		line, err := w.responseReader.ReadSlice('\n')
+		if err != nil {
+			return 0, 0, err
+		}
+		line = bytes.TrimSpace(line)
+		if len(line) == 0 {
+			break
+		}
+		name, value, _ := bytes.Cut(line, []byte(":"))
+		field := &length
+		if busy && bytes.EqualFold(name, []byte("Retry-After")) {
+			field = &seconds
+		} else if !bytes.EqualFold(name, []byte("Content-Length")) {
+			continue
+		}
+		if *field, err = strconv.Atoi(string(bytes.TrimSpace(value))); err != nil {
+			return 0, 0, err
+		}
+	}
+	if length < 0 || length > connBufferBytes<<8 || busy && seconds <= 0 {
+		return 0, 0, fmt.Errorf("response has an invalid Content-Length (%d) or lacks Retry-After", length)
+	}
+	return length, time.Duration(seconds) * time.Second, nil
+}
