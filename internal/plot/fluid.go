@@ -30,9 +30,9 @@ func (d *svgBuilder) formatX(x float64) string {
 	return formatPixels(x)
 }
 
-// inStretchedGroup runs draw so that its paths stretch with the width of a fluid chart. For a
+// drawStretchedToWidth runs draw so that its paths stretch with the width of a fluid chart. For a
 // fixed-width chart it just calls draw.
-func (d *svgBuilder) inStretchedGroup(draw func()) {
+func (d *svgBuilder) drawStretchedToWidth(draw func()) {
 	if d.opts.Fluid {
 		d.printf(`<svg class="dmt-stretched" viewBox="0 0 %d %d" preserveAspectRatio="none" overflow="visible">`+"\n", fluidWidth, d.opts.Height)
 		defer d.WriteString("</svg>\n")
@@ -40,9 +40,9 @@ func (d *svgBuilder) inStretchedGroup(draw func()) {
 	draw()
 }
 
-// inLegendGroup runs draw with the legend's coordinate system. A fluid chart has no title, so its
+// drawInLegendCoordinates runs draw with the legend's coordinate system. A fluid chart has no title, so its
 // legend is shifted up.
-func (d *svgBuilder) inLegendGroup(draw func()) {
+func (d *svgBuilder) drawInLegendCoordinates(draw func()) {
 	if d.opts.Fluid {
 		d.printf(`<g transform="translate(%s -30)">`+"\n", formatPixels(-d.fluidLeftMargin-12))
 		defer d.WriteString("</g>\n")

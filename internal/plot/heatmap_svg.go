@@ -50,7 +50,7 @@ func heatColour(scale [][3]float64, level int) string {
 	return fmt.Sprintf("#%02x%02x%02x", channel(0), channel(1), channel(2))
 }
 
-func heatAttrs(level int) string {
+func heatCellAttrs(level int) string {
 	return fmt.Sprintf(`class="dmt-heat%d" fill="%s"`, level, heatColour(lightModeHeatColours, level))
 }
 
@@ -173,8 +173,8 @@ func (h Heatmap) SVG(o SVGOptions) []byte {
 	d.drawMarkedSpan()
 	d.drawTitleAndCaption()
 	d.drawHeatLegend(limit)
-	d.drawHoverAreas(h.rowData(bounds), func(i int) (string, string) {
-		return "values " + groupThousands(strconv.FormatUint(h.series.Points[i].Count, 10)), cellData(cells[i])
+	d.drawHoverAreas(h.encodeRowsForScript(bounds), func(i int) (string, string) {
+		return "values " + groupThousands(strconv.FormatUint(h.series.Points[i].Count, 10)), encodeCellsForScript(cells[i])
 	})
 	d.WriteString("</svg>\n")
 	return d.Bytes()
@@ -228,10 +228,10 @@ func (d *svgBuilder) drawHeatCells(cells [][]heatCell, bounds []float64, full fl
 		d.printf(".dmt-heat%d{fill:%s}", level, heatColour(darkModeHeatColours, level))
 	}
 	d.WriteString("}</style>\n")
-	d.inStretchedGroup(func() {
+	d.drawStretchedToWidth(func() {
 		for level := range paths {
 			if paths[level].Len() > 0 {
-				d.printf(`<path d="%s" %s shape-rendering="crispEdges"/>`+"\n", paths[level].String(), heatAttrs(level))
+				d.printf(`<path d="%s" %s shape-rendering="crispEdges"/>`+"\n", paths[level].String(), heatCellAttrs(level))
 			}
 		}
 	})
@@ -240,9 +240,9 @@ func (d *svgBuilder) drawHeatCells(cells [][]heatCell, bounds []float64, full fl
 // drawHeatLegend draws the colour scale and the largest count of any cell.
 func (d *svgBuilder) drawHeatLegend(limit uint64) {
 	const width = 5
-	d.inLegendGroup(func() {
+	d.drawInLegendCoordinates(func() {
 		for level := 1; level <= heatLevels; level++ {
-			d.printf(`<rect x="%d" y="32" width="%d" height="11" %s/>`+"\n", 12+width*(level-1), width, heatAttrs(level))
+			d.printf(`<rect x="%d" y="32" width="%d" height="11" %s/>`+"\n", 12+width*(level-1), width, heatCellAttrs(level))
 		}
 		text := formatCount(limit, "value") + " a cell"
 		if limit > 1 {
@@ -252,10 +252,10 @@ func (d *svgBuilder) drawHeatLegend(limit uint64) {
 	})
 }
 
-// rowData encodes the rows for the web UI's script. The result is a JSON array with one [height of
+// encodeRowsForScript encodes the rows for the web UI's script. The result is a JSON array with one [height of
 // the top, lower edge, upper edge] per row, from bottom to top. An unbounded row has the same text,
 // such as "above 5", for both edges.
-func (h Heatmap) rowData(bounds []float64) string {
+func (h Heatmap) encodeRowsForScript(bounds []float64) string {
 	rows := make([][3]any, h.rowCount)
 	for row := range rows {
 		var from, to string
@@ -277,10 +277,10 @@ func (h Heatmap) rowData(bounds []float64) string {
 	return string(text)
 }
 
-// cellData encodes the counts of a step for the web UI's script, as one comma-separated field per
+// encodeCellsForScript encodes the counts of a step for the web UI's script, as one comma-separated field per
 // row from bottom to top. A field is empty if the row has no values, and begins with ~ if the count
 // is an estimate. It is ^ if the row is merged into the cell below.
-func cellData(cells []heatCell) string {
+func encodeCellsForScript(cells []heatCell) string {
 	var fields []string
 	for _, c := range cells {
 		fields = append(fields, make([]string, c.fromRow-len(fields))...)

@@ -135,8 +135,8 @@ func (s Series) emptySpans() []window.Span {
 // of the estimate. It keeps the interval and its arrow visible.
 const openEndHeadroom = 0.1
 
-// highestDrawn returns the highest quantile that is drawn: p99 if tail is true, otherwise p75.
-func (p Point) highestDrawn(tail bool) sketch.Estimate {
+// highestDrawnQuantile returns the highest quantile that is drawn: p99 if tail is true, otherwise p75.
+func (p Point) highestDrawnQuantile(tail bool) sketch.Estimate {
 	if tail {
 		return p.Tail
 	}
@@ -155,9 +155,9 @@ func (p Point) medianInterval() (lower, upper float64) {
 	return lower, upper
 }
 
-// unboundedNote returns a note about the lowest quantile that has no upper bound in some step, or
+// unboundedQuantileNote returns a note about the lowest quantile that has no upper bound in some step, or
 // "" if there is none. In such steps, that quantile and all higher ones may be drawn too low.
-func (s Series) unboundedNote(tail bool) string {
+func (s Series) unboundedQuantileNote(tail bool) string {
 	names := []string{"p25", "the median", "p75", "p99"}
 	if !tail {
 		names = names[:3]
@@ -192,7 +192,7 @@ func (s Series) axisValues(tail bool) []float64 {
 		if tail {
 			values = append(values, p.Tail.Float64())
 		}
-		if top := p.highestDrawn(tail); top.OpenAbove {
+		if top := p.highestDrawnQuantile(tail); top.OpenAbove {
 			v := top.Float64()
 			values = append(values, min(v+math.Abs(v)*openEndHeadroom, math.MaxFloat64))
 		}
@@ -226,7 +226,7 @@ func (s Series) description(o SVGOptions) string {
 	if !last.OpenBelow && !last.OpenAbove {
 		fmt.Fprintf(&b, ", and certainly in [%v, %v]", last.Lower, last.Upper)
 	}
-	if note := s.unboundedNote(!o.NoTail); note != "" {
+	if note := s.unboundedQuantileNote(!o.NoTail); note != "" {
 		b.WriteString("; " + note)
 	}
 	b.WriteString(".")

@@ -73,7 +73,7 @@ func RowsOf(survey window.Result) (Rows, bool) {
 	if h == nil || len(h.Edges) == 0 {
 		return Rows{}, false
 	}
-	if hasSharedBuckets(survey) {
+	if hasSharedClassicBuckets(survey) {
 		return Rows{edges: h.Edges, closedSide: window.ClosedRight}, true
 	}
 	first, last := h.Edges[0].Float64(), h.Edges[len(h.Edges)-1].Float64()
@@ -118,9 +118,9 @@ func (r *Rows) chooseEdges(survey window.Result, low, high float64) (edges []flo
 	return linearEdges(from, to, r.hasOnlyIntegers), false
 }
 
-// hasSharedBuckets reports whether the survey covers only classic histograms, and its edges are
+// hasSharedClassicBuckets reports whether the survey covers only classic histograms, and its edges are
 // their common bucket edges.
-func hasSharedBuckets(survey window.Result) bool {
+func hasSharedClassicBuckets(survey window.Result) bool {
 	return survey.Closed == window.ClosedRight &&
 		!slices.ContainsFunc(survey.Histogram.Below, func(r sketch.Ranks) bool { return !r.Exact() }) &&
 		!slices.ContainsFunc(survey.Resolutions, func(r sketch.Resolution) bool { return !r.Explicit })
@@ -257,7 +257,7 @@ func logTicks(lo, hi float64, wanted int) (ticks []valueTick) {
 	for d := int(math.Floor(lo)); d <= int(math.Ceil(hi)); d++ {
 		for _, m := range multiples {
 			if d%every == 0 {
-				ticks = append(ticks, valueTick{value: timesPowerOfTen(m, d), label: powerLabel(m, d)})
+				ticks = append(ticks, valueTick{value: timesPowerOfTen(m, d), label: powerOfTenLabel(m, d)})
 			}
 		}
 	}

@@ -141,7 +141,7 @@ func TestRows_AreNoFinerThanTheData(t *testing.T) {
 	bounds := []float64{0.01, 0.025, 0.1, 0.25}
 	buckets := classic(t, bounds, 5, 100, 200, 50, 7)
 	h := fineHeatmap(t, buckets)
-	if got, want := cellData(h.cellsOfStep(0, h.rowBoundaries())), "5,100,200,50,7"; got != want || labelsOf(h) != "10 ms|25 ms|100 ms|250 ms" {
+	if got, want := encodeCellsForScript(h.cellsOfStep(0, h.rowBoundaries())), "5,100,200,50,7"; got != want || labelsOf(h) != "10 ms|25 ms|100 ms|250 ms" {
 		t.Errorf("classic cells = %s at %s, want %s at the buckets' edges", got, labelsOf(h), want)
 	}
 
@@ -160,14 +160,14 @@ func TestRows_AreNoFinerThanTheData(t *testing.T) {
 		t.Errorf("the cell of a coarse bin is %+v, (%v, %v], want exactly 900 in (1/32, 1/16]", c, from, to)
 	}
 	if c := cellAt(h, 2, 0.03); c != cellAt(h, 2, 0.09) || c.isExact || c == cellAt(h, 2, 0.02) {
-		t.Errorf("a classic bucket beside fine steps is not one estimated cell: %s", cellData(h.cellsOfStep(2, h.rowBoundaries())))
+		t.Errorf("a classic bucket beside fine steps is not one estimated cell: %s", encodeCellsForScript(h.cellsOfStep(2, h.rowBoundaries())))
 	}
 
 	mixed := classic(t, []float64{0.003, 0.03, 0.2}, 1, 100, 100, 3)
 	mixed.Merge(buckets)
 	h = fineHeatmap(t, mixed)
 	if cells := h.cellsOfStep(0, h.rowBoundaries()); len(cells) > 8 || cellAt(h, 0, 1e9).valueCount < 7 {
-		t.Errorf("cells of two layouts = %s, want at most 8, and the open bucket in the last", cellData(cells))
+		t.Errorf("cells of two layouts = %s, want at most 8, and the open bucket in the last", encodeCellsForScript(cells))
 	}
 }
 
@@ -197,8 +197,8 @@ func TestRows_GiveEachIntegerOneRow(t *testing.T) {
 		values = append(values, float64(v+1))
 	}
 	h := fineHeatmap(t, sketchOf(t, values...))
-	if cells := h.cellsOfStep(0, h.rowBoundaries()); cells[9].toRow != 10 || !strings.Contains(h.rowData(h.rowBoundaries()), `"3 s","3 s"`) {
-		t.Errorf("cells of 1 to 1000 = %s in %s, want no gaps between them", cellData(cells), h.rowData(h.rowBoundaries()))
+	if cells := h.cellsOfStep(0, h.rowBoundaries()); cells[9].toRow != 10 || !strings.Contains(h.encodeRowsForScript(h.rowBoundaries()), `"3 s","3 s"`) {
+		t.Errorf("cells of 1 to 1000 = %s in %s, want no gaps between them", encodeCellsForScript(cells), h.encodeRowsForScript(h.rowBoundaries()))
 	}
 }
 

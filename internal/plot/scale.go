@@ -27,11 +27,11 @@ const autoLogDecades = 3
 
 // valueAxis maps values to heights from 0 at the bottom to 1 at the top.
 type valueAxis struct {
-	isLogarithmic bool
-	isNegative    bool    // the axis is logarithmic and all values are negative
-	lo, hi        float64 // ends of the axis: values if it is linear, powers of ten if it is logarithmic
-	binaryShift   int     // a linear axis scales values by 2^binaryShift, so that differences do not overflow
-	ticks         []valueTick
+	isLogarithmic         bool
+	isNegative            bool    // the axis is logarithmic and all values are negative
+	lo, hi                float64 // ends of the axis: values if it is linear, powers of ten if it is logarithmic
+	overflowScaleExponent int     // a linear axis scales values by 2^overflowScaleExponent, so that differences do not overflow
+	ticks                 []valueTick
 }
 
 type valueTick struct {
@@ -67,7 +67,7 @@ func logAxis(near0, far float64, negative bool, ticks int) valueAxis {
 			continue
 		}
 		at := (float64(d) - a.lo) / (a.hi - a.lo)
-		label := powerLabel(1, d)
+		label := powerOfTenLabel(1, d)
 		if negative {
 			at, label = 1-at, "-"+label
 		}
@@ -76,8 +76,8 @@ func logAxis(near0, far float64, negative bool, ticks int) valueAxis {
 	return a
 }
 
-// powerLabel formats digit·10^exponent.
-func powerLabel(digit float64, exponent int) string {
+// powerOfTenLabel formats digit·10^exponent.
+func powerOfTenLabel(digit float64, exponent int) string {
 	if -4 <= exponent && exponent <= 8 {
 		return formatDecimal(timesPowerOfTen(digit, exponent), max(0, -exponent))
 	}
@@ -114,7 +114,7 @@ func linearAxis(lo, hi float64, ticks int) valueAxis {
 	first, last := math.Floor(lo/unit), math.Ceil(hi/unit)
 	a := valueAxis{lo: timesPowerOfTen(first*times, exponent), hi: timesPowerOfTen(last*times, exponent)}
 	_, e := math.Frexp(max(math.Abs(a.lo), math.Abs(a.hi)))
-	a.binaryShift = -e - 1
+	a.overflowScaleExponent = -e - 1
 	for k := first; k <= last; k++ {
 		v := timesPowerOfTen(k*times, exponent)
 		a.ticks = append(a.ticks, valueTick{a.heightOf(v), a.tickLabel(v, exponent), v})
@@ -180,8 +180,8 @@ func (a valueAxis) heightOf(v float64) float64 {
 			h = 1 - h
 		}
 	default:
-		lo, hi := math.Ldexp(a.lo, a.binaryShift), math.Ldexp(a.hi, a.binaryShift)
-		h = (math.Ldexp(v, a.binaryShift) - lo) / (hi - lo)
+		lo, hi := math.Ldexp(a.lo, a.overflowScaleExponent), math.Ldexp(a.hi, a.overflowScaleExponent)
+		h = (math.Ldexp(v, a.overflowScaleExponent) - lo) / (hi - lo)
 	}
 	return min(max(h, 0), 1)
 }

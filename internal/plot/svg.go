@@ -83,7 +83,7 @@ func (s Series) SVG(o SVGOptions) []byte {
 	d.drawMarkedSpan()
 	d.drawAxes()
 	open := false
-	d.inStretchedGroup(func() {
+	d.drawStretchedToWidth(func() {
 		d.drawCurves()
 		open = d.drawUnboundedArrows()
 	})
@@ -98,7 +98,7 @@ func (s Series) SVG(o SVGOptions) []byte {
 	if open {
 		entries = slices.Insert(entries, 1, legendEntry{"no upper bound", legendArrowSymbol + mutedTextAttrs})
 	}
-	d.inLegendGroup(func() { d.drawLegend(entries...) })
+	d.drawInLegendCoordinates(func() { d.drawLegend(entries...) })
 	d.drawHoverAreas("", func(i int) (string, string) { return s.tooltip(i), "" })
 	d.WriteString("</svg>\n")
 	return d.Bytes()
@@ -266,7 +266,7 @@ func (d *svgBuilder) drawValueGrid() {
 
 // drawHorizontalLine draws a line at height y across the whole plot area.
 func (d *svgBuilder) drawHorizontalLine(y float64, attrs string) {
-	d.inStretchedGroup(func() {
+	d.drawStretchedToWidth(func() {
 		d.printf(`<path d="M%s %sH%s" %s/>`+"\n", formatPixels(d.left), formatPixels(y), formatPixels(d.right), attrs)
 	})
 }
@@ -308,7 +308,7 @@ func (d *svgBuilder) drawCurves() {
 func (d *svgBuilder) drawUnboundedArrows() bool {
 	var path strings.Builder
 	for _, p := range d.Points {
-		if top := p.highestDrawn(!d.opts.NoTail); top.OpenAbove {
+		if top := p.highestDrawnQuantile(!d.opts.NoTail); top.OpenAbove {
 			x, y := (d.timeToX(p.Span.From)+d.timeToX(p.Span.To))/2, d.valueToY(top.Float64())
 			fmt.Fprintf(&path, "M%s %sH%sL%s %sZ", formatPixels(x-3), formatPixels(y-3), formatPixels(x+3), formatPixels(x), formatPixels(y-9))
 		}

@@ -98,7 +98,7 @@ func (s Series) Terminal(o TerminalOptions) string {
 	b.WriteString(body + "\n")
 	b.WriteString(s.terminalTimeAxis(left, width, o.Zone))
 	b.WriteString(s.caption(o.Zone) + "\n")
-	if note := s.unboundedNote(true); note != "" {
+	if note := s.unboundedQuantileNote(true); note != "" {
 		b.WriteString(note + "\n")
 	}
 	return b.String()

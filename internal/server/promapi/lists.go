@@ -117,7 +117,7 @@ func (p *apiRequest) labelValues() (dataWriter, error) {
 	var err error
 	switch label {
 	case promql.LeLabel:
-		return p.bucketEdges(path)
+		return p.listLeValues(path)
 	case promql.NameLabel:
 		own, err = p.metricNames()
 	default:
@@ -173,10 +173,10 @@ func (p *apiRequest) metricNames() ([]string, error) {
 	return list, err
 }
 
-// bucketEdges lists the values of the label le, for dashboard variables. It prefers the upstream's
+// listLeValues lists the values of the label le, for dashboard variables. It prefers the upstream's
 // edges, because dmt can count up to any edge while the upstream can use only its own.
-func (p *apiRequest) bucketEdges(path string) (dataWriter, error) {
-	own, err := p.ownBucketEdges()
+func (p *apiRequest) listLeValues(path string) (dataWriter, error) {
+	own, err := p.localBucketEdges()
 	if err != nil {
 		return nil, err
 	}
@@ -187,9 +187,9 @@ func (p *apiRequest) bucketEdges(path string) (dataWriter, error) {
 	return p.sortedListResponse(own), err
 }
 
-// ownBucketEdges returns the bucket edges that dmt would use for a heat map of the requested range.
+// localBucketEdges returns the bucket edges that dmt would use for a heat map of the requested range.
 // The default range is the last hour.
-func (p *apiRequest) ownBucketEdges() (list []string, _ error) {
+func (p *apiRequest) localBucketEdges() (list []string, _ error) {
 	now := p.reader.Now().UnixMilli()
 	to, err := p.timeParameter("end", now)
 	if err != nil {

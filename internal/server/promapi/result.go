@@ -109,13 +109,15 @@ func (w *resultWriter) beginSeries(all labels.Labels, field string) {
 func (w *resultWriter) beginSample(ms int64) {
 	text, ok := w.timeTextByMillis[ms]
 	if !ok {
-		text = "[" + secondsText(ms) + ","
+		text = "[" + formatMillisAsSeconds(ms) + ","
 		w.timeTextByMillis[ms] = text
 	}
 	w.writeText(text)
 }
 
-func secondsText(ms int64) string { return strconv.FormatFloat(float64(ms)/1000, 'f', -1, 64) }
+func formatMillisAsSeconds(ms int64) string {
+	return strconv.FormatFloat(float64(ms)/1000, 'f', -1, 64)
+}
 
 // formatNumber returns f as a JSON string. The result is valid until the next call.
 func (w *resultWriter) formatNumber(f float64) []byte {

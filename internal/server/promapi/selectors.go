@@ -30,7 +30,7 @@ const upMetricName = "up"
 
 // selectorBranches returns the branches of all match[] selectors of the request.
 func (p *apiRequest) selectorBranches() ([]*selectorBranch, error) {
-	span, err := p.listSpan()
+	span, err := p.requestedSpan()
 	if err != nil {
 		return nil, err
 	}
@@ -72,8 +72,8 @@ func (p *apiRequest) parseSelector(text string) (sel promql.Selector, isUpSelect
 	return sel, false, err
 }
 
-// listSpan returns the span that the parameters start and end describe.
-func (p *apiRequest) listSpan() (window.Span, error) {
+// requestedSpan returns the span that the parameters start and end describe.
+func (p *apiRequest) requestedSpan() (window.Span, error) {
 	from, err := p.timeParameter("start", window.MinTime*1000)
 	if err != nil {
 		return window.Span{}, err
@@ -92,8 +92,8 @@ func withConditions(f storage.Filter, conditions ...promql.Condition) storage.Fi
 	return f
 }
 
-// selectedName is one metric name that a selector branch matches, as stored and as shown to PromQL.
-type selectedName struct {
+// matchedMetricName is one metric name that a selector branch matches, as stored and as shown to PromQL.
+type matchedMetricName struct {
 	*selectorBranch
 	storedName       string
 	unit             string // if the shown name has a unit suffix, only metrics with this unit match; otherwise empty
@@ -103,8 +103,8 @@ type selectedName struct {
 
 // selectedNames returns the metric names that the branches match, ordered by branch and then by
 // stored name. If only is not empty, all other names are omitted.
-func (p *apiRequest) selectedNames(branches []*selectorBranch, only string) ([]selectedName, error) {
-	var all []selectedName
+func (p *apiRequest) selectedNames(branches []*selectorBranch, only string) ([]matchedMetricName, error) {
+	var all []matchedMetricName
 	for _, s := range branches {
 		if s.isUpSelector {
 			continue
@@ -116,23 +116,23 @@ func (p *apiRequest) selectedNames(branches []*selectorBranch, only string) ([]s
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, slices.DeleteFunc(names, func(n selectedName) bool { return only != "" && n.shownName != only })...)
+		all = append(all, slices.DeleteFunc(names, func(n matchedMetricName) bool { return only != "" && n.shownName != only })...)
 	}
 	return all, nil
 }
 
 // namesMatchedBy returns the metric names that a branch matches. As in expressions, a stored name
 // takes precedence over an equal name formed by adding a unit suffix.
-func (p *apiRequest) namesMatchedBy(s *selectorBranch) ([]selectedName, error) {
+func (p *apiRequest) namesMatchedBy(s *selectorBranch) ([]matchedMetricName, error) {
 	units, err := p.reader.Names(p.ctx, s.filter)
 	if err != nil {
 		return nil, err
 	}
-	var names []selectedName
+	var names []matchedMetricName
 	var withUnits []string
 	for _, stored := range slices.Sorted(maps.Keys(units)) {
 		for _, shown := range s.MatchNames(stored) {
-			names = append(names, selectedName{s, stored, "", shown, shown != stored})
+			names = append(names, matchedMetricName{s, stored, "", shown, shown != stored})
 		}
 		for _, unit := range units[stored] {
 			withUnit := promql.NameWithUnit(stored, unit)
@@ -140,7 +140,7 @@ func (p *apiRequest) namesMatchedBy(s *selectorBranch) ([]selectedName, error) {
 				continue
 			}
 			for _, shown := range s.MatchNames(withUnit) {
-				names, withUnits = append(names, selectedName{s, stored, unit, shown, shown != withUnit}), append(withUnits, withUnit)
+				names, withUnits = append(names, matchedMetricName{s, stored, unit, shown, shown != withUnit}), append(withUnits, withUnit)
 			}
 		}
 	}
@@ -151,7 +151,7 @@ func (p *apiRequest) namesMatchedBy(s *selectorBranch) ([]selectedName, error) {
 	if err != nil || len(hiding) == 0 {
 		return names, err
 	}
-	return slices.DeleteFunc(names, func(n selectedName) bool {
+	return slices.DeleteFunc(names, func(n matchedMetricName) bool {
 		_, hidden := hiding[promql.NameWithUnit(n.storedName, n.unit)]
 		return hidden
 	}), nil
@@ -161,12 +161,12 @@ func (p *apiRequest) namesMatchedBy(s *selectorBranch) ([]selectedName, error) {
 // storage filter.
 type nameGroup struct {
 	filter       storage.Filter
-	byStoredName map[string]*selectedName // keyed by stored name
+	byStoredName map[string]*matchedMetricName // keyed by stored name
 }
 
 // groupNames groups names by selector branch and unit. Within a group, it keeps only the first
 // shown name of each stored name.
-func groupNames(names []selectedName) []*nameGroup {
+func groupNames(names []matchedMetricName) []*nameGroup {
 	type key struct {
 		*selectorBranch
 		unit string
@@ -176,7 +176,7 @@ func groupNames(names []selectedName) []*nameGroup {
 	for i, n := range names {
 		g := byKey[key{n.selectorBranch, n.unit}]
 		if g == nil {
-			g = &nameGroup{n.filter, make(map[string]*selectedName)}
+			g = &nameGroup{n.filter, make(map[string]*matchedMetricName)}
 			if g.filter.Names = nil; n.unit != "" {
 				g.filter = withConditions(g.filter, promql.UnitIn(n.unit))
 			}

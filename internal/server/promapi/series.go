@@ -36,7 +36,7 @@ func (p *apiRequest) listSeries() (dataWriter, error) {
 	for _, s := range others {
 		theirs[s[promql.NameLabel]] = true
 	}
-	own, err := p.firstSeries(slices.DeleteFunc(names, func(n selectedName) bool { return theirs[n.shownName] }), p.listLimit()+1)
+	own, err := p.firstSeries(slices.DeleteFunc(names, func(n matchedMetricName) bool { return theirs[n.shownName] }), p.listLimit()+1)
 	if err != nil {
 		return nil, err
 	}
@@ -83,26 +83,26 @@ func (p *apiRequest) syntheticUpSeries(branches []*selectorBranch) ([]labelSet, 
 	return list, nil
 }
 
-// listedSeries is a stored series under one of its names.
-type listedSeries struct {
+// seriesWithName is a stored series under one of its names.
+type seriesWithName struct {
 	storage.Series
-	name *selectedName
+	name *matchedMetricName
 }
 
 // compareSeries orders series by metric, unit, selector and node. The stored name has no unit, so
 // it sorts first.
-func compareSeries(a, b listedSeries) int {
+func compareSeries(a, b seriesWithName) int {
 	return cmp.Or(strings.Compare(string(a.Metric), string(b.Metric)), strings.Compare(a.name.unit, b.name.unit),
 		a.name.selectorIndex-b.name.selectorIndex, strings.Compare(a.Node, b.Node))
 }
 
 // firstSeries returns the first n distinct series that have one of the names.
-func (p *apiRequest) firstSeries(names []selectedName, n int) ([]listedSeries, error) {
+func (p *apiRequest) firstSeries(names []matchedMetricName, n int) ([]seriesWithName, error) {
 	type key struct {
 		storage.Series
 		shown string
 	}
-	var list []listedSeries
+	var list []seriesWithName
 	for _, group := range groupNames(names) {
 		found, err := p.reader.FirstSeries(p.ctx, group.filter, n)
 		if err != nil {
@@ -110,12 +110,12 @@ func (p *apiRequest) firstSeries(names []selectedName, n int) ([]listedSeries, e
 		}
 		merge := len(list) > 0
 		for _, s := range found {
-			list = append(list, listedSeries{s, group.byStoredName[s.Metric.Name()]})
+			list = append(list, seriesWithName{s, group.byStoredName[s.Metric.Name()]})
 		}
 		if merge {
 			slices.SortFunc(list, compareSeries)
 			listed := make(map[key]bool, len(list))
-			list = slices.DeleteFunc(list, func(s listedSeries) bool {
+			list = slices.DeleteFunc(list, func(s seriesWithName) bool {
 				k := key{s.Series, s.name.shownName}
 				again := listed[k]
 				listed[k] = true
@@ -129,7 +129,7 @@ func (p *apiRequest) firstSeries(names []selectedName, n int) ([]listedSeries, e
 
 // writeSeries writes a JSON array with one object per series. Each object has the series' labels,
 // sorted by name.
-func writeSeries(to *bufio.Writer, own []listedSeries, others []labelSet) {
+func writeSeries(to *bufio.Writer, own []seriesWithName, others []labelSet) {
 	// A NUL byte is the placeholder for the node ID. Quotes inside values are escaped, so this text
 	// can occur only at a placeholder.
 	const marker = `":"\u0000"`

@@ -38,12 +38,12 @@ func (p *apiRequest) queryUpstream(ctx context.Context, expression string, at pr
 		form = p.pickParameters("timeout", "lookback_delta", "limit", "stats")
 	}
 	if form.Set("query", expression); at.Step == 0 {
-		form.Set("time", secondsText(at.From))
+		form.Set("time", formatMillisAsSeconds(at.From))
 	} else {
 		path = "query_range"
-		form.Set("start", secondsText(at.From))
-		form.Set("end", secondsText(at.To))
-		form.Set("step", secondsText(at.Step))
+		form.Set("start", formatMillisAsSeconds(at.From))
+		form.Set("end", formatMillisAsSeconds(at.To))
+		form.Set("step", formatMillisAsSeconds(at.Step))
 	}
 	res, err := p.upstream.Call(ctx, path, form)
 	return res.Data, promql.Notes{Warnings: res.Warnings, Infos: res.Infos}, err

@@ -93,9 +93,9 @@ func storageFilter(name string, conditions []selectorCondition, span window.Span
 	return f
 }
 
-// shortLabel returns a label name without the resource prefix, unless that would collide with an
+// trimResourcePrefix returns a label name without the resource prefix, unless that would collide with an
 // ordinary label in stored.
-func shortLabel(name string, stored []string) string {
+func trimResourcePrefix(name string, stored []string) string {
 	short := strings.TrimPrefix(name, window.ResourcePrefix)
 	if _, err := window.ParseMetric(short); err != nil || slices.Contains(stored, short) {
 		return name
@@ -118,10 +118,10 @@ func (ui *UI) buildFilterMenus(ctx context.Context, form url.Values, span window
 	}
 	var labels []string
 	for _, name := range stored {
-		labels = append(labels, shortLabel(name, stored))
+		labels = append(labels, trimResourcePrefix(name, stored))
 	}
 	for _, c := range conditions {
-		labels = append(labels, shortLabel(c.Label(), stored))
+		labels = append(labels, trimResourcePrefix(c.Label(), stored))
 	}
 	labels = slices.Compact(slices.Sorted(slices.Values(labels)))
 	var menus []filterView
@@ -129,7 +129,7 @@ func (ui *UI) buildFilterMenus(ctx context.Context, form url.Values, span window
 		menu := filterView{Label: label}
 		var own, others []selectorCondition
 		for _, c := range conditions {
-			if shortLabel(c.Label(), stored) == label {
+			if trimResourcePrefix(c.Label(), stored) == label {
 				own = append(own, c)
 			} else {
 				others = append(others, c)

@@ -46,7 +46,7 @@ func (ui *UI) groupableLabels(ctx context.Context, sel window.Selector) (names [
 	if !closed {
 		stored, err := ui.Reader.LabelNames(ctx, storageFilter(sel.Name(), conditionsOf(sel), window.Span{}))
 		for _, name := range stored {
-			names = append(names, shortLabel(name, stored))
+			names = append(names, trimResourcePrefix(name, stored))
 		}
 		return names, err
 	}

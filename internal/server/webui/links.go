@@ -74,7 +74,7 @@ func panAndZoomLinks(form url.Values, span, marked window.Span, now int64) []pag
 			from, to = from-late, now
 		}
 		if from >= window.MinTime && to-from > 0 && (from != span.From || to != span.To) {
-			links = append(links, pageLink{Text: text, Link: metricLink(form, "last", "", "from", urlTime(from), "to", urlTime(to))})
+			links = append(links, pageLink{Text: text, Link: metricLink(form, "last", "", "from", formatURLTime(from), "to", formatURLTime(to))})
 		}
 	}
 	add("Earlier", span.From-length, span.From)
@@ -86,13 +86,13 @@ func panAndZoomLinks(form url.Values, span, marked window.Span, now int64) []pag
 	return links
 }
 
-// urlTime formats a time for a URL.
-func urlTime(unix int64) string { return time.Unix(unix, 0).UTC().Format("2006-01-02T15:04:05Z") }
+// formatURLTime formats a time for a URL.
+func formatURLTime(unix int64) string { return time.Unix(unix, 0).UTC().Format("2006-01-02T15:04:05Z") }
 
-// zonedTime reformats an absolute time in zone. It includes the UTC offset, so that the text
+// reformatTimeInZone reformats an absolute time in zone. It includes the UTC offset, so that the text
 // denotes the same instant if the user changes the zone. Relative and local times are returned
 // unchanged.
-func zonedTime(text string, now time.Time, zone *time.Location) string {
+func reformatTimeInZone(text string, now time.Time, zone *time.Location) string {
 	t, form, err := window.ReadTime(text, now, zone)
 	if err != nil || form != window.TimeZoned && form != window.TimeUnix {
 		return text
@@ -100,9 +100,9 @@ func zonedTime(text string, now time.Time, zone *time.Location) string {
 	return t.In(zone).Format("2006-01-02 15:04:05Z07:00")
 }
 
-// markedSpan parses the URL parameter "at", of the form FROM/TO, which restricts the tables to a
+// parseMarkedSpan parses the URL parameter "at", of the form FROM/TO, which restricts the tables to a
 // part of the window. It returns an empty span if the parameter is absent.
-func markedSpan(form url.Values, now time.Time) (window.Span, error) {
+func parseMarkedSpan(form url.Values, now time.Time) (window.Span, error) {
 	text := form.Get("at")
 	if text == "" {
 		return window.Span{}, nil
@@ -116,16 +116,16 @@ func markedSpan(form url.Values, now time.Time) (window.Span, error) {
 	return q.Span.At(now)
 }
 
-// existingDataView is the template data that links to the metric's data when the selected window is
+// dataOutsideWindowView is the template data that links to the metric's data when the selected window is
 // empty.
-type existingDataView struct {
+type dataOutsideWindowView struct {
 	From, To string
 	Links    []pageLink
 }
 
-// findExistingData looks for data of the metric at any time, first for the selected nodes and then
+// findDataOutsideWindow looks for data of the metric at any time, first for the selected nodes and then
 // for all nodes. It returns nil if there is none.
-func (ui *UI) findExistingData(ctx context.Context, form url.Values, zone *time.Location) *existingDataView {
+func (ui *UI) findDataOutsideWindow(ctx context.Context, form url.Values, zone *time.Location) *dataOutsideWindowView {
 	ever := url.Values{"metric": form["metric"], "node": form["node"]}
 	res, err := ui.runQuery(ctx, queryFromForm(ever))
 	if err != nil || len(res.Results) == 0 {
@@ -140,8 +140,8 @@ func (ui *UI) findExistingData(ctx context.Context, form url.Values, zone *time.
 	}
 	span := res.Span
 	from := max(span.From, span.To-int64(time.Hour/time.Second))
-	return &existingDataView{formatPageTime(span.From, zone), formatPageTime(span.To, zone), []pageLink{
-		{Text: "Show the latest data", Link: metricLink(form, "last", "", "at", "", "from", urlTime(from), "to", urlTime(span.To))},
+	return &dataOutsideWindowView{formatPageTime(span.From, zone), formatPageTime(span.To, zone), []pageLink{
+		{Text: "Show the latest data", Link: metricLink(form, "last", "", "at", "", "from", formatURLTime(from), "to", formatURLTime(span.To))},
 		{Text: "Show all data", Link: metricLink(form, "last", allTime, "at", "", "from", "", "to", "")},
 	}}
 }

@@ -38,9 +38,9 @@ type metricView struct {
 	// set if the values have different units; its text lists them, and it links to a grouping by
 	// unit
 	Units     *pageLink
-	Unmatched []window.NodeMatch // node names and patterns from the URL that match no node
-	Problem   string             // error shown instead of the data
-	Found     *existingDataView  // set if the window is empty but the metric has data elsewhere
+	Unmatched []window.NodeMatch     // node names and patterns from the URL that match no node
+	Problem   string                 // error shown instead of the data
+	Found     *dataOutsideWindowView // set if the window is empty but the metric has data elsewhere
 
 	Count, NodeCount, From, To, Min, Max string
 	// Min and Max are descriptions of bounds, because at least one of them is not exact
@@ -71,9 +71,9 @@ const medianChartHeight, heatmapHeight = 250, 440
 // than maxAutoCompareNodes nodes.
 const compareAllParam = "compare"
 
-// titleOf returns the page title for a selector. For a single metric it uses the short form,
+// pageTitleOf returns the page title for a selector. For a single metric it uses the short form,
 // window.Metric.Short.
-func titleOf(selector string) string {
+func pageTitleOf(selector string) string {
 	if m, err := window.ParseMetric(selector); err == nil && m.Short() != m {
 		return string(m.Short())
 	}
@@ -89,7 +89,7 @@ func (ui *UI) metricPage(ctx context.Context, form url.Values) (*renderedPage, e
 		form.Set("last", defaultWindow)
 	}
 	v := &metricView{
-		layoutView: ui.newLayout(titleOf(form.Get("metric"))), Metric: form.Get("metric"), Nodes: form.Get("node"), TZ: form.Get("tz"),
+		layoutView: ui.newLayout(pageTitleOf(form.Get("metric"))), Metric: form.Get("metric"), Nodes: form.Get("node"), TZ: form.Get("tz"),
 		Last: form.Get("last"), Begin: form.Get("from"), End: form.Get("to"), P99: form.Get("p99"), By: form.Get("by"),
 	}
 	form.Del("step")
@@ -118,7 +118,7 @@ func (ui *UI) metricPage(ctx context.Context, form url.Values) (*renderedPage, e
 	case err == nil:
 	case code == connect.CodeNotFound:
 		v.Problem = "No data in this window."
-		if v.Found = ui.findExistingData(ctx, form, v.zone); v.Found == nil {
+		if v.Found = ui.findDataOutsideWindow(ctx, form, v.zone); v.Found == nil {
 			v.Problem = "No values have been recorded for this metric yet."
 		}
 	case code == connect.CodeInvalidArgument:
@@ -147,7 +147,7 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 		return err
 	}
 	began, now := time.Now(), ui.Reader.Now()
-	v.Begin, v.End = zonedTime(v.Begin, now, v.zone), zonedTime(v.End, now, v.zone)
+	v.Begin, v.End = reformatTimeInZone(v.Begin, now, v.zone), reformatTimeInZone(v.End, now, v.zone)
 	parsed, err := api.QueryFromProto(queryFromForm(form), now)
 	if err != nil {
 		return err
@@ -156,7 +156,7 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 	if err != nil {
 		return err
 	}
-	marked, err := markedSpan(form, now)
+	marked, err := parseMarkedSpan(form, now)
 	if err != nil {
 		return err
 	}
@@ -178,7 +178,7 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 	part := queryFromForm(form)
 	if !marked.Empty() {
 		v.Marked = &pageLink{Text: "Back to the whole window", Link: metricLink(form, "at", "")}
-		part.Last, part.From, part.To = "", urlTime(marked.From), urlTime(marked.To)
+		part.Last, part.From, part.To = "", formatURLTime(marked.From), formatURLTime(marked.To)
 	}
 	if err := ui.fillSummary(ctx, v, form, part, compare); err != nil {
 		return err

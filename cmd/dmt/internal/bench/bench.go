@@ -38,7 +38,7 @@ type options struct {
 	sketchesPerSecond             float64
 	failoverRounds                int
 	dataSizeMiB                   int
-	writesToLeader                bool
+	sendsOnlyToLeader             bool
 	seed                          uint64
 
 	fleet fleetOptions
@@ -59,16 +59,16 @@ func allScenarios() []scenario {
 		return func(b *scenarioRun, ctx context.Context) error { return b.startPreloadedCluster(ctx, data(b.opts)) }
 	}
 	return []scenario{
-		{name: "ingest", run: (*scenarioRun).runIngest},
-		{name: "single", run: (*scenarioRun).runSingle},
-		{name: "paced", run: (*scenarioRun).runPaced},
-		{name: "query", run: (*scenarioRun).runQuery},
-		{name: "nodes", needsLocal: true, run: (*scenarioRun).runNodes, startMembers: with(largeFleetPreloadSpec)},
-		{name: "disk", run: (*scenarioRun).runDisk, startMembers: with(preloadSpecForSize)},
-		{name: "failover", needsLocal: true, run: (*scenarioRun).runFailover},
-		{name: "restart", needsLocal: true, run: (*scenarioRun).runRestart, startMembers: with(preloadSpecForSize)},
-		{name: "catchup", needsLocal: true, run: (*scenarioRun).runCatchup, startMembers: with(preloadSpecForSize)},
-		{name: "fleet", isExcludedFromAll: true, run: (*scenarioRun).runFleet, startMembers: (*scenarioRun).startFleetMembers},
+		{name: "ingest", run: (*scenarioRun).runIngestScenario},
+		{name: "single", run: (*scenarioRun).runSingleScenario},
+		{name: "paced", run: (*scenarioRun).runPacedScenario},
+		{name: "query", run: (*scenarioRun).runQueryScenario},
+		{name: "nodes", needsLocal: true, run: (*scenarioRun).runNodesScenario, startMembers: with(largeFleetPreloadSpec)},
+		{name: "disk", run: (*scenarioRun).runDiskScenario, startMembers: with(preloadSpecForSize)},
+		{name: "failover", needsLocal: true, run: (*scenarioRun).runFailoverScenario},
+		{name: "restart", needsLocal: true, run: (*scenarioRun).runRestartScenario, startMembers: with(preloadSpecForSize)},
+		{name: "catchup", needsLocal: true, run: (*scenarioRun).runCatchupScenario, startMembers: with(preloadSpecForSize)},
+		{name: "fleet", isExcludedFromAll: true, run: (*scenarioRun).runFleetScenario, startMembers: (*scenarioRun).startFleetMembers},
 	}
 }
 
@@ -127,7 +127,7 @@ func (a *options) declareFlags(cmd *cobra.Command) {
 	f.Float64Var(&a.sketchesPerSecond, "rate", 0, "sketches per second in paced (default: half the throughput of single)")
 	f.IntVar(&a.failoverRounds, "rounds", 10, "how many times failover kills the leader")
 	f.IntVar(&a.dataSizeMiB, "size", 64, "`MiB` of sketches in disk, restart and catchup; with --local they are preloaded, which takes a minute per GiB")
-	f.BoolVar(&a.writesToLeader, "target-leader", false, "send writes to the leader instead of to any member, which forwards them")
+	f.BoolVar(&a.sendsOnlyToLeader, "target-leader", false, "send writes to the leader instead of to any member, which forwards them")
 	f.Uint64Var(&a.seed, "seed", 0, "`seed` of the values (default: random, and printed)")
 	cli.Must(cmd.MarkFlagDirname("dir"))
 	cli.Must(cmd.MarkFlagDirname("cpu-profile"))
@@ -254,7 +254,7 @@ func (a *options) runScenario(ctx context.Context, s cli.Streams, sc scenario, r
 	}
 	// The client is used only for queries, so Close has nothing to flush.
 	defer func() { err = errors.Join(err, b.client.Close(context.WithoutCancel(ctx))) }()
-	if err := b.prepare(ctx, addrs); err != nil {
+	if err := b.connectAndMakeSamples(ctx, addrs); err != nil {
 		return err
 	}
 	defer b.transport.CloseIdleConnections()

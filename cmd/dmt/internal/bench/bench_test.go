@@ -235,7 +235,7 @@ func TestSettled_WaitsForTheRunningFlush(t *testing.T) {
 		}
 	})
 	b := serving(t, mux)
-	if got, err := b.waitForFlushedSize(t.Context()); got != 900 || err != nil {
+	if got, err := b.flushedStateFileBytes(t.Context()); got != 900 || err != nil {
 		t.Errorf("settled = %d, %v, want the 900 bytes after the flush", got, err)
 	}
 }

@@ -117,9 +117,9 @@ func pollUntil(ctx context.Context, timeout time.Duration, description string, f
 	}
 }
 
-// pollWhileRunning calls f repeatedly until it succeeds or the timeout passes. It fails at once if
+// pollUntilOrMemberExits calls f repeatedly until it succeeds or the timeout passes. It fails at once if
 // a member exits unexpectedly.
-func (c *localCluster) pollWhileRunning(ctx context.Context, timeout time.Duration, description string, f func(context.Context) error) error {
+func (c *localCluster) pollUntilOrMemberExits(ctx context.Context, timeout time.Duration, description string, f func(context.Context) error) error {
 	ctx, abort := context.WithCancel(ctx)
 	defer abort()
 	return pollUntil(ctx, timeout, description, func(ctx context.Context) error {
@@ -136,7 +136,7 @@ func (c *localCluster) pollWhileRunning(ctx context.Context, timeout time.Durati
 // waitForVoters waits until every running member sees a leader and n voters, and has applied the
 // bootstrap entry.
 func (c *localCluster) waitForVoters(ctx context.Context, n int, timeout time.Duration) error {
-	return c.pollWhileRunning(ctx, timeout, fmt.Sprintf("wait for a cluster of %d", n), func(ctx context.Context) error {
+	return c.pollUntilOrMemberExits(ctx, timeout, fmt.Sprintf("wait for a cluster of %d", n), func(ctx context.Context) error {
 		for _, m := range c.members {
 			if m.cmd == nil {
 				continue
@@ -164,7 +164,7 @@ func (c *localCluster) waitForVoters(ctx context.Context, n int, timeout time.Du
 
 // findLeader waits for a running leader and returns its process.
 func (c *localCluster) findLeader(ctx context.Context) (leader *memberProcess, err error) {
-	err = c.pollWhileRunning(ctx, waitTimeout, "wait for a leader", func(ctx context.Context) error {
+	err = c.pollUntilOrMemberExits(ctx, waitTimeout, "wait for a leader", func(ctx context.Context) error {
 		for _, m := range c.members {
 			if m.cmd == nil {
 				continue

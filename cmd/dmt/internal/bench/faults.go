@@ -18,9 +18,9 @@ import (
 // killed.
 const failoverClientCount = 8
 
-// runFailover repeatedly kills the leader under load. It measures the time from each kill until a
+// runFailoverScenario repeatedly kills the leader under load. It measures the time from each kill until a
 // new write is acknowledged.
-func (b *scenarioRun) runFailover(ctx context.Context) error {
+func (b *scenarioRun) runFailoverScenario(ctx context.Context) error {
 	ctx, stop := context.WithCancel(ctx)
 	background := make(chan error, 1)
 	go func() {
@@ -96,7 +96,7 @@ func (c *localCluster) waitUntilCaughtUp(ctx context.Context, m *memberProcess, 
 	if err != nil {
 		return err
 	}
-	return c.pollWhileRunning(ctx, timeout, "wait for "+m.addr+" to catch up", func(ctx context.Context) error {
+	return c.pollUntilOrMemberExits(ctx, timeout, "wait for "+m.addr+" to catch up", func(ctx context.Context) error {
 		own, err := m.fetchStatus(ctx)
 		if err != nil {
 			return err
@@ -108,9 +108,9 @@ func (c *localCluster) waitUntilCaughtUp(ctx context.Context, m *memberProcess, 
 	})
 }
 
-// runRestart restarts a member that has data, once after a kill and once after a clean stop. It
+// runRestartScenario restarts a member that has data, once after a kill and once after a clean stop. It
 // measures the time from the start until the first linearizable query succeeds.
-func (b *scenarioRun) runRestart(ctx context.Context) error {
+func (b *scenarioRun) runRestartScenario(ctx context.Context) error {
 	rows := b.preloadedData.rowCount()
 	m, err := b.localCluster.findFollower(ctx)
 	if err != nil {
@@ -131,7 +131,7 @@ func (b *scenarioRun) runRestart(ctx context.Context) error {
 		if err := m.start(); err != nil {
 			return err
 		}
-		if err := b.localCluster.pollWhileRunning(ctx, waitTimeout, "wait for a query result from "+m.addr, func(ctx context.Context) error { return b.checkHasAllValues(ctx, m, rows) }); err != nil {
+		if err := b.localCluster.pollUntilOrMemberExits(ctx, waitTimeout, "wait for a query result from "+m.addr, func(ctx context.Context) error { return b.checkHasAllValues(ctx, m, rows) }); err != nil {
 			return err
 		}
 		b.reportResult(end.name, time.Since(began).Seconds()*1e3, "ms", "to the first linearizable answer, over all of it; %s of database", cli.Size(disk))
@@ -158,9 +158,9 @@ func (b *scenarioRun) checkHasAllValues(ctx context.Context, m *memberProcess, r
 	return nil
 }
 
-// runCatchup adds an empty member, and measures the time until it has applied all entries that were
+// runCatchupScenario adds an empty member, and measures the time until it has applied all entries that were
 // committed when it started.
-func (b *scenarioRun) runCatchup(ctx context.Context) error {
+func (b *scenarioRun) runCatchupScenario(ctx context.Context) error {
 	rows := b.preloadedData.rowCount()
 	disk, _, err := b.localCluster.diskBytes()
 	if err != nil {

@@ -135,10 +135,10 @@ func (m fleetManifest) write(dir string) error {
 	return os.WriteFile(filepath.Join(dir, manifestFile), append(text, '\n'), 0o600)
 }
 
-// runFleet sends the histograms of a simulated fleet by remote write, and runs the queries of a
+// runFleetScenario sends the histograms of a simulated fleet by remote write, and runs the queries of a
 // dashboard. If the build under test fails a query or has the wrong number of values, the run fails
 // after reporting all results.
-func (b *scenarioRun) runFleet(ctx context.Context) error {
+func (b *scenarioRun) runFleetScenario(ctx context.Context) error {
 	r := &fleetRun{scenarioRun: b, options: &b.opts.fleet}
 	if b.localCluster == nil {
 		r.servers = []*measuredServer{{run: b, name: "the cluster", url: strings.TrimSuffix(b.memberURL(b.opts.Addrs[0]), "/")}}
@@ -153,7 +153,7 @@ func (b *scenarioRun) runFleet(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := r.provideData(ctx); err != nil {
+	if err := r.sendOrReuseData(ctx); err != nil {
 		return err
 	}
 	failed, err := r.runQueries(ctx)
@@ -170,9 +170,9 @@ func (b *scenarioRun) runFleet(ctx context.Context) error {
 	return err
 }
 
-// provideData sends the fleet's data, or reads its manifest from --reuse. It then waits until the
+// sendOrReuseData sends the fleet's data, or reads its manifest from --reuse. It then waits until the
 // servers are idle.
-func (r *fleetRun) provideData(ctx context.Context) (err error) {
+func (r *fleetRun) sendOrReuseData(ctx context.Context) (err error) {
 	o := r.options
 	if o.reuseDir != "" {
 		if r.sentData, err = readManifest(o.reuseDir); err != nil {
@@ -196,8 +196,8 @@ func (r *fleetRun) provideData(ctx context.Context) (err error) {
 	return r.sentData.write(o.keepDir)
 }
 
-// targetMeasurement is the value of one result for one measured server.
-type targetMeasurement struct {
+// serverResult is the value of one result for one measured server.
+type serverResult struct {
 	value     float64
 	note      string
 	isMissing bool
@@ -205,7 +205,7 @@ type targetMeasurement struct {
 
 // reportComparison reports a result for the build under test, for the baseline, and their ratio
 // baseline/test. read is called with the index of each server.
-func (r *fleetRun) reportComparison(name, unit string, read func(i int) targetMeasurement) {
+func (r *fleetRun) reportComparison(name, unit string, read func(i int) serverResult) {
 	own := read(0)
 	if !own.isMissing {
 		r.reportResult(name, own.value, unit, "%s", own.note)
@@ -236,7 +236,7 @@ func (r *fleetRun) reportMemory(name, field, note string) error {
 		}
 		kib = append(kib, n)
 	}
-	r.reportComparison(name, "MiB", func(i int) targetMeasurement { return targetMeasurement{value: float64(kib[i]) / 1024, note: note} })
+	r.reportComparison(name, "MiB", func(i int) serverResult { return serverResult{value: float64(kib[i]) / 1024, note: note} })
 	return nil
 }
 
@@ -289,15 +289,15 @@ func (r *fleetRun) reportDiskSpace(ctx context.Context) error {
 		return nil
 	}
 	points := float64(r.sentData.Points)
-	var used, pages, directory []targetMeasurement
+	var used, pages, directory []serverResult
 	for _, s := range r.servers {
 		if s.isPrometheus() {
 			size, err := s.snapshotBytes(ctx)
 			if err != nil {
 				return err
 			}
-			pages = append(pages, targetMeasurement{value: float64(size) / points, note: "blocks of a snapshot, with their index"})
-			used, directory = append(used, targetMeasurement{isMissing: true}), append(directory, targetMeasurement{isMissing: true})
+			pages = append(pages, serverResult{value: float64(size) / points, note: "blocks of a snapshot, with their index"})
+			used, directory = append(used, serverResult{isMissing: true}), append(directory, serverResult{isMissing: true})
 			continue
 		}
 		m := s.cluster.members[0]
@@ -312,19 +312,19 @@ func (r *fleetRun) reportDiskSpace(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		used = append(used, spacePerPoint(tables, points, "keys and values", func(t storage.TableSpace) int64 { return t.UsedBytes }))
-		pages = append(pages, spacePerPoint(tables, points, "with page slack", func(t storage.TableSpace) int64 { return t.PageBytes }))
-		directory = append(directory, targetMeasurement{value: float64(all) / points, note: cli.Size(all) + ", with free pages and the Raft log"})
+		used = append(used, diskBytesPerPoint(tables, points, "keys and values", func(t storage.TableSpace) int64 { return t.UsedBytes }))
+		pages = append(pages, diskBytesPerPoint(tables, points, "with page slack", func(t storage.TableSpace) int64 { return t.PageBytes }))
+		directory = append(directory, serverResult{value: float64(all) / points, note: cli.Size(all) + ", with free pages and the Raft log"})
 	}
-	r.reportComparison("stored_rows", "B/point", func(i int) targetMeasurement { return used[i] })
-	r.reportComparison("stored_pages", "B/point", func(i int) targetMeasurement { return pages[i] })
-	r.reportComparison("stored_directory", "B/point", func(i int) targetMeasurement { return directory[i] })
+	r.reportComparison("stored_rows", "B/point", func(i int) serverResult { return used[i] })
+	r.reportComparison("stored_pages", "B/point", func(i int) serverResult { return pages[i] })
+	r.reportComparison("stored_directory", "B/point", func(i int) serverResult { return directory[i] })
 	return nil
 }
 
-// spacePerPoint returns the total size of all tables per point. Its note lists the tables that make
+// diskBytesPerPoint returns the total size of all tables per point. Its note lists the tables that make
 // up at least 2 % of the total.
-func spacePerPoint(tables []storage.TableSpace, points float64, note string, size func(storage.TableSpace) int64) targetMeasurement {
+func diskBytesPerPoint(tables []storage.TableSpace, points float64, note string, size func(storage.TableSpace) int64) serverResult {
 	slices.SortFunc(tables, func(a, b storage.TableSpace) int { return cmp.Compare(size(b), size(a)) })
 	var sum int64
 	for _, t := range tables {
@@ -336,5 +336,5 @@ func spacePerPoint(tables []storage.TableSpace, points float64, note string, siz
 			largest = append(largest, t.Name+" "+formatResultValue(float64(size(t))/points))
 		}
 	}
-	return targetMeasurement{value: float64(sum) / points, note: note + ": " + strings.Join(largest, ", ")}
+	return serverResult{value: float64(sum) / points, note: note + ": " + strings.Join(largest, ", ")}
 }

@@ -60,7 +60,7 @@ func (r *fleetRun) ingest(ctx context.Context, f *fleet.Fleet) error {
 		return err
 	}
 	if o.liveDuration > 0 {
-		if err := r.measureLive(ctx, f); err != nil {
+		if err := r.measureRealTimeIngest(ctx, f); err != nil {
 			return err
 		}
 	}
@@ -100,10 +100,10 @@ func (r *fleetRun) sendHistory(ctx context.Context, f *fleet.Fleet) error {
 	return r.sendUntil(ctx, f, r.sentData.End+wholeSeconds(r.opts.warmUp))
 }
 
-// measureLive measures ingest under a steady real-time load. The measurement includes the flush of
+// measureRealTimeIngest measures ingest under a steady real-time load. The measurement includes the flush of
 // some earlier points, and excludes the flush of its own last points. The two errors cancel if its
 // length is a multiple of the flush interval.
-func (r *fleetRun) measureLive(ctx context.Context, f *fleet.Fleet) error {
+func (r *fleetRun) measureRealTimeIngest(ctx context.Context, f *fleet.Fleet) error {
 	live := r.options.liveDuration
 	r.printProgress("sending in real time for %v", live)
 	return r.runWithProfile(ctx, "live", live, func() error {
@@ -138,17 +138,17 @@ func (r *fleetRun) measureIngest(ctx context.Context, phase string, send func() 
 	if !r.servers[0].hasProcessCounters {
 		return nil
 	}
-	r.reportComparison(phase+"_cpu", "us/point", func(i int) targetMeasurement {
+	r.reportComparison(phase+"_cpu", "us/point", func(i int) serverResult {
 		cpu := (after.countersByServer[i].cpuTime - before.countersByServer[i].cpuTime).Seconds()
-		return targetMeasurement{value: cpu * 1e6 / points, note: fmt.Sprintf("%.2f cores", cpu/elapsed)}
+		return serverResult{value: cpu * 1e6 / points, note: fmt.Sprintf("%.2f cores", cpu/elapsed)}
 	})
-	r.reportComparison(phase+"_written", "B/point", func(i int) targetMeasurement {
+	r.reportComparison(phase+"_written", "B/point", func(i int) serverResult {
 		written := after.countersByServer[i].writtenBytes - before.countersByServer[i].writtenBytes
 		note := "in write calls"
 		if !r.servers[i].isPrometheus() {
 			note += fmt.Sprintf("; %d flushes", after.flushCountByServer[i]-before.flushCountByServer[i])
 		}
-		return targetMeasurement{value: float64(written) / points, note: note}
+		return serverResult{value: float64(written) / points, note: note}
 	})
 	return nil
 }
@@ -164,7 +164,7 @@ func (r *fleetRun) sendUntil(ctx context.Context, f *fleet.Fleet, end int64) err
 		if err := sleepUntil(ctx, time.Unix(to-1, 0).Add(-r.clockOffset)); err != nil {
 			return err
 		}
-		if err := r.sendRound(ctx, requests); err != nil {
+		if err := r.sendToAllServers(ctx, requests); err != nil {
 			return err
 		}
 		r.sentData.End, r.sentData.Totals = to, f.Totals()
@@ -176,8 +176,8 @@ func (r *fleetRun) sendUntil(ctx context.Context, f *fleet.Fleet, end int64) err
 	return nil
 }
 
-// sendRound sends the same requests to all servers concurrently.
-func (r *fleetRun) sendRound(ctx context.Context, requests [][]byte) error {
+// sendToAllServers sends the same requests to all servers concurrently.
+func (r *fleetRun) sendToAllServers(ctx context.Context, requests [][]byte) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	var senders sync.WaitGroup

@@ -30,7 +30,7 @@ func (c *localCluster) startPrometheus(ctx context.Context, binary string) error
 	if err := p.start(); err != nil {
 		return err
 	}
-	return c.pollWhileRunning(ctx, waitTimeout, "wait for Prometheus to be ready", func(ctx context.Context) error {
+	return c.pollUntilOrMemberExits(ctx, waitTimeout, "wait for Prometheus to be ready", func(ctx context.Context) error {
 		req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+p.addr+"/-/ready", nil)
 		if err != nil {
 			return err

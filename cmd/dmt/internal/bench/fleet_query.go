@@ -153,26 +153,26 @@ func (r *fleetRun) reportQuery(name string, results []queryExecutions) {
 			r.reportResult(name+"_failed"+resultSuffixByServer[i], 1, "queries", "FAILED after %.1f s: %v", t.totalWallTime.Seconds(), t.failure)
 		}
 	}
-	compare := func(figure string, read func(queryExecutions) targetMeasurement) {
-		r.reportComparison(name+figure, "ms", func(i int) targetMeasurement {
+	compare := func(figure string, read func(queryExecutions) serverResult) {
+		r.reportComparison(name+figure, "ms", func(i int) serverResult {
 			v := read(results[i])
 			v.isMissing = v.isMissing || i == 0 && results[i].failure != nil
 			return v
 		})
 	}
 	if r.servers[0].hasProcessCounters {
-		compare("_first", func(t queryExecutions) targetMeasurement {
+		compare("_first", func(t queryExecutions) serverResult {
 			note := "CPU"
 			if t.overlappedFlush {
 				note += ", including a flush"
 			}
-			return targetMeasurement{value: milliseconds(t.firstCost.cpuTime), note: note}
+			return serverResult{value: milliseconds(t.firstCost.cpuTime), note: note}
 		})
-		compare("_repeat", func(t queryExecutions) targetMeasurement {
-			return targetMeasurement{value: milliseconds(t.medianCost().cpuTime), note: fmt.Sprintf("CPU, median of %d", len(t.repeatCosts)), isMissing: len(t.repeatCosts) == 0}
+		compare("_repeat", func(t queryExecutions) serverResult {
+			return serverResult{value: milliseconds(t.medianCost().cpuTime), note: fmt.Sprintf("CPU, median of %d", len(t.repeatCosts)), isMissing: len(t.repeatCosts) == 0}
 		})
 	}
-	compare("_wall", func(t queryExecutions) targetMeasurement {
+	compare("_wall", func(t queryExecutions) serverResult {
 		note := "first"
 		if len(t.repeatCosts) > 0 {
 			note += ", then " + formatResultValue(milliseconds(t.medianCost().wallTime))
@@ -180,7 +180,7 @@ func (r *fleetRun) reportQuery(name string, results []queryExecutions) {
 		if t.firstResult != nil {
 			note += "; " + t.firstResult.Summary
 		}
-		return targetMeasurement{value: milliseconds(t.firstCost.wallTime), note: note}
+		return serverResult{value: milliseconds(t.firstCost.wallTime), note: note}
 	})
 }
 

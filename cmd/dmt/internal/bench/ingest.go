@@ -34,9 +34,9 @@ func (b *scenarioRun) warmUp(ctx context.Context, l loadSpec) error {
 	return err
 }
 
-// runIngest measures the throughput of batches, sending each as soon as the previous one is
+// runIngestScenario measures the throughput of batches, sending each as soon as the previous one is
 // acknowledged.
-func (b *scenarioRun) runIngest(ctx context.Context) error {
+func (b *scenarioRun) runIngestScenario(ctx context.Context) error {
 	a := b.opts
 	l := loadSpec{duration: a.duration, clientCount: cmp.Or(a.clientCount, defaultIngestClients), batchSize: a.batchSize, nodeCount: cmp.Or(a.nodeCount, defaultIngestNodes), metricsPerNode: a.metricsPerNode}
 	began := time.Now()
@@ -73,8 +73,8 @@ func (b *scenarioRun) singleSketchLoad() loadSpec {
 	return loadSpec{duration: b.opts.duration, clientCount: clients, batchSize: 1, nodeCount: cmp.Or(b.opts.nodeCount, 100*clients), metricsPerNode: b.opts.metricsPerNode}
 }
 
-// runSingle measures the throughput with one sketch per request.
-func (b *scenarioRun) runSingle(ctx context.Context) error {
+// runSingleScenario measures the throughput with one sketch per request.
+func (b *scenarioRun) runSingleScenario(ctx context.Context) error {
 	l := b.singleSketchLoad()
 	if err := b.warmUp(ctx, l); err != nil {
 		return err
@@ -94,8 +94,8 @@ func (b *scenarioRun) runSingle(ctx context.Context) error {
 	return nil
 }
 
-// runPaced measures the acknowledgement latency at a fixed rate that the cluster can sustain.
-func (b *scenarioRun) runPaced(ctx context.Context) error {
+// runPacedScenario measures the acknowledgement latency at a fixed rate that the cluster can sustain.
+func (b *scenarioRun) runPacedScenario(ctx context.Context) error {
 	l := b.singleSketchLoad()
 	if l.sketchesPerSecond = b.opts.sketchesPerSecond; l.sketchesPerSecond == 0 {
 		full := l
@@ -185,12 +185,12 @@ func (b *scenarioRun) backfillToSize(ctx context.Context) (rows int, err error) 
 	return done.sketchCount, err
 }
 
-// runDisk writes a known number of rows and measures the growth of the state file.
-func (b *scenarioRun) runDisk(ctx context.Context) error {
+// runDiskScenario writes a known number of rows and measures the growth of the state file.
+func (b *scenarioRun) runDiskScenario(ctx context.Context) error {
 	if b.preloadedData != nil {
 		return b.reportPreloadedDiskUsage()
 	}
-	before, err := b.waitForFlushedSize(ctx)
+	before, err := b.flushedStateFileBytes(ctx)
 	if err != nil {
 		return err
 	}
@@ -198,7 +198,7 @@ func (b *scenarioRun) runDisk(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	after, err := b.waitForFlushedSize(ctx)
+	after, err := b.flushedStateFileBytes(ctx)
 	if err != nil {
 		return err
 	}
@@ -221,9 +221,9 @@ func (b *scenarioRun) reportDisk(bytes int64, rows int, more string) {
 	b.reportResult("state_bytes", float64(bytes)/float64(rows), "B/row", "%s sketches of %.0f bytes; all tiers and free pages included%s", cli.Grouped(uint64(rows)), b.meanSketchBytes, more)
 }
 
-// waitForFlushedSize waits until all members have flushed the ingested data to their state files.
+// flushedStateFileBytes waits until all members have flushed the ingested data to their state files.
 // It returns the size of the largest state file.
-func (b *scenarioRun) waitForFlushedSize(ctx context.Context) (int64, error) {
+func (b *scenarioRun) flushedStateFileBytes(ctx context.Context) (int64, error) {
 	const quiet = 64 << 10
 	b.printProgress("waiting until the data is flushed")
 	err := pollUntil(ctx, waitTimeout, "wait for the flush", func(ctx context.Context) error {

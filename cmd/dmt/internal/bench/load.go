@@ -56,9 +56,9 @@ type scenarioRun struct {
 	startedLoadCount atomic.Int32 // number of loads started so far
 }
 
-// prepare reads the cluster's ID, clock and precision, sets up the write targets, and generates the
+// connectAndMakeSamples reads the cluster's ID, clock and precision, sets up the write targets, and generates the
 // sample sketches.
-func (b *scenarioRun) prepare(ctx context.Context, addrs []string) error {
+func (b *scenarioRun) connectAndMakeSamples(ctx context.Context, addrs []string) error {
 	requestCtx, cancel := context.WithTimeout(ctx, b.opts.Timeout)
 	defer cancel()
 	st, err := b.client.Status(requestCtx)
@@ -77,7 +77,7 @@ func (b *scenarioRun) prepare(ctx context.Context, addrs []string) error {
 	for _, addr := range addrs {
 		b.writeTargets = append(b.writeTargets, b.newWriteTarget(addr))
 	}
-	if b.opts.writesToLeader && st.LeaderAddress != "" {
+	if b.opts.sendsOnlyToLeader && st.LeaderAddress != "" {
 		b.writeTargets = []writeTarget{b.newWriteTarget(st.LeaderAddress)}
 	}
 	b.makeSamples(st.Precision)

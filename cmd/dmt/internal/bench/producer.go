@@ -21,16 +21,16 @@ import (
 
 // writeTarget is a member to which a producer sends batches.
 type writeTarget struct {
-	rawAddr string // host:port for a raw HTTP connection; empty if the URL requires the RPC client
-	client  dmtv1connect.TrackerClient
+	directHostPort string // host:port for a raw HTTP connection; empty if the URL requires the RPC client
+	client         dmtv1connect.TrackerClient
 }
 
 func (b *scenarioRun) newWriteTarget(addr string) writeTarget {
-	t := writeTarget{rawAddr: addr, client: b.trackerClient(addr)}
+	t := writeTarget{directHostPort: addr, client: b.trackerClient(addr)}
 	if strings.Contains(addr, "://") {
-		t.rawAddr = ""
+		t.directHostPort = ""
 		if u, err := url.Parse(addr); err == nil && u.Scheme == "http" && b.tlsConfig == nil && u.Port() != "" && strings.Trim(u.Path, "/") == "" {
-			t.rawAddr = u.Host
+			t.directHostPort = u.Host
 		}
 	}
 	return t
@@ -136,8 +136,8 @@ func (p *producer) sendBatch(ctx context.Context) (int, error) {
 func (p *producer) attemptSend(ctx context.Context) (*dmtv1.IngestResponse, error) {
 	t := p.run.writeTargets[p.targetIndex]
 	res := &dmtv1.IngestResponse{}
-	if t.rawAddr != "" {
-		response, err := p.conn.post(ctx, t.rawAddr, p.encodedRequest)
+	if t.directHostPort != "" {
+		response, err := p.conn.post(ctx, t.directHostPort, p.encodedRequest)
 		if err == nil {
 			err = proto.Unmarshal(response, res)
 		}

@@ -46,9 +46,9 @@ func (b *scenarioRun) writeDataset(ctx context.Context, nodes int, span, timeout
 	return d, err
 }
 
-// incompleteNote returns a note for the results if less data was written than requested, or else
+// incompleteDataNote returns a note for the results if less data was written than requested, or else
 // "".
-func (d *dataset) incompleteNote() string {
+func (d *dataset) incompleteDataNote() string {
 	if d.bucketCount == d.requestedBucketCount {
 		return ""
 	}
@@ -66,9 +66,9 @@ func (d *dataset) windowQuery(i, buckets int) window.Query {
 	return window.Query{Metric: window.Metric(d.metric), Span: window.Span{From: to - 10*int64(buckets), To: to}}
 }
 
-// runQuery writes two datasets, one with many nodes and one with a long history, and measures
+// runQueryScenario writes two datasets, one with many nodes and one with a long history, and measures
 // queries on them.
-func (b *scenarioRun) runQuery(ctx context.Context) error {
+func (b *scenarioRun) runQueryScenario(ctx context.Context) error {
 	wide, err := b.writeDataset(ctx, cmp.Or(b.opts.nodeCount, 1000), time.Hour, b.opts.maxLoadTime/2)
 	if err != nil {
 		return err
@@ -77,7 +77,7 @@ func (b *scenarioRun) runQuery(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if _, err := b.waitForFlushedSize(ctx); err != nil {
+	if _, err := b.flushedStateFileBytes(ctx); err != nil {
 		return err
 	}
 	fleet := func(d *dataset) func(int) window.Query {
@@ -122,9 +122,9 @@ func largeFleetPreloadSpec(a *options) preloadSpec {
 	return preloadSpec{cmp.Or(a.nodeCount, 10_000), 360}
 }
 
-// runNodes measures two queries on a large fleet: the median of all nodes, and the median of each
+// runNodesScenario measures two queries on a large fleet: the median of all nodes, and the median of each
 // node.
-func (b *scenarioRun) runNodes(ctx context.Context) error {
+func (b *scenarioRun) runNodesScenario(ctx context.Context) error {
 	d := b.preloadedData
 	all := d.nodeCount * d.bucketCount
 	fleet := func(i int) window.Query { return d.windowQuery(i, d.bucketCount) }
@@ -195,7 +195,7 @@ func (b *scenarioRun) measureQueryLatency(ctx context.Context, name string, d *d
 	}
 	s := latency.Drain()
 	ms := func(q float64) float64 { return s.Quantile(q).Float64() / 1e6 }
-	b.reportResult(name+"_p50", ms(0.5), "ms", "%s%s buckets merged", d.incompleteNote(), cli.Grouped(uint64(merged)))
+	b.reportResult(name+"_p50", ms(0.5), "ms", "%s%s buckets merged", d.incompleteDataNote(), cli.Grouped(uint64(merged)))
 	b.reportResult(name+"_p99", ms(0.99), "ms", "%s questions", cli.Grouped(s.Count()))
 	return nil
 }

@@ -17,12 +17,12 @@ func (b *scenarioRun) reportRollupLag(ctx context.Context, began time.Time) {
 	ctx, cancel := context.WithTimeout(ctx, b.opts.Timeout)
 	defer cancel()
 	for _, t := range b.writeTargets {
-		if t.rawAddr == "" {
+		if t.directHostPort == "" {
 			return // the target is a URL, behind which a proxy may pick any member
 		}
-		metrics, err := b.scrapeMetrics(ctx, b.memberURL(t.rawAddr))
+		metrics, err := b.scrapeMetrics(ctx, b.memberURL(t.directHostPort))
 		if err != nil {
-			b.printProgress("cannot read the rollup progress of %s: %v", t.rawAddr, err)
+			b.printProgress("cannot read the rollup progress of %s: %v", t.directHostPort, err)
 			return
 		}
 		upTo := int64(metrics[`dmt_store_sealed_timestamp_seconds{tier="1m"}`])

@@ -38,9 +38,9 @@ const noColumn = "none"
 // index -1.
 type columnIndexes struct {
 	timeColumn, nodeColumn, valueColumn int
-	extraTimeColumns                    []int        // columns with further parts of the time: time of day, AM or PM, zone
-	nodeByColumn                        []string     // in a wide file, the node of each column, or "" if the column is not a node
-	unitByColumn                        []statedUnit // in a wide file, the unit stated in the name of each column
+	extraTimeColumns                    []int          // columns with further parts of the time: time of day, AM or PM, zone
+	nodeByColumn                        []string       // in a wide file, the node of each column, or "" if the column is not a node
+	unitByColumn                        []unitFromName // in a wide file, the unit stated in the name of each column
 }
 
 var noColumns = columnIndexes{timeColumn: -1, nodeColumn: -1, valueColumn: -1}
@@ -97,7 +97,7 @@ func (d *formatDetector) findColumnsByName(header []string) (c columnIndexes, er
 		}
 		// detection by content would miss small offsets in a column such as "Time (min)"
 		if c.timeColumn < 0 && !d.At.IsZero() {
-			c.timeColumn = slices.IndexFunc(usual, func(name string) bool { return slices.Contains(timeNames, nameStem(name)) })
+			c.timeColumn = slices.IndexFunc(usual, func(name string) bool { return slices.Contains(timeNames, nameWithoutUnitOrZone(name)) })
 		}
 	}
 	if d.Wide {
@@ -122,7 +122,7 @@ func findTimeColumns(header, usual []string, requested string) (first int, rest 
 	if requested == "" {
 		if first, err = findUsualColumn(usual, "--time-column", timeNames); err == nil {
 			if first >= 0 && canonicalName(usual[first]) == "date" {
-				if clock := slices.IndexFunc(usual, func(name string) bool { return nameStem(name) == "time" && zoneInName(name) != "" }); clock >= 0 {
+				if clock := slices.IndexFunc(usual, func(name string) bool { return nameWithoutUnitOrZone(name) == "time" && zoneInName(name) != "" }); clock >= 0 {
 					return first, []int{clock}, nil // the time of day is in a column such as "Time (CET)"
 				}
 			}
@@ -188,7 +188,7 @@ func findColumn(header []string, requested, flag string) (int, error) {
 	// List similar names first, because the list in the error is truncated.
 	var similar, others []string
 	for _, name := range header {
-		if strings.Contains(strings.ToLower(name), strings.ToLower(leafName(requested))) {
+		if strings.Contains(strings.ToLower(name), strings.ToLower(lastKeyPathPart(requested))) {
 			similar = append(similar, name)
 		} else {
 			others = append(others, name)
@@ -208,9 +208,9 @@ func findUniqueColumn(header []string, flag string, matches func(string) bool) (
 	return first, nil
 }
 
-// columnRef returns the flag value that selects column i. That is the column's name, or its number
+// columnNameOrNumber returns the flag value that selects column i. That is the column's name, or its number
 // if the name is missing, too long or not unique.
-func columnRef(header []string, i int) string {
+func columnNameOrNumber(header []string, i int) string {
 	if i < len(header) {
 		name := strings.TrimSpace(header[i])
 		if found, err := findColumn(header, name, ""); err == nil && found == i && len(name) <= maxKeyPathBytes && !strings.ContainsAny(name, ",=") {
@@ -220,11 +220,11 @@ func columnRef(header []string, i int) string {
 	return strconv.Itoa(i + 1)
 }
 
-// columnRefs returns the comma-separated --time-column value that selects several columns.
-func columnRefs(header []string, positions ...int) string {
+// joinColumnNames returns the comma-separated --time-column value that selects several columns.
+func joinColumnNames(header []string, positions ...int) string {
 	refs := make([]string, len(positions))
 	for n, i := range positions {
-		refs[n] = columnRef(header, i)
+		refs[n] = columnNameOrNumber(header, i)
 	}
 	return strings.Join(refs, ",")
 }
@@ -235,7 +235,7 @@ var errNoTimeColumn = errors.New("no column for the time")
 
 func noTimeColumnError(cells []string) error {
 	row := "header"
-	if slices.ContainsFunc(cells, isQuantity) {
+	if slices.ContainsFunc(cells, isNumericCell) {
 		row = "first row"
 	}
 	return fmt.Errorf("%w in the %s %s: name it with --time-column, or state the time of all rows with --at TIME", errNoTimeColumn, row, quoteList(cells))

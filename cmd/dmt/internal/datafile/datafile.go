@@ -225,7 +225,7 @@ func (o *Options) columnsNamedByFlags() []string {
 		names = append(names, o.NodeColumn)
 	}
 	for _, where := range o.Where {
-		name, _, _ := cutCondition(where)
+		name, _, _ := parseWhereCondition(where)
 		names = append(names, name)
 	}
 	for _, label := range o.LabelColumns {

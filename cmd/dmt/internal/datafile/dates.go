@@ -12,9 +12,9 @@ import (
 // parsedDate is a date and time split into numbers. The order of year, month and day is decided
 // later.
 type parsedDate struct {
-	parts, digitCounts [3]int
-	monthNameIndex     int  // index of the part that was written as a month name, or -1
-	separator          byte // character after the first part of the date
+	dateNumbers, digitCounts [3]int
+	monthNameIndex           int  // index of the part that was written as a month name, or -1
+	separator                byte // character after the first part of the date
 
 	hour, minute, second int
 
@@ -24,7 +24,7 @@ type parsedDate struct {
 }
 
 // year returns the largest part of the date, which must be the year.
-func (d *parsedDate) year() int { return max(d.parts[0], d.parts[1], d.parts[2]) }
+func (d *parsedDate) year() int { return max(d.dateNumbers[0], d.dateNumbers[1], d.dateNumbers[2]) }
 
 // inferOrder returns "ymd", "dmy" or "mdy" if the text alone determines the order of the parts, or
 // else "".
@@ -36,9 +36,9 @@ func (d *parsedDate) inferOrder() string {
 		return ""
 	case d.monthNameIndex == 0:
 		return "mdy"
-	case d.monthNameIndex == 1, d.separator == '.', d.parts[0] > 12, d.parts[0] == d.parts[1]:
+	case d.monthNameIndex == 1, d.separator == '.', d.dateNumbers[0] > 12, d.dateNumbers[0] == d.dateNumbers[1]:
 		return "dmy"
-	case d.parts[1] > 12:
+	case d.dateNumbers[1] > 12:
 		return "mdy"
 	}
 	return ""
@@ -58,16 +58,16 @@ func (d *parsedDate) toTime(order string) (time.Time, error) {
 	for i := range 3 {
 		switch order[i] {
 		case 'y':
-			if year = d.parts[i]; d.digitCounts[i] <= 2 {
+			if year = d.dateNumbers[i]; d.digitCounts[i] <= 2 {
 				year += 2000
-				if d.parts[i] >= 70 {
+				if d.dateNumbers[i] >= 70 {
 					year -= 100
 				}
 			}
 		case 'm':
-			month = d.parts[i]
+			month = d.dateNumbers[i]
 		case 'd':
-			day = d.parts[i]
+			day = d.dateNumbers[i]
 		}
 	}
 	if month < 1 || month > 12 || day < 1 || day > 31 || d.hour > 23 || d.minute > 59 || d.second > 59 {
@@ -95,7 +95,7 @@ func parseCompactDate(s, order string) (d parsedDate, ok bool) {
 		if part == 'y' {
 			width = 4
 		}
-		d.parts[i], _ = strconv.Atoi(s[:width]) // cannot fail: s holds only digits
+		d.dateNumbers[i], _ = strconv.Atoi(s[:width]) // cannot fail: s holds only digits
 		d.digitCounts[i], s = width, s[width:]
 	}
 	for _, to := range []*int{&d.hour, &d.minute, &d.second} {
@@ -151,8 +151,8 @@ func parseDateParts(s string) (d parsedDate, err error) {
 	}
 	d.monthNameIndex = -1
 	for i := range 3 {
-		if d.parts[i], d.digitCounts[i] = p.scanNumber(); d.digitCounts[i] == 0 {
-			if d.parts[i] = monthNumber(p.scanWord()); d.parts[i] == 0 || d.monthNameIndex >= 0 {
+		if d.dateNumbers[i], d.digitCounts[i] = p.scanNumber(); d.digitCounts[i] == 0 {
+			if d.dateNumbers[i] = monthNumber(p.scanWord()); d.dateNumbers[i] == 0 || d.monthNameIndex >= 0 {
 				return d, errNotTime
 			}
 			d.monthNameIndex = i

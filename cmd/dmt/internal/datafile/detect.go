@@ -32,8 +32,8 @@ type sampleRow struct {
 // format.
 type formatDetector struct {
 	Options
-	fileName    string
-	formatNotes *formatNotes // format notes at the top of a file of rejected rows; nil for other files
+	fileName      string
+	rejectedNotes *rejectedFileNotes // format notes at the top of a file of rejected rows; nil for other files
 
 	hasNoTimeColumn       bool // the file has no timestamps, so all rows get the time Options.At
 	isAccessLog           bool // the file is an access log
@@ -46,7 +46,7 @@ type formatDetector struct {
 // detectFormat detects the format of a file from a sample of its start. whole is true if the sample
 // is the entire file.
 func detectFormat(o Options, name string, sample []byte, whole bool) (fileFormat, error) {
-	n, sample, err := cutNotes(sample)
+	n, sample, err := cutRejectedFileNotes(sample)
 	if err != nil {
 		return fileFormat{}, err
 	}
@@ -54,13 +54,13 @@ func detectFormat(o Options, name string, sample []byte, whole bool) (fileFormat
 	if timeless {
 		o.TimeColumn = ""
 	}
-	d := formatDetector{Options: o, fileName: name, formatNotes: n, hasNoTimeColumn: timeless}
+	d := formatDetector{Options: o, fileName: name, rejectedNotes: n, hasNoTimeColumn: timeless}
 	if n != nil && n.flagValues != nil {
 		d.hasNoTimeColumn = n.hasNoTimeColumn && o.TimeColumn == ""
 		if d.Options, err = n.applyToOptions(o, true); err != nil {
 			return fileFormat{}, err
 		}
-		if f, err := d.detectFromNotes(sample, whole); err == nil || n.delimiter == 0 || n.logColumns != nil {
+		if f, err := d.detectRejectedFileFormat(sample, whole); err == nil || n.delimiter == 0 || n.accessLogColumns != nil {
 			return f, err
 		}
 		if d.Options, err = n.applyToOptions(o, false); err != nil {
@@ -75,13 +75,13 @@ func detectFormat(o Options, name string, sample []byte, whole bool) (fileFormat
 	return f, err
 }
 
-// detectFromNotes detects the format of a file of rejected rows, using the dialect that its notes
+// detectRejectedFileFormat detects the format of a file of rejected rows, using the dialect that its notes
 // record for the original file.
-func (d formatDetector) detectFromNotes(sample []byte, whole bool) (fileFormat, error) {
-	if d.formatNotes.delimiter == 0 {
+func (d formatDetector) detectRejectedFileFormat(sample []byte, whole bool) (fileFormat, error) {
+	if d.rejectedNotes.delimiter == 0 {
 		return d.detectJSON(sample, whole, 0)
 	}
-	dia := dialect{delimiter: d.formatNotes.delimiter, quoteMode: d.Quotes, logColumns: d.formatNotes.logColumns}
+	dia := dialect{delimiter: d.rejectedNotes.delimiter, quoteMode: d.Quotes, accessLogColumns: d.rejectedNotes.accessLogColumns}
 	if requested, _ := d.parseDelimiter(); requested != 0 { // Options.Check has validated the delimiter
 		dia.delimiter = requested
 	}
@@ -127,7 +127,7 @@ func (d formatDetector) detectFromContent(sample []byte, whole bool) (fileFormat
 func (d formatDetector) detectDialect(top []byte, whole bool, requested byte) (fileFormat, error) {
 	if requested == 0 || requested == ' ' {
 		if columns := detectLogColumns(top); columns != nil {
-			dia := dialect{delimiter: ' ', logColumns: columns}
+			dia := dialect{delimiter: ' ', accessLogColumns: columns}
 			f, _, err := d.detectTable(readSample(top, whole, dia), dia)
 			return f, err
 		}
@@ -194,7 +194,7 @@ func hintedDelimiter(top []byte) (byte, bool) {
 	if m == nil {
 		return 0, false
 	}
-	names, ok := cutFieldsLine(strings.TrimSpace(string(m[1])))
+	names, ok := parseW3CFieldsLine(strings.TrimSpace(string(m[1])))
 	if ok && bytes.Count(m[2], []byte("\t")) == len(names)-1 {
 		return '\t', true
 	}
@@ -237,13 +237,13 @@ func (d formatDetector) detectTable(rows []sampleRow, dia dialect) (f fileFormat
 			full = append(full, r)
 		}
 	}
-	if f.columnNames == nil && d.formatNotes == nil && 2*len(full) < len(rows) {
+	if f.columnNames == nil && d.rejectedNotes == nil && 2*len(full) < len(rows) {
 		return f, medianFieldCount(rows), fmt.Errorf("%w in any header, and most rows do not have the %d fields of line %d", errNoTimeColumn, f.fieldCount, data[0].lineNumber)
 	}
 	if f.columnIndexes, err = d.findColumnsByContent(f.columnIndexes, f.columnNames, rowsBeforeLaterHeader(full, f.columnNames)); err != nil {
 		return f, f.fieldCount, err
 	}
-	if d.hasNoTimeColumn && d.formatNotes == nil && f.valueColumn >= 0 && !slices.ContainsFunc(full, func(r sampleRow) bool { return isQuantity(r.cells[f.valueColumn]) }) {
+	if d.hasNoTimeColumn && d.rejectedNotes == nil && f.valueColumn >= 0 && !slices.ContainsFunc(full, func(r sampleRow) bool { return isNumericCell(r.cells[f.valueColumn]) }) {
 		return f, f.fieldCount, fmt.Errorf("%s has no numbers", f.describeColumn(f.valueColumn))
 	}
 	if f.headerText != "" && len(full) > 0 && full[0].lineNumber == data[0].lineNumber && f.isUnitsRow(full[0].cells) {
@@ -261,8 +261,8 @@ func (f *fileFormat) checkRowsAboveData(above []sampleRow) {
 	skipped := 0
 	for _, r := range above {
 		if trimToFieldCount(&r.cells, f.fieldCount) && !isCommentRow(r) && f.looksLikeData(r.cells) {
-			f.misplacedDataLines = append(f.misplacedDataLines, r.lineNumber)
-		} else if isMeasurementRow(r) && skipped == 0 {
+			f.dataLinesAboveHeader = append(f.dataLinesAboveHeader, r.lineNumber)
+		} else if hasTimeAndNumber(r) && skipped == 0 {
 			skipped = r.lineNumber
 		}
 	}

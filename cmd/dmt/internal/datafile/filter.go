@@ -13,21 +13,21 @@ import (
 
 // rowFilter applies --where, and detects files that would mix different measurements in one metric.
 type rowFilter struct {
-	conditions           []whereCondition
-	measurementColumns   []measurementColumn // columns of the current header that name each row's measurement
-	measurementsByColumn map[string][]string // distinct values seen in each such column, keyed by canonical column name
-	mixedColumns         []measurementColumn // columns that had several values, but cause only a warning
-	hasMatchedRow        bool                // at least one row met all conditions
+	conditions                   []whereCondition
+	measurementColumns           []measurementColumn // columns of the current header that name each row's measurement
+	measurementsByColumn         map[string][]string // distinct values seen in each such column, keyed by canonical column name
+	columnsWithMixedMeasurements []measurementColumn // columns that had several values, but cause only a warning
+	hasMatchedRow                bool                // at least one row met all conditions
 }
 
 // whereCondition combines all --where flags for one column.
 type whereCondition struct {
-	flagRef         string // name or number by which a flag selects the column
-	columnIndex     int    // column index, or -1 if the current header lacks the column
-	wantedValues    []string
-	excludedValues  []string
-	wasValueSeen    map[string]bool // for each wanted or excluded value, whether any row had it
-	otherSeenValues []string        // some other values of the column, for use in warnings
+	columnNameOrNumber string // name or number by which a flag selects the column
+	columnIndex        int    // column index, or -1 if the current header lacks the column
+	wantedValues       []string
+	excludedValues     []string
+	wasValueSeen       map[string]bool // for each wanted or excluded value, whether any row had it
+	otherSeenValues    []string        // some other values of the column, for use in warnings
 }
 
 // measurementColumn is a column that names the quantity measured in each row, such as "metric" or
@@ -39,15 +39,15 @@ type measurementColumn struct {
 	mayHoldURLs         bool // the column may hold URLs and paths, which do not count as measurement names
 }
 
-// rejectsSecondValue reports whether a second distinct value in the column is an error, given its
+// rejectsMixedMeasurements reports whether a second distinct value in the column is an error, given its
 // first value. It is not if the first value is a number, which may be a row counter, or a JSON
 // object, which may hold labels.
-func (g *measurementColumn) rejectsSecondValue(first string) bool {
+func (g *measurementColumn) rejectsMixedMeasurements(first string) bool {
 	return g.failsIfMixed && !isDigits(first) && !strings.HasPrefix(first, "{")
 }
 
-// cutCondition splits COLUMN=VALUE or COLUMN!=VALUE.
-func cutCondition(text string) (column, value string, negated bool) {
+// parseWhereCondition splits COLUMN=VALUE or COLUMN!=VALUE.
+func parseWhereCondition(text string) (column, value string, negated bool) {
 	column, value, _ = strings.Cut(text, "=")
 	column, negated = strings.CutSuffix(column, "!")
 	return column, value, negated
@@ -55,9 +55,9 @@ func cutCondition(text string) (column, value string, negated bool) {
 
 func newRowFilter(f *fileFormat, labels []labelColumn) (*rowFilter, error) {
 	s := &rowFilter{measurementsByColumn: map[string][]string{}}
-	header := namesOrBlanks(f.columnNames, f.fieldCount)
+	header := headerOrEmptyNames(f.columnNames, f.fieldCount)
 	for _, text := range f.options.Where {
-		name, value, negated := cutCondition(text)
+		name, value, negated := parseWhereCondition(text)
 		if negated && slices.Contains(header, name+"!") {
 			name, negated = name+"!", false
 		}
@@ -68,7 +68,7 @@ func newRowFilter(f *fileFormat, labels []labelColumn) (*rowFilter, error) {
 		i := slices.IndexFunc(s.conditions, func(c whereCondition) bool { return c.columnIndex == column })
 		if i < 0 {
 			i = len(s.conditions)
-			s.conditions = append(s.conditions, whereCondition{flagRef: columnRef(header, column), columnIndex: column, wasValueSeen: map[string]bool{}})
+			s.conditions = append(s.conditions, whereCondition{columnNameOrNumber: columnNameOrNumber(header, column), columnIndex: column, wasValueSeen: map[string]bool{}})
 		}
 		c := &s.conditions[i]
 		if c.wasValueSeen[value] = false; negated {
@@ -85,7 +85,7 @@ func newRowFilter(f *fileFormat, labels []labelColumn) (*rowFilter, error) {
 func (s *rowFilter) resolveColumns(f *fileFormat, labels []labelColumn) {
 	for i := range s.conditions {
 		// a missing column gets index -1 and is treated as empty
-		s.conditions[i].columnIndex, _ = findColumn(f.columnNames, s.conditions[i].flagRef, "")
+		s.conditions[i].columnIndex, _ = findColumn(f.columnNames, s.conditions[i].columnNameOrNumber, "")
 	}
 	s.findMeasurementColumns(f, labels)
 }
@@ -134,7 +134,7 @@ func (s *rowFilter) findMeasurementColumns(f *fileFormat, labels []labelColumn) 
 	for i, name := range f.columnNames {
 		if !f.isNestedKey[name] {
 			ranks[i] = rateMeasurementName(name)
-		} else if leaf := leafName(name); strings.TrimSuffix(name, leaf) == strings.TrimSuffix(value, leafName(value)) || leaf == "__name__" {
+		} else if leaf := lastKeyPathPart(name); strings.TrimSuffix(name, leaf) == strings.TrimSuffix(value, lastKeyPathPart(value)) || leaf == "__name__" {
 			ranks[i] = rateMeasurementName(leaf)
 		} else if rateMeasurementName(leaf) == certainMeasurement {
 			ranks[i] = possibleMeasurement
@@ -153,7 +153,7 @@ func (s *rowFilter) findMeasurementColumns(f *fileFormat, labels []labelColumn) 
 			continue
 		}
 		strict := r == certainMeasurement || r == likelyMeasurement || r == plainNameColumn && nameIsStrict
-		s.measurementColumns = append(s.measurementColumns, measurementColumn{columnIndex: i, name: columnRef(f.columnNames, i), canonicalName: canonicalName(f.columnNames[i]), failsIfMixed: strict,
+		s.measurementColumns = append(s.measurementColumns, measurementColumn{columnIndex: i, name: columnNameOrNumber(f.columnNames, i), canonicalName: canonicalName(f.columnNames[i]), failsIfMixed: strict,
 			mayHoldURLs: r == plainNameColumn && (!generic || slices.Contains(ranks, certainMeasurement))})
 	}
 }
@@ -206,7 +206,7 @@ func (e *mixedMeasurementsError) Error() string { return "different measurements
 func (s *rowFilter) checkMeasurement(cells []string) (err error) {
 	for _, g := range s.measurementColumns {
 		cell, seen := strings.TrimSpace(cells[g.columnIndex]), s.measurementsByColumn[g.canonicalName]
-		if len(seen) == 1 && cell == seen[0] || cell == "" && len(seen) == 0 || len(seen) == maxListedItems && !g.rejectsSecondValue(seen[0]) {
+		if len(seen) == 1 && cell == seen[0] || cell == "" && len(seen) == 0 || len(seen) == maxListedItems && !g.rejectsMixedMeasurements(seen[0]) {
 			continue
 		}
 		if !slices.Contains(seen, cell) && len(seen) < maxListedItems {
@@ -218,17 +218,17 @@ func (s *rowFilter) checkMeasurement(cells []string) (err error) {
 		}
 		switch {
 		case len(seen) < 2:
-		case g.rejectsSecondValue(seen[0]):
+		case g.rejectsMixedMeasurements(seen[0]):
 			err = cmp.Or(err, error(&mixedMeasurementsError{g}))
-		case !slices.ContainsFunc(s.mixedColumns, func(m measurementColumn) bool { return m.canonicalName == g.canonicalName }):
-			s.mixedColumns = append(s.mixedColumns, g)
+		case !slices.ContainsFunc(s.columnsWithMixedMeasurements, func(m measurementColumn) bool { return m.canonicalName == g.canonicalName }):
+			s.columnsWithMixedMeasurements = append(s.columnsWithMixedMeasurements, g)
 		}
 	}
 	return err
 }
 
-// separationAdvice returns the advice on how to load the measurements in a column separately.
-func (s *rowFilter) separationAdvice(g measurementColumn) string {
+// adviceToSeparateMeasurements returns the advice on how to load the measurements in a column separately.
+func (s *rowFilter) adviceToSeparateMeasurements(g measurementColumn) string {
 	value := "VALUE"
 	for _, seen := range s.measurementsByColumn[g.canonicalName][:2] {
 		if seen != "" && len(seen) <= maxKeyPathBytes {
@@ -241,31 +241,31 @@ func (s *rowFilter) separationAdvice(g measurementColumn) string {
 	return fmt.Sprintf("choose one, as with --where %s, or keep them apart with --label-column %s", shell.Quote(g.name+"="+value), shell.Quote(g.name))
 }
 
-// mixedErrorText returns the message of the error that ends a load of mixed measurements.
-func (s *rowFilter) mixedErrorText(e *mixedMeasurementsError) string {
-	return fmt.Sprintf("the column %.80q has %s, which would be mixed in one metric: %s", e.name, quoteList(s.measurementsByColumn[e.canonicalName]), s.separationAdvice(e.measurementColumn))
+// mixedMeasurementsMessage returns the message of the error that ends a load of mixed measurements.
+func (s *rowFilter) mixedMeasurementsMessage(e *mixedMeasurementsError) string {
+	return fmt.Sprintf("the column %.80q has %s, which would be mixed in one metric: %s", e.name, quoteList(s.measurementsByColumn[e.canonicalName]), s.adviceToSeparateMeasurements(e.measurementColumn))
 }
 
-// mixedWarnings returns a warning for each column that may name different measurements.
-func (s *rowFilter) mixedWarnings() (warnings []string) {
-	for _, g := range s.mixedColumns {
+// mixedMeasurementWarnings returns a warning for each column that may name different measurements.
+func (s *rowFilter) mixedMeasurementWarnings() (warnings []string) {
+	for _, g := range s.columnsWithMixedMeasurements {
 		warnings = append(warnings, fmt.Sprintf("the column %.80q has %s, all ingested into one metric. If these are different measurements, %s",
-			g.name, quoteList(s.measurementsByColumn[g.canonicalName]), s.separationAdvice(g)))
+			g.name, quoteList(s.measurementsByColumn[g.canonicalName]), s.adviceToSeparateMeasurements(g)))
 	}
 	return warnings
 }
 
-// unmatchedWarnings returns a warning for each --where value that no row had.
-func (s *rowFilter) unmatchedWarnings() (warnings []string) {
+// unmatchedConditionWarnings returns a warning for each --where value that no row had.
+func (s *rowFilter) unmatchedConditionWarnings() (warnings []string) {
 	for _, c := range s.conditions {
 		for _, value := range c.wantedValues {
 			if !c.wasValueSeen[value] {
-				warnings = append(warnings, fmt.Sprintf("--where %s matches no row; %s", shell.Quote(c.flagRef+"="+value), c.describeSeenValues()))
+				warnings = append(warnings, fmt.Sprintf("--where %s matches no row; %s", shell.Quote(c.columnNameOrNumber+"="+value), c.describeSeenValues()))
 			}
 		}
 		for _, value := range c.excludedValues {
 			if !c.wasValueSeen[value] {
-				warnings = append(warnings, fmt.Sprintf("--where %s excludes no row; %s", shell.Quote(c.flagRef+"!="+value), c.describeSeenValues()))
+				warnings = append(warnings, fmt.Sprintf("--where %s excludes no row; %s", shell.Quote(c.columnNameOrNumber+"!="+value), c.describeSeenValues()))
 			}
 		}
 	}

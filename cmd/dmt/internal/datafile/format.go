@@ -20,22 +20,22 @@ type columnLayout struct {
 	headerText  string
 	unitsRow    []string // cells of the row of units below the header, or nil
 
-	conversions        []unitConversion // conversion from each column's unit to the target unit
-	hasUnit            bool             // the header or --unit states the unit of the values
-	isAwaitingUnitsRow bool             // a row of units is expected next; conversions is unset until it is read
+	unitConversionByColumn []unitConversion // conversion from each column's unit to the target unit
+	hasUnit                bool             // the header or --unit states the unit of the values
+	isAwaitingUnitsRow     bool             // a row of units is expected next; conversions is unset until it is read
 }
 
 // fileFormat is the result of detection: everything needed to parse the rows of a file.
 type fileFormat struct {
 	dialect
 	columnLayout
-	options     Options
-	formatNotes *formatNotes // format notes at the top of a file of rejected rows; nil for other files
+	options       Options
+	rejectedNotes *rejectedFileNotes // format notes at the top of a file of rejected rows; nil for other files
 
-	firstDataLine      int             // 1-based line on which the data begins
-	misplacedDataLines []int           // numbers of the lines before firstDataLine that look like data
-	isNestedKey        map[string]bool // for each JSON key, whether it occurs only inside a nested object
-	hasSketches        bool            // the file was written by "dmt export"
+	firstDataLine        int             // 1-based line on which the data begins
+	dataLinesAboveHeader []int           // numbers of the lines before firstDataLine that look like data
+	isNestedKey          map[string]bool // for each JSON key, whether it occurs only inside a nested object
+	hasSketches          bool            // the file was written by "dmt export"
 
 	timeParser          timeParser
 	numberParser        numberParser
@@ -45,7 +45,7 @@ type fileFormat struct {
 }
 
 func (d *formatDetector) newFormat(dia dialect) fileFormat {
-	return fileFormat{dialect: dia, columnLayout: columnLayout{columnIndexes: noColumns, unitColumn: -1}, options: d.Options, formatNotes: d.formatNotes}
+	return fileFormat{dialect: dia, columnLayout: columnLayout{columnIndexes: noColumns, unitColumn: -1}, options: d.Options, rejectedNotes: d.rejectedNotes}
 }
 
 // newRowProcessors returns a new row filter and labeller. Both keep state across the rows of one
@@ -135,7 +135,7 @@ func (r *Reader) Form() string {
 	switch {
 	case f.hasSketches:
 		return "sketches, as dmt export writes them"
-	case f.logColumns != nil:
+	case f.accessLogColumns != nil:
 		b.WriteString("access log; ")
 	case f.delimiter == 0:
 		b.WriteString("JSON lines; ")
@@ -145,10 +145,10 @@ func (r *Reader) Form() string {
 	b.WriteString(f.describeTime() + ", " + f.describeValues())
 	for _, c := range r.filter.conditions {
 		if c.wantedValues != nil {
-			fmt.Fprintf(&b, " where %q is %s", c.flagRef, strings.Join(c.wantedValues, " or "))
+			fmt.Fprintf(&b, " where %q is %s", c.columnNameOrNumber, strings.Join(c.wantedValues, " or "))
 		}
 		if c.excludedValues != nil {
-			fmt.Fprintf(&b, " where %q is not %s", c.flagRef, strings.Join(c.excludedValues, " or "))
+			fmt.Fprintf(&b, " where %q is not %s", c.columnNameOrNumber, strings.Join(c.excludedValues, " or "))
 		}
 	}
 	for _, g := range r.filter.measurementColumns {
@@ -159,7 +159,7 @@ func (r *Reader) Form() string {
 	if unit := cmp.Or(f.numberParser.cellUnit, strings.TrimSuffix(f.options.Unit, noUnit)); unit != "" {
 		b.WriteString(" in " + unit)
 	}
-	if c, _ := findConversion(f.numberParser.cellUnit, f.numberParser.targetUnit); c != (unitConversion{}) || slices.ContainsFunc(f.conversions, func(c unitConversion) bool { return c != unitConversion{} }) {
+	if c, _ := findConversion(f.numberParser.cellUnit, f.numberParser.targetUnit); c != (unitConversion{}) || slices.ContainsFunc(f.unitConversionByColumn, func(c unitConversion) bool { return c != unitConversion{} }) {
 		b.WriteString(" counted in " + f.numberParser.targetUnit)
 	}
 	if f.numberParser.decimalMark == "comma" {

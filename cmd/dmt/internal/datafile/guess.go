@@ -32,7 +32,7 @@ func (d *formatDetector) findColumnsByContent(c columnIndexes, header []string, 
 		return c, fmt.Errorf("no row has the %d fields that the header has", len(header))
 	}
 	g := &columnGuesser{formatDetector: d, columnIndexes: c, header: header, rows: rows[:min(len(rows), kindSampleRows)], columnKinds: inferColumnKinds(rows)}
-	if g.labelColumns, err = findLabelColumns(d.LabelColumns, namesOrBlanks(header, len(g.columnKinds))); err != nil {
+	if g.labelColumns, err = findLabelColumns(d.LabelColumns, headerOrEmptyNames(header, len(g.columnKinds))); err != nil {
 		return c, err
 	}
 	if !d.hasNoTimeColumn {
@@ -51,7 +51,7 @@ func (d *formatDetector) findColumnsByContent(c columnIndexes, header []string, 
 	return g.columnIndexes, err
 }
 
-func namesOrBlanks(header []string, fields int) []string {
+func headerOrEmptyNames(header []string, fields int) []string {
 	if header == nil {
 		return make([]string, fields)
 	}
@@ -76,8 +76,8 @@ func (g *columnGuesser) listColumns(positions []int) string {
 	})
 }
 
-// firstCells returns the header, or the first row if there is no header.
-func (g *columnGuesser) firstCells() []string {
+// headerOrFirstRow returns the header, or the first row if there is no header.
+func (g *columnGuesser) headerOrFirstRow() []string {
 	if g.header == nil {
 		return g.rows[0].cells
 	}
@@ -109,11 +109,11 @@ func (g *columnGuesser) guessTimeColumn() error {
 			times = g.unassignedColumns(true, isTime)
 		}
 		if len(times) == 0 && g.header != nil {
-			times = g.unassignedColumns(false, func(i int) bool { return slices.Contains(timeNames, nameStem(g.header[i])) })
+			times = g.unassignedColumns(false, func(i int) bool { return slices.Contains(timeNames, nameWithoutUnitOrZone(g.header[i])) })
 		}
 		switch {
 		case len(times) == 0:
-			return noTimeColumnError(g.firstCells())
+			return noTimeColumnError(g.headerOrFirstRow())
 		case len(times) > 1:
 			return ambiguousErrorf("the columns %s could all be the time: choose one with --time-column", g.listColumns(times))
 		case !g.At.IsZero() && g.columnKinds[times[0]] == kindUnixTime:
@@ -130,7 +130,7 @@ func (g *columnGuesser) guessTimeColumn() error {
 		for _, i := range g.unassignedColumns(false, func(i int) bool { return strings.Contains(r.cells[i], ":") && classifyCell(r.cells[i]).isText() }) {
 			if _, err := parseDate(g.timeText(r.cells) + " " + normaliseCell(r.cells[i])); err == nil {
 				return ambiguousErrorf("times could be the dates of %.80q with the time of day in %.80q, or those dates alone: use --time-column %s or --time-column %s",
-					g.columnName(g.timeColumn), g.columnName(i), shell.Quote(columnRefs(g.header, g.timeColumn, i)), shell.Quote(columnRef(g.header, g.timeColumn)))
+					g.columnName(g.timeColumn), g.columnName(i), shell.Quote(joinColumnNames(g.header, g.timeColumn, i)), shell.Quote(columnNameOrNumber(g.header, g.timeColumn)))
 			}
 		}
 	}
@@ -159,7 +159,7 @@ func (g *columnGuesser) guessNodeColumn() error {
 		}
 		wide = ", or use --wide if each column is a node"
 	}
-	return fmt.Errorf("no column for the node in %s: state the node of all rows with --node NAME, or name the column with --node-column%s", quoteList(g.firstCells()), wide)
+	return fmt.Errorf("no column for the node in %s: state the node of all rows with --node NAME, or name the column with --node-column%s", quoteList(g.headerOrFirstRow()), wide)
 }
 
 // valueColumnsByName returns the numeric columns whose name is a variant of a usual value name,
@@ -168,10 +168,10 @@ func (g *columnGuesser) valueColumnsByName(nested bool) []int {
 	return g.unassignedColumns(nested, func(i int) bool {
 		name := g.columnName(i)
 		if nested {
-			name = leafName(name)
+			name = lastKeyPathPart(name)
 		}
-		stem := nameStem(name)
-		return (g.isNumberColumn(i) || g.columnKinds[i] == kindQuantity) && !g.isSecondTimeColumn(i) && (slices.Contains(valueNames, stem) || slices.Contains(fallbackValueNames, stem))
+		stem := nameWithoutUnitOrZone(name)
+		return (g.isNumberColumn(i) || g.columnKinds[i] == kindQuantity) && !g.isExtraTimestampColumn(i) && (slices.Contains(valueNames, stem) || slices.Contains(fallbackValueNames, stem))
 	})
 }
 
@@ -186,7 +186,9 @@ func (g *columnGuesser) guessValueColumn() error {
 	if len(named) == 0 && !slices.ContainsFunc(numbers, func(i int) bool { return !g.isIdentifierColumn(i) }) {
 		// If the top level has only identifiers such as "level", look at nested keys. A key like
 		// res.duration is then the value, but a generic one like battery.value may not be.
-		named = slices.DeleteFunc(g.valueColumnsByName(true), func(i int) bool { return len(numbers) > 0 && nameStem(leafName(g.columnName(i))) == valueNames[0] })
+		named = slices.DeleteFunc(g.valueColumnsByName(true), func(i int) bool {
+			return len(numbers) > 0 && nameWithoutUnitOrZone(lastKeyPathPart(g.columnName(i))) == valueNames[0]
+		})
 	}
 	if len(named) == 1 && !slices.ContainsFunc(numbers, func(i int) bool { return i != named[0] && g.matchesMetricName(i) }) {
 		g.valueColumn = named[0]
@@ -201,7 +203,7 @@ func (g *columnGuesser) guessValueColumn() error {
 	}
 	numbers = append(numbers, g.unassignedColumns(true, g.isNumberColumn)...)
 	if len(numbers) == 0 {
-		return fmt.Errorf("no column for the value in %s: name it with --value-column", quoteList(g.firstCells()))
+		return fmt.Errorf("no column for the value in %s: name it with --value-column", quoteList(g.headerOrFirstRow()))
 	}
 	return ambiguousErrorf("the value could be in %s: choose the column with --value-column", g.listColumns(append(numbers, g.otherValueCandidates()...)))
 }
@@ -227,7 +229,7 @@ func (g *columnGuesser) checkGuessedValue() error {
 	switch {
 	case g.matchesMetricName(g.valueColumn) && (want != dimensionDuration || !g.isIdentifierColumn(g.valueColumn)):
 		return nil
-	case have != dimensionSize && g.isSecondTimeColumn(g.valueColumn):
+	case have != dimensionSize && g.isExtraTimestampColumn(g.valueColumn):
 		objection = "looks like another time"
 	case have == dimensionSize && want == dimensionDuration, have == dimensionDuration && want == dimensionSize:
 		objection = "does not have the unit of the metric"
@@ -236,22 +238,22 @@ func (g *columnGuesser) checkGuessedValue() error {
 		return nil
 	case g.isIdentifierColumn(g.valueColumn):
 		objection = "looks like an ID or a code"
-	case len(candidates) > 0 && want == dimensionDuration, slices.ContainsFunc(candidates, func(i int) bool { return g.matchesMetricName(i) || isValueName(leafName(g.columnName(i))) }):
+	case len(candidates) > 0 && want == dimensionDuration, slices.ContainsFunc(candidates, func(i int) bool { return g.matchesMetricName(i) || isValueName(lastKeyPathPart(g.columnName(i))) }):
 		objection = "may not be the measurement"
 	default:
 		return nil
 	}
 	advice := "name the right column with --value-column"
 	if len(candidates) > 0 {
-		advice = "use --value-column " + shell.Quote(columnRef(g.header, candidates[0]))
+		advice = "use --value-column " + shell.Quote(columnNameOrNumber(g.header, candidates[0]))
 	}
 	return ambiguousErrorf("%.80q is the only column of numbers, but %s: %s, or confirm it with --value-column %s",
-		g.columnName(g.valueColumn), objection, advice, shell.Quote(columnRef(g.header, g.valueColumn)))
+		g.columnName(g.valueColumn), objection, advice, shell.Quote(columnNameOrNumber(g.header, g.valueColumn)))
 }
 
 // isValueName reports whether logs and databases commonly use the name for a measured value.
 func isValueName(name string) bool {
-	stem := nameStem(name)
+	stem := nameWithoutUnitOrZone(name)
 	return slices.Contains(valueNames, stem) || slices.Contains([]string{"v", "val", "runtime", "took", "dur", "dauer", "wait", "exectime", "executiontime", "querytime", "totaltime"}, stem)
 }
 
@@ -259,7 +261,7 @@ func isValueName(name string) bool {
 // or are not plain numbers.
 func (g *columnGuesser) otherValueCandidates() []int {
 	suggestsValue := func(name string) bool {
-		return unitInName(name).knownUnit != "" || slices.Contains(valueNames, nameStem(name))
+		return unitInName(name).knownUnit != "" || slices.Contains(valueNames, nameWithoutUnitOrZone(name))
 	}
 	return append(
 		g.unassignedColumns(false, func(i int) bool {
@@ -267,7 +269,7 @@ func (g *columnGuesser) otherValueCandidates() []int {
 				!g.isNumberColumn(i) && g.columnKinds[i] != kindDate && lookupUnit(unitInName(g.columnName(i)).knownUnit).dimension == dimensionDuration && len(splitWords(g.columnName(i))) > 1
 		}),
 		g.unassignedColumns(true, func(i int) bool {
-			return g.columnKinds[i] != kindText && g.columnKinds[i] != kindDate && suggestsValue(leafName(g.columnName(i)))
+			return g.columnKinds[i] != kindText && g.columnKinds[i] != kindDate && suggestsValue(lastKeyPathPart(g.columnName(i)))
 		})...)
 }
 
@@ -300,9 +302,9 @@ func (g *columnGuesser) isIdentifierColumn(i int) bool {
 	})
 }
 
-// isSecondTimeColumn reports whether column i holds Unix times that are all within a year of their
+// isExtraTimestampColumn reports whether column i holds Unix times that are all within a year of their
 // row's timestamp.
-func (g *columnGuesser) isSecondTimeColumn(i int) bool {
+func (g *columnGuesser) isExtraTimestampColumn(i int) bool {
 	if g.columnKinds[i] != kindUnixTime || g.timeColumn < 0 {
 		return false
 	}

@@ -8,9 +8,9 @@ import (
 	"strings"
 )
 
-// cutFieldsLine returns the names in the "#Fields:" line of a W3C log or the "#fields" line
+// parseW3CFieldsLine returns the names in the "#Fields:" line of a W3C log or the "#fields" line
 // of Zeek.
-func cutFieldsLine(text string) (names []string, ok bool) {
+func parseW3CFieldsLine(text string) (names []string, ok bool) {
 	const prefix = "#fields"
 	if len(text) <= len(prefix) || !strings.EqualFold(text[:len(prefix)], prefix) || !strings.Contains(":\t", text[len(prefix):][:1]) ||
 		strings.ContainsAny(text, ",;|") {
@@ -21,7 +21,7 @@ func cutFieldsLine(text string) (names []string, ok bool) {
 
 // headerNames returns the column names of a header row.
 func headerNames(r sampleRow) []string {
-	if names, ok := cutFieldsLine(r.text); ok {
+	if names, ok := parseW3CFieldsLine(r.text); ok {
 		return names
 	}
 	names := slices.Clone(r.cells)
@@ -52,7 +52,7 @@ func isCommentRow(r sampleRow) bool {
 	return isComment(r) && (strings.HasPrefix(r.text, "# ") || !hasTime(r.cells))
 }
 
-func isQuantity(cell string) bool {
+func isNumericCell(cell string) bool {
 	k := classifyCell(cell)
 	return k.isNumber() || k == kindQuantity
 }
@@ -61,8 +61,8 @@ func isQuantity(cell string) bool {
 // the columns that can be found by name. It returns the rows above and below the header.
 func (d *formatDetector) findLayout(f *fileFormat, rows []sampleRow) (above, data []sampleRow, err error) {
 	switch {
-	case f.logColumns != nil:
-		d.isAccessLog, f.columnNames, f.fieldCount = true, f.logColumns, len(f.logColumns)
+	case f.accessLogColumns != nil:
+		d.isAccessLog, f.columnNames, f.fieldCount = true, f.accessLogColumns, len(f.accessLogColumns)
 		if d.TimeColumn == "" {
 			d.TimeColumn = logTimeColumn
 		}
@@ -71,8 +71,8 @@ func (d *formatDetector) findLayout(f *fileFormat, rows []sampleRow) (above, dat
 			f.extraTimeColumns = []int{zone}
 		}
 		return nil, rows, err
-	case d.formatNotes != nil && d.formatNotes.fieldCount > 0:
-		f.fieldCount = d.formatNotes.fieldCount
+	case d.rejectedNotes != nil && d.rejectedNotes.fieldCount > 0:
+		f.fieldCount = d.rejectedNotes.fieldCount
 		if !slices.ContainsFunc(rows, func(r sampleRow) bool { return len(r.cells) > 1 || f.fieldCount == 1 }) {
 			return nil, nil, errors.New("no row contains the delimiter of the original file")
 		}
@@ -122,10 +122,10 @@ func (f *fileFormat) setHeader(r sampleRow) {
 // title is not mistaken for data.
 func (d *formatDetector) isDataRow(cells []string, usualFields int) bool {
 	if d.hasNoTimeColumn {
-		return len(cells) >= usualFields && slices.ContainsFunc(cells, isQuantity)
+		return len(cells) >= usualFields && slices.ContainsFunc(cells, isNumericCell)
 	}
 	if d.TimeColumn != "" && len(cells) >= usualFields {
-		if i, _, err := findTimeColumns(make([]string, len(cells)), nil, d.TimeColumn); err == nil && isQuantity(cells[i]) {
+		if i, _, err := findTimeColumns(make([]string, len(cells)), nil, d.TimeColumn); err == nil && isNumericCell(cells[i]) {
 			return true
 		}
 	}
@@ -146,8 +146,8 @@ func (d *formatDetector) findHeader(f *fileFormat, rows []sampleRow) (best int, 
 		names := headerNames(r)
 		c, namedErr := d.findColumnsByName(names)
 		complete := namedErr == nil && d.hasAllColumns(c)
-		if _, declared := cutFieldsLine(r.text); declared {
-			if d.formatNotes == nil && !startsWithData(rows[i+1:], len(names)) {
+		if _, declared := parseW3CFieldsLine(r.text); declared {
+			if d.rejectedNotes == nil && !startsWithData(rows[i+1:], len(names)) {
 				continue // no matching data follows, so this line is an ordinary comment
 			}
 			f.columnIndexes = c
@@ -169,7 +169,7 @@ func (d *formatDetector) findHeader(f *fileFormat, rows []sampleRow) (best int, 
 		if complete || hasTime(names) || len(names) < 2 {
 			continue
 		}
-		c, ok := d.checkPartialHeader(c, namedErr, names, rows[i+1:], usual)
+		c, ok := d.isPlausiblePartialHeader(c, namedErr, names, rows[i+1:], usual)
 		if ok && (best < 0 || err != nil && len(names) > len(rows[best].cells)) {
 			best, f.columnIndexes, err = i, c, namedErr
 		}
@@ -183,7 +183,7 @@ func (d *formatDetector) hasAllColumns(c columnIndexes) bool {
 	if c.timeColumn < 0 && !d.hasNoTimeColumn {
 		return false
 	}
-	return c.valueColumn >= 0 && (c.nodeColumn >= 0 || d.Node != "") || d.formatNotes != nil && d.Wide
+	return c.valueColumn >= 0 && (c.nodeColumn >= 0 || d.Node != "") || d.rejectedNotes != nil && d.Wide
 }
 
 // hasTimeColumnName reports whether the row's cell in the time column is a name rather than a
@@ -198,20 +198,20 @@ func (d *formatDetector) hasTimeColumnName(c columnIndexes, cells []string) bool
 // hasValueInNumberedColumn reports whether --value-column is a column number and the row has a
 // value in that column. Such a row is data with an invalid time, not a header.
 func (d *formatDetector) hasValueInNumberedColumn(c columnIndexes, cells []string) bool {
-	return isDigits(d.ValueColumn) && c.valueColumn >= 0 && isQuantity(cells[c.valueColumn]) && !slices.Contains(timeNames, canonicalName(cells[max(c.timeColumn, 0)]))
+	return isDigits(d.ValueColumn) && c.valueColumn >= 0 && isNumericCell(cells[c.valueColumn]) && !slices.Contains(timeNames, canonicalName(cells[max(c.timeColumn, 0)]))
 }
 
-// checkPartialHeader reports whether a row that names only some of the columns can be the header of
+// isPlausiblePartialHeader reports whether a row that names only some of the columns can be the header of
 // the rows below it. A row that does not match the flags also qualifies, so that the mismatch is
 // reported.
-func (d *formatDetector) checkPartialHeader(c columnIndexes, namedErr error, names []string, below []sampleRow, usualFields int) (columnIndexes, bool) {
+func (d *formatDetector) isPlausiblePartialHeader(c columnIndexes, namedErr error, names []string, below []sampleRow, usualFields int) (columnIndexes, bool) {
 	if len(below) > 0 && len(below[0].cells) < len(names) {
 		return c, false
 	}
 	if namedErr != nil {
-		return c, c.timeColumn >= 0 || !slices.ContainsFunc(names, isQuantity)
+		return c, c.timeColumn >= 0 || !slices.ContainsFunc(names, isNumericCell)
 	}
-	if c.timeColumn < 0 && len(below) > 0 && !d.hasNoTimeColumn && (names[0] == "" || len(names) > 2) && isTimeSeriesRow(below[0].cells, len(names)) {
+	if c.timeColumn < 0 && len(below) > 0 && !d.hasNoTimeColumn && (names[0] == "" || len(names) > 2) && hasTimeThenOnlyNumbers(below[0].cells, len(names)) {
 		c.timeColumn = 0 // the first column is the time regardless of its name; pandas leaves its index unnamed
 	}
 	isData := func(r sampleRow) bool { return d.isDataRow(r.cells, usualFields) }
@@ -219,7 +219,7 @@ func (d *formatDetector) checkPartialHeader(c columnIndexes, namedErr error, nam
 }
 
 func areMeasurementRows(a, b sampleRow) bool {
-	return len(a.cells) == len(b.cells) && isMeasurementRow(a) && isMeasurementRow(b)
+	return len(a.cells) == len(b.cells) && hasTimeAndNumber(a) && hasTimeAndNumber(b)
 }
 
 // startsWithData reports whether the first non-comment row has a time and the given number of
@@ -229,8 +229,8 @@ func startsWithData(rows []sampleRow, fields int) bool {
 	return i >= 0 && len(rows[i].cells) == fields && hasTime(rows[i].cells)
 }
 
-// isMeasurementRow reports whether a row has a time and a number.
-func isMeasurementRow(r sampleRow) bool {
+// hasTimeAndNumber reports whether a row has a time and a number.
+func hasTimeAndNumber(r sampleRow) bool {
 	at := slices.IndexFunc(r.cells, func(cell string) bool { return classifyCell(cell).isTime() })
 	if at < 0 || isComment(r) {
 		return false
@@ -239,7 +239,7 @@ func isMeasurementRow(r sampleRow) bool {
 	if len(after) > 0 && classifyCell(r.cells[at]+" "+after[0]) == kindDate {
 		after = after[1:] // skip the time of day that follows the date
 	}
-	return slices.ContainsFunc(r.cells[:at], isQuantity) || slices.ContainsFunc(after, isQuantity)
+	return slices.ContainsFunc(r.cells[:at], isNumericCell) || slices.ContainsFunc(after, isNumericCell)
 }
 
 // canParseRow reports whether row i can be parsed with the best header found so far, or without a
@@ -258,7 +258,7 @@ func findHeaderAbove(rows []sampleRow, first int) int {
 	fields := len(rows[first].cells)
 	for i := first - 1; i >= max(first-2, 0); i-- {
 		names := rows[i].cells
-		if len(names) != fields || slices.ContainsFunc(names, isQuantity) || strings.HasPrefix(rows[i].text, "# ") {
+		if len(names) != fields || slices.ContainsFunc(names, isNumericCell) || strings.HasPrefix(rows[i].text, "# ") {
 			break
 		}
 		named := slices.DeleteFunc(slices.Clone(names), func(name string) bool {
@@ -275,7 +275,7 @@ func findHeaderAbove(rows []sampleRow, first int) int {
 // that header have other columns, and would mislead detection.
 func rowsBeforeLaterHeader(rows []sampleRow, names []string) []sampleRow {
 	for i, r := range rows[:min(len(rows), kindSampleRows)] {
-		if i > 0 && !hasTime(r.cells) && !slices.ContainsFunc(r.cells, isQuantity) && !slices.Equal(r.cells, names) &&
+		if i > 0 && !hasTime(r.cells) && !slices.ContainsFunc(r.cells, isNumericCell) && !slices.Equal(r.cells, names) &&
 			slices.ContainsFunc(r.cells, func(name string) bool { return slices.Contains(timeNames, canonicalName(name)) }) {
 			return rows[:i]
 		}
@@ -283,8 +283,8 @@ func rowsBeforeLaterHeader(rows []sampleRow, names []string) []sampleRow {
 	return rows
 }
 
-// isTimeSeriesRow reports whether a row has a time followed only by numbers or missing values.
-func isTimeSeriesRow(cells []string, fields int) bool {
+// hasTimeThenOnlyNumbers reports whether a row has a time followed only by numbers or missing values.
+func hasTimeThenOnlyNumbers(cells []string, fields int) bool {
 	return trimToFieldCount(&cells, fields) && hasTime(cells[:1]) && !slices.ContainsFunc(cells[1:], func(c string) bool { return classifyCell(c) > kindUnixTime })
 }
 
@@ -316,6 +316,6 @@ func (l *columnLayout) setUnitsRow(text string, cells []string) {
 // looksLikeData reports whether a row before the first data row has a value, and so is not a title.
 // If the file has a header, the row must also have a time.
 func (l *columnLayout) looksLikeData(cells []string) bool {
-	return slices.ContainsFunc(l.valueColumns(), func(i int) bool { return isQuantity(cells[i]) }) &&
+	return slices.ContainsFunc(l.valueColumns(), func(i int) bool { return isNumericCell(cells[i]) }) &&
 		(l.columnNames == nil || l.timeColumn >= 0 && classifyCell(cells[l.timeColumn]).isTime())
 }

@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// statedUnit is the unit found in the name of a column or metric. At most one field is set.
-type statedUnit struct {
+// unitFromName is the unit found in the name of a column or metric. At most one field is set.
+type unitFromName struct {
 	knownUnit        string
 	ambiguousWord    string // a word that may or may not be a unit, such as "min" in rtt_min
 	unrecognisedText string // bracketed text that is not a known unit, or a unit in the middle of the name
@@ -19,20 +19,20 @@ var bracketedTextPattern = regexp.MustCompile(`[(\[（［]([^()\[\]（）［］]
 
 // unitInName extracts the unit from a name such as latency_ms, durationMs, "Duration (min)" or
 // "Time [ms/op]". A rate such as "Wind (m/s)" or requests_per_second has no known unit.
-func unitInName(name string) (found statedUnit) {
+func unitInName(name string) (found unitFromName) {
 	outside := bracketedTextPattern.ReplaceAllString(name, " ")
 	for _, m := range bracketedTextPattern.FindAllStringSubmatch(name, 4) {
-		found = unitInBrackets(strings.TrimSpace(m[1]))
+		found = unitFromBracketedText(strings.TrimSpace(m[1]))
 		if slices.Contains([]string{"min", "hour", "day", "week"}, strings.ToLower(strings.Trim(m[1], " ."))) && !longDurationPattern.MatchString(outside) {
 			// in "RTT (min)" or "Latency (day)" the word is probably not a unit
-			found = statedUnit{ambiguousWord: found.knownUnit}
+			found = unitFromName{ambiguousWord: found.knownUnit}
 		}
 		if found.knownUnit != "" {
 			return found
 		}
 	}
-	inWords := unitInWords(outside)
-	if inWords.knownUnit != "" || found == (statedUnit{}) || inWords.ambiguousWord != "" && found.ambiguousWord == "" {
+	inWords := unitFromNameWords(outside)
+	if inWords.knownUnit != "" || found == (unitFromName{}) || inWords.ambiguousWord != "" && found.ambiguousWord == "" {
 		return inWords
 	}
 	return found
@@ -55,34 +55,34 @@ var (
 	periodWords = strings.Fields("all last past by business office working work peak off after two three four seven thirty")
 )
 
-func unitInBrackets(text string) statedUnit {
+func unitFromBracketedText(text string) unitFromName {
 	if above, below, isRate := strings.Cut(strings.Replace(text, " per ", "/", 1), "/"); isRate && !isDigits(above) {
 		if above = strings.TrimSpace(above); isUnit(above) && len(above) > 1 && !isUnit(strings.TrimSpace(below)) {
-			return statedUnit{knownUnit: above} // a unit per operation, such as ms/op
+			return unitFromName{knownUnit: above} // a unit per operation, such as ms/op
 		}
-		return statedUnit{}
+		return unitFromName{}
 	}
 	words := strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(" ,;.:_", r) })
 	words = slices.DeleteFunc(words, func(word string) bool { return word == "in" || statisticWordPattern.MatchString(word) })
 	for i, word := range slices.Backward(words) {
 		switch {
 		case isUnit(word) && i > 0 && strings.EqualFold(words[i-1], "per"):
-			return statedUnit{unrecognisedText: text}
-		case isBasicUnit(word) && i > 0 && strings.Trim(words[i-1], "0123456789/×x*") == "":
-			return statedUnit{ambiguousWord: text} // may be a step such as "10 ms" or a window such as "10 s"
-		case isBasicUnit(word), isUnit(word) && len(words) == 1:
-			return statedUnit{knownUnit: word}
+			return unitFromName{unrecognisedText: text}
+		case isSizeOrShortTimeUnit(word) && i > 0 && strings.Trim(words[i-1], "0123456789/×x*") == "":
+			return unitFromName{ambiguousWord: text} // may be a step such as "10 ms" or a window such as "10 s"
+		case isSizeOrShortTimeUnit(word), isUnit(word) && len(words) == 1:
+			return unitFromName{knownUnit: word}
 		}
 	}
 	if len(words) == 0 {
-		return statedUnit{}
+		return unitFromName{}
 	}
-	return statedUnit{unrecognisedText: text}
+	return unitFromName{unrecognisedText: text}
 }
 
-func unitInWords(name string) (found statedUnit) {
+func unitFromNameWords(name string) (found unitFromName) {
 	words := splitWords(strings.ReplaceAll(attachedUnitPattern.ReplaceAllString(name, "$1 $2"), "/", " slash "))
-	for n := len(words); n > 1 && (statisticWordPattern.MatchString(words[n-1]) || words[n-1] == "min" && isBasicUnit(words[n-2])); n-- {
+	for n := len(words); n > 1 && (statisticWordPattern.MatchString(words[n-1]) || words[n-1] == "min" && isSizeOrShortTimeUnit(words[n-2])); n-- {
 		words = words[:n-1] // drop a trailing statistic, as in latency_ms_p99
 	}
 	word := func(i int) string {
@@ -97,16 +97,16 @@ func unitInWords(name string) (found statedUnit) {
 		switch {
 		case u.dimension == noDimension:
 		case before == "per", before == "slash" && u.decimalExponent == 0 && !isDurationWord(word(i-2)):
-			return statedUnit{} // a rate such as Pages/sec has no known unit; "Latency / s" is not a rate
-		case after == "" && (isBasicUnit(unit) || u.dimension >= dimensionTemperature):
-			return statedUnit{knownUnit: unit}
+			return unitFromName{} // a rate such as Pages/sec has no known unit; "Latency / s" is not a rate
+		case after == "" && (isSizeOrShortTimeUnit(unit) || u.dimension >= dimensionTemperature):
+			return unitFromName{knownUnit: unit}
 		case !u.dimension.isTime() || isDigits(before) || slices.Contains(periodWords, before):
 		case after == "" && (spelledOut || before == "in"), i == 0 && spelledOut, (after == "per" || after == "slash") && len(unit) > 1:
-			return statedUnit{knownUnit: unit} // as in age_days, hours_worked or ns/op
+			return unitFromName{knownUnit: unit} // as in age_days, hours_worked or ns/op
 		case after == "" && u.dimension == dimensionDuration:
-			return statedUnit{ambiguousWord: unit}
+			return unitFromName{ambiguousWord: unit}
 		case spelledOut || word(i) == "ms" || word(i) == "ns":
-			found = statedUnit{unrecognisedText: unit} // a unit in the middle of the name, as in cpu_ns_default
+			found = unitFromName{unrecognisedText: unit} // a unit in the middle of the name, as in cpu_ns_default
 		}
 	}
 	return found
@@ -117,27 +117,27 @@ func isDurationWord(word string) bool {
 }
 
 // parseUnitsRowCell parses a cell of the row of units below the header.
-func parseUnitsRowCell(cell string) statedUnit {
+func parseUnitsRowCell(cell string) unitFromName {
 	if cell = strings.Trim(cell, " ()[]"); cell == "" {
-		return statedUnit{}
+		return unitFromName{}
 	}
-	return unitInBrackets(cell)
+	return unitFromBracketedText(cell)
 }
 
 // headerUnit returns the unit that the header states for column i. A row of units takes precedence
 // over the column name.
-func (l *columnLayout) headerUnit(i int) statedUnit {
+func (l *columnLayout) headerUnit(i int) unitFromName {
 	if l.columnNames == nil {
-		return statedUnit{}
+		return unitFromName{}
 	}
 	stated := unitInName(l.columnNames[i])
 	if l.nodeByColumn != nil {
 		stated = l.unitByColumn[i]
 	} else if strings.EqualFold(stated.knownUnit+stated.ambiguousWord, "min") && l.minMeansMinimum(l.columnNames[i]) {
-		stated = statedUnit{}
+		stated = unitFromName{}
 	}
 	if l.unitsRow != nil {
-		if below := parseUnitsRowCell(l.unitsRow[i]); below.knownUnit != "" || stated.knownUnit == "" && below != (statedUnit{}) {
+		if below := parseUnitsRowCell(l.unitsRow[i]); below.knownUnit != "" || stated.knownUnit == "" && below != (unitFromName{}) {
 			return below
 		}
 	}
@@ -197,10 +197,10 @@ func (f *fileFormat) firstValueUnit() (string, error) {
 	return "", nil
 }
 
-// setConversions sets the conversion from each value column to the target unit. If required is
+// setUnitConversions sets the conversion from each value column to the target unit. If required is
 // true, a column without a unit is an error.
-func (f *fileFormat) setConversions(required bool) error {
-	f.conversions = make([]unitConversion, f.fieldCount)
+func (f *fileFormat) setUnitConversions(required bool) error {
+	f.unitConversionByColumn = make([]unitConversion, f.fieldCount)
 	for _, i := range f.valueColumns() {
 		unit, err := f.columnUnit(i)
 		if err != nil {
@@ -210,7 +210,7 @@ func (f *fileFormat) setConversions(required bool) error {
 			return ambiguousErrorf("%s has no unit, and other values have one: state it with --unit", f.describeColumn(i))
 		}
 		var ok bool
-		if f.conversions[i], ok = findConversion(unit, f.numberParser.targetUnit); !ok {
+		if f.unitConversionByColumn[i], ok = findConversion(unit, f.numberParser.targetUnit); !ok {
 			return fmt.Errorf("%s is in %s, and other values are not: load it separately", f.describeColumn(i), unit)
 		}
 	}

@@ -40,8 +40,8 @@ func (f *fileFormat) inferCellFormats(rows []sampleRow) error {
 	if err := f.inferTimeFormat(data); err != nil {
 		return err
 	}
-	if f.unitColumn = f.findUnitColumn(chosen); f.formatNotes != nil && 0 < f.formatNotes.unitColumn && f.formatNotes.unitColumn <= f.fieldCount && f.unitColumn < 0 {
-		f.unitColumn = f.formatNotes.unitColumn - 1
+	if f.unitColumn = f.findUnitColumn(chosen); f.rejectedNotes != nil && 0 < f.rejectedNotes.unitColumn && f.rejectedNotes.unitColumn <= f.fieldCount && f.unitColumn < 0 {
+		f.unitColumn = f.rejectedNotes.unitColumn - 1
 	}
 	f.inferDecimalMark(data)
 	return f.inferUnits(chosen)
@@ -69,7 +69,7 @@ func (f *fileFormat) checkEncoding(data []sampleRow) error {
 }
 
 func (f *fileFormat) inferDecimalMark(data []sampleRow) {
-	f.numberParser = numberParser{decimalMark: f.options.Decimal, assumesDecimalPoint: f.delimiter == ',' || f.delimiter == 0 || f.logColumns != nil || f.isW3CLog()}
+	f.numberParser = numberParser{decimalMark: f.options.Decimal, assumesDecimalPoint: f.delimiter == ',' || f.delimiter == 0 || f.accessLogColumns != nil || f.isW3CLog()}
 	seen := map[string]int{}
 	columns := f.valueColumns()
 	for _, r := range data {
@@ -79,13 +79,13 @@ func (f *fileFormat) inferDecimalMark(data []sampleRow) {
 		}
 	}
 	if f.numberParser.decimalMark == "" && seen["point"]+seen["comma"] > 0 {
-		f.numberParser.decimalMark = moreFrequent(seen, "comma", "point")
+		f.numberParser.decimalMark = moreFrequentKey(seen, "comma", "point")
 	}
 }
 
 // isW3CLog reports whether the header is a "#Fields:" line. Such logs are in UTC.
 func (l *columnLayout) isW3CLog() bool {
-	_, ok := cutFieldsLine(l.headerText)
+	_, ok := parseW3CFieldsLine(l.headerText)
 	return ok
 }
 
@@ -114,11 +114,11 @@ func (f *fileFormat) inferUnits(data []sampleRow) error {
 		delete(inUnit, "")
 		f.numberParser.cellUnit = slices.MaxFunc(slices.Sorted(maps.Keys(inUnit)), func(a, b string) int { return inUnit[a] - inUnit[b] })
 	}
-	if f.formatNotes != nil {
-		f.numberParser.cellUnit = f.formatNotes.cellUnit
+	if f.rejectedNotes != nil {
+		f.numberParser.cellUnit = f.rejectedNotes.cellUnit
 	}
 	if isUnit(f.options.Unit) {
-		if bare == 0 && numbers > 0 && f.formatNotes == nil {
+		if bare == 0 && numbers > 0 && f.rejectedNotes == nil {
 			f.warnf("--unit has no effect: each value has its own unit")
 		}
 		f.numberParser.cellUnit = "" // --unit gives the unit of numbers that have none
@@ -136,7 +136,7 @@ func (f *fileFormat) inferUnits(data []sampleRow) error {
 	}
 	f.warnAboutTargetUnit(source, stated == "" && len(inUnit) > 1)
 	f.hasUnit = stated != ""
-	return f.setConversions(f.hasUnit && lookupUnit(stated).dimension == dimensionDuration)
+	return f.setUnitConversions(f.hasUnit && lookupUnit(stated).dimension == dimensionDuration)
 }
 
 // warnAboutTargetUnit warns if the metric name is unclear about the unit of the values, or
@@ -174,8 +174,8 @@ func (l *columnLayout) headerZone() string {
 	return ""
 }
 
-// applyTimeHeader applies the time zone and unit that the header states for the time column.
-func (f *fileFormat) applyTimeHeader() {
+// applyHeaderTimeZoneAndUnit applies the time zone and unit that the header states for the time column.
+func (f *fileFormat) applyHeaderTimeZoneAndUnit() {
 	f.timeParser.setZone(f.options.Location, f.headerZone())
 	f.timeParser.headerUnit = unit{}
 	if f.timeColumn >= 0 && f.columnNames != nil {
@@ -189,12 +189,12 @@ func (f *fileFormat) applyTimeHeader() {
 
 func (f *fileFormat) inferTimeFormat(data []sampleRow) error {
 	f.timeParser = timeParser{format: f.options.TimeFormat, offsetOrigin: f.options.At}
-	f.applyTimeHeader()
+	f.applyHeaderTimeZoneAndUnit()
 	if f.timeColumn < 0 {
 		return nil
 	}
-	if f.formatNotes != nil && f.formatNotes.flagValues != nil {
-		f.timeParser.offsetUnit = lookupUnit(f.formatNotes.timeOffsetUnit)
+	if f.rejectedNotes != nil && f.rejectedNotes.flagValues != nil {
+		f.timeParser.offsetUnit = lookupUnit(f.rejectedNotes.timeOffsetUnit)
 	} else if first := f.firstRowWithTime(data); first != nil {
 		if err := cmp.Or(f.checkDateColumn(first), f.inferTimeOffsets(first)); err != nil {
 			return err
@@ -202,12 +202,12 @@ func (f *fileFormat) inferTimeFormat(data []sampleRow) error {
 	}
 	seen := map[string]int{}
 	for _, r := range data {
-		if d, err := parseDate(f.timeText(r.cells)); err == nil && d.monthNameIndex < 0 && d.parts[0] != d.parts[1] {
+		if d, err := parseDate(f.timeText(r.cells)); err == nil && d.monthNameIndex < 0 && d.dateNumbers[0] != d.dateNumbers[1] {
 			seen[d.inferOrder()]++
 		}
 	}
 	if f.timeParser.format == "" && seen["dmy"] != seen["mdy"] {
-		f.timeParser.format = moreFrequent(seen, "dmy", "mdy")
+		f.timeParser.format = moreFrequentKey(seen, "dmy", "mdy")
 	}
 	if err := f.checkAnyTimeUnambiguous(data); err != nil {
 		return err
@@ -235,7 +235,7 @@ func (f *fileFormat) checkDateColumn(r *sampleRow) error {
 	}
 	for i, cell := range r.cells {
 		if _, err := parseDate(normaliseCell(cell) + " " + f.timeText(r.cells)); err == nil && i != f.timeColumn && classifyCell(cell) == kindDate {
-			return ambiguousErrorf("%s has only the time of day: use --time-column %s", f.describeColumn(f.timeColumn), shell.Quote(columnRefs(f.columnNames, i, f.timeColumn)))
+			return ambiguousErrorf("%s has only the time of day: use --time-column %s", f.describeColumn(f.timeColumn), shell.Quote(joinColumnNames(f.columnNames, i, f.timeColumn)))
 		}
 	}
 	return nil
@@ -268,7 +268,7 @@ func (f *fileFormat) inferTimeOffsets(first *sampleRow) error {
 // checkAnyTimeUnambiguous returns nil if at least one time in the sample parses unambiguously.
 // Otherwise it returns the first *AmbiguousError, if any.
 func (f *fileFormat) checkAnyTimeUnambiguous(data []sampleRow) (first error) {
-	f.timeParser.hasUnambiguousTimes = f.formatNotes != nil && f.formatNotes.flagValues != nil
+	f.timeParser.hasUnambiguousTimes = f.rejectedNotes != nil && f.rejectedNotes.flagValues != nil
 	for _, r := range data {
 		_, err := f.timeParser.parseTime(f.timeText(r.cells))
 		if err == nil {
@@ -305,7 +305,7 @@ func (f *fileFormat) checkTimeSuffix(data []sampleRow) error {
 			}
 			if f.timeParser.isChangedBySuffix(f.timeText(r.cells), suffix) {
 				return &AmbiguousError{r.lineNumber, fmt.Sprintf("%.40q in %s may belong to the time: use --time-column %s%s",
-					suffix, f.describeColumn(i), shell.Quote(columnRefs(f.columnNames, append(parts, i)...)), orFlag)}
+					suffix, f.describeColumn(i), shell.Quote(joinColumnNames(f.columnNames, append(parts, i)...)), orFlag)}
 			}
 		}
 	}
@@ -331,7 +331,7 @@ func (r *timeParser) isChangedBySuffix(text, suffix string) bool {
 	return err == nil && (joinErr != nil || joined != alone)
 }
 
-func moreFrequent(seen map[string]int, a, b string) string {
+func moreFrequentKey(seen map[string]int, a, b string) string {
 	if seen[a] > seen[b] {
 		return a
 	}

@@ -157,7 +157,7 @@ func (d *formatDetector) collectKeys(rows []sampleRow) []string {
 			return true
 		})
 	}
-	if d.formatNotes != nil && len(d.isNestedKey) > 0 {
+	if d.rejectedNotes != nil && len(d.isNestedKey) > 0 {
 		// add the flags' keys, because one may be missing from every rejected row
 		for _, name := range d.columnsNamedByFlags() {
 			if !slices.ContainsFunc(slices.Collect(maps.Keys(d.isNestedKey)), func(key string) bool { return strings.EqualFold(key, name) }) {
@@ -206,7 +206,7 @@ func (d formatDetector) detectJSON(sample []byte, whole bool, first int) (fileFo
 	}
 	for _, r := range rows {
 		if r.lineNumber < first && strings.HasSuffix(r.text, "}") && r.text[0] != '#' {
-			f.misplacedDataLines = append(f.misplacedDataLines, r.lineNumber)
+			f.dataLinesAboveHeader = append(f.dataLinesAboveHeader, r.lineNumber)
 		}
 	}
 	return f, f.inferCellFormats(objects)
@@ -225,5 +225,5 @@ func readObjects(rows []sampleRow, keys *jsonCellReader, limit int) (objects []s
 	return objects
 }
 
-// leafName returns the last part of a nested key.
-func leafName(path string) string { return path[strings.LastIndexByte(path, '.')+1:] }
+// lastKeyPathPart returns the last part of a nested key.
+func lastKeyPathPart(path string) string { return path[strings.LastIndexByte(path, '.')+1:] }

@@ -20,10 +20,10 @@ var errTooManyLabelSets = fmt.Errorf("the label columns have more than %d combin
 
 // labelColumn is a column whose cells become the values of a label.
 type labelColumn struct {
-	labelName       string
-	flagRef         string // name or number by which a flag selects the column
-	columnIndex     int    // column index, or -1 if the current header lacks the column
-	hasNonEmptyCell bool   // at least one row had a non-empty cell in this column
+	labelName          string
+	columnNameOrNumber string // name or number by which a flag selects the column
+	columnIndex        int    // column index, or -1 if the current header lacks the column
+	hasNonEmptyCell    bool   // at least one row had a non-empty cell in this column
 }
 
 var (
@@ -48,14 +48,14 @@ func findLabelColumns(flags, header []string) (labels []labelColumn, err error) 
 		if err != nil {
 			return nil, err
 		}
-		ref := columnRef(header, column)
+		ref := columnNameOrNumber(header, column)
 		if label == "" {
-			label = strings.Trim(labelPunctuationPattern.ReplaceAllString(leafName(header[column]), "_"), "_")
+			label = strings.Trim(labelPunctuationPattern.ReplaceAllString(lastKeyPathPart(header[column]), "_"), "_")
 		}
 		if !labelNamePattern.MatchString(label) || slices.ContainsFunc(labels, func(l labelColumn) bool { return l.labelName == label }) {
 			return nil, fmt.Errorf("the column %.80q needs a valid, unique label name: use --label-column %s", ref, shell.Quote("NAME="+ref))
 		}
-		labels = append(labels, labelColumn{labelName: label, flagRef: ref, columnIndex: column})
+		labels = append(labels, labelColumn{labelName: label, columnNameOrNumber: ref, columnIndex: column})
 	}
 	return labels, nil
 }
@@ -69,7 +69,7 @@ type rowLabeller struct {
 }
 
 func newRowLabeller(f *fileFormat) (*rowLabeller, error) {
-	columns, err := findLabelColumns(f.options.LabelColumns, namesOrBlanks(f.columnNames, f.fieldCount))
+	columns, err := findLabelColumns(f.options.LabelColumns, headerOrEmptyNames(f.columnNames, f.fieldCount))
 	if err != nil || columns == nil {
 		return &rowLabeller{}, err
 	}
@@ -94,7 +94,7 @@ func newRowLabeller(f *fileFormat) (*rowLabeller, error) {
 func (l *rowLabeller) resolveColumns(header []string) {
 	for i := range l.columns {
 		// a missing column gets index -1 and is treated as empty
-		l.columns[i].columnIndex, _ = findColumn(header, l.columns[i].flagRef, "")
+		l.columns[i].columnIndex, _ = findColumn(header, l.columns[i].columnNameOrNumber, "")
 	}
 }
 

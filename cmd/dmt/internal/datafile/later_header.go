@@ -29,7 +29,7 @@ func newFirstHeaderInfo(l columnLayout) firstHeaderInfo {
 	words := slices.Concat(timeNames, valueNames)
 	for _, i := range []int{l.timeColumn, l.nodeColumn, l.valueColumn} {
 		if i >= 0 && l.columnNames != nil {
-			words = append(append(words, splitWords(l.columnNames[i])...), nameStem(l.columnNames[i]))
+			words = append(append(words, splitWords(l.columnNames[i])...), nameWithoutUnitOrZone(l.columnNames[i]))
 		}
 	}
 	for _, word := range words {
@@ -71,10 +71,10 @@ func (h *firstHeaderInfo) isSimilarHeader(names []string) bool {
 // parsed.
 func (r *Reader) tryLaterHeader() error {
 	line, f := sampleRow{r.splitter.lineNumber, r.splitter.text, r.splitter.cells}, &r.format
-	_, declared := cutFieldsLine(line.text)
+	_, declared := parseW3CFieldsLine(line.text)
 	// A comment line can be a header only if the first header was a comment too, as in the output
 	// of sadf.
-	if f.delimiter == 0 || f.logColumns != nil || line.text[0] == '#' && !declared && !strings.HasPrefix(r.firstHeader.headerText, "#") {
+	if f.delimiter == 0 || f.accessLogColumns != nil || line.text[0] == '#' && !declared && !strings.HasPrefix(r.firstHeader.headerText, "#") {
 		return errNotHeader
 	}
 	names := headerNames(line)
@@ -83,7 +83,7 @@ func (r *Reader) tryLaterHeader() error {
 		return nil
 	}
 	if !declared && (len(names) < min(2, f.fieldCount) || len(names) > maxColumns || !r.firstHeader.mayBeHeader(names) || hasTime(names) ||
-		slices.ContainsFunc(names, isQuantity) && (f.nodeByColumn == nil || r.firstHeader.findMatchingColumn(r.firstHeader.timeColumn, names) < 0)) {
+		slices.ContainsFunc(names, isNumericCell) && (f.nodeByColumn == nil || r.firstHeader.findMatchingColumn(r.firstHeader.timeColumn, names) < 0)) {
 		return errNotHeader
 	}
 	next := *f
@@ -128,7 +128,7 @@ func (r *Reader) switchFormat(next fileFormat) {
 	r.filter.resolveColumns(&r.format, r.labeller.columns)
 	for _, c := range r.filter.conditions {
 		if c.columnIndex < 0 && c.wantedValues != nil {
-			r.format.warnf("--where leaves out the rows below a later header, which has no column %q", c.flagRef)
+			r.format.warnf("--where leaves out the rows below a later header, which has no column %q", c.columnNameOrNumber)
 		}
 	}
 }
@@ -136,7 +136,7 @@ func (r *Reader) switchFormat(next fileFormat) {
 // isNameOfColumn reports whether name matches the name of column i, ignoring case, punctuation and
 // unit.
 func (l *columnLayout) isNameOfColumn(i int, name string) bool {
-	return i >= 0 && l.columnNames != nil && (name == l.columnNames[i] || nameStem(name) != "" && nameStem(name) == nameStem(l.columnNames[i]))
+	return i >= 0 && l.columnNames != nil && (name == l.columnNames[i] || nameWithoutUnitOrZone(name) != "" && nameWithoutUnitOrZone(name) == nameWithoutUnitOrZone(l.columnNames[i]))
 }
 
 // findMatchingColumn returns the index in names of the column that matches column i of this layout,
@@ -148,9 +148,9 @@ func (l *columnLayout) findMatchingColumn(i int, names []string) int {
 	if exact := slices.Index(names, l.columnNames[i]); exact >= 0 {
 		return exact
 	}
-	stem := nameStem(l.columnNames[i])
+	stem := nameWithoutUnitOrZone(l.columnNames[i])
 	// an ambiguous match counts as no match
-	found, _ := findUniqueColumn(names, "", func(name string) bool { return stem != "" && nameStem(name) == stem })
+	found, _ := findUniqueColumn(names, "", func(name string) bool { return stem != "" && nameWithoutUnitOrZone(name) == stem })
 	return found
 }
 
@@ -198,7 +198,7 @@ func (f *fileFormat) resolveNodeAndValueColumns(first *firstHeaderInfo) error {
 	// The generic name "value" is compatible with any measurement, but two specific names such as
 	// latency and duration may be different measurements.
 	f.valueColumn, _ = findUsualColumn(f.columnNames, "", valueNames)
-	if f.valueColumn < 0 || first.columnNames != nil && nameStem(f.columnNames[f.valueColumn]) != valueNames[0] && nameStem(first.columnNames[first.valueColumn]) != valueNames[0] {
+	if f.valueColumn < 0 || first.columnNames != nil && nameWithoutUnitOrZone(f.columnNames[f.valueColumn]) != valueNames[0] && nameWithoutUnitOrZone(first.columnNames[first.valueColumn]) != valueNames[0] {
 		return fmt.Errorf("no column like %s for the value; load these rows with another --metric or --value-column", first.describeColumn(first.valueColumn))
 	}
 	return nil
@@ -230,9 +230,9 @@ func (f *fileFormat) resolveWideColumns(first *firstHeaderInfo) error {
 // applyHeaderZoneAndUnits applies the time zone and the units that a later header states.
 func (f *fileFormat) applyHeaderZoneAndUnits(first *firstHeaderInfo) error {
 	f.isAwaitingUnitsRow = false
-	f.applyTimeHeader()
+	f.applyHeaderTimeZoneAndUnit()
 	if f.timeParser.offsetUnit.dimension == dimensionDuration && f.timeParser.headerUnit.dimension == dimensionDuration && f.options.TimeFormat == "" {
 		f.timeParser.offsetUnit = f.timeParser.headerUnit
 	}
-	return f.setConversions(first.hasUnit)
+	return f.setUnitConversions(first.hasUnit)
 }

@@ -30,15 +30,15 @@ func isPunctuation(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigi
 // unit or "UTC". For example, "Response Time (ms)" becomes responsetime.
 func canonicalName(name string) string {
 	words := strings.FieldsFunc(strings.ToLower(name), isPunctuation)
-	if last := len(words) - 1; last > 0 && (isBasicUnit(words[last]) || words[last] == "utc" || words[last] == "gmt") {
+	if last := len(words) - 1; last > 0 && (isSizeOrShortTimeUnit(words[last]) || words[last] == "utc" || words[last] == "gmt") {
 		words = words[:last]
 	}
 	return strings.Join(words, "")
 }
 
-// nameStem converts a column name to lower case, and removes punctuation, bracketed text and any
+// nameWithoutUnitOrZone converts a column name to lower case, and removes punctuation, bracketed text and any
 // unit or time zone. For example, "Duration (min)" and durationMs both become duration.
-func nameStem(name string) string {
+func nameWithoutUnitOrZone(name string) string {
 	unit, zone := unitInName(name).knownUnit, zoneInName(name)
 	words := splitWords(bracketedTextPattern.ReplaceAllString(name, " "))
 	words = slices.DeleteFunc(words, func(word string) bool { return word == unit || word == zone || word == "in" && unit != "" })

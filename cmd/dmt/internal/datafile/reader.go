@@ -94,7 +94,7 @@ func (r *Reader) Read() (Row, error) {
 				break
 			}
 		}
-		return Row{}, &AmbiguousError{line, r.filter.mixedErrorText(mixed)}
+		return Row{}, &AmbiguousError{line, r.filter.mixedMeasurementsMessage(mixed)}
 	}
 	return Row{}, err
 }
@@ -109,7 +109,7 @@ func (r *Reader) readRow() (Row, error) {
 			return Row{}, err
 		}
 		if r.splitter.lineNumber < r.format.firstDataLine && !isAmbiguous(err) {
-			if slices.Contains(r.format.misplacedDataLines, r.splitter.lineNumber) {
+			if slices.Contains(r.format.dataLinesAboveHeader, r.splitter.lineNumber) {
 				return Row{}, r.splitter.rejectRow(errors.New("row looks like data, but comes before the header or the first valid row"))
 			}
 			continue
@@ -184,10 +184,10 @@ func (r *Reader) currentCells() ([]string, error) {
 	}
 	if !f.alignRowToHeader(&cells) {
 		found := len(cells)
-		if f.delimiter == ' ' && f.logColumns == nil && f.quoteMode == "" && strings.Contains(r.splitter.text, `"`) {
+		if f.delimiter == ' ' && f.accessLogColumns == nil && f.quoteMode == "" && strings.Contains(r.splitter.text, `"`) {
 			return nil, fmt.Errorf("row has %d fields, the header has %d: use --quotes csv if text in quotes is one field", found, f.fieldCount)
 		}
-		if found < f.fieldCount && r.splitter.splitLiterally() {
+		if found < f.fieldCount && r.splitter.splitIgnoringQuotes() {
 			cells = r.splitter.cells
 		}
 		if !trimToFieldCount(&cells, f.fieldCount) {
@@ -214,7 +214,7 @@ func (r *Reader) parseRow() (row Row, err error) {
 		return r.parseExportedRow()
 	case r.headerErr != nil:
 		return row, r.headerErr
-	case f.isAwaitingUnitsRow, (f.timeColumn < 0 || f.logColumns != nil) && r.isCommentLine():
+	case f.isAwaitingUnitsRow, (f.timeColumn < 0 || f.accessLogColumns != nil) && r.isCommentLine():
 		return row, errors.New("line is a comment")
 	}
 	cells, err := r.currentCells()
@@ -255,9 +255,9 @@ func (r *Reader) parseRow() (row Row, err error) {
 			}
 		}
 	}
-	row.Value, err = f.numberParser.parseValue(f.numberText(cells, f.valueColumn), f.conversions[f.valueColumn])
+	row.Value, err = f.numberParser.parseValue(f.numberText(cells, f.valueColumn), f.unitConversionByColumn[f.valueColumn])
 	if cell := strings.TrimSpace(cells[f.valueColumn]); err != nil && isMissingValue(cell) {
-		err = fmt.Errorf("%w; --where %s leaves such rows out", err, shell.Quote(columnRef(f.columnNames, f.valueColumn)+"!="+cell))
+		err = fmt.Errorf("%w; --where %s leaves such rows out", err, shell.Quote(columnNameOrNumber(f.columnNames, f.valueColumn)+"!="+cell))
 	}
 	return row, err
 }
@@ -273,7 +273,7 @@ func (r *Reader) parseNode(cells []string) (string, error) {
 		if gjson.Get(cell, "name").Exists() {
 			key = "name"
 		}
-		return "", fmt.Errorf("node %.40q is an object: name one of its keys, as with --node-column %s", cell, shell.Quote(columnRef(f.columnNames, f.nodeColumn)+"."+key))
+		return "", fmt.Errorf("node %.40q is an object: name one of its keys, as with --node-column %s", cell, shell.Quote(columnNameOrNumber(f.columnNames, f.nodeColumn)+"."+key))
 	}
 	if r.splitter.hasLiteralQuotes && strings.HasPrefix(strings.TrimSpace(cell), `"`) {
 		return "", fmt.Errorf("node %.40q has a stray quote", cell)
@@ -332,7 +332,7 @@ func (r *Reader) parseWideRow(row Row, cells []string) (err error) {
 			continue
 		}
 		if row.Node, err = r.cachedNodeName(node); err == nil {
-			row.Value, err = r.format.numberParser.parseValue(cell, r.format.conversions[i])
+			row.Value, err = r.format.numberParser.parseValue(cell, r.format.unitConversionByColumn[i])
 		}
 		if err != nil {
 			r.pendingRows = r.pendingRows[:0]

@@ -23,26 +23,26 @@ import (
 // The format cannot be detected from the rejected rows alone. Rows that were rejected for using
 // another unit or decimal mark would all agree on the wrong one. The second note is a URL query,
 // which has no delimiter or quote that a spreadsheet could change. Its keys are flag names, and the
-// keys that formatNotes.decode reads. Files from older versions have only the first note.
+// keys that rejectedNotes.decode reads. Files from older versions have only the first note.
 const (
 	unitNotePrefix = "#unit="
 	readNotePrefix = "#read="
 	noUnit         = "none"
 )
 
-// formatNotes holds the decoded notes at the top of a file of rejected rows. They record how the
+// rejectedFileNotes holds the decoded notes at the top of a file of rejected rows. They record how the
 // original file was parsed.
-type formatNotes struct {
-	cellUnit        string
-	delimiter       byte
-	fieldCount      int      // number of fields, if the original file had no header
-	logColumns      []string // column names, if the original file was an access log
-	unitColumn      int      // 1-based number of the unit column, or 0 if there is none
-	timeOffsetUnit  string
-	hasNoTimeColumn bool
-	isWide          bool
-	nonNodeColumns  []int // if the original file was wide, the indexes of its columns that are not nodes
-	flagValues      url.Values
+type rejectedFileNotes struct {
+	cellUnit         string
+	delimiter        byte
+	fieldCount       int      // number of fields, if the original file had no header
+	accessLogColumns []string // column names, if the original file was an access log
+	unitColumn       int      // 1-based number of the unit column, or 0 if there is none
+	timeOffsetUnit   string
+	hasNoTimeColumn  bool
+	isWide           bool
+	nonNodeColumns   []int // if the original file was wide, the indexes of its columns that are not nodes
+	flagValues       url.Values
 }
 
 // Top returns the first lines for a file of rows rejected from f: the format notes, and the header
@@ -50,7 +50,7 @@ type formatNotes struct {
 func (f *File) Top() string {
 	top := unitNotePrefix + cmp.Or(f.format.numberParser.cellUnit, noUnit) + "\n"
 	if !f.format.hasSketches {
-		top += readNotePrefix + f.format.encodeNotes() + "\n"
+		top += readNotePrefix + f.format.encodeRejectedFileNotes() + "\n"
 	}
 	if f.format.headerText != "" {
 		top += f.format.headerText + "\n"
@@ -59,11 +59,11 @@ func (f *File) Top() string {
 }
 
 // HasRejectedRows reports whether the file holds rows that an earlier load rejected.
-func (f *File) HasRejectedRows() bool { return f.format.formatNotes != nil }
+func (f *File) HasRejectedRows() bool { return f.format.rejectedNotes != nil }
 
-func (f *fileFormat) encodeNotes() string {
+func (f *fileFormat) encodeRejectedFileNotes() string {
 	o := &f.options
-	v := url.Values{"where": o.Where, "label-column": o.LabelColumns, "log": f.logColumns}
+	v := url.Values{"where": o.Where, "label-column": o.LabelColumns, "log": f.accessLogColumns}
 	set := func(key, value string) {
 		if value != "" {
 			v.Set(key, value)
@@ -89,14 +89,14 @@ func (f *fileFormat) encodeNotes() string {
 		set("unit-column", strconv.Itoa(f.unitColumn+1))
 	}
 	if f.timeColumn >= 0 {
-		set("time-column", columnRefs(f.columnNames, append([]int{f.timeColumn}, f.extraTimeColumns...)...))
+		set("time-column", joinColumnNames(f.columnNames, append([]int{f.timeColumn}, f.extraTimeColumns...)...))
 	}
 	if f.nodeByColumn == nil {
-		set("value-column", columnRef(f.columnNames, f.valueColumn))
+		set("value-column", columnNameOrNumber(f.columnNames, f.valueColumn))
 		set("node-column", noColumn)
 	}
 	if f.nodeColumn >= 0 {
-		set("node-column", columnRef(f.columnNames, f.nodeColumn))
+		set("node-column", columnNameOrNumber(f.columnNames, f.nodeColumn))
 	}
 	for i, node := range f.nodeByColumn {
 		if node == "" {
@@ -106,19 +106,19 @@ func (f *fileFormat) encodeNotes() string {
 	return v.Encode()
 }
 
-// cutNotes decodes the format notes at the top of a sample, and returns nil if there are none. It
+// cutRejectedFileNotes decodes the format notes at the top of a sample, and returns nil if there are none. It
 // also returns the sample with the notes replaced by empty lines, which preserves line numbers.
-func cutNotes(sample []byte) (_ *formatNotes, rest []byte, err error) {
-	unit, rest, ok := cutNote(sample, unitNotePrefix)
+func cutRejectedFileNotes(sample []byte) (_ *rejectedFileNotes, rest []byte, err error) {
+	unit, rest, ok := cutPrefixedLine(sample, unitNotePrefix)
 	if !ok {
 		return nil, sample, nil
 	}
-	n := &formatNotes{}
+	n := &rejectedFileNotes{}
 	if unit != noUnit {
 		n.cellUnit = unit
 	}
 	second := bytes.TrimLeft(rest, "\r\n")
-	query, after, ok := cutNote(second, readNotePrefix)
+	query, after, ok := cutPrefixedLine(second, readNotePrefix)
 	if !ok {
 		return n, rest, nil
 	}
@@ -128,9 +128,9 @@ func cutNotes(sample []byte) (_ *formatNotes, rest []byte, err error) {
 	return n, slices.Concat(rest[:len(rest)-len(second)], after), nil
 }
 
-// cutNote splits off the first line of text if that line has the prefix. It trims any delimiters
+// cutPrefixedLine splits off the first line of text if that line has the prefix. It trims any delimiters
 // that a spreadsheet appended to the line.
-func cutNote(text []byte, prefix string) (note string, rest []byte, ok bool) {
+func cutPrefixedLine(text []byte, prefix string) (note string, rest []byte, ok bool) {
 	if !bytes.HasPrefix(text, []byte(prefix)) {
 		return "", text, false
 	}
@@ -141,7 +141,7 @@ func cutNote(text []byte, prefix string) (note string, rest []byte, ok bool) {
 	return strings.TrimRight(string(text[len(prefix):end]), ",;|\t "), text[end:], true
 }
 
-func (n *formatNotes) decode(query string) (err error) {
+func (n *rejectedFileNotes) decode(query string) (err error) {
 	if n.flagValues, err = url.ParseQuery(query); err != nil {
 		return err
 	}
@@ -154,7 +154,7 @@ func (n *formatNotes) decode(query string) (err error) {
 	}
 	v := n.flagValues
 	n.delimiter, n.fieldCount = byte(number(v.Get("delimiter"), 127)), number(v.Get("fields"), maxColumns)
-	n.logColumns, n.timeOffsetUnit, n.unitColumn = v["log"], v.Get("offset-unit"), number(v.Get("unit-column"), maxColumns)
+	n.accessLogColumns, n.timeOffsetUnit, n.unitColumn = v["log"], v.Get("offset-unit"), number(v.Get("unit-column"), maxColumns)
 	n.hasNoTimeColumn, n.isWide = !v.Has("time-column"), !v.Has("value-column")
 	for _, text := range v["skip"] {
 		n.nonNodeColumns = append(n.nonNodeColumns, number(text, maxColumns))
@@ -166,7 +166,7 @@ func (n *formatNotes) decode(query string) (err error) {
 // because a relative time such as "now" would have changed. If a spreadsheet saved the file with
 // another delimiter, it may also have rewritten numbers and dates, so their recorded formats are
 // ignored.
-func (n *formatNotes) applyToOptions(o Options, sameDelimiter bool) (_ Options, err error) {
+func (n *rejectedFileNotes) applyToOptions(o Options, sameDelimiter bool) (_ Options, err error) {
 	v := n.flagValues
 	for key, option := range map[string]*string{"time-column": &o.TimeColumn, "quotes": &o.Quotes, "unit": &o.Unit, "node": &o.Node} {
 		*option = cmp.Or(*option, v.Get(key))

@@ -23,9 +23,9 @@ const (
 
 // dialect describes how a line is split into cells.
 type dialect struct {
-	delimiter  byte     // field separator, or 0 for JSON lines
-	quoteMode  string   // value of Options.Quotes: "csv", "none" or empty
-	logColumns []string // column names of an access log; nil for other formats
+	delimiter        byte     // field separator, or 0 for JSON lines
+	quoteMode        string   // value of Options.Quotes: "csv", "none" or empty
+	accessLogColumns []string // column names of an access log; nil for other formats
 }
 
 // rowSplitter splits text into rows and cells. A row ends at a line ending (LF, CRLF or CR), unless
@@ -37,7 +37,7 @@ type rowSplitter struct {
 	headerFieldCount int // number of fields in the header, or 0 if not yet known
 
 	buf               []byte
-	start, end        int // buf[start:end] holds the bytes not yet consumed
+	unreadOffset, end int // buf[start:end] holds the bytes not yet consumed
 	readErr           error
 	consumedLineCount int  // number of line endings consumed so far
 	isAfterCR         bool // the last consumed byte was a CR, so a following LF is part of the same line ending
@@ -61,11 +61,11 @@ func (r *rowSplitter) fillBuffer() bool {
 		return false
 	}
 	if len(r.buf)-r.end < readChunkBytes {
-		if r.end-r.start > len(r.buf)/2 {
+		if r.end-r.unreadOffset > len(r.buf)/2 {
 			r.buf = append(r.buf, make([]byte, len(r.buf))...)
 		}
-		r.end = copy(r.buf, r.buf[r.start:r.end])
-		r.start = 0
+		r.end = copy(r.buf, r.buf[r.unreadOffset:r.end])
+		r.unreadOffset = 0
 	}
 	for range 100 {
 		n, err := r.in.Read(r.buf[r.end:min(len(r.buf), r.end+readChunkBytes)])
@@ -84,7 +84,7 @@ func (r *rowSplitter) fillBuffer() bool {
 // If the line exceeds maxRowBytes, end is -1.
 func (r *rowSplitter) findLineEnd(i int) (end, width int) {
 	for {
-		rest := r.buf[r.start+i : r.end]
+		rest := r.buf[r.unreadOffset+i : r.end]
 		n := bytes.IndexByte(rest, '\n')
 		if n >= 0 {
 			rest = rest[:n]
@@ -109,8 +109,8 @@ func (r *rowSplitter) findLineEnd(i int) (end, width int) {
 
 // consume advances past n bytes and a line ending of the given width.
 func (r *rowSplitter) consume(n, width int) {
-	r.isAfterCR = width == 1 && r.buf[r.start+n] == '\r'
-	r.start += n + width
+	r.isAfterCR = width == 1 && r.buf[r.unreadOffset+n] == '\r'
+	r.unreadOffset += n + width
 	r.isUnterminated = width == 0
 	if width > 0 {
 		r.consumedLineCount++
@@ -121,11 +121,11 @@ func (r *rowSplitter) consume(n, width int) {
 // cannot be split, an *AmbiguousError if its quoting is ambiguous, and io.EOF at the end. After any
 // other error, the rest of the file is unreadable.
 func (r *rowSplitter) readRow() error {
-	if r.start == r.end && !r.fillBuffer() {
+	if r.unreadOffset == r.end && !r.fillBuffer() {
 		return r.readErr
 	}
-	if r.isAfterCR && r.buf[r.start] == '\n' {
-		r.start++
+	if r.isAfterCR && r.buf[r.unreadOffset] == '\n' {
+		r.unreadOffset++
 		r.isAfterCR = false
 		return r.readRow()
 	}
@@ -137,7 +137,7 @@ func (r *rowSplitter) readRow() error {
 	if r.readErr != nil && !errors.Is(r.readErr, io.EOF) && width == 0 {
 		return r.readErr // a read error truncated the row
 	}
-	line := string(r.buf[r.start : r.start+end])
+	line := string(r.buf[r.unreadOffset : r.unreadOffset+end])
 	r.text, r.hasLiteralQuotes = line, false
 	err := r.splitCells()
 	if errors.Is(err, errOpenQuote) {
@@ -153,7 +153,7 @@ func (r *rowSplitter) readRow() error {
 		r.text = line
 	}
 	r.consume(end, width)
-	if err == nil || r.splitLiterally() {
+	if err == nil || r.splitIgnoringQuotes() {
 		return nil
 	}
 	if isAmbiguous(err) {
@@ -166,7 +166,7 @@ func (r *rowSplitter) readRow() error {
 // returns the end of the row's last line, or -1 if the row is invalid. It may stop early if the
 // quoted cell contains something that looks like another row.
 func (r *rowSplitter) extendMultilineRow(end int) (last, width int) {
-	first := string(r.buf[r.start : r.start+end])
+	first := string(r.buf[r.unreadOffset : r.unreadOffset+end])
 	for range maxMultilineCells {
 		previous := end
 		if end, width = r.findClosingQuoteLine(end); end < 0 {
@@ -174,7 +174,7 @@ func (r *rowSplitter) extendMultilineRow(end int) (last, width int) {
 		}
 		// Split only the added lines, as the continuation of a quoted cell. Splitting the whole row
 		// again each time would be slow if every line closes one quote and opens another.
-		added := string(r.buf[r.start+previous : r.start+end])
+		added := string(r.buf[r.unreadOffset+previous : r.unreadOffset+end])
 		r.text = string(r.delimiter) + `"` + added
 		err := r.splitCells()
 		if errors.Is(err, errOpenQuote) && !(r.mayLackQuoting() && r.quotedCellContainsRow(first, added)) {
@@ -183,7 +183,7 @@ func (r *rowSplitter) extendMultilineRow(end int) (last, width int) {
 		if errors.Is(err, errTextAfterQuote) {
 			break
 		}
-		r.text = string(r.buf[r.start : r.start+end])
+		r.text = string(r.buf[r.unreadOffset : r.unreadOffset+end])
 		if splitErr := r.splitCells(); splitErr == nil || err != nil {
 			return end, width
 		}
@@ -237,9 +237,9 @@ func (d *dialect) mayLackQuoting() bool {
 	return d.quoteMode != quotesCSV && (d.delimiter == '\t' || d.delimiter == '|')
 }
 
-// splitLiterally splits the current row again with quotes as literal text, if the dialect allows
+// splitIgnoringQuotes splits the current row again with quotes as literal text, if the dialect allows
 // that. It reports whether it succeeded.
-func (r *rowSplitter) splitLiterally() bool {
+func (r *rowSplitter) splitIgnoringQuotes() bool {
 	if !r.mayLackQuoting() || strings.ContainsAny(r.text, "\r\n") {
 		return false
 	}
@@ -253,9 +253,9 @@ func (r *rowSplitter) rejectRow(err error) error {
 
 // skipLongLine discards a line that exceeds maxRowBytes, and returns the error that rejects it.
 func (r *rowSplitter) skipLongLine() error {
-	r.text = string(r.buf[r.start : r.start+readChunkBytes])
+	r.text = string(r.buf[r.unreadOffset : r.unreadOffset+readChunkBytes])
 	for {
-		r.start = r.end
+		r.unreadOffset = r.end
 		if !r.fillBuffer() {
 			break
 		}
@@ -271,19 +271,19 @@ func (r *rowSplitter) skipLongLine() error {
 // the end of that quote's line, or -1.
 func (r *rowSplitter) findClosingQuoteLine(i int) (end, width int) {
 	for {
-		n := bytes.IndexByte(r.buf[r.start+i:r.end], '"')
+		n := bytes.IndexByte(r.buf[r.unreadOffset+i:r.end], '"')
 		if n < 0 {
-			i = r.end - r.start
+			i = r.end - r.unreadOffset
 			if i > maxRowBytes || !r.fillBuffer() {
 				return -1, 0
 			}
 			continue
 		}
 		i += n + 1
-		if r.start+i == r.end {
+		if r.unreadOffset+i == r.end {
 			r.fillBuffer()
 		}
-		if r.start+i == r.end || r.buf[r.start+i] != '"' {
+		if r.unreadOffset+i == r.end || r.buf[r.unreadOffset+i] != '"' {
 			return r.findLineEnd(i)
 		}
 		i++
@@ -307,8 +307,8 @@ func (r *rowSplitter) splitCells() error {
 		return nil
 	}
 	rest := strings.TrimPrefix(r.text, "\ufeff") // concatenated files can have a byte order mark in the middle
-	if r.logColumns != nil || r.delimiter == ' ' && r.quoteMode == quotesCSV {
-		r.cells = splitLogLine(r.cells, rest, r.logColumns)
+	if r.accessLogColumns != nil || r.delimiter == ' ' && r.quoteMode == quotesCSV {
+		r.cells = splitLogLine(r.cells, rest, r.accessLogColumns)
 		return nil
 	}
 	if r.delimiter == ' ' {

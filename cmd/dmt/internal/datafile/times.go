@@ -90,7 +90,7 @@ func (r *timeParser) parseAnyFormat(s string) (int64, error) {
 		}
 		return r.dateToUnix(&d, s)
 	case "":
-		if err := r.checkNotAmbiguous(s, n); err != nil {
+		if err := r.checkUnixTimeUnambiguous(s, n); err != nil {
 			return 0, err
 		}
 		format = inferUnixUnit(n.integerPart)
@@ -163,9 +163,9 @@ const maxOffsetSeconds = 1e8
 // maxSpreadsheetDay is the spreadsheet day number of 9999-12-31.
 const maxSpreadsheetDay = 2_958_465
 
-// checkNotAmbiguous rejects a Unix time that could also be a spreadsheet day number or a date
+// checkUnixTimeUnambiguous rejects a Unix time that could also be a spreadsheet day number or a date
 // without separators.
-func (r *timeParser) checkNotAmbiguous(s string, n truncatedDecimal) error {
+func (r *timeParser) checkUnixTimeUnambiguous(s string, n truncatedDecimal) error {
 	if 0 <= n.integerPart && n.integerPart <= maxSpreadsheetDay && r.hasUnambiguousTimes {
 		return fmt.Errorf("time %.40s is too small, it could be a day of a spreadsheet: see --time-format", s)
 	}
@@ -184,7 +184,7 @@ func (r *timeParser) checkNotAmbiguous(s string, n truncatedDecimal) error {
 	if d, ok := parseCompactDate(s, "ymd"); ok && d.year() >= 1900 && d.year() < 2100 {
 		unit := inferUnixUnit(n.integerPart)
 		return ambiguousErrorf("time %s could be a date (%04d-%02d-%02d) or %s (%s): use --time-format ymd or %s",
-			s, d.parts[0], d.parts[1], d.parts[2], timeFormatDescriptions[unit], time.Unix(n.toSeconds(unitsPerSecond[unit]), 0).UTC().Format("2006-01-02 15:04 UTC"), unit)
+			s, d.dateNumbers[0], d.dateNumbers[1], d.dateNumbers[2], timeFormatDescriptions[unit], time.Unix(n.toSeconds(unitsPerSecond[unit]), 0).UTC().Format("2006-01-02 15:04 UTC"), unit)
 	}
 	return nil
 }

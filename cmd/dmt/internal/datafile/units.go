@@ -71,10 +71,10 @@ func lookupUnit(s string) unit {
 
 func isUnit(s string) bool { return lookupUnit(s).dimension != noDimension }
 
-// isBasicUnit reports whether s is a unit of size, a percent sign, or a time unit of at most one
+// isSizeOrShortTimeUnit reports whether s is a unit of size, a percent sign, or a time unit of at most one
 // second. Larger time units are excluded, because they are also common in columns such as "age" or
 // "window" that are not measurements.
-func isBasicUnit(s string) bool {
+func isSizeOrShortTimeUnit(s string) bool {
 	u := lookupUnit(s)
 	return u.secondsFactor == 1 || u.dimension == dimensionSize || s == "%"
 }

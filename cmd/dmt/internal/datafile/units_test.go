@@ -73,7 +73,7 @@ func TestRead_RefusedRowsKeepTheUnitOfTheirFile(t *testing.T) {
 }
 
 func TestUnitInName(t *testing.T) {
-	for name, want := range map[string]statedUnit{
+	for name, want := range map[string]unitFromName{
 		"latency_ms": {knownUnit: "ms"}, "durationMs": {knownUnit: "Ms"}, "Latency / s": {knownUnit: "s"}, "Duration (min)": {knownUnit: "min"}, "wait [h]": {knownUnit: "h"},
 		"Latency (avg, ms)": {knownUnit: "ms"}, "Latency (ms) p99": {knownUnit: "ms"}, "latency_ms_p99": {knownUnit: "ms"}, "Time (ms/op)": {knownUnit: "ms"},
 		"time in min": {knownUnit: "min"}, "age_days": {knownUnit: "days"}, "time_per_request_ms": {knownUnit: "ms"}, "size_kB": {knownUnit: "kB"}, "Dauer (Sek.)": {knownUnit: "Sek"},

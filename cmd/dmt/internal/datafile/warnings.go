@@ -13,7 +13,7 @@ func (r *Reader) Warnings() []string {
 	f := r.format
 	f.columnLayout = r.firstHeader.columnLayout
 	if !f.hasSketches {
-		for _, text := range r.filter.mixedWarnings() {
+		for _, text := range r.filter.mixedMeasurementWarnings() {
 			f.warnf("%s", text)
 		}
 		if line := r.splitter.firstStrayQuoteLine; line > 0 {
@@ -23,13 +23,13 @@ func (r *Reader) Warnings() []string {
 			f.warnf("the column of units has %s, which cannot be converted, so the numbers are ingested unchanged; see --where", quoteList(units))
 		}
 	}
-	if f.formatNotes != nil { // skip the flag warnings: the flags were meant for the original file, not its rejected rows
+	if f.rejectedNotes != nil { // skip the flag warnings: the flags were meant for the original file, not its rejected rows
 		return f.warnings
 	}
 	if f.options.Encoding != "" && !r.decodedText.usedEncodingFlag && !strings.HasPrefix(strings.ToLower(f.options.Encoding), "utf") {
 		f.warnf("--encoding has no effect: the file declares its encoding")
 	}
-	if f.options.Quotes != "" && (f.delimiter == 0 || f.logColumns != nil) {
+	if f.options.Quotes != "" && (f.delimiter == 0 || f.accessLogColumns != nil) {
 		f.warnf("--quotes has no effect on JSON lines and access logs")
 	}
 	f.warnAboutTimeFlags()
@@ -40,13 +40,13 @@ func (r *Reader) Warnings() []string {
 		}
 		for _, c := range r.labeller.columns {
 			if !c.hasNonEmptyCell && len(r.labeller.metricByCells) > 0 {
-				f.warnf("--label-column has no effect for %s: the column %q is empty", c.labelName, c.flagRef)
+				f.warnf("--label-column has no effect for %s: the column %q is empty", c.labelName, c.columnNameOrNumber)
 			}
 		}
 		if isUnit(f.options.Unit) && f.numberParser.targetUnit == f.options.Unit && !isUnit(unitInName(f.options.metricName()).knownUnit) {
 			f.warnf("--unit %s converts nothing: the name of the metric states no unit, as latency_ms does", f.options.Unit)
 		}
-		return append(f.warnings, r.filter.unmatchedWarnings()...)
+		return append(f.warnings, r.filter.unmatchedConditionWarnings()...)
 	}
 	return f.warnings
 }

@@ -33,8 +33,8 @@ func (g *columnGuesser) nonNodeColumns() []bool {
 	for i, name := range g.header {
 		skip[i] = g.isColumnAssigned(i) || g.columnKinds[i] == kindText || name == "" && g.columnKinds[i] == kindMissing
 		// trust the notes: in rejected rows, invalid cells can make a node's column look like text
-		if g.formatNotes != nil && g.formatNotes.isWide {
-			skip[i] = g.isColumnAssigned(i) || slices.Contains(g.formatNotes.nonNodeColumns, i)
+		if g.rejectedNotes != nil && g.rejectedNotes.isWide {
+			skip[i] = g.isColumnAssigned(i) || slices.Contains(g.rejectedNotes.nonNodeColumns, i)
 		}
 	}
 	return skip
@@ -104,7 +104,7 @@ func trimUnitSuffix(name string) string {
 // setWideColumns assigns a node to each column that is not skipped. If every column name has a
 // distinct node label, the label is the node. Otherwise the column name is.
 func (c *columnIndexes) setWideColumns(header []string, skip []bool) error {
-	c.nodeByColumn, c.unitByColumn = make([]string, len(header)), make([]statedUnit, len(header))
+	c.nodeByColumn, c.unitByColumn = make([]string, len(header)), make([]unitFromName, len(header))
 	short := make([]string, len(header))
 	seen, labels, allHaveUnits := map[string]int{}, map[string]bool{}, true
 	for i, name := range header {
@@ -132,7 +132,7 @@ func (c *columnIndexes) setWideColumns(header []string, skip []bool) error {
 		// Unless all columns have units, the "us" in web-us or "web (us)" is a region and not
 		// microseconds.
 		if !allHaveUnits && (strings.EqualFold(c.unitByColumn[i].knownUnit, "us") || trimUnitSuffix(header[i]) == strings.TrimSpace(header[i])) {
-			c.unitByColumn[i] = statedUnit{}
+			c.unitByColumn[i] = unitFromName{}
 		} else if name := trimUnitSuffix(header[i]); name != strings.TrimSpace(header[i]) {
 			c.nodeByColumn[i] = name
 		}

@@ -208,7 +208,7 @@ const formatLocalTime = (time) => new Date(time * 1000).toLocaleString('sv-SE', 
 const formatUrlTime = (time) => new Date(time * 1000).toISOString().slice(0, 19) + 'Z';
 
 // cellText describes the heat map cell under the pointer. The format of the data attributes is
-// documented at rowData and cellData in package plot.
+// documented at encodeRowsForScript and encodeCellsForScript in package plot.
 function cellText(area, step) {
   if (!area.dataset.rows || pointerHeight === null) return '';
   const rows = JSON.parse(area.dataset.rows), cells = step.dataset.cells.split(',');

@@ -79,8 +79,8 @@ func (e *remoteWriteEncoder) appendBins(h *histogram, firstBin int) {
 	e.pointBuf = appendBytes(e.pointBuf, 12, e.deltasBuf)
 }
 
-// endPod is called after the points of each pod. It closes the open request if that is full.
-func (e *remoteWriteEncoder) endPod() {
+// closeRequestIfFull is called after the points of each pod. It closes the open request if that is full.
+func (e *remoteWriteEncoder) closeRequestIfFull() {
 	if e.openPointCount >= pointsPerRequest {
 		e.closeRequest()
 	}

@@ -90,9 +90,9 @@ type Fleet struct {
 }
 
 type pod struct {
-	name       string
-	generation int64
-	series     [SeriesPerPod]histogram
+	name             string
+	replacementCount int64
+	series           [SeriesPerPod]histogram
 }
 
 // New returns a fleet that has not been scraped yet.
@@ -121,12 +121,12 @@ func (f *Fleet) scrapePod(i int, at int64) {
 	service, replica := i/c.Pods, i%c.Pods
 	deployed := c.secondsSinceFirstDeploy(service, replica, at)
 	if f.pods[i] == nil {
-		f.pods[i] = &pod{generation: -1}
+		f.pods[i] = &pod{replacementCount: -1}
 	}
 	p := f.pods[i]
-	isNew := p.generation != deployed/c.LifetimeSeconds
+	isNew := p.replacementCount != deployed/c.LifetimeSeconds
 	if isNew {
-		*p = pod{name: c.Pod(service, replica, at), generation: deployed / c.LifetimeSeconds}
+		*p = pod{name: c.Pod(service, replica, at), replacementCount: deployed / c.LifetimeSeconds}
 	}
 	id := seriesID{name: c.Name, pod: p.name, service: Service(service)}
 	for k := range p.series {
@@ -134,7 +134,7 @@ func (f *Fleet) scrapePod(i int, at int64) {
 		t := trafficOf(service, replica, route, status)
 		before := h.count
 		if isNew {
-			h.prefill(f.random, t, deployed%c.LifetimeSeconds)
+			h.simulatePastRequests(f.random, t, deployed%c.LifetimeSeconds)
 		}
 		h.observeRequests(f.random, t, c.IntervalSeconds)
 		if h.count == 0 {
@@ -151,10 +151,10 @@ func (f *Fleet) scrapePod(i int, at int64) {
 				f.totals.Points++
 			}
 		}
-		f.encoder.addPoint(id, h, t.firstBin(), at*1000)
+		f.encoder.addPoint(id, h, t.firstBinIndex(), at*1000)
 		f.totals.Points++
 	}
-	f.encoder.endPod()
+	f.encoder.closeRequestIfFull()
 }
 
 var routeNames = func() (names [routeCount]string) {
@@ -167,7 +167,7 @@ var routeNames = func() (names [routeCount]string) {
 // trafficModel describes the requests of one series: Poisson arrivals with lognormal latencies.
 type trafficModel struct {
 	requestsPerSecond float64
-	lnMedian          float64 // natural logarithm of the median latency in seconds
+	logMedianSeconds  float64 // natural logarithm of the median latency in seconds
 }
 
 // trafficOf returns the traffic of one series. The routes' request rates follow Zipf's law with an
@@ -176,13 +176,15 @@ func trafficOf(service, replica, route, status int) trafficModel {
 	rank := float64(route + 1)
 	return trafficModel{
 		requestsPerSecond: peakPodRequestsPerSecond / float64(service%4+1) * 0.5 / (rank * math.Sqrt(rank)) * statusShares[status].share,
-		lnMedian:          math.Log(0.005) + 0.2*float64((7*service+3*route)%20) + 0.02*float64(replica%10),
+		logMedianSeconds:  math.Log(0.005) + 0.2*float64((7*service+3*route)%20) + 0.02*float64(replica%10),
 	}
 }
 
-// firstBin returns the native histogram index of histogram.bins[0]. The bin with index i ends at
+// firstBinIndex returns the native histogram index of histogram.bins[0]. The bin with index i ends at
 // exp(i/binsPerLn).
-func (t trafficModel) firstBin() int { return int(math.Ceil(t.lnMedian*binsPerLn)) - binCount/2 }
+func (t trafficModel) firstBinIndex() int {
+	return int(math.Ceil(t.logMedianSeconds*binsPerLn)) - binCount/2
+}
 
 type histogram struct {
 	count uint64
@@ -192,22 +194,22 @@ type histogram struct {
 
 // observeRequests simulates the requests of the given number of seconds, one request at a time.
 func (h *histogram) observeRequests(r *rand.Rand, t trafficModel, seconds int64) {
-	first := t.firstBin()
+	first := t.firstBinIndex()
 	least, most := (float64(first)-0.5)/binsPerLn, (float64(first+binCount)-1.5)/binsPerLn
 	for range drawPoisson(r, t.requestsPerSecond*float64(seconds)) {
-		ln := min(max(t.lnMedian+logLatencyStdDev*r.NormFloat64(), least), most)
+		ln := min(max(t.logMedianSeconds+logLatencyStdDev*r.NormFloat64(), least), most)
 		h.bins[int(math.Ceil(ln*binsPerLn))-first]++
 		h.sum += math.Exp(ln)
 		h.count++
 	}
 }
 
-// prefill simulates the requests of the given number of seconds by drawing a count for each bin.
+// simulatePastRequests simulates the requests of the given number of seconds by drawing a count for each bin.
 // Its cost does not depend on the number of requests.
-func (h *histogram) prefill(r *rand.Rand, t trafficModel, seconds int64) {
-	first := t.firstBin()
+func (h *histogram) simulatePastRequests(r *rand.Rand, t trafficModel, seconds int64) {
+	first := t.firstBinIndex()
 	cdf := func(bin int) float64 {
-		return math.Erfc((t.lnMedian-float64(bin)/binsPerLn)/(logLatencyStdDev*math.Sqrt2)) / 2
+		return math.Erfc((t.logMedianSeconds-float64(bin)/binsPerLn)/(logLatencyStdDev*math.Sqrt2)) / 2
 	}
 	lower := cdf(first - 1)
 	for i := range h.bins {
