@@ -13,8 +13,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// describe answers q for values, as a cluster would.
-func describe(t *testing.T, q window.Query, r window.Result, values []sketch.Number) window.Result {
+// evalQuery evaluates q over values, as a cluster would.
+func evalQuery(t *testing.T, q window.Query, r window.Result, values []sketch.Number) window.Result {
 	t.Helper()
 	s := sketch.New(sketch.DefaultPrecision)
 	for _, v := range values {
@@ -35,10 +35,10 @@ func latencies(n int) (values []sketch.Number) {
 	return values
 }
 
-func histogram(t *testing.T, metric window.Metric, q window.Query, values []sketch.Number) Histogram {
+func testHistogram(t *testing.T, metric window.Metric, q window.Query, values []sketch.Number) Histogram {
 	t.Helper()
-	start := at("2026-11-23 10:00:00")
-	r := describe(t, q, window.Result{Node: window.AllNodes, Nodes: 3, Span: window.Span{From: start, To: start + 3600}}, values)
+	start := parseUnix("2026-11-23 10:00:00")
+	r := evalQuery(t, q, window.Result{Node: window.AllNodes, Nodes: 3, Span: window.Span{From: start, To: start + 3600}}, values)
 	h, err := HistogramOf(metric, r)
 	if err != nil {
 		t.Fatal(err)
@@ -56,18 +56,18 @@ func histogram(t *testing.T, metric window.Metric, q window.Query, values []sket
 const hostileName = window.Metric("a</title><script>alert(1)</script>&\"'\x00\x1b[31m\u202e\xff]]>")
 
 func TestHistogram_Golden(t *testing.T) {
-	h := histogram(t, "latency_us", window.Query{Bins: 20}, latencies(5000))
-	golden(t, "histogram.svg", h.SVG(SVGOptions{}))
-	golden(t, "histogram.txt", []byte(h.Terminal(TerminalOptions{Width: 100})))
-	outside := histogram(t, hostileName, window.Query{Edges: []sketch.Number{sketch.Int(-5), float(0.5), sketch.Int(1500)}}, append(latencies(99), sketch.Int(-1000)))
-	golden(t, "histogram_outside.svg", outside.SVG(SVGOptions{Width: 320, Height: 160, ID: "second"}))
-	golden(t, "histogram_outside.txt", []byte(outside.Terminal(TerminalOptions{Width: 40})))
+	h := testHistogram(t, "latency_us", window.Query{Bins: 20}, latencies(5000))
+	checkGolden(t, "histogram.svg", h.SVG(SVGOptions{}))
+	checkGolden(t, "histogram.txt", []byte(h.Terminal(TerminalOptions{Width: 100})))
+	outside := testHistogram(t, hostileName, window.Query{Edges: []sketch.Number{sketch.Int(-5), float(0.5), sketch.Int(1500)}}, append(latencies(99), sketch.Int(-1000)))
+	checkGolden(t, "histogram_outside.svg", outside.SVG(SVGOptions{Width: 320, Height: 160, ID: "second"}))
+	checkGolden(t, "histogram_outside.txt", []byte(outside.Terminal(TerminalOptions{Width: 40})))
 }
 
-// heatmap has a gap of one step, and one of three.
-func heatmap(t *testing.T, metric window.Metric, edges []sketch.Number) Heatmap {
+// testHeatmap returns a heat map with one gap of one step and one gap of three steps.
+func testHeatmap(t *testing.T, metric window.Metric, edges []sketch.Number) Heatmap {
 	t.Helper()
-	start := at("2026-11-23 10:00:00")
+	start := parseUnix("2026-11-23 10:00:00")
 	a := window.Answer{Metric: metric, Span: window.Span{From: start, To: start + 600}}
 	for i := range int64(60) {
 		if i == 5 || i >= 20 && i < 23 {
@@ -78,7 +78,7 @@ func heatmap(t *testing.T, metric window.Metric, edges []sketch.Number) Heatmap 
 			values = append(values, sketch.Int(100+i*10+k*k/5))
 		}
 		r := window.Result{Node: window.AllNodes, Nodes: 1, Span: window.Span{From: start + 10*i, To: start + 10*i + 10}}
-		a.Results = append(a.Results, describe(t, window.Query{Edges: edges}, r, values))
+		a.Results = append(a.Results, evalQuery(t, window.Query{Edges: edges}, r, values))
 	}
 	h, err := HeatmapOf(a, 10)
 	if err != nil {
@@ -95,22 +95,22 @@ func roundEdges(from, step, n int64) (edges []sketch.Number) {
 }
 
 func TestHeatmap_Golden(t *testing.T) {
-	h := heatmap(t, "latency_us", roundEdges(0, 200, 20))
-	golden(t, "heatmap.svg", h.SVG(SVGOptions{}))
-	golden(t, "heatmap.txt", []byte(h.Terminal(TerminalOptions{})))
-	golden(t, "heatmap_outside.svg", heatmap(t, hostileName, roundEdges(300, 500, 2)).SVG(SVGOptions{Width: 320, Height: 160}))
+	h := testHeatmap(t, "latency_us", roundEdges(0, 200, 20))
+	checkGolden(t, "heatmap.svg", h.SVG(SVGOptions{}))
+	checkGolden(t, "heatmap.txt", []byte(h.Terminal(TerminalOptions{})))
+	checkGolden(t, "heatmap_outside.svg", testHeatmap(t, hostileName, roundEdges(300, 500, 2)).SVG(SVGOptions{Width: 320, Height: 160}))
 }
 
-func TestHistogram_IsXMLWithoutScriptsWhateverTheNames(t *testing.T) {
+func TestHistogram_EscapesHostileNames(t *testing.T) {
 	allowed := []string{"svg", "title", "desc", "style", "defs", "pattern", "rect", "path", "text", "g"}
 	width := []sketch.Number{float(-math.MaxFloat64), float(5e-324), sketch.Int(0), sketch.Int(math.MaxInt64), float(math.MaxFloat64)}
-	h := histogram(t, hostileName, window.Query{Edges: width[2:4]}, width)
+	h := testHistogram(t, hostileName, window.Query{Edges: width[2:4]}, width)
 	for name, svg := range map[string][]byte{
 		"histogram": h.SVG(SVGOptions{Width: 500}),
-		"wide":      histogram(t, hostileName, window.Query{Bins: 5}, width).SVG(SVGOptions{Width: 500}),
-		"heatmap":   heatmap(t, hostileName, roundEdges(0, 100, 1000)).SVG(SVGOptions{Width: 500}),
+		"wide":      testHistogram(t, hostileName, window.Query{Bins: 5}, width).SVG(SVGOptions{Width: 500}),
+		"heatmap":   testHeatmap(t, hostileName, roundEdges(0, 100, 1000)).SVG(SVGOptions{Width: 500}),
 	} {
-		for _, e := range parse(t, svg) {
+		for _, e := range parseSVG(t, svg) {
 			if !slices.Contains(allowed, e.name) {
 				t.Errorf("%s has an element <%s>", name, e.name)
 			}
@@ -132,12 +132,12 @@ func TestHistogram_IsXMLWithoutScriptsWhateverTheNames(t *testing.T) {
 }
 
 func TestHeatmap_GapsStayEmptyAndCellsAreDrawn(t *testing.T) {
-	h := heatmap(t, "m", roundEdges(0, 500, 10))
+	h := testHeatmap(t, "m", roundEdges(0, 500, 10))
 	lines := strings.Split(h.Terminal(TerminalOptions{Width: 80}), "\n")
 	for _, line := range lines[1 : 1+h.rowCount] {
 		_, cells, ok := strings.Cut(line, "┤")
 		if !ok {
-			t.Fatalf("%q is no row", line)
+			t.Fatalf("%q is not a heat map row", line)
 		}
 		for i, r := range []rune(cells) {
 			if gap := i == 5 || i >= 20 && i < 23; gap != (r == ' ') {
@@ -158,7 +158,7 @@ func TestHeatmap_GapsStayEmptyAndCellsAreDrawn(t *testing.T) {
 	}
 }
 
-func TestHistogramOf_RefusesWhatIsNone(t *testing.T) {
+func TestHistogramOf_FailsOnInvalidResults(t *testing.T) {
 	if _, err := HistogramOf("m", window.Result{}); err == nil {
 		t.Error("a result without histogram is accepted")
 	}
@@ -169,19 +169,19 @@ func TestHistogramOf_RefusesWhatIsNone(t *testing.T) {
 	good := func() window.Answer {
 		a := window.Answer{Metric: "m", Span: window.Span{From: 0, To: 30}}
 		for from := int64(0); from < 30; from += 10 {
-			a.Results = append(a.Results, describe(t, window.Query{Edges: edges}, window.Result{Node: "*", Span: window.Span{From: from, To: from + 10}}, []sketch.Number{sketch.Int(5)}))
+			a.Results = append(a.Results, evalQuery(t, window.Query{Edges: edges}, window.Result{Node: "*", Span: window.Span{From: from, To: from + 10}}, []sketch.Number{sketch.Int(5)}))
 		}
 		return a
 	}
 	if _, err := HeatmapOf(good(), 10); err != nil {
 		t.Fatal(err)
 	}
-	f := func(what string, step window.Width, change func(*window.Result)) {
+	f := func(name string, step window.Width, change func(*window.Result)) {
 		t.Helper()
 		a := good()
 		change(&a.Results[1])
 		if _, err := HeatmapOf(a, step); err == nil {
-			t.Errorf("%s is accepted", what)
+			t.Errorf("%s is accepted", name)
 		}
 	}
 	f("no step", 0, func(*window.Result) {})
@@ -192,7 +192,7 @@ func TestHistogramOf_RefusesWhatIsNone(t *testing.T) {
 	f("too few counts", 10, func(r *window.Result) { r.Histogram.Counts = r.Histogram.Counts[1:] })
 }
 
-func TestBar_IsAsLongAsTheCount(t *testing.T) {
+func TestTerminalBar_LengthMatchesCount(t *testing.T) {
 	f := func(lower, upper, limit uint64, want string) {
 		t.Helper()
 		if got := terminalBar(sketch.Ranks{Lower: lower, Upper: upper, Value: lower}, limit, 10); got != want {
@@ -214,7 +214,7 @@ func TestBar_IsAsLongAsTheCount(t *testing.T) {
 	}
 }
 
-func TestEdge_IsReadable(t *testing.T) {
+func TestFormatEdge_IsReadable(t *testing.T) {
 	for text, want := range map[string]string{
 		"0": "0", "1000": "1,000", "-1000000": "-1,000,000", "0.1": "0.1", "1e+20": "1e+20", "9223372036854775807": "9.223372e+18", "inf": "inf", "-inf": "-inf",
 	} {
@@ -223,10 +223,10 @@ func TestEdge_IsReadable(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := formatEdge(x); got != want {
-			t.Errorf("edge(%s) = %s, want %s", text, got, want)
+			t.Errorf("formatEdge(%s) = %s, want %s", text, got, want)
 		}
 	}
 	if got := fmt.Sprint(formatPercent(1, 3)); got != "33.33 %" {
-		t.Errorf("part(1, 3) = %s", got)
+		t.Errorf("formatPercent(1, 3) = %s", got)
 	}
 }

@@ -15,8 +15,8 @@ import (
 
 var update = flag.Bool("update", false, "write the golden files")
 
-// golden compares with a file of testdata.
-func golden(t *testing.T, name string, got []byte) {
+// checkGolden compares got with a golden file in testdata.
+func checkGolden(t *testing.T, name string, got []byte) {
 	t.Helper()
 	file := filepath.Join("testdata", name)
 	if *update {
@@ -33,7 +33,7 @@ func golden(t *testing.T, name string, got []byte) {
 	}
 }
 
-func at(text string) int64 {
+func parseUnix(text string) int64 {
 	t, err := time.Parse("2006-01-02 15:04:05", text)
 	if err != nil {
 		panic(err)
@@ -41,10 +41,10 @@ func at(text string) int64 {
 	return t.Unix()
 }
 
-// series sketches some values per step, as a cluster would.
-func series(t *testing.T, metric, from string, step window.Width, steps int, values func(i int) []sketch.Number) Series {
+// buildSeries sketches the values of each step, as a cluster would, and returns their Series.
+func buildSeries(t *testing.T, metric, from string, step window.Width, steps int, values func(i int) []sketch.Number) Series {
 	t.Helper()
-	start := at(from)
+	start := parseUnix(from)
 	a := window.Answer{Metric: window.Metric(metric), Span: window.Span{From: start, To: start + int64(steps)*int64(step)}}
 	for i := range steps {
 		var s sketch.Sketch
@@ -80,9 +80,9 @@ func float(v float64) sketch.Number {
 	return n
 }
 
-// day is a day of latencies with two gaps, one of a single step.
-func day(t *testing.T) Series {
-	return series(t, "latency_us", "2026-11-23 06:00:00", window.TenMinutes, 144, func(i int) []sketch.Number {
+// daySeries is a day of latencies with three gaps, two of them a single step long.
+func daySeries(t *testing.T) Series {
+	return buildSeries(t, "latency_us", "2026-11-23 06:00:00", window.TenMinutes, 144, func(i int) []sketch.Number {
 		if i >= 30 && i < 45 || i == 100 || i == 102 {
 			return nil
 		}
@@ -98,9 +98,9 @@ func day(t *testing.T) Series {
 	})
 }
 
-// decades spans many orders of magnitude.
-func decades(t *testing.T) Series {
-	return series(t, "bytes", "2026-11-23 10:00:00", 10, 60, func(i int) []sketch.Number {
+// decadesSeries has values that span many orders of magnitude.
+func decadesSeries(t *testing.T) Series {
+	return buildSeries(t, "bytes", "2026-11-23 10:00:00", 10, 60, func(i int) []sketch.Number {
 		var values []sketch.Number
 		for k := range 50 {
 			values = append(values, float(math.Pow(10, 1+float64(k)/10+float64(i)/30)))
@@ -109,17 +109,17 @@ func decades(t *testing.T) Series {
 	})
 }
 
-func hostile(t *testing.T) Series {
-	return series(t, "a</title><script>alert(1)</script>&\"'\x00\x1b[31m\u202e\xff]]>", "2026-11-23 10:00:00", 10, 3, func(i int) []sketch.Number {
+func hostileSeries(t *testing.T) Series {
+	return buildSeries(t, "a</title><script>alert(1)</script>&\"'\x00\x1b[31m\u202e\xff]]>", "2026-11-23 10:00:00", 10, 3, func(i int) []sketch.Number {
 		return []sketch.Number{sketch.Int(int64(i))}
 	})
 }
 
-func one(t *testing.T) Series {
-	return series(t, "once", "2026-11-23 10:00:00", 10, 1, func(int) []sketch.Number { return []sketch.Number{sketch.Int(7)} })
+func singlePointSeries(t *testing.T) Series {
+	return buildSeries(t, "once", "2026-11-23 10:00:00", 10, 1, func(int) []sketch.Number { return []sketch.Number{sketch.Int(7)} })
 }
 
-func TestFromAnswer_RefusesWhatIsNoSeries(t *testing.T) {
+func TestFromAnswer_FailsOnInvalidResults(t *testing.T) {
 	good := window.Answer{Metric: "m", Span: window.Span{From: 0, To: 30}}
 	var s sketch.Sketch
 	s.AddInt(1)
@@ -133,14 +133,14 @@ func TestFromAnswer_RefusesWhatIsNoSeries(t *testing.T) {
 	if _, err := FromAnswer(good, 10); err != nil {
 		t.Fatal(err)
 	}
-	f := func(what string, step window.Width, change func(*window.Result)) {
+	f := func(name string, step window.Width, change func(*window.Result)) {
 		t.Helper()
 		bad := good
 		bad.Results = slices.Clone(good.Results)
 		bad.Results[1].Estimates = slices.Clone(bad.Results[1].Estimates)
 		change(&bad.Results[1])
 		if _, err := FromAnswer(bad, step); err == nil {
-			t.Errorf("%s is accepted", what)
+			t.Errorf("%s is accepted", name)
 		}
 	}
 	f("no step", 0, func(*window.Result) {})
@@ -154,7 +154,7 @@ func TestFromAnswer_RefusesWhatIsNoSeries(t *testing.T) {
 func TestStep_IsRoundAndFits(t *testing.T) {
 	f := func(seconds int64, base window.Width, limit int, want window.Width) {
 		t.Helper()
-		from := at("2026-11-23 10:00:00")
+		from := parseUnix("2026-11-23 10:00:00")
 		span := window.Span{From: from, To: from + seconds}
 		if got := Step(span, base, limit); got != want || Steps(span, got) > limit || got%base != 0 {
 			t.Errorf("Step(%d s, %v, %d) = %v with %d points, want %v", seconds, base, limit, got, Steps(span, got), want)
@@ -172,22 +172,22 @@ func TestStep_IsRoundAndFits(t *testing.T) {
 	f(3600, 60, 300, 60)
 	f(3600, 7, 300, 14)
 	f(3600, 7, 60, 70)
-	f(3600, 7, 1, 20_000*7) // shorter ones begin within the hour
+	f(3600, 7, 1, 20_000*7) // every shorter step has a boundary within this hour
 	all := window.Span{From: window.MinTime, To: window.MaxTime}
 	if got := Step(all, 10, 300); Steps(all, got) > 300 {
 		t.Errorf("Step(all time) = %v: %d points", got, Steps(all, got))
 	}
-	before := window.Span{From: -5, To: 5} // both sides of a multiple of every step
+	before := window.Span{From: -5, To: 5} // the span contains 0, which is a boundary of every step
 	if got := Step(before, 10, 2); got != 10 {
 		t.Errorf("Step(%v) = %v, want 10s", before, got)
 	}
 }
 
-func TestClean_LeavesNothingInvisible(t *testing.T) {
+func TestEscapeUnprintable_EscapesInvisibleCharacters(t *testing.T) {
 	f := func(in, want string) {
 		t.Helper()
 		if got := escapeUnprintable(in); got != want {
-			t.Errorf("clean(%q) = %q, want %q", in, got, want)
+			t.Errorf("escapeUnprintable(%q) = %q, want %q", in, got, want)
 		}
 	}
 	f("Zürich 日本 <&>", "Zürich 日本 <&>")

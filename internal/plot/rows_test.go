@@ -11,7 +11,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// fineHeatmap answers both queries of a heat map with a step for each sketch.
+// fineHeatmap evaluates both queries of a heat map, with one step per sketch, and checks the
+// result's invariants.
 func fineHeatmap(t *testing.T, steps ...*sketch.Sketch) Heatmap {
 	t.Helper()
 	all := sketch.NewAccumulator(sketch.DefaultPrecision)
@@ -64,8 +65,8 @@ func sketchOf(t *testing.T, values ...float64) *sketch.Sketch {
 	return s
 }
 
-// modes returns 20,000 log-normal values around each median.
-func modes(medians ...float64) (values []float64) {
+// logNormalModes returns 20,000 log-normal values around each median.
+func logNormalModes(medians ...float64) (values []float64) {
 	r := rand.New(rand.NewPCG(1, 2))
 	for _, m := range medians {
 		for range 20_000 {
@@ -97,7 +98,7 @@ func labelsOf(h Heatmap) string {
 	return strings.Join(labels, "|")
 }
 
-func classic(t *testing.T, bounds []float64, counts ...uint64) *sketch.Sketch {
+func classicHistogram(t *testing.T, bounds []float64, counts ...uint64) *sketch.Sketch {
 	t.Helper()
 	s, err := sketch.Explicit{Edges: bounds, Counts: counts}.Sketch(sketch.DefaultPrecision)
 	if err != nil {
@@ -107,7 +108,7 @@ func classic(t *testing.T, bounds []float64, counts ...uint64) *sketch.Sketch {
 }
 
 func TestRows_ShowThreeModes(t *testing.T) {
-	values := modes(0.02, 0.08, 0.2)
+	values := logNormalModes(0.02, 0.08, 0.2)
 	h := fineHeatmap(t, sketchOf(t, values...))
 	cells := h.cellsOfStep(0, h.rowBoundaries())
 	level := func(v float64) int { return cellAt(h, 0, v).colourLevel(h.saturationDensity([][]heatCell{cells})) }
@@ -139,7 +140,7 @@ func TestRows_ShowThreeModes(t *testing.T) {
 
 func TestRows_AreNoFinerThanTheData(t *testing.T) {
 	bounds := []float64{0.01, 0.025, 0.1, 0.25}
-	buckets := classic(t, bounds, 5, 100, 200, 50, 7)
+	buckets := classicHistogram(t, bounds, 5, 100, 200, 50, 7)
 	h := fineHeatmap(t, buckets)
 	if got, want := encodeCellsForScript(h.cellsOfStep(0, h.rowBoundaries())), "5,100,200,50,7"; got != want || labelsOf(h) != "10 ms|25 ms|100 ms|250 ms" {
 		t.Errorf("classic cells = %s at %s, want %s at the buckets' edges", got, labelsOf(h), want)
@@ -150,7 +151,7 @@ func TestRows_AreNoFinerThanTheData(t *testing.T) {
 		t.Fatal(err)
 	}
 	coarse.Separate()
-	h = fineHeatmap(t, sketchOf(t, modes(0.02, 0.2)...), coarse, buckets)
+	h = fineHeatmap(t, sketchOf(t, logNormalModes(0.02, 0.2)...), coarse, buckets)
 	if c := cellAt(h, 0, 0.02); c.toRow-c.fromRow != 1 {
 		t.Errorf("a cell of the fine step has %d rows, want 1", c.toRow-c.fromRow)
 	}
@@ -163,7 +164,7 @@ func TestRows_AreNoFinerThanTheData(t *testing.T) {
 		t.Errorf("a classic bucket beside fine steps is not one estimated cell: %s", encodeCellsForScript(h.cellsOfStep(2, h.rowBoundaries())))
 	}
 
-	mixed := classic(t, []float64{0.003, 0.03, 0.2}, 1, 100, 100, 3)
+	mixed := classicHistogram(t, []float64{0.003, 0.03, 0.2}, 1, 100, 100, 3)
 	mixed.Merge(buckets)
 	h = fineHeatmap(t, mixed)
 	if cells := h.cellsOfStep(0, h.rowBoundaries()); len(cells) > 8 || cellAt(h, 0, 1e9).valueCount < 7 {
@@ -172,16 +173,16 @@ func TestRows_AreNoFinerThanTheData(t *testing.T) {
 }
 
 func TestRows_Axis(t *testing.T) {
-	f := func(what string, wantLog bool, want string, values ...float64) {
+	f := func(name string, wantLog bool, want string, values ...float64) {
 		t.Helper()
 		h := fineHeatmap(t, sketchOf(t, values...))
 		if got := labelsOf(h); h.rowLayout.valueAxis.isLogarithmic != wantLog || !strings.Contains("|"+got+"|", want) {
-			t.Errorf("%s: logarithmic %v with %s, want %v with %s", what, h.rowLayout.valueAxis.isLogarithmic, got, wantLog, want)
+			t.Errorf("%s: logarithmic %v with %s, want %v with %s", name, h.rowLayout.valueAxis.isLogarithmic, got, wantLog, want)
 		}
 	}
-	f("zeros", true, "|0 s|5 ms|", append(modes(0.02, 0.2), make([]float64, 90_000)...)...)
-	f("a high outlier", true, "|> ", append(modes(0.02), 1e9)...)
-	f("a low outlier", true, "|≤ ", append(modes(0.02), 1e-9)...)
+	f("zeros", true, "|0 s|5 ms|", append(logNormalModes(0.02, 0.2), make([]float64, 90_000)...)...)
+	f("a high outlier", true, "|> ", append(logNormalModes(0.02), 1e9)...)
+	f("a low outlier", true, "|≤ ", append(logNormalModes(0.02), 1e-9)...)
 	f("both signs", false, "|-1 s|0 s|1 s|", -4.5, 0, 0.5, 4.5)
 	f("negative values", false, "|-20 s|", -30.5, -10.5)
 	f("a narrow range", false, "|110 s|", 100.5, 120.5)
@@ -202,7 +203,7 @@ func TestRows_GiveEachIntegerOneRow(t *testing.T) {
 	}
 }
 
-func TestRows_HoldAnyValues(t *testing.T) {
+func TestRows_CoverExtremeValues(t *testing.T) {
 	pool := []float64{0, 1, -1, 0.1, 1000, 1000.0001, 5e-324, -5e-324, 1e-300, 1e300, 1 << 53, 1<<50 - 1, math.MaxInt64, math.MaxFloat64, -math.MaxFloat64}
 	for _, a := range pool {
 		for _, b := range pool {
@@ -214,10 +215,10 @@ func TestRows_HoldAnyValues(t *testing.T) {
 }
 
 func TestFluid_KeepsTextOutOfStretchedParts(t *testing.T) {
-	h := fineHeatmap(t, sketchOf(t, modes(0.02)...))
+	h := fineHeatmap(t, sketchOf(t, logNormalModes(0.02)...))
 	h.series.Unit = UnitOf("m", `<b>"&`)
 	svg := h.SVG(SVGOptions{Fluid: true, Steps: true})
-	elements := parse(t, svg)
+	elements := parseSVG(t, svg)
 	if root := elements[0]; root.attributes["viewBox"] != "" || root.attributes["width"] != "" {
 		t.Errorf("the root has a fixed width: %v", root.attributes)
 	}

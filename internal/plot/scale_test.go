@@ -37,7 +37,7 @@ func TestAxis_HasRoundTicks(t *testing.T) {
 	f(0.000_000_1, 0.000_000_2, Auto, 2, "1e-7 1.5e-7 2e-7")
 	f(-math.MaxFloat64, math.MaxFloat64, Auto, 2, "-2e308 0 2e308")
 
-	// Three decades and no more are linear.
+	// A range of up to three decades is linear.
 	f(1, 1000, Auto, 4, "0 500 1,000")
 	f(1, 1001, Auto, 5, "1 10 100 1,000 10,000")
 	f(0.01, 100, Auto, 5, "0.01 0.1 1 10 100")
@@ -46,7 +46,7 @@ func TestAxis_HasRoundTicks(t *testing.T) {
 	f(0, 1e9, Auto, 2, "0 500,000,000 1,000,000,000")
 	f(-1, 1e9, Auto, 2, "-500,000,000 0 500,000,000 1,000,000,000")
 
-	// Whoever asks gets the scale, where it can be.
+	// An explicit scale is used if the values allow it.
 	f(1, 1e6, Linear, 2, "0 500,000 1,000,000")
 	f(10, 90, Log, 5, "10 100")
 	f(10, 10, Log, 5, "10 100")
@@ -72,8 +72,8 @@ func TestTimeTicks_AreRoundInTheZone(t *testing.T) {
 	f := func(from, to string, zone *time.Location, limit int, want string) {
 		t.Helper()
 		var labels []string
-		for _, tick := range timeTicks(window.Span{From: at(from), To: at(to)}, zone, limit) {
-			if tick.unixSeconds < at(from) || tick.unixSeconds > at(to) {
+		for _, tick := range timeTicks(window.Span{From: parseUnix(from), To: parseUnix(to)}, zone, limit) {
+			if tick.unixSeconds < parseUnix(from) || tick.unixSeconds > parseUnix(to) {
 				t.Errorf("%s lies outside of %s to %s", tick.label, from, to)
 			}
 			labels = append(labels, tick.label)
@@ -101,7 +101,7 @@ func TestTimeTicks_AreRoundInTheZone(t *testing.T) {
 	f("2026-03-28 20:00:00", "2026-03-29 05:00:00", zurich, 5, "22:00, Mar 29, 03:00, 05:00, 07:00")
 }
 
-func TestTimeTicks_AreFewAndRise(t *testing.T) {
+func TestTimeTicks_AreBoundedAndIncreasing(t *testing.T) {
 	for seconds := int64(1); seconds < 300*365*86400; seconds = seconds*17/10 + 1 {
 		for _, limit := range []int{1, 3, 10, 100} {
 			ticks := timeTicks(window.Span{From: 1795428000, To: 1795428000 + seconds}, time.UTC, limit)

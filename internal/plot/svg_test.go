@@ -16,22 +16,22 @@ import (
 )
 
 func TestSVG_Golden(t *testing.T) {
-	golden(t, "day.svg", day(t).SVG(SVGOptions{}))
-	golden(t, "decades.svg", decades(t).SVG(SVGOptions{Width: 600, Height: 300, ID: "second"}))
-	golden(t, "hostile.svg", hostile(t).SVG(SVGOptions{Width: 320, Height: 160}))
+	checkGolden(t, "day.svg", daySeries(t).SVG(SVGOptions{}))
+	checkGolden(t, "decades.svg", decadesSeries(t).SVG(SVGOptions{Width: 600, Height: 300, ID: "second"}))
+	checkGolden(t, "hostile.svg", hostileSeries(t).SVG(SVGOptions{Width: 320, Height: 160}))
 }
 
-// element is what a test looks at of an SVG.
-type element struct {
+// svgElement is a parsed element of an SVG.
+type svgElement struct {
 	name       string
 	attributes map[string]string
 	text       string
 }
 
-// parse reads an SVG as XML and refuses what may not be in one.
-func parse(t *testing.T, svg []byte) []element {
+// parseSVG parses an SVG as XML. It fails the test on event handlers, links and XML directives.
+func parseSVG(t *testing.T, svg []byte) []svgElement {
 	t.Helper()
-	var list []element
+	var list []svgElement
 	var open []int
 	d := xml.NewDecoder(bytes.NewReader(svg))
 	for {
@@ -40,11 +40,11 @@ func parse(t *testing.T, svg []byte) []element {
 			break
 		}
 		if err != nil {
-			t.Fatalf("no XML: %v\n%s", err, svg)
+			t.Fatalf("invalid XML: %v\n%s", err, svg)
 		}
 		switch token := token.(type) {
 		case xml.StartElement:
-			e := element{name: token.Name.Local, attributes: map[string]string{}}
+			e := svgElement{name: token.Name.Local, attributes: map[string]string{}}
 			for _, a := range token.Attr {
 				e.attributes[a.Name.Local] = a.Value
 				if strings.HasPrefix(a.Name.Local, "on") || a.Name.Local == "href" {
@@ -66,10 +66,10 @@ func parse(t *testing.T, svg []byte) []element {
 	return list
 }
 
-func TestSVG_IsXMLWithoutScriptsWhateverTheNames(t *testing.T) {
+func TestSVG_EscapesHostileNames(t *testing.T) {
 	allowed := map[string]bool{"svg": true, "title": true, "desc": true, "style": true, "defs": true, "pattern": true, "rect": true, "path": true, "text": true}
-	for _, s := range []Series{day(t), decades(t), hostile(t), one(t)} {
-		elements := parse(t, s.SVG(SVGOptions{}))
+	for _, s := range []Series{daySeries(t), decadesSeries(t), hostileSeries(t), singlePointSeries(t)} {
+		elements := parseSVG(t, s.SVG(SVGOptions{}))
 		var title, desc string
 		for _, e := range elements {
 			if !allowed[e.name] {
@@ -95,9 +95,9 @@ func TestSVG_IsXMLWithoutScriptsWhateverTheNames(t *testing.T) {
 	}
 }
 
-func TestSVG_SaysWhereThereIsNoData(t *testing.T) {
+func TestSVG_MarksGaps(t *testing.T) {
 	count := func(s Series) (shades, words int) {
-		for _, e := range parse(t, s.SVG(SVGOptions{})) {
+		for _, e := range parseSVG(t, s.SVG(SVGOptions{})) {
 			if strings.HasPrefix(e.attributes["fill"], "url(#dmt-gap)") {
 				shades++
 			}
@@ -107,17 +107,17 @@ func TestSVG_SaysWhereThereIsNoData(t *testing.T) {
 		}
 		return shades, words
 	}
-	if shades, words := count(day(t)); shades != 3 || words != 1 {
+	if shades, words := count(daySeries(t)); shades != 3 || words != 1 {
 		t.Errorf("%d gaps shaded and %d named, want 3 and the wide one", shades, words)
 	}
-	if shades, _ := count(one(t)); shades != 0 {
-		t.Errorf("%d gaps in a series without", shades)
+	if shades, _ := count(singlePointSeries(t)); shades != 0 {
+		t.Errorf("%d gaps shaded in a series without gaps", shades)
 	}
 	empty := Series{Metric: "m", Span: window.Span{From: 0, To: 60}, Step: 10}
 	if shades, words := count(empty); shades != 1 || words != 1 {
 		t.Errorf("nothing at all: %d gaps shaded, %d named", shades, words)
 	}
-	ends := series(t, "m", "2026-11-23 10:00:00", 10, 30, func(i int) []sketch.Number {
+	ends := buildSeries(t, "m", "2026-11-23 10:00:00", 10, 30, func(i int) []sketch.Number {
 		if i < 10 || i >= 20 {
 			return nil
 		}
@@ -134,10 +134,10 @@ func TestSVG_StaysInsideTheAxes(t *testing.T) {
 		{0}, {7}, {-7}, {1e300, -1e300}, {math.MaxFloat64, -math.MaxFloat64}, {math.MaxFloat64}, {5e-324}, {-5e-324, 5e-324},
 		{1e18, 1e18 + 256}, {1, 1000.001}, {-1, -1e9}, {0, 1e9}, {0.1, 0.3}, {1e-320, 1}, {123456789, 123456790},
 	} {
-		s := series(t, "m", "2026-11-23 10:00:00", 10, len(values), func(i int) []sketch.Number { return []sketch.Number{float(values[i])} })
+		s := buildSeries(t, "m", "2026-11-23 10:00:00", 10, len(values), func(i int) []sketch.Number { return []sketch.Number{float(values[i])} })
 		for _, scale := range []Scale{Auto, Linear, Log} {
 			o := SVGOptions{Width: 500, Height: 200, Scale: scale}
-			for _, e := range parse(t, s.SVG(o)) {
+			for _, e := range parseSVG(t, s.SVG(o)) {
 				for _, c := range strings.FieldsFunc(e.attributes["d"], func(r rune) bool { return strings.ContainsRune("MLHVZhv ", r) }) {
 					if n, err := strconv.ParseFloat(c, 64); err != nil || n < 0 || n > 500 {
 						t.Errorf("values %v, scale %d: path %s", values, scale, e.attributes["d"])
@@ -152,7 +152,7 @@ func TestSVG_StaysInsideTheAxes(t *testing.T) {
 func TestSVG_KeepsItsSizeInBounds(t *testing.T) {
 	f := func(o SVGOptions, width, height string) {
 		t.Helper()
-		root := parse(t, one(t).SVG(o))[0]
+		root := parseSVG(t, singlePointSeries(t).SVG(o))[0]
 		if root.attributes["width"] != width || root.attributes["height"] != height {
 			t.Errorf("%+v gives %s by %s", o, root.attributes["width"], root.attributes["height"])
 		}
@@ -162,15 +162,15 @@ func TestSVG_KeepsItsSizeInBounds(t *testing.T) {
 	f(SVGOptions{Width: 1 << 40, Height: 1 << 40}, "10000", "10000")
 }
 
-func TestSVG_TellsOfEachStep(t *testing.T) {
-	for _, s := range []Series{day(t), hostile(t), one(t)} {
+func TestSVG_HasTooltipForEachStep(t *testing.T) {
+	for _, s := range []Series{daySeries(t), hostileSeries(t), singlePointSeries(t)} {
 		plain := s.SVG(SVGOptions{})
 		marked := s.SVG(SVGOptions{Steps: true, Marked: s.Points[0].Span})
 		if bytes.Contains(plain, []byte("dmt-step")) || len(marked) <= len(plain) {
-			t.Error("steps are there without being asked for, or missing")
+			t.Error("want hover areas if and only if Steps is set")
 		}
-		var steps []element
-		for _, e := range parse(t, marked) {
+		var steps []svgElement
+		for _, e := range parseSVG(t, marked) {
 			if e.attributes["class"] == "dmt-step" {
 				steps = append(steps, e)
 			}
@@ -184,7 +184,7 @@ func TestSVG_TellsOfEachStep(t *testing.T) {
 			}
 		}
 	}
-	got := string(one(t).SVG(SVGOptions{Steps: true}))
+	got := string(singlePointSeries(t).SVG(SVGOptions{Steps: true}))
 	for _, want := range []string{" to ", "&#xA;median ", "&#xA;certainly ", "&#xA;p25 to p75: ", "&#xA;p99 ", "&#xA;values 1"} {
 		if !strings.Contains(got, want) {
 			t.Errorf("no %q in %s", want, got)
@@ -197,7 +197,7 @@ func TestSeries_OpenEnds(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := series(t, "m", "2026-11-23 10:00:00", window.Minute, 3, func(int) []sketch.Number { return []sketch.Number{float(0.5), float(3)} })
+	s := buildSeries(t, "m", "2026-11-23 10:00:00", window.Minute, 3, func(int) []sketch.Number { return []sketch.Number{float(0.5), float(3)} })
 	s.Points[1].Median, s.Points[1].Upper, s.Points[1].Tail = classic.Median(), classic.Median(), classic.Median()
 	s.Points[2].Lower, s.Points[2].Median = classic.Quantile(0), classic.Quantile(0)
 	if values := s.axisValues(true); slices.Min(values) < 0 || slices.Max(values) != 11 {

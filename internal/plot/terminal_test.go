@@ -10,14 +10,14 @@ import (
 )
 
 func TestTerminal_Golden(t *testing.T) {
-	golden(t, "day.txt", []byte(day(t).Terminal(TerminalOptions{Width: 100})))
-	golden(t, "decades.txt", []byte(decades(t).Terminal(TerminalOptions{})))
-	golden(t, "one.txt", []byte(one(t).Terminal(TerminalOptions{Width: 50, Height: 7})))
+	checkGolden(t, "day.txt", []byte(daySeries(t).Terminal(TerminalOptions{Width: 100})))
+	checkGolden(t, "decades.txt", []byte(decadesSeries(t).Terminal(TerminalOptions{})))
+	checkGolden(t, "one.txt", []byte(singlePointSeries(t).Terminal(TerminalOptions{Width: 50, Height: 7})))
 }
 
 func TestTerminal_GapsStayEmpty(t *testing.T) {
-	// Every third step has no data: neither have its columns.
-	s := series(t, "m", "2026-11-23 10:00:00", 10, 12, func(i int) []sketch.Number {
+	// Every third step has no data, so its columns must be blank.
+	s := buildSeries(t, "m", "2026-11-23 10:00:00", 10, 12, func(i int) []sketch.Number {
 		if i%3 == 1 {
 			return nil
 		}
@@ -50,8 +50,8 @@ func TestTerminal_GapsStayEmpty(t *testing.T) {
 	}
 }
 
-func TestTerminal_FitsItsWidthAndSteersNothing(t *testing.T) {
-	for _, s := range []Series{decades(t), hostile(t), one(t)} {
+func TestTerminal_FitsWidthAndEscapesControlCharacters(t *testing.T) {
+	for _, s := range []Series{decadesSeries(t), hostileSeries(t), singlePointSeries(t)} {
 		for _, width := range []int{80, 100, 200} {
 			text := s.Terminal(TerminalOptions{Width: width, Zone: time.UTC})
 			for line := range strings.Lines(text) {
@@ -61,11 +61,11 @@ func TestTerminal_FitsItsWidthAndSteersNothing(t *testing.T) {
 				}
 			}
 			if strings.ContainsAny(text, "\x00\x1b\u202e") || !utf8.ValidString(text) {
-				t.Errorf("a terminal would obey this: %q", text)
+				t.Errorf("output has control characters or invalid UTF-8: %q", text)
 			}
 		}
 	}
-	if text := one(t).Terminal(TerminalOptions{Colour: true}); !strings.Contains(text, "\x1b[") {
-		t.Error("no colours where they are wanted")
+	if text := singlePointSeries(t).Terminal(TerminalOptions{Colour: true}); !strings.Contains(text, "\x1b[") {
+		t.Error("no colours although Colour is set")
 	}
 }

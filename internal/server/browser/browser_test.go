@@ -18,8 +18,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 )
 
-// patience bounds every wait, with room for a busy machine.
-const patience = time.Minute
+// waitTimeout limits every wait, and allows for a busy machine.
+const waitTimeout = time.Minute
 
 // loopbackName resolves to 127.0.0.1 in the browser, which treats it as a remote site.
 const loopbackName = "dmt.test"
@@ -29,12 +29,12 @@ type tab struct {
 	t   *testing.T
 	ctx context.Context
 
-	mu     sync.Mutex // guards what follows
-	errors []string   // in the console
+	mu     sync.Mutex // guards the fields below
+	errors []string   // errors and warnings from the browser's console
 }
 
-// open starts a browser, or skips the test where there is none.
-func open(t *testing.T) *tab {
+// openBrowser starts Chromium, or skips the test if it is not installed.
+func openBrowser(t *testing.T) *tab {
 	t.Helper()
 	path := ""
 	for _, name := range []string{"chromium", "chromium-browser", "google-chrome"} {
@@ -46,7 +46,7 @@ func open(t *testing.T) *tab {
 	if path == "" {
 		t.Skip("Chromium is not installed")
 	}
-	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(path), chromedp.UserDataDir(t.TempDir()), chromedp.DisableGPU, chromedp.WSURLReadTimeout(patience),
+	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(path), chromedp.UserDataDir(t.TempDir()), chromedp.DisableGPU, chromedp.WSURLReadTimeout(waitTimeout),
 		chromedp.Flag("host-resolver-rules", "MAP "+loopbackName+" 127.0.0.1"), chromedp.Flag("no-proxy-server", true),
 		chromedp.Flag("disable-quic", true), chromedp.Flag("disable-background-networking", true), chromedp.Flag("disable-component-update", true), chromedp.Flag("disable-sync", true))
 	if os.Getuid() == 0 {
@@ -84,7 +84,7 @@ func (b *tab) do(steps ...chromedp.Action[chromedp.Void]) {
 	}
 }
 
-// eval returns what a script says.
+// eval runs a script in the tab and returns its result.
 func eval[T any](b *tab, script string) T {
 	b.t.Helper()
 	v, err := chromedp.Run(b.ctx, chromedp.Evaluate[T](script))
@@ -98,7 +98,7 @@ func eval[T any](b *tab, script string) T {
 // another document, so an error is reported only if it persists.
 func (b *tab) await(condition string) {
 	b.t.Helper()
-	for end := time.Now().Add(patience); ; time.Sleep(20 * time.Millisecond) {
+	for end := time.Now().Add(waitTimeout); ; time.Sleep(20 * time.Millisecond) {
 		ok, err := chromedp.Run(b.ctx, chromedp.Evaluate[bool]("Boolean("+condition+")"))
 		if ok {
 			return
@@ -113,12 +113,12 @@ func (b *tab) await(condition string) {
 // shortens the interval, which every response resets to between 10 and 60 s.
 func (b *tab) awaitRefresh(condition string) {
 	b.t.Helper()
-	const shorten = "!asking && main.dataset.refresh > 1 && (main.dataset.refresh = 0.2, again(), false)"
+	const shorten = "!pendingRequest && main.dataset.refresh > 1 && (main.dataset.refresh = 0.2, scheduleRefresh(), false)"
 	b.await("(" + condition + ") || (" + shorten + ")")
 }
 
-// clean fails the test if the console has errors.
-func (b *tab) clean() {
+// checkConsoleClean fails the test if the console has errors.
+func (b *tab) checkConsoleClean() {
 	b.t.Helper()
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -127,14 +127,15 @@ func (b *tab) clean() {
 	}
 }
 
-// inGraph returns a place in a graph, by the part of its width. The heat map is graph 1.
-func (b *tab) inGraph(graph int, part float64) (x, y float64) {
+// pointInChart returns the screen position at a fraction of a chart's width. Chart 0 shows the
+// medians, and chart 1 is the heat map.
+func (b *tab) pointInChart(graph int, part float64) (x, y float64) {
 	b.t.Helper()
-	box := eval[[]float64](b, fmt.Sprintf("(() => { const a = areas()[%d]; a.scrollIntoView({ block: 'center' }); const b = a.getBoundingClientRect(); return [b.left, b.top, b.width, b.height] })()", graph))
+	box := eval[[]float64](b, fmt.Sprintf("(() => { const a = plotAreas()[%d]; a.scrollIntoView({ block: 'center' }); const b = a.getBoundingClientRect(); return [b.left, b.top, b.width, b.height] })()", graph))
 	return box[0] + part*box[2], box[1] + box[3]/2
 }
 
-// swipe moves a finger from one place to another.
+// swipe simulates a touch drag from one position to another.
 func (b *tab) swipe(x, y, toX, toY float64) {
 	b.t.Helper()
 	touch := func(kind input.DispatchTouchEventType, points ...*input.TouchPoint) {
@@ -151,10 +152,11 @@ func (b *tab) swipe(x, y, toX, toY float64) {
 	touch(input.DispatchTouchEventTypeTouchEnd)
 }
 
-// zoomed waits until a drag over a fifth of an hour is what the page shows, and goes back.
-func (b *tab) zoomed() {
+// checkZoomAndGoBack waits until the page has zoomed to about a fifth of an hour, and then
+// navigates back.
+func (b *tab) checkZoomAndGoBack() {
 	b.t.Helper()
-	const seconds = "spanOf(areas()[0]).to - spanOf(areas()[0]).from"
+	const seconds = "spanOf(plotAreas()[0]).to - spanOf(plotAreas()[0]).from"
 	b.await("new URLSearchParams(location.search).get('from') && document.querySelector('input[name=from]').value")
 	if s := eval[float64](b, seconds); s < 600 || s > 1000 {
 		b.t.Errorf("a drag over a fifth of an hour shows %v s", s)
@@ -164,7 +166,7 @@ func (b *tab) zoomed() {
 }
 
 func TestPage_InABrowser(t *testing.T) {
-	b := open(t)
+	b := openBrowser(t)
 	cluster := clustertest.Start(t, 3)
 	c, now := cluster.Client(), time.Now()
 	add := func(metric, node string, at time.Time, values ...int64) {
@@ -198,71 +200,72 @@ func TestPage_InABrowser(t *testing.T) {
 	b.do(chromedp.Click(".name a"))
 	b.await("document.querySelector('#picture[tabindex]')")
 
-	// Under the pointer, by drag, by click.
-	for graph, says := range []string{"median 900 µs", ": 0 (0 %)"} {
-		x, y := b.inGraph(graph, 0.58)
+	// Hover over each chart, and zoom by dragging.
+	for graph, wantText := range []string{"median 900 µs", ": 0 (0 %)"} {
+		x, y := b.pointInChart(graph, 0.58)
 		b.do(chromedp.MouseEvent("mouseMoved", x, y))
-		b.await("!readout.hidden && readout.textContent.includes('" + says + "') && !cursors[1].hidden")
+		b.await("!tooltip.hidden && tooltip.textContent.includes('" + wantText + "') && !cursors[1].hidden")
 		if graph == 1 {
-			top := eval[float64](b, "areas()[1].getBoundingClientRect().top")
+			top := eval[float64](b, "plotAreas()[1].getBoundingClientRect().top")
 			b.do(chromedp.MouseEvent("mouseMoved", x, top+1))
-			b.await(`/µs to \d+ µs: 4 \(57 %\)/.test(readout.textContent)`)
+			b.await(`/µs to \d+ µs: 4 \(57 %\)/.test(tooltip.textContent)`)
 		}
-		toX, _ := b.inGraph(graph, 0.8)
+		toX, _ := b.pointInChart(graph, 0.8)
 		b.do(chromedp.DragAndDropXY(x, y, toX, y, 5))
-		b.zoomed()
+		b.checkZoomAndGoBack()
 	}
 
-	// Whatever is pointed at, times are those of the zone.
+	// Tooltips show times in the page's zone, also where there is no data.
 	b.do(chromedp.Navigate(home + "metric?metric=page_us&last=6h&tz=Asia/Tokyo"))
-	x, y := b.inGraph(0, 0.1)
+	x, y := b.pointInChart(0, 0.1)
 	b.do(chromedp.MouseEvent("mouseMoved", x, y))
-	b.await("readout.textContent === clock(pointed.from) + '\\nno data' && clock(0) === '1970-01-01 09:00:00'")
+	b.await("tooltip.textContent === formatLocalTime(hoveredSpan.from) + '\\nno data' && formatLocalTime(0) === '1970-01-01 09:00:00'")
 	b.do(chromedp.Navigate(home + "metric?metric=page_us"))
-	x, y = b.inGraph(0, 0.58)
+	x, y = b.pointInChart(0, 0.58)
 	b.do(chromedp.MouseClickXY(x, y))
-	b.await("document.body.innerText.includes('In the marked part')")
+	b.await("document.body.innerText.includes('In the marked span')")
 	if text := eval[string](b, "document.querySelector('main').innerText"); !strings.Contains(text, "slow") {
-		t.Errorf("a click on the bump does not name who made it:\n%s", text)
+		t.Errorf("a click on the spike does not list the slow node:\n%s", text)
 	}
-	b.do(chromedp.Focus("#picture"), chromedp.KeyEvent("\u0303")) // ArrowRight
-	b.await("!readout.hidden")
+	b.do(chromedp.Focus("#picture"), chromedp.KeyEvent("\u0303")) // chromedp's code for the right arrow key
+	b.await("!tooltip.hidden")
 
-	// A field that was sent goes back with its page, also with the cursor in it.
+	// Navigating back restores a submitted field, even while it has the focus.
 	b.do(chromedp.SendKeys("input[name=from]", "6h\r"))
-	b.await("location.search.includes('from=6h') && !asking")
+	b.await("location.search.includes('from=6h') && !pendingRequest")
 	b.do(chromedp.NavigateBack())
 	b.await("!location.search.includes('from=6h') && !document.querySelector('input[name=from]').value")
 
-	// Names are text, and an empty window leads to data.
+	// Names are escaped, and an empty window links to the existing data.
 	b.do(chromedp.Navigate(home + "metric?metric=" + strings.NewReplacer(`"`, "%22", "<", "%3C", ">", "%3E", " ", "%20", "=", "%3D").Replace(hostile)))
 	b.await("document.querySelector('h1').textContent.includes('<img') && !document.querySelector('img, td b')")
 	b.do(chromedp.Navigate(home + "metric?metric=old"))
-	b.do(chromedp.Click("nav[aria-label='Where the data is'] a"))
+	b.do(chromedp.Click("nav[aria-label='Existing data'] a"))
 	b.await("document.querySelector('main').innerText.includes('1 value of 1 node')")
 	if eval[int](b, "performance.getEntriesByType('navigation').length") != 1 {
-		t.Error("a link within the page loads it anew")
+		t.Error("a link within the page caused a full reload")
 	}
 
-	// What costs too much to be asked anew by itself is not when somebody comes back to it.
-	if !eval[bool](b, "main.dataset.refresh = '0', document.dispatchEvent(new Event('visibilitychange')), asking === null") {
-		t.Error("a page that does not refresh itself is asked for anew")
+	// A page that is too expensive to refresh automatically is not refreshed when the tab becomes
+	// visible either.
+	if !eval[bool](b, "main.dataset.refresh = '0', document.dispatchEvent(new Event('visibilitychange')), pendingRequest === null") {
+		t.Error("a page without auto-refresh was fetched again")
 	}
 
-	// By finger: across a graph zooms, up and down scrolls.
+	// On a touch screen, a horizontal swipe zooms and a vertical swipe scrolls.
 	b.do(chromedp.EmulateViewport(390, 800, chromedp.EmulateMobile, chromedp.EmulateTouch), chromedp.Navigate(home+"metric?metric=page_us"))
 	for graph := range 2 {
-		x, y = b.inGraph(graph, 0.8)
-		toX, _ := b.inGraph(graph, 0.58)
+		x, y = b.pointInChart(graph, 0.8)
+		toX, _ := b.pointInChart(graph, 0.58)
 		b.swipe(x, y, toX, y)
-		b.zoomed()
+		b.checkZoomAndGoBack()
 	}
-	x, y = b.inGraph(0, 0.5)
+	x, y = b.pointInChart(0, 0.5)
 	before := eval[float64](b, "scrollY")
 	b.swipe(x, y, x, y-200)
 	b.await(fmt.Sprintf("scrollY > %v + 100 && !new URLSearchParams(location.search).get('from')", before))
 
-	// Narrow: nothing but wide tables is wider than the screen.
+	// On a narrow screen, the page does not scroll horizontally. Only wide tables do.
 	for _, page := range []string{"", "metric?metric=page_us"} {
 		b.do(chromedp.EmulateViewport(390, 800, chromedp.EmulateMobile), chromedp.Navigate(home+page))
 		if wide := eval[int](b, "document.documentElement.scrollWidth"); wide > 390 {
@@ -271,7 +274,7 @@ func TestPage_InABrowser(t *testing.T) {
 	}
 	b.do(chromedp.EmulateReset(), chromedp.EmulateViewport(1100, 900))
 
-	// Live, also while the leader fails.
+	// The page keeps refreshing, also during a leader failure.
 	follower := cluster.Follower()
 	b.do(chromedp.Navigate("http://" + cluster.Addr(follower) + "/metric?metric=page_us&last=all"))
 	count := func() int {
@@ -289,7 +292,7 @@ func TestPage_InABrowser(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.awaitRefresh(fmt.Sprintf("document.querySelector('main').innerText.includes('%d values')", counted+1))
-	b.clean()
+	b.checkConsoleClean()
 	cluster.Kill(leader)
 	add("page_us", "web-1", now, 100)
 	if err := c.Flush(t.Context()); err != nil {
@@ -301,17 +304,17 @@ func TestPage_InABrowser(t *testing.T) {
 		t.Error("an election raises an alarm")
 	}
 
-	// No leader any more: the page shows what its member has, and says so.
+	// Without a leader, the page shows the member's local data and a notice.
 	cluster.Kill(cluster.Len() - leader - follower)
 	b.awaitRefresh(fmt.Sprintf("%s && document.querySelector('main').innerText.includes('%d values') && !notice.textContent", old, counted+2))
 
-	// The member of the page itself fails: it says so, and keeps what it has.
+	// If the member that serves the page fails, the page keeps its content and shows a notice.
 	cluster.Kill(follower)
-	b.awaitRefresh("notice.textContent.includes('does not answer') && areas()[0]")
+	b.awaitRefresh("notice.textContent.includes('is not responding') && plotAreas()[0]")
 }
 
 func TestRefresh_KeepsFocusAndInput(t *testing.T) {
-	b := open(t)
+	b := openBrowser(t)
 	cluster := clustertest.Start(t, 3)
 	leader, follower := cluster.Leader(), cluster.Follower()
 	home := "http://" + cluster.Addr(leader) + "/"
@@ -328,9 +331,9 @@ func TestRefresh_KeepsFocusAndInput(t *testing.T) {
 	if err := cluster.Client().Flush(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	b.awaitRefresh("areas()[0]")
+	b.awaitRefresh("plotAreas()[0]")
 	check("the first value", "node=web")
-	eval[bool](b, "go({ p99: '1' }), true")
+	eval[bool](b, "navigate({ p99: '1' }), true")
 	b.await("document.querySelector('input[name=p99]')")
 	check("a new hidden field", "node=web")
 
@@ -354,7 +357,7 @@ func TestRefresh_KeepsFocusAndInput(t *testing.T) {
 }
 
 func TestFilters_InABrowser(t *testing.T) {
-	b := open(t)
+	b := openBrowser(t)
 	cluster := clustertest.Start(t, 1)
 	r := cluster.Client().Recorder("n", client.RecorderOptions{})
 	for i := range 70 {
@@ -365,11 +368,11 @@ func TestFilters_InABrowser(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.do(chromedp.EmulateViewport(2000, 900), chromedp.Navigate("http://"+cluster.Addr(0)+"/metric?metric=lat{*}"))
-	b.await("areas().length === 2 && areas().every((a) => a.getBoundingClientRect().width > 1800)")
+	b.await("plotAreas().length === 2 && plotAreas().every((a) => a.getBoundingClientRect().width > 1800)")
 
-	// The menu stays open while its search replaces the page, and closes after a choice.
+	// The menu stays open while its search updates the page, and closes when a value is chosen.
 	b.do(chromedp.Click("#filter-route summary"), chromedp.SendKeys("input[name=find]", "<b"))
-	b.await("document.querySelectorAll('details[open] a').length === 1 && document.activeElement.value === '<b' && !asking")
+	b.await("document.querySelectorAll('details[open] a').length === 1 && document.activeElement.value === '<b' && !pendingRequest")
 	b.do(chromedp.Click("details[open] a"))
 	b.await("main.innerText.includes('between 5 and 6') && !document.querySelector('details[open]')")
 	if got, want := eval[string](b, "document.forms.query.metric.value"), `lat{route="z \"<b>&ü",*}`; got != want {
@@ -377,5 +380,5 @@ func TestFilters_InABrowser(t *testing.T) {
 	}
 	b.do(chromedp.Click("#filter-route summary"), chromedp.Click("main > h1"))
 	b.await("!document.querySelector('details[open]')")
-	b.clean()
+	b.checkConsoleClean()
 }

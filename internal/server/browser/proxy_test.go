@@ -15,10 +15,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 )
 
-// The site has a name and no TLS. Browsers send it no Sec-Fetch-Site, so the login
-// depends on the Origin header.
+// The site has a host name and no TLS. Browsers send no Sec-Fetch-Site header to such a site, so
+// the login depends on the Origin header.
 func TestPage_LoginUnderSubPath(t *testing.T) {
-	b := open(t)
+	b := openBrowser(t)
 	cluster := clustertest.Start(t, 1)
 	c := cluster.Client()
 	c.Recorder("n", client.RecorderOptions{}).AddInts("page_us", []int64{1, 2, 3})
@@ -36,7 +36,7 @@ func TestPage_LoginUnderSubPath(t *testing.T) {
 	step := func(script, path, text string) {
 		t.Helper()
 		eval[int](b, "setTimeout(() => {"+script+"})")
-		b.await(fmt.Sprintf("document.readyState === 'complete' && typeof show === 'function' && location.pathname === %q && document.body.innerHTML.includes(%q)", path, text))
+		b.await(fmt.Sprintf("document.readyState === 'complete' && typeof loadPage === 'function' && location.pathname === %q && document.body.innerHTML.includes(%q)", path, text))
 	}
 	step("", "/sub/dmt/login", "Log in")
 	step(fmt.Sprintf("document.forms[0].token.value = %q; document.forms[0].requestSubmit()", secret), "/sub/dmt/", "page_us")

@@ -46,7 +46,7 @@ func TestParseTrusted_Invalid(t *testing.T) {
 	}
 }
 
-// No text of the header reaches a log.
+// ClientAddress is logged, so it must never return arbitrary text from the header.
 func FuzzClientAddress(f *testing.F) {
 	f.Add("192.0.2.7, fe80::1%text, 10.0.0.2:1")
 	f.Fuzz(func(t *testing.T, header string) {

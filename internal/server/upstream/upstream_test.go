@@ -26,7 +26,7 @@ const (
 	success = `{"status":"success","data":[1]}`
 )
 
-// startUpstream serves h on a private in-memory network, and returns a client of it.
+// startUpstream serves h on a private in-memory network, and returns a Client that calls it.
 func startUpstream(t *testing.T, cfg Config, h http.HandlerFunc) *Client {
 	t.Helper()
 	network := new(memnet.Network)

@@ -17,7 +17,7 @@ import (
 
 var linkPattern = regexp.MustCompile(`<a href="\./(metric[^"]*)"[^>]*>(?:<i>)?([^<]*)`)
 
-// menuOf returns the links in the menu of a label, by their text.
+// menuOf returns the links in a label's filter menu, keyed by their text.
 func menuOf(body, label string) map[string]string {
 	_, menu, _ := strings.Cut(body, `id="filter-`+label+`"`)
 	menu, _, _ = strings.Cut(menu, "</details>")
@@ -30,7 +30,7 @@ func menuOf(body, label string) map[string]string {
 
 func TestFilters_SelectAnyValue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		node, get := serve(t)
+		node, get := serveUI(t)
 		values := []string{`a"b`, `back\slash`, "<blink>", "a&b c+d", "größe 日本", "two\nlines", `x",y="z`, ",*}", "100%"}
 		for i, value := range values {
 			m, err := window.NewMetric("lat", window.Label{Name: "v", Value: value})
@@ -40,7 +40,7 @@ func TestFilters_SelectAnyValue(t *testing.T) {
 			nodetest.Add(t, node, string(m), "n", int64(i))
 		}
 		_, body := get("/metric?metric=lat{*}")
-		for i, value := range values { // each click starts from the previous one's page
+		for i, value := range values { // each link is taken from the page that the previous link led to
 			link := menuOf(body, "v")[value]
 			if link == "" {
 				t.Fatalf("no link for %q in %s", value, body)
@@ -55,7 +55,7 @@ func TestFilters_SelectAnyValue(t *testing.T) {
 
 func TestFilters_KeepOtherConditions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		node, get := serve(t)
+		node, get := serveUI(t)
 		for _, m := range []string{`lat{code="200",route="/a"}`, `lat{code="500",route="/b"}`, `lat{__res_job="cart",code="200",route="/c"}`} {
 			nodetest.Add(t, node, m, "n", 1)
 		}
@@ -79,7 +79,7 @@ func TestFilters_KeepOtherConditions(t *testing.T) {
 		f(`lat{code=~"2.*"}`, "code", `lat{*}`, `lat{code="200",*}`, `lat{code="500",*}`)
 		f(`lat{code="500",route="/b"}`, "route", `lat{code="500",*}`, `lat{code="500",route="/b",*}`)
 		f(`lat{__res_job="cart",*}`, "job", `lat{*}`, `lat{job="cart",*}`)
-		f(`lat`, "code", `lat{code="200",*}`, `lat{code="500",*}`) // it has no data itself
+		f(`lat`, "code", `lat{code="200",*}`, `lat{code="500",*}`) // the metric without labels has no data
 		f(`lat{typo="x",*}`, "typo", `lat{*}`)
 		if _, body := get(`/metric?by=route&metric=lat{code=~"2.*"}`); !strings.Contains(body, `route=&#34;/a&#34;</a>`) {
 			t.Errorf("a group of a selector with a pattern has no link in %s", body)
@@ -92,7 +92,7 @@ func TestFilters_KeepOtherConditions(t *testing.T) {
 
 func TestFilters_SearchManyValues(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		node, get := serve(t)
+		node, get := serveUI(t)
 		for i := range maxFilterValues + 2 {
 			nodetest.Add(t, node, fmt.Sprintf(`lat{route="/r%03d"}`, i), "n", 1)
 		}

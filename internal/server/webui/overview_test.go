@@ -14,7 +14,7 @@ import (
 
 func TestOverview_ListsNames(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		node, get := serve(t)
+		node, get := serveUI(t)
 		for _, m := range []string{`lat{route="/a"}`, `lat{route="/a"}`, `lat{route="/ab"}`, `lat{route="/c"}`, `age{of="x"}`} {
 			nodetest.Add(t, node, m, "n", 1)
 		}
@@ -38,13 +38,14 @@ func TestOverview_ListsNames(t *testing.T) {
 	})
 }
 
-// manySets has so many label sets of one name, each with one value.
-type manySets struct {
+// manyLabelSetsReader is a Reader with a given number of label sets of one name, each with one
+// value.
+type manyLabelSetsReader struct {
 	Reader
 	sets int
 }
 
-func (r manySets) SearchMetrics(_ context.Context, _ func(window.Metric) bool, limit int) ([]storage.MetricInfo, map[string]int, error) {
+func (r manyLabelSetsReader) SearchMetrics(_ context.Context, _ func(window.Metric) bool, limit int) ([]storage.MetricInfo, map[string]int, error) {
 	if limit == 0 {
 		limit = r.sets
 	}
@@ -58,7 +59,7 @@ func (r manySets) SearchMetrics(_ context.Context, _ func(window.Metric) bool, l
 func TestFindMetrics_SumsAllLabelSetsOrNone(t *testing.T) {
 	f := func(sets int, order string, want uint64) {
 		t.Helper()
-		ui := &UI{Reader: manySets{sets: sets}}
+		ui := &UI{Reader: manyLabelSetsReader{sets: sets}}
 		rows, total, err := ui.findMetrics(t.Context(), "", "", order)
 		if err != nil || total != 1 || len(rows) != 1 || rows[0].Metric != "lat" || rows[0].labelSetCount != sets || rows[0].Count != want {
 			t.Errorf("findMetrics of %d label sets by %q = %v, %d, %v, want one row with %d values", sets, order, rows, total, err, want)

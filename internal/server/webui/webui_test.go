@@ -22,8 +22,9 @@ type noTokens struct{ Authenticator }
 
 func (noTokens) HasTokens() bool { return false }
 
-// serve returns an empty cluster, and a function that requests a page of it.
-func serve(t *testing.T) (*raftfsm.Node, func(target string) (status int, body string)) {
+// serveUI starts an empty cluster, and returns it with a function that requests a page of its web
+// UI.
+func serveUI(t *testing.T) (*raftfsm.Node, func(target string) (status int, body string)) {
 	t.Helper()
 	node, forwarder := nodetest.Open(t)
 	ui := &UI{
@@ -43,7 +44,7 @@ func serve(t *testing.T) (*raftfsm.Node, func(target string) (status int, body s
 
 func TestUI_RendersAndEscapes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		node, get := serve(t)
+		node, get := serveUI(t)
 		nodetest.Add(t, node, `lat{route="<blink>"}`, "<blink>", 5)
 		nodetest.Add(t, node, `lat{route="/b"}`, "web-2", 7)
 		f := func(target string, wantStatus int, want string) {
@@ -57,8 +58,8 @@ func TestUI_RendersAndEscapes(t *testing.T) {
 		f("/", 200, "disk_full")
 		f("/?q=BLINK&sort=-values", 200, "&lt;blink&gt;")
 		f("/metric?metric=lat{*}&by=route&sort=node", 200, "&lt;blink&gt;")
-		f("/metric?metric=lat{*}&last=10s", 200, "Show the newest of it")
-		f("/metric?metric=absent", 200, "Nothing was counted here yet.")
+		f("/metric?metric=lat{*}&last=10s", 200, "Show the latest data")
+		f("/metric?metric=absent", 200, "No values have been recorded for this metric yet.")
 		f("/metric?metric=<blink>", 400, "metric: ")
 		f("/plot.svg?metric=lat{*}", 200, "<svg")
 		f("/login?to=<blink>", 200, `name="token"`)
@@ -67,8 +68,8 @@ func TestUI_RendersAndEscapes(t *testing.T) {
 
 func TestMetricPage_SelectsNodesByName(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		node, get := serve(t)
-		// The second name is the first one, escaped.
+		node, get := serveUI(t)
+		// The second name is the escaped form of the first.
 		names := []string{"worker[1]", `worker\[1]`, "worker1", "worker*", "a[1"}
 		for _, name := range names {
 			nodetest.Add(t, node, "lat", name, 5)
@@ -88,7 +89,7 @@ func TestMetricPage_SelectsNodesByName(t *testing.T) {
 
 func TestMetricPage_ShowsUnits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		node, get := serve(t)
+		node, get := serveUI(t)
 		for _, m := range []string{`page_us`, `lat_us{__res_unit="ms"}`, `lat_us{__res_unit="s",a="b"}`, `odd{__res_unit="<blink>"}`} {
 			nodetest.Add(t, node, m, "n", 2000)
 		}
@@ -116,12 +117,12 @@ func TestMetricPage_ShowsUnits(t *testing.T) {
 	})
 }
 
-func TestLocalPath_PreventsOpenRedirects(t *testing.T) {
+func TestSafeRedirectPath_PreventsOpenRedirects(t *testing.T) {
 	for to, want := range map[string]string{
 		"/metric?metric=m": "/metric?metric=m", "": "/", "//example.org": "/", `/\example.org`: "/", "/\t/example.org": "/", "https://example.org": "/",
 	} {
 		if got := safeRedirectPath(to); got != want {
-			t.Errorf("localPath(%q) = %q, want %q", to, got, want)
+			t.Errorf("safeRedirectPath(%q) = %q, want %q", to, got, want)
 		}
 	}
 }

@@ -21,10 +21,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 )
 
-func TestBench_ChoosesScenarios(t *testing.T) {
-	f := func(local bool, asked, want string) {
+func TestOptions_SelectsScenarios(t *testing.T) {
+	f := func(local bool, requested, want string) {
 		t.Helper()
-		a := &options{isLocal: local, scenarioNames: strings.Fields(asked)}
+		a := &options{isLocal: local, scenarioNames: strings.Fields(requested)}
 		list, err := a.selectedScenarios()
 		var names []string
 		for _, sc := range list {
@@ -35,7 +35,7 @@ func TestBench_ChoosesScenarios(t *testing.T) {
 			got = fmt.Sprintf("exit code %d", cli.ExitCode(err))
 		}
 		if got != want {
-			t.Errorf("%q with local %v gives %s, want %s", asked, local, got, want)
+			t.Errorf("%q with local %v gives %s, want %s", requested, local, got, want)
 		}
 	}
 	f(true, "all", "ingest single paced query nodes disk failover restart catchup")
@@ -47,7 +47,7 @@ func TestBench_ChoosesScenarios(t *testing.T) {
 	f(true, "ingest speed", "exit code 2")
 }
 
-func TestFigureText_ThreeDigitsThatMeanSomething(t *testing.T) {
+func TestFormatResultValue_ThreeSignificantDigits(t *testing.T) {
 	f := func(v float64, want string) {
 		t.Helper()
 		if got := formatResultValue(v); got != want {
@@ -63,42 +63,42 @@ func TestFigureText_ThreeDigitsThatMeanSomething(t *testing.T) {
 	f(1e18, "1e+18")
 }
 
-// stub is a member that takes batches as told.
-type stub struct {
+// stubMember is a fake member whose response to each batch is decided by a callback.
+type stubMember struct {
 	dmtv1connect.UnimplementedTrackerHandler
 
-	mu   sync.Mutex // guards what follows
-	seen []uint64   // numbers of batches, in the order they came
-	take func(call int) error
+	mu           sync.Mutex // guards the fields below
+	receivedSeqs []uint64   // sequence numbers of the batches, in order of arrival
+	onIngest     func(call int) error
 }
 
-func (s *stub) Ingest(_ context.Context, req *connect.Request[dmtv1.IngestRequest]) (*connect.Response[dmtv1.IngestResponse], error) {
+func (s *stubMember) Ingest(_ context.Context, req *connect.Request[dmtv1.IngestRequest]) (*connect.Response[dmtv1.IngestResponse], error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.seen = append(s.seen, req.Msg.GetBatches()[0].GetSeq())
-	if err := s.take(len(s.seen)); err != nil {
+	s.receivedSeqs = append(s.receivedSeqs, req.Msg.GetBatches()[0].GetSeq())
+	if err := s.onIngest(len(s.receivedSeqs)); err != nil {
 		return nil, err
 	}
 	return connect.NewResponse(&dmtv1.IngestResponse{Results: []*dmtv1.BatchResult{{}}}), nil
 }
 
-// against returns a bench whose only member is the stub.
-func against(t *testing.T, s *stub) *scenarioRun {
+// newRunWithStub returns a scenarioRun whose only member is the stub.
+func newRunWithStub(t *testing.T, s *stubMember) *scenarioRun {
 	t.Helper()
 	_, handler := dmtv1connect.NewTrackerHandler(s)
-	b := serving(t, handler)
+	b := newRunWithHandler(t, handler)
 	b.metric, b.sampleSketches, b.writeTargets = "m", make([][]byte, sampleSketchCount), []writeTarget{b.newWriteTarget(b.addrs[0])}
 	return b
 }
 
-func TestProducer_RepeatsABatchUnderItsNumber(t *testing.T) {
-	s := &stub{take: func(call int) error {
+func TestProducer_RetriesWithSameSequenceNumber(t *testing.T) {
+	s := &stubMember{onIngest: func(call int) error {
 		if call == 1 || call == 3 {
 			return connect.NewError(connect.CodeUnavailable, errors.New("no leader"))
 		}
 		return nil
 	}}
-	b := against(t, s)
+	b := newRunWithStub(t, s)
 	p := b.newProducer(0)
 	for range 2 {
 		p.addSketch("m", 1, 0)
@@ -106,113 +106,115 @@ func TestProducer_RepeatsABatchUnderItsNumber(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if got := fmt.Sprint(s.seen); got != "[1 1 2 2]" || b.retryCount.Load() != 2 {
+	if got := fmt.Sprint(s.receivedSeqs); got != "[1 1 2 2]" || b.retryCount.Load() != 2 {
 		t.Errorf("batches came as %s with %d retries, want [1 1 2 2] with 2", got, b.retryCount.Load())
 	}
-	s.take = func(int) error { return connect.NewError(connect.CodeInvalidArgument, errors.New("no")) }
+	s.onIngest = func(int) error { return connect.NewError(connect.CodeInvalidArgument, errors.New("no")) }
 	if _, err := p.sendBatch(t.Context()); cli.ExitCode(err) != cli.ExitRefused {
-		t.Errorf("a refusal: %v, want exit code 5 at once", err)
+		t.Errorf("rejected batch: %v, want exit code 5 without a retry", err)
 	}
-	s.take = func(int) error { return nil }
+	s.onIngest = func(int) error { return nil }
 	if err := rejectionError(&dmtv1.IngestResponse{Results: []*dmtv1.BatchResult{{RefusedCount: 1, Refused: []*dmtv1.Refusal{{Reason: "too_old"}}}}}); err == nil {
-		t.Error("refused entries go unnoticed")
+		t.Error("rejectionError ignores rejected entries")
 	}
 	var refused *client.RefusedError
 	if !errors.As(rejectionError(&dmtv1.IngestResponse{Results: []*dmtv1.BatchResult{{RefusedCount: 3}}}), &refused) || refused.Sketches != 3 {
-		t.Errorf("refused entries: %+v", refused)
+		t.Errorf("rejectionError = %+v, want 3 rejected sketches", refused)
 	}
 }
 
-// TestDrive_AStallIsSeenByAllWhoWereDue pins what makes latencies at a rate
-// honest: they count from when a call was due, not from when it got its turn.
-func TestDrive_AStallIsSeenByAllWhoWereDue(t *testing.T) {
+// At a fixed rate, latency is measured from a call's scheduled time, not from when it was sent.
+// Otherwise a stall would affect only one call (coordinated omission).
+func TestRunLoad_AvoidsCoordinatedOmission(t *testing.T) {
 	const stall = 400 * time.Millisecond
-	s := &stub{take: func(call int) error {
+	s := &stubMember{onIngest: func(call int) error {
 		if call == 20 {
-			time.Sleep(stall) // the stall itself
+			time.Sleep(stall) // simulate a stalled member
 		}
 		return nil
 	}}
-	got, err := against(t, s).runLoad(t.Context(), loadSpec{duration: time.Second, clientCount: 2, batchSize: 1, nodeCount: 10, sketchesPerSecond: 100})
+	got, err := newRunWithStub(t, s).runLoad(t.Context(), loadSpec{duration: time.Second, clientCount: 2, batchSize: 1, nodeCount: 10, sketchesPerSecond: 100})
 	if err != nil {
 		t.Fatal(err)
 	}
 	if got.callCount != 100 {
 		t.Errorf("%d calls in a second at 100/s", got.callCount)
 	}
-	// Some 40 calls fell due during the stall, and waited half of it on average.
+	// About 40 calls were scheduled during the stall, and waited for half of it on average.
 	if p80 := got.latencyMillis(0.8); p80 < 100 {
-		t.Errorf("p80 = %.0f ms around a stall of %v: those who were due do not see it", p80, stall)
+		t.Errorf("p80 = %.0f ms around a stall of %v, want the calls scheduled during the stall to include it", p80, stall)
 	}
 }
 
-func TestFill_WritesEveryBucketOnceInOrder(t *testing.T) {
-	s := &stub{take: func(int) error { return nil }}
-	b := against(t, s)
+func TestBackfill_WritesEveryBucketOnce(t *testing.T) {
+	s := &stubMember{onIngest: func(int) error { return nil }}
+	b := newRunWithStub(t, s)
 	b.opts.batchSize, b.opts.clientCount, b.opts.seed = 4, 3, 1
 	got, err := b.backfill(t.Context(), 10, 0, 7, time.Minute)
 	if err != nil || got.completeBucketCount != 7 || got.sketchCount != 70 || got.sketchesPerSecond <= 0 {
-		t.Fatalf("fill = %+v, %v, want all 7 buckets", got, err)
+		t.Fatalf("backfill = %+v, %v, want all 7 buckets", got, err)
 	}
-	if len(s.seen) != 3*7 {
-		t.Errorf("%d batches, want 3 of at most 4 nodes in each of 7 buckets", len(s.seen))
+	if len(s.receivedSeqs) != 3*7 {
+		t.Errorf("%d batches, want 3 of at most 4 nodes in each of 7 buckets", len(s.receivedSeqs))
 	}
 }
 
-// More clients than the cluster can serve leave a queue at the end of a load. The members
-// spend CPU time on it, so it belongs to the work and to the elapsed time.
-func TestDrive_CountsTheCallsInFlightAtTheEnd(t *testing.T) {
+// If there are more clients than the cluster can serve, calls are still queued at the end of a
+// load. The members spend CPU time on them, so they must be included in the call count and the
+// elapsed time.
+func TestRunLoad_IncludesCallsInFlightAtEnd(t *testing.T) {
 	const serviceTime = 10 * time.Millisecond
 	f := func(l loadSpec) {
 		t.Helper()
-		s := &stub{take: func(int) error {
-			time.Sleep(serviceTime) // one call at a time
+		s := &stubMember{onIngest: func(int) error {
+			time.Sleep(serviceTime) // the stub's mutex serialises the calls
 			return nil
 		}}
-		got, err := against(t, s).runLoad(t.Context(), l)
+		got, err := newRunWithStub(t, s).runLoad(t.Context(), l)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got.callCount != uint64(len(s.seen)) {
-			t.Errorf("drive(%+v) counts %d calls, the member served %d", l, got.callCount, len(s.seen))
+		if got.callCount != uint64(len(s.receivedSeqs)) {
+			t.Errorf("runLoad(%+v) counts %d calls, the member served %d", l, got.callCount, len(s.receivedSeqs))
 		}
-		if busy := time.Duration(len(s.seen)) * serviceTime; got.elapsed < busy {
-			t.Errorf("drive(%+v) reports %v, the member was busy for %v", l, got.elapsed, busy)
+		if busy := time.Duration(len(s.receivedSeqs)) * serviceTime; got.elapsed < busy {
+			t.Errorf("runLoad(%+v) reports %v, the member was busy for %v", l, got.elapsed, busy)
 		}
 	}
 	f(loadSpec{duration: 30 * time.Millisecond, clientCount: 10, batchSize: 1, nodeCount: 10})
 	f(loadSpec{duration: 30 * time.Millisecond, clientCount: 10, batchSize: 1, nodeCount: 10, sketchesPerSecond: 300})
 }
 
-func TestDrive_CountsOnlyItsOwnRetries(t *testing.T) {
-	b := against(t, &stub{take: func(int) error { return nil }})
-	b.retryCount.Store(5) // of the warm-up
+func TestRunLoad_ExcludesEarlierRetries(t *testing.T) {
+	b := newRunWithStub(t, &stubMember{onIngest: func(int) error { return nil }})
+	b.retryCount.Store(5) // retries left over from the warm-up
 	got, err := b.runLoad(t.Context(), loadSpec{duration: time.Millisecond, clientCount: 1, batchSize: 1, nodeCount: 1})
 	if err != nil || got.retryCount != 0 {
-		t.Errorf("drive = %+v, %v, want no retries", got, err)
+		t.Errorf("runLoad = %+v, %v, want no retries", got, err)
 	}
 }
 
-func TestFill_CountsAnIncompleteBucket(t *testing.T) {
+func TestBackfill_IncludesIncompleteBucket(t *testing.T) {
 	const timeout = 200 * time.Millisecond
-	s := &stub{take: func(call int) error {
+	s := &stubMember{onIngest: func(call int) error {
 		if call == 4 {
 			time.Sleep(timeout)
 		}
 		return nil
 	}}
-	b := against(t, s)
+	b := newRunWithStub(t, s)
 	b.opts.batchSize, b.opts.clientCount = 4, 1
 	got, err := b.backfill(t.Context(), 10, 0, 7, timeout)
-	if len(s.seen) < 4 {
+	if len(s.receivedSeqs) < 4 {
 		t.Skip("the machine stalled before the second bucket")
 	}
 	if err != nil || got.completeBucketCount != 1 || got.sketchCount != 14 {
-		t.Errorf("fill = %+v, %v, want one bucket of 10 sketches, and 4 more", got, err)
+		t.Errorf("backfill = %+v, %v, want one bucket of 10 sketches, and 4 more", got, err)
 	}
 }
 
-// flushingMember has an empty head, and a flush that ends after its metrics were read twice.
+// flushingMember is a fake member with an empty head. Its running flush ends after its metrics have
+// been scraped twice.
 type flushingMember struct {
 	dmtv1connect.UnimplementedTrackerHandler
 	scrapes atomic.Int64
@@ -225,7 +227,7 @@ func (m *flushingMember) Status(context.Context, *connect.Request[dmtv1.StatusRe
 	return connect.NewResponse(&dmtv1.StatusResponse{DataBytes: 900}), nil
 }
 
-func TestSettled_WaitsForTheRunningFlush(t *testing.T) {
+func TestFlushedStateFileBytes_WaitsForRunningFlush(t *testing.T) {
 	m := &flushingMember{}
 	mux := http.NewServeMux()
 	mux.Handle(dmtv1connect.NewTrackerHandler(m))
@@ -234,14 +236,14 @@ func TestSettled_WaitsForTheRunningFlush(t *testing.T) {
 			fmt.Fprintln(w, "dmt_store_flushing 1")
 		}
 	})
-	b := serving(t, mux)
+	b := newRunWithHandler(t, mux)
 	if got, err := b.flushedStateFileBytes(t.Context()); got != 900 || err != nil {
-		t.Errorf("settled = %d, %v, want the 900 bytes after the flush", got, err)
+		t.Errorf("flushedStateFileBytes = %d, %v, want the 900 bytes after the flush", got, err)
 	}
 }
 
-// serving returns a bench whose only member is a handler.
-func serving(t *testing.T, h http.Handler) *scenarioRun {
+// newRunWithHandler returns a scenarioRun whose only member is served by h.
+func newRunWithHandler(t *testing.T, h http.Handler) *scenarioRun {
 	t.Helper()
 	srv := httptest.NewServer(h)
 	t.Cleanup(srv.Close)

@@ -10,7 +10,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 )
 
-func TestSubject_RetriesAndCountsLikePrometheus(t *testing.T) {
+func TestSendRemoteWrite_RetriesLikePrometheus(t *testing.T) {
 	f := func(statuses []int, wantRetried, wantRejected uint64, wantErr bool) {
 		t.Helper()
 		next := make(chan int, len(statuses))
@@ -18,7 +18,7 @@ func TestSubject_RetriesAndCountsLikePrometheus(t *testing.T) {
 			next <- status
 		}
 		close(next)
-		b := serving(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(<-next) }))
+		b := newRunWithHandler(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(<-next) }))
 		s := &measuredServer{run: b, url: b.addrs[0]}
 		err := s.sendRemoteWrite(t.Context(), nil)
 		if (err != nil) != wantErr || s.retriedCount.Load() != wantRetried || s.rejectedCount.Load() != wantRejected {
@@ -32,9 +32,9 @@ func TestSubject_RetriesAndCountsLikePrometheus(t *testing.T) {
 	f([]int{401}, 0, 0, true)
 }
 
-func TestFleet_FlagsDifferentAnswersAndFailedQueries(t *testing.T) {
+func TestRunQueries_ReportsDifferencesAndFailures(t *testing.T) {
 	answering := func(value, failAt string) *measuredServer {
-		b := serving(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		b := newRunWithHandler(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			switch {
 			case strings.Contains(r.URL.Path, failAt):
 				http.Error(w, "too slow", http.StatusServiceUnavailable)

@@ -15,13 +15,13 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	local := *time.UTC // not time.UTC itself, which the reader tells from time.Local
+	local := *time.UTC // a copy, because the reader distinguishes time.UTC from time.Local by pointer
 	time.Local = &local
 	m.Run()
 }
 
-// readAll returns each row as "unix node value" and each refused one as "refused
-// LINE", as the whole of a stream gives them. The form ends with the warnings.
+// readAll reads a whole stream. It returns each row as "unix node value" and each rejected row as
+// "rejected LINE". It also returns the format description, followed by the warnings.
 func readAll(in io.Reader, o Options) (rows []string, form string, err error) {
 	f, err := Open("-", in, o)
 	if err != nil {
@@ -40,7 +40,7 @@ func readAll(in io.Reader, o Options) (rows []string, form string, err error) {
 		case errors.Is(err, io.EOF):
 			return rows, strings.Join(append([]string{r.Form()}, r.Warnings()...), "\nwarning: "), nil
 		case errors.As(err, &refused):
-			rows = append(rows, fmt.Sprintf("refused %d", refused.Line))
+			rows = append(rows, fmt.Sprintf("rejected %d", refused.Line))
 		case err != nil:
 			return rows, r.Form(), err
 		default:
@@ -49,11 +49,11 @@ func readAll(in io.Reader, o Options) (rows []string, form string, err error) {
 	}
 }
 
-// two are the rows that most of the files below have: 2026-11-23T10:00:00Z and a
-// minute later.
-var two = []string{"1795428000 web-1 12.5", "1795428060 web-2 7"}
+// twoRows are the rows that most of the test files contain, at 2026-11-23T10:00:00Z and a minute
+// later.
+var twoRows = []string{"1795428000 web-1 12.5", "1795428060 web-2 7"}
 
-func check(t *testing.T, text string, o Options, want ...string) {
+func wantRows(t *testing.T, text string, o Options, want ...string) {
 	t.Helper()
 	got, _, err := readAll(strings.NewReader(text), o)
 	if err != nil || !slices.Equal(got, want) {
@@ -61,20 +61,21 @@ func check(t *testing.T, text string, o Options, want ...string) {
 	}
 }
 
-// refuse expects that reading ends with a short error that has the advice.
-func refuse(t *testing.T, text string, o Options, advice string) {
+// wantError checks that reading text fails with a short error that contains advice.
+func wantError(t *testing.T, text string, o Options, advice string) {
 	t.Helper()
 	rows, form, err := readAll(strings.NewReader(text), o)
-	if err == nil || !strings.Contains(err.Error(), advice) || len(err.Error()) > maxMessage {
+	if err == nil || !strings.Contains(err.Error(), advice) || len(err.Error()) > maxErrorBytes {
 		t.Errorf("%.200q gives %q (%s), %.3000v; want a short error with %q", text, rows, form, err, advice)
 	}
 }
 
-// maxMessage is the length in bytes that an error about an ASCII file stays below.
-const maxMessage = 2000
+// maxErrorBytes is the length limit for an error about an ASCII file.
+const maxErrorBytes = 2000
 
-// warn expects that a file is read with a warning that has the text, or without any for "".
-func warn(t *testing.T, text string, o Options, want string) {
+// wantWarning checks that text is read with a warning that contains want. If want is "", there must
+// be no warning.
+func wantWarning(t *testing.T, text string, o Options, want string) {
 	t.Helper()
 	_, form, err := readAll(strings.NewReader(text), o)
 	_, warnings, _ := strings.Cut(form, "\nwarning: ")
@@ -83,10 +84,10 @@ func warn(t *testing.T, text string, o Options, want string) {
 	}
 }
 
-func TestRead_FormsOfOneTable(t *testing.T) {
+func TestRead_SameTableInEveryFormat(t *testing.T) {
 	f := func(text string) {
 		t.Helper()
-		check(t, text, Options{}, two...)
+		wantRows(t, text, Options{}, twoRows...)
 	}
 	f("timestamp,node,value\n1795428000,web-1,12.5\n1795428060,web-2,7\n")
 	f("\ufefftimestamp,node,value\r\n1795428000,web-1,12.5\r\n\r\n1795428060,web-2,7")
@@ -114,14 +115,15 @@ func TestRead_FormsOfOneTable(t *testing.T) {
 	f("time  node   value\n1795428000 web-1   12.5\n1795428060 web-2    7\n")
 	f("web-1 12.5 1795428000\nweb-2 7 1795428060\n")
 	f("\ufefftimestamp,node,value\n1795428000,web-1,12.5\n\ufeffvalue,timestamp,node\n7,1795428060,web-2\n")
-	f("\"time,node,value\"\n\"1795428000,web-1,\"\"12,5\"\"\"\n\"1795428060,web-2,7\"\n") // opened as one column, and saved
+	// a spreadsheet opened the file as one column and saved it
+	f("\"time,node,value\"\n\"1795428000,web-1,\"\"12,5\"\"\"\n\"1795428060,web-2,7\"\n")
 	f("timestamp,node,value\n1795428000,web-1\x00\x00,12.5\x00\n1795428060,web-2 ,７\n")
 
 	f("time,node,value\n1795428000,web-1,12.5 ms\n1795428060,web-2,7ms\n")
 	f("id,created_at,server,state,duration_ms\n,,,,ms\n7,2026-11-23 10:00:00,web-1,ok,12.5\n8,2026-11-23 10:01:00,web-2,ok,7\n")
 	f("// exported\n" + `{"time":1795428000,"host":"web-1","value":12.5}` + "\n" + `{"time":1795428060,"host":"web-2","value":7}` + "\n```")
 
-	// A column for each node, as Grafana and Prometheus name them.
+	// Wide files, with column names as Grafana and Prometheus write them.
 	f("\"Time\",\"web-1\",\"web-2\"\n1795428000000,12.5,\n1795428060000,,7\n")
 	f(",web-1,web-2\n2026-11-23 10:00:00,12.5,\n2026-11-23 10:01:00,,7.0\n")
 	f("Time,\"up{instance=\"\"web-1\"\",job=\"\"a\"\"}\",\"up{instance=\"\"web-2\"\",job=\"\"a\"\"}\"\n2026-11-23 10:00:00,12.5,NaN\n2026-11-23 10:01:00,null,7\n")
@@ -129,11 +131,12 @@ func TestRead_FormsOfOneTable(t *testing.T) {
 	f("\"(PDH-CSV 4.0) (UTC)(0)\",\"\\\\web-1\\Memory\\Pages/sec\",\"\\\\web-2\\Memory\\Pages/sec\"\n\"11/23/2026 10:00:00.123\",\"12.5\",\" \"\n\"11/23/2026 10:01:00.123\",\" \",\"7\"\n")
 }
 
-// A comma in a number moves the cells behind it, which an empty last column hides.
+// An unquoted comma in a number shifts the following cells. An empty last column must not hide
+// that.
 func TestRead_NumberSplitAtItsComma(t *testing.T) {
 	f := func(header, split, whole string) {
 		t.Helper()
-		check(t, header+"\n1795428000,"+split+"\n1795428060,"+whole, Options{}, "refused 2", two[1])
+		wantRows(t, header+"\n1795428000,"+split+"\n1795428060,"+whole, Options{}, "rejected 2", twoRows[1])
 	}
 	f("time,node,value,note", "web-1,12,5,", "web-2,7,")
 	f("time,node,value,", "web-1,-12,5,", "web-2,7,,")
@@ -143,14 +146,14 @@ func TestRead_NumberSplitAtItsComma(t *testing.T) {
 	f("time,web-1,web-2", "12,5,", ",7")
 	f("time,node,value,note", "web-1,12,666666666666,", "web-2,7,")
 
-	check(t, "id,time,node,value\n1,1795428000,web-1,12.5,\n", Options{}, two[0])
-	check(t, "id,time,node,value\n1,2026-11-23T10:00:00Z,web-1,12.5,\n", Options{}, two[0])
-	check(t, "time,value,node\n1795428000,7,10.0.0.1,\n", Options{}, "1795428000 10.0.0.1 7")
-	check(t, "time,node,value,status\n1795428000,web-1,12.5,200,\n", Options{}, two[0])
-	check(t, "time,node,value,status\n1795428060,web-2,7,200,\n", Options{Delimiter: "comma"}, two[1])
+	wantRows(t, "id,time,node,value\n1,1795428000,web-1,12.5,\n", Options{}, twoRows[0])
+	wantRows(t, "id,time,node,value\n1,2026-11-23T10:00:00Z,web-1,12.5,\n", Options{}, twoRows[0])
+	wantRows(t, "time,value,node\n1795428000,7,10.0.0.1,\n", Options{}, "1795428000 10.0.0.1 7")
+	wantRows(t, "time,node,value,status\n1795428000,web-1,12.5,200,\n", Options{}, twoRows[0])
+	wantRows(t, "time,node,value,status\n1795428060,web-2,7,200,\n", Options{Delimiter: "comma"}, twoRows[1])
 }
 
-func TestOpen_TwoReadingsAreRefused(t *testing.T) {
+func TestOpen_FailsOnAmbiguousContent(t *testing.T) {
 	f := func(text, flag string) {
 		t.Helper()
 		rows, form, err := readAll(strings.NewReader(text), Options{})
@@ -183,7 +186,7 @@ func TestOpen_TwoReadingsAreRefused(t *testing.T) {
 	f("timestamp,timestamp,node,value\n1795428000,1795428000,a,1\n", "--time-column")
 }
 
-func TestOpen_SaysWhatIsMissing(t *testing.T) {
+func TestOpen_ErrorsSuggestNextStep(t *testing.T) {
 	f := func(text, want string) {
 		t.Helper()
 		if rows, _, err := readAll(strings.NewReader(text), Options{}); err == nil || !strings.Contains(err.Error(), want) {
@@ -199,7 +202,7 @@ func TestOpen_SaysWhatIsMissing(t *testing.T) {
 	f("time,value\n1795428000,1\n", "--node")
 	f("time,node\n1795428000,a\n", "--value-column")
 	f("time,web-1,web-2\n1795428000,1,\n1795428060,2,\n", "--wide")
-	f("time,web-1,web-2\n", "no row below the header")
+	f("time,web-1,web-2\n", "no row has the 3 fields that the header has")
 	f(`{"status":"success","data":{"result":[]}}`, "jq")
 	f("{\n\"time\": 1795428000\n}\n", "jq")
 	f("PK\x03\x04...", "save the sheet as CSV")
@@ -207,8 +210,8 @@ func TestOpen_SaysWhatIsMissing(t *testing.T) {
 	f(`[{"time":1795428000}]`, "jq")
 }
 
-// Flags that name nothing are errors, like those that name no column.
-func TestOpen_ColumnsThatAreNotThere(t *testing.T) {
+// A flag with an empty or unknown column name is an error.
+func TestOpen_FailsOnUnknownColumns(t *testing.T) {
 	for _, o := range []Options{{TimeColumn: "x"}, {TimeColumn: "time,"}, {TimeColumn: ",time"}, {NodeColumn: "4"}, {ValueColumn: "0"}, {Where: []string{"=a"}}, {Where: []string{"x=a"}}} {
 		for _, text := range []string{"time,node,value\n1795428000,a,1\n", "1795428000,a,1\n"} {
 			if rows, form, err := readAll(strings.NewReader(text), o); err == nil {
@@ -221,7 +224,7 @@ func TestOpen_ColumnsThatAreNotThere(t *testing.T) {
 func TestRead_Options(t *testing.T) {
 	f := func(text string, o Options) {
 		t.Helper()
-		check(t, text, o, two...)
+		wantRows(t, text, o, twoRows...)
 	}
 	f("when,who,us\n1795428000,web-1,12.5\n1795428060,web-2,7\n", Options{TimeColumn: "when", NodeColumn: "who", ValueColumn: "us"})
 	f("who,us,when,time\nweb-1,12.5,1795428000,1\nweb-2,7,1795428060,1\n", Options{TimeColumn: "When ", NodeColumn: "1", ValueColumn: "2"})
@@ -231,12 +234,12 @@ func TestRead_Options(t *testing.T) {
 	f("Datum;Uhrzeit;Rechner;Wert\n23.11.2026;10:00;web-1;12,5\n23.11.2026;10:01;web-2;7\n", Options{TimeColumn: "Datum,Uhrzeit", NodeColumn: "Rechner", ValueColumn: "Wert"})
 	f("metric_name,timestamp,metric_value,instance\nvus,1795428000,1,web-1\nrtt,1795428000,12.5,web-1\nmetric_value,instance,metric_name,timestamp\n7,web-2,rtt,1795428060\n",
 		Options{ValueColumn: "metric_value", Where: []string{"metric_name=rtt"}})
-	check(t, "time,cpu\n1795428000,1\n", Options{Node: "a"}, "1795428000 a 1")
-	check(t, "1795428000,1\n", Options{Node: "a"}, "1795428000 a 1")
-	check(t, "time;node;value\n1795428000;a;1.234\n", Options{Decimal: "comma"}, "1795428000 a 1234")
-	check(t, "time;node;value\n1795428000;a;1.234\n", Options{Decimal: "point"}, "1795428000 a 1.234")
-	check(t, "time,node,value\n1795428000,Z\xfcrich,1\n", Options{Encoding: "windows-1252"}, "1795428000 Zürich 1")
-	check(t, "timeStamp,elapsed,label,success,bytes,Latency,Connect\n1795428000123,12,GET /,true,9,11,1\n", Options{Node: "a"}, "1795428000 a 12")
+	wantRows(t, "time,cpu\n1795428000,1\n", Options{Node: "a"}, "1795428000 a 1")
+	wantRows(t, "1795428000,1\n", Options{Node: "a"}, "1795428000 a 1")
+	wantRows(t, "time;node;value\n1795428000;a;1.234\n", Options{Decimal: "comma"}, "1795428000 a 1234")
+	wantRows(t, "time;node;value\n1795428000;a;1.234\n", Options{Decimal: "point"}, "1795428000 a 1.234")
+	wantRows(t, "time,node,value\n1795428000,Z\xfcrich,1\n", Options{Encoding: "windows-1252"}, "1795428000 Zürich 1")
+	wantRows(t, "timeStamp,elapsed,label,success,bytes,Latency,Connect\n1795428000123,12,GET /,true,9,11,1\n", Options{Node: "a"}, "1795428000 a 12")
 
 	for _, o := range []Options{{Delimiter: "comm"}, {Encoding: "latin-99"}, {Decimal: "dot"}, {TimeFormat: "days"}, {Where: []string{"a"}}} {
 		if err := o.Check(); err == nil || !strings.Contains(err.Error(), "--") {
@@ -248,59 +251,61 @@ func TestRead_Options(t *testing.T) {
 func TestRead_ColumnsByNumberWithoutAHeader(t *testing.T) {
 	const text = "2026-11-23,10:00,web-1,1\n2026-11-23,10:01,web-2,2\n"
 	want := []string{"1795428000 web-1 1", "1795428060 web-2 2"}
-	check(t, text, Options{TimeColumn: "1,2"}, want...)
-	check(t, text, Options{TimeColumn: "1,2", NodeColumn: "3", ValueColumn: "4"}, want...)
-	check(t, "1795428000,web-1,1,3\n1795428060,web-2,2,4\n", Options{NodeColumn: "2", ValueColumn: "3"}, want...)
+	wantRows(t, text, Options{TimeColumn: "1,2"}, want...)
+	wantRows(t, text, Options{TimeColumn: "1,2", NodeColumn: "3", ValueColumn: "4"}, want...)
+	wantRows(t, "1795428000,web-1,1,3\n1795428060,web-2,2,4\n", Options{NodeColumn: "2", ValueColumn: "3"}, want...)
 }
 
-// Rows of several measurements are not counted as one, wherever the second begins.
-func TestRead_SeveralMeasurementsAreRefused(t *testing.T) {
+// Different measurements are never ingested into one metric, wherever in the file the second one
+// starts.
+func TestRead_FailsOnMixedMeasurements(t *testing.T) {
 	const text = ",result,table,_time,_value,_field,host\n,,0,2026-11-23T10:00:00Z,12.5,user,web-1\n\n,result,table,_time,_value,_field,host\n,,1,2026-11-23T10:00:00Z,7,system,web-1\n"
 	rows, _, err := readAll(strings.NewReader(text), Options{})
 	if ambiguous := (*AmbiguousError)(nil); !errors.As(err, &ambiguous) || ambiguous.Line != 5 || !strings.Contains(err.Error(), "--where _field=system") {
 		t.Errorf("two fields give %q, %v", rows, err)
 	}
-	check(t, text, Options{Where: []string{"_field=system"}}, "1795428000 web-1 7")
-	refuse(t, "timestamp,node,value,metric\n1795428000,a,1,x\n1795428000,a,2,y\n", Options{}, "--where metric=y")
+	wantRows(t, text, Options{Where: []string{"_field=system"}}, "1795428000 web-1 7")
+	wantError(t, "timestamp,node,value,metric\n1795428000,a,1,x\n1795428000,a,2,y\n", Options{}, "--where metric=y")
 }
 
 func TestRead_Nodes(t *testing.T) {
 	f := func(in, want string) {
 		t.Helper()
-		check(t, "time,node,value\n1795428000,"+in+",1\n", Options{}, want)
+		wantRows(t, "time,node,value\n1795428000,"+in+",1\n", Options{}, want)
 	}
 	f(" a b ", "1795428000 a b 1")
 	f("Zu\u0308rich", "1795428000 Zürich 1")
 	f("'=1+1", "1795428000 =1+1 1")
 	f("''=1+1", "1795428000 '=1+1 1")
 	f("'a", "1795428000 'a 1")
-	f("*", "refused 2")
-	check(t, `{"time":1795428000,"host":{"name":"a"},"value":1}`+"\n"+`{"time":1795428000,"host":"{a}","value":1}`, Options{}, "refused 1", "1795428000 {a} 1")
-	f("a\ufffd", "refused 2")
-	f("\"a\nb\"", "refused 2")
+	f("*", "rejected 2")
+	wantRows(t, `{"time":1795428000,"host":{"name":"a"},"value":1}`+"\n"+`{"time":1795428000,"host":"{a}","value":1}`, Options{}, "rejected 1", "1795428000 {a} 1")
+	f("a\ufffd", "rejected 2")
+	f("\"a\nb\"", "rejected 2")
 }
 
-func TestRead_OneBadLineCostsOneRow(t *testing.T) {
+func TestRead_InvalidLineAffectsOnlyItsRow(t *testing.T) {
 	f := func(text string, want ...string) {
 		t.Helper()
-		check(t, "timestamp,node,value\n1795428000,a,1\n"+text, Options{}, append([]string{"1795428000 a 1"}, want...)...)
+		wantRows(t, "timestamp,node,value\n1795428000,a,1\n"+text, Options{}, append([]string{"1795428000 a 1"}, want...)...)
 	}
 	const good = "1795428000,b,2\n"
-	f("1795428000,\"a,2\n"+good, "refused 3", "1795428000 b 2")
-	f("1795428000,\"a,2\n"+good+"1795428000,\"c\",3\n", "refused 3", "1795428000 b 2", "1795428000 c 3")
-	f("1795428000,\"a\"b,2\n"+good, "refused 3", "1795428000 b 2")
-	f("1795428000,a\n1795428000,a,2,3\n"+good, "refused 3", "refused 4", "1795428000 b 2")
-	f("noon,a,2\n5,a,2\n1795428000,a,many\n1795428000,,2\n1795428000,a,NaN\n1795428000,a,0x10\n"+good, "refused 3", "refused 4", "refused 5", "refused 6", "refused 7", "refused 8", "1795428000 b 2")
-	f("1795428000,a,"+strings.Repeat("1", 3*maxRowBytes)+"\n"+good, "refused 3", "1795428000 b 2")
-	f("1795428000,a,"+strings.Repeat("1", 3*maxRowBytes), "refused 3")
-	f("Total,,3\n", "refused 3")
-	f("# none,a,3\n#######,a,3\n", "refused 4") // a time that was wider than its column
-	check(t, "time,web-1,web-2\n1795428000,950 ms,\n1795428000,5 ms,7 ms\n1795428000,5 %,7 ms\n1795428000,,0\n", Options{}, "1795428000 web-1 950", "1795428000 web-1 5", "1795428000 web-2 7", "refused 4", "refused 5")
-	f("1795428000,a,12.5\n1795428000,a,\"12,5\"\n", "1795428000 a 12.5", "refused 4")
+	f("1795428000,\"a,2\n"+good, "rejected 3", "1795428000 b 2")
+	f("1795428000,\"a,2\n"+good+"1795428000,\"c\",3\n", "rejected 3", "1795428000 b 2", "1795428000 c 3")
+	f("1795428000,\"a\"b,2\n"+good, "rejected 3", "1795428000 b 2")
+	f("1795428000,a\n1795428000,a,2,3\n"+good, "rejected 3", "rejected 4", "1795428000 b 2")
+	f("noon,a,2\n5,a,2\n1795428000,a,many\n1795428000,,2\n1795428000,a,NaN\n1795428000,a,0x10\n"+good, "rejected 3", "rejected 4", "rejected 5", "rejected 6", "rejected 7", "rejected 8", "1795428000 b 2")
+	f("1795428000,a,"+strings.Repeat("1", 3*maxRowBytes)+"\n"+good, "rejected 3", "1795428000 b 2")
+	f("1795428000,a,"+strings.Repeat("1", 3*maxRowBytes), "rejected 3")
+	f("Total,,3\n", "rejected 3")
+	// a spreadsheet writes ####### for a time that is wider than its column
+	f("# none,a,3\n#######,a,3\n", "rejected 4")
+	wantRows(t, "time,web-1,web-2\n1795428000,950 ms,\n1795428000,5 ms,7 ms\n1795428000,5 %,7 ms\n1795428000,,0\n", Options{}, "1795428000 web-1 950", "1795428000 web-1 5", "1795428000 web-2 7", "rejected 4", "rejected 5")
+	f("1795428000,a,12.5\n1795428000,a,\"12,5\"\n", "1795428000 a 12.5", "rejected 4")
 
-	// With a column per node, a bad cell refuses the whole line, and text is no node.
-	check(t, "time,web-1,web-2,note\n1795428000,1,,late\n1795428000,#DIV/0!,5,\n", Options{Wide: true}, "1795428000 web-1 1", "refused 3")
-	check(t, "time,web-1,web-2\n1795428000,1,2\n1795428000,1,x\n1795428000,3,\n", Options{Wide: true}, "1795428000 web-1 1", "1795428000 web-2 2", "refused 3", "1795428000 web-1 3")
+	// In a wide file, an invalid cell rejects the whole line, and a text column is not a node.
+	wantRows(t, "time,web-1,web-2,note\n1795428000,1,,late\n1795428000,#DIV/0!,5,\n", Options{Wide: true}, "1795428000 web-1 1", "rejected 3")
+	wantRows(t, "time,web-1,web-2\n1795428000,1,2\n1795428000,1,x\n1795428000,3,\n", Options{Wide: true}, "1795428000 web-1 1", "1795428000 web-2 2", "rejected 3", "1795428000 web-1 3")
 }
 
 func TestRefusedRow_HasTheTextOfTheRow(t *testing.T) {
@@ -312,7 +317,7 @@ func TestRefusedRow_HasTheTextOfTheRow(t *testing.T) {
 	if got := f.Top(); got != "#unit=none\n#read=delimiter=44&node-column=node&time-column=time&value-column=value\ntime,node,value\n" {
 		t.Errorf("Top() = %q", got)
 	}
-	for range 2 { // as often as asked for
+	for range 2 { // the file can be read repeatedly
 		r, err := f.Rows(io.Discard)
 		if err != nil {
 			t.Fatal(err)
@@ -327,7 +332,7 @@ func TestRefusedRow_HasTheTextOfTheRow(t *testing.T) {
 	}
 }
 
-// A node for each column makes long lines.
+// A wide file with many nodes has very long lines.
 func TestRead_HeaderAlmostAsLongAsTheSample(t *testing.T) {
 	var names strings.Builder
 	const columns = maxRowBytes / 205
@@ -335,11 +340,11 @@ func TestRead_HeaderAlmostAsLongAsTheSample(t *testing.T) {
 		fmt.Fprintf(&names, ",%0204d", i)
 	}
 	row, first := "\n1795428000,7"+strings.Repeat(",", columns-1), "1795428000 "+strings.Repeat("0", 204)+" 7"
-	check(t, "time"+names.String()+row+row, Options{Wide: true}, first, first)
+	wantRows(t, "time"+names.String()+row+row, Options{Wide: true}, first, first)
 }
 
-// A file that ends before its time gives an error, and no half of a row.
-func TestRead_CutFile(t *testing.T) {
+// A truncated compressed file gives an error, and never a partial row.
+func TestRead_TruncatedFile(t *testing.T) {
 	var b strings.Builder
 	z := gzip.NewWriter(&b)
 	fmt.Fprint(z, "time,node,value\n1795428000,a,1\n1795428000,a,1234")
@@ -348,11 +353,11 @@ func TestRead_CutFile(t *testing.T) {
 	}
 	rows, _, err := readAll(strings.NewReader(b.String()), Options{})
 	if !errors.Is(err, io.ErrUnexpectedEOF) || !slices.Equal(rows, []string{"1795428000 a 1"}) {
-		t.Errorf("a cut file gives %q, %v", rows, err)
+		t.Errorf("a truncated file gives %q, %v", rows, err)
 	}
 }
 
-// The writer of a log may complete its last line between two readings.
+// A program that writes a log may complete its last line between two passes over the file.
 func TestRows_IgnoreBytesAppendedAfterOpen(t *testing.T) {
 	name, text := filepath.Join(t.TempDir(), "log"), "time,node,value\n1795428000,a,1"
 	if err := os.WriteFile(name, []byte(text), 0o600); err != nil {

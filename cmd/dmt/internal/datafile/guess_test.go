@@ -9,33 +9,33 @@ import (
 
 func TestOpen_WeakEvidenceForTheValue(t *testing.T) {
 	for _, name := range []string{"pid", "level", "status", "status_code", "userId", "Request ID", "port", "", "threadid", "Unnamed: 0"} {
-		refuse(t, table("time,host,"+name+",note", "a,200,x"), Options{Metric: "m"}, "--value-column")
+		wantError(t, csvTable("time,host,"+name+",note", "a,200,x"), Options{Metric: "m"}, "--value-column")
 	}
-	refuse(t, table("time,host,pid,runtime", "a,4000,00:00:00.25"), Options{}, "say --value-column runtime")
-	refuse(t, table("time,host,rows,took", "a,40,3 parsecs"), Options{}, "say --value-column took")
-	refuse(t, table("time,host,rows,wait_ms", "a,40,"), Options{Metric: "m_ms"}, "say --value-column wait_ms")
-	refuse(t, table("time,host,end", "a,1795428012"), Options{}, "another time")
-	refuse(t, table("time,host,finished_ms", "a,1795428012345"), Options{Metric: "m_ms"}, "another time")
-	refuse(t, table("time,host,bytes", "a,512"), Options{Metric: "latency_ms"}, "unit of the metric")
-	refuse(t, `{"level":30,"time":1795428000,"hostname":"a","res":{"ms":12}}`, Options{}, "say --value-column res.ms")
-	refuse(t, `{"time":1795428000,"request":{"host":"shop"},"duration":1}`, Options{}, "--node NAME")
+	wantError(t, csvTable("time,host,pid,runtime", "a,4000,00:00:00.25"), Options{}, "use --value-column runtime")
+	wantError(t, csvTable("time,host,rows,took", "a,40,3 parsecs"), Options{}, "use --value-column took")
+	wantError(t, csvTable("time,host,rows,wait_ms", "a,40,"), Options{Metric: "m_ms"}, "use --value-column wait_ms")
+	wantError(t, csvTable("time,host,end", "a,1795428012"), Options{}, "another time")
+	wantError(t, csvTable("time,host,finished_ms", "a,1795428012345"), Options{Metric: "m_ms"}, "another time")
+	wantError(t, csvTable("time,host,bytes", "a,512"), Options{Metric: "latency_ms"}, "unit of the metric")
+	wantError(t, `{"level":30,"time":1795428000,"hostname":"a","res":{"ms":12}}`, Options{}, "use --value-column res.ms")
+	wantError(t, `{"time":1795428000,"request":{"host":"shop"},"duration":1}`, Options{}, "--node NAME")
 
 	f := func(header, row, metric string) {
 		t.Helper()
-		check(t, table(header, row), Options{Metric: metric}, at("a 12")...)
+		wantRows(t, csvTable(header, row), Options{Metric: metric}, rowsAtFixedTime("a 12")...)
 	}
 	f("time,host,celsius,note", "a,12,fine", "m")
 	f("time,host,celsius,status", "a,12,200 OK", "m")
 	f("time,host,celsius,uptime", "a,12,3 days", "m")
 	f("time,host,uv_index", "a,12", "m")
 	f("time,host,took,rt", "a,12,", "m")
-	refuse(t, table("time,host,elapsed,cpu", "a,0,12"), Options{Metric: "cpu"}, `"cpu", "elapsed"`)
-	refuse(t, `{"time":1795428000,"host":"a","v":0,"res":{"ms":12}}`, Options{Metric: "m_ms"}, "--value-column res.ms")
+	wantError(t, csvTable("time,host,elapsed,cpu", "a,0,12"), Options{Metric: "cpu"}, `"cpu", "elapsed"`)
+	wantError(t, `{"time":1795428000,"host":"a","v":0,"res":{"ms":12}}`, Options{Metric: "m_ms"}, "--value-column res.ms")
 	f("time,host,latency,requests", "a,12,5", "requests_latency")
 	f("time,host,v", "a,12", "m")
 	f("time,host,took,request_time", "a,12,2026-11-23 10:00", "m")
-	refuse(t, table("time,host,rt,bytes", "a,1,2"), Options{Metric: "bytes"}, "--value-column")
-	refuse(t, table("time,host,requestTime,took", "a,1795428000000,2"), Options{Metric: "m"}, "--value-column")
+	wantError(t, csvTable("time,host,rt,bytes", "a,1,2"), Options{Metric: "bytes"}, "--value-column")
+	wantError(t, csvTable("time,host,requestTime,took", "a,1795428000000,2"), Options{Metric: "m"}, "--value-column")
 	f("time,host,battery_level", "a,12", "m")
 	f("time,host,level", "a,12", "water_level")
 	f("time,host,level", "a,12.0", "level")
@@ -43,12 +43,12 @@ func TestOpen_WeakEvidenceForTheValue(t *testing.T) {
 	f("time,host,pid,durationMs", "a,4000,12", "m")
 	f("time,host,latency,durationMs", "a,12,13", "m")
 	f("time,host,runtime", "a,00:00:12", "m")
-	check(t, table("time,host,level", "a,1.5"), Options{}, at("a 1.5")...)
-	check(t, table("time,host,memory", "a,8000000000"), Options{}, at("a 8000000000")...)
-	check(t, table("time,host,used_bytes", "a,1795428012"), Options{}, at("a 1795428012")...)
-	check(t, table("time,host,pid", "a,4000"), Options{ValueColumn: "pid"}, at("a 4000")...)
-	check(t, `{"level":30,"pid":7,"time":1795428000,"hostname":"a","res":{"responseTime":12}}`, Options{}, at("a 12")...)
-	check(t, `{"time":1795428000,"host":"a","celsius":12,"meta":{"n":1,"host":{"name":"b"}}}`, Options{}, at("a 12")...)
+	wantRows(t, csvTable("time,host,level", "a,1.5"), Options{}, rowsAtFixedTime("a 1.5")...)
+	wantRows(t, csvTable("time,host,memory", "a,8000000000"), Options{}, rowsAtFixedTime("a 8000000000")...)
+	wantRows(t, csvTable("time,host,used_bytes", "a,1795428012"), Options{}, rowsAtFixedTime("a 1795428012")...)
+	wantRows(t, csvTable("time,host,pid", "a,4000"), Options{ValueColumn: "pid"}, rowsAtFixedTime("a 4000")...)
+	wantRows(t, `{"level":30,"pid":7,"time":1795428000,"hostname":"a","res":{"responseTime":12}}`, Options{}, rowsAtFixedTime("a 12")...)
+	wantRows(t, `{"time":1795428000,"host":"a","celsius":12,"meta":{"n":1,"host":{"name":"b"}}}`, Options{}, rowsAtFixedTime("a 12")...)
 }
 
 func TestOpen_ColumnsThatAreNodes(t *testing.T) {
@@ -57,40 +57,40 @@ func TestOpen_ColumnsThatAreNodes(t *testing.T) {
 		"10.0.0.1,10.0.0.2:9100", "[2001:db8::7]:9100,web:9100", "web1.eu,web2.eu", "example.com,example.de", "pg1,redis1", "example.io,https://example.org/", "k8s-master,k8s-worker",
 	} {
 		a, b, _ := strings.Cut(names, ",")
-		check(t, table("time,"+names, "1,2"), Options{}, at(a+" 1", b+" 2")...)
+		wantRows(t, csvTable("time,"+names, "1,2"), Options{}, rowsAtFixedTime(a+" 1", b+" 2")...)
 	}
 	for _, names := range []string{
 		"pm2.5,co2", "pm10,pm25", "no2,so2", "recv eth0,trans eth0", "eth0,eth1", "load1,load5", "queue.depth,heap.size", "tcp4,udp6", "web-1,co2", "db.queries,db.locks", "net.in,net.up", "ldavg-1,ldavg-5", "field1,field2", "tp50,tp99",
 		`"cpu{host=""a""}","mem{host=""b""}"`, `\\a\Memory\Free,\\b\Disk\Free`,
 	} {
-		refuse(t, table("time,"+names, "1,2"), Options{}, "--wide")
+		wantError(t, csvTable("time,"+names, "1,2"), Options{}, "--wide")
 	}
 }
 
 func TestWarnings_FlagsWithoutEffect(t *testing.T) {
-	unix, dated := table("time,host,value", "a,1"), "time,host,value\n2026-11-23 10:00,a,1\n"
-	warn(t, unix, Options{}, "")
-	warn(t, unix, Options{Node: "b"}, "--node-column none")
-	check(t, unix, Options{Node: "b"}, at("a 1")...)
-	check(t, unix, Options{Node: "b", NodeColumn: "none"}, at("b 1")...)
-	warn(t, unix, Options{Node: "b", NodeColumn: "none"}, "")
-	refuse(t, "1795428000,a,1\n", Options{NodeColumn: "none"}, "--node NAME")
+	unix, dated := csvTable("time,host,value", "a,1"), "time,host,value\n2026-11-23 10:00,a,1\n"
+	wantWarning(t, unix, Options{}, "")
+	wantWarning(t, unix, Options{Node: "b"}, "--node-column none")
+	wantRows(t, unix, Options{Node: "b"}, rowsAtFixedTime("a 1")...)
+	wantRows(t, unix, Options{Node: "b", NodeColumn: "none"}, rowsAtFixedTime("b 1")...)
+	wantWarning(t, unix, Options{Node: "b", NodeColumn: "none"}, "")
+	wantError(t, "1795428000,a,1\n", Options{NodeColumn: "none"}, "--node NAME")
 
-	warn(t, unix, Options{Location: time.UTC}, "--tz has no effect")
-	warn(t, dated, Options{Location: time.UTC}, "")
-	warn(t, strings.Replace(dated, "time", "time_utc", 1), Options{Location: time.FixedZone("+01:00", 3600)}, "--tz +01:00 overrides the zone utc")
-	warn(t, dated, Options{TimeFormat: "ms"}, "--time-format ms has no effect")
-	warn(t, unix, Options{TimeFormat: "s"}, "")
-	warn(t, unix, Options{Decimal: "comma"}, "--decimal has no effect")
-	warn(t, table("time,host,value", "a,1", "a,1.234"), Options{Decimal: "comma"}, "")
-	warn(t, unix, Options{At: time.Unix(5, 0)}, "--at has no effect")
-	warn(t, unix, Options{Metric: "m", Unit: "ms"}, "--unit ms converts nothing")
-	warn(t, "\ufeff"+unix, Options{Encoding: "windows-1252"}, "--encoding has no effect")
-	warn(t, `{"time":1795428000,"host":"a","value":1}`, Options{Quotes: "none"}, "--quotes has no effect")
-	warn(t, unix, Options{Wide: true}, `--wide ignores the nodes in the column "host"`)
+	wantWarning(t, unix, Options{Location: time.UTC}, "--tz has no effect")
+	wantWarning(t, dated, Options{Location: time.UTC}, "")
+	wantWarning(t, strings.Replace(dated, "time", "time_utc", 1), Options{Location: time.FixedZone("+01:00", 3600)}, "--tz +01:00 overrides the zone utc")
+	wantWarning(t, dated, Options{TimeFormat: "ms"}, "--time-format ms has no effect")
+	wantWarning(t, unix, Options{TimeFormat: "s"}, "")
+	wantWarning(t, unix, Options{Decimal: "comma"}, "--decimal has no effect")
+	wantWarning(t, csvTable("time,host,value", "a,1", "a,1.234"), Options{Decimal: "comma"}, "")
+	wantWarning(t, unix, Options{At: time.Unix(5, 0)}, "--at has no effect")
+	wantWarning(t, unix, Options{Metric: "m", Unit: "ms"}, "--unit ms converts nothing")
+	wantWarning(t, "\ufeff"+unix, Options{Encoding: "windows-1252"}, "--encoding has no effect")
+	wantWarning(t, `{"time":1795428000,"host":"a","value":1}`, Options{Quotes: "none"}, "--quotes has no effect")
+	wantWarning(t, unix, Options{Wide: true}, `--wide ignores the nodes in the column "host"`)
 	for flag, o := range map[string]Options{"--node": {Node: "a"}, "--node-column": {NodeColumn: "x"}, "--value-column": {ValueColumn: "x"}} {
 		o.Wide = true
-		warn(t, table("time,x,y", "1,2"), o, flag+" has no effect with --wide")
+		wantWarning(t, csvTable("time,x,y", "1,2"), o, flag+" has no effect with --wide")
 	}
 }
 
@@ -104,14 +104,14 @@ func TestOpen_Limits(t *testing.T) {
 		t.Errorf("a new key in each line gives %d rows, %v", len(rows), err)
 	}
 	line := "{" + keys.String() + `"time":1795428000,"host":"a","took":12}`
-	refuse(t, line, Options{}, "more than 500 different keys")
-	check(t, line, Options{ValueColumn: "took"}, at("a 12")...)
-	refuse(t, line, Options{ValueColumn: "missing"}, "and 482 more")
-	check(t, `{"time":1795428000,"host":"a","value":1}`+"\n"+strings.Repeat(`{"a":`, 50_000)+"1"+strings.Repeat("}", 50_000), Options{}, at("a 1", "refused 2")...)
+	wantError(t, line, Options{}, "more than 500 different keys")
+	wantRows(t, line, Options{ValueColumn: "took"}, rowsAtFixedTime("a 12")...)
+	wantError(t, line, Options{ValueColumn: "missing"}, "and 482 more")
+	wantRows(t, `{"time":1795428000,"host":"a","value":1}`+"\n"+strings.Repeat(`{"a":`, 50_000)+"1"+strings.Repeat("}", 50_000), Options{}, rowsAtFixedTime("a 1", "rejected 2")...)
 
-	refuse(t, strings.Repeat("x,", 20_000)+"\n"+strings.Repeat("y,", 20_000), Options{}, "and 19981 more")
-	refuse(t, strings.Repeat(",", maxColumns)+"x\n", Options{}, "more than 100000 columns")
+	wantError(t, strings.Repeat("x,", 20_000)+"\n"+strings.Repeat("y,", 20_000), Options{}, "and 19981 more")
+	wantError(t, strings.Repeat(",", maxColumns)+"x\n", Options{}, "more than 100000 columns")
 	long := strings.Repeat("x", 100_000)
-	refuse(t, table("time,host,value,metric", "a,1,a"+long, "a,1,b"+long), Options{}, "--where metric=VALUE")
-	refuse(t, table("time,host,a"+long+",b"+long, "a,1,2"), Options{}, "--value-column")
+	wantError(t, csvTable("time,host,value,metric", "a,1,a"+long, "a,1,b"+long), Options{}, "--where metric=VALUE")
+	wantError(t, csvTable("time,host,a"+long+",b"+long, "a,1,2"), Options{}, "--value-column")
 }

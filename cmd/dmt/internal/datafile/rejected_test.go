@@ -11,7 +11,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// rejectedFile returns the file in which a load keeps the rows that it refuses.
+// rejectedFile returns the file of rejected rows that a load of text would write.
 func rejectedFile(t rapid.TB, text string, o Options) string {
 	t.Helper()
 	f, err := Open("-", strings.NewReader(text), o)
@@ -37,9 +37,9 @@ func rejectedFile(t rapid.TB, text string, o Options) string {
 	}
 }
 
-// A corrected row has the same meaning in the file of rejected rows as in its source,
-// with the flags of the source or without them.
-func TestRead_RejectedRowsAreReadLikeTheirSource(t *testing.T) {
+// A corrected row is parsed the same way in the file of rejected rows as in the original file, with
+// or without the original flags.
+func TestRead_RejectedRowsKeepOriginalFormat(t *testing.T) {
 	f := func(o Options, good, bad, correction string) {
 		t.Helper()
 		before, _, err := readAll(strings.NewReader(good), o)
@@ -48,12 +48,12 @@ func TestRead_RejectedRowsAreReadLikeTheirSource(t *testing.T) {
 			t.Fatalf("the source gives %q, %v, and corrected %q, %v", before, err, all, err2)
 		}
 		rejected := rejectedFile(t, good+bad, o)
-		if rows, _, _ := readAll(strings.NewReader(rejected), o); len(rows) > 1 || len(rows) == 1 && !strings.HasPrefix(rows[0], "refused") {
+		if rows, _, _ := readAll(strings.NewReader(rejected), o); len(rows) > 1 || len(rows) == 1 && !strings.HasPrefix(rows[0], "rejected") {
 			t.Errorf("%q gives %q before it is corrected", rejected, rows)
 		}
 		corrected := strings.Replace(rejected, "XXX", correction, 1)
-		check(t, corrected, o, all[len(before):]...)
-		check(t, corrected, Options{Metric: o.Metric}, all[len(before):]...)
+		wantRows(t, corrected, o, all[len(before):]...)
+		wantRows(t, corrected, Options{Metric: o.Metric}, all[len(before):]...)
 	}
 	none := Options{Metric: "m_ms"}
 	f(none, "time;node;value\n1795428000;a;12,5\n", "1795428000;a;XXX\n", "1.234")
@@ -79,14 +79,14 @@ func TestRead_RejectedRowsAreReadLikeTheirSource(t *testing.T) {
 }
 
 func TestRead_RowsBelowAnotherMeasurementStayRejected(t *testing.T) {
-	text := table("time,host,latency", "a,1") + table("time,host,cpu", "b,50") + table("time,host,latency", "a,XXX")
+	text := csvTable("time,host,latency", "a,1") + csvTable("time,host,cpu", "b,50") + csvTable("time,host,latency", "a,XXX")
 	corrected := strings.Replace(rejectedFile(t, text, Options{}), "XXX", "2", 1)
-	check(t, corrected, Options{}, at("refused 4", "refused 6", "a 2")...)
+	wantRows(t, corrected, Options{}, rowsAtFixedTime("rejected 4", "rejected 6", "a 2")...)
 }
 
 func TestRead_RejectedRowsSavedByASpreadsheet(t *testing.T) {
 	rejected := rejectedFile(t, "time,node,value\n1795428000,a,1.5\n1795428000,a,x\n", Options{})
 	saved := strings.NewReplacer(",x", ";2,5", ",", ";", "none\n", "none;;\r\n", "=value\n", "=value;;\r\n").Replace(rejected)
-	check(t, saved, Options{}, at("a 2.5")...)
-	refuse(t, strings.Replace(rejected, "delimiter=44", "delimiter=x", 1), Options{}, "is damaged")
+	wantRows(t, saved, Options{}, rowsAtFixedTime("a 2.5")...)
+	wantError(t, strings.Replace(rejected, "delimiter=44", "delimiter=x", 1), Options{}, "is corrupt")
 }

@@ -8,7 +8,7 @@ import (
 func TestRead_Times(t *testing.T) {
 	f := func(text, format string) {
 		t.Helper()
-		check(t, "time;node;value\n"+text+";a;1\n", Options{TimeFormat: format}, "1795428000 a 1")
+		wantRows(t, "time;node;value\n"+text+";a;1\n", Options{TimeFormat: format}, "1795428000 a 1")
 	}
 	for _, text := range []string{
 		"1795428000", "1795428000.9", "1795428000123", "1795428000123456", "1795428000123456789",
@@ -28,29 +28,29 @@ func TestRead_Times(t *testing.T) {
 	f("23.11.26 10:00", "dmy")
 	f("11/23/26 10:00", "mdy")
 	f("1795428000", "s")
-	check(t, "time;node;value\n1,79543E+12;a;1\n", Options{}, "refused 2")
-	check(t, "time,node,value\n1795428000,a,1\nNov 23 10:00:00,a,1\n", Options{TimeFormat: "mdy"}, "refused 2", "refused 3")
-	check(t, "time,node,value\n100,a,1\n-5.5,a,1\n", Options{TimeFormat: "s"}, "100 a 1", "-6 a 1")
+	wantRows(t, "time;node;value\n1,79543E+12;a;1\n", Options{}, "rejected 2")
+	wantRows(t, "time,node,value\n1795428000,a,1\nNov 23 10:00:00,a,1\n", Options{TimeFormat: "mdy"}, "rejected 2", "rejected 3")
+	wantRows(t, "time,node,value\n100,a,1\n-5.5,a,1\n", Options{TimeFormat: "s"}, "100 a 1", "-6 a 1")
 
 	berlin, err := time.LoadLocation("Europe/Berlin")
 	if err != nil {
 		t.Skip(err)
 	}
-	check(t, "time;node;value\n23.11.2026 11:00;a;1\n2026-11-23 11:00:00 CET;a;2\n2026-11-23 10:00Z;a;3\n", Options{Location: berlin}, "1795428000 a 1", "1795428000 a 2", "1795428000 a 3")
-	// Clocks show 2:30 twice on 25 October, and never on 29 March.
-	check(t, "time,node,value\n2026-10-25 01:30,a,1\n2026-10-25 02:30,a,1\n2026-10-25 02:30:00 CEST,a,1\n2026-10-25 02:30:00 CET,a,1\n2026-03-29 02:30,a,1\n",
-		Options{Location: berlin}, "1792884600 a 1", "refused 3", "1792888200 a 1", "1792891800 a 1", "refused 6")
+	wantRows(t, "time;node;value\n23.11.2026 11:00;a;1\n2026-11-23 11:00:00 CET;a;2\n2026-11-23 10:00Z;a;3\n", Options{Location: berlin}, "1795428000 a 1", "1795428000 a 2", "1795428000 a 3")
+	// In Berlin, 2:30 occurs twice on 25 October, and not at all on 29 March.
+	wantRows(t, "time,node,value\n2026-10-25 01:30,a,1\n2026-10-25 02:30,a,1\n2026-10-25 02:30:00 CEST,a,1\n2026-10-25 02:30:00 CET,a,1\n2026-03-29 02:30,a,1\n",
+		Options{Location: berlin}, "1792884600 a 1", "rejected 3", "1792888200 a 1", "1792891800 a 1", "rejected 6")
 }
 
-// A single telling row decides for the others, wherever in the sample it stands.
-func TestRead_OneRowTellsTheOrderOfDates(t *testing.T) {
-	check(t, "time,node,value\n03/04/2026,a,1\n13/04/2026,a,1\n", Options{}, "1775174400 a 1", "1776038400 a 1")
-	check(t, "time,node,value\n03/04/2026,a,1\n04/13/2026,a,1\n", Options{}, "1772582400 a 1", "1776038400 a 1")
-	check(t, "time;node;value\n1795428000;a;1.234\n1795428000;a;1.234,5\n", Options{}, "1795428000 a 1234", "1795428000 a 1234.5")
+// One unambiguous row decides the format for all others, wherever it is in the sample.
+func TestRead_OneRowDisambiguatesDateOrder(t *testing.T) {
+	wantRows(t, "time,node,value\n03/04/2026,a,1\n13/04/2026,a,1\n", Options{}, "1775174400 a 1", "1776038400 a 1")
+	wantRows(t, "time,node,value\n03/04/2026,a,1\n04/13/2026,a,1\n", Options{}, "1772582400 a 1", "1776038400 a 1")
+	wantRows(t, "time;node;value\n1795428000;a;1.234\n1795428000;a;1.234,5\n", Options{}, "1795428000 a 1234", "1795428000 a 1234.5")
 }
 
-// inBerlin sets the local zone for one test.
-func inBerlin(t *testing.T) {
+// setLocalZoneToBerlin sets time.Local for the duration of the test.
+func setLocalZoneToBerlin(t *testing.T) {
 	t.Helper()
 	berlin, err := time.LoadLocation("Europe/Berlin")
 	if err != nil {
@@ -61,39 +61,39 @@ func inBerlin(t *testing.T) {
 	time.Local = berlin
 }
 
-func TestRead_StatedZonesAreAppliedOrRefused(t *testing.T) {
-	inBerlin(t)
+func TestRead_HeaderZoneIsAppliedOrFails(t *testing.T) {
+	setLocalZoneToBerlin(t)
 	for header, clock := range map[string]string{
 		"Time (UTC+2)": "12:00", "time [-05:00]": "05:00", "Time (Asia/Tokyo)": "19:00", "utcTime": "10:00", "UTC time": "10:00", "Zeit (GMT-1)": "09:00",
 		"Time (CET)": "11:00", "Time (local)": "11:00", "Time (+02)": "12:00", "Time UTC\u22125": "05:00", "Est. Time": "11:00", "UTCTime": "10:00", "Date (Event Time)": "11:00",
 		"(PDH-CSV 4.0) (Pacific Standard Time)(480)": "02:00",
 	} {
-		check(t, header+",value\n2026-11-23 "+clock+",1\n", Options{Node: "a"}, "1795428000 a 1")
+		wantRows(t, header+",value\n2026-11-23 "+clock+",1\n", Options{Node: "a"}, "1795428000 a 1")
 	}
-	check(t, "time,node,value\nUTC+2,,\n2026-11-23 12:00,a,1\n2026-11-23 19:00 Asia/Tokyo,a,2\n", Options{}, "1795428000 a 1", "1795428000 a 2")
+	wantRows(t, "time,node,value\nUTC+2,,\n2026-11-23 12:00,a,1\n2026-11-23 19:00 Asia/Tokyo,a,2\n", Options{}, "1795428000 a 1", "1795428000 a 2")
 	for _, header := range []string{"Time (CST)", "time_pst", "Time (UTC+5.5)", "Time (Pacific Time)"} {
-		refuse(t, header+",node,value\n2026-11-23 10:00,a,1\n", Options{}, "--tz")
-		check(t, header+",node,value\n2026-11-23 10:00,a,1\n", Options{Location: time.UTC}, "1795428000 a 1")
-		check(t, header+",node,value\n2026-11-23 10:00Z,a,1\n", Options{}, "1795428000 a 1")
+		wantError(t, header+",node,value\n2026-11-23 10:00,a,1\n", Options{}, "--tz")
+		wantRows(t, header+",node,value\n2026-11-23 10:00,a,1\n", Options{Location: time.UTC}, "1795428000 a 1")
+		wantRows(t, header+",node,value\n2026-11-23 10:00Z,a,1\n", Options{}, "1795428000 a 1")
 	}
 
 	const zones = "time,node,value,timezone\n2026-11-23 11:00,a,1,Europe/Berlin\n2026-11-23 19:00,a,2,Asia/Tokyo\n"
-	refuse(t, zones, Options{}, "--time-column time,timezone")
-	check(t, zones, Options{TimeColumn: "time,timezone"}, "1795428000 a 1", "1795428000 a 2")
-	refuse(t, "2026-11-23 12:00:00 +0200 1\n", Options{Node: "a", TimeColumn: "1,2", ValueColumn: "4"}, "--time-column 1,2,3")
-	refuse(t, "2026-11-23 11:00:00 PM 1\n", Options{Node: "a", TimeColumn: "1,2"}, "--time-column 1,2,3")
-	check(t, "2026-11-23 12:00:00 +0200 1\n", Options{Node: "a", TimeColumn: "1,2,3"}, "1795428000 a 1")
+	wantError(t, zones, Options{}, "--time-column time,timezone")
+	wantRows(t, zones, Options{TimeColumn: "time,timezone"}, "1795428000 a 1", "1795428000 a 2")
+	wantError(t, "2026-11-23 12:00:00 +0200 1\n", Options{Node: "a", TimeColumn: "1,2", ValueColumn: "4"}, "--time-column 1,2,3")
+	wantError(t, "2026-11-23 11:00:00 PM 1\n", Options{Node: "a", TimeColumn: "1,2"}, "--time-column 1,2,3")
+	wantRows(t, "2026-11-23 12:00:00 +0200 1\n", Options{Node: "a", TimeColumn: "1,2,3"}, "1795428000 a 1")
 }
 
-func TestRead_ColumnThatSaysUTC(t *testing.T) {
-	inBerlin(t)
+func TestRead_ZoneInColumnName(t *testing.T) {
+	setLocalZoneToBerlin(t)
 	f := func(header, clock string, loc *time.Location) {
 		t.Helper()
-		check(t, header+",node,value\n2026-11-23,"+clock+",a,1\n", Options{Location: loc}, "1795428000 a 1")
+		wantRows(t, header+",node,value\n2026-11-23,"+clock+",a,1\n", Options{Location: loc}, "1795428000 a 1")
 	}
 	f("date,time", "11:00", time.Local)
 	f("date,time_utc", "10:00", time.Local)
 	f("Date,Time (UTC+2)", "12:00", time.Local)
 	f("Date (GMT),time", "10:00", time.Local)
-	f("date,time_utc", "11:00", time.FixedZone("", 3600)) // as asked for
+	f("date,time_utc", "11:00", time.FixedZone("", 3600)) // --tz overrides the zone in the header
 }

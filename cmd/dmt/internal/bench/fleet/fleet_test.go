@@ -22,7 +22,7 @@ func TestFleet_HasFewValuesInMostPoints(t *testing.T) {
 	c := testConfig()
 	f := New(c)
 	f.Scrape(c.Begin, c.Begin+15)
-	var sizes [4]float64 // points with 0, up to 10, up to 100 and more new values
+	var sizes [4]float64 // numbers of points with 0, 1 to 10, 11 to 100, and more new values
 	var points float64
 	var values uint64
 	for at := c.Begin + 15; at < c.Begin+150; at += 15 {
@@ -71,7 +71,7 @@ func TestConfig_ReplacesEachPodOnceInALifetime(t *testing.T) {
 	}
 }
 
-func TestPoisson_HasItsMeanAndVariance(t *testing.T) {
+func TestDrawPoisson_MeanAndVariance(t *testing.T) {
 	const draws = 20_000
 	r := rand.New(rand.NewPCG(1, 1))
 	for _, mean := range []float64{0.1, 3, 39, 500} {
@@ -81,7 +81,7 @@ func TestPoisson_HasItsMeanAndVariance(t *testing.T) {
 			sum, squares = sum+d, squares+d*d
 		}
 		if math.Abs(sum/draws) > 4*math.Sqrt(mean/draws) || math.Abs(squares/draws/mean-1) > 0.1 {
-			t.Errorf("poisson(%v) has mean %v and variance %v", mean, mean+sum/draws, squares/draws)
+			t.Errorf("drawPoisson(%v) has mean %v and variance %v", mean, mean+sum/draws, squares/draws)
 		}
 	}
 }
@@ -100,7 +100,8 @@ func TestEncoder_AgreesWithTheTestEncoder(t *testing.T) {
 		})
 	// Unlike Prometheus, writetest also writes the empty list of negative deltas.
 	want := bytes.Replace(series, []byte{9<<3 | 2, 0}, nil, 1)
-	want[bytes.Index(want, []byte("200"))+4] -= 2 // the length of the histogram
+	// shorten the encoded length of the histogram by the two removed bytes
+	want[bytes.Index(want, []byte("200"))+4] -= 2
 	if want := writetest.Request(want); !bytes.Equal(e.openRequest, want) {
 		t.Errorf("request is\n%x, want\n%x", e.openRequest, want)
 	}
@@ -132,7 +133,7 @@ func TestAnswer_SummaryAndDiff(t *testing.T) {
 		return result(`{"metric":{},"histogram":[10,{"count":"4","sum":"9","buckets":[[0,"1","2","` + count + `"]]}]}`)
 	}
 	f(`["a","b"]`, `["b","a"]`, "2 label values", "")
-	f(`["a","b"]`, `["a","c"]`, "2 label values", "2 numbers are in only one answer")
+	f(`["a","b"]`, `["a","c"]`, "2 label values", "2 numbers are in only one result")
 	f(result(graph("a", "1"), graph("b", "2")), result(graph("b", "2.0000000000001"), graph("a", "1")), "2 series, 4 points, last 1", "")
 	f(result(graph("a", "1")), result(graph("a", "2")), "1 series, 2 points, last 1", "1 of 2 numbers differ, by up to 50 % at {pod:a} 20")
 	f(result(graph("a", "1")), result(graph("a", "NaN")), "1 series, 2 points, last 1", "1 of 2 numbers differ, by up to +Inf % at {pod:a} 20")

@@ -21,8 +21,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// encoded are ways to store a text.
-var encoded = map[string]func(string) string{
+// fileEncodings are the character encodings and compressions in which a file may be stored.
+var fileEncodings = map[string]func(string) string{
 	"plain":  func(s string) string { return s },
 	"marked": func(s string) string { return "\ufeff" + s },
 	"utf-16": func(s string) string {
@@ -37,7 +37,7 @@ var encoded = map[string]func(string) string{
 		z := gzip.NewWriter(&b)
 		io.WriteString(z, s[:len(s)/2])
 		z.Close()
-		z.Reset(&b) // what "cat a.gz b.gz" gives
+		z.Reset(&b) // start a second gzip member, as "cat a.gz b.gz" produces
 		io.WriteString(z, s[len(s)/2:])
 		z.Close()
 		return b.String()
@@ -52,8 +52,8 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-// A measurement is the same in every form that is read.
-func TestRead_EveryFormGivesTheSameRows(t *testing.T) {
+// The same measurements give the same rows in every supported format.
+func TestRead_EveryFormatGivesSameRows(t *testing.T) {
 	times := map[string]func(time.Time) string{
 		"":             func(t time.Time) string { return t.Format(time.RFC3339Nano) },
 		"seconds":      func(t time.Time) string { return fmt.Sprint(t.Unix()) },
@@ -75,7 +75,7 @@ func TestRead_EveryFormGivesTheSameRows(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		spelling := pick(t, "times", slices.Sorted(maps.Keys(times)))
 		delimiter := delimiters[pick(t, "delimiter", slices.Sorted(maps.Keys(delimiters)))]
-		storage := pick(t, "storage", slices.Sorted(maps.Keys(encoded)))
+		storage := pick(t, "storage", slices.Sorted(maps.Keys(fileEncodings)))
 		newline := pick(t, "line end", []string{"\n", "\r\n", "\r"})
 		comma := rapid.Bool().Draw(t, "decimal comma")
 		quoteAll := rapid.Bool().Draw(t, "all quoted")
@@ -101,7 +101,7 @@ func TestRead_EveryFormGivesTheSameRows(t *testing.T) {
 		write(map[string]string{"time": "Time", "node": "HOST", "value": "value ", "comment": "comment"})
 		var want []string
 		for i := range rapid.IntRange(1, 20).Draw(t, "rows") {
-			// The first row tells what day and month, point and comma are.
+			// The first row disambiguates the order of day and month, and the decimal mark.
 			at, id, value := time.Unix(1795428000, 0).UTC(), "web-1", 0.5
 			if i > 0 {
 				at = time.Unix(rapid.Int64Range(1e9, 2e9).Draw(t, "at"), 0).UTC()
@@ -122,7 +122,7 @@ func TestRead_EveryFormGivesTheSameRows(t *testing.T) {
 		if storage == "windows-1252" {
 			o.Encoding = storage
 		}
-		got, form, err := readAll(strings.NewReader(encoded[storage](b.String())), o)
+		got, form, err := readAll(strings.NewReader(fileEncodings[storage](b.String())), o)
 		if err != nil || !slices.Equal(got, want) {
 			t.Fatalf("%q (%s) gives\n%q, %v; want\n%q", b.String(), form, got, err, want)
 		}
@@ -147,7 +147,8 @@ func FuzzRead(f *testing.F) {
 	}
 	f.Add([]byte("Time (ms),value,code\n5,1,200\n"), "a|at|code")
 	f.Fuzz(func(t *testing.T, content []byte, flags string) {
-		// The flags are a node, and optionally --at and a column to filter and label by.
+		// flags holds a node, and optionally a marker for --at and a column to filter and label by,
+		// separated by "|".
 		parts := strings.Split(flags+"||", "|")
 		o := Options{Node: parts[0], Metric: "m_ms"}
 		if parts[1] != "" {
@@ -191,8 +192,8 @@ func FuzzRead(f *testing.F) {
 	})
 }
 
-// Any mix of meaningful cells and flags gives rows or a short error, and so do the rows that
-// it rejects. Random bytes rarely get past the header.
+// Any combination of plausible cells and flags gives rows or a short error, and so does its file of
+// rejected rows. This complements FuzzRead, whose random bytes rarely get past the header.
 func TestRead_AnyMixOfCellsAndFlags(t *testing.T) {
 	names := []string{"time", "date", "Time (CET)", "Time (min)", "host", "value", "latency_ms", "wait_min", "unit", "metric", "name", "tz", "web-1 (s)", "web-2", "pid", "", "#Fields:"}
 	cells := []string{"1795428000", "2026-11-23", "10:00:00", "[2026-11-23 10:00:00]", "PM", "UTC", "5", "1,5", "2 s", "ms", "a", "b", "n/a", "", `"x`, `y"`, "#N/A", `"GET / HTTP/1.1"`}
@@ -221,7 +222,7 @@ func TestRead_AnyMixOfCellsAndFlags(t *testing.T) {
 		if err == nil {
 			_, _, err = readAll(strings.NewReader(rejectedFile(t, text, o)), o)
 		}
-		if err != nil && len(err.Error()) > maxMessage {
+		if err != nil && len(err.Error()) > maxErrorBytes {
 			t.Fatalf("%q gives the long error %v", text, err)
 		}
 	})

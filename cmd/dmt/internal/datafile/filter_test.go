@@ -1,0 +1,95 @@
+package datafile
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+)
+
+// csvTable returns a file with the header and the rows, each prefixed with the time 1795428000.
+func csvTable(header string, rows ...string) string {
+	return header + "\n1795428000," + strings.Join(rows, "\n1795428000,") + "\n"
+}
+
+// rowsAtFixedTime returns rows in the format of readAll, with the time 1795428000.
+func rowsAtFixedTime(rows ...string) (all []string) {
+	for _, row := range rows {
+		if !strings.HasPrefix(row, "rejected") {
+			row = "1795428000 " + row
+		}
+		all = append(all, row)
+	}
+	return all
+}
+
+func TestRead_NamedColumnsDoNotMixMeasurements(t *testing.T) {
+	named := Options{Metric: "m", TimeColumn: "time", NodeColumn: "probe", ValueColumn: "_value"}
+	for _, column := range []string{"_field", "_measurement", "metric", "Metric Name", "__name__", "variable"} {
+		text := csvTable("time,probe,_value,"+column, "a,1,gas", "a,40,damp", "a,70,heat")
+		wantError(t, text, named, `"gas", "damp", "heat"`)
+
+		o := named
+		o.Where = []string{column + "=heat"}
+		wantRows(t, text, o, rowsAtFixedTime("a 70")...)
+		o.Where = []string{column + "!=heat"}
+		wantError(t, text, o, "--where")
+	}
+	wantError(t, csvTable("time,probe,_value,_field,_measurement", "a,1,used,mem", "a,2,used,disk"),
+		Options{NodeColumn: "probe", Where: []string{"_field=used"}}, "--where _measurement=disk")
+	wantError(t, `{"data":{"time":1795428000,"value":1,"metric":"a"}}`+"\n"+`{"data":{"time":1795428000,"value":1,"metric":"b"}}`,
+		Options{Node: "a"}, "--where data.metric=b")
+	wantError(t, csvTable("time,host,value,metric", "a,1,x", "a,2,it's $(y)"), Options{}, `--where 'metric=it'\''s $(y)'`)
+
+	wantError(t, csvTable("time,host,value,name", "a,1,cpu", "a,2,mem"), Options{}, "--where name=mem")
+	wantWarning(t, csvTable("timestamp,node,value,name", "a,1,cpu", "a,2,mem"), Options{}, "--where name=mem")
+	wantWarning(t, csvTable("time,host,value,type", "a,1,cpu", "a,2,mem"), Options{}, "--where type=mem")
+	wantWarning(t, csvTable("time,host,latency,type,variable", "a,1,GET,x", "a,2,PUT,y"), Options{}, "")
+	wantWarning(t, csvTable("time,host,latency,name", "a,1,/cart", "a,2,http://shop/", "a,2,GET /pay"), Options{}, "")
+	wantError(t, csvTable("time,host,value,name", "a,1,/cpu/load", "a,2,/mem/bytes"), Options{}, "--where name=/mem/bytes")
+	wantError(t, csvTable("time,host,measure_value::double,measure_name", "a,1,cpu", "a,2,mem"), Options{}, "--where measure_name=mem")
+	wantWarning(t, csvTable("timestamp,node,value,measurement", "a,1,1", "a,2,2"), Options{}, `"1", "2"`)
+	wantWarning(t, `{"time":1795428000,"host":"a","value":1,"tags":{"metric":"x"}}`+"\n"+`{"time":1795428000,"host":"a","value":1,"tags":{"metric":"y"}}`, Options{}, "--where tags.metric=y")
+}
+
+func TestRead_Where(t *testing.T) {
+	text := csvTable("time,host,value,status,method", "a,1,200,GET", "a,2,201,GET", "a,3,500,PUT", "a,-,,GET")
+	where := func(conditions ...string) Options { return Options{Where: conditions} }
+	wantRows(t, text, where("status=200", "status=201"), rowsAtFixedTime("a 1", "a 2")...)
+	wantRows(t, text, where("status=200", "4=500", "method=PUT"), rowsAtFixedTime("a 3")...)
+	wantRows(t, text, where("value!=-", "status!=201"), rowsAtFixedTime("a 1", "a 3")...)
+	wantRows(t, text+"noon,a,4,404,GET\nnoon,a,4,200,GET\n", where("status=200"), rowsAtFixedTime("a 1", "rejected 7")...)
+
+	wantWarning(t, text, where("status=200", "method=GET"), "")
+	wantWarning(t, text, where("status=2000"), `--where status=2000 matches no row; the column has "200", "201", "500", ""`)
+	wantWarning(t, text, where("status=200", "status=ok"), "--where status=ok matches no row")
+	wantWarning(t, text, where("status!=404"), "--where 'status!=404' excludes no row")
+	wantWarning(t, text, where("status=200", "method=PUT"), "no row meets all conditions")
+}
+
+func TestRead_LabelColumns(t *testing.T) {
+	labels := func(metric string, columns ...string) Options { return Options{Metric: metric, LabelColumns: columns} }
+	wantRows(t, csvTable("time,host,took,status,cs-uri", `a,1,200,"/a""b"`, "a,2,500,"), labels(`m{env="test"}`, "status", "cs-uri"),
+		rowsAtFixedTime(`a 1 m{cs_uri="/a\"b",env="test",status="200"}`, `a 2 m{env="test",status="500"}`)...)
+	wantRows(t, "1795428000,a,1,200\n", labels("m", "code=4"), rowsAtFixedTime(`a 1 m{code="200"}`)...)
+	wantRows(t, `{"time":1795428000,"host":"a","value":1,"tags":{"status":200}}`, labels("m", "tags.status"), rowsAtFixedTime(`a 1 m{status="200"}`)...)
+	wantRows(t, csvTable("time,web-1,web-2,dc", "1,2,eu"), labels("m", "dc"), rowsAtFixedTime(`web-1 1 m{dc="eu"}`, `web-2 2 m{dc="eu"}`)...)
+	wantRows(t, csvTable("time,host,value,_field", "a,1,x", "a,2,y"), labels("m", "_field"), rowsAtFixedTime(`a 1 m{field="x"}`, `a 2 m{field="y"}`)...)
+	wantRows(t, csvTable("time,host,value,url", "a,1,"+strings.Repeat("x", 257), "a,1,\x01", "a,1,x"), labels("m", "url"), rowsAtFixedTime("rejected 2", "rejected 3", `a 1 m{url="x"}`)...)
+
+	text := csvTable("time,host,value,url,状态", "a,1,,x")
+	wantWarning(t, text, labels("m", "url"), "--label-column has no effect for url")
+	wantError(t, text, labels("m", "状态"), "--label-column 'NAME=状态'")
+	wantError(t, text, labels("m", "url", "url=host"), "a valid, unique label name")
+	wantError(t, text, labels(`m{url="x"}`, "url"), "given twice")
+	wantError(t, text, labels("m", "value"), "holds the values")
+	wantError(t, text, labels("m", "path"), `no column "path"`)
+
+	var ids []string
+	for i := range maxLabelSets + 1 {
+		ids = append(ids, fmt.Sprint("a,1,r", i))
+	}
+	wantWarning(t, csvTable("time,host,value,id", ids[1:]...), labels("m", "id"), "")
+	if _, _, err := readAll(strings.NewReader(csvTable("time,host,value,id", ids...)), labels("m", "id")); err == nil || !strings.Contains(err.Error(), "more than 10000") {
+		t.Errorf("%d label sets give %v", len(ids), err)
+	}
+}
