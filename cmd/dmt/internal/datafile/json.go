@@ -46,11 +46,11 @@ func parseObject(line string) (gjson.Result, error) {
 	line = strings.TrimPrefix(line, "\ufeff")
 	// Validate with encoding/json, because gjson has no nesting limit and no error messages.
 	if !json.Valid([]byte(line)) {
-		return gjson.Result{}, fmt.Errorf("not a JSON object: %w", json.Unmarshal([]byte(line), &struct{}{}))
+		return gjson.Result{}, fmt.Errorf("line is not a JSON object: %w", json.Unmarshal([]byte(line), &struct{}{}))
 	}
 	object := gjson.Parse(line)
 	if !object.IsObject() {
-		return object, errors.New("not a JSON object")
+		return object, errors.New("line is not a JSON object")
 	}
 	return object, nil
 }

@@ -165,7 +165,7 @@ func (f *fileFormat) resolveLaterColumns(first *firstHeaderInfo) (err error) {
 		}
 		if f.timeColumn < 0 || slices.Contains(f.extraTimeColumns, -1) {
 			if f.timeColumn, f.extraTimeColumns, _ = findTimeColumns(f.columnNames, f.columnNames, ""); f.timeColumn < 0 {
-				return errors.New("no column for the time")
+				return errors.New("header has no column for the time")
 			}
 		}
 	}
@@ -190,7 +190,7 @@ func (f *fileFormat) resolveNodeAndValueColumns(first *firstHeaderInfo) error {
 		f.nodeColumn, _ = findUsualColumn(f.columnNames, "", nodeNames) // an ambiguous match counts as no match
 	}
 	if f.nodeColumn < 0 && f.options.Node == "" {
-		return errors.New("no column for the node")
+		return errors.New("header has no column for the node")
 	}
 	if f.valueColumn = first.findMatchingColumn(first.valueColumn, f.columnNames); f.valueColumn >= 0 {
 		return nil

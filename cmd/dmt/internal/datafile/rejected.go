@@ -123,7 +123,7 @@ func cutRejectedFileNotes(sample []byte) (_ *rejectedFileNotes, rest []byte, err
 		return n, rest, nil
 	}
 	if err := n.decode(query); err != nil {
-		return nil, nil, fmt.Errorf("line 2: the note %s is corrupt: remove the line, and give the flags of the original load: %.200w", readNotePrefix, err)
+		return nil, nil, fmt.Errorf("line 2: the format note %s is corrupt: remove the line, and give the flags of the original load: %.200w", readNotePrefix, err)
 	}
 	return n, slices.Concat(rest[:len(rest)-len(second)], after), nil
 }
@@ -194,7 +194,7 @@ func (n *rejectedFileNotes) applyToOptions(o Options, sameDelimiter bool) (_ Opt
 		o.At = time.Unix(at, 0)
 	}
 	if err = cmp.Or(err, o.Check()); err != nil {
-		return o, fmt.Errorf("line 2: the note %s is corrupt: %.200w", readNotePrefix, err)
+		return o, fmt.Errorf("line 2: the format note %s is corrupt: %.200w", readNotePrefix, err)
 	}
 	return o, nil
 }

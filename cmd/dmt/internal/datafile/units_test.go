@@ -56,7 +56,7 @@ func TestRead_RejectedRowsKeepOriginalUnit(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer file.Close()
-		const reason = "# line 4: value '1200' has no unit  and others are in ms: add it\n"
+		const reason = "# line 4: value '1200' has no unit  and others are in ms: add the unit\n"
 		wantRows(t, "\ufeff"+file.Top()+refused+"\n"+reason+corrected+"\n"+reason, Options{Node: "a"},
 			fmt.Sprintf("rejected %d", 1+strings.Count(file.Top(), "\n")), "1795428000 a 1200")
 	}
