@@ -103,7 +103,7 @@ func TestPaddedStore_OtherFiles(t *testing.T) {
 	if l, err := Open(dir, Options{}); err == nil {
 		t.Error("a log of an unknown stride is opened")
 		l.Close()
-	} else if want := fmt.Sprintf("key stride %016x", 16); !strings.Contains(err.Error(), want) {
+	} else if want := fmt.Sprintf("spaces its keys %016x apart", 16); !strings.Contains(err.Error(), want) {
 		t.Errorf("error %q, want %q in it", err, want)
 	}
 }
