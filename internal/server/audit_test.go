@@ -64,10 +64,10 @@ func TestAudit_ToldWithoutSecrets(t *testing.T) {
 		if _, err := admin.tracker().Remove(t.Context(), connect.NewRequest(&dmtv1.RemoveRequest{Id: "nobody"})); connect.CodeOf(err) != connect.CodeNotFound {
 			t.Errorf("remove: %v", err)
 		}
-		said := ""
+		lastLoggedErr := ""
 		for _, secret := range secrets[1:] {
 			_, err := all.as(secret).tracker().Backup(t.Context(), connect.NewRequest(&dmtv1.BackupRequest{}))
-			said += fmt.Sprint(err)
+			lastLoggedErr += fmt.Sprint(err)
 			if res, err := all.http.PostForm(all.base+"/login", url.Values{"token": {secret}}); err != nil {
 				t.Error(err)
 			} else {
@@ -90,7 +90,7 @@ func TestAudit_ToldWithoutSecrets(t *testing.T) {
 		if err := srv.Shutdown(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		places := map[string]string{"log": log.String(), "errors": said, "/metrics": string(text)}
+		places := map[string]string{"log": log.String(), "errors": lastLoggedErr, "/metrics": string(text)}
 		err = filepath.WalkDir(dir, func(path string, d os.DirEntry, err error) error {
 			if err == nil && d.Type().IsRegular() {
 				var b []byte

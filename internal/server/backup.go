@@ -13,42 +13,42 @@ import (
 )
 
 const (
-	// maxBackups bounds those that one member sends at once. Each keeps the pages of
-	// its moment from being used again.
+	// maxBackups limits the concurrent backups of one member. Each backup holds a read transaction,
+	// which prevents the reuse of freed pages in the state file.
 	maxBackups = 4
 
-	// backupPart is how much of the file one message has.
-	backupPart = 256 << 10
+	// backupChunkBytes is the amount of file data in one message of a backup.
+	backupChunkBytes = 256 << 10
 )
 
-// Backup sends the database file of this member; it is never passed on.
+// Backup streams the state file of this member. The request is never forwarded to the leader.
 func (s *Server) Backup(ctx context.Context, req *connect.Request[dmtv1.BackupRequest], stream *connect.ServerStream[dmtv1.BackupResponse]) error {
 	read, _, err := api.ReadFromProto(req.Msg.GetRead(), "")
 	if err != nil {
-		return s.errs.Map(err)
+		return s.errMapper.Map(err)
 	}
-	if err := s.backups.acquire(maxBackups, "backups"); err != nil {
+	if err := s.backupLimiter.acquire(maxBackups, "backups"); err != nil {
 		return err
 	}
-	defer s.backups.release()
-	ctx, cancel := s.untilShutdown(ctx)
+	defer s.backupLimiter.release()
+	ctx, cancel := s.withShutdownCancel(ctx)
 	defer cancel()
 	file, state, size, err := s.node.Backup(ctx, read)
 	if err != nil {
-		return s.errs.Map(err)
+		return s.errMapper.Map(err)
 	}
-	err = sendWithin(ctx, stream, &dmtv1.BackupResponse{Head: &dmtv1.BackupHead{
+	err = sendWithTimeout(ctx, stream, &dmtv1.BackupResponse{Head: &dmtv1.BackupHead{
 		Id: s.node.ID(), ClusterId: state.Cluster.ID, AppliedIndex: state.Index, Clock: clockToProto(state.ClockMs), Size: size,
 	}})
 	if err == nil {
-		err = sendFile(file, func(m *dmtv1.BackupResponse) error { return sendWithin(ctx, stream, m) })
+		err = sendFileWithChecksum(file, func(m *dmtv1.BackupResponse) error { return sendWithTimeout(ctx, stream, m) })
 	}
-	return s.streamError(ctx, errors.Join(err, file.Close()))
+	return s.finalStreamError(ctx, errors.Join(err, file.Close()))
 }
 
-// sendFile sends everything behind the head.
-func sendFile(file io.Reader, send func(*dmtv1.BackupResponse) error) error {
-	sum, part := sha256.New(), make([]byte, backupPart)
+// sendFileWithChecksum sends file in chunks, followed by a final message with its SHA-256.
+func sendFileWithChecksum(file io.Reader, send func(*dmtv1.BackupResponse) error) error {
+	sum, part := sha256.New(), make([]byte, backupChunkBytes)
 	for {
 		n, err := file.Read(part)
 		sum.Write(part[:n])

@@ -20,21 +20,20 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Status describes the answering member, and the cluster as its leader sees
-// it, which alone hears from every member. While there is no leader, or it
-// does not answer, the other members are shown as this one knows them. It
-// never waits for an election: it is what people look at during one.
+// Status returns the state of this member, and the leader's view of the cluster, because only the
+// leader is in contact with every member. If no leader responds, Status returns this member's own
+// view instead. It never waits for an election, because operators need it during elections.
 func (s *Server) Status(ctx context.Context, req *connect.Request[dmtv1.StatusRequest]) (*connect.Response[dmtv1.StatusResponse], error) {
 	if api.IsForwarded(req.Header()) {
 		return connect.NewResponse(s.localStatus()), nil
 	}
-	return connect.NewResponse(s.visibleStatus(ctx)), nil
+	return connect.NewResponse(s.statusForCaller(ctx)), nil
 }
 
-// visibleStatus returns the cluster status without the parts outside the caller's scope.
-func (s *Server) visibleStatus(ctx context.Context) *dmtv1.StatusResponse {
+// statusForCaller returns the cluster status without the parts outside the caller's scope.
+func (s *Server) statusForCaller(ctx context.Context) *dmtv1.StatusResponse {
 	res := s.clusterStatus(ctx)
-	if auth.CallerOf(ctx).Scoped { // alarms and limits name what the caller may not see
+	if auth.CallerOf(ctx).Scoped { // alarms and limits may name metrics outside the token's scope
 		res.AlarmDetails, res.Warnings, res.Limits, res.Quarantines = nil, nil, nil, 0
 	}
 	return res
@@ -43,26 +42,26 @@ func (s *Server) visibleStatus(ctx context.Context) *dmtv1.StatusResponse {
 func (s *Server) clusterStatus(ctx context.Context) *dmtv1.StatusResponse {
 	res := s.localStatus()
 	view := s.forwarder.Leader()
-	if view.Address == "" || view.Address == s.advertise {
+	if view.Address == "" || view.Address == s.advertiseAddr {
 		return res
 	}
-	known, err := forward.Probe(ctx, s.forwarder, view.Address, &dmtv1.StatusRequest{}, dmtv1connect.TrackerClient.Status)
+	leaderStatus, err := forward.Probe(ctx, s.forwarder, view.Address, &dmtv1.StatusRequest{}, dmtv1connect.TrackerClient.Status)
 	if err != nil {
 		res.Alarms = append(res.Alarms, "unreachable")
 		res.AlarmDetails = append(res.AlarmDetails, &dmtv1.AlarmDetail{Alarm: "unreachable", Text: fmt.Sprintf(
-			"%s at %s leads and does not tell %s how the others are: ask again", view.ID, view.Address, res.GetId())})
+			"the leader %s at %s did not respond to the status request of %s: try again", view.ID, view.Address, res.GetId())})
 		return res
 	}
-	res.Members = known.Msg.GetMembers()
-	res.Alarms, res.AlarmDetails = known.Msg.GetAlarms(), known.Msg.GetAlarmDetails()
-	res.FailuresTolerated = known.Msg.FailuresTolerated
-	res.HeldBack = known.Msg.GetHeldBack()
-	res.LogHolds = known.Msg.GetLogHolds()
-	res.Limits = known.Msg.GetLimits()
+	res.Members = leaderStatus.Msg.GetMembers()
+	res.Alarms, res.AlarmDetails = leaderStatus.Msg.GetAlarms(), leaderStatus.Msg.GetAlarmDetails()
+	res.FailuresTolerated = leaderStatus.Msg.FailuresTolerated
+	res.HeldBack = leaderStatus.Msg.GetHeldBack()
+	res.LogHolds = leaderStatus.Msg.GetLogHolds()
+	res.Limits = leaderStatus.Msg.GetLimits()
 	return res
 }
 
-// localStatus is what this member knows by itself.
+// localStatus returns this member's own view of the cluster, without calling the leader.
 func (s *Server) localStatus() *dmtv1.StatusResponse {
 	st := s.nodeStatus()
 	res := &dmtv1.StatusResponse{
@@ -71,16 +70,16 @@ func (s *Server) localStatus() *dmtv1.StatusResponse {
 		Term: st.Term, AppliedIndex: st.AppliedIndex, CommitIndex: st.CommitIndex, Clock: clockToProto(st.ClockMs),
 		Precision: uint32(st.Precision), Tiers: api.TiersToProto(st.Tiers), Members: membersToProto(st.Members),
 		Alarms: st.Alarms, AlarmDetails: alarmsToProto(st.AlarmDetails), DataBytes: st.DataBytes, HeadBytes: st.HeadBytes, Version: s.version,
-		ClusterFormat: uint32(st.ClusterFormat), Quarantines: uint32(st.Quarantines), HeldBack: heldBackToProto(st.HeldBack), Limits: s.limiter.Usage(s.node.Store()),
+		ClusterFormat: uint32(st.ClusterFormat), Quarantines: uint32(st.Quarantines), HeldBack: heldBackToProto(st.HeldBack), Limits: s.cardinalityLimiter.Usage(s.node.Store()),
 	}
 	for _, h := range st.LogHolds {
 		res.LogHolds = append(res.LogHolds, &dmtv1.LogHold{Member: h.Member, Bytes: h.Bytes, LimitBytes: h.LimitBytes})
 	}
-	if s.isUnprotected() {
+	if s.hasUnprotectedMemberRoutes() {
 		res.Warnings = []string{unprotectedWarning}
 	}
-	if s.tls.certificates != nil {
-		res.CertificateEnds = timestamppb.New(s.tls.certificates.Expiry())
+	if s.tlsPolicy.certificates != nil {
+		res.CertificateEnds = timestamppb.New(s.tlsPolicy.certificates.Expiry())
 	}
 	if st.FailuresTolerated >= 0 {
 		res.FailuresTolerated = proto.Int32(int32(st.FailuresTolerated))
@@ -88,10 +87,11 @@ func (s *Server) localStatus() *dmtv1.StatusResponse {
 	return res
 }
 
-// nodeStatus is the status of the node with the alarms that are raised here.
+// nodeStatus returns the status of the Raft node, with the server's alarms about limits,
+// certificates and tokens added.
 func (s *Server) nodeStatus() raftfsm.Status {
 	st := s.node.Status()
-	for _, a := range slices.Concat(s.limiter.Alarms(s.node.Store()), s.certificateAlarms(), tokenAlarms(s.node.Store().Tokens(), s.node.Now())) {
+	for _, a := range slices.Concat(s.cardinalityLimiter.Alarms(s.node.Store()), s.certificateAlarms(), tokenExpiryAlarms(s.node.Store().Tokens(), s.node.Now())) {
 		if !slices.Contains(st.Alarms, a.Name) {
 			st.Alarms = append(st.Alarms, a.Name)
 		}
@@ -102,15 +102,15 @@ func (s *Server) nodeStatus() raftfsm.Status {
 	return st
 }
 
-// scrapeState returns the state that /metrics exports.
-func (s *Server) scrapeState() *metrics.State {
+// stateForScrape returns the state that /metrics exports.
+func (s *Server) stateForScrape() *metrics.State {
 	st := &metrics.State{
 		Status: s.nodeStatus(), Stats: s.node.Stats(), Version: s.version,
-		Connections: s.listener.Stats(), Limits: s.limiter.Usage(s.node.Store()), MetricStreams: s.node.Store().LiveStreams(),
+		Connections: s.listener.Stats(), Limits: s.cardinalityLimiter.Usage(s.node.Store()), MetricStreams: s.node.Store().LiveStreams(),
 		TokenExpiry: earliestTokenExpiry(s.node.Store().Tokens()),
 	}
-	if s.tls.certificates != nil {
-		st.CertificateExpiry = s.tls.certificates.Expiry()
+	if s.tlsPolicy.certificates != nil {
+		st.CertificateExpiry = s.tlsPolicy.certificates.Expiry()
 	}
 	return st
 }
@@ -131,8 +131,8 @@ func heldBackToProto(list []raftfsm.HeldBack) []*dmtv1.HeldBack {
 	return out
 }
 
-// Join makes a server a member, or tells one that it already is. An id that
-// is registered with another data directory is refused.
+// Join adds a server to the cluster, or confirms that it is already a member. It rejects a member
+// ID that is registered with another data directory.
 func (s *Server) Join(ctx context.Context, req *connect.Request[dmtv1.JoinRequest]) (*connect.Response[dmtv1.JoinResponse], error) {
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, j *dmtv1.JoinRequest) (*dmtv1.JoinResponse, error) {
 		reply, err := s.node.HandleJoin(ctx, raftfsm.Join{
@@ -146,10 +146,10 @@ func (s *Server) Join(ctx context.Context, req *connect.Request[dmtv1.JoinReques
 	}, dmtv1connect.TrackerClient.Join)
 }
 
-// Remove takes a member out of the cluster.
+// Remove removes a member from the cluster.
 func (s *Server) Remove(ctx context.Context, req *connect.Request[dmtv1.RemoveRequest]) (*connect.Response[dmtv1.RemoveResponse], error) {
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.RemoveRequest) (*dmtv1.RemoveResponse, error) {
-		if err := checkID(r.GetId()); err != nil {
+		if err := checkMemberID(r.GetId()); err != nil {
 			return nil, err
 		}
 		if err := s.node.Remove(ctx, r.GetId()); err != nil {
@@ -159,52 +159,53 @@ func (s *Server) Remove(ctx context.Context, req *connect.Request[dmtv1.RemoveRe
 	}, dmtv1connect.TrackerClient.Remove)
 }
 
-// Transfer hands leadership to a member, or to any other.
+// Transfer transfers leadership to the named member, or to any other voter if the request names no
+// member.
 func (s *Server) Transfer(ctx context.Context, req *connect.Request[dmtv1.TransferRequest]) (*connect.Response[dmtv1.TransferResponse], error) {
 	since, _ := api.Repeated(req.Header())
-	asked := time.Now().Add(-since)
+	firstSentAt := time.Now().Add(-since)
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.TransferRequest) (*dmtv1.TransferResponse, error) {
 		if id := r.GetId(); id != "" {
-			if err := checkID(id); err != nil {
+			if err := checkMemberID(id); err != nil {
 				return nil, err
 			}
 		}
-		if r.GetId() == "" && s.leadsSince(ctx).After(asked) {
-			// The request comes again, from the leader that has handed over to this one.
+		if r.GetId() == "" && s.leadershipStartTime(ctx).After(firstSentAt) {
+			// This member became the leader after the request first arrived. The request is
+			// therefore a retry of a transfer that has succeeded.
 			return &dmtv1.TransferResponse{LeaderId: s.node.ID()}, nil
 		}
 		if err := s.node.Transfer(ctx, r.GetId()); err != nil {
 			return nil, err
 		}
-		return &dmtv1.TransferResponse{LeaderId: s.nextLeader(ctx, r.GetId())}, nil
+		return &dmtv1.TransferResponse{LeaderId: s.waitForNextLeader(ctx, r.GetId())}, nil
 	}, dmtv1connect.TrackerClient.Transfer)
 }
 
-// leadsSince returns since when this member, which leads, does. It is the zero time if
-// ctx ends first.
-func (s *Server) leadsSince(ctx context.Context) time.Time {
+// leadershipStartTime returns the time at which this member, the current leader, became the leader.
+// It returns the zero time if ctx ends first.
+func (s *Server) leadershipStartTime(ctx context.Context) time.Time {
 	for {
 		v := s.forwarder.Leader()
 		if v.ID == s.node.ID() {
 			return v.Since
 		}
 		select {
-		case <-v.Changed.Done(): // it is a moment behind
+		case <-v.Changed.Done(): // the forwarder's view of the leader lags briefly behind Raft
 		case <-ctx.Done():
 			return time.Time{}
 		}
 	}
 }
 
-// nextLeader is who leads after this member has handed over, empty when that
-// does not show in time. The transfer is done either way.
-func (s *Server) nextLeader(ctx context.Context, id string) string {
+// waitForNextLeader returns the ID of the new leader after a leadership transfer, or "" if no new
+// leader appears within forward.ProbeTimeout. The transfer has succeeded in both cases.
+func (s *Server) waitForNextLeader(ctx context.Context, id string) string {
 	ctx, cancel := context.WithTimeout(ctx, forward.ProbeTimeout)
 	defer cancel()
 	for {
 		v := s.forwarder.Leader()
-		// A member that has just been handed leadership by name may still see
-		// the one before.
+		// Just after the transfer, the forwarder's view may still show the previous leader.
 		if v.ID != "" && (v.ID == id || id == "" && v.ID != s.node.ID()) {
 			return v.ID
 		}
@@ -216,9 +217,9 @@ func (s *Server) nextLeader(ctx context.Context, id string) string {
 	}
 }
 
-// checkID refuses what cannot be the id of a member.
-func checkID(id string) error {
-	// Members are named by the rules that nodes are named by.
+// checkMemberID returns an error if id is not a valid member ID.
+func checkMemberID(id string) error {
+	// Member IDs have the same syntax as node names.
 	return window.InField(window.CheckNode(id), "id")
 }
 

@@ -13,57 +13,59 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// compactFor is how long one request waits for a compaction: less than what clients give
-// one try. They ask again.
-const compactFor = 3 * time.Second
+// compactPollTimeout is how long one Compact request waits for the compaction. It is shorter than a
+// client's timeout for one attempt; clients poll until the compaction is done.
+const compactPollTimeout = 3 * time.Second
 
-// compactions are those of this process, of which one runs at a time.
-type compactions struct {
-	mu     sync.Mutex // guards the fields below
-	latest *compaction
-	work   sync.WaitGroup
+// compactionTracker tracks the compactions of the state file. At most one compaction runs at a
+// time.
+type compactionTracker struct {
+	mu      sync.Mutex // guards the fields below
+	latest  *compaction
+	running sync.WaitGroup
 }
 
 type compaction struct {
-	run    uint64
-	done   chan struct{} // closed when the two below are set
-	result raftfsm.Compaction
-	err    error
+	runNumber uint64
+	done      chan struct{} // closed once result and err are set
+	result    raftfsm.Compaction
+	err       error
 }
 
-// Compact compacts the file of this member; it is never passed on. A compaction
-// lasts longer than a request may, so that it runs beside it, and the caller comes
-// back with its number.
+// Compact compacts the state file of this member. The request is never forwarded to the leader. A
+// compaction can outlast a request, so it runs in the background, and the caller polls with the run
+// number from the response.
 func (s *Server) Compact(ctx context.Context, req *connect.Request[dmtv1.CompactRequest]) (*connect.Response[dmtv1.CompactResponse], error) {
-	c, err := s.compaction(req.Msg.GetRun())
+	c, err := s.findOrStartCompaction(req.Msg.GetRun())
 	if err != nil {
 		return nil, err
 	}
-	timer := time.NewTimer(compactFor)
+	timer := time.NewTimer(compactPollTimeout)
 	defer timer.Stop()
-	res := &dmtv1.CompactResponse{Id: s.node.ID(), Run: c.run, File: "state"}
+	res := &dmtv1.CompactResponse{Id: s.node.ID(), Run: c.runNumber, File: "state"}
 	select {
 	case <-c.done:
 		if c.err != nil {
-			return nil, s.errs.Map(c.err)
+			return nil, s.errMapper.Map(c.err)
 		}
 		res.Done, res.BytesBefore, res.BytesAfter, res.TookMs = true, c.result.Before, c.result.After, c.result.Took.Milliseconds()
 	case <-timer.C:
 	case <-ctx.Done():
-		return nil, s.errs.Map(ctx.Err())
+		return nil, s.errMapper.Map(ctx.Err())
 	}
 	return connect.NewResponse(res), nil
 }
 
-// compaction returns the one of a number, for 0 the one that runs, else a new one.
-func (s *Server) compaction(run uint64) (*compaction, error) {
+// findOrStartCompaction returns the compaction with the given run number. If run is 0, it returns
+// the running compaction, or starts a new compaction if none is running.
+func (s *Server) findOrStartCompaction(run uint64) (*compaction, error) {
 	t := &s.compactions
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if run != 0 {
-		if t.latest == nil || t.latest.run != run {
+		if t.latest == nil || t.latest.runNumber != run {
 			return nil, api.Error(connect.CodeNotFound, api.Detail(api.ReasonUnknownRun, "run", ""),
-				"run: %d is not known here: the member was started again, or compacted since", run)
+				"run: compaction %d is unknown: the member has restarted or has begun another compaction since", run)
 		}
 		return t.latest, nil
 	}
@@ -74,24 +76,25 @@ func (s *Server) compaction(run uint64) (*compaction, error) {
 		default:
 			return c, nil
 		}
-		next = c.run + 1
+		next = c.runNumber + 1
 	}
-	if s.closing.Load() {
-		return nil, s.errs.Map(fmt.Errorf("compact: %w", raftfsm.ErrClosed))
+	if s.shuttingDown.Load() {
+		return nil, s.errMapper.Map(fmt.Errorf("compact: %w", raftfsm.ErrClosed))
 	}
-	c := &compaction{run: next, done: make(chan struct{})}
+	c := &compaction{runNumber: next, done: make(chan struct{})}
 	t.latest = c
-	t.work.Go(func() {
+	t.running.Go(func() {
 		defer close(c.done)
-		// Nobody cuts a copy short; closing the member waits for it.
+		// A compaction is never cancelled. Closing the member waits for it.
 		c.result, c.err = s.node.Compact(context.Background())
 	})
 	return c, nil
 }
 
-// wait returns when no compaction runs. Nobody may begin one any more.
-func (t *compactions) wait() {
-	t.mu.Lock() // whoever began one has it counted
+// wait blocks until the running compaction has finished. The server must be shutting down, so that
+// no new compaction can start.
+func (t *compactionTracker) wait() {
+	t.mu.Lock() // a concurrent start has joined the wait group before the lock is released
 	defer t.mu.Unlock()
-	t.work.Wait()
+	t.running.Wait()
 }

@@ -14,8 +14,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Delete takes values out of a metric, for good. Repeated on the way to the
-// leader, it takes what was counted until the last try, and tells of all of them.
+// Delete permanently deletes values of a metric. If forwarding retries the request, the delete
+// covers the values ingested up to the last attempt, and the response reports the total of all
+// attempts.
 func (s *Server) Delete(ctx context.Context, req *connect.Request[dmtv1.DeleteRequest]) (*connect.Response[dmtv1.DeleteResponse], error) {
 	req.Msg.Nodes, req.Msg.NodeSyntax = escapeLiteralNodes(req.Msg.GetNodes(), req.Msg.NodeSyntax)
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.DeleteRequest) (*dmtv1.DeleteResponse, error) {
@@ -34,15 +35,15 @@ func (s *Server) Delete(ctx context.Context, req *connect.Request[dmtv1.DeleteRe
 	}, dmtv1connect.TrackerClient.Delete)
 }
 
-// MatchNodes says which nodes a Delete or Quarantine would select.
+// MatchNodes returns the nodes that a Delete or Quarantine would select.
 func (s *Server) MatchNodes(ctx context.Context, req *connect.Request[dmtv1.MatchNodesRequest]) (*connect.Response[dmtv1.MatchNodesResponse], error) {
 	sel, err := window.ParseSelector(req.Msg.GetMetric())
 	if err != nil {
-		return nil, s.errs.Map(err)
+		return nil, s.errMapper.Map(err)
 	}
 	syntax, err := window.ParseNodeSyntax(req.Msg.GetNodeSyntax())
 	if err != nil {
-		return nil, s.errs.Map(err)
+		return nil, s.errMapper.Map(err)
 	}
 	texts := req.Msg.GetNodes()
 	if len(texts) == 0 {
@@ -50,7 +51,7 @@ func (s *Server) MatchNodes(ctx context.Context, req *connect.Request[dmtv1.Matc
 	}
 	matches, err := s.reader.MatchNodes(ctx, sel, syntax, texts)
 	if err != nil {
-		return nil, s.errs.Map(err)
+		return nil, s.errMapper.Map(err)
 	}
 	return connect.NewResponse(&dmtv1.MatchNodesResponse{Matches: api.NodeMatchesToProto(matches)}), nil
 }

@@ -14,14 +14,15 @@ import (
 const (
 	alarmExpiry = "expiry"
 
-	// A credential raises the alarm in the last fifth of its lifetime, but no earlier than
-	// maxExpiryLead. A larger share would alarm before automatic renewal, which commonly
-	// starts with a third left.
+	// A token or certificate raises the expiry alarm in the last fifth of its lifetime, but at most
+	// maxExpiryLead before it expires. An earlier alarm would precede automatic renewal, which
+	// commonly starts with a third of the lifetime left.
 	expiryLeadDivisor = 5
 	maxExpiryLead     = 14 * 24 * time.Hour
 
-	// issuerExpiryLead applies to a CA that expires before the member's certificate.
-	// Renewing the latter does not help then, and every client may need a new CA file.
+	// issuerExpiryLead is the advance warning for a CA that expires before the member's
+	// certificate. It is longer because renewing the certificate does not help, and every client
+	// may need a new CA file.
 	issuerExpiryLead = 30 * 24 * time.Hour
 )
 
@@ -38,13 +39,13 @@ func describeExpiry(end, now time.Time) string {
 	return verb + " at " + end.UTC().Format(time.RFC3339)
 }
 
-// describeChainExpiry names the first certificate to expire among those that need
-// renewal, or returns "". The chain begins with the leaf.
+// describeChainExpiry returns alarm text for the earliest-expiring certificate in chain that needs
+// renewal, or "" if no certificate does. The chain begins with the leaf.
 func describeChainExpiry(chain []*x509.Certificate, now time.Time) string {
 	var first *x509.Certificate
 	for _, c := range chain {
-		cutsLeafShort := c.NotAfter.Before(chain[0].NotAfter) && c.NotAfter.Sub(now) <= issuerExpiryLead
-		if (cutsLeafShort || expiresSoon(c.NotBefore, c.NotAfter, now)) && (first == nil || c.NotAfter.Before(first.NotAfter)) {
+		expiresBeforeLeaf := c.NotAfter.Before(chain[0].NotAfter) && c.NotAfter.Sub(now) <= issuerExpiryLead
+		if (expiresBeforeLeaf || expiresSoon(c.NotBefore, c.NotAfter, now)) && (first == nil || c.NotAfter.Before(first.NotAfter)) {
 			first = c
 		}
 	}
@@ -57,9 +58,10 @@ func describeChainExpiry(chain []*x509.Certificate, now time.Time) string {
 	return fmt.Sprintf("has a certificate whose CA %q %s: replace the CA", first.Subject.CommonName, describeExpiry(first.NotAfter, now))
 }
 
-// tokenAlarms returns one alarm for all tokens that need renewal. An expired token
-// counts until it is renewed or revoked, since its users may be losing data.
-func tokenAlarms(list []storage.Token, now time.Time) []raftfsm.Alarm {
+// tokenExpiryAlarms returns a single alarm that covers all tokens that need renewal, or nil. An
+// expired token raises the alarm until it is renewed or revoked, because its users may be losing
+// data.
+func tokenExpiryAlarms(list []storage.Token, now time.Time) []raftfsm.Alarm {
 	due := slices.DeleteFunc(slices.Clone(list), func(t storage.Token) bool {
 		return t.ExpiresMs == 0 || !expiresSoon(time.UnixMilli(t.CreatedMs), time.UnixMilli(t.ExpiresMs), now)
 	})
@@ -74,7 +76,8 @@ func tokenAlarms(list []storage.Token, now time.Time) []raftfsm.Alarm {
 	return []raftfsm.Alarm{{Name: alarmExpiry, Text: text}}
 }
 
-// earliestTokenExpiry returns the zero time if no token expires.
+// earliestTokenExpiry returns the earliest expiry time of the tokens, or the zero time if no token
+// expires.
 func earliestTokenExpiry(list []storage.Token) (earliest time.Time) {
 	for _, t := range list {
 		if end := time.UnixMilli(t.ExpiresMs); t.ExpiresMs != 0 && (earliest.IsZero() || end.Before(earliest)) {

@@ -13,7 +13,7 @@ import (
 func TestFail_CutsEverybodyOff(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		told := make(chan error, 2)
+		onFatal := make(chan error, 2)
 		srv, network := startSingle(t)
 		client := &http.Client{Transport: &http.Transport{DialContext: network.DialContext}}
 		get := func() error {
@@ -32,7 +32,7 @@ func TestFail_CutsEverybodyOff(t *testing.T) {
 		default:
 		}
 		broken := errors.New("disk: on fire")
-		srv.raftOptions(Options{Raft: raftfsm.Options{OnFatal: func(err error) { told <- err }}}).OnFatal(broken)
+		srv.raftOptions(Options{Raft: raftfsm.Options{OnFatal: func(err error) { onFatal <- err }}}).OnFatal(broken)
 		select {
 		case <-srv.Done():
 		default:
@@ -41,10 +41,10 @@ func TestFail_CutsEverybodyOff(t *testing.T) {
 		if err := srv.Err(); !errors.Is(err, broken) {
 			t.Errorf("Err = %v, want %v", err, broken)
 		}
-		if err := <-told; !errors.Is(err, broken) {
+		if err := <-onFatal; !errors.Is(err, broken) {
 			t.Errorf("OnFatal was told %v, want %v", err, broken)
 		}
-		srv.fail(errors.New("another")) // the first one stays
+		srv.recordFatalError(errors.New("another")) // the first one stays
 		if err := srv.Err(); !errors.Is(err, broken) {
 			t.Errorf("Err = %v after another failure, want %v", err, broken)
 		}

@@ -12,21 +12,21 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 )
 
-// healthz answers as long as the process can: 200 while the member works, 503
-// once a broken disk has stopped it. It says nothing about the cluster, so
-// that an outage of the cluster does not make a supervisor kill its members.
-func (s *Server) healthz(w http.ResponseWriter, _ *http.Request) {
-	writeHealth(w, s.Err())
+// serveHealthz is the liveness check. It responds with 200 while the member works, and with 503
+// after a fatal error such as a broken disk. It ignores the state of the cluster, so that a
+// supervisor does not kill members during a cluster outage.
+func (s *Server) serveHealthz(w http.ResponseWriter, _ *http.Request) {
+	writeHealthResponse(w, s.Err())
 }
 
-// readyz answers 200 while a request sent here can be answered: the member
-// belongs to a cluster with a leader, knows its tokens, and is not shutting down. With
-// ?noleader it does not ask for a leader, which suits rolling restarts.
-func (s *Server) readyz(w http.ResponseWriter, r *http.Request) {
-	writeHealth(w, s.ready(!r.URL.Query().Has("noleader")))
+// serveReadyz is the readiness check. It responds with 200 if the member belongs to a cluster with
+// a leader, has the current tokens, and is not shutting down. With ?noleader it does not require a
+// leader, which suits rolling restarts.
+func (s *Server) serveReadyz(w http.ResponseWriter, r *http.Request) {
+	writeHealthResponse(w, s.checkReady(!r.URL.Query().Has("noleader")))
 }
 
-func writeHealth(w http.ResponseWriter, err error) {
+func writeHealthResponse(w http.ResponseWriter, err error) {
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	w.Header().Set("Cache-Control", "no-store")
 	if err != nil {
@@ -34,37 +34,37 @@ func writeHealth(w http.ResponseWriter, err error) {
 		_, _ = fmt.Fprintln(w, err) // fails only if the client has disconnected
 		return
 	}
-	_, _ = fmt.Fprintln(w, "ok") // likewise
+	_, _ = fmt.Fprintln(w, "ok") // fails only if the client has disconnected
 }
 
-// ready says what keeps the member from answering, nil when nothing does.
-func (s *Server) ready(leader bool) error {
+// checkReady returns the reason why the member cannot serve requests, or nil if it is ready.
+func (s *Server) checkReady(requireLeader bool) error {
 	if err := s.Err(); err != nil {
 		return err
 	}
-	if s.closing.Load() {
-		return errors.New("shutting down")
+	if s.shuttingDown.Load() {
+		return errors.New("member is shutting down")
 	}
 	if _, formed := s.node.Store().Cluster(); !formed {
 		return errors.New("not a member of a cluster yet")
 	}
-	if _, address := s.node.Leader(); leader && address == "" {
+	if _, address := s.node.Leader(); requireLeader && address == "" {
 		return errors.New("no leader")
 	}
-	if leader && !s.auth.TokensSynced() {
-		return errors.New("waiting to learn which tokens there are")
+	if requireLeader && !s.auth.TokensSynced() {
+		return errors.New("member has not yet synchronised its access tokens with the leader")
 	}
 	return nil
 }
 
-// Check answers the health protocol of gRPC for the whole server, which is
-// the empty name, and for the Tracker service.
+// Check implements the gRPC health protocol. The service name is either that of the Tracker
+// service, or empty for the whole server.
 func (s *Server) Check(_ context.Context, req *grpchealth.CheckRequest) (*grpchealth.CheckResponse, error) {
 	if req.Service != "" && req.Service != dmtv1connect.TrackerName {
 		return nil, connect.NewError(connect.CodeNotFound, fmt.Errorf("unknown service %q", req.Service))
 	}
 	status := grpchealth.StatusServing
-	if s.ready(true) != nil {
+	if s.checkReady(true) != nil {
 		status = grpchealth.StatusNotServing
 	}
 	return &grpchealth.CheckResponse{Status: status}, nil

@@ -19,22 +19,22 @@ import (
 // deadlines of hijacked connections.
 const (
 	readHeaderTimeout = 5 * time.Second
-	readTimeout       = 60 * time.Second // header and body: a request of 8 MiB needs 140 KB/s
-	writeTimeout      = 90 * time.Second // until the end of the response; the slowest queries take seconds
+	readTimeout       = 60 * time.Second // limit for reading header and body; a request of 8 MiB needs 140 KB/s
+	writeTimeout      = 90 * time.Second // limit for writing the whole response; the slowest queries take seconds
 	idleTimeout       = 2 * time.Minute
 )
 
 const (
-	// maxHeaderBytes is far more than any client sends.
+	// maxHeaderBytes limits the size of request headers. Real clients send far less.
 	maxHeaderBytes = 64 << 10
 
-	// compressFrom is the smallest response that is compressed. Compressing
-	// acknowledgements of 50 bytes takes a quarter of the CPU time of a small batch
+	// minCompressBytes is the size of the smallest response that is compressed. Compressing a
+	// 50-byte acknowledgement would take a quarter of the CPU time of ingesting a small batch
 	// (BenchmarkIngest, sketches=1).
-	compressFrom = 4 << 10
+	minCompressBytes = 4 << 10
 
-	// maxStreams bounds the concurrent requests of one HTTP/2 connection.
-	maxStreams = 250
+	// maxHTTP2Streams bounds the concurrent requests of one HTTP/2 connection.
+	maxHTTP2Streams = 250
 )
 
 // handlerOptions returns the options of dmt's own RPC handlers.
@@ -43,28 +43,30 @@ func (s *Server) handlerOptions() connect.HandlerOption {
 		connect.WithInterceptors(route.RetryInterceptor(), s.metrics, s.auth.AuditInterceptor(), admission.Interceptor()),
 		connect.WithHandlerOptions(api.Codecs()...),
 		admission.WithSizeLimit(),
-		connect.WithCompressMinBytes(compressFrom),
+		connect.WithCompressMinBytes(minCompressBytes),
 		connect.WithConditionalHandlerOptions(func(spec connect.Spec) []connect.HandlerOption {
 			if spec.Procedure == dmtv1connect.TrackerBackupProcedure {
-				// Sketches are dense already: 20 times the work for a seventh fewer bytes.
+				// Do not compress backups. Sketches are already dense, so compression costs 20
+				// times the CPU time and saves only a seventh of the bytes.
 				return []connect.HandlerOption{connect.WithCompressMinBytes(math.MaxInt)}
 			}
 			return nil
 		}),
-		connect.WithRecover(s.errs.Recover),
+		connect.WithRecover(s.errMapper.Recover),
 	)
 }
 
-// newHTTPServer puts the route table behind the middleware. DESIGN.md explains the order.
+// newHTTPServer returns the HTTP server, which serves the route table through the middleware.
+// DESIGN.md explains the order of the middleware.
 func (s *Server) newHTTPServer(o Options) *http.Server {
 	mux := route.NewMux(s.routes(o), httpjson.NotFound,
-		route.WithClientAddress(o.TrustedProxies.ClientAddress), labelRefusals, s.auth.Wrap, ignoreMemberRefusals, s.listener.Wrap, s.admission.Wrap, withStreamDeadlines)
+		route.WithClientAddress(o.TrustedProxies.ClientAddress), withRejectionSource, s.auth.Wrap, ignoreMemberRejections, s.listener.Wrap, s.admission.Wrap, withStreamDeadlines)
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
 	protocols.SetUnencryptedHTTP2(true)
 	protocols.SetHTTP2(true)
 	return &http.Server{
-		Handler:           s.refusals.Wrap(httpjson.Wrap(mux)),
+		Handler:           s.rejectionReporter.Wrap(httpjson.Wrap(mux)),
 		ConnState:         s.listener.ConnState,
 		ConnContext:       s.listener.ConnContext,
 		Protocols:         protocols,
@@ -73,8 +75,9 @@ func (s *Server) newHTTPServer(o Options) *http.Server {
 		WriteTimeout:      writeTimeout,
 		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    maxHeaderBytes,
-		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: maxStreams, WriteByteTimeout: writeTimeout},
-		// These errors mostly come from port scanners.
+		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: maxHTTP2Streams, WriteByteTimeout: writeTimeout},
+		// The errors that net/http logs mostly come from port scanners, so they get the debug
+		// level.
 		ErrorLog: slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
 	}
 }

@@ -12,14 +12,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// peerService answers the other members.
+// peerService implements the RPCs that members call on each other.
 type peerService struct{ *Server }
 
-// Hello tells a server that is, or may become, a member who this one is.
+// Hello serves the handshake between members. It returns this member's identity and state to a
+// current or prospective member.
 func (p peerService) Hello(_ context.Context, req *connect.Request[dmtv1.HelloRequest]) (*connect.Response[dmtv1.HelloResponse], error) {
 	m := req.Msg
-	if n := len(m.GetJoinList()); n > maxJoinList {
-		return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "join_list", fmt.Sprint(maxJoinList)), "join_list: %d addresses", n)
+	if n := len(m.GetJoinList()); n > maxJoinAddresses {
+		return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "join_list", fmt.Sprint(maxJoinAddresses)), "join_list: too many addresses (%d)", n)
 	}
 	h := p.node.HandleHello(raftfsm.Hello{
 		ID: m.GetId(), UUID: m.GetUuid(), Address: m.GetAddress(), ClusterID: m.GetClusterId(), Empty: m.GetEmpty(),
@@ -33,16 +34,17 @@ func (p peerService) Hello(_ context.Context, req *connect.Request[dmtv1.HelloRe
 	}), nil
 }
 
-// maxJoinList bounds the members that a cluster may be formed of.
-const maxJoinList = 64
+// maxJoinAddresses limits the number of addresses in the join list of a handshake.
+const maxJoinAddresses = 64
 
-// Heartbeat answers the leader of the same cluster.
+// Heartbeat responds to a heartbeat from the leader. It rejects a caller from another cluster.
 func (p peerService) Heartbeat(_ context.Context, req *connect.Request[dmtv1.HeartbeatRequest]) (*connect.Response[dmtv1.HeartbeatResponse], error) {
-	if err := p.checkCluster(req.Msg.GetClusterId()); err != nil {
+	if err := p.checkClusterID(req.Msg.GetClusterId()); err != nil {
 		return nil, err
 	}
-	if p.closing.Load() {
-		return nil, p.errs.Map(raftfsm.ErrClosed) // nobody is to hand anything over to this member
+	if p.shuttingDown.Load() {
+		// the leader must not transfer leadership to a member that is shutting down
+		return nil, p.errMapper.Map(raftfsm.ErrClosed)
 	}
 	if req.Msg.ClockSkewMs != nil {
 		p.node.HearClockSkew(req.Msg.GetClockSkewMs())
@@ -56,24 +58,24 @@ func (p peerService) Heartbeat(_ context.Context, req *connect.Request[dmtv1.Hea
 	}), nil
 }
 
-// ReadIndex says which index a linearizable read must reach. Only the leader
-// knows; the question is never passed on.
+// ReadIndex returns the log index that a linearizable read must wait for. It succeeds only on the
+// leader, and is never forwarded.
 func (p peerService) ReadIndex(ctx context.Context, req *connect.Request[dmtv1.ReadIndexRequest]) (*connect.Response[dmtv1.ReadIndexResponse], error) {
-	if err := p.checkCluster(req.Msg.GetClusterId()); err != nil {
+	if err := p.checkClusterID(req.Msg.GetClusterId()); err != nil {
 		return nil, err
 	}
 	r, err := p.node.ReadIndex(ctx)
 	if err != nil {
-		return nil, p.errs.Map(err)
+		return nil, p.errMapper.Map(err)
 	}
 	return connect.NewResponse(&dmtv1.ReadIndexResponse{Index: r.Index, Term: r.Term, LeaderId: r.LeaderID, ClockMs: r.ClockMs, Committed: peer.FingerprintToProto(r.Committed)}), nil
 }
 
-// checkCluster refuses a member of another cluster, with both ids.
-func (p peerService) checkCluster(theirs string) error {
+// checkClusterID rejects a caller from another cluster. The error names both cluster IDs.
+func (p peerService) checkClusterID(theirs string) error {
 	ours := p.node.ClusterID()
 	if theirs == ours {
 		return nil
 	}
-	return p.errs.Map(&raftfsm.ClusterIDError{Ours: ours, Theirs: theirs})
+	return p.errMapper.Map(&raftfsm.ClusterIDError{Ours: ours, Theirs: theirs})
 }

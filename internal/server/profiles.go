@@ -8,17 +8,16 @@ import (
 	"strings"
 )
 
-const profilesPath = "/debug/pprof/"
+const pprofPath = "/debug/pprof/"
 
-// profiles returns the handler of /debug/pprof/, which "go tool pprof" reads. A profile
-// slows the member while it is taken, and shows what it runs and how it was started, so
-// the handler is for admins only.
+// newPprofHandler returns the handler of /debug/pprof/, which "go tool pprof" reads. Profiling
+// slows the member and reveals its code and command line, so the route is for admins only.
 //
-// A profile takes as long as the caller asks. Package pprof moves the deadline for writing
-// by as much, as long as each http.ResponseWriter around the server's has Unwrap.
+// The caller chooses the duration of a profile. Package pprof extends the write deadline by that
+// duration, provided that every wrapper of the http.ResponseWriter has an Unwrap method.
 //
-// The command line passes through redact, since it may have credentials of another system.
-func profiles(redact func(string) string) http.Handler {
+// The command line passes through redact, because it may contain the credentials of another system.
+func newPprofHandler(redact func(string) string) http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/debug/pprof/", pprof.Index)
 	mux.HandleFunc("/debug/pprof/cmdline", func(w http.ResponseWriter, _ *http.Request) {

@@ -20,7 +20,7 @@ func TestProfiles_MayTakeLongerThanOtherRequests(t *testing.T) {
 			t.Fatal(err)
 		}
 		client := &http.Client{Transport: &http.Transport{DialContext: network.DialContext}}
-		srv := &httptest.Server{Listener: l, Config: &http.Server{Handler: profiles(func(s string) string { return s })}}
+		srv := &httptest.Server{Listener: l, Config: &http.Server{Handler: newPprofHandler(func(s string) string { return s })}}
 		srv.Config.ReadTimeout, srv.Config.WriteTimeout = 2*time.Second, 2*time.Second
 		srv.Start()
 		defer srv.Close()

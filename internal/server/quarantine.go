@@ -15,8 +15,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// Quarantine sets values aside, or lets them count again. Repeated on the way to the
-// leader, it tells of the try that did it.
+// Quarantine excludes values from queries, or releases them. If forwarding retries the request, the
+// response describes the attempt that took effect.
 func (s *Server) Quarantine(ctx context.Context, req *connect.Request[dmtv1.QuarantineRequest]) (*connect.Response[dmtv1.QuarantineResponse], error) {
 	req.Msg.Nodes, req.Msg.NodeSyntax = escapeLiteralNodes(req.Msg.GetNodes(), req.Msg.NodeSyntax)
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.QuarantineRequest) (*dmtv1.QuarantineResponse, error) {
@@ -42,24 +42,24 @@ func (s *Server) Quarantine(ctx context.Context, req *connect.Request[dmtv1.Quar
 	}, dmtv1connect.TrackerClient.Quarantine)
 }
 
-// Quarantines lists what is in force, and what was lately.
+// Quarantines lists the active and recently ended quarantine rules.
 func (s *Server) Quarantines(ctx context.Context, req *connect.Request[dmtv1.QuarantinesRequest]) (*connect.Response[dmtv1.QuarantinesResponse], error) {
 	fresh, err := parseFreshness(req.Msg)
 	if err != nil {
-		return nil, s.errs.Map(err)
+		return nil, s.errMapper.Map(err)
 	}
 	rules, index, err := s.reader.Quarantines(ctx, fresh)
 	if err != nil {
-		return nil, s.errs.Map(err)
+		return nil, s.errMapper.Map(err)
 	}
 	res := &dmtv1.QuarantinesResponse{AppliedIndex: index}
 	for i := range rules {
-		res.Quarantines = append(res.Quarantines, rulingToProto(&rules[i]))
+		res.Quarantines = append(res.Quarantines, quarantineRuleToProto(&rules[i]))
 	}
 	return connect.NewResponse(res), nil
 }
 
-func rulingToProto(r *storage.Ruling) *dmtv1.QuarantineInfo {
+func quarantineRuleToProto(r *storage.Ruling) *dmtv1.QuarantineInfo {
 	m := &dmtv1.QuarantineInfo{
 		Metric: r.Metric, Nodes: r.Nodes, Release: r.Release, Reason: r.Reason, By: r.By,
 		Since: timestamppb.New(time.UnixMilli(r.AtMs)), Index: r.Index,

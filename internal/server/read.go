@@ -16,12 +16,13 @@ import (
 )
 
 const (
-	// maxStreamedResults bounds the streamed results of one member. While its client reads
-	// slowly, each holds about 8 MiB and a view of the state.
+	// maxStreamedResults limits the query results that one member streams concurrently. Each stream
+	// to a slow client holds about 8 MiB and a read transaction.
 	maxStreamedResults = 200
 
-	// messageNodes is the number of nodes in one message of NodesStream: about 50 KiB.
-	messageNodes = 1000
+	// nodesPerMessage is the number of nodes in one message of NodesStream, which then has about 50
+	// KiB.
+	nodesPerMessage = 1000
 )
 
 // Query evaluates a query on this member.
@@ -29,11 +30,11 @@ func (s *Server) Query(ctx context.Context, req *connect.Request[dmtv1.QueryRequ
 	now := s.node.Now()
 	q, err := api.QueryFromProto(req.Msg, now)
 	if err != nil {
-		return nil, s.errs.Map(err)
+		return nil, s.errMapper.Map(err)
 	}
 	res, err := s.reader.Query(ctx, q, now)
 	if err != nil {
-		return nil, s.errs.Map(err)
+		return nil, s.errMapper.Map(err)
 	}
 	return connect.NewResponse(api.AnswerToProto(res)), nil
 }
@@ -43,50 +44,50 @@ func (s *Server) Outliers(ctx context.Context, req *connect.Request[dmtv1.Outlie
 	now := s.node.Now()
 	q, err := api.OutliersFromProto(req.Msg, now)
 	if err != nil {
-		return nil, s.errs.Map(err)
+		return nil, s.errMapper.Map(err)
 	}
 	res, err := s.reader.Outliers(ctx, q, now)
 	if err != nil {
-		return nil, s.errs.Map(err)
+		return nil, s.errMapper.Map(err)
 	}
 	return connect.NewResponse(api.OutliersAnswerToProto(res)), nil
 }
 
-// QueryStream is Query, but sends the result while it is computed. After an
-// error the final message is missing, so the client knows the result is incomplete.
+// QueryStream evaluates a query, and streams the result while it is computed. A final message marks
+// success, so the client can detect an incomplete result.
 func (s *Server) QueryStream(ctx context.Context, req *connect.Request[dmtv1.QueryRequest], stream *connect.ServerStream[dmtv1.QueryStreamResponse]) error {
 	now := s.node.Now()
 	q, err := api.QueryFromProto(req.Msg, now)
 	if err != nil {
-		return s.errs.Map(err)
+		return s.errMapper.Map(err)
 	}
-	if err := s.results.acquire(maxStreamedResults, "answers"); err != nil {
+	if err := s.resultStreamLimiter.acquire(maxStreamedResults, "streamed results"); err != nil {
 		return err
 	}
-	defer s.results.release()
-	send := func(m *dmtv1.QueryStreamResponse) error { return sendWithin(ctx, stream, m) }
+	defer s.resultStreamLimiter.release()
+	send := func(m *dmtv1.QueryStreamResponse) error { return sendWithTimeout(ctx, stream, m) }
 	results := 0
 	err = s.reader.QueryStream(ctx, q, now, func(q window.Query, part window.Answer) error {
 		results += len(part.Results)
 		return api.PartToProto(part, q.Estimates(), send)
 	})
 	if err != nil {
-		return s.streamError(ctx, err)
+		return s.finalStreamError(ctx, err)
 	}
 	return send(api.EndToProto(results))
 }
 
-// Sketches streams stored sketches. As in QueryStream, a final message marks success.
+// Sketches streams stored sketches. A final message marks success.
 func (s *Server) Sketches(ctx context.Context, req *connect.Request[dmtv1.SketchesRequest], stream *connect.ServerStream[dmtv1.SketchesResponse]) error {
 	now := s.node.Now()
 	q, err := api.SketchesFromProto(req.Msg, now)
 	if err != nil {
-		return s.errs.Map(err)
+		return s.errMapper.Map(err)
 	}
-	if err := s.results.acquire(maxStreamedResults, "answers"); err != nil {
+	if err := s.resultStreamLimiter.acquire(maxStreamedResults, "streamed results"); err != nil {
 		return err
 	}
-	defer s.results.release()
+	defer s.resultStreamLimiter.release()
 	index, err := s.reader.Sketches(ctx, q, now, func(rows []storage.Row) error {
 		sketches := sketchesToProto(rows)
 		if req.Msg.GetMaxEncoding() < api.LayeredEncoding {
@@ -94,16 +95,16 @@ func (s *Server) Sketches(ctx context.Context, req *connect.Request[dmtv1.Sketch
 				return err
 			}
 		}
-		return sendWithin(ctx, stream, &dmtv1.SketchesResponse{Sketches: sketches})
+		return sendWithTimeout(ctx, stream, &dmtv1.SketchesResponse{Sketches: sketches})
 	})
 	if err != nil {
-		return s.streamError(ctx, err)
+		return s.finalStreamError(ctx, err)
 	}
 	unmatched, err := s.reader.Unmatched(ctx, q, false)
 	if err != nil {
-		return s.streamError(ctx, err)
+		return s.finalStreamError(ctx, err)
 	}
-	return sendWithin(ctx, stream, &dmtv1.SketchesResponse{AppliedIndex: index, Unmatched: api.NodeMatchesToProto(unmatched)})
+	return sendWithTimeout(ctx, stream, &dmtv1.SketchesResponse{AppliedIndex: index, Unmatched: api.NodeMatchesToProto(unmatched)})
 }
 
 func sketchesToProto(rows []storage.Row) []*dmtv1.BucketSketch {
@@ -116,18 +117,20 @@ func sketchesToProto(rows []storage.Row) []*dmtv1.BucketSketch {
 	return sketches
 }
 
-// flattenSketches converts layered sketches to encoding 1, for a client that reads no other.
+// flattenSketches converts layered sketches to encoding 1, for a client that supports only that
+// encoding.
 //
-// Its error has the code Unimplemented, which such clients report as a refusal even in the
-// middle of a stream. Most other codes would pass for an outage there.
+// If a sketch cannot be converted, the error has the code Unimplemented. Old clients report that
+// code as a rejection even in the middle of a stream, but would mistake most other codes for an
+// outage.
 func flattenSketches(sketches []*dmtv1.BucketSketch) error {
 	for _, m := range sketches {
 		if h, err := sketch.ReadHeader(m.GetSketch()); err != nil || !h.Layered {
-			continue // the client reports a damaged sketch
+			continue // a corrupt sketch is sent unchanged, and the client reports it
 		}
 		var s sketch.Sketch
 		if err := s.UnmarshalBinary(m.GetSketch()); err != nil {
-			return fmt.Errorf("decode %s of %s at %s: %w", m.GetMetric(), m.GetNode(), window.FormatTime(m.GetStart()), err)
+			return fmt.Errorf("decode sketch of metric %s, node %s, at %s: %w", m.GetMetric(), m.GetNode(), window.FormatTime(m.GetStart()), err)
 		}
 		flat, err := s.Flatten()
 		if err != nil {
@@ -135,12 +138,13 @@ func flattenSketches(sketches []*dmtv1.BucketSketch) error {
 				"update the client: it reads only sketch encoding 1, which cannot hold the histogram buckets of %s, node %s, at %s",
 				m.GetMetric(), m.GetNode(), window.FormatTime(m.GetStart()))
 		}
-		m.Sketch, _ = flat.AppendBinary(nil) // the error is always nil
+		m.Sketch, _ = flat.AppendBinary(nil) // encoding a sketch never fails
 	}
 	return nil
 }
 
-// listRequest is a request for a listing.
+// listRequest holds the consistency options that all requests to list metrics, nodes or quarantines
+// share.
 type listRequest interface {
 	GetRead() string
 	GetMaxStaleness() string
@@ -155,19 +159,19 @@ func parseFreshness(req listRequest) (f query.Freshness, err error) {
 func (s *Server) Metrics(ctx context.Context, req *connect.Request[dmtv1.MetricsRequest]) (*connect.Response[dmtv1.MetricsResponse], error) {
 	fresh, err := parseFreshness(req.Msg)
 	if err != nil {
-		return nil, s.errs.Map(err)
+		return nil, s.errMapper.Map(err)
 	}
 	var selector *window.Selector
 	if text := req.Msg.GetSelector(); text != "" {
 		sel, err := api.SelectorFromProto(text)
 		if err != nil {
-			return nil, s.errs.Map(err)
+			return nil, s.errMapper.Map(err)
 		}
 		selector = &sel
 	}
 	infos, index, err := s.reader.Metrics(ctx, fresh, selector)
 	if err != nil {
-		return nil, s.errs.Map(err)
+		return nil, s.errMapper.Map(err)
 	}
 	res := &dmtv1.MetricsResponse{AppliedIndex: index, Metrics: make([]*dmtv1.MetricInfo, len(infos))}
 	for i, m := range infos {
@@ -181,35 +185,36 @@ func (s *Server) Metrics(ctx context.Context, req *connect.Request[dmtv1.Metrics
 func (s *Server) Nodes(ctx context.Context, req *connect.Request[dmtv1.NodesRequest]) (*connect.Response[dmtv1.NodesResponse], error) {
 	metric, fresh, err := parseNodesRequest(req.Msg)
 	if err != nil {
-		return nil, s.errs.Map(err)
+		return nil, s.errMapper.Map(err)
 	}
 	nodes, index, err := s.reader.Nodes(ctx, fresh, metric)
 	if err != nil {
-		return nil, s.errs.Map(err)
+		return nil, s.errMapper.Map(err)
 	}
 	return connect.NewResponse(&dmtv1.NodesResponse{AppliedIndex: index, Nodes: nodesToProto(nodes)}), nil
 }
 
-// NodesStream is Nodes in parts. A slow client holds only the list, not a view of the state.
+// NodesStream lists the nodes of a metric in several messages. The list is read first, so a slow
+// client does not hold a read transaction open.
 func (s *Server) NodesStream(ctx context.Context, req *connect.Request[dmtv1.NodesRequest], stream *connect.ServerStream[dmtv1.NodesResponse]) error {
 	metric, fresh, err := parseNodesRequest(req.Msg)
 	if err != nil {
-		return s.errs.Map(err)
+		return s.errMapper.Map(err)
 	}
-	if err := s.results.acquire(maxStreamedResults, "answers"); err != nil {
+	if err := s.resultStreamLimiter.acquire(maxStreamedResults, "streamed results"); err != nil {
 		return err
 	}
-	defer s.results.release()
+	defer s.resultStreamLimiter.release()
 	nodes, index, err := s.reader.Nodes(ctx, fresh, metric)
 	if err != nil {
-		return s.errs.Map(err)
+		return s.errMapper.Map(err)
 	}
-	for part := range slices.Chunk(nodes, messageNodes) {
-		if err := sendWithin(ctx, stream, &dmtv1.NodesResponse{Nodes: nodesToProto(part)}); err != nil {
-			return s.streamError(ctx, err)
+	for part := range slices.Chunk(nodes, nodesPerMessage) {
+		if err := sendWithTimeout(ctx, stream, &dmtv1.NodesResponse{Nodes: nodesToProto(part)}); err != nil {
+			return s.finalStreamError(ctx, err)
 		}
 	}
-	return sendWithin(ctx, stream, &dmtv1.NodesResponse{AppliedIndex: index})
+	return sendWithTimeout(ctx, stream, &dmtv1.NodesResponse{AppliedIndex: index})
 }
 
 func parseNodesRequest(req *dmtv1.NodesRequest) (window.Metric, query.Freshness, error) {

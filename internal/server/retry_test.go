@@ -37,7 +37,7 @@ func TestRevokeToken_SecondTryFindsNone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv, _ := startSingle(t)
 		gone := &dmtv1.RevokeTokenRequest{Name: "gone"}
-		if _, err := srv.revokeToken(t.Context(), gone); connect.CodeOf(srv.errs.Map(err)) != connect.CodeNotFound {
+		if _, err := srv.revokeToken(t.Context(), gone); connect.CodeOf(srv.errMapper.Map(err)) != connect.CodeNotFound {
 			t.Errorf("RevokeToken of no token = %v, want not_found", err)
 		}
 		if _, err := srv.revokeToken(raftfsm.Repeated(t.Context(), 0), gone); err != nil {

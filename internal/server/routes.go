@@ -20,20 +20,20 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/webui"
 )
 
-// routes returns the route table. The port serves no path without a row in it.
+// routes returns the route table. Paths that are not in the table get status 404.
 func (s *Server) routes(o Options) []route.Route {
 	options := s.handlerOptions()
 	ui := &webui.UI{
-		Reader: s.reader, Auth: s.auth, Errors: s.errs, Status: s.visibleStatus,
+		Reader: s.reader, Auth: s.auth, Errors: s.errMapper, Status: s.statusForCaller,
 		MemberID: s.node.ID(), Version: s.version, ClusterID: s.node.ClusterID,
 	}
 	tracker := s.trackerRoutes(options)
 	return slices.Concat(
 		withProtocol("api", tracker),
-		s.protocolRoutes(o, options),
+		s.ingestProtocolRoutes(o, options),
 		withProtocol("member", s.memberRoutes(tracker, options)),
 		withProtocol("system", s.systemRoutes(o)),
-		withProtocol("promql", promapi.Routes(s.reader, s.upstream, s.errs, s.metrics)),
+		withProtocol("promql", promapi.Routes(s.reader, s.upstream, s.errMapper, s.metrics)),
 		withProtocol("page", ui.Routes()),
 	)
 }
@@ -57,8 +57,10 @@ func (s *Server) trackerRoutes(options connect.HandlerOption) []route.Route {
 	return []route.Route{
 		atLeader(dmtv1connect.TrackerIngestProcedure, route.Write, route.Ingest),
 		atLeader(dmtv1connect.TrackerAddValuesProcedure, route.Write, route.Ingest),
-		atLeader(dmtv1connect.TrackerHandInStreamsProcedure, route.ReadOrWrite, route.Ingest), // requires Write if it carries values
-		rpc(dmtv1connect.TrackerSettledProcedure, route.AnyRole, route.Unary),                 // only producers know their own IDs
+		// the handler requires Write if the request carries values
+		atLeader(dmtv1connect.TrackerHandInStreamsProcedure, route.ReadOrWrite, route.Ingest),
+		// any role suffices, because a caller must know the random producer IDs
+		rpc(dmtv1connect.TrackerSettledProcedure, route.AnyRole, route.Unary),
 		{Pattern: dmtv1connect.TrackerStatusProcedure, Permission: route.AnyRole, Handler: tracker, AtLeader: true, Diagnostic: true},
 		rpc(dmtv1connect.TrackerQueryProcedure, route.Read, route.Unary),
 		rpc(dmtv1connect.TrackerQueryStreamProcedure, route.Read, route.ServerStream),
@@ -90,8 +92,8 @@ func (s *Server) trackerRoutes(options connect.HandlerOption) []route.Route {
 	}
 }
 
-// protocolRoutes lists the ingest protocols of other systems.
-func (s *Server) protocolRoutes(o Options, options connect.HandlerOption) []route.Route {
+// ingestProtocolRoutes lists the ingest protocols of other systems.
+func (s *Server) ingestProtocolRoutes(o Options, options connect.HandlerOption) []route.Route {
 	const otlpProcedure = "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export"
 	o.OTLP.Collisions = intake.NewCollisions(intake.MemberCollisionLimit, s.log.With("protocol", "otlp"))
 	o.RemoteWrite.Collisions = intake.NewCollisions(intake.MemberCollisionLimit, s.log.With("protocol", "remote_write"))
@@ -102,9 +104,9 @@ func (s *Server) protocolRoutes(o Options, options connect.HandlerOption) []rout
 	}
 	return []route.Route{
 		{Pattern: otlpProcedure, Permission: route.Write, Kind: route.Ingest, Protocol: "otlp", Handler: s.ingester.GRPCHandler(otlp, otlpProcedure, options)},
-		post("/v1/metrics", "otlp", s.ingester.HTTPHandler(otlp), route.WriteTextError, "metrics by OTLP, as an exporter of OpenTelemetry does"),
+		post("/v1/metrics", "otlp", s.ingester.HTTPHandler(otlp), route.WriteTextError, "OTLP metrics, for example from an OpenTelemetry exporter"),
 		post("/api/v1/write", "remote_write", s.ingester.RemoteWriteHandler(o.RemoteWrite), ingest.WriteRemoteWriteError,
-			"samples by remote write, as Prometheus does with this address as url of a remote_write"),
+			"remote write samples; in Prometheus, set this address as the url of a remote_write"),
 	}
 }
 
@@ -136,20 +138,21 @@ func (s *Server) systemRoutes(o Options) []route.Route {
 	}
 	reflector := grpcreflect.NewStaticReflector(dmtv1connect.TrackerName, grpchealth.HealthV1ServiceName)
 	return []route.Route{
-		{Pattern: profilesPath, Permission: route.Admin, Kind: route.Control, Handler: profiles(o.Upstream.Redact)},
+		{Pattern: pprofPath, Permission: route.Admin, Kind: route.Control, Handler: newPprofHandler(o.Upstream.Redact)},
 		{Pattern: "/metrics", Methods: get, Permission: route.Monitor, Kind: route.Probe, Diagnostic: true, Handler: s.metrics.Handler(s.log)},
-		{Pattern: "/" + api.ProtoFile, Methods: get, Permission: route.Public, Handler: http.HandlerFunc(serveProto)},
-		health("/healthz", s.healthz),
-		health("/readyz", s.readyz),
-		health("/-/healthy", s.healthz), // the names that Prometheus uses
-		health("/-/ready", s.readyz),
+		{Pattern: "/" + api.ProtoFile, Methods: get, Permission: route.Public, Handler: http.HandlerFunc(serveProtoFile)},
+		health("/healthz", s.serveHealthz),
+		health("/readyz", s.serveReadyz),
+		health("/-/healthy", s.serveHealthz), // the /-/ paths are the ones that Prometheus uses
+		health("/-/ready", s.serveReadyz),
 		grpcService(grpchealth.NewHandler(s, admission.WithPublicSizeLimit())),
 		grpcService(grpcreflect.NewHandlerV1(reflector, admission.WithPublicSizeLimit())),
-		grpcService(grpcreflect.NewHandlerV1Alpha(reflector, admission.WithPublicSizeLimit())), // for older tools
+		// the older reflection protocol, for older tools
+		grpcService(grpcreflect.NewHandlerV1Alpha(reflector, admission.WithPublicSizeLimit())),
 	}
 }
 
-func serveProto(w http.ResponseWriter, _ *http.Request) {
+func serveProtoFile(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	_, _ = io.WriteString(w, api.Proto) // fails only if the client has disconnected
 }

@@ -17,95 +17,97 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// sendTimeout is how long a client may leave a message of a stream unread before it is disconnected.
+// sendTimeout limits the time to send one message of a streaming RPC. A client that reads more
+// slowly is disconnected.
 const sendTimeout = 30 * time.Second
 
 // streamLimiter counts the open streaming RPCs of one kind.
-type streamLimiter struct{ open atomic.Int64 }
+type streamLimiter struct{ openCount atomic.Int64 }
 
-// acquire fails if limit streams are open. noun names them in the error.
+// acquire counts a new streaming RPC, or fails if limit RPCs are already open. noun names the kind
+// of RPC in the error.
 func (l *streamLimiter) acquire(limit int64, noun string) error {
-	if l.open.Add(1) <= limit {
+	if l.openCount.Add(1) <= limit {
 		return nil
 	}
 	l.release()
-	// No retry delay: another member may have capacity now.
-	return api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooMany, "", fmt.Sprint(limit)), "%d %s are open on this member; ask another one", limit, noun)
+	// The error has no retry delay, because another member may have capacity now.
+	return api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooMany, "", fmt.Sprint(limit)), "%d %s are open on this member, which is the limit; try another member", limit, noun)
 }
 
-func (l *streamLimiter) release() { l.open.Add(-1) }
+func (l *streamLimiter) release() { l.openCount.Add(-1) }
 
-// untilShutdown returns a context that also ends when the server shuts down.
-func (s *Server) untilShutdown(ctx context.Context) (context.Context, context.CancelFunc) {
+// withShutdownCancel returns a context that also ends when the server shuts down.
+func (s *Server) withShutdownCancel(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	stop := context.AfterFunc(s.ending, func() { cancel(raftfsm.ErrClosed) })
+	stop := context.AfterFunc(s.shutdownCtx, func() { cancel(raftfsm.ErrClosed) })
 	return ctx, func() { stop(); cancel(nil) }
 }
 
-// streamError returns the final error of a stream. The cause of a canceled context,
-// such as a revoked token, takes precedence.
-func (s *Server) streamError(ctx context.Context, err error) error {
+// finalStreamError returns the error that ends a streaming RPC. If ctx was cancelled, its cause,
+// such as a revoked token, replaces err.
+func (s *Server) finalStreamError(ctx context.Context, err error) error {
 	if cause := context.Cause(ctx); err != nil && cause != nil {
 		err = cause
 	}
-	return s.errs.Map(err)
+	return s.errMapper.Map(err)
 }
 
-// withStreamDeadlines lifts the request deadlines of streaming RPCs, which may run
-// indefinitely. sendWithin sets a deadline per message instead.
+// withStreamDeadlines clears the request deadlines of streaming RPCs, which may run indefinitely.
+// sendWithTimeout sets a deadline per message instead.
 func withStreamDeadlines(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if route.FromContext(r.Context()).Kind != route.ServerStream {
 			next.ServeHTTP(w, r)
 			return
 		}
-		w.Header().Set("X-Accel-Buffering", "no") // or nginx holds messages back
-		deadlines := http.NewResponseController(w)
-		if err := deadlines.SetWriteDeadline(time.Time{}); err != nil {
+		w.Header().Set("X-Accel-Buffering", "no") // stops nginx from buffering the messages
+		controller := http.NewResponseController(w)
+		if err := controller.SetWriteDeadline(time.Time{}); err != nil {
 			http.Error(w, err.Error(), http.StatusInternalServerError)
 			return
 		}
-		r = r.WithContext(context.WithValue(r.Context(), deadlinesKey{}, deadlines))
-		r.Body = streamRequestBody{r.Body, deadlines}
+		r = r.WithContext(context.WithValue(r.Context(), responseControllerKey{}, controller))
+		r.Body = streamRequestBody{r.Body, controller}
 		next.ServeHTTP(w, r)
 	})
 }
 
-// streamRequestBody lifts the read deadline once the request has arrived. net/http
-// keeps reading to detect a disconnect, and would otherwise time out.
+// streamRequestBody clears the read deadline once the whole request has been read. net/http keeps
+// reading to detect a disconnect, and would otherwise time out.
 type streamRequestBody struct {
 	io.ReadCloser
-	deadlines *http.ResponseController
+	responseController *http.ResponseController
 }
 
 func (b streamRequestBody) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
 	if errors.Is(err, io.EOF) {
-		if err := b.deadlines.SetReadDeadline(time.Time{}); err != nil {
+		if err := b.responseController.SetReadDeadline(time.Time{}); err != nil {
 			return n, err
 		}
 	}
 	return n, err
 }
 
-// deadlinesKey is the context's key of the *http.ResponseController.
-type deadlinesKey struct{}
+// responseControllerKey is the context key of a streaming RPC's *http.ResponseController.
+type responseControllerKey struct{}
 
-// sendWithin sends one message of a stream. It fails if the client does not read it
-// within sendTimeout.
-func sendWithin[M any](ctx context.Context, stream *connect.ServerStream[M], m *M) error {
+// sendWithTimeout sends one message of a streaming RPC. It fails if the client does not read the
+// message within sendTimeout.
+func sendWithTimeout[M any](ctx context.Context, stream *connect.ServerStream[M], m *M) error {
 	if err := auth.CallerOf(ctx).Recheck(); err != nil {
 		return err
 	}
-	deadlines, ok := ctx.Value(deadlinesKey{}).(*http.ResponseController)
+	controller, ok := ctx.Value(responseControllerKey{}).(*http.ResponseController)
 	if !ok {
 		return stream.Send(m)
 	}
-	if err := deadlines.SetWriteDeadline(time.Now().Add(sendTimeout)); err != nil {
+	if err := controller.SetWriteDeadline(time.Now().Add(sendTimeout)); err != nil {
 		return err
 	}
 	if err := stream.Send(m); err != nil {
 		return connect.NewError(connect.CodeCanceled, err) // the client has disconnected
 	}
-	return deadlines.SetWriteDeadline(time.Time{})
+	return controller.SetWriteDeadline(time.Time{})
 }

@@ -13,7 +13,7 @@ import (
 func TestStreaming_EndsWithTheReason(t *testing.T) {
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cancel(api.Error(connect.CodeUnauthenticated, api.ErrorDetail{}, "revoked"))
-	if err := new(Server).streamError(ctx, ctx.Err()); connect.CodeOf(err) != connect.CodeUnauthenticated {
+	if err := new(Server).finalStreamError(ctx, ctx.Err()); connect.CodeOf(err) != connect.CodeUnauthenticated {
 		t.Errorf("a stream whose token is revoked ends with %v", err)
 	}
 }

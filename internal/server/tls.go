@@ -8,15 +8,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// PlainText is the policy for connections that do not use the member's certificates
-// or, if it has none, for member connections that do not use the member secret. A
-// running cluster adopts either in three rolling restarts: with PlainDialed,
-// PlainAccepted and PlainRefused.
+// PlainText is the policy for unencrypted connections. With certificates it applies to all
+// connections; with only a member secret it applies to connections between members. A running
+// cluster adopts TLS in three rolling restarts: with PlainDialed, then PlainAccepted, then
+// PlainRefused.
 type PlainText string
 
 // Values of Options.PlainText.
 const (
-	PlainRefused  PlainText = "refuse" // the default
+	PlainRefused  PlainText = "refuse" // reject plain text; this is the default
 	PlainAccepted PlainText = "accept" // accept plain text, dial with TLS
 	PlainDialed   PlainText = "dial"   // accept and dial plain text
 )
@@ -24,8 +24,8 @@ const (
 // tlsPolicy decides which connections use TLS. A member with both certificates and a
 // secret is moving from the secret to certificates, so the secret stays in force.
 type tlsPolicy struct {
-	certificates, secret *certs.Pair // either may be nil
-	plainText            PlainText
+	certificates, memberSecret *certs.Pair // certificates and memberSecret may each be nil
+	plainTextPolicy            PlainText
 }
 
 func (o *Options) tlsPolicy() tlsPolicy {
@@ -35,51 +35,54 @@ func (o *Options) tlsPolicy() tlsPolicy {
 // dialIdentity returns the identity for connections to members, or nil for plain text.
 func (p tlsPolicy) dialIdentity() *certs.Pair {
 	switch {
-	case p.certificates != nil && p.plainText != PlainDialed:
+	case p.certificates != nil && p.plainTextPolicy != PlainDialed:
 		return p.certificates
-	case p.certificates != nil || p.plainText != PlainDialed:
-		return p.secret
+	case p.certificates != nil || p.plainTextPolicy != PlainDialed:
+		return p.memberSecret
 	}
 	return nil
 }
 
-// requiredOfClients reports whether every connection must use TLS.
-func (p tlsPolicy) requiredOfClients() bool {
-	return p.certificates != nil && p.plainText == PlainRefused
+// requiresClientTLS reports whether every connection must use TLS.
+func (p tlsPolicy) requiresClientTLS() bool {
+	return p.certificates != nil && p.plainTextPolicy == PlainRefused
 }
 
-// requiredOfMembers reports whether members must prove their identity.
-func (p tlsPolicy) requiredOfMembers() bool {
-	return p.requiredOfClients() || p.secret != nil && (p.certificates != nil || p.plainText == PlainRefused)
+// requiresMemberTLS reports whether members must prove their identity.
+func (p tlsPolicy) requiresMemberTLS() bool {
+	return p.requiresClientTLS() || p.memberSecret != nil && (p.certificates != nil || p.plainTextPolicy == PlainRefused)
 }
 
-// allowsRemote reports whether other machines may connect: TLS must be required, or
+// allowsRemoteConnections reports whether other machines may connect: TLS must be required, or
 // Insecure set.
-func (o *Options) allowsRemote() bool { return o.Insecure || o.tlsPolicy().requiredOfClients() }
+func (o *Options) allowsRemoteConnections() bool {
+	return o.Insecure || o.tlsPolicy().requiresClientTLS()
+}
 
-// certificateAlarms returns the alarms about this member's certificates and secret.
+// certificateAlarms returns the alarms about this member's certificates and member secret.
 func (s *Server) certificateAlarms() (alarms []raftfsm.Alarm) {
 	raise := func(name, text string) {
-		alarms = append(alarms, raftfsm.Alarm{Name: name, Text: fmt.Sprintf("%s at %s %s", s.node.ID(), s.advertise, text)})
+		alarms = append(alarms, raftfsm.Alarm{Name: name, Text: fmt.Sprintf("%s at %s %s", s.node.ID(), s.advertiseAddr, text)})
 	}
-	if p := s.tls.secret; p != nil {
+	if p := s.tlsPolicy.memberSecret; p != nil {
 		if err := p.Err(); err != nil {
 			raise(alarmCertificate, "keeps its old member secret, as the new one cannot be used: "+err.Error())
 		}
-		if !s.tls.requiredOfMembers() {
+		if !s.tlsPolicy.requiresMemberTLS() {
 			raise(alarmCertificate, "accepts members without the secret: start it with --plain-text refuse once all members dial with it")
 		}
 	}
-	if p := s.tls.certificates; p != nil {
+	if p := s.tlsPolicy.certificates; p != nil {
 		if err := p.Err(); err != nil {
 			raise(alarmCertificate, "keeps its old certificate, as the new one cannot be used: "+err.Error())
 		}
 		if text := describeChainExpiry(p.Chain(), time.Now()); text != "" {
 			raise(alarmExpiry, text)
-			alarms = append(alarms, raftfsm.Alarm{Name: alarmCertificate}) // existing alert rules watch this name
+			// also raise the certificate alarm, which existing alert rules watch for expiry
+			alarms = append(alarms, raftfsm.Alarm{Name: alarmCertificate})
 		}
-		if !s.tls.requiredOfClients() {
-			raise(alarmCertificate, "takes connections without TLS: start it with --plain-text refuse once all members and clients have certificates")
+		if !s.tlsPolicy.requiresClientTLS() {
+			raise(alarmCertificate, "accepts connections without TLS: start it with --plain-text refuse once all members and clients have certificates")
 		}
 	}
 	return alarms
@@ -92,17 +95,21 @@ const (
 		"give all members a shared secret (--member-secret-file) or certificates, as docs/security.md describes"
 )
 
-// isUnprotected reports whether the member routes undermine the cluster's tokens.
-func (s *Server) isUnprotected() bool { return !s.tls.requiredOfMembers() && s.auth.HasTokens() }
+// hasUnprotectedMemberRoutes reports whether the cluster has tokens that anyone could bypass
+// through the unauthenticated member routes.
+func (s *Server) hasUnprotectedMemberRoutes() bool {
+	return !s.tlsPolicy.requiresMemberTLS() && s.auth.HasTokens()
+}
 
-// warnIfUnprotected logs the warning once: at the start, or when the first token appears.
+// warnIfUnprotected logs unprotectedWarning once if members are not authenticated: at startup if
+// the cluster has tokens, or else when the first token appears.
 func (s *Server) warnIfUnprotected() {
-	if s.tls.requiredOfMembers() {
+	if s.tlsPolicy.requiresMemberTLS() {
 		return
 	}
-	for !s.isUnprotected() {
+	for !s.hasUnprotectedMemberRoutes() {
 		select {
-		case <-s.ending.Done():
+		case <-s.shutdownCtx.Done():
 			return
 		case <-time.After(time.Second):
 		}

@@ -22,13 +22,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// roles are those that a token may have.
-var roles = []string{tokens.RoleRead, tokens.RoleWrite, tokens.RoleAdmin, tokens.RoleMetrics}
+// validRoles lists the roles that a token may have.
+var validRoles = []string{tokens.RoleRead, tokens.RoleWrite, tokens.RoleAdmin, tokens.RoleMetrics}
 
-// keepOld is how long the secret before the newest stays valid unless it is said.
-const keepOld = 24 * time.Hour
+// defaultOldSecretLifetime is how long a token's previous secret stays valid after a rotation,
+// unless the request sets keep_old.
+const defaultOldSecretLifetime = 24 * time.Hour
 
-// Tokens lists who may do what.
+// Tokens lists the tokens with their roles and scopes.
 func (s *Server) Tokens(ctx context.Context, req *connect.Request[dmtv1.TokensRequest]) (*connect.Response[dmtv1.TokensResponse], error) {
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, _ *dmtv1.TokensRequest) (*dmtv1.TokensResponse, error) {
 		list, err := s.node.Tokens(ctx)
@@ -43,10 +44,11 @@ func (s *Server) Tokens(ctx context.Context, req *connect.Request[dmtv1.TokensRe
 	}, dmtv1connect.TrackerClient.Tokens)
 }
 
-// SetToken makes a token or gives one another secret. With the same secret again it
+// SetToken creates a token, or rotates its secret. Repeating the request with the same secret
 // changes nothing.
 func (s *Server) SetToken(ctx context.Context, req *connect.Request[dmtv1.SetTokenRequest]) (*connect.Response[dmtv1.Token], error) {
-	if req.Msg.GetRotate() && !s.node.FormatEnabled(storage.ClusterFormat1) { // an old leader would not check
+	// a leader of an older release would not check the expiry
+	if req.Msg.GetRotate() && !s.node.FormatEnabled(storage.ClusterFormat1) {
 		list := s.node.Store().Tokens()
 		if at := slices.IndexFunc(list, func(t storage.Token) bool { return t.Name == req.Msg.GetToken().GetName() }); at >= 0 {
 			if err := checkNotExpired(list[at], s.node.Now()); err != nil {
@@ -59,13 +61,13 @@ func (s *Server) SetToken(ctx context.Context, req *connect.Request[dmtv1.SetTok
 	}, dmtv1connect.TrackerClient.SetToken)
 }
 
-// setToken is SetToken at the leader. replace puts the token in the place of any other
-// of its name.
+// setToken creates or rotates a token on the leader. If replace is true, a new token replaces an
+// existing token of the same name.
 func (s *Server) setToken(ctx context.Context, r *dmtv1.SetTokenRequest, replace bool) (*dmtv1.Token, error) {
-	s.changingTokens <- struct{}{}
-	defer func() { <-s.changingTokens }()
+	s.tokenChangeLock <- struct{}{}
+	defer func() { <-s.tokenChangeLock }()
 	if len(r.GetSecretSha256()) != sha256.Size {
-		return nil, &window.InputError{Field: "secret_sha256", Reason: api.ReasonRange, Message: fmt.Sprintf("%d bytes", len(r.GetSecretSha256())), Limit: fmt.Sprint(sha256.Size)}
+		return nil, &window.InputError{Field: "secret_sha256", Reason: api.ReasonRange, Message: fmt.Sprintf("%d bytes is not the size of a SHA-256 hash", len(r.GetSecretSha256())), Limit: fmt.Sprint(sha256.Size)}
 	}
 	secret := storage.Secret{Hash: [sha256.Size]byte(r.GetSecretSha256())}
 	now := s.node.Now()
@@ -75,12 +77,12 @@ func (s *Server) setToken(ctx context.Context, r *dmtv1.SetTokenRequest, replace
 	}
 	at := slices.IndexFunc(list, func(t storage.Token) bool { return t.Name == r.GetToken().GetName() })
 	if at >= 0 && list[at].Secrets[len(list[at].Secrets)-1].Hash == secret.Hash {
-		return tokenToProto(&list[at]), nil // a retry
+		return tokenToProto(&list[at]), nil // the secret is already stored, so the request is a retry
 	}
 	var next storage.Token
 	switch {
 	case r.GetRotate() && at < 0:
-		return nil, unknownToken(r.GetToken().GetName())
+		return nil, errUnknownToken(r.GetToken().GetName())
 	case r.GetRotate():
 		if next, err = rotatedToken(list[at], secret, r, now); err != nil {
 			return nil, err
@@ -89,7 +91,7 @@ func (s *Server) setToken(ctx context.Context, r *dmtv1.SetTokenRequest, replace
 		return nil, api.Error(connect.CodeAlreadyExists, api.Detail(api.ReasonConflict, "token.name", ""),
 			"token %q exists: rotate it to get another secret, or revoke it", r.GetToken().GetName())
 	case at < 0 && len(list) >= storage.MaxTokens:
-		return nil, api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooMany, "token", fmt.Sprint(storage.MaxTokens)), "%d tokens, there can be no more: revoke some", len(list))
+		return nil, api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooMany, "token", fmt.Sprint(storage.MaxTokens)), "the cluster has %d tokens, which is the limit: revoke some", len(list))
 	default:
 		if next, err = newToken(r.GetToken(), now); err != nil {
 			return nil, err
@@ -97,7 +99,7 @@ func (s *Server) setToken(ctx context.Context, r *dmtv1.SetTokenRequest, replace
 		next.Secrets = []storage.Secret{secret}
 		if len(list) == 0 && next.Role != tokens.RoleAdmin {
 			return nil, api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonLastAdmin, "token.role", tokens.RoleAdmin),
-				"the first token must be an admin's, since nobody could make another one")
+				"the first token must have the admin role, because only an admin can create further tokens")
 		}
 	}
 	if err := s.node.SetToken(ctx, &next); err != nil {
@@ -106,10 +108,10 @@ func (s *Server) setToken(ctx context.Context, r *dmtv1.SetTokenRequest, replace
 	return tokenToProto(&next), nil
 }
 
-// rotatedToken returns t with a new secret, and with a new lifetime if r has an expiry.
-// The previous secret never lasts longer than it would have without the rotation.
+// rotatedToken returns t with a new secret, and with a new lifetime if r has an expiry. The
+// previous secret never stays valid for longer than it would have without the rotation.
 func rotatedToken(t storage.Token, secret storage.Secret, r *dmtv1.SetTokenRequest, now time.Time) (storage.Token, error) {
-	keep := keepOld
+	keep := defaultOldSecretLifetime
 	if text := r.GetKeepOld(); text != "" {
 		var err error
 		if keep, err = window.ParseDuration(text); err != nil {
@@ -124,7 +126,7 @@ func rotatedToken(t storage.Token, secret storage.Secret, r *dmtv1.SetTokenReque
 		return t, checkNotExpired(t, now)
 	}
 	if t.CreatedMs, t.ExpiresMs = now.UnixMilli(), expires.AsTime().UnixMilli(); t.ExpiresMs <= t.CreatedMs {
-		return t, &window.InputError{Field: "token.expires", Reason: api.ReasonRange, Message: "lies in the past"}
+		return t, &window.InputError{Field: "token.expires", Reason: api.ReasonRange, Message: "the expiry time is in the past"}
 	}
 	return t, nil
 }
@@ -138,38 +140,38 @@ func checkNotExpired(t storage.Token, now time.Time) error {
 		"token %q %s, so a new secret would not work: rotate it with a new expiry (--expires)", t.Name, describeExpiry(time.UnixMilli(t.ExpiresMs), now))
 }
 
-// newToken checks what a token is to be.
+// newToken validates a requested token and converts it to its stored form, without a secret.
 func newToken(t *dmtv1.Token, now time.Time) (storage.Token, error) {
 	next := storage.Token{Name: t.GetName(), Role: t.GetRole(), Metrics: t.GetMetrics(), Nodes: t.GetNodes(), CreatedMs: now.UnixMilli()}
 	fail := func(field, message, limit string) (storage.Token, error) {
 		return next, &window.InputError{Field: "token." + field, Reason: api.ReasonRange, Message: message, Limit: limit}
 	}
 	switch {
-	case !slices.Contains(roles, next.Role):
-		return fail("role", fmt.Sprintf("%q is none of %s", next.Role, strings.Join(roles, ", ")), strings.Join(roles, ", "))
+	case !slices.Contains(validRoles, next.Role):
+		return fail("role", fmt.Sprintf("%q is not one of the roles %s", next.Role, strings.Join(validRoles, ", ")), strings.Join(validRoles, ", "))
 	case len(next.Metrics) > 0 && next.Role != tokens.RoleRead && next.Role != tokens.RoleWrite:
-		return fail("metrics", "a token of role "+next.Role+" is not limited to metrics", "")
+		return fail("metrics", "a token of role "+next.Role+" cannot be limited to some metrics", "")
 	case len(next.Nodes) > 0 && next.Role != tokens.RoleWrite:
-		return fail("nodes", "only a token of role write is limited to nodes: what the fleet has in common cannot be taken apart", "")
+		return fail("nodes", "only a token of role write can be limited to some nodes, because queries read sketches that merge all nodes", "")
 	}
 	if t.GetExpires() != nil {
 		if next.ExpiresMs = t.GetExpires().AsTime().UnixMilli(); next.ExpiresMs <= next.CreatedMs {
-			return fail("expires", "lies in the past", "")
+			return fail("expires", "the expiry time is in the past", "")
 		}
 	}
 	return next, window.InField(next.Check(), "token")
 }
 
-// RevokeToken ends a token.
+// RevokeToken revokes a token.
 func (s *Server) RevokeToken(ctx context.Context, req *connect.Request[dmtv1.RevokeTokenRequest]) (*connect.Response[dmtv1.RevokeTokenResponse], error) {
 	return forward.AtLeader(ctx, s.forwarder, req, s.revokeToken, dmtv1connect.TrackerClient.RevokeToken)
 }
 
-// revokeToken is RevokeToken at the leader. A request that comes again finds no token, and
-// that is right.
+// revokeToken revokes a token on the leader. A retry succeeds even if the token is gone, because
+// the first attempt may have revoked it.
 func (s *Server) revokeToken(ctx context.Context, r *dmtv1.RevokeTokenRequest) (*dmtv1.RevokeTokenResponse, error) {
-	s.changingTokens <- struct{}{}
-	defer func() { <-s.changingTokens }()
+	s.tokenChangeLock <- struct{}{}
+	defer func() { <-s.tokenChangeLock }()
 	list, err := s.node.Tokens(ctx)
 	if err != nil {
 		return nil, err
@@ -179,16 +181,16 @@ func (s *Server) revokeToken(ctx context.Context, r *dmtv1.RevokeTokenRequest) (
 	case at < 0 && raftfsm.IsRepeated(ctx):
 		return &dmtv1.RevokeTokenResponse{}, nil
 	case at < 0:
-		return nil, unknownToken(r.GetName())
+		return nil, errUnknownToken(r.GetName())
 	}
 	now := s.node.Now().UnixMilli()
-	admins := slices.ContainsFunc(list, func(t storage.Token) bool {
+	hasOtherAdmin := slices.ContainsFunc(list, func(t storage.Token) bool {
 		return t.Name != r.GetName() && t.Role == tokens.RoleAdmin && (t.ExpiresMs == 0 || t.ExpiresMs > now)
 	})
-	if last := len(list) == 1; list[at].Role == tokens.RoleAdmin && !admins && !(last && r.GetLast()) {
-		text := "%q is the last token of an admin: make another one first"
+	if last := len(list) == 1; list[at].Role == tokens.RoleAdmin && !hasOtherAdmin && !(last && r.GetLast()) {
+		text := "%q is the last admin token: create another one first"
 		if last {
-			text = "%q is the last token: without it everybody may do everything; say so (last) if that is what you want"
+			text = "%q is the last token, and revoking it gives every client full access; to confirm, set last (dmt: --last)"
 		}
 		return nil, api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonLastAdmin, "name", ""), text, r.GetName())
 	}
@@ -198,8 +200,8 @@ func (s *Server) revokeToken(ctx context.Context, r *dmtv1.RevokeTokenRequest) (
 	return &dmtv1.RevokeTokenResponse{}, nil
 }
 
-func unknownToken(name string) error {
-	return api.Error(connect.CodeNotFound, api.Detail(api.ReasonUnknownToken, "name", ""), "no token %q", name)
+func errUnknownToken(name string) error {
+	return api.Error(connect.CodeNotFound, api.Detail(api.ReasonUnknownToken, "name", ""), "token %q does not exist", name)
 }
 
 func tokenToProto(t *storage.Token) *dmtv1.Token {

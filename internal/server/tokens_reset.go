@@ -13,33 +13,34 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/tokens"
 )
 
-// resetEvery is how often a member looks into its directory for a reset.
-const resetEvery = time.Second
+// tokenResetPollInterval is how often a member checks its data directory for a request to reset an
+// admin token.
+const tokenResetPollInterval = time.Second
 
-// grantResets makes the tokens that are asked for in the member's directory, until the
-// server ends.
-func (s *Server) grantResets(dir string) {
-	tick := time.NewTicker(resetEvery)
+// pollTokenResets creates the admin tokens that an operator requests through a file in the data
+// directory dir. It runs until the server shuts down.
+func (s *Server) pollTokenResets(dir string) {
+	tick := time.NewTicker(tokenResetPollInterval)
 	defer tick.Stop()
-	var said string
+	var lastLoggedErr string
 	for {
 		select {
-		case <-s.ending.Done():
+		case <-s.shutdownCtx.Done():
 			return
 		case <-tick.C:
 		}
-		err := s.grantReset(dir)
+		err := s.applyPendingTokenReset(dir)
 		switch {
 		case err == nil:
-			said = ""
-		case err.Error() != said:
-			said = err.Error()
-			s.log.Warn("no token made by reset yet", "error", err)
+			lastLoggedErr = ""
+		case err.Error() != lastLoggedErr:
+			lastLoggedErr = err.Error()
+			s.log.Warn("admin token reset failed, will retry", "error", err)
 		}
 	}
 }
 
-func (s *Server) grantReset(dir string) error {
+func (s *Server) applyPendingTokenReset(dir string) error {
 	r, err := tokens.PendingReset(dir)
 	if r == nil || err != nil {
 		return err
@@ -48,30 +49,30 @@ func (s *Server) grantReset(dir string) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(s.ending, forward.RetryTimeout)
+	ctx, cancel := context.WithTimeout(s.shutdownCtx, forward.RetryTimeout)
 	defer cancel()
-	ask := &dmtv1.PeerResetTokenRequest{Name: r.Name, SecretSha256: hash}
+	req := &dmtv1.PeerResetTokenRequest{Name: r.Name, SecretSha256: hash}
 	if s.node.IsLeader() {
-		_, err = peerService{s}.ResetToken(ctx, connect.NewRequest(ask))
+		_, err = peerService{s}.ResetToken(ctx, connect.NewRequest(req))
 	} else {
 		var c *peer.Clients
 		if c, err = s.peers.Clients(s.forwarder.Leader().Address); err == nil {
-			_, err = c.Peer.ResetToken(ctx, connect.NewRequest(ask))
+			_, err = c.Peer.ResetToken(ctx, connect.NewRequest(req))
 		}
 	}
 	if err != nil {
 		return err
 	}
-	s.log.Warn("token of an admin made, as asked for in the member's directory", "name", r.Name)
+	s.log.Warn("admin token created by a reset request in the data directory", "name", r.Name)
 	return tokens.EndReset(dir)
 }
 
-// ResetToken makes the token of an admin for a member in whose directory it was asked
-// for, in place of any other of its name. Only the leader answers.
+// ResetToken creates the admin token that an operator has requested in the calling member's data
+// directory. It replaces any token of the same name, and succeeds only on the leader.
 func (p peerService) ResetToken(ctx context.Context, req *connect.Request[dmtv1.PeerResetTokenRequest]) (*connect.Response[dmtv1.PeerResetTokenResponse], error) {
 	_, err := p.setToken(ctx, &dmtv1.SetTokenRequest{Token: &dmtv1.Token{Name: req.Msg.GetName(), Role: tokens.RoleAdmin}, SecretSha256: req.Msg.GetSecretSha256()}, true)
 	if err != nil {
-		return nil, p.errs.Map(err)
+		return nil, p.errMapper.Map(err)
 	}
 	return connect.NewResponse(&dmtv1.PeerResetTokenResponse{}), nil
 }

@@ -7,16 +7,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
 )
 
-// upstreamDrain is how long Shutdown lets calls to the upstream finish. With a
-// larger value, an upstream that hangs delays a restart for longer.
-const upstreamDrain = 3 * time.Second
+// upstreamDrainTimeout is how long Shutdown waits for calls to the upstream Prometheus. With a
+// larger value, a hanging upstream delays a restart for longer.
+const upstreamDrainTimeout = 3 * time.Second
 
 const exposedUpstreamWarning = "the cluster has no tokens, so every client of this member can query the upstream Prometheus " +
 	"with the member's credentials: create tokens, as docs/security.md describes"
 
-// newUpstream returns the client of the upstream Prometheus, or nil if there is none.
+// newUpstreamClient returns the client of the upstream Prometheus, or nil if there is none.
 // The client holds no resources before its first call.
-func newUpstream(o Options, meters *metrics.Metrics) (*upstream.Client, error) {
+func newUpstreamClient(o Options, serverMetrics *metrics.Metrics) (*upstream.Client, error) {
 	cfg := o.Upstream
 	if cfg.URL == "" {
 		return nil, cfg.Check()
@@ -28,13 +28,13 @@ func newUpstream(o Options, meters *metrics.Metrics) (*upstream.Client, error) {
 	if err := cfg.CheckNotSelf(listen, o.Advertise); err != nil {
 		return nil, err
 	}
-	cfg.Logger, cfg.Observe = o.Logger, meters.ObserveUpstream
+	cfg.Logger, cfg.Observe = o.Logger, serverMetrics.ObserveUpstream
 	return upstream.New(cfg)
 }
 
 // warnIfUpstreamExposed logs a warning if the cluster has no tokens once the member is ready.
 func (s *Server) warnIfUpstreamExposed() {
-	if s.node.WaitReady(s.ending) == nil && !s.auth.HasTokens() {
+	if s.node.WaitReady(s.shutdownCtx) == nil && !s.auth.HasTokens() {
 		s.log.Warn(exposedUpstreamWarning, "upstream", s.upstream.String())
 	}
 }

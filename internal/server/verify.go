@@ -13,7 +13,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Verify begins a verification on every member, or names the one that is under way.
+// Verify starts a verification on every member and returns its ID. If a verification is already
+// running, Verify returns the ID of that one.
 func (s *Server) Verify(ctx context.Context, req *connect.Request[dmtv1.VerifyRequest]) (*connect.Response[dmtv1.VerifyResponse], error) {
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, _ *dmtv1.VerifyRequest) (*dmtv1.VerifyResponse, error) {
 		id, index, err := s.node.Verify(ctx)
@@ -24,15 +25,15 @@ func (s *Server) Verify(ctx context.Context, req *connect.Request[dmtv1.VerifyRe
 	}, dmtv1connect.TrackerClient.Verify)
 }
 
-// Verification says what the members have found so far.
+// Verification returns the results that the members have so far for a verification.
 func (s *Server) Verification(ctx context.Context, req *connect.Request[dmtv1.VerificationRequest]) (*connect.Response[dmtv1.VerificationResponse], error) {
-	id, err := verificationID(req.Msg.GetId())
+	id, err := parseVerificationID(req.Msg.GetId())
 	if err != nil {
-		return nil, s.errs.Map(err)
+		return nil, s.errMapper.Map(err)
 	}
 	v, err := s.node.Verification(ctx, id)
 	if err != nil {
-		return nil, s.errs.Map(err)
+		return nil, s.errMapper.Map(err)
 	}
 	res := &dmtv1.VerificationResponse{Id: id.String(), Index: v.Index, Verdict: string(v.Verdict)}
 	for i := range v.Members {
@@ -41,22 +42,22 @@ func (s *Server) Verification(ctx context.Context, req *connect.Request[dmtv1.Ve
 	return connect.NewResponse(res), nil
 }
 
-func verificationID(text string) (raftfsm.VerificationID, error) {
+func parseVerificationID(text string) (raftfsm.VerificationID, error) {
 	id, err := raftfsm.ParseVerificationID(text)
 	if err != nil {
-		return id, &window.InputError{Field: "id", Reason: "bad_id", Message: "want 32 hex digits, as Verify returns them"}
+		return id, &window.InputError{Field: "id", Reason: "bad_id", Message: "want the 32 hex digits of a verification ID, as returned by Verify"}
 	}
 	return id, nil
 }
 
-// Verification answers a member of the same cluster that gathers what all found.
+// Verification returns this member's verification result to the member that collects all results.
 func (p peerService) Verification(_ context.Context, req *connect.Request[dmtv1.PeerVerificationRequest]) (*connect.Response[dmtv1.MemberVerification], error) {
-	if err := p.checkCluster(req.Msg.GetClusterId()); err != nil {
+	if err := p.checkClusterID(req.Msg.GetClusterId()); err != nil {
 		return nil, err
 	}
-	id, err := verificationID(req.Msg.GetId())
+	id, err := parseVerificationID(req.Msg.GetId())
 	if err != nil {
-		return nil, p.errs.Map(err)
+		return nil, p.errMapper.Map(err)
 	}
 	m := p.node.HandleVerification(id)
 	return connect.NewResponse(peer.VerificationToProto(&m)), nil

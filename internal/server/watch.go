@@ -12,64 +12,65 @@ import (
 )
 
 const (
-	// maxWatches bounds the watches of one member. Each asks its question up to
-	// ten times a second.
+	// maxWatches limits the concurrent watches of one member. Each watch reruns its query up to ten
+	// times a second.
 	maxWatches = 1000
 
-	// aliveEvery is the longest silence of a watch. Clients take three times as
-	// long for the death of the member, see client.Watch.
-	aliveEvery = 5 * time.Second
+	// watchKeepAliveInterval is the longest time between two messages of a watch. A client
+	// considers the member dead after three intervals without a message; see client.Watch.
+	watchKeepAliveInterval = 5 * time.Second
 
-	// renewEvery is how long a watch relies on nothing having been counted: what
-	// expires, is deleted or leaves a window that moves shows this late.
-	renewEvery = 10 * time.Second
+	// watchRefreshInterval is how often a watch reruns its query even if the metric has not
+	// changed. It bounds the delay until the result reflects values that expire or leave a moving
+	// window.
+	watchRefreshInterval = 10 * time.Second
 )
 
-// Watch answers a question whenever its answer has changed. A consumer that is
-// slower than that gets the latest answer, marked with a gap.
+// Watch streams the result of a query whenever the result changes. A client that reads too slowly
+// skips to the latest result, which is then marked with Gap.
 func (s *Server) Watch(ctx context.Context, req *connect.Request[dmtv1.WatchRequest], stream *connect.ServerStream[dmtv1.WatchResponse]) error {
 	w, err := s.newWatch(req.Msg)
 	if err != nil {
-		return s.errs.Map(err)
+		return s.errMapper.Map(err)
 	}
-	if err := s.watches.acquire(maxWatches, "watches"); err != nil {
+	if err := s.watchLimiter.acquire(maxWatches, "watches"); err != nil {
 		return err
 	}
-	defer s.watches.release()
-	ctx, cancel := s.untilShutdown(ctx)
+	defer s.watchLimiter.release()
+	ctx, cancel := s.withShutdownCancel(ctx)
 	defer cancel()
-	w.send = func(m *dmtv1.WatchResponse) error { return sendWithin(ctx, stream, m) }
-	return s.streamError(ctx, w.run(ctx))
+	w.send = func(m *dmtv1.WatchResponse) error { return sendWithTimeout(ctx, stream, m) }
+	return s.finalStreamError(ctx, w.run(ctx))
 }
 
-// watch is one question that is asked again and again.
+// watch is the state of one Watch RPC, which reruns a query whenever its data changes.
 type watch struct {
-	server   *Server
-	question *dmtv1.QueryRequest
-	metric   window.Metric // empty when the question is about several
-	every    time.Duration
-	after    uint64 // nothing older is answered
-	known    bool   // the consumer has the answer of after, and its window stands still
+	server          *Server
+	query           *dmtv1.QueryRequest
+	metric          window.Metric // empty if the query selects several metrics
+	pollInterval    time.Duration
+	afterIndex      uint64 // results with a lower applied index are not sent
+	clientHasResult bool   // the client already has the result at afterIndex, and the query window is fixed
 
 	send func(*dmtv1.WatchResponse) error
 
-	answer *dmtv1.QueryResponse // the last one
-	seen   uint64               // all that was counted up to here is in it
-	asked  time.Time            // when that was
-	sent   time.Time            // when the last message was
-	gap    bool                 // before the next answer
+	lastResult      *dmtv1.QueryResponse
+	lastChangeIndex uint64 // lastResult includes all changes up to this log index
+	lastQueryAt     time.Time
+	lastSentAt      time.Time
+	missedResults   bool // the client may have missed results, so the next result is marked with Gap
 }
 
 func (s *Server) newWatch(m *dmtv1.WatchRequest) (*watch, error) {
-	w := &watch{server: s, question: m.GetQuery(), after: m.GetAfterIndex()}
-	if w.question == nil {
-		return nil, &window.InputError{Field: "query", Reason: window.ReasonEmpty, Message: "what is to be watched?"}
+	w := &watch{server: s, query: m.GetQuery(), afterIndex: m.GetAfterIndex()}
+	if w.query == nil {
+		return nil, &window.InputError{Field: "query", Reason: window.ReasonEmpty, Message: "a query to watch is required"}
 	}
-	q, err := api.QueryFromProto(w.question, s.node.Now())
+	q, err := api.QueryFromProto(w.query, s.node.Now())
 	if err != nil {
 		return nil, err
 	}
-	if w.every, err = api.WatchEvery(m.GetEvery()); err != nil {
+	if w.pollInterval, err = api.WatchEvery(m.GetEvery()); err != nil {
 		return nil, err
 	}
 	_, moving := q.Span.Relative()
@@ -80,17 +81,17 @@ func (s *Server) newWatch(m *dmtv1.WatchRequest) (*watch, error) {
 	if metric, one := selector.Metric(); one {
 		w.metric = metric
 	}
-	w.known = w.after > 0 && !moving
-	w.gap = w.after > 0
+	w.clientHasResult = w.afterIndex > 0 && !moving
+	w.missedResults = w.afterIndex > 0
 	return w, nil
 }
 
-// run asks until ctx ends.
+// run polls for changes until ctx ends.
 func (w *watch) run(ctx context.Context) error {
-	tick := time.NewTicker(min(w.every, aliveEvery))
+	tick := time.NewTicker(min(w.pollInterval, watchKeepAliveInterval))
 	defer tick.Stop()
 	for {
-		if err := w.look(ctx); err != nil {
+		if err := w.poll(ctx); err != nil {
 			return err
 		}
 		select {
@@ -101,67 +102,70 @@ func (w *watch) run(ctx context.Context) error {
 	}
 }
 
-// look asks if the answer may be another one, and sends it if it is.
-func (w *watch) look(ctx context.Context) error {
-	changed, err := w.server.node.Store().ChangedAt(w.metric)
+// poll reruns the query if the metric has changed or a refresh is due. It sends a keep-alive on an
+// idle stream.
+func (w *watch) poll(ctx context.Context) error {
+	changedIndex, err := w.server.node.Store().ChangedAt(w.metric)
 	if err != nil {
 		return err
 	}
-	since := time.Since(w.asked)
-	if w.asked.IsZero() || since >= renewEvery || changed > w.seen && since >= w.every-w.every/10 {
-		if err := w.ask(ctx, changed); err != nil {
+	since := time.Since(w.lastQueryAt)
+	if w.lastQueryAt.IsZero() || since >= watchRefreshInterval || changedIndex > w.lastChangeIndex && since >= w.pollInterval-w.pollInterval/10 {
+		if err := w.rerunQuery(ctx, changedIndex); err != nil {
 			return err
 		}
 	}
-	if time.Since(w.sent) >= aliveEvery {
-		return w.deliver(&dmtv1.WatchResponse{})
+	if time.Since(w.lastSentAt) >= watchKeepAliveInterval {
+		return w.sendAndDetectGap(&dmtv1.WatchResponse{})
 	}
 	return nil
 }
 
-// ask asks the question. Everything counted up to changed will be in the answer.
-func (w *watch) ask(ctx context.Context, changed uint64) error {
-	w.asked = time.Now()
-	res, err := w.server.Query(ctx, connect.NewRequest(w.question))
+// rerunQuery evaluates the query, and sends the result if it has changed. The result includes all
+// changes up to the log index changedIndex.
+func (w *watch) rerunQuery(ctx context.Context, changedIndex uint64) error {
+	w.lastQueryAt = time.Now()
+	res, err := w.server.Query(ctx, connect.NewRequest(w.query))
 	switch {
 	case connect.CodeOf(err) == connect.CodeNotFound:
-		w.seen = changed
-		return nil // a metric may still come
+		w.lastChangeIndex = changedIndex
+		return nil // the metric may be created later
 	case err != nil:
 		return err
-	case res.Msg.GetAppliedIndex() < w.after:
-		return nil // this member is behind the one that answered before
+	case res.Msg.GetAppliedIndex() < w.afterIndex:
+		return nil // this member lags behind the member that sent the client's previous result
 	}
 	same := false
-	if w.answer != nil {
-		same = api.SameAnswer(w.answer, res.Msg)
-	} else if w.known {
-		// Asked anew: the question waited until this member had everything, and
-		// what came meanwhile is in the answer.
-		if changed, err = w.server.node.Store().ChangedAt(w.metric); err != nil {
+	if w.lastResult != nil {
+		same = api.SameAnswer(w.lastResult, res.Msg)
+	} else if w.clientHasResult {
+		// Read the index of the last change again. The query waited for this member to catch up, so
+		// its result may include changes after changedIndex.
+		if changedIndex, err = w.server.node.Store().ChangedAt(w.metric); err != nil {
 			return err
 		}
-		same = changed <= w.after
+		same = changedIndex <= w.afterIndex
 	}
-	w.answer, w.seen = res.Msg, changed
+	w.lastResult, w.lastChangeIndex = res.Msg, changedIndex
 	if same {
 		return nil
 	}
-	return w.deliver(&dmtv1.WatchResponse{Answer: res.Msg, Gap: w.gap})
+	return w.sendAndDetectGap(&dmtv1.WatchResponse{Answer: res.Msg, Gap: w.missedResults})
 }
 
-// deliver sends a message. A consumer that lets it wait has a gap behind it.
-func (w *watch) deliver(m *dmtv1.WatchResponse) error {
+// sendAndDetectGap sends a message. If sending takes longer than the watch interval, the client may
+// have missed results, so the next result is marked with Gap.
+func (w *watch) sendAndDetectGap(m *dmtv1.WatchResponse) error {
 	began := time.Now()
 	if err := w.send(m); err != nil {
 		return err
 	}
-	w.sent = time.Now()
+	w.lastSentAt = time.Now()
 	if m.Answer != nil {
-		w.gap = false
+		w.missedResults = false
 	}
-	if w.sent.Sub(began) > w.every {
-		w.gap = true
+	if w.lastSentAt.Sub(began) > w.pollInterval {
+		w.missedResults = true
 	}
 	return nil
 }

@@ -1,19 +1,19 @@
 // Package admission bounds the work and memory of requests in flight.
 //
-// The size of a body says little about its cost: it may decompress to a thousand
-// times as much, and two of those bytes may decode to a struct of two hundred. A
-// request therefore passes these stages, each before the allocation that it covers:
+// The size of a body does not predict its cost. A body may decompress to a thousand times its size,
+// and two decompressed bytes may decode to a struct of two hundred bytes. A request therefore
+// passes these stages, each before the allocation that it covers:
 //
-//  1. It is counted.
-//  2. Its body is buffered as sent. A slow client thus holds nothing of the later
+//  1. The request is counted against the limit on requests in flight.
+//  2. The body is buffered as sent. A slow client thus holds no resources of the later
 //     stages, and a queued HTTP/2 stream does not use up its connection's window.
-//  3. A large write waits for the write limiter, by its decompressed size.
-//  4. It reserves the most that a message of that size can take, is decompressed and
-//     decoded, and returns what it does not need.
-//  5. On the leader, OTLP and remote write do the same for their points.
+//  3. A large write waits for the write limiter, which charges its decompressed size.
+//  4. The request reserves the worst-case memory for a message of its size. After
+//     decompressing and decoding, it releases the memory that it does not need.
+//  5. On the leader, OTLP and remote write requests reserve memory for their points.
 //
-// Each stage has its own budget, and no request waits for an earlier stage while it
-// holds a later one. Waiting requests therefore cannot deadlock.
+// Each stage has its own budget, and no request waits for an earlier stage while it holds a later
+// one. Waiting requests therefore cannot deadlock.
 package admission
 
 import (
@@ -29,26 +29,26 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
-	"github.com/distributed-median-tracker/dmt/internal/server/refusal"
+	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
-// These are the budgets at scale 1. Larger ones absorb longer bursts, but add no
-// throughput, because all writes wait for the same log.
+// These are the default budgets, which New multiplies by its scale. Larger budgets absorb longer
+// bursts, but add no throughput, because all writes wait for the same Raft log.
 const (
-	maxInFlight = 4096 // requests; each holds a chunk, a stack and its header
+	maxInFlight = 4096 // concurrent requests; each holds a body chunk, a goroutine stack and its header
 
-	bufferBudget     = 48 << 20 // bodies as sent; members may use half as much again
-	smallWriteBudget = 32 << 20 // decoded writes below LargeWriteBytes, including forwarded ones
-	smallReadBudget  = 16 << 20 // all other small requests
-	largeWriteBudget = 48 << 20 // larger writes, including forwarded ones
-	largeReadBudget  = 16 << 20 // all other larger requests
-	pointBudget      = 48 << 20 // points of OTLP and remote write
+	bufferBudget     = 48 << 20 // bytes of buffered request bodies; requests from members may use 50 % more
+	smallWriteBudget = 32 << 20 // bytes for decoded writes below LargeWriteBytes, including forwarded writes
+	smallReadBudget  = 16 << 20 // bytes for decoded requests below LargeWriteBytes that are not writes
+	largeWriteBudget = 48 << 20 // bytes for decoded writes of LargeWriteBytes or more, including forwarded writes
+	largeReadBudget  = 16 << 20 // bytes for decoded requests of LargeWriteBytes or more that are not writes
+	pointBudget      = 48 << 20 // bytes for the decoded points of OTLP and remote write
 )
 
-// memoryTimeout bounds each wait for memory. It is below the time for which a
-// follower waits for the leader.
-const memoryTimeout = 2 * time.Second
+// memoryWaitTimeout bounds each wait for a memory budget. It is shorter than a follower's timeout
+// for a forwarded request.
+const memoryWaitTimeout = 2 * time.Second
 
 // maxUnchargedBytes is the size below which member and diagnostic requests need no
 // reservation, so that health checks, read indexes and the status never queue.
@@ -57,11 +57,11 @@ const maxUnchargedBytes = 512
 // Controller delays and rejects requests while the member is at capacity, so that
 // memory stays bounded for any number of clients.
 type Controller struct {
-	maxRequests, maxBuffered int64
-	requests, buffered       atomic.Int64
+	maxRequests, maxBufferedBytes int64
+	requestCount, bufferedBytes   atomic.Int64
 
-	writes                                                   *writeLimiter
-	smallWrites, smallReads, largeWrites, largeReads, points budget
+	writeLimiter                                                                      *writeLimiter
+	smallWriteMemory, smallReadMemory, largeWriteMemory, largeReadMemory, pointMemory byteBudget
 }
 
 // New returns an idle controller whose budgets are multiplied by scale. Zero means 1.
@@ -69,41 +69,44 @@ type Controller struct {
 func New(scale float64) *Controller {
 	scaled := func(n float64) int64 { return int64(n * cmp.Or(scale, 1)) }
 	return &Controller{
-		maxRequests: scaled(maxInFlight), maxBuffered: scaled(bufferBudget), writes: newWriteLimiter(),
-		smallWrites: budget{capacity: scaled(smallWriteBudget)},
-		smallReads:  budget{capacity: scaled(smallReadBudget)},
-		largeWrites: budget{capacity: scaled(largeWriteBudget)},
-		largeReads:  budget{capacity: scaled(largeReadBudget)},
-		points:      budget{capacity: scaled(pointBudget)},
+		maxRequests: scaled(maxInFlight), maxBufferedBytes: scaled(bufferBudget), writeLimiter: newWriteLimiter(),
+		smallWriteMemory: byteBudget{capacityBytes: scaled(smallWriteBudget)},
+		smallReadMemory:  byteBudget{capacityBytes: scaled(smallReadBudget)},
+		largeWriteMemory: byteBudget{capacityBytes: scaled(largeWriteBudget)},
+		largeReadMemory:  byteBudget{capacityBytes: scaled(largeReadBudget)},
+		pointMemory:      byteBudget{capacityBytes: scaled(pointBudget)},
 	}
 }
 
 // InFlight returns the number of requests in flight and the bytes charged for them.
 func (c *Controller) InFlight() (requests, bytes int64) {
-	return c.requests.Load(), c.buffered.Load() + c.smallWrites.usedBytes() + c.smallReads.usedBytes() +
-		c.largeWrites.usedBytes() + c.largeReads.usedBytes() + c.points.usedBytes()
+	return c.requestCount.Load(), c.bufferedBytes.Load() + c.smallWriteMemory.loadUsedBytes() + c.smallReadMemory.loadUsedBytes() +
+		c.largeWriteMemory.loadUsedBytes() + c.largeReadMemory.loadUsedBytes() + c.pointMemory.loadUsedBytes()
 }
 
-// Wrap applies admission control to all routes except those of kind Control and Probe.
-// Handlers receive gzip-compressed bodies decompressed.
+// Wrap applies admission control to all routes except those of kind Control and Probe. It
+// decompresses gzip bodies before they reach the handler.
 //
-// Public and bidirectional routes pass only the first stage, so that a caller without
-// credentials cannot fill the buffers. Their handlers must accept only small messages.
+// Requests to public and bidirectional routes are counted but not buffered, so that a caller
+// without credentials cannot fill the buffers. The handlers of these routes must accept only small
+// messages.
 func (c *Controller) Wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch route.FromContext(r.Context()).Kind {
 		case route.Control, route.Probe:
 			next.ServeHTTP(w, r)
 		default:
-			c.serve(next, w, r)
+			c.admitAndServe(next, w, r)
 		}
 	})
 }
 
-func (c *Controller) serve(next http.Handler, w http.ResponseWriter, r *http.Request) {
-	t := &ticket{controller: c, response: w, arrived: time.Now()}
+func (c *Controller) admitAndServe(next http.Handler, w http.ResponseWriter, r *http.Request) {
+	t := &requestTicket{controller: c, response: w, arrivedAt: time.Now()}
 	defer t.release()
-	r = r.WithContext(context.WithValue(r.Context(), ticketKey{}, t)) // a copy: net/http needs the original body to close the connection cleanly
+	// WithContext copies r, so net/http keeps the original body, which it needs to close the
+	// connection cleanly.
+	r = r.WithContext(context.WithValue(r.Context(), ticketContextKey{}, t))
 	if r.ContentLength != 0 {
 		r.Body = http.MaxBytesReader(w, r.Body, maxDrainBytes)
 	}
@@ -112,12 +115,12 @@ func (c *Controller) serve(next http.Handler, w http.ResponseWriter, r *http.Req
 			drainBody(r)
 		}
 		route.Reject(w, r, api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooLarge, "", fmt.Sprint(api.MaxRequestBytes)),
-			"request of %d bytes, at most %d are read; send it in parts", r.ContentLength, api.MaxRequestBytes))
+			"request of %d bytes exceeds the limit of %d bytes; send it in parts", r.ContentLength, api.MaxRequestBytes))
 		return
 	}
-	defer c.requests.Add(-1)
-	if n := c.requests.Add(1); n > c.maxRequests {
-		route.Reject(w, r, errOverloaded(shortRetry, fmt.Sprintf("%d requests are in progress", n-1)))
+	defer c.requestCount.Add(-1)
+	if n := c.requestCount.Add(1); n > c.maxRequests {
+		route.Reject(w, r, errOverloaded(shortRetryDelay, fmt.Sprintf("%d requests are in progress", n-1)))
 		return
 	}
 	if rt := route.FromContext(r.Context()); rt.Permission != route.Public && rt.Kind != route.BidiStream {
@@ -127,68 +130,69 @@ func (c *Controller) serve(next http.Handler, w http.ResponseWriter, r *http.Req
 				route.Reject(w, r, overload)
 				return
 			}
-			// The handler reports a bad body in the terms of its protocol.
-			err = bodyError(err)
-			refusal.RecordError(r.Context(), err)
+			// Let the handler report the invalid body in the error format of its protocol.
+			err = bodyErrorToConnect(err)
+			rejection.RecordError(r.Context(), err)
 			r.Body = failedBody{err}
 		}
 	}
 	next.ServeHTTP(w, r)
 }
 
-// ticket holds the resources of one request.
-type ticket struct {
-	controller *Controller
-	response   http.ResponseWriter
-	arrived    time.Time
-	body       buffer
-	writeDone  func() // nil unless the write limiter has admitted the request
-	memory     *Reservation
+// requestTicket holds the buffer and the memory reservations of one request.
+type requestTicket struct {
+	controller           *Controller
+	response             http.ResponseWriter
+	arrivedAt            time.Time
+	body                 bodyBuffer
+	releaseWriteCapacity func() // nil unless the write limiter has admitted the request
+	memory               *Reservation
 }
 
-type ticketKey struct{}
+type ticketContextKey struct{}
 
-// admit takes r through stages 2 to 4 and replaces its body. It returns a
-// *connect.Error for overload, and other errors for a bad body.
-func (t *ticket) admit(r *http.Request) error {
+// admit buffers and decompresses the body of r, reserves memory for decoding it, and replaces
+// r.Body. It returns a *connect.Error for overload, and another error type for an invalid body.
+func (t *requestTicket) admit(r *http.Request) error {
 	if r.Method == http.MethodGet && r.URL.RawQuery != "" {
 		// Connect accepts a message in the URL, and no handler reads the body of a GET.
 		query := r.URL.Query()
 		if query.Get("compression") == "gzip" {
-			return t.reserve(r, api.MaxRequestBytes)
+			return t.reserveCapacity(r, api.MaxRequestBytes)
 		}
-		return t.reserve(r, int64(len(query.Get("message"))))
+		return t.reserveCapacity(r, int64(len(query.Get("message"))))
 	}
-	encoding := takeEncoding(r.Header)
+	encoding := extractEncoding(r.Header)
 	if r.ContentLength == 0 {
 		return nil
 	}
-	if err := t.receive(r, encoding.prefixBytes+api.MaxRequestBytes); err != nil {
+	if err := t.bufferBody(r, encoding.prefixBytes+api.MaxRequestBytes); err != nil {
 		return err
 	}
 	r.Body = io.NopCloser(&t.body)
-	for size := encoding.declaredSize(&t.body); ; size = api.MaxRequestBytes {
-		if err := t.reserve(r, size); err != nil {
+	for size := encoding.declaredDecompressedSize(&t.body); ; size = api.MaxRequestBytes {
+		if err := t.reserveCapacity(r, size); err != nil {
 			return err
 		}
 		if err := encoding.decompress(&t.body, size); !errors.Is(err, errTooLong) || size == api.MaxRequestBytes {
 			return err
 		}
-		t.unreserve() // the declared size was too low, so queue again with the maximum
+		t.releaseCapacity() // the declared decompressed size was too low, so queue again with the maximum size
 	}
 }
 
-// receive buffers a body of at most limit bytes.
-func (t *ticket) receive(r *http.Request, limit int64) error {
-	t.body = buffer{total: &t.controller.buffered, totalLimit: t.controller.maxBuffered}
+// bufferBody reads a body of at most limit bytes into memory.
+func (t *requestTicket) bufferBody(r *http.Request, limit int64) error {
+	t.body = bodyBuffer{sharedUsedBytes: &t.controller.bufferedBytes, sharedLimitBytes: t.controller.maxBufferedBytes}
 	if isFromMember(r) {
-		t.body.totalLimit += t.body.totalLimit / 2 // the leader's own clients must not lock out its followers
+		// extra capacity, so that the leader's own clients cannot lock out forwarded requests
+		t.body.sharedLimitBytes += t.body.sharedLimitBytes / 2
 	}
-	err := t.body.fill(stallGuard{r.Body, &t.body, t.response}, limit)
+	err := t.body.fill(stallTimeoutReader{r.Body, &t.body, t.response}, limit)
 	if err == nil {
 		return nil
 	}
-	size := max(t.body.size, r.ContentLength)
+	size := max(t.body.sizeBytes, r.ContentLength)
 	t.body.free()
 	drainBody(r)
 	if !errors.Is(err, errBuffersFull) {
@@ -197,53 +201,53 @@ func (t *ticket) receive(r *http.Request, limit int64) error {
 	if isClientWrite(r) {
 		return t.rejectWrite(r, size)
 	}
-	return errOverloaded(shortRetry, "too many large requests are arriving")
+	return errOverloaded(shortRetryDelay, "too many large requests are arriving")
 }
 
-// reserve waits until a message of size bytes may be decompressed and decoded.
-func (t *ticket) reserve(r *http.Request, size int64) error {
+// reserveCapacity waits until there is capacity to decompress and decode a message of size bytes.
+func (t *requestTicket) reserveCapacity(r *http.Request, size int64) error {
 	c := t.controller
-	memory := &c.largeWrites
+	memory := &c.largeWriteMemory
 	switch {
 	case size < maxUnchargedBytes && (isFromMember(r) || route.FromContext(r.Context()).Diagnostic):
 		return nil
 	case size < LargeWriteBytes && (isFromMember(r) || isClientWrite(r)):
-		memory = &c.smallWrites
+		memory = &c.smallWriteMemory
 	case size < LargeWriteBytes:
-		memory = &c.smallReads // writes that wait for a leader must not block stale reads
+		memory = &c.smallReadMemory // a separate budget, so that writes that wait for a leader do not block stale reads
 	case isClientWrite(r):
-		if t.writeDone = c.writes.acquire(r.Context(), size); t.writeDone == nil {
+		if t.releaseWriteCapacity = c.writeLimiter.acquire(r.Context(), size); t.releaseWriteCapacity == nil {
 			return t.rejectWrite(r, size)
 		}
 	case !isFromMember(r):
-		memory = &c.largeReads
+		memory = &c.largeReadMemory
 	}
-	if t.memory = memory.reserve(r.Context(), maxMessageCost(r.Header, size), memoryTimeout); t.memory == nil {
-		return errOverloaded(shortRetry, "no memory is free to decode the request")
+	if t.memory = memory.reserve(r.Context(), maxMessageMemoryBytes(r.Header, size), memoryWaitTimeout); t.memory == nil {
+		return errOverloaded(shortRetryDelay, "no memory is free to decode the request")
 	}
 	return nil
 }
 
-func (t *ticket) unreserve() {
+func (t *requestTicket) releaseCapacity() {
 	t.memory.Release()
-	if t.writeDone != nil {
-		t.writeDone()
-		t.writeDone = nil
+	if t.releaseWriteCapacity != nil {
+		t.releaseWriteCapacity()
+		t.releaseWriteCapacity = nil
 	}
 }
 
 // release frees all resources. It is idempotent.
-func (t *ticket) release() {
+func (t *requestTicket) release() {
 	t.body.free()
-	t.unreserve()
+	t.releaseCapacity()
 }
 
-// ReservePoints waits until the request of ctx may allocate size bytes for points. The
+// ReservePoints waits until the request in ctx may allocate size bytes for decoded points. The
 // caller must release the reservation.
 func ReservePoints(ctx context.Context, size int64) (r *Reservation, err error) {
-	if t, ok := ctx.Value(ticketKey{}).(*ticket); ok {
-		if r = t.controller.points.reserve(ctx, size, memoryTimeout); r == nil {
-			return nil, errOverloaded(shortRetry, "no memory is free to decode the points")
+	if t, ok := ctx.Value(ticketContextKey{}).(*requestTicket); ok {
+		if r = t.controller.pointMemory.reserve(ctx, size, memoryWaitTimeout); r == nil {
+			return nil, errOverloaded(shortRetryDelay, "no memory is free to decode the points")
 		}
 	}
 	return r, nil
@@ -257,7 +261,7 @@ func isClientWrite(r *http.Request) bool {
 	return route.FromContext(r.Context()).Kind == route.Ingest && !isFromMember(r)
 }
 
-const shortRetry = api.ShortRetryMs * time.Millisecond
+const shortRetryDelay = api.ShortRetryMs * time.Millisecond
 
 func errOverloaded(retryAfter time.Duration, cause string) *connect.Error {
 	return api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: retryAfter.Milliseconds()},

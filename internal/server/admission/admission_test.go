@@ -63,24 +63,24 @@ func ignore(*http.Request) {}
 
 func wantIdle(t *testing.T, c *Controller) {
 	t.Helper()
-	if requests, size := c.InFlight(); requests != 0 || size != 0 || c.writes.usedBytes() != 0 {
-		t.Errorf("%d requests, %d bytes and %d bytes of writes are still charged", requests, size, c.writes.usedBytes())
+	if requests, size := c.InFlight(); requests != 0 || size != 0 || c.writeLimiter.loadUsedBytes() != 0 {
+		t.Errorf("%d requests, %d bytes and %d bytes of writes are still charged", requests, size, c.writeLimiter.loadUsedBytes())
 	}
 }
 
 func TestController_LimitsRequestsExceptControlAndProbes(t *testing.T) {
 	c := New(0)
-	c.requests.Add(maxInFlight)
+	c.requestCount.Add(maxInFlight)
 	for kind, want := range map[route.Kind]int{route.Control: 200, route.Probe: 200, route.Page: 429, route.Ingest: 429} {
 		if got := post(t, c, route.Route{Kind: kind}, zeros(1), ignore); got != want {
 			t.Errorf("kind %d on a full member = %d, want %d", kind, got, want)
 		}
 	}
-	c.requests.Add(-1)
+	c.requestCount.Add(-1)
 	if got := post(t, c, readRoute, zeros(1), ignore); got != 200 {
 		t.Errorf("the last free place = %d, want 200", got)
 	}
-	c.requests.Add(1 - maxInFlight)
+	c.requestCount.Add(1 - maxInFlight)
 	wantIdle(t, c)
 }
 
@@ -124,7 +124,7 @@ func TestController_DecodedAdmitsWaiters(t *testing.T) {
 			all.Go(func() {
 				handle := func(r *http.Request) {
 					time.Sleep(time.Millisecond)
-					Decoded(r.Context(), 1<<20, 100)
+					ShrinkToDecoded(r.Context(), 1<<20, 100)
 					time.Sleep(time.Minute)
 				}
 				if got := post(t, c, memberRoute, zeros(1<<20), handle); got != 200 {
@@ -140,12 +140,12 @@ func TestController_DecodedAdmitsWaiters(t *testing.T) {
 func TestController_FullBuffersSpareSmallAndForwardedRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := New(0.5)
-		c.buffered.Add(bufferBudget / 2)
+		c.bufferedBytes.Add(bufferBudget / 2)
 		got := []int{post(t, c, writeRoute, zeros(1<<20), ignore), post(t, c, writeRoute, zeros(100), ignore), post(t, c, memberRoute, zeros(1<<20), ignore)}
 		if want := []int{429, 200, 200}; !slices.Equal(got, want) {
 			t.Errorf("large, small, forwarded = %v, want %v", got, want)
 		}
-		c.buffered.Add(-bufferBudget / 2)
+		c.bufferedBytes.Add(-bufferBudget / 2)
 		wantIdle(t, c)
 	})
 }
@@ -163,9 +163,9 @@ func TestController_WritesDoNotBlockReadsOrHealthChecks(t *testing.T) {
 				t.Errorf("write, read, member, status = %v, want %v", got, want)
 			}
 		}
-		c.smallWrites.used = smallWriteBudget
+		c.smallWriteMemory.usedBytes = smallWriteBudget
 		f(429, 200, 200, 200)
-		c.smallReads.used = smallReadBudget
+		c.smallReadMemory.usedBytes = smallReadBudget
 		f(429, 429, 200, 200)
 	})
 }
@@ -200,7 +200,7 @@ func TestReservePoints_WaitsAndThenRejects(t *testing.T) {
 			if d, _ := api.FromError(err); d.GetReason() != api.ReasonOverload {
 				t.Errorf("beside it: %v, want overload", err)
 			}
-			time.AfterFunc(memoryTimeout/2, first.Release)
+			time.AfterFunc(memoryWaitTimeout/2, first.Release)
 			second, err := ReservePoints(r.Context(), 1)
 			if err != nil {
 				t.Errorf("after it: %v", err)

@@ -16,52 +16,53 @@ import (
 )
 
 const (
-	// chunkBytes is the unit in which bodies are buffered. The first chunk of a body is
-	// not charged, so that large requests cannot lock out small ones.
+	// chunkBytes is the unit in which bodies are buffered. The first chunk of a body does not count
+	// against the buffer budget, so that large requests cannot lock out small ones.
 	chunkBytes = LargeWriteBytes
 
-	// maxDrainBytes bounds the bytes read from a rejected body. Most clients read the
-	// response only after sending the whole request. Those that send more are
-	// disconnected.
+	// maxDrainBytes bounds the bytes that are read and discarded from a rejected body. Draining is
+	// needed because most clients read the response only after sending the whole request. A client
+	// that sends more is disconnected.
 	maxDrainBytes = 8 * api.MaxRequestBytes
 )
 
-type chunk [chunkBytes]byte
+type bodyChunk [chunkBytes]byte
 
-// chunks are reused, so that a rejected request leaves no garbage.
-var chunks = sync.Pool{New: func() any { return new(chunk) }}
+// chunkPool reuses body chunks, so that a rejected request leaves no garbage.
+var chunkPool = sync.Pool{New: func() any { return new(bodyChunk) }}
 
 var (
-	errBuffersFull = errors.New("no buffer is free")
-	errTooLong     = errors.New("the body is longer than expected")
+	errBuffersFull = errors.New("request body buffers are full")
+	errTooLong     = errors.New("request body exceeds its size limit")
 )
 
-// buffer holds a request body in memory, and frees it once it has been read.
-type buffer struct {
-	chunks       []*chunk
-	size, offset int64
+// bodyBuffer holds a request body in memory, and frees it once it has been read.
+type bodyBuffer struct {
+	chunks                []*bodyChunk
+	sizeBytes, readOffset int64
 
-	// If total is not nil, chunks are charged to it, up to totalLimit.
-	total               *atomic.Int64
-	totalLimit, charged int64
+	// sharedUsedBytes, if not nil, counts the buffered bytes of all requests, which must not exceed
+	// sharedLimitBytes.
+	sharedUsedBytes                *atomic.Int64
+	sharedLimitBytes, chargedBytes int64
 }
 
-// fill appends r to the buffer. It fails with errTooLong if the size exceeds limit.
-// Memory is charged as the bytes arrive, so a client holds only as much as it has sent.
-func (b *buffer) fill(r io.Reader, limit int64) error {
+// fill appends the content of r to the buffer. It fails with errTooLong if the size exceeds limit.
+// Memory is charged as the bytes arrive, so a client holds only as much memory as it has sent.
+func (b *bodyBuffer) fill(r io.Reader, limit int64) error {
 	for {
-		if b.size == int64(len(b.chunks))*chunkBytes {
-			if b.total != nil && b.size > 0 {
-				b.charged += chunkBytes
-				if b.total.Add(chunkBytes) > b.totalLimit {
+		if b.sizeBytes == int64(len(b.chunks))*chunkBytes {
+			if b.sharedUsedBytes != nil && b.sizeBytes > 0 {
+				b.chargedBytes += chunkBytes
+				if b.sharedUsedBytes.Add(chunkBytes) > b.sharedLimitBytes {
 					return errBuffersFull
 				}
 			}
-			b.chunks = append(b.chunks, chunks.Get().(*chunk))
+			b.chunks = append(b.chunks, chunkPool.Get().(*bodyChunk))
 		}
-		n, err := r.Read(b.chunks[len(b.chunks)-1][b.size%chunkBytes:])
-		switch b.size += int64(n); {
-		case b.size > limit:
+		n, err := r.Read(b.chunks[len(b.chunks)-1][b.sizeBytes%chunkBytes:])
+		switch b.sizeBytes += int64(n); {
+		case b.sizeBytes > limit:
 			return errTooLong
 		case errors.Is(err, io.EOF):
 			return nil
@@ -71,22 +72,25 @@ func (b *buffer) fill(r io.Reader, limit int64) error {
 	}
 }
 
-// stallTimeout is the longest silence of a client whose body holds charged chunks. A longer
-// one lets dead connections block the buffers; a shorter one cuts off lossy links.
+// stallTimeout is how long a client may send nothing while its body occupies the buffer budget. A
+// longer timeout lets dead connections block the buffers; a shorter one disconnects clients on
+// lossy links.
 const stallTimeout = 10 * time.Second
 
-// stallGuard reads a body that fills a buffer, and enforces stallTimeout.
-type stallGuard struct {
+// stallTimeoutReader reads a request body into a bodyBuffer, and fails if the client stalls for
+// stallTimeout.
+type stallTimeoutReader struct {
 	body     io.Reader
-	buffer   *buffer
+	buffer   *bodyBuffer
 	response http.ResponseWriter
 }
 
-func (g stallGuard) Read(p []byte) (int, error) {
-	if g.buffer.charged == 0 {
+func (g stallTimeoutReader) Read(p []byte) (int, error) {
+	if g.buffer.chargedBytes == 0 {
 		return g.body.Read(p)
 	}
-	// Moving the deadline ahead for each read would lift the one of the whole request.
+	// Use a timer, because setting a read deadline for each read would override the deadline of the
+	// whole request.
 	aborted := make(chan error, 1)
 	timer := time.AfterFunc(stallTimeout, func() { aborted <- http.NewResponseController(g.response).SetReadDeadline(time.Now()) })
 	n, err := g.body.Read(p)
@@ -97,8 +101,8 @@ func (g stallGuard) Read(p []byte) (int, error) {
 }
 
 // copyAt copies the bytes from offset into p, and returns their number.
-func (b *buffer) copyAt(p []byte, offset int64) (n int) {
-	p = p[:max(0, min(int64(len(p)), b.size-offset))]
+func (b *bodyBuffer) copyAt(p []byte, offset int64) (n int) {
+	p = p[:max(0, min(int64(len(p)), b.sizeBytes-offset))]
 	for n < len(p) {
 		at := offset + int64(n)
 		n += copy(p[n:], b.chunks[at/chunkBytes][at%chunkBytes:])
@@ -106,36 +110,36 @@ func (b *buffer) copyAt(p []byte, offset int64) (n int) {
 	return n
 }
 
-func (b *buffer) ReadAt(p []byte, offset int64) (int, error) {
+func (b *bodyBuffer) ReadAt(p []byte, offset int64) (int, error) {
 	if n := b.copyAt(p, offset); n < len(p) {
 		return n, io.EOF
 	}
 	return len(p), nil
 }
 
-func (b *buffer) Read(p []byte) (int, error) {
-	if b.offset >= b.size {
+func (b *bodyBuffer) Read(p []byte) (int, error) {
+	if b.readOffset >= b.sizeBytes {
 		b.free()
 		return 0, io.EOF
 	}
-	n := b.copyAt(p, b.offset)
-	b.offset += int64(n)
+	n := b.copyAt(p, b.readOffset)
+	b.readOffset += int64(n)
 	return n, nil
 }
 
 // free empties the buffer. It is idempotent.
-func (b *buffer) free() {
+func (b *bodyBuffer) free() {
 	for _, c := range b.chunks {
-		chunks.Put(c)
+		chunkPool.Put(c)
 	}
-	if b.charged > 0 {
-		b.total.Add(-b.charged)
+	if b.chargedBytes > 0 {
+		b.sharedUsedBytes.Add(-b.chargedBytes)
 	}
-	b.chunks, b.size, b.offset, b.charged = nil, 0, 0, 0
+	b.chunks, b.sizeBytes, b.readOffset, b.chargedBytes = nil, 0, 0, 0
 }
 
-// bodyError converts an error of receiving or decompressing a body.
-func bodyError(err error) *connect.Error {
+// bodyErrorToConnect converts an error from receiving or decompressing a body to a Connect error.
+func bodyErrorToConnect(err error) *connect.Error {
 	switch {
 	case errors.Is(err, errTooLong):
 		return api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooLarge, "", fmt.Sprint(api.MaxRequestBytes)),
@@ -143,10 +147,11 @@ func bodyError(err error) *connect.Error {
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		return api.Error(connect.CodeDeadlineExceeded, api.ErrorDetail{Reason: api.ReasonTimeout}, "the request did not arrive in time; send it in smaller parts")
 	}
-	return api.Error(connect.CodeInvalidArgument, api.ErrorDetail{Field: "body"}, "body: %v", err) // malformed or truncated
+	// the body is malformed or truncated
+	return api.Error(connect.CodeInvalidArgument, api.ErrorDetail{Field: "body"}, "body: %v", err)
 }
 
-// failedBody replays a read error.
+// failedBody is a request body whose Read always returns err.
 type failedBody struct{ err error }
 
 func (f failedBody) Read([]byte) (int, error) { return 0, f.err }
@@ -154,5 +159,5 @@ func (f failedBody) Close() error             { return nil }
 
 // drainBody discards the rest of a rejected body.
 func drainBody(r *http.Request) {
-	_, _ = io.Copy(io.Discard, r.Body) // the request is rejected either way
+	_, _ = io.Copy(io.Discard, r.Body) // the request is already rejected, so a read error does not matter
 }

@@ -7,29 +7,30 @@ import (
 	"time"
 )
 
-// budget is a weighted semaphore that admits waiters in order while any capacity is
-// left. Its use therefore exceeds the capacity by at most one reservation. In return,
-// a reservation of any size is admitted without waiting for all others to end.
-type budget struct {
-	mu       sync.Mutex // guards the fields below and the sizes of all reservations
-	capacity int64
-	used     int64
-	queue    list.List // of *Reservation; empty while used < capacity
+// byteBudget is a weighted FIFO semaphore that admits a waiter whenever any capacity is free. Usage
+// can therefore exceed the capacity by one reservation. In return, a very large reservation does
+// not have to wait until all others are released.
+type byteBudget struct {
+	mu            sync.Mutex // guards the fields below and the sizes of all reservations
+	capacityBytes int64
+	usedBytes     int64
+	queue         list.List // waiting *Reservation values; empty while any capacity is free
 }
 
 // Reservation is a number of bytes held in a budget. A nil Reservation holds nothing.
 type Reservation struct {
-	budget   *budget
-	size     int64
-	admitted chan struct{} // closed when it leaves the queue
+	budget    *byteBudget
+	sizeBytes int64
+	admitted  chan struct{} // closed when the reservation is granted after waiting in the queue
 }
 
-// reserve waits for capacity. It returns nil after the timeout or the end of ctx.
-func (b *budget) reserve(ctx context.Context, size int64, timeout time.Duration) *Reservation {
-	r := &Reservation{budget: b, size: size}
+// reserve waits for capacity and reserves size bytes. It returns nil if the timeout expires or ctx
+// ends first.
+func (b *byteBudget) reserve(ctx context.Context, size int64, timeout time.Duration) *Reservation {
+	r := &Reservation{budget: b, sizeBytes: size}
 	b.mu.Lock()
-	if b.used < b.capacity {
-		b.used += size
+	if b.usedBytes < b.capacityBytes {
+		b.usedBytes += size
 		b.mu.Unlock()
 		return r
 	}
@@ -45,7 +46,7 @@ func (b *budget) reserve(ctx context.Context, size int64, timeout time.Duration)
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	select {
-	case <-r.admitted: // possibly just as the wait ended
+	case <-r.admitted: // check again, because the reservation may have been granted just as the wait ended
 		return r
 	default:
 		b.queue.Remove(queued)
@@ -53,23 +54,23 @@ func (b *budget) reserve(ctx context.Context, size int64, timeout time.Duration)
 	}
 }
 
-// admitQueued hands free capacity to waiters. mu is held.
-func (b *budget) admitQueued() {
-	for b.used < b.capacity && b.queue.Len() > 0 {
+// admitQueued grants free capacity to queued reservations. The caller holds mu.
+func (b *byteBudget) admitQueued() {
+	for b.usedBytes < b.capacityBytes && b.queue.Len() > 0 {
 		r := b.queue.Remove(b.queue.Front()).(*Reservation)
-		b.used += r.size
+		b.usedBytes += r.sizeBytes
 		close(r.admitted)
 	}
 }
 
-func (b *budget) usedBytes() int64 {
+func (b *byteBudget) loadUsedBytes() int64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.used
+	return b.usedBytes
 }
 
-// Shrink returns everything beyond size to the budget. A reservation never grows:
-// holders that wait for more could deadlock.
+// Shrink reduces the reservation to size bytes, and returns the rest to the budget. A reservation
+// never grows, because holders that wait for more could deadlock.
 func (r *Reservation) Shrink(size int64) {
 	if r == nil {
 		return
@@ -77,9 +78,9 @@ func (r *Reservation) Shrink(size int64) {
 	b := r.budget
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if size < r.size {
-		b.used -= r.size - size
-		r.size = size
+	if size < r.sizeBytes {
+		b.usedBytes -= r.sizeBytes - size
+		r.sizeBytes = size
 		b.admitQueued()
 	}
 }

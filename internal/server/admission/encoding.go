@@ -13,7 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 )
 
-// gRPC and the streams of Connect put an envelope before each message:
+// gRPC and Connect streaming put an envelope before each message:
 //
 //	0       1                     5
 //	+-------+---------------------+---------+
@@ -24,16 +24,16 @@ const (
 	compressedFlag = 1
 )
 
-// encoding is the framing and compression of a body.
-type encoding struct {
-	prefixBytes int64 // envelopeBytes or 0
+// bodyEncoding describes the framing and compression of a request body.
+type bodyEncoding struct {
+	prefixBytes int64 // envelopeBytes if the protocol has an envelope, otherwise 0
 	compression string
 }
 
-// takeEncoding returns the encoding of a request. It removes gzip from the header, so
-// that no handler decompresses bytes that were not charged.
-func takeEncoding(h http.Header) encoding {
-	e, name := encoding{}, "Content-Encoding"
+// extractEncoding returns the body encoding that the header declares. It removes a gzip declaration
+// from the header, so that no handler decompresses data outside the memory budget.
+func extractEncoding(h http.Header) bodyEncoding {
+	e, name := bodyEncoding{}, "Content-Encoding"
 	switch contentType := strings.ToLower(strings.TrimSpace(h.Get("Content-Type"))); {
 	case strings.HasPrefix(contentType, "application/grpc"):
 		e.prefixBytes, name = envelopeBytes, "Grpc-Encoding"
@@ -47,50 +47,51 @@ func takeEncoding(h http.Header) encoding {
 }
 
 // isGzip reports whether the message in b is compressed with gzip.
-func (e encoding) isGzip(b *buffer) bool {
-	return e.compression == "gzip" && b.size > e.prefixBytes && (e.prefixBytes == 0 || b.chunks[0][0] == compressedFlag)
+func (e bodyEncoding) isGzip(b *bodyBuffer) bool {
+	return e.compression == "gzip" && b.sizeBytes > e.prefixBytes && (e.prefixBytes == 0 || b.chunks[0][0] == compressedFlag)
 }
 
-// declaredSize returns the decompressed size that b declares, at most
-// api.MaxRequestBytes. Snappy enforces its declaration. That of gzip can be too low,
-// because it covers only the last of several concatenated streams.
-func (e encoding) declaredSize(b *buffer) int64 {
+// declaredDecompressedSize returns the decompressed size that the body b declares, capped at
+// api.MaxRequestBytes. Snappy enforces its declared size. The size in a gzip trailer can be too
+// low, because it covers only the last of several concatenated gzip streams.
+func (e bodyEncoding) declaredDecompressedSize(b *bodyBuffer) int64 {
 	var size uint64
 	var field [binary.MaxVarintLen64]byte
 	switch {
 	case e.isGzip(b):
-		b.copyAt(field[:], max(0, b.size-4))
+		b.copyAt(field[:], max(0, b.sizeBytes-4))
 		size = uint64(binary.LittleEndian.Uint32(field[:]))
 	case e.compression == "snappy":
-		size, _ = binary.Uvarint(field[:b.copyAt(field[:], 0)]) // the decoder rejects a malformed length
+		// a malformed length is rejected later, by the snappy decoder
+		size, _ = binary.Uvarint(field[:b.copyAt(field[:], 0)])
 	}
-	return int64(min(max(size, uint64(b.size)), api.MaxRequestBytes))
+	return int64(min(max(size, uint64(b.sizeBytes)), api.MaxRequestBytes))
 }
 
-var gzipReaders = sync.Pool{New: func() any { return new(gzip.Reader) }}
+var gzipReaderPool = sync.Pool{New: func() any { return new(gzip.Reader) }}
 
-// decompress replaces a gzip-compressed message in b by its content. If that exceeds
-// limit, it fails with errTooLong and leaves b unchanged.
-func (e encoding) decompress(b *buffer, limit int64) error {
+// decompress replaces a gzip-compressed message in b with its decompressed content. If the content
+// exceeds limit, decompress fails with errTooLong and leaves b unchanged.
+func (e bodyEncoding) decompress(b *bodyBuffer, limit int64) error {
 	if !e.isGzip(b) {
 		return nil
 	}
-	compressedBytes := b.size - e.prefixBytes
+	compressedBytes := b.sizeBytes - e.prefixBytes
 	if e.prefixBytes > 0 && int64(binary.BigEndian.Uint32(b.chunks[0][1:])) != compressedBytes {
-		return errors.New("not exactly one message")
+		return errors.New("the body must contain exactly one message")
 	}
-	z := gzipReaders.Get().(*gzip.Reader)
-	defer gzipReaders.Put(z)
+	z := gzipReaderPool.Get().(*gzip.Reader)
+	defer gzipReaderPool.Put(z)
 	if err := z.Reset(io.NewSectionReader(b, e.prefixBytes, compressedBytes)); err != nil {
 		return err
 	}
-	var plain buffer
+	var plain bodyBuffer
 	if err := plain.fill(io.MultiReader(bytes.NewReader(make([]byte, e.prefixBytes)), z), e.prefixBytes+limit); err != nil {
 		plain.free()
 		return err
 	}
 	if e.prefixBytes > 0 {
-		binary.BigEndian.PutUint32(plain.chunks[0][1:], uint32(plain.size-e.prefixBytes))
+		binary.BigEndian.PutUint32(plain.chunks[0][1:], uint32(plain.sizeBytes-e.prefixBytes))
 	}
 	b.free()
 	*b = plain

@@ -12,35 +12,39 @@ import (
 )
 
 const (
-	// messageCopies is how often the bytes of a message are in memory at once: in
-	// buffers, in the decoded message, and in a log entry or a forwarded request.
+	// messageCopies is the number of copies of a message that can be in memory at once: in buffers,
+	// in the decoded message, and in a log entry or a forwarded request.
 	messageCopies = 4
 
-	// elementBytes is the memory of one list element, decoded and validated.
+	// elementBytes is the memory that one element of a repeated protobuf field takes after decoding
+	// and validation.
 	elementBytes = 192
 
-	// maxPublicMessageBytes bounds requests for health and reflection, which hold a name.
+	// maxPublicMessageBytes limits the size of gRPC health and reflection requests, which hold only
+	// a name.
 	maxPublicMessageBytes = 4 << 10
 )
 
-func messageCost(size, elements int64) int64 { return messageCopies*size + elementBytes*elements }
-
-// maxMessageCost returns the most memory that a message of size bytes can take.
-func maxMessageCost(h http.Header, size int64) int64 {
-	if strings.HasPrefix(h.Get("Content-Type"), "application/x-www-form-urlencoded") {
-		return messageCost(size, 0)
-	}
-	return messageCost(size, min(size/2, api.MaxElements)) // an empty element has two bytes
+func messageMemoryBytes(size, elements int64) int64 {
+	return messageCopies*size + elementBytes*elements
 }
 
-// Decoded shrinks the reservation of a request to the needs of its decoded message,
-// which has size bytes and a number of list elements.
-func Decoded(ctx context.Context, size, elements int) {
-	shrinkReservation(ctx, messageCost(int64(size), int64(elements)))
+// maxMessageMemoryBytes returns the most memory that a message of size bytes can take.
+func maxMessageMemoryBytes(h http.Header, size int64) int64 {
+	if strings.HasPrefix(h.Get("Content-Type"), "application/x-www-form-urlencoded") {
+		return messageMemoryBytes(size, 0)
+	}
+	return messageMemoryBytes(size, min(size/2, api.MaxElements)) // the smallest encoded list element has two bytes
+}
+
+// ShrinkToDecoded shrinks the memory reservation of a request to the needs of its decoded message,
+// given the message's size in bytes and its number of list elements.
+func ShrinkToDecoded(ctx context.Context, size, elements int) {
+	shrinkReservation(ctx, messageMemoryBytes(int64(size), int64(elements)))
 }
 
 func shrinkReservation(ctx context.Context, size int64) {
-	if t, ok := ctx.Value(ticketKey{}).(*ticket); ok {
+	if t, ok := ctx.Value(ticketContextKey{}).(*requestTicket); ok {
 		t.memory.Shrink(size)
 	}
 }
@@ -48,44 +52,46 @@ func shrinkReservation(ctx context.Context, size int64) {
 // WithSizeLimit limits RPC messages to api.MaxRequestBytes.
 func WithSizeLimit() connect.HandlerOption { return connect.WithReadMaxBytes(api.MaxRequestBytes) }
 
-// WithPublicSizeLimit limits the messages of RPCs whose memory the Controller does not
-// charge, before and after decompression.
+// WithPublicSizeLimit limits the message size, before and after decompression, of public RPCs,
+// which bypass the memory budgets.
 func WithPublicSizeLimit() connect.HandlerOption {
 	return connect.WithReadMaxBytes(maxPublicMessageBytes)
 }
 
-// Interceptor returns an interceptor that calls Decoded for RPCs.
-func Interceptor() connect.Interceptor { return decodedInterceptor{} }
+// Interceptor returns an interceptor that shrinks the memory reservation of an RPC once its request
+// is decoded.
+func Interceptor() connect.Interceptor { return shrinkReservationInterceptor{} }
 
-type decodedInterceptor struct{}
+type shrinkReservationInterceptor struct{}
 
-func (decodedInterceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
+func (shrinkReservationInterceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, r connect.AnyRequest) (connect.AnyResponse, error) {
 		if m, ok := r.Any().(proto.Message); ok {
-			Decoded(ctx, proto.Size(m), api.Elements(m.ProtoReflect()))
+			ShrinkToDecoded(ctx, proto.Size(m), api.Elements(m.ProtoReflect()))
 		}
 		return next(ctx, r)
 	}
 }
 
-func (decodedInterceptor) WrapStreamingClient(next connect.StreamingClientFunc) connect.StreamingClientFunc {
+func (shrinkReservationInterceptor) WrapStreamingClient(next connect.StreamingClientFunc) connect.StreamingClientFunc {
 	return next
 }
 
-func (decodedInterceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
+func (shrinkReservationInterceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
 	return func(ctx context.Context, s connect.StreamingHandlerConn) error {
-		return next(ctx, decodedConn{s, ctx})
+		return next(ctx, shrinkingStreamConn{s, ctx})
 	}
 }
 
-// decodedConn shrinks the reservation of a streaming RPC to one copy of its request. A
-// stream may last for days, but only if its lists are short enough to be valid.
-type decodedConn struct {
+// shrinkingStreamConn shrinks the memory reservation of a streaming RPC to one copy of its request,
+// because the stream may last for days. The list elements need no reservation: a request with long
+// lists is invalid and ends at once.
+type shrinkingStreamConn struct {
 	connect.StreamingHandlerConn
 	ctx context.Context //nolint:containedctx // scoped to one RPC
 }
 
-func (c decodedConn) Receive(v any) error {
+func (c shrinkingStreamConn) Receive(v any) error {
 	err := c.StreamingHandlerConn.Receive(v)
 	if m, ok := v.(proto.Message); ok && err == nil {
 		shrinkReservation(c.ctx, int64(proto.Size(m)))

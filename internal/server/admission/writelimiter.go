@@ -7,45 +7,45 @@ import (
 )
 
 const (
-	// maxWriteCapacity and minWriteCapacity bound the decompressed bytes of large writes
-	// in progress. More would only queue on the leader. With less, the log idles.
+	// maxWriteCapacity and minWriteCapacity bound the write limiter's capacity, in decompressed
+	// bytes of large writes in progress. Above the maximum, writes would only queue on the leader.
+	// Below the minimum, the Raft log would be idle.
 	maxWriteCapacity = 4 << 20
 	minWriteCapacity = 256 << 10
 
-	// LargeWriteBytes is the size from which a write passes the write limiter. Smaller
-	// batches are coalesced instead.
+	// LargeWriteBytes is the smallest size of a write that must pass the write limiter. Smaller
+	// writes are coalesced instead.
 	LargeWriteBytes = 16 << 10
 
 	// writeQueueTimeout bounds the wait for capacity. A longer wait absorbs longer
 	// bursts, but admits writes whose clients are about to give up.
 	writeQueueTimeout = time.Second
 
-	// targetWriteLatency is the longest that an admitted write should take. Slower
-	// writes reduce the capacity.
+	// targetWriteLatency is the longest that an admitted write should take. Slower writes reduce
+	// the write limiter's capacity.
 	targetWriteLatency = 500 * time.Millisecond
 
 	// maxRetryDelay bounds the Retry-After of rejected writes.
 	maxRetryDelay = 30 * time.Second
 )
 
-// writeLimiter limits concurrent large writes to the amount that the Raft log
-// commits within targetWriteLatency. Other writes queue, still compressed. Those
-// that time out are rejected with staggered retry delays.
+// writeLimiter limits concurrent large writes to the amount that the Raft log commits within
+// targetWriteLatency. Further writes queue, still compressed. Writes that time out in the queue are
+// rejected with staggered retry delays.
 //
-// Each member limits its own clients. The leader does not limit forwarded writes
-// again.
+// Each member limits its own clients. The leader does not limit forwarded writes again.
 type writeLimiter struct {
-	budget                  // its mutex also guards the fields below
-	latency   time.Duration // moving average over admitted writes
-	nextRetry time.Time     // latest retry time given to a rejected write
+	byteBudget                         // the budget's mutex also guards the fields below
+	meanLatency          time.Duration // moving average of the latency of admitted writes
+	lastScheduledRetryAt time.Time     // latest retry time given to a rejected write
 }
 
 func newWriteLimiter() *writeLimiter {
-	return &writeLimiter{budget: budget{capacity: minWriteCapacity}, latency: targetWriteLatency / 10}
+	return &writeLimiter{byteBudget: byteBudget{capacityBytes: minWriteCapacity}, meanLatency: targetWriteLatency / 10}
 }
 
-// acquire waits for capacity. The caller calls done when the write has ended. A
-// rejected write gets nil.
+// acquire waits for capacity for a write of size bytes, and returns nil if the wait times out.
+// Otherwise the caller must call done when the write has ended.
 func (l *writeLimiter) acquire(ctx context.Context, size int64) (done func()) {
 	r := l.reserve(ctx, size, writeQueueTimeout)
 	if r == nil {
@@ -58,35 +58,37 @@ func (l *writeLimiter) acquire(ctx context.Context, size int64) (done func()) {
 	}
 }
 
-// adaptCapacity accounts for the latency of a finished write.
+// adaptCapacity adjusts the capacity to the latency of a finished write.
 func (l *writeLimiter) adaptCapacity(size int64, took time.Duration, abandoned bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.latency += (took - l.latency) / 8
+	l.meanLatency += (took - l.meanLatency) / 8
 	switch {
 	case took > targetWriteLatency:
-		// Over one round of writes, this scales the capacity by target/took.
-		l.capacity = max(minWriteCapacity, l.capacity-size+int64(float64(size)*float64(targetWriteLatency)/float64(took)))
-	case l.used >= l.capacity && !abandoned:
-		// A fast write says nothing about capacity that was not in use.
-		l.capacity = min(maxWriteCapacity, l.capacity+size-int64(float64(size)*float64(took)/float64(targetWriteLatency)))
+		// Shrink the capacity. If all writes in progress are this slow, together they multiply it
+		// by targetWriteLatency/took.
+		l.capacityBytes = max(minWriteCapacity, l.capacityBytes-size+int64(float64(size)*float64(targetWriteLatency)/float64(took)))
+	case l.usedBytes >= l.capacityBytes && !abandoned:
+		// Grow the capacity only while it is fully used. A fast write at low load does not show
+		// that more capacity would be fast too.
+		l.capacityBytes = min(maxWriteCapacity, l.capacityBytes+size-int64(float64(size)*float64(took)/float64(targetWriteLatency)))
 	}
 	l.admitQueued()
 }
 
-// retryDelay schedules the retry of a rejected write. Retries are spaced at the
-// current throughput.
-func (l *writeLimiter) retryDelay(size int64) time.Duration {
+// scheduleRetry returns the retry delay for a rejected write. It spaces the retries of successive
+// writes according to the current throughput.
+func (l *writeLimiter) scheduleRetry(size int64) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := time.Now()
-	if l.nextRetry.Before(now) {
-		l.nextRetry = now
+	if l.lastScheduledRetryAt.Before(now) {
+		l.lastScheduledRetryAt = now
 	}
-	l.nextRetry = l.nextRetry.Add(time.Duration(float64(l.latency) * float64(size) / float64(max(l.capacity, size))))
-	if last := now.Add(maxRetryDelay); l.nextRetry.After(last) {
-		l.nextRetry = last
+	l.lastScheduledRetryAt = l.lastScheduledRetryAt.Add(time.Duration(float64(l.meanLatency) * float64(size) / float64(max(l.capacityBytes, size))))
+	if last := now.Add(maxRetryDelay); l.lastScheduledRetryAt.After(last) {
+		l.lastScheduledRetryAt = last
 		return maxRetryDelay/2 + rand.N(maxRetryDelay/2)
 	}
-	return max(l.nextRetry.Sub(now), shortRetry)
+	return max(l.lastScheduledRetryAt.Sub(now), shortRetryDelay)
 }

@@ -27,10 +27,10 @@ func TestWriteLimiter_ServesABurstInOrder(t *testing.T) {
 						mu.Lock()
 						refused++
 						mu.Unlock()
-						time.Sleep(l.retryDelay(size))
+						time.Sleep(l.scheduleRetry(size))
 						continue
 					}
-					inside := l.usedBytes()
+					inside := l.loadUsedBytes()
 					mu.Lock()
 					most = max(most, inside)
 					mu.Unlock()
@@ -52,8 +52,8 @@ func TestWriteLimiter_ServesABurstInOrder(t *testing.T) {
 		if most > maxWriteCapacity+size {
 			t.Errorf("%d bytes are inside at once, want %d at most", most, maxWriteCapacity+size)
 		}
-		if l.used != 0 || l.queue.Len() != 0 {
-			t.Errorf("%d bytes are inside and %d writes wait in the end", l.used, l.queue.Len())
+		if l.usedBytes != 0 || l.queue.Len() != 0 {
+			t.Errorf("%d bytes are inside and %d writes wait in the end", l.usedBytes, l.queue.Len())
 		}
 	})
 }
@@ -75,8 +75,8 @@ func TestWriteLimiter_CapacityFollowsLatency(t *testing.T) {
 				})
 			}
 			all.Wait()
-			if l.capacity != want {
-				t.Errorf("capacity after %d clients with writes of %v = %d, want %d", clients, work, l.capacity, want)
+			if l.capacityBytes != want {
+				t.Errorf("capacity after %d clients with writes of %v = %d, want %d", clients, work, l.capacityBytes, want)
 			}
 		}
 		f(1, 10*time.Millisecond, minWriteCapacity) // or a later burst would be admitted whole

@@ -20,42 +20,42 @@ import (
 )
 
 const (
-	// maxDenialsPerSecond bounds the denials that are logged. The next line reports how
-	// many were suppressed.
+	// maxDenialsPerSecond limits how many denied requests are logged per second. The next log line
+	// reports how many were suppressed.
 	maxDenialsPerSecond = 10
 
-	maxAuditBytes = 2 << 10 // longer requests are truncated
+	maxAuditBytes = 2 << 10 // a longer request message is truncated in the audit log
 )
 
-// auditLog logs administrative actions and denied requests on the member that
-// received them. It never logs a secret: those appear only in headers and in the
-// login form.
+// auditLog logs administrative actions and denied requests on the member that received them. It
+// never logs a secret, because secrets appear only in headers and in the login form.
 type auditLog struct {
 	log *slog.Logger
 
-	mu         sync.Mutex // guards the fields below
-	second     int64
-	written    int
-	suppressed int // denials not logged since the last line
+	mu                sync.Mutex // guards the fields below
+	currentUnixSecond int64
+	denialsThisSecond int
+	suppressedCount   int // denials not logged since the last line
 }
 
-// auditDenialKey is the context key of the function behind AuditDenial.
+// auditDenialKey is the context key of the logging function that AuditDenial calls.
 type auditDenialKey struct{}
 
-// AuditDenial logs that a handler has denied all or part of an authorized request,
-// with a reason such as api.ReasonLimited. Errors that RPCs return are logged without it.
+// AuditDenial logs that a handler has denied all or part of an authorised request, with a reason
+// such as api.ReasonLimited. RPC handlers need not call it for an error that they return, because
+// the audit interceptor logs those errors.
 func AuditDenial(ctx context.Context, reason string) {
 	if log, ok := ctx.Value(auditDenialKey{}).(func(string)); ok {
 		log(reason)
 	}
 }
 
-// withRequest prepares ctx for AuditDenial.
-func (a *auditLog) withRequest(ctx context.Context, r *http.Request, c *Caller) context.Context {
+// withDenialLogger returns a context in which AuditDenial logs denials of r.
+func (a *auditLog) withDenialLogger(ctx context.Context, r *http.Request, c *Caller) context.Context {
 	return context.WithValue(ctx, auditDenialKey{}, func(reason string) { a.logDenial(r, c, connect.CodePermissionDenied, reason) })
 }
 
-func reasonOf(err error) string {
+func errorReason(err error) string {
 	d, _ := api.FromError(err)
 	return d.GetReason()
 }
@@ -63,22 +63,22 @@ func reasonOf(err error) string {
 // logDenial logs a denied request. c is nil if the caller is unknown.
 func (a *auditLog) logDenial(r *http.Request, c *Caller, code connect.Code, reason string) {
 	a.mu.Lock()
-	if now := time.Now().Unix(); now != a.second {
-		a.second, a.written = now, 0
+	if now := time.Now().Unix(); now != a.currentUnixSecond {
+		a.currentUnixSecond, a.denialsThisSecond = now, 0
 	}
-	if a.written++; a.written > maxDenialsPerSecond {
-		a.suppressed++
+	if a.denialsThisSecond++; a.denialsThisSecond > maxDenialsPerSecond {
+		a.suppressedCount++
 		a.mu.Unlock()
 		return
 	}
-	suppressed := a.suppressed
-	a.suppressed = 0
+	suppressed := a.suppressedCount
+	a.suppressedCount = 0
 	a.mu.Unlock()
-	who := ""
+	callerName := ""
 	if c != nil {
-		who = c.Name
+		callerName = c.Name
 	}
-	args := []any{"who", who, "from", route.ClientAddress(r.Context()), "what", r.Method + " " + r.URL.Path, "outcome", code.String(), "reason", reason}
+	args := []any{"who", callerName, "from", route.ClientAddress(r.Context()), "what", r.Method + " " + r.URL.Path, "outcome", code.String(), "reason", reason}
 	if suppressed > 0 {
 		args = append(args, "more_refused_before", suppressed)
 	}
@@ -103,11 +103,11 @@ func (a *auditLog) logAction(ctx context.Context, procedure string, req any, err
 	a.log.Info("action", "who", CallerOf(ctx).Name, "from", route.ClientAddress(ctx), "what", procedure, "request", request, "outcome", outcome)
 }
 
-// isAction reports whether an RPC is audited: administrative changes are, and so are
-// backups, which expose all data. A forwarded RPC is audited by the follower.
-func isAction(ctx context.Context, spec connect.Spec, header http.Header) bool {
+// isAuditedAction reports whether an RPC is audited. Administrative changes are audited, and so are
+// backups, which expose all data. A forwarded RPC is audited by the follower, not by the leader.
+func isAuditedAction(ctx context.Context, spec connect.Spec, header http.Header) bool {
 	permission := route.FromContext(ctx).Permission
-	// A member calls the Tracker service on its own behalf only to join.
+	// The only Tracker RPC that a member calls for itself, without forwarding, is Join.
 	administrative := permission == route.Admin || permission == route.Member && strings.HasPrefix(spec.Procedure, "/"+dmtv1connect.TrackerName)
 	return administrative && !api.IsForwarded(header) && (spec.IdempotencyLevel != connect.IdempotencyNoSideEffects || spec.Procedure == dmtv1connect.TrackerBackupProcedure)
 }
@@ -116,10 +116,10 @@ func isAction(ctx context.Context, spec connect.Spec, header http.Header) bool {
 func (a *auditLog) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, r connect.AnyRequest) (connect.AnyResponse, error) {
 		res, err := next(ctx, r)
-		if isAction(ctx, r.Spec(), r.Header()) {
+		if isAuditedAction(ctx, r.Spec(), r.Header()) {
 			a.logAction(ctx, r.Spec().Procedure, r.Any(), err)
 		} else if connect.CodeOf(err) == connect.CodePermissionDenied {
-			AuditDenial(ctx, reasonOf(err))
+			AuditDenial(ctx, errorReason(err))
 		}
 		return res, err
 	}
@@ -130,12 +130,12 @@ func (a *auditLog) WrapStreamingClient(next connect.StreamingClientFunc) connect
 	return next
 }
 
-// WrapStreamingHandler implements connect.Interceptor. It logs a stream when it
-// ends.
+// WrapStreamingHandler implements connect.Interceptor. It logs an audited streaming RPC when the
+// RPC ends.
 func (a *auditLog) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
 	return func(ctx context.Context, s connect.StreamingHandlerConn) error {
 		err := next(ctx, s)
-		if isAction(ctx, s.Spec(), s.RequestHeader()) {
+		if isAuditedAction(ctx, s.Spec(), s.RequestHeader()) {
 			a.logAction(ctx, s.Spec().Procedure, nil, err)
 		}
 		return err

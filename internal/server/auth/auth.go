@@ -1,11 +1,9 @@
-// Package auth identifies callers, enforces the permission of each route and
-// writes the audit log.
+// Package auth identifies callers, enforces the permission of each route and writes the audit log.
 //
-// Callers are identified before the request body is read: members by their
-// certificate, which may be derived from the member secret, and clients by a token.
-// While the cluster has no tokens, every client that may connect is an admin. With
-// neither certificates nor a secret, member routes are open to anyone who reaches the
-// port directly.
+// Callers are identified before the request body is read. A member is identified by its
+// certificate, which may be derived from the member secret. A client is identified by a token.
+// While the cluster has no tokens, every client that may connect is an admin. With neither
+// certificates nor a secret, member routes are open to anyone who reaches the port directly.
 package auth
 
 import (
@@ -35,22 +33,22 @@ const (
 	// CookieName names the cookie that holds the token of a browser. It is valid for page views only.
 	CookieName = "dmt_token"
 
-	// maxTokenStaleness is how long a member trusts its tokens without hearing from the
-	// leader, which may have revoked one.
+	// maxTokenStaleness is how long a member trusts its token list without contact with the leader.
+	// After that time, the list may lack a revocation.
 	maxTokenStaleness = 10 * time.Second
 
-	// recheckInterval is how often a streaming RPC is reauthorized. Its token may have
-	// been revoked, or the cluster may have got its first token.
+	// recheckInterval is how often a streaming RPC is reauthorised. Its token may have been
+	// revoked, or the cluster's first token may have been created.
 	recheckInterval = 250 * time.Millisecond
 )
 
-// Store is the part of the replicated state that authorization reads.
+// Store is the part of the replicated state that authorisation reads.
 type Store interface {
 	Tokens() []storage.Token
 	Cluster() (storage.Cluster, bool)
 }
 
-// Node is the part of a raftfsm.Node that tells whether the Store is current.
+// Node is the part of a raftfsm.Node that an Authorizer uses to keep the Store current.
 type Node interface {
 	Address() string
 	Now() time.Time
@@ -68,46 +66,47 @@ type Config struct {
 	Audit     *slog.Logger
 
 	RequireTLS       bool
-	RequireMemberTLS bool     // on member routes
+	RequireMemberTLS bool     // require TLS on member routes
 	AnyHost          bool     // accept every Host header
-	Hosts            []string // otherwise these, besides IP addresses and local names
+	Hosts            []string // accepted Host names unless AnyHost is set, besides IP addresses and local names
 }
 
 // Authorizer identifies callers and enforces the permissions of routes.
 type Authorizer struct {
-	cfg         Config
-	audit       *auditLog
-	tokens      tokenTable
-	crossOrigin http.CrossOriginProtection
-	synced      chan struct{} // closed by SyncTokens
+	cfg          Config
+	audit        *auditLog
+	tokenCache   tokenCache
+	crossOrigin  http.CrossOriginProtection
+	tokensSynced chan struct{} // closed by SyncTokens once the token list is current
 
-	refreshing     chan struct{} // a lock with a timeout; guards the fields below
-	refreshStarted time.Time
-	refreshOK      bool
+	// refreshLock is a channel so that waiting for it can time out. It guards the fields below.
+	refreshLock          chan struct{}
+	lastRefreshStartedAt time.Time
+	lastRefreshSucceeded bool
 }
 
-// New returns an Authorizer. The caller must run its SyncTokens.
+// New returns an Authorizer. The caller must run its SyncTokens method.
 func New(cfg Config) *Authorizer {
-	return &Authorizer{cfg: cfg, audit: &auditLog{log: cfg.Audit}, synced: make(chan struct{}), refreshing: make(chan struct{}, 1)}
+	return &Authorizer{cfg: cfg, audit: &auditLog{log: cfg.Audit}, tokensSynced: make(chan struct{}), refreshLock: make(chan struct{}, 1)}
 }
 
 // AuditInterceptor returns an interceptor that logs administrative RPCs.
 func (a *Authorizer) AuditInterceptor() connect.Interceptor { return a.audit }
 
-// HasTokens reports whether this member knows any tokens.
+// HasTokens reports whether this member's state contains any tokens.
 func (a *Authorizer) HasTokens() bool { return len(a.cfg.Store.Tokens()) > 0 }
 
 // CallerByName returns the holder of the named token, or nil if there is none.
 func (a *Authorizer) CallerByName(name string) *Caller {
-	return a.tokens.byName(a.cfg.Store.Tokens(), name)
+	return a.tokenCache.callerByName(a.cfg.Store.Tokens(), name)
 }
 
-// Wrap rejects requests that lack the permission of their route. It makes the caller
-// of the others available through CallerOf.
+// Wrap rejects requests that lack the permission of their route. For an authorised request,
+// CallerOf returns the caller.
 func (a *Authorizer) Wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		rt := route.FromContext(r.Context())
-		permission := a.permissionOf(r)
+		permission := a.requiredPermission(r)
 		c, err := a.authorize(r, permission)
 		if err != nil || permission != route.Member {
 			r.Header.Del(api.ForwardedHeader)
@@ -115,10 +114,11 @@ func (a *Authorizer) Wrap(next http.Handler) http.Handler {
 		}
 		if err != nil {
 			ce := a.cfg.Errors.ConnectError(err)
-			if ce.Code() != connect.CodeUnavailable { // unavailable means undecided, not denied
-				a.audit.logDenial(r, c, ce.Code(), reasonOf(err))
+			// CodeUnavailable means that the token could not be checked, which is not a denial
+			if ce.Code() != connect.CodeUnavailable {
+				a.audit.logDenial(r, c, ce.Code(), errorReason(err))
 			}
-			if reasonOf(err) == api.ReasonNeedsTLS {
+			if errorReason(err) == api.ReasonNeedsTLS {
 				w.Header().Set("Connection", "close")
 			}
 			if ce.Code() == connect.CodeUnauthenticated {
@@ -130,14 +130,15 @@ func (a *Authorizer) Wrap(next http.Handler) http.Handler {
 			route.Reject(w, r, ce)
 			return
 		}
-		ctx := a.audit.withRequest(context.WithValue(r.Context(), callerKey{}, c), r, c)
-		if c.stillOpen != nil {
+		ctx := a.audit.withDenialLogger(context.WithValue(r.Context(), callerKey{}, c), r, c)
+		if c.clusterHasNoTokens != nil {
 			ctx = forward.WithAnonymous(ctx)
 		}
 		if c.Scoped {
-			ctx = storage.VisibleNames(ctx, c.metrics.Match)
+			ctx = storage.VisibleNames(ctx, c.allowedMetrics.Match)
 		}
-		if rt.Kind == route.ServerStream { // the goroutine gets a clone, because handlers modify the header
+		// the goroutine gets a clone of the request, because handlers modify its header
+		if rt.Kind == route.ServerStream {
 			var cancel context.CancelCauseFunc
 			ctx, cancel = context.WithCancelCause(ctx)
 			defer cancel(nil)
@@ -164,13 +165,13 @@ func (a *Authorizer) reauthorizeStream(ctx context.Context, r *http.Request, per
 	}
 }
 
-// authorize identifies the caller and checks the permission. It returns a known
-// caller even with an error, for the audit log.
+// authorize identifies the caller and checks the permission. If the caller is identified but lacks
+// the permission, authorize returns both the caller and the error, for the audit log.
 func (a *Authorizer) authorize(r *http.Request, permission route.Permission) (*Caller, error) {
 	encrypted := r.TLS != nil
 	if a.cfg.RequireTLS && !encrypted {
 		return nil, api.Error(connect.CodeUnauthenticated, api.Detail(api.ReasonNeedsTLS, "", ""),
-			"this port speaks TLS: use https://%s, and trust the cluster's authority (dmt: --ca or DMT_CA, with a token, or with --cert and --key)", r.Host)
+			"this port requires TLS: use https://%s, and trust the cluster's CA (dmt: --ca or DMT_CA, with a token, or with --cert and --key)", r.Host)
 	}
 	if err := a.checkOrigin(r, permission == route.Member); err != nil {
 		return nil, err
@@ -178,7 +179,7 @@ func (a *Authorizer) authorize(r *http.Request, permission route.Permission) (*C
 	switch {
 	case permission == route.Public:
 		return &Caller{}, nil
-	case permission == route.Member, certs.IsMember(r) && secretOf(r) == "":
+	case permission == route.Member, certs.IsMember(r) && tokenSecretOf(r) == "":
 		return a.authorizeMember(r)
 	}
 	c, err := a.identifyClient(r, permission)
@@ -188,86 +189,88 @@ func (a *Authorizer) authorize(r *http.Request, permission route.Permission) (*C
 	return c, c.Require(permission)
 }
 
-// identifyClient returns the holder of the request's token, or an anonymous caller if
-// the cluster is open.
+// identifyClient returns the holder of the request's token, or an anonymous caller if the cluster
+// has no tokens.
 func (a *Authorizer) identifyClient(r *http.Request, permission route.Permission) (*Caller, error) {
-	list, secret := a.cfg.Store.Tokens(), secretOf(r)
+	list, secret := a.cfg.Store.Tokens(), tokenSecretOf(r)
 	diagnostic := route.FromContext(r.Context()).Diagnostic
 	if diagnostic {
-		if c := a.tokens.bySecret(list, secret, a.cfg.Node.Now()); c != nil {
+		if c := a.tokenCache.callerBySecret(list, secret, a.cfg.Node.Now()); c != nil {
 			return c, nil
 		}
 	}
-	mayBeOpen := r.TLS == nil || len(r.TLS.PeerCertificates) > 0
-	if len(list) > 0 || permission != route.AnyRole || !mayBeOpen { // Status must work before the tokens are synced
+	allowsAnonymous := r.TLS == nil || len(r.TLS.PeerCertificates) > 0
+	// Wait for the tokens, except on AnyRole routes of a member without tokens: Status must work
+	// before the tokens are synchronised.
+	if len(list) > 0 || permission != route.AnyRole || !allowsAnonymous {
 		var err error
-		if list, err = a.waitTokens(r); err != nil {
+		if list, err = a.waitForTokens(r); err != nil {
 			return nil, err
 		}
 	}
 	switch {
-	case len(list) == 0 && mayBeOpen:
-		return a.anonymous(certificateName(r)), nil
+	case len(list) == 0 && allowsAnonymous:
+		return a.anonymousCaller(clientCertificateName(r)), nil
 	case secret == "":
 		return nil, errNoCredentials(list)
 	case !diagnostic && errors.Is(a.cfg.Node.CheckAge(maxTokenStaleness), raftfsm.ErrTooStale):
 		return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader, RetryAfterMs: api.ShortRetryMs},
-			"this member has not heard the leader for %v and cannot know which tokens are revoked: ask another one", maxTokenStaleness)
+			"this member has had no contact with the leader for %v and cannot check for revoked tokens: try another member", maxTokenStaleness)
 	}
-	if c := a.tokens.bySecret(list, secret, a.cfg.Node.Now()); c != nil {
+	if c := a.tokenCache.callerBySecret(list, secret, a.cfg.Node.Now()); c != nil {
 		return c, nil
 	}
-	// The token may be newer than this member's state, and senders drop data after a 401.
+	// The token may be newer than this member's state. Catch up before rejecting it, because
+	// senders drop their data after a 401.
 	if !a.refreshTokens(r.Context()) && !diagnostic {
 		return nil, errTokensNotSynced()
 	}
 	if list = a.cfg.Store.Tokens(); len(list) == 0 {
 		return nil, errNoCredentials(list)
 	}
-	c := a.tokens.bySecret(list, secret, a.cfg.Node.Now())
+	c := a.tokenCache.callerBySecret(list, secret, a.cfg.Node.Now())
 	if c == nil {
 		return nil, api.Error(connect.CodeUnauthenticated, api.Detail(api.ReasonBadToken, "", ""), "the token is not valid: it is unknown, has expired or was revoked")
 	}
 	return c, nil
 }
 
-// anonymous returns a caller who is admitted only because there are no tokens.
-func (a *Authorizer) anonymous(name string) *Caller {
-	return &Caller{Name: name, role: tokens.RoleAdmin, stillOpen: func() bool { return !a.HasTokens() }}
+// anonymousCaller returns an admin caller that is valid only while the cluster has no tokens.
+func (a *Authorizer) anonymousCaller(name string) *Caller {
+	return &Caller{Name: name, role: tokens.RoleAdmin, clusterHasNoTokens: func() bool { return !a.HasTokens() }}
 }
 
 func errNoCredentials(list []storage.Token) error {
 	or := ""
 	if len(list) == 0 {
-		or = " or connect with a certificate of its authority"
+		or = " or connect with a certificate from its CA"
 	}
 	return api.Error(connect.CodeUnauthenticated, api.Detail(api.ReasonNeedsCredentials, "", ""),
-		"who are you? Send a token of this cluster (dmt: DMT_TOKEN_FILE or DMT_TOKEN; HTTP: \"Authorization: Bearer TOKEN\", or as the password of basic auth)%s", or)
+		"authentication required: send a token of this cluster (dmt: DMT_TOKEN_FILE or DMT_TOKEN; HTTP: \"Authorization: Bearer TOKEN\", or as the password of basic auth)%s", or)
 }
 
-// secretOf returns the token secret of a request. The cookie is valid for page views
-// only, so another site cannot use it to call the API.
-func secretOf(r *http.Request) string {
+// tokenSecretOf returns the token secret of a request. The cookie is valid for page views only, so
+// another site cannot use it to call the API.
+func tokenSecretOf(r *http.Request) string {
 	if scheme, secret, ok := strings.Cut(r.Header.Get("Authorization"), " "); ok && strings.EqualFold(scheme, "Bearer") {
 		return strings.TrimSpace(secret)
 	}
 	if c, err := r.Cookie(CookieName); err == nil && route.IsPageView(r) {
 		return c.Value
 	}
-	_, password, _ := r.BasicAuth() // last, because a browser may send it for a proxy's own login
+	_, password, _ := r.BasicAuth() // basic auth comes last, because a browser may send it for a proxy's own login
 	return strings.TrimSpace(password)
 }
 
-// checkOrigin guards against other sites open in the user's browser. It rejects
-// cross-origin changes (CSRF). Where no credentials are needed, it also rejects
-// unknown host names (DNS rebinding). That includes member requests, which need none
-// without TLS.
+// checkOrigin guards against other sites that are open in the user's browser. It rejects
+// cross-origin changes (CSRF). Where no credentials are needed, it also rejects unknown host names
+// (DNS rebinding). Member routes without TLS need no credentials, so they get the host check too.
 func (a *Authorizer) checkOrigin(r *http.Request, asMember bool) error {
 	if err := a.crossOrigin.Check(r); err != nil {
-		return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonOrigin, "", ""), "asked for by a page of another site: %v", err)
+		return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonOrigin, "", ""), "request from a web page of another site: %v", err)
 	}
 	if a.cfg.AnyHost || certs.IsMember(r) || !asMember && a.HasTokens() {
-		return nil // credentials are required, and the other site has none
+		return nil // no host check: the request needs credentials, which another site does not have
 	}
 	host := r.Host
 	if h, _, err := net.SplitHostPort(host); err == nil {
@@ -277,7 +280,7 @@ func (a *Authorizer) checkOrigin(r *http.Request, asMember bool) error {
 		return nil
 	}
 	return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonOrigin, "", ""),
-		"this member is for its own machine, and %.200q may be anybody's name for it: use localhost, or name it by --host if it is yours", host)
+		"this member serves only its own machine and does not trust the host name %.200q: use localhost, or allow the name with --host", host)
 }
 
 // CheckLogin returns an error unless secret grants read access. It audits failures.
@@ -286,7 +289,7 @@ func (a *Authorizer) CheckLogin(r *http.Request, secret string) error {
 	withToken.Header.Set("Authorization", "Bearer "+secret)
 	_, err := a.authorize(withToken, route.Read)
 	if err != nil {
-		a.audit.logDenial(r, nil, connect.CodeOf(err), reasonOf(err))
+		a.audit.logDenial(r, nil, connect.CodeOf(err), errorReason(err))
 	}
 	return err
 }

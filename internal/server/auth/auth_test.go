@@ -26,7 +26,7 @@ func TestWrap_EnforcesThePermissionOfTheRoute(t *testing.T) {
 		}}}
 		var log bytes.Buffer
 		a := New(Config{Store: member, Node: member, Errors: nodetest.Errors, Audit: slog.New(slog.NewTextHandler(&log, nil))})
-		close(a.synced)
+		close(a.tokensSynced)
 		f := func(rt route.Route, header, value string, want int) {
 			t.Helper()
 			log.Reset()

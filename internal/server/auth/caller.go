@@ -16,11 +16,11 @@ import (
 
 // Caller is the identity behind a request. It is shared and must not be modified.
 type Caller struct {
-	Name           string // token name, or common name of the certificate
-	role           string
-	stillOpen      func() bool // set for anonymous callers; reports whether there are still no tokens
-	Scoped         bool        // the token is limited to some metrics or nodes
-	metrics, nodes window.NodeMatcher
+	Name                         string // token name, or common name of the certificate
+	role                         string
+	clusterHasNoTokens           func() bool // set only for anonymous callers
+	Scoped                       bool        // the token is limited to some metrics or nodes
+	allowedMetrics, allowedNodes window.NodeMatcher
 }
 
 // internalCaller is the identity of calls from within the process.
@@ -28,8 +28,7 @@ var internalCaller = &Caller{role: tokens.RoleAdmin}
 
 type callerKey struct{}
 
-// CallerOf returns the caller of a request. Calls from within the process are an
-// admin's.
+// CallerOf returns the caller of a request. A call from within the process has the admin role.
 func CallerOf(ctx context.Context) *Caller {
 	if c, ok := ctx.Value(callerKey{}).(*Caller); ok {
 		return c
@@ -37,9 +36,9 @@ func CallerOf(ctx context.Context) *Caller {
 	return internalCaller
 }
 
-// grants lists the roles that have each permission. An admin has all except
+// rolesByPermission lists the roles that have each permission. An admin has every permission except
 // route.Member.
-var grants = map[route.Permission][]string{
+var rolesByPermission = map[route.Permission][]string{
 	route.AnyRole:     {tokens.RoleRead, tokens.RoleWrite, tokens.RoleMetrics},
 	route.Read:        {tokens.RoleRead},
 	route.Write:       {tokens.RoleWrite},
@@ -49,26 +48,27 @@ var grants = map[route.Permission][]string{
 
 // Require returns an error unless the caller's role has the permission.
 func (c *Caller) Require(permission route.Permission) error {
-	if c.role == tokens.RoleAdmin || slices.Contains(grants[permission], c.role) {
+	if c.role == tokens.RoleAdmin || slices.Contains(rolesByPermission[permission], c.role) {
 		return nil
 	}
-	want := append(slices.Clone(grants[permission]), tokens.RoleAdmin)
+	want := append(slices.Clone(rolesByPermission[permission]), tokens.RoleAdmin)
 	return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonRole, "", strings.Join(want, ", ")),
-		"the token %q has the role %s, this takes %s", c.Name, c.role, strings.Join(want, " or "))
+		"the token %q has the role %s, but this request requires %s", c.Name, c.role, strings.Join(want, " or "))
 }
 
 // CanSee reports whether m is in the caller's scope.
-func (c *Caller) CanSee(m window.Metric) bool { return c.metrics.Match(m.Name()) }
+func (c *Caller) CanSee(m window.Metric) bool { return c.allowedMetrics.Match(m.Name()) }
 
 // CheckWrite returns an error if the metric or node is outside the caller's scope.
 func (c *Caller) CheckWrite(metric, node string) error {
-	if !c.Scoped || c.CanSee(window.Metric(metric)) && c.nodes.Match(node) {
+	if !c.Scoped || c.CanSee(window.Metric(metric)) && c.allowedNodes.Match(node) {
 		return nil
 	}
-	return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonLimited, "", ""), "the token %q is not for metric %.300q of node %.300q", c.Name, metric, node)
+	return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonLimited, "", ""), "the token %q may not write metric %.300q of node %.300q", c.Name, metric, node)
 }
 
-// CheckBatches is CheckWrite for every entry of req.
+// CheckBatches returns an error if the metric or node of any entry in req is outside the caller's
+// scope.
 func (c *Caller) CheckBatches(req *dmtv1.IngestRequest) error {
 	if !c.Scoped {
 		return nil
@@ -83,10 +83,10 @@ func (c *Caller) CheckBatches(req *dmtv1.IngestRequest) error {
 	return nil
 }
 
-// Recheck returns an error if the caller was admitted anonymously and the member has
-// since learned of tokens, for example after a partition.
+// Recheck returns an error if the caller was admitted anonymously and the member has since received
+// tokens, for example after a network partition.
 func (c *Caller) Recheck() error {
-	if c.stillOpen != nil && !c.stillOpen() {
+	if c.clusterHasNoTokens != nil && !c.clusterHasNoTokens() {
 		return errTokensNotSynced()
 	}
 	return nil

@@ -14,13 +14,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// permissionOf returns the permission that r requires. That is the one of its route,
-// except during an upgrade: members of earlier releases join and forward through
-// public routes.
-func (a *Authorizer) permissionOf(r *http.Request) route.Permission {
+// requiredPermission returns the permission that r requires, which is normally the permission of
+// its route. During an upgrade, members of earlier releases join and forward through public routes,
+// and those requests require route.Member instead.
+func (a *Authorizer) requiredPermission(r *http.Request) route.Permission {
 	rt := route.FromContext(r.Context())
 	claimsMember := api.IsForwarded(r.Header) || rt.Pattern == dmtv1connect.TrackerJoinProcedure
-	if rt.AtLeader && claimsMember && secretOf(r) == "" && !a.cfg.Node.FormatEnabled(storage.ClusterFormat1) {
+	if rt.AtLeader && claimsMember && tokenSecretOf(r) == "" && !a.cfg.Node.FormatEnabled(storage.ClusterFormat1) {
 		if _, err := a.identifyMember(r); err == nil {
 			return route.Member
 		}
@@ -28,7 +28,7 @@ func (a *Authorizer) permissionOf(r *http.Request) route.Permission {
 	return rt.Permission
 }
 
-// authorizeMember authorizes a request for route.Member.
+// authorizeMember authorises a request to a member route.
 func (a *Authorizer) authorizeMember(r *http.Request) (*Caller, error) {
 	c, err := a.identifyMember(r)
 	if err == nil && r.Header.Get(api.AnonymousHeader) != "" && a.HasTokens() {
@@ -37,9 +37,10 @@ func (a *Authorizer) authorizeMember(r *http.Request) (*Caller, error) {
 	return c, err
 }
 
-// identifyMember returns an error unless r may have come from a member.
+// identifyMember returns the caller of a member route. It fails if r lacks the credentials that the
+// cluster requires of members, or came through a proxy although the cluster has tokens.
 func (a *Authorizer) identifyMember(r *http.Request) (*Caller, error) {
-	name := certificateName(r)
+	name := clientCertificateName(r)
 	deny := func(format string, args ...any) (*Caller, error) {
 		return &Caller{Name: name}, api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonNotMember, "", ""), "this route is for members, and "+format, args...)
 	}
@@ -57,11 +58,11 @@ func (a *Authorizer) identifyMember(r *http.Request) (*Caller, error) {
 	case a.HasTokens():
 		return deny("the request came through a proxy (%s): members must reach each other directly", trace)
 	}
-	return a.anonymous(""), nil
+	return a.anonymousCaller(""), nil
 }
 
-// certificateName returns the common name of the client certificate, if there is one.
-func certificateName(r *http.Request) string {
+// clientCertificateName returns the common name of the client certificate, if there is one.
+func clientCertificateName(r *http.Request) string {
 	if r.TLS == nil || len(r.TLS.PeerCertificates) == 0 {
 		return ""
 	}

@@ -17,7 +17,7 @@ import (
 func TestWrap_PublicRoutesServeMembersOnlyDuringAnUpgrade(t *testing.T) {
 	member := &fakeMember{tokens: []storage.Token{{Name: "admin", Role: tokens.RoleAdmin, Secrets: []storage.Secret{{Hash: tokens.Hash("s3cret")}}}}}
 	a := New(Config{Store: member, Node: member, Errors: nodetest.Errors, Audit: slog.New(slog.DiscardHandler), AnyHost: true})
-	close(a.synced)
+	close(a.tokensSynced)
 	f := func(rt route.Route, want string, headers ...string) {
 		t.Helper()
 		r := httptest.NewRequestWithContext(route.NewContext(t.Context(), &rt), http.MethodPost, "/", nil)

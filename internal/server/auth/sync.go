@@ -16,17 +16,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A member that has just started does not know the current tokens: it may be
-// joining, may have missed changes, or may not have applied its log yet. It holds
-// requests until it has caught up with the leader, or the leader reports that there
-// are no tokens.
+// A member that has just started may lack the current tokens: it may be joining, may have missed
+// changes, or may not have applied its log yet. It delays requests until it has caught up with the
+// leader, or until the leader reports that there are no tokens.
 
-// SyncTokens returns when this member knows the cluster's tokens, or ctx ends.
+// SyncTokens blocks until this member has the cluster's current tokens, or until ctx ends.
 func (a *Authorizer) SyncTokens(ctx context.Context) {
 	for {
 		view := a.cfg.Forwarder.Leader()
 		if view.Address != "" && (a.leaderHasNoTokens(ctx, view.Address) || a.cfg.Node.CatchUp(ctx, window.Linearizable) == nil) {
-			close(a.synced)
+			close(a.tokensSynced)
 			return
 		}
 		select {
@@ -45,29 +44,31 @@ func (a *Authorizer) leaderHasNoTokens(ctx context.Context, leader string) bool 
 		return false
 	}
 	res, err := forward.Probe(ctx, a.cfg.Forwarder, leader, &dmtv1.TokensRequest{}, dmtv1connect.TrackerClient.Tokens)
-	return err == nil && len(res.Msg.GetTokens()) == 0 || connect.CodeOf(err) == connect.CodeUnimplemented // the leader's version has no tokens
+	// Unimplemented means that the leader's release does not support tokens
+	return err == nil && len(res.Msg.GetTokens()) == 0 || connect.CodeOf(err) == connect.CodeUnimplemented
 }
 
-// TokensSynced reports whether this member knows the cluster's tokens.
+// TokensSynced reports whether this member has synchronised its tokens with the cluster since it
+// started.
 func (a *Authorizer) TokensSynced() bool {
 	select {
-	case <-a.synced:
+	case <-a.tokensSynced:
 		return true
 	default:
 		return false
 	}
 }
 
-// isIsolated reports whether the member has had no leader for so long that it falls
-// back on its local tokens.
+// isIsolated reports whether the member has had no leader for longer than maxTokenStaleness.
+// Requests then use the local tokens without waiting for synchronisation.
 func (a *Authorizer) isIsolated() bool {
 	v := a.cfg.Forwarder.Leader()
 	_, formed := a.cfg.Store.Cluster()
 	return formed && v.Address == "" && time.Since(v.Since) > maxTokenStaleness
 }
 
-// waitTokens waits until the tokens are synced and returns them.
-func (a *Authorizer) waitTokens(r *http.Request) ([]storage.Token, error) {
+// waitForTokens waits until the tokens are synchronised and returns them.
+func (a *Authorizer) waitForTokens(r *http.Request) ([]storage.Token, error) {
 	if !a.TokensSynced() && !a.isIsolated() {
 		wait := forward.RetryTimeout
 		if ms, err := strconv.ParseInt(r.Header.Get("Connect-Timeout-Ms"), 10, 64); err == nil && ms < wait.Milliseconds() {
@@ -76,7 +77,7 @@ func (a *Authorizer) waitTokens(r *http.Request) ([]storage.Token, error) {
 		ctx, cancel := context.WithTimeout(r.Context(), wait)
 		defer cancel()
 		select {
-		case <-a.synced:
+		case <-a.tokensSynced:
 		case <-ctx.Done():
 			return nil, errTokensNotSynced()
 		}
@@ -85,11 +86,11 @@ func (a *Authorizer) waitTokens(r *http.Request) ([]storage.Token, error) {
 }
 
 const (
-	// refreshInterval is the least time between two refreshes. A shorter one lets invalid
-	// tokens put more load on the leader; a longer one delays their rejection.
-	refreshInterval = 10 * time.Millisecond
+	// minRefreshInterval is the minimum time between two token refreshes. A shorter interval lets
+	// invalid tokens put more load on the leader; a longer one delays their rejection.
+	minRefreshInterval = 10 * time.Millisecond
 
-	// refreshTimeout bounds a refresh, and the wait for the previous one.
+	// refreshTimeout bounds a token refresh, and the wait for the previous refresh.
 	refreshTimeout = 2 * time.Second
 )
 
@@ -98,22 +99,23 @@ const (
 func (a *Authorizer) refreshTokens(ctx context.Context) bool {
 	called := time.Now()
 	select {
-	case a.refreshing <- struct{}{}:
-		defer func() { <-a.refreshing }()
+	case a.refreshLock <- struct{}{}:
+		defer func() { <-a.refreshLock }()
 	case <-time.After(refreshTimeout):
 		return false
 	}
-	if !a.refreshStarted.After(called) {
-		time.Sleep(time.Until(a.refreshStarted.Add(refreshInterval)))
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), refreshTimeout) // others use the result
+	if !a.lastRefreshStartedAt.After(called) {
+		time.Sleep(time.Until(a.lastRefreshStartedAt.Add(minRefreshInterval)))
+		// not cancelled with this request, because concurrent callers share the result
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), refreshTimeout)
 		defer cancel()
-		a.refreshStarted = time.Now()
-		a.refreshOK = a.cfg.Node.CatchUp(ctx, window.Linearizable) == nil
+		a.lastRefreshStartedAt = time.Now()
+		a.lastRefreshSucceeded = a.cfg.Node.CatchUp(ctx, window.Linearizable) == nil
 	}
-	return a.refreshOK
+	return a.lastRefreshSucceeded
 }
 
 func errTokensNotSynced() error {
 	return api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader, RetryAfterMs: api.ShortRetryMs},
-		"the member that was asked has not caught up with the cluster, and cannot know yet who may do what: ask again, or ask another one")
+		"this member has not caught up with the cluster and cannot check tokens yet: retry, or try another member")
 }

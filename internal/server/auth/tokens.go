@@ -10,41 +10,41 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// compiledToken is a token whose patterns are compiled.
+// compiledToken is a token whose metric and node patterns are compiled.
 type compiledToken struct {
 	storage.Token
 	caller Caller
 }
 
-// tokenTable caches the compiled tokens until the stored list changes.
-type tokenTable struct {
-	mu     sync.Mutex // guards the fields below
-	source []storage.Token
-	cache  []compiledToken
+// tokenCache caches the compiled tokens until the stored token list changes.
+type tokenCache struct {
+	mu             sync.Mutex // guards the fields below
+	storedTokens   []storage.Token
+	compiledTokens []compiledToken
 }
 
-func (t *tokenTable) compile(list []storage.Token) []compiledToken {
+func (t *tokenCache) compile(list []storage.Token) []compiledToken {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(list) == len(t.source) && (len(list) == 0 || &list[0] == &t.source[0]) {
-		return t.cache
+	if len(list) == len(t.storedTokens) && (len(list) == 0 || &list[0] == &t.storedTokens[0]) {
+		return t.compiledTokens
 	}
-	t.source, t.cache = list, make([]compiledToken, len(list))
+	t.storedTokens, t.compiledTokens = list, make([]compiledToken, len(list))
 	for i, token := range list {
 		c := Caller{Name: token.Name, role: token.Role, Scoped: len(token.Metrics)+len(token.Nodes) > 0}
 		var err, err2 error
-		c.metrics, err = window.CompileNodes(token.Metrics)
-		c.nodes, err2 = window.CompileNodes(token.Nodes)
+		c.allowedMetrics, err = window.CompileNodes(token.Metrics)
+		c.allowedNodes, err2 = window.CompileNodes(token.Nodes)
 		if err != nil || err2 != nil {
-			c.role = "" // unreachable after Token.Check; grants nothing
+			c.role = "" // unreachable for a token that passed Token.Check; an empty role grants nothing
 		}
-		t.cache[i] = compiledToken{token, c}
+		t.compiledTokens[i] = compiledToken{token, c}
 	}
-	return t.cache
+	return t.compiledTokens
 }
 
-// bySecret returns the holder of a valid secret, or nil.
-func (t *tokenTable) bySecret(list []storage.Token, secret string, now time.Time) *Caller {
+// callerBySecret returns the holder of a secret, or nil if the secret is unknown or has expired.
+func (t *tokenCache) callerBySecret(list []storage.Token, secret string, now time.Time) *Caller {
 	hash, ms := tokens.Hash(secret), now.UnixMilli()
 	valid := func(expiresMs int64) bool { return expiresMs == 0 || ms < expiresMs }
 	known := t.compile(list)
@@ -58,8 +58,8 @@ func (t *tokenTable) bySecret(list []storage.Token, secret string, now time.Time
 	return nil
 }
 
-// byName returns the holder of the named token, or nil.
-func (t *tokenTable) byName(list []storage.Token, name string) *Caller {
+// callerByName returns the holder of the named token, or nil.
+func (t *tokenCache) callerByName(list []storage.Token, name string) *Caller {
 	known := t.compile(list)
 	for i := range known {
 		if known[i].Name == name {

@@ -21,16 +21,15 @@ import (
 )
 
 const (
-	// RetryTimeout is how long a request waits for a leader. It covers several
-	// elections, and stays well below the 10 s after which OpenTelemetry SDKs drop an
-	// export.
+	// RetryTimeout is how long a request waits for a leader. It covers several elections, and stays
+	// well below the 10 s after which OpenTelemetry SDKs drop an export.
 	RetryTimeout = 5 * time.Second
 
 	// AttemptTimeout bounds one attempt, so that an unresponsive leader does not use up
 	// the caller's deadline.
 	AttemptTimeout = 4 * time.Second
 
-	// ProbeTimeout bounds a Probe.
+	// ProbeTimeout bounds the duration of a call to Probe.
 	ProbeTimeout = time.Second
 
 	minBackoff = 5 * time.Millisecond
@@ -50,7 +49,7 @@ type Node interface {
 type Forwarder struct {
 	node      Node
 	peers     *peer.Pool
-	errs      rpcerr.Mapper
+	errMapper rpcerr.Mapper
 	onForward func()
 	tracker   *leaderTracker
 }
@@ -58,23 +57,23 @@ type Forwarder struct {
 // New starts tracking the leader of node. onForward is called for each
 // attempt that goes to another member.
 func New(node Node, pool *peer.Pool, errs rpcerr.Mapper, onForward func()) *Forwarder {
-	return &Forwarder{node: node, peers: pool, errs: errs, onForward: onForward, tracker: trackLeader(node.Leader, node.Changed)}
+	return &Forwarder{node: node, peers: pool, errMapper: errs, onForward: onForward, tracker: startLeaderTracker(node.Leader, node.Changed)}
 }
 
 // Close stops tracking the leader and wakes all waiting requests.
 func (f *Forwarder) Close() { f.tracker.close() }
 
 // Leader returns the current view of the leader.
-func (f *Forwarder) Leader() *Leader { return f.tracker.view() }
+func (f *Forwarder) Leader() *Leader { return f.tracker.currentLeader() }
 
 // TrackerMethod is a method expression such as dmtv1connect.TrackerClient.Status.
 type TrackerMethod[Req, Res any] = func(dmtv1connect.TrackerClient, context.Context, *connect.Request[Req]) (*connect.Response[Res], error)
 
-// AtLeader runs req on the leader, by local if this member leads and by remote
-// otherwise. It retries through an election and returns errors in wire form.
+// AtLeader runs req on the leader: it calls local if this member leads, and forwards req with
+// remote otherwise. It retries during an election, and returns errors as *connect.Error.
 //
-// The request must be safe to repeat. Retries are marked, so that the leader can
-// report the effect of an earlier attempt.
+// The request must be safe to repeat. Retries are marked, so that the leader can report the effect
+// of an earlier attempt.
 func AtLeader[Req, Res any](
 	ctx context.Context, f *Forwarder, req *connect.Request[Req],
 	local func(context.Context, *Req) (*Res, error),
@@ -98,7 +97,7 @@ func AtLeader[Req, Res any](
 		return res, err
 	})
 	if err != nil {
-		return nil, f.errs.Map(err)
+		return nil, f.errMapper.Map(err)
 	}
 	return connect.NewResponse(res), nil
 }
@@ -126,10 +125,11 @@ func Attempt[Req, Res any](
 	ctx, cancel := context.WithTimeout(ctx, AttemptTimeout)
 	defer cancel()
 	defer context.AfterFunc(v.Changed, cancel)()
-	res, err := remote(ctx, client, newRequest(ctx, f, req))
+	res, err := remote(ctx, client, newForwardedRequest(ctx, f, req))
 	if err != nil {
 		if d, _ := api.FromError(err); d.GetReason() == api.ReasonNotMember || d.GetReason() == api.ReasonNeedsTLS {
-			// The client is not at fault, and would drop its data after a denial.
+			// The leader has rejected this member's credentials. Return a retryable error, because
+			// the client is not at fault and would drop its data after a denial.
 			err = api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader, RetryAfterMs: api.ShortRetryMs}, "the leader rejects this member: %v", err)
 		}
 		return nil, rpcerr.Remote(err)
@@ -137,8 +137,7 @@ func Attempt[Req, Res any](
 	return res.Msg, nil
 }
 
-// Probe calls the member at address once, with a short timeout. It is for
-// information that the caller can do without.
+// Probe calls the member at address once, with a short timeout. Use it for optional information.
 func Probe[Req, Res any](ctx context.Context, f *Forwarder, address string, req *Req, remote TrackerMethod[Req, Res]) (*connect.Response[Res], error) {
 	c, err := f.peers.Clients(address)
 	if err != nil {
@@ -146,7 +145,7 @@ func Probe[Req, Res any](ctx context.Context, f *Forwarder, address string, req 
 	}
 	ctx, cancel := context.WithTimeout(ctx, ProbeTimeout)
 	defer cancel()
-	return remote(c.Tracker, ctx, newRequest(ctx, f, req))
+	return remote(c.Tracker, ctx, newForwardedRequest(ctx, f, req))
 }
 
 type anonymousKey struct{}
@@ -160,8 +159,8 @@ func WithAnonymous(ctx context.Context) context.Context {
 // IsAnonymous reports whether ctx was marked by WithAnonymous.
 func IsAnonymous(ctx context.Context) bool { return ctx.Value(anonymousKey{}) != nil }
 
-// newRequest wraps req with the headers of a forwarded request.
-func newRequest[Req any](ctx context.Context, f *Forwarder, req *Req) *connect.Request[Req] {
+// newForwardedRequest wraps req with the headers of a forwarded request.
+func newForwardedRequest[Req any](ctx context.Context, f *Forwarder, req *Req) *connect.Request[Req] {
 	r := connect.NewRequest(req)
 	r.Header().Set(api.ForwardedHeader, f.node.ID())
 	if IsAnonymous(ctx) {
@@ -170,8 +169,8 @@ func newRequest[Req any](ctx context.Context, f *Forwarder, req *Req) *connect.R
 	return r
 }
 
-// Retry calls try until it succeeds, fails permanently, or RetryTimeout has passed.
-// A forwarded request is tried once, because its sender retries.
+// Retry calls try until it succeeds, fails permanently, or RetryTimeout has passed. A forwarded
+// request is tried once, because the forwarding member retries it.
 func Retry[Res any](ctx context.Context, f *Forwarder, forwarded bool, try func(context.Context) (Res, error)) (Res, error) {
 	until := time.Now().Add(RetryTimeout)
 	if deadline, ok := ctx.Deadline(); ok {
@@ -191,10 +190,11 @@ func Retry[Res any](ctx context.Context, f *Forwarder, forwarded bool, try func(
 		if err == nil || forwarded || !rpcerr.Retryable(err) || !time.Now().Add(backoff).Before(until) {
 			return res, err
 		}
-		// Jitter spreads the requests that an election held up.
+		// Jitter spreads out the retries of the requests that an election has delayed.
 		wait := min(backoff/2+rand.N(backoff), time.Until(until))
 		if errors.Is(err, rpcerr.ErrNotLeader) {
-			// Only a new leader helps, and that ends the wait early.
+			// A retry is useless until there is a new leader, so wait for the longest backoff. A
+			// leader change ends the wait early.
 			wait = min(maxBackoff, time.Until(until))
 		}
 		timer := time.NewTimer(wait)

@@ -7,36 +7,35 @@ import (
 	"time"
 )
 
-// Leader is an immutable view of the leader. ID and Address are empty while there is
-// none.
+// Leader is an immutable view of the leader. ID and Address are empty while no leader is known.
 type Leader struct {
 	ID, Address string
 	Since       time.Time
 
-	// Changed is canceled when a newer view replaces this one.
-	Changed context.Context
-	expire  context.CancelFunc
+	// Changed is cancelled when a newer view replaces this one.
+	Changed       context.Context
+	signalChanged context.CancelFunc
 }
 
 // leaderTracker publishes the current Leader.
 type leaderTracker struct {
-	current atomic.Pointer[Leader]
-	stop    context.CancelFunc
-	done    sync.WaitGroup
+	current   atomic.Pointer[Leader]
+	stop      context.CancelFunc
+	goroutine sync.WaitGroup
 }
 
-// trackLeader follows the result of leader. changed returns a channel that is closed
-// at the next possible change.
-func trackLeader(leader func() (id, address string), changed func() <-chan struct{}) *leaderTracker {
+// startLeaderTracker starts a goroutine that publishes each change in the result of leader. changed
+// returns a channel that is closed when the leader may have changed.
+func startLeaderTracker(leader func() (id, address string), changed func() <-chan struct{}) *leaderTracker {
 	ctx, stop := context.WithCancel(context.Background())
 	l := &leaderTracker{stop: stop}
-	l.set(leader())
-	l.done.Go(func() {
+	l.setLeader(leader())
+	l.goroutine.Go(func() {
 		for {
 			next := changed()
 			id, address := leader()
-			if v := l.view(); id != v.ID || address != v.Address {
-				l.set(id, address)
+			if v := l.currentLeader(); id != v.ID || address != v.Address {
+				l.setLeader(id, address)
 			}
 			select {
 			case <-ctx.Done():
@@ -48,19 +47,19 @@ func trackLeader(leader func() (id, address string), changed func() <-chan struc
 	return l
 }
 
-func (l *leaderTracker) view() *Leader { return l.current.Load() }
+func (l *leaderTracker) currentLeader() *Leader { return l.current.Load() }
 
-func (l *leaderTracker) set(id, address string) {
+func (l *leaderTracker) setLeader(id, address string) {
 	v := &Leader{ID: id, Address: address, Since: time.Now()}
-	v.Changed, v.expire = context.WithCancel(context.Background())
+	v.Changed, v.signalChanged = context.WithCancel(context.Background())
 	if old := l.current.Swap(v); old != nil {
-		old.expire()
+		old.signalChanged()
 	}
 }
 
 // close stops tracking and wakes all waiters.
 func (l *leaderTracker) close() {
 	l.stop()
-	l.done.Wait()
-	l.view().expire()
+	l.goroutine.Wait()
+	l.currentLeader().signalChanged()
 }

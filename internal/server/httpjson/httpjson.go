@@ -24,13 +24,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
-	"github.com/distributed-median-tracker/dmt/internal/server/refusal"
+	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
 	"github.com/distributed-median-tracker/dmt/internal/shell"
 )
 
 var (
-	callPath = "/" + dmtv1connect.TrackerName + "/"
-	methods  = dmtv1.File_dmt_v1_tracker_proto.Services().ByName("Tracker").Methods()
+	trackerPathPrefix = "/" + dmtv1connect.TrackerName + "/"
+	trackerMethods    = dmtv1.File_dmt_v1_tracker_proto.Services().ByName("Tracker").Methods()
 )
 
 // Wrap adapts plain HTTP calls of the Tracker service. Other requests pass
@@ -38,18 +38,18 @@ var (
 func Wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		contentType := r.Header.Get("Content-Type")
-		unclean := strings.Contains(r.URL.Path, "/../") // http.ServeMux redirects it
-		if unclean || !strings.HasPrefix(r.URL.Path, callPath) || strings.HasPrefix(contentType, "application/grpc") || strings.HasPrefix(contentType, "application/connect") {
+		unclean := strings.Contains(r.URL.Path, "/../") // http.ServeMux redirects such a path
+		if unclean || !strings.HasPrefix(r.URL.Path, trackerPathPrefix) || strings.HasPrefix(contentType, "application/grpc") || strings.HasPrefix(contentType, "application/connect") {
 			next.ServeHTTP(w, r)
 			return
 		}
-		buffer := &errorBuffer{ResponseWriter: w}
+		buffer := &errorBufferingWriter{ResponseWriter: w}
 		defer buffer.flush()
-		if err, status := checkCall(r); err != nil {
-			reject(w, r, status, err)
+		if err, status := checkRPCRequest(r); err != nil {
+			rejectRequest(w, r, status, err)
 			return
 		}
-		if method := methods.ByName(protoreflect.Name(r.URL.Path[len(callPath):])); method.IsStreamingServer() {
+		if method := trackerMethods.ByName(protoreflect.Name(r.URL.Path[len(trackerPathPrefix):])); method.IsStreamingServer() {
 			serveNDJSON(next, w, r)
 			return
 		}
@@ -57,31 +57,31 @@ func Wrap(next http.Handler) http.Handler {
 	})
 }
 
-// checkCall rejects an unknown RPC, a wrong HTTP method or an unsupported content
+// checkRPCRequest rejects an unknown RPC, a wrong HTTP method or an unsupported content
 // type.
-func checkCall(r *http.Request) (err *connect.Error, status int) {
-	name := strings.TrimPrefix(r.URL.Path, callPath)
-	method := methods.ByName(protoreflect.Name(name))
+func checkRPCRequest(r *http.Request) (err *connect.Error, status int) {
+	name := strings.TrimPrefix(r.URL.Path, trackerPathPrefix)
+	method := trackerMethods.ByName(protoreflect.Name(name))
 	kind, _, _ := strings.Cut(r.Header.Get("Content-Type"), ";")
 	kind = strings.ToLower(strings.TrimSpace(kind))
 	switch {
 	case method == nil:
 		return api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonUnknownMethod, "path", ""),
-			"path: there is no method %.80q; there are %s", name, strings.Join(methodNames(), ", ")), http.StatusNotFound
+			"path: there is no method %.80q; the methods are %s", name, strings.Join(methodNames(), ", ")), http.StatusNotFound
 	case r.Method == http.MethodGet && r.URL.Query().Has("message") && isReadOnly(method):
 		return nil, 0 // a Connect GET request
 	case r.Method != http.MethodPost:
 		return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonHTTPMethod, "method", http.MethodPost),
-			"method: %.20s; send a POST with the request as JSON: curl -H 'Content-Type: application/json' -d '{}' %s", r.Method, shell.Quote("http://"+r.Host+r.URL.Path)), http.StatusMethodNotAllowed
+			"method: %.20s is not allowed; send a POST with the request as JSON: curl -H 'Content-Type: application/json' -d '{}' %s", r.Method, shell.Quote("http://"+r.Host+r.URL.Path)), http.StatusMethodNotAllowed
 	case kind == "application/json":
 		r.Header.Set("Content-Type", kind) // drop any charset: JSON is always UTF-8
 	case kind != "application/proto" || method.IsStreamingServer():
-		was := "none"
+		problem := "the header is missing"
 		if kind != "" {
-			was = fmt.Sprintf("%.80q", kind)
+			problem = fmt.Sprintf("%.80q is not supported", kind)
 		}
 		return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonContentType, "Content-Type", "application/json"),
-			"Content-Type: %s; send the header Content-Type: application/json", was), http.StatusUnsupportedMediaType
+			"Content-Type: %s; send the header Content-Type: application/json", problem), http.StatusUnsupportedMediaType
 	}
 	return nil, 0
 }
@@ -93,9 +93,9 @@ func isReadOnly(method protoreflect.MethodDescriptor) bool {
 }
 
 func methodNames() []string {
-	names := make([]string, methods.Len())
+	names := make([]string, trackerMethods.Len())
 	for i := range names {
-		names[i] = string(methods.Get(i).Name())
+		names[i] = string(trackerMethods.Get(i).Name())
 	}
 	slices.Sort(names)
 	return names
@@ -103,8 +103,8 @@ func methodNames() []string {
 
 // NotFound responds with 404 and the list of RPCs.
 func NotFound(w http.ResponseWriter, r *http.Request) {
-	reject(w, r, http.StatusNotFound, api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonUnknownMethod, "path", ""),
-		"path: nothing is served at %.80q; calls go to POST %sMETHOD, METHOD being one of %s", r.Method+" "+r.URL.Path, callPath, strings.Join(methodNames(), ", ")))
+	rejectRequest(w, r, http.StatusNotFound, api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonUnknownMethod, "path", ""),
+		"path: nothing is served at %.80q; calls go to POST %sMETHOD, where METHOD is one of %s", r.Method+" "+r.URL.Path, trackerPathPrefix, strings.Join(methodNames(), ", ")))
 }
 
 // RequirePost rejects methods other than POST. The error describes the expected
@@ -115,41 +115,41 @@ func RequirePost(payload string, next http.Handler) http.HandlerFunc {
 			next.ServeHTTP(w, r)
 			return
 		}
-		reject(w, r, http.StatusMethodNotAllowed, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonHTTPMethod, "method", http.MethodPost),
-			"method: %.20s; send a POST with %s", r.Method, payload))
+		rejectRequest(w, r, http.StatusMethodNotAllowed, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonHTTPMethod, "method", http.MethodPost),
+			"method: %.20s is not allowed; send a POST with %s", r.Method, payload))
 	}
 }
 
 // jsonError is the body of an error response. Connect clients read code, message and
 // details. The other fields repeat the detail for plain HTTP clients.
 type jsonError struct {
-	Code         string       `json:"code"`
-	Message      string       `json:"message"`
-	Reason       string       `json:"reason"`
-	Field        string       `json:"field"`
-	Limit        string       `json:"limit,omitempty"`
-	Leader       string       `json:"leader,omitempty"`
-	RetryAfterMs int64        `json:"retry_after_ms,omitempty"`
-	Details      []jsonDetail `json:"details,omitempty"`
+	Code         string            `json:"code"`
+	Message      string            `json:"message"`
+	Reason       string            `json:"reason"`
+	Field        string            `json:"field"`
+	Limit        string            `json:"limit,omitempty"`
+	Leader       string            `json:"leader,omitempty"`
+	RetryAfterMs int64             `json:"retry_after_ms,omitempty"`
+	Details      []jsonErrorDetail `json:"details,omitempty"`
 }
 
-// jsonDetail is a detail as Connect writes it.
-type jsonDetail struct {
+// jsonErrorDetail is an error detail in Connect's JSON format.
+type jsonErrorDetail struct {
 	Type  string          `json:"type"`
-	Value string          `json:"value"` // base64 without padding
+	Value string          `json:"value"` // the protobuf message in base64, without padding
 	Debug json.RawMessage `json:"debug,omitempty"`
 }
 
 func newJSONError(err *connect.Error) *jsonError {
 	e := &jsonError{Code: err.Code().String(), Message: err.Message()}
 	for _, d := range err.Details() {
-		e.Details = append(e.Details, jsonDetail{Type: d.Type(), Value: base64.RawStdEncoding.EncodeToString(d.Bytes())})
+		e.Details = append(e.Details, jsonErrorDetail{Type: d.Type(), Value: base64.RawStdEncoding.EncodeToString(d.Bytes())})
 	}
 	return e
 }
 
-// promoteDetail copies the ErrorDetail into the top-level fields.
-func (e *jsonError) promoteDetail() {
+// copyDetailToTopLevel copies the fields of the ErrorDetail to the top level of the JSON error.
+func (e *jsonError) copyDetailToTopLevel() {
 	for _, detail := range e.Details {
 		d := &dmtv1.ErrorDetail{}
 		b, err := base64.RawStdEncoding.DecodeString(detail.Value)
@@ -157,27 +157,28 @@ func (e *jsonError) promoteDetail() {
 			e.Reason, e.Field, e.Limit, e.Leader, e.RetryAfterMs = d.GetReason(), d.GetField(), d.GetLimit(), d.GetLeader(), d.GetRetryAfterMs()
 		}
 	}
-	if e.Reason == "" && strings.Contains(e.Message, "larger than configured max") { // Connect's error for an oversized body of unknown length
+	// this text is Connect's error for an oversized body of unknown length
+	if e.Reason == "" && strings.Contains(e.Message, "larger than configured max") {
 		e.Reason, e.Limit = api.ReasonTooLarge, fmt.Sprint(api.MaxRequestBytes)
 		e.Message = fmt.Sprintf("request of more than %d bytes; send it in parts", api.MaxRequestBytes)
 	}
 }
 
-// reject records and writes an error of this package.
-func reject(w http.ResponseWriter, r *http.Request, status int, err *connect.Error) {
-	refusal.RecordError(r.Context(), err)
+// rejectRequest records err for the rejection metrics, and writes it as a JSON response.
+func rejectRequest(w http.ResponseWriter, r *http.Request, status int, err *connect.Error) {
+	rejection.RecordError(r.Context(), err)
 	writeError(w, status, newJSONError(err))
 }
 
 func writeError(w http.ResponseWriter, status int, e *jsonError) {
-	e.promoteDetail()
+	e.copyDetailToTopLevel()
 	if e.Reason == api.ReasonTooLarge && status == http.StatusTooManyRequests {
 		status = http.StatusRequestEntityTooLarge
 	}
 	var b bytes.Buffer
 	enc := json.NewEncoder(&b)
 	enc.SetEscapeHTML(false)
-	_ = enc.Encode(e) // strings, numbers and parsed JSON cannot fail
+	_ = enc.Encode(e) // encoding strings, numbers and valid JSON cannot fail
 	h := w.Header()
 	h.Del("Content-Length")
 	h.Set("Content-Type", "application/json")
@@ -188,15 +189,15 @@ func writeError(w http.ResponseWriter, status int, e *jsonError) {
 	_, _ = io.Copy(w, &b) // fails only if the client has disconnected
 }
 
-// errorBuffer passes a response through, but buffers a Connect error so that it can
+// errorBufferingWriter passes a response through, but buffers a Connect error so that it can
 // be rewritten.
-type errorBuffer struct {
+type errorBufferingWriter struct {
 	http.ResponseWriter
-	status int // status of the buffered error, or 0
+	status int // HTTP status of the buffered error, or 0 if no error is buffered
 	body   bytes.Buffer
 }
 
-func (h *errorBuffer) WriteHeader(status int) {
+func (h *errorBufferingWriter) WriteHeader(status int) {
 	if status >= 400 && h.status == 0 && h.Header().Get("Content-Type") == "application/json" && h.Header().Get("Content-Encoding") == "" {
 		h.status = status
 		return
@@ -204,18 +205,18 @@ func (h *errorBuffer) WriteHeader(status int) {
 	h.ResponseWriter.WriteHeader(status)
 }
 
-func (h *errorBuffer) Write(b []byte) (int, error) {
+func (h *errorBufferingWriter) Write(b []byte) (int, error) {
 	if h.status != 0 {
 		return h.body.Write(b)
 	}
 	return h.ResponseWriter.Write(b)
 }
 
-// Unwrap is for http.ResponseController.
-func (h *errorBuffer) Unwrap() http.ResponseWriter { return h.ResponseWriter }
+// Unwrap lets http.ResponseController reach the underlying writer.
+func (h *errorBufferingWriter) Unwrap() http.ResponseWriter { return h.ResponseWriter }
 
 // flush writes the buffered error, if any.
-func (h *errorBuffer) flush() {
+func (h *errorBufferingWriter) flush() {
 	if h.status == 0 {
 		return
 	}

@@ -39,7 +39,7 @@ func TestWrap_WritesPlainJSON(t *testing.T) {
 	_, tracker := dmtv1connect.NewTrackerHandler(failingTracker{})
 	f := func(method, rpc, contentType, body string, wantStatus int, want string) {
 		t.Helper()
-		r := httptest.NewRequest(method, callPath+rpc, strings.NewReader(body))
+		r := httptest.NewRequest(method, trackerPathPrefix+rpc, strings.NewReader(body))
 		r.Header.Set("Content-Type", contentType)
 		w := httptest.NewRecorder()
 		Wrap(tracker).ServeHTTP(w, r)

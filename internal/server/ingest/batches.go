@@ -15,28 +15,28 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// Batches stores batches of sketches, each exactly once. After a general error
-// (unavailable, overload) any of them may be stored, and the client resends them
-// all. An error that names a batch says nothing about the others.
-func (in *Ingester) Batches(ctx context.Context, req *connect.Request[dmtv1.IngestRequest]) (*connect.Response[dmtv1.IngestResponse], error) {
+// IngestBatches stores batches of sketches, each exactly once. After a general error (unavailable,
+// overload), any of the batches may be stored, and the client resends them all. After an error that
+// names one batch, the outcome of the other batches is unknown.
+func (in *Ingester) IngestBatches(ctx context.Context, req *connect.Request[dmtv1.IngestRequest]) (*connect.Response[dmtv1.IngestResponse], error) {
 	if err := validate.CheckShape(req.Msg); err != nil {
 		return nil, err
 	}
 	if err := auth.CallerOf(ctx).CheckBatches(req.Msg); err != nil {
 		return nil, err
 	}
-	if err := in.checkWidths(req.Msg); err != nil {
+	if err := in.checkCoarseEntriesSupported(req.Msg); err != nil {
 		return nil, err
 	}
-	if err := in.checkEntries(req.Msg); err != nil {
+	if err := in.checkEntriesSupported(req.Msg); err != nil {
 		return nil, err
 	}
 	forwarded := api.IsForwarded(req.Header())
 	res, err := forward.Retry(ctx, in.forwarder, forwarded, func(ctx context.Context) (*dmtv1.IngestResponse, error) {
-		return in.submit(ctx, req.Msg, forwarded)
+		return in.submitRequest(ctx, req.Msg, forwarded)
 	})
 	if err != nil {
-		return nil, in.errs.Map(err)
+		return nil, in.errMapper.Map(err)
 	}
 	batches, results := req.Msg.GetBatches(), res.GetResults()
 	for i := range min(len(batches), len(results)) {
@@ -45,39 +45,40 @@ func (in *Ingester) Batches(ctx context.Context, req *connect.Request[dmtv1.Inge
 	return connect.NewResponse(res), nil
 }
 
-// submit makes one attempt, coalesced with concurrent requests.
-func (in *Ingester) submit(ctx context.Context, req *dmtv1.IngestRequest, forwarded bool) (*dmtv1.IngestResponse, error) {
-	to := in.toLeader
+// submitRequest makes one attempt to ingest req, coalesced with concurrent requests.
+func (in *Ingester) submitRequest(ctx context.Context, req *dmtv1.IngestRequest, forwarded bool) (*dmtv1.IngestResponse, error) {
+	to := in.forwardCoalescer
 	switch {
 	case in.node.IsLeader():
-		to = in.toLog
+		to = in.commitCoalescer
 	case forwarded:
 		return nil, rpcerr.ErrNotLeader
 	}
 	return to.ingest(ctx, req)
 }
 
-// commitRequest is commitRequests for a single request.
+// commitRequest validates and commits a single request on the leader.
 func (in *Ingester) commitRequest(ctx context.Context, req *dmtv1.IngestRequest) (*dmtv1.IngestResponse, error) {
 	a := in.commitRequests(ctx, []*dmtv1.IngestRequest{req})[0]
-	return a.res, a.err
+	return a.response, a.err
 }
 
 // commitRequests validates requests and commits them in one log entry. An invalid
 // request does not affect the others. It runs on the leader.
-func (in *Ingester) commitRequests(ctx context.Context, reqs []*dmtv1.IngestRequest) []result {
+func (in *Ingester) commitRequests(ctx context.Context, reqs []*dmtv1.IngestRequest) []requestResult {
 	if err := in.node.Admits(); err != nil {
-		return failAll(len(reqs), err, false)
+		return failedResults(len(reqs), err, false)
 	}
 	validator, err := in.newValidator()
 	if err != nil {
-		return failAll(len(reqs), err, false)
+		return failedResults(len(reqs), err, false)
 	}
-	results := make([]result, len(reqs))
+	results := make([]requestResult, len(reqs))
 	batches := make([]*validate.Batch, 0, len(reqs))
 	for i, req := range reqs {
-		// A follower of an older release forwards requests without this check.
-		if results[i].err = in.checkEntries(req); results[i].err != nil {
+		// Check the format again, because a follower of an older release forwards requests without
+		// this check.
+		if results[i].err = in.checkEntriesSupported(req); results[i].err != nil {
 			continue
 		}
 		if batches, err = validator.AppendBatches(ctx, batches, req); err != nil {
@@ -89,29 +90,29 @@ func (in *Ingester) commitRequests(ctx context.Context, reqs []*dmtv1.IngestRequ
 		switch n := len(req.GetBatches()); {
 		case results[i].err != nil:
 		case err != nil:
-			results[i] = result{err: err, retryAlone: len(reqs) > 1 && isBatchError(err)}
+			results[i] = requestResult{err: err, retryAlone: len(reqs) > 1 && isBatchError(err)}
 		default:
-			results[i].res, results[i].err = in.ingestResponse(&validator, req, batches[:n], outcomes[:n])
+			results[i].response, results[i].err = in.buildIngestResponse(&validator, req, batches[:n], outcomes[:n])
 			batches, outcomes = batches[n:], outcomes[n:]
 		}
 	}
 	return results
 }
 
-// ingestResponse builds the response from the outcomes of a request's batches.
-func (in *Ingester) ingestResponse(validator *validate.Validator, req *dmtv1.IngestRequest, batches []*validate.Batch, outcomes []storage.Outcome) (*dmtv1.IngestResponse, error) {
+// buildIngestResponse builds the response from the outcomes of a request's batches.
+func (in *Ingester) buildIngestResponse(validator *validate.Validator, req *dmtv1.IngestRequest, batches []*validate.Batch, outcomes []storage.Outcome) (*dmtv1.IngestResponse, error) {
 	results := make([]*dmtv1.BatchResult, len(batches))
 	for i, o := range outcomes {
-		r := &dmtv1.BatchResult{Status: dmtv1.BatchResult_APPLIED, Refused: batches[i].Refusals, RefusedCount: uint64(o.Refused), AppliedIndex: o.Index}
+		r := &dmtv1.BatchResult{Status: dmtv1.BatchResult_APPLIED, Refused: batches[i].Rejections, RefusedCount: uint64(o.Refused), AppliedIndex: o.Index}
 		r.Accepted = uint64(len(req.Batches[i].GetEntries())) + uint64(batches[i].RejectedEarlier) - r.RefusedCount
 		switch o.Status {
 		case storage.Applied:
 		case storage.Duplicate:
-			// The first commit decided which entries to reject, at another time. Only their
-			// number is stored.
+			// The first commit of this batch chose the rejected entries, by an earlier clock. Only
+			// their number is stored, so the response cannot list them.
 			r.Status, r.Refused = dmtv1.BatchResult_DUPLICATE, nil
 		default:
-			return nil, outcomeError(o, validate.BatchField(i))
+			return nil, errorForOutcome(o, validate.BatchField(i))
 		}
 		results[i] = r
 	}
@@ -123,8 +124,8 @@ func (in *Ingester) ingestResponse(validator *validate.Validator, req *dmtv1.Ing
 	}, nil
 }
 
-// isBatchError reports whether an error of commit concerns one batch rather than the
-// leader.
+// isBatchError reports whether an error from commit was caused by one batch, rather than by the
+// state of the leader.
 func isBatchError(err error) bool {
 	var wire *connect.Error
 	return errors.As(err, &wire)

@@ -16,21 +16,21 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// The leader assembles classic histograms in memory. A request commits the scrapes that it
-// completes before it is answered, like native histograms. A background loop commits those
-// that had to wait.
+// The leader assembles classic histograms from their series in memory. A request commits the
+// scrapes that it completes before it gets its response. A background loop commits the scrapes that
+// have finished waiting for further series.
 
-// assembleEvery is the interval of the background loop. A longer one delays the scrapes that
-// have waited; a shorter one makes smaller log entries.
-const assembleEvery = time.Second
+// assemblyInterval is how often the background loop commits classic histograms. A longer interval
+// delays waiting scrapes; a shorter one makes smaller log entries.
+const assemblyInterval = time.Second
 
-var errFutureSample = intake.NewRefusal("bad_time", "the time is in the future")
+var errFutureSample = intake.NewRefusal("bad_time", "the sample's timestamp is in the future")
 
 // commitRemoteWrite stores the native histograms of a request, and the classic ones that it completes.
 func (in *Ingester) commitRemoteWrite(ctx context.Context, token string, points []intake.Point, report *remoteWriteReport) error {
-	input := report.classic
-	input.Samples = in.admitSamples(token, input.Samples, report.Report)
-	stored, err := in.storedLayouts(ctx, in.assembler.Unknown(input))
+	input := report.classicSamples
+	input.Samples = in.filterSamples(token, input.Samples, report.Report)
+	stored, err := in.readStoredLayouts(ctx, in.assembler.Unknown(input))
 	if err != nil {
 		return err
 	}
@@ -38,13 +38,13 @@ func (in *Ingester) commitRemoteWrite(ctx context.Context, token string, points 
 	if err := in.commitAssembled(ctx, token, points, b, report); err != nil || !b.Backlog {
 		return err
 	}
-	detail := api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: assembleEvery.Milliseconds()}
+	detail := api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: assemblyInterval.Milliseconds()}
 	return api.Error(connect.CodeUnavailable, detail, "too many scrapes of a classic histogram wait for their other series; send the request again")
 }
 
-// admitSamples refuses the samples that a token may not write, and those from the future,
-// which would make all later samples of their histogram late. It reuses the slice.
-func (in *Ingester) admitSamples(token string, samples []assembly.Sample, report *remotewrite.Report) []assembly.Sample {
+// filterSamples rejects the samples that the token may not write. It also rejects samples from the
+// future, which would make all later samples of their histogram appear late. It reuses the slice.
+func (in *Ingester) filterSamples(token string, samples []assembly.Sample, report *remotewrite.Report) []assembly.Sample {
 	allowed := func(*assembly.Series) bool { return true }
 	if token != "" {
 		sender := in.callerByName(token)
@@ -66,8 +66,9 @@ func (in *Ingester) admitSamples(token string, samples []assembly.Sample, report
 	})
 }
 
-// storedLayouts returns the layouts of those streams that have a checkpoint.
-func (in *Ingester) storedLayouts(ctx context.Context, keys []stream.Key) (map[stream.Key]stream.Layout, error) {
+// readStoredLayouts returns the histogram bucket layouts of the given streams, omitting streams
+// without a checkpoint.
+func (in *Ingester) readStoredLayouts(ctx context.Context, keys []stream.Key) (map[stream.Key]stream.Layout, error) {
 	layouts := make(map[stream.Key]stream.Layout)
 	for chunk := range slices.Chunk(keys, checkpointsPerRead) {
 		checkpoints, err := in.node.Store().Marks(ctx, chunk)
@@ -83,14 +84,15 @@ func (in *Ingester) storedLayouts(ctx context.Context, keys []stream.Key) (map[s
 	return layouts, nil
 }
 
-// commitAssembled commits a batch together with other points. The assembler keeps the batch
-// for another attempt unless it is committed or can never be.
+// commitAssembled commits the assembled histograms in b together with points. After a retryable
+// error, the assembler keeps b for another attempt.
 func (in *Ingester) commitAssembled(ctx context.Context, token string, points []intake.Point, b *assembly.Batch, report Report) error {
-	retry := true // also after a panic
+	retry := true // the initial value applies after a panic
 	defer func() { in.assembler.Finish(b, retry) }()
 	in.metrics.ObserveAssembly(b.Events, b.SizeBytes)
 	if len(b.Points) > 0 {
-		// A stream may have points of both forms. At one time, the native one goes first.
+		// A stream may have both native and classic points. The stable sort puts the native point
+		// first if their times are equal.
 		points = append(points, b.Points...)
 		slices.SortStableFunc(points, func(a, b intake.Point) int { return cmp.Compare(a.At, b.At) })
 	}
@@ -99,10 +101,11 @@ func (in *Ingester) commitAssembled(ctx context.Context, token string, points []
 	return err
 }
 
-// assembleClassic commits the scrapes that become due while this member leads, until ctx ends.
-func (in *Ingester) assembleClassic(ctx context.Context) {
-	var logLimit logLimiter
-	for tick := time.Tick(assembleEvery); ; {
+// runAssemblyLoop commits the classic histogram scrapes that become due while this member leads. It
+// runs until ctx ends.
+func (in *Ingester) runAssemblyLoop(ctx context.Context) {
+	var logLimit logRateLimiter
+	for tick := time.Tick(assemblyInterval); ; {
 		select {
 		case <-tick:
 		case <-ctx.Done():
@@ -113,15 +116,16 @@ func (in *Ingester) assembleClassic(ctx context.Context) {
 			in.metrics.ObserveAssembly([assembly.Events]uint64{}, 0)
 			continue
 		}
-		if err := in.commitDue(ctx, &logLimit); err != nil && ctx.Err() == nil && logLimit.allow("failed", time.Minute) {
-			in.errs.Log.Info("classic histograms not committed, will retry", "error", err)
+		if err := in.commitDueScrapes(ctx, &logLimit); err != nil && ctx.Err() == nil && logLimit.allow("failed", time.Minute) {
+			in.errMapper.Log.Info("classic histograms not committed, will retry", "error", err)
 		}
 	}
 }
 
-// commitDue commits batches until no scrape is due. No sender waits for their refusals, so
-// those are logged. A later scrape that is refused for the same reason fails its request.
-func (in *Ingester) commitDue(ctx context.Context, logLimit *logLimiter) error {
+// commitDueScrapes commits assembled scrapes until no scrape is due. Rejections are logged, because
+// no sender is waiting for a response. A sender gets the error when a later request completes a
+// scrape that is rejected for the same reason.
+func (in *Ingester) commitDueScrapes(ctx context.Context, logLimit *logRateLimiter) error {
 	for {
 		b, report := in.assembler.Due(time.Now()), &remoteWriteReport{Report: new(remotewrite.Report)}
 		if err := in.commitAssembled(ctx, "", nil, b, report); err != nil || len(b.Points) == 0 {
@@ -129,7 +133,7 @@ func (in *Ingester) commitDue(ctx context.Context, logLimit *logLimiter) error {
 		}
 		in.metrics.ObserveRemoteWrite(report.Report)
 		if report.Refused > 0 && logLimit.allow("refused", time.Minute) {
-			in.errs.Log.Warn("classic histograms refused", "detail", report.Text())
+			in.errMapper.Log.Warn("classic histograms rejected", "detail", report.Text())
 		}
 	}
 }

@@ -39,7 +39,7 @@ func TestClassic_RefusalsReachTheSender(t *testing.T) {
 		h := in.RemoteWriteHandler(remotewrite.Options{})
 		f := func(want string, series ...[]byte) {
 			t.Helper()
-			if got := postRemoteWrite(t, h, messageV1, series...).Body.String(); !strings.Contains(got, want) {
+			if got := postRemoteWrite(t, h, messageTypeV1, series...).Body.String(); !strings.Contains(got, want) {
 				t.Errorf("POST = %q, want %q", got, want)
 			}
 		}
@@ -60,7 +60,7 @@ func TestClassic_BacklogIsRepeatedAndNotDropped(t *testing.T) {
 			series = append(series, totalOf("a", time.Now().Add(time.Duration(k-720)*5*time.Second), float64(k)))
 		}
 		for _, want := range []int{http.StatusServiceUnavailable, http.StatusNoContent} {
-			if w := postRemoteWrite(t, h, messageV1, series...); w.Code != want {
+			if w := postRemoteWrite(t, h, messageTypeV1, series...); w.Code != want {
 				t.Errorf("POST = %d %s, want %d", w.Code, w.Body, want)
 			}
 			time.Sleep(15 * time.Second)
@@ -91,7 +91,7 @@ func TestUpgrade_ClassicIsIgnoredAndVersion2Waits(t *testing.T) {
 			t.Errorf("commitPayload(1.0) = %v, want nil", err)
 		}
 		wantMetrics(t, in, `dmt_remote_write_ignored_total{kind="sample"} 1`)
-		if w := postRemoteWrite(t, h, messageV2); w.Code != http.StatusServiceUnavailable || w.Header().Get("Retry-After") == "" {
+		if w := postRemoteWrite(t, h, messageTypeV2); w.Code != http.StatusServiceUnavailable || w.Header().Get("Retry-After") == "" {
 			t.Errorf("POST(2.0) = %d %q, want 503 with Retry-After", w.Code, w.Body)
 		}
 	})
@@ -110,13 +110,13 @@ func TestClassic_ConcurrentShardsCountOnce(t *testing.T) {
 						labels := writetest.Labels("__name__", "lat_bucket", "instance", fmt.Sprint(node), "le", le)
 						series = append(series, writetest.Sample(labels, begin.Add(time.Duration(k)*time.Second), float64(7+k)))
 					}
-					postRemoteWrite(t, h, messageV1, series...)
+					postRemoteWrite(t, h, messageTypeV1, series...)
 					time.Sleep(time.Second)
 				}
 			})
 		}
 		shards.Wait()
-		time.Sleep(2 * assembleEvery)
+		time.Sleep(2 * assemblyInterval)
 		wantMetrics(t, in, "dmt_ingest_values_total 70", `dmt_remote_write_assembly_total{event="complete"} 75`)
 	})
 }

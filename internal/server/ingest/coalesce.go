@@ -14,17 +14,17 @@ import (
 )
 
 const (
-	// maxConcurrentCalls bounds the calls in flight. Requests that arrive meanwhile
-	// share the next call. Fewer calls make larger groups and longer waits: the mean
-	// wait is the commit latency divided by this number.
+	// maxConcurrentCalls bounds a coalescer's calls in flight. Requests that arrive meanwhile share
+	// the next call. Fewer calls make larger groups and longer waits: the mean wait is the commit
+	// latency divided by this number.
 	maxConcurrentCalls = 4
 
-	// maxGroupBytes and maxGroupRequests bound one call.
+	// maxGroupBytes and maxGroupRequests bound the size of one group of coalesced requests.
 	maxGroupBytes    = 256 << 10
 	maxGroupRequests = 512
 
-	// maxCoalescedBytes is the size from which a request is sent alone. Coalescing would
-	// save little, and such requests would delay small ones.
+	// maxCoalescedBytes is the size from which a request is sent alone. Coalescing such a request
+	// would save little, and would delay the small requests in its group.
 	maxCoalescedBytes = admission.LargeWriteBytes
 
 	// lingerTime is how long the leader collects requests while other calls are in
@@ -36,47 +36,48 @@ const (
 // coalescer groups small concurrent requests into one call. Forwarding and proposing
 // cost nearly the same for hundreds of batches as for one.
 type coalescer struct {
-	send   sender
-	linger time.Duration
-	ctx    context.Context // canceled by close
-	stop   context.CancelFunc
+	send       sendGroupFunc
+	lingerTime time.Duration
+	ctx        context.Context // cancelled by close
+	stop       context.CancelFunc
 
-	mu        sync.Mutex // guards the fields below
-	waiting   []*waiter
-	gathering bool // a call has started and will take the waiting requests
-	inFlight  int  // calls, including a gathering one
-	closed    bool
+	mu             sync.Mutex // guards the fields below
+	queue          []*queuedRequests
+	isFormingGroup bool // a call has started but has not yet taken its group from the queue
+	callsInFlight  int  // includes a call that has not yet taken its group
+	closed         bool
 
-	calls sync.WaitGroup
+	callGoroutines sync.WaitGroup
 }
 
-// sender ingests requests and returns one result for each.
-type sender func(context.Context, []*dmtv1.IngestRequest) []result
+// sendGroupFunc ingests a group of requests and returns one result for each request.
+type sendGroupFunc func(context.Context, []*dmtv1.IngestRequest) []requestResult
 
-// waiter holds the request of a client, or a group from a follower.
-type waiter struct {
-	reqs      []*dmtv1.IngestRequest
-	size      int // total bytes
-	since     time.Time
-	anonymous bool
-	canceled  <-chan struct{} // closed when the caller stops waiting
-	done      chan []result   // buffered; receives once
+// queuedRequests is a queue entry of the coalescer. It holds one request of a client, or a group of
+// requests from a follower.
+type queuedRequests struct {
+	reqs        []*dmtv1.IngestRequest
+	sizeBytes   int // estimated size of all requests in reqs
+	queuedAt    time.Time
+	isAnonymous bool
+	callerDone  <-chan struct{}      // closed when the caller stops waiting
+	results     chan []requestResult // buffered; receives the results exactly once
 }
 
-// result is the outcome of one request of a group.
-type result struct {
-	res        *dmtv1.IngestResponse
+// requestResult is the outcome of one request of a group.
+type requestResult struct {
+	response   *dmtv1.IngestResponse
 	err        error
-	retryAlone bool // another request may have caused err, so resend this one alone
+	retryAlone bool // another request of the group may have caused err, so this request must be resent alone
 }
 
-// failAll gives n requests the same error.
-func failAll(n int, err error, retryAlone bool) []result {
-	return slices.Repeat([]result{{err: err, retryAlone: retryAlone}}, n)
+// failedResults returns n results with the same error.
+func failedResults(n int, err error, retryAlone bool) []requestResult {
+	return slices.Repeat([]requestResult{{err: err, retryAlone: retryAlone}}, n)
 }
 
-func newCoalescer(send sender, linger time.Duration) *coalescer {
-	c := &coalescer{send: send, linger: linger}
+func newCoalescer(send sendGroupFunc, linger time.Duration) *coalescer {
+	c := &coalescer{send: send, lingerTime: linger}
 	c.ctx, c.stop = context.WithCancel(context.Background())
 	return c
 }
@@ -86,48 +87,48 @@ func (c *coalescer) close() {
 	c.closed = true
 	c.mu.Unlock()
 	c.stop()
-	c.calls.Wait()
+	c.callGoroutines.Wait()
 }
 
 // ingest makes one attempt for req, within forward.AttemptTimeout.
 func (c *coalescer) ingest(ctx context.Context, req *dmtv1.IngestRequest) (*dmtv1.IngestResponse, error) {
 	began, reqs := time.Now(), []*dmtv1.IngestRequest{req}
-	if size := ingestSize(req); size < maxCoalescedBytes {
-		if got := c.join(ctx, &waiter{reqs: reqs, size: size, since: began})[0]; !got.retryAlone {
-			return got.res, got.err
+	if size := estimateRequestBytes(req); size < maxCoalescedBytes {
+		if got := c.enqueueAndWait(ctx, &queuedRequests{reqs: reqs, sizeBytes: size, queuedAt: began})[0]; !got.retryAlone {
+			return got.response, got.err
 		}
 	}
 	ctx, cancel := context.WithDeadline(ctx, began.Add(forward.AttemptTimeout))
 	defer cancel()
 	got := c.send(ctx, reqs)[0]
-	return got.res, got.err
+	return got.response, got.err
 }
 
-// ingestMany is ingest for a group that a follower has coalesced.
-func (c *coalescer) ingestMany(ctx context.Context, reqs []*dmtv1.IngestRequest) []result {
-	w := &waiter{reqs: reqs, since: time.Now()}
+// ingestGroup makes one attempt for a group of requests that a follower has coalesced.
+func (c *coalescer) ingestGroup(ctx context.Context, reqs []*dmtv1.IngestRequest) []requestResult {
+	w := &queuedRequests{reqs: reqs, queuedAt: time.Now()}
 	for _, r := range reqs {
-		w.size += ingestSize(r)
+		w.sizeBytes += estimateRequestBytes(r)
 	}
-	return c.join(ctx, w)
+	return c.enqueueAndWait(ctx, w)
 }
 
-// join queues w and waits for its results.
-func (c *coalescer) join(ctx context.Context, w *waiter) []result {
-	w.anonymous, w.canceled, w.done = forward.IsAnonymous(ctx), ctx.Done(), make(chan []result, 1)
+// enqueueAndWait queues w and waits for its results.
+func (c *coalescer) enqueueAndWait(ctx context.Context, w *queuedRequests) []requestResult {
+	w.isAnonymous, w.callerDone, w.results = forward.IsAnonymous(ctx), ctx.Done(), make(chan []requestResult, 1)
 	if !c.enqueue(w) {
-		return failAll(len(w.reqs), raftfsm.ErrClosed, false)
+		return failedResults(len(w.reqs), raftfsm.ErrClosed, false)
 	}
 	select {
-	case got := <-w.done:
+	case got := <-w.results:
 		return got
 	case <-ctx.Done():
-		return failAll(len(w.reqs), fmt.Errorf("%w: %w", raftfsm.ErrIndeterminate, ctx.Err()), false)
+		return failedResults(len(w.reqs), fmt.Errorf("%w: %w", raftfsm.ErrIndeterminate, ctx.Err()), false)
 	}
 }
 
-// ingestSize estimates the encoded size of a request.
-func ingestSize(req *dmtv1.IngestRequest) (n int) {
+// estimateRequestBytes estimates the encoded size of a request.
+func estimateRequestBytes(req *dmtv1.IngestRequest) (n int) {
 	for _, b := range req.GetBatches() {
 		n += 64
 		for _, e := range b.GetEntries() {
@@ -138,87 +139,88 @@ func ingestSize(req *dmtv1.IngestRequest) (n int) {
 }
 
 // enqueue queues w and starts a call if possible. It returns false after close.
-func (c *coalescer) enqueue(w *waiter) bool {
+func (c *coalescer) enqueue(w *queuedRequests) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
 		return false
 	}
-	c.waiting = append(c.waiting, w)
-	c.start()
+	c.queue = append(c.queue, w)
+	c.maybeStartCall()
 	return true
 }
 
-// start begins a call for the waiting requests, unless one is gathering or the limit
-// is reached. mu is held.
-func (c *coalescer) start() {
-	if len(c.waiting) > 0 && !c.gathering && c.inFlight < maxConcurrentCalls {
-		c.gathering = true
-		c.inFlight++
-		c.calls.Go(c.run)
+// maybeStartCall starts a call for the queued requests. It does nothing if a started call has yet
+// to take its group, or if maxConcurrentCalls calls are in flight. The caller holds mu.
+func (c *coalescer) maybeStartCall() {
+	if len(c.queue) > 0 && !c.isFormingGroup && c.callsInFlight < maxConcurrentCalls {
+		c.isFormingGroup = true
+		c.callsInFlight++
+		c.callGoroutines.Go(c.runCall)
 	}
 }
 
-// run makes one call.
-func (c *coalescer) run() {
-	if c.linger > 0 && c.othersInFlight() {
-		time.Sleep(c.linger)
+// runCall takes one group from the queue and sends it.
+func (c *coalescer) runCall() {
+	if c.lingerTime > 0 && c.hasOtherCallsInFlight() {
+		time.Sleep(c.lingerTime)
 	}
-	if group := c.nextGroup(); group != nil {
-		c.call(group)
+	if group := c.dequeueGroup(); group != nil {
+		c.sendAndDistribute(group)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.inFlight--
-	c.start()
+	c.callsInFlight--
+	c.maybeStartCall()
 }
 
-func (c *coalescer) othersInFlight() bool {
+func (c *coalescer) hasOtherCallsInFlight() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.inFlight > 1
+	return c.callsInFlight > 1
 }
 
-// nextGroup removes the next group from the queue. It returns nil if no caller is
-// still waiting.
-func (c *coalescer) nextGroup() (group []*waiter) {
+// dequeueGroup removes the next group from the queue. It skips cancelled requests, and returns nil
+// if no other request is queued.
+func (c *coalescer) dequeueGroup() (group []*queuedRequests) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	requests, size := 0, 0
-	for len(c.waiting) > 0 {
-		w := c.waiting[0]
-		if len(group) > 0 && (size+w.size > maxGroupBytes || requests+len(w.reqs) > maxGroupRequests) {
+	for len(c.queue) > 0 {
+		w := c.queue[0]
+		if len(group) > 0 && (size+w.sizeBytes > maxGroupBytes || requests+len(w.reqs) > maxGroupRequests) {
 			break
 		}
-		c.waiting[0], c.waiting = nil, c.waiting[1:]
+		c.queue[0], c.queue = nil, c.queue[1:]
 		select {
-		case <-w.canceled:
+		case <-w.callerDone:
 			continue
 		default:
 		}
 		group = append(group, w)
-		requests, size = requests+len(w.reqs), size+w.size
+		requests, size = requests+len(w.reqs), size+w.sizeBytes
 	}
-	if len(c.waiting) == 0 {
-		c.waiting = nil // free the array after a burst
+	if len(c.queue) == 0 {
+		c.queue = nil // free the array after a burst
 	}
-	c.gathering = false
-	c.start()
+	c.isFormingGroup = false
+	c.maybeStartCall()
 	return group
 }
 
-// call sends a group and distributes the results.
-func (c *coalescer) call(group []*waiter) {
-	ctx, cancel := context.WithDeadline(c.ctx, group[0].since.Add(forward.AttemptTimeout)) // the oldest waiter
+// sendAndDistribute sends a group and distributes the results to its waiting callers.
+func (c *coalescer) sendAndDistribute(group []*queuedRequests) {
+	// the deadline counts from the oldest request of the group
+	ctx, cancel := context.WithDeadline(c.ctx, group[0].queuedAt.Add(forward.AttemptTimeout))
 	defer cancel()
 	ended := make(chan struct{})
 	var watch sync.WaitGroup
 	defer watch.Wait()
 	defer close(ended)
-	watch.Go(func() { // cancels the call once all waiters have left
+	watch.Go(func() { // cancels the call once every caller has stopped waiting
 		for _, w := range group {
 			select {
-			case <-w.canceled:
+			case <-w.callerDone:
 			case <-ended:
 				return
 			}
@@ -229,13 +231,15 @@ func (c *coalescer) call(group []*waiter) {
 	for _, w := range group {
 		reqs = append(reqs, w.reqs...)
 	}
-	if slices.ContainsFunc(group, func(w *waiter) bool { return w.anonymous }) { // groups are mixed only while the first token arrives
+	// a group mixes anonymous and authenticated requests only while the cluster's first token is
+	// being replicated
+	if slices.ContainsFunc(group, func(w *queuedRequests) bool { return w.isAnonymous }) {
 		ctx = forward.WithAnonymous(ctx)
 	}
 	results := c.send(ctx, reqs)
 	for _, w := range group {
 		n := len(w.reqs)
-		w.done <- results[:n:n]
+		w.results <- results[:n:n]
 		results = results[n:]
 	}
 }

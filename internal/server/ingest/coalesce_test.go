@@ -21,29 +21,29 @@ import (
 // each.
 type slowLeader struct {
 	takes time.Duration
-	fails func(reqs []*dmtv1.IngestRequest) []result // optional
+	fails func(reqs []*dmtv1.IngestRequest) []requestResult // optional
 
 	mu    sync.Mutex // guards the fields below
 	calls []int
 }
 
-func (l *slowLeader) send(ctx context.Context, reqs []*dmtv1.IngestRequest) []result {
+func (l *slowLeader) send(ctx context.Context, reqs []*dmtv1.IngestRequest) []requestResult {
 	l.mu.Lock()
 	l.calls = append(l.calls, len(reqs))
 	l.mu.Unlock()
 	select {
 	case <-time.After(l.takes):
 	case <-ctx.Done():
-		return failAll(len(reqs), ctx.Err(), false)
+		return failedResults(len(reqs), ctx.Err(), false)
 	}
 	if l.fails != nil {
 		if results := l.fails(reqs); results != nil {
 			return results
 		}
 	}
-	results := make([]result, len(reqs))
+	results := make([]requestResult, len(reqs))
 	for i, r := range reqs {
-		results[i].res = &dmtv1.IngestResponse{ClockMs: 7, Results: []*dmtv1.BatchResult{{AppliedIndex: r.GetBatches()[0].GetSeq()}}}
+		results[i].response = &dmtv1.IngestResponse{ClockMs: 7, Results: []*dmtv1.BatchResult{{AppliedIndex: r.GetBatches()[0].GetSeq()}}}
 	}
 	return results
 }
@@ -93,10 +93,10 @@ func TestCoalescer_GroupsRequestsAndSplitsResults(t *testing.T) {
 
 func TestCoalescer_IsolatesRequestErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := &slowLeader{takes: time.Millisecond, fails: func(reqs []*dmtv1.IngestRequest) []result {
+		l := &slowLeader{takes: time.Millisecond, fails: func(reqs []*dmtv1.IngestRequest) []requestResult {
 			for _, r := range reqs {
 				if r.GetBatches()[0].GetSeq() == 33 {
-					return failAll(len(reqs), rpcerr.ErrNotLeader, len(reqs) > 1)
+					return failedResults(len(reqs), rpcerr.ErrNotLeader, len(reqs) > 1)
 				}
 			}
 			return nil
@@ -113,8 +113,8 @@ func TestCoalescer_IsolatesRequestErrors(t *testing.T) {
 
 func TestCoalescer_SharesLeaderErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := &slowLeader{takes: time.Millisecond, fails: func(reqs []*dmtv1.IngestRequest) []result {
-			return failAll(len(reqs), rpcerr.ErrNotLeader, false)
+		l := &slowLeader{takes: time.Millisecond, fails: func(reqs []*dmtv1.IngestRequest) []requestResult {
+			return failedResults(len(reqs), rpcerr.ErrNotLeader, false)
 		}}
 		c := newCoalescer(l.send, 0)
 		defer c.close()
@@ -143,8 +143,8 @@ func TestCoalescer_CancelsAbandonedCalls(t *testing.T) {
 		}
 		synctest.Wait()
 		c.mu.Lock()
-		if c.inFlight != 0 || len(c.waiting) != 0 {
-			t.Errorf("%d calls go on, %d requests wait", c.inFlight, len(c.waiting))
+		if c.callsInFlight != 0 || len(c.queue) != 0 {
+			t.Errorf("%d calls go on, %d requests wait", c.callsInFlight, len(c.queue))
 		}
 		c.mu.Unlock()
 		c.close()
@@ -201,7 +201,7 @@ func TestCoalescer_TakesNoLongerThanATry(t *testing.T) {
 
 func TestCoalescer_IsolatesPanics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := &slowLeader{takes: time.Millisecond, fails: func(reqs []*dmtv1.IngestRequest) []result {
+		l := &slowLeader{takes: time.Millisecond, fails: func(reqs []*dmtv1.IngestRequest) []requestResult {
 			for _, r := range reqs {
 				if r.GetBatches()[0].GetSeq() == 33 {
 					panic("a bug")
@@ -209,7 +209,7 @@ func TestCoalescer_IsolatesPanics(t *testing.T) {
 			}
 			return nil
 		}}
-		s := &Ingester{errs: rpcerr.Mapper{Log: slog.New(slog.DiscardHandler)}}
+		s := &Ingester{errMapper: rpcerr.Mapper{Log: slog.New(slog.DiscardHandler)}}
 		c := newCoalescer(s.withRecover(l.send), 0)
 		defer c.close()
 		for i, err := range sendBurst(t.Context(), t, c, 64) {

@@ -15,12 +15,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// commit is the only way by which values enter the log. It enforces the
-// cardinality limits, proposes the batches and records the ingest metrics.
+// commit is the only path by which values enter the Raft log. It enforces the cardinality limits,
+// proposes the batches and records the ingest metrics. It runs on the leader.
 //
-// The batches are either all of producers or all of metric streams. commit
-// returns one outcome for each, and adds the entries that a limit has rejected
-// to their batch. field names batch i in errors. It runs on the leader.
+// The batches must either all belong to producers or all belong to metric streams. commit returns
+// one outcome per batch, and records in each batch the entries that a limit has rejected. field
+// names batch i in errors.
 func (in *Ingester) commit(ctx context.Context, batches []*validate.Batch, field func(i int) string) ([]storage.Outcome, error) {
 	if len(batches) == 0 {
 		return nil, nil
@@ -32,18 +32,19 @@ func (in *Ingester) commit(ctx context.Context, batches []*validate.Batch, field
 	for _, b := range batches {
 		coarse = append(coarse, b.Coarse...)
 	}
-	// Without their spans, the values would appear to be known to a base bucket.
+	// Record the spans of coarse values first. Without them, queries would treat the time of those
+	// values as exact to a bucket of the finest tier.
 	if err := in.node.Coarsen(ctx, coarse); err != nil {
-		return nil, retryAfterUpgrade(err)
+		return nil, makeFormatErrorRetryable(err)
 	}
-	release, err := in.reserve(ctx, batches, field)
+	release, err := in.evictAndReserve(ctx, batches, field)
 	if err != nil {
 		return nil, err
 	}
-	releaseReports, dropped := in.limiter.ReserveReports(in.node.Store(), batches)
+	releaseReports, dropped := in.cardinalityLimiter.ReserveReports(in.node.Store(), batches)
 	defer releaseReports()
 	in.metrics.ObserveDroppedReports(dropped)
-	propose := in.proposeNumbered
+	propose := in.proposeSequenced
 	if batches[0].Stream {
 		propose = in.proposeCheckpointed
 	}
@@ -53,20 +54,20 @@ func (in *Ingester) commit(ctx context.Context, batches []*validate.Batch, field
 	if err != nil {
 		return nil, err
 	}
-	in.record(batches, outcomes)
+	in.observeCommit(batches, outcomes)
 	return outcomes, nil
 }
 
-// proposeNumbered proposes batches that are deduplicated by producer and sequence number.
-func (in *Ingester) proposeNumbered(ctx context.Context, batches []*validate.Batch) ([]storage.Outcome, error) {
+// proposeSequenced proposes batches that are deduplicated by producer and sequence number.
+func (in *Ingester) proposeSequenced(ctx context.Context, batches []*validate.Batch) ([]storage.Outcome, error) {
 	list := make([]storage.Batch, len(batches))
 	for i, b := range batches {
 		if b.Rejected() {
-			return nil, rejectedValuesError(b.Refusals[0])
+			return nil, rejectedValuesError(b.Rejections[0])
 		}
 		list[i] = b.Data
 		if b.RejectedEarlier > 0 {
-			list[i].RefusedEntries = nil // the indexes of the earlier rejections are unknown
+			list[i].RefusedEntries = nil // a salvaged batch does not record which entries its first commit rejected
 		}
 	}
 	outcomes, err := in.node.Ingest(ctx, list)
@@ -76,9 +77,9 @@ func (in *Ingester) proposeNumbered(ctx context.Context, batches []*validate.Bat
 	return outcomes, err
 }
 
-// proposeCheckpointed proposes the batches of metric streams. Those that are
-// rejected or change nothing stay out of the log. The outcome is storage.Duplicate
-// for all that leave their checkpoint unchanged.
+// proposeCheckpointed proposes the batches of metric streams. Batches that are rejected or change
+// nothing stay out of the log. Every batch that leaves its checkpoint unchanged gets the outcome
+// storage.Duplicate.
 func (in *Ingester) proposeCheckpointed(ctx context.Context, batches []*validate.Batch) ([]storage.Outcome, error) {
 	outcomes := make([]storage.Outcome, len(batches))
 	list, indexes := make([]storage.Marked, 0, len(batches)), make([]int, 0, len(batches))
@@ -93,22 +94,22 @@ func (in *Ingester) proposeCheckpointed(ctx context.Context, batches []*validate
 	}
 	proposed, err := in.node.IngestMarked(ctx, list)
 	if err != nil {
-		return nil, retryAfterUpgrade(err)
+		return nil, makeFormatErrorRetryable(err)
 	}
 	for k, i := range indexes {
 		if outcomes[i] = proposed[k]; len(list[k].Marks) == 0 {
-			outcomes[i].Status = storage.Duplicate // it had only reports
+			outcomes[i].Status = storage.Duplicate // the batch had only liveness reports
 		}
 	}
 	return outcomes, nil
 }
 
-// record updates the ingest metrics after a commit.
-func (in *Ingester) record(batches []*validate.Batch, outcomes []storage.Outcome) {
+// observeCommit updates the ingest metrics after a commit.
+func (in *Ingester) observeCommit(batches []*validate.Batch, outcomes []storage.Outcome) {
 	var c metrics.Commit
 	for i, b := range batches {
 		switch status := outcomes[i].Status; {
-		case status == storage.Moved: // recorded by the next attempt
+		case status == storage.Moved: // a checkpoint conflict is retried, and the retry is counted instead
 		case status == storage.Applied:
 			c.Applied++
 			c.Sketches += len(b.Data.Deltas)
@@ -116,10 +117,10 @@ func (in *Ingester) record(batches []*validate.Batch, outcomes []storage.Outcome
 			for j := range b.Data.Deltas {
 				c.Bytes += len(b.Data.Deltas[j].Sketch)
 			}
-			in.metrics.ObserveRejected(b.Reasons)
-		case b.Stream && len(b.Reasons) > 0:
+			in.metrics.ObserveRejectedSketches(b.RejectedByReason)
+		case b.Stream && len(b.RejectedByReason) > 0:
 			c.Rejected++
-			in.metrics.ObserveRejected(b.Reasons)
+			in.metrics.ObserveRejectedSketches(b.RejectedByReason)
 		case status == storage.Duplicate:
 			c.Duplicate++
 		default:
@@ -129,11 +130,11 @@ func (in *Ingester) record(batches []*validate.Batch, outcomes []storage.Outcome
 	in.metrics.ObserveCommit(c)
 }
 
-// detectLostWrites has the node compare the acknowledgements that producers have
-// seen with the state. After a commit, the state must contain all of them.
+// detectLostWrites passes the highest sequence number that each producer has seen acknowledged to
+// the Raft node. After a commit, the state must contain all those batches, or writes were lost.
 func (in *Ingester) detectLostWrites(list []*validate.Batch, outcomes []storage.Outcome) {
 	for i, c := range list {
-		// An expired producer has lost nothing.
+		// Skip a producer that has expired from the deduplication table: its absence is not a loss.
 		if c.Acked > 0 && outcomes[i].Status != storage.TooOldToDeduplicate {
 			in.node.Acknowledged(c.Data.Producer, c.Acked)
 		}
@@ -143,9 +144,9 @@ func (in *Ingester) detectLostWrites(list []*validate.Batch, outcomes []storage.
 	}
 }
 
-// outcomeError returns the error for a batch that the state machine has permanently
+// errorForOutcome returns the error for a batch that the state machine has permanently
 // rejected, or nil.
-func outcomeError(o storage.Outcome, field string) error {
+func errorForOutcome(o storage.Outcome, field string) error {
 	fail := func(code connect.Code, reason, message string) error {
 		return api.Error(code, api.Detail(reason, field, ""), "%s: %s", field, message)
 	}
@@ -153,13 +154,13 @@ func outcomeError(o storage.Outcome, field string) error {
 	case storage.Applied, storage.Duplicate:
 		return nil
 	case storage.Conflict:
-		return fail(connect.CodeAlreadyExists, api.ReasonConflict, "another batch with other content was counted under this producer and sequence")
+		return fail(connect.CodeAlreadyExists, api.ReasonConflict, "a batch with different content was already ingested under this producer and sequence number")
 	case storage.TooOldToDeduplicate:
-		return fail(connect.CodeFailedPrecondition, api.ReasonTooOldToDeduplicate, "numbered so long ago that it may have been counted and forgotten; it is not counted now")
+		return fail(connect.CodeFailedPrecondition, api.ReasonTooOldToDeduplicate, "the batch is too old to deduplicate and may have been ingested before; it was not ingested now")
 	case storage.SeqWindow:
-		return fail(connect.CodeFailedPrecondition, api.ReasonWindow, "more than 63 batches ahead of the oldest one that is not settled; settle that first")
+		return fail(connect.CodeFailedPrecondition, api.ReasonWindow, "the batch is more than 63 sequence numbers after the producer's oldest unresolved batch; resend that batch first")
 	case storage.TotalOverflow:
 		return fail(connect.CodeResourceExhausted, api.ReasonTotalOverflow, "the cluster would hold more than 2^62 values")
 	}
-	return fail(connect.CodeInternal, "", fmt.Sprintf("unknown outcome %d", o.Status))
+	return fail(connect.CodeInternal, "", fmt.Sprintf("unknown batch outcome %d", o.Status))
 }

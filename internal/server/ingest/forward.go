@@ -17,89 +17,90 @@ import (
 )
 
 // forwardRequests sends requests to the leader in one call.
-func (in *Ingester) forwardRequests(ctx context.Context, reqs []*dmtv1.IngestRequest) []result {
+func (in *Ingester) forwardRequests(ctx context.Context, reqs []*dmtv1.IngestRequest) []requestResult {
 	if len(reqs) == 1 {
-		res, err := forward.Attempt(ctx, in.forwarder, false, reqs[0], in.commitRequest, sendRequest)
-		return []result{{res: res, err: err}}
+		res, err := forward.Attempt(ctx, in.forwarder, false, reqs[0], in.commitRequest, sendRequestToLeader)
+		return []requestResult{{response: res, err: err}}
 	}
-	here := func(context.Context, *dmtv1.PeerIngestRequest) (*dmtv1.PeerIngestResponse, error) {
+	local := func(context.Context, *dmtv1.PeerIngestRequest) (*dmtv1.PeerIngestResponse, error) {
 		return nil, rpcerr.ErrNotLeader // this member has just become the leader; the next attempt commits locally
 	}
-	res, err := forward.Attempt(ctx, in.forwarder, false, &dmtv1.PeerIngestRequest{Requests: reqs}, here, sendGroup)
+	res, err := forward.Attempt(ctx, in.forwarder, false, &dmtv1.PeerIngestRequest{Requests: reqs}, local, sendGroupToLeader)
 	if err == nil && len(res.GetAnswers()) != len(reqs) {
 		err = errResultCount
 	}
 	if err != nil {
-		return failAll(len(reqs), err, false)
+		return failedResults(len(reqs), err, false)
 	}
-	results := make([]result, len(reqs))
+	results := make([]requestResult, len(reqs))
 	for i, a := range res.GetAnswers() {
 		results[i] = resultFromProto(a)
 	}
 	return results
 }
 
-func sendRequest(ctx context.Context, c *peer.Clients, req *connect.Request[dmtv1.IngestRequest]) (*connect.Response[dmtv1.IngestResponse], error) {
+func sendRequestToLeader(ctx context.Context, c *peer.Clients, req *connect.Request[dmtv1.IngestRequest]) (*connect.Response[dmtv1.IngestResponse], error) {
 	return c.Tracker.Ingest(ctx, req)
 }
 
-func sendGroup(ctx context.Context, c *peer.Clients, req *connect.Request[dmtv1.PeerIngestRequest]) (*connect.Response[dmtv1.PeerIngestResponse], error) {
+func sendGroupToLeader(ctx context.Context, c *peer.Clients, req *connect.Request[dmtv1.PeerIngestRequest]) (*connect.Response[dmtv1.PeerIngestResponse], error) {
 	return c.Peer.Ingest(ctx, req)
 }
 
-var errResultCount = connect.NewError(connect.CodeInternal, errors.New("the leader answered another number of requests than it was sent"))
+var errResultCount = connect.NewError(connect.CodeInternal, errors.New("the number of results from the leader differs from the number of forwarded requests"))
 
 // ForwardedBatches ingests requests that a follower has coalesced.
-func (in *Ingester) ForwardedBatches(ctx context.Context, req *connect.Request[dmtv1.PeerIngestRequest]) (*connect.Response[dmtv1.PeerIngestResponse], error) {
+func (in *Ingester) IngestForwardedBatches(ctx context.Context, req *connect.Request[dmtv1.PeerIngestRequest]) (*connect.Response[dmtv1.PeerIngestResponse], error) {
 	reqs := req.Msg.GetRequests()
 	if n := len(reqs); n > maxGroupRequests {
-		return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "requests", fmt.Sprint(maxGroupRequests)), "requests: %d", n)
+		return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "requests", fmt.Sprint(maxGroupRequests)), "requests: too many in one forwarded group (%d)", n)
 	}
 	for _, r := range reqs {
 		if err := validate.CheckShape(r); err != nil {
-			return nil, err // the follower should have rejected it
+			return nil, err // fail the whole group, because the follower should have rejected this request
 		}
 	}
 	if !in.node.IsLeader() {
-		return nil, in.errs.Map(rpcerr.ErrNotLeader)
+		return nil, in.errMapper.Map(rpcerr.ErrNotLeader)
 	}
 	res := &dmtv1.PeerIngestResponse{}
-	for _, a := range in.toLog.ingestMany(ctx, reqs) {
+	for _, a := range in.commitCoalescer.ingestGroup(ctx, reqs) {
 		res.Answers = append(res.Answers, in.resultToProto(a))
 	}
 	return connect.NewResponse(res), nil
 }
 
-func (in *Ingester) resultToProto(a result) *dmtv1.PeerIngestAnswer {
+func (in *Ingester) resultToProto(a requestResult) *dmtv1.PeerIngestAnswer {
 	if a.err == nil {
-		return &dmtv1.PeerIngestAnswer{Response: a.res}
+		return &dmtv1.PeerIngestAnswer{Response: a.response}
 	}
-	err := in.errs.ConnectError(a.err)
-	detail, _ := api.FromError(err) // nil if there is none
+	err := in.errMapper.ConnectError(a.err)
+	detail, _ := api.FromError(err) // detail is nil if the error has no detail
 	return &dmtv1.PeerIngestAnswer{Code: uint32(err.Code()), Message: err.Message(), Detail: detail, Alone: a.retryAlone}
 }
 
-func resultFromProto(a *dmtv1.PeerIngestAnswer) result {
+func resultFromProto(a *dmtv1.PeerIngestAnswer) requestResult {
 	if a.GetResponse() != nil {
-		return result{res: a.GetResponse()}
+		return requestResult{response: a.GetResponse()}
 	}
 	err := connect.NewWireError(connect.Code(a.GetCode()), errors.New(a.GetMessage()))
 	if a.GetDetail() != nil {
-		if d, derr := connect.NewErrorDetail(a.GetDetail()); derr == nil { // otherwise code and message suffice
+		// if the detail cannot be encoded, the code and message suffice
+		if d, derr := connect.NewErrorDetail(a.GetDetail()); derr == nil {
 			err.AddDetail(d)
 		}
 	}
-	return result{err: rpcerr.Remote(err), retryAlone: a.GetAlone()}
+	return requestResult{err: rpcerr.Remote(err), retryAlone: a.GetAlone()}
 }
 
 // withRecover logs a panic in send and returns an error. Coalesced requests are
 // retried singly, so only the offending one fails.
-func (in *Ingester) withRecover(send sender) sender {
-	return func(ctx context.Context, reqs []*dmtv1.IngestRequest) (results []result) {
+func (in *Ingester) withRecover(send sendGroupFunc) sendGroupFunc {
+	return func(ctx context.Context, reqs []*dmtv1.IngestRequest) (results []requestResult) {
 		defer func() {
 			if p := recover(); p != nil {
-				err := in.errs.Recover(ctx, connect.Spec{Procedure: dmtv1connect.TrackerIngestProcedure}, nil, p)
-				results = failAll(len(reqs), err, len(reqs) > 1)
+				err := in.errMapper.Recover(ctx, connect.Spec{Procedure: dmtv1connect.TrackerIngestProcedure}, nil, p)
+				results = failedResults(len(reqs), err, len(reqs) > 1)
 			}
 		}()
 		return send(ctx, reqs)

@@ -7,7 +7,7 @@ import (
 )
 
 func TestNodeQuota_LimitsEachNodeSeparately(t *testing.T) {
-	var s nodeQuota
+	var s requestIDQuota
 	f := func(node string, clockMs int64, want int) {
 		t.Helper()
 		n := 0

@@ -1,6 +1,5 @@
-// Package ingest is the write path. It accepts batches of sketches, raw values
-// and the points of other protocols on any member, and has the leader store
-// each of them exactly once.
+// Package ingest is the write path. On any member, it accepts batches of sketches, raw values, and
+// the points of OTLP and remote write. The leader stores each of them exactly once.
 package ingest
 
 import (
@@ -33,49 +32,50 @@ type Config struct {
 
 // Ingester accepts writes on any member. It is safe for concurrent use.
 type Ingester struct {
-	node         *raftfsm.Node
-	forwarder    *forward.Forwarder
-	limiter      *validate.Limiter
-	metrics      *metrics.Metrics
-	errs         rpcerr.Mapper
-	callerByName func(name string) *auth.Caller
-	protocols    map[string]Protocol // by name; read-only while serving
+	node               *raftfsm.Node
+	forwarder          *forward.Forwarder
+	cardinalityLimiter *validate.Limiter
+	metrics            *metrics.Metrics
+	errMapper          rpcerr.Mapper
+	callerByName       func(name string) *auth.Caller
+	protocolsByName    map[string]Protocol // read-only once requests are served
 
-	toLeader  *coalescer // used while following
-	toLog     *coalescer // used while leading
-	producers producerPool
-	quota     nodeQuota
-	assembler assembly.Assembler // used while leading
+	forwardCoalescer *coalescer // groups the requests that a follower forwards to the leader
+	commitCoalescer  *coalescer // groups the requests that the leader commits to the Raft log
+	producers        producerPool
+	requestIDQuota   requestIDQuota
+	assembler        assembly.Assembler // used only on the leader
 
-	forgetting chan struct{} // holds a token while streams are chosen and forgotten
-	stop       context.CancelFunc
-	background sync.WaitGroup
+	// held while streams are selected and evicted; a channel, so that waiting can be cancelled
+	evictionLock    chan struct{}
+	stopBackground  context.CancelFunc
+	backgroundTasks sync.WaitGroup
 }
 
 // New returns an Ingester, which the caller must close.
 func New(cfg Config) *Ingester {
 	in := &Ingester{
-		node: cfg.Node, forwarder: cfg.Forwarder, limiter: cfg.Limiter, metrics: cfg.Metrics, errs: cfg.Errors, callerByName: cfg.CallerByName,
-		protocols:  make(map[string]Protocol),
-		producers:  producerPool{now: cfg.Node.Now},
-		assembler:  assembly.Assembler{MaxBytes: int(cfg.MemoryScale * assembly.DefaultMaxBytes)},
-		forgetting: make(chan struct{}, 1),
+		node: cfg.Node, forwarder: cfg.Forwarder, cardinalityLimiter: cfg.Limiter, metrics: cfg.Metrics, errMapper: cfg.Errors, callerByName: cfg.CallerByName,
+		protocolsByName: make(map[string]Protocol),
+		producers:       producerPool{now: cfg.Node.Now},
+		assembler:       assembly.Assembler{MaxBytes: int(cfg.MemoryScale * assembly.DefaultMaxBytes)},
+		evictionLock:    make(chan struct{}, 1),
 	}
-	in.toLeader = newCoalescer(in.withRecover(in.forwardRequests), 0)
-	in.toLog = newCoalescer(in.withRecover(in.commitRequests), lingerTime)
+	in.forwardCoalescer = newCoalescer(in.withRecover(in.forwardRequests), 0)
+	in.commitCoalescer = newCoalescer(in.withRecover(in.commitRequests), lingerTime)
 	var ctx context.Context
-	ctx, in.stop = context.WithCancel(context.Background())
-	in.background.Go(func() { in.expireStreams(ctx) })
-	in.background.Go(func() { in.assembleClassic(ctx) })
+	ctx, in.stopBackground = context.WithCancel(context.Background())
+	in.backgroundTasks.Go(func() { in.runStreamExpiryLoop(ctx) })
+	in.backgroundTasks.Go(func() { in.runAssemblyLoop(ctx) })
 	return in
 }
 
 // Close cancels coalesced calls and background work, and waits for them.
 func (in *Ingester) Close() {
-	in.stop()
-	in.background.Wait()
-	in.toLeader.close()
-	in.toLog.close()
+	in.stopBackground()
+	in.backgroundTasks.Wait()
+	in.forwardCoalescer.close()
+	in.commitCoalescer.close()
 }
 
 // newValidator returns a Validator for the current settings and log clock.
@@ -84,11 +84,13 @@ func (in *Ingester) newValidator() (validate.Validator, error) {
 	if !ok {
 		return validate.Validator{}, rpcerr.ErrNotLeader
 	}
-	// Check this before reading the clock: once synchronized, it stays so for the term.
+	// Check synchronisation before reading the log clock. A synchronised clock stays synchronised
+	// for the rest of the term, so the later reading is valid.
 	unsynced := !in.node.ClockSettled()
 	validator := validate.NewValidator(cluster, in.node.ClockMs())
-	// Expired buckets stay closed after the retention grows or the clock is set back.
-	validator.Oldest = max(validator.Oldest, in.node.Store().KeptFrom())
+	// Keep rejecting writes to expired buckets, even after the retention has grown or the clock was
+	// set back.
+	validator.OldestStart = max(validator.OldestStart, in.node.Store().KeptFrom())
 	validator.ClockUnsynced = unsynced
 	return validator, nil
 }

@@ -14,13 +14,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
-const otlpName = "otlp"
+const otlpProtocolName = "otlp"
 
-// OTLP returns the metrics protocol of OpenTelemetry.
+// OTLP returns the Protocol for OpenTelemetry metric exports.
 func OTLP(o otlp.Options, m *metrics.Metrics) Protocol {
 	return Protocol{
-		Name: otlpName, Method: "Export",
-		Read: readOTLP, Respond: respondOTLP, WriteError: writeOTLPError,
+		Name: otlpProtocolName, Method: "Export",
+		Read: readOTLP, Respond: writeOTLPResponse, WriteError: writeOTLPError,
 		Decode: func(p Payload) ([]intake.Point, Report, error) {
 			format := otlp.Protobuf
 			if p.JSON {
@@ -28,18 +28,18 @@ func OTLP(o otlp.Options, m *metrics.Metrics) Protocol {
 			}
 			o := o
 			o.Buffers = p.Buffers
-			points, answer, err := otlp.Decode(p.Body, format, o)
+			points, response, err := otlp.Decode(p.Body, format, o)
 			switch {
 			case errors.Is(err, intake.ErrTooLarge):
 				return nil, nil, api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooLarge, "body", ""),
 					"%v; send smaller batches, in a Collector with send_batch_max_size", err)
 			case err != nil:
-				return nil, nil, invalidBody("%v", err)
+				return nil, nil, errInvalidBody("%v", err)
 			}
-			report := &otlpReport{Answer: answer, format: format, points: answer.Rejected(), metrics: m}
+			report := &otlpReport{Answer: response, format: format, pointCount: response.Rejected(), metrics: m}
 			for i := range points {
 				if !points[i].End {
-					report.points++
+					report.pointCount++
 				}
 			}
 			return points, report, nil
@@ -47,7 +47,8 @@ func OTLP(o otlp.Options, m *metrics.Metrics) Protocol {
 	}
 }
 
-// readOTLP reads a body, which admission control has bounded and decompressed.
+// readOTLP reads the body of an OTLP/HTTP request. Admission control has already limited and
+// decompressed it.
 func readOTLP(r *http.Request) (Payload, error) {
 	format, known := otlp.FormatOf(r.Header.Get("Content-Type"))
 	if !known {
@@ -64,32 +65,34 @@ func readOTLP(r *http.Request) (Payload, error) {
 
 type otlpReport struct {
 	*otlp.Answer
-	format  otlp.Format
-	points  uint64 // including those that the decoder has rejected
-	metrics *metrics.Metrics
+	format     otlp.Format
+	pointCount uint64 // includes the points that the decoder has rejected
+	metrics    *metrics.Metrics
 }
 
 func (r *otlpReport) Finish() []byte {
-	r.metrics.ObserveOTLP(r.points-r.Rejected(), r.Rejected(), r.Ignored)
+	r.metrics.ObserveOTLP(r.pointCount-r.Rejected(), r.Rejected(), r.Ignored)
 	return r.Encode(r.format)
 }
 
-func respondOTLP(w http.ResponseWriter, r *http.Request, body []byte) error {
+func writeOTLPResponse(w http.ResponseWriter, r *http.Request, body []byte) error {
 	setOTLPContentType(w, r)
 	_, _ = w.Write(body) // fails only if the client has disconnected
 	return nil
 }
 
-// writeOTLPError writes a Status message. Exporters retry only after 429, 502, 503 and 504.
+// writeOTLPError writes err as an OTLP Status message. Exporters retry only after 429, 502, 503 and
+// 504.
 func writeOTLPError(w http.ResponseWriter, r *http.Request, err *connect.Error) {
 	format := setOTLPContentType(w, r)
 	route.WriteErrorHeader(w, err)
 	_, _ = w.Write(otlp.EncodeStatus(format, uint32(err.Code()), err.Message())) // fails only if the client has disconnected
 }
 
-// setOTLPContentType selects the encoding of the request for the response.
+// setOTLPContentType gives the response the same encoding as the request, and returns that
+// encoding.
 func setOTLPContentType(w http.ResponseWriter, r *http.Request) otlp.Format {
-	format, _ := otlp.FormatOf(r.Header.Get("Content-Type")) // an unknown type gets the default
+	format, _ := otlp.FormatOf(r.Header.Get("Content-Type")) // an unknown content type gets the default format
 	w.Header().Set("Content-Type", format.ContentType())
 	return format
 }

@@ -17,91 +17,95 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Other systems do not number their requests. Instead the cluster keeps a
-// checkpoint for each metric stream, and package stream derives from it the
-// values that a point adds. Values and checkpoint are committed together, on the
-// condition that the checkpoint has not changed since it was read.
+// OTLP and remote write requests have no sequence numbers, so they are deduplicated differently.
+// The cluster keeps a checkpoint for each metric stream, and package stream uses the checkpoint to
+// derive the values that a point adds. The values and the new checkpoint are committed together, on
+// the condition that the checkpoint has not changed since it was read. After a conflict, the
+// stream's points are processed again.
 
 const (
-	// maxCommitBytes is the size at which the streams of a request are split into several
-	// log entries. The request does not bound it: a small point can have a large
-	// checkpoint. Larger entries delay all other writes, and smaller ones cost fsyncs.
+	// maxCommitBytes is the size at which the streams of a request are split into several log
+	// entries. The request size is no bound on the entry size, because a small point can have a
+	// large checkpoint. Larger entries delay all other writes, and smaller ones cost fsyncs.
 	maxCommitBytes = 2 << 20
 
-	// streamOverheadBytes is about the size of a stream in the log without its
+	// streamOverheadBytes is the approximate size of a stream's batch in the log, excluding its
 	// checkpoint and deltas.
 	streamOverheadBytes = 64
 
-	// checkpointsPerRead bounds the checkpoints that are read before their size is known.
+	// checkpointsPerRead bounds the checkpoints that are read at once, because their size is
+	// unknown until they are read.
 	checkpointsPerRead = 64
 )
 
 var (
-	errOutOfScope = intake.NewRefusal(api.ReasonLimited, "the token that the sender has is not for this metric or node")
+	errOutOfScope = intake.NewRefusal(api.ReasonLimited, "the sender's token may not write this metric or node")
 
-	// errLargeCheckpoint rejects one stream, where the log would reject the whole request.
+	// errLargeCheckpoint rejects a single stream whose checkpoint is too large. Without this check,
+	// the Raft log would reject the whole request.
 	errLargeCheckpoint = intake.NewRefusal("too_many_buckets",
-		"the histograms have more buckets than the cluster remembers of a stream; set a smaller maximum size or scale, or fewer boundaries")
+		"the histograms have more buckets than fit into a stream's checkpoint; set a smaller maximum size or scale, or fewer boundaries")
 )
 
 // streamUpdate holds the points of one metric stream in one request.
 type streamUpdate struct {
-	points []intake.Point
-	first  [1]pointOutcome // backs outcomes for the usual single point
+	points        []intake.Point
+	singleOutcome [1]pointOutcome // backing array of outcomes for the usual case of a single point
 
-	// prepare sets these for each attempt.
+	// prepareBatch sets the fields below for each attempt.
 	batch    validate.Batch
-	outcomes []pointOutcome // by point; final once batch is committed
+	outcomes []pointOutcome // indexed like points; final once batch is committed
 }
 
-// pointOutcome is either a refusal or a stream.Result.
+// pointOutcome is the outcome of one point: either a rejection, or the verdict of package stream.
 type pointOutcome struct {
-	refusal  *intake.Refusal
-	verdict  stream.Verdict
-	baseline stream.Cause
-	err      error
+	rejection     *intake.Refusal
+	verdict       stream.Verdict
+	baselineCause stream.Cause
+	err           error
 }
 
-// pointCommit is the state of one request while its points are committed.
-type pointCommit struct {
-	in     *Ingester
-	report Report
+// pointCommitter holds the state of one request while its points are committed.
+type pointCommitter struct {
+	ingester *Ingester
+	report   Report
 
-	legacy  bool // the cluster has not reached storage.ClusterFormat2
-	pending []*streamUpdate
+	usesLegacyFormat bool // the cluster has not reached storage.ClusterFormat2
+	pendingUpdates   []*streamUpdate
 	*commitBuffers
 }
 
-// commitBuffers is the memory that a pointCommit leaves to a later request, like intake.Buffers.
+// commitBuffers holds the memory of a pointCommitter that is pooled for reuse by later requests.
 type commitBuffers struct {
-	heard    map[stream.Key]int64 // see stream.NewSession
-	byStream map[stream.Key]*streamUpdate
-	updates  []streamUpdate
+	newestByStream  map[stream.Key]int64 // time of each stream's newest point in the request, for stream.NewSession
+	updatesByStream map[stream.Key]*streamUpdate
+	updates         []streamUpdate
 }
 
 var commitBufferPool = sync.Pool{New: func() any {
-	return &commitBuffers{heard: make(map[stream.Key]int64), byStream: make(map[stream.Key]*streamUpdate)}
+	return &commitBuffers{newestByStream: make(map[stream.Key]int64), updatesByStream: make(map[stream.Key]*streamUpdate)}
 }}
 
 func (b *commitBuffers) release() {
-	// Clearing the maps of a large request would dominate the small ones that follow it.
-	if cap(b.updates) > min(intake.MaxReusedPoints, 64+8*len(b.updates)) || len(b.heard) > intake.MaxReusedPoints {
+	// Do not pool oversized buffers. Clearing their maps would dominate the cost of later small
+	// requests.
+	if cap(b.updates) > min(intake.MaxReusedPoints, 64+8*len(b.updates)) || len(b.newestByStream) > intake.MaxReusedPoints {
 		return
 	}
-	clear(b.heard)
+	clear(b.newestByStream)
 	clear(b.updates)
 	b.updates = b.updates[:0]
 	commitBufferPool.Put(b)
 }
 
-// commitPoints stores points on the leader and reports the outcome of each.
-// token names the sender's token if that is scoped. heard may add streams to those of the
-// points; see stream.NewSession.
-func (in *Ingester) commitPoints(ctx context.Context, token string, points []intake.Point, heard map[stream.Key]int64, report Report) error {
-	c := pointCommit{in: in, report: report, legacy: !in.node.FormatEnabled(storage.ClusterFormat2)}
+// commitPoints stores points on the leader, and passes the outcome of each point to report. token
+// is the name of the sender's token if that token is scoped, and empty otherwise. newestByStream
+// may hold the newest point times of further streams in the request; see stream.NewSession.
+func (in *Ingester) commitPoints(ctx context.Context, token string, points []intake.Point, newestByStream map[stream.Key]int64, report Report) error {
+	c := pointCommitter{ingester: in, report: report, usesLegacyFormat: !in.node.FormatEnabled(storage.ClusterFormat2)}
 	c.commitBuffers = commitBufferPool.Get().(*commitBuffers)
 	defer c.release()
-	maps.Copy(c.heard, heard)
+	maps.Copy(c.newestByStream, newestByStream)
 	if token != "" {
 		sender := in.callerByName(token)
 		points = slices.DeleteFunc(points, func(p intake.Point) bool {
@@ -115,10 +119,10 @@ func (in *Ingester) commitPoints(ctx context.Context, token string, points []int
 	if !in.node.FormatEnabled(storage.ClusterFormat3) {
 		points = flattenPoints(points, report)
 	}
-	c.enqueue(points)
-	for len(c.pending) > 0 {
-		if c.legacy && in.node.FormatEnabled(storage.ClusterFormat2) {
-			c.leaveLegacy()
+	c.enqueueByStream(points)
+	for len(c.pendingUpdates) > 0 {
+		if c.usesLegacyFormat && in.node.FormatEnabled(storage.ClusterFormat2) {
+			c.regroupAfterUpgrade()
 		}
 		if err := c.commitEntry(ctx); err != nil {
 			return err
@@ -127,50 +131,51 @@ func (in *Ingester) commitPoints(ctx context.Context, token string, points []int
 	return nil
 }
 
-// key returns the key of a point's checkpoint.
-func (c *pointCommit) key(p *intake.Point) stream.Key {
-	if c.legacy {
+// checkpointKey returns the key of the checkpoint of p's stream.
+func (c *pointCommitter) checkpointKey(p *intake.Point) stream.Key {
+	if c.usesLegacyFormat {
 		return p.Stream.Legacy
 	}
 	return p.Stream.Key
 }
 
-// enqueue groups points by stream. The streams with the oldest points go first, because
-// they are the evidence that a later one is new.
-func (c *pointCommit) enqueue(points []intake.Point) {
-	defer clear(c.byStream)
-	c.updates = slices.Grow(c.updates, len(points)) // earlier updates stay where they are
-	c.pending = slices.Grow(c.pending, len(points))
+// enqueueByStream groups points by stream and queues the groups. Streams with older points
+// are processed first, because those points show that a later stream of the same sender is new.
+func (c *pointCommitter) enqueueByStream(points []intake.Point) {
+	defer clear(c.updatesByStream)
+	c.updates = slices.Grow(c.updates, len(points)) // pending still points into the old array, which stays valid
+	c.pendingUpdates = slices.Grow(c.pendingUpdates, len(points))
 	for i := range points {
 		p := &points[i]
-		key := c.key(p)
-		if u := c.byStream[key]; u != nil {
+		key := c.checkpointKey(p)
+		if u := c.updatesByStream[key]; u != nil {
 			u.points, u.outcomes = append(u.points, *p), append(u.outcomes, pointOutcome{})
 		} else {
 			c.updates = append(c.updates, streamUpdate{points: points[i : i+1 : i+1]})
 			u = &c.updates[len(c.updates)-1]
-			u.outcomes, c.byStream[key], c.pending = u.first[:], u, append(c.pending, u)
+			u.outcomes, c.updatesByStream[key], c.pendingUpdates = u.singleOutcome[:], u, append(c.pendingUpdates, u)
 		}
 		if !p.End {
-			c.heard[key] = max(c.heard[key], p.At)
+			c.newestByStream[key] = max(c.newestByStream[key], p.At)
 		}
 	}
-	slices.SortStableFunc(c.pending, func(a, b *streamUpdate) int { return cmp.Compare(a.points[0].At, b.points[0].At) })
+	slices.SortStableFunc(c.pendingUpdates, func(a, b *streamUpdate) int { return cmp.Compare(a.points[0].At, b.points[0].At) })
 }
 
-// leaveLegacy regroups the pending points after the cluster format has changed.
-func (c *pointCommit) leaveLegacy() {
+// regroupAfterUpgrade regroups the pending points by their new stream keys, once the cluster has
+// reached storage.ClusterFormat2.
+func (c *pointCommitter) regroupAfterUpgrade() {
 	var points []intake.Point
-	for _, u := range c.pending {
+	for _, u := range c.pendingUpdates {
 		points = append(points, u.points...)
 	}
-	c.legacy, c.pending = false, nil
-	c.enqueue(points)
+	c.usesLegacyFormat, c.pendingUpdates = false, nil
+	c.enqueueByStream(points)
 }
 
-// commitEntry commits as many updates as fit into one log entry. The rest stay pending,
-// as do those whose checkpoint a concurrent request has changed.
-func (c *pointCommit) commitEntry(ctx context.Context) error {
+// commitEntry commits as many pending updates as fit into one log entry. The other updates stay
+// pending, as do updates whose checkpoint a concurrent request has changed.
+func (c *pointCommitter) commitEntry(ctx context.Context) error {
 	prepared, err := c.prepareEntry(ctx)
 	if err != nil {
 		return err
@@ -179,60 +184,60 @@ func (c *pointCommit) commitEntry(ctx context.Context) error {
 	for i, u := range prepared {
 		batches[i] = &u.batch
 	}
-	outcomes, err := c.in.commit(ctx, batches, func(int) string { return "body" })
+	outcomes, err := c.ingester.commit(ctx, batches, func(int) string { return "body" })
 	if err != nil {
 		return err
 	}
-	var moved []*streamUpdate
+	var conflicted []*streamUpdate
 	var concurrent []intake.Point
 	for i, u := range prepared {
 		switch outcomes[i].Status {
 		case storage.Applied, storage.Duplicate:
-			concurrent = append(concurrent, c.settle(u)...)
+			concurrent = append(concurrent, c.reportOutcomes(u)...)
 		case storage.Moved:
-			moved = append(moved, u)
+			conflicted = append(conflicted, u)
 		default:
-			return outcomeError(outcomes[i], "body")
+			return errorForOutcome(outcomes[i], "body")
 		}
-		u.batch = validate.Batch{} // frees the checkpoint
+		u.batch = validate.Batch{} // lets the garbage collector free the checkpoint
 	}
-	if c.pending = append(moved, c.pending...); len(concurrent) > 0 {
-		c.enqueue(concurrent)
+	if c.pendingUpdates = append(conflicted, c.pendingUpdates...); len(concurrent) > 0 {
+		c.enqueueByStream(concurrent)
 	}
 	return nil
 }
 
 // prepareEntry reads the current checkpoints, and takes updates from pending until their
 // batches reach maxCommitBytes.
-func (c *pointCommit) prepareEntry(ctx context.Context) (prepared []*streamUpdate, err error) {
-	if err := c.in.node.Admits(); err != nil {
-		return nil, err // before the work that commit would discard
+func (c *pointCommitter) prepareEntry(ctx context.Context) (prepared []*streamUpdate, err error) {
+	if err := c.ingester.node.Admits(); err != nil {
+		return nil, err // fail early if commit would reject the write anyway
 	}
-	validator, err := c.in.newValidator()
+	validator, err := c.ingester.newValidator()
 	if err != nil {
 		return nil, err
 	}
-	now := c.in.node.Now()
-	session := stream.NewSession(streamStore{ctx, c.in.node.Store()}, now, c.heard)
-	prepared = make([]*streamUpdate, 0, len(c.pending))
+	now := c.ingester.node.Now()
+	session := stream.NewSession(streamStore{ctx, c.ingester.node.Store()}, now, c.newestByStream)
+	prepared = make([]*streamUpdate, 0, len(c.pendingUpdates))
 	var deferred []*streamUpdate
 	var values uint64
-	for size := 0; size < maxCommitBytes && len(c.pending) > 0; {
-		group := c.pending[:min(len(c.pending), checkpointsPerRead)]
-		c.pending = c.pending[len(group):]
+	for size := 0; size < maxCommitBytes && len(c.pendingUpdates) > 0; {
+		group := c.pendingUpdates[:min(len(c.pendingUpdates), checkpointsPerRead)]
+		c.pendingUpdates = c.pendingUpdates[len(group):]
 		keys := make([]storage.MarkKey, len(group))
 		for i, u := range group {
-			keys[i] = c.key(&u.points[0])
+			keys[i] = c.checkpointKey(&u.points[0])
 		}
-		checkpoints, err := c.in.node.Store().CurrentMarks(ctx, keys)
+		checkpoints, err := c.ingester.node.Store().CurrentMarks(ctx, keys)
 		if err != nil {
 			return nil, err
 		}
 		for i, u := range group {
-			if c.legacy {
-				err = u.prepareLegacy(c.in, &validator, checkpoints[i], now)
+			if c.usesLegacyFormat {
+				err = u.prepareLegacyBatch(c.ingester, &validator, checkpoints[i], now)
 			} else {
-				err = u.prepare(c.in, &validator, checkpoints[i], session)
+				err = u.prepareBatch(c.ingester, &validator, checkpoints[i], session)
 			}
 			switch {
 			case errors.Is(err, stream.ErrDeferred):
@@ -246,14 +251,15 @@ func (c *pointCommit) prepareEntry(ctx context.Context) (prepared []*streamUpdat
 			}
 		}
 	}
-	c.pending = append(deferred, c.pending...)
-	// A larger request might never pass the limit on the rate of values, and
-	// its sender would retry it forever.
+	c.pendingUpdates = append(deferred, c.pendingUpdates...)
+	// Reject an entry with too many values permanently. It might never pass the rate limit on
+	// values, so its sender would retry it forever.
 	return prepared, validate.CheckValueCount(values, "body")
 }
 
-// prepare computes the values that the points add after a stored checkpoint.
-func (u *streamUpdate) prepare(in *Ingester, v *validate.Validator, stored storage.Mark, session *stream.Session) error {
+// prepareBatch builds the update's batch: the values that its points add to the stored checkpoint,
+// and the new checkpoint.
+func (u *streamUpdate) prepareBatch(in *Ingester, v *validate.Validator, stored storage.Mark, session *stream.Session) error {
 	u.reset()
 	st, err := session.Open(u.points[0].Stream, stored.Value, u.points[0].Point)
 	if err != nil {
@@ -265,13 +271,13 @@ func (u *streamUpdate) prepare(in *Ingester, v *validate.Validator, stored stora
 		if err != nil {
 			return err
 		}
-		if ok, err := u.record(v, i, p.Metric, r); err != nil {
+		if ok, err := u.addPointResult(v, i, p.Metric, r); err != nil {
 			return err
 		} else if !ok {
 			continue
 		}
 		st.Accept(r)
-		if start := bucketOf(v, p); showsLiveness(p, r.Verdict) && start >= v.Oldest {
+		if start := bucketStartOf(v, p); showsLiveness(p, r.Verdict) && start >= v.OldestStart {
 			reports = append(reports, storage.SeriesReport{Metric: string(p.Metric), Node: p.Node, At: start, Ended: p.End})
 		}
 	}
@@ -279,7 +285,7 @@ func (u *streamUpdate) prepare(in *Ingester, v *validate.Validator, stored stora
 	if err != nil {
 		return err
 	}
-	u.batch.StreamFields = storage.Marked{Sender: markOf(change.Sender), Family: change.Family, FamilySize: uint32(change.FamilySize)}
+	u.batch.StreamFields = storage.Marked{Sender: writeToMark(change.Sender), Family: change.Family, FamilySize: uint32(change.FamilySize)}
 	if len(reports) > 0 {
 		u.batch.StreamFields.Reports = in.node.Store().NeededReports(reports)
 	}
@@ -287,12 +293,13 @@ func (u *streamUpdate) prepare(in *Ingester, v *validate.Validator, stored stora
 	return nil
 }
 
-// showsLiveness reports whether a point tells of the life of its series without adding values.
-func showsLiveness(p intake.Point, what stream.Verdict) bool {
+// showsLiveness reports whether a point adds no values but shows that its series is live or has
+// ended.
+func showsLiveness(p intake.Point, verdict stream.Verdict) bool {
 	if p.End {
-		return what == stream.Ended
+		return verdict == stream.Ended
 	}
-	return what == stream.Repeated || what == stream.Baseline || what == stream.Unheard
+	return verdict == stream.Repeated || verdict == stream.Baseline || verdict == stream.Unheard
 }
 
 func (u *streamUpdate) reset() {
@@ -300,16 +307,17 @@ func (u *streamUpdate) reset() {
 	clear(u.outcomes)
 }
 
-// bucketOf returns the start of the last base bucket that a point, (Start, At], touches.
-func bucketOf(v *validate.Validator, p intake.Point) int64 {
+// bucketStartOf returns the start of the last finest-tier bucket that overlaps the point's interval
+// (Start, At].
+func bucketStartOf(v *validate.Validator, p intake.Point) int64 {
 	return v.Tiers.Base().Floor((p.At - 1) / int64(time.Second))
 }
 
-// record notes the result of point i, and adds its values to the batch. It returns false
+// addPointResult records the result of point i, and adds its values to the batch. It returns false
 // if the point is rejected and must leave the checkpoint unchanged.
-func (u *streamUpdate) record(v *validate.Validator, i int, metric window.Metric, r stream.Result) (bool, error) {
+func (u *streamUpdate) addPointResult(v *validate.Validator, i int, metric window.Metric, r stream.Result) (bool, error) {
 	p := u.points[i]
-	u.outcomes[i] = pointOutcome{verdict: r.Verdict, baseline: r.Baseline, err: r.Invalid}
+	u.outcomes[i] = pointOutcome{verdict: r.Verdict, baselineCause: r.Baseline, err: r.Invalid}
 	switch {
 	case p.End:
 		return r.Invalid == nil, nil
@@ -322,13 +330,13 @@ func (u *streamUpdate) record(v *validate.Validator, i int, metric window.Metric
 	case r.Adds == nil:
 		return true, nil
 	}
-	start := bucketOf(v, p)
-	refusal, err := v.CheckTime(start)
+	start := bucketStartOf(v, p)
+	rejection, err := v.CheckTime(start)
 	if err != nil {
 		return false, err
 	}
-	if refusal != nil {
-		u.reject(i, intake.NewRefusal(refusal.Reason, refusal.Message))
+	if rejection != nil {
+		u.rejectPoint(i, intake.NewRefusal(rejection.Reason, rejection.Message))
 		return false, nil
 	}
 	encoded, err := v.Encode(r.Adds)
@@ -339,13 +347,13 @@ func (u *streamUpdate) record(v *validate.Validator, i int, metric window.Metric
 	return true, nil
 }
 
-func (u *streamUpdate) reject(i int, why *intake.Refusal) {
-	u.outcomes[i].refusal = why
+func (u *streamUpdate) rejectPoint(i int, why *intake.Refusal) {
+	u.outcomes[i].rejection = why
 	u.batch.CountRejected(why.Reason)
 }
 
-// setCheckpoints adds writes to the batch, or rejects it if one is too large. The first one
-// replaces the stream's own checkpoint, whose hash is known.
+// setCheckpoints adds checkpoint writes to the batch, or rejects the batch if a checkpoint is too
+// large. The first write replaces own, the stream's stored checkpoint, whose hash is already known.
 func (u *streamUpdate) setCheckpoints(own storage.Mark, writes ...stream.Write) {
 	for i := range writes {
 		if len(writes[i].After) > storage.MaxMarkBytes {
@@ -357,13 +365,13 @@ func (u *streamUpdate) setCheckpoints(own storage.Mark, writes ...stream.Write) 
 			own.Value = writes[i].After
 			u.batch.Checkpoints = append(u.batch.Checkpoints, own)
 		} else {
-			u.batch.Checkpoints = append(u.batch.Checkpoints, *markOf(&writes[i]))
+			u.batch.Checkpoints = append(u.batch.Checkpoints, *writeToMark(&writes[i]))
 		}
 	}
 }
 
-// markOf converts a write, which may be nil.
-func markOf(w *stream.Write) *storage.Mark {
+// writeToMark converts a stream.Write to a storage.Mark. It returns nil if w is nil.
+func writeToMark(w *stream.Write) *storage.Mark {
 	if w == nil {
 		return nil
 	}
@@ -388,32 +396,33 @@ func (u *streamUpdate) sizeBytes() int {
 	return size
 }
 
-// settle reports the points of an update that has been through commit. It returns those
-// that must be committed again, to a side stream.
-func (c *pointCommit) settle(u *streamUpdate) (concurrent []intake.Point) {
-	var all *intake.Refusal
+// reportOutcomes reports the outcomes of the points of a committed update. It returns the points
+// that come from a concurrent sender of the same stream. Those points must be committed again,
+// under a separate stream key.
+func (c *pointCommitter) reportOutcomes(u *streamUpdate) (concurrent []intake.Point) {
+	var batchRejection *intake.Refusal
 	if u.batch.Rejected() {
-		all = intake.NewRefusal(u.batch.Refusals[0].Reason, u.batch.Refusals[0].Message)
+		batchRejection = intake.NewRefusal(u.batch.Rejections[0].Reason, u.batch.Rejections[0].Message)
 	}
 	for i, p := range u.points {
 		o := u.outcomes[i]
-		switch refusal := cmp.Or(all, o.refusal); {
+		switch rejection := cmp.Or(batchRejection, o.rejection); {
 		case p.End:
-		case refusal != nil:
-			c.report.Refuse(p, refusal)
+		case rejection != nil:
+			c.report.Refuse(p, rejection)
 		case o.err == nil && o.verdict == stream.Concurrent:
 			p.Stream = p.Stream.Side(p.Start)
 			concurrent = append(concurrent, p)
 		default:
 			if c.report.Say(p, o.verdict, o.err); o.err == nil && o.verdict == stream.Baseline {
-				c.in.metrics.ObserveBaseline(o.baseline)
+				c.ingester.metrics.ObserveBaseline(o.baselineCause)
 			}
 		}
 	}
 	return concurrent
 }
 
-// streamStore is the stream.Store of one request.
+// streamStore implements stream.Store with the context of one request.
 type streamStore struct {
 	ctx context.Context
 	*storage.DB

@@ -8,37 +8,38 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// pooledProducer is a producer owned by this member. One request uses it at a time.
+// pooledProducer is a producer that this member uses for AddValues requests without an idempotency
+// key. Only one request uses it at a time.
 type pooledProducer struct {
-	id   storage.ProducerID
-	next uint64
-	used time.Time
+	id         storage.ProducerID
+	nextSeq    uint64
+	lastUsedAt time.Time
 }
 
-// producerIdleTime is how long an unused producer is kept. It is far below the seven
-// days after which the cluster forgets the producer and rejects its next number.
+// producerIdleTime is how long an unused producer stays in the pool. It is far below the seven days
+// after which the cluster expires the producer and rejects its next sequence number.
 const producerIdleTime = time.Hour
 
-// producerPool is a stack of idle producers, so there are only as many as there were
-// concurrent requests.
+// producerPool is a stack of idle producers. Reusing the most recent producer keeps their number at
+// the number of concurrent requests.
 type producerPool struct {
 	now func() time.Time
 
-	mu   sync.Mutex // guards free
-	free []*pooledProducer
+	mu            sync.Mutex // guards idleProducers
+	idleProducers []*pooledProducer
 }
 
 func (p *producerPool) get() *pooledProducer {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for n := len(p.free); n > 0; n = len(p.free) {
-		top := p.free[n-1]
-		p.free = p.free[:n-1]
-		if p.now().Sub(top.used) < producerIdleTime {
+	for n := len(p.idleProducers); n > 0; n = len(p.idleProducers) {
+		top := p.idleProducers[n-1]
+		p.idleProducers = p.idleProducers[:n-1]
+		if p.now().Sub(top.lastUsedAt) < producerIdleTime {
 			return top
 		}
 	}
-	fresh := &pooledProducer{next: 1}
+	fresh := &pooledProducer{nextSeq: 1}
 	// Never fails: crypto/rand ends the process if the system has no entropy.
 	_, _ = rand.Read(fresh.id[:])
 	return fresh
@@ -50,9 +51,9 @@ func (p *producerPool) put(used *pooledProducer, resolved bool) {
 	if !resolved {
 		return
 	}
-	used.next++
-	used.used = p.now()
+	used.nextSeq++
+	used.lastUsedAt = p.now()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.free = append(p.free, used)
+	p.idleProducers = append(p.idleProducers, used)
 }

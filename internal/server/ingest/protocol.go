@@ -22,12 +22,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
-// Protocol describes the wire format of another system. Admission, forwarding,
+// Protocol describes an ingest protocol of another system, such as OTLP. Admission, forwarding,
 // limits, deduplication and metrics are the same for all protocols.
 type Protocol struct {
-	// Name identifies the protocol between members, so it must never change.
+	// Name identifies the protocol in forwarded requests, so it must never change.
 	Name string
-	// Method is the label of its requests in dmt_requests_total.
+	// Method is the value of the method label in dmt_requests_total.
 	Method string
 
 	// Read checks the headers and returns the decompressed body, of at most
@@ -36,8 +36,8 @@ type Protocol struct {
 	// Decode returns the points of a payload, using at most intake.MaxEstimate of memory.
 	// It runs on the leader.
 	Decode func(Payload) ([]intake.Point, Report, error)
-	// Respond writes the response for the result of Report.Finish, or writes
-	// nothing and returns an error for WriteError.
+	// Respond writes the response, given the body that Report.Finish returned. If it returns an
+	// error, it must write nothing; the error goes to WriteError.
 	Respond func(w http.ResponseWriter, r *http.Request, body []byte) error
 	// WriteError writes an error so that the sender retries only if that can help.
 	WriteError route.ErrorWriter
@@ -46,20 +46,21 @@ type Protocol struct {
 // Payload is the decompressed body of a request.
 type Payload struct {
 	Body []byte
-	JSON bool // for protocols that have a JSON encoding besides protobuf
+	JSON bool // the body is JSON instead of protobuf
 
-	// Buffers may receive the points. It is set for Protocol.Decode.
+	// Buffers is reusable memory for the decoded points. It is set when Protocol.Decode is called.
 	Buffers *intake.Buffers
 }
 
-// Report receives the outcome of each point of a request exactly once, except for end
-// markers.
+// Report receives the outcome of each point of a request exactly once. Markers for the end of a
+// stream are not reported.
 type Report interface {
 	// Refuse records a rejected point.
 	Refuse(intake.Point, *intake.Refusal)
-	// Say records the result of stream.Next for a point.
+	// Say records the verdict and error that stream.Next returned for a point.
 	Say(intake.Point, stream.Verdict, error)
-	// Tally returns the rejected points, including those that Decode has rejected.
+	// Tally returns the counts of rejected points by reason, including the points that Decode has
+	// rejected.
 	Tally() intake.Tally
 	// Finish is called after the commit, and returns the body of the response.
 	Finish() []byte
@@ -67,13 +68,13 @@ type Report interface {
 
 // HTTPHandler registers p and returns its handler. Call it before serving requests.
 func (in *Ingester) HTTPHandler(p Protocol) http.Handler {
-	in.protocols[p.Name] = p
+	in.protocolsByName[p.Name] = p
 	serve := func(w http.ResponseWriter, r *http.Request) error {
 		payload, err := p.Read(r)
 		if err != nil {
 			return err
 		}
-		admission.Decoded(r.Context(), len(payload.Body), 0)
+		admission.ShrinkToDecoded(r.Context(), len(payload.Body), 0)
 		body, err := in.submitPayload(r.Context(), p.Name, payload)
 		if err != nil {
 			return err
@@ -82,10 +83,10 @@ func (in *Ingester) HTTPHandler(p Protocol) http.Handler {
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		began := time.Now()
-		err := in.errs.Map(serve(w, r))
+		err := in.errMapper.Map(serve(w, r))
 		in.metrics.ObserveRequest(r.Context(), p.Method, false, time.Since(began), err)
 		if err != nil {
-			p.WriteError(w, r, route.WithRetryHints(r.Header, in.errs.ConnectError(err)))
+			p.WriteError(w, r, route.WithRetryHints(r.Header, in.errMapper.ConnectError(err)))
 		}
 	})
 }
@@ -93,12 +94,12 @@ func (in *Ingester) HTTPHandler(p Protocol) http.Handler {
 // GRPCHandler registers p and returns its handler for a unary RPC, whose request
 // message is the payload. Call it before serving requests.
 func (in *Ingester) GRPCHandler(p Protocol, procedure string, options ...connect.HandlerOption) http.Handler {
-	in.protocols[p.Name] = p
-	// An empty message preserves all fields as unknown ones, byte for byte.
+	in.protocolsByName[p.Name] = p
+	// Decoding into an empty message keeps the whole payload as unknown fields, byte for byte.
 	return connect.NewUnaryHandler(procedure, func(ctx context.Context, r *connect.Request[emptypb.Empty]) (*connect.Response[emptypb.Empty], error) {
 		body, err := in.submitPayload(ctx, p.Name, Payload{Body: r.Msg.ProtoReflect().GetUnknown()})
 		if err != nil {
-			return nil, in.errs.Map(err)
+			return nil, in.errMapper.Map(err)
 		}
 		res := &emptypb.Empty{}
 		res.ProtoReflect().SetUnknown(body)
@@ -106,48 +107,49 @@ func (in *Ingester) GRPCHandler(p Protocol, procedure string, options ...connect
 	}, options...)
 }
 
-// submitPayload has the leader store a payload, retrying through an election.
+// submitPayload stores a payload on the leader, and returns the response body. It retries during an
+// election.
 func (in *Ingester) submitPayload(ctx context.Context, protocol string, p Payload) ([]byte, error) {
 	req := &dmtv1.PeerExportRequest{Protocol: protocol, Body: p.Body, Json: p.JSON, Prometheus: protocol == remoteWriteName}
 	if c := auth.CallerOf(ctx); c.Scoped {
 		req.Token = c.Name
 	}
 	res, err := forward.Retry(ctx, in.forwarder, false, func(ctx context.Context) (*dmtv1.PeerExportResponse, error) {
-		return forward.Attempt(ctx, in.forwarder, false, req, in.commitPayload, sendPayload)
+		return forward.Attempt(ctx, in.forwarder, false, req, in.commitPayload, sendPayloadToLeader)
 	})
 	recordRejectedPoints(ctx, res.GetRefusals())
 	return res.GetBody(), err
 }
 
-func sendPayload(ctx context.Context, c *peer.Clients, req *connect.Request[dmtv1.PeerExportRequest]) (*connect.Response[dmtv1.PeerExportResponse], error) {
+func sendPayloadToLeader(ctx context.Context, c *peer.Clients, req *connect.Request[dmtv1.PeerExportRequest]) (*connect.Response[dmtv1.PeerExportResponse], error) {
 	return c.Peer.Export(ctx, req)
 }
 
 // ForwardedPoints ingests a payload that a follower has forwarded.
-func (in *Ingester) ForwardedPoints(ctx context.Context, req *connect.Request[dmtv1.PeerExportRequest]) (*connect.Response[dmtv1.PeerExportResponse], error) {
+func (in *Ingester) IngestForwardedPoints(ctx context.Context, req *connect.Request[dmtv1.PeerExportRequest]) (*connect.Response[dmtv1.PeerExportResponse], error) {
 	if !in.node.IsLeader() {
-		return nil, in.errs.Map(rpcerr.ErrNotLeader)
+		return nil, in.errMapper.Map(rpcerr.ErrNotLeader)
 	}
 	res, err := in.commitPayload(ctx, req.Msg)
 	if err != nil {
-		return nil, in.errs.Map(err)
+		return nil, in.errMapper.Map(err)
 	}
 	return connect.NewResponse(res), nil
 }
 
 // commitPayload decodes and stores a payload on the leader.
 func (in *Ingester) commitPayload(ctx context.Context, req *dmtv1.PeerExportRequest) (*dmtv1.PeerExportResponse, error) {
-	// Older members name no protocol.
-	name := cmp.Or(req.GetProtocol(), otlpName)
+	// Members of older releases do not set the protocol field.
+	name := cmp.Or(req.GetProtocol(), otlpProtocolName)
 	if req.GetPrometheus() {
 		name = remoteWriteName
 	}
-	p, ok := in.protocols[name]
+	p, ok := in.protocolsByName[name]
 	if !ok {
-		return nil, api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonMemberTooOld, "protocol", ""), "protocol: %.40q is unknown to this version", name)
+		return nil, api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonMemberTooOld, "protocol", ""), "protocol: this member's release does not support the ingest protocol %.40q", name)
 	}
-	// A point that seems to change nothing is answered without the log, which could correct
-	// an outdated checkpoint.
+	// Wait until the leader's state is current. A point that appears to change nothing is
+	// acknowledged without a log entry, so no compare-and-swap would detect an outdated checkpoint.
 	if err := in.node.WaitLeading(ctx); err != nil {
 		return nil, err
 	}
@@ -163,7 +165,7 @@ func (in *Ingester) commitPayload(ctx context.Context, req *dmtv1.PeerExportRequ
 		return nil, err
 	}
 	if write, ok := report.(*remoteWriteReport); ok {
-		memory.Shrink(intake.SizeOf(points) + int64(len(write.classic.Samples))*remotewrite.SampleBytes)
+		memory.Shrink(intake.SizeOf(points) + int64(len(write.classicSamples.Samples))*remotewrite.SampleBytes)
 		err = in.commitRemoteWrite(ctx, req.GetToken(), points, write)
 	} else {
 		memory.Shrink(intake.SizeOf(points))
@@ -172,10 +174,10 @@ func (in *Ingester) commitPayload(ctx context.Context, req *dmtv1.PeerExportRequ
 	if err != nil {
 		return nil, err
 	}
-	return &dmtv1.PeerExportResponse{Body: report.Finish(), Refusals: tallyToProto(report.Tally())}, nil
+	return &dmtv1.PeerExportResponse{Body: report.Finish(), Refusals: rejectionsToProto(report.Tally())}, nil
 }
 
-// invalidBody returns the error for a payload that cannot be decoded.
-func invalidBody(format string, args ...any) error {
+// errInvalidBody returns the error for a payload that cannot be decoded.
+func errInvalidBody(format string, args ...any) error {
 	return api.Error(connect.CodeInvalidArgument, api.Detail("", "body", ""), format, args...)
 }

@@ -36,7 +36,7 @@ func wordProtocol(now time.Time) Protocol {
 				f := strings.Split(word, "/")
 				age, err := time.ParseDuration(f[2])
 				if err != nil {
-					return nil, nil, invalidBody("bad age")
+					return nil, nil, errInvalidBody("bad age")
 				}
 				points = append(points, intake.Point{
 					Metric: "m", Node: f[0], Stream: identity(f[1]),
@@ -92,7 +92,7 @@ func TestProtocol_SharesDeduplicationLimitsAndMetrics(t *testing.T) {
 				t.Errorf("POST %q = %q, want %q", body, got, want)
 			}
 		}
-		if _, err := in.Values(t.Context(), connect.NewRequest(&dmtv1.AddValuesRequest{Metric: "m", Node: "a", Values: []int64{1, 2, 3}})); err != nil {
+		if _, err := in.AddValues(t.Context(), connect.NewRequest(&dmtv1.AddValuesRequest{Metric: "m", Node: "a", Values: []int64{1, 2, 3}})); err != nil {
 			t.Fatal(err)
 		}
 		f("a/1/9s a/1/8s", "counted counted")
@@ -126,15 +126,15 @@ func TestProtocol_ConcurrentRetriesAreRecordedOnce(t *testing.T) {
 func TestForwardedPoints_UnderstandsOtherVersions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		in := newTestIngester(t, validate.Limits{})
-		for _, name := range []string{otlpName, remoteWriteName} {
+		for _, name := range []string{otlpProtocolName, remoteWriteName} {
 			in.HTTPHandler(Protocol{Name: name, Decode: func(Payload) ([]intake.Point, Report, error) { return nil, &wordReport{name}, nil }})
 		}
 		for want, req := range map[string]*dmtv1.PeerExportRequest{"otlp": {}, "remote_write": {Prometheus: true}} {
-			if res, err := in.ForwardedPoints(t.Context(), connect.NewRequest(req)); err != nil || string(res.Msg.GetBody()) != want {
+			if res, err := in.IngestForwardedPoints(t.Context(), connect.NewRequest(req)); err != nil || string(res.Msg.GetBody()) != want {
 				t.Errorf("ForwardedPoints(%v) = %v, %v, want the decoder %s", req, res, err, want)
 			}
 		}
-		_, err := in.ForwardedPoints(t.Context(), connect.NewRequest(&dmtv1.PeerExportRequest{Protocol: "future"}))
+		_, err := in.IngestForwardedPoints(t.Context(), connect.NewRequest(&dmtv1.PeerExportRequest{Protocol: "future"}))
 		if connect.CodeOf(err) != connect.CodeUnimplemented {
 			t.Errorf("ForwardedPoints(unknown protocol) = %v, want unimplemented", err)
 		}

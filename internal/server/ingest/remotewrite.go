@@ -29,13 +29,14 @@ const (
 	remoteWriteName   = "remote_write"
 	remoteWriteV2Name = "remote_write_2"
 
-	// The values of the proto parameter in Content-Type.
-	messageV1 = "prometheus.WriteRequest"
-	messageV2 = "io.prometheus.write.v2.Request"
+	// These are the values of the proto parameter in the Content-Type header.
+	messageTypeV1 = "prometheus.WriteRequest"
+	messageTypeV2 = "io.prometheus.write.v2.Request"
 )
 
-// writtenHeaders confirm the samples, histograms and exemplars of a 2.0 request.
-var writtenHeaders = [...]string{
+// writtenCountHeaders are the response headers of remote write 2.0 that report the number of stored
+// samples, histograms and exemplars.
+var writtenCountHeaders = [...]string{
 	"X-Prometheus-Remote-Write-Samples-Written",
 	"X-Prometheus-Remote-Write-Histograms-Written",
 	"X-Prometheus-Remote-Write-Exemplars-Written",
@@ -44,8 +45,8 @@ var writtenHeaders = [...]string{
 // RemoteWriteHandler registers both versions of Prometheus' remote write, and returns a
 // handler that selects one by Content-Type. Call it before serving requests.
 func (in *Ingester) RemoteWriteHandler(o remotewrite.Options) http.Handler {
-	logLimit := &logLimiter{}
-	decoder := func(decode func([]byte, remotewrite.Options) (*remotewrite.Request, error), confirms bool) func(Payload) ([]intake.Point, Report, error) {
+	logLimit := &logRateLimiter{}
+	decoder := func(decode func([]byte, remotewrite.Options) (*remotewrite.Request, error), reportsWrittenCounts bool) func(Payload) ([]intake.Point, Report, error) {
 		return func(p Payload) ([]intake.Point, Report, error) {
 			o := o
 			o.Flat, o.Buffers = !in.node.FormatEnabled(storage.ClusterFormat3), p.Buffers
@@ -54,23 +55,23 @@ func (in *Ingester) RemoteWriteHandler(o remotewrite.Options) http.Handler {
 			case errors.Is(err, intake.ErrTooLarge):
 				return nil, nil, errWriteTooLarge()
 			case err != nil:
-				return nil, nil, invalidBody("%v", err)
+				return nil, nil, errInvalidBody("%v", err)
 			}
 			return r.Points, &remoteWriteReport{
-				Report: r.Report, classic: r.Classic, confirms: confirms, metrics: in.metrics, log: in.errs.Log, logLimit: logLimit,
+				Report: r.Report, classicSamples: r.Classic, reportsWrittenCounts: reportsWrittenCounts, metrics: in.metrics, log: in.errMapper.Log, logLimiter: logLimit,
 			}, nil
 		}
 	}
 	v1 := in.HTTPHandler(Protocol{
 		Name: remoteWriteName, Method: "RemoteWrite",
-		Read: readRemoteWrite, Decode: decoder(remotewrite.DecodeV1, false), Respond: respondRemoteWrite, WriteError: WriteRemoteWriteError,
+		Read: readRemoteWrite, Decode: decoder(remotewrite.DecodeV1, false), Respond: writeRemoteWriteResponse, WriteError: WriteRemoteWriteError,
 	})
 	v2 := in.HTTPHandler(Protocol{
 		Name: remoteWriteV2Name, Method: "RemoteWrite",
-		Read: in.readRemoteWriteV2, Decode: decoder(remotewrite.DecodeV2, true), Respond: respondRemoteWriteV2, WriteError: WriteRemoteWriteError,
+		Read: in.readRemoteWriteV2, Decode: decoder(remotewrite.DecodeV2, true), Respond: writeRemoteWriteV2Response, WriteError: WriteRemoteWriteError,
 	})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if remoteWriteMessage(r.Header) == messageV2 {
+		if remoteWriteMessageType(r.Header) == messageTypeV2 {
 			v2.ServeHTTP(w, r)
 		} else {
 			v1.ServeHTTP(w, r)
@@ -78,42 +79,45 @@ func (in *Ingester) RemoteWriteHandler(o remotewrite.Options) http.Handler {
 	})
 }
 
-// remoteWriteMessage returns the protobuf message that Content-Type names, or "" for another type.
-func remoteWriteMessage(h http.Header) string {
+// remoteWriteMessageType returns the protobuf message type that Content-Type names, or "" if the
+// content type is not protobuf.
+func remoteWriteMessageType(h http.Header) string {
 	kind, parameters, err := mime.ParseMediaType(h.Get("Content-Type"))
 	if err != nil || kind != "application/x-protobuf" {
 		return ""
 	}
-	return cmp.Or(parameters["proto"], messageV1)
+	return cmp.Or(parameters["proto"], messageTypeV1)
 }
 
-// readRemoteWriteV2 holds requests back until all members are upgraded. An older leader
-// would take the body for an empty OTLP export and acknowledge it, or reject it for good.
+// readRemoteWriteV2 reads a remote write 2.0 request, and returns a retryable error until all
+// members are upgraded. An older leader would acknowledge the body as an empty OTLP export, or
+// reject it permanently.
 func (in *Ingester) readRemoteWriteV2(r *http.Request) (Payload, error) {
 	p, err := readRemoteWrite(r)
 	if err == nil && !in.node.FormatEnabled(storage.ClusterFormat3) {
-		detail := api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "content_type", RetryAfterMs: upgradeRetryAfter.Milliseconds()}
+		detail := api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "content_type", RetryAfterMs: upgradeRetryDelay.Milliseconds()}
 		err = api.Error(connect.CodeUnavailable, detail,
-			"remote write 2.0 is accepted only once all members are upgraded and have a leader; until then set protobuf_message to %s", messageV1)
+			"remote write 2.0 is accepted only once all members are upgraded and have a leader; until then set protobuf_message to %s", messageTypeV1)
 	}
 	return p, err
 }
 
-// respondRemoteWriteV2 writes the response for the result of remoteWriteReport.Finish.
-func respondRemoteWriteV2(w http.ResponseWriter, r *http.Request, body []byte) error {
+// writeRemoteWriteV2Response writes the response, given the body that remoteWriteReport.Finish
+// returned.
+func writeRemoteWriteV2Response(w http.ResponseWriter, r *http.Request, body []byte) error {
 	result := binread.Reader{Rest: body}
-	for _, name := range writtenHeaders {
+	for _, name := range writtenCountHeaders {
 		w.Header().Set(name, strconv.FormatUint(result.Uvarint(name), 10))
 	}
 	if result.Err != nil {
 		return fmt.Errorf("read the leader's response: %w", result.Err)
 	}
-	return respondRemoteWrite(w, r, result.Rest)
+	return writeRemoteWriteResponse(w, r, result.Rest)
 }
 
-// respondRemoteWrite turns rejected histograms into an error, because the
-// protocol has no partial success.
-func respondRemoteWrite(w http.ResponseWriter, _ *http.Request, rejected []byte) error {
+// writeRemoteWriteResponse writes status 204, or returns an error if histograms were rejected,
+// because remote write has no partial success.
+func writeRemoteWriteResponse(w http.ResponseWriter, _ *http.Request, rejected []byte) error {
 	if len(rejected) > 0 {
 		return api.Error(connect.CodeInvalidArgument, api.Detail("refused_histograms", "", ""), "%s", rejected)
 	}
@@ -125,8 +129,8 @@ func respondRemoteWrite(w http.ResponseWriter, _ *http.Request, rejected []byte)
 // drops the data after any 4xx, including 429. A 4xx is therefore used for permanent
 // errors only.
 func WriteRemoteWriteError(w http.ResponseWriter, r *http.Request, err *connect.Error) {
-	if remoteWriteMessage(r.Header) == messageV2 && w.Header().Get(writtenHeaders[0]) == "" {
-		for _, name := range writtenHeaders {
+	if remoteWriteMessageType(r.Header) == messageTypeV2 && w.Header().Get(writtenCountHeaders[0]) == "" {
+		for _, name := range writtenCountHeaders {
 			w.Header().Set(name, "0")
 		}
 	}
@@ -153,38 +157,39 @@ func WriteRemoteWriteError(w http.ResponseWriter, r *http.Request, err *connect.
 	_, _ = io.WriteString(w, err.Message()) // fails only if the client has disconnected
 }
 
-// checkRemoteWriteHeaders rejects other messages and encodings.
+// checkRemoteWriteHeaders rejects an unsupported content type, message type or compression.
 func checkRemoteWriteHeaders(h http.Header) error {
 	fail := func(field, want, format string, args ...any) error {
 		return api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonContentType, field, want), format, args...)
 	}
-	switch message := remoteWriteMessage(h); {
+	switch message := remoteWriteMessageType(h); {
 	case message == "":
 		return fail("content_type", "application/x-protobuf", "Content-Type: %.80q is not application/x-protobuf", h.Get("Content-Type"))
-	case message != messageV1 && message != messageV2:
-		return fail("content_type", messageV1+", "+messageV2, "Content-Type: the message %.80q is neither %s nor %s", message, messageV1, messageV2)
+	case message != messageTypeV1 && message != messageTypeV2:
+		return fail("content_type", messageTypeV1+", "+messageTypeV2, "Content-Type: the message %.80q is neither %s nor %s", message, messageTypeV1, messageTypeV2)
 	case h.Get("Content-Encoding") != "snappy":
 		return fail("content_encoding", "snappy", "Content-Encoding: %.80q is not snappy", h.Get("Content-Encoding"))
 	}
 	return nil
 }
 
-// maxReusedBodyBytes bounds the buffers in compressedPool. 2,000 native histograms take about a
-// fifth of it. With more, a rare large request leaves more memory in use.
+// maxReusedBodyBytes bounds the size of the buffers in compressedBodyPool. A request with 2,000
+// native histograms takes about a fifth of this size. With a larger bound, a rare large request
+// leaves more memory in use.
 const maxReusedBodyBytes = 1 << 20
 
-// compressedPool holds buffers for bodies until they are decompressed.
-var compressedPool = sync.Pool{New: func() any { return new(bytes.Buffer) }}
+// compressedBodyPool holds the buffers for request bodies before decompression.
+var compressedBodyPool = sync.Pool{New: func() any { return new(bytes.Buffer) }}
 
 // readRemoteWrite reads a snappy-compressed body.
 func readRemoteWrite(r *http.Request) (Payload, error) {
 	if err := checkRemoteWriteHeaders(r.Header); err != nil {
 		return Payload{}, err
 	}
-	compressed := compressedPool.Get().(*bytes.Buffer)
+	compressed := compressedBodyPool.Get().(*bytes.Buffer)
 	defer func() {
 		if compressed.Reset(); compressed.Cap() <= maxReusedBodyBytes {
-			compressedPool.Put(compressed)
+			compressedBodyPool.Put(compressed)
 		}
 	}()
 	if _, err := compressed.ReadFrom(r.Body); err != nil {
@@ -195,7 +200,7 @@ func readRemoteWrite(r *http.Request) (Payload, error) {
 	case errors.Is(err, intake.ErrTooLarge):
 		return Payload{}, errWriteTooLarge()
 	case err != nil:
-		return Payload{}, invalidBody("body: %v", err)
+		return Payload{}, errInvalidBody("body: %v", err)
 	}
 	return Payload{Body: body}, nil
 }
@@ -207,16 +212,16 @@ func errWriteTooLarge() error {
 
 type remoteWriteReport struct {
 	*remotewrite.Report
-	classic  assembly.Input
-	confirms bool // the response has the writtenHeaders
+	classicSamples       assembly.Input
+	reportsWrittenCounts bool // true for remote write 2.0, whose response has writtenCountHeaders
 
-	metrics  *metrics.Metrics
-	log      *slog.Logger
-	logLimit *logLimiter
+	metrics    *metrics.Metrics
+	log        *slog.Logger
+	logLimiter *logRateLimiter
 }
 
-// Finish returns the description of the rejected histograms, if any. For version 2.0, the
-// values of the writtenHeaders precede it as uvarints.
+// Finish returns the description of the rejected histograms, if any. For version 2.0, the values of
+// writtenCountHeaders precede the text as uvarints.
 //
 //	+---------+------------+-----------+------+
 //	| samples | histograms | exemplars | text |
@@ -225,12 +230,12 @@ func (r *remoteWriteReport) Finish() []byte {
 	r.metrics.ObserveRemoteWrite(r.Report)
 	for kind, n := range r.Ignored {
 		kind := remotewrite.Kind(kind)
-		if n > 0 && kind != remotewrite.Metadata && r.logLimit.allow(kind.String(), time.Hour) {
-			r.log.Info("ignored what Prometheus sends besides histograms; write_relabel_configs can keep it from being sent", "kind", kind)
+		if n > 0 && kind != remotewrite.Metadata && r.logLimiter.allow(kind.String(), time.Hour) {
+			r.log.Info("ignored remote write data other than histograms; write_relabel_configs can stop Prometheus from sending it", "kind", kind)
 		}
 	}
 	var body []byte
-	if r.confirms {
+	if r.reportsWrittenCounts {
 		for _, n := range []uint64{r.Written.Samples, r.Written.Histograms, r.Written.Exemplars} {
 			body = binary.AppendUvarint(body, n)
 		}
@@ -238,24 +243,24 @@ func (r *remoteWriteReport) Finish() []byte {
 	return append(body, r.Text()...)
 }
 
-// logLimiter limits how often each kind of message is logged.
-type logLimiter struct {
-	mu   sync.Mutex // guards next
-	next map[string]time.Time
+// logRateLimiter limits how often each kind of message is logged.
+type logRateLimiter struct {
+	mu            sync.Mutex // guards nextAllowedAt
+	nextAllowedAt map[string]time.Time
 }
 
-// allow reports whether message may be logged now. If so, it blocks the message for
-// interval.
-func (s *logLimiter) allow(message string, interval time.Duration) bool {
+// allow reports whether message may be logged now. If so, it suppresses the message for the
+// following interval.
+func (s *logRateLimiter) allow(message string, interval time.Duration) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
-	if now.Before(s.next[message]) {
+	if now.Before(s.nextAllowedAt[message]) {
 		return false
 	}
-	if s.next == nil {
-		s.next = make(map[string]time.Time)
+	if s.nextAllowedAt == nil {
+		s.nextAllowedAt = make(map[string]time.Time)
 	}
-	s.next[message] = now.Add(interval)
+	s.nextAllowedAt[message] = now.Add(interval)
 	return true
 }

@@ -17,11 +17,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// SalvagedStreams resubmits salvaged metric streams. It commits the values of those
-// whose checkpoint matches, and returns the current checkpoint of the others.
-func (in *Ingester) SalvagedStreams(ctx context.Context, req *connect.Request[dmtv1.HandInStreamsRequest]) (*connect.Response[dmtv1.HandInStreamsResponse], error) {
+// IngestSalvagedStreams resubmits salvaged metric streams. It commits the values of each stream
+// whose stored checkpoint is the expected one. For the other streams, it returns the current
+// checkpoint.
+func (in *Ingester) IngestSalvagedStreams(ctx context.Context, req *connect.Request[dmtv1.HandInStreamsRequest]) (*connect.Response[dmtv1.HandInStreamsResponse], error) {
 	if c := auth.CallerOf(ctx); c.Scoped {
-		return nil, api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonLimited, "", ""), "the token %q is not for all metrics and nodes, which streams take", c.Name)
+		return nil, api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonLimited, "", ""), "the token %q is limited to some metrics or nodes, so it cannot resubmit streams", c.Name)
 	}
 	streams := req.Msg.GetStreams()
 	if !api.IsLookup(req.Msg) {
@@ -34,24 +35,24 @@ func (in *Ingester) SalvagedStreams(ctx context.Context, req *connect.Request[dm
 			"streams: %d in one request, at most %d are accepted", n, api.MaxSalvagedStreams)
 	}
 	for i, e := range streams {
-		field := streamField(i)
+		field := streamFieldPath(i)
 		if n := len(e.GetStream()); n != len(storage.MarkKey{}) {
-			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field+".stream", "16"), "%s.stream: %d bytes, want 16", field, n)
+			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field+".stream", "16"), "%s.stream: stream key has %d bytes, want 16", field, n)
 		}
 		if !storage.IsStreamKey(storage.MarkKey(e.GetStream())) {
-			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field+".stream", ""), "%s.stream: the key is reserved", field)
+			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field+".stream", ""), "%s.stream: the key is reserved and cannot name a stream", field)
 		}
 		if n := len(e.GetMemory()); n > storage.MaxMarkBytes {
 			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooLarge, field+".memory", fmt.Sprint(storage.MaxMarkBytes)),
-				"%s.memory: %d bytes, at most %d are accepted", field, n, storage.MaxMarkBytes)
+				"%s.memory: checkpoint has %d bytes, at most %d are accepted", field, n, storage.MaxMarkBytes)
 		}
-		// An unreadable checkpoint would fail every later request with a point of this
-		// stream.
+		// Reject an unreadable checkpoint, because it would fail every later request with a point
+		// of this stream.
 		if len(e.GetMemory()) > 0 && stream.Check(e.GetMemory()) != nil {
-			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field+".memory", ""), "%s.memory: not what a cluster of this version remembers of a stream", field)
+			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field+".memory", ""), "%s.memory: not a valid stream checkpoint for this release", field)
 		}
 	}
-	if err := in.checkSalvaged(req.Msg); err != nil {
+	if err := in.checkSalvagedSupported(req.Msg); err != nil {
 		return nil, err
 	}
 	res, err := forward.AtLeader(ctx, in.forwarder, req, in.commitSalvaged, dmtv1connect.TrackerClient.HandInStreams)
@@ -60,14 +61,15 @@ func (in *Ingester) SalvagedStreams(ctx context.Context, req *connect.Request[dm
 	}
 	results := res.Msg.GetStreams()
 	for i := range min(len(streams), len(results)) {
-		if results[i].GetCounted() { // the client resubmits the others
+		// the client resubmits uncommitted streams, so their rejections are recorded later
+		if results[i].GetCounted() {
 			recordRejectedEntries(ctx, streams[i].GetEntries(), results[i].GetRefused())
 		}
 	}
 	return res, nil
 }
 
-// commitSalvaged is the leader's part of SalvagedStreams.
+// commitSalvaged validates and commits salvaged streams on the leader.
 func (in *Ingester) commitSalvaged(ctx context.Context, req *dmtv1.HandInStreamsRequest) (*dmtv1.HandInStreamsResponse, error) {
 	validator, err := in.newValidator()
 	if err != nil {
@@ -83,7 +85,7 @@ func (in *Ingester) commitSalvaged(ctx context.Context, req *dmtv1.HandInStreams
 		}
 		if header, _ := stream.Split(e.GetMemory()); header.Sender != 0 {
 			if err := in.node.CheckStreams(); err != nil {
-				return nil, retryAfterUpgrade(err)
+				return nil, makeFormatErrorRetryable(err)
 			}
 		}
 		c, err := validator.Check(ctx, &dmtv1.Batch{Producer: e.GetStream(), ClusterId: req.GetClusterId(), Entries: e.GetEntries()}, i)
@@ -94,25 +96,27 @@ func (in *Ingester) commitSalvaged(ctx context.Context, req *dmtv1.HandInStreams
 		c.Checkpoints = []storage.Mark{{Key: storage.MarkKey(e.GetStream()), Before: e.GetBefore(), Value: e.GetMemory()}}
 		list, indexes = append(list, &c), append(indexes, i)
 	}
-	outcomes, err := in.commit(ctx, list, func(k int) string { return streamField(indexes[k]) })
+	outcomes, err := in.commit(ctx, list, func(k int) string { return streamFieldPath(indexes[k]) })
 	if err != nil {
 		return nil, err
 	}
 	for k, o := range outcomes {
 		switch o.Status {
 		case storage.Applied:
-			res.Streams[indexes[k]] = &dmtv1.StreamMemory{Counted: true, Refused: list[k].Refusals}
-		case storage.Moved: // possibly by an earlier attempt, which rejected the same entries
-			res.Streams[indexes[k]].Refused = list[k].Refusals
+			res.Streams[indexes[k]] = &dmtv1.StreamMemory{Counted: true, Refused: list[k].Rejections}
+		// The checkpoint has changed, possibly through an earlier attempt of this request, which
+		// rejected the same entries.
+		case storage.Moved:
+			res.Streams[indexes[k]].Refused = list[k].Rejections
 		default:
-			return nil, outcomeError(o, streamField(indexes[k]))
+			return nil, errorForOutcome(o, streamFieldPath(indexes[k]))
 		}
 	}
-	return res, in.addCheckpoints(ctx, req, res)
+	return res, in.addCurrentCheckpoints(ctx, req, res)
 }
 
-// addCheckpoints adds the current checkpoint of each stream that was not committed.
-func (in *Ingester) addCheckpoints(ctx context.Context, req *dmtv1.HandInStreamsRequest, res *dmtv1.HandInStreamsResponse) error {
+// addCurrentCheckpoints adds to res the current checkpoint of each stream that was not committed.
+func (in *Ingester) addCurrentCheckpoints(ctx context.Context, req *dmtv1.HandInStreamsRequest, res *dmtv1.HandInStreamsResponse) error {
 	var keys []storage.MarkKey
 	var to []*dmtv1.StreamMemory
 	for i, m := range res.Streams {
@@ -123,7 +127,8 @@ func (in *Ingester) addCheckpoints(ctx context.Context, req *dmtv1.HandInStreams
 	if err := in.node.WaitLeading(ctx); err != nil {
 		return err
 	}
-	// Read the cutoff last, so that it covers a stream that expires in between.
+	// Read the checkpoints before MarksKnownFrom, so that this expiry cutoff covers a stream that
+	// expires between the two reads.
 	checkpoints, err := in.node.Store().Marks(ctx, keys)
 	if err != nil {
 		return err
@@ -135,4 +140,4 @@ func (in *Ingester) addCheckpoints(ctx context.Context, req *dmtv1.HandInStreams
 	return nil
 }
 
-func streamField(i int) string { return fmt.Sprintf("streams[%d]", i) }
+func streamFieldPath(i int) string { return fmt.Sprintf("streams[%d]", i) }

@@ -20,25 +20,25 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// upgradeRetryAfter is the pause before a sender repeats a write that waits for an
-// upgrade. A longer one delays the values; a shorter one causes more futile requests.
-const upgradeRetryAfter = 5 * time.Second
+// upgradeRetryDelay is the retry delay for a write that needs a newer cluster format. A longer
+// delay holds back the values after the upgrade; a shorter one causes more futile requests.
+const upgradeRetryDelay = 5 * time.Second
 
-// retryAfterUpgrade makes a *raftfsm.FormatError retryable, because senders drop their
-// data after a permanent error. It returns other errors unchanged.
-func retryAfterUpgrade(err error) error {
+// makeFormatErrorRetryable converts a *raftfsm.FormatError to a retryable error, because senders
+// drop their data after a permanent error. It returns other errors unchanged.
+func makeFormatErrorRetryable(err error) error {
 	format, ok := errors.AsType[*raftfsm.FormatError](err)
 	if !ok {
 		return err
 	}
-	detail := api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "members", Limit: format.Member, RetryAfterMs: upgradeRetryAfter.Milliseconds()}
+	detail := api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "members", Limit: format.Member, RetryAfterMs: upgradeRetryDelay.Milliseconds()}
 	return api.Error(connect.CodeUnavailable, detail, "%s", rpcerr.Message(err))
 }
 
-// checkWidths rejects a request with entries wider than a base bucket while the cluster
-// cannot record their width. Followers must check this before they forward, because a
-// leader of an older release would store the entries without it.
-func (in *Ingester) checkWidths(req *dmtv1.IngestRequest) error {
+// checkCoarseEntriesSupported rejects a request with entries wider than a bucket of the finest
+// tier, while the cluster cannot record their width. Followers must check this before they forward,
+// because a leader of an older release would store the entries without their width.
+func (in *Ingester) checkCoarseEntriesSupported(req *dmtv1.IngestRequest) error {
 	err := in.node.CheckCoarsen()
 	if err == nil {
 		return nil
@@ -47,38 +47,39 @@ func (in *Ingester) checkWidths(req *dmtv1.IngestRequest) error {
 	isWide := func(e *dmtv1.Entry) bool { return known && window.Width(e.GetWidthS()) > cluster.Tiers.Base() }
 	for _, b := range req.GetBatches() {
 		if slices.ContainsFunc(b.GetEntries(), isWide) {
-			return retryAfterUpgrade(err)
+			return makeFormatErrorRetryable(err)
 		}
 	}
 	return nil
 }
 
-// checkEntries rejects a request with a metric or a sketch that not all members can read
-// yet. Followers must check this before they forward, because a leader of an older release
-// would reject the entry permanently.
-func (in *Ingester) checkEntries(req *dmtv1.IngestRequest) error {
+// checkEntriesSupported rejects a request with a metric or a sketch that not all members can read
+// yet. Followers must check this before they forward, because a leader of an older release would
+// reject the entry permanently.
+func (in *Ingester) checkEntriesSupported(req *dmtv1.IngestRequest) error {
 	if in.node.FormatEnabled(storage.ClusterFormat3) {
 		return nil
 	}
 	for _, b := range req.GetBatches() {
 		for _, e := range b.GetEntries() {
 			if err := cmp.Or(in.node.CheckMetric(e.GetMetric()), in.node.CheckSketch(e.GetSketch())); err != nil {
-				return retryAfterUpgrade(err)
+				return makeFormatErrorRetryable(err)
 			}
 		}
 	}
 	return nil
 }
 
-// checkSalvaged is checkEntries for the checkpoints and sketches of salvaged streams.
-func (in *Ingester) checkSalvaged(req *dmtv1.HandInStreamsRequest) error {
+// checkSalvagedSupported rejects salvaged streams with a checkpoint or a sketch that not all
+// members can read yet.
+func (in *Ingester) checkSalvagedSupported(req *dmtv1.HandInStreamsRequest) error {
 	for _, s := range req.GetStreams() {
 		err := in.node.CheckCheckpoint(s.GetMemory())
 		for _, e := range s.GetEntries() {
 			err = cmp.Or(err, in.node.CheckSketch(e.GetSketch()))
 		}
 		if err != nil {
-			return retryAfterUpgrade(err)
+			return makeFormatErrorRetryable(err)
 		}
 	}
 	return nil
@@ -86,18 +87,20 @@ func (in *Ingester) checkSalvaged(req *dmtv1.HandInStreamsRequest) error {
 
 // CheckMetric returns a retryable error if not all members can read a metric yet.
 func (in *Ingester) CheckMetric(m window.Metric) error {
-	return retryAfterUpgrade(in.node.CheckMetric(string(m)))
+	return makeFormatErrorRetryable(in.node.CheckMetric(string(m)))
 }
 
-// errExtendedMetric is permanent, as in older releases: a retry would hold up all other
-// points of the sender until the upgrade is complete.
-var errExtendedMetric = intake.NewRefusal(api.ReasonMemberTooOld, "more than 16 labels or 1,024 bytes are accepted only once all members are upgraded")
+// errExtendedMetric rejects a point with a long metric during an upgrade. The rejection is
+// permanent, as in older releases, because retries would block all other points of the sender until
+// the upgrade is complete.
+var errExtendedMetric = intake.NewRefusal(api.ReasonMemberTooOld, "metrics with more than 16 labels or 1,024 bytes are accepted only once all members are upgraded")
 
-// errLayeredPoint is permanent for the same reason.
+// errLayeredPoint rejects a point that needs a layered sketch during an upgrade. The rejection is
+// permanent, so that retries do not block the sender's other points.
 var errLayeredPoint = intake.NewRefusal(api.ReasonMemberTooOld, "explicit buckets and zero thresholds are accepted only once all members are upgraded")
 
-// flattenPoints returns the points as a cluster below storage.ClusterFormat3 stores them,
-// and refuses those that it cannot store. It reuses the slice.
+// flattenPoints converts points to the unlayered form that a cluster below storage.ClusterFormat3
+// stores, and rejects the points that have no such form. It reuses the slice.
 func flattenPoints(points []intake.Point, report Report) []intake.Point {
 	kept := points[:0]
 	for _, p := range points {
@@ -111,9 +114,9 @@ func flattenPoints(points []intake.Point, report Report) []intake.Point {
 	return kept
 }
 
-// prepareLegacy is prepare for a cluster that has not reached storage.ClusterFormat2. It
-// stores points as older members do: without resource labels, ends and senders.
-func (u *streamUpdate) prepareLegacy(in *Ingester, v *validate.Validator, stored storage.Mark, now time.Time) error {
+// prepareLegacyBatch builds the update's batch for a cluster below storage.ClusterFormat2. Like
+// older releases, it stores no resource labels, end markers or sender records.
+func (u *streamUpdate) prepareLegacyBatch(in *Ingester, v *validate.Validator, stored storage.Mark, now time.Time) error {
 	u.reset()
 	checkpoint := stored.Value
 	for i, p := range u.points {
@@ -122,14 +125,14 @@ func (u *streamUpdate) prepareLegacy(in *Ingester, v *validate.Validator, stored
 		}
 		metric := p.Metric.WithoutResource()
 		if in.node.CheckMetric(string(metric)) != nil {
-			u.reject(i, errExtendedMetric)
+			u.rejectPoint(i, errExtendedMetric)
 			continue
 		}
 		adds, next, verdict, err := stream.Next(checkpoint, p.Point, now)
 		if errors.Is(err, stream.ErrCorrupt) {
 			return err
 		}
-		if ok, err := u.record(v, i, metric, stream.Result{Verdict: verdict, Adds: adds, Invalid: err}); err != nil {
+		if ok, err := u.addPointResult(v, i, metric, stream.Result{Verdict: verdict, Adds: adds, Invalid: err}); err != nil {
 			return err
 		} else if ok {
 			checkpoint = next

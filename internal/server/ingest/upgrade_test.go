@@ -94,7 +94,7 @@ func TestUpgrade_WideEntriesWaitAndOthersDoNot(t *testing.T) {
 			}}}}
 		}
 		wide, narrow := request(1, 3600), request(2, 0)
-		if err := in.checkWidths(wide); connect.CodeOf(err) != connect.CodeUnavailable {
+		if err := in.checkCoarseEntriesSupported(wide); connect.CodeOf(err) != connect.CodeUnavailable {
 			t.Errorf("checkWidths(wide) = %v, want unavailable", err)
 		}
 		got := in.commitRequests(t.Context(), []*dmtv1.IngestRequest{wide, narrow})
@@ -102,7 +102,7 @@ func TestUpgrade_WideEntriesWaitAndOthersDoNot(t *testing.T) {
 			t.Errorf("commitRequests(wide, narrow) = %+v, want unavailable, and narrow retried alone", got)
 		}
 		_, err = in.commitRequest(t.Context(), narrow)
-		if err := errors.Join(err, in.checkWidths(narrow)); err != nil {
+		if err := errors.Join(err, in.checkCoarseEntriesSupported(narrow)); err != nil {
 			t.Errorf("narrow entry: %v", err)
 		}
 		if err := in.node.Remove(t.Context(), "old"); err != nil {
@@ -121,7 +121,7 @@ func TestUpgrade_RequestIDCountsOnceWhenAnOldMemberReturns(t *testing.T) {
 		for _, retry := range []bool{false, true} {
 			peer.up.Store(retry)
 			time.Sleep(time.Second)
-			res, err := in.addWithKey(t.Context(), &dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}, RequestId: "id"})
+			res, err := in.addWithIdempotencyKey(t.Context(), &dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}, RequestId: "id"})
 			if err != nil || res.GetDuplicate() != retry {
 				t.Errorf("addWithKey = %v, %v, want duplicate %v", res, err, retry)
 			}
@@ -150,15 +150,15 @@ func TestUpgrade_ExtendedMetricsWaitAndOthersDoNot(t *testing.T) {
 				t.Errorf("%s = %v, want unavailable with reason member_too_old", call, err)
 			}
 		}
-		_, err = in.Batches(t.Context(), connect.NewRequest(request(1, extended)))
+		_, err = in.IngestBatches(t.Context(), connect.NewRequest(request(1, extended)))
 		wantRetry("Batches", err)
 		for _, id := range []string{"", "id"} {
-			_, err = in.Values(t.Context(), connect.NewRequest(&dmtv1.AddValuesRequest{Metric: extended, Node: "n", Values: []int64{1}, RequestId: id}))
+			_, err = in.AddValues(t.Context(), connect.NewRequest(&dmtv1.AddValuesRequest{Metric: extended, Node: "n", Values: []int64{1}, RequestId: id}))
 			wantRetry("Values with request ID "+id, err)
 		}
 		got := in.commitRequests(t.Context(), []*dmtv1.IngestRequest{request(1, extended), request(2, "m")})
 		wantRetry("commitRequests", got[0].err)
-		if got[1].err != nil || got[1].res.GetResults()[0].GetAccepted() != 1 {
+		if got[1].err != nil || got[1].response.GetResults()[0].GetAccepted() != 1 {
 			t.Errorf("commitRequests of an ordinary metric = %+v, want it accepted", got[1])
 		}
 
@@ -215,8 +215,8 @@ func TestUpgrade_LayersWaitForFormat3(t *testing.T) {
 					t.Errorf("format %d: counts %q, %v, want %q", format, got, err, want)
 				}
 			}
-			if answer := exportTo(t, in, start, 2); !strings.Contains(answer, "refused 2 points") || !strings.Contains(answer, "all members are upgraded") {
-				t.Errorf("format %d: answer %s, want two points refused until the upgrade", format, answer)
+			if response := exportTo(t, in, start, 2); !strings.Contains(response, "refused 2 points") || !strings.Contains(response, "all members are upgraded") {
+				t.Errorf("format %d: answer %s, want two points refused until the upgrade", format, response)
 			}
 			wantCounts("exponential=2 ")
 
@@ -231,15 +231,15 @@ func TestUpgrade_LayersWaitForFormat3(t *testing.T) {
 			entries := []*dmtv1.Entry{{Metric: "sketch", Node: "n", Start: window.TenSeconds.Floor(start.Unix()), Sketch: encoded}}
 			request := &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{{Producer: key, Seq: 1, SeenMs: in.node.ClockMs(), Entries: entries}}}
 			errs := make(map[string]error)
-			_, errs["Batches"] = in.Batches(t.Context(), connect.NewRequest(request))
+			_, errs["Batches"] = in.IngestBatches(t.Context(), connect.NewRequest(request))
 			_, errs["commitRequest"] = in.commitRequest(t.Context(), request)
 			for call, s := range map[string]*dmtv1.SalvagedStream{"checkpoint": {Stream: key, Memory: checkpoint}, "sketch": {Stream: key, Memory: []byte{0x11, 1, 1}, Entries: entries}} {
 				salvaged := &dmtv1.HandInStreamsRequest{Streams: []*dmtv1.SalvagedStream{s}}
-				errs["checkSalvaged of a "+call] = in.checkSalvaged(salvaged)
+				errs["checkSalvaged of a "+call] = in.checkSalvagedSupported(salvaged)
 				_, errs["commitSalvaged of a "+call] = in.commitSalvaged(t.Context(), salvaged)
 			}
 			_, err = in.node.Ingest(t.Context(), []storage.Batch{{Seq: 1, Deltas: []storage.Delta{{Metric: "sketch", Node: "n", Sketch: encoded, Count: 1}}}})
-			errs["Node.Ingest"] = retryAfterUpgrade(err)
+			errs["Node.Ingest"] = makeFormatErrorRetryable(err)
 			for call, err := range errs {
 				if d, _ := api.FromError(err); connect.CodeOf(err) != connect.CodeUnavailable || d.GetReason() != api.ReasonMemberTooOld {
 					t.Errorf("format %d: %s = %v, want unavailable with reason member_too_old", format, call, err)
@@ -250,8 +250,8 @@ func TestUpgrade_LayersWaitForFormat3(t *testing.T) {
 				t.Fatal(err)
 			}
 			time.Sleep(2 * time.Second)
-			if answer := exportTo(t, in, start, 5); answer != "{}" {
-				t.Errorf("answer after the upgrade: %s, want {}", answer)
+			if response := exportTo(t, in, start, 5); response != "{}" {
+				t.Errorf("answer after the upgrade: %s, want {}", response)
 			}
 			if _, err := in.commitRequest(t.Context(), request); err != nil {
 				t.Errorf("commitRequest after the upgrade: %v", err)

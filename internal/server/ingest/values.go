@@ -21,16 +21,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// Values stores raw numbers. Only their sketch enters the log.
+// AddValues stores raw numbers. Only their sketch enters the log.
 //
-// A request with an idempotency key is stored once, even if a retry falls into
-// another bucket. It is forwarded whole, because the leader compares its content
-// with that of the first attempt. Without a key, a client that retries after an
-// error may store the values twice.
-func (in *Ingester) Values(ctx context.Context, req *connect.Request[dmtv1.AddValuesRequest]) (*connect.Response[dmtv1.AddValuesResponse], error) {
-	v, err := in.checkValues(req.Msg)
+// A request with an idempotency key is stored once, even if a retry falls into another bucket. Such
+// a request is forwarded whole, because the leader compares its content with the content of the
+// first attempt. Without a key, a client that retries after an error may store the values twice.
+func (in *Ingester) AddValues(ctx context.Context, req *connect.Request[dmtv1.AddValuesRequest]) (*connect.Response[dmtv1.AddValuesResponse], error) {
+	v, err := in.validateValues(req.Msg)
 	if err != nil {
-		return nil, in.errs.Map(err)
+		return nil, in.errMapper.Map(err)
 	}
 	if err := auth.CallerOf(ctx).CheckWrite(req.Msg.GetMetric(), req.Msg.GetNode()); err != nil {
 		return nil, err
@@ -39,12 +38,12 @@ func (in *Ingester) Values(ctx context.Context, req *connect.Request[dmtv1.AddVa
 		return nil, err
 	}
 	if req.Msg.GetRequestId() == "" && req.Msg.GetCaller() == "" {
-		full, err := in.addWithoutKey(ctx, v)
+		atProducerLimit, err := in.addWithoutIdempotencyKey(ctx, v)
 		if err == nil {
-			return connect.NewResponse(&dmtv1.AddValuesResponse{Count: v.count()}), nil
+			return connect.NewResponse(&dmtv1.AddValuesResponse{Count: v.valueCount()}), nil
 		}
-		if !full {
-			return nil, in.errs.Map(err)
+		if !atProducerLimit {
+			return nil, in.errMapper.Map(err)
 		}
 		req.Msg.RequestId = rand.Text()
 	}
@@ -52,22 +51,23 @@ func (in *Ingester) Values(ctx context.Context, req *connect.Request[dmtv1.AddVa
 		return nil, api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonMemberTooOld, "caller", ""),
 			"caller: a member is too old to know callers, and would count a repeated call again; send a request_id, or update it first")
 	}
-	return forward.AtLeader(ctx, in.forwarder, req, in.addWithKey, dmtv1connect.TrackerClient.AddValues)
+	return forward.AtLeader(ctx, in.forwarder, req, in.addWithIdempotencyKey, dmtv1connect.TrackerClient.AddValues)
 }
 
-// values is a validated AddValuesRequest.
-type values struct {
-	metric window.Metric
-	node   string
-	ints   []int64
-	floats []float64
-	at     int64 // unix seconds
+// validatedValues is a validated AddValuesRequest.
+type validatedValues struct {
+	metric      window.Metric
+	node        string
+	ints        []int64
+	floats      []float64
+	unixSeconds int64 // time of the values, in Unix seconds
 }
 
-func (v *values) count() uint64 { return uint64(len(v.ints) + len(v.floats)) }
+func (v *validatedValues) valueCount() uint64 { return uint64(len(v.ints) + len(v.floats)) }
 
-// checkValues performs the checks that do not depend on the cluster.
-func (in *Ingester) checkValues(req *dmtv1.AddValuesRequest) (*values, error) {
+// validateValues performs the checks of an AddValues request that do not depend on the cluster's
+// state.
+func (in *Ingester) validateValues(req *dmtv1.AddValuesRequest) (*validatedValues, error) {
 	metric, err := window.ParseMetric(req.GetMetric())
 	if err != nil {
 		return nil, err
@@ -75,10 +75,10 @@ func (in *Ingester) checkValues(req *dmtv1.AddValuesRequest) (*values, error) {
 	if err := window.CheckNode(req.GetNode()); err != nil {
 		return nil, err
 	}
-	v := &values{metric: metric, node: req.GetNode(), ints: req.GetValues(), floats: req.GetFloats()}
-	switch n := v.count(); {
+	v := &validatedValues{metric: metric, node: req.GetNode(), ints: req.GetValues(), floats: req.GetFloats()}
+	switch n := v.valueCount(); {
 	case n == 0:
-		return nil, &window.InputError{Field: "values", Reason: api.ReasonEmpty, Message: "neither values nor floats"}
+		return nil, &window.InputError{Field: "values", Reason: api.ReasonEmpty, Message: "the request has neither values nor floats"}
 	case n > api.MaxValues:
 		return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "values", fmt.Sprint(api.MaxValues)),
 			"values: %d numbers in one request, at most %d are accepted", n, api.MaxValues)
@@ -92,19 +92,19 @@ func (in *Ingester) checkValues(req *dmtv1.AddValuesRequest) (*values, error) {
 		return nil, err
 	}
 	now := in.node.Now()
-	v.at = now.Unix()
+	v.unixSeconds = now.Unix()
 	if at := req.GetAt(); at != "" {
-		if v.at, err = window.ParseTime(at, now); err != nil {
+		if v.unixSeconds, err = window.ParseTime(at, now); err != nil {
 			return nil, window.InField(err, "at")
 		}
 	}
 	return v, nil
 }
 
-// batch sketches the values at the cluster's precision into a batch without a
-// producer.
-func (v *values) batch(validator validate.Validator) (storage.Batch, error) {
-	start := validator.Tiers.Base().Floor(v.at)
+// toBatch returns a batch with one sketch of the values, at the cluster's precision. The batch has
+// no producer yet.
+func (v *validatedValues) toBatch(validator validate.Validator) (storage.Batch, error) {
+	start := validator.Tiers.Base().Floor(v.unixSeconds)
 	sk := sketch.New(validator.Precision)
 	for _, i := range v.ints {
 		sk.AddInt(i)
@@ -121,15 +121,15 @@ func (v *values) batch(validator validate.Validator) (storage.Batch, error) {
 	return storage.Batch{Deltas: []storage.Delta{{Metric: string(v.metric), Node: v.node, Start: start, Sketch: b, Count: sk.Count()}}}, nil
 }
 
-// addWithoutKey stores values under a pooled producer, so that this member's own
-// retries are deduplicated. With an error, full means that the producer limit is
-// reached and nothing was stored; a request ID would still be accepted.
-func (in *Ingester) addWithoutKey(ctx context.Context, v *values) (full bool, err error) {
+// addWithoutIdempotencyKey stores values under a pooled producer, so that this member's own retries
+// are deduplicated. If atProducerLimit is true, the error means that the producer limit is reached
+// and nothing was stored. The values can then still be stored under a request ID.
+func (in *Ingester) addWithoutIdempotencyKey(ctx context.Context, v *validatedValues) (atProducerLimit bool, err error) {
 	validator, err := in.newValidator()
 	if err != nil {
 		return false, err
 	}
-	b, err := v.batch(validator)
+	b, err := v.toBatch(validator)
 	if err != nil {
 		return false, err
 	}
@@ -137,38 +137,41 @@ func (in *Ingester) addWithoutKey(ctx context.Context, v *values) (full bool, er
 	producer, resolved := in.producers.get(), false
 	defer func() { in.producers.put(producer, resolved) }()
 	req := &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{{
-		Producer: producer.id[:], Seq: producer.next, SeenMs: in.node.ClockMs(), ClusterId: validator.ClusterID, Acked: producer.next - 1,
+		Producer: producer.id[:], Seq: producer.nextSeq, SeenMs: in.node.ClockMs(), ClusterId: validator.ClusterID, Acked: producer.nextSeq - 1,
 		Entries: []*dmtv1.Entry{{Metric: d.Metric, Node: d.Node, Start: d.Start, Sketch: d.Sketch}},
 	}}}
 	tries := 0
 	res, err := forward.Retry(ctx, in.forwarder, false, func(ctx context.Context) (*dmtv1.IngestResponse, error) {
 		tries++
-		return in.submit(ctx, req, false)
+		return in.submitRequest(ctx, req, false)
 	})
-	if err := in.errs.Map(err); err != nil {
-		// An earlier attempt may be committed without being visible to the limiter yet.
+	if err := in.errMapper.Map(err); err != nil {
+		// Report the producer limit only for a first attempt. An earlier attempt may be committed
+		// without being visible to the limiter yet.
 		d, ok := api.FromError(err)
-		return ok && d.GetReason() == validate.ReasonMaxProducers && tries == 1, asValuesError(err)
+		return ok && d.GetReason() == validate.ReasonMaxProducers && tries == 1, rewordForAddValues(err)
 	}
 	resolved = true
 	switch r := res.GetResults()[0]; {
 	case len(r.GetRefused()) > 0:
 		return false, rejectedValuesError(r.GetRefused()[0])
-	case r.GetRefusedCount() > 0: // rejected in an earlier attempt whose response was lost; resend to get the reason
-		return in.addWithoutKey(ctx, v)
+	// An earlier attempt was rejected, and its response was lost. Send the values again to get the
+	// reason.
+	case r.GetRefusedCount() > 0:
+		return in.addWithoutIdempotencyKey(ctx, v)
 	}
 	return false, nil
 }
 
-// asValuesError rewords an error about the internal batch, which the client has
-// never seen.
-func asValuesError(err error) error {
+// rewordForAddValues rewords an error that names the internal batch, which the client of AddValues
+// has never seen.
+func rewordForAddValues(err error) error {
 	d, ok := api.FromError(err)
 	if !ok || !strings.HasPrefix(d.GetField(), "batches") {
 		return err
 	}
 	var wire *connect.Error
-	errors.As(err, &wire) // true of every error with a detail
+	errors.As(err, &wire) // always succeeds, because only a *connect.Error has a detail
 	message := strings.ReplaceAll(strings.TrimPrefix(wire.Message(), d.GetField()+": "), "producers", "clients")
 	return api.Error(wire.Code(), api.ErrorDetail{Reason: d.GetReason(), Field: "values", Limit: d.GetLimit(), Leader: d.GetLeader(), RetryAfterMs: d.GetRetryAfterMs()},
 		"values: %s", message)

@@ -18,17 +18,17 @@ import (
 func TestValues_FirstResponseIsLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv := newTestIngester(t, validate.Limits{Metrics: 1})
-		log := srv.toLog.send
-		loseFirst := func(second sender) {
-			srv.toLog.send = func(ctx context.Context, reqs []*dmtv1.IngestRequest) []result {
-				srv.toLog.send = second
+		log := srv.commitCoalescer.send
+		loseFirst := func(second sendGroupFunc) {
+			srv.commitCoalescer.send = func(ctx context.Context, reqs []*dmtv1.IngestRequest) []requestResult {
+				srv.commitCoalescer.send = second
 				log(ctx, reqs)
-				return failAll(len(reqs), raftfsm.ErrIndeterminate, false)
+				return failedResults(len(reqs), raftfsm.ErrIndeterminate, false)
 			}
 		}
 		f := func(metric, want string) {
 			t.Helper()
-			res, err := srv.Values(t.Context(), connect.NewRequest(&dmtv1.AddValuesRequest{Metric: metric, Node: "n", Values: []int64{1}}))
+			res, err := srv.AddValues(t.Context(), connect.NewRequest(&dmtv1.AddValuesRequest{Metric: metric, Node: "n", Values: []int64{1}}))
 			got := "counted"
 			if err != nil {
 				got = connect.CodeOf(err).String()
@@ -46,14 +46,16 @@ func TestValues_FirstResponseIsLost(t *testing.T) {
 
 		// The limit rejects the producer of the first attempt, which the state does not show
 		// yet.
-		_, full := validate.NewLimiter(validate.Limits{Producers: 1}).Reserve(srv.node.Store(), []*validate.Batch{{}}, validate.BatchField)
-		srv.producers.free = nil
-		loseFirst(func(context.Context, []*dmtv1.IngestRequest) []result { return failAll(1, full, false) })
+		_, atProducerLimit := validate.NewLimiter(validate.Limits{Producers: 1}).Reserve(srv.node.Store(), []*validate.Batch{{}}, validate.BatchField)
+		srv.producers.idleProducers = nil
+		loseFirst(func(context.Context, []*dmtv1.IngestRequest) []requestResult {
+			return failedResults(1, atProducerLimit, false)
+		})
 		f("m", "resource_exhausted")
 
 		named, lost := &dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}, RequestId: "r"}, false
 		res, err := forward.AtLeader(t.Context(), srv.forwarder, connect.NewRequest(named), func(ctx context.Context, r *dmtv1.AddValuesRequest) (*dmtv1.AddValuesResponse, error) {
-			res, err := srv.addWithKey(ctx, r)
+			res, err := srv.addWithIdempotencyKey(ctx, r)
 			if err == nil && !lost {
 				lost, err = true, raftfsm.ErrIndeterminate
 			}

@@ -14,60 +14,61 @@ import (
 )
 
 const (
-	// DefaultMaxConnections take 160 MiB, at about 20 KiB of buffers and stack each. The
-	// default is lowered to half the limit on open files if that is less.
+	// DefaultMaxConnections is the default limit on client connections. That many take 160 MiB, at
+	// about 20 KiB of buffers and stack each. The default is lowered to half the limit on open
+	// files if that is less.
 	DefaultMaxConnections = 8192
 
-	// maxMemberConns bounds the connections of members that are exempt from the limits.
-	// A member needs at most 128 for requests and a few for Raft. The bound exists
-	// because anyone can claim to be a member without TLS.
+	// maxMemberConns bounds the member connections that are exempt from the client limits. A member
+	// needs at most 128 for requests and a few for Raft. The bound exists because without TLS
+	// anyone can claim to be a member.
 	maxMemberConns = 1024
 
-	// spareConns are accepted beyond the limit, so that their first request can show
-	// whether they come from a member.
-	spareConns = 64
+	// maxOverflowConns is the number of connections that are accepted beyond the limit, so that
+	// their first request can show whether they come from a member.
+	maxOverflowConns = 64
 )
 
-// connLimiter limits connections in total and per host. At a limit, a new connection
-// evicts the longest-idle one of the host that has the most. A host that opens many
-// silent connections thus evicts only its own. If none is idle, the new connection
-// becomes a spare or is rejected.
+// connLimiter limits connections in total and per host. At a limit, a new connection evicts the
+// longest-idle connection of the host with the most connections. A host that opens many idle
+// connections thus evicts only its own. If no connection is idle, the new connection is accepted as
+// an overflow connection or closed.
 //
-// Connections of members are exempt: Raft must not depend on the number of clients.
+// Connections of members are exempt, because Raft must not depend on the number of clients.
 type connLimiter struct {
-	limit, hostLimit int
+	maxConns, maxConnsPerHost int
 
-	mu       sync.Mutex // guards the fields below
-	open     int        // excludes members
-	members  int
-	hosts    map[string]*hostConns
-	evicted  uint64
-	rejected uint64
+	mu              sync.Mutex // guards the fields below
+	clientConnCount int
+	memberConnCount int
+	connsByHost     map[string]*hostConns
+	evictedCount    uint64
+	rejectedCount   uint64
 }
 
 // hostConns holds the connections of one host.
 type hostConns struct {
-	open int
-	idle *list.List // of *conn, longest idle first
+	openCount int
+	idleConns *list.List // idle *trackedConn values, longest idle first
 }
 
-// conn is a tracked connection.
-type conn struct {
+// trackedConn is a connection that a connLimiter counts.
+type trackedConn struct {
 	net.Conn
 	limiter *connLimiter
 	host    string
 
 	// limiter.mu guards the fields below.
-	idleElem *list.Element // non-nil while waiting for a request
-	counted  bool
-	member   bool
-	spare    bool // accepted beyond the limit; see spareConns
+	idleElem        *list.Element // non-nil while the connection waits for a request
+	countedAsClient bool
+	isMember        bool
+	isOverflow      bool // accepted beyond the limit; see maxOverflowConns
 }
 
-// newConnLimiter takes the limits of Config: 0 is the default, negative is
-// unlimited.
+// newConnLimiter returns a limiter with a total and a per-host limit. For both, 0 selects the
+// default and a negative value disables the limit.
 func newConnLimiter(limit, hostLimit int) *connLimiter {
-	const none = 1 << 30
+	const unlimited = 1 << 30
 	if limit == 0 {
 		limit = DefaultMaxConnections
 		if files := maxOpenFiles(); files > 0 {
@@ -75,15 +76,15 @@ func newConnLimiter(limit, hostLimit int) *connLimiter {
 		}
 	}
 	if limit < 0 {
-		limit = none
+		limit = unlimited
 	}
 	if hostLimit == 0 {
 		hostLimit = max(1, limit/2)
 	}
 	if hostLimit < 0 {
-		hostLimit = none
+		hostLimit = unlimited
 	}
-	return &connLimiter{limit: limit, hostLimit: hostLimit, hosts: make(map[string]*hostConns)}
+	return &connLimiter{maxConns: limit, maxConnsPerHost: hostLimit, connsByHost: make(map[string]*hostConns)}
 }
 
 // limitedListener passes new connections through a connLimiter.
@@ -102,13 +103,13 @@ func (l limitedListener) Accept() (net.Conn, error) {
 		if c := l.limiter.admit(nc); c != nil {
 			return c, nil
 		}
-		_ = nc.Close() // nothing was read from it
+		_ = nc.Close() // the connection is rejected, so a close error does not matter
 	}
 }
 
-// hostOf returns the key for the per-host limit. For IPv6 that is the /64, which one
-// subscriber usually owns.
-func hostOf(addr net.Addr) string {
+// hostKey returns the key for the per-host limit. For IPv6 the key is the /64 prefix, which usually
+// belongs to one subscriber.
+func hostKey(addr net.Addr) string {
 	ap, err := netip.ParseAddrPort(addr.String())
 	if err != nil {
 		return "" // all addresses other than TCP share one key
@@ -122,92 +123,93 @@ func hostOf(addr net.Addr) string {
 	return ip.String()
 }
 
-// admit tracks a new connection and evicts another if necessary. It returns nil to
-// reject it.
-func (l *connLimiter) admit(nc net.Conn) *conn {
-	c := &conn{Conn: nc, limiter: l, host: hostOf(nc.RemoteAddr()), counted: true}
+// admit starts tracking a new connection, and evicts an idle connection if necessary. It returns
+// nil if the new connection must be rejected.
+func (l *connLimiter) admit(nc net.Conn) *trackedConn {
+	c := &trackedConn{Conn: nc, limiter: l, host: hostKey(nc.RemoteAddr()), countedAsClient: true}
 	l.mu.Lock()
-	var victim *conn
-	if h := l.hosts[c.host]; h != nil && h.open >= l.hostLimit {
+	var victim *trackedConn
+	if h := l.connsByHost[c.host]; h != nil && h.openCount >= l.maxConnsPerHost {
 		victim = l.evict(h)
-		c.spare = victim == nil
-	} else if l.open >= l.limit {
+		c.isOverflow = victim == nil
+	} else if l.clientConnCount >= l.maxConns {
 		victim = l.evict(l.largestIdleHost())
-		c.spare = victim == nil
+		c.isOverflow = victim == nil
 	}
-	if c.spare && !l.hasSpare(c.host) {
-		l.rejected++
+	if c.isOverflow && !l.hasOverflowCapacity(c.host) {
+		l.rejectedCount++
 		l.mu.Unlock()
 		return nil
 	}
-	h := l.hosts[c.host]
+	h := l.connsByHost[c.host]
 	if h == nil {
-		h = &hostConns{idle: list.New()}
-		l.hosts[c.host] = h
+		h = &hostConns{idleConns: list.New()}
+		l.connsByHost[c.host] = h
 	}
-	h.open++
-	l.open++
-	c.idleElem = h.idle.PushBack(c)
+	h.openCount++
+	l.clientConnCount++
+	c.idleElem = h.idleConns.PushBack(c)
 	l.mu.Unlock()
 	if victim != nil {
-		_ = victim.Conn.Close() // its goroutine exits on the next read
+		_ = victim.Conn.Close() // the goroutine that serves the evicted connection exits on its next read
 	}
 	return c
 }
 
-// hasSpare reports whether host may open a spare connection. mu is held.
-func (l *connLimiter) hasSpare(host string) bool {
-	h := l.hosts[host]
-	return l.open < l.limit+spareConns && (h == nil || h.open < l.hostLimit+spareConns)
+// hasOverflowCapacity reports whether host may open a connection beyond the limits. The caller
+// holds mu.
+func (l *connLimiter) hasOverflowCapacity(host string) bool {
+	h := l.connsByHost[host]
+	return l.clientConnCount < l.maxConns+maxOverflowConns && (h == nil || h.openCount < l.maxConnsPerHost+maxOverflowConns)
 }
 
-// evict untracks and returns the longest-idle connection of h, or nil. The caller
-// closes it. mu is held.
-func (l *connLimiter) evict(h *hostConns) *conn {
-	if h == nil || h.idle.Len() == 0 {
+// evict stops tracking the longest-idle connection of h and returns it, or nil if h has no idle
+// connection. The caller holds mu, and closes the connection.
+func (l *connLimiter) evict(h *hostConns) *trackedConn {
+	if h == nil || h.idleConns.Len() == 0 {
 		return nil
 	}
-	c := h.idle.Front().Value.(*conn)
+	c := h.idleConns.Front().Value.(*trackedConn)
 	l.untrack(c)
-	l.evicted++
+	l.evictedCount++
 	return c
 }
 
-// largestIdleHost returns the host with the most connections among those with an
-// idle one, or nil. mu is held.
+// largestIdleHost returns the host with the most connections, among the hosts that have an idle
+// connection, or nil. The caller holds mu.
 func (l *connLimiter) largestIdleHost() *hostConns {
 	var largest *hostConns
-	for _, h := range l.hosts {
-		if h.idle.Len() > 0 && (largest == nil || h.open > largest.open) {
+	for _, h := range l.connsByHost {
+		if h.idleConns.Len() > 0 && (largest == nil || h.openCount > largest.openCount) {
 			largest = h
 		}
 	}
 	return largest
 }
 
-// untrack stops counting a connection. mu is held.
-func (l *connLimiter) untrack(c *conn) {
-	if c.member {
-		c.member = false
-		l.members--
+// untrack stops counting a connection. The caller holds mu.
+func (l *connLimiter) untrack(c *trackedConn) {
+	if c.isMember {
+		c.isMember = false
+		l.memberConnCount--
 	}
-	if !c.counted {
+	if !c.countedAsClient {
 		return
 	}
-	c.counted = false
-	h := l.hosts[c.host]
+	c.countedAsClient = false
+	h := l.connsByHost[c.host]
 	if c.idleElem != nil {
-		h.idle.Remove(c.idleElem)
+		h.idleConns.Remove(c.idleElem)
 		c.idleElem = nil
 	}
-	l.open--
-	if h.open--; h.open == 0 {
-		delete(l.hosts, c.host)
+	l.clientConnCount--
+	if h.openCount--; h.openCount == 0 {
+		delete(l.connsByHost, c.host)
 	}
 }
 
-// Close stops counting and closes.
-func (c *conn) Close() error {
+// Close removes the connection from the limiter's counts and closes it.
+func (c *trackedConn) Close() error {
 	c.limiter.mu.Lock()
 	c.limiter.untrack(c)
 	c.limiter.mu.Unlock()
@@ -234,57 +236,58 @@ func (l *connLimiter) setState(nc net.Conn, state http.ConnState) {
 	}
 }
 
-// markActive removes c from the idle list. mu is held.
-func (l *connLimiter) markActive(c *conn) {
+// markActive removes c from the idle list. The caller holds mu.
+func (l *connLimiter) markActive(c *trackedConn) {
 	if c.idleElem != nil {
-		l.hosts[c.host].idle.Remove(c.idleElem)
+		l.connsByHost[c.host].idleConns.Remove(c.idleElem)
 		c.idleElem = nil
 	}
 }
 
-// markIdle appends c to the idle list. mu is held.
-func (l *connLimiter) markIdle(c *conn) {
-	if c.counted && c.idleElem == nil {
-		c.idleElem = l.hosts[c.host].idle.PushBack(c)
+// markIdle appends c to the idle list. The caller holds mu.
+func (l *connLimiter) markIdle(c *trackedConn) {
+	if c.countedAsClient && c.idleElem == nil {
+		c.idleElem = l.connsByHost[c.host].idleConns.PushBack(c)
 	}
 }
 
-// markMember exempts c from the limits, up to maxMemberConns. mu is held.
-func (l *connLimiter) markMember(c *conn) {
-	if c.member || l.members >= maxMemberConns {
+// markMember exempts c from the limits, unless maxMemberConns connections are already exempt. The
+// caller holds mu.
+func (l *connLimiter) markMember(c *trackedConn) {
+	if c.isMember || l.memberConnCount >= maxMemberConns {
 		return
 	}
 	l.untrack(c)
-	c.member, c.spare = true, false
-	l.members++
+	c.isMember, c.isOverflow = true, false
+	l.memberConnCount++
 }
 
-// connKey is the context key of a request's *conn.
+// connKey is the context key of a request's *trackedConn.
 type connKey struct{}
 
-// wrap implements Listener.Wrap.
-func (l *connLimiter) wrap(next http.Handler) http.Handler {
+// wrapHandler implements Listener.Wrap.
+func (l *connLimiter) wrapHandler(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		c, _ := r.Context().Value(connKey{}).(*conn)
+		c, _ := r.Context().Value(connKey{}).(*trackedConn)
 		if c == nil {
 			next.ServeHTTP(w, r)
 			return
 		}
 		rt := route.FromContext(r.Context())
 		l.mu.Lock()
-		if !c.member && (rt.Permission == route.Member || api.IsForwarded(r.Header)) {
+		if !c.isMember && (rt.Permission == route.Member || api.IsForwarded(r.Header)) {
 			l.markMember(c)
 		}
-		if h := l.hosts[c.host]; c.spare && c.counted && l.open <= l.limit && h.open <= l.hostLimit {
-			c.spare = false // capacity has become free
+		if h := l.connsByHost[c.host]; c.isOverflow && c.countedAsClient && l.clientConnCount <= l.maxConns && h.openCount <= l.maxConnsPerHost {
+			c.isOverflow = false // capacity has become free, so the connection is now within the limits
 		}
-		spare := c.spare
-		reject := spare && rt.Kind != route.Probe
+		overflow := c.isOverflow
+		reject := overflow && rt.Kind != route.Probe
 		if reject {
-			l.rejected++
+			l.rejectedCount++
 		}
 		l.mu.Unlock()
-		if spare {
+		if overflow {
 			w.Header().Set("Connection", "close")
 		}
 		if reject {
@@ -299,5 +302,5 @@ func (l *connLimiter) wrap(next http.Handler) http.Handler {
 func (l *connLimiter) stats() Stats {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return Stats{Clients: l.open, Members: l.members, Evicted: l.evicted, Rejected: l.rejected}
+	return Stats{Clients: l.clientConnCount, Members: l.memberConnCount, Evicted: l.evictedCount, Rejected: l.rejectedCount}
 }

@@ -25,7 +25,7 @@ func (f *fakeConn) Close() error { f.closed = true; return nil }
 func TestHostOf(t *testing.T) {
 	f := func(addr, want string) {
 		t.Helper()
-		if got := hostOf((&fakeConn{from: addr}).RemoteAddr()); got != want {
+		if got := hostKey((&fakeConn{from: addr}).RemoteAddr()); got != want {
 			t.Errorf("hostOf(%s) = %s, want %s", addr, got, want)
 		}
 	}
@@ -33,7 +33,7 @@ func TestHostOf(t *testing.T) {
 	f("[::ffff:10.0.0.1]:80", "10.0.0.1")
 	f("[2001:db8:1:2:3::4]:80", "2001:db8:1:2::/64")
 	f("[2001:db8:1:2:ffff::4]:81", "2001:db8:1:2::/64")
-	if got := hostOf(&net.UnixAddr{Name: "x"}); got != "" {
+	if got := hostKey(&net.UnixAddr{Name: "x"}); got != "" {
 		t.Errorf("hostOf of a socket without an address = %q", got)
 	}
 }
@@ -63,25 +63,25 @@ func TestConnLimiter_AdmitsSparesWhenAllAreActive(t *testing.T) {
 	s := newConnLimiter(4, 3)
 	for i := range 3 {
 		c := s.admit(&fakeConn{from: fmt.Sprintf("10.0.0.1:%d", i+1)})
-		if c == nil || c.spare {
+		if c == nil || c.isOverflow {
 			t.Fatalf("connection %d is not let in", i)
 		}
 		s.setState(c, http.StateActive)
 	}
 	c := s.admit(&fakeConn{from: "10.0.0.1:9"})
-	if c == nil || !c.spare {
+	if c == nil || !c.isOverflow {
 		t.Errorf("a fourth of one address, of at most 3: %+v, want a spare one", c)
 	}
 	s.mu.Lock()
 	s.markMember(c)
 	s.mu.Unlock()
-	if got := s.stats(); got.Clients != 3 || got.Members != 1 || c.spare {
+	if got := s.stats(); got.Clients != 3 || got.Members != 1 || c.isOverflow {
 		t.Errorf("%d open and %d of members, want 3 and 1", got.Clients, got.Members)
 	}
 	if err := c.Close(); err != nil {
 		t.Fatal(err)
 	}
-	for i := range spareConns {
+	for i := range maxOverflowConns {
 		c := s.admit(&fakeConn{from: fmt.Sprintf("10.0.0.1:%d", i+100)})
 		if c == nil {
 			t.Fatalf("spare connection %d is not let in", i)
@@ -99,8 +99,8 @@ func TestConnLimiter_AdmitsSparesWhenAllAreActive(t *testing.T) {
 func TestConnLimiter_CountsStayConsistent(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := newConnLimiter(rapid.IntRange(1, 12).Draw(t, "most"), rapid.IntRange(1, 12).Draw(t, "of one"))
-		var all []*conn
-		pick := func() *conn {
+		var all []*trackedConn
+		pick := func() *trackedConn {
 			if len(all) == 0 {
 				t.Skip()
 			}
@@ -123,26 +123,26 @@ func TestConnLimiter_CountsStayConsistent(t *testing.T) {
 			"": func(*rapid.T) {
 				open, members, hosts := 0, 0, map[string]int{}
 				for _, c := range all {
-					if c.counted {
+					if c.countedAsClient {
 						open++
 						hosts[c.host]++
 						if c.Conn.(*fakeConn).closed {
 							t.Fatal("a closed connection counts")
 						}
 					}
-					if c.member {
+					if c.isMember {
 						members++
 					}
-					if c.idleElem != nil && !c.counted || c.member && c.counted {
+					if c.idleElem != nil && !c.countedAsClient || c.isMember && c.countedAsClient {
 						t.Fatalf("%+v", c)
 					}
 				}
-				if open != s.open || members != s.members || len(hosts) != len(s.hosts) || open > s.limit+spareConns {
-					t.Fatalf("%d open, %d members, %d hosts, want %d, %d, %d", s.open, s.members, len(s.hosts), open, members, len(hosts))
+				if open != s.clientConnCount || members != s.memberConnCount || len(hosts) != len(s.connsByHost) || open > s.maxConns+maxOverflowConns {
+					t.Fatalf("%d open, %d members, %d hosts, want %d, %d, %d", s.clientConnCount, s.memberConnCount, len(s.connsByHost), open, members, len(hosts))
 				}
 				for host, n := range hosts {
-					if s.hosts[host].open != n {
-						t.Fatalf("%s has %d, want %d", host, s.hosts[host].open, n)
+					if s.connsByHost[host].openCount != n {
+						t.Fatalf("%s has %d, want %d", host, s.connsByHost[host].openCount, n)
 					}
 				}
 			},

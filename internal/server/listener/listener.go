@@ -1,5 +1,5 @@
-// Package listener opens the port of a member. It refuses unsafe bind addresses,
-// limits connections, and accepts TLS and plain text on the same port.
+// Package listener opens the port of a member. It rejects unsafe bind addresses, limits
+// connections, and accepts TLS and plain text on the same port.
 package listener
 
 import (
@@ -17,12 +17,12 @@ import (
 type Config struct {
 	Address     string       // host:port to bind
 	Listener    net.Listener // used instead of Address if set
-	Advertise   string       // host:port that others dial; empty means Address, with the bound port
+	Advertise   string       // host:port that clients and members dial; empty means Address, with the bound port
 	AllowRemote bool         // permits addresses other than loopback
 
 	Certificates     *certs.Pair   // enables TLS
 	MemberSecret     *certs.Pair   // enables TLS for members
-	FirstByteTimeout time.Duration // with TLS, the longest wait for a new connection to speak, and for its handshake
+	FirstByteTimeout time.Duration // with TLS, the timeout for a new connection's first byte, and for its handshake
 
 	// OnHandshakeError, if set, is called when either side rejects a TLS handshake.
 	OnHandshakeError func(client net.Addr, err error)
@@ -35,29 +35,29 @@ type Config struct {
 // http.Server that serves it must use its ConnState, ConnContext and Wrap.
 type Listener struct {
 	net.Listener
-	advertise string
-	conns     *connLimiter
+	advertiseAddr string
+	connLimiter   *connLimiter
 }
 
 // Listen opens the port.
 func Listen(ctx context.Context, cfg Config) (*Listener, error) {
-	bound, advertise, err := bind(ctx, cfg)
+	bound, advertise, err := bindSocket(ctx, cfg)
 	if err != nil {
 		return nil, err
 	}
-	l := &Listener{advertise: advertise, conns: newConnLimiter(cfg.MaxConnections, cfg.MaxConnectionsPerAddress)}
-	l.Listener = limitedListener{bound, l.conns}
+	l := &Listener{advertiseAddr: advertise, connLimiter: newConnLimiter(cfg.MaxConnections, cfg.MaxConnectionsPerAddress)}
+	l.Listener = limitedListener{bound, l.connLimiter}
 	if cfg.Certificates != nil || cfg.MemberSecret != nil {
-		l.Listener = newSniffListener(l.Listener, certs.ServerConfig(cfg.Certificates, cfg.MemberSecret), cfg.FirstByteTimeout, cfg.OnHandshakeError)
+		l.Listener = newTLSDetectingListener(l.Listener, certs.ServerConfig(cfg.Certificates, cfg.MemberSecret), cfg.FirstByteTimeout, cfg.OnHandshakeError)
 	}
 	return l, nil
 }
 
 // Advertised returns the address that clients and members dial.
-func (l *Listener) Advertised() string { return l.advertise }
+func (l *Listener) Advertised() string { return l.advertiseAddr }
 
 // ConnState is the hook for http.Server.ConnState.
-func (l *Listener) ConnState(c net.Conn, state http.ConnState) { l.conns.setState(c, state) }
+func (l *Listener) ConnState(c net.Conn, state http.ConnState) { l.connLimiter.setState(c, state) }
 
 // ConnContext is the hook for http.Server.ConnContext.
 func (l *Listener) ConnContext(ctx context.Context, nc net.Conn) context.Context {
@@ -65,23 +65,22 @@ func (l *Listener) ConnContext(ctx context.Context, nc net.Conn) context.Context
 	return context.WithValue(ctx, connKey{}, c)
 }
 
-// Wrap exempts the connections of members from the limits, and rejects other
-// requests on connections beyond them. It must run after authorization.
-func (l *Listener) Wrap(next http.Handler) http.Handler { return l.conns.wrap(next) }
+// Wrap exempts the connections of members from the limits, and rejects client requests on
+// connections that exceed the limits. It must run after authorisation.
+func (l *Listener) Wrap(next http.Handler) http.Handler { return l.connLimiter.wrapHandler(next) }
 
 // Stats counts connections.
 type Stats struct {
-	Clients, Members  int    // open now
-	Evicted, Rejected uint64 // since the start
+	Clients, Members  int    // connections that are open now
+	Evicted, Rejected uint64 // connections evicted and rejected since startup
 }
 
 // Stats returns the current counts.
-func (l *Listener) Stats() Stats { return l.conns.stats() }
+func (l *Listener) Stats() Stats { return l.connLimiter.stats() }
 
-// bind opens the socket and returns the address to advertise. Without TLS, anyone
-// who reaches the port has full access, so addresses other than loopback require
-// AllowRemote.
-func bind(ctx context.Context, cfg Config) (net.Listener, string, error) {
+// bindSocket opens the socket and returns the address to advertise. Without TLS, anyone who reaches
+// the port has full access, so addresses other than loopback require AllowRemote.
+func bindSocket(ctx context.Context, cfg Config) (net.Listener, string, error) {
 	l := cfg.Listener
 	if l == nil {
 		if !cfg.AllowRemote {
@@ -95,34 +94,35 @@ func bind(ctx context.Context, cfg Config) (net.Listener, string, error) {
 			return nil, "", fmt.Errorf("listen on %q: %w", cfg.Address, err)
 		}
 	}
-	advertise, err := advertised(l.Addr(), cfg)
+	advertise, err := advertisedAddress(l.Addr(), cfg)
 	if err == nil && cfg.Certificates != nil {
 		if err = cfg.Certificates.CheckMember(advertise); err != nil {
 			err = &window.InputError{Field: "cert", Reason: window.ReasonRange, Message: err.Error()}
 		}
 	}
 	if err != nil {
-		// Only a listener opened here is ours to close.
+		// Close the listener only if this function opened it.
 		if cfg.Listener == nil {
-			_ = l.Close() // nothing was accepted yet; the first error says more
+			_ = l.Close() // the address error is the one to report
 		}
 		return nil, "", err
 	}
 	return l, advertise, nil
 }
 
-// advertised returns the address that others dial. It rejects a bound address that
-// cfg does not permit.
-func advertised(bound net.Addr, cfg Config) (string, error) {
+// advertisedAddress returns the address that clients and members dial. It rejects a bound address
+// that cfg does not permit.
+func advertisedAddress(bound net.Addr, cfg Config) (string, error) {
 	tcp, ok := bound.(*net.TCPAddr)
 	if ok && !tcp.IP.IsLoopback() && !cfg.AllowRemote {
-		return "", notLoopback(bound.String())
+		return "", errNotLoopback(bound.String())
 	}
 	if cfg.Advertise == "" {
 		if ok && tcp.IP.IsUnspecified() {
-			return "", fmt.Errorf("server: listening on every address (%s): the address that others dial must be given (advertise)", bound)
+			return "", fmt.Errorf("server: listening on every address (%s): set the address that clients and members dial (advertise)", bound)
 		}
-		// Keep a name, whose IP address may change, unless the certificate covers only the latter.
+		// Advertise the host name, because its IP address may change. The exception is a
+		// certificate that covers the IP address but not the name.
 		if host, _, err := net.SplitHostPort(cfg.Address); ok && cfg.Listener == nil && err == nil && net.ParseIP(host) == nil {
 			named := net.JoinHostPort(host, fmt.Sprint(tcp.Port))
 			if c := cfg.Certificates; c == nil || c.CheckMember(named) == nil || c.CheckMember(bound.String()) != nil {
@@ -136,30 +136,30 @@ func advertised(bound net.Addr, cfg Config) (string, error) {
 		return "", fmt.Errorf("server: advertise %q: %w", cfg.Advertise, err)
 	}
 	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
-		return "", fmt.Errorf("server: advertise %q: names no host that others could dial", cfg.Advertise)
+		return "", fmt.Errorf("server: advertise %q: the address has no host that others can dial", cfg.Advertise)
 	}
 	if port == "0" || port == "" {
 		if !ok {
-			return "", fmt.Errorf("server: advertise %q: names no port", cfg.Advertise)
+			return "", fmt.Errorf("server: advertise %q: the address has no port", cfg.Advertise)
 		}
 		port = fmt.Sprint(tcp.Port)
 	}
 	return net.JoinHostPort(host, port), nil
 }
 
-// checkLoopback refuses an address that is, or may be, reached from another
-// machine. A name counts as loopback only if all its addresses are.
+// checkLoopback rejects an address that other machines may be able to reach. A host name counts as
+// loopback only if all its IP addresses are loopback addresses.
 func checkLoopback(ctx context.Context, address string) error {
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {
 		return fmt.Errorf("server: listen %q: %w", address, err)
 	}
 	if host == "" {
-		return notLoopback(address)
+		return errNotLoopback(address)
 	}
 	if ip := net.ParseIP(host); ip != nil {
 		if !ip.IsLoopback() {
-			return notLoopback(address)
+			return errNotLoopback(address)
 		}
 		return nil
 	}
@@ -169,12 +169,12 @@ func checkLoopback(ctx context.Context, address string) error {
 	}
 	for _, a := range addresses {
 		if !a.IP.IsLoopback() {
-			return notLoopback(address)
+			return errNotLoopback(address)
 		}
 	}
 	return nil
 }
 
-func notLoopback(address string) error {
-	return fmt.Errorf("server: refusing to listen on %s: it can be reached from other machines and everybody there could read, write and remove members; give it certificates (see \"dmt cert --help\"), listen on 127.0.0.1, or ask for it with --insecure", address)
+func errNotLoopback(address string) error {
+	return fmt.Errorf("server: refusing to listen on %s: anyone on another machine could read, write and remove members; use certificates (see \"dmt cert --help\"), listen on 127.0.0.1, or accept the risk with --insecure", address)
 }

@@ -10,7 +10,7 @@ import (
 func TestListen_OnlyLoopbackUnlessInsecure(t *testing.T) {
 	f := func(cfg Config, want string) {
 		t.Helper()
-		l, advertise, err := bind(context.Background(), cfg)
+		l, advertise, err := bindSocket(context.Background(), cfg)
 		if err == nil {
 			defer l.Close()
 			if host, _, _ := net.SplitHostPort(advertise); host != want {

@@ -9,49 +9,51 @@ import (
 	"time"
 )
 
-// sniffListener tells TLS from plain text by the first byte that a client sends.
-type sniffListener struct {
+// tlsDetectingListener distinguishes TLS from plain text by the first byte that a client sends.
+type tlsDetectingListener struct {
 	net.Listener
-	config   *tls.Config
-	timeout  time.Duration         // for the first byte, and for the handshake
-	rejected func(net.Addr, error) // may be nil
-	ready    chan net.Conn
-	failed   chan error      // accept errors; the caller of Accept decides which are temporary
-	ctx      context.Context // canceled by Close
-	cancel   context.CancelFunc
+	config           *tls.Config
+	timeout          time.Duration         // limits the wait for the first byte, and the handshake
+	onHandshakeError func(net.Addr, error) // optional callback for a failed TLS handshake
+	readyConns       chan net.Conn
+	acceptErrs       chan error      // errors of the underlying Accept; the HTTP server decides which are temporary
+	ctx              context.Context // cancelled by Close
+	cancel           context.CancelFunc
 }
 
-func newSniffListener(l net.Listener, config *tls.Config, timeout time.Duration, rejected func(net.Addr, error)) *sniffListener {
-	s := &sniffListener{Listener: l, config: config, timeout: timeout, rejected: rejected, ready: make(chan net.Conn), failed: make(chan error)}
+func newTLSDetectingListener(l net.Listener, config *tls.Config, timeout time.Duration, onHandshakeError func(net.Addr, error)) *tlsDetectingListener {
+	s := &tlsDetectingListener{Listener: l, config: config, timeout: timeout, onHandshakeError: onHandshakeError, readyConns: make(chan net.Conn), acceptErrs: make(chan error)}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
-	go s.run() // until Close
+	go s.acceptLoop() // runs until Close
 	return s
 }
 
-func (s *sniffListener) run() {
+func (s *tlsDetectingListener) acceptLoop() {
 	for {
 		c, err := s.Listener.Accept()
 		if err == nil {
-			go s.sniff(c)
+			go s.detectProtocol(c)
 			continue
 		}
 		select {
-		case s.failed <- err:
+		case s.acceptErrs <- err:
 		case <-s.ctx.Done():
 			return
 		}
 	}
 }
 
-// Close also closes connections that have not sent their first byte.
-func (s *sniffListener) Close() error {
+// Close closes the listener, and the connections that have not sent their first byte.
+func (s *tlsDetectingListener) Close() error {
 	s.cancel()
 	return s.Listener.Close()
 }
 
-// sniff reads the first byte of c and passes c on to Accept.
-func (s *sniffListener) sniff(c net.Conn) {
-	keep := context.AfterFunc(s.ctx, func() { _ = c.Close() }) // never served
+// detectProtocol reads the first byte of c, completes the handshake if c uses TLS, and passes c on
+// to Accept.
+func (s *tlsDetectingListener) detectProtocol(c net.Conn) {
+	// the connection is discarded, so a close error does not matter
+	stopCloseOnCancel := context.AfterFunc(s.ctx, func() { _ = c.Close() })
 	first := make([]byte, 1)
 	err := c.SetReadDeadline(time.Now().Add(s.timeout))
 	if err == nil {
@@ -60,78 +62,79 @@ func (s *sniffListener) sniff(c net.Conn) {
 	if err == nil {
 		err = c.SetReadDeadline(time.Time{})
 	}
-	if !keep() || err != nil {
-		_ = c.Close() // never served
+	if !stopCloseOnCancel() || err != nil {
+		_ = c.Close() // the connection is discarded, so a close error does not matter
 		return
 	}
-	const handshake = 0x16 // RFC 8446, 5.1
-	var next net.Conn = &peekedConn{Conn: c, first: first}
+	const handshake = 0x16 // the TLS record type of a handshake; see RFC 8446, section 5.1
+	var next net.Conn = &peekedConn{Conn: c, peekedBytes: first}
 	if first[0] == handshake {
 		if next, err = s.handshake(next); err != nil {
-			_ = c.Close() // never served
+			_ = c.Close() // the connection is discarded, so a close error does not matter
 			return
 		}
 	}
 	select {
-	case s.ready <- next:
+	case s.readyConns <- next:
 	case <-s.ctx.Done():
-		_ = c.Close() // never served
+		_ = c.Close() // the connection is discarded, so a close error does not matter
 	}
 }
 
 // handshake runs the TLS handshake here, because net/http would only log its error.
-func (s *sniffListener) handshake(c net.Conn) (net.Conn, error) {
+func (s *tlsDetectingListener) handshake(c net.Conn) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(s.ctx, s.timeout)
 	defer cancel()
 	secure := tls.Server(c, s.config)
 	err := secure.HandshakeContext(ctx)
-	if err != nil && ctx.Err() == nil && !isDisconnect(err) && s.rejected != nil {
-		s.rejected(c.RemoteAddr(), err)
+	if err != nil && ctx.Err() == nil && !isDisconnect(err) && s.onHandshakeError != nil {
+		s.onHandshakeError(c.RemoteAddr(), err)
 	}
 	return secure, err
 }
 
-// isDisconnect tells a lost connection from a TLS alert, which is a *net.OpError too.
+// isDisconnect reports whether err is a lost connection. It checks the operation, because a TLS
+// alert is a *net.OpError too.
 func isDisconnect(err error) bool {
 	op, ok := errors.AsType[*net.OpError](err)
 	return ok && (op.Op == "read" || op.Op == "write") || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
 }
 
 // Accept returns a *tls.Conn or a plain-text connection.
-func (s *sniffListener) Accept() (net.Conn, error) {
+func (s *tlsDetectingListener) Accept() (net.Conn, error) {
 	select {
-	case c := <-s.ready:
+	case c := <-s.readyConns:
 		return c, nil
-	case err := <-s.failed:
+	case err := <-s.acceptErrs:
 		return nil, err
 	case <-s.ctx.Done():
 		return nil, net.ErrClosed
 	}
 }
 
-// peekedConn replays the byte that sniff has read.
+// peekedConn replays the first byte, which detectProtocol has consumed.
 type peekedConn struct {
 	net.Conn
-	first []byte
+	peekedBytes []byte
 }
 
 func (c *peekedConn) Read(p []byte) (int, error) {
-	if len(c.first) > 0 && len(p) > 0 {
-		n := copy(p, c.first)
-		c.first = c.first[n:]
+	if len(c.peekedBytes) > 0 && len(p) > 0 {
+		n := copy(p, c.peekedBytes)
+		c.peekedBytes = c.peekedBytes[n:]
 		return n, nil
 	}
 	return c.Conn.Read(p)
 }
 
 // unwrapConn returns the tracked connection beneath nc.
-func unwrapConn(nc net.Conn) (*conn, bool) {
+func unwrapConn(nc net.Conn) (*trackedConn, bool) {
 	if t, ok := nc.(*tls.Conn); ok {
 		nc = t.NetConn()
 	}
 	if b, ok := nc.(*peekedConn); ok {
 		nc = b.Conn
 	}
-	c, ok := nc.(*conn)
+	c, ok := nc.(*trackedConn)
 	return c, ok
 }

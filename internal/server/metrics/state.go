@@ -13,11 +13,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// gauge is an unlabeled metric that is read from State.
-type gauge struct {
-	desc *prometheus.Desc
-	kind prometheus.ValueType
-	read func(*State) float64
+// stateMetric is an unlabelled gauge or counter whose value is read from State.
+type stateMetric struct {
+	desc      *prometheus.Desc
+	valueType prometheus.ValueType
+	readValue func(*State) float64
 }
 
 // State is a snapshot of the member for one scrape.
@@ -25,67 +25,67 @@ type State struct {
 	Status            raftfsm.Status
 	Stats             raftfsm.Stats
 	Version           string
-	CertificateExpiry time.Time // zero without TLS
-	TokenExpiry       time.Time // the earliest; zero if no token expires
+	CertificateExpiry time.Time // zero if TLS is not configured
+	TokenExpiry       time.Time // earliest expiry of any token; zero if no token expires
 	Connections       listener.Stats
 	Limits            []*dmtv1.Limit
 	MetricStreams     int
 }
 
-// stateCollector exports State.
+// stateCollector is a prometheus.Collector that exports State.
 type stateCollector struct {
-	read func() *State
-	list []gauge
+	readState         func() *State
+	unlabelledMetrics []stateMetric
 
-	certificate, expiry, build, lastContact, alarm, rolledUp, limit, connections, evicted, rejected *prometheus.Desc
-	memberReachable, memberLag, memberSkew, memberDisk, skew, tolerated, held, holdLimit            *prometheus.Desc
+	certificateExpiryDesc, credentialExpiryDesc, buildInfoDesc, lastLeaderContactDesc, alarmDesc, rolledUpUntilDesc, cardinalityLimitDesc, openConnsDesc, evictedConnsDesc, rejectedConnsDesc *prometheus.Desc
+	memberReachableDesc, memberLagDesc, memberClockSkewDesc, memberFreeDiskDesc, ownClockSkewDesc, failuresToleratedDesc, retainedLogBytesDesc, retainedLogLimitDesc                          *prometheus.Desc
 }
 
 // RegisterState exports the gauges of the member. Each scrape calls read once.
 func (m *Metrics) RegisterState(read func() *State) { m.registry.MustRegister(newStateCollector(read)) }
 
 func newStateCollector(read func() *State) *stateCollector {
-	st := &stateCollector{read: read}
+	st := &stateCollector{readState: read}
 	desc := func(name, help string, labels ...string) *prometheus.Desc {
 		return prometheus.NewDesc(name, help, labels, nil)
 	}
 	add := func(kind prometheus.ValueType) func(name, help string, read func(*State) float64) {
 		return func(name, help string, read func(*State) float64) {
-			st.list = append(st.list, gauge{desc(name, help), kind, read})
+			st.unlabelledMetrics = append(st.unlabelledMetrics, stateMetric{desc(name, help), kind, read})
 		}
 	}
-	st.addRaft(add(prometheus.GaugeValue), add(prometheus.CounterValue))
-	st.addStore(add(prometheus.GaugeValue), add(prometheus.CounterValue))
-	st.build = desc("dmt_build_info", "1, with the version of the program.", "version", "go")
-	st.lastContact = desc("dmt_raft_last_contact_seconds", "Since this member heard from a leader, 0 on the leader; absent before the first time.")
-	st.alarm = desc("dmt_alarm", "1 while an operator should look: see the alarms of dmt status.", "alarm")
-	st.certificate = desc("dmt_certificate_expiry_seconds", "When the certificate of this member ends, as a Unix time; absent without TLS.")
-	st.expiry = desc("dmt_credential_expiry_seconds", "Unix time of the earliest expiry of any token, or of any certificate in the chain of this member.", "kind")
-	st.limit = desc("dmt_limit", "How many there may be, by the settings of this member; absent without a limit.", "limit")
-	st.connections = desc("dmt_connections", "Open connections, of other members and of everybody else.", "of")
-	st.evicted = desc("dmt_connections_cut_total", "Connections that waited for a request and were cut for others to get in.")
-	st.rejected = desc("dmt_connections_refused_total", "Connections that were not let in.")
-	st.rolledUp = desc("dmt_store_sealed_timestamp_seconds", "Up to when the buckets of a tier are rolled up.", "tier")
-	st.tolerated = desc("dmt_raft_failures_tolerated", "How many more voters may fail while the cluster goes on; on the leader only.")
-	st.skew = desc("dmt_clock_skew_seconds", "Wall clock of this member minus the median one of a quorum; absent while no leader is heard.")
-	st.memberReachable = desc("dmt_member_reachable", "1 for members that the leader hears from; on the leader only.", "member")
-	st.memberLag = desc("dmt_member_lag_entries", "Committed log entries that a member has not applied; on the leader only.", "member")
-	st.memberSkew = desc("dmt_member_clock_skew_seconds", "Wall clock of a member minus the median one of a quorum; on the leader only.", "member")
-	st.memberDisk = desc("dmt_member_free_disk_bytes", "Free disk of a member; on the leader only.", "member")
-	st.held = desc("dmt_raft_log_held_bytes", "Bytes of the log that this member keeps because another one lacks them.", "member")
-	st.holdLimit = desc("dmt_raft_log_hold_limit_bytes", "Held bytes beyond which the other member needs a snapshot; 0 while nothing is held.", "member")
+	st.addRaftMetrics(add(prometheus.GaugeValue), add(prometheus.CounterValue))
+	st.addStoreMetrics(add(prometheus.GaugeValue), add(prometheus.CounterValue))
+	st.buildInfoDesc = desc("dmt_build_info", "Always 1. The labels hold the versions of dmt and Go.", "version", "go")
+	st.lastLeaderContactDesc = desc("dmt_raft_last_contact_seconds", "Time since this member's last contact with a leader; 0 on the leader, and absent before the first contact.")
+	st.alarmDesc = desc("dmt_alarm", "1 while the alarm is raised; dmt status shows the details.", "alarm")
+	st.certificateExpiryDesc = desc("dmt_certificate_expiry_seconds", "Unix time at which this member's certificate expires; absent without TLS.")
+	st.credentialExpiryDesc = desc("dmt_credential_expiry_seconds", "Unix time of the earliest expiry of any token, or of any certificate in the chain of this member.", "kind")
+	st.cardinalityLimitDesc = desc("dmt_limit", "Cardinality limit configured on this member; absent if the limit is disabled.", "limit")
+	st.openConnsDesc = desc("dmt_connections", "Open connections of other members and of clients.", "of")
+	st.evictedConnsDesc = desc("dmt_connections_cut_total", "Idle connections that were closed to admit new ones at the connection limit.")
+	st.rejectedConnsDesc = desc("dmt_connections_refused_total", "Connections rejected at the connection limit.")
+	st.rolledUpUntilDesc = desc("dmt_store_sealed_timestamp_seconds", "Unix time up to which the buckets of a tier are rolled up.", "tier")
+	st.failuresToleratedDesc = desc("dmt_raft_failures_tolerated", "Number of further voters that can fail without a loss of quorum; on the leader only.")
+	st.ownClockSkewDesc = desc("dmt_clock_skew_seconds", "Wall clock of this member minus the median clock of a quorum; absent without contact with a leader.")
+	st.memberReachableDesc = desc("dmt_member_reachable", "1 if the member responds to the leader; on the leader only.", "member")
+	st.memberLagDesc = desc("dmt_member_lag_entries", "Committed log entries that a member has not applied; on the leader only.", "member")
+	st.memberClockSkewDesc = desc("dmt_member_clock_skew_seconds", "Wall clock of a member minus the median clock of a quorum; on the leader only.", "member")
+	st.memberFreeDiskDesc = desc("dmt_member_free_disk_bytes", "Free disk space of a member; on the leader only.", "member")
+	st.retainedLogBytesDesc = desc("dmt_raft_log_held_bytes", "Bytes of the Raft log that this member retains for a lagging member.", "member")
+	st.retainedLogLimitDesc = desc("dmt_raft_log_hold_limit_bytes", "Limit on the log bytes retained for a lagging member, beyond which it needs a snapshot; 0 while nothing is retained.", "member")
 	return st
 }
 
-func (st *stateCollector) addRaft(gauge, counter func(name, help string, read func(*State) float64)) {
-	gauge("dmt_raft_leader", "1 while this member leads.", func(s *State) float64 { return boolValue(s.Status.State == "leader") })
-	gauge("dmt_raft_leader_known", "1 while a leader is known.", func(s *State) float64 { return boolValue(s.Status.LeaderID != "") })
-	gauge("dmt_raft_term", "Term of Raft.", func(s *State) float64 { return float64(s.Status.Term) })
+func (st *stateCollector) addRaftMetrics(gauge, counter func(name, help string, read func(*State) float64)) {
+	gauge("dmt_raft_leader", "1 while this member leads.", func(s *State) float64 { return boolToFloat(s.Status.State == "leader") })
+	gauge("dmt_raft_leader_known", "1 while a leader is known.", func(s *State) float64 { return boolToFloat(s.Status.LeaderID != "") })
+	gauge("dmt_raft_term", "Current Raft term.", func(s *State) float64 { return float64(s.Status.Term) })
 	gauge("dmt_raft_last_index", "Index of the last entry in the log.", func(s *State) float64 { return float64(s.Status.LastIndex) })
-	gauge("dmt_raft_commit_index", "Index up to which the log is known to be on a quorum.", func(s *State) float64 { return float64(s.Status.CommitIndex) })
-	gauge("dmt_raft_applied_index", "Index up to which the state of this member has the log.", func(s *State) float64 { return float64(s.Status.AppliedIndex) })
+	gauge("dmt_raft_commit_index", "Highest log index known to be committed.", func(s *State) float64 { return float64(s.Status.CommitIndex) })
+	gauge("dmt_raft_applied_index", "Highest log index that this member has applied.", func(s *State) float64 { return float64(s.Status.AppliedIndex) })
 	gauge("dmt_raft_lag_entries", "Committed log entries that this member has not applied.", func(s *State) float64 {
-		return lag(s.Status.CommitIndex, s.Status.AppliedIndex)
+		return applyLagEntries(s.Status.CommitIndex, s.Status.AppliedIndex)
 	})
 	gauge("dmt_raft_members", "Members of the cluster.", func(s *State) float64 { return float64(len(s.Status.Members)) })
 	gauge("dmt_raft_voters", "Members that vote.", func(s *State) float64 {
@@ -100,117 +100,117 @@ func (st *stateCollector) addRaft(gauge, counter func(name, help string, read fu
 	gauge("dmt_raft_log_entries", "Entries in the log.", func(s *State) float64 { return float64(s.Status.LogEntries) })
 	gauge("dmt_raft_log_bytes", "Bytes of the entries in the log.", func(s *State) float64 { return float64(s.Status.LogBytes) })
 	gauge("dmt_raft_entries_in_flight", "Log entries that are proposed and not applied.", func(s *State) float64 { return float64(s.Stats.EntriesFlying) })
-	gauge("dmt_raft_queued_bytes", "Bytes of the requests with values that wait for the log.", func(s *State) float64 { return float64(s.Stats.BytesQueued) })
-	counter("dmt_raft_elections_total", "Elections that this member stood for.", func(s *State) float64 { return float64(s.Stats.Elections) })
+	gauge("dmt_raft_queued_bytes", "Bytes of the writes that wait to enter the log.", func(s *State) float64 { return float64(s.Stats.BytesQueued) })
+	counter("dmt_raft_elections_total", "Elections in which this member was a candidate.", func(s *State) float64 { return float64(s.Stats.Elections) })
 	counter("dmt_raft_elections_won_total", "Elections that this member won.", func(s *State) float64 { return float64(s.Stats.ElectionsWon) })
-	counter("dmt_raft_leader_changes_total", "Leaders that this member has seen, one after another.", func(s *State) float64 { return float64(s.Stats.LeaderChanges) })
-	counter("dmt_raft_snapshots_total", "Times that the log was cut behind a flush.", func(s *State) float64 { return float64(s.Stats.Snapshots) })
-	counter("dmt_raft_snapshot_installs_total", "Snapshots of other members that replaced the state of this one.", func(s *State) float64 { return float64(s.Stats.Installs) })
+	counter("dmt_raft_leader_changes_total", "Leader changes that this member has seen.", func(s *State) float64 { return float64(s.Stats.LeaderChanges) })
+	counter("dmt_raft_snapshots_total", "Times that the log was truncated after a flush.", func(s *State) float64 { return float64(s.Stats.Snapshots) })
+	counter("dmt_raft_snapshot_installs_total", "Snapshots from other members that this member has installed.", func(s *State) float64 { return float64(s.Stats.Installs) })
 	counter("dmt_raft_snapshots_sent_total", "Snapshots that this member began to send.", func(s *State) float64 { return float64(s.Stats.SnapshotsSent) })
 }
 
-func (st *stateCollector) addStore(gauge, counter func(name, help string, read func(*State) float64)) {
-	gauge("dmt_clock_timestamp_seconds", "Log clock.", func(s *State) float64 { return seconds(s.Stats.Storage.ClockMs) })
-	gauge("dmt_clock_expiry_timestamp_seconds", "Clock that expiry goes by: the log clock, or where it stood before a jump.", func(s *State) float64 { return seconds(s.Stats.Storage.ExpiryMs) })
-	gauge("dmt_clock_held", "1 while expiry waits for a jump of the log clock to be accepted.", func(s *State) float64 { return boolValue(s.Stats.Storage.ClockHeld) })
+func (st *stateCollector) addStoreMetrics(gauge, counter func(name, help string, read func(*State) float64)) {
+	gauge("dmt_clock_timestamp_seconds", "The log clock, as a Unix time.", func(s *State) float64 { return millisToSeconds(s.Stats.Storage.ClockMs) })
+	gauge("dmt_clock_expiry_timestamp_seconds", "Unix time that drives expiry: the log clock, or its value before a jump that is not yet accepted.", func(s *State) float64 { return millisToSeconds(s.Stats.Storage.ExpiryMs) })
+	gauge("dmt_clock_held", "1 while expiry waits for a jump of the log clock to be accepted.", func(s *State) float64 { return boolToFloat(s.Stats.Storage.ClockHeld) })
 	gauge("dmt_disk_free_bytes", "Free bytes of the file system of the data directory.", func(s *State) float64 { return float64(s.Status.FreeDiskBytes) })
-	gauge("dmt_store_metrics", "Metrics that are alive.", func(s *State) float64 { return float64(s.Stats.Storage.Metrics) })
-	gauge("dmt_store_metric_streams", "Metric streams of OTLP and remote write that are alive.", func(s *State) float64 { return float64(s.MetricStreams) })
-	gauge("dmt_store_nodes", "Nodes that are alive.", func(s *State) float64 { return float64(s.Stats.Storage.Nodes) })
-	gauge("dmt_store_quarantines", "Quarantines in force, which leave values out of answers.", func(s *State) float64 {
+	gauge("dmt_store_metrics", "Live metrics.", func(s *State) float64 { return float64(s.Stats.Storage.Metrics) })
+	gauge("dmt_store_metric_streams", "Live metric streams of OTLP and remote write.", func(s *State) float64 { return float64(s.MetricStreams) })
+	gauge("dmt_store_nodes", "Live nodes.", func(s *State) float64 { return float64(s.Stats.Storage.Nodes) })
+	gauge("dmt_store_quarantines", "Active quarantine rules, which exclude values from query results.", func(s *State) float64 {
 		return float64(s.Stats.Storage.Quarantines)
 	})
-	gauge("dmt_store_series", "Pairs of a metric and a node that are alive.", func(s *State) float64 { return float64(s.Stats.Storage.Series) })
-	gauge("dmt_store_producers", "Producers remembered, so that their batches are counted once.", func(s *State) float64 { return float64(s.Stats.Storage.Producers) })
-	counter("dmt_store_values_total", "Values ever counted by the cluster.", func(s *State) float64 { return float64(s.Stats.Storage.Values) })
+	gauge("dmt_store_series", "Live series: pairs of a metric and a node.", func(s *State) float64 { return float64(s.Stats.Storage.Series) })
+	gauge("dmt_store_producers", "Producers in the deduplication table.", func(s *State) float64 { return float64(s.Stats.Storage.Producers) })
+	counter("dmt_store_values_total", "Values that the cluster has ingested since its creation.", func(s *State) float64 { return float64(s.Stats.Storage.Values) })
 	gauge("dmt_store_file_bytes", "Size of the state file.", func(s *State) float64 { return float64(s.Stats.Storage.FileBytes) })
-	gauge("dmt_store_free_bytes", "Bytes of the state file that hold nothing.", func(s *State) float64 { return float64(s.Stats.Storage.FreeBytes) })
-	gauge("dmt_store_head_bytes", "Bytes in memory that no flush has begun to write.", func(s *State) float64 { return float64(s.Stats.Storage.HeadBytes) })
-	gauge("dmt_store_head_limit_bytes", "Bytes in memory that ask for a flush; at twice as many, values are refused while one runs.", func(s *State) float64 { return float64(s.Stats.Storage.HeadLimit) })
-	gauge("dmt_store_flushed_index", "Index up to which the state file has the log.", func(s *State) float64 { return float64(s.Stats.Storage.FlushedIndex) })
-	gauge("dmt_store_flushing", "1 while a flush runs.", func(s *State) float64 { return boolValue(s.Stats.Storage.Flushing) })
-	gauge("dmt_store_views", "Read transactions of queries that are open.", func(s *State) float64 { return float64(s.Stats.Storage.Views) })
+	gauge("dmt_store_free_bytes", "Unused bytes in the state file.", func(s *State) float64 { return float64(s.Stats.Storage.FreeBytes) })
+	gauge("dmt_store_head_bytes", "Bytes in the in-memory head that no flush has begun to write.", func(s *State) float64 { return float64(s.Stats.Storage.HeadBytes) })
+	gauge("dmt_store_head_limit_bytes", "Head size that triggers a flush. At twice this size, writes are rejected while a flush runs.", func(s *State) float64 { return float64(s.Stats.Storage.HeadLimit) })
+	gauge("dmt_store_flushed_index", "Highest log index that is flushed to the state file.", func(s *State) float64 { return float64(s.Stats.Storage.FlushedIndex) })
+	gauge("dmt_store_flushing", "1 while a flush runs.", func(s *State) float64 { return boolToFloat(s.Stats.Storage.Flushing) })
+	gauge("dmt_store_views", "Open read transactions of queries.", func(s *State) float64 { return float64(s.Stats.Storage.Views) })
 	gauge("dmt_store_oldest_view_seconds", "Age of the oldest open read transaction: the file grows while it keeps old pages.", func(s *State) float64 { return s.Stats.Storage.OldestView.Seconds() })
-	gauge("dmt_store_streams", "Snapshots and backups on their way out.", func(s *State) float64 { return float64(s.Stats.Storage.Streams) })
-	counter("dmt_store_flushed_bytes_total", "Bytes in memory that flushes have written.", func(s *State) float64 { return float64(s.Stats.Storage.FlushedBytes) })
-	counter("dmt_store_rows_written_total", "Rows written by flushes, those of coarser tiers included.", func(s *State) float64 { return float64(s.Stats.Storage.RowsWritten) })
-	counter("dmt_store_rows_rolled_up_total", "Rows read to seal buckets of coarser tiers.", func(s *State) float64 { return float64(s.Stats.Storage.RowsRolledUp) })
+	gauge("dmt_store_streams", "Snapshots and backups that are being sent.", func(s *State) float64 { return float64(s.Stats.Storage.Streams) })
+	counter("dmt_store_flushed_bytes_total", "Bytes of the in-memory head that flushes have written.", func(s *State) float64 { return float64(s.Stats.Storage.FlushedBytes) })
+	counter("dmt_store_rows_written_total", "Rows written by flushes, including the rows of coarser tiers.", func(s *State) float64 { return float64(s.Stats.Storage.RowsWritten) })
+	counter("dmt_store_rows_rolled_up_total", "Rows read to roll up the buckets of coarser tiers.", func(s *State) float64 { return float64(s.Stats.Storage.RowsRolledUp) })
 	counter("dmt_store_rows_expired_total", "Expired rows that were dropped.", func(s *State) float64 { return float64(s.Stats.Storage.RowsDropped) })
-	gauge("dmt_store_totals", "Automatic totals that the member has made.", func(s *State) float64 { return float64(s.Stats.Storage.Totals) })
+	gauge("dmt_store_totals", "Totals (pre-aggregated metrics) that this member maintains.", func(s *State) float64 { return float64(s.Stats.Storage.Totals) })
 	gauge("dmt_store_unbuilt_totals", "Names, and labels of names, whose totals are still being built. Queries that need them are slower.", func(s *State) float64 { return float64(s.Stats.Storage.UnbuiltTotals) })
 	counter("dmt_store_compactions_total", "Times that the state file was rewritten without its free space.", func(s *State) float64 { return float64(s.Stats.Storage.Compactions) })
 }
 
 // Describe implements prometheus.Collector.
 func (st *stateCollector) Describe(ch chan<- *prometheus.Desc) {
-	for _, g := range st.list {
+	for _, g := range st.unlabelledMetrics {
 		ch <- g.desc
 	}
-	for _, d := range []*prometheus.Desc{st.certificate, st.expiry, st.build, st.lastContact, st.alarm, st.limit, st.connections, st.evicted, st.rejected, st.rolledUp, st.skew, st.tolerated, st.memberReachable, st.memberLag, st.memberSkew, st.memberDisk, st.held, st.holdLimit} {
+	for _, d := range []*prometheus.Desc{st.certificateExpiryDesc, st.credentialExpiryDesc, st.buildInfoDesc, st.lastLeaderContactDesc, st.alarmDesc, st.cardinalityLimitDesc, st.openConnsDesc, st.evictedConnsDesc, st.rejectedConnsDesc, st.rolledUpUntilDesc, st.ownClockSkewDesc, st.failuresToleratedDesc, st.memberReachableDesc, st.memberLagDesc, st.memberClockSkewDesc, st.memberFreeDiskDesc, st.retainedLogBytesDesc, st.retainedLogLimitDesc} {
 		ch <- d
 	}
 }
 
 // Collect implements prometheus.Collector.
 func (st *stateCollector) Collect(ch chan<- prometheus.Metric) {
-	s := st.read()
+	s := st.readState()
 	put := func(d *prometheus.Desc, v float64, labels ...string) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 	}
-	for _, g := range st.list {
-		ch <- prometheus.MustNewConstMetric(g.desc, g.kind, g.read(s))
+	for _, g := range st.unlabelledMetrics {
+		ch <- prometheus.MustNewConstMetric(g.desc, g.valueType, g.readValue(s))
 	}
-	put(st.build, 1, s.Version, runtime.Version())
+	put(st.buildInfoDesc, 1, s.Version, runtime.Version())
 	if s.Stats.SinceLeader >= 0 {
-		put(st.lastContact, s.Stats.SinceLeader.Seconds())
+		put(st.lastLeaderContactDesc, s.Stats.SinceLeader.Seconds())
 	}
 	for _, name := range raftfsm.AlarmNames() {
-		put(st.alarm, boolValue(slices.Contains(s.Status.Alarms, name)), name)
+		put(st.alarmDesc, boolToFloat(slices.Contains(s.Status.Alarms, name)), name)
 	}
 	if !s.CertificateExpiry.IsZero() {
-		put(st.certificate, float64(s.CertificateExpiry.Unix()))
-		put(st.expiry, float64(s.CertificateExpiry.Unix()), "certificate")
+		put(st.certificateExpiryDesc, float64(s.CertificateExpiry.Unix()))
+		put(st.credentialExpiryDesc, float64(s.CertificateExpiry.Unix()), "certificate")
 	}
 	if !s.TokenExpiry.IsZero() {
-		put(st.expiry, float64(s.TokenExpiry.Unix()), "token")
+		put(st.credentialExpiryDesc, float64(s.TokenExpiry.Unix()), "token")
 	}
-	put(st.connections, float64(s.Connections.Clients), "clients")
-	put(st.connections, float64(s.Connections.Members), "members")
-	ch <- prometheus.MustNewConstMetric(st.evicted, prometheus.CounterValue, float64(s.Connections.Evicted))
-	ch <- prometheus.MustNewConstMetric(st.rejected, prometheus.CounterValue, float64(s.Connections.Rejected))
+	put(st.openConnsDesc, float64(s.Connections.Clients), "clients")
+	put(st.openConnsDesc, float64(s.Connections.Members), "members")
+	ch <- prometheus.MustNewConstMetric(st.evictedConnsDesc, prometheus.CounterValue, float64(s.Connections.Evicted))
+	ch <- prometheus.MustNewConstMetric(st.rejectedConnsDesc, prometheus.CounterValue, float64(s.Connections.Rejected))
 	for _, l := range s.Limits {
 		if l.GetLimit() > 0 {
-			put(st.limit, float64(l.GetLimit()), l.GetName())
+			put(st.cardinalityLimitDesc, float64(l.GetLimit()), l.GetName())
 		}
 	}
 	for _, tier := range s.Stats.Storage.Sealed {
-		if tier.Upto > window.MinTime { // else nothing is rolled up yet
-			put(st.rolledUp, float64(tier.Upto), tier.Width)
+		if tier.Upto > window.MinTime { // skip a tier that has no rolled-up buckets yet
+			put(st.rolledUpUntilDesc, float64(tier.Upto), tier.Width)
 		}
 	}
 	if s.Status.FailuresTolerated >= 0 {
-		put(st.tolerated, float64(s.Status.FailuresTolerated))
+		put(st.failuresToleratedDesc, float64(s.Status.FailuresTolerated))
 	}
-	st.collectLogHolds(&s.Status, put)
+	st.collectRetainedLogBytes(&s.Status, put)
 	for _, m := range s.Status.Members {
 		if m.ID == s.Status.ID && m.ClockKnown {
-			put(st.skew, float64(m.ClockSkewMs)/1000)
+			put(st.ownClockSkewDesc, float64(m.ClockSkewMs)/1000)
 		}
 		if s.Status.State != "leader" {
 			continue
 		}
-		put(st.memberReachable, boolValue(m.Reachable), m.ID)
+		put(st.memberReachableDesc, boolToFloat(m.Reachable), m.ID)
 		if m.Reachable {
-			put(st.memberLag, lag(s.Status.CommitIndex, m.AppliedIndex), m.ID)
+			put(st.memberLagDesc, applyLagEntries(s.Status.CommitIndex, m.AppliedIndex), m.ID)
 			if m.ClockKnown {
-				put(st.memberSkew, float64(m.ClockSkewMs)/1000, m.ID)
+				put(st.memberClockSkewDesc, float64(m.ClockSkewMs)/1000, m.ID)
 			}
-			put(st.memberDisk, float64(m.FreeDiskBytes), m.ID)
+			put(st.memberFreeDiskDesc, float64(m.FreeDiskBytes), m.ID)
 		}
 	}
 }
 
-func (st *stateCollector) collectLogHolds(s *raftfsm.Status, put func(*prometheus.Desc, float64, ...string)) {
+func (st *stateCollector) collectRetainedLogBytes(s *raftfsm.Status, put func(*prometheus.Desc, float64, ...string)) {
 	for _, m := range s.Members {
 		if m.ID == s.ID {
 			continue
@@ -219,19 +219,20 @@ func (st *stateCollector) collectLogHolds(s *raftfsm.Status, put func(*prometheu
 		if i := slices.IndexFunc(s.LogHolds, func(h raftfsm.LogHold) bool { return h.Member == m.ID }); i >= 0 {
 			hold = s.LogHolds[i]
 		}
-		put(st.held, float64(hold.Bytes), m.ID)
-		put(st.holdLimit, float64(hold.LimitBytes), m.ID)
+		put(st.retainedLogBytesDesc, float64(hold.Bytes), m.ID)
+		put(st.retainedLogLimitDesc, float64(hold.LimitBytes), m.ID)
 	}
 }
 
-func boolValue(b bool) float64 {
+func boolToFloat(b bool) float64 {
 	if b {
 		return 1
 	}
 	return 0
 }
 
-func seconds(ms int64) float64 { return float64(ms) / 1000 }
+func millisToSeconds(ms int64) float64 { return float64(ms) / 1000 }
 
-// lag returns commit - applied, or 0 if applied was read later and is ahead.
-func lag(commit, applied uint64) float64 { return float64(commit - min(commit, applied)) }
+// applyLagEntries returns commit - applied. It returns 0 if applied is higher, which can happen
+// because it was read later.
+func applyLagEntries(commit, applied uint64) float64 { return float64(commit - min(commit, applied)) }

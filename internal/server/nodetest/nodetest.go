@@ -1,5 +1,5 @@
-// Package nodetest provides nodes for the tests of the server's components.
-// Everything works inside a synctest bubble and ends with the test.
+// Package nodetest provides Raft nodes for the tests of the server's components. The nodes work
+// inside a synctest bubble, and are stopped when the test ends.
 package nodetest
 
 import (
@@ -24,15 +24,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-var discard = slog.New(slog.DiscardHandler)
+var discardLogger = slog.New(slog.DiscardHandler)
 
 // Errors maps errors without logging them or naming a leader.
-var Errors = rpcerr.Mapper{Log: discard, Leader: func() (id, address string) { return "", "" }}
+var Errors = rpcerr.Mapper{Log: discardLogger, Leader: func() (id, address string) { return "", "" }}
 
 // Open returns the leader of a new one-member cluster without a network, and its Forwarder.
 func Open(t testing.TB) (*raftfsm.Node, *forward.Forwarder) {
 	t.Helper()
-	pool := peer.NewPool(discard, func(context.Context, string) (net.Conn, error) { return nil, net.ErrClosed })
+	pool := peer.NewPool(discardLogger, func(context.Context, string) (net.Conn, error) { return nil, net.ErrClosed })
 	node, err := raftfsm.Open(raftfsm.Options{Dir: t.TempDir(), Address: "127.0.0.1:1", Peers: pool, MinFreeDisk: -1, Tiers: window.ForeverTiers()})
 	if err != nil {
 		t.Fatal(err)
@@ -47,7 +47,7 @@ func Open(t testing.TB) (*raftfsm.Node, *forward.Forwarder) {
 	return node, f
 }
 
-// Add stores one value of a metric and node in the bucket of a minute ago.
+// Add stores one value for a metric and node, with a timestamp of one minute ago.
 func Add(t *testing.T, leader *raftfsm.Node, metric, node string, value int64) {
 	t.Helper()
 	s := sketch.New(sketch.DefaultPrecision)
@@ -68,16 +68,16 @@ func Add(t *testing.T, leader *raftfsm.Node, metric, node string, value int64) {
 
 // Follower is a forward.Node that never leads. The test chooses its leader.
 type Follower struct {
-	mu      sync.Mutex
-	leader  string
-	changed chan struct{}
+	mu            sync.Mutex
+	leaderAddress string
+	leaderChanged chan struct{}
 }
 
 // LeaderAddress is the address at which Follow serves its leader.
 const LeaderAddress = "127.0.0.1:2"
 
-// Follow serves leader at LeaderAddress on an in-memory network. It returns a
-// follower that knows no leader yet, and its Forwarder.
+// Follow serves leader at LeaderAddress on an in-memory network. It returns a follower that has no
+// leader yet, and its Forwarder.
 func Follow(t *testing.T, leader dmtv1connect.TrackerHandler) (*Follower, *forward.Forwarder) {
 	t.Helper()
 	network := new(memnet.Network)
@@ -89,20 +89,20 @@ func Follow(t *testing.T, leader dmtv1connect.TrackerHandler) (*Follower, *forwa
 	srv := &httptest.Server{Listener: l, Config: &http.Server{Handler: handler}}
 	srv.Start()
 	t.Cleanup(srv.Close)
-	pool := peer.NewPool(discard, network.Dial)
+	pool := peer.NewPool(discardLogger, network.Dial)
 	t.Cleanup(pool.Close)
-	node := &Follower{changed: make(chan struct{})}
+	node := &Follower{leaderChanged: make(chan struct{})}
 	f := forward.New(node, pool, Errors, func() {})
 	t.Cleanup(f.Close)
 	return node, f
 }
 
-// SetLeader announces the leader at address; "" means none.
+// SetLeader sets the follower's leader to address. An empty address means that there is no leader.
 func (f *Follower) SetLeader(address string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	close(f.changed)
-	f.leader, f.changed = address, make(chan struct{})
+	close(f.leaderChanged)
+	f.leaderAddress, f.leaderChanged = address, make(chan struct{})
 }
 
 // ID implements forward.Node.
@@ -118,12 +118,12 @@ func (*Follower) IsLeader() bool { return false }
 func (f *Follower) Leader() (id, address string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.leader, f.leader
+	return f.leaderAddress, f.leaderAddress
 }
 
 // Changed implements forward.Node.
 func (f *Follower) Changed() <-chan struct{} {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.changed
+	return f.leaderChanged
 }

@@ -11,16 +11,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// maxProbeBytes bounds the part of a probe's response that is read to reuse its connection.
+// maxProbeBytes bounds how much of a probe's response is drained so that its connection can be
+// reused.
 const maxProbeBytes = 4 << 10
 
-// trackerClient sends Tracker RPCs to the member routes, or to the public routes of
-// a member of an earlier release, which has no others.
+// trackerClient sends Tracker RPCs to another member's member routes. If that member runs an
+// earlier release without member routes, it uses the public routes.
 type trackerClient struct{ pool *Pool }
 
 // Do implements connect.HTTPClient.
 func (c trackerClient) Do(r *http.Request) (*http.Response, error) {
-	if !c.pool.upgraded() {
+	if !c.pool.allHaveMemberRoutes() {
 		found, err := c.hasMemberRoutes(r)
 		if err != nil {
 			return nil, err
@@ -30,12 +31,13 @@ func (c trackerClient) Do(r *http.Request) (*http.Response, error) {
 			r.URL.Path = strings.TrimPrefix(r.URL.Path, api.MemberPrefix)
 		}
 	}
-	return c.pool.http.Do(r)
+	return c.pool.httpClient.Do(r)
 }
 
-// hasMemberRoutes probes the receiver of r. Trying r itself would not do: a server
-// that leaves a large body unread resets the connection, which can lose its 404. The
-// result is not cached, because members change their release during an upgrade.
+// hasMemberRoutes sends an OPTIONS request to find out whether the target of r has member routes.
+// Sending r itself is unreliable: a server that leaves a large body unread resets the connection,
+// which can lose its 404. The result is not cached, because members change their release during an
+// upgrade.
 func (c trackerClient) hasMemberRoutes(r *http.Request) (bool, error) {
 	target := *r.URL
 	target.Path = api.MemberPrefix + dmtv1connect.TrackerStatusProcedure
@@ -43,7 +45,7 @@ func (c trackerClient) hasMemberRoutes(r *http.Request) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	res, err := c.pool.http.Do(probe)
+	res, err := c.pool.httpClient.Do(probe)
 	if err != nil {
 		return false, err
 	}
@@ -51,11 +53,12 @@ func (c trackerClient) hasMemberRoutes(r *http.Request) (bool, error) {
 	return res.StatusCode != http.StatusNotFound, errors.Join(err, res.Body.Close())
 }
 
-// upgraded reports whether all members are known to have member routes.
-func (p *Pool) upgraded() bool {
+// allHaveMemberRoutes reports whether the cluster format guarantees that all members have member
+// routes.
+func (p *Pool) allHaveMemberRoutes() bool {
 	select {
-	case <-p.attached:
-		return p.local.FormatEnabled(storage.ClusterFormat1)
+	case <-p.localNodeAttached:
+		return p.localNode.FormatEnabled(storage.ClusterFormat1)
 	default:
 		return false
 	}

@@ -21,17 +21,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// Pool holds the clients of other members, which share one keep-alive transport. It
-// uses HTTP/1.1, where a timeout closes the connection. A black-holed HTTP/2
-// connection would swallow later attempts too.
+// Pool holds the RPC clients for other members, which share one keep-alive transport. It uses
+// HTTP/1.1, where a timeout closes the connection. With HTTP/2, later attempts would reuse a
+// black-holed connection and time out too.
 type Pool struct {
-	log      *slog.Logger
-	http     *http.Client
-	attached chan struct{} // closed by Attach
-	local    *raftfsm.Node
+	log               *slog.Logger
+	httpClient        *http.Client
+	localNodeAttached chan struct{} // closed by Attach
+	localNode         *raftfsm.Node
 
-	mu      sync.Mutex // guards the map
-	clients map[string]*Clients
+	mu               sync.Mutex // guards clientsByAddress
+	clientsByAddress map[string]*Clients
 }
 
 // Clients holds the RPC clients of one member.
@@ -41,36 +41,37 @@ type Clients struct {
 	lastAuthFailure string // last error logged; guarded by Pool.mu
 }
 
-// maxClients bounds the cached addresses. A full cache is cleared, which drops
-// former members.
-const maxClients = 256
+// maxCachedAddresses bounds the addresses in the client cache. A full cache is cleared, which drops
+// the clients of former members.
+const maxCachedAddresses = 256
 
 // NewPool returns a pool that opens connections with dial.
 func NewPool(log *slog.Logger, dial func(ctx context.Context, address string) (net.Conn, error)) *Pool {
 	transport := &http.Transport{
 		DialContext:           func(ctx context.Context, _, address string) (net.Conn, error) { return dial(ctx, address) },
-		MaxIdleConnsPerHost:   128, // warm connections for concurrent forwarded requests
+		MaxIdleConnsPerHost:   128, // keeps connections open for concurrent forwarded requests
 		IdleConnTimeout:       time.Minute,
 		ResponseHeaderTimeout: 30 * time.Second,
-		// Sketches hardly compress, and members are near each other.
+		// Sketches hardly compress, and the links between members are fast.
 		DisableCompression: true,
 	}
 	return &Pool{
-		log:      log,
-		http:     &http.Client{Transport: transport},
-		attached: make(chan struct{}),
-		clients:  make(map[string]*Clients),
+		log:               log,
+		httpClient:        &http.Client{Transport: transport},
+		localNodeAttached: make(chan struct{}),
+		clientsByAddress:  make(map[string]*Clients),
 	}
 }
 
-// Attach supplies the local node, which needs the pool before it is open. Call it once.
+// Attach gives the pool the local Raft node. It is separate from NewPool because the pool is needed
+// to open the node. Call it once.
 func (p *Pool) Attach(node *raftfsm.Node) {
-	p.local = node
-	close(p.attached)
+	p.localNode = node
+	close(p.localNodeAttached)
 }
 
 // Close closes idle connections.
-func (p *Pool) Close() { p.http.CloseIdleConnections() }
+func (p *Pool) Close() { p.httpClient.CloseIdleConnections() }
 
 // Clients returns the clients of a member.
 func (p *Pool) Clients(address string) (*Clients, error) {
@@ -79,34 +80,34 @@ func (p *Pool) Clients(address string) (*Clients, error) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	c := p.clients[address]
+	c := p.clientsByAddress[address]
 	if c == nil {
-		if len(p.clients) >= maxClients {
-			clear(p.clients)
+		if len(p.clientsByAddress) >= maxCachedAddresses {
+			clear(p.clientsByAddress)
 		}
 		readLimit := connect.WithReadMaxBytes(api.MaxRequestBytes)
 		c = &Clients{
 			Tracker: dmtv1connect.NewTrackerClient(trackerClient{p}, "http://"+address+api.MemberPrefix, readLimit),
-			Peer:    dmtv1connect.NewPeerClient(p.http, "http://"+address, readLimit),
+			Peer:    dmtv1connect.NewPeerClient(p.httpClient, "http://"+address, readLimit),
 		}
-		p.clients[address] = c
+		p.clientsByAddress[address] = c
 	}
 	return c, nil
 }
 
-// waitNode waits for Attach. The node starts calling its peers before raftfsm.Open
-// returns.
-func (p *Pool) waitNode(ctx context.Context) (*raftfsm.Node, error) {
+// waitForLocalNode waits until Attach has been called. The wait is needed because the node starts
+// calling its peers before raftfsm.Open returns.
+func (p *Pool) waitForLocalNode(ctx context.Context) (*raftfsm.Node, error) {
 	select {
-	case <-p.attached:
-		return p.local, nil
+	case <-p.localNodeAttached:
+		return p.localNode, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 }
 
-// logAuthFailure logs a TLS or authorization error. Members retry constantly, so it
-// skips repetitions.
+// logAuthFailure logs a TLS or authorisation error. Members retry constantly, so it skips an error
+// that equals the previous one.
 func (p *Pool) logAuthFailure(c *Clients, address string, err error) {
 	code := connect.CodeOf(err)
 	if code != connect.CodeUnauthenticated && code != connect.CodePermissionDenied &&
@@ -119,7 +120,7 @@ func (p *Pool) logAuthFailure(c *Clients, address string, err error) {
 	c.lastAuthFailure = text
 	p.mu.Unlock()
 	if !repeated {
-		p.log.Warn("member refused: all need certificates of one CA (--cert, --key, --ca), or the same --member-secret-file, or neither", "address", address, "error", text)
+		p.log.Warn("authentication between members failed: all need certificates of one CA (--cert, --key, --ca), or the same --member-secret-file, or neither", "address", address, "error", text)
 	}
 }
 
@@ -136,7 +137,7 @@ func (p *Pool) Hello(ctx context.Context, address string, me raftfsm.Hello) (raf
 	}))
 	if err != nil {
 		p.logAuthFailure(c, address, err)
-		return raftfsm.Hello{}, fmt.Errorf("hello to %s: %w", address, err)
+		return raftfsm.Hello{}, fmt.Errorf("handshake with %s: %w", address, err)
 	}
 	m := res.Msg
 	return raftfsm.Hello{
@@ -152,7 +153,7 @@ func (p *Pool) Heartbeat(ctx context.Context, address string) (raftfsm.Heartbeat
 	if err != nil {
 		return raftfsm.Heartbeat{}, err
 	}
-	node, err := p.waitNode(ctx)
+	node, err := p.waitForLocalNode(ctx)
 	if err != nil {
 		return raftfsm.Heartbeat{}, err
 	}
@@ -184,13 +185,13 @@ func (p *Pool) ReadIndex(ctx context.Context, address string) (raftfsm.ReadIndex
 	if err != nil {
 		return raftfsm.ReadIndex{}, err
 	}
-	node, err := p.waitNode(ctx)
+	node, err := p.waitForLocalNode(ctx)
 	if err != nil {
 		return raftfsm.ReadIndex{}, err
 	}
 	res, err := c.Peer.ReadIndex(ctx, connect.NewRequest(&dmtv1.ReadIndexRequest{ClusterId: node.ClusterID()}))
 	if err != nil {
-		return raftfsm.ReadIndex{}, fmt.Errorf("read index from %s: %w", address, err)
+		return raftfsm.ReadIndex{}, fmt.Errorf("get read index from %s: %w", address, err)
 	}
 	m := res.Msg
 	return raftfsm.ReadIndex{Index: m.GetIndex(), Term: m.GetTerm(), LeaderID: m.GetLeaderId(), ClockMs: m.GetClockMs(), Committed: FingerprintFromProto(m.GetCommitted())}, nil
@@ -212,7 +213,7 @@ func (p *Pool) Join(ctx context.Context, address string, j raftfsm.Join) (raftfs
 		return raftfsm.JoinReply{}, &raftfsm.HoldsDataError{ID: j.ID, Address: j.Address}
 	}
 	if err != nil {
-		return raftfsm.JoinReply{}, fmt.Errorf("join at %s: %w", address, err)
+		return raftfsm.JoinReply{}, fmt.Errorf("join cluster through %s: %w", address, err)
 	}
 	reply := raftfsm.JoinReply{History: res.Msg.GetHistory(), ClusterID: res.Msg.GetClusterId(), Precision: int(res.Msg.GetPrecision())}
 	for _, m := range res.Msg.GetMembers() {
@@ -228,13 +229,13 @@ func (p *Pool) Verification(ctx context.Context, address string, id raftfsm.Veri
 	if err != nil {
 		return none, err
 	}
-	node, err := p.waitNode(ctx)
+	node, err := p.waitForLocalNode(ctx)
 	if err != nil {
 		return none, err
 	}
 	res, err := c.Peer.Verification(ctx, connect.NewRequest(&dmtv1.PeerVerificationRequest{ClusterId: node.ClusterID(), Id: id.String()}))
 	if err != nil {
-		return none, fmt.Errorf("verification at %s: %w", address, err)
+		return none, fmt.Errorf("get verification result from %s: %w", address, err)
 	}
 	return verificationFromProto(res.Msg), nil
 }

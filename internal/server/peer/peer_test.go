@@ -38,9 +38,9 @@ func TestPool_LogsACertificateErrorOnce(t *testing.T) {
 
 func TestPool_BoundsItsCache(t *testing.T) {
 	p := NewPool(nil, nil)
-	for port := range maxClients + 1 {
-		if _, err := p.Clients(fmt.Sprint("127.0.0.1:", port)); err != nil || len(p.clients) > maxClients {
-			t.Fatalf("Clients = %v with %d cached, want at most %d", err, len(p.clients), maxClients)
+	for port := range maxCachedAddresses + 1 {
+		if _, err := p.Clients(fmt.Sprint("127.0.0.1:", port)); err != nil || len(p.clientsByAddress) > maxCachedAddresses {
+			t.Fatalf("Clients = %v with %d cached, want at most %d", err, len(p.clientsByAddress), maxCachedAddresses)
 		}
 	}
 	if _, err := p.Clients("no-port"); err == nil {

@@ -9,17 +9,18 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Freshness states how current a listing must be.
+// Freshness states how up to date the result of a list call must be.
 type Freshness struct {
 	Level        window.Read
-	MaxStaleness time.Duration // since the last contact with the leader; 0 means no limit
+	MaxStaleness time.Duration // maximum time since the last contact with the leader; 0 means no limit
 }
 
 // Stale accepts the local state as it is, for example after CatchUp.
 var Stale = Freshness{Level: window.Stale}
 
-// runList reads a listing and the log index of its state.
-func runList[T any](ctx context.Context, r *Reader, f Freshness, list func(context.Context, window.Read) (T, uint64, error)) (T, uint64, error) {
+// runListRead calls list with the required freshness, and returns its result and the log index of
+// the state that it read.
+func runListRead[T any](ctx context.Context, r *Reader, f Freshness, list func(context.Context, window.Read) (T, uint64, error)) (T, uint64, error) {
 	var index uint64
 	res, err := runRead(ctx, r, func(ctx context.Context) (res T, err error) {
 		if err := r.node.CheckAge(f.MaxStaleness); err != nil {
@@ -31,10 +32,10 @@ func runList[T any](ctx context.Context, r *Reader, f Freshness, list func(conte
 	return res, index, err
 }
 
-// Metrics lists the metrics that sel selects, or all if sel is nil. Like the
-// other listings, it also returns the log index of the state that it has read.
+// Metrics lists the metrics that sel selects, or all metrics if sel is nil. It also returns the log
+// index of the state that it has read.
 func (r *Reader) Metrics(ctx context.Context, f Freshness, sel *window.Selector) ([]storage.MetricInfo, uint64, error) {
-	return runList(ctx, r, f, func(ctx context.Context, level window.Read) ([]storage.MetricInfo, uint64, error) {
+	return runListRead(ctx, r, f, func(ctx context.Context, level window.Read) ([]storage.MetricInfo, uint64, error) {
 		if sel == nil {
 			return r.node.Metrics(ctx, level)
 		}
@@ -42,11 +43,12 @@ func (r *Reader) Metrics(ctx context.Context, f Freshness, sel *window.Selector)
 	})
 }
 
-// SearchMetrics lists the first limit metrics of the local state that match, and
-// counts all matches by name. A limit of 0 lists all.
+// SearchMetrics lists the first limit matching metrics of the local state, and counts all matches
+// by name. A limit of 0 lists all matches.
 func (r *Reader) SearchMetrics(ctx context.Context, match func(window.Metric) bool, limit int) (list []storage.MetricInfo, names map[string]int, err error) {
 	c := auth.CallerOf(ctx)
-	// This replaces the filter for the caller's scope, so it must include it.
+	// This filter replaces the context's filter for the caller's scope, so it must check that scope
+	// too.
 	ctx = storage.Visible(ctx, func(m window.Metric) bool { return (!c.Scoped || c.CanSee(m)) && match(m) })
 	if limit > 0 {
 		list, err = runRead(ctx, r, func(ctx context.Context) (list []storage.MetricInfo, err error) {
@@ -65,7 +67,7 @@ func (r *Reader) SearchMetrics(ctx context.Context, match func(window.Metric) bo
 
 // Nodes lists the nodes that have values of metric.
 func (r *Reader) Nodes(ctx context.Context, f Freshness, metric window.Metric) ([]storage.NodeInfo, uint64, error) {
-	return runList(ctx, r, f, func(ctx context.Context, level window.Read) ([]storage.NodeInfo, uint64, error) {
+	return runListRead(ctx, r, f, func(ctx context.Context, level window.Read) ([]storage.NodeInfo, uint64, error) {
 		return r.node.Nodes(ctx, level, metric)
 	})
 }
@@ -95,7 +97,8 @@ func (r *Reader) FirstSeries(ctx context.Context, f storage.Filter, limit int) (
 	return runRead(ctx, r, func(ctx context.Context) ([]storage.Series, error) { return r.node.Store().FirstSeries(ctx, f, limit) })
 }
 
-// LiveGroups says when groups of series were live in the local state: see storage.DB.LiveGroups.
+// LiveGroups returns the times at which groups of series were live in the local state: see
+// storage.DB.LiveGroups.
 func (r *Reader) LiveGroups(ctx context.Context, f storage.Filter, groupBy []string, byNode bool) ([]storage.LiveGroup, error) {
 	return runRead(ctx, r, func(ctx context.Context) ([]storage.LiveGroup, error) {
 		return r.node.Store().LiveGroups(ctx, f, groupBy, byNode)
@@ -104,7 +107,7 @@ func (r *Reader) LiveGroups(ctx context.Context, f storage.Filter, groupBy []str
 
 // Quarantines lists the current and recent quarantine rules in the caller's scope.
 func (r *Reader) Quarantines(ctx context.Context, f Freshness) (rules []storage.Ruling, index uint64, err error) {
-	all, index, err := runList(ctx, r, f, r.node.Quarantines)
+	all, index, err := runListRead(ctx, r, f, r.node.Quarantines)
 	for _, rule := range all {
 		if auth.CallerOf(ctx).CanSee(window.Metric(rule.Metric)) {
 			rules = append(rules, rule)
@@ -113,18 +116,19 @@ func (r *Reader) Quarantines(ctx context.Context, f Freshness) (rules []storage.
 	return rules, index, err
 }
 
-// MatchNodes returns the nodes that each text would select in a delete or quarantine. It
-// ignores the caller's scope, so it is only for admins. The read is linearizable.
+// MatchNodes returns the nodes that each name or pattern in texts would select in a delete or
+// quarantine. It ignores the caller's scope, so it is only for admins. The read is linearizable.
 func (r *Reader) MatchNodes(ctx context.Context, sel window.Selector, syntax window.NodeSyntax, texts []string) ([]window.NodeMatch, error) {
 	return runRead(ctx, r, func(ctx context.Context) ([]window.NodeMatch, error) {
 		return r.node.MatchNodes(ctx, sel, syntax, texts)
 	})
 }
 
-// Producers returns the deduplication state of the known producers among ids. The read is linearizable.
+// Producers returns the deduplication state of each producer in ids that the cluster has a record
+// of. The read is linearizable.
 func (r *Reader) Producers(ctx context.Context, ids []storage.ProducerID) (map[storage.ProducerID]storage.ProducerState, uint64, error) {
 	list := func(ctx context.Context, level window.Read) (map[storage.ProducerID]storage.ProducerState, uint64, error) {
 		return r.node.Settled(ctx, level, ids)
 	}
-	return runList(ctx, r, Freshness{Level: window.Linearizable}, list)
+	return runListRead(ctx, r, Freshness{Level: window.Linearizable}, list)
 }

@@ -1,9 +1,9 @@
 // Package query is the read path of the RPCs, the web UI and the Prometheus API.
 //
-// A Reader validates a query, waits for the requested read level, evaluates the
-// query locally and records it. Reads are never forwarded: a follower only asks
-// the leader for its commit index. Errors are those of window, storage and
-// raftfsm; package rpcerr converts them for clients.
+// A Reader validates a query, waits for the requested read consistency level, evaluates the query
+// locally and records its metrics. Reads are never forwarded: a follower only fetches the commit
+// index from the leader. Errors come from window, storage and raftfsm unchanged; package rpcerr
+// converts them for clients.
 package query
 
 import (
@@ -23,9 +23,9 @@ import (
 
 // Reader serves reads from the local state. It is safe for concurrent use.
 type Reader struct {
-	node      *raftfsm.Node
-	forwarder *forward.Forwarder
-	observe   Observer
+	node         *raftfsm.Node
+	forwarder    *forward.Forwarder
+	observeQuery Observer
 }
 
 // Observer is called for each successful query that merges sketches.
@@ -33,13 +33,13 @@ type Observer func(level window.Read, rowsMerged int, took time.Duration)
 
 // NewReader returns a Reader of node's state.
 func NewReader(node *raftfsm.Node, f *forward.Forwarder, observe Observer) *Reader {
-	return &Reader{node: node, forwarder: f, observe: observe}
+	return &Reader{node: node, forwarder: f, observeQuery: observe}
 }
 
 // Now returns the wall clock of the member.
 func (r *Reader) Now() time.Time { return r.node.Now() }
 
-// Tiers returns the tiers of the cluster. It fails until the member has joined one.
+// Tiers returns the tiers of the cluster. It fails until the member has joined a cluster.
 func (r *Reader) Tiers() (window.Tiers, error) {
 	cluster, ok := r.node.Store().Cluster()
 	if !ok {
@@ -48,9 +48,8 @@ func (r *Reader) Tiers() (window.Tiers, error) {
 	return cluster.Tiers, nil
 }
 
-// runRead is the path of every read. It retries read through an election, and
-// then reauthorizes the caller, because catching up may have brought the
-// cluster's first token.
+// runRead calls read, and retries it during an election. It then reauthorises the caller, because
+// catching up may have applied the cluster's first token.
 func runRead[T any](ctx context.Context, r *Reader, read func(context.Context) (T, error)) (T, error) {
 	res, err := forward.Retry(ctx, r.forwarder, false, read)
 	if err == nil {
@@ -59,13 +58,13 @@ func runRead[T any](ctx context.Context, r *Reader, read func(context.Context) (
 	return res, err
 }
 
-// checkable is a query that validates itself; see window.Query.Check.
-type checkable[Q any] interface {
+// checkableQuery is a query type that validates itself; see window.Query.Check.
+type checkableQuery[Q any] interface {
 	Check(now time.Time, base window.Width) (Q, error)
 }
 
 // runQuery validates q against the cluster's tiers and passes the result to read.
-func runQuery[Q checkable[Q], T any](ctx context.Context, r *Reader, q Q, now time.Time, read func(context.Context, Q) (T, error)) (T, error) {
+func runQuery[Q checkableQuery[Q], T any](ctx context.Context, r *Reader, q Q, now time.Time, read func(context.Context, Q) (T, error)) (T, error) {
 	return runRead(ctx, r, func(ctx context.Context) (zero T, err error) {
 		tiers, err := r.Tiers()
 		if err != nil {
@@ -79,9 +78,9 @@ func runQuery[Q checkable[Q], T any](ctx context.Context, r *Reader, q Q, now ti
 	})
 }
 
-// runStream is runQuery for a result in parts. A part that was sent cannot be
-// taken back, so errors after the first one are not retried.
-func runStream[P any](
+// runStreamingQuery validates q and runs a query whose result is sent in parts. A part that was
+// sent cannot be taken back, so an error after the first part is not retried.
+func runStreamingQuery[P any](
 	ctx context.Context, r *Reader, q window.Query, now time.Time,
 	read func(context.Context, window.Query, func(P) error) error, send func(window.Query, P) error,
 ) error {
@@ -99,7 +98,7 @@ func runStream[P any](
 	return cmp.Or(err, aborted)
 }
 
-// Query evaluates q. Relative times count from now.
+// Query evaluates q. Relative times in q are relative to now.
 func (r *Reader) Query(ctx context.Context, q window.Query, now time.Time) (window.Answer, error) {
 	began := time.Now()
 	res, err := runQuery(ctx, r, q, now, r.node.Query)
@@ -107,26 +106,26 @@ func (r *Reader) Query(ctx context.Context, q window.Query, now time.Time) (wind
 		return res, err
 	}
 	res.Unmatched, err = r.Unmatched(ctx, q, len(res.Results) > 0)
-	r.observe(q.Read, res.BucketsMerged, time.Since(began))
+	r.observeQuery(q.Read, res.BucketsMerged, time.Since(began))
 	return res, err
 }
 
-// Unmatched returns the names and patterns of q that match no node in the local state: see
-// storage.DB.UnmatchedNodes. hasData says that q is known to have results.
+// Unmatched returns the node names and patterns of q that match no node in the local state: see
+// storage.DB.UnmatchedNodes. Set hasData if q is known to have results.
 func (r *Reader) Unmatched(ctx context.Context, q window.Query, hasData bool) ([]window.NodeMatch, error) {
 	if hasData && len(q.Nodes) == 1 {
-		q.Nodes = nil // it has matched, so the usual query needs no second search
+		q.Nodes = nil // the only node pattern must have matched, so skip the search for it
 	}
 	return r.node.Store().UnmatchedNodes(ctx, q)
 }
 
-// QueryStream is Query, but passes each part of the result to send as soon as
-// it is computed, together with the validated query.
+// QueryStream evaluates q, and passes each part of the result to send as soon as it is computed,
+// together with the validated query.
 func (r *Reader) QueryStream(ctx context.Context, q window.Query, now time.Time, send func(window.Query, window.Answer) error) error {
 	began, merged := time.Now(), 0
-	err := runStream(ctx, r, q, now, r.node.QueryStream, func(q window.Query, part window.Answer) (err error) {
+	err := runStreamingQuery(ctx, r, q, now, r.node.QueryStream, func(q window.Query, part window.Answer) (err error) {
 		merged = part.BucketsMerged
-		if len(part.Results) == 0 { // the first part
+		if len(part.Results) == 0 { // only the first part has no results
 			if part.Unmatched, err = r.Unmatched(ctx, q, false); err != nil {
 				return err
 			}
@@ -134,56 +133,59 @@ func (r *Reader) QueryStream(ctx context.Context, q window.Query, now time.Time,
 		return send(q, part)
 	})
 	if err == nil {
-		r.observe(q.Read, merged, time.Since(began))
+		r.observeQuery(q.Read, merged, time.Since(began))
 	}
 	return err
 }
 
 // QueryWindows evaluates q on the local state: see storage.DB.QueryWindows.
-func (r *Reader) QueryWindows(ctx context.Context, q storage.WindowsQuery, take func(storage.WindowsPart) error) error {
+func (r *Reader) QueryWindows(ctx context.Context, q storage.WindowsQuery, send func(storage.WindowsPart) error) error {
 	began, merged := time.Now(), 0
 	err := r.node.Store().QueryWindows(ctx, q, func(part storage.WindowsPart) error {
 		merged = part.BucketsMerged
-		return take(part)
+		return send(part)
 	})
 	if err != nil {
 		return err
 	}
-	r.observe(window.Stale, merged, time.Since(began))
+	r.observeQuery(window.Stale, merged, time.Since(began))
 	return auth.CallerOf(ctx).Recheck()
 }
 
-// SomeNodeIDs samples the nodes of the local state: see storage.DB.SomeNodeIDs.
+// SomeNodeIDs returns a sample of the nodes in the local state: see storage.DB.SomeNodeIDs.
 func (r *Reader) SomeNodeIDs(ctx context.Context, f storage.Filter, limit int) ([]string, error) {
 	return runRead(ctx, r, func(ctx context.Context) ([]string, error) { return r.node.Store().SomeNodeIDs(ctx, f, limit) })
 }
 
-// FirstValue returns when values of the local state begin: see storage.DB.FirstValue.
+// FirstValue returns a lower bound on the time of the oldest matching value in the local state: see
+// storage.DB.FirstValue.
 func (r *Reader) FirstValue(ctx context.Context, f storage.Filter) (int64, error) {
 	return runRead(ctx, r, func(ctx context.Context) (int64, error) { return r.node.Store().FirstValue(ctx, f) })
 }
 
-// Sketches passes the stored rows that q selects to send, and returns the log index of their state.
+// Sketches passes the stored rows that q selects to send, and returns the log index of the state
+// that it has read.
 func (r *Reader) Sketches(ctx context.Context, q window.Query, now time.Time, send func([]storage.Row) error) (index uint64, err error) {
 	read := func(ctx context.Context, q window.Query, send func([]storage.Row) error) (err error) {
 		index, err = r.node.Sketches(ctx, q, send)
 		return err
 	}
-	err = runStream(ctx, r, q, now, read, func(_ window.Query, rows []storage.Row) error { return send(rows) })
+	err = runStreamingQuery(ctx, r, q, now, read, func(_ window.Query, rows []storage.Row) error { return send(rows) })
 	return index, err
 }
 
 // Outliers returns the q.Top nodes that move the fleet's median the most.
 func (r *Reader) Outliers(ctx context.Context, q window.OutliersQuery, now time.Time) (window.Outliers, error) {
-	return r.outliers(ctx, q, now, 0)
+	return r.queryOutliers(ctx, q, now, 0)
 }
 
-// RankNodes is Outliers without a limit on the number of nodes.
+// RankNodes returns all nodes, ranked by how much they move the fleet's median. It ignores the
+// limit q.Top.
 func (r *Reader) RankNodes(ctx context.Context, q window.OutliersQuery, now time.Time) (window.Outliers, error) {
-	return r.outliers(ctx, q, now, math.MaxInt)
+	return r.queryOutliers(ctx, q, now, math.MaxInt)
 }
 
-func (r *Reader) outliers(ctx context.Context, q window.OutliersQuery, now time.Time, minTop int) (window.Outliers, error) {
+func (r *Reader) queryOutliers(ctx context.Context, q window.OutliersQuery, now time.Time, minTop int) (window.Outliers, error) {
 	began := time.Now()
 	res, err := runQuery(ctx, r, q, now, func(ctx context.Context, q window.OutliersQuery) (window.Outliers, error) {
 		q.Top = max(q.Top, minTop)
@@ -193,7 +195,7 @@ func (r *Reader) outliers(ctx context.Context, q window.OutliersQuery, now time.
 		return res, err
 	}
 	res.Unmatched, err = r.Unmatched(ctx, q.Query, res.Nodes > 0)
-	r.observe(q.Read, res.BucketsMerged, time.Since(began))
+	r.observeQuery(q.Read, res.BucketsMerged, time.Since(began))
 	return res, err
 }
 
@@ -201,9 +203,9 @@ func (r *Reader) outliers(ctx context.Context, q window.OutliersQuery, now time.
 // elections.
 const catchUpTimeout = 3 * time.Second
 
-// CatchUp waits until the local state meets the level read, so that the many queries
-// of one page or panel can be stale reads. If read is empty and the member cannot
-// catch up, CatchUp succeeds with a notice that states the age of the data.
+// CatchUp waits until the local state meets the consistency level named by read, so that the many
+// queries of one page or panel can be stale reads. If read is empty and the member cannot catch up,
+// CatchUp succeeds with a notice that states the age of the data.
 func (r *Reader) CatchUp(ctx context.Context, read string, zone *time.Location) (notice string, err error) {
 	level, err := window.ParseRead(read)
 	if err != nil {

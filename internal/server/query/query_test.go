@@ -53,7 +53,7 @@ func TestRunStream_RetriesOnlyBeforeTheFirstPart(t *testing.T) {
 			return raftfsm.ErrNoLeader
 		}
 		q := window.Query{Metric: "m", Span: window.Last(time.Hour)}
-		err := runStream(t.Context(), NewReader(node, forwarder, nil), q, time.Now(), read, func(window.Query, int) error { parts++; return nil })
+		err := runStreamingQuery(t.Context(), NewReader(node, forwarder, nil), q, time.Now(), read, func(window.Query, int) error { parts++; return nil })
 		if !errors.Is(err, raftfsm.ErrNoLeader) || attempts != 3 || parts != 1 {
 			t.Errorf("runStream = %v after %d attempts and %d parts, want ErrNoLeader, 3 and 1", err, attempts, parts)
 		}

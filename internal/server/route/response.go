@@ -11,7 +11,7 @@ import (
 	"github.com/klauspost/compress/gzip"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
-	"github.com/distributed-median-tracker/dmt/internal/server/refusal"
+	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
 )
 
 // Reject responds with err in the error format of the request's route. The
@@ -21,20 +21,20 @@ func Reject(w http.ResponseWriter, r *http.Request, err *connect.Error) {
 	if write == nil {
 		write = WriteRPCError
 	}
-	refusal.RecordError(r.Context(), err)
+	rejection.RecordError(r.Context(), err)
 	write(w, r, WithRetryHints(r.Header, err))
 }
 
-var rpcErrors = connect.NewErrorWriter(api.Codecs()...)
+var rpcErrorWriter = connect.NewErrorWriter(api.Codecs()...)
 
 // WriteRPCError writes err in the request's RPC protocol (Connect, gRPC or
 // gRPC-Web), or as plain text if the request uses none.
 func WriteRPCError(w http.ResponseWriter, r *http.Request, err *connect.Error) {
-	if !rpcErrors.IsSupported(r) {
+	if !rpcErrorWriter.IsSupported(r) {
 		WriteTextError(w, r, err)
 		return
 	}
-	_ = rpcErrors.Write(w, r, err) // fails only if the client has disconnected
+	_ = rpcErrorWriter.Write(w, r, err) // fails only if the client has disconnected
 }
 
 // WriteTextError writes err as one line of plain text.
@@ -56,9 +56,9 @@ func WriteErrorHeader(w http.ResponseWriter, err *connect.Error) {
 	w.WriteHeader(status)
 }
 
-// compressors are reused because a new one costs a megabyte, and more CPU than most
-// responses.
-var compressors = sync.Pool{New: func() any {
+// gzipWriterPool reuses gzip writers, because a new writer costs a megabyte, and more CPU time than
+// compressing most responses.
+var gzipWriterPool = sync.Pool{New: func() any {
 	z, _ := gzip.NewWriterLevel(nil, gzip.BestSpeed) // fails only for an invalid level
 	return z
 }}
@@ -70,11 +70,11 @@ func Compress(w http.ResponseWriter, r *http.Request) (to io.Writer, end func())
 		return w, func() {}
 	}
 	w.Header().Set("Content-Encoding", "gzip")
-	z := compressors.Get().(*gzip.Writer)
+	z := gzipWriterPool.Get().(*gzip.Writer)
 	z.Reset(w)
 	return z, func() {
 		_ = z.Close() // fails only if the client has disconnected
 		z.Reset(nil)
-		compressors.Put(z)
+		gzipWriterPool.Put(z)
 	}
 }

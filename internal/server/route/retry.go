@@ -22,7 +22,7 @@ import (
 // The hints are added where the response is written, because an error from the leader
 // arrives over another protocol, possibly from an older version.
 func WithRetryHints(request http.Header, err *connect.Error) *connect.Error {
-	detail, _ := api.FromError(err) // nil if there is none
+	detail, _ := api.FromError(err) // detail is nil if the error has no detail
 	ms := detail.GetRetryAfterMs()
 	if ms <= 0 {
 		if err.Code() != connect.CodeUnavailable {
@@ -30,7 +30,7 @@ func WithRetryHints(request http.Header, err *connect.Error) *connect.Error {
 		}
 		ms = api.ShortRetryMs
 	}
-	// Coalesced requests share their error, so it must not be modified.
+	// Copy the error instead of modifying it, because coalesced requests share their error.
 	hinted := connect.NewError(err.Code(), err.Unwrap())
 	hinted.Meta().Set("Retry-After", strconv.FormatInt((ms+999)/1000, 10))
 	for _, d := range err.Details() {
@@ -38,7 +38,7 @@ func WithRetryHints(request http.Header, err *connect.Error) *connect.Error {
 	}
 	if strings.HasPrefix(request.Get("Content-Type"), "application/grpc") {
 		info, err := connect.NewErrorDetail(&errdetails.RetryInfo{RetryDelay: durationpb.New(time.Duration(ms) * time.Millisecond)})
-		if err != nil { // two integers can always be encoded
+		if err != nil { // unreachable: RetryInfo holds only two integers
 			panic("route: encode RetryInfo: " + err.Error())
 		}
 		hinted.AddDetail(info)
@@ -51,7 +51,7 @@ func RetryInterceptor() connect.Interceptor { return retryInterceptor{} }
 
 type retryInterceptor struct{}
 
-func (retryInterceptor) addHints(request http.Header, err error) error {
+func (retryInterceptor) addRetryHints(request http.Header, err error) error {
 	if wire, ok := errors.AsType[*connect.Error](err); ok {
 		return WithRetryHints(request, wire)
 	}
@@ -61,7 +61,7 @@ func (retryInterceptor) addHints(request http.Header, err error) error {
 func (i retryInterceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, r connect.AnyRequest) (connect.AnyResponse, error) {
 		res, err := next(ctx, r)
-		return res, i.addHints(r.Header(), err)
+		return res, i.addRetryHints(r.Header(), err)
 	}
 }
 
@@ -71,6 +71,6 @@ func (retryInterceptor) WrapStreamingClient(next connect.StreamingClientFunc) co
 
 func (i retryInterceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
 	return func(ctx context.Context, s connect.StreamingHandlerConn) error {
-		return i.addHints(s.RequestHeader(), next(ctx, s))
+		return i.addRetryHints(s.RequestHeader(), next(ctx, s))
 	}
 }

@@ -1,9 +1,8 @@
-// Package route defines the rows of the server's route table and dispatches
-// requests to them.
+// Package route defines the entries of the server's route table and dispatches requests to them.
 //
-// A row holds everything that middleware needs to know about an endpoint: its
-// permission, its kind of work and its error format. Middleware reads the row
-// with [FromContext] and never inspects the path.
+// A Route holds all the properties of an endpoint that middleware needs: its permission, its kind
+// of work and its error format. Middleware gets the Route with [FromContext] and never inspects the
+// path.
 package route
 
 import (
@@ -20,14 +19,14 @@ type Permission uint8
 
 // The zero Permission is invalid, so a route cannot be public by omission.
 const (
-	Public  Permission = iota + 1 // reveals only that the member is running
-	AnyRole                       // a token of any role
+	Public  Permission = iota + 1 // needs no token; such a route reveals only that the member is running
+	AnyRole                       // needs a token of any role
 	Read
 	Write
 	ReadOrWrite
-	Monitor // the member's own metrics, not stored data
+	Monitor // permits reading the member's own metrics, but not stored data
 	Admin
-	Member // other members only
+	Member // only other members may call the route
 )
 
 // Kind selects the limits and deadlines of a route.
@@ -36,22 +35,24 @@ type Kind uint8
 const (
 	// Unary is an ordinary request under admission control.
 	Unary Kind = iota
-	// Ingest also passes the write limiter, and its latency is recorded as that of a write.
+	// Ingest is a write. It also passes the write limiter, and its latency is recorded as write
+	// latency.
 	Ingest
-	// ServerStream has a deadline per message, and is reauthorized while it runs.
+	// ServerStream has a deadline per message, and is reauthorised while it runs.
 	ServerStream
 	// BidiStream may respond before its body ends, so the body is never buffered.
 	BidiStream
 	// Page accepts the login cookie in place of an Authorization header.
 	Page
-	// Control bypasses admission control: an overloaded member must still hear
-	// its leader, and must be open to profiling.
+	// Control bypasses admission control, because an overloaded member must still receive Raft
+	// messages and serve profiles.
 	Control
-	// Probe bypasses the connection limit too: an overloaded member is not unhealthy.
+	// Probe bypasses both admission control and the connection limit, so that an overloaded member
+	// does not fail its health checks.
 	Probe
 )
 
-// Route is one row of the route table.
+// Route is one entry of the route table.
 type Route struct {
 	// Pattern is a path pattern of [http.ServeMux], without a method.
 	Pattern string
@@ -64,8 +65,8 @@ type Route struct {
 	// AtLeader marks a public RPC that members call on the leader. It is also served as
 	// a member route.
 	AtLeader bool
-	// Diagnostic routes show the health of the cluster and no stored values. They are
-	// authorized by the last known tokens, so that they work during an outage.
+	// Diagnostic marks a route that shows the health of the cluster and no stored values. Such a
+	// route is authorised by the last known tokens, so that it works during an outage.
 	Diagnostic bool
 	// Protocol names the endpoint's protocol in metrics and logs.
 	Protocol string
@@ -76,7 +77,7 @@ type Route struct {
 // ErrorWriter writes an error response in the format of one protocol.
 type ErrorWriter func(http.ResponseWriter, *http.Request, *connect.Error)
 
-func (rt *Route) accepts(method string) bool {
+func (rt *Route) acceptsMethod(method string) bool {
 	if method == http.MethodHead {
 		method = http.MethodGet
 	}
@@ -86,10 +87,10 @@ func (rt *Route) accepts(method string) bool {
 // Middleware wraps the handler of every route.
 type Middleware func(next http.Handler) http.Handler
 
-// NewMux serves routes behind middleware, of which the first is outermost.
-// A path without a row goes directly to notFound; an unlisted method goes there
-// after the middleware. NewMux panics if a row lacks a permission or conflicts
-// with another.
+// NewMux returns a handler that serves routes through middleware; the first middleware is the
+// outermost. A path without a route goes directly to notFound. A request with an unlisted method
+// goes to notFound after the middleware. NewMux panics if a route lacks a permission or conflicts
+// with another route.
 func NewMux(routes []Route, notFound http.HandlerFunc, middleware ...Middleware) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/", notFound)
@@ -98,7 +99,7 @@ func NewMux(routes []Route, notFound http.HandlerFunc, middleware ...Middleware)
 			panic("route: no permission for " + rt.Pattern)
 		}
 		var h http.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if !rt.accepts(r.Method) {
+			if !rt.acceptsMethod(r.Method) {
 				notFound(w, r)
 				return
 			}
@@ -111,29 +112,31 @@ func NewMux(routes []Route, notFound http.HandlerFunc, middleware ...Middleware)
 			h.ServeHTTP(w, r.WithContext(NewContext(r.Context(), &rt)))
 		})
 		if root, ok := strings.CutSuffix(rt.Pattern, "/"); ok {
-			mux.Handle(root, notFound) // ServeMux would redirect it into the subtree
+			// otherwise ServeMux would redirect the path without its trailing slash into the
+			// subtree
+			mux.Handle(root, notFound)
 		}
 	}
 	return mux
 }
 
-type contextKey struct{}
+type routeContextKey struct{}
 
 // NewContext returns a context that carries rt.
 func NewContext(ctx context.Context, rt *Route) context.Context {
-	return context.WithValue(ctx, contextKey{}, rt)
+	return context.WithValue(ctx, routeContextKey{}, rt)
 }
 
 // FromContext returns the route of a request, or a zero Route outside a request.
 // The caller must not modify it.
 func FromContext(ctx context.Context) *Route {
-	if rt, ok := ctx.Value(contextKey{}).(*Route); ok {
+	if rt, ok := ctx.Value(routeContextKey{}).(*Route); ok {
 		return rt
 	}
 	return &Route{}
 }
 
-// IsPageView reports whether r fetches a page, which has no side effects.
+// IsPageView reports whether r is a GET or HEAD of a web UI page, which has no side effects.
 func IsPageView(r *http.Request) bool {
 	return FromContext(r.Context()).Kind == Page && (r.Method == http.MethodGet || r.Method == http.MethodHead)
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // ErrNotLeader means that this member neither leads nor can forward the request.
-var ErrNotLeader = errors.New("this member does not lead and knows nobody who does")
+var ErrNotLeader = errors.New("this member is not the leader and knows of no leader")
 
 // remoteError is an error from the leader or from the connection to it.
 type remoteError struct {
@@ -22,8 +22,8 @@ func (e *remoteError) Error() string { return e.err.Error() }
 
 func (e *remoteError) Unwrap() error { return e.err }
 
-// Remote classifies the error of a forwarded request. The leader's decisions are
-// final. Its loss, a timeout and overload are retryable.
+// Remote classifies the error of a forwarded request. A rejection by the leader is final. An
+// unreachable leader, a timeout and overload are retryable.
 func Remote(err error) error {
 	var ce *connect.Error
 	if !errors.As(err, &ce) {
@@ -32,8 +32,10 @@ func Remote(err error) error {
 	retryable := !connect.IsWireError(err)
 	detail, _ := api.FromError(err)
 	switch ce.Code() {
-	case connect.CodeUnimplemented: // reported as unavailable, because senders drop data after a permanent error
-		ce, retryable = api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonMemberTooOld, RetryAfterMs: api.ShortRetryMs}, "the leader is too old for this: update it first"), false
+	// The leader is too old for this RPC. Report it as unavailable, because senders drop their data
+	// after a permanent error.
+	case connect.CodeUnimplemented:
+		ce, retryable = api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonMemberTooOld, RetryAfterMs: api.ShortRetryMs}, "the leader is too old for this request: update it first"), false
 	case connect.CodeUnavailable:
 		retryable = detail.GetReason() != api.ReasonDiskFull
 	case connect.CodeResourceExhausted:

@@ -20,17 +20,18 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Mapper converts errors to their wire form.
+// Mapper converts errors to Connect errors for responses.
 type Mapper struct {
-	Log    *slog.Logger                // receives unexpected errors
-	Leader func() (id, address string) // named in errors that another member may not have
+	Log *slog.Logger // receives unexpected errors
+	// returns the current leader, which is named in errors with the code Unavailable
+	Leader func() (id, address string)
 }
 
 // Message returns the text of err without package prefixes, which mean nothing to
 // clients.
-func Message(err error) string { return packageNames.Replace(err.Error()) }
+func Message(err error) string { return packagePrefixRemover.Replace(err.Error()) }
 
-var packageNames = strings.NewReplacer("raftfsm: ", "", "storage: ", "", "window: ", "", "sketch: ", "", "server: ", "")
+var packagePrefixRemover = strings.NewReplacer("raftfsm: ", "", "storage: ", "", "window: ", "", "sketch: ", "", "server: ", "")
 
 // Map converts err to a *connect.Error with a code and a detail. It returns nil for
 // nil.
@@ -40,7 +41,7 @@ func (m *Mapper) Map(err error) error {
 		remote    *remoteError
 		input     *window.InputError
 		notLeader raftfsm.NotLeaderError
-		damaged   *storage.DamagedError
+		corrupt   *storage.DamagedError
 		clock     *raftfsm.ClockError
 	)
 	fail := func(code connect.Code, reason string, retryMs int64) error {
@@ -87,26 +88,26 @@ func (m *Mapper) Map(err error) error {
 		return api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooLarge, "batches", ""), "%s", Message(err))
 	case errors.Is(err, raftfsm.ErrTooStale):
 		return api.Error(connect.CodeUnavailable, api.Detail(api.ReasonTooStale, "max_staleness", ""), "%s", Message(err))
-	case errors.As(err, &damaged):
-		return api.Error(connect.CodeDataLoss, api.Detail(api.ReasonDamagedRecord, damaged.Table+"/"+damaged.Key, ""), "%s", Message(err))
+	case errors.As(err, &corrupt):
+		return api.Error(connect.CodeDataLoss, api.Detail(api.ReasonDamagedRecord, corrupt.Table+"/"+corrupt.Key, ""), "%s", Message(err))
 	}
-	if err := membershipError(err); err != nil {
+	if err := mapMembershipError(err); err != nil {
 		return err
 	}
 	m.Log.Error("request failed", "error", err)
 	return fail(connect.CodeInternal, "", 0)
 }
 
-// ConnectError is Map with a concrete result type.
+// ConnectError converts err as Map does, but its result type is *connect.Error.
 func (m *Mapper) ConnectError(err error) *connect.Error {
 	var wire *connect.Error
-	errors.As(m.Map(err), &wire) // Map returns no other type
+	errors.As(m.Map(err), &wire) // always succeeds, because Map returns only *connect.Error
 	return wire
 }
 
-// membershipError maps the errors of membership and maintenance operations. It
-// returns nil for others.
-func membershipError(err error) error {
+// mapMembershipError maps the errors of membership and maintenance operations. It returns nil for
+// other errors.
+func mapMembershipError(err error) error {
 	var (
 		cluster   *raftfsm.ClusterIDError
 		conflict  *raftfsm.MemberConflictError
@@ -142,8 +143,8 @@ func membershipError(err error) error {
 	return nil
 }
 
-// Recover logs a panic of a handler and returns an error that hides it from the
-// client. It fits connect.WithRecover.
+// Recover logs a panic of a handler, and returns an error that hides the details from the client.
+// It has the signature that connect.WithRecover expects.
 func (m *Mapper) Recover(_ context.Context, spec connect.Spec, _ http.Header, p any) error {
 	m.Log.Error("panic in a request", "procedure", spec.Procedure, "panic", p, "stack", string(debug.Stack()))
 	return connect.NewError(connect.CodeInternal, errors.New("internal error, see the log of the member"))

@@ -9,14 +9,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// Batch is validated data that may enter the log, with the entries rejected from it.
+// Batch holds validated data that may enter the log, and the entries that were rejected.
 type Batch struct {
 	Data   storage.Batch
-	Coarse []storage.Coarse // spans in which deltas are wider than a base bucket
+	Coarse []storage.Coarse // spans of the deltas that are wider than a bucket of the finest tier
 
-	Refusals        []*dmtv1.Refusal // sorted by entry; the first api.MaxRefusalsExplained have a message
-	Reasons         map[string]int   // number of rejected sketches by reason
-	RejectedEarlier uint32           // entries of a salvaged batch that its first commit rejected
+	// sorted by entry index; only the first api.MaxRefusalsExplained have a message
+	Rejections       []*dmtv1.Refusal
+	RejectedByReason map[string]int // number of rejected sketches by reason
+	RejectedEarlier  uint32         // number of entries of a salvaged batch that its first commit rejected
 
 	// Atomic means that rejecting one entry rejects the whole batch.
 	Atomic bool
@@ -26,52 +27,54 @@ type Batch struct {
 	Stream      bool
 	Checkpoints []storage.Mark
 
-	// StreamFields holds the fields of cluster format 2, without Marks and Deltas.
+	// StreamFields holds the additional fields of a stream's batch since cluster format 2. Its
+	// Marks and Deltas are unset; they come from Checkpoints and Data.
 	StreamFields storage.Marked
 
-	// Acked is the sequence number up to which the producer has seen
-	// acknowledgements, or 0. PreviousIncarnation is the same for its earlier ID.
+	// Acked is the sequence number up to which the producer has seen acknowledgements, or 0.
+	// PreviousIncarnation holds the ID and acknowledged sequence number of the client's previous
+	// producer.
 	Acked               uint64
 	PreviousIncarnation *dmtv1.Acknowledged
 }
 
-// Rejected reports whether nothing of the batch may be committed.
-func (b *Batch) Rejected() bool { return b.Atomic && len(b.Refusals) > 0 }
+// Rejected reports whether the whole batch is rejected.
+func (b *Batch) Rejected() bool { return b.Atomic && len(b.Rejections) > 0 }
 
-// RejectAll rejects every delta of an atomic batch. A batch without deltas,
-// such as the baseline of a stream, counts as one.
+// RejectAll rejects every delta of an atomic batch. A batch without deltas, such as the baseline of
+// a stream, gets one rejection.
 func (b *Batch) RejectAll(reason, message string) {
 	for i := range max(1, len(b.Data.Deltas)) {
-		b.reject(&dmtv1.Refusal{Entry: uint32(i), Reason: reason, Message: message})
+		b.rejectEntry(&dmtv1.Refusal{Entry: uint32(i), Reason: reason, Message: message})
 	}
 	b.Data.Deltas = nil
 }
 
-// CountRejected adds one sketch to Reasons.
+// CountRejected counts one rejected sketch in RejectedByReason.
 func (b *Batch) CountRejected(reason string) {
-	if b.Reasons == nil {
-		b.Reasons = make(map[string]int)
+	if b.RejectedByReason == nil {
+		b.RejectedByReason = make(map[string]int)
 	}
-	b.Reasons[reason]++
+	b.RejectedByReason[reason]++
 }
 
-// startsStream reports whether the batch stores the first checkpoint of a metric stream.
-// With a second checkpoint, a known stream moves to another key.
+// startsStream reports whether the batch stores the first checkpoint of a new metric stream. A
+// batch with two checkpoints does not: it moves an existing stream to another key.
 func (b *Batch) startsStream() bool {
 	return len(b.Checkpoints) == 1 && b.Checkpoints[0].Before == storage.MarkHash(nil)
 }
 
 // ValueCount returns the number of values in the accepted entries.
 func (b *Batch) ValueCount() uint64 {
-	var n uint64 // at most 10,000 times 2^40
+	var n uint64 // cannot overflow: a batch has at most 10,000 sketches of 2^40 values
 	for i := range b.Data.Deltas {
 		n += b.Data.Deltas[i].Count
 	}
 	return n
 }
 
-// filter rejects the deltas for which check returns a refusal.
-func (b *Batch) filter(check func(*storage.Delta) *dmtv1.Refusal) {
+// filterDeltas removes and rejects the deltas for which check returns a rejection.
+func (b *Batch) filterDeltas(check func(*storage.Delta) *dmtv1.Refusal) {
 	before := b.Data.RefusedEntries
 	kept := b.Data.Deltas[:0]
 	var entry uint32 // index of the delta in the client's batch
@@ -80,9 +83,9 @@ func (b *Batch) filter(check func(*storage.Delta) *dmtv1.Refusal) {
 			before, entry = before[1:], entry+1
 		}
 		d := b.Data.Deltas[i]
-		if refusal := check(&d); refusal != nil {
-			refusal.Entry = entry
-			b.reject(refusal)
+		if rejection := check(&d); rejection != nil {
+			rejection.Entry = entry
+			b.rejectEntry(rejection)
 		} else {
 			kept = append(kept, d)
 		}
@@ -93,16 +96,16 @@ func (b *Batch) filter(check func(*storage.Delta) *dmtv1.Refusal) {
 	}
 	b.Data.Deltas = kept
 	slices.Sort(b.Data.RefusedEntries)
-	slices.SortFunc(b.Refusals, func(a, b *dmtv1.Refusal) int { return cmp.Compare(a.Entry, b.Entry) })
+	slices.SortFunc(b.Rejections, func(a, b *dmtv1.Refusal) int { return cmp.Compare(a.Entry, b.Entry) })
 }
 
-// reject records a rejected entry.
-func (b *Batch) reject(r *dmtv1.Refusal) {
+// rejectEntry records a rejected entry.
+func (b *Batch) rejectEntry(r *dmtv1.Refusal) {
 	b.CountRejected(r.Reason)
 	b.Data.Refused++
 	b.Data.RefusedEntries = append(b.Data.RefusedEntries, r.Entry)
-	if len(b.Refusals) >= api.MaxRefusalsExplained {
-		r.Message = "" // keeps the response small for ten thousand refusals
+	if len(b.Rejections) >= api.MaxRefusalsExplained {
+		r.Message = "" // keeps the response small when thousands of entries are rejected
 	}
-	b.Refusals = append(b.Refusals, r)
+	b.Rejections = append(b.Rejections, r)
 }

@@ -86,12 +86,12 @@ func TestLimiter_AdmitsAYearOfRollOuts(t *testing.T) {
 
 func TestLimiter_RefusesAnExplodingBackfill(t *testing.T) {
 	b := newBackfill(t, Limits{Series: 100})
-	var refused uint32
+	var rejections uint32
 	for i := range int64(300) {
-		refused += b.send([]storage.Delta{{Metric: fmt.Sprintf(`m{id="%d"}`, i), Node: "a", Start: backfillNow - 30*day + 10*i, Count: 1}}, nil)
+		rejections += b.send([]storage.Delta{{Metric: fmt.Sprintf(`m{id="%d"}`, i), Node: "a", Start: backfillNow - 30*day + 10*i, Count: 1}}, nil)
 	}
-	if alarms := b.limiter.Alarms(b.db); refused != 200 || len(alarms) != 1 {
-		t.Errorf("%d of 300 series refused with alarms %v, want 200 and one alarm", refused, alarms)
+	if alarms := b.limiter.Alarms(b.db); rejections != 200 || len(alarms) != 1 {
+		t.Errorf("%d of 300 series refused with alarms %v, want 200 and one alarm", rejections, alarms)
 	}
 	if n := b.send([]storage.Delta{{Metric: "live", Node: "a", Start: backfillNow, Count: 1}}, nil); n != 0 {
 		t.Errorf("%d live series refused beside the backfill, want 0", n)

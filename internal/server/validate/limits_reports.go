@@ -7,10 +7,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A report may add a metric, a node and a series without any value. It is admitted while the
-// tracked series, with or without values, are below the limits. Values are judged by the census
-// alone and ignore the reservations of reports, so a report never takes their place. The state
-// can therefore track up to twice the limits.
+// A liveness report may add a metric, a node and a series without any value. A report is admitted
+// while the number of tracked series, with or without values, is below the limits. Values are
+// checked only against the census and ignore the reservations of reports, so a report never
+// displaces values. The state can therefore track up to twice the limits.
 
 // ReportState is the part of a storage.DB that ReserveReports reads.
 type ReportState interface {
@@ -19,17 +19,17 @@ type ReportState interface {
 	Tracks(metric, node string) (m, n, series bool)
 }
 
-// ReserveReports reserves the series that the reports of batches add, and removes the reports
-// that would exceed a limit. It returns their number, and rejects nothing else. The caller must
-// call release after the commit.
+// ReserveReports reserves capacity for the series that the liveness reports in batches add. It
+// removes the reports that would exceed a limit, and returns their number. It never rejects values.
+// The caller must call release after the commit.
 func (l *Limiter) ReserveReports(state ReportState, batches []*Batch) (release func(), dropped int) {
-	var c *reportCheck // nil in the usual case, that all series are tracked
+	var c *reportLimitCheck // stays nil in the usual case, in which all series are already tracked
 	for _, b := range batches {
 		if b.Rejected() {
 			continue
 		}
 		b.StreamFields.Reports = slices.DeleteFunc(b.StreamFields.Reports, func(r storage.SeriesReport) bool {
-			if r.Ended { // adds no name, and is not tracked
+			if r.Ended { // a report of an ended series adds nothing to the tracked series
 				return false
 			}
 			metric, node, series := state.Tracks(r.Metric, r.Node)
@@ -37,9 +37,9 @@ func (l *Limiter) ReserveReports(state ReportState, batches []*Batch) (release f
 				return false
 			}
 			if c == nil {
-				c = &reportCheck{Limiter: l, state: state, seen: make(map[[2]string]bool)}
+				c = &reportLimitCheck{Limiter: l, state: state, addedKeys: make(map[[2]string]bool)}
 			}
-			if c.admit(r, [kinds]bool{metricKind: !metric, nodeKind: !node, seriesKind: true}) {
+			if c.reserveReport(r, [numLimitKinds]bool{metricKind: !metric, nodeKind: !node, seriesKind: true}) {
 				return false
 			}
 			dropped++
@@ -52,51 +52,54 @@ func (l *Limiter) ReserveReports(state ReportState, batches []*Batch) (release f
 	return c.release, dropped
 }
 
-// reportCheck admits the new series of one request.
-type reportCheck struct {
+// reportLimitCheck checks the new series in one request's liveness reports against the limits.
+type reportLimitCheck struct {
 	*Limiter
-	state ReportState
-	added counts
-	seen  map[[2]string]bool // the items in added, by metric and node; one is empty except for a series
+	state       ReportState
+	addedCounts limitCounts
+	// the metrics {metric, ""}, nodes {"", node} and series {metric, node} that this request adds
+	addedKeys map[[2]string]bool
 }
 
-// admit reserves what is new about a report, and reports whether all of that had room.
-func (c *reportCheck) admit(r storage.SeriesReport, isNew [kinds]bool) bool {
-	keys := [kinds][2]string{metricKind: {r.Metric, ""}, nodeKind: {"", r.Node}, seriesKind: {r.Metric, r.Node}}
-	var adds counts
+// reserveReport reserves capacity for the metric, node and series that a liveness report adds. It
+// returns false and reserves nothing if a limit would be exceeded.
+func (c *reportLimitCheck) reserveReport(r storage.SeriesReport, isNew [numLimitKinds]bool) bool {
+	keys := [numLimitKinds][2]string{metricKind: {r.Metric, ""}, nodeKind: {"", r.Node}, seriesKind: {r.Metric, r.Node}}
+	var adds limitCounts
 	for k := metricKind; k <= seriesKind; k++ {
-		if isNew[k] && !c.seen[keys[k]] {
+		if isNew[k] && !c.addedKeys[keys[k]] {
 			adds[k] = 1
 		}
 	}
-	// Read the state under the lock: a reservation is released only after it is applied.
+	// Read the state under the lock. A reservation is released only after its report is applied, so
+	// every addition is then either in the state or reserved.
 	c.reportsMu.Lock()
 	defer c.reportsMu.Unlock()
 	t := c.state.Tracked()
-	have := counts{metricKind: int64(t.Metrics), nodeKind: int64(t.Nodes), seriesKind: int64(t.Series)}.plus(c.reported)
+	have := limitCounts{metricKind: int64(t.Metrics), nodeKind: int64(t.Nodes), seriesKind: int64(t.Series)}.plus(c.reservedByReports)
 	for k := metricKind; k <= seriesKind; k++ {
 		if adds[k] > 0 && have[k] >= c.limits[k] {
 			return false
 		}
 	}
-	if m, share := window.Metric(r.Metric), c.nameShare(); adds[metricKind] > 0 && m.Name() != r.Metric && share > 0 &&
-		int64(c.state.TrackedLabelled(m))+c.reported[metricKind] >= share {
+	if m, share := window.Metric(r.Metric), c.maxLabelSetsPerName(); adds[metricKind] > 0 && m.Name() != r.Metric && share > 0 &&
+		int64(c.state.TrackedLabelled(m))+c.reservedByReports[metricKind] >= share {
 		return false
 	}
 	for k := metricKind; k <= seriesKind; k++ {
 		if adds[k] > 0 {
-			c.seen[keys[k]] = true
+			c.addedKeys[keys[k]] = true
 		}
 	}
-	c.reported, c.added = c.reported.plus(adds), c.added.plus(adds)
+	c.reservedByReports, c.addedCounts = c.reservedByReports.plus(adds), c.addedCounts.plus(adds)
 	return true
 }
 
-// nameShare returns how many metrics the label sets of one name may take.
-func (c *reportCheck) nameShare() int64 { return c.limits[metricKind] / 5 * alarmFifths }
+// maxLabelSetsPerName returns how many metrics the label sets of one name may use.
+func (c *reportLimitCheck) maxLabelSetsPerName() int64 { return c.limits[metricKind] / 5 * alarmFifths }
 
-func (c *reportCheck) release() {
+func (c *reportLimitCheck) release() {
 	c.reportsMu.Lock()
 	defer c.reportsMu.Unlock()
-	c.reported = c.reported.minus(c.added)
+	c.reservedByReports = c.reservedByReports.minus(c.addedCounts)
 }

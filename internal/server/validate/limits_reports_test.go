@@ -64,8 +64,8 @@ func TestReserveReports_YieldsToValues(t *testing.T) {
 			value(3, 0)
 			value(0, 1) // a report gives values no place
 			b.wantDropped(1, pairs(0, 1, 2, 3, 4)...)
-			if b.limiter.reported != (counts{}) {
-				t.Errorf("%v stay reserved, want nothing", b.limiter.reported)
+			if b.limiter.reservedByReports != (limitCounts{}) {
+				t.Errorf("%v stay reserved, want nothing", b.limiter.reservedByReports)
 			}
 		})
 	}

@@ -2,13 +2,13 @@ package validate
 
 import "github.com/distributed-median-tracker/dmt/internal/stream"
 
-// spareStreams is the inverse of the share of the stream limit that is freed beyond the
-// need. A larger share scans the streams less often, and forgets them sooner.
-const spareStreams = 100
+// extraEvictionDivisor sets how many streams are evicted beyond the need: the stream limit divided
+// by this number. Evicting more makes scans rarer, but drops checkpoints sooner.
+const extraEvictionDivisor = 100
 
-// NewStreams returns how many batches start a stream that could replace an ended one, and
-// the time of their newest point in Unix milliseconds.
-func NewStreams(batches []*Batch) (n int, newestMs int64) {
+// CountNewStreams returns how many batches start a stream that may evict an ended stream, and the
+// time of their newest point in Unix milliseconds.
+func CountNewStreams(batches []*Batch) (n int, newestMs int64) {
 	for _, b := range batches {
 		if !b.startsStream() {
 			continue
@@ -20,14 +20,14 @@ func NewStreams(batches []*Batch) (n int, newestMs int64) {
 	return n, newestMs
 }
 
-// ExcessStreams returns how many streams to forget so that n new ones fit, or 0.
+// ExcessStreams returns how many streams to evict so that n new streams fit, or 0.
 func (l *Limiter) ExcessStreams(s State, n int) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	limit := l.limits[streamKind]
-	excess := int64(s.MarkCount()+n) + l.estimated[streamKind] + l.exact[streamKind] - limit
+	excess := int64(s.MarkCount()+n) + l.reservedUpperBound[streamKind] + l.reservedExact[streamKind] - limit
 	if excess <= 0 {
 		return 0
 	}
-	return int(excess + limit/spareStreams)
+	return int(excess + limit/extraEvictionDivisor)
 }

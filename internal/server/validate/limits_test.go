@@ -105,8 +105,8 @@ func TestLimiter_NeverExceedsAndAcceptsKnownSeries(t *testing.T) {
 					t.Fatalf("of %d deltas %d are left and %v refused", len(old[i]), len(b.Data.Deltas), b.Data.RefusedEntries)
 				}
 				for j, d := range old[i] {
-					refused := slices.Contains(b.Data.RefusedEntries, uint32(j))
-					if state.series[[2]string{d.Metric, d.Node}] && refused {
+					rejections := slices.Contains(b.Data.RefusedEntries, uint32(j))
+					if state.series[[2]string{d.Metric, d.Node}] && rejections {
 						t.Fatalf("the known series %s %s is refused", d.Metric, d.Node)
 					}
 				}
@@ -114,23 +114,23 @@ func TestLimiter_NeverExceedsAndAcceptsKnownSeries(t *testing.T) {
 			return release, err
 		}
 		check := func() {
-			for k, n := range used(state) {
+			for k, n := range displayedUsage(state) {
 				if n > c.limits[k] {
-					t.Fatalf("%d %s, at most %d", n, kindNames[k], c.limits[k])
+					t.Fatalf("%d %s, at most %d", n, limitNames[k], c.limits[k])
 				}
 			}
 		}
 		t.Repeat(map[string]func(*rapid.T){
 			"send": func(*rapid.T) {
 				list := draw()
-				known := true
+				parsedMetric := true
 				for _, b := range list {
-					known = known && state.producers[b.Data.Producer]
+					parsedMetric = parsedMetric && state.producers[b.Data.Producer]
 				}
 				release, err := admit(list)
 				if err != nil {
-					if code, reason := codeOf(err); known || code != connect.CodeResourceExhausted || reason != "max_producers" {
-						t.Fatalf("admit: %v (known producers: %v)", err, known)
+					if code, reason := codeOf(err); parsedMetric || code != connect.CodeResourceExhausted || reason != "max_producers" {
+						t.Fatalf("admit: %v (known producers: %v)", err, parsedMetric)
 					}
 					return
 				}
@@ -154,13 +154,13 @@ func TestLimiter_NeverExceedsAndAcceptsKnownSeries(t *testing.T) {
 		for _, f := range flights {
 			f.release(false)
 		}
-		if c.estimated != (counts{}) || c.exact != (counts{}) {
-			t.Fatalf("nothing is under way, %v and %v are reserved", c.estimated, c.exact)
+		if c.reservedUpperBound != (limitCounts{}) || c.reservedExact != (limitCounts{}) {
+			t.Fatalf("nothing is under way, %v and %v are reserved", c.reservedUpperBound, c.reservedExact)
 		}
 		// With nothing in flight, each limit can be filled exactly.
 		for i := range 40 {
 			b := &Batch{Data: storage.Batch{Producer: storage.ProducerID{200, byte(i)}, Deltas: []storage.Delta{{Metric: fmt.Sprint("x", i), Node: fmt.Sprint("y", i), Count: 1}}}}
-			have := used(state)
+			have := displayedUsage(state)
 			room := have[metricKind] < l.Metrics && have[nodeKind] < l.Nodes && have[seriesKind] < l.Series
 			release, err := c.Reserve(state, []*Batch{b}, BatchField)
 			if (err == nil) != (have[producerKind] < l.Producers) {
@@ -180,12 +180,12 @@ func TestLimiter_NeverExceedsAndAcceptsKnownSeries(t *testing.T) {
 
 func TestBatch_FilterKeepsClientIndexes(t *testing.T) {
 	// Of seven entries 0 and 4 were left out before.
-	c := &Batch{Data: storage.Batch{Refused: 2, RefusedEntries: []uint32{0, 4}}, Reasons: map[string]int{"too_new": 2}}
-	c.Refusals = []*dmtv1.Refusal{{Entry: 0, Reason: "too_new"}, {Entry: 4, Reason: "too_new"}}
+	c := &Batch{Data: storage.Batch{Refused: 2, RefusedEntries: []uint32{0, 4}}, RejectedByReason: map[string]int{"too_new": 2}}
+	c.Rejections = []*dmtv1.Refusal{{Entry: 0, Reason: "too_new"}, {Entry: 4, Reason: "too_new"}}
 	for _, node := range []string{"1", "2", "3", "5", "6"} {
 		c.Data.Deltas = append(c.Data.Deltas, storage.Delta{Node: node})
 	}
-	c.filter(func(d *storage.Delta) *dmtv1.Refusal {
+	c.filterDeltas(func(d *storage.Delta) *dmtv1.Refusal {
 		if d.Node == "2" || d.Node == "6" {
 			return &dmtv1.Refusal{Reason: "max_nodes"}
 		}
@@ -198,11 +198,11 @@ func TestBatch_FilterKeepsClientIndexes(t *testing.T) {
 	for _, d := range c.Data.Deltas {
 		left += d.Node
 	}
-	if left != "135" || c.Reasons["max_nodes"] != 2 || c.Reasons["too_new"] != 2 {
-		t.Errorf("left %s, reasons %v", left, c.Reasons)
+	if left != "135" || c.RejectedByReason["max_nodes"] != 2 || c.RejectedByReason["too_new"] != 2 {
+		t.Errorf("left %s, reasons %v", left, c.RejectedByReason)
 	}
 	for i, want := range []string{"too_new", "max_nodes", "too_new", "max_nodes"} {
-		if r := c.Refusals[i]; r.Reason != want || r.Entry != uint32(2*i) {
+		if r := c.Rejections[i]; r.Reason != want || r.Entry != uint32(2*i) {
 			t.Errorf("refusal %d = %v, want %s of entry %d", i, r, want, 2*i)
 		}
 	}
@@ -213,7 +213,7 @@ func TestBatch_FilterKeepsClientIndexes(t *testing.T) {
 func TestLimiter_ValueBudgetLastsForYears(t *testing.T) {
 	c := NewLimiter(Limits{})
 	now := time.Unix(0, 0)
-	c.now, c.refilled = func() time.Time { return now }, now
+	c.now, c.lastRefillAt = func() time.Time { return now }, now
 	state := newFakeState()
 	claim := func(n uint64) error {
 		b := &Batch{Data: storage.Batch{Deltas: []storage.Delta{{Metric: "m", Node: "n", Count: n}}}}
@@ -226,7 +226,7 @@ func TestLimiter_ValueBudgetLastsForYears(t *testing.T) {
 	if code, reason := codeOf(claim(maxBatchValues + 1)); code != connect.CodeInvalidArgument || reason != api.ReasonRange {
 		t.Errorf("a batch beyond the greatest: %v %s", code, reason)
 	}
-	var counted uint64
+	var mayBeStored uint64
 	const day = 86_400
 	for range day {
 		for { // an attacker takes all there is, every second
@@ -236,12 +236,12 @@ func TestLimiter_ValueBudgetLastsForYears(t *testing.T) {
 				}
 				break
 			}
-			counted += maxBatchValues
+			mayBeStored += maxBatchValues
 		}
 		now = now.Add(time.Second)
 	}
-	if years := float64(storage.MaxTotal) / float64(counted) / 365; years < 5 {
-		t.Errorf("%d values in a day: all are used up in %.1f years", counted, years)
+	if years := float64(storage.MaxTotal) / float64(mayBeStored) / 365; years < 5 {
+		t.Errorf("%d values in a day: all are used up in %.1f years", mayBeStored, years)
 	}
 	// The largest supported load continues: 100,000 sketches of 10,000 values a second.
 	for range 60 {
@@ -279,8 +279,8 @@ func TestLimiter_ReservesStreamsInFlight(t *testing.T) {
 	f("known", false)(true)
 	salvaged := &Batch{Stream: true, Checkpoints: []storage.Mark{{}}}
 	releaseSalvaged, err := l.Reserve(state, []*Batch{salvaged}, BatchField)
-	if err != nil || len(salvaged.Refusals) > 0 {
-		t.Fatalf("Reserve(salvaged stream) = %v, %v, want it accepted at the limit", salvaged.Refusals, err)
+	if err != nil || len(salvaged.Rejections) > 0 {
+		t.Fatalf("Reserve(salvaged stream) = %v, %v, want it accepted at the limit", salvaged.Rejections, err)
 	}
 	releaseSalvaged(false)
 	release(false)

@@ -10,39 +10,39 @@ import (
 )
 
 const (
-	// minSumEntries is the number of sketches of one bucket from which the leader merges
-	// them during validation, saving every member that work. Encoding and decoding the
-	// sum costs about as much as ten sketches.
+	// minSumEntries is the smallest number of sketches of one metric and bucket that the leader
+	// merges during validation, which saves every member that work. Encoding and decoding the
+	// merged sketch costs about as much as merging ten sketches.
 	minSumEntries = 32
 
-	// maxSums bounds the accumulators, and thus the memory, of one batch.
+	// maxSums bounds the number of merged sketches, and thus their memory, per batch.
 	maxSums = 8
 )
 
-// sums merges the sketches of a batch by bucket while they are validated.
-type sums struct {
-	index []int8 // for each entry, its index in all, or -1
+// batchMerger merges the sketches of a batch by metric and bucket while they are validated.
+type batchMerger struct {
+	sumIndexByEntry []int8 // for each entry, its index in bucketSums, or -1 if the entry is not merged
 
-	mu  sync.Mutex // guards all
-	all []batchSum
+	mu         sync.Mutex // guards bucketSums
+	bucketSums []bucketSum
 }
 
-type batchSum struct {
-	first, entries int
-	acc            *sketch.Accumulator // nil until a worker has finished
+type bucketSum struct {
+	firstEntryIndex, entryCount int
+	accumulator                 *sketch.Accumulator // nil until a validation worker has added its part
 }
 
-var accumulators = sync.Pool{New: func() any { return new(sketch.Accumulator) }}
+var accumulatorPool = sync.Pool{New: func() any { return new(sketch.Accumulator) }}
 
 func newAccumulator(precision int) *sketch.Accumulator {
-	acc := accumulators.Get().(*sketch.Accumulator)
+	acc := accumulatorPool.Get().(*sketch.Accumulator)
 	acc.Reset(precision)
 	return acc
 }
 
-// newSums selects the buckets with at least minSumEntries. It returns nil if there
-// are none.
-func newSums(entries []*dmtv1.Entry) *sums {
+// newBatchMerger selects the buckets that have at least minSumEntries entries of one metric. It
+// returns nil if no bucket has that many.
+func newBatchMerger(entries []*dmtv1.Entry) *batchMerger {
 	if len(entries) < minSumEntries {
 		return nil
 	}
@@ -50,91 +50,91 @@ func newSums(entries []*dmtv1.Entry) *sums {
 		metric string
 		start  int64
 	}
-	found := make(map[bucket]*batchSum)
+	found := make(map[bucket]*bucketSum)
 	for i, e := range entries {
 		b := bucket{e.GetMetric(), e.GetStart()}
 		if found[b] == nil {
-			found[b] = &batchSum{first: i}
+			found[b] = &bucketSum{firstEntryIndex: i}
 		}
-		found[b].entries++
+		found[b].entryCount++
 	}
-	s := &sums{index: make([]int8, len(entries))}
+	s := &batchMerger{sumIndexByEntry: make([]int8, len(entries))}
 	for i, e := range entries {
 		b := found[bucket{e.GetMetric(), e.GetStart()}]
-		s.index[i] = -1
+		s.sumIndexByEntry[i] = -1
 		switch {
-		case b.entries < minSumEntries || b.first == i && len(s.all) == maxSums:
-		case b.first == i:
-			s.index[i] = int8(len(s.all))
-			s.all = append(s.all, *b)
+		case b.entryCount < minSumEntries || b.firstEntryIndex == i && len(s.bucketSums) == maxSums:
+		case b.firstEntryIndex == i:
+			s.sumIndexByEntry[i] = int8(len(s.bucketSums))
+			s.bucketSums = append(s.bucketSums, *b)
 		default:
-			s.index[i] = s.index[b.first]
+			s.sumIndexByEntry[i] = s.sumIndexByEntry[b.firstEntryIndex]
 		}
 	}
-	if len(s.all) == 0 {
+	if len(s.bucketSums) == 0 {
 		return nil
 	}
 	return s
 }
 
-// partialSums holds the sums of one worker.
-type partialSums struct {
-	*sums
-	precision int
-	accs      [maxSums]*sketch.Accumulator
+// workerMerger holds the partial merged sketches of one validation worker.
+type workerMerger struct {
+	*batchMerger
+	precision    int
+	accumulators [maxSums]*sketch.Accumulator
 }
 
-// accumulator returns the accumulator for an entry, or nil if its bucket has no sum.
-func (s *partialSums) accumulator(entry int) *sketch.Accumulator {
-	if s.sums == nil || s.index[entry] < 0 {
+// accumulatorFor returns the accumulator for an entry, or nil if the entry's bucket is not merged.
+func (s *workerMerger) accumulatorFor(entry int) *sketch.Accumulator {
+	if s.batchMerger == nil || s.sumIndexByEntry[entry] < 0 {
 		return nil
 	}
-	acc := &s.accs[s.index[entry]]
+	acc := &s.accumulators[s.sumIndexByEntry[entry]]
 	if *acc == nil {
 		*acc = newAccumulator(s.precision)
 	}
 	return *acc
 }
 
-// merge adds the worker's sums to the batch's.
-func (s *partialSums) merge() {
-	if s.sums == nil {
+// mergeIntoBatch adds the worker's partial sketches to the merged sketches of the batch.
+func (s *workerMerger) mergeIntoBatch() {
+	if s.batchMerger == nil {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for i := range s.all {
-		switch sum, acc := &s.all[i], s.accs[i]; {
+	for i := range s.bucketSums {
+		switch sum, acc := &s.bucketSums[i], s.accumulators[i]; {
 		case acc == nil:
-		case sum.acc == nil:
-			sum.acc = acc
+		case sum.accumulator == nil:
+			sum.accumulator = acc
 		default:
-			sum.acc.Merge(acc.Sketch())
-			accumulators.Put(acc)
+			sum.accumulator.Merge(acc.Sketch())
+			accumulatorPool.Put(acc)
 		}
 	}
 }
 
-// encode returns the sums for the log. It omits those of rejected buckets, those that are
-// incomplete because entries spell the metric differently, and those with a sketch that
-// does not enter the log as it was sent.
-func (s *sums) encode(entries []*dmtv1.Entry, deltas []storage.Delta, refused []*dmtv1.Refusal) (list []storage.Sum) {
+// encodeSums returns the merged sketches for the log entry. It omits the merged sketch of a bucket
+// in three cases: the bucket was rejected; the sketch is incomplete because entries spell the
+// metric differently; or validation re-encoded one of the bucket's sketches.
+func (s *batchMerger) encodeSums(entries []*dmtv1.Entry, deltas []storage.Delta, rejections []*dmtv1.Refusal) (list []storage.Sum) {
 	if s == nil {
 		return nil
 	}
-	for _, sum := range s.all {
-		first, n, asSent := &deltas[sum.first], 0, true
+	for _, sum := range s.bucketSums {
+		first, n, asSent := &deltas[sum.firstEntryIndex], 0, true
 		for i := range deltas {
 			if d := &deltas[i]; d.Start == first.Start && d.Metric == first.Metric {
 				n++
 				asSent = asSent && bytes.Equal(d.Sketch, entries[i].GetSketch())
 			}
 		}
-		if n == sum.entries && asSent && refused[sum.first] == nil { // entries of one bucket are rejected together
-			b, _ := sum.acc.AppendBinary(nil) // its error is always nil
+		if n == sum.entryCount && asSent && rejections[sum.firstEntryIndex] == nil { // entries of one bucket are rejected together
+			b, _ := sum.accumulator.AppendBinary(nil) // encoding a sketch never fails
 			list = append(list, storage.Sum{Metric: first.Metric, Start: first.Start, Deltas: n, Sketch: b})
 		}
-		accumulators.Put(sum.acc)
+		accumulatorPool.Put(sum.accumulator)
 	}
 	return list
 }

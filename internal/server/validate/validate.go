@@ -25,12 +25,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// minEntriesPerWorker is the smallest chunk worth a goroutine: validating an entry
-// takes one to six microseconds, starting and awaiting a goroutine about one.
+// minEntriesPerWorker is the smallest chunk of entries that is worth a goroutine. Validating an
+// entry takes 1 to 6 µs, and starting and awaiting a goroutine takes about 1 µs.
 const minEntriesPerWorker = 64
 
-// maxInlineBytes is the size of the sketches from which even a batch of few entries
-// waits for a worker slot. Validating that much takes up to a millisecond.
+// maxInlineBytes is the total sketch size from which a batch must wait for a worker slot, even if
+// it has few entries. Validating that many bytes takes up to a millisecond.
 const maxInlineBytes = 16 << 10
 
 // Validator checks batches against a snapshot of the cluster's settings and log
@@ -40,32 +40,33 @@ type Validator struct {
 	Precision int
 	Tiers     window.Tiers
 
-	// A bucket is accepted if Oldest <= start <= newest.
-	clock          int64 // unix seconds
-	Oldest, newest int64
-	ClockUnsynced  bool // the log clock may not have advanced past an outage yet
+	// A bucket is accepted if its start, in Unix seconds, is between OldestStart and newestStart,
+	// inclusive.
+	clockUnixSeconds         int64 // the log clock
+	OldestStart, newestStart int64
+	ClockUnsynced            bool // the log clock may not have advanced past an outage yet
 
-	layers bool // the cluster has reached storage.ClusterFormat3
+	supportsLayers bool // the cluster has reached storage.ClusterFormat3
 
-	lastMetric window.Metric // saves parsing, as consecutive batches often share a metric
+	lastParsedMetric window.Metric // cached to save parsing, because consecutive batches often share a metric
 }
 
 // NewValidator returns a Validator for the cluster's settings and log clock.
 func NewValidator(c storage.Cluster, clockMs int64) Validator {
 	clock := clockMs / 1000
 	return Validator{
-		ClusterID: c.ID,
-		Precision: c.Precision,
-		Tiers:     c.Tiers,
-		layers:    c.Format >= storage.ClusterFormat3,
-		clock:     clock,
-		Oldest:    c.Tiers.MaxPast(clock),
-		newest:    clock + int64(window.MaxFuture/time.Second),
+		ClusterID:        c.ID,
+		Precision:        c.Precision,
+		Tiers:            c.Tiers,
+		supportsLayers:   c.Format >= storage.ClusterFormat3,
+		clockUnixSeconds: clock,
+		OldestStart:      c.Tiers.MaxPast(clock),
+		newestStart:      clock + int64(window.MaxFuture/time.Second),
 	}
 }
 
-// CheckShape performs the checks that do not depend on the cluster. Followers call
-// it before forwarding.
+// CheckShape performs the checks of an ingest request that do not depend on the cluster's state.
+// Followers call it before forwarding.
 func CheckShape(req *dmtv1.IngestRequest) error {
 	if len(req.Batches) == 0 {
 		return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonEmpty, "batches", ""), "batches: no batch in the request")
@@ -77,11 +78,11 @@ func CheckShape(req *dmtv1.IngestRequest) error {
 	for i, b := range req.Batches {
 		if n := len(b.GetProducer()); n != api.ProducerBytes {
 			field := BatchField(i) + ".producer"
-			return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field, "16"), "%s: %d bytes, want 16", field, n)
+			return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field, "16"), "%s: producer ID has %d bytes, want 16", field, n)
 		}
 		if b.GetSeq() == 0 {
 			field := BatchField(i) + ".seq"
-			return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field, "1"), "%s: 0, batches are numbered from 1", field)
+			return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field, "1"), "%s: sequence number is 0, but batches are numbered from 1", field)
 		}
 		if n := len(b.GetEntries()); n > api.MaxBatchEntries {
 			field := BatchField(i) + ".entries"
@@ -90,22 +91,22 @@ func CheckShape(req *dmtv1.IngestRequest) error {
 		}
 		if before := b.GetBefore(); before != nil && len(before.GetProducer()) != api.ProducerBytes {
 			field := BatchField(i) + ".before.producer"
-			return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field, "16"), "%s: %d bytes, want 16", field, len(before.GetProducer()))
+			return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field, "16"), "%s: producer ID has %d bytes, want 16", field, len(before.GetProducer()))
 		}
 		if n, most := b.GetSalvaged().GetRefused(), api.MaxBatchEntries-len(b.GetEntries()); int64(n) > int64(most) {
 			field := BatchField(i) + ".salvaged.refused"
 			return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, field, fmt.Sprint(most)),
-				"%s: %d beside %d entries, no batch has more than %d", field, n, len(b.GetEntries()), api.MaxBatchEntries)
+				"%s: %d rejected entries plus %d sent entries exceed the limit of %d per batch", field, n, len(b.GetEntries()), api.MaxBatchEntries)
 		}
 	}
 	return nil
 }
 
-// BatchField names a batch of a request in errors.
+// BatchField returns the field path of batch i of a request, for errors.
 func BatchField(i int) string { return fmt.Sprintf("batches[%d]", i) }
 
-// Check validates b, which is batch n of its request. An error rejects the whole
-// batch. Entries outside the accepted time range are only listed in Refusals.
+// Check validates b, which is batch n of its request. An error rejects the whole batch. Entries
+// outside the accepted time range cause no error; they are listed in Rejections.
 func (v *Validator) Check(ctx context.Context, b *dmtv1.Batch, n int) (Batch, error) {
 	if id := b.GetClusterId(); id != "" && id != v.ClusterID {
 		field := BatchField(n) + ".cluster_id"
@@ -114,62 +115,63 @@ func (v *Validator) Check(ctx context.Context, b *dmtv1.Batch, n int) (Batch, er
 	}
 	entries := b.GetEntries()
 	deltas := make([]storage.Delta, len(entries))
-	refused := make([]*dmtv1.Refusal, len(entries))
-	sums := newSums(entries)
-	if err := inChunks(ctx, entries, func(from, to int) error {
-		known := v.lastMetric
-		merged := partialSums{sums: sums, precision: v.Precision}
-		defer merged.merge()
+	rejections := make([]*dmtv1.Refusal, len(entries))
+	sums := newBatchMerger(entries)
+	if err := forEachChunkInParallel(ctx, entries, func(from, to int) error {
+		parsedMetric := v.lastParsedMetric
+		merged := workerMerger{batchMerger: sums, precision: v.Precision}
+		defer merged.mergeIntoBatch()
 		for i := from; i < to; i++ {
-			delta, refusal, err := v.checkEntry(entries[i], known, merged.accumulator(i))
+			delta, rejection, err := v.checkEntry(entries[i], parsedMetric, merged.accumulatorFor(i))
 			if err != nil {
-				return atEntry(err, BatchField(n), i)
+				return withEntryPath(err, BatchField(n), i)
 			}
-			deltas[i], refused[i], known = delta, refusal, window.Metric(delta.Metric)
+			deltas[i], rejections[i], parsedMetric = delta, rejection, window.Metric(delta.Metric)
 		}
 		return nil
 	}); err != nil {
 		return Batch{}, err
 	}
 	if n := len(deltas); n > 0 {
-		v.lastMetric = window.Metric(deltas[n-1].Metric)
+		v.lastParsedMetric = window.Metric(deltas[n-1].Metric)
 	}
 	c := Batch{Data: storage.Batch{
 		Producer: storage.ProducerID(b.GetProducer()),
 		Seq:      b.GetSeq(),
 		SeenMs:   b.GetSeenMs(),
 		Hash:     HashEntries(entries),
-		Sums:     sums.encode(entries, deltas, refused),
+		Sums:     sums.encodeSums(entries, deltas, rejections),
 		Deltas:   deltas[:0],
 	}, Acked: b.GetAcked(), PreviousIncarnation: b.GetBefore()}
 	if old := b.GetSalvaged(); old != nil {
 		c.Data.Hash, c.Data.Refused, c.RejectedEarlier = old.GetHash(), old.GetRefused(), old.GetRefused()
 	}
 	for i := range entries {
-		if refused[i] == nil {
+		if rejections[i] == nil {
 			c.Data.Deltas = append(c.Data.Deltas, deltas[i])
 			if w := window.Width(entries[i].GetWidthS()); w > v.Tiers.Base() {
-				start := deltas[i].Start // if it is not aligned to w, the span covers two buckets
+				start := deltas[i].Start // if start is not aligned to the width w, the span covers two buckets
 				c.Coarse = append(c.Coarse, storage.Coarse{Name: window.Metric(deltas[i].Metric).Name(), Width: w, Span: window.Span{From: start, To: start + int64(w)}.Outward(w)})
 			}
 			continue
 		}
-		refused[i].Entry = uint32(i)
-		c.reject(refused[i])
+		rejections[i].Entry = uint32(i)
+		c.rejectEntry(rejections[i])
 	}
 	return c, nil
 }
 
-// workerSlots limits the workers of all requests to the number of cores. More would
-// delay Raft's goroutines and cause missed heartbeats.
+// workerSlots limits the validation workers of all requests to the number of cores. More workers
+// would delay Raft's goroutines and cause missed heartbeats.
 var workerSlots = make(chan struct{}, runtime.GOMAXPROCS(0))
 
-// inChunks runs f over the indexes of entries split among the cores, and returns the
-// error of the lowest chunk, so that the same input always names the same entry.
+// forEachChunkInParallel splits the indexes of entries into one chunk per core, and calls f for
+// each chunk. It returns the error of the first failing chunk, so that the same input always yields
+// the same error.
 //
-// It stops waiting for a slot when ctx ends. Otherwise an overloaded leader would spend
-// its time on requests whose clients have already given up.
-func inChunks(ctx context.Context, entries []*dmtv1.Entry, f func(from, to int) error) error {
+// It stops waiting for a worker slot when ctx ends. Otherwise an overloaded leader would spend its
+// time on requests whose clients have already given up.
+func forEachChunkInParallel(ctx context.Context, entries []*dmtv1.Entry, f func(from, to int) error) error {
 	n, size := len(entries), 0
 	for _, e := range entries {
 		size += len(e.GetSketch())
@@ -185,7 +187,7 @@ func inChunks(ctx context.Context, entries []*dmtv1.Entry, f func(from, to int) 
 			select {
 			case workerSlots <- struct{}{}:
 			case <-ctx.Done():
-				errs[w] = raftfsm.ErrOverloaded // unlike a timeout, this says that nothing was stored
+				errs[w] = raftfsm.ErrOverloaded // unlike a timeout, this error guarantees that nothing was stored
 				return
 			}
 			defer func() { <-workerSlots }()
@@ -203,17 +205,17 @@ func inChunks(ctx context.Context, entries []*dmtv1.Entry, f func(from, to int) 
 
 // fieldError describes an invalid field of an entry.
 type fieldError struct {
-	code          connect.Code
-	reason, field string
-	limit         string
-	err           error
+	code                   connect.Code
+	errorReason, fieldName string
+	violatedLimit          string
+	err                    error
 }
 
 func (e *fieldError) Error() string { return e.err.Error() }
 func (e *fieldError) Unwrap() error { return e.err }
 
-// atEntry adds the path of entry i to err.
-func atEntry(err error, field string, i int) error {
+// withEntryPath adds the field path of entry i to err.
+func withEntryPath(err error, field string, i int) error {
 	path := fmt.Sprintf("%s.entries[%d]", field, i)
 	var in *window.InputError
 	if errors.As(err, &in) {
@@ -225,18 +227,18 @@ func atEntry(err error, field string, i int) error {
 	if !errors.As(err, &fe) {
 		return fmt.Errorf("%s: %w", path, err)
 	}
-	return api.Error(fe.code, api.Detail(fe.reason, path+"."+fe.field, fe.limit), "%s.%s: %v", path, fe.field, fe.err)
+	return api.Error(fe.code, api.Detail(fe.errorReason, path+"."+fe.fieldName, fe.violatedLimit), "%s.%s: %v", path, fe.fieldName, fe.err)
 }
 
-// checkEntry validates one entry. A malformed entry is an error even if its time
-// would be rejected. known is an already parsed metric, usually that of the previous
-// entry, or empty. The sketch is merged into acc unless that is nil.
-func (v *Validator) checkEntry(e *dmtv1.Entry, known window.Metric, acc *sketch.Accumulator) (storage.Delta, *dmtv1.Refusal, error) {
+// checkEntry validates one entry. A malformed entry is an error even if its time is also out of
+// range. parsedMetric is empty or an already parsed metric, usually the previous entry's. The
+// sketch is merged into acc unless acc is nil.
+func (v *Validator) checkEntry(e *dmtv1.Entry, parsedMetric window.Metric, acc *sketch.Accumulator) (storage.Delta, *dmtv1.Refusal, error) {
 	if e == nil {
-		return storage.Delta{}, nil, &fieldError{connect.CodeInvalidArgument, api.ReasonEmpty, "metric", "", errors.New("empty entry")}
+		return storage.Delta{}, nil, &fieldError{connect.CodeInvalidArgument, api.ReasonEmpty, "metric", "", errors.New("the batch entry is empty")}
 	}
-	metric := known
-	if e.Metric != string(known) || known == "" {
+	metric := parsedMetric
+	if e.Metric != string(parsedMetric) || parsedMetric == "" {
 		var err error
 		if metric, err = window.ParseMetric(e.Metric); err != nil {
 			return storage.Delta{}, nil, err
@@ -249,25 +251,25 @@ func (v *Validator) checkEntry(e *dmtv1.Entry, known window.Metric, acc *sketch.
 	if err != nil {
 		return storage.Delta{}, nil, err
 	}
-	refusal, err := v.checkStart(e.Start)
+	rejection, err := v.checkBucketStart(e.Start)
 	if err != nil {
 		return storage.Delta{}, nil, err
 	}
 	if w := window.Width(e.GetWidthS()); w > window.Day {
-		return storage.Delta{}, nil, &fieldError{connect.CodeInvalidArgument, api.ReasonRange, "width_s", fmt.Sprint(int64(window.Day)), fmt.Errorf("%d s is more than a day", int64(w))}
+		return storage.Delta{}, nil, &fieldError{connect.CodeInvalidArgument, api.ReasonRange, "width_s", fmt.Sprint(int64(window.Day)), fmt.Errorf("bucket width of %d s is more than a day", int64(w))}
 	}
-	return storage.Delta{Metric: string(metric), Node: e.Node, Start: e.Start, Sketch: encoded, Count: count}, refusal, nil
+	return storage.Delta{Metric: string(metric), Node: e.Node, Start: e.Start, Sketch: encoded, Count: count}, rejection, nil
 }
 
-// checkSketch fully decodes a sketch, and returns it as it enters the log. No later stage
-// validates it. acc receives the sketch as it was sent.
+// checkSketch fully decodes a sketch, and returns its encoding for the log. No later stage
+// validates the sketch. acc receives the sketch as it was sent.
 func (v *Validator) checkSketch(b []byte, acc *sketch.Accumulator) (encoded []byte, count uint64, err error) {
 	fail := func(code connect.Code, reason, limit string, err error) ([]byte, uint64, error) {
 		return nil, 0, &fieldError{code, reason, "sketch", limit, err}
 	}
 	if len(b) > sketch.MaxEncodedSize {
 		return fail(connect.CodeInvalidArgument, api.ReasonTooLarge, fmt.Sprint(sketch.MaxEncodedSize),
-			fmt.Errorf("%d bytes, no sketch has more than %d", len(b), sketch.MaxEncodedSize))
+			fmt.Errorf("the sketch has %d bytes, at most %d are accepted", len(b), sketch.MaxEncodedSize))
 	}
 	check := sketch.Check
 	if acc != nil {
@@ -279,16 +281,16 @@ func (v *Validator) checkSketch(b []byte, acc *sketch.Accumulator) (encoded []by
 	}
 	if h.Precision != v.Precision {
 		return fail(connect.CodeFailedPrecondition, api.ReasonPrecision, fmt.Sprint(v.Precision),
-			fmt.Errorf("precision %d, this cluster keeps precision %d", h.Precision, v.Precision))
+			fmt.Errorf("the sketch has precision %d, but this cluster uses precision %d", h.Precision, v.Precision))
 	}
 	if h.Count == 0 {
-		return fail(connect.CodeInvalidArgument, api.ReasonEmpty, "1", errors.New("holds no value"))
+		return fail(connect.CodeInvalidArgument, api.ReasonEmpty, "1", errors.New("the sketch holds no values"))
 	}
 	if h.Count > sketch.MaxCount {
 		return fail(connect.CodeInvalidArgument, api.ReasonRange, fmt.Sprint(uint64(sketch.MaxCount)),
-			fmt.Errorf("holds %d values, at most %d are accepted in one sketch", h.Count, uint64(sketch.MaxCount)))
+			fmt.Errorf("the sketch holds %d values, at most %d are accepted", h.Count, uint64(sketch.MaxCount)))
 	}
-	if !v.layers || h.Cap >= h.Precision {
+	if !v.supportsLayers || h.Cap >= h.Precision {
 		return b, h.Count, nil
 	}
 	var s sketch.Sketch
@@ -299,23 +301,23 @@ func (v *Validator) checkSketch(b []byte, acc *sketch.Accumulator) (encoded []by
 	return encoded, h.Count, err
 }
 
-// Encode returns a sketch as it enters the log, and may change s. A sketch that is coarser
-// than the cluster's precision gets a layer of its own as soon as all members support that.
+// Encode returns the encoding of s for the log, and may modify s. If s is coarser than the
+// cluster's precision, it becomes a layered sketch, provided that all members support layers.
 // Otherwise it would coarsen every sketch that it is merged with.
 func (v *Validator) Encode(s *sketch.Sketch) ([]byte, error) {
-	if s.Coarsen(v.Precision); v.layers {
+	if s.Coarsen(v.Precision); v.supportsLayers {
 		s.Separate()
 	}
 	return s.AppendBinary(make([]byte, 0, 64+2*s.NumBins()))
 }
 
-// checkStart returns an error if start is not the start of a bucket, and a refusal
-// if the bucket is outside the accepted range.
-func (v *Validator) checkStart(start int64) (*dmtv1.Refusal, error) {
+// checkBucketStart returns an error if start is not the start of a bucket, and a rejection if the
+// bucket is outside the accepted time range.
+func (v *Validator) checkBucketStart(start int64) (*dmtv1.Refusal, error) {
 	base := v.Tiers.Base()
 	if start < window.MinTime || start > window.MaxTime {
 		return nil, &fieldError{connect.CodeInvalidArgument, api.ReasonRange, "start", "year 1 to 9999",
-			fmt.Errorf("%d is no time between the years 1 and 9999 in unix seconds%s", start, unitHint(start, v.clock))}
+			fmt.Errorf("%d is not a time in Unix seconds between the years 1 and 9999%s", start, timeUnitHint(start, v.clockUnixSeconds))}
 	}
 	if base.Floor(start) != start {
 		return nil, &fieldError{connect.CodeInvalidArgument, api.ReasonRange, "start", base.String(),
@@ -324,44 +326,45 @@ func (v *Validator) checkStart(start int64) (*dmtv1.Refusal, error) {
 	return v.CheckTime(start)
 }
 
-// errClockUnsynced is retried like a missing leader. After an outage, current data
-// appears to be from the future until the log clock has advanced.
-var errClockUnsynced = fmt.Errorf("%w whose clock is settled yet", raftfsm.ErrNoLeader)
+// errClockUnsynced wraps raftfsm.ErrNoLeader, so that the request is retried. After an outage,
+// current data appears to be from the future until the log clock has advanced.
+var errClockUnsynced = fmt.Errorf("%w with a synchronised log clock yet", raftfsm.ErrNoLeader)
 
-// CheckTime returns a refusal if the bucket at start is too old or too new, and nil
-// otherwise.
+// CheckTime returns a rejection if the bucket at start is too old or too new, and nil otherwise.
 func (v *Validator) CheckTime(start int64) (*dmtv1.Refusal, error) {
 	at := func(t int64) string { return time.Unix(t, 0).UTC().Format(time.RFC3339) }
 	switch {
-	case start > v.newest && v.ClockUnsynced:
+	case start > v.newestStart && v.ClockUnsynced:
 		return nil, errClockUnsynced
-	case start > v.newest:
+	case start > v.newestStart:
 		return &dmtv1.Refusal{Reason: api.ReasonTooNew, Message: fmt.Sprintf("bucket starts at %s, the cluster's clock is %s and accepts up to %s ahead%s",
-			at(start), at(v.clock), window.MaxFuture, unitHint(start, v.clock))}, nil
-	case start < v.Oldest:
-		return &dmtv1.Refusal{Reason: api.ReasonTooOld, Message: fmt.Sprintf("bucket starts at %s, the oldest kept starts at %s", at(start), at(v.Oldest))}, nil
+			at(start), at(v.clockUnixSeconds), window.MaxFuture, timeUnitHint(start, v.clockUnixSeconds))}, nil
+	case start < v.OldestStart:
+		return &dmtv1.Refusal{Reason: api.ReasonTooOld, Message: fmt.Sprintf("bucket starts at %s, but the oldest bucket within the retention starts at %s", at(start), at(v.OldestStart))}, nil
 	}
 	return nil, nil
 }
 
-// unitHint recognises a present time in milli-, micro- or nanoseconds.
-func unitHint(start, clock int64) string {
+// timeUnitHint returns a hint for an error message if start looks like a current time in milli-,
+// micro- or nanoseconds, and "" otherwise.
+func timeUnitHint(start, clock int64) string {
 	const year = 366 * 24 * 3600
 	for _, unit := range []struct {
-		per  int64
-		name string
+		perSecond int64
+		name      string
 	}{{1e3, "milliseconds"}, {1e6, "microseconds"}, {1e9, "nanoseconds"}} {
-		if d := start/unit.per - clock; d > -10*year && d < 10*year {
+		if d := start/unit.perSecond - clock; d > -10*year && d < 10*year {
 			return "; it looks like " + unit.name
 		}
 	}
 	return ""
 }
 
-// HashEntries returns 64 bits of a SHA-256 of the entries as sent, including
-// rejected ones. A retry thus has the same hash at any time and in any encoding.
+// HashEntries returns 64 bits of a SHA-256 of the entries as sent, including rejected entries. A
+// retry thus has the same hash at any time and in any encoding. In the hashed bytes, each len is a
+// uvarint and start is a big-endian int64:
 //
-//	| len | metric | len | node | start | len | sketch | …   each len a uvarint, start i64 BE
+//	| len | metric | len | node | start | len | sketch | …
 func HashEntries(entries []*dmtv1.Entry) uint64 {
 	h := sha256.New()
 	scratch := make([]byte, 0, 256)
@@ -377,8 +380,8 @@ func HashEntries(entries []*dmtv1.Entry) uint64 {
 	return binary.BigEndian.Uint64(h.Sum(scratch[:0]))
 }
 
-// AppendBatches validates the batches of req and appends them to list. On an error
-// it appends none.
+// AppendBatches validates the batches of req and appends them to list. On an error it returns list
+// unchanged.
 func (v *Validator) AppendBatches(ctx context.Context, list []*Batch, req *dmtv1.IngestRequest) ([]*Batch, error) {
 	before := len(list)
 	for i, b := range req.GetBatches() {

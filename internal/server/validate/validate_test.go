@@ -56,7 +56,7 @@ func TestUnitHint(t *testing.T) {
 	const now = 1_800_000_000
 	f := func(start int64, want string) {
 		t.Helper()
-		if got := unitHint(start, now); got != want {
+		if got := timeUnitHint(start, now); got != want {
 			t.Errorf("unitHint(%d) = %q, want %q", start, got, want)
 		}
 	}

@@ -13,7 +13,7 @@ import (
 func TestInChunks_LargeSketchesTakeAWorkerSlot(t *testing.T) {
 	for size, want := range map[int]int{maxInlineBytes - 1: 0, maxInlineBytes: 1} {
 		got := -1
-		err := inChunks(t.Context(), []*dmtv1.Entry{{Sketch: make([]byte, size)}}, func(_, _ int) error { got = len(workerSlots); return nil })
+		err := forEachChunkInParallel(t.Context(), []*dmtv1.Entry{{Sketch: make([]byte, size)}}, func(_, _ int) error { got = len(workerSlots); return nil })
 		if err != nil || got != want {
 			t.Errorf("a sketch of %d bytes holds %d slots, %v, want %d", size, got, err, want)
 		}
@@ -27,7 +27,7 @@ func TestInChunks_DropsAbandonedRequests(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := inChunks(ctx, make([]*dmtv1.Entry, 1000), func(_, _ int) error { return nil }); !errors.Is(err, raftfsm.ErrOverloaded) {
+	if err := forEachChunkInParallel(ctx, make([]*dmtv1.Entry, 1000), func(_, _ int) error { return nil }); !errors.Is(err, raftfsm.ErrOverloaded) {
 		t.Errorf("inChunks without a free slot = %v, want ErrOverloaded", err)
 	}
 }

@@ -15,7 +15,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Retention says what is kept how long, or what another retention would hide.
+// Retention returns the retention of each tier. If the request proposes a retention, the response
+// previews its effect without applying it.
 func (s *Server) Retention(ctx context.Context, req *connect.Request[dmtv1.RetentionRequest]) (*connect.Response[dmtv1.RetentionResponse], error) {
 	return forward.AtLeader(ctx, s.forwarder, req, func(_ context.Context, r *dmtv1.RetentionRequest) (*dmtv1.RetentionResponse, error) {
 		var tiers window.Tiers
@@ -25,21 +26,21 @@ func (s *Server) Retention(ctx context.Context, req *connect.Request[dmtv1.Reten
 				return nil, err
 			}
 		}
-		return s.retention(tiers)
+		return s.describeRetention(tiers)
 	}, dmtv1connect.TrackerClient.Retention)
 }
 
-// SetRetention changes what is kept how long. Repeating it changes nothing more.
+// SetRetention changes the retention of the tiers. It is idempotent.
 func (s *Server) SetRetention(ctx context.Context, req *connect.Request[dmtv1.SetRetentionRequest]) (*connect.Response[dmtv1.RetentionResponse], error) {
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.SetRetentionRequest) (*dmtv1.RetentionResponse, error) {
 		if r.GetRetention() == "" {
-			return nil, &window.InputError{Field: "retention", Reason: api.ReasonEmpty, Message: "neither standard nor forever nor tiers"}
+			return nil, &window.InputError{Field: "retention", Reason: api.ReasonEmpty, Message: "must be standard, forever or a list of tiers"}
 		}
 		tiers, err := window.ParseTiers(r.GetRetention())
 		if err != nil {
 			return nil, err
 		}
-		before, err := s.retention(tiers)
+		before, err := s.describeRetention(tiers)
 		if err != nil {
 			return nil, err
 		}
@@ -47,7 +48,7 @@ func (s *Server) SetRetention(ctx context.Context, req *connect.Request[dmtv1.Se
 			return nil, err
 		}
 		s.log.Info("retention changed", "retention", tiers.String())
-		after, err := s.retention(nil)
+		after, err := s.describeRetention(nil)
 		if err != nil {
 			return nil, err
 		}
@@ -59,9 +60,10 @@ func (s *Server) SetRetention(ctx context.Context, req *connect.Request[dmtv1.Se
 	}, dmtv1connect.TrackerClient.SetRetention)
 }
 
-// retention describes the tiers as they would be; nil leaves them as they are.
-func (s *Server) retention(tiers window.Tiers) (*dmtv1.RetentionResponse, error) {
-	current, now, then, err := s.node.Store().Retention(tiers)
+// describeRetention compares the current retention with the proposed tiers. If tiers is nil, it
+// describes only the current retention.
+func (s *Server) describeRetention(tiers window.Tiers) (*dmtv1.RetentionResponse, error) {
+	current, currentCutoffs, proposedCutoffs, err := s.node.Store().Retention(tiers)
 	if err != nil {
 		return nil, err
 	}
@@ -69,61 +71,62 @@ func (s *Server) retention(tiers window.Tiers) (*dmtv1.RetentionResponse, error)
 		tiers = current
 	}
 	res := &dmtv1.RetentionResponse{}
-	was, will := api.TiersToProto(current), api.TiersToProto(tiers)
-	for i := range will {
+	before, after := api.TiersToProto(current), api.TiersToProto(tiers)
+	for i := range after {
 		res.Tiers = append(res.Tiers, &dmtv1.KeptTier{
-			Width: will[i].Width, KeepNode: will[i].KeepNode, KeepFleet: will[i].KeepFleet,
-			NodeFrom: keptFrom(then[i].Node), FleetFrom: keptFrom(then[i].Fleet),
-			WasKeepNode: was[i].KeepNode, WasKeepFleet: was[i].KeepFleet,
-			WasNodeFrom: keptFrom(now[i].Node), WasFleetFrom: keptFrom(now[i].Fleet),
+			Width: after[i].Width, KeepNode: after[i].KeepNode, KeepFleet: after[i].KeepFleet,
+			NodeFrom: cutoffToProto(proposedCutoffs[i].Node), FleetFrom: cutoffToProto(proposedCutoffs[i].Fleet),
+			WasKeepNode: before[i].KeepNode, WasKeepFleet: before[i].KeepFleet,
+			WasNodeFrom: cutoffToProto(currentCutoffs[i].Node), WasFleetFrom: cutoffToProto(currentCutoffs[i].Fleet),
 		})
 	}
 	return res, nil
 }
 
-func keptFrom(unix int64) *timestamppb.Timestamp {
+func cutoffToProto(unix int64) *timestamppb.Timestamp {
 	if unix <= window.MinTime {
 		return nil
 	}
 	return api.TimeToProto(unix)
 }
 
-// Clock says how the log clock and the members' clocks stand.
+// Clock returns the log clock and the clock skew of each member.
 func (s *Server) Clock(ctx context.Context, req *connect.Request[dmtv1.ClockRequest]) (*connect.Response[dmtv1.ClockResponse], error) {
 	return forward.AtLeader(ctx, s.forwarder, req, func(context.Context, *dmtv1.ClockRequest) (*dmtv1.ClockResponse, error) {
-		return s.clock()
+		return s.clockResponse()
 	}, dmtv1connect.TrackerClient.Clock)
 }
 
-// AcceptClock lets expiry go on after a jump of the log clock.
+// AcceptClock accepts a jump of the log clock, which resumes the expiry of old data.
 func (s *Server) AcceptClock(ctx context.Context, req *connect.Request[dmtv1.AcceptClockRequest]) (*connect.Response[dmtv1.ClockResponse], error) {
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, _ *dmtv1.AcceptClockRequest) (*dmtv1.ClockResponse, error) {
 		if err := s.node.AcceptClock(ctx); err != nil {
 			return nil, err
 		}
-		s.log.Info("clock accepted", "clock_ms", s.node.ClockMs())
-		return s.clock()
+		s.log.Info("log clock jump accepted", "clock_ms", s.node.ClockMs())
+		return s.clockResponse()
 	}, dmtv1connect.TrackerClient.AcceptClock)
 }
 
-// SetClock puts the log clock back.
+// SetClock sets the log clock back.
 func (s *Server) SetClock(ctx context.Context, req *connect.Request[dmtv1.SetClockRequest]) (*connect.Response[dmtv1.ClockResponse], error) {
 	at, err := window.ParseTime(req.Msg.GetTime(), s.node.Now())
 	if err != nil {
-		return nil, s.errs.Map(window.InField(err, "time"))
+		return nil, s.errMapper.Map(window.InField(err, "time"))
 	}
-	// Ages count from the clock of the member that was asked, once.
+	// Resolve a relative time once, by the clock of the member that received the request, so that
+	// all retries set the same time.
 	req.Msg.Time = time.Unix(at, 0).UTC().Format(time.RFC3339)
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, _ *dmtv1.SetClockRequest) (*dmtv1.ClockResponse, error) {
 		if err := s.node.SetClock(ctx, at*1000); err != nil {
 			return nil, err
 		}
-		s.log.Warn("clock put back", "clock_ms", s.node.ClockMs())
-		return s.clock()
+		s.log.Warn("log clock set back", "clock_ms", s.node.ClockMs())
+		return s.clockResponse()
 	}, dmtv1connect.TrackerClient.SetClock)
 }
 
-func (s *Server) clock() (*dmtv1.ClockResponse, error) {
+func (s *Server) clockResponse() (*dmtv1.ClockResponse, error) {
 	if _, ok := s.node.Store().Cluster(); !ok {
 		return nil, storage.ErrNotInitialised
 	}

@@ -1,4 +1,4 @@
-package refusal
+package rejection
 
 import (
 	"cmp"
@@ -8,28 +8,28 @@ import (
 	"connectrpc.com/connect"
 )
 
-// statusWriter remembers the status of a response.
-type statusWriter struct {
+// statusRecorder is a response writer that records the status of the response.
+type statusRecorder struct {
 	http.ResponseWriter
 	status int
 }
 
-func (w *statusWriter) WriteHeader(status int) {
+func (w *statusRecorder) WriteHeader(status int) {
 	w.status = status
 	w.ResponseWriter.WriteHeader(status)
 }
 
 // Flush implements http.Flusher, which Connect requires for streams.
-func (w *statusWriter) Flush() {
+func (w *statusRecorder) Flush() {
 	_ = http.NewResponseController(w.ResponseWriter).Flush() // the next write reports a broken connection
 }
 
-// Unwrap is for http.ResponseController.
-func (w *statusWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+// Unwrap lets http.ResponseController reach the underlying writer.
+func (w *statusRecorder) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
-// failure describes the HTTP or gRPC status of a finished response. The reason is
-// empty for a success.
-func (w *statusWriter) failure() (reason, message string) {
+// describeFailure describes the HTTP or gRPC status of a finished response. The reason is empty for
+// a success.
+func (w *statusRecorder) describeFailure() (reason, message string) {
 	if w.status >= http.StatusBadRequest {
 		return "http_" + strconv.Itoa(w.status), http.StatusText(w.status)
 	}

@@ -11,28 +11,29 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// maxSettledProducers bounds one question, whose answer may take 600 bytes for each.
+// maxSettledProducers limits the producers in one Settled request. Each producer can add 600 bytes
+// to the response.
 const maxSettledProducers = 4096
 
-// Settled says which batches of some producers are counted, as of all that was
-// acknowledged before the question.
+// Settled returns the resolved sequence numbers of the given producers. The read is linearizable,
+// so it includes every batch that was acknowledged before the request.
 func (s *Server) Settled(ctx context.Context, req *connect.Request[dmtv1.SettledRequest]) (*connect.Response[dmtv1.SettledResponse], error) {
-	asked := req.Msg.GetProducers()
-	if n := len(asked); n > maxSettledProducers {
+	requested := req.Msg.GetProducers()
+	if n := len(requested); n > maxSettledProducers {
 		return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "producers", fmt.Sprint(maxSettledProducers)),
 			"producers: %d in one request, at most %d are accepted", n, maxSettledProducers)
 	}
-	ids := make([]storage.ProducerID, len(asked))
-	for i, id := range asked {
+	ids := make([]storage.ProducerID, len(requested))
+	for i, id := range requested {
 		if len(id) != api.ProducerBytes {
 			field := fmt.Sprintf("producers[%d]", i)
-			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field, "16"), "%s: %d bytes, want 16", field, len(id))
+			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field, "16"), "%s: producer ID has %d bytes, want 16", field, len(id))
 		}
 		ids[i] = storage.ProducerID(id)
 	}
 	known, index, err := s.reader.Producers(ctx, ids)
 	if err != nil {
-		return nil, s.errs.Map(err)
+		return nil, s.errMapper.Map(err)
 	}
 	res := &dmtv1.SettledResponse{AppliedIndex: index, ClusterId: s.node.ClusterID(), ClockMs: s.node.ClockMs()}
 	for _, id := range ids {

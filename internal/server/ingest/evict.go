@@ -1,0 +1,121 @@
+package ingest
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/server/validate"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/storage"
+)
+
+// The leader evicts the checkpoints of metric streams through the Raft log, in two cases. A stream
+// expires when it has not changed for a week. Ended or silent streams are also evicted, oldest
+// first, when new streams would exceed the stream limit.
+
+const (
+	// maxEvictionsPerEntry bounds the streams that one log entry evicts. Each stream adds up to 600
+	// bytes to the entry.
+	maxEvictionsPerEntry = 4096
+
+	// expiryScanInterval is how often the leader scans for expired streams. Each scan blocks writes
+	// for about 10 ms at the default stream limit.
+	expiryScanInterval = 10 * time.Minute
+
+	// maxExpiredPerScan bounds the streams that one scan evicts, and thus the memory of their list.
+	maxExpiredPerScan = 1 << 20
+)
+
+// evictAndReserve evicts ended or silent streams if the new streams in batches would exceed the
+// stream limit, and then calls Limiter.Reserve.
+func (in *Ingester) evictAndReserve(ctx context.Context, batches []*validate.Batch, field func(int) string) (release func(bool), err error) {
+	store := in.node.Store()
+	newStreamCount, newestMs := validate.CountNewStreams(batches)
+	if newStreamCount == 0 {
+		return in.cardinalityLimiter.Reserve(store, batches, field)
+	}
+	// Hold the lock until the freed capacity is reserved, so that no other request takes it.
+	unlock, err := in.lockEviction(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer unlock()
+	for {
+		excess := in.cardinalityLimiter.ExcessStreams(store, newStreamCount)
+		if excess == 0 {
+			break
+		}
+		inRequest := existingCheckpointKeys(batches)
+		idle := slices.DeleteFunc(store.EndedStreams(newestMs, excess+len(inRequest)), func(s storage.IdleStream) bool { return inRequest[s.Key] })
+		if len(idle) == 0 {
+			break
+		}
+		if err := in.evictStreams(ctx, idle[:min(len(idle), excess)]); err != nil {
+			return nil, err
+		}
+	}
+	return in.cardinalityLimiter.Reserve(store, batches, field)
+}
+
+func existingCheckpointKeys(batches []*validate.Batch) map[storage.MarkKey]bool {
+	keys := make(map[storage.MarkKey]bool)
+	for _, b := range batches {
+		for _, c := range b.Checkpoints {
+			if c.Before != storage.MarkHash(nil) {
+				keys[c.Key] = true
+			}
+		}
+	}
+	return keys
+}
+
+func (in *Ingester) lockEviction(ctx context.Context) (unlock func(), err error) {
+	select {
+	case in.evictionLock <- struct{}{}:
+		return func() { <-in.evictionLock }, nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+// evictStreams removes the checkpoints of streams, except for streams that have changed since they
+// were listed.
+func (in *Ingester) evictStreams(ctx context.Context, streams []storage.IdleStream) error {
+	for chunk := range slices.Chunk(streams, maxEvictionsPerEntry) {
+		session := stream.NewSession(streamStore{ctx, in.node.Store()}, in.node.Now(), nil)
+		list := make([]storage.Marked, len(chunk))
+		for i, s := range chunk {
+			if err := session.Forget(s.Sender, s.LastMs); err != nil {
+				return err
+			}
+			list[i] = storage.Marked{Marks: []storage.Mark{{Key: s.Key, Before: s.Hash}}, Forget: true}
+		}
+		for i, s := range chunk {
+			list[i].Sender = writeToMark(session.SenderWrite(s.Sender))
+		}
+		outcomes, err := in.node.IngestMarked(ctx, list)
+		if err != nil {
+			return err
+		}
+		in.metrics.ObserveEvictedStreams(len(slices.DeleteFunc(outcomes, func(o storage.Outcome) bool { return o.Status != storage.Applied })))
+	}
+	return nil
+}
+
+// runStreamExpiryLoop evicts expired streams while this member leads. It runs until ctx ends.
+func (in *Ingester) runStreamExpiryLoop(ctx context.Context) {
+	for tick := time.Tick(expiryScanInterval); ; {
+		select {
+		case <-tick:
+		case <-ctx.Done():
+			return
+		}
+		if !in.node.IsLeader() {
+			continue
+		}
+		if err := in.evictStreams(ctx, in.node.Store().ExpiredStreams(maxExpiredPerScan)); err != nil && ctx.Err() == nil {
+			in.errMapper.Log.Info("eviction of expired metric streams failed, will retry", "error", err)
+		}
+	}
+}

@@ -1,0 +1,47 @@
+package ingest
+
+import (
+	"context"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/internal/server/auth"
+	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
+)
+
+// The leader decides which parts of a write to reject. The member that the client called records
+// those rejections from the leader's response, so they are counted once even if forwarding was
+// retried.
+
+func rejectionsToProto(t intake.Tally) []*dmtv1.PeerRefusal {
+	const maxTextBytes = 1 << 10
+	list := make([]*dmtv1.PeerRefusal, len(t))
+	for i, r := range t {
+		list[i] = &dmtv1.PeerRefusal{
+			Reason: r.Reason, Count: r.Count, Metric: intake.Shorten(r.Metric, maxTextBytes), Message: intake.Shorten(r.Message, maxTextBytes),
+		}
+	}
+	return list
+}
+
+// recordRejectedPoints records the rejected points of an OTLP or remote write request.
+func recordRejectedPoints(ctx context.Context, rejections []*dmtv1.PeerRefusal) {
+	for _, r := range rejections {
+		rejection.RecordPoints(ctx, intake.Rejected{Reason: r.GetReason(), Count: r.GetCount(), Metric: r.GetMetric(), Message: r.GetMessage()})
+		if r.GetReason() == api.ReasonLimited {
+			auth.AuditDenial(ctx, api.ReasonLimited)
+		}
+	}
+}
+
+// recordRejectedEntries records the rejected entries of one batch of sketches.
+func recordRejectedEntries(ctx context.Context, entries []*dmtv1.Entry, rejections []*dmtv1.Refusal) {
+	for _, r := range rejections {
+		rejected := intake.Rejected{Reason: r.GetReason(), Count: 1, Message: r.GetMessage()}
+		if r.GetEntry() < uint32(len(entries)) {
+			rejected.Metric = entries[r.GetEntry()].GetMetric()
+		}
+		rejection.RecordPoints(ctx, rejected)
+	}
+}

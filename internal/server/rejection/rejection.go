@@ -1,0 +1,199 @@
+// Package rejection counts and logs the requests that a member rejects in whole or in part. Many
+// senders discard the response, so this may be the only trace of lost data.
+//
+// Middleware and handlers add the source and the errors of a request to a record in its context.
+// [Reporter.Wrap] reports that record once, when the request ends. If no error was recorded, a
+// failure is recognised by the status of the response.
+package rejection
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"net"
+	"net/http"
+	"regexp"
+	"sync"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/intake"
+)
+
+const (
+	// logInterval is the minimum time between two log lines with the same Labels.
+	logInterval = time.Minute
+
+	// maxReasons bounds the distinct values of the reason label. dmt defines fewer reasons than
+	// that, but a faulty member could send arbitrary reasons.
+	maxReasons = 160
+
+	// maxTextBytes bounds each logged text that a client can influence.
+	maxTextBytes = 400
+)
+
+// Source describes the origin of a request.
+type Source struct {
+	Protocol string
+	Write    bool   // the route stores values
+	Probe    bool   // the route is a health check, whose error status is not a rejection
+	Client   string // network address of the client
+}
+
+// requestRecord collects the rejections of one request. Only the goroutine that serves the request
+// may use it.
+type requestRecord struct {
+	source         Source
+	ignored        bool
+	err            error
+	rejectedPoints intake.Tally
+}
+
+type recordKey struct{}
+
+// recordFromContext returns the record of a request. Outside a request, it returns a new record
+// that is never reported.
+func recordFromContext(ctx context.Context) *requestRecord {
+	if r, ok := ctx.Value(recordKey{}).(*requestRecord); ok {
+		return r
+	}
+	return &requestRecord{}
+}
+
+// SetSource records the origin of a request once its route is known.
+func SetSource(ctx context.Context, s Source) { recordFromContext(ctx).source = s }
+
+// Ignore excludes a request from the rejection metrics and log.
+func Ignore(ctx context.Context) { recordFromContext(ctx).ignored = true }
+
+// RecordError records that the request failed. The first error is kept.
+func RecordError(ctx context.Context, err error) {
+	if r := recordFromContext(ctx); r.err == nil {
+		r.err = err
+	}
+}
+
+// RecordPoints records points or sketches that were rejected individually. If the request also
+// fails, their reasons are reported instead of the reason of its error.
+func RecordPoints(ctx context.Context, points intake.Rejected) {
+	recordFromContext(ctx).rejectedPoints.Add(points)
+}
+
+// Labels classifies a rejection. The number of distinct values is bounded.
+type Labels struct {
+	Protocol, Reason string
+	Write            bool
+}
+
+// Reporter counts and logs rejections. It is safe for concurrent use.
+type Reporter struct {
+	log            *slog.Logger
+	countRejection func(l Labels, points uint64)
+
+	mu               sync.Mutex // guards the maps below
+	seenReasons      map[string]bool
+	logStateByLabels map[Labels]logRateState
+}
+
+type logRateState struct {
+	nextAllowedAt   time.Time
+	suppressedCount int
+}
+
+// NewReporter returns a Reporter that calls count once for each rejection reason of a request.
+// points is 0 if the request was rejected whole.
+func NewReporter(log *slog.Logger, count func(l Labels, points uint64)) *Reporter {
+	return &Reporter{log: log, countRejection: count, seenReasons: make(map[string]bool), logStateByLabels: make(map[Labels]logRateState)}
+}
+
+// Wrap reports the requests that next rejects. It must be the outermost handler.
+func (p *Reporter) Wrap(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		rec := &requestRecord{source: Source{Protocol: "unknown", Client: r.RemoteAddr}}
+		response := &statusRecorder{ResponseWriter: w}
+		next.ServeHTTP(response, r.WithContext(context.WithValue(r.Context(), recordKey{}, rec)))
+		for _, rejected := range rec.rejections(response) {
+			p.report(r.URL.Path, rec.source, rejected)
+		}
+	})
+}
+
+// ReportHandshake reports a connection that failed before it could carry a request.
+func (p *Reporter) ReportHandshake(client net.Addr, err error) {
+	p.report("", Source{Protocol: "tls", Client: client.String()}, intake.Rejected{Reason: "handshake", Message: err.Error()})
+}
+
+// rejections returns the rejections of a finished request, one for each reason.
+func (r *requestRecord) rejections(response *statusRecorder) intake.Tally {
+	switch {
+	case r.ignored:
+	case len(r.rejectedPoints) > 0:
+		return r.rejectedPoints
+	case r.err != nil:
+		// CodeCanceled means that the client has disconnected, which is not a rejection
+		if code := connect.CodeOf(r.err); code != connect.CodeCanceled {
+			detail, _ := api.FromError(r.err) // detail is nil if the error has no detail
+			return intake.Tally{{Reason: cmp.Or(detail.GetReason(), code.String()), Message: r.err.Error()}}
+		}
+	case !r.source.Probe:
+		if reason, message := response.describeFailure(); reason != "" {
+			return intake.Tally{{Reason: reason, Message: message}}
+		}
+	}
+	return nil
+}
+
+func (p *Reporter) report(path string, s Source, rejected intake.Rejected) {
+	labels := Labels{Protocol: s.Protocol, Reason: p.limitReasonLabel(rejected.Reason), Write: s.Write}
+	p.countRejection(labels, rejected.Count)
+	suppressed, ok := p.allowLog(labels)
+	if !ok {
+		return
+	}
+	args := []any{
+		"protocol", labels.Protocol, "reason", labels.Reason, "client", s.Client,
+		"path", intake.Shorten(path, maxTextBytes), "error", intake.Shorten(rejected.Message, maxTextBytes),
+	}
+	if rejected.Count > 0 {
+		args = append(args, "points", rejected.Count, "metric", intake.Shorten(rejected.Metric, maxTextBytes))
+	}
+	if suppressed > 0 {
+		args = append(args, "suppressed", suppressed)
+	}
+	if s.Write {
+		p.log.Warn("write rejected", args...)
+	} else {
+		p.log.Info("request rejected", args...)
+	}
+}
+
+var reasonPattern = regexp.MustCompile(`^[a-z][a-z0-9_]{0,39}$`)
+
+// limitReasonLabel returns reason if it is among the first maxReasons well-formed reasons seen, and
+// "other" otherwise.
+func (p *Reporter) limitReasonLabel(reason string) string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.seenReasons[reason] && (len(p.seenReasons) >= maxReasons || !reasonPattern.MatchString(reason)) {
+		return "other"
+	}
+	p.seenReasons[reason] = true
+	return reason
+}
+
+// allowLog reports whether a line with these labels may be logged now, and how many such lines were
+// suppressed since the previous one.
+func (p *Reporter) allowLog(l Labels) (suppressed int, ok bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	state, now := p.logStateByLabels[l], time.Now()
+	if now.Before(state.nextAllowedAt) {
+		state.suppressedCount++
+		p.logStateByLabels[l] = state
+		return 0, false
+	}
+	p.logStateByLabels[l] = logRateState{nextAllowedAt: now.Add(logInterval)}
+	return state.suppressedCount, true
+}
