@@ -25,9 +25,9 @@ import (
 
 // authClient sends requests with an optional bearer token.
 type authClient struct {
-	http   *http.Client
-	base   string
-	secret string
+	httpClient *http.Client
+	baseURL    string
+	secret     string
 }
 
 func (a authClient) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -35,14 +35,14 @@ func (a authClient) RoundTrip(r *http.Request) (*http.Response, error) {
 	if a.secret != "" {
 		r.Header.Set("Authorization", "Bearer "+a.secret)
 	}
-	return a.http.Transport.RoundTrip(r)
+	return a.httpClient.Transport.RoundTrip(r)
 }
 
 func (a authClient) tracker() dmtv1connect.TrackerClient {
-	return dmtv1connect.NewTrackerClient(&http.Client{Transport: a}, a.base)
+	return dmtv1connect.NewTrackerClient(&http.Client{Transport: a}, a.baseURL)
 }
 
-func (a authClient) as(secret string) authClient {
+func (a authClient) withToken(secret string) authClient {
 	a.secret = secret
 	return a
 }
@@ -54,11 +54,11 @@ func newAuthClient(t testing.TB, addr string, config *tls.Config) authClient {
 	if config != nil {
 		scheme = "https"
 	}
-	return authClient{http: &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}, base: scheme + "://" + addr}
+	return authClient{httpClient: &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}, baseURL: scheme + "://" + addr}
 }
 
-// makeToken makes a token and returns its secret.
-func (a authClient) makeToken(t testing.TB, token *dmtv1.Token) string {
+// createToken creates a token and returns its secret.
+func (a authClient) createToken(t testing.TB, token *dmtv1.Token) string {
 	t.Helper()
 	secret := tokens.New()
 	hash := tokens.Hash(secret)
@@ -68,7 +68,7 @@ func (a authClient) makeToken(t testing.TB, token *dmtv1.Token) string {
 	return secret
 }
 
-// authFailure describes a failed authentication or authorization, or returns "".
+// authFailure describes a failed authentication or authorisation, or returns "".
 func authFailure(t testing.TB, res *http.Response) string {
 	t.Helper()
 	defer res.Body.Close()
@@ -85,21 +85,21 @@ func authFailure(t testing.TB, res *http.Response) string {
 	return ""
 }
 
-// Every path of the port, asked with every kind of credential.
-func TestSurface_WhoMayAsk(t *testing.T) {
+// The test requests every route with every kind of credential.
+func TestRoutes_EnforcePermissions(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		surface := server.Surface(t)
+		credentialsByPath := server.AllowedCredentials(t)
 		services := dmtv1.File_dmt_v1_tracker_proto.Services()
 		for i := range services.Len() {
 			all := "/" + string(services.Get(i).FullName()) + "/"
 			for k := range services.Get(i).Methods().Len() {
 				path := all + string(services.Get(i).Methods().Get(k).Name())
-				if surface[path] == nil {
-					surface[path] = surface[all]
+				if credentialsByPath[path] == nil {
+					credentialsByPath[path] = credentialsByPath[all]
 				}
-				if surface[path] == nil {
-					t.Errorf("%s has no row", path)
+				if credentialsByPath[path] == nil {
+					t.Errorf("%s is not in the route table", path)
 				}
 			}
 		}
@@ -112,34 +112,35 @@ func TestSurface_WhoMayAsk(t *testing.T) {
 		if err := srv.WaitReady(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		nobody := loadKeyPair(t, dir, "client").Client()
-		nobody.GetClientCertificate = nil
-		member, client, none := newAuthClient(t, srv.Addr(), loadKeyPair(t, dir, "member").Client()), newAuthClient(t, srv.Addr(), loadKeyPair(t, dir, "client").Client()), newAuthClient(t, srv.Addr(), nobody)
-		who := map[string]authClient{"none": none, "malformed": none.as("dmt_\"x"), "member": member, "client": client}
-		who["admin"] = none.as(client.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})) // the first one, by who has a certificate
+		anonymous := loadKeyPair(t, dir, "client").Client()
+		anonymous.GetClientCertificate = nil
+		member, client, none := newAuthClient(t, srv.Addr(), loadKeyPair(t, dir, "member").Client()), newAuthClient(t, srv.Addr(), loadKeyPair(t, dir, "client").Client()), newAuthClient(t, srv.Addr(), anonymous)
+		caller := map[string]authClient{"none": none, "malformed": none.withToken("dmt_\"x"), "member": member, "client": client}
+		// a client certificate suffices to create the first token
+		caller["admin"] = none.withToken(client.createToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
 		for _, role := range []string{"read", "write", "metrics"} {
-			who[role] = none.as(who["admin"].makeToken(t, &dmtv1.Token{Name: role, Role: role}))
+			caller[role] = none.withToken(caller["admin"].createToken(t, &dmtv1.Token{Name: role, Role: role}))
 		}
 		expires := time.Now().Add(3 * time.Second)
-		who["expired"] = none.as(who["admin"].makeToken(t, &dmtv1.Token{Name: "expired", Role: "admin", Expires: timestamppb.New(expires)}))
-		who["revoked"] = none.as(who["admin"].makeToken(t, &dmtv1.Token{Name: "revoked", Role: "admin"}))
-		if _, err := who["admin"].tracker().RevokeToken(t.Context(), connect.NewRequest(&dmtv1.RevokeTokenRequest{Name: "revoked"})); err != nil {
+		caller["expired"] = none.withToken(caller["admin"].createToken(t, &dmtv1.Token{Name: "expired", Role: "admin", Expires: timestamppb.New(expires)}))
+		caller["revoked"] = none.withToken(caller["admin"].createToken(t, &dmtv1.Token{Name: "revoked", Role: "admin"}))
+		if _, err := caller["admin"].tracker().RevokeToken(t.Context(), connect.NewRequest(&dmtv1.RevokeTokenRequest{Name: "revoked"})); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Until(expires))
 
-		for path, may := range surface {
+		for path, allowed := range credentialsByPath {
 			if strings.HasPrefix(path, "/grpc") {
-				continue // of libraries, for gRPC only
+				continue // the health and reflection services come from libraries, and need gRPC
 			}
 			method, body := http.MethodGet, ""
 			if strings.HasPrefix(path, "/dmt.v1.") {
 				method, body = http.MethodPost, "{}"
 			}
-			for name, a := range who {
+			for name, a := range caller {
 				ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
-				want := slices.Contains(may, name) || name == "client" && slices.Contains(may, "none")
-				if path == dmtv1connect.TrackerBackupProcedure { // JSON cannot hold it
+				want := slices.Contains(allowed, name) || name == "client" && slices.Contains(allowed, "none")
+				if path == dmtv1connect.TrackerBackupProcedure { // a backup cannot be streamed as JSON
 					stream, err := a.tracker().Backup(ctx, connect.NewRequest(&dmtv1.BackupRequest{}))
 					if err != nil {
 						t.Fatal(err)
@@ -151,7 +152,7 @@ func TestSurface_WhoMayAsk(t *testing.T) {
 					cancel()
 					continue
 				}
-				req, err := http.NewRequestWithContext(ctx, method, a.base+path, strings.NewReader(body))
+				req, err := http.NewRequestWithContext(ctx, method, a.baseURL+path, strings.NewReader(body))
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -167,28 +168,28 @@ func TestSurface_WhoMayAsk(t *testing.T) {
 				}
 			}
 		}
-		res, err := none.http.Get(none.base + "/dmt.v2.Other/Thing")
+		res, err := none.httpClient.Get(none.baseURL + "/dmt.v2.Other/Thing")
 		if err != nil {
 			t.Fatal(err)
 		}
 		if res.Body.Close(); res.StatusCode != http.StatusNotFound {
-			t.Errorf("a path without a row: %s", res.Status)
+			t.Errorf("a path that is not in the route table: %s", res.Status)
 		}
 	})
 }
 
-// A limited token shows and takes nothing beside what it is for, in no way.
-func TestToken_Limited(t *testing.T) {
+// A scoped token can neither read nor write anything outside its scope, through any RPC.
+func TestToken_ScopeLimitsReadsAndWrites(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 1)
 		all := newAuthClient(t, c.Addr(0), nil)
-		admin := all.as(all.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
-		reader := all.as(admin.makeToken(t, &dmtv1.Token{Name: "reader", Role: "read", Metrics: []string{"lat*"}}))
-		writer := all.as(admin.makeToken(t, &dmtv1.Token{Name: "writer", Role: "write", Metrics: []string{"lat*"}, Nodes: []string{"web-*"}}))
+		admin := all.withToken(all.createToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
+		reader := all.withToken(admin.createToken(t, &dmtv1.Token{Name: "reader", Role: "read", Metrics: []string{"lat*"}}))
+		writer := all.withToken(admin.createToken(t, &dmtv1.Token{Name: "writer", Role: "write", Metrics: []string{"lat*"}, Nodes: []string{"web-*"}}))
 		call := func(a authClient, method, body string) string {
 			t.Helper()
-			req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, a.base+"/dmt.v1.Tracker/"+method, strings.NewReader(body))
+			req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, a.baseURL+"/dmt.v1.Tracker/"+method, strings.NewReader(body))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -198,11 +199,11 @@ func TestToken_Limited(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer res.Body.Close()
-			answer, err := io.ReadAll(res.Body)
+			response, err := io.ReadAll(res.Body)
 			if err != nil {
 				t.Fatal(err)
 			}
-			return fmt.Sprint(res.StatusCode, " ", string(answer))
+			return fmt.Sprint(res.StatusCode, " ", string(response))
 		}
 		f := func(a authClient, method, body, want string) {
 			t.Helper()
@@ -215,40 +216,40 @@ func TestToken_Limited(t *testing.T) {
 		f(writer, "AddValues", `{"metric":"salary","node":"web-1","values":[1]}`, `"reason":"limited"`)
 		f(writer, "Ingest", `{"batches":[{"producer":"AAAAAAAAAAAAAAAAAAAAAQ==","seq":1,"entries":[{"metric":"latency","node":"db-1"}]}]}`, `"reason":"limited"`)
 		f(writer, "Query", `{"metric":"latency"}`, `"reason":"role"`)
-		curious := all.as(admin.makeToken(t, &dmtv1.Token{Name: "curious", Role: "read"}))
-		f(curious, "HandInStreams", `{"streams":[{"stream":"AAECAwQFBgcICQoLDA0ODw=="}]}`, "200 ")
-		f(curious, "HandInStreams", `{"streams":[{"stream":"AAECAwQFBgcICQoLDA0ODw==","memory":"EQEB"}]}`, `"reason":"role"`)
+		unscopedReader := all.withToken(admin.createToken(t, &dmtv1.Token{Name: "curious", Role: "read"}))
+		f(unscopedReader, "HandInStreams", `{"streams":[{"stream":"AAECAwQFBgcICQoLDA0ODw=="}]}`, "200 ")
+		f(unscopedReader, "HandInStreams", `{"streams":[{"stream":"AAECAwQFBgcICQoLDA0ODw==","memory":"EQEB"}]}`, `"reason":"role"`)
 		f(admin, "AddValues", `{"metric":"salary","node":"secret-host","values":[1]}`, "200 ")
 		f(admin, "Quarantine", `{"metric":"salary","node":["secret-host"],"reason":"hush"}`, " ")
 		f(reader, "Query", `{"metric":"latency{*}","last":"1h"}`, `"count":"1"`)
 		f(reader, "MatchNodes", `{"metric":"salary"}`, `"reason":"role"`)
 		f(admin, "MatchNodes", `{"metric":"salary"}`, `"names":["secret-host"]`)
-		for _, ask := range [][2]string{
+		for _, request := range [][2]string{
 			{"Metrics", `{}`}, {"Query", `{"metric":"salary"}`}, {"Query", `{"metric":"salary{*}"}`}, {"Nodes", `{"metric":"salary"}`},
 			{"Quarantines", `{}`}, {"Status", `{}`}, {"Outliers", `{"metric":"salary"}`}, {"Sketches", `{"metric":"salary"}`}, {"Sketches", `{"metric":"salary{*}"}`},
 		} {
-			got := call(reader, ask[0], ask[1])
-			same := strings.ReplaceAll(call(reader, ask[0], strings.Replace(ask[1], "salary", "absent", 1)), "absent", "salary")
-			if strings.Contains(got, "secret-host") || strings.Contains(got, "hush") || strings.Contains(ask[1], "salary") && got != same || !strings.Contains(ask[1], "salary") && strings.Contains(got, "salary") {
-				t.Errorf("%s %s: %s, and for a metric that is not there %s", ask[0], ask[1], got, same)
+			got := call(reader, request[0], request[1])
+			same := strings.ReplaceAll(call(reader, request[0], strings.Replace(request[1], "salary", "absent", 1)), "absent", "salary")
+			if strings.Contains(got, "secret-host") || strings.Contains(got, "hush") || strings.Contains(request[1], "salary") && got != same || !strings.Contains(request[1], "salary") && strings.Contains(got, "salary") {
+				t.Errorf("%s %s: %s, and for a metric that is not there %s", request[0], request[1], got, same)
 			}
 		}
 	})
 }
 
-// A revoked token ends on every member within a second, streams included.
-func TestToken_RevokedEverywhere(t *testing.T) {
+// A revoked token stops working on every member within a second, also for open streaming RPCs.
+func TestToken_RevocationReachesEveryMember(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 3)
 		all := newAuthClient(t, c.Addr(0), nil)
-		admin := all.as(all.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
-		secret := admin.makeToken(t, &dmtv1.Token{Name: "reader", Role: "read"})
-		c.WaitEqual() // a follower that knows of no tokens yet lets in everybody, for a moment
+		admin := all.withToken(all.createToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
+		secret := admin.createToken(t, &dmtv1.Token{Name: "reader", Role: "read"})
+		c.WaitEqual() // until a follower has applied the first token, it admits every client
 		var watching sync.WaitGroup
 		ended := make([]time.Time, 3)
 		for i := range 3 {
-			reader := newAuthClient(t, c.Addr(i), nil).as(secret)
+			reader := newAuthClient(t, c.Addr(i), nil).withToken(secret)
 			watching.Go(func() {
 				stream, err := reader.tracker().Watch(t.Context(), connect.NewRequest(&dmtv1.WatchRequest{Query: &dmtv1.QueryRequest{Metric: "m"}}))
 				if err != nil {
@@ -263,7 +264,8 @@ func TestToken_RevokedEverywhere(t *testing.T) {
 				}
 			})
 		}
-		time.Sleep(100 * time.Millisecond) // until the watches are open: earlier they end as well
+		// wait until the watches are open; a watch that opens later is rejected too
+		time.Sleep(100 * time.Millisecond)
 		if _, err := admin.tracker().RevokeToken(t.Context(), connect.NewRequest(&dmtv1.RevokeTokenRequest{Name: "reader"})); err != nil {
 			t.Fatal(err)
 		}
@@ -273,7 +275,7 @@ func TestToken_RevokedEverywhere(t *testing.T) {
 			if d := ended[i].Sub(revoked); d > time.Second {
 				t.Errorf("member %d ended its watch %v after the token was revoked", i, d)
 			}
-			_, err := newAuthClient(t, c.Addr(i), nil).as(secret).tracker().Status(t.Context(), connect.NewRequest(&dmtv1.StatusRequest{}))
+			_, err := newAuthClient(t, c.Addr(i), nil).withToken(secret).tracker().Status(t.Context(), connect.NewRequest(&dmtv1.StatusRequest{}))
 			if connect.CodeOf(err) != connect.CodeUnauthenticated {
 				t.Errorf("member %d after the token was revoked: %v", i, err)
 			}
@@ -281,7 +283,8 @@ func TestToken_RevokedEverywhere(t *testing.T) {
 	})
 }
 
-// Whoever may write the directory of a member is let in again, and a page by its login.
+// An operator with write access to a member's data directory can reset the admin token, and log in
+// to the web UI with it.
 func TestToken_ResetAndLogin(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -298,46 +301,46 @@ func TestToken_ResetAndLogin(t *testing.T) {
 				break
 			}
 			if time.Now().After(deadline) {
-				t.Fatal("the reset is not granted")
+				t.Fatal("the token reset is still pending")
 			}
 		}
 		a := newAuthClient(t, c.Addr(c.Leader()), nil)
-		if _, err := a.as(secret).tracker().Tokens(t.Context(), connect.NewRequest(&dmtv1.TokensRequest{})); err != nil {
+		if _, err := a.withToken(secret).tracker().Tokens(t.Context(), connect.NewRequest(&dmtv1.TokensRequest{})); err != nil {
 			t.Fatal(err)
 		}
 		get := func(path string, cookies ...*http.Cookie) *http.Response {
 			t.Helper()
-			req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, a.base+path, http.NoBody)
+			req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, a.baseURL+path, http.NoBody)
 			if err != nil {
 				t.Fatal(err)
 			}
 			for _, c := range cookies {
 				req.AddCookie(c)
 			}
-			res, err := a.http.Do(req)
+			res, err := a.httpClient.Do(req)
 			if err != nil {
 				t.Fatal(err)
 			}
 			res.Body.Close()
 			return res
 		}
-		asked := get("/metric?metric=m")
-		if to := asked.Header.Get("Location"); to != "./login?to="+url.QueryEscape("/metric?metric=m") {
-			t.Fatalf("a page without a token: %s, to %s", asked.Status, to)
+		redirect := get("/metric?metric=m")
+		if to := redirect.Header.Get("Location"); to != "./login?to="+url.QueryEscape("/metric?metric=m") {
+			t.Fatalf("a page without a token: %s, to %s", redirect.Status, to)
 		}
 		logIn := func(token, to string) *http.Response {
 			t.Helper()
-			res, err := a.http.PostForm(a.base+"/login", url.Values{"token": {token}, "to": {to}})
+			res, err := a.httpClient.PostForm(a.baseURL+"/login", url.Values{"token": {token}, "to": {to}})
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer res.Body.Close()
 			if text, err := io.ReadAll(res.Body); err != nil || strings.Contains(string(text), "unauthenticated:") {
-				t.Errorf("a login says %s, %v", text, err)
+				t.Errorf("login response = %s, %v, want no error code in it", text, err)
 			}
 			return res
 		}
-		page, err := a.http.Get(a.base + "/login")
+		page, err := a.httpClient.Get(a.baseURL + "/login")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -347,7 +350,7 @@ func TestToken_ResetAndLogin(t *testing.T) {
 		}
 		page.Body.Close()
 		if id := c.Server(follower).Node().ClusterID(); id == "" || strings.Contains(string(text), id) || !strings.Contains(string(text), `name="token"`) {
-			t.Errorf("the login page tells a stranger of cluster %q: %s", id, text)
+			t.Errorf("the login page reveals the cluster ID %q or lacks the token field: %s", id, text)
 		}
 		if res := logIn("dmt_wrong", "/"); res.StatusCode != http.StatusUnauthorized || len(res.Cookies()) > 0 {
 			t.Errorf("a login with a wrong token: %s, %v", res.Status, res.Cookies())
@@ -366,12 +369,12 @@ func TestToken_ResetAndLogin(t *testing.T) {
 		if res := get("/", cookie); res.StatusCode != http.StatusOK {
 			t.Errorf("a page with the cookie: %s", res.Status)
 		}
-		cookie.Value = a.as(secret).makeToken(t, &dmtv1.Token{Name: "agent", Role: "write"})
+		cookie.Value = a.withToken(secret).createToken(t, &dmtv1.Token{Name: "agent", Role: "write"})
 		if res := get("/", cookie); res.StatusCode != http.StatusForbidden || res.Header.Get("Content-Type") != "text/plain; charset=utf-8" {
-			t.Errorf("a page for somebody who may not see it: %s, %v", res.Status, res.Header)
+			t.Errorf("a page for a token without read access: %s, %v", res.Status, res.Header)
 		}
 		if res := get("/metrics", cookie); res.StatusCode != http.StatusUnauthorized {
-			t.Errorf("figures with the cookie of a page: %s", res.Status)
+			t.Errorf("/metrics with the login cookie: %s, want 401", res.Status)
 		}
 	})
 }

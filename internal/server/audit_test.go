@@ -25,7 +25,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// lockedBuffer is a log that is read while it is written.
+// lockedBuffer is a buffer for log output that a test can read during concurrent writes.
 type lockedBuffer struct {
 	mu sync.Mutex // guards b
 	b  bytes.Buffer
@@ -43,8 +43,8 @@ func (l *lockedBuffer) String() string {
 	return l.b.String()
 }
 
-// Secrets that went through the server are in none of its files, logs and figures.
-func TestAudit_ToldWithoutSecrets(t *testing.T) {
+// Token secrets appear in no file, log, error or metric of the server.
+func TestAudit_LogsActionsWithoutSecrets(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		log, dir := &lockedBuffer{}, t.TempDir()
@@ -58,27 +58,27 @@ func TestAudit_ToldWithoutSecrets(t *testing.T) {
 			t.Fatal(err)
 		}
 		all := newAuthClient(t, srv.Addr(), nil)
-		secrets := []string{all.makeToken(t, &dmtv1.Token{Name: "boss", Role: "admin"})}
-		admin := all.as(secrets[0])
-		secrets = append(secrets, admin.makeToken(t, &dmtv1.Token{Name: "reader", Role: "read"}), tokens.New())
+		secrets := []string{all.createToken(t, &dmtv1.Token{Name: "boss", Role: "admin"})}
+		admin := all.withToken(secrets[0])
+		secrets = append(secrets, admin.createToken(t, &dmtv1.Token{Name: "reader", Role: "read"}), tokens.New())
 		if _, err := admin.tracker().Remove(t.Context(), connect.NewRequest(&dmtv1.RemoveRequest{Id: "nobody"})); connect.CodeOf(err) != connect.CodeNotFound {
 			t.Errorf("remove: %v", err)
 		}
-		lastLoggedErr := ""
+		errorTexts := ""
 		for _, secret := range secrets[1:] {
-			_, err := all.as(secret).tracker().Backup(t.Context(), connect.NewRequest(&dmtv1.BackupRequest{}))
-			lastLoggedErr += fmt.Sprint(err)
-			if res, err := all.http.PostForm(all.base+"/login", url.Values{"token": {secret}}); err != nil {
+			_, err := all.withToken(secret).tracker().Backup(t.Context(), connect.NewRequest(&dmtv1.BackupRequest{}))
+			errorTexts += fmt.Sprint(err)
+			if res, err := all.httpClient.PostForm(all.baseURL+"/login", url.Values{"token": {secret}}); err != nil {
 				t.Error(err)
 			} else {
 				res.Body.Close()
 			}
 		}
-		figures, err := http.NewRequestWithContext(t.Context(), http.MethodGet, all.base+"/metrics", http.NoBody)
+		metricsRequest, err := http.NewRequestWithContext(t.Context(), http.MethodGet, all.baseURL+"/metrics", http.NoBody)
 		if err != nil {
 			t.Fatal(err)
 		}
-		res, err := admin.RoundTrip(figures)
+		res, err := admin.RoundTrip(metricsRequest)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -90,7 +90,7 @@ func TestAudit_ToldWithoutSecrets(t *testing.T) {
 		if err := srv.Shutdown(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		places := map[string]string{"log": log.String(), "errors": lastLoggedErr, "/metrics": string(text)}
+		places := map[string]string{"log": log.String(), "errors": errorTexts, "/metrics": string(text)}
 		err = filepath.WalkDir(dir, func(path string, d os.DirEntry, err error) error {
 			if err == nil && d.Type().IsRegular() {
 				var b []byte
@@ -150,7 +150,7 @@ func TestAudit_CountsSuppressedRejections(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer srv.Kill()
-		newAuthClient(t, srv.Addr(), nil).makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
+		newAuthClient(t, srv.Addr(), nil).createToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
 		const burst = 200
 		c := dial(t, srv.Addr())
 		for range burst {

@@ -21,8 +21,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// BenchmarkIngest is what a cluster of three takes in, client, members and
-// their fsyncs together on one machine, at the leader and at a follower.
+// BenchmarkIngest measures the ingest throughput of a three-member cluster, through the leader and
+// through a follower. The client, the members and their fsyncs share one machine.
 func BenchmarkIngest(b *testing.B) {
 	for _, at := range []string{"leader", "follower"} {
 		for _, size := range []int{1, 10, 250} {
@@ -52,8 +52,8 @@ func benchIngest(b *testing.B, address string, secure *tls.Config, size int) {
 	bytes := sketchOf(b, 7, values...)
 	start := time.Now().Unix() / 10 * 10
 	var producers atomic.Uint64
-	producers.Store(uint64(time.Now().UnixNano())) // the cluster may know earlier ones
-	b.SetParallelism(32)                           // times two cores
+	producers.Store(uint64(time.Now().UnixNano())) // avoids the producer IDs of earlier runs on the same cluster
+	b.SetParallelism(32)                           // 64 connections on two cores
 	b.ResetTimer()
 	b.RunParallel(func(pb *testing.PB) {
 		tracker := dmtv1connect.NewTrackerClient(&http.Client{Transport: transport}, scheme+address)
@@ -77,7 +77,7 @@ func benchIngest(b *testing.B, address string, secure *tls.Config, size int) {
 	b.ReportMetric(float64(len(bytes)), "B/sketch")
 }
 
-// BenchmarkTLS is what encryption costs: writes to the leader, and questions one at a time.
+// BenchmarkTLS measures the cost of encryption for writes to the leader and for sequential queries.
 func BenchmarkTLS(b *testing.B) {
 	dir := makeCA(b)
 	for _, name := range []string{"tls", "plain"} {
@@ -115,7 +115,7 @@ func BenchmarkTLS(b *testing.B) {
 	}
 }
 
-// BenchmarkQuery is one question at a time over HTTP, everything included.
+// BenchmarkQuery measures the end-to-end latency of sequential queries over HTTP.
 func BenchmarkQuery(b *testing.B) {
 	const nodes, buckets = 100, 360
 	cluster := clustertest.Start(b, 3)
@@ -128,7 +128,7 @@ func BenchmarkQuery(b *testing.B) {
 			e.Start += int64(10 * j)
 			batch.Entries = append(batch.Entries, e)
 		}
-		if _, err := c.tracker().Ingest(context.Background(), ingest(batch)); err != nil {
+		if _, err := c.tracker().Ingest(context.Background(), ingestRequest(batch)); err != nil {
 			b.Fatal(err)
 		}
 	}

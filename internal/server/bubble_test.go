@@ -15,30 +15,30 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server"
 )
 
-// hangTimeout ends a wait that would otherwise hang. It is no measure of speed.
+// hangTimeout ends a wait that would otherwise hang. Tests do not use it to assert speed.
 const hangTimeout = 5 * time.Minute
 
-// bubbles maps each test that inBubble runs to its default *http.Client.
-var bubbles sync.Map
+// httpClientsByBubbleTest maps each test that inBubble runs to its default *http.Client.
+var httpClientsByBubbleTest sync.Map
 
-// inBubble runs test in fake time. Helpers that receive its t use the in-memory
-// network; in other tests and in benchmarks they use loopback.
+// inBubble runs test in a synctest bubble, with fake time. Helpers that receive the bubble's t use
+// the in-memory network; in other tests and in benchmarks they use loopback.
 func inBubble(t *testing.T, test func(*testing.T)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		bubbles.Store(t, &http.Client{Transport: &http.Transport{DialContext: memnet.Shared.DialContext}})
+		httpClientsByBubbleTest.Store(t, &http.Client{Transport: &http.Transport{DialContext: memnet.Shared.DialContext}})
 		t.Cleanup(func() {
 			time.Sleep(time.Minute) // lets the timers of closed connections expire
-			bubbles.Delete(t)
+			httpClientsByBubbleTest.Delete(t)
 		})
-		// The clock starts in 2000, before the timestamps that the tests use.
+		// The fake clock starts in 2000. Advance it past the timestamps that the tests use.
 		time.Sleep(time.Until(time.Date(2026, 3, 4, 12, 34, 56, 0, time.UTC)))
 		test(t)
 	})
 }
 
 func hasFakeTime(t testing.TB) bool {
-	_, ok := bubbles.Load(t)
+	_, ok := httpClientsByBubbleTest.Load(t)
 	return ok
 }
 
@@ -58,7 +58,7 @@ func networkOf(t testing.TB) network {
 	return &loopback{}
 }
 
-// startCluster is clustertest.Start on the network of t.
+// startCluster starts a cluster of n members on the test's network.
 func startCluster(t testing.TB, n int, options ...clustertest.Options) *clustertest.Cluster {
 	t.Helper()
 	var o clustertest.Options
@@ -69,12 +69,12 @@ func startCluster(t testing.TB, n int, options ...clustertest.Options) *clustert
 	return clustertest.Start(t, n, o)
 }
 
-// startServer is server.Start on the network of t.
+// startServer starts a server on the test's network.
 func startServer(t testing.TB, o server.Options) (_ *server.Server, err error) {
 	if !hasFakeTime(t) {
-		o.Raft.TimeoutScale = 0.05 // a lone member only waits to elect itself
+		o.Raft.TimeoutScale = 0.05 // a single member needs the timeout only to elect itself
 		if len(o.Raft.Join) > 0 {
-			o.Raft.TimeoutScale = 2 // outlasts the pauses of a busy machine
+			o.Raft.TimeoutScale = 2 // a long timeout outlasts the pauses of a busy machine
 		}
 		return server.Start(t.Context(), o)
 	}
@@ -89,22 +89,22 @@ func startServer(t testing.TB, o server.Options) (_ *server.Server, err error) {
 	return server.Start(t.Context(), o)
 }
 
-// httpClient is http.DefaultClient on the network of t.
+// httpClient returns the default HTTP client for the test's network.
 func httpClient(t testing.TB) *http.Client {
-	if c, ok := bubbles.Load(t); ok {
+	if c, ok := httpClientsByBubbleTest.Load(t); ok {
 		return c.(*http.Client)
 	}
 	return http.DefaultClient
 }
 
-// httpsClient returns a new client on the network of t.
+// httpsClient returns a new TLS client for the test's network.
 func httpsClient(t testing.TB, config *tls.Config) *http.Client {
 	transport := &http.Transport{DialContext: networkOf(t).DialContext, TLSClientConfig: config}
 	t.Cleanup(transport.CloseIdleConnections)
 	return &http.Client{Transport: transport}
 }
 
-// dialTLS is tls.Dial on the network of t.
+// dialTLS opens a TLS connection on the test's network.
 func dialTLS(t testing.TB, address string, config *tls.Config) (*tls.Conn, error) {
 	conn, err := networkOf(t).DialContext(t.Context(), "tcp", address)
 	if err != nil {

@@ -8,14 +8,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// clock is a wall clock that a test can put forward.
-type clock struct{ ahead atomic.Int64 }
+// adjustableClock is a wall clock that a test can advance.
+type adjustableClock struct{ offsetNanos atomic.Int64 }
 
-func newClock() *clock { return &clock{} }
+func newAdjustableClock() *adjustableClock { return &adjustableClock{} }
 
-func (c *clock) now() time.Time          { return time.Now().Add(time.Duration(c.ahead.Load())) }
-func (c *clock) advance(d time.Duration) { c.ahead.Add(int64(d)) }
+func (c *adjustableClock) now() time.Time          { return time.Now().Add(time.Duration(c.offsetNanos.Load())) }
+func (c *adjustableClock) advance(d time.Duration) { c.offsetNanos.Add(int64(d)) }
 
-func (c *clock) options() clustertest.Options {
+func (c *adjustableClock) clusterOptions() clustertest.Options {
 	return clustertest.Options{Raft: raftfsm.Options{Now: c.now}}
 }

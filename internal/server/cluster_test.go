@@ -16,14 +16,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-func TestForward_AnyMemberTakesWritesAndAnswers(t *testing.T) {
+func TestForward_AnyMemberServesWritesAndQueries(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
 		ctx := context.Background()
 		for i := range cluster.Len() {
 			tracker := dial(t, cluster.Addr(i)).tracker()
-			res, err := tracker.Ingest(ctx, ingest(batchOf(byte(i+1), 1, entry(t, "m", "a", int64(i)))))
+			res, err := tracker.Ingest(ctx, ingestRequest(batchOf(byte(i+1), 1, entry(t, "m", "a", int64(i)))))
 			if err != nil {
 				t.Fatalf("Ingest at member %d: %v", i, err)
 			}
@@ -37,7 +37,7 @@ func TestForward_AnyMemberTakesWritesAndAnswers(t *testing.T) {
 			if _, err := tracker.AddValues(ctx, connect.NewRequest(&dmtv1.AddValuesRequest{Metric: "m", Node: "b", Values: []int64{7}})); err != nil {
 				t.Errorf("AddValues at member %d: %v", i, err)
 			}
-			// What was just acknowledged is in every linearizable answer.
+			// Every linearizable query includes the writes that were just acknowledged.
 			for j := range cluster.Len() {
 				q, err := dial(t, cluster.Addr(j)).tracker().Query(ctx, connect.NewRequest(&dmtv1.QueryRequest{Metric: "m"}))
 				if err != nil {
@@ -52,13 +52,13 @@ func TestForward_AnyMemberTakesWritesAndAnswers(t *testing.T) {
 	})
 }
 
-// A request that was passed on once is not passed on again.
+// A request that has been forwarded is not forwarded again.
 func TestForward_OnlyOnce(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
 		leader, follower := cluster.Leader(), cluster.Follower()
-		req := ingest(batchOf(1, 1, entry(t, "m", "a", 1)))
+		req := ingestRequest(batchOf(1, 1, entry(t, "m", "a", 1)))
 		req.Header().Set("Dmt-Forwarded", "somebody")
 		_, err := newAuthClient(t, cluster.Addr(follower)+"/dmt.v1.Peer", nil).tracker().Ingest(context.Background(), req)
 		if got, want := rejectionOf(err).String(), "unavailable no_leader "; got != want {
@@ -70,15 +70,15 @@ func TestForward_OnlyOnce(t *testing.T) {
 	})
 }
 
-func TestStatus_TheSameMembersFromEveryMember(t *testing.T) {
+func TestStatus_EveryMemberListsTheSameMembers(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
 		leader := cluster.Server(cluster.Leader()).Node().ID()
 		for i := range cluster.Len() {
-			status, answer := dial(t, cluster.Addr(i)).post("Status", `{}`)
+			status, response := dial(t, cluster.Addr(i)).post("Status", `{}`)
 			if status != 200 {
-				t.Fatalf("Status at member %d: %d %s", i, status, answer)
+				t.Fatalf("Status at member %d: %d %s", i, status, response)
 			}
 			var s struct {
 				ID       string `json:"id"`
@@ -92,11 +92,11 @@ func TestStatus_TheSameMembersFromEveryMember(t *testing.T) {
 				}
 				Tiers []struct{ Width string }
 			}
-			if err := json.Unmarshal([]byte(answer), &s); err != nil {
+			if err := json.Unmarshal([]byte(response), &s); err != nil {
 				t.Fatalf("Status at member %d: %v", i, err)
 			}
 			if s.ID != cluster.Server(i).Node().ID() || s.LeaderID != leader || len(s.Members) != 3 || len(s.Tiers) != 5 {
-				t.Errorf("Status at member %d: %s", i, answer)
+				t.Errorf("Status at member %d: %s", i, response)
 			}
 			for j, m := range s.Members {
 				if m.Address != cluster.Addr(j) || m.Leader != (m.ID == leader) {
@@ -107,8 +107,9 @@ func TestStatus_TheSameMembersFromEveryMember(t *testing.T) {
 	})
 }
 
-// Raft lets a member that was down wait for the log, the longer the longer it was down.
-func TestStatus_MemberThatWasDown(t *testing.T) {
+// Raft backs off from a member that was down, so the member receives the log late. Its status must
+// be consistent meanwhile.
+func TestStatus_IsConsistentAfterARestart(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
@@ -128,7 +129,7 @@ func TestStatus_MemberThatWasDown(t *testing.T) {
 		st := status(dial(t, cluster.Addr(down)).tracker())
 		for _, m := range st.Members {
 			if !m.Reachable && m.Id != st.Id {
-				t.Errorf("%s is shown as unreachable by %s, which was started again", m.Id, st.Id)
+				t.Errorf("%s is shown as unreachable by %s, which has restarted", m.Id, st.Id)
 			}
 		}
 		if st.AppliedIndex > st.CommitIndex {
@@ -142,7 +143,7 @@ func TestMembership_JoinTransferRemove(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
 		ctx := context.Background()
-		if _, err := dial(t, cluster.Addr(0)).tracker().Ingest(ctx, ingest(batchOf(1, 1, entry(t, "m", "a", 1)))); err != nil {
+		if _, err := dial(t, cluster.Addr(0)).tracker().Ingest(ctx, ingestRequest(batchOf(1, 1, entry(t, "m", "a", 1)))); err != nil {
 			t.Fatal(err)
 		}
 		added := cluster.Add()
@@ -154,7 +155,7 @@ func TestMembership_JoinTransferRemove(t *testing.T) {
 			t.Fatalf("Transfer to %s: %v", id, err)
 		}
 		if leader := cluster.Leader(); leader != added {
-			t.Errorf("member %d leads after Transfer to %d (answer %v)", leader, added, res.Msg)
+			t.Errorf("member %d leads after Transfer to %d (response %v)", leader, added, res.Msg)
 		}
 		remaining := dial(t, cluster.Addr(0)).tracker()
 		if _, err := remaining.Remove(ctx, connect.NewRequest(&dmtv1.RemoveRequest{Id: id})); err != nil {
@@ -169,7 +170,7 @@ func TestMembership_JoinTransferRemove(t *testing.T) {
 				t.Errorf("%s is still a member after Remove", id)
 			}
 		}
-		if _, err := remaining.Ingest(ctx, ingest(batchOf(1, 2, entry(t, "m", "a", 2)))); err != nil {
+		if _, err := remaining.Ingest(ctx, ingestRequest(batchOf(1, 2, entry(t, "m", "a", 2)))); err != nil {
 			t.Errorf("Ingest after Remove: %v", err)
 		}
 		gone := cluster.Server(added)
@@ -179,12 +180,10 @@ func TestMembership_JoinTransferRemove(t *testing.T) {
 				t.Errorf("the removed member ended with %v, want ErrRemoved", err)
 			}
 		case <-time.After(30 * time.Second):
-			t.Error("the removed member runs on")
+			t.Error("the removed member is still running")
 		}
 	})
 }
-
-// One body of JSON is one connection, whoever answers it in the end.
 
 func TestForward_JSONErrorsKeepTheirDetail(t *testing.T) {
 	t.Parallel()
@@ -192,29 +191,27 @@ func TestForward_JSONErrorsKeepTheirDetail(t *testing.T) {
 		cluster := startCluster(t, 3)
 		c := dial(t, cluster.Addr(cluster.Follower()))
 		body := `{"metric":"m","node":"a","values":[1],"request_id":"r"}`
-		if status, answer := c.post("AddValues", body); status != 200 {
-			t.Fatalf("AddValues: %d %s", status, answer)
+		if status, response := c.post("AddValues", body); status != 200 {
+			t.Fatalf("AddValues: %d %s", status, response)
 		}
-		status, answer := c.post("AddValues", strings.Replace(body, "[1]", "[2]", 1))
-		if got, want := parseRejection(t, status, answer).String(), "already_exists conflict request_id"; got != want {
-			t.Errorf("same request_id, other values: %s (%s), want %s", got, answer, want)
+		status, response := c.post("AddValues", strings.Replace(body, "[1]", "[2]", 1))
+		if got, want := parseRejection(t, status, response).String(), "already_exists conflict request_id"; got != want {
+			t.Errorf("same request_id, other values: %s (%s), want %s", got, response, want)
 		}
 	})
 }
 
-// themselves, whoever dies meanwhile.
-
-func TestPeer_RefusesOtherClusters(t *testing.T) {
+func TestPeer_RejectsOtherClusters(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 1)
 		c := dial(t, cluster.Addr(0))
-		peer := dmtv1connect.NewPeerClient(c.http, "http://"+c.address)
+		peer := dmtv1connect.NewPeerClient(c.httpClient, "http://"+c.address)
 		ctx := context.Background()
-		f := func(what string, err error, want string) {
+		f := func(desc string, err error, want string) {
 			t.Helper()
 			if got := rejectionOf(err).String(); got != want {
-				t.Errorf("%s: %s, want %s", what, got, want)
+				t.Errorf("%s: %s, want %s", desc, got, want)
 			}
 		}
 		ours := cluster.Server(0).Node().ClusterID()
@@ -233,14 +230,14 @@ func TestPeer_RefusesOtherClusters(t *testing.T) {
 		hello, err := peer.Hello(ctx, connect.NewRequest(&dmtv1.HelloRequest{ClusterId: "other"}))
 		f("Hello", err, "ok  ")
 		if err == nil && (hello.Msg.ClusterId != ours || hello.Msg.Empty) {
-			t.Errorf("Hello says %v", hello.Msg)
+			t.Errorf("Hello returns %v", hello.Msg)
 		}
 	})
 }
 
-// A leader that was just cut off is still named by its followers, which do not know how
-// the others are: they say so.
-func TestStatus_OfAFollowerWhoseLeaderIsSilent(t *testing.T) {
+// Just after the leader is partitioned, its followers still name it but cannot get the cluster
+// status from it. They raise an alarm.
+func TestStatus_FollowerReportsAnUnreachableLeader(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
@@ -251,7 +248,7 @@ func TestStatus_OfAFollowerWhoseLeaderIsSilent(t *testing.T) {
 			t.Fatal(err)
 		}
 		if a := res.Msg.GetAlarms(); !slices.Contains(a, "unreachable") && !slices.Contains(a, "no_leader") {
-			t.Errorf("leader %q, alarms %v; want one that it does not answer, or that there is none", res.Msg.GetLeaderId(), a)
+			t.Errorf("leader %q, alarms %v; want unreachable or no_leader", res.Msg.GetLeaderId(), a)
 		}
 	})
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A thousand connections that say nothing, or begin and do not go on, where fifty
-// may be open: writers go on, with connections of their own and with new ones.
+// A thousand connections send nothing or stall in their header, while the limit is fifty. Writers
+// still succeed, on existing connections and on new ones.
 func TestConnections_BurstDoesNotStopWriters(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -39,9 +39,9 @@ func TestConnections_BurstDoesNotStopWriters(t *testing.T) {
 				tracker = dial(t, srv.Addr()).tracker()
 			}
 			began := time.Now()
-			req := ingest(batchOf(producer, uint64(seq), entry(t, "m", fmt.Sprint("n", producer), int64(seq))))
+			req := ingestRequest(batchOf(producer, uint64(seq), entry(t, "m", fmt.Sprint("n", producer), int64(seq))))
 			var err error
-			for range 3 { // an idle connection may be cut; a batch has a name
+			for range 3 { // an idle connection may be evicted, and retrying a batch is safe
 				if _, err = tracker.Ingest(t.Context(), req); err == nil {
 					break
 				}
@@ -58,7 +58,7 @@ func TestConnections_BurstDoesNotStopWriters(t *testing.T) {
 			t.Cleanup(func() { _ = c.Close() })
 			if i%2 == 0 {
 				if _, err := c.Write([]byte("POST /dmt.v1.Tracker/Ingest HTTP/1.1\r\nHo")); err != nil {
-					t.Logf("connection %d: %v", i, err) // it may be cut already
+					t.Logf("connection %d: %v", i, err) // the connection may be closed already
 				}
 			}
 			if i%50 == 0 {
@@ -66,34 +66,34 @@ func TestConnections_BurstDoesNotStopWriters(t *testing.T) {
 				send(2, i/50+1)
 			}
 		}
-		if n := counted(t, srv); n != 40 {
-			t.Errorf("%d values are counted, want 40", n)
+		if n := storedValueCount(t, srv); n != 40 {
+			t.Errorf("%d values are ingested, want 40", n)
 		}
 		if got := metricValue(t, srv, "dmt_connections", "of", "clients"); got > most+64 {
-			t.Errorf("%v connections are open, want at most %d and the spare ones", got, most)
+			t.Errorf("%v connections are open, want at most %d plus the overflow connections", got, most)
 		}
 		if got := metricValue(t, srv, "dmt_connections_cut_total"); got < 900 {
-			t.Errorf("%v connections were cut, want most of a thousand", got)
+			t.Errorf("%v connections were evicted, want most of a thousand", got)
 		}
 	})
 }
 
-// Connections of members are outside the limits, so that any crowd leaves them alone.
-func TestConnections_OfMembersAreNotCounted(t *testing.T) {
+// Connections of members are exempt from the limits, so that a burst of clients cannot evict them.
+func TestConnections_MembersAreExempt(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
 		leader, follower := cluster.Leader(), (cluster.Leader()+1)%3
 		c := dial(t, cluster.Addr(follower)).tracker()
-		if _, err := c.Ingest(t.Context(), ingest(batchOf(1, 1, entry(t, "m", "a", 1)))); err != nil {
+		if _, err := c.Ingest(t.Context(), ingestRequest(batchOf(1, 1, entry(t, "m", "a", 1)))); err != nil {
 			t.Fatal(err)
 		}
-		// Raft, heartbeats, and what was passed on.
+		// The leader has member connections for Raft, heartbeats and forwarded requests.
 		if got := metricValue(t, cluster.Server(leader), "dmt_connections", "of", "members"); got < 2 {
 			t.Errorf("%v connections of members on the leader, want some", got)
 		}
 		if got := metricValue(t, cluster.Server(follower), "dmt_connections", "of", "clients"); got < 1 {
-			t.Errorf("%v connections of clients on the follower, want mine", got)
+			t.Errorf("%v connections of clients on the follower, want at least this test's", got)
 		}
 	})
 }

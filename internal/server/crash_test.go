@@ -15,9 +15,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// All members die at once, again and again, while clients write: nothing that
-// was acknowledged is lost or doubled by the log that is replayed, the flushes
-// and the snapshots in between.
+// All members crash at once, repeatedly, while clients write. Log replay, flushes and snapshots
+// neither lose nor duplicate an acknowledged batch.
 func TestCrash_AllMembersAtOnceUnderLoad(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -33,11 +32,11 @@ func TestCrash_AllMembersAtOnceUnderLoad(t *testing.T) {
 		var acked atomic.Int64
 		var stop atomic.Bool
 		var running sync.WaitGroup
-		sent := make([]int, writers) // batches acknowledged, by writer
+		sent := make([]int, writers) // number of acknowledged batches of each writer
 		for i := range writers {
-			w := &writer{producer: byte(i + 1), rand: rand.New(rand.NewPCG(seed, uint64(i))), acked: &acked}
+			w := &retryingWriter{producer: byte(i + 1), rand: rand.New(rand.NewPCG(seed, uint64(i))), ackedCount: &acked}
 			for j := range cluster.Len() {
-				w.trackers = append(w.trackers, dial(t, cluster.Addr(j)))
+				w.clients = append(w.clients, dial(t, cluster.Addr(j)))
 			}
 			running.Go(func() {
 				for !stop.Load() && w.send(ctx, t, uint64(sent[i]+1)) {
@@ -73,7 +72,7 @@ func TestCrash_AllMembersAtOnceUnderLoad(t *testing.T) {
 				total += n
 				for seq := 1; seq <= n; seq++ {
 					if name := fmt.Sprintf("%d-%d", p+1, seq); got[name] != 1 {
-						t.Errorf("member %d counts batch %s %d times, want once", i, name, got[name])
+						t.Errorf("member %d ingested batch %s %d times, want once", i, name, got[name])
 					}
 				}
 			}

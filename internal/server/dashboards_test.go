@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// dashboard is what a test needs of a dashboard.
+// dashboard holds the parts of a Grafana dashboard that the tests check.
 type dashboard struct {
 	Panels []struct {
 		Title   string
@@ -40,7 +40,7 @@ func readDashboard(t *testing.T, name string) dashboard {
 	return b
 }
 
-// Every expression of the dashboard for a fleet, as Grafana sends it, is answered with data.
+// Every expression of the fleet dashboard returns data when it is sent as Grafana sends it.
 func TestDashboards_Fleet(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -51,7 +51,7 @@ func TestDashboards_Fleet(t *testing.T) {
 				addAt(t, c, `lat{route="/cart"}`, node, now-10-10*i, 10+i, 20, 500)
 			}
 		}
-		g := grafana{t, "http://" + c.Addr(0), httpClient(t)}
+		g := grafanaClient{t, "http://" + c.Addr(0), httpClient(t)}
 		b := readDashboard(t, "fleet.json")
 		for _, node := range []string{".*", "(web-1|web-2)", "web-1"} {
 			variables := strings.NewReplacer("$metric", "lat", "$node", node, "$__rate_interval", "1m0s", "$__range", "3600s")
@@ -63,32 +63,32 @@ func TestDashboards_Fleet(t *testing.T) {
 						path = "query_range"
 						form["start"], form["end"], form["step"] = []string{fmt.Sprint(now - 60)}, []string{fmt.Sprint(now)}, []string{"10"}
 					}
-					status, answer := g.ask(http.MethodPost, path, form.Encode())
-					if status != 200 || !strings.Contains(answer, `{"metric":{`) || strings.Contains(answer, `"NaN"`) {
-						t.Errorf("%s: %s: %d %s", p.Title, form["query"], status, answer)
+					status, response := g.call(http.MethodPost, path, form.Encode())
+					if status != 200 || !strings.Contains(response, `{"metric":{`) || strings.Contains(response, `"NaN"`) {
+						t.Errorf("%s: %s: %d %s", p.Title, form["query"], status, response)
 					}
 				}
 			}
 		}
 		for _, v := range b.Templating.List {
-			path, form := "label/__name__/values", url.Values{"match[]": {`{__name__=~".*_bucket"}`}} // metrics(.*_bucket)
+			// the request that Grafana sends for metrics(.*_bucket)
+			path, form := "label/__name__/values", url.Values{"match[]": {`{__name__=~".*_bucket"}`}}
 			if inside, ok := strings.CutPrefix(v.Definition, "label_values($metric, "); ok {
 				path, form = "label/"+strings.TrimSuffix(inside, ")")+"/values", url.Values{"match[]": {"lat"}}
 			}
-			if status, answer := g.ask(http.MethodGet, path, form.Encode()); status != 200 || strings.Contains(answer, `"data":[]`) {
-				t.Errorf("variable %s: %d %s", v.Name, status, answer)
+			if status, response := g.call(http.MethodGet, path, form.Encode()); status != 200 || strings.Contains(response, `"data":[]`) {
+				t.Errorf("variable %s: %d %s", v.Name, status, response)
 			}
 		}
 	})
 }
 
-// Every metric and label that the dashboard of a cluster and its alerts ask Prometheus for is
-// one that the members have.
+// Members export every metric and label that the cluster dashboard and the alert rules use.
 func TestDashboards_Cluster(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 1)
-		addAt(t, c, "lat", "web-1", past, 1)
+		addAt(t, c, "lat", "web-1", pastBucket, 1)
 		dial(t, c.Addr(0)).post("Query", `{"metric":"none"}`)
 		dial(t, c.Addr(0)).post("Query", `{"metric":"lat"}`)
 		_, metrics := dial(t, c.Addr(0)).get("/metrics")
@@ -108,7 +108,7 @@ func TestDashboards_Cluster(t *testing.T) {
 		if len(expressions) < 25 {
 			t.Fatalf("only %d expressions: %q", len(expressions), expressions)
 		}
-		ofPrometheus := []string{"instance", "job", "le"}
+		prometheusLabels := []string{"instance", "job", "le"}
 		for _, e := range expressions {
 			labels := regexp.MustCompile(`by \(([^)]*)\)`).FindAllStringSubmatch(e, -1)
 			for _, name := range regexp.MustCompile(`dmt_[a-z_]+`).FindAllString(e, -1) {
@@ -118,7 +118,7 @@ func TestDashboards_Cluster(t *testing.T) {
 				}
 				for _, by := range labels {
 					for label := range strings.SplitSeq(by[1], ", ") {
-						if !slices.Contains(ofPrometheus, label) && !strings.Contains(line, label+`="`) {
+						if !slices.Contains(prometheusLabels, label) && !strings.Contains(line, label+`="`) {
 							t.Errorf("%s: %q has no label %s", e, line, label)
 						}
 					}

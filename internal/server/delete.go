@@ -31,7 +31,7 @@ func (s *Server) Delete(ctx context.Context, req *connect.Request[dmtv1.DeleteRe
 		if err != nil {
 			return nil, err
 		}
-		return deletedToProto(done), nil
+		return deleteResultToProto(done), nil
 	}, dmtv1connect.TrackerClient.Delete)
 }
 
@@ -65,7 +65,7 @@ func escapeLiteralNodes(nodes []string, syntax *string) ([]string, *string) {
 	return api.NodesToProto(window.LiteralNodes, nodes)
 }
 
-func deletedToProto(d raftfsm.Deleted) *dmtv1.DeleteResponse {
+func deleteResultToProto(d raftfsm.Deleted) *dmtv1.DeleteResponse {
 	res := &dmtv1.DeleteResponse{Values: d.Values, Rows: d.Rows, Nodes: int32(d.Nodes), AppliedIndex: d.Index, Uncounted: d.Uncounted}
 	if d.Aside > 0 {
 		res.Aside = proto.Uint64(d.Aside)

@@ -32,6 +32,6 @@ func TestDescribeChainExpiry_Thresholds(t *testing.T) {
 	f("", fresh, validity{3650 * day, 31 * day})
 	f(`CA "1" expires`, fresh, validity{30 * day, 30 * day}, root)
 	f(`CA "2" expires`, fresh, validity{90 * day, 20 * day}, validity{3650 * day, 19 * day})
-	f("", validity{day, day}, validity{3650 * day, 20 * day}) // the CA outlasts this leaf
+	f("", validity{day, day}, validity{3650 * day, 20 * day}) // no alarm, because the CA expires after this leaf
 	f(`CA "1" expires`, validity{day, day}, validity{3650 * day, 14 * day})
 }

@@ -10,23 +10,23 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 )
 
-// Held says for how many connections and requests a server holds something, and the
-// bytes that it counts for their bodies.
-func Held(s *Server) (connections int, requests, bytes int64) {
+// ResourcesInUse returns the server's open client connections, its requests in flight, and the
+// bytes reserved for those requests.
+func ResourcesInUse(s *Server) (connections int, requests, bytes int64) {
 	connections = s.listener.Stats().Clients
 	requests, bytes = s.admission.InFlight()
 	return connections, requests, bytes
 }
 
-// Meters is what a server answers on /metrics.
-func Meters(s *Server) prometheus.Gatherer { return s.metrics.Gatherer() }
+// MetricsGatherer returns the registry that the server exports at /metrics.
+func MetricsGatherer(s *Server) prometheus.Gatherer { return s.metrics.Gatherer() }
 
-// HashEntries names the content of a batch, as the log keeps it.
+// HashEntries returns the content hash of a batch, as stored in the log.
 var HashEntries = validate.HashEntries
 
-// Surface is what the port answers, each path with who may ask for it: credentials as
-// TestSurface_WhoMayAsk names them.
-func Surface(t *testing.T) map[string][]string {
+// AllowedCredentials maps each path in the route table to the credentials that may request it. The
+// credentials have the names that TestRoutes_EnforcePermissions uses.
+func AllowedCredentials(t *testing.T) map[string][]string {
 	may := map[route.Permission][]string{
 		route.Public:      {"none", "malformed", "expired", "revoked", "read", "write", "metrics", "admin", "member"},
 		route.AnyRole:     {"read", "write", "metrics", "admin", "member"},
@@ -38,7 +38,7 @@ func Surface(t *testing.T) map[string][]string {
 		route.Member:      {"member"},
 	}
 	paths := make(map[string][]string)
-	srv, _ := startSingle(t)
+	srv, _ := startSingleMember(t)
 	for _, rt := range srv.routes(Options{}) {
 		paths[strings.NewReplacer("{$}", "", "{name}", "node").Replace(rt.Pattern)] = may[rt.Permission]
 	}

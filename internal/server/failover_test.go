@@ -19,15 +19,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// writer sends batches of its own until each is acknowledged, to members in
-type writer struct {
-	producer byte
-	rand     *rand.Rand
-	trackers []*caller
-	acked    *atomic.Int64
+// retryingWriter sends the batches of one producer to random members, and retries each batch until
+// it is acknowledged.
+type retryingWriter struct {
+	producer   byte
+	rand       *rand.Rand
+	clients    []*testClient
+	ackedCount *atomic.Int64
 }
 
-func (w *writer) run(ctx context.Context, t *testing.T, batches int) {
+func (w *retryingWriter) run(ctx context.Context, t *testing.T, batches int) {
 	for seq := uint64(1); seq <= uint64(batches); seq++ {
 		if !w.send(ctx, t, seq) {
 			return
@@ -35,16 +36,16 @@ func (w *writer) run(ctx context.Context, t *testing.T, batches int) {
 	}
 }
 
-// send repeats one batch until it is acknowledged, and says whether it was.
-func (w *writer) send(ctx context.Context, t *testing.T, seq uint64) bool {
+// send retries one batch until it is acknowledged, and reports whether it was.
+func (w *retryingWriter) send(ctx context.Context, t *testing.T, seq uint64) bool {
 	b := batchOf(w.producer, seq, entry(t, "m", fmt.Sprintf("%d-%d", w.producer, seq), int64(seq)))
 	for {
 		try, cancel := context.WithTimeout(ctx, 10*time.Second)
-		_, err := w.trackers[w.rand.IntN(len(w.trackers))].tracker().Ingest(try, ingest(b))
+		_, err := w.clients[w.rand.IntN(len(w.clients))].tracker().Ingest(try, ingestRequest(b))
 		cancel()
 		switch {
 		case err == nil:
-			w.acked.Add(1)
+			w.ackedCount.Add(1)
 			return true
 		case ctx.Err() != nil:
 			t.Errorf("producer %d gave up at batch %d: %v", w.producer, seq, err)
@@ -56,7 +57,8 @@ func (w *writer) send(ctx context.Context, t *testing.T, seq uint64) bool {
 	}
 }
 
-// Leaders are killed while many clients write: every acknowledged batch is
+// Leaders are killed while many clients write. Every member ingests every acknowledged batch
+// exactly once.
 func TestFailover_EveryAcknowledgedBatchOnceOnEveryMember(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -71,9 +73,9 @@ func TestFailover_EveryAcknowledgedBatchOnceOnEveryMember(t *testing.T) {
 		var acked atomic.Int64
 		var running sync.WaitGroup
 		for i := range writers {
-			w := &writer{producer: byte(i + 1), rand: rand.New(rand.NewPCG(seed, uint64(i))), acked: &acked}
+			w := &retryingWriter{producer: byte(i + 1), rand: rand.New(rand.NewPCG(seed, uint64(i))), ackedCount: &acked}
 			for j := range cluster.Len() {
-				w.trackers = append(w.trackers, dial(t, cluster.Addr(j)))
+				w.clients = append(w.clients, dial(t, cluster.Addr(j)))
 			}
 			running.Go(func() { w.run(ctx, t, batches) })
 		}
@@ -103,7 +105,7 @@ func TestFailover_EveryAcknowledgedBatchOnceOnEveryMember(t *testing.T) {
 			for p := 1; p <= writers; p++ {
 				for seq := 1; seq <= batches; seq++ {
 					if name := fmt.Sprintf("%d-%d", p, seq); got[name] != 1 {
-						t.Errorf("member %d counts batch %s %d times, want once", i, name, got[name])
+						t.Errorf("member %d ingested batch %s %d times, want once", i, name, got[name])
 					}
 				}
 			}
@@ -111,8 +113,8 @@ func TestFailover_EveryAcknowledgedBatchOnceOnEveryMember(t *testing.T) {
 	})
 }
 
-// waitFor waits for a condition.
-func waitFor(ctx context.Context, t testing.TB, what string, ok func() bool) {
+// waitFor waits until ok returns true. It fails the test if ctx ends first.
+func waitFor(ctx context.Context, t testing.TB, desc string, ok func() bool) {
 	t.Helper()
 	tick := time.NewTicker(2 * time.Millisecond)
 	defer tick.Stop()
@@ -120,7 +122,7 @@ func waitFor(ctx context.Context, t testing.TB, what string, ok func() bool) {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			t.Fatalf("waited in vain for %s", what)
+			t.Fatalf("timed out waiting for %s", desc)
 		}
 		if t.Failed() {
 			t.FailNow()
@@ -129,7 +131,7 @@ func waitFor(ctx context.Context, t testing.TB, what string, ok func() bool) {
 }
 
 // A write that arrives while there is no leader waits for the next one.
-func TestForward_HoldsThroughAnElection(t *testing.T) {
+func TestForward_WaitsForAnElection(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
@@ -137,51 +139,52 @@ func TestForward_HoldsThroughAnElection(t *testing.T) {
 		tracker := dial(t, cluster.Addr(follower)).tracker()
 		cluster.Kill(cluster.Leader())
 		start := time.Now()
-		if _, err := tracker.Ingest(context.Background(), ingest(batchOf(1, 1, entry(t, "m", "a", 1)))); err != nil {
+		if _, err := tracker.Ingest(context.Background(), ingestRequest(batchOf(1, 1, entry(t, "m", "a", 1)))); err != nil {
 			t.Errorf("Ingest right after the death of the leader: %v", err)
 		}
-		t.Logf("held for %v", time.Since(start))
+		t.Logf("the write waited for %v", time.Since(start))
 		if _, err := tracker.Query(context.Background(), connect.NewRequest(&dmtv1.QueryRequest{Metric: "m"})); err != nil {
 			t.Errorf("Query: %v", err)
 		}
 	})
 }
 
-// Without a quorum writes and linearizable reads fail in time and say why;
+// Without a quorum, writes and linearizable reads fail with no_leader before their deadline. Stale
+// reads and the status still work.
 func TestUnavailable_WithoutAQuorum(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
 		ctx := context.Background()
-		if _, err := dial(t, cluster.Addr(0)).tracker().Ingest(ctx, ingest(batchOf(1, 1, entry(t, "m", "a", 1)))); err != nil {
+		if _, err := dial(t, cluster.Addr(0)).tracker().Ingest(ctx, ingestRequest(batchOf(1, 1, entry(t, "m", "a", 1)))); err != nil {
 			t.Fatal(err)
 		}
 		cluster.WaitEqual()
 		cluster.Kill(0)
 		cluster.Kill(1)
 		tracker := dial(t, cluster.Addr(2)).tracker()
-		f := func(what string, call func(context.Context) error, want string) {
+		f := func(desc string, call func(context.Context) error, want string) {
 			t.Helper()
 			ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 			defer cancel()
 			if got := rejectionOf(call(ctx)).String(); got != want {
-				t.Errorf("%s: %s, want %s", what, got, want)
+				t.Errorf("%s: %s, want %s", desc, got, want)
 			}
 			if ctx.Err() != nil {
-				t.Errorf("%s: no answer before its deadline", what)
+				t.Errorf("%s: no response before its deadline", desc)
 			}
 		}
 		query := func(read string) func(context.Context) error {
 			return func(ctx context.Context) error {
 				res, err := tracker.Query(ctx, connect.NewRequest(&dmtv1.QueryRequest{Metric: "m", Read: read}))
 				if err == nil && (res.Msg.Results[0].Count != 1 || res.Msg.Read != read) {
-					t.Errorf("%s query answers %v", read, res.Msg)
+					t.Errorf("%s query returns %v", read, res.Msg)
 				}
 				return err
 			}
 		}
 		f("write", func(ctx context.Context) error {
-			_, err := tracker.Ingest(ctx, ingest(batchOf(1, 2, entry(t, "m", "a", 2))))
+			_, err := tracker.Ingest(ctx, ingestRequest(batchOf(1, 2, entry(t, "m", "a", 2))))
 			return err
 		}, "unavailable no_leader ")
 		f("linearizable read", query("linearizable"), "unavailable no_leader ")
@@ -197,8 +200,8 @@ func TestUnavailable_WithoutAQuorum(t *testing.T) {
 	})
 }
 
-// A leader that is cut off answers no linearizable read from its old state.
-func TestPartition_OldLeaderAnswersNothing(t *testing.T) {
+// A partitioned leader does not serve linearizable reads from its old state.
+func TestPartition_OldLeaderServesNoLinearizableRead(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
@@ -207,9 +210,9 @@ func TestPartition_OldLeaderAnswersNothing(t *testing.T) {
 		cluster.Partition(old)
 		leader := cluster.Leader()
 		if leader == old {
-			t.Fatalf("member %d leads although it is cut off", old)
+			t.Fatalf("member %d leads although it is partitioned", old)
 		}
-		if _, err := dial(t, cluster.Addr(leader)).tracker().Ingest(ctx, ingest(batchOf(1, 1, entry(t, "m", "a", 1)))); err != nil {
+		if _, err := dial(t, cluster.Addr(leader)).tracker().Ingest(ctx, ingestRequest(batchOf(1, 1, entry(t, "m", "a", 1)))); err != nil {
 			t.Fatalf("Ingest at the majority: %v", err)
 		}
 		short, cancel := context.WithTimeout(ctx, time.Second)
@@ -226,8 +229,9 @@ func TestPartition_OldLeaderAnswersNothing(t *testing.T) {
 	})
 }
 
-// Values without a request_id are counted once by the retries of the members
-func TestAddValues_RetriesOfTheMembersCountOnce(t *testing.T) {
+// Values without a request_id are ingested once, although the follower retries them after the
+// leader is killed.
+func TestAddValues_ForwardingRetriesAreDeduplicated(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
@@ -255,10 +259,10 @@ func TestAddValues_RetriesOfTheMembersCountOnce(t *testing.T) {
 		cluster.Restart(leader)
 		cluster.WaitReady()
 		cluster.WaitEqual()
-		if got := counted(t, cluster.Server(leader)); got != uint64(acked.Load()) {
-			t.Errorf("%d values counted, %d acknowledged", got, acked.Load())
+		if got := storedValueCount(t, cluster.Server(leader)); got != uint64(acked.Load()) {
+			t.Errorf("%d values ingested, %d acknowledged", got, acked.Load())
 		}
-		// One producer per request at once, not one per request.
+		// The pool needs one producer per concurrent request, not one per request.
 		producers := 0
 		cluster.Server(follower).Node().Store().Producers(func(storage.ProducerID, storage.ProducerState) { producers++ })
 		if producers > 3*4 {
@@ -267,12 +271,12 @@ func TestAddValues_RetriesOfTheMembersCountOnce(t *testing.T) {
 	})
 }
 
-// checkThroughFailover kills the leader while senders go on, starts it again when there is
-// another one, and then checks how many values of "lat" the nodes n0, n1 … have.
+// checkThroughFailover kills the leader while senders are running, and restarts it after the
+// election. It then checks the number of values of "lat" on the nodes n0, n1 and so on.
 func checkThroughFailover(t *testing.T, c *clustertest.Cluster, sending *sync.WaitGroup, want []uint64) {
 	t.Helper()
 	killed := c.Leader()
-	waitFor(t.Context(), t, "some values", func() bool { return counted(t, c.Server(killed)) > 0 })
+	waitFor(t.Context(), t, "some values", func() bool { return storedValueCount(t, c.Server(killed)) > 0 })
 	c.Kill(killed)
 	c.Leader()
 	c.Restart(killed)
@@ -285,7 +289,7 @@ func checkThroughFailover(t *testing.T, c *clustertest.Cluster, sending *sync.Wa
 			t.Fatal(err)
 		}
 		if got := res.Msg.GetResults()[0].GetCount(); got != n {
-			t.Errorf("%s: %d values are counted, it had %d", node, got, n)
+			t.Errorf("%s: %d values are ingested, want %d", node, got, n)
 		}
 	}
 }
@@ -302,14 +306,14 @@ func TestForward_RetriesCoalescedRequests(t *testing.T) {
 		var sending sync.WaitGroup
 		for i := range byte(clients) {
 			sending.Go(func() {
-				if _, err := dial(t, follower).tracker().Ingest(t.Context(), ingest(batchOf(i+1, 1, entry(t, "m", "a", 1)))); err != nil {
+				if _, err := dial(t, follower).tracker().Ingest(t.Context(), ingestRequest(batchOf(i+1, 1, entry(t, "m", "a", 1)))); err != nil {
 					t.Errorf("Ingest of client %d: %v", i, err)
 				}
 			})
 		}
 		sending.Wait()
-		if got := counted(t, cluster.Server(cluster.Leader())); got != clients {
-			t.Errorf("%d values counted, want %d", got, clients)
+		if got := storedValueCount(t, cluster.Server(cluster.Leader())); got != clients {
+			t.Errorf("%d values ingested, want %d", got, clients)
 		}
 	})
 }

@@ -24,10 +24,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// A fleet of OTLP senders and scraped targets is counted exactly, except for the baselines
-// of internal/stream/DESIGN.md, while requests are repeated and reordered and leaders change.
-// OTLP senders change between exponential buckets and explicit ones of several layouts.
-// The seed alone decides the requests and the expected counts.
+// The values of a fleet of OTLP senders and scraped targets are ingested exactly once, except for
+// the baselines of internal/stream/DESIGN.md. Meanwhile requests are repeated and reordered, and
+// leaders change. OTLP senders switch between exponential buckets and several layouts of explicit
+// buckets. The seed alone determines the requests and the expected counts.
 func TestFleet_MatchesModel(t *testing.T) {
 	t.Parallel()
 	seeds := uint64(3)
@@ -101,7 +101,7 @@ func checkFleetCounts(t *testing.T, s *server.Server, want map[fleetMetric]uint6
 	maps.Copy(all, got)
 	for metric := range all {
 		if got[metric] != want[metric] {
-			t.Errorf("%v: %d values are counted, want %d", metric, got[metric], want[metric])
+			t.Errorf("%v: %d values are ingested, want %d", metric, got[metric], want[metric])
 		}
 	}
 }
@@ -119,20 +119,20 @@ func (b fleetBins) total() (n uint64) {
 // fleetPoint is one histogram of an export or a scrape.
 type fleetPoint struct {
 	fleetMetric
-	start, at time.Time
-	bins      fleetBins
-	step      int // if not 0, OTLP has explicit buckets that are this many bins wide
+	start, at           time.Time
+	bins                fleetBins
+	explicitBucketWidth int // if not 0, the OTLP export uses explicit buckets that are this many bins wide
 }
 
-// explicit converts the exponential histogram of a point to explicit buckets.
-func (p fleetPoint) explicit(from *metrics.ExponentialHistogram) *metrics.Metric_Histogram {
+// toExplicitBuckets converts the exponential histogram of a point to explicit buckets.
+func (p fleetPoint) toExplicitBuckets(from *metrics.ExponentialHistogram) *metrics.Metric_Histogram {
 	e := from.DataPoints[0]
 	h := &metrics.HistogramDataPoint{
 		Attributes: e.Attributes, StartTimeUnixNano: e.StartTimeUnixNano, TimeUnixNano: e.TimeUnixNano,
-		Count: e.Count, BucketCounts: make([]uint64, (len(p.bins)-1)/p.step+1),
+		Count: e.Count, BucketCounts: make([]uint64, (len(p.bins)-1)/p.explicitBucketWidth+1),
 	}
 	for i, n := range p.bins {
-		if h.BucketCounts[i/p.step] += n; i > 0 && i%p.step == 0 {
+		if h.BucketCounts[i/p.explicitBucketWidth] += n; i > 0 && i%p.explicitBucketWidth == 0 {
 			h.ExplicitBounds = append(h.ExplicitBounds, math.Ldexp(1, i))
 		}
 	}
@@ -145,9 +145,9 @@ type fleetRequest struct {
 	body        []byte
 }
 
-func (r fleetRequest) post(t testing.TB, addr string) (status int, answer string) {
+func (r fleetRequest) post(t testing.TB, addr string) (status int, response string) {
 	if r.remoteWrite {
-		return write(t, addr, r.body)
+		return remoteWrite(t, addr, r.body)
 	}
 	return postExport(t, addr, "application/x-protobuf", "", r.body)
 }
@@ -155,18 +155,20 @@ func (r fleetRequest) post(t testing.TB, addr string) (status int, answer string
 // deliver retries until a member accepts the whole request, and reports whether one did.
 func (r fleetRequest) deliver(t *testing.T, addrs []string, random *rand.Rand) bool {
 	for deadline := time.Now().Add(hangTimeout); ; time.Sleep(50 * time.Millisecond) {
-		status, answer := r.post(t, addrs[random.IntN(len(addrs))])
-		if status/100 == 2 && !strings.Contains(answer, "refused") { // OTLP notes baselines
+		status, response := r.post(t, addrs[random.IntN(len(addrs))])
+		// a successful OTLP response may still have a message about baselines
+		if status/100 == 2 && !strings.Contains(response, "refused") {
 			return true
 		}
 		if status != 0 && status != http.StatusServiceUnavailable || time.Now().After(deadline) {
-			t.Errorf("request: %d %q, want it accepted", status, answer)
+			t.Errorf("request: %d %q, want it accepted", status, response)
 			return false
 		}
 	}
 }
 
-// fleetExport encodes the points of one resource, given as names and values in turns.
+// fleetExport encodes the points of one resource. resource holds alternating attribute names and
+// values.
 func fleetExport(t testing.TB, resource []string, cumulative bool, points []fleetPoint) fleetRequest {
 	temporality := metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_DELTA
 	if cumulative {
@@ -178,8 +180,8 @@ func fleetExport(t testing.TB, resource []string, cumulative bool, points []flee
 		export = exportOf("", p.name, temporality, p.start, p.at, p.bins[:]...)
 		metric := export.ResourceMetrics[0].ScopeMetrics[0].Metrics[0]
 		metric.GetExponentialHistogram().DataPoints[0].Attributes = []*common.KeyValue{attribute("route", p.route)}
-		if p.step > 0 {
-			metric.Data = p.explicit(metric.GetExponentialHistogram())
+		if p.explicitBucketWidth > 0 {
+			metric.Data = p.toExplicitBuckets(metric.GetExponentialHistogram())
 		}
 		all = append(all, metric)
 	}
@@ -199,8 +201,8 @@ func (p fleetPoint) labels(target []string) []byte {
 	return writetest.Labels(append([]string{"__name__", p.name, "route", p.route}, target...)...)
 }
 
-// scraped encodes the point as a series of remote write.
-func (p fleetPoint) scraped(target []string) []byte {
+// remoteWriteSeries encodes the point as a series of remote write.
+func (p fleetPoint) remoteWriteSeries(target []string) []byte {
 	h := &dto.Histogram{
 		SampleCount:  proto.Uint64(p.bins.total()),
 		PositiveSpan: []*dto.BucketSpan{{Offset: proto.Int32(1), Length: proto.Uint32(uint32(len(p.bins)))}},
@@ -212,8 +214,8 @@ func (p fleetPoint) scraped(target []string) []byte {
 	return writetest.Histogram(p.labels(target), p.at, h)
 }
 
-// stale encodes the stale marker of the point's series.
-func (p fleetPoint) stale(target []string) []byte {
+// staleMarker encodes the stale marker of the point's series.
+func (p fleetPoint) staleMarker(target []string) []byte {
 	return writetest.Sample(p.labels(target), p.at, math.Float64frombits(0x7ff0000000000002))
 }
 
@@ -223,7 +225,7 @@ type fleetModel struct {
 	random *rand.Rand
 	begin  time.Time
 
-	senders [][]fleetRequest // each in the order of delivery; senders run concurrently
+	senders [][]fleetRequest // each sender's requests in delivery order; senders run concurrently
 	want    map[fleetMetric]uint64
 }
 
@@ -238,12 +240,12 @@ func (m *fleetModel) addSenders() {
 		add("instance", otlpSender{resource: []string{"host.name", "a", "service.instance.id", "1"}, restarts: true})
 		add("host", otlpSender{resource: []string{"host.name", "b"}, restarts: true})
 		add("old", otlpSender{resource: []string{"host.name", "c"}, age: 3 * time.Hour, restarts: true})
-		add("enriched", otlpSender{resource: []string{"host.name", "d"}, added: []string{"k8s.node.name", "n"}})
-		add("enriched_old", otlpSender{resource: []string{"host.name", "e"}, added: []string{"k8s.node.name", "n"}, age: time.Hour})
-		add("enriched_instance", otlpSender{resource: []string{"host.name", "f", "service.instance.id", "2"}, added: []string{"container.id", "c"}})
-		add("late_instance", otlpSender{resource: []string{"host.name", "g"}, added: []string{"service.instance.id", "3"}, addsInstance: true})
-		for pod := range 3 { // with one start time
-			add("pods", otlpSender{resource: []string{"host.name", "h", "k8s.pod.uid", fmt.Sprint(pod)}, added: []string{"k8s.namespace.name", "shop"}})
+		add("enriched", otlpSender{resource: []string{"host.name", "d"}, addedAttributes: []string{"k8s.node.name", "n"}})
+		add("enriched_old", otlpSender{resource: []string{"host.name", "e"}, addedAttributes: []string{"k8s.node.name", "n"}, age: time.Hour})
+		add("enriched_instance", otlpSender{resource: []string{"host.name", "f", "service.instance.id", "2"}, addedAttributes: []string{"container.id", "c"}})
+		add("late_instance", otlpSender{resource: []string{"host.name", "g"}, addedAttributes: []string{"service.instance.id", "3"}, addsInstance: true})
+		for pod := range 3 { // the three pods share one start time
+			add("pods", otlpSender{resource: []string{"host.name", "h", "k8s.pod.uid", fmt.Sprint(pod)}, addedAttributes: []string{"k8s.namespace.name", "shop"}})
 		}
 		m.addJobs(kind+"_jobs", cumulative)
 	}
@@ -254,7 +256,7 @@ func (m *fleetModel) addSenders() {
 // observe adds a few values, and returns their number.
 func (m *fleetModel) observe(b *fleetBins) uint64 {
 	n := 1 + m.random.Uint64N(5)
-	b[m.random.IntN(len(b)-1)] += n // the last bin is left to addTarget
+	b[m.random.IntN(len(b)-1)] += n // the last bin is reserved for addTarget
 	return n
 }
 
@@ -277,16 +279,16 @@ func (m *fleetModel) deliveryOrder(n int) (order []int) {
 	return order
 }
 
-// otlpSender describes a process that exports once a minute. Its first error comes after
-// more than ten minutes.
+// otlpSender describes a process that exports once a minute. Its first value for the route "error"
+// comes after more than ten minutes.
 type otlpSender struct {
-	name         string
-	cumulative   bool
-	resource     []string
-	added        []string      // attributes that a Collector adds late and drops again
-	addsInstance bool          // the added attribute is service.instance.id
-	age          time.Duration // of the process when the test begins
-	restarts     bool
+	name            string
+	cumulative      bool
+	resource        []string
+	addedAttributes []string      // attributes that a Collector adds late and drops again
+	addsInstance    bool          // the added attribute is service.instance.id
+	age             time.Duration // age of the process when the test begins
+	restarts        bool
 }
 
 // otlpExport is an export before it is encoded.
@@ -296,13 +298,13 @@ type otlpExport struct {
 }
 
 func (m *fleetModel) addOTLP(s otlpSender) {
-	exports := m.exportsOf(s)
-	model := cumulativeModel{streams: make(map[cumulativeKey]*cumulativeState), heard: make(map[bool]time.Time), want: m.want}
+	exports := m.simulateExports(s)
+	model := cumulativeModel{streams: make(map[cumulativeKey]*cumulativeState), firstExportAt: make(map[bool]time.Time), want: m.want}
 	var requests []fleetRequest
 	for _, i := range m.deliveryOrder(len(exports)) {
 		resource := s.resource
 		if exports[i].enriched {
-			resource = slices.Concat(resource, s.added)
+			resource = slices.Concat(resource, s.addedAttributes)
 		}
 		requests = append(requests, fleetExport(m.t, resource, s.cumulative, exports[i].points))
 		if s.cumulative {
@@ -312,9 +314,9 @@ func (m *fleetModel) addOTLP(s otlpSender) {
 	m.senders = append(m.senders, requests)
 }
 
-// exportsOf simulates the process. It predicts the counts of a delta sender, which do not
+// simulateExports simulates the process. It predicts the counts of a delta sender, which do not
 // depend on the order of delivery.
-func (m *fleetModel) exportsOf(s otlpSender) (exports []otlpExport) {
+func (m *fleetModel) simulateExports(s otlpSender) (exports []otlpExport) {
 	const minutes = 20
 	firstError, restart := 11+m.random.IntN(4), 16+m.random.IntN(3)
 	addAt, dropAt := 1+m.random.IntN(12), 13+m.random.IntN(6)
@@ -325,11 +327,12 @@ func (m *fleetModel) exportsOf(s otlpSender) (exports []otlpExport) {
 		dropAt = min(dropAt, firstError)
 	}
 	start := m.begin.Add(-s.age)
-	var bins [2]fleetBins // of the routes "ok" and "error"
+	var bins [2]fleetBins // bins of the routes "ok" and "error"
 	bins[0][0] = uint64(s.age / time.Minute)
 	step := m.random.IntN(3)
 	for n := range minutes {
-		if s.restarts && n == restart || m.random.IntN(10) == 0 { // a deploy, or a Collector that converts
+		// a deployment or a Collector changes the bucket layout
+		if s.restarts && n == restart || m.random.IntN(10) == 0 {
 			step = m.random.IntN(4)
 		}
 		at := m.begin.Add(time.Duration(n+1) * time.Minute)
@@ -340,7 +343,7 @@ func (m *fleetModel) exportsOf(s otlpSender) (exports []otlpExport) {
 		if n == firstError || n > firstError && m.random.IntN(2) == 0 {
 			m.observe(&bins[1])
 		}
-		e := otlpExport{enriched: s.added != nil && n >= addAt && n < dropAt}
+		e := otlpExport{enriched: s.addedAttributes != nil && n >= addAt && n < dropAt}
 		for i, route := range []string{"ok", "error"} {
 			if bins[i].total() > 0 {
 				e.points = append(e.points, fleetPoint{fleetMetric{s.name, route}, start, at, bins[i], step})
@@ -356,12 +359,13 @@ func (m *fleetModel) exportsOf(s otlpSender) (exports []otlpExport) {
 	return exports
 }
 
-// cumulativeModel predicts the counts of one cumulative process. With and without the added
-// attributes it is two senders.
+// cumulativeModel predicts the counts of one cumulative process. The process counts as two senders:
+// one with the added attributes, and one without.
 type cumulativeModel struct {
 	streams map[cumulativeKey]*cumulativeState
-	heard   map[bool]time.Time // first export of each sender that has a stream, by otlpExport.enriched
-	want    map[fleetMetric]uint64
+	// time of the first export of each sender that has a stream, keyed by otlpExport.enriched
+	firstExportAt map[bool]time.Time
+	want          map[fleetMetric]uint64
 }
 
 type cumulativeKey struct {
@@ -371,12 +375,12 @@ type cumulativeKey struct {
 
 type cumulativeState struct {
 	enriched bool
-	total    uint64 // counted or part of the baseline
+	total    uint64 // values that were ingested or are part of the baseline
 }
 
 func (c *cumulativeModel) receive(e otlpExport) {
-	if _, ok := c.heard[e.enriched]; !ok {
-		c.heard[e.enriched] = e.points[0].at
+	if _, ok := c.firstExportAt[e.enriched]; !ok {
+		c.firstExportAt[e.enriched] = e.points[0].at
 	}
 	for _, p := range e.points {
 		key := cumulativeKey{p.route, p.start}
@@ -384,8 +388,8 @@ func (c *cumulativeModel) receive(e otlpExport) {
 		if s == nil {
 			s = new(cumulativeState)
 			c.streams[key] = s
-			if young := p.at.Sub(p.start) <= stream.MaxStartAge; !young && !p.at.After(c.heard[e.enriched]) {
-				s.total = p.bins.total() // a baseline
+			if young := p.at.Sub(p.start) <= stream.MaxStartAge; !young && !p.at.After(c.firstExportAt[e.enriched]) {
+				s.total = p.bins.total() // the point is a baseline, so its values are not ingested
 			}
 		}
 		total := max(s.total, p.bins.total())
@@ -397,14 +401,14 @@ func (c *cumulativeModel) receive(e otlpExport) {
 			return
 		}
 	}
-	delete(c.heard, !e.enriched) // a sender's record goes with its last stream
+	delete(c.firstExportAt, !e.enriched) // a sender's record is deleted with its last stream
 }
 
 // addJobs adds short, overlapping jobs that have one resource and export once.
 func (m *fleetModel) addJobs(name string, cumulative bool) {
 	var jobs, requests []fleetRequest
 	for n := range 12 {
-		p := fleetPoint{fleetMetric: fleetMetric{name, "ok"}, start: m.begin.Add(time.Duration(n) * 20 * time.Second), step: n % 3}
+		p := fleetPoint{fleetMetric: fleetMetric{name, "ok"}, start: m.begin.Add(time.Duration(n) * 20 * time.Second), explicitBucketWidth: n % 3}
 		p.at = p.start.Add(time.Duration(m.random.IntN(60))*time.Second + 700*time.Millisecond)
 		m.want[p.fleetMetric] += m.observe(&p.bins)
 		jobs = append(jobs, fleetExport(m.t, []string{"host.name", "cron", "service.name", name}, cumulative, []fleetPoint{p}))
@@ -415,20 +419,21 @@ func (m *fleetModel) addJobs(name string, cumulative bool) {
 	m.senders = append(m.senders, requests)
 }
 
-// addTarget adds a target that two replicas scrape every 15 s, until one of them dies. It has
-// three phases: from the first scrape, from a restart, and from a relabelling that adds a label.
+// addTarget adds a target that two Prometheus replicas scrape every 15 s, until one replica dies.
+// The target has three phases, which begin with the first scrape, a restart, and a relabelling that
+// adds a label.
 //
-// Values that no counted scrape has seen are lost at the end of a phase. To keep the counts
-// exact, the target is idle for the last scrapes of a phase, and only repeated requests arrive
-// in a later phase.
+// Values that appear in no ingested scrape are lost at the end of a phase. To keep the counts
+// exact, the target is idle for the last scrapes of a phase, and only repeated requests arrive in a
+// later phase.
 func (m *fleetModel) addTarget(name, addedLabel string) {
 	const (
 		first, restarted, relabelled = 0, 1, 2
-		scrapes, idleScrapes         = 12, 3 // in each phase
+		scrapes, idleScrapes         = 12, 3 // numbers of scrapes per phase
 	)
 	dying, diesAt := m.random.IntN(2), 1+m.random.IntN(3*scrapes)
 	ok, failed := fleetPoint{fleetMetric: fleetMetric{name, "ok"}}, fleetPoint{fleetMetric: fleetMetric{name, "error"}}
-	ok.bins[len(ok.bins)-1] = 500 // history, in a bin whose decrease reveals the restart
+	ok.bins[len(ok.bins)-1] = 500 // old values, in a bin whose decrease reveals the restart
 	labels := []string{"job", "web", "instance", name}
 	var requests []fleetRequest
 	for phase := range 3 {
@@ -446,7 +451,7 @@ func (m *fleetModel) addTarget(name, addedLabel string) {
 		var sent []fleetRequest
 		for n := range scrapes {
 			if n < scrapes-idleScrapes {
-				if added := m.observe(&ok.bins); n > 0 || phase == restarted { // else a baseline
+				if added := m.observe(&ok.bins); n > 0 || phase == restarted { // otherwise the scrape is a baseline
 					m.want[ok.fleetMetric] += added
 				}
 				if n == firstError && phase == first {
@@ -466,11 +471,11 @@ func (m *fleetModel) addTarget(name, addedLabel string) {
 				var series [][]byte
 				for _, p := range ended {
 					p.at = at
-					series = append(series, p.stale(slices.Concat(oldLabels, from)))
+					series = append(series, p.staleMarker(slices.Concat(oldLabels, from)))
 				}
 				for _, p := range []fleetPoint{ok, failed} {
 					if p.at = at; p.bins.total() > 0 {
-						series = append(series, p.scraped(slices.Concat(labels, from)))
+						series = append(series, p.remoteWriteSeries(slices.Concat(labels, from)))
 					}
 				}
 				sent = append(sent, fleetRequest{remoteWrite: true, body: writetest.Folded(series...)})
@@ -478,7 +483,7 @@ func (m *fleetModel) addTarget(name, addedLabel string) {
 			ended = nil
 		}
 		earlier := len(requests)
-		requests = append(requests, sent[0]) // it decides the baseline
+		requests = append(requests, sent[0]) // deliver the first scrape first, because it determines the baseline
 		for _, i := range m.deliveryOrder(len(sent)) {
 			if requests = append(requests, sent[i]); earlier > 0 && m.random.IntN(8) == 0 {
 				requests = append(requests, requests[m.random.IntN(earlier)])

@@ -13,10 +13,11 @@ import (
 )
 
 // BenchmarkMemberYear reports the heap of a whole member on days 10 and 365, and after a restart.
-// It gets one OTLP point a day of 20,000 series, on 400 pods that are all replaced every day.
+// The member receives one OTLP point a day for each of 20,000 series, from 400 pods that are all
+// replaced every day.
 //
-// The member's clock jumps by days, but streams expire by a timer in real time. So the limit on
-// streams stands in for it, and keeps the checkpoints of seven days.
+// The member's clock jumps by days, but the timer that expires streams runs in real time. The
+// stream limit therefore replaces expiry here, and keeps the checkpoints of seven days.
 func BenchmarkMemberYear(b *testing.B) {
 	const pods, routes = 400, 50
 	var ahead atomic.Int64
@@ -46,7 +47,7 @@ func BenchmarkMemberYear(b *testing.B) {
 		flush()
 		var heap runtime.MemStats
 		runtime.GC()
-		runtime.GC() // empties the pools
+		runtime.GC() // the second collection empties the sync.Pools
 		runtime.ReadMemStats(&heap)
 		b.ReportMetric(float64(heap.HeapAlloc)/(1<<20), name+"-MiB")
 	}
@@ -55,7 +56,7 @@ func BenchmarkMemberYear(b *testing.B) {
 	random := rand.New(rand.NewPCG(365, 0))
 	for day := 1; day <= 365; day++ {
 		ahead.Add(int64(24 * time.Hour))
-		if err := srv.Node().AcceptClock(b.Context()); err != nil { // or the jump would hold expiry
+		if err := srv.Node().AcceptClock(b.Context()); err != nil { // otherwise the clock jump would suspend expiry
 			b.Fatal(err)
 		}
 		now := srv.Node().Now()
@@ -65,11 +66,11 @@ func BenchmarkMemberYear(b *testing.B) {
 				points[i] = fleetPoint{fleetMetric: fleetMetric{"lat", fmt.Sprint("/", i)}, start: now.Add(-time.Minute), at: now}
 				points[i].bins[random.IntN(len(points[i].bins))]++
 			}
-			// As long as the names that a Deployment gives.
+			// The names are as long as the pod names of a Kubernetes Deployment.
 			service, name := fmt.Sprint("svc-", pod/10), fmt.Sprintf("svc-%d-%010x-%05x", pod/10, day, pod)
 			r := fleetExport(b, []string{"service.name", service, "k8s.pod.name", name}, true, points)
-			if status, answer := r.post(b, srv.Addr()); status/100 != 2 || answer != "" {
-				b.Fatalf("day %d: %d %q, want the request accepted", day, status, answer)
+			if status, response := r.post(b, srv.Addr()); status/100 != 2 || response != "" {
+				b.Fatalf("day %d: %d %q, want the request accepted", day, status, response)
 			}
 		}
 		if flush(); day == 10 || day == 365 {

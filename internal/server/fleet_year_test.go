@@ -16,15 +16,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// The live size of the fleet in TestFleet_YearOfRollouts.
+// These constants give the live size of the fleet in TestFleet_YearOfRollouts.
 const (
 	yearPods    = 2
 	yearMetrics = 10
 	yearStreams = yearPods * yearMetrics
 )
 
-// A roll-out replaces all pods and metrics every day. Limits of twice the live size suffice
-// for a year. The points are backdated, and the last ones are of the present.
+// A roll-out replaces all pods and metrics every day. Limits of twice the live size suffice for a
+// year. The points are backdated, so that the year ends at the present.
 func TestFleet_YearOfRollouts(t *testing.T) {
 	t.Parallel()
 	for _, protocol := range []string{"remote_write", "cumulative", "delta"} {
@@ -56,8 +56,8 @@ func runFleetYear(t *testing.T, protocol string) {
 	waitForStreamFormat(t, srv)
 	store := srv.Node().Store()
 
-	// For an hour after a backfill, alarms show the usage at the time of its data. So the last
-	// points wait for longer than that.
+	// For an hour after a backfill, alarms show the usage at the time of the backfilled data. The
+	// test therefore pauses for more than an hour before the last points.
 	const day, pause = 24 * time.Hour, 63 * time.Minute
 	m := fleetModel{t: t, random: rand.New(rand.NewPCG(365, 0)), want: make(map[fleetMetric]uint64)}
 	m.begin = time.Now().Add(pause - time.Duration(days)*day)
@@ -68,28 +68,30 @@ func runFleetYear(t *testing.T, protocol string) {
 			if d == days-1 && i == yearPods {
 				time.Sleep(pause)
 			}
-			if status, answer := r.post(t, srv.Addr()); status/100 != 2 || answer != "" {
-				t.Fatalf("day %d: %d %q, want the request accepted", d, status, answer)
+			if status, response := r.post(t, srv.Addr()); status/100 != 2 || response != "" {
+				t.Fatalf("day %d: %d %q, want the request accepted", d, status, response)
 			}
 			sent = append(sent, r)
 		}
-		// Besides the streams, there are the records of their senders and the watermark.
+		// Besides the stream checkpoints, the store has the records of their senders and the
+		// watermark.
 		if got, most := len(store.MarkKeys()), 2*yearStreams+2*yearPods+1; got > most {
 			t.Fatalf("day %d: %d checkpoints, want at most %d", d, got, most)
 		}
 	}
 	checkFleetCounts(t, srv, m.want)
 	if store.ForgottenMs() == 0 {
-		t.Error("no stream was forgotten")
+		t.Error("no stream was evicted")
 	}
 
 	before := sortedMarkKeys(store)
 	for i, r := range sent {
-		if i%11 > 0 && i < len(sent)-24 && i > 12 { // all of the first and the last days, and a sample between
+		// replay all requests of the first and last days, and a sample of the others
+		if i%11 > 0 && i < len(sent)-24 && i > 12 {
 			continue
 		}
-		if status, answer := r.post(t, srv.Addr()); status != http.StatusOK && status != http.StatusNoContent {
-			t.Fatalf("replay of request %d: %d %q, want success", i, status, answer)
+		if status, response := r.post(t, srv.Addr()); status != http.StatusOK && status != http.StatusNoContent {
+			t.Fatalf("replay of request %d: %d %q, want success", i, status, response)
 		}
 	}
 	checkFleetCounts(t, srv, m.want)
@@ -97,7 +99,8 @@ func runFleetYear(t *testing.T, protocol string) {
 		t.Errorf("the replay changed the set of checkpoints: %d before, %d after", len(before), len(after))
 	}
 
-	// The last release but one has been silent for a day, and still has its checkpoints.
+	// The previous release has been silent for a day. It still has its checkpoints, but its streams
+	// are not live.
 	time.Sleep(10 * time.Second) // lets the member update its alarms
 	if got := store.LiveStreams(); got != yearStreams {
 		t.Errorf("LiveStreams() = %d, want %d", got, yearStreams)
@@ -111,8 +114,9 @@ func sortedMarkKeys(store *storage.DB) []storage.MarkKey {
 	return slices.SortedFunc(slices.Values(store.MarkKeys()), func(a, b storage.MarkKey) int { return slices.Compare(a[:], b[:]) })
 }
 
-// releaseRequests returns the requests of the pods of one release: a minute after their start,
-// and a minute before the end of their day. Only remote write reports that they are replaced.
+// releaseRequests returns the requests of the pods of one release. Each pod sends a minute after
+// its start, and a minute before the end of its day. Only remote write sends stale markers when the
+// pods are replaced.
 func (m *fleetModel) releaseRequests(protocol string, release int, start, end time.Time, replaced bool) (requests []fleetRequest) {
 	var points [yearPods][yearMetrics]fleetPoint
 	for round, at := range []time.Time{start.Add(time.Minute), end.Add(-time.Minute)} {
@@ -131,7 +135,7 @@ func (m *fleetModel) releaseRequests(protocol string, release int, start, end ti
 				if added := m.observe(&p.bins); round > 0 || protocol != "remote_write" { // a first scrape is a baseline
 					m.want[p.fleetMetric] += added
 				}
-				series = append(series, p.scraped(target))
+				series = append(series, p.remoteWriteSeries(target))
 			}
 			if protocol == "remote_write" {
 				requests = append(requests, fleetRequest{remoteWrite: true, body: writetest.Folded(series...)})
@@ -147,7 +151,7 @@ func (m *fleetModel) releaseRequests(protocol string, release int, start, end ti
 	for pod := range points {
 		for _, p := range points[pod] {
 			p.at = end
-			markers = append(markers, p.stale([]string{"job", "web", "instance", fmt.Sprintf("web-%d-%d", release, pod)}))
+			markers = append(markers, p.staleMarker([]string{"job", "web", "instance", fmt.Sprintf("web-%d-%d", release, pod)}))
 		}
 	}
 	return append(requests, fleetRequest{remoteWrite: true, body: writetest.Folded(markers...)})

@@ -23,30 +23,30 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// past is a bucket far enough from the present that no test depends on the
-// hour it runs at.
-var past = time.Date(2020, 1, 2, 3, 4, 0, 0, time.UTC).Unix()
+// pastBucket is a bucket so far in the past that no test depends on the time at which it runs.
+var pastBucket = time.Date(2020, 1, 2, 3, 4, 0, 0, time.UTC).Unix()
 
-// longestTimeout is the longest of the HTTP timeouts of a server, that of idle connections.
+// longestTimeout is the server's longest HTTP timeout, which applies to idle connections.
 const longestTimeout = 2 * time.Minute
 
-// caller is one client connection, and counts how often the server has closed it.
-type caller struct {
-	t       testing.TB
-	address string
-	http    *http.Client
-	closed  *atomic.Int64
-	tracker func() dmtv1connect.TrackerClient
+// testClient is a client with a single connection. It counts how often the server has closed that
+// connection.
+type testClient struct {
+	t          testing.TB
+	address    string
+	httpClient *http.Client
+	closeCount *atomic.Int64
+	tracker    func() dmtv1connect.TrackerClient
 }
 
-// watchedConn counts when the other side closes it. How often one was opened would not
-// tell: the client leaves one that it could not write to in time.
-type watchedConn struct {
+// closeCountingConn counts when the server closes the connection. Counting new connections instead
+// would be wrong, because the client also abandons a connection that it could not write to in time.
+type closeCountingConn struct {
 	net.Conn
 	closed *atomic.Int64
 }
 
-func (c watchedConn) Read(b []byte) (int, error) {
+func (c closeCountingConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if err != nil && !errors.Is(err, net.ErrClosed) {
 		c.closed.Add(1)
@@ -54,13 +54,13 @@ func (c watchedConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// watchedTransport counts answers that end their connection.
-type watchedTransport struct {
+// closeCountingTransport counts the responses that close their connection.
+type closeCountingTransport struct {
 	http.RoundTripper
 	closed *atomic.Int64
 }
 
-func (t watchedTransport) RoundTrip(req *http.Request) (*http.Response, error) {
+func (t closeCountingTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	res, err := t.RoundTripper.RoundTrip(req)
 	if err == nil && res.Close {
 		t.closed.Add(1)
@@ -68,26 +68,26 @@ func (t watchedTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	return res, err
 }
 
-func dial(t testing.TB, address string) *caller {
-	c := &caller{t: t, address: address, closed: new(atomic.Int64)}
+func dial(t testing.TB, address string) *testClient {
+	c := &testClient{t: t, address: address, closeCount: new(atomic.Int64)}
 	transport := &http.Transport{
 		MaxConnsPerHost: 1,
 		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
 			conn, err := networkOf(t).DialContext(ctx, network, address)
-			return watchedConn{conn, c.closed}, err
+			return closeCountingConn{conn, c.closeCount}, err
 		},
 		DisableCompression: true,
 	}
-	c.http = &http.Client{Transport: watchedTransport{transport, c.closed}, Timeout: hangTimeout}
+	c.httpClient = &http.Client{Transport: closeCountingTransport{transport, c.closeCount}, Timeout: hangTimeout}
 	c.tracker = sync.OnceValue(func() dmtv1connect.TrackerClient {
-		return dmtv1connect.NewTrackerClient(c.http, "http://"+address)
+		return dmtv1connect.NewTrackerClient(c.httpClient, "http://"+address)
 	})
 	t.Cleanup(transport.CloseIdleConnections)
 	return c
 }
 
-// post does what curl does.
-func (c *caller) post(method, body string, headers ...string) (status int, answer string) {
+// post sends a JSON request to a Tracker RPC, as curl would.
+func (c *testClient) post(method, body string, headers ...string) (status int, response string) {
 	c.t.Helper()
 	req, err := http.NewRequest(http.MethodPost, "http://"+c.address+"/dmt.v1.Tracker/"+method, bytes.NewBufferString(body))
 	if err != nil {
@@ -97,22 +97,22 @@ func (c *caller) post(method, body string, headers ...string) (status int, answe
 	for i := 0; i < len(headers); i += 2 {
 		req.Header.Set(headers[i], headers[i+1])
 	}
-	res, err := c.http.Do(req)
+	res, err := c.httpClient.Do(req)
 	if err != nil {
 		c.t.Fatalf("POST %s: %v", method, err)
 	}
 	defer res.Body.Close()
 	b, err := io.ReadAll(res.Body)
 	if err != nil {
-		c.t.Fatalf("POST %s: read answer: %v", method, err)
+		c.t.Fatalf("POST %s: read response: %v", method, err)
 	}
 	return res.StatusCode, string(b)
 }
 
-// get fetches one of the plain pages.
-func (c *caller) get(path string) (status int, answer string) {
+// get sends a GET request and returns the status and body.
+func (c *testClient) get(path string) (status int, response string) {
 	c.t.Helper()
-	res, err := c.http.Get("http://" + c.address + path)
+	res, err := c.httpClient.Get("http://" + c.address + path)
 	if err != nil {
 		c.t.Fatalf("GET %s: %v", path, err)
 	}
@@ -124,7 +124,7 @@ func (c *caller) get(path string) (status int, answer string) {
 	return res.StatusCode, string(b)
 }
 
-// jsonError is an error of Connect as curl sees it.
+// jsonError is a Connect error in JSON form.
 type jsonError struct {
 	Code    string
 	Message string
@@ -139,15 +139,15 @@ type rejection struct{ code, reason, field string }
 
 func (r rejection) String() string { return fmt.Sprintf("%s %s %s", r.code, r.reason, r.field) }
 
-// parseRejection reads the answer to a refused JSON request.
-func parseRejection(t testing.TB, status int, answer string) rejection {
+// parseRejection parses the response to a JSON request.
+func parseRejection(t testing.TB, status int, response string) rejection {
 	t.Helper()
 	if status == http.StatusOK {
 		return rejection{code: "ok"}
 	}
 	var e jsonError
-	if err := json.Unmarshal([]byte(answer), &e); err != nil {
-		t.Fatalf("answer %d %q: %v", status, answer, err)
+	if err := json.Unmarshal([]byte(response), &e); err != nil {
+		t.Fatalf("response %d %q: %v", status, response, err)
 	}
 	r := rejection{code: e.Code}
 	for _, d := range e.Details {
@@ -158,7 +158,7 @@ func parseRejection(t testing.TB, status int, answer string) rejection {
 	return r
 }
 
-// rejectionOf reads the error of a Connect call.
+// rejectionOf returns the code, reason and field of a Connect error.
 func rejectionOf(err error) rejection {
 	if err == nil {
 		return rejection{code: "ok"}
@@ -174,8 +174,8 @@ func rejectionOf(err error) rejection {
 	return r
 }
 
-// counted adds up all values that a member holds.
-func counted(t testing.TB, s *server.Server) uint64 {
+// storedValueCount returns the total number of values that a member stores.
+func storedValueCount(t testing.TB, s *server.Server) uint64 {
 	t.Helper()
 	infos, _, err := s.Node().Store().Metrics(context.Background())
 	if err != nil {
@@ -188,7 +188,7 @@ func counted(t testing.TB, s *server.Server) uint64 {
 	return n
 }
 
-// sketchOf encodes values.
+// sketchOf returns the encoded sketch of values.
 func sketchOf(t testing.TB, precision int, values ...int64) []byte {
 	t.Helper()
 	s := sketch.New(precision)
@@ -202,18 +202,18 @@ func sketchOf(t testing.TB, precision int, values ...int64) []byte {
 	return b
 }
 
-// entry is a good entry.
+// entry returns a valid entry in pastBucket.
 func entry(t testing.TB, metric, node string, values ...int64) *dmtv1.Entry {
-	return &dmtv1.Entry{Metric: metric, Node: node, Start: past, Sketch: sketchOf(t, sketch.DefaultPrecision, values...)}
+	return &dmtv1.Entry{Metric: metric, Node: node, Start: pastBucket, Sketch: sketchOf(t, sketch.DefaultPrecision, values...)}
 }
 
-// batchOf is a good batch of a producer named by one byte.
+// batchOf returns a valid batch. The producer ID repeats the byte producer.
 func batchOf(producer byte, seq uint64, entries ...*dmtv1.Entry) *dmtv1.Batch {
 	return &dmtv1.Batch{
 		Producer: bytes.Repeat([]byte{producer}, api.ProducerBytes), Seq: seq, SeenMs: time.Now().UnixMilli(), Entries: entries,
 	}
 }
 
-func ingest(batches ...*dmtv1.Batch) *connect.Request[dmtv1.IngestRequest] {
+func ingestRequest(batches ...*dmtv1.Batch) *connect.Request[dmtv1.IngestRequest] {
 	return connect.NewRequest(&dmtv1.IngestRequest{Batches: batches})
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 )
 
-// What is wrong with the HTTP around a call is said in the answer, in the same place as
-// what is wrong with the request.
+// An error in the path, method or content type has the same JSON form as an error in the request
+// message, and names the remedy.
 func TestHTTPErrors_NameTheRemedy(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -30,23 +30,23 @@ func TestHTTPErrors_NameTheRemedy(t *testing.T) {
 			if contentType != "" {
 				req.Header.Set("Content-Type", contentType)
 			}
-			res, err := c.http.Do(req)
+			res, err := c.httpClient.Do(req)
 			if err != nil {
 				t.Errorf("%s %s: %v", method, path, err)
 				return
 			}
 			defer res.Body.Close()
-			answer, err := io.ReadAll(res.Body)
+			response, err := io.ReadAll(res.Body)
 			if err != nil {
 				t.Fatal(err)
 			}
 			var e struct{ Code, Message, Reason, Field string }
-			if err := json.Unmarshal(answer, &e); err != nil {
-				t.Errorf("%s %s answers %d %q: %v", method, path, res.StatusCode, answer, err)
+			if err := json.Unmarshal(response, &e); err != nil {
+				t.Errorf("%s %s returns %d %q: %v", method, path, res.StatusCode, response, err)
 				return
 			}
 			if res.StatusCode != status || e.Reason != reason || e.Field != field || !strings.Contains(e.Message, remedy) || status != 200 && e.Code == "" {
-				t.Errorf("%s %s as %q answers %d %s\nwant %d with reason %q, field %q and %q", method, path, contentType, res.StatusCode, answer, status, reason, field, remedy)
+				t.Errorf("%s %s as %q returns %d %s\nwant %d with reason %q, field %q and %q", method, path, contentType, res.StatusCode, response, status, reason, field, remedy)
 			}
 		}
 		const call, asJSON = "/dmt.v1.Tracker/", "application/json"
@@ -77,34 +77,34 @@ func TestHTTPErrors_NameTheRemedy(t *testing.T) {
 	})
 }
 
-func TestStreams_AreLinesOfJSON(t *testing.T) {
+func TestStreams_AreNewlineDelimitedJSON(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := dial(t, startCluster(t, 1).Addr(0))
-		if status, answer := c.post("AddValues", `{"metric":"m","node":"n","values":[1,2,3]}`); status != 200 {
-			t.Fatalf("AddValues: %d %s", status, answer)
+		if status, response := c.post("AddValues", `{"metric":"m","node":"n","values":[1,2,3]}`); status != 200 {
+			t.Fatalf("AddValues: %d %s", status, response)
 		}
-		status, answer := c.post("QueryStream", `{"metric":"m","by":"node"}`)
-		lines := strings.Split(strings.TrimSuffix(answer, "\n"), "\n")
+		status, response := c.post("QueryStream", `{"metric":"m","by":"node"}`)
+		lines := strings.Split(strings.TrimSuffix(response, "\n"), "\n")
 		for i, want := range []string{`"head":{`, `"results":[{"node":"n"`, `"end":{"results":"1"}`} {
 			if status != 200 || len(lines) != 3 || !json.Valid([]byte(lines[i])) || !strings.Contains(lines[i], want) {
-				t.Fatalf("QueryStream answers %d %s, want three lines, number %d with %s", status, answer, i+1, want)
+				t.Fatalf("QueryStream returns %d %s, want three lines, number %d with %s", status, response, i+1, want)
 			}
 		}
-		// A watch has no end: its first line has to come at once.
+		// A watch never ends, so its first line must be flushed at once.
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+c.address+"/dmt.v1.Tracker/Watch", strings.NewReader(`{"query":{"metric":"m"}}`))
 		if err != nil {
 			t.Fatal(err)
 		}
 		req.Header.Set("Content-Type", "application/json")
-		res, err := c.http.Do(req)
+		res, err := c.httpClient.Do(req)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer res.Body.Close()
 		line, err := bufio.NewReader(res.Body).ReadString('\n')
 		if err != nil || !strings.Contains(line, `"count":"3"`) || res.Header.Get("Content-Type") != "application/x-ndjson" {
-			t.Errorf("Watch answers %v %s, %v", res.Header, line, err)
+			t.Errorf("Watch returns %v %s, %v", res.Header, line, err)
 		}
 	})
 }

@@ -17,20 +17,21 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// Ids once were a producer each, for a week, and locked out everybody new.
-func TestAddValues_RequestIDsLeaveRoomForCallersAndClients(t *testing.T) {
+// Request IDs do not count against the producer limit, so they cannot lock out new callers and
+// clients.
+func TestAddValues_RequestIDsDoNotUseTheProducerLimit(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		srv := startWithLimits(t, server.Limits{Producers: 3})
 		c := dial(t, srv.Addr())
 		f := func(body, want string) {
 			t.Helper()
-			status, answer := c.post("AddValues", `{"metric":"m","node":"n","values":[1],`+body+`}`)
+			status, response := c.post("AddValues", `{"metric":"m","node":"n","values":[1],`+body+`}`)
 			if status != http.StatusOK {
-				answer = parseRejection(t, status, answer).String()
+				response = parseRejection(t, status, response).String()
 			}
-			if answer != want {
-				t.Errorf("AddValues %s = %s, want %s", body, answer, want)
+			if response != want {
+				t.Errorf("AddValues %s = %s, want %s", body, response, want)
 			}
 		}
 		const counted1, again = `{"count":"1","duplicate":false}`, `{"count":"1","duplicate":true}`
@@ -41,12 +42,12 @@ func TestAddValues_RequestIDsLeaveRoomForCallersAndClients(t *testing.T) {
 		}
 		f(`"caller":"a","number":1`, counted1)
 		f(`"caller":"b","number":1`, counted1)
-		if _, err := c.tracker().Ingest(t.Context(), ingest(batchOf(1, 1, entry(t, "m", "n", 1)))); err != nil {
+		if _, err := c.tracker().Ingest(t.Context(), ingestRequest(batchOf(1, 1, entry(t, "m", "n", 1)))); err != nil {
 			t.Errorf("a new client = %v", err)
 		}
 		f(`"caller":"c","number":1`, "resource_exhausted max_producers caller")
-		if _, answer := c.post("Status", "{}"); !strings.Contains(answer, `"alarms":["limit"]`) {
-			t.Errorf("at the limit, Status = %s, want the alarm limit", answer)
+		if _, response := c.post("Status", "{}"); !strings.Contains(response, `"alarms":["limit"]`) {
+			t.Errorf("at the limit, Status = %s, want the alarm limit", response)
 		}
 		if _, page := c.get("/metric?metric=m"); !strings.Contains(page, `href="./">Alarm: limit</a>`) {
 			t.Errorf("at the limit, the page of a metric has no alarm:\n%s", page)
@@ -54,33 +55,33 @@ func TestAddValues_RequestIDsLeaveRoomForCallersAndClients(t *testing.T) {
 		f(`"caller":"a","number":2`, counted1)
 		f(`"request_id":"new"`, counted1)
 		f(`"request_id":""`, counted1)
-		if got := counted(t, srv); got != 56 {
-			t.Errorf("%d values are counted, want 56", got)
+		if got := storedValueCount(t, srv); got != 56 {
+			t.Errorf("%d values are ingested, want 56", got)
 		}
 	})
 }
 
-func TestAddValues_NumberedCallsOfACallerCountOnce(t *testing.T) {
+func TestAddValues_NumberedCallsAreDeduplicated(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
 		f := func(member int, body, want string) {
 			t.Helper()
-			status, answer := dial(t, cluster.Addr(member)).post("AddValues", `{"node":"n",`+body+`}`)
+			status, response := dial(t, cluster.Addr(member)).post("AddValues", `{"node":"n",`+body+`}`)
 			if status != http.StatusOK {
-				answer = parseRejection(t, status, answer).String()
+				response = parseRejection(t, status, response).String()
 			}
-			if !strings.HasPrefix(answer, want) {
-				t.Errorf("AddValues %s = %s, want %s", body, answer, want)
+			if !strings.HasPrefix(response, want) {
+				t.Errorf("AddValues %s = %s, want %s", body, response, want)
 			}
 		}
-		// The first call is a duplicate too, if an election made a member repeat it.
+		// Even the first call is reported as a duplicate if an election made a member retry it.
 		const first, again = `{"count":"1","duplicate":`, `{"count":"1","duplicate":true}`
 		f(0, `"metric":"m","values":[1],"caller":"a","number":1`, first)
 		f(0, `"metric":"m","values":[1],"request_id":"r"`, first)
 		leader := cluster.Leader()
 		cluster.Stop(leader)
-		f((leader+1)%3, `"metric":"m","values":[1],"request_id":"r"`, again) // at another leader
+		f((leader+1)%3, `"metric":"m","values":[1],"request_id":"r"`, again) // the retry reaches a new leader
 		cluster.Restart(leader)
 		for i := range cluster.Len() {
 			f(i, `"metric":"m","values":[1],"caller":"a","number":1`, again)
@@ -92,27 +93,28 @@ func TestAddValues_NumberedCallsOfACallerCountOnce(t *testing.T) {
 			f(i, `"metric":"m","values":[1],"caller":"a","number":1,"request_id":"r"`, "invalid_argument range request_id")
 		}
 		cluster.WaitEqual()
-		if got := counted(t, cluster.Server(0)); got != 2 {
-			t.Errorf("%d values are counted, want 2", got)
+		if got := storedValueCount(t, cluster.Server(0)); got != 2 {
+			t.Errorf("%d values are ingested, want 2", got)
 		}
 	})
 }
 
-// Many requests at once, each sent twice: some take the same place, and one has to go on.
+// Many concurrent requests are each sent twice. Some compete for the same slot, and the loser must
+// find another slot.
 func TestAddValues_BurstOfRequestIDsCountsOnce(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		srv := startWithLimits(t, server.Limits{})
 		const callers, calls = 64, 40
 		addWithIDs(t, srv, callers, calls, 2)
-		if got := counted(t, srv); got != callers*calls {
-			t.Errorf("%d values are counted, want %d", got, callers*calls)
+		if got := storedValueCount(t, srv); got != callers*calls {
+			t.Errorf("%d values are ingested, want %d", got, callers*calls)
 		}
 	})
 }
 
-// addWithIDs calls AddValues from many callers at once, with an id for each call, which
-// is sent so many times.
+// addWithIDs calls AddValues from many concurrent callers. Each call has its own request ID, and is
+// sent the given number of times.
 func addWithIDs(t testing.TB, srv *server.Server, callers, calls, times int) {
 	t.Helper()
 	var wg sync.WaitGroup
@@ -138,7 +140,8 @@ func addWithIDs(t testing.TB, srv *server.Server, callers, calls, times int) {
 	wg.Wait()
 }
 
-// What a cluster remembers of calls with ids: run it with -benchtime 2000000x.
+// BenchmarkAddValues_RequestIDs measures the memory and disk space that request IDs take. Run it
+// with -benchtime 2000000x.
 func BenchmarkAddValues_RequestIDs(b *testing.B) {
 	dir := b.TempDir()
 	srv, err := server.Start(b.Context(), server.Options{Listen: "127.0.0.1:0", Raft: raftfsm.Options{Dir: dir, MinFreeDisk: -1}})
@@ -150,12 +153,12 @@ func BenchmarkAddValues_RequestIDs(b *testing.B) {
 		b.Fatal(err)
 	}
 	const callers = 256
-	before, began := heap(), time.Now()
+	before, began := liveHeapBytes(), time.Now()
 	b.ResetTimer()
 	addWithIDs(b, srv, callers, (b.N+callers-1)/callers, 1)
 	b.StopTimer()
 	b.ReportMetric(float64(b.N)/time.Since(began).Seconds(), "calls/s")
-	b.ReportMetric((heap()-before)/(1<<20), "MiB-memory")
+	b.ReportMetric((liveHeapBytes()-before)/(1<<20), "MiB-memory")
 	b.ReportMetric(float64(srv.Node().Store().Census().Producers), "producers")
 	if err := srv.Node().Store().Flush(b.Context()); err != nil {
 		b.Fatal(err)
@@ -163,7 +166,7 @@ func BenchmarkAddValues_RequestIDs(b *testing.B) {
 	b.ReportMetric(float64(srv.Node().Store().Stats().FileBytes)/(1<<20), "MiB-file")
 }
 
-func heap() float64 {
+func liveHeapBytes() float64 {
 	runtime.GC()
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)

@@ -17,7 +17,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// wantLiveNodes checks the nodes that were live without a gap from one time to another.
+// wantLiveNodes checks that exactly the nodes in want were live, without a gap, between from and
+// to.
 func wantLiveNodes(t *testing.T, srv *server.Server, from, to time.Time, want ...string) {
 	t.Helper()
 	span := window.Between(from, to)
@@ -44,10 +45,10 @@ func TestIdleSeries_AreLiveFromTheFirstScrape(t *testing.T) {
 		for range 6 {
 			at := time.Now()
 			series := slices.Concat([][]byte{zero.scrape("native-zero", "a", at), old.scrape("native-old", "a", at)},
-				writetest.Classic("lat", at, zero.state(), "instance", "classic-zero"),
-				writetest.Classic("lat", at, old.state(), "instance", "classic-old"))
-			if status, answer := write(t, follower, writetest.Folded(series...)); status != http.StatusNoContent {
-				t.Fatalf("write = %d %q, want 204", status, answer)
+				writetest.Classic("lat", at, zero.snapshot(), "instance", "classic-zero"),
+				writetest.Classic("lat", at, old.snapshot(), "instance", "classic-old"))
+			if status, response := remoteWrite(t, follower, writetest.Folded(series...)); status != http.StatusNoContent {
+				t.Fatalf("write = %d %q, want 204", status, response)
 			}
 			const cumulative, delta = metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_CUMULATIVE, metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_DELTA
 			for _, export := range []*metrics.MetricsData{
@@ -59,8 +60,8 @@ func TestIdleSeries_AreLiveFromTheFirstScrape(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				if status, answer := postExport(t, follower, "application/x-protobuf", "", body); status != http.StatusOK {
-					t.Fatalf("export = %d %q, want 200", status, answer)
+				if status, response := postExport(t, follower, "application/x-protobuf", "", body); status != http.StatusOK {
+					t.Fatalf("export = %d %q, want 200", status, response)
 				}
 			}
 			time.Sleep(15 * time.Second)
@@ -83,14 +84,14 @@ func TestIdleSeries_ObeyTokensAndLimits(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		srv := startWithLimits(t, server.Limits{Nodes: 2})
-		nobody := newAuthClient(t, srv.Addr(), nil)
-		admin := nobody.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
-		token := nobody.as(admin).makeToken(t, &dmtv1.Token{Name: "web", Role: "write", Nodes: []string{"web-*"}})
+		anonymous := newAuthClient(t, srv.Addr(), nil)
+		admin := anonymous.createToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
+		token := anonymous.withToken(admin).createToken(t, &dmtv1.Token{Name: "web", Role: "write", Nodes: []string{"web-*"}})
 		p, begin := startProcess(t), time.Now()
 		send := func(node string, at time.Time, want int) {
 			t.Helper()
-			if status, answer := write(t, srv.Addr(), writetest.Folded(p.scrape(node, "a", at)), "Authorization", "Bearer "+token); status != want {
-				t.Errorf("write for %s = %d %q, want %d", node, status, answer, want)
+			if status, response := remoteWrite(t, srv.Addr(), writetest.Folded(p.scrape(node, "a", at)), "Authorization", "Bearer "+token); status != want {
+				t.Errorf("write for %s = %d %q, want %d", node, status, response, want)
 			}
 		}
 		send("db-1", begin, http.StatusBadRequest)
@@ -103,8 +104,8 @@ func TestIdleSeries_ObeyTokensAndLimits(t *testing.T) {
 		}
 		p.Observe(1)
 		send("web-3", begin.Add(15*time.Second), http.StatusNoContent)
-		if n := counted(t, srv); n != 1 {
-			t.Errorf("%d values counted, want 1", n)
+		if n := storedValueCount(t, srv); n != 1 {
+			t.Errorf("%d values ingested, want 1", n)
 		}
 	})
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 )
 
-// Requests that share a log entry are answered as if each were alone, whatever is
-// wrong with others.
+// Each of the requests that share a log entry gets the same response as it would alone, even if
+// other requests are invalid.
 func TestIngest_CoalescedRequestsAreIndependent(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -33,14 +33,14 @@ func TestIngest_CoalescedRequestsAreIndependent(t *testing.T) {
 					good := entry(t, "m", fmt.Sprint("n", i), int64(seq))
 					future := entry(t, "m", "ahead", 1)
 					future.Start = time.Now().Add(48*time.Hour).Unix() / 10 * 10
-					res, err := c.Ingest(t.Context(), ingest(batchOf(byte(i), seq, good, future)))
+					res, err := c.Ingest(t.Context(), ingestRequest(batchOf(byte(i), seq, good, future)))
 					if err != nil {
 						t.Errorf("client %d, batch %d: %v", i, seq, err)
 						return
 					}
 					r := res.Msg.GetResults()[0]
-					// A member sends a batch again when the leader changes, and is then told of
-					// refused entries how many there are.
+					// A member resends a batch when the leader changes. The response then has only
+					// the number of rejected entries.
 					repeated := r.GetStatus() == dmtv1.BatchResult_DUPLICATE && r.GetRefusedCount() == 1
 					if r.GetAccepted() != 1 || !repeated && (len(r.GetRefused()) != 1 || r.GetRefused()[0].GetReason() != api.ReasonTooNew) {
 						t.Errorf("client %d, batch %d: %v", i, seq, r)
@@ -48,29 +48,30 @@ func TestIngest_CoalescedRequestsAreIndependent(t *testing.T) {
 					if i%4 != 0 {
 						continue
 					}
-					_, err = c.Ingest(t.Context(), ingest(batchOf(byte(i), seq, entry(t, "m", "other", 7))))
+					_, err = c.Ingest(t.Context(), ingestRequest(batchOf(byte(i), seq, entry(t, "m", "other", 7))))
 					if got := rejectionOf(err); got.code != connect.CodeAlreadyExists.String() || got.field != "batches[0]" {
 						t.Errorf("client %d, other content as batch %d: %v", i, seq, got)
 					}
 					bad := entry(t, "m", "bad", 7)
 					bad.Sketch = bad.Sketch[:len(bad.Sketch)-1]
-					_, err = c.Ingest(t.Context(), ingest(batchOf(byte(i), seq+1, bad)))
+					_, err = c.Ingest(t.Context(), ingestRequest(batchOf(byte(i), seq+1, bad)))
 					if got := rejectionOf(err); got.reason != api.ReasonCorruptSketch || got.field != "batches[0].entries[0].sketch" {
-						t.Errorf("client %d, a damaged sketch: %v", i, got)
+						t.Errorf("client %d, a corrupt sketch: %v", i, got)
 					}
 				}
 			})
 		}
 		all.Wait()
 		cluster.WaitEqual()
-		if n := counted(t, cluster.Server(0)); n != rounds*clients {
-			t.Errorf("%d values are counted, want %d", n, rounds*clients)
+		if n := storedValueCount(t, cluster.Server(0)); n != rounds*clients {
+			t.Errorf("%d values are ingested, want %d", n, rounds*clients)
 		}
 	})
 }
 
-// Anybody can say to be a follower that passes requests on.
-func TestPeerIngest_ChecksWhatItGets(t *testing.T) {
+// The leader validates forwarded requests, because without member authentication any client can
+// claim to be a follower.
+func TestPeerIngest_ValidatesForwardedRequests(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
@@ -86,23 +87,23 @@ func TestPeerIngest_ChecksWhatItGets(t *testing.T) {
 			}
 			return res.Msg.GetAnswers()
 		}
-		good := ingest(batchOf(1, 1, entry(t, "m", "a", 1))).Msg
+		good := ingestRequest(batchOf(1, 1, entry(t, "m", "a", 1))).Msg
 		leader := cluster.Leader()
 		f(leader, "ok  ")
 		f(leader, "invalid_argument empty batches", good, &dmtv1.IngestRequest{})
 		f(leader, "invalid_argument too_many_entries requests", slices.Repeat([]*dmtv1.IngestRequest{good}, 513)...)
 		f(cluster.Follower(), "unavailable no_leader ", good)
-		damaged := entry(t, "m", "a", 1)
-		damaged.Sketch = damaged.Sketch[1:]
-		answers := f(leader, "ok  ", good, ingest(batchOf(2, 1, damaged)).Msg)
-		if len(answers) != 2 || len(answers[0].GetResponse().GetResults()) != 1 {
-			t.Fatalf("answers %v, want two, the first with one result", answers)
+		corrupt := entry(t, "m", "a", 1)
+		corrupt.Sketch = corrupt.Sketch[1:]
+		results := f(leader, "ok  ", good, ingestRequest(batchOf(2, 1, corrupt)).Msg)
+		if len(results) != 2 || len(results[0].GetResponse().GetResults()) != 1 {
+			t.Fatalf("results %v, want two, the first with one result", results)
 		}
-		if answers[0].GetResponse().GetResults()[0].GetAccepted() != 1 || answers[1].GetDetail().GetReason() != api.ReasonCorruptSketch {
-			t.Errorf("answers %v", answers)
+		if results[0].GetResponse().GetResults()[0].GetAccepted() != 1 || results[1].GetDetail().GetReason() != api.ReasonCorruptSketch {
+			t.Errorf("results %v", results)
 		}
-		if n := counted(t, cluster.Server(leader)); n != 1 {
-			t.Errorf("%d values are counted, want 1", n)
+		if n := storedValueCount(t, cluster.Server(leader)); n != 1 {
+			t.Errorf("%d values are ingested, want 1", n)
 		}
 	})
 }

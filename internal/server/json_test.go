@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// appliedIndex is the one part of an answer that depends on the log.
+// appliedIndex matches the only part of a response that depends on the log position.
 var appliedIndex = regexp.MustCompile(`"applied_index":"[0-9]+"`)
 
 func TestJSON_AddValuesThenQuery(t *testing.T) {
@@ -16,9 +16,9 @@ func TestJSON_AddValuesThenQuery(t *testing.T) {
 		c := dial(t, startCluster(t, 1).Addr(0))
 		f := func(method, body, want string) {
 			t.Helper()
-			status, answer := c.post(method, body)
-			if answer = appliedIndex.ReplaceAllString(answer, `"applied_index":"N"`); status != 200 || answer != want {
-				t.Errorf("POST %s %s\n got %d %s\nwant 200 %s", method, body, status, answer, want)
+			status, response := c.post(method, body)
+			if response = appliedIndex.ReplaceAllString(response, `"applied_index":"N"`); status != 200 || response != want {
+				t.Errorf("POST %s %s\n got %d %s\nwant 200 %s", method, body, status, response, want)
 			}
 		}
 		f("AddValues", `{"metric":"latency_us","node":"web-1","values":[12,15,900],"at":"2020-01-02T03:04:05Z"}`, `{"count":"3","duplicate":false}`)
@@ -53,65 +53,65 @@ func TestJSON_LastHour(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := dial(t, startCluster(t, 1).Addr(0))
-		if status, answer := c.post("AddValues", `{"metric":"latency_us","node":"web-1","values":[12,15,900]}`); status != 200 {
-			t.Fatalf("AddValues: %d %s", status, answer)
+		if status, response := c.post("AddValues", `{"metric":"latency_us","node":"web-1","values":[12,15,900]}`); status != 200 {
+			t.Fatalf("AddValues: %d %s", status, response)
 		}
-		status, answer := c.post("Query", `{"metric":"latency_us","last":"1h"}`)
-		if status != 200 || !strings.Contains(answer, `"count":"3","min":12,"max":900,"nodes":1,"estimates":[{"q":0.5,"value":15,`) {
-			t.Errorf("Query last 1h: %d %s", status, answer)
+		status, response := c.post("Query", `{"metric":"latency_us","last":"1h"}`)
+		if status != 200 || !strings.Contains(response, `"count":"3","min":12,"max":900,"nodes":1,"estimates":[{"q":0.5,"value":15,`) {
+			t.Errorf("Query last 1h: %d %s", status, response)
 		}
-		status, answer = c.post("Query", `{"metric":"latency_us","from":"2d","to":"1d"}`)
-		if status != 200 || !strings.Contains(answer, `"results":[],"completeness":{`) {
-			t.Errorf("Query of a day without values: %d %s, want no results", status, answer)
+		status, response = c.post("Query", `{"metric":"latency_us","from":"2d","to":"1d"}`)
+		if status != 200 || !strings.Contains(response, `"results":[],"completeness":{`) {
+			t.Errorf("Query of a day without values: %d %s, want no results", status, response)
 		}
 	})
 }
 
-// A query without side effects may be asked by GET, which caches and browsers
-// understand.
+// A query has no side effects, so it may be sent as a GET, which caches and browsers understand.
 func TestJSON_QueryByGet(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := dial(t, startCluster(t, 1).Addr(0))
-		if status, answer := c.post("AddValues", `{"metric":"m","node":"a","values":[1]}`); status != 200 {
-			t.Fatalf("AddValues: %d %s", status, answer)
+		if status, response := c.post("AddValues", `{"metric":"m","node":"a","values":[1]}`); status != 200 {
+			t.Fatalf("AddValues: %d %s", status, response)
 		}
-		status, answer := c.get("/dmt.v1.Tracker/Query?connect=v1&encoding=json&message=%7B%22metric%22%3A%22m%22%7D")
-		if status != 200 || !strings.Contains(answer, `"count":"1"`) {
-			t.Errorf("GET Query: %d %s", status, answer)
+		status, response := c.get("/dmt.v1.Tracker/Query?connect=v1&encoding=json&message=%7B%22metric%22%3A%22m%22%7D")
+		if status != 200 || !strings.Contains(response, `"count":"1"`) {
+			t.Errorf("GET Query: %d %s", status, response)
 		}
 	})
 }
 
-// A named request is the same request whenever and wherever it is repeated,
-// and under its name nothing else is ever counted.
+// A request ID identifies the same request on any member and at any later time. Different content
+// under that ID is rejected.
 func TestAddValues_RequestIDCountsOnceAtAnyMemberAndTime(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		clock := newClock()
-		cluster := startCluster(t, 3, clock.options())
+		clock := newAdjustableClock()
+		cluster := startCluster(t, 3, clock.clusterOptions())
 		f := func(member int, body, want string) {
 			t.Helper()
-			status, answer := dial(t, cluster.Addr(member)).post("AddValues", body)
+			status, response := dial(t, cluster.Addr(member)).post("AddValues", body)
 			if status == 200 {
-				if !strings.HasPrefix(answer, want) {
-					t.Errorf("AddValues %s at %d = %s, want %s", body, member, answer, want)
+				if !strings.HasPrefix(response, want) {
+					t.Errorf("AddValues %s at %d = %s, want %s", body, member, response, want)
 				}
-			} else if got := parseRejection(t, status, answer).String(); got != want {
+			} else if got := parseRejection(t, status, response).String(); got != want {
 				t.Errorf("AddValues %s at %d = %s, want %s", body, member, got, want)
 			}
 		}
-		const first = `{"count":"2","duplicate":` // true if an election made a member repeat it
+		// duplicate is true if an election made a member retry the request
+		const first = `{"count":"2","duplicate":`
 		f(0, `{"metric":"m","node":"a","values":[1,2],"request_id":"r"}`, first)
-		clock.advance(45 * time.Second) // another bucket by now
+		clock.advance(45 * time.Second) // the retries now fall into a later bucket
 		for i := range cluster.Len() {
 			f(i, `{"metric":"m","node":"a","values":[1,2],"request_id":"r"}`, `{"count":"2","duplicate":true}`)
 			f(i, `{"metric":"m","node":"a","values":[1,3],"request_id":"r"}`, "already_exists conflict request_id")
 		}
 		f(1, `{"metric":"m","node":"b","values":[1,3],"request_id":"r"}`, first)
 		cluster.WaitEqual()
-		if got := counted(t, cluster.Server(2)); got != 4 {
-			t.Errorf("%d values counted, want 4", got)
+		if got := storedValueCount(t, cluster.Server(2)); got != 4 {
+			t.Errorf("%d values ingested, want 4", got)
 		}
 	})
 }

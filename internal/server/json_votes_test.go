@@ -5,20 +5,20 @@ import (
 	"testing"
 )
 
-// What curl asks with one vote for each node, and what it is refused.
+// The test covers JSON queries that weight each node equally, and the errors for invalid ones.
 func TestJSON_Votes(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := dial(t, startCluster(t, 1).Addr(0))
 		for _, add := range []string{`"node":"busy","values":[9,9,9,9,9,9]`, `"node":"a","values":[1]`} {
-			if status, answer := c.post("AddValues", `{"metric":"m",`+add+`}`); status != 200 {
-				t.Fatalf("AddValues: %d %s", status, answer)
+			if status, response := c.post("AddValues", `{"metric":"m",`+add+`}`); status != 200 {
+				t.Fatalf("AddValues: %d %s", status, response)
 			}
 		}
 		f := func(fields string, status int, want string) {
 			t.Helper()
-			if got, answer := c.post("Query", `{"metric":"m",`+fields+`}`); got != status || !strings.Contains(answer, want) {
-				t.Errorf("%s: %d %s\nwant %d with %s", fields, got, answer, status, want)
+			if got, response := c.post("Query", `{"metric":"m",`+fields+`}`); got != status || !strings.Contains(response, want) {
+				t.Errorf("%s: %d %s\nwant %d with %s", fields, got, response, status, want)
 			}
 		}
 		f(`"vote":"value"`, 200, `"estimates":[{"q":0.5,"value":9,`)

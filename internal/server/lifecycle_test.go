@@ -21,7 +21,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-func TestShutdown_HandsLeadershipOver(t *testing.T) {
+func TestShutdown_TransfersLeadership(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
@@ -29,11 +29,11 @@ func TestShutdown_HandsLeadershipOver(t *testing.T) {
 		other := dial(t, cluster.Addr((leader+1)%3)).tracker()
 		term := cluster.Server(leader).Node().Status().Term
 		cluster.Stop(leader)
-		// The others know their leader without an election having to time out.
+		// The other members have a new leader without waiting for an election timeout.
 		if next := cluster.Leader(); next == leader {
 			t.Fatalf("member %d leads and is stopped", leader)
 		}
-		if _, err := other.Ingest(context.Background(), ingest(batchOf(1, 1, entry(t, "m", "a", 1)))); err != nil {
+		if _, err := other.Ingest(context.Background(), ingestRequest(batchOf(1, 1, entry(t, "m", "a", 1)))); err != nil {
 			t.Errorf("Ingest after the leader was stopped: %v", err)
 		}
 		if now := cluster.Server(cluster.Leader()).Node().Status().Term; now != term+1 {
@@ -45,9 +45,9 @@ func TestShutdown_HandsLeadershipOver(t *testing.T) {
 	})
 }
 
-// Requests that were begun are answered, those that come in between are
-// answered by somebody.
-func TestShutdown_FinishesWhatItHasBegun(t *testing.T) {
+// During shutdown, requests in flight complete, and new requests are forwarded to the next leader
+// instead of rejected.
+func TestShutdown_CompletesRequestsInFlight(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
@@ -58,27 +58,27 @@ func TestShutdown_FinishesWhatItHasBegun(t *testing.T) {
 		done := make(chan error, 1)
 		go func() {
 			for seq = 1; ; seq++ {
-				if _, err := tracker.Ingest(ctx, ingest(batchOf(1, seq, entry(t, "m", "a", 1)))); err != nil {
+				if _, err := tracker.Ingest(ctx, ingestRequest(batchOf(1, seq, entry(t, "m", "a", 1)))); err != nil {
 					done <- err
 					return
 				}
 			}
 		}()
-		waitFor(ctx, t, "values", func() bool { return counted(t, cluster.Server(leader)) >= 20 })
+		waitFor(ctx, t, "values", func() bool { return storedValueCount(t, cluster.Server(leader)) >= 20 })
 		cluster.Stop(leader)
 		if err := <-done; connect.IsWireError(err) {
-			t.Errorf("a request was refused instead of answered: %v", err)
+			t.Errorf("a request was rejected during shutdown: %v", err)
 		}
 		stop()
 		cluster.WaitEqual()
-		// The last one may have been counted without an answer getting out.
-		if got := counted(t, cluster.Server(cluster.Leader())); got != seq-1 && got != seq {
-			t.Errorf("%d values counted, %d acknowledged", got, seq-1)
+		// The last batch may have been ingested although its response was lost.
+		if got := storedValueCount(t, cluster.Server(cluster.Leader())); got != seq-1 && got != seq {
+			t.Errorf("%d values ingested, %d acknowledged", got, seq-1)
 		}
 	})
 }
 
-func TestHealth(t *testing.T) {
+func TestHealth_ReadinessNeedsALeader(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
@@ -113,7 +113,7 @@ func TestHealth(t *testing.T) {
 			t.Errorf("grpc health of the Tracker: %s, want SERVING", got)
 		}
 		if got := grpc("nobody"); got != "not_found" {
-			t.Errorf("grpc health of nobody: %s, want not_found", got)
+			t.Errorf("grpc health of an unknown service: %s, want not_found", got)
 		}
 		cluster.Kill(0)
 		cluster.Kill(1)
@@ -132,8 +132,9 @@ func TestHealth(t *testing.T) {
 
 var _ grpchealth.Checker = (*server.Server)(nil)
 
-// A member that waits for others says so, and refuses work in time.
-func TestHealth_BeforeTheClusterIsFormed(t *testing.T) {
+// A member that waits for the cluster to bootstrap reports that it is not ready, and rejects writes
+// before their deadline.
+func TestHealth_BeforeBootstrap(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		srv, err := startServer(t, server.Options{Listen: "127.0.0.1:0", Raft: raftfsm.Options{
@@ -166,7 +167,7 @@ func TestHealth_BeforeTheClusterIsFormed(t *testing.T) {
 	})
 }
 
-// Slow clients are cut off, members are not.
+// The HTTP timeouts disconnect slow clients, but not the Raft connections of members.
 func TestTimeouts_CloseSlowClientsButNotRaft(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -174,7 +175,7 @@ func TestTimeouts_CloseSlowClientsButNotRaft(t *testing.T) {
 		leader := cluster.Leader()
 		term := cluster.Server(leader).Node().Status().Term
 		var clients sync.WaitGroup
-		f := func(what, begin string) {
+		f := func(desc, begin string) {
 			t.Helper()
 			conn, err := networkOf(t).DialContext(t.Context(), "tcp", cluster.Addr(leader))
 			if err != nil {
@@ -190,7 +191,7 @@ func TestTimeouts_CloseSlowClientsButNotRaft(t *testing.T) {
 			}
 			clients.Go(func() {
 				if _, err := io.Copy(io.Discard, conn); errors.Is(err, os.ErrDeadlineExceeded) {
-					t.Errorf("%s: still connected after %v", what, time.Since(start))
+					t.Errorf("%s: still connected after %v", desc, time.Since(start))
 				}
 			})
 		}
@@ -199,20 +200,20 @@ func TestTimeouts_CloseSlowClientsButNotRaft(t *testing.T) {
 		f("half a body", "POST /dmt.v1.Tracker/Query HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\nContent-Length: 100\r\n\r\n{")
 		f("an idle connection", "GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n")
 		f("no HTTP at all", "\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\r\n\r\n")
-		f("a stranger at the door of Raft", "GET /raft HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: dmt-raft/1\r\n\r\n")
+		f("a Raft upgrade without member headers", "GET /raft HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: dmt-raft/1\r\n\r\n")
 		clients.Wait()
-		time.Sleep(5 * time.Second) // enough for an election after the longest timeout
+		time.Sleep(5 * time.Second) // long enough for an election, had the timeouts closed the Raft connections
 		if now := cluster.Server(leader).Node().Status(); now.Term != term || !cluster.Server(leader).Node().IsLeader() {
-			t.Errorf("term %d after %d: the Raft connections were cut", now.Term, term)
+			t.Errorf("term %d after %d: the Raft connections were closed", now.Term, term)
 		}
-		if _, err := dial(t, cluster.Addr(leader)).tracker().Ingest(context.Background(), ingest(batchOf(1, 1, entry(t, "m", "a", 1)))); err != nil {
+		if _, err := dial(t, cluster.Addr(leader)).tracker().Ingest(context.Background(), ingestRequest(batchOf(1, 1, entry(t, "m", "a", 1)))); err != nil {
 			t.Errorf("Ingest: %v", err)
 		}
 	})
 }
 
-// One port speaks all protocols.
-func TestProtocols(t *testing.T) {
+// One port serves Connect, gRPC and gRPC-Web.
+func TestProtocols_ShareOnePort(t *testing.T) {
 	t.Parallel()
 	cluster := startCluster(t, 1)
 	h2 := new(http.Protocols)
@@ -224,11 +225,11 @@ func TestProtocols(t *testing.T) {
 		defer c.CloseIdleConnections()
 		tracker := dmtv1connect.NewTrackerClient(c, "http://"+cluster.Addr(0), options...)
 		e := entry(t, "m", name, 1)
-		if _, err := tracker.Ingest(context.Background(), ingest(batchOf(name[0], 1, e))); err != nil {
+		if _, err := tracker.Ingest(context.Background(), ingestRequest(batchOf(name[0], 1, e))); err != nil {
 			t.Errorf("%s: Ingest: %v", name, err)
 		}
 		e.Node = ""
-		_, err := tracker.Ingest(context.Background(), ingest(batchOf(name[0], 2, e)))
+		_, err := tracker.Ingest(context.Background(), ingestRequest(batchOf(name[0], 2, e)))
 		if got, want := rejectionOf(err).String(), "invalid_argument empty batches[0].entries[0].node"; got != want {
 			t.Errorf("%s: Ingest = %s, want %s", name, got, want)
 		}
@@ -240,12 +241,12 @@ func TestProtocols(t *testing.T) {
 	f("e grpc", over2, connect.WithGRPC())
 	f("f grpc with json", over2, connect.WithGRPC(), api.JSON())
 	f("g grpc-web", over1, connect.WithGRPCWeb())
-	if got := counted(t, cluster.Server(0)); got != 7 {
-		t.Errorf("%d values counted, want 7", got)
+	if got := storedValueCount(t, cluster.Server(0)); got != 7 {
+		t.Errorf("%d values ingested, want 7", got)
 	}
 }
 
-func TestStart_OneMemberTwice(t *testing.T) {
+func TestStart_LocksAndReopensTheDataDirectory(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	start := func() *server.Server {
@@ -265,8 +266,8 @@ func TestStart_OneMemberTwice(t *testing.T) {
 	if _, err := startServer(t, server.Options{Listen: "127.0.0.1:0", Raft: raftfsm.Options{Dir: dir, MinFreeDisk: -1}}); err == nil {
 		t.Error("a second server started on the same directory")
 	}
-	if status, answer := dial(t, srv.Addr()).post("AddValues", `{"metric":"m","node":"a","values":[1,2]}`); status != 200 {
-		t.Fatalf("AddValues: %d %s", status, answer)
+	if status, response := dial(t, srv.Addr()).post("AddValues", `{"metric":"m","node":"a","values":[1,2]}`); status != 200 {
+		t.Fatalf("AddValues: %d %s", status, response)
 	}
 	if err := srv.Shutdown(context.Background()); err != nil {
 		t.Errorf("Shutdown: %v", err)
@@ -274,20 +275,20 @@ func TestStart_OneMemberTwice(t *testing.T) {
 	if err := srv.Shutdown(context.Background()); err != nil {
 		t.Errorf("second Shutdown: %v", err)
 	}
-	srv.Kill() // nothing is left to kill
+	srv.Kill() // Kill after Shutdown does nothing
 	if conn, err := networkOf(t).DialContext(t.Context(), "tcp", srv.Addr()); err == nil {
 		conn.Close()
-		t.Error("the port answers after Shutdown")
+		t.Error("the port accepts connections after Shutdown")
 	}
 	srv = start()
 	defer srv.Kill()
-	if got := counted(t, srv); got != 2 {
+	if got := storedValueCount(t, srv); got != 2 {
 		t.Errorf("%d values after a restart, want 2", got)
 	}
 }
 
-// postTo is post for services other than the Tracker.
-func postTo(t *testing.T, c *caller, path, body string) (int, string) {
+// postTo sends a JSON request to a service other than the Tracker.
+func postTo(t *testing.T, c *testClient, path, body string) (int, string) {
 	t.Helper()
 	return c.post("../.."+path, body)
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// startWithLimits starts a cluster of one with limits.
+// startWithLimits starts a one-member cluster with the given cardinality limits.
 func startWithLimits(t *testing.T, l server.Limits) *server.Server {
 	t.Helper()
 	srv, err := startServer(t, server.Options{Listen: "127.0.0.1:0", Limits: l, Raft: raftfsm.Options{
@@ -35,19 +35,19 @@ func startWithLimits(t *testing.T, l server.Limits) *server.Server {
 	return srv
 }
 
-func TestLimits_PlainCallsAreAnsweredByName(t *testing.T) {
+func TestLimits_AddValuesErrorNamesTheLimit(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		srv := startWithLimits(t, server.Limits{Metrics: 1})
 		c := dial(t, srv.Addr())
 		f := func(body string, want rejection) {
 			t.Helper()
-			status, answer := c.post("AddValues", body)
-			if got := parseRejection(t, status, answer); got != want {
+			status, response := c.post("AddValues", body)
+			if got := parseRejection(t, status, response); got != want {
 				t.Errorf("AddValues %s = %v, want %v", body, got, want)
 			}
-			if want.code != "ok" && !strings.Contains(answer, "max_metrics: 1") {
-				t.Errorf("AddValues %s says %s", body, answer)
+			if want.code != "ok" && !strings.Contains(response, "max_metrics: 1") {
+				t.Errorf("AddValues %s returns %s", body, response)
 			}
 		}
 		over := rejection{code: "resource_exhausted", reason: "max_metrics"}
@@ -55,20 +55,20 @@ func TestLimits_PlainCallsAreAnsweredByName(t *testing.T) {
 		f(`{"metric":"b","node":"n","values":[1]}`, over)
 		f(`{"metric":"b","node":"n","values":[1],"request_id":"x"}`, over)
 		f(`{"metric":"a","node":"m","values":[1],"request_id":"y"}`, rejection{code: "ok"})
-		if n := counted(t, srv); n != 2 {
-			t.Errorf("%d values are counted, want 2", n)
+		if n := storedValueCount(t, srv); n != 2 {
+			t.Errorf("%d values are ingested, want 2", n)
 		}
 	})
 }
 
-func TestLimits_ProducersThatAreKnownGoOn(t *testing.T) {
+func TestLimits_KnownProducersContinue(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		srv := startWithLimits(t, server.Limits{Producers: 2})
 		c := dial(t, srv.Addr()).tracker()
 		send := func(producer byte, seq uint64, want rejection) {
 			t.Helper()
-			_, err := c.Ingest(t.Context(), ingest(batchOf(producer, seq, entry(t, "m", "n", int64(seq)))))
+			_, err := c.Ingest(t.Context(), ingestRequest(batchOf(producer, seq, entry(t, "m", "n", int64(seq)))))
 			if got := rejectionOf(err); got != want {
 				t.Errorf("batch %d of producer %d = %v, want %v", seq, producer, got, want)
 			}
@@ -78,15 +78,15 @@ func TestLimits_ProducersThatAreKnownGoOn(t *testing.T) {
 		send(2, 1, ok)
 		send(3, 1, rejection{"resource_exhausted", "max_producers", "batches[0].producer"})
 		send(1, 2, ok)
-		send(2, 1, ok) // a retry
-		if n := counted(t, srv); n != 3 {
-			t.Errorf("%d values are counted, want 3", n)
+		send(2, 1, ok) // a retry of a known producer's batch
+		if n := storedValueCount(t, srv); n != 3 {
+			t.Errorf("%d values are ingested, want 3", n)
 		}
 	})
 }
 
-// Many clients with new names at once: not one more than the limit gets in, and
-// as many as the limit do.
+// Many concurrent clients add new series. The cluster accepts exactly as many series as the limit
+// allows.
 func TestLimits_ExactUnderLoad(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -101,7 +101,7 @@ func TestLimits_ExactUnderLoad(t *testing.T) {
 					for i := range 3 {
 						entries = append(entries, entry(t, "m", fmt.Sprintf("n-%d-%d-%d", k, seq, i), 1))
 					}
-					if _, err := c.Ingest(context.Background(), ingest(batchOf(byte(k+1), uint64(seq+1), entries...))); err != nil {
+					if _, err := c.Ingest(context.Background(), ingestRequest(batchOf(byte(k+1), uint64(seq+1), entries...))); err != nil {
 						t.Errorf("Ingest: %v", err)
 					}
 				}
@@ -111,15 +111,15 @@ func TestLimits_ExactUnderLoad(t *testing.T) {
 		if c := srv.Node().Store().Census(); c.Series != limit || c.Nodes != limit {
 			t.Errorf("%d series and %d nodes, want %d", c.Series, c.Nodes, limit)
 		}
-		if n := counted(t, srv); n != limit {
-			t.Errorf("%d values are counted, want %d", n, limit)
+		if n := storedValueCount(t, srv); n != limit {
+			t.Errorf("%d values are ingested, want %d", n, limit)
 		}
 	})
 }
 
-// One service has raw paths as labels. The others go on to get new metrics, the alarm
-// names it, and its metrics make room when they are deleted.
-func TestLimits_LabelsOfOneNameLeaveRoom(t *testing.T) {
+// One service has raw paths as labels. Other names can still get new metrics, and the alarm names
+// the offending metric. Deleting its label sets frees their capacity.
+func TestLimits_OneNameCannotUseAllMetrics(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		srv := startWithLimits(t, server.Limits{Metrics: 100})
@@ -132,7 +132,7 @@ func TestLimits_LabelsOfOneNameLeaveRoom(t *testing.T) {
 			for i := range names {
 				b.Entries = append(b.Entries, entry(t, fmt.Sprintf(format, i), "a", 1))
 			}
-			res, err := tracker.Ingest(t.Context(), ingest(b))
+			res, err := tracker.Ingest(t.Context(), ingestRequest(b))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -152,7 +152,7 @@ func TestLimits_LabelsOfOneNameLeaveRoom(t *testing.T) {
 			}
 			return fmt.Sprint(res.Msg.AlarmDetails)
 		}
-		if got := status(); !strings.Contains(got, "80 of them are paths_us") {
+		if got := status(); !strings.Contains(got, "80 of them are label sets of paths_us") {
 			t.Errorf("alarms are %s, want one that names paths_us", got)
 		}
 		for i := range 80 {

@@ -6,7 +6,7 @@ import (
 	"go.uber.org/goleak"
 )
 
-// Whatever a test starts ends with it: servers, members, connections.
+// TestMain fails if a test leaks a goroutine of a server or a connection.
 func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }

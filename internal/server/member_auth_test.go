@@ -20,7 +20,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// startReady starts a cluster of one, and waits until it leads.
+// startReady starts a one-member cluster, and waits until the member leads.
 func startReady(t *testing.T, o server.Options) *server.Server {
 	t.Helper()
 	o.Listen, o.Raft = "127.0.0.1:0", raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1}
@@ -35,14 +35,15 @@ func startReady(t *testing.T, o server.Options) *server.Server {
 	return srv
 }
 
-// denial returns the authFailure of an empty request with headers, given as names and values.
-func (a authClient) denial(t *testing.T, path string, headers ...string) string {
+// requestDenial sends an empty request and returns its authFailure. headers holds alternating names
+// and values.
+func (a authClient) requestDenial(t *testing.T, path string, headers ...string) string {
 	t.Helper()
 	method := http.MethodGet
 	if strings.HasPrefix(path, "/dmt.v1.") {
 		method = http.MethodPost
 	}
-	req, err := http.NewRequestWithContext(t.Context(), method, a.base+path, strings.NewReader("{}"))
+	req, err := http.NewRequestWithContext(t.Context(), method, a.baseURL+path, strings.NewReader("{}"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -70,18 +71,18 @@ func openSecret(t *testing.T, path string, secrets ...string) *certs.Pair {
 	return p
 }
 
-func TestSurface_MemberHeadersGrantNothing(t *testing.T) {
+func TestRoutes_MemberHeadersGrantNothing(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		surface := server.Surface(t)
+		credentialsByPath := server.AllowedCredentials(t)
 		f := func(name string, o server.Options, memberRoutesOpen bool, extra ...string) {
 			srv := startReady(t, o)
 			a := newAuthClient(t, srv.Addr(), nil)
 			if o.Certificates != nil {
 				a = newAuthClient(t, srv.Addr(), o.Certificates.Client())
 			}
-			admin := a.as(a.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
-			monitor := admin.makeToken(t, &dmtv1.Token{Name: "metrics", Role: "metrics"})
+			admin := a.withToken(a.createToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
+			monitor := admin.createToken(t, &dmtv1.Token{Name: "metrics", Role: "metrics"})
 			if o.Certificates != nil {
 				config := o.Certificates.Client()
 				config.GetClientCertificate = nil
@@ -92,13 +93,13 @@ func TestSurface_MemberHeadersGrantNothing(t *testing.T) {
 				"Dmt-Forwarded", "m1", "Dmt-Open", "1", "Dmt-Repeated-Ms", "1", "Dmt-Cluster", srv.Node().ClusterID(), "Dmt-Group", "0",
 				"Dmt-Member", id, "Dmt-Target", id, "Dmt-History", "h", "Dmt-Committed", "1 1 0", "Dmt-Tail", "2 1 0",
 			}
-			for path, allowed := range surface {
-				for role, caller := range map[string]authClient{"none": a, "metrics": a.as(monitor)} {
+			for path, allowed := range credentialsByPath {
+				for role, caller := range map[string]authClient{"none": a, "metrics": a.withToken(monitor)} {
 					if slices.Contains(allowed, role) || memberRoutesOpen && !slices.Contains(allowed, "admin") {
 						continue
 					}
 					for _, headers := range append(slices.Collect(slices.Chunk(all, 2)), all, nil) {
-						if caller.denial(t, path, slices.Concat(headers, extra)...) == "" {
+						if caller.requestDenial(t, path, slices.Concat(headers, extra)...) == "" {
 							t.Errorf("%s: %s as %s with %q is allowed", name, path, role, headers)
 						}
 					}
@@ -126,7 +127,7 @@ func TestMemberSecret_RollingChanges(t *testing.T) {
 		}
 		time.Sleep(15 * time.Second)
 		options := clientOptions(t, nil)
-		options.Token = newAuthClient(t, members[0].options.Listen, nil).makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
+		options.Token = newAuthClient(t, members[0].options.Listen, nil).createToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
 		sent := uint64(0)
 		writeEverywhere := func() (st *client.Status) {
 			t.Helper()
@@ -164,7 +165,7 @@ func TestMemberSecret_RollingChanges(t *testing.T) {
 				m.restart(t, certificates, plain)
 				st = writeEverywhere()
 			}
-			denial := newAuthClient(t, members[0].options.Listen, nil).denial(t, "/raft")
+			denial := newAuthClient(t, members[0].options.Listen, nil).requestDenial(t, "/raft")
 			if (denial != "") != protected || (len(st.Warnings) == 0) != protected {
 				t.Errorf("with %s: /raft gives %q, warnings %q, want protection: %v", plain, denial, st.Warnings, protected)
 			}

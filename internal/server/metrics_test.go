@@ -20,12 +20,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server"
 )
 
-var update = flag.Bool("update", false, "write the golden files anew")
+var update = flag.Bool("update", false, "rewrite the golden files")
 
 const metricsFile = "../../docs/metrics.md"
 
-// startExercisedCluster starts a cluster of three to which everything has happened once: batches, a
-// duplicate, refusals, questions.
+// startExercisedCluster starts a three-member cluster and sends it one of each kind of request:
+// batches, a duplicate, rejected writes and queries.
 func startExercisedCluster(t *testing.T) (*clustertest.Cluster, *server.Server) {
 	t.Helper()
 	cluster := startCluster(t, 3)
@@ -35,18 +35,18 @@ func startExercisedCluster(t *testing.T) (*clustertest.Cluster, *server.Server) 
 	future := entry(t, "m", "a", 1)
 	future.Start = time.Now().Add(24*time.Hour).Unix() / 10 * 10
 	for _, b := range []*dmtv1.Batch{batch, batch, batchOf(1, 2, entry(t, "m", "c", 5), future)} {
-		if _, err := c.Ingest(context.Background(), ingest(b)); err != nil {
+		if _, err := c.Ingest(context.Background(), ingestRequest(b)); err != nil {
 			t.Fatalf("Ingest: %v", err)
 		}
 	}
-	if _, err := c.Ingest(context.Background(), ingest(batchOf(1, 2, entry(t, "m", "d", 6)))); err == nil {
-		t.Fatal("other content under a used number is counted")
+	if _, err := c.Ingest(context.Background(), ingestRequest(batchOf(1, 2, entry(t, "m", "d", 6)))); err == nil {
+		t.Fatal("different content under a used sequence number was accepted")
 	}
 	if _, err := c.Query(context.Background(), connect.NewRequest(&dmtv1.QueryRequest{Metric: "m", Read: "stale"})); err != nil {
 		t.Fatalf("Query: %v", err)
 	}
 	if _, err := c.Query(context.Background(), connect.NewRequest(&dmtv1.QueryRequest{Metric: "none"})); err == nil {
-		t.Fatal("a metric that nobody counted has an answer")
+		t.Fatal("a query of an unknown metric succeeded")
 	}
 	if err := leader.Node().Store().Flush(context.Background()); err != nil {
 		t.Fatal(err)
@@ -54,12 +54,12 @@ func startExercisedCluster(t *testing.T) (*clustertest.Cluster, *server.Server) 
 	return cluster, leader
 }
 
-// docs/metrics.md is the list of what there is, and what dashboards may rely on.
-func TestMetrics_AreThoseThatAreListed(t *testing.T) {
+// docs/metrics.md lists exactly the exported metrics, so dashboards can rely on it.
+func TestMetrics_MatchTheDocumentation(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		_, leader := startExercisedCluster(t)
-		families, err := server.Meters(leader).Gather()
+		families, err := server.MetricsGatherer(leader).Gather()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -67,10 +67,10 @@ func TestMetrics_AreThoseThatAreListed(t *testing.T) {
 		table.WriteString("| name | type | labels | what |\n| --- | --- | --- | --- |\n")
 		for _, f := range families {
 			if !strings.HasPrefix(f.GetName(), "dmt_") {
-				continue // of the Go runtime and the process
+				continue // skip the metrics of the Go runtime and the process
 			}
 			kind := strings.ToLower(f.GetType().String())
-			fmt.Fprintf(&table, "| `%s` | %s | %s | %s |\n", f.GetName(), kind, strings.Join(labels(f), ", "), f.GetHelp())
+			fmt.Fprintf(&table, "| `%s` | %s | %s | %s |\n", f.GetName(), kind, strings.Join(labelNames(f), ", "), f.GetHelp())
 		}
 		b, err := os.ReadFile(metricsFile)
 		if err != nil {
@@ -89,12 +89,12 @@ func TestMetrics_AreThoseThatAreListed(t *testing.T) {
 			return
 		}
 		if listed != table.String() {
-			t.Errorf("%s lists\n%s\nthere are\n%s\nrun go test ./internal/server -run TestMetrics_ -update", metricsFile, listed, table.String())
+			t.Errorf("%s lists\n%s\nthe server exports\n%s\nrun go test ./internal/server -run TestMetrics_ -update", metricsFile, listed, table.String())
 		}
 	})
 }
 
-func labels(f *dto.MetricFamily) []string {
+func labelNames(f *dto.MetricFamily) []string {
 	var names []string
 	for _, m := range f.GetMetric() {
 		for _, l := range m.GetLabel() {
@@ -111,7 +111,7 @@ func TestMetrics_FollowTheConventions(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		_, leader := startExercisedCluster(t)
-		problems, err := testutil.GatherAndLint(server.Meters(leader))
+		problems, err := testutil.GatherAndLint(server.MetricsGatherer(leader))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -121,14 +121,14 @@ func TestMetrics_FollowTheConventions(t *testing.T) {
 	})
 }
 
-// Names of metrics, nodes and producers come from outside without end: none of
-// them may be a label.
-func TestMetrics_NoLabelComesFromOutside(t *testing.T) {
+// Clients choose the names of metrics, nodes and producers, and their number is unbounded. No such
+// name may become a label value.
+func TestMetrics_HaveNoClientChosenLabels(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster, leader := startExercisedCluster(t)
 		count := func() int {
-			n, err := testutil.GatherAndCount(server.Meters(leader))
+			n, err := testutil.GatherAndCount(server.MetricsGatherer(leader))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -138,12 +138,14 @@ func TestMetrics_NoLabelComesFromOutside(t *testing.T) {
 		c := dial(t, leader.Addr()).tracker()
 		for i := range 50 {
 			name := fmt.Sprintf("outside_%d", i)
-			if _, err := c.Ingest(context.Background(), ingest(batchOf(byte(10+i), 1, entry(t, name, name, 1)))); err != nil {
+			if _, err := c.Ingest(context.Background(), ingestRequest(batchOf(byte(10+i), 1, entry(t, name, name, 1)))); err != nil {
 				t.Fatal(err)
 			}
-			_, _ = c.Query(context.Background(), connect.NewRequest(&dmtv1.QueryRequest{Metric: name, Read: "stale"})) // counted either way
+			// the query is recorded in the metrics even if it fails
+			_, _ = c.Query(context.Background(), connect.NewRequest(&dmtv1.QueryRequest{Metric: name, Read: "stale"}))
 		}
-		// Members ask each other meanwhile, maybe something for the first time.
+		// Allow a few new series, because members may call an RPC on each other for the first time
+		// meanwhile.
 		if after := count(); after > before+10 {
 			t.Errorf("%d series after 50 metrics, nodes and producers more, %d before", after, before)
 		}
@@ -154,7 +156,7 @@ func TestMetrics_NoLabelComesFromOutside(t *testing.T) {
 	})
 }
 
-func TestMetrics_CountWhatHappens(t *testing.T) {
+func TestMetrics_CountEvents(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster, leader := startExercisedCluster(t)
@@ -181,16 +183,17 @@ func TestMetrics_CountWhatHappens(t *testing.T) {
 		f(1, "dmt_raft_leader")
 		f(3, "dmt_raft_voters")
 		f(0, "dmt_alarm", "alarm", "disk_full")
-		// Somebody without the lead forwards, counts no batch, and knows the age of its contact.
+		// A follower forwards writes, ingests no batch itself, and reports the time since its last
+		// contact with the leader.
 		follower := cluster.Server((cluster.Leader() + 1) % 3)
-		if _, err := dial(t, follower.Addr()).tracker().Ingest(context.Background(), ingest(batchOf(2, 1, entry(t, "m", "a", 1)))); err != nil {
+		if _, err := dial(t, follower.Addr()).tracker().Ingest(context.Background(), ingestRequest(batchOf(2, 1, entry(t, "m", "a", 1)))); err != nil {
 			t.Fatal(err)
 		}
 		if got := metricValue(t, follower, "dmt_forwarded_requests_total"); got < 1 {
 			t.Errorf("forwarded %v requests, want at least 1", got)
 		}
 		if got := metricValue(t, follower, "dmt_ingest_sketches_total"); got != 0 {
-			t.Errorf("a follower counts %v sketches, want none", got)
+			t.Errorf("a follower ingested %v sketches, want none", got)
 		}
 		if got := metricValue(t, follower, "dmt_ingest_ack_seconds"); got != 1 {
 			t.Errorf("a follower acknowledged %v requests, want 1", got)
@@ -201,10 +204,10 @@ func TestMetrics_CountWhatHappens(t *testing.T) {
 	})
 }
 
-// metricValue is the value of one series, of a histogram its count.
+// metricValue returns the value of one series. For a histogram, it returns the sample count.
 func metricValue(t *testing.T, s *server.Server, name string, labels ...string) float64 {
 	t.Helper()
-	families, err := server.Meters(s).Gather()
+	families, err := server.MetricsGatherer(s).Gather()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -73,7 +73,8 @@ func startNginx(t *testing.T, upstream string) *http.Transport {
 }
 
 func TestNginx_TLS(t *testing.T) {
-	// Not parallel: a forked child can hold the file locks of tests in fake time.
+	// The test is not parallel, because a forked child can inherit the file locks of tests that run
+	// in fake time.
 	if _, err := exec.LookPath("nginx"); err != nil {
 		t.Skip("nginx is not installed")
 	}
@@ -83,25 +84,25 @@ func TestNginx_TLS(t *testing.T) {
 	}
 	var audit lockedBuffer
 	srv := startReady(t, server.Options{TrustedProxies: trusted, Audit: slog.New(slog.NewTextHandler(&audit, nil))})
-	secret := newAuthClient(t, srv.Addr(), nil).makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
+	secret := newAuthClient(t, srv.Addr(), nil).createToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
 	transport := startNginx(t, srv.Addr())
 	for _, prefix := range []string{"/dmt", "/bare"} {
-		a := authClient{http: &http.Client{Transport: transport}, base: "https://proxy" + prefix}
+		a := authClient{httpClient: &http.Client{Transport: transport}, baseURL: "https://proxy" + prefix}
 		for path, want := range map[string]string{
 			"/dmt.v1.Tracker/Tokens": "needs_credentials", "/dmt.v1.Tracker/Join": "needs_credentials",
 			"/dmt.v1.Peer/ResetToken": "through a proxy", "/dmt.v1.Peer/dmt.v1.Tracker/Delete": "through a proxy", "/raft": "through a proxy",
 		} {
-			if got := a.denial(t, path, "Dmt-Forwarded", "1", "Test-Client", "192.0.2.7", "X-Forwarded-For", "192.0.2.66"); !strings.Contains(got, want) {
+			if got := a.requestDenial(t, path, "Dmt-Forwarded", "1", "Test-Client", "192.0.2.7", "X-Forwarded-For", "192.0.2.66"); !strings.Contains(got, want) {
 				t.Errorf("%s%s with headers: %q, want %s", prefix, path, got, want)
 			}
-			if got := a.denial(t, path); !strings.Contains(got, want) {
+			if got := a.requestDenial(t, path); !strings.Contains(got, want) {
 				t.Errorf("%s%s: %q, want %s", prefix, path, got, want)
 			}
 		}
 		if log := audit.String(); prefix == "/dmt" && (!strings.Contains(log, "from=192.0.2.7 ") || strings.Contains(log, "192.0.2.66")) {
 			t.Errorf("audit log: %s, want the address that nginx saw", log)
 		}
-		checkWriteAndWatch(t, a.as(secret))
+		checkWriteAndWatch(t, a.withToken(secret))
 		checkLoginAndLinks(t, a, secret)
 	}
 }
@@ -110,27 +111,27 @@ func checkWriteAndWatch(t *testing.T, a authClient) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
-	c, err := client.New([]string{a.base}, client.Options{HTTPClient: a.http, Token: a.secret})
+	c, err := client.New([]string{a.baseURL}, client.Options{HTTPClient: a.httpClient, Token: a.secret})
 	if err != nil {
 		t.Fatal(err)
 	}
 	c.Recorder("n", client.RecorderOptions{}).AddInts("m", []int64{1, 2, 3})
 	if err := c.Close(ctx); err != nil {
-		t.Fatalf("write to %s: %v", a.base, err)
+		t.Fatalf("write to %s: %v", a.baseURL, err)
 	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, a.base+"/dmt.v1.Tracker/Watch", strings.NewReader(`{"query":{"metric":"m"}}`))
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, a.baseURL+"/dmt.v1.Tracker/Watch", strings.NewReader(`{"query":{"metric":"m"}}`))
 	if err != nil {
 		t.Fatal(err)
 	}
 	req.Header.Set("Content-Type", "application/json")
 	req.SetBasicAuth("anyone", a.secret)
-	res, err := a.http.Do(req)
+	res, err := a.httpClient.Do(req)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer res.Body.Close()
 	if line, err := bufio.NewReader(res.Body).ReadString('\n'); err != nil || !strings.Contains(line, `"count"`) {
-		t.Errorf("Watch at %s: %q, %v, want a result", a.base, line, err)
+		t.Errorf("Watch at %s: %q, %v, want a result", a.baseURL, line, err)
 	}
 }
 
@@ -140,11 +141,11 @@ func checkLoginAndLinks(t *testing.T, a authClient, secret string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	browser := &http.Client{Transport: a.http.Transport, Jar: jar}
+	browser := &http.Client{Transport: a.httpClient.Transport, Jar: jar}
 	links := regexp.MustCompile(`(?:href|src|action)="([^"#]+)"`)
 	f := func(method, path string, form url.Values, want string) {
 		t.Helper()
-		req, err := http.NewRequestWithContext(t.Context(), method, a.base+path, strings.NewReader(form.Encode()))
+		req, err := http.NewRequestWithContext(t.Context(), method, a.baseURL+path, strings.NewReader(form.Encode()))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -155,11 +156,11 @@ func checkLoginAndLinks(t *testing.T, a authClient, secret string) {
 		}
 		defer res.Body.Close()
 		body, err := io.ReadAll(res.Body)
-		if at := res.Request.URL.String(); err != nil || res.StatusCode != http.StatusOK || at != a.base+want {
+		if at := res.Request.URL.String(); err != nil || res.StatusCode != http.StatusOK || at != a.baseURL+want {
 			t.Fatalf("%s %s ends at %s with %s, %v, want %s", method, req.URL, at, res.Status, err, want)
 		}
 		for _, link := range links.FindAllSubmatch(body, -1) {
-			if to, err := res.Request.URL.Parse(string(link[1])); err != nil || !strings.HasPrefix(to.String(), a.base+"/") {
+			if to, err := res.Request.URL.Parse(string(link[1])); err != nil || !strings.HasPrefix(to.String(), a.baseURL+"/") {
 				t.Errorf("%s links to %s, %v", res.Request.URL, to, err)
 			}
 		}
@@ -168,7 +169,7 @@ func checkLoginAndLinks(t *testing.T, a authClient, secret string) {
 	f(http.MethodGet, page, nil, "/login?to="+url.QueryEscape(page))
 	f(http.MethodPost, "/login", url.Values{"token": {secret}, "to": {page}}, page)
 	f(http.MethodGet, "/", nil, "/")
-	for _, elsewhere := range []string{strings.Replace(a.base, "https", "http", 1) + "/", "https://proxy/other/"} {
+	for _, elsewhere := range []string{strings.Replace(a.baseURL, "https", "http", 1) + "/", "https://proxy/other/"} {
 		if u, err := url.Parse(elsewhere); err != nil || len(jar.Cookies(u)) > 0 {
 			t.Errorf("the cookie is sent to %s, %v", elsewhere, err)
 		}

@@ -8,7 +8,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
-// What a page of another site makes a browser send changes and tells nothing.
+// A request that another site makes a browser send can neither change nor read anything.
 func TestOrigin_OtherSites(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -42,15 +42,15 @@ func TestOrigin_OtherSites(t *testing.T) {
 		const status = "/dmt.v1.Tracker/Status"
 		f("", status, 200)
 		f("localhost:7171", status, 200)
-		f("db1:7171", "/", 200) // a name of this network
+		f("db1:7171", "/", 200) // a host name without a dot belongs to the local network
 		f("rebound.example.org", "/", 403)
 		f("rebound.example.org:7171", status, 403)
 		f("", status, 403, "Origin", "https://example.org")
 		f("", status, 403, "Sec-Fetch-Site", "cross-site")
 		f("", status, 200, "Origin", "http://"+c.Addr(0))
 
-		// With tokens nobody is let in without one but members, and a page cannot say to be one.
-		newAuthClient(t, c.Addr(0), nil).makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
+		// With tokens, only member routes need no token, and a web page cannot pose as a member.
+		newAuthClient(t, c.Addr(0), nil).createToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
 		f("rebound.example.org", status, 401)
 		f("rebound.example.org", status, 401, "Dmt-Forwarded", "m1")
 		f("rebound.example.org", "/dmt.v1.Peer"+status, 403)

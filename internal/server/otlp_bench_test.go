@@ -13,8 +13,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 )
 
-// An operation is an export of 1,000 cumulative histograms of 94 buckets, each with new
-// values, to one of three members.
+// BenchmarkOTLP measures OTLP ingest on three members. One operation is an export of 1,000
+// cumulative histograms of 94 buckets, each with new values.
 func BenchmarkOTLP(b *testing.B) {
 	const series = 1000
 	c := clustertest.Start(b, 3)
@@ -42,8 +42,8 @@ func BenchmarkOTLP(b *testing.B) {
 			b.Fatal(err)
 		}
 		b.StartTimer()
-		if status, answer := postExport(b, c.Addr(n%3), "application/x-protobuf", "", body); status != http.StatusOK || answer != "" {
-			b.Fatalf("%d %q", status, answer)
+		if status, response := postExport(b, c.Addr(n%3), "application/x-protobuf", "", body); status != http.StatusOK || response != "" {
+			b.Fatalf("%d %q", status, response)
 		}
 	}
 	b.ReportMetric(series*float64(b.N)/b.Elapsed().Seconds(), "points/s")

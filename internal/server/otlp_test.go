@@ -30,8 +30,8 @@ func attribute(key, value string) *common.KeyValue {
 	return &common.KeyValue{Key: key, Value: &common.AnyValue{Value: &common.AnyValue_StringValue{StringValue: value}}}
 }
 
-// exportOf is an export of one exponential histogram of scale 0, whose bins (1, 2], (2, 4],
-// ... have the counts.
+// exportOf returns an export of one exponential histogram of scale 0. counts holds the counts of
+// the bins (1, 2], (2, 4] and so on.
 func exportOf(node, name string, t metrics.AggregationTemporality, start, at time.Time, counts ...uint64) *metrics.MetricsData {
 	var count uint64
 	for _, n := range counts {
@@ -61,24 +61,24 @@ func postExport(t testing.TB, addr, contentType, encoding string, body []byte) (
 	}
 	res, err := httpClient(t).Do(req)
 	if err != nil {
-		return 0, err.Error() // as of a member that is killed
+		return 0, err.Error() // status 0 stands for a transport error, for example from a killed member
 	}
 	defer res.Body.Close()
-	answer, err := io.ReadAll(res.Body)
+	response, err := io.ReadAll(res.Body)
 	if err != nil {
 		return 0, err.Error()
 	}
-	return res.StatusCode, string(answer)
+	return res.StatusCode, string(response)
 }
 
-func TestOTLP_Forms(t *testing.T) {
+func TestOTLP_Encodings(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 3)
 		follower := c.Addr((c.Leader() + 1) % 3)
 		now := time.Now()
 		const delta = metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_DELTA
-		one := func(n int) *metrics.MetricsData { // each of another time
+		one := func(n int) *metrics.MetricsData { // each n gives a different time
 			return exportOf("web-1", "lat", delta, now.Add(time.Duration(-n-1)*time.Second), now.Add(time.Duration(-n)*time.Second), 1, 2)
 		}
 		binary, err := proto.Marshal(one(1))
@@ -101,23 +101,23 @@ func TestOTLP_Forms(t *testing.T) {
 		}
 		f := func(contentType, encoding string, body []byte, status int, want string) {
 			t.Helper()
-			if got, answer := postExport(t, follower, contentType, encoding, body); got != status || want == "" && answer != "" || !strings.Contains(answer, want) {
-				t.Errorf("%s %s: %d %q, want %d %q", contentType, encoding, got, answer, status, want)
+			if got, response := postExport(t, follower, contentType, encoding, body); got != status || want == "" && response != "" || !strings.Contains(response, want) {
+				t.Errorf("%s %s: %d %q, want %d %q", contentType, encoding, got, response, status, want)
 			}
 		}
 		const protobuf = "application/x-protobuf"
 		f(protobuf, "", binary, 200, "")
-		f(protobuf, "", binary, 200, "") // again: counted once
+		f(protobuf, "", binary, 200, "") // a repeated export is ingested once
 		f("application/json", "", text, 200, "{}")
 		f(protobuf, "gzip", small.Bytes(), 200, "")
 		f(protobuf, "", nil, 200, "")
 		f(protobuf, "", []byte("nonsense"), 400, "export request")
 		f(protobuf, "br", binary, 415, "gzip")
 		f("text/plain", "", binary, 415, "application/json")
-		f(protobuf, "gzip", []byte(gzipped(t, 9<<20)), 413, "smaller batches")
-		f(protobuf, "", make([]byte, 9<<20), 413, "at most 8388608")
+		f(protobuf, "gzip", []byte(gzippedZeros(t, 9<<20)), 413, "smaller batches")
+		f(protobuf, "", make([]byte, 9<<20), 413, "the limit of 8388608")
 
-		grpc := connect.NewClient[emptypb.Empty, emptypb.Empty](h2(t), "http://"+follower+"/opentelemetry.proto.collector.metrics.v1.MetricsService/Export", connect.WithGRPC())
+		grpc := connect.NewClient[emptypb.Empty, emptypb.Empty](h2cClient(t), "http://"+follower+"/opentelemetry.proto.collector.metrics.v1.MetricsService/Export", connect.WithGRPC())
 		b, err := proto.Marshal(one(4))
 		if err != nil {
 			t.Fatal(err)
@@ -151,8 +151,8 @@ func TestOTLP_Forms(t *testing.T) {
 	})
 }
 
-// A cumulative stream with explicit buckets arrives in each form, changes its boundaries, and
-// is merged with an exponential one.
+// A cumulative stream with explicit buckets arrives as protobuf, JSON and gRPC. It changes its
+// boundaries, and is merged with an exponential histogram.
 func TestOTLP_ExplicitBuckets(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -176,8 +176,8 @@ func TestOTLP_ExplicitBuckets(t *testing.T) {
 		post := func(contentType string, marshal func(proto.Message) ([]byte, error), data *metrics.MetricsData) {
 			t.Helper()
 			body, err := marshal(data)
-			if status, answer := postExport(t, follower, contentType, "", body); err != nil || status != http.StatusOK || len(answer) > len("{}") {
-				t.Errorf("%s: %d %q, %v, want it accepted", contentType, status, answer, err)
+			if status, response := postExport(t, follower, contentType, "", body); err != nil || status != http.StatusOK || len(response) > len("{}") {
+				t.Errorf("%s: %d %q, %v, want it accepted", contentType, status, response, err)
 			}
 		}
 		post("application/x-protobuf", proto.Marshal, export(1, 35, []float64{0, 10, 20}, 0, 1, 2, 0))
@@ -189,7 +189,7 @@ func TestOTLP_ExplicitBuckets(t *testing.T) {
 		}
 		raw := &emptypb.Empty{}
 		raw.ProtoReflect().SetUnknown(body)
-		grpc := connect.NewClient[emptypb.Empty, emptypb.Empty](h2(t), "http://"+follower+"/opentelemetry.proto.collector.metrics.v1.MetricsService/Export", connect.WithGRPC())
+		grpc := connect.NewClient[emptypb.Empty, emptypb.Empty](h2cClient(t), "http://"+follower+"/opentelemetry.proto.collector.metrics.v1.MetricsService/Export", connect.WithGRPC())
 		if _, err := grpc.CallUnary(t.Context(), connect.NewRequest(raw)); err != nil {
 			t.Error(err)
 		}
@@ -208,8 +208,8 @@ func TestOTLP_ExplicitBuckets(t *testing.T) {
 	})
 }
 
-// Streams of both kinds are counted once, while answers are lost, points come late, processes
-// start again and the leader is killed.
+// Delta and cumulative streams are ingested exactly once, while responses are lost, points arrive
+// late, processes restart and the leader is killed.
 func TestOTLP_CountsOnceThroughFailover(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -233,7 +233,7 @@ func TestOTLP_CountsOnceThroughFailover(t *testing.T) {
 						start = last
 						clear(sums)
 					} else if n == exports/2 {
-						start = last // the process starts again
+						start = last // the process restarts
 						clear(sums)
 					}
 					added := 1 + random.Uint64N(5)
@@ -245,12 +245,13 @@ func TestOTLP_CountsOnceThroughFailover(t *testing.T) {
 						return
 					}
 					for try := 0; ; try++ {
-						status, answer := postExport(t, c.Addr(random.IntN(3)), "application/x-protobuf", "", body)
-						if status == http.StatusOK && answer != "" || status >= 400 && status < 500 || status == http.StatusInternalServerError || try == 200 {
-							t.Errorf("sender %d: %d %q", i, status, answer)
+						status, response := postExport(t, c.Addr(random.IntN(3)), "application/x-protobuf", "", body)
+						if status == http.StatusOK && response != "" || status >= 400 && status < 500 || status == http.StatusInternalServerError || try == 200 {
+							t.Errorf("sender %d: %d %q", i, status, response)
 							return
 						}
-						if status == http.StatusOK && random.IntN(4) > 0 { // else the answer is lost
+						// otherwise pretend that the response was lost, and retry
+						if status == http.StatusOK && random.IntN(4) > 0 {
 							break
 						}
 						time.Sleep(20 * time.Millisecond)
@@ -263,8 +264,8 @@ func TestOTLP_CountsOnceThroughFailover(t *testing.T) {
 	})
 }
 
-// What is wrong with one stream is nothing to the others of the request, and streams need no
-// room among the producers.
+// An oversized stream does not affect the other streams of the request, and streams do not count
+// against the producer limit.
 func TestOTLP_OneStreamIsTooLarge(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -279,7 +280,7 @@ func TestOTLP_OneStreamIsTooLarge(t *testing.T) {
 		now := time.Now()
 		only := entry(t, "m", "n", 1)
 		only.Start = now.Unix() / 3600 * 3600
-		if _, err := dial(t, srv.Addr()).tracker().Ingest(t.Context(), ingest(batchOf(1, 1, only))); err != nil {
+		if _, err := dial(t, srv.Addr()).tracker().Ingest(t.Context(), ingestRequest(batchOf(1, 1, only))); err != nil {
 			t.Fatal(err)
 		}
 		const cumulative = metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_CUMULATIVE
@@ -290,18 +291,18 @@ func TestOTLP_OneStreamIsTooLarge(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		status, answer := postExport(t, srv.Addr(), "application/x-protobuf", "", body)
-		if status != http.StatusOK || !strings.Contains(answer, "refused 1 point of \"wide\"") {
-			t.Errorf("%d %q, want one point to be refused", status, answer)
+		status, response := postExport(t, srv.Addr(), "application/x-protobuf", "", body)
+		if status != http.StatusOK || !strings.Contains(response, "refused 1 point of \"wide\"") {
+			t.Errorf("%d %q, want one point to be rejected", status, response)
 		}
-		if n := counted(t, srv); n != 1+3 {
-			t.Errorf("%d values are counted, want 4", n)
+		if n := storedValueCount(t, srv); n != 1+3 {
+			t.Errorf("%d values are ingested, want 4", n)
 		}
 	})
 }
 
-// h2 returns a client for gRPC without TLS.
-func h2(t testing.TB) *http.Client {
+// h2cClient returns a client for gRPC without TLS.
+func h2cClient(t testing.TB) *http.Client {
 	transport := &http.Transport{DialContext: networkOf(t).DialContext, Protocols: new(http.Protocols)}
 	transport.Protocols.SetUnencryptedHTTP2(true)
 	t.Cleanup(transport.CloseIdleConnections)

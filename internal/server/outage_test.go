@@ -13,14 +13,13 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
-// All members were down for an hour, so that the log clock is an hour behind
-// when they come back. Clients go on sending what is measured now: none of it
-// may be refused as coming from the future.
+// All members were down for an hour, so the log clock lags by an hour when they restart. Clients
+// keep sending current values, and none may be rejected as being from the future.
 func TestIngest_AfterAnOutageNothingIsTooNew(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		clock := newClock()
-		cluster := startCluster(t, 3, clock.options())
+		clock := newAdjustableClock()
+		cluster := startCluster(t, 3, clock.clusterOptions())
 		for i := range 3 {
 			cluster.Kill(i)
 		}
@@ -30,16 +29,16 @@ func TestIngest_AfterAnOutageNothingIsTooNew(t *testing.T) {
 		}
 		var wg sync.WaitGroup
 		for p := byte(1); p <= 20; p++ {
-			wg.Go(func() { sendPresent(t, cluster, clock, p) })
+			wg.Go(func() { sendCurrentBatches(t, cluster, clock, p) })
 		}
 		wg.Wait()
 	})
 }
 
-// sendPresent sends a batch of the present, to one member after the other until
-// one answers, again and again until the cluster is surely back to normal.
-func sendPresent(t *testing.T, cluster *clustertest.Cluster, clock *clock, p byte) {
-	callers := []*caller{dial(t, cluster.Addr(0)), dial(t, cluster.Addr(1)), dial(t, cluster.Addr(2))}
+// sendCurrentBatches sends batches with the current time to the members in turn, for long enough
+// that the cluster has recovered.
+func sendCurrentBatches(t *testing.T, cluster *clustertest.Cluster, clock *adjustableClock, p byte) {
+	callers := []*testClient{dial(t, cluster.Addr(0)), dial(t, cluster.Addr(1)), dial(t, cluster.Addr(2))}
 	began := time.Now()
 	for seq, try := uint64(1), 0; time.Since(began) < 3*time.Second; try++ {
 		b := batchOf(p, seq, entry(t, "m", "a", 1))
@@ -47,7 +46,8 @@ func sendPresent(t *testing.T, cluster *clustertest.Cluster, clock *clock, p byt
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		res, err := callers[try%3].tracker().Ingest(ctx, connect.NewRequest(&dmtv1.IngestRequest{Batches: []*dmtv1.Batch{b}}))
 		cancel()
-		time.Sleep(rand.N(time.Millisecond + time.Since(began)/4)) // most often around the election
+		// send most often at the start, around the election
+		time.Sleep(rand.N(time.Millisecond + time.Since(began)/4))
 		if err != nil {
 			continue
 		}

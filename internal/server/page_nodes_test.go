@@ -38,7 +38,8 @@ func TestPage_ComparesNodes(t *testing.T) {
 			t.Fatal(err)
 		}
 		browser := dial(t, cluster.Addr(0))
-		// f returns what follows the last text wanted; they come in this order.
+		// f checks that the page has the texts of want in order, and returns the rest of the page
+		// after the last text.
 		f := func(path string, want ...string) string {
 			t.Helper()
 			status, body := browser.get(path)
@@ -65,7 +66,8 @@ func TestPage_ComparesNodes(t *testing.T) {
 			t.Errorf("more nodes than one in\n%s", rest)
 		}
 
-		// So many that they are compared once, when somebody wants it.
+		// With this many nodes, the page compares them only on request, and then does not refresh
+		// itself.
 		page := f("/metric?metric=crowd", `http-equiv="refresh"`, `<a href="./metric?compare&amp;`)
 		link, _, _ := strings.Cut(page, `"`)
 		link = "/metric?compare&" + strings.ReplaceAll(link, "&amp;", "&")
@@ -74,7 +76,7 @@ func TestPage_ComparesNodes(t *testing.T) {
 		}
 		f("/metric?compare=on&last=1h&metric=crowd&sort=values", "Values\u00a0↓", "1981 more")
 		if _, body := browser.get(link); strings.Contains(body, `http-equiv="refresh"`) {
-			t.Error("the page that compares all nodes comes anew by itself")
+			t.Error("the page that compares all nodes refreshes itself")
 		}
 	})
 }

@@ -13,7 +13,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
-func TestPage_ShowsWhatIsMeasured(t *testing.T) {
+func TestPage_ShowsMetrics(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := dial(t, startCluster(t, 1).Addr(0))
@@ -32,7 +32,8 @@ func TestPage_ShowsWhatIsMeasured(t *testing.T) {
 		}
 		f("/", 200, "Nothing was counted yet", "leader")
 
-		// The present, so that the last hour has it; names that would be markup.
+		// Values without a time fall into the last hour. Some names contain HTML, which the pages
+		// must escape.
 		for _, body := range []string{
 			`{"metric":"latency_us{route=\"</td><script>alert(1)</script>\"}","node":"<b>web</b>","values":[12,15,900]}`,
 			`{"metric":"rtt","node":"a","values":[1]}`,
@@ -41,8 +42,8 @@ func TestPage_ShowsWhatIsMeasured(t *testing.T) {
 			`{"metric":"midnight","node":"a","values":[1],"at":"2020-01-02T14:59:00Z"}`,
 			`{"metric":"midnight","node":"a","values":[1],"at":"2020-01-02T15:01:00Z"}`,
 		} {
-			if status, answer := c.post("AddValues", body); status != 200 {
-				t.Fatalf("AddValues: %d %s", status, answer)
+			if status, response := c.post("AddValues", body); status != 200 {
+				t.Fatalf("AddValues: %d %s", status, response)
 			}
 		}
 		overview := f("/", 200, "/metric?metric=rtt", "&lt;script&gt;", `<td class="n">3</td><td class="n">1</td>`)
@@ -50,14 +51,14 @@ func TestPage_ShowsWhatIsMeasured(t *testing.T) {
 		view := f(link, 200, "3 values of 1 node", "between 12 µs and 900 µs", "<td>median</td><td class=\"n\">15 µs</td>", "<svg", "/plot.svg?", `aria-current="true">hour</a>`)
 		for _, body := range []string{overview, view} {
 			if strings.Contains(body, "<script>") || strings.Contains(body, "<b>") {
-				t.Errorf("a name is markup in\n%s", body)
+				t.Errorf("a name is not escaped in\n%s", body)
 			}
 		}
 		f("/?q=rtt", 200, `<a href="./metric?metric=rtt%7B%2A%7D">rtt</a>`)
 		f("/metric?metric=rtt%7Bto=%22b%22%7D&tz=UTC", 200, `<a href="./metric?last=1h&amp;metric=rtt%7B%2A%7D&amp;tz=UTC">rtt{*}</a>`)
 		f("/metric?metric=rtt%7B*%7D&tz=UTC", 200, "Group by", `<a href="./metric?by=to&amp;last=1h&amp;metric=rtt%7B%2A%7D&amp;tz=UTC">to</a>`)
 		if body := f("/metric?metric=rtt", 200, "Show p99", "p99=off"); strings.Contains(body, ">p99</text>") {
-			t.Error("p99 is in the picture before somebody asks for it")
+			t.Error("the plot shows p99 although it was not requested")
 		}
 		f("/metric?metric=rtt&p99=on", 200, "Hide p99", ">p99</text>", `name="p99" value="on"`)
 		f("/metric?metric=rtt&node=b*", 200, "No data in this window", `value="b*"`)
@@ -102,7 +103,7 @@ func TestPage_ShowsWhatIsMeasured(t *testing.T) {
 	})
 }
 
-func TestPage_IsBoundToItself(t *testing.T) {
+func TestPage_SetsContentSecurityPolicy(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		res, err := httpClient(t).Get("http://" + startCluster(t, 1).Addr(0) + "/")
@@ -122,16 +123,16 @@ func TestPage_IsBoundToItself(t *testing.T) {
 	})
 }
 
-// Pages and panels wait for an election. If there is none to wait for, they show what the
-// member has, and say so.
+// Pages and panels wait for an election. If no election succeeds, they show the member's local data
+// with a notice.
 func TestPage_WithoutALeader(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
 		last := cluster.Follower()
 		c := dial(t, cluster.Addr(last))
-		if status, answer := c.post("AddValues", `{"metric":"rtt","node":"a","values":[7]}`); status != 200 {
-			t.Fatalf("AddValues: %d %s", status, answer)
+		if status, response := c.post("AddValues", `{"metric":"rtt","node":"a","values":[7]}`); status != 200 {
+			t.Fatalf("AddValues: %d %s", status, response)
 		}
 		const notice = "may be out of date: no leader since "
 		f := func(path string, status int, want ...string) {
@@ -147,13 +148,13 @@ func TestPage_WithoutALeader(t *testing.T) {
 				}
 			}
 			if len(want) > 0 && want[0] != notice && strings.Contains(body, notice) {
-				t.Errorf("GET %s says %q in\n%s", path, notice, body)
+				t.Errorf("GET %s returns %q in\n%s", path, notice, body)
 			}
 		}
 		const panel = "/api/v1/query?query=histogram_count(sum(increase(rtt[1h])))"
 
 		cluster.Kill(cluster.Leader())
-		cluster.Leader() // a page waits for it too, but for no longer than people do
+		cluster.Leader() // wait for the election here, because a page waits only briefly
 		f("/metric?metric=rtt", http.StatusOK, "1 value of 1 node")
 		f(panel, http.StatusOK, `"status":"success"`)
 
@@ -212,11 +213,11 @@ func TestPage_LimitedToken(t *testing.T) {
 		addAt(t, c, `billing{__res_unit="secret",plan="secret"}`, "secret-1", now, 2)
 		addAt(t, c, `billing{plan="secret2"}`, "secret-1", now, 2)
 		all := newAuthClient(t, c.Addr(0), nil)
-		admin := all.as(all.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
-		reader := all.as(admin.makeToken(t, &dmtv1.Token{Name: "reader", Role: "read", Metrics: []string{"lat*"}}))
-		get := func(who authClient, path string) string {
+		admin := all.withToken(all.createToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
+		reader := all.withToken(admin.createToken(t, &dmtv1.Token{Name: "reader", Role: "read", Metrics: []string{"lat*"}}))
+		get := func(caller authClient, path string) string {
 			t.Helper()
-			res, err := (&http.Client{Transport: who}).Get(who.base + path)
+			res, err := (&http.Client{Transport: caller}).Get(caller.baseURL + path)
 			if err != nil {
 				t.Fatal(err)
 			}

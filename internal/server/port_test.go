@@ -22,23 +22,23 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// port is a member to which a test sends anything, while another client goes on writing
-// and asking.
-type port struct {
+// portFixture is a member to which a test sends arbitrary bytes, while another client keeps writing
+// and querying.
+type portFixture struct {
 	*server.Server
-	client, member *tls.Config // nil without TLS
+	clientTLS, memberTLS *tls.Config // both are nil without TLS
 
-	ends closeSignals
-	logs lines
+	closeSignals closeSignals
+	logs         logRecorder
 }
 
-// onEachPort runs checkPort on real sockets, with TLS and without.
-func onEachPort(t *testing.T, test func(*testing.T, *port)) {
+// onEachPort runs checkPort on real sockets, with and without TLS.
+func onEachPort(t *testing.T, test func(*testing.T, *portFixture)) {
 	withAndWithoutTLS(t, func(t *testing.T, withTLS bool) { checkPort(t, withTLS, test) })
 }
 
-// onEachPortInBubble is onEachPort in fake time.
-func onEachPortInBubble(t *testing.T, test func(*testing.T, *port)) {
+// onEachPortInBubble runs checkPort in fake time, with and without TLS.
+func onEachPortInBubble(t *testing.T, test func(*testing.T, *portFixture)) {
 	withAndWithoutTLS(t, func(t *testing.T, withTLS bool) {
 		inBubble(t, func(t *testing.T) { checkPort(t, withTLS, test) })
 	})
@@ -47,7 +47,7 @@ func onEachPortInBubble(t *testing.T, test func(*testing.T, *port)) {
 func withAndWithoutTLS(t *testing.T, test func(t *testing.T, withTLS bool)) {
 	for _, name := range []string{"plain", "TLS"} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel() // only with each other, because they measure the heap
+			t.Parallel() // the two subtests run in parallel only with each other, because they measure the heap
 			test(t, name == "TLS")
 		})
 	}
@@ -55,7 +55,7 @@ func withAndWithoutTLS(t *testing.T, test func(t *testing.T, withTLS bool)) {
 
 // checkPort runs test against a new member. Another client must not be affected,
 // and afterwards the member must have released all connections and requests.
-func checkPort(t *testing.T, withTLS bool, test func(*testing.T, *port)) {
+func checkPort(t *testing.T, withTLS bool, test func(*testing.T, *portFixture)) {
 	p := openPort(t, withTLS)
 	runtime.GC()
 	before := heapBytes()
@@ -63,33 +63,33 @@ func checkPort(t *testing.T, withTLS bool, test func(*testing.T, *port)) {
 	test(t, p)
 	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
-	waitFor(ctx, t, "connections and requests to be given back", func() bool {
-		connections, requests, _ := server.Held(p.Server)
-		return connections <= 1 && requests <= 1 // of the other client
+	waitFor(ctx, t, "connections and requests to be released", func() bool {
+		connections, requests, _ := server.ResourcesInUse(p.Server)
+		return connections <= 1 && requests <= 1 // the bystander has one connection and one request
 	})
-	if most := other.end(t); most > before+384<<20 && !raceDetector {
+	if most := other.finish(t); most > before+384<<20 && !raceDetector {
 		t.Errorf("%d MiB of memory were in use, %d before", most>>20, before>>20)
 	}
-	if _, requests, bytes := server.Held(p.Server); requests != 0 || bytes != 0 {
+	if _, requests, bytes := server.ResourcesInUse(p.Server); requests != 0 || bytes != 0 {
 		t.Errorf("%d requests with %d bytes are held in the end", requests, bytes)
 	}
-	p.logs.check(t)
+	p.logs.checkRateLimited(t)
 }
 
-func openPort(t *testing.T, withTLS bool) *port {
+func openPort(t *testing.T, withTLS bool) *portFixture {
 	t.Helper()
 	l, err := networkOf(t).Listen("127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &port{}
-	o := server.Options{Listener: closeSignalListener{l, &p.ends}, Logger: slog.New(&p.logs), Raft: raftfsm.Options{
+	p := &portFixture{}
+	o := server.Options{Listener: closeSignalListener{l, &p.closeSignals}, Logger: slog.New(&p.logs), Raft: raftfsm.Options{
 		Dir: t.TempDir(), MinFreeDisk: -1, Tiers: window.ForeverTiers(),
 	}}
 	if withTLS {
 		dir := makeCA(t)
 		o.Certificates = loadKeyPair(t, dir, "member")
-		p.client, p.member = loadKeyPair(t, dir, "client").Client(), o.Certificates.Client()
+		p.clientTLS, p.memberTLS = loadKeyPair(t, dir, "client").Client(), o.Certificates.Client()
 	}
 	if p.Server, err = startServer(t, o); err != nil {
 		t.Fatal(err)
@@ -98,12 +98,12 @@ func openPort(t *testing.T, withTLS bool) *port {
 	if err := p.WaitReady(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	p.logs.forget()
+	p.logs.reset()
 	return p
 }
 
-// dial opens a connection on which a test writes what it likes, and which ends in any case.
-func (p *port) dial(t *testing.T, config *tls.Config, protocols ...string) net.Conn {
+// dial opens a raw connection with a deadline, so that a test cannot hang on it.
+func (p *portFixture) dial(t *testing.T, config *tls.Config, protocols ...string) net.Conn {
 	t.Helper()
 	conn, err := networkOf(t).DialContext(t.Context(), "tcp", p.Addr())
 	if err != nil {
@@ -125,32 +125,32 @@ func (p *port) dial(t *testing.T, config *tls.Config, protocols ...string) net.C
 	return secure
 }
 
-// http returns what to call the port with, and its URL.
-func (p *port) http(t *testing.T) (client *http.Client, url string) {
+// newHTTPClient returns an HTTP client for the member, and the member's URL.
+func (p *portFixture) newHTTPClient(t *testing.T) (client *http.Client, url string) {
 	transport := &http.Transport{DialContext: networkOf(t).DialContext, MaxConnsPerHost: 1, DisableCompression: true}
 	url = "http://" + p.Addr()
-	if p.client != nil {
-		transport.TLSClientConfig, transport.ForceAttemptHTTP2 = p.client.Clone(), true
+	if p.clientTLS != nil {
+		transport.TLSClientConfig, transport.ForceAttemptHTTP2 = p.clientTLS.Clone(), true
 		url = "https://" + p.Addr()
 	}
 	t.Cleanup(transport.CloseIdleConnections)
 	return &http.Client{Transport: transport, Timeout: hangTimeout}, url
 }
 
-// bystander is a client that does nothing wrong.
+// bystander is a well-behaved client that runs beside a test's misbehaving clients.
 type bystander struct {
 	stop context.CancelFunc
 	done sync.WaitGroup
 
-	err     error
-	rounds  int
-	slowest time.Duration
-	memory  uint64 // the most that was in use
+	err           error
+	roundCount    int
+	slowestRound  time.Duration
+	peakHeapBytes uint64 // peak heap size of the process
 }
 
-// startBystander ingests and queries until end is called.
-func (p *port) startBystander(t *testing.T) *bystander {
-	h, url := p.http(t)
+// startBystander starts a client that ingests and queries until its finish method is called.
+func (p *portFixture) startBystander(t *testing.T) *bystander {
+	h, url := p.newHTTPClient(t)
 	tracker := dmtv1connect.NewTrackerClient(h, url)
 	ctx, stop := context.WithCancel(context.Background())
 	b := &bystander{stop: stop}
@@ -158,36 +158,36 @@ func (p *port) startBystander(t *testing.T) *bystander {
 	good := entry(t, "beside", "n", 1)
 	pause := 5 * time.Millisecond
 	if hasFakeTime(t) {
-		pause = time.Second // these tests last minutes
+		pause = time.Second // tests in fake time last for simulated minutes
 	}
 	b.done.Go(func() {
 		for ctx.Err() == nil && b.err == nil {
 			began := time.Now()
-			b.rounds++
-			if _, b.err = tracker.Ingest(context.Background(), ingest(batchOf(1, uint64(b.rounds), good))); b.err == nil {
+			b.roundCount++
+			if _, b.err = tracker.Ingest(context.Background(), ingestRequest(batchOf(1, uint64(b.roundCount), good))); b.err == nil {
 				_, b.err = tracker.Query(context.Background(), connect.NewRequest(&dmtv1.QueryRequest{Metric: "beside"}))
 			}
-			b.slowest = max(b.slowest, time.Since(began))
-			b.memory = max(b.memory, heapBytes())
+			b.slowestRound = max(b.slowestRound, time.Since(began))
+			b.peakHeapBytes = max(b.peakHeapBytes, heapBytes())
 			time.Sleep(pause)
 		}
 	})
 	return b
 }
 
-// end says how much memory was in use at most.
-func (b *bystander) end(t *testing.T) uint64 {
+// finish stops the bystander, checks that it was not disturbed, and returns the peak heap size.
+func (b *bystander) finish(t *testing.T) uint64 {
 	t.Helper()
 	b.stop()
 	b.done.Wait()
 	if b.err != nil {
-		t.Errorf("another client, in round %d: %v", b.rounds, b.err)
+		t.Errorf("another client, in round %d: %v", b.roundCount, b.err)
 	}
-	if hasFakeTime(t) && b.slowest > time.Second {
-		t.Errorf("another client waited for %v", b.slowest)
+	if hasFakeTime(t) && b.slowestRound > time.Second {
+		t.Errorf("another client waited for %v", b.slowestRound)
 	}
-	t.Logf("another client did %d rounds, the slowest in %v, with %d MiB in use", b.rounds, b.slowest, b.memory>>20)
-	return b.memory
+	t.Logf("another client did %d rounds, the slowest in %v, with %d MiB in use", b.roundCount, b.slowestRound, b.peakHeapBytes>>20)
+	return b.peakHeapBytes
 }
 
 func heapBytes() uint64 {
@@ -196,18 +196,18 @@ func heapBytes() uint64 {
 	return s[0].Value.Uint64()
 }
 
-// closeSignals tell when the member closes a connection. Who wants to know it from the
-// connection has to read, which slow readers do not.
-type closeSignals struct{ by sync.Map } // of channels, by the client's address
+// closeSignals signals when the member closes a connection. A client could detect that only by
+// reading, which the slow readers in these tests do not do.
+type closeSignals struct{ channelsByAddr sync.Map } // maps a client's address to a channel that is closed with its connection
 
-func (e *closeSignals) of(client net.Addr) chan struct{} {
-	c, _ := e.by.LoadOrStore(client.String(), make(chan struct{}))
+func (e *closeSignals) channelFor(client net.Addr) chan struct{} {
+	c, _ := e.channelsByAddr.LoadOrStore(client.String(), make(chan struct{}))
 	return c.(chan struct{})
 }
 
 type closeSignalListener struct {
 	net.Listener
-	ends *closeSignals
+	signals *closeSignals
 }
 
 func (l closeSignalListener) Accept() (net.Conn, error) {
@@ -215,34 +215,36 @@ func (l closeSignalListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	ended := l.ends.of(c.RemoteAddr())
-	return &closeSignalConn{Conn: c, end: sync.OnceFunc(func() { close(ended) })}, nil
+	ended := l.signals.channelFor(c.RemoteAddr())
+	return &closeSignalConn{Conn: c, signalClose: sync.OnceFunc(func() { close(ended) })}, nil
 }
 
 type closeSignalConn struct {
 	net.Conn
-	end func()
+	signalClose func()
 }
 
 func (c *closeSignalConn) Close() error {
-	c.end()
+	c.signalClose()
 	return c.Conn.Close()
 }
 
-// lines count what an operator would read, by message.
-type lines struct {
-	mu   sync.Mutex // guards seen
-	seen map[string][]string
+// logRecorder is a slog.Handler that groups log lines of level Info and above by message.
+type logRecorder struct {
+	mu          sync.Mutex // guards linesByKind
+	linesByKind map[string][]string
 }
 
-func (l *lines) Enabled(_ context.Context, level slog.Level) bool { return level >= slog.LevelInfo }
-func (l *lines) WithAttrs([]slog.Attr) slog.Handler               { return l }
-func (l *lines) WithGroup(string) slog.Handler                    { return l }
+func (l *logRecorder) Enabled(_ context.Context, level slog.Level) bool {
+	return level >= slog.LevelInfo
+}
+func (l *logRecorder) WithAttrs([]slog.Attr) slog.Handler { return l }
+func (l *logRecorder) WithGroup(string) slog.Handler      { return l }
 
-func (l *lines) Handle(_ context.Context, r slog.Record) error {
+func (l *logRecorder) Handle(_ context.Context, r slog.Record) error {
 	kind, text := r.Message, r.Level.String()
 	r.Attrs(func(a slog.Attr) bool {
-		if a.Key == "protocol" || a.Key == "reason" { // refusals are limited for each of these
+		if a.Key == "protocol" || a.Key == "reason" { // rejections are rate-limited per protocol and reason
 			kind += " " + a.String()
 		}
 		text += " " + a.String()
@@ -250,25 +252,26 @@ func (l *lines) Handle(_ context.Context, r slog.Record) error {
 	})
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.seen == nil {
-		l.seen = make(map[string][]string)
+	if l.linesByKind == nil {
+		l.linesByKind = make(map[string][]string)
 	}
-	l.seen[kind] = append(l.seen[kind], text)
+	l.linesByKind[kind] = append(l.linesByKind[kind], text)
 	return nil
 }
 
-func (l *lines) forget() {
+func (l *logRecorder) reset() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.seen = nil
+	l.linesByKind = nil
 }
 
-// check allows a line of each kind: the limits are ten seconds and more.
-func (l *lines) check(t *testing.T) {
+// checkRateLimited fails if a panic was logged, or more than two lines of one kind. The log rate
+// limits are ten seconds or longer.
+func (l *logRecorder) checkRateLimited(t *testing.T) {
 	t.Helper()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for message, all := range l.seen {
+	for message, all := range l.linesByKind {
 		if len(all) > 2 || strings.Contains(message, "panic") {
 			t.Errorf("%d lines in the log: %s %.1000s", len(all), message, all[0])
 		}

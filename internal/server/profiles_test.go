@@ -39,6 +39,6 @@ func TestProfiles_MayTakeLongerThanOtherRequests(t *testing.T) {
 		}
 		f("", "<html>")
 		f("goroutine?debug=1", "goroutine profile:")
-		f("threadcreate?seconds=3", "\x1f\x8b") // gzip, as all profiles for tools
+		f("threadcreate?seconds=3", "\x1f\x8b") // binary profiles begin with the gzip magic number
 	})
 }

@@ -21,14 +21,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/testenv"
 )
 
-// grafana asks as the data source does: form is "query=..&time=..", path what follows /api/v1/.
-type grafana struct {
+// grafanaClient sends requests as Grafana's Prometheus data source does.
+type grafanaClient struct {
 	t    testing.TB
 	base string
 	http *http.Client
 }
 
-func (g grafana) ask(method, path, form string) (status int, answer string) {
+func (g grafanaClient) call(method, path, form string) (status int, response string) {
 	g.t.Helper()
 	address, body := g.base+"/api/v1/"+path, ""
 	if method == http.MethodPost {
@@ -53,7 +53,7 @@ func (g grafana) ask(method, path, form string) (status int, answer string) {
 	return res.StatusCode, strings.TrimSuffix(string(b), "\n")
 }
 
-// addAt counts values of a metric and node at a time.
+// addAt ingests values of a metric and node at the Unix time at.
 func addAt(t testing.TB, c *clustertest.Cluster, metric, node string, at int64, values ...int64) {
 	t.Helper()
 	req := &dmtv1.AddValuesRequest{Metric: metric, Node: node, Values: values, At: strconv.FormatInt(at, 10)}
@@ -62,19 +62,19 @@ func addAt(t testing.TB, c *clustertest.Cluster, metric, node string, at int64, 
 	}
 }
 
-func TestPrometheus_Answers(t *testing.T) {
+func TestPrometheus_APIResponses(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 1)
-		addAt(t, c, `lat{route="/cart"}`, "web-1", past, 1, 2, 3)
-		addAt(t, c, `lat{route="/pay"}`, "web-2", past+10, 4)
-		addAt(t, c, "other", "web-3", past+10, 5)
-		g := grafana{t, "http://" + c.Addr(0), httpClient(t)}
+		addAt(t, c, `lat{route="/cart"}`, "web-1", pastBucket, 1, 2, 3)
+		addAt(t, c, `lat{route="/pay"}`, "web-2", pastBucket+10, 4)
+		addAt(t, c, "other", "web-3", pastBucket+10, 5)
+		g := grafanaClient{t, "http://" + c.Addr(0), httpClient(t)}
 		f := func(path, form string, status int, want string) {
 			t.Helper()
 			for _, method := range []string{http.MethodGet, http.MethodPost} {
-				if got, answer := g.ask(method, path, form); got != status || answer != want {
-					t.Errorf("%s %s %s: %d %s, want %d %s", method, path, form, got, answer, status, want)
+				if got, response := g.call(method, path, form); got != status || response != want {
+					t.Errorf("%s %s %s: %d %s, want %d %s", method, path, form, got, response, status, want)
 				}
 			}
 		}
@@ -82,24 +82,24 @@ func TestPrometheus_Answers(t *testing.T) {
 			t.Helper()
 			f(path, form, 200, `{"status":"success","data":`+want+`}`)
 		}
-		end := fmt.Sprint(past + 20)
+		end := fmt.Sprint(pastBucket + 20)
 		at := func(query string) string { return "time=" + end + ".123&query=" + url.QueryEscape(query) }
 		steps := func(query string) string {
-			return fmt.Sprintf("start=%d&end=%d&step=10&query=%s", past, past+20, url.QueryEscape(query))
+			return fmt.Sprintf("start=%d&end=%d&step=10&query=%s", pastBucket, pastBucket+20, url.QueryEscape(query))
 		}
-		// What "Save & test" asks.
+		// Grafana's "Save & test" button sends these two requests.
 		ok("query", "query=1%2B1&time=4", `{"resultType":"scalar","result":[4,"2"]}`)
 		ok("status/buildinfo", "", `{"version":"3.0.0"}`)
 
 		ok("query", at(`histogram_quantile(0.5, sum(rate(lat_bucket[1m])) by (le))`), `{"resultType":"vector","result":[{"metric":{},"value":[`+end+`.123,"2.5"]}]}`)
 		ok("query", at(`histogram_quantile(1, sum(rate(lat[1m])) by (le, route))`), `{"resultType":"vector","result":[{"metric":{"route":"/cart"},"value":[`+end+`.123,"3"]},{"metric":{"route":"/pay"},"value":[`+end+`.123,"4"]}]}`)
 		ok("query", "query=vector(1)&time=4", `{"resultType":"vector","result":[{"metric":{},"value":[4,"1"]}]}`)
-		ok("query_range", steps(`increase(lat_count[10s])`), fmt.Sprintf(`{"resultType":"matrix","result":[{"metric":{"instance":"web-1","route":"/cart"},"values":[[%d,"3"]]},{"metric":{"instance":"web-2","route":"/pay"},"values":[[%d,"1"]]}]}`, past+10, past+20))
-		ok("query_range", steps(`2`), fmt.Sprintf(`{"resultType":"matrix","result":[{"metric":{},"values":[[%d,"2"],[%d,"2"],[%d,"2"]]}]}`, past, past+10, past+20))
+		ok("query_range", steps(`increase(lat_count[10s])`), fmt.Sprintf(`{"resultType":"matrix","result":[{"metric":{"instance":"web-1","route":"/cart"},"values":[[%d,"3"]]},{"metric":{"instance":"web-2","route":"/pay"},"values":[[%d,"1"]]}]}`, pastBucket+10, pastBucket+20))
+		ok("query_range", steps(`2`), fmt.Sprintf(`{"resultType":"matrix","result":[{"metric":{},"values":[[%d,"2"],[%d,"2"],[%d,"2"]]}]}`, pastBucket, pastBucket+10, pastBucket+20))
 		ok("query", at(`sum(increase(lat{node="web-2"}[10s]))`), `{"resultType":"vector","result":[{"metric":{},"histogram":[`+end+`.123,{"count":"1","sum":"4","buckets":[[1,"4","5","1"]]}]}]}`)
-		ok("query_range", steps(`sum(increase(lat{node="web-2"}[10s]))`), fmt.Sprintf(`{"resultType":"matrix","result":[{"metric":{},"histograms":[[%d,{"count":"1","sum":"4","buckets":[[1,"4","5","1"]]}]]}]}`, past+20))
+		ok("query_range", steps(`sum(increase(lat{node="web-2"}[10s]))`), fmt.Sprintf(`{"resultType":"matrix","result":[{"metric":{},"histograms":[[%d,{"count":"1","sum":"4","buckets":[[1,"4","5","1"]]}]]}]}`, pastBucket+20))
 		ok("query", at(`rate(nothing[1m])`), `{"resultType":"vector","result":[]},"warnings":["there is no metric nothing: dmt stores only histograms, and other metrics need --prometheus-upstream and a token without limits"]`)
-		ok("query", "time="+fmt.Sprint(past+80)+"&query=sum(rate(lat_count[1m]))", `{"resultType":"vector","result":[]},"warnings":["2 of 2 nodes are missing at the end: web-1, web-2"]`)
+		ok("query", "time="+fmt.Sprint(pastBucket+80)+"&query=sum(rate(lat_count[1m]))", `{"resultType":"vector","result":[]},"warnings":["2 of 2 nodes are missing at the end: web-1, web-2"]`)
 
 		ok("labels", "", `["__name__","instance","le","node","route"]`)
 		ok("labels", "match[]=other&start=0&end=1e10", `["__name__","instance","node"]`)
@@ -112,7 +112,7 @@ func TestPrometheus_Answers(t *testing.T) {
 		ok("label/route/values", url.Values{"match[]": {`{node="web-1"}`, `other`}}.Encode(), `["/cart"]`)
 		ok("label/instance/values", url.Values{"match[]": {`lat_count{instance!="web-1"}`}}.Encode(), `["web-2"]`)
 		ok("label/U__http_2e_route/values", "", `[]`)
-		ends := url.Values{"match[]": {`lat_bucket{route="/cart"}`}, "start": {fmt.Sprint(past)}, "end": {end}}.Encode()
+		ends := url.Values{"match[]": {`lat_bucket{route="/cart"}`}, "start": {fmt.Sprint(pastBucket)}, "end": {end}}.Encode()
 		ok("label/le/values", ends, `["+Inf","1","1.25","1.6","2","2.5","3.15"]`)
 		ok("label/le/values", strings.Replace(ends, "_bucket", "", 1), `[]`)
 		ok("label/le/values", "", `[]`)
@@ -144,7 +144,7 @@ func TestPrometheus_Answers(t *testing.T) {
 	})
 }
 
-// A dashboard over a cluster of three shows the quantiles of the raw values.
+// A dashboard query on a three-member cluster returns the quantiles of the raw values.
 func TestPrometheus_EqualsSortedValues(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -159,23 +159,23 @@ func TestPrometheus_EqualsSortedValues(t *testing.T) {
 					values[k] = random.Int64N(100_000)
 					raw[i] = append(raw[i], float64(values[k]))
 				}
-				addAt(t, c, `lat{route="/cart"}`, fmt.Sprint("web-", node), past+int64(i)*10, values...)
+				addAt(t, c, `lat{route="/cart"}`, fmt.Sprint("web-", node), pastBucket+int64(i)*10, values...)
 			}
 		}
 		for member := range 3 {
-			g := grafana{t, "http://" + c.Addr(member), httpClient(t)}
-			status, text := g.ask(http.MethodPost, "query_range", url.Values{
+			g := grafanaClient{t, "http://" + c.Addr(member), httpClient(t)}
+			status, text := g.call(http.MethodPost, "query_range", url.Values{
 				"query": {`histogram_quantile(0.9, sum(rate(lat_bucket{route=~"/.*"}[1m0s])) by (le))`},
-				"start": {fmt.Sprint(past + 60)}, "end": {fmt.Sprint(past + 300)}, "step": {"15"},
+				"start": {fmt.Sprint(pastBucket + 60)}, "end": {fmt.Sprint(pastBucket + 300)}, "step": {"15"},
 			}.Encode())
-			var answer struct {
+			var response struct {
 				Data struct{ Result []struct{ Values [][2]any } }
 			}
-			if err := json.Unmarshal([]byte(text), &answer); err != nil || status != 200 || len(answer.Data.Result) != 1 || len(answer.Data.Result[0].Values) != 17 {
+			if err := json.Unmarshal([]byte(text), &response); err != nil || status != 200 || len(response.Data.Result) != 1 || len(response.Data.Result[0].Values) != 17 {
 				t.Fatalf("seed %d: member %d: %d %s, %v", seed, member, status, text, err)
 			}
-			for _, v := range answer.Data.Result[0].Values {
-				last := (int64(v[0].(float64)) - past) / 10
+			for _, v := range response.Data.Result[0].Values {
+				last := (int64(v[0].(float64)) - pastBucket) / 10
 				sorted := slices.Sorted(slices.Values(slices.Concat(raw[last-6 : last]...)))
 				at := 0.9 * float64(len(sorted)-1)
 				want := sorted[int(at)] + (at-math.Floor(at))*(sorted[int(at)+1]-sorted[int(at)])
@@ -187,35 +187,35 @@ func TestPrometheus_EqualsSortedValues(t *testing.T) {
 	})
 }
 
-// Who may not see a metric is answered as if there were none, by POST too.
+// A metric outside the token's scope appears not to exist, also in POST requests.
 func TestPrometheus_LimitedToken(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 1)
-		addAt(t, c, "lat", "web-1", past, 1)
-		addAt(t, c, `secret{plan="x"}`, "web-2", past, 2)
+		addAt(t, c, "lat", "web-1", pastBucket, 1)
+		addAt(t, c, `secret{plan="x"}`, "web-2", pastBucket, 2)
 		all := newAuthClient(t, c.Addr(0), nil)
-		admin := all.as(all.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
-		reader := all.as(admin.makeToken(t, &dmtv1.Token{Name: "reader", Role: "read", Metrics: []string{"lat*"}}))
-		f := func(who authClient, path, form string, status int, want string) {
+		admin := all.withToken(all.createToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
+		reader := all.withToken(admin.createToken(t, &dmtv1.Token{Name: "reader", Role: "read", Metrics: []string{"lat*"}}))
+		f := func(caller authClient, path, form string, status int, want string) {
 			t.Helper()
-			g := grafana{t, who.base, &http.Client{Transport: who}}
-			if got, answer := g.ask(http.MethodPost, path, form); got != status || !strings.Contains(answer, want) {
-				t.Errorf("%s %s: %d %s, want %d %s", path, form, got, answer, status, want)
+			g := grafanaClient{t, caller.baseURL, &http.Client{Transport: caller}}
+			if got, response := g.call(http.MethodPost, path, form); got != status || !strings.Contains(response, want) {
+				t.Errorf("%s %s: %d %s, want %d %s", path, form, got, response, status, want)
 			}
 		}
-		query := fmt.Sprintf("time=%d&query=sum(increase(secret_count[1m]))", past+10)
+		query := fmt.Sprintf("time=%d&query=sum(increase(secret_count[1m]))", pastBucket+10)
 		f(admin, "query", query, 200, `"1"]`)
 		f(reader, "query", query, 200, `"result":[]},"warnings":["there is no metric secret_count: `)
 		f(reader, "labels", "", 200, `["__name__","instance","le","node"]`)
 		f(reader, "label/node/values", "", 200, `["web-1"]`)
 		f(reader, "metadata", "", 200, `{"lat":[`)
 		f(reader, "series", "match[]={node!=''}", 200, `[{"__name__":"lat","instance":"web-1","node":"web-1"}]`)
-		f(all, "query", query, 401, `{"status":"error","errorType":"unauthorized","error":"dmt: who are you?`)
+		f(all, "query", query, 401, `{"status":"error","errorType":"unauthorized","error":"dmt: authentication required`)
 	})
 }
 
-// Of old data wider buckets are left, which no window cuts.
+// Old data remains only in wider buckets, so query windows are widened to whole buckets.
 func TestPrometheus_OldData(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -223,19 +223,20 @@ func TestPrometheus_OldData(t *testing.T) {
 		if _, err := c.Server(0).SetRetention(t.Context(), connect.NewRequest(&dmtv1.SetRetentionRequest{Retention: "10s node=1h fleet=1h\n1m node=1d fleet=1d\n10m node=forever fleet=forever\n1h node=forever fleet=forever\n1d node=forever fleet=forever"})); err != nil {
 			t.Fatal(err)
 		}
-		g := grafana{t, "http://" + c.Addr(0), httpClient(t)}
-		for _, after := range []int64{0, 5, 9} { // minutes, at whose ends wider buckets end too, or not
+		g := grafanaClient{t, "http://" + c.Addr(0), httpClient(t)}
+		// offsets in minutes, so that the minute may or may not end with a ten-minute bucket
+		for _, after := range []int64{0, 5, 9} {
 			name, minute := fmt.Sprint("x", after), time.Now().Add(-3*time.Hour).Truncate(10*time.Minute).Unix()+60*after
 			addAt(t, c, name, "web-1", minute, slices.Repeat([]int64{7}, 60)...)
 			for _, query := range []string{"sum(increase(" + name + "_count[40s]))", "increase(" + name + "_count[40s])"} {
-				status, got := g.ask(http.MethodPost, "query_range", url.Values{
+				status, got := g.call(http.MethodPost, "query_range", url.Values{
 					"query": {query}, "start": {fmt.Sprint(minute - 10)}, "end": {fmt.Sprint(minute + 200)}, "step": {"10"},
 				}.Encode())
 				values := ""
 				for s := int64(10); s < 100; s += 10 {
-					count := 20 // of the 60 in two minutes
+					count := 20 // the share of the 60 values if the window is widened to two minutes
 					if s >= 40 && s <= 60 {
-						count = 40 // of the 60 in one
+						count = 40 // the share of the 60 values if the window is widened to one minute
 					}
 					values += fmt.Sprintf(`[%d,"%d"],`, minute+s, count)
 				}

@@ -19,17 +19,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// fakePrometheus has constant data for each path, and records the last request.
+// fakePrometheus returns constant data for each path, and records the last request.
 type fakePrometheus struct {
 	*httptest.Server
-	mu   sync.Mutex
-	last string
+	mu          sync.Mutex
+	lastRequest string
 }
 
 func (p *fakePrometheus) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	r.ParseForm()
 	p.mu.Lock()
-	p.last = strings.TrimSpace(fmt.Sprint(r.Form.Encode(), " ", r.Header.Get("Authorization")))
+	p.lastRequest = strings.TrimSpace(fmt.Sprint(r.Form.Encode(), " ", r.Header.Get("Authorization")))
 	p.mu.Unlock()
 	w.Header().Set("Content-Type", "application/json")
 	if r.Form.Get("query") == "clash" {
@@ -49,15 +49,15 @@ func (p *fakePrometheus) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}[strings.TrimPrefix(r.URL.Path, "/api/v1/")])
 }
 
-// takeLast returns the parameters and the authorization of the last request since the last call.
-func (p *fakePrometheus) takeLast() (last string) {
+// takeLastRequest returns and clears the parameters and Authorization header of the last request.
+func (p *fakePrometheus) takeLastRequest() (last string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	last, p.last = p.last, ""
+	last, p.lastRequest = p.lastRequest, ""
 	return last
 }
 
-func startInFrontOf(t *testing.T, address string) *server.Server {
+func startWithUpstream(t *testing.T, address string) *server.Server {
 	t.Helper()
 	srv, err := startServer(t, server.Options{
 		Listen:   "127.0.0.1:0",
@@ -85,19 +85,19 @@ func TestPrometheus_Upstream(t *testing.T) {
 		prometheus.Server = &httptest.Server{Listener: l, Config: &http.Server{Handler: prometheus}}
 		prometheus.Start()
 		defer prometheus.Close()
-		srv := startInFrontOf(t, l.Addr().String())
+		srv := startWithUpstream(t, l.Addr().String())
 		req := &dmtv1.AddValuesRequest{Metric: `lat{job="shop"}`, Node: "web-1", Values: []int64{1, 2}, At: fmt.Sprint(time.Now().Unix() - 30)}
 		if _, err := srv.AddValues(t.Context(), connect.NewRequest(req)); err != nil {
 			t.Fatal(err)
 		}
 		all := newAuthClient(t, srv.Addr(), nil)
-		admin := all.as(all.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
-		who := admin
-		f := func(path, form string, status int, want, asked string) {
+		admin := all.withToken(all.createToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
+		caller := admin
+		f := func(path, form string, status int, want, wantUpstreamRequest string) {
 			t.Helper()
-			got, answer := grafana{t, who.base, &http.Client{Transport: who}}.ask(http.MethodPost, path, form)
-			if last := prometheus.takeLast(); got != status || !strings.Contains(answer, want) || last != asked {
-				t.Errorf("%s %s: %d %s after asking %q, want %d %s after %q", path, form, got, answer, last, status, want, asked)
+			got, response := grafanaClient{t, caller.baseURL, &http.Client{Transport: caller}}.call(http.MethodPost, path, form)
+			if last := prometheus.takeLastRequest(); got != status || !strings.Contains(response, want) || last != wantUpstreamRequest {
+				t.Errorf("%s %s: %d %s with upstream request %q, want %d %s after %q", path, form, got, response, last, status, want, wantUpstreamRequest)
 			}
 		}
 		now := fmt.Sprint("&time=", time.Now().Unix())
@@ -115,7 +115,7 @@ func TestPrometheus_Upstream(t *testing.T) {
 		f("metadata", "", 200, `"Cores.","unit":""}],"lat":[`, "")
 		f("rules", "type=alert", 200, "theirs", "type=alert")
 
-		who = all.as(admin.makeToken(t, &dmtv1.Token{Name: "reader", Role: "read", Metrics: []string{"lat", "cores"}}))
+		caller = all.withToken(admin.createToken(t, &dmtv1.Token{Name: "reader", Role: "read", Metrics: []string{"lat", "cores"}}))
 		f("query", own, 200, `"2"]`, "")
 		f("query", "query=cores", 200, `"result":[]},"warnings":["there is no metric cores`, "")
 		f("query", "query=sum(lat_count)", 400, "without a window", "")
@@ -124,7 +124,7 @@ func TestPrometheus_Upstream(t *testing.T) {
 		f("metadata", "metric=cores", 200, `"data":{}`, "")
 		f("rules", "type=alert", 200, `{"groups":[]}`, "")
 
-		who = admin
+		caller = admin
 		prometheus.Close()
 		f("query", own, 200, `"2"]`, "")
 		f("query", mixed, 503, "upstream Prometheus at", "")
@@ -133,13 +133,13 @@ func TestPrometheus_Upstream(t *testing.T) {
 	})
 }
 
-func TestPrometheus_UpstreamLoopIsRefused(t *testing.T) {
+func TestPrometheus_UpstreamLoopIsRejected(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		first := startInFrontOf(t, startInFrontOf(t, "127.0.0.1:1").Addr())
-		status, answer := grafana{t, "http://" + first.Addr(), httpClient(t)}.ask(http.MethodGet, "query", "query=up")
-		if status != 503 || !strings.Contains(answer, "may be a loop") {
-			t.Errorf("%d %s, want a refusal of the loop", status, answer)
+		first := startWithUpstream(t, startWithUpstream(t, "127.0.0.1:1").Addr())
+		status, response := grafanaClient{t, "http://" + first.Addr(), httpClient(t)}.call(http.MethodGet, "query", "query=up")
+		if status != 503 || !strings.Contains(response, "may be a loop") {
+			t.Errorf("%d %s, want a rejection of the loop", status, response)
 		}
 	})
 }

@@ -34,7 +34,7 @@ func (s *Server) Quarantine(ctx context.Context, req *connect.Request[dmtv1.Quar
 		if err != nil {
 			return nil, err
 		}
-		m := deletedToProto(done)
+		m := deleteResultToProto(done)
 		return &dmtv1.QuarantineResponse{
 			From: m.From, To: m.To, Values: m.Values, Rows: m.Rows, Nodes: m.Nodes, Lost: m.Lost,
 			AppliedIndex: m.AppliedIndex, Uncounted: m.Uncounted, Unchanged: done.Known, Matches: m.Matches,

@@ -2,5 +2,6 @@
 
 package server_test
 
-// raceDetector empties pools at random, so that memory says nothing.
+// raceDetector is true under the race detector, which empties sync.Pools at random and so makes
+// memory measurements meaningless.
 const raceDetector = true

@@ -30,16 +30,16 @@ func TestReject_Ingest(t *testing.T) {
 			good, bad := entry(t, "m", "a", 1, 2, 3), entry(t, "m", "b", 4)
 			b := batchOf(1, seq, good, bad)
 			change(b, bad)
-			_, err := tracker.Ingest(context.Background(), ingest(batchOf(2, seq, entry(t, "m", "c", 5)), b))
+			_, err := tracker.Ingest(context.Background(), ingestRequest(batchOf(2, seq, entry(t, "m", "c", 5)), b))
 			return rejectionOf(err)
 		}
-		f := func(what string, change func(b *dmtv1.Batch, e *dmtv1.Entry), want string) {
+		f := func(desc string, change func(b *dmtv1.Batch, e *dmtv1.Entry), want string) {
 			t.Helper()
 			if got := send(change).String(); got != want {
-				t.Errorf("%s: %s, want %s", what, got, want)
+				t.Errorf("%s: %s, want %s", desc, got, want)
 			}
-			if n := counted(t, cluster.Server(0)); n != 0 {
-				t.Fatalf("%s: %d values counted, want none", what, n)
+			if n := storedValueCount(t, cluster.Server(0)); n != 0 {
+				t.Fatalf("%s: %d values ingested, want none", desc, n)
 			}
 		}
 		const bad, at = "invalid_argument ", " batches[1].entries[1]."
@@ -52,9 +52,9 @@ func TestReject_Ingest(t *testing.T) {
 		f("no sketch", func(_ *dmtv1.Batch, e *dmtv1.Entry) { e.Sketch = nil }, bad+"corrupt_sketch"+at+"sketch")
 		f("empty sketch", func(_ *dmtv1.Batch, e *dmtv1.Entry) { e.Sketch = sketchOf(t, sketch.DefaultPrecision) }, bad+"empty"+at+"sketch")
 		f("oversized sketch", func(_ *dmtv1.Batch, e *dmtv1.Entry) { e.Sketch = make([]byte, sketch.MaxEncodedSize+1) }, bad+"too_large"+at+"sketch")
-		f("bytes behind the sketch", func(_ *dmtv1.Batch, e *dmtv1.Entry) { e.Sketch = append(slices.Clone(whole), 0) }, bad+"corrupt_sketch"+at+"sketch")
+		f("bytes after the sketch", func(_ *dmtv1.Batch, e *dmtv1.Entry) { e.Sketch = append(slices.Clone(whole), 0) }, bad+"corrupt_sketch"+at+"sketch")
 		for n := range whole {
-			f(fmt.Sprintf("sketch cut at %d", n), func(_ *dmtv1.Batch, e *dmtv1.Entry) { e.Sketch = whole[:n] }, bad+"corrupt_sketch"+at+"sketch")
+			f(fmt.Sprintf("sketch truncated at %d", n), func(_ *dmtv1.Batch, e *dmtv1.Entry) { e.Sketch = whole[:n] }, bad+"corrupt_sketch"+at+"sketch")
 		}
 		for i := range 8 * len(whole) {
 			flipped := slices.Clone(whole)
@@ -62,7 +62,7 @@ func TestReject_Ingest(t *testing.T) {
 			f(fmt.Sprintf("sketch with bit %d flipped", i), func(_ *dmtv1.Batch, e *dmtv1.Entry) { e.Sketch = flipped }, bad+"corrupt_sketch"+at+"sketch")
 		}
 		f("other precision", func(_ *dmtv1.Batch, e *dmtv1.Entry) { e.Sketch = sketchOf(t, 6, 1) }, "failed_precondition precision"+at+"sketch")
-		f("too many values", func(_ *dmtv1.Batch, e *dmtv1.Entry) { e.Sketch = manyTimes(t, sketch.MaxCount+1) }, bad+"range"+at+"sketch")
+		f("too many values", func(_ *dmtv1.Batch, e *dmtv1.Entry) { e.Sketch = sketchWithCount(t, sketch.MaxCount+1) }, bad+"range"+at+"sketch")
 		f("start inside a bucket", func(_ *dmtv1.Batch, e *dmtv1.Entry) { e.Start++ }, bad+"range"+at+"start")
 		f("start in nanoseconds", func(_ *dmtv1.Batch, e *dmtv1.Entry) { e.Start *= 1e9 }, bad+"range"+at+"start")
 		f("start at the end of time", func(_ *dmtv1.Batch, e *dmtv1.Entry) { e.Start = math.MaxInt64 }, bad+"range"+at+"start")
@@ -73,22 +73,22 @@ func TestReject_Ingest(t *testing.T) {
 		f("many entries", func(b *dmtv1.Batch, e *dmtv1.Entry) {
 			b.Entries = slices.Repeat([]*dmtv1.Entry{e}, api.MaxBatchEntries+1)
 		}, bad+"too_many_entries batches[1].entries")
-		_, err := tracker.Ingest(context.Background(), ingest())
+		_, err := tracker.Ingest(context.Background(), ingestRequest())
 		if got, want := rejectionOf(err).String(), bad+"empty batches"; got != want {
 			t.Errorf("no batch: %s, want %s", got, want)
 		}
-		_, err = tracker.Ingest(context.Background(), ingest(slices.Repeat([]*dmtv1.Batch{batchOf(1, 1)}, api.MaxBatchesPerRequest+1)...))
+		_, err = tracker.Ingest(context.Background(), ingestRequest(slices.Repeat([]*dmtv1.Batch{batchOf(1, 1)}, api.MaxBatchesPerRequest+1)...))
 		if got, want := rejectionOf(err).String(), bad+"too_many_entries batches"; got != want {
 			t.Errorf("65 batches: %s, want %s", got, want)
 		}
-		if n := c.closed.Load(); n != 0 {
-			t.Errorf("the server closed %d connections, want none for a refusal", n)
+		if n := c.closeCount.Load(); n != 0 {
+			t.Errorf("the server closed %d connections, want none for a rejection", n)
 		}
 	})
 }
 
-// manyTimes is a sketch of one value n times.
-func manyTimes(t *testing.T, n uint64) []byte {
+// sketchWithCount returns an encoded sketch that holds one value n times.
+func sketchWithCount(t *testing.T, n uint64) []byte {
 	t.Helper()
 	s := sketch.New(sketch.DefaultPrecision)
 	s.AddIntN(7, n)
@@ -99,15 +99,16 @@ func manyTimes(t *testing.T, n uint64) []byte {
 	return b
 }
 
-// A name stands for one content.
-func TestReject_SameNameOtherContent(t *testing.T) {
+// A producer ID and sequence number identify one content. Different content under them is a
+// conflict.
+func TestReject_SameSequenceDifferentContent(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 1)
 		tracker := dial(t, cluster.Addr(0)).tracker()
 		f := func(b *dmtv1.Batch, want string) {
 			t.Helper()
-			res, err := tracker.Ingest(context.Background(), ingest(b))
+			res, err := tracker.Ingest(context.Background(), ingestRequest(b))
 			got := rejectionOf(err).String()
 			if err == nil {
 				r := res.Msg.Results[0]
@@ -125,22 +126,23 @@ func TestReject_SameNameOtherContent(t *testing.T) {
 		f(batchOf(2, 1, entry(t, "m", "a", 1, 3)), "APPLIED 1")
 		f(batchOf(1, 66, entry(t, "m", "a", 9)), "failed_precondition window batches[0]")
 		f(batchOf(1, 65, entry(t, "m", "a", 9)), "APPLIED 1")
-		f(batchOf(1, 2), "APPLIED 0") // settles its number
+		f(batchOf(1, 2), "APPLIED 0") // an empty batch resolves its sequence number
 		old := batchOf(3, 1, entry(t, "m", "a", 9))
 		old.SeenMs -= (8 * 24 * time.Hour).Milliseconds()
 		f(old, "failed_precondition too_old_to_deduplicate batches[0]")
-		if n := counted(t, cluster.Server(0)); n != 5 {
-			t.Errorf("%d values counted, want 5", n)
+		if n := storedValueCount(t, cluster.Server(0)); n != 5 {
+			t.Errorf("%d values ingested, want 5", n)
 		}
 	})
 }
 
-// Entries outside the accepted time are refused one by one, the others count,
-func TestReject_TimesOneByOne(t *testing.T) {
+// Entries outside the accepted time range are rejected individually, and the others are ingested. A
+// retry reports the same number of rejected entries, even after the clock has advanced.
+func TestReject_OutOfRangeTimesIndividually(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		clock := newClock()
-		options := clock.options()
+		clock := newAdjustableClock()
+		options := clock.clusterOptions()
 		options.Raft.Tiers = window.StandardTiers()
 		cluster := startCluster(t, 1, options)
 		tracker := dial(t, cluster.Addr(0)).tracker()
@@ -155,7 +157,7 @@ func TestReject_TimesOneByOne(t *testing.T) {
 		b.Entries = b.Entries[:5]
 		send := func() *dmtv1.BatchResult {
 			t.Helper()
-			res, err := tracker.Ingest(context.Background(), ingest(b))
+			res, err := tracker.Ingest(context.Background(), ingestRequest(b))
 			if err != nil {
 				t.Fatalf("Ingest: %v", err)
 			}
@@ -167,34 +169,34 @@ func TestReject_TimesOneByOne(t *testing.T) {
 			got = append(got, fmt.Sprint(e.Entry, " ", e.Reason))
 		}
 		if want := []string{"1 too_new", "2 too_old"}; !slices.Equal(got, want) || r.Accepted != 3 || r.RefusedCount != 2 {
-			t.Errorf("accepted %d, refused %d: %v; want 3, 2: %v", r.Accepted, r.RefusedCount, got, want)
+			t.Errorf("accepted %d, rejected %d: %v; want 3, 2: %v", r.Accepted, r.RefusedCount, got, want)
 		}
 		clock.advance(5 * time.Minute)
 		if r := send(); r.Status != dmtv1.BatchResult_DUPLICATE || r.Accepted != 3 || r.RefusedCount != 2 {
-			t.Errorf("retry: %v, want DUPLICATE of 3 accepted and 2 refused", r)
+			t.Errorf("retry: %v, want DUPLICATE of 3 accepted and 2 rejected", r)
 		}
-		if n := counted(t, cluster.Server(0)); n != 3 {
-			t.Errorf("%d values counted, want 3", n)
+		if n := storedValueCount(t, cluster.Server(0)); n != 3 {
+			t.Errorf("%d values ingested, want 3", n)
 		}
 	})
 }
 
-// A batch that is refused by a follower's leader is refused the same way.
+// A follower returns the leader's rejection of a batch unchanged.
 func TestReject_ThroughAFollower(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 3, clustertest.Options{Raft: raftfsm.Options{Precision: 6}})
 		c := dial(t, cluster.Addr(cluster.Follower()))
 		e := entry(t, "m", "a", 1)
-		_, err := c.tracker().Ingest(context.Background(), ingest(batchOf(1, 1, e)))
+		_, err := c.tracker().Ingest(context.Background(), ingestRequest(batchOf(1, 1, e)))
 		if got, want := rejectionOf(err).String(), "failed_precondition precision batches[0].entries[0].sketch"; got != want {
 			t.Errorf("Ingest = %s, want %s", got, want)
 		}
 		if d, ok := api.FromError(err); !ok || d.GetLimit() != "6" {
-			t.Errorf("Ingest says %v, want limit 6", d)
+			t.Errorf("Ingest returns %v, want limit 6", d)
 		}
 		e.Sketch = sketchOf(t, 6, 1)
-		if _, err := c.tracker().Ingest(context.Background(), ingest(batchOf(1, 1, e))); err != nil {
+		if _, err := c.tracker().Ingest(context.Background(), ingestRequest(batchOf(1, 1, e))); err != nil {
 			t.Errorf("Ingest of the right precision: %v", err)
 		}
 	})

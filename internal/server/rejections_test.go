@@ -21,7 +21,7 @@ import (
 // counterValues returns the series of a counter by their label values.
 func counterValues(t *testing.T, s *server.Server, name string) map[string]float64 {
 	t.Helper()
-	families, err := server.Meters(s).Gather()
+	families, err := server.MetricsGatherer(s).Gather()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -41,7 +41,7 @@ func counterValues(t *testing.T, s *server.Server, name string) map[string]float
 	return values
 }
 
-func TestRefusals_AreCountedOnceWhereTheClientArrived(t *testing.T) {
+func TestRejections_AreCountedOnTheReceivingMember(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 3)
@@ -75,7 +75,7 @@ func TestRefusals_AreCountedOnceWhereTheClientArrived(t *testing.T) {
 		post("/dmt.v1.Tracker/Query", "application/json", "", []byte(`{"metric":"none"}`))
 		future := entry(t, "m", "a", 1)
 		future.Start = tomorrow.Unix() / 10 * 10
-		if _, err := dial(t, follower.Addr()).tracker().Ingest(t.Context(), ingest(batchOf(1, 1, future, entry(t, "m", "a", 1), future))); err != nil {
+		if _, err := dial(t, follower.Addr()).tracker().Ingest(t.Context(), ingestRequest(batchOf(1, 1, future, entry(t, "m", "a", 1), future))); err != nil {
 			t.Fatal(err)
 		}
 		synctest.Wait()
@@ -94,7 +94,7 @@ func TestRefusals_AreCountedOnceWhereTheClientArrived(t *testing.T) {
 			}
 		}
 		if got := counterValues(t, leader, "dmt_ingest_batches_total"); got["refused"] != 1 || got["duplicate"] != 0 {
-			t.Errorf("batches = %v, want the stream of bad points as refused, not as a duplicate", got)
+			t.Errorf("batches = %v, want the stream of bad points as rejected, not as a duplicate", got)
 		}
 	})
 }

@@ -17,8 +17,8 @@ import (
 )
 
 // startDualProcess returns a process whose histogram is both classic and native.
-func startDualProcess(t testing.TB) process {
-	return process{t, prometheus.NewHistogram(prometheus.HistogramOpts{Name: "lat", Buckets: []float64{1, 2.5, 5, 10}, NativeHistogramBucketFactor: 1.01})}
+func startDualProcess(t testing.TB) scrapedProcess {
+	return scrapedProcess{t, prometheus.NewHistogram(prometheus.HistogramOpts{Name: "lat", Buckets: []float64{1, 2.5, 5, 10}, NativeHistogramBucketFactor: 1.01})}
 }
 
 // wantMedian checks the count of a metric, and that the interval of its median is within bounds.
@@ -40,14 +40,14 @@ func TestRemoteWrite_AssemblesClassicHistogramsThroughFailover(t *testing.T) {
 		c, p := startCluster(t, 3), startDualProcess(t)
 		send := func(member int, series ...[]byte) {
 			t.Helper()
-			if status, answer := write(t, c.Addr(member), writetest.Folded(series...)); status != http.StatusNoContent {
-				t.Fatalf("write = %d %q, want 204", status, answer)
+			if status, response := remoteWrite(t, c.Addr(member), writetest.Folded(series...)); status != http.StatusNoContent {
+				t.Fatalf("write = %d %q, want 204", status, response)
 			}
 		}
 		begin := time.Now().Add(-time.Hour)
 		for n := range 6 {
 			p.Observe(3)
-			at, h := begin.Add(time.Duration(n)*15*time.Second), p.state()
+			at, h := begin.Add(time.Duration(n)*15*time.Second), p.snapshot()
 			series := writetest.Classic("classic", at, h, "instance", "a")
 			series = append(series, writetest.Classic("dual", at, h, "instance", "a")...)
 			var shards [3][][]byte
@@ -64,7 +64,8 @@ func TestRemoteWrite_AssemblesClassicHistogramsThroughFailover(t *testing.T) {
 			}
 			send(0, writetest.Histogram(writetest.Labels("__name__", "dual", "instance", "a"), at, h))
 			if n == 0 || n == 4 {
-				time.Sleep(12 * time.Second) // the layout is new to the leader
+				// the leader waits for further series, because the bucket layout is new to it
+				time.Sleep(12 * time.Second)
 			}
 		}
 		wantMedian(t, c, "classic", 5, 2.5, 5)
@@ -92,7 +93,7 @@ func TestRemoteWrite_Version2(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer res.Body.Close()
-			text, _ := io.ReadAll(res.Body) // a short text fails the comparison
+			text, _ := io.ReadAll(res.Body) // after a read error, the truncated text fails the comparison
 			written := ""
 			for _, kind := range []string{"Samples", "Histograms", "Exemplars"} {
 				written += res.Header.Get("X-Prometheus-Remote-Write-" + kind + "-Written")
@@ -102,7 +103,7 @@ func TestRemoteWrite_Version2(t *testing.T) {
 			}
 		}
 		custom := func(node string, at time.Time) []byte {
-			return writetest.CreatedV2(writetest.CustomBuckets(writetest.Labels("__name__", "lat", "instance", node), at, p.state()), now.Add(-time.Minute))
+			return writetest.CreatedV2(writetest.CustomBuckets(writetest.Labels("__name__", "lat", "instance", node), at, p.snapshot()), now.Add(-time.Minute))
 		}
 		up := writetest.Sample(writetest.Labels("__name__", "up"), now, 1)
 		p.Observe(3)
@@ -113,8 +114,8 @@ func TestRemoteWrite_Version2(t *testing.T) {
 		f(writetest.Request(up), 400, "000", "read the write request")
 		f(nil, 204, "000", "")
 		p.Observe(4)
-		f(writetest.RequestV2(writetest.Classic("lat", now, p.state(), "instance", "a")...), 204, "700", "")
+		f(writetest.RequestV2(writetest.Classic("lat", now, p.snapshot(), "instance", "a")...), 204, "700", "")
 		time.Sleep(12 * time.Second)
-		wantMedian(t, c, "lat", 3, 2.5, 5) // the first value too, since the process is young
+		wantMedian(t, c, "lat", 3, 2.5, 5) // the first value counts too, because the process started recently
 	})
 }

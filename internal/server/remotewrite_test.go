@@ -19,17 +19,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// process is one whose native histogram is scraped.
-type process struct {
+// scrapedProcess is a process with a native histogram that a test scrapes.
+type scrapedProcess struct {
 	t testing.TB
 	prometheus.Histogram
 }
 
-func startProcess(t testing.TB) process {
-	return process{t, prometheus.NewHistogram(prometheus.HistogramOpts{Name: "lat", NativeHistogramBucketFactor: 1.1})}
+func startProcess(t testing.TB) scrapedProcess {
+	return scrapedProcess{t, prometheus.NewHistogram(prometheus.HistogramOpts{Name: "lat", NativeHistogramBucketFactor: 1.1})}
 }
 
-func (p process) state() *dto.Histogram {
+func (p scrapedProcess) snapshot() *dto.Histogram {
 	var m dto.Metric
 	if err := p.Write(&m); err != nil {
 		p.t.Error(err)
@@ -37,14 +37,14 @@ func (p process) state() *dto.Histogram {
 	return m.Histogram
 }
 
-// scrape is the series that a replica sends of the process.
-func (p process) scrape(node, replica string, at time.Time) []byte {
-	return writetest.Histogram(writetest.Labels("__name__", "lat", "instance", node, "job", "web", "prometheus_replica", replica), at, p.state())
+// scrape returns the series that a Prometheus replica sends for the process.
+func (p scrapedProcess) scrape(node, replica string, at time.Time) []byte {
+	return writetest.Histogram(writetest.Labels("__name__", "lat", "instance", node, "job", "web", "prometheus_replica", replica), at, p.snapshot())
 }
 
-// write sends a body as Prometheus does, and returns status and answer. Headers are pairs
-// that replace those of Prometheus.
-func write(t testing.TB, addr string, body []byte, headers ...string) (int, string) {
+// remoteWrite sends a body as Prometheus does, and returns the status and body of the response.
+// headers holds alternating names and values that override the default headers.
+func remoteWrite(t testing.TB, addr string, body []byte, headers ...string) (int, string) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+addr+"/api/v1/write", bytes.NewReader(body))
 	if err != nil {
@@ -57,20 +57,20 @@ func write(t testing.TB, addr string, body []byte, headers ...string) (int, stri
 	}
 	res, err := httpClient(t).Do(req)
 	if err != nil {
-		return 0, err.Error() // as of a member that is killed
+		return 0, err.Error() // status 0 stands for a transport error, for example from a killed member
 	}
 	defer res.Body.Close()
-	answer, err := io.ReadAll(res.Body)
+	response, err := io.ReadAll(res.Body)
 	if err != nil {
 		return 0, err.Error()
 	}
 	if res.StatusCode == http.StatusServiceUnavailable && res.Header.Get("Retry-After") == "" {
-		t.Errorf("503 without Retry-After: %s", answer)
+		t.Errorf("503 without Retry-After: %s", response)
 	}
-	return res.StatusCode, string(answer)
+	return res.StatusCode, string(response)
 }
 
-func TestRemoteWrite_Answers(t *testing.T) {
+func TestRemoteWrite_Responses(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 3)
@@ -78,8 +78,8 @@ func TestRemoteWrite_Answers(t *testing.T) {
 		now := time.Now()
 		f := func(status int, want string, body []byte, headers ...string) {
 			t.Helper()
-			if got, answer := write(t, follower, body, headers...); got != status || want == "" && answer != "" || !strings.Contains(answer, want) {
-				t.Errorf("%d %q, want %d %q", got, answer, status, want)
+			if got, response := remoteWrite(t, follower, body, headers...); got != status || want == "" && response != "" || !strings.Contains(response, want) {
+				t.Errorf("%d %q, want %d %q", got, response, status, want)
 			}
 		}
 		p := startProcess(t)
@@ -122,21 +122,21 @@ func TestRemoteWrite_Answers(t *testing.T) {
 	})
 }
 
-func TestRemoteWrite_MayPassLaterWithoutALeader(t *testing.T) {
+func TestRemoteWrite_IsRetryableWithoutALeader(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 3)
 		rest := c.Leader()
 		c.Kill((rest + 1) % 3)
 		c.Kill((rest + 2) % 3)
-		if status, answer := write(t, c.Addr(rest), writetest.Folded(startProcess(t).scrape("web-1", "a", time.Now()))); status != http.StatusServiceUnavailable {
-			t.Errorf("%d %q without a quorum, want 503", status, answer)
+		if status, response := remoteWrite(t, c.Addr(rest), writetest.Folded(startProcess(t).scrape("web-1", "a", time.Now()))); status != http.StatusServiceUnavailable {
+			t.Errorf("%d %q without a quorum, want 503", status, response)
 		}
 	})
 }
 
-// Two replicas scrape processes that start again, answers are lost, one replica dies, and
-// the leader is killed. What was observed from the first scrape on counts once.
+// Two replicas scrape processes that restart. Responses are lost, one replica dies, and the leader
+// is killed. Every value observed after the first scrape is ingested exactly once.
 func TestRemoteWrite_CountsOnceThroughFailover(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -151,19 +151,20 @@ func TestRemoteWrite_CountsOnceThroughFailover(t *testing.T) {
 				node := fmt.Sprint("n", i)
 				send := func(series []byte) {
 					for try := 0; ; try++ {
-						status, answer := write(t, c.Addr(random.IntN(3)), writetest.Folded(series))
+						status, response := remoteWrite(t, c.Addr(random.IntN(3)), writetest.Folded(series))
 						if status != 0 && status != http.StatusNoContent && status != http.StatusServiceUnavailable || try == 200 {
-							t.Errorf("%s: %d %q", node, status, answer)
+							t.Errorf("%s: %d %q", node, status, response)
 							return
 						}
-						if status == http.StatusNoContent && random.IntN(4) > 0 { // else the answer is lost
+						// otherwise pretend that the response was lost, and retry
+						if status == http.StatusNoContent && random.IntN(4) > 0 {
 							return
 						}
 						time.Sleep(20 * time.Millisecond)
 					}
 				}
 				p := startProcess(t)
-				p.Observe(1) // before the first scrape
+				p.Observe(1) // this value precedes the first scrape, so it is part of the baseline
 				for n := range scrapes {
 					if n == 6 || n == 18 {
 						p = startProcess(t)

@@ -11,12 +11,12 @@ import (
 	"time"
 )
 
-// What a body or a question may cost is bounded at every path. Wrong data is in
-// TestReject_JSON and TestReject_Ingest.
+// The cost of a request body or a query is bounded on every path. TestReject_JSON and
+// TestReject_Ingest cover invalid data.
 func TestRequestSize_BodiesAndQueries(t *testing.T) {
-	bomb := strings.Repeat(gzipped(t, 16<<20), 16)
-	onEachPort(t, func(t *testing.T, p *port) {
-		h, url := p.http(t)
+	bomb := strings.Repeat(gzippedZeros(t, 16<<20), 16)
+	onEachPort(t, func(t *testing.T, p *portFixture) {
+		h, url := p.newHTTPClient(t)
 		defer h.CloseIdleConnections()
 		post := func(path string, body io.Reader, encoding, want string) {
 			t.Helper()
@@ -32,15 +32,15 @@ func TestRequestSize_BodiesAndQueries(t *testing.T) {
 				return
 			}
 			defer res.Body.Close()
-			answer, err := io.ReadAll(res.Body)
-			if got := res.Status + " " + string(answer); err != nil || !strings.Contains(got, want) {
+			response, err := io.ReadAll(res.Body)
+			if got := res.Status + " " + string(response); err != nil || !strings.Contains(got, want) {
 				t.Errorf("%s as %s = %.500s, %v, want %s", path, encoding, got, err, want)
 			}
 		}
 		const call, health = "/dmt.v1.Tracker/", "/grpc.health.v1.Health/Check"
 		for path, tooLarge := range map[string]string{call + "AddValues": "too_large", health: "resource_exhausted"} {
 			post(path, strings.NewReader(bomb), "gzip", tooLarge)
-			post(path, io.LimitReader(spaces{}, 1<<30), "identity", tooLarge) // without Content-Length
+			post(path, io.LimitReader(endlessSpaces{}, 1<<30), "identity", tooLarge) // a body without Content-Length
 			for _, other := range []string{"br", "zstd", "deflate", "gzip, gzip"} {
 				post(path, strings.NewReader(bomb[:1000]), other, "unimplemented")
 			}
@@ -62,20 +62,20 @@ func TestRequestSize_BodiesAndQueries(t *testing.T) {
 	})
 }
 
-// spaces have no end.
-type spaces struct{}
+// endlessSpaces is an endless stream of spaces.
+type endlessSpaces struct{}
 
-func (spaces) Read(p []byte) (int, error) {
+func (endlessSpaces) Read(p []byte) (int, error) {
 	for i := range p {
 		p[i] = ' '
 	}
 	return len(p), nil
 }
 
-// Small bodies that unfold to the largest requests do so a few at a time.
+// Small bodies that decompress to the maximum request size are decompressed only a few at a time.
 func TestRequestSize_ManySmallBombs(t *testing.T) {
-	const most = 300 << 20 // 100 of them at once are 800 MiB
-	bomb := gzipped(t, 8<<20-1<<10)
+	const most = 300 << 20 // decompressing all 100 at once would take 800 MiB
+	bomb := gzippedZeros(t, 8<<20-1<<10)
 	c := dial(t, startCluster(t, 1).Addr(0))
 	var before, now runtime.MemStats
 	runtime.GC()
@@ -109,14 +109,14 @@ func TestRequestSize_ManySmallBombs(t *testing.T) {
 			open = false
 		default:
 		}
-		if status, answer := c.post("AddValues", `{"metric":"m","node":"a","values":[1]}`); status != http.StatusOK {
-			t.Errorf("a small request beside them: %d %s", status, answer)
+		if status, response := c.post("AddValues", `{"metric":"m","node":"a","values":[1]}`); status != http.StatusOK {
+			t.Errorf("a small request beside them: %d %s", status, response)
 		}
 		runtime.ReadMemStats(&now)
 		peak = max(peak, now.HeapInuse-min(now.HeapInuse, before.HeapInuse))
 	}
 	if peak > most {
-		t.Errorf("they took %d MiB at once, at most %d are right", peak>>20, most>>20)
+		t.Errorf("peak heap growth is %d MiB, want at most %d", peak>>20, most>>20)
 	}
 	t.Logf("%d MiB", peak>>20)
 }

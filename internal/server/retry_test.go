@@ -11,9 +11,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// startSingle starts a one-member cluster on an in-memory network. It works
-// inside and outside a synctest bubble.
-func startSingle(t *testing.T) (*Server, *memnet.Network) {
+// startSingleMember starts a one-member cluster on an in-memory network. It works inside and
+// outside a synctest bubble.
+func startSingleMember(t *testing.T) (*Server, *memnet.Network) {
 	t.Helper()
 	network := new(memnet.Network)
 	l, err := network.Listen("127.0.0.1:0")
@@ -31,11 +31,12 @@ func startSingle(t *testing.T) (*Server, *memnet.Network) {
 	return srv, network
 }
 
-// The first try may have been another leader's.
-func TestRevokeToken_SecondTryFindsNone(t *testing.T) {
+// A retried revocation succeeds although the token is gone, because a previous leader may have
+// applied the first attempt.
+func TestRevokeToken_RetrySucceedsWithoutTheToken(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		srv, _ := startSingle(t)
+		srv, _ := startSingleMember(t)
 		gone := &dmtv1.RevokeTokenRequest{Name: "gone"}
 		if _, err := srv.revokeToken(t.Context(), gone); connect.CodeOf(srv.errMapper.Map(err)) != connect.CodeNotFound {
 			t.Errorf("RevokeToken of no token = %v, want not_found", err)

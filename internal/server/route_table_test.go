@@ -9,8 +9,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
-// A streaming RPC that is listed as unary would be cut off by the write timeout.
-// A write that is listed as unary would bypass the write limiter.
+// A streaming RPC that is listed as unary would be aborted by the write timeout. A write that is
+// listed as unary would bypass the write limiter.
 func TestRoutes_KindsMatchTheHandlers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -19,7 +19,7 @@ func TestRoutes_KindsMatchTheHandlers(t *testing.T) {
 		for i := range rpcs.Len() {
 			streams["/"+dmtv1connect.TrackerName+"/"+string(rpcs.Get(i).Name())] = rpcs.Get(i).IsStreamingServer()
 		}
-		srv, _ := startSingle(t)
+		srv, _ := startSingleMember(t)
 		for _, rt := range srv.routes(Options{}) {
 			if got, want := rt.Kind == route.ServerStream, streams[rt.Pattern]; got != want {
 				t.Errorf("%s is listed as a stream: %v, want %v", rt.Pattern, got, want)

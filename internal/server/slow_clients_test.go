@@ -13,24 +13,25 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server"
 )
 
-// Slow clients, all at once: each is cut off in its time, and nobody else notices.
-func TestSlowClients_AreCutOffAlone(t *testing.T) {
-	onEachPortInBubble(t, func(t *testing.T, p *port) {
+// Many kinds of slow client connect at once. Each is disconnected by its timeout, and other clients
+// are not affected.
+func TestSlowClients_AreDisconnectedWithoutAffectingOthers(t *testing.T) {
+	onEachPortInBubble(t, func(t *testing.T, p *portFixture) {
 		var all sync.WaitGroup
 		defer all.Wait()
-		// f sends a text, and then nothing, or a byte now and then.
-		f := func(what string, conn net.Conn, text, want string, drip bool) {
+		// f sends text and then stalls. If drip is set, it keeps sending single bytes slowly.
+		f := func(desc string, conn net.Conn, text, want string, drip bool) {
 			t.Helper()
 			all.Go(func() {
 				if _, err := io.WriteString(conn, text); err != nil {
-					t.Errorf("%s: %v", what, err)
+					t.Errorf("%s: %v", desc, err)
 				}
 				if drip {
 					all.Go(func() { trickle(conn) })
 				}
-				answer, err := io.ReadAll(conn)
-				if errors.Is(err, os.ErrDeadlineExceeded) || !strings.Contains(string(answer), want) {
-					t.Errorf("%s, more: %v: answered %.300q, %v, want %q and the end", what, drip, answer, err, want)
+				response, err := io.ReadAll(conn)
+				if errors.Is(err, os.ErrDeadlineExceeded) || !strings.Contains(string(response), want) {
+					t.Errorf("%s, more: %v: response %.300q, %v, want %q and a disconnect", desc, drip, response, err, want)
 				}
 			})
 		}
@@ -39,51 +40,51 @@ func TestSlowClients_AreCutOffAlone(t *testing.T) {
 		}
 		const late = "the request did not arrive in time"
 		for _, drip := range []bool{false, true} {
-			one := func() net.Conn { return p.dial(t, p.client, "http/1.1") }
+			one := func() net.Conn { return p.dial(t, p.clientTLS, "http/1.1") }
 			f("nothing", p.dial(t, nil), "", "", drip)
-			f("the begin of TLS", p.dial(t, nil), "\x16\x03\x01\x02\x00\x01", "", drip)
+			f("the start of a TLS handshake", p.dial(t, nil), "\x16\x03\x01\x02\x00\x01", "", drip)
 			f("a header", one(), "POST /dmt.v1.Tracker/Query HTTP/1.1\r\nHost: ", "", drip)
 			f("a body", one(), call("AddValues", "application/json")+"{", late, drip)
-			f("the question of a stream", one(), call("QueryStream", "application/json")+"{", late, drip)
-			f("the same of Connect", one(), call("Watch", "application/connect+json")+"\x00\x00\x0f\x00\x00{", late, drip)
+			f("the request of a streaming RPC", one(), call("QueryStream", "application/json")+"{", late, drip)
+			f("the request of a Connect stream", one(), call("Watch", "application/connect+json")+"\x00\x00\x0f\x00\x00{", late, drip)
 		}
-		two := func(what, text, want string) {
-			f(what+" over HTTP/2", p.dial(t, p.client, "h2"), preface+text, want, false)
+		two := func(desc, text, want string) {
+			f(desc+" over HTTP/2", p.dial(t, p.clientTLS, "h2"), http2Preface+text, want, false)
 		}
 		two("nothing", "", "")
-		two("a header", frame(headersFrame, 0, 1, p.request("/", "")), "")
-		two("a body", frame(headersFrame, endHeaders, 1, p.request("/dmt.v1.Tracker/AddValues", "application/json"))+frame(dataFrame, 0, 1, "{"), late)
-		two("the question of a stream", frame(headersFrame, endHeaders, 1, p.request("/dmt.v1.Tracker/Watch", "application/connect+json"))+frame(dataFrame, 0, 1, "\x00\x00\x0f"), late)
+		two("a header", http2Frame(headersFrame, 0, 1, p.postHeaderBlock("/", "")), "")
+		two("a body", http2Frame(headersFrame, endHeaders, 1, p.postHeaderBlock("/dmt.v1.Tracker/AddValues", "application/json"))+http2Frame(dataFrame, 0, 1, "{"), late)
+		two("the request of a streaming RPC", http2Frame(headersFrame, endHeaders, 1, p.postHeaderBlock("/dmt.v1.Tracker/Watch", "application/connect+json"))+http2Frame(dataFrame, 0, 1, "\x00\x00\x0f"), late)
 
-		// Nobody reads what is asked for, far more than fits into the buffers of sockets.
-		unread := func(what string, conn net.Conn, questions string) {
+		// These clients request far more data than fits into the socket buffers, and never read it.
+		unread := func(desc string, conn net.Conn, text string) {
 			t.Helper()
-			all.Go(func() { _, _ = io.WriteString(conn, questions) }) // or as many as are taken
+			all.Go(func() { _, _ = io.WriteString(conn, text) }) // the server may stop reading before the end
 			all.Go(func() {
 				select {
-				case <-p.ends.of(conn.LocalAddr()):
+				case <-p.closeSignals.channelFor(conn.LocalAddr()):
 				case <-time.After(2 * longestTimeout): // HTTP/2 restarts the write timeout after a partial write
-					t.Errorf("%s that nobody reads: still connected", what)
+					t.Errorf("unread %s: still connected", desc)
 				}
 			})
 		}
-		const file = "/dmt/v1/tracker.proto" // 60 KB
-		unread("answers", p.dial(t, p.client, "http/1.1"), strings.Repeat("GET "+file+" HTTP/1.1\r\nHost: x\r\n\r\n", 1000))
-		ask := preface + frame(settingsFrame, 0, 0, "\x00\x04\x7f\xff\xff\xff") + frame(windowFrame, 0, 0, "\x7f\x00\x00\x00")
+		const file = "/dmt/v1/tracker.proto" // the file has about 60 KB
+		unread("responses", p.dial(t, p.clientTLS, "http/1.1"), strings.Repeat("GET "+file+" HTTP/1.1\r\nHost: x\r\n\r\n", 1000))
+		requests := http2Preface + http2Frame(settingsFrame, 0, 0, "\x00\x04\x7f\xff\xff\xff") + http2Frame(windowFrame, 0, 0, "\x7f\x00\x00\x00")
 		for i := range 200 {
-			ask += frame(headersFrame, endHeaders|endStream, uint32(2*i+1), "\x82"+p.request(file, "")[1:])
+			requests += http2Frame(headersFrame, endHeaders|endStream, uint32(2*i+1), "\x82"+p.postHeaderBlock(file, "")[1:])
 		}
-		unread("answers over HTTP/2", p.dial(t, p.client, "h2"), ask)
+		unread("responses over HTTP/2", p.dial(t, p.clientTLS, "h2"), requests)
 	})
 }
 
-// trickle writes a byte now and then until nobody takes it.
+// trickle writes single bytes slowly until a write fails.
 func trickle(conn net.Conn) {
 	for range 400 {
 		if _, err := conn.Write([]byte(" ")); err != nil {
 			return
 		}
-		time.Sleep(hangTimeout / 400) // it is slow on purpose
+		time.Sleep(hangTimeout / 400)
 	}
 }
 
@@ -102,7 +103,7 @@ func TestSlowClients_StalledUploadFreesItsBuffer(t *testing.T) {
 				t.Fatal(err)
 			}
 			time.Sleep(pause)
-			if _, _, held := server.Held(srv); (held > 0) != wantHeld {
+			if _, _, held := server.ResourcesInUse(srv); (held > 0) != wantHeld {
 				t.Errorf("%d bytes are held after a pause of %v, want any: %v", held, pause, wantHeld)
 			}
 		}

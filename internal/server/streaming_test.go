@@ -9,8 +9,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 )
 
-// An export whose token was revoked said that the cluster was unavailable.
-func TestStreaming_EndsWithTheReason(t *testing.T) {
+// A streaming RPC whose token is revoked ends with that error, not with a generic cancellation that
+// clients take for an outage.
+func TestStreaming_EndsWithTheCancellationCause(t *testing.T) {
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cancel(api.Error(connect.CodeUnauthenticated, api.ErrorDetail{}, "revoked"))
 	if err := new(Server).finalStreamError(ctx, ctx.Err()); connect.CodeOf(err) != connect.CodeUnauthenticated {

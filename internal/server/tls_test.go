@@ -20,7 +20,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// makeCA returns a directory with a CA and certificates for members on this machine, and a client.
+// makeCA returns a directory with a CA, a certificate for members on loopback addresses, and a
+// client certificate.
 func makeCA(t testing.TB) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
@@ -45,13 +46,13 @@ func loadKeyPair(t testing.TB, dir, name string) *certs.Pair {
 	return p
 }
 
-// shortOfFiles is a listener that once has no file for a connection.
-type shortOfFiles struct {
+// emfileOnceListener is a listener whose first Accept fails with EMFILE.
+type emfileOnceListener struct {
 	net.Listener
 	once sync.Once
 }
 
-func (l *shortOfFiles) Accept() (c net.Conn, err error) {
+func (l *emfileOnceListener) Accept() (c net.Conn, err error) {
 	l.once.Do(func() { err = syscall.EMFILE })
 	if err != nil {
 		return nil, err
@@ -59,8 +60,9 @@ func (l *shortOfFiles) Accept() (c net.Conn, err error) {
 	return l.Listener.Accept()
 }
 
-// Who may do what is decided by certificates, before anything else is read.
-func TestTLS_WhoMaySpeak(t *testing.T) {
+// The client certificate decides which routes a connection may use, before the request body is
+// read.
+func TestTLS_CertificatesDecideAccess(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		dir := makeCA(t)
@@ -68,7 +70,7 @@ func TestTLS_WhoMaySpeak(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		srv, err := startServer(t, server.Options{Listener: &shortOfFiles{Listener: l}, Certificates: loadKeyPair(t, dir, "member"), Raft: raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1}})
+		srv, err := startServer(t, server.Options{Listener: &emfileOnceListener{Listener: l}, Certificates: loadKeyPair(t, dir, "member"), Raft: raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -78,7 +80,8 @@ func TestTLS_WhoMaySpeak(t *testing.T) {
 		}
 		f := func(scheme string, config *tls.Config, path, want string, headers ...string) {
 			t.Helper()
-			transport := &http.Transport{DialContext: networkOf(t).DialContext, TLSClientConfig: config.Clone(), // it adds protocols
+			// a clone, because the transport adds protocols to the config
+			transport := &http.Transport{DialContext: networkOf(t).DialContext, TLSClientConfig: config.Clone(),
 				ForceAttemptHTTP2: strings.HasSuffix(path, "Status"), TLSHandshakeTimeout: 10 * time.Second}
 			defer transport.CloseIdleConnections()
 			req, err := http.NewRequest(http.MethodPost, scheme+"://"+srv.Addr()+path, strings.NewReader("{}"))
@@ -106,8 +109,8 @@ func TestTLS_WhoMaySpeak(t *testing.T) {
 		}
 		const status, hello = "/dmt.v1.Tracker/Status", "/dmt.v1.Peer/Hello"
 		member, client := loadKeyPair(t, dir, "member").Client(), loadKeyPair(t, dir, "client").Client()
-		nobody := client.Clone()
-		nobody.GetClientCertificate = nil
+		anonymous := client.Clone()
+		anonymous.GetClientCertificate = nil
 		stranger := loadKeyPair(t, makeCA(t), "client").Client()
 		stranger.RootCAs = client.RootCAs
 
@@ -115,18 +118,18 @@ func TestTLS_WhoMaySpeak(t *testing.T) {
 		f("https", client, hello, "not_member")
 		f("https", client, "/raft", "not_member")
 		f("https", client, "/dmt.v1.Peer"+status, "not_member", "Dmt-Forwarded")
-		f("https", nobody, status, "needs_credentials", "Dmt-Forwarded")
+		f("https", anonymous, status, "needs_credentials", "Dmt-Forwarded")
 		f("https", member, hello, "200 OK")
 		f("https", member, "/raft", "raft streams are opened by GET")
-		f("https", nobody, status, "needs_credentials")
-		f("https", nobody, "/raft", "not_member")
+		f("https", anonymous, status, "needs_credentials")
+		f("https", anonymous, "/raft", "not_member")
 		conn, err := dialTLS(t, srv.Addr(), stranger)
-		if err == nil { // the answer to the client's certificate comes after its handshake
+		if err == nil { // in TLS 1.3, the client sees the rejection of its certificate only after its handshake
 			_, err = conn.Read(make([]byte, 1))
 			conn.Close()
 		}
 		if err == nil || !strings.Contains(err.Error(), "unknown certificate authority") {
-			t.Errorf("a connection with a certificate of another authority: %v", err)
+			t.Errorf("a connection with a certificate from another CA: %v", err)
 		}
 		time.Sleep(time.Second)
 		if got := metricValue(t, srv, "dmt_refusals_total", "protocol", "tls", "reason", "handshake"); got != 1 {
@@ -135,7 +138,7 @@ func TestTLS_WhoMaySpeak(t *testing.T) {
 		f("http", nil, status, "needs_tls")
 		f("http", nil, "/raft", "needs_tls")
 
-		// A new certificate is used at once, and cuts no connection.
+		// A renewed certificate is used at once, and existing connections stay open.
 		held, err := dialTLS(t, srv.Addr(), client)
 		if err != nil {
 			t.Fatal(err)
@@ -162,13 +165,13 @@ func TestTLS_WhoMaySpeak(t *testing.T) {
 		if _, err := io.WriteString(held, "GET /healthz HTTP/1.0\r\n\r\n"); err != nil {
 			t.Error(err)
 		}
-		if answer, err := io.ReadAll(held); err != nil || !strings.Contains(string(answer), "200 OK") {
-			t.Errorf("a connection from before the renewal: %q, %v", answer, err)
+		if response, err := io.ReadAll(held); err != nil || !strings.Contains(string(response), "200 OK") {
+			t.Errorf("a connection from before the renewal: %q, %v", response, err)
 		}
 	})
 }
 
-// restartableMember is a member that is started again and again, each time with other settings.
+// restartableMember is a member that a test restarts with different settings.
 type restartableMember struct {
 	options server.Options
 	srv     *server.Server
@@ -188,7 +191,7 @@ func (m *restartableMember) restart(t testing.TB, certificates *certs.Pair, plai
 	}
 }
 
-// newMembers configures three members with hosts of their own.
+// newMembers configures three members, each on its own loopback address.
 func newMembers(t testing.TB) (members []*restartableMember) {
 	t.Helper()
 	var addrs []string
@@ -198,7 +201,7 @@ func newMembers(t testing.TB) (members []*restartableMember) {
 			t.Fatal(err)
 		}
 		addrs = append(addrs, l.Addr().String())
-		l.Close() // nobody else is on this host
+		l.Close() // the port stays free, because no other test uses this address
 	}
 	for _, addr := range addrs {
 		members = append(members, &restartableMember{options: server.Options{Listen: addr, Raft: raftfsm.Options{Dir: t.TempDir(), Join: addrs, BootstrapExpect: 3, MinFreeDisk: -1}}})
@@ -210,8 +213,9 @@ func clientOptions(t testing.TB, config *tls.Config) client.Options {
 	return client.Options{TLS: config, HTTPClient: httpsClient(t, config)}
 }
 
-// waitAlarms waits until each member tells of so many members that take plain text.
-func waitAlarms(t *testing.T, members []*restartableMember, want int) {
+// waitForPlainTextAlarms waits until each member's status shows want members that accept plain
+// text.
+func waitForPlainTextAlarms(t *testing.T, members []*restartableMember, want int) {
 	t.Helper()
 	for _, m := range members {
 		c, err := client.New([]string{m.options.Listen}, clientOptions(t, m.options.Certificates.Client()))
@@ -221,24 +225,24 @@ func waitAlarms(t *testing.T, members []*restartableMember, want int) {
 		defer c.Close(t.Context())
 		for deadline := time.Now().Add(20 * time.Second); ; time.Sleep(50 * time.Millisecond) {
 			st, err := c.Status(t.Context())
-			of := map[string]bool{}
+			alarmTexts := map[string]bool{}
 			for _, a := range st.AlarmDetails {
-				if a.Alarm == "certificate" && strings.Contains(a.Text, "takes connections without TLS") {
-					of[a.Text] = true
+				if a.Alarm == "certificate" && strings.Contains(a.Text, "accepts connections without TLS") {
+					alarmTexts[a.Text] = true
 				}
 			}
-			if err == nil && len(of) == want {
+			if err == nil && len(alarmTexts) == want {
 				break
 			}
 			if time.Now().After(deadline) {
-				t.Errorf("%s tells of plain text %v, %v, want %d members", m.options.Listen, of, err, want)
+				t.Errorf("%s reports the plain-text alarms %v, %v, want %d members", m.options.Listen, alarmTexts, err, want)
 				break
 			}
 		}
 	}
 }
 
-// A running cluster is moved to TLS by three rounds of restarts, while clients go on.
+// A running cluster moves to TLS in three rounds of restarts, while clients keep writing.
 func TestTLS_ClusterMovesUnderLoad(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -249,7 +253,7 @@ func TestTLS_ClusterMovesUnderLoad(t *testing.T) {
 			for _, m := range members {
 				m.restart(t, certificates, plain)
 				if members[2].srv == nil {
-					continue // the cluster is yet to form
+					continue // the cluster cannot bootstrap until all three members run
 				}
 				if err := m.srv.WaitReady(t.Context()); err != nil {
 					t.Fatal(err)
@@ -292,14 +296,14 @@ func TestTLS_ClusterMovesUnderLoad(t *testing.T) {
 		counting.Go(func() { count(nil) })
 		round(certificates, server.PlainDialed)
 		round(certificates, server.PlainAccepted)
-		waitAlarms(t, members, len(members))
+		waitForPlainTextAlarms(t, members, len(members))
 		stop()
 		counting.Wait()
 		ctx, stop = context.WithCancel(t.Context())
 		secure := loadKeyPair(t, dir, "client").Client()
 		counting.Go(func() { count(secure) })
 		round(certificates, server.PlainRefused)
-		waitAlarms(t, members, 0)
+		waitForPlainTextAlarms(t, members, 0)
 		stop()
 		counting.Wait()
 
@@ -309,7 +313,7 @@ func TestTLS_ClusterMovesUnderLoad(t *testing.T) {
 		}
 		defer c.Close(t.Context())
 		if a, err := c.Query(t.Context(), window.Query{Metric: "m"}); err != nil || a.Count() != sent {
-			t.Errorf("%d values counted, %v, want %d", a.Count(), err, sent)
+			t.Errorf("%d values ingested, %v, want %d", a.Count(), err, sent)
 		}
 	})
 }

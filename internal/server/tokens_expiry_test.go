@@ -17,7 +17,7 @@ func TestToken_ExpiryAndRenewal(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		srv := startReady(t, server.Options{})
 		a, options := newAuthClient(t, srv.Addr(), nil), clientOptions(t, nil)
-		options.Token = a.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
+		options.Token = a.createToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
 		c, err := client.New([]string{srv.Addr()}, options)
 		if err != nil {
 			t.Fatal(err)
@@ -46,10 +46,10 @@ func TestToken_ExpiryAndRenewal(t *testing.T) {
 		f(19*time.Second, `"scraper" expires`)
 		f(-time.Second, `"scraper" expired`)
 		if secret, err := c.RotateToken(t.Context(), "scraper", time.Hour); secret != "" || !errors.As(err, new(*client.RefusedError)) {
-			t.Errorf("RotateToken of an expired token = %q, %v, want a refusal", secret, err)
+			t.Errorf("RotateToken of an expired token = %q, %v, want a rejection", secret, err)
 		}
 		if secret, err := c.RenewToken(t.Context(), "scraper", time.Hour, expires); secret != "" || !errors.As(err, new(*client.RefusedError)) {
-			t.Errorf("RenewToken into the past = %q, %v, want a refusal", secret, err)
+			t.Errorf("RenewToken into the past = %q, %v, want a rejection", secret, err)
 		}
 		expires = time.Now().Add(20 * time.Second)
 		renewed, err := c.RenewToken(t.Context(), "scraper", time.Hour, expires)
@@ -57,7 +57,7 @@ func TestToken_ExpiryAndRenewal(t *testing.T) {
 			t.Fatal(err)
 		}
 		f(5*time.Second, "")
-		if before, after := a.as(old).denial(t, "/metrics"), a.as(renewed).denial(t, "/metrics"); before == "" || after != "" {
+		if before, after := a.withToken(old).requestDenial(t, "/metrics"), a.withToken(renewed).requestDenial(t, "/metrics"); before == "" || after != "" {
 			t.Errorf("the expired secret gets %q and the new one %q, want only the first denied", before, after)
 		}
 	})

@@ -16,7 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// anonymousRequests are requests of every kind, by path.
+// anonymousRequests maps the path of each kind of request to a body, which is empty for a GET.
 var anonymousRequests = map[string]string{
 	"/": "", "/metric?metric=m": "", "/metrics": "", "/debug/pprof/cmdline": "", "/api/v1/labels": "", "/api/v1/query?query=1&read=stale": "",
 	"/v1/metrics":                   `{"resourceMetrics":[{"scopeMetrics":[{"metrics":[{"name":"o","gauge":{"dataPoints":[{"asInt":"1","timeUnixNano":"1"}]}}]}]}]}`,
@@ -28,12 +28,12 @@ var anonymousRequests = map[string]string{
 	"/dmt.v1.Tracker/Tokens":        `{}`,
 }
 
-// expectTokenRequired asks a member for something until it says that it takes tokens. Before, it
-// may only say to come back.
+// expectTokenRequired repeats requests without a token until the member demands a token. Until
+// then, the only response allowed is 503 with Retry-After.
 func expectTokenRequired(t *testing.T, srv *server.Server, requests map[string]string) {
 	t.Helper()
 	a := newAuthClient(t, srv.Addr(), nil)
-	ask := func(path, body string) {
+	request := func(path, body string) {
 		for {
 			method, kind := http.MethodGet, "application/json"
 			if body != "" {
@@ -42,7 +42,7 @@ func expectTokenRequired(t *testing.T, srv *server.Server, requests map[string]s
 			if path == "/api/v1/write" {
 				kind = "application/x-protobuf"
 			}
-			req, err := http.NewRequestWithContext(t.Context(), method, a.base+path, strings.NewReader(body))
+			req, err := http.NewRequestWithContext(t.Context(), method, a.baseURL+path, strings.NewReader(body))
 			if err != nil {
 				t.Error(err)
 				return
@@ -64,15 +64,15 @@ func expectTokenRequired(t *testing.T, srv *server.Server, requests map[string]s
 			time.Sleep(10 * time.Millisecond)
 		}
 	}
-	var asking sync.WaitGroup
+	var requesting sync.WaitGroup
 	for path, body := range requests {
-		asking.Go(func() { ask(path, body) })
+		requesting.Go(func() { request(path, body) })
 	}
-	asking.Wait()
+	requesting.Wait()
 }
 
-// A member that does not know yet that the cluster has tokens lets nobody in without one.
-func TestToken_NotKnownYet(t *testing.T) {
+// A member that has not yet received the cluster's tokens admits no client without a token.
+func TestToken_RequiredBeforeTheMemberHasCaughtUp(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 3)
@@ -82,7 +82,7 @@ func TestToken_NotKnownYet(t *testing.T) {
 		}
 		down := c.Follower()
 		c.Stop(down)
-		first.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
+		first.createToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
 
 		reach := make(chan struct{})
 		joining, err := startServer(t, server.Options{
@@ -100,26 +100,26 @@ func TestToken_NotKnownYet(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer joining.Kill()
-		var asking sync.WaitGroup
-		asking.Go(func() { expectTokenRequired(t, joining, anonymousRequests) })
+		var requesting sync.WaitGroup
+		requesting.Go(func() { expectTokenRequired(t, joining, anonymousRequests) })
 		if _, err := newAuthClient(t, joining.Addr(), nil).tracker().Status(t.Context(), connect.NewRequest(&dmtv1.StatusRequest{})); err != nil {
 			t.Errorf("status of a member that waits for others: %v", err)
 		}
 		close(reach)
-		asking.Wait()
+		requesting.Wait()
 
 		c.Restart(down)
 		expectTokenRequired(t, c.Server(down), anonymousRequests)
 	})
 }
 
-// The first token may be in the log of a member, and not in its state.
-func TestToken_NotAppliedYet(t *testing.T) {
+// After a restart, the first token may be in a member's log but not yet in its state.
+func TestToken_RequiredBeforeTheLogIsApplied(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 1)
 		all := newAuthClient(t, c.Addr(0), nil)
-		admin := all.as(all.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
+		admin := all.withToken(all.createToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
 		c.Kill(0)
 		c.Restart(0)
 		expectTokenRequired(t, c.Server(0), anonymousRequests)
@@ -131,14 +131,15 @@ func TestToken_NotAppliedYet(t *testing.T) {
 	})
 }
 
-// A member that was cut off goes on to show what it holds, but nothing that came later.
-func TestToken_MadeWhileCutOff(t *testing.T) {
+// A member that was partitioned while the first token was created does not serve anonymous clients
+// any data that it receives later.
+func TestToken_CreatedDuringAPartition(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 3)
 		off := c.Follower()
 		c.Partition(off)
-		newAuthClient(t, c.Addr(c.Leader()), nil).makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
+		newAuthClient(t, c.Addr(c.Leader()), nil).createToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
 		c.Heal()
 		expectTokenRequired(t, c.Server(off), map[string]string{
 			"/api/v1/labels":            "",
@@ -149,8 +150,9 @@ func TestToken_MadeWhileCutOff(t *testing.T) {
 	})
 }
 
-// A cluster without tokens is read without a majority, also on a member that was started since.
-func TestToken_NoneAndNoLeader(t *testing.T) {
+// A cluster without tokens serves stale reads without a majority, even on a member that has
+// restarted since.
+func TestToken_OpenClusterServesStaleReadsWithoutALeader(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 3)
@@ -164,7 +166,7 @@ func TestToken_NoneAndNoLeader(t *testing.T) {
 		c.Restart(0)
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 		defer cancel()
-		waitFor(ctx, t, "an answer from before", func() bool {
+		waitFor(ctx, t, "a stale result", func() bool {
 			res, err := newAuthClient(t, c.Addr(0), nil).tracker().Query(ctx, connect.NewRequest(&dmtv1.QueryRequest{Metric: "m", Read: "stale"}))
 			return err == nil && res.Msg.GetResults()[0].GetCount() == 1
 		})
@@ -176,13 +178,13 @@ func TestToken_DiagnosticsWithoutQuorum(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 3)
 		a := newAuthClient(t, c.Addr(0), nil)
-		admin := a.as(a.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
-		reader := a.as(admin.makeToken(t, &dmtv1.Token{Name: "reader", Role: "read"}))
+		admin := a.withToken(a.createToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
+		reader := a.withToken(admin.createToken(t, &dmtv1.Token{Name: "reader", Role: "read"}))
 		c.WaitEqual()
 		time.Sleep(time.Second)
 		f := func(a authClient, path string, want int) {
 			t.Helper()
-			res, err := (&http.Client{Transport: a}).Get(a.base + path + "?encoding=json&message=%7B%7D")
+			res, err := (&http.Client{Transport: a}).Get(a.baseURL + path + "?encoding=json&message=%7B%7D")
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -194,7 +196,7 @@ func TestToken_DiagnosticsWithoutQuorum(t *testing.T) {
 			c.Kill(i)
 		}
 		c.Restart(0)
-		for range 2 { // at once, and after the tokens have become stale
+		for range 2 { // check at once, and again after the tokens have become stale
 			f(admin, "/metrics", 200)
 			f(reader, "/dmt.v1.Tracker/Status", 200)
 			f(reader, "/metrics", 403)
@@ -202,6 +204,6 @@ func TestToken_DiagnosticsWithoutQuorum(t *testing.T) {
 			time.Sleep(15 * time.Second)
 		}
 		f(a, "/metrics", 401)
-		f(a.as("dmt_wrong"), "/dmt.v1.Tracker/Status", 401)
+		f(a.withToken("dmt_wrong"), "/dmt.v1.Tracker/Status", 401)
 	})
 }

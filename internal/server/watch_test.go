@@ -15,13 +15,13 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
-// watcher reads the answers of one watch.
-type watcher struct {
+// watchClient reads the results of one watch.
+type watchClient struct {
 	t      *testing.T
 	stream *connect.ServerStreamForClient[dmtv1.WatchResponse]
 }
 
-func watchAt(t *testing.T, c *caller, m *dmtv1.WatchRequest) *watcher {
+func startWatch(t *testing.T, c *testClient, m *dmtv1.WatchRequest) *watchClient {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	t.Cleanup(cancel)
@@ -29,12 +29,12 @@ func watchAt(t *testing.T, c *caller, m *dmtv1.WatchRequest) *watcher {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = stream.Close() }) // the test may have ended it
-	return &watcher{t, stream}
+	t.Cleanup(func() { _ = stream.Close() }) // the test may have closed the stream already
+	return &watchClient{t, stream}
 }
 
-// next returns the next answer.
-func (w *watcher) next() *dmtv1.WatchResponse {
+// next returns the next result, skipping keep-alives.
+func (w *watchClient) next() *dmtv1.WatchResponse {
 	w.t.Helper()
 	for w.stream.Receive() {
 		if w.stream.Msg().GetAnswer() != nil {
@@ -45,20 +45,20 @@ func (w *watcher) next() *dmtv1.WatchResponse {
 	return nil
 }
 
-func (w *watcher) nextCount(want uint64) *dmtv1.WatchResponse {
+func (w *watchClient) nextCount(want uint64) *dmtv1.WatchResponse {
 	w.t.Helper()
 	m := w.next()
 	if got := m.GetAnswer().GetResults()[0].GetCount(); got != want {
-		w.t.Fatalf("answer with count %d, want %d", got, want)
+		w.t.Fatalf("response with count %d, want %d", got, want)
 	}
 	return m
 }
 
-func add(t *testing.T, c *caller, metric, node, values string) {
+func addJSONValues(t *testing.T, c *testClient, metric, node, values string) {
 	t.Helper()
 	body := `{"metric":"` + metric + `","node":"` + node + `","values":[` + values + `],"at":"2020-01-02T03:04:05Z"}`
-	if status, answer := c.post("AddValues", body); status != http.StatusOK {
-		t.Fatalf("AddValues: %d %s", status, answer)
+	if status, response := c.post("AddValues", body); status != http.StatusOK {
+		t.Fatalf("AddValues: %d %s", status, response)
 	}
 }
 
@@ -66,25 +66,25 @@ func watchRequest(metric string, nodes ...string) *dmtv1.WatchRequest {
 	return &dmtv1.WatchRequest{Query: &dmtv1.QueryRequest{Metric: metric, Nodes: nodes}, Every: "100ms"}
 }
 
-func TestWatch_AnswersWhenTheAnswerChanges(t *testing.T) {
+func TestWatch_SendsChangedResults(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		address := startCluster(t, 1).Addr(0)
 		writer := dial(t, address)
-		early := watchAt(t, dial(t, address), watchRequest("m")) // before there is such a metric
-		add(t, writer, "m", "a", "1,2,3")
+		early := startWatch(t, dial(t, address), watchRequest("m")) // this watch starts before the metric exists
+		addJSONValues(t, writer, "m", "a", "1,2,3")
 		early.nextCount(3)
 
-		all, one := watchAt(t, dial(t, address), watchRequest("m")), watchAt(t, dial(t, address), watchRequest("m", "a"))
+		all, one := startWatch(t, dial(t, address), watchRequest("m")), startWatch(t, dial(t, address), watchRequest("m", "a"))
 		all.nextCount(3)
 		one.nextCount(3)
-		add(t, writer, "m", "b", "10")
+		addJSONValues(t, writer, "m", "b", "10")
 		all.nextCount(4)
-		add(t, writer, "m", "a", "20")
-		// The watch of node a is not told of b.
+		addJSONValues(t, writer, "m", "a", "20")
+		// The watch of node a got no result for the value of node b.
 		one.nextCount(4)
 		if m := all.nextCount(5); m.GetGap() {
-			t.Error("an answer to a consumer that keeps up is marked with a gap")
+			t.Error("a result for a client that keeps up is marked with a gap")
 		}
 	})
 }
@@ -94,28 +94,29 @@ func TestWatch_Resumes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		address := startCluster(t, 1).Addr(0)
 		writer := dial(t, address)
-		add(t, writer, "m", "a", "1")
-		index := watchAt(t, dial(t, address), watchRequest("m")).nextCount(1).GetAnswer().GetAppliedIndex()
+		addJSONValues(t, writer, "m", "a", "1")
+		index := startWatch(t, dial(t, address), watchRequest("m")).nextCount(1).GetAnswer().GetAppliedIndex()
 
 		again := watchRequest("m")
 		again.AfterIndex = index
-		quiet := watchAt(t, dial(t, address), again)
-		add(t, writer, "m", "a", "2")
-		if m := quiet.nextCount(2); m.GetAnswer().GetAppliedIndex() <= index { // and not 1 once more
-			t.Errorf("answer at index %d after %d", m.GetAnswer().GetAppliedIndex(), index)
+		quiet := startWatch(t, dial(t, address), again)
+		addJSONValues(t, writer, "m", "a", "2")
+		// the result with count 1 is not sent again
+		if m := quiet.nextCount(2); m.GetAnswer().GetAppliedIndex() <= index {
+			t.Errorf("response at index %d after %d", m.GetAnswer().GetAppliedIndex(), index)
 		}
-		if m := watchAt(t, dial(t, address), again).nextCount(2); !m.GetGap() {
-			t.Error("what was counted while nobody watched is not marked with a gap")
+		if m := startWatch(t, dial(t, address), again).nextCount(2); !m.GetGap() {
+			t.Error("a result that changed between two watches is not marked with a gap")
 		}
 		again.AfterIndex = 1 << 40
-		ahead := watchAt(t, dial(t, address), again)
+		ahead := startWatch(t, dial(t, address), again)
 		if !ahead.stream.Receive() || ahead.stream.Msg().GetAnswer() != nil {
-			t.Errorf("a member behind the watch answers %v, %v; want a sign of life only", ahead.stream.Msg(), ahead.stream.Err())
+			t.Errorf("a lagging member sent %v, %v; want only a keep-alive", ahead.stream.Msg(), ahead.stream.Err())
 		}
 	})
 }
 
-// A watch outlives the deadlines of requests, and ends with the server.
+// A watch outlives the request deadlines, and ends when the server shuts down.
 func TestWatch_EndsWithTheServer(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -125,7 +126,7 @@ func TestWatch_EndsWithTheServer(t *testing.T) {
 		if _, err := writer.AddValues(t.Context(), "m", "a", []int64{1}, nil, ""); err != nil {
 			t.Fatal(err)
 		}
-		w := watchAt(t, c, watchRequest("m"))
+		w := startWatch(t, c, watchRequest("m"))
 		w.nextCount(1)
 		began := time.Now()
 		for time.Since(began) <= longestTimeout {
@@ -137,7 +138,7 @@ func TestWatch_EndsWithTheServer(t *testing.T) {
 		began = time.Now()
 		cluster.Stop(0)
 		if w.stream.Receive() {
-			t.Errorf("answer of a stopped server: %v", w.stream.Msg())
+			t.Errorf("response of a stopped server: %v", w.stream.Msg())
 		}
 		if got := rejectionOf(w.stream.Err()); got.code != "unavailable" || got.reason != "shutting_down" {
 			t.Errorf("watch ends with %v, want unavailable shutting_down", got)
@@ -148,15 +149,15 @@ func TestWatch_EndsWithTheServer(t *testing.T) {
 	})
 }
 
-func TestWatch_Refuses(t *testing.T) {
+func TestWatch_RejectsInvalidRequests(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := dial(t, startCluster(t, 1).Addr(0))
 		f := func(m *dmtv1.WatchRequest, want string) {
 			t.Helper()
-			w := watchAt(t, c, m)
+			w := startWatch(t, c, m)
 			if w.stream.Receive() {
-				t.Errorf("%v: answer %v", m, w.stream.Msg())
+				t.Errorf("%v: response %v", m, w.stream.Msg())
 			}
 			if got := rejectionOf(w.stream.Err()).String(); got != want {
 				t.Errorf("%v: %s, want %s", m, got, want)
@@ -173,8 +174,8 @@ func TestWatch_Refuses(t *testing.T) {
 	})
 }
 
-// JSON is as strict where answers stream.
-func TestWatch_RefusesUnknownKeys(t *testing.T) {
+// Streaming RPCs reject unknown JSON keys, as unary RPCs do.
+func TestWatch_RejectsUnknownKeys(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := dial(t, startCluster(t, 1).Addr(0))
@@ -185,21 +186,21 @@ func TestWatch_RefusesUnknownKeys(t *testing.T) {
 			t.Fatal(err)
 		}
 		req.Header.Set("Content-Type", "application/connect+json")
-		res, err := c.http.Do(req)
+		res, err := c.httpClient.Do(req)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer res.Body.Close()
-		answer, err := io.ReadAll(res.Body)
-		if err != nil || !strings.Contains(string(answer), `"invalid_argument"`) || !strings.Contains(string(answer), `"field":"evry"`) {
-			t.Errorf("answer %q, %v; want invalid_argument that names evry", answer, err)
+		response, err := io.ReadAll(res.Body)
+		if err != nil || !strings.Contains(string(response), `"invalid_argument"`) || !strings.Contains(string(response), `"field":"evry"`) {
+			t.Errorf("response %q, %v; want invalid_argument that names evry", response, err)
 		}
 	})
 }
 
-// What was counted while a watch resumes is answered, also when this member
-// hears of it only then.
-func TestWatch_ResumesAtAMemberThatIsBehind(t *testing.T) {
+// A resumed watch includes the values that were ingested while it reconnected, even on a member
+// that applies them late.
+func TestWatch_ResumesAtALaggingMember(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
@@ -207,10 +208,10 @@ func TestWatch_ResumesAtAMemberThatIsBehind(t *testing.T) {
 		defer cancel()
 		leader := cluster.Leader()
 		writer := dial(t, cluster.Addr(leader))
-		add(t, writer, "m", "a", "0")
+		addJSONValues(t, writer, "m", "a", "0")
 		for i := range uint64(10) {
 			again := watchRequest("m")
-			again.AfterIndex = watchAt(t, dial(t, cluster.Addr(leader)), watchRequest("m")).nextCount(i + 1).GetAnswer().GetAppliedIndex()
+			again.AfterIndex = startWatch(t, dial(t, cluster.Addr(leader)), watchRequest("m")).nextCount(i + 1).GetAnswer().GetAppliedIndex()
 			done := make(chan struct{})
 			go func() {
 				defer close(done)
@@ -218,7 +219,7 @@ func TestWatch_ResumesAtAMemberThatIsBehind(t *testing.T) {
 					t.Error(err)
 				}
 			}()
-			watchAt(t, dial(t, cluster.Addr((leader+1)%3)), again).nextCount(i + 2)
+			startWatch(t, dial(t, cluster.Addr((leader+1)%3)), again).nextCount(i + 2)
 			<-done
 		}
 	})

@@ -102,7 +102,7 @@ func (c *Controller) Wrap(next http.Handler) http.Handler {
 }
 
 func (c *Controller) admitAndServe(next http.Handler, w http.ResponseWriter, r *http.Request) {
-	t := &requestTicket{controller: c, response: w, arrivedAt: time.Now()}
+	t := &requestTicket{controller: c, responseWriter: w, arrivedAt: time.Now()}
 	defer t.release()
 	// WithContext copies r, so net/http keeps the original body, which it needs to close the
 	// connection cleanly.
@@ -142,11 +142,11 @@ func (c *Controller) admitAndServe(next http.Handler, w http.ResponseWriter, r *
 // requestTicket holds the buffer and the memory reservations of one request.
 type requestTicket struct {
 	controller           *Controller
-	response             http.ResponseWriter
+	responseWriter       http.ResponseWriter
 	arrivedAt            time.Time
 	body                 bodyBuffer
 	releaseWriteCapacity func() // nil unless the write limiter has admitted the request
-	memory               *Reservation
+	memoryReservation    *Reservation
 }
 
 type ticketContextKey struct{}
@@ -166,7 +166,7 @@ func (t *requestTicket) admit(r *http.Request) error {
 	if r.ContentLength == 0 {
 		return nil
 	}
-	if err := t.bufferBody(r, encoding.prefixBytes+api.MaxRequestBytes); err != nil {
+	if err := t.bufferBody(r, encoding.envelopeSizeBytes+api.MaxRequestBytes); err != nil {
 		return err
 	}
 	r.Body = io.NopCloser(&t.body)
@@ -188,7 +188,7 @@ func (t *requestTicket) bufferBody(r *http.Request, limit int64) error {
 		// extra capacity, so that the leader's own clients cannot lock out forwarded requests
 		t.body.sharedLimitBytes += t.body.sharedLimitBytes / 2
 	}
-	err := t.body.fill(stallTimeoutReader{r.Body, &t.body, t.response}, limit)
+	err := t.body.fillFrom(stallTimeoutReader{r.Body, &t.body, t.responseWriter}, limit)
 	if err == nil {
 		return nil
 	}
@@ -222,14 +222,14 @@ func (t *requestTicket) reserveCapacity(r *http.Request, size int64) error {
 	case !isFromMember(r):
 		memory = &c.largeReadMemory
 	}
-	if t.memory = memory.reserve(r.Context(), maxMessageMemoryBytes(r.Header, size), memoryWaitTimeout); t.memory == nil {
+	if t.memoryReservation = memory.reserve(r.Context(), maxMessageMemoryBytes(r.Header, size), memoryWaitTimeout); t.memoryReservation == nil {
 		return errOverloaded(shortRetryDelay, "no memory is free to decode the request")
 	}
 	return nil
 }
 
 func (t *requestTicket) releaseCapacity() {
-	t.memory.Release()
+	t.memoryReservation.Release()
 	if t.releaseWriteCapacity != nil {
 		t.releaseWriteCapacity()
 		t.releaseWriteCapacity = nil

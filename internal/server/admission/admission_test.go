@@ -32,7 +32,7 @@ var (
 func gzipped(b []byte) []byte {
 	var out bytes.Buffer
 	z := gzip.NewWriter(&out)
-	_, _ = z.Write(b) // a bytes.Buffer cannot fail
+	_, _ = z.Write(b) // writing to a bytes.Buffer cannot fail
 	_ = z.Close()
 	return out.Bytes()
 }
@@ -78,7 +78,7 @@ func TestController_LimitsRequestsExceptControlAndProbes(t *testing.T) {
 	}
 	c.requestCount.Add(-1)
 	if got := post(t, c, readRoute, zeros(1), ignore); got != 200 {
-		t.Errorf("the last free place = %d, want 200", got)
+		t.Errorf("the last request within the limit = %d, want 200", got)
 	}
 	c.requestCount.Add(1 - maxInFlight)
 	wantIdle(t, c)
@@ -116,7 +116,7 @@ func TestController_AdmitsByDecompressedSize(t *testing.T) {
 	f("query", readRoute, 1, gzipped(large), plainGzip...)
 }
 
-func TestController_DecodedAdmitsWaiters(t *testing.T) {
+func TestController_ShrinkingAdmitsWaiters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := New(0)
 		var all sync.WaitGroup
@@ -137,7 +137,7 @@ func TestController_DecodedAdmitsWaiters(t *testing.T) {
 	})
 }
 
-func TestController_FullBuffersSpareSmallAndForwardedRequests(t *testing.T) {
+func TestController_FullBuffersAdmitSmallAndForwardedRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := New(0.5)
 		c.bufferedBytes.Add(bufferBudget / 2)
@@ -198,12 +198,12 @@ func TestReservePoints_WaitsAndThenRejects(t *testing.T) {
 			}
 			_, err = ReservePoints(r.Context(), 1)
 			if d, _ := api.FromError(err); d.GetReason() != api.ReasonOverload {
-				t.Errorf("beside it: %v, want overload", err)
+				t.Errorf("while the budget is full: %v, want overload", err)
 			}
 			time.AfterFunc(memoryWaitTimeout/2, first.Release)
 			second, err := ReservePoints(r.Context(), 1)
 			if err != nil {
-				t.Errorf("after it: %v", err)
+				t.Errorf("after the release: %v", err)
 			}
 			second.Release()
 		})
@@ -219,7 +219,8 @@ func FuzzGzip(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, body []byte) {
 		c := New(0)
-		post(t, c, writeRoute, bytes.NewReader(body), ignore, grpcGzip...) // any envelope
+		// an arbitrary gRPC envelope must not cause a panic
+		post(t, c, writeRoute, bytes.NewReader(body), ignore, grpcGzip...)
 		post(t, c, writeRoute, bytes.NewReader(body), ignore, "Content-Encoding", "snappy")
 		if len(body) == 0 {
 			return

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-func TestRejectWrite_SpendsPartOfTheRetryDelay(t *testing.T) {
+func TestRejectWrite_WaitsForPartOfTheRetryDelay(t *testing.T) {
 	f := func(backlog time.Duration, requests int64, want time.Duration, header ...string) {
 		synctest.Test(t, func(t *testing.T) {
 			c, began := New(0), time.Now()

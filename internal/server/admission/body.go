@@ -47,9 +47,9 @@ type bodyBuffer struct {
 	sharedLimitBytes, chargedBytes int64
 }
 
-// fill appends the content of r to the buffer. It fails with errTooLong if the size exceeds limit.
+// fillFrom appends the content of r to the buffer. It fails with errTooLong if the size exceeds limit.
 // Memory is charged as the bytes arrive, so a client holds only as much memory as it has sent.
-func (b *bodyBuffer) fill(r io.Reader, limit int64) error {
+func (b *bodyBuffer) fillFrom(r io.Reader, limit int64) error {
 	for {
 		if b.sizeBytes == int64(len(b.chunks))*chunkBytes {
 			if b.sharedUsedBytes != nil && b.sizeBytes > 0 {
@@ -80,9 +80,9 @@ const stallTimeout = 10 * time.Second
 // stallTimeoutReader reads a request body into a bodyBuffer, and fails if the client stalls for
 // stallTimeout.
 type stallTimeoutReader struct {
-	body     io.Reader
-	buffer   *bodyBuffer
-	response http.ResponseWriter
+	body           io.Reader
+	buffer         *bodyBuffer
+	responseWriter http.ResponseWriter
 }
 
 func (g stallTimeoutReader) Read(p []byte) (int, error) {
@@ -92,7 +92,7 @@ func (g stallTimeoutReader) Read(p []byte) (int, error) {
 	// Use a timer, because setting a read deadline for each read would override the deadline of the
 	// whole request.
 	aborted := make(chan error, 1)
-	timer := time.AfterFunc(stallTimeout, func() { aborted <- http.NewResponseController(g.response).SetReadDeadline(time.Now()) })
+	timer := time.AfterFunc(stallTimeout, func() { aborted <- http.NewResponseController(g.responseWriter).SetReadDeadline(time.Now()) })
 	n, err := g.body.Read(p)
 	if !timer.Stop() {
 		return n, errors.Join(os.ErrDeadlineExceeded, <-aborted)

@@ -14,7 +14,7 @@ type byteBudget struct {
 	mu            sync.Mutex // guards the fields below and the sizes of all reservations
 	capacityBytes int64
 	usedBytes     int64
-	queue         list.List // waiting *Reservation values; empty while any capacity is free
+	waiters       list.List // waiting *Reservation values; empty while any capacity is free
 }
 
 // Reservation is a number of bytes held in a budget. A nil Reservation holds nothing.
@@ -35,7 +35,7 @@ func (b *byteBudget) reserve(ctx context.Context, size int64, timeout time.Durat
 		return r
 	}
 	r.admitted = make(chan struct{})
-	queued := b.queue.PushBack(r)
+	queued := b.waiters.PushBack(r)
 	b.mu.Unlock()
 
 	select {
@@ -49,15 +49,15 @@ func (b *byteBudget) reserve(ctx context.Context, size int64, timeout time.Durat
 	case <-r.admitted: // check again, because the reservation may have been granted just as the wait ended
 		return r
 	default:
-		b.queue.Remove(queued)
+		b.waiters.Remove(queued)
 		return nil
 	}
 }
 
 // admitQueued grants free capacity to queued reservations. The caller holds mu.
 func (b *byteBudget) admitQueued() {
-	for b.usedBytes < b.capacityBytes && b.queue.Len() > 0 {
-		r := b.queue.Remove(b.queue.Front()).(*Reservation)
+	for b.usedBytes < b.capacityBytes && b.waiters.Len() > 0 {
+		r := b.waiters.Remove(b.waiters.Front()).(*Reservation)
 		b.usedBytes += r.sizeBytes
 		close(r.admitted)
 	}

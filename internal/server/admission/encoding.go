@@ -26,8 +26,8 @@ const (
 
 // bodyEncoding describes the framing and compression of a request body.
 type bodyEncoding struct {
-	prefixBytes int64 // envelopeBytes if the protocol has an envelope, otherwise 0
-	compression string
+	envelopeSizeBytes int64 // envelopeBytes if the protocol has an envelope, otherwise 0
+	compression       string
 }
 
 // extractEncoding returns the body encoding that the header declares. It removes a gzip declaration
@@ -36,9 +36,9 @@ func extractEncoding(h http.Header) bodyEncoding {
 	e, name := bodyEncoding{}, "Content-Encoding"
 	switch contentType := strings.ToLower(strings.TrimSpace(h.Get("Content-Type"))); {
 	case strings.HasPrefix(contentType, "application/grpc"):
-		e.prefixBytes, name = envelopeBytes, "Grpc-Encoding"
+		e.envelopeSizeBytes, name = envelopeBytes, "Grpc-Encoding"
 	case strings.HasPrefix(contentType, "application/connect+"):
-		e.prefixBytes, name = envelopeBytes, "Connect-Content-Encoding"
+		e.envelopeSizeBytes, name = envelopeBytes, "Connect-Content-Encoding"
 	}
 	if e.compression = h.Get(name); e.compression == "gzip" {
 		h.Del(name)
@@ -48,7 +48,7 @@ func extractEncoding(h http.Header) bodyEncoding {
 
 // isGzip reports whether the message in b is compressed with gzip.
 func (e bodyEncoding) isGzip(b *bodyBuffer) bool {
-	return e.compression == "gzip" && b.sizeBytes > e.prefixBytes && (e.prefixBytes == 0 || b.chunks[0][0] == compressedFlag)
+	return e.compression == "gzip" && b.sizeBytes > e.envelopeSizeBytes && (e.envelopeSizeBytes == 0 || b.chunks[0][0] == compressedFlag)
 }
 
 // declaredDecompressedSize returns the decompressed size that the body b declares, capped at
@@ -76,22 +76,22 @@ func (e bodyEncoding) decompress(b *bodyBuffer, limit int64) error {
 	if !e.isGzip(b) {
 		return nil
 	}
-	compressedBytes := b.sizeBytes - e.prefixBytes
-	if e.prefixBytes > 0 && int64(binary.BigEndian.Uint32(b.chunks[0][1:])) != compressedBytes {
+	compressedBytes := b.sizeBytes - e.envelopeSizeBytes
+	if e.envelopeSizeBytes > 0 && int64(binary.BigEndian.Uint32(b.chunks[0][1:])) != compressedBytes {
 		return errors.New("the body must contain exactly one message")
 	}
 	z := gzipReaderPool.Get().(*gzip.Reader)
 	defer gzipReaderPool.Put(z)
-	if err := z.Reset(io.NewSectionReader(b, e.prefixBytes, compressedBytes)); err != nil {
+	if err := z.Reset(io.NewSectionReader(b, e.envelopeSizeBytes, compressedBytes)); err != nil {
 		return err
 	}
 	var plain bodyBuffer
-	if err := plain.fill(io.MultiReader(bytes.NewReader(make([]byte, e.prefixBytes)), z), e.prefixBytes+limit); err != nil {
+	if err := plain.fillFrom(io.MultiReader(bytes.NewReader(make([]byte, e.envelopeSizeBytes)), z), e.envelopeSizeBytes+limit); err != nil {
 		plain.free()
 		return err
 	}
-	if e.prefixBytes > 0 {
-		binary.BigEndian.PutUint32(plain.chunks[0][1:], uint32(plain.sizeBytes-e.prefixBytes))
+	if e.envelopeSizeBytes > 0 {
+		binary.BigEndian.PutUint32(plain.chunks[0][1:], uint32(plain.sizeBytes-e.envelopeSizeBytes))
 	}
 	b.free()
 	*b = plain

@@ -7,16 +7,15 @@ import (
 	"time"
 )
 
-// A burst of clients that honor Retry-After gets the full throughput with few
-// rejections.
+// A burst of clients that honour Retry-After gets the full throughput with few rejections.
 func TestWriteLimiter_ServesABurstInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const clients, size, rate = 1000, 150_000, 100 // rate is in writes per second
 		l := newWriteLimiter()
-		log := make(chan struct{}, 1) // a mutex would hold up the clock of the bubble
-		var mu sync.Mutex             // guards most and refused
-		var most int64
-		refused := 0
+		log := make(chan struct{}, 1) // serialises the writes; waiting for a mutex would stop the fake clock
+		var mu sync.Mutex             // guards peakBytes and rejected
+		var peakBytes int64
+		rejected := 0
 		began := time.Now()
 		var all sync.WaitGroup
 		for range clients {
@@ -25,14 +24,14 @@ func TestWriteLimiter_ServesABurstInOrder(t *testing.T) {
 					done := l.acquire(t.Context(), size)
 					if done == nil {
 						mu.Lock()
-						refused++
+						rejected++
 						mu.Unlock()
 						time.Sleep(l.scheduleRetry(size))
 						continue
 					}
-					inside := l.loadUsedBytes()
+					admittedBytes := l.loadUsedBytes()
 					mu.Lock()
-					most = max(most, inside)
+					peakBytes = max(peakBytes, admittedBytes)
 					mu.Unlock()
 					log <- struct{}{}
 					time.Sleep(time.Second / rate)
@@ -46,14 +45,14 @@ func TestWriteLimiter_ServesABurstInOrder(t *testing.T) {
 		if took, want := time.Since(began), clients*time.Second/rate; took > want*5/4 {
 			t.Errorf("%d writes take %v, want %v", clients, took, want)
 		}
-		if refused > 4*clients {
-			t.Errorf("%d refusals for %d writes", refused, clients)
+		if rejected > 4*clients {
+			t.Errorf("%d rejections for %d writes", rejected, clients)
 		}
-		if most > maxWriteCapacity+size {
-			t.Errorf("%d bytes are inside at once, want %d at most", most, maxWriteCapacity+size)
+		if peakBytes > maxWriteCapacity+size {
+			t.Errorf("%d bytes are admitted at once, want %d at most", peakBytes, maxWriteCapacity+size)
 		}
-		if l.usedBytes != 0 || l.queue.Len() != 0 {
-			t.Errorf("%d bytes are inside and %d writes wait in the end", l.usedBytes, l.queue.Len())
+		if l.usedBytes != 0 || l.waiters.Len() != 0 {
+			t.Errorf("%d bytes are admitted and %d writes wait in the end", l.usedBytes, l.waiters.Len())
 		}
 	})
 }
@@ -79,7 +78,8 @@ func TestWriteLimiter_CapacityFollowsLatency(t *testing.T) {
 				t.Errorf("capacity after %d clients with writes of %v = %d, want %d", clients, work, l.capacityBytes, want)
 			}
 		}
-		f(1, 10*time.Millisecond, minWriteCapacity) // or a later burst would be admitted whole
+		// low load must not grow the capacity, or a later burst would be admitted whole
+		f(1, 10*time.Millisecond, minWriteCapacity)
 		f(100, 10*time.Millisecond, maxWriteCapacity)
 		f(100, 2*targetWriteLatency, minWriteCapacity)
 	})

@@ -38,21 +38,21 @@ type auditLog struct {
 	suppressedCount   int // denials not logged since the last line
 }
 
-// auditDenialKey is the context key of the logging function that AuditDenial calls.
-type auditDenialKey struct{}
+// denialLoggerContextKey is the context key of the logging function that AuditDenial calls.
+type denialLoggerContextKey struct{}
 
 // AuditDenial logs that a handler has denied all or part of an authorised request, with a reason
 // such as api.ReasonLimited. RPC handlers need not call it for an error that they return, because
 // the audit interceptor logs those errors.
 func AuditDenial(ctx context.Context, reason string) {
-	if log, ok := ctx.Value(auditDenialKey{}).(func(string)); ok {
+	if log, ok := ctx.Value(denialLoggerContextKey{}).(func(string)); ok {
 		log(reason)
 	}
 }
 
 // withDenialLogger returns a context in which AuditDenial logs denials of r.
 func (a *auditLog) withDenialLogger(ctx context.Context, r *http.Request, c *Caller) context.Context {
-	return context.WithValue(ctx, auditDenialKey{}, func(reason string) { a.logDenial(r, c, connect.CodePermissionDenied, reason) })
+	return context.WithValue(ctx, denialLoggerContextKey{}, func(reason string) { a.logDenial(r, c, connect.CodePermissionDenied, reason) })
 }
 
 func errorReason(err error) string {

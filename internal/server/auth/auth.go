@@ -73,11 +73,11 @@ type Config struct {
 
 // Authorizer identifies callers and enforces the permissions of routes.
 type Authorizer struct {
-	cfg          Config
-	audit        *auditLog
-	tokenCache   tokenCache
-	crossOrigin  http.CrossOriginProtection
-	tokensSynced chan struct{} // closed by SyncTokens once the token list is current
+	cfg                   Config
+	audit                 *auditLog
+	tokenCache            tokenCache
+	crossOriginProtection http.CrossOriginProtection
+	tokensSynced          chan struct{} // closed by SyncTokens once the token list is current
 
 	// refreshLock is a channel so that waiting for it can time out. It guards the fields below.
 	refreshLock          chan struct{}
@@ -130,7 +130,7 @@ func (a *Authorizer) Wrap(next http.Handler) http.Handler {
 			route.Reject(w, r, ce)
 			return
 		}
-		ctx := a.audit.withDenialLogger(context.WithValue(r.Context(), callerKey{}, c), r, c)
+		ctx := a.audit.withDenialLogger(context.WithValue(r.Context(), callerContextKey{}, c), r, c)
 		if c.clusterHasNoTokens != nil {
 			ctx = forward.WithAnonymous(ctx)
 		}
@@ -266,7 +266,7 @@ func tokenSecretOf(r *http.Request) string {
 // cross-origin changes (CSRF). Where no credentials are needed, it also rejects unknown host names
 // (DNS rebinding). Member routes without TLS need no credentials, so they get the host check too.
 func (a *Authorizer) checkOrigin(r *http.Request, asMember bool) error {
-	if err := a.crossOrigin.Check(r); err != nil {
+	if err := a.crossOriginProtection.Check(r); err != nil {
 		return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonOrigin, "", ""), "request from a web page of another site: %v", err)
 	}
 	if a.cfg.AnyHost || certs.IsMember(r) || !asMember && a.HasTokens() {

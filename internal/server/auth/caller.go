@@ -26,11 +26,11 @@ type Caller struct {
 // internalCaller is the identity of calls from within the process.
 var internalCaller = &Caller{role: tokens.RoleAdmin}
 
-type callerKey struct{}
+type callerContextKey struct{}
 
 // CallerOf returns the caller of a request. A call from within the process has the admin role.
 func CallerOf(ctx context.Context) *Caller {
-	if c, ok := ctx.Value(callerKey{}).(*Caller); ok {
+	if c, ok := ctx.Value(callerContextKey{}).(*Caller); ok {
 		return c
 	}
 	return internalCaller

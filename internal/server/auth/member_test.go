@@ -45,7 +45,8 @@ func TestWrap_PublicRoutesServeMembersOnlyDuringAnUpgrade(t *testing.T) {
 	f(join, "denied", "Via")
 	member.upgraded = true
 	f(change, "denied", api.ForwardedHeader)
-	f(change, "served", api.ForwardedHeader, "Authorization") // the header would bypass the audit log
+	// the forwarded header is removed, because it would bypass the audit log
+	f(change, "served", api.ForwardedHeader, "Authorization")
 	f(join, "denied")
 	member.upgraded, a.cfg.RequireMemberTLS = false, true
 	f(change, "denied", api.ForwardedHeader)

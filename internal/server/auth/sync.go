@@ -59,9 +59,9 @@ func (a *Authorizer) TokensSynced() bool {
 	}
 }
 
-// isIsolated reports whether the member has had no leader for longer than maxTokenStaleness.
+// isLeaderlessTooLong reports whether the member has had no leader for longer than maxTokenStaleness.
 // Requests then use the local tokens without waiting for synchronisation.
-func (a *Authorizer) isIsolated() bool {
+func (a *Authorizer) isLeaderlessTooLong() bool {
 	v := a.cfg.Forwarder.Leader()
 	_, formed := a.cfg.Store.Cluster()
 	return formed && v.Address == "" && time.Since(v.Since) > maxTokenStaleness
@@ -69,7 +69,7 @@ func (a *Authorizer) isIsolated() bool {
 
 // waitForTokens waits until the tokens are synchronised and returns them.
 func (a *Authorizer) waitForTokens(r *http.Request) ([]storage.Token, error) {
-	if !a.TokensSynced() && !a.isIsolated() {
+	if !a.TokensSynced() && !a.isLeaderlessTooLong() {
 		wait := forward.RetryTimeout
 		if ms, err := strconv.ParseInt(r.Header.Get("Connect-Timeout-Ms"), 10, 64); err == nil && ms < wait.Milliseconds() {
 			wait = time.Duration(ms) * time.Millisecond * 9 / 10 // respond with the cause before the client times out

@@ -22,7 +22,7 @@ type fakeMember struct {
 	*nodetest.Follower
 	tokens   []storage.Token
 	ageErr   error
-	catchUp  func() // nil if there is no leader
+	catchUp  func() // nil simulates a cluster without a leader
 	upgraded bool
 }
 

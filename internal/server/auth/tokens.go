@@ -23,7 +23,7 @@ type tokenCache struct {
 	compiledTokens []compiledToken
 }
 
-func (t *tokenCache) compile(list []storage.Token) []compiledToken {
+func (t *tokenCache) compileTokens(list []storage.Token) []compiledToken {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if len(list) == len(t.storedTokens) && (len(list) == 0 || &list[0] == &t.storedTokens[0]) {
@@ -47,7 +47,7 @@ func (t *tokenCache) compile(list []storage.Token) []compiledToken {
 func (t *tokenCache) callerBySecret(list []storage.Token, secret string, now time.Time) *Caller {
 	hash, ms := tokens.Hash(secret), now.UnixMilli()
 	valid := func(expiresMs int64) bool { return expiresMs == 0 || ms < expiresMs }
-	known := t.compile(list)
+	known := t.compileTokens(list)
 	for i := range known {
 		for _, s := range known[i].Secrets {
 			if subtle.ConstantTimeCompare(s.Hash[:], hash[:]) == 1 && valid(s.ExpiresMs) && valid(known[i].ExpiresMs) {
@@ -60,7 +60,7 @@ func (t *tokenCache) callerBySecret(list []storage.Token, secret string, now tim
 
 // callerByName returns the holder of the named token, or nil.
 func (t *tokenCache) callerByName(list []storage.Token, name string) *Caller {
-	known := t.compile(list)
+	known := t.compileTokens(list)
 	for i := range known {
 		if known[i].Name == name {
 			return &known[i].caller

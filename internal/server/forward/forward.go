@@ -47,24 +47,24 @@ type Node interface {
 
 // Forwarder tracks the leader and sends requests to it.
 type Forwarder struct {
-	node      Node
-	peers     *peer.Pool
-	errMapper rpcerr.Mapper
-	onForward func()
-	tracker   *leaderTracker
+	node          Node
+	peers         *peer.Pool
+	errMapper     rpcerr.Mapper
+	onForward     func()
+	leaderTracker *leaderTracker
 }
 
 // New starts tracking the leader of node. onForward is called for each
 // attempt that goes to another member.
 func New(node Node, pool *peer.Pool, errs rpcerr.Mapper, onForward func()) *Forwarder {
-	return &Forwarder{node: node, peers: pool, errMapper: errs, onForward: onForward, tracker: startLeaderTracker(node.Leader, node.Changed)}
+	return &Forwarder{node: node, peers: pool, errMapper: errs, onForward: onForward, leaderTracker: startLeaderTracker(node.Leader, node.Changed)}
 }
 
 // Close stops tracking the leader and wakes all waiting requests.
-func (f *Forwarder) Close() { f.tracker.close() }
+func (f *Forwarder) Close() { f.leaderTracker.close() }
 
 // Leader returns the current view of the leader.
-func (f *Forwarder) Leader() *Leader { return f.tracker.currentLeader() }
+func (f *Forwarder) Leader() *Leader { return f.leaderTracker.currentLeader() }
 
 // TrackerMethod is a method expression such as dmtv1connect.TrackerClient.Status.
 type TrackerMethod[Req, Res any] = func(dmtv1connect.TrackerClient, context.Context, *connect.Request[Req]) (*connect.Response[Res], error)
@@ -148,16 +148,16 @@ func Probe[Req, Res any](ctx context.Context, f *Forwarder, address string, req 
 	return remote(c.Tracker, ctx, newForwardedRequest(ctx, f, req))
 }
 
-type anonymousKey struct{}
+type anonymousContextKey struct{}
 
 // WithAnonymous marks a request that was admitted without credentials, so that
 // it is forwarded with api.AnonymousHeader.
 func WithAnonymous(ctx context.Context) context.Context {
-	return context.WithValue(ctx, anonymousKey{}, true)
+	return context.WithValue(ctx, anonymousContextKey{}, true)
 }
 
 // IsAnonymous reports whether ctx was marked by WithAnonymous.
-func IsAnonymous(ctx context.Context) bool { return ctx.Value(anonymousKey{}) != nil }
+func IsAnonymous(ctx context.Context) bool { return ctx.Value(anonymousContextKey{}) != nil }
 
 // newForwardedRequest wraps req with the headers of a forwarded request.
 func newForwardedRequest[Req any](ctx context.Context, f *Forwarder, req *Req) *connect.Request[Req] {

@@ -16,14 +16,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
 )
 
-// leader fails with errs in order, and then succeeds.
-type leader struct {
+// fakeLeader returns the errors in errs in order, and then succeeds.
+type fakeLeader struct {
 	dmtv1connect.UnimplementedTrackerHandler
 	errs    []error
 	headers []http.Header
 }
 
-func (l *leader) Remove(_ context.Context, r *connect.Request[dmtv1.RemoveRequest]) (*connect.Response[dmtv1.RemoveResponse], error) {
+func (l *fakeLeader) Remove(_ context.Context, r *connect.Request[dmtv1.RemoveRequest]) (*connect.Response[dmtv1.RemoveResponse], error) {
 	l.headers = append(l.headers, r.Header())
 	if n := len(l.headers); n <= len(l.errs) {
 		return nil, l.errs[n-1]
@@ -40,7 +40,7 @@ func remove(ctx context.Context, f *forward.Forwarder, forwardedBy string) error
 
 func TestAtLeader_WaitsForAnElection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := &leader{}
+		l := &fakeLeader{}
 		node, f := nodetest.Follow(t, l)
 		const election = 1234 * time.Millisecond
 		time.AfterFunc(election, func() { node.SetLeader(nodetest.LeaderAddress) })
@@ -56,7 +56,7 @@ func TestAtLeader_WaitsForAnElection(t *testing.T) {
 
 func TestAtLeader_RetriesOnlyTransientErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := &leader{errs: []error{connect.NewError(connect.CodeUnavailable, nil), connect.NewError(connect.CodeNotFound, nil)}}
+		l := &fakeLeader{errs: []error{connect.NewError(connect.CodeUnavailable, nil), connect.NewError(connect.CodeNotFound, nil)}}
 		node, f := nodetest.Follow(t, l)
 		node.SetLeader(nodetest.LeaderAddress)
 		synctest.Wait()
@@ -74,9 +74,9 @@ func TestAtLeader_RetriesOnlyTransientErrors(t *testing.T) {
 	})
 }
 
-func TestAtLeader_ExplainsBeforeTheDeadline(t *testing.T) {
+func TestAtLeader_ReturnsTheCauseBeforeTheDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		_, f := nodetest.Follow(t, &leader{})
+		_, f := nodetest.Follow(t, &fakeLeader{})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if d, _ := api.FromError(remove(ctx, f, "")); d.GetReason() != api.ReasonNoLeader || ctx.Err() != nil {

@@ -19,9 +19,9 @@ type Leader struct {
 
 // leaderTracker publishes the current Leader.
 type leaderTracker struct {
-	current   atomic.Pointer[Leader]
-	stop      context.CancelFunc
-	goroutine sync.WaitGroup
+	current atomic.Pointer[Leader]
+	stop    context.CancelFunc
+	wg      sync.WaitGroup
 }
 
 // startLeaderTracker starts a goroutine that publishes each change in the result of leader. changed
@@ -30,7 +30,7 @@ func startLeaderTracker(leader func() (id, address string), changed func() <-cha
 	ctx, stop := context.WithCancel(context.Background())
 	l := &leaderTracker{stop: stop}
 	l.setLeader(leader())
-	l.goroutine.Go(func() {
+	l.wg.Go(func() {
 		for {
 			next := changed()
 			id, address := leader()
@@ -60,6 +60,6 @@ func (l *leaderTracker) setLeader(id, address string) {
 // close stops tracking and wakes all waiters.
 func (l *leaderTracker) close() {
 	l.stop()
-	l.goroutine.Wait()
+	l.wg.Wait()
 	l.currentLeader().signalChanged()
 }

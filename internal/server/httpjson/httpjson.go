@@ -44,7 +44,7 @@ func Wrap(next http.Handler) http.Handler {
 			return
 		}
 		buffer := &errorBufferingWriter{ResponseWriter: w}
-		defer buffer.flush()
+		defer buffer.writeBufferedError()
 		if err, status := checkRPCRequest(r); err != nil {
 			rejectRequest(w, r, status, err)
 			return
@@ -67,7 +67,7 @@ func checkRPCRequest(r *http.Request) (err *connect.Error, status int) {
 	switch {
 	case method == nil:
 		return api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonUnknownMethod, "path", ""),
-			"path: there is no method %.80q; the methods are %s", name, strings.Join(methodNames(), ", ")), http.StatusNotFound
+			"path: there is no method %.80q; the methods are %s", name, strings.Join(trackerMethodNames(), ", ")), http.StatusNotFound
 	case r.Method == http.MethodGet && r.URL.Query().Has("message") && isReadOnly(method):
 		return nil, 0 // a Connect GET request
 	case r.Method != http.MethodPost:
@@ -92,7 +92,7 @@ func isReadOnly(method protoreflect.MethodDescriptor) bool {
 	return ok && o.GetIdempotencyLevel() == descriptorpb.MethodOptions_NO_SIDE_EFFECTS
 }
 
-func methodNames() []string {
+func trackerMethodNames() []string {
 	names := make([]string, trackerMethods.Len())
 	for i := range names {
 		names[i] = string(trackerMethods.Get(i).Name())
@@ -104,7 +104,7 @@ func methodNames() []string {
 // NotFound responds with 404 and the list of RPCs.
 func NotFound(w http.ResponseWriter, r *http.Request) {
 	rejectRequest(w, r, http.StatusNotFound, api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonUnknownMethod, "path", ""),
-		"path: nothing is served at %.80q; calls go to POST %sMETHOD, where METHOD is one of %s", r.Method+" "+r.URL.Path, trackerPathPrefix, strings.Join(methodNames(), ", ")))
+		"path: nothing is served at %.80q; calls go to POST %sMETHOD, where METHOD is one of %s", r.Method+" "+r.URL.Path, trackerPathPrefix, strings.Join(trackerMethodNames(), ", ")))
 }
 
 // RequirePost rejects methods other than POST. The error describes the expected
@@ -193,21 +193,21 @@ func writeError(w http.ResponseWriter, status int, e *jsonError) {
 // be rewritten.
 type errorBufferingWriter struct {
 	http.ResponseWriter
-	status int // HTTP status of the buffered error, or 0 if no error is buffered
-	body   bytes.Buffer
+	bufferedStatus int // HTTP status of the buffered error, or 0 if no error is buffered
+	bufferedBody   bytes.Buffer
 }
 
 func (h *errorBufferingWriter) WriteHeader(status int) {
-	if status >= 400 && h.status == 0 && h.Header().Get("Content-Type") == "application/json" && h.Header().Get("Content-Encoding") == "" {
-		h.status = status
+	if status >= 400 && h.bufferedStatus == 0 && h.Header().Get("Content-Type") == "application/json" && h.Header().Get("Content-Encoding") == "" {
+		h.bufferedStatus = status
 		return
 	}
 	h.ResponseWriter.WriteHeader(status)
 }
 
 func (h *errorBufferingWriter) Write(b []byte) (int, error) {
-	if h.status != 0 {
-		return h.body.Write(b)
+	if h.bufferedStatus != 0 {
+		return h.bufferedBody.Write(b)
 	}
 	return h.ResponseWriter.Write(b)
 }
@@ -215,16 +215,16 @@ func (h *errorBufferingWriter) Write(b []byte) (int, error) {
 // Unwrap lets http.ResponseController reach the underlying writer.
 func (h *errorBufferingWriter) Unwrap() http.ResponseWriter { return h.ResponseWriter }
 
-// flush writes the buffered error, if any.
-func (h *errorBufferingWriter) flush() {
-	if h.status == 0 {
+// writeBufferedError writes the buffered error, if any.
+func (h *errorBufferingWriter) writeBufferedError() {
+	if h.bufferedStatus == 0 {
 		return
 	}
 	e := &jsonError{}
-	if err := json.Unmarshal(h.body.Bytes(), e); err != nil {
-		h.ResponseWriter.WriteHeader(h.status)
-		_, _ = h.body.WriteTo(h.ResponseWriter) // fails only if the client has disconnected
+	if err := json.Unmarshal(h.bufferedBody.Bytes(), e); err != nil {
+		h.ResponseWriter.WriteHeader(h.bufferedStatus)
+		_, _ = h.bufferedBody.WriteTo(h.ResponseWriter) // fails only if the client has disconnected
 		return
 	}
-	writeError(h.ResponseWriter, h.status, e)
+	writeError(h.ResponseWriter, h.bufferedStatus, e)
 }

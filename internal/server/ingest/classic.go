@@ -29,22 +29,22 @@ var errFutureSample = intake.NewRefusal("bad_time", "the sample's timestamp is i
 // commitRemoteWrite stores the native histograms of a request, and the classic ones that it completes.
 func (in *Ingester) commitRemoteWrite(ctx context.Context, token string, points []intake.Point, report *remoteWriteReport) error {
 	input := report.classicSamples
-	input.Samples = in.filterSamples(token, input.Samples, report.Report)
+	input.Samples = in.dropRejectedSamples(token, input.Samples, report.Report)
 	stored, err := in.readStoredLayouts(ctx, in.assembler.Unknown(input))
 	if err != nil {
 		return err
 	}
 	b := in.assembler.Add(input, stored, time.Now())
-	if err := in.commitAssembled(ctx, token, points, b, report); err != nil || !b.Backlog {
+	if err := in.commitAssembledHistograms(ctx, token, points, b, report); err != nil || !b.Backlog {
 		return err
 	}
 	detail := api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: assemblyInterval.Milliseconds()}
 	return api.Error(connect.CodeUnavailable, detail, "too many scrapes of a classic histogram wait for their other series; send the request again")
 }
 
-// filterSamples rejects the samples that the token may not write. It also rejects samples from the
+// dropRejectedSamples rejects the samples that the token may not write. It also rejects samples from the
 // future, which would make all later samples of their histogram appear late. It reuses the slice.
-func (in *Ingester) filterSamples(token string, samples []assembly.Sample, report *remotewrite.Report) []assembly.Sample {
+func (in *Ingester) dropRejectedSamples(token string, samples []assembly.Sample, report *remotewrite.Report) []assembly.Sample {
 	allowed := func(*assembly.Series) bool { return true }
 	if token != "" {
 		sender := in.callerByName(token)
@@ -84,9 +84,9 @@ func (in *Ingester) readStoredLayouts(ctx context.Context, keys []stream.Key) (m
 	return layouts, nil
 }
 
-// commitAssembled commits the assembled histograms in b together with points. After a retryable
+// commitAssembledHistograms commits the assembled histograms in b together with points. After a retryable
 // error, the assembler keeps b for another attempt.
-func (in *Ingester) commitAssembled(ctx context.Context, token string, points []intake.Point, b *assembly.Batch, report Report) error {
+func (in *Ingester) commitAssembledHistograms(ctx context.Context, token string, points []intake.Point, b *assembly.Batch, report Report) error {
 	retry := true // the initial value applies after a panic
 	defer func() { in.assembler.Finish(b, retry) }()
 	in.metrics.ObserveAssembly(b.Events, b.SizeBytes)
@@ -128,7 +128,7 @@ func (in *Ingester) runAssemblyLoop(ctx context.Context) {
 func (in *Ingester) commitDueScrapes(ctx context.Context, logLimit *logRateLimiter) error {
 	for {
 		b, report := in.assembler.Due(time.Now()), &remoteWriteReport{Report: new(remotewrite.Report)}
-		if err := in.commitAssembled(ctx, "", nil, b, report); err != nil || len(b.Points) == 0 {
+		if err := in.commitAssembledHistograms(ctx, "", nil, b, report); err != nil || len(b.Points) == 0 {
 			return err
 		}
 		in.metrics.ObserveRemoteWrite(report.Report)

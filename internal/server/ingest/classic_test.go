@@ -19,8 +19,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 )
 
-// totalOf returns a classic histogram that has only the +Inf bucket.
-func totalOf(node string, at time.Time, count float64) []byte {
+// infBucketSeries returns a classic histogram that has only the +Inf bucket.
+func infBucketSeries(node string, at time.Time, count float64) []byte {
 	return writetest.Sample(writetest.Labels("__name__", "lat_bucket", "instance", node, "le", "+Inf"), at, count)
 }
 
@@ -33,7 +33,7 @@ func postRemoteWrite(t *testing.T, h http.Handler, message string, series ...[]b
 	return w
 }
 
-func TestClassic_RefusalsReachTheSender(t *testing.T) {
+func TestClassic_RejectionsReachTheSender(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		in := newTestIngester(t, validate.Limits{Streams: 1})
 		h := in.RemoteWriteHandler(remotewrite.Options{})
@@ -43,21 +43,21 @@ func TestClassic_RefusalsReachTheSender(t *testing.T) {
 				t.Errorf("POST = %q, want %q", got, want)
 			}
 		}
-		f("in the future", totalOf("a", time.Now().Add(time.Hour), 9))
-		f("max_streams", totalOf("a", time.Now(), 1), totalOf("b", time.Now(), 1))
+		f("in the future", infBucketSeries("a", time.Now().Add(time.Hour), 9))
+		f("max_streams", infBucketSeries("a", time.Now(), 1), infBucketSeries("b", time.Now(), 1))
 		time.Sleep(15 * time.Second)
-		f("max_streams", totalOf("a", time.Now(), 3), totalOf("b", time.Now(), 3))
+		f("max_streams", infBucketSeries("a", time.Now(), 3), infBucketSeries("b", time.Now(), 3))
 		wantMetrics(t, in, "dmt_ingest_values_total 2", `dmt_remote_write_assembly_total{event="complete"} 4`, `dmt_remote_write_histograms_total{outcome="refused"} 4`)
 	})
 }
 
-func TestClassic_BacklogIsRepeatedAndNotDropped(t *testing.T) {
+func TestClassic_BacklogIsRetriedAndNotDropped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		in := newTestIngester(t, validate.Limits{})
 		h := in.RemoteWriteHandler(remotewrite.Options{})
 		var series [][]byte
 		for k := range 720 {
-			series = append(series, totalOf("a", time.Now().Add(time.Duration(k-720)*5*time.Second), float64(k)))
+			series = append(series, infBucketSeries("a", time.Now().Add(time.Duration(k-720)*5*time.Second), float64(k)))
 		}
 		for _, want := range []int{http.StatusServiceUnavailable, http.StatusNoContent} {
 			if w := postRemoteWrite(t, h, messageTypeV1, series...); w.Code != want {
@@ -69,15 +69,16 @@ func TestClassic_BacklogIsRepeatedAndNotDropped(t *testing.T) {
 	})
 }
 
-// The background loop commits without a token, so the scope must hold before assembly.
+// The background loop commits without a token, so the token's scope must be checked before
+// assembly.
 func TestClassic_ChecksTheTokenBeforeAssembly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		in := newTestIngester(t, validate.Limits{})
 		in.RemoteWriteHandler(remotewrite.Options{})
 		in.callerByName = func(string) *auth.Caller { return nil }
-		res, err := in.commitPayload(t.Context(), &dmtv1.PeerExportRequest{Protocol: remoteWriteName, Token: "revoked", Body: writetest.Request(totalOf("a", time.Now(), 1))})
+		res, err := in.commitPayload(t.Context(), &dmtv1.PeerExportRequest{Protocol: remoteWriteName, Token: "revoked", Body: writetest.Request(infBucketSeries("a", time.Now(), 1))})
 		if err != nil || len(res.GetRefusals()) != 1 {
-			t.Errorf("commitPayload = %v, %v, want one refusal", res, err)
+			t.Errorf("commitPayload = %v, %v, want one rejection", res, err)
 		}
 		wantMetrics(t, in, "dmt_remote_write_assembly_bytes 0")
 	})
@@ -87,7 +88,7 @@ func TestUpgrade_ClassicIsIgnoredAndVersion2Waits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		in := newUpgradingIngester(t, &oldPeer{})
 		h := in.RemoteWriteHandler(remotewrite.Options{})
-		if _, err := in.commitPayload(t.Context(), &dmtv1.PeerExportRequest{Prometheus: true, Body: writetest.Request(totalOf("a", time.Now(), 1))}); err != nil {
+		if _, err := in.commitPayload(t.Context(), &dmtv1.PeerExportRequest{Prometheus: true, Body: writetest.Request(infBucketSeries("a", time.Now(), 1))}); err != nil {
 			t.Errorf("commitPayload(1.0) = %v, want nil", err)
 		}
 		wantMetrics(t, in, `dmt_remote_write_ignored_total{kind="sample"} 1`)

@@ -166,7 +166,7 @@ func (c *coalescer) runCall() {
 		time.Sleep(c.lingerTime)
 	}
 	if group := c.dequeueGroup(); group != nil {
-		c.sendAndDistribute(group)
+		c.sendGroupAndDeliverResults(group)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -208,8 +208,8 @@ func (c *coalescer) dequeueGroup() (group []*queuedRequests) {
 	return group
 }
 
-// sendAndDistribute sends a group and distributes the results to its waiting callers.
-func (c *coalescer) sendAndDistribute(group []*queuedRequests) {
+// sendGroupAndDeliverResults sends a group and distributes the results to its waiting callers.
+func (c *coalescer) sendGroupAndDeliverResults(group []*queuedRequests) {
 	// the deadline counts from the oldest request of the group
 	ctx, cancel := context.WithDeadline(c.ctx, group[0].queuedAt.Add(forward.AttemptTimeout))
 	defer cancel()

@@ -17,27 +17,26 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// slowLeader takes a while for each call, and remembers how many requests came in
-// each.
+// slowLeader delays each call, and records the number of requests in each call.
 type slowLeader struct {
-	takes time.Duration
-	fails func(reqs []*dmtv1.IngestRequest) []requestResult // optional
+	callDuration    time.Duration
+	overrideResults func(reqs []*dmtv1.IngestRequest) []requestResult // if set, a non-nil result replaces the default results
 
-	mu    sync.Mutex // guards the fields below
-	calls []int
+	mu         sync.Mutex // guards the fields below
+	groupSizes []int
 }
 
 func (l *slowLeader) send(ctx context.Context, reqs []*dmtv1.IngestRequest) []requestResult {
 	l.mu.Lock()
-	l.calls = append(l.calls, len(reqs))
+	l.groupSizes = append(l.groupSizes, len(reqs))
 	l.mu.Unlock()
 	select {
-	case <-time.After(l.takes):
+	case <-time.After(l.callDuration):
 	case <-ctx.Done():
 		return failedResults(len(reqs), ctx.Err(), false)
 	}
-	if l.fails != nil {
-		if results := l.fails(reqs); results != nil {
+	if l.overrideResults != nil {
+		if results := l.overrideResults(reqs); results != nil {
 			return results
 		}
 	}
@@ -65,7 +64,7 @@ func sendBurst(ctx context.Context, t *testing.T, c *coalescer, n int) []error {
 				return
 			}
 			if got := res.GetResults(); len(got) != 1 || got[0].GetAppliedIndex() != uint64(i+1) || res.GetClockMs() != 7 {
-				t.Errorf("request %d is answered %v", i+1, res)
+				t.Errorf("request %d got the response %v", i+1, res)
 			}
 		})
 	}
@@ -75,25 +74,25 @@ func sendBurst(ctx context.Context, t *testing.T, c *coalescer, n int) []error {
 
 func TestCoalescer_GroupsRequestsAndSplitsResults(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := &slowLeader{takes: 10 * time.Millisecond}
+		l := &slowLeader{callDuration: 10 * time.Millisecond}
 		c := newCoalescer(l.send, 0)
 		defer c.close()
 		if err := errors.Join(sendBurst(t.Context(), t, c, 200)...); err != nil {
 			t.Fatal(err)
 		}
 		sum, most := 0, 0
-		for _, n := range l.calls {
+		for _, n := range l.groupSizes {
 			sum, most = sum+n, max(most, n)
 		}
-		if sum != 200 || most > maxGroupRequests || len(l.calls) > 2*maxConcurrentCalls+4 {
-			t.Errorf("200 requests went in %d calls of %v batches", len(l.calls), l.calls)
+		if sum != 200 || most > maxGroupRequests || len(l.groupSizes) > 2*maxConcurrentCalls+4 {
+			t.Errorf("200 requests went in %d calls of %v batches", len(l.groupSizes), l.groupSizes)
 		}
 	})
 }
 
 func TestCoalescer_IsolatesRequestErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := &slowLeader{takes: time.Millisecond, fails: func(reqs []*dmtv1.IngestRequest) []requestResult {
+		l := &slowLeader{callDuration: time.Millisecond, overrideResults: func(reqs []*dmtv1.IngestRequest) []requestResult {
 			for _, r := range reqs {
 				if r.GetBatches()[0].GetSeq() == 33 {
 					return failedResults(len(reqs), rpcerr.ErrNotLeader, len(reqs) > 1)
@@ -113,7 +112,7 @@ func TestCoalescer_IsolatesRequestErrors(t *testing.T) {
 
 func TestCoalescer_SharesLeaderErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := &slowLeader{takes: time.Millisecond, fails: func(reqs []*dmtv1.IngestRequest) []requestResult {
+		l := &slowLeader{callDuration: time.Millisecond, overrideResults: func(reqs []*dmtv1.IngestRequest) []requestResult {
 			return failedResults(len(reqs), rpcerr.ErrNotLeader, false)
 		}}
 		c := newCoalescer(l.send, 0)
@@ -123,15 +122,15 @@ func TestCoalescer_SharesLeaderErrors(t *testing.T) {
 				t.Errorf("request %d: %v", i+1, err)
 			}
 		}
-		if len(l.calls) > 2*maxConcurrentCalls {
-			t.Errorf("%d calls for 64 requests to a leader that is none", len(l.calls))
+		if len(l.groupSizes) > 2*maxConcurrentCalls {
+			t.Errorf("%d calls for 64 requests to a member that is not the leader", len(l.groupSizes))
 		}
 	})
 }
 
 func TestCoalescer_CancelsAbandonedCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := &slowLeader{takes: time.Hour}
+		l := &slowLeader{callDuration: time.Hour}
 		c := newCoalescer(l.send, 0)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
@@ -144,7 +143,7 @@ func TestCoalescer_CancelsAbandonedCalls(t *testing.T) {
 		synctest.Wait()
 		c.mu.Lock()
 		if c.callsInFlight != 0 || len(c.queue) != 0 {
-			t.Errorf("%d calls go on, %d requests wait", c.callsInFlight, len(c.queue))
+			t.Errorf("%d calls are in flight and %d requests are queued, want none", c.callsInFlight, len(c.queue))
 		}
 		c.mu.Unlock()
 		c.close()
@@ -152,16 +151,16 @@ func TestCoalescer_CancelsAbandonedCalls(t *testing.T) {
 			t.Errorf("it took %v", took)
 		}
 		if err := sendBurst(t.Context(), t, c, 1)[0]; !errors.Is(err, raftfsm.ErrClosed) {
-			t.Errorf("closed, it says %v", err)
+			t.Errorf("ingest after close = %v, want ErrClosed", err)
 		}
 	})
 }
 
-// The first request is sent at once. While it is in flight, later ones linger to
-// form groups.
+// The first request is sent at once. While it is in flight, later requests wait briefly to form
+// groups.
 func TestCoalescer_Lingers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := &slowLeader{takes: 10 * time.Millisecond}
+		l := &slowLeader{callDuration: 10 * time.Millisecond}
 		c := newCoalescer(l.send, lingerTime)
 		defer c.close()
 		began := time.Now()
@@ -175,16 +174,16 @@ func TestCoalescer_Lingers(t *testing.T) {
 			time.Sleep(100 * time.Microsecond)
 		}
 		all.Wait()
-		if took := time.Since(began); l.calls[0] != 1 || len(l.calls) > 4 || took > 2*l.takes+lingerTime {
-			t.Errorf("20 requests within %v went in calls of %v batches and took %v", lingerTime, l.calls, took)
+		if took := time.Since(began); l.groupSizes[0] != 1 || len(l.groupSizes) > 4 || took > 2*l.callDuration+lingerTime {
+			t.Errorf("20 requests within %v went in calls of %v batches and took %v", lingerTime, l.groupSizes, took)
 		}
 	})
 }
 
 // Time in the queue counts against the timeout of the attempt.
-func TestCoalescer_TakesNoLongerThanATry(t *testing.T) {
+func TestCoalescer_QueueTimeCountsAgainstTheTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := &slowLeader{takes: time.Hour}
+		l := &slowLeader{callDuration: time.Hour}
 		c := newCoalescer(l.send, 0)
 		defer c.close()
 		began := time.Now()
@@ -201,7 +200,7 @@ func TestCoalescer_TakesNoLongerThanATry(t *testing.T) {
 
 func TestCoalescer_IsolatesPanics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := &slowLeader{takes: time.Millisecond, fails: func(reqs []*dmtv1.IngestRequest) []requestResult {
+		l := &slowLeader{callDuration: time.Millisecond, overrideResults: func(reqs []*dmtv1.IngestRequest) []requestResult {
 			for _, r := range reqs {
 				if r.GetBatches()[0].GetSeq() == 33 {
 					panic("a bug")
@@ -221,9 +220,9 @@ func TestCoalescer_IsolatesPanics(t *testing.T) {
 }
 
 // Mid-sized requests do not hold up small ones.
-func TestCoalescer_LargeRequestsAreNotInTheWay(t *testing.T) {
+func TestCoalescer_LargeRequestsDoNotBlockSmallOnes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := &slowLeader{takes: 10 * time.Millisecond}
+		l := &slowLeader{callDuration: 10 * time.Millisecond}
 		c := newCoalescer(l.send, 0)
 		defer c.close()
 		var all sync.WaitGroup
@@ -242,7 +241,7 @@ func TestCoalescer_LargeRequestsAreNotInTheWay(t *testing.T) {
 			t.Error(err)
 		}
 		if took := time.Since(began); took > 250*time.Millisecond {
-			t.Errorf("a small request behind a thousand of up to %d bytes took %v", maxCoalescedBytes, took)
+			t.Errorf("a small request queued after a thousand of up to %d bytes took %v", maxCoalescedBytes, took)
 		}
 		all.Wait()
 	})

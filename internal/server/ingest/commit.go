@@ -37,16 +37,16 @@ func (in *Ingester) commit(ctx context.Context, batches []*validate.Batch, field
 	if err := in.node.Coarsen(ctx, coarse); err != nil {
 		return nil, makeFormatErrorRetryable(err)
 	}
-	release, err := in.evictAndReserve(ctx, batches, field)
+	release, err := in.evictStreamsAndReserveCapacity(ctx, batches, field)
 	if err != nil {
 		return nil, err
 	}
 	releaseReports, dropped := in.cardinalityLimiter.ReserveReports(in.node.Store(), batches)
 	defer releaseReports()
 	in.metrics.ObserveDroppedReports(dropped)
-	propose := in.proposeSequenced
+	propose := in.proposeProducerBatches
 	if batches[0].Stream {
-		propose = in.proposeCheckpointed
+		propose = in.proposeStreamBatches
 	}
 	outcomes, err := propose(ctx, batches)
 	applied := slices.ContainsFunc(outcomes, func(o storage.Outcome) bool { return o.Status == storage.Applied })
@@ -58,8 +58,8 @@ func (in *Ingester) commit(ctx context.Context, batches []*validate.Batch, field
 	return outcomes, nil
 }
 
-// proposeSequenced proposes batches that are deduplicated by producer and sequence number.
-func (in *Ingester) proposeSequenced(ctx context.Context, batches []*validate.Batch) ([]storage.Outcome, error) {
+// proposeProducerBatches proposes batches that are deduplicated by producer and sequence number.
+func (in *Ingester) proposeProducerBatches(ctx context.Context, batches []*validate.Batch) ([]storage.Outcome, error) {
 	list := make([]storage.Batch, len(batches))
 	for i, b := range batches {
 		if b.Rejected() {
@@ -77,10 +77,10 @@ func (in *Ingester) proposeSequenced(ctx context.Context, batches []*validate.Ba
 	return outcomes, err
 }
 
-// proposeCheckpointed proposes the batches of metric streams. Batches that are rejected or change
+// proposeStreamBatches proposes the batches of metric streams. Batches that are rejected or change
 // nothing stay out of the log. Every batch that leaves its checkpoint unchanged gets the outcome
 // storage.Duplicate.
-func (in *Ingester) proposeCheckpointed(ctx context.Context, batches []*validate.Batch) ([]storage.Outcome, error) {
+func (in *Ingester) proposeStreamBatches(ctx context.Context, batches []*validate.Batch) ([]storage.Outcome, error) {
 	outcomes := make([]storage.Outcome, len(batches))
 	list, indexes := make([]storage.Marked, 0, len(batches)), make([]int, 0, len(batches))
 	for i, b := range batches {

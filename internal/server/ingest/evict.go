@@ -27,9 +27,9 @@ const (
 	maxExpiredPerScan = 1 << 20
 )
 
-// evictAndReserve evicts ended or silent streams if the new streams in batches would exceed the
+// evictStreamsAndReserveCapacity evicts ended or silent streams if the new streams in batches would exceed the
 // stream limit, and then calls Limiter.Reserve.
-func (in *Ingester) evictAndReserve(ctx context.Context, batches []*validate.Batch, field func(int) string) (release func(bool), err error) {
+func (in *Ingester) evictStreamsAndReserveCapacity(ctx context.Context, batches []*validate.Batch, field func(int) string) (release func(bool), err error) {
 	store := in.node.Store()
 	newStreamCount, newestMs := validate.CountNewStreams(batches)
 	if newStreamCount == 0 {
@@ -92,7 +92,7 @@ func (in *Ingester) evictStreams(ctx context.Context, streams []storage.IdleStre
 			list[i] = storage.Marked{Marks: []storage.Mark{{Key: s.Key, Before: s.Hash}}, Forget: true}
 		}
 		for i, s := range chunk {
-			list[i].Sender = writeToMark(session.SenderWrite(s.Sender))
+			list[i].Sender = streamWriteToMark(session.SenderWrite(s.Sender))
 		}
 		outcomes, err := in.node.IngestMarked(ctx, list)
 		if err != nil {

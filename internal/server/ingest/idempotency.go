@@ -65,9 +65,9 @@ func (in *Ingester) addWithIdempotencyKey(ctx context.Context, req *dmtv1.AddVal
 		return nil, &window.InputError{Field: "at", Reason: rejection.Reason, Message: rejection.Message}
 	}
 	b.SeenMs = in.node.ClockMs()
-	add := in.addWithSequence
+	add := in.addValuesWithSequenceNumber
 	if req.GetCaller() == "" && !in.needsLegacyProducer(req) {
-		add = in.addWithRequestID
+		add = in.addValuesWithRequestID
 	}
 	status, err := add(ctx, req, b)
 	if err != nil {
@@ -98,8 +98,8 @@ func requestTableKey(req *dmtv1.AddValuesRequest) storage.RequestName {
 	return storage.NameRequest(binary.BigEndian.Uint64(id[:]), hashValues(req))
 }
 
-// addWithSequence commits a request as a producer's batch with a sequence number.
-func (in *Ingester) addWithSequence(ctx context.Context, req *dmtv1.AddValuesRequest, b storage.Batch) (storage.Status, error) {
+// addValuesWithSequenceNumber commits a request as a producer's batch with a sequence number.
+func (in *Ingester) addValuesWithSequenceNumber(ctx context.Context, req *dmtv1.AddValuesRequest, b storage.Batch) (storage.Status, error) {
 	producerField, field := "caller", "number"
 	if b.Producer, b.Seq, b.Hash = callerProducerID(req), req.GetNumber(), hashSeriesAndValues(req); req.GetCaller() == "" {
 		b.Producer, b.Seq, b.Hash, producerField, field = legacyProducerID(req), 1, hashValues(req), "request_id", "request_id"
@@ -111,8 +111,8 @@ func (in *Ingester) addWithSequence(ctx context.Context, req *dmtv1.AddValuesReq
 	return outcomes[0].Status, addValuesOutcomeError(outcomes[0], field)
 }
 
-// addWithRequestID commits a request in a free slot of the table of request IDs.
-func (in *Ingester) addWithRequestID(ctx context.Context, req *dmtv1.AddValuesRequest, b storage.Batch) (storage.Status, error) {
+// addValuesWithRequestID commits a request in a free slot of the table of request IDs.
+func (in *Ingester) addValuesWithRequestID(ctx context.Context, req *dmtv1.AddValuesRequest, b storage.Batch) (storage.Status, error) {
 	field := func(int) string { return "request_id" }
 	name := requestTableKey(req)
 	for first := true; ; first = false {

@@ -15,7 +15,7 @@ func TestNodeQuota_LimitsEachNodeSeparately(t *testing.T) {
 			n++
 		}
 		if n != want {
-			t.Errorf("%s takes %d ids at %d, want %d", node, n, clockMs, want)
+			t.Errorf("%s is allowed %d IDs at %d, want %d", node, n, clockMs, want)
 		}
 	}
 	later := storage.RequestMemory.Milliseconds()
@@ -23,5 +23,5 @@ func TestNodeQuota_LimitsEachNodeSeparately(t *testing.T) {
 	f("wild", 1e12+later-1, 0)
 	f("quiet", 1e12+later-1, maxIDsPerNode)
 	f("wild", 1e12+later, maxIDsPerNode)
-	f("wild", 1e12, maxIDsPerNode) // the clock was put back
+	f("wild", 1e12, maxIDsPerNode) // a log clock that was set back starts a new period
 }

@@ -49,8 +49,8 @@ var (
 
 // streamUpdate holds the points of one metric stream in one request.
 type streamUpdate struct {
-	points        []intake.Point
-	singleOutcome [1]pointOutcome // backing array of outcomes for the usual case of a single point
+	points         []intake.Point
+	inlineOutcomes [1]pointOutcome // backing array of outcomes for the usual case of a single point
 
 	// prepareBatch sets the fields below for each attempt.
 	batch    validate.Batch
@@ -124,7 +124,7 @@ func (in *Ingester) commitPoints(ctx context.Context, token string, points []int
 		if c.usesLegacyFormat && in.node.FormatEnabled(storage.ClusterFormat2) {
 			c.regroupAfterUpgrade()
 		}
-		if err := c.commitEntry(ctx); err != nil {
+		if err := c.commitNextLogEntry(ctx); err != nil {
 			return err
 		}
 	}
@@ -153,7 +153,7 @@ func (c *pointCommitter) enqueueByStream(points []intake.Point) {
 		} else {
 			c.updates = append(c.updates, streamUpdate{points: points[i : i+1 : i+1]})
 			u = &c.updates[len(c.updates)-1]
-			u.outcomes, c.updatesByStream[key], c.pendingUpdates = u.singleOutcome[:], u, append(c.pendingUpdates, u)
+			u.outcomes, c.updatesByStream[key], c.pendingUpdates = u.inlineOutcomes[:], u, append(c.pendingUpdates, u)
 		}
 		if !p.End {
 			c.newestByStream[key] = max(c.newestByStream[key], p.At)
@@ -173,10 +173,10 @@ func (c *pointCommitter) regroupAfterUpgrade() {
 	c.enqueueByStream(points)
 }
 
-// commitEntry commits as many pending updates as fit into one log entry. The other updates stay
+// commitNextLogEntry commits as many pending updates as fit into one log entry. The other updates stay
 // pending, as do updates whose checkpoint a concurrent request has changed.
-func (c *pointCommitter) commitEntry(ctx context.Context) error {
-	prepared, err := c.prepareEntry(ctx)
+func (c *pointCommitter) commitNextLogEntry(ctx context.Context) error {
+	prepared, err := c.prepareNextLogEntry(ctx)
 	if err != nil {
 		return err
 	}
@@ -207,9 +207,9 @@ func (c *pointCommitter) commitEntry(ctx context.Context) error {
 	return nil
 }
 
-// prepareEntry reads the current checkpoints, and takes updates from pending until their
+// prepareNextLogEntry reads the current checkpoints, and takes updates from pending until their
 // batches reach maxCommitBytes.
-func (c *pointCommitter) prepareEntry(ctx context.Context) (prepared []*streamUpdate, err error) {
+func (c *pointCommitter) prepareNextLogEntry(ctx context.Context) (prepared []*streamUpdate, err error) {
 	if err := c.ingester.node.Admits(); err != nil {
 		return nil, err // fail early if commit would reject the write anyway
 	}
@@ -247,7 +247,7 @@ func (c *pointCommitter) prepareEntry(ctx context.Context) (prepared []*streamUp
 			default:
 				prepared = append(prepared, u)
 				values += u.batch.ValueCount()
-				size += u.sizeBytes()
+				size += u.estimateLogBytes()
 			}
 		}
 	}
@@ -277,7 +277,7 @@ func (u *streamUpdate) prepareBatch(in *Ingester, v *validate.Validator, stored 
 			continue
 		}
 		st.Accept(r)
-		if start := bucketStartOf(v, p); showsLiveness(p, r.Verdict) && start >= v.OldestStart {
+		if start := bucketStartOf(v, p); isLivenessReport(p, r.Verdict) && start >= v.OldestStart {
 			reports = append(reports, storage.SeriesReport{Metric: string(p.Metric), Node: p.Node, At: start, Ended: p.End})
 		}
 	}
@@ -285,7 +285,7 @@ func (u *streamUpdate) prepareBatch(in *Ingester, v *validate.Validator, stored 
 	if err != nil {
 		return err
 	}
-	u.batch.StreamFields = storage.Marked{Sender: writeToMark(change.Sender), Family: change.Family, FamilySize: uint32(change.FamilySize)}
+	u.batch.StreamFields = storage.Marked{Sender: streamWriteToMark(change.Sender), Family: change.Family, FamilySize: uint32(change.FamilySize)}
 	if len(reports) > 0 {
 		u.batch.StreamFields.Reports = in.node.Store().NeededReports(reports)
 	}
@@ -293,9 +293,9 @@ func (u *streamUpdate) prepareBatch(in *Ingester, v *validate.Validator, stored 
 	return nil
 }
 
-// showsLiveness reports whether a point adds no values but shows that its series is live or has
+// isLivenessReport reports whether a point adds no values but shows that its series is live or has
 // ended.
-func showsLiveness(p intake.Point, verdict stream.Verdict) bool {
+func isLivenessReport(p intake.Point, verdict stream.Verdict) bool {
 	if p.End {
 		return verdict == stream.Ended
 	}
@@ -365,21 +365,21 @@ func (u *streamUpdate) setCheckpoints(own storage.Mark, writes ...stream.Write) 
 			own.Value = writes[i].After
 			u.batch.Checkpoints = append(u.batch.Checkpoints, own)
 		} else {
-			u.batch.Checkpoints = append(u.batch.Checkpoints, *writeToMark(&writes[i]))
+			u.batch.Checkpoints = append(u.batch.Checkpoints, *streamWriteToMark(&writes[i]))
 		}
 	}
 }
 
-// writeToMark converts a stream.Write to a storage.Mark. It returns nil if w is nil.
-func writeToMark(w *stream.Write) *storage.Mark {
+// streamWriteToMark converts a stream.Write to a storage.Mark. It returns nil if w is nil.
+func streamWriteToMark(w *stream.Write) *storage.Mark {
 	if w == nil {
 		return nil
 	}
 	return &storage.Mark{Key: w.Key, Before: storage.MarkHash(w.Before), Value: w.After}
 }
 
-// sizeBytes estimates the size of the prepared batch in the log.
-func (u *streamUpdate) sizeBytes() int {
+// estimateLogBytes estimates the size of the prepared batch in the log.
+func (u *streamUpdate) estimateLogBytes() int {
 	size := streamOverheadBytes
 	for _, c := range u.batch.Checkpoints {
 		size += len(c.Value)

@@ -29,8 +29,8 @@ const (
 	fleetInterval  = 15 * time.Second
 )
 
-// testFleet sends scrapes of labelled histograms to one member, each in one request. As in a
-// real fleet, 57 % of the points bring no new value.
+// testFleet sends scrapes of labelled histograms to one member, one request per scrape. As in a
+// real fleet, 57 % of the points have no new values.
 type testFleet struct {
 	tb       testing.TB
 	in       *Ingester
@@ -42,8 +42,8 @@ type testFleet struct {
 	counts    [][fleetBins]uint64
 }
 
-// newTestFleet returns a fleet whose streams have checkpoints, and which can send so many
-// more scrapes before it reaches the present.
+// newTestFleet returns a fleet whose streams already have checkpoints. Its clock is backdated so
+// that it can send the given number of scrapes before it reaches the present.
 func newTestFleet(tb testing.TB, protocol string, pods, scrapes int) *testFleet {
 	const warmUp = 3
 	f := &testFleet{tb: tb, in: newTestIngester(tb, validate.Limits{}), protocol: protocol, random: rand.New(rand.NewPCG(1, 2))}
@@ -60,9 +60,10 @@ func newTestFleet(tb testing.TB, protocol string, pods, scrapes int) *testFleet 
 	}
 	for range warmUp {
 		f.post(f.scrape())
-		// The first scrape of a classic histogram would wait for further buckets.
+		// Commit the first scrape of a classic histogram now, instead of letting it wait for
+		// further buckets.
 		due := f.in.assembler.Due(time.Now().Add(time.Minute))
-		if err := f.in.commitAssembled(tb.Context(), "", nil, due, &remoteWriteReport{Report: new(remotewrite.Report)}); err != nil {
+		if err := f.in.commitAssembledHistograms(tb.Context(), "", nil, due, &remoteWriteReport{Report: new(remotewrite.Report)}); err != nil {
 			tb.Fatal(err)
 		}
 	}
@@ -98,7 +99,7 @@ func (f *testFleet) scrape() []byte {
 	return writetest.Folded(series...)
 }
 
-// histogram returns a series with its native bins, and with twelve classic buckets.
+// histogram returns series s with its native bins, and with twelve classic buckets.
 func (f *testFleet) histogram(s int) *dto.Histogram {
 	edges := []float64{0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10}
 	h := &dto.Histogram{Schema: new(int32(3)), PositiveSpan: []*dto.BucketSpan{{Offset: new(int32(-fleetBins)), Length: new(uint32(fleetBins))}}}
@@ -157,7 +158,7 @@ func (f *testFleet) post(body []byte) {
 	}
 }
 
-// postAll returns the allocations of the process for each point, and their bytes.
+// postAll sends the bodies, and returns the process's allocations and allocated bytes per point.
 func (f *testFleet) postAll(bodies [][]byte) (allocations, sizeBytes float64) {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)

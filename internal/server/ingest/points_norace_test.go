@@ -7,8 +7,8 @@ import (
 	"testing/synctest"
 )
 
-// Time stands still in the bubble, so no flush adds its allocations. The race detector
-// would add its own.
+// Fake time does not advance here, so no flush adds allocations. The test is excluded under the
+// race detector, which adds its own allocations.
 func TestPoints_AllocateLittle(t *testing.T) {
 	for protocol, limit := range map[string]float64{"native": 10, "classic": 31, "otlp": 34} {
 		synctest.Test(t, func(t *testing.T) {

@@ -39,7 +39,7 @@ func wordProtocol(now time.Time) Protocol {
 					return nil, nil, errInvalidBody("bad age")
 				}
 				points = append(points, intake.Point{
-					Metric: "m", Node: f[0], Stream: identity(f[1]),
+					Metric: "m", Node: f[0], Stream: streamIdentity(f[1]),
 					Point: stream.Point{At: now.Add(-age).UnixNano(), Value: new(sketch.Number)},
 				})
 			}
@@ -131,12 +131,12 @@ func TestForwardedPoints_UnderstandsOtherVersions(t *testing.T) {
 		}
 		for want, req := range map[string]*dmtv1.PeerExportRequest{"otlp": {}, "remote_write": {Prometheus: true}} {
 			if res, err := in.IngestForwardedPoints(t.Context(), connect.NewRequest(req)); err != nil || string(res.Msg.GetBody()) != want {
-				t.Errorf("ForwardedPoints(%v) = %v, %v, want the decoder %s", req, res, err, want)
+				t.Errorf("IngestForwardedPoints(%v) = %v, %v, want the decoder %s", req, res, err, want)
 			}
 		}
 		_, err := in.IngestForwardedPoints(t.Context(), connect.NewRequest(&dmtv1.PeerExportRequest{Protocol: "future"}))
 		if connect.CodeOf(err) != connect.CodeUnimplemented {
-			t.Errorf("ForwardedPoints(unknown protocol) = %v, want unimplemented", err)
+			t.Errorf("IngestForwardedPoints(unknown protocol) = %v, want unimplemented", err)
 		}
 	})
 }
@@ -159,8 +159,8 @@ func TestProtocol_SplitsLargeRequestsIntoEntries(t *testing.T) {
 	})
 }
 
-// identity returns that of a stream that is its own sender.
-func identity(name string) stream.Identity {
+// streamIdentity returns the identity of a stream that has a sender of its own.
+func streamIdentity(name string) stream.Identity {
 	key := intake.StreamKey(intake.Hash(nil), []byte(name))
 	return stream.Identity{Key: key, Legacy: key, Sender: &stream.Sender{ID: intake.Hash([]byte(name))}}
 }

@@ -55,7 +55,7 @@ func (in *Ingester) IngestSalvagedStreams(ctx context.Context, req *connect.Requ
 	if err := in.checkSalvagedSupported(req.Msg); err != nil {
 		return nil, err
 	}
-	res, err := forward.AtLeader(ctx, in.forwarder, req, in.commitSalvaged, dmtv1connect.TrackerClient.HandInStreams)
+	res, err := forward.AtLeader(ctx, in.forwarder, req, in.commitSalvagedStreams, dmtv1connect.TrackerClient.HandInStreams)
 	if err != nil {
 		return nil, err
 	}
@@ -69,8 +69,8 @@ func (in *Ingester) IngestSalvagedStreams(ctx context.Context, req *connect.Requ
 	return res, nil
 }
 
-// commitSalvaged validates and commits salvaged streams on the leader.
-func (in *Ingester) commitSalvaged(ctx context.Context, req *dmtv1.HandInStreamsRequest) (*dmtv1.HandInStreamsResponse, error) {
+// commitSalvagedStreams validates and commits salvaged streams on the leader.
+func (in *Ingester) commitSalvagedStreams(ctx context.Context, req *dmtv1.HandInStreamsRequest) (*dmtv1.HandInStreamsResponse, error) {
 	validator, err := in.newValidator()
 	if err != nil {
 		return nil, err

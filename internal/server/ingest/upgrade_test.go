@@ -29,7 +29,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// oldPeer is a member that is down until up is set. Without formats it is of the first release.
+// oldPeer is a member that is down until up is set. If formats is nil, it behaves like release
+// 0.1.0.
 type oldPeer struct {
 	raftfsm.Peers
 	up      atomic.Bool
@@ -47,8 +48,8 @@ func (*oldPeer) Hello(context.Context, string, raftfsm.Hello) (raftfsm.Hello, er
 	return raftfsm.Hello{}, errors.ErrUnsupported
 }
 
-// newUpgradingIngester runs on the only voter of a cluster of format 0, whose other
-// member is peer.
+// newUpgradingIngester returns an Ingester on the only voter of a cluster of format 0. The
+// cluster's other member is peer.
 func newUpgradingIngester(t *testing.T, peer *oldPeer) *Ingester {
 	t.Helper()
 	must := func(err error) {
@@ -95,7 +96,7 @@ func TestUpgrade_WideEntriesWaitAndOthersDoNot(t *testing.T) {
 		}
 		wide, narrow := request(1, 3600), request(2, 0)
 		if err := in.checkCoarseEntriesSupported(wide); connect.CodeOf(err) != connect.CodeUnavailable {
-			t.Errorf("checkWidths(wide) = %v, want unavailable", err)
+			t.Errorf("checkCoarseEntriesSupported(wide) = %v, want unavailable", err)
 		}
 		got := in.commitRequests(t.Context(), []*dmtv1.IngestRequest{wide, narrow})
 		if connect.CodeOf(got[0].err) != connect.CodeUnavailable || !got[1].retryAlone {
@@ -123,7 +124,7 @@ func TestUpgrade_RequestIDCountsOnceWhenAnOldMemberReturns(t *testing.T) {
 			time.Sleep(time.Second)
 			res, err := in.addWithIdempotencyKey(t.Context(), &dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}, RequestId: "id"})
 			if err != nil || res.GetDuplicate() != retry {
-				t.Errorf("addWithKey = %v, %v, want duplicate %v", res, err, retry)
+				t.Errorf("addWithIdempotencyKey = %v, %v, want duplicate %v", res, err, retry)
 			}
 		}
 	})
@@ -151,10 +152,10 @@ func TestUpgrade_ExtendedMetricsWaitAndOthersDoNot(t *testing.T) {
 			}
 		}
 		_, err = in.IngestBatches(t.Context(), connect.NewRequest(request(1, extended)))
-		wantRetry("Batches", err)
+		wantRetry("IngestBatches", err)
 		for _, id := range []string{"", "id"} {
 			_, err = in.AddValues(t.Context(), connect.NewRequest(&dmtv1.AddValuesRequest{Metric: extended, Node: "n", Values: []int64{1}, RequestId: id}))
-			wantRetry("Values with request ID "+id, err)
+			wantRetry("AddValues with request ID "+id, err)
 		}
 		got := in.commitRequests(t.Context(), []*dmtv1.IngestRequest{request(1, extended), request(2, "m")})
 		wantRetry("commitRequests", got[0].err)
@@ -216,7 +217,7 @@ func TestUpgrade_LayersWaitForFormat3(t *testing.T) {
 				}
 			}
 			if response := exportTo(t, in, start, 2); !strings.Contains(response, "refused 2 points") || !strings.Contains(response, "all members are upgraded") {
-				t.Errorf("format %d: answer %s, want two points refused until the upgrade", format, response)
+				t.Errorf("format %d: response %s, want two points rejected until the upgrade", format, response)
 			}
 			wantCounts("exponential=2 ")
 
@@ -231,12 +232,12 @@ func TestUpgrade_LayersWaitForFormat3(t *testing.T) {
 			entries := []*dmtv1.Entry{{Metric: "sketch", Node: "n", Start: window.TenSeconds.Floor(start.Unix()), Sketch: encoded}}
 			request := &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{{Producer: key, Seq: 1, SeenMs: in.node.ClockMs(), Entries: entries}}}
 			errs := make(map[string]error)
-			_, errs["Batches"] = in.IngestBatches(t.Context(), connect.NewRequest(request))
+			_, errs["IngestBatches"] = in.IngestBatches(t.Context(), connect.NewRequest(request))
 			_, errs["commitRequest"] = in.commitRequest(t.Context(), request)
 			for call, s := range map[string]*dmtv1.SalvagedStream{"checkpoint": {Stream: key, Memory: checkpoint}, "sketch": {Stream: key, Memory: []byte{0x11, 1, 1}, Entries: entries}} {
 				salvaged := &dmtv1.HandInStreamsRequest{Streams: []*dmtv1.SalvagedStream{s}}
-				errs["checkSalvaged of a "+call] = in.checkSalvagedSupported(salvaged)
-				_, errs["commitSalvaged of a "+call] = in.commitSalvaged(t.Context(), salvaged)
+				errs["checkSalvagedSupported of a "+call] = in.checkSalvagedSupported(salvaged)
+				_, errs["commitSalvaged of a "+call] = in.commitSalvagedStreams(t.Context(), salvaged)
 			}
 			_, err = in.node.Ingest(t.Context(), []storage.Batch{{Seq: 1, Deltas: []storage.Delta{{Metric: "sketch", Node: "n", Sketch: encoded, Count: 1}}}})
 			errs["Node.Ingest"] = makeFormatErrorRetryable(err)
@@ -251,13 +252,13 @@ func TestUpgrade_LayersWaitForFormat3(t *testing.T) {
 			}
 			time.Sleep(2 * time.Second)
 			if response := exportTo(t, in, start, 5); response != "{}" {
-				t.Errorf("answer after the upgrade: %s, want {}", response)
+				t.Errorf("response after the upgrade: %s, want {}", response)
 			}
 			if _, err := in.commitRequest(t.Context(), request); err != nil {
 				t.Errorf("commitRequest after the upgrade: %v", err)
 			}
 			salvaged := &dmtv1.HandInStreamsRequest{Streams: []*dmtv1.SalvagedStream{{Stream: key, Before: storage.MarkHash(nil), Memory: checkpoint, Entries: entries}}}
-			if _, err := in.commitSalvaged(t.Context(), salvaged); err != nil {
+			if _, err := in.commitSalvagedStreams(t.Context(), salvaged); err != nil {
 				t.Errorf("commitSalvaged after the upgrade: %v", err)
 			}
 			wantCounts("explicit=5 exponential=5 sketch=2 threshold=5 ")

@@ -149,7 +149,7 @@ func (in *Ingester) addWithoutIdempotencyKey(ctx context.Context, v *validatedVa
 		// Report the producer limit only for a first attempt. An earlier attempt may be committed
 		// without being visible to the limiter yet.
 		d, ok := api.FromError(err)
-		return ok && d.GetReason() == validate.ReasonMaxProducers && tries == 1, rewordForAddValues(err)
+		return ok && d.GetReason() == validate.ReasonMaxProducers && tries == 1, rewordErrorForAddValues(err)
 	}
 	resolved = true
 	switch r := res.GetResults()[0]; {
@@ -163,9 +163,9 @@ func (in *Ingester) addWithoutIdempotencyKey(ctx context.Context, v *validatedVa
 	return false, nil
 }
 
-// rewordForAddValues rewords an error that names the internal batch, which the client of AddValues
+// rewordErrorForAddValues rewords an error that names the internal batch, which the client of AddValues
 // has never seen.
-func rewordForAddValues(err error) error {
+func rewordErrorForAddValues(err error) error {
 	d, ok := api.FromError(err)
 	if !ok || !strings.HasPrefix(d.GetField(), "batches") {
 		return err

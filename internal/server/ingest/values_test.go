@@ -15,7 +15,7 @@ import (
 )
 
 // A retry after a lost response neither stores twice nor hides a rejection.
-func TestValues_FirstResponseIsLost(t *testing.T) {
+func TestAddValues_FirstResponseIsLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv := newTestIngester(t, validate.Limits{Metrics: 1})
 		log := srv.commitCoalescer.send
@@ -44,12 +44,12 @@ func TestValues_FirstResponseIsLost(t *testing.T) {
 		loseFirst(log)
 		f("one_too_many", "resource_exhausted")
 
-		// The limit rejects the producer of the first attempt, which the state does not show
-		// yet.
-		_, atProducerLimit := validate.NewLimiter(validate.Limits{Producers: 1}).Reserve(srv.node.Store(), []*validate.Batch{{}}, validate.BatchField)
+		// The producer limit rejects the retry, because the state does not show the producer of the
+		// first attempt yet.
+		_, limitErr := validate.NewLimiter(validate.Limits{Producers: 1}).Reserve(srv.node.Store(), []*validate.Batch{{}}, validate.BatchField)
 		srv.producers.idleProducers = nil
 		loseFirst(func(context.Context, []*dmtv1.IngestRequest) []requestResult {
-			return failedResults(1, atProducerLimit, false)
+			return failedResults(1, limitErr, false)
 		})
 		f("m", "resource_exhausted")
 

@@ -59,7 +59,7 @@ type trackedConn struct {
 	host    string
 
 	// limiter.mu guards the fields below.
-	idleElem        *list.Element // non-nil while the connection waits for a request
+	idleListElement *list.Element // non-nil while the connection waits for a request
 	countedAsClient bool
 	isMember        bool
 	isOverflow      bool // accepted beyond the limit; see maxOverflowConns
@@ -130,10 +130,10 @@ func (l *connLimiter) admit(nc net.Conn) *trackedConn {
 	l.mu.Lock()
 	var victim *trackedConn
 	if h := l.connsByHost[c.host]; h != nil && h.openCount >= l.maxConnsPerHost {
-		victim = l.evict(h)
+		victim = l.evictLongestIdle(h)
 		c.isOverflow = victim == nil
 	} else if l.clientConnCount >= l.maxConns {
-		victim = l.evict(l.largestIdleHost())
+		victim = l.evictLongestIdle(l.busiestHostWithIdleConn())
 		c.isOverflow = victim == nil
 	}
 	if c.isOverflow && !l.hasOverflowCapacity(c.host) {
@@ -148,7 +148,7 @@ func (l *connLimiter) admit(nc net.Conn) *trackedConn {
 	}
 	h.openCount++
 	l.clientConnCount++
-	c.idleElem = h.idleConns.PushBack(c)
+	c.idleListElement = h.idleConns.PushBack(c)
 	l.mu.Unlock()
 	if victim != nil {
 		_ = victim.Conn.Close() // the goroutine that serves the evicted connection exits on its next read
@@ -163,9 +163,9 @@ func (l *connLimiter) hasOverflowCapacity(host string) bool {
 	return l.clientConnCount < l.maxConns+maxOverflowConns && (h == nil || h.openCount < l.maxConnsPerHost+maxOverflowConns)
 }
 
-// evict stops tracking the longest-idle connection of h and returns it, or nil if h has no idle
+// evictLongestIdle stops tracking the longest-idle connection of h and returns it, or nil if h has no idle
 // connection. The caller holds mu, and closes the connection.
-func (l *connLimiter) evict(h *hostConns) *trackedConn {
+func (l *connLimiter) evictLongestIdle(h *hostConns) *trackedConn {
 	if h == nil || h.idleConns.Len() == 0 {
 		return nil
 	}
@@ -175,9 +175,9 @@ func (l *connLimiter) evict(h *hostConns) *trackedConn {
 	return c
 }
 
-// largestIdleHost returns the host with the most connections, among the hosts that have an idle
+// busiestHostWithIdleConn returns the host with the most connections, among the hosts that have an idle
 // connection, or nil. The caller holds mu.
-func (l *connLimiter) largestIdleHost() *hostConns {
+func (l *connLimiter) busiestHostWithIdleConn() *hostConns {
 	var largest *hostConns
 	for _, h := range l.connsByHost {
 		if h.idleConns.Len() > 0 && (largest == nil || h.openCount > largest.openCount) {
@@ -198,9 +198,9 @@ func (l *connLimiter) untrack(c *trackedConn) {
 	}
 	c.countedAsClient = false
 	h := l.connsByHost[c.host]
-	if c.idleElem != nil {
-		h.idleConns.Remove(c.idleElem)
-		c.idleElem = nil
+	if c.idleListElement != nil {
+		h.idleConns.Remove(c.idleListElement)
+		c.idleListElement = nil
 	}
 	l.clientConnCount--
 	if h.openCount--; h.openCount == 0 {
@@ -238,16 +238,16 @@ func (l *connLimiter) setState(nc net.Conn, state http.ConnState) {
 
 // markActive removes c from the idle list. The caller holds mu.
 func (l *connLimiter) markActive(c *trackedConn) {
-	if c.idleElem != nil {
-		l.connsByHost[c.host].idleConns.Remove(c.idleElem)
-		c.idleElem = nil
+	if c.idleListElement != nil {
+		l.connsByHost[c.host].idleConns.Remove(c.idleListElement)
+		c.idleListElement = nil
 	}
 }
 
 // markIdle appends c to the idle list. The caller holds mu.
 func (l *connLimiter) markIdle(c *trackedConn) {
-	if c.countedAsClient && c.idleElem == nil {
-		c.idleElem = l.connsByHost[c.host].idleConns.PushBack(c)
+	if c.countedAsClient && c.idleListElement == nil {
+		c.idleListElement = l.connsByHost[c.host].idleConns.PushBack(c)
 	}
 }
 
@@ -262,13 +262,13 @@ func (l *connLimiter) markMember(c *trackedConn) {
 	l.memberConnCount++
 }
 
-// connKey is the context key of a request's *trackedConn.
-type connKey struct{}
+// connContextKey is the context key of a request's *trackedConn.
+type connContextKey struct{}
 
 // wrapHandler implements Listener.Wrap.
 func (l *connLimiter) wrapHandler(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		c, _ := r.Context().Value(connKey{}).(*trackedConn)
+		c, _ := r.Context().Value(connContextKey{}).(*trackedConn)
 		if c == nil {
 			next.ServeHTTP(w, r)
 			return

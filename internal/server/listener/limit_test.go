@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// fakeConn is a connection from some address.
+// fakeConn is a connection with a chosen remote address.
 type fakeConn struct {
 	net.Conn
 	from   string
@@ -17,16 +17,16 @@ type fakeConn struct {
 }
 
 func (f *fakeConn) RemoteAddr() net.Addr {
-	a, _ := net.ResolveTCPAddr("tcp", f.from) // nothing to resolve
+	a, _ := net.ResolveTCPAddr("tcp", f.from) // a literal IP address always resolves
 	return a
 }
 func (f *fakeConn) Close() error { f.closed = true; return nil }
 
-func TestHostOf(t *testing.T) {
+func TestHostKey_GroupsIPv6ByPrefix(t *testing.T) {
 	f := func(addr, want string) {
 		t.Helper()
 		if got := hostKey((&fakeConn{from: addr}).RemoteAddr()); got != want {
-			t.Errorf("hostOf(%s) = %s, want %s", addr, got, want)
+			t.Errorf("hostKey(%s) = %s, want %s", addr, got, want)
 		}
 	}
 	f("127.0.0.1:80", "127.0.0.1")
@@ -34,43 +34,43 @@ func TestHostOf(t *testing.T) {
 	f("[2001:db8:1:2:3::4]:80", "2001:db8:1:2::/64")
 	f("[2001:db8:1:2:ffff::4]:81", "2001:db8:1:2::/64")
 	if got := hostKey(&net.UnixAddr{Name: "x"}); got != "" {
-		t.Errorf("hostOf of a socket without an address = %q", got)
+		t.Errorf("hostKey of a socket without an address = %q", got)
 	}
 }
 
-// A host that opens silent connections does not displace other hosts.
+// A host that opens idle connections does not displace other hosts.
 func TestConnLimiter_IdleHostEvictsItself(t *testing.T) {
 	s := newConnLimiter(10, -1)
 	quiet := s.admit(&fakeConn{from: "10.0.0.1:1"})
 	s.setState(quiet, http.StateIdle)
 	for i := range 100 {
 		if s.admit(&fakeConn{from: fmt.Sprintf("10.0.0.66:%d", i+1)}) == nil {
-			t.Fatalf("connection %d is not let in", i)
+			t.Fatalf("connection %d is not admitted", i)
 		}
 	}
 	if quiet.Conn.(*fakeConn).closed {
-		t.Error("the one connection of another address was cut")
+		t.Error("the one connection of another address was evicted")
 	}
 	if s.admit(&fakeConn{from: "10.0.0.2:1"}) == nil {
-		t.Error("a third address is not let in")
+		t.Error("a third address is not admitted")
 	}
 	if got, want := s.stats(), (Stats{Clients: 10, Evicted: 92}); got != want {
 		t.Errorf("stats = %+v, want %+v", got, want)
 	}
 }
 
-func TestConnLimiter_AdmitsSparesWhenAllAreActive(t *testing.T) {
+func TestConnLimiter_AdmitsOverflowWhenAllAreActive(t *testing.T) {
 	s := newConnLimiter(4, 3)
 	for i := range 3 {
 		c := s.admit(&fakeConn{from: fmt.Sprintf("10.0.0.1:%d", i+1)})
 		if c == nil || c.isOverflow {
-			t.Fatalf("connection %d is not let in", i)
+			t.Fatalf("connection %d is not admitted", i)
 		}
 		s.setState(c, http.StateActive)
 	}
 	c := s.admit(&fakeConn{from: "10.0.0.1:9"})
 	if c == nil || !c.isOverflow {
-		t.Errorf("a fourth of one address, of at most 3: %+v, want a spare one", c)
+		t.Errorf("a fourth of one address, of at most 3: %+v, want an overflow connection", c)
 	}
 	s.mu.Lock()
 	s.markMember(c)
@@ -84,15 +84,15 @@ func TestConnLimiter_AdmitsSparesWhenAllAreActive(t *testing.T) {
 	for i := range maxOverflowConns {
 		c := s.admit(&fakeConn{from: fmt.Sprintf("10.0.0.1:%d", i+100)})
 		if c == nil {
-			t.Fatalf("spare connection %d is not let in", i)
+			t.Fatalf("overflow connection %d is not admitted", i)
 		}
 		s.setState(c, http.StateActive)
 	}
 	if s.admit(&fakeConn{from: "10.0.0.1:9999"}) != nil {
-		t.Error("more than the spare ones are let in")
+		t.Error("more than maxOverflowConns connections are admitted beyond the limit")
 	}
 	if got := s.stats(); got.Members != 0 || got.Rejected != 1 {
-		t.Errorf("%d of members, %d refused, want 0 and 1", got.Members, got.Rejected)
+		t.Errorf("%d of members, %d rejected, want 0 and 1", got.Members, got.Rejected)
 	}
 }
 
@@ -133,7 +133,7 @@ func TestConnLimiter_CountsStayConsistent(t *testing.T) {
 					if c.isMember {
 						members++
 					}
-					if c.idleElem != nil && !c.countedAsClient || c.isMember && c.countedAsClient {
+					if c.idleListElement != nil && !c.countedAsClient || c.isMember && c.countedAsClient {
 						t.Fatalf("%+v", c)
 					}
 				}

@@ -62,7 +62,7 @@ func (l *Listener) ConnState(c net.Conn, state http.ConnState) { l.connLimiter.s
 // ConnContext is the hook for http.Server.ConnContext.
 func (l *Listener) ConnContext(ctx context.Context, nc net.Conn) context.Context {
 	c, _ := unwrapConn(nc)
-	return context.WithValue(ctx, connKey{}, c)
+	return context.WithValue(ctx, connContextKey{}, c)
 }
 
 // Wrap exempts the connections of members from the limits, and rejects client requests on

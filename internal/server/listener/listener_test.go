@@ -14,12 +14,12 @@ func TestListen_OnlyLoopbackUnlessInsecure(t *testing.T) {
 		if err == nil {
 			defer l.Close()
 			if host, _, _ := net.SplitHostPort(advertise); host != want {
-				t.Errorf("listen(%+v) advertises %s, want host %s", cfg, advertise, want)
+				t.Errorf("bindSocket(%+v) advertises %s, want host %s", cfg, advertise, want)
 			}
 			return
 		}
 		if !strings.Contains(err.Error(), want) {
-			t.Errorf("listen(%+v) = %v, want %q", cfg, err, want)
+			t.Errorf("bindSocket(%+v) = %v, want %q", cfg, err, want)
 		}
 	}
 	f(Config{Address: "127.0.0.1:0"}, "127.0.0.1")
@@ -31,12 +31,12 @@ func TestListen_OnlyLoopbackUnlessInsecure(t *testing.T) {
 	f(Config{Address: "0.0.0.0:0"}, "refusing to listen")
 	f(Config{Address: "[::]:0"}, "refusing to listen")
 	f(Config{Address: "192.0.2.1:0"}, "refusing to listen")
-	f(Config{Address: "0.0.0.0:0", AllowRemote: true}, "must be given")
+	f(Config{Address: "0.0.0.0:0", AllowRemote: true}, "set the address that clients and members dial")
 	f(Config{Address: "0.0.0.0:0", AllowRemote: true, Advertise: "db-1.example:7171"}, "db-1.example")
 	f(Config{Address: "127.0.0.1"}, "missing port")
 	f(Config{Address: "127.0.0.1:0", Advertise: "db-1.example"}, "missing port")
-	f(Config{Address: "127.0.0.1:0", Advertise: ":7171"}, "names no host")
-	f(Config{Address: "127.0.0.1:0", Advertise: "0.0.0.0:7171"}, "names no host")
+	f(Config{Address: "127.0.0.1:0", Advertise: ":7171"}, "has no host")
+	f(Config{Address: "127.0.0.1:0", Advertise: "0.0.0.0:7171"}, "has no host")
 	open, err := net.Listen("tcp", "0.0.0.0:0")
 	if err != nil {
 		t.Fatal(err)

@@ -13,7 +13,7 @@ import (
 type tlsDetectingListener struct {
 	net.Listener
 	config           *tls.Config
-	timeout          time.Duration         // limits the wait for the first byte, and the handshake
+	handshakeTimeout time.Duration         // limits the wait for the first byte, and the handshake
 	onHandshakeError func(net.Addr, error) // optional callback for a failed TLS handshake
 	readyConns       chan net.Conn
 	acceptErrs       chan error      // errors of the underlying Accept; the HTTP server decides which are temporary
@@ -22,7 +22,7 @@ type tlsDetectingListener struct {
 }
 
 func newTLSDetectingListener(l net.Listener, config *tls.Config, timeout time.Duration, onHandshakeError func(net.Addr, error)) *tlsDetectingListener {
-	s := &tlsDetectingListener{Listener: l, config: config, timeout: timeout, onHandshakeError: onHandshakeError, readyConns: make(chan net.Conn), acceptErrs: make(chan error)}
+	s := &tlsDetectingListener{Listener: l, config: config, handshakeTimeout: timeout, onHandshakeError: onHandshakeError, readyConns: make(chan net.Conn), acceptErrs: make(chan error)}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	go s.acceptLoop() // runs until Close
 	return s
@@ -55,7 +55,7 @@ func (s *tlsDetectingListener) detectProtocol(c net.Conn) {
 	// the connection is discarded, so a close error does not matter
 	stopCloseOnCancel := context.AfterFunc(s.ctx, func() { _ = c.Close() })
 	first := make([]byte, 1)
-	err := c.SetReadDeadline(time.Now().Add(s.timeout))
+	err := c.SetReadDeadline(time.Now().Add(s.handshakeTimeout))
 	if err == nil {
 		_, err = c.Read(first)
 	}
@@ -83,7 +83,7 @@ func (s *tlsDetectingListener) detectProtocol(c net.Conn) {
 
 // handshake runs the TLS handshake here, because net/http would only log its error.
 func (s *tlsDetectingListener) handshake(c net.Conn) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(s.ctx, s.timeout)
+	ctx, cancel := context.WithTimeout(s.ctx, s.handshakeTimeout)
 	defer cancel()
 	secure := tls.Server(c, s.config)
 	err := secure.HandshakeContext(ctx)

@@ -42,7 +42,7 @@ func TestReader_ValidatesAndRecordsEveryQuery(t *testing.T) {
 	})
 }
 
-func TestRunStream_RetriesOnlyBeforeTheFirstPart(t *testing.T) {
+func TestRunStreamingQuery_RetriesOnlyBeforeTheFirstPart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node, forwarder := nodetest.Open(t)
 		attempts, parts := 0, 0
@@ -55,7 +55,7 @@ func TestRunStream_RetriesOnlyBeforeTheFirstPart(t *testing.T) {
 		q := window.Query{Metric: "m", Span: window.Last(time.Hour)}
 		err := runStreamingQuery(t.Context(), NewReader(node, forwarder, nil), q, time.Now(), read, func(window.Query, int) error { parts++; return nil })
 		if !errors.Is(err, raftfsm.ErrNoLeader) || attempts != 3 || parts != 1 {
-			t.Errorf("runStream = %v after %d attempts and %d parts, want ErrNoLeader, 3 and 1", err, attempts, parts)
+			t.Errorf("runStreamingQuery = %v after %d attempts and %d parts, want ErrNoLeader, 3 and 1", err, attempts, parts)
 		}
 	})
 }

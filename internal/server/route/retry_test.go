@@ -40,7 +40,7 @@ func TestRetryHints_ReachGRPCClients(t *testing.T) {
 			}
 			var delay time.Duration
 			for _, d := range got.Details() {
-				v, _ := d.Value() // nil for an unknown type
+				v, _ := d.Value() // v is nil for an unknown detail type
 				if info, ok := v.(*errdetails.RetryInfo); ok {
 					delay += info.GetRetryDelay().AsDuration()
 				}

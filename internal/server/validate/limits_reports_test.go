@@ -7,8 +7,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// reserve reserves a report for each pair of a metric and a node. commit applies those that
-// were admitted.
+// reserve reserves a liveness report for each pair of a metric and a node. commit applies the
+// admitted reports.
 func (b *backfill) reserve(pairs ...string) (commit func(), dropped int) {
 	batch := new(Batch)
 	for i := 0; i < len(pairs); i += 2 {
@@ -51,18 +51,18 @@ func TestReserveReports_YieldsToValues(t *testing.T) {
 				t.Helper()
 				metric, node := c.series(i)
 				if got := b.send([]storage.Delta{{Metric: metric, Node: node, Start: backfillNow, Count: 1}}, nil); got != want {
-					t.Errorf("%d values of series %d refused, want %d", got, i, want)
+					t.Errorf("%d values of series %d rejected, want %d", got, i, want)
 				}
 			}
 			commit, dropped := b.reserve(pairs(0, 0, 1, 2)...)
 			if dropped != 1 {
 				t.Errorf("%d reports of three series dropped, want 1", dropped)
 			}
-			b.wantDropped(1, pairs(2)...) // while the first ones are only reserved
+			b.wantDropped(1, pairs(2)...) // the first reports are reserved but not yet applied
 			value(2, 0)
 			commit()
 			value(3, 0)
-			value(0, 1) // a report gives values no place
+			value(0, 1) // a series that has only a report has no claim to capacity for values
 			b.wantDropped(1, pairs(0, 1, 2, 3, 4)...)
 			if b.limiter.reservedByReports != (limitCounts{}) {
 				t.Errorf("%v stay reserved, want nothing", b.limiter.reservedByReports)
@@ -71,7 +71,7 @@ func TestReserveReports_YieldsToValues(t *testing.T) {
 	}
 }
 
-func TestReserveReports_KeepsRoomForOtherNames(t *testing.T) {
+func TestReserveReports_KeepsCapacityForOtherNames(t *testing.T) {
 	b := newBackfill(t, Limits{Metrics: 5})
 	for i := range 6 {
 		b.wantDropped(i/4, fmt.Sprintf(`m{id="%d"}`, i), "a")

@@ -102,12 +102,12 @@ func TestLimiter_NeverExceedsAndAcceptsKnownSeries(t *testing.T) {
 					break
 				}
 				if len(b.Data.Deltas)+int(b.Data.Refused) != len(old[i]) || len(b.Data.RefusedEntries) != int(b.Data.Refused) || !slices.IsSorted(b.Data.RefusedEntries) {
-					t.Fatalf("of %d deltas %d are left and %v refused", len(old[i]), len(b.Data.Deltas), b.Data.RefusedEntries)
+					t.Fatalf("of %d deltas %d are left and %v rejected", len(old[i]), len(b.Data.Deltas), b.Data.RefusedEntries)
 				}
 				for j, d := range old[i] {
-					rejections := slices.Contains(b.Data.RefusedEntries, uint32(j))
-					if state.series[[2]string{d.Metric, d.Node}] && rejections {
-						t.Fatalf("the known series %s %s is refused", d.Metric, d.Node)
+					rejected := slices.Contains(b.Data.RefusedEntries, uint32(j))
+					if state.series[[2]string{d.Metric, d.Node}] && rejected {
+						t.Fatalf("the known series %s %s is rejected", d.Metric, d.Node)
 					}
 				}
 			}
@@ -123,14 +123,14 @@ func TestLimiter_NeverExceedsAndAcceptsKnownSeries(t *testing.T) {
 		t.Repeat(map[string]func(*rapid.T){
 			"send": func(*rapid.T) {
 				list := draw()
-				parsedMetric := true
+				allKnown := true
 				for _, b := range list {
-					parsedMetric = parsedMetric && state.producers[b.Data.Producer]
+					allKnown = allKnown && state.producers[b.Data.Producer]
 				}
 				release, err := admit(list)
 				if err != nil {
-					if code, reason := codeOf(err); parsedMetric || code != connect.CodeResourceExhausted || reason != "max_producers" {
-						t.Fatalf("admit: %v (known producers: %v)", err, parsedMetric)
+					if code, reason := codeOf(err); allKnown || code != connect.CodeResourceExhausted || reason != "max_producers" {
+						t.Fatalf("admit: %v (known producers: %v)", err, allKnown)
 					}
 					return
 				}
@@ -155,13 +155,13 @@ func TestLimiter_NeverExceedsAndAcceptsKnownSeries(t *testing.T) {
 			f.release(false)
 		}
 		if c.reservedUpperBound != (limitCounts{}) || c.reservedExact != (limitCounts{}) {
-			t.Fatalf("nothing is under way, %v and %v are reserved", c.reservedUpperBound, c.reservedExact)
+			t.Fatalf("no request is in flight, but %v and %v are reserved", c.reservedUpperBound, c.reservedExact)
 		}
 		// With nothing in flight, each limit can be filled exactly.
 		for i := range 40 {
 			b := &Batch{Data: storage.Batch{Producer: storage.ProducerID{200, byte(i)}, Deltas: []storage.Delta{{Metric: fmt.Sprint("x", i), Node: fmt.Sprint("y", i), Count: 1}}}}
 			have := displayedUsage(state)
-			room := have[metricKind] < l.Metrics && have[nodeKind] < l.Nodes && have[seriesKind] < l.Series
+			hasCapacity := have[metricKind] < l.Metrics && have[nodeKind] < l.Nodes && have[seriesKind] < l.Series
 			release, err := c.Reserve(state, []*Batch{b}, BatchField)
 			if (err == nil) != (have[producerKind] < l.Producers) {
 				t.Fatalf("admit with %v of %v: %v", have, c.limits, err)
@@ -169,7 +169,7 @@ func TestLimiter_NeverExceedsAndAcceptsKnownSeries(t *testing.T) {
 			if err != nil {
 				break
 			}
-			if (len(b.Data.Deltas) == 1) != room {
+			if (len(b.Data.Deltas) == 1) != hasCapacity {
 				t.Fatalf("admit with %v of %v leaves %d deltas", have, c.limits, len(b.Data.Deltas))
 			}
 			state.apply([]*Batch{b})
@@ -179,7 +179,7 @@ func TestLimiter_NeverExceedsAndAcceptsKnownSeries(t *testing.T) {
 }
 
 func TestBatch_FilterKeepsClientIndexes(t *testing.T) {
-	// Of seven entries 0 and 4 were left out before.
+	// Entries 0 and 4 of the client's seven entries are already rejected.
 	c := &Batch{Data: storage.Batch{Refused: 2, RefusedEntries: []uint32{0, 4}}, RejectedByReason: map[string]int{"too_new": 2}}
 	c.Rejections = []*dmtv1.Refusal{{Entry: 0, Reason: "too_new"}, {Entry: 4, Reason: "too_new"}}
 	for _, node := range []string{"1", "2", "3", "5", "6"} {
@@ -192,7 +192,7 @@ func TestBatch_FilterKeepsClientIndexes(t *testing.T) {
 		return nil
 	})
 	if want := []uint32{0, 2, 4, 6}; !slices.Equal(c.Data.RefusedEntries, want) || c.Data.Refused != 4 {
-		t.Errorf("refused %v (%d), want %v", c.Data.RefusedEntries, c.Data.Refused, want)
+		t.Errorf("rejected %v (%d), want %v", c.Data.RefusedEntries, c.Data.Refused, want)
 	}
 	var left string
 	for _, d := range c.Data.Deltas {
@@ -203,13 +203,13 @@ func TestBatch_FilterKeepsClientIndexes(t *testing.T) {
 	}
 	for i, want := range []string{"too_new", "max_nodes", "too_new", "max_nodes"} {
 		if r := c.Rejections[i]; r.Reason != want || r.Entry != uint32(2*i) {
-			t.Errorf("refusal %d = %v, want %s of entry %d", i, r, want, 2*i)
+			t.Errorf("rejection %d = %v, want %s of entry %d", i, r, want, 2*i)
 		}
 	}
 }
 
-// Forged counts cannot exhaust the cluster's total, and realistic ones never reach
-// the rate limit.
+// Forged counts cannot exhaust the cluster's total, and realistic counts never reach the rate
+// limit.
 func TestLimiter_ValueBudgetLastsForYears(t *testing.T) {
 	c := NewLimiter(Limits{})
 	now := time.Unix(0, 0)
@@ -224,24 +224,24 @@ func TestLimiter_ValueBudgetLastsForYears(t *testing.T) {
 		return err
 	}
 	if code, reason := codeOf(claim(maxBatchValues + 1)); code != connect.CodeInvalidArgument || reason != api.ReasonRange {
-		t.Errorf("a batch beyond the greatest: %v %s", code, reason)
+		t.Errorf("a batch with more than maxBatchValues: %v %s", code, reason)
 	}
-	var mayBeStored uint64
+	var ingested uint64
 	const day = 86_400
 	for range day {
-		for { // an attacker takes all there is, every second
+		for { // an abusive client takes all available tokens every second
 			if err := claim(maxBatchValues); err != nil {
 				if code, reason := codeOf(err); code != connect.CodeResourceExhausted || reason != reasonValueRate {
 					t.Fatalf("claim: %v %s", code, reason)
 				}
 				break
 			}
-			mayBeStored += maxBatchValues
+			ingested += maxBatchValues
 		}
 		now = now.Add(time.Second)
 	}
-	if years := float64(storage.MaxTotal) / float64(mayBeStored) / 365; years < 5 {
-		t.Errorf("%d values in a day: all are used up in %.1f years", mayBeStored, years)
+	if years := float64(storage.MaxTotal) / float64(ingested) / 365; years < 5 {
+		t.Errorf("%d values in a day: the total would overflow in %.1f years", ingested, years)
 	}
 	// The largest supported load continues: 100,000 sketches of 10,000 values a second.
 	for range 60 {
@@ -256,7 +256,7 @@ func TestLimiter_ValueBudgetLastsForYears(t *testing.T) {
 		b := &Batch{Data: storage.Batch{Deltas: []storage.Delta{{Count: maxBatchValues}}}}
 		release, err := c.Reserve(state, []*Batch{b}, BatchField)
 		if err != nil {
-			t.Fatalf("a batch that is never counted: %v", err)
+			t.Fatalf("a batch that is never committed: %v", err)
 		}
 		release(false)
 	}

@@ -12,8 +12,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// A sum is, to the last byte, the merge of all deltas that a batch has for one
-// bucket of a metric, whatever else is in the batch and however it is ordered.
+// Each merged sketch equals, byte for byte, the merge of all deltas of its metric and bucket in the
+// batch. The other entries and their order do not matter.
 func TestSums_EqualTheMergedDeltas(t *testing.T) {
 	v := NewValidator(storage.Cluster{ID: "c", Precision: 7, Tiers: window.ForeverTiers()}, 1000_000)
 	rnd := rand.New(rand.NewPCG(1, 2))
@@ -31,7 +31,7 @@ func TestSums_EqualTheMergedDeltas(t *testing.T) {
 			}
 			start := rnd.Int64N(3) * 10
 			if rnd.IntN(4) == 0 {
-				start = 5000 // from the future: refused
+				start = 5000 // this bucket is in the future, so the entry is rejected
 			}
 			entries = append(entries, &dmtv1.Entry{Metric: metrics[rnd.IntN(len(metrics))], Node: fmt.Sprint("n", i), Start: start, Sketch: b})
 		}
@@ -59,7 +59,8 @@ func TestSums_EqualTheMergedDeltas(t *testing.T) {
 	}
 }
 
-// A coarse sketch gets a layer from cluster format 3 on. No sum may keep it without one.
+// From cluster format 3 on, a coarse sketch becomes a layered sketch. No merged sketch may contain
+// its unlayered form.
 func TestCheck_SeparatesCoarseSketches(t *testing.T) {
 	entries := make([]*dmtv1.Entry, minSumEntries)
 	for i := range entries {

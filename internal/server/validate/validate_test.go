@@ -8,7 +8,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-func TestHashEntries_NamesTheContent(t *testing.T) {
+func TestHashEntries_IdentifiesTheContent(t *testing.T) {
 	e := func(metric, node string, start int64, sketch string) *dmtv1.Entry {
 		return &dmtv1.Entry{Metric: metric, Node: node, Start: start, Sketch: []byte(sketch)}
 	}
@@ -27,18 +27,18 @@ func TestHashEntries_NamesTheContent(t *testing.T) {
 	} {
 		h := HashEntries(entries)
 		if before, ok := seen[h]; ok {
-			t.Errorf("batches %d and %d have one hash", before, i)
+			t.Errorf("batches %d and %d have the same hash", before, i)
 		}
 		seen[h] = i
 	}
-	// The hash is stored: it may not change between versions.
+	// The hash is stored, so it must not change between releases.
 	if got, want := HashEntries([]*dmtv1.Entry{e("m", "n", 10, "sketch")}), uint64(0xed7e7951f350a970); got != want {
 		t.Errorf("hash = %#x, want %#x", got, want)
 	}
 }
 
-// The lowest wrong entry is named, however many cores look at the batch.
-func TestCheck_NamesTheFirstWrongEntry(t *testing.T) {
+// The error names the first invalid entry, however many workers validate the batch.
+func TestCheck_NamesTheFirstInvalidEntry(t *testing.T) {
 	v := NewValidator(storage.Cluster{ID: "c", Precision: 7, Tiers: window.ForeverTiers()}, 0)
 	for range 20 {
 		entries := make([]*dmtv1.Entry, 1000)
@@ -52,12 +52,12 @@ func TestCheck_NamesTheFirstWrongEntry(t *testing.T) {
 	}
 }
 
-func TestUnitHint(t *testing.T) {
+func TestTimeUnitHint_RecognisesSubsecondUnits(t *testing.T) {
 	const now = 1_800_000_000
 	f := func(start int64, want string) {
 		t.Helper()
 		if got := timeUnitHint(start, now); got != want {
-			t.Errorf("unitHint(%d) = %q, want %q", start, got, want)
+			t.Errorf("timeUnitHint(%d) = %q, want %q", start, got, want)
 		}
 	}
 	f(now, "")

@@ -10,7 +10,7 @@ import (
 )
 
 // Unlimited validation of a few large sketches would starve the heartbeats of Raft.
-func TestInChunks_LargeSketchesTakeAWorkerSlot(t *testing.T) {
+func TestForEachChunkInParallel_LargeSketchesTakeAWorkerSlot(t *testing.T) {
 	for size, want := range map[int]int{maxInlineBytes - 1: 0, maxInlineBytes: 1} {
 		got := -1
 		err := forEachChunkInParallel(t.Context(), []*dmtv1.Entry{{Sketch: make([]byte, size)}}, func(_, _ int) error { got = len(workerSlots); return nil })
@@ -20,7 +20,7 @@ func TestInChunks_LargeSketchesTakeAWorkerSlot(t *testing.T) {
 	}
 }
 
-func TestInChunks_DropsAbandonedRequests(t *testing.T) {
+func TestForEachChunkInParallel_DropsAbandonedRequests(t *testing.T) {
 	for range cap(workerSlots) {
 		workerSlots <- struct{}{}
 		t.Cleanup(func() { <-workerSlots })
@@ -28,6 +28,6 @@ func TestInChunks_DropsAbandonedRequests(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := forEachChunkInParallel(ctx, make([]*dmtv1.Entry, 1000), func(_, _ int) error { return nil }); !errors.Is(err, raftfsm.ErrOverloaded) {
-		t.Errorf("inChunks without a free slot = %v, want ErrOverloaded", err)
+		t.Errorf("forEachChunkInParallel without a free slot = %v, want ErrOverloaded", err)
 	}
 }

@@ -11,30 +11,30 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 )
 
-func TestOperate_RefusesWhatNobodyKnows(t *testing.T) {
+func TestMaintenance_RejectsUnknownIDs(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 1)
 		c := dial(t, cluster.Addr(0))
-		tracker := dmtv1connect.NewTrackerClient(c.http, "http://"+c.address)
-		peer := dmtv1connect.NewPeerClient(c.http, "http://"+c.address)
+		tracker := dmtv1connect.NewTrackerClient(c.httpClient, "http://"+c.address)
+		peer := dmtv1connect.NewPeerClient(c.httpClient, "http://"+c.address)
 		ctx := context.Background()
-		f := func(what string, err error, want string) {
+		f := func(desc string, err error, want string) {
 			t.Helper()
 			if got := rejectionOf(err).String(); got != want {
-				t.Errorf("%s: %s, want %s", what, got, want)
+				t.Errorf("%s: %s, want %s", desc, got, want)
 			}
 		}
-		nobodys := strings.Repeat("ab", 16)
-		for _, id := range []string{"", "x", strings.Repeat("g", 32), nobodys + "00"} {
+		unknownID := strings.Repeat("ab", 16)
+		for _, id := range []string{"", "x", strings.Repeat("g", 32), unknownID + "00"} {
 			_, err := tracker.Verification(ctx, connect.NewRequest(&dmtv1.VerificationRequest{Id: id}))
 			f("Verification "+id, err, "invalid_argument bad_id id")
 			_, err = peer.Verification(ctx, connect.NewRequest(&dmtv1.PeerVerificationRequest{ClusterId: cluster.Server(0).Node().ClusterID(), Id: id}))
 			f("a member's Verification "+id, err, "invalid_argument bad_id id")
 		}
-		_, err := tracker.Verification(ctx, connect.NewRequest(&dmtv1.VerificationRequest{Id: nobodys}))
-		f("Verification of nobody", err, "not_found unknown_verification id")
-		_, err = peer.Verification(ctx, connect.NewRequest(&dmtv1.PeerVerificationRequest{ClusterId: "other", Id: nobodys}))
+		_, err := tracker.Verification(ctx, connect.NewRequest(&dmtv1.VerificationRequest{Id: unknownID}))
+		f("Verification of an unknown ID", err, "not_found unknown_verification id")
+		_, err = peer.Verification(ctx, connect.NewRequest(&dmtv1.PeerVerificationRequest{ClusterId: "other", Id: unknownID}))
 		f("Verification of another cluster", err, "failed_precondition cluster_id cluster_id")
 		_, err = tracker.Compact(ctx, connect.NewRequest(&dmtv1.CompactRequest{Run: 7}))
 		f("Compact run 7", err, "not_found unknown_run run")
@@ -45,11 +45,11 @@ func TestOperate_RefusesWhatNobodyKnows(t *testing.T) {
 			_, err = tracker.Verification(ctx, connect.NewRequest(&dmtv1.VerificationRequest{Id: begun.Msg.GetId()}))
 			f("Verification", err, "ok  ")
 		}
-		for run := uint64(1); run <= 2; run++ { // the second begins a new one
+		for run := uint64(1); run <= 2; run++ { // the second request starts a new compaction
 			res, err := tracker.Compact(ctx, connect.NewRequest(&dmtv1.CompactRequest{}))
 			f("Compact", err, "ok  ")
 			if err == nil && (res.Msg.GetRun() != run || res.Msg.GetDone() && res.Msg.GetBytesBefore() == 0) {
-				t.Errorf("Compact answers %v, want run %d", res.Msg, run)
+				t.Errorf("Compact returns %v, want run %d", res.Msg, run)
 			}
 		}
 	})

@@ -44,7 +44,7 @@ func (b *backfill) apply(e *storage.Entry) {
 	}
 }
 
-// send returns how many deltas were refused.
+// send ingests deltas and reports, and returns the number of rejected deltas.
 func (b *backfill) send(deltas []storage.Delta, reports []storage.SeriesReport) uint32 {
 	batch := &Batch{Data: storage.Batch{Deltas: deltas}}
 	release, err := b.limiter.Reserve(b.db, []*Batch{batch}, BatchField)
@@ -76,7 +76,7 @@ func TestLimiter_AdmitsAYearOfRollOuts(t *testing.T) {
 					continue
 				}
 				if n := b.send(deltas, reports); n != 0 {
-					t.Fatalf("ends %v, %d days a request: %d deltas refused on day %d, want 0", ends, daysPerRequest, n, d)
+					t.Fatalf("ends %v, %d days a request: %d deltas rejected on day %d, want 0", ends, daysPerRequest, n, d)
 				}
 				deltas, reports = nil, nil
 			}
@@ -84,16 +84,16 @@ func TestLimiter_AdmitsAYearOfRollOuts(t *testing.T) {
 	}
 }
 
-func TestLimiter_RefusesAnExplodingBackfill(t *testing.T) {
+func TestLimiter_RejectsAHighCardinalityBackfill(t *testing.T) {
 	b := newBackfill(t, Limits{Series: 100})
-	var rejections uint32
+	var rejected uint32
 	for i := range int64(300) {
-		rejections += b.send([]storage.Delta{{Metric: fmt.Sprintf(`m{id="%d"}`, i), Node: "a", Start: backfillNow - 30*day + 10*i, Count: 1}}, nil)
+		rejected += b.send([]storage.Delta{{Metric: fmt.Sprintf(`m{id="%d"}`, i), Node: "a", Start: backfillNow - 30*day + 10*i, Count: 1}}, nil)
 	}
-	if alarms := b.limiter.Alarms(b.db); rejections != 200 || len(alarms) != 1 {
-		t.Errorf("%d of 300 series refused with alarms %v, want 200 and one alarm", rejections, alarms)
+	if alarms := b.limiter.Alarms(b.db); rejected != 200 || len(alarms) != 1 {
+		t.Errorf("%d of 300 series rejected with alarms %v, want 200 and one alarm", rejected, alarms)
 	}
 	if n := b.send([]storage.Delta{{Metric: "live", Node: "a", Start: backfillNow, Count: 1}}, nil); n != 0 {
-		t.Errorf("%d live series refused beside the backfill, want 0", n)
+		t.Errorf("%d live series rejected beside the backfill, want 0", n)
 	}
 }

@@ -21,9 +21,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// startClassic starts a cluster with classic histograms of one bucket, which ends at the
-// returned time. The metric "lat" has both open ends, and "closed" has none.
-func startClassic(t *testing.T) (*clustertest.Cluster, time.Time) {
+// startClassicCluster starts a cluster that holds classic histograms in one time bucket, which ends
+// at the returned time. The metric "lat" has values in both unbounded histogram buckets, and
+// "closed" has no such values.
+func startClassicCluster(t *testing.T) (*clustertest.Cluster, time.Time) {
 	t.Helper()
 	cluster := startCluster(t, 1)
 	c, end := cluster.Client(), time.Now().Truncate(time.Minute)
@@ -46,8 +47,9 @@ func startClassic(t *testing.T) (*clustertest.Cluster, time.Time) {
 	return cluster, end
 }
 
-// wantOpen checks that a response has all the texts, and no placeholder of an open end.
-func wantOpen(t *testing.T, name string, status int, body string, want ...string) {
+// wantOpenEnds checks that a response contains all texts in want, and no finite placeholder for an
+// unbounded end.
+func wantOpenEnds(t *testing.T, name string, status int, body string, want ...string) {
 	t.Helper()
 	if status != http.StatusOK || strings.Contains(body, "e+30") || strings.Contains(body, "1797693") || strings.Contains(body, "NaN") {
 		t.Errorf("%s: status %d, or an invented bound in %s", name, status, body)
@@ -59,15 +61,15 @@ func wantOpen(t *testing.T, name string, status int, body string, want ...string
 	}
 }
 
-func TestOpenEnds_OnEverySurface(t *testing.T) {
+func TestOpenEnds_InEveryAPI(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		cluster, end := startClassic(t)
+		cluster, end := startClassicCluster(t)
 		caller := dial(t, cluster.Addr(0))
 		post := func(method, request string, want ...string) {
 			t.Helper()
 			status, body := caller.post(method, request)
-			wantOpen(t, method+" "+request, status, body, want...)
+			wantOpenEnds(t, method+" "+request, status, body, want...)
 		}
 		const above = `"value":10,"lower":10,"upper":"inf","max_relative_error":null,"exact":false,"open_above":true`
 		post("Query", `{"metric":"lat","last":"1h","quantiles":[0.01,0.99],"stats":["mean"]}`, above, `"min":"-inf","max":"inf"`,
@@ -77,11 +79,11 @@ func TestOpenEnds_OnEverySurface(t *testing.T) {
 		post("QueryStream", `{"metric":"lat","last":"1h","by":"node"}`, above)
 		post("Outliers", `{"metric":"lat","last":"1h"}`, above, `"lower":"-inf"`, `"resolutions"`)
 
-		g := grafana{t, "http://" + cluster.Addr(0), httpClient(t)}
+		g := grafanaClient{t, "http://" + cluster.Addr(0), httpClient(t)}
 		promql := func(query string, want ...string) {
 			t.Helper()
-			status, body := g.ask(http.MethodGet, "query", fmt.Sprint("time=", end.Unix(), "&query=", url.QueryEscape(query)))
-			wantOpen(t, query, status, body, want...)
+			status, body := g.call(http.MethodGet, "query", fmt.Sprint("time=", end.Unix(), "&query=", url.QueryEscape(query)))
+			wantOpenEnds(t, query, status, body, want...)
 		}
 		promql(`histogram_quantile(0.4, sum by (le) (rate(lat_bucket[1m])))`, `"3.333333333333333`, "100 % came in explicit buckets")
 		promql(`histogram_quantile(0.05, sum(rate(lat[1m])))`, `"1"]`)
@@ -95,17 +97,18 @@ func TestOpenEnds_OnEverySurface(t *testing.T) {
 		promql(`sum(increase(lat[1m]))`, `[[0,"-Inf","2","10"],[0,"2","2.5","20"],[0,"2.5","5","30"],[0,"10","+Inf","40"]]`)
 
 		status, body := caller.get("/metric?metric=lat&p99=on")
-		wantOpen(t, "page", status, body, `<td>p99</td><td class="n">above 10</td><td class="n">10</td><td class="n">inf</td>`,
+		wantOpenEnds(t, "page", status, body, `<td>p99</td><td class="n">above 10</td><td class="n">10</td><td class="n">inf</td>`,
 			"Minimum: at most 2. Maximum: above 10.", "p99 above 10", "&#34;above 10&#34;", `,40"`, "the median of all lies at or above 2.",
 			"100 % came in explicit buckets; see docs/histograms.md#narrowing-an-interval")
 	})
 }
 
-// Clients that predate open ends and encoding 2 reject infinite ends and layered sketches.
+// Clients that predate unbounded intervals and sketch encoding 2 reject infinite bounds and layered
+// sketches, so the server converts both.
 func TestOpenEnds_OlderClients(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		cluster, _ := startClassic(t)
+		cluster, _ := startClassicCluster(t)
 		base, q := "http://"+cluster.Addr(0), &dmtv1.QueryRequest{Metric: "lat", Last: "1h", Quantiles: []float64{0, 1}}
 		binary := dmtv1connect.NewTrackerClient(httpClient(t), base)
 		res, err := binary.Query(t.Context(), connect.NewRequest(q))
@@ -127,7 +130,7 @@ func TestOpenEnds_OlderClients(t *testing.T) {
 		}
 		fromBinary, _ := api.AnswerFromProto(res.Msg)
 		if fromText, err := api.AnswerFromProto(text.Msg); err != nil || !reflect.DeepEqual(fromText, fromBinary) {
-			t.Errorf("answer in JSON = %+v, %v; want %+v", fromText, err, fromBinary)
+			t.Errorf("response in JSON = %+v, %v; want %+v", fromText, err, fromBinary)
 		}
 
 		stream, err := binary.Sketches(t.Context(), connect.NewRequest(&dmtv1.SketchesRequest{Metric: "closed"}))
@@ -141,7 +144,7 @@ func TestOpenEnds_OlderClients(t *testing.T) {
 		}
 		status, body := dial(t, cluster.Addr(0)).post("Sketches", `{"metric":"lat","last":"1h"}`)
 		if status == http.StatusOK || !strings.Contains(body, `"reason":"client_too_old"`) || !strings.Contains(body, "buckets of lat, node a") {
-			t.Errorf("open sketch for encoding 1: %d %s, want a refusal that names it", status, body)
+			t.Errorf("open sketch for encoding 1: %d %s, want a rejection that names it", status, body)
 		}
 		for part, err := range cluster.Client().Sketches(t.Context(), window.Query{Metric: "lat"}) {
 			if err != nil || !part[0].Sketch.Layered() {

@@ -15,13 +15,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-func TestSettled_SaysWhichBatchesAreCounted(t *testing.T) {
+func TestSettled_ReturnsResolvedSequenceNumbers(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 1)
 		tracker := dial(t, cluster.Addr(0)).tracker()
 		for _, seq := range []uint64{1, 2, 5} {
-			if _, err := tracker.Ingest(t.Context(), ingest(batchOf(1, seq, entry(t, "m", "a", 1)))); err != nil {
+			if _, err := tracker.Ingest(t.Context(), ingestRequest(batchOf(1, seq, entry(t, "m", "a", 1)))); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -44,15 +44,15 @@ func TestSettled_SaysWhichBatchesAreCounted(t *testing.T) {
 	})
 }
 
-// TestIngest_SalvagedBatchKeepsItsHash hands in what a log has of a batch, and then
-// the batch itself, as its producer may after all.
+// The test resubmits a batch as salvaged from a log, and then sends the original batch, as its
+// producer still might. The original must be recognised as a duplicate.
 func TestIngest_SalvagedBatchKeepsItsHash(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 1, clustertest.Options{Raft: raftfsm.Options{Tiers: window.StandardTiers()}})
 		tracker := dial(t, cluster.Addr(0)).tracker()
 		send := func(b *dmtv1.Batch) string {
-			res, err := tracker.Ingest(t.Context(), ingest(b))
+			res, err := tracker.Ingest(t.Context(), ingestRequest(b))
 			if err != nil {
 				return rejectionOf(err).String()
 			}
@@ -65,10 +65,10 @@ func TestIngest_SalvagedBatchKeepsItsHash(t *testing.T) {
 		for _, e := range now {
 			e.Start = time.Now().Unix() / 10 * 10
 		}
-		f := func(what string, b *dmtv1.Batch, want string) {
+		f := func(desc string, b *dmtv1.Batch, want string) {
 			t.Helper()
 			if got := send(b); got != want {
-				t.Errorf("%s: %s, want %s", what, got, want)
+				t.Errorf("%s: %s, want %s", desc, got, want)
 			}
 		}
 		whole := batchOf(1, 1, old, now[0], now[1])
@@ -79,7 +79,8 @@ func TestIngest_SalvagedBatchKeepsItsHash(t *testing.T) {
 		f("the producer", whole, "DUPLICATE accepted 2 refused 1 listed 0")
 		f("another batch", batchOf(1, 1, now[0]), "already_exists conflict batches[0]")
 
-		late := batchOf(1, 2, old, now[0]) // which was in time when it was counted first
+		// the old entry was within the retention when the batch was first ingested
+		late := batchOf(1, 2, old, now[0])
 		late.Salvaged = &dmtv1.Salvaged{Hash: 7, Refused: 3}
 		f("late", late, "APPLIED accepted 1 refused 4 listed 1")
 		late.Salvaged.Refused = api.MaxBatchEntries

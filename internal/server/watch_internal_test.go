@@ -8,9 +8,9 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
-// A consumer that lets an answer wait for longer than answers are apart is told
-// with the next one.
-func TestWatch_MarksTheGapBehindASlowConsumer(t *testing.T) {
+// If a client takes longer than the watch interval to read a result, the next result is marked with
+// Gap.
+func TestWatch_MarksAGapAfterASlowSend(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var got []bool
 		var takes time.Duration
@@ -29,7 +29,7 @@ func TestWatch_MarksTheGapBehindASlowConsumer(t *testing.T) {
 		want := []bool{false, false, false, true, false}
 		for i := range want {
 			if got[i] != want[i] {
-				t.Errorf("answer %d: gap %v, want %v", i, got[i], want[i])
+				t.Errorf("response %d: gap %v, want %v", i, got[i], want[i])
 			}
 		}
 	})
@@ -47,6 +47,6 @@ func TestWatches_AreBounded(t *testing.T) {
 	}
 	w.release()
 	if err := w.acquire(maxWatches, "watches"); err != nil {
-		t.Errorf("after one has left: %v", err)
+		t.Errorf("acquire after a release: %v", err)
 	}
 }

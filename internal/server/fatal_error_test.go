@@ -9,12 +9,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// A member whose disk is broken answers nobody, and says why it stopped.
-func TestFail_CutsEverybodyOff(t *testing.T) {
+// A member whose disk is broken closes all connections, and reports why it stopped.
+func TestFatalError_ClosesAllConnections(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		onFatal := make(chan error, 2)
-		srv, network := startSingle(t)
+		srv, network := startSingleMember(t)
 		client := &http.Client{Transport: &http.Transport{DialContext: network.DialContext}}
 		get := func() error {
 			res, err := client.Get("http://" + srv.Addr() + "/healthz")
@@ -42,15 +42,15 @@ func TestFail_CutsEverybodyOff(t *testing.T) {
 			t.Errorf("Err = %v, want %v", err, broken)
 		}
 		if err := <-onFatal; !errors.Is(err, broken) {
-			t.Errorf("OnFatal was told %v, want %v", err, broken)
+			t.Errorf("OnFatal received %v, want %v", err, broken)
 		}
-		srv.recordFatalError(errors.New("another")) // the first one stays
+		srv.recordFatalError(errors.New("another")) // the first error is kept
 		if err := srv.Err(); !errors.Is(err, broken) {
 			t.Errorf("Err = %v after another failure, want %v", err, broken)
 		}
 		synctest.Wait()
 		if get() == nil {
-			t.Fatal("the broken member answers")
+			t.Fatal("the broken member still responds")
 		}
 		if err := srv.Shutdown(t.Context()); err != nil {
 			t.Errorf("Shutdown: %v", err)
