@@ -70,7 +70,7 @@ func (s *Server) localStatus() *dmtv1.StatusResponse {
 		Term: st.Term, AppliedIndex: st.AppliedIndex, CommitIndex: st.CommitIndex, Clock: clockToProto(st.ClockMs),
 		Precision: uint32(st.Precision), Tiers: api.TiersToProto(st.Tiers), Members: membersToProto(st.Members),
 		Alarms: st.Alarms, AlarmDetails: alarmsToProto(st.AlarmDetails), DataBytes: st.DataBytes, HeadBytes: st.HeadBytes, Version: s.version,
-		ClusterFormat: uint32(st.ClusterFormat), Quarantines: uint32(st.Quarantines), HeldBack: gatedFeaturesToProto(st.HeldBack), Limits: s.cardinalityLimiter.Usage(s.node.Store()),
+		ClusterFormat: uint32(st.ClusterFormat), Quarantines: uint32(st.Quarantines), HeldBack: heldBackEntryKindsToProto(st.HeldBack), Limits: s.cardinalityLimiter.Usage(s.node.Store()),
 	}
 	for _, h := range st.LogHolds {
 		res.LogHolds = append(res.LogHolds, &dmtv1.LogHold{Member: h.Member, Bytes: h.Bytes, LimitBytes: h.LimitBytes})
@@ -123,7 +123,7 @@ func alarmsToProto(list []raftfsm.Alarm) []*dmtv1.AlarmDetail {
 	return out
 }
 
-func gatedFeaturesToProto(list []raftfsm.HeldBack) []*dmtv1.HeldBack {
+func heldBackEntryKindsToProto(list []raftfsm.HeldBack) []*dmtv1.HeldBack {
 	out := make([]*dmtv1.HeldBack, len(list))
 	for i, h := range list {
 		out[i] = &dmtv1.HeldBack{Entry: h.Entry, Members: h.Members}

@@ -21,12 +21,12 @@ import (
 // slowly is disconnected.
 const sendTimeout = 30 * time.Second
 
-// streamLimiter counts the open streaming RPCs of one kind.
-type streamLimiter struct{ openCount atomic.Int64 }
+// streamingRPCLimiter counts the open streaming RPCs of one kind.
+type streamingRPCLimiter struct{ openCount atomic.Int64 }
 
 // acquire counts a new streaming RPC, or fails if limit RPCs are already open. noun names the kind
 // of RPC in the error.
-func (l *streamLimiter) acquire(limit int64, noun string) error {
+func (l *streamingRPCLimiter) acquire(limit int64, noun string) error {
 	if l.openCount.Add(1) <= limit {
 		return nil
 	}
@@ -35,7 +35,7 @@ func (l *streamLimiter) acquire(limit int64, noun string) error {
 	return api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooMany, "", fmt.Sprint(limit)), "%d %s are open on this member, which is the limit; try another member", limit, noun)
 }
 
-func (l *streamLimiter) release() { l.openCount.Add(-1) }
+func (l *streamingRPCLimiter) release() { l.openCount.Add(-1) }
 
 // withShutdownCancel returns a context that also ends when the server shuts down.
 func (s *Server) withShutdownCancel(ctx context.Context) (context.Context, context.CancelFunc) {

@@ -32,8 +32,8 @@ func (o *Options) tlsPolicy() tlsPolicy {
 	return tlsPolicy{o.Certificates, o.MemberSecret, o.PlainText}
 }
 
-// dialIdentity returns the identity for connections to members, or nil for plain text.
-func (p tlsPolicy) dialIdentity() *certs.Pair {
+// dialCertificate returns the identity for connections to members, or nil for plain text.
+func (p tlsPolicy) dialCertificate() *certs.Pair {
 	switch {
 	case p.certificates != nil && p.plainTextPolicy != PlainDialed:
 		return p.certificates
@@ -101,9 +101,9 @@ func (s *Server) hasUnprotectedMemberRoutes() bool {
 	return !s.tlsPolicy.requiresMemberTLS() && s.auth.HasTokens()
 }
 
-// warnIfUnprotected logs unprotectedWarning once if members are not authenticated: at startup if
+// warnIfMemberRoutesUnprotected logs unprotectedWarning once if members are not authenticated: at startup if
 // the cluster has tokens, or else when the first token appears.
-func (s *Server) warnIfUnprotected() {
+func (s *Server) warnIfMemberRoutesUnprotected() {
 	if s.tlsPolicy.requiresMemberTLS() {
 		return
 	}

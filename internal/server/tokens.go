@@ -51,7 +51,7 @@ func (s *Server) SetToken(ctx context.Context, req *connect.Request[dmtv1.SetTok
 	if req.Msg.GetRotate() && !s.node.FormatEnabled(storage.ClusterFormat1) {
 		list := s.node.Store().Tokens()
 		if at := slices.IndexFunc(list, func(t storage.Token) bool { return t.Name == req.Msg.GetToken().GetName() }); at >= 0 {
-			if err := checkNotExpired(list[at], s.node.Now()); err != nil {
+			if err := checkTokenNotExpired(list[at], s.node.Now()); err != nil {
 				return nil, err
 			}
 		}
@@ -93,7 +93,7 @@ func (s *Server) setToken(ctx context.Context, r *dmtv1.SetTokenRequest, replace
 	case at < 0 && len(list) >= storage.MaxTokens:
 		return nil, api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooMany, "token", fmt.Sprint(storage.MaxTokens)), "the cluster has %d tokens, which is the limit: revoke some", len(list))
 	default:
-		if next, err = newToken(r.GetToken(), now); err != nil {
+		if next, err = validateNewToken(r.GetToken(), now); err != nil {
 			return nil, err
 		}
 		next.Secrets = []storage.Secret{secret}
@@ -123,7 +123,7 @@ func rotatedToken(t storage.Token, secret storage.Secret, r *dmtv1.SetTokenReque
 	t.Secrets = []storage.Secret{old, secret}
 	expires := r.GetToken().GetExpires()
 	if expires == nil {
-		return t, checkNotExpired(t, now)
+		return t, checkTokenNotExpired(t, now)
 	}
 	if t.CreatedMs, t.ExpiresMs = now.UnixMilli(), expires.AsTime().UnixMilli(); t.ExpiresMs <= t.CreatedMs {
 		return t, &window.InputError{Field: "token.expires", Reason: api.ReasonRange, Message: "the expiry time is in the past"}
@@ -131,8 +131,8 @@ func rotatedToken(t storage.Token, secret storage.Secret, r *dmtv1.SetTokenReque
 	return t, nil
 }
 
-// checkNotExpired rejects the rotation of an expired token.
-func checkNotExpired(t storage.Token, now time.Time) error {
+// checkTokenNotExpired rejects the rotation of an expired token.
+func checkTokenNotExpired(t storage.Token, now time.Time) error {
 	if t.ExpiresMs == 0 || t.ExpiresMs > now.UnixMilli() {
 		return nil
 	}
@@ -140,8 +140,8 @@ func checkNotExpired(t storage.Token, now time.Time) error {
 		"token %q %s, so a new secret would not work: rotate it with a new expiry (--expires)", t.Name, describeExpiry(time.UnixMilli(t.ExpiresMs), now))
 }
 
-// newToken validates a requested token and converts it to its stored form, without a secret.
-func newToken(t *dmtv1.Token, now time.Time) (storage.Token, error) {
+// validateNewToken validates a requested token and converts it to its stored form, without a secret.
+func validateNewToken(t *dmtv1.Token, now time.Time) (storage.Token, error) {
 	next := storage.Token{Name: t.GetName(), Role: t.GetRole(), Metrics: t.GetMetrics(), Nodes: t.GetNodes(), CreatedMs: now.UnixMilli()}
 	fail := func(field, message, limit string) (storage.Token, error) {
 		return next, &window.InputError{Field: "token." + field, Reason: api.ReasonRange, Message: message, Limit: limit}

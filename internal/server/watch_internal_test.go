@@ -36,7 +36,7 @@ func TestWatch_MarksAGapAfterASlowSend(t *testing.T) {
 }
 
 func TestWatches_AreBounded(t *testing.T) {
-	var w streamLimiter
+	var w streamingRPCLimiter
 	for range maxWatches {
 		if err := w.acquire(maxWatches, "watches"); err != nil {
 			t.Fatal(err)

@@ -110,7 +110,7 @@ func writeRemoteWriteV2Response(w http.ResponseWriter, r *http.Request, body []b
 		w.Header().Set(name, strconv.FormatUint(result.Uvarint(name), 10))
 	}
 	if result.Err != nil {
-		return fmt.Errorf("read the leader's response: %w", result.Err)
+		return fmt.Errorf("decode the leader's response to a remote write: %w", result.Err)
 	}
 	return writeRemoteWriteResponse(w, r, result.Rest)
 }

@@ -133,7 +133,7 @@ func advertisedAddress(bound net.Addr, cfg Config) (string, error) {
 	}
 	host, port, err := net.SplitHostPort(cfg.Advertise)
 	if err != nil {
-		return "", fmt.Errorf("server: advertise %q: %w", cfg.Advertise, err)
+		return "", fmt.Errorf("server: advertise address %q: %w", cfg.Advertise, err)
 	}
 	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
 		return "", fmt.Errorf("server: advertise %q: the address has no host that others can dial", cfg.Advertise)
@@ -152,7 +152,7 @@ func advertisedAddress(bound net.Addr, cfg Config) (string, error) {
 func checkLoopback(ctx context.Context, address string) error {
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {
-		return fmt.Errorf("server: listen %q: %w", address, err)
+		return fmt.Errorf("server: listen address %q: %w", address, err)
 	}
 	if host == "" {
 		return errNotLoopback(address)
@@ -165,7 +165,7 @@ func checkLoopback(ctx context.Context, address string) error {
 	}
 	addresses, err := net.DefaultResolver.LookupIPAddr(ctx, host)
 	if err != nil {
-		return fmt.Errorf("server: listen %q: %w", address, err)
+		return fmt.Errorf("server: listen address %q: %w", address, err)
 	}
 	for _, a := range addresses {
 		if !a.IP.IsLoopback() {

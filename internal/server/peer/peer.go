@@ -76,7 +76,7 @@ func (p *Pool) Close() { p.httpClient.CloseIdleConnections() }
 // Clients returns the clients of a member.
 func (p *Pool) Clients(address string) (*Clients, error) {
 	if _, _, err := net.SplitHostPort(address); err != nil {
-		return nil, fmt.Errorf("address of member %q: %w", address, err)
+		return nil, fmt.Errorf("parse member address %q: %w", address, err)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -51,12 +51,12 @@ type requestRecord struct {
 	rejectedPoints intake.Tally
 }
 
-type recordKey struct{}
+type recordContextKey struct{}
 
 // recordFromContext returns the record of a request. Outside a request, it returns a new record
 // that is never reported.
 func recordFromContext(ctx context.Context) *requestRecord {
-	if r, ok := ctx.Value(recordKey{}).(*requestRecord); ok {
+	if r, ok := ctx.Value(recordContextKey{}).(*requestRecord); ok {
 		return r
 	}
 	return &requestRecord{}
@@ -113,16 +113,16 @@ func (p *Reporter) Wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		rec := &requestRecord{source: Source{Protocol: "unknown", Client: r.RemoteAddr}}
 		response := &statusRecorder{ResponseWriter: w}
-		next.ServeHTTP(response, r.WithContext(context.WithValue(r.Context(), recordKey{}, rec)))
+		next.ServeHTTP(response, r.WithContext(context.WithValue(r.Context(), recordContextKey{}, rec)))
 		for _, rejected := range rec.rejections(response) {
-			p.report(r.URL.Path, rec.source, rejected)
+			p.countAndLog(r.URL.Path, rec.source, rejected)
 		}
 	})
 }
 
 // ReportHandshake reports a connection that failed before it could carry a request.
 func (p *Reporter) ReportHandshake(client net.Addr, err error) {
-	p.report("", Source{Protocol: "tls", Client: client.String()}, intake.Rejected{Reason: "handshake", Message: err.Error()})
+	p.countAndLog("", Source{Protocol: "tls", Client: client.String()}, intake.Rejected{Reason: "handshake", Message: err.Error()})
 }
 
 // rejections returns the rejections of a finished request, one for each reason.
@@ -145,7 +145,7 @@ func (r *requestRecord) rejections(response *statusRecorder) intake.Tally {
 	return nil
 }
 
-func (p *Reporter) report(path string, s Source, rejected intake.Rejected) {
+func (p *Reporter) countAndLog(path string, s Source, rejected intake.Rejected) {
 	labels := Labels{Protocol: s.Protocol, Reason: p.limitReasonLabel(rejected.Reason), Write: s.Write}
 	p.countRejection(labels, rejected.Count)
 	suppressed, ok := p.allowLog(labels)

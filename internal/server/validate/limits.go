@@ -101,8 +101,8 @@ type Limiter struct {
 	mu                 sync.Mutex  // guards the fields below
 	reservedUpperBound limitCounts // worst-case additions of requests in flight that were admitted far below the limits
 	reservedExact      limitCounts // exact additions of requests in flight that were admitted near a limit
-	lastRefillAt       time.Time   // time of the last refill of valueTokens
-	valueTokens        uint64      // tokens left in the bucket that limits the rate of values
+	lastRefillAt       time.Time   // time of the last refill of valueRateTokens
+	valueRateTokens    uint64      // tokens left in the bucket that limits the rate of values
 
 	reportsMu         sync.Mutex  // guards reservedByReports; never held together with mu
 	reservedByReports limitCounts // additions of the liveness reports in flight
@@ -110,7 +110,7 @@ type Limiter struct {
 
 // NewLimiter returns a Limiter with nothing reserved.
 func NewLimiter(limits Limits) *Limiter {
-	l := &Limiter{now: time.Now, valueTokens: maxValueBurst}
+	l := &Limiter{now: time.Now, valueRateTokens: maxValueBurst}
 	l.lastRefillAt = l.now()
 	for k, limit := range []struct{ configured, defaultValue int64 }{
 		{limits.Producers, DefaultMaxProducers}, {limits.Metrics, DefaultMaxMetrics}, {limits.Nodes, DefaultMaxNodes},
@@ -140,9 +140,9 @@ type State interface {
 	MostLabelled() (name string, metrics int)
 }
 
-// displayedUsage returns the usage of each limit as shown by status and alarms. It excludes the
+// usageForStatus returns the usage of each limit as shown by status and alarms. It excludes the
 // streams that can be evicted for new streams.
-func displayedUsage(s State) limitCounts {
+func usageForStatus(s State) limitCounts {
 	c := usageFromCensus(s, s.Census())
 	c[streamKind] = int64(s.LiveStreams())
 	return c
@@ -170,12 +170,12 @@ func (l *Limiter) Reserve(state State, batches []*Batch, field func(i int) strin
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.takeValueTokens(values); err != nil {
+	if err := l.takeValueRateTokens(values); err != nil {
 		return nil, err
 	}
 	refund := func(mayBeStored bool) {
 		if !mayBeStored {
-			l.valueTokens = min(maxValueBurst, l.valueTokens+values)
+			l.valueRateTokens = min(maxValueBurst, l.valueRateTokens+values)
 		}
 	}
 	have := usageAt(state, oldestDeltaStart(batches))
@@ -247,22 +247,22 @@ func (l *Limiter) isFarBelowLimits(have, upper limitCounts) bool {
 	return true
 }
 
-// takeValueTokens takes n tokens from the bucket that limits the rate of values. The caller holds
+// takeValueRateTokens takes n tokens from the bucket that limits the rate of values. The caller holds
 // mu.
-func (l *Limiter) takeValueTokens(n uint64) error {
+func (l *Limiter) takeValueRateTokens(n uint64) error {
 	now := l.now()
 	if d := now.Sub(l.lastRefillAt); d > 0 {
 		// Cap the elapsed time at the time of a full refill, to avoid overflow.
 		ms := min(uint64(d.Milliseconds()), 1000*(maxValueBurst/maxValuesPerSecond)+1)
-		l.valueTokens = min(maxValueBurst, l.valueTokens+ms*(maxValuesPerSecond/1000))
+		l.valueRateTokens = min(maxValueBurst, l.valueRateTokens+ms*(maxValuesPerSecond/1000))
 		l.lastRefillAt = l.lastRefillAt.Add(time.Duration(d.Milliseconds()) * time.Millisecond)
 	}
-	if n <= l.valueTokens {
-		l.valueTokens -= n
+	if n <= l.valueRateTokens {
+		l.valueRateTokens -= n
 		return nil
 	}
 	d := api.Detail(reasonValueRate, "batches", fmt.Sprint(maxValuesPerSecond))
-	d.RetryAfterMs = int64(min(10_000, (n-l.valueTokens)/(maxValuesPerSecond/1000)+1))
+	d.RetryAfterMs = int64(min(10_000, (n-l.valueRateTokens)/(maxValuesPerSecond/1000)+1))
 	return api.Error(connect.CodeResourceExhausted, d, "rate limit of %d values a second exceeded: a higher rate would overflow the cluster's value count within a few years", maxValuesPerSecond)
 }
 
@@ -293,8 +293,8 @@ type exactLimitCheck struct {
 	reservedByOthers limitCounts           // capacity that other requests have reserved
 	usageByTime      map[int64]limitCounts // cached results of usageAt, keyed by data time
 	// data times of the metrics, nodes and series that this request adds, in ascending order
-	addedDataTimes [numLimitKinds][]int64
-	addedCounts    limitCounts // capacity that this request has taken so far
+	addedSeriesTimesByKind [numLimitKinds][]int64
+	addedCounts            limitCounts // capacity that this request has taken so far
 	// the items that this request adds, keyed by a letter for their kind followed by their name
 	addedKeys map[string]bool
 }
@@ -365,8 +365,8 @@ func (r *exactLimitCheck) checkDelta(d *storage.Delta) *dmtv1.Refusal {
 	for k := metricKind; k <= seriesKind; k++ {
 		if isNew[k] {
 			r.recordAddition(k, keys[k])
-			at, _ := slices.BinarySearch(r.addedDataTimes[k], d.Start+1)
-			r.addedDataTimes[k] = slices.Insert(r.addedDataTimes[k], at, d.Start)
+			at, _ := slices.BinarySearch(r.addedSeriesTimesByKind[k], d.Start+1)
+			r.addedSeriesTimesByKind[k] = slices.Insert(r.addedSeriesTimesByKind[k], at, d.Start)
 		}
 	}
 	return nil
@@ -395,8 +395,8 @@ func (r *exactLimitCheck) usageAt(t int64) limitCounts {
 
 // addedCountAt returns how many additions of this request count as live for data with timestamp t.
 func (r *exactLimitCheck) addedCountAt(k limitKind, t int64) int64 {
-	older, _ := slices.BinarySearch(r.addedDataTimes[k], storage.AliveFrom(t))
-	return int64(len(r.addedDataTimes[k]) - older)
+	older, _ := slices.BinarySearch(r.addedSeriesTimesByKind[k], storage.AliveFrom(t))
+	return int64(len(r.addedSeriesTimesByKind[k]) - older)
 }
 
 func (r *exactLimitCheck) recordAddition(k limitKind, key string) {
@@ -420,7 +420,7 @@ const alarmFifths = 4
 
 // Alarms returns an alarm for each limit that is nearly reached.
 func (l *Limiter) Alarms(s State) (list []raftfsm.Alarm) {
-	for k, n := range displayedUsage(s) {
+	for k, n := range usageForStatus(s) {
 		if limit := l.limits[k]; n >= limit-limit/5*(5-alarmFifths) {
 			text := fmt.Sprintf("%d %s of at most %d: new ones are rejected at the limit; see --max-%s of dmt serve", n, limitNames[k], limit, limitNames[k])
 			if name, labelSets := s.MostLabelled(); limitKind(k) == metricKind && labelSets > 1 {
@@ -434,7 +434,7 @@ func (l *Limiter) Alarms(s State) (list []raftfsm.Alarm) {
 
 // Usage returns each limit with its current usage. A disabled limit is 0.
 func (l *Limiter) Usage(s State) []*dmtv1.Limit {
-	have := displayedUsage(s)
+	have := usageForStatus(s)
 	list := make([]*dmtv1.Limit, numLimitKinds)
 	for k := range numLimitKinds {
 		list[k] = &dmtv1.Limit{Name: limitNames[k], Used: uint64(have[k])}

@@ -114,7 +114,7 @@ func TestLimiter_NeverExceedsAndAcceptsKnownSeries(t *testing.T) {
 			return release, err
 		}
 		check := func() {
-			for k, n := range displayedUsage(state) {
+			for k, n := range usageForStatus(state) {
 				if n > c.limits[k] {
 					t.Fatalf("%d %s, at most %d", n, limitNames[k], c.limits[k])
 				}
@@ -160,7 +160,7 @@ func TestLimiter_NeverExceedsAndAcceptsKnownSeries(t *testing.T) {
 		// With nothing in flight, each limit can be filled exactly.
 		for i := range 40 {
 			b := &Batch{Data: storage.Batch{Producer: storage.ProducerID{200, byte(i)}, Deltas: []storage.Delta{{Metric: fmt.Sprint("x", i), Node: fmt.Sprint("y", i), Count: 1}}}}
-			have := displayedUsage(state)
+			have := usageForStatus(state)
 			hasCapacity := have[metricKind] < l.Metrics && have[nodeKind] < l.Nodes && have[seriesKind] < l.Series
 			release, err := c.Reserve(state, []*Batch{b}, BatchField)
 			if (err == nil) != (have[producerKind] < l.Producers) {

@@ -19,8 +19,8 @@ const (
 	maxSums = 8
 )
 
-// batchMerger merges the sketches of a batch by metric and bucket while they are validated.
-type batchMerger struct {
+// batchSketchMerger merges the sketches of a batch by metric and bucket while they are validated.
+type batchSketchMerger struct {
 	sumIndexByEntry []int8 // for each entry, its index in bucketSums, or -1 if the entry is not merged
 
 	mu         sync.Mutex // guards bucketSums
@@ -40,9 +40,9 @@ func newAccumulator(precision int) *sketch.Accumulator {
 	return acc
 }
 
-// newBatchMerger selects the buckets that have at least minSumEntries entries of one metric. It
+// newBatchSketchMerger selects the buckets that have at least minSumEntries entries of one metric. It
 // returns nil if no bucket has that many.
-func newBatchMerger(entries []*dmtv1.Entry) *batchMerger {
+func newBatchSketchMerger(entries []*dmtv1.Entry) *batchSketchMerger {
 	if len(entries) < minSumEntries {
 		return nil
 	}
@@ -58,7 +58,7 @@ func newBatchMerger(entries []*dmtv1.Entry) *batchMerger {
 		}
 		found[b].entryCount++
 	}
-	s := &batchMerger{sumIndexByEntry: make([]int8, len(entries))}
+	s := &batchSketchMerger{sumIndexByEntry: make([]int8, len(entries))}
 	for i, e := range entries {
 		b := found[bucket{e.GetMetric(), e.GetStart()}]
 		s.sumIndexByEntry[i] = -1
@@ -77,16 +77,16 @@ func newBatchMerger(entries []*dmtv1.Entry) *batchMerger {
 	return s
 }
 
-// workerMerger holds the partial merged sketches of one validation worker.
-type workerMerger struct {
-	*batchMerger
+// workerSketchMerger holds the partial merged sketches of one validation worker.
+type workerSketchMerger struct {
+	*batchSketchMerger
 	precision    int
 	accumulators [maxSums]*sketch.Accumulator
 }
 
 // accumulatorFor returns the accumulator for an entry, or nil if the entry's bucket is not merged.
-func (s *workerMerger) accumulatorFor(entry int) *sketch.Accumulator {
-	if s.batchMerger == nil || s.sumIndexByEntry[entry] < 0 {
+func (s *workerSketchMerger) accumulatorFor(entry int) *sketch.Accumulator {
+	if s.batchSketchMerger == nil || s.sumIndexByEntry[entry] < 0 {
 		return nil
 	}
 	acc := &s.accumulators[s.sumIndexByEntry[entry]]
@@ -97,8 +97,8 @@ func (s *workerMerger) accumulatorFor(entry int) *sketch.Accumulator {
 }
 
 // mergeIntoBatch adds the worker's partial sketches to the merged sketches of the batch.
-func (s *workerMerger) mergeIntoBatch() {
-	if s.batchMerger == nil {
+func (s *workerSketchMerger) mergeIntoBatch() {
+	if s.batchSketchMerger == nil {
 		return
 	}
 	s.mu.Lock()
@@ -118,7 +118,7 @@ func (s *workerMerger) mergeIntoBatch() {
 // encodeSums returns the merged sketches for the log entry. It omits the merged sketch of a bucket
 // in three cases: the bucket was rejected; the sketch is incomplete because entries spell the
 // metric differently; or validation re-encoded one of the bucket's sketches.
-func (s *batchMerger) encodeSums(entries []*dmtv1.Entry, deltas []storage.Delta, rejections []*dmtv1.Refusal) (list []storage.Sum) {
+func (s *batchSketchMerger) encodeSums(entries []*dmtv1.Entry, deltas []storage.Delta, rejections []*dmtv1.Refusal) (list []storage.Sum) {
 	if s == nil {
 		return nil
 	}

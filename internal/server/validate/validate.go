@@ -116,10 +116,10 @@ func (v *Validator) Check(ctx context.Context, b *dmtv1.Batch, n int) (Batch, er
 	entries := b.GetEntries()
 	deltas := make([]storage.Delta, len(entries))
 	rejections := make([]*dmtv1.Refusal, len(entries))
-	sums := newBatchMerger(entries)
+	sums := newBatchSketchMerger(entries)
 	if err := forEachChunkInParallel(ctx, entries, func(from, to int) error {
 		parsedMetric := v.lastParsedMetric
-		merged := workerMerger{batchMerger: sums, precision: v.Precision}
+		merged := workerSketchMerger{batchSketchMerger: sums, precision: v.Precision}
 		defer merged.mergeIntoBatch()
 		for i := from; i < to; i++ {
 			delta, rejection, err := v.checkEntry(entries[i], parsedMetric, merged.accumulatorFor(i))
@@ -328,7 +328,7 @@ func (v *Validator) checkBucketStart(start int64) (*dmtv1.Refusal, error) {
 
 // errClockUnsynced wraps raftfsm.ErrNoLeader, so that the request is retried. After an outage,
 // current data appears to be from the future until the log clock has advanced.
-var errClockUnsynced = fmt.Errorf("%w with a synchronised log clock yet", raftfsm.ErrNoLeader)
+var errClockUnsynced = fmt.Errorf("%w has synchronised the log clock yet", raftfsm.ErrNoLeader)
 
 // CheckTime returns a rejection if the bucket at start is too old or too new, and nil otherwise.
 func (v *Validator) CheckTime(start int64) (*dmtv1.Refusal, error) {
