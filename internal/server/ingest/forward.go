@@ -49,7 +49,7 @@ func sendGroupToLeader(ctx context.Context, c *peer.Clients, req *connect.Reques
 
 var errResultCount = connect.NewError(connect.CodeInternal, errors.New("the number of results from the leader differs from the number of forwarded requests"))
 
-// ForwardedBatches ingests requests that a follower has coalesced.
+// IngestForwardedBatches ingests requests that a follower has coalesced.
 func (in *Ingester) IngestForwardedBatches(ctx context.Context, req *connect.Request[dmtv1.PeerIngestRequest]) (*connect.Response[dmtv1.PeerIngestResponse], error) {
 	reqs := req.Msg.GetRequests()
 	if n := len(reqs); n > maxGroupRequests {

@@ -125,7 +125,7 @@ func sendPayloadToLeader(ctx context.Context, c *peer.Clients, req *connect.Requ
 	return c.Peer.Export(ctx, req)
 }
 
-// ForwardedPoints ingests a payload that a follower has forwarded.
+// IngestForwardedPoints ingests a payload that a follower has forwarded.
 func (in *Ingester) IngestForwardedPoints(ctx context.Context, req *connect.Request[dmtv1.PeerExportRequest]) (*connect.Response[dmtv1.PeerExportResponse], error) {
 	if !in.node.IsLeader() {
 		return nil, in.errMapper.Map(rpcerr.ErrNotLeader)

@@ -123,7 +123,7 @@ func TestProtocol_ConcurrentRetriesAreRecordedOnce(t *testing.T) {
 	})
 }
 
-func TestForwardedPoints_UnderstandsOtherVersions(t *testing.T) {
+func TestIngestForwardedPoints_UnderstandsOtherVersions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		in := newTestIngester(t, validate.Limits{})
 		for _, name := range []string{otlpProtocolName, remoteWriteName} {
