@@ -98,7 +98,7 @@ func TestOpenEnds_InEveryAPI(t *testing.T) {
 
 		status, body := caller.get("/metric?metric=lat&p99=on")
 		wantOpenEnds(t, "page", status, body, `<td>p99</td><td class="n">above 10</td><td class="n">10</td><td class="n">inf</td>`,
-			"Minimum: at most 2. Maximum: above 10.", "p99 above 10", "&#34;above 10&#34;", `,40"`, "the median of all lies at or above 2.",
+			"Minimum: at most 2. Maximum: above 10.", "p99 above 10", "&#34;above 10&#34;", `,40"`, "the overall median lies at or above 2.",
 			"100 % came in explicit buckets; see docs/histograms.md#narrowing-an-interval")
 	})
 }

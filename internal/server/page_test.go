@@ -30,7 +30,7 @@ func TestPage_ShowsMetrics(t *testing.T) {
 			}
 			return body
 		}
-		f("/", 200, "Nothing was counted yet", "leader")
+		f("/", 200, "No values have been recorded yet", "leader")
 
 		// Values without a time fall into the last hour. Some names contain HTML, which the pages
 		// must escape.
@@ -63,15 +63,15 @@ func TestPage_ShowsMetrics(t *testing.T) {
 		f("/metric?metric=rtt&p99=on", 200, "Hide p99", ">p99</text>", `name="p99" value="on"`)
 		f("/metric?metric=rtt&node=b*", 200, "No data in this window", `value="b*"`)
 		f("/metric?metric=old", 200, "No data in this window", "from 2020-01-02 03:04:00 to 2020-01-02 03:04:10", "from=2020-01-02T03%3A04%3A00Z")
-		f("/metric?metric=never", 200, "Nothing was counted here yet")
-		f("/metric?metric=old&from=2020-01-02T03:00Z&to=2020-01-02T04:00Z&at=2020-01-02T03:04Z/2020-01-02T03:05Z", 200, "1 value of 1 node", "In the marked part",
+		f("/metric?metric=never", 200, "No values have been recorded for this metric yet")
+		f("/metric?metric=old&from=2020-01-02T03:00Z&to=2020-01-02T04:00Z&at=2020-01-02T03:04Z/2020-01-02T03:05Z", 200, "1 value of 1 node", "In the marked span",
 			"/metric?at=2020-01-02T03%3A04Z%2F2020-01-02T03%3A05Z&amp;from=2020-01-02T03%3A00Z&amp;metric=old&amp;sort=median&amp;to=2020-01-02T04%3A00Z",
 			"from=2020-01-02T02%3A00%3A00Z&amp;metric=old&amp;to=2020-01-02T03%3A00%3A00Z")
 		f("/metric?metric=latency_us%7B*%7D&by=route&sort=-median", 200, "Heatmap of", "<h2>By route</h2>", "&lt;script&gt;alert(1)&lt;/script&gt;", "Its median\u00a0↑")
 		f("/metric?metric=latency_us%7B*%7D&by=1", 400, "group_by")
 		f("/?q=T+r", 200, ">rtt<", `value="T r"`)
 		f("/?q=latency_us{*}&sort=values", 200, "latency_us", `name="sort" value="values"`)
-		f("/?q=%3Cb%3E", 200, "No metric has this in its name", "&lt;b&gt;")
+		f("/?q=%3Cb%3E", 200, "No metric matches this search", "&lt;b&gt;")
 		f("/?q=latency_us{", 200, "latency_us{")
 		if body := f("/?q=rtt", 200); strings.Contains(body, "midnight") {
 			t.Errorf("a search for rtt finds midnight in\n%s", body)
@@ -88,7 +88,7 @@ func TestPage_ShowsMetrics(t *testing.T) {
 		}
 		f("/plot.svg?metric=rtt&last=1d&step=1h", 200, "<svg")
 
-		f("/metric?metric=old&last=all&tz=Asia/Tokyo", 200, "2020-01-02 12:04:00", `value="Asia/Tokyo"`, "those of Asia/Tokyo.", "tz=Asia%2FTokyo")
+		f("/metric?metric=old&last=all&tz=Asia/Tokyo", 200, "2020-01-02 12:04:00", `value="Asia/Tokyo"`, "Times are in Asia/Tokyo.", "tz=Asia%2FTokyo")
 		f("/metric?metric=old&from=2020-01-02T03:00Z&to=now&tz=Asia/Tokyo", 200, `value="2020-01-02 12:00:00&#43;09:00"`, `value="now"`)
 		f("/plot.svg?metric=midnight&step=1d&tz=Asia/Tokyo", 200, "+0900, 2 of 2 steps of 1d")
 		f("/plot.svg?metric=midnight&step=1d", 200, "1 of 1 steps of 1d")
@@ -194,7 +194,7 @@ func TestPage_ShowsResourceLabels(t *testing.T) {
 		param := func(selector string) string { return "metric=" + url.QueryEscape(selector) }
 		const cart = `lat{job=&#34;cart&#34;,unit=&#34;s&#34;}`
 		f("/?name=lat", ">"+cart+"<", param(`lat{job="cart",unit="s"}`))
-		f("/?q=res", "No metric has this in its name")
+		f("/?q=res", "No metric matches this search")
 		if body := f("/metric?"+param(`lat{__res_job="cart",__res_unit="s"}`), "<h1>"+cart+"</h1>"); strings.Contains(body, "mix the units") {
 			t.Error("the page of one unit warns of mixed units")
 		}

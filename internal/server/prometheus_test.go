@@ -105,7 +105,7 @@ func TestPrometheus_APIResponses(t *testing.T) {
 		ok("labels", "match[]=other&start=0&end=1e10", `["__name__","instance","node"]`)
 		ok("labels", "end=5", `[]`)
 		ok("label/__name__/values", "limit=40000", `["lat","lat_bucket","lat_count","lat_sum","other","other_bucket","other_count","other_sum"]`)
-		ok("label/__name__/values", "limit=1", `["lat"],"warnings":["there are more than 1, which are not listed: narrow the selector"]`)
+		ok("label/__name__/values", "limit=1", `["lat"],"warnings":["the list has more than 1 entries, and the rest are not listed: narrow the selector"]`)
 		ok("label/__name__/values", url.Values{"match[]": {`{__name__=~".*_bucket"}`}}.Encode(), `["lat_bucket","other_bucket"]`)
 		ok("label/node/values", "", `["web-1","web-2","web-3"]`)
 		ok("label/node/values", url.Values{"match[]": {`lat_bucket{route="/pay"}`}}.Encode(), `["web-2"]`)
@@ -127,14 +127,14 @@ func TestPrometheus_APIResponses(t *testing.T) {
 			t.Helper()
 			f(path, form, 400, `{"status":"error","errorType":"bad_data","error":"dmt: `+want+`"}`)
 		}
-		bad("query", "", "query: there is no expression")
+		bad("query", "", "query: expression is empty")
 		bad("query", "query=1&time=noon", `time: \"noon\" is neither unix seconds nor a time like 2026-11-23T10:00:00Z`)
 		bad("query", "query=lat", "lat cannot be answered from sketches: without a window it would be all values since the process started; use rate(lat[5m]) or increase")
 		bad("query_range", "query=1&start=5&end=6", `step: \"\" is neither seconds nor a duration like 1m`)
-		bad("query_range", "query=1&start=6&end=5&step=1", "step has to be more than 0, and start not after end")
+		bad("query_range", "query=1&start=6&end=5&step=1", "step must be positive, and start must not be after end")
 		bad("query_range", "query=1&start=0&end=1e6&step=1m&read=fast", `read: \"fast\" is not one of [\"linearizable\" \"leader\" \"stale\"]`)
-		bad("series", "", "match[]: there is no selector")
-		bad("labels", "match[]=1%2B1", `\"1+1\" is no selector of series; write latency_us{route=\"/cart\"}`)
+		bad("series", "", "match[]: at least one selector is required")
+		bad("labels", "match[]=1%2B1", `\"1+1\" is not a series selector; write latency_us{route=\"/cart\"}`)
 		bad("query", "query=%zz", "parameters: invalid URL escape \\\"%zz\\\"")
 		for _, path := range []string{"/-/healthy", "/-/ready"} {
 			if status, _ := dial(t, c.Addr(0)).get(path); status != 200 {

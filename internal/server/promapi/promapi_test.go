@@ -41,7 +41,7 @@ func TestRoutes_RespondInTheFormatOfPrometheus(t *testing.T) {
 		f("/api/v1/query?query=sum(", 400, `"errorType":"bad_data"`)
 		f("/api/v1/query?query=2&time=noon", 400, "neither unix seconds")
 		f("/api/v1/series", 400, "at least one selector is required")
-		f("/api/v1/series?match[]={}", 400, "no selector")
+		f("/api/v1/series?match[]={}", 400, "is not a series selector")
 		f("/api/v1/labels?match[]=lat_bucket", 200, `"le"`)
 		f("/api/v1/labels?match[]=unknown", 200, `"data":[],"warnings":["there is no metric unknown:`)
 		f("/api/v1/labels?limit=-1", 400, "limit")
