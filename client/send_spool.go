@@ -74,7 +74,7 @@ func (s *sender) openSpool(dir string) error {
 		deltas: make(map[*delta]struct{}), batches: make(map[*batch]struct{}),
 		dirtyDeltas: make(map[*delta]struct{}), dirtyBatches: make(map[*batch]struct{}),
 	}
-	if len(found.Records) > 0 || len(found.Damage) > 0 {
+	if len(found.Records) > 0 || len(found.Corruption) > 0 {
 		s.registerSource(&s.spoolRecoveryState)
 	}
 	s.mu.Lock()
@@ -428,8 +428,8 @@ func (b *batch) toRecord() *record.Batch {
 
 // recoverSpool queues the records that an earlier process left in the spool, and reports corrupt
 // ones as lost. The caller holds sender.mu.
-func (s *sender) recoverSpool(found record.Found) {
-	for _, err := range found.Damage {
+func (s *sender) recoverSpool(found record.Contents) {
+	for _, err := range found.Corruption {
 		s.log.Error("spool is corrupt, keeping the readable records", "error", err)
 		s.recordLoss(&s.spoolRecoveryState, RefusedError{Reason: ReasonDamaged, Field: "spool", Message: err.Error()}, Dropped{})
 	}

@@ -106,8 +106,8 @@ func checkSpoolEmpty(t *testing.T, dir string) {
 		t.Fatal(err)
 	}
 	defer store.Close()
-	if len(found.Records) > 0 || len(found.Damage) > 0 {
-		t.Errorf("the spool holds %d records, damage %v", len(found.Records), found.Damage)
+	if len(found.Records) > 0 || len(found.Corruption) > 0 {
+		t.Errorf("the spool holds %d records, damage %v", len(found.Records), found.Corruption)
 	}
 }
 

@@ -9,7 +9,7 @@ import (
 )
 
 // layeredSketch gates entries of any kind that contain a layered sketch, or a checkpoint
-// for which stream.Layered is true.
+// for which stream.NeedsFormat3 is true.
 var layeredSketch = gatedEntryKind{"layered_sketch", storage.ClusterFormat3}
 
 // CheckSketch returns a *FormatError if an encoded sketch may not enter the log until all
@@ -24,7 +24,7 @@ func (n *Node) CheckSketch(encoded []byte) error {
 
 // CheckCheckpoint is CheckSketch for the checkpoint of a stream.
 func (n *Node) CheckCheckpoint(checkpoint []byte) error {
-	if n.FormatEnabled(layeredSketch.minFormat) || !stream.Layered(checkpoint) {
+	if n.FormatEnabled(layeredSketch.minFormat) || !stream.NeedsFormat3(checkpoint) {
 		return nil
 	}
 	return n.checkFormatGate(layeredSketch)
@@ -42,7 +42,7 @@ func (n *Node) checkBatchSketchFormats(batches []storage.Batch) error {
 // checkStreamSketchFormats is checkBatchSketchFormats for streams, with their checkpoints.
 func (n *Node) checkStreamSketchFormats(list []storage.Marked) error {
 	needsLayers := func(m storage.Marked) bool {
-		return hasLayeredSketch(m.Deltas) || slices.ContainsFunc(m.Marks, func(c storage.Mark) bool { return stream.Layered(c.Value) })
+		return hasLayeredSketch(m.Deltas) || slices.ContainsFunc(m.Marks, func(c storage.Mark) bool { return stream.NeedsFormat3(c.Value) })
 	}
 	if n.FormatEnabled(layeredSketch.minFormat) || !slices.ContainsFunc(list, needsLayers) {
 		return nil

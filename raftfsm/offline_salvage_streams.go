@@ -13,7 +13,7 @@ import (
 )
 
 // Values from OpenTelemetry and Prometheus streams have no sequence numbers. Instead, their log
-// entry holds the stream's new checkpoint and the hash of the previous one. stream.Regain compares
+// entry holds the stream's new checkpoint and the hash of the previous one. stream.Salvage compares
 // both with the cluster's checkpoint to decide whether the cluster has the values. Missing values
 // are submitted with a compare-and-swap on that checkpoint, so they are ingested once even if the
 // sender or another salvage submits them too.
@@ -105,7 +105,7 @@ func (s *Salvage) countMergedStreams(ctx context.Context, t *salvagedStreams) er
 			if len(own[i]) == 0 {
 				continue
 			}
-			if _, verdict, err := stream.Regain(t.byCheckpointKey[key].clusterCheckpoint, nil, own[i]); err != nil || verdict != stream.Repeated && verdict != stream.Late {
+			if _, verdict, err := stream.Salvage(t.byCheckpointKey[key].clusterCheckpoint, nil, own[i]); err != nil || verdict != stream.Repeated && verdict != stream.Late {
 				s.MergedStreams++
 			}
 		}
@@ -153,7 +153,7 @@ func (c *checkpointChange) compareWithCluster() (next []byte, verdict stream.Ver
 	if c.stream == nil {
 		return nil, stream.Conflict
 	}
-	next, verdict, err := stream.Regain(c.stream.clusterCheckpoint, c.oldCheckpoint, c.to)
+	next, verdict, err := stream.Salvage(c.stream.clusterCheckpoint, c.oldCheckpoint, c.to)
 	if err != nil || verdict == stream.Counted && (c.mayHaveExpired || c.oldCheckpointUnknown) {
 		return nil, stream.Conflict
 	}

@@ -250,7 +250,7 @@ func (x *recentSeriesIndex) recordWrite(m *metric, node uint32, span rows.LiveSp
 // restoreFromRow adds the recently written series of a stored row.
 func (x *recentSeriesIndex) restoreFromRow(m *metric, group uint32, row *rows.LivenessRow, now int64) {
 	m.family.livenessNodeGroups.add(group)
-	for slot := range rows.Slots(row.Present) {
+	for slot := range rows.SetBits(row.Present) {
 		if s, node := &row.Series[slot], group*rows.GroupSize+uint32(slot); isRecentlyWritten(s.WrittenMinute, now) {
 			x.recordWrite(m, node, s.Spans[len(s.Spans)-1], s.WrittenMinute)
 		} else if !m.nodesWithValues.has(node) {
@@ -341,7 +341,7 @@ func (x *recentSeriesIndex) removeSeries(m *metric, group uint32, mask uint64) {
 		return
 	}
 	var remaining []recentSeries
-	for slot := range rows.Slots(g.nodeMask) {
+	for slot := range rows.SetBits(g.nodeMask) {
 		s, node := g.series[g.indexOfNode(uint32(slot))], group*rows.GroupSize+uint32(slot)
 		if mask&(1<<slot) == 0 {
 			remaining = append(remaining, s)
@@ -377,7 +377,7 @@ func (db *DB) evictInactiveSeries() {
 	for _, m := range db.catalogue.metrics {
 		for number, g := range m.activity.seriesByNodeGroup {
 			var old uint64
-			for slot := range rows.Slots(g.nodeMask) {
+			for slot := range rows.SetBits(g.nodeMask) {
 				s := &g.series[g.indexOfNode(uint32(slot))]
 				s.lastWriteMinute = min(s.lastWriteMinute, int32(now)) // the clock may have been rewound
 				if !isRecentlyWritten(int64(s.lastWriteMinute), now) {

@@ -59,7 +59,7 @@ func (f *flusher) planRemoval(r *removal) error {
 	}
 	r.affectedRowsEnd = window.MinTime
 	for i, c := range t.row.Ends {
-		if c.Some {
+		if c.Exists {
 			r.affectedRowsEnd = max(r.affectedRowsEnd, c.Last+int64(f.tiers[i].Width))
 		}
 	}

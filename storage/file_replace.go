@@ -20,12 +20,12 @@ func (db *DB) compactAtOpen(g *boltfile.File) (*boltfile.File, error) {
 	if err := boltfile.RemoveCompacted(db.path); err != nil {
 		db.log.Warn("cannot remove the temporary file of an interrupted compaction", "path", db.path, "error", err)
 	}
-	if !g.Wasteful() {
+	if !g.IsWorthCompacting() {
 		return g, nil
 	}
 	began := time.Now()
 	before, _ := g.SizeAndFree()
-	into, err := g.Compacted(db.path, db.openFile)
+	into, err := g.Compact(db.path, db.openFile)
 	if errors.Is(err, boltfile.ErrUnknownFile) {
 		return nil, errors.Join(err, g.Close())
 	}
@@ -56,7 +56,7 @@ func (db *DB) Compact(ctx context.Context) error {
 	defer db.setCompacting(false)
 	old := db.file // db.file changes only under writeLock
 	before, _ := old.SizeAndFree()
-	into, err := old.Compacted(db.path, db.openFile)
+	into, err := old.Compact(db.path, db.openFile)
 	switch {
 	case errors.Is(err, boltfile.ErrUnknownFile):
 		return db.fail(err)

@@ -38,9 +38,9 @@ func (f *flusher) putFleetRow(tier int, m *metric, start int64) error {
 		return err
 	}
 	// Check that the previous last row exists, because its loss cannot be detected once a later row
-	// is added; see rows.Ends.Skipped. An unreadable block stays detectable.
+	// is added; see rows.Ends.CheckNoneSkipped. An unreadable block stays detectable.
 	ends := &record.Ends[tier]
-	if ends.Some && ends.Last < start && ends.Last >= f.fileState.rowDropCutoff(tier, true) {
+	if ends.Exists && ends.Last < start && ends.Last >= f.fileState.rowDropCutoff(tier, true) {
 		if last, err := f.fleetTable(tier).Get(m.number, ends.Last); err == nil && last.Sketch == nil {
 			return f.rowError(tier, m, allNodes, ends.Last, rows.ErrMissing)
 		}
@@ -113,11 +113,11 @@ func (f *flusher) eachFleetRow(m *metric, tier int, span window.Span, fn func(ro
 	return nil
 }
 
-// checkNoRowSkipped is rows.Ends.Skipped for a span that may include dropped rows. On error it sets
+// checkNoRowSkipped is rows.Ends.CheckNoneSkipped for a span that may include dropped rows. On error it sets
 // row.Start to the missing row.
 func (f *flusher) checkNoRowSkipped(tier int, ends rows.Ends, span window.Span, row *rows.FleetRowAt) error {
 	span.From = max(span.From, f.fileState.rowDropCutoff(tier, true))
-	if start, ok := ends.Skipped(span, *row); ok {
+	if start, ok := ends.CheckNoneSkipped(span, *row); ok {
 		row.Start = start
 		return rows.ErrMissing
 	}

@@ -24,7 +24,7 @@ func (f *flusher) fleetTable(tier int) *rows.Fleet { return f.w.Fleet(f.tiers[ti
 
 // nodeRow returns a node row that must exist.
 func (f *flusher) nodeRow(tier int, m *metric, node uint32, start int64) ([]byte, error) {
-	value, err := f.nodeRows(tier).Need(rows.Key{Start: start, Metric: m.number, Node: node})
+	value, err := f.nodeRows(tier).GetRequired(rows.Key{Start: start, Metric: m.number, Node: node})
 	if err != nil {
 		return nil, f.rowError(tier, m, node, start, err)
 	}

@@ -90,7 +90,7 @@ func FuzzMeta(f *testing.F) {
 	f.Add(s.append(nil))
 	s.peakClockMs, s.peakExpiryClockMs = 2000, 1500
 	f.Add(s.append(nil))
-	m.Ends = []rows.Ends{{Some: true, First: -10, Last: 10}, {}}
+	m.Ends = []rows.Ends{{Exists: true, First: -10, Last: 10}, {}}
 	f.Add(m.Append(nil))
 	m.Coarsened = []rows.Coarsened{{Span: window.Span{From: -600, To: 600}, Tier: 1}}
 	f.Add(m.Append(nil))

@@ -88,7 +88,7 @@ func (l *familyLister) applyNodeFilter() {
 	}
 	l.db.mu.RUnlock()
 	for _, group := range groups {
-		for slot := range rows.Slots(wanted.Word(group)) {
+		for slot := range rows.SetBits(wanted.Word(group)) {
 			l.wantsNode(group*rows.GroupSize + uint32(slot))
 		}
 	}

@@ -265,7 +265,7 @@ func (f *livenessRowUpdater) applyEvent(e *livenessEvent, stamps []livenessEvent
 
 // dropExpiredSpans drops the spans that end at or before cutoff, and reports whether there were any.
 func (f *livenessRowUpdater) dropExpiredSpans(cutoff int64) (changed bool) {
-	for slot := range rows.Slots(f.Present) {
+	for slot := range rows.SetBits(f.Present) {
 		s := &f.Series[slot]
 		changed = f.expireSeries(s, cutoff) || changed
 		if len(s.Spans) == 0 {

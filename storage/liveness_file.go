@@ -32,7 +32,7 @@ func (f *livenessRowUpdater) loadRow(key, value []byte) error {
 		f.Present = 0
 		return nil
 	}
-	payload, err := rows.Unseal(rows.TableLiveness, key, value)
+	payload, err := rows.VerifyChecksum(rows.TableLiveness, key, value)
 	if err == nil {
 		err = f.Parse(payload)
 	}
@@ -88,7 +88,7 @@ func (f *flusher) writeLiveness() error {
 func (f *flusher) putLivenessRow(key []byte, fold *livenessRowUpdater, stored bool) {
 	switch {
 	case fold.Present != 0:
-		f.row = rows.Seal(rows.TableLiveness, key, fold.Append(f.row[:0]))
+		f.row = rows.AppendChecksum(rows.TableLiveness, key, fold.Append(f.row[:0]))
 		f.w.PutSealed(rows.TableLiveness, key, f.slab.Copy(f.row))
 		if !stored {
 			f.newState.livenessRowCount++
@@ -155,7 +155,7 @@ func (l *loadedFile) readLiveness(tx *bbolt.Tx) error {
 			}
 			n++
 			indexer.addRow(k, &fold.LivenessRow)
-			for slot := range rows.Slots(fold.Present) {
+			for slot := range rows.SetBits(fold.Present) {
 				for _, s := range fold.Series[slot].Spans {
 					l.catalogue.extendLiveTimeBounds(l.catalogue.metrics[k.Metric], k.Group*rows.GroupSize+uint32(slot), s)
 				}

@@ -36,7 +36,7 @@ func allLiveSeries(t testing.TB, db *DB) map[seriesName][]window.Span {
 		groups[i] = uint32(i)
 	}
 	err = v.eachLivenessRow(ctx, groups, nil, func(*metric) bool { return true }, func(k rows.LivenessKey, row *rows.LivenessRow) {
-		for slot := range rows.Slots(row.Present) {
+		for slot := range rows.SetBits(row.Present) {
 			s := seriesName{v.metrics[k.Metric].name, v.nodes.id(k.Group*rows.GroupSize + uint32(slot))}
 			for _, span := range row.Series[slot].Spans {
 				series[s] = append(series[s], unquarantined(db, s, liveTimeOfSpan(span, v.cluster.Tiers.Base()).Intersect(v.visibleState.retainedSpan(false)))...)

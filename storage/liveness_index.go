@@ -59,7 +59,7 @@ func (x livenessIndex) add(node, metric uint32) {
 // evict drops the nodes that have not been alive for indexedMinutes.
 func (x livenessIndex) evict(now int64, alive func(node uint32) bool) {
 	for group, g := range x {
-		for slot := range rows.Slots(g.nodeMask) {
+		for slot := range rows.SetBits(g.nodeMask) {
 			// the clock may have been rewound
 			if n := &g.nodes[slot]; alive(group*rows.GroupSize+uint32(slot)) || n.lastLiveMinute > now {
 				n.lastLiveMinute = now
@@ -76,7 +76,7 @@ func (x livenessIndex) evict(now int64, alive func(node uint32) bool) {
 // addMetrics adds to metrics the metrics of the nodes in the given slots of a group. It returns
 // false if one of these nodes is not indexed.
 func (x livenessIndex) addMetrics(metrics *rows.NodeSet, group uint32, slots uint64) bool {
-	for slot := range rows.Slots(slots) {
+	for slot := range rows.SetBits(slots) {
 		n := x.find(group*rows.GroupSize + uint32(slot))
 		if n == nil {
 			return false
@@ -108,7 +108,7 @@ func (b *livenessIndexer) addRow(k rows.LivenessKey, row *rows.LivenessRow) {
 		b.nodeGroup = k.Group
 	}
 	b.groupRows = append(b.groupRows, metricNodeMask{k.Metric, row.Present})
-	for slot := range rows.Slots(row.Present &^ b.indexedNodeMask) {
+	for slot := range rows.SetBits(row.Present &^ b.indexedNodeMask) {
 		if written := row.Series[slot].WrittenMinute; b.now-written <= indexedMinutes {
 			b.indexedNodeMask |= 1 << slot
 			b.index.addNode(k.Group*rows.GroupSize+uint32(slot), written)
@@ -120,7 +120,7 @@ func (b *livenessIndexer) addRow(k rows.LivenessKey, row *rows.LivenessRow) {
 // after its last row.
 func (b *livenessIndexer) finishNodeGroup() {
 	for _, r := range b.groupRows {
-		for slot := range rows.Slots(r.nodeMask & b.indexedNodeMask) {
+		for slot := range rows.SetBits(r.nodeMask & b.indexedNodeMask) {
 			b.index.add(b.nodeGroup*rows.GroupSize+uint32(slot), r.metric)
 		}
 	}

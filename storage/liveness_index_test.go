@@ -64,7 +64,7 @@ func seriesSpans(t *testing.T, v *view, requested, wanted *rows.NodeSet) map[row
 	t.Helper()
 	spans := make(map[rows.SeriesKey][]rows.LiveSpan)
 	err := v.eachLivenessRow(ctx, []uint32{0, 1, 2}, requested, func(*metric) bool { return true }, func(k rows.LivenessKey, row *rows.LivenessRow) {
-		for slot := range rows.Slots(row.Present & wanted.Word(k.Group)) {
+		for slot := range rows.SetBits(row.Present & wanted.Word(k.Group)) {
 			spans[rows.SeriesKey{Metric: k.Metric, Node: k.Group*rows.GroupSize + uint32(slot)}] = slices.Clone(row.Series[slot].Spans)
 		}
 	})
@@ -92,7 +92,7 @@ func TestSeekLiveness_ReportsDamagedKey(t *testing.T) {
 			t.Fatal(err)
 		}
 		for metric, as := range storedAs {
-			value := rows.Seal(rows.TableLiveness, rows.LivenessKey{Metric: metric}.Append(nil), make([]byte, 8))
+			value := rows.AppendChecksum(rows.TableLiveness, rows.LivenessKey{Metric: metric}.Append(nil), make([]byte, 8))
 			if err := table.Put(rows.LivenessKey{Metric: as}.Append(nil), value); err != nil {
 				t.Fatal(err)
 			}

@@ -69,7 +69,7 @@ func (v *view) eachLivenessRow(ctx context.Context, groups []uint32, nodes *rows
 
 // nodeMaskOfLivenessRow returns the bit mask of the nodes in a stored liveness row.
 func nodeMaskOfLivenessRow(key, value []byte) (present uint64, err error) {
-	payload, err := rows.Unseal(rows.TableLiveness, key, value)
+	payload, err := rows.VerifyChecksum(rows.TableLiveness, key, value)
 	if err == nil {
 		present, err = rows.PresentIn(payload)
 	}

@@ -174,7 +174,7 @@ func (l *listingEvaluator) eachLiveSeries(metrics []*metric, fn func(m *metric, 
 	visit := func(k rows.LivenessKey, row *rows.LivenessRow) error {
 		m := l.metrics[k.Metric]
 		rules := l.quarantineRulesOf(m)
-		for slot := range rows.Slots(row.Present & l.wantedNodeSet.Word(k.Group)) {
+		for slot := range rows.SetBits(row.Present & l.wantedNodeSet.Word(k.Group)) {
 			spans = spans[:0]
 			for i, s := range row.Series[slot].Spans {
 				live := liveTimeOfSpan(s, base)

@@ -187,7 +187,7 @@ func readMarks(tx *bbolt.Tx, n uint32) (*markIndex, error) {
 	list := newMarkIndex()
 	if t := tx.Bucket([]byte(rows.TableMarks)); t != nil {
 		if err := t.ForEach(func(key, value []byte) error {
-			payload, err := rows.Unseal(rows.TableMarks, key, value)
+			payload, err := rows.VerifyChecksum(rows.TableMarks, key, value)
 			if err == nil && len(key) != len(MarkKey{}) {
 				err = fmt.Errorf("key has an invalid length of %d bytes", len(key))
 			}
@@ -309,7 +309,7 @@ func readStoredMarks(tx *bbolt.Tx, stored []storedMark) error {
 		if !bytes.Equal(key, m.Key[:]) {
 			row = nil
 		}
-		value, err := rows.Unseal(rows.TableMarks, m.Key[:], row)
+		value, err := rows.VerifyChecksum(rows.TableMarks, m.Key[:], row)
 		if err == nil {
 			_, value, err = parseMark(value)
 		}

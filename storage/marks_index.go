@@ -248,10 +248,10 @@ func swapRemove[K comparable](lists map[K][]uint32, name K, at uint32) (moved ui
 }
 
 // newestStreams returns the last limit streams of a list, which are mostly the newest.
-func (t *markIndex) newestStreams(list []uint32, limit int) (members []metricstream.Member, total int) {
+func (t *markIndex) newestStreams(list []uint32, limit int) (members []metricstream.StreamRef, total int) {
 	for _, number := range list[max(0, len(list)-limit):] {
 		m := t.headerAt(number)
-		members = append(members, metricstream.Member{Key: m.key, Sender: m.senderHash})
+		members = append(members, metricstream.StreamRef{Key: m.key, Sender: m.senderHash})
 	}
 	return members, len(list)
 }
@@ -275,14 +275,14 @@ func (t *markIndex) unexpiredMarks(clockMs int64) []markRecord {
 }
 
 // StreamGroup returns at most limit streams of a group, and how many it has.
-func (db *DB) StreamGroup(sender uint64, group uint32, limit int) ([]metricstream.Member, int) {
+func (db *DB) StreamGroup(sender uint64, group uint32, limit int) ([]metricstream.StreamRef, int) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	return db.marks.newestStreams(db.marks.streamsByGroup[streamGroupKey{sender, group}], limit)
 }
 
 // StreamFamily returns at most limit streams of a family, and how many it has.
-func (db *DB) StreamFamily(family uint64, limit int) ([]metricstream.Member, int) {
+func (db *DB) StreamFamily(family uint64, limit int) ([]metricstream.StreamRef, int) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	return db.marks.newestStreams(db.marks.streamsByFamily[family], limit)

@@ -365,7 +365,7 @@ func (f *fleetRowMigration) convertRow(m *fleetMigrationProgress, key, value []b
 		return err
 	case f.width.Floor(m.nextRowStart) != m.nextRowStart:
 		return errors.New("row time is not the start of a bucket")
-	case seen.Some && previous != seen.Last, !seen.Some && gap > 0 && previous >= f.retentionCutoff:
+	case seen.Exists && previous != seen.Last, !seen.Exists && gap > 0 && previous >= f.retentionCutoff:
 		return errors.New("a row before this one is missing")
 	}
 	f.w.Fleet(f.width).Put(m.metric, m.nextRowStart, row)

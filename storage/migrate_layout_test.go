@@ -61,7 +61,7 @@ func writeLayout1(tx *bbolt.Tx, w *rows.Writer) error {
 	in := &rows.Reader{Tx: tx}
 	err = errors.Join(err, writeOldBlocks(in, w, rows.TableSeries, func(r rows.Record) (key, value []byte, err error) {
 		key = rows.NumberKey(rows.NumberKey(nil, uint32(r.Start)), r.Node)
-		return key, rows.Seal(rows.TableSeries, key, slices.Clone(r.Value)), nil
+		return key, rows.AppendChecksum(rows.TableSeries, key, slices.Clone(r.Value)), nil
 	}))
 	for _, t := range l.cluster.Tiers {
 		w.Delete(rows.TableMeta, []byte(rows.FleetTable(t.Width)))
@@ -85,7 +85,7 @@ func writeOldBlocks(in *rows.Reader, w *rows.Writer, table string, encode func(r
 			list = binary.AppendUvarint(binary.AppendUvarint(list, uint64(records[n].Node-next)), uint64(len(value)))
 			key, values, next, err = k, append(values, value...), records[n].Node+1, errors.Join(err, bad)
 		}
-		w.PutSealed(table, key, append(rows.Seal(table, key, append([]byte{byte(n)}, list...)), values...))
+		w.PutSealed(table, key, append(rows.AppendChecksum(table, key, append([]byte{byte(n)}, list...)), values...))
 		records = records[n:]
 	}
 	return err
@@ -104,7 +104,7 @@ func writeOldFleet(in *rows.Reader, w *rows.Writer, width window.Width) error {
 		}
 		last[metric] = row.Start
 		key, front := layout1.FleetKey(metric, row.Start), rows.AppendBytes(binary.AppendUvarint(nil, uint64(gap)), row.Set)
-		sealed := rows.Seal(table, key, slices.Concat(front, encoded[len(encoded)-4:]))
+		sealed := rows.AppendChecksum(table, key, slices.Concat(front, encoded[len(encoded)-4:]))
 		w.PutSealed(table, key, slices.Concat(front, sealed[len(sealed)-4:], encoded))
 		return nil
 	}, func(_ string, _ []byte, err error) error { return err })

@@ -201,7 +201,7 @@ func FuzzLayout1(f *testing.F) {
 	f.Add([]byte{1, 2, 0, 5}, encode(1))
 	f.Fuzz(func(t *testing.T, front, values []byte) {
 		key := rows.Key{Node: 100}.Append(nil)
-		value, size := append(rows.Seal("", key, bytes.Clone(front)), values...), 0
+		value, size := append(rows.AppendChecksum("", key, bytes.Clone(front)), values...), 0
 		err := layout1.EachRecord("", key, value, func(_, record []byte) error { size += len(record); return nil })
 		if err == nil && size >= len(value) {
 			t.Errorf("block %x has %d bytes of records", value, size)
@@ -209,7 +209,7 @@ func FuzzLayout1(f *testing.F) {
 		if row, gap, err := layout1.ParseFleetRow("", key, value); err == nil && (gap < 0 || gap > window.MaxTime-window.MinTime || len(row.Sketch) < 4) {
 			t.Errorf("fleet row %x is accepted as %v with a gap of %d", value, row, gap)
 		}
-		if s, err := layout1.ParseSeries(key[8:], rows.Seal(rows.TableSeries, key[8:], bytes.Clone(front))); err == nil && !bytes.Equal(s.Append(nil), front) {
+		if s, err := layout1.ParseSeries(key[8:], rows.AppendChecksum(rows.TableSeries, key[8:], bytes.Clone(front))); err == nil && !bytes.Equal(s.Append(nil), front) {
 			t.Errorf("series %x is accepted as %v", front, s)
 		}
 	})

@@ -224,7 +224,7 @@ func (g *nodeRowReader) readStoredRows(src bucketRows) error {
 	for _, at := range positions {
 		row := bufferedRow{metric: g.metric, Bucket: src.Bucket, node: g.selectedNodes[at]}
 		if !g.skipSketches {
-			if row.sketch, err = table.Need(rows.Key{Start: src.Start, Metric: g.metric.number, Node: row.node}); err != nil {
+			if row.sketch, err = table.GetRequired(rows.Key{Start: src.Start, Metric: g.metric.number, Node: row.node}); err != nil {
 				return g.rowError(g.metric, rows.NodeTable(src.Width), g.nodes.id(row.node), src.Bucket, err)
 			}
 			if len(row.sketch) <= maxCopiedRow {

@@ -107,7 +107,7 @@ func (c *bucketScan) startRun() error {
 func (c *bucketScan) readNextRow() error {
 	width := c.remainingRuns[0].Width
 	row, err := c.cursors[c.tier].Next(c.unreadStoredSpan)
-	if start, ok := c.firstAndLastRow.Skipped(c.unreadStoredSpan, row); ok && err == nil {
+	if start, ok := c.firstAndLastRow.CheckNoneSkipped(c.unreadStoredSpan, row); ok && err == nil {
 		row.Start, err = start, rows.ErrMissing
 	}
 	if c.hasNextRow = err == nil && row.Sketch != nil; err != nil {

@@ -68,7 +68,7 @@ func readChecksummedValue(tx *bbolt.Tx, table string, key []byte) ([]byte, error
 	if t == nil {
 		return nil, newDamagedError(table, fmt.Sprintf("%q", key), rows.ErrNoTable)
 	}
-	payload, err := rows.Unseal(table, key, t.Get(key))
+	payload, err := rows.VerifyChecksum(table, key, t.Get(key))
 	if err != nil {
 		return nil, newDamagedError(table, fmt.Sprintf("%q", key), err)
 	}
@@ -180,7 +180,7 @@ func readCatalogue(tx *bbolt.Tx, s state) (*catalogue, error) {
 	}
 	for n := range s.nodeCount {
 		key = rows.NumberKey(key[:0], n)
-		b, err := rows.Unseal(rows.TableNodes, key, tx.Bucket([]byte(rows.TableNodes)).Get(key))
+		b, err := rows.VerifyChecksum(rows.TableNodes, key, tx.Bucket([]byte(rows.TableNodes)).Get(key))
 		var id string
 		if err == nil {
 			id, err = rows.ParseNodeRow(b)
@@ -203,7 +203,7 @@ func readMetricRow(tx *bbolt.Tx, n uint32) (rows.MetricRow, error) {
 		return rows.MetricRow{Ends: row.Ends}, err
 	}
 	key := rows.NumberKey(nil, n)
-	b, err := rows.Unseal(rows.TableMetrics, key, tx.Bucket([]byte(rows.TableMetrics)).Get(key))
+	b, err := rows.VerifyChecksum(rows.TableMetrics, key, tx.Bucket([]byte(rows.TableMetrics)).Get(key))
 	var row rows.MetricRow
 	if err == nil {
 		row, err = rows.ParseMetricRow(b)

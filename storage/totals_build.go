@@ -226,7 +226,7 @@ func (b *totalsBuilder) unbuiltTotals(record *storedTotalGrouping) ([]unbuiltTot
 			return nil, err
 		}
 		for _, c := range row.Ends {
-			if c.Some {
+			if c.Exists {
 				used = enclosingSpan(used, window.Span{From: c.First, To: c.Last + 1})
 			}
 		}

@@ -190,7 +190,7 @@ func TestTotals_AreRetiredForALabelWithManyValues(t *testing.T) {
 	defer v.close()
 	for _, total := range db.catalogue.totals {
 		row, err := v.storedMetricRow(&total.metric)
-		if got, want := row.EndsOf(0).Some, total.grouping.label != "route"; err != nil || got != want {
+		if got, want := row.EndsOf(0).Exists, total.grouping.label != "route"; err != nil || got != want {
 			t.Errorf("%s has rows: %v, %v, want %v", total.name, got, err, want)
 		}
 	}

@@ -335,10 +335,10 @@ var errEndsMissing = errors.New("the metric's first or last rows are missing")
 // firstAndLastRowsMatch reports whether the first and last row in a metric's record match the rows found at or
 // after from.
 func firstAndLastRowsMatch(named, found rows.Ends, from int64) bool {
-	if found.Some {
-		return named.Some && named.Last == found.Last && (named.First == found.First || named.First < from)
+	if found.Exists {
+		return named.Exists && named.Last == found.Last && (named.First == found.First || named.First < from)
 	}
-	return !named.Some || named.Last < from
+	return !named.Exists || named.Last < from
 }
 
 // loadCoarsenedSpans loads the coarsened spans, which the comparison of tiers must skip.
@@ -418,7 +418,7 @@ func (v *verifier) checkValues(table string, fn func(table string, key, value []
 		return t.ForEach(func(key, value []byte) error {
 			return v.checkRecord(func(err error) *DamagedError { return newDamagedError(table, "key "+rows.KeyText(key), err) },
 				func() error { return fn(table, key, value) },
-				func() error { _, err := rows.Unseal(table, key, value); return err })
+				func() error { _, err := rows.VerifyChecksum(table, key, value); return err })
 		})
 	})
 }

@@ -286,7 +286,7 @@ func editRow(t *testing.T, path string, k rows.Key, sketch []byte) {
 	editFile(t, path, func(w *rows.Writer) error {
 		nodes, fleet := w.Nodes(window.TenSeconds), w.Fleet(window.TenSeconds)
 		if k.Node != allNodes {
-			_, err := nodes.Need(k)
+			_, err := nodes.GetRequired(k)
 			if nodes.Delete(k); sketch != nil {
 				nodes.Put(k, sketch)
 			}
@@ -376,7 +376,7 @@ func TestOpen_RejectsDamagedMeta(t *testing.T) {
 	f(rows.TableMetrics, rows.NumberKey(nil, 1), "metric 1")
 	path := damageFixture(t)
 	edit(t, path, rows.TableMeta, []byte(metaFormat), func([]byte) []byte {
-		return rows.Seal(rows.TableMeta, []byte(metaFormat), []byte{FormatVersion + 1})
+		return rows.AppendChecksum(rows.TableMeta, []byte(metaFormat), []byte{FormatVersion + 1})
 	})
 	if _, err := Open(path, manualFlush(t)); err == nil || !strings.Contains(err.Error(), "update this member") {
 		t.Errorf("Open of a newer format = %v", err)

@@ -195,7 +195,7 @@ func (v *verifier) checkMetricRow(table string, key, value []byte) error {
 	if len(key) != 4 {
 		return fmt.Errorf("key has %d bytes, want 4", len(key))
 	}
-	payload, err := rows.Unseal(table, key, value)
+	payload, err := rows.VerifyChecksum(table, key, value)
 	if err != nil {
 		return err
 	}

@@ -37,32 +37,32 @@ func (f *spoolFile) path(name string) string { return filepath.Join(f.dir, name)
 
 // open reads the spool in dir and copies its valid records to a new file. The old file is only
 // read, so the file that receives commits is always intact and compact.
-func open(dir string) (*spoolFile, record.Found, error) {
+func open(dir string) (*spoolFile, record.Contents, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, record.Found{}, fmt.Errorf("spool: %w", err)
+		return nil, record.Contents{}, fmt.Errorf("spool: %w", err)
 	}
 	f := &spoolFile{dir: dir}
 	for {
 		old, err := f.lockExistingFile()
 		if err != nil {
-			return nil, record.Found{}, err
+			return nil, record.Contents{}, err
 		}
 		if old == nil {
 			continue // the file was replaced during the wait for its lock
 		}
 		found := old.readRecords(f.path(FileName))
 		f.db = old.db
-		if len(found.Damage) > 0 {
+		if len(found.Corruption) > 0 {
 			if err := f.preserveCorruptFile(); err != nil {
 				old.close()
-				return nil, record.Found{}, err
+				return nil, record.Contents{}, err
 			}
 		}
 		_, err = f.Rewrite(found.Records)
 		old.close() // Rewrite has already locked the new file
 		if err != nil {
 			_ = f.Close() // the Rewrite error is the one to report
-			return nil, record.Found{}, err
+			return nil, record.Contents{}, err
 		}
 		return f, found, nil
 	}

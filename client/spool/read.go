@@ -64,9 +64,9 @@ func (f *spoolFile) isFileAtPath(raw *os.File) bool {
 
 // readRecords returns all valid records. It skips corrupt records, and stops at the first page that
 // bbolt cannot read.
-func (h *existingSpoolFile) readRecords(path string) (found record.Found) {
+func (h *existingSpoolFile) readRecords(path string) (found record.Contents) {
 	damaged := func(err error) {
-		found.Damage = append(found.Damage, fmt.Errorf("spool: %s: %w", path, err))
+		found.Corruption = append(found.Corruption, fmt.Errorf("spool: %s: %w", path, err))
 	}
 	if h.db == nil {
 		damaged(h.openErr)

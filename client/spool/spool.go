@@ -37,10 +37,10 @@ const (
 var ErrLocked = errors.New("spool: in use by another process or client; give each a directory of its own")
 
 func init() {
-	record.Register(func(dir string) (record.Store, record.Found, error) {
+	record.Register(func(dir string) (record.Store, record.Contents, error) {
 		f, found, err := open(dir)
 		if err != nil {
-			return nil, record.Found{}, err // a nil *file would be a non-nil Store
+			return nil, record.Contents{}, err // a nil *file would be a non-nil Store
 		}
 		return f, found, nil
 	})

@@ -33,7 +33,7 @@ func makeDeltas(n, values int) (all []record.Record) {
 	return all
 }
 
-func mustOpen(t testing.TB, dir string) (*spoolFile, record.Found) {
+func mustOpen(t testing.TB, dir string) (*spoolFile, record.Contents) {
 	t.Helper()
 	f, found, err := open(dir)
 	if err != nil {
@@ -51,10 +51,10 @@ func dump(rs []record.Record) (out []string) {
 	return out
 }
 
-func checkFound(t testing.TB, found record.Found, want ...record.Record) {
+func checkFound(t testing.TB, found record.Contents, want ...record.Record) {
 	t.Helper()
-	if len(found.Damage) > 0 {
-		t.Errorf("damage: %v", found.Damage)
+	if len(found.Corruption) > 0 {
+		t.Errorf("damage: %v", found.Corruption)
 	}
 	if !slices.Equal(dump(found.Records), dump(want)) {
 		t.Errorf("found %d records, want %d: %v", len(found.Records), len(want), found.Records)
@@ -204,7 +204,7 @@ func TestOpen_DamageIsContainedAndReported(t *testing.T) {
 			}
 		}
 		kept += len(found.Records)
-		if len(found.Damage) > 0 {
+		if len(found.Corruption) > 0 {
 			reported++
 			if _, err := os.Stat(filepath.Join(dir, DamagedName)); err != nil {
 				t.Errorf("round %d: the damaged file was not kept: %v", i, err)
@@ -240,10 +240,10 @@ func TestOpen_SkipsOnlyTheDamagedRecord(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, found := mustOpen(t, dir)
-	if len(found.Damage) != 1 || !strings.Contains(found.Damage[0].Error(), "640000000000000008") {
-		t.Errorf("damage = %v, want record 8 named", found.Damage)
+	if len(found.Corruption) != 1 || !strings.Contains(found.Corruption[0].Error(), "640000000000000008") {
+		t.Errorf("damage = %v, want record 8 named", found.Corruption)
 	}
-	checkFound(t, record.Found{Records: found.Records}, slices.Delete(slices.Clone(all), 7, 8)...)
+	checkFound(t, record.Contents{Records: found.Records}, slices.Delete(slices.Clone(all), 7, 8)...)
 }
 
 func BenchmarkCommit(b *testing.B) {

@@ -23,7 +23,7 @@ import (
 const maxLine = 64 << 10
 
 type addArgs struct {
-	cli.Asker
+	cli.RequestFlags
 	metric string
 	values []string
 	node   string
@@ -60,7 +60,7 @@ for a new token in that file, for up to --timeout after the end of stdin.`,
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.metric, a.values = args[0], args[1:]
-			if err := cli.Required(cmd, "node"); err != nil {
+			if err := cli.RequireFlag(cmd, "node"); err != nil {
 				return err
 			}
 			return runAdd(cmd.Context(), s, a)
@@ -68,7 +68,7 @@ for a new token in that file, for up to --timeout after the end of stdin.`,
 	}
 	cmd.Flags().StringVar(&a.node, "node", "", "`id` of the node that measured the values")
 	cmd.Flags().StringVar(&a.at, "at", "", "`time` of the measurement (default now)")
-	a.Asker.Flags(cmd)
+	a.RequestFlags.Flags(cmd)
 	return cmd
 }
 
@@ -109,8 +109,8 @@ func runAdd(ctx context.Context, s cli.Streams, a *addArgs) error {
 	if err != nil {
 		return err
 	}
-	if err := a.Reach(ctx, c.Client); err != nil {
-		return a.Where(errors.Join(err, c.Close(ctx)))
+	if err := a.WaitForMember(ctx, c.Client); err != nil {
+		return a.WithAddresses(errors.Join(err, c.Close(ctx)))
 	}
 	// Values that were already read are sent even after an interrupt.
 	var warn sync.Once
@@ -121,7 +121,7 @@ func runAdd(ctx context.Context, s cli.Streams, a *addArgs) error {
 	h := c.Recorder(a.node, client.RecorderOptions{}).Metric(string(metric))
 	var inputErr, flushErr error
 	if stdin {
-		s.In = cli.Until(allowed, s.In)
+		s.In = cli.ReaderUntil(allowed, s.In)
 		// Send the first value immediately, to detect a token without write permission early.
 		inputErr = addNumbersFromStdin(s, h, at, sync.OnceFunc(func() { flushErr = startFlush(ctx, c.Client) }))
 	} else {
@@ -136,7 +136,7 @@ func runAdd(ctx context.Context, s cli.Streams, a *addArgs) error {
 		return errors.Join(cmp.Or(err, denial), flushErr)
 	}
 	if err != nil || flushErr != nil {
-		return a.Where(errors.Join(err, flushErr, inputErr))
+		return a.WithAddresses(errors.Join(err, flushErr, inputErr))
 	}
 	if err := a.printCount(s, c.Stats().AckedValues, metric); err != nil {
 		return err
@@ -217,7 +217,7 @@ func addNumbersFromStdin(s cli.Streams, h *client.Handle, at time.Time, added fu
 		}
 		if err != nil || !whole {
 			bad++
-			cli.Complain(s.Err, bad, "line %d: %.40q: not a finite decimal number", number, line)
+			cli.ReportInvalidLine(s.Err, bad, "line %d: %.40q: not a finite decimal number", number, line)
 		}
 	})
 	if err != nil {

@@ -22,7 +22,7 @@ import (
 )
 
 type backupArgs struct {
-	cli.Asker
+	cli.RequestFlags
 	file      string
 	readLevel string
 	force     bool
@@ -47,14 +47,14 @@ entries, which "dmt recover" would keep.
 A running backup prevents the member from reusing free space, so it is aborted if the
 transfer stays below 4 MiB/s for 30 seconds.`,
 		Example: "  dmt backup dmt-2026-11-23.db\n  dmt backup last.db --force --json\n  dmt backup survivor.db --read stale",
-		Args:    cli.Exactly("FILE"),
+		Args:    cli.ExactArgs("FILE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.file = args[0]
 			return runBackup(cmd.Context(), s, a)
 		},
 	}
-	a.Asker.Flags(cmd)
-	a.Slow(cmd)
+	a.RequestFlags.Flags(cmd)
+	a.UseLongTimeout(cmd)
 	querycmd.ReadFlag(cmd, &a.readLevel)
 	cmd.Flags().BoolVar(&a.force, "force", false, "overwrite FILE if it exists")
 	return cmd
@@ -98,7 +98,7 @@ func receiveBackup(ctx context.Context, s cli.Streams, c *client.Client, f *os.F
 	}
 	lines := cli.ProgressLines{Streams: s}
 	cli.AnnounceConversion(s, f.Name())
-	r, err := storage.CheckFile(ctx, f.Name(), func(n uint64) { lines.Say("checking", cli.Grouped(n)+" records") })
+	r, err := storage.CheckFile(ctx, f.Name(), func(n uint64) { lines.Say("checking", cli.WithThousands(n)+" records") })
 	if err == nil && len(r.Damaged) > 0 {
 		err = fmt.Errorf("member %s sent a corrupt backup: %w; run \"dmt verify\", and take the backup from another member", b.ID, r.Damaged[0])
 	}

@@ -59,7 +59,7 @@ unit "` + certs.Member + `".`,
 		},
 		member,
 		withDaysFlag(&cobra.Command{
-			Use: "client NAME", Short: "Create a client certificate", Args: cli.Exactly("NAME"),
+			Use: "client NAME", Short: "Create a client certificate", Args: cli.ExactArgs("NAME"),
 			RunE: func(_ *cobra.Command, args []string) error { return a.createClientCert(s, args[0]) },
 		}),
 	)
@@ -67,7 +67,7 @@ unit "` + certs.Member + `".`,
 }
 
 func (a *certArgs) createCA(s cli.Streams) error {
-	if err := certs.MakeAuthority(a.dir, "dmt "+time.Now().UTC().Format("2006-01-02")); err != nil {
+	if err := certs.CreateCA(a.dir, "dmt "+time.Now().UTC().Format("2006-01-02")); err != nil {
 		return cli.Failure{Err: err}
 	}
 	_, err := fmt.Fprintf(s.Out, "%s\n\nnext, for each member: dmt cert member --dir %s HOST\n", a.path("ca", ".crt"), shell.Quote(a.dir))

@@ -14,7 +14,7 @@ import (
 )
 
 type clockArgs struct {
-	cli.Asker
+	cli.RequestFlags
 }
 
 func newClockCmd(s cli.Streams) *cobra.Command {
@@ -37,7 +37,7 @@ a log clock that has run ahead.`,
 		},
 	}
 	a.Flags(cmd)
-	cmd.AddCommand(cli.Mark(cli.Changes, newClockAcceptCmd(s), newClockSetCmd(s))...)
+	cmd.AddCommand(cli.SetKind(cli.Changes, newClockAcceptCmd(s), newClockSetCmd(s))...)
 	return cmd
 }
 
@@ -74,7 +74,7 @@ Correct the members' clocks first: TIME must be within ten minutes of them. No v
 lost or counted twice, but data that has already expired is not restored. After a jump
 of more than an hour, expiry is suspended for a day.`,
 		Example: "  dmt clock set now\n  dmt clock set 2026-11-23T10:00Z",
-		Args:    cli.Exactly("TIME"),
+		Args:    cli.ExactArgs("TIME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			unix, err := window.ParseTime(args[0], time.Now())
 			if err != nil {

@@ -17,7 +17,7 @@ import (
 )
 
 type compactArgs struct {
-	cli.Asker
+	cli.RequestFlags
 	dir string
 	all bool
 }
@@ -44,8 +44,8 @@ release; that release cannot use the directory afterwards.`,
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return runCompact(cmd.Context(), s, a) },
 	}
-	a.Asker.Flags(cmd)
-	a.Slow(cmd)
+	a.RequestFlags.Flags(cmd)
+	a.UseLongTimeout(cmd)
 	cmd.Flags().StringVar(&a.dir, "dir", "", "compact this data `directory` of a stopped member")
 	cmd.Flags().BoolVar(&a.all, "all", false, "compact every member in turn")
 	cli.Must(cmd.MarkFlagDirname("dir"))

@@ -12,7 +12,7 @@ func newCompletionCmd(s cli.Streams) *cobra.Command {
 		Short: "Print a shell completion script",
 		Example: `  source <(dmt completion bash)
   dmt completion zsh > "${fpath[1]}/_dmt"`,
-		Args:      cobra.MatchAll(cli.Exactly("SHELL"), cobra.OnlyValidArgs),
+		Args:      cobra.MatchAll(cli.ExactArgs("SHELL"), cobra.OnlyValidArgs),
 		ValidArgs: []string{"bash", "zsh", "fish", "powershell"},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			root := cmd.Root()

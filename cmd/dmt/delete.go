@@ -20,7 +20,7 @@ import (
 )
 
 type deleteArgs struct {
-	cli.Asker
+	cli.RequestFlags
 	request dmtv1.DeleteRequest
 	confirmFlags
 }
@@ -51,7 +51,7 @@ explains the effect on fleet-wide results, and how far back single nodes can be 
   dmt delete latency_us --node 'canary-*' --from 2026-11-23T10:00Z --to 2026-11-23T11:00Z --yes
   dmt delete latency_ms --yes
   dmt delete 'paths_us{*}' --yes`,
-		Args: cli.Exactly("METRIC"),
+		Args: cli.ExactArgs("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.request.Metric = args[0]
 			return runDelete(cmd.Context(), s, a)
@@ -61,7 +61,7 @@ explains the effect on fleet-wide results, and how far back single nodes can be 
 	querycmd.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
 	querycmd.AlignFlag(cmd, &r.Align, "", "strict", "outward")
 	a.confirmFlags.addFlags(cmd)
-	a.Asker.Flags(cmd)
+	a.RequestFlags.Flags(cmd)
 	return cmd
 }
 
@@ -85,7 +85,7 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 	}
 	selection := d
 	selection.Metric = window.Metric(sel.String())
-	if proceed, err := a.confirm(ctx, s, &a.Asker, selection, deletePrompt(selection)); !proceed {
+	if proceed, err := a.confirm(ctx, s, &a.RequestFlags, selection, deletePrompt(selection)); !proceed {
 		return err
 	}
 	deletion := toClientDeletion(d)
@@ -137,14 +137,14 @@ func (a *deleteArgs) deleteAll(ctx context.Context, s cli.Streams, sel window.Se
 		return err
 	}
 	defer func() { _ = c.Close(ctx) }() // the client has no buffered values to lose
-	if err := a.Reach(ctx, c); err != nil {
-		return a.Where(err)
+	if err := a.WaitForMember(ctx, c); err != nil {
+		return a.WithAddresses(err)
 	}
 	listCtx, cancel := context.WithTimeout(ctx, a.Timeout)
 	defer cancel()
 	texts, err := metricsToDelete(listCtx, c, sel, d)
 	if err != nil {
-		return a.Where(err)
+		return a.WithAddresses(err)
 	}
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
@@ -185,7 +185,7 @@ func (a *deleteArgs) deleteAll(ctx context.Context, s cli.Streams, sel window.Se
 	cli.Say(s.Err, "deleted from %d of %d metrics matching %s", deleted, len(texts), sel)
 	if ctx.Err() != nil {
 		querycmd.NoteMatches(s.Err, "--node", sum.Matches)
-		return a.Where(context.Cause(ctx))
+		return a.WithAddresses(context.Cause(ctx))
 	}
 	m := &dmtv1.DeleteResponse{
 		From: optionalTime(sum.From), To: optionalTime(sum.To), Values: sum.Values, Rows: sum.Rows, Nodes: int32(sum.Nodes),

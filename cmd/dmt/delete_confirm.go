@@ -31,7 +31,7 @@ func (c *confirmFlags) addFlags(cmd *cobra.Command) {
 
 // confirm reports whether to proceed with d, whose metric may be a selector. Unless --yes is given,
 // it lists the nodes that patterns match and then shows the prompt.
-func (c *confirmFlags) confirm(ctx context.Context, s cli.Streams, a *cli.Asker, d api.Deletion, prompt string) (bool, error) {
+func (c *confirmFlags) confirm(ctx context.Context, s cli.Streams, a *cli.RequestFlags, d api.Deletion, prompt string) (bool, error) {
 	switch {
 	case c.dryRun:
 		return false, showDryRun(ctx, s, a, d)
@@ -57,7 +57,7 @@ func (c *confirmFlags) canConfirm(s cli.Streams) bool {
 	return c.yes || c.dryRun || s.InTerminal && s.ErrTerminal
 }
 
-func matchNodes(ctx context.Context, a *cli.Asker, d api.Deletion) (matches []window.NodeMatch, err error) {
+func matchNodes(ctx context.Context, a *cli.RequestFlags, d api.Deletion) (matches []window.NodeMatch, err error) {
 	err = a.Ask(ctx, func(ctx context.Context, c *client.Client) (err error) {
 		matches, err = c.MatchNodes(ctx, toClientDeletion(d))
 		return err
@@ -66,7 +66,7 @@ func matchNodes(ctx context.Context, a *cli.Asker, d api.Deletion) (matches []wi
 }
 
 // showDryRun writes one row for each --node.
-func showDryRun(ctx context.Context, s cli.Streams, a *cli.Asker, d api.Deletion) error {
+func showDryRun(ctx context.Context, s cli.Streams, a *cli.RequestFlags, d api.Deletion) error {
 	matches, err := matchNodes(ctx, a, d)
 	if err != nil {
 		return err

@@ -24,7 +24,7 @@ import (
 
 // diffArgs holds the flags of "dmt diff". Both sides are stored as API requests.
 type diffArgs struct {
-	cli.Asker
+	cli.RequestFlags
 	current, base             dmtv1.QueryRequest
 	quantile                  float64
 	offset, readLevel, maxAge string
@@ -51,9 +51,9 @@ docs/querying.md describes the JSON output.`,
   dmt diff latency_us rtt_ms -o json`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) < 2 {
-				return cli.Exactly("METRIC")(nil, args)
+				return cli.ExactArgs("METRIC")(nil, args)
 			}
-			return cli.Exactly("METRIC", "BASE-METRIC")(nil, args)
+			return cli.ExactArgs("METRIC", "BASE-METRIC")(nil, args)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.current.Metric, a.base.Metric = args[0], args[len(args)-1]
@@ -63,16 +63,16 @@ docs/querying.md describes the JSON output.`,
 	r, f := &a.current, cmd.Flags()
 	querycmd.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
 	f.StringVar(&a.offset, "base-offset", "", "use the window this `duration` earlier as the base")
-	cli.Renamed(cmd, "offset", "base-offset")
+	cli.AliasFlag(cmd, "offset", "base-offset")
 	f.StringVar(&a.base.From, "base-from", "", "start `time` of the base window")
 	f.StringVar(&a.base.To, "base-to", "", "end `time` of the base window (exclusive)")
 	f.StringArrayVar(&a.base.Nodes, "base-node", nil, "node name or `glob` for the base; may be repeated")
 	a.quantile = 0.5
 	cli.QuantileVar(f, &a.quantile, "quantile", "q", "`quantile` to compare: 0 to 1, or a form like p99 or 99%")
-	cli.Renamed(cmd, "quantiles", "quantile")
+	cli.AliasFlag(cmd, "quantiles", "quantile")
 	querycmd.VoteFlags(cmd, r)
 	querycmd.FreshFlags(cmd, &a.readLevel, &a.maxAge)
-	a.Asker.Flags(cmd)
+	a.RequestFlags.Flags(cmd)
 	return cmd
 }
 

@@ -42,7 +42,7 @@ docs/load.md describes the line format.`,
 		Example: `  dmt export latency_us --last 1h
   dmt export 'latency_us{*}' --save latency.jsonl
   dmt export latency_us --node 'web-*' --from 2026-11-23T10:00Z | gzip > web.jsonl.gz`,
-		Args: cli.Exactly("METRIC"),
+		Args: cli.ExactArgs("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.request.Metric = args[0]
 			return runExport(cmd.Context(), s, a)
@@ -55,7 +55,7 @@ docs/load.md describes the line format.`,
 	querycmd.FreshFlags(cmd, &r.Read, &r.MaxStaleness)
 	cmd.Flags().StringVar(&a.savePath, "save", "", "write to this `file` instead of stdout")
 	a.Connection.Flags(cmd)
-	a.Slow(cmd)
+	a.UseLongTimeout(cmd)
 	return cmd
 }
 
@@ -97,9 +97,9 @@ func exportTo(ctx context.Context, s cli.Streams, to io.Writer, c *client.Client
 		}
 		for i := range part {
 			p := &part[i]
-			lines, err = datafile.AppendStored(lines, &datafile.Row{
+			lines, err = datafile.AppendExported(lines, &datafile.Row{
 				Unix: p.Start.Unix(), Node: p.Node,
-				Stored: &datafile.Stored{Metric: string(p.Metric), Width: window.Width(p.Width / time.Second), Sketch: p.Sketch},
+				Exported: &datafile.Exported{Metric: string(p.Metric), Width: window.Width(p.Width / time.Second), Sketch: p.Sketch},
 			})
 			if err != nil {
 				return err
@@ -113,7 +113,7 @@ func exportTo(ctx context.Context, s cli.Streams, to io.Writer, c *client.Client
 			lines = lines[:0]
 		}
 		n += uint64(len(part))
-		progress.Say(string(q.Metric), cli.Grouped(n)+" sketches")
+		progress.Say(string(q.Metric), cli.WithThousands(n)+" sketches")
 	}
 	return nil
 }

@@ -35,7 +35,7 @@ round step that fits the width. The exit code is 3 if the window has no data.`,
   dmt heatmap latency_us --from 2026-11-23T10:00Z --to 2026-11-23T11:00Z --step 1m --bins 10
   dmt heatmap latency_us --last 1d --scale log --save latency.svg
   dmt heatmap latency_us --last 1h --step 10m -o csv`,
-		Args: cli.Exactly("METRIC"),
+		Args: cli.ExactArgs("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.request.Metric = args[0]
 			if err := a.check(s, cmd); err != nil {

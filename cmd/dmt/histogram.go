@@ -21,7 +21,7 @@ import (
 
 // histogramArgs holds the flags shared by "dmt histogram" and "dmt heatmap".
 type histogramArgs struct {
-	cli.Asker
+	cli.RequestFlags
 	querycmd.Picture
 	request  dmtv1.QueryRequest
 	binCount int
@@ -36,7 +36,7 @@ func (a *histogramArgs) addFlags(cmd *cobra.Command) {
 	cli.ChoiceVar(cmd, a.request.Closed, "closed", "which edge a bin includes; auto picks right for classic histograms", "auto", "left", "right")
 	a.Picture.Flags(cmd)
 	f.Lookup("scale").Usage = "spacing of automatic bin edges"
-	a.Asker.Flags(cmd)
+	a.RequestFlags.Flags(cmd)
 }
 
 // check validates the bin and image flags, and copies the bin settings into the request.
@@ -77,7 +77,7 @@ docs/querying.md describes the JSON and CSV output.`,
   dmt histogram latency_us --edges 0,100,500,1000,5000 --by node
   dmt histogram latency_us --bins 50 --scale log --save latency.svg
   dmt histogram latency_us -o csv`,
-		Args: cli.Exactly("METRIC"),
+		Args: cli.ExactArgs("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.request.Metric = args[0]
 			if err := a.check(s, cmd); err != nil {

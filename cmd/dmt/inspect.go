@@ -51,7 +51,7 @@ To query a backup, use "dmt query METRIC --file FILE".`,
 		Example: "  dmt inspect dmt-2026-11-23.db\n  dmt inspect dmt-2026-11-23.db latency_us --node 'web-*'\n  dmt inspect dmt-2026-11-23.db latency_us --node web-1 --bins --json",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return cli.Exactly("FILE")(cmd, args)
+				return cli.ExactArgs("FILE")(cmd, args)
 			}
 			return cli.AtMost("FILE", "METRIC")(cmd, args)
 		},
@@ -77,7 +77,7 @@ func runInspect(ctx context.Context, s cli.Streams, a *inspectArgs) (err error) 
 	}
 	lines := cli.ProgressLines{Streams: s}
 	cli.AnnounceConversion(s, a.file)
-	report, err := storage.CheckFile(ctx, a.file, func(n uint64) { lines.Say(a.file, cli.Grouped(n)+" records checked") })
+	report, err := storage.CheckFile(ctx, a.file, func(n uint64) { lines.Say(a.file, cli.WithThousands(n)+" records checked") })
 	if err != nil {
 		return cli.DirError(err)
 	}
@@ -118,7 +118,7 @@ func inspectFile(ctx context.Context, s cli.Streams, a *inspectArgs, db *storage
 	var t cli.Table
 	t.Add("cluster", m.GetClusterId())
 	t.Add("holds", fmt.Sprintf("everything up to log entry %d, of %s", m.GetAppliedIndex(), a.Time(m.GetClock().GetSeconds())))
-	t.Add("values", fmt.Sprintf("%s ever counted, batches of %s producers known", cli.Grouped(m.GetCount()), cli.Grouped(m.GetProducers())))
+	t.Add("values", fmt.Sprintf("%s ever counted, batches of %s producers known", cli.WithThousands(m.GetCount()), cli.WithThousands(m.GetProducers())))
 	t.Add("precision", fmt.Sprint(m.GetPrecision()))
 	t.Add("size", cli.Size(m.GetSize()))
 	for _, tier := range m.GetTiers() {

@@ -27,7 +27,7 @@ func newJoinCmd(s cli.Streams) *cobra.Command {
 and not yet belong to a cluster. It becomes a voter once it has caught up. Repeating the
 command is safe. A server started with --join joins automatically.`,
 		Example: "  dmt join 127.0.0.1:7174",
-		Args:    cli.Exactly("HOST:PORT"),
+		Args:    cli.ExactArgs("HOST:PORT"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.server = args[0]
 			return runJoin(cmd.Context(), s, a)

@@ -20,7 +20,7 @@ import (
 )
 
 type loadArgs struct {
-	cli.Asker
+	cli.RequestFlags
 	fileOptions datafile.Options
 	timeZone    string
 	at          string
@@ -61,7 +61,7 @@ others.`,
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.files = args
-			a.missingMetricErr = cli.Required(cmd, "metric")
+			a.missingMetricErr = cli.RequireFlag(cmd, "metric")
 			if !cmd.Flags().Changed("tz") && a.timeZone == "local" {
 				a.timeZone = ""
 			}
@@ -92,7 +92,7 @@ func (a *loadArgs) declareFlags(cmd *cobra.Command) {
 	f.StringVar(&a.fileOptions.Encoding, "encoding", "", "character `encoding`, such as windows-1252 (default: UTF-8 or UTF-16)")
 	f.BoolVar(&a.dryRun, "check", false, "validate the files without ingesting them; needs no cluster")
 	f.BoolVar(&a.loadAgain, "again", false, "ingest rows even if they were loaded before")
-	a.Asker.Flags(cmd)
+	a.RequestFlags.Flags(cmd)
 	f.Lookup("timeout").Usage = loadTimeoutUsage
 }
 
@@ -128,9 +128,9 @@ func runLoad(ctx context.Context, s cli.Streams, a *loadArgs) error {
 	}
 	err = errors.Join(err, l.closeClient(context.WithoutCancel(ctx)))
 	if err != nil && l.rowsRead == 0 {
-		return a.Where(err)
+		return a.WithAddresses(err)
 	}
-	return errors.Join(l.printSummary(), a.Where(err), l.exitError())
+	return errors.Join(l.printSummary(), a.WithAddresses(err), l.exitError())
 }
 
 func (a *loadArgs) checkFileOptions(s cli.Streams, now time.Time) error {
@@ -269,7 +269,7 @@ func (l *loader) loadAll(ctx context.Context) error {
 func (l *loader) fetchTiers(ctx context.Context) (window.Tiers, error) {
 	ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
 	defer cancel()
-	if err := l.args.Reach(ctx, l.client); err != nil {
+	if err := l.args.WaitForMember(ctx, l.client); err != nil {
 		return nil, err
 	}
 	st, err := l.client.Status(ctx)

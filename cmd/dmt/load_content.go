@@ -30,10 +30,10 @@ func newContentHash(metric string) *contentHash {
 func (s *contentHash) add(r datafile.Row) {
 	s.row = append(append(s.row[:0], r.Node...), 0)
 	s.row = binary.LittleEndian.AppendUint64(s.row, uint64(r.Unix))
-	if r.Stored != nil {
-		s.row = binary.LittleEndian.AppendUint64(append(s.row, 2), uint64(r.Stored.Width))
-		s.row = append(append(s.row, r.Stored.Metric...), 0)
-		s.row, _ = r.Stored.Sketch.AppendBinary(s.row) // AppendBinary never fails
+	if r.Exported != nil {
+		s.row = binary.LittleEndian.AppendUint64(append(s.row, 2), uint64(r.Exported.Width))
+		s.row = append(append(s.row, r.Exported.Metric...), 0)
+		s.row, _ = r.Exported.Sketch.AppendBinary(s.row) // AppendBinary never fails
 	} else if n, whole := r.Value.Int64(); whole {
 		s.row = binary.LittleEndian.AppendUint64(append(s.row, 1), uint64(n))
 	} else {

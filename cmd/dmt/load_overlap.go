@@ -27,8 +27,8 @@ type overlapSample struct {
 }
 
 func (p *overlapSample) add(r datafile.Row) {
-	if r.Stored != nil {
-		r.Metric, r.Value = r.Stored.Metric, r.Stored.Sketch.Min()
+	if r.Exported != nil {
+		r.Metric, r.Value = r.Exported.Metric, r.Exported.Sketch.Min()
 	}
 	if p.firstLine == 0 {
 		*p = overlapSample{firstLine: r.Line, metric: r.Metric, node: r.Node, earliestTime: r.Unix, latestTime: r.Unix, firstValue: r.Value}
@@ -61,7 +61,7 @@ func (l *loader) checkForDuplicates(ctx context.Context, f *loadFile, p overlapS
 	switch {
 	case errors.Is(err, client.ErrNoData), errors.Is(err, client.ErrUnknownMetric):
 		return ""
-	case cli.Denied(err), errors.Is(err, context.Canceled): // the token may be write-only
+	case cli.IsDenied(err), errors.Is(err, context.Canceled): // the token may be write-only
 		return ""
 	case err != nil:
 		return fmt.Sprintf("could not check whether the cluster already has values for this time range: %v", err)

@@ -32,14 +32,14 @@ func createRejectsFile(f *loadFile) (*rejectsFile, error) {
 	}
 	r.file, r.out = file, bufio.NewWriter(file)
 	// The byte order mark declares UTF-8, overriding any --encoding of the original file.
-	_, _ = r.out.WriteString("\ufeff" + f.Top()) // Flush reports write errors, here and in add
+	_, _ = r.out.WriteString("\ufeff" + f.RejectedFileHeader()) // Flush reports write errors, here and in add
 	return r, nil
 }
 
 // delimiterStripper removes all possible delimiters from a reason, so that it stays in one cell.
 var delimiterStripper = strings.NewReplacer(`"`, "'", ",", " ", ";", " ", "\t", " ", "|", " ", "\n", " ", "\r", " ")
 
-func (r *rejectsFile) add(row *datafile.RefusedRow) {
+func (r *rejectsFile) add(row *datafile.RejectedRow) {
 	if row.Header != "" {
 		_, _ = fmt.Fprintln(r.out, row.Header)
 	}
@@ -57,11 +57,11 @@ func (r *rejectsFile) close(complete bool) error {
 }
 
 // rejectRow reports an invalid row and appends it to the rejects file.
-func (l *loader) rejectRow(w io.Writer, f *loadFile, row *datafile.RefusedRow) {
+func (l *loader) rejectRow(w io.Writer, f *loadFile, row *datafile.RejectedRow) {
 	if f.invalidRowCount++; f.invalidRowCount == 1 && f.name != "-" && !l.args.dryRun {
 		f.rejects, f.rejectsErr = createRejectsFile(f)
 	}
-	cli.Complain(w, f.invalidRowCount, "%s: %v", f.name, row)
+	cli.ReportInvalidLine(w, f.invalidRowCount, "%s: %v", f.name, row)
 	if f.rejects != nil {
 		f.rejects.add(row)
 	}

@@ -73,13 +73,13 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile, oldest int64) (form 
 	sum := newContentHash(l.metric)
 	for ctx.Err() == nil {
 		r, err := rows.Read()
-		switch refused, isRefused := errors.AsType[*datafile.RefusedRow](err); {
+		switch refused, isRefused := errors.AsType[*datafile.RejectedRow](err); {
 		case isRefused:
 			l.rejectRow(bar.Above(), f, refused)
 			continue
 		case errors.Is(err, io.EOF):
 			f.contentID = sum.id()
-			return rows.Form(), rows.Warnings(), nil
+			return rows.DescribeFormat(), rows.Warnings(), nil
 		case err != nil:
 			return "", nil, err
 		}

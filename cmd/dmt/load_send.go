@@ -41,7 +41,7 @@ func (s *rowStream) next() (datafile.Row, error) {
 			return r, nil
 		case errors.Is(err, io.EOF):
 			return r, errChanged
-		case !errors.As(err, new(*datafile.RefusedRow)):
+		case !errors.As(err, new(*datafile.RejectedRow)):
 			return r, err
 		}
 	}
@@ -113,8 +113,8 @@ func (l *loader) sendPart(ctx context.Context, rows *rowStream, part loadPart, o
 		case err != nil:
 		case !part.alreadyIngested:
 			err = l.addRow(ctx, load, r)
-		case r.Stored != nil:
-			l.stats.Known += r.Stored.Sketch.Count()
+		case r.Exported != nil:
+			l.stats.Known += r.Exported.Sketch.Count()
 		default:
 			l.stats.Known++
 			err = ctx.Err()
@@ -134,7 +134,7 @@ func (l *loader) sendPart(ctx context.Context, rows *rowStream, part loadPart, o
 
 func (l *loader) addRow(ctx context.Context, load *client.Load, r datafile.Row) error {
 	at, metric := time.Unix(r.Unix, 0), cmp.Or(r.Metric, l.metric)
-	if s := r.Stored; s != nil {
+	if s := r.Exported; s != nil {
 		return load.AddSketch(ctx, s.Metric, r.Node, at, time.Duration(s.Width)*time.Second, s.Sketch)
 	}
 	if n, whole := r.Value.Int64(); whole {

@@ -23,7 +23,7 @@ func (l *loader) printSummary() error {
 	count := func(n uint64) string { return strconv.FormatUint(n, 10) }
 	amount := count
 	if l.args.Format == "table" {
-		count = cli.Grouped
+		count = cli.WithThousands
 		amount = func(n uint64) string { return cli.Size(int64(n)) }
 	}
 	t := cli.Table{Header: []string{"field", "value"}}

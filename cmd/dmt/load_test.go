@@ -63,7 +63,7 @@ func TestLoad_InterruptedWhileReadingStdin(t *testing.T) {
 		interrupt()
 	}()
 	var stderr bytes.Buffer
-	code := run(ctx, []string{"load", "-", "--metric", "m", "--check"}, cli.Streams{In: cli.Until(ctx, in), Out: &stderr, Err: &stderr})
+	code := run(ctx, []string{"load", "-", "--metric", "m", "--check"}, cli.Streams{In: cli.ReaderUntil(ctx, in), Out: &stderr, Err: &stderr})
 	if code != cli.ExitFailure || stderr.String() != "dmt: interrupted\n" {
 		t.Errorf("exits with %d: %s", code, stderr.String())
 	}

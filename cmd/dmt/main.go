@@ -30,7 +30,7 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop)
 	code := run(ctx, os.Args[1:], cli.Streams{
-		In:          cli.Until(ctx, os.Stdin),
+		In:          cli.ReaderUntil(ctx, os.Stdin),
 		Out:         os.Stdout,
 		Err:         os.Stderr,
 		OutTerminal: term.IsTerminal(int(os.Stdout.Fd())),
@@ -58,6 +58,6 @@ func run(ctx context.Context, args []string, s cli.Streams) int {
 	}
 	err = cli.NameFlag(cmd, err)
 	code := cli.ExitCode(err)
-	cli.Report(s.Err, err)
+	cli.ReportError(s.Err, err)
 	return code
 }

@@ -19,7 +19,7 @@ func newManCmd() *cobra.Command {
 		Use:     "man DIR",
 		Short:   "Write the man pages to a directory, created if missing",
 		Example: "  dmt man man1",
-		Args:    cli.Exactly("DIR"),
+		Args:    cli.ExactArgs("DIR"),
 		Hidden:  true,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := os.MkdirAll(args[0], 0o755); err != nil {

@@ -15,7 +15,7 @@ import (
 )
 
 func newMembersCmd(s cli.Streams) *cobra.Command {
-	a := &cli.Asker{}
+	a := &cli.RequestFlags{}
 	cmd := &cobra.Command{
 		Use:   "members",
 		Short: "List the members of the cluster",
@@ -36,7 +36,7 @@ to stderr.`,
 	return cmd
 }
 
-func runMembers(ctx context.Context, s cli.Streams, a *cli.Asker) error {
+func runMembers(ctx context.Context, s cli.Streams, a *cli.RequestFlags) error {
 	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
 		ctx, answer := api.WithAnswer(ctx)
 		st, err := c.Status(ctx)

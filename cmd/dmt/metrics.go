@@ -14,7 +14,7 @@ import (
 )
 
 type metricsArgs struct {
-	cli.Asker
+	cli.RequestFlags
 	selector  string
 	readLevel string
 }
@@ -48,7 +48,7 @@ matches any value of the resource labels that it does not mention.`,
 		},
 	}
 	querycmd.ReadFlag(cmd, &a.readLevel)
-	a.Asker.Flags(cmd)
+	a.RequestFlags.Flags(cmd)
 	return cmd
 }
 

@@ -17,7 +17,7 @@ import (
 )
 
 type nodesArgs struct {
-	cli.Asker
+	cli.RequestFlags
 	metric    string
 	readLevel string
 }
@@ -32,14 +32,14 @@ range of each.
 
 The list is streamed. If the exit code is not 0, it may be incomplete.`,
 		Example: "  dmt nodes latency_us\n  dmt nodes latency_us -o csv",
-		Args:    cli.Exactly("METRIC"),
+		Args:    cli.ExactArgs("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.metric = args[0]
 			return runNodes(cmd.Context(), s, a)
 		},
 	}
 	querycmd.ReadFlag(cmd, &a.readLevel)
-	a.Asker.Flags(cmd)
+	a.RequestFlags.Flags(cmd)
 	return cmd
 }
 
@@ -53,7 +53,7 @@ func runNodes(ctx context.Context, s cli.Streams, a *nodesArgs) error {
 		return err
 	}
 	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
-		out := cli.NewOutbox(s.Out)
+		out := cli.NewAsyncWriter(s.Out)
 		found, err := a.writeNodes(out, c.NodesStream(ctx, string(metric), read))
 		if werr := out.Close(); werr != nil {
 			return werr

@@ -21,7 +21,7 @@ import (
 
 // outliersArgs holds the flags of "dmt outliers", mostly as an API request.
 type outliersArgs struct {
-	cli.Asker
+	cli.RequestFlags
 	request dmtv1.OutliersRequest
 	top     int32
 }
@@ -45,7 +45,7 @@ the window has no data.`,
   dmt outliers latency_us --from 2026-11-23T10:00Z --to 2026-11-23T11:00Z --top 3
   dmt outliers latency_us --last 1h --offset 1d --exclude 'canary-*'
   dmt outliers latency_us --node 'web-*' --min-count 1 --json`,
-		Args: cli.Exactly("METRIC"),
+		Args: cli.ExactArgs("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.request.Metric = args[0]
 			return runOutliers(cmd.Context(), s, a)
@@ -58,7 +58,7 @@ the window has no data.`,
 	querycmd.FreshFlags(cmd, &r.Read, &r.MaxStaleness)
 	f.Int32Var(&a.top, "top", window.DefaultOutliers, "`number` of nodes to list, at least 1")
 	f.Uint64Var(&r.MinCount, "min-count", 0, "minimum `number` of values for a node to be ranked")
-	a.Asker.Flags(cmd)
+	a.RequestFlags.Flags(cmd)
 	return cmd
 }
 
@@ -79,7 +79,7 @@ func runOutliers(ctx context.Context, s cli.Streams, a *outliersArgs) error {
 		querycmd.WarnUnmatched(s.Err, o.Unmatched)
 		var widths display.Widths
 		widths.Add(o.Resolutions)
-		querycmd.Explain(s.Err, &a.Output, &widths)
+		querycmd.ExplainWideIntervals(s.Err, &a.Output, &widths)
 		if err != nil {
 			return querycmd.NoData(window.Answer{Metric: o.Metric, Asked: o.Asked})
 		}

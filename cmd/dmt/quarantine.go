@@ -21,7 +21,7 @@ import (
 
 // quarantineArgs holds the flags of "dmt quarantine" and "dmt release".
 type quarantineArgs struct {
-	cli.Asker
+	cli.RequestFlags
 	request      dmtv1.QuarantineRequest
 	includeEnded bool
 	confirmFlags
@@ -70,7 +70,7 @@ func (a *quarantineArgs) addFlags(cmd *cobra.Command) {
 	f.StringVar(&r.Reason, "reason", "", "`reason` to show in the quarantine list")
 	f.StringVar(&r.By, "by", "", "`user` to show in the quarantine list (default: the current user)")
 	a.confirmFlags.addFlags(cmd)
-	a.Asker.Flags(cmd)
+	a.RequestFlags.Flags(cmd)
 }
 
 // runQuarantine quarantines the selected values, or releases them for "dmt release".
@@ -87,7 +87,7 @@ func runQuarantine(ctx context.Context, s cli.Streams, a *quarantineArgs) error 
 	if !a.canConfirm(s) {
 		return cli.Usagef("no terminal for confirmation: pass --yes to proceed")
 	}
-	if proceed, err := a.confirm(ctx, s, &a.Asker, d, verb+" "+describeSelection(d)+"?"); !proceed {
+	if proceed, err := a.confirm(ctx, s, &a.RequestFlags, d, verb+" "+describeSelection(d)+"?"); !proceed {
 		return err
 	}
 	if u, err := user.Current(); err == nil { // if the user is unknown, --by stays as given

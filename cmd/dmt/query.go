@@ -21,7 +21,7 @@ import (
 // queryArgs holds the flags of "dmt query". They are stored as an API request, so that the command
 // line and the HTTP API share one parser.
 type queryArgs struct {
-	cli.Asker
+	cli.RequestFlags
 	request    dmtv1.QueryRequest
 	quantiles  []string
 	backupFile string
@@ -40,7 +40,7 @@ docs/querying.md describes results, selectors such as 'name{*}', steps, counts a
 votes.`,
 		Example: `  dmt query latency_us --last 1h -q 0.5,0.9,0.99
   dmt query latency_us --node 'web-*' --by node --json`,
-		Args: cli.Exactly("METRIC"),
+		Args: cli.ExactArgs("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.request.Metric = args[0]
 			return runQuery(cmd.Context(), s, a)
@@ -58,7 +58,7 @@ func (a *queryArgs) addFlags(cmd *cobra.Command) {
 	querycmd.OffsetFlags(cmd, &a.request.Exclude, &a.request.Offset)
 	querycmd.AlignFlag(cmd, &a.request.Align, "outward", "strict")
 	f.StringSliceVarP(&a.quantiles, "quantile", "q", []string{"0.5"}, "`quantiles`: 0 to 1, or forms like p99 or 99%")
-	cli.Renamed(cmd, "quantiles", "quantile")
+	cli.AliasFlag(cmd, "quantiles", "quantile")
 	querycmd.ByFlag(cmd, &a.request.By, "one result")
 	f.StringSliceVar(&a.request.GroupBy, "group-by", nil, "return one result per combination of values of these `labels`")
 	f.StringVar(&a.request.Step, "step", "", "return one result per step of this `duration`")
@@ -66,7 +66,7 @@ func (a *queryArgs) addFlags(cmd *cobra.Command) {
 	f.BoolVar(&a.request.Quarantined, "quarantined", false, `query only the values excluded by "dmt quarantine"`)
 	querycmd.ShapeFlags(cmd, &a.request)
 	querycmd.VoteFlags(cmd, &a.request)
-	a.Asker.Flags(cmd)
+	a.RequestFlags.Flags(cmd)
 	a.ZoneFlag(cmd)
 }
 
@@ -95,7 +95,7 @@ func (a *queryArgs) show(s cli.Streams, answer window.Answer) error {
 	if err := a.Write(s.Out, querycmd.Table(&a.Output, answer), api.AnswerToProto(answer)); err != nil {
 		return err
 	}
-	querycmd.Note(s.Err, &a.Output, answer)
+	querycmd.PrintNotes(s.Err, &a.Output, answer)
 	var coarse querycmd.CoarseNotes
 	coarse.Add(answer.Results)
 	coarse.Write(s.Err, &a.Output)
@@ -123,13 +123,13 @@ func (a *queryArgs) parseQuery(now time.Time) (window.Query, error) {
 // streamByNode runs a per-node query and prints results as they arrive.
 func (a *queryArgs) streamByNode(ctx context.Context, s cli.Streams, q window.Query) error {
 	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
-		out := cli.NewOutbox(s.Out)
+		out := cli.NewAsyncWriter(s.Out)
 		w := querycmd.StreamWriter{PartWriter: cli.PartWriter{Output: &a.Output, To: out}}
 		head, err := w.WriteAll(c.QueryStream(ctx, q))
 		if werr := out.Close(); werr != nil {
 			return werr
 		}
-		querycmd.Note(s.Err, &a.Output, head)
+		querycmd.PrintNotes(s.Err, &a.Output, head)
 		w.Coarse.Write(s.Err, &a.Output)
 		if errors.Is(err, client.ErrNoData) {
 			return querycmd.NoData(head)

@@ -59,7 +59,7 @@ truncated before its first corrupt entry.`,
 		Example: "  dmt recover --dir dmt-data --dry-run\n  dmt recover --dir dmt-data",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := cli.Required(cmd, "dir"); err != nil {
+			if err := cli.RequireFlag(cmd, "dir"); err != nil {
 				return err
 			}
 			return runRecover(cmd.Context(), s, a)
@@ -70,7 +70,7 @@ truncated before its first corrupt entry.`,
 	f.BoolVar(&a.dryRun, "dry-run", false, "show the survivor's state without changing anything")
 	f.BoolVar(&a.force, "force", false, "skip the check for a quorum among the other members")
 	f.BoolVar(&a.acceptCorruption, "accept-damage", false, "recover the readable part of a corrupt directory")
-	a.peerConnection.Secure.Flags(cmd)
+	a.peerConnection.Certificates.Flags(cmd)
 	a.peerConnection.Token.Flags(cmd)
 	cli.Must(cmd.MarkFlagDirname("dir"))
 	return cmd
@@ -80,7 +80,7 @@ func runRecover(ctx context.Context, s cli.Streams, a *recoverArgs) error {
 	lines := cli.ProgressLines{Streams: s}
 	o := raftfsm.RecoverOptions{DryRun: true, AcceptDamage: a.acceptCorruption, Progress: func(n uint64) {
 		if n%(1<<16) == 0 {
-			lines.Say(a.dir, cli.Grouped(n)+" records checked")
+			lines.Say(a.dir, cli.WithThousands(n)+" records checked")
 		}
 	}}
 	cli.AnnounceConversion(s, stateFile(a.dir))
@@ -213,7 +213,7 @@ func isMemberRunning(ctx context.Context, others *cli.Connection, m raftfsm.Memb
 	}
 	defer func() { _ = c.Close(ctx) }() // the client has no buffered values to lose
 	st, err := c.Status(ctx)
-	if cli.Denied(err) {
+	if cli.IsDenied(err) {
 		return false, fmt.Errorf("member %s at %s is running: %w", m.ID, m.Address, err)
 	}
 	if err != nil && o.TLS != nil {

@@ -122,10 +122,10 @@ func leaderOf(t *testing.T, members []*process) *process {
 func TestIsMemberRunning_WithOtherCertificates(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	if err := errors.Join(certs.MakeAuthority(dir, "test"), certs.MakeClient(dir, "c", time.Hour)); err != nil {
+	if err := errors.Join(certs.CreateCA(dir, "test"), certs.MakeClient(dir, "c", time.Hour)); err != nil {
 		t.Fatal(err)
 	}
-	others := &cli.Connection{Secure: cli.Certificates{Files: certs.Files{Cert: filepath.Join(dir, "c.crt"), Key: filepath.Join(dir, "c.key"), CA: filepath.Join(dir, certs.AuthorityCert)}}}
+	others := &cli.Connection{Certificates: cli.Certificates{Files: certs.Files{Cert: filepath.Join(dir, "c.crt"), Key: filepath.Join(dir, "c.key"), CA: filepath.Join(dir, certs.AuthorityCert)}}}
 	plain := httptest.NewServer(http.NotFoundHandler())
 	defer plain.Close()
 	member := raftfsm.Member{ID: "b", Address: plain.Listener.Addr().String()}

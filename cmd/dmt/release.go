@@ -24,7 +24,7 @@ Release asks for confirmation on a terminal; scripts must pass --yes. See
 docs/deleting.md for details.`,
 		Example: `  dmt release latency_us --node web-7
   dmt release latency_us --yes`,
-		Args: cli.Exactly("METRIC"),
+		Args: cli.ExactArgs("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.request.Metric = args[0]
 			return runQuarantine(cmd.Context(), s, a)

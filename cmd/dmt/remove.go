@@ -27,7 +27,7 @@ directory is left in place, but the cluster cannot use it again.
 
 On a terminal, remove asks for confirmation unless --yes is given.`,
 		Example: "  dmt remove member-3",
-		Args:    cli.Exactly("ID"),
+		Args:    cli.ExactArgs("ID"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.id = args[0]
 			return runRemove(cmd.Context(), s, a)

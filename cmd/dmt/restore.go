@@ -48,9 +48,9 @@ again. Restore lists the valid tokens.
 A running cluster cannot be restored in place. Stop all members, restore one with
 --force, delete the directories of the others, and let them rejoin.`,
 		Example: "  dmt restore dmt-2026-11-23.db --dir dmt-data\n  dmt restore dmt-2026-11-23.db --dir drill --new-cluster",
-		Args:    cli.Exactly("FILE"),
+		Args:    cli.ExactArgs("FILE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := cli.Required(cmd, "dir"); err != nil {
+			if err := cli.RequireFlag(cmd, "dir"); err != nil {
 				return err
 			}
 			a.file = args[0]
@@ -68,7 +68,7 @@ A running cluster cannot be restored in place. Stop all members, restore one wit
 
 func runRestore(ctx context.Context, s cli.Streams, a *restoreArgs) error {
 	lines := cli.ProgressLines{Streams: s}
-	a.Progress = func(n uint64) { lines.Say(a.file, cli.Grouped(n)+" records checked") }
+	a.Progress = func(n uint64) { lines.Say(a.file, cli.WithThousands(n)+" records checked") }
 	a.Logger = cli.ProgressLogger(s)
 	cli.AnnounceConversion(s, a.file)
 	r, err := raftfsm.Restore(ctx, a.file, a.dir, a.RestoreOptions)

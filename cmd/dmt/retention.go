@@ -17,7 +17,7 @@ import (
 )
 
 type retentionArgs struct {
-	cli.Asker
+	cli.RequestFlags
 	retention   string
 	yes, dryRun bool
 }
@@ -34,8 +34,8 @@ whole cluster.`,
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return runRetention(cmd.Context(), s, a) },
 	}
-	a.Asker.Flags(cmd)
-	cmd.AddCommand(cli.Mark(cli.Changes, newRetentionSetCmd(s))...)
+	a.RequestFlags.Flags(cmd)
+	cmd.AddCommand(cli.SetKind(cli.Changes, newRetentionSetCmd(s))...)
 	return cmd
 }
 
@@ -57,13 +57,13 @@ Shortening the retention removes the expired data immediately and permanently;
 lengthening it restores nothing. Set first prints the effect to stderr. If any retention
 gets shorter, it asks for confirmation; scripts must pass --yes.`,
 		Example: "  dmt retention set standard --dry-run\n  dmt retention set forever",
-		Args:    cli.Exactly("standard|forever|FILE"),
+		Args:    cli.ExactArgs("standard|forever|FILE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.retention = args[0]
 			return runRetentionSet(cmd.Context(), s, a)
 		},
 	}
-	a.Asker.Flags(cmd)
+	a.RequestFlags.Flags(cmd)
 	cmd.Flags().BoolVar(&a.yes, "yes", false, "shorten the retention without a confirmation prompt")
 	cmd.Flags().BoolVar(&a.dryRun, "dry-run", false, "show the effect without changing anything")
 	return cmd

@@ -41,7 +41,7 @@ Exit codes:
 		SilenceErrors: true,
 		SilenceUsage:  true,
 		PersistentPreRunE: func(cmd *cobra.Command, args []string) error {
-			return cli.Complete(cmd, args, s.Err)
+			return cli.ApplyDefaults(cmd, args, s.Err)
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
@@ -55,11 +55,11 @@ Exit codes:
 	for _, group := range []string{"Query", "Ingest", "Operate", "Repair", "Try"} {
 		root.AddGroup(&cobra.Group{ID: group, Title: group + ":"})
 	}
-	add := func(group string, kind cli.Doing, commands ...*cobra.Command) {
+	add := func(group string, kind cli.CommandKind, commands ...*cobra.Command) {
 		for _, c := range commands {
 			c.GroupID = group
 		}
-		root.AddCommand(cli.Mark(kind, commands...)...)
+		root.AddCommand(cli.SetKind(kind, commands...)...)
 	}
 	add("Query", cli.Asks, newQueryCmd(s), newWatchCmd(s), newPlotCmd(s), newHistogramCmd(s), newHeatmapCmd(s),
 		newDiffCmd(s), newOutliersCmd(s), newSLOCmd(s), newMetricsCmd(s), newNodesCmd(s), newExportCmd(s))

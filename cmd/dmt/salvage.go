@@ -23,7 +23,7 @@ import (
 )
 
 type salvageArgs struct {
-	cli.Asker
+	cli.RequestFlags
 	dir, file   string
 	yes, dryRun bool
 	progress    cli.ProgressLines
@@ -59,13 +59,13 @@ Salvage reports the following, but cannot restore it:
 
 Salvage asks for confirmation on a terminal; scripts must pass --yes.`,
 		Example: "  dmt salvage dmt-data --dry-run\n  dmt salvage dmt-data --addr 127.0.0.1:7171 --yes",
-		Args:    cli.Exactly("DIR"),
+		Args:    cli.ExactArgs("DIR"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.dir = args[0]
 			return runSalvage(cmd.Context(), s, a)
 		},
 	}
-	a.Asker.Flags(cmd)
+	a.RequestFlags.Flags(cmd)
 	f := cmd.Flags()
 	f.Lookup("timeout").Usage = "timeout for each request to the cluster"
 	f.StringVar(&a.file, "file", "", "`file` for values that the cluster rejects (default DIR.refused.db)")
@@ -85,15 +85,15 @@ func runSalvage(ctx context.Context, s cli.Streams, a *salvageArgs) (err error) 
 	if err != nil {
 		return err
 	}
-	defer func() { err = a.Where(errors.Join(err, c.Close(ctx))) }()
-	if err := a.Reach(ctx, c); err != nil {
+	defer func() { err = a.WithAddresses(errors.Join(err, c.Close(ctx))) }()
+	if err := a.WaitForMember(ctx, c); err != nil {
 		return err
 	}
 	a.progress.Streams = s
 	cli.AnnounceConversion(s, stateFile(a.dir))
 	found, err := raftfsm.OpenSalvage(ctx, a.dir, func(n uint64) {
 		if n%(1<<10) == 0 {
-			a.progress.Say(a.dir, cli.Grouped(n)+" log entries read")
+			a.progress.Say(a.dir, cli.WithThousands(n)+" log entries read")
 		}
 	})
 	if err != nil {
@@ -124,7 +124,7 @@ func (a *salvageArgs) resubmitMissing(ctx context.Context, s cli.Streams, found 
 		}
 		var done raftfsm.HandedIn
 		done, err = found.HandIn(ctx, cluster, raftfsm.HandInOptions{Keep: a.file, Progress: func(n uint64) {
-			a.progress.Say(a.dir, fmt.Sprintf("%s of %s batches resubmitted", cli.Grouped(n), cli.Grouped(r.Missing.Batches)))
+			a.progress.Say(a.dir, fmt.Sprintf("%s of %s batches resubmitted", cli.WithThousands(n), cli.WithThousands(r.Missing.Batches)))
 		}})
 		r.Unclear.Values, r.Unclear.Series = salvageSeriesOf(found.Unclear) // HandIn may have changed found.Unclear
 		r.HandedIn = &salvageResubmitSummary{Batches: done.Batches, Values: done.Values, Refused: done.Refused}
@@ -317,7 +317,7 @@ func (a *salvageArgs) showMissing(s cli.Streams, r *salvageResult) error {
 	}
 	cli.Say(s.Err, "the log of %s has %s with %s that the cluster lacks", cmp.Or(r.Member, a.dir), cli.Count(r.Missing.Batches, "batch"), cli.Count(r.Missing.Values, "value"))
 	if n := r.Missing.Doubtful; n > 0 {
-		cli.Say(s.Err, "%s of these are too old to be deduplicated, so the cluster will reject them", cli.Grouped(n))
+		cli.Say(s.Err, "%s of these are too old to be deduplicated, so the cluster will reject them", cli.WithThousands(n))
 	}
 	if r.Merged > 0 {
 		cli.Say(s.Err, "the cluster also lacks %s that are only in this directory's state file and cannot be "+
@@ -365,7 +365,7 @@ func (u salvageUndetermined) formatPerMetric() []string {
 		for ; n < len(rest) && rest[n].Metric == rest[0].Metric; n++ {
 			values += rest[n].Values
 		}
-		lines = append(lines, fmt.Sprintf("%s: %s", rest[0].Metric, cli.Grouped(values)))
+		lines = append(lines, fmt.Sprintf("%s: %s", rest[0].Metric, cli.WithThousands(values)))
 		rest = rest[n:]
 	}
 	if more := len(lines) - maxUnclearMetrics; more > 0 {

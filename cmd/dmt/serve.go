@@ -273,7 +273,7 @@ func (a *serveArgs) options(stderr io.Writer) (server.Options, error) {
 
 // openMemberSecret checks the permissions of the member secret file and opens it. It returns nil if
 // path is empty.
-func openMemberSecret(path string, log *slog.Logger) (*certs.Pair, error) {
+func openMemberSecret(path string, log *slog.Logger) (*certs.Identity, error) {
 	if path == "" {
 		return nil, nil
 	}

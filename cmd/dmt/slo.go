@@ -29,7 +29,7 @@ const (
 
 // sloArgs holds the flags of "dmt slo".
 type sloArgs struct {
-	cli.Asker
+	cli.RequestFlags
 	request   dmtv1.QueryRequest
 	objective string
 }
@@ -53,7 +53,7 @@ describes the JSON output.`,
 		Example: `  dmt slo latency_us --at-most 20000 --objective 0.99 --last 1h
   dmt slo latency_us --below 20000 --objective 0.999 --last 30d --step 1d
   dmt slo latency_us --between '[0,20000)' --objective 0.95 --by node --json`,
-		Args: cli.Exactly("METRIC"),
+		Args: cli.ExactArgs("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.request.Metric = args[0]
 			return runSLO(cmd.Context(), s, a)
@@ -68,7 +68,7 @@ describes the JSON output.`,
 	querycmd.AlignFlag(cmd, &a.request.Align, "outward", "strict")
 	querycmd.ByFlag(cmd, &a.request.By, "one verdict")
 	f.StringVar(&a.request.Step, "step", "", "return one verdict per step of this `duration`")
-	a.Asker.Flags(cmd)
+	a.RequestFlags.Flags(cmd)
 	return cmd
 }
 
@@ -182,7 +182,7 @@ func (v sloVerdicts) exitError(answer window.Answer) error {
 	case sloMissed:
 		return cli.Failuref("the objective for %s is missed%s", answer.Metric, of)
 	case sloUndecided:
-		return cli.Outcome{Code: cli.ExitUndecided, Err: fmt.Errorf("the objective for %s is undecided%s", answer.Metric, of)}
+		return cli.ExitError{Code: cli.ExitUndecided, Err: fmt.Errorf("the objective for %s is undecided%s", answer.Metric, of)}
 	}
 	return nil
 }

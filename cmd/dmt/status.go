@@ -14,7 +14,7 @@ import (
 )
 
 func newStatusCmd(s cli.Streams) *cobra.Command {
-	a := &cli.Asker{}
+	a := &cli.RequestFlags{}
 	cmd := &cobra.Command{
 		Use:   "status",
 		Short: "Show the health and state of the cluster",
@@ -55,7 +55,7 @@ Alarms:
 	return cmd
 }
 
-func runStatus(ctx context.Context, s cli.Streams, a *cli.Asker) error {
+func runStatus(ctx context.Context, s cli.Streams, a *cli.RequestFlags) error {
 	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
 		ctx, answer := api.WithAnswer(ctx)
 		st, err := c.Status(ctx)
@@ -77,7 +77,7 @@ func runStatus(ctx context.Context, s cli.Streams, a *cli.Asker) error {
 
 // errNoLeader is returned after printing a status that has no leader. It has no advice, because the
 // printed alarms give it.
-var errNoLeader = cli.Outcome{Code: cli.ExitUnavailable, Err: fmt.Errorf("%w: no leader", client.ErrUnavailable)}
+var errNoLeader = cli.ExitError{Code: cli.ExitUnavailable, Err: fmt.Errorf("%w: no leader", client.ErrUnavailable)}
 
 // statusTable returns the status as a table of fields and values.
 func statusTable(o *cli.Output, st *client.Status) cli.Table {
@@ -130,9 +130,9 @@ func statusTable(o *cli.Output, st *client.Status) cli.Table {
 	for _, l := range st.Limits {
 		most := "no limit"
 		if l.Limit > 0 {
-			most = fmt.Sprintf("at most %s", cli.Grouped(l.Limit))
+			most = fmt.Sprintf("at most %s", cli.WithThousands(l.Limit))
 		}
-		t.Add(l.Name, fmt.Sprintf("%s, %s", cli.Grouped(l.Used), most))
+		t.Add(l.Name, fmt.Sprintf("%s, %s", cli.WithThousands(l.Used), most))
 	}
 	t.Add("alarms", cmp.Or(strings.Join(st.Alarms, ", "), "none"))
 	for _, a := range st.AlarmDetails {

@@ -42,7 +42,7 @@ Roles:
 		Args: cli.NoCommand,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(cli.Mark(cli.Asks, newTokenListCmd(s))...)
+	cmd.AddCommand(cli.SetKind(cli.Asks, newTokenListCmd(s))...)
 	cmd.AddCommand(newTokenCreateCmd(s), newTokenRotateCmd(s), newTokenRevokeCmd(s), newTokenResetCmd(s))
 	return cmd
 }
@@ -63,10 +63,10 @@ func newTokenCreateCmd(s cli.Streams) *cobra.Command {
 write token can be limited to certain metric names (labels are ignored). A write token
 can also be limited to certain nodes.`,
 		Example: "  dmt token create agents --role write --node 'web-*' --save agents.token\n  dmt token create grafana --role read --expires 90d",
-		Args:    cli.Exactly("NAME"),
+		Args:    cli.ExactArgs("NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.token.Name = args[0]
-			if err := cli.Required(cmd, "role"); err != nil {
+			if err := cli.RequireFlag(cmd, "role"); err != nil {
 				return err
 			}
 			return runTokenCreate(cmd.Context(), s, a)
@@ -132,7 +132,7 @@ switched.
 The token keeps its expiry unless --expires is given. An expired token requires
 --expires.`,
 		Example: "  dmt token rotate agents --save agents-2.token\n  dmt token rotate agents --keep-old 0s\n  dmt token rotate grafana --expires 90d",
-		Args:    cli.Exactly("NAME"),
+		Args:    cli.ExactArgs("NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.name = args[0]
 			return runTokenRotate(cmd.Context(), s, a)
@@ -230,7 +230,7 @@ func newTokenRevokeCmd(s cli.Streams) *cobra.Command {
 who can reach a member has full access, so revoking the last one requires --last. That
 asks for confirmation on a terminal; scripts must pass --yes.`,
 		Example: "  dmt token revoke shop\n  dmt token revoke admin --last --yes",
-		Args:    cli.Exactly("NAME"),
+		Args:    cli.ExactArgs("NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.name = args[0]
 			return runTokenRevoke(cmd.Context(), s, a)

@@ -38,7 +38,7 @@ The token becomes valid as soon as that member is running and connected to a lea
 		Example: "  dmt token reset --dir dmt-data --save admin.token",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := cli.Required(cmd, "dir"); err != nil {
+			if err := cli.RequireFlag(cmd, "dir"); err != nil {
 				return err
 			}
 			return runTokenReset(cmd.Context(), s, a)
@@ -62,7 +62,7 @@ func runTokenReset(ctx context.Context, s cli.Streams, a *tokenResetArgs) error 
 	}
 	err := a.createAndWrite(s, a.name, func() (string, error) {
 		secret := tokens.New()
-		if err := tokens.AskReset(a.dir, a.name, secret); err != nil {
+		if err := tokens.RequestReset(a.dir, a.name, secret); err != nil {
 			return "", cli.Failure{Err: err}
 		}
 		return secret, nil

@@ -18,7 +18,7 @@ import (
 )
 
 type verifyArgs struct {
-	cli.Asker
+	cli.RequestFlags
 	dir string
 }
 
@@ -46,8 +46,8 @@ and log entry, and the consistency checks that "dmt serve" runs at startup.`,
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return runVerify(cmd.Context(), s, a) },
 	}
-	a.Asker.Flags(cmd)
-	a.Slow(cmd)
+	a.RequestFlags.Flags(cmd)
+	a.UseLongTimeout(cmd)
 	cmd.Flags().StringVar(&a.dir, "dir", "", "check this data `directory` of a stopped member")
 	cli.Must(cmd.MarkFlagDirname("dir"))
 	return cmd
@@ -189,9 +189,9 @@ func formatVerifyProgress(m *client.MemberVerification) string {
 	case "waiting":
 		return fmt.Sprintf("has applied the log up to entry %d", m.Index)
 	case "hashing":
-		return fmt.Sprintf("hashing, %s rows", cli.Grouped(m.Rows))
+		return fmt.Sprintf("hashing, %s rows", cli.WithThousands(m.Rows))
 	case "checking":
-		return fmt.Sprintf("checking its file, %s records", cli.Grouped(m.Records))
+		return fmt.Sprintf("checking its file, %s records", cli.WithThousands(m.Records))
 	case "silent":
 		return "does not answer"
 	}
@@ -251,7 +251,7 @@ func verificationError(v *client.Verification) error {
 	case len(failures) > 0:
 		return cli.Failure{Err: errors.New(text)}
 	case len(unverified) > 0:
-		return cli.Outcome{Code: cli.ExitUnavailable, Err: errors.New(text)} // a retry may reach all members
+		return cli.ExitError{Code: cli.ExitUnavailable, Err: errors.New(text)} // a retry may reach all members
 	}
 	return nil
 }
@@ -263,7 +263,7 @@ func verifyDir(ctx context.Context, s cli.Streams, a *verifyArgs) error {
 	cli.AnnounceConversion(s, stateFile(a.dir))
 	r, err := raftfsm.CheckDir(ctx, a.dir, func(n uint64) {
 		if n%(1<<16) == 0 {
-			lines.Say(a.dir, cli.Grouped(n)+" records")
+			lines.Say(a.dir, cli.WithThousands(n)+" records")
 		}
 	})
 	if err != nil {

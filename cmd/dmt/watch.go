@@ -32,7 +32,7 @@ until Ctrl-C, or until it has printed --answers results.
 
 docs/querying.md describes the display and the machine-readable output.`,
 		Example: `  dmt watch latency_us --last 1m -q 0.5,0.99 --every 5s`,
-		Args:    cli.Exactly("METRIC"),
+		Args:    cli.ExactArgs("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.request.Metric = args[0]
 			picture := s.OutTerminal && a.request.Step != "" && a.request.By == "" && !cmd.Flags().Changed("quantile")
@@ -65,7 +65,7 @@ func runWatch(ctx context.Context, s cli.Streams, a *watchArgs, picture bool) er
 	if err == nil {
 		err = a.printUpdates(ctx, c, q, view)
 	}
-	return a.Where(errors.Join(err, c.Close(context.WithoutCancel(ctx))))
+	return a.WithAddresses(errors.Join(err, c.Close(context.WithoutCancel(ctx))))
 }
 
 // checkQuery runs the query once, so that errors are reported immediately instead of leaving an
@@ -73,7 +73,7 @@ func runWatch(ctx context.Context, s cli.Streams, a *watchArgs, picture bool) er
 func (a *watchArgs) checkQuery(ctx context.Context, s cli.Streams, c *client.Client, q window.Query) error {
 	ctx, cancel := context.WithTimeout(ctx, a.Timeout)
 	defer cancel()
-	if err := a.Reach(ctx, c); err != nil {
+	if err := a.WaitForMember(ctx, c); err != nil {
 		return err
 	}
 	answer, err := c.Query(ctx, q)

@@ -142,7 +142,7 @@ func (v *watchView) draw(u client.Update) error {
 // headline returns the top line of the screen: the value count, the current time and the applied
 // index.
 func (v *watchView) headline(u client.Update) string {
-	text := fmt.Sprintf("%s values, updated %s, index %d", cli.Grouped(u.Answer.Count()), v.output.Time(v.now().Unix()), u.AppliedIndex)
+	text := fmt.Sprintf("%s values, updated %s, index %d", cli.WithThousands(u.Answer.Count()), v.output.Time(v.now().Unix()), u.AppliedIndex)
 	if u.Gap {
 		text += ", after a gap"
 	}
@@ -179,7 +179,7 @@ func (v *watchView) drawTable(b *bytes.Buffer, u client.Update, rows int) error 
 func isPlottable(e sketch.Estimate) bool { return !e.Empty && !e.OpenAbove }
 
 func (v *watchView) drawPlot(b *bytes.Buffer, u client.Update, columns, rows int) error {
-	series, err := plot.FromAnswer(u.Answer, window.Width(v.query.Step/time.Second))
+	series, err := plot.SeriesOf(u.Answer, window.Width(v.query.Step/time.Second))
 	if err != nil {
 		return err
 	}

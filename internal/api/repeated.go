@@ -16,9 +16,9 @@ func SetRepeated(h http.Header, since time.Duration) {
 	h.Set(repeatedHeader, strconv.FormatInt(since.Milliseconds(), 10))
 }
 
-// Repeated returns the time since the first attempt of a retried request. ok is false if the header
+// RetryAge returns the time since the first attempt of a retried request. ok is false if the header
 // is missing or malformed.
-func Repeated(h http.Header) (since time.Duration, ok bool) {
+func RetryAge(h http.Header) (since time.Duration, ok bool) {
 	ms, err := strconv.ParseUint(h.Get(repeatedHeader), 10, 32)
 	return time.Duration(ms) * time.Millisecond, err == nil
 }

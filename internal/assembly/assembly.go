@@ -101,19 +101,19 @@ func (e Event) String() string {
 type Batch struct {
 	// Points are in ascending order of time for each histogram.
 	Points []intake.Point
-	// Heard holds the newest sample time of each histogram that shares its target and metric name
+	// LastSampleAt holds the newest sample time of each histogram that shares its target and metric name
 	// with a new histogram. The caller passes it to stream.NewSession.
-	Heard map[stream.Key]int64
+	LastSampleAt map[stream.Key]int64
 	// Events counts the events since the previous batch, indexed by Event.
 	Events [Events]uint64
 	// SizeBytes is the estimated memory of the Assembler.
 	SizeBytes int
-	// Backlog is true if some input samples were not accepted, because their histogram has too many
+	// HasBacklog is true if some input samples were not accepted, because their histogram has too many
 	// pending scrapes. The sender must retry them later.
-	Backlog bool
+	HasBacklog bool
 
 	histograms            []*histogram
-	groupsWithSampleTimes map[*histogramGroup]bool // groups whose histograms have been added to Heard
+	groupsWithSampleTimes map[*histogramGroup]bool // groups whose histograms have been added to LastSampleAt
 }
 
 // Assembler holds classic histograms while their samples arrive. The zero value is ready
@@ -142,9 +142,9 @@ type seriesID struct {
 
 func (s *Series) id() seriesID { return seriesID{s.Stream.Key, s.Replica} }
 
-// Unknown returns the stream keys of the input's histograms that are not in memory. The caller
+// UnknownStreams returns the stream keys of the input's histograms that are not in memory. The caller
 // reads their checkpoints, and passes the layouts to Add.
-func (a *Assembler) Unknown(in Input) []stream.Key {
+func (a *Assembler) UnknownStreams(in Input) []stream.Key {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	var keys []stream.Key
@@ -164,7 +164,7 @@ func (a *Assembler) Unknown(in Input) []stream.Key {
 }
 
 // Add records the samples of a request, and returns the scrapes of the affected histograms that are
-// ready. stored holds the layout of each stream listed by Unknown that has a checkpoint.
+// ready. stored holds the layout of each stream listed by UnknownStreams that has a checkpoint.
 func (a *Assembler) Add(in Input, stored map[stream.Key]stream.Layout, now time.Time) *Batch {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -217,7 +217,7 @@ func (a *Assembler) addSample(s *Sample, stored map[stream.Key]stream.Layout, b 
 	c := h.scrapeAt(s.At)
 	opens := c == nil && s.At > h.lastReleasedAt
 	if opens && len(h.pendingScrapes) >= maxPendingScrapes {
-		b.Backlog = true
+		b.HasBacklog = true
 		return h
 	}
 	if opens && known {

@@ -23,7 +23,7 @@ func scrapeTime(k int) int64 { return noon.Add(time.Duration(k) * 15 * time.Seco
 func labelSet(n int) *Series {
 	s := &Series{Metric: window.Metric(fmt.Sprintf(`lat{set="%d"}`, n)), Node: "a", Replica: 1, Stream: stream.Identity{Sender: &stream.Sender{ID: 1}, Group: 1}}
 	binary.BigEndian.PutUint64(s.Stream.Key[:], uint64(n))
-	s.Stream.Legacy = s.Stream.Key
+	s.Stream.LegacyKey = s.Stream.Key
 	return s
 }
 
@@ -163,7 +163,7 @@ func TestAssembler_ReleasesPartialScrapeOnlyAsLastResort(t *testing.T) {
 func TestAssembler_TakesTheLayoutFromTheCheckpoint(t *testing.T) {
 	f := newFixture(t)
 	f.stored = map[stream.Key]stream.Layout{labelSet(0).Stream.Key: {Edges: []float64{1}}}
-	if keys := f.Unknown(samples(labelSet(0), 0, "1=0 2=0")); len(keys) != 1 {
+	if keys := f.UnknownStreams(samples(labelSet(0), 0, "1=0 2=0")); len(keys) != 1 {
 		t.Errorf("Unknown = %x, want one key", keys)
 	}
 	f.send(0, "2=1 inf=1", "") // the other buckets went to the previous leader
@@ -234,7 +234,7 @@ func TestAssembler_ReportsWhenALabelSetAppeared(t *testing.T) {
 		f.commit(f.Add(samples(labelSet(1), 1, "1=1 inf=1"), nil, f.now))
 		f.send(1, "1=1 inf=1", "")
 		b := f.Due(noon.Add(settleTime))
-		if got := b.Heard[labelSet(0).Stream.Key]; got != scrapeTime(1) {
+		if got := b.LastSampleAt[labelSet(0).Stream.Key]; got != scrapeTime(1) {
 			t.Errorf("the sibling's newest sample is at %d, want %d", got, scrapeTime(1))
 		}
 		return b.Points[len(b.Points)-1].Appeared
@@ -330,7 +330,7 @@ func TestAssembler_BoundsOneHistogram(t *testing.T) {
 	}
 	in.Samples = append(in.Samples, Sample{Series: labelSet(0), At: scrapeTime(0), Edge: math.Inf(1)})
 	b := f.Add(in, nil, noon)
-	if !b.Backlog {
+	if !b.HasBacklog {
 		t.Errorf("Add of %d scrapes reports no backlog", maxPendingScrapes+1)
 	}
 	f.commit(b)

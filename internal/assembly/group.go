@@ -112,7 +112,7 @@ func (s stallTimeByTarget) isTargetStalled(h *histogram, c *scrape) bool {
 	return ok && at <= c.scrapedAt
 }
 
-// reportSampleTimes records the newest sample time of each histogram of g in b.Heard. A histogram
+// reportSampleTimes records the newest sample time of each histogram of g in b.LastSampleAt. A histogram
 // that still receives samples cannot have been relabelled into the new histogram, even if its
 // checkpoint is old.
 func (b *Batch) reportSampleTimes(g *histogramGroup) {
@@ -120,10 +120,10 @@ func (b *Batch) reportSampleTimes(g *histogramGroup) {
 		return
 	}
 	if b.groupsWithSampleTimes == nil {
-		b.groupsWithSampleTimes, b.Heard = make(map[*histogramGroup]bool), make(map[stream.Key]int64)
+		b.groupsWithSampleTimes, b.LastSampleAt = make(map[*histogramGroup]bool), make(map[stream.Key]int64)
 	}
 	b.groupsWithSampleTimes[g] = true
 	for h := range g.histograms {
-		b.Heard[h.Stream.Key] = max(b.Heard[h.Stream.Key], h.newestSampleAt)
+		b.LastSampleAt[h.Stream.Key] = max(b.LastSampleAt[h.Stream.Key], h.newestSampleAt)
 	}
 }

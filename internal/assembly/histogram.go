@@ -369,7 +369,7 @@ func (c *scrape) toExplicitBuckets() *sketch.Explicit {
 		switch {
 		case v.isStale:
 		case v.le == sumEdge:
-			e.Sum = intake.Finite(v.value)
+			e.Sum = intake.FiniteOrNil(v.value)
 		default:
 			if v.le != infEdge {
 				e.Edges = append(e.Edges, v.le)

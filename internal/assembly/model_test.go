@@ -25,17 +25,17 @@ func (c *fakeCluster) Read(keys []stream.Key) (values [][]byte, _ error) {
 	return values, nil
 }
 
-func (c *fakeCluster) StreamGroup(uint64, uint32, int) (members []stream.Member, _ int) {
+func (c *fakeCluster) StreamGroup(uint64, uint32, int) (members []stream.StreamRef, _ int) {
 	for k := range c.checkpoints {
 		if !stream.IsSenderKey(k) {
-			members = append(members, stream.Member{Key: k, Sender: 1})
+			members = append(members, stream.StreamRef{Key: k, Sender: 1})
 		}
 	}
 	return members, len(members)
 }
 
-func (c *fakeCluster) StreamFamily(uint64, int) ([]stream.Member, int) { return nil, 0 }
-func (c *fakeCluster) ForgottenMs() int64                              { return 0 }
+func (c *fakeCluster) StreamFamily(uint64, int) ([]stream.StreamRef, int) { return nil, 0 }
+func (c *fakeCluster) ForgottenMs() int64                                 { return 0 }
 
 func (c *fakeCluster) layouts(keys []stream.Key) map[stream.Key]stream.Layout {
 	layouts := make(map[stream.Key]stream.Layout)
@@ -49,7 +49,7 @@ func (c *fakeCluster) layouts(keys []stream.Key) map[stream.Key]stream.Layout {
 
 func (c *fakeCluster) commit(b *Batch, now time.Time) {
 	for _, p := range b.Points {
-		st, err := stream.NewSession(c, now, b.Heard).Open(p.Stream, c.checkpoints[p.Stream.Key], p.Point)
+		st, err := stream.NewSession(c, now, b.LastSampleAt).Open(p.Stream, c.checkpoints[p.Stream.Key], p.Point)
 		if err != nil {
 			c.t.Fatal(err)
 		}
@@ -57,8 +57,8 @@ func (c *fakeCluster) commit(b *Batch, now time.Time) {
 		if err := cmp.Or(err, r.Invalid); err != nil {
 			c.t.Fatal(err)
 		}
-		if st.Accept(r); r.Adds != nil {
-			c.counted += r.Adds.Count()
+		if st.Accept(r); r.NewValues != nil {
+			c.counted += r.NewValues.Count()
 		}
 		change, err := st.Change()
 		if err != nil {
@@ -135,7 +135,7 @@ func TestAssembler_CountsEachValueOnceUnderFaults(t *testing.T) {
 						continue
 					}
 					in := Input{Samples: slices.Clone(q.queue)}
-					commit(a.Add(in, c.layouts(a.Unknown(in)), now))
+					commit(a.Add(in, c.layouts(a.UnknownStreams(in)), now))
 					// otherwise the response is lost, and the shard resends its queue
 					if !faults || random.IntN(5) > 0 {
 						q.queue = nil

@@ -39,9 +39,9 @@ type Files struct{ Cert, Key, CA string }
 // Given reports whether any of the paths is set.
 func (f Files) Given() bool { return f != Files{} }
 
-// Pair holds the trusted CA and, optionally, this process's certificate. It reloads its files at
+// Identity holds the trusted CA and, optionally, this process's certificate. It reloads its files at
 // most once a second. If a reload fails, it keeps the last valid contents.
-type Pair struct {
+type Identity struct {
 	files      Files
 	parseFiles func(fileContents) (credentials, error)
 	serverName string // if set, verified in a member's certificate instead of its host name
@@ -64,17 +64,17 @@ type credentials struct {
 
 // Open loads the files. It returns an error if the certificate does not verify against the CA,
 // since no member would accept it.
-func Open(f Files) (*Pair, error) {
+func Open(f Files) (*Identity, error) {
 	if f.CA == "" || (f.Cert == "") != (f.Key == "") {
 		return nil, errors.New("give the CA (ca) alone, for a client with a token, or together with a certificate and its key")
 	}
-	p := &Pair{files: f}
+	p := &Identity{files: f}
 	p.parseFiles = p.parseCertificates
 	return p.initialLoad()
 }
 
 // initialLoad reads the files for the first time.
-func (p *Pair) initialLoad() (*Pair, error) {
+func (p *Identity) initialLoad() (*Identity, error) {
 	if p.currentCredentials(); p.reloadErr != nil {
 		return nil, p.reloadErr
 	}
@@ -83,7 +83,7 @@ func (p *Pair) initialLoad() (*Pair, error) {
 
 // currentCredentials returns the last valid contents of the files. It reloads them first if
 // reloadInterval has passed.
-func (p *Pair) currentCredentials() credentials {
+func (p *Identity) currentCredentials() credentials {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if time.Since(p.lastReadAt) < reloadInterval {
@@ -114,7 +114,7 @@ func (p *Pair) currentCredentials() credentials {
 	return p.credentials
 }
 
-func (p *Pair) parseCertificates(texts fileContents) (credentials, error) {
+func (p *Identity) parseCertificates(texts fileContents) (credentials, error) {
 	ca, intermediates := x509.NewCertPool(), x509.NewCertPool()
 	if !ca.AppendCertsFromPEM([]byte(texts.ca)) {
 		return credentials{}, fmt.Errorf("%s: no certificate in PEM format found", p.files.CA)
@@ -149,7 +149,7 @@ func (p *Pair) parseCertificates(texts fileContents) (credentials, error) {
 // CheckMember returns an error if other members would not accept this certificate for a member at
 // address. After a successful check, a reloaded certificate is used only if it passes the same
 // check.
-func (p *Pair) CheckMember(address string) error {
+func (p *Identity) CheckMember(address string) error {
 	if p.files.Cert == "" {
 		return errors.New("a member needs a certificate and its key in addition to the CA (cert, key, ca)")
 	}
@@ -167,7 +167,7 @@ func (p *Pair) CheckMember(address string) error {
 	return nil
 }
 
-func (p *Pair) checkHost(leaf *x509.Certificate, host string) error {
+func (p *Identity) checkHost(leaf *x509.Certificate, host string) error {
 	if !isMember(leaf) {
 		return fmt.Errorf("%s: the certificate of %q has no organizational unit %q, so it is a client certificate; \"dmt cert member\" creates a member certificate", p.files.Cert, leaf.Subject.CommonName, Member)
 	}
@@ -181,7 +181,7 @@ func (p *Pair) checkHost(leaf *x509.Certificate, host string) error {
 }
 
 // Err returns the error that prevents the current contents of the files from being used, or nil.
-func (p *Pair) Err() error {
+func (p *Identity) Err() error {
 	p.currentCredentials()
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -190,10 +190,10 @@ func (p *Pair) Err() error {
 
 // Chain returns the certificate of Files.Cert and its issuers. Of several valid chains
 // it returns the one that expires last. The caller must not modify it.
-func (p *Pair) Chain() []*x509.Certificate { return p.currentCredentials().chain }
+func (p *Identity) Chain() []*x509.Certificate { return p.currentCredentials().chain }
 
 // Expiry returns the earliest expiry in Chain, which must not be empty.
-func (p *Pair) Expiry() time.Time { return chainExpiry(p.Chain()) }
+func (p *Identity) Expiry() time.Time { return chainExpiry(p.Chain()) }
 
 func chainExpiry(chain []*x509.Certificate) time.Time {
 	return slices.MinFunc(chain, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }).NotAfter
@@ -202,7 +202,7 @@ func chainExpiry(chain []*x509.Certificate) time.Time {
 // ServerConfig returns the TLS configuration of a member's port, given the results of Open and
 // OpenSecret. One of the two may be nil. Clients may connect without a certificate, but not with a
 // certificate from another CA.
-func ServerConfig(certificates, secret *Pair) *tls.Config {
+func ServerConfig(certificates, secret *Identity) *tls.Config {
 	forClient := func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		p, clientAuth := certificates, tls.VerifyClientCertIfGiven
 		if p == nil || secret != nil && hello.ServerName == secretServerName {
@@ -222,7 +222,7 @@ func ServerConfig(certificates, secret *Pair) *tls.Config {
 
 // Client returns a TLS configuration for dialling members. It presents the certificate that is
 // current at each handshake, but trusts the CA that was loaded when Client was called.
-func (p *Pair) Client() *tls.Config {
+func (p *Identity) Client() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS12, // for reverse proxies; members accept only 1.3
 		RootCAs:    p.currentCredentials().caPool,
@@ -234,7 +234,7 @@ func (p *Pair) Client() *tls.Config {
 }
 
 // Dial wraps dial so that its connections use TLS.
-func (p *Pair) Dial(dial func(ctx context.Context, address string) (net.Conn, error)) func(context.Context, string) (net.Conn, error) {
+func (p *Identity) Dial(dial func(ctx context.Context, address string) (net.Conn, error)) func(context.Context, string) (net.Conn, error) {
 	return func(ctx context.Context, address string) (net.Conn, error) {
 		host, _, err := net.SplitHostPort(address)
 		if err != nil {

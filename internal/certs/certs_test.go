@@ -24,7 +24,7 @@ func TestPair_KeepsOldCertificateUntilNewOneIsValid(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	must(MakeAuthority(dir, "test"))
+	must(CreateCA(dir, "test"))
 	must(MakeMember(dir, "a", []string{"localhost"}, time.Hour))
 	must(MakeMember(dir, "b", []string{"localhost"}, 2*time.Hour))
 	p, err := Open(Files{file("a.crt"), file("a.key"), file(AuthorityCert)})
@@ -56,7 +56,7 @@ func TestPair_KeepsOldCertificateUntilNewOneIsValid(t *testing.T) {
 // A paused process accepts connections, but never responds.
 func TestDial_HandshakeTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := &Pair{lastReadAt: time.Now()} // a recent read time keeps the Pair from reading any files
+		p := &Identity{lastReadAt: time.Now()} // a recent read time keeps the Pair from reading any files
 		mine, paused := net.Pipe()
 		defer paused.Close()
 		go io.Copy(io.Discard, paused)
@@ -70,7 +70,7 @@ func TestDial_HandshakeTimesOut(t *testing.T) {
 func TestOpen_RejectsUnusableCertificates(t *testing.T) {
 	mine, other := t.TempDir(), t.TempDir()
 	for _, dir := range []string{mine, other} {
-		if err := MakeAuthority(dir, "test"); err != nil {
+		if err := CreateCA(dir, "test"); err != nil {
 			t.Fatal(err)
 		}
 		if err := MakeClient(dir, "c", time.Hour); err != nil {
@@ -119,7 +119,7 @@ func TestOpen_RejectsUnusableCertificates(t *testing.T) {
 
 func TestCheckMember_NeedsBothUsages(t *testing.T) {
 	dir := t.TempDir()
-	if err := MakeAuthority(dir, "test"); err != nil {
+	if err := CreateCA(dir, "test"); err != nil {
 		t.Fatal(err)
 	}
 	ca, err := tls.LoadX509KeyPair(filepath.Join(dir, AuthorityCert), filepath.Join(dir, AuthorityKey))

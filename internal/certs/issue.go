@@ -29,9 +29,9 @@ const (
 // members and clients.
 const caValidityYears = 10
 
-// MakeAuthority creates a CA, and writes its certificate and key into dir. It fails if dir already
+// CreateCA creates a CA, and writes its certificate and key into dir. It fails if dir already
 // contains a CA.
-func MakeAuthority(dir, name string) error {
+func CreateCA(dir, name string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}

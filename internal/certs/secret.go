@@ -39,8 +39,8 @@ const (
 
 // OpenSecret returns the identity derived from a file with one secret per line. It authenticates
 // with the first secret, and accepts peers that use any of the secrets.
-func OpenSecret(path string) (*Pair, error) {
-	p := &Pair{files: Files{Key: path}, serverName: secretServerName}
+func OpenSecret(path string) (*Identity, error) {
+	p := &Identity{files: Files{Key: path}, serverName: secretServerName}
 	p.parseFiles = func(texts fileContents) (credentials, error) {
 		h, err := parseSecrets(texts.key)
 		if err != nil {

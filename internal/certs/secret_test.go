@@ -51,7 +51,7 @@ func TestSecret_BothPeersMustShareIt(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		open := func() *Pair {
+		open := func() *Identity {
 			path := filepath.Join(t.TempDir(), "secret")
 			write(path, secretA)
 			p, err := OpenSecret(path)

@@ -2,14 +2,14 @@ package intake
 
 import "math"
 
-// Carry converts sample rates to integer weights. Each weight is 1/rate, rounded, and the rounding
+// SampleWeigher converts sample rates to integer weights. Each weight is 1/rate, rounded, and the rounding
 // error is carried over to the next value. The weights of n values at one rate therefore add up to
 // n/rate, within 0.5. The zero value is ready for use.
-type Carry struct{ roundingError float64 }
+type SampleWeigher struct{ roundingError float64 }
 
 // Weight returns the number of values that one value sampled at rate represents, which is at least
 // 1. rate must be in (0, 1].
-func (c *Carry) Weight(rate float64) uint64 {
+func (c *SampleWeigher) Weight(rate float64) uint64 {
 	if rate == 1 {
 		return 1
 	}

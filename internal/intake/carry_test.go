@@ -16,7 +16,7 @@ func TestCarry_WeightsMatchTheSampleRate(t *testing.T) {
 		if random.IntN(2) == 0 {
 			rate = max(least, rate/1e4)
 		}
-		var c Carry
+		var c SampleWeigher
 		var sum uint64
 		n := 1 + random.IntN(500)
 		for range n {
@@ -30,7 +30,7 @@ func TestCarry_WeightsMatchTheSampleRate(t *testing.T) {
 			t.Errorf("seed %d: %d values at rate %v weigh %d, want %.2f to within a half", seed, n, rate, sum, exact)
 		}
 	}
-	var c Carry
+	var c SampleWeigher
 	if w := c.Weight(1); w != 1 {
 		t.Errorf("weight %d without sampling", w)
 	}

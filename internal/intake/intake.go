@@ -24,21 +24,23 @@ const (
 	rejectionLogInterval = 10 * time.Second
 )
 
-// Refusal is an error that describes why a measurement was rejected.
-type Refusal struct {
+// Rejection is an error that describes why a measurement was rejected.
+type Rejection struct {
 	Reason  string // short identifier under which rejections are counted
 	Message string // human-readable explanation
 }
 
-// NewRefusal returns a Refusal.
-func NewRefusal(reason, message string) *Refusal { return &Refusal{Reason: reason, Message: message} }
+// NewRejection returns a Rejection.
+func NewRejection(reason, message string) *Rejection {
+	return &Rejection{Reason: reason, Message: message}
+}
 
 // Error returns the message.
-func (r *Refusal) Error() string { return r.Message }
+func (r *Rejection) Error() string { return r.Message }
 
 var (
-	errTooManySeries = NewRefusal("too_many_series", "the metric is new, and the limit on metrics has been reached")
-	errInvalidValue  = NewRefusal("not_counted", "the value cannot be added to a sketch")
+	errTooManySeries = NewRejection("too_many_series", "the metric is new, and the limit on metrics has been reached")
+	errInvalidValue  = NewRejection("not_counted", "the value cannot be added to a sketch")
 )
 
 // Target receives the values of one metric. Each method adds v with weight n. *client.Handle
@@ -51,33 +53,33 @@ type Target interface {
 // Intake maps measurements to their series, and counts rejected and ignored input. It is not safe
 // for concurrent use.
 type Intake struct {
-	// Refused counts rejected measurements by reason, and Ignored counts ignored measurements by
+	// Rejected counts rejected measurements by reason, and Ignored counts ignored measurements by
 	// type.
-	Refused, Ignored map[string]uint64
+	Rejected, Ignored map[string]uint64
 
 	// Describe, if set, returns the original name and labels that were mapped to m, formatted by
 	// the package-level function Describe. The Intake then warns once for each metric that two
 	// different originals map to.
-	Describe func(spelling Spelling, m window.Metric) string
+	Describe func(spelling RawName, m window.Metric) string
 
 	openTarget       func(window.Metric) Target
 	maxSeries        int
 	log              *slog.Logger
-	seriesByRawName  map[Spelling]*Series
+	seriesByRawName  map[RawName]*Series
 	seriesByMetric   map[window.Metric]*Series
 	logLimitByReason map[string]*logRateLimit // keyed by rejection reason
 
 	collisions *Collisions
 }
 
-// Spelling is the name and labels of a measurement exactly as they were received. It is a cache
+// RawName is the name and labels of a measurement exactly as they were received. It is a cache
 // key: looking up a series by it is ten times cheaper than building the metric.
-type Spelling struct{ Name, Labels string }
+type RawName struct{ Name, Labels string }
 
 // Series is one metric with its labels.
 type Series struct {
 	target          Target
-	sampleRateCarry Carry
+	sampleRateCarry SampleWeigher
 }
 
 // logRateLimit is the state that rate-limits log messages for one rejection reason.
@@ -89,15 +91,15 @@ type logRateLimit struct {
 // New returns an Intake that accepts at most maxSeries metrics. It calls open once for each metric.
 func New(open func(window.Metric) Target, maxSeries int, log *slog.Logger) *Intake {
 	return &Intake{
-		Refused: make(map[string]uint64), Ignored: make(map[string]uint64), openTarget: open, maxSeries: maxSeries, log: log,
-		seriesByRawName: make(map[Spelling]*Series), seriesByMetric: make(map[window.Metric]*Series), logLimitByReason: make(map[string]*logRateLimit),
+		Rejected: make(map[string]uint64), Ignored: make(map[string]uint64), openTarget: open, maxSeries: maxSeries, log: log,
+		seriesByRawName: make(map[RawName]*Series), seriesByMetric: make(map[window.Metric]*Series), logLimitByReason: make(map[string]*logRateLimit),
 		collisions: NewCollisions(maxSeries, log),
 	}
 }
 
 // Series returns the series for a name and labels as received. On a cache miss, it calls metric to
 // build the metric.
-func (in *Intake) Series(spelling Spelling, metric func() (window.Metric, error)) (*Series, error) {
+func (in *Intake) Series(spelling RawName, metric func() (window.Metric, error)) (*Series, error) {
 	if s := in.seriesByRawName[spelling]; s != nil {
 		return s, nil
 	}
@@ -120,7 +122,7 @@ func (in *Intake) Series(spelling Spelling, metric func() (window.Metric, error)
 		clear(in.seriesByRawName) // bound the cache, which grows if senders keep reordering their labels
 	}
 	// Clone the strings, because substrings of a line would keep its whole packet in memory.
-	in.seriesByRawName[Spelling{strings.Clone(spelling.Name), strings.Clone(spelling.Labels)}] = s
+	in.seriesByRawName[RawName{strings.Clone(spelling.Name), strings.Clone(spelling.Labels)}] = s
 	return s, nil
 }
 
@@ -146,12 +148,12 @@ func (in *Intake) Ignore(kind string) {
 	}
 }
 
-// Refuse counts a rejected measurement under the reason of the *Refusal in err. It also logs text,
+// Reject counts a rejected measurement under the reason of the *Rejection in err. It also logs text,
 // unless a rejection with the same reason was logged recently.
-func (in *Intake) Refuse(source, text string, err error) {
+func (in *Intake) Reject(source, text string, err error) {
 	r := errInvalidValue
 	errors.As(err, &r)
-	in.Refused[r.Reason]++
+	in.Rejected[r.Reason]++
 	w := in.logLimitByReason[r.Reason]
 	if w == nil {
 		w = &logRateLimit{}

@@ -23,7 +23,7 @@ func TestSeries_EquivalentNamesShareASeries(t *testing.T) {
 	got := make(map[window.Metric]*countingTarget)
 	in := New(func(m window.Metric) Target { got[m] = new(countingTarget); return got[m] }, 2, slog.New(slog.DiscardHandler))
 	add := func(name, labels string) error {
-		s, err := in.Series(Spelling{name, labels}, func() (window.Metric, error) {
+		s, err := in.Series(RawName{name, labels}, func() (window.Metric, error) {
 			var all Labels
 			for label := range strings.FieldsSeq(labels) {
 				all.Add(label, "1")
@@ -113,18 +113,18 @@ func TestRefuse_RateLimitsLoggingPerReason(t *testing.T) {
 				}
 			}
 		}
-		value := NewRefusal("bad_value", "no number")
+		value := NewRejection("bad_value", "no number")
 		for range 1000 {
-			in.Refuse("udp", "a\x1b[31m:x|ms", fmt.Errorf("line: %w", value))
+			in.Reject("udp", "a\x1b[31m:x|ms", fmt.Errorf("line: %w", value))
 		}
 		logged(1, "source=udp", "reason=bad_value", `\x1b[31m`, "unnamed_before=0")
-		in.Refuse("udp", strings.Repeat("é", 100), ErrName)
+		in.Reject("udp", strings.Repeat("é", 100), ErrName)
 		logged(2, "reason=bad_name", `...`)
 		time.Sleep(rejectionLogInterval)
-		in.Refuse("udp", "a:y|ms", value)
+		in.Reject("udp", "a:y|ms", value)
 		logged(3, "reason=bad_value", "a:y|ms", "unnamed_before=999")
-		if in.Refused["bad_value"] != 1001 {
-			t.Errorf("%d counted as refused", in.Refused["bad_value"])
+		if in.Rejected["bad_value"] != 1001 {
+			t.Errorf("%d counted as refused", in.Rejected["bad_value"])
 		}
 	})
 }

@@ -14,8 +14,8 @@ import (
 
 // Errors for a name or tag that cannot be mapped to a metric.
 var (
-	ErrName = NewRefusal("bad_name", "the name has characters that cannot be shown, or is too long")
-	ErrTag  = NewRefusal("bad_tag", "a tag has no name, is given twice, too long, or has characters that cannot be shown")
+	ErrName = NewRejection("bad_name", "the name has characters that cannot be shown, or is too long")
+	ErrTag  = NewRejection("bad_tag", "a tag has no name, is given twice, too long, or has characters that cannot be shown")
 )
 
 // Labels holds the labels of a measurement in the order received. A name may occur with several
@@ -100,7 +100,7 @@ func LabelName(name string) (string, bool) {
 	return string(label), ok
 }
 
-// Metric maps a name and labels from another system to a metric, or returns a *Refusal.
+// Metric maps a name and labels from another system to a metric, or returns a *Rejection.
 //
 // In names, ASCII punctuation other than : becomes _, so page.load becomes page_load. A non-ASCII
 // character is replaced by its code point, so größe becomes gr_uf6__udf_e. The ASCII part of a name

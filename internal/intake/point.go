@@ -57,11 +57,11 @@ func (h *Hasher) Hash(b []byte) uint64 {
 	return h.lastHash
 }
 
-// Group converts a Hash to a stream.Identity.Group.
-func Group(hash uint64) uint32 { return max(1, uint32(hash>>32)) }
+// GroupOfHash converts a Hash to a stream.Identity.Group.
+func GroupOfHash(hash uint64) uint32 { return max(1, uint32(hash>>32)) }
 
-// Finite returns a pointer to v, or nil if v is infinite or NaN.
-func Finite(v float64) *float64 {
+// FiniteOrNil returns a pointer to v, or nil if v is infinite or NaN.
+func FiniteOrNil(v float64) *float64 {
 	if math.IsNaN(v) || math.IsInf(v, 0) {
 		return nil
 	}

@@ -34,12 +34,12 @@ const (
 // ErrTooLarge means that a request would take too much memory to decode.
 var ErrTooLarge = errors.New("too many points, attributes or buckets in one request")
 
-// Estimate accumulates the estimated memory of a decoded request, in bytes.
-type Estimate int64
+// MemoryEstimate accumulates the estimated memory of a decoded request, in bytes.
+type MemoryEstimate int64
 
 // Add adds size bytes. It returns ErrTooLarge if the sum exceeds MaxDecodedBytes.
-func (e *Estimate) Add(size int64) error {
-	if *e += Estimate(size); *e > MaxDecodedBytes {
+func (e *MemoryEstimate) Add(size int64) error {
+	if *e += MemoryEstimate(size); *e > MaxDecodedBytes {
 		return ErrTooLarge
 	}
 	return nil
@@ -47,7 +47,7 @@ func (e *Estimate) Add(size int64) error {
 
 // AddPoint adds the memory of a point, excluding its buckets. It returns ErrTooLarge if the sum
 // exceeds MaxDecodedBytes.
-func (e *Estimate) AddPoint(p *Point) error { return e.Add(pointBytes + int64(len(p.Metric))) }
+func (e *MemoryEstimate) AddPoint(p *Point) error { return e.Add(pointBytes + int64(len(p.Metric))) }
 
 // MaxEstimate returns the most memory that decoding a body of size bytes can take.
 func MaxEstimate(size int) int64 { return min(int64(size)*maxExpansionFactor, MaxDecodedBytes) }

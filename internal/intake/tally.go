@@ -6,18 +6,18 @@ const (
 	ReasonSharedStream = "shared_stream" // the point's verdict is stream.Conflict
 )
 
-// Rejected summarises the points of one request that were rejected for the same reason.
-type Rejected struct {
+// RejectionSummary summarises the points of one request that were rejected for the same reason.
+type RejectionSummary struct {
 	Reason          string
 	Count           uint64
 	Metric, Message string // metric and error message of the first rejected point
 }
 
-// Tally holds one Rejected for each reason, in order of first occurrence.
-type Tally []Rejected
+// RejectionSummaries holds one RejectionSummary for each reason, in order of first occurrence.
+type RejectionSummaries []RejectionSummary
 
 // Add merges r into the tally.
-func (t *Tally) Add(r Rejected) {
+func (t *RejectionSummaries) Add(r RejectionSummary) {
 	for i := range *t {
 		if known := &(*t)[i]; known.Reason == r.Reason {
 			known.Count += r.Count

@@ -11,7 +11,7 @@ import (
 )
 
 // convertExplicitPoint converts a data point of a histogram with explicit buckets.
-func convertExplicitPoint(p *metrics.HistogramDataPoint, t metrics.AggregationTemporality) (stream.Point, *intake.Refusal) {
+func convertExplicitPoint(p *metrics.HistogramDataPoint, t metrics.AggregationTemporality) (stream.Point, *intake.Rejection) {
 	point, rejection := convertHistogramHeader(p, t)
 	if rejection != nil || point.End {
 		return point, rejection
@@ -27,7 +27,7 @@ func convertExplicitPoint(p *metrics.HistogramDataPoint, t metrics.AggregationTe
 // convertExplicitBuckets returns the buckets of a point in the form of sketch.Explicit. It drops
 // infinite and repeated bounds, which some SDKs copy from their configuration although they
 // separate no values.
-func convertExplicitBuckets(p *metrics.HistogramDataPoint) (edges []float64, counts []uint64, _ *intake.Refusal) {
+func convertExplicitBuckets(p *metrics.HistogramDataPoint) (edges []float64, counts []uint64, _ *intake.Rejection) {
 	bounds := p.ExplicitBounds
 	if len(p.BucketCounts) == 0 { // only the count, the sum and the extremes are known
 		return nil, []uint64{p.Count}, nil
@@ -58,7 +58,7 @@ func convertExplicitBuckets(p *metrics.HistogramDataPoint) (edges []float64, cou
 
 // checkBucketCounts checks that the number of buckets matches the bounds, and that the bucket
 // counts add up to the point's count.
-func checkBucketCounts(p *metrics.HistogramDataPoint) *intake.Refusal {
+func checkBucketCounts(p *metrics.HistogramDataPoint) *intake.Rejection {
 	bounds, buckets := len(p.ExplicitBounds), len(p.BucketCounts)
 	switch {
 	case buckets > intake.MaxBuckets:

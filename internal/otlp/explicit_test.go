@@ -30,7 +30,7 @@ func TestDecode_ExplicitBuckets(t *testing.T) {
 		points, response := decode(t, request(attrs("host.name=a"), explicitHistogram("m", delta, p)), Options{})
 		var got string
 		if len(points) == 0 {
-			got = response.Tally()[0].Reason
+			got = response.Rejections()[0].Reason
 		} else {
 			got = fmt.Sprint(points[0].Explicit.Edges, points[0].Explicit.Counts)
 		}
@@ -70,7 +70,7 @@ func TestDecode_BothKindsOfBucketsAreOneStream(t *testing.T) {
 			t.Fatalf("%d points and the answer %q, want 3 and none", len(points), response.Text())
 		}
 		for _, p := range points {
-			if !reflect.DeepEqual(p.Stream, points[2].Stream) || p.Metric != points[2].Metric || p.Cumulative != (temporality == cumulative) || !p.Instant {
+			if !reflect.DeepEqual(p.Stream, points[2].Stream) || p.Metric != points[2].Metric || p.Cumulative != (temporality == cumulative) || !p.CoarseClock {
 				t.Errorf("point %+v, want it of the stream of %+v", p, points[2])
 			}
 		}

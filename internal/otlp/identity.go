@@ -29,7 +29,7 @@ var processAttributes = []string{"service.namespace", "service.name", "service.i
 
 // nodeNameOf returns the node name of a resource, and a warning if the name had to be taken from
 // the service. It returns a refusal if the resource has no valid node name.
-func nodeNameOf(resource attributeList, setting string) (node string, warning, refusal *intake.Refusal) {
+func nodeNameOf(resource attributeList, setting string) (node string, warning, refusal *intake.Rejection) {
 	for _, name := range append([]string{setting}, nodeAttributes...) {
 		if node = attributeText(resource, name); node != "" {
 			break
@@ -42,7 +42,7 @@ func nodeNameOf(resource attributeList, setting string) (node string, warning, r
 		warning = warnNodeFromService
 	}
 	if err := window.CheckNode(node); err != nil {
-		return "", nil, intake.NewRefusal("bad_node", "the resource has an invalid node name: "+err.Error())
+		return "", nil, intake.NewRejection("bad_node", "the resource has an invalid node name: "+err.Error())
 	}
 	return node, warning, nil
 }
@@ -95,7 +95,7 @@ const maxLabelValues = window.MaxMetricBytes / 2
 
 // metricOf builds the metric for an instrument name and a point's attributes. Names are mapped by
 // intake.Metric, and an array becomes a comma-separated value.
-func (d *decoder) metricOf(name string, from attributeList, resource []window.Label) (window.Metric, *intake.Refusal) {
+func (d *decoder) metricOf(name string, from attributeList, resource []window.Label) (window.Metric, *intake.Rejection) {
 	d.labelBuffer = d.labelBuffer[:0]
 	values := 0
 	for _, a := range from {

@@ -73,7 +73,7 @@ type Options struct {
 	//  - A monotonic cumulative sum is rejected, because it mostly reflects the age of the
 	//    process.
 	//
-	// If Values is false, these points are skipped and counted in Answer.Ignored.
+	// If Values is false, these points are skipped and counted in Response.Ignored.
 	Values bool
 
 	// Collisions, if not nil, receives the names of metrics and labels, to detect collisions.
@@ -89,11 +89,11 @@ type Point = intake.Point
 // Decode returns the accepted points of an export request in order, and a response that lists the
 // rejected points. An error rejects the whole request permanently. It wraps intake.ErrTooLarge if
 // decoding would need more than intake.MaxDecodedBytes.
-func Decode(body []byte, f Format, o Options) ([]Point, *Answer, error) {
+func Decode(body []byte, f Format, o Options) ([]Point, *Response, error) {
 	if o.Buffers == nil {
 		o.Buffers = new(intake.Buffers)
 	}
-	d := decoder{options: o, response: new(Answer)}
+	d := decoder{options: o, response: new(Response)}
 	data, err := unmarshal(body, f, &d.memoryEstimate)
 	if err != nil {
 		return nil, nil, fmt.Errorf("read the export request: %w", err)
@@ -113,9 +113,9 @@ const maxKeyBytes = 256 << 20
 // decoder collects the points of a request.
 type decoder struct {
 	options  Options
-	response *Answer
+	response *Response
 
-	memoryEstimate intake.Estimate
+	memoryEstimate intake.MemoryEstimate
 	totalKeyBytes  int
 	err            error // set once a limit is exceeded; no points are added after that
 
@@ -162,7 +162,7 @@ func (d *decoder) decodeMetric(m *metrics.Metric, scope identityBytes) {
 		in.identity.appendString(histogramTypeName(temporality))
 		for _, p := range data.ExponentialHistogram.GetDataPoints() {
 			point, rejection := convertExponentialPoint(p, temporality, d.options.Buffers)
-			point.Instant = d.currentResource.allowsZeroDuration(p.Count)
+			point.CoarseClock = d.currentResource.allowsZeroDuration(p.Count)
 			d.addPoint(&in, p.Attributes, p.Flags, point, rejection)
 		}
 	case *metrics.Metric_Histogram:
@@ -170,7 +170,7 @@ func (d *decoder) decodeMetric(m *metrics.Metric, scope identityBytes) {
 		in.identity.appendString(histogramTypeName(temporality))
 		for _, p := range data.Histogram.GetDataPoints() {
 			point, rejection := convertExplicitPoint(p, temporality)
-			point.Instant = d.currentResource.allowsZeroDuration(p.Count)
+			point.CoarseClock = d.currentResource.allowsZeroDuration(p.Count)
 			d.addPoint(&in, p.Attributes, p.Flags, point, rejection)
 		}
 	case *metrics.Metric_Gauge:
@@ -204,7 +204,7 @@ func (d *decoder) decodeNumberPoints(in *instrument, points []*metrics.NumberDat
 
 // addPoint accepts a point, or records its rejection if the caller passes one or the node or labels
 // are invalid. An invalid end marker is dropped silently, because it has no values to lose.
-func (d *decoder) addPoint(in *instrument, attributes attributeList, flags uint32, p stream.Point, rejection *intake.Refusal) {
+func (d *decoder) addPoint(in *instrument, attributes attributeList, flags uint32, p stream.Point, rejection *intake.Rejection) {
 	if !d.addToKeyBytes(in.identity) || d.err != nil {
 		return
 	}

@@ -53,7 +53,7 @@ func FuzzDecode(f *testing.F) {
 				t.Error(err)
 			}
 			_, _, verdict, err := stream.Next(nil, p.Point, noon)
-			response.Say(p, verdict, err)
+			response.RecordVerdict(p, verdict, err)
 		}
 		if text := response.Text(); len(text) > 8<<10 {
 			t.Errorf("the response text has %d bytes", len(text))

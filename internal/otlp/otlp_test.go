@@ -72,7 +72,7 @@ func fortyTwo(n uint64) *metrics.ExponentialHistogramDataPoint {
 }
 
 // decode decodes a request as both protobuf and JSON, and checks that the results agree.
-func decode(t *testing.T, data *metrics.MetricsData, o Options) ([]Point, *Answer) {
+func decode(t *testing.T, data *metrics.MetricsData, o Options) ([]Point, *Response) {
 	t.Helper()
 	b, err := proto.Marshal(data)
 	if err != nil {
@@ -158,7 +158,7 @@ func TestDecode_ReadsGoSDKExports(t *testing.T) {
 			t.Fatal(err)
 		}
 		points, response, err := Decode(body, Protobuf, Options{})
-		if err != nil || len(points) != 2 || points[1].Explicit == nil || response.Rejected() != 0 || response.Ignored != 1 {
+		if err != nil || len(points) != 2 || points[1].Explicit == nil || response.RejectedCount() != 0 || response.Ignored != 1 {
 			t.Fatalf("%s: %d points, %+v, %v", file, len(points), response, err)
 		}
 		p := points[0]
@@ -227,7 +227,7 @@ func TestDecode_NamesTheNode(t *testing.T) {
 		if len(points) == 1 {
 			got = points[0].Node
 		}
-		if got != node || !strings.Contains(response.Text(), warning) || (warning == "") != (response.Text() == "") || response.Rejected() != uint64(1-len(points)) {
+		if got != node || !strings.Contains(response.Text(), warning) || (warning == "") != (response.Text() == "") || response.RejectedCount() != uint64(1-len(points)) {
 			t.Errorf("%v is node %q, and the response is %q; want %q, %q", of, got, response.Text(), node, warning)
 		}
 	}
@@ -295,7 +295,7 @@ func TestDecode_RejectsPointsWithAReason(t *testing.T) {
 		bad := fortyTwo(2)
 		change(bad)
 		points, response := decode(t, request(attrs("host.name=a"), histogram("m", delta, bad, fortyTwo(1))), Options{})
-		if len(points) != 1 || rejectedFor(response, reason) != 1 || response.Rejected() != 1 {
+		if len(points) != 1 || rejectedFor(response, reason) != 1 || response.RejectedCount() != 1 {
 			t.Errorf("%d points taken, want 1 and the reason %s: %s", len(points), reason, response.Text())
 		}
 	}
@@ -352,8 +352,8 @@ func TestDecode_MemoryIsProportionalToBodySize(t *testing.T) {
 	f("empty resources in JSON", JSON, fmt.Appendf(nil, `{"resourceMetrics":[%s{}]}`, strings.Repeat("{},", 1<<14)), 150)
 }
 
-func rejectedFor(a *Answer, reason string) uint64 {
-	for _, r := range a.Tally() {
+func rejectedFor(a *Response, reason string) uint64 {
+	for _, r := range a.Rejections() {
 		if r.Reason == reason {
 			return r.Count
 		}

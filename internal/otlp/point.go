@@ -29,7 +29,7 @@ type histogramDataPoint interface {
 
 // convertHistogramHeader converts the times, temporality and flags of a histogram point, but not
 // its values.
-func convertHistogramHeader(p histogramDataPoint, t metrics.AggregationTemporality) (stream.Point, *intake.Refusal) {
+func convertHistogramHeader(p histogramDataPoint, t metrics.AggregationTemporality) (stream.Point, *intake.Rejection) {
 	var point stream.Point
 	switch t {
 	case metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_DELTA:
@@ -47,7 +47,7 @@ func convertHistogramHeader(p histogramDataPoint, t metrics.AggregationTemporali
 }
 
 // convertExponentialPoint converts a data point of an exponential histogram.
-func convertExponentialPoint(p *metrics.ExponentialHistogramDataPoint, t metrics.AggregationTemporality, buffers *intake.Buffers) (stream.Point, *intake.Refusal) {
+func convertExponentialPoint(p *metrics.ExponentialHistogramDataPoint, t metrics.AggregationTemporality, buffers *intake.Buffers) (stream.Point, *intake.Rejection) {
 	point, rejection := convertHistogramHeader(p, t)
 	if rejection != nil || point.End {
 		return point, rejection
@@ -82,7 +82,7 @@ func convertTimes(start, at uint64) (int64, int64, bool) {
 
 // convertBins converts the non-empty buckets to bins with the same indexes. It subtracts their
 // counts from *left, the number of the point's values not yet accounted for.
-func convertBins(from *metrics.ExponentialHistogramDataPoint_Buckets, left *uint64, buffers *intake.Buffers) ([]sketch.ExponentialBin, *intake.Refusal) {
+func convertBins(from *metrics.ExponentialHistogramDataPoint_Buckets, left *uint64, buffers *intake.Buffers) ([]sketch.ExponentialBin, *intake.Rejection) {
 	used := 0
 	for _, n := range from.GetBucketCounts() {
 		if n > 0 {
@@ -143,7 +143,7 @@ func valueKindOfSum(s *metrics.Sum) valueKind {
 }
 
 // convertNumberPoint converts a data point of a gauge or sum.
-func convertNumberPoint(p *metrics.NumberDataPoint, kind valueKind) (stream.Point, *intake.Refusal) {
+func convertNumberPoint(p *metrics.NumberDataPoint, kind valueKind) (stream.Point, *intake.Rejection) {
 	switch kind {
 	case kindRunningTotal:
 		return stream.Point{}, errRunningTotal

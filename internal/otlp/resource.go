@@ -46,10 +46,10 @@ func CheckResourceLabels(attributes []string) error {
 // resourceInfo holds the data shared by all points of one OTLP resource.
 type resourceInfo struct {
 	node           string
-	nodeRejection  *intake.Refusal // reason to reject all points of the resource, or nil
-	nodeWarning    *intake.Refusal // warning to report for each point of the resource, or nil
-	hasCoarseClock bool            // the SDK's clock has only millisecond resolution; see stream.Point.Instant
-	labels         []window.Label  // resource labels, without the unit
+	nodeRejection  *intake.Rejection // reason to reject all points of the resource, or nil
+	nodeWarning    *intake.Rejection // warning to report for each point of the resource, or nil
+	hasCoarseClock bool              // the SDK's clock has only millisecond resolution; see stream.Point.CoarseClock
+	labels         []window.Label    // resource labels, without the unit
 
 	sender                  *stream.Sender
 	serviceName, instanceID string
@@ -96,7 +96,7 @@ func newResourceInfo(from attributeList, o Options) resourceInfo {
 }
 
 // allowsZeroDuration reports whether a point with count values may be new although its start time equals its
-// timestamp. See stream.Point.Instant.
+// timestamp. See stream.Point.CoarseClock.
 func (r *resourceInfo) allowsZeroDuration(count uint64) bool {
 	return r.hasCoarseClock && count <= maxInstantValues
 }
@@ -167,14 +167,14 @@ func (d *decoder) streamIdentity(in *instrument, from attributeList, p stream.Po
 	}
 	d.attributeBuffer = d.attributeBuffer[:0]
 	d.attributeBuffer.appendAttributes(from)
-	id := stream.Identity{Legacy: intake.StreamKeyOfSum(r.processHash, d.legacyKeyHasher.sum(d.attributeBuffer)), Sender: r.sender}
+	id := stream.Identity{LegacyKey: intake.StreamKeyOfSum(r.processHash, d.legacyKeyHasher.sum(d.attributeBuffer)), Sender: r.sender}
 	name := d.instrumentHasher.sum(d.attributeBuffer)
 	var buffer [256]byte
 	text := append(binary.BigEndian.AppendUint64(buffer[:0], r.sender.ID), name[:]...)
 	if p.Cumulative {
 		id.Key = intake.StreamKey(r.senderHash, binary.BigEndian.AppendUint64(text, uint64(p.Start)))
 		text = append(binary.BigEndian.AppendUint64(text[:0], uint64(p.Start)), instrument...)
-		id.Group = intake.Group(r.groupHasher.Hash(text))
+		id.Group = intake.GroupOfHash(r.groupHasher.Hash(text))
 	} else {
 		id.Key = intake.StreamKey(r.senderHash, text)
 	}

@@ -47,7 +47,7 @@ func TestDecode_WholeResourceIdentifiesASenderWithoutID(t *testing.T) {
 	blue := pointOf(t, Options{}, "", "service.name=db", "host.name=a", "k8s.namespace.name=blue").Stream
 	green := pointOf(t, Options{}, "", "service.name=db", "host.name=a", "k8s.namespace.name=green").Stream
 	withID := pointOf(t, Options{}, "", "service.name=db", "host.name=a", "service.instance.id=1").Stream
-	if blue.Key == green.Key || blue.Legacy != green.Legacy || blue.Family != green.Family || withID.BareFamily != blue.Family {
+	if blue.Key == green.Key || blue.LegacyKey != green.LegacyKey || blue.Family != green.Family || withID.BareFamily != blue.Family {
 		t.Errorf("identities = %+v, %+v, %+v, want distinct keys in one family", blue, green, withID)
 	}
 	// Stored checkpoints depend on these hashes, so they must not change.
@@ -55,7 +55,7 @@ func TestDecode_WholeResourceIdentifiesASenderWithoutID(t *testing.T) {
 		"c929fca5f32afa24924bef79607852a2 2e9e48a6d69635f6 [1db1d94b 579a3583 86e194b6] 709a97fd d774470ce6a3e76e"; got != want {
 		t.Errorf("identity = %s, want %s", got, want)
 	}
-	if got, want := fmt.Sprintf("%x", blue.Legacy), "8335698367b4f7e33f7a10aa53d599fc"; got != want {
+	if got, want := fmt.Sprintf("%x", blue.LegacyKey), "8335698367b4f7e33f7a10aa53d599fc"; got != want {
 		t.Errorf("key of format 1 = %s, want %s", got, want)
 	}
 }
@@ -64,7 +64,7 @@ func TestDecode_OnlyJavaScriptPointsAreInstant(t *testing.T) {
 	for resource, want := range map[string]bool{
 		"telemetry.sdk.language=nodejs": true, "telemetry.sdk.language=go": false, "telemetry.sdk.language=nodejs url.scheme=http": false,
 	} {
-		if got := pointOf(t, Options{}, "", strings.Fields("host.name=a "+resource)...).Instant; got != want {
+		if got := pointOf(t, Options{}, "", strings.Fields("host.name=a "+resource)...).CoarseClock; got != want {
 			t.Errorf("Instant with %s = %v, want %v", resource, got, want)
 		}
 	}

@@ -20,14 +20,14 @@ const (
 	maxReasonTextBytes = 400
 )
 
-// Answer collects the rejections and warnings for the response to one export request. The zero
+// Response collects the rejections and warnings for the response to one export request. The zero
 // value is the response to a request that was fully accepted. It is not safe for concurrent use.
-type Answer struct {
+type Response struct {
 	// Ignored is the number of gauge and sum points that were skipped. It is not reported to the
 	// sender: nearly all senders export such points, and would log an error at every export.
 	Ignored uint64
 
-	rejectionsByReason    intake.Tally
+	rejectionsByReason    intake.RejectionSummaries
 	numRejected           uint64
 	rejectionsAndWarnings []responseNote
 	numUnlistedRejections uint64 // points rejected for reasons that did not fit within maxNotes
@@ -37,49 +37,49 @@ type Answer struct {
 // to.
 type responseNote struct {
 	isRejection     bool
-	reason          intake.Refusal
+	reason          intake.Rejection
 	firstMetric     string // name of the first affected metric
 	hasOtherMetrics bool   // other metrics are affected too
 	numPoints       uint64
 }
 
-// Refuse records that a point was rejected, and the reason.
-func (a *Answer) Refuse(p Point, rejection *intake.Refusal) {
+// Reject records that a point was rejected, and the reason.
+func (a *Response) Reject(p Point, rejection *intake.Rejection) {
 	a.rejectPoints(p.Metric.Name(), 1, rejection)
 }
 
-// Say records the verdict or error that stream.Next returned for a point. Errors and conflicts
+// RecordVerdict records the verdict or error that stream.Next returned for a point. Errors and conflicts
 // become rejections, a baseline becomes a warning, and other verdicts are not reported. err must
 // concern the point itself.
-func (a *Answer) Say(p Point, verdict stream.Verdict, err error) {
+func (a *Response) RecordVerdict(p Point, verdict stream.Verdict, err error) {
 	switch {
 	case err != nil:
-		a.Refuse(p, intake.NewRefusal(intake.ReasonBadPoint, err.Error()))
+		a.Reject(p, intake.NewRejection(intake.ReasonBadPoint, err.Error()))
 	case verdict == stream.Conflict:
-		a.Refuse(p, errSharedStream)
+		a.Reject(p, errSharedStream)
 	case verdict == stream.Baseline:
 		a.addWarning(p.Metric.Name(), 1, warnBaseline)
 	}
 }
 
-func (a *Answer) rejectPoints(metric string, points uint64, rejection *intake.Refusal) {
+func (a *Response) rejectPoints(metric string, points uint64, rejection *intake.Rejection) {
 	if points == 0 {
 		return
 	}
-	a.rejectionsByReason.Add(intake.Rejected{Reason: rejection.Reason, Count: points, Metric: metric, Message: rejection.Message})
+	a.rejectionsByReason.Add(intake.RejectionSummary{Reason: rejection.Reason, Count: points, Metric: metric, Message: rejection.Message})
 	a.numRejected += points
 	if !a.addNote(responseNote{true, *rejection, metric, false, points}) {
 		a.numUnlistedRejections += points
 	}
 }
 
-func (a *Answer) addWarning(metric string, points uint64, warning *intake.Refusal) {
+func (a *Response) addWarning(metric string, points uint64, warning *intake.Rejection) {
 	a.addNote(responseNote{false, *warning, metric, false, points})
 }
 
 // addNote merges n into the note with the same reason, or appends it. It returns false if there are
 // already maxNotes notes.
-func (a *Answer) addNote(n responseNote) bool {
+func (a *Response) addNote(n responseNote) bool {
 	for i := range a.rejectionsAndWarnings {
 		if old := &a.rejectionsAndWarnings[i]; old.reason == n.reason && old.isRejection == n.isRejection {
 			old.numPoints += n.numPoints
@@ -94,15 +94,15 @@ func (a *Answer) addNote(n responseNote) bool {
 	return true
 }
 
-// Tally returns the rejected points by reason.
-func (a *Answer) Tally() intake.Tally { return a.rejectionsByReason }
+// Rejections returns the rejected points by reason.
+func (a *Response) Rejections() intake.RejectionSummaries { return a.rejectionsByReason }
 
-// Rejected returns the number of rejected points.
-func (a *Answer) Rejected() uint64 { return a.numRejected }
+// RejectedCount returns the number of rejected points.
+func (a *Response) RejectedCount() uint64 { return a.numRejected }
 
 // Text returns the rejections and warnings as a human-readable message of at most 8 KiB. It is
 // empty if there are none.
-func (a *Answer) Text() string {
+func (a *Response) Text() string {
 	var parts []string
 	for _, n := range a.rejectionsAndWarnings {
 		verb := "noted"
@@ -132,7 +132,7 @@ func formatPointCount(n uint64) string {
 //
 //	message ExportMetricsServiceResponse { ExportMetricsPartialSuccess partial_success = 1; }
 //	message ExportMetricsPartialSuccess { int64 rejected_data_points = 1; string error_message = 2; }
-func (a *Answer) Encode(f Format) []byte {
+func (a *Response) Encode(f Format) []byte {
 	text := a.Text()
 	if f == JSON {
 		if text == "" {

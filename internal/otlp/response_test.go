@@ -13,29 +13,29 @@ import (
 )
 
 func TestAnswer_ReportsVerdicts(t *testing.T) {
-	var a Answer
+	var a Response
 	p := Point{Metric: `latency{route="/"}`}
 	for _, verdict := range []stream.Verdict{stream.Counted, stream.Repeated, stream.Late} {
-		a.Say(p, verdict, nil)
+		a.RecordVerdict(p, verdict, nil)
 	}
 	if a.Text() != "" || a.Encode(Protobuf) != nil {
 		t.Errorf("Text = %q, want it empty", a.Text())
 	}
-	a.Say(p, stream.Baseline, nil)
-	if a.Rejected() != 0 || !strings.HasPrefix(a.Text(), `noted 1 point of "latency": `) {
-		t.Errorf("after a baseline: %d rejected, %s", a.Rejected(), a.Text())
+	a.RecordVerdict(p, stream.Baseline, nil)
+	if a.RejectedCount() != 0 || !strings.HasPrefix(a.Text(), `noted 1 point of "latency": `) {
+		t.Errorf("after a baseline: %d rejected, %s", a.RejectedCount(), a.Text())
 	}
-	a.Say(p, stream.Conflict, nil)
-	a.Say(Point{Metric: "size"}, stream.Conflict, nil)
-	a.Say(p, stream.Conflict, errors.New("no time"))
-	if text := a.Text(); a.Rejected() != 3 || !strings.Contains(text, `. refused 2 points of "latency" and others: `) || !strings.HasSuffix(text, "no time") {
-		t.Errorf("%d rejected, %s", a.Rejected(), text)
+	a.RecordVerdict(p, stream.Conflict, nil)
+	a.RecordVerdict(Point{Metric: "size"}, stream.Conflict, nil)
+	a.RecordVerdict(p, stream.Conflict, errors.New("no time"))
+	if text := a.Text(); a.RejectedCount() != 3 || !strings.Contains(text, `. refused 2 points of "latency" and others: `) || !strings.HasSuffix(text, "no time") {
+		t.Errorf("%d rejected, %s", a.RejectedCount(), text)
 	}
 }
 
 func TestAnswer_Encode(t *testing.T) {
-	var a Answer
-	a.Refuse(Point{Metric: "m"}, intake.NewRefusal("r", "why"))
+	var a Response
+	a.Reject(Point{Metric: "m"}, intake.NewRejection("r", "why"))
 	const text = `refused 1 point of "m": why`
 	if got, want := hex.EncodeToString(a.Encode(Protobuf)), "0a1f"+"0801"+"121b"+hex.EncodeToString([]byte(text)); got != want {
 		t.Errorf("protobuf %s, want %s", got, want)
@@ -53,13 +53,13 @@ func TestAnswer_Encode(t *testing.T) {
 
 // The text must be short, because SDKs log it and gRPC limits its size.
 func TestAnswer_TextIsBounded(t *testing.T) {
-	var a Answer
+	var a Response
 	for i := range 100 {
-		a.rejectPoints(strings.Repeat("\x01é", 1000), 2, intake.NewRefusal("r", fmt.Sprint(i, strings.Repeat("é", 1000))))
+		a.rejectPoints(strings.Repeat("\x01é", 1000), 2, intake.NewRejection("r", fmt.Sprint(i, strings.Repeat("é", 1000))))
 	}
 	text := a.Text()
-	if len(text) > 8<<10 || !utf8.ValidString(text) || a.Rejected() != 200 || !strings.HasSuffix(text, "refused 184 points for other reasons") {
-		t.Errorf("%d bytes for %d points: %s", len(text), a.Rejected(), text)
+	if len(text) > 8<<10 || !utf8.ValidString(text) || a.RejectedCount() != 200 || !strings.HasSuffix(text, "refused 184 points for other reasons") {
+		t.Errorf("%d bytes for %d points: %s", len(text), a.RejectedCount(), text)
 	}
 }
 

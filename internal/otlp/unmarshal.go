@@ -30,7 +30,7 @@ const (
 // unmarshal decodes a request, after adding its estimated size to memory. It uses MetricsData,
 // which has the same fields as ExportMetricsServiceRequest, because importing that type would link
 // gRPC.
-func unmarshal(body []byte, f Format, checkpoint *intake.Estimate) (*metrics.MetricsData, error) {
+func unmarshal(body []byte, f Format, checkpoint *intake.MemoryEstimate) (*metrics.MetricsData, error) {
 	data := new(metrics.MetricsData)
 	if f == JSON {
 		// A brace opens every message, and a comma separates the elements of every list.
@@ -49,7 +49,7 @@ func unmarshal(body []byte, f Format, checkpoint *intake.Estimate) (*metrics.Met
 
 // estimateDecodedSize adds the estimated decoded size of message b, of type d, to memory. packedFields
 // counts the packed fields of the current point.
-func estimateDecodedSize(checkpoint *intake.Estimate, b []byte, d protoreflect.MessageDescriptor, depth int, packedFields *int) error {
+func estimateDecodedSize(checkpoint *intake.MemoryEstimate, b []byte, d protoreflect.MessageDescriptor, depth int, packedFields *int) error {
 	if depth > maxDepth {
 		return errors.New("protobuf messages are nested too deeply")
 	}

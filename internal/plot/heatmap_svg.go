@@ -145,8 +145,8 @@ func (h Heatmap) valueTicks(height float64) (ticks []valueTick) {
 	return ticks
 }
 
-// Labels returns the length of the longest label on the value axis, for use in SVGOptions.Labels.
-func (h Heatmap) Labels() int { return longestLabel(h.valueTicks(MaxHeight)) }
+// LabelWidth returns the length of the longest label on the value axis, for use in SVGOptions.MinLabelWidth.
+func (h Heatmap) LabelWidth() int { return longestLabel(h.valueTicks(MaxHeight)) }
 
 // SVG renders the heat map as a standalone document or for embedding in HTML. All rows have the
 // same height, unless the heat map was built from Rows with a value axis. A cell's colour shows its

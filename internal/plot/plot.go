@@ -48,9 +48,9 @@ type Point struct {
 	Tail   sketch.Estimate // the 99th percentile
 }
 
-// FromAnswer builds a Series from the result of a query. The query must have a step, request
+// SeriesOf builds a Series from the result of a query. The query must have a step, request
 // Quantiles, and merge all nodes. Any other result is an error.
-func FromAnswer(a window.Answer, step window.Width) (Series, error) {
+func SeriesOf(a window.Answer, step window.Width) (Series, error) {
 	s := Series{Metric: string(a.Metric), Span: a.Span, Step: step}
 	if step <= 0 {
 		return Series{}, fmt.Errorf("plot %s: step is %d s, must be positive", escapeUnprintable(s.Metric), int64(step))

@@ -65,7 +65,7 @@ func buildSeries(t *testing.T, metric, from string, step window.Width, steps int
 		}
 		a.Results = append(a.Results, r)
 	}
-	p, err := FromAnswer(a, step)
+	p, err := SeriesOf(a, step)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -130,7 +130,7 @@ func TestFromAnswer_FailsOnInvalidResults(t *testing.T) {
 		}
 		good.Results = append(good.Results, r)
 	}
-	if _, err := FromAnswer(good, 10); err != nil {
+	if _, err := SeriesOf(good, 10); err != nil {
 		t.Fatal(err)
 	}
 	f := func(name string, step window.Width, change func(*window.Result)) {
@@ -139,7 +139,7 @@ func TestFromAnswer_FailsOnInvalidResults(t *testing.T) {
 		bad.Results = slices.Clone(good.Results)
 		bad.Results[1].Estimates = slices.Clone(bad.Results[1].Estimates)
 		change(&bad.Results[1])
-		if _, err := FromAnswer(bad, step); err == nil {
+		if _, err := SeriesOf(bad, step); err == nil {
 			t.Errorf("%s is accepted", name)
 		}
 	}

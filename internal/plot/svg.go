@@ -29,9 +29,9 @@ type SVGOptions struct {
 	// Fluid produces a chart for an HTML page that fills the available width and has no title or
 	// caption. Width is then ignored. Fluid applies to Series and Heatmap.
 	Fluid bool
-	// Labels is the minimum width of the value axis labels, in characters. Stacked charts with the
+	// MinLabelWidth is the minimum width of the value axis labels, in characters. Stacked charts with the
 	// same value have aligned time axes.
-	Labels int
+	MinLabelWidth int
 	// Scale is the scale of the value axis.
 	Scale Scale
 	// NoTail omits p99. With a heavy tail, p99 stretches the axis so much that the median looks
@@ -113,8 +113,10 @@ func (s Series) valueAxis(o SVGOptions) valueAxis {
 	return a
 }
 
-// Labels returns the length of the longest label on the value axis, for use in SVGOptions.Labels.
-func (s Series) Labels(o SVGOptions) int { return longestLabel(s.valueAxis(o.withDefaults()).ticks) }
+// LabelWidth returns the length of the longest label on the value axis, for use in SVGOptions.MinLabelWidth.
+func (s Series) LabelWidth(o SVGOptions) int {
+	return longestLabel(s.valueAxis(o.withDefaults()).ticks)
+}
 
 func longestLabel(ticks []valueTick) (longest int) {
 	for _, t := range ticks {
@@ -147,7 +149,7 @@ func (o SVGOptions) withDefaults() SVGOptions {
 // computePlotArea sets the margins around the plot area, leaving space for the labels of the value
 // axis.
 func (d *svgBuilder) computePlotArea() {
-	labels := digitWidthPixels * float64(max(d.opts.Labels, longestLabel(d.axis.ticks)))
+	labels := digitWidthPixels * float64(max(d.opts.MinLabelWidth, longestLabel(d.axis.ticks)))
 	if d.opts.Fluid {
 		d.fluidLeftMargin, d.left, d.right, d.top, d.bottom = 14+labels, 0, fluidWidth, 26, float64(d.opts.Height)-24
 		return

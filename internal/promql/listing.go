@@ -73,22 +73,22 @@ type Branch struct {
 // Node returns the condition on the node, or nil if there is none.
 func (b Branch) Node() func(id string) bool { return matchAll(b.nodeMatchers) }
 
-// Meaning is one interpretation of a PromQL label name: a stored label, or the node.
-type Meaning struct {
+// LabelInterpretation is one interpretation of a PromQL label name: a stored label, or the node.
+type LabelInterpretation struct {
 	Stored string      // the name of a stored label; empty for the node
 	Where  []Condition // conditions that select the metrics to which this meaning applies
 }
 
 // MeaningsOf returns the possible meanings of a label name. At most one of them applies to any
 // metric.
-func MeaningsOf(name string) []Meaning {
+func MeaningsOf(name string) []LabelInterpretation {
 	switch other := aliasedLabel(name); {
 	case !labelNamePattern.MatchString(name) || name == LeLabel || name == boundLabel || trimResourcePrefix(name) != name:
 		return nil
 	case other != name:
-		return []Meaning{{name, []Condition{HasLabel(name)}}, {other, []Condition{LabelIs(name, "")}}}
+		return []LabelInterpretation{{name, []Condition{HasLabel(name)}}, {other, []Condition{LabelIs(name, "")}}}
 	}
-	return []Meaning{{Stored: name}}
+	return []LabelInterpretation{{Stored: name}}
 }
 
 // maxBranches limits the interpretations of a selector, whose number doubles with each label name
@@ -124,7 +124,7 @@ func (s Selector) Branches() ([]Branch, error) {
 	return branches, nil
 }
 
-func (b Branch) withMatchers(meaning Meaning, matchers []*labels.Matcher) Branch {
+func (b Branch) withMatchers(meaning LabelInterpretation, matchers []*labels.Matcher) Branch {
 	b.Labels = slices.Concat(b.Labels, meaning.Where)
 	if meaning.Stored == nodePseudoLabel {
 		b.nodeMatchers = slices.Concat(b.nodeMatchers, matchers)

@@ -26,7 +26,7 @@ const (
 type classicSeries struct {
 	assembly.Series
 	name      string
-	rejection *intake.Refusal
+	rejection *intake.Rejection
 }
 
 func (d *decoder) acceptsClassic() bool { return !d.options.IgnoreClassic && !d.options.Flat }

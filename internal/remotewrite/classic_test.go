@@ -57,10 +57,10 @@ func TestDecode_Edges(t *testing.T) {
 
 func TestDecode_ClassicWithoutANode(t *testing.T) {
 	h := classicHistogramOf(t, 1)
-	if r := decodeBoth(t, Options{}, writetest.Classic("lat", noon, h)...).Report; r.Refused != 1 || r.Tally()[0].Reason != "no_node" || r.Written.Samples != 4 {
+	if r := decodeBoth(t, Options{}, writetest.Classic("lat", noon, h)...).Report; r.RejectedCount != 1 || r.Rejections()[0].Reason != "no_node" || r.Written.Samples != 4 {
 		t.Errorf("Decode(histogram) = %+v, want one refusal", r)
 	}
-	if r := decodeBoth(t, Options{}, append(writetest.Classic("job:lat", noon, h), floatSeries("bytes_sum", 1))...).Report; r.Refused != 0 {
+	if r := decodeBoth(t, Options{}, append(writetest.Classic("job:lat", noon, h), floatSeries("bytes_sum", 1))...).Report; r.RejectedCount != 0 {
 		t.Errorf("Decode(recording rule, counter) = %+v, want no refusal", r)
 	}
 }
@@ -116,7 +116,7 @@ func BenchmarkClassic(b *testing.B) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		a.Unknown(r.Classic)
+		a.UnknownStreams(r.Classic)
 		a.Finish(a.Add(r.Classic, nil, at), false)
 	}
 	b.ReportMetric(float64(b.Elapsed())/float64(8000*b.N), "ns/sample")

@@ -246,13 +246,13 @@ func timestampToNanos(ms int64) int64 {
 
 // toPoint converts the histogram to a point of a scraped stream, or returns the reason for
 // rejecting it.
-func (h *histogram) toPoint(buffers *intake.Buffers) (stream.Point, *intake.Refusal) {
+func (h *histogram) toPoint(buffers *intake.Buffers) (stream.Point, *intake.Rejection) {
 	p := stream.Point{Cumulative: true}
 	if p.At = timestampToNanos(h.timestampMs); p.At == 0 {
 		return p, errTime
 	}
 	left := h.count
-	var rejection *intake.Refusal
+	var rejection *intake.Rejection
 	if h.schema == customBucketsSchema {
 		p.Explicit, rejection = h.toExplicit(&left)
 	} else {
@@ -267,7 +267,7 @@ func (h *histogram) toPoint(buffers *intake.Buffers) (stream.Point, *intake.Refu
 
 // toExponential converts a histogram with a standard schema, and subtracts its bucket counts from
 // *left.
-func (h *histogram) toExponential(left *uint64, buffers *intake.Buffers) (e sketch.Exponential, rejection *intake.Refusal) {
+func (h *histogram) toExponential(left *uint64, buffers *intake.Buffers) (e sketch.Exponential, rejection *intake.Rejection) {
 	switch {
 	case h.schema < minSchema || h.schema > maxSchema:
 		return e, errSchema
@@ -277,7 +277,7 @@ func (h *histogram) toExponential(left *uint64, buffers *intake.Buffers) (e sket
 		return e, errCountMismatch
 	}
 	*left -= h.zeroCount
-	e = sketch.Exponential{Scale: int(h.schema), Zeros: h.zeroCount, ZeroThreshold: h.zeroThreshold, Sum: intake.Finite(h.sum)}
+	e = sketch.Exponential{Scale: int(h.schema), Zeros: h.zeroCount, ZeroThreshold: h.zeroThreshold, Sum: intake.FiniteOrNil(h.sum)}
 	if e.Negative, rejection = h.negativeBuckets.toSketchBins(e.Scale, left, buffers); rejection == nil {
 		e.Positive, rejection = h.positiveBuckets.toSketchBins(e.Scale, left, buffers)
 	}
@@ -286,7 +286,7 @@ func (h *histogram) toExponential(left *uint64, buffers *intake.Buffers) (e sket
 
 // toExplicit converts a histogram with custom buckets, and subtracts its bucket counts from *left.
 // Bucket i has the upper edge i, and the bucket after the last edge ends at +Inf.
-func (h *histogram) toExplicit(left *uint64) (*sketch.Explicit, *intake.Refusal) {
+func (h *histogram) toExplicit(left *uint64) (*sketch.Explicit, *intake.Rejection) {
 	switch {
 	case h.customEdges.isTruncated:
 		return nil, errManyBuckets
@@ -294,7 +294,7 @@ func (h *histogram) toExplicit(left *uint64) (*sketch.Explicit, *intake.Refusal)
 		return nil, errCustomBuckets
 	}
 	n := len(h.customEdges.floatCountBits)
-	e := &sketch.Explicit{Edges: make([]float64, n), Counts: make([]uint64, n+1), Sum: intake.Finite(h.sum)}
+	e := &sketch.Explicit{Edges: make([]float64, n), Counts: make([]uint64, n+1), Sum: intake.FiniteOrNil(h.sum)}
 	below := math.Inf(-1)
 	for i, bits := range h.customEdges.floatCountBits {
 		edge := math.Float64frombits(bits)
@@ -319,7 +319,7 @@ func (h *histogram) toExplicit(left *uint64) (*sketch.Explicit, *intake.Refusal)
 // toSketchBins converts the non-empty buckets to sketch bins. Prometheus' bucket i is (base^(i-1),
 // base^i], which is bin i-1 of a sketch. The first bucket beyond the float64 range counts infinite
 // values, and is dropped.
-func (b *spanBuckets) toSketchBins(schema int, left *uint64, buffers *intake.Buffers) ([]sketch.ExponentialBin, *intake.Refusal) {
+func (b *spanBuckets) toSketchBins(schema int, left *uint64, buffers *intake.Buffers) ([]sketch.ExponentialBin, *intake.Rejection) {
 	infinite := int64(1024) << max(0, schema) >> max(0, -schema)
 	bins := buffers.Bins(len(b.countDeltas))
 	rejection := b.forEachBucket(left, func(index int64, count uint64) bool {
@@ -333,7 +333,7 @@ func (b *spanBuckets) toSketchBins(schema int, left *uint64, buffers *intake.Buf
 
 // forEachBucket calls add for each non-empty bucket, and subtracts the counts from *left. add
 // returns false for an index that is out of range.
-func (b *spanBuckets) forEachBucket(left *uint64, add func(index int64, count uint64) bool) *intake.Refusal {
+func (b *spanBuckets) forEachBucket(left *uint64, add func(index int64, count uint64) bool) *intake.Rejection {
 	if b.isTruncated {
 		return errManyBuckets
 	}

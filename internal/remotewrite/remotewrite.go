@@ -58,9 +58,9 @@ const (
 // SampleBytes estimates the memory of a sample until it is committed.
 const SampleBytes = 128
 
-// Unfold decompresses a request body, which Prometheus sends in Snappy's block format. If the
+// Decompress decompresses a request body, which Prometheus sends in Snappy's block format. If the
 // result would exceed limit bytes, it returns intake.ErrTooLarge without allocating.
-func Unfold(body []byte, limit int) ([]byte, error) {
+func Decompress(body []byte, limit int) ([]byte, error) {
 	n, err := snappy.DecodedLen(body)
 	if err != nil {
 		return nil, fmt.Errorf("decompress the write request: %w", err)
@@ -99,7 +99,7 @@ type decoder struct {
 	histogramBuffer histogram
 
 	histogramCount int
-	memoryEstimate intake.Estimate
+	memoryEstimate intake.MemoryEstimate
 }
 
 // timeSeries is one series of a request.

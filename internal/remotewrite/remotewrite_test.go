@@ -54,7 +54,7 @@ func observe(t testing.TB, o prometheus.HistogramOpts, values []float64) *dto.Hi
 // decodeBoth decodes the series with both protocol versions, and checks that the results agree.
 func decodeBoth(t testing.TB, o Options, series ...[]byte) *Request {
 	t.Helper()
-	body, err := Unfold(writetest.Folded(series...), 1<<20)
+	body, err := Decompress(writetest.Compressed(series...), 1<<20)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -97,7 +97,7 @@ func TestDecode_BinsHoldTheirValues(t *testing.T) {
 	for _, factor := range []float64{1.002, 1.01, 1.1, 2, 4, 300, 70000} {
 		for _, v := range []float64{1, 2, 1024, 0.5, 0.3, 7, 1e300, 1e-30, math.MaxFloat64, -1, -2, -0.7, 0} {
 			points, report := decodePoints(t, Options{}, writetest.Histogram(writetest.Labels("__name__", "x", "instance", "a"), noon, nativeHistogramOf(t, factor, v, v)))
-			if len(points) != 1 || report.Refused != 0 {
+			if len(points) != 1 || report.RejectedCount != 0 {
 				t.Fatalf("%v at %v: %d points, %s", v, factor, len(points), report.Text())
 			}
 			p := points[0]
@@ -202,13 +202,13 @@ func TestDecode_IgnoresAndRejects(t *testing.T) {
 }
 
 func TestUnfold_ChecksTheLengthFirst(t *testing.T) {
-	if _, err := Unfold(snappy.Encode(nil, make([]byte, 1001)), 1000); !errors.Is(err, intake.ErrTooLarge) {
+	if _, err := Decompress(snappy.Encode(nil, make([]byte, 1001)), 1000); !errors.Is(err, intake.ErrTooLarge) {
 		t.Errorf("%v, want ErrTooLarge", err)
 	}
-	if _, err := Unfold([]byte{0xff, 0xff, 0xff, 0xff, 0x0f}, 1000); err == nil {
+	if _, err := Decompress([]byte{0xff, 0xff, 0xff, 0xff, 0x0f}, 1000); err == nil {
 		t.Error("Unfold accepted a length of 4 GB")
 	}
-	if _, err := Unfold([]byte("nonsense"), 1000); err == nil {
+	if _, err := Decompress([]byte("nonsense"), 1000); err == nil {
 		t.Error("Unfold accepted invalid input")
 	}
 }
@@ -244,7 +244,7 @@ func TestDecode_RejectsHugeHistogramsBeforeAllocating(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if points, report := r.Points, r.Report; len(points) != 1 || report.Refused != 1 || report.Tally()[0].Reason != "too_many_buckets" {
+		if points, report := r.Points, r.Report; len(points) != 1 || report.RejectedCount != 1 || report.Rejections()[0].Reason != "too_many_buckets" {
 			t.Errorf("Decode(%s) = %d points, %+v, want one point and too_many_buckets", name, len(points), report)
 		}
 		if got := after.TotalAlloc - before.TotalAlloc; got > 8<<20 {
@@ -300,7 +300,7 @@ func TestDecode_CustomBuckets(t *testing.T) {
 		"zero bucket":        varintField(6, 1),
 		"bucket beyond +Inf": slices.Concat([]byte{11<<3 | 2, 2}, varintField(2, 1), varintField(12, 0), varintField(1, 8)),
 	} {
-		if _, report := decodePoints(t, Options{}, writetest.CustomBuckets(latLabels(), noon, h, more...)); report.Refused != 1 || report.Tally()[0].Reason != "bad_buckets" {
+		if _, report := decodePoints(t, Options{}, writetest.CustomBuckets(latLabels(), noon, h, more...)); report.RejectedCount != 1 || report.Rejections()[0].Reason != "bad_buckets" {
 			t.Errorf("Decode(%s) = %+v, want bad_buckets", name, report)
 		}
 	}

@@ -33,20 +33,20 @@ func (k Kind) String() string {
 
 // Reasons for rejecting a histogram. Where a setting can fix the problem, the message names it.
 var (
-	errTime          = intake.NewRefusal("bad_time", "the timestamp is out of range")
-	errSchema        = intake.NewRefusal("bad_schema", "the native histogram schema is not supported; want -4 to 8, or -53")
-	errCountMismatch = intake.NewRefusal("bad_count", "the count is not the sum of the buckets")
-	errSpanMismatch  = intake.NewRefusal("bad_buckets", "the bucket counts do not match the bucket spans")
-	errManyBuckets   = intake.NewRefusal("too_many_buckets", "there are more than 65,536 buckets or spans; set native_histogram_bucket_limit")
-	errThreshold     = intake.NewRefusal("zero_threshold", "the zero threshold is negative or not finite")
-	errCustomBuckets = intake.NewRefusal("bad_buckets", "custom buckets need finite, ascending edges and only positive spans")
-	errName          = intake.NewRefusal("bad_name", "the metric name is empty or too long, or has characters that cannot be shown")
-	errLabel         = intake.NewRefusal("bad_label", "a label has more than 256 bytes, or characters that cannot be shown; drop it by write_relabel_configs")
-	errManyLabels    = intake.NewRefusal("too_many_labels", "there are more than 64 labels; drop some by write_relabel_configs")
+	errTime          = intake.NewRejection("bad_time", "the timestamp is out of range")
+	errSchema        = intake.NewRejection("bad_schema", "the native histogram schema is not supported; want -4 to 8, or -53")
+	errCountMismatch = intake.NewRejection("bad_count", "the count is not the sum of the buckets")
+	errSpanMismatch  = intake.NewRejection("bad_buckets", "the bucket counts do not match the bucket spans")
+	errManyBuckets   = intake.NewRejection("too_many_buckets", "there are more than 65,536 buckets or spans; set native_histogram_bucket_limit")
+	errThreshold     = intake.NewRejection("zero_threshold", "the zero threshold is negative or not finite")
+	errCustomBuckets = intake.NewRejection("bad_buckets", "custom buckets need finite, ascending edges and only positive spans")
+	errName          = intake.NewRejection("bad_name", "the metric name is empty or too long, or has characters that cannot be shown")
+	errLabel         = intake.NewRejection("bad_label", "a label has more than 256 bytes, or characters that cannot be shown; drop it by write_relabel_configs")
+	errManyLabels    = intake.NewRejection("too_many_labels", "there are more than 64 labels; drop some by write_relabel_configs")
 )
 
-func missingNodeError(label string) *intake.Refusal {
-	return intake.NewRefusal("no_node", fmt.Sprintf("there is no label %s to name the node; choose another label with --prometheus-node of dmt serve", label))
+func missingNodeError(label string) *intake.Rejection {
+	return intake.NewRejection("no_node", fmt.Sprintf("there is no label %s to name the node; choose another label with --prometheus-node of dmt serve", label))
 }
 
 const (
@@ -67,13 +67,13 @@ type Report struct {
 	// Verdicts counts the points by their verdict from package stream.
 	Verdicts map[stream.Verdict]uint64
 
-	// Refused is the number of rejected histograms.
-	Refused uint64
+	// RejectedCount is the number of rejected histograms.
+	RejectedCount uint64
 
 	// Written counts all data that was not rejected.
 	Written Written
 
-	rejectionsByReason intake.Tally
+	rejectionsByReason intake.RejectionSummaries
 	rejectionNotes     []rejectionNote
 }
 
@@ -84,15 +84,15 @@ type Written struct{ Samples, Histograms, Exemplars uint64 }
 
 // rejectionNote is one reason for rejection, with the number of histograms that it applies to.
 type rejectionNote struct {
-	reason        intake.Refusal
+	reason        intake.Rejection
 	firstMetric   string // name of the first affected metric
 	numHistograms uint64
 }
 
 func (r *Report) countIgnored(k Kind, n int) { r.Ignored[k] += uint64(n) }
 
-// Refuse records that a point was rejected, and the reason.
-func (r *Report) Refuse(p intake.Point, rejection *intake.Refusal) {
+// Reject records that a point was rejected, and the reason.
+func (r *Report) Reject(p intake.Point, rejection *intake.Rejection) {
 	written := &r.Written.Histograms
 	if p.Classic {
 		written = &r.Written.Samples // subtract only one sample: the others may have come in other requests
@@ -103,14 +103,14 @@ func (r *Report) Refuse(p intake.Point, rejection *intake.Refusal) {
 
 // RefuseSample records that a sample of Request.Classic was rejected before assembly, and the
 // reason.
-func (r *Report) RefuseSample(s *assembly.Sample, rejection *intake.Refusal) {
+func (r *Report) RefuseSample(s *assembly.Sample, rejection *intake.Rejection) {
 	r.rejectSample(s, s.Series.Metric.Name(), rejection)
 }
 
 // rejectSample counts a classic histogram as rejected once, at its +Inf bucket. The histogram's
 // other samples are counted as ignored, because they may arrive in separate requests, and a _sum
 // series may belong to a summary.
-func (r *Report) rejectSample(s *assembly.Sample, metric string, rejection *intake.Refusal) {
+func (r *Report) rejectSample(s *assembly.Sample, metric string, rejection *intake.Rejection) {
 	switch {
 	case s.Stale:
 	case s.Part == assembly.Bucket && math.IsInf(s.Edge, 1):
@@ -121,11 +121,11 @@ func (r *Report) rejectSample(s *assembly.Sample, metric string, rejection *inta
 	}
 }
 
-// Say records the verdict or error that stream.Next returned for a point. err must concern the
+// RecordVerdict records the verdict or error that stream.Next returned for a point. err must concern the
 // point itself.
-func (r *Report) Say(p intake.Point, verdict stream.Verdict, err error) {
+func (r *Report) RecordVerdict(p intake.Point, verdict stream.Verdict, err error) {
 	if err != nil {
-		r.Refuse(p, intake.NewRefusal(intake.ReasonBadPoint, err.Error()))
+		r.Reject(p, intake.NewRejection(intake.ReasonBadPoint, err.Error()))
 		return
 	}
 	if r.Verdicts == nil {
@@ -134,10 +134,10 @@ func (r *Report) Say(p intake.Point, verdict stream.Verdict, err error) {
 	r.Verdicts[verdict]++
 }
 
-func (r *Report) rejectHistogram(metric string, rejection *intake.Refusal) {
+func (r *Report) rejectHistogram(metric string, rejection *intake.Rejection) {
 	metric = strings.Clone(metric) // the string may point into the request buffer
-	r.Refused++
-	r.rejectionsByReason.Add(intake.Rejected{Reason: rejection.Reason, Count: 1, Metric: metric, Message: rejection.Message})
+	r.RejectedCount++
+	r.rejectionsByReason.Add(intake.RejectionSummary{Reason: rejection.Reason, Count: 1, Metric: metric, Message: rejection.Message})
 	for i := range r.rejectionNotes {
 		if r.rejectionNotes[i].reason == *rejection {
 			r.rejectionNotes[i].numHistograms++
@@ -149,12 +149,12 @@ func (r *Report) rejectHistogram(metric string, rejection *intake.Refusal) {
 	}
 }
 
-// Tally returns the rejected histograms by reason.
-func (r *Report) Tally() intake.Tally { return r.rejectionsByReason }
+// Rejections returns the rejected histograms by reason.
+func (r *Report) Rejections() intake.RejectionSummaries { return r.rejectionsByReason }
 
 // Text returns the rejections as one human-readable line. It is empty if there are none.
 func (r *Report) Text() string {
-	if r.Refused == 0 {
+	if r.RejectedCount == 0 {
 		return ""
 	}
 	parts := make([]string, len(r.rejectionNotes))
@@ -162,8 +162,8 @@ func (r *Report) Text() string {
 		parts[i] = fmt.Sprintf("%d like %s: %s", n.numHistograms, intake.Shorten(n.firstMetric, maxNameTextBytes), intake.Shorten(n.reason.Message, maxReasonTextBytes))
 	}
 	subject := "histograms were"
-	if r.Refused == 1 {
+	if r.RejectedCount == 1 {
 		subject = "histogram was"
 	}
-	return fmt.Sprintf("%d %s refused, and the others counted. %s", r.Refused, subject, strings.Join(parts, ". "))
+	return fmt.Sprintf("%d %s refused, and the others counted. %s", r.RejectedCount, subject, strings.Join(parts, ". "))
 }

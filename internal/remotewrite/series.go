@@ -62,13 +62,13 @@ type seriesIdentifier struct {
 
 	sender        *stream.Sender
 	node          string
-	nodeRejection *intake.Refusal
+	nodeRejection *intake.Rejection
 }
 
 // identify sorts the labels of a series, and returns its metric, node and stream identity. The node
 // label is not part of the metric. The instance label is dropped even if another label holds the
 // node name, or each instance would become a separate metric.
-func (r *seriesIdentifier) identify(labels []label, o *Options) (s assembly.Series, rejection *intake.Refusal) {
+func (r *seriesIdentifier) identify(labels []label, o *Options) (s assembly.Series, rejection *intake.Rejection) {
 	name, node := r.splitLabels(labels, o)
 	if id := r.targetHasher.Hash(r.targetIdentity); r.sender == nil || r.sender.ID != id {
 		r.sender = &stream.Sender{ID: id}
@@ -77,7 +77,7 @@ func (r *seriesIdentifier) identify(labels []label, o *Options) (s assembly.Seri
 		r.node, r.nodeRejection = strings.Clone(node), checkNode(node, o.NodeLabel)
 	}
 	key := intake.StreamKey(r.processHasher.Hash(r.processIdentity), r.streamIdentity)
-	s.Stream = stream.Identity{Key: key, Legacy: key, Sender: r.sender, Group: intake.Group(r.nameHasher.Hash([]byte(name)))}
+	s.Stream = stream.Identity{Key: key, LegacyKey: key, Sender: r.sender, Group: intake.GroupOfHash(r.nameHasher.Hash([]byte(name)))}
 	s.Node, s.Replica = r.node, r.replicaHasher.Hash(r.replicaIdentity)
 	switch {
 	case r.nodeRejection != nil:
@@ -182,12 +182,12 @@ func (r *seriesIdentifier) splitLabels(labels []label, o *Options) (name, node s
 	return name, node
 }
 
-func checkNode(node, nodeLabel string) *intake.Refusal {
+func checkNode(node, nodeLabel string) *intake.Rejection {
 	if node == "" {
 		return missingNodeError(nodeLabel)
 	}
 	if err := window.CheckNode(node); err != nil {
-		return intake.NewRefusal("bad_node", "the label "+nodeLabel+" holds an invalid node name: "+err.Error())
+		return intake.NewRejection("bad_node", "the label "+nodeLabel+" holds an invalid node name: "+err.Error())
 	}
 	return nil
 }

@@ -291,7 +291,7 @@ func TestToken_ResetAndLogin(t *testing.T) {
 		c := startCluster(t, 3)
 		follower := (c.Leader() + 1) % 3
 		secret := tokens.New()
-		if err := tokens.AskReset(c.Dir(follower), "admin", secret); err != nil {
+		if err := tokens.RequestReset(c.Dir(follower), "admin", secret); err != nil {
 			t.Fatal(err)
 		}
 		for deadline := time.Now().Add(20 * time.Second); ; time.Sleep(20 * time.Millisecond) {

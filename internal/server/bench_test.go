@@ -81,7 +81,7 @@ func benchIngest(b *testing.B, address string, secure *tls.Config, size int) {
 func BenchmarkTLS(b *testing.B) {
 	dir := makeCA(b)
 	for _, name := range []string{"tls", "plain"} {
-		var certificates *certs.Pair
+		var certificates *certs.Identity
 		var secure *tls.Config
 		if name == "tls" {
 			certificates, secure = loadKeyPair(b, dir, "member"), loadKeyPair(b, dir, "client").Client()

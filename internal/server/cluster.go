@@ -162,7 +162,7 @@ func (s *Server) Remove(ctx context.Context, req *connect.Request[dmtv1.RemoveRe
 // Transfer transfers leadership to the named member, or to any other voter if the request names no
 // member.
 func (s *Server) Transfer(ctx context.Context, req *connect.Request[dmtv1.TransferRequest]) (*connect.Response[dmtv1.TransferResponse], error) {
-	since, _ := api.Repeated(req.Header())
+	since, _ := api.RetryAge(req.Header())
 	firstSentAt := time.Now().Add(-since)
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.TransferRequest) (*dmtv1.TransferResponse, error) {
 		if id := r.GetId(); id != "" {

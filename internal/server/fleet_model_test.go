@@ -478,7 +478,7 @@ func (m *fleetModel) addTarget(name, addedLabel string) {
 						series = append(series, p.remoteWriteSeries(slices.Concat(labels, from)))
 					}
 				}
-				sent = append(sent, fleetRequest{remoteWrite: true, body: writetest.Folded(series...)})
+				sent = append(sent, fleetRequest{remoteWrite: true, body: writetest.Compressed(series...)})
 			}
 			ended = nil
 		}

@@ -138,7 +138,7 @@ func (m *fleetModel) releaseRequests(protocol string, release int, start, end ti
 				series = append(series, p.remoteWriteSeries(target))
 			}
 			if protocol == "remote_write" {
-				requests = append(requests, fleetRequest{remoteWrite: true, body: writetest.Folded(series...)})
+				requests = append(requests, fleetRequest{remoteWrite: true, body: writetest.Compressed(series...)})
 			} else {
 				requests = append(requests, fleetExport(m.t, []string{"service.name", "web", "k8s.pod.name", name}, protocol == "cumulative", points[pod][:]))
 			}
@@ -154,5 +154,5 @@ func (m *fleetModel) releaseRequests(protocol string, release int, start, end ti
 			markers = append(markers, p.staleMarker([]string{"job", "web", "instance", fmt.Sprintf("web-%d-%d", release, pod)}))
 		}
 	}
-	return append(requests, fleetRequest{remoteWrite: true, body: writetest.Folded(markers...)})
+	return append(requests, fleetRequest{remoteWrite: true, body: writetest.Compressed(markers...)})
 }

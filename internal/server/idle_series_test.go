@@ -47,7 +47,7 @@ func TestIdleSeries_AreLiveFromTheFirstScrape(t *testing.T) {
 			series := slices.Concat([][]byte{zero.scrape("native-zero", "a", at), old.scrape("native-old", "a", at)},
 				writetest.Classic("lat", at, zero.snapshot(), "instance", "classic-zero"),
 				writetest.Classic("lat", at, old.snapshot(), "instance", "classic-old"))
-			if status, response := remoteWrite(t, follower, writetest.Folded(series...)); status != http.StatusNoContent {
+			if status, response := remoteWrite(t, follower, writetest.Compressed(series...)); status != http.StatusNoContent {
 				t.Fatalf("write = %d %q, want 204", status, response)
 			}
 			const cumulative, delta = metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_CUMULATIVE, metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_DELTA
@@ -90,7 +90,7 @@ func TestIdleSeries_ObeyTokensAndLimits(t *testing.T) {
 		p, begin := startProcess(t), time.Now()
 		send := func(node string, at time.Time, want int) {
 			t.Helper()
-			if status, response := remoteWrite(t, srv.Addr(), writetest.Folded(p.scrape(node, "a", at)), "Authorization", "Bearer "+token); status != want {
+			if status, response := remoteWrite(t, srv.Addr(), writetest.Compressed(p.scrape(node, "a", at)), "Authorization", "Bearer "+token); status != want {
 				t.Errorf("write for %s = %d %q, want %d", node, status, response, want)
 			}
 		}

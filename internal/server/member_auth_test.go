@@ -59,7 +59,7 @@ func (a authClient) requestDenial(t *testing.T, path string, headers ...string) 
 }
 
 // openSecret writes a secret file and opens it.
-func openSecret(t *testing.T, path string, secrets ...string) *certs.Pair {
+func openSecret(t *testing.T, path string, secrets ...string) *certs.Identity {
 	t.Helper()
 	if err := os.WriteFile(path, []byte(strings.Join(secrets, "\n")), 0o600); err != nil {
 		t.Fatal(err)
@@ -157,7 +157,7 @@ func TestMemberSecret_RollingChanges(t *testing.T) {
 		if st := writeEverywhere(); len(st.Warnings) != 1 || len(st.Alarms) != 0 || strings.Count(log.String(), st.Warnings[0]) != len(members) {
 			t.Errorf("without a secret: warnings %q, alarms %q, log %s; want a warning from each member", st.Warnings, st.Alarms, log.String())
 		}
-		round := func(certificates *certs.Pair, plain server.PlainText, protected bool, secrets ...string) {
+		round := func(certificates *certs.Identity, plain server.PlainText, protected bool, secrets ...string) {
 			t.Helper()
 			var st *client.Status
 			for _, m := range members {

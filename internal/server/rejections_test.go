@@ -70,7 +70,7 @@ func TestRejections_AreCountedOnTheReceivingMember(t *testing.T) {
 		post("/v1/metrics", protobuf, "", []byte{0xff})
 		post("/v1/metrics", protobuf, "", make([]byte, api.MaxRequestBytes+1))
 		post("/v1/traces", protobuf, "", nil)
-		post("/api/v1/write", protobuf, "snappy", writetest.Folded(writetest.Histogram(writetest.Labels("__name__", "\xff"), time.Now(), &dto.Histogram{})))
+		post("/api/v1/write", protobuf, "snappy", writetest.Compressed(writetest.Histogram(writetest.Labels("__name__", "\xff"), time.Now(), &dto.Histogram{})))
 		post("/dmt.v1.Tracker/Ingest", "application/grpc", "", []byte{0, 0, 0, 0, 1, 0xff})
 		post("/dmt.v1.Tracker/Query", "application/json", "", []byte(`{"metric":"none"}`))
 		future := entry(t, "m", "a", 1)

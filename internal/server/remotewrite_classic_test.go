@@ -40,7 +40,7 @@ func TestRemoteWrite_AssemblesClassicHistogramsThroughFailover(t *testing.T) {
 		c, p := startCluster(t, 3), startDualProcess(t)
 		send := func(member int, series ...[]byte) {
 			t.Helper()
-			if status, response := remoteWrite(t, c.Addr(member), writetest.Folded(series...)); status != http.StatusNoContent {
+			if status, response := remoteWrite(t, c.Addr(member), writetest.Compressed(series...)); status != http.StatusNoContent {
 				t.Fatalf("write = %d %q, want 204", status, response)
 			}
 		}

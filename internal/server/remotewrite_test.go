@@ -84,20 +84,20 @@ func TestRemoteWrite_Responses(t *testing.T) {
 		}
 		p := startProcess(t)
 		p.Observe(3)
-		f(204, "", writetest.Folded(p.scrape("web-1", "a", now.Add(-30*time.Second))))
+		f(204, "", writetest.Compressed(p.scrape("web-1", "a", now.Add(-30*time.Second))))
 		p.Observe(5)
 		next := p.scrape("web-1", "a", now.Add(-15*time.Second))
-		f(204, "", writetest.Folded(writetest.Sample(writetest.Labels("__name__", "up"), now, 1), next))
-		f(204, "", writetest.Folded(next))
-		f(204, "", writetest.Folded())
+		f(204, "", writetest.Compressed(writetest.Sample(writetest.Labels("__name__", "up"), now, 1), next))
+		f(204, "", writetest.Compressed(next))
+		f(204, "", writetest.Compressed())
 		p.Observe(6)
 		f(400, "1 histogram was refused, and the others counted. 1 like lat: there is no label instance",
-			writetest.Folded(p.scrape("", "a", now), p.scrape("web-1", "a", now)))
+			writetest.Compressed(p.scrape("", "a", now), p.scrape("web-1", "a", now)))
 
-		f(415, "io.prometheus.write.v2.Request", writetest.Folded(next), "Content-Type", "application/x-protobuf;proto=io.prometheus.write.v3.Request")
-		f(204, "", writetest.Folded(next), "Content-Type", "application/x-protobuf;proto=prometheus.WriteRequest")
-		f(415, "application/x-protobuf", writetest.Folded(next), "Content-Type", "application/json")
-		f(415, "snappy", writetest.Folded(next), "Content-Encoding", "gzip")
+		f(415, "io.prometheus.write.v2.Request", writetest.Compressed(next), "Content-Type", "application/x-protobuf;proto=io.prometheus.write.v3.Request")
+		f(204, "", writetest.Compressed(next), "Content-Type", "application/x-protobuf;proto=prometheus.WriteRequest")
+		f(415, "application/x-protobuf", writetest.Compressed(next), "Content-Type", "application/json")
+		f(415, "snappy", writetest.Compressed(next), "Content-Encoding", "gzip")
 		f(400, "body", []byte("nonsense"))
 		f(400, "write request", snappy.Encode(nil, []byte("nonsense")))
 		f(413, "max_samples_per_send", snappy.Encode(nil, make([]byte, 9<<20)))
@@ -129,7 +129,7 @@ func TestRemoteWrite_IsRetryableWithoutALeader(t *testing.T) {
 		rest := c.Leader()
 		c.Kill((rest + 1) % 3)
 		c.Kill((rest + 2) % 3)
-		if status, response := remoteWrite(t, c.Addr(rest), writetest.Folded(startProcess(t).scrape("web-1", "a", time.Now()))); status != http.StatusServiceUnavailable {
+		if status, response := remoteWrite(t, c.Addr(rest), writetest.Compressed(startProcess(t).scrape("web-1", "a", time.Now()))); status != http.StatusServiceUnavailable {
 			t.Errorf("%d %q without a quorum, want 503", status, response)
 		}
 	})
@@ -151,7 +151,7 @@ func TestRemoteWrite_CountsOnceThroughFailover(t *testing.T) {
 				node := fmt.Sprint("n", i)
 				send := func(series []byte) {
 					for try := 0; ; try++ {
-						status, response := remoteWrite(t, c.Addr(random.IntN(3)), writetest.Folded(series))
+						status, response := remoteWrite(t, c.Addr(random.IntN(3)), writetest.Compressed(series))
 						if status != 0 && status != http.StatusNoContent && status != http.StatusServiceUnavailable || try == 200 {
 							t.Errorf("%s: %d %q", node, status, response)
 							return

@@ -24,7 +24,7 @@ const (
 // tlsPolicy decides which connections use TLS. A member with both certificates and a
 // secret is moving from the secret to certificates, so the secret stays in force.
 type tlsPolicy struct {
-	certificates, memberSecret *certs.Pair // certificates and memberSecret may each be nil
+	certificates, memberSecret *certs.Identity // certificates and memberSecret may each be nil
 	plainTextPolicy            PlainText
 }
 
@@ -33,7 +33,7 @@ func (o *Options) tlsPolicy() tlsPolicy {
 }
 
 // dialCertificate returns the identity for connections to members, or nil for plain text.
-func (p tlsPolicy) dialCertificate() *certs.Pair {
+func (p tlsPolicy) dialCertificate() *certs.Identity {
 	switch {
 	case p.certificates != nil && p.plainTextPolicy != PlainDialed:
 		return p.certificates

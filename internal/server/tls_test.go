@@ -31,13 +31,13 @@ func makeCA(t testing.TB) (dir string) {
 			t.Fatal(err)
 		}
 	}
-	must(certs.MakeAuthority(dir, "test"))
+	must(certs.CreateCA(dir, "test"))
 	must(certs.MakeMember(dir, "member", []string{"127.0.0.1", "127.0.0.21", "127.0.0.22", "127.0.0.23"}, time.Hour))
 	must(certs.MakeClient(dir, "client", time.Hour))
 	return dir
 }
 
-func loadKeyPair(t testing.TB, dir, name string) *certs.Pair {
+func loadKeyPair(t testing.TB, dir, name string) *certs.Identity {
 	t.Helper()
 	p, err := certs.Open(certs.Files{Cert: filepath.Join(dir, name+".crt"), Key: filepath.Join(dir, name+".key"), CA: filepath.Join(dir, certs.AuthorityCert)})
 	if err != nil {
@@ -177,7 +177,7 @@ type restartableMember struct {
 	srv     *server.Server
 }
 
-func (m *restartableMember) restart(t testing.TB, certificates *certs.Pair, plain server.PlainText) {
+func (m *restartableMember) restart(t testing.TB, certificates *certs.Identity, plain server.PlainText) {
 	t.Helper()
 	if m.srv != nil {
 		if err := m.srv.Shutdown(t.Context()); err != nil {
@@ -248,7 +248,7 @@ func TestTLS_ClusterMovesUnderLoad(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		dir := makeCA(t)
 		members := newMembers(t)
-		round := func(certificates *certs.Pair, plain server.PlainText) {
+		round := func(certificates *certs.Identity, plain server.PlainText) {
 			t.Helper()
 			for _, m := range members {
 				m.restart(t, certificates, plain)

@@ -11,7 +11,7 @@ import (
 // dropped: a tag such as the pod ID would create a new metric for every pod.
 const internalTagPrefix = "dd.internal."
 
-// Metric maps the line's name and tags to a metric, or returns an *intake.Refusal.
+// Metric maps the line's name and tags to a metric, or returns an *intake.Rejection.
 func (l *Line) Metric() (window.Metric, error) {
 	var buffer [16]window.Label
 	name, labels := splitTags(buffer[:0], l.Name, l.Tags)

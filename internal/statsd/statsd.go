@@ -5,7 +5,7 @@
 //	page.load:320|ms:12|ms|@0.1                    two timers, one of them sampled
 //	page.load,env=prod:320|ms                      a tag in the name, in Influx syntax
 //
-// A line is either parsed completely, or rejected with an *intake.Refusal that gives the reason.
+// A line is either parsed completely, or rejected with an *intake.Rejection that gives the reason.
 // Allocations are bounded by the length of the line. Valid lines of types without quantiles
 // (counter, gauge, set, event, service check) are distinguished from malformed lines.
 //
@@ -43,19 +43,19 @@ func (k Kind) String() string {
 	return [...]string{"none", "timer", "histogram", "distribution", "counter", "gauge", "set", "meter", "event", "service_check"}[k]
 }
 
-// Measured reports whether lines of this type carry values that have quantiles.
-func (k Kind) Measured() bool { return k >= Timer && k <= Distribution }
+// HasQuantiles reports whether lines of this type carry values that have quantiles.
+func (k Kind) HasQuantiles() bool { return k >= Timer && k <= Distribution }
 
 // Reasons for rejecting a line.
 var (
-	ErrNoName    = intake.NewRefusal("no_name", "no name before the colon")
-	ErrNoValue   = intake.NewRefusal("no_value", "no colon with a value after the name")
-	ErrNoType    = intake.NewRefusal("no_type", "no | with a type after the value")
-	ErrType      = intake.NewRefusal("bad_type", "the type is not one of ms, h, d, c, g, s, m")
-	ErrValue     = intake.NewRefusal("bad_value", "a value is not a finite decimal number")
-	ErrRate      = intake.NewRefusal("bad_rate", "the rate is not a number from 0.000001 to 1")
-	ErrSection   = intake.NewRefusal("bad_section", "a section is not one of @rate, #tags, c:container, e:external data")
-	ErrTimestamp = intake.NewRefusal("timestamp", "timestamps are for counters and gauges only")
+	ErrNoName    = intake.NewRejection("no_name", "no name before the colon")
+	ErrNoValue   = intake.NewRejection("no_value", "no colon with a value after the name")
+	ErrNoType    = intake.NewRejection("no_type", "no | with a type after the value")
+	ErrType      = intake.NewRejection("bad_type", "the type is not one of ms, h, d, c, g, s, m")
+	ErrValue     = intake.NewRejection("bad_value", "a value is not a finite decimal number")
+	ErrRate      = intake.NewRejection("bad_rate", "the rate is not a number from 0.000001 to 1")
+	ErrSection   = intake.NewRejection("bad_section", "a section is not one of @rate, #tags, c:container, e:external data")
+	ErrTimestamp = intake.NewRejection("timestamp", "timestamps are for counters and gauges only")
 )
 
 // minSampleRate is the lowest sample rate accepted. It limits the weight of one value, so that a
@@ -78,7 +78,7 @@ type Value struct {
 	Rate   float64 // sample rate, from minSampleRate to 1
 }
 
-// Parse parses one line, without its line terminator, into l. Any error is an *intake.Refusal, and
+// Parse parses one line, without its line terminator, into l. Any error is an *intake.Rejection, and
 // leaves the contents of l undefined.
 func (l *Line) Parse(s string) error {
 	*l = Line{Values: l.Values[:0]}
@@ -119,7 +119,7 @@ func (l *Line) parseGroup(s string) (rest string, more bool, err error) {
 	switch {
 	case kind == 0:
 		return "", false, ErrType
-	case !kind.Measured():
+	case !kind.HasQuantiles():
 		l.Values = append(l.Values, Value{Kind: kind})
 	default:
 		if err := l.parseValues(values, kind); err != nil {
@@ -138,7 +138,7 @@ func (l *Line) parseGroup(s string) (rest string, more bool, err error) {
 		} else {
 			section, s = s, ""
 		}
-		if !kind.Measured() {
+		if !kind.HasQuantiles() {
 			continue
 		}
 		if err := l.parseSection(section, l.Values[first:]); err != nil {

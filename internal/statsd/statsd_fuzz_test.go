@@ -30,11 +30,11 @@ func FuzzParse(f *testing.F) {
 			t.Fatalf("%q: no values", line)
 		}
 		for _, v := range l.Values {
-			if x := v.Number.Float64(); v.Kind.Measured() && (l.Name == "" || v.Rate < minSampleRate || v.Rate > 1 || math.IsNaN(x) || math.IsInf(x, 0)) {
+			if x := v.Number.Float64(); v.Kind.HasQuantiles() && (l.Name == "" || v.Rate < minSampleRate || v.Rate > 1 || math.IsNaN(x) || math.IsInf(x, 0)) {
 				t.Fatalf("%q: %+v", line, l)
 			}
 		}
-		if !l.Values[0].Kind.Measured() {
+		if !l.Values[0].Kind.HasQuantiles() {
 			return
 		}
 		m, err := l.Metric()
@@ -50,7 +50,7 @@ func FuzzParse(f *testing.F) {
 
 func requireReason(t *testing.T, err error) {
 	t.Helper()
-	if bad := (*intake.Refusal)(nil); !errors.As(err, &bad) || bad.Reason == "" || bad.Message == "" {
+	if bad := (*intake.Rejection)(nil); !errors.As(err, &bad) || bad.Reason == "" || bad.Message == "" {
 		t.Fatalf("refused without a reason: %v", err)
 	}
 }

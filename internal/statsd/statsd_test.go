@@ -17,10 +17,10 @@ func describeLine(line string) string {
 	var l Line
 	err := l.Parse(line)
 	var m window.Metric
-	if err == nil && slices.ContainsFunc(l.Values, func(v Value) bool { return v.Kind.Measured() }) {
+	if err == nil && slices.ContainsFunc(l.Values, func(v Value) bool { return v.Kind.HasQuantiles() }) {
 		m, err = l.Metric()
 	}
-	if bad := (*intake.Refusal)(nil); errors.As(err, &bad) {
+	if bad := (*intake.Rejection)(nil); errors.As(err, &bad) {
 		return "refused: " + bad.Reason
 	}
 	var words []string
@@ -32,7 +32,7 @@ func describeLine(line string) string {
 		if v.Kind != kind {
 			words = append(words, v.Kind.String())
 		}
-		if kind = v.Kind; !kind.Measured() {
+		if kind = v.Kind; !kind.HasQuantiles() {
 			continue
 		}
 		word := fmt.Sprint(v.Number)

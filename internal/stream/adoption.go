@@ -22,7 +22,7 @@ const maxSerializedFamilySize = 8
 // adoptCheckpoint looks for the stream's checkpoint under other keys, and takes it over if found.
 func (st *Stream) adoptCheckpoint(p Point) error {
 	s, id := st.session, st.id
-	var relatives []Member
+	var relatives []StreamRef
 	if id.Family != 0 {
 		relatives, st.familySize = s.store.StreamFamily(id.Family, maxFamilyScan)
 	}
@@ -39,7 +39,7 @@ func (st *Stream) adoptCheckpoint(p Point) error {
 			return err
 		}
 	}
-	if id.Legacy == id.Key {
+	if id.LegacyKey == id.Key {
 		return nil
 	}
 	return st.adoptFormat1Checkpoint(p)
@@ -47,7 +47,7 @@ func (st *Stream) adoptCheckpoint(p Point) error {
 
 // adoptRelatedCheckpoint takes over the checkpoint of m, a stream whose sender has more or fewer attributes,
 // if both streams come from the same process.
-func (st *Stream) adoptRelatedCheckpoint(m Member, p Point) (bool, error) {
+func (st *Stream) adoptRelatedCheckpoint(m StreamRef, p Point) (bool, error) {
 	other, err := st.session.loadSender(m.Sender)
 	if err != nil || !isSubsetOrSuperset(other.attributeHashes, st.id.Sender.Attributes) {
 		return false, err
@@ -74,11 +74,11 @@ func (st *Stream) adoptRelatedCheckpoint(m Member, p Point) (bool, error) {
 // stores the points of all start times of a cumulative stream together, whereas later formats have
 // one checkpoint per start time.
 func (st *Stream) adoptFormat1Checkpoint(p Point) error {
-	stored, err := st.session.readMark(st.id.Legacy)
+	stored, err := st.session.readMark(st.id.LegacyKey)
 	if err != nil || stored == nil {
 		return err
 	}
-	source := &Write{Key: st.id.Legacy, Before: stored}
+	source := &Write{Key: st.id.LegacyKey, Before: stored}
 	if !p.Cumulative {
 		st.state.checkpointBody, st.adoptedKeyRemoval = stored, source
 		return nil

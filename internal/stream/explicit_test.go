@@ -150,11 +150,11 @@ func TestCumulative_GainsASum(t *testing.T) {
 	m := testStream{t: t}
 	p := Point{Histogram: withBinCounts(2)}
 	m.send(p.cumulativeAt(0), Counted, 2)
-	if Layered(m.checkpoint) {
+	if NeedsFormat3(m.checkpoint) {
 		t.Errorf("Layered(%x) = true without a sum", m.checkpoint)
 	}
 	m.send(p.withSum(3).cumulativeAt(10), Repeated, 0)
-	if runs, err := decodeRuns(m.checkpoint); err != nil || runs[0].lastHistogram.sum != 3 || !Layered(m.checkpoint) {
+	if runs, err := decodeRuns(m.checkpoint); err != nil || runs[0].lastHistogram.sum != 3 || !NeedsFormat3(m.checkpoint) {
 		t.Errorf("checkpoint %x, %v, want it layered with the sum 3", m.checkpoint, err)
 	}
 }
@@ -168,7 +168,7 @@ func TestPoint_Flat(t *testing.T) {
 		}
 		for _, p := range []Point{p.cumulativeAt(0), p.scrapedAt(0)} {
 			adds, next, _, err := Next(nil, p, noon)
-			if err != nil || ok && (Layered(next) || adds != nil && adds.Layered()) {
+			if err != nil || ok && (NeedsFormat3(next) || adds != nil && adds.Layered()) {
 				t.Errorf("%s: Next = %v, %x, %v, want nothing layered", name, adds, next, err)
 			}
 		}
@@ -216,7 +216,7 @@ func TestCheckpoint_Format3BytesArePinned(t *testing.T) {
 	for i, p := range []Point{explicit, threshold} {
 		p.At, p.Cumulative = 1100, true
 		_, next, _, err := Next(nil, p, time.Unix(0, 2000))
-		if got := hex.EncodeToString(next); err != nil || got != layeredCheckpoints[i] || !Layered(next) || Check(next) != nil {
+		if got := hex.EncodeToString(next); err != nil || got != layeredCheckpoints[i] || !NeedsFormat3(next) || Check(next) != nil {
 			t.Errorf("checkpoint %s, %v, want %s", got, err, layeredCheckpoints[i])
 		}
 	}
@@ -329,7 +329,7 @@ func TestRegain_ComparesAcrossLayouts(t *testing.T) {
 		from, to := checkpoint(first, refined), checkpoint(first, refined, when(inBuckets(4, 10, 3).withSum(70), 10))
 		f := func(checkpoint []byte, want Verdict) {
 			t.Helper()
-			if _, got, err := Regain(checkpoint, from, to); got != want || err != nil {
+			if _, got, err := Salvage(checkpoint, from, to); got != want || err != nil {
 				t.Errorf("Regain(%x, %x, %x) = %v, %v, want %v", checkpoint, from, to, got, err, want)
 			}
 		}

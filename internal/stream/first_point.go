@@ -76,7 +76,7 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 		r.Verdict, r.Baseline = Baseline, Forgotten
 		return nil
 	case p.Replica != 0 && sender.exists && p.Replica != sender.firstReplicaHash && p.At > sender.firstPointAt && p.At-sender.firstPointAt < int64(firstReplicaPeriod):
-		r.Verdict = Unheard
+		r.Verdict = Superseded
 		return nil
 	}
 	all, err := newHistogram(p)
@@ -92,7 +92,7 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 	if p.Provisional {
 		g := st.session.groupFor(st.id)
 		if err := g.load(st.session.store); err != nil || whole && !all.isEmpty() || g.hasStreamBefore(p.At) {
-			r.Verdict = Unheard
+			r.Verdict = Superseded
 			return err
 		}
 	}
@@ -101,7 +101,7 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 	case all.isEmpty():
 		r.Verdict = Repeated
 	case whole:
-		r.Adds, err = all.toSketch()
+		r.NewValues, err = all.toSketch()
 	default:
 		r.Verdict = Baseline
 	}
@@ -113,11 +113,11 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 func applyFirstDelta(p Point, sender *senderRecord, r *Result) error {
 	in, cutoff := intervalOf(p), sender.replayCutoff()
 	var err error
-	if r.Adds, r.nextState.checkpointBody, r.Verdict, err = applyDeltaPoint(nil, p); err != nil || r.nextState.checkpointBody == nil {
+	if r.NewValues, r.nextState.checkpointBody, r.Verdict, err = applyDeltaPoint(nil, p); err != nil || r.nextState.checkpointBody == nil {
 		return r.recordInvalid(err)
 	}
 	// Also reject a point that starts before the last point of the sender's removed streams. It may
-	// have been counted under a separate key for overlapping points (see Identity.Side).
+	// have been counted under a separate key for overlapping points (see Identity.SideStream).
 	if p.At <= cutoff || in.start < sender.newestRemovedPointAt {
 		return r.recordInvalid(errForgotten)
 	}

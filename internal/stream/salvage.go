@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// Regain decides whether salvaged values of a stream are missing from this cluster, which has been
+// Salvage decides whether salvaged values of a stream are missing from this cluster, which has been
 // restored to an older state. In the lost log, the values changed the stream's checkpoint from the
 // value from (nil for a new stream) to the value to. checkpoint is the stream's current checkpoint.
 // All three must belong to the same key. The verdict is one of:
@@ -17,7 +17,7 @@ import (
 //
 // In every case, later points of the sender are counted once. The caller must rule out that this
 // cluster has counted the values and then removed the stream's checkpoint.
-func Regain(checkpoint, from, to []byte) (next []byte, verdict Verdict, err error) {
+func Salvage(checkpoint, from, to []byte) (next []byte, verdict Verdict, err error) {
 	own, ownBody := Split(checkpoint)
 	_, fromBody := Split(from)
 	header, toBody := Split(to)
@@ -34,7 +34,7 @@ func Regain(checkpoint, from, to []byte) (next []byte, verdict Verdict, err erro
 	return header.encodeWithBody(next), Counted, nil
 }
 
-// salvageCheckpointBody implements Regain on checkpoint bodies, without their headers.
+// salvageCheckpointBody implements Salvage on checkpoint bodies, without their headers.
 func salvageCheckpointBody(checkpoint, from, to []byte) (next []byte, verdict Verdict, err error) {
 	switch {
 	case len(to) == 0:
@@ -102,7 +102,7 @@ func decodeCoveredIntervals(body []byte) ([]interval, error) {
 }
 
 // verdictSet holds the verdicts on the parts of one salvaged write.
-type verdictSet [Unheard + 1]bool
+type verdictSet [Superseded + 1]bool
 
 func (v *verdictSet) addInterval(covered []interval, in interval) []interval {
 	covered, verdict := addInterval(covered, in)

@@ -105,7 +105,7 @@ func TestRegain_CountsOnce(t *testing.T) {
 		}
 		conflicting := make(map[string]bool)
 		for _, e := range old.entries {
-			next, verdict, err := Regain(now.checkpoint, e.from, e.to)
+			next, verdict, err := Salvage(now.checkpoint, e.from, e.to)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -154,11 +154,11 @@ func TestRegain_Verdicts(t *testing.T) {
 	}
 	f := func(name string, checkpoint, from, to []byte, want Verdict) {
 		t.Helper()
-		next, got, err := Regain(checkpoint, from, to)
+		next, got, err := Salvage(checkpoint, from, to)
 		if got != want || err != nil {
 			t.Errorf("%s: %s, %v, want %s", name, got, err, want)
 		}
-		if _, again, err := Regain(next, from, to); got == Counted && (again != Repeated && again != Late || err != nil) {
+		if _, again, err := Salvage(next, from, to); got == Counted && (again != Repeated && again != Late || err != nil) {
 			t.Errorf("%s: %s when it is salvaged again, %v", name, again, err)
 		}
 	}
@@ -188,7 +188,7 @@ func TestRegain_Verdicts(t *testing.T) {
 	again := scrapedBy(a, -90, 0, 3)
 	f("scraped, and only the first point of a new process came again", after(again), after(scraped), after(scraped, again), Conflict)
 
-	if _, _, err := Regain(after(scraped), after(first), after(delta(0, 10))); !errors.Is(err, ErrCorrupt) {
+	if _, _, err := Salvage(after(scraped), after(first), after(delta(0, 10))); !errors.Is(err, ErrCorrupt) {
 		t.Errorf("checkpoints of different kinds: %v", err)
 	}
 }

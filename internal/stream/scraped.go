@@ -65,12 +65,12 @@ func applyScrapedPoint(checkpoint []byte, p Point, buf *binBuffer) (adds *sketch
 // holds the new values. changed is false if s was left unmodified.
 func (s *scrapedState) applyPoint(p Point, all histogram) (added histogram, verdict Verdict, changed bool) {
 	if p.Provisional && (p.At != s.lastPointAt || all.totalCount() != s.lastHistogram.totalCount()) {
-		return histogram{}, Unheard, false
+		return histogram{}, Superseded, false
 	}
 	if p.Classic {
 		if waiting, wait := s.deferToNativeForm(p, all); wait {
 			*s = waiting
-			return histogram{}, Unheard, true
+			return histogram{}, Superseded, true
 		}
 	}
 	next := scrapedState{lastPointAt: p.At, countedSince: s.countedSince, startedAt: p.Start, activeReplicaHash: p.Replica, lastHistogram: all}
@@ -85,7 +85,7 @@ func (s *scrapedState) applyPoint(p Point, all histogram) (added histogram, verd
 	case same && !better && s.lowerCountsSince == 0 && s.classicAheadSince == 0 && since < int64(Refresh):
 		return added, Repeated, false // no new values, from whichever replica
 	case p.Replica != s.activeReplicaHash && since < int64(replicaTimeout):
-		return added, Unheard, false
+		return added, Superseded, false
 	case same:
 		verdict = Repeated
 	case grew:

@@ -30,12 +30,12 @@ func TestScraped_CountsFromTheFirstPointOn(t *testing.T) {
 func TestScraped_OneReplicaStaysActiveWhileItSends(t *testing.T) {
 	m := testStream{t: t}
 	m.send(scrapedBy(a, -200, 10), Baseline, 0)
-	m.send(scrapedBy(b, -195, 12), Unheard, 0)
+	m.send(scrapedBy(b, -195, 12), Superseded, 0)
 	m.send(scrapedBy(a, -185, 15), Counted, 5)
-	m.send(scrapedBy(b, -180, 16), Unheard, 0)
-	m.send(scrapedBy(b, -165, 19), Unheard, 0)
+	m.send(scrapedBy(b, -180, 16), Superseded, 0)
+	m.send(scrapedBy(b, -165, 19), Superseded, 0)
 	m.send(scrapedBy(b, -155, 20), Counted, 5) // the active replica has timed out
-	m.send(scrapedBy(a, -154, 21), Unheard, 0)
+	m.send(scrapedBy(a, -154, 21), Superseded, 0)
 	m.send(scrapedBy(b, -140, 3), Counted, 3) // a restart: the active replica's own counts have decreased
 }
 

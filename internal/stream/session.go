@@ -18,9 +18,9 @@ var ErrDeferred = errors.New("stream: deferred until earlier changes are committ
 // numbers are hashes. DESIGN.md lists their inputs.
 type Identity struct {
 	Key Key
-	// Legacy is the key that the stream has at cluster format 1. It may equal Key.
-	Legacy Key
-	Sender *Sender
+	// LegacyKey is the key that the stream has at cluster format 1. It may equal Key.
+	LegacyKey Key
+	Sender    *Sender
 
 	// Group is shared by a sender's cumulative streams with the same metric name and start time. It
 	// is 0 for other streams.
@@ -30,19 +30,19 @@ type Identity struct {
 	// BareFamily is the family that the stream would have without its sender's instance ID.
 	Family, BareFamily uint64
 
-	isSideStream bool // true for an identity returned by Side
+	isSideStream bool // true for an identity returned by SideStream
 }
 
-// Side returns the identity of a side stream: a separate stream, keyed by start time, that counts a
+// SideStream returns the identity of a side stream: a separate stream, keyed by start time, that counts a
 // delta point with the verdict Concurrent.
-func (id Identity) Side(start int64) Identity {
+func (id Identity) SideStream(start int64) Identity {
 	sum := sha256.Sum256(binary.BigEndian.AppendUint64(id.Key[:], uint64(start)))
 	copy(id.Key[4:], sum[:])
-	return Identity{Key: id.Key, Legacy: id.Key, Sender: id.Sender, isSideStream: true}
+	return Identity{Key: id.Key, LegacyKey: id.Key, Sender: id.Sender, isSideStream: true}
 }
 
-// Member identifies a stream that Store.StreamGroup or Store.StreamFamily has found.
-type Member struct {
+// StreamRef identifies a stream that Store.StreamGroup or Store.StreamFamily has found.
+type StreamRef struct {
 	Key    Key
 	Sender uint64
 }
@@ -54,10 +54,10 @@ type Store interface {
 	Read(keys []Key) ([][]byte, error)
 	// StreamGroup returns at most limit streams with the given sender and Identity.Group, and the
 	// total number of such streams.
-	StreamGroup(sender uint64, group uint32, limit int) ([]Member, int)
+	StreamGroup(sender uint64, group uint32, limit int) ([]StreamRef, int)
 	// StreamFamily returns at most limit streams with the given Identity.Family, and the total
 	// number of such streams.
-	StreamFamily(family uint64, limit int) ([]Member, int)
+	StreamFamily(family uint64, limit int) ([]StreamRef, int)
 	// ForgottenMs returns the watermark: the newest point time of any stream whose checkpoint has
 	// been removed, in Unix milliseconds.
 	ForgottenMs() int64
@@ -201,8 +201,8 @@ type pointOrigin struct {
 // Result is the outcome of one point.
 type Result struct {
 	Verdict Verdict
-	// Adds holds the new values if the verdict is Counted.
-	Adds *sketch.Sketch
+	// NewValues holds the new values if the verdict is Counted.
+	NewValues *sketch.Sketch
 	// Baseline is the reason why the point is a baseline, if that is the verdict.
 	Baseline Cause
 	// Invalid is the reason why the point is invalid, or nil. If it is set, the other fields are
@@ -268,9 +268,9 @@ func (st *Stream) Accept(r Result) { st.state = r.nextState }
 func (st *Stream) applyEndMarker(p Point, r *Result) {
 	switch at := ceilMs(p.At); {
 	case st.state.checkpointBody == nil && p.Replica != 0:
-		r.Verdict = Unheard // Prometheus also sends stale markers for gauges and counters
+		r.Verdict = Superseded // Prometheus also sends stale markers for gauges and counters
 	case p.Classic && isNativeActive(st.state.checkpointBody):
-		r.Verdict = Unheard
+		r.Verdict = Superseded
 	case at < st.state.LastMs:
 		r.Verdict = Late
 	default:
@@ -291,13 +291,13 @@ func (st *Stream) applyLaterPoint(p Point, r *Result) error {
 			p.Classic = false // the native form ended in this scrape, so do not wait for a native point
 		}
 		var restarted bool
-		if r.Adds, r.nextState.checkpointBody, r.Verdict, restarted, err = applyScrapedPoint(body, p, &st.session.binBuffer); restarted {
+		if r.NewValues, r.nextState.checkpointBody, r.Verdict, restarted, err = applyScrapedPoint(body, p, &st.session.binBuffer); restarted {
 			r.nextState.lastRestartAt = p.At
 		}
 	case p.Cumulative:
-		r.Adds, r.nextState.checkpointBody, r.Verdict, err = applyCumulativePoint(body, p, st.session.now, &st.session.binBuffer)
+		r.NewValues, r.nextState.checkpointBody, r.Verdict, err = applyCumulativePoint(body, p, st.session.now, &st.session.binBuffer)
 	default:
-		r.Adds, r.nextState.checkpointBody, r.Verdict, err = applyDeltaPoint(body, p)
+		r.NewValues, r.nextState.checkpointBody, r.Verdict, err = applyDeltaPoint(body, p)
 	}
 	return r.recordInvalid(err)
 }

@@ -26,20 +26,20 @@ func (s *fakeStore) Read(keys []Key) (values [][]byte, _ error) {
 	return values, nil
 }
 
-func (s *fakeStore) members(match func(Header) bool) (list []Member, total int) {
+func (s *fakeStore) members(match func(Header) bool) (list []StreamRef, total int) {
 	for k, v := range s.values {
 		if h, _ := Split(v); h.Sender != 0 && match(h) {
-			list = append(list, Member{k, h.Sender})
+			list = append(list, StreamRef{k, h.Sender})
 		}
 	}
 	return list, len(list)
 }
 
-func (s *fakeStore) StreamGroup(sender uint64, group uint32, _ int) ([]Member, int) {
+func (s *fakeStore) StreamGroup(sender uint64, group uint32, _ int) ([]StreamRef, int) {
 	return s.members(func(h Header) bool { return h.Sender == sender && h.Group == group })
 }
 
-func (s *fakeStore) StreamFamily(family uint64, _ int) ([]Member, int) {
+func (s *fakeStore) StreamFamily(family uint64, _ int) ([]StreamRef, int) {
 	return s.members(func(h Header) bool { return h.Family == family })
 }
 
@@ -63,8 +63,8 @@ func (s *fakeStore) send(id Identity, p Point, want string) {
 	switch {
 	case r.Invalid != nil:
 		got, r.nextState = "invalid", st.state
-	case r.Adds != nil:
-		got = fmt.Sprint(r.Adds.Count())
+	case r.NewValues != nil:
+		got = fmt.Sprint(r.NewValues.Count())
 	case r.Verdict == Baseline:
 		got = r.Baseline.String()
 	}
@@ -104,14 +104,14 @@ func identityOf(series string, attributes ...uint32) Identity {
 	sender := &Sender{ID: 1 + uint64(crc32.ChecksumIEEE(fmt.Append(nil, attributes))), Attributes: attributes}
 	id := Identity{Sender: sender, Group: 1, Family: 1 + uint64(crc32.ChecksumIEEE([]byte(series)))}
 	copy(id.Key[:], fmt.Sprintf("%x%s", sender.ID, series))
-	copy(id.Legacy[:], series)
+	copy(id.LegacyKey[:], series)
 	return id
 }
 
 // scrapedIdentity returns the identity of a remote write series.
 func scrapedIdentity(series string) Identity {
 	id := identityOf(series)
-	id.Legacy, id.Family = id.Key, 0
+	id.LegacyKey, id.Family = id.Key, 0
 	return id
 }
 
@@ -136,7 +136,7 @@ func TestSession_ClassifiesFirstPointsByTheirTimestamp(t *testing.T) {
 	s.send(identityOf("a", 3), cumulativePoint(60, 60, 5), "unknown_age")
 	s.send(identityOf("a", 3), cumulativePoint(60, 90, 7), "2")
 	instant := cumulativePoint(60, 60, 5)
-	instant.Instant = true
+	instant.CoarseClock = true
 	s.send(identityOf("a", 4), instant, "5")
 }
 
@@ -205,7 +205,7 @@ func TestSession_ContinuesCheckpointsOfFormat1(t *testing.T) {
 	legacy := func(id Identity, p Point) {
 		t.Helper()
 		var err error
-		if _, s.values[id.Legacy], _, err = Next(s.values[id.Legacy], p, time.Unix(0, p.At)); err != nil {
+		if _, s.values[id.LegacyKey], _, err = Next(s.values[id.LegacyKey], p, time.Unix(0, p.At)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -222,7 +222,7 @@ func TestSession_ContinuesCheckpointsOfFormat1(t *testing.T) {
 	s.send(deltas, deltaPoint(0, 20, 4), "repeated")
 	s.send(deltas, deltaPoint(20, 30, 1), "1")
 	s.send(scraped, scrapedBy(1, 35, 6), "2")
-	if s.values[first.Legacy] != nil || s.values[deltas.Legacy] != nil {
+	if s.values[first.LegacyKey] != nil || s.values[deltas.LegacyKey] != nil {
 		t.Error("a checkpoint of format 1 is left")
 	}
 }
@@ -233,8 +233,8 @@ func TestSession_SeparatesOverlappingDeltaJobs(t *testing.T) {
 	s.send(id, deltaPoint(0, 30, 1), "1")
 	for _, p := range []Point{deltaPoint(5, 10, 2), deltaPoint(20, 40, 2), deltaPoint(-5, 30, 2)} {
 		s.send(id, p, "concurrent")
-		s.send(id.Side(p.Start), p, "2")
-		s.send(id.Side(p.Start), p, "repeated")
+		s.send(id.SideStream(p.Start), p, "2")
+		s.send(id.SideStream(p.Start), p, "repeated")
 	}
 	s.send(id, deltaPoint(0, 40, 3), "conflict")
 	for i := 1.0; i < 100; i++ {

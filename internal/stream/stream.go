@@ -68,9 +68,9 @@ type Point struct {
 	// its target.
 	Provisional bool
 
-	// Instant is true if the sender's clock is so coarse that Start may equal At for new values.
+	// CoarseClock is true if the sender's clock is so coarse that Start may equal At for new values.
 	// Without it, a cumulative point with Start equal to At has an unknown start time.
-	Instant bool
+	CoarseClock bool
 
 	// End is true if the point is an end marker: it has no values, and declares the end of its
 	// stream. Only a Session accepts end markers.
@@ -123,12 +123,12 @@ const (
 	// point is rejected. The usual cause is two processes that send under one identity.
 	Conflict
 
-	// Unheard means that the point is ignored because the same values arrive from a preferred
+	// Superseded means that the point is ignored because the same values arrive from a preferred
 	// source: the active Prometheus replica, or the native form of a classic histogram.
-	Unheard
+	Superseded
 
 	// Concurrent means that a delta point comes from another process with the same identity. The
-	// caller must apply the point again, to the stream returned by Identity.Side.
+	// caller must apply the point again, to the stream returned by Identity.SideStream.
 	Concurrent
 
 	// Ended means that the point was an end marker, and its stream is now marked as ended.
@@ -189,9 +189,9 @@ func Check(checkpoint []byte) error {
 	return err
 }
 
-// Layered reports whether a checkpoint needs cluster format 3, because it has explicit
+// NeedsFormat3 reports whether a checkpoint needs cluster format 3, because it has explicit
 // buckets, a sum or a zero threshold. It is false for bytes that Check rejects.
-func Layered(checkpoint []byte) bool {
+func NeedsFormat3(checkpoint []byte) bool {
 	_, body := Split(checkpoint)
 	if s, exists, _ := decodeScrapedState(body); exists {
 		return s.needsExtendedEncoding() || s.lastHistogram.needsFormat3()
@@ -220,7 +220,7 @@ func (p Point) validate(now time.Time) error {
 
 // hasUnknownStart reports whether a cumulative point marks its start as unknown, which
 // OpenTelemetry expresses by a start equal to the point's time.
-func (p Point) hasUnknownStart() bool { return p.Start == p.At && !p.Instant }
+func (p Point) hasUnknownStart() bool { return p.Start == p.At && !p.CoarseClock }
 
 // deltaSketch returns the values of a delta point as a sketch.
 func (p Point) deltaSketch() (*sketch.Sketch, error) {

@@ -96,9 +96,9 @@ type Reset struct {
 
 func resetPath(dir string) string { return filepath.Join(dir, "token-reset") }
 
-// AskReset writes a reset request into a member's data directory. The member executes it once it is
+// RequestReset writes a reset request into a member's data directory. The member executes it once it is
 // running and has a leader.
-func AskReset(dir, name, secret string) error {
+func RequestReset(dir, name, secret string) error {
 	hash := Hash(secret)
 	text, err := json.Marshal(Reset{name, hex.EncodeToString(hash[:])})
 	if err != nil {

@@ -19,14 +19,14 @@ type Store interface {
 	Close() error
 }
 
-// Found is the content of a store at the time it was opened.
-type Found struct {
-	Records []Record
-	Damage  []error // one error for each unreadable part
+// Contents is the content of a store at the time it was opened.
+type Contents struct {
+	Records    []Record
+	Corruption []error // one error for each unreadable part
 }
 
 // Opener opens the store in a directory.
-type Opener func(dir string) (Store, Found, error)
+type Opener func(dir string) (Store, Contents, error)
 
 var opener atomic.Pointer[Opener]
 
@@ -38,10 +38,10 @@ var ErrNoStore = errors.New(`client: a spool is configured, but the program was 
 	`add import _ "github.com/distributed-median-tracker/dmt/client/spool"`)
 
 // Open opens the store in dir with the registered Opener, or returns ErrNoStore.
-func Open(dir string) (Store, Found, error) {
+func Open(dir string) (Store, Contents, error) {
 	open := opener.Load()
 	if open == nil {
-		return nil, Found{}, ErrNoStore
+		return nil, Contents{}, ErrNoStore
 	}
 	return (*open)(dir)
 }

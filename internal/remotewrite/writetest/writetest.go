@@ -13,8 +13,8 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// Folded returns a Snappy-compressed request body with the given series.
-func Folded(series ...[]byte) []byte { return snappy.Encode(nil, Request(series...)) }
+// Compressed returns a Snappy-compressed request body with the given series.
+func Compressed(series ...[]byte) []byte { return snappy.Encode(nil, Request(series...)) }
 
 // Request returns an uncompressed request with the given series.
 func Request(series ...[]byte) []byte {

@@ -52,7 +52,7 @@ func (a *Authorizer) identifyMember(r *http.Request) (*Caller, error) {
 	case a.cfg.RequireMemberTLS:
 		return deny("the connection does not use the member secret: start all members with the same --member-secret-file")
 	}
-	switch trace := proxy.Trace(r); {
+	switch trace := proxy.Evidence(r); {
 	case trace == "":
 		return &Caller{role: tokens.RoleAdmin}, nil
 	case a.HasTokens():

@@ -80,7 +80,7 @@ func AtLeader[Req, Res any](
 	remote TrackerMethod[Req, Res],
 ) (*connect.Response[Res], error) {
 	forwarded := api.IsForwarded(req.Header())
-	since, repeated := api.Repeated(req.Header())
+	since, repeated := api.RetryAge(req.Header())
 	began := time.Now()
 	send := func(ctx context.Context, c *peer.Clients, req *connect.Request[Req]) (*connect.Response[Res], error) {
 		if repeated {

@@ -67,7 +67,7 @@ func TestAtLeader_RetriesOnlyTransientErrors(t *testing.T) {
 			t.Fatalf("AtLeader = %v after %d calls, want not_found after 2", err, len(l.headers))
 		}
 		for i, h := range l.headers {
-			if _, repeated := api.Repeated(h); repeated != (i > 0) {
+			if _, repeated := api.RetryAge(h); repeated != (i > 0) {
 				t.Errorf("attempt %d is marked as a retry: %v", i, repeated)
 			}
 		}

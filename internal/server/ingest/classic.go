@@ -24,18 +24,18 @@ import (
 // delays waiting scrapes; a shorter one makes smaller log entries.
 const assemblyInterval = time.Second
 
-var errFutureSample = intake.NewRefusal("bad_time", "the sample's timestamp is in the future")
+var errFutureSample = intake.NewRejection("bad_time", "the sample's timestamp is in the future")
 
 // commitRemoteWrite stores the native histograms of a request, and the classic ones that it completes.
 func (in *Ingester) commitRemoteWrite(ctx context.Context, token string, points []intake.Point, report *remoteWriteReport) error {
 	input := report.classicSamples
 	input.Samples = in.dropRejectedSamples(token, input.Samples, report.Report)
-	stored, err := in.readStoredLayouts(ctx, in.assembler.Unknown(input))
+	stored, err := in.readStoredLayouts(ctx, in.assembler.UnknownStreams(input))
 	if err != nil {
 		return err
 	}
 	b := in.assembler.Add(input, stored, time.Now())
-	if err := in.commitAssembledHistograms(ctx, token, points, b, report); err != nil || !b.Backlog {
+	if err := in.commitAssembledHistograms(ctx, token, points, b, report); err != nil || !b.HasBacklog {
 		return err
 	}
 	detail := api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: assemblyInterval.Milliseconds()}
@@ -96,7 +96,7 @@ func (in *Ingester) commitAssembledHistograms(ctx context.Context, token string,
 		points = append(points, b.Points...)
 		slices.SortStableFunc(points, func(a, b intake.Point) int { return cmp.Compare(a.At, b.At) })
 	}
-	err := in.commitPoints(ctx, token, points, b.Heard, report)
+	err := in.commitPoints(ctx, token, points, b.LastSampleAt, report)
 	retry = err != nil && connect.CodeOf(err) != connect.CodeInvalidArgument
 	return err
 }
@@ -132,7 +132,7 @@ func (in *Ingester) commitDueScrapes(ctx context.Context, logLimit *logRateLimit
 			return err
 		}
 		in.metrics.ObserveRemoteWrite(report.Report)
-		if report.Refused > 0 && logLimit.allow("refused", time.Minute) {
+		if report.RejectedCount > 0 && logLimit.allow("refused", time.Minute) {
 			in.errMapper.Log.Warn("classic histograms rejected", "detail", report.Text())
 		}
 	}

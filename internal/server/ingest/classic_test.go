@@ -26,7 +26,7 @@ func infBucketSeries(node string, at time.Time, count float64) []byte {
 
 func postRemoteWrite(t *testing.T, h http.Handler, message string, series ...[]byte) *httptest.ResponseRecorder {
 	w, ctx := httptest.NewRecorder(), route.NewContext(t.Context(), &route.Route{Kind: route.Ingest})
-	r := httptest.NewRequestWithContext(ctx, http.MethodPost, "/", bytes.NewReader(writetest.Folded(series...)))
+	r := httptest.NewRequestWithContext(ctx, http.MethodPost, "/", bytes.NewReader(writetest.Compressed(series...)))
 	r.Header.Set("Content-Type", "application/x-protobuf;proto="+message)
 	r.Header.Set("Content-Encoding", "snappy")
 	h.ServeHTTP(w, r)

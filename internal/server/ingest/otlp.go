@@ -36,7 +36,7 @@ func OTLP(o otlp.Options, m *metrics.Metrics) Protocol {
 			case err != nil:
 				return nil, nil, errInvalidBody("%v", err)
 			}
-			report := &otlpReport{Answer: response, format: format, pointCount: response.Rejected(), metrics: m}
+			report := &otlpReport{Response: response, format: format, pointCount: response.RejectedCount(), metrics: m}
 			for i := range points {
 				if !points[i].End {
 					report.pointCount++
@@ -64,14 +64,14 @@ func readOTLP(r *http.Request) (Payload, error) {
 }
 
 type otlpReport struct {
-	*otlp.Answer
+	*otlp.Response
 	format     otlp.Format
 	pointCount uint64 // includes the points that the decoder has rejected
 	metrics    *metrics.Metrics
 }
 
 func (r *otlpReport) Finish() []byte {
-	r.metrics.ObserveOTLP(r.pointCount-r.Rejected(), r.Rejected(), r.Ignored)
+	r.metrics.ObserveOTLP(r.pointCount-r.RejectedCount(), r.RejectedCount(), r.Ignored)
 	return r.Encode(r.format)
 }
 

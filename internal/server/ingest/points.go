@@ -39,11 +39,11 @@ const (
 )
 
 var (
-	errOutOfScope = intake.NewRefusal(api.ReasonLimited, "the sender's token may not write this metric or node")
+	errOutOfScope = intake.NewRejection(api.ReasonLimited, "the sender's token may not write this metric or node")
 
 	// errLargeCheckpoint rejects a single stream whose checkpoint is too large. Without this check,
 	// the Raft log would reject the whole request.
-	errLargeCheckpoint = intake.NewRefusal("too_many_buckets",
+	errLargeCheckpoint = intake.NewRejection("too_many_buckets",
 		"the histograms have more buckets than fit into a stream's checkpoint; set a smaller maximum size or scale, or fewer boundaries")
 )
 
@@ -59,7 +59,7 @@ type streamUpdate struct {
 
 // pointOutcome is the outcome of one point: either a rejection, or the verdict of package stream.
 type pointOutcome struct {
-	rejection     *intake.Refusal
+	rejection     *intake.Rejection
 	verdict       stream.Verdict
 	baselineCause stream.Cause
 	err           error
@@ -111,7 +111,7 @@ func (in *Ingester) commitPoints(ctx context.Context, token string, points []int
 		points = slices.DeleteFunc(points, func(p intake.Point) bool {
 			denied := sender == nil || sender.CheckWrite(string(p.Metric), p.Node) != nil
 			if denied && !p.End {
-				report.Refuse(p, errOutOfScope)
+				report.Reject(p, errOutOfScope)
 			}
 			return denied
 		})
@@ -134,7 +134,7 @@ func (in *Ingester) commitPoints(ctx context.Context, token string, points []int
 // checkpointKey returns the key of the checkpoint of p's stream.
 func (c *pointCommitter) checkpointKey(p *intake.Point) stream.Key {
 	if c.usesLegacyFormat {
-		return p.Stream.Legacy
+		return p.Stream.LegacyKey
 	}
 	return p.Stream.Key
 }
@@ -299,7 +299,7 @@ func isLivenessReport(p intake.Point, verdict stream.Verdict) bool {
 	if p.End {
 		return verdict == stream.Ended
 	}
-	return verdict == stream.Repeated || verdict == stream.Baseline || verdict == stream.Unheard
+	return verdict == stream.Repeated || verdict == stream.Baseline || verdict == stream.Superseded
 }
 
 func (u *streamUpdate) reset() {
@@ -327,7 +327,7 @@ func (u *streamUpdate) addPointResult(v *validate.Validator, i int, metric windo
 	case r.Verdict == stream.Conflict:
 		u.batch.CountRejected(intake.ReasonSharedStream)
 		return false, nil
-	case r.Adds == nil:
+	case r.NewValues == nil:
 		return true, nil
 	}
 	start := bucketStartOf(v, p)
@@ -336,18 +336,18 @@ func (u *streamUpdate) addPointResult(v *validate.Validator, i int, metric windo
 		return false, err
 	}
 	if rejection != nil {
-		u.rejectPoint(i, intake.NewRefusal(rejection.Reason, rejection.Message))
+		u.rejectPoint(i, intake.NewRejection(rejection.Reason, rejection.Message))
 		return false, nil
 	}
-	encoded, err := v.Encode(r.Adds)
+	encoded, err := v.Encode(r.NewValues)
 	if err != nil {
 		return false, err
 	}
-	u.batch.Data.Deltas = append(u.batch.Data.Deltas, storage.Delta{Metric: string(metric), Node: p.Node, Start: start, Sketch: encoded, Count: r.Adds.Count()})
+	u.batch.Data.Deltas = append(u.batch.Data.Deltas, storage.Delta{Metric: string(metric), Node: p.Node, Start: start, Sketch: encoded, Count: r.NewValues.Count()})
 	return true, nil
 }
 
-func (u *streamUpdate) rejectPoint(i int, why *intake.Refusal) {
+func (u *streamUpdate) rejectPoint(i int, why *intake.Rejection) {
 	u.outcomes[i].rejection = why
 	u.batch.CountRejected(why.Reason)
 }
@@ -400,21 +400,21 @@ func (u *streamUpdate) estimateLogBytes() int {
 // that come from a concurrent sender of the same stream. Those points must be committed again,
 // under a separate stream key.
 func (c *pointCommitter) reportOutcomes(u *streamUpdate) (concurrent []intake.Point) {
-	var batchRejection *intake.Refusal
+	var batchRejection *intake.Rejection
 	if u.batch.Rejected() {
-		batchRejection = intake.NewRefusal(u.batch.Rejections[0].Reason, u.batch.Rejections[0].Message)
+		batchRejection = intake.NewRejection(u.batch.Rejections[0].Reason, u.batch.Rejections[0].Message)
 	}
 	for i, p := range u.points {
 		o := u.outcomes[i]
 		switch rejection := cmp.Or(batchRejection, o.rejection); {
 		case p.End:
 		case rejection != nil:
-			c.report.Refuse(p, rejection)
+			c.report.Reject(p, rejection)
 		case o.err == nil && o.verdict == stream.Concurrent:
-			p.Stream = p.Stream.Side(p.Start)
+			p.Stream = p.Stream.SideStream(p.Start)
 			concurrent = append(concurrent, p)
 		default:
-			if c.report.Say(p, o.verdict, o.err); o.err == nil && o.verdict == stream.Baseline {
+			if c.report.RecordVerdict(p, o.verdict, o.err); o.err == nil && o.verdict == stream.Baseline {
 				c.ingester.metrics.ObserveBaseline(o.baselineCause)
 			}
 		}

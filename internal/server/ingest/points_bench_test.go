@@ -96,7 +96,7 @@ func (f *testFleet) scrape() []byte {
 			series = append(series, writetest.Histogram(writetest.Labels(append([]string{"__name__", "http_seconds"}, labels...)...), f.at, h))
 		}
 	}
-	return writetest.Folded(series...)
+	return writetest.Compressed(series...)
 }
 
 // histogram returns series s with its native bins, and with twelve classic buckets.

@@ -55,13 +55,13 @@ type Payload struct {
 // Report receives the outcome of each point of a request exactly once. Markers for the end of a
 // stream are not reported.
 type Report interface {
-	// Refuse records a rejected point.
-	Refuse(intake.Point, *intake.Refusal)
-	// Say records the verdict and error that stream.Next returned for a point.
-	Say(intake.Point, stream.Verdict, error)
-	// Tally returns the counts of rejected points by reason, including the points that Decode has
+	// Reject records a rejected point.
+	Reject(intake.Point, *intake.Rejection)
+	// RecordVerdict records the verdict and error that stream.Next returned for a point.
+	RecordVerdict(intake.Point, stream.Verdict, error)
+	// Rejections returns the counts of rejected points by reason, including the points that Decode has
 	// rejected.
-	Tally() intake.Tally
+	Rejections() intake.RejectionSummaries
 	// Finish is called after the commit, and returns the body of the response.
 	Finish() []byte
 }
@@ -174,7 +174,7 @@ func (in *Ingester) commitPayload(ctx context.Context, req *dmtv1.PeerExportRequ
 	if err != nil {
 		return nil, err
 	}
-	return &dmtv1.PeerExportResponse{Body: report.Finish(), Refusals: rejectionsToProto(report.Tally())}, nil
+	return &dmtv1.PeerExportResponse{Body: report.Finish(), Refusals: rejectionsToProto(report.Rejections())}, nil
 }
 
 // errInvalidBody returns the error for a payload that cannot be decoded.

@@ -54,10 +54,10 @@ func wordProtocol(now time.Time) Protocol {
 
 type wordReport []string
 
-func (r *wordReport) Refuse(_ intake.Point, why *intake.Refusal) { *r = append(*r, why.Reason) }
-func (r *wordReport) Tally() intake.Tally                        { return nil }
-func (r *wordReport) Finish() []byte                             { return []byte(strings.Join(*r, " ")) }
-func (r *wordReport) Say(_ intake.Point, v stream.Verdict, err error) {
+func (r *wordReport) Reject(_ intake.Point, why *intake.Rejection) { *r = append(*r, why.Reason) }
+func (r *wordReport) Rejections() intake.RejectionSummaries             { return nil }
+func (r *wordReport) Finish() []byte                               { return []byte(strings.Join(*r, " ")) }
+func (r *wordReport) RecordVerdict(_ intake.Point, v stream.Verdict, err error) {
 	if err != nil {
 		*r = append(*r, err.Error())
 		return
@@ -162,5 +162,5 @@ func TestProtocol_SplitsLargeRequestsIntoEntries(t *testing.T) {
 // streamIdentity returns the identity of a stream that has a sender of its own.
 func streamIdentity(name string) stream.Identity {
 	key := intake.StreamKey(intake.Hash(nil), []byte(name))
-	return stream.Identity{Key: key, Legacy: key, Sender: &stream.Sender{ID: intake.Hash([]byte(name))}}
+	return stream.Identity{Key: key, LegacyKey: key, Sender: &stream.Sender{ID: intake.Hash([]byte(name))}}
 }

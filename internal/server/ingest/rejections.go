@@ -14,7 +14,7 @@ import (
 // those rejections from the leader's response, so they are counted once even if forwarding was
 // retried.
 
-func rejectionsToProto(t intake.Tally) []*dmtv1.PeerRefusal {
+func rejectionsToProto(t intake.RejectionSummaries) []*dmtv1.PeerRefusal {
 	const maxTextBytes = 1 << 10
 	list := make([]*dmtv1.PeerRefusal, len(t))
 	for i, r := range t {
@@ -28,7 +28,7 @@ func rejectionsToProto(t intake.Tally) []*dmtv1.PeerRefusal {
 // recordRejectedPoints records the rejected points of an OTLP or remote write request.
 func recordRejectedPoints(ctx context.Context, rejections []*dmtv1.PeerRefusal) {
 	for _, r := range rejections {
-		rejection.RecordPoints(ctx, intake.Rejected{Reason: r.GetReason(), Count: r.GetCount(), Metric: r.GetMetric(), Message: r.GetMessage()})
+		rejection.RecordPoints(ctx, intake.RejectionSummary{Reason: r.GetReason(), Count: r.GetCount(), Metric: r.GetMetric(), Message: r.GetMessage()})
 		if r.GetReason() == api.ReasonLimited {
 			auth.AuditDenial(ctx, api.ReasonLimited)
 		}
@@ -38,7 +38,7 @@ func recordRejectedPoints(ctx context.Context, rejections []*dmtv1.PeerRefusal) 
 // recordRejectedEntries records the rejected entries of one batch of sketches.
 func recordRejectedEntries(ctx context.Context, entries []*dmtv1.Entry, rejections []*dmtv1.Refusal) {
 	for _, r := range rejections {
-		rejected := intake.Rejected{Reason: r.GetReason(), Count: 1, Message: r.GetMessage()}
+		rejected := intake.RejectionSummary{Reason: r.GetReason(), Count: 1, Message: r.GetMessage()}
 		if r.GetEntry() < uint32(len(entries)) {
 			rejected.Metric = entries[r.GetEntry()].GetMetric()
 		}

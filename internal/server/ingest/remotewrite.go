@@ -195,7 +195,7 @@ func readRemoteWrite(r *http.Request) (Payload, error) {
 	if _, err := compressed.ReadFrom(r.Body); err != nil {
 		return Payload{}, err
 	}
-	body, err := remotewrite.Unfold(compressed.Bytes(), api.MaxRequestBytes)
+	body, err := remotewrite.Decompress(compressed.Bytes(), api.MaxRequestBytes)
 	switch {
 	case errors.Is(err, intake.ErrTooLarge):
 		return Payload{}, errWriteTooLarge()

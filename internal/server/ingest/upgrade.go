@@ -93,11 +93,11 @@ func (in *Ingester) CheckMetric(m window.Metric) error {
 // errExtendedMetric rejects a point with a long metric during an upgrade. The rejection is
 // permanent, as in older releases, because retries would block all other points of the sender until
 // the upgrade is complete.
-var errExtendedMetric = intake.NewRefusal(api.ReasonMemberTooOld, "metrics with more than 16 labels or 1,024 bytes are accepted only once all members are upgraded")
+var errExtendedMetric = intake.NewRejection(api.ReasonMemberTooOld, "metrics with more than 16 labels or 1,024 bytes are accepted only once all members are upgraded")
 
 // errLayeredPoint rejects a point that needs a layered sketch during an upgrade. The rejection is
 // permanent, so that retries do not block the sender's other points.
-var errLayeredPoint = intake.NewRefusal(api.ReasonMemberTooOld, "explicit buckets and zero thresholds are accepted only once all members are upgraded")
+var errLayeredPoint = intake.NewRejection(api.ReasonMemberTooOld, "explicit buckets and zero thresholds are accepted only once all members are upgraded")
 
 // flattenPoints converts points to the unlayered form that a cluster below storage.ClusterFormat3
 // stores, and rejects the points that have no such form. It reuses the slice.
@@ -108,7 +108,7 @@ func flattenPoints(points []intake.Point, report Report) []intake.Point {
 		if p.Point, ok = p.Flat(); ok || p.End {
 			kept = append(kept, p)
 		} else {
-			report.Refuse(p, errLayeredPoint)
+			report.Reject(p, errLayeredPoint)
 		}
 	}
 	return kept
@@ -132,7 +132,7 @@ func (u *streamUpdate) prepareLegacyBatch(in *Ingester, v *validate.Validator, s
 		if errors.Is(err, stream.ErrCorrupt) {
 			return err
 		}
-		if ok, err := u.addPointResult(v, i, metric, stream.Result{Verdict: verdict, Adds: adds, Invalid: err}); err != nil {
+		if ok, err := u.addPointResult(v, i, metric, stream.Result{Verdict: verdict, NewValues: adds, Invalid: err}); err != nil {
 			return err
 		} else if ok {
 			checkpoint = next

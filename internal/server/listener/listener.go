@@ -20,9 +20,9 @@ type Config struct {
 	Advertise   string       // host:port that clients and members dial; empty means Address, with the bound port
 	AllowRemote bool         // permits addresses other than loopback
 
-	Certificates     *certs.Pair   // enables TLS
-	MemberSecret     *certs.Pair   // enables TLS for members
-	FirstByteTimeout time.Duration // with TLS, the timeout for a new connection's first byte, and for its handshake
+	Certificates     *certs.Identity // enables TLS
+	MemberSecret     *certs.Identity // enables TLS for members
+	FirstByteTimeout time.Duration   // with TLS, the timeout for a new connection's first byte, and for its handshake
 
 	// OnHandshakeError, if set, is called when either side rejects a TLS handshake.
 	OnHandshakeError func(client net.Addr, err error)

@@ -132,7 +132,7 @@ func New() *Metrics {
 	for _, s := range []string{"taken", "refused", "ignored"} {
 		m.otlpPoints.WithLabelValues(s)
 	}
-	for _, v := range []stream.Verdict{stream.Counted, stream.Repeated, stream.Late, stream.Baseline, stream.Unheard} {
+	for _, v := range []stream.Verdict{stream.Counted, stream.Repeated, stream.Late, stream.Baseline, stream.Superseded} {
 		m.remoteWriteHistograms.WithLabelValues(v.String())
 	}
 	m.remoteWriteHistograms.WithLabelValues("refused")
@@ -194,7 +194,7 @@ func (m *Metrics) ObserveRemoteWrite(r *remotewrite.Report) {
 	for verdict, n := range r.Verdicts {
 		m.remoteWriteHistograms.WithLabelValues(verdict.String()).Add(float64(n))
 	}
-	m.remoteWriteHistograms.WithLabelValues("refused").Add(float64(r.Refused))
+	m.remoteWriteHistograms.WithLabelValues("refused").Add(float64(r.RejectedCount))
 	for kind, n := range r.Ignored {
 		m.remoteWriteIgnored.WithLabelValues(remotewrite.Kind(kind).String()).Add(float64(n))
 	}

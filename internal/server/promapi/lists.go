@@ -137,7 +137,7 @@ func (p *apiRequest) labelValues() (dataWriter, error) {
 
 // listLabelValues lists the values of a PromQL label. Each of meanings maps the label to a stored
 // label or to the node ID.
-func (p *apiRequest) listLabelValues(f storage.Filter, meanings []promql.Meaning) (all []string, _ error) {
+func (p *apiRequest) listLabelValues(f storage.Filter, meanings []promql.LabelInterpretation) (all []string, _ error) {
 	for _, meaning := range meanings {
 		f := withConditions(f, meaning.Where...)
 		var values []string

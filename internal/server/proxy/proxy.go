@@ -75,11 +75,11 @@ func parseHop(text string) netip.Addr {
 // proxyHeaders are the headers that common proxies add, in addition to X-Forwarded-*.
 var proxyHeaders = []string{"Forwarded", "Via", "X-Real-Ip", "X-Client-Ip", "True-Client-Ip", "Cf-Connecting-Ip"}
 
-// Trace describes the evidence that r came through a proxy and not directly from a member, or
+// Evidence describes the evidence that r came through a proxy and not directly from a member, or
 // returns "" if there is none. Members always use persistent HTTP/1.1 connections, so any other
 // kind of connection counts as evidence. This detects nginx with its default settings, which adds
 // no header.
-func Trace(r *http.Request) string {
+func Evidence(r *http.Request) string {
 	for name := range r.Header {
 		if strings.HasPrefix(name, "X-Forwarded-") || slices.Contains(proxyHeaders, name) {
 			return "proxy headers"

@@ -61,7 +61,7 @@ func FuzzClientAddress(f *testing.F) {
 func TestTrace_Signs(t *testing.T) {
 	f := func(want, version string, headers ...string) {
 		t.Helper()
-		if got := Trace(request(t, version, headers...)); got != want {
+		if got := Evidence(request(t, version, headers...)); got != want {
 			t.Errorf("Trace(%s %q) = %q, want %q", version, headers, got, want)
 		}
 	}

@@ -48,7 +48,7 @@ type requestRecord struct {
 	source         Source
 	ignored        bool
 	err            error
-	rejectedPoints intake.Tally
+	rejectedPoints intake.RejectionSummaries
 }
 
 type recordContextKey struct{}
@@ -77,7 +77,7 @@ func RecordError(ctx context.Context, err error) {
 
 // RecordPoints records points or sketches that were rejected individually. If the request also
 // fails, their reasons are reported instead of the reason of its error.
-func RecordPoints(ctx context.Context, points intake.Rejected) {
+func RecordPoints(ctx context.Context, points intake.RejectionSummary) {
 	recordFromContext(ctx).rejectedPoints.Add(points)
 }
 
@@ -122,11 +122,11 @@ func (p *Reporter) Wrap(next http.Handler) http.Handler {
 
 // ReportHandshake reports a connection that failed before it could carry a request.
 func (p *Reporter) ReportHandshake(client net.Addr, err error) {
-	p.countAndLog("", Source{Protocol: "tls", Client: client.String()}, intake.Rejected{Reason: "handshake", Message: err.Error()})
+	p.countAndLog("", Source{Protocol: "tls", Client: client.String()}, intake.RejectionSummary{Reason: "handshake", Message: err.Error()})
 }
 
 // rejections returns the rejections of a finished request, one for each reason.
-func (r *requestRecord) rejections(response *statusRecorder) intake.Tally {
+func (r *requestRecord) rejections(response *statusRecorder) intake.RejectionSummaries {
 	switch {
 	case r.ignored:
 	case len(r.rejectedPoints) > 0:
@@ -135,17 +135,17 @@ func (r *requestRecord) rejections(response *statusRecorder) intake.Tally {
 		// CodeCanceled means that the client has disconnected, which is not a rejection
 		if code := connect.CodeOf(r.err); code != connect.CodeCanceled {
 			detail, _ := api.FromError(r.err) // detail is nil if the error has no detail
-			return intake.Tally{{Reason: cmp.Or(detail.GetReason(), code.String()), Message: r.err.Error()}}
+			return intake.RejectionSummaries{{Reason: cmp.Or(detail.GetReason(), code.String()), Message: r.err.Error()}}
 		}
 	case !r.source.Probe:
 		if reason, message := response.describeFailure(); reason != "" {
-			return intake.Tally{{Reason: reason, Message: message}}
+			return intake.RejectionSummaries{{Reason: reason, Message: message}}
 		}
 	}
 	return nil
 }
 
-func (p *Reporter) countAndLog(path string, s Source, rejected intake.Rejected) {
+func (p *Reporter) countAndLog(path string, s Source, rejected intake.RejectionSummary) {
 	labels := Labels{Protocol: s.Protocol, Reason: p.limitReasonLabel(rejected.Reason), Write: s.Write}
 	p.countRejection(labels, rejected.Count)
 	suppressed, ok := p.allowLog(labels)

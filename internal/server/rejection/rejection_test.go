@@ -15,7 +15,7 @@ import (
 
 func rejectPoint(p *Reporter, reason string) {
 	p.Wrap(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		RecordPoints(r.Context(), intake.Rejected{Reason: reason, Count: 1, Metric: "checkout"})
+		RecordPoints(r.Context(), intake.RejectionSummary{Reason: reason, Count: 1, Metric: "checkout"})
 	})).ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "/?token=secret", nil))
 }
 

@@ -58,7 +58,7 @@ func (ui *UI) queryGraphs(ctx context.Context, form url.Values, withHeat bool) (
 	if err != nil {
 		return g, err
 	}
-	if g.series, err = plot.FromAnswer(res, window.Width(q.Step/time.Second)); err != nil {
+	if g.series, err = plot.SeriesOf(res, window.Width(q.Step/time.Second)); err != nil {
 		return g, err
 	}
 	g.series.Zone, g.series.Unit, g.utcDaysUntil = q.Zone, ui.unitOf(ctx, res), res.UTCUntil

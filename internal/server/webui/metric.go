@@ -195,7 +195,7 @@ func (v *metricView) drawGraphs(g metricGraphs, marked window.Span) {
 	}
 	o := plot.SVGOptions{Fluid: true, Height: medianChartHeight, Zone: v.zone, Steps: true, Marked: marked, NoTail: v.P99 == ""}
 	if g.heatmap != nil {
-		o.Labels = max(g.series.Labels(o), g.heatmap.Labels())
+		o.MinLabelWidth = max(g.series.LabelWidth(o), g.heatmap.LabelWidth())
 		heat := o
 		heat.Height, heat.ID = heatmapHeight, "heat"
 		v.Heat = template.HTML(g.heatmap.SVG(heat)) // safe: package plot escapes all names

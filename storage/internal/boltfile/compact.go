@@ -22,8 +22,8 @@ const (
 	compactSuffix = ".compact"
 )
 
-// Wasteful reports whether a file is worth compacting when it is opened.
-func (f *File) Wasteful() bool {
+// IsWorthCompacting reports whether a file is worth compacting when it is opened.
+func (f *File) IsWorthCompacting() bool {
 	size, free := f.SizeAndFree()
 	return size >= minCompactBytes && free > size/2
 }
@@ -53,8 +53,8 @@ func RemoveCopy(temporary string) error {
 	return nil
 }
 
-// Compacted replaces f, which is the file at path, with a compacted copy; see Rewrite.
-func (f *File) Compacted(path string, open OpenFunc) (*File, error) {
+// Compact replaces f, which is the file at path, with a compacted copy; see Rewrite.
+func (f *File) Compact(path string, open OpenFunc) (*File, error) {
 	into, err := Rewrite(path, path+compactSuffix, open, func(into *File) error { return bbolt.Compact(into.DB, f.DB, compactTxBytes) })
 	if err != nil {
 		return nil, fmt.Errorf("compact %s: %w", path, err)

@@ -64,7 +64,7 @@ func ParseFleetRow(table string, key, value []byte) (row rows.FleetRow, gap int6
 		r.Fail("sketch is truncated")
 		return rows.FleetRow{}, 0, r.Err
 	}
-	_, err = rows.Unseal(table, key, slices.Concat(front, row.Sketch[len(row.Sketch)-checksumSize:], sum))
+	_, err = rows.VerifyChecksum(table, key, slices.Concat(front, row.Sketch[len(row.Sketch)-checksumSize:], sum))
 	return row, gap, err
 }
 
@@ -89,7 +89,7 @@ func EachRecord(table string, key, value []byte, fn func(key, value []byte) erro
 	if r.Next("checksum", checksumSize); r.Err != nil {
 		return r.Err
 	}
-	if _, err := rows.Unseal(table, key, value[:len(value)-len(r.Rest)]); err != nil {
+	if _, err := rows.VerifyChecksum(table, key, value[:len(value)-len(r.Rest)]); err != nil {
 		return err
 	}
 	own, last := slices.Clone(key), uint64(binary.BigEndian.Uint32(key[len(key)-nodeSize:]))
@@ -115,7 +115,7 @@ func ParseSeries(key, value []byte) (rows.SeriesRow, error) {
 		return rows.SeriesRow{}, fmt.Errorf("key has an invalid length of %d bytes", len(key))
 	}
 	row := rows.SeriesRow{SeriesKey: rows.SeriesKey{Metric: binary.BigEndian.Uint32(key), Node: binary.BigEndian.Uint32(key[nodeSize:])}}
-	payload, err := rows.Unseal(rows.TableSeries, key, value)
+	payload, err := rows.VerifyChecksum(rows.TableSeries, key, value)
 	if err == nil {
 		row.Counters, err = rows.ParseCounters(payload)
 	}

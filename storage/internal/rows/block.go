@@ -52,7 +52,7 @@ func parseBlockFrame(table string, key, value []byte) (blockFrame, error) {
 	if err != nil {
 		return blockFrame{}, err
 	}
-	payload, err := Unseal(table, key, value)
+	payload, err := VerifyChecksum(table, key, value)
 	if err != nil {
 		return blockFrame{}, err
 	}

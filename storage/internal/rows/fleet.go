@@ -50,11 +50,11 @@ const ChunkBuckets = 60
 //	recent   start of the bucket  metric       0
 //	packed   start of the span    metric       position of the bucket in the span
 //
-// Each row has one place, which Packed decides. Late rows go straight to their chunk.
+// Each row has one place, which PackingProgress decides. Late rows go straight to their chunk.
 type Fleet struct {
 	bucketSeconds            int64
 	recentTable, packedTable fleetTable
-	packingProgress          Packed
+	packingProgress          PackingProgress
 	err                      error // error from reading the packed watermark
 	row                      []byte
 

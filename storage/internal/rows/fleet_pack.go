@@ -10,34 +10,34 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Packed is the watermark of a tier's packed fleet rows. All rows before Start are packed, and so
+// PackingProgress is the watermark of a tier's packed fleet rows. All rows before Start are packed, and so
 // are the rows of metrics below Metric in the chunk span that begins at Start. It is stored in the
 // meta table, under the name of the packed table:
 //
 //	zigzag start . uvarint metric
-type Packed struct {
+type PackingProgress struct {
 	Start  int64
 	Metric uint32
 }
 
 var errFleetRow = errors.New("malformed fleet row")
 
-func (f *Fleet) readPackingProgress(r *Reader) (Packed, error) {
+func (f *Fleet) readPackingProgress(r *Reader) (PackingProgress, error) {
 	key := []byte(f.packedTable.name)
 	meta := r.Tx.Bucket([]byte(TableMeta))
 	if meta == nil {
-		return Packed{}, ErrNoTable
+		return PackingProgress{}, ErrNoTable
 	}
-	payload, err := Unseal(TableMeta, key, meta.Get(key))
+	payload, err := VerifyChecksum(TableMeta, key, meta.Get(key))
 	in := binread.Reader{Rest: payload, Err: err}
-	p := Packed{Start: in.Varint("start"), Metric: uint32(in.Number("metric", math.MaxUint32))}
+	p := PackingProgress{Start: in.Varint("start"), Metric: uint32(in.Number("metric", math.MaxUint32))}
 	if err := in.Done(); err != nil {
-		return Packed{}, fmt.Errorf("read the progress of fleet row packing from the meta table: %w", err)
+		return PackingProgress{}, fmt.Errorf("read the progress of fleet row packing from the meta table: %w", err)
 	}
 	return p, nil
 }
 
-func (f *Fleet) setPackingProgress(p Packed) {
+func (f *Fleet) setPackingProgress(p PackingProgress) {
 	f.packingProgress, f.err = p, nil
 	f.packedTable.writer.Put(TableMeta, []byte(f.packedTable.name), binary.AppendUvarint(binary.AppendVarint(nil, p.Start), uint64(p.Metric)))
 }
@@ -78,14 +78,14 @@ func (f *Fleet) Pack(abandoned, closed int64, limit int) (moved int, done bool, 
 		if moved += n; err != nil || !finished {
 			return moved, false, err
 		}
-		p = Packed{Start: p.Start + int64(length)}
+		p = PackingProgress{Start: p.Start + int64(length)}
 		f.recentTable.Drop(math.MinInt64, p.Start, math.MaxInt)
 	}
 	return moved, true, nil
 }
 
 // packSpan moves the rows of the span at p.Start, metric by metric, and advances p.Metric.
-func (f *Fleet) packSpan(p *Packed, limit int) (moved int, done bool, err error) {
+func (f *Fleet) packSpan(p *PackingProgress, limit int) (moved int, done bool, err error) {
 	var heads, chunk [ChunkBuckets]Record // per bucket: its next row, and the current metric's row
 	advance := func(i int, metric uint32) (err error) {
 		start := p.Start + int64(i)*f.bucketSeconds
@@ -159,5 +159,5 @@ func (w *Writer) CreateTier(width window.Width) {
 		w.CreateBlocks(name)
 	}
 	f := w.Fleet(width)
-	f.setPackingProgress(Packed{Start: f.packedTable.secondsPerKey.Floor(window.MinTime)})
+	f.setPackingProgress(PackingProgress{Start: f.packedTable.secondsPerKey.Floor(window.MinTime)})
 }

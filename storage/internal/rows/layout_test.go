@@ -43,7 +43,7 @@ func TestRows_ArePinned(t *testing.T) {
 	f("unbuilt grouping", g.Append(nil), "016d"+"0161"+"02"+"af09"+"b009")
 	total := TotalRow{Grouping: 300, Value: "x", Ends: m.Ends}
 	f("total", total.Append(nil), "ac02"+"0178"+"02"+"01"+"13"+"14"+"00")
-	f("seal", Seal("meta", []byte("k"), []byte("v")), "76"+"aba44706")
+	f("seal", AppendChecksum("meta", []byte("k"), []byte("v")), "76"+"aba44706")
 
 	block := blockFrame{key: Key{10, 4, 1}, previousBlockKey: Key{0, math.MaxUint32, math.MaxUint32}, recordCount: 4}
 	block.body, _ = new(bodyEncoder).encode([]recordLocation{{3<<32 | 2, 0, 3}, {3<<32 | 3, 3, 1}, {3<<32 | 300, 4, 1}, {4<<32 | 1, 5, 1}}, []byte{1, 2, 3, 4, 5, 6}, false)
@@ -53,7 +53,7 @@ func TestRows_ArePinned(t *testing.T) {
 	row := FleetRow{Set: AppendNodeSet(nil, []uint32{300}), Sketch: []byte{1, 2, 3}}
 	f("fleet row", row.Append(nil), "03"+"00ac02"+"010203")
 	update(t, newFile(t), func(w *Writer) {
-		w.Fleet(testWidth).setPackingProgress(Packed{Start: -600, Metric: 300})
+		w.Fleet(testWidth).setPackingProgress(PackingProgress{Start: -600, Metric: 300})
 		packed, err := w.Get(TableMeta, []byte("fleet/10s"))
 		if err != nil {
 			t.Fatal(err)

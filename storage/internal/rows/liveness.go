@@ -82,8 +82,8 @@ type LivenessRow struct {
 	Series  [GroupSize]SeriesLiveness
 }
 
-// Slots yields the positions of the set bits of mask in ascending order.
-func Slots(mask uint64) iter.Seq[int] {
+// SetBits yields the positions of the set bits of mask in ascending order.
+func SetBits(mask uint64) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		for rest := mask; rest != 0 && yield(bits.TrailingZeros64(rest)); rest &= rest - 1 {
 		}
@@ -94,7 +94,7 @@ func Slots(mask uint64) iter.Seq[int] {
 func (row *LivenessRow) Append(b []byte) []byte {
 	b = binary.BigEndian.AppendUint64(b, row.Present)
 	var written, first int64
-	for slot := range Slots(row.Present) {
+	for slot := range SetBits(row.Present) {
 		s := &row.Series[slot]
 		b = binary.AppendVarint(b, s.WrittenMinute-written)
 		b = binary.AppendUvarint(b, uint64(len(s.Spans)))
@@ -130,7 +130,7 @@ func (row *LivenessRow) Parse(b []byte) error {
 		r.Fail("liveness row has no series")
 	}
 	var written, first int64
-	for slot := range Slots(row.Present) {
+	for slot := range SetBits(row.Present) {
 		s := &row.Series[slot]
 		written += r.Varint("written")
 		s.WrittenMinute, s.Spans = written, s.Spans[:0]

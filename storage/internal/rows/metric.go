@@ -22,13 +22,13 @@ const MaxSeconds = uint64(window.MaxTime - window.MinTime)
 // Ends holds the starts of a metric's first and last fleet row in one tier. Dropping expired rows
 // does not change it.
 type Ends struct {
-	Some        bool // the tier has or had rows of the metric
+	Exists      bool // the tier has or had rows of the metric
 	First, Last int64
 }
 
 // Extend widens e to include a row at start.
 func (e *Ends) Extend(start int64) {
-	if !e.Some {
+	if !e.Exists {
 		*e = Ends{true, start, start}
 	}
 	e.First, e.Last = min(e.First, start), max(e.Last, start)
@@ -36,26 +36,26 @@ func (e *Ends) Extend(start int64) {
 
 // Clip returns the part of a span in which rows may start.
 func (e Ends) Clip(span window.Span) window.Span {
-	if !e.Some {
+	if !e.Exists {
 		return window.Span{}
 	}
 	return window.Span{From: max(span.From, e.First), To: min(span.To, e.Last+1)}
 }
 
-// Skipped detects a missing first or last row. Given that a cursor returned row for span, it
+// CheckNoneSkipped detects a missing first or last row. Given that a cursor returned row for span, it
 // returns the start of an end that should have come earlier. The span must not include dropped
 // rows.
 //
 // The chain of blocks cannot detect a lost write, because the older blocks form a valid chain too.
 // The ends are stored on another page, and so reveal it.
-func (e Ends) Skipped(span window.Span, row FleetRowAt) (start int64, ok bool) {
+func (e Ends) CheckNoneSkipped(span window.Span, row FleetRowAt) (start int64, ok bool) {
 	if row.Sketch != nil {
 		span.To = row.Start
 	}
 	if span.Contains(e.First) {
-		return e.First, e.Some
+		return e.First, e.Exists
 	}
-	return e.Last, e.Some && span.Contains(e.Last)
+	return e.Last, e.Exists && span.Contains(e.Last)
 }
 
 // MetricRow is the catalogue record of a metric.
@@ -104,7 +104,7 @@ func (m *MetricRow) Append(b []byte) []byte {
 func appendFirstAndLastRows(b []byte, ends []Ends) []byte {
 	b = binary.AppendUvarint(b, uint64(len(ends)))
 	for _, e := range ends {
-		if !e.Some {
+		if !e.Exists {
 			b = append(b, 0)
 			continue
 		}
@@ -164,8 +164,8 @@ func readFirstAndLastRows(r *binread.Reader) (ends []Ends) {
 	}
 	ends = make([]Ends, 0, min(n, MaxTiers))
 	for range n {
-		e := Ends{Some: r.Number("rows", 1) == 1}
-		if e.Some {
+		e := Ends{Exists: r.Number("rows", 1) == 1}
+		if e.Exists {
 			e.First = r.Varint("first row")
 			e.Last = e.First + int64(r.Number("last row", MaxSeconds))
 		}

@@ -180,7 +180,7 @@ func (s *NodeSet) Words() iter.Seq2[uint32, uint64] {
 			if p == nil {
 				continue
 			}
-			for i := range Slots(p.nonZeroWordMask) {
+			for i := range SetBits(p.nonZeroWordMask) {
 				if !yield(uint32(n*64+i), p.words[i]) {
 					return
 				}

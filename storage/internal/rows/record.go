@@ -39,13 +39,13 @@ func checksum(table string, key, payload []byte) uint32 {
 	return crc32.Update(sum, castagnoli, payload)
 }
 
-// Seal appends the checksum to a payload.
-func Seal(table string, key, payload []byte) []byte {
+// AppendChecksum appends the checksum to a payload.
+func AppendChecksum(table string, key, payload []byte) []byte {
 	return binary.LittleEndian.AppendUint32(payload, checksum(table, key, payload))
 }
 
-// Unseal verifies the checksum of a value and returns its payload, which aliases value.
-func Unseal(table string, key, value []byte) ([]byte, error) {
+// VerifyChecksum verifies the checksum of a value and returns its payload, which aliases value.
+func VerifyChecksum(table string, key, value []byte) ([]byte, error) {
 	if value == nil {
 		return nil, ErrMissing
 	}

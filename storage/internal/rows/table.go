@@ -161,8 +161,8 @@ func (t *Table) Get(k Key) ([]byte, error) {
 	return nil, nil
 }
 
-// Need is Get for a record that must exist.
-func (t *Table) Need(k Key) ([]byte, error) {
+// GetRequired is Get for a record that must exist.
+func (t *Table) GetRequired(k Key) ([]byte, error) {
 	value, err := t.Get(k)
 	if value == nil {
 		return nil, cmp.Or(err, ErrMissing)

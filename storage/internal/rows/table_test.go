@@ -211,7 +211,7 @@ func FuzzBlock(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, payload []byte) {
 		key := lastKey.Append(nil)
-		fr, err := parseBlockFrame("", key, Seal("", key, slices.Clone(payload)))
+		fr, err := parseBlockFrame("", key, AppendChecksum("", key, slices.Clone(payload)))
 		if err != nil {
 			return
 		}

@@ -86,7 +86,7 @@ func (w *Writer) fail(table string, err error) {
 
 // Put appends a checksum to a payload and stores it.
 func (w *Writer) Put(table string, key, payload []byte) {
-	w.PutSealed(table, key, Seal(table, key, payload))
+	w.PutSealed(table, key, AppendChecksum(table, key, payload))
 }
 
 // PutSealed stores a value that already has its checksum. bbolt references the value until the
@@ -113,7 +113,7 @@ func (w *Writer) Get(table string, key []byte) ([]byte, error) {
 	if value == nil {
 		return nil, err
 	}
-	return Unseal(table, key, value)
+	return VerifyChecksum(table, key, value)
 }
 
 // Delete removes a value, if it exists.

@@ -24,7 +24,7 @@ import (
 const maxSeriesLimit = 1_000_000
 
 type options struct {
-	cli.Asker
+	cli.RequestFlags
 	node        string
 	metric      string
 	statsdAddr  string
@@ -80,7 +80,7 @@ docs/settings.md how to set flags in the environment or a --config file.`,
 	cli.DurationVar(f, &a.flushEvery, "flush-every", 10*time.Second, "`duration` between sends; by default, each ten-second bucket is sent when it ends")
 	f.IntVar(&a.maxSeries, "max-series", 10_000, "maximum number of metrics, counting each label set; lines for further metrics are rejected")
 	f.StringVar(&a.spoolDir, "spool", "", "`directory` that keeps unacknowledged values across restarts")
-	a.Asker.Flags(cmd)
+	a.RequestFlags.Flags(cmd)
 	a.logs.Flags(cmd, "info")
 	a.settings.Flags(cmd)
 	cli.Must(cmd.MarkFlagDirname("spool"))

@@ -44,7 +44,7 @@ func newSummary(node string, k *lineSink, st client.Stats, unsent *client.Unsent
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	r := &summary{
-		Node: node, Packets: k.packetCount, Lines: k.lineCount, Bad: maps.Clone(k.intake.Refused), Ignored: maps.Clone(k.intake.Ignored),
+		Node: node, Packets: k.packetCount, Lines: k.lineCount, Bad: maps.Clone(k.intake.Rejected), Ignored: maps.Clone(k.intake.Ignored),
 		Values: st.Values, Recovered: st.Recovered, Acked: st.AckedValues, Refused: maps.Clone(st.Refused), InDoubt: st.InDoubt, Dropped: st.Dropped,
 		Sketches: st.Sketches, BytesSent: st.BytesSent,
 	}
@@ -61,7 +61,7 @@ func (r *summary) write(s cli.Streams, o *cli.Output) error {
 	count, amount := strconv.FormatUint, func(n uint64) string { return strconv.FormatUint(n, 10) }
 	number := func(n uint64) string { return count(n, 10) }
 	if o.Format == "table" {
-		number = cli.Grouped
+		number = cli.WithThousands
 		amount = func(n uint64) string { return cli.Size(int64(n)) }
 	}
 	t := cli.Table{Header: []string{"field", "value"}}
@@ -117,5 +117,5 @@ func (a *options) finish(s cli.Streams, k *lineSink, sockets []*socket, st clien
 	if bad := r.Bad.Total(); err == nil && a.readStdin && bad > 0 {
 		return cli.Failuref("skipped %d of %d lines", bad, r.Lines)
 	}
-	return a.Where(err)
+	return a.WithAddresses(err)
 }

@@ -23,10 +23,10 @@ const maxLine = 2 * window.MaxMetricBytes
 
 // Reasons for rejecting a line, in addition to those defined by packages statsd and intake.
 var (
-	errLongLine   = intake.NewRefusal("too_long", fmt.Sprintf("longer than %d bytes", maxLine))
-	errPlain      = intake.NewRefusal("bad_line", "expected a metric and a number")
-	errPlainValue = intake.NewRefusal("bad_value", "not a finite decimal number")
-	errPlainName  = intake.NewRefusal("bad_name", "invalid metric name")
+	errLongLine   = intake.NewRejection("too_long", fmt.Sprintf("longer than %d bytes", maxLine))
+	errPlain      = intake.NewRejection("bad_line", "expected a metric and a number")
+	errPlainValue = intake.NewRejection("bad_value", "not a finite decimal number")
+	errPlainName  = intake.NewRejection("bad_name", "invalid metric name")
 )
 
 // lineSink parses lines from any number of inputs and adds their values to one recorder.
@@ -51,7 +51,7 @@ const plainLabels = "|plain"
 
 func newIntake(open func(window.Metric) intake.Target, maxSeries int, log *slog.Logger) *intake.Intake {
 	in := intake.New(open, maxSeries, log)
-	in.Describe = func(as intake.Spelling, m window.Metric) string {
+	in.Describe = func(as intake.RawName, m window.Metric) string {
 		if as.Labels == plainLabels {
 			return string(m) // stdin names are used unchanged
 		}
@@ -96,7 +96,7 @@ func (k *lineSink) addPacket(source, text string, truncated bool) {
 func (k *lineSink) countLine(source, line string, err error) {
 	k.lineCount++
 	if err != nil {
-		k.intake.Refuse(source, line, err)
+		k.intake.Reject(source, line, err)
 	}
 }
 
@@ -108,13 +108,13 @@ func (k *lineSink) addStatsD(line string) error {
 	}
 	var s *intake.Series
 	for _, v := range l.Values {
-		if !v.Kind.Measured() {
+		if !v.Kind.HasQuantiles() {
 			k.intake.Ignore(v.Kind.String())
 			continue
 		}
 		if s == nil {
 			var err error
-			if s, err = k.intake.Series(intake.Spelling{Name: l.Name, Labels: l.Tags}, l.Metric); err != nil {
+			if s, err = k.intake.Series(intake.RawName{Name: l.Name, Labels: l.Tags}, l.Metric); err != nil {
 				return err
 			}
 		}
@@ -159,7 +159,7 @@ func (k *lineSink) addPlainLine(line, metric string) error {
 	if err != nil {
 		return errPlainValue
 	}
-	s, err := k.intake.Series(intake.Spelling{Name: metric, Labels: plainLabels}, func() (window.Metric, error) {
+	s, err := k.intake.Series(intake.RawName{Name: metric, Labels: plainLabels}, func() (window.Metric, error) {
 		m, err := window.ParseMetric(metric)
 		if err != nil {
 			return "", errPlainName

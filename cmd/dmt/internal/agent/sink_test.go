@@ -42,7 +42,7 @@ func TestSink_CountsByWeightReasonAndKind(t *testing.T) {
 	if k.packetCount != 11 || k.lineCount != 17 {
 		t.Errorf("%d packets with %d lines, want 11 with 17", k.packetCount, k.lineCount)
 	}
-	if got := fmt.Sprint(k.intake.Refused, k.intake.Ignored); got != "map[bad_value:1] map[counter:2 event:1 gauge:1]" {
+	if got := fmt.Sprint(k.intake.Rejected, k.intake.Ignored); got != "map[bad_value:1] map[counter:2 event:1 gauge:1]" {
 		t.Errorf("bad and ignored lines: %s", got)
 	}
 }
@@ -52,14 +52,14 @@ func TestSink_BoundsLines(t *testing.T) {
 	long := "a:1" + strings.Repeat(":1", maxLine/2) + "|d"
 	k.addPacket("udp", "a:1|ms\n"+long+"\na:1|ms", false)
 	k.addPacket("unix", "a:1|ms\na:1|m", true) // truncated, so the last line is incomplete
-	if k.intake.Refused["too_long"] != 2 || c.Stats().Values != 3 || len(k.intake.Ignored) != 0 {
-		t.Errorf("%v refused, %d values, %v ignored", k.intake.Refused, c.Stats().Values, k.intake.Ignored)
+	if k.intake.Rejected["too_long"] != 2 || c.Stats().Values != 3 || len(k.intake.Ignored) != 0 {
+		t.Errorf("%v refused, %d values, %v ignored", k.intake.Rejected, c.Stats().Values, k.intake.Ignored)
 	}
 	if err := k.readLines(strings.NewReader("a 1\na "+strings.Repeat("1", 3*maxLine)+"\na 2\r\n\na 3"), ""); err != nil {
 		t.Fatal(err)
 	}
-	if k.intake.Refused["too_long"] != 3 || c.Stats().Values != 6 {
-		t.Errorf("%v refused, %d values", k.intake.Refused, c.Stats().Values)
+	if k.intake.Rejected["too_long"] != 3 || c.Stats().Values != 6 {
+		t.Errorf("%v refused, %d values", k.intake.Rejected, c.Stats().Values)
 	}
 }
 

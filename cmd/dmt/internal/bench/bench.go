@@ -22,7 +22,7 @@ import (
 )
 
 type options struct {
-	cli.Asker
+	cli.RequestFlags
 	scenarioNames []string
 
 	isLocal       bool
@@ -105,7 +105,7 @@ docs/benchmarks.md describes the scenarios. Scenarios that kill members need --l
 	}
 	a.declareFlags(cmd)
 	a.fleet.declareFlags(cmd)
-	a.Asker.Flags(cmd)
+	a.RequestFlags.Flags(cmd)
 	cmd.AddCommand(newMemberCmd(s, serve))
 	return cmd
 }
@@ -214,7 +214,7 @@ func runScenarios(ctx context.Context, s cli.Streams, a *options) error {
 	if ctx.Err() != nil {
 		err = cli.Failuref("interrupted")
 	}
-	return errors.Join(a.Where(err), r.finish(a.seed))
+	return errors.Join(a.WithAddresses(err), r.finish(a.seed))
 }
 
 // runScenario runs one scenario. With --local it starts a new cluster for the scenario, and stops
@@ -244,7 +244,7 @@ func (a *options) runScenario(ctx context.Context, s cli.Streams, sc scenario, r
 		if b.token, err = a.Token.Secret(); err != nil {
 			return err
 		}
-		if b.tlsConfig, err = a.Secure.TLS(); err != nil {
+		if b.tlsConfig, err = a.Certificates.TLS(); err != nil {
 			return err
 		}
 		o.Token, o.TLS = b.token, b.tlsConfig

@@ -243,7 +243,7 @@ func (r *fleetRun) reportMemory(name, field, note string) error {
 // checkValueCount compares the number of values in each server with the number that was sent. A
 // mismatch is an error only for the build under test.
 func (r *fleetRun) checkValueCount(ctx context.Context) error {
-	r.reportResult("values_sent", float64(r.sentData.Values), "values", "in %s points of %s, without the first scrape of each pod", cli.Grouped(r.sentData.Points), r.sentData.Name)
+	r.reportResult("values_sent", float64(r.sentData.Values), "values", "in %s points of %s, without the first scrape of each pod", cli.WithThousands(r.sentData.Points), r.sentData.Name)
 	var failure error
 	for i, s := range r.servers {
 		if s.isPrometheus() {

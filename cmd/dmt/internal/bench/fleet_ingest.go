@@ -55,7 +55,7 @@ func (r *fleetRun) takeIngestSnapshot(ctx context.Context) (ingestSnapshot, erro
 // ingest sends the history and then the live data, and waits until the servers are idle.
 func (r *fleetRun) ingest(ctx context.Context, f *fleet.Fleet) error {
 	o := r.options
-	r.printProgress("sending %v of history of %s series", o.historyDuration, cli.Grouped(uint64(o.seriesCount)))
+	r.printProgress("sending %v of history of %s series", o.historyDuration, cli.WithThousands(uint64(o.seriesCount)))
 	if err := r.measureIngest(ctx, "history", func() error { return r.sendHistory(ctx, f) }); err != nil {
 		return err
 	}
@@ -170,7 +170,7 @@ func (r *fleetRun) sendUntil(ctx context.Context, f *fleet.Fleet, end int64) err
 		r.sentData.End, r.sentData.Totals = to, f.Totals()
 		if time.Since(reported) > progressInterval {
 			reported = time.Now()
-			r.printProgress("%s points sent, %v of data to go", cli.Grouped(r.sentData.Points), time.Duration(end-to)*time.Second)
+			r.printProgress("%s points sent, %v of data to go", cli.WithThousands(r.sentData.Points), time.Duration(end-to)*time.Second)
 		}
 	}
 	return nil

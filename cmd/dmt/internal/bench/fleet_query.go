@@ -29,7 +29,7 @@ type queryExecutions struct {
 	repeatCosts   []queryCost
 	totalWallTime time.Duration // total wall time of all executions
 
-	firstResult     *fleet.Answer // result of the first execution
+	firstResult     *fleet.Result // result of the first execution
 	failure         *statusError  // error of the last execution; a failed query is not repeated
 	overlappedFlush bool          // a flush ran during the first execution
 }

@@ -64,7 +64,7 @@ func (b *scenarioRun) runIngestScenario(ctx context.Context) error {
 
 // reportAckLatency reports the median and p99 of the acknowledgement latency.
 func (b *scenarioRun) reportAckLatency(got *loadResult) {
-	b.reportResult("ack_p50", got.latencyMillis(0.5), "ms", "%s calls", cli.Grouped(got.callCount))
+	b.reportResult("ack_p50", got.latencyMillis(0.5), "ms", "%s calls", cli.WithThousands(got.callCount))
 	b.reportResult("ack_p99", got.latencyMillis(0.99), "ms", "max %.1f ms, %d retries", got.latencyMillis(1), got.retryCount)
 }
 
@@ -133,7 +133,7 @@ type backfillResult struct {
 func (b *scenarioRun) backfill(ctx context.Context, nodes int, from int64, buckets int, timeout time.Duration) (backfillResult, error) {
 	size := min(b.opts.batchSize, nodes)
 	per := (nodes + size - 1) / size // number of batches per bucket
-	b.printProgress("writing %s sketches, in %v at most", cli.Grouped(uint64(nodes)*uint64(buckets)), timeout)
+	b.printProgress("writing %s sketches, in %v at most", cli.WithThousands(uint64(nodes)*uint64(buckets)), timeout)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	began := time.Now()
@@ -218,7 +218,7 @@ func (b *scenarioRun) reportPreloadedDiskUsage() error {
 }
 
 func (b *scenarioRun) reportDisk(bytes int64, rows int, more string) {
-	b.reportResult("state_bytes", float64(bytes)/float64(rows), "B/row", "%s sketches of %.0f bytes; all tiers and free pages included%s", cli.Grouped(uint64(rows)), b.meanSketchBytes, more)
+	b.reportResult("state_bytes", float64(bytes)/float64(rows), "B/row", "%s sketches of %.0f bytes; all tiers and free pages included%s", cli.WithThousands(uint64(rows)), b.meanSketchBytes, more)
 }
 
 // flushedStateFileBytes waits until all members have flushed the ingested data to their state files.

@@ -95,7 +95,7 @@ func (b *scenarioRun) preload(ctx context.Context, m *memberProcess, f preloadSp
 		return nil, err
 	}
 	b.metric = fmt.Sprintf(`bench{run="%08x",scenario=%q}`, time.Now().UnixNano()&0xffffffff, b.scenarioName)
-	b.printProgress("generating %s sketches for %s nodes", cli.Grouped(uint64(f.nodeCount)*uint64(f.bucketCount+queryWindowShifts)), cli.Grouped(uint64(f.nodeCount)))
+	b.printProgress("generating %s sketches for %s nodes", cli.WithThousands(uint64(f.nodeCount)*uint64(f.bucketCount+queryWindowShifts)), cli.WithThousands(uint64(f.nodeCount)))
 	d := &dataset{metric: b.metric, nodeCount: f.nodeCount, firstBucketStart: from, bucketCount: f.bucketCount, requestedBucketCount: f.bucketCount}
 	if err := errors.Join(b.applyDataset(ctx, db, d), db.Close()); err != nil {
 		return nil, err

@@ -195,7 +195,7 @@ func (b *scenarioRun) measureQueryLatency(ctx context.Context, name string, d *d
 	}
 	s := latency.Drain()
 	ms := func(q float64) float64 { return s.Quantile(q).Float64() / 1e6 }
-	b.reportResult(name+"_p50", ms(0.5), "ms", "%s%s buckets merged", d.incompleteDataNote(), cli.Grouped(uint64(merged)))
-	b.reportResult(name+"_p99", ms(0.99), "ms", "%s questions", cli.Grouped(s.Count()))
+	b.reportResult(name+"_p50", ms(0.5), "ms", "%s%s buckets merged", d.incompleteDataNote(), cli.WithThousands(uint64(merged)))
+	b.reportResult(name+"_p99", ms(0.99), "ms", "%s questions", cli.WithThousands(s.Count()))
 	return nil
 }

@@ -76,7 +76,7 @@ func formatResultValue(v float64) string {
 	case v >= 1e15 || v < 0:
 		return strconv.FormatFloat(v, 'g', 4, 64)
 	case v >= 100:
-		return cli.Grouped(uint64(math.Round(v)))
+		return cli.WithThousands(uint64(math.Round(v)))
 	case v >= 10:
 		return strconv.FormatFloat(v, 'f', 1, 64)
 	}

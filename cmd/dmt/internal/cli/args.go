@@ -92,8 +92,8 @@ func withFlagOrigin(cmd *cobra.Command, err error) error {
 	return err
 }
 
-// Exactly returns a validator that requires exactly the named arguments.
-func Exactly(names ...string) cobra.PositionalArgs {
+// ExactArgs returns a validator that requires exactly the named arguments.
+func ExactArgs(names ...string) cobra.PositionalArgs {
 	return func(_ *cobra.Command, args []string) error {
 		if len(args) < len(names) {
 			return fmt.Errorf("%s is missing", strings.Join(names[len(args):], " and "))
@@ -115,8 +115,8 @@ func AtMost(names ...string) cobra.PositionalArgs {
 	}
 }
 
-// Required returns a usage error if the flag is empty.
-func Required(cmd *cobra.Command, flag string) error {
+// RequireFlag returns a usage error if the flag is empty.
+func RequireFlag(cmd *cobra.Command, flag string) error {
 	f := cmd.Flags().Lookup(flag)
 	if f == nil {
 		return errors.New("undefined flag --" + flag)

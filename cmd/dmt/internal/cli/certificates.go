@@ -24,7 +24,7 @@ func (c *Certificates) Flags(cmd *cobra.Command) {
 }
 
 // Open loads the certificate files. It returns nil, meaning no TLS, if none of the flags is set.
-func (c *Certificates) Open() (*certs.Pair, error) {
+func (c *Certificates) Open() (*certs.Identity, error) {
 	if !c.Files.Given() {
 		return nil, nil
 	}

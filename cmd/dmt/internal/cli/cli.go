@@ -53,8 +53,8 @@ func Cell(s string) string {
 // without flooding the terminal.
 const maxReportedLines = 20
 
-// Complain reports the nth invalid line of an input to w, unless n exceeds maxReportedLines.
-func Complain(w io.Writer, n int, format string, args ...any) {
+// ReportInvalidLine reports the nth invalid line of an input to w, unless n exceeds maxReportedLines.
+func ReportInvalidLine(w io.Writer, n int, format string, args ...any) {
 	if n <= maxReportedLines {
 		Say(w, "dmt: "+format, args...)
 	}

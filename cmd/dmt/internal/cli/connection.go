@@ -18,9 +18,9 @@ import (
 type Connection struct {
 	Addrs           []string
 	Timeout         time.Duration
-	Secure          Certificates
+	Certificates    Certificates
 	Token           Token
-	memberResponded bool            // a member responded to the last Reach
+	memberResponded bool            // a member responded to the last WaitForMember
 	positionalArgs  func() []string // returns the command's positional arguments
 }
 
@@ -29,7 +29,7 @@ func (c *Connection) Flags(cmd *cobra.Command) {
 	c.positionalArgs = cmd.Flags().Args
 	cmd.Flags().StringSliceVar(&c.Addrs, "addr", []string{"127.0.0.1:7171"}, "comma-separated `host:port` addresses of members")
 	DurationVar(cmd.Flags(), &c.Timeout, "timeout", AnswerTimeout, "time to wait for the cluster before failing")
-	c.Secure.Flags(cmd)
+	c.Certificates.Flags(cmd)
 	cmd.Flags().Lookup("ca").Usage += "; with a token, --cert and --key are not needed"
 	c.Token.Flags(cmd)
 }
@@ -63,7 +63,7 @@ func (c *Connection) OpenSender() (*Sender, error) {
 func (c *Connection) Options() (client.Options, error) {
 	o := client.Options{Logger: Discard, MaxMetrics: -1}
 	var err error
-	if o.TLS, err = c.Secure.TLS(); err != nil {
+	if o.TLS, err = c.Certificates.TLS(); err != nil {
 		return o, err
 	}
 	err = c.Token.configure(&o)
@@ -78,18 +78,18 @@ func (c *Connection) Ask(ctx context.Context, f func(context.Context, *client.Cl
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
-	if err = c.Reach(ctx, cl); err == nil {
+	if err = c.WaitForMember(ctx, cl); err == nil {
 		err = c.suggestMetrics(ctx, cl, f(ctx, cl))
 	}
-	return c.Where(errors.Join(err, cl.Close(ctx)))
+	return c.WithAddresses(errors.Join(err, cl.Close(ctx)))
 }
 
 // AnswerTimeout is the default of --timeout. Long-running commands use it as the timeout of a
 // single request.
 const AnswerTimeout = 15 * time.Second
 
-// Reach waits until a member responds. Call it before the first request.
-func (c *Connection) Reach(ctx context.Context, cl *client.Client) error {
+// WaitForMember waits until a member responds. Call it before the first request.
+func (c *Connection) WaitForMember(ctx context.Context, cl *client.Client) error {
 	ctx, cancel := context.WithTimeout(ctx, min(c.Timeout, AnswerTimeout))
 	defer cancel()
 	err := cl.Reach(ctx)
@@ -97,9 +97,9 @@ func (c *Connection) Reach(ctx context.Context, cl *client.Client) error {
 	return err
 }
 
-// Where extends an "unavailable" error with the addresses that were tried and, if the cluster has
+// WithAddresses extends an "unavailable" error with the addresses that were tried and, if the cluster has
 // no leader, the reason. It returns other errors unchanged.
-func (c *Connection) Where(err error) error {
+func (c *Connection) WithAddresses(err error) error {
 	if ExitCode(err) != ExitUnavailable {
 		return err
 	}
@@ -123,7 +123,7 @@ const diagnoseTimeout = 3 * time.Second
 
 // explainIfLeaderless fetches the cluster status. If there is no leader, it wraps err with the reason.
 func (c *Connection) explainIfLeaderless(err error) error {
-	if errors.As(err, new(Outcome)) {
+	if errors.As(err, new(ExitError)) {
 		return err // the command has already printed the reason
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), diagnoseTimeout)
@@ -149,8 +149,8 @@ func (c *Connection) explainIfLeaderless(err error) error {
 // slowTimeout is the default --timeout of commands that read or write a whole database.
 const slowTimeout = 30 * time.Minute
 
-// Slow raises the default of --timeout, for commands that read or write a whole database.
-func (c *Connection) Slow(cmd *cobra.Command) {
+// UseLongTimeout raises the default of --timeout, for commands that read or write a whole database.
+func (c *Connection) UseLongTimeout(cmd *cobra.Command) {
 	c.Timeout = slowTimeout
 	cmd.Flags().Lookup("timeout").DefValue = window.FormatDuration(slowTimeout)
 }

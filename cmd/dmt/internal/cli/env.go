@@ -16,31 +16,31 @@ func envName(flag string) string {
 	return "DMT_" + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
 }
 
-// Doing is the kind of a command. It determines which flags the command reads from the environment.
-type Doing string
+// CommandKind is the kind of a command. It determines which flags the command reads from the environment.
+type CommandKind string
 
 // The kinds of commands.
 const (
-	Runs    Doing = "runs"    // runs a service or ingests values; reads every flag from the environment
-	Asks    Doing = "asks"    // read-only; reads only connection and output flags from the environment
-	Changes Doing = "changes" // changes or checks data; reads only connection and output flags from the environment
+	Runs    CommandKind = "runs"    // runs a service or ingests values; reads every flag from the environment
+	Asks    CommandKind = "asks"    // read-only; reads only connection and output flags from the environment
+	Changes CommandKind = "changes" // changes or checks data; reads only connection and output flags from the environment
 
 	// ChangesNamed acts as Changes if the command has an argument, and as Asks otherwise.
-	ChangesNamed Doing = "changes what is named"
+	ChangesNamed CommandKind = "changes what is named"
 )
 
-// Mark sets the kind of each command. A subcommand inherits its parent's kind unless it is marked
+// SetKind sets the kind of each command. A subcommand inherits its parent's kind unless it is marked
 // itself. The default is Changes.
-func Mark(d Doing, commands ...*cobra.Command) []*cobra.Command {
+func SetKind(d CommandKind, commands ...*cobra.Command) []*cobra.Command {
 	for _, c := range commands {
 		c.Annotations = map[string]string{"doing": string(d)}
 	}
 	return commands
 }
 
-func commandKind(cmd *cobra.Command, args []string) Doing {
+func commandKind(cmd *cobra.Command, args []string) CommandKind {
 	for ; cmd != nil; cmd = cmd.Parent() {
-		switch d := Doing(cmd.Annotations["doing"]); {
+		switch d := CommandKind(cmd.Annotations["doing"]); {
 		case d == ChangesNamed && len(args) > 0:
 			return Changes
 		case d == ChangesNamed:
@@ -97,10 +97,10 @@ func (given flagNames) overrides(flag string) bool {
 	return given[flag] || slices.ContainsFunc(overriddenBy[flag], func(by string) bool { return given[by] })
 }
 
-// Complete fills in unset flags before a command runs: first from the environment, as far as the
+// ApplyDefaults fills in unset flags before a command runs: first from the environment, as far as the
 // command's kind allows, and then from the --config file if there is one. It warns about ignored
 // variables. An empty value counts as unset.
-func Complete(cmd *cobra.Command, args []string, stderr io.Writer) error {
+func ApplyDefaults(cmd *cobra.Command, args []string, stderr io.Writer) error {
 	flags, cmdKind := cmd.Flags(), commandKind(cmd, args)
 	given := flagsSetByUser(flags)
 	var errs []error

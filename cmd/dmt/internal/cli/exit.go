@@ -52,7 +52,7 @@ func ExitCode(err error) int {
 		input   *window.InputError
 		refused *client.RefusedError
 		failed  Failure
-		ended   Outcome
+		ended   ExitError
 	)
 	switch {
 	case err == nil:
@@ -65,7 +65,7 @@ func ExitCode(err error) int {
 		return ExitUsage
 	case errors.Is(err, client.ErrNoData), errors.Is(err, client.ErrUnknownMetric):
 		return ExitNoData
-	case isAtCapacity(err), Denied(err):
+	case isAtCapacity(err), IsDenied(err):
 		return ExitRefused
 	case errors.Is(err, client.ErrUnavailable), errors.Is(err, context.DeadlineExceeded):
 		return ExitUnavailable
@@ -95,8 +95,8 @@ var denialAdvice = map[string]string{
 	api.ReasonNotMember:        "",
 }
 
-// Denied reports whether err is an authentication or authorisation failure.
-func Denied(err error) bool { return authFailureReason(err) != "" }
+// IsDenied reports whether err is an authentication or authorisation failure.
+func IsDenied(err error) bool { return authFailureReason(err) != "" }
 
 // authFailureReason returns the reason of an authentication or authorisation failure, or "" for other
 // errors. It also looks inside a client.RefusedError.
@@ -123,22 +123,22 @@ func Failuref(format string, args ...any) error {
 	return Failure{Err: fmt.Errorf(format, args...)}
 }
 
-// Outcome is an error with an explicit exit code. The command has already printed the reason, so
-// Report adds no advice.
-type Outcome struct {
+// ExitError is an error with an explicit exit code. The command has already printed the reason, so
+// ReportError adds no advice.
+type ExitError struct {
 	Code int
 	Err  error
 }
 
-func (o Outcome) Error() string { return o.Err.Error() }
-func (o Outcome) Unwrap() error { return o.Err }
+func (o ExitError) Error() string { return o.Err.Error() }
+func (o ExitError) Unwrap() error { return o.Err }
 
-// Report prints err to w, followed by a suggested next step if there is one.
-func Report(w io.Writer, err error) {
+// ReportError prints err to w, followed by a suggested next step if there is one.
+func ReportError(w io.Writer, err error) {
 	Say(w, "dmt: %s", shortenLines(err.Error()))
 	var leaderless leaderlessError
 	switch {
-	case errors.As(err, new(Outcome)):
+	case errors.As(err, new(ExitError)):
 	case errors.As(err, &leaderless):
 		Say(w, "no leader: %s", leaderless.reason)
 	case isAtCapacity(err):

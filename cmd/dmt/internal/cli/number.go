@@ -98,9 +98,9 @@ func (o *Output) Real(r sketch.Real, towards int) string {
 	return r.String()
 }
 
-// Relative formats a certified relative error: as a plain number in CSV, and otherwise as "exact",
+// RelativeError formats a certified relative error: as a plain number in CSV, and otherwise as "exact",
 // "interval" or a percentage rounded up.
-func Relative(o *Output, e float64, exact bool) string {
+func RelativeError(o *Output, e float64, exact bool) string {
 	switch {
 	case math.IsInf(e, 1) && o.Format == "csv":
 		return ""
@@ -136,8 +136,8 @@ func Size(n int64) string {
 	return fmt.Sprintf("%.1f %ciB", v, units[i])
 }
 
-// Grouped formats n with thousands separators.
-func Grouped(n uint64) string {
+// WithThousands formats n with thousands separators.
+func WithThousands(n uint64) string {
 	s := fmt.Sprint(n)
 	for i := len(s) - 3; i > 0; i -= 3 {
 		s = s[:i] + "," + s[i:]
@@ -154,5 +154,5 @@ func Count(n uint64, noun string) string {
 	default:
 		noun += "s"
 	}
-	return Grouped(n) + " " + noun
+	return WithThousands(n) + " " + noun
 }

@@ -30,7 +30,7 @@ type Output struct {
 // Flags declares --output, --json and --utc.
 func (o *Output) Flags(cmd *cobra.Command) {
 	choiceVarP(cmd, &o.Format, "output", "o", "output format; csv prefixes names like =A1 with an apostrophe", "table", "json", "csv")
-	cmd.Flags().Bool("json", false, "same as -o json") // Complete translates this to --output
+	cmd.Flags().Bool("json", false, "same as -o json") // ApplyDefaults translates this to --output
 	cmd.Flags().BoolVar(&o.UTC, "utc", false, "show times in tables in UTC instead of local time")
 }
 
@@ -112,7 +112,7 @@ func (t *Table) WriteRows(w io.Writer) error {
 		row = slices.Clone(row)
 		for i := range row {
 			if slices.Contains(untrustedColumns, t.Header[i]) || i == 1 && t.Header[0] == "field" && slices.Contains(untrustedColumns, row[0]) {
-				row[i] = datafile.SheetText(row[i])
+				row[i] = datafile.EscapeFormula(row[i])
 			}
 		}
 		if err := c.Write(row); err != nil {

@@ -14,14 +14,14 @@ type readerFunc func([]byte) (int, error)
 
 func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 
-// Until wraps in so that reads fail once ctx ends. A read from a terminal or pipe cannot be
+// ReaderUntil wraps in so that reads fail once ctx ends. A read from a terminal or pipe cannot be
 // cancelled, so its goroutine is abandoned until the process exits. Nothing is read before the
 // first call to Read, because in may hold further commands for the shell.
-func Until(ctx context.Context, in io.Reader) io.Reader {
+func ReaderUntil(ctx context.Context, in io.Reader) io.Reader {
 	return newCancellableReader(ctx, func() (io.ReadCloser, error) { return io.NopCloser(in), nil })
 }
 
-// FileUntil is like Until for a named file. The first Read opens it, because opening a named pipe
+// FileUntil is like ReaderUntil for a named file. The first Read opens it, because opening a named pipe
 // blocks until it has a writer.
 func FileUntil(ctx context.Context, name string) io.Reader {
 	return newCancellableReader(ctx, func() (io.ReadCloser, error) { return os.Open(name) })

@@ -12,7 +12,7 @@ import (
 )
 
 func TestUntil_EndsWithTheInputOrTheContext(t *testing.T) {
-	b, err := io.ReadAll(Until(t.Context(), strings.NewReader("all of it")))
+	b, err := io.ReadAll(ReaderUntil(t.Context(), strings.NewReader("all of it")))
 	if err != nil || string(b) != "all of it" {
 		t.Errorf("a whole input gives %q, %v", b, err)
 	}
@@ -24,7 +24,7 @@ func TestUntil_EndsWithTheInputOrTheContext(t *testing.T) {
 		_, _ = out.Write(nil) // returns at the next read, after "first" has been forwarded
 		stop()
 	}()
-	if b, err = io.ReadAll(Until(ctx, in)); !errors.Is(err, context.Canceled) || string(b) != "first" {
+	if b, err = io.ReadAll(ReaderUntil(ctx, in)); !errors.Is(err, context.Canceled) || string(b) != "first" {
 		t.Errorf("an input without an end gives %q, %v", b, err)
 	}
 }

@@ -68,8 +68,8 @@ func choiceVarP(cmd *cobra.Command, p *string, name, short, usage string, words 
 	Must(cmd.RegisterFlagCompletionFunc(name, cobra.FixedCompletions(words, cobra.ShellCompDirectiveNoFileComp)))
 }
 
-// Renamed makes old an alias of the flag name, on the command line and in the environment.
-func Renamed(cmd *cobra.Command, old, name string) {
+// AliasFlag makes old an alias of the flag name, on the command line and in the environment.
+func AliasFlag(cmd *cobra.Command, old, name string) {
 	f := cmd.Flags()
 	before := f.GetNormalizeFunc()
 	f.SetNormalizeFunc(func(f *pflag.FlagSet, given string) pflag.NormalizedName {

@@ -103,27 +103,27 @@ type Row struct {
 	// Metric is Options.Metric with the labels of this row. It is empty without LabelColumns.
 	Metric string
 
-	// Stored is set instead of Value if the file was written by "dmt export".
-	Stored *Stored
+	// Exported is set instead of Value if the file was written by "dmt export".
+	Exported *Exported
 }
 
-// RefusedRow is the error for a single rejected row. Reading can continue after it.
-type RefusedRow struct {
+// RejectedRow is the error for a single rejected row. Reading can continue after it.
+type RejectedRow struct {
 	Line int
 	Text string // the row's text in UTF-8, truncated if the row exceeds the size limit
 	Err  error
 
 	// Header is the header that applies to the row. It is empty if the header is unchanged since
-	// the previous rejected row or, for the first rejected row, since File.Top.
+	// the previous rejected row or, for the first rejected row, since File.RejectedFileHeader.
 	Header string
 }
 
-func (e *RefusedRow) Error() string { return fmt.Sprintf("line %d: %v", e.Line, e.Err) }
+func (e *RejectedRow) Error() string { return fmt.Sprintf("line %d: %v", e.Line, e.Err) }
 
-func (e *RefusedRow) Unwrap() error { return e.Err }
+func (e *RejectedRow) Unwrap() error { return e.Err }
 
 func isRejectedRow(err error) bool {
-	_, ok := errors.AsType[*RefusedRow](err)
+	_, ok := errors.AsType[*RejectedRow](err)
 	return ok
 }
 
@@ -246,6 +246,6 @@ func lookupEncoding(name string) (encoding.Encoding, error) {
 	return e, nil
 }
 
-// HasSketches reports whether the file was written by "dmt export". If so, every row has Stored
+// HasSketches reports whether the file was written by "dmt export". If so, every row has Exported
 // set.
 func (f *File) HasSketches() bool { return f.format.hasSketches }

@@ -35,14 +35,14 @@ func readAll(in io.Reader, o Options) (rows []string, form string, err error) {
 	defer r.Close()
 	for {
 		row, err := r.Read()
-		refused := (*RefusedRow)(nil)
+		refused := (*RejectedRow)(nil)
 		switch {
 		case errors.Is(err, io.EOF):
-			return rows, strings.Join(append([]string{r.Form()}, r.Warnings()...), "\nwarning: "), nil
+			return rows, strings.Join(append([]string{r.DescribeFormat()}, r.Warnings()...), "\nwarning: "), nil
 		case errors.As(err, &refused):
 			rows = append(rows, fmt.Sprintf("rejected %d", refused.Line))
 		case err != nil:
-			return rows, r.Form(), err
+			return rows, r.DescribeFormat(), err
 		default:
 			rows = append(rows, strings.TrimSpace(fmt.Sprintf("%d %s %v %s", row.Unix, row.Node, row.Value, row.Metric)))
 		}
@@ -314,7 +314,7 @@ func TestRefusedRow_HasTheTextOfTheRow(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	if got := f.Top(); got != "#unit=none\n#read=delimiter=44&node-column=node&time-column=time&value-column=value\ntime,node,value\n" {
+	if got := f.RejectedFileHeader(); got != "#unit=none\n#read=delimiter=44&node-column=node&time-column=time&value-column=value\ntime,node,value\n" {
 		t.Errorf("Top() = %q", got)
 	}
 	for range 2 { // the file can be read repeatedly
@@ -323,7 +323,7 @@ func TestRefusedRow_HasTheTextOfTheRow(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err = r.Read()
-		if refused := (*RefusedRow)(nil); !errors.As(err, &refused) || refused.Line != 2 || refused.Text != "\"1795428000\",a,\"x\ny\"" {
+		if refused := (*RejectedRow)(nil); !errors.As(err, &refused) || refused.Line != 2 || refused.Text != "\"1795428000\",a,\"x\ny\"" {
 			t.Errorf("Read() = %#v", err)
 		}
 		if err := r.Close(); err != nil {

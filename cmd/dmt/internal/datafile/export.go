@@ -13,14 +13,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// Stored is a sketch exported from a cluster, with its metric and bucket width.
-type Stored struct {
+// Exported is a sketch exported from a cluster, with its metric and bucket width.
+type Exported struct {
 	Metric string
 	Width  window.Width // width of the bucket, which starts at the row's time
 	Sketch *sketch.Sketch
 }
 
-// AppendStored appends the JSON line that "dmt export" writes for a row, including the newline. The
+// AppendExported appends the JSON line that "dmt export" writes for a row, including the newline. The
 // fields count, min, max and bins are derived from the sketch, for the use of other programs.
 //
 // The lower and upper bounds of a bin are inclusive. Counts are always strings, and so are integers
@@ -30,16 +30,16 @@ type Stored struct {
 //
 //	{"metric":"m","node":"a","start":"2026-11-23T10:00:00Z","width":"10s","count":"3","min":1,"max":9,
 //	 "bins":[{"lower":1,"upper":1,"count":"2"},{"lower":9,"upper":9,"count":"1"}],"sketch":"BASE64"}
-func AppendStored(b []byte, r *Row) ([]byte, error) {
-	s := r.Stored.Sketch
+func AppendExported(b []byte, r *Row) ([]byte, error) {
+	s := r.Exported.Sketch
 	encoded, err := s.MarshalBinary()
 	if err != nil {
 		return b, err
 	}
-	b = appendJSONString(append(b, `{"metric":`...), r.Stored.Metric)
+	b = appendJSONString(append(b, `{"metric":`...), r.Exported.Metric)
 	b = appendJSONString(append(b, `,"node":`...), r.Node)
 	b = appendJSONString(append(b, `,"start":`...), window.FormatTime(r.Unix))
-	b = appendJSONString(append(b, `,"width":`...), window.FormatDuration(time.Duration(r.Stored.Width)*time.Second))
+	b = appendJSONString(append(b, `,"width":`...), window.FormatDuration(time.Duration(r.Exported.Width)*time.Second))
 	b = appendCount(append(b, ','), s.Count())
 	x := window.ExtremesOf(s)
 	b = appendBounds(append(b, ','), `"min":`, s.Min(), `,"max":`, s.Max(), x != nil && x.Min.OpenBelow, x != nil && x.Max.OpenAbove)
@@ -123,5 +123,5 @@ func (r *Reader) parseExportedRow() (row Row, err error) {
 	if s.Count() == 0 || line.Count != nil && *line.Count != s.Count() {
 		return row, fmt.Errorf("sketch has %d values, but must be non-empty and match the line's count", s.Count())
 	}
-	return Row{Line: r.splitter.lineNumber, Unix: start.Unix(), Node: line.Node, Stored: &Stored{string(metric), window.Width(width / time.Second), s}}, nil
+	return Row{Line: r.splitter.lineNumber, Unix: start.Unix(), Node: line.Node, Exported: &Exported{string(metric), window.Width(width / time.Second), s}}, nil
 }

@@ -126,9 +126,9 @@ func (l *columnLayout) quoteName(i int) string {
 // describeColumn returns a phrase that identifies column i in a message.
 func (l *columnLayout) describeColumn(i int) string { return "the column " + l.quoteName(i) }
 
-// Form returns a one-line description of the detected format. It is complete only after all rows
+// DescribeFormat returns a one-line description of the detected format. It is complete only after all rows
 // have been read.
-func (r *Reader) Form() string {
+func (r *Reader) DescribeFormat() string {
 	f := r.format
 	f.columnLayout = r.firstHeader.columnLayout
 	var b strings.Builder

@@ -9,17 +9,17 @@ func isFormula(s string) bool {
 	return s != "" && strings.IndexByte("=+-@", s[0]) >= 0
 }
 
-// SheetText escapes s so that a spreadsheet displays it instead of running it as a formula. It
+// EscapeFormula escapes s so that a spreadsheet displays it instead of running it as a formula. It
 // prefixes an apostrophe if s starts like a formula.
-func SheetText(s string) string {
+func EscapeFormula(s string) string {
 	if isFormula(s) {
 		return "'" + s
 	}
 	return s
 }
 
-// PlainText removes the apostrophe that SheetText added, if any.
-func PlainText(s string) string {
+// UnescapeFormula removes the apostrophe that EscapeFormula added, if any.
+func UnescapeFormula(s string) string {
 	if strings.HasPrefix(s, "'") && isFormula(s) {
 		return s[1:]
 	}

@@ -113,7 +113,7 @@ func TestRead_EveryFormatGivesSameRows(t *testing.T) {
 			if comma {
 				number = strings.ReplaceAll(number, ".", ",")
 			}
-			write(map[string]string{"time": times[spelling](at), "node": SheetText(id), "value": number, "comment": pick(t, "comment", []string{"", "x", "a" + newline + "b"})})
+			write(map[string]string{"time": times[spelling](at), "node": EscapeFormula(id), "value": number, "comment": pick(t, "comment", []string{"", "x", "a" + newline + "b"})})
 		}
 		o := Options{}
 		if _, ok := timeFormatDescriptions[spelling]; ok {
@@ -171,12 +171,12 @@ func FuzzRead(f *testing.F) {
 			var rows []string
 			for {
 				row, err := r.Read()
-				if refused := (*RefusedRow)(nil); errors.As(err, &refused) {
+				if refused := (*RejectedRow)(nil); errors.As(err, &refused) {
 					rows = append(rows, refused.Error())
 					continue
 				}
 				if err != nil {
-					return append(append(rows, err.Error(), r.Form(), file.Top()), r.Warnings()...)
+					return append(append(rows, err.Error(), r.DescribeFormat(), file.RejectedFileHeader()), r.Warnings()...)
 				}
 				if window.CheckNode(row.Node) != nil || row.Unix < window.MinTime || row.Unix >= window.MaxTime || row.Line < 1 {
 					t.Fatalf("%q gives the row %+v", content, row)

@@ -77,14 +77,14 @@ func (r *Reader) Close() error { return r.decodedText.Close() }
 func (r *Reader) Unterminated() bool { return r.splitter.isUnterminated }
 
 // Read returns the next row, or io.EOF after the last one. For an invalid row the error is a
-// *RefusedRow, and reading can continue. For a row with two interpretations it is an
+// *RejectedRow, and reading can continue. For a row with two interpretations it is an
 // *AmbiguousError.
 func (r *Reader) Read() (Row, error) {
 	row, err := r.readRow()
 	if err == nil {
 		return row, nil
 	}
-	if refused, ok := errors.AsType[*RefusedRow](err); ok && r.lastRejectedHeader != r.format.headerText && r.headerErr == nil {
+	if refused, ok := errors.AsType[*RejectedRow](err); ok && r.lastRejectedHeader != r.format.headerText && r.headerErr == nil {
 		refused.Header, r.lastRejectedHeader = r.format.headerText, r.format.headerText
 	}
 	if mixed, ok := errors.AsType[*mixedMeasurementsError](err); ok {
@@ -346,7 +346,7 @@ func (r *Reader) parseWideRow(row Row, cells []string) (err error) {
 // normaliseName trims a node name or label value and converts it to Unicode normal form NFC. It
 // rejects invalid UTF-8.
 func normaliseName(s string) (string, error) {
-	s = PlainText(strings.TrimSpace(strings.TrimRight(s, "\x00 ")))
+	s = UnescapeFormula(strings.TrimSpace(strings.TrimRight(s, "\x00 ")))
 	if isASCII(s) {
 		return s, nil
 	}

@@ -45,9 +45,9 @@ type rejectedFileNotes struct {
 	flagValues       url.Values
 }
 
-// Top returns the first lines for a file of rows rejected from f: the format notes, and the header
+// RejectedFileHeader returns the first lines for a file of rows rejected from f: the format notes, and the header
 // if there is one.
-func (f *File) Top() string {
+func (f *File) RejectedFileHeader() string {
 	top := unitNotePrefix + cmp.Or(f.format.numberParser.cellUnit, noUnit) + "\n"
 	if !f.format.hasSketches {
 		top += readNotePrefix + f.format.encodeRejectedFileNotes() + "\n"

@@ -21,10 +21,10 @@ func rejectedFile(t rapid.TB, text string, o Options) string {
 	defer f.Close()
 	r := must(f.Rows(io.Discard))
 	defer r.Close()
-	rejected := "\ufeff" + f.Top()
+	rejected := "\ufeff" + f.RejectedFileHeader()
 	for {
 		_, err := r.Read()
-		if refused, ok := errors.AsType[*RefusedRow](err); ok {
+		if refused, ok := errors.AsType[*RejectedRow](err); ok {
 			if refused.Header != "" {
 				rejected += refused.Header + "\n"
 			}

@@ -117,7 +117,7 @@ func (r *rowSplitter) consume(n, width int) {
 	}
 }
 
-// readRow reads the next row into lineNumber, text and cells. It returns a *RefusedRow if the row
+// readRow reads the next row into lineNumber, text and cells. It returns a *RejectedRow if the row
 // cannot be split, an *AmbiguousError if its quoting is ambiguous, and io.EOF at the end. After any
 // other error, the rest of the file is unreadable.
 func (r *rowSplitter) readRow() error {
@@ -248,7 +248,7 @@ func (r *rowSplitter) splitIgnoringQuotes() bool {
 }
 
 func (r *rowSplitter) rejectRow(err error) error {
-	return &RefusedRow{Line: r.lineNumber, Text: r.text, Err: err}
+	return &RejectedRow{Line: r.lineNumber, Text: r.text, Err: err}
 }
 
 // skipLongLine discards a line that exceeds maxRowBytes, and returns the error that rejects it.

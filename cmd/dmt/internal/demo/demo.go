@@ -139,7 +139,7 @@ func (d *demo) start(ctx context.Context) error {
 	}
 	d.fleet.createRecorders(d.client)
 	d.screen.printf("%d members on %s; %s nodes; seed %d\nOpen page: http://%s/metric?metric=%s\n\n", len(d.servers), d.addrs[0],
-		cli.Grouped(uint64(d.args.nodeCount)), d.args.seed, d.addrs[0], metric)
+		cli.WithThousands(uint64(d.args.nodeCount)), d.args.seed, d.addrs[0], metric)
 	return nil
 }
 
@@ -336,8 +336,8 @@ func valueCountOnMember(ctx context.Context, addr string) (n uint64, err error) 
 
 func (d *demo) printSummary(buckets uint64) {
 	s := d.client.Stats()
-	d.screen.printf("\n%s values of %s nodes, counted once on each of %d members\n", cli.Grouped(s.Values), cli.Grouped(uint64(d.args.nodeCount)), len(d.addrs))
+	d.screen.printf("\n%s values of %s nodes, counted once on each of %d members\n", cli.WithThousands(s.Values), cli.WithThousands(uint64(d.args.nodeCount)), len(d.addrs))
 	d.screen.printf("%d medians compared, %d inside their interval; the worst estimate was off by %.3f %%\n", d.comparisonCount, d.comparisonCount-d.outsideIntervalCount, 100*d.maxRelativeError)
 	d.screen.printf("sent %s in %s sketches, raw values would be %s: %d against %d bytes per node and bucket\n",
-		cli.Size(int64(s.BytesSent)), cli.Grouped(s.Sketches), cli.Size(int64(s.RawBytes)), s.BytesSent/buckets, s.RawBytes/buckets)
+		cli.Size(int64(s.BytesSent)), cli.WithThousands(s.Sketches), cli.Size(int64(s.RawBytes)), s.BytesSent/buckets, s.RawBytes/buckets)
 }

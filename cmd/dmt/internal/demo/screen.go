@@ -34,7 +34,7 @@ func (s *screen) drawProgress(elapsed time.Duration, values uint64) {
 	}
 	s.lastDrawnAt = time.Now()
 	// write errors are ignored, as in printf
-	_, _ = fmt.Fprintf(s.w, "\r\x1b[K%6.1f s  %12s  streaming", elapsed.Seconds(), cli.Grouped(values))
+	_, _ = fmt.Fprintf(s.w, "\r\x1b[K%6.1f s  %12s  streaming", elapsed.Seconds(), cli.WithThousands(values))
 }
 
 func (s *screen) printHeader() {
@@ -48,5 +48,5 @@ func (s *screen) row(elapsed time.Duration, count uint64, e sketch.Estimate, exa
 	}
 	interval := fmt.Sprintf("[%.2f, %.2f]", e.Lower.Float64(), e.Upper.Float64())
 	s.printf("%6.1f s  %12s  %10.2f  %-21s  %10.1f  %-6s  %d sent, %d raw\n",
-		elapsed.Seconds(), cli.Grouped(count), e.Float64(), interval, exact.Float64(), verdict, sent, raw)
+		elapsed.Seconds(), cli.WithThousands(count), e.Float64(), interval, exact.Float64(), verdict, sent, raw)
 }

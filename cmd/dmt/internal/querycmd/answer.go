@@ -15,9 +15,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// Note prints the notes and warnings for a result: time zone, missing nodes, quarantines, unmatched
+// PrintNotes prints the notes and warnings for a result: time zone, missing nodes, quarantines, unmatched
 // nodes and mixed units.
-func Note(to io.Writer, o *cli.Output, answer window.Answer) {
+func PrintNotes(to io.Writer, o *cli.Output, answer window.Answer) {
 	o.NoteZone(to, answer)
 	for _, note := range []string{missingNodesNote(o, answer), quarantineNote(o, answer.Quarantines)} {
 		if note != "" {
@@ -68,7 +68,7 @@ func Table(o *cli.Output, answer window.Answer) cli.Table {
 // OpenBound is the text in the "bound" column for an interval with an open end.
 const OpenBound = "open"
 
-// Bound formats the certified relative error of e, as cli.Relative does. In a table, it includes
+// Bound formats the certified relative error of e, as cli.RelativeError does. In a table, it includes
 // the rounding of the displayed value.
 func Bound(o *cli.Output, e window.QuantileEstimate) string {
 	if e.OpenBelow || e.OpenAbove {
@@ -78,7 +78,7 @@ func Bound(o *cli.Output, e window.QuantileEstimate) string {
 	if shown, err := sketch.ParseNumber(o.Estimate(e.Estimate)[0]); err == nil && o.Format == "table" {
 		bound = e.ErrorOf(shown)
 	}
-	return cli.Relative(o, bound, e.Exact)
+	return cli.RelativeError(o, bound, e.Exact)
 }
 
 // quarantineNote returns a note that quarantines may affect the result. It is empty if there are no
@@ -124,7 +124,7 @@ func missingNodesNote(o *cli.Output, answer window.Answer) string {
 	if rest := c.Missing - len(named); rest > 0 {
 		fmt.Fprintf(&b, " and %d more", rest)
 	}
-	with := fmt.Sprintf("with as many values as before (%s)", cli.Grouped(c.Estimated))
+	with := fmt.Sprintf("with as many values as before (%s)", cli.WithThousands(c.Estimated))
 	if answer.Vote == window.PerNode {
 		with = "with one vote each"
 	}

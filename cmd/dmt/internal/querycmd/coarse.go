@@ -27,29 +27,29 @@ func (n *CoarseNotes) Write(to io.Writer, o *cli.Output) {
 	if n.hasInexactExtremes && o.Format == "csv" {
 		cli.Say(to, "min and max are only bounds in some or all rows; --json shows which")
 	}
-	Explain(to, o, &n.widths)
+	ExplainWideIntervals(to, o, &n.widths)
 }
 
-// Explain prints one line about wide intervals, if there are any. It prints nothing for JSON
+// ExplainWideIntervals prints one line about wide intervals, if there are any. It prints nothing for JSON
 // output, which has fields for this.
-func Explain(to io.Writer, o *cli.Output, w *display.Widths) {
+func ExplainWideIntervals(to io.Writer, o *cli.Output, w *display.Widths) {
 	if w.Wide() && o.Format != "json" {
 		cli.Say(to, "%s", w.Line())
 	}
 }
 
-// ExplainCounts calls Explain for output that shows only counts or bins.
+// ExplainCounts calls ExplainWideIntervals for output that shows only counts or bins.
 func ExplainCounts(to io.Writer, o *cli.Output, answer window.Answer) {
 	var w display.Widths
 	w.AddCounts(answer.Results)
-	Explain(to, o, &w)
+	ExplainWideIntervals(to, o, &w)
 }
 
-// ExplainQuantiles calls Explain for the quantiles of the given query results.
+// ExplainQuantiles calls ExplainWideIntervals for the quantiles of the given query results.
 func ExplainQuantiles(to io.Writer, o *cli.Output, answers ...window.Answer) {
 	var w display.Widths
 	for _, a := range answers {
 		w.AddResults(a.Results)
 	}
-	Explain(to, o, &w)
+	ExplainWideIntervals(to, o, &w)
 }

@@ -44,7 +44,7 @@ type Picture struct {
 func (p *Picture) Flags(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringVar(&p.Save, "save", "", "write an image to this `file` (.svg or .png), or SVG to stdout with -")
-	cli.Renamed(cmd, "out", "save")
+	cli.AliasFlag(cmd, "out", "save")
 	cli.ChoiceVar(cmd, &p.Scale, "scale", "scale of the value axis", "auto", "linear", "log")
 	f.IntVar(&p.width, "width", 0, "width in columns (default: the terminal's, or 80), or in SVG pixels (default 900; doubled for PNG)")
 	height := "image height in SVG pixels (default 360)"

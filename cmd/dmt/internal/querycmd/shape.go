@@ -33,7 +33,7 @@ func addCountAndStatRows(t *cli.Table, o *cli.Output, r window.Result, head []st
 		line(RangeName(c.Range), strconv.FormatUint(c.Value, 10), strconv.FormatUint(c.Lower, 10), strconv.FormatUint(c.Upper, 10), formatShare(o, c.Ranks, r.Count))
 	}
 	for _, s := range r.Stats {
-		bound := cli.Relative(o, s.MaxRelativeError, s.Exact)
+		bound := cli.RelativeError(o, s.MaxRelativeError, s.Exact)
 		if r.Resolutions != nil && (s.Lower.Infinite() != 0 || s.Upper.Infinite() != 0) {
 			bound = OpenBound // without coarse values, an infinite end is an overflow
 		}

@@ -12,8 +12,8 @@ import (
 // additions can cause.
 const relativeTolerance = 1e-9
 
-// Answer is a successful response to a Query, reduced to its numbers.
-type Answer struct {
+// Result is a successful response to a Query, reduced to its numbers.
+type Result struct {
 	// Summary is a one-line description of the response.
 	Summary string
 
@@ -41,7 +41,7 @@ type resultSeries struct {
 }
 
 // ParseAnswer decodes the body of a response with status 200.
-func ParseAnswer(body []byte) (*Answer, error) {
+func ParseAnswer(body []byte) (*Result, error) {
 	var response struct {
 		Data     json.RawMessage
 		Warnings []string
@@ -49,7 +49,7 @@ func ParseAnswer(body []byte) (*Answer, error) {
 	if err := json.Unmarshal(body, &response); err != nil {
 		return nil, fmt.Errorf("decode response: %w", err)
 	}
-	a := &Answer{numberByKey: map[numberKey]float64{}}
+	a := &Result{numberByKey: map[numberKey]float64{}}
 	read := a.readSeries
 	if strings.HasPrefix(string(response.Data), "[") {
 		read = a.readLabelValues
@@ -63,7 +63,7 @@ func ParseAnswer(body []byte) (*Answer, error) {
 	return a, nil
 }
 
-func (a *Answer) readLabelValues(data []byte) error {
+func (a *Result) readLabelValues(data []byte) error {
 	var values []string
 	if err := json.Unmarshal(data, &values); err != nil {
 		return err
@@ -75,7 +75,7 @@ func (a *Answer) readLabelValues(data []byte) error {
 	return nil
 }
 
-func (a *Answer) readSeries(data []byte) error {
+func (a *Result) readSeries(data []byte) error {
 	var d struct{ Result []resultSeries }
 	if err := json.Unmarshal(data, &d); err != nil {
 		return err
@@ -106,7 +106,7 @@ func (a *Answer) readSeries(data []byte) error {
 }
 
 // readSample stores a number or a histogram, and returns the number or the histogram's count.
-func (a *Answer) readSample(at numberKey, value json.RawMessage) (float64, error) {
+func (a *Result) readSample(at numberKey, value json.RawMessage) (float64, error) {
 	if !strings.HasPrefix(string(value), "{") {
 		return a.readNumber(at, "", value)
 	}
@@ -128,7 +128,7 @@ func (a *Answer) readSample(at numberKey, value json.RawMessage) (float64, error
 	return a.readNumber(at, "count", h.Count)
 }
 
-func (a *Answer) readNumber(at numberKey, part string, quoted json.RawMessage) (float64, error) {
+func (a *Result) readNumber(at numberKey, part string, quoted json.RawMessage) (float64, error) {
 	at.histogramPart = part
 	v, err := strconv.ParseFloat(strings.Trim(string(quoted), `"`), 64)
 	a.numberByKey[at] = v
@@ -137,7 +137,7 @@ func (a *Answer) readNumber(at numberKey, part string, quoted json.RawMessage) (
 
 // Diff describes how two results differ, and returns "" if they agree. It ignores warnings,
 // rounding errors and the order of the series.
-func (a *Answer) Diff(b *Answer) string {
+func (a *Result) Diff(b *Result) string {
 	var shared, unequal int
 	var worst float64
 	var worstAt numberKey

@@ -108,7 +108,7 @@ func TestEncoder_AgreesWithTheTestEncoder(t *testing.T) {
 }
 
 func TestAnswer_SummaryAndDiff(t *testing.T) {
-	parse := func(data string) *Answer {
+	parse := func(data string) *Result {
 		t.Helper()
 		a, err := ParseAnswer([]byte(`{"data":` + data + `}`))
 		if err != nil {

@@ -23,8 +23,8 @@ func (w *slowWriter) Write(p []byte) (int, error) {
 
 func TestOutbox_WaitsOnlyWhenItIsFull(t *testing.T) {
 	w := &slowWriter{unblock: make(chan struct{})}
-	o := NewOutbox(w)
-	part := bytes.Repeat([]byte("0123456789abcdef"), outboxBytes/64)
+	o := NewAsyncWriter(w)
+	part := bytes.Repeat([]byte("0123456789abcdef"), asyncBufferBytes/64)
 	for range 4 { // each write is a quarter of the buffer, while the reader is blocked
 		if _, err := o.Write(part); err != nil {
 			t.Fatal(err)
@@ -38,7 +38,7 @@ func TestOutbox_WaitsOnlyWhenItIsFull(t *testing.T) {
 		t.Error("Write after Close succeeded")
 	}
 	broken := &slowWriter{unblock: w.unblock, err: errors.New("broken pipe")}
-	o = NewOutbox(broken)
+	o = NewAsyncWriter(broken)
 	var err error
 	for err == nil { // the error appears once the buffer is full, at the latest
 		_, err = o.Write(part)

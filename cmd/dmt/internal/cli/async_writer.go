@@ -6,13 +6,13 @@ import (
 	"sync"
 )
 
-// outboxBytes limits the output buffered for a slow reader, such as a pager, which would otherwise
+// asyncBufferBytes limits the output buffered for a slow reader, such as a pager, which would otherwise
 // make the member abort the query. It holds about 200,000 results.
-const outboxBytes = 32 << 20
+const asyncBufferBytes = 32 << 20
 
-// Outbox is an asynchronous writer that buffers up to outboxBytes. It must be closed; Close waits
+// AsyncWriter is an asynchronous writer that buffers up to asyncBufferBytes. It must be closed; Close waits
 // until everything is written.
-type Outbox struct {
+type AsyncWriter struct {
 	to         io.Writer
 	writerDone sync.WaitGroup
 
@@ -23,19 +23,19 @@ type Outbox struct {
 	err     error // first error from the underlying writer
 }
 
-// NewOutbox returns an Outbox that wraps the given writer.
-func NewOutbox(to io.Writer) *Outbox {
-	o := &Outbox{to: to}
+// NewAsyncWriter returns an AsyncWriter that wraps the given writer.
+func NewAsyncWriter(to io.Writer) *AsyncWriter {
+	o := &AsyncWriter{to: to}
 	o.changed.L = &o.mu
 	o.writerDone.Go(o.run)
 	return o
 }
 
 // Write queues p. It blocks only while the buffer is full.
-func (o *Outbox) Write(p []byte) (int, error) {
+func (o *AsyncWriter) Write(p []byte) (int, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for o.err == nil && !o.closed && len(o.pending) >= outboxBytes {
+	for o.err == nil && !o.closed && len(o.pending) >= asyncBufferBytes {
 		o.changed.Wait()
 	}
 	switch {
@@ -50,7 +50,7 @@ func (o *Outbox) Write(p []byte) (int, error) {
 }
 
 // Close waits until all queued data is written, and returns any write error.
-func (o *Outbox) Close() error {
+func (o *AsyncWriter) Close() error {
 	o.mu.Lock()
 	o.closed = true
 	o.changed.Broadcast()
@@ -59,7 +59,7 @@ func (o *Outbox) Close() error {
 	return o.err
 }
 
-func (o *Outbox) run() {
+func (o *AsyncWriter) run() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for o.err == nil {
