@@ -201,15 +201,15 @@ func TestDecode_IgnoresAndRejects(t *testing.T) {
 	f(writetest.Histogram(labels(), noon, wide), Kinds, "zero threshold")
 }
 
-func TestUnfold_ChecksTheLengthFirst(t *testing.T) {
+func TestDecompress_ChecksTheLengthFirst(t *testing.T) {
 	if _, err := Decompress(snappy.Encode(nil, make([]byte, 1001)), 1000); !errors.Is(err, intake.ErrTooLarge) {
 		t.Errorf("%v, want ErrTooLarge", err)
 	}
 	if _, err := Decompress([]byte{0xff, 0xff, 0xff, 0xff, 0x0f}, 1000); err == nil {
-		t.Error("Unfold accepted a length of 4 GB")
+		t.Error("Decompress accepted a length of 4 GB")
 	}
 	if _, err := Decompress([]byte("nonsense"), 1000); err == nil {
-		t.Error("Unfold accepted invalid input")
+		t.Error("Decompress accepted invalid input")
 	}
 }
 

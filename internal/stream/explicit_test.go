@@ -317,7 +317,7 @@ func TestCumulative_AnyLayoutsCountOnceWithinTheirIntervals(t *testing.T) {
 	})
 }
 
-func TestRegain_ComparesAcrossLayouts(t *testing.T) {
+func TestSalvage_ComparesAcrossLayouts(t *testing.T) {
 	checkpoint := func(points ...Point) (checkpoint []byte) {
 		for _, p := range points {
 			_, checkpoint, _, _ = Next(checkpoint, p, noon)
@@ -330,7 +330,7 @@ func TestRegain_ComparesAcrossLayouts(t *testing.T) {
 		f := func(checkpoint []byte, want Verdict) {
 			t.Helper()
 			if _, got, err := Salvage(checkpoint, from, to); got != want || err != nil {
-				t.Errorf("Regain(%x, %x, %x) = %v, %v, want %v", checkpoint, from, to, got, err, want)
+				t.Errorf("Salvage(%x, %x, %x) = %v, %v, want %v", checkpoint, from, to, got, err, want)
 			}
 		}
 		f(checkpoint(first), Counted)

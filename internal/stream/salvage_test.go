@@ -57,7 +57,7 @@ func (l *valueLedger) send(t *rapid.T, p Point, process int, total uint64) {
 // The cluster is restored to an older state, and the senders continue. After salvage, each value of
 // the lost log is either counted once or reported as a conflict, whichever points arrive before or
 // after the salvage.
-func TestRegain_CountsOnce(t *testing.T) {
+func TestSalvage_CountsOnce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		kind := rapid.SampledFrom([]string{"delta", "cumulative", "scraped"}).Draw(t, "kind")
 		explicit := rapid.Bool().Draw(t, "explicit")
@@ -134,7 +134,7 @@ func TestRegain_CountsOnce(t *testing.T) {
 }
 
 // The typical cases of salvage, in which a stopped member has writes that the cluster lacks.
-func TestRegain_Verdicts(t *testing.T) {
+func TestSalvage_Verdicts(t *testing.T) {
 	delta := func(start, end float64) Point {
 		return Point{Start: at(start), At: at(end), Histogram: withBinCounts(1)}
 	}

@@ -55,7 +55,7 @@ func wordProtocol(now time.Time) Protocol {
 type wordReport []string
 
 func (r *wordReport) Reject(_ intake.Point, why *intake.Rejection) { *r = append(*r, why.Reason) }
-func (r *wordReport) Rejections() intake.RejectionSummaries             { return nil }
+func (r *wordReport) Rejections() intake.RejectionSummaries        { return nil }
 func (r *wordReport) Finish() []byte                               { return []byte(strings.Join(*r, " ")) }
 func (r *wordReport) RecordVerdict(_ intake.Point, v stream.Verdict, err error) {
 	if err != nil {

@@ -21,7 +21,7 @@ func (w *slowWriter) Write(p []byte) (int, error) {
 	return w.Buffer.Write(p)
 }
 
-func TestOutbox_WaitsOnlyWhenItIsFull(t *testing.T) {
+func TestAsyncWriter_WaitsOnlyWhenItIsFull(t *testing.T) {
 	w := &slowWriter{unblock: make(chan struct{})}
 	o := NewAsyncWriter(w)
 	part := bytes.Repeat([]byte("0123456789abcdef"), asyncBufferBytes/64)
