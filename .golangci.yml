@@ -18,7 +18,7 @@ linters:
     - usestdlibvars
   settings:
     errcheck:
-      # Dropping an error is allowed only where the line says "_ =", and why.
+      # An error may be ignored only with "_ =" and a comment that gives the reason.
       exclude-functions:
         - fmt.Fprint(*strings.Builder)
         - fmt.Fprintf(*strings.Builder)
@@ -49,8 +49,8 @@ linters:
   exclusions:
     generated: strict
     rules:
-      # A test fails by what it checks, not by an unchecked Close, and knows
-      # when an error is not wrapped.
+      # Tests may ignore the error of Close, and may compare errors that are
+      # known not to be wrapped.
       - path: _test\.go
         linters: [errcheck, bodyclose, errorlint]
 

@@ -1,5 +1,5 @@
 #!/bin/sh
-# The units run as the user dmt. Nothing is started: a member needs its settings first.
+# The units run as the user dmt. They are not started, because a member must be configured first.
 set -e
 if command -v systemd-sysusers >/dev/null; then
 	systemd-sysusers dmt.conf

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Nothing goes on without its binary, or is tried at the next start of the machine. An
-# upgrade stops nothing: members are restarted one after the other.
+# Stop and disable the units when the package is removed. An upgrade leaves them running,
+# because members must be restarted one at a time.
 set -e
 if [ "$1" = remove ] && [ -d /run/systemd/system ]; then
 	systemctl disable --now dmt.service dmt-agent.service || true

@@ -5,7 +5,7 @@ FROM golang:1.26.8 AS build
 WORKDIR /src
 COPY go.mod go.sum ./
 RUN go mod download
-# With .git, from which the binary has its version.
+# Includes .git, from which the build derives the version.
 COPY . .
 RUN CGO_ENABLED=0 go build -trimpath -o /out/dmt ./cmd/dmt && mkdir /out/data
 
@@ -14,11 +14,11 @@ COPY --from=build /out/dmt /usr/local/bin/dmt
 COPY --from=build --chown=65532:65532 /out/data /data
 ENV PATH=/usr/local/bin
 USER 65532:65532
-# Where "dmt serve" makes its directory dmt-data.
+# "dmt serve" creates its data directory, dmt-data, here.
 WORKDIR /data
 VOLUME /data
 EXPOSE 7171
-# It succeeds as long as the member answers, also without a leader.
+# The check succeeds as long as the member responds, even without a leader.
 HEALTHCHECK --start-period=60s CMD ["dmt", "members", "--addr", "127.0.0.1:7171", "--timeout", "10s"]
 ENTRYPOINT ["dmt"]
 CMD ["serve"]

@@ -8,13 +8,13 @@ groups:
     interval: 1m
     rules:
       - uid: dmt-alarm
-        title: A dmt cluster raises an alarm
+        title: A dmt cluster has an active alarm
         condition: B
         for: 1m
         noDataState: NoData
         execErrState: Error
         annotations:
-          summary: "{{ .Labels.alarm }}: docs/operating.md says what to do."
+          summary: "{{ .Labels.alarm }}: see docs/operating.md for the remedy."
         data:
           - refId: A
             datasourceUid: prometheus
@@ -32,13 +32,13 @@ groups:
               conditions:
                 - evaluator: {type: gt, params: [0]}
       - uid: dmt-leader
-        title: A dmt member knows no leader
+        title: A dmt member has no leader
         condition: B
         for: 1m
         noDataState: NoData
         execErrState: Error
         annotations:
-          summary: "{{ .Labels.instance }} knows no leader: more than half of the members have to run."
+          summary: "{{ .Labels.instance }} has no leader: a majority of the members must be running."
         data:
           - refId: A
             datasourceUid: prometheus
@@ -80,13 +80,13 @@ groups:
               conditions:
                 - evaluator: {type: gt, params: [0]}
       - uid: dmt-elections
-        title: Leaders of a dmt cluster do not last
+        title: A dmt cluster has frequent elections
         condition: B
         for: 5m
         noDataState: NoData
         execErrState: Error
         annotations:
-          summary: "Look at disks, network and CPU of the members."
+          summary: "Check the members' disks, network and CPU."
         data:
           - refId: A
             datasourceUid: prometheus
@@ -104,7 +104,7 @@ groups:
               conditions:
                 - evaluator: {type: gt, params: [0]}
       - uid: dmt-disk
-        title: A dmt member runs out of disk
+        title: A dmt member is low on disk space
         condition: B
         for: 5m
         noDataState: NoData
@@ -134,7 +134,7 @@ groups:
         noDataState: OK
         execErrState: Error
         annotations:
-          summary: "Writes by {{ .Labels.protocol }} are rejected with {{ .Labels.reason }}. The log of the member names a sender."
+          summary: "{{ .Labels.protocol }} writes are rejected with reason {{ .Labels.reason }}. The member's log names a sender."
         data:
           - refId: A
             datasourceUid: prometheus

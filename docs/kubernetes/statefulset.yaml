@@ -81,7 +81,7 @@ spec:
           ports:
             - name: https
               containerPort: 7171
-          # A member may migrate or compact its file before it answers. This allows an hour.
+          # A member may migrate or compact its file before it responds. This allows an hour.
           startupProbe:
             httpGet: {scheme: HTTPS, port: https, path: /healthz}
             periodSeconds: 5

@@ -1,11 +1,11 @@
 #!/bin/sh
-# Writes the Go code of dmt/v1/tracker.proto.
+# Generates the Go code for dmt/v1/tracker.proto.
 #
 #   generate.sh [DIR]
 #
-# DIR is where the tree dmt/v1/... goes; by default, this directory. The plugins
-# are pinned in .ci/tools/go.mod. The files name their protoc, so only the one
-# release below gives the same bytes.
+# The tree dmt/v1/... is written to DIR, by default this directory. The plugins
+# are pinned in .ci/tools/go.mod. The files record the version of protoc, so
+# only the version below gives the same bytes.
 set -eu
 
 api=$(cd "$(dirname "$0")" && pwd)
