@@ -72,7 +72,7 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 		return err
 	}
 	_, one := sel.Metric()
-	if !one { // validate the other flags once, using the metric name
+	if !one { // Validate the other flags once, with the bare metric name in place of the selector.
 		r.Metric = sel.Name()
 	}
 	r.WholeMetric = clearNodesIfAll(r) && r.GetLast() == "" && r.GetFrom() == "" && r.GetTo() == ""
@@ -208,8 +208,9 @@ func addDeleteResult(sum, done *client.Deleted, first bool) {
 	sum.Matches = mergeNodeMatches(sum.Matches, done.Matches)
 }
 
-// mergeNodeMatches merges the node match reports of two metrics. An unmatched name is kept only if it
-// is unmatched in both. A pattern's count is a lower bound if a list of names was truncated.
+// mergeNodeMatches combines the reports of which nodes each --node argument matched in two metrics.
+// A node name is reported as unmatched only if it matched in neither metric. The count of a
+// pattern's matches is a lower bound if a list of names was truncated.
 func mergeNodeMatches(a, b []window.NodeMatch) (merged []window.NodeMatch) {
 	for _, m := range a {
 		i := slices.IndexFunc(b, func(o window.NodeMatch) bool { return o.Text == m.Text })
@@ -226,9 +227,9 @@ func mergeNodeMatches(a, b []window.NodeMatch) (merged []window.NodeMatch) {
 	return merged
 }
 
-// metricsToDelete returns the metrics that match sel, each written so that deleting it affects
-// nothing outside sel. This matters from cluster format 2 on, where a delete also covers metrics
-// with additional resource labels.
+// metricsToDelete returns the metrics that match sel. From cluster format 2 on, deleting a metric
+// also deletes its variants with more resource labels. So each returned metric carries enough
+// labels that its delete affects no metric outside sel.
 func metricsToDelete(ctx context.Context, c *client.Client, sel window.Selector, d client.Deletion) ([]window.Metric, error) {
 	if d.NodeSyntax == window.AutoNodes && slices.ContainsFunc(d.Nodes, window.AmbiguousNode) {
 		// Reject a malformed pattern once, even if sel matches no metric.

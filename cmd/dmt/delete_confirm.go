@@ -40,7 +40,8 @@ func (c *confirmFlags) confirm(ctx context.Context, s cli.Streams, a *cli.Reques
 	case len(d.Nodes) > 0:
 		matches, err := matchNodes(ctx, a, d)
 		refused, ok := errors.AsType[*client.RefusedError](err)
-		// no --node value is ambiguous, so the preview is optional
+		// A member that is too old to list the matching nodes can still run the command, unless a
+		// --node argument is ambiguous.
 		if ok && refused.Reason == api.ReasonMemberTooOld && refused.Field == "" {
 			cli.Say(s.Err, "warning: %s", refused.Message)
 		} else if err != nil {

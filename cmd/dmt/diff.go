@@ -22,7 +22,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// diffArgs holds the flags of "dmt diff". Both sides are stored as API requests.
+// diffArgs holds the flags of "dmt diff". The current query and the base query are stored as API
+// requests.
 type diffArgs struct {
 	cli.RequestFlags
 	current, base             dmtv1.QueryRequest
@@ -112,8 +113,9 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 	})
 }
 
-// baseQueryError attributes a query error to the base side. A malformed pattern is reported here, and
-// not during flag parsing, because only the cluster can tell whether it is a node's name.
+// baseQueryError marks an error as coming from the base query of "dmt diff". A malformed
+// --base-node pattern is reported here, and not during flag parsing, because only the cluster can
+// tell whether the text is a node's name.
 func baseQueryError(err error) error {
 	refused, ok := errors.AsType[*client.RefusedError](err)
 	if !ok || refused.Reason != window.ReasonBadGlob {

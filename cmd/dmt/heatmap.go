@@ -92,9 +92,9 @@ func runHeatmap(ctx context.Context, s cli.Streams, a *heatmapArgs) error {
 	})
 }
 
-// querySteps first queries the whole window to choose the bin edges and the start, and then queries
-// each step with those. Values that arrive between the two queries are still counted, at worst
-// outside the edges.
+// querySteps runs the two queries of a heat map. The first covers the whole window, and determines
+// the bin edges and the start of the data. The second returns one histogram per step, with those
+// edges. Values that arrive between the two queries are still counted, at worst outside the edges.
 func (a *heatmapArgs) querySteps(ctx context.Context, c *client.Client, q window.Query) (window.Answer, window.Width, error) {
 	whole := q
 	whole.Step = 0

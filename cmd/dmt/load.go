@@ -4,9 +4,13 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
+	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -161,7 +165,7 @@ type loader struct {
 	args    *loadArgs
 	streams cli.Streams
 	metric  string
-	files   []*loadFile // in command-line order
+	files   []*loadFile // input files in command-line order
 	client  *client.Client
 
 	rowsRead        uint64 // rows read, including invalid ones
@@ -176,14 +180,15 @@ type loadFile struct {
 	name string
 
 	rowCount, invalidRowCount int
-	contentID                 [16]byte   // hash of the metric and all rows
-	contentIDsPerBlock        [][16]byte // content hashes of the first blockRows, 2*blockRows, ... rows
-	contentIDWithoutLastRow   [16]byte   // content hash without the last row, set if that row has no newline
-	overlapSample             overlapSample
-	earliestTime, latestTime  int64
-	expiredRowCount           int // number of rows older than the retention cutoff
-	rejects                   *rejectsFile
-	rejectsErr                error // error from creating the file of rejected rows
+	contentID                 [16]byte // hash of the metric and all rows
+	// content hashes of the first blockRows rows, the first 2*blockRows rows, and so on
+	contentIDsPerBlock       [][16]byte
+	contentIDWithoutLastRow  [16]byte // content hash without the last row, set if that row has no newline
+	overlapSample            overlapSample
+	earliestTime, latestTime int64
+	expiredRowCount          int // number of rows older than the retention cutoff
+	rejects                  *rejectsFile
+	rejectsErr               error // error from creating the file of rejected rows
 }
 
 // openFiles opens all files and detects their formats, before anything is sent.
@@ -285,4 +290,63 @@ func (l *loader) fetchTiers(ctx context.Context) (window.Tiers, error) {
 
 func (l *loader) printNote(format string, args ...any) {
 	cli.Say(l.streams.Err, format, args...)
+}
+
+// printSummary prints the numbers of rows read, ingested, skipped and rejected.
+func (l *loader) printSummary() error {
+	st := l.stats
+	if l.args.Format == "json" {
+		return json.NewEncoder(l.streams.Out).Encode(loadResult{
+			Rows: l.rowsRead, Values: st.Counted, Broken: l.invalidRowCount, Refused: st.Refused,
+			Sketches: st.Sketches, Batches: st.Batches, BytesSent: l.sentBytes, BytesRaw: 8 * st.Counted, Known: st.Known,
+		})
+	}
+	count := func(n uint64) string { return strconv.FormatUint(n, 10) }
+	amount := count
+	if l.args.Format == "table" {
+		count = cli.WithThousands
+		amount = func(n uint64) string { return cli.Size(int64(n)) }
+	}
+	t := cli.Table{Header: []string{"field", "value"}}
+	t.Add("rows", count(l.rowsRead))
+	t.Add("values", count(st.Counted))
+	if st.Known > 0 {
+		t.Add("loaded_before", count(st.Known))
+	}
+	t.Add("broken", count(l.invalidRowCount))
+	for _, reason := range slices.Sorted(maps.Keys(st.Refused)) {
+		t.Add("refused "+reason, count(st.Refused[reason]))
+	}
+	t.Add("sketches", count(st.Sketches))
+	t.Add("batches", count(st.Batches))
+	t.Add("bytes_sent", amount(l.sentBytes))
+	t.Add("bytes_raw", amount(8*st.Counted))
+	if l.args.Format == "table" {
+		return t.WriteFields(l.streams)
+	}
+	return t.WriteCSV(l.streams.Out)
+}
+
+// loadResult is the JSON summary of a load. Counts are strings, as in all JSON output.
+type loadResult struct {
+	Rows      uint64     `json:"rows,string"`
+	Values    uint64     `json:"values,string"`
+	Broken    uint64     `json:"broken,string"`
+	Refused   cli.Counts `json:"refused"`
+	Sketches  uint64     `json:"sketches,string"`
+	Batches   uint64     `json:"batches,string"`
+	BytesSent uint64     `json:"bytes_sent,string"`
+	BytesRaw  uint64     `json:"bytes_raw,string"`
+	Known     uint64     `json:"loaded_before,string"`
+}
+
+// exitError returns an error with the right exit code if any row was invalid or rejected.
+func (l *loader) exitError() error {
+	if l.invalidRowCount > 0 {
+		return cli.Failuref("skipped %d of %d rows as invalid", l.invalidRowCount, l.rowsRead)
+	}
+	if refused := cli.Counts(l.stats.Refused).Total(); refused > 0 {
+		return &client.RefusedError{Reason: strings.Join(slices.Sorted(maps.Keys(l.stats.Refused)), ", "), Values: refused, Message: "all other rows were loaded"}
+	}
+	return nil
 }

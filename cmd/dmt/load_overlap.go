@@ -37,8 +37,9 @@ func (p *overlapSample) add(r datafile.Row) {
 	}
 }
 
-// checkForDuplicates returns a warning if the cluster has values that the probed rows may duplicate. This
-// is not an error, because data from two processes on one node also overlaps.
+// checkForDuplicates returns a warning if the cluster already has values in the sample's series and
+// time range, which the file's rows may duplicate. An overlap is not an error, because data from
+// two processes on one node also overlaps.
 func (l *loader) checkForDuplicates(ctx context.Context, f *loadFile, p overlapSample, tiers window.Tiers) string {
 	now := time.Now().Unix()
 	p.earliestTime = max(p.earliestTime, tiers.MaxPast(now))

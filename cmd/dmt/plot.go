@@ -78,7 +78,7 @@ func runPlot(ctx context.Context, s cli.Streams, a *plotArgs) error {
 			return err
 		}
 		series.Zone = q.Zone
-		// any other value yields plot.Auto
+		// A --scale other than linear or log selects plot.Auto.
 		scale := map[string]plot.Scale{"linear": plot.Linear, "log": plot.Log}[a.Scale]
 		o := plot.TerminalOptions{Scale: scale, Zone: a.output.Location(), Colour: s.OutTerminal && os.Getenv("NO_COLOR") == ""}
 		return a.Draw(s, series, o, fmt.Sprintf(": %s of %v", cli.Count(uint64(len(series.Points)), "point"), series.Step))

@@ -126,7 +126,8 @@ func (a *salvageArgs) resubmitMissing(ctx context.Context, s cli.Streams, found 
 		done, err = found.HandIn(ctx, cluster, raftfsm.HandInOptions{Keep: a.file, Progress: func(n uint64) {
 			a.progress.Say(a.dir, fmt.Sprintf("%s of %s batches resubmitted", cli.WithThousands(n), cli.WithThousands(r.Missing.Batches)))
 		}})
-		r.Unclear.Values, r.Unclear.Series = salvageSeriesOf(found.Unclear) // HandIn may have changed found.Unclear
+		// Resubmitting may have changed the list of undetermined values.
+		r.Unclear.Values, r.Unclear.Series = salvageSeriesOf(found.Unclear)
 		r.HandedIn = &salvageResubmitSummary{Batches: done.Batches, Values: done.Values, Refused: done.Refused}
 		if len(done.Refused) > 0 {
 			r.HandedIn.File = a.file

@@ -172,8 +172,8 @@ func abandonUnfinishedMembers(v *client.Verification, reason string) *client.Ver
 	return v
 }
 
-// copyVerdictToResponse copies the verdict and the member errors that abandon set in v into the API response,
-// for JSON output.
+// copyVerdictToResponse copies the verdict and the member errors of v into the API response, so
+// that JSON output includes the members that timed out.
 func copyVerdictToResponse(answer proto.Message, v *client.Verification) proto.Message {
 	r := answer.(*dmtv1.VerificationResponse)
 	r.Verdict = v.Verdict

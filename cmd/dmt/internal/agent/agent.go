@@ -146,7 +146,7 @@ func run(ctx context.Context, s cli.Streams, a *options) error {
 	if err != nil {
 		return errors.Join(fmt.Errorf("client: %w", err), closeSockets(sockets))
 	}
-	k := newSink(c.Recorder(a.node, client.RecorderOptions{FlushEvery: a.flushEvery}), a.maxSeries, logger)
+	k := newLineSink(c.Recorder(a.node, client.RecorderOptions{FlushEvery: a.flushEvery}), a.maxSeries, logger)
 	cli.Notify(logger, "READY=1")
 	err = a.readInputs(ctx, s, k, sockets)
 	cli.Notify(logger, "STOPPING=1")
@@ -176,7 +176,7 @@ func (a *options) readInputs(ctx context.Context, s cli.Streams, k *lineSink, so
 			}
 		})
 		if socket.drops != nil {
-			readers.Go(func() { socket.drops.watch(ctx) })
+			readers.Go(func() { socket.drops.checkDropsPeriodically(ctx) })
 		}
 	}
 	if a.readStdin {
@@ -191,7 +191,8 @@ func (a *options) readInputs(ctx context.Context, s cli.Streams, k *lineSink, so
 	err := announceSockets(s, sockets)
 	if err == nil {
 		<-ctx.Done()
-		var failure cli.Failure // any other cause is a signal or the end of stdin
+		// Only a Failure is an error: the context also ends on a signal or at the end of stdin.
+		var failure cli.Failure
 		if errors.As(context.Cause(ctx), &failure) {
 			err = failure
 		}

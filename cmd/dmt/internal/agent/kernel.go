@@ -34,10 +34,10 @@ const (
 type dropMonitor struct {
 	conn           datagramConn
 	log            *slog.Logger
-	requestedBytes int64 // requested receive buffer size, in bytes
+	requestedBytes int64
 	grantedBytes   int64
 
-	kernelDropCounter uint32 // last value of the kernel's drop counter, which wraps around
+	kernelDropCounter uint32 // last value read from the kernel; wraps around
 	droppedDatagrams  uint64
 	err               error // non-nil if the drop counter cannot be read
 }
@@ -57,13 +57,13 @@ func newDropMonitor(conn datagramConn, bufferBytes int64, log *slog.Logger) (*dr
 	level := slog.LevelInfo
 	if m.grantedBytes < m.requestedBytes {
 		attrs = append(attrs, "advice", m.bufferAdvice())
-		// warn only above the default, since most systems grant less than that
+		// Most systems grant less than the default size, so warn only if the user asked for more.
 		if m.requestedBytes > defaultBufferBytes {
 			level = slog.LevelWarn
 		}
 	}
 	log.Log(context.Background(), level, "UDP receive buffer", attrs...)
-	m.check()
+	m.checkDrops()
 	return m, nil
 }
 
@@ -85,23 +85,23 @@ func withFD(conn datagramConn, f func(fd uintptr) error) error {
 	return errors.Join(err, inner)
 }
 
-// watch checks for drops until ctx ends.
-func (m *dropMonitor) watch(ctx context.Context) {
+// checkDropsPeriodically checks for drops until ctx ends.
+func (m *dropMonitor) checkDropsPeriodically(ctx context.Context) {
 	tick := time.NewTicker(dropCheckInterval)
 	defer tick.Stop()
 	for {
 		select {
 		case <-tick.C:
-			m.check()
+			m.checkDrops()
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-// check reads the kernel's drop counter, and warns if it has grown. It queries the socket, because
+// checkDrops reads the kernel's drop counter, and warns if it has grown. It queries the socket, because
 // the counter attached to each datagram (SO_RXQ_OVFL) misses drops after the last one.
-func (m *dropMonitor) check() {
+func (m *dropMonitor) checkDrops() {
 	if m.err != nil {
 		return
 	}

@@ -39,14 +39,14 @@ type lineSink struct {
 	packetCount, lineCount uint64
 }
 
-func newSink(r *client.Recorder, maxSeries int, log *slog.Logger) *lineSink {
+func newLineSink(r *client.Recorder, maxSeries int, log *slog.Logger) *lineSink {
 	open := func(m window.Metric) intake.Target { return r.Metric(string(m)) }
 	return &lineSink{intake: newIntake(open, maxSeries, log)}
 }
 
-// plainLabels is a placeholder for the labels of a stdin line. It keeps stdin names apart from
-// StatsD names, which may map to different metrics. It cannot collide, because StatsD tags cannot
-// contain "|".
+// plainLabels is the label text under which a stdin line is cached. The same name may map to
+// different metrics on stdin and in StatsD, so the two need different cache keys. No StatsD line
+// has this label text, because its tags cannot contain "|".
 const plainLabels = "|plain"
 
 func newIntake(open func(window.Metric) intake.Target, maxSeries int, log *slog.Logger) *intake.Intake {

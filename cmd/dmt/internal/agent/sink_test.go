@@ -27,7 +27,7 @@ func testSink(t *testing.T, maxSeries int) (*lineSink, *client.Client) {
 			t.Logf("close: %v", err) // expected, because the values cannot be sent
 		}
 	})
-	return newSink(c.Recorder("n", client.RecorderOptions{}), maxSeries, slog.New(slog.DiscardHandler)), c
+	return newLineSink(c.Recorder("n", client.RecorderOptions{}), maxSeries, slog.New(slog.DiscardHandler)), c
 }
 
 func TestSink_CountsByWeightReasonAndKind(t *testing.T) {

@@ -29,11 +29,11 @@ const (
 
 // socket is a UDP or Unix datagram socket that receives StatsD lines.
 type socket struct {
-	kindLabel string // "udp" or "unix", for log messages
-	addr      string // UDP address or socket path
-	path      string // socket file to remove on close; empty for UDP
-	conn      datagramConn
-	drops     *dropMonitor // nil for a Unix socket, where the sender blocks or gets an error instead
+	network string // "udp" or "unix", for log messages
+	addr    string // UDP address or socket path
+	path    string // socket file to remove on close; empty for UDP
+	conn    datagramConn
+	drops   *dropMonitor // nil for a Unix socket, where the sender blocks or gets an error instead
 }
 
 type datagramConn interface {
@@ -69,7 +69,7 @@ func listenUDP(ctx context.Context, address string, insecure bool) (*socket, err
 	if !ok {
 		panic("dmt: ListenPacket did not return a *net.UDPConn")
 	}
-	return &socket{kindLabel: "udp", addr: udp.LocalAddr().String(), conn: udp}, nil
+	return &socket{network: "udp", addr: udp.LocalAddr().String(), conn: udp}, nil
 }
 
 // listenUnix opens a Unix datagram socket. It replaces a stale socket file left by a killed agent,
@@ -94,7 +94,7 @@ func listenUnix(path string) (*socket, error) {
 	if err := os.Chmod(path, 0o722); err != nil {
 		return nil, errors.Join(fmt.Errorf("--statsd-socket: %w", err), conn.Close())
 	}
-	return &socket{kindLabel: "unix", addr: path, path: path, conn: conn}, nil
+	return &socket{network: "unix", addr: path, path: path, conn: conn}, nil
 }
 
 // read passes datagrams to the sink until stop is called or a read fails.
@@ -103,7 +103,7 @@ func (s *socket) read(k *lineSink) error {
 	for {
 		n, err := s.conn.Read(buffer)
 		if n > 0 {
-			k.addPacket(s.kindLabel, string(buffer[:n]), n > maxPacket)
+			k.addPacket(s.network, string(buffer[:n]), n > maxPacket)
 		}
 		switch {
 		case errors.Is(err, os.ErrDeadlineExceeded):
@@ -131,7 +131,7 @@ func (s *socket) drain(k *lineSink, buffer []byte) error {
 				break
 			}
 			if n > 0 {
-				k.addPacket(s.kindLabel, string(buffer[:n]), false)
+				k.addPacket(s.network, string(buffer[:n]), false)
 			}
 			left -= int64(max(n, minDatagramCost))
 		}
@@ -146,7 +146,7 @@ func closeSockets(sockets []*socket) error {
 	var err error
 	for _, s := range sockets {
 		if s.drops != nil {
-			s.drops.check() // read the drop counter one last time before closing
+			s.drops.checkDrops() // read the drop counter one last time before closing
 		}
 		err = errors.Join(err, s.conn.Close())
 		if s.path != "" {

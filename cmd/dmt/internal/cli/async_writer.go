@@ -42,7 +42,7 @@ func (o *AsyncWriter) Write(p []byte) (int, error) {
 	case o.err != nil:
 		return 0, o.err
 	case o.closed:
-		return 0, errors.New("outbox is closed")
+		return 0, errors.New("write to a closed output buffer")
 	}
 	o.pending = append(o.pending, p...)
 	o.changed.Broadcast()

@@ -18,7 +18,7 @@ type Streams struct {
 	Out io.Writer // receives results
 	Err io.Writer // receives errors, warnings and progress
 
-	// These report whether each stream is a terminal.
+	// Whether stdout, stderr and stdin are terminals.
 	OutTerminal, ErrTerminal, InTerminal bool
 }
 

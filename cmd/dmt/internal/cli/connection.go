@@ -43,7 +43,7 @@ func (c *Connection) Open() (*client.Client, error) {
 	return s.Client, nil
 }
 
-// OpenSender is like Open but returns a Sender.
+// OpenSender returns a client that can fail fast on authorisation errors. The caller must close it.
 func (c *Connection) OpenSender() (*Sender, error) {
 	if c.Timeout <= 0 {
 		return nil, Usagef("--timeout: %v is not positive", c.Timeout)

@@ -25,22 +25,23 @@ const (
 	Asks    CommandKind = "asks"    // read-only; reads only connection and output flags from the environment
 	Changes CommandKind = "changes" // changes or checks data; reads only connection and output flags from the environment
 
-	// ChangesNamed acts as Changes if the command has an argument, and as Asks otherwise.
+	// ChangesNamed is for a command that changes data if it has an argument, and only lists data
+	// otherwise.
 	ChangesNamed CommandKind = "changes what is named"
 )
 
-// SetKind sets the kind of each command. A subcommand inherits its parent's kind unless it is marked
-// itself. The default is Changes.
+// SetKind sets the kind of each command. A subcommand without a kind inherits its parent's kind.
+// The default is Changes.
 func SetKind(d CommandKind, commands ...*cobra.Command) []*cobra.Command {
 	for _, c := range commands {
-		c.Annotations = map[string]string{"doing": string(d)}
+		c.Annotations = map[string]string{"kind": string(d)}
 	}
 	return commands
 }
 
 func commandKind(cmd *cobra.Command, args []string) CommandKind {
 	for ; cmd != nil; cmd = cmd.Parent() {
-		switch d := CommandKind(cmd.Annotations["doing"]); {
+		switch d := CommandKind(cmd.Annotations["kind"]); {
 		case d == ChangesNamed && len(args) > 0:
 			return Changes
 		case d == ChangesNamed:
@@ -52,23 +53,27 @@ func commandKind(cmd *cobra.Command, args []string) CommandKind {
 	return Changes
 }
 
-// flagEnvScope determines how commands other than Runs treat a flag's environment variable.
+// flagEnvScope determines whether a query or admin command uses, ignores or rejects a flag's
+// environment variable.
 type flagEnvScope int
 
 const (
-	// selectionFlag selects the data that a command queries, changes or checks. Its variable may
-	// have been set for an agent or a member, so it is ignored. A Changes command fails instead,
-	// because it might otherwise affect more data than intended.
+	// selectionFlag is a flag that selects the data to query or change, such as --node. Its
+	// environment variable may have been set for an agent or a member, so a query ignores the
+	// variable. A command that changes data fails instead, because it might otherwise affect more
+	// data than intended.
 	selectionFlag flagEnvScope = iota
-	// harmlessFlag also has its variable ignored, but omitting it never widens a change, so the
-	// command only warns.
+	// harmlessFlag is a flag whose environment variable is ignored with a warning, because omitting
+	// the flag never makes a command change more data.
 	harmlessFlag
-	// settingFlag configures the connection or the output. Its variable is used.
+	// settingFlag is a flag that configures the connection or the output. Its environment variable
+	// is used.
 	settingFlag
 )
 
-// flagKinds classifies the flags of commands other than Runs. Unlisted flags are selection flags.
-var flagKinds = map[string]flagEnvScope{
+// flagEnvScopes classifies the flags of query and admin commands. A flag that is not listed is a
+// selectionFlag.
+var flagEnvScopes = map[string]flagEnvScope{
 	"addr": settingFlag, "ca": settingFlag, "cert": settingFlag, "key": settingFlag, "every": settingFlag, "height": settingFlag, "json": settingFlag, "max-staleness": settingFlag, "save": settingFlag,
 	"output": settingFlag, "read": settingFlag, "timeout": settingFlag, "token-file": settingFlag, "utc": settingFlag, "width": settingFlag,
 
@@ -105,7 +110,7 @@ func ApplyDefaults(cmd *cobra.Command, args []string, stderr io.Writer) error {
 	given := flagsSetByUser(flags)
 	var errs []error
 	flags.VisitAll(func(f *pflag.Flag) {
-		name, kind := envName(f.Name), flagKinds[f.Name]
+		name, kind := envName(f.Name), flagEnvScopes[f.Name]
 		text := os.Getenv(name)
 		for _, old := range f.Annotations[oldNames] {
 			if text == "" {

@@ -31,7 +31,8 @@ func (o *Output) Estimate(e sketch.Estimate) []string {
 	return []string{value, o.Edge(e.Lower, -1, e.OpenBelow), o.Edge(e.Upper, 1, e.OpenAbove)}
 }
 
-// Edge formats an interval bound like Number, or as "-inf" or "inf" if it is open.
+// Edge formats an interval bound, rounded outward in a table, or as "-inf" or "inf" if the bound is
+// open.
 func (o *Output) Edge(n sketch.Number, towards int, open bool) string {
 	if open {
 		return sketch.Inf(towards).String()
@@ -51,7 +52,8 @@ func (o *Output) Extremes(least, greatest sketch.Number, x *window.Extremes) (st
 	return o.Edge(least, -1, x.Min.OpenBelow), o.Edge(greatest, 1, x.Max.OpenAbove)
 }
 
-// Float formats f like Number. Outside a table, a non-finite value yields "".
+// Float formats f, rounded in a table and in full otherwise. Outside a table, a non-finite value
+// yields "".
 func (o *Output) Float(f float64, towards int) string {
 	n, err := sketch.Float(f)
 	switch {
@@ -63,7 +65,7 @@ func (o *Output) Float(f float64, towards int) string {
 	return ""
 }
 
-// Interval formats the value and bounds of i, like Estimate.
+// Interval formats the value, lower bound and upper bound of i.
 func (o *Output) Interval(i window.Interval) []string {
 	if o.Format == "table" {
 		return i.Rounded()
@@ -71,7 +73,8 @@ func (o *Output) Interval(i window.Interval) []string {
 	return []string{o.Float(i.Value, 0), o.Float(i.Lower, -1), o.Float(i.Upper, 1)}
 }
 
-// OpenInterval is like Interval, but treats an infinite bound as open instead of as an overflow.
+// OpenInterval formats the value and bounds of i, and shows an infinite bound as an open end of the
+// interval.
 func (o *Output) OpenInterval(i window.Interval) []string {
 	if o.Format == "table" {
 		value, lower, upper := display.Interval(i)
@@ -88,7 +91,7 @@ func (o *Output) Share(f float64) string {
 	return strconv.FormatFloat(100*f, 'f', 2, 64) + " %"
 }
 
-// Real formats r like Number, except that integers keep all their digits.
+// Real formats r. A table rounds fractions, but shows all digits of an integer.
 func (o *Output) Real(r sketch.Real, towards int) string {
 	if n, ok := r.Number(); ok {
 		if _, whole := r.Int(); !whole {

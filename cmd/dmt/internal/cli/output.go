@@ -52,7 +52,8 @@ type Table struct {
 // Add adds a row.
 func (t *Table) Add(cells ...string) { t.Rows = append(t.Rows, cells) }
 
-// Write writes a result: m for -o json, t for the others.
+// Write writes a result in the selected format: the message m for JSON, and the table t for text
+// and CSV.
 func (o *Output) Write(w io.Writer, t Table, m proto.Message) error {
 	switch o.Format {
 	case "json":
@@ -104,8 +105,8 @@ func (t *Table) WriteCSV(w io.Writer) error {
 // untrustedColumns names the columns and fields that contain user-supplied text.
 var untrustedColumns = []string{"name", "node", "nodes", "metric", "metrics", "labels", "by", "reason", "id", "member"}
 
-// WriteRows is like WriteCSV but omits the header. A name that a spreadsheet would run as a formula
-// is prefixed with an apostrophe, which "dmt load" removes again.
+// WriteRows writes the rows as CSV, without the header. A name that a spreadsheet would run as a
+// formula is prefixed with an apostrophe, which "dmt load" removes again.
 func (t *Table) WriteRows(w io.Writer) error {
 	c := csv.NewWriter(w)
 	for _, row := range t.Rows {

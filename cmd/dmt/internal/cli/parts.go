@@ -18,8 +18,8 @@ type PartWriter struct {
 	To     io.Writer
 	Name   string // JSON key of the list; empty if the caller writes the enclosing JSON
 
-	outputStarted bool  // output has started
-	bufferedRows  Table // buffered first rows; see alignmentRows
+	outputStarted bool
+	bufferedRows  Table // first rows, kept until the column widths are known
 	columnWidths  columnWidths
 }
 

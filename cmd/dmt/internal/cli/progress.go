@@ -61,9 +61,9 @@ func (b *Bar) Finish() {
 // ProgressLines prints the progress of several tasks to stderr. Each task gets at most one line per
 // progressInterval, and no line if it finishes within the first interval.
 type ProgressLines struct {
-	Streams       Streams
-	startedAt     time.Time
-	lastLineByKey map[string]progressLine
+	Streams        Streams
+	startedAt      time.Time
+	lastLineByTask map[string]progressLine
 }
 
 type progressLine struct {
@@ -77,16 +77,16 @@ const progressInterval = 2 * time.Second
 // Say prints the progress of the named task, unless it is unchanged or was printed too recently.
 func (p *ProgressLines) Say(name, text string) {
 	now := time.Now()
-	if p.lastLineByKey == nil {
-		p.startedAt, p.lastLineByKey = now, make(map[string]progressLine)
+	if p.lastLineByTask == nil {
+		p.startedAt, p.lastLineByTask = now, make(map[string]progressLine)
 	}
-	old, ok := p.lastLineByKey[name]
+	old, ok := p.lastLineByTask[name]
 	if !ok {
 		old.at = p.startedAt
 	}
 	if text == old.text || now.Sub(old.at) < progressInterval {
 		return
 	}
-	p.lastLineByKey[name] = progressLine{text, now}
+	p.lastLineByTask[name] = progressLine{text, now}
 	Say(p.Streams.Err, "%s: %s", name, text)
 }

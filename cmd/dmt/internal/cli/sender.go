@@ -15,7 +15,7 @@ type Sender struct {
 	onDenied         atomic.Pointer[func(error)]
 }
 
-// NewSender is client.New for a Sender.
+// NewSender returns a Sender for the cluster at addrs. It replaces o.OnDenied.
 func NewSender(addrs []string, o client.Options) (s *Sender, err error) {
 	s = &Sender{reloadsTokenFile: o.TokenFile != ""}
 	o.OnDenied = func(err error) {

@@ -119,7 +119,7 @@ func applyConfigFile(cmd *cobra.Command) error {
 // settingsFile holds the state of parsing a config file.
 type settingsFile struct {
 	cmd             *cobra.Command
-	flagsAlreadySet flagNames         // flags that are already set and override the file
+	flagsAlreadySet flagNames         // these flags override the file
 	locations       map[string]string // maps each setting read so far to its file and line
 }
 

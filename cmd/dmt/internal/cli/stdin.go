@@ -21,8 +21,8 @@ func ReaderUntil(ctx context.Context, in io.Reader) io.Reader {
 	return newCancellableReader(ctx, func() (io.ReadCloser, error) { return io.NopCloser(in), nil })
 }
 
-// FileUntil is like ReaderUntil for a named file. The first Read opens it, because opening a named pipe
-// blocks until it has a writer.
+// FileUntil returns a reader of the named file whose reads fail once ctx ends. The first Read opens
+// the file, because opening a named pipe blocks until it has a writer.
 func FileUntil(ctx context.Context, name string) io.Reader {
 	return newCancellableReader(ctx, func() (io.ReadCloser, error) { return os.Open(name) })
 }

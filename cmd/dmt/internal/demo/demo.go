@@ -106,7 +106,7 @@ type demo struct {
 	client    *client.Client
 	startedAt time.Time
 
-	comparisonCount      int // number of results compared with the exact median
+	comparisonCount      int
 	outsideIntervalCount int // number of comparisons whose exact median was outside the interval
 	maxRelativeError     float64
 	failoverDuration     time.Duration

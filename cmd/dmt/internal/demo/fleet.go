@@ -25,7 +25,7 @@ type fleet struct {
 
 type simulatedNode struct {
 	handle               *client.Handle
-	valuesPerSecond      float64 // values per second
+	valuesPerSecond      float64
 	center               float64
 	spread               float64
 	fractionalValueCarry float64 // fraction of a value carried over to the next step

@@ -22,8 +22,9 @@ const (
 	// for the executable, socket buffers and the page cache, which the cgroup also counts.
 	softLimitPercent = 80
 
-	// headsPerLimit is the ratio of the memory limit to the head size that triggers a flush. With a
-	// slow disk, two heads can each reach four times that size.
+	// headsPerLimit is the memory limit divided by the head size that triggers a flush. The ratio
+	// is large because with a slow disk, the current head and the head being flushed can each grow
+	// to four times that size.
 	headsPerLimit = 16
 )
 

@@ -35,7 +35,9 @@ func addCountAndStatRows(t *cli.Table, o *cli.Output, r window.Result, head []st
 	for _, s := range r.Stats {
 		bound := cli.RelativeError(o, s.MaxRelativeError, s.Exact)
 		if r.Resolutions != nil && (s.Lower.Infinite() != 0 || s.Upper.Infinite() != 0) {
-			bound = OpenBound // without coarse values, an infinite end is an overflow
+			// Only imported histograms have unbounded buckets. In other results, an infinite bound
+			// is an overflow.
+			bound = OpenBound
 		}
 		line(s.Stat.String(), o.Real(s.Value, 0), o.Real(s.Lower, -1), o.Real(s.Upper, 1), bound)
 	}

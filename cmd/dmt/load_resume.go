@@ -3,28 +3,76 @@ package main
 import (
 	"context"
 	"crypto/sha256"
+	"encoding/binary"
 	"errors"
+	"hash"
 	"io"
+	"math"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
 )
 
-// This file makes a load idempotent when its input has grown, as a log file does.
+// contentHash computes the ID of a load from its metric and its parsed rows, so flags affect the ID
+// only through the rows. The cluster remembers the ID for a week. If this encoding changed, a load
+// repeated across the upgrade would be counted twice. Each row is hashed as:
+//
+//	node, a 0 byte, time (i64 LE), 1 and the value as i64 LE, or 0 and its float64 bits,
+//	or 2, width (i64 LE), metric, a 0 byte and the encoded sketch;
+//	with label columns, then 3, the metric and a 0 byte
+type contentHash struct {
+	hash hash.Hash
+	row  []byte
+}
+
+func newContentHash(metric string) *contentHash {
+	s := &contentHash{hash: sha256.New()}
+	s.hash.Write([]byte("dmt load\x00" + metric + "\x00"))
+	return s
+}
+
+func (s *contentHash) add(r datafile.Row) {
+	s.row = append(append(s.row[:0], r.Node...), 0)
+	s.row = binary.LittleEndian.AppendUint64(s.row, uint64(r.Unix))
+	if r.Exported != nil {
+		s.row = binary.LittleEndian.AppendUint64(append(s.row, 2), uint64(r.Exported.Width))
+		s.row = append(append(s.row, r.Exported.Metric...), 0)
+		s.row, _ = r.Exported.Sketch.AppendBinary(s.row) // AppendBinary never fails
+	} else if n, whole := r.Value.Int64(); whole {
+		s.row = binary.LittleEndian.AppendUint64(append(s.row, 1), uint64(n))
+	} else {
+		s.row = binary.LittleEndian.AppendUint64(append(s.row, 0), math.Float64bits(r.Value.Float64()))
+	}
+	if r.Metric != "" {
+		s.row = append(append(append(s.row, 3), r.Metric...), 0)
+	}
+	s.hash.Write(s.row)
+}
+
+func (s *contentHash) id() [16]byte { return [16]byte(s.hash.Sum(nil)) }
+
+// nextLoadID derives a new ID for loading the same content a second time in one command.
+func nextLoadID(id [16]byte) [16]byte {
+	sum := sha256.Sum256(id[:])
+	return [16]byte(sum[:16])
+}
+
+// A load is idempotent even if its input has grown, as a log file does.
 //
 // A grown file starts with rows that were already ingested. The cluster remembers only producer
-// IDs, each for a week, so all knowledge of earlier loads is encoded in IDs derived from H(n), the
-// content hash of the first n rows:
+// IDs, each for a week, so all knowledge of earlier loads is encoded in producer IDs. They are
+// derived from H(n), the content hash of the first n rows:
 //
-//	H(n)                  producer of a load of rows 1 to n
-//	derive(rest, n)       producer of a load up to row n that starts after the last done marker
-//	derive(cut, n-1)      the same two producers if row n has no newline. The row may be
-//	derive(cutRest, n-1)  incomplete, so the ID does not depend on its content.
-//	derive(done, n)       marker: rows 1 to n have been ingested
-//	derive(block, n)      marker: a load ends within blockRows rows after row n, a multiple of blockRows
+//	H(n)                    producer of a load of rows 1 to n
+//	derive(restID, n)       producer of a load up to row n that starts after the last done marker
+//	derive(cutID, n-1)      replaces H(n) if row n has no newline, and so may be incomplete
+//	derive(cutRestID, n-1)  replaces derive(restID, n) if row n has no newline
+//	derive(doneID, n)       done marker: rows 1 to n have been ingested
+//	derive(blockID, n)      block marker: a load ends within blockRows rows after row n
 //
-// A marker is a producer without values. Looking up the IDs of every row would be slow, so a load
-// first looks up the block markers, and then each row of the marked blocks and of the first block.
+// A marker is a producer without values. Looking up the IDs of every row would be slow, so rows are
+// grouped into blocks of blockRows. A load first looks up the block markers, and then the IDs of
+// each row in the marked blocks and in the first block.
 //
 // Invariants:
 //   - The block marker is written before the first batch of a load, so that an interrupted load
@@ -41,7 +89,8 @@ const (
 	doneID    = "done"
 	blockID   = "block"
 
-	// blockRows is chosen so that five IDs per row of a block fit in one Settled request.
+	// blockRows is the number of rows whose producer IDs are looked up together. Each row has five
+	// possible IDs, and a block must fit in one request of maxSettledIDs.
 	blockRows     = 800
 	maxSettledIDs = 4096
 )
@@ -74,7 +123,7 @@ type earlierLoad struct {
 	end, lastLine        int
 	contentID            [16]byte // content hash of rows 1 to end
 	id                   [16]byte
-	coversAllEarlierRows bool // this load alone accounts for rows 1 to end
+	coversAllEarlierRows bool // the load began at row 1, or its done marker covers all rows up to end
 	completed            bool
 	lastLineUnterminated bool // the load's last row had no newline and may have changed since
 }
@@ -91,7 +140,9 @@ func (l *loader) planLoad(ctx context.Context, f *loadFile) (loadPlan, error) {
 	}
 	marked := []int{0}
 	for i, id := range ids {
-		if known[id] || i == len(ids)-1 && known[f.contentID] { // earlier releases wrote no block markers
+		// Earlier releases wrote no block markers, so search the last block if the whole file's ID
+		// is known.
+		if known[id] || i == len(ids)-1 && known[f.contentID] {
 			marked = append(marked, i+1)
 		}
 	}
@@ -105,7 +156,9 @@ func (l *loader) planLoad(ctx context.Context, f *loadFile) (loadPlan, error) {
 		return loadPlan{}, err
 	}
 	if !slices.ContainsFunc(s.earlierLoads, func(e earlierLoad) bool { return e.coversAllEarlierRows }) {
-		s.earlierLoads = nil // the marker for the preceding rows has expired
+		// Only loads of later rows were found. The record of the first rows has expired, so start
+		// over.
+		s.earlierLoads = nil
 	}
 	if len(s.earlierLoads) > 0 && s.overlapSample.firstLine > 0 && l.clusterHasNoValuesInRange(ctx, f) {
 		s.earlierLoads = nil
@@ -143,7 +196,7 @@ type earlierLoadSearch struct {
 	rows   *rowStream
 
 	earlierLoads  []earlierLoad // sorted by end row
-	overlapSample overlapSample // describes the rows after the last load in found
+	overlapSample overlapSample // describes the rows after the last earlier load
 }
 
 func (s *earlierLoadSearch) run(ctx context.Context, blocks []int) error {
@@ -174,7 +227,8 @@ func (s *earlierLoadSearch) skipTo(ctx context.Context, end int) error {
 
 func (s *earlierLoadSearch) searchBlock(ctx context.Context) error {
 	var rows []datafile.Row
-	var candidates [][]earlierLoad // per row, in order of priority; the first known ID wins
+	// possible earlier loads per row; the first one whose ID the cluster knows is used
+	var candidates [][]earlierLoad
 	var ids [][16]byte
 	for end := min(s.rows.rowsRead+blockRows, s.file.rowCount); s.rows.rowsRead < end; {
 		before := s.rows.sum.id()
@@ -255,8 +309,9 @@ func planFullLoad(f *loadFile, id [16]byte) loadPlan {
 	return loadPlan{parts: []loadPart{part}}
 }
 
-// blockMarkerID returns the block marker for a load that ends at row end. A load that ends in the first
-// block needs no marker, because that block is always searched.
+// blockMarkerID returns the producer ID that marks the block of rows in which a load ends, given
+// the load's last row. It returns nil for the first block, which is always searched for earlier
+// loads.
 func (f *loadFile) blockMarkerID(end int) [][16]byte {
 	if end <= blockRows {
 		return nil
