@@ -30,18 +30,18 @@ const (
 // unmarshal decodes a request, after adding its estimated size to memory. It uses MetricsData,
 // which has the same fields as ExportMetricsServiceRequest, because importing that type would link
 // gRPC.
-func unmarshal(body []byte, f Format, checkpoint *intake.MemoryEstimate) (*metrics.MetricsData, error) {
+func unmarshal(body []byte, f Format, memory *intake.MemoryEstimate) (*metrics.MetricsData, error) {
 	data := new(metrics.MetricsData)
 	if f == JSON {
 		// A brace opens every message, and a comma separates the elements of every list.
 		messages, elements := int64(bytes.Count(body, []byte("{"))), int64(bytes.Count(body, []byte(",")))
-		if err := checkpoint.Add(messages*messageBytes + elements*intake.BucketBytes); err != nil {
+		if err := memory.Add(messages*messageBytes + elements*intake.BucketBytes); err != nil {
 			return nil, err
 		}
 		return data, protojson.UnmarshalOptions{DiscardUnknown: true, RecursionLimit: maxDepth}.Unmarshal(body, data)
 	}
 	var packedFields int
-	if err := estimateDecodedSize(checkpoint, body, data.ProtoReflect().Descriptor(), 1, &packedFields); err != nil {
+	if err := estimateDecodedSize(memory, body, data.ProtoReflect().Descriptor(), 1, &packedFields); err != nil {
 		return nil, err
 	}
 	return data, proto.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(body, data)
@@ -49,7 +49,7 @@ func unmarshal(body []byte, f Format, checkpoint *intake.MemoryEstimate) (*metri
 
 // estimateDecodedSize adds the estimated decoded size of message b, of type d, to memory. packedFields
 // counts the packed fields of the current point.
-func estimateDecodedSize(checkpoint *intake.MemoryEstimate, b []byte, d protoreflect.MessageDescriptor, depth int, packedFields *int) error {
+func estimateDecodedSize(memory *intake.MemoryEstimate, b []byte, d protoreflect.MessageDescriptor, depth int, packedFields *int) error {
 	if depth > maxDepth {
 		return errors.New("protobuf messages are nested too deeply")
 	}
@@ -71,7 +71,7 @@ func estimateDecodedSize(checkpoint *intake.MemoryEstimate, b []byte, d protoref
 			if f.IsList() && f.Name() == "data_points" {
 				*packedFields = 0
 			}
-			if err := estimateDecodedSize(checkpoint, content, f.Message(), depth+1, packedFields); err != nil {
+			if err := estimateDecodedSize(memory, content, f.Message(), depth+1, packedFields); err != nil {
 				return err
 			}
 		case f.IsPacked() && wireType == protowire.BytesType:
@@ -87,5 +87,5 @@ func estimateDecodedSize(checkpoint *intake.MemoryEstimate, b []byte, d protoref
 			elements++
 		}
 	}
-	return checkpoint.Add(messageBytes + int64(elements)*intake.BucketBytes)
+	return memory.Add(messageBytes + int64(elements)*intake.BucketBytes)
 }

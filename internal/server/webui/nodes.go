@@ -97,10 +97,10 @@ var nodeColumns = []columnSpec[window.Outlier]{
 	{"node", "Node", false, func(a, b window.Outlier) int { return strings.Compare(a.Node, b.Node) }},
 	{"values", "Values", true, func(a, b window.Outlier) int { return cmp.Compare(b.Count, a.Count) }},
 	{title: "Share", isNumeric: true},
-	{"median", "Its median", true, func(a, b window.Outlier) int { return b.Median.Value.Cmp(a.Median.Value) }},
-	{title: "certainly", isNumeric: true},
+	{"median", "Node median", true, func(a, b window.Outlier) int { return b.Median.Value.Cmp(a.Median.Value) }},
+	{title: "Interval", isNumeric: true},
 	{"", "Moves the median by", true, func(a, b window.Outlier) int { return cmp.Compare(math.Abs(b.Shift.Value), math.Abs(a.Shift.Value)) }},
-	{title: "certainly", isNumeric: true},
+	{title: "Interval", isNumeric: true},
 	{"distance", "Distance in MADs", true, func(a, b window.Outlier) int { return cmp.Compare(b.Distance, a.Distance) }},
 }
 
