@@ -20,8 +20,8 @@ var plantedBugs = []struct{ name, file, before, bug, found string }{
 		for _, d := range deltas { byNode[d.Node] = d }
 		deltas = nil
 		for _, d := range byNode { deltas = append(deltas, d) }`, ""},
-	{"no producers in the file", "producers_file.go", "t.write(f.w)", "return", "TestModel_AnyInterleaving"},
-	{"the producers of the live head in the file", "producers_file.go", "t.write(f.w)",
+	{"no producers in the file", "producers_file.go", "t.write(f.writer)", "return", "TestModel_AnyInterleaving"},
+	{"the producers of the live head in the file", "producers_file.go", "t.write(f.writer)",
 		"f.db.mu.RLock(); for id, p := range f.db.producers.clone() { t.producers[id] = p; t.markDirty(id) }; f.db.mu.RUnlock()", "TestCrash_WhileTheNextHeadIsFilled"},
 	{"an install merges into the head", "storage.go", "db.producers, db.idempotencyProducerCount = l.producers,",
 		"if head := db.currentHead; head != nil { defer func() { db.currentHead = head }() }", "TestModel_AnyInterleaving"},

@@ -51,7 +51,7 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 	case KindToken:
 		db.appliedState.tokens = db.appliedState.tokens.withToken(e.Token)
 		db.currentHead.needsFlush = true
-		db.requestFlush() // a member that restarts without a quorum reads tokens from its file
+		db.requestFlush() // flush now: a member that restarts without a quorum reads the tokens from its file
 	case KindDelete:
 		outcomes = []Outcome{{Status: Applied, Index: e.Index, Removal: db.applyDelete(e.Deletion, e.Index)}}
 		db.catalogue.recordMetricChange(e.Deletion.Metric, e.Index)
@@ -123,7 +123,7 @@ func (db *DB) applyInit(c *Cluster) {
 	db.cluster = Cluster{ID: c.ID, Precision: c.Precision, Tiers: slices.Clone(c.Tiers), Format: c.Format}
 	db.appliedState.initTiers(len(c.Tiers))
 	db.catalogue.recentSeries.baseWidth = c.Tiers.Base()
-	// a new cluster has no data that a clock jump could expire
+	// Do not suspend expiry: a new cluster has no data that a clock jump could expire.
 	db.appliedState.expirySuspendedAtMs, db.appliedState.expiryClockMs = 0, db.appliedState.clockMs
 	db.currentHead.needsFlush = true
 	db.advanceRetentionCutoffs()
@@ -155,16 +155,16 @@ func (db *DB) applyBatch(b *Batch, index uint64) Outcome {
 	if !db.ingestDeltas(b.Deltas, index) {
 		return Outcome{Status: TotalOverflow, Index: index}
 	}
-	s := appliedBatch{id: b.Producer, seq: b.Seq, producerActivityMs: db.appliedState.producerActivityMs(b), expiryClockMs: db.appliedState.expiryClockMs, batchRecord: batchRecord{b.Hash, b.Refused}}
+	s := appliedBatch{producerID: b.Producer, seq: b.Seq, producerActivityMs: db.appliedState.producerActivityMs(b), expiryClockMs: db.appliedState.expiryClockMs, batchRecord: batchRecord{b.Hash, b.Refused}}
 	if b.Producer.SharedByRequests() && db.producers[b.Producer] == nil {
 		db.idempotencyProducerCount++
 	}
 	db.producers.recordApplied(s)
 	db.currentHead.appliedBatches = appendWithDoubledCapacity(db.currentHead.appliedBatches, s)
-	db.currentHead.sizeBytes += deltaOverhead
+	db.currentHead.sizeBytes += deltaOverheadBytes
 	for i := range b.Sums {
 		if db.quarantineRulesFor(b.Sums[i].Metric) != nil {
-			continue // some deltas of this merge may have been quarantined
+			continue // this precomputed merge may include deltas that are quarantined
 		}
 		m, _ := db.catalogue.ensureMetric(b.Sums[i].Metric)
 		db.currentHead.attachBatchMerge(m, db.cluster.Tiers.Base().Floor(b.Sums[i].Start), &b.Sums[i])
@@ -175,14 +175,14 @@ func (db *DB) applyBatch(b *Batch, index uint64) Outcome {
 // ingestDeltas adds deltas to the head. It adds none and returns false if the total number of
 // values would exceed MaxTotal.
 func (db *DB) ingestDeltas(deltas []Delta, index uint64) bool {
-	total := db.appliedState.totalValues
+	total := db.appliedState.ingestedValueCount
 	for i := range deltas {
 		if deltas[i].Count > MaxTotal-total {
 			return false
 		}
 		total += deltas[i].Count
 	}
-	db.appliedState.totalValues = total
+	db.appliedState.ingestedValueCount = total
 	db.currentHead.needsFlush = true
 	var m *metric
 	for i := range deltas {
@@ -215,7 +215,8 @@ func (db *DB) applyDelta(d *Delta, m *metric, index uint64) *metric {
 	return m
 }
 
-// addMetric returns the metric of a name, which it adds to the catalogue if needed.
+// addMetric returns the metric with the given name and labels, adding it to the catalogue if
+// needed.
 func (db *DB) addMetric(name string) *metric {
 	m, isNew := db.catalogue.ensureMetric(name)
 	if isNew {

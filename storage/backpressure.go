@@ -10,9 +10,9 @@ const (
 	blockingFactor = 4
 )
 
-// headExceedsLimitBy reports whether the head exceeds the given multiple of its limit while no flush can
-// start. DB.mu is held.
-func (db *DB) headExceedsLimitBy(times int64) bool {
+// isHeadBackedUp reports whether the head is larger than times its limit while a running flush,
+// compaction or maintenance transaction delays the next flush. DB.mu is held.
+func (db *DB) isHeadBackedUp(times int64) bool {
 	return (db.frozenHead != nil || db.compacting || db.maintenanceRunning) && db.currentHead.sizeBytes > times*db.headLimitBytes
 }
 
@@ -22,21 +22,21 @@ func (db *DB) headExceedsLimitBy(times int64) bool {
 func (db *DB) Overloaded() bool {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.headExceedsLimitBy(overloadFactor)
+	return db.isHeadBackedUp(overloadFactor)
 }
 
 // waitForHeadCapacity blocks while the head is full. Only Apply calls it, without holding DB.mu.
 func (db *DB) waitForHeadCapacity() {
 	for {
 		db.mu.Lock()
-		if db.checkUsable() != nil || !db.headExceedsLimitBy(blockingFactor) {
+		if db.checkUsable() != nil || !db.isHeadBackedUp(blockingFactor) {
 			db.mu.Unlock()
 			return
 		}
-		if db.headDrained == nil {
-			db.headDrained = make(chan struct{})
+		if db.headHasCapacity == nil {
+			db.headHasCapacity = make(chan struct{})
 		}
-		drained := db.headDrained
+		drained := db.headHasCapacity
 		db.mu.Unlock()
 		select {
 		case <-drained:
@@ -47,9 +47,9 @@ func (db *DB) waitForHeadCapacity() {
 
 // wakeBlockedApply wakes an Apply that is blocked on a full head. DB.mu is held.
 func (db *DB) wakeBlockedApply() {
-	if db.headDrained != nil {
-		close(db.headDrained)
-		db.headDrained = nil
+	if db.headHasCapacity != nil {
+		close(db.headHasCapacity)
+		db.headHasCapacity = nil
 	}
 }
 

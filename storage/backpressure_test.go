@@ -67,7 +67,7 @@ func untilApplyWaits(t *testing.T, db *DB) {
 		select {
 		case <-tick.C:
 			db.mu.RLock()
-			waits := db.headDrained != nil
+			waits := db.headHasCapacity != nil
 			db.mu.RUnlock()
 			if waits {
 				return

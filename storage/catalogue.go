@@ -18,17 +18,19 @@ type catalogue struct {
 	familiesByName  map[string]*metricFamily // keyed by metric name without labels
 	nodeNumbersByID keyIndex[string]
 	nodeTimeBounds  nodeTimeBounds
-	nodesWithValues rows.NodeSet // nodes that ever had a value; Open omits nodes whose values were all deleted
+	// nodes that ever had a value; after a restart, not those whose values were all deleted
+	nodesWithValues rows.NodeSet
 
-	// Totals are local to this member; see totals.go.
+	// Totals are not replicated: each member builds its own. See totals.go.
 	totalGroupings             []*totalGrouping
 	totals                     []*total
 	familiesAwaitingTotalsPlan []*metricFamily // families that have grown since their totals were last planned
 
 	recentSeries recentSeriesIndex
 
-	// appliedIndexAtOpen is the applied index when the file was opened or installed. lastChangeLogIndex is the
-	// index of the last entry that changed values, or else appliedIndexAtOpen.
+	// appliedIndexAtOpen is the applied index when the file was opened or installed.
+	// lastChangeLogIndex is the index of the last entry that changed values since then, or
+	// appliedIndexAtOpen if no entry did.
 	appliedIndexAtOpen, lastChangeLogIndex uint64
 }
 
@@ -38,28 +40,30 @@ type metric struct {
 	number           uint32
 	holdsQuarantined bool // this hidden metric holds the quarantined values of another metric
 
-	family        *metricFamily // nil for a total
-	indexInFamily uint32        // index in family.metrics
+	family        *metricFamily // the metrics with the same name; nil if this metric is a total
+	indexInFamily uint32
 
 	asTotal          *total   // non-nil if this metric is a total
 	containingTotals []*total // totals that include this metric; guarded by DB.mu
 
-	unit string // see window.Metric.Unit
+	unit string // unit of the values; see window.Metric.Unit
 
-	// valueSpan contains the start of every base bucket with values, and the coarsened
-	// spans. It only grows while the file is open, so members may differ in it. DB.mu
-	// guards it.
+	// valueSpan encloses the start of every base bucket in which the metric has values, and every
+	// span in which a delete reduced its resolution. It only grows while the file is open, so it
+	// may differ between members. DB.mu guards it.
 	valueSpan window.Span
 
 	// liveSpan covers the time in which any series of the metric was live. It only grows. DB.mu
 	// guards it.
 	liveSpan window.Span
 
-	// hasCoarsenedSpans is true if the metric is listed in family.coarsened. DB.mu guards it.
+	// hasCoarsenedSpans is true if a delete or quarantine has reduced the time resolution of some
+	// of the metric's fleet rows. The metric is then listed in family.coarsenedMetrics. DB.mu
+	// guards it.
 	hasCoarsenedSpans bool
 
-	// lastChangeLogIndex is the last entry that changed the metric's values since the file was opened;
-	// see ChangedAt. DB.mu guards it.
+	// lastChangeLogIndex is the index of the last entry that changed the metric's values since the
+	// file was opened; see ChangedAt. DB.mu guards it.
 	lastChangeLogIndex uint64
 
 	// nodesWithValues holds the nodes that ever had a value of the metric. If nodeSetIncomplete is set,
@@ -72,11 +76,13 @@ type metric struct {
 	// guards it.
 	hasCorruptSeries bool
 
-	// livenessOnlyNodeGroups holds the groups of 64 nodes in which the metric may have a liveness row for a
-	// node that is in neither nodesWithValues nor activity; see addLivenessNodeGroups. DB.mu guards it.
+	// livenessOnlyNodeGroups helps readers find liveness rows. It lists the node groups (node
+	// number / 64) in which the metric may have a liveness row for a node that is in neither
+	// nodesWithValues nor activity. DB.mu guards it.
 	livenessOnlyNodeGroups runLengthSet
 
-	// activity is this metric's part of catalogue.recentSeriesIndex. DB.mu guards it.
+	// activity holds the metric's recently written series, as part of catalogue.recentSeries. DB.mu
+	// guards it.
 	activity metricActivity
 
 	// mergeCacheMu guards the cached merges in all head buckets of the metric. No other lock is taken
@@ -88,7 +94,8 @@ func newCatalogue() *catalogue {
 	return &catalogue{metricsByName: make(map[string]*metric), recentSeries: recentSeriesIndex{metricsByNode: make(livenessIndex)}}
 }
 
-// ensureMetric returns the metric with the given text, adding it if needed. It copies name.
+// ensureMetric returns the metric with the given name and labels, adding it if needed. It copies
+// name.
 func (c *catalogue) ensureMetric(name string) (m *metric, isNew bool) {
 	if m, ok := c.metricsByName[name]; ok {
 		return m, false
@@ -160,7 +167,7 @@ func (m *metric) mayHaveAnyNode(nodes *rows.NodeSet) bool {
 
 // addSeries records that a metric has values from a node.
 func (c *catalogue) addSeries(m *metric, node uint32) {
-	// The activity index finds a live series faster than nodesWithValues does.
+	// Check m.activity first, because it finds a live series faster than nodesWithValues does.
 	if s := m.activity.find(node); s != nil && s.hasValues || !m.nodesWithValues.add(node) {
 		return
 	}
@@ -177,7 +184,7 @@ func (c *catalogue) dropSeries(m *metric) {
 	if !m.holdsQuarantined {
 		var groups rows.NodeSet
 		m.addLivenessNodeGroups(&groups)
-		for _, group := range groups.AppendTo(nil) { // an older snapshot may still read these liveness rows
+		for _, group := range groups.AppendTo(nil) { // queries on an older view may still read these liveness rows
 			m.livenessOnlyNodeGroups.add(group)
 		}
 		m.nodesWithValues, m.nodeSetIncomplete, m.hasCorruptSeries = runLengthSet{}, true, false

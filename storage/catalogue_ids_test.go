@@ -10,7 +10,7 @@ import (
 func TestCatalogue_FindsNodesByIDAndNumber(t *testing.T) {
 	c := newCatalogue()
 	var copies []nodeIDs
-	for n := range uint32(5*idsPerBlock + 3) {
+	for n := range uint32(5*nodeIDsPerBlock + 3) {
 		if got, ok := c.nodeNumber(fmt.Sprint("pod-", n)); ok {
 			t.Fatalf("nodeNumber(pod-%d) = %d before it was added", n, got)
 		}
@@ -33,11 +33,11 @@ func TestCatalogue_FindsNodesByIDAndNumber(t *testing.T) {
 }
 
 func TestNodeExtents_ContainTheirTimes(t *testing.T) {
-	for _, at := range []int64{window.MinTime, -1, 0, epoch.Unix(), epoch.Unix() + extentUnit - 1, window.MaxTime - 1} {
+	for _, at := range []int64{window.MinTime, -1, 0, epoch.Unix(), epoch.Unix() + nodeBoundSeconds - 1, window.MaxTime - 1} {
 		var x nodeTimeBounds
 		x.widenBounds(130, at, at)
 		x.widenBounds(131, at+1000, at+1000) // excluded by the limit
-		for from, want := range map[int64]int{at: 1, at + extentUnit + 1: 0} {
+		for from, want := range map[int64]int{at: 1, at + nodeBoundSeconds + 1: 0} {
 			if got := x.selectNodes(131, func(first, last int64) bool { return first <= from && from <= last }); got.Count != want || got.Has(130) != (want == 1) {
 				t.Errorf("a value at %d: selected at %d = %v, want %d nodes", at, from, got.AppendTo(nil), want)
 			}

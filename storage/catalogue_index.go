@@ -11,10 +11,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// maxAmbiguous bounds the labels of a selector that are looked up both as ordinary and
-// as resource labels. Each doubles the lookups. With more, all metrics of the name are
-// matched one by one.
-const maxAmbiguous = 5
+// maxAmbiguousLabels limits how many labels of a selector are looked up both as ordinary labels and
+// as resource labels. Each such label doubles the number of lookups. Above the limit, all metrics
+// of the name are matched one by one.
+const maxAmbiguousLabels = 5
 
 // metricFamily holds the metrics that share a name. The quarantined values of a name form a
 // separate family. Its slices are append-only, so a copy taken under DB.mu can be read without the
@@ -29,30 +29,32 @@ type metricFamily struct {
 	// resourceLabels holds the names of the family's resource labels, without the prefix.
 	resourceLabels map[string]bool
 
-	// labelIndexes is the label index, keyed by the names from selectableLabels. It is nil for fewer
-	// than minIndexed metrics.
+	// labelIndexes holds one index per label name, as returned by selectableLabels. It is nil if
+	// the family has fewer than minMetricsForLabelIndex metrics.
 	labelIndexes map[string]*labelIndex
-	// positionsByLabelName maps each stored label name to the positions of the metrics that have it.
-	// positionsByEmptyLabel does the same for labels with an empty value, by addressable name. Listings use
-	// both. They are nil if labels is nil.
+	// positionsByLabelName maps each label name, as stored, to the positions in metrics of the
+	// metrics that have the label. positionsByEmptyLabel lists the metrics in which a label has an
+	// empty value, keyed by the names from selectableLabels. Listings use both maps. They are nil
+	// if labelIndexes is nil.
 	positionsByLabelName, positionsByEmptyLabel map[string][]uint32
 	// coarsenedMetrics lists the metrics in which a delete or quarantine has reduced, or is about to
 	// reduce, the resolution of fleet rows.
 	coarsenedMetrics []*metric
 
 	livenessNodeGroups runLengthSet // groups of 64 nodes in which a metric of the family may have a liveness row
-	trackedMetricCount int          // number of metrics with a tracked series; see unendedSeriesCounts
+	unendedMetricCount int          // number of metrics with a recently written series that has not ended
 
-	totalGroupings  []*totalGrouping // sets of totals, including retired ones
+	totalGroupings  []*totalGrouping // the family's groups of totals, including those no longer in use
 	needsTotalsPlan bool             // the family is listed in catalogue.familiesAwaitingTotalsPlan
 
-	// The numbers of series and nodes that the family ever had decide whether its total gets node
-	// rows.
+	// These fields count the nodes and series that the family ever had. Their ratio decides whether
+	// the family's total gets node rows.
 	nodes                  runLengthSet
 	seriesCount, nodeCount int
 }
 
-// nameWithLabels returns the metric's name and labels, without the rows.ShadowMark prefix.
+// nameWithLabels returns the metric's name and labels, without the prefix that marks a metric of
+// quarantined values.
 func (m *metric) nameWithLabels() window.Metric {
 	return window.Metric(strings.TrimPrefix(m.name, rows.ShadowMark))
 }
@@ -102,9 +104,9 @@ func (c *catalogue) metricsNamed(name string) []*metric {
 	return nil
 }
 
-// resourceVariants returns the metrics that a canonical metric text selects, with any resource labels,
-// sorted by number. If mark is rows.ShadowMark, it returns the metrics that hold their quarantined
-// values. DB.mu is held.
+// resourceVariants returns the metrics that equal text apart from additional resource labels,
+// sorted by number. If mark is rows.ShadowMark, it returns the hidden metrics that hold their
+// quarantined values instead. DB.mu is held.
 func (c *catalogue) resourceVariants(mark string, text window.Metric) []*metric {
 	f := c.familiesByName[mark+text.Name()]
 	if f == nil {
@@ -126,7 +128,7 @@ func (c *catalogue) resourceVariants(mark string, text window.Metric) []*metric 
 			}
 		}
 	}
-	if len(ambiguous) > maxAmbiguous {
+	if len(ambiguous) > maxAmbiguousLabels {
 		found = slices.Clone(f.metrics)
 	} else {
 		for subset := range 1 << len(ambiguous) {
@@ -147,7 +149,7 @@ func (c *catalogue) resourceVariantsAndQuarantined(text window.Metric) []*metric
 	return append(c.resourceVariants("", text), c.resourceVariants(rows.ShadowMark, text)...)
 }
 
-// withoutLabels returns m without the labels whose bits are set in subset.
+// withoutLabels returns m without some of the named labels: bit i of subset removes names[i].
 func withoutLabels(m window.Metric, names []string, subset int) window.Metric {
 	if subset == 0 {
 		return m
@@ -167,7 +169,8 @@ func parseSelector(text window.Metric) window.Selector {
 	return sel
 }
 
-// extendValueSpan adds a span to the extent of the metric and of its totals. DB.mu is held.
+// extendValueSpan widens the valueSpan of the metric, and of the totals that include it, to enclose
+// s. DB.mu is held.
 func (m *metric) extendValueSpan(s window.Span) {
 	if s.Empty() || m.valueSpan.From <= s.From && s.To <= m.valueSpan.To {
 		return
@@ -178,17 +181,17 @@ func (m *metric) extendValueSpan(s window.Span) {
 	}
 }
 
-// markCoarsened records that the metric has spans of reduced resolution; see rows.Coarsened. DB.mu
-// is held.
+// markCoarsened records that a delete or quarantine has reduced the time resolution of some of the
+// metric's fleet rows; see rows.Coarsened. DB.mu is held.
 func (m *metric) markCoarsened() {
 	if !m.hasCoarsenedSpans {
 		m.hasCoarsenedSpans, m.family.coarsenedMetrics = true, append(m.family.coarsenedMetrics, m)
 	}
 }
 
-// loadMetricTimeBounds sets the time extent of each metric from the file, and returns the total number of
-// series in their records. A metric whose record cannot be read gets an unbounded extent, so that
-// every query of it reports the error.
+// loadMetricTimeBounds sets each metric's valueSpan from the file, and returns the total number of
+// series in the metrics' records. A metric whose record cannot be read gets an unbounded span, so
+// that every query of the metric reports the error.
 func (c *catalogue) loadMetricTimeBounds(tx *bbolt.Tx) (series int) {
 	s, stateErr := readState(tx)
 	for _, m := range c.metrics {

@@ -10,17 +10,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// minIndexed is the number of metrics from which a name has a label index. Smaller
+// minMetricsForLabelIndex is the number of metrics that a name needs to get a label index. Smaller
 // families are matched one by one, which is as fast and saves some KiB for each name.
-const minIndexed = 8
+const minMetricsForLabelIndex = 8
 
 // labelIndex lists the metrics of a family by their value of one label. Empty values are not
 // listed, because selectors treat them as an absent label.
 type labelIndex struct {
-	values       []string       // distinct label values; append-only
-	indexByValue map[string]int // maps a value to its index in values
-	postings     [][]uint32     // per value, the ascending positions in family.metrics
-	metricCount  int            // total length of all postings
+	values       []string // distinct label values; append-only
+	indexByValue map[string]int
+	postings     [][]uint32 // per value, the ascending positions in family.metrics
+	metricCount  int        // total length of all postings
 }
 
 // selectableLabels returns the labels of a metric under every name by which a selector
@@ -64,7 +64,7 @@ func withUnprefixedLabelNames(labels []window.Label) []window.Label {
 
 // indexLabels adds the metrics that are not in the label index yet. DB.mu is held.
 func (f *metricFamily) indexLabels() {
-	if len(f.metrics) < minIndexed {
+	if len(f.metrics) < minMetricsForLabelIndex {
 		return
 	}
 	next := len(f.metrics) - 1
@@ -107,10 +107,11 @@ func (x *labelIndex) add(value string, position uint32) {
 type labelFilter struct {
 	LabelCondition
 	index *labelIndex // nil if no metric has the label
-	// matchesAbsent is the condition's result for metrics without the label. exceptions lists,
-	// ascending, the indexes of the values that give the opposite result.
-	matchesAbsent      bool
-	valuesUnlikeAbsent []int
+	// matchesAbsent is the condition's result for metrics without the label. oppositeValueIndexes
+	// lists, in ascending order, the positions in index.values of the values that give the opposite
+	// result.
+	matchesAbsent        bool
+	oppositeValueIndexes []int
 }
 
 // accepts reports whether a value that was in the index when the filter was made meets the
@@ -119,18 +120,18 @@ func (f *labelFilter) accepts(value string) bool {
 	if f.index == nil || value == "" {
 		return f.matchesAbsent
 	}
-	_, exception := slices.BinarySearch(f.valuesUnlikeAbsent, f.index.indexByValue[value])
+	_, exception := slices.BinarySearch(f.oppositeValueIndexes, f.index.indexByValue[value])
 	return exception != f.matchesAbsent
 }
 
-// buildLabelFilters evaluates the conditions of an open selector on an indexed family. It omits
-// those that every metric meets, as the "All" of a dashboard variable does. The filters
-// hold for the metrics that the family had when the call began.
+// buildLabelFilters evaluates a selector's label conditions against the label index of a family. It
+// omits conditions that every metric meets, such as the "All" of a dashboard variable. The filters
+// are valid for the metrics that the family had when the call began.
 func buildLabelFilters(ctx context.Context, db *DB, f *metricFamily, conditions []LabelCondition) ([]labelFilter, error) {
 	var filters []labelFilter
 	for _, c := range conditions {
 		filter := labelFilter{LabelCondition: c, matchesAbsent: c.Match("")}
-		var values []string // matched after unlocking, because a pattern may be slow
+		var values []string // the values are matched after unlocking, because a pattern may be slow
 		var distinct int
 		var onAll bool
 		db.mu.RLock()
@@ -139,7 +140,7 @@ func buildLabelFilters(ctx context.Context, db *DB, f *metricFamily, conditions 
 			if value, ok := c.Equals(); !ok || value == "" {
 				values = filter.index.values
 			} else if n, ok := filter.index.indexByValue[value]; ok {
-				filter.valuesUnlikeAbsent = []int{n}
+				filter.oppositeValueIndexes = []int{n}
 			}
 		}
 		db.mu.RUnlock()
@@ -148,12 +149,12 @@ func buildLabelFilters(ctx context.Context, db *DB, f *metricFamily, conditions 
 				return nil, ctx.Err()
 			}
 			if c.Match(value) != filter.matchesAbsent {
-				filter.valuesUnlikeAbsent = append(filter.valuesUnlikeAbsent, n)
+				filter.oppositeValueIndexes = append(filter.oppositeValueIndexes, n)
 			}
 		}
-		metByAll := len(filter.valuesUnlikeAbsent) == 0
+		metByAll := len(filter.oppositeValueIndexes) == 0
 		if !filter.matchesAbsent {
-			metByAll = onAll && len(filter.valuesUnlikeAbsent) == distinct
+			metByAll = onAll && len(filter.oppositeValueIndexes) == distinct
 		}
 		if !metByAll {
 			filters = append(filters, filter)
@@ -168,7 +169,7 @@ func matchingPositions(filters []labelFilter, n int) iter.Seq[int] {
 	passed, listed := slices.Repeat([]uint64{^uint64(0)}, (n+63)/64), make([]uint64, (n+63)/64)
 	for _, f := range filters {
 		clear(listed)
-		for _, value := range f.valuesUnlikeAbsent {
+		for _, value := range f.oppositeValueIndexes {
 			for _, p := range f.index.postings[value] {
 				if int(p) < n {
 					listed[p/64] |= 1 << (p % 64)

@@ -29,7 +29,7 @@ var (
 func TestLabelIndex_AgreesWithSelector(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		db := &DB{catalogue: newCatalogue()}
-		for _, m := range rapid.SliceOfN(genLabelledMetric, minIndexed, 150).Draw(t, "metrics") {
+		for _, m := range rapid.SliceOfN(genLabelledMetric, minMetricsForLabelIndex, 150).Draw(t, "metrics") {
 			db.catalogue.ensureMetric(string(m))
 		}
 		var conditions []string
@@ -42,7 +42,7 @@ func TestLabelIndex_AgreesWithSelector(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		v := &view{db: db, selection: &metricSelection{sel: sel, allowsExtraLabels: true}}
+		v := &view{db: db, selection: &metricSelection{selector: sel, allowsExtraLabels: true}}
 		if v.selection.findCandidates(db.catalogue); v.selection.usesLabelIndex {
 			if v.selection.filters, err = buildLabelFilters(ctx, db, v.selection.family, v.selection.conditions()); err != nil {
 				t.Fatal(err)
@@ -59,7 +59,7 @@ func TestLabelIndex_AgreesWithSelector(t *testing.T) {
 func TestTotals_TrackVaryingLabels(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := newCatalogue()
-		for len(c.metrics) < minIndexed {
+		for len(c.metrics) < minMetricsForLabelIndex {
 			c.ensureMetric(string(genLabelledMetric.Draw(t, "metric")))
 		}
 		f := c.metrics[0].family

@@ -11,18 +11,19 @@ import (
 // which it was live. The bounds only grow while the file is open. DB.mu guards it.
 type nodeTimeBounds []*nodeGroupTimeBounds // indexed by node number / 64; nil for a group without data
 
-// nodeGroupTimeBounds holds the time bounds of 64 consecutive nodes. Nodes are numbered as they appear, so
-// they can share the lower bound.
+// nodeGroupTimeBounds holds the time bounds of 64 consecutive nodes. Nodes are numbered in order of
+// first appearance, so neighbours start at similar times and can share one lower bound.
 type nodeGroupTimeBounds struct {
 	earliestTime, latestTime int64 // bounds over all nodes of the group
-	// upper bound per node, in extentUnit since MinTime, rounded up; 0 if the node has no data
+	// latestTimeByNode holds each node's upper time bound, in units of nodeBoundSeconds since
+	// window.MinTime, rounded up. It is 0 for a node without data.
 	latestTimeByNode [rows.GroupSize]uint32
 }
 
-// extentUnit is the resolution of a node's upper bound, in seconds. With a smaller one, all
-// time would not fit 32 bits. With a larger one, listings read the counters of more nodes
-// that stopped just before their span.
-const extentUnit = 80
+// nodeBoundSeconds is the resolution of a node's upper time bound. With a smaller value, the range
+// of valid times would not fit in 32 bits. With a larger value, listings would read the counters of
+// more nodes that stopped just before the listed span.
+const nodeBoundSeconds = 80
 
 // widenBounds widens the time bounds of a node to include [first, last].
 func (x *nodeTimeBounds) widenBounds(node uint32, first, last int64) {
@@ -37,7 +38,7 @@ func (x *nodeTimeBounds) widenBounds(node uint32, first, last int64) {
 	}
 	g.earliestTime, g.latestTime = min(g.earliestTime, first), max(g.latestTime, last)
 	end := &g.latestTimeByNode[node%rows.GroupSize]
-	*end = max(*end, uint32((min(max(last, window.MinTime), window.MaxTime)-window.MinTime)/extentUnit+1))
+	*end = max(*end, uint32((min(max(last, window.MinTime), window.MaxTime)-window.MinTime)/nodeBoundSeconds+1))
 }
 
 // selectNodes returns the nodes below limit whose time bounds satisfy accepts. If accepts is true
@@ -49,7 +50,7 @@ func (x nodeTimeBounds) selectNodes(limit uint32, accepts func(first, last int64
 			continue
 		}
 		for slot, end := range g.latestTimeByNode {
-			if n := uint32(group*rows.GroupSize + slot); end != 0 && n < limit && accepts(g.earliestTime, window.MinTime+int64(end)*extentUnit) {
+			if n := uint32(group*rows.GroupSize + slot); end != 0 && n < limit && accepts(g.earliestTime, window.MinTime+int64(end)*nodeBoundSeconds) {
 				nodes.Add(n)
 			}
 		}
@@ -57,10 +58,10 @@ func (x nodeTimeBounds) selectNodes(limit uint32, accepts func(first, last int64
 	return nodes
 }
 
-// loadSeriesBounds loads the time extents of metrics and nodes, and the nodes of each metric, from the
-// file. If a record is corrupt or missing, no node is ruled out, so that a reader of the metric
-// encounters the corruption.
-func (c *catalogue) loadSeriesBounds(tx *bbolt.Tx) {
+// loadSeriesAndTimeBounds loads the nodes of each metric, and the time bounds of metrics and nodes,
+// from the file. If a record is corrupt or missing, no node is ruled out, so that a reader of the
+// metric encounters the corruption.
+func (c *catalogue) loadSeriesAndTimeBounds(tx *bbolt.Tx) {
 	missing := c.loadMetricTimeBounds(tx)
 	series := (&rows.Reader{Tx: tx}).Series(c.nodes.len())
 	for _, m := range c.metrics {

@@ -11,11 +11,11 @@ import (
 
 // runLengthSet is a compact set of numbers that only grows. The zero value is empty.
 //
-// Each metric remembers every node that it ever had, so the size of this set decides how the
-// heap grows with roll-outs. It stores runs of consecutive numbers, at one to four bytes for
-// each. They are read newest first, because most lookups are for live nodes.
+// Each metric keeps the numbers of all nodes that it ever had, so the size of this set determines
+// how fast the heap grows as pods are replaced. The set stores runs of consecutive numbers, at one
+// to four bytes per run. Runs are read highest first, because most lookups are for live nodes.
 type runLengthSet struct {
-	chunks []runLengthChunk // ascending; their ranges do not overlap
+	chunks []runLengthChunk // sorted in ascending order; the chunks' ranges do not overlap
 }
 
 // numberRun is the inclusive range from first to last.
@@ -25,43 +25,46 @@ type numberRun struct{ first, last uint32 }
 // lookups slower.
 type runLengthChunk struct {
 	lowestNumber uint32 // first number of the lowest run
-	top          numberRun
+	topRun       numberRun
 
-	// The last size bytes of lower are the other runs, descending. Each is
+	// The last usedBytes bytes of encodedLowerRuns hold the runs below topRun, in descending order.
+	// Each run is encoded as follows, where long is 1 for a run of more than one number:
 	//
 	//	uvarint ((first of the run above - last) * 2 + long) . if long, uvarint (last - first)
 	usedBytes        uint8
 	encodedLowerRuns [51]byte
 }
 
-func newRunChunk(r numberRun) runLengthChunk { return runLengthChunk{lowestNumber: r.first, top: r} }
+func newRunLengthChunk(r numberRun) runLengthChunk {
+	return runLengthChunk{lowestNumber: r.first, topRun: r}
+}
 
 // appendRun adds a run above all existing runs, and reports whether it fitted.
 func (c *runLengthChunk) appendRun(r numberRun) bool {
-	if r.first == c.top.last+1 {
-		c.top.last = r.last
+	if r.first == c.topRun.last+1 {
+		c.topRun.last = r.last
 		return true
 	}
 	var buf [2 * binary.MaxVarintLen32]byte
 	var b []byte
-	if gap := uint64(r.first-c.top.last) * 2; c.top.first == c.top.last {
+	if gap := uint64(r.first-c.topRun.last) * 2; c.topRun.first == c.topRun.last {
 		b = binary.AppendUvarint(buf[:0], gap)
 	} else {
-		b = binary.AppendUvarint(binary.AppendUvarint(buf[:0], gap+1), uint64(c.top.last-c.top.first))
+		b = binary.AppendUvarint(binary.AppendUvarint(buf[:0], gap+1), uint64(c.topRun.last-c.topRun.first))
 	}
 	at := len(c.encodedLowerRuns) - int(c.usedBytes) - len(b)
 	if at < 0 {
 		return false
 	}
 	c.usedBytes += uint8(copy(c.encodedLowerRuns[at:], b))
-	c.top = r
+	c.topRun = r
 	return true
 }
 
 // runs yields the runs, descending.
 func (c *runLengthChunk) runs() iter.Seq[numberRun] {
 	return func(yield func(numberRun) bool) {
-		r, b := c.top, c.encodedLowerRuns[len(c.encodedLowerRuns)-int(c.usedBytes):]
+		r, b := c.topRun, c.encodedLowerRuns[len(c.encodedLowerRuns)-int(c.usedBytes):]
 		for yield(r) && len(b) > 0 {
 			gap, n := binary.Uvarint(b)
 			r.last = r.first - uint32(gap/2)
@@ -101,9 +104,9 @@ func (s *runLengthSet) add(n uint32) bool {
 	}
 	single, i := numberRun{n, n}, max(0, s.findChunk(n))
 	switch {
-	case !s.empty() && n > s.chunks[i].top.last && s.chunks[i].appendRun(single):
-	case s.empty() || n > s.chunks[len(s.chunks)-1].top.last:
-		s.insertChunk(len(s.chunks), newRunChunk(single))
+	case !s.empty() && n > s.chunks[i].topRun.last && s.chunks[i].appendRun(single):
+	case s.empty() || n > s.chunks[len(s.chunks)-1].topRun.last:
+		s.insertChunk(len(s.chunks), newRunLengthChunk(single))
 	default:
 		runs := append(make([]numberRun, 0, 64), single)
 		for r := range s.chunks[i].runs() {
@@ -120,7 +123,7 @@ func (s *runLengthSet) add(n uint32) bool {
 // replaceChunk replaces the chunk at a position with the given descending runs. If they do not fit,
 // it splits them evenly, so that both chunks have free space.
 func (s *runLengthSet) replaceChunk(at int, runs []numberRun) {
-	c := newRunChunk(runs[len(runs)-1])
+	c := newRunLengthChunk(runs[len(runs)-1])
 	for _, r := range slices.Backward(runs[:len(runs)-1]) {
 		if !c.appendRun(r) {
 			s.insertChunk(at+1, runLengthChunk{})
@@ -133,13 +136,13 @@ func (s *runLengthSet) replaceChunk(at int, runs []numberRun) {
 }
 
 func (s *runLengthSet) insertChunk(at int, c runLengthChunk) {
-	if n := len(s.chunks); n == cap(s.chunks) { // append would leave up to half of the capacity unused
+	if n := len(s.chunks); n == cap(s.chunks) { // grow by an eighth: append could leave half of the capacity unused
 		s.chunks = append(make([]runLengthChunk, 0, n+1+n/8), s.chunks...)
 	}
 	s.chunks = slices.Insert(s.chunks, at, c)
 }
 
-// runs yields the runs, descending. Two of them may touch.
+// runs yields the runs in descending order. Two consecutive runs may have no gap between them.
 func (s *runLengthSet) runs() iter.Seq[numberRun] {
 	return func(yield func(numberRun) bool) {
 		for i := range slices.Backward(s.chunks) {
@@ -176,8 +179,8 @@ func (s *runLengthSet) intersection(other *rows.NodeSet) iter.Seq[uint32] {
 		if s.empty() {
 			return
 		}
-		// n is the greatest number of other that may still be common.
-		n := other.Floor(int64(s.chunks[len(s.chunks)-1].top.last))
+		// n is the greatest number of other that may still be in both sets.
+		n := other.Floor(int64(s.chunks[len(s.chunks)-1].topRun.last))
 		for n >= int64(s.chunks[0].lowestNumber) {
 			c := &s.chunks[s.findChunk(uint32(n))]
 			for r := range c.runs() {

@@ -16,13 +16,15 @@ import (
 // liveness rows of series without values. Replicated state does not depend on it, and members may
 // differ slightly. Open rebuilds it from the file.
 const (
-	// aliveSeconds is how long a silent series counts towards the limits. With a larger value,
-	// replaced pods use up the limits for longer. A smaller one lets the catalogue grow faster.
+	// aliveSeconds is how long a series without new values or reports still counts towards the
+	// cardinality limits. With a larger value, replaced pods use up the limits for longer. A
+	// smaller value lets the catalogue grow faster.
 	aliveSeconds = 3600
 
-	// evictMinutes is the interval of the pass that evicts series from the index. A larger
-	// value counts backfilled series for longer. A smaller one blocks Apply more often.
-	evictMinutes = 5
+	// evictionIntervalMinutes is the interval between the passes that evict series from
+	// recentSeriesIndex. A larger value counts backfilled series for longer. A smaller one blocks
+	// Apply more often.
+	evictionIntervalMinutes = 5
 )
 
 // isRecentlyWritten reports whether written is at most aliveSeconds before now. Both are in minutes of log
@@ -36,7 +38,7 @@ func isRecentlyWritten(written, now int64) bool { return now-written <= aliveSec
 // alive while it has such a series. When a series ends, its metric and node may count for up
 // to an hour more if they have other series that are silent.
 type Census struct {
-	Producers int // excludes producers shared by requests; expired ones may count for another hour
+	Producers int // excludes the producers of idempotency keys; expired producers may count for another hour
 	Metrics   int // live metrics
 	Nodes     int // live nodes
 	Series    int // live series
@@ -62,19 +64,20 @@ func (db *DB) CensusAt(t int64) Census {
 
 func (db *DB) census() Census { return db.censusAt(db.censusDataTime()) }
 
-// censusDataTime returns the data time for which Census counts.
+// censusDataTime returns the time that Census passes to CensusAt: the data time of a recent
+// backfill, or else window.MaxTime.
 func (db *DB) censusDataTime() int64 {
 	if b := db.catalogue.recentSeries.lastBackfill; b.minute != 0 && isRecentlyWritten(b.minute, db.appliedState.clockMs/60_000) {
-		return b.at
+		return b.dataTime
 	}
 	return window.MaxTime
 }
 
 func (db *DB) censusAt(t int64) Census {
-	a, from := &db.catalogue.recentSeries, db.liveSeriesCutoff(t)
+	a, from := &db.catalogue.recentSeries, db.oldestTimeCountedAsLive(t)
 	return Census{
 		Producers: len(db.producers) - db.idempotencyProducerCount,
-		Metrics:   a.metricSignalTimes.countSince(from), Nodes: a.nodeSignalTimes.countSince(from), Series: a.seriesSignalTimes.countSince(from),
+		Metrics:   a.metricLastActiveTimes.countSince(from), Nodes: a.nodeLastActiveTimes.countSince(from), Series: a.seriesLastActiveTimes.countSince(from),
 	}
 }
 
@@ -82,7 +85,7 @@ func (db *DB) censusAt(t int64) Census {
 // time t. Both are in Unix seconds.
 func AliveFrom(t int64) int64 { return t - aliveSeconds }
 
-func (db *DB) liveSeriesCutoff(t int64) int64 {
+func (db *DB) oldestTimeCountedAsLive(t int64) int64 {
 	return max(AliveFrom(min(t, db.appliedState.clockMs/1000)), db.appliedState.livenessEventClock().retentionCutoff)
 }
 
@@ -98,8 +101,8 @@ func (db *DB) Labelled(name string) int {
 func (db *DB) LabelledAt(name string, t int64) int {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	if counts := db.catalogue.recentSeries.signalTimesByMetricName[name]; counts != nil {
-		return counts.countSince(db.liveSeriesCutoff(t))
+	if counts := db.catalogue.recentSeries.lastActiveTimesByName[name]; counts != nil {
+		return counts.countSince(db.oldestTimeCountedAsLive(t))
 	}
 	return 0
 }
@@ -108,8 +111,8 @@ func (db *DB) LabelledAt(name string, t int64) int {
 func (db *DB) MostLabelled() (name string, metrics int) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	from := db.liveSeriesCutoff(db.censusDataTime())
-	for n, counts := range db.catalogue.recentSeries.signalTimesByMetricName {
+	from := db.oldestTimeCountedAsLive(db.censusDataTime())
+	for n, counts := range db.catalogue.recentSeries.lastActiveTimesByName {
 		if count := counts.countSince(from); count > metrics || count == metrics && n < name {
 			name, metrics = n, count
 		}
@@ -119,45 +122,49 @@ func (db *DB) MostLabelled() (name string, metrics int) {
 
 // recentSeriesIndex is the index of recently written series. DB.mu guards it.
 type recentSeriesIndex struct {
-	baseWidth                                             window.Width
-	seriesSignalTimes, metricSignalTimes, nodeSignalTimes timeMultiset
-	signalTimesByMetricName                               map[string]*timeMultiset // live metrics per metric name
-	activityByNodeGroup                                   []*nodeGroupActivity     // indexed by node number / 64; nil for a group without counted series
-	lastEvictionMinute                                    int64                    // log clock of the last eviction pass, in minutes
+	baseWidth                                                         window.Width
+	seriesLastActiveTimes, metricLastActiveTimes, nodeLastActiveTimes timeMultiset
+	// times of the last value or report of the live metrics, per name
+	lastActiveTimesByName map[string]*timeMultiset
+	// indexed by node number / 64; nil for a group with no series in the census
+	activityByNodeGroup []*nodeGroupActivity
+	lastEvictionMinute  int64 // log clock of the last eviction pass, in minutes
 
 	unendedCounts unendedSeriesCounts
 	metricsByNode livenessIndex
 
-	// lastBackfill is the last minute of log clock in which a series was counted with data
-	// older than an hour, and the newest time of such data in that minute.
-	lastBackfill struct{ minute, at int64 }
+	// lastBackfill describes the latest arrival of a series whose data was more than an hour old.
+	// minute is the log clock at its arrival, in minutes. dataTime is the newest timestamp of such
+	// data within that minute.
+	lastBackfill struct{ minute, dataTime int64 }
 }
 
 // seriesActivity summarises the series of a metric or node that count towards the census.
 type seriesActivity struct {
 	seriesCount         int
-	lastValueOrReportAt int64 // time of the newest value or report since series was last 0
+	lastValueOrReportAt int64 // time of the newest value or report since seriesCount was last 0
 }
 
 // nodeGroupActivity holds the activity of 64 consecutive nodes.
 type nodeGroupActivity struct {
-	seriesCount int // counted series of all nodes in the group
+	seriesCount int // number of the group's series that the census counts
 	nodes       [rows.GroupSize]seriesActivity
 }
 
-// metricActivity is the part of the index that belongs to one metric.
+// metricActivity is the part of recentSeriesIndex that belongs to one metric.
 type metricActivity struct {
 	seriesActivity
-	unendedSeriesCount   int                           // number of tracked series; see unendedSeriesCounts
-	valuelessSeriesCount int                           // number of active series that never had a value
-	nameSignalTimes      *timeMultiset                 // the metric name's entry in byName; nil without counted series
-	seriesByNodeGroup    map[uint32]*recentSeriesGroup // keyed by node number / 64; empty groups are removed
+	unendedSeriesCount   int // number of recently written series that have not ended
+	valuelessSeriesCount int // number of recently written series that never had a value
+	// the name's entry in lastActiveTimesByName; nil if the census counts no series of the metric
+	nameLastActiveTimes *timeMultiset
+	seriesByNodeGroup   map[uint32]*recentSeriesGroup // keyed by node number / 64; empty groups are removed
 }
 
-// recentSeriesGroup holds the active series of a metric among rows.GroupSize nodes.
+// recentSeriesGroup holds a metric's recently written series for one group of 64 consecutive nodes.
 type recentSeriesGroup struct {
 	nodeMask uint64
-	series   []recentSeries // one element per set bit of present
+	series   []recentSeries // one element per set bit of nodeMask
 }
 
 func (g *recentSeriesGroup) indexOfNode(slot uint32) int {
@@ -165,7 +172,7 @@ func (g *recentSeriesGroup) indexOfNode(slot uint32) int {
 }
 
 type recentSeries struct {
-	rows.LiveSpan   // the newest live span; its Reported field is not maintained
+	rows.LiveSpan   // the newest span in which the series was live; its Reported field is not maintained
 	lastWriteMinute int32
 	hasValues       bool // false for a series with only reports, which the census omits
 }
@@ -174,7 +181,7 @@ func (s *recentSeries) isUnended() bool { return s.Signal != rows.SignalEnd }
 
 func (s *recentSeries) countsInCensus() bool { return s.hasValues && s.isUnended() }
 
-// find returns the active series of a node, or nil.
+// find returns the node's series if it was written recently, or else nil.
 func (a *metricActivity) find(node uint32) *recentSeries {
 	g, slot := a.seriesByNodeGroup[node/rows.GroupSize], node%rows.GroupSize
 	if g == nil || g.nodeMask&(1<<slot) == 0 {
@@ -183,7 +190,7 @@ func (a *metricActivity) find(node uint32) *recentSeries {
 	return &g.series[g.indexOfNode(slot)]
 }
 
-// insert adds the series of a node, which must not be active.
+// insert adds the series of a node, which must not be present yet.
 func (a *metricActivity) insert(node uint32, span rows.LiveSpan) *recentSeries {
 	g, slot := a.seriesByNodeGroup[node/rows.GroupSize], node%rows.GroupSize
 	if g == nil {
@@ -198,8 +205,9 @@ func (a *metricActivity) insert(node uint32, span rows.LiveSpan) *recentSeries {
 	return &g.series[at]
 }
 
-// recordWrite records that a series was written at a minute of log clock. If the series is already
-// active, span must be a single bucket; its newest span then changes as in addLivenessSignal.
+// recordWrite records that a series was written at the given minute of log clock. If the series is
+// already in the index, span must be a single bucket, which is merged into the series' newest live
+// span by the rules of addLivenessSignal.
 func (x *recentSeriesIndex) recordWrite(m *metric, node uint32, span rows.LiveSpan, minute int64) {
 	s := m.activity.find(node)
 	wasTracked := s != nil && s.isUnended()
@@ -234,20 +242,20 @@ func (x *recentSeriesIndex) recordWrite(m *metric, node uint32, span rows.LiveSp
 	switch {
 	case before.countsInCensus() && s.countsInCensus():
 		if s.Last != before.Last {
-			x.seriesSignalTimes.replaceTime(before.Last, s.Last)
-			x.advanceLastSignal(m, node, s.Last)
+			x.seriesLastActiveTimes.replaceTime(before.Last, s.Last)
+			x.advanceLastActiveTime(m, node, s.Last)
 		}
 	case before.countsInCensus():
 		x.removeFromCounts(m, node, before.Last)
 	case s.countsInCensus():
 		x.addToCounts(m, node, s.Last)
-		if b := &x.lastBackfill; s.Last < AliveFrom(minute*60) && (minute > b.minute || minute == b.minute && s.Last > b.at) {
-			b.minute, b.at = minute, s.Last
+		if b := &x.lastBackfill; s.Last < AliveFrom(minute*60) && (minute > b.minute || minute == b.minute && s.Last > b.dataTime) {
+			b.minute, b.dataTime = minute, s.Last
 		}
 	}
 }
 
-// restoreFromRow adds the recently written series of a stored row.
+// restoreFromRow adds the recently written series of a stored liveness row to the index.
 func (x *recentSeriesIndex) restoreFromRow(m *metric, group uint32, row *rows.LivenessRow, now int64) {
 	m.family.livenessNodeGroups.add(group)
 	for slot := range rows.SetBits(row.Present) {
@@ -261,7 +269,7 @@ func (x *recentSeriesIndex) restoreFromRow(m *metric, group uint32, row *rows.Li
 
 // addToCounts adds a series to the census counts.
 func (x *recentSeriesIndex) addToCounts(m *metric, node uint32, last int64) {
-	x.seriesSignalTimes.add(last, 1)
+	x.seriesLastActiveTimes.add(last, 1)
 	group := node / rows.GroupSize
 	if more := int(group) + 1 - len(x.activityByNodeGroup); more > 0 {
 		x.activityByNodeGroup = append(x.activityByNodeGroup, make([]*nodeGroupActivity, more)...)
@@ -272,53 +280,55 @@ func (x *recentSeriesIndex) addToCounts(m *metric, node uint32, last int64) {
 	x.activityByNodeGroup[group].seriesCount++
 	if n := x.nodeActivity(node); n.seriesCount == 0 {
 		n.lastValueOrReportAt = last
-		x.nodeSignalTimes.add(last, 1)
+		x.nodeLastActiveTimes.add(last, 1)
 	}
 	if a := &m.activity; a.seriesCount == 0 {
-		if a.nameSignalTimes = x.signalTimesByMetricName[metricName(m)]; a.nameSignalTimes == nil {
-			a.nameSignalTimes = new(timeMultiset)
-			x.setNameCounts(metricName(m), a.nameSignalTimes)
+		if a.nameLastActiveTimes = x.lastActiveTimesByName[metricName(m)]; a.nameLastActiveTimes == nil {
+			a.nameLastActiveTimes = new(timeMultiset)
+			x.setLastActiveTimesOfName(metricName(m), a.nameLastActiveTimes)
 		}
 		a.lastValueOrReportAt = last
-		a.nameSignalTimes.add(last, 1)
-		x.metricSignalTimes.add(last, 1)
+		a.nameLastActiveTimes.add(last, 1)
+		x.metricLastActiveTimes.add(last, 1)
 	}
 	x.nodeActivity(node).seriesCount++
 	m.activity.seriesCount++
-	x.advanceLastSignal(m, node, last)
+	x.advanceLastActiveTime(m, node, last)
 }
 
-// nodeActivity returns the activity of a node whose group has a counted series.
+// nodeActivity returns the activity of a node. The census must count at least one series in the
+// node's group of 64.
 func (x *recentSeriesIndex) nodeActivity(n uint32) *seriesActivity {
 	return &x.activityByNodeGroup[n/rows.GroupSize].nodes[n%rows.GroupSize]
 }
 
-func (x *recentSeriesIndex) setNameCounts(name string, counts *timeMultiset) {
-	if x.signalTimesByMetricName == nil {
-		x.signalTimesByMetricName = make(map[string]*timeMultiset)
+func (x *recentSeriesIndex) setLastActiveTimesOfName(name string, counts *timeMultiset) {
+	if x.lastActiveTimesByName == nil {
+		x.lastActiveTimesByName = make(map[string]*timeMultiset)
 	}
-	x.signalTimesByMetricName[name] = counts
+	x.lastActiveTimesByName[name] = counts
 }
 
-// advanceLastSignal updates the time of the last value or report of a counted metric and node.
-func (x *recentSeriesIndex) advanceLastSignal(m *metric, node uint32, last int64) {
+// advanceLastActiveTime updates the time of the last value or report of a metric and a node that
+// the census counts.
+func (x *recentSeriesIndex) advanceLastActiveTime(m *metric, node uint32, last int64) {
 	if n := x.nodeActivity(node); last > n.lastValueOrReportAt {
-		x.nodeSignalTimes.replaceTime(n.lastValueOrReportAt, last)
+		x.nodeLastActiveTimes.replaceTime(n.lastValueOrReportAt, last)
 		n.lastValueOrReportAt = last
 	}
 	if a := &m.activity; last > a.lastValueOrReportAt {
-		x.metricSignalTimes.replaceTime(a.lastValueOrReportAt, last)
-		a.nameSignalTimes.replaceTime(a.lastValueOrReportAt, last)
+		x.metricLastActiveTimes.replaceTime(a.lastValueOrReportAt, last)
+		a.nameLastActiveTimes.replaceTime(a.lastValueOrReportAt, last)
 		a.lastValueOrReportAt = last
 	}
 }
 
 // removeFromCounts removes a series from the census counts.
 func (x *recentSeriesIndex) removeFromCounts(m *metric, node uint32, last int64) {
-	x.seriesSignalTimes.add(last, -1)
+	x.seriesLastActiveTimes.add(last, -1)
 	n, a := x.nodeActivity(node), &m.activity
 	if n.seriesCount--; n.seriesCount == 0 {
-		x.nodeSignalTimes.add(n.lastValueOrReportAt, -1)
+		x.nodeLastActiveTimes.add(n.lastValueOrReportAt, -1)
 	}
 	group := node / rows.GroupSize
 	if x.activityByNodeGroup[group].seriesCount--; x.activityByNodeGroup[group].seriesCount == 0 {
@@ -327,11 +337,11 @@ func (x *recentSeriesIndex) removeFromCounts(m *metric, node uint32, last int64)
 	if a.seriesCount--; a.seriesCount > 0 {
 		return
 	}
-	x.metricSignalTimes.add(a.lastValueOrReportAt, -1)
-	if a.nameSignalTimes.add(a.lastValueOrReportAt, -1); len(a.nameSignalTimes.pages) == 0 {
-		delete(x.signalTimesByMetricName, metricName(m))
+	x.metricLastActiveTimes.add(a.lastValueOrReportAt, -1)
+	if a.nameLastActiveTimes.add(a.lastValueOrReportAt, -1); len(a.nameLastActiveTimes.pages) == 0 {
+		delete(x.lastActiveTimesByName, metricName(m))
 	}
-	a.nameSignalTimes = nil
+	a.nameLastActiveTimes = nil
 }
 
 // removeSeries removes a metric's series for the nodes in mask, within one group of 64 nodes.
@@ -370,7 +380,7 @@ func (x *recentSeriesIndex) removeSeries(m *metric, group uint32, mask uint64) {
 // DB.mu is held.
 func (db *DB) evictInactiveSeries() {
 	x, now := &db.catalogue.recentSeries, db.appliedState.clockMs/60_000
-	if since := now - x.lastEvictionMinute; 0 <= since && since < evictMinutes {
+	if since := now - x.lastEvictionMinute; 0 <= since && since < evictionIntervalMinutes {
 		return
 	}
 	x.lastEvictionMinute = now
@@ -390,10 +400,10 @@ func (db *DB) evictInactiveSeries() {
 	x.metricsByNode.evict(now, x.unendedCounts.hasNode)
 }
 
-// A series that has never had a value is not in the Census, so that it cannot displace a series
-// with values. Reports that would add such a series are checked against the tracked series instead.
-// A series is tracked while it is in the recentSeriesIndex and has not ended, with or without values.
-// Like the census, these counts are not replicated.
+// The Census omits series that never had a value, so that they cannot displace series with values.
+// A liveness report that would add such a series is checked against a second set of counts, which
+// Tracked returns. These counts include every series in recentSeriesIndex that has not ended, with
+// or without values. Like the census, they are not replicated.
 
 // Tracked counts the series that were written in about the last hour of log clock and have
 // not ended, with or without values, and their metrics and nodes.
@@ -412,7 +422,7 @@ func (db *DB) TrackedLabelled(metric window.Metric) int {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	if f := db.catalogue.familiesByName[metric.Name()]; f != nil {
-		return f.trackedMetricCount
+		return f.unendedMetricCount
 	}
 	return 0
 }
@@ -436,7 +446,7 @@ func (db *DB) Tracks(metricName, nodeID string) (metric, node, series bool) {
 // DB.mu guards it.
 type unendedSeriesCounts struct {
 	seriesCount, metricCount int
-	seriesCountByNode        map[uint32]int32 // tracked series per node; zero counts are removed
+	seriesCountByNode        map[uint32]int32 // zero counts are removed
 }
 
 func (t *unendedSeriesCounts) hasNode(node uint32) bool { return t.seriesCountByNode[node] > 0 }
@@ -449,7 +459,7 @@ func (t *unendedSeriesCounts) add(m *metric, node uint32) {
 	t.seriesCountByNode[node]++
 	if m.activity.unendedSeriesCount++; m.activity.unendedSeriesCount == 1 {
 		t.metricCount++
-		m.family.trackedMetricCount++
+		m.family.unendedMetricCount++
 	}
 }
 
@@ -460,13 +470,13 @@ func (t *unendedSeriesCounts) remove(m *metric, node uint32) {
 	}
 	if m.activity.unendedSeriesCount--; m.activity.unendedSeriesCount == 0 {
 		t.metricCount--
-		m.family.trackedMetricCount--
+		m.family.unendedMetricCount--
 	}
 }
 
-// pageBits makes a page of timeMultiset cover 4.5 hours. Two years then have about as many
+// timePageBits makes a page of timeMultiset cover 4.5 hours. Two years then have about as many
 // pages as a page has buckets of 10 s, which minimises the cost of an operation.
-const pageBits = 14
+const timePageBits = 14
 
 // timeMultiset is a multiset of times in seconds. It has two levels, so that a backfill with
 // many distinct times stays cheap in any order. The zero value is empty.
@@ -475,7 +485,7 @@ type timeMultiset struct {
 }
 
 type timeMultisetPage struct {
-	pageNumber int64 // time >> pageBits
+	pageNumber int64 // time >> timePageBits
 	totalCount int
 	times      []timeCount // sorted by time; zero counts are removed
 }
@@ -485,15 +495,15 @@ type timeCount struct {
 	count int
 }
 
-// add changes the count of t by n. It must not become negative.
+// add changes the count of t by n. The count must not become negative.
 func (c *timeMultiset) add(t int64, n int) {
-	// Both searches begin at the end, where the times of live data are.
+	// Search from the end, because the times of live data are the latest ones.
 	i := len(c.pages)
-	for i > 0 && c.pages[i-1].pageNumber >= t>>pageBits {
+	for i > 0 && c.pages[i-1].pageNumber >= t>>timePageBits {
 		i--
 	}
-	if i == len(c.pages) || c.pages[i].pageNumber != t>>pageBits {
-		c.pages = slices.Insert(c.pages, i, timeMultisetPage{pageNumber: t >> pageBits})
+	if i == len(c.pages) || c.pages[i].pageNumber != t>>timePageBits {
+		c.pages = slices.Insert(c.pages, i, timeMultisetPage{pageNumber: t >> timePageBits})
 	}
 	p := &c.pages[i]
 	if p.totalCount += n; p.totalCount == 0 {
@@ -521,7 +531,7 @@ func (c *timeMultiset) replaceTime(from, to int64) {
 // countSince returns how many times are at or after t.
 func (c *timeMultiset) countSince(t int64) (n int) {
 	for _, p := range slices.Backward(c.pages) {
-		if p.pageNumber > t>>pageBits {
+		if p.pageNumber > t>>timePageBits {
 			n += p.totalCount
 			continue
 		}

@@ -14,7 +14,7 @@ import (
 //   - Retention cutoffs, because older rows may already be deleted.
 //   - Rollup watermarks. Current values are then merged into every tier that is already
 //     rolled up, like late values.
-//   - peakMs and peakExpiryClockMs, the clocks used for deduplication. A producer that expired
+//   - peakClockMs and peakExpiryClockMs, which deduplication uses. A producer that expired
 //     while the clock was ahead stays expired, and its batches are too old to deduplicate.
 //     A batch that was numbered while the clock was ahead keeps its producer until 7 d + 1 h
 //     after that time.
@@ -85,7 +85,8 @@ func (db *DB) setClock(ms int64) {
 	db.advanceRetentionCutoffs()
 }
 
-// clearReachedClockPeaks resets the peaks once both clocks have caught up after a rewind.
+// clearReachedClockPeaks resets peakClockMs and peakExpiryClockMs once the log clock and the expiry
+// clock have reached those values again after a rewind.
 func (s *state) clearReachedClockPeaks() {
 	if s.peakClockMs != 0 && s.clockMs >= s.peakClockMs && s.expiryClockMs >= s.peakExpiryClockMs {
 		s.peakClockMs, s.peakExpiryClockMs = 0, 0
@@ -103,7 +104,8 @@ func (s *state) dedupCutoffMs() int64 {
 }
 
 // producerActivityMs returns the time from which a producer's expiry is measured after batch b.
-// That is the log clock, or after a rewind b.SeenMs if it is later, up to the peak.
+// This is normally the log clock. After a clock rewind it is b.SeenMs if that is later, but at most
+// the highest log clock before the rewind.
 func (s *state) producerActivityMs(b *Batch) int64 {
 	if s.peakClockMs == 0 {
 		return s.clockMs

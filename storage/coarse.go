@@ -19,13 +19,13 @@ type Coarse struct {
 	// Name is the metric name without labels. Empty means all metrics.
 	Name  string
 	Width window.Width
-	// Span is aligned to Width.
+	// Span is the affected time. Its bounds are multiples of Width.
 	Span window.Span
 }
 
-// maxCoarse bounds the number of coarse spans, because every flush writes all of them. Beyond it,
-// spans are coalesced across names, and then across time.
-const maxCoarse = 4096
+// maxCoarseSpans limits the number of recorded spans of coarse values, because every flush writes
+// all of them. Above the limit, spans are coalesced across metric names, and then across time.
+const maxCoarseSpans = 4096
 
 // Check validates the span before it enters the log.
 func (c *Coarse) Check() error {
@@ -56,20 +56,20 @@ func (l coarseSpanList) covers(c Coarse) bool {
 	})
 }
 
-// withSpans returns a copy of the list with more added. It drops the spans that no longer matter,
-// because the finest retained tier there is at least as wide.
+// withSpans returns a copy of the list with the spans in more added. It drops a span once the
+// finest retained buckets at that time are at least as wide as the span's Width.
 func (l coarseSpanList) withSpans(more []Coarse, tiers window.Tiers, cutoffs retentionCutoffs) coarseSpanList {
 	l = slices.DeleteFunc(append(slices.Clone(l), more...), func(c Coarse) bool {
 		tier := slices.IndexFunc(tiers, func(t window.Tier) bool { return t.Width%c.Width == 0 })
 		return tier == 0 || tier > 0 && c.Span.To <= min(cutoffs.nodeRows[tier-1], cutoffs.fleetRows[tier-1])
 	}).coalesce(0)
-	if len(l) > maxCoarse {
+	if len(l) > maxCoarseSpans {
 		for i := range l {
 			l[i].Name = ""
 		}
 		l = l.coalesce(0)
 	}
-	if len(l) > maxCoarse {
+	if len(l) > maxCoarseSpans {
 		l = l.coalesce(window.MaxTime - window.MinTime)
 	}
 	return l
@@ -109,8 +109,8 @@ func (c *Coarse) append(b []byte) []byte {
 	return binary.AppendUvarint(b, uint64(c.Span.To-c.Span.From))
 }
 
-func readCoarseSpan(r *binread.Reader) (l coarseSpanList) {
-	for range r.Number("coarse spans", maxCoarse) {
+func readCoarseSpans(r *binread.Reader) (l coarseSpanList) {
+	for range r.Number("coarse spans", maxCoarseSpans) {
 		c := Coarse{Name: string(r.Bytes("name", window.MaxMetricBytes)), Width: window.Width(r.Number("width", rows.MaxSeconds))}
 		c.Span.From = r.Varint("from")
 		c.Span.To = c.Span.From + int64(r.Number("to", rows.MaxSeconds))
@@ -125,7 +125,7 @@ func readCoarseSpan(r *binread.Reader) (l coarseSpanList) {
 	return l
 }
 
-// News coalesces list and returns the spans that the state does not cover yet. A batch may repeat
+// News coalesces list and returns the coarse spans that are not recorded yet. A batch may repeat
 // the same span for thousands of sketches.
 func (db *DB) News(list []Coarse) (news []Coarse) {
 	if len(list) == 0 {

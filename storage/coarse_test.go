@@ -23,18 +23,18 @@ func TestCoarse_ResultsMatchTheirReportedSpan(t *testing.T) {
 	const start, days = 20_000 * 86400, 3
 	var measured []int64 // true time of each value
 	index, seq := uint64(1), uint64(0)
-	add := func(name string, w window.Width, cell int64) {
+	add := func(name string, w window.Width, bucket int64) {
 		deltas := make([]Delta, 0, 5)
 		for range 5 {
-			at := cell + rng.Int64N(int64(w))
+			at := bucket + rng.Int64N(int64(w))
 			if name == "m" {
 				measured = append(measured, at)
 			}
-			deltas = append(deltas, newDelta(name, "n", cell, at))
+			deltas = append(deltas, newDelta(name, "n", bucket, at))
 		}
 		if w > window.TenSeconds {
 			index++
-			mustApply(t, db, &Entry{Index: index, Term: 1, Kind: KindCoarse, Coarse: []Coarse{{Name: name, Width: w, Span: w.Bucket(cell).Span()}}})
+			mustApply(t, db, &Entry{Index: index, Term: 1, Kind: KindCoarse, Coarse: []Coarse{{Name: name, Width: w, Span: w.Bucket(bucket).Span()}}})
 		}
 		index, seq = index+1, seq+1
 		mustApply(t, db, batches(index, (start+days*86400)*1000, batch(1, seq, 0, deltas...)))
@@ -152,13 +152,13 @@ func TestCoarse_ListIsBounded(t *testing.T) {
 	// the finest retained tier there is one minute
 	f(coarseSpanList{at("m", 60, -100*day, -99*day), at("m", 10, 0, 60)})
 
-	many := make([]Coarse, 0, 2*maxCoarse)
-	for i := range int64(2 * maxCoarse) {
+	many := make([]Coarse, 0, 2*maxCoarseSpans)
+	for i := range int64(2 * maxCoarseSpans) {
 		many = append(many, at("m", 60, -600*i, -600*i+60))
 	}
 	l := coarseSpanList(nil).withSpans(many, tiers, retentionCutoffs{make([]int64, 5), make([]int64, 5)})
 	for _, c := range many {
-		if len(l) > maxCoarse || !l.covers(c) {
+		if len(l) > maxCoarseSpans || !l.covers(c) {
 			t.Fatalf("%d spans are kept, which do not say %v", len(l), c)
 		}
 	}

@@ -7,8 +7,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// finestTierInCoarsenedSpans returns the finest tier that the coarsened spans leave at time t, or 0 if t is
-// outside all of them. See rows.Coarsened.
+// finestTierInCoarsenedSpans returns the finest tier whose fleet rows remain at time t after a
+// delete or quarantine reduced the resolution there. It returns 0 if t is outside all such spans.
+// See rows.Coarsened.
 func finestTierInCoarsenedSpans(coarsened []rows.Coarsened, t int64) int {
 	for _, h := range coarsened {
 		if h.Span.Contains(t) {
@@ -18,8 +19,9 @@ func finestTierInCoarsenedSpans(coarsened []rows.Coarsened, t int64) int {
 	return 0
 }
 
-// addCoarsenedSpan adds a coarsened span, replacing any parts that it overlaps. Node rows only get
-// coarser with age, so a later span is never finer than an earlier one.
+// addCoarsenedSpan adds h to a list of spans of reduced resolution, replacing the parts that h
+// overlaps. Node rows only get coarser with age, so h never has a finer tier than the parts that it
+// replaces.
 func addCoarsenedSpan(coarsened []rows.Coarsened, h rows.Coarsened) []rows.Coarsened {
 	var out []rows.Coarsened
 	for _, o := range coarsened {
@@ -40,13 +42,14 @@ func addCoarsenedSpan(coarsened []rows.Coarsened, h rows.Coarsened) []rows.Coars
 	return out
 }
 
-// unexpiredCoarsenedSpans drops the coarsened spans whose finer rows would have expired by now anyway.
+// unexpiredCoarsenedSpans returns the spans of reduced resolution that still matter. It omits those
+// whose finer rows would have expired by now anyway.
 func unexpiredCoarsenedSpans(coarsened []rows.Coarsened, cutoffs []int64) []rows.Coarsened {
 	return slices.DeleteFunc(slices.Clone(coarsened), func(h rows.Coarsened) bool { return h.Span.To <= cutoffs[h.Tier-1] })
 }
 
-// unionCoarsenedSpans returns the union of two lists of coarsened spans. Where they overlap, the coarser
-// tier wins.
+// unionCoarsenedSpans returns the union of two lists of spans of reduced resolution. Where they
+// overlap, the coarser tier wins.
 func unionCoarsenedSpans(a, b []rows.Coarsened) []rows.Coarsened {
 	if len(a) == 0 || len(b) == 0 {
 		return append(slices.Clone(a), b...)
@@ -71,8 +74,8 @@ func unionCoarsenedSpans(a, b []rows.Coarsened) []rows.Coarsened {
 	return both
 }
 
-// tierResolver determines the finest tier that is available at each time, given the retention
-// cutoffs and the coarsened spans.
+// tierResolver determines the finest tier that is available at each time. It considers the
+// retention cutoffs and the spans in which a delete or quarantine reduced the resolution.
 type tierResolver struct {
 	tiers          window.Tiers
 	cutoffs        []int64
@@ -85,8 +88,8 @@ func (s *tierResolver) finestTier(t int64) int {
 	return max(s.tiers.Finest(t, s.cutoffs), finestTierInCoarsenedSpans(s.coarsenedSpans, t))
 }
 
-// alignOutward clips a span to the retention and widens it to whole buckets of the finest tier at
-// each end. Without coarsened spans and coarse values it equals window.Tiers.Kept.
+// alignOutward clips a span to the retention and widens it to whole buckets of the finest available
+// tier at each end. It also widens the span so that no bucket of coarse values is split.
 func (s *tierResolver) alignOutward(span window.Span) window.Span {
 	retained := s.tiers.Kept(span, s.cutoffs)
 	if len(s.coarsenedSpans) == 0 && len(s.coarseSpans) == 0 || retained.Empty() {
@@ -135,15 +138,17 @@ func (s *tierResolver) splitsBucket(t int64) bool {
 	return s.tiers[s.finestTier(t)].Width.Floor(t) != t || slices.ContainsFunc(s.coarseSpans, func(c Coarse) bool { return c.splitsBucket(t) })
 }
 
-// tierLimitedSpan is a span with the finest tier that coarsened spans allow in it.
+// tierLimitedSpan is a span together with the finest tier that deletes and quarantines have left in
+// it.
 type tierLimitedSpan struct {
 	span       window.Span
 	finestTier int
 }
 
-// splitAtCoarsenedSpans splits a span at the bounds of the coarsened spans. A coarsened span is ignored
-// before the retention cutoff of the next finer tier, because the remaining buckets there may be
-// wider than the span and must not be split. If s.cutoffs is empty, every coarsened span applies.
+// splitAtCoarsenedSpans splits a span wherever a span of reduced resolution (s.coarsenedSpans)
+// begins or ends. The reduction is ignored before the retention cutoff of the next finer tier,
+// because the remaining buckets there may be wider and must not be split. If s.cutoffs is empty, no
+// reduction is ignored.
 func (s *tierResolver) splitAtCoarsenedSpans(span window.Span) (list []tierLimitedSpan) {
 	for _, h := range s.coarsenedSpans {
 		in := window.Span{From: max(span.From, h.Span.From), To: min(span.To, h.Span.To)}
@@ -175,7 +180,7 @@ func (s tierLimitedSpan) maskFinerTiers(from []int64) []int64 {
 	return from
 }
 
-// tierSpan is a part of a tierLimitedSpan with the finest tier that is retained there.
+// tierSpan is a span together with the finest tier that is available throughout it.
 type tierSpan struct {
 	tierLimitedSpan
 	tier int

@@ -57,7 +57,7 @@ func genCoarsenedCase(t *rapid.T) *coarsenedCase {
 			c.file.rolledUpUntil[i] = max(c.file.rolledUpUntil[i], cutoffs.nodeRows[i-1], cutoffs.fleetRows[i-1])
 		}
 		tier := rapid.IntRange(1, len(c.tiers)-1).Draw(t, "tier")
-		w, at := c.tiers[tier].Width, tierSpanOf(cutoffs.nodeRows, tier)
+		w, at := c.tiers[tier].Width, spanWhereTierIsFinest(cutoffs.nodeRows, tier)
 		at.From = max(at.From, c.now-4000)
 		if at.From = w.Ceil(at.From); at.From >= at.To {
 			continue

@@ -69,20 +69,20 @@ func (db *DB) alignDeleteSpan(d *Deletion, whole bool) *Removal {
 	return result
 }
 
-// queueRemovals adds one removal per metric to the head, and returns them. They delete rows, unless
-// the caller sets movesRowsToTarget.
+// queueRemovals queues a delete in the head for each of the metrics, and returns the queued
+// removals. The caller turns them into a quarantine or release by setting movesRowsToTarget.
 func (db *DB) queueRemovals(metrics []*metric, d *Deletion, index uint64, span window.Span, results *removalResults) []*removal {
 	if len(metrics) == 0 {
 		return nil
 	}
-	set, some := db.nodeSetOf(d.Nodes)
+	set, some := db.encodeMatchingNodes(d.Nodes)
 	if !some {
 		return nil
 	}
 	cutoffs, whole := db.appliedState.cutoffs, d.Whole()
 	list := make([]*removal, len(metrics))
 	for i, m := range metrics {
-		list[i] = &removal{index: index, metric: m.number, span: span, nodeSet: set, cutoffs: cutoffs, nodeRowCutoffs: cutoffs.nodeRows, removesWholeMetric: whole, result: results.add()}
+		list[i] = &removal{logIndex: index, metric: m.number, span: span, nodeSet: set, cutoffs: cutoffs, nodeRowCutoffs: cutoffs.nodeRows, removesWholeMetric: whole, result: results.add()}
 		m.lastChangeLogIndex, db.catalogue.lastChangeLogIndex = index, index
 		db.currentHead.splitAtRemoval(list[i])
 	}
@@ -93,9 +93,9 @@ func (db *DB) queueRemovals(metrics []*metric, d *Deletion, index uint64, span w
 	return list
 }
 
-// nodeSetOf returns the encoded set of the nodes that match patterns, and whether any match. An
+// encodeMatchingNodes returns the encoded set of the nodes that match patterns, and whether any match. An
 // empty set means all nodes. DB.mu is held.
-func (db *DB) nodeSetOf(patterns []string) (set []byte, some bool) {
+func (db *DB) encodeMatchingNodes(patterns []string) (set []byte, some bool) {
 	nodes, err := window.CompileNodes(patterns)
 	if err != nil || nodes.All() { // checkEntry has already validated the patterns
 		return nil, err == nil
@@ -138,8 +138,9 @@ func (db *DB) deletableSpan(metric string, s window.Span) window.Span {
 // expired in all tiers.
 func (db *DB) Deletable(s window.Span) (window.Span, error) { return db.DeletableOf("", s) }
 
-// DeletableOf is Deletable for one metric. It also widens the span to whole buckets of the metric's
-// coarse values; see Coarse.
+// DeletableOf returns the smallest span around s that a delete in the given metric accepts now.
+// Unlike Deletable, it also widens the span to whole buckets of the metric's coarse values; see
+// Coarse.
 func (db *DB) DeletableOf(metric string, s window.Span) (window.Span, error) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
@@ -167,28 +168,28 @@ func (db *DB) Removing() int {
 // errRemovalPending means that a reader must wait for a pending delete or quarantine.
 var errRemovalPending = errors.New("a delete or quarantine is in progress")
 
-// hasPendingRemoval reports whether a delete or quarantine is pending for a metric that concerns
-// accepts. A nil concerns accepts all. DB.mu is held.
-func (db *DB) hasPendingRemoval(concerns func(metric uint32) bool) bool {
+// hasPendingRemoval reports whether a delete or quarantine is pending for a metric for which
+// isRelevant returns true. A nil isRelevant selects all metrics. DB.mu is held.
+func (db *DB) hasPendingRemoval(isRelevant func(metric uint32) bool) bool {
 	for _, h := range []*head{db.frozenHead, db.currentHead} {
 		if h == nil {
 			continue
 		}
 		for _, c := range h.segmentsBeforeRemovals {
-			if c.removal.affectsMetric(concerns) {
+			if c.removal.affectsMetric(isRelevant) {
 				return true
 			}
 		}
 	}
-	return anyRemovalAffects(db.flushedState.pendingRemovals, concerns)
+	return anyRemovalAffects(db.flushedState.pendingRemovals, isRelevant)
 }
 
-// waitForDeletes flushes until no delete or quarantine is pending for a metric that concerns
-// accepts, or until ctx is done. A nil concerns accepts all.
-func (db *DB) waitForDeletes(ctx context.Context, concerns func(uint32) bool) error {
+// waitForRemovals flushes until no delete or quarantine is pending for a metric for which
+// isRelevant returns true, or until ctx is done. A nil isRelevant selects all metrics.
+func (db *DB) waitForRemovals(ctx context.Context, isRelevant func(uint32) bool) error {
 	for {
 		db.mu.RLock()
-		busy, err := db.hasPendingRemoval(concerns), db.checkUsable()
+		busy, err := db.hasPendingRemoval(isRelevant), db.checkUsable()
 		db.mu.RUnlock()
 		if err != nil || !busy {
 			return err
@@ -208,7 +209,7 @@ func (db *DB) Settled(ctx context.Context, name window.Metric) error {
 		numbers = append(numbers, m.number)
 	}
 	db.mu.RUnlock()
-	return db.waitForDeletes(ctx, func(n uint32) bool { return slices.Contains(numbers, n) })
+	return db.waitForRemovals(ctx, func(n uint32) bool { return slices.Contains(numbers, n) })
 }
 
 // Older reports whether any node selected by d ever had a value before t.
@@ -241,17 +242,17 @@ type Removal struct {
 	quarantinedResults removalResults // results for quarantined values that a delete removed too
 }
 
-// removalResults collects the results of an entry's removals, one per metric. The flush that plans
-// the removals fills them in.
+// removalResults collects the results of one delete, quarantine or release, one per affected
+// metric. The next flush fills them in.
 type removalResults struct {
 	perMetric     []*removalResult
 	affectedNodes rows.NodeSet // nodes that lost values in any of the metrics
 }
 
-// removalResult is the result of one removal.
+// removalResult is the result of a delete, quarantine or release for one metric.
 type removalResult struct {
 	parent  *removalResults
-	done    chan struct{} // closed once removed is set
+	done    chan struct{} // closed once the removed field is set
 	removed Removed
 }
 
@@ -313,7 +314,8 @@ type LostResolution struct {
 	Width window.Width
 }
 
-// errStateReplaced means that a snapshot was installed before the removal was planned.
+// errStateReplaced means that a snapshot was installed before a flush had computed the result of a
+// delete or quarantine.
 var errStateReplaced = errors.New("storage: a snapshot replaced the state before the operation finished")
 
 // Wait flushes, and returns the amount of data that was deleted or moved.

@@ -16,13 +16,14 @@ import (
 // counterDecrement is the amount that a delete subtracts from the counters of a series.
 type counterDecrement struct{ valueCount, bucketCount uint64 }
 
-// planRemoval runs the first phase of a removal, when the file contains all values applied before
-// it and no later ones. It updates the counters and coarsened spans immediately. It reads only rows
-// that every member has, so the result does not depend on flush timing. The rows are deleted later,
-// by executeRemovals.
+// planRemoval runs the first phase of a delete, quarantine or release, when the file contains all
+// values applied before it and no later ones. It updates the counters and records any loss of
+// resolution. It reads only rows that every member has, so the result does not depend on flush
+// timing. executeRemovals deletes the rows later.
 func (f *flusher) planRemoval(r *removal) error {
 	if anyRemovalAffects(f.fileState.pendingRemovals, func(n uint32) bool { return n == r.metric || r.movesRowsToTarget && n == r.targetMetric }) {
-		if err := f.executeRemovals(math.MaxInt); err != nil { // otherwise its rows would be subtracted twice
+		// finish the earlier removal, or its rows would be subtracted twice
+		if err := f.executeRemovals(math.MaxInt); err != nil {
 			return err
 		}
 	}
@@ -32,7 +33,7 @@ func (f *flusher) planRemoval(r *removal) error {
 	if err := f.undoPartialRollups(); err != nil {
 		return err
 	}
-	if err := f.writeCounters(); err != nil { // includes the rows that were just moved
+	if err := f.writeCounters(); err != nil { // the counters must include the rows that were just moved
 		return err
 	}
 	f.seriesChanges = f.seriesChanges[:0]
@@ -58,30 +59,31 @@ func (f *flusher) planRemoval(r *removal) error {
 		return err
 	}
 	r.affectedRowsEnd = window.MinTime
-	for i, c := range t.row.Ends {
+	for i, c := range t.metricRecord.Ends {
 		if c.Exists {
 			r.affectedRowsEnd = max(r.affectedRowsEnd, c.Last+int64(f.tiers[i].Width))
 		}
 	}
 	r.currentTier, r.doneBefore = 0, window.MinTime
-	if err := f.applyRemovalToEdgeBuckets(r, t.m); err != nil {
+	if err := f.applyRemovalToEdgeBuckets(r, t.metric); err != nil {
 		return err
 	}
 	f.fileState.pendingRemovals = append(f.fileState.pendingRemovals, *r)
-	f.plannedRemovals = append(f.plannedRemovals, plannedRemoval{t.m, r})
+	f.plannedRemovals = append(f.plannedRemovals, plannedRemoval{t.metric, r})
 	return nil
 }
 
-// plannedRemoval is a removal that was planned in the current transaction.
+// plannedRemoval is a delete, quarantine or release whose first phase ran in the current
+// transaction.
 type plannedRemoval struct {
-	metric *metric
-	r      *removal
+	metric  *metric
+	removal *removal
 }
 
 // logMessage returns the log message for the removal.
 func (t *plannedRemoval) logMessage() string {
 	switch {
-	case !t.r.movesRowsToTarget:
+	case !t.removal.movesRowsToTarget:
 		return "deleted"
 	case t.metric.holdsQuarantined:
 		return "released"
@@ -89,12 +91,13 @@ func (t *plannedRemoval) logMessage() string {
 	return "quarantined"
 }
 
-// reportPlannedRemovals logs the removals that a flush has planned, and wakes the callers of Removal.Wait.
+// reportPlannedRemovals logs the deletes, quarantines and releases that this flush has started, and
+// wakes the callers of Removal.Wait.
 func (f *flusher) reportPlannedRemovals() {
 	for _, t := range f.plannedRemovals {
-		res := t.r.result
-		f.db.log.Info(t.logMessage(), "metric", strings.TrimPrefix(t.metric.name, rows.ShadowMark), "index", t.r.index, "from", window.FormatTime(t.r.span.From),
-			"to", window.FormatTime(t.r.span.To), "whole", t.r.removesWholeMetric, "nodes", res.removed.Nodes, "values", res.removed.Values,
+		res := t.removal.result
+		f.db.log.Info(t.logMessage(), "metric", strings.TrimPrefix(t.metric.name, rows.ShadowMark), "index", t.removal.logIndex, "from", window.FormatTime(t.removal.span.From),
+			"to", window.FormatTime(t.removal.span.To), "whole", t.removal.removesWholeMetric, "nodes", res.removed.Nodes, "values", res.removed.Values,
 			"rows", res.removed.Rows, "coarser_spans", len(res.removed.Lost))
 		close(res.done)
 	}
@@ -111,7 +114,7 @@ func (f *flusher) rollUpToCutoffs(cutoffs retentionCutoffs) error {
 	if !late {
 		return nil
 	}
-	// Rollups must not run while a removal is partly executed.
+	// Rollups must not run while a delete or quarantine has rewritten only some of its rows.
 	if err := f.executeRemovals(math.MaxInt); err != nil {
 		return err
 	}
@@ -119,7 +122,7 @@ func (f *flusher) rollUpToCutoffs(cutoffs retentionCutoffs) error {
 		// After a clock rewind the cutoff may be later than the log clock, so do not use
 		// rollupTargetTime.
 		for f.fileState.rolledUpUntil[tier] < need(tier) {
-			if err := f.rollUpNextBucket(tier, need(tier), math.MaxInt); err != nil {
+			if err := f.runRollupStep(tier, need(tier), math.MaxInt); err != nil {
 				return err
 			}
 		}
@@ -127,39 +130,39 @@ func (f *flusher) rollUpToCutoffs(cutoffs retentionCutoffs) error {
 	return nil
 }
 
-// removalPlanner computes the effect of a removal on the counters and on the resolution of a
-// metric.
+// removalPlanner computes the effect of a delete, quarantine or release on a metric's counters and
+// time resolution.
 type removalPlanner struct {
 	*flusher
-	r                *removal
-	m                *metric
-	row              *rows.MetricRow // catalogue record of m
-	selectedNodes    []uint32        // nodes selected by r, ascending; empty means all
+	removal          *removal
+	metric           *metric
+	metricRecord     *rows.MetricRow // catalogue record of the metric
+	selectedNodes    []uint32        // numbers of the selected nodes, ascending; empty means all nodes
 	decrementsByNode map[uint32]*counterDecrement
 
 	// destinationMetric is the metric that receives the rows of a quarantine or release. It is nil for a
 	// delete.
 	destinationMetric *metric
-	destinationRow    *rows.MetricRow
+	destinationRecord *rows.MetricRow
 }
 
 func (f *flusher) newRemovalPlanner(r *removal) (*removalPlanner, error) {
-	t := &removalPlanner{flusher: f, r: r, m: f.db.metricByNumber(r.metric), decrementsByNode: make(map[uint32]*counterDecrement)}
+	t := &removalPlanner{flusher: f, removal: r, metric: f.db.metricByNumber(r.metric), decrementsByNode: make(map[uint32]*counterDecrement)}
 	var err error
-	if t.row, err = f.metricRow(t.m); err != nil || !r.movesRowsToTarget {
+	if t.metricRecord, err = f.metricRow(t.metric); err != nil || !r.movesRowsToTarget {
 		return t, err
 	}
 	t.destinationMetric = f.db.metricByNumber(r.targetMetric)
-	t.destinationRow, err = f.metricRow(t.destinationMetric) // also makes the flush store the record if it is new
+	t.destinationRecord, err = f.metricRow(t.destinationMetric) // also makes the flush store the record if it is new
 	return t, err
 }
 
 // planWholeMetric resets all counters of the metric.
 func (t *removalPlanner) planWholeMetric() error {
-	removed := &t.r.result.removed
-	removed.Values, removed.Nodes = t.row.Count, int(t.row.Nodes)
+	removed := &t.removal.result.removed
+	removed.Values, removed.Nodes = t.metricRecord.Count, int(t.metricRecord.Nodes)
 	for tier := range t.tiers {
-		err := t.eachAffectedRow(tier, tierSpanOf(t.r.cutoffs.nodeRows, tier), func(_ int64, _ []uint32, removedNodes []uint32) error {
+		err := t.eachAffectedRow(tier, spanWhereTierIsFinest(t.removal.cutoffs.nodeRows, tier), func(_ int64, _ []uint32, removedNodes []uint32) error {
 			removed.Rows += uint64(len(removedNodes))
 			return nil
 		})
@@ -167,31 +170,31 @@ func (t *removalPlanner) planWholeMetric() error {
 			return err
 		}
 	}
-	t.recordAllNodes()
-	t.row.Counters, t.row.Nodes, t.row.Coarsened = rows.Counters{}, 0, nil
-	t.w.Series(t.frozenHead.stateAtFreeze.nodeCount).Drop(t.r.metric)
-	return t.w.Err
+	t.markAllNodesAffected()
+	t.metricRecord.Counters, t.metricRecord.Nodes, t.metricRecord.Coarsened = rows.Counters{}, 0, nil
+	t.writer.Series(t.frozenHead.stateAtFreeze.nodeCount).Drop(t.removal.metric)
+	return t.writer.Err
 }
 
-// recordAllNodes adds every node of the metric to the result. It ignores a corrupt series record,
+// markAllNodesAffected adds every node of the metric to the result. It ignores a corrupt series record,
 // so that deleting the metric can repair the file.
-func (t *removalPlanner) recordAllNodes() {
-	for s, err := range t.w.Series(t.frozenHead.stateAtFreeze.nodeCount).Of(t.r.metric) {
+func (t *removalPlanner) markAllNodesAffected() {
+	for s, err := range t.writer.Series(t.frozenHead.stateAtFreeze.nodeCount).Of(t.removal.metric) {
 		if err == nil {
-			t.r.result.parent.affectedNodes.Add(s.Node)
+			t.removal.result.parent.affectedNodes.Add(s.Node)
 		}
 	}
 }
 
 // planPartialRemoval subtracts the rows of the selected nodes and span from the counters.
 func (t *removalPlanner) planPartialRemoval() error {
-	if !t.r.selectsAllNodes() {
+	if !t.removal.selectsAllNodes() {
 		var err error
-		if t.selectedNodes, err = rows.AppendNumbers(nil, t.r.nodeSet, t.frozenHead.stateAtFreeze.nodeCount); err != nil {
+		if t.selectedNodes, err = rows.AppendNumbers(nil, t.removal.nodeSet, t.frozenHead.stateAtFreeze.nodeCount); err != nil {
 			return err
 		}
 	}
-	buckets, err := t.countRemovedBuckets() // must run before countLabelValues adds coarsened spans
+	buckets, err := t.countRemovedBuckets() // must run before countRemovedValues reduces the resolution
 	if err != nil {
 		return err
 	}
@@ -203,8 +206,8 @@ func (t *removalPlanner) planPartialRemoval() error {
 	return t.decrementCounters(buckets)
 }
 
-// tierSpanOf returns the span in which a tier is the finest one retained.
-func tierSpanOf(cutoffs []int64, tier int) window.Span {
+// spanWhereTierIsFinest returns the span in which a tier is the finest one retained.
+func spanWhereTierIsFinest(cutoffs []int64, tier int) window.Span {
 	span := window.Span{From: cutoffs[tier], To: window.MaxTime}
 	if tier > 0 {
 		span.To = cutoffs[tier-1]
@@ -215,10 +218,10 @@ func tierSpanOf(cutoffs []int64, tier int) window.Span {
 // eachAffectedRow calls fn for each fleet row of a tier that lies in both span and the removal's
 // span and has a selected node. fn receives the row's nodes and the selected subset.
 func (t *removalPlanner) eachAffectedRow(tier int, span window.Span, fn func(start int64, nodes, removedNodes []uint32) error) error {
-	span.From, span.To = max(span.From, t.r.span.From), min(span.To, t.r.span.To)
+	span.From, span.To = max(span.From, t.removal.span.From), min(span.To, t.removal.span.To)
 	var removedNodes []uint32
-	return t.eachFleetRow(t.m, tier, span, func(row rows.FleetRowAt, nodes []uint32) error {
-		if removedNodes = appendIntersection(removedNodes[:0], nodes, t.selectedNodes, t.r.selectsAllNodes()); len(removedNodes) == 0 {
+	return t.eachFleetRow(t.metric, tier, span, func(row rows.FleetRowAt, nodes []uint32) error {
+		if removedNodes = appendIntersection(removedNodes[:0], nodes, t.selectedNodes, t.removal.selectsAllNodes()); len(removedNodes) == 0 {
 			return nil
 		}
 		return fn(row.Start, nodes, removedNodes)
@@ -240,38 +243,39 @@ func appendIntersection(dst, a, b []uint32, all bool) []uint32 {
 	return dst
 }
 
-// countRemovedValues counts the removed values in the span where tier is the finest with node rows. If
-// fleet rows are retained at a finer resolution there, it adds a coarsened span.
+// countRemovedValues counts the removed values in the span where tier is the finest one with node
+// rows. Finer fleet rows there cannot be separated by node, so it records that their resolution is
+// lost.
 func (t *removalPlanner) countRemovedValues(tier int) error {
-	w, removed := t.tiers[tier].Width, &t.r.result.removed
+	w, removed := t.tiers[tier].Width, &t.removal.result.removed
 	var hull window.Span
-	err := t.eachAffectedRow(tier, tierSpanOf(t.r.cutoffs.nodeRows, tier), func(start int64, _, removedNodes []uint32) error {
+	err := t.eachAffectedRow(tier, spanWhereTierIsFinest(t.removal.cutoffs.nodeRows, tier), func(start int64, _, removedNodes []uint32) error {
 		if hull.From == hull.To {
 			hull.From = start
 		}
 		hull.To = start + int64(w)
 		for _, n := range removedNodes {
-			value, err := t.nodeRow(tier, t.m, n, start)
+			value, err := t.nodeRow(tier, t.metric, n, start)
 			if err != nil {
 				return err
 			}
 			count, err := sketch.CompactCount(value)
 			if err != nil {
-				return t.rowError(tier, t.m, n, start, err)
+				return t.rowError(tier, t.metric, n, start, err)
 			}
 			t.decrementOf(n).valueCount += count
 			removed.Rows++
 		}
 		return nil
 	})
-	if err != nil || tier == 0 || hull.From == hull.To || hull.To <= t.r.cutoffs.fleetRows[tier-1] {
+	if err != nil || tier == 0 || hull.From == hull.To || hull.To <= t.removal.cutoffs.fleetRows[tier-1] {
 		return err
 	}
-	if !t.r.selectsAllNodes() {
-		t.addCoarsenedSpan(t.m, t.row, rows.Coarsened{Span: hull, Tier: tier})
+	if !t.removal.selectsAllNodes() {
+		t.addCoarsenedSpan(t.metric, t.metricRecord, rows.Coarsened{Span: hull, Tier: tier})
 	}
-	if t.destinationMetric != nil { // the moved rows are no finer than this tier either
-		t.addCoarsenedSpan(t.destinationMetric, t.destinationRow, rows.Coarsened{Span: hull, Tier: tier})
+	if t.destinationMetric != nil { // the destination receives no rows finer than this tier
+		t.addCoarsenedSpan(t.destinationMetric, t.destinationRecord, rows.Coarsened{Span: hull, Tier: tier})
 	}
 	return nil
 }
@@ -285,32 +289,32 @@ func (t *removalPlanner) decrementOf(node uint32) *counterDecrement {
 	return l
 }
 
-// addCoarsenedSpan adds a coarsened span to a metric. It records the lost resolution in the result, unless
-// the metric holds quarantined values.
+// addCoarsenedSpan records that a metric loses its finer fleet rows in a span. It also reports the
+// loss in the result, unless the metric holds quarantined values.
 func (t *removalPlanner) addCoarsenedSpan(m *metric, row *rows.MetricRow, h rows.Coarsened) {
-	before := tierResolver{tiers: t.tiers, cutoffs: t.r.cutoffs.fleetRows, coarsenedSpans: row.Coarsened}
+	before := tierResolver{tiers: t.tiers, cutoffs: t.removal.cutoffs.fleetRows, coarsenedSpans: row.Coarsened}
 	for _, c := range before.tierSpans() {
 		span := window.Span{From: max(c.span.From, h.Span.From), To: min(c.span.To, h.Span.To)}
 		if m.holdsQuarantined || c.tier >= h.Tier || span.From >= span.To {
 			continue
 		}
-		lost := &t.r.result.removed.Lost
+		lost := &t.removal.result.removed.Lost
 		if n := len(*lost); n > 0 && (*lost)[n-1].Span.To == span.From && (*lost)[n-1].Width == t.tiers[h.Tier].Width {
 			(*lost)[n-1].Span.To = span.To
 			continue
 		}
 		*lost = append(*lost, LostResolution{span, t.tiers[h.Tier].Width})
 	}
-	row.Coarsened = addCoarsenedSpan(unexpiredCoarsenedSpans(row.Coarsened, t.r.cutoffs.fleetRows), h)
+	row.Coarsened = addCoarsenedSpan(unexpiredCoarsenedSpans(row.Coarsened, t.removal.cutoffs.fleetRows), h)
 	t.db.mu.Lock()
-	m.markCoarsened() // set before the commit, so that every snapshot with the span sees the flag
+	m.markCoarsened() // set the flag before the commit, so that every view that has the span also sees the flag
 	t.db.mu.Unlock()
 }
 
 // countRemovedBuckets counts the base buckets that each series loses, and returns how many the metric
 // loses. It can count only buckets whose base fleet row is retained.
 func (t *removalPlanner) countRemovedBuckets() (whole uint64, err error) {
-	for _, c := range (&tierResolver{tiers: t.tiers, cutoffs: t.r.cutoffs.fleetRows, coarsenedSpans: t.row.Coarsened}).splitAtCoarsenedSpans(window.Span{From: t.r.cutoffs.fleetRows[0], To: window.MaxTime}) {
+	for _, c := range (&tierResolver{tiers: t.tiers, cutoffs: t.removal.cutoffs.fleetRows, coarsenedSpans: t.metricRecord.Coarsened}).splitAtCoarsenedSpans(window.Span{From: t.removal.cutoffs.fleetRows[0], To: window.MaxTime}) {
 		if c.finestTier > 0 {
 			continue
 		}
@@ -332,7 +336,7 @@ func (t *removalPlanner) countRemovedBuckets() (whole uint64, err error) {
 
 // decrementCounters applies the decrements to the counters of the series and of the metric.
 func (t *removalPlanner) decrementCounters(buckets uint64) error {
-	removed := &t.r.result.removed
+	removed := &t.removal.result.removed
 	nodes := make([]uint32, 0, len(t.decrementsByNode))
 	for n := range t.decrementsByNode {
 		nodes = append(nodes, n)
@@ -350,7 +354,7 @@ func (t *removalPlanner) decrementCounters(buckets uint64) error {
 		}
 		if l.valueCount > 0 {
 			removed.Nodes++
-			t.r.result.parent.affectedNodes.Add(n)
+			t.removal.result.parent.affectedNodes.Add(n)
 		}
 		removed.Values += l.valueCount
 		decrementCounters(&c, *l)
@@ -364,11 +368,12 @@ func (t *removalPlanner) decrementCounters(buckets uint64) error {
 			return err
 		}
 	}
-	decrementCounters(&t.row.Counters, counterDecrement{removed.Values, buckets})
+	decrementCounters(&t.metricRecord.Counters, counterDecrement{removed.Values, buckets})
 	return t.updateMetricBounds()
 }
 
-// decrementCounters applies a decrement to counters. Buckets that could not be counted stay included.
+// decrementCounters subtracts l from c. Removed buckets that had expired from the base tier could
+// not be counted, so c.Buckets still includes them.
 func decrementCounters(c *rows.Counters, l counterDecrement) {
 	c.Count -= min(l.valueCount, c.Count)
 	c.Buckets = min(c.Buckets-min(l.bucketCount, c.Buckets), c.Count)
@@ -378,11 +383,11 @@ func decrementCounters(c *rows.Counters, l counterDecrement) {
 }
 
 func (t *removalPlanner) seriesError(node uint32, err error) error {
-	return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q, node %d", t.m.name, node), err)
+	return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q, node %d", t.metric.name, node), err)
 }
 
 func (t *removalPlanner) seriesCounters(node uint32) (rows.Counters, error) {
-	c, err := t.w.Series(t.frozenHead.stateAtFreeze.nodeCount).Get(rows.SeriesKey{Metric: t.r.metric, Node: node})
+	c, err := t.writer.Series(t.frozenHead.stateAtFreeze.nodeCount).Get(rows.SeriesKey{Metric: t.removal.metric, Node: node})
 	if c.Count == 0 {
 		return c, cmp.Or(err, rows.ErrMissing)
 	}
@@ -390,26 +395,26 @@ func (t *removalPlanner) seriesCounters(node uint32) (rows.Counters, error) {
 }
 
 func (t *removalPlanner) putSeries(node uint32, c *rows.Counters) error {
-	series, key := t.w.Series(t.frozenHead.stateAtFreeze.nodeCount), rows.SeriesKey{Metric: t.r.metric, Node: node}
+	series, key := t.writer.Series(t.frozenHead.stateAtFreeze.nodeCount), rows.SeriesKey{Metric: t.removal.metric, Node: node}
 	if c.Count > 0 {
 		series.Put(key, *c)
-		return t.w.Err
+		return t.writer.Err
 	}
-	t.row.Nodes--
+	t.metricRecord.Nodes--
 	series.Delete(key)
-	return t.w.Err
+	return t.writer.Err
 }
 
 // updateSeriesBounds recomputes the first and last bucket of each series where they fall in the
 // deleted span. The result is as precise as the retained fleet rows allow.
 func (t *removalPlanner) updateSeriesBounds(left map[uint32]*rows.Counters) error {
-	span, base := t.r.span, int64(t.tiers.Base())
+	span, base := t.removal.span, int64(t.tiers.Base())
 	firsts, lasts := make(map[uint32]bool), make(map[uint32]bool)
 	for n, c := range left {
 		firsts[n] = c.Count > 0 && span.Contains(c.First)
 		lasts[n] = c.Count > 0 && span.Contains(c.Last)
 	}
-	shown := &tierResolver{tiers: t.tiers, cutoffs: t.r.cutoffs.fleetRows, coarsenedSpans: t.row.Coarsened}
+	shown := &tierResolver{tiers: t.tiers, cutoffs: t.removal.cutoffs.fleetRows, coarsenedSpans: t.metricRecord.Coarsened}
 	spans := shown.tierSpans()
 	err := t.findNearestBuckets(firsts, spans, window.Span{From: span.To, To: window.MaxTime}, false, func(n uint32, b window.Bucket) {
 		left[n].First = max(b.Start, span.To)
@@ -425,7 +430,7 @@ func (t *removalPlanner) updateSeriesBounds(left map[uint32]*rows.Counters) erro
 	}
 	for n, c := range left {
 		if lasts[n] { // all remaining values have expired, so use the latest possible time
-			c.Last = max(c.First, min(span.From, t.r.cutoffs.fleetRows[len(t.tiers)-1])-base)
+			c.Last = max(c.First, min(span.From, t.removal.cutoffs.fleetRows[len(t.tiers)-1])-base)
 		}
 		if firsts[n] {
 			c.First = c.Last
@@ -435,8 +440,8 @@ func (t *removalPlanner) updateSeriesBounds(left map[uint32]*rows.Counters) erro
 	return nil
 }
 
-// findNearestBuckets finds the first bucket of each wanted node in a span, or the last if back is
-// set. It calls found and clears the node in want.
+// findNearestBuckets finds, for each node in want, its first bucket in a span, or its last bucket
+// if back is set. For each node with such a bucket, it calls found and sets want[node] to false.
 func (t *removalPlanner) findNearestBuckets(want map[uint32]bool, spans []tierSpan, span window.Span, back bool, found func(uint32, window.Bucket)) error {
 	var nodes []uint32
 	for n, wanted := range want {
@@ -460,7 +465,7 @@ func (t *removalPlanner) findNearestBuckets(want map[uint32]bool, spans []tierSp
 		if back {
 			read = t.fleetTable(c.tier).RowsBackward
 		}
-		for row, err := range read(t.r.metric, t.row.Ends[c.tier].Clip(in)) {
+		for row, err := range read(t.removal.metric, t.metricRecord.Ends[c.tier].Clip(in)) {
 			nodes = slices.DeleteFunc(nodes, func(n uint32) bool {
 				if err != nil {
 					return false
@@ -473,7 +478,7 @@ func (t *removalPlanner) findNearestBuckets(want map[uint32]bool, spans []tierSp
 				return ok
 			})
 			if err != nil {
-				return t.rowError(c.tier, t.m, allNodes, row.Start, err)
+				return t.rowError(c.tier, t.metric, fleetRowNodeNumber, row.Start, err)
 			}
 			if len(nodes) == 0 {
 				return nil
@@ -486,15 +491,15 @@ func (t *removalPlanner) findNearestBuckets(want map[uint32]bool, spans []tierSp
 // updateMetricBounds recomputes the metric's first and last bucket from its series, if either lies
 // in the deleted span.
 func (t *removalPlanner) updateMetricBounds() error {
-	row, span := t.row, t.r.span
+	row, span := t.metricRecord, t.removal.span
 	if row.Nodes == 0 && row.Count > 0 {
-		return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q", t.m.name), errors.New("metric has values but no series"))
+		return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q", t.metric.name), errors.New("metric has values but no series"))
 	}
 	if row.Count == 0 || !span.Contains(row.First) && !span.Contains(row.Last) {
 		return nil
 	}
 	first, last := window.MaxTime, window.MinTime
-	for s, err := range t.w.Series(t.frozenHead.stateAtFreeze.nodeCount).Of(t.r.metric) {
+	for s, err := range t.writer.Series(t.frozenHead.stateAtFreeze.nodeCount).Of(t.removal.metric) {
 		if err != nil {
 			return t.seriesError(s.Node, err)
 		}

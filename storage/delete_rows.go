@@ -5,9 +5,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// executeRemovals applies the planned removals to the rows, in log order, until budget rows have
-// been examined. A bucket is clean once the rows of the selected nodes are deleted and its fleet
-// row is the merge of the remaining node rows.
+// executeRemovals applies the pending deletes, quarantines and releases to the rows, in log order,
+// until budget rows have been examined. In each bucket, it deletes the rows of the selected nodes
+// and rebuilds the fleet row from the remaining node rows.
 func (f *flusher) executeRemovals(budget int) error {
 	for len(f.fileState.pendingRemovals) > 0 {
 		r := &f.fileState.pendingRemovals[0]
@@ -28,11 +28,11 @@ func (f *flusher) executeRemovals(budget int) error {
 		}
 		f.fileState.pendingRemovals = f.fileState.pendingRemovals[1:]
 	}
-	return f.w.Err
+	return f.writer.Err
 }
 
-// executeRemovalInTier continues a removal in its current tier, and reports whether that tier is
-// finished.
+// executeRemovalInTier continues a delete or quarantine in its current tier, and reports whether
+// that tier is finished.
 func (f *flusher) executeRemovalInTier(r *removal, m *metric, budget int) (done bool, err error) {
 	w := f.tiers[r.currentTier].Width
 	record, err := f.metricRow(m)
@@ -42,7 +42,7 @@ func (f *flusher) executeRemovalInTier(r *removal, m *metric, budget int) (done 
 	span := window.Span{From: max(r.doneBefore, w.Floor(r.span.From)), To: min(r.affectedRowsEnd, r.span.To)}
 	for row, err := range f.fleetTable(r.currentTier).Rows(r.metric, record.Ends[r.currentTier].Clip(span)) {
 		if err != nil {
-			return false, f.rowError(r.currentTier, m, allNodes, row.Start, err)
+			return false, f.rowError(r.currentTier, m, fleetRowNodeNumber, row.Start, err)
 		}
 		if !r.isDoneInBucket(r.currentTier, row.Start, w) {
 			if err := f.applyRemovalToBucket(r, m, r.currentTier, row.Start); err != nil {
@@ -56,15 +56,15 @@ func (f *flusher) executeRemovalInTier(r *removal, m *metric, budget int) (done 
 			}
 		}
 		if f.rowsScanned++; f.rowsScanned >= budget {
-			return false, f.w.Err
+			return false, f.writer.Err
 		}
 	}
 	return true, nil
 }
 
-// applyRemovalToEdgeBuckets cleans the buckets that the span covers only partly, finest tier first. Their
-// remaining values are rebuilt from finer rows, which are certain to exist only while the removal
-// is being planned.
+// applyRemovalToEdgeBuckets applies a delete or quarantine to the buckets that its span covers only
+// partly, finest tier first. Their remaining values are rebuilt from finer rows, which are certain
+// to exist only during planRemoval.
 func (f *flusher) applyRemovalToEdgeBuckets(r *removal, m *metric) error {
 	for tier := range f.tiers {
 		w := f.tiers[tier].Width
@@ -82,16 +82,17 @@ func (f *flusher) applyRemovalToEdgeBuckets(r *removal, m *metric) error {
 	return nil
 }
 
-// applyRemovalsBeforeWrite executes pending removals in the buckets that are about to be written, so that
-// later values are not removed too. Rows moved by a quarantine must also reach a base bucket before
-// late values do, because late values do not count as a new bucket.
+// applyRemovalsBeforeWrite applies pending deletes and quarantines to the buckets that are about to
+// be written, so that the newer values are not removed too. For a quarantine it also covers the
+// base buckets of the target metric: the moved rows must arrive before late values, because only
+// the first write counts the bucket as new.
 func (f *flusher) applyRemovalsBeforeWrite(parts []bucketWrite) error {
 	for i := range f.fileState.pendingRemovals {
 		r := &f.fileState.pendingRemovals[i]
 		for j := range parts {
 			p := &parts[j]
-			goes, comes := p.metric.number == r.metric, r.movesRowsToTarget && p.metric.number == r.targetMetric && p.tier == 0
-			if !goes && !comes || r.isDoneInBucket(p.tier, p.start, f.tiers[p.tier].Width) {
+			isSource, isTarget := p.metric.number == r.metric, r.movesRowsToTarget && p.metric.number == r.targetMetric && p.tier == 0
+			if !isSource && !isTarget || r.isDoneInBucket(p.tier, p.start, f.tiers[p.tier].Width) {
 				continue
 			}
 			if err := f.applyRemovalToBucket(r, f.db.metricByNumber(r.metric), p.tier, p.start); err != nil {
@@ -106,19 +107,19 @@ func (f *flusher) applyRemovalsBeforeWrite(parts []bucketWrite) error {
 	return nil
 }
 
-// applyRemovalToBucket executes a removal in one bucket.
+// applyRemovalToBucket applies a delete, quarantine or release to the rows of one bucket.
 func (f *flusher) applyRemovalToBucket(r *removal, m *metric, tier int, start int64) error {
 	w := f.tiers[tier].Width
 	row, err := f.fleetTable(tier).Get(m.number, start)
 	if err == nil && row.Sketch == nil {
-		return f.w.Err
+		return f.writer.Err
 	}
 	var nodes []uint32
 	if err == nil {
 		nodes, err = rows.AppendNumbers(nil, row.Set, f.frozenHead.stateAtFreeze.nodeCount)
 	}
 	if err != nil {
-		return f.rowError(tier, m, allNodes, start, err)
+		return f.rowError(tier, m, fleetRowNodeNumber, start, err)
 	}
 	f.rowsScanned += len(nodes)
 	inside := r.span.From <= start && start+int64(w) <= r.span.To
@@ -186,7 +187,7 @@ func (f *flusher) deleteNodeRows(r *removal, m *metric, tier int, start int64, i
 		f.nodeRows(tier).Put(key, f.mergedSketch)
 		left = append(left, n)
 	}
-	return left, changed, f.w.Err
+	return left, changed, f.writer.Err
 }
 
 // rowsOutsideSpan returns a node's rows in the next finer tier that lie in the bucket but not
@@ -199,7 +200,7 @@ func (f *flusher) rowsOutsideSpan(r *removal, m *metric, tier int, start int64, 
 			return nil
 		}
 		value, err := f.nodeRow(tier-1, m, node, row.Start)
-		// Skip finer buckets inside the span, which may not have been cleaned yet.
+		// Skip finer buckets inside the span: their rows may not have been deleted yet.
 		if err == nil && (r.span.From > row.Start || row.Start+int64(finer) > r.span.To) {
 			sketches = append(sketches, value)
 		}

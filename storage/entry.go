@@ -24,8 +24,8 @@ type Cluster struct {
 	Format ClusterFormat
 }
 
-// Kind is the type of an Entry. Its values are not stored: the Raft log has its own numbering, in
-// raftfsm/internal/codec, which differs from KindCoarse on.
+// Kind is the type of an Entry. Its values are not stored. The Raft log has its own numbering, in
+// raftfsm/internal/codec, which differs for KindCoarse and later kinds.
 type Kind uint8
 
 const (
@@ -57,7 +57,8 @@ const (
 	KindToken Kind = 11
 	// KindMarked ingests values together with compare-and-swap updates of marks, from Entry.Marked.
 	KindMarked Kind = 12
-	// KindFormat enables Format, unless the cluster already has it or a later one.
+	// KindFormat enables the cluster format in Entry.Format, unless the cluster already has that
+	// format or a later one.
 	KindFormat Kind = 13
 )
 

@@ -56,7 +56,7 @@ func (db *DB) Flush(ctx context.Context) error {
 		db.onFlush(info)
 	}
 	db.mu.Lock()
-	again := db.durable.hasMaintenanceBacklog && db.flushInterval > 0 && !db.isHeadFillingUp() || db.currentHead.sizeBytes > db.headLimitBytes
+	again := db.fileCache.hasMaintenanceBacklog && db.flushInterval > 0 && !db.isHeadFillingUp() || db.currentHead.sizeBytes > db.headLimitBytes
 	db.mu.Unlock()
 	if again {
 		db.requestFlush()
@@ -66,8 +66,9 @@ func (db *DB) Flush(ctx context.Context) error {
 	return nil
 }
 
-// freezeHead turns the current head into the flushing head, and records the state as of its last
-// entry. It returns a nil head if there is nothing to write. writeLock is held.
+// freezeHead moves the current head to DB.frozenHead, starts a new head, and records the state as
+// of the frozen head's last entry. It returns a nil head if there is nothing to write. writeLock is
+// held.
 func (db *DB) freezeHead() (*head, *boltfile.File, error) {
 	db.mu.Lock()
 	defer db.mu.Unlock()
@@ -75,7 +76,7 @@ func (db *DB) freezeHead() (*head, *boltfile.File, error) {
 		return nil, nil, err
 	}
 	groupings := db.planTotals()
-	if len(groupings) == 0 && db.appliedState.index == db.durable.state.index && db.raftConfig.index == db.durable.raftConfigIndex && !db.durable.hasMaintenanceBacklog && len(db.currentHead.segmentsBeforeRemovals) == 0 {
+	if len(groupings) == 0 && db.appliedState.index == db.fileCache.state.index && db.raftConfig.index == db.fileCache.raftConfigIndex && !db.fileCache.hasMaintenanceBacklog && len(db.currentHead.segmentsBeforeRemovals) == 0 {
 		return nil, nil, nil
 	}
 	if !db.file.Acquire() {
@@ -89,7 +90,7 @@ func (db *DB) freezeHead() (*head, *boltfile.File, error) {
 }
 
 // flusher performs one write transaction. It writes a frozen head, which may be empty, rolls up due
-// buckets, packs fleet rows into chunks, and drops expired rows.
+// buckets, packs finished fleet rows for faster range reads, and drops expired rows.
 type flusher struct {
 	db            *DB
 	frozenHead    *head
@@ -98,15 +99,16 @@ type flusher struct {
 	precision     int
 
 	acc     *sketch.Accumulator
-	w       *rows.Writer
+	writer  *rows.Writer
 	slab    rows.Slab // holds values that bbolt references until the commit, and merges for the next tier
 	yielder yielder
 
-	fileState        state // state of the file, including the rollup progress of this transaction
-	newState         state // state that this transaction stores
-	metricRows       map[*metric]*rows.MetricRow
-	seriesChanges    []seriesChange
-	changedGroupings map[uint32]*storedTotalGrouping // changed grouping records, keyed by number
+	fileState     state // state of the file, including the rollup progress of this transaction
+	newState      state // state that this transaction stores
+	metricRows    map[*metric]*rows.MetricRow
+	seriesChanges []seriesChange
+	// changed records of groups of totals, keyed by grouping number
+	changedGroupings map[uint32]*storedTotalGrouping
 
 	flushRowBudget                         int // rows that maintenance may process until the next flush
 	txRowBudget                            int // rows that maintenance may process in this transaction
@@ -130,12 +132,12 @@ type seriesChange struct {
 	rows.SeriesKey
 	bucketStart  int64
 	valueCount   uint64
-	bucketExists bool // do not count the bucket as new
+	bucketExists bool // true if the bucket must not be counted as new
 }
 
 func newFlusher(db *DB, h *head) *flusher {
 	return &flusher{
-		db: db, frozenHead: h, fileState: db.durable.state, newState: h.stateAtFreeze, metricRows: make(map[*metric]*rows.MetricRow), nextRollupAt: math.MaxInt64,
+		db: db, frozenHead: h, fileState: db.fileCache.state, newState: h.stateAtFreeze, metricRows: make(map[*metric]*rows.MetricRow), nextRollupAt: math.MaxInt64,
 		changedGroupings: make(map[uint32]*storedTotalGrouping),
 	}
 }
@@ -149,7 +151,7 @@ func (f *flusher) run(file *boltfile.File) error {
 	}
 	// Rollback does nothing after a commit. After a panic it releases the write lock for Close.
 	defer func() { _ = tx.Rollback() }()
-	f.w = newRowWriter(tx)
+	f.writer = newRowWriter(tx)
 	if err := f.write(); err != nil {
 		return err
 	}
@@ -159,7 +161,7 @@ func (f *flusher) run(file *boltfile.File) error {
 	if err := tx.Commit(); err != nil {
 		return err
 	}
-	d := &f.db.durable
+	d := &f.db.fileCache
 	d.state, d.raftConfigIndex, d.cluster, d.hasMaintenanceBacklog = f.newState, f.frozenHead.raftConfig.index, f.frozenHead.cluster, f.hasMaintenanceBacklog
 	f.db.cacheCommittedGroupings(f.changedGroupings)
 	return nil
@@ -179,7 +181,7 @@ func (f *flusher) write() error {
 	f.writeProducers()
 	f.writeMarks()
 	f.writeMeta()
-	return f.w.Flush()
+	return f.writer.Flush()
 }
 
 // flushLoop flushes periodically and on request, and builds totals in between.
@@ -195,7 +197,7 @@ func (db *DB) flushLoop() {
 		} else if db.hasDataToFlush() {
 			_ = db.Flush(context.Background()) // a failed flush has already stopped the DB and been logged
 		}
-		buildUntil = db.totalsBuilderTxCount.Load() + buildsPerTick
+		buildUntil = db.totalsBuilderTxCount.Load() + totalsBuilderTxPerTick
 	}
 	for {
 		select {
@@ -224,8 +226,8 @@ func (db *DB) requestFlush() {
 	}
 }
 
-// maxIdleEntries is how many entries without data accumulate before they justify the two fsyncs of
-// a flush.
+// maxIdleEntries is the number of applied entries without data above which a periodic flush runs
+// anyway. Fewer entries do not justify the two fsyncs of a flush.
 const maxIdleEntries = 100
 
 func (db *DB) hasDataToFlush() bool {
@@ -239,16 +241,18 @@ func (db *DB) hasDataToFlush() bool {
 // once however often they have changed. A head with many streams therefore waits for more points
 // per stream. The Raft log keeps the data durable meanwhile.
 const (
-	// minMarksToDefer is the number of changed marks from which a flush may be deferred. They fill
-	// about one page.
+	// minMarksToDefer is the minimum number of changed marks for which a flush is deferred. This
+	// many marks fill about one page.
 	minMarksToDefer = 64
 
-	// pointsPerMark is the average number of points per changed mark that ends the deferral. A
-	// larger value writes less, but enlarges the head and the replay after a crash.
-	pointsPerMark = 4
+	// pointsPerMarkToFlush is the average number of points per changed mark at which a flush is no
+	// longer deferred. A larger value writes less, but enlarges the head and the replay after a
+	// crash.
+	pointsPerMarkToFlush = 4
 
-	// maxDeferredTicks bounds the wait, to a minute by default.
-	maxDeferredTicks = 11
+	// maxDeferredFlushes is how many periodic flushes in a row may be skipped. With the default
+	// interval, flushes are then at most a minute apart.
+	maxDeferredFlushes = 11
 )
 
 // shouldDeferFlush reports whether the periodic flush should wait for the next tick.
@@ -257,7 +261,7 @@ func (db *DB) shouldDeferFlush() bool {
 	defer db.mu.Unlock()
 	h := db.currentHead
 	points := max(h.markUpdateCount, int(h.deltaCount)) // a request with many points of a stream changes its mark once
-	if len(h.changedMarks) < minMarksToDefer || points >= pointsPerMark*len(h.changedMarks) || h.skippedFlushCount >= maxDeferredTicks || len(db.flushedState.pendingRemovals) > 0 {
+	if len(h.changedMarks) < minMarksToDefer || points >= pointsPerMarkToFlush*len(h.changedMarks) || h.skippedFlushCount >= maxDeferredFlushes || len(db.flushedState.pendingRemovals) > 0 {
 		return false
 	}
 	h.skippedFlushCount++
@@ -282,7 +286,7 @@ func (db *DB) premergeLargeBuckets() {
 		m, deltas := names.metricOrTotalByNumber(b.metric), b.deltas
 		db.mu.RUnlock()
 		m.mergeCacheMu.Lock()
-		// the flush will hit the same error and report it
+		// ignore the error: the flush will hit it too, and report it
 		_, _ = b.mergePrefix(deltas, maxUnmergedDeltas, acc, precision, &y)
 		m.mergeCacheMu.Unlock()
 	}

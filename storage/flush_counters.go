@@ -24,7 +24,7 @@ func (f *flusher) metricRow(m *metric) (*rows.MetricRow, error) {
 	}
 	row := &rows.MetricRow{Name: m.name, Ends: make([]rows.Ends, len(f.tiers))}
 	key := rows.NumberKey(nil, m.number)
-	b, err := f.w.Get(rows.TableMetrics, key)
+	b, err := f.writer.Get(rows.TableMetrics, key)
 	if err == nil && b != nil {
 		*row, err = rows.ParseMetricRow(b)
 		if first := row.EndsOf(0); len(row.Ends) == 0 {
@@ -54,11 +54,11 @@ func (f *flusher) writeCounters() error {
 		row := f.metricRows[m]
 		if t := m.asTotal; t != nil {
 			record := rows.TotalRow{Grouping: t.grouping.number, Value: t.labelValue, Ends: row.Ends}
-			f.w.Put(rows.TableTotals, rows.NumberKey(nil, m.number), record.Append(nil))
+			f.writer.Put(rows.TableTotals, rows.NumberKey(nil, m.number), record.Append(nil))
 			continue
 		}
 		for i := 0; len(rest) > 0 && rest[0].Metric == m.number; i++ {
-			f.yielder.yield(i, yieldDeltas)
+			f.yielder.maybeYield(i, deltasPerYield)
 			n := 1
 			for n < len(rest) && rest[n].SeriesKey == rest[0].SeriesKey {
 				n++
@@ -72,15 +72,15 @@ func (f *flusher) writeCounters() error {
 			}
 			rest = rest[n:]
 		}
-		f.w.Put(rows.TableMetrics, rows.NumberKey(nil, m.number), row.Append(nil))
+		f.writer.Put(rows.TableMetrics, rows.NumberKey(nil, m.number), row.Append(nil))
 	}
-	return f.w.Err
+	return f.writer.Err
 }
 
 // writeSeriesCounters adds changes to the counters of one series, and reports whether the series is new.
 func (f *flusher) writeSeriesCounters(changes []seriesChange) (isNew bool, err error) {
 	k := changes[0].SeriesKey
-	series := f.w.Series(f.frozenHead.stateAtFreeze.nodeCount)
+	series := f.writer.Series(f.frozenHead.stateAtFreeze.nodeCount)
 	c, err := series.Get(k)
 	if err != nil {
 		return false, newDamagedError(rows.TableSeries, fmt.Sprintf("metric %d, node %d", k.Metric, k.Node), err)
@@ -90,7 +90,7 @@ func (f *flusher) writeSeriesCounters(changes []seriesChange) (isNew bool, err e
 		c.Add(change.valueCount, change.bucketStart, change.bucketExists)
 	}
 	series.Put(k, c)
-	return isNew, f.w.Err
+	return isNew, f.writer.Err
 }
 
 // writeNewNames stores the head's new nodes, and its new metrics that have only liveness reports.
@@ -99,26 +99,26 @@ func (f *flusher) writeNewNames() {
 	f.db.mu.RLock()
 	metrics, names := f.db.catalogue.metrics, f.db.catalogue.nodes
 	f.db.mu.RUnlock()
-	for n := f.db.durable.state.metricCount; n < f.frozenHead.stateAtFreeze.metricCount; n++ {
+	for n := f.db.fileCache.state.metricCount; n < f.frozenHead.stateAtFreeze.metricCount; n++ {
 		if m := metrics[n]; f.metricRows[m] == nil {
 			row := rows.MetricRow{Name: m.name, Ends: make([]rows.Ends, len(f.frozenHead.cluster.Tiers))}
-			f.w.Put(rows.TableMetrics, rows.NumberKey(nil, n), row.Append(nil))
+			f.writer.Put(rows.TableMetrics, rows.NumberKey(nil, n), row.Append(nil))
 		}
 	}
-	for n := f.db.durable.state.nodeCount; n < f.frozenHead.stateAtFreeze.nodeCount; n++ {
-		f.w.Put(rows.TableNodes, rows.NumberKey(nil, n), []byte(names.id(n)))
+	for n := f.db.fileCache.state.nodeCount; n < f.frozenHead.stateAtFreeze.nodeCount; n++ {
+		f.writer.Put(rows.TableNodes, rows.NumberKey(nil, n), []byte(names.id(n)))
 	}
 }
 
 func (f *flusher) writeMeta() {
-	d := &f.db.durable
-	f.w.Put(rows.TableMeta, []byte(metaState), f.newState.append(nil))
+	d := &f.db.fileCache
+	f.writer.Put(rows.TableMeta, []byte(metaKeyState), f.newState.append(nil))
 	if f.frozenHead.cluster.ID != "" && !f.frozenHead.cluster.equal(d.cluster) {
-		f.w.Put(rows.TableMeta, []byte(metaCluster), f.frozenHead.cluster.append(nil))
-		f.w.Put(rows.TableMeta, []byte(metaFormat), appendFormat(nil, f.frozenHead.cluster.Format))
+		f.writer.Put(rows.TableMeta, []byte(metaKeyCluster), f.frozenHead.cluster.append(nil))
+		f.writer.Put(rows.TableMeta, []byte(metaKeyFormat), appendFormat(nil, f.frozenHead.cluster.Format))
 	}
 	if f.frozenHead.raftConfig.index != d.raftConfigIndex {
-		f.w.Put(rows.TableMeta, []byte(metaConfiguration), f.frozenHead.raftConfig.append(nil))
+		f.writer.Put(rows.TableMeta, []byte(metaKeyConfiguration), f.frozenHead.raftConfig.append(nil))
 	}
 }
 

@@ -7,7 +7,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// writeFleetRow merges the cells of p into the bucket's fleet row, and sets p.storedNodes and p.isNewBucket.
+// writeFleetRow merges p's pending data into the bucket's fleet row, and sets p.storedNodes and
+// p.isNewBucket.
 func (f *flusher) writeFleetRow(p *bucketWrite) error {
 	old, err := f.fleetTable(p.tier).Get(p.metric.number, p.start)
 	if p.isNewBucket = old.Sketch == nil; !p.isNewBucket {
@@ -17,7 +18,7 @@ func (f *flusher) writeFleetRow(p *bucketWrite) error {
 		err = f.mergeIntoFleetSketch(p, old.Sketch)
 	}
 	if err != nil {
-		return f.rowError(p.tier, p.metric, allNodes, p.start, err)
+		return f.rowError(p.tier, p.metric, fleetRowNodeNumber, p.start, err)
 	}
 	f.nodeSet.Reset()
 	for _, n := range p.storedNodes {
@@ -38,11 +39,12 @@ func (f *flusher) putFleetRow(tier int, m *metric, start int64) error {
 		return err
 	}
 	// Check that the previous last row exists, because its loss cannot be detected once a later row
-	// is added; see rows.Ends.CheckNoneSkipped. An unreadable block stays detectable.
+	// is added; see rows.Ends.CheckNoneSkipped. A read error is ignored here, because later reads
+	// will report it too.
 	ends := &record.Ends[tier]
 	if ends.Exists && ends.Last < start && ends.Last >= f.fileState.rowDropCutoff(tier, true) {
 		if last, err := f.fleetTable(tier).Get(m.number, ends.Last); err == nil && last.Sketch == nil {
-			return f.rowError(tier, m, allNodes, ends.Last, rows.ErrMissing)
+			return f.rowError(tier, m, fleetRowNodeNumber, ends.Last, rows.ErrMissing)
 		}
 	}
 	ends.Extend(start)
@@ -50,7 +52,7 @@ func (f *flusher) putFleetRow(tier int, m *metric, start int64) error {
 	f.encodedNodeSet = rows.AppendNodeSet(f.encodedNodeSet[:0], f.nodeNumbers)
 	f.fleetTable(tier).Put(m.number, start, rows.FleetRow{Set: f.encodedNodeSet, Sketch: f.fleetSketch})
 	f.rowsWritten++
-	return f.w.Err
+	return f.writer.Err
 }
 
 // deleteFleetRow deletes a fleet row. If it was the metric's first or last row, the catalogue record
@@ -69,17 +71,17 @@ func (f *flusher) deleteFleetRow(tier int, m *metric, start int64) error {
 	case ends.First:
 		end, rest = &ends.First, fleet.Rows(m.number, window.Span{From: start, To: ends.Last + 1})
 	default:
-		return f.w.Err
+		return f.writer.Err
 	}
 	for row, err := range rest {
 		if err != nil {
-			return f.rowError(tier, m, allNodes, row.Start, err)
+			return f.rowError(tier, m, fleetRowNodeNumber, row.Start, err)
 		}
 		*end = row.Start
-		return f.w.Err
+		return f.writer.Err
 	}
 	*ends = rows.Ends{}
-	return f.w.Err
+	return f.writer.Err
 }
 
 // eachFleetRow calls fn for each fleet row of a tier that starts in span, oldest first, with the
@@ -103,7 +105,7 @@ func (f *flusher) eachFleetRow(m *metric, tier int, span window.Span, fn func(ro
 			numbers, err = rows.AppendNumbers(numbers[:0], row.Set, f.frozenHead.stateAtFreeze.nodeCount)
 		}
 		if err != nil {
-			return f.rowError(tier, m, allNodes, row.Start, err)
+			return f.rowError(tier, m, fleetRowNodeNumber, row.Start, err)
 		}
 		span.From = row.Start + 1
 		if err := fn(row, numbers); err != nil {
@@ -113,8 +115,9 @@ func (f *flusher) eachFleetRow(m *metric, tier int, span window.Span, fn func(ro
 	return nil
 }
 
-// checkNoRowSkipped is rows.Ends.CheckNoneSkipped for a span that may include dropped rows. On error it sets
-// row.Start to the missing row.
+// checkNoRowSkipped returns rows.ErrMissing if a scan has passed over the metric's recorded first
+// or last fleet row, and sets row.Start to that row. It ignores the part of span in which expired
+// rows may have been dropped.
 func (f *flusher) checkNoRowSkipped(tier int, ends rows.Ends, span window.Span, row *rows.FleetRowAt) error {
 	span.From = max(span.From, f.fileState.rowDropCutoff(tier, true))
 	if start, ok := ends.CheckNoneSkipped(span, *row); ok {
@@ -124,8 +127,9 @@ func (f *flusher) checkNoRowSkipped(tier int, ends rows.Ends, span window.Span, 
 	return nil
 }
 
-// mergeIntoFleetSketch sets f.fleetSketch to the merge of the stored sketch and the cells of p. It leaves the merge
-// of the cells alone in the first cell, for the next tier.
+// mergeIntoFleetSketch sets f.fleetSketch to the merge of the stored sketch and p's pending data.
+// It saves the merge of the pending data alone in p.pendingBuckets[0], so that the next tier can
+// reuse it.
 func (f *flusher) mergeIntoFleetSketch(p *bucketWrite, stored []byte) error {
 	f.sketches = f.sketches[:0]
 	for i := range p.pendingBuckets {
@@ -159,7 +163,7 @@ func (f *flusher) fleetSketchOf(c *pendingBucket) ([]byte, error) {
 // is not re-encoded.
 func (f *flusher) mergeWithStored(stored []byte, sketches [][]byte) (merged, row []byte, err error) {
 	if merged = sketches[0]; len(sketches) > 1 {
-		if err := f.merge(&f.mergedSketch, sketches...); err != nil {
+		if err := f.mergeSketches(&f.mergedSketch, sketches...); err != nil {
 			return nil, nil, err
 		}
 		merged = f.slab.Copy(f.mergedSketch)
@@ -167,14 +171,14 @@ func (f *flusher) mergeWithStored(stored []byte, sketches [][]byte) (merged, row
 	if stored == nil {
 		return merged, merged, nil
 	}
-	if err := f.merge(&f.mergedSketch, stored, merged); err != nil {
+	if err := f.mergeSketches(&f.mergedSketch, stored, merged); err != nil {
 		return nil, nil, err
 	}
 	return merged, f.mergedSketch, nil
 }
 
-// merge merges sketches into dst[:0].
-func (f *flusher) merge(dst *[]byte, sketches ...[]byte) error {
+// mergeSketches merges sketches into dst[:0].
+func (f *flusher) mergeSketches(dst *[]byte, sketches ...[]byte) error {
 	f.acc.Reset(f.precision)
 	for _, b := range sketches {
 		if err := f.acc.MergeCompact(b); err != nil {
@@ -197,7 +201,7 @@ func (f *flusher) writeNodeRows(p *bucketWrite) error {
 	merged := deltas[:0]
 	stored := p.storedNodes
 	for i := 0; len(deltas) > 0; i++ {
-		f.yielder.yield(i, yieldDeltas)
+		f.yielder.maybeYield(i, deltasPerYield)
 		node, n := deltas[0].node, 1
 		if p.rolledUpNodeLimit > 0 && node >= p.rolledUpNodeLimit {
 			break // the rollup will read the remaining nodes from the finer tier
@@ -219,7 +223,7 @@ func (f *flusher) writeNodeRows(p *bucketWrite) error {
 		merged, deltas = append(merged, d), deltas[n:]
 	}
 	p.pendingBuckets[0].deltas = merged
-	return f.w.Err
+	return f.writer.Err
 }
 
 // hasNodeRow reports whether a node row exists, for a bucket that has no fleet row yet.
@@ -251,5 +255,5 @@ func (f *flusher) writeNodeRow(p *bucketWrite, deltas []delta, isStored bool) (m
 	}
 	f.nodeRows(p.tier).Put(k, row)
 	f.rowsWritten++
-	return merged, f.w.Err
+	return merged, f.writer.Err
 }

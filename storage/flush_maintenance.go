@@ -14,21 +14,21 @@ const (
 	// means longer transactions and more memory, and a smaller one more transactions.
 	defaultRowsPerTx = 1 << 16
 
-	// smallHeadRows is the largest head, in rows, whose transaction also does maintenance, and the
-	// budget for that work. Small stores thus need only one transaction, while a large head is
-	// released from memory quickly.
+	// smallHeadRows is the size, in rows, of the largest head whose flush transaction also does
+	// maintenance. It is also the row budget for that maintenance. Small stores thus need only one
+	// transaction, while a large head is released from memory quickly.
 	smallHeadRows = 1 << 12
 
-	// maxRollupLag is how far, in seconds, rollups may lag the log clock while the head is filling
+	// maxRollupLagSeconds is how far, in seconds, rollups may lag the log clock while the head is filling
 	// up quickly. The lag affects only query speed, because queries read finer rows instead.
-	maxRollupLag = 600
+	maxRollupLagSeconds = 600
 )
 
 // runMaintenance performs the rollups, packing, deletes and expiry that a flush left over, in
 // separate transactions. The flushed head has been released by then. writeLock is held.
 func (db *DB) runMaintenance(file *boltfile.File, f *flusher, info *FlushInfo) error {
 	left := f.flushRowBudget - f.rowsRolledUp - f.rowsPacked - f.rowsDropped - f.rowsScanned
-	for db.durable.hasMaintenanceBacklog && left > 0 {
+	for db.fileCache.hasMaintenanceBacklog && left > 0 {
 		if !db.tryBeginMaintenance() {
 			return nil
 		}
@@ -77,7 +77,7 @@ func (db *DB) tryBeginMaintenance() bool {
 
 // newMaintenanceHead returns an empty head whose state equals the file's.
 func (db *DB) newMaintenanceHead() *head {
-	h, d := newHead(), &db.durable
+	h, d := newHead(), &db.fileCache
 	h.stateAtFreeze, h.cluster, h.raftConfig.index = d.state, d.cluster, d.raftConfigIndex
 	return h
 }
@@ -93,19 +93,20 @@ func (db *DB) isHeadFillingUp() bool {
 		return true
 	}
 	due := db.flushedState.clockMs/1000 - int64(window.SealGrace.Seconds())
-	return due-db.flushedState.rolledUpUntil[1] < maxRollupLag
+	return due-db.flushedState.rolledUpUntil[1] < maxRollupLagSeconds
 }
 
-// maxPackDelay is how long, in seconds, packing of a finished span is postponed while it still
-// receives rows. Prometheus sends at most two hours of backlog after an outage. Later rows are
-// merged into their chunk, which rewrites it and leaves its page less full. A longer delay would
-// cost queries more seeks.
-const maxPackDelay = 2 * 3600
+// maxPackDelaySeconds is how long, in seconds, the packing of a finished span's fleet rows is postponed
+// while the span still receives late rows. Prometheus sends at most two hours of backlog after an
+// outage. A row that arrives after packing forces a rewrite of the packed record, which leaves its
+// page less full. A longer delay would cost queries more seeks.
+const maxPackDelaySeconds = 2 * 3600
 
-// packClosedSpans moves the fleet rows of finished spans from the recent table to the packed table,
-// within the transaction's row budget. It stops at a corrupt block.
-func (f *flusher) packClosedSpans() {
-	d := &f.db.durable
+// packFinishedSpans moves the fleet rows of finished spans from the recent table, which is ordered
+// by time, to the packed table, which keeps a metric's rows together. It stays within the
+// transaction's row budget, and stops at a corrupt block.
+func (f *flusher) packFinishedSpans() {
+	d := &f.db.fileCache
 	if !f.isMaintenance || d.oldestUnpackedByTier == nil {
 		d.oldestUnpackedByTier = make([]int64, len(f.tiers))
 		for tier := range f.tiers {
@@ -114,7 +115,7 @@ func (f *flusher) packClosedSpans() {
 	}
 	for tier, t := range f.tiers {
 		closed := f.newState.onlyLateDataBefore(tier)
-		abandoned := closed - maxPackDelay
+		abandoned := closed - maxPackDelaySeconds
 		moved, done, err := f.fleetTable(tier).Pack(abandoned, min(closed, max(abandoned, d.oldestUnpackedByTier[tier])), f.txRowBudget-f.rowsPacked)
 		f.rowsPacked += moved
 		if err != nil {

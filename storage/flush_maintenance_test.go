@@ -35,11 +35,11 @@ func TestTidy_WaitsWhileTheHeadFillsUp(t *testing.T) {
 	f := func(what string, rolledUp bool) {
 		t.Helper()
 		mustFlush(t, db)
-		for db.durable.hasMaintenanceBacklog && !db.headFillingUpNow() {
+		for db.fileCache.hasMaintenanceBacklog && !db.headFillingUpNow() {
 			mustFlush(t, db)
 		}
-		if got := db.durable.state.rolledUpUntil[1] >= 60; got != rolledUp || db.durable.hasMaintenanceBacklog == rolledUp {
-			t.Errorf("%s: rolled up %v, backlog %v, want rolled up %v", what, got, db.durable.hasMaintenanceBacklog, rolledUp)
+		if got := db.fileCache.state.rolledUpUntil[1] >= 60; got != rolledUp || db.fileCache.hasMaintenanceBacklog == rolledUp {
+			t.Errorf("%s: rolled up %v, backlog %v, want rolled up %v", what, got, db.fileCache.hasMaintenanceBacklog, rolledUp)
 		}
 		if got := mustQuery(t, db, window.Query{Metric: "m3", Span: window.Span{From: 0, To: 60}}).Count(); got != 6*nodes {
 			t.Errorf("%s: %d values, want %d", what, got, 6*nodes)
@@ -59,10 +59,10 @@ func TestTidy_WaitsWhileTheHeadFillsUp(t *testing.T) {
 		apply(60+bucket*10, 120_000, metrics, nodes)
 	}
 	db.onFrozen = crowd
-	tick(t, db, 60+30+maxRollupLag+60)
+	tick(t, db, 60+30+maxRollupLagSeconds+60)
 	index, _ = db.Applied()
 	mustFlush(t, db)
-	if got := db.durable.state.rolledUpUntil[1]; got < 120 {
+	if got := db.fileCache.state.rolledUpUntil[1]; got < 120 {
 		t.Errorf("rolled up to %d after ten minutes, want 120", got)
 	}
 }

@@ -24,7 +24,7 @@ func (f *flusher) rollUpDueBuckets() error {
 				f.hasMaintenanceBacklog = true
 				return nil
 			}
-			if err := f.rollUpNextBucket(tier, target, f.txRowBudget-f.rowsRolledUp); err != nil {
+			if err := f.runRollupStep(tier, target, f.txRowBudget-f.rowsRolledUp); err != nil {
 				return f.tolerateCorruption(err)
 			}
 		}
@@ -36,7 +36,7 @@ func (f *flusher) rollUpDueBuckets() error {
 			f.nextRollupAt = min(f.nextRollupAt, w.Floor(start)+int64(w)+int64(window.SealGrace.Seconds()))
 		}
 	}
-	return f.w.Err
+	return f.writer.Err
 }
 
 // tolerateCorruption logs and suppresses a *DamagedError. It returns any other error.
@@ -45,7 +45,7 @@ func (f *flusher) tolerateCorruption(err error) error {
 		return err
 	}
 	f.db.logCorruptionOnce(err)
-	return f.w.Err
+	return f.writer.Err
 }
 
 // rollupTargetTime returns the time up to which a tier should be rolled up.
@@ -62,9 +62,9 @@ func (f *flusher) rollupTargetTime(tier int) int64 {
 	return target
 }
 
-// rollUpNextBucket performs one rollup step. It rolls up the next metric of the current bucket, reading
+// runRollupStep performs one rollup step. It rolls up the next metric of the current bucket, reading
 // about budget rows at most, or advances to the next bucket that has rows.
-func (f *flusher) rollUpNextBucket(tier int, target int64, budget int) error {
+func (f *flusher) runRollupStep(tier int, target int64, budget int) error {
 	w := f.tiers[tier].Width
 	rolledUp, progress := &f.fileState.rolledUpUntil[tier], &f.fileState.rollupProgress[tier]
 	start := w.Floor(*rolledUp)
@@ -131,8 +131,9 @@ func (f *flusher) nextMetricWithRows(tier int, start, end int64, from uint32) (l
 	return least, found, nil
 }
 
-// nextTotalWithRows is nextMetricWithRows for totals. It reads fleet rows, because some totals have no node rows.
-// It also returns a total that may have lost a row, so that the rollup reports the loss.
+// nextTotalWithRows returns the lowest number, at or above from, of a total that has rows in
+// [start, end) of a tier. It reads fleet rows, because some totals have no node rows. It also
+// returns a total whose rows cannot be read, so that the rollup reports the error.
 func (f *flusher) nextTotalWithRows(tier int, start, end int64, from uint32) (uint32, bool) {
 	for n := max(from, rows.FirstTotal); f.frozenHead.stateAtFreeze.hasMetricRecord(n); n++ {
 		m := f.db.metricByNumber(n)
@@ -149,8 +150,8 @@ func (f *flusher) nextTotalWithRows(tier int, start, end int64, from uint32) (ui
 
 // logCorruptionOnce logs the first corrupt row that maintenance finds.
 func (db *DB) logCorruptionOnce(err error) {
-	if !db.durable.corruptionLogged {
-		db.durable.corruptionLogged = true
+	if !db.fileCache.corruptionLogged {
+		db.fileCache.corruptionLogged = true
 		db.log.Error("a damaged row cannot be rolled up or packed; this member needs another snapshot", "path", db.path, "error", err)
 	}
 }
@@ -171,7 +172,7 @@ func (f *flusher) rollUpMetric(tier int, start int64, m *metric, budget int) err
 		return err
 	}
 	if len(finer) == 0 {
-		return f.rowError(tier-1, m, allNodes, start, rows.ErrMissing)
+		return f.rowError(tier-1, m, fleetRowNodeNumber, start, rows.ErrMissing)
 	}
 	var nodes []uint32
 	if m.hasNodeRows() {
@@ -191,11 +192,11 @@ func (f *flusher) rollUpMetric(tier int, start int64, m *metric, budget int) err
 		*progress = rows.SeriesKey{Metric: m.number + 1, Node: 0}
 	}
 	for i, row := range merged {
-		f.yielder.yield(i, yieldDeltas)
+		f.yielder.maybeYield(i, deltasPerYield)
 		f.nodeRows(tier).Put(rows.Key{Start: start, Metric: m.number, Node: nodes[first+i]}, row)
 	}
 	f.rowsWritten += len(merged)
-	return f.w.Err
+	return f.writer.Err
 }
 
 // rollUpNodeRows returns the merged rows for a prefix of nodes. It stops after reading about budget
@@ -207,7 +208,7 @@ func (f *flusher) rollUpNodeRows(tier int, start int64, m *metric, finer []finer
 		if i > 0 && budget <= 0 {
 			break
 		}
-		f.yielder.yield(i, yieldRows)
+		f.yielder.maybeYield(i, rollupRowsPerYield)
 		sketches = sketches[:0]
 		for k := range finer {
 			b := &finer[k]
@@ -233,7 +234,7 @@ func (f *flusher) rollUpNodeRows(tier int, start int64, m *metric, finer []finer
 // rollUpFleetRow writes the fleet row of a bucket, for the nodes in f.nodeSet.
 func (f *flusher) rollUpFleetRow(tier int, start int64, m *metric, finer [][]byte) error {
 	if err := f.mergeForRollup(&f.fleetSketch, finer); err != nil {
-		return f.rowError(tier-1, m, allNodes, start, err)
+		return f.rowError(tier-1, m, fleetRowNodeNumber, start, err)
 	}
 	f.rowsRolledUp += len(finer)
 	return f.putFleetRow(tier, m, start)
@@ -250,7 +251,7 @@ func (f *flusher) undoPartialRollups() error {
 		from := rows.Key{Start: f.tiers[tier].Width.Floor(f.fileState.rolledUpUntil[tier]), Metric: p.Metric}
 		for {
 			r, err := f.firstNodeRow(tier, from, from.Start+1)
-			if err = cmp.Or(err, f.w.Err); err != nil {
+			if err = cmp.Or(err, f.writer.Err); err != nil {
 				return err
 			}
 			if r.Value == nil || r.Metric != p.Metric {
@@ -264,8 +265,9 @@ func (f *flusher) undoPartialRollups() error {
 	return nil
 }
 
-// finerBuckets returns the input buckets of a rollup, listing their nodes numbered from or higher,
-// and their fleet sketches. It sets f.nodeSet to the union of all their nodes.
+// finerBuckets returns the input buckets of a rollup and their fleet sketches. Each bucket lists
+// only the nodes whose number is at least from. f.nodeSet is set to the union of all nodes of the
+// buckets.
 func (f *flusher) finerBuckets(tier int, start int64, m *metric, from uint32) (finer []finerBucket, fleets [][]byte, err error) {
 	f.nodeSet.Reset()
 	span := window.Span{From: start, To: start + int64(f.tiers[tier].Width)}
@@ -287,5 +289,5 @@ func (f *flusher) mergeForRollup(dst *[]byte, sketches [][]byte) error {
 		*dst = append((*dst)[:0], sketches[0]...)
 		return nil
 	}
-	return f.merge(dst, sketches...)
+	return f.mergeSketches(dst, sketches...)
 }

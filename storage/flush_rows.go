@@ -17,10 +17,10 @@ func (f *flusher) beginRowWrites() (done func()) {
 }
 
 // nodeRows returns the node rows of a tier.
-func (f *flusher) nodeRows(tier int) *rows.Table { return f.w.Nodes(f.tiers[tier].Width) }
+func (f *flusher) nodeRows(tier int) *rows.Table { return f.writer.Nodes(f.tiers[tier].Width) }
 
 // fleetTable returns the fleet rows of a tier.
-func (f *flusher) fleetTable(tier int) *rows.Fleet { return f.w.Fleet(f.tiers[tier].Width) }
+func (f *flusher) fleetTable(tier int) *rows.Fleet { return f.writer.Fleet(f.tiers[tier].Width) }
 
 // nodeRow returns a node row that must exist.
 func (f *flusher) nodeRow(tier int, m *metric, node uint32, start int64) ([]byte, error) {
@@ -31,8 +31,8 @@ func (f *flusher) nodeRow(tier int, m *metric, node uint32, start int64) ([]byte
 	return value, nil
 }
 
-// writeTiers writes the rows of all tiers: it merges the head's deltas into the stored
-// rows, rolls up due buckets, packs closed spans, and drops expired rows.
+// writeTiers writes the rows of all tiers: it merges the head's deltas into the stored rows, rolls
+// up due buckets, packs finished fleet rows, and drops expired rows.
 func (f *flusher) writeTiers() error {
 	defer f.beginRowWrites()()
 	if err := f.prepareTotalRecords(); err != nil {
@@ -41,7 +41,7 @@ func (f *flusher) writeTiers() error {
 	if len(f.fileState.rolledUpUntil) == 0 { // the file was not initialised
 		f.fileState.initTiers(len(f.tiers))
 		for _, t := range f.tiers {
-			f.w.CreateTier(t.Width)
+			f.writer.CreateTier(t.Width)
 		}
 	}
 	f.fileState.pendingRemovals = cloneRemovals(f.fileState.pendingRemovals)
@@ -63,8 +63,9 @@ func (f *flusher) writeTiers() error {
 			f.txRowBudget = min(f.flushRowBudget, smallHeadRows)
 		}
 	}
-	// The budget is 0 after a large head. Newly written rows are in pages that bbolt splits only at
-	// commit, and deleting a row from such a page moves all later rows.
+	// After a large head, txRowBudget is 0, so this work moves to a later transaction. Newly
+	// written rows are in pages that bbolt splits only at commit, and deleting a row from such a
+	// page would move all later rows.
 	if err := f.executeRemovals(f.txRowBudget); err != nil {
 		return err
 	}
@@ -76,7 +77,7 @@ func (f *flusher) writeTiers() error {
 	}
 	f.newState.rolledUpUntil, f.newState.rollupProgress, f.newState.pendingRemovals = f.fileState.rolledUpUntil, f.fileState.rollupProgress, f.fileState.pendingRemovals
 	if noRemovals {
-		f.packClosedSpans()
+		f.packFinishedSpans()
 		f.dropExpiredRows()
 	}
 	return f.writeCounters()
@@ -85,11 +86,11 @@ func (f *flusher) writeTiers() error {
 // writeRows writes one segment of the head, tier by tier. Within a tier it writes fleet rows and
 // then node rows, each in key order.
 func (f *flusher) writeRows(metrics map[uint32]map[int64]*headBucket) error {
-	cells := f.collectPendingBuckets(metrics)
-	parts := make([]bucketWrite, 0, len(cells))
+	pending := f.collectPendingBuckets(metrics)
+	parts := make([]bucketWrite, 0, len(pending))
 	for tier := range f.tiers {
 		var err error
-		parts, err = f.groupByTierBucket(parts[:0], tier, cells)
+		parts, err = f.groupByTierBucket(parts[:0], tier, pending)
 		if err == nil {
 			err = f.applyRemovalsBeforeWrite(parts)
 		}
@@ -105,7 +106,7 @@ func (f *flusher) writeRows(metrics map[uint32]map[int64]*headBucket) error {
 			}
 		}
 		if tier == 0 {
-			if err := f.updateCounters(cells, parts); err != nil {
+			if err := f.updateCounters(pending, parts); err != nil {
 				return err
 			}
 		}
@@ -126,23 +127,25 @@ func (f *flusher) writeRows(metrics map[uint32]map[int64]*headBucket) error {
 				p.pendingBuckets[0] = pendingBucket{} // coarser tiers have no rows for this bucket yet
 			}
 		}
-		cells = slices.DeleteFunc(cells, func(c pendingBucket) bool { return c.metric == nil })
+		pending = slices.DeleteFunc(pending, func(c pendingBucket) bool { return c.metric == nil })
 	}
 	return nil
 }
 
-// pendingBucket holds the head's data for one metric and bucket during a flush. The cells merged for
-// one tier become a single cell for the next, so each delta is merged once rather than once per
-// tier.
+// pendingBucket holds the head's data for one metric and bucket during a flush. The pendingBuckets
+// that are merged for one tier become a single pendingBucket for the next, so each delta is merged
+// once rather than once per tier.
 type pendingBucket struct {
-	metric      *metric
-	start       int64       // start of the cell's first base bucket
-	deltas      []delta     // sorted by node if the metric has node rows; later cells' deltas follow in the same array
+	metric *metric
+	start  int64 // start of the first base bucket that contributed data
+	// deltas is sorted by node if the metric has node rows. The deltas of the next pendingBucket
+	// follow in the same array.
+	deltas      []delta
 	headBucket  *headBucket // source of the fleet sketch
 	fleetSketch []byte      // merged fleet sketch; nil until needed
 }
 
-// collectPendingBuckets returns a cell for each head bucket, sorted by metric and start.
+// collectPendingBuckets returns a pendingBucket for each head bucket, sorted by metric and start.
 func (f *flusher) collectPendingBuckets(metrics map[uint32]map[int64]*headBucket) []pendingBucket {
 	buckets, deltas := 0, 0
 	for _, m := range metrics {
@@ -151,19 +154,19 @@ func (f *flusher) collectPendingBuckets(metrics map[uint32]map[int64]*headBucket
 			deltas += len(b.deltas)
 		}
 	}
-	cells, all := make([]pendingBucket, 0, buckets), make([]delta, 0, deltas)
+	pending, all := make([]pendingBucket, 0, buckets), make([]delta, 0, deltas)
 	for _, number := range slices.Sorted(maps.Keys(metrics)) {
 		m := f.db.metricByNumber(number)
 		for _, start := range slices.Sorted(maps.Keys(metrics[number])) {
 			b, first := metrics[number][start], len(all)
 			all = append(all, b.deltas...)
-			cells = append(cells, pendingBucket{metric: m, start: start, deltas: all[first:], headBucket: b})
+			pending = append(pending, pendingBucket{metric: m, start: start, deltas: all[first:], headBucket: b})
 			if m.hasNodeRows() {
 				sortByNode(all[first:])
 			}
 		}
 	}
-	return cells
+	return pending
 }
 
 func (db *DB) metricByNumber(number uint32) *metric {
@@ -172,30 +175,30 @@ func (db *DB) metricByNumber(number uint32) *metric {
 	return db.catalogue.metricOrTotalByNumber(number)
 }
 
-// bucketWrite holds the cells that are written to one bucket of one metric in one tier.
+// bucketWrite holds the pending data that is written to one bucket of one metric in one tier.
 type bucketWrite struct {
 	metric         *metric
 	tier           int
 	start          int64 // start of the bucket in this tier
 	pendingBuckets []pendingBucket
-	storedNodes    []uint32 // nodes of the existing fleet row
-	isNewBucket    bool     // the file had no fleet row
+	storedNodes    []uint32 // numbers of the nodes in the existing fleet row
+	isNewBucket    bool     // true if the file has no fleet row for the bucket
 
 	// rolledUpNodeLimit, if not 0, marks a partly rolled-up bucket. It has rows only for nodes below
 	// rolledUpNodeLimit, and no fleet row.
 	rolledUpNodeLimit uint32
 }
 
-// joinPendingBuckets combines the deltas of all cells in the first cell. It does not merge their fleet
-// sketches.
+// joinPendingBuckets moves the deltas of all of p.pendingBuckets into the first one, and drops the
+// others. It does not merge their fleet sketches.
 func (p *bucketWrite) joinPendingBuckets() {
 	first := &p.pendingBuckets[0]
 	if len(p.pendingBuckets) == 1 {
 		return
 	}
 	for i := 1; i < len(p.pendingBuckets); i++ {
-		// This moves the deltas towards the front of the shared array, and overwrites none that are
-		// still needed.
+		// All deltas share one array. This append moves them towards its front, and overwrites only
+		// deltas that are no longer needed.
 		first.deltas = append(first.deltas, p.pendingBuckets[i].deltas...)
 		p.pendingBuckets[i] = pendingBucket{}
 	}
@@ -205,16 +208,17 @@ func (p *bucketWrite) joinPendingBuckets() {
 	}
 }
 
-// groupByTierBucket groups cells by the buckets of a tier. It skips buckets that have been dropped, and
-// buckets that are not rolled up yet, whose rollup will read the deltas from the finer tier.
-func (f *flusher) groupByTierBucket(parts []bucketWrite, tier int, cells []pendingBucket) ([]bucketWrite, error) {
+// groupByTierBucket groups the pending data by the buckets of a tier. It skips buckets that have
+// been dropped. It also skips buckets that are not rolled up yet, because their rollup will read
+// the data from the finer tier.
+func (f *flusher) groupByTierBucket(parts []bucketWrite, tier int, pending []pendingBucket) ([]bucketWrite, error) {
 	var row *rows.MetricRow
 	w := f.tiers[tier].Width
 	from := f.fileState.rowDropCutoffs(true)[tier]
-	for i := range cells {
-		c := &cells[i]
+	for i := range pending {
+		c := &pending[i]
 		start := w.Floor(c.start)
-		if i == 0 || cells[i-1].metric != c.metric {
+		if i == 0 || pending[i-1].metric != c.metric {
 			var err error
 			if row, err = f.metricRow(c.metric); err != nil {
 				return nil, err
@@ -226,10 +230,11 @@ func (f *flusher) groupByTierBucket(parts []bucketWrite, tier int, cells []pendi
 		}
 		if n := len(parts); n > 0 && parts[n-1].metric == c.metric && parts[n-1].start == start {
 			p := &parts[n-1]
-			p.pendingBuckets = p.pendingBuckets[:len(p.pendingBuckets)+1] // the cells of a bucket are adjacent
+			// the pending data of one bucket is adjacent in the slice
+			p.pendingBuckets = p.pendingBuckets[:len(p.pendingBuckets)+1]
 			continue
 		}
-		parts = append(parts, bucketWrite{metric: c.metric, tier: tier, start: start, pendingBuckets: cells[i : i+1], rolledUpNodeLimit: upTo})
+		parts = append(parts, bucketWrite{metric: c.metric, tier: tier, start: start, pendingBuckets: pending[i : i+1], rolledUpNodeLimit: upTo})
 	}
 	return parts, nil
 }
@@ -247,19 +252,19 @@ func (f *flusher) isRolledUp(tier int, start int64, metric uint32) (ok bool, upT
 	return start == w.Floor(rolledUp) && metric < progress.Metric, 0
 }
 
-// updateCounters adds the cells to the metric and series counters. parts holds the writes of the
-// base tier.
-func (f *flusher) updateCounters(cells []pendingBucket, parts []bucketWrite) error {
-	if n := slices.IndexFunc(cells, func(c pendingBucket) bool { return c.metric.asTotal != nil }); n >= 0 {
-		cells = cells[:n] // totals come last, and have no counters
+// updateCounters adds the pending data to the metric and series counters. parts holds the writes of
+// the base tier.
+func (f *flusher) updateCounters(pending []pendingBucket, parts []bucketWrite) error {
+	if n := slices.IndexFunc(pending, func(c pendingBucket) bool { return c.metric.asTotal != nil }); n >= 0 {
+		pending = pending[:n] // totals come last, and have no counters
 	}
 	most := 0
-	for i := range cells {
-		most += len(cells[i].deltas)
+	for i := range pending {
+		most += len(pending[i].deltas)
 	}
 	f.seriesChanges = slices.Grow(f.seriesChanges, most)
-	for i := range cells {
-		c := &cells[i]
+	for i := range pending {
+		c := &pending[i]
 		row, err := f.metricRow(c.metric)
 		if err != nil {
 			return err
@@ -277,7 +282,7 @@ func (f *flusher) updateCounters(cells []pendingBucket, parts []bucketWrite) err
 			late := true
 			for len(deltas) > 0 && deltas[0].node == change.Node {
 				change.valueCount += deltas[0].valueCount
-				late = late && deltas[0].isAfterExpiry
+				late = late && deltas[0].arrivedAfterExpiry
 				deltas = deltas[1:]
 			}
 			var had bool
@@ -301,13 +306,13 @@ func seekInSortedSet(set []uint32, n uint32) (rest []uint32, ok bool) {
 	return set, len(set) > 0 && set[0] == n
 }
 
-// allNodes is the node number that denotes a fleet row.
-const allNodes = ^uint32(0)
+// fleetRowNodeNumber is the node number that denotes a fleet row.
+const fleetRowNodeNumber = ^uint32(0)
 
 func (f *flusher) rowError(tier int, m *metric, node uint32, start int64, err error) error {
 	w := f.tiers[tier].Width
 	id, table := window.AllNodes, rows.FleetTable(w)
-	if node != allNodes {
+	if node != fleetRowNodeNumber {
 		f.db.mu.RLock()
 		id, table = f.db.catalogue.nodes.id(node), rows.NodeTable(w)
 		f.db.mu.RUnlock()

@@ -34,7 +34,7 @@ func TestFlush_DoesNotWriteAPagePerLabelSet(t *testing.T) {
 		index, _ := db.Applied()
 		mustApply(t, db, batches(index+1, to*1000, Batch{Producer: producerID(0), Seq: index, Deltas: deltas}))
 	}
-	for scrape(0, history); db.hasDataToFlush() || db.durable.hasMaintenanceBacklog; {
+	for scrape(0, history); db.hasDataToFlush() || db.fileCache.hasMaintenanceBacklog; {
 		mustFlush(t, db)
 	}
 	var pages int64
@@ -61,14 +61,14 @@ func TestFlush_WritesOnlyChangedProducers(t *testing.T) {
 	if pages := pagesWritten(t, db); pages > whole/4 {
 		t.Errorf("two producers cost %d pages, all of them %d", pages, whole)
 	}
-	rows := len(db.durable.producers.rows)
+	rows := len(db.fileCache.producers.rows)
 	later := 1000 + producerTTL.Milliseconds()
 	mustApply(t, db, &Entry{Index: 4, Term: 1, ClockMs: later, Kind: KindAcceptClock})
 	mustFlush(t, db)
 	mustApply(t, db, batches(5, later, batch(many+1, 1, later)))
 	mustFlush(t, db)
-	if db = reopen(t, db); len(db.producers) != 1 || len(db.durable.producers.rows) != rows {
-		t.Errorf("%d producers in %d rows after the others were forgotten, want 1 in the %d that there were", len(db.producers), len(db.durable.producers.rows), rows)
+	if db = reopen(t, db); len(db.producers) != 1 || len(db.fileCache.producers.rows) != rows {
+		t.Errorf("%d producers in %d rows after the others were forgotten, want 1 in the %d that there were", len(db.producers), len(db.fileCache.producers.rows), rows)
 	}
 }
 
@@ -110,7 +110,7 @@ func TestFlush_DoesNotWaitWithABacklogOfEachStream(t *testing.T) {
 	var list []Marked
 	for i := range minMarksToDefer {
 		m := Marked{Marks: []Mark{{Key: MarkKey{1, byte(i)}, Value: []byte{1}}}}
-		for point := range int64(pointsPerMark) {
+		for point := range int64(pointsPerMarkToFlush) {
 			m.Deltas = append(m.Deltas, newDelta("m", fmt.Sprint("pod-", i), 10*point, 1))
 		}
 		list = append(list, m)

@@ -19,12 +19,12 @@ import (
 type ClusterFormat uint32
 
 const (
-	// ClusterFormat1 guarantees coarse spans, tokens, stream checkpoints and the shared
-	// table of request IDs.
+	// ClusterFormat1 guarantees that all members support spans of coarse values, tokens, stream
+	// checkpoints and idempotency keys.
 	ClusterFormat1 ClusterFormat = 1
 
-	// ClusterFormat2 adds resource labels, metrics of up to 64 labels, reports of series,
-	// and streams that are forgotten through the log.
+	// ClusterFormat2 adds resource labels, metrics of up to 64 labels, liveness reports, and the
+	// eviction of streams through the log.
 	ClusterFormat2 ClusterFormat = 2
 
 	// ClusterFormat3 adds layered sketches (sketch encoding 2), and stream checkpoints with
@@ -38,7 +38,7 @@ const (
 	// packed layout. It adds no log entries.
 	ClusterFormat5 ClusterFormat = 5
 
-	// ClusterFormat6 lets a report add its metric and its node to the catalogue, so that a
+	// ClusterFormat6 lets a liveness report add its metric and its node to the catalogue, so that a
 	// series is live before its first value. It adds no log entries.
 	ClusterFormat6 ClusterFormat = 6
 
@@ -61,7 +61,8 @@ func (db *DB) enableFormat(f ClusterFormat) {
 		if db.cluster.Format < ClusterFormat2 && f >= ClusterFormat2 {
 			db.appliedState.livenessEnabledAt = max(1, db.appliedState.clockMs/1000)
 		}
-		db.dropExpiredMarks() // from format 2 on, an expired mark left in the file would become valid again
+		// drop them now: from format 2 on, an expired mark in the file would become valid again
+		db.dropExpiredMarks()
 		db.cluster.Format = f
 		db.currentHead.needsFlush = true
 		db.requestFlush() // persist the format for a restart without a quorum
@@ -115,7 +116,7 @@ func parseFormat(b []byte) (fileFormat, error) {
 }
 
 func readFormat(tx *bbolt.Tx) (fileFormat, error) {
-	b, err := readChecksummedValue(tx, rows.TableMeta, []byte(metaFormat))
+	b, err := readChecksummedValue(tx, rows.TableMeta, []byte(metaKeyFormat))
 	if err != nil {
 		return fileFormat{}, err
 	}

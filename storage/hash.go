@@ -25,7 +25,7 @@ func (db *DB) Hash(ctx context.Context) ([32]byte, uint64, error) {
 
 // Pin is a snapshot of the content at one index, which stays valid while entries are applied and
 // flushed. It prevents the reuse of freed pages and keeps the head in memory, so close it promptly.
-type Pin struct{ v *view }
+type Pin struct{ view *view }
 
 // Pin takes a snapshot at the applied index. If it is called between two Apply calls on the same
 // goroutine, that is exactly the last entry's index. It costs as much as starting a query, plus
@@ -39,15 +39,15 @@ func (db *DB) Pin(ctx context.Context) (*Pin, error) {
 }
 
 // Index returns the index of the last log entry in the snapshot.
-func (p *Pin) Index() uint64 { return p.v.index }
+func (p *Pin) Index() uint64 { return p.view.index }
 
 // Close releases the snapshot. It is idempotent.
-func (p *Pin) Close() { p.v.close() }
+func (p *Pin) Close() { p.view.close() }
 
-// Hash returns the same hash as DB.Hash, and the number of rows hashed. progress, if not nil, is
-// called periodically with the number of rows so far.
+// Hash returns the same hash as DB.Hash, and the number of rows hashed. If progress is not nil, it
+// is called periodically with the number of rows so far.
 func (p *Pin) Hash(ctx context.Context, progress func(n uint64)) (sum [32]byte, n uint64, err error) {
-	v := p.v
+	v := p.view
 	d := contentHasher{Hash: sha256.New()}
 	d.writeBytes([]byte("dmt content 1"))
 	d.writeBytes(v.cluster.append(nil))
@@ -65,7 +65,7 @@ func (p *Pin) Hash(ctx context.Context, progress func(n uint64)) (sum [32]byte, 
 		d.writeNumber(uint64(v.appliedState.cutoffs.nodeRows[i]))
 		d.writeNumber(uint64(v.appliedState.cutoffs.fleetRows[i]))
 	}
-	d.writeNumber(v.appliedState.totalValues)
+	d.writeNumber(v.appliedState.ingestedValueCount)
 	d.writeNumber(uint64(v.appliedState.metricCount))
 	for _, m := range v.metrics[:v.appliedState.metricCount] {
 		d.writeBytes([]byte(m.name))
@@ -94,7 +94,7 @@ func (p *Pin) Hash(ctx context.Context, progress func(n uint64)) (sum [32]byte, 
 		return sum, 0, err
 	}
 	err = v.walk(ctx, func(r Row) error {
-		if n++; progress != nil && n%progressEvery == 0 {
+		if n++; progress != nil && n%recordsPerProgressReport == 0 {
 			progress(n)
 		}
 		if r.Quarantined {

@@ -10,15 +10,15 @@ import (
 
 // delta is an applied sketch in the head, in compact encoding.
 type delta struct {
-	sketch        []byte
-	valueCount    uint64
-	node          uint32
-	indexInHead   uint32 // number of deltas that the head had before this one
-	isAfterExpiry bool   // the base bucket's fleet row had already expired on arrival
+	sketch             []byte
+	valueCount         uint64
+	node               uint32
+	indexInHead        uint32 // number of deltas that the head had before this one
+	arrivedAfterExpiry bool   // true if the base bucket's fleet row had expired when the delta arrived
 
-	// mergedWithBatch, if not nil, is the leader's merge of this delta and the following deltas of the
+	// batchMerge, if not nil, is the leader's merge of this delta and the following deltas of the
 	// same batch.
-	mergedWithBatch *mergedDeltas
+	batchMerge *mergedDeltas
 }
 
 // mergedDeltas is the encoded merge of consecutive deltas.
@@ -50,11 +50,13 @@ const (
 // head holds the applied data that is not in the file yet. DB.mu guards the current head. A frozen
 // head is immutable.
 type head struct {
-	bucketsByMetric        map[uint32]map[int64]*headBucket
-	segmentsBeforeRemovals []headSegment // deltas applied before each pending delete; metrics has the later ones
-	lastBucket             *headBucket   // bucket used by the last call of add; it belongs to lastMetric
+	bucketsByMetric map[uint32]map[int64]*headBucket
+	// segmentsBeforeRemovals holds the deltas that were applied before each pending delete or
+	// quarantine. bucketsByMetric holds the deltas after the last of those.
+	segmentsBeforeRemovals []headSegment
+	lastBucket             *headBucket // bucket used by the last call of add; it belongs to lastMetric
 	lastMetric             uint32
-	sequenceNumber         uint64 // sequence number of this head since the file was opened
+	sequenceNumber         uint64 // counts the heads since the file was opened
 	slab                   rows.Slab
 	scratch                []byte
 	largeBuckets           []largeBucket // buckets with more than maxUnmergedDeltas deltas; append-only
@@ -68,11 +70,12 @@ type head struct {
 	appliedBatches    []appliedBatch
 	needsFlush        bool // the head contains more than clock ticks
 
-	// stateAtFreeze, cluster and config are copies taken when the head was frozen.
+	// stateAtFreeze, cluster and raftConfig are copies taken when the head was frozen.
 	stateAtFreeze state
 	cluster       Cluster
 	raftConfig    raftConfiguration
-	// changedGroupings lists the sets of totals that were activated or retired when the head was frozen.
+	// changedGroupings lists the groups of totals that were activated or retired when the head was
+	// frozen.
 	changedGroupings []*totalGrouping
 }
 
@@ -82,9 +85,9 @@ type largeBucket struct {
 	*headBucket
 }
 
-// deltaOverhead is the approximate memory use, in bytes, of a delta without its sketch, and of a
-// appliedBatch.
-const deltaOverhead = 64
+// deltaOverheadBytes is the approximate memory use of a delta without its sketch. It also serves as
+// the estimate for an appliedBatch.
+const deltaOverheadBytes = 64
 
 // headSegment holds a delete or quarantine and the deltas that were applied before it.
 type headSegment struct {
@@ -110,7 +113,7 @@ func (h *head) add(metric uint32, start int64, node uint32, d *Delta, late bool)
 		h.lastBucket, h.lastMetric = b, metric
 	}
 	compact := h.copyAsCompactSketch(d.Sketch)
-	h.appendDelta(metric, b, delta{sketch: compact, valueCount: d.Count, node: node, indexInHead: h.deltaCount, isAfterExpiry: late})
+	h.appendDelta(metric, b, delta{sketch: compact, valueCount: d.Count, node: node, indexInHead: h.deltaCount, arrivedAfterExpiry: late})
 	h.deltaCount++
 	h.sizeBytes += int64(len(compact))
 }
@@ -128,7 +131,7 @@ func (h *head) copyAsCompactSketch(encoded []byte) []byte {
 
 func (h *head) appendDelta(metric uint32, b *headBucket, d delta) {
 	b.deltas = appendWithDoubledCapacity(b.deltas, d)
-	h.sizeBytes += deltaOverhead
+	h.sizeBytes += deltaOverheadBytes
 	if len(b.deltas) == maxUnmergedDeltas+1 {
 		h.largeBuckets = append(h.largeBuckets, largeBucket{metric, b})
 	}
@@ -142,8 +145,8 @@ func (h *head) addToTotals(totals []*total, start int64) {
 	}
 }
 
-// appendWithDoubledCapacity is append, but always doubles the capacity. append grows long slices by a quarter,
-// which allocates five times the final size in all.
+// appendWithDoubledCapacity appends v, doubling the capacity of list if it is full. The built-in
+// append grows long slices by a quarter, which allocates five times the final size in all.
 func appendWithDoubledCapacity[T any](list []T, v T) []T {
 	if len(list) == cap(list) {
 		list = slices.Grow(list, len(list)+1)
@@ -151,8 +154,9 @@ func appendWithDoubledCapacity[T any](list []T, v T) []T {
 	return append(list, v)
 }
 
-// attachBatchMerge attaches the leader's merge to the deltas that were last added to a bucket. The metric's
-// totals share it if no other deltas were added in between.
+// attachBatchMerge attaches the leader's precomputed merge of a batch to the deltas that were last
+// added to a bucket. The totals that include the metric reuse it, unless they received other deltas
+// in between.
 func (h *head) attachBatchMerge(m *metric, start int64, s *Sum) {
 	b := h.ensureBucket(m.number, start)
 	from := len(b.deltas) - s.Deltas
@@ -160,12 +164,12 @@ func (h *head) attachBatchMerge(m *metric, start int64, s *Sum) {
 		return
 	}
 	first := &b.deltas[from]
-	first.mergedWithBatch = &mergedDeltas{h.copyAsCompactSketch(s.Sketch), s.Deltas}
-	h.sizeBytes += int64(len(s.Sketch)) + deltaOverhead
+	first.batchMerge = &mergedDeltas{h.copyAsCompactSketch(s.Sketch), s.Deltas}
+	h.sizeBytes += int64(len(s.Sketch)) + deltaOverheadBytes
 	for _, t := range m.containingTotals {
 		deltas := h.ensureBucket(t.number, start).deltas
 		if from := len(deltas) - s.Deltas; from >= 0 && deltas[from].indexInHead == first.indexInHead {
-			deltas[from].mergedWithBatch = first.mergedWithBatch
+			deltas[from].batchMerge = first.batchMerge
 		}
 	}
 }
@@ -224,8 +228,9 @@ func (db *DB) getAccumulator(precision int) *sketch.Accumulator {
 	return a
 }
 
-// mergePrefix returns a merge of a prefix of deltas that omits at most slack of them. The result is
-// empty if slack allows all to be omitted. metric.mergeCacheMu is held.
+// mergePrefix returns the merge of all deltas, or a cached merge that lacks at most the last slack
+// of them. The result is empty if there are at most slack deltas and no cached merge.
+// metric.mergeCacheMu is held.
 func (b *headBucket) mergePrefix(deltas []delta, slack int, acc *sketch.Accumulator, precision int, y *yielder) (mergedDeltas, error) {
 	at := len(b.cachedMerges)
 	for at > 0 && b.cachedMerges[at-1].deltaCount > len(deltas) {
@@ -246,9 +251,9 @@ func (b *headBucket) mergePrefix(deltas []delta, slack int, acc *sketch.Accumula
 	}
 	rest := deltas[begun.deltaCount:]
 	for i := 0; len(rest) > 0; i++ {
-		y.yield(i, yieldDeltas)
+		y.maybeYield(i, deltasPerYield)
 		next, n := rest[0].sketch, 1
-		if s := rest[0].mergedWithBatch; s != nil && s.deltaCount <= len(rest) {
+		if s := rest[0].batchMerge; s != nil && s.deltaCount <= len(rest) {
 			next, n = s.sketch, s.deltaCount
 		}
 		if err := acc.MergeCompact(next); err != nil {

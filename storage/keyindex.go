@@ -13,8 +13,8 @@ type keyIndex[K comparable] struct {
 	count int
 
 	// len(slots) is a power of two, and at most three quarters of the slots are used. A free slot
-	// is 0. A used slot holds number + 1 in the bits of mask, and hash bits above them, which avoid
-	// most key comparisons.
+	// is 0. A used slot holds the key's number + 1 in its low bits (see mask), and bits of the
+	// key's hash above them. The hash bits avoid most key comparisons.
 	slots []uint32
 }
 
@@ -63,7 +63,8 @@ func (x *keyIndex[K]) add(key K, number uint32, keyOf func(uint32) K) {
 // remove removes a key that is in the index.
 func (x *keyIndex[K]) remove(key K, keyOf func(uint32) K) {
 	mask, free := x.mask(), x.findSlot(key, x.hash(key), keyOf)
-	// A search stops at a free slot, so move up every later key whose search passes this one.
+	// A lookup stops at a free slot. So move back every later key whose lookup would pass the freed
+	// slot.
 	for i := (free + 1) & mask; x.slots[i] != 0; i = (i + 1) & mask {
 		if first := x.hash(keyOf(x.slots[i]&mask - 1)); (i-first)&mask >= (i-free)&mask {
 			x.slots[free], free = x.slots[i], i

@@ -17,14 +17,14 @@ func TestLayout_IsPinned(t *testing.T) {
 			t.Errorf("%s = %x, want %s", name, got, want)
 		}
 	}
-	s := state{index: 300, term: 2, clockMs: 1000, totalValues: 5, metricCount: 1, nodeCount: 2, rolledUpUntil: []int64{0, -1}}
+	s := state{index: 300, term: 2, clockMs: 1000, ingestedValueCount: 5, metricCount: 1, nodeCount: 2, rolledUpUntil: []int64{0, -1}}
 	f("state", s.append(nil), "ac02"+"02"+"d00f"+"05"+"01"+"02"+"02"+"00"+"01")
 	s.rollupProgress, s.cutoffs, s.expiryClockMs, s.expirySuspendedAtMs = []rows.SeriesKey{{}, {Metric: 7, Node: 3}}, retentionCutoffs{[]int64{60, 0}, []int64{0, -600}}, 900, 1000
 	f("state with tiers", s.append(nil), "ac02"+"02"+"d00f"+"05"+"01"+"02"+"02"+"00"+"01"+"0000"+"78"+"00"+"0703"+"00"+"af09"+"880e"+"d00f")
 	s.peakClockMs, s.peakExpiryClockMs = 2000, 1500
 	f("state with peaks", s.append(nil), "ac02"+"02"+"d00f"+"05"+"01"+"02"+"02"+"00"+"01"+"0000"+"78"+"00"+"0703"+"00"+"af09"+"880e"+"d00f"+"a01f"+"b817")
 	s.pendingRemovals = []removal{{
-		index: 300, metric: 0, span: window.Span{From: -10, To: 50}, affectedRowsEnd: 20, currentTier: 1, doneBefore: 60, nodeSet: rows.AppendNodeSet(nil, []uint32{1}),
+		logIndex: 300, metric: 0, span: window.Span{From: -10, To: 50}, affectedRowsEnd: 20, currentTier: 1, doneBefore: 60, nodeSet: rows.AppendNodeSet(nil, []uint32{1}),
 		nodeRowCutoffs: []int64{60, 0}, bucketsDoneEarly: []tierBucket{{1, 120}},
 	}}
 	f("state with a delete", s.append(nil), "ac02"+"02"+"d00f"+"05"+"01"+"02"+"02"+"00"+"01"+"0000"+"78"+"00"+"0703"+"00"+"af09"+"880e"+"d00f"+"a01f"+"b817"+
@@ -50,7 +50,7 @@ func TestLayout_IsPinned(t *testing.T) {
 	f("configuration", conf.append(nil), "ac02"+"7879")
 	table := producers{}
 	for i, seq := range []uint64{1, 2, 4} {
-		table.recordApplied(appliedBatch{id: ProducerID{15: 9}, seq: seq, producerActivityMs: 1000, batchRecord: batchRecord{uint64(i) + 1, 300}})
+		table.recordApplied(appliedBatch{producerID: ProducerID{15: 9}, seq: seq, producerActivityMs: 1000, batchRecord: batchRecord{uint64(i) + 1, 300}})
 	}
 	f("producers", table.append(nil, 1000), "01"+"00000000000000000000000000000009"+"02"+"d00f"+"01"+
 		"0100000000000000ac02"+"0200000000000000ac02"+"01"+"0300000000000000ac02")
@@ -59,7 +59,7 @@ func TestLayout_IsPinned(t *testing.T) {
 func FuzzProducers(f *testing.F) {
 	table := producers{}
 	for seq := range uint64(12) {
-		table.recordApplied(appliedBatch{id: ProducerID{1}, seq: seq*seq + 1, producerActivityMs: 1000, batchRecord: batchRecord{seq, 1}})
+		table.recordApplied(appliedBatch{producerID: ProducerID{1}, seq: seq*seq + 1, producerActivityMs: 1000, batchRecord: batchRecord{seq, 1}})
 	}
 	f.Add(table.append(nil, 1000))
 	f.Fuzz(func(t *testing.T, b []byte) {

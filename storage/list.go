@@ -18,7 +18,8 @@ func (db *DB) Metrics(ctx context.Context) ([]MetricInfo, uint64, error) {
 	return db.listMetrics(ctx, Filter{}, (*listingEvaluator).matchingMetrics)
 }
 
-// MetricsOf is Metrics restricted to a selector. The list is empty if nothing matches.
+// MetricsOf returns the metrics that match a selector and have an unexpired row, sorted by name,
+// and the applied index of the list. The list is empty if nothing matches.
 func (db *DB) MetricsOf(ctx context.Context, sel window.Selector) ([]MetricInfo, uint64, error) {
 	f := Filter{Names: []string{sel.Name()}}
 	text, closed := sel.Metric()
@@ -37,9 +38,9 @@ func (db *DB) MetricsOf(ctx context.Context, sel window.Selector) ([]MetricInfo,
 	})
 }
 
-// FirstMetrics returns the first most entries of Metrics, and the total number of metrics per name.
-// It reads only the counters of the returned metrics, so it is fast enough for search-as-you-type
-// with 100,000 metrics.
+// FirstMetrics returns the first entries that Metrics would list, up to the number most, and the
+// total number of metrics per name. It reads only the counters of the returned metrics, so it is
+// fast enough for search-as-you-type with 100,000 metrics.
 func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, all map[string]int, err error) {
 	var metrics []*metric // metrics that have values
 	db.mu.RLock()
@@ -52,7 +53,7 @@ func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, a
 	db.mu.RUnlock()
 	visible := visibilityOf(ctx)
 	all = make(map[string]int)
-	var chosen []string // the first metric texts so far, sorted
+	var chosen []string // the alphabetically first metrics so far, sorted
 	for _, m := range metrics {
 		if !visible.includes(m) {
 			continue
@@ -81,7 +82,7 @@ func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, a
 // listMetrics returns the counters of the metrics that choose returns, omitting metrics without
 // unexpired rows.
 func (db *DB) listMetrics(ctx context.Context, f Filter, choose func(*listingEvaluator) ([]*metric, error)) (infos []MetricInfo, index uint64, err error) {
-	err = db.withLister(ctx, f, func(l *listingEvaluator) error {
+	err = db.withListingEvaluator(ctx, f, func(l *listingEvaluator) error {
 		index = l.index
 		metrics, err := choose(l)
 		if err != nil {
@@ -96,7 +97,7 @@ func (db *DB) listMetrics(ctx context.Context, f Filter, choose func(*listingEva
 				return err
 			}
 			if row.Count == 0 || row.Last < l.visibleState.oldestRetainedTime(true) {
-				continue // deleted, expired, or newer than the snapshot
+				continue // the metric was deleted, has expired, or is newer than the snapshot
 			}
 			infos = append(infos, MetricInfo{
 				Metric: window.Metric(m.name), Nodes: int(row.Nodes), Count: row.Count,
@@ -122,7 +123,7 @@ func (v *view) metricRow(m *metric) (rows.MetricRow, error) {
 		return row, nil
 	}
 	record := row // unmodified copy of the stored record
-	var fresh rows.NodeSet
+	var headNodes rows.NodeSet
 	for len(headBuckets) > 0 {
 		n := countBucketsWithSameStart(headBuckets)
 		fleet, err := v.baseFleetRow(m, &record, headBuckets[0].start)
@@ -132,14 +133,14 @@ func (v *view) metricRow(m *metric) (rows.MetricRow, error) {
 		stored, inCoarsened := fleet.Sketch != nil, finestTierInCoarsenedSpans(row.Coarsened, headBuckets[0].start) > 0
 		for _, c := range headBuckets[:n] {
 			for _, d := range c.deltas {
-				row.Add(d.valueCount, c.start, stored || d.isAfterExpiry || inCoarsened)
-				stored = stored || !d.isAfterExpiry
-				fresh.Add(d.node)
+				row.Add(d.valueCount, c.start, stored || d.arrivedAfterExpiry || inCoarsened)
+				stored = stored || !d.arrivedAfterExpiry
+				headNodes.Add(d.node)
 			}
 		}
 		headBuckets = headBuckets[n:]
 	}
-	for _, node := range fresh.AppendTo(nil) {
+	for _, node := range headNodes.AppendTo(nil) {
 		c, err := v.seriesTable().Get(rows.SeriesKey{Metric: m.number, Node: node})
 		if err != nil {
 			return row, newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q", m.name), err)
@@ -161,7 +162,8 @@ func (db *DB) Nodes(ctx context.Context, name window.Metric) ([]NodeInfo, uint64
 	return db.listNodes(ctx, name, false)
 }
 
-// listNodes is Nodes, optionally with the series whose rows have all expired.
+// listNodes returns the nodes of a metric, sorted by ID, and the applied index of the list. If
+// expired is true, it includes the nodes whose rows have all expired.
 func (db *DB) listNodes(ctx context.Context, name window.Metric, expired bool) ([]NodeInfo, uint64, error) {
 	v, err := db.openMetricView(ctx, name)
 	if err != nil {
@@ -221,7 +223,7 @@ func (v *view) nodeInfos(series []nodeCounters) []NodeInfo {
 // openMetricView opens a snapshot for a metric, with any resource labels.
 func (db *DB) openMetricView(ctx context.Context, name window.Metric) (*view, error) {
 	if _, err := window.ParseMetric(string(name)); err != nil {
-		return nil, err // reject selectors
+		return nil, err // accept only a metric, not a general selector
 	}
 	sel, err := window.ParseSelector(string(name))
 	if err != nil {
@@ -241,11 +243,11 @@ type nodeCounters struct {
 type seriesList struct {
 	counters             []nodeCounters
 	storedCount          int
-	indexOfHeadOnlyNodes map[uint32]int // maps a node that is only in the head to its index in list
+	indexOfHeadOnlyNodes map[uint32]int // maps a node that is only in the head to its index in counters
 }
 
-// of returns the counters of a node, adding the node if needed.
-func (s *seriesList) of(node uint32) *rows.Counters {
+// countersOf returns the counters of a node, adding the node if needed.
+func (s *seriesList) countersOf(node uint32) *rows.Counters {
 	at, ok := slices.BinarySearchFunc(s.counters[:s.storedCount], node, func(c nodeCounters, n uint32) int { return cmp.Compare(c.node, n) })
 	if !ok {
 		if at, ok = s.indexOfHeadOnlyNodes[node]; !ok {
@@ -320,7 +322,7 @@ func (v *view) addHeadBuckets(series *seriesList, m *metric, row *rows.MetricRow
 	}
 	for _, c := range headBuckets {
 		for _, d := range c.deltas {
-			series.of(d.node).Add(d.valueCount, start, d.isAfterExpiry || !stored.Add(d.node) || finestTierInCoarsenedSpans(row.Coarsened, start) > 0)
+			series.countersOf(d.node).Add(d.valueCount, start, d.arrivedAfterExpiry || !stored.Add(d.node) || finestTierInCoarsenedSpans(row.Coarsened, start) > 0)
 		}
 	}
 	return nil

@@ -11,11 +11,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// The listings in this file return a few strings about many metrics, so they must not read the
-// counters of each. The in-memory catalogue only grows: it has every metric of a snapshot, and also
-// deleted, expired and later ones. It therefore supplies candidates, and a string is listed once
-// the snapshot's counters confirm one metric that has it. The newest metrics are tried first. If
-// the counters confirm none, liveness may; see list_live.go.
+// The listings in this file return a few strings, such as label values, about many metrics. Reading
+// the counters of every metric would be too slow. The in-memory catalogue only grows: it has every
+// metric of a snapshot, and also deleted, expired and later ones. It therefore supplies candidates,
+// newest first. A string is listed once the snapshot's counters show that a candidate with that
+// string has values. If no candidate has values, the string is listed if a candidate was live; see
+// list_live.go.
 
 // Filter selects the metrics and nodes of a listing. The zero Filter selects all that have
 // values or were live, have not expired and are visible in the context.
@@ -31,9 +32,9 @@ type Filter struct {
 	// overlaps it, or that had a live series in it, as defined by LiveGroups.
 	// The zero Span is all time. It must not be relative.
 	Span window.Span
-	// PendingSince, unless 0, is the time from which a series' silence may still turn out to be a
-	// short gap. A series that has not ended, and whose last value or report is at or after that
-	// time, counts as live for the longest such gap. Span must not begin later.
+	// PendingSince, if not 0, is a time from which it is too early to tell whether a silent series
+	// has stopped. A series that has not ended, and whose last value or report is at or after that
+	// time, counts as live for a further 150 s. Span must not begin after PendingSince.
 	PendingSince int64
 }
 
@@ -103,10 +104,10 @@ func (db *DB) NodeIDs(ctx context.Context, f Filter) ([]string, error) {
 	return ids, nil
 }
 
-// appendIDsWithValues appends the wanted nodes that have values of a matching metric, until ids
-// has limit elements. These nodes are then no longer wanted.
+// appendIDsWithValues appends the IDs of the candidate nodes that have values of a matching metric,
+// until ids has limit elements. It removes these nodes from the candidates.
 func (l *familyLister) appendIDsWithValues(ids []string, limit int) ([]string, error) {
-	for p := len(l.metrics) - 1; p >= 0 && len(ids) < limit && l.wantedNodes().Count > 0; p-- {
+	for p := len(l.metrics) - 1; p >= 0 && len(ids) < limit && l.candidateNodes().Count > 0; p-- {
 		if !l.isSelectedAndVisible(p) {
 			continue
 		}
@@ -116,7 +117,7 @@ func (l *familyLister) appendIDsWithValues(ids []string, limit int) ([]string, e
 		}
 		for _, n := range nodes[:min(len(nodes), limit-len(ids))] {
 			ids = append(ids, l.nodes.id(n))
-			l.wantedNodeSet.Remove(n) // each node is listed only once
+			l.candidateNodeSet.Remove(n) // each node is listed only once
 		}
 	}
 	return ids, nil
@@ -126,7 +127,7 @@ func (l *familyLister) appendIDsWithValues(ids []string, limit int) ([]string, e
 // metric and node, and at most limit of them.
 func (db *DB) FirstSeries(ctx context.Context, f Filter, limit int) ([]Series, error) {
 	var series []Series
-	err := db.withLister(ctx, f, func(l *listingEvaluator) error {
+	err := db.withListingEvaluator(ctx, f, func(l *listingEvaluator) error {
 		metrics, err := l.matchingMetrics()
 		if err != nil {
 			return err
@@ -156,7 +157,8 @@ func (db *DB) FirstSeries(ctx context.Context, f Filter, limit int) ([]Series, e
 	return series, nil
 }
 
-// listSelectedPostingKeys returns the sorted keys of the postings that contain a selected metric.
+// listSelectedPostingKeys returns, sorted, the label names or values that postings yields and that
+// at least one selected metric has.
 func (db *DB) listSelectedPostingKeys(ctx context.Context, f Filter, postings func(*familyLister) []posting) ([]string, error) {
 	found := make(map[string]bool)
 	if err := db.eachFamily(ctx, f, func(l *familyLister) error { return l.collectSelectedKeys(postings(l), found) }); err != nil {
@@ -172,32 +174,34 @@ type listingEvaluator struct {
 	filter  Filter
 	visible visibility
 
-	wantedNodeSet      *rows.NodeSet // see wantedNodes
-	wantedNodeGroups   rows.NodeSet  // groups of 64 nodes that initially had a wanted node
-	nodesAlreadyTested rows.NodeSet  // nodes for which the node condition has been evaluated
-	workCount          int           // work counter for countWorkAndCheckContext
-	scratch            []uint32      // node buffer of countersOf
+	candidateNodeSet    *rows.NodeSet // nodes that may still be listed; nil until candidateNodes is called
+	candidateNodeGroups rows.NodeSet  // groups of 64 nodes that initially had a candidate node
+	evaluatedNodes      rows.NodeSet  // nodes for which filter.Node has been evaluated
+	stepCount           int
+	scratch             []uint32 // reusable buffer of node numbers
 
-	// These serve eachLiveSeries, and are made on first use.
+	// eachLiveSeries uses these fields, and creates them on first use.
 	livenessEvents   *livenessEventIndex
 	livenessUpdater  *livenessRowUpdater
 	quarantineRouter *quarantineRouter
 }
 
-// countWorkAndCheckContext counts a unit of work, and periodically checks for cancellation.
-func (l *listingEvaluator) countWorkAndCheckContext() error {
-	if l.workCount++; l.workCount%contextCheckInterval != 0 {
+// checkAbortedPeriodically counts one step of work, and checks for cancellation every
+// contextCheckInterval steps.
+func (l *listingEvaluator) checkAbortedPeriodically() error {
+	if l.stepCount++; l.stepCount%contextCheckInterval != 0 {
 		return nil
 	}
 	return l.checkAborted(l.ctx)
 }
 
-// withLister opens a snapshot and calls fn with a lister for it.
-func (db *DB) withLister(ctx context.Context, f Filter, fn func(*listingEvaluator) error) error {
+// withListingEvaluator opens a snapshot and calls fn with an evaluator of the filter for that
+// snapshot.
+func (db *DB) withListingEvaluator(ctx context.Context, f Filter, fn func(*listingEvaluator) error) error {
 	var concerned *metricSelection
 	if len(f.Names) == 1 { // avoid waiting for deletes of other names
 		if sel, err := window.ParseSelector(f.Names[0] + "{*}"); err == nil {
-			concerned = &metricSelection{sel: sel, allowsExtraLabels: true}
+			concerned = &metricSelection{selector: sel, allowsExtraLabels: true}
 		}
 	}
 	v, err := db.openView(ctx, concerned)
@@ -212,9 +216,9 @@ func (db *DB) withLister(ctx context.Context, f Filter, fn func(*listingEvaluato
 	return fileops.Guard(func() error { return fn(l) })
 }
 
-// eachFamily opens a snapshot and calls listingEvaluator.eachFamily.
+// eachFamily opens a snapshot and calls fn for each metric name that the filter selects.
 func (db *DB) eachFamily(ctx context.Context, f Filter, fn func(*familyLister) error) error {
-	return db.withLister(ctx, f, func(l *listingEvaluator) error { return l.eachFamily(fn) })
+	return db.withListingEvaluator(ctx, f, func(l *listingEvaluator) error { return l.eachFamily(fn) })
 }
 
 // selectsTimeRange reports whether the buckets from first to last overlap the filter's span and have not all
@@ -224,12 +228,14 @@ func (l *listingEvaluator) selectsTimeRange(first, last int64, fleet bool) bool 
 	return first < span.To && last+int64(l.cluster.Tiers.Base()) > span.From && last >= l.visibleState.oldestRetainedTime(fleet)
 }
 
-// maySelectMetric is false only if the extent of a metric rules it out. DB.mu is held.
+// maySelectMetric returns false only if the metric's valueSpan shows that it has no unexpired
+// values in the filter's span. DB.mu is held.
 func (l *listingEvaluator) maySelectMetric(m *metric) bool {
 	return !m.valueSpan.Empty() && l.selectsTimeRange(m.valueSpan.From, m.valueSpan.To-1, true)
 }
 
-// isSelectedByCounters reports whether the counters of a metric meet the span and the node condition.
+// isSelectedByCounters reports whether the counters of a metric show values in the filter's span,
+// from a node that filter.Node accepts.
 func (l *listingEvaluator) isSelectedByCounters(m *metric) (bool, error) {
 	if l.filter.Node != nil {
 		nodes, err := l.nodesWithValues(m)
@@ -240,48 +246,50 @@ func (l *listingEvaluator) isSelectedByCounters(m *metric) (bool, error) {
 		return false, err
 	}
 	c := row.Counters
-	if c.Count == 0 || !l.selectsTimeRange(c.First, c.Last, true) { // the head can only widen the stored bounds
-		for _, cell := range l.headBuckets(m.number) {
-			c.Add(1, cell.start, true)
+	// read the head only now, because it can only widen the stored bounds
+	if c.Count == 0 || !l.selectsTimeRange(c.First, c.Last, true) {
+		for _, bucket := range l.headBuckets(m.number) {
+			c.Add(1, bucket.start, true)
 		}
 	}
-	return c.Count > 0 && l.selectsTimeRange(c.First, c.Last, true), l.countWorkAndCheckContext()
+	return c.Count > 0 && l.selectsTimeRange(c.First, c.Last, true), l.checkAbortedPeriodically()
 }
 
-// wantedNodes returns the nodes that may still be listed: at first those whose extent does
-// not rule them out. Nodes are removed when they turn out not to match.
-func (l *listingEvaluator) wantedNodes() *rows.NodeSet {
-	if l.wantedNodeSet != nil {
-		return l.wantedNodeSet
+// candidateNodes returns the nodes that may still be listed. Initially these are the nodes whose
+// time bounds overlap the filter's span. A node is removed once it is listed or turns out not to
+// match.
+func (l *listingEvaluator) candidateNodes() *rows.NodeSet {
+	if l.candidateNodeSet != nil {
+		return l.candidateNodeSet
 	}
 	widest := l.cluster.Tiers[len(l.cluster.Tiers)-1].Width
 	l.db.mu.RLock()
 	defer l.db.mu.RUnlock()
-	l.wantedNodeSet = l.catalogue.nodeTimeBounds.selectNodes(l.nodes.len(), func(first, last int64) bool {
+	l.candidateNodeSet = l.catalogue.nodeTimeBounds.selectNodes(l.nodes.len(), func(first, last int64) bool {
 		// A row moved by a quarantine keeps the start of its bucket, which may be in any tier.
 		return l.selectsTimeRange(first-int64(widest), last, false)
 	})
-	for group := range l.wantedNodeSet.Words() {
-		l.wantedNodeGroups.Add(group)
+	for group := range l.candidateNodeSet.Words() {
+		l.candidateNodeGroups.Add(group)
 	}
-	return l.wantedNodeSet
+	return l.candidateNodeSet
 }
 
-// wantsNode reports whether a node is wanted and meets the node condition, which is evaluated
-// once for each node.
-func (l *listingEvaluator) wantsNode(node uint32) bool {
-	if !l.wantedNodeSet.Has(node) {
+// acceptsNode reports whether a node is still a candidate and filter.Node accepts it. filter.Node
+// is evaluated only once for each node.
+func (l *listingEvaluator) acceptsNode(node uint32) bool {
+	if !l.candidateNodeSet.Has(node) {
 		return false
 	}
-	if l.filter.Node != nil && l.nodesAlreadyTested.Add(node) && !l.filter.Node(l.nodes.id(node)) {
-		l.wantedNodeSet.Remove(node)
+	if l.filter.Node != nil && l.evaluatedNodes.Add(node) && !l.filter.Node(l.nodes.id(node)) {
+		l.candidateNodeSet.Remove(node)
 		return false
 	}
 	return true
 }
 
-// nodesOf returns, in no order, the wanted nodes whose counters in a metric meet the span, or
-// that were live in it. The slice is valid until the next call.
+// nodesOf returns, in no order, the candidate nodes that had values of a metric in the filter's
+// span, or were live in it. The slice is valid until the next call.
 func (l *listingEvaluator) nodesOf(m *metric) ([]uint32, error) {
 	nodes, err := l.nodesWithValues(m)
 	if err != nil {
@@ -290,7 +298,8 @@ func (l *listingEvaluator) nodesOf(m *metric) ([]uint32, error) {
 	return l.appendLiveNodes(nodes, m)
 }
 
-// nodesWithValues is nodesOf without the nodes that were only live.
+// nodesWithValues returns, in no order, the candidate nodes whose counters show values of a metric
+// in the filter's span. The slice is valid until the next call.
 func (l *listingEvaluator) nodesWithValues(m *metric) ([]uint32, error) {
 	counters, err := l.countersOf(m)
 	nodes := l.scratch[:0]
@@ -302,30 +311,30 @@ func (l *listingEvaluator) nodesWithValues(m *metric) ([]uint32, error) {
 	return nodes, err
 }
 
-// countersOf returns the counters of a metric for the wanted nodes. It may leave out those
-// that do not meet the span.
+// countersOf returns the counters of a metric for the candidate nodes. It may omit nodes without
+// values in the filter's span.
 func (l *listingEvaluator) countersOf(m *metric) (map[uint32]rows.Counters, error) {
-	wanted := l.wantedNodes()
+	wanted := l.candidateNodes()
 	var nodes []uint32
 	l.db.mu.RLock()
-	selectable, unseen := l.maySelectMetric(m), m.nodeSetIncomplete
-	if selectable && !unseen {
+	selectable, incomplete := l.maySelectMetric(m), m.nodeSetIncomplete
+	if selectable && !incomplete {
 		nodes = slices.AppendSeq(l.scratch[:0], m.nodesWithValues.intersection(wanted))
 		l.scratch = nodes
 	}
 	l.db.mu.RUnlock()
-	nodes = slices.DeleteFunc(nodes, func(n uint32) bool { return !l.wantsNode(n) })
-	if err := l.countWorkAndCheckContext(); err != nil || !selectable || !unseen && len(nodes) == 0 {
+	nodes = slices.DeleteFunc(nodes, func(n uint32) bool { return !l.acceptsNode(n) })
+	if err := l.checkAbortedPeriodically(); err != nil || !selectable || !incomplete && len(nodes) == 0 {
 		return nil, err
 	}
 	counters := make(map[uint32]rows.Counters, len(nodes))
 	add := func(node uint32, c rows.Counters) {
-		if l.wantsNode(node) {
+		if l.acceptsNode(node) {
 			counters[node] = c
 		}
 	}
 	var err error
-	if unseen {
+	if incomplete {
 		err = l.eachSeries(l.ctx, m, add)
 	} else {
 		slices.Sort(nodes)
@@ -334,11 +343,11 @@ func (l *listingEvaluator) countersOf(m *metric) (map[uint32]rows.Counters, erro
 	if err != nil {
 		return nil, err
 	}
-	for _, cell := range l.headBuckets(m.number) {
-		for _, d := range cell.deltas {
-			if l.wantsNode(d.node) {
+	for _, bucket := range l.headBuckets(m.number) {
+		for _, d := range bucket.deltas {
+			if l.acceptsNode(d.node) {
 				c := counters[d.node]
-				c.Add(d.valueCount, cell.start, true)
+				c.Add(d.valueCount, bucket.start, true)
 				counters[d.node] = c
 			}
 		}
@@ -358,23 +367,23 @@ func (l *listingEvaluator) matchingMetrics() ([]*metric, error) {
 	return metrics, err
 }
 
-// familyLister is a lister for the metrics of one name.
+// familyLister evaluates a listing for the metrics of one name.
 type familyLister struct {
 	*listingEvaluator
 	family        *metricFamily
-	metrics       []*metric // the family's metrics, including all in the snapshot
+	metrics       []*metric // copy of family.metrics, which includes every metric of the snapshot
 	hasLabelIndex bool      // the family had a label index when metrics was copied
 
-	// matchingMetricBitmap has a bit for each position whose metric meets the label conditions. It is nil
-	// if all do.
+	// matchingMetricBitmap has bit i set if metrics[i] meets the label conditions. It is nil if all
+	// metrics do.
 	matchingMetricBitmap []uint64
-	// selectedByPosition caches the results of isSelectedByCounters, by position.
+	// selectedByPosition caches the results of isSelectedByCounters, keyed by index in metrics.
 	selectedByPosition map[int]bool
 	// nodeFilterApplied is true once applyNodeFilter has run.
 	nodeFilterApplied bool
 }
 
-// eachFamily calls fn for the families that have a name of the filter, in no order.
+// eachFamily calls fn, in no order, for each metric name that the filter selects.
 func (l *listingEvaluator) eachFamily(fn func(*familyLister) error) error {
 	var families []familyLister
 	add := func(f *metricFamily) {
@@ -394,7 +403,7 @@ func (l *listingEvaluator) eachFamily(fn func(*familyLister) error) error {
 	}
 	l.db.mu.RUnlock()
 	for _, f := range families {
-		if err := l.countWorkAndCheckContext(); err != nil {
+		if err := l.checkAbortedPeriodically(); err != nil {
 			return err
 		}
 		if l.visible.dependsOnlyOnName && !l.visible.includes(f.metrics[0]) {
@@ -458,8 +467,8 @@ func (l *familyLister) isSelectedAndVisible(p int) bool {
 	return l.meetsLabelConditions(p) && (l.visible.dependsOnlyOnName || l.visible.includes(l.metrics[p]))
 }
 
-// matchingInFamily returns, by number, the metrics that meet the label conditions and are visible.
-// The caller must not change the slice.
+// matchingInFamily returns the metrics that meet the label conditions and are visible, sorted by
+// number. The caller must not change the slice.
 func (l *familyLister) matchingInFamily() []*metric {
 	if l.matchingMetricBitmap == nil && l.visible.dependsOnlyOnName {
 		return l.metrics
@@ -473,7 +482,8 @@ func (l *familyLister) matchingInFamily() []*metric {
 	return metrics
 }
 
-// posting is a label name or value, with the ascending positions of metrics that have it.
+// posting is a label name or value, with the ascending positions in metricFamily.metrics of the
+// metrics that have it.
 type posting struct {
 	key       string
 	positions []uint32
@@ -536,7 +546,8 @@ func (l *familyLister) collectSelectedKeys(postings []posting, found map[string]
 	return nil
 }
 
-// anyMetricSelected reports whether the filter selects the metric at one of n ascending positions.
+// anyMetricSelected reports whether the filter selects any of n metrics. position(i) returns the
+// index in l.metrics of the i-th one, and must ascend with i.
 func (l *familyLister) anyMetricSelected(n int, position func(int) int) (bool, error) {
 	mayBeLive := false
 	for i := n - 1; i >= 0; i-- {

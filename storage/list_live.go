@@ -12,18 +12,19 @@ import (
 // cheaper to read than liveness, so listings use the functions in this file only for the candidates
 // that the counters did not confirm.
 
-// liveScanBatch is how many metrics anyMetricLive scans together. A larger value seeks less often, but
-// plans more rows that are not needed.
-const liveScanBatch = 32
+// liveScanBatchSize is how many metrics anyMetricLive scans together. A larger value seeks less
+// often, but plans more rows that are not needed.
+const liveScanBatchSize = 32
 
-// anyMetricLive reports whether a matching metric at one of n ascending positions has a
-// selected series that was live in the span.
+// anyMetricLive reports whether any of n metrics matches the filter and has a selected series that
+// was live in the filter's span. position(i) returns the index in l.metrics of the i-th metric, and
+// must ascend with i.
 func (l *familyLister) anyMetricLive(n int, position func(int) int) (bool, error) {
 	l.applyNodeFilter()
-	var room [liveScanBatch]*metric
+	var buf [liveScanBatchSize]*metric
 	for i := n - 1; i >= 0; {
-		batch := room[:0]
-		for ; i >= 0 && len(batch) < liveScanBatch; i-- {
+		batch := buf[:0]
+		for ; i >= 0 && len(batch) < liveScanBatchSize; i-- {
 			if p := position(i); l.isSelectedAndVisible(p) {
 				batch = append(batch, l.metrics[p])
 			}
@@ -40,45 +41,46 @@ func (l *familyLister) anyMetricLive(n int, position func(int) int) (bool, error
 	return false, nil
 }
 
-// appendLiveIDs appends the ids of the wanted nodes that were live in a matching metric, and
-// removes them from the wanted ones.
+// appendLiveIDs appends the IDs of the candidate nodes that were live in a matching metric, and
+// removes these nodes from the candidates.
 func (l *familyLister) appendLiveIDs(ids []string) ([]string, error) {
-	if l.applyNodeFilter(); l.wantedNodes().Count == 0 {
+	if l.applyNodeFilter(); l.candidateNodes().Count == 0 {
 		return ids, nil
 	}
 	err := l.eachLiveSeries(l.matchingInFamily(), func(_ *metric, node uint32, _ []window.Span) error {
 		ids = append(ids, l.nodes.id(node))
-		l.wantedNodeSet.Remove(node)
+		l.candidateNodeSet.Remove(node)
 		return nil
 	})
 	return ids, err
 }
 
-// appendLiveNodes appends the wanted nodes that were live in a metric and are not among nodes.
+// appendLiveNodes appends the candidate nodes that were live in a metric and are not in nodes yet.
 func (l *listingEvaluator) appendLiveNodes(nodes []uint32, m *metric) ([]uint32, error) {
-	// Exclude the known nodes for now; most metrics then have no row to read.
+	// Temporarily remove the nodes already found from the candidates. For most metrics, no liveness
+	// row then has to be read.
 	known := len(nodes)
 	for _, n := range nodes {
-		l.wantedNodeSet.Remove(n)
+		l.candidateNodeSet.Remove(n)
 	}
 	err := l.eachLiveSeries([]*metric{m}, func(_ *metric, node uint32, _ []window.Span) error {
 		nodes = append(nodes, node)
 		return nil
 	})
 	for _, n := range nodes[:known] {
-		l.wantedNodeSet.Add(n)
+		l.candidateNodeSet.Add(n)
 	}
 	return nodes, err
 }
 
-// applyNodeFilter evaluates the node condition for the wanted nodes that the family may have, so that
-// no row is read for the others.
+// applyNodeFilter evaluates filter.Node for the candidate nodes that the family may have, so that
+// no liveness row is read for rejected nodes.
 func (l *familyLister) applyNodeFilter() {
 	if l.filter.Node == nil || l.nodeFilterApplied {
 		return
 	}
 	l.nodeFilterApplied = true
-	wanted := l.wantedNodes()
+	wanted := l.candidateNodes()
 	var groups []uint32
 	l.db.mu.RLock()
 	for group := range wanted.Words() {
@@ -89,7 +91,7 @@ func (l *familyLister) applyNodeFilter() {
 	l.db.mu.RUnlock()
 	for _, group := range groups {
 		for slot := range rows.SetBits(wanted.Word(group)) {
-			l.wantsNode(group*rows.GroupSize + uint32(slot))
+			l.acceptsNode(group*rows.GroupSize + uint32(slot))
 		}
 	}
 }

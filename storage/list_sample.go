@@ -6,8 +6,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// SomeNodeIDs returns up to limit of the ids that NodeIDs lists, in no order, and without the
-// nodes that were only live. It stops reading when it has found them.
+// SomeNodeIDs returns the IDs of up to limit selected nodes that have unexpired rows, in no order.
+// Unlike NodeIDs, it omits nodes that were live without values, and stops reading at the limit.
 func (db *DB) SomeNodeIDs(ctx context.Context, f Filter, limit int) ([]string, error) {
 	var ids []string
 	err := db.eachFamily(ctx, f, func(l *familyLister) (err error) {
@@ -20,9 +20,9 @@ func (db *DB) SomeNodeIDs(ctx context.Context, f Filter, limit int) ([]string, e
 	return ids, nil
 }
 
-// FirstValue returns a time before which the metrics of f.Names and f.Labels have no value that
-// is still kept, or window.MaxTime if they never had one. Unless values were deleted, it is the
-// start of their first bucket.
+// FirstValue returns a lower bound on the time of the unexpired values of the metrics that f.Names
+// and f.Labels select. Unless values were deleted, it is the start of their first bucket. It
+// returns window.MaxTime if the metrics never had a value.
 func (db *DB) FirstValue(ctx context.Context, f Filter) (int64, error) {
 	first := window.MaxTime
 	err := db.eachFamily(ctx, f, func(l *familyLister) error {

@@ -8,11 +8,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Liveness records when each series was live. A signal is a value, a liveness report or the end of
-// a series, in one base bucket. Apply appends a signal to the head for every delta and report. The
-// flush folds the signals into the stored rows, and readers fold them into copies of those rows.
-// Both use livenessRowUpdater in log order, so the result does not depend on when a member flushes. See
-// "Liveness" in DESIGN.md.
+// Liveness records when each series was live. It is derived from three kinds of event, called
+// signals: a value, a liveness report, and the end of a series, each in one base bucket. Apply
+// appends an event to the head for every delta and report. The flush applies the events to the
+// stored rows, and readers apply them to copies of those rows. Both use livenessRowUpdater in log
+// order, so the result does not depend on when a member flushes. See "Liveness" in DESIGN.md.
 //
 // The constants are part of ClusterFormat2. Changing one needs a new format.
 const (
@@ -50,8 +50,8 @@ type livenessLog struct {
 // liveness row.
 type livenessEvent struct {
 	key           rows.LivenessKey
-	at            int64  // start of the base bucket; for a deletion, the mask of the slots
-	clockIndex    uint32 // index into stamps
+	at            int64  // start of the base bucket; if deletesSeries is set, a bit mask of the deleted nodes
+	clockIndex    uint32 // index into livenessLog.clocks
 	nodeInGroup   uint8
 	signal        rows.Signal
 	deletesSeries bool
@@ -63,14 +63,14 @@ const livenessEventBytes = 24
 // event.
 type livenessEventClock struct{ logClockMinute, retentionCutoff int64 }
 
-// livenessEventClock returns the stamp for events that are applied now. Liveness has the same retention
-// as node rows.
+// livenessEventClock returns the log clock and retention cutoff for liveness events that are
+// applied now. Liveness has the same retention as node rows.
 func (s *state) livenessEventClock() livenessEventClock {
-	stamp := livenessEventClock{logClockMinute: s.clockMs / 60_000, retentionCutoff: window.MinTime}
+	clock := livenessEventClock{logClockMinute: s.clockMs / 60_000, retentionCutoff: window.MinTime}
 	if n := len(s.cutoffs.nodeRows); n > 0 {
-		stamp.retentionCutoff = s.cutoffs.nodeRows[n-1]
+		clock.retentionCutoff = s.cutoffs.nodeRows[n-1]
 	}
-	return stamp
+	return clock
 }
 
 // appendLivenessEvent appends an event to the head. DB.mu is held.
@@ -78,10 +78,10 @@ func (db *DB) appendLivenessEvent(e livenessEvent) {
 	if db.cluster.Format < ClusterFormat2 {
 		return
 	}
-	h, stamp := db.currentHead, db.appliedState.livenessEventClock()
+	h, clock := db.currentHead, db.appliedState.livenessEventClock()
 	l := &h.liveness
-	if n := len(l.clocks); n == 0 || l.clocks[n-1] != stamp {
-		l.clocks = append(l.clocks, stamp)
+	if n := len(l.clocks); n == 0 || l.clocks[n-1] != clock {
+		l.clocks = append(l.clocks, clock)
 	}
 	e.clockIndex = uint32(len(l.clocks) - 1)
 	l.events = appendWithDoubledCapacity(l.events, e)
@@ -108,7 +108,7 @@ func (db *DB) applyLivenessSignal(m *metric, node uint32, at int64, signal rows.
 	db.appendLivenessEvent(livenessEvent{key: key, at: at, nodeInGroup: uint8(node % rows.GroupSize), signal: signal})
 }
 
-// applyLivenessReports records reports. DB.mu is held.
+// applyLivenessReports applies the liveness reports of a log entry. DB.mu is held.
 func (db *DB) applyLivenessReports(list []SeriesReport) {
 	if db.cluster.Format < ClusterFormat2 {
 		return
@@ -131,15 +131,15 @@ func (db *DB) applyLivenessReports(list []SeriesReport) {
 	}
 }
 
-// deleteLiveness removes the series of m that d deletes for all time. A delete of a shorter
-// span leaves liveness as it is. DB.mu is held.
+// deleteLiveness removes the liveness of the series of m that d deletes for all time. A delete of a
+// shorter span leaves liveness unchanged. DB.mu is held.
 func (db *DB) deleteLiveness(m *metric, d *Deletion) {
 	nodes, err := window.CompileNodes(d.Nodes)
 	if err != nil || !d.Span.IsAll() {
 		return
 	}
-	// Members may differ in the groups that have no rows, and deleting from those has no
-	// effect.
+	// The list of node groups may differ between members, but only in groups without liveness rows,
+	// where a delete has no effect.
 	var groups rows.NodeSet
 	m.addLivenessNodeGroups(&groups)
 	for _, group := range groups.AppendTo(nil) {
@@ -157,16 +157,17 @@ func (db *DB) deleteLiveness(m *metric, d *Deletion) {
 	}
 }
 
-// extendLiveTimeBounds widens the time extents of a metric and a node to cover a live span. DB.mu is held.
+// extendLiveTimeBounds widens the time bounds of a metric and a node to cover a span in which their
+// series was live. DB.mu is held.
 func (c *catalogue) extendLiveTimeBounds(m *metric, node uint32, s rows.LiveSpan) {
 	span := liveTimeOfSpan(s, c.recentSeries.baseWidth)
 	m.liveSpan = enclosingSpan(m.liveSpan, span)
 	c.nodeTimeBounds.widenBounds(node, span.From, span.To-1)
 }
 
-// addLivenessNodeGroups adds to groups every group of 64 nodes in which the metric may have a liveness
-// row, in any snapshot. Nearly all follow from the nodes that had values. The others have series
-// that were only reported, quarantined or deleted. DB.mu is held.
+// addLivenessNodeGroups adds to groups every group of 64 nodes in which the metric may have a
+// liveness row, in any snapshot. Nearly all are groups of nodes that had values. The other groups
+// have series with only reports, or whose values were quarantined or deleted. DB.mu is held.
 func (m *metric) addLivenessNodeGroups(groups *rows.NodeSet) {
 	for r := range m.nodesWithValues.runs() {
 		for group := r.first / rows.GroupSize; group <= r.last/rows.GroupSize; group++ {
@@ -179,7 +180,8 @@ func (m *metric) addLivenessNodeGroups(groups *rows.NodeSet) {
 	}
 }
 
-// liveTimeOfSpan returns the time in which a span makes its series live.
+// liveTimeOfSpan returns the interval in which a stored span makes its series live: its buckets,
+// plus reportCoverSeconds if it ends with a report.
 func liveTimeOfSpan(s rows.LiveSpan, base window.Width) window.Span {
 	span := window.Span{From: s.First, To: s.Last + int64(base)}
 	if s.Signal == rows.SignalReport {
@@ -241,26 +243,26 @@ type livenessRowUpdater struct {
 	baseWidth window.Width
 }
 
-// applyEvents applies a run of events. Each event first expires its series at the retention cutoff of its
-// own log entry. Cutoffs only advance, so any span that a flush expired in between is expired here
-// too.
+// applyEvents applies consecutive events of one row. Each event first drops the spans of its series
+// that had expired at the event's own log entry. Retention cutoffs only advance, so this includes
+// every span that an earlier flush could have dropped.
 func (f *livenessRowUpdater) applyEvents(run livenessLog) {
 	for i := range run.events {
 		f.applyEvent(&run.events[i], run.clocks)
 	}
 }
 
-func (f *livenessRowUpdater) applyEvent(e *livenessEvent, stamps []livenessEventClock) {
+func (f *livenessRowUpdater) applyEvent(e *livenessEvent, clocks []livenessEventClock) {
 	if e.deletesSeries {
 		f.Present &^= uint64(e.at)
 		return
 	}
-	s, stamp := &f.Series[e.nodeInGroup], stamps[e.clockIndex]
+	s, clock := &f.Series[e.nodeInGroup], clocks[e.clockIndex]
 	if f.Present&(1<<e.nodeInGroup) == 0 {
 		f.Present, s.Spans = f.Present|1<<e.nodeInGroup, s.Spans[:0]
 	}
-	f.expireSeries(s, stamp.retentionCutoff)
-	s.WrittenMinute, s.Spans = stamp.logClockMinute, addLivenessSignal(s.Spans, e.at, e.signal, f.baseWidth)
+	f.expireSeries(s, clock.retentionCutoff)
+	s.WrittenMinute, s.Spans = clock.logClockMinute, addLivenessSignal(s.Spans, e.at, e.signal, f.baseWidth)
 }
 
 // dropExpiredSpans drops the spans that end at or before cutoff, and reports whether there were any.
@@ -284,17 +286,18 @@ func (f *livenessRowUpdater) expireSeries(s *rows.SeriesLiveness, cutoff int64) 
 
 // livenessEventRange is a range of consecutive events of one row.
 type livenessEventRange struct {
-	key            rows.LivenessKey
-	log            int // index of the livenessLog that holds the events
-	firstEvent, to int
+	key                  rows.LivenessKey
+	logNumber            int
+	firstEvent, endEvent int
 }
 
 func (r livenessEventRange) eventsIn(logs []livenessLog) livenessLog {
-	return livenessLog{events: logs[r.log].events[r.firstEvent:r.to], clocks: logs[r.log].clocks}
+	return livenessLog{events: logs[r.logNumber].events[r.firstEvent:r.endEvent], clocks: logs[r.logNumber].clocks}
 }
 
-// splitEventsByRow splits the wanted events of logs into runs, sorted by key and then in log order.
-// A nil want selects all events.
+// splitEventsByRow groups the events of logs into ranges of consecutive events of one row, sorted
+// by row key and then in log order. It includes only events for which want returns true, or all
+// events if want is nil.
 func splitEventsByRow(logs []livenessLog, want func(*livenessEvent) bool) []livenessEventRange {
 	var runs []livenessEventRange
 	for n, l := range logs {
@@ -303,8 +306,8 @@ func splitEventsByRow(logs []livenessLog, want func(*livenessEvent) bool) []live
 			if want != nil && !want(e) {
 				continue
 			}
-			if last := len(runs) - 1; last >= 0 && runs[last].key == e.key && runs[last].log == n && runs[last].to == i {
-				runs[last].to++
+			if last := len(runs) - 1; last >= 0 && runs[last].key == e.key && runs[last].logNumber == n && runs[last].endEvent == i {
+				runs[last].endEvent++
 			} else {
 				runs = appendWithDoubledCapacity(runs, livenessEventRange{e.key, n, i, i + 1})
 			}
@@ -314,7 +317,7 @@ func splitEventsByRow(logs []livenessLog, want func(*livenessEvent) bool) []live
 		if a.key != b.key {
 			return compareLivenessKeys(a.key, b.key)
 		}
-		return cmp.Or(a.log-b.log, a.firstEvent-b.firstEvent)
+		return cmp.Or(a.logNumber-b.logNumber, a.firstEvent-b.firstEvent)
 	})
 	return runs
 }
@@ -324,8 +327,8 @@ func compareLivenessKeys(a, b rows.LivenessKey) int {
 }
 
 // NeededReports filters list in place, and returns the reports that the applied state does not
-// already cover. A series without values needs one about every 40 s. Below ClusterFormat2 it
-// returns none.
+// already cover. A series without values needs a report about every 40 s. Below ClusterFormat2 the
+// result is empty.
 func (db *DB) NeededReports(list []SeriesReport) []SeriesReport {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
@@ -337,7 +340,8 @@ func (db *DB) NeededReports(list []SeriesReport) []SeriesReport {
 		m := db.catalogue.metricsByName[r.Metric]
 		node, ok := db.catalogue.nodeNumber(r.Node)
 		if m == nil || !ok {
-			// Keep an end of an unknown series, because the series may begin in the same request.
+			// Keep a report that ends an unknown series, because the series may begin in the same
+			// request.
 			return !r.Ended && db.cluster.Format < ClusterFormat6
 		}
 		s := m.activity.find(node)

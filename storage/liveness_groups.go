@@ -9,7 +9,8 @@ import (
 
 // LiveGroup lists the spans in which any series of a group was live.
 type LiveGroup struct {
-	// Labels is the result of window.Metric.Group. Groups that differ only in Node share the slice.
+	// Labels holds the group's labels, as returned by window.Metric.Group. Groups that differ only
+	// in Node share the slice.
 	Labels []window.Label
 	// Node is window.AllNodes unless the groups are by node.
 	Node string
@@ -45,19 +46,19 @@ type liveGroupCollector struct {
 
 	labelSets             [][]window.Label  // the distinct labels of the groups
 	labelSetIndexByValues map[string]uint32 // maps labelValuesKey(labels) to an index in labelSets
-	groups                []LiveGroup       // parallel to labelSets unless byNode
-	groupIndexByKey       map[uint64]int    // if byNode: maps (label set, node) to an index in groups
+	groups                []LiveGroup       // unless byNode is set, groups[i] has the labels labelSets[i]
+	groupIndexByKey       map[uint64]int    // used if byNode is set; the key is label set index << 32 | node number
 }
 
 func (g *liveGroupCollector) addFamily(l *familyLister) error {
 	metrics := l.matchingInFamily()
 	l.applyNodeFilter()
 	classes, count := l.partitionByLabels(g.groupBy)
-	labelSets := make([]uint32, count) // per class, its index in g.labelSets plus 1
+	labelSets := make([]uint32, count) // for each class, its index in g.labelSets plus 1, or 0 if unassigned
 	add := func(m *metric, node uint32, spans []window.Span) error {
 		set := &labelSets[classes[m.indexInFamily]]
 		if *set == 0 {
-			*set = g.labelSetOf(m) + 1
+			*set = g.labelSetIndexOf(m) + 1
 		}
 		return g.add(l.listingEvaluator, *set-1, node, spans)
 	}
@@ -67,8 +68,9 @@ func (g *liveGroupCollector) addFamily(l *familyLister) error {
 	return l.eachSeriesBeforeLiveness(metrics, add)
 }
 
-// labelSetOf returns the position of the labels of a metric's group in g.labelSets.
-func (g *liveGroupCollector) labelSetOf(m *metric) uint32 {
+// labelSetIndexOf returns the index in g.labelSets of the metric's grouping labels, adding them if
+// needed.
+func (g *liveGroupCollector) labelSetIndexOf(m *metric) uint32 {
 	labels := m.nameWithLabels().Group(g.groupBy)
 	key := labelValuesKey(labels)
 	set, ok := g.labelSetIndexByValues[key]
@@ -104,8 +106,9 @@ func (g *liveGroupCollector) add(l *listingEvaluator, set, node uint32, spans []
 	return nil
 }
 
-// partitionByLabels partitions the metrics by their values of the given labels, and returns a class below
-// count for each position. Only one metric per class then needs its labels parsed.
+// partitionByLabels assigns a class number to each metric, such that metrics of one class have the
+// same values of the given labels. classes is parallel to l.metrics, and its numbers are below
+// count. Only one metric per class then needs its labels parsed.
 func (l *familyLister) partitionByLabels(labels []string) (classes []uint32, count uint32) {
 	classes = make([]uint32, len(l.metrics))
 	if !l.hasLabelIndex {
@@ -116,8 +119,9 @@ func (l *familyLister) partitionByLabels(labels []string) (classes []uint32, cou
 	}
 	count = 1
 	for _, label := range labels {
-		// Each label value splits its metrics off into new classes. successor[c] is the new class
-		// for members of c that have the current value; it is stale if it is below first.
+		// Each label value moves its metrics into new classes. successor[c] is the new class for
+		// the metrics of class c that have the current value. An entry below the variable first is
+		// left over from an earlier value.
 		successor := make([]uint32, count)
 		l.db.mu.RLock()
 		if index := l.family.labelIndexes[label]; index != nil {
@@ -140,10 +144,11 @@ func (l *familyLister) partitionByLabels(labels []string) (classes []uint32, cou
 	return classes, count
 }
 
-// eachSeriesBeforeLiveness is eachLiveSeries for the time before ClusterFormat2, which has no liveness
-// records. It uses the first and last bucket of each series instead.
+// eachSeriesBeforeLiveness calls fn for each selected series that was live before ClusterFormat2
+// was enabled. There are no liveness rows for that time, so a series counts as live from its first
+// to its last bucket.
 func (l *listingEvaluator) eachSeriesBeforeLiveness(metrics []*metric, fn func(m *metric, node uint32, spans []window.Span) error) error {
-	within := l.liveSpan()
+	within := l.retainedLivenessSpan()
 	switch since := l.visibleState.livenessEnabledAt; {
 	case since != 0:
 		within.To = min(within.To, since)

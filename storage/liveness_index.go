@@ -4,14 +4,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
-// indexedMinutes is how long a silent node stays in the livenessIndex. A larger value keeps more
-// replaced pods in memory. With a smaller one, queries of older windows read all liveness rows of
-// the node's group.
-const indexedMinutes = 24 * 60
+// livenessIndexTTLMinutes is how long a node without values or reports stays in the livenessIndex.
+// A larger value keeps more replaced pods in memory. With a smaller one, queries of older windows
+// read all liveness rows of the node's group.
+const livenessIndexTTLMinutes = 24 * 60
 
 // livenessIndex lists the metrics of each recently active node. A group of 64 nodes has a liveness
-// row for every metric of any of them, so in a large fleet few of those rows concern one missing
-// node. The index identifies these rows.
+// row for every metric of any of them, so in a large fleet few of the group's rows concern a given
+// node. The index lets a query for a missing node read only those rows.
 //
 // An entry is created when the node first appears, or at Open, and then only grows. It therefore
 // lists every metric of the node in any snapshot. A node that returns after its entry was evicted
@@ -27,7 +27,7 @@ type livenessIndexGroup struct {
 
 type livenessIndexNode struct {
 	metrics        runLengthSet // numbers of the metrics for which the node had a value or report
-	lastLiveMinute int64        // log clock at which the node was last seen alive
+	lastLiveMinute int64        // log clock, in minutes, at which the node was last live
 }
 
 // addNode creates an empty entry for a node.
@@ -41,7 +41,7 @@ func (x livenessIndex) addNode(node uint32, liveMinute int64) {
 	g.nodes[node%rows.GroupSize] = livenessIndexNode{lastLiveMinute: liveMinute}
 }
 
-// find returns the entry of a node, nil if it has none.
+// find returns the entry of a node, or nil if it has none.
 func (x livenessIndex) find(node uint32) *livenessIndexNode {
 	if g := x[node/rows.GroupSize]; g != nil && g.nodeMask>>(node%rows.GroupSize)&1 == 1 {
 		return &g.nodes[node%rows.GroupSize]
@@ -56,14 +56,14 @@ func (x livenessIndex) add(node, metric uint32) {
 	}
 }
 
-// evict drops the nodes that have not been alive for indexedMinutes.
+// evict drops the nodes that have not been alive for livenessIndexTTLMinutes.
 func (x livenessIndex) evict(now int64, alive func(node uint32) bool) {
 	for group, g := range x {
 		for slot := range rows.SetBits(g.nodeMask) {
-			// the clock may have been rewound
+			// A time after now means that the clock was rewound.
 			if n := &g.nodes[slot]; alive(group*rows.GroupSize+uint32(slot)) || n.lastLiveMinute > now {
 				n.lastLiveMinute = now
-			} else if now-n.lastLiveMinute > indexedMinutes {
+			} else if now-n.lastLiveMinute > livenessIndexTTLMinutes {
 				*n, g.nodeMask = livenessIndexNode{}, g.nodeMask&^(1<<slot)
 			}
 		}
@@ -73,8 +73,8 @@ func (x livenessIndex) evict(now int64, alive func(node uint32) bool) {
 	}
 }
 
-// addMetrics adds to metrics the metrics of the nodes in the given slots of a group. It returns
-// false if one of these nodes is not indexed.
+// addMetrics adds to metrics the metric numbers of some nodes of a group, which the bit mask slots
+// selects. It returns false if one of these nodes is not indexed.
 func (x livenessIndex) addMetrics(metrics *rows.NodeSet, group uint32, slots uint64) bool {
 	for slot := range rows.SetBits(slots) {
 		n := x.find(group*rows.GroupSize + uint32(slot))
@@ -88,8 +88,8 @@ func (x livenessIndex) addMetrics(metrics *rows.NodeSet, group uint32, slots uin
 
 // livenessIndexer builds a livenessIndex from all stored rows, in key order.
 type livenessIndexer struct {
-	index livenessIndex
-	now   int64 // log clock, in minutes
+	index     livenessIndex
+	nowMinute int64 // log clock, in minutes
 
 	nodeGroup       uint32
 	indexedNodeMask uint64           // bit mask of the group's nodes that have an index entry
@@ -109,15 +109,15 @@ func (b *livenessIndexer) addRow(k rows.LivenessKey, row *rows.LivenessRow) {
 	}
 	b.groupRows = append(b.groupRows, metricNodeMask{k.Metric, row.Present})
 	for slot := range rows.SetBits(row.Present &^ b.indexedNodeMask) {
-		if written := row.Series[slot].WrittenMinute; b.now-written <= indexedMinutes {
+		if written := row.Series[slot].WrittenMinute; b.nowMinute-written <= livenessIndexTTLMinutes {
 			b.indexedNodeMask |= 1 << slot
 			b.index.addNode(k.Group*rows.GroupSize+uint32(slot), written)
 		}
 	}
 }
 
-// finishNodeGroup fills in the entries of the current group. Which nodes have an entry is known only
-// after its last row.
+// finishNodeGroup fills in the index entries of the current group of 64 nodes. It must wait for the
+// group's last row, because any row can show that a node needs an entry.
 func (b *livenessIndexer) finishNodeGroup() {
 	for _, r := range b.groupRows {
 		for slot := range rows.SetBits(r.nodeMask & b.indexedNodeMask) {

@@ -97,7 +97,7 @@ func TestSeekLiveness_ReportsDamagedKey(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		err = seekLiveness(table.Cursor(), 0, []uint32{wanted}, func(rows.LivenessKey, []byte, []byte) error { return nil })
+		err = seekLivenessRows(table.Cursor(), 0, []uint32{wanted}, func(rows.LivenessKey, []byte, []byte) error { return nil })
 		if (err != nil) != wantErr {
 			t.Errorf("seekLiveness(%d) in %v = %v, want an error: %v", wanted, storedAs, err, wantErr)
 		}

@@ -11,9 +11,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
-// eachLivenessRow calls fn, in key order, for the snapshot's liveness rows of the given ascending node
-// groups and the wanted metrics. The row is valid until fn returns. If nodes is not nil, only the
-// series of those nodes are accurate, and rows without them may be skipped.
+// eachLivenessRow calls fn, in key order, for the snapshot's liveness rows of the given ascending
+// node groups and of the metrics for which want returns true. The row is valid until fn returns. If
+// nodes is not nil, only the series of those nodes are accurate, and rows without them may be
+// skipped.
 func (v *view) eachLivenessRow(ctx context.Context, groups []uint32, nodes *rows.NodeSet, want func(*metric) bool, fn func(rows.LivenessKey, *rows.LivenessRow)) error {
 	logs := []livenessLog{v.heads[0].liveness, v.heads[1].liveness}
 	wanted := newNodeSet(groups)
@@ -23,19 +24,19 @@ func (v *view) eachLivenessRow(ctx context.Context, groups []uint32, nodes *rows
 		}
 		return wanted.Has(e.key.Group) && want(v.metrics[e.key.Metric])
 	})
-	fold := &livenessRowUpdater{baseWidth: v.cluster.Tiers.Base()}
+	updater := &livenessRowUpdater{baseWidth: v.cluster.Tiers.Base()}
 	cutoff := v.visibleState.livenessEventClock().retentionCutoff
 	emit := func(k rows.LivenessKey) {
 		for ; len(runs) > 0 && runs[0].key == k; runs = runs[1:] {
-			fold.applyEvents(runs[0].eventsIn(logs))
+			updater.applyEvents(runs[0].eventsIn(logs))
 		}
-		if fold.dropExpiredSpans(cutoff); fold.Present != 0 {
-			fn(k, &fold.LivenessRow)
+		if updater.dropExpiredSpans(cutoff); updater.Present != 0 {
+			fn(k, &updater.LivenessRow)
 		}
 	}
 	emitUnstored := func(before rows.LivenessKey) {
 		for len(runs) > 0 && compareLivenessKeys(runs[0].key, before) < 0 {
-			fold.Present = 0
+			updater.Present = 0
 			emit(runs[0].key)
 		}
 	}
@@ -43,7 +44,7 @@ func (v *view) eachLivenessRow(ctx context.Context, groups []uint32, nodes *rows
 		if err := v.checkAborted(ctx); err != nil {
 			return err
 		}
-		err := v.eachStoredLiveness(group, nodes, func(k rows.LivenessKey, key, value []byte) error {
+		err := v.eachStoredLivenessRow(group, nodes, func(k rows.LivenessKey, key, value []byte) error {
 			if nodes != nil {
 				if present, err := nodeMaskOfLivenessRow(key, value); err != nil || present&nodes.Word(group) == 0 {
 					return err
@@ -53,7 +54,7 @@ func (v *view) eachLivenessRow(ctx context.Context, groups []uint32, nodes *rows
 				return nil
 			}
 			emitUnstored(k)
-			if err := fold.loadRow(key, value); err != nil {
+			if err := updater.loadRow(key, value); err != nil {
 				return err
 			}
 			emit(k)
@@ -91,9 +92,9 @@ func (v *view) livenessCursor() (*bbolt.Cursor, error) {
 	return table.Cursor(), nil
 }
 
-// eachStoredLiveness calls fn in key order for the rows of a node group in the file. Unless
-// nodes is nil, it may leave out rows that have none of them.
-func (v *view) eachStoredLiveness(group uint32, nodes *rows.NodeSet, fn func(k rows.LivenessKey, key, value []byte) error) error {
+// eachStoredLivenessRow calls fn in key order for the file's liveness rows of a node group. If
+// nodes is not nil, it may skip rows that have none of those nodes.
+func (v *view) eachStoredLivenessRow(group uint32, nodes *rows.NodeSet, fn func(k rows.LivenessKey, key, value []byte) error) error {
 	cursor, err := v.livenessCursor()
 	if cursor == nil {
 		return err
@@ -104,7 +105,7 @@ func (v *view) eachStoredLiveness(group uint32, nodes *rows.NodeSet, fn func(k r
 		indexed := v.catalogue.recentSeries.metricsByNode.addMetrics(&metrics, group, nodes.Word(group))
 		v.db.mu.RUnlock()
 		if indexed {
-			return seekLiveness(cursor, group, metrics.AppendTo(nil), fn)
+			return seekLivenessRows(cursor, group, metrics.AppendTo(nil), fn)
 		}
 	}
 	for key, value := cursor.Seek(rows.LivenessKey{Group: group}.Append(nil)); key != nil; key, value = cursor.Next() {
@@ -124,17 +125,18 @@ func (v *view) eachStoredLiveness(group uint32, nodes *rows.NodeSet, fn func(k r
 	return nil
 }
 
-// seekSteps is how many rows a cursor steps over before it seeks instead. A seek costs about as
-// much as ten steps.
-const seekSteps = 8
+// maxStepsBeforeSeek is how many rows a cursor steps over before it seeks instead. A seek costs
+// about as much as ten steps.
+const maxStepsBeforeSeek = 8
 
-// seekLiveness calls fn for the liveness rows of a node group and the given ascending metrics.
-func seekLiveness(cursor *bbolt.Cursor, group uint32, metrics []uint32, fn func(k rows.LivenessKey, key, value []byte) error) error {
+// seekLivenessRows calls fn for the liveness rows of a node group and the given ascending metrics.
+func seekLivenessRows(cursor *bbolt.Cursor, group uint32, metrics []uint32, fn func(k rows.LivenessKey, key, value []byte) error) error {
 	var wanted, key, value []byte
 	for _, metric := range metrics {
 		k := rows.LivenessKey{Group: group, Metric: metric}
 		wanted = k.Append(wanted[:0])
-		for i := 0; i < seekSteps && key != nil && bytes.Compare(key, wanted) < 0; i++ { // the metrics are often neighbours
+		// step first, because the next metric is often close
+		for i := 0; i < maxStepsBeforeSeek && key != nil && bytes.Compare(key, wanted) < 0; i++ {
 			key, value = cursor.Next()
 		}
 		if !bytes.Equal(key, wanted) {
@@ -154,8 +156,9 @@ func seekLiveness(cursor *bbolt.Cursor, group uint32, metrics []uint32, fn func(
 	return nil
 }
 
-// verifyNeighbourRows verifies the rows on both sides of a key that a seek did not find. The row may be
-// in the head or have expired, but if its key is corrupt, it is one of these neighbours.
+// verifyNeighbourRows verifies the checksums of the rows on both sides of a key that a seek did not
+// find. The row may legitimately be absent, but a row with a corrupted key would be one of these
+// neighbours.
 func verifyNeighbourRows(cursor *bbolt.Cursor, key, value []byte) error {
 	previous := cursor.Last
 	if key != nil {

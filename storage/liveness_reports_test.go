@@ -28,7 +28,7 @@ func TestReports_ShowNoSeriesWithoutValues(t *testing.T) {
 	db := newLiveDB(t, ClusterFormat6, window.ForeverTiers())
 	db.values("m", "busy", 700, 900)
 	db.report("m", "idle", false, 700)
-	for i := range 4 * minIndexed {
+	for i := range 4 * minMetricsForLabelIndex {
 		db.report(fmt.Sprintf(`idle{i="%d"}`, i), "idle", false, 900)
 	}
 	db.checkAcrossRestart(func() {

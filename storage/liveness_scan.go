@@ -9,13 +9,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A lister finds the live series of some metrics without reading the rows of other metrics or of
-// replaced nodes. The in-memory catalogue selects candidate rows, using the live extent of each
-// metric, its nodes, and the time bounds of those nodes. All of these only grow, so they cover
+// A listing finds the live series of some metrics without reading the liveness rows of other
+// metrics or of replaced nodes. The in-memory catalogue selects candidate rows, using each metric's
+// liveSpan, its nodes, and the time bounds of those nodes. All of these only grow, so they cover
 // everything in the snapshot. The snapshot's rows then give the exact result.
 
-// liveSpan returns the part of the filter's span for which liveness records are retained.
-func (l *listingEvaluator) liveSpan() window.Span {
+// retainedLivenessSpan returns the part of the filter's span for which liveness rows are retained.
+func (l *listingEvaluator) retainedLivenessSpan() window.Span {
 	return window.Span{From: max(l.filter.Span.From, l.visibleState.livenessEventClock().retentionCutoff), To: l.filter.Span.To}
 }
 
@@ -23,11 +23,11 @@ func (l *listingEvaluator) liveSpan() window.Span {
 // from 1 through both heads, and 0 ends a chain.
 type livenessEventIndex struct {
 	logs               [2]livenessLog
-	firstEventByMetric []uint32 // first event of each metric, indexed by metric number
+	firstEventByMetric []uint32 // indexed by metric number
 	nextEventOfMetric  []uint32 // next event of the same metric, indexed by event number
 }
 
-func newEventIndex(v *view) *livenessEventIndex {
+func newLivenessEventIndex(v *view) *livenessEventIndex {
 	x := &livenessEventIndex{logs: [2]livenessLog{v.heads[0].liveness, v.heads[1].liveness}}
 	n := uint32(len(x.logs[0].events) + len(x.logs[1].events))
 	if n == 0 {
@@ -51,7 +51,7 @@ func (x *livenessEventIndex) firstEventOf(m *metric) uint32 {
 	return x.firstEventByMetric[m.number]
 }
 
-// event returns an event and the stamps of its log.
+// event returns the event with number n, and the clocks that its clockIndex refers to.
 func (x *livenessEventIndex) event(n uint32) (*livenessEvent, []livenessEventClock) {
 	log, i := &x.logs[0], int(n-1)
 	if i >= len(log.events) {
@@ -62,11 +62,12 @@ func (x *livenessEventIndex) event(n uint32) (*livenessEvent, []livenessEventClo
 
 // nodeGroupScanPlan lists the rows and events that a liveness scan reads for one group of 64 nodes.
 type nodeGroupScanPlan struct {
-	metrics      []uint32 // metrics whose rows are read, ascending
-	eventNumbers []uint32 // event numbers, sorted by metric and then in log order
+	metrics      []uint32 // numbers of the metrics whose rows are read, ascending
+	eventNumbers []uint32 // sorted by metric and then in log order
 }
 
-// livenessScanPlan holds the plans by node group. The zero value is empty.
+// livenessScanPlan lists the liveness rows and events to read, keyed by node number / 64. The zero
+// value is empty.
 type livenessScanPlan map[uint32]*nodeGroupScanPlan
 
 // add plans to read the row of a metric. Metrics must be added in ascending order.
@@ -84,16 +85,21 @@ func (p *livenessScanPlan) add(group, metric uint32) {
 	}
 }
 
-// mayBeLive is false only if the live extent of a metric rules it out. DB.mu is held.
-func (l *listingEvaluator) mayBeLive(m *metric) bool { return m.liveSpan.Overlaps(l.liveSpan()) }
+// mayBeLive returns false only if the metric's liveSpan shows that none of its series was live in
+// the filter's span. DB.mu is held.
+func (l *listingEvaluator) mayBeLive(m *metric) bool {
+	return m.liveSpan.Overlaps(l.retainedLivenessSpan())
+}
 
-// planLivenessRows returns the rows in which the metrics may have a live series of a wanted node.
+// planLivenessRows returns the liveness rows in which the metrics may have a live series of a
+// candidate node.
 func (l *listingEvaluator) planLivenessRows(metrics []*metric) livenessScanPlan {
 	var plan livenessScanPlan
-	wanted := l.wantedNodes()
+	wanted := l.candidateNodes()
 	for chunk := range slices.Chunk(metrics, contextCheckInterval) {
 		l.db.mu.RLock()
-		// In a listing, the remaining wanted nodes often belong to other metric names.
+		// Check the whole family first: the remaining candidate nodes often belong to other metric
+		// names.
 		withValues := len(chunk) == 1 || chunk[0].family.nodes.intersects(wanted)
 		for _, m := range chunk {
 			if !l.mayBeLive(m) {
@@ -109,11 +115,11 @@ func (l *listingEvaluator) planLivenessRows(metrics []*metric) livenessScanPlan 
 	return plan
 }
 
-// planNodesWithValues adds a metric's rows to the plan, for the wanted nodes that had values. DB.mu
-// is held.
+// planNodesWithValues adds a metric's liveness rows to the plan, for the candidate nodes that had
+// values. DB.mu is held.
 func (l *listingEvaluator) planNodesWithValues(plan *livenessScanPlan, m *metric) {
 	last := ^uint32(0)
-	for node := range m.nodesWithValues.intersection(l.wantedNodeSet) {
+	for node := range m.nodesWithValues.intersection(l.candidateNodeSet) {
 		if group := node / rows.GroupSize; group != last {
 			last = group
 			plan.add(group, m.number)
@@ -121,27 +127,27 @@ func (l *listingEvaluator) planNodesWithValues(plan *livenessScanPlan, m *metric
 	}
 }
 
-// planLivenessOnlyNodes adds a metric's rows to the plan, for the wanted nodes that were only reported,
-// quarantined or deleted. DB.mu is held.
+// planLivenessOnlyNodes adds a metric's liveness rows to the plan, for the candidate nodes that
+// have only reports, or whose values were quarantined or deleted. DB.mu is held.
 func (l *listingEvaluator) planLivenessOnlyNodes(plan *livenessScanPlan, m *metric) {
 	if m.activity.valuelessSeriesCount > 0 {
 		for group, g := range m.activity.seriesByNodeGroup {
-			if g.nodeMask&l.wantedNodeSet.Word(group) != 0 {
+			if g.nodeMask&l.candidateNodeSet.Word(group) != 0 {
 				plan.add(group, m.number)
 			}
 		}
 	}
-	for group := range m.livenessOnlyNodeGroups.intersection(&l.wantedNodeGroups) {
-		if l.wantedNodeSet.Word(group) != 0 {
+	for group := range m.livenessOnlyNodeGroups.intersection(&l.candidateNodeGroups) {
+		if l.candidateNodeSet.Word(group) != 0 {
 			plan.add(group, m.number)
 		}
 	}
 }
 
-// planHeadEvents adds the events of the heads that concern wanted nodes to a plan.
+// planHeadEvents adds to a plan the unflushed liveness events that concern candidate nodes.
 func (l *listingEvaluator) planHeadEvents(plan livenessScanPlan, metrics []*metric) {
 	if l.livenessEvents == nil {
-		l.livenessEvents = newEventIndex(l.view)
+		l.livenessEvents = newLivenessEventIndex(l.view)
 	}
 	var g *nodeGroupScanPlan
 	var slots uint64
@@ -151,7 +157,7 @@ func (l *listingEvaluator) planHeadEvents(plan livenessScanPlan, metrics []*metr
 			e, _ := l.livenessEvents.event(n)
 			if e.key.Group != group {
 				group = e.key.Group
-				g, slots = plan[group], l.wantedNodeSet.Word(group)
+				g, slots = plan[group], l.candidateNodeSet.Word(group)
 			}
 			if g != nil && (e.deletesSeries || slots&(1<<e.nodeInGroup) != 0) {
 				g.eventNumbers = appendWithDoubledCapacity(g.eventNumbers, n)
@@ -160,21 +166,22 @@ func (l *listingEvaluator) planHeadEvents(plan livenessScanPlan, metrics []*metr
 	}
 }
 
-// eachLiveSeries calls fn for each series of the metrics and the wanted nodes that was live in
-// the filter's span, outside quarantines. The metrics must have one name and ascend by number.
-// The spans ascend, are clipped, and are valid until fn returns. fn may remove wanted nodes.
+// eachLiveSeries calls fn for each series of the given metrics and the candidate nodes that was
+// live in the filter's span, outside quarantines. The metrics must share a name and be sorted by
+// number. The spans are ascending, clipped to the filter's span, and valid until fn returns. fn may
+// remove nodes from the candidates.
 func (l *listingEvaluator) eachLiveSeries(metrics []*metric, fn func(m *metric, node uint32, spans []window.Span) error) error {
 	plan := l.planLivenessRows(metrics)
 	if len(plan) == 0 {
 		return nil
 	}
 	l.planHeadEvents(plan, metrics)
-	within, base := l.liveSpan(), l.cluster.Tiers.Base()
+	within, base := l.retainedLivenessSpan(), l.cluster.Tiers.Base()
 	var spans []window.Span
 	visit := func(k rows.LivenessKey, row *rows.LivenessRow) error {
 		m := l.metrics[k.Metric]
 		rules := l.quarantineRulesOf(m)
-		for slot := range rows.SetBits(row.Present & l.wantedNodeSet.Word(k.Group)) {
+		for slot := range rows.SetBits(row.Present & l.candidateNodeSet.Word(k.Group)) {
 			spans = spans[:0]
 			for i, s := range row.Series[slot].Spans {
 				live := liveTimeOfSpan(s, base)
@@ -184,7 +191,7 @@ func (l *listingEvaluator) eachLiveSeries(metrics []*metric, fn func(m *metric, 
 				spans = addSpan(spans, live.Intersect(within))
 			}
 			node := k.Group*rows.GroupSize + uint32(slot)
-			if len(spans) == 0 || !l.wantsNode(node) {
+			if len(spans) == 0 || !l.acceptsNode(node) {
 				continue
 			}
 			if live := l.subtractQuarantinedTime(rules, node, spans); len(live) > 0 {
@@ -193,7 +200,7 @@ func (l *listingEvaluator) eachLiveSeries(metrics []*metric, fn func(m *metric, 
 				}
 			}
 		}
-		return l.countWorkAndCheckContext()
+		return l.checkAbortedPeriodically()
 	}
 	for _, group := range slices.Sorted(maps.Keys(plan)) {
 		if err := l.scanNodeGroup(group, plan[group], visit); err != nil {
@@ -203,8 +210,9 @@ func (l *listingEvaluator) eachLiveSeries(metrics []*metric, fn func(m *metric, 
 	return nil
 }
 
-// scanNodeGroup calls visit for the planned rows of a node group, with their events applied. Only the
-// series of wanted nodes are accurate, and they may include expired spans.
+// scanNodeGroup calls visit for the planned liveness rows of a node group, after applying their
+// unflushed events. Only the series of candidate nodes are accurate, and they may include expired
+// spans.
 func (l *listingEvaluator) scanNodeGroup(group uint32, plan *nodeGroupScanPlan, visit func(rows.LivenessKey, *rows.LivenessRow) error) error {
 	if l.livenessUpdater == nil {
 		l.livenessUpdater = &livenessRowUpdater{baseWidth: l.cluster.Tiers.Base()}
@@ -213,12 +221,12 @@ func (l *listingEvaluator) scanNodeGroup(group uint32, plan *nodeGroupScanPlan, 
 	finishRow := func() error {
 		k := rows.LivenessKey{Group: group, Metric: rest[0]}
 		for rest = rest[1:]; len(events) > 0; events = events[1:] {
-			e, stamps := l.livenessEvents.event(events[0])
+			e, clocks := l.livenessEvents.event(events[0])
 			if e.key.Metric > k.Metric {
 				break
 			}
 			if e.key == k {
-				l.livenessUpdater.applyEvent(e, stamps)
+				l.livenessUpdater.applyEvent(e, clocks)
 			}
 		}
 		if l.livenessUpdater.Present == 0 {
@@ -235,7 +243,7 @@ func (l *listingEvaluator) scanNodeGroup(group uint32, plan *nodeGroupScanPlan, 
 	}
 	cursor, err := l.livenessCursor()
 	if cursor != nil {
-		err = seekLiveness(cursor, group, plan.metrics, func(k rows.LivenessKey, key, value []byte) error {
+		err = seekLivenessRows(cursor, group, plan.metrics, func(k rows.LivenessKey, key, value []byte) error {
 			if err := finishUnstored(k.Metric); err != nil {
 				return err
 			}

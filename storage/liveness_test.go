@@ -126,7 +126,7 @@ func TestLiveness_BoundsSpans(t *testing.T) {
 
 func TestLiveness_ExpiresFromTheFile(t *testing.T) {
 	db := newLiveDB(t, ClusterFormat2, window.Tiers{{Width: 10, KeepNode: 600, KeepFleet: 600}})
-	for i := range sweepRows + 10 {
+	for i := range livenessExpiryRowsPerFlush + 10 {
 		db.values(fmt.Sprintf(`m{i="%d"}`, i), "a", 1000)
 	}
 	mustFlush(t, db.DB)
@@ -134,7 +134,7 @@ func TestLiveness_ExpiresFromTheFile(t *testing.T) {
 		db.wait(700)
 		mustFlush(t, db.DB)
 	}
-	if n := db.durable.state.livenessRowCount; n != 0 {
+	if n := db.fileCache.state.livenessRowCount; n != 0 {
 		t.Errorf("%d rows are left, want 0", n)
 	}
 	db.wantLive(Filter{}, "")
@@ -145,8 +145,8 @@ func TestLiveness_BeginsWithFormat2(t *testing.T) {
 	db.values("m", "a", 100, 500)
 	db.report("m", "a", false, 900)
 	db.wantLive(Filter{}, "a 100-510")
-	if db.durable.state.hasLivenessFields() {
-		t.Errorf("state at format 1 = %+v, want no liveness", db.durable.state)
+	if db.fileCache.state.hasLivenessFields() {
+		t.Errorf("state at format 1 = %+v, want no liveness", db.fileCache.state)
 	}
 	db.values("m", "b", 200, 990)
 	db.apply(&Entry{Kind: KindFormat, Format: ClusterFormat2})

@@ -51,13 +51,13 @@ type Marked struct {
 	Marks  []Mark
 	Deltas []Delta
 
-	// The other fields need ClusterFormat2.
+	// The fields below need ClusterFormat2.
 
 	// Sender updates the record of the stream's sender. Unlike Marks, it also succeeds if the
 	// record already has the new value. The record is removed with the sender's last stream.
 	Sender *Mark
-	// Family, if not 0, adds the precondition that this family of streams has exactly FamilySize
-	// streams.
+	// Family, if not 0, adds a precondition: exactly FamilySize stream checkpoints must have this
+	// hash in the Family field of their header.
 	Family     uint64
 	FamilySize uint32
 	// Forget is true if the streams that Marks delete are being evicted, rather than moved to
@@ -85,8 +85,9 @@ func MarkHash(value []byte) uint64 {
 	return max(1, binary.BigEndian.Uint64(sum[:]))
 }
 
-// markExpiryClockMs returns the clock at which marks expire implicitly. From ClusterFormat2 on it returns
-// 0, because only log entries remove marks.
+// markExpiryClockMs returns the clock against which the age of marks is measured for automatic
+// expiry. From ClusterFormat2 on it returns 0, so that nothing expires automatically, because only
+// log entries remove marks.
 func (db *DB) markExpiryClockMs() int64 {
 	if db.cluster.Format >= ClusterFormat2 {
 		return 0
@@ -124,7 +125,7 @@ func (db *DB) setMark(key MarkKey, value []byte) {
 	h := db.currentHead
 	h.needsFlush = true
 	h.markUpdateCount++
-	h.sizeBytes += int64(len(value)) + deltaOverhead
+	h.sizeBytes += int64(len(value)) + deltaOverheadBytes
 	db.marks.set(key, value, db.appliedState.clockMs)
 	if len(value) == 0 {
 		h.changedMarks[key] = nil
@@ -140,7 +141,7 @@ func (db *DB) dropExpiredMarks() {
 		return
 	}
 	for m := range db.marks.all() {
-		if m.expired(clockMs) {
+		if m.isExpired(clockMs) {
 			db.setMark(m.key, nil)
 		}
 	}
@@ -166,17 +167,17 @@ func parseMark(b []byte) (changedMs int64, value []byte, err error) {
 func (f *flusher) writeMarks() {
 	keys := slices.SortedFunc(maps.Keys(f.frozenHead.changedMarks), compareMarkKeys)
 	for i, key := range keys {
-		f.yielder.yield(i, yieldDeltas)
+		f.yielder.maybeYield(i, deltasPerYield)
 		if row := f.frozenHead.changedMarks[key]; row != nil {
-			f.w.Put(rows.TableMarks, key[:], row)
+			f.writer.Put(rows.TableMarks, key[:], row)
 		} else {
-			f.w.Delete(rows.TableMarks, key[:])
+			f.writer.Delete(rows.TableMarks, key[:])
 		}
 	}
 	f.rowsWritten += len(keys)
 	// drop the empty table, so that releases without marks can read the file
-	if len(keys) > 0 && f.newState.markCount == 0 && f.w.Err == nil {
-		f.w.Err = f.w.Tx.DeleteBucket([]byte(rows.TableMarks))
+	if len(keys) > 0 && f.newState.markCount == 0 && f.writer.Err == nil {
+		f.writer.Err = f.writer.Tx.DeleteBucket([]byte(rows.TableMarks))
 	}
 }
 
@@ -226,8 +227,8 @@ func (db *DB) Marks(ctx context.Context, keys [][16]byte) ([][]byte, error) {
 	return values, nil
 }
 
-// CurrentMarks is Marks for a caller that will update the marks: Before is set to the hash of each
-// Value. The caller must not modify the bytes of a Value.
+// CurrentMarks returns the marks of the keys as of one applied index, ready for a compare-and-swap:
+// Before is set to the hash of each Value. The caller must not modify the bytes of a Value.
 func (db *DB) CurrentMarks(ctx context.Context, keys []MarkKey) ([]Mark, error) {
 	for {
 		list, err := db.tryReadMarks(keys)
@@ -255,7 +256,7 @@ func (db *DB) tryReadMarks(keys []MarkKey) ([]Mark, error) {
 	for i, key := range keys {
 		list[i].Key = key
 		m := db.marks.get(key)
-		if m.hash == 0 || m.expired(db.markExpiryClockMs()) {
+		if m.hash == 0 || m.isExpired(db.markExpiryClockMs()) {
 			continue
 		}
 		row := db.currentHead.changedMarks[key]

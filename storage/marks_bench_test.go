@@ -38,7 +38,7 @@ func BenchmarkMarked(b *testing.B) {
 					apply += cpuTime() - began
 					marks += len(list)
 				}
-				parts := int(every / defaultFlushEvery)
+				parts := int(every / defaultFlushInterval)
 				interval := func(part int) {
 					var list []Marked
 					var keys []MarkKey

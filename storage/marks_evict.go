@@ -18,13 +18,14 @@ import (
 // limit during a roll-out.
 const StreamSilence = time.Hour
 
-// watermarkKey is the key of the mark that holds the watermark.
-var watermarkKey = MarkKey([]byte("\xffforgotten marks"))
+// evictionWatermarkKey is the key of the mark that holds the evictionWatermark.
+var evictionWatermarkKey = MarkKey([]byte("\xffforgotten marks"))
 
-// evictionWatermark holds the latest times of all evicted streams, in Unix milliseconds.
+// evictionWatermark holds the newest point time and the latest change time among all evicted
+// streams, in Unix milliseconds.
 type evictionWatermark struct {
-	newestPointMs     int64 // time of the newest point
-	lastChangeClockMs int64 // log clock of the latest change
+	newestPointMs     int64
+	lastChangeClockMs int64 // log clock of the latest change to an evicted checkpoint
 }
 
 // encode writes the value of the watermark's mark:
@@ -34,8 +35,8 @@ func (w evictionWatermark) encode() []byte {
 	return binary.AppendVarint(binary.AppendVarint(nil, w.newestPointMs), w.lastChangeClockMs)
 }
 
-// parseWatermark returns the zero watermark for an empty value.
-func parseWatermark(b []byte) evictionWatermark {
+// parseEvictionWatermark returns the zero watermark for an empty value.
+func parseEvictionWatermark(b []byte) evictionWatermark {
 	r := binread.Reader{Rest: b}
 	return evictionWatermark{r.Varint("point time"), r.Varint("log clock")}
 }
@@ -56,7 +57,7 @@ func (db *DB) lowerEvictionWatermark(clockMs int64) {
 
 func (db *DB) setEvictionWatermark(w evictionWatermark) {
 	if w != db.marks.evictionWatermark {
-		db.setMark(watermarkKey, w.encode())
+		db.setMark(evictionWatermarkKey, w.encode())
 	}
 }
 
@@ -68,8 +69,8 @@ func (db *DB) ForgottenMs() int64 {
 	return db.marks.evictionWatermark.newestPointMs
 }
 
-// MarksKnownFrom returns a log clock, in Unix milliseconds, such that no mark set after it has been
-// evicted or has expired.
+// MarksKnownFrom returns a log clock, in Unix milliseconds. Every mark that was set after that time
+// is still known: it has neither been evicted nor expired.
 func (db *DB) MarksKnownFrom() int64 {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
@@ -87,8 +88,11 @@ func (db *DB) LiveStreams() int {
 	return db.marks.countActiveSince(firstActiveTimeSlot(db.appliedState.clockMs))
 }
 
-// firstActiveTimeSlot returns the oldest activity slot whose streams are not yet idle at time ms.
-func firstActiveTimeSlot(ms int64) int64 { return (ms - StreamSilence.Milliseconds()) / activeSlotMs }
+// firstActiveTimeSlot returns the oldest minute, in units of streamTimeSlotMs, in which a stream's
+// last point may lie for the stream not to be idle at time ms.
+func firstActiveTimeSlot(ms int64) int64 {
+	return (ms - StreamSilence.Milliseconds()) / streamTimeSlotMs
+}
 
 func (t *markIndex) countActiveSince(slot int64) (n int) {
 	for s, count := range t.activeStreamsByTimeSlot {
@@ -103,8 +107,8 @@ func (t *markIndex) countActiveSince(slot int64) (n int) {
 type IdleStream struct {
 	Key    MarkKey
 	Hash   uint64 // MarkHash of the checkpoint
-	Sender uint64 // 0 for a checkpoint of ClusterFormat1
-	LastMs int64  // time of its newest point
+	Sender uint64 // hash of the sender; 0 for a checkpoint of ClusterFormat1
+	LastMs int64  // time of the stream's newest point, in Unix milliseconds
 }
 
 // EndedStreams returns up to limit streams that have ended or are silent at the point time
@@ -124,7 +128,7 @@ func (db *DB) EndedStreams(atMs int64, limit int) []IdleStream {
 // ExpiredStreams returns up to limit streams that have not changed for MarkMemory, oldest
 // first.
 func (db *DB) ExpiredStreams(limit int) []IdleStream {
-	return db.oldestMatchingStreams(limit, func(m *markHeader) bool { return m.expired(db.appliedState.expiryClockMs) })
+	return db.oldestMatchingStreams(limit, func(m *markHeader) bool { return m.isExpired(db.appliedState.expiryClockMs) })
 }
 
 // oldestMatchingStreams returns up to limit streams that satisfy match, oldest first. It calls match with

@@ -19,35 +19,36 @@ type markHeader struct {
 	hash              uint64
 	lastChangeClockMs int64 // log clock of the last change
 
-	// These fields come from the checkpoint's header. A checkpoint without a header sets only
-	// lastMs, to changedMs.
+	// These fields come from the checkpoint's header. For a checkpoint without a header,
+	// lastPointMs equals lastChangeClockMs and the other fields are zero.
 	lastPointMs            int64
 	senderHash, familyHash uint64
 	groupHash              uint32
 	streamEnded            bool
 
-	checksum                    uint32 // see markChecksum
+	checksum                    uint32 // CRC of the value; see markChecksum
 	indexInGroup, indexInFamily uint32 // positions in the lists of markIndex.streamsByGroup and markIndex.streamsByFamily
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// markChecksum verifies that a row matches the index, at a fraction of the cost of MarkHash. It is
-// never stored.
+// markChecksum returns a CRC of a mark's value. Readers use it to check that a row matches the
+// index, at a fraction of the cost of MarkHash. It is never stored.
 func markChecksum(value []byte) uint32 { return crc32.Checksum(value, castagnoli) }
 
-// expired reports whether a mark has outlived MarkMemory at a log clock.
-func (m *markHeader) expired(clockMs int64) bool {
+// isExpired reports whether a mark has outlived MarkMemory at a log clock.
+func (m *markHeader) isExpired(clockMs int64) bool {
 	return m.lastChangeClockMs <= clockMs-MarkMemory.Milliseconds()
 }
 
-// activeSlotMs is the time resolution for counting idle streams. A smaller value makes LiveStreams
-// slower.
-const activeSlotMs = int64(time.Minute / time.Millisecond)
+// streamTimeSlotMs is the time resolution for counting idle streams. A smaller value makes
+// LiveStreams slower.
+const streamTimeSlotMs = int64(time.Minute / time.Millisecond)
 
-func (m *markHeader) lastPointTimeSlot() int64 { return m.lastPointMs / activeSlotMs }
+func (m *markHeader) lastPointTimeSlot() int64 { return m.lastPointMs / streamTimeSlotMs }
 
-// streamGroupKey names a group of streams.
+// streamGroupKey identifies a group of streams: a sender's cumulative streams with the same metric
+// name and start time.
 type streamGroupKey struct {
 	senderHash uint64
 	groupHash  uint32
@@ -58,16 +59,17 @@ type streamGroupKey struct {
 const marksPerChunk = 512
 
 // markIndex is the in-memory index of all marks. Each mark has a number, which is its position in
-// chunks. Numbers and list order differ between members, so Apply may depend only on the length of
-// a list.
+// headerChunks. The numbers, and their order in the lists, differ between members, so Apply may
+// depend only on the length of a list.
 type markIndex struct {
 	numbersByKey keyIndex[MarkKey]
 	headerChunks []*[marksPerChunk]markHeader
 	freeNumbers  []uint32 // numbers of removed marks
 
-	streamCount             int            // number of marks that are checkpoints
-	activeStreamsByTimeSlot map[int64]int  // number of streams that have not ended, by activity slot
-	streamCountBySender     map[uint64]int // number of streams per sender
+	streamCount int // number of marks that are checkpoints
+	// number of streams that have not ended, by the minute of their last point
+	activeStreamsByTimeSlot map[int64]int
+	streamCountBySender     map[uint64]int // keyed by the sender's hash
 	streamsByGroup          map[streamGroupKey][]uint32
 	streamsByFamily         map[uint64][]uint32
 
@@ -97,7 +99,7 @@ func (t *markIndex) get(key MarkKey) markHeader {
 	return markHeader{}
 }
 
-// all yields the marks in no order. The current one may be removed meanwhile.
+// all yields the marks in no order. The loop body may remove the current mark.
 func (t *markIndex) all() iter.Seq[*markHeader] {
 	return func(yield func(*markHeader) bool) {
 		for _, chunk := range t.headerChunks {
@@ -123,12 +125,14 @@ func (t *markIndex) allocateNumber(key MarkKey) uint32 {
 }
 
 // IsStreamKey reports whether key can identify a checkpoint. All other keys are reserved.
-func IsStreamKey(key MarkKey) bool { return key != watermarkKey && !metricstream.IsSenderKey(key) }
+func IsStreamKey(key MarkKey) bool {
+	return key != evictionWatermarkKey && !metricstream.IsSenderKey(key)
+}
 
 // hash returns the MarkHash of a mark, or 0 if it does not exist or has expired at clockMs. Expiry
 // depends only on the clock; dropExpiredMarks merely frees the space.
 func (t *markIndex) hash(key MarkKey, clockMs int64) uint64 {
-	if m := t.get(key); !m.expired(clockMs) {
+	if m := t.get(key); !m.isExpired(clockMs) {
 		return m.hash
 	}
 	return 0
@@ -151,8 +155,8 @@ func (t *markIndex) preconditionsHold(m *Marked, clockMs int64) bool {
 
 // set replaces a mark. An empty value removes it.
 func (t *markIndex) set(key MarkKey, value []byte, changedMs int64) {
-	if key == watermarkKey {
-		t.evictionWatermark = parseWatermark(value)
+	if key == evictionWatermarkKey {
+		t.evictionWatermark = parseEvictionWatermark(value)
 	}
 	number, exists := t.numbersByKey.find(key, t.keyAt)
 	var m markHeader
@@ -234,8 +238,8 @@ func adjustMapCount[K comparable](counts map[K]int, key K, n int) {
 	}
 }
 
-// swapRemove removes position at from a list by moving the last number there, and returns that
-// number.
+// swapRemove removes the element at index at from lists[name] by moving the last element there, and
+// returns the moved element.
 func swapRemove[K comparable](lists map[K][]uint32, name K, at uint32) (moved uint32) {
 	list := lists[name]
 	last := len(list) - 1
@@ -247,8 +251,9 @@ func swapRemove[K comparable](lists map[K][]uint32, name K, at uint32) (moved ui
 	return list[at]
 }
 
-// newestStreams returns the last limit streams of a list, which are mostly the newest.
-func (t *markIndex) newestStreams(list []uint32, limit int) (members []metricstream.StreamRef, total int) {
+// lastStreams returns the last limit streams of a list, which are usually the newest, and the
+// length of the list.
+func (t *markIndex) lastStreams(list []uint32, limit int) (members []metricstream.StreamRef, total int) {
 	for _, number := range list[max(0, len(list)-limit):] {
 		m := t.headerAt(number)
 		members = append(members, metricstream.StreamRef{Key: m.key, Sender: m.senderHash})
@@ -267,29 +272,31 @@ type markRecord struct {
 func (t *markIndex) unexpiredMarks(clockMs int64) []markRecord {
 	list := make([]markRecord, 0, t.len())
 	for m := range t.all() {
-		if !m.expired(clockMs) {
+		if !m.isExpired(clockMs) {
 			list = append(list, markRecord{m.key, m.hash, m.lastChangeClockMs})
 		}
 	}
 	return list
 }
 
-// StreamGroup returns at most limit streams of a group, and how many it has.
+// StreamGroup returns at most limit streams of a group, and the size of the group. A group consists
+// of a sender's cumulative streams with the same metric name and start time.
 func (db *DB) StreamGroup(sender uint64, group uint32, limit int) ([]metricstream.StreamRef, int) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.marks.newestStreams(db.marks.streamsByGroup[streamGroupKey{sender, group}], limit)
+	return db.marks.lastStreams(db.marks.streamsByGroup[streamGroupKey{sender, group}], limit)
 }
 
-// StreamFamily returns at most limit streams of a family, and how many it has.
+// StreamFamily returns at most limit streams of a family, and the size of the family. A family
+// consists of the streams that differ only in their senders' attributes.
 func (db *DB) StreamFamily(family uint64, limit int) ([]metricstream.StreamRef, int) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.marks.newestStreams(db.marks.streamsByFamily[family], limit)
+	return db.marks.lastStreams(db.marks.streamsByFamily[family], limit)
 }
 
-// MarkCount returns how many streams have a checkpoint. Before ClusterFormat2, expired
-// ones leave it up to an hour late.
+// MarkCount returns how many streams have a checkpoint. Before ClusterFormat2, an expired
+// checkpoint may still be counted for up to an hour.
 func (db *DB) MarkCount() int {
 	db.mu.RLock()
 	defer db.mu.RUnlock()

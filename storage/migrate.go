@@ -16,14 +16,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 )
 
-// A file of layout 1 is never read in place. It is converted into a new file, which is synced and
-// then renamed over it. Until that rename the old file is unchanged, so a crash costs only time.
+// A file with the table layout of earlier releases (layout 1) is never read in place. It is
+// converted into a new file, which is synced and then renamed over it. Until that rename the old
+// file is unchanged, so a crash costs only time.
 
 // migrationSuffix is added to the name of a file for its converted copy.
 const migrationSuffix = ".migrate"
 
-// migrationLogEvery is the time between two log messages about progress.
-const migrationLogEvery = 5 * time.Second
+// migrationLogInterval is the time between two log messages about progress.
+const migrationLogInterval = 5 * time.Second
 
 // ErrNoRoom is returned if there is not enough free disk space to migrate a file of an earlier
 // release.
@@ -78,9 +79,9 @@ func migrateIfNeeded(ctx context.Context, g *boltfile.File, open boltfile.OpenFu
 		return g, nil
 	}
 	began, logged := time.Now(), time.Now()
-	c := newConversion(ctx, g)
+	c := newLayoutMigration(ctx, g)
 	c.onProgress = func() {
-		if time.Since(logged) >= migrationLogEvery {
+		if time.Since(logged) >= migrationLogInterval {
 			logged = time.Now()
 			log.Info("migrating the state file", "path", path, "table", c.currentTable, "percent", c.percentDone())
 		}
@@ -133,8 +134,8 @@ func hasOldLayout(g *boltfile.File) (old bool) {
 	return err == nil && old
 }
 
-// freeDisk returns the bytes available in a directory, or -1. Tests replace it.
-var freeDisk = func(dir string) int64 {
+// freeDiskBytes returns the bytes available in a directory, or -1. Tests replace it.
+var freeDiskBytes = func(dir string) int64 {
 	free, _ := fileops.DiskSpace(dir)
 	return free
 }
@@ -149,7 +150,7 @@ func maxMigratedSizeBytes(usedBytes int64) int64 { return usedBytes + usedBytes/
 // usedBytes.
 func checkFreeSpace(dir string, usedBytes int64) error {
 	need := maxMigratedSizeBytes(usedBytes)
-	if free := freeDisk(dir); free >= 0 && free < need {
+	if free := freeDiskBytes(dir); free >= 0 && free < need {
 		return fmt.Errorf("%w: a converted copy needs up to %d MiB in %s, and %d MiB are free; the file is unchanged: free some space or enlarge the volume",
 			ErrNoRoom, (need+mebibyte-1)/mebibyte, dir, free/mebibyte)
 	}

@@ -19,35 +19,36 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// layoutMigration copies a file of layout 1 into an empty file. It verifies every record that it
-// re-encodes, and that no fleet row is missing, so that new checksums do not hide old corruption.
-// Other records keep their checksums.
+// layoutMigration copies a file with the table layout of earlier releases into an empty file. It
+// verifies every record that it re-encodes, and that no fleet row is missing, so that new checksums
+// do not hide old corruption. Other records keep their checksums.
 type layoutMigration struct {
 	ctx        context.Context
 	sourceFile *boltfile.File
-	onProgress func()                    // called periodically
-	onCorrupt  func(*DamagedError) error // if it returns nil, the corrupt record is skipped
+	onProgress func()                    // called periodically during the migration
+	onCorrupt  func(*DamagedError) error // if this callback returns nil, the corrupt record is skipped
 	bytesPerTx int64                     // input bytes per output transaction
 
 	usedBytes, readBytes int64 // size of the old file's data, and how much has been read
 	recordCount          uint64
-	currentTable         string // table being converted
+	currentTable         string // name of the table being converted
 
 	sourceTx         *bbolt.Tx
 	state            state
 	destFile         *boltfile.File
-	w                *rows.Writer
-	committedBytes   int64 // readBytes at the last commit
+	writer           *rows.Writer
+	committedBytes   int64 // value of readBytes at the last commit
 	compactSketchBuf []byte
 }
 
-// conversionTxBytes bounds the memory of a conversion.
-const conversionTxBytes = 16 << 20
+// migrationTxBytes is how much input is converted per transaction, which bounds the memory of a
+// migration.
+const migrationTxBytes = 16 << 20
 
-func newConversion(ctx context.Context, from *boltfile.File) *layoutMigration {
+func newLayoutMigration(ctx context.Context, from *boltfile.File) *layoutMigration {
 	size, free := from.SizeAndFree()
 	return &layoutMigration{
-		ctx: ctx, sourceFile: from, usedBytes: size - free, bytesPerTx: conversionTxBytes,
+		ctx: ctx, sourceFile: from, usedBytes: size - free, bytesPerTx: migrationTxBytes,
 		onProgress: func() {}, onCorrupt: func(d *DamagedError) error { return d },
 	}
 }
@@ -66,7 +67,7 @@ func (c *layoutMigration) run(into *boltfile.File) error {
 			return err
 		}
 		// Rollback does nothing after a commit.
-		defer func() { _ = c.w.Tx.Rollback() }()
+		defer func() { _ = c.writer.Tx.Rollback() }()
 		if err := c.convert(); err != nil {
 			return err
 		}
@@ -77,17 +78,17 @@ func (c *layoutMigration) run(into *boltfile.File) error {
 func (c *layoutMigration) begin() error {
 	tx, err := c.destFile.Begin(true)
 	if err == nil {
-		c.w = newRowWriter(tx)
+		c.writer = newRowWriter(tx)
 	}
 	return err
 }
 
 func (c *layoutMigration) commit() error {
-	if err := c.w.Flush(); err != nil {
+	if err := c.writer.Flush(); err != nil {
 		return err
 	}
 	c.committedBytes = c.readBytes
-	if err := c.w.Tx.Commit(); err != nil {
+	if err := c.writer.Tx.Commit(); err != nil {
 		return err
 	}
 	// A failure is harmless: the kernel reclaims the pages when it needs them.
@@ -99,7 +100,7 @@ func (c *layoutMigration) commit() error {
 func (c *layoutMigration) countBytesAndCommitIfDue(key, value []byte) error {
 	const elementBytes = 16 // bbolt's overhead per key
 	if c.readBytes += int64(elementBytes + len(key) + len(value)); c.readBytes-c.committedBytes < c.bytesPerTx {
-		return c.w.Err
+		return c.writer.Err
 	}
 	c.onProgress()
 	if err := cmp.Or(c.ctx.Err(), c.commit()); err != nil {
@@ -115,12 +116,12 @@ func (c *layoutMigration) eachValue(table string, fn func(key, value []byte) err
 		return nil
 	}
 	return t.ForEach(func(key, value []byte) error {
-		return cmp.Or(c.reportRecord(key, fn(key, value)), c.countBytesAndCommitIfDue(key, value))
+		return cmp.Or(c.countRecordAndReportError(key, fn(key, value)), c.countBytesAndCommitIfDue(key, value))
 	})
 }
 
-// reportRecord counts a record of the current table, and passes a non-nil err to onCorrupt.
-func (c *layoutMigration) reportRecord(key []byte, err error) error {
+// countRecordAndReportError counts a record of the current table, and passes a non-nil err to onCorrupt.
+func (c *layoutMigration) countRecordAndReportError(key []byte, err error) error {
 	if c.recordCount++; err == nil {
 		return nil
 	}
@@ -141,7 +142,7 @@ func (c *layoutMigration) convert() (err error) {
 		}
 	}
 	if len(c.state.rolledUpUntil) != len(cluster.Tiers) {
-		return newDamagedError(rows.TableMeta, metaState, errors.New("number of tiers differs from the cluster settings"))
+		return newDamagedError(rows.TableMeta, metaKeyState, errors.New("number of tiers differs from the cluster settings"))
 	}
 	converted := []string{rows.TableSeries, rows.TableProducers}
 	for _, t := range cluster.Tiers {
@@ -150,7 +151,7 @@ func (c *layoutMigration) convert() (err error) {
 	if err := c.copyUnchangedTables(converted); err != nil {
 		return err
 	}
-	c.w.Put(rows.TableMeta, []byte(metaFormat), appendFormat(nil, cluster.Format))
+	c.writer.Put(rows.TableMeta, []byte(metaKeyFormat), appendFormat(nil, cluster.Format))
 	if err := c.convertProducers(); err != nil {
 		return err
 	}
@@ -158,7 +159,7 @@ func (c *layoutMigration) convert() (err error) {
 		return err
 	}
 	for tier, t := range cluster.Tiers {
-		c.w.CreateTier(t.Width)
+		c.writer.CreateTier(t.Width)
 		if err := c.convertFleetRows(tier, t.Width); err != nil {
 			return err
 		}
@@ -179,9 +180,9 @@ func (c *layoutMigration) copyUnchangedTables(converted []string) error {
 		case slices.Contains(converted, table):
 			return nil
 		}
-		c.w.Table(table)
+		c.writer.Table(table)
 		return c.eachValue(table, func(key, value []byte) error {
-			c.w.PutSealed(table, key, value) // value stays valid, because the old file is never remapped
+			c.writer.PutSealed(table, key, value) // value stays valid, because the old file is never remapped
 			return nil
 		})
 	})
@@ -203,11 +204,12 @@ func (c *layoutMigration) convertProducers() error {
 	for _, id := range slices.SortedFunc(maps.Keys(t.producers), byAge) {
 		t.markDirty(id)
 	}
-	t.write(c.w)
+	t.write(c.writer)
 	return c.countBytesAndCommitIfDue(nil, b)
 }
 
-// eachRecordInBlocks calls fn for the records of a table of blocks, which must ascend.
+// eachRecordInBlocks calls fn for each record of a table whose values are blocks of records. It
+// returns an error if the keys do not ascend.
 func (c *layoutMigration) eachRecordInBlocks(table string, fn func(key, value []byte) error) error {
 	var before []byte
 	return c.eachValue(table, func(key, value []byte) error {
@@ -222,11 +224,11 @@ func (c *layoutMigration) eachRecordInBlocks(table string, fn func(key, value []
 }
 
 func (c *layoutMigration) convertSeries() error {
-	c.w.CreateBlocks(rows.TableSeries)
+	c.writer.CreateBlocks(rows.TableSeries)
 	return c.eachRecordInBlocks(rows.TableSeries, func(key, value []byte) error {
 		s, err := layout1.ParseSeries(key, value)
 		if err == nil {
-			c.w.Series(c.state.nodeCount).Put(s.SeriesKey, s.Counters)
+			c.writer.Series(c.state.nodeCount).Put(s.SeriesKey, s.Counters)
 		}
 		return err
 	})
@@ -241,7 +243,7 @@ func (c *layoutMigration) convertNodeRows(w window.Width) error {
 			value, err = c.toCompactSketch(value)
 		}
 		if err == nil {
-			c.w.Nodes(w).Put(k, value)
+			c.writer.Nodes(w).Put(k, value)
 		}
 		return err
 	})
@@ -258,18 +260,19 @@ func (c *layoutMigration) toCompactSketch(encoded []byte) (_ []byte, err error) 
 	return c.compactSketchBuf, err
 }
 
-// Layout 1 sorts fleet rows by metric, and the new one by span first. The conversion merges the
-// metrics span by span, so that it only appends to the new tables.
+// The old layout sorts fleet rows by metric. The new layout sorts them first by chunk span, which
+// is an aligned span of rows.ChunkBuckets buckets. The migration therefore visits all metrics for
+// one chunk span before the next, so that it only appends to the new tables.
 
 // fleetMigrationProgress tracks the conversion of one metric's fleet rows.
 type fleetMigrationProgress struct {
 	metric                uint32
-	nextRowStart          int64     // start of the next row
-	chunkStart            int64     // start of the chunk span that contains next
+	nextRowStart          int64     // start of the bucket of the next row to convert
+	chunkStart            int64     // nextRowStart, rounded down to a multiple of rows.ChunkBuckets buckets
 	convertedFirstAndLast rows.Ends // first and last unexpired row converted so far
 }
 
-// fleetProgressHeap is a heap by span and metric.
+// fleetProgressHeap is a min-heap ordered by chunkStart and then by metric.
 type fleetProgressHeap []*fleetMigrationProgress
 
 func (h fleetProgressHeap) Len() int      { return len(h) }
@@ -294,8 +297,9 @@ type fleetRowMigration struct {
 
 func (c *layoutMigration) convertFleetRows(tier int, w window.Width) error {
 	c.currentTable = rows.FleetTable(w)
-	// set the watermark, so that finished spans are written as chunks
-	if _, _, err := c.w.Fleet(w).Pack(c.state.onlyLateDataBefore(tier), c.state.onlyLateDataBefore(tier), 0); err != nil {
+	// Set the packing watermark first, so that the rows of finished spans go directly into the
+	// packed table.
+	if _, _, err := c.writer.Fleet(w).Pack(c.state.onlyLateDataBefore(tier), c.state.onlyLateDataBefore(tier), 0); err != nil {
 		return err
 	}
 	f := fleetRowMigration{layoutMigration: c, width: w, retentionCutoff: c.state.rowDropCutoffs(true)[tier]}
@@ -335,14 +339,15 @@ func (f *fleetRowMigration) moveTo(m *fleetMigrationProgress, key []byte) bool {
 	return true
 }
 
-// convertChunk converts the rows of a metric in the span of its next row, and reports whether it has more.
+// convertChunk converts a metric's fleet rows in the span of rows.ChunkBuckets buckets that begins
+// at m.chunkStart. It reports whether the metric has later rows.
 func (f *fleetRowMigration) convertChunk(m *fleetMigrationProgress) (more bool, err error) {
 	span := m.chunkStart
 	for key, value := f.cursor.Seek(layout1.FleetKey(m.metric, m.nextRowStart)); f.moveTo(m, key); key, value = f.cursor.Next() {
 		if m.chunkStart > span {
 			return true, nil
 		}
-		if err := cmp.Or(f.reportRecord(key, f.convertRow(m, key, value)), f.countBytesAndCommitIfDue(key, value)); err != nil {
+		if err := cmp.Or(f.countRecordAndReportError(key, f.convertRow(m, key, value)), f.countBytesAndCommitIfDue(key, value)); err != nil {
 			return false, err
 		}
 		m.nextRowStart++
@@ -368,11 +373,12 @@ func (f *fleetRowMigration) convertRow(m *fleetMigrationProgress, key, value []b
 	case seen.Exists && previous != seen.Last, !seen.Exists && gap > 0 && previous >= f.retentionCutoff:
 		return errors.New("a row before this one is missing")
 	}
-	f.w.Fleet(f.width).Put(m.metric, m.nextRowStart, row)
+	f.writer.Fleet(f.width).Put(m.metric, m.nextRowStart, row)
 	return nil
 }
 
-// checkLastRows checks that the last row of each metric is the one that its record names.
+// checkLastRows checks that each metric's converted fleet rows end with the row that its catalogue
+// record names.
 func (f *fleetRowMigration) checkLastRows(tier int, all map[uint32]*fleetMigrationProgress) error {
 	for n := range f.state.metricNumbers {
 		record, err := readMetricRow(f.sourceTx, n)
@@ -384,7 +390,7 @@ func (f *fleetRowMigration) checkLastRows(tier int, all map[uint32]*fleetMigrati
 			seen = m.convertedFirstAndLast
 		}
 		if !firstAndLastRowsMatch(record.EndsOf(tier), seen, f.retentionCutoff) {
-			if err := f.onCorrupt(newDamagedError(f.currentTable, fmt.Sprintf("metric %d %q", n, record.Name), errEndsMissing)); err != nil {
+			if err := f.onCorrupt(newDamagedError(f.currentTable, fmt.Sprintf("metric %d %q", n, record.Name), errFirstOrLastRowMissing)); err != nil {
 				return err
 			}
 		}

@@ -55,7 +55,7 @@ func writeLayout1(tx *bbolt.Tx, w *rows.Writer) error {
 	if l.cluster.Format > 0 {
 		format = append(format, byte(l.cluster.Format))
 	}
-	w.Put(rows.TableMeta, []byte(metaFormat), format)
+	w.Put(rows.TableMeta, []byte(metaKeyFormat), format)
 	w.Put(rows.TableProducers, layout1.ProducersKey, l.producers.append(nil, l.state.expiryClockMs))
 	w.Table(rows.TableSeries)
 	in := &rows.Reader{Tx: tx}

@@ -96,7 +96,7 @@ func TestMigrate_SurvivesCrashes(t *testing.T) {
 		t.Fatal(err)
 	}
 	var crashed []string
-	c, tables := newConversion(ctx, g), make(map[string]bool)
+	c, tables := newLayoutMigration(ctx, g), make(map[string]bool)
 	c.bytesPerTx, c.onProgress = 1000, func() {
 		if c.currentTable == "pages" && tables[c.currentTable] {
 			return
@@ -143,9 +143,9 @@ func TestMigrate_ReadersDoNotModifyTheFile(t *testing.T) {
 }
 
 func TestMigrate_ChecksTheDiskFirst(t *testing.T) {
-	f, original := newOldFile(t, damageFixture), freeDisk
-	freeDisk = func(string) int64 { return int64(len(f.content)) }
-	defer func() { freeDisk = original }()
+	f, original := newOldFile(t, damageFixture), freeDiskBytes
+	freeDiskBytes = func(string) int64 { return int64(len(f.content)) }
+	defer func() { freeDiskBytes = original }()
 	if _, err := Open(f.path, manualFlush(t)); err == nil || !strings.Contains(err.Error(), "needs up to 2 MiB") {
 		t.Errorf("Open = %v, want an error that names the space", err)
 	}

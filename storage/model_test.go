@@ -44,7 +44,7 @@ func (m *model) expect(b Batch) Status {
 	}
 	if old, ok := resolved[b.Seq]; ok {
 		switch {
-		case b.Seq+recentRecords <= low:
+		case b.Seq+recentRecordsPerProducer <= low:
 			return TooOldToDeduplicate
 		case old.Hash != b.Hash:
 			return Conflict

@@ -23,8 +23,8 @@ func (db *DB) NodePatterns(ctx context.Context, syntax window.NodeSyntax, texts 
 	return syntax.Patterns(texts, func(id string) bool { return db.nodeExists(visibilityOf(ctx), id) })
 }
 
-// nodeExists reports whether a node exists. For a caller with a limited scope it must have
-// had values in that scope, or results would reveal the nodes of other metrics.
+// nodeExists reports whether a node exists. If the caller may see only some metrics, the node must
+// have had values in one of them. Otherwise results would reveal the nodes of other metrics.
 func (db *DB) nodeExists(visible visibility, id string) bool {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
@@ -215,7 +215,8 @@ func (k *nodeSetSnapshot) matchPattern(syntax window.NodeSyntax, text, pattern s
 		}
 		return m, nil
 	}
-	prefix := pattern[:strings.IndexAny(pattern, `*?[\`)] // rules out most ids faster than Match
+	// the literal prefix rules out most IDs faster than Match does
+	prefix := pattern[:strings.IndexAny(pattern, `*?[\`)]
 	var counted rows.NodeSet
 	for n := range k.nodeNumbers {
 		id := k.ids.id(n)

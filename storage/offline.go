@@ -38,19 +38,19 @@ func SetClusterID(path, id string) error {
 	}
 	err = fileops.Guard(func() error {
 		return g.Update(func(tx *bbolt.Tx) error {
-			b, err := readChecksummedValue(tx, rows.TableMeta, []byte(metaCluster))
+			b, err := readChecksummedValue(tx, rows.TableMeta, []byte(metaKeyCluster))
 			if err != nil {
 				return err
 			}
 			c, err := parseCluster(b)
 			if err != nil {
-				return newDamagedError(rows.TableMeta, metaCluster, err)
+				return newDamagedError(rows.TableMeta, metaKeyCluster, err)
 			}
 			if c.ID = id; c.check() != nil {
 				return c.check()
 			}
 			w := newRowWriter(tx)
-			w.Put(rows.TableMeta, []byte(metaCluster), c.append(nil))
+			w.Put(rows.TableMeta, []byte(metaKeyCluster), c.append(nil))
 			return w.Err
 		})
 	})

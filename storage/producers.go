@@ -16,11 +16,11 @@ const (
 	// WindowSize above the contiguous applied batches is rejected.
 	WindowSize = 64
 
-	// recentRecords is for how many of a producer's latest contiguous batches the hash and outcome
-	// are kept, so that a retry gets the same outcome. Older retries are rejected. Each further
-	// record would cost 12 bytes per producer and flush. Our clients have no more than this many
-	// batches in flight.
-	recentRecords = 8
+	// recentRecordsPerProducer is the number of a producer's latest contiguous batches whose hash
+	// and outcome are kept, so that a retry gets the same outcome. Older retries are rejected. Each
+	// further record would cost 12 bytes per producer and flush. Our clients have no more than this
+	// many batches in flight.
+	recentRecordsPerProducer = 8
 
 	// SeenHorizon is the maximum age of Batch.SeenMs for an unknown producer; an older batch is
 	// rejected as too old to deduplicate. A producer expires producerTTL after its last batch, so
@@ -44,26 +44,26 @@ type outOfOrderRecord struct {
 
 // producer is the deduplication window of one producer.
 type producer struct {
-	low              uint64 // all batches up to this sequence number have been applied
+	contiguousSeq    uint64 // all batches up to this sequence number have been applied
 	lastBatchClockMs int64  // log clock of the latest batch; see state.producerActivityMs
-	recentRecords    [recentRecords]batchRecord
-	outOfOrder       []outOfOrderRecord // applied batches above low+1, ascending
+	recentRecords    [recentRecordsPerProducer]batchRecord
+	outOfOrder       []outOfOrderRecord // applied batches above contiguousSeq+1, ascending
 }
 
-// recentBatches returns the records of the last sequence numbers up to low, ascending.
+// recentBatches returns the records of the last sequence numbers up to contiguousSeq, ascending.
 func (p *producer) recentBatches() []batchRecord {
-	return p.recentRecords[recentRecords-min(recentRecords, p.low):]
+	return p.recentRecords[recentRecordsPerProducer-min(recentRecordsPerProducer, p.contiguousSeq):]
 }
 
 // lookUpSeq looks up a sequence number. resolved reports whether it was applied, and known whether its
 // record is still kept.
 func (p *producer) lookUpSeq(seq uint64) (r batchRecord, resolved, known bool) {
-	if seq <= p.low {
-		back := p.low - seq
-		if back >= recentRecords {
+	if seq <= p.contiguousSeq {
+		back := p.contiguousSeq - seq
+		if back >= recentRecordsPerProducer {
 			return batchRecord{}, true, false
 		}
-		return p.recentRecords[recentRecords-1-back], true, true
+		return p.recentRecords[recentRecordsPerProducer-1-back], true, true
 	}
 	for _, a := range p.outOfOrder {
 		if a.seq == seq {
@@ -75,7 +75,7 @@ func (p *producer) lookUpSeq(seq uint64) (r batchRecord, resolved, known bool) {
 
 // recordApplied records that a new sequence number has been applied.
 func (p *producer) recordApplied(seq uint64, r batchRecord) {
-	if seq > p.low+1 {
+	if seq > p.contiguousSeq+1 {
 		at, _ := slices.BinarySearchFunc(p.outOfOrder, seq, func(a outOfOrderRecord, seq uint64) int {
 			if a.seq < seq {
 				return -1
@@ -86,7 +86,7 @@ func (p *producer) recordApplied(seq uint64, r batchRecord) {
 		return
 	}
 	p.advanceContiguousSeq(r)
-	for len(p.outOfOrder) > 0 && p.outOfOrder[0].seq == p.low+1 {
+	for len(p.outOfOrder) > 0 && p.outOfOrder[0].seq == p.contiguousSeq+1 {
 		p.advanceContiguousSeq(p.outOfOrder[0].batchRecord)
 		p.outOfOrder = p.outOfOrder[1:]
 	}
@@ -97,15 +97,15 @@ func (p *producer) recordApplied(seq uint64, r batchRecord) {
 
 func (p *producer) advanceContiguousSeq(r batchRecord) {
 	copy(p.recentRecords[:], p.recentRecords[1:])
-	p.recentRecords[recentRecords-1] = r
-	p.low++
+	p.recentRecords[recentRecordsPerProducer-1] = r
+	p.contiguousSeq++
 }
 
-// countMissingIn returns how many batches are applied in p but not in o, which is the same producer
-// in another table, or nil.
+// countMissingIn returns how many batches are applied in p but not in o. o is the same producer in
+// another deduplication table, or nil if that table lacks it.
 func (p *producer) countMissingIn(o *producer) (missing uint64) {
 	if o == nil {
-		return p.low + uint64(len(p.outOfOrder))
+		return p.contiguousSeq + uint64(len(p.outOfOrder))
 	}
 	unknown := func(seq uint64) uint64 {
 		if _, resolved, _ := o.lookUpSeq(seq); resolved {
@@ -113,11 +113,11 @@ func (p *producer) countMissingIn(o *producer) (missing uint64) {
 		}
 		return 1
 	}
-	for seq := o.low + 1; seq <= p.low && seq <= o.low+WindowSize; seq++ {
+	for seq := o.contiguousSeq + 1; seq <= p.contiguousSeq && seq <= o.contiguousSeq+WindowSize; seq++ {
 		missing += unknown(seq)
 	}
-	if p.low > o.low+WindowSize {
-		missing += p.low - o.low - WindowSize
+	if p.contiguousSeq > o.contiguousSeq+WindowSize {
+		missing += p.contiguousSeq - o.contiguousSeq - WindowSize
 	}
 	for _, a := range p.outOfOrder {
 		missing += unknown(a.seq)
@@ -126,16 +126,17 @@ func (p *producer) countMissingIn(o *producer) (missing uint64) {
 }
 
 func (p *producer) state() ProducerState {
-	s := ProducerState{Low: p.low, LastMs: p.lastBatchClockMs}
+	s := ProducerState{Low: p.contiguousSeq, LastMs: p.lastBatchClockMs}
 	for _, a := range p.outOfOrder {
 		s.Ahead, s.Hashes = append(s.Ahead, a.seq), append(s.Hashes, a.contentHash)
 	}
 	return s
 }
 
-// producers is the deduplication table. A DB has two copies: Apply uses the live one, and the flush
-// stores one that follows the frozen head. If the live one were stored, a replay would treat the
-// entries after the flushed index as duplicates and lose them.
+// producers is the deduplication table. A DB has two copies. Apply updates the live copy. The flush
+// updates and stores a second copy, which includes only the batches of the flushed heads. If the
+// live copy were stored, a replay would treat the entries after the flushed index as duplicates and
+// lose them.
 type producers map[ProducerID]*producer
 
 // isExpired reports whether the producer counts as unknown at a log clock. It depends only on the
@@ -168,7 +169,7 @@ func (t producers) classifyBatch(b *Batch, clockMs, cutoffMs int64) (Status, uin
 		return TooOldToDeduplicate, 0
 	case resolved:
 		return Duplicate, r.rejectedCount
-	case b.Seq-p.low > WindowSize:
+	case b.Seq-p.contiguousSeq > WindowSize:
 		return SeqWindow, 0
 	}
 	return Applied, b.Refused
@@ -177,24 +178,24 @@ func (t producers) classifyBatch(b *Batch, clockMs, cutoffMs int64) (Status, uin
 // appliedBatch records an applied batch, so that the flush can update the stored deduplication
 // table.
 type appliedBatch struct {
-	id                 ProducerID
+	producerID         ProducerID
 	seq                uint64
 	producerActivityMs int64
 	// expiryClockMs is the expiry clock when the batch was applied.
 	expiryClockMs int64
 	batchRecord
 
-	// onlyExpiresProducers marks a record without a batch: it removes the producers that have expired at
-	// expiryMs.
+	// onlyExpiresProducers marks a record without a batch: it removes the producers that have
+	// expired at expiryClockMs.
 	onlyExpiresProducers bool
 }
 
 // recordApplied records a batch for which classifyBatch returned Applied.
 func (t producers) recordApplied(s appliedBatch) {
-	p := t[s.id]
+	p := t[s.producerID]
 	if p == nil || p.isExpired(s.expiryClockMs) {
 		p = new(producer)
-		t[s.id] = p
+		t[s.producerID] = p
 	}
 	p.recordApplied(s.seq, s.batchRecord)
 	p.lastBatchClockMs = max(p.lastBatchClockMs, s.producerActivityMs)
@@ -230,21 +231,22 @@ func (t producers) append(b []byte, clockMs int64) []byte {
 	return t.appendByID(b, ids)
 }
 
-// appendByID is append for the given producers. It sorts ids.
+// appendByID encodes the producers with the given IDs, in the format of producers.append. It sorts
+// ids.
 func (t producers) appendByID(b []byte, ids []ProducerID) []byte {
 	slices.SortFunc(ids, func(a, b ProducerID) int { return bytes.Compare(a[:], b[:]) })
 	b = binary.AppendUvarint(b, uint64(len(ids)))
 	for _, id := range ids {
 		p := t[id]
 		b = append(b, id[:]...)
-		b = binary.AppendUvarint(b, p.low)
+		b = binary.AppendUvarint(b, p.contiguousSeq)
 		b = binary.AppendVarint(b, p.lastBatchClockMs)
 		b = binary.AppendUvarint(b, uint64(len(p.outOfOrder)))
 		for _, r := range p.recentBatches() {
 			b = r.append(b)
 		}
 		for _, a := range p.outOfOrder {
-			b = a.append(binary.AppendUvarint(b, a.seq-p.low-1))
+			b = a.append(binary.AppendUvarint(b, a.seq-p.contiguousSeq-1))
 		}
 	}
 	return b
@@ -259,7 +261,7 @@ func readBatchRecord(r *binread.Reader) batchRecord {
 	if r.Err != nil {
 		return batchRecord{}
 	}
-	return batchRecord{binary.LittleEndian.Uint64(hash), uint32(r.Number("refused", math.MaxUint32))}
+	return batchRecord{binary.LittleEndian.Uint64(hash), uint32(r.Number("rejected entries", math.MaxUint32))}
 }
 
 func parseProducers(b []byte) (producers, error) {
@@ -283,9 +285,9 @@ func parseProducers(b []byte) (producers, error) {
 }
 
 func readProducer(r *binread.Reader) *producer {
-	p := &producer{low: r.Uvarint("low"), lastBatchClockMs: r.Varint("last")}
-	ahead := r.Number("ahead", WindowSize-1)
-	if p.low == 0 && ahead == 0 {
+	p := &producer{contiguousSeq: r.Uvarint("contiguous sequence number"), lastBatchClockMs: r.Varint("time of the last batch")}
+	ahead := r.Number("out-of-order batches", WindowSize-1)
+	if p.contiguousSeq == 0 && ahead == 0 {
 		r.Fail("producer record has no batches")
 	}
 	recent := p.recentBatches()
@@ -294,13 +296,13 @@ func readProducer(r *binread.Reader) *producer {
 	}
 	above := uint64(0)
 	for range ahead {
-		gap := r.Number("number ahead", WindowSize-1)
+		gap := r.Number("out-of-order sequence number", WindowSize-1)
 		if gap <= above {
 			r.Fail("sequence numbers are not ascending")
 			return p
 		}
 		above = gap
-		p.outOfOrder = append(p.outOfOrder, outOfOrderRecord{p.low + 1 + gap, readBatchRecord(r)})
+		p.outOfOrder = append(p.outOfOrder, outOfOrderRecord{p.contiguousSeq + 1 + gap, readBatchRecord(r)})
 	}
 	return p
 }

@@ -34,7 +34,7 @@ type storedProducers struct {
 	rows           [][]ProducerID
 	rowByProducer  map[ProducerID]uint32
 	firstFreeRow   int             // all rows before this one are full
-	dirtyRows      map[uint32]bool // rows that the next write must store
+	dirtyRows      map[uint32]bool // numbers of the rows that the next write must store
 	storedRowCount int             // number of rows recorded in the file, or -1 if not yet recorded
 }
 
@@ -92,17 +92,17 @@ func (f *flusher) writeProducers() {
 	if f.isMaintenance {
 		return
 	}
-	t := f.db.durable.producers
+	t := f.db.fileCache.producers
 	for _, s := range f.frozenHead.appliedBatches {
 		if s.onlyExpiresProducers {
 			t.dropExpiredFromRows(s.expiryClockMs)
 			continue
 		}
 		t.recordApplied(s)
-		t.markDirty(s.id)
+		t.markDirty(s.producerID)
 	}
 	t.dropExpiredFromRows(f.frozenHead.stateAtFreeze.expiryClockMs)
-	t.write(f.w)
+	t.write(f.writer)
 }
 
 func readProducers(tx *bbolt.Tx) (*storedProducers, error) {

@@ -52,7 +52,7 @@ func (b *Books) Follow(e *Entry) []Status {
 	for i := range e.Batches {
 		x := &e.Batches[i]
 		if statuses[i], _ = b.producers.classifyBatch(x, s.expiryClockMs, s.dedupCutoffMs()); statuses[i] == Applied {
-			b.producers.recordApplied(appliedBatch{id: x.Producer, seq: x.Seq, producerActivityMs: s.producerActivityMs(x), expiryClockMs: s.expiryClockMs, batchRecord: batchRecord{x.Hash, x.Refused}})
+			b.producers.recordApplied(appliedBatch{producerID: x.Producer, seq: x.Seq, producerActivityMs: s.producerActivityMs(x), expiryClockMs: s.expiryClockMs, batchRecord: batchRecord{x.Hash, x.Refused}})
 		}
 	}
 	return statuses

@@ -22,7 +22,7 @@ func (db *DB) setQuarantineRules(l quarantineRuleList) {
 	db.currentHead.needsFlush = true
 }
 
-// applyQuarantine applies a KindQuarantine entry. It splits the head as a delete does, so that the
+// applyQuarantine applies a KindQuarantine entry. It starts a new segment of the head, so that the
 // flush moves only the values applied before the entry.
 func (db *DB) applyQuarantine(q *Quarantine, index uint64) *Removal {
 	result := db.alignDeleteSpan(&q.Deletion, false)

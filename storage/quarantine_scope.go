@@ -26,8 +26,9 @@ type ruleScopeResolver struct {
 // label.
 type ruleScope struct {
 	labels []window.Label
-	// ordinaryLabels and resource hold the unprefixed labels that some selected metric has as an ordinary
-	// label, and as a resource label.
+	// ordinaryLabels holds the names of the unprefixed labels that some selected metric has as an
+	// ordinary label. resourceLabels holds the names that some selected metric has as a resource
+	// label.
 	ordinaryLabels, resourceLabels map[string]bool
 }
 
@@ -64,14 +65,15 @@ func hasLabel(labels []window.Label, name string) bool {
 	return slices.ContainsFunc(labels, func(l window.Label) bool { return l.Name == name })
 }
 
-// mayOverlap reports whether two different texts can select the same metric at all.
-func (s *ruleScopeResolver) mayOverlap(a, b string) bool {
+// canShareMetrics reports whether two different metric texts can select the same metric at all.
+// They can from ClusterFormat2 on, if their names are equal.
+func (s *ruleScopeResolver) canShareMetrics(a, b string) bool {
 	return s != nil && window.Metric(a).Name() == window.Metric(b).Name()
 }
 
 // covers reports whether a selects every metric that b can ever select.
 func (s *ruleScopeResolver) covers(a, b string) bool {
-	if a == b || !s.mayOverlap(a, b) {
+	if a == b || !s.canShareMetrics(a, b) {
 		return a == b
 	}
 	// An empty value requires the label to be absent, which b guarantees only if it has the same
@@ -81,10 +83,10 @@ func (s *ruleScopeResolver) covers(a, b string) bool {
 	return parseSelector(window.Metric(a)).Match(window.Metric(b)) && !slices.ContainsFunc(window.Metric(a).Labels(), unstated)
 }
 
-// coversStoredMetrics is covers, assuming that labels of b which are stored only as resource labels will
-// stay resource labels.
+// coversStoredMetrics reports whether a selects every metric that b selects. It assumes that a
+// label of b that is stored only as a resource label will never appear as an ordinary label.
 func (s *ruleScopeResolver) coversStoredMetrics(a, b string) bool {
-	if covers := s.covers(a, b); covers || !s.mayOverlap(a, b) {
+	if covers := s.covers(a, b); covers || !s.canShareMetrics(a, b) {
 		return covers
 	}
 	sc := s.resolve(b)
@@ -100,7 +102,7 @@ func (s *ruleScopeResolver) coversStoredMetrics(a, b string) bool {
 
 // mayIntersect reports whether a and b may select the same metric.
 func (s *ruleScopeResolver) mayIntersect(a, b string) bool {
-	if a == b || !s.mayOverlap(a, b) {
+	if a == b || !s.canShareMetrics(a, b) {
 		return a == b
 	}
 	both := make(map[string]string) // labels that a metric selected by both must have
@@ -128,10 +130,10 @@ func (s *ruleScopeResolver) mayIntersect(a, b string) bool {
 type quarantineRouter struct {
 	rulesByMetricName map[string][]compiledRule // keyed by metric name without labels; each list is in log order
 
-	// rulesByMetric holds the results of rulesFor for metrics whose name has rules. It is valid only for
-	// format.
+	// rulesByMetric caches the results of rulesFor for metrics whose name has rules. The cache is
+	// valid only for the cluster format in cachedFormat.
 	rulesByMetric map[string]*metricQuarantineRules
-	format        ClusterFormat
+	cachedFormat  ClusterFormat
 }
 
 // metricQuarantineRules holds the active quarantine rules of one metric, and the name of the hidden metric
@@ -173,9 +175,9 @@ func (s *quarantineRouter) rulesFor(metric string, format ClusterFormat) *metric
 	if rules == nil {
 		return nil
 	}
-	if format != s.format {
+	if format != s.cachedFormat {
 		clear(s.rulesByMetric)
-		s.format = format
+		s.cachedFormat = format
 	}
 	w, ok := s.rulesByMetric[metric]
 	if ok {
@@ -190,7 +192,7 @@ func (s *quarantineRouter) rulesFor(metric string, format ClusterFormat) *metric
 		}
 		w.rules = append(w.rules, r)
 	}
-	s.rulesByMetric[strings.Clone(metric)] = w // the text may alias a log entry
+	s.rulesByMetric[strings.Clone(metric)] = w // copy the text, which may alias a log entry
 	return w
 }
 

@@ -22,13 +22,13 @@ func (db *DB) Query(ctx context.Context, q window.Query) (window.Answer, error) 
 	return db.runQuery(ctx, &queryExecution{query: q})
 }
 
-// runQuery opens a snapshot and evaluates the query of a new search.
+// runQuery opens a snapshot and evaluates the query of s, which must be unused.
 func (db *DB) runQuery(ctx context.Context, s *queryExecution) (window.Answer, error) {
 	if err := s.begin(ctx, db); err != nil {
 		return window.Answer{}, err
 	}
 	defer s.close()
-	s.readsFleetRows = s.matcher.All() && !s.query.ByNode && !s.query.Weighs() && s.acceptsAllNodes()
+	s.readsFleetRows = s.nodeMatcher.All() && !s.query.ByNode && !s.query.Weighs() && s.acceptsAllNodes()
 	s.maxRows = db.queryLimits.maxRows
 	if s.sketchesToRank != nil {
 		s.sketchesToRank.precision = s.cluster.Precision
@@ -43,7 +43,7 @@ func (db *DB) runQuery(ctx context.Context, s *queryExecution) (window.Answer, e
 func (s *queryExecution) begin(ctx context.Context, db *DB) error {
 	var err error
 	s.query = db.resolveNodePatterns(ctx, s.query)
-	if s.matcher, err = s.query.NodeMatcher(); err != nil {
+	if s.nodeMatcher, err = s.query.NodeMatcher(); err != nil {
 		return err
 	}
 	sel, err := window.ParseSelector(string(s.query.Metric))
@@ -58,9 +58,9 @@ func (s *queryExecution) begin(ctx context.Context, db *DB) error {
 		return err
 	}
 	s.ctx, s.coarseSpans = ctx, s.visibleState.coarseSpans.forName(sel.Name())
-	if ids, ok := s.matcher.Exact(); ok {
-		s.literalNodes = slices.DeleteFunc(s.lookUpNodes(ids), func(n uint32) bool { return !s.isSelected(n) })
-		s.literalNodeSet = newNodeSet(s.literalNodes)
+	if ids, ok := s.nodeMatcher.Exact(); ok {
+		s.explicitNodes = slices.DeleteFunc(s.lookUpNodes(ids), func(n uint32) bool { return !s.isNodeSelected(n) })
+		s.explicitNodeSet = newNodeSet(s.explicitNodes)
 	}
 	return nil
 }
@@ -106,7 +106,7 @@ func (s *queryExecution) run() error {
 			read.From = before.From
 		}
 	}
-	targets, err := s.chooseMetricsOrTotals(read, s.literalNodeSet)
+	targets, err := s.chooseMetricsOrTotals(read, s.explicitNodeSet)
 	if err != nil {
 		return err
 	}
@@ -194,23 +194,25 @@ func (s *queryExecution) buildResponse() window.Answer {
 	}
 }
 
-// resultGroup holds the metrics that are merged into one labelled result.
+// resultGroup holds the metrics that share the values of the query's GroupBy labels, and so are
+// merged together.
 type resultGroup struct {
 	labels        []window.Label // empty if the query has no GroupBy
 	targets       []*queryTarget // sorted by metric number
-	nodes         []uint32       // selected nodes, ascending; empty if fleet rows are read
+	nodes         []uint32       // numbers of the selected nodes, ascending; empty if fleet rows are read
 	pointsPerNode int            // results per node; set only for streamed queries
 }
 
-// chooseMetricsOrTotals returns totals that cover the query in a span, or else the selected metrics that
-// may have values there. If nodes is not nil, it skips metrics that have none of them.
+// chooseMetricsOrTotals returns the totals that can serve the query in a span, or else the selected
+// metrics that may have values there. If nodes is not nil, it skips metrics that have none of those
+// nodes.
 func (s *queryExecution) chooseMetricsOrTotals(span window.Span, nodes *rows.NodeSet) ([]*queryTarget, error) {
 	if totals, ok, err := s.totalsForSpan(span); ok || err != nil {
 		return totals, err
 	}
 	metrics := s.matchingMetricsIn(span, nodes)
 	if most := s.db.queryLimits.maxLabelSets; len(metrics) > most {
-		return nil, tooManyLabelSetsError(s.selection.sel, len(metrics), most)
+		return nil, tooManyLabelSetsError(s.selection.selector, len(metrics), most)
 	}
 	targets := make([]*queryTarget, 0, len(metrics))
 	for _, m := range metrics {
@@ -221,7 +223,7 @@ func (s *queryExecution) chooseMetricsOrTotals(span window.Span, nodes *rows.Nod
 		if err != nil {
 			return nil, err
 		}
-		if t.hasValues() { // otherwise the metric was deleted, or is newer than the snapshot
+		if t.hasValues() { // a metric without values was deleted, or is newer than the snapshot
 			targets = append(targets, t)
 		}
 	}
@@ -273,7 +275,7 @@ func labelValuesKey(labels []window.Label) string {
 
 // evaluateAllNodesMerged computes results for all selected nodes merged together.
 func (s *queryExecution) evaluateAllNodesMerged() error {
-	m := s.newMerger()
+	m := s.newResultMerger()
 	defer m.close()
 	s.nodeSet.Reset()
 	before, wantCompleteness := s.query.WindowBefore(s.alignedWindow)
@@ -283,11 +285,11 @@ func (s *queryExecution) evaluateAllNodesMerged() error {
 		if len(m.rows) < s.db.queryBatching.maxRowsPerResult {
 			return nil
 		}
-		return m.flush(all)
+		return m.drainBuffer(all)
 	}
 	var err error
 	if s.readsFleetRows {
-		err = s.eachPoint(func(src bucketRows) error { return s.gatherFleetRows(src, add) }, m.newResultCollector(all))
+		err = s.eachPoint(func(src bucketRows) error { return s.bufferFleetRows(src, add) }, m.newResultCollector(all))
 	} else {
 		nodes := s.newNodeRowReader(s.currentGroup.nodes, func(_ int, g bufferedRow) error {
 			s.nodeSet.Add(g.node)
@@ -308,20 +310,20 @@ func (s *queryExecution) evaluateAllNodesMerged() error {
 		})
 	}
 	if len(m.sliceAndWindowEnds) > 0 {
-		return m.flush(all)
+		return m.drainBuffer(all)
 	}
 	return m.finishReadyResults()
 }
 
-// gatherFleetRows passes a bucket's stored fleet row and its head deltas to add.
-func (s *queryExecution) gatherFleetRows(src bucketRows, add func(bufferedRow) error) error {
+// bufferFleetRows passes a bucket's stored fleet row and its head deltas to add.
+func (s *queryExecution) bufferFleetRows(src bucketRows, add func(bufferedRow) error) error {
 	s.rowsMerged++
-	g := bufferedRow{metric: s.metric, Bucket: src.Bucket, node: allNodes}
-	if src.row.Sketch != nil {
-		if err := s.nodeSet.Union(src.row.Set, s.nodes.len()); err != nil {
+	g := bufferedRow{metric: s.metric, Bucket: src.Bucket, node: fleetRowNodeNumber}
+	if src.fleetRow.Sketch != nil {
+		if err := s.nodeSet.Union(src.fleetRow.Set, s.nodes.len()); err != nil {
 			return s.rowError(s.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
 		}
-		g.sketch = src.row.Sketch
+		g.sketch = src.fleetRow.Sketch
 		if err := add(g); err != nil {
 			return err
 		}
@@ -334,7 +336,7 @@ func (s *queryExecution) gatherFleetRows(src bucketRows, add func(bufferedRow) e
 			return s.rowError(s.metric, "head", window.AllNodes, g.Bucket, err)
 		}
 		if merged.deltaCount > 0 {
-			g.node, g.sketch = allNodes, merged.sketch
+			g.node, g.sketch = fleetRowNodeNumber, merged.sketch
 			if err := add(g); err != nil {
 				return err
 			}
@@ -368,8 +370,8 @@ func (s *queryExecution) mergeHeadBucket(c bucketView) (mergedDeltas, error) {
 
 // queryLimits bound the cost of one query. Tests make them small.
 type queryLimits struct {
-	// maxLabelSets bounds the memory: each metric that is read holds its counters and a
-	// cursor, about 1 KiB.
+	// maxLabelSets limits the metrics that a query reads, and so its memory. Each metric needs
+	// about 1 KiB for its counters and a cursor.
 	maxLabelSets int
 
 	// maxRows bounds the work, at a microsecond or two for each row.

@@ -18,20 +18,20 @@ type WindowsQuery struct {
 	Node   func(id string) bool
 	// Windows should be ascending. They may overlap, repeat and split buckets.
 	Windows []window.Span
-	// GroupKey, unless nil, merges the groups of Query.GroupBy for which it returns the same
-	// key. The results have the labels of any one of these.
+	// GroupKey, if not nil, merges the groups of Query.GroupBy for which it returns the same key. A
+	// merged result has the labels of any one of those groups.
 	GroupKey func([]window.Label) string
-	// Query has the grouping and the estimates that each result needs, and may name nodes,
-	// which is faster than Node. Its metric, span, step and range are ignored. If it requests
-	// no estimate, only the headers of sketches are read, and results have only labels, node,
+	// Query gives the grouping and the estimates of each result. It may also list nodes, which is
+	// faster than the Node predicate. Its metric, span, step and range are ignored. If it requests
+	// no estimates, only the headers of sketches are read, and results have only labels, node,
 	// span, count and nodes.
 	Query window.Query
 }
 
 // StoredWindow describes how a requested window maps to the retained buckets.
 type StoredWindow struct {
-	// Outer is the window widened to whole buckets, without the time that has expired. It is
-	// the span of the window's results. It is the zero Span if nothing is left.
+	// Outer is the window widened to whole buckets, without the time that has expired. It is the
+	// span of the window's results. It is the zero Span if the whole window has expired.
 	Outer window.Span
 	// Inner is the whole buckets within the window, or the zero Span if there are none.
 	Inner window.Span
@@ -39,16 +39,16 @@ type StoredWindow struct {
 	Expired bool
 }
 
-// WindowsPart is one part of a QueryWindows response. It has all results of its groups and
-// nodes. Completeness is known only for a single window without grouping, and has only the
-// numbers and names of nodes.
+// WindowsPart is one part of a QueryWindows response. The results of one group and node are never
+// split across parts. Completeness is set only for a single window without grouping, and has only
+// the numbers and names of nodes.
 type WindowsPart struct {
 	window.Answer
-	// Windows corresponds to the windows of the query, and is the same in all parts.
+	// Windows has one element per window of the query, and is the same in all parts.
 	Windows []StoredWindow
 }
 
-// windowsQueryState holds the state of a search that is specific to QueryWindows.
+// windowsQueryState holds the state of a query execution that is specific to QueryWindows.
 type windowsQueryState struct {
 	WindowsQuery
 	storedWindows []StoredWindow
@@ -81,7 +81,7 @@ func (db *DB) QueryWindows(ctx context.Context, q WindowsQuery, onPart func(Wind
 		s.query.Quantiles = nil // remove the default median that Check added
 	}
 	if slices.ContainsFunc(q.Windows, func(w window.Span) bool { return w != q.Windows[0] }) {
-		// any non-zero values select the evaluation by windows
+		// A non-zero step and range make the query evaluate each window; their values are not used.
 		s.query.Step, s.query.Range = base.Duration(), base.Duration()
 	}
 	a, err := db.runQuery(ctx, s)
@@ -94,7 +94,7 @@ func (db *DB) QueryWindows(ctx context.Context, q WindowsQuery, onPart func(Wind
 // resolveWindows maps the requested windows to buckets.
 func (s *queryExecution) resolveWindows() {
 	x, resolution, oldest := s.windowsQuery, s.newTierResolver(), s.visibleState.oldestRetainedTime(s.readsFleetRows)
-	expired := s.query.Span.From < oldest && len(s.matchingMetricsIn(window.Span{From: s.query.Span.From, To: oldest}, s.literalNodeSet)) > 0
+	expired := s.query.Span.From < oldest && len(s.matchingMetricsIn(window.Span{From: s.query.Span.From, To: oldest}, s.explicitNodeSet)) > 0
 	x.storedWindows = make([]StoredWindow, len(x.Windows))
 	for i, w := range x.Windows {
 		stored := &x.storedWindows[i]
@@ -105,7 +105,8 @@ func (s *queryExecution) resolveWindows() {
 	}
 }
 
-// outerWindows returns the spans of the results.
+// outerWindows returns the spans of the results: the requested windows, widened to whole buckets,
+// without expired windows and adjacent duplicates.
 func (x *windowsQueryState) outerWindows() []window.Span {
 	list := make([]window.Span, 0, len(x.storedWindows))
 	for _, w := range x.storedWindows {
@@ -116,7 +117,8 @@ func (x *windowsQueryState) outerWindows() []window.Span {
 	return slices.Compact(list)
 }
 
-// groupKey calls GroupKey, so that a panic in it is not mistaken for file corruption.
+// groupKey calls GroupKey in such a way that a panic in the callback is not mistaken for file
+// corruption.
 func (x *windowsQueryState) groupKey(labels []window.Label) (key string) {
 	_ = fileops.Unguarded(func() error { // the callback always returns nil
 		key = x.GroupKey(labels)
@@ -156,7 +158,7 @@ func (s *queryExecution) acceptsAllNodes() bool {
 	s.db.mu.RUnlock()
 	var rejected rows.NodeSet
 	for _, n := range nodes.AppendTo(nil) {
-		if !s.isSelected(n) {
+		if !s.isNodeSelected(n) {
 			rejected.Add(n)
 		}
 	}

@@ -41,7 +41,7 @@ func sameWindows(t fataler, db *DB, q window.Query) {
 		}
 		return a
 	}
-	x := WindowsQuery{Name: sel.Name(), Labels: (&metricSelection{sel: sel}).conditions(), Query: q}
+	x := WindowsQuery{Name: sel.Name(), Labels: (&metricSelection{selector: sel}).conditions(), Query: q}
 	for _, shift := range []int64{-700, 0, 0, 3, 45} {
 		x.Windows = append(x.Windows, window.Span{From: q.Span.From + shift, To: q.Span.To + shift})
 	}

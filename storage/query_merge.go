@@ -20,8 +20,8 @@ type queryBatching struct {
 	// memory.
 	maxBufferedRows int
 
-	// maxRowsPerResult is how many rows of a single result are buffered before they are merged. It gives
-	// every core enough work.
+	// maxRowsPerResult is how many rows are buffered before they are merged when all nodes go into
+	// one result. The value is large enough to give every core work.
 	maxRowsPerResult int
 
 	// bytesPerWorker is the minimum size of rows per merging goroutine. With less, moving the rows
@@ -36,7 +36,8 @@ type queryBatching struct {
 	// has more. One more part may be waiting for the consumer; each takes 4 MiB.
 	maxEstimatesPerPart int
 
-	// maxSlicesPerWindow bounds the time slices of one window; see maxWindowSlices.
+	// maxSlicesPerWindow limits the number of time slices into which one window is split; see
+	// windowPass and maxWindowSlices.
 	maxSlicesPerWindow int
 }
 
@@ -47,33 +48,35 @@ type bufferedRow struct {
 	sketch []byte
 	metric *metric
 	window.Bucket
-	node            uint32 // node number, or allNodes for a fleet row
+	node            uint32 // node number, or fleetRowNodeNumber for a fleet row
 	fromHead        bool   // the sketch is from the head, not the file
 	nextRowOfResult int32  // index of the next row of the same result, or -1
 }
 
 // pendingResult holds the rows of one result that are not merged yet.
 type pendingResult struct {
-	node      string
+	nodeID    string
 	span      window.Span
 	nodeCount int
 	rowList
 	partialMerge *sketch.Sketch // merge of the earlier rows, or nil
 
 	// These fields are used only for overlapping windows; see mergeWindows.
-	rowsByTimeSlice []rowList // rows of each time slice in resultMerger.sliceAndWindowEnds
-	window          *slidingWindow
+	rowsByTimeSlice []rowList // the rows of each buffered time slice
+	slidingWindow   *slidingWindow
 }
 
 // rowList is a linked list of elements of resultMerger.rows.
 type rowList struct {
 	first, last int32 // indexes in resultMerger.rows; -1 if the list is empty
-	size        int
+	rowCount    int
 }
 
-var noRows = rowList{first: -1, last: -1}
+var emptyRowList = rowList{first: -1, last: -1}
 
-func newPendingResult(node string) pendingResult { return pendingResult{node: node, rowList: noRows} }
+func newPendingResult(node string) pendingResult {
+	return pendingResult{nodeID: node, rowList: emptyRowList}
+}
 
 func (p *pendingResult) empty() bool { return p.first < 0 && p.partialMerge == nil }
 
@@ -81,24 +84,26 @@ func (p *pendingResult) empty() bool { return p.first < 0 && p.partialMerge == n
 // there are enough rows.
 type resultMerger struct {
 	*queryExecution
-	rows               []bufferedRow
-	readyResults       []pendingResult // results that have all their rows
-	workers            []mergeWorker
-	onMerged           func(*sketch.Accumulator) error // if set, called with the merged sketch of each result
-	sliceAndWindowEnds []sliceOrWindowEnd              // slice and window ends since the last merge, for overlapping windows
+	rows         []bufferedRow
+	readyResults []pendingResult // results that have all their rows
+	workers      []mergeWorker
+	// if set, this callback receives the merged sketch of each result
+	onMerged func(*sketch.Accumulator) error
+	// for overlapping windows: the boundaries that the scan has passed since the last merge
+	sliceAndWindowEnds []sliceOrWindowEnd
 
-	rowsAdded, addedBytes int // totals over all rows added so far
+	rowsAdded, addedBytes int // number and size of all rows added so far
 }
 
 // mergeWorker holds the state of one merging goroutine.
 type mergeWorker struct {
 	acc                  *sketch.Accumulator
-	backStackAccumulator *sketch.Accumulator // back stack of a slidingWindow; nil until needed
+	backStackAccumulator *sketch.Accumulator // merge of the newer slices of a slidingWindow; nil until needed
 	zeroValueSketch      *sketch.Sketch      // scratch sketch for mergeCountOnly; nil until needed
-	rowsMerged           int                 // rows merged; paces the checks of the context
+	rowsMerged           int                 // used to check the context periodically
 }
 
-func (s *queryExecution) newMerger() *resultMerger { return &resultMerger{queryExecution: s} }
+func (s *queryExecution) newResultMerger() *resultMerger { return &resultMerger{queryExecution: s} }
 
 // close returns the workers' accumulators to the pool.
 func (m *resultMerger) close() {
@@ -122,11 +127,12 @@ func (m *resultMerger) add(p *pendingResult, g bufferedRow) {
 		m.rows[p.last].nextRowOfResult = at
 	}
 	p.last = at
-	p.size++
+	p.rowCount++
 }
 
-// merge merges the rows and the partial sketch of p into the worker's accumulator, and empties p.
-func (m *resultMerger) merge(t *mergeWorker, p *pendingResult) error {
+// mergePending merges the buffered rows and the partial merge of p into the worker's accumulator,
+// and empties p.
+func (m *resultMerger) mergePending(t *mergeWorker, p *pendingResult) error {
 	if p.partialMerge != nil {
 		t.acc.Merge(p.partialMerge)
 		p.partialMerge = nil
@@ -136,11 +142,12 @@ func (m *resultMerger) merge(t *mergeWorker, p *pendingResult) error {
 			return err
 		}
 	}
-	p.rowList = noRows
+	p.rowList = emptyRowList
 	return nil
 }
 
-// mergeCountOnly merges as many zeros as an encoded sketch has values, without decoding its bins.
+// mergeCountOnly adds as many zeros to the accumulator as an encoded sketch has values. This gives
+// the right count without decoding the bins.
 func (t *mergeWorker) mergeCountOnly(encoded []byte, precision int) error {
 	count, err := sketch.CompactCount(encoded)
 	if err != nil {
@@ -164,7 +171,7 @@ func (m *resultMerger) mergeRow(t *mergeWorker, g *bufferedRow) error {
 	}
 	if err != nil {
 		table, node := rows.NodeTable(g.Width), window.AllNodes
-		if g.node == allNodes {
+		if g.node == fleetRowNodeNumber {
 			table = rows.FleetTable(g.Width)
 		} else {
 			node = m.nodes.id(g.node)
@@ -180,21 +187,21 @@ func (m *resultMerger) mergeRow(t *mergeWorker, g *bufferedRow) error {
 	return nil
 }
 
-// finishAndCallOnMerged is finish for at most one ready result. It calls fn with the merged sketch, which
-// is empty if no result is ready.
+// finishAndCallOnMerged merges the ready result, of which there is at most one, and appends it to
+// m.results. It calls fn with the merged sketch, which is empty if no result is ready.
 func (m *resultMerger) finishAndCallOnMerged(fn func(*sketch.Accumulator) error) error {
 	m.onMerged = fn
 	if len(m.readyResults) == 0 {
-		m.readyResults = append(m.readyResults, pendingResult{rowList: noRows})
+		m.readyResults = append(m.readyResults, pendingResult{rowList: emptyRowList})
 	}
 	return m.finishReadyResults()
 }
 
-// finishReadyResults merges the ready pending results and appends them to m.results.
+// finishReadyResults merges the results that have all their rows, and appends them to m.results.
 func (m *resultMerger) finishReadyResults() error {
 	size := 0
 	for i := range m.readyResults {
-		size += m.readyResults[i].size
+		size += m.readyResults[i].rowCount
 	}
 	first := len(m.results)
 	if (first+len(m.readyResults))*m.query.Estimates() > maxEstimates {
@@ -224,7 +231,7 @@ func (m *resultMerger) fillResult(r *window.Result, acc *sketch.Accumulator, p *
 		}
 	}
 	*r = m.buildResult(acc, p)
-	return m.sketchesToRank.collect(p.node, acc)
+	return m.sketchesToRank.collect(p.nodeID, acc)
 }
 
 // dropEmptyResults removes the results without values from m.results[first:].
@@ -236,13 +243,13 @@ func (m *resultMerger) dropEmptyResults(first int) {
 	m.results = m.results[:first+len(fresh)]
 }
 
-// mergeReadyResults merges the ready pending results, which have size rows in all. It calls done with the
-// worker that holds the merge of result i. The results are divided among the cores; if there are
-// too few, the rows of each result are divided instead.
+// mergeReadyResults merges the results in m.readyResults, which have size rows in all. For each
+// result i, it calls done with the worker that holds the merge. The results are divided among the
+// cores; if there are too few, the rows of each result are divided instead.
 func (m *resultMerger) mergeReadyResults(size int, done func(t *mergeWorker, i int) error) error {
 	if len(m.readyResults) >= m.workersFor(size) {
 		return m.parallelFor(len(m.readyResults), size, func(t *mergeWorker, i int) error {
-			if err := m.merge(t, &m.readyResults[i]); err != nil {
+			if err := m.mergePending(t, &m.readyResults[i]); err != nil {
 				return err
 			}
 			return done(t, i)
@@ -259,9 +266,9 @@ func (m *resultMerger) mergeReadyResults(size int, done func(t *mergeWorker, i i
 	return nil
 }
 
-// flush finishes the ready results, and merges the rows of the unfinished ones into their partial
-// sketches. That empties the row buffer.
-func (m *resultMerger) flush(pending []pendingResult) error {
+// drainBuffer empties the row buffer. It finishes the results that have all their rows, and merges
+// the rows of the other results into their partial sketches.
+func (m *resultMerger) drainBuffer(pending []pendingResult) error {
 	if err := m.finishReadyResults(); err != nil {
 		return err
 	}
@@ -280,14 +287,14 @@ func (m *resultMerger) mergeUnfinishedResults(pending []pendingResult) error {
 	}
 	size := 0
 	for i := range pending {
-		size += pending[i].size
+		size += pending[i].rowCount
 	}
 	return m.parallelFor(len(pending), size, func(t *mergeWorker, i int) error {
 		p := &pending[i]
-		if p.size == 0 {
+		if p.rowCount == 0 {
 			return nil
 		}
-		if err := m.merge(t, p); err != nil {
+		if err := m.mergePending(t, p); err != nil {
 			return err
 		}
 		p.partialMerge = t.acc.Sketch()
@@ -298,7 +305,7 @@ func (m *resultMerger) mergeUnfinishedResults(pending []pendingResult) error {
 
 // mergeSingleUnfinishedResult merges the rows of one result, which may be many, into its partial sketch.
 func (m *resultMerger) mergeSingleUnfinishedResult(p *pendingResult) error {
-	if p.size == 0 {
+	if p.rowCount == 0 {
 		return nil
 	}
 	if err := m.mergeInParallel(p); err != nil {
@@ -312,28 +319,28 @@ func (m *resultMerger) mergeSingleUnfinishedResult(p *pendingResult) error {
 // mergeInParallel divides the rows of one pending result among the workers, leaves the merge in the
 // first worker's accumulator, and empties p.
 func (m *resultMerger) mergeInParallel(p *pendingResult) error {
-	shares := make([]pendingResult, m.workersFor(p.size))
+	shares := make([]pendingResult, m.workersFor(p.rowCount))
 	for i := range shares {
-		shares[i].rowList = noRows
+		shares[i].rowList = emptyRowList
 	}
 	for at, i := p.first, 0; at >= 0; i++ {
 		next := m.rows[at].nextRowOfResult
 		s := &shares[i%len(shares)]
-		if s.size == 0 {
+		if s.rowCount == 0 {
 			s.first = at
 		} else {
 			m.rows[s.last].nextRowOfResult = at
 		}
-		s.last, s.size = at, s.size+1
+		s.last, s.rowCount = at, s.rowCount+1
 		m.rows[at].nextRowOfResult = -1
 		at = next
 	}
 	shares[0].partialMerge = p.partialMerge
-	err := m.parallelFor(len(shares), p.size, func(t *mergeWorker, i int) error { return m.merge(t, &shares[i]) })
+	err := m.parallelFor(len(shares), p.rowCount, func(t *mergeWorker, i int) error { return m.mergePending(t, &shares[i]) })
 	if err != nil {
 		return err
 	}
-	p.rowList, p.partialMerge = noRows, nil
+	p.rowList, p.partialMerge = emptyRowList, nil
 	for i := 1; i < len(m.workers); i++ {
 		if other := m.workers[i].acc; other.Count() > 0 {
 			m.workers[0].acc.Merge(other.Sketch())
@@ -373,7 +380,8 @@ func (m *resultMerger) parallelFor(n, rows int, fn func(t *mergeWorker, i int) e
 	for w := 1; w < workers; w++ {
 		wg.Go(func() { errs[w] = fileops.Guard(func() error { return work(&m.workers[w]) }) })
 	}
-	// Recover from a panic here too, so that the other goroutines are always awaited.
+	// The calling goroutine also recovers from panics, so that it always waits for the other
+	// goroutines.
 	errs[0] = fileops.Guard(func() error { return work(&m.workers[0]) })
 	wg.Wait()
 	for _, err := range errs {

@@ -13,31 +13,32 @@ import (
 // metricSelection is a selector resolved against the catalogue.
 //
 // The catalogue keeps changing while a snapshot is read, but it only grows: metrics are appended,
-// and extents and node sets are extended. A selection made later therefore includes every metric
-// with values in the snapshot.
+// and their time bounds and node sets are extended. A selection made after the snapshot was taken
+// therefore includes every metric with values in it.
 type metricSelection struct {
-	sel               window.Selector
-	extraConditions   []LabelCondition // further conditions; only allowed if sel is open
+	selector          window.Selector
+	extraConditions   []LabelCondition // conditions in addition to the selector's; they require allowsExtraLabels
 	quarantinePrefix  string           // rows.ShadowMark to select quarantined values, otherwise empty
 	allowsExtraLabels bool             // the selector also matches metrics with further ordinary labels
 	visible           visibility
 
 	family *metricFamily // nil for an unknown name
-	// candidates lists the metrics on which the result depends, sorted by number. For an open
-	// selector these are all metrics of its name, because an empty result is an error only if none
-	// of them has values.
+	// candidates lists the metrics on which the result depends, sorted by number. If
+	// allowsExtraLabels is set, these are all metrics of the name, because an empty result is an
+	// error only if none of them has values.
 	candidates []*metric
 	// usesLabelIndex is true if the candidates are matched with the label index instead of one by one.
 	usesLabelIndex bool
 	filters        []labelFilter
 }
 
-// openSelectorView opens a snapshot for the metrics of a selector, or for their quarantined values if
-// shadows is set. It returns window.ErrUnknownMetric if the caller can see no candidate.
-func (db *DB) openSelectorView(ctx context.Context, sel window.Selector, shadows bool, extra ...LabelCondition) (*view, error) {
+// openSelectorView opens a snapshot for the metrics of a selector, or for their quarantined values
+// if quarantined is set. It returns window.ErrUnknownMetric if the caller can see no candidate
+// metric.
+func (db *DB) openSelectorView(ctx context.Context, sel window.Selector, quarantined bool, extra ...LabelCondition) (*view, error) {
 	_, closed := sel.Metric()
-	c := &metricSelection{sel: sel, extraConditions: extra, allowsExtraLabels: !closed, visible: visibilityOf(ctx)}
-	if shadows {
+	c := &metricSelection{selector: sel, extraConditions: extra, allowsExtraLabels: !closed, visible: visibilityOf(ctx)}
+	if quarantined {
 		c.quarantinePrefix = rows.ShadowMark
 	}
 	v, err := db.openView(ctx, c)
@@ -56,9 +57,9 @@ func (db *DB) openSelectorView(ctx context.Context, sel window.Selector, shadows
 
 // findCandidates sets c.candidates from the catalogue. DB.mu is held.
 func (c *metricSelection) findCandidates(names *catalogue) {
-	name := c.quarantinePrefix + c.sel.Name()
+	name := c.quarantinePrefix + c.selector.Name()
 	c.family = names.familiesByName[name]
-	if text, closed := c.sel.Metric(); closed {
+	if text, closed := c.selector.Metric(); closed {
 		c.candidates = names.resourceVariants(c.quarantinePrefix, text)
 		return
 	}
@@ -69,12 +70,12 @@ func (c *metricSelection) findCandidates(names *catalogue) {
 // checkVisible returns window.ErrUnknownMetric if no candidate is in the caller's scope.
 func (v *view) checkVisible() error {
 	c := v.selection
-	sel, shadows := c.sel, c.quarantinePrefix != ""
+	sel, quarantined := c.selector, c.quarantinePrefix != ""
 	switch {
 	case slices.ContainsFunc(c.candidates, c.visible.includes):
 		return nil
 	case c.allowsExtraLabels:
-		return unknownMetricError(sel.Name(), shadows)
+		return unknownMetricError(sel.Name(), quarantined)
 	}
 	v.db.mu.RLock()
 	var named []*metric // metrics of this name that have had values
@@ -84,25 +85,25 @@ func (v *view) checkVisible() error {
 		}
 	}
 	v.db.mu.RUnlock()
-	if !shadows && sel.String() == sel.Name() && slices.ContainsFunc(named, c.visible.includes) {
+	if !quarantined && sel.String() == sel.Name() && slices.ContainsFunc(named, c.visible.includes) {
 		return fmt.Errorf(`%q exists only with labels; query "%s{*}" to select all of them: %w`, sel, sel, window.ErrUnknownMetric)
 	}
-	return unknownMetricError(sel.String(), shadows)
+	return unknownMetricError(sel.String(), quarantined)
 }
 
 // unknownMetricError returns the error for a metric without values, or without quarantined values
-// if shadows is set.
-func unknownMetricError(name string, shadows bool) error {
-	if shadows {
+// if quarantined is set.
+func unknownMetricError(name string, quarantined bool) error {
+	if quarantined {
 		return fmt.Errorf("nothing of %q is quarantined: %w", name, window.ErrUnknownMetric)
 	}
 	return fmt.Errorf("%q: %w", name, window.ErrUnknownMetric)
 }
 
-// conditions returns all conditions of an open selection.
+// conditions returns the label conditions of the selector together with c.extraConditions.
 func (c *metricSelection) conditions() []LabelCondition {
 	all := slices.Clone(c.extraConditions)
-	for _, condition := range c.sel.Conditions() {
+	for _, condition := range c.selector.Conditions() {
 		all = append(all, condition)
 	}
 	return all
@@ -110,7 +111,7 @@ func (c *metricSelection) conditions() []LabelCondition {
 
 // matches evaluates the conditions for one metric.
 func (c *metricSelection) matches(m *metric) bool {
-	return c.sel.Match(m.nameWithLabels()) && (len(c.extraConditions) == 0 || meetsAllConditions(m.nameWithLabels(), c.extraConditions))
+	return c.selector.Match(m.nameWithLabels()) && (len(c.extraConditions) == 0 || meetsAllConditions(m.nameWithLabels(), c.extraConditions))
 }
 
 // dependsOnMetric reports whether the result depends on a metric.
@@ -119,8 +120,8 @@ func (c *metricSelection) dependsOnMetric(number uint32) bool {
 	return ok
 }
 
-// matchingMetrics returns, by number, the metrics that the selector matches and that are in the
-// caller's scope. The caller owns the slice.
+// matchingMetrics returns the metrics that the selector matches and that the caller may see, sorted
+// by number. The caller owns the slice.
 func (v *view) matchingMetrics() []*metric {
 	c := v.selection
 	var found []*metric
@@ -140,8 +141,8 @@ func (v *view) matchingMetrics() []*metric {
 	return slices.DeleteFunc(found, func(m *metric) bool { return !c.visible.includes(m) })
 }
 
-// matchingMetricsIn returns the matching metrics that may have values in a span. If nodes is not nil, it
-// skips metrics that have none of them.
+// matchingMetricsIn returns the matching metrics that may have values in a span. If nodes is not
+// nil, it skips metrics that have none of those nodes.
 func (v *view) matchingMetricsIn(span window.Span, nodes *rows.NodeSet) []*metric {
 	found := v.matchingMetrics()
 	v.db.mu.RLock()
@@ -151,7 +152,8 @@ func (v *view) matchingMetricsIn(span window.Span, nodes *rows.NodeSet) []*metri
 	})
 }
 
-// unionOfCoarsenedSpans returns the union of the coarsened spans of all selected metrics.
+// unionOfCoarsenedSpans returns the spans in which a delete or quarantine has reduced the
+// resolution of any selected metric.
 func (s *queryExecution) unionOfCoarsenedSpans() (spans []rows.Coarsened, err error) {
 	c := s.selection
 	s.db.mu.RLock()
@@ -178,7 +180,8 @@ func (s *queryExecution) unionOfCoarsenedSpans() (spans []rows.Coarsened, err er
 // checkMetricKnown returns window.ErrUnknownMetric when no candidate has a value, at any time.
 func (s *queryExecution) checkMetricKnown() error {
 	c := s.selection
-	for _, m := range slices.Backward(c.candidates) { // the newest are the least likely to be deleted
+	// try the newest metrics first: they are the least likely to be deleted
+	for _, m := range slices.Backward(c.candidates) {
 		if err := s.countRowAgainstLimit(); err != nil {
 			return err
 		}
@@ -190,9 +193,9 @@ func (s *queryExecution) checkMetricKnown() error {
 		}
 	}
 	if s.countQuarantines(allTime) > 0 {
-		return fmt.Errorf("%q: all of its values are quarantined: %w", c.sel, window.ErrUnknownMetric)
+		return fmt.Errorf("%q: all of its values are quarantined: %w", c.selector, window.ErrUnknownMetric)
 	}
-	return unknownMetricError(c.sel.String(), s.query.Quarantined)
+	return unknownMetricError(c.selector.String(), s.query.Quarantined)
 }
 
 // retainedSpan returns the span for which some tier retains fleet rows, or node rows if fleet is

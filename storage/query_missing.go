@@ -12,11 +12,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// maxSampledMissing is how many missing nodes have their values in the previous window counted. A
-// larger sample improves the estimate, and costs half a microsecond per node and row.
-const maxSampledMissing = 256
+// maxSampledMissingNodes limits the sample of missing nodes whose values in the previous window are
+// counted. A larger sample improves the estimate, and costs half a microsecond per node and row.
+const maxSampledMissingNodes = 256
 
-// forSpan returns a search of the same snapshot and group over another span.
+// forSpan returns a new execution that reads the same snapshot and group of metrics over another
+// span. If fleet is true it reads fleet rows, and otherwise node rows.
 func (s *queryExecution) forSpan(span window.Span, fleet bool) *queryExecution {
 	o := &queryExecution{view: s.view, ctx: s.ctx, query: s.query, readsFleetRows: fleet, currentGroup: s.currentGroup, coarsenedSpans: s.coarsenedSpans, coarseSpans: s.coarseSpans}
 	o.span = o.newTierResolver().alignOutward(span)
@@ -35,9 +36,9 @@ func (s *queryExecution) eachBucket(fn func(bucketRows) error) error {
 	return nil
 }
 
-// computeCompleteness finds the nodes that had values in span, the previous window, but are missing
-// from this one. bound then computes their possible effect on the median, so the merged sketch must
-// still be available.
+// computeCompleteness finds the nodes that had values in the previous window, given as span, but
+// are missing from the query's window. It then calls bound to compute their possible effect on the
+// median, so the merged sketch must still be available.
 //
 // It reads the node sets of fleet rows, but no sketches. For missing nodes it also reads their
 // liveness and some sketch headers.
@@ -50,9 +51,9 @@ func (s *queryExecution) computeCompleteness(span window.Span, bound func(*windo
 		return err
 	}
 	expected := before.nodeSet.AppendTo(nil)
-	expected = slices.DeleteFunc(expected, func(n uint32) bool { return !s.isSelected(n) })
+	expected = slices.DeleteFunc(expected, func(n uint32) bool { return !s.isNodeSelected(n) })
 	c := &window.Completeness{Before: before.span, Reported: s.nodeSet.Count, Expected: len(expected)}
-	missing, err := s.filterSilentNodes(slices.DeleteFunc(expected, s.nodeSet.Has), before.span)
+	missing, err := s.keepSilentNodes(slices.DeleteFunc(expected, s.nodeSet.Has), before.span)
 	if err != nil {
 		return err
 	}
@@ -71,8 +72,8 @@ func (s *queryExecution) computeCompleteness(span window.Span, bound func(*windo
 // collectNodes adds the nodes with values in the span to s.nodeSet.
 func (s *queryExecution) collectNodes() error {
 	return s.eachBucket(func(src bucketRows) error {
-		if src.row.Sketch != nil {
-			if err := s.nodeSet.Union(src.row.Set, s.nodes.len()); err != nil {
+		if src.fleetRow.Sketch != nil {
+			if err := s.nodeSet.Union(src.fleetRow.Set, s.nodes.len()); err != nil {
 				return s.rowError(s.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
 			}
 		}
@@ -96,10 +97,10 @@ func (s *queryExecution) estimateMissingValues(c *window.Completeness, span wind
 		return nil
 	}
 	some := missing
-	if len(missing) > maxSampledMissing { // take an evenly spaced sample
-		some = make([]uint32, maxSampledMissing)
+	if len(missing) > maxSampledMissingNodes { // take an evenly spaced sample
+		some = make([]uint32, maxSampledMissingNodes)
 		for i := range some {
-			some[i] = missing[i*len(missing)/maxSampledMissing]
+			some[i] = missing[i*len(missing)/maxSampledMissingNodes]
 		}
 	}
 	targets, err := before.chooseMetricsOrTotals(before.span, newNodeSet(some))
@@ -166,10 +167,10 @@ func (s *queryExecution) listMissingNodes(c *window.Completeness, missing []uint
 		if err = cmp.Or(err, s.countRowAgainstLimit()); err != nil {
 			return err
 		}
-		for _, cell := range t.headBuckets {
-			for _, d := range cell.deltas {
+		for _, bucket := range t.headBuckets {
+			for _, d := range bucket.deltas {
 				if at, ok := last[d.node]; ok {
-					last[d.node] = max(at, cell.start)
+					last[d.node] = max(at, bucket.start)
 				}
 			}
 		}
@@ -188,19 +189,20 @@ type nodeAbsence struct {
 	stoppedServices   []string // job labels of the series that have stopped
 }
 
-// filterSilentNodes returns the absent nodes that stopped without ending their series. absent is
-// ascending, lists nodes with values in before but not in the window, and is overwritten.
+// keepSilentNodes returns the absent nodes that stopped without ending their series. absent lists,
+// in ascending order, the nodes with values in the previous window (before) but not in the query's
+// window. It is overwritten.
 //
-// A node is not silent if one of its selected series was reported in the window, or if another
-// label set of the same name and service was live. Without liveness records, which begin with
+// A node is not silent if one of its selected series had a liveness report in the window, or if
+// another label set of the same name and service was live. Without liveness rows, which begin with
 // ClusterFormat2 and do not cover quarantined values, every absent node is silent.
-func (s *queryExecution) filterSilentNodes(absent []uint32, before window.Span) ([]uint32, error) {
+func (s *queryExecution) keepSilentNodes(absent []uint32, before window.Span) ([]uint32, error) {
 	if len(absent) == 0 || s.query.Quarantined {
 		return absent, nil
 	}
 	named := func(m *metric) bool { return m.family == s.selection.family && s.selection.visible.includes(m) }
-	// A selected series may be live although its metric has no values near the window, so
-	// the targets of the search are not enough.
+	// Match all metrics of the name, not just the ones that the query read: a selected series may
+	// be live although its metric has no values near the window.
 	matches := make(map[*metric]bool)
 	all := s.selection.usesLabelIndex && len(s.selection.filters) == 0
 	selected := func(m *metric) bool {
@@ -223,7 +225,8 @@ func (s *queryExecution) filterSilentNodes(absent []uint32, before window.Span) 
 		case !ok || liveTimeOfSpan(last, base).To <= before.From:
 			return
 		case last.Reported && liveTimeOfSpan(last, base).Overlaps(s.alignedWindow):
-			// Without reports, the rows already show that the series sent nothing.
+			// Only a report counts here. A span without reports merely bridges a gap between
+			// values.
 			a.liveInWindow = true
 			return
 		case last.Signal == rows.SignalEnd:
@@ -231,30 +234,31 @@ func (s *queryExecution) filterSilentNodes(absent []uint32, before window.Span) 
 			return
 		}
 		a.stoppedWithoutEnd = true
-		if service := services.of(m); !slices.Contains(a.stoppedServices, service) {
+		if service := services.serviceOf(m); !slices.Contains(a.stoppedServices, service) {
 			a.stoppedServices = append(a.stoppedServices, service)
 		}
 	})
 	if err != nil {
 		return nil, err
 	}
-	if absent, found = dropReportingOrEndedNodes(absent, found); all {
-		return absent, nil // there are no other label sets
+	if absent, found = dropLiveOrEndedNodes(absent, found); all {
+		return absent, nil // the query selects every label set of the name, so there are no others to check
 	}
 
 	sibling := func(m *metric) bool { return named(m) && !selected(m) }
 	err = s.eachSeriesOf(absent, sibling, func(i int, m *metric, spans []rows.LiveSpan) {
 		a := &found[i]
 		if last, ok := lastSpanBefore(spans, s.alignedWindow.To); ok && !a.liveInWindow && liveTimeOfSpan(last, base).Overlaps(s.alignedWindow) {
-			a.liveInWindow = slices.Contains(a.stoppedServices, services.of(m))
+			a.liveInWindow = slices.Contains(a.stoppedServices, services.serviceOf(m))
 		}
 	})
-	absent, _ = dropReportingOrEndedNodes(absent, found)
+	absent, _ = dropLiveOrEndedNodes(absent, found)
 	return absent, err
 }
 
-// dropReportingOrEndedNodes removes the nodes that were live or have ended from both lists.
-func dropReportingOrEndedNodes(nodes []uint32, found []nodeAbsence) ([]uint32, []nodeAbsence) {
+// dropLiveOrEndedNodes removes the nodes that were live in the window, or whose series have all
+// ended, from the parallel slices nodes and found.
+func dropLiveOrEndedNodes(nodes []uint32, found []nodeAbsence) ([]uint32, []nodeAbsence) {
 	n := 0
 	for i, a := range found {
 		if !a.liveInWindow && (a.stoppedWithoutEnd || !a.seriesEnded) {
@@ -275,8 +279,8 @@ func lastSpanBefore(spans []rows.LiveSpan, t int64) (rows.LiveSpan, bool) {
 	return rows.LiveSpan{}, false
 }
 
-// eachSeriesOf calls fn with the spans of every series of a wanted metric and of nodes[i].
-// The nodes ascend.
+// eachSeriesOf calls fn with the live spans of each series of the given nodes, in the metrics for
+// which want returns true. fn receives the node's index in nodes, which must be ascending.
 func (s *queryExecution) eachSeriesOf(nodes []uint32, want func(*metric) bool, fn func(i int, m *metric, spans []rows.LiveSpan)) error {
 	if len(nodes) == 0 {
 		return nil
@@ -295,11 +299,11 @@ func (s *queryExecution) eachSeriesOf(nodes []uint32, want func(*metric) bool, f
 	})
 }
 
-// serviceNameCache holds the services of metrics, whose labels are slow to parse.
+// serviceNameCache caches the job label of metrics, because labels are slow to parse.
 type serviceNameCache map[*metric]string
 
-// of returns the resource label job of m, or else its ordinary label job, or else "".
-func (c serviceNameCache) of(m *metric) string {
+// serviceOf returns the resource label job of m, or else its ordinary label job, or else "".
+func (c serviceNameCache) serviceOf(m *metric) string {
 	service, ok := c[m]
 	if ok || !strings.Contains(m.name, "job=") {
 		return service

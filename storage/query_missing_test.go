@@ -17,7 +17,7 @@ import (
 )
 
 // completeness computes the expected completeness of q from all deltas. The model has fewer than
-// maxSampledMissing nodes, so no sampling occurs.
+// maxSampledMissingNodes nodes, so no sampling occurs.
 func (m *tierModel) completeness(q window.Query, covered window.Span, match window.NodeMatcher) *window.Completeness {
 	length := covered.To - covered.From
 	if q.Span.IsAll() || q.ByNode || q.MaxShare != 0 || len(q.GroupBy) > 0 || q.Step != 0 || covered.Empty() || covered.From-length < window.MinTime {
@@ -161,12 +161,12 @@ func TestCompleteness_NamesMissingNodes(t *testing.T) {
 	}
 }
 
-// If more than maxSampledMissing nodes are missing, their values are estimated from a sample, and
+// If more than maxSampledMissingNodes nodes are missing, their values are estimated from a sample, and
 // only the first are named.
 func TestCompleteness_ManyMissing(t *testing.T) {
 	db := newDB(t)
 	b := batch(1, 1, 0, newDelta("m", "here", 110, 1, 2, 3))
-	const n = 3 * maxSampledMissing
+	const n = 3 * maxSampledMissingNodes
 	for i := range n {
 		b.Deltas = append(b.Deltas, newDelta("m", fmt.Sprintf("node-%04d", n-i), 100, 7, 8))
 	}

@@ -19,16 +19,16 @@ const (
 	// metric or bucket.
 	maxPointLookups = 8
 
-	// Node rows of up to maxCopiedRow bytes are copied when they are gathered. Each would
-	// otherwise keep a whole decompressed block in memory.
-	maxCopiedRow = 128
+	// Node rows of up to maxCopiedRowBytes are copied when they are buffered. Each would otherwise
+	// keep a whole decompressed block in memory.
+	maxCopiedRowBytes = 128
 )
 
-// selectNodesInSpan sets g.nodes to the selected nodes that may have values in a span. It sets none if
-// fleet rows are read. Nodes that stopped before the span cost nothing.
+// selectNodesInSpan sets g.nodes to the selected nodes that may have values in a span. It leaves
+// the list empty if the query reads fleet rows. Nodes that stopped before the span cost nothing.
 func (s *queryExecution) selectNodesInSpan(g *resultGroup, span window.Span) error {
-	if s.readsFleetRows || s.literalNodeSet != nil {
-		g.nodes = s.literalNodes
+	if s.readsFleetRows || s.explicitNodeSet != nil {
+		g.nodes = s.explicitNodes
 		return nil
 	}
 	s.currentGroup = g
@@ -36,18 +36,18 @@ func (s *queryExecution) selectNodesInSpan(g *resultGroup, span window.Span) err
 	if err := all.collectNodes(); err != nil {
 		return err
 	}
-	g.nodes = slices.DeleteFunc(all.nodeSet.AppendTo(nil), func(n uint32) bool { return !s.isSelected(n) })
+	g.nodes = slices.DeleteFunc(all.nodeSet.AppendTo(nil), func(n uint32) bool { return !s.isNodeSelected(n) })
 	return nil
 }
 
-// isSelected reports whether the query selects a node.
-func (s *queryExecution) isSelected(node uint32) bool {
+// isNodeSelected reports whether the query selects a node.
+func (s *queryExecution) isNodeSelected(node uint32) bool {
 	filtered := s.windowsQuery != nil && s.windowsQuery.Node != nil
-	if s.matcher.All() && !filtered {
+	if s.nodeMatcher.All() && !filtered {
 		return true
 	}
-	if s.nodesAlreadyTested.Add(node) {
-		if id := s.nodes.id(node); s.matcher.Match(id) && (!filtered || s.windowsQuery.Node(id)) {
+	if s.evaluatedNodes.Add(node) {
+		if id := s.nodes.id(node); s.nodeMatcher.Match(id) && (!filtered || s.windowsQuery.Node(id)) {
 			s.matchedNodes.Add(node)
 		}
 	}
@@ -86,23 +86,23 @@ func (s *queryExecution) lookUpNodes(ids []string) []uint32 {
 func (s *queryExecution) addCounters(t *queryTarget, all *rows.Counters) error {
 	for _, c := range t.headBuckets {
 		for _, d := range c.deltas {
-			if s.isSelected(d.node) {
+			if s.isNodeSelected(d.node) {
 				all.Add(d.valueCount, c.start, false)
 			}
 		}
 	}
 	add := func(node uint32, c rows.Counters) {
-		if c.Count > 0 && s.isSelected(node) {
+		if c.Count > 0 && s.isNodeSelected(node) {
 			all.Add(c.Count, c.First, true)
 			all.Add(0, c.Last, true)
 		}
 	}
 	switch {
 	case s.readsFleetRows:
-		add(allNodes, t.row.Counters)
+		add(fleetRowNodeNumber, t.row.Counters)
 		return nil
-	case s.literalNodeSet != nil && len(s.literalNodes) <= maxPointLookups:
-		return s.lookUpSeries(t, s.literalNodes, add)
+	case s.explicitNodeSet != nil && len(s.explicitNodes) <= maxPointLookups:
+		return s.lookUpSeries(t, s.explicitNodes, add)
 	}
 	return s.eachSeries(s.ctx, t.metric, add)
 }
@@ -126,17 +126,17 @@ type nodeRowReader struct {
 	*queryExecution
 	selectedNodes []uint32
 	onRow         func(at int, g bufferedRow) error
-	skipSketches  bool // report which stored rows exist without reading them
+	skipSketches  bool // if set, onRow receives stored rows without their sketches
 
 	storedNodes             []uint32
 	selectedPositions       []int
-	lastCountedBucketByNode []int64 // per node, the serial of the last bucket counted in rowsMerged
-	bucketSeq               int64
+	lastCountedBucketByNode []int64 // per node, the bucketsRead of the last bucket counted in rowsMerged
+	bucketsRead             int64
 	slab                    rows.Slab
 }
 
-// newNodeRowReader returns a gatherer that calls onRow with each row and the index of its node in
-// chosen.
+// newNodeRowReader returns a reader for the rows of the chosen nodes. The reader calls onRow with
+// each row and the index of its node in chosen.
 func (s *queryExecution) newNodeRowReader(chosen []uint32, onRow func(at int, g bufferedRow) error) *nodeRowReader {
 	return &nodeRowReader{queryExecution: s, selectedNodes: chosen, onRow: onRow, lastCountedBucketByNode: make([]int64, len(chosen))}
 }
@@ -144,11 +144,11 @@ func (s *queryExecution) newNodeRowReader(chosen []uint32, onRow func(at int, g 
 // readBucket emits the selected nodes' rows in one bucket: first the stored rows, then the head's
 // deltas. Every node in the fleet row's node set must have a stored row.
 func (g *nodeRowReader) readBucket(src bucketRows) error {
-	g.bucketSeq++
+	g.bucketsRead++
 	if err := g.countRowAgainstLimit(); err != nil {
 		return err
 	}
-	if src.row.Sketch != nil {
+	if src.fleetRow.Sketch != nil {
 		if err := g.readStoredRows(src); err != nil {
 			return err
 		}
@@ -166,10 +166,10 @@ func (g *nodeRowReader) readBucket(src bucketRows) error {
 	return nil
 }
 
-// emitRow passes a sketch to the callback, and counts each node and bucket once.
+// emitRow passes a row to onRow. It counts each pair of node and bucket once in rowsMerged.
 func (g *nodeRowReader) emitRow(at int, row bufferedRow) error {
-	if g.lastCountedBucketByNode[at] != g.bucketSeq {
-		g.lastCountedBucketByNode[at] = g.bucketSeq
+	if g.lastCountedBucketByNode[at] != g.bucketsRead {
+		g.lastCountedBucketByNode[at] = g.bucketsRead
 		g.rowsMerged++
 	}
 	if err := g.countRowAgainstLimit(); err != nil {
@@ -216,7 +216,7 @@ func (g *nodeRowReader) selectedPositionsIn(set []byte) ([]int, error) {
 }
 
 func (g *nodeRowReader) readStoredRows(src bucketRows) error {
-	positions, err := g.selectedPositionsIn(src.row.Set)
+	positions, err := g.selectedPositionsIn(src.fleetRow.Set)
 	if err != nil {
 		return g.rowError(g.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
 	}
@@ -227,7 +227,7 @@ func (g *nodeRowReader) readStoredRows(src bucketRows) error {
 			if row.sketch, err = table.GetRequired(rows.Key{Start: src.Start, Metric: g.metric.number, Node: row.node}); err != nil {
 				return g.rowError(g.metric, rows.NodeTable(src.Width), g.nodes.id(row.node), src.Bucket, err)
 			}
-			if len(row.sketch) <= maxCopiedRow {
+			if len(row.sketch) <= maxCopiedRowBytes {
 				row.sketch = g.slab.Copy(row.sketch)
 			}
 		}
@@ -240,7 +240,7 @@ func (g *nodeRowReader) readStoredRows(src bucketRows) error {
 
 // evaluateByNode computes results for each selected node, in order of node ID.
 func (s *queryExecution) evaluateByNode() error {
-	m := s.newMerger()
+	m := s.newResultMerger()
 	defer m.close()
 	sorted := slices.Clone(s.currentGroup.nodes)
 	if s.sketchesToRank == nil { // the order does not matter for an outlier query
@@ -250,7 +250,7 @@ func (s *queryExecution) evaluateByNode() error {
 		n := min(s.nextNodeBatchSize(), len(sorted))
 		chunk := sorted[:n:n]
 		sorted = sorted[n:]
-		slices.Sort(chunk) // read in storage order
+		slices.Sort(chunk) // sort by node number, which is the storage order
 		first := len(s.results)
 		if err := s.evaluateNodes(m, chunk); err != nil {
 			return err
@@ -307,10 +307,10 @@ func (s *queryExecution) evaluateNodes(m *resultMerger, chunk []uint32) error {
 		if len(m.rows) < s.db.queryBatching.maxBufferedRows {
 			return nil
 		}
-		return m.flush(pending)
+		return m.drainBuffer(pending)
 	})
 	if err := s.eachPointOf(chunk, rows.readBucket, m.newResultCollector(pending)); err != nil {
 		return err
 	}
-	return m.flush(pending)
+	return m.drainBuffer(pending)
 }

@@ -10,9 +10,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// maxHeldBins bounds the per-node sketches that one query holds at a time. At 16 bytes per bin that
-// is 128 MiB, or 40,000 nodes of 200 bins.
-const maxHeldBins = 1 << 23
+// maxNodeSketchBins limits the total bins of the per-node sketches that one query holds at a time.
+// At 16 bytes per bin that is 128 MiB, or 40,000 nodes of 200 bins.
+const maxNodeSketchBins = 1 << 23
 
 // nodeSketches collects the merged sketch of each node, in no order.
 type nodeSketches struct {
@@ -24,7 +24,7 @@ type nodeSketches struct {
 }
 
 // collect stores a copy of the merged sketch of node id. It fails once the total exceeds
-// maxHeldBins.
+// maxNodeSketchBins.
 func (h *nodeSketches) collect(id string, acc *sketch.Accumulator) error {
 	if acc.Count() == 0 {
 		return nil
@@ -32,16 +32,16 @@ func (h *nodeSketches) collect(id string, acc *sketch.Accumulator) error {
 	part := acc.Sketch()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.binCount += part.NumBins(); h.binCount > maxHeldBins {
-		return limitExceededError("nodes", maxHeldBins, "bins in the sketches of its nodes")
+	if h.binCount += part.NumBins(); h.binCount > maxNodeSketchBins {
+		return limitExceededError("nodes", maxNodeSketchBins, "bins in the sketches of its nodes")
 	}
 	h.ids, h.sketches = append(h.ids, id), append(h.sketches, part)
 	return nil
 }
 
-// maxEncodedBytes bounds the encoded sketches of an outlier query. It allows a million nodes with a
-// few values each, or 400,000 with a thousand.
-const maxEncodedBytes = 128 << 20
+// maxOutlierSketchBytes limits the total size of the encoded sketches of an outlier query. It
+// allows a million nodes with a few values each, or 400,000 with a thousand.
+const maxOutlierSketchBytes = 128 << 20
 
 // encodedNodeSketches collects the encoded, merged sketch of each node, in no order. A nil pointer
 // collects nothing.
@@ -55,7 +55,7 @@ type encodedNodeSketches struct {
 }
 
 // collect encodes the merged sketch of node id and stores it. It fails once the total exceeds
-// maxEncodedBytes.
+// maxOutlierSketchBytes.
 func (p *encodedNodeSketches) collect(id string, acc *sketch.Accumulator) error {
 	if p == nil || acc.Count() == 0 {
 		return nil
@@ -67,8 +67,8 @@ func (p *encodedNodeSketches) collect(id string, acc *sketch.Accumulator) error 
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.sizeBytes += len(part); p.sizeBytes > maxEncodedBytes {
-		return limitExceededError("nodes", maxEncodedBytes, "bytes in the sketches of its nodes")
+	if p.sizeBytes += len(part); p.sizeBytes > maxOutlierSketchBytes {
+		return limitExceededError("nodes", maxOutlierSketchBytes, "bytes in the sketches of its nodes")
 	}
 	p.ids, p.sketches = append(p.ids, id), append(p.sketches, p.slab.Copy(part))
 	return nil

@@ -148,9 +148,9 @@ func TestNodeSketches_AreBounded(t *testing.T) {
 			t.Errorf("collected nodes %v", *ids)
 		}
 	}
-	held := nodeSketches{binCount: maxHeldBins - s.NumBins()}
+	held := nodeSketches{binCount: maxNodeSketchBins - s.NumBins()}
 	f(held.collect, &held.ids)
-	packed := encodedNodeSketches{sizeBytes: maxEncodedBytes - len(encoded)}
+	packed := encodedNodeSketches{sizeBytes: maxOutlierSketchBytes - len(encoded)}
 	f(packed.collect, &packed.ids)
 }
 

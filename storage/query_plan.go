@@ -19,43 +19,47 @@ type queryExecution struct {
 	ctx                  context.Context
 	query                window.Query
 	readsFleetRows       bool // the query merges all nodes, so it reads fleet rows
-	countOnly            bool // read only the headers of sketches
-	missingNodeNamesOnly bool // report only the number and names of missing nodes
-	maxRows              int  // 0 means no limit
-	matcher              window.NodeMatcher
-	literalNodes         []uint32         // selected nodes, ascending, if the query names each literally
-	literalNodeSet       *rows.NodeSet    // literalNodes as a set; nil if the query uses patterns
-	nodesAlreadyTested   rows.NodeSet     // nodes for which the node condition has been evaluated
-	matchedNodes         rows.NodeSet     // tested nodes that satisfy the node condition
-	windowPasses         []windowPass     // scan plan of a query with a range
-	coarsenedSpans       []rows.Coarsened // union of the coarsened spans of all selected metrics
-	coarseSpans          coarseSpanList
-	sketchesToRank       *encodedNodeSketches
-	streamer             *responseStreamer  // nil unless the results are streamed
-	windowsQuery         *windowsQueryState // nil except in QueryWindows
+	countOnly            bool // if set, only the headers of sketches are read
+	missingNodeNamesOnly bool // if set, only the number and names of missing nodes are reported
+	maxRows              int  // limit on the rows read; 0 means no limit
+	nodeMatcher          window.NodeMatcher
+	// numbers of the selected nodes, ascending, if the query lists nodes without wildcards
+	explicitNodes   []uint32
+	explicitNodeSet *rows.NodeSet // explicitNodes as a set; nil if the query uses patterns
+	evaluatedNodes  rows.NodeSet  // nodes that isNodeSelected has evaluated
+	matchedNodes    rows.NodeSet  // the evaluated nodes that the query selects
+	windowPasses    []windowPass  // scans to run for a query with sliding or explicit windows
+	// spans in which a delete or quarantine reduced the resolution of a selected metric
+	coarsenedSpans []rows.Coarsened
+	coarseSpans    coarseSpanList
+	sketchesToRank *encodedNodeSketches
+	streamer       *responseStreamer  // nil unless the results are streamed
+	windowsQuery   *windowsQueryState // nil except in QueryWindows
 
-	currentGroup  *resultGroup  // group being evaluated
-	*queryTarget                // metric being read
+	currentGroup  *resultGroup  // the group of metrics being evaluated
+	*queryTarget                // the metric or total being read
 	alignedWindow window.Span   // the query's window, aligned to retained buckets
-	span          window.Span   // span being read: covered, or the window of one step
-	step          time.Duration // step within span; 0 for a single result
-	cover         []window.Run  // cover of the span
+	span          window.Span   // the span being read: alignedWindow, or the window of one step
+	step          time.Duration // length of each result within span; 0 for a single result
+	cover         []window.Run  // the stored buckets that make up span
 
 	completeness     *window.Completeness
-	conflictingUnits []string // conflicting units that are merged within a group
+	conflictingUnits []string // units that differ among metrics that are merged together
 
 	results    []window.Result
-	rowsMerged int          // number of rows merged so far
+	rowsMerged int
 	resultSpan window.Span  // span of the current result
 	nodeSet    rows.NodeSet // nodes of the current result or time slice
-	pointCount int          // results so far for one node, or for all nodes merged
-	rowsRead   int          // number of rows read so far
+	pointCount int          // number of results so far for one node, or for all nodes merged
+	rowsRead   int
 }
 
 // queryTarget is a metric or total that a query reads, as of the snapshot.
 type queryTarget struct {
-	metric      *metric
-	labelSource *metric        // supplies labels and unit: the metric itself, or one included in the total
+	metric *metric
+	// labelSource supplies the result's labels and unit. It is the metric itself, or for a total
+	// any metric that the total includes.
+	labelSource *metric
 	row         rows.MetricRow // stored catalogue record
 	headBuckets []bucketView   // sorted by start
 }
@@ -93,7 +97,7 @@ func (s *queryExecution) retentionCutoffs() []int64 {
 func (s *queryExecution) narrowAllTimeToData() error {
 	var all rows.Counters
 	retained := s.visibleState.retainedSpan(s.readsFleetRows)
-	for _, m := range s.matchingMetricsIn(retained, s.literalNodeSet) {
+	for _, m := range s.matchingMetricsIn(retained, s.explicitNodeSet) {
 		t, err := s.view.newQueryTarget(m)
 		if err == nil {
 			err = s.countRowAgainstLimit()
@@ -102,7 +106,9 @@ func (s *queryExecution) narrowAllTimeToData() error {
 			return err
 		}
 		if t.endsBefore(retained.From) {
-			continue // otherwise the result's span would depend on in-memory extents, which differ between members
+			// Skip expired metrics. Otherwise the result's span would depend on the in-memory time
+			// bounds, which differ between members.
+			continue
 		}
 		if err := s.addCounters(t, &all); err != nil {
 			return err
@@ -143,7 +149,8 @@ func (s *queryExecution) appendCover(runs []window.Run) []window.Run {
 	return runs
 }
 
-// newTierResolver returns a tierResolver for the query. Coarsened spans apply only if it reads fleet rows.
+// newTierResolver returns a tierResolver for the query. A loss of resolution after a delete or
+// quarantine matters only if the query reads fleet rows.
 func (s *queryExecution) newTierResolver() *tierResolver {
 	all := &tierResolver{tiers: s.cluster.Tiers, cutoffs: s.retentionCutoffs(), coarseSpans: s.coarseSpans}
 	if s.readsFleetRows {
@@ -184,7 +191,7 @@ func (s *queryExecution) resultSpanAt(t int64) window.Span {
 
 // buildResult builds a Result from a merged sketch.
 func (s *queryExecution) buildResult(acc *sketch.Accumulator, p *pendingResult) window.Result {
-	r := window.Result{Labels: s.currentGroup.labels, Node: p.node, Span: p.span, Nodes: p.nodeCount}
+	r := window.Result{Labels: s.currentGroup.labels, Node: p.nodeID, Span: p.span, Nodes: p.nodeCount}
 	if r.Count = acc.Count(); r.Count > 0 && !s.countOnly {
 		s.query.Describe(&r, acc)
 		r.Explain(acc, s.cluster.Precision)
@@ -214,12 +221,12 @@ func (s *queryExecution) countQuarantines(span window.Span) (n int) {
 		span = s.query.Span
 	}
 	if s.query.Span.IsAll() {
-		span = allTime // quarantined values may lie outside the span of the remaining ones
+		span = allTime // use all time, because quarantined values may lie outside the span of the visible values
 	}
 	requested := Quarantine{Deletion: Deletion{Nodes: s.query.Nodes, Span: span}}
 	for i := range s.visibleState.quarantineRules {
 		r := &s.visibleState.quarantineRules[i]
-		if !r.Release && window.Metric(r.Metric).Name() == s.selection.sel.Name() && r.mayOverlap(&requested) && s.quarantineApplies(r, s.visibleState.quarantineRules[i+1:], &requested) {
+		if !r.Release && window.Metric(r.Metric).Name() == s.selection.selector.Name() && r.mayOverlap(&requested) && s.quarantineApplies(r, s.visibleState.quarantineRules[i+1:], &requested) {
 			n++
 		}
 	}
@@ -242,7 +249,7 @@ func (s *queryExecution) quarantineApplies(r *Ruling, later quarantineRuleList, 
 	if len(texts) > 1 {
 		texts = texts[1:] // use the rule's own text only if it selects no stored metric yet
 	}
-	texts = slices.DeleteFunc(texts, func(m window.Metric) bool { return !s.selection.sel.Match(m) })
+	texts = slices.DeleteFunc(texts, func(m window.Metric) bool { return !s.selection.selector.Match(m) })
 	for i := range later {
 		if o := &later[i]; s.cluster.Format >= ClusterFormat2 && o.Release && o.isActive() && o.Metric != r.Metric && o.covers(requested) {
 			texts = slices.DeleteFunc(texts, parseSelector(window.Metric(o.Metric)).Match)

@@ -11,19 +11,21 @@ import (
 )
 
 const (
-	// maxWindowSlices bounds the time slices of one window. Each holds a sketch, typically of 5
-	// KiB. Windows with more slices are read in several passes.
+	// maxWindowSlices limits the number of time slices into which one sliding window is split; see
+	// windowPass. Each slice holds a sketch, typically of 5 KiB. Windows with more slices are read
+	// in several passes.
 	maxWindowSlices = 1 << 11
 
-	// maxHeldSlices bounds the slice sketches of all nodes that are evaluated together, and
-	// rollingNodes the number of these nodes. Larger values need fewer passes over the fleet rows.
-	maxHeldSlices = 1 << 13
-	rollingNodes  = 1 << 6
+	// For sliding windows by node, maxSliceSketches limits the per-slice sketches of all nodes that
+	// are evaluated together, and maxNodesPerWindowScan limits the number of these nodes. Larger
+	// values need fewer passes over the fleet rows.
+	maxSliceSketches      = 1 << 13
+	maxNodesPerWindowScan = 1 << 6
 )
 
-// maxWindows bounds the windows that are examined. It exceeds MaxPoints, because windows that widen
-// to the same buckets give one point.
-const maxWindows = 10 * window.MaxPoints
+// maxExaminedWindows limits the windows that a query examines. It exceeds window.MaxPoints, because
+// windows that widen to the same buckets give one point.
+const maxExaminedWindows = 10 * window.MaxPoints
 
 // resultCollector holds the callbacks that assign scanned rows to results and time slices.
 type resultCollector struct {
@@ -31,9 +33,9 @@ type resultCollector struct {
 	// its span is queryExecution.resultSpan.
 	onResultEnd func(nodes int) error
 
-	// onSliceEnd completes the next time slice of overlapping windows from the rows since the last call.
-	// window completes a result from the given number of latest slices. If both are nil, each
-	// window is read separately and ends with done.
+	// onSliceEnd completes the next time slice of overlapping windows from the rows since the last
+	// call. onWindowEnd completes a result from the given number of latest slices. If both are nil,
+	// each window is read separately and ends with onResultEnd.
 	onSliceEnd  func() error
 	onWindowEnd func(slices, nodes int) error
 }
@@ -50,12 +52,12 @@ type resultCollector struct {
 //	slices   [--|--|-----|--|--)
 type windowPass struct {
 	windows         []window.Span
-	timeSlices      []window.Span // excludes gaps between windows
+	timeSlices      []window.Span // the spans between consecutive window bounds, without the gaps between windows
 	slicesPerWindow []int         // number of slices in each window
-	sliceCovers     []window.Run  // the covers of the slices
+	sliceCovers     []window.Run  // the stored buckets that make up the time slices
 }
 
-// hasOverlappingWindows reports whether a slice belongs to several windows.
+// hasOverlappingWindows reports whether a time slice belongs to several windows.
 func (p *windowPass) hasOverlappingWindows() bool { return slices.Max(p.slicesPerWindow) > 1 }
 
 // eachWindow scans the window of each step. Each window is widened to retained buckets, exactly as
@@ -79,7 +81,7 @@ func (s *queryExecution) eachWindow(row func(bucketRows) error, t resultCollecto
 	return nil
 }
 
-// readWindowPass scans the rows of a pass, slice by slice.
+// readWindowPass scans the rows of a pass's windows, one time slice after another.
 func (s *queryExecution) readWindowPass(p *windowPass, row func(bucketRows) error, t resultCollector) error {
 	s.cover = p.sliceCovers
 	scans, err := s.newBucketScans()
@@ -118,9 +120,9 @@ func (s *queryExecution) readWindowPass(p *windowPass, row func(bucketRows) erro
 	return nil
 }
 
-// planWindows sets s.windowPasses for a query with a range.
+// planWindows sets s.windowPasses for a query with sliding or explicit windows.
 func (s *queryExecution) planWindows() error {
-	windows, err := s.windows()
+	windows, err := s.alignedStepWindows()
 	if err != nil {
 		return err
 	}
@@ -131,7 +133,7 @@ func (s *queryExecution) planWindows() error {
 		}
 		p := newWindowPass(windows[:n])
 		if most := s.db.queryBatching.maxSlicesPerWindow; slices.Max(p.slicesPerWindow) > most {
-			n = max(1, most/2) // each window adds two ends
+			n = max(1, most/2) // each window has two bounds, so it adds at most two slices
 			p = newWindowPass(windows[:n])
 		}
 		s.step = 0
@@ -168,13 +170,13 @@ func newWindowPass(windows []window.Span) windowPass {
 	return p
 }
 
-// windows returns the window of each step, widened to retained buckets.
-func (s *queryExecution) windows() ([]window.Span, error) {
+// alignedStepWindows returns the window of each step, widened to retained buckets.
+func (s *queryExecution) alignedStepWindows() ([]window.Span, error) {
 	if s.windowsQuery != nil {
 		return s.windowsQuery.outerWindows(), nil
 	}
 	step := window.Width(s.query.Step / time.Second)
-	if s.alignedWindow.Outward(step).Seconds()/int64(step) > maxWindows {
+	if s.alignedWindow.Outward(step).Seconds()/int64(step) > maxExaminedWindows {
 		return nil, limitExceededError("step", window.MaxPoints, "points")
 	}
 	var list []window.Span
@@ -196,7 +198,7 @@ func (s *queryExecution) windows() ([]window.Span, error) {
 func (s *queryExecution) nextNodeBatchSize() int {
 	most := maxNodesPerScan
 	for i := range s.windowPasses {
-		most = min(most, rollingNodes, maxHeldSlices/slices.Max(s.windowPasses[i].slicesPerWindow))
+		most = min(most, maxNodesPerWindowScan, maxSliceSketches/slices.Max(s.windowPasses[i].slicesPerWindow))
 	}
 	if s.windowsQuery != nil {
 		most = min(most, s.db.queryBatching.maxEstimatesPerPart/(len(s.windowsQuery.storedWindows)*s.query.Estimates()))
@@ -210,10 +212,11 @@ func (s *queryExecution) nextNodeBatchSize() int {
 // slidingNodeCounter counts the distinct nodes of a sliding window without keeping a set per time slice.
 // It records each node under the last slice that contained it, in words of 64 nodes.
 type slidingNodeCounter struct {
-	lastSeenPages        []*[64][]lastSeenNodes // indexed by word, as in rows.NodeSet; the entries of a word are disjoint
-	nodeCountByLastSlice []int                  // per slice, the number of nodes last seen in it
-	oldestSlice          int                    // oldest slice of the window
-	nodeCount            int                    // sum of nodeCountByLastSlice from first on
+	// pages of 64 words of 64 nodes; a node is in at most one entry of its word
+	lastSeenPages        []*[64][]lastSeenNodes
+	nodeCountByLastSlice []int // per time slice, the number of nodes last seen in it
+	oldestSlice          int   // number of the oldest time slice in the window
+	nodeCount            int   // sum of nodeCountByLastSlice from oldestSlice on
 }
 
 // lastSeenNodes holds the nodes of one 64-bit word that were last seen in one time slice.
@@ -222,7 +225,7 @@ type lastSeenNodes struct {
 	nodeMask  uint64
 }
 
-// add appends a slice with the nodes of a set.
+// add appends a time slice that contains the given nodes.
 func (r *slidingNodeCounter) add(set *rows.NodeSet) {
 	slice := len(r.nodeCountByLastSlice)
 	r.nodeCountByLastSlice = append(r.nodeCountByLastSlice, set.Count)
@@ -256,7 +259,8 @@ func (r *slidingNodeCounter) lastSeenOfWord(word uint32) *[]lastSeenNodes {
 	return &r.lastSeenPages[word/64][word%64]
 }
 
-// countInLastSlices returns the number of nodes in the last n slices, and forgets the earlier ones.
+// countInLastSlices returns the number of distinct nodes in the last n time slices, and discards
+// the earlier slices.
 func (r *slidingNodeCounter) countInLastSlices(n int) int {
 	for ; r.oldestSlice < len(r.nodeCountByLastSlice)-n; r.oldestSlice++ {
 		r.nodeCount -= r.nodeCountByLastSlice[r.oldestSlice]
@@ -264,29 +268,30 @@ func (r *slidingNodeCounter) countInLastSlices(n int) int {
 	return r.nodeCount
 }
 
-// maxSlideSteps bounds the buffered slice and window ends, multiplied by the number of pending
-// results. Each may take as much memory as a result.
-const maxSlideSteps = 1 << 13
+// maxBufferedBoundaries limits the number of buffered ends of time slices and windows, multiplied
+// by the number of pending results. Each may take as much memory as a result.
+const maxBufferedBoundaries = 1 << 13
 
 // sliceOrWindowEnd marks the end of a time slice or of a window in the sequence of scanned rows.
 type sliceOrWindowEnd struct {
-	windowSliceCount int // number of slices in the window; 0 for the end of a slice
-	at               window.Span
+	windowSliceCount int // number of time slices in the window; 0 marks the end of a slice
+	windowSpan       window.Span
 	nodeCount        int
 }
 
-// slidingWindow holds the slices of a window that moves forward.
+// slidingWindow holds the sketches of the time slices in a window that moves forward.
 //
-// A sketch cannot be subtracted from a merge, so this is a queue made of two stacks. Each of
-// the first frontStackLen entries holds the merge of its slice and the later ones among them. The
-// other entries hold their slice alone, and back is their merge. The window is the first
-// entry and back. When a slice has to leave back, all entries become front entries. So each
-// slice is merged three times, however many windows hold it.
+// A sketch cannot be subtracted from a merge, so this is a queue made of two stacks. The first
+// frontStackLen entries are the front stack: each holds the merge of its slice and all later slices
+// of that stack. The other entries are the back stack: each holds one slice, and their merge is
+// kept separately. The window is the merge of the first entry and the back stack. When a slice has
+// to leave the back stack, all entries move to the front stack. Each slice is thus merged three
+// times, however many windows contain it.
 type slidingWindow struct {
-	queue          []sliceSketch // non-empty slices, oldest first
+	queue          []sliceSketch // non-empty time slices, oldest first
 	frontStackLen  int
 	backStackMerge sketch.Sketch // saves the back stack's merge between calls of resultMerger.slideWindow
-	slicesAdded    int           // slices so far, empty ones included
+	slicesAdded    int           // number of time slices so far, including empty ones
 	freeSketches   []*sketch.Sketch
 }
 
@@ -295,7 +300,7 @@ type sliceSketch struct {
 	sketch      *sketch.Sketch
 }
 
-// push appends the slice that acc holds, and empties acc.
+// push appends the time slice whose merge is in acc, adds it to back, and empties acc.
 func (w *slidingWindow) push(acc, back *sketch.Accumulator, precision int) {
 	w.slicesAdded++
 	if acc.Count() == 0 {
@@ -313,7 +318,8 @@ func (w *slidingWindow) push(acc, back *sketch.Accumulator, precision int) {
 	acc.Reset(precision)
 }
 
-// mergeLastSlices drops all but the last n slices, and merges these into acc, which is empty.
+// mergeLastSlices drops all but the last n time slices, and merges the remaining ones into acc,
+// which must be empty.
 func (w *slidingWindow) mergeLastSlices(n int, acc, back *sketch.Accumulator, precision int) {
 	for ; len(w.queue) > 0 && w.queue[0].sliceNumber < w.slicesAdded-n; w.queue = w.queue[1:] {
 		w.freeSketches = append(w.freeSketches, w.queue[0].sketch)
@@ -336,19 +342,19 @@ func (w *slidingWindow) mergeLastSlices(n int, acc, back *sketch.Accumulator, pr
 	}
 }
 
-// newResultCollector returns callbacks that complete the pending results: a single one for all nodes, or one
-// per node. Completed results are queued for finish.
+// newResultCollector returns callbacks that complete the pending results: a single result for all
+// nodes, or one per node. Completed results are queued in m.readyResults.
 func (m *resultMerger) newResultCollector(pending []pendingResult) resultCollector {
 	step := func(e sliceOrWindowEnd) error {
-		if m.sliceAndWindowEnds = append(m.sliceAndWindowEnds, e); len(m.sliceAndWindowEnds)*len(pending) < maxSlideSteps {
+		if m.sliceAndWindowEnds = append(m.sliceAndWindowEnds, e); len(m.sliceAndWindowEnds)*len(pending) < maxBufferedBoundaries {
 			return nil
 		}
-		return m.flush(pending)
+		return m.drainBuffer(pending)
 	}
 	return resultCollector{
 		onResultEnd: func(nodes int) error {
 			if len(m.sliceAndWindowEnds) > 0 { // an earlier pass is still buffered, and its results come first
-				if err := m.flush(pending); err != nil {
+				if err := m.drainBuffer(pending); err != nil {
 					return err
 				}
 			}
@@ -357,7 +363,7 @@ func (m *resultMerger) newResultCollector(pending []pendingResult) resultCollect
 					// a scan by node fills no node set, so nodes may be 0
 					p.span, p.nodeCount = m.resultSpan, max(1, nodes)
 					m.readyResults = append(m.readyResults, *p)
-					*p = newPendingResult(p.node)
+					*p = newPendingResult(p.nodeID)
 				}
 			}
 			return nil
@@ -365,12 +371,12 @@ func (m *resultMerger) newResultCollector(pending []pendingResult) resultCollect
 		onSliceEnd: func() error {
 			for i := range pending {
 				p := &pending[i]
-				p.rowsByTimeSlice, p.rowList = append(p.rowsByTimeSlice, p.rowList), noRows
+				p.rowsByTimeSlice, p.rowList = append(p.rowsByTimeSlice, p.rowList), emptyRowList
 			}
 			return step(sliceOrWindowEnd{})
 		},
 		onWindowEnd: func(slices, nodes int) error {
-			return step(sliceOrWindowEnd{windowSliceCount: slices, at: m.resultSpan, nodeCount: max(1, nodes)})
+			return step(sliceOrWindowEnd{windowSliceCount: slices, windowSpan: m.resultSpan, nodeCount: max(1, nodes)})
 		},
 	}
 }
@@ -391,9 +397,10 @@ func (m *resultMerger) mergeWindows(pending []pendingResult) error {
 	}
 	m.results = m.results[:first+complete*len(pending)]
 	clear(m.results[first:])
-	merge := m.merge
+	merge := m.mergePending
 	if len(pending) == 1 {
-		// leaves the merge in the first worker, which is the only caller
+		// mergeInParallel leaves the merge in the first worker, which is the only one that runs
+		// here.
 		merge = func(_ *mergeWorker, p *pendingResult) error { return m.mergeInParallel(p) }
 	}
 	err := m.parallelFor(len(pending), len(m.rows), func(t *mergeWorker, i int) error {
@@ -407,17 +414,18 @@ func (m *resultMerger) mergeWindows(pending []pendingResult) error {
 	return err
 }
 
-// slideWindow advances the window of a pending result through m.sliceAndWindowEnds. It merges the rows of the
-// unfinished slice into the partial sketch.
+// slideWindow moves the window of a pending result over the buffered boundaries in
+// m.sliceAndWindowEnds, and stores one result per window. It merges the rows of the unfinished time
+// slice into the partial sketch.
 func (m *resultMerger) slideWindow(t *mergeWorker, merge func(*mergeWorker, *pendingResult) error, p *pendingResult, results []window.Result) error {
 	precision := m.cluster.Precision
 	if t.backStackAccumulator == nil {
 		t.backStackAccumulator = m.db.getAccumulator(precision)
 	}
-	if p.window == nil {
-		p.window = new(slidingWindow)
+	if p.slidingWindow == nil {
+		p.slidingWindow = new(slidingWindow)
 	}
-	w, parts := p.window, p.rowsByTimeSlice
+	w, parts := p.slidingWindow, p.rowsByTimeSlice
 	t.backStackAccumulator.Reset(precision)
 	if w.frontStackLen < len(w.queue) {
 		t.backStackAccumulator.Merge(&w.backStackMerge)
@@ -433,7 +441,7 @@ func (m *resultMerger) slideWindow(t *mergeWorker, merge func(*mergeWorker, *pen
 			continue
 		}
 		if w.mergeLastSlices(e.windowSliceCount, t.acc, t.backStackAccumulator, precision); t.acc.Count() > 0 {
-			if err := m.fillResult(&results[0], t.acc, &pendingResult{node: p.node, span: e.at, nodeCount: e.nodeCount}); err != nil {
+			if err := m.fillResult(&results[0], t.acc, &pendingResult{nodeID: p.nodeID, span: e.windowSpan, nodeCount: e.nodeCount}); err != nil {
 				return err
 			}
 			t.acc.Reset(precision)
@@ -441,7 +449,7 @@ func (m *resultMerger) slideWindow(t *mergeWorker, merge func(*mergeWorker, *pen
 		results = results[1:]
 	}
 	t.backStackAccumulator.CopyTo(&w.backStackMerge)
-	if p.rowsByTimeSlice = p.rowsByTimeSlice[:0]; p.size == 0 {
+	if p.rowsByTimeSlice = p.rowsByTimeSlice[:0]; p.rowCount == 0 {
 		return nil
 	}
 	if err := merge(t, p); err != nil {

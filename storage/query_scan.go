@@ -12,7 +12,7 @@ import (
 type bucketRows struct {
 	window.Bucket
 	tier        int
-	row         rows.FleetRow // empty if the bucket has no stored row
+	fleetRow    rows.FleetRow // empty if the bucket has no stored row
 	headBuckets []bucketView
 }
 
@@ -21,19 +21,19 @@ type bucketRows struct {
 type bucketScan struct {
 	query                *queryExecution
 	target               *queryTarget
-	remainingRuns        []window.Run // remaining runs, starting with the current one
-	remainingHeadBuckets []bucketView // remaining head buckets
+	remainingRuns        []window.Run // the unread runs of equal-width buckets, starting with the current run
+	remainingHeadBuckets []bucketView
 
-	cursors          []rows.FleetCursor // one per tier, created on first use
+	cursors          []rows.FleetCursor // one cursor per tier, created on first use
 	tier             int                // tier of the current run
-	runStarted       bool               // startRun has been called for the current run
+	runStarted       bool               // true once startRun has been called for the current run
 	firstAndLastRow  rows.Ends          // first and last fleet row in the current tier
 	unreadStoredSpan window.Span        // part of the current run that may still have stored rows
-	nextRow          bucketRows         // the next stored row
-	hasNextRow       bool               // nextRow is valid
+	nextRow          bucketRows         // the next stored row, if hasNextRow is set
+	hasNextRow       bool
 
 	bucketRows      // the current bucket
-	ok         bool // false once the scan is exhausted
+	hasBucket  bool // false once the scan is exhausted
 }
 
 // newBucketScan returns a scan of a target over s.cover, positioned at its first bucket.
@@ -45,7 +45,7 @@ func (s *queryExecution) newBucketScan(t *queryTarget) (bucketScan, error) {
 // eachTargetBucket calls fn for every bucket of the current target.
 func (s *queryExecution) eachTargetBucket(fn func(bucketRows) error) error {
 	c, err := s.newBucketScan(s.queryTarget)
-	for ; err == nil && c.ok; err = c.next() {
+	for ; err == nil && c.hasBucket; err = c.next() {
 		if err := fn(c.bucketRows); err != nil {
 			return err
 		}
@@ -55,7 +55,7 @@ func (s *queryExecution) eachTargetBucket(fn func(bucketRows) error) error {
 
 // next advances to the next bucket.
 func (c *bucketScan) next() error {
-	for c.ok = false; len(c.remainingRuns) > 0; c.remainingRuns, c.runStarted = c.remainingRuns[1:], false {
+	for c.hasBucket = false; len(c.remainingRuns) > 0; c.remainingRuns, c.runStarted = c.remainingRuns[1:], false {
 		if err := c.startRun(); err != nil {
 			return err
 		}
@@ -66,13 +66,13 @@ func (c *bucketScan) next() error {
 		if len(c.remainingHeadBuckets) > 0 && c.remainingHeadBuckets[0].start < until {
 			n := countBucketsWithSameStart(c.remainingHeadBuckets)
 			base := c.query.cluster.Tiers.Base()
-			c.bucketRows, c.ok = bucketRows{Bucket: base.Bucket(c.remainingHeadBuckets[0].start), headBuckets: c.remainingHeadBuckets[:n]}, true
+			c.bucketRows, c.hasBucket = bucketRows{Bucket: base.Bucket(c.remainingHeadBuckets[0].start), headBuckets: c.remainingHeadBuckets[:n]}, true
 			c.remainingHeadBuckets = c.remainingHeadBuckets[n:]
 			return nil
 		}
 		if c.hasNextRow {
 			n := countBucketsBefore(c.remainingHeadBuckets, c.nextRow.End())
-			c.bucketRows, c.ok = c.nextRow, true
+			c.bucketRows, c.hasBucket = c.nextRow, true
 			c.headBuckets, c.remainingHeadBuckets = c.remainingHeadBuckets[:n], c.remainingHeadBuckets[n:]
 			return c.readNextRow()
 		}
@@ -114,7 +114,7 @@ func (c *bucketScan) readNextRow() error {
 		return c.query.rowError(c.target.metric, rows.FleetTable(width), window.AllNodes, width.Bucket(row.Start), err)
 	}
 	if c.hasNextRow {
-		c.nextRow = bucketRows{Bucket: window.Bucket{Start: row.Start, Width: width}, tier: c.tier, row: row.FleetRow}
+		c.nextRow = bucketRows{Bucket: window.Bucket{Start: row.Start, Width: width}, tier: c.tier, fleetRow: row.FleetRow}
 		c.unreadStoredSpan.From = row.Start + 1
 	}
 	return nil
@@ -146,7 +146,8 @@ func (s *queryExecution) eachPoint(row func(bucketRows) error, t resultCollector
 	return s.eachStep(row, t.onResultEnd)
 }
 
-// eachPointOf is eachPoint for the given nodes. It skips metrics that have none of them.
+// eachPointOf scans those metrics of the group that may have values of the given nodes, one result
+// at a time; see eachPoint.
 func (s *queryExecution) eachPointOf(nodes []uint32, row func(bucketRows) error, t resultCollector) error {
 	all := s.currentGroup.targets
 	defer func() { s.currentGroup.targets = all }()
@@ -191,7 +192,7 @@ func (s *queryExecution) newBucketScans() ([]bucketScan, error) {
 		if err != nil {
 			return nil, err
 		}
-		if c.ok {
+		if c.hasBucket {
 			scans = append(scans, c)
 		}
 	}
@@ -203,7 +204,7 @@ func (s *queryExecution) readUntil(to int64, scans []bucketScan, row func(bucket
 	for i := range scans {
 		c := &scans[i]
 		s.queryTarget = c.target
-		for c.ok && c.Start < to {
+		for c.hasBucket && c.Start < to {
 			if err := row(c.bucketRows); err != nil {
 				return err
 			}
@@ -220,15 +221,15 @@ func (s *queryExecution) readUntil(to int64, scans []bucketScan, row func(bucket
 func earliestBucketStart(scans []bucketScan) (int64, bool) {
 	least, some := window.MaxTime, false
 	for i := range scans {
-		if scans[i].ok {
+		if scans[i].hasBucket {
 			least, some = min(least, scans[i].Start), true
 		}
 	}
 	return least, some
 }
 
-// firstWindowStart returns the start of the first window of a query with a range, and otherwise the
-// start of s.alignedWindow.
+// firstWindowStart returns the start of the first window of a query with sliding windows, and
+// otherwise the start of s.alignedWindow.
 func (s *queryExecution) firstWindowStart() int64 {
 	from := s.alignedWindow.From
 	if s.query.Rolls() {

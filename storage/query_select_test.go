@@ -366,7 +366,7 @@ func (c *selectChecker) checkCompleteness(q window.Query, a window.Answer) {
 		}
 	}
 	got := *a.Completeness
-	if want.Missing > maxSampledMissing { // the count is estimated from a sample
+	if want.Missing > maxSampledMissingNodes { // the count is estimated from a sample
 		want.Estimated = got.Estimated
 	}
 	want.Bounded, want.Lower, want.Upper = want.Estimated < uint64(len(there)), got.Lower, got.Upper

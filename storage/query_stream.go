@@ -9,8 +9,9 @@ import (
 )
 
 const (
-	// maxStreamedEstimates is maxEstimates for a streamed response: 10,000 nodes with 838 estimates
-	// each. It bounds time rather than memory.
+	// maxStreamedEstimates limits the number of results times the estimates per result in a
+	// streamed response. It allows 10,000 nodes with 838 estimates each, and bounds time rather
+	// than memory.
 	maxStreamedEstimates = 1 << 23
 
 	// A streamed query pins the pages and deltas of its snapshot. It waits for its consumer for
@@ -20,25 +21,25 @@ const (
 	waitPerEstimate   = 50 * time.Microsecond
 )
 
-// QueryStream is Query, but passes the response to onPart in parts as they become ready. The first
-// part has no results. Each later part has the next results, and all parts have the metadata. All
-// parts come from one snapshot.
+// QueryStream evaluates a query as Query does, and passes the response to onPart in parts as they
+// become ready. The first part has no results. Each later part has the next results, and all parts
+// have the metadata. All parts come from one snapshot.
 //
 // Memory is bounded by one part, so a response by node may be larger than Query allows. If onPart
 // is too slow, the snapshot is released, and QueryStream returns ErrSlowReader once onPart returns.
 // A slow onPart blocks neither Close nor writers.
 func (db *DB) QueryStream(ctx context.Context, q window.Query, onPart func(window.Answer) error) error {
-	if !q.ByNode { // few results per point, so the limits of Query suffice
+	if !q.ByNode { // such a query has few results, so the limits of Query suffice
 		return db.queryUnstreamed(ctx, q, onPart)
 	}
-	return streamResponseParts(ctx, db, onPart, func(ctx context.Context, to *partSender[window.Answer]) error {
+	return streamParts(ctx, db, onPart, func(ctx context.Context, to *partSender[window.Answer]) error {
 		_, err := db.runQuery(ctx, &queryExecution{query: q, streamer: &responseStreamer{partSender: to}})
 		return err
 	})
 }
 
-// streamResponseParts runs produce on a new goroutine, and calls onPart for each part that it sends.
-func streamResponseParts[T any](ctx context.Context, db *DB, onPart func(T) error, produce func(context.Context, *partSender[T]) error) error {
+// streamParts runs produce on a new goroutine, and calls onPart for each part that it sends.
+func streamParts[T any](ctx context.Context, db *DB, onPart func(T) error, produce func(context.Context, *partSender[T]) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	r := &partSender[T]{ctx: ctx, db: db, parts: make(chan T), waitBudget: initialWaitBudget}
 	var produceErr error
@@ -79,9 +80,9 @@ type partSender[T any] struct {
 	waitBudget time.Duration // remaining time that send may block
 }
 
-// send blocks until the consumer has received part, and then adds more to the wait budget. It
+// send blocks until the consumer has received part, and then adds extraWait to the wait budget. It
 // returns ErrSlowReader if the budget runs out.
-func (r *partSender[T]) send(part T, more time.Duration) error {
+func (r *partSender[T]) send(part T, extraWait time.Duration) error {
 	began := time.Now()
 	late := time.NewTimer(r.waitBudget)
 	defer late.Stop()
@@ -94,7 +95,7 @@ func (r *partSender[T]) send(part T, more time.Duration) error {
 	case <-r.db.stopped:
 		return r.db.stoppedError()
 	}
-	r.waitBudget += more - time.Since(began)
+	r.waitBudget += extraWait - time.Since(began)
 	return nil
 }
 
@@ -147,10 +148,9 @@ func (s *queryExecution) countRowsAndResults(groups []resultGroup) error {
 	return nil
 }
 
-// nextNodeBatchSize returns how many nodes to evaluate next, at most most, given the number of
-// estimates per node.
-func (s *responseStreamer) nextNodeBatchSize(most, numbers int) int {
-	s.lastBatchSize = min(max(s.db.queryBatching.nodesInFirstPart, 2*s.lastBatchSize), s.db.queryBatching.maxEstimatesPerPart/max(1, numbers), most)
+// nextNodeBatchSize returns how many nodes to evaluate next, up to limit.
+func (s *responseStreamer) nextNodeBatchSize(limit, estimatesPerNode int) int {
+	s.lastBatchSize = min(max(s.db.queryBatching.nodesInFirstPart, 2*s.lastBatchSize), s.db.queryBatching.maxEstimatesPerPart/max(1, estimatesPerNode), limit)
 	return s.lastBatchSize
 }
 

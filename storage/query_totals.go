@@ -7,7 +7,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// totalsPlan lists totals of one grouping that together contain exactly the selected metrics.
+// totalsPlan lists totals that together contain exactly the metrics that a query selects. They all
+// belong to one totalGrouping.
 type totalsPlan struct {
 	grouping     *totalGrouping
 	totals       []*total
@@ -17,7 +18,7 @@ type totalsPlan struct {
 // totalsForSpan returns totals that can serve the query in a span. It returns false if the
 // individual metrics must be read.
 func (s *queryExecution) totalsForSpan(span window.Span) ([]*queryTarget, bool, error) {
-	for _, p := range s.totalsPlans(span) {
+	for _, p := range s.candidateTotalsPlans(span) {
 		record, err := readTotalGrouping(s.tx, p.grouping.number)
 		if err != nil {
 			return nil, false, err
@@ -37,8 +38,9 @@ func (s *queryExecution) totalsForSpan(span window.Span) ([]*queryTarget, bool, 
 	return nil, false, nil
 }
 
-// totalsPlans returns the plans for a span, the cheapest first.
-func (s *queryExecution) totalsPlans(span window.Span) (plans []totalsPlan) {
+// candidateTotalsPlans returns the alternative sets of totals that could serve the query in a span, the
+// smallest set first.
+func (s *queryExecution) candidateTotalsPlans(span window.Span) (plans []totalsPlan) {
 	c := s.selection
 	if !c.usesLabelIndex || !c.visible.dependsOnlyOnName {
 		return nil
@@ -51,10 +53,11 @@ func (s *queryExecution) totalsPlans(span window.Span) (plans []totalsPlan) {
 		distinct = append(slices.Clip(distinct), window.UnitLabel)
 	}
 	for _, g := range c.family.totalGroupings {
-		if g.retired || g.number >= s.fileState.groupingCount || !s.readsFleetRows && !g.hasNodeRows || !s.headsIncludeGrouping(g) {
+		if g.isRetired || g.number >= s.fileState.groupingCount || !s.readsFleetRows && !g.hasNodeRows || !s.headsIncludeGrouping(g) {
 			continue
 		}
-		// With more totals, only the individual metrics show whether the group limit is exceeded.
+		// Skip a plan with more than MaxGroups totals: only the individual metrics then show
+		// whether the query exceeds the group limit.
 		if p, ok := g.planQuery(c.filters, distinct, span); ok && len(p.totals) <= window.MaxGroups {
 			plans = append(plans, p)
 		}
@@ -63,15 +66,15 @@ func (s *queryExecution) totalsPlans(span window.Span) (plans []totalsPlan) {
 	return plans
 }
 
-// headsIncludeGrouping reports whether the snapshot's heads contain the deltas of a grouping's totals.
-// DB.mu is held.
+// headsIncludeGrouping reports whether the snapshot's heads contain all deltas for the totals of g.
+// That is false if a non-empty head predates the activation of these totals. DB.mu is held.
 func (v *view) headsIncludeGrouping(g *totalGrouping) bool {
 	return !slices.ContainsFunc(v.heads[:], func(h headView) bool { return h.deltaCount > 0 && h.head.sequenceNumber < g.firstHeadSequence })
 }
 
-// planQuery selects the totals that pass the filters. It fails if the filters may accept only some
-// metrics of a total, or if the metrics of a selected total differ in a label of distinct. DB.mu is
-// held.
+// planQuery selects the totals that pass the filters. It returns false if the filters may accept
+// only some metrics of a total, or if the metrics of a selected total differ in one of the labels
+// listed in distinct. DB.mu is held.
 func (g *totalGrouping) planQuery(filters []labelFilter, distinct []string, span window.Span) (totalsPlan, bool) {
 	p := totalsPlan{grouping: g}
 	for _, t := range g.totals {

@@ -7,9 +7,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// findConflictingUnits sets s.conflictingUnits to the conflicting units that are merged within a group. It considers only
-// metrics with values of the selected nodes in the covered span, so a change of unit is no longer
-// reported once it has left the window.
+// findConflictingUnits sets s.conflictingUnits to the units that differ among the metrics merged
+// within a group. It considers only metrics with values of the selected nodes in the query's
+// window, so a change of unit is no longer reported once it has left the window.
 func (s *queryExecution) findConflictingUnits(groups []resultGroup) error {
 	for i := range groups {
 		units, err := s.unitsOf(&groups[i])
@@ -25,8 +25,8 @@ func (s *queryExecution) findConflictingUnits(groups []resultGroup) error {
 	return nil
 }
 
-// unitsOf returns the units that a group merges. It reads nothing and returns nil unless
-// its metrics state at least two.
+// unitsOf returns the units of those metrics of a group that have values in the window. It reads
+// nothing and returns nil unless the metrics declare at least two different units.
 func (s *queryExecution) unitsOf(g *resultGroup) (units []string, err error) {
 	if len(g.targets) < 2 || s.alignedWindow.Empty() {
 		return nil, nil

@@ -5,15 +5,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// maxWeighted bounds nodes times quantiles for one weighted result. In the worst case, where each
-// quantile is a tie between nodes with coprime counts, this takes 12 s of CPU and cannot be
-// interrupted; see TestMixture_ManyDenominators.
-const maxWeighted = 1 << 22
+// maxWeightedNodeQuantiles limits the number of nodes times the number of quantiles for one
+// weighted result. In the worst case, where each quantile is a tie between nodes with coprime
+// counts, this takes 12 s of CPU and cannot be interrupted; see TestMixture_ManyDenominators.
+const maxWeightedNodeQuantiles = 1 << 22
 
 // evaluateWeighted computes results for all selected nodes with per-node weights. It reads the same
 // rows as a query by node, and holds the nodes' sketches for one result at a time.
 func (s *queryExecution) evaluateWeighted() error {
-	m := s.newMerger()
+	m := s.newResultMerger()
 	defer m.close()
 	pending := make([]pendingResult, len(s.currentGroup.nodes))
 	for i, n := range s.currentGroup.nodes {
@@ -54,8 +54,8 @@ func (m *resultMerger) computeNodeWeightedResult(pending []pendingResult) (*sket
 	switch {
 	case (len(m.results)+1)*m.query.Estimates() > maxEstimates:
 		return nil, limitExceededError("step", maxEstimates, "estimates")
-	case len(held.sketches)*len(m.query.Quantiles) > maxWeighted:
-		return nil, limitExceededError("quantiles", maxWeighted, "quantiles times nodes that are weighed")
+	case len(held.sketches)*len(m.query.Quantiles) > maxWeightedNodeQuantiles:
+		return nil, limitExceededError("quantiles", maxWeightedNodeQuantiles, "quantiles times nodes that are weighed")
 	}
 	if err := m.checkAborted(m.ctx); err != nil {
 		return nil, err
@@ -66,8 +66,9 @@ func (m *resultMerger) computeNodeWeightedResult(pending []pendingResult) (*sket
 	return mixture, nil
 }
 
-// mergePerNode merges each pending result into held, and empties it.
-func (m *resultMerger) mergePerNode(held *nodeSketches, pending []pendingResult) error {
+// mergePerNode merges the rows of each node's pending result, stores the sketch in merged, and
+// empties the result.
+func (m *resultMerger) mergePerNode(merged *nodeSketches, pending []pendingResult) error {
 	size := 0
 	for i := range pending {
 		p := &pending[i]
@@ -76,11 +77,11 @@ func (m *resultMerger) mergePerNode(held *nodeSketches, pending []pendingResult)
 		}
 		m.nodeSet.Add(m.currentGroup.nodes[i])
 		m.readyResults = append(m.readyResults, *p)
-		size += p.size
-		*p = newPendingResult(p.node)
+		size += p.rowCount
+		*p = newPendingResult(p.nodeID)
 	}
 	err := m.mergeReadyResults(size, func(t *mergeWorker, i int) error {
-		err := held.collect(m.readyResults[i].node, t.acc)
+		err := merged.collect(m.readyResults[i].nodeID, t.acc)
 		t.acc.Reset(m.cluster.Precision)
 		return err
 	})

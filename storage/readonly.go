@@ -28,7 +28,7 @@ func OpenReadOnly(path string) (*DB, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open %s: %w", path, err), g.Close(), removeMigratedCopy(converted))
 	}
-	db := emptyDB(path, Options{FlushEvery: -1}, os.OpenFile)
+	db := newDBWithoutFile(path, Options{FlushEvery: -1}, os.OpenFile)
 	db.readOnly, db.migratedCopyPath = true, converted
 	db.installFile(g, l)
 	return db, nil
@@ -37,7 +37,7 @@ func OpenReadOnly(path string) (*DB, error) {
 // openMigratedCopy closes a file of an earlier release and opens a converted copy. It returns the
 // copy's path, or "" if the open copy could already be unlinked.
 func openMigratedCopy(old *boltfile.File) (g *boltfile.File, path string, err error) {
-	path, err = migrateToTempFile(newConversion(context.Background(), old))
+	path, err = migrateToTempFile(newLayoutMigration(context.Background(), old))
 	if err = errors.Join(err, old.Close()); err == nil {
 		g, err = boltfile.OpenToRead(path)
 	}

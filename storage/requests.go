@@ -35,30 +35,31 @@ const (
 
 	// MaxRequests is the maximum number of idempotency keys that are remembered. Each takes about
 	// 50 bytes of memory, and 11 bytes per flush.
-	MaxRequests = requestRings * (producersPerRing - 1) * slotsPerProducer
+	MaxRequests = requestRingCount * (producersPerRing - 1) * slotsPerProducer
 
-	requestRings     = 2048
-	producersPerRing = 32 // one producer stays empty, to separate the oldest from the newest
+	requestRingCount = 2048
+	producersPerRing = 32 // one producer of a ring stays empty, to separate the oldest from the newest
 	slotsPerProducer = WindowSize - 1
 
-	// minFullProducers is how many full producers of a ring are kept regardless of age. That is
-	// about 250,000 keys in all, so that keys from before an outage are still known after it.
-	minFullProducers = 2
+	// minFullProducersPerRing is how many full producers of a ring keep their idempotency keys regardless
+	// of age. That is about 250,000 keys in all, so that keys from before an outage are still known
+	// after it.
+	minFullProducersPerRing = 2
 )
 
 // RequestName is the hashed idempotency key of a request. Ring and ID hold 59 bits of the key's
 // hash. Content holds 16 bits of the body's hash, so reuse of a key with a different body is
 // detected in all but one of 65,536 cases.
 type RequestName struct {
-	Ring    uint16 // below 2048
-	ID      uint64 // below 2^48
+	Ring    uint16 // selects the ring of producers; below 2048
+	ID      uint64 // identifies the key within its ring; below 2^48
 	Content uint16
 }
 
 // NameRequest builds a RequestName from the hashes of an idempotency key and of the request's
 // content.
 func NameRequest(id, content uint64) RequestName {
-	return RequestName{Ring: uint16(id>>48) % requestRings, ID: id & (1<<48 - 1), Content: uint16(content)}
+	return RequestName{Ring: uint16(id>>48) % requestRingCount, ID: id & (1<<48 - 1), Content: uint16(content)}
 }
 
 func (r RequestName) hash() uint64 { return r.ID<<16 | uint64(r.Content) }
@@ -118,10 +119,10 @@ func (t producers) findRequestSlot(r RequestName, clockMs, expiryMs int64) Reque
 	switch mayForget := full > 0 && clockMs-filledMs >= RequestMemory.Milliseconds(); {
 	case mustForget && !mayForget:
 		return RequestPlace{Status: SeqWindow}
-	case mayForget && full > minFullProducers:
-		place.Settle = append(place.Settle, Batch{Producer: idempotencyProducerID(r.Ring, oldest), Seq: ring[oldest].low + 1, SeenMs: clockMs})
+	case mayForget && full > minFullProducersPerRing:
+		place.Settle = append(place.Settle, Batch{Producer: idempotencyProducerID(r.Ring, oldest), Seq: ring[oldest].contiguousSeq + 1, SeenMs: clockMs})
 	}
-	seq := ring[open].low + 2
+	seq := ring[open].contiguousSeq + 2
 	for _, a := range ring[open].outOfOrder {
 		if a.seq == seq {
 			seq++
@@ -146,9 +147,9 @@ func producerForNextRequest(ring *[producersPerRing]*producer) int {
 	return open
 }
 
-// sharedProducerPrefix starts the IDs of the producers that requests share. Client producer IDs are
-// random.
-const sharedProducerPrefix = "dmt requests"
+// idempotencyProducerPrefix starts the IDs of the producers that deduplicate requests with
+// idempotency keys. Client producer IDs are random.
+const idempotencyProducerPrefix = "dmt requests"
 
 // idempotencyProducerID names a producer of a ring:
 //
@@ -157,7 +158,7 @@ const sharedProducerPrefix = "dmt requests"
 //	| dmt requests | ring   | number |
 //	+--------------+--------+--------+
 func idempotencyProducerID(ring uint16, i int) (id ProducerID) {
-	copy(id[:], sharedProducerPrefix)
+	copy(id[:], idempotencyProducerPrefix)
 	binary.BigEndian.PutUint16(id[12:], ring)
 	binary.BigEndian.PutUint16(id[14:], uint16(i))
 	return id
@@ -166,10 +167,11 @@ func idempotencyProducerID(ring uint16, i int) (id ProducerID) {
 // SharedByRequests reports whether p is one of the 65,536 producers shared by requests with
 // idempotency keys. They do not count towards the producer limit.
 func (p ProducerID) SharedByRequests() bool {
-	return string(p[:12]) == sharedProducerPrefix && binary.BigEndian.Uint16(p[12:]) < requestRings && binary.BigEndian.Uint16(p[14:]) < producersPerRing
+	return string(p[:12]) == idempotencyProducerPrefix && binary.BigEndian.Uint16(p[12:]) < requestRingCount && binary.BigEndian.Uint16(p[14:]) < producersPerRing
 }
 
-// countIdempotencyProducers returns the number of producers that are shared by requests.
+// countIdempotencyProducers returns the number of producers that deduplicate requests with
+// idempotency keys.
 func (t producers) countIdempotencyProducers() (n int) {
 	for id := range t {
 		if id.SharedByRequests() {

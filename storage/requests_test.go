@@ -13,7 +13,7 @@ func (t producers) applyAll(batches []Batch, clockMs int64) (last Status) {
 		b := &batches[i]
 		last, _ = t.classifyBatch(b, clockMs, clockMs-SeenHorizon.Milliseconds())
 		if last == Applied {
-			t.recordApplied(appliedBatch{id: b.Producer, seq: b.Seq, producerActivityMs: clockMs, expiryClockMs: clockMs, batchRecord: batchRecord{contentHash: b.Hash}})
+			t.recordApplied(appliedBatch{producerID: b.Producer, seq: b.Seq, producerActivityMs: clockMs, expiryClockMs: clockMs, batchRecord: batchRecord{contentHash: b.Hash}})
 		}
 	}
 	return last
@@ -82,7 +82,7 @@ func TestPlaceRequest_IngestsOnceDespiteLateProposals(t *testing.T) {
 	}
 	emptied := uint64(0)
 	for _, p := range table {
-		emptied += p.low / WindowSize
+		emptied += p.contiguousSeq / WindowSize
 	}
 	if emptied < 3*producersPerRing || len(table) > producersPerRing {
 		t.Errorf("seed %d: emptied producers %d times, %d producers, %d times full: the test does not go round the ring", seed, emptied, len(table), full)

@@ -10,10 +10,10 @@ import (
 const (
 	// A log clock that advances by more than maxClockStep in one entry may be wrong, and expiry
 	// cannot be undone. Such a jump suspends expiry until an operator accepts it, or until the
-	// clock has advanced by clockProbation in smaller steps. A larger maxClockStep tolerates longer
+	// clock has advanced by clockJumpProbation in smaller steps. A larger maxClockStep tolerates longer
 	// downtime, but trusts worse clocks.
-	maxClockStep   = time.Hour
-	clockProbation = 24 * time.Hour
+	maxClockStep       = time.Hour
+	clockJumpProbation = 24 * time.Hour
 )
 
 // advanceClock updates the log clock and the expiry clock from an entry's timestamp.
@@ -23,7 +23,7 @@ func (s *state) advanceClock(ms int64) {
 	switch {
 	case before != 0 && s.clockMs-before > maxClockStep.Milliseconds(): // 0 means that this is the first entry
 		s.expirySuspendedAtMs = s.clockMs
-	case s.clockMs-s.expirySuspendedAtMs >= clockProbation.Milliseconds():
+	case s.clockMs-s.expirySuspendedAtMs >= clockJumpProbation.Milliseconds():
 		s.expirySuspendedAtMs = 0
 	}
 	if s.expirySuspendedAtMs == 0 {
@@ -106,7 +106,7 @@ func (db *DB) Retention(other window.Tiers) (tiers window.Tiers, now, then []Kep
 	if !db.cluster.Tiers.SameWidths(other) {
 		return nil, nil, nil, &window.InputError{
 			Field: "retention", Reason: window.ReasonBadTiers,
-			Message: "the widths of the tiers are fixed when the cluster is formed, those of this one are:\n" + db.cluster.Tiers.String(),
+			Message: "the widths of the tiers are fixed when the cluster is formed; this cluster's tiers are:\n" + db.cluster.Tiers.String(),
 		}
 	}
 	cutoffs, moved := db.appliedState.cutoffs, db.appliedState.cutoffsFor(other)

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// exportPartBytes is the approximate size of the sketches in one part.
+	// exportPartBytes is the approximate size of the sketches in one part of an export.
 	exportPartBytes = 256 << 10
 
 	// exportBatchNodes is how many nodes' rows of a bucket are buffered together. An hour may
@@ -25,8 +25,8 @@ const (
 	// Formatting and compressing a sketch takes about 0.1 ms.
 	waitPerSketch = time.Millisecond
 
-	// exportKeepAlive is the time after which a part is sent even if it is empty, so that the
-	// consumer sees progress.
+	// exportKeepAlive is the time after which a part of an export is sent even if it is empty, so
+	// that the consumer sees progress.
 	exportKeepAlive = 5 * time.Second
 )
 
@@ -38,7 +38,7 @@ const (
 // It returns the same errors as Query. If onPart is too slow, it returns ErrSlowReader once onPart
 // returns. onPart owns the rows.
 func (db *DB) Sketches(ctx context.Context, q window.Query, onPart func([]Row) error) (index uint64, err error) {
-	err = streamResponseParts(ctx, db, onPart, func(ctx context.Context, to *partSender[[]Row]) error {
+	err = streamParts(ctx, db, onPart, func(ctx context.Context, to *partSender[[]Row]) error {
 		e := &sketchExporter{queryExecution: queryExecution{query: q}, sender: to, lastSentAt: time.Now()}
 		if err := e.begin(ctx, db); err != nil {
 			return err
@@ -59,7 +59,7 @@ type sketchExporter struct {
 	nodeBatches []*nodeBatch // nodes of the current metric
 
 	pendingRows  []Row
-	pendingBytes int // total size of the sketches in part
+	pendingBytes int // total size of the sketches in pendingRows
 	lastSentAt   time.Time
 }
 
@@ -74,7 +74,7 @@ func (e *sketchExporter) run() error {
 	if err := e.resolveSpan(); err != nil {
 		return err
 	}
-	metrics := e.matchingMetricsIn(e.alignedWindow, e.literalNodeSet)
+	metrics := e.matchingMetricsIn(e.alignedWindow, e.explicitNodeSet)
 	slices.SortFunc(metrics, func(a, b *metric) int { return strings.Compare(a.name, b.name) })
 	for _, m := range metrics {
 		t, err := e.view.newQueryTarget(m)
@@ -102,7 +102,7 @@ func (e *sketchExporter) exportMetric(t *queryTarget) error {
 		}
 		rolledUp := e.fileState.rolledUpUntil[:min(r.tier+1, len(e.fileState.rolledUpUntil))]
 		e.cover = e.cluster.Tiers.CoverKept(e.span, rolledUp, r.maskFinerTiers(e.fileState.rowDropCutoffs(false)))
-		if err := e.eachBucket(e.cluster.Tiers[r.tier].Width); err != nil {
+		if err := e.exportSpan(e.cluster.Tiers[r.tier].Width); err != nil {
 			return err
 		}
 	}
@@ -129,9 +129,9 @@ func (e *sketchExporter) batchNodes(numbers []uint32) (parts []*nodeBatch) {
 	return parts
 }
 
-// eachBucket exports the rows of the current span in buckets of the given width. It merges finer
+// exportSpan exports the rows of the current span in buckets of the given width. It merges finer
 // stored rows where a bucket is not rolled up yet.
-func (e *sketchExporter) eachBucket(width window.Width) error {
+func (e *sketchExporter) exportSpan(width window.Width) error {
 	var at window.Bucket
 	var finer []bucketRows
 	err := e.eachTargetBucket(func(src bucketRows) error {
@@ -174,7 +174,8 @@ func (e *sketchExporter) exportBucket(b window.Bucket, finer []bucketRows) error
 	return e.sendPart()
 }
 
-// exportRow merges one node's pieces of a bucket and adds the row to the current part.
+// exportRow merges one node's finer rows and head deltas in a bucket, and adds the result to the
+// current part.
 func (e *sketchExporter) exportRow(b window.Bucket, pieces []bufferedRow) error {
 	e.acc.Reset(e.cluster.Precision)
 	for _, p := range pieces {
@@ -192,7 +193,7 @@ func (e *sketchExporter) exportRow(b window.Bucket, pieces []bufferedRow) error 
 			b.Width = c.Width
 		}
 	}
-	e.pendingRows = append(e.pendingRows, e.metric.row(e.nodes.id(pieces[0].node), b, encoded))
+	e.pendingRows = append(e.pendingRows, e.metric.newRow(e.nodes.id(pieces[0].node), b, encoded))
 	if e.pendingBytes += len(encoded); e.pendingBytes < exportPartBytes {
 		return nil
 	}

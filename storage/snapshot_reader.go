@@ -16,11 +16,11 @@ import (
 )
 
 const (
-	// streamStallTimeout is how long a snapshot reader may make no progress before it is aborted.
+	// snapshotStallTimeout is how long a snapshot reader may make no progress before it is aborted.
 	// An open reader prevents the reuse of freed pages.
-	streamStallTimeout = 30 * time.Second
+	snapshotStallTimeout = 30 * time.Second
 
-	streamBuffer = 1 << 20
+	snapshotBufferBytes = 1 << 20
 )
 
 // Stream writes the state file to w from one read transaction, without making a copy on disk. The
@@ -30,7 +30,7 @@ func (db *DB) Stream(ctx context.Context, w io.Writer) (n int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	n, err = io.CopyBuffer(w, readerWithoutWriteTo{r}, make([]byte, streamBuffer))
+	n, err = io.CopyBuffer(w, readerWithoutWriteTo{r}, make([]byte, snapshotBufferBytes))
 	return n, errors.Join(err, r.Close())
 }
 
@@ -57,27 +57,27 @@ func (db *DB) OpenStream(ctx context.Context) (io.ReadCloser, FlushedState, int6
 	s.mu.Lock()
 	err = fileops.Guard(func() error {
 		if s.err != nil {
-			return s.err // already aborted
+			return s.err // the reader was already aborted
 		}
 		var err error
 		if s.tx, err = s.file.Begin(false); err != nil {
 			return err
 		}
-		s.size = s.tx.Size()
+		s.sizeBytes = s.tx.Size()
 		s.metaPages, err = boltfile.MetaPages(s.tx, 2*s.file.Info().PageSize)
 		if err == nil {
 			f, err = readFlushedState(s.tx)
 		}
 		return err
 	})
-	s.stallTimer = time.AfterFunc(streamStallTimeout, s.checkProgress)
+	s.stallTimer = time.AfterFunc(snapshotStallTimeout, s.checkProgress)
 	s.stopContextWatch = context.AfterFunc(ctx, func() { s.abort(ctx.Err()) })
 	s.mu.Unlock()
 	if err != nil {
 		s.abort(err)
 		return nil, FlushedState{}, 0, errors.Join(err, s.Close())
 	}
-	return s, f, s.size, nil
+	return s, f, s.sizeBytes, nil
 }
 
 // snapshotReader reads the pages of one transaction. It holds no lock between reads, so it can be
@@ -90,11 +90,11 @@ type snapshotReader struct {
 	mu                sync.Mutex // guards the fields below
 	file              *boltfile.File
 	tx                *bbolt.Tx
-	released          bool // tx and file have been released
+	released          bool // true once tx and file have been released
 	metaPages         []byte
-	size              int64
+	sizeBytes         int64
 	offset            int64
-	lastCheckedOffset int64 // offset at the watchdog's last check
+	lastCheckedOffset int64 // value of offset at the last call of checkProgress
 	err               error
 }
 
@@ -109,14 +109,14 @@ func (s *snapshotReader) Read(p []byte) (int, error) {
 	if s.offset < int64(len(s.metaPages)) {
 		n = copy(p, s.metaPages[s.offset:])
 	} else {
-		p = p[:min(int64(len(p)), s.size-s.offset)]
+		p = p[:min(int64(len(p)), s.sizeBytes-s.offset)]
 		n, err = s.file.Disk.ReadAt(p, s.offset)
 	}
 	s.offset += int64(n)
 	switch {
 	case errors.Is(err, io.EOF):
 		err = io.ErrUnexpectedEOF // the file is truncated
-	case err == nil && s.offset == s.size:
+	case err == nil && s.offset == s.sizeBytes:
 		s.err = io.EOF
 		s.release()
 	}
@@ -164,17 +164,17 @@ func (s *snapshotReader) checkProgress() {
 	switch {
 	case ended:
 	case stuck:
-		s.db.log.Warn("snapshot stream aborted: no progress", "at", s.lastCheckedOffset, "size", s.size)
+		s.db.log.Warn("snapshot stream aborted: no progress", "at", s.lastCheckedOffset, "size", s.sizeBytes)
 		s.abort(ErrSlow)
 	default:
-		s.stallTimer.Reset(streamStallTimeout)
+		s.stallTimer.Reset(snapshotStallTimeout)
 	}
 }
 
 // BoundStreams aborts the snapshot readers that pin more than most bytes of disk space, either as
 // freed pages or as a replaced file.
 func (db *DB) BoundStreams(most int64) {
-	pages := db.fileBytes(func(g *boltfile.File) int64 {
+	pages := db.measureOpenFile(func(g *boltfile.File) int64 {
 		return int64(g.Stats().PendingPageN) * int64(g.Info().PageSize)
 	})
 	db.mu.RLock()
@@ -184,7 +184,7 @@ func (db *DB) BoundStreams(most int64) {
 		s.mu.Lock()
 		held, ended := pages, s.released
 		if s.file != file {
-			held = s.size
+			held = s.sizeBytes
 		}
 		s.mu.Unlock()
 		if held > most && !ended {

@@ -124,7 +124,7 @@ func TestStream_AbortsWhenStalledOrCancelled(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(streamStallTimeout + time.Second) // sleeps in fake time
+		time.Sleep(snapshotStallTimeout + time.Second) // sleeps in fake time
 		synctest.Wait()
 		if _, err := r.Read(make([]byte, 10)); !errors.Is(err, ErrSlow) {
 			t.Errorf("Read = %v, want ErrSlow", err)
@@ -161,7 +161,7 @@ func TestStream_IsBoundedByDiskSpaceNotTime(t *testing.T) {
 		}
 		defer r.Close()
 		for range 10 {
-			time.Sleep(streamStallTimeout - time.Second)
+			time.Sleep(snapshotStallTimeout - time.Second)
 			if _, err := r.Read(make([]byte, 10)); err != nil {
 				t.Fatalf("Read = %v", err)
 			}
@@ -262,7 +262,7 @@ func TestOpenStream_FailedLeavesNothingBehind(t *testing.T) {
 	path := damageFixture(t)
 	db := mustOpen(t, path, manualFlush(t))
 	edit := func(tx *bbolt.Tx) error {
-		return tx.Bucket([]byte(rows.TableMeta)).Put([]byte(metaState), []byte("damaged"))
+		return tx.Bucket([]byte(rows.TableMeta)).Put([]byte(metaKeyState), []byte("damaged"))
 	}
 	if err := db.file.Update(edit); err != nil {
 		t.Fatal(err)

@@ -18,16 +18,16 @@ const FormatVersion = 3
 
 // Keys of the meta table. All values are checksummed.
 const (
-	metaFormat        = "format"        // see appendFormat
-	metaCluster       = "cluster"       // see Cluster.append; empty before init
-	metaState         = "state"         // see state.append
-	metaConfiguration = "configuration" // uvarint index, then the Raft configuration; empty until one is set
+	metaKeyFormat        = "format"        // see appendFormat
+	metaKeyCluster       = "cluster"       // see Cluster.append; empty before init
+	metaKeyState         = "state"         // see state.append
+	metaKeyConfiguration = "configuration" // uvarint index, then the Raft configuration; empty until one is set
 )
 
 // Size limits for decoding, in bytes.
 const (
-	maxClusterID     = 256
-	maxConfiguration = 1 << 20
+	maxClusterIDBytes     = 256
+	maxConfigurationBytes = 1 << 20
 )
 
 // state holds the state machine's counters, clocks and small lists as of one log index. Its
@@ -54,14 +54,15 @@ const (
 type state struct {
 	index, term            uint64
 	clockMs                int64
-	totalValues            uint64 // number of values ever ingested, at most MaxTotal
+	ingestedValueCount     uint64 // number of values ever ingested, at most MaxTotal
 	metricCount, nodeCount uint32
-	// rolledUpUntil is, per tier, the time up to which its buckets are in the file, or window.MinTime if
-	// none are. The base tier's entry is unused. It follows the log clock as fast as flushes allow,
-	// and query results do not depend on it.
+	// rolledUpUntil is the rollup watermark of each tier: all earlier buckets of the tier are in
+	// the file. It is window.MinTime before the first rollup, and unused for the base tier. It
+	// follows the log clock as fast as flushes allow, and query results do not depend on it.
 	rolledUpUntil []int64
-	// rollupProgress records, per tier, a partly rolled-up bucket: the bucket starting at rolledUp
-	// is in the file for all series before this key. The key's metric has no fleet row there yet.
+	// rollupProgress records, per tier, how far the rollup of the bucket at rolledUpUntil has got.
+	// All series before this key are rolled up. The key's metric has no fleet row in that bucket
+	// yet.
 	rollupProgress []rows.SeriesKey
 	// cutoffs holds the retention cutoff of each tier; older rows are hidden. The slices are
 	// replaced, never modified.
@@ -70,8 +71,9 @@ type state struct {
 	// stops after a suspicious jump. expirySuspendedAtMs is the log clock after that jump, or 0 if expiry
 	// is running.
 	expiryClockMs, expirySuspendedAtMs int64
-	// peakClockMs and peakExpiryClockMs are the highest values of clockMs and expiryMs before a clock rewind.
-	// peakMs is 0 if there was no rewind, or both clocks have caught up.
+	// peakClockMs and peakExpiryClockMs are the highest values that clockMs and expiryClockMs had
+	// before a clock rewind. peakClockMs is 0 if there was no rewind, or if both clocks have caught
+	// up.
 	peakClockMs, peakExpiryClockMs int64
 	// pendingRemovals lists, in log order, the deletes and quarantines whose rows are not fully rewritten
 	// yet. Readers wait for them, so results do not depend on their progress.
@@ -90,8 +92,8 @@ type state struct {
 	// livenessEnabledAt is the log clock, in seconds, at the upgrade to ClusterFormat2. It is
 	// 0 before that, and in a cluster that was created with the format.
 	livenessEnabledAt int64
-	// groupingCount and totals count the groupings and totals that this member has created. They are
-	// not replicated.
+	// groupingCount and totalCount count the groups of totals (see totalGrouping) and the totals
+	// that this member has created. They are not replicated.
 	groupingCount, totalCount uint32
 }
 
@@ -120,7 +122,8 @@ func (s *state) rowDropCutoffs(fleet bool) []int64 {
 	return dropped
 }
 
-// rowDropCutoff is rowDropCutoffs for one tier.
+// rowDropCutoff returns the time before which the node rows or fleet rows of one tier may be
+// deleted from the file.
 func (s *state) rowDropCutoff(tier int, fleet bool) int64 {
 	cutoffs := s.cutoffs.forRows(fleet)
 	if tier == len(cutoffs)-1 {
@@ -147,7 +150,7 @@ func (s *state) append(b []byte) []byte {
 	b = binary.AppendUvarint(b, s.index)
 	b = binary.AppendUvarint(b, s.term)
 	b = binary.AppendVarint(b, s.clockMs)
-	b = binary.AppendUvarint(b, s.totalValues)
+	b = binary.AppendUvarint(b, s.ingestedValueCount)
 	b = binary.AppendUvarint(b, uint64(s.metricCount))
 	b = binary.AppendUvarint(b, uint64(s.nodeCount))
 	b = binary.AppendUvarint(b, uint64(len(s.rolledUpUntil)))
@@ -183,7 +186,7 @@ func (s *state) append(b []byte) []byte {
 	return append(b, rest...)
 }
 
-// appendOptionalFields appends the optional fields that follow the removals.
+// appendOptionalFields appends the optional fields that follow pendingRemovals in the state record.
 func (s *state) appendOptionalFields(b []byte) []byte {
 	marks := s.markCount > 0 || s.hasLivenessFields()
 	if len(s.coarseSpans) == 0 && len(s.tokens) == 0 && !marks && len(s.quarantineRules) == 0 && !slices.ContainsFunc(s.pendingRemovals, func(r removal) bool { return r.movesRowsToTarget }) {
@@ -218,9 +221,9 @@ func parseState(b []byte) (state, error) {
 	r := binread.Reader{Rest: b}
 	s := state{
 		index: r.Uvarint("index"), term: r.Uvarint("term"), clockMs: r.Varint("clock"),
-		totalValues: r.Number("total", MaxTotal),
-		metricCount: uint32(r.Number("metrics", math.MaxUint32)),
-		nodeCount:   uint32(r.Number("nodes", math.MaxUint32)),
+		ingestedValueCount: r.Number("total", MaxTotal),
+		metricCount:        uint32(r.Number("metrics", math.MaxUint32)),
+		nodeCount:          uint32(r.Number("nodes", math.MaxUint32)),
 	}
 	for range r.Number("tiers", rows.MaxTiers) {
 		s.rolledUpUntil = append(s.rolledUpUntil, r.Varint("rolled up to"))
@@ -239,7 +242,7 @@ func parseState(b []byte) (state, error) {
 		s.cutoffs.nodeRows = append(s.cutoffs.nodeRows, r.Varint("retention cutoff"))
 		s.cutoffs.fleetRows = append(s.cutoffs.fleetRows, r.Varint("retention cutoff"))
 	}
-	s.expiryClockMs, s.expirySuspendedAtMs = r.Varint("expiry clock"), r.Varint("held at")
+	s.expiryClockMs, s.expirySuspendedAtMs = r.Varint("expiry clock"), r.Varint("start of expiry suspension")
 	if r.Err != nil || len(r.Rest) == 0 {
 		return s, r.Done()
 	}
@@ -265,14 +268,15 @@ func parseState(b []byte) (state, error) {
 	return s, r.Done()
 }
 
-// readOptionalStateFields reads the optional fields that follow the removals.
+// readOptionalStateFields reads the optional fields that follow pendingRemovals in the state
+// record.
 func readOptionalStateFields(r *binread.Reader, s *state) {
 	some := false
 	for i := range s.pendingRemovals {
 		readQuarantineMove(r, &s.pendingRemovals[i], s.metricCount)
 		some = some || s.pendingRemovals[i].movesRowsToTarget
 	}
-	n := r.Number("rulings", uint64(len(r.Rest)))
+	n := r.Number("quarantine rules", uint64(len(r.Rest)))
 	for range n {
 		s.quarantineRules = append(s.quarantineRules, readQuarantineRule(r))
 		if r.Err != nil {
@@ -280,7 +284,7 @@ func readOptionalStateFields(r *binread.Reader, s *state) {
 		}
 	}
 	if r.Err == nil && len(r.Rest) > 0 {
-		s.coarseSpans = readCoarseSpan(r)
+		s.coarseSpans = readCoarseSpans(r)
 		if r.Err == nil && len(s.coarseSpans) == 0 && len(r.Rest) == 0 {
 			r.Fail("coarse spans: section is present but empty")
 		}
@@ -324,9 +328,9 @@ func (c *raftConfiguration) append(b []byte) []byte {
 func parseConfiguration(b []byte) (raftConfiguration, error) {
 	r := binread.Reader{Rest: b}
 	c := raftConfiguration{index: r.Uvarint("configuration index")}
-	c.encoded = r.Next("configuration", min(len(r.Rest), maxConfiguration+1))
-	if len(c.encoded) > maxConfiguration {
-		r.Fail("configuration is longer than %d bytes", maxConfiguration)
+	c.encoded = r.Next("configuration", min(len(r.Rest), maxConfigurationBytes+1))
+	if len(c.encoded) > maxConfigurationBytes {
+		r.Fail("configuration is longer than %d bytes", maxConfigurationBytes)
 	}
 	return c, r.Done()
 }
@@ -351,7 +355,7 @@ func (c *Cluster) append(b []byte) []byte {
 
 func parseCluster(b []byte) (Cluster, error) {
 	r := binread.Reader{Rest: b}
-	c := Cluster{ID: string(r.Bytes("cluster id", maxClusterID)), Precision: int(r.Number("precision", sketch.MaxPrecision))}
+	c := Cluster{ID: string(r.Bytes("cluster id", maxClusterIDBytes)), Precision: int(r.Number("precision", sketch.MaxPrecision))}
 	for range r.Number("tiers", rows.MaxTiers) {
 		c.Tiers = append(c.Tiers, window.Tier{
 			Width:    window.Width(r.Number("width", math.MaxInt64)),
@@ -365,7 +369,7 @@ func parseCluster(b []byte) (Cluster, error) {
 }
 
 func (c *Cluster) check() error {
-	if c.ID == "" || len(c.ID) > maxClusterID {
+	if c.ID == "" || len(c.ID) > maxClusterIDBytes {
 		return fmt.Errorf("invalid cluster id length of %d bytes", len(c.ID))
 	}
 	if c.Precision < sketch.MinPrecision || c.Precision > sketch.MaxPrecision {

@@ -18,7 +18,7 @@ type loadedFile struct {
 	raftConfig      raftConfiguration
 	catalogue       *catalogue
 	producers       producers
-	storedProducers *storedProducers // separate copy of producers that tracks the file
+	storedProducers *storedProducers // second copy of the deduplication table, which mirrors the file
 	marks           *markIndex
 	totalGroupings  []storedTotalGrouping
 }
@@ -53,11 +53,11 @@ func createTables(tx *bbolt.Tx) error {
 	}
 	w := newRowWriter(tx)
 	w.CreateBlocks(rows.TableSeries)
-	w.Put(rows.TableMeta, []byte(metaFormat), appendFormat(nil, 0))
-	w.Put(rows.TableMeta, []byte(metaState), new(state).append(nil))
+	w.Put(rows.TableMeta, []byte(metaKeyFormat), appendFormat(nil, 0))
+	w.Put(rows.TableMeta, []byte(metaKeyState), new(state).append(nil))
 	// Write empty values, so that a missing key always means corruption.
-	w.Put(rows.TableMeta, []byte(metaCluster), nil)
-	w.Put(rows.TableMeta, []byte(metaConfiguration), nil)
+	w.Put(rows.TableMeta, []byte(metaKeyCluster), nil)
+	w.Put(rows.TableMeta, []byte(metaKeyConfiguration), nil)
 	newStoredProducers().write(w)
 	return w.Err
 }
@@ -91,7 +91,7 @@ func (l *loadedFile) read(tx *bbolt.Tx) error {
 		return err
 	}
 	if n := len(l.state.rolledUpUntil); n != len(l.cluster.Tiers) {
-		return newDamagedError(rows.TableMeta, metaState, fmt.Errorf("record has %d tiers, want %d", n, len(l.cluster.Tiers)))
+		return newDamagedError(rows.TableMeta, metaKeyState, fmt.Errorf("record has %d tiers, want %d", n, len(l.cluster.Tiers)))
 	}
 	if l.raftConfig, err = readConfiguration(tx); err != nil {
 		return err
@@ -115,13 +115,13 @@ func (l *loadedFile) read(tx *bbolt.Tx) error {
 }
 
 func readState(tx *bbolt.Tx) (state, error) {
-	b, err := readChecksummedValue(tx, rows.TableMeta, []byte(metaState))
+	b, err := readChecksummedValue(tx, rows.TableMeta, []byte(metaKeyState))
 	if err != nil {
 		return state{}, err
 	}
 	s, err := parseState(b)
 	if err != nil {
-		return state{}, newDamagedError(rows.TableMeta, metaState, err)
+		return state{}, newDamagedError(rows.TableMeta, metaKeyState, err)
 	}
 	if s.cutoffs.nodeRows == nil { // the file predates retention cutoffs
 		s.initTiers(len(s.rolledUpUntil))
@@ -131,13 +131,13 @@ func readState(tx *bbolt.Tx) (state, error) {
 
 // readCluster returns the zero Cluster for a file that is not initialised.
 func readCluster(tx *bbolt.Tx) (Cluster, error) {
-	b, err := readChecksummedValue(tx, rows.TableMeta, []byte(metaCluster))
+	b, err := readChecksummedValue(tx, rows.TableMeta, []byte(metaKeyCluster))
 	if err != nil || len(b) == 0 {
 		return Cluster{}, err
 	}
 	c, err := parseCluster(b)
 	if err != nil {
-		return Cluster{}, newDamagedError(rows.TableMeta, metaCluster, err)
+		return Cluster{}, newDamagedError(rows.TableMeta, metaKeyCluster, err)
 	}
 	format, err := readFormat(tx)
 	c.Format = format.cluster
@@ -145,13 +145,13 @@ func readCluster(tx *bbolt.Tx) (Cluster, error) {
 }
 
 func readConfiguration(tx *bbolt.Tx) (raftConfiguration, error) {
-	b, err := readChecksummedValue(tx, rows.TableMeta, []byte(metaConfiguration))
+	b, err := readChecksummedValue(tx, rows.TableMeta, []byte(metaKeyConfiguration))
 	if err != nil || len(b) == 0 {
 		return raftConfiguration{}, err
 	}
 	c, err := parseConfiguration(b)
 	if err != nil {
-		return raftConfiguration{}, newDamagedError(rows.TableMeta, metaConfiguration, err)
+		return raftConfiguration{}, newDamagedError(rows.TableMeta, metaKeyConfiguration, err)
 	}
 	return c, nil
 }
@@ -192,7 +192,7 @@ func readCatalogue(tx *bbolt.Tx, s state) (*catalogue, error) {
 			return nil, newDamagedError(rows.TableNodes, fmt.Sprintf("node %d", n), fmt.Errorf("node %q is in the catalogue twice", id))
 		}
 	}
-	c.loadSeriesBounds(tx)
+	c.loadSeriesAndTimeBounds(tx)
 	return c, nil
 }
 

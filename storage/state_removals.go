@@ -19,41 +19,43 @@ import (
 // is:
 //
 //	uvarint index . uvarint metric . zigzag from . uvarint (to - from) (s)
-//	zigzag rows end (s) . uvarint tier . zigzag clean before (s)
+//	zigzag rows end (s) . uvarint tier . zigzag done before (s)
 //	uvarint size . node set; size 0: all nodes
 //	uvarint tiers . per tier: zigzag node cutoff (s)
-//	uvarint buckets cleaned early . per bucket, by tier and start: uvarint tier . zigzag start (s)
+//	uvarint buckets done early . per bucket, by tier and start: uvarint tier . zigzag start (s)
 type removal struct {
-	index   uint64
-	metric  uint32
-	span    window.Span
-	nodeSet []byte // encoded set of the selected nodes; empty means all nodes
-	// nodeRowCutoffs is the retention cutoff of node rows per tier. No expired rows are dropped until
-	// the removal is done.
+	logIndex uint64
+	metric   uint32
+	span     window.Span
+	nodeSet  []byte // encoded set of the selected nodes; empty means all nodes
+	// nodeRowCutoffs holds each tier's retention cutoff for node rows. No expired rows are dropped
+	// until the delete or quarantine is done.
 	nodeRowCutoffs []int64
 
-	// Rows that start at or after affectedRowsEnd were written after the removal.
+	// affectedRowsEnd is the end of the metric's newest row at the time of the delete or
+	// quarantine. Rows that start at or after it were written later, and are kept.
 	affectedRowsEnd int64
-	// These fields track progress. The removal is done in all tiers below tier, in that tier before
-	// doneBefore, and in the buckets of bucketsDoneEarly, which were processed out of order because
-	// new values had to be merged into them.
+	// These fields track progress. The rows have been rewritten in all tiers below currentTier, in
+	// currentTier before the time doneBefore, and in bucketsDoneEarly. Those buckets were processed
+	// out of order, because new values had to be merged into them.
 	currentTier      int
 	doneBefore       int64
 	bucketsDoneEarly []tierBucket
 
-	// movesRowsToTarget is true if the removed values are added to targetMetric. cutoffs holds the
-	// retention cutoffs at index; a delete needs them only in memory, until it is planned.
+	// movesRowsToTarget is true for a quarantine or release, which adds the removed values to
+	// targetMetric. cutoffs holds the retention cutoffs as of the log entry. A plain delete does
+	// not store them, because only planRemoval needs them.
 	movesRowsToTarget bool
 	targetMetric      uint32
 	cutoffs           retentionCutoffs
 
-	// These fields are not stored. They are needed only until the removal is planned.
+	// These fields are not stored, because only planRemoval needs them.
 	removesWholeMetric bool
 	result             *removalResult
 }
 
-// affectsMetric reports whether the removal changes a metric that chosen accepts. A nil chosen accepts
-// all.
+// affectsMetric reports whether the removal changes a metric for which chosen returns true. A nil
+// chosen selects all metrics.
 func (r *removal) affectsMetric(chosen func(metric uint32) bool) bool {
 	return chosen == nil || chosen(r.metric) || r.movesRowsToTarget && chosen(r.targetMetric)
 }
@@ -92,7 +94,7 @@ func (r *removal) isDoneInBucket(tier int, start int64, w window.Width) bool {
 	return ok
 }
 
-// markBucketDone records that the removal was executed in a bucket out of order.
+// markBucketDone records that the rows of a bucket were rewritten out of order.
 func (r *removal) markBucketDone(tier int, start int64) {
 	b := tierBucket{tier, start}
 	if at, ok := slices.BinarySearchFunc(r.bucketsDoneEarly, b, compareBuckets); !ok {
@@ -116,12 +118,12 @@ func cloneRemovals(list []removal) []removal {
 	return list
 }
 
-func anyRemovalAffects(list []removal, concerns func(metric uint32) bool) bool {
-	return slices.ContainsFunc(list, func(r removal) bool { return r.affectsMetric(concerns) })
+func anyRemovalAffects(list []removal, isRelevant func(metric uint32) bool) bool {
+	return slices.ContainsFunc(list, func(r removal) bool { return r.affectsMetric(isRelevant) })
 }
 
 func (r *removal) append(b []byte) []byte {
-	b = binary.AppendUvarint(b, r.index)
+	b = binary.AppendUvarint(b, r.logIndex)
 	b = binary.AppendUvarint(b, uint64(r.metric))
 	b = binary.AppendVarint(b, r.span.From)
 	b = binary.AppendUvarint(b, uint64(r.span.To-r.span.From))
@@ -157,12 +159,12 @@ func (r *removal) appendQuarantineMove(b []byte) []byte {
 // readRemoval decodes one removal, and checks it against the state's numbers of metrics, nodes and
 // tiers.
 func readRemoval(r *binread.Reader, metrics, nodes uint32, tiers int) removal {
-	m := removal{index: r.Uvarint("index of a delete"), metric: uint32(r.Number("metric", math.MaxUint32))}
+	m := removal{logIndex: r.Uvarint("index of a delete"), metric: uint32(r.Number("metric", math.MaxUint32))}
 	m.span.From = r.Varint("deleted from")
 	m.span.To = m.span.From + int64(r.Number("deleted to", rows.MaxSeconds))
-	m.affectedRowsEnd = r.Varint("deleted until")
+	m.affectedRowsEnd = r.Varint("end of the affected rows")
 	m.currentTier = int(r.Number("tier", rows.MaxTiers))
-	m.doneBefore = r.Varint("deleted up to")
+	m.doneBefore = r.Varint("progress of a delete")
 	m.nodeSet = slices.Clone(r.Bytes("deleted nodes", len(r.Rest)))
 	if n := r.Number("tiers", rows.MaxTiers); n != uint64(tiers) {
 		r.Fail("delete record has %d tiers, want %d", n, tiers)
@@ -178,10 +180,10 @@ func readRemoval(r *binread.Reader, metrics, nodes uint32, tiers int) removal {
 			r.Fail("deleted nodes: %w", err)
 		}
 	}
-	for range r.Number("cleaned buckets", uint64(len(r.Rest))) {
+	for range r.Number("buckets done early", uint64(len(r.Rest))) {
 		b := tierBucket{int(r.Number("tier", uint64(tiers))), r.Varint("start")}
 		if n := len(m.bucketsDoneEarly); n > 0 && compareBuckets(m.bucketsDoneEarly[n-1], b) >= 0 {
-			r.Fail("cleaned buckets: out of order")
+			r.Fail("buckets done early: out of order")
 		}
 		m.bucketsDoneEarly = append(m.bucketsDoneEarly, b)
 	}

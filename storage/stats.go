@@ -29,7 +29,7 @@ type Stats struct {
 	Flushing             bool
 
 	Views      int           // open read transactions of queries
-	OldestView time.Duration // age of the oldest one, which prevents the reuse of freed pages
+	OldestView time.Duration // age of the oldest open read transaction, which prevents the reuse of freed pages
 	Streams    int           // open snapshot readers
 
 	// Sealed holds the rollup watermark of each tier except the base tier. It is empty before the
@@ -55,7 +55,8 @@ type FlushInfo struct {
 	Took time.Duration
 	// Bytes is the in-memory size of the flushed head.
 	Bytes int64
-	// RowsWritten, RowsRolledUp and RowsDropped are as in Stats.
+	// RowsWritten counts the rows written, RowsRolledUp the rows read by rollups, and RowsDropped
+	// the rows deleted by expiry or by deletes.
 	RowsWritten, RowsRolledUp, RowsDropped int
 }
 
@@ -115,7 +116,7 @@ func (db *DB) Stats() Stats {
 	defer db.mu.RUnlock()
 	s.Index, s.FlushedIndex = db.appliedState.index, db.flushedState.index
 	s.ClockMs, s.ExpiryMs, s.ClockHeld = db.appliedState.clockMs, db.appliedState.expiryClockMs, db.appliedState.expirySuspendedAtMs != 0
-	s.Values, s.Census, s.Streams = db.appliedState.totalValues, db.census(), len(db.snapshotReaders)
+	s.Values, s.Census, s.Streams = db.appliedState.ingestedValueCount, db.census(), len(db.snapshotReaders)
 	s.Quarantines, s.Marks = db.appliedState.quarantineRules.countActive(), db.marks.streamCount
 	s.Totals, s.UnbuiltTotals = len(db.catalogue.totals), int(db.unbuiltGroupingCount.Load())
 	s.HeadBytes, s.Flushing = db.currentHead.sizeBytes, db.frozenHead != nil

@@ -75,19 +75,23 @@ type FlushedState struct {
 
 // MetricInfo summarises all values ever ingested for a metric, including expired ones.
 type MetricInfo struct {
-	Metric  window.Metric
-	Nodes   int    // number of nodes that ever sent a value of the metric
-	Count   uint64 // number of values
-	Span    window.Span
-	Buckets uint64 // non-empty base buckets; values that arrived after their base bucket expired add none
+	Metric window.Metric
+	Nodes  int    // number of nodes that ever sent a value of the metric
+	Count  uint64 // number of values
+	Span   window.Span
+	// Buckets is the number of non-empty base buckets. Values that arrived after their base bucket
+	// had expired do not increase it.
+	Buckets uint64
 }
 
 // NodeInfo summarises all values that a node ever sent for one metric, including expired ones.
 type NodeInfo struct {
-	Node    string
-	Count   uint64 // number of values
-	Span    window.Span
-	Buckets uint64 // non-empty base buckets; values that arrived after their base bucket expired add none
+	Node  string
+	Count uint64 // number of values
+	Span  window.Span
+	// Buckets is the number of non-empty base buckets. Values that arrived after their base bucket
+	// had expired do not increase it.
+	Buckets uint64
 }
 
 // Row is one row of the logical content: head and file merged.
@@ -113,8 +117,9 @@ type ProducerState struct {
 	LastMs int64
 	// Ahead lists the sequence numbers above Low that were applied out of order.
 	Ahead []uint64
-	// Hashes holds the content hash of each batch in Ahead. For a producer shared by requests, the
-	// same sequence number can belong to a different request in another cluster epoch.
+	// Hashes holds the content hash of each batch in Ahead. Requests with idempotency keys share
+	// producers, so in another cluster epoch the same sequence number can belong to a different
+	// request.
 	Hashes []uint64
 }
 
@@ -132,7 +137,7 @@ type DB struct {
 	onFatal              func(error)
 	isDiskLow            func() bool
 	openFile             boltfile.OpenFunc
-	readOnly             bool          // set by OpenReadOnly
+	readOnly             bool          // true if the DB was opened by OpenReadOnly
 	migratedCopyPath     string        // temporary migrated copy of the file, which Close removes
 	maintenanceRowsPerTx int           // rows per maintenance transaction; tests lower it
 	queryBatching        queryBatching // batch sizes of queries; tests lower them
@@ -146,34 +151,36 @@ type DB struct {
 	openViews     openViews
 
 	writeLock chan struct{}    // semaphore of size 1, held to flush, replace or close the file
-	durable   flushedFileCache // guarded by writeLock
+	fileCache flushedFileCache // guarded by writeLock
 
-	mu                       sync.RWMutex // guards the fields below
-	file                     *boltfile.File
-	catalogue                *catalogue
-	appliedState             state
-	flushedState             state // state in the file after the last flush
-	cluster                  Cluster
-	raftConfig               raftConfiguration
-	producers                producers
-	idempotencyProducerCount int // number of producers that are shared by requests with idempotency keys
+	mu           sync.RWMutex // guards the fields below
+	file         *boltfile.File
+	catalogue    *catalogue
+	appliedState state
+	flushedState state // state in the file after the last flush
+	cluster      Cluster
+	raftConfig   raftConfiguration
+	producers    producers
+	// idempotencyProducerCount is the number of producers that the cluster itself uses to
+	// deduplicate requests with idempotency keys.
+	idempotencyProducerCount int
 	marks                    *markIndex
 	quarantineRouter         *quarantineRouter // compiled form of the active quarantine rules
 	lastProducerEvictionMs   int64             // expiry clock when expired producers were last evicted from memory
 	lastFlushIndex           uint64            // applied index at the last flush or file replacement
 	nextRollupAt             int64             // log clock, in seconds, at which the next rollup is due
 	currentHead              *head
-	frozenHead               *head         // frozen head that is being written, or nil
+	frozenHead               *head         // the head that a flush is writing, or nil
 	maintenanceRunning       bool          // a rollup or totals transaction is running, so the next flush must wait
 	compacting               bool          // the file is being compacted, so flushes must wait
-	headDrained              chan struct{} // closed to wake an Apply that is blocked on a full head; nil if none is blocked
+	headHasCapacity          chan struct{} // closed to wake an Apply that is blocked on a full head; nil if none is blocked
 	indexWaiters             []indexWaiter
 	snapshotReaders          map[*snapshotReader]struct{}
 	closed                   bool
 	fatalErr                 error
 
 	flushRequests        chan struct{} // signals the background goroutine to flush
-	stopped              chan struct{} // closed by Close and by the first failure
+	stopped              chan struct{} // closed by Close, or when a write first fails
 	stopFlushLoop        chan struct{} // closed to stop the background goroutine
 	backgroundGoroutines sync.WaitGroup
 	closeOnce            sync.Once
@@ -188,17 +195,19 @@ type DB struct {
 	onViewStep, onCommit func()
 }
 
-// flushedFileCache caches the parts of the file's content that the next flush needs.
+// flushedFileCache keeps in memory those records of the state file that the next flush needs.
 type flushedFileCache struct {
 	state                 state
 	raftConfigIndex       uint64 // log index of the stored Raft configuration
 	cluster               Cluster
-	hasMaintenanceBacklog bool    // the last flush left rows to roll up, pack or delete
-	corruptionLogged      bool    // a corrupt row has been found and logged
-	oldestUnpackedByTier  []int64 // per tier, the value of rows.Fleet.OldestRecent after the last flush
-	producers             *storedProducers
-	livenessExpiry        livenessExpiryProgress
-	totalGroupings        []storedTotalGrouping // indexed by grouping number
+	hasMaintenanceBacklog bool // the last flush left maintenance work, such as rollups or expiry
+	corruptionLogged      bool // a corrupt row has been found and logged
+	// oldestUnpackedByTier holds, per tier, rows.Fleet.OldestRecent after the last flush. It tells
+	// which time spans are still receiving fleet rows, and so should not be packed yet.
+	oldestUnpackedByTier []int64
+	producers            *storedProducers
+	livenessExpiry       livenessExpiryProgress
+	totalGroupings       []storedTotalGrouping // records of the groups of totals, indexed by grouping number
 }
 
 // Open opens the state file at path, or creates an empty, uninitialised one. A file of an earlier
@@ -206,7 +215,7 @@ type flushedFileCache struct {
 func Open(path string, o Options) (*DB, error) { return openWithFileOpener(path, o, os.OpenFile) }
 
 func openWithFileOpener(path string, o Options, open boltfile.OpenFunc) (*DB, error) {
-	db := emptyDB(path, o, open)
+	db := newDBWithoutFile(path, o, open)
 	file, err := boltfile.Open(path, open)
 	if err == nil {
 		file, err = migrateIfNeeded(context.Background(), file, open, db.log)
@@ -229,8 +238,8 @@ func openWithFileOpener(path string, o Options, open boltfile.OpenFunc) (*DB, er
 	return db, nil
 }
 
-// emptyDB returns a DB with its options set and no file.
-func emptyDB(path string, o Options, open boltfile.OpenFunc) *DB {
+// newDBWithoutFile returns a DB with its options set and no file.
+func newDBWithoutFile(path string, o Options, open boltfile.OpenFunc) *DB {
 	db := &DB{
 		path: path, log: o.Logger, headLimitBytes: o.HeadLimit, flushInterval: o.FlushEvery, firstFlushDelay: o.Stagger,
 		onFlush: o.OnFlush, onFatal: o.OnFatal, isDiskLow: o.DiskLow, openFile: open, maintenanceRowsPerTx: defaultRowsPerTx, queryBatching: defaultQueryBatching, queryLimits: defaultQueryLimits,
@@ -242,10 +251,10 @@ func emptyDB(path string, o Options, open boltfile.OpenFunc) *DB {
 		db.log = slog.New(slog.DiscardHandler)
 	}
 	if db.headLimitBytes <= 0 {
-		db.headLimitBytes = defaultHeadLimit
+		db.headLimitBytes = defaultHeadLimitBytes
 	}
 	if db.flushInterval == 0 {
-		db.flushInterval = defaultFlushEvery
+		db.flushInterval = defaultFlushInterval
 	}
 	if db.isDiskLow == nil {
 		db.isDiskLow = func() bool { return false }
@@ -265,13 +274,13 @@ func (db *DB) installFile(file *boltfile.File, l *loadedFile) {
 	db.marks = l.marks
 	db.currentHead, db.frozenHead, db.lastFlushIndex, db.nextRollupAt = newHead(), nil, l.state.index, 0
 	db.flushedState, db.quarantineRouter = l.state, l.state.quarantineRules.compile()
-	db.durable = flushedFileCache{state: l.state, raftConfigIndex: l.raftConfig.index, cluster: l.cluster, producers: l.storedProducers, hasMaintenanceBacklog: len(l.state.pendingRemovals) > 0, totalGroupings: l.totalGroupings}
+	db.fileCache = flushedFileCache{state: l.state, raftConfigIndex: l.raftConfig.index, cluster: l.cluster, producers: l.storedProducers, hasMaintenanceBacklog: len(l.state.pendingRemovals) > 0, totalGroupings: l.totalGroupings}
 	db.cacheCommittedGroupings(nil)
 }
 
 const (
-	defaultHeadLimit  = 64 << 20
-	defaultFlushEvery = 5 * time.Second
+	defaultHeadLimitBytes = 64 << 20
+	defaultFlushInterval  = 5 * time.Second
 
 	// closeTimeout is how long Close waits for running queries to abort. After that Close returns,
 	// and a reader that is blocked in a callback keeps the file open.
@@ -305,10 +314,10 @@ func (db *DB) close(flush bool) error {
 	if db.fatalErr == nil {
 		close(db.stopped)
 	}
-	file, streams := db.file, db.snapshotReaders
+	file, readers := db.file, db.snapshotReaders
 	db.snapshotReaders = nil
 	db.mu.Unlock()
-	for s := range streams {
+	for s := range readers {
 		s.abort(ErrClosed)
 	}
 	file.Retire()
@@ -358,7 +367,7 @@ func (db *DB) fail(err error) error {
 
 // SizeBytes returns the size of the file.
 func (db *DB) SizeBytes() int64 {
-	return db.fileBytes(func(g *boltfile.File) int64 {
+	return db.measureOpenFile(func(g *boltfile.File) int64 {
 		info, err := g.Disk.Stat()
 		if err != nil {
 			return 0 // the file is being closed
@@ -369,13 +378,13 @@ func (db *DB) SizeBytes() int64 {
 
 // FreeBytes returns the size of the file's free pages, which bbolt will reuse.
 func (db *DB) FreeBytes() int64 {
-	return db.fileBytes(func(g *boltfile.File) int64 {
+	return db.measureOpenFile(func(g *boltfile.File) int64 {
 		s := g.Stats()
 		return int64(s.FreePageN+s.PendingPageN) * int64(g.Info().PageSize)
 	})
 }
 
-func (db *DB) fileBytes(read func(*boltfile.File) int64) int64 {
+func (db *DB) measureOpenFile(read func(*boltfile.File) int64) int64 {
 	db.mu.RLock()
 	file := db.file
 	ok := db.checkUsable() == nil && file.Acquire()

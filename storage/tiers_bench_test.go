@@ -32,7 +32,7 @@ func tierDB(b *testing.B, nodes, buckets int, sealed bool) *DB {
 	mustFlush(b, db)
 	if sealed {
 		tick(int64(buckets)*10_000 + 31_000)
-		for db.durable.state.clockMs < db.ClockMs() || db.durable.hasMaintenanceBacklog {
+		for db.fileCache.state.clockMs < db.ClockMs() || db.fileCache.hasMaintenanceBacklog {
 			mustFlush(b, db)
 		}
 	}

@@ -27,20 +27,22 @@ import (
 //     same transaction. Queries that overlap this span read the metrics instead.
 //   - The builder (totals_build.go) recomputes the rows in that span, and shortens it.
 
-// totalsPolicy decides which totals a metric name gets. Existing totals are kept until a ratio has
-// fallen to half its threshold, so that they are not repeatedly built and dropped.
+// totalsPolicy decides which totals a metric name gets. Existing totals are kept until the number
+// of label sets per value, or per node, has fallen to half its threshold, so that they are not
+// repeatedly built and dropped.
 type totalsPolicy struct {
-	// minLabelSetsPerValue is how many label sets a label needs for each of its values, and
-	// minLabelSetsPerNode how many the nodes need on average for totals by node. With fewer, a total
-	// saves queries little, and takes nearly as many rows as its metrics. Totals by node cost
-	// most: they decode every delta, where the others can use the leader's merge of a batch.
+	// minLabelSetsPerValue is how many label sets a label needs for each of its values to get
+	// totals. minLabelSetsPerNode is how many label sets the nodes need on average for a total to
+	// get node rows. With fewer, a total saves queries little, and takes nearly as many rows as its
+	// metrics. Totals with node rows cost most: they decode every delta, where the others can use
+	// the leader's merge of a batch.
 	minLabelSetsPerValue, minLabelSetsPerNode int
 
-	// maxLabels bounds the labels of a name that have totals. Each costs a merge per delta.
-	maxLabels int
+	// maxLabelsPerName bounds the labels of a name that have totals. Each costs a merge per delta.
+	maxLabelsPerName int
 }
 
-var defaultTotalsPolicy = totalsPolicy{minLabelSetsPerValue: 8, minLabelSetsPerNode: 16, maxLabels: 6}
+var defaultTotalsPolicy = totalsPolicy{minLabelSetsPerValue: 8, minLabelSetsPerNode: 16, maxLabelsPerName: 6}
 
 // totalGrouping is a set of totals that partitions the metrics of one name by the value of one label.
 // DB.mu guards it.
@@ -50,24 +52,25 @@ type totalGrouping struct {
 	label       string // empty if a single total covers the whole name
 	hasNodeRows bool
 
-	retired           bool
-	firstHeadSequence uint64 // serial of the first head that contains deltas for these totals
+	isRetired         bool
+	firstHeadSequence uint64 // head.sequenceNumber of the first head that contains deltas for these totals
 
 	totals             []*total // append-only
 	totalsByLabelValue map[string]*total
 }
 
-// total is the merge of the metrics that have one value of a grouping's label. DB.mu guards the
-// fields after value.
+// total is the merge of the metrics of a name that have one value of a label, or of all its
+// metrics. DB.mu guards the fields after labelValue.
 type total struct {
 	metric
 	grouping   *totalGrouping
 	labelValue string
 
-	sourceMetrics []*metric       // included metrics, sorted by number; append-only, and nil while retired
+	// included metrics, sorted by number; append-only, and nil while the grouping is retired
+	sourceMetrics []*metric
 	labels        []window.Label  // selectableLabels of the first included metric
 	varyingLabels map[string]bool // labels whose value differs among the included metrics
-	matchCount    int             // scratch counter for activate
+	matchCount    int             // scratch counter for activateGrouping
 }
 
 // metricOrTotalByNumber returns the metric or total with a number, or nil. DB.mu is held.
@@ -84,9 +87,10 @@ func (c *catalogue) metricOrTotalByNumber(number uint32) *metric {
 // hasNodeRows is false for a total that has only fleet rows.
 func (m *metric) hasNodeRows() bool { return m.asTotal == nil || m.asTotal.grouping.hasNodeRows }
 
-// newTotalGrouping returns a retired grouping without totals.
+// newTotalGrouping adds a group of totals for a family and label. It is inactive (retired) and has
+// no totals yet.
 func (c *catalogue) newTotalGrouping(f *metricFamily, label string, byNode bool) *totalGrouping {
-	g := &totalGrouping{number: uint32(len(c.totalGroupings)), family: f, label: label, hasNodeRows: byNode, retired: true, totalsByLabelValue: make(map[string]*total)}
+	g := &totalGrouping{number: uint32(len(c.totalGroupings)), family: f, label: label, hasNodeRows: byNode, isRetired: true, totalsByLabelValue: make(map[string]*total)}
 	c.totalGroupings, f.totalGroupings = append(c.totalGroupings, g), append(f.totalGroupings, g)
 	return g
 }
@@ -117,7 +121,7 @@ func (c *catalogue) addToTotals(m *metric) {
 	}
 	labels := selectableLabels(m.nameWithLabels())
 	for _, g := range m.family.totalGroupings {
-		if g.retired {
+		if g.isRetired {
 			continue
 		}
 		t := c.ensureTotal(g, valueOrEmpty(labels, g.label))
@@ -139,11 +143,12 @@ func (t *total) addSourceMetric(m *metric) {
 	t.extendValueSpan(m.valueSpan)
 }
 
-// activateGrouping assigns the family's metrics to the totals of a grouping, so that these receive deltas.
-// Because DB.mu is held, it uses the label index and parses only one metric per total.
+// activateGrouping assigns the family's metrics to the totals of g, so that the totals receive
+// deltas from then on. DB.mu is held, so to be fast it uses the label index and parses only one
+// metric per total.
 func (c *catalogue) activateGrouping(g *totalGrouping) {
 	f := g.family
-	g.retired = false
+	g.isRetired = false
 	totals := make([]*total, len(f.metrics)) // total of each metric, by position in f.metrics
 	if index := f.labelIndexes[g.label]; index != nil {
 		for n, positions := range index.postings {
@@ -180,9 +185,9 @@ func (c *catalogue) activateGrouping(g *totalGrouping) {
 	}
 }
 
-// retire undoes activate.
+// retire detaches the totals of g from their metrics, so that they receive no more deltas.
 func (g *totalGrouping) retire() {
-	g.retired = true
+	g.isRetired = true
 	for _, t := range g.totals {
 		for _, m := range t.sourceMetrics {
 			m.containingTotals = slices.DeleteFunc(m.containingTotals, func(o *total) bool { return o == t })
@@ -191,7 +196,8 @@ func (g *totalGrouping) retire() {
 	}
 }
 
-// requestTotalsPlan queues a family so that its totals are planned again.
+// requestTotalsPlan queues a family so that the next flush decides again which totals it should
+// have.
 func (c *catalogue) requestTotalsPlan(f *metricFamily) {
 	if !f.needsTotalsPlan && f.labelIndexes != nil && !strings.HasPrefix(f.name, rows.ShadowMark) {
 		f.needsTotalsPlan, c.familiesAwaitingTotalsPlan = true, append(c.familiesAwaitingTotalsPlan, f)
@@ -203,8 +209,8 @@ func (db *DB) hasTotalsToPlan() bool {
 	return db.cluster.Format >= ClusterFormat4 && len(db.catalogue.familiesAwaitingTotalsPlan) > 0
 }
 
-// planTotals applies the policy to the families that have grown, and returns the groupings
-// that it has activated or retired. If there are any, the caller has to begin the next head
+// planTotals applies the totalsPolicy to the families that have grown, and returns the groups of
+// totals that it has activated or retired. If there are any, the caller must begin the next head
 // before it releases DB.mu.
 func (db *DB) planTotals() (changed []*totalGrouping) {
 	if !db.hasTotalsToPlan() {
@@ -213,7 +219,7 @@ func (db *DB) planTotals() (changed []*totalGrouping) {
 	c := db.catalogue
 	for _, f := range c.familiesAwaitingTotalsPlan {
 		p := totalsPlanner{totalsPolicy: db.totalsPolicy, catalogue: c, family: f}
-		if p.countLabelSets(); p.labelSetCount >= minIndexed || len(f.totalGroupings) > 0 {
+		if p.countLabelSets(); p.labelSetCount >= minMetricsForLabelIndex || len(f.totalGroupings) > 0 {
 			p.planWholeNameTotal()
 			p.planLabelTotals()
 		}
@@ -227,14 +233,15 @@ func (db *DB) planTotals() (changed []*totalGrouping) {
 	return changed
 }
 
-// totalsPlanner applies a policy to one family.
+// totalsPlanner decides which totals one metric name should have.
 type totalsPlanner struct {
 	totalsPolicy
 	catalogue        *catalogue
 	family           *metricFamily
 	changedGroupings []*totalGrouping
 
-	// Label sets that were only reported have no rows to merge, so the ratios leave them out.
+	// Label sets with only liveness reports have no rows to merge, so the planner does not count
+	// them.
 	metricHasValues []bool // indexed by position in family.metrics
 	labelSetCount   int    // number of label sets that have values
 }
@@ -269,7 +276,7 @@ func (p *totalsPlanner) countLabelValues(index *labelIndex) (values int) {
 	return values
 }
 
-// findGrouping returns the family's grouping for a label, or nil if it never existed.
+// findGrouping returns the family's group of totals for a label, or nil if it never existed.
 func (p *totalsPlanner) findGrouping(label string, byNode bool) *totalGrouping {
 	for _, g := range p.family.totalGroupings {
 		if g.label == label && g.hasNodeRows == byNode {
@@ -279,11 +286,12 @@ func (p *totalsPlanner) findGrouping(label string, byNode bool) *totalGrouping {
 	return nil
 }
 
-// setGroupingActive activates or retires a grouping, unless it already is in that state.
+// setGroupingActive activates or retires the group of totals for a label, unless it already is in
+// that state.
 func (p *totalsPlanner) setGroupingActive(label string, byNode, active bool) {
 	g := p.findGrouping(label, byNode)
 	switch {
-	case active == (g != nil && !g.retired):
+	case active == (g != nil && !g.isRetired):
 		return
 	case !active:
 		g.retire()
@@ -300,7 +308,7 @@ func (p *totalsPlanner) setGroupingActive(label string, byNode, active bool) {
 // than its metrics do.
 func (p *totalsPlanner) planWholeNameTotal() {
 	series := p.family.seriesCount
-	if g := p.findGrouping("", true); g != nil && !g.retired {
+	if g := p.findGrouping("", true); g != nil && !g.isRetired {
 		series *= 2
 	}
 	byNode := series >= p.minLabelSetsPerNode*p.family.nodeCount
@@ -320,7 +328,7 @@ func (p *totalsPlanner) planLabelTotals() {
 	var active []*totalGrouping
 	for _, g := range f.totalGroupings {
 		switch {
-		case g.retired || g.label == "":
+		case g.isRetired || g.label == "":
 		case values[g.label]*p.minLabelSetsPerValue > 2*p.labelSetCount:
 			p.setGroupingActive(g.label, false, false)
 		default:
@@ -332,7 +340,7 @@ func (p *totalsPlanner) planLabelTotals() {
 	})
 	slices.SortFunc(labels, func(a, b string) int { return cmp.Or(cmp.Compare(values[b], values[a]), strings.Compare(a, b)) })
 	for _, label := range labels {
-		if len(active) < p.maxLabels && !slices.ContainsFunc(active, func(g *totalGrouping) bool { return g.determinesLabel(label) }) {
+		if len(active) < p.maxLabelsPerName && !slices.ContainsFunc(active, func(g *totalGrouping) bool { return g.determinesLabel(label) }) {
 			p.setGroupingActive(label, false, true)
 			active = append(active, p.findGrouping(label, false))
 		}

@@ -15,7 +15,7 @@ func BenchmarkTotals_BuildNames(b *testing.B) {
 				db := newFleetDB(b, manualFlush(b), ClusterFormat4, 0)
 				for i := range names {
 					var deltas []Delta
-					for j := range minIndexed {
+					for j := range minMetricsForLabelIndex {
 						metric := fmt.Sprintf(`m%d{a="%d"}`, i, j)
 						deltas = append(deltas, newDelta(metric, "a", 0, 1), newDelta(metric, "a", 3000, 1))
 					}

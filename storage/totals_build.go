@@ -13,15 +13,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// The builder recomputes the rows of totals in their unbuilt spans, from the rows of the included
-// metrics in the same tier. It works from the newest time to the oldest, because dashboards mostly
-// query recent data. One transaction replaces all rows that begin in a slice of time, and stores
-// the shortened span. Replacing is idempotent, so deltas that a row received meanwhile do no harm,
-// and a crash loses only the current transaction.
+// Each group of totals records an unbuilt span: the time in which its rows are missing or stale.
+// The builder recomputes the rows in that span, from the rows of the included metrics in the same
+// tier. It works from the newest time to the oldest, because dashboards mostly query recent data.
+// One transaction replaces all rows that begin in a slice of time, and stores the shortened span.
+// Replacing is idempotent, so deltas that a row received meanwhile do no harm, and a crash loses
+// only the current transaction.
 
-// buildsPerTick is how many transactions of the builder may run between two periodic flushes. Each reads
-// about DB.maintenanceRowsPerTx rows, in some 0.15 s. More builds faster, and leaves less CPU to the rest.
-const buildsPerTick = 8
+// totalsBuilderTxPerTick is how many transactions the totals builder may run between two periodic
+// flushes. Each reads about DB.maintenanceRowsPerTx rows, in some 0.15 s. A larger value builds
+// faster, and leaves less CPU for other work.
+const totalsBuilderTxPerTick = 8
 
 // buildTotals runs up to the given number of builder transactions. It stops when there is nothing
 // to build, or when the head fills up. The first transaction runs even then, or a busy member would
@@ -53,7 +55,7 @@ func (db *DB) runTotalsBuilderTx() (more bool, err error) {
 		return false, err
 	}
 	// During a delete or a partial rollup, the source rows are not final.
-	s := &db.durable.state
+	s := &db.fileCache.state
 	busy := len(s.pendingRemovals) > 0 || slices.ContainsFunc(s.rollupProgress, func(p rows.SeriesKey) bool { return p != rows.SeriesKey{} })
 	b := &totalsBuilder{flusher: newFlusher(db, db.newMaintenanceHead()), sourceTargets: make(map[*metric]*queryTarget)}
 	if busy || len(b.pendingGroupings()) == 0 || db.isDiskLow() {
@@ -72,7 +74,7 @@ func (db *DB) runTotalsBuilderTx() (more bool, err error) {
 	damaged := errors.As(err, new(*DamagedError)) || errors.Is(err, fileops.ErrPages)
 	switch {
 	case damaged && b.currentGrouping != nil: // the error occurred before the commit, so the file is intact
-		db.durable.totalGroupings[b.currentGrouping.number].blockedByCorruption = true
+		db.fileCache.totalGroupings[b.currentGrouping.number].blockedByCorruption = true
 		db.log.Error("cannot build totals from a corrupt row; this member needs a new snapshot", "path", db.path, "error", err)
 	case err != nil:
 		return false, db.fail(err)
@@ -80,20 +82,22 @@ func (db *DB) runTotalsBuilderTx() (more bool, err error) {
 	return true, nil
 }
 
-// totalsBuilder is one transaction of the builder.
+// totalsBuilder recomputes missing or stale rows of totals in one transaction.
 type totalsBuilder struct {
 	*flusher
-	reader               *queryExecution // reads the transaction as a query would, and so detects missing rows
+	reader               *queryExecution // reads rows with the query code, which detects missing rows
 	sourceTargets        map[*metric]*queryTarget
-	groupingsLeftInRound []uint32       // groupings still to be visited in the current round
-	currentGrouping      *totalGrouping // nil once all slices are built
+	groupingsLeftInRound []uint32 // numbers of the groups of totals still to be visited in the current round
+	// the group of totals being built; nil once the transaction has finished building
+	currentGrouping *totalGrouping
 }
 
-// pendingGroupings returns the numbers of the groupings to build, newest unbuilt span first. It returns
-// retired groupings only if no others are pending.
+// pendingGroupings returns the numbers of the groups of totals that have rows to build, those with
+// the newest such rows first. It returns retired groups, whose rows must be deleted, only if no
+// others are pending.
 func (b *totalsBuilder) pendingGroupings() []uint32 {
 	record := func(n uint32) *storedTotalGrouping {
-		return cmp.Or(b.changedGroupings[n], &b.db.durable.totalGroupings[n])
+		return cmp.Or(b.changedGroupings[n], &b.db.fileCache.totalGroupings[n])
 	}
 	var active, retired []uint32
 	for n := range b.fileState.groupingCount {
@@ -112,7 +116,8 @@ func (b *totalsBuilder) pendingGroupings() []uint32 {
 	return active
 }
 
-// nextGrouping returns the grouping to work on, in round-robin order, or nil if all are built.
+// nextGrouping returns the group of totals to work on, in round-robin order, or nil if all are
+// built.
 func (b *totalsBuilder) nextGrouping() *totalGrouping {
 	if len(b.groupingsLeftInRound) == 0 {
 		if b.groupingsLeftInRound = b.pendingGroupings(); len(b.groupingsLeftInRound) == 0 {
@@ -133,10 +138,10 @@ func (b *totalsBuilder) run(file *boltfile.File) error {
 	}
 	// Rollback does nothing after a commit.
 	defer func() { _ = tx.Rollback() }()
-	b.w = newRowWriter(tx)
+	b.writer = newRowWriter(tx)
 	defer b.beginRowWrites()()
 	b.db.mu.RLock()
-	v := &view{db: b.db, tx: tx, rowReader: &b.w.Reader, fileState: b.fileState, visibleState: &b.fileState, cluster: b.frozenHead.cluster, nodes: b.db.catalogue.nodes}
+	v := &view{db: b.db, tx: tx, rowReader: &b.writer.Reader, fileState: b.fileState, visibleState: &b.fileState, cluster: b.frozenHead.cluster, nodes: b.db.catalogue.nodes}
 	b.db.mu.RUnlock()
 	b.reader = &queryExecution{view: v, ctx: context.Background()}
 	for b.currentGrouping = b.nextGrouping(); b.currentGrouping != nil; b.currentGrouping = b.nextGrouping() {
@@ -152,7 +157,7 @@ func (b *totalsBuilder) run(file *boltfile.File) error {
 		return err
 	}
 	b.writeGroupings()
-	if err := b.w.Flush(); err != nil {
+	if err := b.writer.Flush(); err != nil {
 		return err
 	}
 	if err := tx.Commit(); err != nil {
@@ -162,14 +167,15 @@ func (b *totalsBuilder) run(file *boltfile.File) error {
 	return nil
 }
 
-// unbuiltTotal is a total with its source metrics that may have rows in the unbuilt span.
+// unbuiltTotal is a total to rebuild, with those of its source metrics that may have rows in the
+// span to rebuild.
 type unbuiltTotal struct {
 	*total
 	sources []*queryTarget
 }
 
-// buildNewestTimeSlice builds the newest slice of the current grouping's unbuilt span. The length of
-// slices adapts to the rows in them.
+// buildNewestTimeSlice rebuilds the newest part of the span in which the current group of totals is
+// missing or stale. It adapts the length of that part to the number of rows in it.
 func (b *totalsBuilder) buildNewestTimeSlice() error {
 	record := b.groupingRecord(b.currentGrouping)
 	totals, err := b.unbuiltTotals(record)
@@ -178,7 +184,8 @@ func (b *totalsBuilder) buildNewestTimeSlice() error {
 	}
 	limit := b.db.maintenanceRowsPerTx
 	for _, t := range totals {
-		limit += 8 * len(t.sources) // otherwise seeking to each source would dominate the work
+		// allow more rows per source metric, or seeking to each one would dominate the work
+		limit += 8 * len(t.sources)
 	}
 	base, unbuilt := int64(b.tiers.Base()), record.Unbuilt
 	for length := max(record.nextSliceSeconds, base); ; length /= 2 {
@@ -205,8 +212,8 @@ func (b *totalsBuilder) buildNewestTimeSlice() error {
 	}
 }
 
-// unbuiltTotals returns the stored totals of the current grouping. It narrows the unbuilt span to
-// the time in which they or their source metrics have rows.
+// unbuiltTotals returns the stored totals of the current group. It narrows record.Unbuilt, the span
+// to rebuild, to the time in which the totals or their source metrics have rows.
 func (b *totalsBuilder) unbuiltTotals(record *storedTotalGrouping) ([]unbuiltTotal, error) {
 	wide := record.Unbuilt.Outward(b.tiers[len(b.tiers)-1].Width)
 	var totals []unbuiltTotal
@@ -247,8 +254,8 @@ func (b *totalsBuilder) unbuiltTotals(record *storedTotalGrouping) ([]unbuiltTot
 	return totals, nil
 }
 
-// bucketRunsIn returns, per tier, the buckets that begin in a slice of time. The oldest slice also gets
-// the buckets that begin earlier and overlap it. A run may be empty.
+// bucketRunsIn returns, per tier, the buckets that begin in a slice of time. If the slice begins at
+// oldest, it also includes the buckets that begin earlier and overlap it. A run may be empty.
 func (b *totalsBuilder) bucketRunsIn(slice window.Span, oldest int64) []window.Run {
 	runs, dropped := make([]window.Run, len(b.tiers)), b.fileState.rowDropCutoffs(true)
 	for tier, t := range b.tiers {
@@ -261,7 +268,7 @@ func (b *totalsBuilder) bucketRunsIn(slice window.Span, oldest int64) []window.R
 	return runs
 }
 
-// eachRow calls fn for the fleet rows of a metric or total in a run.
+// eachRow calls fn for the fleet rows of a metric or total in a run of buckets.
 func (b *totalsBuilder) eachRow(t *queryTarget, run window.Run, fn func(bucketRows) error) error {
 	if run.Span.Empty() {
 		return nil
@@ -279,8 +286,8 @@ func (b *totalsBuilder) totalAsQueryTarget(t *total) (*queryTarget, error) {
 	return &queryTarget{metric: &t.metric, row: *row}, nil
 }
 
-// countRows returns the number of rows that rebuilding the runs reads or deletes, or a
-// number above the limit.
+// countRows returns the number of rows that rebuilding the runs of buckets reads or deletes. It
+// stops counting once the number exceeds limit.
 func (b *totalsBuilder) countRows(totals []unbuiltTotal, runs []window.Run, limit int) (n int, err error) {
 	count := func(src bucketRows) (err error) {
 		if n++; b.currentGrouping.hasNodeRows {
@@ -312,9 +319,9 @@ func (b *totalsBuilder) countRows(totals []unbuiltTotal, runs []window.Run, limi
 
 // appendFleetRowNodes appends the nodes of the fleet row in src to dst.
 func (b *totalsBuilder) appendFleetRowNodes(dst []uint32, src bucketRows) ([]uint32, error) {
-	dst, err := rows.AppendNumbers(dst, src.row.Set, b.fileState.nodeCount)
+	dst, err := rows.AppendNumbers(dst, src.fleetRow.Set, b.fileState.nodeCount)
 	if err != nil {
-		return nil, b.rowError(src.tier, b.reader.metric, allNodes, src.Start, err)
+		return nil, b.rowError(src.tier, b.reader.metric, fleetRowNodeNumber, src.Start, err)
 	}
 	return dst, nil
 }
@@ -323,10 +330,10 @@ func (b *totalsBuilder) appendFleetRowNodes(dst []uint32, src bucketRows) ([]uin
 type totalBucket struct {
 	fleetSketches [][]byte
 	nodes         []uint32 // unsorted, with duplicates
-	nodeRows      []delta  // node rows, if the total has any
+	nodeRows      []delta  // empty if the total has only fleet rows
 }
 
-// rebuildRun replaces the rows of a total in one run.
+// rebuildRun replaces the rows of a total in one run of buckets.
 func (b *totalsBuilder) rebuildRun(t unbuiltTotal, tier int, run window.Run) error {
 	if run.Span.Empty() {
 		return nil
@@ -357,7 +364,7 @@ func (b *totalsBuilder) readSourceRows(t unbuiltTotal, run window.Run, nodesFrom
 	add := func(src bucketRows) (err error) {
 		m := b.reader.queryTarget
 		if finestTierInCoarsenedSpans(m.row.Coarsened, src.Start) > src.tier {
-			return nil // a stale row in a coarsened span, which no query reads
+			return nil // a delete has made this finer row obsolete, and no query reads it
 		}
 		into := buckets[src.Start]
 		if into == nil {
@@ -368,7 +375,7 @@ func (b *totalsBuilder) readSourceRows(t unbuiltTotal, run window.Run, nodesFrom
 		if into.nodes, err = b.appendFleetRowNodes(into.nodes, src); err != nil {
 			return err
 		}
-		into.fleetSketches = append(into.fleetSketches, src.row.Sketch)
+		into.fleetSketches = append(into.fleetSketches, src.fleetRow.Sketch)
 		if b.reader.rowsRead++; src.Start < nodesFrom {
 			return nil
 		}
@@ -414,25 +421,25 @@ func (b *totalsBuilder) deleteRows(t *total, tier int, run window.Run, nodesFrom
 			return err
 		}
 	}
-	return b.w.Err
+	return b.writer.Err
 }
 
 // writeBucket writes the rows of a total in a bucket that has none.
 func (b *totalsBuilder) writeBucket(m *metric, tier int, start int64, from *totalBucket) error {
 	sortByNode(from.nodeRows)
 	for i, rest := 0, from.nodeRows; len(rest) > 0; i++ {
-		b.yielder.yield(i, yieldRows)
+		b.yielder.maybeYield(i, rollupRowsPerYield)
 		node := rest[0].node
 		for b.sketches = b.sketches[:0]; len(rest) > 0 && rest[0].node == node; rest = rest[1:] {
 			b.sketches = append(b.sketches, rest[0].sketch)
 		}
-		if err := b.merge(&b.mergedSketch, b.sketches...); err != nil {
+		if err := b.mergeSketches(&b.mergedSketch, b.sketches...); err != nil {
 			return b.rowError(tier, m, node, start, err)
 		}
 		b.nodeRows(tier).Put(rows.Key{Start: start, Metric: m.number, Node: node}, b.mergedSketch)
 	}
-	if err := b.merge(&b.fleetSketch, from.fleetSketches...); err != nil {
-		return b.rowError(tier, m, allNodes, start, err)
+	if err := b.mergeSketches(&b.fleetSketch, from.fleetSketches...); err != nil {
+		return b.rowError(tier, m, fleetRowNodeNumber, start, err)
 	}
 	b.nodeSet.Reset()
 	for _, node := range from.nodes {

@@ -57,7 +57,7 @@ func TestRollUp_DoesNotHideALostRow(t *testing.T) {
 			q := window.Query{Metric: c.selector, Span: spanOf(0, 60)}
 			want := mustQuery(t, before.DB, q).Count()
 			path := streamTo(t, before.DB)
-			editRow(t, path, rows.Key{Start: c.lost, Metric: c.metric, Node: allNodes}, nil)
+			editRow(t, path, rows.Key{Start: c.lost, Metric: c.metric, Node: fleetRowNodeNumber}, nil)
 			db := mustOpen(t, path, manualFlush(t))
 			index, _ := db.Applied()
 			mustApply(t, db, &Entry{Index: index + 1, Term: 1, ClockMs: 100_000, Kind: KindTick})
@@ -127,7 +127,7 @@ func TestTotals_AreBuiltUnderLoadButNotOnAFullDisk(t *testing.T) {
 	db.mu.Lock()
 	db.headLimitBytes = db.currentHead.sizeBytes // the head now counts as filling up
 	db.mu.Unlock()
-	if err := db.buildTotals(buildsPerTick); err != nil || db.Stats().UnbuiltTotals != 4 {
+	if err := db.buildTotals(totalsBuilderTxPerTick); err != nil || db.Stats().UnbuiltTotals != 4 {
 		t.Errorf("buildTotals on a full disk: %v, %d groupings left, want all 4", err, db.Stats().UnbuiltTotals)
 	}
 	low = false

@@ -12,11 +12,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// storedTotalGrouping is the record of a grouping in the file, with the state of its builder.
+// storedTotalGrouping is the file's record of a group of totals, with the builder's in-memory
+// progress.
 type storedTotalGrouping struct {
 	rows.Grouping
-	nextSliceSeconds    int64 // length of the next time slice to build; 0 before the first
-	blockedByCorruption bool  // the builder stopped at a corrupt row
+	nextSliceSeconds    int64 // length of the next span of time to rebuild; 0 before the first
+	blockedByCorruption bool  // true if the builder stopped at a corrupt row
 }
 
 func readTotalGrouping(tx *bbolt.Tx, number uint32) (rows.Grouping, error) {
@@ -101,18 +102,18 @@ func (l *loadedFile) readTotals(tx *bbolt.Tx) error {
 
 // totalRow returns the stored record of a total as a MetricRow in which only Ends is set.
 func (f *flusher) totalRow(t *total) (*rows.MetricRow, error) {
-	if !f.db.durable.state.hasMetricRecord(t.number) {
+	if !f.db.fileCache.state.hasMetricRecord(t.number) {
 		return &rows.MetricRow{Ends: make([]rows.Ends, len(f.tiers))}, nil
 	}
-	row, err := readMetricRow(f.w.Tx, t.number)
+	row, err := readMetricRow(f.writer.Tx, t.number)
 	return &row, err
 }
 
-// groupingRecord returns the record that this transaction will store for a grouping.
+// groupingRecord returns the record that this transaction will store for a group of totals.
 func (f *flusher) groupingRecord(g *totalGrouping) *storedTotalGrouping {
 	if f.changedGroupings[g.number] == nil {
 		record := storedTotalGrouping{Grouping: rows.Grouping{Name: g.family.name, Label: g.label, ByNode: g.hasNodeRows}}
-		if stored := f.db.durable.totalGroupings; int(g.number) < len(stored) {
+		if stored := f.db.fileCache.totalGroupings; int(g.number) < len(stored) {
 			record = stored[g.number]
 		}
 		f.changedGroupings[g.number] = &record
@@ -124,7 +125,7 @@ func (f *flusher) groupingRecord(g *totalGrouping) *storedTotalGrouping {
 func (f *flusher) prepareTotalRecords() error {
 	for _, g := range f.frozenHead.changedGroupings {
 		record := f.groupingRecord(g)
-		record.Retired, record.Unbuilt = g.retired, allTime // safe without DB.mu: only freezeHead changes g.retired
+		record.Retired, record.Unbuilt = g.isRetired, allTime // safe without DB.mu: only freezeHead changes g.retired
 	}
 	for n := f.fileState.totalCount; n < f.newState.totalCount; n++ {
 		if _, err := f.metricRow(f.db.metricByNumber(rows.FirstTotal + n)); err != nil {
@@ -134,9 +135,9 @@ func (f *flusher) prepareTotalRecords() error {
 	return nil
 }
 
-// invalidateTotals marks the totals of a metric's name as unbuilt wherever a removal may
-// change the metric. That includes its coarsened spans, because queries ignore these once
-// the metric has lost its last value.
+// invalidateTotals marks the totals of a metric's name for rebuilding wherever a delete or
+// quarantine may change the metric. That includes the spans in which the metric has already lost
+// resolution, because queries ignore that loss once the metric has no values left.
 func (f *flusher) invalidateTotals(number uint32, r *removal) error {
 	m := f.db.metricByNumber(number)
 	row, err := f.metricRow(m)
@@ -170,13 +171,14 @@ func enclosingSpan(a, b window.Span) window.Span {
 
 func (f *flusher) writeGroupings() {
 	for _, number := range slices.Sorted(maps.Keys(f.changedGroupings)) {
-		f.w.Put(rows.TableGroupings, rows.NumberKey(nil, number), f.changedGroupings[number].Append(nil))
+		f.writer.Put(rows.TableGroupings, rows.NumberKey(nil, number), f.changedGroupings[number].Append(nil))
 	}
 }
 
-// cacheCommittedGroupings updates the cached grouping records after a commit. writeLock is held.
+// cacheCommittedGroupings updates the cached records of the groups of totals after a commit.
+// writeLock is held.
 func (db *DB) cacheCommittedGroupings(changed map[uint32]*storedTotalGrouping) {
-	d := &db.durable
+	d := &db.fileCache
 	d.totalGroupings = append(d.totalGroupings, make([]storedTotalGrouping, int(d.state.groupingCount)-len(d.totalGroupings))...)
 	for number, record := range changed {
 		d.totalGroupings[number] = *record

@@ -12,7 +12,7 @@ import (
 )
 
 // eagerTotals gives the few label sets of a test every kind of total.
-var eagerTotals = totalsPolicy{minLabelSetsPerValue: 2, minLabelSetsPerNode: 2, maxLabels: 2}
+var eagerTotals = totalsPolicy{minLabelSetsPerValue: 2, minLabelSetsPerNode: 2, maxLabelsPerName: 2}
 
 // genLabelSet draws label sets of m that arrive over time, so that labels gain and lose
 // their totals.
@@ -56,7 +56,7 @@ func TestTotals_NeverChangeResults(t *testing.T) {
 		}
 		m.begin(ClusterFormat6)
 		defer func() { _ = m.db.Kill() }()
-		for len(m.db.catalogue.metricsNamed("m")) < minIndexed {
+		for len(m.db.catalogue.metricsNamed("m")) < minMetricsForLabelIndex {
 			m.ingest()
 		}
 		actions := m.actions()

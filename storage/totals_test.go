@@ -208,7 +208,7 @@ func totalsFixture(t testing.TB) string {
 
 func TestVerify_ComparesTotalsWithTheirMetrics(t *testing.T) {
 	path := totalsFixture(t)
-	editRow(t, path, rows.Key{Start: 10, Metric: rows.FirstTotal + 1, Node: allNodes}, encode(1, 2, 3))
+	editRow(t, path, rows.Key{Start: 10, Metric: rows.FirstTotal + 1, Node: fleetRowNodeNumber}, encode(1, 2, 3))
 	if _, err := VerifyFile(path); err == nil || !strings.Contains(err.Error(), `total of lat{route="/0"}`) {
 		t.Errorf("VerifyFile = %v, want an error that names the total", err)
 	}
@@ -306,7 +306,7 @@ func TestTotals_UseTheSumsOfBatches(t *testing.T) {
 	mustApply(t, db.DB, batches(index+1, 1000, batch(100, 1, 0, all[0], all[1]), batch(101, 1, 0, all[2], all[4], all[3], all[5])))
 	var summed []int
 	for i, d := range db.currentHead.ensureBucket(rows.FirstTotal, 10).deltas {
-		if d.mergedWithBatch != nil {
+		if d.batchMerge != nil {
 			summed = append(summed, i)
 		}
 	}

@@ -57,7 +57,7 @@ func CheckFile(ctx context.Context, path string, progress func(records uint64)) 
 }
 
 func checkFile(ctx context.Context, path string, progress func(uint64)) (Report, error) {
-	v := verifier{ctx: ctx, onProgress: progress, checkFreePages: true}
+	v := verifier{ctx: ctx, onProgress: progress, shouldCheckFreePages: true}
 	converted, err := v.migrateOldLayoutToCopy(path)
 	if err != nil || len(v.Damaged) > 0 {
 		return v.Report, err
@@ -80,7 +80,7 @@ func (v *verifier) migrateOldLayoutToCopy(path string) (converted string, err er
 	if !hasOldLayout(g) {
 		return "", nil
 	}
-	c := newConversion(v.ctx, g)
+	c := newLayoutMigration(v.ctx, g)
 	c.onCorrupt = func(d *DamagedError) error { v.addCorruptRecord(d); return nil }
 	if v.onProgress != nil {
 		c.onProgress = func() { v.onProgress(0) } // records are counted later, in the converted copy
@@ -135,12 +135,12 @@ func (db *DB) Check(ctx context.Context, progress func(records uint64)) (Report,
 // from it.
 type verifier struct {
 	Report
-	ctx                context.Context
-	db                 *DB // nil when checking a closed file
-	onProgress         func(uint64)
-	checkFreePages     bool // true if the file has no writer, so its free list is stable
-	abortErr           error
-	firstInconsistency *DamagedError // the first failed consistency check
+	ctx                  context.Context
+	db                   *DB // nil when checking a closed file
+	onProgress           func(uint64)
+	shouldCheckFreePages bool // true if the file has no writer, so its free list is stable
+	abortErr             error
+	firstInconsistency   *DamagedError // the first failed consistency check
 
 	loadedFile
 	tx                       *bbolt.Tx
@@ -150,15 +150,15 @@ type verifier struct {
 	totalChecks              []totalCheck
 	rowReader                *rows.Reader
 	fleetDropCutoffs         []int64                   // per tier, the time from which fleet rows must exist
-	rollupChecks             []map[uint32]*rollUpCheck // indexed by tier, then keyed by metric number
+	rollupChecks             []map[uint32]*rollupCheck // indexed by tier, then keyed by metric number
 	coarsenedSpansByMetric   map[uint32][]rows.Coarsened
 
-	// State of the tier being checked.
+	// The fields below describe the tier being checked.
 	tier                    int
 	width                   window.Width
 	fleetCutoff, nodeCutoff int64                // times from which fleet rows and node rows must exist
 	firstAndLastRowByMetric map[uint32]rows.Ends // first and last fleet row found per metric
-	// per metric, finds the fleet row for each bucket of node rows
+	// fleetCursorsByMetric finds the fleet row that belongs to each bucket of node rows.
 	fleetCursorsByMetric                  map[uint32]*rows.FleetCursor
 	fleetRowValueCount, nodeRowValueCount uint64   // values in the fleet rows that have node rows, and in those node rows
 	remainingNodes                        []uint32 // nodes still expected in the current bucket
@@ -167,16 +167,17 @@ type verifier struct {
 	wantBucketValueCount                  uint64   // values in the current bucket's fleet row
 }
 
-// rollUpCheck counts a metric's values in a tier and in the next finer one, over the time for which
+// rollupCheck counts a metric's values in a tier and in the next finer one, over the time for which
 // both have rows.
-type rollUpCheck struct{ valuesInTier, valuesInFinerTier uint64 }
+type rollupCheck struct{ valuesInTier, valuesInFinerTier uint64 }
 
-// progressEvery is the number of records between two progress reports and checks for cancellation.
-const progressEvery = 4096
+// recordsPerProgressReport is the number of records between two progress reports and checks for
+// cancellation.
+const recordsPerProgressReport = 4096
 
 // countRecord counts a record, and periodically reports progress and checks for cancellation.
 func (v *verifier) countRecord() error {
-	if v.Records++; v.Records%progressEvery != 0 {
+	if v.Records++; v.Records%recordsPerProgressReport != 0 {
 		return nil
 	}
 	if v.onProgress != nil {
@@ -198,14 +199,15 @@ func (v *verifier) checkAborted() error {
 	return v.abortErr
 }
 
-// metaRecords counts the four fixed records of the meta table, and the row count of the producers
-// table. Like producer rows, node IDs and marks, they are verified when the file is loaded.
-const metaRecords = 5
+// metaRecordCount counts the four fixed records of the meta table, and the record that holds the
+// number of producer rows. They are verified when the file is loaded, as are producer rows, node
+// IDs and marks.
+const metaRecordCount = 5
 
 // check fills in the report. It returns an error only if the file cannot be checked.
 func (v *verifier) check(tx *bbolt.Tx, file *os.File) error {
 	// Check the pages first, because bbolt may crash on a corrupt one.
-	if err := boltfile.CheckPages(tx, file, v.checkFreePages, v.checkAborted); err != nil {
+	if err := boltfile.CheckPages(tx, file, v.shouldCheckFreePages, v.checkAborted); err != nil {
 		if v.abortErr == nil {
 			v.addCorruptRecord(newDamagedError("all", "pages", err))
 		}
@@ -214,12 +216,12 @@ func (v *verifier) check(tx *bbolt.Tx, file *os.File) error {
 	v.tx, v.rowReader = tx, &rows.Reader{Tx: tx}
 	err := fileops.Guard(func() error { return v.read(tx) })
 	if err != nil && !errors.As(err, new(*DamagedError)) && !errors.Is(err, fileops.ErrPages) {
-		return err // not a state file, or an unsupported version
+		return err // the file is not a state file, or has an unsupported version
 	}
 	v.checkConsistency(func() error { return err })
 	if err == nil {
 		v.Records = uint64(v.state.nodeCount) + uint64(v.state.markCount) + v.state.livenessRowCount + uint64(v.state.groupingCount) + uint64(v.state.totalCount) +
-			uint64(v.storedProducers.storedRowCount) + uint64(len(v.cluster.Tiers)) + metaRecords
+			uint64(v.storedProducers.storedRowCount) + uint64(len(v.cluster.Tiers)) + metaRecordCount
 		v.checkTables()
 	} else {
 		v.catalogue = nil
@@ -267,14 +269,14 @@ func (v *verifier) checkTables() {
 	})
 	v.recomputedSeriesCounters, v.recomputedMetricRows, v.seriesCountByMetric = make(map[rows.SeriesKey]*rows.Counters), make(map[uint32]*rows.MetricRow), make(map[uint32]uint32)
 	v.fleetDropCutoffs = v.state.rowDropCutoffs(true)
-	v.checkConsistency(v.loadCoarsenedSpans)
+	v.checkConsistency(v.prepareRollupChecks)
 	v.prepareTotalChecks()
 	for tier := range v.cluster.Tiers {
 		v.tier, v.width = tier, v.cluster.Tiers[tier].Width
 		v.fleetCutoff, v.nodeCutoff = v.fleetDropCutoffs[tier], v.state.rowDropCutoffs(false)[tier]
 		v.firstAndLastRowByMetric, v.fleetCursorsByMetric = make(map[uint32]rows.Ends), make(map[uint32]*rows.FleetCursor)
 		v.fleetRowValueCount, v.nodeRowValueCount, v.remainingNodes, v.bucketValueCount, v.wantBucketValueCount = 0, 0, v.remainingNodes[:0], 0, 0
-		v.eachFleetRow()
+		v.checkFleetRows()
 		v.checkBlocks(rows.NodeTable(v.width), v.checkNodeRow, func(r rows.Record) error { return checkSketch(r.Value) })
 		v.checkConsistency(v.finishBucketCheck)
 		v.checkConsistency(v.finishTierChecks)
@@ -320,9 +322,9 @@ func (v *verifier) finishTierChecks() error {
 			return err
 		}
 		if !firstAndLastRowsMatch(row.EndsOf(v.tier), v.firstAndLastRowByMetric[n], v.fleetCutoff) {
-			return newDamagedError(table, fmt.Sprintf("metric %q", v.catalogue.metricOrTotalByNumber(n).name), errEndsMissing)
+			return newDamagedError(table, fmt.Sprintf("metric %q", v.catalogue.metricOrTotalByNumber(n).name), errFirstOrLastRowMissing)
 		}
-		// During a removal the tiers are cleaned one after the other.
+		// While a delete is pending, it may have reached only some of the tiers.
 		if c := v.rollupChecks[v.tier][n]; c != nil && c.valuesInTier != c.valuesInFinerTier && !v.hasPendingRemoval(n) {
 			return newDamagedError(table, fmt.Sprintf("metric %q", row.Name), fmt.Errorf("tier holds %d values, but the finer tier holds %d", c.valuesInTier, c.valuesInFinerTier))
 		}
@@ -330,10 +332,10 @@ func (v *verifier) finishTierChecks() error {
 	return nil
 }
 
-var errEndsMissing = errors.New("the metric's first or last rows are missing")
+var errFirstOrLastRowMissing = errors.New("the metric's first or last rows are missing")
 
-// firstAndLastRowsMatch reports whether the first and last row in a metric's record match the rows found at or
-// after from.
+// firstAndLastRowsMatch reports whether the first and last row that a metric's record names match
+// the rows that were found. Rows before the time from have expired, and may be absent.
 func firstAndLastRowsMatch(named, found rows.Ends, from int64) bool {
 	if found.Exists {
 		return named.Exists && named.Last == found.Last && (named.First == found.First || named.First < from)
@@ -341,10 +343,11 @@ func firstAndLastRowsMatch(named, found rows.Ends, from int64) bool {
 	return !named.Exists || named.Last < from
 }
 
-// loadCoarsenedSpans loads the coarsened spans, which the comparison of tiers must skip.
-func (v *verifier) loadCoarsenedSpans() error {
+// prepareRollupChecks allocates v.rollupChecks, and loads the spans in which a delete or quarantine
+// removed finer fleet rows. The comparison of tiers must skip these spans.
+func (v *verifier) prepareRollupChecks() error {
 	for range v.cluster.Tiers {
-		v.rollupChecks = append(v.rollupChecks, make(map[uint32]*rollUpCheck))
+		v.rollupChecks = append(v.rollupChecks, make(map[uint32]*rollupCheck))
 	}
 	v.coarsenedSpansByMetric = make(map[uint32][]rows.Coarsened)
 	for _, m := range v.catalogue.metrics {
@@ -359,41 +362,42 @@ func (v *verifier) loadCoarsenedSpans() error {
 	return nil
 }
 
-// rollUpCheckOf returns the check that compares a tier with the next finer one, nil if these do not
-// both have rows of a metric at a time.
-func (v *verifier) rollUpCheckOf(tier int, metric uint32, start int64) *rollUpCheck {
+// rollupCheckOf returns the counters that compare a metric's values in a tier and in the next finer
+// one. It returns nil unless both tiers should have rows at the time start.
+func (v *verifier) rollupCheckOf(tier int, metric uint32, start int64) *rollupCheck {
 	if tier == 0 || tier == len(v.rollupChecks) || start < v.fleetDropCutoffs[tier-1] || start >= v.state.rolledUpUntil[tier] || finestTierInCoarsenedSpans(v.coarsenedSpansByMetric[metric], start) >= tier {
 		return nil
 	}
 	c := v.rollupChecks[tier][metric]
 	if c == nil {
-		c = new(rollUpCheck)
+		c = new(rollupCheck)
 		v.rollupChecks[tier][metric] = c
 	}
 	return c
 }
 
-// hasPendingRemoval reports whether a pending removal still has to delete rows that the metric's
-// counters already exclude.
+// hasPendingRemoval reports whether a pending delete or quarantine still has to rewrite rows of a
+// metric, whose counters then differ from its rows.
 func (v *verifier) hasPendingRemoval(metric uint32) bool {
 	return anyRemovalAffects(v.state.pendingRemovals, func(n uint32) bool { return n == metric })
 }
 
-// checkRecord checks one record. It uses together until a consistency check has failed, and alone
-// from then on. damaged wraps their errors with the record's key.
-func (v *verifier) checkRecord(damaged func(error) *DamagedError, together, alone func() error) error {
+// checkRecord checks one record. checkInContext compares the record with the other records, and
+// runs only until the first inconsistency. checkAlone examines the record by itself, and runs from
+// then on. wrapErr adds the record's key to their errors.
+func (v *verifier) checkRecord(wrapErr func(error) *DamagedError, checkInContext, checkAlone func() error) error {
 	if err := v.countRecord(); err != nil {
 		return err
 	}
 	if v.firstInconsistency == nil {
-		err := together()
+		err := checkInContext()
 		if err == nil {
 			return nil
 		}
-		v.firstInconsistency = damaged(err)
+		v.firstInconsistency = wrapErr(err)
 	}
-	if err := alone(); err != nil {
-		v.addCorruptRecord(damaged(err))
+	if err := checkAlone(); err != nil {
+		v.addCorruptRecord(wrapErr(err))
 	}
 	return nil
 }
@@ -423,25 +427,26 @@ func (v *verifier) checkValues(table string, fn func(table string, key, value []
 	})
 }
 
-// checkBlocks checks every block of a table, and each record with checkRecord. alone may be nil.
-func (v *verifier) checkBlocks(table string, together, alone func(rows.Record) error) {
-	if alone == nil {
-		alone = func(rows.Record) error { return nil }
+// checkBlocks checks every block of a table, and passes each record to checkRecord with the two
+// given checks. checkAlone may be nil.
+func (v *verifier) checkBlocks(table string, checkInContext, checkAlone func(rows.Record) error) {
+	if checkAlone == nil {
+		checkAlone = func(rows.Record) error { return nil }
 	}
 	v.checkTable(table, func() error {
 		return v.rowReader.Blocks(table).Check(func(r rows.Record) error {
 			return v.checkRecord(func(err error) *DamagedError { return v.rowError(table, r.Key, err) },
-				func() error { return together(r) }, func() error { return alone(r) })
+				func() error { return checkInContext(r) }, func() error { return checkAlone(r) })
 		}, func(key []byte, err error) error { return v.reportCorruptBlock(table, key, err) })
 	})
 }
 
-// eachFleetRow checks the fleet rows of the current tier.
-func (v *verifier) eachFleetRow() {
+// checkFleetRows checks the fleet rows of the current tier.
+func (v *verifier) checkFleetRows() {
 	table := rows.FleetTable(v.width)
 	v.checkTable(table, func() error {
 		return v.rowReader.Fleet(v.width).Check(func(metric uint32, row rows.FleetRowAt) error {
-			k := rows.Key{Start: row.Start, Metric: metric, Node: allNodes}
+			k := rows.Key{Start: row.Start, Metric: metric, Node: fleetRowNodeNumber}
 			return v.checkRecord(func(err error) *DamagedError { return v.rowError(table, k, err) },
 				func() error { return v.checkFleetRow(k, row.FleetRow) }, func() error { return checkSketch(row.Sketch) })
 		}, v.reportCorruptBlock)

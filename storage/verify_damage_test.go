@@ -280,12 +280,12 @@ func flipBit(b []byte) []byte { b[len(b)/2] ^= 4; return b }
 func removeValue([]byte) []byte { return nil }
 
 // editRow changes a row of the base tier, or deletes it for nil, and keeps all checksums valid. The
-// node of a fleet row is allNodes.
+// node of a fleet row is fleetRowNodeNumber.
 func editRow(t *testing.T, path string, k rows.Key, sketch []byte) {
 	t.Helper()
 	editFile(t, path, func(w *rows.Writer) error {
 		nodes, fleet := w.Nodes(window.TenSeconds), w.Fleet(window.TenSeconds)
-		if k.Node != allNodes {
+		if k.Node != fleetRowNodeNumber {
 			_, err := nodes.GetRequired(k)
 			if nodes.Delete(k); sketch != nil {
 				nodes.Put(k, sketch)
@@ -307,7 +307,7 @@ func TestDamage_ErrorNamesTheRecord(t *testing.T) {
 	t.Parallel()
 	fleet, byNode := window.Query{Metric: "m"}, window.Query{Metric: "m", ByNode: true}
 	node3 := window.Query{Metric: "m", Nodes: []string{"node-3"}}
-	nodeRow, fleetRow := rows.Key{Start: 10, Metric: 0, Node: 3}, rows.Key{Start: 10, Metric: 0, Node: allNodes}
+	nodeRow, fleetRow := rows.Key{Start: 10, Metric: 0, Node: 3}, rows.Key{Start: 10, Metric: 0, Node: fleetRowNodeNumber}
 	f := func(table string, damage func(path, table string), q window.Query, words string) {
 		t.Helper()
 		path := damageFixture(t)
@@ -346,7 +346,7 @@ func TestDamage_ErrorNamesTheRecord(t *testing.T) {
 // A lost write leaves older blocks with valid checksums. Later rows must not hide that loss.
 func TestDamage_LostLastRowStaysDetectable(t *testing.T) {
 	path := damageFixture(t)
-	editRow(t, path, rows.Key{Start: 10, Metric: 0, Node: allNodes}, nil)
+	editRow(t, path, rows.Key{Start: 10, Metric: 0, Node: fleetRowNodeNumber}, nil)
 	db := mustOpen(t, path, Options{FlushEvery: -1, OnFatal: func(error) {}})
 	index, _ := db.Applied()
 	mustApply(t, db, batches(index+1, 800_000, batch(1, 4, 0, newDelta("m", "node-1", 790, 1))))
@@ -367,7 +367,7 @@ func TestOpen_RejectsDamagedMeta(t *testing.T) {
 			t.Errorf("Open = %v, want an error with %q", err, words)
 		}
 	}
-	for _, key := range []string{metaFormat, metaState, metaCluster, metaConfiguration} {
+	for _, key := range []string{metaKeyFormat, metaKeyState, metaKeyCluster, metaKeyConfiguration} {
 		f(rows.TableMeta, []byte(key), key)
 	}
 	f(rows.TableProducers, producerRowsKey, "producers")
@@ -375,8 +375,8 @@ func TestOpen_RejectsDamagedMeta(t *testing.T) {
 	f(rows.TableNodes, rows.NumberKey(nil, 3), "node 3")
 	f(rows.TableMetrics, rows.NumberKey(nil, 1), "metric 1")
 	path := damageFixture(t)
-	edit(t, path, rows.TableMeta, []byte(metaFormat), func([]byte) []byte {
-		return rows.AppendChecksum(rows.TableMeta, []byte(metaFormat), []byte{FormatVersion + 1})
+	edit(t, path, rows.TableMeta, []byte(metaKeyFormat), func([]byte) []byte {
+		return rows.AppendChecksum(rows.TableMeta, []byte(metaKeyFormat), []byte{FormatVersion + 1})
 	})
 	if _, err := Open(path, manualFlush(t)); err == nil || !strings.Contains(err.Error(), "update this member") {
 		t.Errorf("Open of a newer format = %v", err)

@@ -13,7 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-func (v *verifier) checkBucket(metric uint32, start int64) error {
+func (v *verifier) checkRowKey(metric uint32, start int64) error {
 	if !v.state.hasMetricRecord(metric) || start+int64(v.width) <= window.MinTime || start >= window.MaxTime || v.width.Floor(start) != start {
 		return fmt.Errorf("invalid row key: metric %d, start %d", metric, start)
 	}
@@ -34,7 +34,7 @@ func (v *verifier) sketchValueCount(b []byte) (uint64, error) {
 }
 
 func (v *verifier) checkFleetRow(k rows.Key, row rows.FleetRow) error {
-	if err := v.checkBucket(k.Metric, k.Start); err != nil {
+	if err := v.checkRowKey(k.Metric, k.Start); err != nil {
 		return err
 	}
 	if _, err := rows.CheckNodeSet(row.Set, v.state.nodeCount); err != nil {
@@ -57,10 +57,10 @@ func (v *verifier) checkFleetRow(k rows.Key, row rows.FleetRow) error {
 	if v.addToTotalChecks(k, count); k.Metric >= rows.FirstTotal {
 		return nil
 	}
-	if c := v.rollUpCheckOf(v.tier, k.Metric, k.Start); c != nil {
+	if c := v.rollupCheckOf(v.tier, k.Metric, k.Start); c != nil {
 		c.valuesInTier += count
 	}
-	if c := v.rollUpCheckOf(v.tier+1, k.Metric, k.Start); c != nil {
+	if c := v.rollupCheckOf(v.tier+1, k.Metric, k.Start); c != nil {
 		c.valuesInFinerTier += count
 	}
 	if v.tier > 0 {
@@ -114,7 +114,7 @@ func (v *verifier) checkNodeRow(r rows.Record) error {
 
 // beginBucketCheck reads a bucket's fleet row to learn which node rows must follow.
 func (v *verifier) beginBucketCheck(k rows.Key) error {
-	if err := v.checkBucket(k.Metric, k.Start); err != nil {
+	if err := v.checkRowKey(k.Metric, k.Start); err != nil {
 		return err
 	}
 	if span := rows.ChunkBuckets * v.width; span.Floor(k.Start) != span.Floor(v.bucketKey.Start) {

@@ -15,11 +15,11 @@ import (
 // never otherwise. The sketches' checksums cover their bins.
 type totalCheck struct {
 	unbuiltSpan    window.Span
-	coarsenedSpans []rows.Coarsened // union of the source metrics' coarsened spans
+	coarsenedSpans []rows.Coarsened // spans in which a source metric has lost its finer fleet rows
 	countChecksum  uint64
 }
 
-var weightSeed = maphash.MakeSeed()
+var totalCheckSeed = maphash.MakeSeed()
 
 // prepareTotalChecks prepares the checks of all totals.
 func (v *verifier) prepareTotalChecks() {
@@ -35,20 +35,21 @@ func (v *verifier) prepareTotalChecks() {
 }
 
 // addToTotalChecks adds a row of the current tier to the check of each total that it belongs to.
-// k.Node is allNodes for a fleet row.
+// k.Node is fleetRowNodeNumber for a fleet row.
 func (v *verifier) addToTotalChecks(k rows.Key, count uint64) {
 	m, b := v.catalogue.metricOrTotalByNumber(k.Metric), window.Span{From: k.Start, To: k.Start + int64(v.width)}
-	if m.asTotal == nil && len(m.containingTotals) == 0 || v.tier > 0 && b.To > v.state.rolledUpUntil[v.tier] { // totals are rolled up last
+	// skip a bucket that is still being rolled up: totals come last
+	if m.asTotal == nil && len(m.containingTotals) == 0 || v.tier > 0 && b.To > v.state.rolledUpUntil[v.tier] {
 		return
 	}
 	k.Metric = 0
-	weight, totals := count*(maphash.Comparable(weightSeed, k)|1), m.containingTotals
+	weight, totals := count*(maphash.Comparable(totalCheckSeed, k)|1), m.containingTotals
 	if m.asTotal != nil {
 		weight, totals = -weight, []*total{m.asTotal}
 	}
 	for _, t := range totals {
 		c := &v.totalChecks[t.number-rows.FirstTotal]
-		if (k.Node == allNodes || t.grouping.hasNodeRows) && !c.unbuiltSpan.Overlaps(b) && finestTierInCoarsenedSpans(c.coarsenedSpans, k.Start) <= v.tier {
+		if (k.Node == fleetRowNodeNumber || t.grouping.hasNodeRows) && !c.unbuiltSpan.Overlaps(b) && finestTierInCoarsenedSpans(c.coarsenedSpans, k.Start) <= v.tier {
 			c.countChecksum += weight
 		}
 	}

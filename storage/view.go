@@ -36,7 +36,7 @@ type view struct {
 	encodedProducers []byte
 	marks            []markRecord // set only by openViewWithProducers
 
-	heads [2]headView // the flushing head, then the current head
+	heads [2]headView // the frozen head, then the current head
 
 	rowReader *rows.Reader // reads the row tables of tx
 }
@@ -66,7 +66,7 @@ func (db *DB) openView(ctx context.Context, c *metricSelection) (*view, error) {
 		db.mu.RUnlock()
 		if err == nil {
 			v.callViewHook()
-			err = v.beginRead()
+			err = v.beginTxAndDropFlushedHeads()
 		}
 		switch {
 		case err == nil:
@@ -80,8 +80,8 @@ func (db *DB) openView(ctx context.Context, c *metricSelection) (*view, error) {
 	}
 }
 
-// openViewWithProducers is openView for all metrics. It also captures the deduplication table and
-// the marks at the snapshot's index.
+// openViewWithProducers opens a snapshot for all metrics. It also captures the deduplication table
+// and the marks at the snapshot's index.
 func (db *DB) openViewWithProducers(ctx context.Context) (*view, error) {
 	for {
 		v := &view{db: db}
@@ -93,7 +93,7 @@ func (db *DB) openViewWithProducers(ctx context.Context) (*view, error) {
 		db.mu.RUnlock()
 		if err == nil {
 			v.callViewHook()
-			err = v.beginRead()
+			err = v.beginTxAndDropFlushedHeads()
 		}
 		if err == nil {
 			err = v.checkAborted(ctx)
@@ -101,7 +101,7 @@ func (db *DB) openViewWithProducers(ctx context.Context) (*view, error) {
 		if err != nil {
 			v.close()
 			if errors.Is(err, errRemovalPending) {
-				err = db.waitForDeletes(ctx, nil)
+				err = db.waitForRemovals(ctx, nil)
 			}
 			if err != nil {
 				return nil, err
@@ -115,8 +115,8 @@ func (db *DB) openViewWithProducers(ctx context.Context) (*view, error) {
 	}
 }
 
-// beginRead begins the read transaction and drops the heads that it already contains.
-func (v *view) beginRead() error {
+// beginTxAndDropFlushedHeads begins the read transaction and drops the heads that it already contains.
+func (v *view) beginTxAndDropFlushedHeads() error {
 	if err := fileops.Guard(v.beginTx); err != nil {
 		v.close()
 		return err
@@ -138,7 +138,7 @@ func (v *view) beginRead() error {
 		v.selection.findCandidates(v.catalogue)
 	}
 	v.db.mu.RUnlock()
-	// the file may have a pending delete that the heads did not show
+	// The file may have a pending delete that was not yet known when the heads were captured.
 	if anyRemovalAffects(v.fileState.pendingRemovals, v.metricFilter()) {
 		v.close()
 		return errRemovalPending

@@ -9,7 +9,7 @@ import (
 // visibility restricts the metrics that a reader may see.
 type visibility struct {
 	isVisible         func(window.Metric) bool // nil allows all metrics
-	dependsOnlyOnName bool                     // match depends only on the metric name, not on labels
+	dependsOnlyOnName bool                     // isVisible depends only on the metric name, not on labels
 }
 
 type visibilityKey struct{}
@@ -20,8 +20,8 @@ func Visible(ctx context.Context, match func(window.Metric) bool) context.Contex
 	return context.WithValue(ctx, visibilityKey{}, visibility{isVisible: match})
 }
 
-// VisibleNames is Visible for a filter that ignores labels. Queries are faster with it,
-// because they need not look at each label set.
+// VisibleNames returns a context that hides the metrics whose name match rejects. Queries are
+// faster than with Visible, because they need not look at each label set.
 func VisibleNames(ctx context.Context, match func(name string) bool) context.Context {
 	return context.WithValue(ctx, visibilityKey{}, visibility{isVisible: func(m window.Metric) bool { return match(m.Name()) }, dependsOnlyOnName: true})
 }

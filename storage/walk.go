@@ -29,7 +29,7 @@ func (v *view) walk(ctx context.Context, fn func(Row) error) error {
 	acc := v.db.getAccumulator(v.cluster.Precision)
 	defer v.db.accumulatorPool.Put(acc)
 	w := &walker{queryExecution: queryExecution{view: v, ctx: ctx, readsFleetRows: true}, acc: acc}
-	w.fn = func(r Row) error { return fileops.Unguarded(func() error { return fn(r) }) }
+	w.onRow = func(r Row) error { return fileops.Unguarded(func() error { return fn(r) }) }
 	return fileops.Guard(func() error {
 		for _, m := range v.metrics {
 			if err := w.setCurrentMetric(m); err != nil {
@@ -48,12 +48,12 @@ func (v *view) walk(ctx context.Context, fn func(Row) error) error {
 type walker struct {
 	queryExecution
 	acc       *sketch.Accumulator
-	fn        func(Row) error
+	onRow     func(Row) error
 	encodeBuf []byte
 }
 
-// eachTier calls fn for each tier, coarsest and thus oldest first. Before each call it sets span
-// and runs to the time for which that tier is the finest retained.
+// eachTier calls fn for each tier, coarsest and thus oldest first. Before each call it sets w.span
+// and w.cover to the time for which that tier is the finest retained.
 func (w *walker) eachTier(fn func(tier int) error) error {
 	for _, r := range w.newTierResolver().tierSpans() {
 		w.span = r.span
@@ -82,10 +82,10 @@ func (w *walker) walkFleetRows(tier int) error {
 			}
 			at = b
 		}
-		if src.row.Sketch != nil {
-			err := w.acc.MergeCompact(src.row.Sketch)
+		if src.fleetRow.Sketch != nil {
+			err := w.acc.MergeCompact(src.fleetRow.Sketch)
 			if err == nil {
-				err = w.nodeSet.Union(src.row.Set, w.nodes.len())
+				err = w.nodeSet.Union(src.fleetRow.Set, w.nodes.len())
 			}
 			if err != nil {
 				return w.rowError(w.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
@@ -99,9 +99,9 @@ func (w *walker) walkFleetRows(tier int) error {
 	return w.emitFleetRow(at)
 }
 
-// row builds a Row for the metric. A hidden quarantine metric gives the original metric's name,
-// with Quarantined set.
-func (m *metric) row(node string, b window.Bucket, sketch []byte) Row {
+// newRow builds a Row for the metric. For a hidden metric of quarantined values, the Row has the
+// original metric's name, and Quarantined is set.
+func (m *metric) newRow(node string, b window.Bucket, sketch []byte) Row {
 	name := window.Metric(strings.TrimPrefix(m.name, rows.ShadowMark))
 	return Row{Metric: name, Quarantined: m.holdsQuarantined, Node: node, Bucket: b, Sketch: sketch}
 }
@@ -128,13 +128,13 @@ func (w *walker) emitFleetRow(b window.Bucket) error {
 	if w.encodeBuf, err = w.acc.AppendBinary(w.encodeBuf[:0]); err != nil {
 		return err
 	}
-	row := w.metric.row(window.AllNodes, b, w.encodeBuf)
+	row := w.metric.newRow(window.AllNodes, b, w.encodeBuf)
 	for _, n := range w.nodeSet.AppendTo(nil) {
 		row.Nodes = append(row.Nodes, w.nodes.id(n))
 	}
 	w.acc.Reset(w.cluster.Precision)
 	w.nodeSet.Reset()
-	return w.fn(row)
+	return w.onRow(row)
 }
 
 // rowFragment is a stored node row or a delta in the head.
@@ -148,7 +148,7 @@ type rowFragment struct {
 func (w *walker) walkNodeRows(tier int) error {
 	width := w.cluster.Tiers[tier].Width
 	head := w.headFragments()
-	for len(head) > 0 && head[0].bucket.Start < w.span.From { // head is sorted by time
+	for len(head) > 0 && head[0].bucket.Start < w.span.From { // the head's deltas are sorted by time
 		head = head[1:]
 	}
 	var pieces []rowFragment
@@ -203,7 +203,7 @@ func (w *walker) headFragments() []rowFragment {
 	return pieces
 }
 
-// scanNodeRows calls fn for the node rows of one run.
+// scanNodeRows calls fn for the node rows in one run of buckets.
 func (w *walker) scanNodeRows(run window.Run, fn func(rowFragment) error) error {
 	table := rows.NodeTable(run.Width)
 	if len(w.fileState.rolledUpUntil) == 0 { // the file is not initialised, and has no tables of rows
@@ -258,7 +258,7 @@ func (w *walker) emitNodeRows(b window.Bucket, pieces []rowFragment) error {
 		if w.encodeBuf, err = w.acc.AppendBinary(w.encodeBuf[:0]); err != nil {
 			return err
 		}
-		err = w.fn(w.metric.row(w.nodes.id(row.node), b, w.encodeBuf))
+		err = w.onRow(w.metric.newRow(w.nodes.id(row.node), b, w.encodeBuf))
 		if err != nil {
 			return err
 		}
@@ -278,7 +278,7 @@ func (w *walker) emitNodeRow(p rowFragment, b window.Bucket) error {
 	if err != nil {
 		return w.rowError(w.metric, rows.NodeTable(p.bucket.Width), w.nodes.id(p.node), p.bucket, err)
 	}
-	return w.fn(w.metric.row(w.nodes.id(p.node), b, w.encodeBuf))
+	return w.onRow(w.metric.newRow(w.nodes.id(p.node), b, w.encodeBuf))
 }
 
 // Producers calls fn for every unexpired producer, in no order. fn must not call methods of db.
@@ -320,10 +320,10 @@ func (db *DB) Unsettled(id ProducerID, upTo uint64) uint64 {
 	if p == nil || p.isExpired(db.appliedState.expiryClockMs) {
 		return upTo
 	}
-	if upTo <= p.low {
+	if upTo <= p.contiguousSeq {
 		return 0
 	}
-	missing := upTo - p.low
+	missing := upTo - p.contiguousSeq
 	for _, a := range p.outOfOrder {
 		if a.seq <= upTo {
 			missing--

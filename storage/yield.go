@@ -5,11 +5,11 @@ import (
 	"time"
 )
 
-// Number of steps between two yields, each about 100 µs of work. Larger values make requests wait
-// longer; smaller ones add scheduling overhead.
+// These constants give the number of steps between two yields of a long job, each about 100 µs of
+// work. Larger values make requests wait longer; smaller ones add scheduling overhead.
 const (
-	yieldDeltas = 64 // deltas merged or rows written
-	yieldRows   = 8  // rows rolled up
+	deltasPerYield     = 64 // counts deltas merged or rows written
+	rollupRowsPerYield = 8
 )
 
 // yielder lets short requests run ahead of a long job, such as a flush. Otherwise, on
@@ -25,8 +25,8 @@ type yielder struct {
 	gosched     func() // replaces runtime.Gosched in tests
 }
 
-// yield may give up the processor if step, counted from 0, completes a multiple of n steps.
-func (y *yielder) yield(step, n int) {
+// maybeYield may give up the processor after every n steps. step counts from 0.
+func (y *yielder) maybeYield(step, n int) {
 	if step%n != n-1 {
 		return
 	}

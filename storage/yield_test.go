@@ -8,7 +8,7 @@ import (
 
 // runYielding simulates a job whose every yield takes the given time.
 func runYielding(work, wait time.Duration) (yields int, took time.Duration) {
-	const step = 100 * time.Microsecond / yieldDeltas
+	const step = 100 * time.Microsecond / deltasPerYield
 	y := yielder{gosched: func() {
 		yields++
 		time.Sleep(wait)
@@ -16,7 +16,7 @@ func runYielding(work, wait time.Duration) (yields int, took time.Duration) {
 	began := time.Now()
 	for i := range int(work / step) {
 		time.Sleep(step)
-		y.yield(i, yieldDeltas)
+		y.maybeYield(i, deltasPerYield)
 	}
 	return yields, time.Since(began)
 }

@@ -44,13 +44,13 @@ var ErrLocked = errors.New("storage: the file is in use by another process")
 // Close directly only if it has no readers.
 type File struct {
 	*bbolt.DB
-	// Disk is bbolt's own handle.
+	// Disk is the operating system file that bbolt itself uses.
 	Disk *os.File
 	// Closed is closed once a retired file has been closed and CloseErr is set.
 	Closed   chan struct{}
 	CloseErr error
 
-	mu                   sync.Mutex // guards readers and retired
+	mu                   sync.Mutex // guards the fields below
 	readerCount          int
 	closeAfterLastReader bool
 }
@@ -69,7 +69,8 @@ func openMapped(path string, open OpenFunc) (*File, error) {
 	f := &File{Closed: make(chan struct{})}
 	var err error
 	for _, size := range mmapSizes {
-		// on Windows the file would grow to the mapped size
+		// Reserve nothing on 32-bit systems, or on Windows, where the file would grow to the mapped
+		// size.
 		if size > 0 && (strconv.IntSize < 64 || runtime.GOOS == "windows") {
 			continue
 		}
@@ -88,7 +89,7 @@ func openMapped(path string, open OpenFunc) (*File, error) {
 			})
 			return err
 		})
-		if !isMmapRefused(err) {
+		if !isMmapDenied(err) {
 			break
 		}
 	}
@@ -107,9 +108,9 @@ func openMapped(path string, open OpenFunc) (*File, error) {
 	return f, f.Check()
 }
 
-// isMmapRefused reports whether err may mean that the system denied the address space, so that a
+// isMmapDenied reports whether err may mean that the system denied the address space, so that a
 // smaller mapping could succeed.
-func isMmapRefused(err error) bool {
+func isMmapDenied(err error) bool {
 	var path *fs.PathError
 	var number syscall.Errno
 	return errors.As(err, &number) && !errors.As(err, &path)
@@ -162,7 +163,7 @@ func (f *File) Release() {
 	last := f.closeAfterLastReader && f.readerCount == 0
 	f.mu.Unlock()
 	if last {
-		go f.closeIfRetired() // callers can wait for it on f.Closed
+		go f.closeAndNotify() // callers can wait for the close on f.Closed
 	}
 }
 
@@ -174,11 +175,11 @@ func (f *File) Retire() {
 	f.closeAfterLastReader = true
 	f.mu.Unlock()
 	if idle {
-		f.closeIfRetired()
+		f.closeAndNotify()
 	}
 }
 
-func (f *File) closeIfRetired() {
+func (f *File) closeAndNotify() {
 	f.CloseErr = f.Close()
 	close(f.Closed)
 }

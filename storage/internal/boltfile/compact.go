@@ -13,10 +13,10 @@ import (
 
 const (
 	// A file of at least minCompactBytes is compacted at Open if more than half of it is free.
-	// bbolt reuses free pages, so a smaller share is not worth the copy.
+	// bbolt reuses free pages, so less free space is not worth the copy.
 	minCompactBytes = 1 << 20
 
-	// compactTxBytes is how many bytes one transaction of the copy holds in memory.
+	// compactTxBytes is how many bytes one transaction of a compaction holds in memory.
 	compactTxBytes = 16 << 20
 
 	compactSuffix = ".compact"

@@ -9,14 +9,14 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// maxMapped is how many bytes of the file may stay resident between flushes. Rollups read every row
+// maxMappedBytes is how many bytes of the file may stay resident between flushes. Rollups read every row
 // once, and those pages would count as memory of this process until the kernel reclaims them.
-const maxMapped = 64 << 20
+const maxMappedBytes = 64 << 20
 
-// ReleaseMapped drops the file's pages from the resident set if that exceeds maxMapped. They stay
+// ReleaseMapped drops the file's pages from the resident set if that exceeds maxMappedBytes. They stay
 // in the page cache and are faulted in again on access.
 func (f *File) ReleaseMapped() error {
-	if mapped, ok := mappedBytes(); !ok || mapped < maxMapped {
+	if mapped, ok := mappedBytes(); !ok || mapped < maxMappedBytes {
 		return nil
 	}
 	return f.adviseDontNeed()

@@ -34,29 +34,29 @@ import (
 //	                   root u64 | sequence u64 | free list u64 | pages u64 |
 //	                   transaction u64 | FNV-1a of all that u64               flags 4
 const (
-	pageHeader  = 16
-	elementSize = 16
-	tableHeader = 16
+	pageHeaderSize  = 16
+	elementSize     = 16
+	tableHeaderSize = 16
 
-	flagBranch   = 1
-	flagLeaf     = 2
-	flagFreelist = 16
-	elementTable = 1
+	flagBranch       = 1
+	flagLeaf         = 2
+	flagFreelist     = 16
+	elementFlagTable = 1
 
-	metaSize      = 64 // includes the checksum
-	noFreelist    = ^uint64(0)
-	maxDepth      = 48 // tree depth; far more than any valid file has
-	firstPage     = 2  // first page after the two meta pages
-	countOverflow = 0xffff
+	metaSize              = 64 // the size includes the checksum
+	noFreelist            = ^uint64(0)
+	maxTreeDepth          = 48 // limit on the depth of a tree; far more than any valid file has
+	firstDataPage         = 2  // first page after the two meta pages
+	freelistCountOverflow = 0xffff
 )
 
-var native = binary.NativeEndian
+var nativeEndian = binary.NativeEndian
 
 // pageChecker walks the pages that a transaction sees.
 type pageChecker struct {
-	r              io.ReaderAt
-	pageSize       uint64 // in bytes
-	pageCount      uint64 // number of pages in the file
+	file           io.ReaderAt
+	pageSizeBytes  uint64
+	pageCount      uint64
 	usedPageBitmap []uint64
 	checkAborted   func() error // if not nil, called for every page; an error ends the check
 }
@@ -69,18 +69,18 @@ func newPageChecker(tx *bbolt.Tx, r io.ReaderAt, stop func() error) (c *pageChec
 	if err != nil && len(front) < 2*size {
 		return nil, 0, 0, err
 	}
-	m := front[pageHeader : pageHeader+metaSize]
+	m := front[pageHeaderSize : pageHeaderSize+metaSize]
 	h := fnv.New64a()
 	h.Write(m[:metaSize-8]) // writing to a hash never fails
-	if native.Uint64(m[metaSize-8:]) != h.Sum64() {
+	if nativeEndian.Uint64(m[metaSize-8:]) != h.Sum64() {
 		return nil, 0, 0, fmt.Errorf("%w: the meta page has a wrong checksum", fileops.ErrPages)
 	}
-	c = &pageChecker{r: r, pageSize: uint64(size), pageCount: native.Uint64(m[40:]), checkAborted: stop}
-	if uint64(tx.Size()) != c.pageCount*c.pageSize {
+	c = &pageChecker{file: r, pageSizeBytes: uint64(size), pageCount: nativeEndian.Uint64(m[40:]), checkAborted: stop}
+	if uint64(tx.Size()) != c.pageCount*c.pageSizeBytes {
 		return nil, 0, 0, fmt.Errorf("%w: meta page counts %d pages, but the size is %d bytes", fileops.ErrPages, c.pageCount, tx.Size())
 	}
 	c.usedPageBitmap = make([]uint64, (c.pageCount+63)/64)
-	return c, native.Uint64(m[16:]), native.Uint64(m[32:]), nil
+	return c, nativeEndian.Uint64(m[16:]), nativeEndian.Uint64(m[32:]), nil
 }
 
 // CheckPages checks that every page of a transaction is safe to read. If whole is true, it also
@@ -100,7 +100,7 @@ func CheckPages(tx *bbolt.Tx, r io.ReaderAt, whole bool, stop func() error) erro
 	if err := c.checkFreelist(freelist); err != nil {
 		return err
 	}
-	for id := uint64(firstPage); id < c.pageCount; id++ {
+	for id := uint64(firstDataPage); id < c.pageCount; id++ {
 		if c.usedPageBitmap[id/64]&(1<<(id%64)) == 0 {
 			return pageError(id, "is neither used nor free")
 		}
@@ -140,17 +140,17 @@ func (c *pageChecker) readPage(id uint64) ([]byte, error) {
 			return nil, err
 		}
 	}
-	if id < firstPage || id >= c.pageCount {
+	if id < firstDataPage || id >= c.pageCount {
 		return nil, pageError(id, "is out of range: the file has %d pages", c.pageCount)
 	}
-	p := make([]byte, c.pageSize)
-	if _, err := c.r.ReadAt(p, int64(id*c.pageSize)); err != nil {
+	p := make([]byte, c.pageSizeBytes)
+	if _, err := c.file.ReadAt(p, int64(id*c.pageSizeBytes)); err != nil {
 		return nil, pageError(id, "%v", err)
 	}
-	if got := native.Uint64(p); got != id {
+	if got := nativeEndian.Uint64(p); got != id {
 		return nil, pageError(id, "header has page id %d", got)
 	}
-	more := uint64(native.Uint32(p[12:]))
+	more := uint64(nativeEndian.Uint32(p[12:]))
 	if more >= c.pageCount-id {
 		return nil, pageError(id, "has %d overflow pages, but only %d pages follow", more, c.pageCount-id-1)
 	}
@@ -158,25 +158,25 @@ func (c *pageChecker) readPage(id uint64) ([]byte, error) {
 		return nil, err
 	}
 	if more > 0 {
-		p = append(p, make([]byte, more*c.pageSize)...)
-		if _, err := c.r.ReadAt(p[c.pageSize:], int64((id+1)*c.pageSize)); err != nil {
+		p = append(p, make([]byte, more*c.pageSizeBytes)...)
+		if _, err := c.file.ReadAt(p[c.pageSizeBytes:], int64((id+1)*c.pageSizeBytes)); err != nil {
 			return nil, pageError(id, "%v", err)
 		}
 	}
 	return p, nil
 }
 
-// childPage is a child of a branch page, or the root of a table. Its keys must lie in [low, high);
-// a nil high is unbounded.
+// childPage is a child of a branch page, or the root of a table. Its keys must lie in [lowerKey,
+// upperKey); a nil upperKey is unbounded.
 type childPage struct {
-	id            uint64
-	low, upperKey []byte
+	id                 uint64
+	lowerKey, upperKey []byte
 }
 
 // checkTree checks a page and its descendants, whose keys must lie in [low, high). It descends into
 // tables only if deep is set, but always checks inline tables.
 func (c *pageChecker) checkTree(id uint64, depth int, low, high []byte, deep bool) error {
-	if depth > maxDepth {
+	if depth > maxTreeDepth {
 		return pageError(id, "tree depth %d exceeds the limit", depth)
 	}
 	p, err := c.readPage(id)
@@ -184,7 +184,7 @@ func (c *pageChecker) checkTree(id uint64, depth int, low, high []byte, deep boo
 		return err
 	}
 	var below []childPage
-	flags := native.Uint16(p[8:])
+	flags := nativeEndian.Uint16(p[8:])
 	switch flags {
 	case flagBranch:
 		below, err = c.checkBranch(id, p, low, high)
@@ -197,7 +197,7 @@ func (c *pageChecker) checkTree(id uint64, depth int, low, high []byte, deep boo
 		return err
 	}
 	for _, b := range below {
-		if err := c.checkTree(b.id, depth+1, b.low, b.upperKey, deep); err != nil {
+		if err := c.checkTree(b.id, depth+1, b.lowerKey, b.upperKey, deep); err != nil {
 			return err
 		}
 	}
@@ -206,8 +206,8 @@ func (c *pageChecker) checkTree(id uint64, depth int, low, high []byte, deep boo
 
 // elementCount returns the number of elements in a page, and checks that their headers fit.
 func elementCount(id uint64, p []byte) (int, error) {
-	n := int(native.Uint16(p[10:]))
-	if pageHeader+n*elementSize > len(p) {
+	n := int(nativeEndian.Uint16(p[10:]))
+	if pageHeaderSize+n*elementSize > len(p) {
 		return 0, pageError(id, "%d bytes cannot hold %d elements", len(p), n)
 	}
 	return n, nil
@@ -245,8 +245,8 @@ func (c *pageChecker) checkBranch(id uint64, p, low, high []byte) (below []child
 	}
 	var before []byte
 	for i := range n {
-		at := pageHeader + i*elementSize
-		key, err := elementBytes(id, p, at, uint64(native.Uint32(p[at:])), uint64(native.Uint32(p[at+4:])))
+		at := pageHeaderSize + i*elementSize
+		key, err := elementBytes(id, p, at, uint64(nativeEndian.Uint32(p[at:])), uint64(nativeEndian.Uint32(p[at+4:])))
 		if err == nil {
 			err = checkKeyOrder(id, i == 0, before, key, nil, high)
 		}
@@ -257,9 +257,9 @@ func (c *pageChecker) checkBranch(id uint64, p, low, high []byte) (below []child
 		if i > 0 {
 			below[i-1].upperKey = key
 		}
-		b := childPage{id: native.Uint64(p[at+8:]), low: key, upperKey: high}
+		b := childPage{id: nativeEndian.Uint64(p[at+8:]), lowerKey: key, upperKey: high}
 		if i == 0 {
-			b.low = low
+			b.lowerKey = low
 		}
 		below, before = append(below, b), key
 	}
@@ -275,9 +275,9 @@ func (c *pageChecker) checkLeaf(id uint64, p, low, high []byte, tables bool) (ro
 	}
 	var before []byte
 	for i := range n {
-		at := pageHeader + i*elementSize
-		flags, pos := native.Uint32(p[at:]), uint64(native.Uint32(p[at+4:]))
-		keySize, size := uint64(native.Uint32(p[at+8:])), uint64(native.Uint32(p[at+12:]))
+		at := pageHeaderSize + i*elementSize
+		flags, pos := nativeEndian.Uint32(p[at:]), uint64(nativeEndian.Uint32(p[at+4:]))
+		keySize, size := uint64(nativeEndian.Uint32(p[at+8:])), uint64(nativeEndian.Uint32(p[at+12:]))
 		both, err := elementBytes(id, p, at, pos, keySize+size)
 		if err != nil {
 			return nil, err
@@ -289,7 +289,7 @@ func (c *pageChecker) checkLeaf(id uint64, p, low, high []byte, tables bool) (ro
 		before = key
 		switch {
 		case flags == 0:
-		case flags == elementTable && tables:
+		case flags == elementFlagTable && tables:
 			root, err := c.checkTable(id, value)
 			if err != nil {
 				return nil, err
@@ -306,14 +306,14 @@ func (c *pageChecker) checkLeaf(id uint64, p, low, high []byte, tables bool) (ro
 
 // checkTable checks an inline table, or returns the root page of a larger one.
 func (c *pageChecker) checkTable(id uint64, value []byte) (root uint64, err error) {
-	if len(value) < tableHeader {
+	if len(value) < tableHeaderSize {
 		return 0, pageError(id, "table header has only %d bytes", len(value))
 	}
-	if root = native.Uint64(value); root != 0 {
+	if root = nativeEndian.Uint64(value); root != 0 {
 		return root, nil
 	}
-	inline := value[tableHeader:]
-	if len(inline) < pageHeader || native.Uint16(inline[8:]) != flagLeaf {
+	inline := value[tableHeaderSize:]
+	if len(inline) < pageHeaderSize || nativeEndian.Uint16(inline[8:]) != flagLeaf {
 		return 0, pageError(id, "an inline table is not a leaf page")
 	}
 	_, err = c.checkLeaf(id, inline, nil, nil, false)
@@ -326,19 +326,19 @@ func (c *pageChecker) checkFreelist(id uint64) error {
 	if err != nil {
 		return err
 	}
-	if native.Uint16(p[8:]) != flagFreelist {
+	if nativeEndian.Uint16(p[8:]) != flagFreelist {
 		return pageError(id, "is not a free list page")
 	}
-	n, ids := uint64(native.Uint16(p[10:])), p[pageHeader:]
-	if n == countOverflow {
-		n, ids = native.Uint64(ids), ids[8:]
+	n, ids := uint64(nativeEndian.Uint16(p[10:])), p[pageHeaderSize:]
+	if n == freelistCountOverflow {
+		n, ids = nativeEndian.Uint64(ids), ids[8:]
 	}
 	if n > uint64(len(ids)/8) {
 		return pageError(id, "a free list of %d bytes cannot have %d pages", len(p), n)
 	}
 	for ; n > 0; n, ids = n-1, ids[8:] {
-		free := native.Uint64(ids)
-		if free < firstPage || free >= c.pageCount {
+		free := nativeEndian.Uint64(ids)
+		if free < firstDataPage || free >= c.pageCount {
 			return pageError(id, "free page %d is out of range: the file has %d pages", free, c.pageCount)
 		}
 		if err := c.markUsed(free, 1); err != nil {
@@ -351,25 +351,25 @@ func (c *pageChecker) checkFreelist(id uint64) error {
 // MetaPages returns the two meta pages as of the start of the transaction. In the file they may
 // have been overwritten since, unlike the transaction's other pages.
 func MetaPages(tx *bbolt.Tx, size int) ([]byte, error) {
-	w := &prefixWriter{limit: size}
-	if _, err := tx.WriteTo(w); len(w.b) < size {
+	w := &prefixWriter{limitBytes: size}
+	if _, err := tx.WriteTo(w); len(w.prefix) < size {
 		return nil, errors.Join(errors.New("cannot read the meta pages"), err)
 	}
-	return w.b, nil
+	return w.prefix, nil
 }
 
 // prefixWriter keeps the first limit bytes, and then returns an error to end the copy.
 type prefixWriter struct {
-	b     []byte
-	limit int
+	prefix     []byte
+	limitBytes int
 }
 
 var errPrefixComplete = errors.New("prefix is complete")
 
 func (w *prefixWriter) Write(p []byte) (int, error) {
-	if len(w.b) >= w.limit {
+	if len(w.prefix) >= w.limitBytes {
 		return 0, errPrefixComplete
 	}
-	w.b = append(w.b, p...)
+	w.prefix = append(w.prefix, p...)
 	return len(p), nil
 }

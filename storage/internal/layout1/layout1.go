@@ -1,10 +1,10 @@
 // Package layout1 reads the tables that state files had before their rows were packed, as in the
-// releases f6bf85f and 0ed33a2. Only the migration uses it.
+// releases 0.1.0 and 0.2.0. Only the migration uses it.
 //
 //	fleet/W            metric u32 . start i64             -> fleet row
 //	nodes/W            start i64 . metric u32 . node u32  -> block of sketches
-//	catalogue/series   metric u32 . node u32              -> block of sealed counters
-//	producers          "all"                              -> all producers, sealed
+//	catalogue/series   metric u32 . node u32              -> block of checksummed counters
+//	producers          "all"                              -> all producers, checksummed
 //
 // Integers in keys are big endian, and times have their sign bit flipped. Sketches are in the
 // standard encoding.
@@ -26,9 +26,9 @@ import (
 var ProducersKey = []byte("all")
 
 const (
-	checksumSize = 4
-	nodeSize     = 4
-	fleetKeySize = 12
+	checksumSize   = 4
+	nodeNumberSize = 4
+	fleetKeySize   = 12
 )
 
 // FleetKey returns the key of a fleet row.
@@ -53,7 +53,7 @@ func ParseFleetKey(key []byte) (metric uint32, start int64, err error) {
 //
 //	uvarint gap . uvarint size . node set . CRC-32C, u32 LE . sketch
 //
-// The checksum covers table, key, all before it, and the last four bytes of the sketch.
+// The checksum covers the table name, the key, the preceding bytes and the sketch's last four bytes.
 func ParseFleetRow(table string, key, value []byte) (row rows.FleetRow, gap int64, err error) {
 	r := binread.Reader{Rest: value}
 	gap = int64(r.Number("gap", rows.MaxSeconds))
@@ -74,10 +74,11 @@ func ParseFleetRow(table string, key, value []byte) (row rows.FleetRow, gap int6
 //	uvarint records . per record: uvarint gap to the node before . uvarint size
 //	CRC-32C, u32 LE . values
 //
-// The records differ only in the node, and the key of the block has the greatest that it may
-// hold. The checksum covers table, key and all before it.
+// The records' keys differ only in the node number. The block's own key has the greatest node
+// number that the block may hold. The checksum covers the table name, the key and the preceding
+// bytes.
 func EachRecord(table string, key, value []byte, fn func(key, value []byte) error) error {
-	if len(key) < nodeSize {
+	if len(key) < nodeNumberSize {
 		return fmt.Errorf("key has an invalid length of %d bytes", len(key))
 	}
 	r := binread.Reader{Rest: value}
@@ -92,7 +93,7 @@ func EachRecord(table string, key, value []byte, fn func(key, value []byte) erro
 	if _, err := rows.VerifyChecksum(table, key, value[:len(value)-len(r.Rest)]); err != nil {
 		return err
 	}
-	own, last := slices.Clone(key), uint64(binary.BigEndian.Uint32(key[len(key)-nodeSize:]))
+	own, last := slices.Clone(key), uint64(binary.BigEndian.Uint32(key[len(key)-nodeNumberSize:]))
 	for node := uint64(0); n > 0; n, node = n-1, node+1 {
 		if node += list.Uvarint("gap"); node > last {
 			r.Fail("node %d is greater than the block's key allows", node)
@@ -101,7 +102,7 @@ func EachRecord(table string, key, value []byte, fn func(key, value []byte) erro
 		if r.Err != nil {
 			break
 		}
-		binary.BigEndian.PutUint32(own[len(own)-nodeSize:], uint32(node))
+		binary.BigEndian.PutUint32(own[len(own)-nodeNumberSize:], uint32(node))
 		if err := fn(own, record); err != nil {
 			return err
 		}
@@ -111,10 +112,10 @@ func EachRecord(table string, key, value []byte, fn func(key, value []byte) erro
 
 // ParseSeries reads a record of a block of series.
 func ParseSeries(key, value []byte) (rows.SeriesRow, error) {
-	if len(key) != 2*nodeSize {
+	if len(key) != 2*nodeNumberSize {
 		return rows.SeriesRow{}, fmt.Errorf("key has an invalid length of %d bytes", len(key))
 	}
-	row := rows.SeriesRow{SeriesKey: rows.SeriesKey{Metric: binary.BigEndian.Uint32(key), Node: binary.BigEndian.Uint32(key[nodeSize:])}}
+	row := rows.SeriesRow{SeriesKey: rows.SeriesKey{Metric: binary.BigEndian.Uint32(key), Node: binary.BigEndian.Uint32(key[nodeNumberSize:])}}
 	payload, err := rows.VerifyChecksum(rows.TableSeries, key, value)
 	if err == nil {
 		row.Counters, err = rows.ParseCounters(payload)

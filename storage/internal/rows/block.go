@@ -7,8 +7,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/binread"
 )
 
-// blockFrame is an encoded block: a bbolt value with consecutive records of one Key.Start. Its key is the
-// greatest Key that it may hold.
+// blockFrame is an encoded block: a bbolt value with consecutive records of one Key.Start. Its key
+// is the greatest Key that it may hold.
 //
 //	+------------------+---------------------+---------------------+------+-----------------+
 //	| uvarint records  | uvarint start, less | uvarint previous id | body | CRC-32C, u32 LE |
@@ -16,8 +16,8 @@ import (
 //	+------------------+---------------------+---------------------+------+-----------------+
 //
 // "Previous" is the key of the block before it, or firstKey. An id is metric * 2^32 + node.
-// The checksum covers table, key and all before it. A compressed body is one zstd frame.
-// block_body.go draws its content.
+// The checksum covers the table name, the key and the preceding bytes. A compressed body is one
+// zstd frame. block_body.go describes the body.
 type blockFrame struct {
 	key, previousBlockKey Key
 	recordCount           int
@@ -25,10 +25,10 @@ type blockFrame struct {
 	body                  []byte
 }
 
-// blockSize is about how many bytes of records a block holds before compression. More
-// compresses better and needs fewer keys, but costs more to read or change one record,
-// and leaves more of a page free.
-const blockSize = 2 << 10
+// targetBlockBytes is about how many bytes of records a block holds before compression. A larger
+// value compresses better and needs fewer keys, but costs more to read or change one record, and
+// leaves more of a page free.
+const targetBlockBytes = 2 << 10
 
 // maxEncodedSize returns an upper bound of the encoding's length.
 func (f *blockFrame) maxEncodedSize() int {
@@ -41,7 +41,7 @@ func (f *blockFrame) append(b []byte, table string, key []byte) []byte {
 		b[at] |= 1
 	}
 	b = binary.AppendUvarint(b, uint64(f.key.Start)-uint64(f.previousBlockKey.Start))
-	b = binary.AppendUvarint(b, f.previousBlockKey.id()+1)
+	b = binary.AppendUvarint(b, f.previousBlockKey.metricAndNodeID()+1)
 	b = append(b, f.body...)
 	return binary.LittleEndian.AppendUint32(b, checksum(table, key, b[at:]))
 }
@@ -60,7 +60,7 @@ func parseBlockFrame(table string, key, value []byte) (blockFrame, error) {
 	head := r.Number("records", math.MaxInt32)
 	f := blockFrame{key: k, recordCount: int(head / 2), compressed: head&1 != 0}
 	start := int64(uint64(k.Start) - r.Uvarint("previous start"))
-	f.previousBlockKey = keyOf(start, r.Uvarint("previous id")-1)
+	f.previousBlockKey = keyFromID(start, r.Uvarint("previous id")-1)
 	if r.Err == nil && !f.previousBlockKey.less(k) {
 		return blockFrame{}, ErrOrder
 	}
@@ -76,7 +76,7 @@ func (f *blockFrame) contains(k Key) bool {
 // firstID returns the lowest ID with the given start that comes after the previous block.
 func (f *blockFrame) firstID(start int64) uint64 {
 	if f.previousBlockKey.Start == start {
-		return f.previousBlockKey.id() + 1
+		return f.previousBlockKey.metricAndNodeID() + 1
 	}
 	return 0
 }

@@ -22,27 +22,27 @@ import (
 //
 // So most records of a fleet cost one byte beside their value. The body of an empty block is one 0.
 const (
-	sizeBits = 5
-	longGap  = 1<<(8-sizeBits) - 1
+	headerSizeBits = 5
+	longGapMarker  = 1<<(8-headerSizeBits) - 1
 
-	// recordOverhead is the approximate size of a record's entry in the body, in bytes.
-	recordOverhead = 2
+	// recordOverheadBytes is the approximate size of a record's entry in the body, in bytes.
+	recordOverheadBytes = 2
 
-	// Blocks are compressed only if their records average at most maxCompressedRecord bytes.
+	// Blocks are compressed only if their records average at most maxCompressibleRecordBytes bytes.
 	// Larger sketches are entropy-coded already.
-	maxCompressedRecord = 128
+	maxCompressibleRecordBytes = 128
 
-	// maxCompressedBody bounds the size of a decompressed body.
-	maxCompressedBody = 64 << 10
+	// maxDecompressedBodyBytes limits the size of a block's body after decompression.
+	maxDecompressedBodyBytes = 64 << 10
 
-	// A compressed body must be shorter by 1/minSaving. With less, readers would pay for
-	// decompression and gain little.
-	minSaving = 16
+	// A body is stored compressed only if that saves 1/minSavingDivisor of its size. With less,
+	// readers would pay for decompression and gain little.
+	minSavingDivisor = 16
 )
 
 var emptyBody = []byte{0}
 
-var errBlock = errors.New("malformed block")
+var errMalformedBlock = errors.New("malformed block")
 
 // The codecs are safe for concurrent use. They contain channels, so they must not be initialised
 // inside a synctest bubble.
@@ -50,22 +50,22 @@ var compressor, decompressor = newZstdCodecs()
 
 func newZstdCodecs() (*zstd.Encoder, *zstd.Decoder) {
 	e, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithEncoderCRC(false),
-		zstd.WithWindowSize(maxCompressedBody), zstd.WithSingleSegment(true), zstd.WithAllLitEntropyCompression(true), zstd.WithLowerEncoderMem(true))
+		zstd.WithWindowSize(maxDecompressedBodyBytes), zstd.WithSingleSegment(true), zstd.WithAllLitEntropyCompression(true), zstd.WithLowerEncoderMem(true))
 	if err != nil {
-		panic(err) // the options are constants
+		panic(err) // cannot happen: the options are constants
 	}
 	e.EncodeAll([]byte{0}, nil) // forces the encoder's lazy initialisation
-	d, err := zstd.NewReader(nil, zstd.WithDecoderMaxMemory(maxCompressedBody), zstd.WithDecoderConcurrency(0))
+	d, err := zstd.NewReader(nil, zstd.WithDecoderMaxMemory(maxDecompressedBodyBytes), zstd.WithDecoderConcurrency(0))
 	if err != nil {
-		panic(err) // the options are constants
+		panic(err) // cannot happen: the options are constants
 	}
 	return e, d
 }
 
 // recordLocation locates a value in the data of its block.
 type recordLocation struct {
-	id       uint64
-	at, size uint32
+	id           uint64
+	offset, size uint32
 }
 
 // bodyEncoder encodes block bodies, reusing its buffers.
@@ -78,12 +78,12 @@ type bodyEncoder struct {
 func (e *bodyEncoder) encode(records []recordLocation, data []byte, mayCompress bool) (body []byte, compressed bool) {
 	b := e.appendRecordHeaders(e.appendNodes(e.uncompressed[:0], records), records)
 	for _, r := range records {
-		b = append(b, data[r.at:][:r.size]...)
+		b = append(b, data[r.offset:][:r.size]...)
 	}
-	if e.uncompressed = b; !mayCompress || len(records) < 2 || len(b) > min(maxCompressedRecord*len(records), maxCompressedBody) {
+	if e.uncompressed = b; !mayCompress || len(records) < 2 || len(b) > min(maxCompressibleRecordBytes*len(records), maxDecompressedBodyBytes) {
 		return b, false
 	}
-	if e.compressed = compressor.EncodeAll(b, e.compressed[:0]); len(e.compressed) > len(b)-len(b)/minSaving {
+	if e.compressed = compressor.EncodeAll(b, e.compressed[:0]); len(e.compressed) > len(b)-len(b)/minSavingDivisor {
 		return b, false
 	}
 	return e.compressed, true
@@ -111,10 +111,10 @@ func (e *bodyEncoder) appendRecordHeaders(b []byte, records []recordLocation) []
 		index, _ := slices.BinarySearch(e.nodes, uint32(r.id))
 		position := r.id>>32*uint64(len(e.nodes)) + uint64(index)
 		gap, at := position-next, len(b)
-		if b = append(b, byte(min(gap, longGap))<<sizeBits); gap >= longGap {
-			b = binary.AppendUvarint(b, gap-longGap)
+		if b = append(b, byte(min(gap, longGapMarker))<<headerSizeBits); gap >= longGapMarker {
+			b = binary.AppendUvarint(b, gap-longGapMarker)
 		}
-		if r.size < 1<<sizeBits {
+		if r.size < 1<<headerSizeBits {
 			b[at] |= byte(r.size)
 		} else {
 			b = binary.AppendUvarint(b, uint64(r.size))
@@ -124,36 +124,36 @@ func (e *bodyEncoder) appendRecordHeaders(b []byte, records []recordLocation) []
 	return b
 }
 
-// decode returns the records of a block and their data, which share memory with the body
-// unless that is compressed.
+// decode returns the records of a block and their data. The data aliases the body, unless the body
+// is compressed.
 func (f *blockFrame) decode() (records []recordLocation, data []byte, err error) {
 	body := f.body
 	if f.compressed {
 		if body, err = decompressor.DecodeAll(body, nil); err != nil {
-			return nil, nil, fmt.Errorf("%w: %w", errBlock, err)
+			return nil, nil, fmt.Errorf("%w: %w", errMalformedBlock, err)
 		}
 	}
 	var buf [64]uint32
 	nodes, body, ok := decodeNodes(buf[:0], body)
 	if !ok || f.recordCount > len(body) || len(nodes) > f.recordCount || len(nodes) == 0 && f.recordCount > 0 {
-		return nil, nil, errBlock
+		return nil, nil, errMalformedBlock
 	}
 	records = make([]recordLocation, f.recordCount)
 	data, ok = decodeRecordHeaders(records, nodes, body)
-	if n := len(records); !ok || n > 0 && (records[0].id < f.firstID(f.key.Start) || records[n-1].id > f.key.id()) {
-		return nil, nil, errBlock
+	if n := len(records); !ok || n > 0 && (records[0].id < f.firstID(f.key.Start) || records[n-1].id > f.key.metricAndNodeID()) {
+		return nil, nil, errMalformedBlock
 	}
 	return records, slices.Clip(data), nil
 }
 
 func decodeNodes(dst []uint32, b []byte) (nodes []uint32, rest []byte, ok bool) {
-	n, b := uvarint(b)
+	n, b := decodeUvarint(b)
 	if n > uint64(len(b)) {
 		return nil, nil, false
 	}
 	for next := uint64(0); n > 0; n, next = n-1, next+1 {
 		var gap uint64
-		gap, b = uvarint(b)
+		gap, b = decodeUvarint(b)
 		if next += gap; gap|next > math.MaxUint32 {
 			return nil, nil, false
 		}
@@ -170,15 +170,15 @@ func decodeRecordHeaders(records []recordLocation, nodes []uint32, b []byte) (da
 		if len(b) == 0 {
 			return nil, false
 		}
-		gap, size := uint64(b[0]>>sizeBits), uint64(b[0]&(1<<sizeBits-1))
-		if b = b[1:]; gap == longGap {
-			if gap, b = uvarint(b); gap > math.MaxInt64 {
+		gap, size := uint64(b[0]>>headerSizeBits), uint64(b[0]&(1<<headerSizeBits-1))
+		if b = b[1:]; gap == longGapMarker {
+			if gap, b = decodeUvarint(b); gap > math.MaxInt64 {
 				return nil, false
 			}
-			gap += longGap
+			gap += longGapMarker
 		}
 		if size == 0 {
-			size, b = uvarint(b)
+			size, b = decodeUvarint(b)
 		}
 		if index += gap; index >= width {
 			metric, index = metric+index/width, index%width
@@ -192,9 +192,9 @@ func decodeRecordHeaders(records []recordLocation, nodes []uint32, b []byte) (da
 	return b, total == uint64(len(b))
 }
 
-// uvarint decodes a number and returns the remaining bytes. On malformed input it returns
+// decodeUvarint decodes a number and returns the remaining bytes. On malformed input it returns
 // MaxUint64, which no field allows. It is a few times faster than binread.
-func uvarint(b []byte) (uint64, []byte) {
+func decodeUvarint(b []byte) (uint64, []byte) {
 	if len(b) > 0 && b[0] < 0x80 {
 		return uint64(b[0]), b[1:]
 	}

@@ -15,7 +15,7 @@ import (
 //	| uvarint size of the set | node set | compact sketch |
 //	+-------------------------+----------+----------------+
 type FleetRow struct {
-	Set    []byte // see AppendNodeSet
+	Set    []byte // the encoded set of nodes; see AppendNodeSet
 	Sketch []byte
 }
 
@@ -24,9 +24,9 @@ func (r FleetRow) Append(b []byte) []byte { return append(AppendBytes(b, r.Set),
 
 // ParseFleetRow splits a row into its parts, which it does not check.
 func ParseFleetRow(value []byte) (FleetRow, error) {
-	size, rest := uvarint(value)
+	size, rest := decodeUvarint(value)
 	if size >= uint64(len(rest)) {
-		return FleetRow{}, errFleetRow
+		return FleetRow{}, errMalformedFleetRow
 	}
 	return FleetRow{Set: rest[:size:size], Sketch: rest[size:]}, nil
 }
@@ -55,21 +55,21 @@ type Fleet struct {
 	bucketSeconds            int64
 	recentTable, packedTable fleetTable
 	packingProgress          PackingProgress
-	err                      error // error from reading the packed watermark
-	row                      []byte
+	err                      error // error from reading packingProgress
+	encodeBuf                []byte
 
 	// OldestRecent is the earliest start among the rows that this transaction put into the recent
 	// table.
 	OldestRecent int64
 }
 
-// fleetTable is a table of fleet rows in which each Key.Start covers length seconds.
+// fleetTable is a table of fleet rows in which each Key.Start covers secondsPerKey seconds.
 type fleetTable struct {
 	*Table
 	secondsPerKey window.Width
 }
 
-// packedBefore returns the time before which the rows of a metric are packed.
+// packedBefore returns the time before which the rows of a metric are in the packed table.
 func (f *Fleet) packedBefore(metric uint32) int64 {
 	if metric < f.packingProgress.Metric {
 		return f.packingProgress.Start + int64(f.packedTable.secondsPerKey)
@@ -103,8 +103,8 @@ func (f *Fleet) Get(metric uint32, start int64) (FleetRow, error) {
 // Put stores a copy of a row. Like Delete, it reports errors in Writer.Err.
 func (f *Fleet) Put(metric uint32, start int64, row FleetRow) {
 	if t, k := f.locate(metric, start); !t.recordCorruption(k, f.err) {
-		f.row = row.Append(f.row[:0])
-		t.Put(k, f.row)
+		f.encodeBuf = row.Append(f.encodeBuf[:0])
+		t.Put(k, f.encodeBuf)
 		if t == &f.recentTable {
 			f.OldestRecent = min(f.OldestRecent, start)
 		}
@@ -118,7 +118,9 @@ func (f *Fleet) Delete(metric uint32, start int64) {
 	}
 }
 
-// Drop is Table.Drop for the rows before a time. A chunk that contains that time is kept whole.
+// Drop deletes the fleet rows before a time, in whole blocks, until it has deleted at least limit.
+// It returns their number, and whether none are left. Packed rows are deleted only once their whole
+// span of ChunkBuckets buckets precedes that time.
 func (f *Fleet) Drop(before int64, limit int) (rows int, done bool) {
 	packed, packedDone := f.packedTable.Drop(math.MinInt64, f.packedTable.secondsPerKey.Floor(before), limit)
 	rows, done = f.recentTable.Drop(math.MinInt64, before, limit-packed)
@@ -134,8 +136,8 @@ type FleetCursor struct {
 
 	table        *fleetTable
 	block        *block // nil if the next row has to be looked up
-	at           int    // index of the next record to examine in block
-	tableVersion uint64 // value of table.changes when at was computed
+	recordIndex  int    // index of the next record to examine in block
+	tableVersion uint64 // value of table.recordVersion when recordIndex was computed
 }
 
 // Cursor returns a cursor before the first row of a metric.
@@ -161,25 +163,26 @@ func (c *FleetCursor) Next(span window.Span) (FleetRowAt, error) {
 			continue
 		}
 		b := c.block
-		if c.at == len(b.records) || uint32(b.records[c.at].id>>32) != c.metric {
+		if c.recordIndex == len(b.records) || uint32(b.records[c.recordIndex].id>>32) != c.metric {
 			c.leaveBlock()
 			continue
 		}
-		start := b.start + int64(uint32(b.records[c.at].id))*f.bucketSeconds
+		start := b.start + int64(uint32(b.records[c.recordIndex].id))*f.bucketSeconds
 		if start >= span.To {
 			c.minNextStart = start
 			break
 		}
-		if c.at++; start >= c.minNextStart {
+		if c.recordIndex++; start >= c.minNextStart {
 			c.minNextStart = start + f.bucketSeconds
-			row, err := ParseFleetRow(b.value(c.at - 1))
+			row, err := ParseFleetRow(b.value(c.recordIndex - 1))
 			return FleetRowAt{start, row}, err
 		}
 	}
 	return FleetRowAt{}, nil
 }
 
-// seek finds the block of c.minNextStart, or advances c.minNextStart over starts that have no blocks.
+// seek finds the block that covers c.minNextStart. If no block does, it advances c.minNextStart to
+// the next one.
 func (c *FleetCursor) seek() error {
 	f := c.fleet
 	if c.block = nil; f.err != nil {
@@ -192,7 +195,7 @@ func (c *FleetCursor) seek() error {
 		return err
 	case b.isStored:
 		c.table, c.block, c.tableVersion = t, b, t.recordVersion
-		c.at, _ = b.search(k.id())
+		c.recordIndex, _ = b.search(k.metricAndNodeID())
 	case t == &f.packedTable:
 		c.minNextStart = min(b.nextBlockStart, f.packedBefore(c.metric))
 	default:
@@ -204,8 +207,8 @@ func (c *FleetCursor) seek() error {
 // leaveBlock advances the cursor to the end of the range of its block.
 func (c *FleetCursor) leaveBlock() {
 	b, length := c.block, int64(c.table.secondsPerKey)
-	// the chunk continues in the next block
-	if last := keyOf(0, b.lastID); c.at == len(b.records) && last.Metric == c.metric {
+	// If the block ends within this metric's rows, the remaining rows are in the next block.
+	if last := keyFromID(0, b.lastID); c.recordIndex == len(b.records) && last.Metric == c.metric {
 		length = min(length, (int64(last.Node)+1)*c.fleet.bucketSeconds)
 	}
 	c.minNextStart, c.block = max(c.minNextStart, b.start+length), nil
@@ -224,11 +227,13 @@ func (f *Fleet) Rows(metric uint32, span window.Span) iter.Seq2[FleetRowAt, erro
 	}
 }
 
-// RowsBackward is Rows with the newest first.
+// RowsBackward yields the rows of a metric that start in a span, the newest first. It stops after
+// an error.
 func (f *Fleet) RowsBackward(metric uint32, span window.Span) iter.Seq2[FleetRowAt, error] {
 	return func(yield func(FleetRowAt, error) bool) {
 		var found []FleetRowAt
-		for length := f.bucketSeconds; span.From < span.To; length *= 2 { // doubling crosses a long gap in few steps
+		// doubling the length crosses a long gap in few steps
+		for length := f.bucketSeconds; span.From < span.To; length *= 2 {
 			part := window.Span{From: max(span.From, span.To-length), To: span.To}
 			found = found[:0]
 			for row, err := range f.Rows(metric, part) {

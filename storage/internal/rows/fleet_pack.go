@@ -20,7 +20,7 @@ type PackingProgress struct {
 	Metric uint32
 }
 
-var errFleetRow = errors.New("malformed fleet row")
+var errMalformedFleetRow = errors.New("malformed fleet row")
 
 func (f *Fleet) readPackingProgress(r *Reader) (PackingProgress, error) {
 	key := []byte(f.packedTable.name)
@@ -42,10 +42,11 @@ func (f *Fleet) setPackingProgress(p PackingProgress) {
 	f.packedTable.writer.Put(TableMeta, []byte(f.packedTable.name), binary.AppendUvarint(binary.AppendVarint(nil, p.Start), uint64(p.Metric)))
 }
 
-// Pack moves the rows of all chunk spans that end by closed to the packed table. An empty span is
-// marked as packed if it ends by abandoned, or precedes a span with rows.
+// Pack moves fleet rows from the recent table to the packed table, one aligned span of ChunkBuckets
+// buckets at a time. It packs the spans that end by the time closed. An empty span is marked as
+// packed only if it ends by the time abandoned, or precedes a span with rows.
 //
-// It stops after the metric with which it reaches limit rows, and reports whether it is done. An
+// Pack stops after the metric with which it reaches limit rows, and reports whether it is done. An
 // error comes from reading the recent rows, and leaves the tables consistent. Cursors must not be
 // used across a call.
 func (f *Fleet) Pack(abandoned, closed int64, limit int) (moved int, done bool, err error) {
@@ -107,7 +108,9 @@ func (f *Fleet) packSpan(p *PackingProgress, limit int) (moved int, done bool, e
 		if !some || moved >= limit {
 			return moved, !some, nil
 		}
-		for i := range heads { // read before writing, so that corruption cannot leave a partial chunk
+		// read all of a metric's rows before writing any, so that corruption cannot leave them
+		// partly packed
+		for i := range heads {
 			if chunk[i].Value = nil; heads[i].Value != nil && heads[i].Metric == metric {
 				chunk[i] = heads[i]
 				if err := advance(i, metric+1); err != nil {
@@ -125,8 +128,9 @@ func (f *Fleet) packSpan(p *PackingProgress, limit int) (moved int, done bool, e
 	}
 }
 
-// Check is Table.Check for both tables. It skips recent rows that have already been packed, and
-// reports a malformed or misplaced row as corrupt.
+// Check visits all fleet rows of both tables, which must not be modified meanwhile. It calls
+// damaged for each unreadable block and each malformed or misplaced row, and visit for the other
+// rows. It skips recent rows that have already been packed.
 func (f *Fleet) Check(visit func(metric uint32, row FleetRowAt) error, damaged func(table string, key []byte, err error) error) error {
 	if f.err != nil {
 		return damaged(f.packedTable.name, nil, f.err)

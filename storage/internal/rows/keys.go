@@ -18,9 +18,9 @@ import (
 // Names of the tables. The tables of a tier include its width, as in "nodes/10s".
 const (
 	TableMeta      = "meta"
-	TableMetrics   = "catalogue/metrics" // number -> name and counters
-	TableNodes     = "catalogue/nodes"   // number -> id
-	TableSeries    = "catalogue/series"  // see Series
+	TableMetrics   = "catalogue/metrics" // metric number -> name and counters
+	TableNodes     = "catalogue/nodes"   // node number -> node ID
+	TableSeries    = "catalogue/series"  // counters of each series; see Series
 	TableProducers = "producers"         // row number -> up to 16 producers
 	TableMarks     = "marks"             // key -> time of last change and value; exists only while there are marks
 	PrefixNodes    = "nodes/"
@@ -41,7 +41,7 @@ func TierTables(w window.Width) []string {
 	return []string{NodeTable(w), FleetTable(w), RecentTable(w)}
 }
 
-// InBlocks reports whether a table holds blocks.
+// InBlocks reports whether a table stores its records in blocks, and so must be read through Table.
 func InBlocks(table string) bool {
 	return table == TableSeries || strings.HasPrefix(table, PrefixNodes) || strings.HasPrefix(table, PrefixFleet)
 }
@@ -63,25 +63,27 @@ type Key struct {
 const keySize = 16
 
 // All record keys lie between firstKey and lastKey.
-var firstKey, lastKey = Key{Start: math.MinInt64}, keyOf(math.MaxInt64, math.MaxUint64)
+var firstKey, lastKey = Key{Start: math.MinInt64}, keyFromID(math.MaxInt64, math.MaxUint64)
 
-func keyOf(start int64, id uint64) Key { return Key{start, uint32(id >> 32), uint32(id)} }
+func keyFromID(start int64, id uint64) Key { return Key{start, uint32(id >> 32), uint32(id)} }
 
-func (k Key) id() uint64 { return uint64(k.Metric)<<32 | uint64(k.Node) }
+func (k Key) metricAndNodeID() uint64 { return uint64(k.Metric)<<32 | uint64(k.Node) }
 
-func (k Key) less(o Key) bool { return k.Start < o.Start || k.Start == o.Start && k.id() < o.id() }
+func (k Key) less(o Key) bool {
+	return k.Start < o.Start || k.Start == o.Start && k.metricAndNodeID() < o.metricAndNodeID()
+}
 
 // next returns the smallest key after k.
 func (k Key) next() Key {
-	if k.id() == math.MaxUint64 {
+	if k.metricAndNodeID() == math.MaxUint64 {
 		return Key{Start: k.Start + 1}
 	}
-	return keyOf(k.Start, k.id()+1)
+	return keyFromID(k.Start, k.metricAndNodeID()+1)
 }
 
 // Append appends the encoding.
 func (k Key) Append(b []byte) []byte {
-	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, uint64(k.Start)^1<<63), k.id())
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, uint64(k.Start)^1<<63), k.metricAndNodeID())
 }
 
 // ParseKey is the inverse of Key.Append.
@@ -89,7 +91,7 @@ func ParseKey(b []byte) (Key, error) {
 	if len(b) != keySize {
 		return Key{}, keySizeError(len(b))
 	}
-	return keyOf(int64(binary.BigEndian.Uint64(b)^1<<63), binary.BigEndian.Uint64(b[8:])), nil
+	return keyFromID(int64(binary.BigEndian.Uint64(b)^1<<63), binary.BigEndian.Uint64(b[8:])), nil
 }
 
 type keySizeError int

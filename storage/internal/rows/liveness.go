@@ -17,7 +17,7 @@ const (
 	// GroupSize is how many consecutive node numbers share a liveness row.
 	GroupSize = 64
 
-	// MaxLiveSpans bounds the spans of a series.
+	// MaxLiveSpans limits the number of LiveSpans that a liveness row stores per series.
 	MaxLiveSpans = 16
 )
 
@@ -42,8 +42,8 @@ func ParseLivenessKey(b []byte) (LivenessKey, error) {
 	return LivenessKey{binary.BigEndian.Uint32(b), binary.BigEndian.Uint32(b[4:])}, nil
 }
 
-// Signal is evidence about a series in one base bucket. Of two signals in a bucket, the
-// greater one counts.
+// Signal is the kind of evidence that a series was live in one base bucket: a value, a report or an
+// end. If a bucket has several, the greatest Signal counts.
 type Signal uint8
 
 const (
@@ -58,13 +58,13 @@ const (
 // LiveSpan is a period in which a series had values or reports without a long gap.
 type LiveSpan struct {
 	First, Last int64  // starts of base buckets
-	Signal      Signal // signal in the bucket at Last
+	Signal      Signal // the value, report or end in the bucket at Last
 	Reported    bool   // the span includes a SignalReport
 }
 
-// SeriesLiveness is the record of one series.
+// SeriesLiveness records when one series was live.
 type SeriesLiveness struct {
-	WrittenMinute int64      // log clock of the last signal, in Unix minutes
+	WrittenMinute int64      // log clock of the last value, report or end, in Unix minutes
 	Spans         []LiveSpan // ascending and disjoint
 }
 
@@ -115,7 +115,7 @@ func (row *LivenessRow) Append(b []byte) []byte {
 	return b
 }
 
-// PresentIn returns the field Present of an encoded row, without reading its series.
+// PresentIn returns LivenessRow.Present of an encoded row, without decoding its series.
 func PresentIn(b []byte) (uint64, error) {
 	r := binread.Reader{Rest: b}
 	present := r.Uint64("series")

@@ -42,12 +42,12 @@ func (e Ends) Clip(span window.Span) window.Span {
 	return window.Span{From: max(span.From, e.First), To: min(span.To, e.Last+1)}
 }
 
-// CheckNoneSkipped detects a missing first or last row. Given that a cursor returned row for span, it
-// returns the start of an end that should have come earlier. The span must not include dropped
-// rows.
+// CheckNoneSkipped detects a missing first or last row. row is the row that a cursor returned for
+// span. If the metric's first or last row should have been returned before it, CheckNoneSkipped
+// returns the start of that missing row and true. The span must not include dropped rows.
 //
 // The chain of blocks cannot detect a lost write, because the older blocks form a valid chain too.
-// The ends are stored on another page, and so reveal it.
+// Ends is stored on another page, and so reveals the loss.
 func (e Ends) CheckNoneSkipped(span window.Span, row FleetRowAt) (start int64, ok bool) {
 	if row.Sketch != nil {
 		span.To = row.Start

@@ -25,8 +25,8 @@ import (
 //
 // The first bit of a bitmap is set and its last byte is not 0.
 const (
-	setList   = 0
-	setBitmap = 1
+	encodingList   = 0
+	encodingBitmap = 1
 )
 
 // ErrNodeSet means that a node set is malformed or contains an unknown node number.
@@ -40,13 +40,13 @@ func AppendNodeSet(b []byte, set []uint32) []byte {
 		list += uvarintSize(set[i] - set[i-1] - 1)
 	}
 	if list <= bitmap {
-		b = binary.AppendUvarint(append(b, setList), uint64(least))
+		b = binary.AppendUvarint(append(b, encodingList), uint64(least))
 		for i := 1; i < len(set); i++ {
 			b = binary.AppendUvarint(b, uint64(set[i]-set[i-1]-1))
 		}
 		return b
 	}
-	b = binary.AppendUvarint(append(b, setBitmap), uint64(least))
+	b = binary.AppendUvarint(append(b, encodingBitmap), uint64(least))
 	at := len(b)
 	b = append(b, make([]byte, int(greatest-least)/8+1)...)
 	for _, n := range set {
@@ -72,7 +72,7 @@ func AppendNumbers(dst []uint32, b []byte, limit uint32) ([]uint32, error) {
 		return dst, fmt.Errorf("%w: node number %d is not below %d", ErrNodeSet, n, limit)
 	}
 	switch b[0] {
-	case setList:
+	case encodingList:
 		dst = append(dst, uint32(n))
 		for len(r.Rest) > 0 {
 			if n += r.Number("gap", math.MaxUint32) + 1; n >= uint64(limit) {
@@ -84,23 +84,23 @@ func AppendNumbers(dst []uint32, b []byte, limit uint32) ([]uint32, error) {
 			dst = append(dst, uint32(n))
 		}
 		return dst, nil
-	case setBitmap:
+	case encodingBitmap:
 		return appendBitmap(dst, r.Rest, n, limit)
 	}
 	return dst, fmt.Errorf("%w: unknown encoding %d", ErrNodeSet, b[0])
 }
 
 // IsBitmap reports whether an encoded set is a bitmap, for which HasNumber takes constant time.
-func IsBitmap(b []byte) bool { return len(b) > 0 && b[0] == setBitmap }
+func IsBitmap(b []byte) bool { return len(b) > 0 && b[0] == encodingBitmap }
 
 // HasNumber reports whether an encoded set contains n, without decoding the whole set.
 func HasNumber(b []byte, n uint32) (bool, error) {
-	if len(b) < 2 || b[0] > setBitmap {
+	if len(b) < 2 || b[0] > encodingBitmap {
 		return false, fmt.Errorf("%w: truncated or in an unknown encoding", ErrNodeSet)
 	}
 	r := binread.Reader{Rest: b[1:]}
 	at := r.Number("least", math.MaxUint32)
-	if b[0] == setBitmap {
+	if b[0] == encodingBitmap {
 		i := int64(n) - int64(at)
 		return i >= 0 && i/8 < int64(len(r.Rest)) && r.Rest[i/8]>>(i%8)&1 == 1, r.Err
 	}
@@ -143,17 +143,17 @@ func CheckNodeSet(b []byte, limit uint32) ([]uint32, error) {
 // so the live ones are a small part of all. The cost of a set depends on the words that it
 // uses, and hardly on how large its numbers are.
 type NodeSet struct {
-	pages []*nodePage // indexed by number / pageNodes; nil if never used
+	pages []*nodePage // indexed by number / nodesPerPage; nil if never used
 	Count int         // size of the set
 }
 
-// nodePage is the bitmap of pageNodes numbers.
+// nodePage is the bitmap of nodesPerPage numbers.
 type nodePage struct {
 	nonZeroWordMask uint64     // bit i is set if words[i] is not 0
-	words           [64]uint64 // bit n%64 of word n/64%64 stands for n
+	words           [64]uint64 // number n is bit n%64 of words[n/64%64]
 }
 
-const pageNodes = 64 * 64
+const nodesPerPage = 64 * 64
 
 // Reset empties the set and keeps its memory.
 func (s *NodeSet) Reset() {
@@ -221,7 +221,7 @@ func (s *NodeSet) Remove(n uint32) {
 	if !s.Has(n) {
 		return
 	}
-	p, i := s.pages[n/pageNodes], n/64%64
+	p, i := s.pages[n/nodesPerPage], n/64%64
 	if p.words[i] &^= 1 << (n % 64); p.words[i] == 0 {
 		p.nonZeroWordMask &^= 1 << i
 	}
@@ -233,8 +233,8 @@ func (s *NodeSet) Has(n uint32) bool { return s.Word(n/64)>>(n%64)&1 == 1 }
 
 // Floor returns the greatest number of the set that is at most n, or -1 if there is none.
 func (s *NodeSet) Floor(n int64) int64 {
-	for n = min(n, int64(len(s.pages))*pageNodes-1); n >= 0; n = n&^(pageNodes-1) - 1 {
-		p, i := s.pages[n/pageNodes], uint64(n)/64%64
+	for n = min(n, int64(len(s.pages))*nodesPerPage-1); n >= 0; n = n&^(nodesPerPage-1) - 1 {
+		p, i := s.pages[n/nodesPerPage], uint64(n)/64%64
 		if p == nil {
 			continue
 		}
@@ -243,7 +243,7 @@ func (s *NodeSet) Floor(n int64) int64 {
 		}
 		if below := p.nonZeroWordMask & (1<<i - 1); below != 0 {
 			j := bits.Len64(below) - 1
-			return n&^(pageNodes-1) + int64(j*64+bits.Len64(p.words[j])-1)
+			return n&^(nodesPerPage-1) + int64(j*64+bits.Len64(p.words[j])-1)
 		}
 	}
 	return -1
@@ -254,12 +254,12 @@ func (s *NodeSet) Union(b []byte, limit uint32) error {
 	switch {
 	case IsBitmap(b):
 		return s.unionBitmap(b, limit)
-	case len(b) < 2 || b[0] != setList:
+	case len(b) < 2 || b[0] != encodingList:
 		return fmt.Errorf("%w: truncated or in an unknown encoding", ErrNodeSet)
 	}
 	for next, rest := uint64(0), b[1:]; len(rest) > 0; next++ {
 		var gap uint64
-		gap, rest = uvarint(rest)
+		gap, rest = decodeUvarint(rest)
 		if next += gap; max(gap, next) >= uint64(limit) {
 			return fmt.Errorf("%w: a node number in the list is out of range", ErrNodeSet)
 		}

@@ -58,7 +58,7 @@ func TestNodeSet_IsCanonicalUnderUnion(t *testing.T) {
 
 func TestNodeSet_AgreesWithMap(t *testing.T) {
 	number := rapid.Custom(func(t *rapid.T) uint32 { // near the ends of words and pages
-		return rapid.Uint32Range(0, 3).Draw(t, "page")*pageNodes + rapid.SampledFrom([]uint32{0, 60, 700, pageNodes - 4}).Draw(t, "at") + rapid.Uint32Range(0, 8).Draw(t, "offset")
+		return rapid.Uint32Range(0, 3).Draw(t, "page")*nodesPerPage + rapid.SampledFrom([]uint32{0, 60, 700, nodesPerPage - 4}).Draw(t, "at") + rapid.Uint32Range(0, 8).Draw(t, "offset")
 	})
 	rapid.Check(t, func(t *rapid.T) {
 		var set NodeSet

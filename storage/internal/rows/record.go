@@ -67,11 +67,11 @@ func AppendBytes[B ~string | ~[]byte](b []byte, s B) []byte {
 // KeyText formats a key for error messages. It truncates long keys, because a corrupt page may
 // claim a key of a gigabyte.
 func KeyText(key []byte) string {
-	if len(key) > maxKeyText {
-		return fmt.Sprintf("%x… of %d bytes", key[:maxKeyText], len(key))
+	if len(key) > maxKeyTextBytes {
+		return fmt.Sprintf("%x… of %d bytes", key[:maxKeyTextBytes], len(key))
 	}
 	return fmt.Sprintf("%x", key)
 }
 
-// maxKeyText is longer than any valid key.
-const maxKeyText = 32
+// maxKeyTextBytes is how many bytes of a key KeyText shows. It exceeds the length of any valid key.
+const maxKeyTextBytes = 32

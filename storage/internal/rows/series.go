@@ -35,7 +35,7 @@ func (s Series) Parse(r Record) (SeriesRow, error) {
 	return row, err
 }
 
-// Get returns the counters of a series. Their count is 0 if it has none.
+// Get returns the counters of a series. Their Count is 0 if the series does not exist.
 func (s Series) Get(k SeriesKey) (Counters, error) {
 	value, err := s.table.Get(k.key())
 	if value == nil {
@@ -59,7 +59,7 @@ func (s Series) Of(metric uint32) iter.Seq2[SeriesRow, error] {
 	}
 }
 
-// Put stores the counters of a series. Like Delete and Drop, it reports errors in Writer.Err.
+// Put stores the counters of a series. It reports errors in Writer.Err.
 func (s Series) Put(k SeriesKey, c Counters) {
 	var buf [40]byte
 	s.table.Put(k.key(), c.Append(buf[:0]))

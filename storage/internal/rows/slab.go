@@ -2,16 +2,16 @@ package rows
 
 import "slices"
 
-// Each allocation of a Slab is twice as large as the previous one, up to slabSize. A larger limit
+// Each allocation of a Slab is twice as large as the previous one, up to maxSlabBytes. A larger limit
 // wastes more unused space; a smaller one is more work for the garbage collector.
 const (
-	firstSlabSize = 4 << 10
-	slabSize      = 1 << 20
+	firstSlabBytes = 4 << 10
+	maxSlabBytes   = 1 << 20
 )
 
 // Slab copies small byte slices into large allocations. An allocation stays in memory as long as
 // any of its slices.
-type Slab struct{ free []byte }
+type Slab struct{ buf []byte }
 
 // Copy returns a copy of b that later calls do not overwrite.
 func (s *Slab) Copy(b []byte) []byte { return s.commit(append(s.reserve(len(b)), b...)) }
@@ -19,13 +19,13 @@ func (s *Slab) Copy(b []byte) []byte { return s.commit(append(s.reserve(len(b)),
 // reserve returns an empty slice with capacity for n bytes. Pass the filled slice to commit to keep
 // it.
 func (s *Slab) reserve(n int) []byte {
-	if n > cap(s.free)-len(s.free) {
-		s.free = make([]byte, 0, max(firstSlabSize, min(2*cap(s.free), slabSize), n))
+	if n > cap(s.buf)-len(s.buf) {
+		s.buf = make([]byte, 0, max(firstSlabBytes, min(2*cap(s.buf), maxSlabBytes), n))
 	}
-	return s.free[len(s.free):]
+	return s.buf[len(s.buf):]
 }
 
 func (s *Slab) commit(b []byte) []byte {
-	s.free = s.free[:len(s.free)+len(b)]
+	s.buf = s.buf[:len(s.buf)+len(b)]
 	return slices.Clip(b)
 }

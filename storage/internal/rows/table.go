@@ -25,21 +25,21 @@ type Table struct {
 	writer *Writer       // nil in a read-only transaction
 
 	cursor           *bbolt.Cursor
-	frameAtCursor    blockFrame // block at the cursor; valid if located is set
+	frameAtCursor    blockFrame // block at the cursor; valid if hasFrameAtCursor is set
 	hasFrameAtCursor bool
-	key              []byte
+	keyBuf           []byte
 
 	cachedBlocks  map[int64]*block
-	lastUsedBlock *block // most recently used block
+	lastUsedBlock *block
 
 	recordVersion     uint64 // counts record changes, which invalidate positions within blocks
-	createdBlockCount uint64 // counts created blocks, which invalidate cached gaps
+	createdBlockCount uint64 // a change of this count invalidates the cached key ranges that had no block
 }
 
-// maxOpenBlocks bounds Table.cachedBlocks, at about 5 KiB each. It exceeds the 2,880 buckets of node rows that
-// a standard tier keeps at most. With fewer, a query or delete that goes through the buckets of one
-// metric after another decodes a block for each row.
-const maxOpenBlocks = 4096
+// maxCachedBlocks limits Table.cachedBlocks, at about 5 KiB each. It exceeds the 2,880 buckets of
+// node rows that a standard tier keeps at most. With a smaller limit, a query or delete that goes
+// through the buckets of one metric after another would decode a block for each row.
+const maxCachedBlocks = 4096
 
 var errBlockMissing = errors.New("the block that should hold the record is missing")
 
@@ -51,18 +51,18 @@ type block struct {
 	data            []byte // record values; append-only
 	searchHint      int    // the position after the last record that was looked up
 
-	isStored bool // the bucket has a block under the key (start, last)
+	isStored bool // true if bbolt has this block, under the key (start, lastID); false for a gap
 	dirty    bool // the stored block is out of date
 
-	// For a gap: the starts of the neighbouring blocks, and the value of Table.createdBlockCount when it was
-	// found.
+	// These fields are set only for a gap, which has no stored block. They hold the starts of the
+	// neighbouring blocks, and the value of Table.createdBlockCount when the gap was found.
 	previousBlockStart, nextBlockStart int64
-	tableBlockCount                    uint64
+	createdCountAtLookup               uint64
 }
 
 func (b *block) value(at int) []byte {
 	r := b.records[at]
-	return b.data[r.at:][:r.size:r.size]
+	return b.data[r.offset:][:r.size:r.size]
 }
 
 // search returns the position of the first record at or after id, and whether it has that ID.
@@ -99,8 +99,8 @@ func (t *Table) findStoredBlock(k Key) (blockFrame, error) {
 		key, value = t.cursor.Next()
 	}
 	if next, err := ParseKey(key); err != nil || next.less(k) {
-		t.key = k.Append(t.key[:0])
-		key, value = t.cursor.Seek(t.key)
+		t.keyBuf = k.Append(t.keyBuf[:0])
+		key, value = t.cursor.Seek(t.keyBuf)
 	}
 	if t.hasFrameAtCursor = false; key == nil {
 		return blockFrame{}, errBlockMissing
@@ -119,15 +119,15 @@ func (t *Table) blockFor(k Key) (*block, error) {
 	if b == nil || b.start != k.Start {
 		b = t.cachedBlocks[k.Start]
 	}
-	if id := k.id(); b != nil && b.firstID <= id && id <= b.lastID && (b.isStored || b.tableBlockCount == t.createdBlockCount) {
+	if id := k.metricAndNodeID(); b != nil && b.firstID <= id && id <= b.lastID && (b.isStored || b.createdCountAtLookup == t.createdBlockCount) {
 		t.lastUsedBlock = b
 		return b, nil
 	}
 	switch {
 	case b != nil:
 		t.evictBlock(b)
-	case len(t.cachedBlocks) >= maxOpenBlocks:
-		t.flush()
+	case len(t.cachedBlocks) >= maxCachedBlocks:
+		t.evictAllBlocks()
 	}
 	f, err := t.findStoredBlock(k)
 	if err != nil {
@@ -135,12 +135,12 @@ func (t *Table) blockFor(k Key) (*block, error) {
 	}
 	b = &block{start: k.Start, firstID: f.firstID(k.Start), lastID: math.MaxUint64}
 	if b.isStored = f.key.Start == k.Start; b.isStored {
-		b.lastID = f.key.id()
+		b.lastID = f.key.metricAndNodeID()
 		if b.records, b.data, err = f.decode(); err != nil {
 			return nil, err
 		}
 	} else {
-		b.previousBlockStart, b.nextBlockStart, b.tableBlockCount = f.previousBlockKey.Start, f.key.Start, t.createdBlockCount
+		b.previousBlockStart, b.nextBlockStart, b.createdCountAtLookup = f.previousBlockKey.Start, f.key.Start, t.createdBlockCount
 	}
 	if t.cachedBlocks == nil {
 		t.cachedBlocks = make(map[int64]*block)
@@ -155,13 +155,13 @@ func (t *Table) Get(k Key) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if at, ok := b.search(k.id()); ok {
+	if at, ok := b.search(k.metricAndNodeID()); ok {
 		return b.value(at), nil
 	}
 	return nil, nil
 }
 
-// GetRequired is Get for a record that must exist.
+// GetRequired returns the value of a key, or ErrMissing if there is none.
 func (t *Table) GetRequired(k Key) ([]byte, error) {
 	value, err := t.Get(k)
 	if value == nil {
@@ -186,15 +186,15 @@ func (t *Table) Records(from Key, end int64) iter.Seq2[Record, error] {
 				yield(Record{Key: k}, err)
 				return
 			}
-			switch at, _ := b.search(k.id()); {
+			switch at, _ := b.search(k.metricAndNodeID()); {
 			case at < len(b.records):
-				b.searchHint, k = at+1, keyOf(k.Start, b.records[at].id)
+				b.searchHint, k = at+1, keyFromID(k.Start, b.records[at].id)
 				if !yield(Record{k, b.value(at)}, nil) {
 					return
 				}
 				k = k.next()
 			case b.isStored:
-				k = keyOf(k.Start, b.lastID).next()
+				k = keyFromID(k.Start, b.lastID).next()
 			default:
 				k = Key{Start: b.nextBlockStart}
 			}
@@ -216,7 +216,7 @@ func (t *Table) SkipGap(from Key) int64 {
 	if b, err := t.blockFor(from); err == nil && !b.isStored {
 		return b.nextBlockStart
 	}
-	return from.Start // after an error, the next read reports it
+	return from.Start // ignore an error here: the next read reports it
 }
 
 // Check visits all blocks of a table, which must not be modified meanwhile. It calls damaged for
@@ -241,7 +241,7 @@ func (t *Table) Check(visit func(Record) error, damaged func(key []byte, err err
 			return damaged(key, err)
 		}
 		for i, r := range b.records {
-			if err := visit(Record{keyOf(f.key.Start, r.id), b.value(i)}); err != nil {
+			if err := visit(Record{keyFromID(f.key.Start, r.id), b.value(i)}); err != nil {
 				return err
 			}
 		}

@@ -194,7 +194,7 @@ func TestTable_FillsBlocksAndPages(t *testing.T) {
 		})
 		view(t, db, func(in *Reader) {
 			got := in.Tx.Bucket([]byte(NodeTable(testWidth))).Stats().LeafAlloc
-			if limit := records * (size + recordOverhead) * 8 / 7; got > limit {
+			if limit := records * (size + recordOverheadBytes) * 8 / 7; got > limit {
 				t.Errorf("%d records of %d bytes take %d bytes of pages, want at most %d", records, size, got, limit)
 			}
 		})
@@ -245,7 +245,7 @@ func TestTable_DropsADamagedBlockAfterEmptyPages(t *testing.T) {
 		w := NewWriter(tx, func(_, _ string, err error) error { return err })
 		nodes := w.Nodes(testWidth)
 		nodes.Drop(1, last, math.MaxInt)
-		w.PutSealed(table, keyOf(last, math.MaxUint64).Append(nil), []byte("damaged"))
+		w.PutSealed(table, keyFromID(last, math.MaxUint64).Append(nil), []byte("damaged"))
 		nodes.Drop(last, last+1, math.MaxInt)
 		for _, start := range []int64{last + 1, 0} {
 			if got, err := nodes.Get(Key{Start: start}); err != nil || len(got) != len(value) {
@@ -266,7 +266,7 @@ func TestTable_EmptiesABlockBeforeADamagedOne(t *testing.T) {
 		w.Nodes(testWidth).Put(Key{Start: 10}, []byte{2})
 	})
 	update(t, db, func(w *Writer) {
-		w.PutSealed(NodeTable(testWidth), keyOf(10, math.MaxUint64).Append(nil), []byte("damaged"))
+		w.PutSealed(NodeTable(testWidth), keyFromID(10, math.MaxUint64).Append(nil), []byte("damaged"))
 		w.Nodes(testWidth).Delete(Key{Start: 0})
 	})
 	view(t, db, func(in *Reader) {
@@ -294,12 +294,12 @@ func TestTable_KeepsTheBlocksOfAStandardTierOpen(t *testing.T) {
 			t.Errorf("%d blocks are open, want all %d", got, buckets)
 		}
 		want := make(map[Key][]byte)
-		for start := range int64(3 * maxOpenBlocks / 2) {
+		for start := range int64(3 * maxCachedBlocks / 2) {
 			want[Key{Start: start}] = []byte{2}
 			table.Put(Key{Start: start}, []byte{2})
 		}
-		if len(table.cachedBlocks) > maxOpenBlocks {
-			t.Errorf("%d blocks are open, want at most %d", len(table.cachedBlocks), maxOpenBlocks)
+		if len(table.cachedBlocks) > maxCachedBlocks {
+			t.Errorf("%d blocks are open, want at most %d", len(table.cachedBlocks), maxCachedBlocks)
 		}
 		compareTable(t, table, want, firstKey)
 	})

@@ -6,15 +6,15 @@ import (
 	"slices"
 )
 
-// Changes are made to cached blocks, and reach the bbolt bucket when a block is closed. The chain
-// of stored blocks is always valid, because a new block is stored empty before it gets its first
-// record.
+// Changes are made to cached blocks, and reach the bbolt bucket when a block is evicted from the
+// cache. The chain of stored blocks is always valid, because a new block is stored empty before it
+// gets its first record.
 //
 // The methods in this file are for the tables of a Writer. They report errors in Writer.Err.
 
-// maxOpenSize is the size at which a growing block is split and stored. The next change decodes the
-// last part again, which a smaller limit would make more frequent.
-const maxOpenSize = 32 * blockSize
+// maxCachedBlockBytes is the size at which a growing cached block is split and stored. The next
+// change decodes the last part again, which a smaller limit would make more frequent.
+const maxCachedBlockBytes = 32 * targetBlockBytes
 
 // Put sets the value of a key to a copy of value, which must not be empty.
 func (t *Table) Put(k Key, value []byte) {
@@ -23,9 +23,9 @@ func (t *Table) Put(k Key, value []byte) {
 		return
 	}
 	if len(value) > cap(b.data)-len(b.data) {
-		b.data = slices.Grow(b.data, max(len(value), min(3*len(b.data), maxOpenSize-len(b.data)), 256))
+		b.data = slices.Grow(b.data, max(len(value), min(3*len(b.data), maxCachedBlockBytes-len(b.data)), 256))
 	}
-	r := recordLocation{k.id(), uint32(len(b.data)), uint32(len(value))}
+	r := recordLocation{k.metricAndNodeID(), uint32(len(b.data)), uint32(len(value))}
 	b.data = append(b.data, value...)
 	at, ok := b.search(r.id)
 	if ok {
@@ -34,7 +34,7 @@ func (t *Table) Put(k Key, value []byte) {
 		b.records = slices.Insert(b.records, at, r)
 	}
 	b.searchHint, b.dirty = at+1, true
-	if t.recordVersion++; len(b.data) >= maxOpenSize {
+	if t.recordVersion++; len(b.data) >= maxCachedBlockBytes {
 		t.evictBlock(b)
 	}
 }
@@ -45,7 +45,7 @@ func (t *Table) Delete(k Key) {
 	if b == nil {
 		return
 	}
-	if at, ok := b.search(k.id()); ok {
+	if at, ok := b.search(k.metricAndNodeID()); ok {
 		b.records, b.searchHint, b.dirty = slices.Delete(b.records, at, at+1), at, true
 		t.recordVersion++
 	}
@@ -70,7 +70,7 @@ func (t *Table) recordCorruption(k Key, err error) bool {
 
 // createBlock stores a new, empty block, and reports whether it succeeded.
 func (t *Table) createBlock(b *block) bool {
-	key := keyOf(b.start, b.lastID)
+	key := keyFromID(b.start, b.lastID)
 	next, err := t.findStoredBlock(key)
 	if t.recordCorruption(key, err) {
 		return false
@@ -88,8 +88,8 @@ func (t *Table) putFrame(f blockFrame) {
 	if t.hasFrameAtCursor = false; w.Err != nil {
 		return
 	}
-	t.key = f.key.Append(t.key[:0])
-	w.fail(t.name, t.bucket.Put(t.key, w.slab.commit(f.append(w.slab.reserve(f.maxEncodedSize()), t.name, t.key))))
+	t.keyBuf = f.key.Append(t.keyBuf[:0])
+	w.recordError(t.name, t.bucket.Put(t.keyBuf, w.slab.commit(f.append(w.slab.reserve(f.maxEncodedSize()), t.name, t.keyBuf))))
 }
 
 // evictBlock evicts a cached block, storing it first if it has changed.
@@ -99,7 +99,7 @@ func (t *Table) evictBlock(b *block) {
 		return
 	}
 	b.dirty = false
-	key := keyOf(b.start, b.lastID)
+	key := keyFromID(b.start, b.lastID)
 	stored, err := t.findStoredBlock(key)
 	switch {
 	case t.recordCorruption(key, err):
@@ -120,23 +120,23 @@ func (t *Table) removeBlock(f blockFrame) {
 	}
 	next.previousBlockKey = f.previousBlockKey
 	t.putFrame(next)
-	t.writer.fail(t.name, t.bucket.Delete(f.key.Append(nil)))
+	t.writer.recordError(t.name, t.bucket.Delete(f.key.Append(nil)))
 }
 
 // storeBlock writes a block, split into blocks of similar size if it has grown.
 func (t *Table) storeBlock(b *block, previous Key) {
 	rest, size := b.records, 0
 	for _, r := range rest {
-		size += int(r.size) + recordOverhead
+		size += int(r.size) + recordOverheadBytes
 	}
 	for len(rest) > 0 {
 		n, taken := 0, 0
-		for share := size / max(1, (size+blockSize/2)/blockSize); taken < share; n++ {
-			taken += int(rest[n].size) + recordOverhead
+		for share := size / max(1, (size+targetBlockBytes/2)/targetBlockBytes); taken < share; n++ {
+			taken += int(rest[n].size) + recordOverheadBytes
 		}
-		f := blockFrame{key: keyOf(b.start, rest[n-1].id), previousBlockKey: previous, recordCount: n}
+		f := blockFrame{key: keyFromID(b.start, rest[n-1].id), previousBlockKey: previous, recordCount: n}
 		if n == len(rest) {
-			f.key = keyOf(b.start, b.lastID)
+			f.key = keyFromID(b.start, b.lastID)
 		}
 		// Do not compress series counters: listings look them up one by one, and they are a small
 		// part of the file.
@@ -146,8 +146,8 @@ func (t *Table) storeBlock(b *block, previous Key) {
 	}
 }
 
-// flush closes all open blocks.
-func (t *Table) flush() {
+// evictAllBlocks empties the block cache, first storing the blocks that have changed.
+func (t *Table) evictAllBlocks() {
 	if t.writer == nil {
 		clear(t.cachedBlocks)
 		t.lastUsedBlock = nil
@@ -168,7 +168,7 @@ func (t *Table) Drop(from, to int64, limit int) (records int, done bool) {
 	if t.writer.Err != nil {
 		return 0, true
 	}
-	t.flush()
+	t.evictAllBlocks()
 	var keys [][]byte
 	cursor := t.bucket.Cursor()
 	done = true
@@ -215,7 +215,7 @@ func (t *Table) deleteBlocks(keys [][]byte, previous Key, to int64) {
 	t.hasFrameAtCursor = false
 	t.recordVersion++
 	for _, key := range keys {
-		t.writer.fail(t.name, t.bucket.Delete(key))
+		t.writer.recordError(t.name, t.bucket.Delete(key))
 	}
 	key, value := t.bucket.Cursor().Seek(keys[0])
 	if next, err := parseBlockFrame(t.name, key, value); err == nil && next.previousBlockKey.Start < to {

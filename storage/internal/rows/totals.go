@@ -8,11 +8,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Tables that describe totals. Both exist only in a file with groupings. The rows of a
-// total lie in the tables of the tiers, under its number.
+// These tables describe totals, and exist only in a file that has any. The rows of a total lie in
+// the tables of the tiers, under its number.
 const (
-	TableGroupings = "catalogue/groupings" // number -> Grouping
-	TableTotals    = "catalogue/totals"    // number -> TotalRow
+	TableGroupings = "catalogue/groupings" // grouping number -> Grouping
+	TableTotals    = "catalogue/totals"    // number of the total -> TotalRow
 )
 
 // FirstTotal is the number of the first total. Metric numbers are lower.

@@ -50,7 +50,7 @@ func (w *Writer) Table(name string) *bbolt.Bucket {
 	}
 	t, err := w.Tx.CreateBucketIfNotExists([]byte(name))
 	if err != nil {
-		w.fail(name, err)
+		w.recordError(name, err)
 		return nil
 	}
 	t.FillPercent = fillPercentOf(name)
@@ -65,20 +65,20 @@ func (w *Writer) Table(name string) *bbolt.Bucket {
 func (w *Writer) CreateBlocks(name string) {
 	if w.Err == nil {
 		_, err := w.Tx.CreateBucket([]byte(name))
-		w.fail(name, err)
+		w.recordError(name, err)
 	}
 	w.Blocks(name).putFrame(blockFrame{key: lastKey, previousBlockKey: firstKey, body: emptyBody})
 }
 
-// Flush stores the open blocks of all tables, and returns Err.
+// Flush stores the changed blocks of all tables, and returns Err.
 func (w *Writer) Flush() error {
 	for _, name := range slices.Sorted(maps.Keys(w.tables)) {
-		w.tables[name].flush()
+		w.tables[name].evictAllBlocks()
 	}
 	return w.Err
 }
 
-func (w *Writer) fail(table string, err error) {
+func (w *Writer) recordError(table string, err error) {
 	if w.Err == nil && err != nil {
 		w.Err = fmt.Errorf("write %s: %w", table, err)
 	}
@@ -94,7 +94,7 @@ func (w *Writer) Put(table string, key, payload []byte) {
 // may move when the file grows.
 func (w *Writer) PutSealed(table string, key, value []byte) {
 	if t := w.Table(table); w.Err == nil {
-		w.fail(table, t.Put(key, value))
+		w.recordError(table, t.Put(key, value))
 	}
 }
 
@@ -119,6 +119,6 @@ func (w *Writer) Get(table string, key []byte) ([]byte, error) {
 // Delete removes a value, if it exists.
 func (w *Writer) Delete(table string, key []byte) {
 	if t := w.Table(table); w.Err == nil {
-		w.fail(table, t.Delete(key))
+		w.recordError(table, t.Delete(key))
 	}
 }
