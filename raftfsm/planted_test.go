@@ -26,9 +26,9 @@ var plantedBugs = []struct{ name, file, before, bug, found string }{
 	{"an install merges into the head", "storage.go", "db.producers, db.idempotencyProducerCount = l.producers,",
 		"if head := db.currentHead; head != nil { defer func() { db.currentHead = head }() }", "TestModel_AnyInterleaving"},
 	{"a delete removes later values", "flush_rows.go", "if err := f.planRemoval(c.removal); err != nil {",
-		"if err := f.writeRows(f.frozenHead.bucketsByMetric); err != nil { return err }; h := *f.frozenHead; h.bucketsByMetric = nil; f.frozenHead = &h", "TestTiers_AnyPathGivesTheSameAnswer"},
+		"if err := f.writeRows(f.frozenHead.bucketsByMetric); err != nil { return err }; h := *f.frozenHead; h.bucketsByMetric = nil; f.frozenHead = &h", "TestTiers_AnyPathGivesTheSameResult"},
 	{"late values meet a delete", "delete_rows.go", "for i := range f.fileState.pendingRemovals {\n\t\tr := &f.fileState.pendingRemovals[i]\n\t\tfor j := range parts {",
-		"return nil", "TestTiers_AnyPathGivesTheSameAnswer"},
+		"return nil", "TestTiers_AnyPathGivesTheSameResult"},
 }
 
 // The randomised tests must detect known bugs. One copy of storage is built with all of them, and

@@ -134,12 +134,12 @@ func (db *DB) setAppliedIndex(index, term uint64) {
 	db.appliedState.index, db.appliedState.term = index, term
 	db.appliedState.metricCount, db.appliedState.nodeCount = uint32(len(db.catalogue.metrics)), db.catalogue.nodes.len()
 	db.appliedState.markCount = uint32(db.marks.len())
-	db.appliedState.totalCount = uint32(len(db.catalogue.totals))
+	db.appliedState.numTotals = uint32(len(db.catalogue.totals))
 	db.indexWaiters = slices.DeleteFunc(db.indexWaiters, func(w indexWaiter) bool {
 		if w.index > index {
 			return false
 		}
-		close(w.reached)
+		close(w.appliedCh)
 		return true
 	})
 	if db.currentHead.sizeBytes > db.headLimitBytes && db.frozenHead == nil {
@@ -283,8 +283,8 @@ func (db *DB) Cluster() (Cluster, bool) {
 
 // indexWaiter is a pending WaitApplied call. reached is closed once index is applied.
 type indexWaiter struct {
-	index   uint64
-	reached chan struct{}
+	index     uint64
+	appliedCh chan struct{}
 }
 
 // WaitApplied returns once the entry at index is applied.
@@ -298,7 +298,7 @@ func (db *DB) WaitApplied(ctx context.Context, index uint64) error {
 	db.indexWaiters = append(db.indexWaiters, w)
 	db.mu.Unlock()
 	select {
-	case <-w.reached:
+	case <-w.appliedCh:
 		return nil
 	case <-db.stopped:
 		return db.stoppedError()

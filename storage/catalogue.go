@@ -66,8 +66,8 @@ type metric struct {
 	// file was opened; see ChangedAt. DB.mu guards it.
 	lastChangeLogIndex uint64
 
-	// nodesWithValues holds the nodes that ever had a value of the metric. If nodeSetIncomplete is set,
-	// the set may be incomplete, because rows were moved into the metric or a delete reset it.
+	// nodesWithValues holds the nodes that ever had a value of the metric. If nodeSetIncomplete is
+	// set, the set may be incomplete, because rows were moved into the metric or a delete reset it.
 	// DB.mu guards both.
 	nodesWithValues   runLengthSet
 	nodeSetIncomplete bool
@@ -159,8 +159,8 @@ func newNodeSet(nodes []uint32) *rows.NodeSet {
 	return s
 }
 
-// mayHaveAnyNode returns false only if the metric certainly has no values for any of the nodes, in any
-// snapshot. DB.mu is held.
+// mayHaveAnyNode returns false only if the metric certainly has no values for any of the nodes, in
+// any snapshot. DB.mu is held.
 func (m *metric) mayHaveAnyNode(nodes *rows.NodeSet) bool {
 	return m.nodeSetIncomplete || m.nodesWithValues.intersects(nodes)
 }

@@ -32,7 +32,7 @@ func TestCatalogue_FindsNodesByIDAndNumber(t *testing.T) {
 	}
 }
 
-func TestNodeExtents_ContainTheirTimes(t *testing.T) {
+func TestNodeTimeBounds_ContainTheirTimes(t *testing.T) {
 	for _, at := range []int64{window.MinTime, -1, 0, epoch.Unix(), epoch.Unix() + nodeBoundSeconds - 1, window.MaxTime - 1} {
 		var x nodeTimeBounds
 		x.widenBounds(130, at, at)

@@ -143,8 +143,8 @@ func (c *catalogue) resourceVariants(mark string, text window.Metric) []*metric 
 	return slices.DeleteFunc(found, func(m *metric) bool { return !sel.Match(m.nameWithLabels()) })
 }
 
-// resourceVariantsAndQuarantined returns the metrics that a metric text selects, and the hidden metrics that
-// hold their quarantined values. DB.mu is held.
+// resourceVariantsAndQuarantined returns the metrics that a metric text selects, and the hidden
+// metrics that hold their quarantined values. DB.mu is held.
 func (c *catalogue) resourceVariantsAndQuarantined(text window.Metric) []*metric {
 	return append(c.resourceVariants("", text), c.resourceVariants(rows.ShadowMark, text)...)
 }

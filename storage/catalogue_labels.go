@@ -50,8 +50,8 @@ func meetsAllConditions(m window.Metric, conditions []LabelCondition) bool {
 	return !slices.ContainsFunc(conditions, func(c LabelCondition) bool { return !c.Match(valueOrEmpty(labels, c.Label())) })
 }
 
-// withUnprefixedLabelNames appends a copy of each resource label without its prefix, unless an ordinary label
-// has that name.
+// withUnprefixedLabelNames appends a copy of each resource label without its prefix, unless an
+// ordinary label has that name.
 func withUnprefixedLabelNames(labels []window.Label) []window.Label {
 	for _, l := range labels {
 		short, ok := strings.CutPrefix(l.Name, window.ResourcePrefix)

@@ -7,8 +7,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// nodeTimeBounds holds, for each node, time bounds that cover its values in any metric and the time in
-// which it was live. The bounds only grow while the file is open. DB.mu guards it.
+// nodeTimeBounds holds, for each node, time bounds that cover its values in any metric and the time
+// in which it was live. The bounds only grow while the file is open. DB.mu guards it.
 type nodeTimeBounds []*nodeGroupTimeBounds // indexed by node number / 64; nil for a group without data
 
 // nodeGroupTimeBounds holds the time bounds of 64 consecutive nodes. Nodes are numbered in order of
@@ -81,8 +81,8 @@ func (c *catalogue) loadSeriesAndTimeBounds(tx *bbolt.Tx) {
 	}
 }
 
-// extendNodeTimeBounds adds a span to the time bounds of an encoded set of nodes. An empty or corrupt set
-// means all nodes.
+// extendNodeTimeBounds adds a span to the time bounds of an encoded set of nodes. An empty or
+// corrupt set means all nodes.
 func (c *catalogue) extendNodeTimeBounds(set []byte, span window.Span) {
 	if nodes, err := rows.AppendNumbers(nil, set, c.nodes.len()); err == nil && len(nodes) > 0 {
 		for _, n := range nodes {

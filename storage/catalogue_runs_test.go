@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-func TestRunSet_AgreesWithMap(t *testing.T) {
+func TestRunLengthSet_AgreesWithMap(t *testing.T) {
 	for seed := range uint64(60) {
 		r := rand.New(rand.NewPCG(seed, 0))
 		limit := []uint32{300, 5000, 1 << 20, math.MaxUint32 - 8}[seed%4]

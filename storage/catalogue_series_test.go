@@ -73,7 +73,7 @@ func (db *DB) nextSeq(id ProducerID) uint64 {
 
 // A deleted metric no longer counts towards the limits, also after a restart and when it is written
 // again.
-func TestCensus_ForgetsDeletedMetrics(t *testing.T) {
+func TestCensus_DropsDeletedMetrics(t *testing.T) {
 	db := newDB(t)
 	f := func(when string, want Census, paths int) {
 		t.Helper()

@@ -8,9 +8,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// The cardinality limits count live series. recentSeriesIndex holds the series that were written in the
-// last hour of log clock. It counts them, their metrics and their nodes by the time of their last
-// value or report, so the census for any data time is a short sum.
+// The cardinality limits count live series. recentSeriesIndex holds the series that were written in
+// the last hour of log clock. It counts them, their metrics and their nodes by the time of their
+// last value or report, so the census for any data time is a short sum.
 //
 // The leader uses the index for admission and for NeededReports. Readers use it to find the
 // liveness rows of series without values. Replicated state does not depend on it, and members may
@@ -27,8 +27,8 @@ const (
 	evictionIntervalMinutes = 5
 )
 
-// isRecentlyWritten reports whether written is at most aliveSeconds before now. Both are in minutes of log
-// clock.
+// isRecentlyWritten reports whether written is at most aliveSeconds before now. Both are in minutes
+// of log clock.
 func isRecentlyWritten(written, now int64) bool { return now-written <= aliveSeconds/60 }
 
 // Census holds the counts that the cardinality limits apply to.
@@ -223,12 +223,12 @@ func (x *recentSeriesIndex) recordWrite(m *metric, node uint32, span rows.LiveSp
 		m.activity.valuelessSeriesCount--
 	}
 	switch {
-	case at < s.First && withinLiveGap(at, s.First, x.baseWidth):
+	case at < s.First && isWithinLiveGap(at, s.First, x.baseWidth):
 		s.First = at
 	case at == s.Last:
 		s.Signal = max(s.Signal, span.Signal)
 	case at < s.Last, span.Signal == rows.SignalEnd && s.Signal == rows.SignalEnd:
-	case withinLiveGap(s.Last, at, x.baseWidth):
+	case isWithinLiveGap(s.Last, at, x.baseWidth):
 		s.Last, s.Signal = at, span.Signal
 	default:
 		s.LiveSpan = span
@@ -246,9 +246,9 @@ func (x *recentSeriesIndex) recordWrite(m *metric, node uint32, span rows.LiveSp
 			x.advanceLastActiveTime(m, node, s.Last)
 		}
 	case before.countsInCensus():
-		x.removeFromCounts(m, node, before.Last)
+		x.removeFromCensus(m, node, before.Last)
 	case s.countsInCensus():
-		x.addToCounts(m, node, s.Last)
+		x.addToCensus(m, node, s.Last)
 		if b := &x.lastBackfill; s.Last < AliveFrom(minute*60) && (minute > b.minute || minute == b.minute && s.Last > b.dataTime) {
 			b.minute, b.dataTime = minute, s.Last
 		}
@@ -267,8 +267,8 @@ func (x *recentSeriesIndex) restoreFromRow(m *metric, group uint32, row *rows.Li
 	}
 }
 
-// addToCounts adds a series to the census counts.
-func (x *recentSeriesIndex) addToCounts(m *metric, node uint32, last int64) {
+// addToCensus adds a series to the census counts.
+func (x *recentSeriesIndex) addToCensus(m *metric, node uint32, last int64) {
 	x.seriesLastActiveTimes.add(last, 1)
 	group := node / rows.GroupSize
 	if more := int(group) + 1 - len(x.activityByNodeGroup); more > 0 {
@@ -323,8 +323,8 @@ func (x *recentSeriesIndex) advanceLastActiveTime(m *metric, node uint32, last i
 	}
 }
 
-// removeFromCounts removes a series from the census counts.
-func (x *recentSeriesIndex) removeFromCounts(m *metric, node uint32, last int64) {
+// removeFromCensus removes a series from the census counts.
+func (x *recentSeriesIndex) removeFromCensus(m *metric, node uint32, last int64) {
 	x.seriesLastActiveTimes.add(last, -1)
 	n, a := x.nodeActivity(node), &m.activity
 	if n.seriesCount--; n.seriesCount == 0 {
@@ -365,7 +365,7 @@ func (x *recentSeriesIndex) removeSeries(m *metric, group uint32, mask uint64) {
 			x.unendedCounts.remove(m, node)
 		}
 		if s.countsInCensus() {
-			x.removeFromCounts(m, node, s.Last)
+			x.removeFromCensus(m, node, s.Last)
 		}
 	}
 	if g.nodeMask, g.series = g.nodeMask&^mask, remaining; g.nodeMask == 0 {
@@ -486,7 +486,7 @@ type timeMultiset struct {
 
 type timeMultisetPage struct {
 	pageNumber int64 // time >> timePageBits
-	totalCount int
+	numTimes   int
 	times      []timeCount // sorted by time; zero counts are removed
 }
 
@@ -506,7 +506,7 @@ func (c *timeMultiset) add(t int64, n int) {
 		c.pages = slices.Insert(c.pages, i, timeMultisetPage{pageNumber: t >> timePageBits})
 	}
 	p := &c.pages[i]
-	if p.totalCount += n; p.totalCount == 0 {
+	if p.numTimes += n; p.numTimes == 0 {
 		c.pages = slices.Delete(c.pages, i, i+1)
 		return
 	}
@@ -532,7 +532,7 @@ func (c *timeMultiset) replaceTime(from, to int64) {
 func (c *timeMultiset) countSince(t int64) (n int) {
 	for _, p := range slices.Backward(c.pages) {
 		if p.pageNumber > t>>timePageBits {
-			n += p.totalCount
+			n += p.numTimes
 			continue
 		}
 		for i := len(p.times) - 1; i >= 0 && p.times[i].time >= t; i-- {

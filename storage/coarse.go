@@ -40,8 +40,8 @@ func (c *Coarse) splitsBucket(t int64) bool {
 	return c.Span.From < t && t < c.Span.To && c.Width.Floor(t) != t
 }
 
-// coarseSpanList is sorted by name, width and time. Spans of the same name and width are disjoint. The
-// slice is replaced, never modified.
+// coarseSpanList is sorted by name, width and time. Spans of the same name and width are disjoint.
+// The slice is replaced, never modified.
 type coarseSpanList []Coarse
 
 // forName returns the coarse spans that apply to a metric name.

@@ -105,7 +105,7 @@ func TestCoarse_ResultsMatchTheirReportedSpan(t *testing.T) {
 	// A window that splits no coarse bucket keeps the full resolution.
 	fine := window.Span{From: start + days*86400, To: start + days*86400 + 10}
 	if a, err := db.Query(ctx, checkedQuery(t, window.Query{Metric: "m", Span: fine})); err != nil || a.Span != fine {
-		t.Errorf("a window outside is answered for %v, %v, want %v", a.Span, err, fine)
+		t.Errorf("a window outside the coarse span has the result span %v, %v, want %v", a.Span, err, fine)
 	}
 	if news := db.News([]Coarse{{"other", window.Day, window.Span{From: start, To: start + 86400}}, {"m", window.Day, window.Span{From: start, To: start + 86400}}}); len(news) != 1 || news[0].Name != "m" {
 		t.Errorf("news are %v, want those of m", news)
@@ -159,7 +159,7 @@ func TestCoarse_ListIsBounded(t *testing.T) {
 	l := coarseSpanList(nil).withSpans(many, tiers, retentionCutoffs{make([]int64, 5), make([]int64, 5)})
 	for _, c := range many {
 		if len(l) > maxCoarseSpans || !l.covers(c) {
-			t.Fatalf("%d spans are kept, which do not say %v", len(l), c)
+			t.Fatalf("%d spans are kept, and none covers %v", len(l), c)
 		}
 	}
 }

@@ -170,9 +170,9 @@ func (s *tierResolver) splitAtCoarsenedSpans(span window.Span) (list []tierLimit
 	return list
 }
 
-// maskFinerTiers returns a copy of the per-tier cutoffs in which the tiers finer than s.finestTier
-// have no rows.
-func (s tierLimitedSpan) maskFinerTiers(from []int64) []int64 {
+// cutoffsExcludingFinerTiers returns a copy of the per-tier cutoffs in which the tiers finer than
+// s.finestTier have no rows.
+func (s tierLimitedSpan) cutoffsExcludingFinerTiers(from []int64) []int64 {
 	from = slices.Clone(from)
 	for i := range s.finestTier {
 		from[i] = window.MaxTime
@@ -189,7 +189,7 @@ type tierSpan struct {
 // tierSpans divides the retained time by the finest available tier, oldest first.
 func (s *tierResolver) tierSpans() (list []tierSpan) {
 	for _, c := range s.splitAtCoarsenedSpans(allTime) {
-		cutoffs := c.maskFinerTiers(s.cutoffs)
+		cutoffs := c.cutoffsExcludingFinerTiers(s.cutoffs)
 		for tier := len(cutoffs) - 1; tier >= c.finestTier; tier-- {
 			span := window.Span{From: max(c.span.From, cutoffs[tier]), To: c.span.To}
 			if tier > c.finestTier {

@@ -53,7 +53,7 @@ func genCoarsenedCase(t *rapid.T) *coarsenedCase {
 	for range rapid.IntRange(1, 5).Draw(t, "deletes") {
 		c.now += rapid.Int64Range(0, 1500).Draw(t, "later")
 		cutoffs = cutoffs.forward(c.tiers, c.now)
-		for i := 1; i < len(c.tiers); i++ { // as rollUpToCutoffs
+		for i := 1; i < len(c.tiers); i++ { // mirrors flusher.rollUpToCutoffs
 			c.file.rolledUpUntil[i] = max(c.file.rolledUpUntil[i], cutoffs.nodeRows[i-1], cutoffs.fleetRows[i-1])
 		}
 		tier := rapid.IntRange(1, len(c.tiers)-1).Draw(t, "tier")
@@ -91,25 +91,25 @@ func genCoarsenedCase(t *rapid.T) *coarsenedCase {
 
 // check verifies that a cover tiles the span using only rows that the file has for a metric with
 // these coarsened spans.
-func (c *coarsenedCase) check(t *rapid.T, what string, span window.Span, runs []window.Run, coarsened []rows.Coarsened) {
+func (c *coarsenedCase) check(t *rapid.T, description string, span window.Span, runs []window.Run, coarsened []rows.Coarsened) {
 	dropped, at := c.file.rowDropCutoffs(true), span.From
 	for _, r := range runs {
 		tier := slices.IndexFunc(c.tiers, func(o window.Tier) bool { return o.Width == r.Width })
 		if r.Span.From != at || r.Width.Floor(at) != at || r.Width.Floor(r.Span.To) != r.Span.To || r.Span.From >= r.Span.To {
-			t.Fatalf("%s: the cover %v of %v does not tile it", what, runs, span)
+			t.Fatalf("%s: the cover %v of %v does not tile it", description, runs, span)
 		}
 		at = r.Span.To
 		if r.Span.From < dropped[tier] || tier > 0 && r.Span.To > c.file.rolledUpUntil[tier] {
-			t.Fatalf("%s: the cover %v of %v takes rows that are dropped before %v or not there after %v", what, runs, span, dropped, c.file.rolledUpUntil)
+			t.Fatalf("%s: the cover %v of %v takes rows that are dropped before %v or not there after %v", description, runs, span, dropped, c.file.rolledUpUntil)
 		}
 		for _, h := range coarsened {
 			if in := h.Span.Intersect(r.Span); !in.Empty() && tier < h.Tier {
-				t.Fatalf("%s: the cover %v of %v takes rows of tier %d, the coarsened span %v has none", what, runs, span, tier, h)
+				t.Fatalf("%s: the cover %v of %v takes rows of tier %d, the coarsened span %v has none", description, runs, span, tier, h)
 			}
 		}
 	}
 	if at != span.To {
-		t.Fatalf("%s: the cover %v of %v omits the time after %d", what, runs, span, at)
+		t.Fatalf("%s: the cover %v of %v omits the time after %d", description, runs, span, at)
 	}
 }
 

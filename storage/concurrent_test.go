@@ -23,12 +23,12 @@ func TestQuery_IsConsistentUnderLoad(t *testing.T) {
 	applied.Store(1)
 	var wg sync.WaitGroup
 	// Each entry adds one value per node, so count = (index-1) x nodes.
-	check := func(what string, index, count uint64, before uint64) {
+	check := func(description string, index, count uint64, before uint64) {
 		if count != (index-1)*nodes {
-			t.Errorf("%s at index %d counts %d, want %d", what, index, count, (index-1)*nodes)
+			t.Errorf("%s at index %d counts %d, want %d", description, index, count, (index-1)*nodes)
 		}
 		if index < before {
-			t.Errorf("%s shows index %d although %d was acknowledged before", what, index, before)
+			t.Errorf("%s shows index %d although %d was acknowledged before", description, index, before)
 		}
 		done.Add(1)
 	}

@@ -30,10 +30,10 @@ func TestCrash_BeforeTheFirstFlush(t *testing.T) {
 	mustApply(t, db, e)
 	again := reopen(t, db)
 	if _, ok := again.FlushedState(); ok {
-		t.Error("FlushedState says that something was flushed")
+		t.Error("FlushedState reports that something was flushed")
 	}
 	if _, ok := again.Cluster(); ok {
-		t.Error("Cluster says that the file is initialised")
+		t.Error("Cluster reports that the file is initialised")
 	}
 	mustApply(t, again, initEntry())
 	mustApply(t, again, e)
@@ -121,7 +121,7 @@ func TestState_BeforeInit(t *testing.T) {
 		if (err == nil) != ok {
 			t.Errorf("parseState(%s) = %v, want ok = %v", file, err, ok)
 		} else if got := hex.EncodeToString(s.append(nil)); ok && got != "01010000000000" {
-			t.Errorf("parseState(%s) is written as %s, want what every release reads", file, got)
+			t.Errorf("parseState(%s) is written as %s, want the encoding that every release reads", file, got)
 		}
 	}
 	f("01010000000000", true)
@@ -173,7 +173,7 @@ func TestProducers_WindowOutOfOrder(t *testing.T) {
 			t.Errorf("batch %d of value %d: %v, want %v", seq, value, o.Status, want)
 		}
 		if (want == Applied || want == Duplicate) && o.Refused != uint32(seq) {
-			t.Errorf("batch %d: %d refused, want %d", seq, o.Refused, seq)
+			t.Errorf("batch %d: %d rejected, want %d", seq, o.Refused, seq)
 		}
 	}
 	f(64, 64, Applied)
@@ -185,7 +185,7 @@ func TestProducers_WindowOutOfOrder(t *testing.T) {
 	f(3, 3, Duplicate)
 	f(3, 4, Conflict)
 	f(64, 63, Conflict)
-	f(2, 2, Applied) // low is 3 now
+	f(2, 2, Applied) // the contiguous sequence number is 3 now
 	f(67, 67, Applied)
 	f(1, 1, Duplicate)
 	f(1, 9, Conflict)
@@ -195,8 +195,8 @@ func TestProducers_WindowOutOfOrder(t *testing.T) {
 	}
 	f(64, 64, Duplicate)
 	f(58, 1, Conflict)
-	// Low is 65. The records of numbers up to 57 are gone, so a retry cannot be compared with the
-	// original.
+	// All batches up to 65 are applied. The records up to 57 are gone, so a retry cannot be
+	// compared with the original.
 	f(57, 57, TooOldToDeduplicate)
 	if n := countOf(t, db); n != 66 {
 		t.Errorf("%d values, want 66", n)

@@ -37,9 +37,9 @@ func (db *DB) applyDelete(d *Deletion, index uint64) *Removal {
 	return result
 }
 
-// metricsAffectedByRemoval returns the metrics that a delete or quarantine of a metric text applies to,
-// sorted by number. If mark is rows.ShadowMark, it returns the metrics that hold their quarantined
-// values. DB.mu is held.
+// metricsAffectedByRemoval returns the metrics that a delete or quarantine of a metric text applies
+// to, sorted by number. If mark is rows.ShadowMark, it returns the metrics that hold their
+// quarantined values. DB.mu is held.
 func (db *DB) metricsAffectedByRemoval(mark, text string) []*metric {
 	if db.cluster.Format >= ClusterFormat2 {
 		return db.catalogue.resourceVariants(mark, window.Metric(text))
@@ -93,8 +93,8 @@ func (db *DB) queueRemovals(metrics []*metric, d *Deletion, index uint64, span w
 	return list
 }
 
-// encodeMatchingNodes returns the encoded set of the nodes that match patterns, and whether any match. An
-// empty set means all nodes. DB.mu is held.
+// encodeMatchingNodes returns the encoded set of the nodes that match patterns, and whether any
+// match. An empty set means all nodes. DB.mu is held.
 func (db *DB) encodeMatchingNodes(patterns []string) (set []byte, some bool) {
 	nodes, err := window.CompileNodes(patterns)
 	if err != nil || nodes.All() { // checkEntry has already validated the patterns
@@ -251,13 +251,13 @@ type removalResults struct {
 
 // removalResult is the result of a delete, quarantine or release for one metric.
 type removalResult struct {
-	parent  *removalResults
-	done    chan struct{} // closed once the removed field is set
-	removed Removed
+	entryResults *removalResults
+	done         chan struct{} // closed once the removed field is set
+	removed      Removed
 }
 
 func (l *removalResults) add() *removalResult {
-	r := &removalResult{parent: l, done: make(chan struct{})}
+	r := &removalResult{entryResults: l, done: make(chan struct{})}
 	l.perMetric = append(l.perMetric, r)
 	return r
 }

@@ -14,15 +14,15 @@ import (
 )
 
 // removalModel holds the lasting effects of deletes and quarantines on a tierModel. Deleted deltas
-// are simply removed from the model's facts.
+// are simply removed from the model.
 type removalModel struct {
-	coarsened map[string]map[int64]int // metric -> base bucket -> finest tier with fleet rows
-	lists     map[string]*listing      // counters, keyed by metric or by metric/node
-	rules     []Quarantine             // in log order
+	coarsened map[string]map[int64]int  // metric -> base bucket -> finest tier with fleet rows
+	lists     map[string]*modelCounters // counters, keyed by metric or by metric/node
+	rules     []Quarantine              // in log order
 }
 
-// listing holds the counters of a metric or series.
-type listing struct {
+// modelCounters holds the counters of a metric or series.
+type modelCounters struct {
 	count, buckets uint64
 	have           map[int64]bool // counted base buckets that still have a fleet row
 }
@@ -53,15 +53,15 @@ func (m *tierModel) outward(s window.Span, cutoffs []int64, finest func(int64) i
 	return window.Span{From: m.tiers[finest(from)].Width.Floor(from), To: m.tiers[finest(s.To)].Width.Ceil(s.To)}
 }
 
-// list adds a newly applied delta to the counters.
-func (m *tierModel) list(f fact) {
+// addToCounters adds a newly applied delta to the counters.
+func (m *tierModel) addToCounters(f modelDelta) {
 	if m.lists == nil {
-		m.lists = make(map[string]*listing)
+		m.lists = make(map[string]*modelCounters)
 	}
 	for _, id := range []string{f.metric, f.metric + "/" + f.node} {
 		l := m.lists[id]
 		if l == nil {
-			l = &listing{have: make(map[int64]bool)}
+			l = &modelCounters{have: make(map[int64]bool)}
 			m.lists[id] = l
 		}
 		l.count += uint64(len(f.values))
@@ -93,7 +93,7 @@ func (m *tierModel) affects(text, metric string) bool {
 	return text == metric || m.format >= ClusterFormat2 && parseSelector(window.Metric(text)).Match(window.Metric(metric))
 }
 
-// removeFromVariants calls removeFacts for all metrics that d affects. from and into are the name
+// removeFromVariants calls removeDeltas for all metrics that d affects. from and into are the name
 // prefixes of source and destination; into is nil for a delete.
 func (m *tierModel) removeFromVariants(d Deletion, span window.Span, from string, into *string) (sum Removed) {
 	match, _ := window.CompileNodes(d.Nodes)
@@ -117,17 +117,17 @@ func (m *tierModel) removeFromVariants(d Deletion, span window.Span, from string
 		if one.Metric = from + name; into != nil {
 			target = *into + name
 		}
-		removed := m.removeFacts(one, span, whole, target)
+		removed := m.removeDeltas(one, span, whole, target)
 		sum.Values, sum.Rows = sum.Values+removed.Values, sum.Rows+removed.Rows
 	}
 	sum.Nodes = len(nodes)
 	return sum
 }
 
-// removeFacts removes deltas from a metric, and moves them to the metric into unless that is empty.
-func (m *tierModel) removeFacts(d Deletion, span window.Span, whole bool, into string) (removed Removed) {
+// removeDeltas removes deltas from a metric, and moves them to the metric into unless that is empty.
+func (m *tierModel) removeDeltas(d Deletion, span window.Span, whole bool, into string) (removed Removed) {
 	match, _ := window.CompileNodes(d.Nodes)
-	var deleted, left []fact
+	var deleted, left []modelDelta
 	for _, f := range m.facts {
 		if f.metric == d.Metric && match.Match(f.node) && (whole || span.Contains(f.start)) {
 			deleted = append(deleted, f)
@@ -154,7 +154,7 @@ func (m *tierModel) removeFacts(d Deletion, span window.Span, whole bool, into s
 		hulls[tier] = window.Span{From: min(hull.From, b.Start), To: max(hull.To, b.End())}
 	}
 	removed.Rows, removed.Nodes = uint64(len(rows)), len(nodes)
-	m.unlist(d, deleted, whole)
+	m.subtractFromCounters(d, deleted, whole)
 	if whole {
 		delete(m.coarsened, d.Metric)
 		return removed
@@ -174,7 +174,7 @@ func (m *tierModel) removeFacts(d Deletion, span window.Span, whole bool, into s
 		for _, f := range deleted {
 			f.metric = into
 			m.facts = append(m.facts, f)
-			m.list(f)
+			m.addToCounters(f)
 		}
 	}
 	return removed
@@ -192,8 +192,8 @@ func (m *tierModel) coarsen(metric string, hull window.Span, tier int) {
 	}
 }
 
-// unlist subtracts deleted deltas from the counters.
-func (m *tierModel) unlist(d Deletion, deleted []fact, whole bool) {
+// subtractFromCounters subtracts deleted deltas from the counters.
+func (m *tierModel) subtractFromCounters(d Deletion, deleted []modelDelta, whole bool) {
 	left := make(map[int64]bool) // base buckets in which the metric still has values
 	for _, f := range m.facts {
 		if f.metric == d.Metric {
@@ -204,7 +204,7 @@ func (m *tierModel) unlist(d Deletion, deleted []fact, whole bool) {
 	for _, f := range deleted {
 		series := m.lists[f.metric+"/"+f.node]
 		touched[f.metric], touched[f.metric+"/"+f.node] = true, true
-		for _, l := range []*listing{series, m.lists[f.metric]} {
+		for _, l := range []*modelCounters{series, m.lists[f.metric]} {
 			l.count -= uint64(len(f.values))
 			if m.hasBaseRow(f.metric, f.start) && l.have[f.start] && (l == series || !left[f.start]) {
 				delete(l.have, f.start)
@@ -270,7 +270,7 @@ func (m *tierMachine) applyRemoval(e *Entry, d *Deletion, whole, mayWait bool, d
 	m.index++
 	e.Index, e.Term, e.ClockMs = m.index, 1, m.clockMs+rapid.Int64Range(0, 5000).Draw(m.t, "clock")
 	m.entries = append(m.entries, e)
-	m.clock(e.ClockMs, false)
+	m.advanceClock(e.ClockMs, false)
 	out, err := m.db.Apply(e)
 	if err != nil || len(out) != 1 || out[0].Removal == nil {
 		m.t.Fatalf("Apply(%d): %v, %v", e.Index, out, err)
@@ -285,7 +285,7 @@ func (m *tierMachine) applyRemoval(e *Entry, d *Deletion, whole, mayWait bool, d
 		to = d.Span.To
 	}
 	if rejected := !whole && (aligned.Empty() || from != d.Span.From || to != d.Span.To); rejected != res.Refused {
-		m.t.Fatalf("entry about %v with nodes kept from %v: refused = %v", d.Span, m.kept.nodeRows, res.Refused)
+		m.t.Fatalf("entry about %v with nodes kept from %v: rejected = %v", d.Span, m.kept.nodeRows, res.Refused)
 	}
 	if res.Refused {
 		return

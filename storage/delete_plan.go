@@ -22,7 +22,7 @@ type counterDecrement struct{ valueCount, bucketCount uint64 }
 // timing. executeRemovals deletes the rows later.
 func (f *flusher) planRemoval(r *removal) error {
 	if anyRemovalAffects(f.fileState.pendingRemovals, func(n uint32) bool { return n == r.metric || r.movesRowsToTarget && n == r.targetMetric }) {
-		// finish the earlier removal, or its rows would be subtracted twice
+		// finish the earlier delete, or its rows would be subtracted twice
 		if err := f.executeRemovals(math.MaxInt); err != nil {
 			return err
 		}
@@ -80,7 +80,7 @@ type plannedRemoval struct {
 	removal *removal
 }
 
-// logMessage returns the log message for the removal.
+// logMessage returns "deleted", "quarantined" or "released", for the log.
 func (t *plannedRemoval) logMessage() string {
 	switch {
 	case !t.removal.movesRowsToTarget:
@@ -140,8 +140,8 @@ type removalPlanner struct {
 	selectedNodes    []uint32        // numbers of the selected nodes, ascending; empty means all nodes
 	decrementsByNode map[uint32]*counterDecrement
 
-	// destinationMetric is the metric that receives the rows of a quarantine or release. It is nil for a
-	// delete.
+	// destinationMetric is the metric that receives the rows of a quarantine or release. It is nil
+	// for a delete.
 	destinationMetric *metric
 	destinationRecord *rows.MetricRow
 }
@@ -176,12 +176,12 @@ func (t *removalPlanner) planWholeMetric() error {
 	return t.writer.Err
 }
 
-// markAllNodesAffected adds every node of the metric to the result. It ignores a corrupt series record,
-// so that deleting the metric can repair the file.
+// markAllNodesAffected adds every node of the metric to the result. It ignores a corrupt series
+// record, so that deleting the metric can repair the file.
 func (t *removalPlanner) markAllNodesAffected() {
 	for s, err := range t.writer.Series(t.frozenHead.stateAtFreeze.nodeCount).Of(t.removal.metric) {
 		if err == nil {
-			t.removal.result.parent.affectedNodes.Add(s.Node)
+			t.removal.result.entryResults.affectedNodes.Add(s.Node)
 		}
 	}
 }
@@ -215,7 +215,7 @@ func spanWhereTierIsFinest(cutoffs []int64, tier int) window.Span {
 	return span
 }
 
-// eachAffectedRow calls fn for each fleet row of a tier that lies in both span and the removal's
+// eachAffectedRow calls fn for each fleet row of a tier that lies in both span and the deleted
 // span and has a selected node. fn receives the row's nodes and the selected subset.
 func (t *removalPlanner) eachAffectedRow(tier int, span window.Span, fn func(start int64, nodes, removedNodes []uint32) error) error {
 	span.From, span.To = max(span.From, t.removal.span.From), min(span.To, t.removal.span.To)
@@ -354,7 +354,7 @@ func (t *removalPlanner) decrementCounters(buckets uint64) error {
 		}
 		if l.valueCount > 0 {
 			removed.Nodes++
-			t.removal.result.parent.affectedNodes.Add(n)
+			t.removal.result.entryResults.affectedNodes.Add(n)
 		}
 		removed.Values += l.valueCount
 		decrementCounters(&c, *l)

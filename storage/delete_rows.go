@@ -148,7 +148,7 @@ func (f *flusher) applyRemovalToBucket(r *removal, m *metric, tier int, start in
 }
 
 // deleteNodeRows deletes the rows of the selected nodes in one bucket, or only the part within the
-// removal's span. It returns the nodes that still have rows.
+// deleted span. It returns the nodes that still have rows.
 func (f *flusher) deleteNodeRows(r *removal, m *metric, tier int, start int64, inside bool, nodes []uint32) (left []uint32, changed bool, err error) {
 	for _, n := range nodes {
 		selected := r.selectsAllNodes()
@@ -191,7 +191,7 @@ func (f *flusher) deleteNodeRows(r *removal, m *metric, tier int, start int64, i
 }
 
 // rowsOutsideSpan returns a node's rows in the next finer tier that lie in the bucket but not
-// entirely in the removal's span.
+// entirely in the deleted span.
 func (f *flusher) rowsOutsideSpan(r *removal, m *metric, tier int, start int64, node uint32) (sketches [][]byte, err error) {
 	w, finer := f.tiers[tier].Width, f.tiers[tier-1].Width
 	span := window.Span{From: start, To: start + int64(w)}

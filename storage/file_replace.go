@@ -91,7 +91,7 @@ func (db *DB) Replace(path string) error {
 		return err
 	}
 	if own, ok := db.Cluster(); ok && !own.sameIdentity(f.Cluster) {
-		return fmt.Errorf("%w: the file is of cluster %q (precision %d) and this member of %q (precision %d); ids, precisions and tier widths must match",
+		return fmt.Errorf("%w: the file belongs to cluster %q (precision %d) and this member to %q (precision %d); ids, precisions and tier widths must match",
 			ErrCluster, f.Cluster.ID, f.Cluster.Precision, own.ID, own.Precision)
 	}
 	file, err := boltfile.Open(path, db.openFile)

@@ -117,7 +117,7 @@ func TestCompact_WithConcurrentReaders(t *testing.T) {
 	mustApply(t, db, batches(index+1, 0, batch(9, 1, db.ClockMs(), newDelta("m", "late", db.ClockMs()/1000-20, 5))))
 	mustFlush(t, db)
 	if again := reopen(t, db); hashOf(t, again) != hashOf(t, db) {
-		t.Error("what was flushed after Compact is not in the file")
+		t.Error("the data flushed after Compact is not in the file")
 	}
 }
 

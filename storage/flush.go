@@ -121,18 +121,18 @@ type flusher struct {
 	nextRollupAt                           int64 // new value of DB.nextRollupAt
 
 	// Scratch buffers.
-	key, encodedNodeSet, row, fleetSketch, mergedSketch []byte
-	nodeSet                                             rows.NodeSet
-	nodeNumbers                                         []uint32
-	sketches                                            [][]byte
+	keyBuf, encodedNodeSet, rowBuf, fleetSketch, mergedSketch []byte
+	nodeSet                                                   rows.NodeSet
+	nodeNumberBuf                                             []uint32
+	sketchesToMerge                                           [][]byte
 }
 
 // seriesChange is a flush's increment to the counters of a series in one bucket.
 type seriesChange struct {
 	rows.SeriesKey
-	bucketStart  int64
-	valueCount   uint64
-	bucketExists bool // true if the bucket must not be counted as new
+	bucketStart      int64
+	valueCount       uint64
+	isExistingBucket bool // true if the bucket must not be counted as new
 }
 
 func newFlusher(db *DB, h *head) *flusher {
@@ -176,7 +176,7 @@ func (f *flusher) write() error {
 	if err := f.writeLiveness(); err != nil {
 		return err
 	}
-	f.writeNewNames()
+	f.writeNewCatalogueNames()
 	f.writeGroupings()
 	f.writeProducers()
 	f.writeMarks()
@@ -283,7 +283,7 @@ func (db *DB) premergeLargeBuckets() {
 	var y yielder
 	for _, b := range large {
 		db.mu.RLock()
-		m, deltas := names.metricOrTotalByNumber(b.metric), b.deltas
+		m, deltas := names.metricOrTotalByNumber(b.metricNumber), b.deltas
 		db.mu.RUnlock()
 		m.mergeCacheMu.Lock()
 		// ignore the error: the flush will hit it too, and report it

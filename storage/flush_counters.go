@@ -77,7 +77,8 @@ func (f *flusher) writeCounters() error {
 	return f.writer.Err
 }
 
-// writeSeriesCounters adds changes to the counters of one series, and reports whether the series is new.
+// writeSeriesCounters adds changes to the counters of one series, and reports whether the series is
+// new.
 func (f *flusher) writeSeriesCounters(changes []seriesChange) (isNew bool, err error) {
 	k := changes[0].SeriesKey
 	series := f.writer.Series(f.frozenHead.stateAtFreeze.nodeCount)
@@ -87,15 +88,15 @@ func (f *flusher) writeSeriesCounters(changes []seriesChange) (isNew bool, err e
 	}
 	isNew = c.Count == 0
 	for _, change := range changes {
-		c.Add(change.valueCount, change.bucketStart, change.bucketExists)
+		c.Add(change.valueCount, change.bucketStart, change.isExistingBucket)
 	}
 	series.Put(k, c)
 	return isNew, f.writer.Err
 }
 
-// writeNewNames stores the head's new nodes, and its new metrics that have only liveness reports.
-// Metrics with values were stored with their counters.
-func (f *flusher) writeNewNames() {
+// writeNewCatalogueNames stores the head's new nodes, and its new metrics that have only liveness
+// reports. Metrics with values were stored with their counters.
+func (f *flusher) writeNewCatalogueNames() {
 	f.db.mu.RLock()
 	metrics, names := f.db.catalogue.metrics, f.db.catalogue.nodes
 	f.db.mu.RUnlock()

@@ -26,7 +26,7 @@ func (f *flusher) writeFleetRow(p *bucketWrite) error {
 	}
 	for i := range p.pendingBuckets {
 		for _, d := range p.pendingBuckets[i].deltas {
-			f.nodeSet.Add(d.node)
+			f.nodeSet.Add(d.nodeNumber)
 		}
 	}
 	return f.putFleetRow(p.tier, p.metric, p.start)
@@ -48,8 +48,8 @@ func (f *flusher) putFleetRow(tier int, m *metric, start int64) error {
 		}
 	}
 	ends.Extend(start)
-	f.nodeNumbers = f.nodeSet.AppendTo(f.nodeNumbers[:0])
-	f.encodedNodeSet = rows.AppendNodeSet(f.encodedNodeSet[:0], f.nodeNumbers)
+	f.nodeNumberBuf = f.nodeSet.AppendTo(f.nodeNumberBuf[:0])
+	f.encodedNodeSet = rows.AppendNodeSet(f.encodedNodeSet[:0], f.nodeNumberBuf)
 	f.fleetTable(tier).Put(m.number, start, rows.FleetRow{Set: f.encodedNodeSet, Sketch: f.fleetSketch})
 	f.rowsWritten++
 	return f.writer.Err
@@ -131,15 +131,15 @@ func (f *flusher) checkNoRowSkipped(tier int, ends rows.Ends, span window.Span, 
 // It saves the merge of the pending data alone in p.pendingBuckets[0], so that the next tier can
 // reuse it.
 func (f *flusher) mergeIntoFleetSketch(p *bucketWrite, stored []byte) error {
-	f.sketches = f.sketches[:0]
+	f.sketchesToMerge = f.sketchesToMerge[:0]
 	for i := range p.pendingBuckets {
 		fleet, err := f.fleetSketchOf(&p.pendingBuckets[i])
 		if err != nil {
 			return err
 		}
-		f.sketches = append(f.sketches, fleet)
+		f.sketchesToMerge = append(f.sketchesToMerge, fleet)
 	}
-	merged, row, err := f.mergeWithStored(stored, f.sketches)
+	merged, row, err := f.mergeWithStoredSketch(stored, f.sketchesToMerge)
 	p.pendingBuckets[0].fleetSketch, f.fleetSketch = merged, append(f.fleetSketch[:0], row...)
 	return err
 }
@@ -158,10 +158,10 @@ func (f *flusher) fleetSketchOf(c *pendingBucket) ([]byte, error) {
 	return merged.sketch, err
 }
 
-// mergeWithStored returns the merge of sketches, which the next tier reuses, and the new row, which
-// also includes stored. row is valid until the next call. A single sketch is already canonical and
-// is not re-encoded.
-func (f *flusher) mergeWithStored(stored []byte, sketches [][]byte) (merged, row []byte, err error) {
+// mergeWithStoredSketch returns the merge of sketches, which the next tier reuses, and the new row,
+// which also includes stored. row is valid until the next call. A single sketch is already
+// canonical and is not re-encoded.
+func (f *flusher) mergeWithStoredSketch(stored []byte, sketches [][]byte) (merged, row []byte, err error) {
 	if merged = sketches[0]; len(sketches) > 1 {
 		if err := f.mergeSketches(&f.mergedSketch, sketches...); err != nil {
 			return nil, nil, err
@@ -202,11 +202,11 @@ func (f *flusher) writeNodeRows(p *bucketWrite) error {
 	stored := p.storedNodes
 	for i := 0; len(deltas) > 0; i++ {
 		f.yielder.maybeYield(i, deltasPerYield)
-		node, n := deltas[0].node, 1
+		node, n := deltas[0].nodeNumber, 1
 		if p.rolledUpNodeLimit > 0 && node >= p.rolledUpNodeLimit {
 			break // the rollup will read the remaining nodes from the finer tier
 		}
-		for n < len(deltas) && deltas[n].node == node {
+		for n < len(deltas) && deltas[n].nodeNumber == node {
 			n++
 		}
 		var isStored bool
@@ -238,19 +238,19 @@ func (f *flusher) hasNodeRow(p *bucketWrite, node uint32) (bool, error) {
 // writeNodeRow merges the deltas of one node into its row, and returns the merge of the deltas alone.
 func (f *flusher) writeNodeRow(p *bucketWrite, deltas []delta, isStored bool) (merged delta, err error) {
 	merged = deltas[0]
-	k := rows.Key{Start: p.start, Metric: p.metric.number, Node: merged.node}
+	k := rows.Key{Start: p.start, Metric: p.metric.number, Node: merged.nodeNumber}
 	var stored []byte
 	if isStored {
 		if stored, err = f.nodeRow(p.tier, p.metric, k.Node, k.Start); err != nil {
 			return merged, err
 		}
 	}
-	f.sketches = f.sketches[:0]
+	f.sketchesToMerge = f.sketchesToMerge[:0]
 	for _, d := range deltas {
-		f.sketches = append(f.sketches, d.sketch)
+		f.sketchesToMerge = append(f.sketchesToMerge, d.sketch)
 	}
 	var row []byte
-	if merged.sketch, row, err = f.mergeWithStored(stored, f.sketches); err != nil {
+	if merged.sketch, row, err = f.mergeWithStoredSketch(stored, f.sketchesToMerge); err != nil {
 		return merged, f.rowError(p.tier, p.metric, k.Node, k.Start, err)
 	}
 	f.nodeRows(p.tier).Put(k, row)

@@ -19,8 +19,9 @@ const (
 	// transaction, while a large head is released from memory quickly.
 	smallHeadRows = 1 << 12
 
-	// maxRollupLagSeconds is how far, in seconds, rollups may lag the log clock while the head is filling
-	// up quickly. The lag affects only query speed, because queries read finer rows instead.
+	// maxRollupLagSeconds is how far, in seconds, rollups may lag the log clock while the head is
+	// filling up quickly. The lag affects only query speed, because queries read finer rows
+	// instead.
 	maxRollupLagSeconds = 600
 )
 
@@ -61,8 +62,8 @@ func (db *DB) releaseMappedPages(file *boltfile.File) {
 	}
 }
 
-// tryBeginMaintenance sets DB.maintenanceRunning and returns true, unless the DB is closing or the head is
-// filling up.
+// tryBeginMaintenance sets DB.maintenanceRunning and returns true, unless the DB is closing or the
+// head is filling up.
 func (db *DB) tryBeginMaintenance() bool {
 	select {
 	case <-db.stopFlushLoop:
@@ -96,10 +97,10 @@ func (db *DB) isHeadFillingUp() bool {
 	return due-db.flushedState.rolledUpUntil[1] < maxRollupLagSeconds
 }
 
-// maxPackDelaySeconds is how long, in seconds, the packing of a finished span's fleet rows is postponed
-// while the span still receives late rows. Prometheus sends at most two hours of backlog after an
-// outage. A row that arrives after packing forces a rewrite of the packed record, which leaves its
-// page less full. A longer delay would cost queries more seeks.
+// maxPackDelaySeconds is how long, in seconds, the packing of a finished span's fleet rows is
+// postponed while the span still receives late rows. Prometheus sends at most two hours of backlog
+// after an outage. A row that arrives after packing forces a rewrite of the packed record, which
+// leaves its page less full. A longer delay would cost queries more seeks.
 const maxPackDelaySeconds = 2 * 3600
 
 // packFinishedSpans moves the fleet rows of finished spans from the recent table, which is ordered
@@ -114,7 +115,7 @@ func (f *flusher) packFinishedSpans() {
 		}
 	}
 	for tier, t := range f.tiers {
-		closed := f.newState.onlyLateDataBefore(tier)
+		closed := f.newState.closedToNewDataBefore(tier)
 		abandoned := closed - maxPackDelaySeconds
 		moved, done, err := f.fleetTable(tier).Pack(abandoned, min(closed, max(abandoned, d.oldestUnpackedByTier[tier])), f.txRowBudget-f.rowsPacked)
 		f.rowsPacked += moved
@@ -126,8 +127,8 @@ func (f *flusher) packFinishedSpans() {
 	}
 }
 
-// onlyLateDataBefore returns the time before which a tier receives only late values.
-func (s *state) onlyLateDataBefore(tier int) int64 {
+// closedToNewDataBefore returns the time before which a tier receives only late values.
+func (s *state) closedToNewDataBefore(tier int) int64 {
 	if tier > 0 {
 		return s.rolledUpUntil[tier]
 	}

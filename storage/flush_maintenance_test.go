@@ -32,17 +32,17 @@ func TestTidy_WaitsWhileTheHeadFillsUp(t *testing.T) {
 	for bucket := range int64(6) {
 		apply(bucket*10, 60_000, metrics, nodes)
 	}
-	f := func(what string, rolledUp bool) {
+	f := func(description string, rolledUp bool) {
 		t.Helper()
 		mustFlush(t, db)
 		for db.fileCache.hasMaintenanceBacklog && !db.headFillingUpNow() {
 			mustFlush(t, db)
 		}
 		if got := db.fileCache.state.rolledUpUntil[1] >= 60; got != rolledUp || db.fileCache.hasMaintenanceBacklog == rolledUp {
-			t.Errorf("%s: rolled up %v, backlog %v, want rolled up %v", what, got, db.fileCache.hasMaintenanceBacklog, rolledUp)
+			t.Errorf("%s: rolled up %v, backlog %v, want rolled up %v", description, got, db.fileCache.hasMaintenanceBacklog, rolledUp)
 		}
 		if got := mustQuery(t, db, window.Query{Metric: "m3", Span: window.Span{From: 0, To: 60}}).Count(); got != 6*nodes {
-			t.Errorf("%s: %d values, want %d", what, got, 6*nodes)
+			t.Errorf("%s: %d values, want %d", description, got, 6*nodes)
 		}
 	}
 	mustFlush(t, db)

@@ -10,8 +10,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// rollUpDueBuckets rolls up every bucket that is due at the frozen head's log clock, building each tier
-// from the next finer one. Work beyond the row budget is left for the next transaction; the
+// rollUpDueBuckets rolls up every bucket that is due at the frozen head's log clock, building each
+// tier from the next finer one. Work beyond the row budget is left for the next transaction; the
 // watermark records only completed work.
 //
 // A corrupt row stays in place, and queries that read it report the error. Later buckets are
@@ -113,8 +113,8 @@ func (f *flusher) firstNodeRow(tier int, from rows.Key, end int64) (rows.Record,
 	return r, nil
 }
 
-// nextMetricWithRows returns the lowest metric number, at or above from, that has rows in [start, end) of a
-// tier.
+// nextMetricWithRows returns the lowest metric number, at or above from, that has rows in [start,
+// end) of a tier.
 func (f *flusher) nextMetricWithRows(tier int, start, end int64, from uint32) (least uint32, found bool, err error) {
 	least = math.MaxUint32
 	for at := start; at < end && least > from; {

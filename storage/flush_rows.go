@@ -278,16 +278,16 @@ func (f *flusher) updateCounters(pending []pendingBucket, parts []bucketWrite) e
 		var count uint64
 		inTime := false
 		for deltas := c.deltas; len(deltas) > 0; {
-			change := seriesChange{SeriesKey: rows.SeriesKey{Metric: c.metric.number, Node: deltas[0].node}, bucketStart: c.start}
+			change := seriesChange{SeriesKey: rows.SeriesKey{Metric: c.metric.number, Node: deltas[0].nodeNumber}, bucketStart: c.start}
 			late := true
-			for len(deltas) > 0 && deltas[0].node == change.Node {
+			for len(deltas) > 0 && deltas[0].nodeNumber == change.Node {
 				change.valueCount += deltas[0].valueCount
 				late = late && deltas[0].arrivedAfterExpiry
 				deltas = deltas[1:]
 			}
 			var had bool
 			stored, had = seekInSortedSet(stored, change.Node)
-			change.bucketExists = had || late || inCoarsened
+			change.isExistingBucket = had || late || inCoarsened
 			inTime = inTime || !late
 			count += change.valueCount
 			f.seriesChanges = append(f.seriesChanges, change)
@@ -297,8 +297,8 @@ func (f *flusher) updateCounters(pending []pendingBucket, parts []bucketWrite) e
 	return nil
 }
 
-// seekInSortedSet reports whether the ascending set contains n, and returns the suffix of numbers that
-// are at least n.
+// seekInSortedSet reports whether the ascending set contains n, and returns the suffix of numbers
+// that are at least n.
 func seekInSortedSet(set []uint32, n uint32) (rest []uint32, ok bool) {
 	for len(set) > 0 && set[0] < n {
 		set = set[1:]

@@ -68,7 +68,7 @@ func TestFlush_WritesOnlyChangedProducers(t *testing.T) {
 	mustApply(t, db, batches(5, later, batch(many+1, 1, later)))
 	mustFlush(t, db)
 	if db = reopen(t, db); len(db.producers) != 1 || len(db.fileCache.producers.rows) != rows {
-		t.Errorf("%d producers in %d rows after the others were forgotten, want 1 in the %d that there were", len(db.producers), len(db.fileCache.producers.rows), rows)
+		t.Errorf("%d producers in %d rows after the others expired, want 1 producer in the same %d rows", len(db.producers), len(db.fileCache.producers.rows), rows)
 	}
 }
 

@@ -85,8 +85,8 @@ const (
 // record first and accepts only the lengths that it supports. An old release therefore asks for an
 // upgrade instead of reporting corruption.
 type fileFormat struct {
-	cluster ClusterFormat
-	layout  tableLayout
+	clusterFormat ClusterFormat
+	layout        tableLayout
 }
 
 // appendFormat appends the record for the current layout.

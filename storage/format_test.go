@@ -71,8 +71,8 @@ func FuzzFormat(f *testing.F) {
 	f.Add([]byte{FormatVersion, 1})
 	f.Add(appendFormat(nil, 1))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if format, err := parseFormat(b); err == nil && format.layout == layoutPacked && !bytes.Equal(appendFormat(nil, format.cluster), b) {
-			t.Errorf("%x is accepted and encodes to %x", b, appendFormat(nil, format.cluster))
+		if format, err := parseFormat(b); err == nil && format.layout == layoutPacked && !bytes.Equal(appendFormat(nil, format.clusterFormat), b) {
+			t.Errorf("%x is accepted and encodes to %x", b, appendFormat(nil, format.clusterFormat))
 		}
 	})
 }

@@ -12,7 +12,7 @@ import (
 type delta struct {
 	sketch             []byte
 	valueCount         uint64
-	node               uint32
+	nodeNumber         uint32
 	indexInHead        uint32 // number of deltas that the head had before this one
 	arrivedAfterExpiry bool   // true if the base bucket's fleet row had expired when the delta arrived
 
@@ -32,8 +32,8 @@ type headBucket struct {
 	start  int64
 	deltas []delta
 
-	// cachedMerges caches merges of prefixes of deltas, shortest first. The shorter ones serve queries
-	// that started before the longest was computed. metric.mergeCacheMu guards it.
+	// cachedMerges caches merges of prefixes of deltas, shortest first. The shorter ones serve
+	// queries that started before the longest was computed. metric.mergeCacheMu guards it.
 	cachedMerges []mergedDeltas
 }
 
@@ -42,8 +42,8 @@ const (
 	// With more, it caches the merge in the bucket for other queries and the flush.
 	maxUnmergedDeltas = 16
 
-	// maxCachedMerges bounds headBucket.cachedMerges. With a smaller value, concurrent queries more often
-	// have to merge all deltas again.
+	// maxCachedMerges bounds headBucket.cachedMerges. With a smaller value, concurrent queries more
+	// often have to merge all deltas again.
 	maxCachedMerges = 4
 )
 
@@ -54,11 +54,11 @@ type head struct {
 	// segmentsBeforeRemovals holds the deltas that were applied before each pending delete or
 	// quarantine. bucketsByMetric holds the deltas after the last of those.
 	segmentsBeforeRemovals []headSegment
-	lastBucket             *headBucket // bucket used by the last call of add; it belongs to lastMetric
-	lastMetric             uint32
+	lastBucket             *headBucket // bucket used by the last call of add; it belongs to lastMetricNumber
+	lastMetricNumber       uint32
 	sequenceNumber         uint64 // counts the heads since the file was opened
 	slab                   rows.Slab
-	scratch                []byte
+	encodeBuf              []byte
 	largeBuckets           []largeBucket // buckets with more than maxUnmergedDeltas deltas; append-only
 	deltaCount             uint32        // deltas added so far; a reader snapshots the head by copying this number
 	sizeBytes              int64         // estimated memory use of the deltas and new names
@@ -81,7 +81,7 @@ type head struct {
 
 // largeBucket is a head bucket with enough deltas that its merge is cached.
 type largeBucket struct {
-	metric uint32
+	metricNumber uint32
 	*headBucket
 }
 
@@ -108,12 +108,12 @@ func newHead() *head {
 // add appends a delta. It copies the sketch, which may alias a much larger log entry.
 func (h *head) add(metric uint32, start int64, node uint32, d *Delta, late bool) {
 	b := h.lastBucket
-	if b == nil || b.start != start || h.lastMetric != metric {
+	if b == nil || b.start != start || h.lastMetricNumber != metric {
 		b = h.ensureBucket(metric, start)
-		h.lastBucket, h.lastMetric = b, metric
+		h.lastBucket, h.lastMetricNumber = b, metric
 	}
 	compact := h.copyAsCompactSketch(d.Sketch)
-	h.appendDelta(metric, b, delta{sketch: compact, valueCount: d.Count, node: node, indexInHead: h.deltaCount, arrivedAfterExpiry: late})
+	h.appendDelta(metric, b, delta{sketch: compact, valueCount: d.Count, nodeNumber: node, indexInHead: h.deltaCount, arrivedAfterExpiry: late})
 	h.deltaCount++
 	h.sizeBytes += int64(len(compact))
 }
@@ -121,11 +121,11 @@ func (h *head) add(metric uint32, start int64, node uint32, d *Delta, late bool)
 // copyAsCompactSketch returns a copy of a sketch in compact encoding. An undecodable sketch is copied
 // unchanged, because Apply must not fail; the first merge reports the error.
 func (h *head) copyAsCompactSketch(encoded []byte) []byte {
-	compact, err := sketch.AppendCompact(h.scratch[:0], encoded)
+	compact, err := sketch.AppendCompact(h.encodeBuf[:0], encoded)
 	if err != nil {
 		return h.slab.Copy(encoded)
 	}
-	h.scratch = compact
+	h.encodeBuf = compact
 	return h.slab.Copy(compact)
 }
 
@@ -215,7 +215,7 @@ func (h *head) appendBucketViews(dst []bucketView, metric, deltas uint32) []buck
 }
 
 func sortByNode(deltas []delta) {
-	slices.SortFunc(deltas, func(a, b delta) int { return cmp.Compare(a.node, b.node) })
+	slices.SortFunc(deltas, func(a, b delta) int { return cmp.Compare(a.nodeNumber, b.nodeNumber) })
 }
 
 // getAccumulator returns an empty accumulator from the pool.

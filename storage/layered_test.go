@@ -95,7 +95,7 @@ func TestLayered_MixedSenders(t *testing.T) {
 			t.Errorf("%s: the rows differ from those of the member that never flushed", name)
 		}
 		sameSketches(t, db, checkedQuery(t, window.Query{Metric: "m"}))
-		checkMixedAnswer(t, name, db, all)
+		checkMixedResult(t, name, db, all)
 	}
 
 	ever := window.Span{From: 0, To: int64(window.Day)}
@@ -104,15 +104,15 @@ func TestLayered_MixedSenders(t *testing.T) {
 		t.Error("quarantine: the other rows differ from those of a store without the node")
 	}
 	mustDelete(t, eager, quarantine(index+2, clockMs, true, "m", ever, "classic"))
-	checkMixedAnswer(t, "released", eager, all)
+	checkMixedResult(t, "released", eager, all)
 	mustDelete(t, eager, deletion(index+3, clockMs, "m", ever, "classic"))
 	if !slices.Equal(contentOf(t, eager), contentOf(t, without)) {
 		t.Error("delete: the rows differ from those of a store without the node")
 	}
 }
 
-// checkMixedAnswer compares the result for "m" with its sorted values.
-func checkMixedAnswer(t *testing.T, name string, db *DB, sorted []float64) {
+// checkMixedResult compares the result for "m" with its sorted values.
+func checkMixedResult(t *testing.T, name string, db *DB, sorted []float64) {
 	t.Helper()
 	one := sketch.Int(1).Real()
 	r := mustQuery(t, db, window.Query{

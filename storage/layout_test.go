@@ -114,7 +114,7 @@ func FuzzMeta(f *testing.F) {
 	f.Add(s.append(nil))
 	s.tokens = nil
 	f.Add(s.append(nil))
-	s.markCount, s.groupingCount, s.totalCount = 0, 2, 300
+	s.markCount, s.numTotalGroupings, s.numTotals = 0, 2, 300
 	f.Add(s.append(nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		same := func(name string, again []byte, err error) {

@@ -34,7 +34,7 @@ func (db *DB) MetricsOf(ctx context.Context, sel window.Selector) ([]MetricInfo,
 		metrics := l.catalogue.resourceVariants("", text)
 		db.mu.RUnlock()
 		slices.SortFunc(metrics, compareMetricTexts)
-		return slices.DeleteFunc(metrics, func(m *metric) bool { return !l.visible.includes(m) }), nil
+		return slices.DeleteFunc(metrics, func(m *metric) bool { return !l.visibility.includes(m) }), nil
 	})
 }
 
@@ -135,7 +135,7 @@ func (v *view) metricRow(m *metric) (rows.MetricRow, error) {
 			for _, d := range c.deltas {
 				row.Add(d.valueCount, c.start, stored || d.arrivedAfterExpiry || inCoarsened)
 				stored = stored || !d.arrivedAfterExpiry
-				headNodes.Add(d.node)
+				headNodes.Add(d.nodeNumber)
 			}
 		}
 		headBuckets = headBuckets[n:]
@@ -308,7 +308,7 @@ func (v *view) eachSeries(ctx context.Context, m *metric, fn func(uint32, rows.C
 		}
 	}
 	if n != row.Nodes {
-		return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q", m.name), fmt.Errorf("found %d nodes, want %d", n, row.Nodes))
+		return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q", m.name), fmt.Errorf("found %d series of the metric, but its record counts %d", n, row.Nodes))
 	}
 	return nil
 }
@@ -322,7 +322,7 @@ func (v *view) addHeadBuckets(series *seriesList, m *metric, row *rows.MetricRow
 	}
 	for _, c := range headBuckets {
 		for _, d := range c.deltas {
-			series.countersOf(d.node).Add(d.valueCount, start, d.arrivedAfterExpiry || !stored.Add(d.node) || finestTierInCoarsenedSpans(row.Coarsened, start) > 0)
+			series.countersOf(d.nodeNumber).Add(d.valueCount, start, d.arrivedAfterExpiry || !stored.Add(d.nodeNumber) || finestTierInCoarsenedSpans(row.Coarsened, start) > 0)
 		}
 	}
 	return nil

@@ -136,7 +136,7 @@ func (db *DB) FirstSeries(ctx context.Context, f Filter, limit int) ([]Series, e
 			if len(series) >= limit {
 				break
 			}
-			nodes, err := l.nodesOf(m)
+			nodes, err := l.activeNodesOf(m)
 			if err != nil {
 				return err
 			}
@@ -170,15 +170,15 @@ func (db *DB) listSelectedPostingKeys(ctx context.Context, f Filter, postings fu
 // listingEvaluator evaluates a filter on one snapshot.
 type listingEvaluator struct {
 	*view
-	ctx     context.Context
-	filter  Filter
-	visible visibility
+	ctx        context.Context
+	filter     Filter
+	visibility visibility
 
 	candidateNodeSet    *rows.NodeSet // nodes that may still be listed; nil until candidateNodes is called
 	candidateNodeGroups rows.NodeSet  // groups of 64 nodes that initially had a candidate node
 	evaluatedNodes      rows.NodeSet  // nodes for which filter.Node has been evaluated
 	stepCount           int
-	scratch             []uint32 // reusable buffer of node numbers
+	nodeBuf             []uint32 // reusable buffer of node numbers
 
 	// eachLiveSeries uses these fields, and creates them on first use.
 	livenessEvents   *livenessEventIndex
@@ -212,7 +212,7 @@ func (db *DB) withListingEvaluator(ctx context.Context, f Filter, fn func(*listi
 	if f.Span.IsAll() {
 		f.Span = allTime
 	}
-	l := &listingEvaluator{view: v, ctx: ctx, filter: f, visible: visibilityOf(ctx)}
+	l := &listingEvaluator{view: v, ctx: ctx, filter: f, visibility: visibilityOf(ctx)}
 	return fileops.Guard(func() error { return fn(l) })
 }
 
@@ -221,9 +221,9 @@ func (db *DB) eachFamily(ctx context.Context, f Filter, fn func(*familyLister) e
 	return db.withListingEvaluator(ctx, f, func(l *listingEvaluator) error { return l.eachFamily(fn) })
 }
 
-// selectsTimeRange reports whether the buckets from first to last overlap the filter's span and have not all
-// expired. fleet chooses the retention of fleet rows instead of node rows.
-func (l *listingEvaluator) selectsTimeRange(first, last int64, fleet bool) bool {
+// overlapsFilterSpan reports whether the buckets from first to last overlap the filter's span and
+// have not all expired. fleet chooses the retention of fleet rows instead of node rows.
+func (l *listingEvaluator) overlapsFilterSpan(first, last int64, fleet bool) bool {
 	span := l.filter.Span
 	return first < span.To && last+int64(l.cluster.Tiers.Base()) > span.From && last >= l.visibleState.oldestRetainedTime(fleet)
 }
@@ -231,7 +231,7 @@ func (l *listingEvaluator) selectsTimeRange(first, last int64, fleet bool) bool 
 // maySelectMetric returns false only if the metric's valueSpan shows that it has no unexpired
 // values in the filter's span. DB.mu is held.
 func (l *listingEvaluator) maySelectMetric(m *metric) bool {
-	return !m.valueSpan.Empty() && l.selectsTimeRange(m.valueSpan.From, m.valueSpan.To-1, true)
+	return !m.valueSpan.Empty() && l.overlapsFilterSpan(m.valueSpan.From, m.valueSpan.To-1, true)
 }
 
 // isSelectedByCounters reports whether the counters of a metric show values in the filter's span,
@@ -247,12 +247,12 @@ func (l *listingEvaluator) isSelectedByCounters(m *metric) (bool, error) {
 	}
 	c := row.Counters
 	// read the head only now, because it can only widen the stored bounds
-	if c.Count == 0 || !l.selectsTimeRange(c.First, c.Last, true) {
+	if c.Count == 0 || !l.overlapsFilterSpan(c.First, c.Last, true) {
 		for _, bucket := range l.headBuckets(m.number) {
 			c.Add(1, bucket.start, true)
 		}
 	}
-	return c.Count > 0 && l.selectsTimeRange(c.First, c.Last, true), l.checkAbortedPeriodically()
+	return c.Count > 0 && l.overlapsFilterSpan(c.First, c.Last, true), l.checkAbortedPeriodically()
 }
 
 // candidateNodes returns the nodes that may still be listed. Initially these are the nodes whose
@@ -267,7 +267,7 @@ func (l *listingEvaluator) candidateNodes() *rows.NodeSet {
 	defer l.db.mu.RUnlock()
 	l.candidateNodeSet = l.catalogue.nodeTimeBounds.selectNodes(l.nodes.len(), func(first, last int64) bool {
 		// A row moved by a quarantine keeps the start of its bucket, which may be in any tier.
-		return l.selectsTimeRange(first-int64(widest), last, false)
+		return l.overlapsFilterSpan(first-int64(widest), last, false)
 	})
 	for group := range l.candidateNodeSet.Words() {
 		l.candidateNodeGroups.Add(group)
@@ -288,9 +288,9 @@ func (l *listingEvaluator) acceptsNode(node uint32) bool {
 	return true
 }
 
-// nodesOf returns, in no order, the candidate nodes that had values of a metric in the filter's
+// activeNodesOf returns, in no order, the candidate nodes that had values of a metric in the filter's
 // span, or were live in it. The slice is valid until the next call.
-func (l *listingEvaluator) nodesOf(m *metric) ([]uint32, error) {
+func (l *listingEvaluator) activeNodesOf(m *metric) ([]uint32, error) {
 	nodes, err := l.nodesWithValues(m)
 	if err != nil {
 		return nil, err
@@ -302,9 +302,9 @@ func (l *listingEvaluator) nodesOf(m *metric) ([]uint32, error) {
 // in the filter's span. The slice is valid until the next call.
 func (l *listingEvaluator) nodesWithValues(m *metric) ([]uint32, error) {
 	counters, err := l.countersOf(m)
-	nodes := l.scratch[:0]
+	nodes := l.nodeBuf[:0]
 	for node, c := range counters {
-		if c.Count > 0 && l.selectsTimeRange(c.First, c.Last, false) {
+		if c.Count > 0 && l.overlapsFilterSpan(c.First, c.Last, false) {
 			nodes = append(nodes, node)
 		}
 	}
@@ -314,13 +314,13 @@ func (l *listingEvaluator) nodesWithValues(m *metric) ([]uint32, error) {
 // countersOf returns the counters of a metric for the candidate nodes. It may omit nodes without
 // values in the filter's span.
 func (l *listingEvaluator) countersOf(m *metric) (map[uint32]rows.Counters, error) {
-	wanted := l.candidateNodes()
+	candidates := l.candidateNodes()
 	var nodes []uint32
 	l.db.mu.RLock()
 	selectable, incomplete := l.maySelectMetric(m), m.nodeSetIncomplete
 	if selectable && !incomplete {
-		nodes = slices.AppendSeq(l.scratch[:0], m.nodesWithValues.intersection(wanted))
-		l.scratch = nodes
+		nodes = slices.AppendSeq(l.nodeBuf[:0], m.nodesWithValues.intersection(candidates))
+		l.nodeBuf = nodes
 	}
 	l.db.mu.RUnlock()
 	nodes = slices.DeleteFunc(nodes, func(n uint32) bool { return !l.acceptsNode(n) })
@@ -345,10 +345,10 @@ func (l *listingEvaluator) countersOf(m *metric) (map[uint32]rows.Counters, erro
 	}
 	for _, bucket := range l.headBuckets(m.number) {
 		for _, d := range bucket.deltas {
-			if l.acceptsNode(d.node) {
-				c := counters[d.node]
+			if l.acceptsNode(d.nodeNumber) {
+				c := counters[d.nodeNumber]
 				c.Add(d.valueCount, bucket.start, true)
-				counters[d.node] = c
+				counters[d.nodeNumber] = c
 			}
 		}
 	}
@@ -406,10 +406,10 @@ func (l *listingEvaluator) eachFamily(fn func(*familyLister) error) error {
 		if err := l.checkAbortedPeriodically(); err != nil {
 			return err
 		}
-		if l.visible.dependsOnlyOnName && !l.visible.includes(f.metrics[0]) {
+		if l.visibility.dependsOnlyOnName && !l.visibility.includes(f.metrics[0]) {
 			continue
 		}
-		if some, err := f.matchLabels(); err != nil {
+		if some, err := f.computeLabelMatches(); err != nil {
 			return err
 		} else if !some {
 			continue
@@ -421,8 +421,9 @@ func (l *listingEvaluator) eachFamily(fn func(*familyLister) error) error {
 	return nil
 }
 
-// matchLabels sets l.matchingMetricBitmap, and reports whether any metric meets the label conditions.
-func (l *familyLister) matchLabels() (some bool, err error) {
+// computeLabelMatches sets l.matchingMetricBitmap, and reports whether any metric meets the label
+// conditions.
+func (l *familyLister) computeLabelMatches() (some bool, err error) {
 	conditions := l.filter.Labels
 	if len(conditions) == 0 {
 		return true, nil
@@ -464,13 +465,13 @@ func (l *familyLister) meetsLabelConditions(p int) bool {
 // isSelectedAndVisible reports whether the metric at a position meets the label conditions and is
 // visible. DB.mu is not held.
 func (l *familyLister) isSelectedAndVisible(p int) bool {
-	return l.meetsLabelConditions(p) && (l.visible.dependsOnlyOnName || l.visible.includes(l.metrics[p]))
+	return l.meetsLabelConditions(p) && (l.visibility.dependsOnlyOnName || l.visibility.includes(l.metrics[p]))
 }
 
 // matchingInFamily returns the metrics that meet the label conditions and are visible, sorted by
 // number. The caller must not change the slice.
 func (l *familyLister) matchingInFamily() []*metric {
-	if l.matchingMetricBitmap == nil && l.visible.dependsOnlyOnName {
+	if l.matchingMetricBitmap == nil && l.visibility.dependsOnlyOnName {
 		return l.metrics
 	}
 	var metrics []*metric

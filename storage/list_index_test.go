@@ -249,7 +249,7 @@ func TestListings_EqualBruteForce(t *testing.T) {
 	}
 }
 
-// Series without values are found through the active index at first, and later without it.
+// Series without values are found through recentSeriesIndex at first, and later without it.
 func TestListings_IncludeIdleSeries(t *testing.T) {
 	db := newLiveDB(t, ClusterFormat6, window.ForeverTiers())
 	db.values(`m{code="200"}`, "quiet", 100)
@@ -269,7 +269,7 @@ func TestListings_IncludeIdleSeries(t *testing.T) {
 	}
 }
 
-// The extents of nodes are read from the series at Open. A lost series must not make its
+// The time bounds of nodes are read from the series at Open. A lost series must not make its
 // node vanish from the listings.
 func TestListings_ReportALostSeries(t *testing.T) {
 	db := newDB(t)

@@ -80,17 +80,17 @@ func (l *familyLister) applyNodeFilter() {
 		return
 	}
 	l.nodeFilterApplied = true
-	wanted := l.candidateNodes()
+	candidates := l.candidateNodes()
 	var groups []uint32
 	l.db.mu.RLock()
-	for group := range wanted.Words() {
+	for group := range candidates.Words() {
 		if l.family.livenessNodeGroups.has(group) {
 			groups = append(groups, group)
 		}
 	}
 	l.db.mu.RUnlock()
 	for _, group := range groups {
-		for slot := range rows.SetBits(wanted.Word(group)) {
+		for slot := range rows.SetBits(candidates.Word(group)) {
 			l.acceptsNode(group*rows.GroupSize + uint32(slot))
 		}
 	}

@@ -49,12 +49,12 @@ type livenessLog struct {
 // livenessEvent records a value, report or end of one series, or the deletion of some series of a
 // liveness row.
 type livenessEvent struct {
-	key           rows.LivenessKey
-	at            int64  // start of the base bucket; if deletesSeries is set, a bit mask of the deleted nodes
-	clockIndex    uint32 // index into livenessLog.clocks
-	nodeInGroup   uint8
-	signal        rows.Signal
-	deletesSeries bool
+	key                   rows.LivenessKey
+	bucketStartOrNodeMask int64  // start of the base bucket; if deletesSeries is set, a bit mask of the deleted nodes
+	clockIndex            uint32 // index into livenessLog.clocks
+	nodeInGroup           uint8
+	signal                rows.Signal
+	deletesSeries         bool
 }
 
 const livenessEventBytes = 24
@@ -89,8 +89,8 @@ func (db *DB) appendLivenessEvent(e livenessEvent) {
 	h.needsFlush = true
 }
 
-// applyLivenessSignal records a value, report or end of a series in the base bucket that starts at the
-// given time. DB.mu is held.
+// applyLivenessSignal records a value, report or end of a series in the base bucket that starts at
+// the given time. DB.mu is held.
 func (db *DB) applyLivenessSignal(m *metric, node uint32, at int64, signal rows.Signal) {
 	if m.holdsQuarantined {
 		// A quarantined value still shows that the original series is live.
@@ -105,7 +105,7 @@ func (db *DB) applyLivenessSignal(m *metric, node uint32, at int64, signal rows.
 	db.catalogue.extendLiveTimeBounds(m, node, span)
 	db.catalogue.recentSeries.recordWrite(m, node, span, db.appliedState.clockMs/60_000)
 	key := rows.LivenessKey{Group: node / rows.GroupSize, Metric: m.number}
-	db.appendLivenessEvent(livenessEvent{key: key, at: at, nodeInGroup: uint8(node % rows.GroupSize), signal: signal})
+	db.appendLivenessEvent(livenessEvent{key: key, bucketStartOrNodeMask: at, nodeInGroup: uint8(node % rows.GroupSize), signal: signal})
 }
 
 // applyLivenessReports applies the liveness reports of a log entry. DB.mu is held.
@@ -152,7 +152,7 @@ func (db *DB) deleteLiveness(m *metric, d *Deletion) {
 		}
 		if mask != 0 {
 			db.catalogue.recentSeries.removeSeries(m, group, mask)
-			db.appendLivenessEvent(livenessEvent{key: rows.LivenessKey{Group: group, Metric: m.number}, at: int64(mask), deletesSeries: true})
+			db.appendLivenessEvent(livenessEvent{key: rows.LivenessKey{Group: group, Metric: m.number}, bucketStartOrNodeMask: int64(mask), deletesSeries: true})
 		}
 	}
 }
@@ -190,9 +190,9 @@ func liveTimeOfSpan(s rows.LiveSpan, base window.Width) window.Span {
 	return span
 }
 
-// withinLiveGap reports whether the buckets at earlier and later are close enough to belong to one
+// isWithinLiveGap reports whether the buckets at earlier and later are close enough to belong to one
 // live span.
-func withinLiveGap(earlier, later int64, base window.Width) bool {
+func isWithinLiveGap(earlier, later int64, base window.Width) bool {
 	return later-earlier-int64(base) <= maxLiveGapSeconds
 }
 
@@ -208,14 +208,14 @@ func addLivenessSignal(spans []rows.LiveSpan, at int64, signal rows.Signal, base
 		spans[i].Signal = max(spans[i].Signal, signal)
 	case i >= 0 && signal == rows.SignalEnd && spans[i].Signal == rows.SignalEnd:
 		return spans // a repeated end must not keep the series live
-	case i >= 0 && withinLiveGap(spans[i].Last, at, base):
+	case i >= 0 && isWithinLiveGap(spans[i].Last, at, base):
 		spans[i].Last, spans[i].Signal = at, signal
 	default:
 		i++
 		spans = slices.Insert(spans, i, rows.LiveSpan{First: at, Last: at, Signal: signal})
 	}
 	spans[i].Reported = spans[i].Reported || signal == rows.SignalReport
-	if i+1 < len(spans) && withinLiveGap(at, spans[i+1].First, base) {
+	if i+1 < len(spans) && isWithinLiveGap(at, spans[i+1].First, base) {
 		return joinLiveSpans(spans, i)
 	}
 	if len(spans) <= rows.MaxLiveSpans {
@@ -254,7 +254,7 @@ func (f *livenessRowUpdater) applyEvents(run livenessLog) {
 
 func (f *livenessRowUpdater) applyEvent(e *livenessEvent, clocks []livenessEventClock) {
 	if e.deletesSeries {
-		f.Present &^= uint64(e.at)
+		f.Present &^= uint64(e.bucketStartOrNodeMask)
 		return
 	}
 	s, clock := &f.Series[e.nodeInGroup], clocks[e.clockIndex]
@@ -262,7 +262,7 @@ func (f *livenessRowUpdater) applyEvent(e *livenessEvent, clocks []livenessEvent
 		f.Present, s.Spans = f.Present|1<<e.nodeInGroup, s.Spans[:0]
 	}
 	f.expireSeries(s, clock.retentionCutoff)
-	s.WrittenMinute, s.Spans = clock.logClockMinute, addLivenessSignal(s.Spans, e.at, e.signal, f.baseWidth)
+	s.WrittenMinute, s.Spans = clock.logClockMinute, addLivenessSignal(s.Spans, e.bucketStartOrNodeMask, e.signal, f.baseWidth)
 }
 
 // dropExpiredSpans drops the spans that end at or before cutoff, and reports whether there were any.

@@ -19,8 +19,8 @@ const livenessExpiryRowsPerFlush = 256
 // run. They take about as long as deltasPerYield sketch rows.
 const livenessRowsPerYield = 32
 
-// livenessExpiryProgress is the progress of removing expired spans from the file. Results do not depend on
-// it, because readers skip expired spans.
+// livenessExpiryProgress is the progress of removing expired spans from the file. Results do not
+// depend on it, because readers skip expired spans.
 type livenessExpiryProgress struct {
 	retentionCutoff int64  // retention cutoff at the start of the current or last pass
 	nextKey         []byte // key to continue at; nil between passes
@@ -60,10 +60,10 @@ func (f *flusher) writeLiveness() error {
 	for i := 0; len(runs) > 0; i++ {
 		f.yielder.maybeYield(i, livenessRowsPerYield)
 		key := runs[0].key
-		f.key = key.Append(f.key[:0])
-		value, err := f.writer.Value(rows.TableLiveness, f.key)
+		f.keyBuf = key.Append(f.keyBuf[:0])
+		value, err := f.writer.Value(rows.TableLiveness, f.keyBuf)
 		if err == nil {
-			err = updater.loadRow(f.key, value)
+			err = updater.loadRow(f.keyBuf, value)
 		}
 		if err != nil {
 			return err
@@ -72,7 +72,7 @@ func (f *flusher) writeLiveness() error {
 			updater.applyEvents(runs[0].eventsIn(logs))
 		}
 		updater.dropExpiredSpans(cutoff)
-		f.putLivenessRow(f.key, updater, value != nil)
+		f.putLivenessRow(f.keyBuf, updater, value != nil)
 	}
 	if err := f.removeExpiredLiveSpans(updater, cutoff); err != nil {
 		return err
@@ -88,8 +88,8 @@ func (f *flusher) writeLiveness() error {
 func (f *flusher) putLivenessRow(key []byte, updater *livenessRowUpdater, stored bool) {
 	switch {
 	case updater.Present != 0:
-		f.row = rows.AppendChecksum(rows.TableLiveness, key, updater.Append(f.row[:0]))
-		f.writer.PutSealed(rows.TableLiveness, key, f.slab.Copy(f.row))
+		f.rowBuf = rows.AppendChecksum(rows.TableLiveness, key, updater.Append(f.rowBuf[:0]))
+		f.writer.PutSealed(rows.TableLiveness, key, f.slab.Copy(f.rowBuf))
 		if !stored {
 			f.newState.livenessRowCount++
 		}
@@ -99,8 +99,8 @@ func (f *flusher) putLivenessRow(key []byte, updater *livenessRowUpdater, stored
 	}
 }
 
-// removeExpiredLiveSpans continues the pass that removes expired spans. A new pass begins when the retention
-// cutoff has moved.
+// removeExpiredLiveSpans continues the pass that removes expired spans. A new pass begins when the
+// retention cutoff has moved.
 func (f *flusher) removeExpiredLiveSpans(updater *livenessRowUpdater, cutoff int64) error {
 	sweep := &f.db.fileCache.livenessExpiry
 	if sweep.nextKey == nil {
@@ -178,9 +178,9 @@ func (l *loadedFile) readLiveness(tx *bbolt.Tx) error {
 	return nil
 }
 
-// restoreRecentSeriesFromCounters adds to the index the recently written series that have no liveness row,
-// because they were last written before ClusterFormat2. It uses the time of their last value as the
-// write time. Corrupt counters are skipped; readers of the metric report them.
+// restoreRecentSeriesFromCounters adds to the index the recently written series that have no
+// liveness row, because they were last written before ClusterFormat2. It uses the time of their
+// last value as the write time. Corrupt counters are skipped; readers of the metric report them.
 func (l *loadedFile) restoreRecentSeriesFromCounters(tx *bbolt.Tx) {
 	active, now := &l.catalogue.recentSeries, l.state.clockMs/60_000
 	series := (&rows.Reader{Tx: tx}).Series(l.state.nodeCount)

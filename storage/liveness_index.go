@@ -18,15 +18,15 @@ const livenessIndexTTLMinutes = 24 * 60
 // gets no entry until the next Open. Results do not depend on the index. DB.mu guards it.
 type livenessIndex map[uint32]*livenessIndexGroup
 
-// livenessIndexGroup holds the index entries of 64 consecutive nodes. Such nodes usually send together,
-// which gives Apply good locality.
+// livenessIndexGroup holds the index entries of 64 consecutive nodes. Such nodes usually send
+// together, which gives Apply good locality.
 type livenessIndexGroup struct {
 	nodeMask uint64 // bit i is set if nodes[i] is valid
 	nodes    [rows.GroupSize]livenessIndexNode
 }
 
 type livenessIndexNode struct {
-	metrics        runLengthSet // numbers of the metrics for which the node had a value or report
+	metricNumbers  runLengthSet // numbers of the metrics for which the node had a value or report
 	lastLiveMinute int64        // log clock, in minutes, at which the node was last live
 }
 
@@ -52,7 +52,7 @@ func (x livenessIndex) find(node uint32) *livenessIndexNode {
 // add records that a node had a value or report for a metric.
 func (x livenessIndex) add(node, metric uint32) {
 	if n := x.find(node); n != nil {
-		n.metrics.add(metric)
+		n.metricNumbers.add(metric)
 	}
 }
 
@@ -81,7 +81,7 @@ func (x livenessIndex) addMetrics(metrics *rows.NodeSet, group uint32, slots uin
 		if n == nil {
 			return false
 		}
-		n.metrics.addTo(metrics)
+		n.metricNumbers.addTo(metrics)
 	}
 	return true
 }

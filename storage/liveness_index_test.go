@@ -59,7 +59,8 @@ func TestLivenessIndex_FindsEverySeries(t *testing.T) {
 	}
 }
 
-// seriesSpans calls eachLivenessRow for the requested nodes, and returns the spans of the wanted ones.
+// seriesSpans calls eachLivenessRow for the requested nodes, and returns the spans of the wanted
+// ones.
 func seriesSpans(t *testing.T, v *view, requested, wanted *rows.NodeSet) map[rows.SeriesKey][]rows.LiveSpan {
 	t.Helper()
 	spans := make(map[rows.SeriesKey][]rows.LiveSpan)
@@ -74,7 +75,7 @@ func seriesSpans(t *testing.T, v *view, requested, wanted *rows.NodeSet) map[row
 	return spans
 }
 
-func TestSeekLiveness_ReportsDamagedKey(t *testing.T) {
+func TestSeekLivenessRows_ReportsDamagedKey(t *testing.T) {
 	file, err := bbolt.Open(filepath.Join(t.TempDir(), "rows.db"), 0o600, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -99,7 +100,7 @@ func TestSeekLiveness_ReportsDamagedKey(t *testing.T) {
 		}
 		err = seekLivenessRows(table.Cursor(), 0, []uint32{wanted}, func(rows.LivenessKey, []byte, []byte) error { return nil })
 		if (err != nil) != wantErr {
-			t.Errorf("seekLiveness(%d) in %v = %v, want an error: %v", wanted, storedAs, err, wantErr)
+			t.Errorf("seekLivenessRows(%d) in %v = %v, want an error: %v", wanted, storedAs, err, wantErr)
 		}
 	}
 	for _, absent := range []uint32{0, 5, 20} {

@@ -19,8 +19,8 @@ func (l *listingEvaluator) retainedLivenessSpan() window.Span {
 	return window.Span{From: max(l.filter.Span.From, l.visibleState.livenessEventClock().retentionCutoff), To: l.filter.Span.To}
 }
 
-// livenessEventIndex chains the liveness events of a view by metric, in log order. Events are numbered
-// from 1 through both heads, and 0 ends a chain.
+// livenessEventIndex chains the liveness events of a view by metric, in log order. Events are
+// numbered from 1 through both heads, and 0 ends a chain.
 type livenessEventIndex struct {
 	logs               [2]livenessLog
 	firstEventByMetric []uint32 // indexed by metric number
@@ -62,8 +62,8 @@ func (x *livenessEventIndex) event(n uint32) (*livenessEvent, []livenessEventClo
 
 // nodeGroupScanPlan lists the rows and events that a liveness scan reads for one group of 64 nodes.
 type nodeGroupScanPlan struct {
-	metrics      []uint32 // numbers of the metrics whose rows are read, ascending
-	eventNumbers []uint32 // sorted by metric and then in log order
+	metricNumbers []uint32 // numbers of the metrics whose rows are read, ascending
+	eventNumbers  []uint32 // sorted by metric and then in log order
 }
 
 // livenessScanPlan lists the liveness rows and events to read, keyed by node number / 64. The zero
@@ -80,8 +80,8 @@ func (p *livenessScanPlan) add(group, metric uint32) {
 		g = new(nodeGroupScanPlan)
 		(*p)[group] = g
 	}
-	if n := len(g.metrics); n == 0 || g.metrics[n-1] != metric {
-		g.metrics = appendWithDoubledCapacity(g.metrics, metric)
+	if n := len(g.metricNumbers); n == 0 || g.metricNumbers[n-1] != metric {
+		g.metricNumbers = appendWithDoubledCapacity(g.metricNumbers, metric)
 	}
 }
 
@@ -95,12 +95,12 @@ func (l *listingEvaluator) mayBeLive(m *metric) bool {
 // candidate node.
 func (l *listingEvaluator) planLivenessRows(metrics []*metric) livenessScanPlan {
 	var plan livenessScanPlan
-	wanted := l.candidateNodes()
+	candidates := l.candidateNodes()
 	for chunk := range slices.Chunk(metrics, contextCheckInterval) {
 		l.db.mu.RLock()
 		// Check the whole family first: the remaining candidate nodes often belong to other metric
 		// names.
-		withValues := len(chunk) == 1 || chunk[0].family.nodes.intersects(wanted)
+		withValues := len(chunk) == 1 || chunk[0].family.nodes.intersects(candidates)
 		for _, m := range chunk {
 			if !l.mayBeLive(m) {
 				continue
@@ -217,7 +217,7 @@ func (l *listingEvaluator) scanNodeGroup(group uint32, plan *nodeGroupScanPlan, 
 	if l.livenessUpdater == nil {
 		l.livenessUpdater = &livenessRowUpdater{baseWidth: l.cluster.Tiers.Base()}
 	}
-	events, rest := plan.eventNumbers, plan.metrics
+	events, rest := plan.eventNumbers, plan.metricNumbers
 	finishRow := func() error {
 		k := rows.LivenessKey{Group: group, Metric: rest[0]}
 		for rest = rest[1:]; len(events) > 0; events = events[1:] {
@@ -243,7 +243,7 @@ func (l *listingEvaluator) scanNodeGroup(group uint32, plan *nodeGroupScanPlan, 
 	}
 	cursor, err := l.livenessCursor()
 	if cursor != nil {
-		err = seekLivenessRows(cursor, group, plan.metrics, func(k rows.LivenessKey, key, value []byte) error {
+		err = seekLivenessRows(cursor, group, plan.metricNumbers, func(k rows.LivenessKey, key, value []byte) error {
 			if err := finishUnstored(k.Metric); err != nil {
 				return err
 			}
@@ -273,13 +273,13 @@ func (l *listingEvaluator) quarantineRulesOf(m *metric) []compiledRule {
 	return nil
 }
 
-// subtractQuarantinedTime returns the parts of spans in which the node is not quarantined. It does not
-// modify spans, but may return the same slice.
+// subtractQuarantinedTime returns the parts of spans in which the node is not quarantined. It does
+// not modify spans, but may return the same slice.
 func (l *listingEvaluator) subtractQuarantinedTime(rules []compiledRule, node uint32, spans []window.Span) []window.Span {
 	live := spans
 	for i := range rules {
 		r := &rules[i]
-		if !r.nodes.Match(l.nodes.id(node)) {
+		if !r.nodeMatcher.Match(l.nodes.id(node)) {
 			continue
 		}
 		var next []window.Span

@@ -182,7 +182,7 @@ func TestLiveness_DamageIsFound(t *testing.T) {
 		_, openErr := Open(db.path, manualFlush(t))
 		for _, err := range []error{verifyErr, openErr} {
 			if damaged := new(DamagedError); !errors.As(err, &damaged) || damaged.Table != rows.TableLiveness {
-				t.Errorf("%s row: error %v, want damage in table liveness", name, err)
+				t.Errorf("%s row: error %v, want corruption in table liveness", name, err)
 			}
 		}
 	}

@@ -56,8 +56,8 @@ type Marked struct {
 	// Sender updates the record of the stream's sender. Unlike Marks, it also succeeds if the
 	// record already has the new value. The record is removed with the sender's last stream.
 	Sender *Mark
-	// Family, if not 0, adds a precondition: exactly FamilySize stream checkpoints must have this
-	// hash in the Family field of their header.
+	// Family, if not 0, is the hash of a family of streams, which differ only in their senders'
+	// attributes. It adds the precondition that the family has exactly FamilySize streams.
 	Family     uint64
 	FamilySize uint32
 	// Forget is true if the streams that Marks delete are being evicted, rather than moved to

@@ -74,8 +74,8 @@ func BenchmarkMarked(b *testing.B) {
 				for part := 0; b.Loop(); part++ {
 					interval(part)
 				}
-				for what, cpu := range map[string]time.Duration{"apply": apply, "read": read, "flush": flush} {
-					b.ReportMetric(float64(cpu.Nanoseconds())/float64(marks), what+"-ns/mark")
+				for description, cpu := range map[string]time.Duration{"apply": apply, "read": read, "flush": flush} {
+					b.ReportMetric(float64(cpu.Nanoseconds())/float64(marks), description+"-ns/mark")
 				}
 				b.ReportMetric(float64(took.Milliseconds())/float64(b.N), "ms/flush")
 				b.ReportMetric(float64(written)/float64(b.N)/1e6, "MB/flush")

@@ -47,8 +47,8 @@ func (db *DB) raiseEvictionWatermark(m markHeader) {
 	db.setEvictionWatermark(evictionWatermark{max(w.newestPointMs, m.lastPointMs), max(w.lastChangeClockMs, m.lastChangeClockMs)})
 }
 
-// lowerEvictionWatermark adjusts the watermark after a clock rewind. A watermark in the future would make
-// every new stream look like a replay.
+// lowerEvictionWatermark adjusts the watermark after a clock rewind. A watermark in the future
+// would make every new stream look like a replay.
 func (db *DB) lowerEvictionWatermark(clockMs int64) {
 	if w := db.marks.evictionWatermark; w != (evictionWatermark{}) {
 		db.setEvictionWatermark(evictionWatermark{min(w.newestPointMs, clockMs), w.lastChangeClockMs})
@@ -131,8 +131,8 @@ func (db *DB) ExpiredStreams(limit int) []IdleStream {
 	return db.oldestMatchingStreams(limit, func(m *markHeader) bool { return m.isExpired(db.appliedState.expiryClockMs) })
 }
 
-// oldestMatchingStreams returns up to limit streams that satisfy match, oldest first. It calls match with
-// DB.mu held.
+// oldestMatchingStreams returns up to limit streams that satisfy match, oldest first. It calls
+// match with DB.mu held.
 func (db *DB) oldestMatchingStreams(limit int, match func(*markHeader) bool) []IdleStream {
 	var list []IdleStream
 	db.mu.RLock()

@@ -101,7 +101,7 @@ func TestMarks_DamageIsReported(t *testing.T) {
 
 // A release without marks rejects a file that has some, and can read it again once they are
 // deleted.
-func TestMarks_LeaveNothingBehind(t *testing.T) {
+func TestMarks_DeletingAllRestoresTheOldFormat(t *testing.T) {
 	db := newDB(t)
 	key, value := MarkKey{1}, []byte("one")
 	mustFlush(t, db)

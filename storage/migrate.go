@@ -142,8 +142,8 @@ var freeDiskBytes = func(dir string) int64 {
 
 const mebibyte = 1 << 20
 
-// maxMigratedSizeBytes returns an upper bound on the size of the converted copy of a file with usedBytes of
-// data. Large sketches do not shrink, and may fill their pages a little less.
+// maxMigratedSizeBytes returns an upper bound on the size of the converted copy of a file with
+// usedBytes of data. Large sketches do not shrink, and may fill their pages a little less.
 func maxMigratedSizeBytes(usedBytes int64) int64 { return usedBytes + usedBytes/10 + mebibyte }
 
 // checkFreeSpace returns ErrNoRoom unless dir has enough free space for the converted copy of

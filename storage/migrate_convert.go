@@ -63,7 +63,7 @@ func (c *layoutMigration) run(into *boltfile.File) error {
 		if err := boltfile.CheckPages(tx, c.sourceFile.Disk, true, alive); err != nil {
 			return cmp.Or(c.ctx.Err(), error(newDamagedError("all", "pages", err)))
 		}
-		if err := c.begin(); err != nil {
+		if err := c.beginTx(); err != nil {
 			return err
 		}
 		// Rollback does nothing after a commit.
@@ -71,11 +71,11 @@ func (c *layoutMigration) run(into *boltfile.File) error {
 		if err := c.convert(); err != nil {
 			return err
 		}
-		return c.commit()
+		return c.commitTx()
 	})
 }
 
-func (c *layoutMigration) begin() error {
+func (c *layoutMigration) beginTx() error {
 	tx, err := c.destFile.Begin(true)
 	if err == nil {
 		c.writer = newRowWriter(tx)
@@ -83,7 +83,7 @@ func (c *layoutMigration) begin() error {
 	return err
 }
 
-func (c *layoutMigration) commit() error {
+func (c *layoutMigration) commitTx() error {
 	if err := c.writer.Flush(); err != nil {
 		return err
 	}
@@ -96,17 +96,18 @@ func (c *layoutMigration) commit() error {
 	return nil
 }
 
-// countBytesAndCommitIfDue counts a value of the old file, and begins a new transaction when one is due.
+// countBytesAndCommitIfDue counts a value of the old file, and begins a new transaction when one is
+// due.
 func (c *layoutMigration) countBytesAndCommitIfDue(key, value []byte) error {
 	const elementBytes = 16 // bbolt's overhead per key
 	if c.readBytes += int64(elementBytes + len(key) + len(value)); c.readBytes-c.committedBytes < c.bytesPerTx {
 		return c.writer.Err
 	}
 	c.onProgress()
-	if err := cmp.Or(c.ctx.Err(), c.commit()); err != nil {
+	if err := cmp.Or(c.ctx.Err(), c.commitTx()); err != nil {
 		return err
 	}
-	return c.begin()
+	return c.beginTx()
 }
 
 // eachValue calls fn for each value of a table. An error from fn is reported as corruption.
@@ -120,7 +121,8 @@ func (c *layoutMigration) eachValue(table string, fn func(key, value []byte) err
 	})
 }
 
-// countRecordAndReportError counts a record of the current table, and passes a non-nil err to onCorrupt.
+// countRecordAndReportError counts a record of the current table, and passes a non-nil err to
+// onCorrupt.
 func (c *layoutMigration) countRecordAndReportError(key []byte, err error) error {
 	if c.recordCount++; err == nil {
 		return nil
@@ -299,7 +301,7 @@ func (c *layoutMigration) convertFleetRows(tier int, w window.Width) error {
 	c.currentTable = rows.FleetTable(w)
 	// Set the packing watermark first, so that the rows of finished spans go directly into the
 	// packed table.
-	if _, _, err := c.writer.Fleet(w).Pack(c.state.onlyLateDataBefore(tier), c.state.onlyLateDataBefore(tier), 0); err != nil {
+	if _, _, err := c.writer.Fleet(w).Pack(c.state.closedToNewDataBefore(tier), c.state.closedToNewDataBefore(tier), 0); err != nil {
 		return err
 	}
 	f := fleetRowMigration{layoutMigration: c, width: w, retentionCutoff: c.state.rowDropCutoffs(true)[tier]}
@@ -309,7 +311,7 @@ func (c *layoutMigration) convertFleetRows(tier int, w window.Width) error {
 		f.cursor = t.Cursor()
 		for n := range c.state.metricNumbers {
 			m := &fleetMigrationProgress{metric: n, nextRowStart: 2 * window.MinTime}
-			if key, _ := f.cursor.Seek(layout1.FleetKey(n, m.nextRowStart)); f.moveTo(m, key) {
+			if key, _ := f.cursor.Seek(layout1.FleetKey(n, m.nextRowStart)); f.advanceToKey(m, key) {
 				all[n], pending = m, append(pending, m)
 			}
 		}
@@ -328,9 +330,9 @@ func (c *layoutMigration) convertFleetRows(tier int, w window.Width) error {
 	return f.checkLastRows(tier, all)
 }
 
-// moveTo makes key the next row of m. It returns false if the key is corrupt or belongs to another
-// metric; checkLastRows later detects any missing rows.
-func (f *fleetRowMigration) moveTo(m *fleetMigrationProgress, key []byte) bool {
+// advanceToKey makes key the next row of m. It returns false if the key is corrupt or belongs to
+// another metric; checkLastRows later detects any missing rows.
+func (f *fleetRowMigration) advanceToKey(m *fleetMigrationProgress, key []byte) bool {
 	metric, start, err := layout1.ParseFleetKey(key)
 	if err != nil || metric != m.metric || start < m.nextRowStart {
 		return false
@@ -343,7 +345,7 @@ func (f *fleetRowMigration) moveTo(m *fleetMigrationProgress, key []byte) bool {
 // at m.chunkStart. It reports whether the metric has later rows.
 func (f *fleetRowMigration) convertChunk(m *fleetMigrationProgress) (more bool, err error) {
 	span := m.chunkStart
-	for key, value := f.cursor.Seek(layout1.FleetKey(m.metric, m.nextRowStart)); f.moveTo(m, key); key, value = f.cursor.Next() {
+	for key, value := f.cursor.Seek(layout1.FleetKey(m.metric, m.nextRowStart)); f.advanceToKey(m, key); key, value = f.cursor.Next() {
 		if m.chunkStart > span {
 			return true, nil
 		}

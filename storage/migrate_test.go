@@ -21,7 +21,7 @@ import (
 type oldFile struct {
 	path    string
 	content []byte
-	answers answers
+	answers readResults
 	hash    [32]byte
 }
 
@@ -56,7 +56,7 @@ func (f oldFile) wantUnchanged(t *testing.T, after string) {
 func (f oldFile) wantContent(t *testing.T, path string) {
 	t.Helper()
 	if got, err := readAll(path); err != nil || !reflect.DeepEqual(got, f.answers) {
-		t.Fatalf("the answers differ after the migration: %v", err)
+		t.Fatalf("the results differ after the migration: %v", err)
 	}
 	if _, err := VerifyFile(path); err != nil {
 		t.Errorf("VerifyFile: %v", err)
@@ -123,7 +123,7 @@ func TestMigrate_ReadersDoNotModifyTheFile(t *testing.T) {
 	t.Parallel()
 	f := newOldFile(t, damageFixture)
 	if r, err := CheckFile(ctx, f.path, nil); err != nil || len(r.Damaged) > 0 || r.State.Index != f.answers.flushed.Index || r.Records == 0 {
-		t.Errorf("CheckFile = %+v, %v, want no damage", r, err)
+		t.Errorf("CheckFile = %+v, %v, want no corruption", r, err)
 	}
 	f.wantUnchanged(t, "CheckFile")
 	db, err := OpenReadOnly(f.path)
@@ -190,7 +190,7 @@ func TestMigrate_RejectsDamage(t *testing.T) {
 			t.Errorf("%s, key %x: Open = %v, want a DamagedError of that table", c.table, c.key, err)
 		}
 		if r, err := CheckFile(ctx, f.path, nil); err != nil || len(r.Damaged) == 0 || r.Damaged[0].Table != c.table {
-			t.Errorf("%s, key %x: CheckFile = %v, %v, want a damaged record of that table", c.table, c.key, r.Damaged, err)
+			t.Errorf("%s, key %x: CheckFile = %v, %v, want a corrupt record of that table", c.table, c.key, r.Damaged, err)
 		}
 		f.wantUnchanged(t, "damage")
 	}

@@ -44,10 +44,10 @@ type outOfOrderRecord struct {
 
 // producer is the deduplication window of one producer.
 type producer struct {
-	contiguousSeq    uint64 // all batches up to this sequence number have been applied
-	lastBatchClockMs int64  // log clock of the latest batch; see state.producerActivityMs
-	recentRecords    [recentRecordsPerProducer]batchRecord
-	outOfOrder       []outOfOrderRecord // applied batches above contiguousSeq+1, ascending
+	contiguousSeq     uint64 // all batches up to this sequence number have been applied
+	lastBatchClockMs  int64  // log clock of the latest batch; see state.producerActivityMs
+	recentRecords     [recentRecordsPerProducer]batchRecord
+	outOfOrderBatches []outOfOrderRecord // applied batches above contiguousSeq+1, ascending
 }
 
 // recentBatches returns the records of the last sequence numbers up to contiguousSeq, ascending.
@@ -55,8 +55,8 @@ func (p *producer) recentBatches() []batchRecord {
 	return p.recentRecords[recentRecordsPerProducer-min(recentRecordsPerProducer, p.contiguousSeq):]
 }
 
-// lookUpSeq looks up a sequence number. resolved reports whether it was applied, and known whether its
-// record is still kept.
+// lookUpSeq looks up a sequence number. resolved reports whether it was applied, and known whether
+// its record is still kept.
 func (p *producer) lookUpSeq(seq uint64) (r batchRecord, resolved, known bool) {
 	if seq <= p.contiguousSeq {
 		back := p.contiguousSeq - seq
@@ -65,7 +65,7 @@ func (p *producer) lookUpSeq(seq uint64) (r batchRecord, resolved, known bool) {
 		}
 		return p.recentRecords[recentRecordsPerProducer-1-back], true, true
 	}
-	for _, a := range p.outOfOrder {
+	for _, a := range p.outOfOrderBatches {
 		if a.seq == seq {
 			return a.batchRecord, true, true
 		}
@@ -76,22 +76,22 @@ func (p *producer) lookUpSeq(seq uint64) (r batchRecord, resolved, known bool) {
 // recordApplied records that a new sequence number has been applied.
 func (p *producer) recordApplied(seq uint64, r batchRecord) {
 	if seq > p.contiguousSeq+1 {
-		at, _ := slices.BinarySearchFunc(p.outOfOrder, seq, func(a outOfOrderRecord, seq uint64) int {
+		at, _ := slices.BinarySearchFunc(p.outOfOrderBatches, seq, func(a outOfOrderRecord, seq uint64) int {
 			if a.seq < seq {
 				return -1
 			}
 			return 1
 		})
-		p.outOfOrder = slices.Insert(p.outOfOrder, at, outOfOrderRecord{seq, r})
+		p.outOfOrderBatches = slices.Insert(p.outOfOrderBatches, at, outOfOrderRecord{seq, r})
 		return
 	}
 	p.advanceContiguousSeq(r)
-	for len(p.outOfOrder) > 0 && p.outOfOrder[0].seq == p.contiguousSeq+1 {
-		p.advanceContiguousSeq(p.outOfOrder[0].batchRecord)
-		p.outOfOrder = p.outOfOrder[1:]
+	for len(p.outOfOrderBatches) > 0 && p.outOfOrderBatches[0].seq == p.contiguousSeq+1 {
+		p.advanceContiguousSeq(p.outOfOrderBatches[0].batchRecord)
+		p.outOfOrderBatches = p.outOfOrderBatches[1:]
 	}
-	if len(p.outOfOrder) == 0 {
-		p.outOfOrder = nil // release the backing array
+	if len(p.outOfOrderBatches) == 0 {
+		p.outOfOrderBatches = nil // release the backing array
 	}
 }
 
@@ -105,7 +105,7 @@ func (p *producer) advanceContiguousSeq(r batchRecord) {
 // another deduplication table, or nil if that table lacks it.
 func (p *producer) countMissingIn(o *producer) (missing uint64) {
 	if o == nil {
-		return p.contiguousSeq + uint64(len(p.outOfOrder))
+		return p.contiguousSeq + uint64(len(p.outOfOrderBatches))
 	}
 	unknown := func(seq uint64) uint64 {
 		if _, resolved, _ := o.lookUpSeq(seq); resolved {
@@ -119,7 +119,7 @@ func (p *producer) countMissingIn(o *producer) (missing uint64) {
 	if p.contiguousSeq > o.contiguousSeq+WindowSize {
 		missing += p.contiguousSeq - o.contiguousSeq - WindowSize
 	}
-	for _, a := range p.outOfOrder {
+	for _, a := range p.outOfOrderBatches {
 		missing += unknown(a.seq)
 	}
 	return missing
@@ -127,7 +127,7 @@ func (p *producer) countMissingIn(o *producer) (missing uint64) {
 
 func (p *producer) state() ProducerState {
 	s := ProducerState{Low: p.contiguousSeq, LastMs: p.lastBatchClockMs}
-	for _, a := range p.outOfOrder {
+	for _, a := range p.outOfOrderBatches {
 		s.Ahead, s.Hashes = append(s.Ahead, a.seq), append(s.Hashes, a.contentHash)
 	}
 	return s
@@ -217,7 +217,7 @@ func (t producers) dropExpired(clockMs int64) {
 //	  +--------+-------------+-------------------+-----------------------+
 //	  | id     | uvarint low | zigzag last, ms   | uvarint out of order  |
 //	  +--------+-------------+-------------------+-----------------------+
-//	  then for the last min(low, 8) numbers up to low, ascending:
+//	  where low is contiguousSeq; then for the last min(low, 8) numbers up to low, ascending:
 //	    u64 LE hash . uvarint rejected
 //	  and for each out-of-order number, ascending:
 //	    uvarint (number - low - 1) . u64 LE hash . uvarint rejected
@@ -241,11 +241,11 @@ func (t producers) appendByID(b []byte, ids []ProducerID) []byte {
 		b = append(b, id[:]...)
 		b = binary.AppendUvarint(b, p.contiguousSeq)
 		b = binary.AppendVarint(b, p.lastBatchClockMs)
-		b = binary.AppendUvarint(b, uint64(len(p.outOfOrder)))
+		b = binary.AppendUvarint(b, uint64(len(p.outOfOrderBatches)))
 		for _, r := range p.recentBatches() {
 			b = r.append(b)
 		}
-		for _, a := range p.outOfOrder {
+		for _, a := range p.outOfOrderBatches {
 			b = a.append(binary.AppendUvarint(b, a.seq-p.contiguousSeq-1))
 		}
 	}
@@ -302,7 +302,7 @@ func readProducer(r *binread.Reader) *producer {
 			return p
 		}
 		above = gap
-		p.outOfOrder = append(p.outOfOrder, outOfOrderRecord{p.contiguousSeq + 1 + gap, readBatchRecord(r)})
+		p.outOfOrderBatches = append(p.outOfOrderBatches, outOfOrderRecord{p.contiguousSeq + 1 + gap, readBatchRecord(r)})
 	}
 	return p
 }

@@ -147,7 +147,7 @@ func (t producers) clone() producers {
 	c := make(producers, len(t))
 	for id, p := range t {
 		twin := *p
-		twin.outOfOrder = slices.Clone(p.outOfOrder)
+		twin.outOfOrderBatches = slices.Clone(p.outOfOrderBatches)
 		c[id] = &twin
 	}
 	return c

@@ -17,7 +17,7 @@ func (db *DB) Books() *Books {
 	b := &Books{state: db.appliedState, producers: make(producers, len(db.producers))}
 	for id, p := range db.producers {
 		own := *p
-		own.outOfOrder = slices.Clone(p.outOfOrder)
+		own.outOfOrderBatches = slices.Clone(p.outOfOrderBatches)
 		b.producers[id] = &own
 	}
 	return b

@@ -50,14 +50,14 @@ func TestBooks_AgreeWithApply(t *testing.T) {
 			books = db.Books()
 			for i := range early {
 				if !books.Has(&early[i]) && db.KnowsProducer(early[i].Producer) {
-					t.Fatalf("seed %d: batch %d of %v is not in the books", seed, early[i].Seq, early[i].Producer)
+					t.Fatalf("seed %d: batch %d of %v is not in the replayed table", seed, early[i].Seq, early[i].Producer)
 				}
 			}
 			continue
 		}
 		for i, status := range books.Follow(e) {
 			if seen[status]++; status != outcomes[i].Status {
-				t.Fatalf("seed %d: entry %d, batch %d: the books say %v, the state %v", seed, index, i, status, outcomes[i].Status)
+				t.Fatalf("seed %d: entry %d, batch %d: Books.Follow = %v, Apply = %v", seed, index, i, status, outcomes[i].Status)
 			}
 		}
 	}

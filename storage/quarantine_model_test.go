@@ -14,7 +14,7 @@ import (
 // rows.ShadowMark. The model never drops a rule: the last rule that matches a value decides.
 
 // isQuarantined reports whether an arriving value is quarantined.
-func (m *tierModel) isQuarantined(f fact) (aside bool) {
+func (m *tierModel) isQuarantined(f modelDelta) (aside bool) {
 	for _, q := range m.rules {
 		nodes, err := window.CompileNodes(q.Nodes)
 		if err != nil {

@@ -133,8 +133,8 @@ func (l quarantineRuleList) withoutMetric(metric string, s *ruleScopeResolver, i
 	return next.pruneEndedRules(s, index, clockMs)
 }
 
-// pruneEndedRules ends the releases that no longer overlap an active quarantine, and drops the oldest ended
-// rules beyond maxEndedRules.
+// pruneEndedRules ends the releases that no longer overlap an active quarantine, and drops the
+// oldest ended rules beyond maxEndedRules.
 func (l quarantineRuleList) pruneEndedRules(s *ruleScopeResolver, index uint64, clockMs int64) quarantineRuleList {
 	for i := range l {
 		r := &l[i]

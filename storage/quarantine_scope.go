@@ -8,9 +8,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// ruleScopeResolver compares the sets of metrics that quarantine rules select. It is valid for one log
-// entry. A nil *ruleScopeResolver applies the semantics before ClusterFormat2, where a text selects
-// exactly one metric.
+// ruleScopeResolver compares the sets of metrics that quarantine rules select. It is valid for one
+// log entry. A nil *ruleScopeResolver applies the semantics before ClusterFormat2, where a text
+// selects exactly one metric.
 //
 // A label without the resource prefix is ambiguous. lat{job="cart"} selects the metric with that
 // ordinary label, which lat does not select, and also metrics with that resource label, which lat
@@ -136,8 +136,8 @@ type quarantineRouter struct {
 	cachedFormat  ClusterFormat
 }
 
-// metricQuarantineRules holds the active quarantine rules of one metric, and the name of the hidden metric
-// that receives its quarantined values.
+// metricQuarantineRules holds the active quarantine rules of one metric, and the name of the hidden
+// metric that receives its quarantined values.
 type metricQuarantineRules struct {
 	quarantineMetricName string
 	rules                []compiledRule
@@ -145,10 +145,10 @@ type metricQuarantineRules struct {
 
 // compiledRule is an active quarantine rule with parsed selector and node patterns.
 type compiledRule struct {
-	metrics   window.Selector
-	span      window.Span
-	nodes     window.NodeMatcher
-	isRelease bool
+	metricSelector window.Selector
+	span           window.Span
+	nodeMatcher    window.NodeMatcher
+	isRelease      bool
 }
 
 // compile parses the active quarantine rules, for matching against arriving values.
@@ -184,7 +184,7 @@ func (s *quarantineRouter) rulesFor(metric string, format ClusterFormat) *metric
 		return w
 	}
 	for _, r := range rules {
-		if r.metrics.String() != metric && (format < ClusterFormat2 || !r.metrics.Match(window.Metric(metric))) {
+		if r.metricSelector.String() != metric && (format < ClusterFormat2 || !r.metricSelector.Match(window.Metric(metric))) {
 			continue
 		}
 		if w == nil {
@@ -209,7 +209,7 @@ func (w *metricQuarantineRules) isQuarantined(node string, start int64) bool {
 		return false
 	}
 	for i := len(w.rules) - 1; i >= 0; i-- {
-		if r := &w.rules[i]; r.span.Contains(start) && r.nodes.Match(node) {
+		if r := &w.rules[i]; r.span.Contains(start) && r.nodeMatcher.Match(node) {
 			return !r.isRelease
 		}
 	}

@@ -98,7 +98,7 @@ func TestQuarantine_EqualsNeverIngested(t *testing.T) {
 
 // The hidden metrics are not listed, selected or counted against limits. A query with Quarantined
 // set reads them.
-func TestQuarantine_ShadowsAreHidden(t *testing.T) {
+func TestQuarantine_HiddenMetricsAreNotListed(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, newDelta(`m{a="1"}`, "x", 0, 1, 2), newDelta(`m{a="1"}`, "y", 0, 5), newDelta(`m{a="2"}`, "x", 0, 3))))
 	before := db.Census()
@@ -260,7 +260,7 @@ func TestQuarantine_ReducesResolutionToNodeRetention(t *testing.T) {
 }
 
 // No valid metric name collides with the name of a hidden quarantine metric.
-func TestQuarantine_NoMetricIsNamedLikeAShadow(t *testing.T) {
+func TestQuarantine_HiddenNamesCannotCollide(t *testing.T) {
 	if m, err := window.ParseMetric(rows.ShadowMark + "m"); err == nil {
 		t.Errorf("%q is a metric", m)
 	}

@@ -24,7 +24,7 @@ func (db *DB) Query(ctx context.Context, q window.Query) (window.Answer, error) 
 
 // runQuery opens a snapshot and evaluates the query of s, which must be unused.
 func (db *DB) runQuery(ctx context.Context, s *queryExecution) (window.Answer, error) {
-	if err := s.begin(ctx, db); err != nil {
+	if err := s.openSnapshot(ctx, db); err != nil {
 		return window.Answer{}, err
 	}
 	defer s.close()
@@ -39,8 +39,8 @@ func (db *DB) runQuery(ctx context.Context, s *queryExecution) (window.Answer, e
 	return s.buildResponse(), nil
 }
 
-// begin opens the snapshot for the query. The caller closes it.
-func (s *queryExecution) begin(ctx context.Context, db *DB) error {
+// openSnapshot opens the snapshot for the query. The caller closes it.
+func (s *queryExecution) openSnapshot(ctx context.Context, db *DB) error {
 	var err error
 	s.query = db.resolveNodePatterns(ctx, s.query)
 	if s.nodeMatcher, err = s.query.NodeMatcher(); err != nil {
@@ -122,7 +122,7 @@ func (s *queryExecution) run() error {
 	if err := s.findConflictingUnits(groups); err != nil {
 		return err
 	}
-	if err := s.sendHeader(groups); err != nil {
+	if err := s.sendMetadataPart(groups); err != nil {
 		return err
 	}
 	for i := range groups {
@@ -183,7 +183,7 @@ func (s *queryExecution) buildResponse() window.Answer {
 	}
 	merged := s.rowsMerged
 	if s.streamer != nil {
-		merged = s.streamer.totalRows
+		merged = s.streamer.expectedRowCount
 	}
 	steps := s.query.Steps(s.newTierResolver().splitsBucket)
 	return window.Answer{
@@ -197,10 +197,10 @@ func (s *queryExecution) buildResponse() window.Answer {
 // resultGroup holds the metrics that share the values of the query's GroupBy labels, and so are
 // merged together.
 type resultGroup struct {
-	labels        []window.Label // empty if the query has no GroupBy
-	targets       []*queryTarget // sorted by metric number
-	nodes         []uint32       // numbers of the selected nodes, ascending; empty if fleet rows are read
-	pointsPerNode int            // results per node; set only for streamed queries
+	labels         []window.Label // empty if the query has no GroupBy
+	targets        []*queryTarget // sorted by metric number
+	selectedNodes  []uint32       // numbers of the selected nodes, ascending; empty if fleet rows are read
+	resultsPerNode int            // results per node; set only for streamed queries
 }
 
 // chooseMetricsOrTotals returns the totals that can serve the query in a span, or else the selected
@@ -263,7 +263,8 @@ func (s *queryExecution) groupTargets(targets []*queryTarget) ([]resultGroup, er
 	return groups, nil
 }
 
-// labelValuesKey joins label values into a map key. It separates them with NUL, which no value contains.
+// labelValuesKey joins label values into a map key. It separates them with NUL, which no value
+// contains.
 func labelValuesKey(labels []window.Label) string {
 	var b strings.Builder
 	for _, l := range labels {
@@ -289,13 +290,13 @@ func (s *queryExecution) evaluateAllNodesMerged() error {
 	}
 	var err error
 	if s.readsFleetRows {
-		err = s.eachPoint(func(src bucketRows) error { return s.bufferFleetRows(src, add) }, m.newResultCollector(all))
+		err = s.scanResults(func(src bucketRows) error { return s.bufferFleetRows(src, add) }, m.newResultCollector(all))
 	} else {
-		nodes := s.newNodeRowReader(s.currentGroup.nodes, func(_ int, g bufferedRow) error {
+		nodes := s.newNodeRowReader(s.currentGroup.selectedNodes, func(_ int, g bufferedRow) error {
 			s.nodeSet.Add(g.node)
 			return add(g)
 		})
-		err = s.eachPointOf(s.currentGroup.nodes, nodes.readBucket, m.newResultCollector(all))
+		err = s.scanResultsOfNodes(s.currentGroup.selectedNodes, nodes.readBucket, m.newResultCollector(all))
 	}
 	if err != nil {
 		return err
@@ -303,7 +304,7 @@ func (s *queryExecution) evaluateAllNodesMerged() error {
 	if wantCompleteness {
 		return m.finishAndCallOnMerged(func(acc *sketch.Accumulator) error {
 			return s.computeCompleteness(before, func(c *window.Completeness) {
-				if !s.missingNodeNamesOnly {
+				if !s.needsOnlyMissingNames {
 					c.Bound(acc)
 				}
 			})
@@ -342,11 +343,11 @@ func (s *queryExecution) bufferFleetRows(src bucketRows, add func(bufferedRow) e
 			}
 		}
 		for i, d := range c.deltas {
-			s.nodeSet.Add(d.node)
+			s.nodeSet.Add(d.nodeNumber)
 			if i < merged.deltaCount {
 				continue
 			}
-			g.node, g.sketch = d.node, d.sketch
+			g.node, g.sketch = d.nodeNumber, d.sketch
 			if err := add(g); err != nil {
 				return err
 			}

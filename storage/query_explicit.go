@@ -62,7 +62,7 @@ func (db *DB) QueryWindows(ctx context.Context, q WindowsQuery, onPart func(Wind
 	if len(q.Windows) == 0 {
 		return onPart(WindowsPart{})
 	}
-	s := &queryExecution{query: q.Query, missingNodeNamesOnly: true, countOnly: q.Query.Estimates() == 0}
+	s := &queryExecution{query: q.Query, needsOnlyMissingNames: true, needsOnlyCounts: q.Query.Estimates() == 0}
 	s.windowsQuery = &windowsQueryState{WindowsQuery: q, onPart: onPart}
 	s.query.Metric, s.query.Span, s.query.Step, s.query.Range = window.Metric(q.Name+"{*}"), q.Windows[0], 0, 0
 	for _, w := range q.Windows {
@@ -77,7 +77,7 @@ func (db *DB) QueryWindows(ctx context.Context, q WindowsQuery, onPart func(Wind
 	if s.query, err = s.query.Check(time.Time{}, base); err != nil {
 		return err
 	}
-	if len(q.Query.Quantiles) == 0 && !s.countOnly {
+	if len(q.Query.Quantiles) == 0 && !s.needsOnlyCounts {
 		s.query.Quantiles = nil // remove the default median that Check added
 	}
 	if slices.ContainsFunc(q.Windows, func(w window.Span) bool { return w != q.Windows[0] }) {

@@ -75,7 +75,7 @@ func sameWindows(t fataler, db *DB, q window.Query) {
 	if len(got.Results)+len(want.Results) > 0 && !reflect.DeepEqual(got.Results, want.Results) {
 		t.Fatalf("QueryWindows(%+v) of the nodes of %+v counts %+v, want %+v", x, q, got.Results, want.Results)
 	}
-	if g, w := got.Completeness, want.Completeness; w != nil && (g == nil || g.Before == w.Before && briefly(g) != briefly(w)) {
+	if g, w := got.Completeness, want.Completeness; w != nil && (g == nil || g.Before == w.Before && toBriefCompleteness(g) != toBriefCompleteness(w)) {
 		t.Fatalf("QueryWindows(%+v) has the completeness %+v, want %+v", x, g, w)
 	}
 }
@@ -85,7 +85,7 @@ type briefCompleteness struct {
 	names                       string
 }
 
-func briefly(c *window.Completeness) briefCompleteness {
+func toBriefCompleteness(c *window.Completeness) briefCompleteness {
 	b := briefCompleteness{reported: c.Reported, expected: c.Expected, missing: c.Missing}
 	for _, n := range c.MissingNodes {
 		b.names += n.Node + " "

@@ -50,14 +50,14 @@ func TestQuery_MergesMoreThan20000LabelSets(t *testing.T) {
 	}
 }
 
-// countdown is a context that is cancelled after a given number of calls of Done.
-type countdown struct {
+// countdownContext is a context that is cancelled after a given number of calls of Done.
+type countdownContext struct {
 	context.Context
 	cancel context.CancelFunc
 	left   int
 }
 
-func (c *countdown) Done() <-chan struct{} {
+func (c *countdownContext) Done() <-chan struct{} {
 	if c.left--; c.left == 0 {
 		c.cancel()
 	}
@@ -70,7 +70,7 @@ func TestQuery_StopsWhenCancelled(t *testing.T) {
 	q := checkedQuery(t, window.Query{Metric: "lat{*}", Span: spanOf(0, 300), Step: 10 * time.Second, Range: time.Minute})
 	for _, q.ByNode = range []bool{false, true} {
 		for _, checks := range []int{1, 10, 30} {
-			c := &countdown{left: checks}
+			c := &countdownContext{left: checks}
 			c.Context, c.cancel = context.WithCancel(ctx)
 			if _, err := db.Query(c, q); !errors.Is(err, context.Canceled) || c.left < 0 {
 				t.Errorf("Query cancelled at check %d: %v after %d more", checks, err, -c.left)

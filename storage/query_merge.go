@@ -15,9 +15,9 @@ import (
 
 // queryBatching holds the batch sizes of query evaluation. Tests make them small.
 type queryBatching struct {
-	// maxBufferedRows is how many rows are buffered before they are merged. Each takes 64 bytes plus its
-	// sketch, which usually aliases a block. A larger value needs fewer partial sketches and more
-	// memory.
+	// maxBufferedRows is how many rows are buffered before they are merged. Each takes 64 bytes
+	// plus its sketch, which usually aliases a block. A larger value needs fewer partial sketches
+	// and more memory.
 	maxBufferedRows int
 
 	// maxRowsPerResult is how many rows are buffered before they are merged when all nodes go into
@@ -32,8 +32,8 @@ type queryBatching struct {
 	// part has twice as many, up to maxNodesPerScan, so that the first results arrive early.
 	nodesInFirstPart int
 
-	// maxEstimatesPerPart bounds the estimates in one part of a streamed response, unless a single node
-	// has more. One more part may be waiting for the consumer; each takes 4 MiB.
+	// maxEstimatesPerPart bounds the estimates in one part of a streamed response, unless a single
+	// node has more. One more part may be waiting for the consumer; each takes 4 MiB.
 	maxEstimatesPerPart int
 
 	// maxSlicesPerWindow limits the number of time slices into which one window is split; see
@@ -68,20 +68,20 @@ type pendingResult struct {
 
 // rowList is a linked list of elements of resultMerger.rows.
 type rowList struct {
-	first, last int32 // indexes in resultMerger.rows; -1 if the list is empty
-	rowCount    int
+	firstRowIndex, lastRowIndex int32 // indexes in resultMerger.rows; -1 if the list is empty
+	rowCount                    int
 }
 
-var emptyRowList = rowList{first: -1, last: -1}
+var emptyRowList = rowList{firstRowIndex: -1, lastRowIndex: -1}
 
 func newPendingResult(node string) pendingResult {
 	return pendingResult{nodeID: node, rowList: emptyRowList}
 }
 
-func (p *pendingResult) empty() bool { return p.first < 0 && p.partialMerge == nil }
+func (p *pendingResult) empty() bool { return p.firstRowIndex < 0 && p.partialMerge == nil }
 
-// resultMerger buffers rows in storage order and merges them result by result. It uses several cores if
-// there are enough rows.
+// resultMerger buffers rows in storage order and merges them result by result. It uses several
+// cores if there are enough rows.
 type resultMerger struct {
 	*queryExecution
 	rows         []bufferedRow
@@ -121,12 +121,12 @@ func (m *resultMerger) add(p *pendingResult, g bufferedRow) {
 	m.rowsAdded, m.addedBytes = m.rowsAdded+1, m.addedBytes+len(g.sketch)
 	at := int32(len(m.rows))
 	m.rows = append(m.rows, g)
-	if p.first < 0 {
-		p.first = at
+	if p.firstRowIndex < 0 {
+		p.firstRowIndex = at
 	} else {
-		m.rows[p.last].nextRowOfResult = at
+		m.rows[p.lastRowIndex].nextRowOfResult = at
 	}
-	p.last = at
+	p.lastRowIndex = at
 	p.rowCount++
 }
 
@@ -137,7 +137,7 @@ func (m *resultMerger) mergePending(t *mergeWorker, p *pendingResult) error {
 		t.acc.Merge(p.partialMerge)
 		p.partialMerge = nil
 	}
-	for at := p.first; at >= 0; at = m.rows[at].nextRowOfResult {
+	for at := p.firstRowIndex; at >= 0; at = m.rows[at].nextRowOfResult {
 		if err := m.mergeRow(t, &m.rows[at]); err != nil {
 			return err
 		}
@@ -164,7 +164,7 @@ func (t *mergeWorker) mergeCountOnly(encoded []byte, precision int) error {
 
 func (m *resultMerger) mergeRow(t *mergeWorker, g *bufferedRow) error {
 	var err error
-	if m.countOnly {
+	if m.needsOnlyCounts {
 		err = t.mergeCountOnly(g.sketch, m.cluster.Precision)
 	} else {
 		err = t.acc.MergeCompact(g.sketch)
@@ -278,8 +278,8 @@ func (m *resultMerger) drainBuffer(pending []pendingResult) error {
 	return m.mergeUnfinishedResults(pending)
 }
 
-// mergeUnfinishedResults merges the rows of unfinished results into their partial sketches. No ready result
-// may have buffered rows.
+// mergeUnfinishedResults merges the rows of unfinished results into their partial sketches. No
+// ready result may have buffered rows.
 func (m *resultMerger) mergeUnfinishedResults(pending []pendingResult) error {
 	defer func() { m.rows = m.rows[:0] }()
 	if len(pending) == 1 {
@@ -303,7 +303,8 @@ func (m *resultMerger) mergeUnfinishedResults(pending []pendingResult) error {
 	})
 }
 
-// mergeSingleUnfinishedResult merges the rows of one result, which may be many, into its partial sketch.
+// mergeSingleUnfinishedResult merges the rows of one result, which may be many, into its partial
+// sketch.
 func (m *resultMerger) mergeSingleUnfinishedResult(p *pendingResult) error {
 	if p.rowCount == 0 {
 		return nil
@@ -323,15 +324,15 @@ func (m *resultMerger) mergeInParallel(p *pendingResult) error {
 	for i := range shares {
 		shares[i].rowList = emptyRowList
 	}
-	for at, i := p.first, 0; at >= 0; i++ {
+	for at, i := p.firstRowIndex, 0; at >= 0; i++ {
 		next := m.rows[at].nextRowOfResult
 		s := &shares[i%len(shares)]
 		if s.rowCount == 0 {
-			s.first = at
+			s.firstRowIndex = at
 		} else {
-			m.rows[s.last].nextRowOfResult = at
+			m.rows[s.lastRowIndex].nextRowOfResult = at
 		}
-		s.last, s.rowCount = at, s.rowCount+1
+		s.lastRowIndex, s.rowCount = at, s.rowCount+1
 		m.rows[at].nextRowOfResult = -1
 		at = next
 	}

@@ -20,14 +20,15 @@ type metricSelection struct {
 	extraConditions   []LabelCondition // conditions in addition to the selector's; they require allowsExtraLabels
 	quarantinePrefix  string           // rows.ShadowMark to select quarantined values, otherwise empty
 	allowsExtraLabels bool             // the selector also matches metrics with further ordinary labels
-	visible           visibility
+	visibility        visibility
 
 	family *metricFamily // nil for an unknown name
 	// candidates lists the metrics on which the result depends, sorted by number. If
 	// allowsExtraLabels is set, these are all metrics of the name, because an empty result is an
 	// error only if none of them has values.
 	candidates []*metric
-	// usesLabelIndex is true if the candidates are matched with the label index instead of one by one.
+	// usesLabelIndex is true if the candidates are matched with the label index instead of one by
+	// one.
 	usesLabelIndex bool
 	filters        []labelFilter
 }
@@ -37,7 +38,7 @@ type metricSelection struct {
 // metric.
 func (db *DB) openSelectorView(ctx context.Context, sel window.Selector, quarantined bool, extra ...LabelCondition) (*view, error) {
 	_, closed := sel.Metric()
-	c := &metricSelection{selector: sel, extraConditions: extra, allowsExtraLabels: !closed, visible: visibilityOf(ctx)}
+	c := &metricSelection{selector: sel, extraConditions: extra, allowsExtraLabels: !closed, visibility: visibilityOf(ctx)}
 	if quarantined {
 		c.quarantinePrefix = rows.ShadowMark
 	}
@@ -72,7 +73,7 @@ func (v *view) checkVisible() error {
 	c := v.selection
 	sel, quarantined := c.selector, c.quarantinePrefix != ""
 	switch {
-	case slices.ContainsFunc(c.candidates, c.visible.includes):
+	case slices.ContainsFunc(c.candidates, c.visibility.includes):
 		return nil
 	case c.allowsExtraLabels:
 		return unknownMetricError(sel.Name(), quarantined)
@@ -85,7 +86,7 @@ func (v *view) checkVisible() error {
 		}
 	}
 	v.db.mu.RUnlock()
-	if !quarantined && sel.String() == sel.Name() && slices.ContainsFunc(named, c.visible.includes) {
+	if !quarantined && sel.String() == sel.Name() && slices.ContainsFunc(named, c.visibility.includes) {
 		return fmt.Errorf(`%q exists only with labels; query "%s{*}" to select all of them: %w`, sel, sel, window.ErrUnknownMetric)
 	}
 	return unknownMetricError(sel.String(), quarantined)
@@ -135,10 +136,10 @@ func (v *view) matchingMetrics() []*metric {
 	} else {
 		found = slices.DeleteFunc(slices.Clone(c.candidates), func(m *metric) bool { return c.allowsExtraLabels && !c.matches(m) })
 	}
-	if c.visible.dependsOnlyOnName { // checkVisible has already accepted the name
+	if c.visibility.dependsOnlyOnName { // checkVisible has already accepted the name
 		return found
 	}
-	return slices.DeleteFunc(found, func(m *metric) bool { return !c.visible.includes(m) })
+	return slices.DeleteFunc(found, func(m *metric) bool { return !c.visibility.includes(m) })
 }
 
 // matchingMetricsIn returns the matching metrics that may have values in a span. If nodes is not
@@ -163,7 +164,7 @@ func (s *queryExecution) unionOfCoarsenedSpans() (spans []rows.Coarsened, err er
 		if err := s.countRowAgainstLimit(); err != nil {
 			return nil, err
 		}
-		if !c.matches(m) || !c.visible.includes(m) {
+		if !c.matches(m) || !c.visibility.includes(m) {
 			continue
 		}
 		t, err := s.view.newQueryTarget(m)
@@ -185,7 +186,7 @@ func (s *queryExecution) checkMetricKnown() error {
 		if err := s.countRowAgainstLimit(); err != nil {
 			return err
 		}
-		if !c.visible.includes(m) {
+		if !c.visibility.includes(m) {
 			continue
 		}
 		if t, err := s.view.newQueryTarget(m); err != nil || t.hasValues() {
@@ -204,8 +205,8 @@ func (s *state) retainedSpan(fleet bool) window.Span {
 	return window.Span{From: s.oldestRetainedTime(fleet), To: window.MaxTime}
 }
 
-// oldestRetainedTime returns the time before which all fleet rows have expired, or all node rows if fleet
-// is false.
+// oldestRetainedTime returns the time before which all fleet rows have expired, or all node rows if
+// fleet is false.
 func (s *state) oldestRetainedTime(fleet bool) int64 {
 	cutoffs := s.cutoffs.forRows(fleet)
 	if len(cutoffs) == 0 {

@@ -16,9 +16,9 @@ import (
 // counted. A larger sample improves the estimate, and costs half a microsecond per node and row.
 const maxSampledMissingNodes = 256
 
-// forSpan returns a new execution that reads the same snapshot and group of metrics over another
-// span. If fleet is true it reads fleet rows, and otherwise node rows.
-func (s *queryExecution) forSpan(span window.Span, fleet bool) *queryExecution {
+// subqueryForSpan returns a new execution that reads the same snapshot and group of metrics over
+// another span. If fleet is true it reads fleet rows, and otherwise node rows.
+func (s *queryExecution) subqueryForSpan(span window.Span, fleet bool) *queryExecution {
 	o := &queryExecution{view: s.view, ctx: s.ctx, query: s.query, readsFleetRows: fleet, currentGroup: s.currentGroup, coarsenedSpans: s.coarsenedSpans, coarseSpans: s.coarseSpans}
 	o.span = o.newTierResolver().alignOutward(span)
 	o.planCover()
@@ -43,11 +43,11 @@ func (s *queryExecution) eachBucket(fn func(bucketRows) error) error {
 // It reads the node sets of fleet rows, but no sketches. For missing nodes it also reads their
 // liveness and some sketch headers.
 func (s *queryExecution) computeCompleteness(span window.Span, bound func(*window.Completeness)) error {
-	before := s.forSpan(span, s.readsFleetRows)
+	before := s.subqueryForSpan(span, s.readsFleetRows)
 	if before.span.Empty() {
 		return nil // the previous window has expired
 	}
-	if err := before.collectNodes(); err != nil {
+	if err := before.collectNodesWithValues(); err != nil {
 		return err
 	}
 	expected := before.nodeSet.AppendTo(nil)
@@ -69,8 +69,8 @@ func (s *queryExecution) computeCompleteness(span window.Span, bound func(*windo
 	return nil
 }
 
-// collectNodes adds the nodes with values in the span to s.nodeSet.
-func (s *queryExecution) collectNodes() error {
+// collectNodesWithValues adds the nodes with values in the span to s.nodeSet.
+func (s *queryExecution) collectNodesWithValues() error {
 	return s.eachBucket(func(src bucketRows) error {
 		if src.fleetRow.Sketch != nil {
 			if err := s.nodeSet.Union(src.fleetRow.Set, s.nodes.len()); err != nil {
@@ -79,20 +79,21 @@ func (s *queryExecution) collectNodes() error {
 		}
 		for _, c := range src.headBuckets {
 			for _, d := range c.deltas {
-				s.nodeSet.Add(d.node)
+				s.nodeSet.Add(d.nodeNumber)
 			}
 		}
 		return s.countRowAgainstLimit()
 	})
 }
 
-// estimateMissingValues estimates how many values the missing nodes would have sent, from their rows in the
-// previous window. The retained node rows may cover a wider or a shorter span than that window.
+// estimateMissingValues estimates how many values the missing nodes would have sent, from their
+// rows in the previous window. The retained node rows may cover a wider or a shorter span than that
+// window.
 func (s *queryExecution) estimateMissingValues(c *window.Completeness, span window.Span, missing []uint32) error {
-	if len(missing) == 0 || s.missingNodeNamesOnly {
+	if len(missing) == 0 || s.needsOnlyMissingNames {
 		return nil
 	}
-	before := s.forSpan(span, false)
+	before := s.subqueryForSpan(span, false)
 	if c.Unknown = before.span.Empty(); c.Unknown {
 		return nil
 	}
@@ -146,7 +147,7 @@ func (s *queryExecution) listMissingNodes(c *window.Completeness, missing []uint
 	for _, node := range missing {
 		c.MissingNodes = append(c.MissingNodes, window.MissingNode{Node: s.nodes.id(node)})
 	}
-	if s.missingNodeNamesOnly {
+	if s.needsOnlyMissingNames {
 		return nil
 	}
 	last := make(map[uint32]int64, len(missing))
@@ -169,8 +170,8 @@ func (s *queryExecution) listMissingNodes(c *window.Completeness, missing []uint
 		}
 		for _, bucket := range t.headBuckets {
 			for _, d := range bucket.deltas {
-				if at, ok := last[d.node]; ok {
-					last[d.node] = max(at, bucket.start)
+				if at, ok := last[d.nodeNumber]; ok {
+					last[d.nodeNumber] = max(at, bucket.start)
 				}
 			}
 		}
@@ -200,7 +201,7 @@ func (s *queryExecution) keepSilentNodes(absent []uint32, before window.Span) ([
 	if len(absent) == 0 || s.query.Quarantined {
 		return absent, nil
 	}
-	named := func(m *metric) bool { return m.family == s.selection.family && s.selection.visible.includes(m) }
+	named := func(m *metric) bool { return m.family == s.selection.family && s.selection.visibility.includes(m) }
 	// Match all metrics of the name, not just the ones that the query read: a selected series may
 	// be live although its metric has no values near the window.
 	matches := make(map[*metric]bool)

@@ -27,7 +27,7 @@ func (m *tierModel) completeness(q window.Query, covered window.Span, match wind
 	if err != nil {
 		panic(err)
 	}
-	about := func(f fact) bool { return selects(sel, q, f.metric) && match.Match(f.node) }
+	about := func(f modelDelta) bool { return selects(sel, q, f.metric) && match.Match(f.node) }
 	fleet := match.All() && !q.Weighs()
 	before := window.Span{From: covered.From - length, To: covered.From}
 	seen, counted := m.outward(before, m.kept.forRows(fleet), m.finestOf(q, fleet)), m.tiers.Kept(before, m.kept.nodeRows)
@@ -156,13 +156,13 @@ func TestCompleteness_NamesMissingNodes(t *testing.T) {
 	for _, q := range []window.Query{{}, {Span: spanOf(110, 120), ByNode: true}, {Span: spanOf(110, 130), Step: 10 * time.Second}, {Span: window.Span{From: window.MinTime, To: 200}}} {
 		q.Metric = "m"
 		if a := mustQuery(t, db, q); a.Completeness != nil {
-			t.Errorf("Query(%+v) tells completeness %+v", q, a.Completeness)
+			t.Errorf("Query(%+v) returns completeness %+v", q, a.Completeness)
 		}
 	}
 }
 
-// If more than maxSampledMissingNodes nodes are missing, their values are estimated from a sample, and
-// only the first are named.
+// If more than maxSampledMissingNodes nodes are missing, their values are estimated from a sample,
+// and only the first are named.
 func TestCompleteness_ManyMissing(t *testing.T) {
 	db := newDB(t)
 	b := batch(1, 1, 0, newDelta("m", "here", 110, 1, 2, 3))
@@ -217,7 +217,7 @@ func bigOf(n sketch.Number) *big.Float {
 	return new(big.Float).SetPrec(200).SetFloat64(n.Float64())
 }
 
-func TestScaleCount(t *testing.T) {
+func TestScaleCountByShare(t *testing.T) {
 	f := func(count uint64, a, b int64, want uint64) {
 		t.Helper()
 		if got := scaleCountByShare(count, big.NewRat(a, b)); got != want {

@@ -24,19 +24,20 @@ const (
 	maxCopiedRowBytes = 128
 )
 
-// selectNodesInSpan sets g.nodes to the selected nodes that may have values in a span. It leaves
-// the list empty if the query reads fleet rows. Nodes that stopped before the span cost nothing.
+// selectNodesInSpan sets g.selectedNodes to the selected nodes that may have values in a span. It
+// leaves the list empty if the query reads fleet rows. Nodes that stopped before the span cost
+// nothing.
 func (s *queryExecution) selectNodesInSpan(g *resultGroup, span window.Span) error {
 	if s.readsFleetRows || s.explicitNodeSet != nil {
-		g.nodes = s.explicitNodes
+		g.selectedNodes = s.explicitNodes
 		return nil
 	}
 	s.currentGroup = g
-	all := s.forSpan(span, false)
-	if err := all.collectNodes(); err != nil {
+	all := s.subqueryForSpan(span, false)
+	if err := all.collectNodesWithValues(); err != nil {
 		return err
 	}
-	g.nodes = slices.DeleteFunc(all.nodeSet.AppendTo(nil), func(n uint32) bool { return !s.isNodeSelected(n) })
+	g.selectedNodes = slices.DeleteFunc(all.nodeSet.AppendTo(nil), func(n uint32) bool { return !s.isNodeSelected(n) })
 	return nil
 }
 
@@ -81,12 +82,12 @@ func (s *queryExecution) lookUpNodes(ids []string) []uint32 {
 	return slices.Compact(numbers)
 }
 
-// addCounters adds a metric's counters to all: its overall counters for a fleet query, and
+// sumSelectedCounters adds a metric's counters to all: its overall counters for a fleet query, and
 // otherwise the counters of the selected nodes.
-func (s *queryExecution) addCounters(t *queryTarget, all *rows.Counters) error {
+func (s *queryExecution) sumSelectedCounters(t *queryTarget, all *rows.Counters) error {
 	for _, c := range t.headBuckets {
 		for _, d := range c.deltas {
-			if s.isNodeSelected(d.node) {
+			if s.isNodeSelected(d.nodeNumber) {
 				all.Add(d.valueCount, c.start, false)
 			}
 		}
@@ -155,8 +156,8 @@ func (g *nodeRowReader) readBucket(src bucketRows) error {
 	}
 	for _, c := range src.headBuckets {
 		for _, d := range c.deltas {
-			if at, ok := slices.BinarySearch(g.selectedNodes, d.node); ok {
-				row := bufferedRow{sketch: d.sketch, metric: g.metric, Bucket: src.Bucket, node: d.node, fromHead: true}
+			if at, ok := slices.BinarySearch(g.selectedNodes, d.nodeNumber); ok {
+				row := bufferedRow{sketch: d.sketch, metric: g.metric, Bucket: src.Bucket, node: d.nodeNumber, fromHead: true}
 				if err := g.emitRow(at, row); err != nil {
 					return err
 				}
@@ -178,8 +179,8 @@ func (g *nodeRowReader) emitRow(at int, row bufferedRow) error {
 	return g.onRow(at, row)
 }
 
-// selectedPositionsIn returns the indexes of the selected nodes that are in an encoded set. The work is
-// bounded by the smaller of the two sets.
+// selectedPositionsIn returns the indexes of the selected nodes that are in an encoded set. The
+// work is bounded by the smaller of the two sets.
 func (g *nodeRowReader) selectedPositionsIn(set []byte) ([]int, error) {
 	g.selectedPositions = g.selectedPositions[:0]
 	if len(g.selectedNodes) <= maxPointLookups || rows.IsBitmap(set) && len(g.selectedNodes) < 8*len(set) {
@@ -242,7 +243,7 @@ func (g *nodeRowReader) readStoredRows(src bucketRows) error {
 func (s *queryExecution) evaluateByNode() error {
 	m := s.newResultMerger()
 	defer m.close()
-	sorted := slices.Clone(s.currentGroup.nodes)
+	sorted := slices.Clone(s.currentGroup.selectedNodes)
 	if s.sketchesToRank == nil { // the order does not matter for an outlier query
 		slices.SortFunc(sorted, func(a, b uint32) int { return strings.Compare(s.nodes.id(a), s.nodes.id(b)) })
 	}
@@ -309,7 +310,7 @@ func (s *queryExecution) evaluateNodes(m *resultMerger, chunk []uint32) error {
 		}
 		return m.drainBuffer(pending)
 	})
-	if err := s.eachPointOf(chunk, rows.readBucket, m.newResultCollector(pending)); err != nil {
+	if err := s.scanResultsOfNodes(chunk, rows.readBucket, m.newResultCollector(pending)); err != nil {
 		return err
 	}
 	return m.drainBuffer(pending)

@@ -16,9 +16,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// parts returns the sketch of each selected node, computed from all deltas, and the retained span.
-func (m *tierModel) parts(q window.Query) (ids []string, parts []*sketch.Sketch, span window.Span) {
-	groups, _, _ := m.selectFacts(q)
+// nodeSketches returns the sketch of each selected node, computed from all deltas, and the retained
+// span.
+func (m *tierModel) nodeSketches(q window.Query) (ids []string, parts []*sketch.Sketch, span window.Span) {
+	groups, _, _ := m.selectDeltas(q)
 	facts, finest := groups[""], m.finestOf(q, false)
 	ever := window.Span{From: window.MaxTime, To: window.MinTime}
 	for _, f := range facts {
@@ -63,7 +64,7 @@ func (m *tierMachine) outliers(q window.Query) {
 	if err != nil {
 		m.t.Fatalf("Outliers(%+v): %v", o, err)
 	}
-	ids, parts, span := m.parts(q)
+	ids, parts, span := m.nodeSketches(q)
 	want := window.FindOutliers(o, testPrecision, ids, parts)
 	want.Metric, want.Asked, want.Span, want.Read, want.AppliedIndex = o.Metric, o.Span, span, o.Read, m.index
 	got.BucketsMerged = 0
@@ -97,7 +98,7 @@ func TestOutliers_WithoutMatchesTheOtherNodes(t *testing.T) {
 			t.Fatalf("Outliers: %d nodes over %v, %v", len(got.List), got.Span, err)
 		}
 		if all := mustQuery(t, db, window.Query{Metric: "m", Span: spanOf(0, 20)}); all.Results[0].Estimates[0].Estimate != got.Median || all.Count() != got.Count {
-			t.Errorf("the median of all is %+v of %d, Query says %+v", got.Median, got.Count, all.Results)
+			t.Errorf("the median of all is %+v of %d, Query returns %+v", got.Median, got.Count, all.Results)
 		}
 		for _, n := range got.List {
 			var others []string
@@ -109,7 +110,7 @@ func TestOutliers_WithoutMatchesTheOtherNodes(t *testing.T) {
 			rest := mustQuery(t, db, window.Query{Metric: "m", Span: spanOf(0, 20), Nodes: others}).Results[0]
 			own := mustQuery(t, db, window.Query{Metric: "m", Span: spanOf(0, 20), Nodes: []string{n.Node}}).Results[0]
 			if rest.Estimates[0].Estimate != n.Without || own.Estimates[0].Estimate != n.Median || own.Count != n.Count {
-				t.Errorf("%s: %+v, Query says %+v and of the others %+v", n.Node, n, own, rest)
+				t.Errorf("%s: %+v, Query returns %+v and of the others %+v", n.Node, n, own, rest)
 			}
 		}
 	}

@@ -16,13 +16,13 @@ const contextCheckInterval = 256
 // queryExecution holds the state of evaluating one query on one snapshot.
 type queryExecution struct {
 	*view
-	ctx                  context.Context
-	query                window.Query
-	readsFleetRows       bool // the query merges all nodes, so it reads fleet rows
-	countOnly            bool // if set, only the headers of sketches are read
-	missingNodeNamesOnly bool // if set, only the number and names of missing nodes are reported
-	maxRows              int  // limit on the rows read; 0 means no limit
-	nodeMatcher          window.NodeMatcher
+	ctx                   context.Context
+	query                 window.Query
+	readsFleetRows        bool // the query merges all nodes, so it reads fleet rows
+	needsOnlyCounts       bool // if set, only the headers of sketches are read
+	needsOnlyMissingNames bool // if set, only the number and names of missing nodes are reported
+	maxRows               int  // limit on the rows read; 0 means no limit
+	nodeMatcher           window.NodeMatcher
 	// numbers of the selected nodes, ascending, if the query lists nodes without wildcards
 	explicitNodes   []uint32
 	explicitNodeSet *rows.NodeSet // explicitNodes as a set; nil if the query uses patterns
@@ -92,8 +92,8 @@ func (s *queryExecution) retentionCutoffs() []int64 {
 	return s.visibleState.cutoffs.forRows(s.readsFleetRows)
 }
 
-// narrowAllTimeToData replaces the span "all time" with the retained buckets from the first to the last
-// value of the selected metrics and nodes.
+// narrowAllTimeToData replaces the span "all time" with the retained buckets from the first to the
+// last value of the selected metrics and nodes.
 func (s *queryExecution) narrowAllTimeToData() error {
 	var all rows.Counters
 	retained := s.visibleState.retainedSpan(s.readsFleetRows)
@@ -110,7 +110,7 @@ func (s *queryExecution) narrowAllTimeToData() error {
 			// bounds, which differ between members.
 			continue
 		}
-		if err := s.addCounters(t, &all); err != nil {
+		if err := s.sumSelectedCounters(t, &all); err != nil {
 			return err
 		}
 	}
@@ -138,7 +138,7 @@ func (s *queryExecution) appendCover(runs []window.Run) []window.Run {
 				rolledUp[i] = min(rolledUp[i], s.retentionCutoffs()[i-1])
 			}
 		}
-		for _, r := range tiers.CoverKept(c.span, rolledUp, c.maskFinerTiers(s.fileState.rowDropCutoffs(s.readsFleetRows))) {
+		for _, r := range tiers.CoverKept(c.span, rolledUp, c.cutoffsExcludingFinerTiers(s.fileState.rowDropCutoffs(s.readsFleetRows))) {
 			if n := len(runs); n > 0 && runs[n-1].Width == r.Width && runs[n-1].Span.To == r.Span.From {
 				runs[n-1].Span.To = r.Span.To
 			} else {
@@ -192,14 +192,15 @@ func (s *queryExecution) resultSpanAt(t int64) window.Span {
 // buildResult builds a Result from a merged sketch.
 func (s *queryExecution) buildResult(acc *sketch.Accumulator, p *pendingResult) window.Result {
 	r := window.Result{Labels: s.currentGroup.labels, Node: p.nodeID, Span: p.span, Nodes: p.nodeCount}
-	if r.Count = acc.Count(); r.Count > 0 && !s.countOnly {
+	if r.Count = acc.Count(); r.Count > 0 && !s.needsOnlyCounts {
 		s.query.Describe(&r, acc)
 		r.Explain(acc, s.cluster.Precision)
 	}
 	return r
 }
 
-// countPointAgainstLimit enforces window.MaxPoints, which query validation cannot do for a query over all time.
+// countPointAgainstLimit enforces window.MaxPoints, which query validation cannot do for a query
+// over all time.
 func (s *queryExecution) countPointAgainstLimit() error {
 	if s.pointCount++; s.step > 0 && s.pointCount > window.MaxPoints {
 		return limitExceededError("step", window.MaxPoints, "points")

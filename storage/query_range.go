@@ -29,8 +29,8 @@ const maxExaminedWindows = 10 * window.MaxPoints
 
 // resultCollector holds the callbacks that assign scanned rows to results and time slices.
 type resultCollector struct {
-	// onResultEnd completes a result from the rows since the last call. nodes is its number of nodes, and
-	// its span is queryExecution.resultSpan.
+	// onResultEnd completes a result from the rows since the last call. nodes is its number of
+	// nodes, and its span is queryExecution.resultSpan.
 	onResultEnd func(nodes int) error
 
 	// onSliceEnd completes the next time slice of overlapping windows from the rows since the last
@@ -92,7 +92,7 @@ func (s *queryExecution) readWindowPass(p *windowPass, row func(bucketRows) erro
 	var recent slidingNodeCounter
 	for _, slice := range p.timeSlices {
 		s.nodeSet.Reset()
-		if err := s.readUntil(slice.To, scans, row); err != nil {
+		if err := s.advanceScansUntil(slice.To, scans, row); err != nil {
 			return err
 		}
 		recent.add(&s.nodeSet)
@@ -204,13 +204,13 @@ func (s *queryExecution) nextNodeBatchSize() int {
 		most = min(most, s.db.queryBatching.maxEstimatesPerPart/(len(s.windowsQuery.storedWindows)*s.query.Estimates()))
 	}
 	if s.streamer != nil {
-		most = s.streamer.nextNodeBatchSize(most, s.currentGroup.pointsPerNode*s.query.Estimates())
+		most = s.streamer.nextNodeBatchSize(most, s.currentGroup.resultsPerNode*s.query.Estimates())
 	}
 	return max(1, most)
 }
 
-// slidingNodeCounter counts the distinct nodes of a sliding window without keeping a set per time slice.
-// It records each node under the last slice that contained it, in words of 64 nodes.
+// slidingNodeCounter counts the distinct nodes of a sliding window without keeping a set per time
+// slice. It records each node under the last slice that contained it, in words of 64 nodes.
 type slidingNodeCounter struct {
 	// pages of 64 words of 64 nodes; a node is in at most one entry of its word
 	lastSeenPages        []*[64][]lastSeenNodes
@@ -248,7 +248,8 @@ func (r *slidingNodeCounter) add(set *rows.NodeSet) {
 	}
 }
 
-// lastSeenOfWord returns the lastSeenNodes list for the 64 nodes of a word, allocating its page if needed.
+// lastSeenOfWord returns the lastSeenNodes list for the 64 nodes of a word, allocating its page if
+// needed.
 func (r *slidingNodeCounter) lastSeenOfWord(word uint32) *[]lastSeenNodes {
 	if more := int(word/64) + 1 - len(r.lastSeenPages); more > 0 {
 		r.lastSeenPages = append(r.lastSeenPages, make([]*[64][]lastSeenNodes, more)...)

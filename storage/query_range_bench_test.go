@@ -24,7 +24,7 @@ func BenchmarkRolling(b *testing.B) {
 			from := time.Unix(0, 0).Add(s.spanOf + 3*time.Minute + 20*time.Second)
 			span := window.Between(from, from.Add(s.length))
 			db := sparseDB(b, nodes, span, s.every)
-			for _, shape := range []shape{
+			for _, shape := range []queryShape{
 				{"fleet", window.Query{Metric: m}},
 				{"tenth", window.Query{Metric: m, Nodes: []string{"node-*0"}}},
 				{"bynode", window.Query{Metric: m, ByNode: true, Nodes: []string{"node-*0"}}},

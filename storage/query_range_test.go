@@ -12,7 +12,7 @@ import (
 )
 
 // slidingNodeCounter must count the same nodes as a separate set for each window.
-func TestRecentNodes_AgreesWithSets(t *testing.T) {
+func TestSlidingNodeCounter_AgreesWithSets(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		all := rapid.SliceOfN(rapid.SliceOfN(rapid.Uint32Range(0, 130), 0, 40), 1, 12).Draw(t, "slices")
 		var recent slidingNodeCounter

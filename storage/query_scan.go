@@ -129,15 +129,16 @@ func countBucketsBefore(headBuckets []bucketView, t int64) int {
 	return n
 }
 
-// countBucketsWithSameStart returns how many of the sorted head buckets have the same start as the first.
+// countBucketsWithSameStart returns how many of the sorted head buckets have the same start as the
+// first.
 func countBucketsWithSameStart(headBuckets []bucketView) int {
 	return countBucketsBefore(headBuckets, headBuckets[0].start+1)
 }
 
-// eachPoint scans the group's metrics, one result at a time. It calls row for each bucket of the
+// scanResults scans the group's metrics, one result at a time. It calls row for each bucket of the
 // result, metric by metric, and then completes the result through t. It holds only one bucket per
 // metric in memory.
-func (s *queryExecution) eachPoint(row func(bucketRows) error, t resultCollector) error {
+func (s *queryExecution) scanResults(row func(bucketRows) error, t resultCollector) error {
 	s.pointCount = 0
 	if s.query.Rolls() {
 		return s.eachWindow(row, t)
@@ -146,13 +147,13 @@ func (s *queryExecution) eachPoint(row func(bucketRows) error, t resultCollector
 	return s.eachStep(row, t.onResultEnd)
 }
 
-// eachPointOf scans those metrics of the group that may have values of the given nodes, one result
-// at a time; see eachPoint.
-func (s *queryExecution) eachPointOf(nodes []uint32, row func(bucketRows) error, t resultCollector) error {
+// scanResultsOfNodes scans those metrics of the group that may have values of the given nodes, one
+// result at a time; see scanResults.
+func (s *queryExecution) scanResultsOfNodes(nodes []uint32, row func(bucketRows) error, t resultCollector) error {
 	all := s.currentGroup.targets
 	defer func() { s.currentGroup.targets = all }()
 	s.currentGroup.targets = s.targetsWithSelectedNodes(all, nodes)
-	return s.eachPoint(row, t)
+	return s.scanResults(row, t)
 }
 
 // eachStep scans s.span step by step, and calls done after each step that has rows.
@@ -172,7 +173,7 @@ func (s *queryExecution) eachStep(row func(bucketRows) error, done func(nodes in
 			return err
 		}
 		s.nodeSet.Reset()
-		if err := s.readUntil(s.resultSpan.To, scans, row); err != nil {
+		if err := s.advanceScansUntil(s.resultSpan.To, scans, row); err != nil {
 			return err
 		}
 		if err := done(s.nodeSet.Count); err != nil {
@@ -199,8 +200,8 @@ func (s *queryExecution) newBucketScans() ([]bucketScan, error) {
 	return scans, nil
 }
 
-// readUntil advances all scans, calling row for each bucket that starts before to.
-func (s *queryExecution) readUntil(to int64, scans []bucketScan, row func(bucketRows) error) error {
+// advanceScansUntil advances all scans, calling row for each bucket that starts before to.
+func (s *queryExecution) advanceScansUntil(to int64, scans []bucketScan, row func(bucketRows) error) error {
 	for i := range scans {
 		c := &scans[i]
 		s.queryTarget = c.target
@@ -216,8 +217,8 @@ func (s *queryExecution) readUntil(to int64, scans []bucketScan, row func(bucket
 	return s.checkAborted(s.ctx)
 }
 
-// earliestBucketStart returns the earliest start among the scans' current buckets, and false if all are
-// exhausted.
+// earliestBucketStart returns the earliest start among the scans' current buckets, and false if all
+// are exhausted.
 func earliestBucketStart(scans []bucketScan) (int64, bool) {
 	least, some := window.MaxTime, false
 	for i := range scans {

@@ -28,8 +28,8 @@ type observation struct {
 	number sketch.Number
 }
 
-// labelled spreads the values of a file over six metrics, by node and by second.
-func labelled(second int64, node string) string {
+// spreadOverLabelSets spreads the values of a file over six metrics, by node and by second.
+func spreadOverLabelSets(second int64, node string) string {
 	h := fnv.New32a()
 	h.Write([]byte(node))
 	return [3][2]string{
@@ -75,7 +75,7 @@ func observationsOf(t *testing.T, rows []dataset.Row) []observation {
 		if err != nil {
 			t.Fatal(err)
 		}
-		all[i] = observation{row.Unix, row.Node, labelled(row.Unix, row.Node), n}
+		all[i] = observation{row.Unix, row.Node, spreadOverLabelSets(row.Unix, row.Node), n}
 	}
 	return all
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// shape is one kind of query.
-type shape struct {
+// queryShape is one kind of query.
+type queryShape struct {
 	name  string
 	query window.Query
 }
@@ -44,10 +44,10 @@ func BenchmarkShapes(b *testing.B) {
 	}
 }
 
-func shapesOver(span window.Span, length time.Duration, nodes int) []shape {
+func shapesOver(span window.Span, length time.Duration, nodes int) []queryShape {
 	m := window.Metric("latency_us")
 	one := []string{fmt.Sprintf("node-%06d", nodes/2)}
-	return []shape{
+	return []queryShape{
 		{"fleet", window.Query{Metric: m, Span: span}},
 		{"node", window.Query{Metric: m, Span: span, Nodes: one}},
 		{"bynode", window.Query{Metric: m, Span: span, ByNode: true}},
@@ -70,7 +70,7 @@ func benchShape(b *testing.B, db *DB, q window.Query) {
 		}
 	}
 	if len(a.Results) == 0 || a.BucketsMerged == 0 {
-		b.Fatal("nothing was asked for")
+		b.Fatal("the query returned nothing")
 	}
 	cpu := float64((cpuTime() - began).Nanoseconds()) / float64(b.N)
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N)/1e6, "ms/answer")

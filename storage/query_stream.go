@@ -103,12 +103,12 @@ func (r *partSender[T]) send(part T, extraWait time.Duration) error {
 type responseStreamer struct {
 	*partSender[window.Answer]
 
-	totalRows     int // number of rows that the whole query will merge
-	lastBatchSize int // size of the last batch of nodes
+	expectedRowCount int // number of rows that the whole query will merge
+	lastBatchSize    int // size of the last batch of nodes
 }
 
-// sendHeader sends the first part of a streamed response, which has no results.
-func (s *queryExecution) sendHeader(groups []resultGroup) error {
+// sendMetadataPart sends the first part of a streamed response, which has no results.
+func (s *queryExecution) sendMetadataPart(groups []resultGroup) error {
 	if s.streamer == nil {
 		return nil
 	}
@@ -118,14 +118,14 @@ func (s *queryExecution) sendHeader(groups []resultGroup) error {
 	return s.streamer.send(s.buildResponse(), 0)
 }
 
-// countRowsAndResults counts the rows and results of a query by node from the node sets alone. An oversized
-// query is thus rejected before anything is sent.
+// countRowsAndResults counts the rows and results of a query by node from the node sets alone. An
+// oversized query is thus rejected before anything is sent.
 func (s *queryExecution) countRowsAndResults(groups []resultGroup) error {
 	results := 0
 	for i := range groups {
 		g := &groups[i]
 		s.currentGroup = g
-		rows := s.newNodeRowReader(g.nodes, func(at int, _ bufferedRow) error { s.nodeSet.Add(uint32(at)); return nil })
+		rows := s.newNodeRowReader(g.selectedNodes, func(at int, _ bufferedRow) error { s.nodeSet.Add(uint32(at)); return nil })
 		rows.skipSketches = true
 		count := func(nodes int) error {
 			if results += nodes; results*s.query.Estimates() > maxStreamedEstimates {
@@ -133,18 +133,18 @@ func (s *queryExecution) countRowsAndResults(groups []resultGroup) error {
 			}
 			return nil
 		}
-		err := s.eachPoint(rows.readBucket, resultCollector{
+		err := s.scanResults(rows.readBucket, resultCollector{
 			onResultEnd: count, onSliceEnd: func() error { return nil }, onWindowEnd: func(_, nodes int) error { return count(nodes) },
 		})
 		if err != nil {
 			return err
 		}
-		g.pointsPerNode = s.pointCount
+		g.resultsPerNode = s.pointCount
 		if s.pointCount*s.query.Estimates() > maxEstimates {
 			return limitExceededError("step", maxEstimates, "estimates of one node")
 		}
 	}
-	s.streamer.totalRows, s.rowsMerged, s.rowsRead = s.rowsMerged, 0, 0
+	s.streamer.expectedRowCount, s.rowsMerged, s.rowsRead = s.rowsMerged, 0, 0
 	return nil
 }
 

@@ -28,7 +28,7 @@ func sameStreamed(t failer, db *DB, q window.Query, want window.Answer) {
 		case parts > 1:
 			got.Results, part.Results = nil, nil
 			if !reflect.DeepEqual(part, got) {
-				return fmt.Errorf("part %d is of another answer:\n %+v\n %+v", parts, part, got)
+				return fmt.Errorf("part %d belongs to another response:\n %+v\n %+v", parts, part, got)
 			}
 		}
 		got = part
@@ -134,7 +134,7 @@ func TestQueryStream_SlowReaderReleasesTheView(t *testing.T) {
 		}()
 		synctest.Wait()
 		if s := db.Stats(); s.Views != 1 {
-			t.Errorf("%d transactions are open while an answer is read", s.Views)
+			t.Errorf("%d transactions are open while a response is read", s.Views)
 		}
 		mustApply(t, db, batches(3, 0, batch(0, 2, 0, newDelta("m", "n", 0, 1))))
 		mustFlush(t, db)

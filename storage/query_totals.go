@@ -38,11 +38,11 @@ func (s *queryExecution) totalsForSpan(span window.Span) ([]*queryTarget, bool, 
 	return nil, false, nil
 }
 
-// candidateTotalsPlans returns the alternative sets of totals that could serve the query in a span, the
-// smallest set first.
+// candidateTotalsPlans returns the alternative sets of totals that could serve the query in a span,
+// the smallest set first.
 func (s *queryExecution) candidateTotalsPlans(span window.Span) (plans []totalsPlan) {
 	c := s.selection
-	if !c.usesLabelIndex || !c.visible.dependsOnlyOnName {
+	if !c.usesLabelIndex || !c.visibility.dependsOnlyOnName {
 		return nil
 	}
 	s.db.mu.RLock()
@@ -53,7 +53,7 @@ func (s *queryExecution) candidateTotalsPlans(span window.Span) (plans []totalsP
 		distinct = append(slices.Clip(distinct), window.UnitLabel)
 	}
 	for _, g := range c.family.totalGroupings {
-		if g.isRetired || g.number >= s.fileState.groupingCount || !s.readsFleetRows && !g.hasNodeRows || !s.headsIncludeGrouping(g) {
+		if g.isRetired || g.number >= s.fileState.numTotalGroupings || !s.readsFleetRows && !g.hasNodeRows || !s.headsIncludeGrouping(g) {
 			continue
 		}
 		// Skip a plan with more than MaxGroups totals: only the individual metrics then show

@@ -44,7 +44,7 @@ func (s *queryExecution) unitsOf(g *resultGroup) (units []string, err error) {
 	probe.span = window.Span{From: s.firstWindowStart(), To: s.alignedWindow.To}
 	probe.planCover()
 	for unit, targets := range byUnit {
-		if some, err := probe.hasValues(targets); err != nil {
+		if some, err := probe.anyTargetHasRows(targets); err != nil {
 			return nil, err
 		} else if some {
 			units = append(units, unit)
@@ -56,11 +56,11 @@ func (s *queryExecution) unitsOf(g *resultGroup) (units []string, err error) {
 // errFound ends a scan at its first row.
 var errFound = errors.New("found")
 
-// hasValues reports whether any target has a row of the selected nodes in the planned span.
-func (s *queryExecution) hasValues(targets []*queryTarget) (bool, error) {
+// anyTargetHasRows reports whether any target has a row of the selected nodes in the planned span.
+func (s *queryExecution) anyTargetHasRows(targets []*queryTarget) (bool, error) {
 	visit := func(bucketRows) error { return errFound }
 	if !s.readsFleetRows {
-		g := s.newNodeRowReader(s.currentGroup.nodes, func(int, bufferedRow) error { return errFound })
+		g := s.newNodeRowReader(s.currentGroup.selectedNodes, func(int, bufferedRow) error { return errFound })
 		g.skipSketches = true
 		visit = g.readBucket
 	}

@@ -15,11 +15,11 @@ const maxWeightedNodeQuantiles = 1 << 22
 func (s *queryExecution) evaluateWeighted() error {
 	m := s.newResultMerger()
 	defer m.close()
-	pending := make([]pendingResult, len(s.currentGroup.nodes))
-	for i, n := range s.currentGroup.nodes {
+	pending := make([]pendingResult, len(s.currentGroup.selectedNodes))
+	for i, n := range s.currentGroup.selectedNodes {
 		pending[i] = newPendingResult(s.nodes.id(n))
 	}
-	rows := s.newNodeRowReader(s.currentGroup.nodes, func(at int, g bufferedRow) error {
+	rows := s.newNodeRowReader(s.currentGroup.selectedNodes, func(at int, g bufferedRow) error {
 		m.add(&pending[at], g)
 		if len(m.rows) < s.db.queryBatching.maxBufferedRows {
 			return nil
@@ -30,7 +30,7 @@ func (s *queryExecution) evaluateWeighted() error {
 	})
 	before, wantCompleteness := s.query.WindowBefore(s.alignedWindow)
 	s.nodeSet.Reset()
-	err := s.eachPoint(rows.readBucket, resultCollector{onResultEnd: func(int) error {
+	err := s.scanResults(rows.readBucket, resultCollector{onResultEnd: func(int) error {
 		mixture, err := m.computeNodeWeightedResult(pending)
 		if err != nil || !wantCompleteness {
 			return err
@@ -44,8 +44,8 @@ func (s *queryExecution) evaluateWeighted() error {
 	return err
 }
 
-// computeNodeWeightedResult computes one weighted result from the pending results, one per node, and empties them.
-// It returns the underlying mixture, or nil if there are no values.
+// computeNodeWeightedResult computes one weighted result from the pending results, one per node,
+// and empties them. It returns the underlying mixture, or nil if there are no values.
 func (m *resultMerger) computeNodeWeightedResult(pending []pendingResult) (*sketch.Mixture, error) {
 	held := nodeSketches{precision: m.cluster.Precision}
 	if err := m.mergePerNode(&held, pending); err != nil || len(held.sketches) == 0 {
@@ -75,7 +75,7 @@ func (m *resultMerger) mergePerNode(merged *nodeSketches, pending []pendingResul
 		if p.empty() {
 			continue
 		}
-		m.nodeSet.Add(m.currentGroup.nodes[i])
+		m.nodeSet.Add(m.currentGroup.selectedNodes[i])
 		m.readyResults = append(m.readyResults, *p)
 		size += p.rowCount
 		*p = newPendingResult(p.nodeID)

@@ -14,8 +14,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// weigh fills in a weighted result from the model's deltas in its span.
-func weigh(q window.Query, r *window.Result, facts []fact) *sketch.Mixture {
+// fillWeightedResult fills in a weighted result from the model's deltas in its span.
+func fillWeightedResult(q window.Query, r *window.Result, facts []modelDelta) *sketch.Mixture {
 	byNode := map[string]*sketch.Sketch{}
 	for _, f := range facts {
 		if !r.Span.Contains(f.start) {
@@ -36,10 +36,10 @@ func weigh(q window.Query, r *window.Result, facts []fact) *sketch.Mixture {
 	return q.Weigh(r, testPrecision, ids, parts)
 }
 
-// mixtureOf is weigh for the deltas that a query selects in a span.
-func mixtureOf(q window.Query, facts []fact, span window.Span, about func(fact) bool) *sketch.Mixture {
-	facts = slices.DeleteFunc(slices.Clone(facts), func(f fact) bool { return !about(f) })
-	return weigh(q, &window.Result{Span: span}, facts)
+// mixtureOf returns the weighted mixture of the deltas that a query selects in a span.
+func mixtureOf(q window.Query, facts []modelDelta, span window.Span, about func(modelDelta) bool) *sketch.Mixture {
+	facts = slices.DeleteFunc(slices.Clone(facts), func(f modelDelta) bool { return !about(f) })
+	return fillWeightedResult(q, &window.Result{Span: span}, facts)
 }
 
 // One node has a hundred times the values of the others, but not a hundred times the weight.
@@ -198,7 +198,7 @@ func BenchmarkVotes(b *testing.B) {
 	span := window.Between(from, from.Add(time.Hour))
 	for _, nodes := range []int{100, 1000} {
 		db := sparseDB(b, nodes, span, 1)
-		for _, shape := range []shape{
+		for _, shape := range []queryShape{
 			{"bynode", window.Query{Metric: "latency_us", Span: span, ByNode: true}},
 			{"vote", window.Query{Metric: "latency_us", Span: span, Vote: window.PerNode}},
 			{"share", window.Query{Metric: "latency_us", Span: span, MaxShare: sketch.Whole / 20}},

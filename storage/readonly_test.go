@@ -39,7 +39,7 @@ func TestOpenReadOnly_QueriesWithoutModifying(t *testing.T) {
 			}
 		}()
 		if got, want := mustQuery(t, r, window.Query{Metric: "m"}), mustQuery(t, db, window.Query{Metric: "m"}); got.Count() != 400 || got.Results[0].Estimates[0] != want.Results[0].Estimates[0] {
-			t.Errorf("answer %+v, want %+v", got, want)
+			t.Errorf("result %+v, want %+v", got, want)
 		}
 		if hashOf(t, r) != hashOf(t, db) {
 			t.Error("the hashes differ")

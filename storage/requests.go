@@ -41,9 +41,9 @@ const (
 	producersPerRing = 32 // one producer of a ring stays empty, to separate the oldest from the newest
 	slotsPerProducer = WindowSize - 1
 
-	// minFullProducersPerRing is how many full producers of a ring keep their idempotency keys regardless
-	// of age. That is about 250,000 keys in all, so that keys from before an outage are still known
-	// after it.
+	// minFullProducersPerRing is how many full producers of a ring keep their idempotency keys
+	// regardless of age. That is about 250,000 keys in all, so that keys from before an outage are
+	// still known after it.
 	minFullProducersPerRing = 2
 )
 
@@ -91,7 +91,7 @@ func (t producers) findRequestSlot(r RequestName, clockMs, expiryMs int64) Reque
 		if p == nil || p.isExpired(expiryMs) {
 			p = &producer{}
 		}
-		for _, a := range p.outOfOrder {
+		for _, a := range p.outOfOrderBatches {
 			switch {
 			case a.contentHash == r.hash():
 				return RequestPlace{Status: Duplicate}
@@ -100,7 +100,7 @@ func (t producers) findRequestSlot(r RequestName, clockMs, expiryMs int64) Reque
 			}
 		}
 		ring[i] = p
-		if len(p.outOfOrder) == slotsPerProducer {
+		if len(p.outOfOrderBatches) == slotsPerProducer {
 			// Producers fill up in order, even if the clock was rewound. So the minimum is no
 			// earlier than the time at which the oldest producer became full.
 			filledMs = min(filledMs, p.lastBatchClockMs)
@@ -110,12 +110,12 @@ func (t producers) findRequestSlot(r RequestName, clockMs, expiryMs int64) Reque
 	oldest, full := open, producersPerRing
 	for {
 		oldest, full = (oldest+1)%producersPerRing, full-1
-		if oldest == open || len(ring[oldest].outOfOrder) > 0 {
+		if oldest == open || len(ring[oldest].outOfOrderBatches) > 0 {
 			break
 		}
 	}
 	var place RequestPlace
-	mustForget := len(ring[open].outOfOrder) == 0 && full == producersPerRing-1
+	mustForget := len(ring[open].outOfOrderBatches) == 0 && full == producersPerRing-1
 	switch mayForget := full > 0 && clockMs-filledMs >= RequestMemory.Milliseconds(); {
 	case mustForget && !mayForget:
 		return RequestPlace{Status: SeqWindow}
@@ -123,7 +123,7 @@ func (t producers) findRequestSlot(r RequestName, clockMs, expiryMs int64) Reque
 		place.Settle = append(place.Settle, Batch{Producer: idempotencyProducerID(r.Ring, oldest), Seq: ring[oldest].contiguousSeq + 1, SeenMs: clockMs})
 	}
 	seq := ring[open].contiguousSeq + 2
-	for _, a := range ring[open].outOfOrder {
+	for _, a := range ring[open].outOfOrderBatches {
 		if a.seq == seq {
 			seq++
 		}
@@ -137,10 +137,10 @@ func (t producers) findRequestSlot(r RequestName, clockMs, expiryMs int64) Reque
 func producerForNextRequest(ring *[producersPerRing]*producer) int {
 	open := 0
 	for i := range ring {
-		switch n := len(ring[i].outOfOrder); {
+		switch n := len(ring[i].outOfOrderBatches); {
 		case n > 0 && n < slotsPerProducer:
 			return i
-		case n > 0 && len(ring[(i+1)%producersPerRing].outOfOrder) == 0:
+		case n > 0 && len(ring[(i+1)%producersPerRing].outOfOrderBatches) == 0:
 			open = (i + 1) % producersPerRing
 		}
 	}

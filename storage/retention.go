@@ -10,8 +10,8 @@ import (
 const (
 	// A log clock that advances by more than maxClockStep in one entry may be wrong, and expiry
 	// cannot be undone. Such a jump suspends expiry until an operator accepts it, or until the
-	// clock has advanced by clockJumpProbation in smaller steps. A larger maxClockStep tolerates longer
-	// downtime, but trusts worse clocks.
+	// clock has advanced by clockJumpProbation in smaller steps. A larger maxClockStep tolerates
+	// longer downtime, but trusts worse clocks.
 	maxClockStep       = time.Hour
 	clockJumpProbation = 24 * time.Hour
 )
@@ -50,8 +50,8 @@ func (db *DB) changeRetention(tiers window.Tiers) {
 	db.advanceRetentionCutoffs()
 }
 
-// advanceRetentionCutoffs updates the retention cutoffs from the expiry clock. They never move back, because
-// older rows may already be deleted.
+// advanceRetentionCutoffs updates the retention cutoffs from the expiry clock. They never move
+// back, because older rows may already be deleted.
 func (db *DB) advanceRetentionCutoffs() {
 	if db.cluster.ID == "" {
 		return

@@ -40,7 +40,7 @@ const (
 func (db *DB) Sketches(ctx context.Context, q window.Query, onPart func([]Row) error) (index uint64, err error) {
 	err = streamParts(ctx, db, onPart, func(ctx context.Context, to *partSender[[]Row]) error {
 		e := &sketchExporter{queryExecution: queryExecution{query: q}, sender: to, lastSentAt: time.Now()}
-		if err := e.begin(ctx, db); err != nil {
+		if err := e.openSnapshot(ctx, db); err != nil {
 			return err
 		}
 		defer e.close()
@@ -66,8 +66,8 @@ type sketchExporter struct {
 // nodeBatch is a set of nodes whose rows are buffered together.
 type nodeBatch struct {
 	*nodeRowReader
-	orderByID    []int // indexes in selectedNodes, sorted by node ID
-	bufferedRows [][]bufferedRow
+	indexesByNodeID []int // indexes in selectedNodes, sorted by node ID
+	bufferedRows    [][]bufferedRow
 }
 
 func (e *sketchExporter) run() error {
@@ -95,13 +95,13 @@ func (e *sketchExporter) exportMetric(t *queryTarget) error {
 		return err
 	}
 	e.queryTarget = t
-	e.nodeBatches = e.batchNodes(slices.Clone(g.nodes))
+	e.nodeBatches = e.batchNodes(slices.Clone(g.selectedNodes))
 	for _, r := range e.newTierResolver().tierSpans() {
 		if e.span = r.span.Intersect(e.alignedWindow); e.span.Empty() {
 			continue
 		}
 		rolledUp := e.fileState.rolledUpUntil[:min(r.tier+1, len(e.fileState.rolledUpUntil))]
-		e.cover = e.cluster.Tiers.CoverKept(e.span, rolledUp, r.maskFinerTiers(e.fileState.rowDropCutoffs(false)))
+		e.cover = e.cluster.Tiers.CoverKept(e.span, rolledUp, r.cutoffsExcludingFinerTiers(e.fileState.rowDropCutoffs(false)))
 		if err := e.exportSpan(e.cluster.Tiers[r.tier].Width); err != nil {
 			return err
 		}
@@ -114,12 +114,12 @@ func (e *sketchExporter) batchNodes(numbers []uint32) (parts []*nodeBatch) {
 	byID := func(a, b uint32) int { return strings.Compare(e.nodes.id(a), e.nodes.id(b)) }
 	slices.SortFunc(numbers, byID)
 	for chosen := range slices.Chunk(numbers, exportBatchNodes) {
-		p := &nodeBatch{orderByID: make([]int, len(chosen)), bufferedRows: make([][]bufferedRow, len(chosen))}
+		p := &nodeBatch{indexesByNodeID: make([]int, len(chosen)), bufferedRows: make([][]bufferedRow, len(chosen))}
 		slices.Sort(chosen)
 		for i := range chosen {
-			p.orderByID[i] = i
+			p.indexesByNodeID[i] = i
 		}
-		slices.SortFunc(p.orderByID, func(a, b int) int { return byID(chosen[a], chosen[b]) })
+		slices.SortFunc(p.indexesByNodeID, func(a, b int) int { return byID(chosen[a], chosen[b]) })
 		p.nodeRowReader = e.newNodeRowReader(chosen, func(at int, g bufferedRow) error {
 			p.bufferedRows[at] = append(p.bufferedRows[at], g)
 			return nil
@@ -158,7 +158,7 @@ func (e *sketchExporter) exportBucket(b window.Bucket, finer []bucketRows) error
 				return err
 			}
 		}
-		for _, at := range p.orderByID {
+		for _, at := range p.indexesByNodeID {
 			if len(p.bufferedRows[at]) == 0 {
 				continue
 			}

@@ -242,7 +242,7 @@ func TestReplace_RejectsForeignAndDamagedFiles(t *testing.T) {
 	edit(t, damaged, "nodes/10s", rows.Key{Start: 0, Metric: 0, Node: 0}.Append(nil), func(b []byte) []byte { b[3] ^= 1; return b })
 	var de *DamagedError
 	if err := db.Replace(damaged); !errors.As(err, &de) {
-		t.Errorf("Replace with a damaged file = %v, want a DamagedError", err)
+		t.Errorf("Replace with a corrupt file = %v, want a DamagedError", err)
 	}
 	if err := db.Replace(filepath.Join(dir, "absent.db")); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("Replace with no file = %v", err)
@@ -258,7 +258,7 @@ func TestReplace_RejectsForeignAndDamagedFiles(t *testing.T) {
 }
 
 // A snapshot reader that fails to open is not left registered.
-func TestOpenStream_FailedLeavesNothingBehind(t *testing.T) {
+func TestOpenStream_FailureUnregistersTheReader(t *testing.T) {
 	path := damageFixture(t)
 	db := mustOpen(t, path, manualFlush(t))
 	edit := func(tx *bbolt.Tx) error {

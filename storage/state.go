@@ -67,16 +67,16 @@ type state struct {
 	// cutoffs holds the retention cutoff of each tier; older rows are hidden. The slices are
 	// replaced, never modified.
 	cutoffs retentionCutoffs
-	// expiryClockMs is the expiry clock, which drives retention. It equals the log clock, except that it
-	// stops after a suspicious jump. expirySuspendedAtMs is the log clock after that jump, or 0 if expiry
-	// is running.
+	// expiryClockMs is the expiry clock, which drives retention. It equals the log clock, except
+	// that it stops after a suspicious jump. expirySuspendedAtMs is the log clock after that jump,
+	// or 0 if expiry is running.
 	expiryClockMs, expirySuspendedAtMs int64
 	// peakClockMs and peakExpiryClockMs are the highest values that clockMs and expiryClockMs had
 	// before a clock rewind. peakClockMs is 0 if there was no rewind, or if both clocks have caught
 	// up.
 	peakClockMs, peakExpiryClockMs int64
-	// pendingRemovals lists, in log order, the deletes and quarantines whose rows are not fully rewritten
-	// yet. Readers wait for them, so results do not depend on their progress.
+	// pendingRemovals lists, in log order, the deletes and quarantines whose rows are not fully
+	// rewritten yet. Readers wait for them, so results do not depend on their progress.
 	pendingRemovals []removal
 	// quarantineRules lists the active and recently ended quarantine rules. The slice is replaced,
 	// never modified.
@@ -92,14 +92,14 @@ type state struct {
 	// livenessEnabledAt is the log clock, in seconds, at the upgrade to ClusterFormat2. It is
 	// 0 before that, and in a cluster that was created with the format.
 	livenessEnabledAt int64
-	// groupingCount and totalCount count the groups of totals (see totalGrouping) and the totals
+	// numTotalGroupings and numTimes count the groups of totals (see totalGrouping) and the totals
 	// that this member has created. They are not replicated.
-	groupingCount, totalCount uint32
+	numTotalGroupings, numTotals uint32
 }
 
 // hasLivenessFields reports whether the encoded state includes the liveness fields.
 func (s *state) hasLivenessFields() bool {
-	return s.livenessRowCount > 0 || s.livenessEnabledAt != 0 || s.groupingCount > 0
+	return s.livenessRowCount > 0 || s.livenessEnabledAt != 0 || s.numTotalGroupings > 0
 }
 
 // retentionCutoffs holds, per tier, the time before which node rows and fleet rows have expired.
@@ -211,8 +211,8 @@ func (s *state) appendOptionalFields(b []byte) []byte {
 	if s.hasLivenessFields() {
 		b = binary.AppendVarint(binary.AppendUvarint(b, s.livenessRowCount), s.livenessEnabledAt)
 	}
-	if s.groupingCount > 0 {
-		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(s.groupingCount)), uint64(s.totalCount))
+	if s.numTotalGroupings > 0 {
+		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(s.numTotalGroupings)), uint64(s.numTotals))
 	}
 	return b
 }
@@ -306,7 +306,7 @@ func readOptionalStateFields(r *binread.Reader, s *state) {
 		}
 	}
 	if r.Err == nil && len(r.Rest) > 0 {
-		if s.groupingCount, s.totalCount = uint32(r.Number("groupings", math.MaxUint32)), uint32(r.Number("totals", rows.FirstTotal-1)); s.groupingCount == 0 {
+		if s.numTotalGroupings, s.numTotals = uint32(r.Number("groupings", math.MaxUint32)), uint32(r.Number("totals", rows.FirstTotal-1)); s.numTotalGroupings == 0 {
 			r.Fail("groupings: section is present but empty")
 		}
 	}

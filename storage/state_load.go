@@ -140,7 +140,7 @@ func readCluster(tx *bbolt.Tx) (Cluster, error) {
 		return Cluster{}, newDamagedError(rows.TableMeta, metaKeyCluster, err)
 	}
 	format, err := readFormat(tx)
-	c.Format = format.cluster
+	c.Format = format.clusterFormat
 	return c, err
 }
 

@@ -102,8 +102,8 @@ func (r *removal) markBucketDone(tier int, start int64) {
 	}
 }
 
-// advanceTo records the progress of the removal, and drops the entries of bucketsDoneEarly that it has
-// passed.
+// advanceTo records the progress of the removal, and drops the entries of bucketsDoneEarly that it
+// has passed.
 func (r *removal) advanceTo(tier int, at int64) {
 	r.currentTier, r.doneBefore = tier, at
 	n, _ := slices.BinarySearchFunc(r.bucketsDoneEarly, tierBucket{tier, at}, compareBuckets)

@@ -190,8 +190,8 @@ type DB struct {
 	// onFrozen is a test hook. A flush calls it between freezing the head and writing it.
 	onFrozen func()
 
-	// onViewStep and onCommit are test hooks. A reader calls onViewStep after each of the two steps of
-	// opening a view, and a flush calls onCommit before it commits.
+	// onViewStep and onCommit are test hooks. A reader calls onViewStep after each of the two steps
+	// of opening a view, and a flush calls onCommit before it commits.
 	onViewStep, onCommit func()
 }
 

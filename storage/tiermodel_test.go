@@ -13,8 +13,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// fact is the model's record of one applied delta.
-type fact struct {
+// modelDelta is the model's record of one applied delta.
+type modelDelta struct {
 	metric, node string
 	start        int64
 	values       []int64
@@ -25,11 +25,11 @@ type fact struct {
 type tierModel struct {
 	tiers    window.Tiers
 	format   ClusterFormat
-	facts    []fact
+	facts    []modelDelta
 	clockMs  int64
 	expiryMs int64
 	heldMs   int64
-	peakMs   int64 // highest expiryMs so far
+	peakMs   int64 // highest expiry clock so far
 	kept     retentionCutoffs
 	index    uint64
 	entries  []*Entry
@@ -38,8 +38,8 @@ type tierModel struct {
 	signals map[seriesName][]signalAt // see liveness_model_test.go
 }
 
-// clock advances the model's clocks, and suspends expiry after a jump.
-func (m *tierModel) clock(ms int64, accept bool) {
+// advanceClock advances the model's clocks, and suspends expiry after a jump.
+func (m *tierModel) advanceClock(ms int64, accept bool) {
 	jump := m.clockMs != 0 && ms-m.clockMs > 3600_000
 	m.clockMs = max(m.clockMs, ms)
 	switch {
@@ -121,9 +121,9 @@ func (m *tierModel) sameDays(q window.Query, got, want *window.Answer) bool {
 	return ok
 }
 
-// selectFacts returns the deltas that a query selects, keyed by the labels of their group, and
+// selectDeltas returns the deltas that a query selects, keyed by the labels of their group, and
 // whether any metric has the name.
-func (m *tierModel) selectFacts(q window.Query) (groups map[string][]fact, labels map[string][]window.Label, known bool) {
+func (m *tierModel) selectDeltas(q window.Query) (groups map[string][]modelDelta, labels map[string][]window.Label, known bool) {
 	sel, err := window.ParseSelector(string(q.Metric))
 	if err != nil {
 		panic(err)
@@ -132,7 +132,7 @@ func (m *tierModel) selectFacts(q window.Query) (groups map[string][]fact, label
 	if err != nil {
 		panic(err)
 	}
-	groups, labels = make(map[string][]fact), make(map[string][]window.Label)
+	groups, labels = make(map[string][]modelDelta), make(map[string][]window.Label)
 	for _, f := range m.facts {
 		name := window.Metric(strings.TrimPrefix(f.metric, rows.ShadowMark))
 		if strings.HasPrefix(f.metric, rows.ShadowMark) != q.Quarantined {
@@ -160,7 +160,8 @@ func (m *tierModel) selectFacts(q window.Query) (groups map[string][]fact, label
 	return groups, labels, known
 }
 
-// finestOf is finest for all metrics of a query. A coarsened span in one of them applies to all.
+// finestOf returns the finest tier that all metrics of a query retain. A coarsened span in one of
+// them applies to all.
 func (m *tierModel) finestOf(q window.Query, fleet bool) func(int64) int {
 	sel, err := window.ParseSelector(string(q.Metric))
 	if err != nil {
@@ -184,12 +185,12 @@ func (m *tierModel) finestOf(q window.Query, fleet bool) func(int64) int {
 	}
 }
 
-// answer computes the expected result from the raw values.
-func (m *tierModel) answer(q window.Query) (window.Answer, error) {
+// expectedResult computes the expected result from the raw values.
+func (m *tierModel) expectedResult(q window.Query) (window.Answer, error) {
 	a := window.Answer{Metric: q.Metric, Asked: q.Span, Read: q.Read, Method: q.Method, Vote: q.Vote, MaxShare: q.MaxShare}
 	fleet := len(q.Nodes)+len(q.Exclude) == 0 && !q.ByNode && !q.Weighs()
 	cutoffs := m.kept.forRows(fleet)
-	groups, labels, known := m.selectFacts(q)
+	groups, labels, known := m.selectDeltas(q)
 	finest := m.finestOf(q, fleet)
 	if !known {
 		return a, window.ErrUnknownMetric
@@ -236,13 +237,13 @@ func (m *tierModel) answer(q window.Query) (window.Answer, error) {
 // expired reports whether all rows of a metric, or of one node of it, have expired.
 func (m *tierModel) expired(metric, node string, fleet bool) bool {
 	oldest := m.kept.forRows(fleet)[len(m.tiers)-1]
-	return !slices.ContainsFunc(m.facts, func(f fact) bool {
+	return !slices.ContainsFunc(m.facts, func(f modelDelta) bool {
 		return f.metric == metric && (node == "" || f.node == node) && f.start >= oldest
 	})
 }
 
 // mixedUnits returns the conflicting units within a group in a span.
-func mixedUnits(groups map[string][]fact, span window.Span) []string {
+func mixedUnits(groups map[string][]modelDelta, span window.Span) []string {
 	mixed := make(map[string]bool)
 	for _, facts := range groups {
 		units := make(map[string]bool)
@@ -259,7 +260,7 @@ func mixedUnits(groups map[string][]fact, span window.Span) []string {
 }
 
 // windows computes the result of every window of a query with a range.
-func (m *tierModel) windows(q window.Query, facts []fact, covered window.Span, cutoffs []int64, finest func(int64) int) (spans []window.Span, results []window.Result) {
+func (m *tierModel) windows(q window.Query, facts []modelDelta, covered window.Span, cutoffs []int64, finest func(int64) int) (spans []window.Span, results []window.Result) {
 	if q.Range == 0 {
 		return nil, nil
 	}
@@ -281,7 +282,7 @@ func (m *tierModel) windows(q window.Query, facts []fact, covered window.Span, c
 }
 
 // results computes the results of one group, by node and by step.
-func (m *tierModel) results(q window.Query, facts []fact, span window.Span, finest func(int64) int) []window.Result {
+func (m *tierModel) results(q window.Query, facts []modelDelta, span window.Span, finest func(int64) int) []window.Result {
 	type key struct {
 		node string
 		from int64
@@ -309,7 +310,7 @@ func (m *tierModel) results(q window.Query, facts []fact, span window.Span, fine
 		r := window.Result{Node: k.node, Span: spans[k], Nodes: len(nodes[k])}
 		q.Describe(&r, s)
 		if q.Weighs() {
-			weigh(q, &r, facts)
+			fillWeightedResult(q, &r, facts)
 		}
 		results = append(results, r)
 	}

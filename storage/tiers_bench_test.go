@@ -8,9 +8,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// tierDB returns a flushed DB of nodes x buckets from time 0 on. If sealed is set, the log clock
+// tierDB returns a flushed DB of nodes x buckets from time 0 on. If rolledUp is set, the log clock
 // follows the data, so that flushes roll it up.
-func tierDB(b *testing.B, nodes, buckets int, sealed bool) *DB {
+func tierDB(b *testing.B, nodes, buckets int, rolledUp bool) *DB {
 	b.Helper()
 	db := newDB(b)
 	f := newFeed(nodes)
@@ -22,7 +22,7 @@ func tierDB(b *testing.B, nodes, buckets int, sealed bool) *DB {
 		for _, e := range f.bucket(int64(i) * 10) {
 			mustApply(b, db, e)
 		}
-		if sealed {
+		if rolledUp {
 			tick(int64(i+1) * 10_000)
 		}
 		if current, _ := db.HeadBytes(); current > 16<<20 {
@@ -30,7 +30,7 @@ func tierDB(b *testing.B, nodes, buckets int, sealed bool) *DB {
 		}
 	}
 	mustFlush(b, db)
-	if sealed {
+	if rolledUp {
 		tick(int64(buckets)*10_000 + 31_000)
 		for db.fileCache.state.clockMs < db.ClockMs() || db.fileCache.hasMaintenanceBacklog {
 			mustFlush(b, db)

@@ -38,7 +38,7 @@ func (m *tierMachine) append(e *Entry, stepMs int64) {
 	m.index++
 	e.Index, e.Term, e.ClockMs = m.index, 1, m.clockMs+stepMs
 	m.entries = append(m.entries, e)
-	m.clock(e.ClockMs, e.Kind == KindAcceptClock)
+	m.advanceClock(e.ClockMs, e.Kind == KindAcceptClock)
 	out, err := m.db.Apply(e)
 	if err != nil {
 		m.t.Fatalf("Apply(%d): %v", e.Index, err)
@@ -52,12 +52,12 @@ func (m *tierMachine) append(e *Entry, stepMs int64) {
 
 func (m *tierMachine) ingest() {
 	e := &Entry{Kind: KindBatches}
-	var facts []fact
+	var facts []modelDelta
 	m.seq++
 	b := Batch{Producer: producerID(1), Seq: m.seq, SeenMs: m.clockMs, Hash: m.seq}
 	age := rapid.SampledFrom([]int64{20, 20, 200, 2000, 20_000, 200_000}).Draw(m.t, "age")
 	for range rapid.IntRange(1, 8).Draw(m.t, "deltas") {
-		f := fact{
+		f := modelDelta{
 			metric: m.genMetric.Draw(m.t, "metric"), node: genNode.Draw(m.t, "node"),
 			start:  window.TenSeconds.Floor(m.clockMs/1000 - rapid.Int64Range(-20, age).Draw(m.t, "before")),
 			values: genValues.Draw(m.t, "values"),
@@ -75,7 +75,7 @@ func (m *tierMachine) ingest() {
 			f.metric = rows.ShadowMark + f.metric
 		}
 		m.facts = append(m.facts, f)
-		m.list(f)
+		m.addToCounters(f)
 		// A metric that has had only quarantined values has no liveness.
 		named[f.metric] = m.db.catalogue.metricsByName[f.metric]
 		if name := strings.TrimPrefix(f.metric, rows.ShadowMark); named[name] != nil {
@@ -181,7 +181,7 @@ func (m *tierMachine) query() {
 	m.db.queryBatching = rapid.SampledFrom([]queryBatching{defaultQueryBatching, {1, 1, 1, 1, 1, 1}, {5, 3, 40, 2, 7, 6}}).Draw(m.t, "pace")
 	m.outliers(q)
 	got, err := m.db.Query(context.Background(), q)
-	want, wantErr := m.answer(q)
+	want, wantErr := m.expectedResult(q)
 	var tooMany *window.InputError
 	if errors.As(err, &tooMany) {
 		return
@@ -211,7 +211,7 @@ func (m *tierMachine) query() {
 		// Avoid pointers in the failure text: rapid would treat each failure as different and not
 		// minimise it.
 		m.t.Logf("Query(%+v) at clock %d, kept %v\n got %+v %+v\nwant %+v %+v", q, m.clockMs/1000, m.kept, got, got.Completeness, want, want.Completeness)
-		m.t.Fatalf("Query: another answer than that of all deltas, see above")
+		m.t.Fatalf("Query: the result differs from the model's, see above")
 	}
 }
 
@@ -296,7 +296,7 @@ func (m *tierMachine) run() {
 // The test covers hours of log clock, data of any age, unfinished maintenance, crashes, snapshot
 // installs, retention changes and clock jumps. Every result and row must match a model of all
 // deltas ever applied.
-func TestTiers_AnyPathGivesTheSameAnswer(t *testing.T) {
+func TestTiers_AnyPathGivesTheSameResult(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
 		dir, err := os.MkdirTemp(t.TempDir(), "check") // thousands of checks would fill a disk

@@ -229,7 +229,7 @@ func (db *DB) planTotals() (changed []*totalGrouping) {
 		g.firstHeadSequence = db.currentHead.sequenceNumber + 1
 	}
 	c.familiesAwaitingTotalsPlan = nil
-	db.appliedState.groupingCount, db.appliedState.totalCount = uint32(len(c.totalGroupings)), uint32(len(c.totals))
+	db.appliedState.numTotalGroupings, db.appliedState.numTotals = uint32(len(c.totalGroupings)), uint32(len(c.totals))
 	return changed
 }
 
@@ -304,8 +304,8 @@ func (p *totalsPlanner) setGroupingActive(label string, byNode, active bool) {
 	p.changedGroupings = append(p.changedGroupings, g)
 }
 
-// planWholeNameTotal gives the name one overall total. The total gets node rows if it needs far fewer of them
-// than its metrics do.
+// planWholeNameTotal gives the name one overall total. The total gets node rows if it needs far
+// fewer of them than its metrics do.
 func (p *totalsPlanner) planWholeNameTotal() {
 	series := p.family.seriesCount
 	if g := p.findGrouping("", true); g != nil && !g.isRetired {

@@ -100,7 +100,7 @@ func (b *totalsBuilder) pendingGroupings() []uint32 {
 		return cmp.Or(b.changedGroupings[n], &b.db.fileCache.totalGroupings[n])
 	}
 	var active, retired []uint32
-	for n := range b.fileState.groupingCount {
+	for n := range b.fileState.numTotalGroupings {
 		switch g := record(n); {
 		case g.blockedByCorruption || g.Unbuilt.Empty():
 		case g.Retired:
@@ -291,8 +291,8 @@ func (b *totalsBuilder) totalAsQueryTarget(t *total) (*queryTarget, error) {
 func (b *totalsBuilder) countRows(totals []unbuiltTotal, runs []window.Run, limit int) (n int, err error) {
 	count := func(src bucketRows) (err error) {
 		if n++; b.currentGrouping.hasNodeRows {
-			b.nodeNumbers, err = b.appendFleetRowNodes(b.nodeNumbers[:0], src)
-			n += len(b.nodeNumbers)
+			b.nodeNumberBuf, err = b.appendFleetRowNodes(b.nodeNumberBuf[:0], src)
+			n += len(b.nodeNumberBuf)
 		}
 		if err == nil && n > limit {
 			return errFound
@@ -384,7 +384,7 @@ func (b *totalsBuilder) readSourceRows(t unbuiltTotal, run window.Run, nodesFrom
 			if err != nil {
 				return err
 			}
-			into.nodeRows = append(into.nodeRows, delta{sketch: value, node: node})
+			into.nodeRows = append(into.nodeRows, delta{sketch: value, nodeNumber: node})
 			b.reader.rowsRead++
 		}
 		return nil
@@ -409,13 +409,13 @@ func (b *totalsBuilder) deleteRows(t *total, tier int, run window.Run, nodesFrom
 	}
 	for _, src := range old {
 		if b.reader.rowsRead++; src.Start >= nodesFrom {
-			if b.nodeNumbers, err = b.appendFleetRowNodes(b.nodeNumbers[:0], src); err != nil {
+			if b.nodeNumberBuf, err = b.appendFleetRowNodes(b.nodeNumberBuf[:0], src); err != nil {
 				return err
 			}
-			for _, node := range b.nodeNumbers {
+			for _, node := range b.nodeNumberBuf {
 				b.nodeRows(tier).Delete(rows.Key{Start: src.Start, Metric: t.number, Node: node})
 			}
-			b.reader.rowsRead += len(b.nodeNumbers)
+			b.reader.rowsRead += len(b.nodeNumberBuf)
 		}
 		if err := b.deleteFleetRow(tier, &t.metric, src.Start); err != nil {
 			return err
@@ -429,11 +429,11 @@ func (b *totalsBuilder) writeBucket(m *metric, tier int, start int64, from *tota
 	sortByNode(from.nodeRows)
 	for i, rest := 0, from.nodeRows; len(rest) > 0; i++ {
 		b.yielder.maybeYield(i, rollupRowsPerYield)
-		node := rest[0].node
-		for b.sketches = b.sketches[:0]; len(rest) > 0 && rest[0].node == node; rest = rest[1:] {
-			b.sketches = append(b.sketches, rest[0].sketch)
+		node := rest[0].nodeNumber
+		for b.sketchesToMerge = b.sketchesToMerge[:0]; len(rest) > 0 && rest[0].nodeNumber == node; rest = rest[1:] {
+			b.sketchesToMerge = append(b.sketchesToMerge, rest[0].sketch)
 		}
-		if err := b.mergeSketches(&b.mergedSketch, b.sketches...); err != nil {
+		if err := b.mergeSketches(&b.mergedSketch, b.sketchesToMerge...); err != nil {
 			return b.rowError(tier, m, node, start, err)
 		}
 		b.nodeRows(tier).Put(rows.Key{Start: start, Metric: m.number, Node: node}, b.mergedSketch)

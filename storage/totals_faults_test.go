@@ -63,13 +63,13 @@ func TestRollUp_DoesNotHideALostRow(t *testing.T) {
 			mustApply(t, db, &Entry{Index: index + 1, Term: 1, ClockMs: 100_000, Kind: KindTick})
 			mustFlush(t, db)
 			if a, err := db.Query(ctx, checkedQuery(t, q)); !errors.As(err, new(*DamagedError)) && (err != nil || a.Count() != want) {
-				t.Errorf("Query counts %d values, %v, want %d or a damaged row", a.Count(), err, want)
+				t.Errorf("Query counts %d values, %v, want %d or a DamagedError", a.Count(), err, want)
 			}
 		})
 	}
 }
 
-func TestTotals_DeleteInvalidatesOnlyTheMetricsExtent(t *testing.T) {
+func TestTotals_DeleteInvalidatesOnlyTheMetricsTimeRange(t *testing.T) {
 	db := newFleetDB(t, manualFlush(t), ClusterFormat4, 6)
 	const stray = `lat{__res_job="s0",env="prod",route="/1",status="typo"}`
 	db.add(newDelta(stray, "s0-0", 0, 1))

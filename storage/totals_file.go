@@ -46,7 +46,7 @@ func readTotalRow(tx *bbolt.Tx, number uint32) (rows.TotalRow, error) {
 
 // hasMetricRecord reports whether a file with this state has the record of a metric or total.
 func (s *state) hasMetricRecord(number uint32) bool {
-	return number < s.metricCount || number >= rows.FirstTotal && number-rows.FirstTotal < s.totalCount
+	return number < s.metricCount || number >= rows.FirstTotal && number-rows.FirstTotal < s.numTotals
 }
 
 // metricNumbers yields the numbers of all metrics and then of all totals.
@@ -56,18 +56,18 @@ func (s *state) metricNumbers(yield func(uint32) bool) {
 			return
 		}
 	}
-	for n := range s.totalCount {
+	for n := range s.numTotals {
 		if !yield(rows.FirstTotal + n) {
 			return
 		}
 	}
 }
 
-// readTotals adds the stored groupings and totals to the catalogue, which must already contain the
+// readTotals adds the stored totals and their groups to the catalogue, which must already contain the
 // metrics.
 func (l *loadedFile) readTotals(tx *bbolt.Tx) error {
 	c := l.catalogue
-	for n := range l.state.groupingCount {
+	for n := range l.state.numTotalGroupings {
 		record, err := readTotalGrouping(tx, n)
 		if err != nil {
 			return err
@@ -79,12 +79,12 @@ func (l *loadedFile) readTotals(tx *bbolt.Tx) error {
 		c.newTotalGrouping(f, record.Label, record.ByNode)
 		l.totalGroupings = append(l.totalGroupings, storedTotalGrouping{Grouping: record})
 	}
-	for n := range l.state.totalCount {
+	for n := range l.state.numTotals {
 		row, err := readTotalRow(tx, rows.FirstTotal+n)
 		if err != nil {
 			return err
 		}
-		if row.Grouping >= l.state.groupingCount || c.totalGroupings[row.Grouping].totalsByLabelValue[row.Value] != nil || len(row.Ends) != len(l.cluster.Tiers) {
+		if row.Grouping >= l.state.numTotalGroupings || c.totalGroupings[row.Grouping].totalsByLabelValue[row.Value] != nil || len(row.Ends) != len(l.cluster.Tiers) {
 			return newDamagedError(rows.TableTotals, fmt.Sprint("total ", n), errors.New("the record of a total is a duplicate, refers to an unknown label grouping, or has the wrong number of tiers"))
 		}
 		c.newTotal(c.totalGroupings[row.Grouping], row.Value)
@@ -94,8 +94,8 @@ func (l *loadedFile) readTotals(tx *bbolt.Tx) error {
 			c.activateGrouping(g)
 		}
 	}
-	if len(c.totals) > int(l.state.totalCount) {
-		return newDamagedError(rows.TableTotals, c.totals[l.state.totalCount].name, rows.ErrMissing)
+	if len(c.totals) > int(l.state.numTotals) {
+		return newDamagedError(rows.TableTotals, c.totals[l.state.numTotals].name, rows.ErrMissing)
 	}
 	return nil
 }
@@ -121,13 +121,14 @@ func (f *flusher) groupingRecord(g *totalGrouping) *storedTotalGrouping {
 	return f.changedGroupings[g.number]
 }
 
-// prepareTotalRecords prepares the records of the totals and groupings that the head has added or changed.
+// prepareTotalRecords prepares the records of the totals, and groups of totals, that the head has
+// added or changed.
 func (f *flusher) prepareTotalRecords() error {
 	for _, g := range f.frozenHead.changedGroupings {
 		record := f.groupingRecord(g)
 		record.Retired, record.Unbuilt = g.isRetired, allTime // safe without DB.mu: only freezeHead changes g.retired
 	}
-	for n := f.fileState.totalCount; n < f.newState.totalCount; n++ {
+	for n := f.fileState.numTotals; n < f.newState.numTotals; n++ {
 		if _, err := f.metricRow(f.db.metricByNumber(rows.FirstTotal + n)); err != nil {
 			return err
 		}
@@ -179,7 +180,7 @@ func (f *flusher) writeGroupings() {
 // writeLock is held.
 func (db *DB) cacheCommittedGroupings(changed map[uint32]*storedTotalGrouping) {
 	d := &db.fileCache
-	d.totalGroupings = append(d.totalGroupings, make([]storedTotalGrouping, int(d.state.groupingCount)-len(d.totalGroupings))...)
+	d.totalGroupings = append(d.totalGroupings, make([]storedTotalGrouping, int(d.state.numTotalGroupings)-len(d.totalGroupings))...)
 	for number, record := range changed {
 		d.totalGroupings[number] = *record
 	}

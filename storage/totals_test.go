@@ -223,7 +223,7 @@ func TestTotals_AreNotBuiltFromDamagedRows(t *testing.T) {
 		t.Errorf("buildTotals: %v, %d groupings left, want all 4", err, db.Stats().UnbuiltTotals)
 	}
 	if _, err := db.Query(ctx, checkedQuery(t, window.Query{Metric: "lat{*}"})); !errors.As(err, new(*DamagedError)) {
-		t.Errorf("Query = %v, want a damaged row", err)
+		t.Errorf("Query = %v, want a DamagedError", err)
 	}
 }
 
@@ -275,12 +275,12 @@ func TestTotals_AreConsistentUnderLoad(t *testing.T) {
 }
 
 func TestState_WithTotalsIsPinned(t *testing.T) {
-	s := state{groupingCount: 2, totalCount: 300}
+	s := state{numTotalGroupings: 2, numTotals: 300}
 	s.initTiers(1)
 	// The record has empty optional sections, followed by the numbers of groupings and totals.
 	const end = "0000" + "00" + "00" + "00" + "00" + "0000" + "02" + "ac02"
 	got, err := parseState(s.append(nil))
-	if text := fmt.Sprintf("%x", s.append(nil)); !strings.HasSuffix(text, end) || err != nil || got.groupingCount != 2 || got.totalCount != 300 {
+	if text := fmt.Sprintf("%x", s.append(nil)); !strings.HasSuffix(text, end) || err != nil || got.numTotalGroupings != 2 || got.numTotals != 300 {
 		t.Errorf("state %s is read as %+v, %v, want it to end in %s", text, got, err, end)
 	}
 }

@@ -69,8 +69,8 @@ func checkFile(ctx context.Context, path string, progress func(uint64)) (Report,
 	return v.Report, err
 }
 
-// migrateOldLayoutToCopy returns the path of a converted copy if the file is from an earlier release. If it
-// finds corruption, it adds that to the report and returns "".
+// migrateOldLayoutToCopy returns the path of a converted copy if the file is from an earlier
+// release. If it finds corruption, it adds that to the report and returns "".
 func (v *verifier) migrateOldLayoutToCopy(path string) (converted string, err error) {
 	g, err := boltfile.OpenToRead(path)
 	if err != nil || g.Check() != nil { // a failed Check closes the file
@@ -220,7 +220,7 @@ func (v *verifier) check(tx *bbolt.Tx, file *os.File) error {
 	}
 	v.checkConsistency(func() error { return err })
 	if err == nil {
-		v.Records = uint64(v.state.nodeCount) + uint64(v.state.markCount) + v.state.livenessRowCount + uint64(v.state.groupingCount) + uint64(v.state.totalCount) +
+		v.Records = uint64(v.state.nodeCount) + uint64(v.state.markCount) + v.state.livenessRowCount + uint64(v.state.numTotalGroupings) + uint64(v.state.numTotals) +
 			uint64(v.storedProducers.storedRowCount) + uint64(len(v.cluster.Tiers)) + metaRecordCount
 		v.checkTables()
 	} else {
@@ -308,9 +308,9 @@ func (v *verifier) checkRecordsOnly() {
 	}
 }
 
-// finishTierChecks runs the checks for a whole tier. Fleet rows and node rows must hold the same number of
-// values, each metric's first and last row must exist, and the tier must hold as many values as the
-// finer rows it was rolled up from.
+// finishTierChecks runs the checks for a whole tier. Fleet rows and node rows must hold the same
+// number of values, each metric's first and last row must exist, and the tier must hold as many
+// values as the finer rows it was rolled up from.
 func (v *verifier) finishTierChecks() error {
 	if v.fleetRowValueCount != v.nodeRowValueCount {
 		return newDamagedError(rows.NodeTable(v.width), "all", fmt.Errorf("node rows hold %d values, but the fleet rows hold %d", v.nodeRowValueCount, v.fleetRowValueCount))

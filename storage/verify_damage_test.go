@@ -49,8 +49,8 @@ func damageFixture(t testing.TB) string {
 	return path
 }
 
-// answers holds the results of all read operations on a file.
-type answers struct {
+// readResults holds the results of all read operations on a file.
+type readResults struct {
 	queries []window.Answer
 	metrics []MetricInfo
 	nodes   []NodeInfo
@@ -58,7 +58,7 @@ type answers struct {
 }
 
 // difference describes the first difference between two sets of results.
-func difference(got, want answers) string {
+func difference(got, want readResults) string {
 	for i := range got.queries {
 		if !reflect.DeepEqual(got.queries[i], want.queries[i]) {
 			return fmt.Sprintf("query %d: %d values in %d results, want %d in %d", i,
@@ -68,7 +68,7 @@ func difference(got, want answers) string {
 	return fmt.Sprintf("lists %v %v, want %v %v, or state %+v, want %+v", got.metrics, got.nodes, want.metrics, want.nodes, got.flushed, want.flushed)
 }
 
-func readAll(path string) (a answers, err error) {
+func readAll(path string) (a readResults, err error) {
 	db, err := Open(path, Options{FlushEvery: -1, OnFatal: func(error) {}})
 	if err != nil {
 		return a, err
@@ -210,7 +210,7 @@ func flipBits(t *testing.T, seed uint64, path string) {
 			continue
 		}
 		if !reflect.DeepEqual(got, want) {
-			t.Errorf("bit %d of byte %d (page %d, offset %d) flipped: %s; VerifyFile says %v",
+			t.Errorf("bit %d of byte %d (page %d, offset %d) flipped: %s; VerifyFile returns %v",
 				bit, at, at/boltfile.PageSize, at%boltfile.PageSize, difference(got, want), verifyErr)
 		}
 	}

@@ -35,11 +35,11 @@ func TestCheckFile_NamesEveryDamagedRecord(t *testing.T) {
 		`series of metric "m"`,
 	} {
 		if !strings.Contains(fmt.Sprint(r.Damaged), words) {
-			t.Errorf("damaged %d: %v, want %s among them", i, r.Damaged, words)
+			t.Errorf("corrupt record %d: %v, want %s among them", i, r.Damaged, words)
 		}
 	}
 	if len(r.Damaged) != 4 {
-		t.Errorf("%d damaged records, want 4: %v", len(r.Damaged), r.Damaged)
+		t.Errorf("%d corrupt records, want 4: %v", len(r.Damaged), r.Damaged)
 	}
 	if want := clean.Records - (40 + 2 + 40) + 3; r.Records != want { // a corrupt block counts as one record
 		t.Errorf("%d records were looked at, want %d", r.Records, want)
@@ -72,7 +72,7 @@ func TestCheckFile_DamagedNamesAndTooMany(t *testing.T) {
 	edit(t, path, rows.TableNodes, rows.NumberKey(nil, 2), flipBit)
 	r, err := CheckFile(ctx, path, nil)
 	if err != nil || len(r.Damaged) != MaxDamaged || r.More != 121-MaxDamaged {
-		t.Errorf("CheckFile = %d damaged and %d more, %v, want %d and %d", len(r.Damaged), r.More, err, MaxDamaged, 121-MaxDamaged)
+		t.Errorf("CheckFile = %d corrupt and %d more, %v, want %d and %d", len(r.Damaged), r.More, err, MaxDamaged, 121-MaxDamaged)
 	}
 }
 

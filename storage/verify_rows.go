@@ -209,7 +209,7 @@ func (v *verifier) checkMetricRow(table string, key, value []byte) error {
 		rows = &m.Counters
 	}
 	if row.Nodes != v.seriesCountByMetric[n] {
-		return fmt.Errorf("found %d series, want %d", v.seriesCountByMetric[n], row.Nodes)
+		return fmt.Errorf("found %d series of the metric, but its record counts %d", v.seriesCountByMetric[n], row.Nodes)
 	}
 	if row.Count == 0 && rows == nil || v.hasPendingRemoval(n) {
 		return nil // the metric was deleted, or a delete is pending
@@ -226,8 +226,8 @@ func (v *verifier) checkTableNamesAndCounts() error {
 			known[name] = true
 		}
 	}
-	if v.state.groupingCount > 0 {
-		want[rows.TableGroupings], want[rows.TableTotals] = v.state.groupingCount, v.state.totalCount
+	if v.state.numTotalGroupings > 0 {
+		want[rows.TableGroupings], want[rows.TableTotals] = v.state.numTotalGroupings, v.state.numTotals
 	}
 	known[rows.TableLiveness] = v.state.livenessRowCount > 0
 	if v.state.markCount > 0 {

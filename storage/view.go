@@ -115,7 +115,8 @@ func (db *DB) openViewWithProducers(ctx context.Context) (*view, error) {
 	}
 }
 
-// beginTxAndDropFlushedHeads begins the read transaction and drops the heads that it already contains.
+// beginTxAndDropFlushedHeads begins the read transaction and drops the heads that it already
+// contains.
 func (v *view) beginTxAndDropFlushedHeads() error {
 	if err := fileops.Guard(v.beginTx); err != nil {
 		v.close()
@@ -258,8 +259,8 @@ func (v *view) baseFleetRow(m *metric, record *rows.MetricRow, start int64) (row
 	return row, nil
 }
 
-// storedMetricRow returns the stored catalogue record of a metric, or an empty record if the metric has not
-// been flushed yet.
+// storedMetricRow returns the stored catalogue record of a metric, or an empty record if the metric
+// has not been flushed yet.
 func (v *view) storedMetricRow(m *metric) (rows.MetricRow, error) {
 	if !v.fileState.hasMetricRecord(m.number) {
 		return rows.MetricRow{Name: m.name}, nil

@@ -58,7 +58,7 @@ func (w *walker) eachTier(fn func(tier int) error) error {
 	for _, r := range w.newTierResolver().tierSpans() {
 		w.span = r.span
 		rolledUp := w.fileState.rolledUpUntil[:min(r.tier+1, len(w.fileState.rolledUpUntil))]
-		w.cover = w.cluster.Tiers.CoverKept(w.span, rolledUp, r.maskFinerTiers(w.fileState.rowDropCutoffs(w.readsFleetRows)))
+		w.cover = w.cluster.Tiers.CoverKept(w.span, rolledUp, r.cutoffsExcludingFinerTiers(w.fileState.rowDropCutoffs(w.readsFleetRows)))
 		if err := fn(r.tier); err != nil {
 			return err
 		}
@@ -111,9 +111,9 @@ func (w *walker) mergeHeadBuckets(headBuckets []bucketView, nodes *rows.NodeSet)
 	for _, c := range headBuckets {
 		for _, d := range c.deltas {
 			if err := w.acc.MergeCompact(d.sketch); err != nil {
-				return w.rowError(w.metric, "head", w.nodes.id(d.node), w.cluster.Tiers.Base().Bucket(c.start), err)
+				return w.rowError(w.metric, "head", w.nodes.id(d.nodeNumber), w.cluster.Tiers.Base().Bucket(c.start), err)
 			}
-			nodes.Add(d.node)
+			nodes.Add(d.nodeNumber)
 		}
 	}
 	return nil
@@ -195,7 +195,7 @@ func (w *walker) headFragments() []rowFragment {
 	for _, m := range w.metrics {
 		for _, c := range w.view.headBuckets(m.number) {
 			for _, d := range c.deltas {
-				pieces = append(pieces, rowFragment{m.number, d.node, base.Bucket(c.start), d.sketch})
+				pieces = append(pieces, rowFragment{m.number, d.nodeNumber, base.Bucket(c.start), d.sketch})
 			}
 		}
 	}
@@ -324,7 +324,7 @@ func (db *DB) Unsettled(id ProducerID, upTo uint64) uint64 {
 		return 0
 	}
 	missing := upTo - p.contiguousSeq
-	for _, a := range p.outOfOrder {
+	for _, a := range p.outOfOrderBatches {
 		if a.seq <= upTo {
 			missing--
 		}

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// Replaced pods leave only their ids, their extents and runs in the node sets of metrics.
+// Replaced pods leave only their IDs, their time bounds and runs in the node sets of metrics.
 func TestRollouts_LeaveNothingInTheCensus(t *testing.T) {
 	f := newRollingFleet(t, 2)
 	f.runUntil(16)

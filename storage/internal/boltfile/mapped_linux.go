@@ -9,12 +9,13 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// maxMappedBytes is how many bytes of the file may stay resident between flushes. Rollups read every row
-// once, and those pages would count as memory of this process until the kernel reclaims them.
+// maxMappedBytes is how many bytes of the file may stay resident between flushes. Rollups read
+// every row once, and those pages would count as memory of this process until the kernel reclaims
+// them.
 const maxMappedBytes = 64 << 20
 
-// ReleaseMapped drops the file's pages from the resident set if that exceeds maxMappedBytes. They stay
-// in the page cache and are faulted in again on access.
+// ReleaseMapped drops the file's pages from the resident set if that exceeds maxMappedBytes. They
+// stay in the page cache and are faulted in again on access.
 func (f *File) ReleaseMapped() error {
 	if mapped, ok := mappedBytes(); !ok || mapped < maxMappedBytes {
 		return nil

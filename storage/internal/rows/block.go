@@ -21,7 +21,7 @@ import (
 type blockFrame struct {
 	key, previousBlockKey Key
 	recordCount           int
-	compressed            bool
+	isCompressed          bool
 	body                  []byte
 }
 
@@ -37,7 +37,7 @@ func (f *blockFrame) maxEncodedSize() int {
 
 func (f *blockFrame) append(b []byte, table string, key []byte) []byte {
 	at := len(b)
-	if b = binary.AppendUvarint(b, 2*uint64(f.recordCount)); f.compressed {
+	if b = binary.AppendUvarint(b, 2*uint64(f.recordCount)); f.isCompressed {
 		b[at] |= 1
 	}
 	b = binary.AppendUvarint(b, uint64(f.key.Start)-uint64(f.previousBlockKey.Start))
@@ -58,7 +58,7 @@ func parseBlockFrame(table string, key, value []byte) (blockFrame, error) {
 	}
 	r := binread.Reader{Rest: payload}
 	head := r.Number("records", math.MaxInt32)
-	f := blockFrame{key: k, recordCount: int(head / 2), compressed: head&1 != 0}
+	f := blockFrame{key: k, recordCount: int(head / 2), isCompressed: head&1 != 0}
 	start := int64(uint64(k.Start) - r.Uvarint("previous start"))
 	f.previousBlockKey = keyFromID(start, r.Uvarint("previous id")-1)
 	if r.Err == nil && !f.previousBlockKey.less(k) {

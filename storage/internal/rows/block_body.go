@@ -64,29 +64,29 @@ func newZstdCodecs() (*zstd.Encoder, *zstd.Decoder) {
 
 // recordLocation locates a value in the data of its block.
 type recordLocation struct {
-	id           uint64
-	offset, size uint32
+	id                uint64
+	offset, sizeBytes uint32
 }
 
 // bodyEncoder encodes block bodies, reusing its buffers.
 type bodyEncoder struct {
-	nodes                    []uint32
-	uncompressed, compressed []byte
+	nodes                          []uint32
+	uncompressedBuf, compressedBuf []byte
 }
 
 // encode returns the body of some records, which is valid until the next call.
 func (e *bodyEncoder) encode(records []recordLocation, data []byte, mayCompress bool) (body []byte, compressed bool) {
-	b := e.appendRecordHeaders(e.appendNodes(e.uncompressed[:0], records), records)
+	b := e.appendRecordHeaders(e.appendNodes(e.uncompressedBuf[:0], records), records)
 	for _, r := range records {
-		b = append(b, data[r.offset:][:r.size]...)
+		b = append(b, data[r.offset:][:r.sizeBytes]...)
 	}
-	if e.uncompressed = b; !mayCompress || len(records) < 2 || len(b) > min(maxCompressibleRecordBytes*len(records), maxDecompressedBodyBytes) {
+	if e.uncompressedBuf = b; !mayCompress || len(records) < 2 || len(b) > min(maxCompressibleRecordBytes*len(records), maxDecompressedBodyBytes) {
 		return b, false
 	}
-	if e.compressed = compressor.EncodeAll(b, e.compressed[:0]); len(e.compressed) > len(b)-len(b)/minSavingDivisor {
+	if e.compressedBuf = compressor.EncodeAll(b, e.compressedBuf[:0]); len(e.compressedBuf) > len(b)-len(b)/minSavingDivisor {
 		return b, false
 	}
-	return e.compressed, true
+	return e.compressedBuf, true
 }
 
 // appendNodes sets e.nodes to the distinct nodes of the records, and appends them.
@@ -114,10 +114,10 @@ func (e *bodyEncoder) appendRecordHeaders(b []byte, records []recordLocation) []
 		if b = append(b, byte(min(gap, longGapMarker))<<headerSizeBits); gap >= longGapMarker {
 			b = binary.AppendUvarint(b, gap-longGapMarker)
 		}
-		if r.size < 1<<headerSizeBits {
-			b[at] |= byte(r.size)
+		if r.sizeBytes < 1<<headerSizeBits {
+			b[at] |= byte(r.sizeBytes)
 		} else {
-			b = binary.AppendUvarint(b, uint64(r.size))
+			b = binary.AppendUvarint(b, uint64(r.sizeBytes))
 		}
 		next = position + 1
 	}
@@ -128,7 +128,7 @@ func (e *bodyEncoder) appendRecordHeaders(b []byte, records []recordLocation) []
 // is compressed.
 func (f *blockFrame) decode() (records []recordLocation, data []byte, err error) {
 	body := f.body
-	if f.compressed {
+	if f.isCompressed {
 		if body, err = decompressor.DecodeAll(body, nil); err != nil {
 			return nil, nil, fmt.Errorf("%w: %w", errMalformedBlock, err)
 		}

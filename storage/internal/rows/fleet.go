@@ -77,8 +77,8 @@ func (f *Fleet) packedBefore(metric uint32) int64 {
 	return f.packingProgress.Start
 }
 
-// locate returns the table and the key of the bucket that contains time at.
-func (f *Fleet) locate(metric uint32, at int64) (*fleetTable, Key) {
+// tableAndKeyOf returns the table and the key of the bucket that contains time at.
+func (f *Fleet) tableAndKeyOf(metric uint32, at int64) (*fleetTable, Key) {
 	t := &f.recentTable
 	if at < f.packedBefore(metric) {
 		t = &f.packedTable
@@ -92,7 +92,7 @@ func (f *Fleet) Get(metric uint32, start int64) (FleetRow, error) {
 	if f.err != nil {
 		return FleetRow{}, f.err
 	}
-	t, k := f.locate(metric, start)
+	t, k := f.tableAndKeyOf(metric, start)
 	value, err := t.Get(k)
 	if value == nil {
 		return FleetRow{}, err
@@ -102,7 +102,7 @@ func (f *Fleet) Get(metric uint32, start int64) (FleetRow, error) {
 
 // Put stores a copy of a row. Like Delete, it reports errors in Writer.Err.
 func (f *Fleet) Put(metric uint32, start int64, row FleetRow) {
-	if t, k := f.locate(metric, start); !t.recordCorruption(k, f.err) {
+	if t, k := f.tableAndKeyOf(metric, start); !t.noteReadError(k, f.err) {
 		f.encodeBuf = row.Append(f.encodeBuf[:0])
 		t.Put(k, f.encodeBuf)
 		if t == &f.recentTable {
@@ -113,7 +113,7 @@ func (f *Fleet) Put(metric uint32, start int64, row FleetRow) {
 
 // Delete removes a row, if it exists.
 func (f *Fleet) Delete(metric uint32, start int64) {
-	if t, k := f.locate(metric, start); !t.recordCorruption(k, f.err) {
+	if t, k := f.tableAndKeyOf(metric, start); !t.noteReadError(k, f.err) {
 		t.Delete(k)
 	}
 }
@@ -164,7 +164,7 @@ func (c *FleetCursor) Next(span window.Span) (FleetRowAt, error) {
 		}
 		b := c.block
 		if c.recordIndex == len(b.records) || uint32(b.records[c.recordIndex].id>>32) != c.metric {
-			c.leaveBlock()
+			c.skipRestOfBlock()
 			continue
 		}
 		start := b.start + int64(uint32(b.records[c.recordIndex].id))*f.bucketSeconds
@@ -188,7 +188,7 @@ func (c *FleetCursor) seek() error {
 	if c.block = nil; f.err != nil {
 		return f.err
 	}
-	t, k := f.locate(c.metric, c.minNextStart)
+	t, k := f.tableAndKeyOf(c.metric, c.minNextStart)
 	b, err := t.blockFor(k)
 	switch {
 	case err != nil:
@@ -204,8 +204,8 @@ func (c *FleetCursor) seek() error {
 	return nil
 }
 
-// leaveBlock advances the cursor to the end of the range of its block.
-func (c *FleetCursor) leaveBlock() {
+// skipRestOfBlock advances the cursor to the end of the range of its block.
+func (c *FleetCursor) skipRestOfBlock() {
 	b, length := c.block, int64(c.table.secondsPerKey)
 	// If the block ends within this metric's rows, the remaining rows are in the next block.
 	if last := keyFromID(0, b.lastID); c.recordIndex == len(b.records) && last.Metric == c.metric {

@@ -10,9 +10,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// PackingProgress is the watermark of a tier's packed fleet rows. All rows before Start are packed, and so
-// are the rows of metrics below Metric in the chunk span that begins at Start. It is stored in the
-// meta table, under the name of the packed table:
+// PackingProgress is the watermark of a tier's packed fleet rows. All rows before Start are packed,
+// and so are the rows of metrics below Metric in the chunk span that begins at Start. It is stored
+// in the meta table, under the name of the packed table:
 //
 //	zigzag start . uvarint metric
 type PackingProgress struct {
@@ -138,7 +138,7 @@ func (f *Fleet) Check(visit func(metric uint32, row FleetRowAt) error, damaged f
 	for _, t := range []*fleetTable{&f.packedTable, &f.recentTable} {
 		err := t.Check(func(r Record) error {
 			start := r.Start + int64(r.Node)*f.bucketSeconds
-			place, key := f.locate(r.Metric, start)
+			place, key := f.tableAndKeyOf(r.Metric, start)
 			row, err := ParseFleetRow(r.Value)
 			switch {
 			case place != t && t == &f.recentTable && start >= f.packingProgress.Start:

@@ -26,7 +26,7 @@ func TestLiveness_IsPinned(t *testing.T) {
 	}
 }
 
-// Parse accepts only what Append writes.
+// Parse accepts only encodings that Append can produce.
 func FuzzLivenessRow(f *testing.F) {
 	seed, _ := hex.DecodeString(pinnedLiveness)
 	f.Add(seed)

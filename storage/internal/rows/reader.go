@@ -39,7 +39,7 @@ func (r *Reader) Blocks(name string) *Table {
 	return t
 }
 
-func (r *Reader) tier(w window.Width) *tierTables {
+func (r *Reader) tablesOfTier(w window.Width) *tierTables {
 	for _, t := range r.tiers {
 		if t.width == w {
 			return t
@@ -51,7 +51,7 @@ func (r *Reader) tier(w window.Width) *tierTables {
 
 // Nodes returns the node rows of a tier. Their values are compact sketches.
 func (r *Reader) Nodes(w window.Width) *Table {
-	t := r.tier(w)
+	t := r.tablesOfTier(w)
 	if t.nodes == nil {
 		t.nodes = r.Blocks(NodeTable(w))
 	}
@@ -60,7 +60,7 @@ func (r *Reader) Nodes(w window.Width) *Table {
 
 // Fleet returns the fleet rows of a tier.
 func (r *Reader) Fleet(w window.Width) *Fleet {
-	t := r.tier(w)
+	t := r.tablesOfTier(w)
 	if t.fleet == nil {
 		f := &Fleet{bucketSeconds: int64(w), recentTable: fleetTable{r.Blocks(RecentTable(w)), w}, packedTable: fleetTable{r.Blocks(FleetTable(w)), ChunkBuckets * w}}
 		f.OldestRecent = window.MaxTime

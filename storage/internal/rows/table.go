@@ -62,7 +62,7 @@ type block struct {
 
 func (b *block) value(at int) []byte {
 	r := b.records[at]
-	return b.data[r.offset:][:r.size:r.size]
+	return b.data[r.offset:][:r.sizeBytes:r.sizeBytes]
 }
 
 // search returns the position of the first record at or after id, and whether it has that ID.

@@ -205,7 +205,7 @@ func FuzzBlock(f *testing.F) {
 	records := []recordLocation{{2, 0, 3}, {3, 3, 1}, {1<<32 | 1, 4, 200}}
 	for _, compress := range []bool{false, true} {
 		fr := blockFrame{key: lastKey, previousBlockKey: firstKey, recordCount: len(records)}
-		fr.body, fr.compressed = new(bodyEncoder).encode(records, make([]byte, 204), compress)
+		fr.body, fr.isCompressed = new(bodyEncoder).encode(records, make([]byte, 204), compress)
 		b := fr.append(nil, "", lastKey.Append(nil))
 		f.Add(b[:len(b)-checksumSize])
 	}
@@ -219,7 +219,7 @@ func FuzzBlock(f *testing.F) {
 		if b.records, b.data, err = fr.decode(); err != nil {
 			return
 		}
-		fr.body, fr.compressed = new(bodyEncoder).encode(b.records, b.data, true)
+		fr.body, fr.isCompressed = new(bodyEncoder).encode(b.records, b.data, true)
 		if again.records, again.data, err = fr.decode(); err != nil || !slices.Equal(again.records, b.records) || !bytes.Equal(again.data, b.data) {
 			t.Errorf("%x is accepted, and its records do not survive encoding: %v", payload, err)
 		}
@@ -274,13 +274,13 @@ func TestTable_EmptiesABlockBeforeADamagedOne(t *testing.T) {
 			t.Errorf("Get of the deleted record = %x, %v, want none", got, err)
 		}
 		if got, err := in.Nodes(testWidth).Get(Key{Start: 10}); err == nil {
-			t.Errorf("Get of the damaged record = %x, want an error", got)
+			t.Errorf("Get of the corrupt record = %x, want an error", got)
 		}
 	})
 }
 
 // A delete goes through all buckets of one metric before those of the next.
-func TestTable_KeepsTheBlocksOfAStandardTierOpen(t *testing.T) {
+func TestTable_CachesTheBlocksOfAStandardTier(t *testing.T) {
 	var buckets int64
 	for _, tier := range window.StandardTiers() {
 		buckets = max(buckets, tier.KeepNode/int64(tier.Width))

@@ -56,12 +56,12 @@ func (t *Table) blockForWrite(k Key) *block {
 		return nil
 	}
 	b, err := t.blockFor(k)
-	t.recordCorruption(k, err)
+	t.noteReadError(k, err)
 	return b
 }
 
-// recordCorruption stores a read error in Writer.Err, and reports whether err is non-nil.
-func (t *Table) recordCorruption(k Key, err error) bool {
+// noteReadError stores a read error in Writer.Err, and reports whether err is non-nil.
+func (t *Table) noteReadError(k Key, err error) bool {
 	if err != nil && t.writer.Err == nil {
 		t.writer.Err = t.writer.Damaged(t.name, "key "+KeyText(k.Append(nil)), err)
 	}
@@ -72,7 +72,7 @@ func (t *Table) recordCorruption(k Key, err error) bool {
 func (t *Table) createBlock(b *block) bool {
 	key := keyFromID(b.start, b.lastID)
 	next, err := t.findStoredBlock(key)
-	if t.recordCorruption(key, err) {
+	if t.noteReadError(key, err) {
 		return false
 	}
 	t.putFrame(blockFrame{key: key, previousBlockKey: next.previousBlockKey, body: emptyBody})
@@ -102,7 +102,7 @@ func (t *Table) evictBlock(b *block) {
 	key := keyFromID(b.start, b.lastID)
 	stored, err := t.findStoredBlock(key)
 	switch {
-	case t.recordCorruption(key, err):
+	case t.noteReadError(key, err):
 	case len(b.records) == 0:
 		t.removeBlock(stored)
 	default:
@@ -127,12 +127,12 @@ func (t *Table) removeBlock(f blockFrame) {
 func (t *Table) storeBlock(b *block, previous Key) {
 	rest, size := b.records, 0
 	for _, r := range rest {
-		size += int(r.size) + recordOverheadBytes
+		size += int(r.sizeBytes) + recordOverheadBytes
 	}
 	for len(rest) > 0 {
 		n, taken := 0, 0
 		for share := size / max(1, (size+targetBlockBytes/2)/targetBlockBytes); taken < share; n++ {
-			taken += int(rest[n].size) + recordOverheadBytes
+			taken += int(rest[n].sizeBytes) + recordOverheadBytes
 		}
 		f := blockFrame{key: keyFromID(b.start, rest[n-1].id), previousBlockKey: previous, recordCount: n}
 		if n == len(rest) {
@@ -140,7 +140,7 @@ func (t *Table) storeBlock(b *block, previous Key) {
 		}
 		// Do not compress series counters: listings look them up one by one, and they are a small
 		// part of the file.
-		f.body, f.compressed = t.writer.encoder.encode(rest[:n], b.data, t.name != TableSeries)
+		f.body, f.isCompressed = t.writer.encoder.encode(rest[:n], b.data, t.name != TableSeries)
 		t.putFrame(f)
 		previous, rest, size = f.key, rest[n:], size-taken
 	}
@@ -163,7 +163,7 @@ func (t *Table) evictAllBlocks() {
 // corrupt blocks, which count as one record.
 func (t *Table) Drop(from, to int64, limit int) (records int, done bool) {
 	if t.bucket == nil {
-		t.recordCorruption(Key{Start: from}, ErrNoTable)
+		t.noteReadError(Key{Start: from}, ErrNoTable)
 	}
 	if t.writer.Err != nil {
 		return 0, true
@@ -188,8 +188,8 @@ func (t *Table) Drop(from, to int64, limit int) (records int, done bool) {
 	return records, done
 }
 
-// previousBlockKey returns the key of the block that precedes first, which is the first block at or after
-// from.
+// previousBlockKey returns the key of the block that precedes first, which is the first block at or
+// after from.
 func (t *Table) previousBlockKey(first []byte, from int64) Key {
 	if from == firstKey.Start {
 		return firstKey
