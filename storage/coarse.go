@@ -129,7 +129,7 @@ func readCoarseSpans(r *binread.Reader) (l coarseSpanList) {
 // the same span for thousands of sketches.
 func (db *DB) News(list []Coarse) (news []Coarse) {
 	if len(list) == 0 {
-		return nil // the common case
+		return nil // most batches have no coarse values
 	}
 	joined := coarseSpanList(slices.Clone(list)).coalesce(0)
 	db.mu.RLock()

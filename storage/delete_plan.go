@@ -158,11 +158,11 @@ func (f *flusher) newRemovalPlanner(r *removal) (*removalPlanner, error) {
 }
 
 // planWholeMetric resets all counters of the metric.
-func (t *removalPlanner) planWholeMetric() error {
-	removed := &t.removal.result.removed
-	removed.Values, removed.Nodes = t.metricRecord.Count, int(t.metricRecord.Nodes)
-	for tier := range t.tiers {
-		err := t.eachAffectedRow(tier, spanWhereTierIsFinest(t.removal.cutoffs.nodeRows, tier), func(_ int64, _ []uint32, removedNodes []uint32) error {
+func (p *removalPlanner) planWholeMetric() error {
+	removed := &p.removal.result.removed
+	removed.Values, removed.Nodes = p.metricRecord.Count, int(p.metricRecord.Nodes)
+	for tier := range p.tiers {
+		err := p.eachAffectedRow(tier, spanWhereTierIsFinest(p.removal.cutoffs.nodeRows, tier), func(_ int64, _ []uint32, removedNodes []uint32) error {
 			removed.Rows += uint64(len(removedNodes))
 			return nil
 		})
@@ -170,40 +170,40 @@ func (t *removalPlanner) planWholeMetric() error {
 			return err
 		}
 	}
-	t.markAllNodesAffected()
-	t.metricRecord.Counters, t.metricRecord.Nodes, t.metricRecord.Coarsened = rows.Counters{}, 0, nil
-	t.writer.Series(t.frozenHead.stateAtFreeze.nodeCount).Drop(t.removal.metric)
-	return t.writer.Err
+	p.markAllNodesAffected()
+	p.metricRecord.Counters, p.metricRecord.Nodes, p.metricRecord.Coarsened = rows.Counters{}, 0, nil
+	p.writer.Series(p.frozenHead.stateAtFreeze.nodeCount).Drop(p.removal.metric)
+	return p.writer.Err
 }
 
 // markAllNodesAffected adds every node of the metric to the result. It ignores a corrupt series
 // record, so that deleting the metric can repair the file.
-func (t *removalPlanner) markAllNodesAffected() {
-	for s, err := range t.writer.Series(t.frozenHead.stateAtFreeze.nodeCount).Of(t.removal.metric) {
+func (p *removalPlanner) markAllNodesAffected() {
+	for s, err := range p.writer.Series(p.frozenHead.stateAtFreeze.nodeCount).Of(p.removal.metric) {
 		if err == nil {
-			t.removal.result.entryResults.affectedNodes.Add(s.Node)
+			p.removal.result.entryResults.affectedNodes.Add(s.Node)
 		}
 	}
 }
 
 // planPartialRemoval subtracts the rows of the selected nodes and span from the counters.
-func (t *removalPlanner) planPartialRemoval() error {
-	if !t.removal.selectsAllNodes() {
+func (p *removalPlanner) planPartialRemoval() error {
+	if !p.removal.selectsAllNodes() {
 		var err error
-		if t.selectedNodes, err = rows.AppendNumbers(nil, t.removal.nodeSet, t.frozenHead.stateAtFreeze.nodeCount); err != nil {
+		if p.selectedNodes, err = rows.AppendNumbers(nil, p.removal.nodeSet, p.frozenHead.stateAtFreeze.nodeCount); err != nil {
 			return err
 		}
 	}
-	buckets, err := t.countRemovedBuckets() // must run before countRemovedValues reduces the resolution
+	buckets, err := p.countRemovedBuckets() // must run before countRemovedValues reduces the resolution
 	if err != nil {
 		return err
 	}
-	for tier := range t.tiers {
-		if err := t.countRemovedValues(tier); err != nil {
+	for tier := range p.tiers {
+		if err := p.countRemovedValues(tier); err != nil {
 			return err
 		}
 	}
-	return t.decrementCounters(buckets)
+	return p.decrementCounters(buckets)
 }
 
 // spanWhereTierIsFinest returns the span in which a tier is the finest one retained.
@@ -217,11 +217,11 @@ func spanWhereTierIsFinest(cutoffs []int64, tier int) window.Span {
 
 // eachAffectedRow calls fn for each fleet row of a tier that lies in both span and the deleted
 // span and has a selected node. fn receives the row's nodes and the selected subset.
-func (t *removalPlanner) eachAffectedRow(tier int, span window.Span, fn func(start int64, nodes, removedNodes []uint32) error) error {
-	span.From, span.To = max(span.From, t.removal.span.From), min(span.To, t.removal.span.To)
+func (p *removalPlanner) eachAffectedRow(tier int, span window.Span, fn func(start int64, nodes, removedNodes []uint32) error) error {
+	span.From, span.To = max(span.From, p.removal.span.From), min(span.To, p.removal.span.To)
 	var removedNodes []uint32
-	return t.eachFleetRow(t.metric, tier, span, func(row rows.FleetRowAt, nodes []uint32) error {
-		if removedNodes = appendIntersection(removedNodes[:0], nodes, t.selectedNodes, t.removal.selectsAllNodes()); len(removedNodes) == 0 {
+	return p.eachFleetRow(p.metric, tier, span, func(row rows.FleetRowAt, nodes []uint32) error {
+		if removedNodes = appendIntersection(removedNodes[:0], nodes, p.selectedNodes, p.removal.selectsAllNodes()); len(removedNodes) == 0 {
 			return nil
 		}
 		return fn(row.Start, nodes, removedNodes)
@@ -246,81 +246,81 @@ func appendIntersection(dst, a, b []uint32, all bool) []uint32 {
 // countRemovedValues counts the removed values in the span where tier is the finest one with node
 // rows. Finer fleet rows there cannot be separated by node, so it records that their resolution is
 // lost.
-func (t *removalPlanner) countRemovedValues(tier int) error {
-	w, removed := t.tiers[tier].Width, &t.removal.result.removed
+func (p *removalPlanner) countRemovedValues(tier int) error {
+	w, removed := p.tiers[tier].Width, &p.removal.result.removed
 	var hull window.Span
-	err := t.eachAffectedRow(tier, spanWhereTierIsFinest(t.removal.cutoffs.nodeRows, tier), func(start int64, _, removedNodes []uint32) error {
+	err := p.eachAffectedRow(tier, spanWhereTierIsFinest(p.removal.cutoffs.nodeRows, tier), func(start int64, _, removedNodes []uint32) error {
 		if hull.From == hull.To {
 			hull.From = start
 		}
 		hull.To = start + int64(w)
 		for _, n := range removedNodes {
-			value, err := t.nodeRow(tier, t.metric, n, start)
+			value, err := p.nodeRow(tier, p.metric, n, start)
 			if err != nil {
 				return err
 			}
 			count, err := sketch.CompactCount(value)
 			if err != nil {
-				return t.rowError(tier, t.metric, n, start, err)
+				return p.rowError(tier, p.metric, n, start, err)
 			}
-			t.decrementOf(n).valueCount += count
+			p.decrementOf(n).valueCount += count
 			removed.Rows++
 		}
 		return nil
 	})
-	if err != nil || tier == 0 || hull.From == hull.To || hull.To <= t.removal.cutoffs.fleetRows[tier-1] {
+	if err != nil || tier == 0 || hull.From == hull.To || hull.To <= p.removal.cutoffs.fleetRows[tier-1] {
 		return err
 	}
-	if !t.removal.selectsAllNodes() {
-		t.addCoarsenedSpan(t.metric, t.metricRecord, rows.Coarsened{Span: hull, Tier: tier})
+	if !p.removal.selectsAllNodes() {
+		p.addCoarsenedSpan(p.metric, p.metricRecord, rows.Coarsened{Span: hull, Tier: tier})
 	}
-	if t.destinationMetric != nil { // the destination receives no rows finer than this tier
-		t.addCoarsenedSpan(t.destinationMetric, t.destinationRecord, rows.Coarsened{Span: hull, Tier: tier})
+	if p.destinationMetric != nil { // the destination receives no rows finer than this tier
+		p.addCoarsenedSpan(p.destinationMetric, p.destinationRecord, rows.Coarsened{Span: hull, Tier: tier})
 	}
 	return nil
 }
 
-func (t *removalPlanner) decrementOf(node uint32) *counterDecrement {
-	l := t.decrementsByNode[node]
+func (p *removalPlanner) decrementOf(node uint32) *counterDecrement {
+	l := p.decrementsByNode[node]
 	if l == nil {
 		l = new(counterDecrement)
-		t.decrementsByNode[node] = l
+		p.decrementsByNode[node] = l
 	}
 	return l
 }
 
 // addCoarsenedSpan records that a metric loses its finer fleet rows in a span. It also reports the
 // loss in the result, unless the metric holds quarantined values.
-func (t *removalPlanner) addCoarsenedSpan(m *metric, row *rows.MetricRow, h rows.Coarsened) {
-	before := tierResolver{tiers: t.tiers, cutoffs: t.removal.cutoffs.fleetRows, coarsenedSpans: row.Coarsened}
+func (p *removalPlanner) addCoarsenedSpan(m *metric, row *rows.MetricRow, h rows.Coarsened) {
+	before := tierResolver{tiers: p.tiers, cutoffs: p.removal.cutoffs.fleetRows, coarsenedSpans: row.Coarsened}
 	for _, c := range before.tierSpans() {
 		span := window.Span{From: max(c.span.From, h.Span.From), To: min(c.span.To, h.Span.To)}
 		if m.holdsQuarantined || c.tier >= h.Tier || span.From >= span.To {
 			continue
 		}
-		lost := &t.removal.result.removed.Lost
-		if n := len(*lost); n > 0 && (*lost)[n-1].Span.To == span.From && (*lost)[n-1].Width == t.tiers[h.Tier].Width {
+		lost := &p.removal.result.removed.Lost
+		if n := len(*lost); n > 0 && (*lost)[n-1].Span.To == span.From && (*lost)[n-1].Width == p.tiers[h.Tier].Width {
 			(*lost)[n-1].Span.To = span.To
 			continue
 		}
-		*lost = append(*lost, LostResolution{span, t.tiers[h.Tier].Width})
+		*lost = append(*lost, LostResolution{span, p.tiers[h.Tier].Width})
 	}
-	row.Coarsened = addCoarsenedSpan(unexpiredCoarsenedSpans(row.Coarsened, t.removal.cutoffs.fleetRows), h)
-	t.db.mu.Lock()
+	row.Coarsened = addCoarsenedSpan(unexpiredCoarsenedSpans(row.Coarsened, p.removal.cutoffs.fleetRows), h)
+	p.db.mu.Lock()
 	m.markCoarsened() // set the flag before the commit, so that every view that has the span also sees the flag
-	t.db.mu.Unlock()
+	p.db.mu.Unlock()
 }
 
 // countRemovedBuckets counts the base buckets that each series loses, and returns how many the metric
 // loses. It can count only buckets whose base fleet row is retained.
-func (t *removalPlanner) countRemovedBuckets() (whole uint64, err error) {
-	for _, c := range (&tierResolver{tiers: t.tiers, cutoffs: t.removal.cutoffs.fleetRows, coarsenedSpans: t.metricRecord.Coarsened}).splitAtCoarsenedSpans(window.Span{From: t.removal.cutoffs.fleetRows[0], To: window.MaxTime}) {
+func (p *removalPlanner) countRemovedBuckets() (whole uint64, err error) {
+	for _, c := range (&tierResolver{tiers: p.tiers, cutoffs: p.removal.cutoffs.fleetRows, coarsenedSpans: p.metricRecord.Coarsened}).splitAtCoarsenedSpans(window.Span{From: p.removal.cutoffs.fleetRows[0], To: window.MaxTime}) {
 		if c.finestTier > 0 {
 			continue
 		}
-		err := t.eachAffectedRow(0, c.span, func(_ int64, nodes, removedNodes []uint32) error {
+		err := p.eachAffectedRow(0, c.span, func(_ int64, nodes, removedNodes []uint32) error {
 			for _, n := range removedNodes {
-				t.decrementOf(n).bucketCount++
+				p.decrementOf(n).bucketCount++
 			}
 			if len(removedNodes) == len(nodes) {
 				whole++
@@ -335,41 +335,41 @@ func (t *removalPlanner) countRemovedBuckets() (whole uint64, err error) {
 }
 
 // decrementCounters applies the decrements to the counters of the series and of the metric.
-func (t *removalPlanner) decrementCounters(buckets uint64) error {
-	removed := &t.removal.result.removed
-	nodes := make([]uint32, 0, len(t.decrementsByNode))
-	for n := range t.decrementsByNode {
+func (p *removalPlanner) decrementCounters(buckets uint64) error {
+	removed := &p.removal.result.removed
+	nodes := make([]uint32, 0, len(p.decrementsByNode))
+	for n := range p.decrementsByNode {
 		nodes = append(nodes, n)
 	}
 	slices.Sort(nodes)
 	left := make(map[uint32]*rows.Counters)
 	for _, n := range nodes {
-		l := t.decrementsByNode[n]
-		c, err := t.seriesCounters(n)
+		l := p.decrementsByNode[n]
+		c, err := p.seriesCounters(n)
 		if err == nil && c.Count < l.valueCount {
 			err = fmt.Errorf("series has %d values, but %d are to be deleted", c.Count, l.valueCount)
 		}
 		if err != nil {
-			return t.seriesError(n, err)
+			return p.seriesError(n, err)
 		}
 		if l.valueCount > 0 {
 			removed.Nodes++
-			t.removal.result.entryResults.affectedNodes.Add(n)
+			p.removal.result.entryResults.affectedNodes.Add(n)
 		}
 		removed.Values += l.valueCount
 		decrementCounters(&c, *l)
 		left[n] = &c
 	}
-	if err := t.updateSeriesBounds(left); err != nil {
+	if err := p.updateSeriesBounds(left); err != nil {
 		return err
 	}
 	for _, n := range nodes {
-		if err := t.putSeries(n, left[n]); err != nil {
+		if err := p.putSeries(n, left[n]); err != nil {
 			return err
 		}
 	}
-	decrementCounters(&t.metricRecord.Counters, counterDecrement{removed.Values, buckets})
-	return t.updateMetricBounds()
+	decrementCounters(&p.metricRecord.Counters, counterDecrement{removed.Values, buckets})
+	return p.updateMetricBounds()
 }
 
 // decrementCounters subtracts l from c. Removed buckets that had expired from the base tier could
@@ -382,47 +382,47 @@ func decrementCounters(c *rows.Counters, l counterDecrement) {
 	}
 }
 
-func (t *removalPlanner) seriesError(node uint32, err error) error {
-	return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q, node %d", t.metric.name, node), err)
+func (p *removalPlanner) seriesError(node uint32, err error) error {
+	return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q, node %d", p.metric.name, node), err)
 }
 
-func (t *removalPlanner) seriesCounters(node uint32) (rows.Counters, error) {
-	c, err := t.writer.Series(t.frozenHead.stateAtFreeze.nodeCount).Get(rows.SeriesKey{Metric: t.removal.metric, Node: node})
+func (p *removalPlanner) seriesCounters(node uint32) (rows.Counters, error) {
+	c, err := p.writer.Series(p.frozenHead.stateAtFreeze.nodeCount).Get(rows.SeriesKey{Metric: p.removal.metric, Node: node})
 	if c.Count == 0 {
 		return c, cmp.Or(err, rows.ErrMissing)
 	}
 	return c, err
 }
 
-func (t *removalPlanner) putSeries(node uint32, c *rows.Counters) error {
-	series, key := t.writer.Series(t.frozenHead.stateAtFreeze.nodeCount), rows.SeriesKey{Metric: t.removal.metric, Node: node}
+func (p *removalPlanner) putSeries(node uint32, c *rows.Counters) error {
+	series, key := p.writer.Series(p.frozenHead.stateAtFreeze.nodeCount), rows.SeriesKey{Metric: p.removal.metric, Node: node}
 	if c.Count > 0 {
 		series.Put(key, *c)
-		return t.writer.Err
+		return p.writer.Err
 	}
-	t.metricRecord.Nodes--
+	p.metricRecord.Nodes--
 	series.Delete(key)
-	return t.writer.Err
+	return p.writer.Err
 }
 
 // updateSeriesBounds recomputes the first and last bucket of each series where they fall in the
 // deleted span. The result is as precise as the retained fleet rows allow.
-func (t *removalPlanner) updateSeriesBounds(left map[uint32]*rows.Counters) error {
-	span, base := t.removal.span, int64(t.tiers.Base())
+func (p *removalPlanner) updateSeriesBounds(left map[uint32]*rows.Counters) error {
+	span, base := p.removal.span, int64(p.tiers.Base())
 	firsts, lasts := make(map[uint32]bool), make(map[uint32]bool)
 	for n, c := range left {
 		firsts[n] = c.Count > 0 && span.Contains(c.First)
 		lasts[n] = c.Count > 0 && span.Contains(c.Last)
 	}
-	shown := &tierResolver{tiers: t.tiers, cutoffs: t.removal.cutoffs.fleetRows, coarsenedSpans: t.metricRecord.Coarsened}
+	shown := &tierResolver{tiers: p.tiers, cutoffs: p.removal.cutoffs.fleetRows, coarsenedSpans: p.metricRecord.Coarsened}
 	spans := shown.tierSpans()
-	err := t.findNearestBuckets(firsts, spans, window.Span{From: span.To, To: window.MaxTime}, false, func(n uint32, b window.Bucket) {
+	err := p.findNearestBuckets(firsts, spans, window.Span{From: span.To, To: window.MaxTime}, false, func(n uint32, b window.Bucket) {
 		left[n].First = max(b.Start, span.To)
 	})
 	if err != nil {
 		return err
 	}
-	err = t.findNearestBuckets(lasts, spans, window.Span{From: window.MinTime, To: span.From}, true, func(n uint32, b window.Bucket) {
+	err = p.findNearestBuckets(lasts, spans, window.Span{From: window.MinTime, To: span.From}, true, func(n uint32, b window.Bucket) {
 		left[n].Last = min(b.End(), span.From) - base
 	})
 	if err != nil {
@@ -430,7 +430,7 @@ func (t *removalPlanner) updateSeriesBounds(left map[uint32]*rows.Counters) erro
 	}
 	for n, c := range left {
 		if lasts[n] { // all remaining values have expired, so use the latest possible time
-			c.Last = max(c.First, min(span.From, t.removal.cutoffs.fleetRows[len(t.tiers)-1])-base)
+			c.Last = max(c.First, min(span.From, p.removal.cutoffs.fleetRows[len(p.tiers)-1])-base)
 		}
 		if firsts[n] {
 			c.First = c.Last
@@ -442,7 +442,7 @@ func (t *removalPlanner) updateSeriesBounds(left map[uint32]*rows.Counters) erro
 
 // findNearestBuckets finds, for each node in want, its first bucket in a span, or its last bucket
 // if back is set. For each node with such a bucket, it calls found and sets want[node] to false.
-func (t *removalPlanner) findNearestBuckets(want map[uint32]bool, spans []tierSpan, span window.Span, back bool, found func(uint32, window.Bucket)) error {
+func (p *removalPlanner) findNearestBuckets(want map[uint32]bool, spans []tierSpan, span window.Span, back bool, found func(uint32, window.Bucket)) error {
 	var nodes []uint32
 	for n, wanted := range want {
 		if wanted {
@@ -459,13 +459,13 @@ func (t *removalPlanner) findNearestBuckets(want map[uint32]bool, spans []tierSp
 		if len(nodes) == 0 || in.From >= in.To {
 			continue
 		}
-		w := t.tiers[c.tier].Width
+		w := p.tiers[c.tier].Width
 		in.From = w.Floor(in.From) // include a bucket that only overlaps the span
-		read := t.fleetTable(c.tier).Rows
+		read := p.fleetTable(c.tier).Rows
 		if back {
-			read = t.fleetTable(c.tier).RowsBackward
+			read = p.fleetTable(c.tier).RowsBackward
 		}
-		for row, err := range read(t.removal.metric, t.metricRecord.Ends[c.tier].Clip(in)) {
+		for row, err := range read(p.removal.metric, p.metricRecord.Ends[c.tier].Clip(in)) {
 			nodes = slices.DeleteFunc(nodes, func(n uint32) bool {
 				if err != nil {
 					return false
@@ -478,7 +478,7 @@ func (t *removalPlanner) findNearestBuckets(want map[uint32]bool, spans []tierSp
 				return ok
 			})
 			if err != nil {
-				return t.rowError(c.tier, t.metric, fleetRowNodeNumber, row.Start, err)
+				return p.rowError(c.tier, p.metric, fleetRowNodeNumber, row.Start, err)
 			}
 			if len(nodes) == 0 {
 				return nil
@@ -490,18 +490,18 @@ func (t *removalPlanner) findNearestBuckets(want map[uint32]bool, spans []tierSp
 
 // updateMetricBounds recomputes the metric's first and last bucket from its series, if either lies
 // in the deleted span.
-func (t *removalPlanner) updateMetricBounds() error {
-	row, span := t.metricRecord, t.removal.span
+func (p *removalPlanner) updateMetricBounds() error {
+	row, span := p.metricRecord, p.removal.span
 	if row.Nodes == 0 && row.Count > 0 {
-		return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q", t.metric.name), errors.New("metric has values but no series"))
+		return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q", p.metric.name), errors.New("metric has values but no series"))
 	}
 	if row.Count == 0 || !span.Contains(row.First) && !span.Contains(row.Last) {
 		return nil
 	}
 	first, last := window.MaxTime, window.MinTime
-	for s, err := range t.writer.Series(t.frozenHead.stateAtFreeze.nodeCount).Of(t.removal.metric) {
+	for s, err := range p.writer.Series(p.frozenHead.stateAtFreeze.nodeCount).Of(p.removal.metric) {
 		if err != nil {
-			return t.seriesError(s.Node, err)
+			return p.seriesError(s.Node, err)
 		}
 		first, last = min(first, s.First), max(last, s.Last)
 	}

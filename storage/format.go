@@ -89,7 +89,7 @@ type fileFormat struct {
 	layout        tableLayout
 }
 
-// appendFormat appends the record for the current layout.
+// appendFormat appends the "format" record of a file with the current table layout.
 func appendFormat(b []byte, f ClusterFormat) []byte {
 	return append(binary.AppendUvarint(append(b, FormatVersion), uint64(f)), byte(layoutPacked))
 }

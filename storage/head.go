@@ -95,7 +95,8 @@ type headSegment struct {
 	removal         *removal
 }
 
-// splitAtRemoval ends the current segment of the head with r, and starts a new one.
+// splitAtRemoval queues a delete or quarantine, and keeps the deltas applied so far apart from
+// later ones.
 func (h *head) splitAtRemoval(r *removal) {
 	h.segmentsBeforeRemovals = append(h.segmentsBeforeRemovals, headSegment{h.bucketsByMetric, r})
 	h.bucketsByMetric, h.lastBucket = make(map[uint32]map[int64]*headBucket), nil
@@ -228,8 +229,8 @@ func (db *DB) getAccumulator(precision int) *sketch.Accumulator {
 	return a
 }
 
-// mergePrefix returns the merge of all deltas, or a cached merge that lacks at most the last slack
-// of them. The result is empty if there are at most slack deltas and no cached merge.
+// mergePrefix merges the deltas and caches the result. It skips that work if a cached merge leaves
+// at most slack deltas unmerged, and returns the cached merge, which may be empty.
 // metric.mergeCacheMu is held.
 func (b *headBucket) mergePrefix(deltas []delta, slack int, acc *sketch.Accumulator, precision int, y *yielder) (mergedDeltas, error) {
 	at := len(b.cachedMerges)

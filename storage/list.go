@@ -285,8 +285,8 @@ func (v *view) seriesCounters(ctx context.Context, m *metric) ([]nodeCounters, e
 	return series.counters, nil
 }
 
-// eachSeries calls fn for every stored series of a metric, and checks their number against the
-// metric's record.
+// eachSeries calls fn for every stored series of a metric, and checks that there are as many as the
+// metric's record counts.
 func (v *view) eachSeries(ctx context.Context, m *metric, fn func(uint32, rows.Counters)) error {
 	if m.number >= v.fileState.metricCount {
 		return nil

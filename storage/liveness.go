@@ -246,39 +246,39 @@ type livenessRowUpdater struct {
 // applyEvents applies consecutive events of one row. Each event first drops the spans of its series
 // that had expired at the event's own log entry. Retention cutoffs only advance, so this includes
 // every span that an earlier flush could have dropped.
-func (f *livenessRowUpdater) applyEvents(run livenessLog) {
+func (u *livenessRowUpdater) applyEvents(run livenessLog) {
 	for i := range run.events {
-		f.applyEvent(&run.events[i], run.clocks)
+		u.applyEvent(&run.events[i], run.clocks)
 	}
 }
 
-func (f *livenessRowUpdater) applyEvent(e *livenessEvent, clocks []livenessEventClock) {
+func (u *livenessRowUpdater) applyEvent(e *livenessEvent, clocks []livenessEventClock) {
 	if e.deletesSeries {
-		f.Present &^= uint64(e.bucketStartOrNodeMask)
+		u.Present &^= uint64(e.bucketStartOrNodeMask)
 		return
 	}
-	s, clock := &f.Series[e.nodeInGroup], clocks[e.clockIndex]
-	if f.Present&(1<<e.nodeInGroup) == 0 {
-		f.Present, s.Spans = f.Present|1<<e.nodeInGroup, s.Spans[:0]
+	s, clock := &u.Series[e.nodeInGroup], clocks[e.clockIndex]
+	if u.Present&(1<<e.nodeInGroup) == 0 {
+		u.Present, s.Spans = u.Present|1<<e.nodeInGroup, s.Spans[:0]
 	}
-	f.expireSeries(s, clock.retentionCutoff)
-	s.WrittenMinute, s.Spans = clock.logClockMinute, addLivenessSignal(s.Spans, e.bucketStartOrNodeMask, e.signal, f.baseWidth)
+	u.expireSeries(s, clock.retentionCutoff)
+	s.WrittenMinute, s.Spans = clock.logClockMinute, addLivenessSignal(s.Spans, e.bucketStartOrNodeMask, e.signal, u.baseWidth)
 }
 
 // dropExpiredSpans drops the spans that end at or before cutoff, and reports whether there were any.
-func (f *livenessRowUpdater) dropExpiredSpans(cutoff int64) (changed bool) {
-	for slot := range rows.SetBits(f.Present) {
-		s := &f.Series[slot]
-		changed = f.expireSeries(s, cutoff) || changed
+func (u *livenessRowUpdater) dropExpiredSpans(cutoff int64) (changed bool) {
+	for slot := range rows.SetBits(u.Present) {
+		s := &u.Series[slot]
+		changed = u.expireSeries(s, cutoff) || changed
 		if len(s.Spans) == 0 {
-			f.Present &^= 1 << slot
+			u.Present &^= 1 << slot
 		}
 	}
 	return changed
 }
 
-func (f *livenessRowUpdater) expireSeries(s *rows.SeriesLiveness, cutoff int64) (changed bool) {
-	for len(s.Spans) > 0 && liveTimeOfSpan(s.Spans[0], f.baseWidth).To <= cutoff {
+func (u *livenessRowUpdater) expireSeries(s *rows.SeriesLiveness, cutoff int64) (changed bool) {
+	for len(s.Spans) > 0 && liveTimeOfSpan(s.Spans[0], u.baseWidth).To <= cutoff {
 		s.Spans, changed = slices.Delete(s.Spans, 0, 1), true
 	}
 	return changed

@@ -26,15 +26,15 @@ type livenessExpiryProgress struct {
 	nextKey         []byte // key to continue at; nil between passes
 }
 
-// loadRow decodes a stored liveness row into f. A nil value gives an empty row.
-func (f *livenessRowUpdater) loadRow(key, value []byte) error {
+// loadRow decodes a stored liveness row into the updater. A nil value gives an empty row.
+func (u *livenessRowUpdater) loadRow(key, value []byte) error {
 	if value == nil {
-		f.Present = 0
+		u.Present = 0
 		return nil
 	}
 	payload, err := rows.VerifyChecksum(rows.TableLiveness, key, value)
 	if err == nil {
-		err = f.Parse(payload)
+		err = u.Parse(payload)
 	}
 	if err != nil {
 		return livenessRowError(key, err)

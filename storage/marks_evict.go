@@ -94,8 +94,8 @@ func firstActiveTimeSlot(ms int64) int64 {
 	return (ms - StreamSilence.Milliseconds()) / streamTimeSlotMs
 }
 
-func (t *markIndex) countActiveSince(slot int64) (n int) {
-	for s, count := range t.activeStreamsByTimeSlot {
+func (x *markIndex) countActiveSince(slot int64) (n int) {
+	for s, count := range x.activeStreamsByTimeSlot {
 		if s >= slot {
 			n += count
 		}

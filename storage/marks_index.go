@@ -83,26 +83,26 @@ func newMarkIndex() *markIndex {
 	}
 }
 
-func (t *markIndex) len() int { return t.numbersByKey.count }
+func (x *markIndex) len() int { return x.numbersByKey.count }
 
-func (t *markIndex) headerAt(number uint32) *markHeader {
-	return &t.headerChunks[number/marksPerChunk][number%marksPerChunk]
+func (x *markIndex) headerAt(number uint32) *markHeader {
+	return &x.headerChunks[number/marksPerChunk][number%marksPerChunk]
 }
 
-func (t *markIndex) keyAt(number uint32) MarkKey { return t.headerAt(number).key }
+func (x *markIndex) keyAt(number uint32) MarkKey { return x.headerAt(number).key }
 
 // get returns a copy of a mark's header, or the zero value if the mark does not exist.
-func (t *markIndex) get(key MarkKey) markHeader {
-	if number, ok := t.numbersByKey.find(key, t.keyAt); ok {
-		return *t.headerAt(number)
+func (x *markIndex) get(key MarkKey) markHeader {
+	if number, ok := x.numbersByKey.find(key, x.keyAt); ok {
+		return *x.headerAt(number)
 	}
 	return markHeader{}
 }
 
 // all yields the marks in no order. The loop body may remove the current mark.
-func (t *markIndex) all() iter.Seq[*markHeader] {
+func (x *markIndex) all() iter.Seq[*markHeader] {
 	return func(yield func(*markHeader) bool) {
-		for _, chunk := range t.headerChunks {
+		for _, chunk := range x.headerChunks {
 			for i := range chunk {
 				if chunk[i].hash != 0 && !yield(&chunk[i]) {
 					return
@@ -113,14 +113,14 @@ func (t *markIndex) all() iter.Seq[*markHeader] {
 }
 
 // allocateNumber returns the number for a new key.
-func (t *markIndex) allocateNumber(key MarkKey) uint32 {
-	number := uint32(t.numbersByKey.count)
-	if last := len(t.freeNumbers) - 1; last >= 0 {
-		number, t.freeNumbers = t.freeNumbers[last], t.freeNumbers[:last]
-	} else if int(number) == len(t.headerChunks)*marksPerChunk {
-		t.headerChunks = append(t.headerChunks, new([marksPerChunk]markHeader))
+func (x *markIndex) allocateNumber(key MarkKey) uint32 {
+	number := uint32(x.numbersByKey.count)
+	if last := len(x.freeNumbers) - 1; last >= 0 {
+		number, x.freeNumbers = x.freeNumbers[last], x.freeNumbers[:last]
+	} else if int(number) == len(x.headerChunks)*marksPerChunk {
+		x.headerChunks = append(x.headerChunks, new([marksPerChunk]markHeader))
 	}
-	t.numbersByKey.add(key, number, t.keyAt)
+	x.numbersByKey.add(key, number, x.keyAt)
 	return number
 }
 
@@ -131,50 +131,50 @@ func IsStreamKey(key MarkKey) bool {
 
 // hash returns the MarkHash of a mark, or 0 if it does not exist or has expired at clockMs. Expiry
 // depends only on the clock; dropExpiredMarks merely frees the space.
-func (t *markIndex) hash(key MarkKey, clockMs int64) uint64 {
-	if m := t.get(key); !m.isExpired(clockMs) {
+func (x *markIndex) hash(key MarkKey, clockMs int64) uint64 {
+	if m := x.get(key); !m.isExpired(clockMs) {
 		return m.hash
 	}
 	return 0
 }
 
 // preconditionsHold reports whether all compare-and-swap conditions of m hold.
-func (t *markIndex) preconditionsHold(m *Marked, clockMs int64) bool {
+func (x *markIndex) preconditionsHold(m *Marked, clockMs int64) bool {
 	for i := range m.Marks {
-		if t.hash(m.Marks[i].Key, clockMs) != m.Marks[i].Before {
+		if x.hash(m.Marks[i].Key, clockMs) != m.Marks[i].Before {
 			return false
 		}
 	}
 	if s := m.Sender; s != nil {
-		if hash := t.hash(s.Key, clockMs); hash != s.Before && hash != MarkHash(s.Value) {
+		if hash := x.hash(s.Key, clockMs); hash != s.Before && hash != MarkHash(s.Value) {
 			return false
 		}
 	}
-	return m.Family == 0 || len(t.streamsByFamily[m.Family]) == int(m.FamilySize)
+	return m.Family == 0 || len(x.streamsByFamily[m.Family]) == int(m.FamilySize)
 }
 
 // set replaces a mark. An empty value removes it.
-func (t *markIndex) set(key MarkKey, value []byte, changedMs int64) {
+func (x *markIndex) set(key MarkKey, value []byte, changedMs int64) {
 	if key == evictionWatermarkKey {
-		t.evictionWatermark = parseEvictionWatermark(value)
+		x.evictionWatermark = parseEvictionWatermark(value)
 	}
-	number, exists := t.numbersByKey.find(key, t.keyAt)
+	number, exists := x.numbersByKey.find(key, x.keyAt)
 	var m markHeader
 	switch {
 	case len(value) > 0:
 		if m = newMarkHeader(key, value, changedMs); !exists {
-			number = t.allocateNumber(key)
+			number = x.allocateNumber(key)
 		}
 	case exists:
-		t.numbersByKey.remove(key, t.keyAt)
-		t.freeNumbers = append(t.freeNumbers, number)
+		x.numbersByKey.remove(key, x.keyAt)
+		x.freeNumbers = append(x.freeNumbers, number)
 	default:
 		return
 	}
 	if IsStreamKey(key) {
-		t.reindexCheckpoint(number, &m)
+		x.reindexCheckpoint(number, &m)
 	}
-	*t.headerAt(number) = m
+	*x.headerAt(number) = m
 }
 
 func newMarkHeader(key MarkKey, value []byte, changedMs int64) markHeader {
@@ -189,44 +189,44 @@ func newMarkHeader(key MarkKey, value []byte, changedMs int64) markHeader {
 }
 
 // reindexCheckpoint updates the indexes for a checkpoint that is about to be replaced by m.
-func (t *markIndex) reindexCheckpoint(number uint32, m *markHeader) {
-	old := t.headerAt(number)
-	t.adjustStreamCounts(old, -1)
-	t.adjustStreamCounts(m, 1)
+func (x *markIndex) reindexCheckpoint(number uint32, m *markHeader) {
+	old := x.headerAt(number)
+	x.adjustStreamCounts(old, -1)
+	x.adjustStreamCounts(m, 1)
 	if old.senderHash != m.senderHash {
 		if old.senderHash != 0 {
-			adjustMapCount(t.streamCountBySender, old.senderHash, -1)
+			adjustMapCount(x.streamCountBySender, old.senderHash, -1)
 		}
 		if m.senderHash != 0 {
-			adjustMapCount(t.streamCountBySender, m.senderHash, 1)
+			adjustMapCount(x.streamCountBySender, m.senderHash, 1)
 		}
 	}
 	m.indexInGroup, m.indexInFamily = old.indexInGroup, old.indexInFamily
 	if from, to := (streamGroupKey{old.senderHash, old.groupHash}), (streamGroupKey{m.senderHash, m.groupHash}); from != to {
 		if from.groupHash != 0 {
-			t.headerAt(swapRemove(t.streamsByGroup, from, old.indexInGroup)).indexInGroup = old.indexInGroup
+			x.headerAt(swapRemove(x.streamsByGroup, from, old.indexInGroup)).indexInGroup = old.indexInGroup
 		}
 		if to.groupHash != 0 {
-			m.indexInGroup, t.streamsByGroup[to] = uint32(len(t.streamsByGroup[to])), append(t.streamsByGroup[to], number)
+			m.indexInGroup, x.streamsByGroup[to] = uint32(len(x.streamsByGroup[to])), append(x.streamsByGroup[to], number)
 		}
 	}
 	if old.familyHash != m.familyHash {
 		if old.familyHash != 0 {
-			t.headerAt(swapRemove(t.streamsByFamily, old.familyHash, old.indexInFamily)).indexInFamily = old.indexInFamily
+			x.headerAt(swapRemove(x.streamsByFamily, old.familyHash, old.indexInFamily)).indexInFamily = old.indexInFamily
 		}
 		if m.familyHash != 0 {
-			m.indexInFamily, t.streamsByFamily[m.familyHash] = uint32(len(t.streamsByFamily[m.familyHash])), append(t.streamsByFamily[m.familyHash], number)
+			m.indexInFamily, x.streamsByFamily[m.familyHash] = uint32(len(x.streamsByFamily[m.familyHash])), append(x.streamsByFamily[m.familyHash], number)
 		}
 	}
 }
 
 // adjustStreamCounts adds n to the stream counters for a checkpoint, if it exists.
-func (t *markIndex) adjustStreamCounts(m *markHeader, n int) {
+func (x *markIndex) adjustStreamCounts(m *markHeader, n int) {
 	if m.hash == 0 {
 		return
 	}
-	if t.streamCount += n; !m.streamEnded {
-		adjustMapCount(t.activeStreamsByTimeSlot, m.lastPointTimeSlot(), n)
+	if x.streamCount += n; !m.streamEnded {
+		adjustMapCount(x.activeStreamsByTimeSlot, m.lastPointTimeSlot(), n)
 	}
 }
 
@@ -253,9 +253,9 @@ func swapRemove[K comparable](lists map[K][]uint32, name K, at uint32) (moved ui
 
 // lastStreams returns the last limit streams of a list, which are usually the newest, and the
 // length of the list.
-func (t *markIndex) lastStreams(list []uint32, limit int) (members []metricstream.StreamRef, total int) {
+func (x *markIndex) lastStreams(list []uint32, limit int) (members []metricstream.StreamRef, total int) {
 	for _, number := range list[max(0, len(list)-limit):] {
-		m := t.headerAt(number)
+		m := x.headerAt(number)
 		members = append(members, metricstream.StreamRef{Key: m.key, Sender: m.senderHash})
 	}
 	return members, len(list)
@@ -269,9 +269,9 @@ type markRecord struct {
 }
 
 // unexpiredMarks returns the marks that have not expired at a log clock, in no order.
-func (t *markIndex) unexpiredMarks(clockMs int64) []markRecord {
-	list := make([]markRecord, 0, t.len())
-	for m := range t.all() {
+func (x *markIndex) unexpiredMarks(clockMs int64) []markRecord {
+	list := make([]markRecord, 0, x.len())
+	for m := range x.all() {
 		if !m.isExpired(clockMs) {
 			list = append(list, markRecord{m.key, m.hash, m.lastChangeClockMs})
 		}

@@ -25,7 +25,7 @@ func (s *queryExecution) subqueryForSpan(span window.Span, fleet bool) *queryExe
 	return o
 }
 
-// eachBucket calls fn for every bucket of every metric of the group.
+// eachBucket calls fn for every bucket of every metric in s.currentGroup.
 func (s *queryExecution) eachBucket(fn func(bucketRows) error) error {
 	for _, t := range s.currentGroup.targets {
 		s.queryTarget = t

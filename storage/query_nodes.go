@@ -131,7 +131,7 @@ type nodeRowReader struct {
 
 	storedNodes             []uint32
 	selectedPositions       []int
-	lastCountedBucketByNode []int64 // per node, the bucketsRead of the last bucket counted in rowsMerged
+	lastCountedBucketByNode []int64 // per node, the value of bucketsRead when the node was last counted in rowsMerged
 	bucketsRead             int64
 	slab                    rows.Slab
 }
@@ -144,21 +144,21 @@ func (s *queryExecution) newNodeRowReader(chosen []uint32, onRow func(at int, g 
 
 // readBucket emits the selected nodes' rows in one bucket: first the stored rows, then the head's
 // deltas. Every node in the fleet row's node set must have a stored row.
-func (g *nodeRowReader) readBucket(src bucketRows) error {
-	g.bucketsRead++
-	if err := g.countRowAgainstLimit(); err != nil {
+func (r *nodeRowReader) readBucket(src bucketRows) error {
+	r.bucketsRead++
+	if err := r.countRowAgainstLimit(); err != nil {
 		return err
 	}
 	if src.fleetRow.Sketch != nil {
-		if err := g.readStoredRows(src); err != nil {
+		if err := r.readStoredRows(src); err != nil {
 			return err
 		}
 	}
 	for _, c := range src.headBuckets {
 		for _, d := range c.deltas {
-			if at, ok := slices.BinarySearch(g.selectedNodes, d.nodeNumber); ok {
-				row := bufferedRow{sketch: d.sketch, metric: g.metric, Bucket: src.Bucket, node: d.nodeNumber, fromHead: true}
-				if err := g.emitRow(at, row); err != nil {
+			if at, ok := slices.BinarySearch(r.selectedNodes, d.nodeNumber); ok {
+				row := bufferedRow{sketch: d.sketch, metric: r.metric, Bucket: src.Bucket, node: d.nodeNumber, fromHead: true}
+				if err := r.emitRow(at, row); err != nil {
 					return err
 				}
 			}
@@ -168,71 +168,71 @@ func (g *nodeRowReader) readBucket(src bucketRows) error {
 }
 
 // emitRow passes a row to onRow. It counts each pair of node and bucket once in rowsMerged.
-func (g *nodeRowReader) emitRow(at int, row bufferedRow) error {
-	if g.lastCountedBucketByNode[at] != g.bucketsRead {
-		g.lastCountedBucketByNode[at] = g.bucketsRead
-		g.rowsMerged++
+func (r *nodeRowReader) emitRow(at int, row bufferedRow) error {
+	if r.lastCountedBucketByNode[at] != r.bucketsRead {
+		r.lastCountedBucketByNode[at] = r.bucketsRead
+		r.rowsMerged++
 	}
-	if err := g.countRowAgainstLimit(); err != nil {
+	if err := r.countRowAgainstLimit(); err != nil {
 		return err
 	}
-	return g.onRow(at, row)
+	return r.onRow(at, row)
 }
 
 // selectedPositionsIn returns the indexes of the selected nodes that are in an encoded set. The
 // work is bounded by the smaller of the two sets.
-func (g *nodeRowReader) selectedPositionsIn(set []byte) ([]int, error) {
-	g.selectedPositions = g.selectedPositions[:0]
-	if len(g.selectedNodes) <= maxPointLookups || rows.IsBitmap(set) && len(g.selectedNodes) < 8*len(set) {
-		for at, node := range g.selectedNodes {
+func (r *nodeRowReader) selectedPositionsIn(set []byte) ([]int, error) {
+	r.selectedPositions = r.selectedPositions[:0]
+	if len(r.selectedNodes) <= maxPointLookups || rows.IsBitmap(set) && len(r.selectedNodes) < 8*len(set) {
+		for at, node := range r.selectedNodes {
 			ok, err := rows.HasNumber(set, node)
 			if err != nil {
 				return nil, err
 			}
 			if ok {
-				g.selectedPositions = append(g.selectedPositions, at)
+				r.selectedPositions = append(r.selectedPositions, at)
 			}
 		}
-		return g.selectedPositions, nil
+		return r.selectedPositions, nil
 	}
 	var err error
-	if g.storedNodes, err = rows.AppendNumbers(g.storedNodes[:0], set, g.nodes.len()); err != nil {
+	if r.storedNodes, err = rows.AppendNumbers(r.storedNodes[:0], set, r.nodes.len()); err != nil {
 		return nil, err
 	}
-	stored := g.storedNodes
-	for at := 0; at < len(g.selectedNodes) && len(stored) > 0; {
-		switch node := g.selectedNodes[at]; {
+	stored := r.storedNodes
+	for at := 0; at < len(r.selectedNodes) && len(stored) > 0; {
+		switch node := r.selectedNodes[at]; {
 		case node == stored[0]:
-			g.selectedPositions = append(g.selectedPositions, at)
+			r.selectedPositions = append(r.selectedPositions, at)
 			at, stored = at+1, stored[1:]
 		case node < stored[0]:
-			n, _ := slices.BinarySearch(g.selectedNodes[at:], stored[0])
+			n, _ := slices.BinarySearch(r.selectedNodes[at:], stored[0])
 			at += n
 		default:
 			n, _ := slices.BinarySearch(stored, node)
 			stored = stored[n:]
 		}
 	}
-	return g.selectedPositions, nil
+	return r.selectedPositions, nil
 }
 
-func (g *nodeRowReader) readStoredRows(src bucketRows) error {
-	positions, err := g.selectedPositionsIn(src.fleetRow.Set)
+func (r *nodeRowReader) readStoredRows(src bucketRows) error {
+	positions, err := r.selectedPositionsIn(src.fleetRow.Set)
 	if err != nil {
-		return g.rowError(g.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
+		return r.rowError(r.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
 	}
-	table := g.view.rowReader.Nodes(src.Width)
+	table := r.view.rowReader.Nodes(src.Width)
 	for _, at := range positions {
-		row := bufferedRow{metric: g.metric, Bucket: src.Bucket, node: g.selectedNodes[at]}
-		if !g.skipSketches {
-			if row.sketch, err = table.GetRequired(rows.Key{Start: src.Start, Metric: g.metric.number, Node: row.node}); err != nil {
-				return g.rowError(g.metric, rows.NodeTable(src.Width), g.nodes.id(row.node), src.Bucket, err)
+		row := bufferedRow{metric: r.metric, Bucket: src.Bucket, node: r.selectedNodes[at]}
+		if !r.skipSketches {
+			if row.sketch, err = table.GetRequired(rows.Key{Start: src.Start, Metric: r.metric.number, Node: row.node}); err != nil {
+				return r.rowError(r.metric, rows.NodeTable(src.Width), r.nodes.id(row.node), src.Bucket, err)
 			}
 			if len(row.sketch) <= maxCopiedRowBytes {
-				row.sketch = g.slab.Copy(row.sketch)
+				row.sketch = r.slab.Copy(row.sketch)
 			}
 		}
-		if err := g.emitRow(at, row); err != nil {
+		if err := r.emitRow(at, row); err != nil {
 			return err
 		}
 	}

@@ -92,7 +92,7 @@ type state struct {
 	// livenessEnabledAt is the log clock, in seconds, at the upgrade to ClusterFormat2. It is
 	// 0 before that, and in a cluster that was created with the format.
 	livenessEnabledAt int64
-	// numTotalGroupings and numTimes count the groups of totals (see totalGrouping) and the totals
+	// numTotalGroupings and numTotals count the groups of totals (see totalGrouping) and the totals
 	// that this member has created. They are not replicated.
 	numTotalGroupings, numTotals uint32
 }

@@ -41,7 +41,7 @@ func (c *Counters) Span(base window.Width) window.Span {
 	return window.Span{From: c.First, To: c.Last + int64(base)}
 }
 
-// Append appends the encoding.
+// Append appends the encoding of c to b.
 func (c *Counters) Append(b []byte) []byte {
 	b = binary.AppendUvarint(b, c.Count)
 	b = binary.AppendUvarint(b, c.Buckets)

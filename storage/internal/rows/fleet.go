@@ -19,7 +19,7 @@ type FleetRow struct {
 	Sketch []byte
 }
 
-// Append appends the encoding.
+// Append appends the encoding of r to b.
 func (r FleetRow) Append(b []byte) []byte { return append(AppendBytes(b, r.Set), r.Sketch...) }
 
 // ParseFleetRow splits a row into its parts, which it does not check.

@@ -81,7 +81,7 @@ func (k Key) next() Key {
 	return keyFromID(k.Start, k.metricAndNodeID()+1)
 }
 
-// Append appends the encoding.
+// Append appends the encoding of k to b.
 func (k Key) Append(b []byte) []byte {
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, uint64(k.Start)^1<<63), k.metricAndNodeID())
 }

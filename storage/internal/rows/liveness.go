@@ -31,7 +31,7 @@ const (
 //	+------------+----------+
 type LivenessKey struct{ Group, Metric uint32 }
 
-// Append appends the encoding.
+// Append appends the encoding of k to b.
 func (k LivenessKey) Append(b []byte) []byte { return NumberKey(NumberKey(b, k.Group), k.Metric) }
 
 // ParseLivenessKey is the inverse of LivenessKey.Append.
@@ -90,7 +90,7 @@ func SetBits(mask uint64) iter.Seq[int] {
 	}
 }
 
-// Append appends the encoding.
+// Append appends the encoding of row to b.
 func (row *LivenessRow) Append(b []byte) []byte {
 	b = binary.BigEndian.AppendUint64(b, row.Present)
 	var written, first int64

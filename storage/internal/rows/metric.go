@@ -86,7 +86,7 @@ func (m *MetricRow) EndsOf(tier int) Ends {
 	return Ends{}
 }
 
-// Append appends the encoding.
+// Append appends the encoding of m to b.
 func (m *MetricRow) Append(b []byte) []byte {
 	b = AppendBytes(b, m.Name)
 	b = binary.AppendUvarint(b, uint64(m.Nodes))

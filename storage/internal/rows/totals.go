@@ -39,7 +39,7 @@ const (
 	flagRetired
 )
 
-// Append appends the encoding.
+// Append appends the encoding of g to b.
 func (g *Grouping) Append(b []byte) []byte {
 	flags := byte(0)
 	if g.ByNode {
@@ -83,7 +83,7 @@ type TotalRow struct {
 	Ends     []Ends
 }
 
-// Append appends the encoding.
+// Append appends the encoding of t to b.
 func (t *TotalRow) Append(b []byte) []byte {
 	b = AppendBytes(binary.AppendUvarint(b, uint64(t.Grouping)), t.Value)
 	return appendFirstAndLastRows(b, t.Ends)
