@@ -8,8 +8,8 @@ import (
 )
 
 // Accumulator merges many sketches, directly from their encodings, into dense arrays of counters.
-// It allocates nothing once it has seen the range of the values. Its result is byte for byte the
-// same as that of Sketch.Merge. It is not safe for concurrent use.
+// It allocates nothing once its arrays cover the range of the values. Its result is byte for byte
+// the same as the result of Sketch.Merge. It is not safe for concurrent use.
 type Accumulator struct {
 	metadata   Sketch // count, extremes, sum and scales; its bins are unused
 	binsBySign [2]denseBins
@@ -18,15 +18,15 @@ type Accumulator struct {
 
 	layers *layerAccumulator // nil until a layered sketch is merged
 
-	profile Profile // the result of the last Profile call, reused
+	reusedProfile Profile // the result of the last Profile call, reused
 }
 
-// denseBins holds the counts of the bins base, base+1, … of one sign.
+// denseBins is an array of counters for consecutive bins of one sign, starting at bin firstIndex.
 type denseBins struct {
 	firstIndex int32
 	counts     []uint64
 
-	usedFrom, to int32 // the half-open range of bin indexes that may be non-zero
+	usedFrom, usedTo int32 // the half-open range of bin indexes that may be non-zero
 }
 
 // NewAccumulator returns an empty accumulator for sketches of the given precision. It panics if the
@@ -51,7 +51,7 @@ func (a *Accumulator) Reset(precision int) {
 // Count returns the number of merged values.
 func (a *Accumulator) Count() uint64 {
 	if a.layers != nil {
-		return a.metadata.count + a.layers.count
+		return a.metadata.count + a.layers.valueCount
 	}
 	return a.metadata.count
 }
@@ -68,7 +68,8 @@ func (a *Accumulator) MergeBinary(b []byte) error {
 	return a.mergeEncodedBody(b[0], body)
 }
 
-// mergeEncodedBody is like MergeBinary for the body of an encoding of version v.
+// mergeEncodedBody merges the body of an encoding of version v: the bytes between the version byte
+// and the checksum.
 func (a *Accumulator) mergeEncodedBody(v byte, body []byte) error {
 	if v == layeredVersion {
 		_, err := a.mergeLayered(body, false)
@@ -81,7 +82,7 @@ func (a *Accumulator) mergeEncodedBody(v byte, body []byte) error {
 
 func (a *Accumulator) mergeUnlayered(body []byte) error {
 	in := &a.decoded
-	if err := in.read(body, &a.scratch, true); err != nil {
+	if err := in.decode(body, &a.scratch, true); err != nil {
 		return err
 	}
 	if in.metadata.precisionShift != a.metadata.precisionShift {
@@ -93,9 +94,9 @@ func (a *Accumulator) mergeUnlayered(body []byte) error {
 
 func (a *Accumulator) addDecodedSketch(in *decodedSketch) {
 	a.mergeMetadata(&in.metadata)
-	for side := range in.binsBySign {
-		if in.binsBySign[side].count > 0 {
-			a.binsBySign[side].addDecodedBins(&in.binsBySign[side], a.metadata.binShift-in.metadata.binShift)
+	for sign := range in.binsBySign {
+		if in.binsBySign[sign].valueCount > 0 {
+			a.binsBySign[sign].addDecodedBins(&in.binsBySign[sign], a.metadata.binShift-in.metadata.binShift)
 		}
 	}
 }
@@ -123,8 +124,8 @@ func (a *Accumulator) Check(b []byte) (Header, error) {
 func (a *Accumulator) Merge(s *Sketch) {
 	a.mergeMetadata(s)
 	d := a.metadata.binShift - min(a.metadata.binShift, s.binShift)
-	a.binsBySign[negativeSide].addBins(s.negative, d)
-	a.binsBySign[positiveSide].addBins(s.positive, d)
+	a.binsBySign[negativeSign].addBins(s.negative, d)
+	a.binsBySign[positiveSign].addBins(s.positive, d)
 	if s.layerSet != nil {
 		a.mutableLayers().merge(s.layerSet)
 	}
@@ -171,8 +172,8 @@ func (a *Accumulator) Sketch() *Sketch {
 func (a *Accumulator) CopyTo(s *Sketch) {
 	negative, positive, extra := s.negative[:0], s.positive[:0], s.layerSet
 	*s = a.metadata
-	s.negative = a.binsBySign[negativeSide].appendTo(negative)
-	s.positive = a.binsBySign[positiveSide].appendTo(positive)
+	s.negative = a.binsBySign[negativeSign].appendTo(negative)
+	s.positive = a.binsBySign[positiveSign].appendTo(positive)
 	s.fitToMaxBins()
 	if a.isLayered() {
 		s.layerSet = a.layers.copyTo(extra)
@@ -187,32 +188,33 @@ func (a *Accumulator) AppendBinary(b []byte) ([]byte, error) {
 	return appendChecksum(a.appendBody(append(b, version)), len(b)), nil
 }
 
-// appendBody appends the base in encoding version 1, without the version byte and checksum.
+// appendBody appends the values that are not in a layer, in encoding version 1, without the version
+// byte and checksum.
 func (a *Accumulator) appendBody(b []byte) []byte {
 	s := a.metadata
 	for i, c := range a.binsBySign {
-		a.scratch[i].bins = c.appendTo(slices.Grow(a.scratch[i].bins[:0], len(c.usedRange())))
+		a.scratch[i].bins = c.appendTo(slices.Grow(a.scratch[i].bins[:0], len(c.usedCounts())))
 	}
-	s.negative, s.positive = a.scratch[negativeSide].bins, a.scratch[positiveSide].bins
+	s.negative, s.positive = a.scratch[negativeSign].bins, a.scratch[positiveSign].bins
 	s.fitToMaxBins()
 	negatives := totalCount(s.negative)
 	b = s.appendHeader(b, negatives)
-	b = s.appendBinsOfSign(b, true, s.negative, negatives, &a.scratch[negativeSide])
-	return s.appendBinsOfSign(b, false, s.positive, s.count-s.zeroCount-negatives, &a.scratch[positiveSide])
+	b = s.appendBinsOfSign(b, true, s.negative, negatives, &a.scratch[negativeSign])
+	return s.appendBinsOfSign(b, false, s.positive, s.count-s.zeroCount-negatives, &a.scratch[positiveSign])
 }
 
 // reserve grows the counters to include the bins from first to last.
 func (c *denseBins) reserve(first, last int32) {
-	if c.usedFrom == c.to {
-		c.usedFrom, c.to = first, first
+	if c.usedFrom == c.usedTo {
+		c.usedFrom, c.usedTo = first, first
 	}
-	c.usedFrom, c.to = min(c.usedFrom, first), max(c.to, last+1)
-	if c.usedFrom >= c.firstIndex && int(c.to-c.firstIndex) <= len(c.counts) {
+	c.usedFrom, c.usedTo = min(c.usedFrom, first), max(c.usedTo, last+1)
+	if c.usedFrom >= c.firstIndex && int(c.usedTo-c.firstIndex) <= len(c.counts) {
 		return
 	}
-	// Allocate two spare octaves on each side, so that growing is rare.
+	// Allocate spare counters for two more powers of two at each end, so that growing is rare.
 	const slack = 2 << maxScale
-	base, end := c.usedFrom, c.to
+	base, end := c.usedFrom, c.usedTo
 	if len(c.counts) > 0 {
 		base, end = min(base, c.firstIndex), max(end, c.firstIndex+int32(len(c.counts)))
 	}
@@ -225,26 +227,26 @@ func (c *denseBins) reserve(first, last int32) {
 
 // addDecodedBins adds the decoded bins of one sign, with their indexes shifted right by d.
 func (c *denseBins) addDecodedBins(p *decodedSignBins, d uint8) {
-	low, high := p.indexMap.bin(p.low)>>d, p.indexMap.bin(p.low+p.cellSpan)>>d
+	low, high := p.indexMap.indexOfCell(p.lowestCell)>>d, p.indexMap.indexOfCell(p.lowestCell+p.cellSpan)>>d
 	c.reserve(low, high)
 	counts := c.counts
 	if p.cellSpan == 0 {
-		counts[low-c.firstIndex] += p.count
+		counts[low-c.firstIndex] += p.valueCount
 		return
 	}
 	counts[low-c.firstIndex]++
 	counts[high-c.firstIndex]++
 	bins, values := p.bins, p.ungroupedCells
-	for len(bins) > 0 && (d > 0 || uint32(bins[0].index) < p.indexMap.firstCell) {
-		counts[p.indexMap.bin(uint32(bins[0].index))>>d-c.firstIndex] += bins[0].count
+	for len(bins) > 0 && (d > 0 || uint32(bins[0].index) < p.indexMap.firstLinearCell) {
+		counts[p.indexMap.indexOfCell(uint32(bins[0].index))>>d-c.firstIndex] += bins[0].count
 		bins = bins[1:]
 	}
-	for len(values) > 0 && (d > 0 || values[0] < p.indexMap.firstCell) {
-		counts[p.indexMap.bin(values[0])>>d-c.firstIndex]++
+	for len(values) > 0 && (d > 0 || values[0] < p.indexMap.firstLinearCell) {
+		counts[p.indexMap.indexOfCell(values[0])>>d-c.firstIndex]++
 		values = values[1:]
 	}
-	// From here on, a cell number and its bin index differ by a constant.
-	offset := uint32(p.indexMap.firstIndex-c.firstIndex) - p.indexMap.firstCell
+	// For the remaining bins, the bin index is the cell number of the encoding plus a constant.
+	offset := uint32(p.indexMap.firstLinearIndex-c.firstIndex) - p.indexMap.firstLinearCell
 	for k := range bins {
 		counts[uint32(bins[k].index)+offset] += bins[k].count
 	}
@@ -255,36 +257,37 @@ func (c *denseBins) addDecodedBins(p *decodedSignBins, d uint8) {
 	c.addFrameCounts(p, d)
 }
 
-// addFrameCounts adds the counts of consecutive cells that were decoded from frames.
+// addFrameCounts adds the counts of consecutive bins that were decoded from a payload in the frames
+// format, with their indexes shifted right by d.
 func (c *denseBins) addFrameCounts(p *decodedSignBins, d uint8) {
-	cell, rest := p.low, p.frameCounts
-	for ; len(rest) > 0 && (d > 0 || cell < p.indexMap.firstCell); cell++ {
+	cell, rest := p.lowestCell, p.frameCounts
+	for ; len(rest) > 0 && (d > 0 || cell < p.indexMap.firstLinearCell); cell++ {
 		if rest[0] > 0 {
-			c.counts[p.indexMap.bin(cell)>>d-c.firstIndex] += rest[0]
+			c.counts[p.indexMap.indexOfCell(cell)>>d-c.firstIndex] += rest[0]
 		}
 		rest = rest[1:]
 	}
 	if len(rest) == 0 {
 		return
 	}
-	counts := c.counts[uint32(p.indexMap.firstIndex-c.firstIndex)-p.indexMap.firstCell+cell:][:len(rest)]
+	counts := c.counts[uint32(p.indexMap.firstLinearIndex-c.firstIndex)-p.indexMap.firstLinearCell+cell:][:len(rest)]
 	for k, n := range rest {
 		counts[k] += n
 	}
 }
 
-// addEliasFanoBitmap adds the values that were left in an Elias-Fano bitmap. The k-th zero bit ends cell k,
-// and each one bit before it is a value in that cell.
+// addEliasFanoBitmap adds the values that the decoder left in an Elias-Fano bitmap. Each one bit is
+// a value in the current bin, and each zero bit advances to the next bin.
 func (c *denseBins) addEliasFanoBitmap(p *decodedSignBins, d uint8) {
 	if len(p.eliasFanoBitmap) == 0 {
 		return
 	}
-	if d > 0 || p.firstBitmapCell < p.indexMap.firstCell {
+	if d > 0 || p.firstBitmapCell < p.indexMap.firstLinearCell {
 		c.addEliasFanoBitmapSlow(p, d)
 		return
 	}
-	counts := c.counts[uint32(p.indexMap.firstIndex-c.firstIndex)-p.indexMap.firstCell+p.firstBitmapCell:][:p.cellsLeft]
-	begin := uint64(0) // bit position in the word at which the current cell starts
+	counts := c.counts[uint32(p.indexMap.firstLinearIndex-c.firstIndex)-p.indexMap.firstLinearCell+p.firstBitmapCell:][:p.bitmapCellCount]
+	begin := uint64(0) // bit position in the word at which the current bin starts
 	for bitmap := p.eliasFanoBitmap; ; bitmap = bitmap[8:] {
 		if len(bitmap) < 8 {
 			ends := ^loadPartialWord(bitmap)
@@ -309,15 +312,17 @@ func (c *denseBins) addEliasFanoBitmap(p *decodedSignBins, d uint8) {
 	}
 }
 
-// addEliasFanoBitmapSlow is like addEliasFanoBitmap for cells whose bin index is not a constant offset away.
+// addEliasFanoBitmapSlow adds the values of an Elias-Fano bitmap one at a time. It is needed if the
+// bitmap's bins do not map to consecutive counters.
 func (c *denseBins) addEliasFanoBitmapSlow(p *decodedSignBins, d uint8) {
 	bitmap := p.eliasFanoBitmap
 	for at := p.firstBitmapCell; len(bitmap) > 0; at += 64 {
 		var word uint64
 		word, bitmap = loadWord(bitmap)
-		// A one bit's cell is its position minus the number of one bits before it.
+		// The cell number of a value is the position of its one bit minus the number of one bits
+		// before it.
 		for ; word != 0; word &= word - 1 {
-			c.counts[p.indexMap.bin(at+uint32(bits.TrailingZeros64(word)))>>d-c.firstIndex]++
+			c.counts[p.indexMap.indexOfCell(at+uint32(bits.TrailingZeros64(word)))>>d-c.firstIndex]++
 			at--
 		}
 	}
@@ -334,11 +339,11 @@ func (c *denseBins) addBins(bins []bin, d uint8) {
 }
 
 func (c *denseBins) addDenseBins(o *denseBins, d uint8) {
-	used := o.usedRange()
+	used := o.usedCounts()
 	if len(used) == 0 {
 		return
 	}
-	c.reserve(o.usedFrom>>d, (o.to-1)>>d)
+	c.reserve(o.usedFrom>>d, (o.usedTo-1)>>d)
 	if d > 0 {
 		for k, count := range used {
 			c.counts[(o.usedFrom+int32(k))>>d-c.firstIndex] += count
@@ -359,20 +364,20 @@ func (c *denseBins) coarsenBy(d uint8) {
 }
 
 func (c *denseBins) clear() {
-	clear(c.usedRange())
-	c.usedFrom, c.to = 0, 0
+	clear(c.usedCounts())
+	c.usedFrom, c.usedTo = 0, 0
 }
 
-func (c *denseBins) usedRange() []uint64 {
-	if c.usedFrom == c.to {
+func (c *denseBins) usedCounts() []uint64 {
+	if c.usedFrom == c.usedTo {
 		return nil
 	}
-	return c.counts[c.usedFrom-c.firstIndex : c.to-c.firstIndex]
+	return c.counts[c.usedFrom-c.firstIndex : c.usedTo-c.firstIndex]
 }
 
 // numBins returns the number of non-zero counters.
 func (c *denseBins) numBins() (n int) {
-	for _, count := range c.usedRange() {
+	for _, count := range c.usedCounts() {
 		if count > 0 {
 			n++
 		}
@@ -381,7 +386,7 @@ func (c *denseBins) numBins() (n int) {
 }
 
 func (c *denseBins) appendTo(bins []bin) []bin {
-	used := c.usedRange()
+	used := c.usedCounts()
 	if cap(bins)-len(bins) < len(used) { // count the bins only if the capacity might not suffice
 		bins = slices.Grow(bins, c.numBins())
 	}
@@ -434,14 +439,14 @@ func (a *Accumulator) fitToMaxBins() {
 
 // exceedsMaxBins reports whether more than MaxBins bins are non-empty.
 func (a *Accumulator) exceedsMaxBins() bool {
-	negative, positive := &a.binsBySign[negativeSide], &a.binsBySign[positiveSide]
-	if len(negative.usedRange())+len(positive.usedRange()) <= MaxBins {
+	negative, positive := &a.binsBySign[negativeSign], &a.binsBySign[positiveSign]
+	if len(negative.usedCounts())+len(positive.usedCounts()) <= MaxBins {
 		return false
 	}
 	return negative.numBins()+positive.numBins() > MaxBins
 }
 
-// orderStat returns the r-th smallest value, like Sketch.orderStat.
+// orderStat returns the interval and the estimate of the r-th smallest value, for 1 ≤ r ≤ count.
 func (a *Accumulator) orderStat(r uint64) orderStat {
 	s := &a.metadata
 	if !s.inexactExtremes && r == 1 {
@@ -450,10 +455,10 @@ func (a *Accumulator) orderStat(r uint64) orderStat {
 	if !s.inexactExtremes && r == s.count {
 		return exactOrderStat(s.max)
 	}
-	counts := a.binsBySign[negativeSide].usedRange()
+	counts := a.binsBySign[negativeSign].usedCounts()
 	for k := len(counts) - 1; k >= 0; k-- {
 		if r <= counts[k] {
-			return a.orderStatInBin(negativeSide, k, r)
+			return a.orderStatInBin(negativeSign, k, r)
 		}
 		r -= counts[k]
 	}
@@ -461,18 +466,19 @@ func (a *Accumulator) orderStat(r uint64) orderStat {
 		return exactOrderStat(Number{})
 	}
 	r -= s.zeroCount
-	for k, c := range a.binsBySign[positiveSide].usedRange() {
+	for k, c := range a.binsBySign[positiveSign].usedCounts() {
 		if r <= c {
-			return a.orderStatInBin(positiveSide, k, r)
+			return a.orderStatInBin(positiveSign, k, r)
 		}
 		r -= c
 	}
 	panic("sketch: rank beyond count")
 }
 
-// orderStatInBin returns the j-th smallest value in the k-th used counter of a side.
-func (a *Accumulator) orderStatInBin(side, k int, j uint64) orderStat {
-	c := &a.binsBySign[side]
+// orderStatInBin returns the j-th smallest value in the bin at offset k of the used counters of one
+// sign.
+func (a *Accumulator) orderStatInBin(sign, k int, j uint64) orderStat {
+	c := &a.binsBySign[sign]
 	i := c.usedFrom + int32(k)
-	return a.metadata.orderStatInBin(bin{i, c.at(i)}, side == negativeSide, j, c.at(i-1), c.at(i+1))
+	return a.metadata.orderStatInBin(bin{i, c.countAt(i)}, sign == negativeSign, j, c.countAt(i-1), c.countAt(i+1))
 }

@@ -2,29 +2,29 @@ package sketch
 
 import "fmt"
 
-// layerAccumulator merges the layers, ranges and sums of layered sketches. An Accumulator allocates
-// it for the first layered sketch, and then reuses it.
+// layerAccumulator merges the layers, explicit buckets and sums of layered sketches. An Accumulator
+// allocates it for the first layered sketch, and then reuses it.
 type layerAccumulator struct {
-	layers [numScales]*Accumulator // indexed by the layer's capShift; nil until needed
-	ranges rangeSet
-	sum    exactSum
-	count  uint64
+	layerBySourceShift [numScales]*Accumulator // indexed by 8 minus the layer's source scale; nil until needed
+	ranges             rangeSet
+	sum                exactSum
+	valueCount         uint64
 
 	decodedSections layeredSections // the sketch that MergeBinary is decoding
 
-	// Estimates are computed from these views of all values. Each is rebuilt on first use after a
-	// change.
-	sketch       Sketch
-	overlay      overlappingBins
-	locator      orderStatLocator
-	combinedMeta combinedMetadata
-	cacheValid   struct{ sketch, overlay, locator, combinedMeta bool }
+	// The following fields are cached views of all merged values, from which estimates are
+	// computed. Each view is rebuilt on first use after a change.
+	mergedSketch    Sketch
+	overlappingBins overlappingBins
+	locator         orderStatLocator
+	metadata        combinedMetadata
+	cacheValid      struct{ mergedSketch, overlappingBins, locator, metadata bool }
 }
 
-func (a *Accumulator) isLayered() bool { return a.layers != nil && a.layers.count > 0 }
+func (a *Accumulator) isLayered() bool { return a.layers != nil && a.layers.valueCount > 0 }
 
-// mutableLayers returns a.layers for modification. It allocates it if needed, and invalidates its
-// cached views.
+// mutableLayers returns a.layers for modification. It allocates a.layers if needed, and invalidates
+// the cached views.
 func (a *Accumulator) mutableLayers() *layerAccumulator {
 	if a.layers == nil {
 		a.layers = new(layerAccumulator)
@@ -34,48 +34,48 @@ func (a *Accumulator) mutableLayers() *layerAccumulator {
 }
 
 func (e *layerAccumulator) reset() {
-	for _, layer := range e.layers {
+	for _, layer := range e.layerBySourceShift {
 		if layer != nil && layer.metadata.count > 0 {
 			layer.Reset(MaxPrecision)
 		}
 	}
 	e.ranges.reset()
-	e.sum, e.count = exactSum{}, 0
+	e.sum, e.valueCount = exactSum{}, 0
 	e.invalidateCaches()
 }
 
 func (e *layerAccumulator) invalidateCaches() {
-	e.cacheValid.sketch, e.cacheValid.overlay, e.cacheValid.locator, e.cacheValid.combinedMeta = false, false, false, false
+	e.cacheValid.mergedSketch, e.cacheValid.overlappingBins, e.cacheValid.locator, e.cacheValid.metadata = false, false, false, false
 }
 
-// layer returns the accumulator of the layer with the given cap. A new one takes its precision from
-// the first sketch merged into it.
-func (e *layerAccumulator) layer(capShift uint8) *Accumulator {
-	if e.layers[capShift] == nil {
-		e.layers[capShift] = NewAccumulator(MaxPrecision)
+// layer returns the accumulator for values that were measured at scale 8-sourceShift. A new
+// accumulator takes its precision from the first sketch merged into it.
+func (e *layerAccumulator) layer(sourceShift uint8) *Accumulator {
+	if e.layerBySourceShift[sourceShift] == nil {
+		e.layerBySourceShift[sourceShift] = NewAccumulator(MaxPrecision)
 	}
-	return e.layers[capShift]
+	return e.layerBySourceShift[sourceShift]
 }
 
 func (e *layerAccumulator) addRangesAndSum(r *rangeSet, sum *exactSum) {
 	e.ranges.merge(r)
 	e.sum.addSum(sum)
-	e.count += r.count
+	e.valueCount += r.count
 }
 
 func (e *layerAccumulator) merge(o *layerSet) {
 	for i := range o.layers {
 		e.layer(o.layers[i].coarsestSourceShift).Merge(&o.layers[i])
-		e.count += o.layers[i].count
+		e.valueCount += o.layers[i].count
 	}
 	e.addRangesAndSum(&o.ranges, &o.sum)
 }
 
 func (e *layerAccumulator) mergeAccumulator(o *layerAccumulator) {
-	for capShift, layer := range o.layers {
+	for sourceShift, layer := range o.layerBySourceShift {
 		if layer != nil && layer.metadata.count > 0 {
-			e.count += layer.metadata.count
-			e.layer(uint8(capShift)).MergeAccumulator(layer)
+			e.valueCount += layer.metadata.count
+			e.layer(uint8(sourceShift)).MergeAccumulator(layer)
 		}
 	}
 	e.addRangesAndSum(&o.ranges, &o.sum)
@@ -88,12 +88,12 @@ func (a *Accumulator) alignLayerPrecision() {
 		return
 	}
 	c := a.metadata.precisionShift
-	for capShift, layer := range a.mutableLayers().layers {
+	for sourceShift, layer := range a.mutableLayers().layerBySourceShift {
 		if layer == nil || layer.metadata.count == 0 || layer.metadata.precisionShift == c {
 			continue
 		}
 		layer.mergeMetadata(&Sketch{precisionShift: c})
-		if capShift < int(c) {
+		if sourceShift < int(c) {
 			a.layers.layer(c).MergeAccumulator(layer)
 			layer.Reset(MaxPrecision)
 		}
@@ -101,8 +101,8 @@ func (a *Accumulator) alignLayerPrecision() {
 }
 
 // mergeLayered merges the body of a layered encoding. It decodes all layers before it adds any,
-// each into the buffers of its target accumulator. If strict is set, it accepts only what Check
-// accepts, and skips a sketch of another precision without an error.
+// each into the buffers of its target accumulator. If strict is set, it validates the encoding as
+// Check does, and skips a sketch of another precision without an error.
 func (a *Accumulator) mergeLayered(body []byte, strict bool) (Header, error) {
 	e := a.mutableLayers()
 	target := func(part encodedSection) *Accumulator {
@@ -122,7 +122,7 @@ func (a *Accumulator) mergeLayered(body []byte, strict bool) (Header, error) {
 		if strict {
 			return &t.decoded.metadata, t.decoded.decodeAndValidate(part.body, &t.scratch)
 		}
-		return &t.decoded.metadata, t.decoded.read(part.body, &t.scratch, true)
+		return &t.decoded.metadata, t.decoded.decode(part.body, &t.scratch, true)
 	})
 	if err == nil && strict {
 		err = e.decodedSections.checkRanges(&a.scratch[0])
@@ -139,7 +139,7 @@ func (a *Accumulator) mergeLayered(body []byte, strict bool) (Header, error) {
 		t := target(part)
 		t.addDecodedSketch(&t.decoded)
 		if !part.isUnlayeredPart {
-			e.count += t.decoded.metadata.count
+			e.valueCount += t.decoded.metadata.count
 		}
 	}
 	e.addRangesAndSum(&e.decodedSections.ranges, &e.decodedSections.sum)
@@ -152,7 +152,7 @@ func (e *layerAccumulator) copyTo(out *layerSet) *layerSet {
 		out = new(layerSet)
 	}
 	out.layers = out.layers[:0]
-	for _, layer := range e.layers {
+	for _, layer := range e.layerBySourceShift {
 		if layer == nil || layer.metadata.count == 0 {
 			continue
 		}
@@ -173,38 +173,38 @@ func (e *layerAccumulator) copyTo(out *layerSet) *layerSet {
 // accumulator changes.
 func (a *Accumulator) asSketch() *Sketch {
 	e := a.layers
-	if !e.cacheValid.sketch {
-		a.CopyTo(&e.sketch)
-		e.cacheValid.sketch = true
+	if !e.cacheValid.mergedSketch {
+		a.CopyTo(&e.mergedSketch)
+		e.cacheValid.mergedSketch = true
 	}
-	return &e.sketch
+	return &e.mergedSketch
 }
 
-// overlay returns the cached overlay of a layered accumulator. It is valid until the accumulator
-// changes.
-func (a *Accumulator) overlay() *overlappingBins {
+// overlappingBins returns the sorted bin ends of all layers of a layered accumulator. The result is
+// cached, and valid until the accumulator changes.
+func (a *Accumulator) overlappingBins() *overlappingBins {
 	e := a.layers
-	if !e.cacheValid.overlay {
-		e.overlay.build(a.asSketch(), allKeys)
-		e.cacheValid.overlay = true
+	if !e.cacheValid.overlappingBins {
+		e.overlappingBins.build(a.asSketch(), allOrderKeys)
+		e.cacheValid.overlappingBins = true
 	}
-	return &e.overlay
+	return &e.overlappingBins
 }
 
-// orderStats returns the source of order statistics; see Sketch.orderStats.
+// orderStats returns the cheapest way to look up the r-th smallest merged value.
 func (a *Accumulator) orderStats() orderStatSource {
 	if !a.isLayered() {
 		a.fitToMaxBins()
 		return a
 	}
-	for _, layer := range a.layers.layers {
+	for _, layer := range a.layers.layerBySourceShift {
 		if layer != nil && layer.metadata.count == a.Count() {
 			return layer.orderStats()
 		}
 	}
 	e := a.layers
 	if e.ranges.count == a.Count() {
-		return a.overlay()
+		return a.overlappingBins()
 	}
 	if !e.cacheValid.locator {
 		e.locator.build(a.asSketch())
@@ -213,19 +213,20 @@ func (a *Accumulator) orderStats() orderStatSource {
 	return &e.locator
 }
 
-// summary is like Sketch.summary, but its scale may be finer than the final sketch's. It is valid
-// until the accumulator changes.
+// summary returns a sketch whose count, extremes and sum describe all merged values; its bins are
+// unused. Its scale may be finer than the final sketch's. The result is valid until the accumulator
+// changes.
 func (a *Accumulator) summary() *Sketch {
 	if !a.isLayered() {
 		return &a.metadata
 	}
-	t := &a.layers.combinedMeta
-	if a.layers.cacheValid.combinedMeta {
+	t := &a.layers.metadata
+	if a.layers.cacheValid.metadata {
 		return &t.metadata
 	}
-	*t, a.layers.cacheValid.combinedMeta = combinedMetadata{}, true
+	*t, a.layers.cacheValid.metadata = combinedMetadata{}, true
 	t.add(&a.metadata)
-	for _, layer := range a.layers.layers {
+	for _, layer := range a.layers.layerBySourceShift {
 		if layer != nil {
 			t.add(&layer.metadata)
 		}
@@ -242,7 +243,7 @@ func (a *Accumulator) Resolutions() []Resolution {
 	if !a.isLayered() {
 		return listResolutions(&byShift, 0)
 	}
-	for _, layer := range a.layers.layers {
+	for _, layer := range a.layers.layerBySourceShift {
 		if layer != nil {
 			layer.fitToMaxBins()
 			byShift[layer.metadata.binShift] += layer.metadata.count

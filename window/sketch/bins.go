@@ -12,7 +12,7 @@ type Bin struct {
 	Lower, Upper Number
 	Count        uint64
 
-	// OpenBelow and OpenAbove mark an unbounded end, as in Estimate.
+	// OpenBelow and OpenAbove are true if the bin has no lower or no upper bound; see Estimate.
 	OpenBelow, OpenAbove bool
 }
 
@@ -43,7 +43,8 @@ func (s *Sketch) unlayeredBins() iter.Seq[Bin] {
 	}
 }
 
-// outermostBins returns the first and the last of unlayeredBins, which must not be empty.
+// outermostBins returns the lowest and the highest non-empty bin outside the layers. There must be
+// at least one such bin.
 func (s *Sketch) outermostBins() (first, last Bin) {
 	at := func(b bin, negative bool) Bin {
 		lower, upper := s.binBounds(b.index, negative)
@@ -97,7 +98,7 @@ func (s *Sketch) fitToMaxBins() {
 	if s.numUnlayeredBins() <= MaxBins {
 		return
 	}
-	var merging [33]int // merging[d] counts the neighbours that first share a bin at d scales lower
+	var merging [33]int // merging[d] counts the pairs of neighbouring bins that merge when the scale drops by d
 	for _, bins := range [][]bin{s.negative, s.positive} {
 		for k := 1; k < len(bins); k++ {
 			merging[bits.Len32(uint32(bins[k].index^bins[k-1].index))]++
@@ -111,7 +112,8 @@ func (s *Sketch) fitToMaxBins() {
 	s.coarsenBins(s.binShift + d)
 }
 
-// coarsenBins coarsens the bins to the given shift, which must not be smaller than the current one.
+// coarsenBins lowers the scale of the bins to 8-shift, which must not be finer than their current
+// scale.
 func (s *Sketch) coarsenBins(shift uint8) {
 	if d := shift - s.binShift; d > 0 {
 		s.negative = coarsenBinsBy(s.negative, d)

@@ -7,35 +7,35 @@ import (
 
 // bitWriter appends bits to a byte slice, least significant bit first.
 type bitWriter struct {
-	b   []byte
-	acc uint64
-	n   uint // number of bits in acc; below 8 between calls
+	output    []byte
+	bitBuffer uint64
+	bitCount  uint // number of bits in bitBuffer; below 8 between calls
 }
 
-// put appends the lowest n bits of v, for n ≤ 56. The higher bits of v must be zero.
-func (w *bitWriter) put(v uint64, n uint) {
-	w.acc |= v << (w.n & 63)
-	w.n += n
-	whole := w.n >> 3
-	w.b = binary.LittleEndian.AppendUint64(w.b, w.acc)[:len(w.b)+int(whole)]
-	w.acc >>= whole << 3 & 63
-	w.n &= 7
+// putBits appends the lowest n bits of v, for n ≤ 56. The higher bits of v must be zero.
+func (w *bitWriter) putBits(v uint64, n uint) {
+	w.bitBuffer |= v << (w.bitCount & 63)
+	w.bitCount += n
+	whole := w.bitCount >> 3
+	w.output = binary.LittleEndian.AppendUint64(w.output, w.bitBuffer)[:len(w.output)+int(whole)]
+	w.bitBuffer >>= whole << 3 & 63
+	w.bitCount &= 7
 }
 
 // flush pads the output with zero bits to a whole byte, and returns it.
 func (w *bitWriter) flush() []byte {
-	if w.n > 0 {
-		w.b = append(w.b, byte(w.acc))
-		w.acc, w.n = 0, 0
+	if w.bitCount > 0 {
+		w.output = append(w.output, byte(w.bitBuffer))
+		w.bitBuffer, w.bitCount = 0, 0
 	}
-	return w.b
+	return w.output
 }
 
-// putBits64 is like put for n ≤ 64.
+// putBits64 appends the lowest n bits of v, for n ≤ 64. The higher bits of v must be zero.
 func (w *bitWriter) putBits64(v uint64, n uint) {
 	low := min(n, 32)
-	w.put(v&(1<<low-1), low)
-	w.put(v>>low, n-low)
+	w.putBits(v&(1<<low-1), low)
+	w.putBits(v>>low, n-low)
 }
 
 // riceEscape is the unary prefix that introduces an escaped number: its bit length, and then the
@@ -45,7 +45,7 @@ const riceEscape = 15
 // writeRice appends the Rice code of v: v>>k in unary, a zero bit, and the lowest k bits of v.
 func (w *bitWriter) writeRice(v uint64, k uint) {
 	if q := uint(v >> k); q < riceEscape && k <= 32 {
-		w.put(1<<q-1|v&(1<<k-1)<<(q+1), q+1+k)
+		w.putBits(1<<q-1|v&(1<<k-1)<<(q+1), q+1+k)
 		return
 	}
 	w.writeRiceSlow(v, k)
@@ -61,42 +61,43 @@ func riceLength(v uint64, k uint) uint {
 
 func (w *bitWriter) writeRiceSlow(v uint64, k uint) {
 	if q := uint(v >> k); q < riceEscape {
-		w.put(1<<q-1, q+1)
+		w.putBits(1<<q-1, q+1)
 	} else {
 		k = uint(bits.Len64(v))
-		w.put(1<<riceEscape-1, riceEscape)
-		w.put(uint64(k-1), 6)
+		w.putBits(1<<riceEscape-1, riceEscape)
+		w.putBits(uint64(k-1), 6)
 	}
 	w.putBits64(v&(1<<k-1), k)
 }
 
-// bitReader reads the output of a bitWriter. Reading past the end yields zeros and sets bad.
+// bitReader reads the output of a bitWriter. Reading past the end yields zeros and sets failed.
 type bitReader struct {
-	b   []byte
-	pos int // offset in b of the next byte to load
-	acc uint64
-	n   uint // number of bits in acc
-	bad bool // set after a read past the end, or a non-canonical code
+	input     []byte
+	pos       int // offset in b of the next byte to load
+	bitBuffer uint64
+	bitCount  uint // number of bits in bitBuffer
+	failed    bool // set after a read past the end, or a non-canonical code
 }
 
-// fill loads bytes until acc has at least 56 bits, or the input is exhausted.
+// fill loads bytes until bitBuffer has at least 56 bits, or the input is exhausted.
 func (r *bitReader) fill() {
-	if r.pos+8 <= len(r.b) {
-		r.acc |= binary.LittleEndian.Uint64(r.b[r.pos:]) << (r.n & 63)
-		r.pos += int(63-r.n) >> 3
-		r.n |= 56
+	if r.pos+8 <= len(r.input) {
+		r.bitBuffer |= binary.LittleEndian.Uint64(r.input[r.pos:]) << (r.bitCount & 63)
+		r.pos += int(63-r.bitCount) >> 3
+		r.bitCount |= 56
 		return
 	}
-	for ; r.n <= 56 && r.pos < len(r.b); r.n += 8 {
-		r.acc |= uint64(r.b[r.pos]) << (r.n & 63)
+	for ; r.bitCount <= 56 && r.pos < len(r.input); r.bitCount += 8 {
+		r.bitBuffer |= uint64(r.input[r.pos]) << (r.bitCount & 63)
 		r.pos++
 	}
 }
 
-// refill is like fill for hot loops that keep acc and n in local variables. At least eight bytes
-// must remain.
+// refill loads bytes into the bit buffer acc, which holds n bits, and returns the buffer and its
+// new length of at least 56 bits. It serves hot loops that keep the buffer in local variables. At
+// least eight bytes must remain.
 func (r *bitReader) refill(acc uint64, n uint) (uint64, uint) {
-	acc |= binary.LittleEndian.Uint64(r.b[r.pos:]) << (n & 63)
+	acc |= binary.LittleEndian.Uint64(r.input[r.pos:]) << (n & 63)
 	r.pos += int(63-n) >> 3
 	return acc, n | 56
 }
@@ -109,10 +110,10 @@ func trailingOnes(acc uint64) uint {
 
 // readBits reads n ≤ 32 bits.
 func (r *bitReader) readBits(n uint) uint64 {
-	if r.n < n {
+	if r.bitCount < n {
 		r.fill()
 	}
-	v := r.acc & (1<<n - 1)
+	v := r.bitBuffer & (1<<n - 1)
 	r.skipBits(n)
 	return v
 }
@@ -124,29 +125,30 @@ func (r *bitReader) readBits64(n uint) uint64 {
 }
 
 func (r *bitReader) skipBits(n uint) {
-	if n > r.n {
-		r.bad = true
-		r.acc, r.n = 0, 0
+	if n > r.bitCount {
+		r.failed = true
+		r.bitBuffer, r.bitCount = 0, 0
 		return
 	}
-	r.acc >>= n
-	r.n -= n
+	r.bitBuffer >>= n
+	r.bitCount -= n
 }
 
 // readRice reads a Rice code with parameter k.
 func (r *bitReader) readRice(k uint) uint64 {
 	r.fill()
-	q := uint(bits.TrailingZeros64(^r.acc))
-	if used := q + 1 + k; q < riceEscape && used <= r.n {
-		v := r.acc >> (q + 1) & (1<<k - 1)
-		r.acc >>= used
-		r.n -= used
+	q := uint(bits.TrailingZeros64(^r.bitBuffer))
+	if used := q + 1 + k; q < riceEscape && used <= r.bitCount {
+		v := r.bitBuffer >> (q + 1) & (1<<k - 1)
+		r.bitBuffer >>= used
+		r.bitCount -= used
 		return uint64(q)<<k | v
 	}
 	return r.readRiceSlow(q, k)
 }
 
-// readRiceSlow is the slow path of rice, for escapes and for codes longer than the bits in acc.
+// readRiceSlow is the slow path of readRice, for escaped numbers and for codes longer than the
+// buffered bits.
 func (r *bitReader) readRiceSlow(q, k uint) uint64 {
 	if q < riceEscape {
 		r.skipBits(q + 1)
@@ -156,7 +158,7 @@ func (r *bitReader) readRiceSlow(q, k uint) uint64 {
 	length := uint(r.readBits(6)) + 1
 	v := r.readBits64(length)
 	if uint(bits.Len64(v)) != length || v>>k < riceEscape {
-		r.bad = true // non-canonical: the number needs no escape, or has another length
+		r.failed = true // non-canonical: the number was escaped needlessly, or its stated bit length is wrong
 	}
 	return v
 }
@@ -164,21 +166,21 @@ func (r *bitReader) readRiceSlow(q, k uint) uint64 {
 // remainingBytes returns the unread bytes. It returns false if the input was truncated, had non-zero padding,
 // or had a non-canonical code.
 func (r *bitReader) remainingBytes() ([]byte, bool) {
-	whole := r.n / 8
-	padding := r.acc & (1<<(r.n%8) - 1)
-	return r.b[r.pos-int(whole):], !r.bad && padding == 0
+	whole := r.bitCount / 8
+	padding := r.bitBuffer & (1<<(r.bitCount%8) - 1)
+	return r.input[r.pos-int(whole):], !r.failed && padding == 0
 }
 
 // bitString gives random access to the output of a bitWriter. Bits past the end are zero. For short
 // inputs it is faster than a bitReader, which loads the last seven bytes one by one.
 type bitString struct {
-	b                 []byte
+	input             []byte
 	lastWord          uint64 // the last 8 bytes, or all if there are fewer
-	lastWordBitOffset uint   // bit position at which tail starts
+	lastWordBitOffset uint   // bit position at which lastWord starts
 }
 
-func (s *bitString) set(b []byte) {
-	s.b = b
+func (s *bitString) setInput(b []byte) {
+	s.input = b
 	switch n := len(b); {
 	case n >= 8:
 		s.lastWord, s.lastWordBitOffset = binary.LittleEndian.Uint64(b[n-8:]), uint(n-8)*8
@@ -189,14 +191,14 @@ func (s *bitString) set(b []byte) {
 	}
 }
 
-func (s *bitString) size() uint { return 8 * uint(len(s.b)) }
+func (s *bitString) sizeBits() uint { return 8 * uint(len(s.input)) }
 
 // peek returns at least 57 bits, starting at bit position at.
 func (s *bitString) peek(at uint) uint64 {
 	if at >= s.lastWordBitOffset {
 		return s.lastWord >> (at - s.lastWordBitOffset)
 	}
-	return binary.LittleEndian.Uint64(s.b[at/8:]) >> (at % 8)
+	return binary.LittleEndian.Uint64(s.input[at/8:]) >> (at % 8)
 }
 
 // peek64 returns 64 bits, starting at bit position at.
@@ -214,8 +216,8 @@ func (s *bitString) riceAt(at, k uint) (v uint64, next uint) {
 	return s.peek64(at) & (1<<n - 1), at + n
 }
 
-// decodeShortRice returns the Rice code at the start of a word and its length n. If n-k exceeds
-// riceEscape, it is an escape and v is not valid.
+// decodeShortRice returns the value of the Rice code at the start of word, and the code's length n
+// in bits. If n-k exceeds riceEscape, the code is an escaped number and v is not valid.
 func decodeShortRice(word uint64, k uint) (v uint64, n uint) {
 	q := trailingOnes(word)
 	return uint64(q)<<(k&63) | word>>((q+1)&63)&lowMask(k), q + 1 + k

@@ -1,19 +1,23 @@
 package sketch
 
-// An encoding numbers bins as cells, to skip bins that must be empty. In a sketch of integers, the
-// small bins are narrower than 1 and most contain no integer. Only those that do get a cell number.
-// In any other sketch, and at scales below 0, a cell number is the bin index plus a constant.
+// The encoding identifies a bin by a cell number instead of its index, to skip bins that must be
+// empty. In a sketch of integers, the small bins are narrower than 1 and most contain no integer.
+// Only bins that contain an integer get a cell number. In any other sketch, and at scales below 0,
+// the cell number is the bin index plus a constant.
 
-// binIndexMap converts between bin indexes and cell numbers at one scale. Bin firstIndex+k is cell
-// firstCell+k for k ≥ 0. Below firstIndex, each integer is its own cell.
+// binIndexMap converts between bin indexes and cell numbers at one scale. Cell numbers are the
+// encoding's numbering of bins, which skips bins that can hold no value. Bin firstLinearIndex+k is
+// cell firstLinearCell+k for k ≥ 0. Below firstLinearIndex, a bin holds at most one integer, and
+// that integer is its cell number.
 type binIndexMap struct {
-	firstIndex int32
-	firstCell  uint32
-	shift      uint8
+	firstLinearIndex int32
+	firstLinearCell  uint32
+	binShift         uint8
 }
 
-// integerCells holds the binIndexMap for sketches of integers at scales 8 to 0, indexed by shift.
-var integerCells = makeIntegerIndexMaps()
+// integerIndexMaps holds the binIndexMap for sketches of integers at scales 8 to 0, indexed by 8
+// minus the scale.
+var integerIndexMaps = makeIntegerIndexMaps()
 
 func makeIntegerIndexMaps() (t [maxScale + 1]binIndexMap) {
 	for shift := range uint8(len(t)) {
@@ -35,44 +39,44 @@ func binIndexMapOf(shift uint8, floats bool) binIndexMap {
 	case shift > maxScale:
 		return binIndexMap{-1, 0, shift}
 	}
-	return integerCells[shift]
+	return integerIndexMaps[shift]
 }
 
-// cellOfIndex returns the cell number of the bin with index i.
+// cellOfIndex returns the number that the encoding uses for the bin with index i.
 func (c *binIndexMap) cellOfIndex(i int32) uint32 {
-	if i >= c.firstIndex {
-		return c.firstCell + uint32(i-c.firstIndex)
+	if i >= c.firstLinearIndex {
+		return c.firstLinearCell + uint32(i-c.firstLinearIndex)
 	}
-	return uint32(binLowerBoundInt(i+1, c.shift))
+	return uint32(binLowerBoundInt(i+1, c.binShift))
 }
 
-// bin returns the bin index of a cell.
-func (c *binIndexMap) bin(cell uint32) int32 {
-	if cell >= c.firstCell {
-		return c.firstIndex + int32(cell-c.firstCell)
+// indexOfCell returns the index of the bin that the encoding numbers as cell.
+func (c *binIndexMap) indexOfCell(cell uint32) int32 {
+	if cell >= c.firstLinearCell {
+		return c.firstLinearIndex + int32(cell-c.firstLinearCell)
 	}
-	return binIndexOf(uint64(cell)) >> c.shift
+	return binIndexOf(uint64(cell)) >> c.binShift
 }
 
-// indexesToCells copies in to out, converting bin indexes to cell numbers.
+// indexesToCells copies in to out, converting bin indexes to the cell numbers of the encoding.
 func (c *binIndexMap) indexesToCells(out, in []bin) {
 	out = out[:len(in)]
 	k := 0
-	for ; k < len(in) && in[k].index < c.firstIndex; k++ {
+	for ; k < len(in) && in[k].index < c.firstLinearIndex; k++ {
 		out[k] = bin{int32(c.cellOfIndex(in[k].index)), in[k].count}
 	}
-	// From here on, a cell number and its bin index differ by a constant.
-	copyWithOffset(out[k:], in[k:], int32(c.firstCell)-c.firstIndex)
+	// For the remaining bins, the cell number is the bin index plus a constant.
+	copyWithOffset(out[k:], in[k:], int32(c.firstLinearCell)-c.firstLinearIndex)
 }
 
-// cellsToIndexes copies in to out, converting cell numbers to bin indexes.
+// cellsToIndexes copies in to out, converting the cell numbers of the encoding to bin indexes.
 func (c *binIndexMap) cellsToIndexes(out, in []bin) {
 	out = out[:len(in)]
 	k := 0
-	for ; k < len(in) && uint32(in[k].index) < c.firstCell; k++ {
-		out[k] = bin{c.bin(uint32(in[k].index)), in[k].count}
+	for ; k < len(in) && uint32(in[k].index) < c.firstLinearCell; k++ {
+		out[k] = bin{c.indexOfCell(uint32(in[k].index)), in[k].count}
 	}
-	copyWithOffset(out[k:], in[k:], c.firstIndex-int32(c.firstCell))
+	copyWithOffset(out[k:], in[k:], c.firstLinearIndex-int32(c.firstLinearCell))
 }
 
 // copyWithOffset copies in to out, and adds offset to each index.
@@ -84,8 +88,8 @@ func copyWithOffset(out, in []bin, offset int32) {
 	}
 }
 
-// cellOfValue returns the cell that contains the non-zero number v.
+// cellOfValue returns the number that the encoding uses for the bin of the non-zero value v.
 func (c *binIndexMap) cellOfValue(v Number) uint32 {
-	i, _ := v.index()
-	return c.cellOfIndex(i >> c.shift)
+	i, _ := v.binIndex()
+	return c.cellOfIndex(i >> c.binShift)
 }

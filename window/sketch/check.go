@@ -2,20 +2,21 @@ package sketch
 
 import "math/bits"
 
-// check rejects a decoded sketch that no multiset of values could produce.
-func (d *decodedSketch) check() error {
+// checkConsistency rejects a decoded sketch that no multiset of values could produce.
+func (d *decodedSketch) checkConsistency() error {
 	s, n := &d.metadata, d.numBins()
 	switch {
 	case n > MaxBins:
 		return corruptError("too many bins")
 	case s.binShift > s.coarsestSourceShift && (2*n <= MaxBins || s.count <= MaxBins):
-		// A bin splits into at most two, so the next finer scale would have fitted.
-		return corruptError("scale too coarse")
+		// One scale finer, each bin would split into at most two, so the bins would still have
+		// fitted MaxBins.
+		return corruptError("scale is coarser than the number of bins requires")
 	case s.count == 0 && (s.hasFloats || s.inexactExtremes || s.binShift != s.precisionShift):
 		return corruptError("empty sketch has flags or a scale set")
 	case s.hasFloats && s.isKnownToBeIntegers():
 		return corruptError("sketch of integers is flagged as having floats")
-	case s.hasFloats && !(d.binsBySign[negativeSide].hasValidBins() && d.binsBySign[positiveSide].hasValidBins()):
+	case s.hasFloats && !(d.binsBySign[negativeSign].hasValidBins() && d.binsBySign[positiveSign].hasValidBins()):
 		return corruptError("a value is in a bin that contains no float64")
 	case !s.hasFloats && !s.isSumImpliedByExtremes() && !d.isSumConsistent():
 		// A sum that is implied by the extremes always fits the bins, and needs no check.
@@ -25,8 +26,8 @@ func (d *decodedSketch) check() error {
 }
 
 func (d *decodedSketch) numBins() (n int) {
-	for side := range d.binsBySign {
-		if p := &d.binsBySign[side]; p.count > 0 {
+	for sign := range d.binsBySign {
+		if p := &d.binsBySign[sign]; p.valueCount > 0 {
 			_, between, high := p.splitOutermostCells()
 			n += 1 + len(between)
 			if high > 0 {
@@ -37,7 +38,8 @@ func (d *decodedSketch) numBins() (n int) {
 	return n
 }
 
-// isKnownToBeIntegers reports whether the extremes and zeros account for all values, and are integers.
+// isKnownToBeIntegers reports whether every value is zero, the minimum or the maximum, and those
+// are integers.
 func (s *Sketch) isKnownToBeIntegers() bool {
 	if s.inexactExtremes || s.min.isFloat || s.max.isFloat {
 		return false
@@ -55,18 +57,18 @@ func (s *Sketch) isKnownToBeIntegers() bool {
 // hasValidBins reports whether each bin of a sketch with floats can contain a value. Some bins
 // of subnormal magnitudes contain no float64.
 func (p *decodedSignBins) hasValidBins() bool {
-	if p.count == 0 {
+	if p.valueCount == 0 {
 		return true
 	}
 	some := func(cell uint32) (found, more bool) {
-		i := p.indexMap.bin(cell)
-		if i >= -1022<<maxScale>>p.indexMap.shift {
+		i := p.indexMap.indexOfCell(cell)
+		if i >= -1022<<maxScale>>p.indexMap.binShift {
 			return true, false
 		}
-		lower, upper := binRange(i, p.indexMap.shift, false, true)
+		lower, upper := binRange(i, p.indexMap.binShift, false, true)
 		return !upper.less(lower), true
 	}
-	found, more := some(p.low)
+	found, more := some(p.lowestCell)
 	for _, x := range p.bins {
 		if !found || !more {
 			return found
@@ -76,7 +78,7 @@ func (p *decodedSignBins) hasValidBins() bool {
 	if !found || !more {
 		return found
 	}
-	found, _ = some(p.low + p.cellSpan)
+	found, _ = some(p.lowestCell + p.cellSpan)
 	return found
 }
 
@@ -93,10 +95,10 @@ func (d *decodedSketch) isSumConsistent() bool {
 // Unless exact is set, it tests a narrower range that is cheaper to compute.
 func (d *decodedSketch) isSumWithinBinBounds(exact bool) bool {
 	var least, greatest int128
-	if p := &d.binsBySign[positiveSide]; p.count > 0 {
+	if p := &d.binsBySign[positiveSign]; p.valueCount > 0 {
 		least, greatest = d.metadata.magnitudeSumBounds(p, exact)
 	}
-	if p := &d.binsBySign[negativeSide]; p.count > 0 {
+	if p := &d.binsBySign[negativeSign]; p.valueCount > 0 {
 		l, g := d.metadata.magnitudeSumBounds(p, exact)
 		least, greatest = least.sub(g), greatest.sub(l)
 	}
@@ -109,9 +111,9 @@ func (s *Sketch) magnitudeSumBounds(p *decodedSignBins, exact bool) (least, grea
 	low, between, high := p.splitOutermostCells()
 	least, greatest = p.indexMap.sumRange(between, exact)
 
-	// The extremes clip the outermost bins. If they are exact, one value equals outer and one
-	// equals inner, wherever the others lie.
-	outer, inner, known := s.extremesOfSign(p.negative)
+	// The minimum and maximum narrow the outermost bins. If they are exact, one value has the
+	// largest magnitude (outer) and one the smallest (inner), wherever the other values lie.
+	outer, inner, known := s.extremesOfSign(p.isNegative)
 	most, fewest := magnitude(int64(outer.bits)), uint64(0)
 	if known {
 		fewest = magnitude(int64(inner.bits))
@@ -123,38 +125,40 @@ func (s *Sketch) magnitudeSumBounds(p *decodedSignBins, exact bool) (least, grea
 			isInner = 1
 		}
 	}
-	from, to := p.indexMap.integerRange(p.low)
+	from, to := p.indexMap.integerRange(p.lowestCell)
 	from, to = max(from, fewest), min(to, most)
 	greatest = greatest.add(mul128(to, low-isInner)).add(mul128(fewest, isInner))
 	if high > 0 {
 		least = least.add(mul128(from, low))
 		low = high
-		from, to = p.indexMap.integerRange(p.low + p.cellSpan)
+		from, to = p.indexMap.integerRange(p.lowestCell + p.cellSpan)
 		from, to = max(from, fewest), min(to, most)
 		greatest = greatest.add(mul128(to, high))
 	}
 	return least.add(mul128(from, low-isOuter)).add(mul128(most, isOuter)), greatest
 }
 
-// integerRange returns the smallest and largest magnitude in a cell of integers.
+// integerRange returns the smallest and largest integer magnitude in the bin with the given cell
+// number.
 func (c *binIndexMap) integerRange(cell uint32) (from, to uint64) {
-	if cell < c.firstCell {
+	if cell < c.firstLinearCell {
 		return uint64(cell), uint64(cell)
 	}
-	i := c.firstIndex + int32(cell-c.firstCell)
-	return binLowerBoundInt(i, c.shift) + 1, binLowerBoundInt(i+1, c.shift)
+	i := c.firstLinearIndex + int32(cell-c.firstLinearCell)
+	return binLowerBoundInt(i, c.binShift) + 1, binLowerBoundInt(i+1, c.binShift)
 }
 
-// sumRange returns the minimum and maximum possible sum of the integer magnitudes in bins, which
-// are numbered by cell. Unless exact is set, greatest may be below the true maximum.
+// sumRange returns the minimum and maximum possible sum of the integer magnitudes in bins, whose
+// indexes are cell numbers (see cells.go). Unless exact is set, greatest may be below the true
+// maximum.
 func (c *binIndexMap) sumRange(bins []bin, exact bool) (least, greatest int128) {
-	for ; len(bins) > 0 && (uint32(bins[0].index) < c.firstCell || c.shift > maxScale); bins = bins[1:] {
+	for ; len(bins) > 0 && (uint32(bins[0].index) < c.firstLinearCell || c.binShift > maxScale); bins = bins[1:] {
 		from, to := c.integerRange(uint32(bins[0].index))
 		least = least.add(mul128(from, bins[0].count))
 		greatest = greatest.add(mul128(to, bins[0].count))
 	}
-	// From firstCell on, every bin bound lies between 1 and 2^63.
-	offset := uint32(c.firstIndex) - c.firstCell
+	// The bounds of all remaining bins lie between 1 and 2^63.
+	offset := uint32(c.firstLinearIndex) - c.firstLinearCell
 	lower, count := c.sumOfLowerBounds(bins, offset)
 	least = least.add(lower).add(int128{0, count})
 	if exact {
@@ -163,7 +167,7 @@ func (c *binIndexMap) sumRange(bins []bin, exact bool) (least, greatest int128) 
 	}
 	// A bin's upper bound exceeds its lower bound times 1 + (177/256) / 2^scale, because 177/256 <
 	// ln 2. Rounding both bounds down reduces their difference by less than 1.
-	shift := maxScale + maxScale - c.shift&31
+	shift := maxScale + maxScale - c.binShift&31
 	upper := mul128(lower.low, 177)
 	if lower.high > 0 {
 		return least, greatest
@@ -172,10 +176,11 @@ func (c *binIndexMap) sumRange(bins []bin, exact bool) (least, greatest int128) 
 	return least, greatest.add(lower).add(upper).sub(int128{0, count})
 }
 
-// sumOfLowerBounds returns the sum of each value's lower bin bound, rounded down, and the number of values.
-// A bin's index is its cell number plus offset.
+// sumOfLowerBounds adds up, for every value, the lower bound of its bin, rounded down. It also
+// returns the number of values. offset converts the index fields of bins, which hold cell numbers,
+// to bin indexes.
 func (c *binIndexMap) sumOfLowerBounds(bins []bin, offset uint32) (sum int128, count uint64) {
-	shift := c.shift & 31
+	shift := c.binShift & 31
 	for k := range bins {
 		x := &bins[k]
 		i := (offset + uint32(x.index)) << shift

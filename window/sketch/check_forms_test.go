@@ -89,17 +89,17 @@ func TestCheck_RefusesTooManyBins(t *testing.T) {
 		t.Helper()
 		for _, times := range []uint64{1, 20} {
 			s := New(8)
-			for _, side := range []struct {
+			for _, sign := range []struct {
 				n    int32
 				bins *[]bin
 			}{{positives, &s.positive}, {negatives, &s.negative}} {
-				for i := range side.n {
+				for i := range sign.n {
 					v := int64(binLowerBoundInt(20<<maxScale+i, 0)) + 1
-					if side.bins == &s.negative {
+					if sign.bins == &s.negative {
 						v = -v
 					}
-					i, _ := Int(v).index()
-					*side.bins = append(*side.bins, bin{i, times})
+					i, _ := Int(v).binIndex()
+					*sign.bins = append(*sign.bins, bin{i, times})
 					s.min, s.max = minNumber(s.min, Int(v)), maxNumber(s.max, Int(v))
 					if s.count == 0 {
 						s.min, s.max = Int(v), Int(v)
@@ -137,8 +137,8 @@ func TestMergeBinary_RefusesAGapThatWraps(t *testing.T) {
 	m := newRiceModel(1, span)
 	for _, gap := range []uint64{uint64(span) + 1, 1 << 31, 1<<32 + 5, 1<<63 + 5, 1<<64 - 1, 1<<64 - 1000} {
 		var rice plainBits
-		rice.rice(gap, m.gap.k())
-		rice.rice(0, m.meanCountMinusOne.k())
+		rice.rice(gap, m.meanGap.riceParameter())
+		rice.rice(0, m.meanCountMinusOne.riceParameter())
 		b := appendChecksum(append(append(s.appendHeader([]byte{version}, 0), formatRice), rice.bytes()...), 0)
 		refused(t, "a gap that wraps", b)
 		if err := NewAccumulator(7).MergeBinary(b); !errors.Is(err, ErrCorrupt) {

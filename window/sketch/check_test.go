@@ -127,7 +127,7 @@ func inTheOtherPayload(s *Sketch) []byte {
 		if _, _, known := s.extremesOfSign(negative); !known && len(part) > 0 {
 			_, at = binary.Uvarint(part)
 		}
-		if totalCount(source)-2 > maxEliasFano || at >= len(part) {
+		if totalCount(source)-2 > maxEliasFanoValues || at >= len(part) {
 			b = append(b, part...)
 			continue
 		}

@@ -22,8 +22,9 @@ func isGeneralCompactEncoding(b []byte) bool {
 	return len(b) > 0 && (b[0] == tagGeneral|version || b[0] == tagGeneral|layeredVersion)
 }
 
-// encodingBody returns the version and body of a general compact form, or of a standard encoding, whose
-// checksum it verifies.
+// encodingBody returns the version of b and its body, which excludes the first byte and any
+// checksum. b is a compact form that is not bit-packed, or a standard encoding, whose checksum is
+// verified.
 func encodingBody(b []byte) (v byte, body []byte, err error) {
 	if !isGeneralCompactEncoding(b) {
 		if body, err = verifiedBody(b); err != nil {
@@ -61,19 +62,19 @@ func AppendCompact(dst, b []byte) ([]byte, error) {
 	return append(append(dst, tagGeneral|b[0]), body...), nil
 }
 
-// appendPackedFromBody appends the packed form of a body with one layer and no ranges. It returns false if the
-// body cannot be packed. That includes a body that Check rejects, which would expand to different
-// bytes.
+// appendPackedFromBody appends the bit-packed form of a version 2 body with one layer and no
+// explicit buckets. It returns false if the body has no such form. It also returns false for a body
+// that Check rejects, because that body would expand to different bytes.
 func appendPackedFromBody(dst, body []byte) ([]byte, bool) {
-	buf := pool.Get().(*codecBuffers)
-	defer pool.Put(buf)
+	buf := codecBufferPool.Get().(*codecBuffers)
+	defer codecBufferPool.Put(buf)
 	x, layer := &buf.sections, &buf.metadata
 	defer x.release()
 	if x.split(body) != nil || len(x.sections) != 1 || buf.decodeAndValidate(x.sections[0].body, &buf.scratch) != nil {
 		return dst, false
 	}
-	buf.bins = buf.binsBySign[positiveSide].appendTo(buf.bins[:0])
-	return appendPacked(dst, layer, buf.bins, &x.sum)
+	buf.binsToPack = buf.binsBySign[positiveSign].appendTo(buf.binsToPack[:0])
+	return appendPacked(dst, layer, buf.binsToPack, &x.sum)
 }
 
 // AppendExpanded appends the standard encoding of a compact sketch to dst: the bytes that
@@ -87,13 +88,13 @@ func AppendExpanded(dst, compact []byte) ([]byte, error) {
 		}
 		return appendChecksum(append(append(dst, v), body...), len(dst)), nil
 	}
-	buf := pool.Get().(*codecBuffers)
-	defer pool.Put(buf)
+	buf := codecBufferPool.Get().(*codecBuffers)
+	defer codecBufferPool.Put(buf)
 	var p packedSketch
-	if !p.read(compact, &buf.scratch[1]) {
-		return dst, errPacked
+	if !p.decode(compact, &buf.scratch[1]) {
+		return dst, errMalformedPacked
 	}
-	e := &buf.expanded
+	e := &buf.expandedLayers
 	e.layers, e.sum = append(e.layers[:0], Sketch{}), exactSum{}
 	p.setLayerMetadata(&e.layers[0])
 	e.layers[0].positive = coarsenBinsBy(p.bins, 0)
@@ -102,7 +103,8 @@ func AppendExpanded(dst, compact []byte) ([]byte, error) {
 	return appendChecksum(s.appendLayered(append(dst, layeredVersion), &buf.scratch[0]), len(dst)), nil
 }
 
-// ReadCompactHeader is like ReadHeader, but also accepts the compact form.
+// ReadCompactHeader returns the header of a compact sketch or a standard encoding, without decoding
+// the bins. It verifies the checksum of a standard encoding.
 func ReadCompactHeader(b []byte) (Header, error) {
 	if !isPackedEncoding(b) {
 		v, body, err := encodingBody(b)
@@ -113,7 +115,7 @@ func ReadCompactHeader(b []byte) (Header, error) {
 	}
 	var p packedSketch
 	if _, ok := p.readHeader(b); !ok {
-		return Header{}, errPacked
+		return Header{}, errMalformedPacked
 	}
 	var layer Sketch
 	p.setLayerMetadata(&layer)
@@ -128,7 +130,7 @@ func CompactCount(b []byte) (uint64, error) {
 	if isPackedEncoding(b) {
 		var p packedSketch
 		if _, ok := p.readCount(b); !ok {
-			return 0, errPacked
+			return 0, errMalformedPacked
 		}
 		return p.count, nil
 	}
@@ -141,17 +143,17 @@ func CompactCount(b []byte) (uint64, error) {
 		return h.Count, err
 	}
 	var s Sketch
-	r := byteReader{b: body}
+	r := byteReader{unread: body}
 	s.readFlags(&r)
-	count := r.uvarint()
-	if count > maxTotal {
+	count := r.readUvarint()
+	if count > maxTotalCount {
 		return 0, corruptError("count too large")
 	}
 	return count, r.err()
 }
 
-// MergeCompact is like MergeBinary, but also accepts the compact form. On error the accumulator is
-// unchanged. It keeps no reference to b.
+// MergeCompact merges a compact sketch or a standard encoding, and returns the same errors as
+// MergeBinary. On error the accumulator is unchanged. It keeps no reference to b.
 func (a *Accumulator) MergeCompact(b []byte) error {
 	if !isPackedEncoding(b) {
 		v, body, err := encodingBody(b)
@@ -161,8 +163,8 @@ func (a *Accumulator) MergeCompact(b []byte) error {
 		return a.mergeEncodedBody(v, body)
 	}
 	var p packedSketch
-	if !p.read(b, &a.scratch[0]) {
-		return errPacked
+	if !p.decode(b, &a.scratch[0]) {
+		return errMalformedPacked
 	}
 	if p.precisionShift != a.metadata.precisionShift {
 		return fmt.Errorf("%w: %d, want %d", ErrPrecision, maxScale-p.precisionShift, a.metadata.Precision())
@@ -172,8 +174,8 @@ func (a *Accumulator) MergeCompact(b []byte) error {
 	e := a.mutableLayers()
 	layer := e.layer(p.binShift)
 	layer.mergeMetadata(&head)
-	layer.binsBySign[positiveSide].addBins(p.bins, layer.metadata.binShift-p.binShift)
-	e.count += p.count
+	layer.binsBySign[positiveSign].addBins(p.bins, layer.metadata.binShift-p.binShift)
+	e.valueCount += p.count
 	p.addSumTo(&e.sum)
 	return nil
 }

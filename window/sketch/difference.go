@@ -28,7 +28,7 @@ func Difference(a, b Number) (value, down, up float64) {
 		}
 		return value, down, up
 	}
-	z := new(big.Float).SetPrec(mixPrecision).Sub(a.big(), b.big())
+	z := new(big.Float).SetPrec(exactFloatPrecision).Sub(a.big(), b.big())
 	value, accuracy := z.Float64()
 	down, up = value, value
 	switch accuracy {

@@ -16,7 +16,7 @@ func TestDifference_IsRoundedOutward(t *testing.T) {
 		}
 		a, b := ns[0], ns[1]
 		value, down, up := Difference(a, b)
-		truth := new(big.Float).SetPrec(mixPrecision).Sub(a.big(), b.big())
+		truth := new(big.Float).SetPrec(exactFloatPrecision).Sub(a.big(), b.big())
 		if new(big.Float).SetFloat64(down).Cmp(truth) > 0 || new(big.Float).SetFloat64(up).Cmp(truth) < 0 || value < down || value > up {
 			t.Fatalf("Difference(%v, %v) = %v in [%v, %v], truth %v", a, b, value, down, up, truth)
 		}

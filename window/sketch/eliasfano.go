@@ -6,10 +6,10 @@ import (
 	"slices"
 )
 
-// The Elias-Fano payload holds the sorted cell numbers x[0] ≤ … ≤ x[n-1] of all values, including
-// repeats, between low and low+span. The outermost values of a heavy tail lie far apart, and would
-// lengthen the bitmap for all others. So up to 16 values on each side are written first as gaps,
-// from the outside in.
+// The Elias-Fano payload holds the bin of every value, as sorted cell numbers x[0] ≤ … ≤ x[n-1]
+// (see cells.go) between low and low+span. The outermost values of a heavy tail lie far apart, and
+// would lengthen the bitmap for all others. So the t lowest and the t highest values, called the
+// tails, are written first as gaps, from the outside in. t is at most 16.
 //
 //	+----------------+------------------+----------------------+
 //	| gaps of the t  | low l bits of    | bitmap: bit          |
@@ -18,24 +18,28 @@ import (
 //	| Rice codes     | x - x[t-1]       |                      |
 //	+----------------+------------------+----------------------+
 //
-// Each of the three sections is padded to a whole byte. t and l are derived from n and the bounds.
+// Each of the three sections is padded to a whole byte. t and l are derived from n, low and span.
 
 const (
-	// maxEliasFano is the maximum number of values in an Elias-Fano payload. It takes more than one
+	// maxEliasFanoValues is the maximum number of values in an Elias-Fano payload. It takes more than one
 	// bit per value, so beyond a few thousand values the Rice payload is smaller.
-	maxEliasFano = 1 << 16
+	maxEliasFanoValues = 1 << 16
 
-	// maxTail is the maximum number of values on each side that are written as gaps.
-	maxTail = 16
+	// maxTailValues is the maximum number of lowest values, and of highest values, that are written
+	// as gaps instead of in the bitmap.
+	maxTailValues = 16
 )
 
-// outermostValues holds the outermost values of one side, from the outside in.
-type outermostValues [maxTail]uint32
+// outermostValues holds the cell numbers of the lowest or of the highest values, from the outside
+// in.
+type outermostValues [maxTailValues]uint32
 
-// tailValueCount returns how many of n values on each side are written as gaps.
-func tailValueCount(n int) int { return min(n/32, maxTail) }
+// tailValueCount returns how many of the lowest of n values, and how many of the highest, are
+// written as gaps instead of in the bitmap.
+func tailValueCount(n int) int { return min(n/32, maxTailValues) }
 
-// expectedTailGap returns the expected size of the first gap of a tail, which seeds the Rice parameter.
+// expectedTailGap returns the expected gap before the outermost value, which seeds the Rice
+// parameter for the following gaps.
 func expectedTailGap(span uint32) runningMean { return runningMean(span) >> 2 }
 
 // chooseLowBitCount chooses the number l of low bits for n values within span: the smallest for which one
@@ -54,74 +58,75 @@ func chooseLowBitCount(n int, span uint32) (l uint, low, high int) {
 
 // eliasFanoPlan holds the parameters and sizes of an Elias-Fano payload before it is written.
 type eliasFanoPlan struct {
-	n                         int             // number of values between the two tails
-	t                         int             // number of values in each tail
-	lowTail, highTail         outermostValues // cell numbers of the lower and upper tail
-	low, highestCell          uint32
-	firstCell, lastCell       uint32 // bounds of the cell numbers between the tails
-	l                         uint
-	lowBitsBytes, bitmapBytes int // sizes in bytes of the low bits and of the bitmap
-	sizeBytes                 int // size in bytes of the whole payload
+	innerValueCount               int             // number of values that are encoded as low bits and bitmap
+	tailValueCount                int             // number of values at each end that are written as gaps
+	lowestValues, highestValues   outermostValues // cell numbers of the lowest and of the highest values
+	lowestCell, highestCell       uint32
+	firstInnerCell, lastInnerCell uint32 // bounds of the cell numbers in the bitmap
+	lowBitCount                   uint
+	lowBitsBytes, bitmapBytes     int
+	sizeBytes                     int // size of the whole payload
 }
 
 // planEliasFano computes the parameters and the size of the payload for count values.
 func planEliasFano(bins []bin, count int, low, span uint32) (p eliasFanoPlan) {
-	p.t = tailValueCount(count)
-	p.n = count - 2*p.t
-	p.low, p.highestCell = low, low+span
-	p.firstCell, p.lastCell = p.low, p.highestCell
-	if p.t > 0 {
+	p.tailValueCount = tailValueCount(count)
+	p.innerValueCount = count - 2*p.tailValueCount
+	p.lowestCell, p.highestCell = low, low+span
+	p.firstInnerCell, p.lastInnerCell = p.lowestCell, p.highestCell
+	if p.tailValueCount > 0 {
 		gapBits := uint(0)
 		gap := expectedTailGap(span)
-		for k, at := 0, 0; k < p.t; at++ {
-			for end := k + int(min(bins[at].count, uint64(p.t-k))); k < end; k++ {
+		for k, at := 0, 0; k < p.tailValueCount; at++ {
+			for end := k + int(min(bins[at].count, uint64(p.tailValueCount-k))); k < end; k++ {
 				v := uint32(bins[at].index)
-				gapBits += riceLength(uint64(v-p.firstCell), gap.k())
-				gap = gap.next(uint64(v - p.firstCell))
-				p.firstCell, p.lowTail[k] = v, v
+				gapBits += riceLength(uint64(v-p.firstInnerCell), gap.riceParameter())
+				gap = gap.next(uint64(v - p.firstInnerCell))
+				p.firstInnerCell, p.lowestValues[k] = v, v
 			}
 		}
 		gap = expectedTailGap(span)
-		for k, at := 0, len(bins)-1; k < p.t; at-- {
-			for end := k + int(min(bins[at].count, uint64(p.t-k))); k < end; k++ {
+		for k, at := 0, len(bins)-1; k < p.tailValueCount; at-- {
+			for end := k + int(min(bins[at].count, uint64(p.tailValueCount-k))); k < end; k++ {
 				v := uint32(bins[at].index)
-				gapBits += riceLength(uint64(p.lastCell-v), gap.k())
-				gap = gap.next(uint64(p.lastCell - v))
-				p.lastCell, p.highTail[k] = v, v
+				gapBits += riceLength(uint64(p.lastInnerCell-v), gap.riceParameter())
+				gap = gap.next(uint64(p.lastInnerCell - v))
+				p.lastInnerCell, p.highestValues[k] = v, v
 			}
 		}
 		p.sizeBytes = int(gapBits+7) / 8
 	}
-	p.l, p.lowBitsBytes, p.bitmapBytes = chooseLowBitCount(p.n, p.lastCell-p.firstCell)
+	p.lowBitCount, p.lowBitsBytes, p.bitmapBytes = chooseLowBitCount(p.innerValueCount, p.lastInnerCell-p.firstInnerCell)
 	p.sizeBytes += p.lowBitsBytes + p.bitmapBytes
 	return p
 }
 
-// append writes the planned payload to b. It modifies bins.
-func (p *eliasFanoPlan) append(b []byte, bins []bin, tmp *scratchBuffers) []byte {
+// appendPayload writes the planned payload to b. It modifies bins.
+func (p *eliasFanoPlan) appendPayload(b []byte, bins []bin, tmp *scratchBuffers) []byte {
 	b = slices.Grow(b, p.sizeBytes+8) // 8 spare bytes, because whole words are stored
-	if p.t > 0 {
-		w := bitWriter{b: b}
-		writeTailValues(&w, p.lowTail[:p.t], p.low, p.highestCell)
-		// Only distances are written, so complement the upper tail to make it ascend.
-		for k := range p.highTail[:p.t] {
-			p.highTail[k] = ^p.highTail[k]
+	if p.tailValueCount > 0 {
+		w := bitWriter{output: b}
+		writeTailValues(&w, p.lowestValues[:p.tailValueCount], p.lowestCell, p.highestCell)
+		// Only gaps are written, so complement the highest values to turn their descending order
+		// into an ascending one.
+		for k := range p.highestValues[:p.tailValueCount] {
+			p.highestValues[k] = ^p.highestValues[k]
 		}
-		writeTailValues(&w, p.highTail[:p.t], ^p.highestCell, ^p.low)
+		writeTailValues(&w, p.highestValues[:p.tailValueCount], ^p.highestCell, ^p.lowestCell)
 		b = w.flush()
-		bins = removeTailValues(bins, uint64(p.t))
+		bins = removeTailValues(bins, uint64(p.tailValueCount))
 	}
-	if p.l > 0 {
-		b = appendLowBits(b, bins, p.firstCell, p.l)
+	if p.lowBitCount > 0 {
+		b = appendLowBits(b, bins, p.firstInnerCell, p.lowBitCount)
 	}
-	return appendBitmap(b, bins, p.firstCell, p.l, p.bitmapBytes, tmp)
+	return appendBitmap(b, bins, p.firstInnerCell, p.lowBitCount, p.bitmapBytes, tmp)
 }
 
 // writeTailValues writes the gaps between ascending values, starting from low.
 func writeTailValues(w *bitWriter, values []uint32, low, high uint32) {
 	gap := expectedTailGap(high - low)
 	for _, v := range values {
-		w.writeRice(uint64(v-low), gap.k())
+		w.writeRice(uint64(v-low), gap.riceParameter())
 		gap = gap.next(uint64(v - low))
 		low = v
 	}
@@ -167,10 +172,10 @@ func appendLowBits(b []byte, bins []bin, low uint32, l uint) []byte {
 // appendBitmap appends the bitmap that encodes the high bits of each value's distance from low.
 func appendBitmap(b []byte, bins []bin, low uint32, l uint, size int, tmp *scratchBuffers) []byte {
 	n := size/8 + 2 // setBitmapRuns also stores the word after the last one
-	if cap(tmp.words) < n {
-		tmp.words = make([]uint64, n)
+	if cap(tmp.bitmapWords) < n {
+		tmp.bitmapWords = make([]uint64, n)
 	}
-	words := tmp.words[:n]
+	words := tmp.bitmapWords[:n]
 	clear(words)
 	setBitmapRuns(words, bins, low, l)
 	b = slices.Grow(b, size+8)
@@ -184,7 +189,7 @@ func appendBitmap(b []byte, bins []bin, low uint32, l uint, size int, tmp *scrat
 // setBitmapRuns sets the bitmap's one bits, a run for each bin. It stores the current word after every
 // run, which avoids a branch on whether the next run starts in another word.
 func setBitmapRuns(words []uint64, bins []bin, low uint32, l uint) {
-	word, k, at := uint64(0), uint64(0), uint64(0) // word holds the bits of words[at]
+	word, k, at := uint64(0), uint64(0), uint64(0) // word holds the bits of words[at]; k counts the values so far
 	for i := range bins {
 		bit, n := uint64((uint32(bins[i].index)-low)>>(l&31))+k, bins[i].count
 		k += n
@@ -208,11 +213,11 @@ func setBitmapRuns(words []uint64, bins []bin, low uint32, l uint) {
 }
 
 // readEliasFano decodes the payload and returns the rest of b. On success the values are sorted,
-// lie within the outermost cells, occupy at most MaxBins bins, and were encoded canonically. If
-// merging is set, the values between the tails are left as a list or a bitmap instead of being
-// grouped into bins, which is faster.
+// lie between the lowest and the highest bin, occupy at most MaxBins bins, and were encoded
+// canonically. If merging is set, most values are left as a list or a bitmap, which is faster than
+// grouping them into bins.
 func (p *decodedSignBins) readEliasFano(tmp *scratchBuffers, b []byte, merging bool) (rest []byte, ok bool) {
-	count, low, high := int(p.count-2), p.low, p.low+p.cellSpan
+	count, low, high := int(p.valueCount-2), p.lowestCell, p.lowestCell+p.cellSpan
 	bins := tmp.sizedBins(min(count, MaxBins))
 	t := tailValueCount(count)
 	n := count - 2*t
@@ -239,10 +244,10 @@ func (p *decodedSignBins) readEliasFano(tmp *scratchBuffers, b []byte, merging b
 		// There are no low bits, as in most sketches of a thousand values.
 		used, ok = readBitmapAsBins(bins, used, set, n, low, high)
 	case l == 0:
-		p.eliasFanoBitmap, p.firstBitmapCell, p.cellsLeft = set, low, high-low+1
+		p.eliasFanoBitmap, p.firstBitmapCell, p.bitmapCellCount = set, low, high-low+1
 		ok = isValidBitmap(set, n, high-low)
 	default:
-		values := resizeValues(&tmp.values, n)
+		values := resizeValues(&tmp.cellNumbers, n)
 		if ok = readBitmap(values, set); ok && merging {
 			p.ungroupedCells, ok = values, addLowBits(values, b, l, low, high)
 		} else if ok {
@@ -275,7 +280,7 @@ func isValidBitmap(bitmap []byte, n int, span uint32) bool {
 	if end == 0 {
 		return false
 	}
-	// the last value is its bit position minus the n-1 one bits before it
+	// The largest value is the position of the last one bit minus the n-1 one bits before it.
 	greatest := end*8 - bits.LeadingZeros8(bitmap[end-1]) - n
 	for ; len(bitmap) >= 8; bitmap = bitmap[8:] {
 		n -= bits.OnesCount64(binary.LittleEndian.Uint64(bitmap))
@@ -291,13 +296,14 @@ func appendValuesAsBins(bins []bin, values []uint32) []bin {
 	return bins
 }
 
-// readTailValues decodes the lower and upper tail, and returns the rest of b.
+// readTailValues decodes the lowest and the highest values, which are written as gaps, and returns
+// the rest of b.
 func readTailValues(lows, highs []uint32, b []byte, low, high uint32) (rest []byte, ok bool) {
-	r := bitReader{b: b}
+	r := bitReader{input: b}
 	start := expectedTailGap(high - low)
 	gap := start
 	for k := range lows {
-		v := r.readRice(gap.k())
+		v := r.readRice(gap.riceParameter())
 		gap = gap.next(v)
 		if v > uint64(high-low) {
 			return nil, false
@@ -307,7 +313,7 @@ func readTailValues(lows, highs []uint32, b []byte, low, high uint32) (rest []by
 	}
 	gap = start
 	for k := range highs {
-		v := r.readRice(gap.k())
+		v := r.readRice(gap.riceParameter())
 		gap = gap.next(v)
 		if v > uint64(high-low) {
 			return nil, false
@@ -318,10 +324,10 @@ func readTailValues(lows, highs []uint32, b []byte, low, high uint32) (rest []by
 	return r.remainingBytes()
 }
 
-// readBitmapAsBins decodes a bitmap of n values between low and high, and appends them to bins[:used],
-// whose last bin is in cell low. Each run of one bits is a bin, and the number of zero bits before
-// it is its cell. The starts and ends of a word's runs are kept in two masks, so that decoding one
-// run does not depend on the previous one.
+// readBitmapAsBins decodes a bitmap of n values between the cell numbers low and high, and appends
+// them to bins[:used], whose last bin has the number low. Each run of one bits is a bin. The number
+// of zero bits before the run is the bin's distance from low. The starts and ends of a word's runs
+// are kept in two masks, so that decoding one run does not depend on the previous run.
 func readBitmapAsBins(bins []bin, used int, bitmap []byte, n int, low, high uint32) (int, bool) {
 	left := uint64(n)
 	joins := uint64(0) // 1 if a run at the start of the word continues the last bin
@@ -390,8 +396,8 @@ func readBitmap(values []uint32, bitmap []byte) bool {
 		if n > len(values) {
 			return false
 		}
-		// A value is its bit's position minus the number of one bits before it; at accounts for
-		// earlier words.
+		// A value is the position of its bit minus the number of one bits before it. The variable
+		// at holds that difference for the start of this word.
 		for j := range values[:n] {
 			values[j] = at + uint32(bits.TrailingZeros64(word)) - uint32(j)
 			word &= word - 1
@@ -418,8 +424,8 @@ func addLowBits(values []uint32, b []byte, l uint, low, high uint32) bool {
 }
 
 // readLowBits completes each value with its l low bits from b, adds low, and appends the values to
-// bins[:used], whose last bin is in cell low. It returns false if the values are not sorted, exceed
-// high or need too many bins.
+// bins[:used], whose last bin has the number low. It returns false if the values are not sorted,
+// exceed high or need too many bins.
 func readLowBits(bins []bin, used int, values []uint32, b []byte, l uint, low, high uint32) (int, bool) {
 	mask := uint64(1)<<(l&31) - 1
 	last, cell, n := used-1, ^uint32(0), uint64(0)
@@ -432,7 +438,8 @@ func readLowBits(bins []bin, used int, values []uint32, b []byte, l uint, low, h
 		bit += l
 		// Cell numbers are far below 2^31, so bit 31 of the difference reveals a decrease.
 		unsorted |= v - cell
-		same := (uint64(v-cell) - 1) >> 63 // 1 for a repeated cell, else 0; a branch would be unpredictable
+		// 1 if v is in the same bin as the previous value, else 0; a branch would be unpredictable
+		same := (uint64(v-cell) - 1) >> 63
 		last += 1 - int(same)
 		n = n&-same + 1
 		cell = v

@@ -13,24 +13,25 @@ type codecBuffers struct {
 	scratch  [2]scratchBuffers
 	sections layeredSections
 
-	bins     []bin    // the bins of a sketch that is being packed
-	expanded layerSet // the layer of a packed sketch that is being expanded
+	binsToPack     []bin    // the bins of a sketch that is being packed
+	expandedLayers layerSet // the layer of a packed sketch that is being expanded
 }
 
-var pool = sync.Pool{New: func() any { return new(codecBuffers) }}
+var codecBufferPool = sync.Pool{New: func() any { return new(codecBuffers) }}
 
 // AppendBinary appends the encoded sketch to b. The bytes depend only on the values and the
 // precision, and end in a checksum. The error is always nil.
 func (s *Sketch) AppendBinary(b []byte) ([]byte, error) {
-	buf := pool.Get().(*codecBuffers)
-	defer pool.Put(buf)
+	buf := codecBufferPool.Get().(*codecBuffers)
+	defer codecBufferPool.Put(buf)
 	if s.layerSet != nil {
 		return appendChecksum(s.appendLayered(append(b, layeredVersion), &buf.scratch[0]), len(b)), nil
 	}
 	return appendChecksum(s.appendBody(append(b, version), &buf.scratch[0]), len(b)), nil
 }
 
-// appendBody appends the base in encoding version 1, without the version byte and checksum.
+// appendBody appends the values that are not in a layer, in encoding version 1, without the version
+// byte and checksum.
 func (s *Sketch) appendBody(b []byte, tmp *scratchBuffers) []byte {
 	negatives := totalCount(s.negative)
 	b = s.appendHeader(b, negatives)
@@ -56,9 +57,9 @@ func maxEncodedSize(v byte) int {
 func verifiedBody(b []byte) ([]byte, error) {
 	switch {
 	case len(b) < minBodySize+1+checksumSize:
-		return nil, corruptError("too short")
+		return nil, corruptError("shorter than an empty sketch")
 	case len(b) > maxEncodedSize(b[0]):
-		return nil, corruptError("too long")
+		return nil, corruptError("longer than the maximum size of a sketch")
 	case b[0] != version && b[0] != layeredVersion:
 		return nil, fmt.Errorf("%w: unknown version %d", ErrCorrupt, b[0])
 	}
@@ -76,8 +77,8 @@ func (s *Sketch) MarshalBinary() ([]byte, error) { return s.AppendBinary(nil) }
 // could have produced. For any others it returns ErrCorrupt and leaves the sketch unchanged. It
 // keeps no reference to b.
 func (s *Sketch) UnmarshalBinary(b []byte) error {
-	buf := pool.Get().(*codecBuffers)
-	defer pool.Put(buf)
+	buf := codecBufferPool.Get().(*codecBuffers)
+	defer codecBufferPool.Put(buf)
 	if isLayered(b) {
 		return s.unmarshalLayered(b, buf)
 	}
@@ -90,8 +91,8 @@ func (s *Sketch) UnmarshalBinary(b []byte) error {
 
 // Check validates an encoded sketch as UnmarshalBinary does, and returns its header or ErrCorrupt.
 func Check(b []byte) (Header, error) {
-	buf := pool.Get().(*codecBuffers)
-	defer pool.Put(buf)
+	buf := codecBufferPool.Get().(*codecBuffers)
+	defer codecBufferPool.Put(buf)
 	if isLayered(b) {
 		return buf.checkLayered(b, func(encodedSection) {})
 	}
@@ -103,31 +104,33 @@ func Check(b []byte) (Header, error) {
 
 // Indexes for arrays that have one element per sign.
 const (
-	negativeSide = iota
-	positiveSide
+	negativeSign = iota
+	positiveSign
 )
 
 // decodedSketch is the result of decoding one sketch or layer.
 type decodedSketch struct {
-	metadata   Sketch             // count, extremes, sum and scales; its bins are unused
-	binsBySign [2]decodedSignBins // indexed by negativeSide and positiveSide; count is 0 for a sign without values
+	metadata Sketch // count, extremes, sum and scales; its bins are unused
+	// indexed by negativeSign and positiveSign; valueCount is 0 for a sign without values
+	binsBySign [2]decodedSignBins
 }
 
 // copyTo overwrites s with the decoded and validated sketch, and reuses the memory of s.
 func (d *decodedSketch) copyTo(s *Sketch) {
 	negative, positive := s.negative[:0], s.positive[:0]
 	*s = d.metadata
-	s.negative, s.positive = d.binsBySign[negativeSide].appendTo(negative), d.binsBySign[positiveSide].appendTo(positive)
+	s.negative, s.positive = d.binsBySign[negativeSign].appendTo(negative), d.binsBySign[positiveSign].appendTo(positive)
 }
 
 // release drops the references to bitmaps, which point into the caller's encoded bytes.
 func (d *decodedSketch) release() {
-	for side := range d.binsBySign {
-		d.binsBySign[side].eliasFanoBitmap = nil
+	for sign := range d.binsBySign {
+		d.binsBySign[sign].eliasFanoBitmap = nil
 	}
 }
 
-// verifyAndDecode is like decodeAndValidate for a complete encoding of version 1, with its checksum.
+// verifyAndDecode verifies the checksum of a complete encoding of version 1, and then decodes and
+// validates its body.
 func (d *decodedSketch) verifyAndDecode(b []byte, tmp *[2]scratchBuffers) error {
 	body, err := verifiedBody(b)
 	if err != nil {
@@ -136,23 +139,23 @@ func (d *decodedSketch) verifyAndDecode(b []byte, tmp *[2]scratchBuffers) error 
 	return d.decodeAndValidate(body, tmp)
 }
 
-// read decodes a body, and stores its bins in tmp. It rejects non-canonical fields and codes, but
-// does not check the choice of payload or the consistency of the bins with the header. If merging
-// is set, values need not be grouped into bins; see decodedSignBins.
-func (d *decodedSketch) read(b []byte, tmp *[2]scratchBuffers, merging bool) error {
+// decode decodes the body of an encoding, and stores its bins in tmp. It rejects non-canonical
+// fields and codes, but does not check the choice of payload format or the consistency of the bins
+// with the header. If merging is set, values need not be grouped into bins; see decodedSignBins.
+func (d *decodedSketch) decode(b []byte, tmp *[2]scratchBuffers, merging bool) error {
 	d.metadata = Sketch{}
 	rest, negatives, err := d.metadata.readHeader(b)
 	if err != nil {
 		return err
 	}
 	counts := [2]uint64{negatives, d.metadata.count - d.metadata.zeroCount - negatives}
-	for side, n := range counts {
-		p := &d.binsBySign[side]
+	for sign, n := range counts {
+		p := &d.binsBySign[sign]
 		if n == 0 {
-			p.count, p.bins = 0, nil
+			p.valueCount, p.bins = 0, nil
 			continue
 		}
-		if rest, err = d.metadata.readBinsOfSign(p, rest, side == negativeSide, n, &tmp[side], merging); err != nil {
+		if rest, err = d.metadata.readBinsOfSign(p, rest, sign == negativeSign, n, &tmp[sign], merging); err != nil {
 			return err
 		}
 	}
@@ -162,23 +165,23 @@ func (d *decodedSketch) read(b []byte, tmp *[2]scratchBuffers, merging bool) err
 	return nil
 }
 
-// decodeAndValidate decodes b, and rejects it unless AppendBinary would produce these bytes for some
-// values.
+// decodeAndValidate decodes b, and rejects it unless AppendBinary would produce these bytes for
+// some values.
 //
 // Bytes that decode may still be non-canonical. Each header field and payload code has one valid
-// form, and read rejects the others. An Elias-Fano payload is determined by its bins, except for
-// the padding. That leaves the choice of payload and the layout of frames, which
-// decodedSignBins.hasCanonicalPayload checks. TestCheck_EqualsEncodingAgain compares this function with
-// re-encoding.
+// form, and decode rejects the others. An Elias-Fano payload is determined by its bins, except for
+// the padding. That leaves the choice of payload format and the layout of frames, which
+// decodedSignBins.hasCanonicalPayload checks. TestCheck_EqualsEncodingAgain compares this function
+// with re-encoding.
 func (d *decodedSketch) decodeAndValidate(b []byte, tmp *[2]scratchBuffers) error {
-	if err := d.read(b, tmp, false); err != nil {
+	if err := d.decode(b, tmp, false); err != nil {
 		return err
 	}
-	if err := d.check(); err != nil {
+	if err := d.checkConsistency(); err != nil {
 		return err
 	}
-	for side := range d.binsBySign {
-		if p := &d.binsBySign[side]; p.count > 2 && p.cellSpan > 0 && !p.hasCanonicalPayload(&tmp[side]) {
+	for sign := range d.binsBySign {
+		if p := &d.binsBySign[sign]; p.valueCount > 2 && p.cellSpan > 0 && !p.hasCanonicalPayload(&tmp[sign]) {
 			return corruptError("payload format is not the canonical one for these bins")
 		}
 	}

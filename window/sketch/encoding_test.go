@@ -286,7 +286,7 @@ func TestDecode_RefusesWhatNoValuesLeadTo(t *testing.T) {
 	f("a sum that the extremes forbid", func(s *Sketch) { s.sum.low += 3 }, 1000, 1001, 1002)
 	f("a minimum in no bin", func(s *Sketch) { s.min = Int(3) }, 10, 50, 90)
 	f("a maximum in no bin", func(s *Sketch) { s.max = Int(3000) }, 10, 50, 90)
-	f("more than all values", func(s *Sketch) { s.count = maxTotal + 1; s.sum = signedProduct(10, s.count) }, 10, 50, 90)
+	f("more than all values", func(s *Sketch) { s.count = maxTotalCount + 1; s.sum = signedProduct(10, s.count) }, 10, 50, 90)
 	f("no zero behind a minimum of zero", func(s *Sketch) { s.zeroCount = 0 }, 0, 50, 90)
 	f("an empty sketch with properties", func(s *Sketch) { s.inexactExtremes = true })
 }

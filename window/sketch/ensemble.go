@@ -4,130 +4,135 @@ package sketch
 // but one. It does so by subtracting that part's bins instead of merging the others again. It is
 // not safe for concurrent use.
 type Ensemble struct {
-	numParts int
-	partAt   func(i int) *Sketch
-	metadata mergedMetadata
-	all      *Accumulator
+	numParts   int
+	partAt     func(i int) *Sketch
+	metadata   removableMetadata
+	mergeOfAll *Accumulator
 
-	excludedPart              *Sketch      // the part that the last Without call excluded
-	excludedIsSubtracted      bool         // leftOut is currently subtracted from all
-	metadataBeforeSubtraction Sketch       // all.meta from before the subtraction
-	exceedsMaxBins            bool         // all has more than MaxBins bins
-	mergeOfOthers             *Accumulator // holds the result when all cannot be returned directly
+	excludedPart              *Sketch      // the sketch that the last Without call excluded
+	excludedIsSubtracted      bool         // excludedPart is currently subtracted from mergeOfAll
+	metadataBeforeSubtraction Sketch       // the metadata of mergeOfAll before excludedPart was subtracted
+	exceedsMaxBins            bool         // mergeOfAll has more than MaxBins bins
+	resultBuffer              *Accumulator // holds the result when mergeOfAll cannot be returned directly
 
-	precision         int
-	cachedComplements []mergeExcludingRange // the cached merges of mergeWithoutPartLayered
+	precision int
+	// the merges that mergeWithoutPartLayered caches, one per depth of its bisection
+	cachedMerges []mergeExcludingRange
 }
 
-// NewEnsemble returns the ensemble of the parts. It keeps them, so they must not be modified. Their
-// precision must not exceed the given one. It panics if the precision is not between 5 and 8.
+// NewEnsemble returns an ensemble of the sketches in parts. It keeps them, so they must not be
+// modified. Their precision must not exceed the given one. It panics if the precision is not
+// between 5 and 8.
 func NewEnsemble(precision int, parts []*Sketch) *Ensemble {
 	return EnsembleOf(precision, len(parts), func(i int) *Sketch { return parts[i] })
 }
 
-// EnsembleOf is like NewEnsemble for parts that are produced on demand. part returns the i-th part,
-// and may overwrite it in the next call.
+// EnsembleOf returns an ensemble of sketches that are produced on demand. parts is their number.
+// part returns the i-th sketch, and may overwrite it in the next call. The rules for precisions of
+// NewEnsemble apply.
 func EnsembleOf(precision, parts int, part func(i int) *Sketch) *Ensemble {
-	e := &Ensemble{precision: precision, numParts: parts, partAt: part, all: NewAccumulator(precision), mergeOfOthers: NewAccumulator(precision)}
+	e := &Ensemble{precision: precision, numParts: parts, partAt: part, mergeOfAll: NewAccumulator(precision), resultBuffer: NewAccumulator(precision)}
 	e.metadata.add(New(precision))
 	for i := range parts {
 		p := part(i)
-		e.all.Merge(p)
+		e.mergeOfAll.Merge(p)
 		e.metadata.add(p)
 	}
-	e.exceedsMaxBins = e.all.exceedsMaxBins()
+	e.exceedsMaxBins = e.mergeOfAll.exceedsMaxBins()
 	return e
 }
 
-// All returns the merge of all parts. The result is read-only, and valid until the next call of a
-// method of e.
+// All returns the merge of all sketches in the ensemble. The result is read-only, and valid until
+// the next call of a method of e.
 func (e *Ensemble) All() *Accumulator {
 	e.restoreExcludedPart()
 	return e.readOnlyView()
 }
 
-// readOnlyView returns e.all, or a copy if computing an estimate would coarsen its bins.
+// readOnlyView returns e.mergeOfAll, or a copy if computing an estimate would coarsen its bins.
 func (e *Ensemble) readOnlyView() *Accumulator {
 	if !e.exceedsMaxBins {
-		return e.all
+		return e.mergeOfAll
 	}
-	e.mergeOfOthers.Reset(e.all.metadata.Precision())
-	e.mergeOfOthers.Merge(e.all.Sketch())
-	return e.mergeOfOthers
+	e.resultBuffer.Reset(e.mergeOfAll.metadata.Precision())
+	e.resultBuffer.Merge(e.mergeOfAll.Sketch())
+	return e.resultBuffer
 }
 
-// restoreExcludedPart adds the subtracted part back to e.all.
+// restoreExcludedPart adds the sketch that Without subtracted back to e.mergeOfAll.
 func (e *Ensemble) restoreExcludedPart() {
 	if e.excludedIsSubtracted {
-		e.all.metadata, e.excludedIsSubtracted = e.metadataBeforeSubtraction, false
-		for side, bins := range e.excludedPart.binsBySign() {
-			e.all.binsBySign[side].addBins(bins, e.all.metadata.binShift-e.excludedPart.binShift)
+		e.mergeOfAll.metadata, e.excludedIsSubtracted = e.metadataBeforeSubtraction, false
+		for sign, bins := range e.excludedPart.binsBySign() {
+			e.mergeOfAll.binsBySign[sign].addBins(bins, e.mergeOfAll.metadata.binShift-e.excludedPart.binShift)
 		}
 	}
 }
 
-// Without returns the merge of all parts but the i-th, byte for byte as if the others had been
-// merged. The result is read-only, and valid until the next call of a method of e. It panics if
-// there is no such part. With layered parts, it is fast only for calls in ascending order of i.
+// Without returns the merge of all sketches but the i-th, byte for byte as if only the others had
+// been merged. The result is read-only, and valid until the next call of a method of e. It panics
+// if i is out of range. If any sketch is layered, Without is fast only for calls in ascending order
+// of i.
 func (e *Ensemble) Without(i int) *Accumulator {
-	if e.all.isLayered() {
+	if e.mergeOfAll.isLayered() {
 		return e.mergeWithoutPartLayered(i)
 	}
 	e.restoreExcludedPart()
-	all := e.all
+	all := e.mergeOfAll
 	e.excludedPart = e.partAt(i)
 	head := e.metadata.without(e.excludedPart)
 	if head.binShift < all.metadata.binShift {
-		// This part alone caused the coarse scale, so the others must be merged again at a finer
-		// one.
-		e.mergeOfOthers.Reset(head.Precision())
+		// The excluded sketch alone caused the coarse scale, so the other sketches must be merged
+		// again at a finer scale.
+		e.resultBuffer.Reset(head.Precision())
 		for k := range e.numParts {
 			if k != i {
-				e.mergeOfOthers.Merge(e.partAt(k))
+				e.resultBuffer.Merge(e.partAt(k))
 			}
 		}
 		e.excludedPart = e.partAt(i)
-		return e.mergeOfOthers
+		return e.resultBuffer
 	}
 	e.metadataBeforeSubtraction, e.excludedIsSubtracted = all.metadata, true
-	for side, bins := range e.excludedPart.binsBySign() {
-		all.binsBySign[side].subtractBins(bins, all.metadata.binShift-e.excludedPart.binShift)
+	for sign, bins := range e.excludedPart.binsBySign() {
+		all.binsBySign[sign].subtractBins(bins, all.metadata.binShift-e.excludedPart.binShift)
 	}
 	all.metadata = head
 	return e.readOnlyView()
 }
 
-// LeftOut returns the part that the last Without call excluded. It is read-only, and valid until
+// LeftOut returns the sketch that the last Without call excluded. It is read-only, and valid until
 // the next call of Without.
 func (e *Ensemble) LeftOut() *Sketch { return e.excludedPart }
 
-// mergedMetadata combines the metadata of many sketches so that any one can be removed again. For that
-// it keeps the two outermost values of each extreme, and the number of sketches at each scale.
-type mergedMetadata struct {
+// removableMetadata combines the counts, sums, extremes and scales of many sketches so that any one
+// sketch can be removed again. For that it keeps the two smallest minima, the two largest maxima,
+// and the number of sketches at each scale.
+type removableMetadata struct {
 	countByPrecisionShift, countBySourceShift, countByBinShift [numScales]int
 
-	nonEmptyCount, floatSketchCount, inexactExtremesCount int // numbers of sketches that are non-empty, have floats, and have inexact extremes
+	nonEmptyCount, floatSketchCount, inexactExtremesCount int // numbers of sketches
 	count, zeroCount                                      uint64
 	sum                                                   int128
-	min, max                                              [2]Number
+	twoSmallestMins, twoLargestMaxes                      [2]Number
 }
 
-func (h *mergedMetadata) add(s *Sketch) {
+func (h *removableMetadata) add(s *Sketch) {
 	h.countByPrecisionShift[s.precisionShift]++
 	if s.count == 0 {
 		return
 	}
 	h.countBySourceShift[s.coarsestSourceShift]++
 	h.countByBinShift[s.binShift]++
-	if h.nonEmptyCount == 0 || s.min.less(h.min[0]) {
-		h.min = [2]Number{s.min, h.min[0]}
-	} else if h.nonEmptyCount == 1 || s.min.less(h.min[1]) {
-		h.min[1] = s.min
+	if h.nonEmptyCount == 0 || s.min.less(h.twoSmallestMins[0]) {
+		h.twoSmallestMins = [2]Number{s.min, h.twoSmallestMins[0]}
+	} else if h.nonEmptyCount == 1 || s.min.less(h.twoSmallestMins[1]) {
+		h.twoSmallestMins[1] = s.min
 	}
-	if h.nonEmptyCount == 0 || h.max[0].less(s.max) {
-		h.max = [2]Number{s.max, h.max[0]}
-	} else if h.nonEmptyCount == 1 || h.max[1].less(s.max) {
-		h.max[1] = s.max
+	if h.nonEmptyCount == 0 || h.twoLargestMaxes[0].less(s.max) {
+		h.twoLargestMaxes = [2]Number{s.max, h.twoLargestMaxes[0]}
+	} else if h.nonEmptyCount == 1 || h.twoLargestMaxes[1].less(s.max) {
+		h.twoLargestMaxes[1] = s.max
 	}
 	h.nonEmptyCount++
 	h.floatSketchCount += boolToInt(s.hasFloats)
@@ -145,23 +150,23 @@ func boolToInt(b bool) int {
 }
 
 // without returns the metadata of the merge of all sketches except s.
-func (h *mergedMetadata) without(s *Sketch) Sketch {
+func (h *removableMetadata) without(s *Sketch) Sketch {
 	o := Sketch{precisionShift: coarsestShift(&h.countByPrecisionShift, s.precisionShift, true)}
-	some := s.count > 0
-	if !some {
+	hasValues := s.count > 0
+	if !hasValues {
 		s = new(Sketch) // an empty sketch contributes only its precision
 	}
-	o.coarsestSourceShift = max(o.precisionShift, coarsestShift(&h.countBySourceShift, s.coarsestSourceShift, some))
-	o.binShift = max(o.coarsestSourceShift, coarsestShift(&h.countByBinShift, s.binShift, some))
-	if h.nonEmptyCount == boolToInt(some) {
+	o.coarsestSourceShift = max(o.precisionShift, coarsestShift(&h.countBySourceShift, s.coarsestSourceShift, hasValues))
+	o.binShift = max(o.coarsestSourceShift, coarsestShift(&h.countByBinShift, s.binShift, hasValues))
+	if h.nonEmptyCount == boolToInt(hasValues) {
 		return o
 	}
-	o.min, o.max = h.min[0], h.max[0]
-	if some && s.min == o.min {
-		o.min = h.min[1]
+	o.min, o.max = h.twoSmallestMins[0], h.twoLargestMaxes[0]
+	if hasValues && s.min == o.min {
+		o.min = h.twoSmallestMins[1]
 	}
-	if some && s.max == o.max {
-		o.max = h.max[1]
+	if hasValues && s.max == o.max {
+		o.max = h.twoLargestMaxes[1]
 	}
 	o.count, o.zeroCount = h.count-s.count, h.zeroCount-s.zeroCount
 	o.hasFloats, o.inexactExtremes = h.floatSketchCount > boolToInt(s.hasFloats), h.inexactExtremesCount > boolToInt(s.inexactExtremes)
@@ -171,70 +176,71 @@ func (h *mergedMetadata) without(s *Sketch) Sketch {
 	return o
 }
 
-// coarsestShift returns the largest shift with a non-zero count, or 0. If counted is set, it
-// ignores one occurrence of the shift without.
-func coarsestShift(counts *[numScales]int, without uint8, counted bool) uint8 {
+// coarsestShift returns the largest index of counts that has a non-zero count, or 0. If exclude is
+// set, it first subtracts one from the count at index excludedShift.
+func coarsestShift(counts *[numScales]int, excludedShift uint8, exclude bool) uint8 {
 	for i := len(counts) - 1; i > 0; i-- {
-		if n := counts[i]; n > 1 || n == 1 && !(counted && i == int(without)) {
+		if n := counts[i]; n > 1 || n == 1 && !(exclude && i == int(excludedShift)) {
 			return uint8(i)
 		}
 	}
 	return 0
 }
 
-// binsBySign returns the bins, indexed by negativeSide and positiveSide.
+// binsBySign returns the bins, indexed by negativeSign and positiveSign.
 func (s *Sketch) binsBySign() [2][]bin {
-	return [2][]bin{negativeSide: s.negative, positiveSide: s.positive}
+	return [2][]bin{negativeSign: s.negative, positiveSign: s.positive}
 }
 
-// subtractBins subtracts bins that were added earlier.
+// subtractBins subtracts bins that were added earlier, with their indexes shifted right by d.
 func (c *denseBins) subtractBins(bins []bin, d uint8) {
 	for _, b := range bins {
 		c.counts[b.index>>d-c.firstIndex] -= b.count
 	}
 }
 
-// A layered part cannot be subtracted from a merge, because the rounding of ranges and extremes
-// cannot be undone. Instead, the ensemble bisects the list of parts down to the excluded one, and
-// caches the merge of all parts outside each half on that path. Excluding every part in order
-// merges each of the n parts log n times.
+// A layered sketch cannot be subtracted from a merge, because the rounding of explicit buckets and
+// extremes cannot be undone. Instead, the ensemble bisects its list of sketches down to the
+// excluded one. For each half on that path, it caches the merge of all sketches outside the half.
+// Excluding each of n sketches in order thus merges every sketch log n times.
 
-// mergeExcludingRange is the merge of all parts outside the index range [first, end).
+// mergeExcludingRange is the merge of all sketches of an ensemble outside the index range
+// [excludedFrom, excludedTo).
 type mergeExcludingRange struct {
-	firstExcluded, end int
-	merged             *Accumulator
+	excludedFrom, excludedTo int
+	merged                   *Accumulator
 }
 
-// mergeWithoutPartLayered implements Without for an ensemble with a layered part.
+// mergeWithoutPartLayered implements Without for an ensemble that contains a layered sketch.
 func (e *Ensemble) mergeWithoutPartLayered(i int) *Accumulator {
 	if i < 0 || i >= e.numParts {
-		panic("sketch: no such part")
+		panic("sketch: ensemble index out of range")
 	}
-	if len(e.cachedComplements) == 0 {
-		e.cachedComplements = append(e.cachedComplements, mergeExcludingRange{0, e.numParts, NewAccumulator(e.precision)})
+	if len(e.cachedMerges) == 0 {
+		e.cachedMerges = append(e.cachedMerges, mergeExcludingRange{0, e.numParts, NewAccumulator(e.precision)})
 	}
 	for depth := 0; ; depth++ {
-		at := e.cachedComplements[depth]
-		if at.end-at.firstExcluded == 1 {
+		at := e.cachedMerges[depth]
+		if at.excludedTo-at.excludedFrom == 1 {
 			e.excludedPart = e.partAt(i)
 			return at.merged
 		}
-		if depth+1 == len(e.cachedComplements) {
-			e.cachedComplements = append(e.cachedComplements, mergeExcludingRange{merged: NewAccumulator(e.precision)})
+		if depth+1 == len(e.cachedMerges) {
+			e.cachedMerges = append(e.cachedMerges, mergeExcludingRange{merged: NewAccumulator(e.precision)})
 		}
-		next := &e.cachedComplements[depth+1]
-		if next.firstExcluded <= i && i < next.end {
+		next := &e.cachedMerges[depth+1]
+		if next.excludedFrom <= i && i < next.excludedTo {
 			continue
 		}
-		middle := (at.firstExcluded + at.end) / 2
-		next.firstExcluded, next.end = at.firstExcluded, middle
+		middle := (at.excludedFrom + at.excludedTo) / 2
+		next.excludedFrom, next.excludedTo = at.excludedFrom, middle
 		if i >= middle {
-			next.firstExcluded, next.end = middle, at.end
+			next.excludedFrom, next.excludedTo = middle, at.excludedTo
 		}
 		next.merged.Reset(e.precision)
 		next.merged.MergeAccumulator(at.merged)
-		for k := at.firstExcluded; k < at.end; k++ {
-			if k < next.firstExcluded || k >= next.end {
+		for k := at.excludedFrom; k < at.excludedTo; k++ {
+			if k < next.excludedFrom || k >= next.excludedTo {
 				next.merged.Merge(e.partAt(k))
 			}
 		}

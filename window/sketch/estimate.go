@@ -66,11 +66,12 @@ func newEstimate(value float64, lower, upper Number) Estimate {
 	return e
 }
 
-// relativeError bounds the relative error of the magnitude v against any magnitude from near to
+// magnitudeErrorBound bounds the relative error of the magnitude v against any magnitude from near to
 // far.
-func relativeError(v, near, far float64) float64 {
+func magnitudeErrorBound(v, near, far float64) float64 {
 	e := math.Max((v-near)/near, (far-v)/far)
-	// Add a margin for the rounding of the inputs and of each step, which totals less than 2^-51.
+	// Add a margin for the rounding of the inputs and of each operation, which totals less than
+	// 2^-51.
 	return float64(e*(1+0x1p-51)) + 0x1p-51
 }
 
@@ -136,15 +137,16 @@ func (s *Sketch) orderStatInBin(b bin, negative bool, j, before, after uint64) o
 		o.value = harmonicMean(l, u)
 		return o
 	}
-	part := truncatedFraction(j, b.count+1)
+	fraction := truncatedFraction(j, b.count+1)
 	if s.hasWideBins() {
-		part = positionWithSlope(part, densitySlope(b.count, negative, before, after))
+		fraction = positionWithSlope(fraction, densitySlope(b.count, negative, before, after))
 	}
 	if !s.hasFloats && u-l <= 64 {
-		// Few integers fit in the bin, so interpolate linearly from l-½ to u+½.
-		o.value = (l - 0.5) + float64(part*(u-l+1))
+		// Few integers fit in the bin, so interpolate linearly from half below its lower bound to
+		// half above its upper bound.
+		o.value = (l - 0.5) + float64(fraction*(u-l+1))
 	} else {
-		o.value = interpolateGeometric(l, u, part)
+		o.value = interpolateGeometric(l, u, fraction)
 	}
 	o.value = math.Min(math.Max(o.value, l), u)
 	return o
@@ -177,11 +179,12 @@ func densitySlope(count uint64, negative bool, before, after uint64) float64 {
 	return math.Copysign(min(math.Abs(into), math.Abs(outOf))/n/2, into)
 }
 
-// positionWithSlope returns the position in [0, 1) below which the given fraction of a bin's values
-// lie, if their density rises linearly from 1-slope to 1+slope.
-func positionWithSlope(part, slope float64) float64 {
+// positionWithSlope returns the relative position in a bin, in [0, 1), below which the given
+// fraction of the bin's values lie. It assumes that their density rises linearly from 1-slope to
+// 1+slope.
+func positionWithSlope(fraction, slope float64) float64 {
 	start := 1 - slope
-	t := 2 * part / (start + math.Sqrt(float64(start*start)+float64(4*slope*part)))
+	t := 2 * fraction / (start + math.Sqrt(float64(start*start)+float64(4*slope*fraction)))
 	return min(t, 1-0x1p-32)
 }
 
@@ -209,21 +212,22 @@ func truncatedFraction(j, n uint64) float64 {
 	return float64(q) * 0x1p-32
 }
 
-// interpolateGeometric returns l·(u/l)^part for part in [0, 1), using 32 bits of part.
+// interpolateGeometric returns l·(u/l)^fraction for a fraction in [0, 1), using 32 bits of the
+// fraction.
 //
 // math.Pow may differ in its last bit between machines, but all members must return the same
 // estimate. Square roots and products are correctly rounded everywhere. So the power is computed as
-// a product of repeated square roots, one for each set bit of part.
-func interpolateGeometric(l, u, part float64) float64 {
+// a product of repeated square roots, one for each set bit of the fraction.
+func interpolateGeometric(l, u, fraction float64) float64 {
 	root := u / l
 	if root == 0 || math.IsInf(root, 0) {
 		return harmonicMean(l, u)
 	}
 	if math.Abs(root-1) < 0x1p-20 {
-		return l + float64(part*(u-l)) // linear interpolation agrees within 2^-43, and is monotone
+		return l + float64(fraction*(u-l)) // linear interpolation agrees within 2^-43, and is monotone
 	}
 	power := 1.0
-	for bit := uint64(part * 0x1p32); bit != 0; bit = bit << 1 & math.MaxUint32 {
+	for bit := uint64(fraction * 0x1p32); bit != 0; bit = bit << 1 & math.MaxUint32 {
 		root = math.Sqrt(root)
 		if bit>>31 != 0 {
 			power *= root

@@ -7,7 +7,7 @@ import (
 	"math/bits"
 )
 
-// referenceSum is a fixed-point accumulator that adds int64 and float64 values without rounding. It is
+// exactSum is a fixed-point accumulator that adds int64 and float64 values without rounding. It is
 // a two's complement integer in units of 2^-1074, the smallest float64, with its low limbs first.
 // The largest float64 is below 2^2098 units. Summing 2^62 values and scaling by a billion needs 92
 // more bits, and a sign.
@@ -19,7 +19,7 @@ import (
 //	limb  0         …          16   …  17   …                       34
 type exactSum [35]uint64
 
-// unitExponent is the binary exponent of the lowest bit of an referenceSum.
+// unitExponent is the binary exponent of the lowest bit of an exactSum.
 const unitExponent = -1074
 
 // add adds n·times.
@@ -204,5 +204,5 @@ func relativeErrorBound(value, lower, upper Real) float64 {
 	if near > far {
 		near, far = far, near
 	}
-	return relativeError(math.Abs(value.Float64()), near, far)
+	return magnitudeErrorBound(math.Abs(value.Float64()), near, far)
 }

@@ -12,10 +12,10 @@ func TestLedger_AddsExactly(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		r := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0))
 		var l, m exactSum
-		want := new(big.Float).SetPrec(mixPrecision)
+		want := new(big.Float).SetPrec(exactFloatPrecision)
 		for i := range rapid.IntRange(0, 50).Draw(t, "n") {
 			n, times := randomNumber(r), r.Uint64N(1<<62)>>r.IntN(62)
-			x := new(big.Float).SetPrec(mixPrecision).SetUint64(times)
+			x := new(big.Float).SetPrec(exactFloatPrecision).SetUint64(times)
 			want.Add(want, x.Mul(x, n.big()))
 			if i%2 == 0 {
 				l.add(n, times)
@@ -39,6 +39,6 @@ func TestLedger_AddsExactly(t *testing.T) {
 
 func exactLedger(l *exactSum) *big.Float {
 	n, e := l.big()
-	z := new(big.Float).SetPrec(mixPrecision).SetInt(n)
+	z := new(big.Float).SetPrec(exactFloatPrecision).SetInt(n)
 	return z.SetMantExp(z, e)
 }

@@ -20,7 +20,7 @@ type Explicit struct {
 	// outside the outermost non-empty bucket.
 	Min, Max *float64
 
-	// Bounds is true if Min and Max are only bounds of the values.
+	// Bounds is true if Min and Max only bound the values, and need not be values themselves.
 	Bounds bool
 
 	// Sum is the sum of the values, nil if unknown. It sets the estimates of sums and

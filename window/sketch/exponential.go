@@ -73,13 +73,14 @@ func (h Exponential) Sketch(precision int) (*Sketch, error) {
 	switch {
 	case nearZero.count == 0 && bins.count == bins.zeroCount:
 		s := New(precision)
-		s.AddIntN(0, bins.zeroCount) // zeros are exact at any scale, so they need no cap
+		s.AddIntN(0, bins.zeroCount) // zeros are exact at any scale, so the histogram's scale does not matter
 		return s, nil
 	case nearZero.count == 0 && h.Sum == nil:
 		bins.Coarsen(precision)
 		return new(bins), nil
 	}
-	// A server builds such a sketch for every point, so allocate its components together.
+	// A server builds such a sketch for every histogram sample, so allocate its components
+	// together.
 	parts := new(struct {
 		base     Sketch
 		layerSet layerSet
@@ -96,8 +97,9 @@ func (h Exponential) Sketch(precision int) (*Sketch, error) {
 	return s, nil
 }
 
-// splitZeroBucket separates the values within a non-zero ZeroThreshold, as a range, from the rest of the
-// histogram. Each extreme goes to the side that contains it.
+// splitZeroBucket splits the histogram into an explicit bucket for the values within a non-zero
+// ZeroThreshold, and a histogram of all other values. Min and Max each go to the result that
+// contains them.
 func (h Exponential) splitZeroBucket() (rangeSet, Exponential) {
 	if h.Zeros == 0 || h.ZeroThreshold == 0 {
 		return rangeSet{}, h

@@ -21,11 +21,11 @@ func exponentialOf(scale int, vs []float64, extremes bool) Exponential {
 		} else {
 			i <<= scale - maxScale // one of the finer bins inside
 		}
-		side := &h.Positive
+		sign := &h.Positive
 		if v < 0 {
-			side = &h.Negative
+			sign = &h.Negative
 		}
-		*side = append(*side, ExponentialBin{Index: i, Count: 1})
+		*sign = append(*sign, ExponentialBin{Index: i, Count: 1})
 	}
 	if extremes && len(vs) > 0 {
 		least, greatest := slices.Min(vs), slices.Max(vs)

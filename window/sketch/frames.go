@@ -6,38 +6,40 @@ import (
 	"math/bits"
 )
 
-// frameHeader is the header of eight consecutive cells in the frames payload. That payload suits many
-// values in neighbouring cells, as in rolled-up rows. It is slightly larger than Rice, and several
-// times faster to decode. Each count is written as its difference from the frame's smallest count,
-// in as many bits as the largest difference needs:
+// frameHeader is the header of a frame, which holds the counts of eight consecutive bins in the
+// frames payload. That payload suits many values in neighbouring bins, as in rolled-up rows. It is
+// slightly larger than the Rice payload, and several times faster to decode. Each count is written
+// as its difference from the frame's smallest count, in as many bits (the width) as the largest
+// difference needs:
 //
 //	Rice(0)                zigzag of the change of the width
 //	Rice(max(0, width-2))  zigzag of the change of the smallest count
 //	8 × width bits         the differences
 //
-// The last frame may extend past the highest cell. Before the first frame, the width and the
+// The last frame may extend past the highest bin. Before the first frame, the width and the
 // smallest count are 0.
 type frameHeader struct {
-	bitWidth uint   // number of bits of each difference
+	bitWidth uint   // number of bits in which each count's difference from minCount is written
 	minCount uint64 // smallest count in the frame
 }
 
 const (
-	frameCells = 8
+	cellsPerFrame = 8
 
-	// Frames are considered only from minFrameValues values on, and with fewer than maxCellsPerBin
-	// cells per non-empty bin. Otherwise they would cost bytes and save little time.
+	// The frames format is considered only for at least minFrameValues values, and only if more
+	// than one in maxCellsPerBin of the bins it would write is non-empty. Otherwise it would cost
+	// bytes and save little time.
 	minFrameValues = 1 << 12
 	maxCellsPerBin = 4
 )
 
-// appendFrames appends the frames payload of the bins in the cells from low to low+span.
+// appendFrames appends the frames payload of bins, whose cell numbers lie between low and low+span.
 func appendFrames(b []byte, bins []bin, low, span uint32) []byte {
-	w := bitWriter{b: b}
+	w := bitWriter{output: b}
 	var before frameHeader
-	for at := low; at <= low+span; at += frameCells {
-		var counts [frameCells]uint64
-		for len(bins) > 0 && uint32(bins[0].index)-at < frameCells {
+	for at := low; at <= low+span; at += cellsPerFrame {
+		var counts [cellsPerFrame]uint64
+		for len(bins) > 0 && uint32(bins[0].index)-at < cellsPerFrame {
 			counts[uint32(bins[0].index)-at] = bins[0].count
 			bins = bins[1:]
 		}
@@ -47,7 +49,7 @@ func appendFrames(b []byte, bins []bin, low, span uint32) []byte {
 		}
 		f := frameHeader{uint(bits.Len64(most - least)), least}
 		w.writeRice(zigzag(int64(f.bitWidth-before.bitWidth)), 0)
-		w.writeRice(zigzag(int64(f.minCount-before.minCount)), f.k())
+		w.writeRice(zigzag(int64(f.minCount-before.minCount)), f.riceParameter())
 		before = f
 		if f.bitWidth > 7 {
 			for _, n := range counts {
@@ -59,32 +61,32 @@ func appendFrames(b []byte, bins []bin, low, span uint32) []byte {
 		for k, n := range counts {
 			word |= (n - least) << (uint(k) * f.bitWidth & 63)
 		}
-		w.put(word, frameCells*f.bitWidth)
+		w.putBits(word, cellsPerFrame*f.bitWidth)
 	}
 	return w.flush()
 }
 
-// k returns the Rice parameter for the frame's smallest count.
-func (f frameHeader) k() uint { return max(f.bitWidth, 2) - 2 }
+// riceParameter returns the Rice parameter for the frame's smallest count.
+func (f frameHeader) riceParameter() uint { return max(f.bitWidth, 2) - 2 }
 
 // zigzag maps signed numbers of small magnitude to small unsigned ones; unzigzag is its inverse.
 func zigzag(d int64) uint64   { return uint64(d<<1 ^ d>>63) }
 func unzigzag(v uint64) int64 { return int64(v>>1 ^ -(v & 1)) }
 
-// readFrames decodes the counts of the cells from low to low+span, which must total count, and
-// returns the rest of b. It does not check that the frames are canonical.
+// readFrames decodes the counts of span+1 consecutive bins, which must total count, and returns the
+// rest of b. It does not check that the frames are canonical.
 func readFrames(tmp *scratchBuffers, b []byte, count uint64, span uint32) (cells []uint64, rest []byte, ok bool) {
 	if span >= maxCellsPerBin*MaxBins {
 		return nil, nil, false
 	}
-	n := int(span/frameCells) + 1
-	if cap(tmp.words) < n*frameCells {
-		tmp.words = make([]uint64, n*frameCells)
+	n := int(span/cellsPerFrame) + 1
+	if cap(tmp.bitmapWords) < n*cellsPerFrame {
+		tmp.bitmapWords = make([]uint64, n*cellsPerFrame)
 	}
-	cells = tmp.words[:n*frameCells]
+	cells = tmp.bitmapWords[:n*cellsPerFrame]
 	// Pad a copy of the input, so that whole words can be loaded past its end.
-	tmp.frames = append(append(tmp.frames[:0], b...), make([]byte, 16)...)
-	end, ok := readAllFrames(cells, tmp.frames, uint(len(b))*8, count)
+	tmp.framesPayload = append(append(tmp.framesPayload[:0], b...), make([]byte, 16)...)
+	end, ok := readAllFrames(cells, tmp.framesPayload, uint(len(b))*8, count)
 	if !ok || !hasZeroPadding(b, end) {
 		return nil, nil, false
 	}
@@ -103,7 +105,7 @@ func readFrames(tmp *scratchBuffers, b []byte, count uint64, span uint32) (cells
 // count.
 func readAllFrames(cells []uint64, b []byte, size uint, count uint64) (bit uint, ok bool) {
 	var f frameHeader
-	for ; len(cells) > 0; cells = cells[frameCells:] {
+	for ; len(cells) > 0; cells = cells[cellsPerFrame:] {
 		if bit > size {
 			return 0, false
 		}
@@ -113,42 +115,42 @@ func readAllFrames(cells []uint64, b []byte, size uint, count uint64) (bit uint,
 		high := trailingOnes(header)
 		if width := f.bitWidth + uint(unzigzag(uint64(change))); max(change, high) < riceEscape && width <= 24 {
 			f.bitWidth = width
-			k := f.k() & 63
+			k := f.riceParameter() & 63
 			f.minCount += uint64(unzigzag(uint64(high)<<k | header>>((high+1)&63)&(1<<k-1)))
 			bit += change + high + 2 + k
 		} else {
-			in := bitReader{b: b, pos: int(bit / 8)}
+			in := bitReader{input: b, pos: int(bit / 8)}
 			in.readBits(bit % 8)
 			if f.bitWidth += uint(unzigzag(in.readRice(0))); f.bitWidth > 63 {
 				return 0, false
 			}
-			f.minCount += uint64(unzigzag(in.readRice(f.k())))
-			bit = uint(in.pos)*8 - in.n
-			if in.bad {
+			f.minCount += uint64(unzigzag(in.readRice(f.riceParameter())))
+			bit = uint(in.pos)*8 - in.bitCount
+			if in.failed {
 				return 0, false
 			}
 		}
 		if bit > size {
-			return 0, false // frameHeader.read could otherwise load beyond the 16 bytes of padding
+			return 0, false // readCounts could otherwise load beyond the 16 bytes of padding
 		}
-		sum := f.read((*[frameCells]uint64)(cells), b, bit)
-		if f.minCount > maxTotal/frameCells || sum > count {
+		sum := f.readCounts((*[cellsPerFrame]uint64)(cells), b, bit)
+		if f.minCount > maxTotalCount/cellsPerFrame || sum > count {
 			return 0, false
 		}
 		count -= sum
-		bit += frameCells * f.bitWidth
+		bit += cellsPerFrame * f.bitWidth
 	}
 	return bit, bit <= size && count == 0
 }
 
-// read decodes the frame's counts, starting at the given bit, and returns their sum. It returns an
-// impossibly large sum for invalid input.
-func (f frameHeader) read(cells *[frameCells]uint64, b []byte, bit uint) (sum uint64) {
+// readCounts decodes the frame's counts, starting at the given bit, and returns their sum. It
+// returns an impossibly large sum for invalid input.
+func (f frameHeader) readCounts(cells *[cellsPerFrame]uint64, b []byte, bit uint) (sum uint64) {
 	least, width := f.minCount, f.bitWidth&63
 	mask := uint64(1)<<width - 1
-	if width <= 56/frameCells {
+	if width <= 56/cellsPerFrame {
 		word := binary.LittleEndian.Uint64(b[bit>>3:]) >> (bit & 7)
-		for i := 0; i < frameCells; i += 4 { // unrolled by hand, because the compiler does not
+		for i := 0; i < cellsPerFrame; i += 4 { // unrolled by hand, because the compiler does not
 			n0 := word & mask
 			word >>= width
 			n1 := word & mask
@@ -160,13 +162,13 @@ func (f frameHeader) read(cells *[frameCells]uint64, b []byte, bit uint) (sum ui
 			cells[i], cells[i+1], cells[i+2], cells[i+3] = least+n0, least+n1, least+n2, least+n3
 			sum += n0 + n1 + n2 + n3
 		}
-		return sum + frameCells*least
+		return sum + cellsPerFrame*least
 	}
 	for i := range cells {
 		at := b[bit>>3:]
 		word := binary.LittleEndian.Uint64(at)>>(bit&7) | binary.LittleEndian.Uint64(at[8:])<<(64-bit&7)
 		cells[i] = least + word&mask
-		if sum += min(cells[i], maxTotal+1); sum > maxTotal || bit+width > uint(len(b)-16)*8 {
+		if sum += min(cells[i], maxTotalCount+1); sum > maxTotalCount || bit+width > uint(len(b)-16)*8 {
 			return math.MaxUint64
 		}
 		bit += width

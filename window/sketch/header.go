@@ -33,7 +33,7 @@ import (
 //	negatives  their number, if min < 0 < max
 //
 // Then follow the bins of the negative and of the positive values, each only if there are any; see
-// side.go. The last 4 bytes are the CRC-32C of all preceding bytes, little endian.
+// sign_encoding.go. The last 4 bytes are the CRC-32C of all preceding bytes, little endian.
 const (
 	version = 1
 
@@ -50,9 +50,9 @@ const (
 	checksumSize = 4
 	minBodySize  = 2 // the body is everything between the version byte and the checksum
 
-	// maxTotal is the largest count that a decoder accepts. It keeps sums within 128 bits, and
+	// maxTotalCount is the largest count that a decoder accepts. It keeps sums within 128 bits, and
 	// counts from overflowing.
-	maxTotal = 1 << 62
+	maxTotalCount = 1 << 62
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -65,7 +65,7 @@ type Header struct {
 	Min, Max      Number
 	Integers      bool // every value is an integer, and the sum is known
 	ExactExtremes bool // Min and Max are values, not bounds
-	Layered       bool // see Sketch.Layered
+	Layered       bool // the sketch has layers, explicit buckets or a sender's sum
 }
 
 // ReadHeader verifies the version, checksum and header of an encoded sketch, and returns the
@@ -78,7 +78,8 @@ func ReadHeader(b []byte) (Header, error) {
 	return readBodyHeader(b[0], body)
 }
 
-// readBodyHeader is like ReadHeader for the body of an encoding of version v.
+// readBodyHeader decodes the header from the body of an encoding of version v: the bytes between
+// the version byte and the checksum.
 func readBodyHeader(v byte, body []byte) (Header, error) {
 	if v == layeredVersion {
 		return readLayeredHeader(body)
@@ -199,11 +200,11 @@ func corruptError(problem string) error { return fmt.Errorf("%w: %s", ErrCorrupt
 
 // readHeader sets all fields except the bins from the body of an encoding. It returns the encoded
 // bins and the number of negative values.
-func (s *Sketch) readHeader(b []byte) (parts []byte, negatives uint64, err error) {
-	r := byteReader{b: b}
+func (s *Sketch) readHeader(b []byte) (encodedBins []byte, negatives uint64, err error) {
+	r := byteReader{unread: b}
 	s.readFlags(&r)
-	s.count = r.uvarint()
-	if s.count > maxTotal {
+	s.count = r.readUvarint()
+	if s.count > maxTotalCount {
 		return nil, 0, corruptError("count too large")
 	}
 	if s.count > 0 {
@@ -216,11 +217,11 @@ func (s *Sketch) readHeader(b []byte) (parts []byte, negatives uint64, err error
 	if r.firstError != "" {
 		return nil, 0, corruptError(r.firstError)
 	}
-	return r.b, negatives, nil
+	return r.unread, negatives, nil
 }
 
 func (s *Sketch) readFlags(r *byteReader) {
-	flags := r.byte()
+	flags := r.readByte()
 	if flags&^flagsKnown != 0 {
 		r.fail("unknown flag")
 	}
@@ -231,7 +232,7 @@ func (s *Sketch) readFlags(r *byteReader) {
 	if flags&flagScaled == 0 {
 		return
 	}
-	highest, scale := int(int8(r.byte())), int(int8(r.byte()))
+	highest, scale := int(int8(r.readByte())), int(int8(r.readByte()))
 	if scale < minScale || scale > highest || highest > s.Precision() {
 		r.fail("scale out of range")
 		return
@@ -244,16 +245,16 @@ func (s *Sketch) readFlags(r *byteReader) {
 
 func (s *Sketch) readExtremes(r *byteReader) {
 	if !s.hasFloats {
-		least := r.varint()
-		span := r.uvarint()
+		least := r.readVarint()
+		span := r.readUvarint()
 		s.min, s.max = Int(least), Int(int64(uint64(least)+span))
 		if span > uint64(math.MaxInt64)-uint64(least) {
 			r.fail("max out of range")
 		}
 	} else {
-		kinds := r.byte()
+		kinds := r.readByte()
 		if kinds > kindMinFloat|kindMaxFloat|kindEqual || kinds == kindEqual|kindMinFloat || kinds == kindEqual|kindMaxFloat {
-			r.fail("invalid kinds of min and max")
+			r.fail("invalid type flags of min and max")
 		}
 		s.min = r.readNumber(kinds&kindMinFloat != 0)
 		s.max = s.min
@@ -273,7 +274,7 @@ func (s *Sketch) readSum(r *byteReader) {
 	if s.isSumImpliedByExtremes() {
 		return
 	}
-	s.sum = s.sum.add(r.uvarint128())
+	s.sum = s.sum.add(r.readUvarint128())
 	if s.maxPossibleSum().cmp(s.sum) < 0 {
 		r.fail("sum out of range")
 	}
@@ -284,26 +285,26 @@ func (s *Sketch) readZeroAndNegativeCounts(r *byteReader) (negatives uint64) {
 	low, high := s.min.sign(), s.max.sign()
 	s.zeroCount = 0
 	if s.isZeroCountEncoded() {
-		s.zeroCount = r.uvarint()
+		s.zeroCount = r.readUvarint()
 	} else if low == 0 {
 		s.zeroCount = s.count
 	}
 	if low == 0 && s.zeroCount == 0 || high == 0 && s.zeroCount == 0 || s.zeroCount > s.count {
-		r.fail("zeros out of range")
+		r.fail("number of zeros out of range")
 		return 0
 	}
 	rest := s.count - s.zeroCount
 	switch {
 	case low < 0 && high > 0:
-		negatives = r.uvarint()
+		negatives = r.readUvarint()
 		if negatives == 0 || negatives >= rest {
-			r.fail("negatives out of range")
+			r.fail("number of negative values out of range")
 		}
 	case low < 0:
 		negatives = rest
 	}
 	if (low != 0 || high != 0) && rest == 0 {
-		r.fail("zeros out of range")
+		r.fail("number of zeros out of range")
 	}
 	return negatives
 }

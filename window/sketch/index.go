@@ -9,24 +9,24 @@ import (
 // index is computed at scale 8; the index at a coarser scale is i >> (8-s).
 const (
 	maxScale = 8
-	minScale = -11 // here all of float64 fits in two bins per sign, so coarsening always ends
+	minScale = -11 // at this scale all of float64 fits in two bins per sign, so coarsening always ends
 
-	sliceShift = 63 - maxScale // number of bits of a fraction below its slice number
+	indexTableShift = 63 - maxScale // shifts a mantissa's fraction down to its index in indexTable
 )
 
-// indexTable reduces finding the bin of a mantissa to one load, one add and one shift. Entry j
-// covers the j-th of 512 equal slices of the fraction. A slice is 0.5/256 wide and a bin at least
-// 0.69/256, so a slice contains at most one bin bound. Its entry is the number of bins below it,
-// plus an addend that makes the fraction carry into the bin number exactly if it lies above that
-// bound.
+// indexTable reduces finding the bin of a mantissa to one load, one add and one shift. The range of
+// the mantissa's fraction is divided into 512 equal slices, and entry j covers slice j. A slice is
+// 0.5/256 wide and a bin at least 0.69/256, so a slice contains at most one bin bound. The entry is
+// the number of bins below the slice, plus an addend. The addend makes the fraction carry into the
+// bin number exactly if the fraction lies above the slice's bin bound.
 var indexTable = makeIndexTable()
 
 func makeIndexTable() (t [2 << maxScale]uint64) {
-	const low = uint64(1)<<sliceShift - 1
-	below := 0 // number of bin bounds at or below the start of slice j, not counting the first
+	const low = uint64(1)<<indexTableShift - 1
+	below := 0 // number of bin bounds at or below the start of the current table entry, not counting the first
 	for j := range t {
-		start := uint64(j) << sliceShift
-		entry := uint64(below) << sliceShift
+		start := uint64(j) << indexTableShift
+		entry := uint64(below) << indexTableShift
 		if j == 0 {
 			// A power of two is an upper bound, so it belongs to the bin below.
 			entry = math.MaxUint64
@@ -45,11 +45,12 @@ func makeIndexTable() (t [2 << maxScale]uint64) {
 // binIndexOf returns the index at scale 8 of a magnitude u > 0.
 func binIndexOf(u uint64) int32 { return int32(binIndexOfInt(u)) }
 
-// binIndexOfInt is binIndexOf with an int result, which saves the Recorder two instructions.
+// binIndexOfInt returns the index at scale 8 of a magnitude u > 0. Returning an int instead of an
+// int32 saves the Recorder two instructions.
 func binIndexOfInt(u uint64) int {
 	lz := bits.LeadingZeros64(u)
 	f := u << (lz & 63) << 1
-	return (63-lz)<<maxScale + int(int64(indexTable[f>>sliceShift]+f)>>sliceShift)
+	return (63-lz)<<maxScale + int(int64(indexTable[f>>indexTableShift]+f)>>indexTableShift)
 }
 
 // binIndexOfFloat returns the index at scale 8 of a finite magnitude x > 0, including subnormals.
@@ -60,11 +61,11 @@ func binIndexOfFloat(x float64) int32 {
 		return binIndexOf(b) - 1074<<maxScale
 	}
 	f := b << 12
-	return (exponent-1023)<<maxScale + int32(int64(indexTable[f>>sliceShift]+f)>>sliceShift)
+	return (exponent-1023)<<maxScale + int32(int64(indexTable[f>>indexTableShift]+f)>>indexTableShift)
 }
 
-// index returns the index at scale 8 of |n|, and whether n is negative. n must not be zero.
-func (n Number) index() (i int32, negative bool) {
+// binIndex returns the bin index at scale 8 of |n|, and whether n is negative. n must not be zero.
+func (n Number) binIndex() (i int32, negative bool) {
 	if n.isFloat {
 		f := math.Float64frombits(n.bits)
 		return binIndexOfFloat(math.Abs(f)), f < 0
@@ -115,15 +116,15 @@ func binLowerBoundFloat(i int32, shift uint8) float64 {
 // sketch of integers these are integers. Otherwise each is the int64 or float64 that lies nearer to
 // the bound. For a bin that contains no number, lower > upper.
 func binRange(i int32, shift uint8, negative, floats bool) (lower, upper Number) {
-	lower, upper = firstInBin(i, shift, floats), lastBeforeBin(i+1, shift, negative, floats)
+	lower, upper = firstNumberInBin(i, shift, floats), lastNumberBeforeBin(i+1, shift, negative, floats)
 	if negative {
 		return upper.neg(), lower.neg()
 	}
 	return lower, upper
 }
 
-// firstInBin returns the smallest number above the lower bound of bin i.
-func firstInBin(i int32, shift uint8, floats bool) Number {
+// firstNumberInBin returns the smallest number above the lower bound of bin i.
+func firstNumberInBin(i int32, shift uint8, floats bool) Number {
 	if _, e := binLowerBound(i, shift); !floats || e >= 53 && e < 63 {
 		// Beyond 2^53, integers lie closer together than floats.
 		return numberFromMagnitude(binLowerBoundInt(i, shift) + 1)
@@ -131,8 +132,8 @@ func firstInBin(i int32, shift uint8, floats bool) Number {
 	return finiteNumber(math.Float64frombits(math.Float64bits(binLowerBoundFloat(i, shift)) + 1))
 }
 
-// lastBeforeBin returns the largest number at or below the lower bound of bin i.
-func lastBeforeBin(i int32, shift uint8, negative, floats bool) Number {
+// lastNumberBeforeBin returns the largest number at or below the lower bound of bin i.
+func lastNumberBeforeBin(i int32, shift uint8, negative, floats bool) Number {
 	if _, e := binLowerBound(i, shift); !floats || e >= 53 && e < 63 {
 		u := binLowerBoundInt(i, shift)
 		if !negative {

@@ -128,14 +128,14 @@ func TestBinRange(t *testing.T) {
 		}
 		shift := uint8(r.IntN(maxScale - minScale + 1))
 		floats := n.isFloat || r.IntN(2) == 0
-		index, negative := n.index()
+		index, negative := n.binIndex()
 		index >>= shift
 		lower, upper := binRange(index, shift, negative, floats)
 		if n.less(lower) || upper.less(n) {
 			t.Fatalf("binRange at shift %d = [%v, %v], which lacks %v", shift, lower, upper, n)
 		}
 		for _, end := range []Number{lower, upper} {
-			if i, sign := end.index(); i>>shift != index || sign != negative {
+			if i, sign := end.binIndex(); i>>shift != index || sign != negative {
 				t.Fatalf("binRange of %v at shift %d: end %v is outside", n, shift, end)
 			}
 		}
@@ -143,7 +143,7 @@ func TestBinRange(t *testing.T) {
 			if out == (Number{}) || out == lower || out == upper {
 				continue // zero has no bin; the ends of the domain have no next
 			}
-			if i, sign := out.index(); i>>shift == index && sign == negative {
+			if i, sign := out.binIndex(); i>>shift == index && sign == negative {
 				t.Fatalf("binRange of %v at shift %d = [%v, %v], but %v is inside", n, shift, lower, upper, out)
 			}
 		}
@@ -182,7 +182,7 @@ func TestCells_OnePerBinThatHoldsAnInteger(t *testing.T) {
 			if got := c.cellOfIndex(i); got != want {
 				t.Fatalf("shift %d: cell(%d) = %d, want %d", shift, i, got, want)
 			}
-			if got := c.bin(want); got != i {
+			if got := c.indexOfCell(want); got != i {
 				t.Fatalf("shift %d: bin(%d) = %d, want %d", shift, want, got, i)
 			}
 			want++

@@ -15,10 +15,11 @@ var ErrNotFlat = errors.New("sketch: cannot convert an explicit bucket that stra
 // numScales is the number of scales that bins can have.
 const numScales = maxScale - minScale + 1
 
-// layerSet holds the values of a layered sketch that are not in its base. It is never empty. A
-// merge combines only layers of the same cap, so coarse data does not coarsen the rest.
+// layerSet holds the layers and explicit buckets of a layered sketch, and their sum. It is never
+// empty. A merge combines only layers whose values were measured at the same scale, so coarse data
+// does not coarsen finer data.
 type layerSet struct {
-	layers []Sketch // one layer per cap, finest first; a layer is neither empty nor layered itself
+	layers []Sketch // one layer per source scale, finest first; a layer is neither empty nor layered itself
 	ranges rangeSet
 	sum    exactSum // estimated sum of the values in layers and ranges; see setSum
 }
@@ -77,8 +78,8 @@ func (r *rangeSet) flatten() (*Sketch, error) {
 		if low <= 0 && high >= 0 {
 			return nil, ErrNotFlat
 		}
-		first, negative := edgeToNumber(low).index()
-		last, _ := edgeToNumber(high).index()
+		first, negative := edgeToNumber(low).binIndex()
+		last, _ := edgeToNumber(high).binIndex()
 		s.coarsestSourceShift = max(s.coarsestSourceShift, uint8(bits.Len32(uint32(first^last))))
 		if negative {
 			s.negative = append(s.negative, bin{first, x.count})
@@ -91,7 +92,7 @@ func (r *rangeSet) flatten() (*Sketch, error) {
 	}
 	s.negative, s.positive = sortBins(s.negative), sortBins(s.positive)
 	s.coarsenBins(s.coarsestSourceShift)
-	s.setExtremes(&r.min.value, &r.max.value, !r.min.exact || !r.max.exact)
+	s.setExtremes(&r.min.value, &r.max.value, !r.min.isExact || !r.max.isExact)
 	return s, nil
 }
 
@@ -105,7 +106,8 @@ func (s *Sketch) withoutLayers() *Sketch {
 	return &b
 }
 
-// baseAndLayers yields the base, unless it is empty, and then the layers.
+// baseAndLayers yields the base of the sketch (its values outside layers and explicit buckets),
+// unless that is empty, and then each layer.
 func (s *Sketch) baseAndLayers() iter.Seq[*Sketch] {
 	return func(yield func(*Sketch) bool) {
 		if s.count > 0 && !yield(s.withoutLayers()) || s.layerSet == nil {
@@ -151,7 +153,7 @@ func (e *layerSet) setPrecision(precision int) {
 
 // setSum sets the sum of one histogram's values. It uses the sender's sum if that is consistent
 // with the bins, and otherwise an estimate. So the sum of a merge always covers all layers and
-// ranges, and a sender with a wrong sum cannot move the mean of a fleet far.
+// explicit buckets, and a sender with a wrong sum cannot move the mean of a fleet far.
 func (e *layerSet) setSum(sent *float64) {
 	var lower, middle, upper float64
 	add := func(l, m, u float64, count uint64) {
@@ -183,11 +185,11 @@ func (e *layerSet) setSum(sent *float64) {
 	}
 }
 
-// combinedMetadata is the combined count, extremes and sum of a sketch's base, layers and ranges.
+// combinedMetadata is the count, extremes and sum of all values of a layered sketch.
 type combinedMetadata struct {
-	metadata           Sketch // the combined fields; its bins are unused
-	exactMin, exactMax bool
-	openMin, openMax   bool
+	metadata                       Sketch // the combined fields; its bins are unused
+	minIsExact, maxIsExact         bool
+	minIsUnbounded, maxIsUnbounded bool
 }
 
 func (s *Sketch) combinedMetadata() (t combinedMetadata) {
@@ -210,29 +212,30 @@ func (s *Sketch) summary() *Sketch {
 	return &t.metadata
 }
 
-// add includes the metadata of a base or a layer.
+// add includes the count, extremes and sum of part, without any layers that part may have.
 func (t *combinedMetadata) add(part *Sketch) {
 	t.addMetadata(part, !part.inexactExtremes, !part.inexactExtremes)
 }
 
-// addRanges includes the metadata of the ranges. It must be called last.
+// addRanges includes the count and extremes of the explicit buckets. It must be called after all
+// calls of add.
 func (t *combinedMetadata) addRanges(r *rangeSet) {
 	if r.count == 0 {
 		return
 	}
-	t.addMetadata(&Sketch{count: r.count, min: edgeToNumber(r.min.value), max: edgeToNumber(r.max.value), hasFloats: true}, r.min.exact, r.max.exact)
-	t.openMin, t.openMax = !t.exactMin && !isFinite(r.min.value), !t.exactMax && !isFinite(r.max.value)
+	t.addMetadata(&Sketch{count: r.count, min: edgeToNumber(r.min.value), max: edgeToNumber(r.max.value), hasFloats: true}, r.min.isExact, r.max.isExact)
+	t.minIsUnbounded, t.maxIsUnbounded = !t.minIsExact && !isFinite(r.min.value), !t.maxIsExact && !isFinite(r.max.value)
 }
 
-// addMetadata includes one component's metadata. A combined extreme is exact if any component that
-// attains it has it exactly.
+// addMetadata includes the count, extremes and sum of part. The combined minimum or maximum is
+// exact if it is the exact minimum or maximum of any included sketch.
 func (t *combinedMetadata) addMetadata(part *Sketch, exactMin, exactMax bool) {
 	before := t.metadata
 	t.metadata.binShift = t.metadata.mergeMetadata(part)
 	if part.count > 0 {
-		t.exactMin = t.exactMin && before.min == t.metadata.min || exactMin && part.min == t.metadata.min
-		t.exactMax = t.exactMax && before.max == t.metadata.max || exactMax && part.max == t.metadata.max
-		t.metadata.inexactExtremes = !t.exactMin || !t.exactMax
+		t.minIsExact = t.minIsExact && before.min == t.metadata.min || exactMin && part.min == t.metadata.min
+		t.maxIsExact = t.maxIsExact && before.max == t.metadata.max || exactMax && part.max == t.metadata.max
+		t.metadata.inexactExtremes = !t.minIsExact || !t.maxIsExact
 	}
 }
 

@@ -18,9 +18,9 @@ import (
 // Flags: bits 0-1 are 8 minus the precision; bit 2 means that there are ranges; bits 3-7 are the
 // number of layers. There must be layers or ranges.
 //
-// The sum is the bytes of an referenceSum, little endian, without low zero bytes and without high bytes
+// The sum is the bytes of an exactSum, little endian, without low zero bytes and without high bytes
 // that only extend the sign. It is written as the number of bytes and, unless that is 0, the zigzag
-// of the first byte's position minus sumOrigin, and the bytes.
+// of the first byte's position minus sumUnitsByteIndex, and the bytes.
 //
 // The base and each layer, finest first, are a length and a version 1 encoding without its version
 // byte and checksum. An empty base has length 0.
@@ -37,8 +37,8 @@ import (
 const (
 	layeredVersion = 2
 
-	// maxLayeredSize bounds a layered sketch. Each layer is smaller than half of
-	// MaxEncodedSize, and those below scale 0 have few bins.
+	// maxLayeredSize is the maximum size in bytes of an encoded layered sketch. Each layer is
+	// smaller than half of MaxEncodedSize, and the layers below scale 0 have few bins.
 	maxLayeredSize = 2 << 20
 
 	flagRanges      = 1 << 2
@@ -50,7 +50,7 @@ const (
 	rangesMaxWritten = 1 << 3
 	rangesRounded    = 1 << 4
 
-	sumOrigin = -unitExponent / 8 // index of the byte of an referenceSum that contains the units bit
+	sumUnitsByteIndex = -unitExponent / 8 // index of the byte of an exactSum that contains the units bit
 
 	edgeKindBits = 4
 	edgeFloat    = 14
@@ -72,8 +72,8 @@ func (s *Sketch) appendLayered(b []byte, tmp *scratchBuffers) []byte {
 		b = append(b, 0)
 	}
 	for part := range s.baseAndLayers() {
-		tmp.section = part.appendBody(tmp.section[:0], tmp)
-		b = append(binary.AppendUvarint(b, uint64(len(tmp.section))), tmp.section...)
+		tmp.encodedSection = part.appendBody(tmp.encodedSection[:0], tmp)
+		b = append(binary.AppendUvarint(b, uint64(len(tmp.encodedSection))), tmp.encodedSection...)
 	}
 	if e.ranges.count > 0 {
 		b = e.ranges.appendTo(b)
@@ -99,7 +99,7 @@ func (l *exactSum) appendTo(b []byte) []byte {
 	for last > first && at(last) == signExtensionByte(at(last-1)) {
 		last--
 	}
-	b = binary.AppendVarint(binary.AppendUvarint(b, uint64(last-first+1)), int64(first-sumOrigin))
+	b = binary.AppendVarint(binary.AppendUvarint(b, uint64(last-first+1)), int64(first-sumUnitsByteIndex))
 	for i := first; i <= last; i++ {
 		b = append(b, at(i))
 	}
@@ -111,13 +111,13 @@ func signExtensionByte(b byte) byte { return byte(int8(b) >> 7) }
 
 // readFrom decodes a sum into l, which must be zero.
 func (l *exactSum) readFrom(r *byteReader) {
-	n := r.uvarint()
+	n := r.readUvarint()
 	if n == 0 {
 		return
 	}
-	first := r.varint()
-	digits := r.bytes(n)
-	if first < -sumOrigin || first > int64(8*len(l)-sumOrigin-len(digits)) || r.firstError != "" {
+	first := r.readVarint()
+	digits := r.readBytes(n)
+	if first < -sumUnitsByteIndex || first > int64(8*len(l)-sumUnitsByteIndex-len(digits)) || r.firstError != "" {
 		r.fail("sum out of range")
 		return
 	}
@@ -125,7 +125,7 @@ func (l *exactSum) readFrom(r *byteReader) {
 	if digits[0] == 0 || n > 1 && top == signExtensionByte(digits[n-2]) {
 		r.fail("sum not in its shortest form")
 	}
-	at := int(first) + sumOrigin
+	at := int(first) + sumUnitsByteIndex
 	for i, d := range digits {
 		l[(at+i)/8] |= uint64(d) << ((at + i) % 8 * 8)
 	}
@@ -150,7 +150,7 @@ func (r *rangeSet) outermostEdges() (low, high float64) {
 
 func (r *rangeSet) appendTo(b []byte) []byte {
 	low, high := r.outermostEdges()
-	flags := boolToInt(r.min.exact)*rangesMinExact | boolToInt(r.max.exact)*rangesMaxExact | boolToInt(r.roundingBits > 0)*rangesRounded |
+	flags := boolToInt(r.min.isExact)*rangesMinExact | boolToInt(r.max.isExact)*rangesMaxExact | boolToInt(r.roundingBits > 0)*rangesRounded |
 		boolToInt(r.min.value != low)*rangesMinWritten | boolToInt(r.max.value != high)*rangesMaxWritten
 	b = append(b, byte(flags))
 	if flags&rangesRounded != 0 {
@@ -177,28 +177,28 @@ func (r *rangeSet) appendTo(b []byte) []byte {
 // canonical.
 func (r *rangeSet) decode(b []byte) error {
 	r.reset()
-	in := byteReader{b: b}
-	flags := in.byte()
+	in := byteReader{unread: b}
+	flags := in.readByte()
 	if flags&rangesRounded != 0 {
-		r.roundingBits = in.byte()
+		r.roundingBits = in.readByte()
 	}
-	r.min.exact, r.max.exact = flags&rangesMinExact != 0, flags&rangesMaxExact != 0
+	r.min.isExact, r.max.isExact = flags&rangesMinExact != 0, flags&rangesMaxExact != 0
 	if flags&rangesMinWritten != 0 {
 		r.min.value = in.readEdge()
 	}
 	if flags&rangesMaxWritten != 0 {
 		r.max.value = in.readEdge()
 	}
-	for last := (valueRange{}); len(in.b) > 0 || len(r.ranges) == 0; {
-		first := in.uvarint()
+	for last := (valueRange{}); len(in.unread) > 0 || len(r.ranges) == 0; {
+		first := in.readUvarint()
 		x := valueRange{low: last.high, count: first >> 1}
 		if first&1 == 0 {
 			x.low = in.readEdge()
 		}
 		x.high = in.readEdge()
 		r.count += x.count
-		if x.count == 0 || r.count > maxTotal || x.low >= x.high || len(r.ranges) == MaxRanges || len(r.ranges) > 0 && !last.sortsBefore(x) {
-			in.fail("ranges empty, too many or out of order")
+		if x.count == 0 || r.count > maxTotalCount || x.low >= x.high || len(r.ranges) == MaxRanges || len(r.ranges) > 0 && !last.sortsBefore(x) {
+			in.fail("explicit buckets are empty, too many or out of order")
 		}
 		r.ranges, last = append(r.ranges, x), x
 	}
@@ -212,24 +212,24 @@ func (r *rangeSet) decode(b []byte) error {
 	if flags&rangesMaxWritten == 0 {
 		r.max.value = high
 	}
-	return r.check(low, high)
+	return r.checkConsistency(low, high)
 }
 
-// check rejects ranges that no values could produce. low and high are their outermost edges.
-func (r *rangeSet) check(low, high float64) error {
+// checkConsistency rejects ranges that no values could produce. low and high are their outermost edges.
+func (r *rangeSet) checkConsistency(low, high float64) error {
 	least, greatest := r.min, r.max
 	switch {
 	case least.value < low || greatest.value > high || least.value > greatest.value,
 		math.IsInf(least.value, 1) || math.IsInf(greatest.value, -1),
-		least.exact && least.value == low || greatest.exact && !isFinite(greatest.value),
-		least.exact && greatest.exact && r.count == 1 && least != greatest:
-		return corruptError("min and max do not fit the ranges")
-	case r.roundingBits > maxRounding || r.roundingBits > 0 && r.count <= MaxRanges:
-		return corruptError("ranges are rounded although they fit MaxRanges")
+		least.isExact && least.value == low || greatest.isExact && !isFinite(greatest.value),
+		least.isExact && greatest.isExact && r.count == 1 && least != greatest:
+		return corruptError("min and max do not fit the explicit buckets")
+	case r.roundingBits > maxRoundingBits || r.roundingBits > 0 && r.count <= MaxRanges:
+		return corruptError("explicit buckets are rounded too much, or although they fit MaxRanges")
 	}
 	for _, x := range r.ranges {
 		if x.high < least.value || x.low >= greatest.value || x.rounded(r.roundingBits) != x {
-			return corruptError("range outside min and max, or not rounded")
+			return corruptError("explicit bucket lies outside min and max, or its edges are not rounded")
 		}
 	}
 	return nil
@@ -253,14 +253,14 @@ func appendEdge(b []byte, x float64) []byte {
 }
 
 func (r *byteReader) readEdge() float64 {
-	u := r.uvarint()
+	u := r.readUvarint()
 	kind, zigzagged := int(u&(1<<edgeKindBits-1)), u>>edgeKindBits
 	m := int64(zigzagged>>1) ^ -int64(zigzagged&1)
 	switch kind {
 	case edgeInfinite:
 		return math.Inf(int(m))
 	case edgeFloat:
-		if b := r.bytes(8); r.firstError == "" {
+		if b := r.readBytes(8); r.firstError == "" {
 			if x := math.Float64frombits(binary.LittleEndian.Uint64(b)); isFinite(x) {
 				return x + 0
 			}
@@ -271,15 +271,15 @@ func (r *byteReader) readEdge() float64 {
 	return float64(m) / math.Pow10(kind)
 }
 
-// layeredSections is a layered encoding that has been split, but whose base and layers are not
+// layeredSections is the encoding of a layered sketch, split into sections whose bins are not
 // decoded yet.
 type layeredSections struct {
 	precisionShift uint8
 	sum            exactSum
-	sections       []encodedSection // the base, unless it is empty, and then the layers
+	sections       []encodedSection // the values outside layers, if there are any, and then each layer
 	ranges         rangeSet
-	encodedRanges  []byte // the encoded ranges
-	count          uint64 // number of values in the ranges and in the sections decoded so far
+	encodedRanges  []byte
+	valueCount     uint64 // number of values in the ranges and in the sections decoded so far
 }
 
 type encodedSection struct {
@@ -288,20 +288,21 @@ type encodedSection struct {
 	sourceShift     uint8
 }
 
-// split decodes the sum and the ranges of a layered body, and locates its base and layers.
+// split decodes the sum and the explicit buckets of a version 2 body, and locates the sections that
+// hold bins.
 func (x *layeredSections) split(body []byte) (err error) {
-	r := byteReader{b: body}
-	flags := r.byte()
+	r := byteReader{unread: body}
+	flags := r.readByte()
 	x.precisionShift, x.sum, x.sections = flags&flagPrecisionShift, exactSum{}, x.sections[:0]
 	x.sum.readFrom(&r)
 	layers, finest := int(flags>>flagLayersShift), uint8(0)
 	for i := 0; i <= layers && r.firstError == ""; i++ {
-		part := encodedSection{body: r.bytes(r.uvarint()), isUnlayeredPart: i == 0}
+		part := encodedSection{body: r.readBytes(r.readUvarint()), isUnlayeredPart: i == 0}
 		if part.isUnlayeredPart && len(part.body) == 0 {
 			continue
 		}
 		var head Sketch
-		head.readFlags(&byteReader{b: part.body}) // an error is reported later, when the section is decoded
+		head.readFlags(&byteReader{unread: part.body}) // an error is reported later, when the section is decoded
 		if part.sourceShift = head.coarsestSourceShift; head.precisionShift != x.precisionShift || part.sourceShift < finest {
 			r.fail("layers out of order, or of another precision")
 		}
@@ -311,7 +312,7 @@ func (x *layeredSections) split(body []byte) (err error) {
 		x.sections = append(x.sections, part)
 	}
 	x.ranges.reset()
-	switch x.encodedRanges = r.b; {
+	switch x.encodedRanges = r.unread; {
 	case r.firstError != "":
 		err = r.err()
 	case flags&flagRanges != 0:
@@ -319,13 +320,13 @@ func (x *layeredSections) split(body []byte) (err error) {
 	case layers == 0 || len(x.encodedRanges) > 0:
 		err = corruptError("no layers, or trailing bytes")
 	}
-	x.count = x.ranges.count
+	x.valueCount = x.ranges.count
 	return err
 }
 
 // addCount adds the count of a decoded section, and rejects an empty section or an overflow.
 func (x *layeredSections) addCount(head *Sketch) error {
-	if x.count += head.count; head.count == 0 || x.count > maxTotal {
+	if x.valueCount += head.count; head.count == 0 || x.valueCount > maxTotalCount {
 		return corruptError("empty layer, or count too large")
 	}
 	return nil
@@ -334,8 +335,8 @@ func (x *layeredSections) addCount(head *Sketch) error {
 // checkRanges rejects ranges whose encoding is not canonical.
 func (x *layeredSections) checkRanges(tmp *scratchBuffers) error {
 	if x.ranges.count > 0 {
-		if tmp.section = x.ranges.appendTo(tmp.section[:0]); !bytes.Equal(tmp.section, x.encodedRanges) {
-			return corruptError("ranges not in their shortest form")
+		if tmp.encodedSection = x.ranges.appendTo(tmp.encodedSection[:0]); !bytes.Equal(tmp.encodedSection, x.encodedRanges) {
+			return corruptError("explicit buckets are not encoded in their shortest form")
 		}
 	}
 	return nil
@@ -417,8 +418,8 @@ func (s *Sketch) unmarshalLayered(b []byte, buf *codecBuffers) error {
 }
 
 func readLayeredHeader(body []byte) (Header, error) {
-	buf := pool.Get().(*codecBuffers)
-	defer pool.Put(buf)
+	buf := codecBufferPool.Get().(*codecBuffers)
+	defer codecBufferPool.Put(buf)
 	defer buf.sections.release()
 	return buf.sections.readLayered(body, func(part encodedSection) (*Sketch, error) {
 		buf.metadata = Sketch{}

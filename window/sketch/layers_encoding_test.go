@@ -41,10 +41,10 @@ func TestLayeredEncoding_SumsAndEdgesRoundTrip(t *testing.T) {
 			sum.add(randomNumber(r), 1<<r.IntN(62))
 		}
 		x := []float64{randomNumber(r).Float64(), float64(r.IntN(2000)-1000) / math.Pow10(r.IntN(16)), math.Inf(r.IntN(2) - 1)}[r.IntN(3)]
-		in := byteReader{b: appendEdge(sum.appendTo(nil), x)}
+		in := byteReader{unread: appendEdge(sum.appendTo(nil), x)}
 		got.readFrom(&in)
-		if edge := in.readEdge(); got != sum || edge != x || len(in.b) > 0 || in.err() != nil {
-			t.Fatalf("sum %x and edge %v read as %x and %v, with %x left: %v", sum, x, got, edge, in.b, in.err())
+		if edge := in.readEdge(); got != sum || edge != x || len(in.unread) > 0 || in.err() != nil {
+			t.Fatalf("sum %x and edge %v read as %x and %v, with %x left: %v", sum, x, got, edge, in.unread, in.err())
 		}
 	}
 }

@@ -189,7 +189,7 @@ func TestLocator_EqualsTheWholeOverlay(t *testing.T) {
 		var l orderStatLocator
 		l.build(s)
 		for _, rank := range []uint64{1, 1 + r.Uint64N(s.Count()), 1 + r.Uint64N(s.Count()), s.Count()} {
-			got, want := l.orderStat(rank), s.overlay().orderStat(rank)
+			got, want := l.orderStat(rank), s.overlappingBins().orderStat(rank)
 			if math.Abs(got.value-want.value) <= 1e-9*math.Abs(want.value) {
 				got.value = want.value
 			}
@@ -304,7 +304,7 @@ func TestLayers_MixtureHoldsTheTruth(t *testing.T) {
 			}
 			last = v
 			below, above := weighedTruth(all, shortestDecimal(q))
-			if !m.equalWeights || q == 0.5 {
+			if !m.hasEqualValueWeights || q == 0.5 {
 				checkInterval(t, what, q, m.Quantile(q), middleOf(below, above))
 			}
 			checkInterval(t, what+", nearest rank", q, m.NearestRank(q), below.big())

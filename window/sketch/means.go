@@ -6,10 +6,11 @@ import (
 	"math/bits"
 )
 
-// weightedSum is an exact sum of values times weights that have a fractional part in billionths.
+// weightedSum is an exact sum of values, each multiplied by a weight that has a fractional part in
+// billionths.
 type weightedSum struct{ wholePartSum, fractionalPartSum exactSum }
 
-func (s *weightedSum) add(n Number, w weight) {
+func (s *weightedSum) add(n Number, w fixedPointWeight) {
 	if w.whole > 0 {
 		s.wholePartSum.add(n, w.whole)
 	}
@@ -18,20 +19,21 @@ func (s *weightedSum) add(n Number, w weight) {
 	}
 }
 
-// billionths returns the sum, scaled by a billion.
-func (s *weightedSum) billionths() exactSum {
+// inBillionths returns the sum multiplied by a billion.
+func (s *weightedSum) inBillionths() exactSum {
 	l := s.wholePartSum
 	l.multiply(uint64(Whole))
 	l.addSum(&s.fractionalPartSum)
 	return l
 }
 
-// weight is a multiplier: a whole number plus billionths.
-type weight struct{ whole, billionths uint64 }
+// fixedPointWeight is a multiplier: a whole number plus billionths.
+type fixedPointWeight struct{ whole, billionths uint64 }
 
 // Sum returns the sum of all values. It is exact if all are integers, and otherwise bounded by the
 // bins. The interval is unbounded on a side where the sum may exceed the float64 range, or where
-// values lie in an open bucket. The senders' sums set the estimate.
+// values lie in an unbounded bucket. For imported histograms, the estimate is the sum that their
+// senders reported.
 func (p *Profile) Sum() Measure { return p.sumDividedBy(1) }
 
 // Mean returns the sum divided by the count. The mean of integers is exact, apart from rounding to
@@ -42,7 +44,7 @@ func (p *Profile) sumDividedBy(n uint64) Measure {
 	if p.metadata.count == 0 {
 		return Measure{Empty: true}
 	}
-	if p.overlay != nil {
+	if p.overlappingBins != nil {
 		return p.layeredSumDividedBy(n)
 	}
 	lower, upper := p.sumBounds()
@@ -89,10 +91,10 @@ func (p *Profile) Trimmed(from, to Billionths) Measure {
 	if n == 0 {
 		return Measure{Empty: true}
 	}
-	if p.overlay != nil && from == 0 && to == Whole {
+	if p.overlappingBins != nil && from == 0 && to == Whole {
 		return p.Mean()
 	}
-	var inside, outside [2]weightedSum // each has a sum of the lower ends and a sum of the upper ends
+	var inside, outside [2]weightedSum // index 0 sums the lower bounds of the values, and index 1 the upper bounds
 	estimate := p.newMeanEstimator()
 	first, last := signedProduct(int64(from), n), signedProduct(int64(to), n)
 	for i := range p.groups {
@@ -105,9 +107,9 @@ func (p *Profile) Trimmed(from, to Billionths) Measure {
 			addWeightedGroup(&outside, g, end.sub(start).sub(in))
 		}
 	}
-	lower, upper := inside[0].billionths(), inside[1].billionths()
+	lower, upper := inside[0].inBillionths(), inside[1].inBillionths()
 	if !p.metadata.hasFloats {
-		p.narrowByExactSum(&lower, &upper, outside[0].billionths(), outside[1].billionths())
+		p.narrowByExactSum(&lower, &upper, outside[0].inBillionths(), outside[1].inBillionths())
 	}
 	return estimate.apply(newMeasure(&lower, &upper, last.sub(first).big()))
 }
@@ -132,12 +134,12 @@ func overlapLength(from, to, start, end int128) int128 {
 	return to.sub(from)
 }
 
-// addWeightedGroup adds the lower and upper end of g to the two sums, with a total weight of w
-// billionths.
+// addWeightedGroup adds the lower bound of g to to[0] and its upper bound to to[1], each with a
+// weight of w billionths.
 func addWeightedGroup(to *[2]weightedSum, g *valueGroup, w int128) {
 	whole, part := bits.Div64(w.high, w.low, uint64(Whole))
-	to[0].add(g.lower, weight{whole, part})
-	to[1].add(g.upper, weight{whole, part})
+	to[0].add(g.lower, fixedPointWeight{whole, part})
+	to[1].add(g.upper, fixedPointWeight{whole, part})
 }
 
 // narrowByExactSum narrows the interval of a partial sum, in billionths. It uses the exact sum of
@@ -174,15 +176,15 @@ func (p *Profile) Winsorised(from, to Billionths) Measure {
 		return Measure{Empty: true}
 	}
 	low, _ := from.Of(n)          // number of low values that are replaced
-	high, _ := (Whole - to).Of(n) // number of high ones; low + high < n, since from < to
-	if p.overlay != nil && low+high == 0 {
+	high, _ := (Whole - to).Of(n) // number of high values that are replaced; low + high < n, since from < to
+	if p.overlappingBins != nil && low+high == 0 {
 		return p.Mean()
 	}
-	floor, capShift, estimate := p.groupAtRank(low+1), p.groupAtRank(n-high), p.newMeanEstimator()
+	floor, ceiling, estimate := p.groupAtRank(low+1), p.groupAtRank(n-high), p.newMeanEstimator()
 	var lower, upper exactSum
 	for i := range p.groups {
 		g := &p.groups[i]
-		// Intersect the group with the unreplaced ranks low+1 … n-high.
+		// Count the group's values that are not replaced, which have the ranks low+1 to n-high.
 		begin, end := max(g.countBefore, low), min(g.countBefore+g.count, n-high)
 		count := uint64(0)
 		if begin < end {
@@ -191,7 +193,7 @@ func (p *Profile) Winsorised(from, to Billionths) Measure {
 		if g == floor {
 			count += low
 		}
-		if g == capShift {
+		if g == ceiling {
 			count += high
 		}
 		if count > 0 {
@@ -201,7 +203,7 @@ func (p *Profile) Winsorised(from, to Billionths) Measure {
 		}
 	}
 	if !p.metadata.hasFloats {
-		least, most := p.winsorisedSumBounds(low, high, floor, capShift)
+		least, most := p.winsorisedSumBounds(low, high, floor, ceiling)
 		if lower.less(&least) {
 			lower = least
 		}
@@ -226,9 +228,10 @@ func (p *Profile) groupAtRank(r uint64) *valueGroup {
 	return &p.groups[low]
 }
 
-// winsorisedSumBounds returns the bounds of the exact sum after the low lowest and the high highest
-// values are replaced.
-func (p *Profile) winsorisedSumBounds(low, high uint64, floor, capShift *valueGroup) (least, most exactSum) {
+// winsorisedSumBounds returns the bounds of the sum of integers after winsorising. The low smallest
+// values are replaced by a value in the group floor, and the high largest by a value in the group
+// ceiling.
+func (p *Profile) winsorisedSumBounds(low, high uint64, floor, ceiling *valueGroup) (least, most exactSum) {
 	least.addInt128(p.metadata.sum)
 	most = least
 	for i := range p.groups {
@@ -244,11 +247,11 @@ func (p *Profile) winsorisedSumBounds(low, high uint64, floor, capShift *valueGr
 		}
 		if kept := p.metadata.count - high; g.countBefore+g.count > kept {
 			count := min(g.count, g.countBefore+g.count-kept)
-			if g != capShift {
-				most.add(capShift.upper, count)
+			if g != ceiling {
+				most.add(ceiling.upper, count)
 				most.add(g.lower.neg(), count)
 			}
-			least.add(capShift.lower, count)
+			least.add(ceiling.lower, count)
 			least.add(g.upper.neg(), count)
 		}
 	}
@@ -266,7 +269,7 @@ func (p *Profile) Range(from, to float64) Measure {
 	if p.metadata.count == 0 {
 		return Measure{Empty: true}
 	}
-	low, high := quantile(p.source, p.metadata.count, from), quantile(p.source, p.metadata.count, to)
+	low, high := quantile(p.orderStats, p.metadata.count, from), quantile(p.orderStats, p.metadata.count, to)
 	var lower, upper, value exactSum
 	lower.add(high.Lower, 1)
 	lower.add(low.Upper.neg(), 1)
@@ -282,17 +285,18 @@ func (p *Profile) Range(from, to float64) Measure {
 	return newMeasure(&lower, &upper, big.NewInt(1)).withEstimate(estimate, false, low.OpenBelow || high.OpenAbove)
 }
 
-// layeredSumDividedBy returns the sum of all values divided by n. The bins and ranges give its interval, and
-// the senders' sums its estimate.
+// layeredSumDividedBy returns the sum of all values divided by n. The interval comes from the bins
+// and explicit buckets, and the estimate from the sums that the senders reported.
 func (p *Profile) layeredSumDividedBy(n uint64) Measure {
-	o := p.overlay
-	s := o.source
+	o := p.overlappingBins
+	s := o.sourceSketch
 	var lower, upper exactSum
-	twice := s.layerSet.sum // twice the estimate, so that the base can add its lower and upper bound
+	// the estimate is doubled, so that adding a lower and an upper bound adds their midpoint
+	twice := s.layerSet.sum
 	twice.multiply(2)
 	isBase := s.count > 0
 	for part := range s.baseAndLayers() {
-		of := p // p already has the right groups if there is only one layer
+		of := p // if one layer has all values, p is already its profile
 		if part != o.soleLayer() {
 			of = part.Profile()
 		}
@@ -306,7 +310,8 @@ func (p *Profile) layeredSumDividedBy(n uint64) Measure {
 		isBase = false
 	}
 	if r := &s.layerSet.ranges; r.count > 0 {
-		// Profile the ranges alone, so that their exact extremes narrow the bounds.
+		// Build a profile of the explicit buckets alone, so that their exact minimum and maximum
+		// narrow the bounds.
 		l, u := (&Sketch{layerSet: &layerSet{ranges: *r}}).Profile().sumBounds()
 		lower.addSum(&l)
 		upper.addSum(&u)
@@ -314,11 +319,11 @@ func (p *Profile) layeredSumDividedBy(n uint64) Measure {
 	denominator := new(big.Int).SetUint64(n)
 	numerator, exponent := twice.big()
 	value, _ := quotient(numerator, exponent-1, denominator)
-	return newMeasure(&lower, &upper, denominator).withEstimate(value, o.openMin, o.openMax)
+	return newMeasure(&lower, &upper, denominator).withEstimate(value, o.minIsUnbounded, o.maxIsUnbounded)
 }
 
-// withEstimate returns m with the given estimate, clamped to its interval, and with the given ends
-// open.
+// withEstimate returns m with the given estimate, clamped to its interval. openBelow and openAbove
+// make the interval unbounded on that side.
 func (m Measure) withEstimate(value Real, openBelow, openAbove bool) Measure {
 	if openBelow {
 		m.Lower, m.Exact = Inf(-1), false
@@ -345,23 +350,23 @@ func (m Measure) withEstimate(value Real, openBelow, openAbove bool) Measure {
 // meanEstimator estimates a trimmed or winsorised mean of a layered sketch. For any other sketch it
 // is nil, and its methods do nothing.
 //
-// It starts from the midpoint of each group. The senders' sum then gives the total error of those
-// midpoints. That error is distributed over the groups by the square of their width, or entirely to
-// the groups that are open above.
+// It first assumes that each value lies at the midpoint of its interval. The sum that the senders
+// reported then gives the total error of that assumption. The error is distributed over the values
+// by the square of their interval's width, or entirely to the values without an upper bound.
 type meanEstimator struct {
-	overlay       *overlappingBins
-	maxGroupWidth float64
-	sumCorrection float64 // correction for a value whose share of the error is 1
+	overlappingBins *overlappingBins
+	maxGroupWidth   float64
+	sumCorrection   float64 // added to each value's midpoint, scaled by the value's share of the error
 
-	sum, weight          float64
-	openBelow, openAbove bool
+	weightedSum, totalWeight float64
+	openBelow, openAbove     bool
 }
 
 func (p *Profile) newMeanEstimator() *meanEstimator {
-	if p.overlay == nil {
+	if p.overlappingBins == nil {
 		return nil
 	}
-	w := &meanEstimator{overlay: p.overlay}
+	w := &meanEstimator{overlappingBins: p.overlappingBins}
 	for i := range p.groups {
 		from, to := w.assumedEnds(&p.groups[i])
 		w.maxGroupWidth = max(w.maxGroupWidth, to-from)
@@ -380,7 +385,7 @@ func (p *Profile) newMeanEstimator() *meanEstimator {
 
 func (w *meanEstimator) assumedEnds(g *valueGroup) (from, to float64) {
 	low, high := g.lower.Float64(), g.upper.Float64()
-	below, above := w.overlay.openEnds(g.lower, g.upper)
+	below, above := w.overlappingBins.unboundedEnds(g.lower, g.upper)
 	if below {
 		low = math.Inf(-1)
 	}
@@ -390,10 +395,11 @@ func (w *meanEstimator) assumedEnds(g *valueGroup) (from, to float64) {
 	return assumedFiniteEnds(low, high)
 }
 
-// midpoint returns the midpoint of a group, and its share of the error.
+// midpoint returns the midpoint of a group's interval, and the factor by which w.sumCorrection
+// applies to each of its values.
 func (w *meanEstimator) midpoint(g *valueGroup) (middle, share float64) {
 	from, to := w.assumedEnds(g)
-	if _, above := w.overlay.openEnds(g.lower, g.upper); w.overlay.openMax {
+	if _, above := w.overlappingBins.unboundedEnds(g.lower, g.upper); w.overlappingBins.maxIsUnbounded {
 		share = float64(boolToInt(above))
 	} else if ratio := (to - from) / w.maxGroupWidth; isFinite(ratio) {
 		share = float64(ratio * ratio)
@@ -405,21 +411,22 @@ func (w *meanEstimator) add(g *valueGroup, weight int128) {
 	if w == nil || weight.sign() == 0 {
 		return
 	}
-	below, above := w.overlay.openEnds(g.lower, g.upper)
+	below, above := w.overlappingBins.unboundedEnds(g.lower, g.upper)
 	w.openBelow, w.openAbove = w.openBelow || below, w.openAbove || above
 	middle, share := w.midpoint(g)
 	n := Real{integer: weight}.Float64()
-	w.sum += float64(n * (middle + float64(share*w.sumCorrection)))
-	w.weight += n
+	w.weightedSum += float64(n * (middle + float64(share*w.sumCorrection)))
+	w.totalWeight += n
 }
 
-// apply returns m with the estimator's estimate and open ends.
+// apply returns m with the estimated mean as its value, and unbounded on each side where an added
+// value is unbounded.
 func (w *meanEstimator) apply(m Measure) Measure {
 	if w == nil {
 		return m
 	}
 	value := m.Value
-	if mean := w.sum / w.weight; isFinite(mean) {
+	if mean := w.weightedSum / w.totalWeight; isFinite(mean) {
 		value = realOf(mean)
 	}
 	return m.withEstimate(value, w.openBelow, w.openAbove)

@@ -14,7 +14,7 @@ import (
 // referenceSum adds weights times sorted values. It multiplies once for each run of
 // equal values.
 func referenceSum(sorted []Number, weights []int64) *big.Float {
-	z, product := new(big.Float).SetPrec(mixPrecision), new(big.Float).SetPrec(mixPrecision)
+	z, product := new(big.Float).SetPrec(exactFloatPrecision), new(big.Float).SetPrec(exactFloatPrecision)
 	var factor big.Float
 	run := int64(0)
 	for i, w := range weights {
@@ -31,7 +31,7 @@ func referenceSum(sorted []Number, weights []int64) *big.Float {
 func checkMeasure(tb rapid.TB, what string, m Measure, numerator *big.Float, denominator *big.Int) {
 	tb.Helper()
 	times := func(r Real) *big.Float {
-		return new(big.Float).SetPrec(mixPrecision).Mul(r.exactly(), new(big.Float).SetInt(denominator))
+		return new(big.Float).SetPrec(exactFloatPrecision).Mul(r.exactly(), new(big.Float).SetInt(denominator))
 	}
 	if m.Empty || m.Lower.Infinite() >= 0 && (m.Lower.Infinite() > 0 || times(m.Lower).Cmp(numerator) > 0) ||
 		m.Upper.Infinite() <= 0 && (m.Upper.Infinite() < 0 || times(m.Upper).Cmp(numerator) < 0) {
@@ -46,7 +46,7 @@ func checkMeasure(tb rapid.TB, what string, m Measure, numerator *big.Float, den
 	// |value·d - n| ≤ error·|n|
 	off := times(m.Value)
 	off.Sub(off, numerator).Abs(off)
-	most := new(big.Float).SetPrec(mixPrecision).SetFloat64(m.MaxRelativeError)
+	most := new(big.Float).SetPrec(exactFloatPrecision).SetFloat64(m.MaxRelativeError)
 	if off.Cmp(most.Mul(most, numerator).Abs(most)) > 0 {
 		tb.Fatalf("%s = %+v is off by more than it says from %v / %v", what, m, numerator, denominator)
 	}

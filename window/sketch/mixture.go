@@ -20,30 +20,31 @@ type Mixture struct {
 	totalWeight    uint64 // sum of the weights of all parts
 	fixedPointUnit uint64 // fixed-point value of a weight of 1
 
-	unweightedMerge *Accumulator
-	equalWeights    bool // all values have the same weight
+	unweightedMerge      *Accumulator
+	hasEqualValueWeights bool // all values have the same weight
 
 	// The following fields are built on first use.
-	binWeights  [2]denseBins // for each sign, the total weight in each bin of pooled
+	binWeights  [2]denseBins // for each sign, the total weight in each bin of unweightedMerge
 	zeroWeight  uint64       // the total weight of the zeros
-	tmp         []bin        // scratch for the bin weights of one part
+	scratchBins []bin        // reusable buffer for the bin weights of one input sketch
 	weightSteps []cumulativeWeightStep
 
-	weightedLayers *overlappingBins // used instead of bins and levels if a part is layered
+	weightedLayers *overlappingBins // replaces binWeights and weightSteps if any input sketch is layered
 }
 
-// NewMixture returns the mixture of parts. It keeps them, so they must not be modified. Each part
-// needs at least one value, a positive weight, and at most the given precision. The weights must
-// total at most 2^32. It panics for other weights, and if the precision is not between 5 and 8.
+// NewMixture returns the weighted mixture of the sketches in parts. It keeps them, so they must not
+// be modified. Each sketch needs at least one value, a positive weight, and at most the given
+// precision. The weights must total at most 2^32. It panics for other weights, and if the precision
+// is not between 5 and 8.
 func NewMixture(precision int, parts []*Sketch, weights []uint64) *Mixture {
-	m := &Mixture{parts: parts, weights: weights, unweightedMerge: NewAccumulator(precision), equalWeights: true}
+	m := &Mixture{parts: parts, weights: weights, unweightedMerge: NewAccumulator(precision), hasEqualValueWeights: true}
 	for i, p := range parts {
 		m.unweightedMerge.Merge(p)
 		m.totalWeight += weights[i]
 		if p.Empty() || weights[i] == 0 || m.totalWeight > 1<<32 {
 			panic("sketch: weight out of range")
 		}
-		m.equalWeights = m.equalWeights && equalFractions(weights[i], p.Count(), weights[0], parts[0].Count())
+		m.hasEqualValueWeights = m.hasEqualValueWeights && equalFractions(weights[i], p.Count(), weights[0], parts[0].Count())
 	}
 	m.unweightedMerge.fitToMaxBins()
 	m.fixedPointUnit = 1 << 62 / m.totalWeight
@@ -57,7 +58,7 @@ func equalFractions(a, b, c, d uint64) bool {
 	return h1 == h2 && l1 == l2
 }
 
-// Pooled returns the unweighted merge of all parts. The result is read-only.
+// Pooled returns the unweighted merge of all sketches in the mixture. The result is read-only.
 func (m *Mixture) Pooled() *Accumulator { return m.unweightedMerge }
 
 // Quantile returns the weighted q-quantile with its certified interval. That is the first sorted
@@ -71,16 +72,17 @@ func (m *Mixture) Pooled() *Accumulator { return m.unweightedMerge }
 //
 // It panics for q outside [0, 1].
 func (m *Mixture) Quantile(q float64) Estimate {
-	if m.equalWeights {
+	if m.hasEqualValueWeights {
 		return m.unweightedMerge.Quantile(q)
 	}
 	return m.quantile(shortestDecimal(q))
 }
 
 // NearestRank returns the first sorted value at which the cumulative weight reaches the fraction q
-// of the total. It never averages two values, and is otherwise like Quantile.
+// of the total, with its certified interval. It never averages two values. It panics for q outside
+// [0, 1].
 func (m *Mixture) NearestRank(q float64) Estimate {
-	if m.equalWeights {
+	if m.hasEqualValueWeights {
 		return m.unweightedMerge.NearestRank(q)
 	}
 	if m.unweightedMerge.isLayered() {
@@ -90,24 +92,24 @@ func (m *Mixture) NearestRank(q float64) Estimate {
 	return m.orderStat(k, rank).estimate()
 }
 
-// MedianBeside bounds the median of the mixture together with unknown further values of the given
-// total weight. The bounds hold even if those values all lie below the median, or all above. It
-// panics unless weight is less than the mixture's total weight.
+// MedianBeside bounds the median that the mixture would have if unknown values of the given total
+// weight were added. The bounds hold even if those values all lie below the median, or all above.
+// It panics unless weight is less than the mixture's total weight.
 func (m *Mixture) MedianBeside(weight uint64) (lower, upper Number) {
 	if weight >= m.totalWeight {
 		panic("sketch: weight out of range")
 	}
-	part := func(w uint64) *big.Rat { return big.NewRat(int64(w), int64(2*m.totalWeight)) }
-	return m.quantile(part(m.totalWeight - weight)).Lower, m.quantile(part(m.totalWeight + weight)).Upper
+	fractionOf := func(w uint64) *big.Rat { return big.NewRat(int64(w), int64(2*m.totalWeight)) }
+	return m.quantile(fractionOf(m.totalWeight - weight)).Lower, m.quantile(fractionOf(m.totalWeight + weight)).Upper
 }
 
 // quantile returns the weighted quantile at an exact fraction, without the shortcut for equal
 // weights.
-func (m *Mixture) quantile(part *big.Rat) Estimate {
+func (m *Mixture) quantile(fraction *big.Rat) Estimate {
 	if m.unweightedMerge.isLayered() {
-		return m.layeredQuantile(part, false)
+		return m.layeredQuantile(fraction, false)
 	}
-	k, rank, tie := m.findWeightStep(part)
+	k, rank, tie := m.findWeightStep(fraction)
 	a := m.orderStat(k, rank)
 	if tie && k+1 < len(m.weightSteps) {
 		return a.interpolate(m.orderStat(k+1, 0), 0.5)
@@ -115,85 +117,87 @@ func (m *Mixture) quantile(part *big.Rat) Estimate {
 	return a.estimate()
 }
 
-func checkFraction(part *big.Rat) {
-	if part.Sign() < 0 || part.Cmp(big.NewRat(1, 1)) > 0 {
+func checkFraction(fraction *big.Rat) {
+	if fraction.Sign() < 0 || fraction.Cmp(big.NewRat(1, 1)) > 0 {
 		panic("sketch: q out of range")
 	}
 }
 
-// findWeightStep returns the first level at which the cumulative weight reaches the given fraction of
-// the total. It also returns that fraction in fixed point, and whether the level reaches it
-// exactly.
-func (m *Mixture) findWeightStep(part *big.Rat) (k int, rank uint64, exactly bool) {
-	checkFraction(part)
+// findWeightStep returns the index of the first element of m.weightSteps whose cumulative weight
+// reaches the given fraction of the total. It also returns that fraction in fixed point, and
+// whether the step's cumulative weight equals it exactly.
+func (m *Mixture) findWeightStep(fraction *big.Rat) (k int, rank uint64, exactly bool) {
+	checkFraction(fraction)
 	if m.weightSteps == nil {
 		m.buildWeightSteps()
 	}
-	rank = ceilFractionOf(part, m.totalWeight*m.fixedPointUnit)
-	// Each part's weight is rounded down by less than 1. So a level with upTo ≥ rank certainly
-	// reaches the fraction, and one with upTo+slack < rank certainly does not.
+	rank = ceilFractionOf(fraction, m.totalWeight*m.fixedPointUnit)
+	// Each input sketch's weight is rounded down by less than 1. So a step certainly reaches the
+	// fraction if its cumulativeWeight is at least rank, and certainly does not if
+	// cumulativeWeight+slack is below rank.
 	slack := uint64(len(m.parts))
 	first := sort.Search(len(m.weightSteps), func(k int) bool { return m.weightSteps[k].cumulativeWeight+slack >= rank })
 	last := sort.Search(len(m.weightSteps), func(k int) bool { return m.weightSteps[k].cumulativeWeight >= rank })
 	if first == last && m.weightSteps[last].cumulativeWeight > rank {
 		return last, rank, false
 	}
-	k = first + sort.Search(last-first, func(k int) bool { return m.compareWeightAtStep(first+k, part) >= 0 })
-	return k, rank, m.compareWeightAtStep(k, part) == 0
+	k = first + sort.Search(last-first, func(k int) bool { return m.compareWeightAtStep(first+k, fraction) >= 0 })
+	return k, rank, m.compareWeightAtStep(k, fraction) == 0
 }
 
-// orderStat estimates the value in level k at the given fixed-point cumulative weight.
+// orderStat estimates the value at the fixed-point cumulative weight rank, which lies within
+// m.weightSteps[k].
 func (m *Mixture) orderStat(k int, rank uint64) orderStat {
-	l, head := &m.weightSteps[k], &m.unweightedMerge.metadata
-	side := positiveSide
-	switch l.kind {
-	case levelMin:
+	step, head := &m.weightSteps[k], &m.unweightedMerge.metadata
+	sign := positiveSign
+	switch step.kind {
+	case stepMin:
 		return exactOrderStat(head.min)
-	case levelMax:
+	case stepMax:
 		return exactOrderStat(head.max)
-	case levelZero:
+	case stepZero:
 		return exactOrderStat(Number{})
-	case levelNegative:
-		side = negativeSide
+	case stepNegative:
+		sign = negativeSign
 	}
 	below := uint64(0)
 	if k > 0 {
 		below = m.weightSteps[k-1].cumulativeWeight
 	}
-	weight := max(1, l.cumulativeWeight-below)
+	weight := max(1, step.cumulativeWeight-below)
 	j := min(max(rank, below+1)-below, weight)
-	weights := &m.binWeights[side]
-	return head.orderStatInBin(bin{l.binIndex, weight}, l.kind == levelNegative, j, weights.at(l.binIndex-1), weights.at(l.binIndex+1))
+	weights := &m.binWeights[sign]
+	return head.orderStatInBin(bin{step.binIndex, weight}, step.kind == stepNegative, j, weights.countAt(step.binIndex-1), weights.countAt(step.binIndex+1))
 }
 
-// cumulativeWeightStep is one step of a mixture's cumulative weight: the values of one bin, or the exact minimum
-// or maximum. Levels are sorted by value.
+// cumulativeWeightStep is one step of a mixture's cumulative weight: the values of one bin, or the
+// exact minimum or maximum. Steps are sorted by value.
 type cumulativeWeightStep struct {
 	kind             weightStepKind
-	binIndex         int32  // index of the bin
-	containsMax      bool   // the bin contains the maximum, which has a level of its own
-	cumulativeWeight uint64 // cumulative weight up to and including this level, rounded down for each part
+	binIndex         int32
+	containsMax      bool   // the bin contains the maximum, which has a step of its own
+	cumulativeWeight uint64 // weight up to and including this step, rounded down for each input sketch
 }
 
 type weightStepKind uint8
 
 const (
-	levelMin weightStepKind = iota
-	levelNegative
-	levelZero
-	levelPositive
-	levelMax
+	stepMin weightStepKind = iota
+	stepNegative
+	stepZero
+	stepPositive
+	stepMax
 )
 
-// weightOf returns the fixed-point weight of n values of a part, rounded down.
+// weightOf returns the fixed-point weight of n values of m.parts[part], rounded down.
 func (m *Mixture) weightOf(part int, n uint64) uint64 {
 	high, low := bits.Mul64(n, m.weights[part]*m.fixedPointUnit)
 	w, _ := bits.Div64(high, low, m.parts[part].Count())
 	return w
 }
 
-// addPartWeights adds one part's weights to m.binWeights. It rounds the cumulative weight at each bin,
-// so that rounding errors do not accumulate.
+// addPartWeights adds the weights of the values of m.parts[part] to m.binWeights. It rounds the
+// cumulative weight at each bin, so that rounding errors do not accumulate.
 func (m *Mixture) addPartWeights(part int) {
 	p, d := m.parts[part], m.unweightedMerge.metadata.binShift-m.parts[part].binShift
 	var n, before uint64
@@ -203,17 +207,17 @@ func (m *Mixture) addPartWeights(part int) {
 		before += w
 		return w
 	}
-	m.tmp = append(m.tmp[:0], p.negative...)
-	for k := len(m.tmp) - 1; k >= 0; k-- {
-		m.tmp[k].count = next(m.tmp[k].count)
+	m.scratchBins = append(m.scratchBins[:0], p.negative...)
+	for k := len(m.scratchBins) - 1; k >= 0; k-- {
+		m.scratchBins[k].count = next(m.scratchBins[k].count)
 	}
-	m.binWeights[negativeSide].addBins(m.tmp, d)
+	m.binWeights[negativeSign].addBins(m.scratchBins, d)
 	m.zeroWeight += next(p.zeroCount)
-	m.tmp = append(m.tmp[:0], p.positive...)
-	for k := range m.tmp {
-		m.tmp[k].count = next(m.tmp[k].count)
+	m.scratchBins = append(m.scratchBins[:0], p.positive...)
+	for k := range m.scratchBins {
+		m.scratchBins[k].count = next(m.scratchBins[k].count)
 	}
-	m.binWeights[positiveSide].addBins(m.tmp, d)
+	m.binWeights[positiveSign].addBins(m.scratchBins, d)
 }
 
 // buildWeightSteps computes m.weightSteps.
@@ -223,49 +227,50 @@ func (m *Mixture) buildWeightSteps() {
 	}
 	head := &m.unweightedMerge.metadata
 	if head.min == head.max {
-		m.weightSteps = []cumulativeWeightStep{{kind: levelMin, cumulativeWeight: m.totalWeight * m.fixedPointUnit}}
+		m.weightSteps = []cumulativeWeightStep{{kind: stepMin, cumulativeWeight: m.totalWeight * m.fixedPointUnit}}
 		return
 	}
-	l := newLevelBuilder(m)
-	side, weights := &m.unweightedMerge.binsBySign[negativeSide], &m.binWeights[negativeSide]
-	for i := side.to - 1; i >= side.usedFrom; i-- {
-		l.add(levelNegative, i, side.at(i), weights.at(i))
+	builder := newWeightStepBuilder(m)
+	sign, weights := &m.unweightedMerge.binsBySign[negativeSign], &m.binWeights[negativeSign]
+	for i := sign.usedTo - 1; i >= sign.usedFrom; i-- {
+		builder.add(stepNegative, i, sign.countAt(i), weights.countAt(i))
 	}
-	l.add(levelZero, 0, head.zeroCount, m.zeroWeight)
-	side, weights = &m.unweightedMerge.binsBySign[positiveSide], &m.binWeights[positiveSide]
-	for i := side.usedFrom; i < side.to; i++ {
-		l.add(levelPositive, i, side.at(i), weights.at(i))
+	builder.add(stepZero, 0, head.zeroCount, m.zeroWeight)
+	sign, weights = &m.unweightedMerge.binsBySign[positiveSign], &m.binWeights[positiveSign]
+	for i := sign.usedFrom; i < sign.usedTo; i++ {
+		builder.add(stepPositive, i, sign.countAt(i), weights.countAt(i))
 	}
-	if l.maxCount > 0 {
-		m.weightSteps = append(m.weightSteps, cumulativeWeightStep{kind: levelMax, cumulativeWeight: m.totalWeight * m.fixedPointUnit})
+	if builder.valuesAtMaxCount > 0 {
+		m.weightSteps = append(m.weightSteps, cumulativeWeightStep{kind: stepMax, cumulativeWeight: m.totalWeight * m.fixedPointUnit})
 	}
 }
 
-// weightStepBuilder appends a mixture's levels, one bin at a time.
+// weightStepBuilder appends to the weightSteps of a mixture, one bin at a time.
 type weightStepBuilder struct {
 	*Mixture
-	minCount, maxCount uint64 // numbers of values known to equal the minimum, and the maximum
-	weightBelowMax     uint64 // total weight without the values known to equal the maximum
-	addedCount         uint64 // number of values added so far; upTo is their weight
-	cumulativeWeight   uint64
+	valuesAtMinCount, valuesAtMaxCount uint64 // numbers of values known to equal the minimum, and the maximum
+	weightBelowMax                     uint64 // total weight without the values known to equal the maximum
+	addedCount                         uint64 // number of values added so far; cumulativeWeight is their weight
+	cumulativeWeight                   uint64
 }
 
-// newLevelBuilder starts the levels with the minimum, if that is exact.
-func newLevelBuilder(m *Mixture) *weightStepBuilder {
+// newWeightStepBuilder returns a builder for m.weightSteps. If the minimum is exact, it appends the
+// step for the minimum.
+func newWeightStepBuilder(m *Mixture) *weightStepBuilder {
 	l, low := &weightStepBuilder{Mixture: m}, uint64(0)
 	for i, p := range m.parts {
 		lows, highs := m.countValuesAtExtremes(p)
-		l.minCount, l.maxCount = l.minCount+lows, l.maxCount+highs
+		l.valuesAtMinCount, l.valuesAtMaxCount = l.valuesAtMinCount+lows, l.valuesAtMaxCount+highs
 		low, l.weightBelowMax = low+m.weightOf(i, lows), l.weightBelowMax+m.weightOf(i, p.count-highs)
 	}
-	if l.minCount > 0 {
-		m.weightSteps = append(m.weightSteps, cumulativeWeightStep{kind: levelMin, cumulativeWeight: low})
+	if l.valuesAtMinCount > 0 {
+		m.weightSteps = append(m.weightSteps, cumulativeWeightStep{kind: stepMin, cumulativeWeight: low})
 	}
 	return l
 }
 
-// add appends the level of a bin. The exact minimum and maximum have levels of their own, so a bin
-// that holds nothing else gets none.
+// add appends the step for a bin. The exact minimum and maximum have steps of their own, so a bin
+// that holds no other value gets no step.
 func (l *weightStepBuilder) add(kind weightStepKind, index int32, count, weight uint64) {
 	if count == 0 {
 		return
@@ -274,11 +279,11 @@ func (l *weightStepBuilder) add(kind weightStepKind, index int32, count, weight 
 	l.addedCount, l.cumulativeWeight = l.addedCount+count, l.cumulativeWeight+weight
 	v := cumulativeWeightStep{kind: kind, binIndex: index, cumulativeWeight: l.cumulativeWeight}
 	if first {
-		count -= l.minCount
+		count -= l.valuesAtMinCount
 	}
-	if l.addedCount == l.unweightedMerge.metadata.count && l.maxCount > 0 {
+	if l.addedCount == l.unweightedMerge.metadata.count && l.valuesAtMaxCount > 0 {
 		v.containsMax, v.cumulativeWeight = true, l.weightBelowMax
-		count -= l.maxCount
+		count -= l.valuesAtMaxCount
 	}
 	if count > 0 {
 		l.weightSteps = append(l.weightSteps, v)
@@ -301,9 +306,9 @@ func (m *Mixture) countValuesAtExtremes(p *Sketch) (lows, highs uint64) {
 	return lows, highs
 }
 
-// at returns the count of the bin with index i.
-func (c *denseBins) at(i int32) uint64 {
-	if i < c.usedFrom || i >= c.to {
+// countAt returns the count of the bin with index i.
+func (c *denseBins) countAt(i int32) uint64 {
+	if i < c.usedFrom || i >= c.usedTo {
 		return 0
 	}
 	return c.counts[i-c.firstIndex]
@@ -319,17 +324,18 @@ func shortestDecimal(q float64) *big.Rat {
 	return r
 }
 
-// compareWeightAtStep compares the cumulative weight up to level k with a fraction of the total, exactly.
-// It visits all bins, so it is used only where the rounded weights in m.weightSteps cannot decide.
-func (m *Mixture) compareWeightAtStep(k int, part *big.Rat) int {
-	return m.compareWeightExactly(func(p *Sketch) uint64 { return m.countUpTo(p, &m.weightSteps[k]) }, part)
+// compareWeightAtStep compares the cumulative weight of m.weightSteps[k] with a fraction of the
+// total, in exact arithmetic. It visits all bins, so it is used only where the rounded weights
+// cannot decide.
+func (m *Mixture) compareWeightAtStep(k int, fraction *big.Rat) int {
+	return m.compareWeightExactly(func(p *Sketch) uint64 { return m.countUpTo(p, &m.weightSteps[k]) }, fraction)
 }
 
-// compareWeightExactly compares the weight of count(p) values of each part p with a fraction of the total
-// weight, in exact arithmetic.
-func (m *Mixture) compareWeightExactly(count func(*Sketch) uint64, part *big.Rat) int {
-	// First add the terms that share a denominator, as those of parts with equal counts do. That
-	// keeps the common denominator small.
+// compareWeightExactly compares the weight of some values with a fraction of the total weight, in
+// exact arithmetic. count returns how many values of each input sketch are included.
+func (m *Mixture) compareWeightExactly(count func(*Sketch) uint64, fraction *big.Rat) int {
+	// First add the terms that share a denominator, as the terms of sketches with equal counts do.
+	// That keeps the common denominator small.
 	byDenominator := make(map[uint64]*big.Int)
 	term, factor := new(big.Int), new(big.Int)
 	for i, p := range m.parts {
@@ -349,36 +355,36 @@ func (m *Mixture) compareWeightExactly(count func(*Sketch) uint64, part *big.Rat
 	for d, n := range byDenominator {
 		terms = append(terms, ratio{n, new(big.Int).SetUint64(d)})
 	}
-	// Compare the sum with part·totalWeight by cross-multiplying.
+	// Compare the sum with fraction·totalWeight by cross-multiplying.
 	all := addRatios(terms)
 	wanted := new(big.Int).SetUint64(m.totalWeight)
-	wanted.Mul(wanted, part.Num()).Mul(wanted, all.denominator)
-	return all.numerator.Mul(all.numerator, part.Denom()).Cmp(wanted)
+	wanted.Mul(wanted, fraction.Num()).Mul(wanted, all.denominator)
+	return all.numerator.Mul(all.numerator, fraction.Denom()).Cmp(wanted)
 }
 
-// countUpTo returns the number of values of p in all levels up to and including l.
-func (m *Mixture) countUpTo(p *Sketch, l *cumulativeWeightStep) (n uint64) {
+// countUpTo returns the number of values of p in all weight steps up to and including step.
+func (m *Mixture) countUpTo(p *Sketch, step *cumulativeWeightStep) (n uint64) {
 	lows, highs := m.countValuesAtExtremes(p)
 	switch {
-	case l.kind == levelMin:
+	case step.kind == stepMin:
 		return lows
-	case l.kind == levelMax:
+	case step.kind == stepMax:
 		return p.count
-	case l.containsMax:
+	case step.containsMax:
 		return p.count - highs
 	}
 	d := m.unweightedMerge.metadata.binShift - p.binShift
 	for k := len(p.negative) - 1; k >= 0; k-- {
-		if l.kind == levelNegative && p.negative[k].index>>d < l.binIndex {
+		if step.kind == stepNegative && p.negative[k].index>>d < step.binIndex {
 			return n
 		}
 		n += p.negative[k].count
 	}
-	if l.kind == levelNegative {
+	if step.kind == stepNegative {
 		return n
 	}
 	n += p.zeroCount
-	for k := 0; l.kind == levelPositive && k < len(p.positive) && p.positive[k].index>>d <= l.binIndex; k++ {
+	for k := 0; step.kind == stepPositive && k < len(p.positive) && p.positive[k].index>>d <= step.binIndex; k++ {
 		n += p.positive[k].count
 	}
 	return n

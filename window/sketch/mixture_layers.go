@@ -5,39 +5,41 @@ import (
 	"sort"
 )
 
-// Layered parts have no common bins in which to add weights. So the bounds of a quantile are found
-// by binary search among the bin ends of the pooled overlay. The quantile is at most x if the
-// values that are certainly at or below x reach its weight. It is at least x if the values that may
-// be below x do not.
+// Layered sketches have no common bins in which to add weights. So the bounds of a weighted
+// quantile are found by binary search among the bin ends of all sketches. The quantile is at most x
+// if the values that are certainly at or below x reach the quantile's weight. The quantile is at
+// least x if the values that may be below x do not reach that weight.
 
-// layeredQuantile implements Mixture.quantile for layered parts, or NearestRank if nearest is set.
-func (m *Mixture) layeredQuantile(part *big.Rat, nearest bool) Estimate {
-	checkFraction(part)
+// layeredQuantile implements Mixture.quantile, or NearestRank if nearest is set, for a mixture that
+// contains a layered sketch.
+func (m *Mixture) layeredQuantile(fraction *big.Rat, nearest bool) Estimate {
+	checkFraction(fraction)
 	if m.weightedLayers == nil {
-		m.weightedLayers = m.mergeWeighted().overlay()
+		m.weightedLayers = m.mergeWeighted().overlappingBins()
 	}
-	if part.IsInt() { // the fraction is 0 or 1: the minimum or the maximum
-		o := m.unweightedMerge.overlay()
-		lower, upper := o.intervalAtRank(max(1, uint64(part.Sign())*o.metadata.count))
-		return o.orderStatWithin(lower, upper, &m.weightedLayers.model, float64(uint64(part.Sign())*m.weightedLayers.metadata.count)).estimate()
+	if fraction.IsInt() { // the fraction is 0 or 1: the minimum or the maximum
+		o := m.unweightedMerge.overlappingBins()
+		lower, upper := o.intervalAtRank(max(1, uint64(fraction.Sign())*o.metadata.count))
+		return o.orderStatWithin(lower, upper, &m.weightedLayers.model, float64(uint64(fraction.Sign())*m.weightedLayers.metadata.count)).estimate()
 	}
-	a, tie := m.layeredOrderStat(part, 0)
+	a, tie := m.layeredOrderStat(fraction, 0)
 	if !tie || nearest {
 		return a.estimate()
 	}
-	b, _ := m.layeredOrderStat(part, 1)
+	b, _ := m.layeredOrderStat(fraction, 1)
 	b.value = max(a.value, b.value)
 	return a.interpolate(b, 0.5)
 }
 
 // layeredOrderStat returns the first value at which the cumulative weight reaches the given
-// fraction (least = 0) or exceeds it (least = 1). The two are the same unless tie is true.
-func (m *Mixture) layeredOrderStat(part *big.Rat, least int) (a orderStat, tie bool) {
-	o, rank := m.unweightedMerge.overlay(), ceilFractionOf(part, m.totalWeight*m.fixedPointUnit)
+// fraction (minComparison = 0) or exceeds it (minComparison = 1). The two values are the same
+// unless tie is true.
+func (m *Mixture) layeredOrderStat(fraction *big.Rat, minComparison int) (a orderStat, tie bool) {
+	o, rank := m.unweightedMerge.overlappingBins(), ceilFractionOf(fraction, m.totalWeight*m.fixedPointUnit)
 	reaches := func(count func(*Sketch) uint64) bool {
-		c := m.compareWeight(count, part, rank)
+		c := m.compareWeight(count, fraction, rank)
 		tie = tie || c == 0
-		return c >= least
+		return c >= minComparison
 	}
 	i := sort.Search(len(o.lowerEnds), func(k int) bool {
 		return reaches(func(p *Sketch) uint64 {
@@ -52,9 +54,10 @@ func (m *Mixture) layeredOrderStat(part *big.Rat, least int) (a orderStat, tie b
 	return o.orderStatWithin(o.lowerEnds[i-1], o.upperEnds[j].value, &m.weightedLayers.model, float64(rank)), tie
 }
 
-// compareWeight compares the weight of count(p) values of each part p with a fraction of the total,
-// which is rank in fixed point. It uses exact arithmetic only if the rounded weights cannot decide.
-func (m *Mixture) compareWeight(count func(*Sketch) uint64, part *big.Rat, rank uint64) int {
+// compareWeight compares the weight of some values with a fraction of the total weight. count
+// returns how many values of each input sketch are included, and rank is the fraction in fixed
+// point. Exact arithmetic is used only if the rounded weights cannot decide.
+func (m *Mixture) compareWeight(count func(*Sketch) uint64, fraction *big.Rat, rank uint64) int {
 	var weight uint64
 	for i, p := range m.parts {
 		weight += m.weightOf(i, count(p))
@@ -65,11 +68,12 @@ func (m *Mixture) compareWeight(count func(*Sketch) uint64, part *big.Rat, rank 
 	case weight+uint64(len(m.parts)) < rank:
 		return -1
 	}
-	return m.compareWeightExactly(count, part)
+	return m.compareWeightExactly(count, fraction)
 }
 
-// countValuesWhere returns the number of values in the bins and ranges that satisfy a condition.
-// If a bin satisfies it, all lower bins of the same layer must.
+// countValuesWhere returns the number of values in the bins and explicit buckets that satisfy a
+// condition. If a bin satisfies the condition, all lower bins of the same layer must satisfy it
+// too.
 func (s *Sketch) countValuesWhere(satisfies func(lower binEnd, upper Number) bool) (n uint64) {
 	for part := range s.baseAndLayers() {
 		holds := func(b bin, negative bool) bool {
@@ -93,8 +97,8 @@ func (s *Sketch) countValuesWhere(satisfies func(lower binEnd, upper Number) boo
 	return n
 }
 
-// mergeWeighted returns the merge of all parts with weights in place of counts. It is rounded, so
-// it serves only for estimates, not for bounds.
+// mergeWeighted returns the merge of all input sketches, with weights in place of counts. The
+// weights are rounded, so the result serves only for estimates, not for bounds.
 func (m *Mixture) mergeWeighted() *Accumulator {
 	all := NewAccumulator(m.unweightedMerge.metadata.Precision())
 	for i, p := range m.parts {

@@ -60,7 +60,7 @@ func weighedTruth(all []weighedValue, q *big.Rat) (below, above Number) {
 }
 
 func middleOf(a, b Number) *big.Float {
-	z := new(big.Float).SetPrec(mixPrecision).Add(a.big(), b.big())
+	z := new(big.Float).SetPrec(exactFloatPrecision).Add(a.big(), b.big())
 	return z.Quo(z, big.NewFloat(2))
 }
 

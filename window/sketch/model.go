@@ -17,7 +17,7 @@ type binModel struct {
 
 	// Values are spread linearly, or logarithmically if logWidth is not 0. Their density rises from
 	// 1-slope to 1+slope across the bin.
-	logFrom, logWidth, slope float64
+	logFrom, logWidth, densitySlope float64
 }
 
 // assumedFiniteEnds returns finite ends for a range, by Prometheus' assumptions. A range that is open
@@ -32,15 +32,16 @@ func assumedFiniteEnds(low, high float64) (from, to float64) {
 	return low, high
 }
 
-// distributionOfBin returns the assumed distribution of a bin, by the same rules as orderStatInBin. before
-// and after are the counts of its neighbours of smaller and of greater magnitude.
+// distributionOfBin returns the assumed distribution of the values in the bin from l to u, by the
+// same rules as orderStatInBin. before and after are the counts of the neighbouring bins of smaller
+// and of greater magnitude.
 func (s *Sketch) distributionOfBin(l, u float64, count uint64, negative bool, before, after uint64) binModel {
 	x := binModel{from: l, to: u, count: count}
 	switch {
 	case l == u:
 	case s.hasWideBins():
 		x.spreadLogarithmically()
-		x.slope = densitySlope(count, negative, before, after)
+		x.densitySlope = densitySlope(count, negative, before, after)
 	case isSpikeBin(count, before, after):
 		x.from = min(max(harmonicMean(l, u), l), u)
 		x.to = x.from
@@ -59,13 +60,13 @@ func (e *layerSet) distributionOfRange(r valueRange, negative bool) binModel {
 		mean, _ := quotient(n, exponent, new(big.Int).SetUint64((&Sketch{layerSet: e}).Count()))
 		low = edgeToNumber(mean.Float64()).Float64()
 		high = low
-	case r.isAroundZero() && !negative && high > 0:
+	case r.isZeroBucket() && !negative && high > 0:
 		low = max(low, 0) // like Prometheus, assume that the zero bucket has no negative values
 	case !isFinite(r.high) && exclusive && isFinite(low):
 		high = low // ignore the maximum, which may be far from all other values
 	}
 	if x.from, x.to = assumedFiniteEnds(low, high); !isFinite(r.high) && x.from > 0 {
-		x.spreadLogarithmically() // the open bucket is bounded by the sender's extremes
+		x.spreadLogarithmically() // the sender's extremes give the unbounded last bucket finite ends
 	}
 	return x
 }
@@ -93,7 +94,7 @@ func (x *binModel) countUpTo(v float64, logV *float64) float64 {
 	default:
 		t = (v/2 - x.from/2) / (x.to/2 - x.from/2)
 	}
-	return float64((t + float64(x.slope*float64(t*(t-1)))) * float64(x.count))
+	return float64((t + float64(x.densitySlope*float64(t*(t-1)))) * float64(x.count))
 }
 
 // portableLog returns ln |x| for a finite x other than 0, to about 1e-13.
@@ -115,7 +116,7 @@ type distributionModel struct {
 	bins        []binModel
 	countBelow  uint64     // number of values below all listed bins
 	from, to    float64    // the outermost ends of the listed bins
-	scratchBins []binModel // scratch for invert
+	scratchBins []binModel // reusable buffer for valueAtRank
 }
 
 func (s *distributionModel) add(x binModel) {
@@ -148,9 +149,9 @@ func sumModelCountsUpTo(list []binModel, v float64, strict bool) (whole uint64, 
 	return whole, part
 }
 
-// valueAtRank returns the smallest number in [low, high] with at least rank values at or below it, or
-// high. It bisects the float64 values between the two. Each step drops the bins outside the
-// remaining interval, so the time is linear in the number of bins.
+// valueAtRank returns the smallest number in [low, high] with at least rank values at or below it,
+// or high if there is no such number. It bisects the float64 values between low and high. Each step
+// drops the bins outside the remaining interval, so the time is linear in the number of bins.
 func (s *distributionModel) valueAtRank(rank, low, high float64) float64 {
 	low, high = max(low, min(s.from, high)), min(high, max(s.to, low))
 	first, last := floatOrdinal(low), floatOrdinal(high)

@@ -54,7 +54,7 @@ func ParseNumber(s string) (Number, error) {
 	return finiteNumber(f), nil
 }
 
-// finiteNumber is like Float for a v that is known to be finite.
+// finiteNumber returns v, which must be finite, as a Number.
 func finiteNumber(v float64) Number {
 	if i, ok := asInt(v); ok {
 		return Int(i)

@@ -21,47 +21,47 @@ import "math/bits"
 //	        on. Omitted for one value.
 //	bins    omitted if span is 0. With up to 1.5 values per bin: the gap from each value's
 //	        bin to the next value's, except the last, as Rice(riceParameterForGaps). With more:
-//	        each bin's count, except the last, folded around the running mean of the
+//	        each bin's count, except the last, as its deviation from the running mean of the
 //	        previous counts, as Rice(riceParameterForCount).
 //	sum     its binary digits, most significant first, from the first one that the bins do
-//	        not determine (see sumRange) to the last 1. Zeros pad the last byte.
+//	        not determine (see possibleSumRange) to the last 1. Zeros pad the last byte.
 //
 // Rice(k) is the code of bitWriter.writeRice. The sum runs to the end of the bytes, so it needs neither
 // an exponent nor a length.
 const (
-	packedUsual     = 1 << 6
-	packedFirstBits = 6
+	packedUsualScalesFlag = 1 << 6
+	packedFirstBits       = 6
 
 	usualPrecisionShift = maxScale - 7
 	usualBinShift       = maxScale - 3
 
-	// packedOrigin is the octave whose indexes have the shortest codes. Most histograms
-	// hold latencies in seconds.
+	// packedOrigin is the binary exponent of the values whose bin indexes get the shortest codes.
+	// Most histograms hold latencies in seconds.
 	packedOrigin = -4
 
-	// A packed sketch has fewer than 2^packedCountBits values, and spans fewer than MaxBins bins,
-	// all within packedOctaves of 1. These limits keep sumRange within 64 bits, and the sum within
-	// an referenceSum.
+	// A packed sketch has fewer than 2^packedCountBits values and spans fewer than MaxBins bins.
+	// Its values lie between 2^-packedOctaves and 2^packedOctaves. These limits keep the results of
+	// possibleSumRange within 64 bits, and the sum within an exactSum.
 	packedCountBits = 36
 	packedOctaves   = 512
 
-	// sumPoint is the number of bits by which the unit of sumRange lies below the octave of the
-	// highest bin. The sum may have 64 more bits below that unit.
-	sumPoint = 24
+	// The packed sum is counted in units of 2^(e-sumUnitShift), where e is the binary exponent of
+	// the highest bin. The sum may have 64 more bits below that unit.
+	sumUnitShift = 24
 )
 
-var errPacked = corruptError("malformed packed sketch")
+var errMalformedPacked = corruptError("malformed packed sketch")
 
 // packedSketch holds the fields of the packed form during encoding or decoding.
 type packedSketch struct {
 	precisionShift, binShift    uint8
 	count                       uint64
-	firstBinIndex, lastBinIndex int32 // indexes of the outermost bins
+	firstBinIndex, lastBinIndex int32
 	bins                        []bin // sorted by index; after decoding, an index may repeat
 
-	sum, sumWithinRange uint64 // the sum in units of sumRange, and its remainder in 2^-64 of a unit
+	sumWholeUnits, sumFractionalUnits uint64 // the sum in the units of possibleSumRange, and the remainder in 2^-64 of a unit
 
-	in bitString // the input during decoding
+	input bitString // the encoded bytes during decoding
 }
 
 func (p *packedSketch) scale() uint { return uint(maxScale-p.binShift) & 15 }
@@ -87,8 +87,9 @@ func updateMeanCount(mean runningMean, count uint64) runningMean {
 	return mean>>1 + runningMean(count<<3)
 }
 
-// riceParameterForCount returns the Rice parameter for a count. Small counts differ from the mean
-// by about its square root, large ones by the slope of the distribution.
+// riceParameterForCount returns the Rice parameter for a bin's count, given the running mean of the
+// previous counts. A small count differs from the mean by about the mean's square root. A large
+// count differs by the slope of the distribution.
 func riceParameterForCount(mean runningMean) uint {
 	n := int(bitLength(uint64(mean) >> 3))
 	return uint(max(n>>1, n-3))
@@ -103,24 +104,24 @@ func (p *packedSketch) hasValidBinIndexes() bool {
 func (p *packedSketch) setLayerMetadata(layer *Sketch) {
 	layer.count, layer.hasFloats, layer.inexactExtremes = p.count, true, true
 	layer.precisionShift, layer.coarsestSourceShift, layer.binShift = p.precisionShift, p.binShift, p.binShift
-	layer.min, layer.max = firstInBin(p.firstBinIndex, p.binShift, true), lastBeforeBin(p.lastBinIndex+1, p.binShift, false, true)
+	layer.min, layer.max = firstNumberInBin(p.firstBinIndex, p.binShift, true), lastNumberBeforeBin(p.lastBinIndex+1, p.binShift, false, true)
 }
 
-// sumBitOffset returns the position of the lowest bit of p.sumWithinRange in an referenceSum.
+// sumBitOffset returns the position in an exactSum of the lowest bit of p.sumFractionalUnits.
 func (p *packedSketch) sumBitOffset() int {
-	return int(p.lastBinIndex>>p.scale()) - sumPoint - 64 - unitExponent
+	return int(p.lastBinIndex>>p.scale()) - sumUnitShift - 64 - unitExponent
 }
 
 func (p *packedSketch) addSumTo(l *exactSum) {
-	l.addShifted(p.sum, p.sumWithinRange, p.sumBitOffset(), false)
+	l.addShifted(p.sumWholeUnits, p.sumFractionalUnits, p.sumBitOffset(), false)
 }
 
-// possibleSumRange returns an interval [least, least+2^width) for the sum of the values in the bins, in
-// units of 2^-sumPoint of the octave of the highest bin. Within that interval, the lowest width
-// bits of a number determine the others. It includes the rounding tolerance that setSum allows a
-// sender.
+// possibleSumRange returns an interval [least, least+2^width) that contains the sum of the values
+// in the bins. The unit is 2^(e-sumUnitShift), where e is the binary exponent of the highest bin.
+// Within that interval, the lowest width bits of a number determine its other bits. The interval
+// includes the rounding tolerance that setSum allows a sender.
 func (p *packedSketch) possibleSumRange() (least uint64, width uint) {
-	top, step := p.lastBinIndex>>p.scale()+63-sumPoint, int32(1)<<p.binShift
+	top, step := p.lastBinIndex>>p.scale()+63-sumUnitShift, int32(1)<<p.binShift
 	for _, b := range p.bins {
 		i := b.index * step
 		least += thresholds[uint8(i)] >> (min(top-i>>maxScale, 63) & 63) * b.count
@@ -151,11 +152,11 @@ func appendPacked(dst []byte, layer *Sketch, bins []bin, sum *exactSum) ([]byte,
 	p.setLayerMetadata(&implied)
 	least, width := p.possibleSumRange()
 	var fits bool
-	p.sum, p.sumWithinRange, fits = sum.bitsAt(p.sumBitOffset())
-	if !fits || (p.sum-least)>>width != 0 || p.sum < least || layer.min != implied.min || layer.max != implied.max {
+	p.sumWholeUnits, p.sumFractionalUnits, fits = sum.bitsAt(p.sumBitOffset())
+	if !fits || (p.sumWholeUnits-least)>>width != 0 || p.sumWholeUnits < least || layer.min != implied.min || layer.max != implied.max {
 		return dst, false
 	}
-	w := bitWriter{b: dst}
+	w := bitWriter{output: dst}
 	p.writeHeader(&w)
 	p.writeBins(&w)
 	p.writeSum(&w, width)
@@ -166,13 +167,13 @@ func (p *packedSketch) writeHeader(w *bitWriter) {
 	first := zigzag(int64(p.firstBinIndex - p.originIndex()))
 	tag := tagPacked | first&(1<<packedFirstBits-1)
 	if p.precisionShift == usualPrecisionShift && p.binShift == usualBinShift {
-		w.put(tag|packedUsual, 8)
+		w.putBits(tag|packedUsualScalesFlag, 8)
 	} else {
-		w.put(tag|uint64(p.precisionShift)<<8|uint64(p.binShift)<<10, 14)
+		w.putBits(tag|uint64(p.precisionShift)<<8|uint64(p.binShift)<<10, 14)
 	}
 	n := bitLength(p.count) - 1
-	w.put(1<<n-1, n+1)
-	w.put(p.count&^(1<<n), n)
+	w.putBits(1<<n-1, n+1)
+	w.putBits(p.count&^(1<<n), n)
 	w.writeRice(first>>packedFirstBits, p.riceParameterForFirstBin())
 	if p.count > 1 {
 		w.writeRice(p.binIndexSpan(), p.riceParameterForSpan())
@@ -204,7 +205,7 @@ func (p *packedSketch) writeBins(w *bitWriter) {
 }
 
 func (p *packedSketch) writeSum(w *bitWriter, width uint) {
-	whole, fraction := bits.Reverse64(p.sum<<(64-width)), bits.Reverse64(p.sumWithinRange)
+	whole, fraction := bits.Reverse64(p.sumWholeUnits<<(64-width)), bits.Reverse64(p.sumFractionalUnits)
 	if fraction == 0 {
 		width = uint(bits.Len64(whole))
 	}
@@ -215,16 +216,16 @@ func (p *packedSketch) writeSum(w *bitWriter, width uint) {
 // readCount decodes b up to the count. It returns the position of the next bit, and whether the
 // fields so far are valid.
 func (p *packedSketch) readCount(b []byte) (at uint, ok bool) {
-	p.in.set(b)
-	word, at := p.in.peek(0), uint(8)
+	p.input.setInput(b)
+	word, at := p.input.peek(0), uint(8)
 	p.precisionShift, p.binShift = usualPrecisionShift, usualBinShift
-	if word&packedUsual == 0 {
+	if word&packedUsualScalesFlag == 0 {
 		p.precisionShift, p.binShift, at = uint8(word>>8&3), uint8(word>>10&15), 14
 	}
 	n := uint(bits.TrailingZeros64(^(word >> at)))
-	p.count = p.in.peek(at+n+1)&lowMask(n) | 1<<(n&63)
+	p.count = p.input.peek(at+n+1)&lowMask(n) | 1<<(n&63)
 	at += 2*n + 1
-	return at, n < packedCountBits && at <= p.in.size() && p.precisionShift <= p.binShift && p.binShift <= maxScale
+	return at, n < packedCountBits && at <= p.input.sizeBits() && p.precisionShift <= p.binShift && p.binShift <= maxScale
 }
 
 // readHeader decodes b up to the bins, and returns their bit position.
@@ -233,17 +234,17 @@ func (p *packedSketch) readHeader(b []byte) (at uint, ok bool) {
 		return 0, false
 	}
 	var first, span uint64
-	if first, at = p.in.riceAt(at, p.riceParameterForFirstBin()); p.count > 1 {
-		span, at = p.in.riceAt(at, p.riceParameterForSpan())
+	if first, at = p.input.riceAt(at, p.riceParameterForFirstBin()); p.count > 1 {
+		span, at = p.input.riceAt(at, p.riceParameterForSpan())
 	}
 	p.firstBinIndex = p.originIndex() + int32(unzigzag(first<<packedFirstBits|uint64(b[0])&lowMask(packedFirstBits)))
 	p.lastBinIndex = p.firstBinIndex + int32(span)
 	const limit = 1 << 20 // above any index that hasValidBinIndexes accepts, and small enough not to overflow
-	return at, first < limit && span < limit && at <= p.in.size() && p.hasValidBinIndexes()
+	return at, first < limit && span < limit && at <= p.input.sizeBits() && p.hasValidBinIndexes()
 }
 
-// read decodes b, stores its bins in tmp, and reports whether it is valid.
-func (p *packedSketch) read(b []byte, tmp *scratchBuffers) bool {
+// decode decodes b, stores its bins in tmp, and reports whether it is valid.
+func (p *packedSketch) decode(b []byte, tmp *scratchBuffers) bool {
 	at, ok := p.readHeader(b)
 	switch {
 	case !ok:
@@ -253,7 +254,7 @@ func (p *packedSketch) read(b []byte, tmp *scratchBuffers) bool {
 	default:
 		at, ok = p.readBinGaps(at, tmp)
 	}
-	return ok && at <= p.in.size() && p.readSum(at)
+	return ok && at <= p.input.sizeBits() && p.readSum(at)
 }
 
 func (p *packedSketch) readBinGaps(at uint, tmp *scratchBuffers) (uint, bool) {
@@ -261,9 +262,9 @@ func (p *packedSketch) readBinGaps(at uint, tmp *scratchBuffers) (uint, bool) {
 	p.bins[0], p.bins[p.count-1] = bin{p.firstBinIndex, 1}, bin{p.lastBinIndex, 1}
 	inner, index, k := p.bins[1:p.count-1], int64(p.firstBinIndex), p.riceParameterForGaps()
 	for i := range inner {
-		gap, n := decodeShortRice(p.in.peek(at), k)
+		gap, n := decodeShortRice(p.input.peek(at), k)
 		if n-k > riceEscape {
-			gap, at = p.in.riceAt(at, k)
+			gap, at = p.input.riceAt(at, k)
 		} else {
 			at += n
 		}
@@ -279,13 +280,13 @@ func (p *packedSketch) readBinCounts(at uint, tmp *scratchBuffers) (uint, bool) 
 	used, left := 0, p.count
 	for i := p.firstBinIndex; i < p.lastBinIndex; i++ {
 		k := riceParameterForCount(mean)
-		folded, n := decodeShortRice(p.in.peek(at), k)
+		deviation, n := decodeShortRice(p.input.peek(at), k)
 		if n-k > riceEscape {
-			folded, at = p.in.riceAt(at, k)
+			deviation, at = p.input.riceAt(at, k)
 		} else {
 			at += n
 		}
-		count := decodeDeviation(folded, mean)
+		count := decodeDeviation(deviation, mean)
 		if count >= left {
 			return 0, false
 		}
@@ -300,8 +301,8 @@ func (p *packedSketch) readBinCounts(at uint, tmp *scratchBuffers) (uint, bool) 
 
 func (p *packedSketch) readSum(at uint) bool {
 	least, width := p.possibleSumRange()
-	whole := bits.Reverse64(p.in.peek64(at)) >> ((64 - width) & 63)
-	p.sum = least + (whole-least)&lowMask(width)
-	p.sumWithinRange = bits.Reverse64(p.in.peek64(at + width))
-	return p.in.size() < at+width+64+8
+	whole := bits.Reverse64(p.input.peek64(at)) >> ((64 - width) & 63)
+	p.sumWholeUnits = least + (whole-least)&lowMask(width)
+	p.sumFractionalUnits = bits.Reverse64(p.input.peek64(at + width))
+	return p.input.sizeBits() < at+width+64+8
 }

@@ -23,7 +23,7 @@ func TestAtHalf_HoldsTheTruth(t *testing.T) {
 		halves := rapid.Uint64Range(0, 2*uint64(len(vs)-1)).Draw(t, "halves")
 		e := s.AtHalf(halves)
 		low, high := sorted[halves/2], sorted[(halves+1)/2]
-		truth := new(big.Float).SetPrec(mixPrecision).Add(low.big(), high.big())
+		truth := new(big.Float).SetPrec(exactFloatPrecision).Add(low.big(), high.big())
 		truth.Quo(truth, big.NewFloat(2))
 		if e.Lower.big().Cmp(truth) > 0 || e.Upper.big().Cmp(truth) < 0 {
 			t.Fatalf("AtHalf(%d) = %+v, truth %v", halves, e, truth)

@@ -8,10 +8,10 @@ import (
 // Profile is a view of a sketch for computing counts, histograms and means cheaply. It lists the
 // values as groups in ascending order, each with an interval that contains all its values.
 type Profile struct {
-	metadata Sketch // count, extremes, sum and scales; its bins are unused
-	source   orderStatSource
-	groups   []valueGroup
-	overlay  *overlappingBins // nil unless the sketch is layered
+	metadata        Sketch // count, extremes, sum and scales; its bins are unused
+	orderStats      orderStatSource
+	groups          []valueGroup
+	overlappingBins *overlappingBins // nil unless the sketch is layered
 }
 
 // valueGroup is a run of count consecutive order statistics that all lie in [lower, upper]. No
@@ -27,7 +27,7 @@ type valueGroup struct {
 func (s *Sketch) Profile() *Profile {
 	p := new(Profile)
 	if s.layerSet != nil {
-		p.setOverlay(s.overlay())
+		p.setOverlappingBins(s.overlappingBins())
 		return p
 	}
 	p.reset(s, s)
@@ -41,28 +41,28 @@ func (s *Sketch) Profile() *Profile {
 // Profile is equivalent to Sketch().Profile(), but does not build the sketch. The result is valid
 // until the accumulator changes or Profile is called again.
 func (a *Accumulator) Profile() *Profile {
-	p := &a.profile
+	p := &a.reusedProfile
 	if a.isLayered() {
-		p.setOverlay(a.overlay())
+		p.setOverlappingBins(a.overlappingBins())
 		return p
 	}
 	a.fitToMaxBins()
 	p.reset(&a.metadata, a)
-	side := &a.binsBySign[negativeSide]
-	counts := side.usedRange()
+	sign := &a.binsBySign[negativeSign]
+	counts := sign.usedCounts()
 	for k := len(counts) - 1; k >= 0; k-- {
 		if counts[k] > 0 {
-			l, u := a.metadata.binBounds(side.usedFrom+int32(k), true)
+			l, u := a.metadata.binBounds(sign.usedFrom+int32(k), true)
 			p.appendGroup(l, u, counts[k])
 		}
 	}
 	if a.metadata.zeroCount > 0 {
 		p.appendGroup(Number{}, Number{}, a.metadata.zeroCount)
 	}
-	side = &a.binsBySign[positiveSide]
-	for k, count := range side.usedRange() {
+	sign = &a.binsBySign[positiveSign]
+	for k, count := range sign.usedCounts() {
 		if count > 0 {
-			l, u := a.metadata.binBounds(side.usedFrom+int32(k), false)
+			l, u := a.metadata.binBounds(sign.usedFrom+int32(k), false)
 			p.appendGroup(l, u, count)
 		}
 	}
@@ -70,17 +70,17 @@ func (a *Accumulator) Profile() *Profile {
 	return p
 }
 
-func (p *Profile) setOverlay(o *overlappingBins) {
-	*p = Profile{metadata: o.metadata, source: o, groups: o.appendValueGroups(p.groups[:0]), overlay: o}
+func (p *Profile) setOverlappingBins(o *overlappingBins) {
+	*p = Profile{metadata: o.metadata, orderStats: o, groups: o.appendValueGroups(p.groups[:0]), overlappingBins: o}
 	if layer := o.soleLayer(); layer != nil {
-		p.source = layer
+		p.orderStats = layer
 	}
 }
 
-// reset empties the profile. If the minimum is exact, it becomes a group of its own, and its bin
-// later gets one value less.
+// reset empties the profile. If the minimum is exact, reset adds it as a group of its own, and
+// appendGroup later omits it from its bin.
 func (p *Profile) reset(head *Sketch, source orderStatSource) {
-	p.metadata, p.source, p.groups, p.overlay = *head, source, p.groups[:0], nil
+	p.metadata, p.orderStats, p.groups, p.overlappingBins = *head, source, p.groups[:0], nil
 	p.metadata.negative, p.metadata.positive = nil, nil
 	if !p.metadata.inexactExtremes && p.metadata.count > 0 {
 		p.groups = append(p.groups, valueGroup{p.metadata.min, p.metadata.min, 1, 0})
@@ -127,15 +127,16 @@ func (p *Profile) Min() Number { return p.metadata.min }
 // Max returns the largest value. See Sketch.Max.
 func (p *Profile) Max() Number { return p.metadata.max }
 
-// Extent returns a finite range of the values, for the axis of a plot. It is Min and Max, unless
-// they are open. It then begins at 0 or at the first edge, and ends at the last edge. A zero
-// threshold alone does not make it begin below 0.
+// Extent returns a finite range of the values, for the axis of a plot. The range is from Min to
+// Max. If the values have no lower bound, it begins at 0 or at the first bucket edge. If they have
+// no upper bound, it ends at the last bucket edge. A zero threshold alone does not make the range
+// begin below 0.
 func (p *Profile) Extent() (low, high Number) {
 	low, high = p.metadata.min, p.metadata.max
-	if o := p.overlay; o != nil && (o.openMin || !o.exactMin && o.model.from == 0) {
+	if o := p.overlappingBins; o != nil && (o.minIsUnbounded || !o.minIsExact && o.model.from == 0) {
 		low = finiteNumber(o.model.from)
 	}
-	if o := p.overlay; o != nil && o.openMax {
+	if o := p.overlappingBins; o != nil && o.maxIsUnbounded {
 		high = finiteNumber(o.model.to)
 	}
 	return low, high
@@ -176,8 +177,8 @@ type Ranks struct {
 // Exact reports whether the bounds are equal, so that Value is the true number.
 func (r Ranks) Exact() bool { return r.Lower == r.Upper }
 
-// minus returns the number of values between two thresholds, given the ranks r of the higher one
-// and before of the lower one.
+// minus returns the number of values between two thresholds. r counts the values up to the higher
+// threshold, and before counts those up to the lower threshold.
 func (r Ranks) minus(before Ranks) Ranks {
 	d := Ranks{Upper: r.Upper - before.Lower}
 	if r.Value > before.Value { // float64 rounding beyond 2^53 may reverse the two estimates
@@ -222,23 +223,24 @@ func (p *Profile) Between(from, to Real, openFrom, openTo bool) Ranks {
 	return p.tightenLowerCountBound(upTo(to).minus(before(from)), upperLimit{from, !openFrom}, upperLimit{to, openTo})
 }
 
-// tightenLowerCountBound tightens the lower bound of a count between two limits in a layered sketch. In the
-// difference of two ranks, a range that spans both limits would cancel values that are certainly
-// between them.
+// tightenLowerCountBound raises the lower bound of a count between two limits in a layered sketch.
+// The count was computed as the difference of two ranks. In that difference, a bucket that spans
+// both limits cancels other values that are certainly between them.
 func (p *Profile) tightenLowerCountBound(r Ranks, from, to upperLimit) Ranks {
-	if p.overlay != nil && r.Lower < r.Value && p.overlay.soleLayer() == nil {
-		r.Lower = max(r.Lower, min(r.Value, p.overlay.countEntirelyBetween(from, to)))
+	if p.overlappingBins != nil && r.Lower < r.Value && p.overlappingBins.soleLayer() == nil {
+		r.Lower = max(r.Lower, min(r.Value, p.overlappingBins.countEntirelyBetween(from, to)))
 	}
 	return r
 }
 
-// rank counts the groups that lie entirely within the limit x, as whole reports. If x cuts the next
-// group, any number of its values may be within the limit too.
-func (p *Profile) rank(x Real, strict bool, whole func(*valueGroup) bool) Ranks {
-	if p.overlay != nil {
-		return p.overlay.rank(upperLimit{x, strict})
+// rank returns the number of values that are at most x, or below x if strict is set. isWithin
+// reports whether all values of a group qualify. If x cuts the next group, any number of that
+// group's values may qualify too.
+func (p *Profile) rank(x Real, strict bool, isWithin func(*valueGroup) bool) Ranks {
+	if p.overlappingBins != nil {
+		return p.overlappingBins.countWithin(upperLimit{x, strict})
 	}
-	k := sort.Search(len(p.groups), func(k int) bool { return !whole(&p.groups[k]) })
+	k := sort.Search(len(p.groups), func(k int) bool { return !isWithin(&p.groups[k]) })
 	if k == len(p.groups) {
 		return Ranks{p.metadata.count, p.metadata.count, p.metadata.count}
 	}
@@ -258,7 +260,7 @@ func (p *Profile) rank(x Real, strict bool, whole func(*valueGroup) bool) Ranks 
 func (g *valueGroup) estimateBelow(x float64, integers, strict bool) uint64 {
 	l, u := g.lower.Float64(), g.upper.Float64()
 	width := u - l
-	if integers { // give each integer a cell of width 1
+	if integers { // treat each integer as an interval of width 1
 		width++
 		u++
 		if strict {
@@ -300,7 +302,7 @@ func (p *Profile) Histogram(edges []Number) Histogram {
 		}
 		h.Below[i] = p.Below(e.Real())
 		h.Counts[i] = h.Below[i].minus(before)
-		if i > 0 && p.overlay != nil {
+		if i > 0 && p.overlappingBins != nil {
 			h.Counts[i] = p.tightenLowerCountBound(h.Counts[i], upperLimit{edges[i-1].Real(), true}, upperLimit{e.Real(), true})
 		}
 		before = h.Below[i]

@@ -284,8 +284,8 @@ func TestProfile_ClaimsNoLessThanIsKnown(t *testing.T) {
 				exponent := 0
 				if !numerators[i].IsInt() {
 					var mantissa big.Float
-					exponent = numerators[i].MantExp(&mantissa) - mixPrecision
-					numerator, _ = mantissa.SetMantExp(&mantissa, mixPrecision).Int(nil)
+					exponent = numerators[i].MantExp(&mantissa) - exactFloatPrecision
+					numerator, _ = mantissa.SetMantExp(&mantissa, exactFloatPrecision).Int(nil)
 				}
 				down, up := quotient(numerator, exponent, denominator)
 				if want := [2]Real{down, up}[i]; end != want {

@@ -21,8 +21,8 @@ func (s *Sketch) Median() Estimate {
 // result is monotone in q.
 func (s *Sketch) Quantile(q float64) Estimate { return quantile(s.orderStats(), s.Count(), q) }
 
-// orderStatSource provides order statistics. The base of a Sketch or an Accumulator, an overlay and
-// a locator implement it.
+// orderStatSource looks up the r-th smallest value. Sketch and Accumulator implement it for values
+// outside layers; overlappingBins and orderStatLocator implement it for layered sketches.
 type orderStatSource interface {
 	// orderStat returns the r-th smallest value, for 1 ≤ r ≤ count.
 	orderStat(r uint64) orderStat
@@ -60,26 +60,26 @@ func linearQuantile(s orderStatSource, count uint64, q float64) Estimate {
 	return interpolateOrderStats(s, count-1, 0) // beyond 2^53 values, float64(count-1) may round up
 }
 
-// interpolateOrderStats interpolates between the k-th value, counted from 0, and the next, at the
-// fraction 0 ≤ part < 1.
-func interpolateOrderStats(s orderStatSource, k uint64, part float64) Estimate {
+// interpolateOrderStats interpolates between the k-th smallest value, counted from 0, and the next
+// value, at 0 ≤ fraction < 1.
+func interpolateOrderStats(s orderStatSource, k uint64, fraction float64) Estimate {
 	a := s.orderStat(k + 1)
-	if part == 0 {
+	if fraction == 0 {
 		return a.estimate()
 	}
-	return a.interpolate(s.orderStat(k+2), part)
+	return a.interpolate(s.orderStat(k+2), fraction)
 }
 
-// interpolate returns the estimate at the fraction part of the way from a to the next order
+// interpolate returns the estimate at the given fraction of the way from a to the next order
 // statistic b.
-func (a orderStat) interpolate(b orderStat, part float64) Estimate {
+func (a orderStat) interpolate(b orderStat, fraction float64) Estimate {
 	// Interpolation is monotone in both values, so interpolating their bounds gives certified
 	// bounds.
-	lower, _ := interpolateExact(a.lower, b.lower, part)
-	_, upper := interpolateExact(a.upper, b.upper, part)
-	value := a.value + float64(part*(b.value-a.value))
+	lower, _ := interpolateExact(a.lower, b.lower, fraction)
+	_, upper := interpolateExact(a.upper, b.upper, fraction)
+	value := a.value + float64(fraction*(b.value-a.value))
 	if b.value-a.value > math.MaxFloat64 {
-		value = float64((1-part)*a.value) + float64(part*b.value)
+		value = float64((1-fraction)*a.value) + float64(fraction*b.value)
 	}
 	if a.openBelow {
 		lower = a.lower
@@ -90,16 +90,16 @@ func (a orderStat) interpolate(b orderStat, part float64) Estimate {
 	return orderStat{lower, upper, math.Min(value, b.value), a.openBelow, b.openAbove, !a.openBelow && (a.lowerIsExclusive || b.lowerIsExclusive)}.estimate()
 }
 
-// mixPrecision is the number of big.Float bits that hold a·(1-part) + b·part exactly for any
-// float64 values, even subnormals.
-const mixPrecision = 4400
+// exactFloatPrecision is the number of big.Float bits that hold a·(1-f) + b·f exactly for any
+// float64 values a, b and f, even subnormals.
+const exactFloatPrecision = 4400
 
-// interpolateExact returns a + (b-a)·part, rounded down and rounded up to the nearest Number.
-func interpolateExact(a, b Number, part float64) (down, up Number) {
+// interpolateExact returns a + (b-a)·fraction, rounded down and rounded up to the nearest Number.
+func interpolateExact(a, b Number, fraction float64) (down, up Number) {
 	if a == b {
 		return a, a
 	}
-	if x, y := int64(a.bits), int64(b.bits); !a.isFloat && !b.isFloat && part == 0.5 {
+	if x, y := int64(a.bits), int64(b.bits); !a.isFloat && !b.isFloat && fraction == 0.5 {
 		floor := x&y + (x^y)>>1 // the mean rounded down, computed without overflow
 		switch {
 		case (x^y)&1 == 0:
@@ -110,15 +110,15 @@ func interpolateExact(a, b Number, part float64) (down, up Number) {
 		}
 		return Int(floor), Int(floor + 1)
 	}
-	z := new(big.Float).SetPrec(mixPrecision)
+	z := new(big.Float).SetPrec(exactFloatPrecision)
 	z.Sub(b.big(), a.big())
-	z.Mul(z, new(big.Float).SetPrec(mixPrecision).SetFloat64(part))
+	z.Mul(z, new(big.Float).SetPrec(exactFloatPrecision).SetFloat64(fraction))
 	z.Add(z, a.big())
 	return roundOutwards(z)
 }
 
 func (n Number) big() *big.Float {
-	z := new(big.Float).SetPrec(mixPrecision)
+	z := new(big.Float).SetPrec(exactFloatPrecision)
 	if v, ok := n.Int64(); ok {
 		return z.SetInt64(v)
 	}
@@ -171,27 +171,27 @@ func nearestRank(s orderStatSource, count uint64, q float64) Estimate {
 	return s.orderStat(max(1, ceilFractionOf(shortestDecimal(q), count))).estimate()
 }
 
-// ceilFractionOf returns ⌈part·n⌉.
-func ceilFractionOf(part *big.Rat, n uint64) uint64 {
+// ceilFractionOf returns ⌈fraction·n⌉.
+func ceilFractionOf(fraction *big.Rat, n uint64) uint64 {
 	z := new(big.Int).SetUint64(n)
-	z.Mul(z, part.Num()).Add(z, part.Denom()).Sub(z, big.NewInt(1))
-	return z.Quo(z, part.Denom()).Uint64()
+	z.Mul(z, fraction.Num()).Add(z, fraction.Denom()).Sub(z, big.NewInt(1))
+	return z.Quo(z, fraction.Denom()).Uint64()
 }
 
 // AtHalf returns the value at position halves/2 of the sorted values, counted from 0, with its
-// certified interval. For an odd halves it is the mean of the two neighbouring values. So the
-// median of n values has the interval of AtHalf(n-1). It panics for a position after the last
+// certified interval. If halves is odd, the result is the mean of the two neighbouring values. So
+// the median of n values has the interval of AtHalf(n-1). It panics for a position after the last
 // value.
 func (s *Sketch) AtHalf(halves uint64) Estimate {
-	return estimateAtHalfRank(s.orderStats(), s.Count(), halves)
+	return estimateAtHalfPosition(s.orderStats(), s.Count(), halves)
 }
 
 // AtHalf is equivalent to Sketch().AtHalf(halves).
 func (a *Accumulator) AtHalf(halves uint64) Estimate {
-	return estimateAtHalfRank(a.orderStats(), a.Count(), halves)
+	return estimateAtHalfPosition(a.orderStats(), a.Count(), halves)
 }
 
-func estimateAtHalfRank(s orderStatSource, count, halves uint64) Estimate {
+func estimateAtHalfPosition(s orderStatSource, count, halves uint64) Estimate {
 	if count == 0 || halves > 2*(count-1) {
 		panic("sketch: position after the last value")
 	}

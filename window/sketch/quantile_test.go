@@ -43,8 +43,8 @@ func truth(sorted []Number, q float64) (exact *big.Float, below, above Number) {
 	at := float64(len(sorted)-1) * q
 	k := int(at)
 	below, above = sorted[k], sorted[min(k+1, len(sorted)-1)]
-	exact = new(big.Float).SetPrec(mixPrecision).SetFloat64(at - float64(k))
-	exact.Mul(exact, new(big.Float).SetPrec(mixPrecision).Sub(above.big(), below.big()))
+	exact = new(big.Float).SetPrec(exactFloatPrecision).SetFloat64(at - float64(k))
+	exact.Mul(exact, new(big.Float).SetPrec(exactFloatPrecision).Sub(above.big(), below.big()))
 	if at == float64(k) {
 		above = below
 	}
@@ -78,7 +78,7 @@ func checkCertificate(tb rapid.TB, what string, scale int, q float64, e Estimate
 		}
 		return 0
 	}
-	d := new(big.Float).SetPrec(mixPrecision).Sub(e.Value.big(), exact)
+	d := new(big.Float).SetPrec(exactFloatPrecision).Sub(e.Value.big(), exact)
 	relative, _ = d.Quo(d, exact).Float64()
 	relative = math.Abs(relative)
 	if relative > e.MaxRelativeError {

@@ -11,9 +11,9 @@ import (
 // allow more layouts in one metric, and larger sketches. It is part of the encoding.
 const MaxRanges = 1024
 
-// maxRounding is the number of bits in the magnitude of a float64. Rounding them all away leaves
-// only 0 and the infinities as edges, so rounding always ends.
-const maxRounding = 63
+// maxRoundingBits is the number of bits in the magnitude of a float64. Rounding them all away
+// leaves only 0 and the infinities as edges, so rounding always ends.
+const maxRoundingBits = 63
 
 // valueRange counts values in (low, high]. The edges may be infinite.
 type valueRange struct {
@@ -30,7 +30,7 @@ func zeroBucketRange(threshold float64, count uint64) valueRange {
 	return valueRange{math.Nextafter(-threshold, math.Inf(-1)), threshold, count}
 }
 
-func (r valueRange) isAroundZero() bool {
+func (r valueRange) isZeroBucket() bool {
 	return r.low < 0 && r.high > 0 && isFinite(r.high) && r == zeroBucketRange(r.high, r.count)
 }
 
@@ -54,15 +54,16 @@ func roundUp(x float64, bits uint8) float64 {
 // rangeExtreme is the minimum or maximum of a set of ranges. Unless exact is set, it is only a bound,
 // and may be infinite.
 type rangeExtreme struct {
-	value float64
-	exact bool
+	value   float64
+	isExact bool
 }
 
-// outermost returns the extreme of a union: the smaller for direction -1, the larger for +1.
+// outermost returns the smaller of e and o for direction -1, and the larger for +1. Of two equal
+// extremes, it prefers the exact one.
 func (e rangeExtreme) outermost(o rangeExtreme, direction int) rangeExtreme {
 	switch cmp.Compare(o.value, e.value) {
 	case 0:
-		e.exact = e.exact || o.exact
+		e.isExact = e.isExact || o.isExact
 	case direction:
 		return o
 	}
@@ -74,7 +75,7 @@ type rangeSet struct {
 	ranges       []valueRange // sorted and distinct; each has a non-zero count
 	count        uint64
 	min, max     rangeExtreme
-	roundingBits uint8 // number of low bits rounded off the edges; the fewest with which the list fits MaxRanges
+	roundingBits uint8 // number of low bits rounded off the edges; the fewest that leave at most MaxRanges ranges
 }
 
 // newRangeSet returns the ranges of one histogram. list must be sorted and non-empty. An extreme is
@@ -122,7 +123,7 @@ func (r *rangeSet) merge(o *rangeSet) {
 		if at < known && !x.sortsBefore(r.ranges[at]) {
 			r.ranges[at].count += x.count
 		} else {
-			r.ranges = append(r.ranges, x) // a new range, or one that rounding has moved; round sorts it below
+			r.ranges = append(r.ranges, x) // roundEdges below sorts the new range into place
 		}
 	}
 	if len(r.ranges) > known {
@@ -161,7 +162,7 @@ func (r *rangeSet) reset() { *r = rangeSet{ranges: r.ranges[:0]} }
 // clip returns the ends of a range, clipped to the extremes, and whether the lower end is excluded.
 func (r *rangeSet) clip(x valueRange) (low, high float64, exclusive bool) {
 	low, exclusive = x.low, true
-	if x.isAroundZero() {
+	if x.isZeroBucket() {
 		low, exclusive = -x.high, false
 	}
 	if r.min.value > low {

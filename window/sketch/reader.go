@@ -5,10 +5,10 @@ import (
 	"math"
 )
 
-// byteReader decodes fields from the front of b. After the first invalid field, problem describes it,
-// and all further fields read as zero.
+// byteReader decodes fields from the front of its input. After the first invalid field, firstError
+// describes the problem, and all further fields read as zero.
 type byteReader struct {
-	b          []byte
+	unread     []byte
 	firstError string
 }
 
@@ -16,7 +16,7 @@ func (r *byteReader) fail(problem string) {
 	if r.firstError == "" {
 		r.firstError = problem
 	}
-	r.b = nil
+	r.unread = nil
 }
 
 // err returns an ErrCorrupt for the first invalid field, or nil.
@@ -27,45 +27,45 @@ func (r *byteReader) err() error {
 	return corruptError(r.firstError)
 }
 
-func (r *byteReader) byte() byte {
-	if len(r.b) == 0 {
-		r.fail("truncated")
+func (r *byteReader) readByte() byte {
+	if len(r.unread) == 0 {
+		r.fail("input is truncated")
 		return 0
 	}
-	v := r.b[0]
-	r.b = r.b[1:]
+	v := r.unread[0]
+	r.unread = r.unread[1:]
 	return v
 }
 
-// bytes returns the next n bytes without copying them.
-func (r *byteReader) bytes(n uint64) []byte {
-	if n > uint64(len(r.b)) {
-		r.fail("truncated")
+// readBytes returns the next n bytes without copying them.
+func (r *byteReader) readBytes(n uint64) []byte {
+	if n > uint64(len(r.unread)) {
+		r.fail("input is truncated")
 		return nil
 	}
-	b := r.b[:n:n]
-	r.b = r.b[n:]
+	b := r.unread[:n:n]
+	r.unread = r.unread[n:]
 	return b
 }
 
-func (r *byteReader) uvarint() uint64 {
-	v, n := binary.Uvarint(r.b)
-	if n <= 0 || n > 1 && r.b[n-1] == 0 {
+func (r *byteReader) readUvarint() uint64 {
+	v, n := binary.Uvarint(r.unread)
+	if n <= 0 || n > 1 && r.unread[n-1] == 0 {
 		r.fail("malformed number")
 		return 0
 	}
-	r.b = r.b[n:]
+	r.unread = r.unread[n:]
 	return v
 }
 
-func (r *byteReader) varint() int64 {
-	u := r.uvarint()
+func (r *byteReader) readVarint() int64 {
+	u := r.readUvarint()
 	return int64(u>>1) ^ -int64(u&1)
 }
 
-func (r *byteReader) uvarint128() (v int128) {
+func (r *byteReader) readUvarint128() (v int128) {
 	for shift := uint(0); shift < 126; shift += 7 {
-		c := r.byte()
+		c := r.readByte()
 		low := uint64(c & 0x7f)
 		// Shifts by 64 or more give zero, so each group of 7 bits lands only in the right word.
 		v.low |= low << shift
@@ -87,16 +87,16 @@ func (r *byteReader) uvarint128() (v int128) {
 
 func (r *byteReader) readNumber(float bool) Number {
 	if !float {
-		return Int(r.varint())
+		return Int(r.readVarint())
 	}
-	if len(r.b) < 8 {
-		r.fail("truncated")
+	if len(r.unread) < 8 {
+		r.fail("input is truncated")
 		return Number{}
 	}
-	f := math.Float64frombits(binary.LittleEndian.Uint64(r.b))
-	r.b = r.b[8:]
+	f := math.Float64frombits(binary.LittleEndian.Uint64(r.unread))
+	r.unread = r.unread[8:]
 	if !isFinite(f) || !finiteNumber(f).isFloat {
-		r.fail("float64 is not finite, or is an integer")
+		r.fail("number encoded as float64 is not finite, or is an integer")
 	}
 	return finiteNumber(f)
 }

@@ -13,7 +13,7 @@ import (
 // representation, so Reals can be compared with ==. The zero value is 0.
 type Real struct {
 	integer int128  // the value, if it is an integer
-	float   float64 // the value otherwise; integer is then 0
+	float   float64 // the value, if it is not an integer; the field integer is then 0
 }
 
 // integerBits is the maximum bit length of an integer Real. It holds any sum of 2^62 int64 values,
@@ -172,7 +172,7 @@ func (r *Real) UnmarshalJSON(b []byte) error {
 	}
 	v, err := ParseReal(string(b))
 	if err != nil {
-		return fmt.Errorf("%.60q: %w", b, err)
+		return fmt.Errorf("parse number %.60q: %w", b, err)
 	}
 	*r = v
 	return nil

@@ -9,7 +9,7 @@ import (
 
 // exactly returns a finite real.
 func (r Real) exactly() *big.Float {
-	z := new(big.Float).SetPrec(mixPrecision)
+	z := new(big.Float).SetPrec(exactFloatPrecision)
 	if i, ok := r.Int(); ok {
 		return z.SetInt(i)
 	}

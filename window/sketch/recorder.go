@@ -10,29 +10,30 @@ import (
 // searches for each value's bin, while a Recorder computes the address of its counter.
 //
 // Up to 64 bins are kept as a list, to save memory. Beyond that, the recorder allocates a page of
-// 256 counters for each octave and sign that has values.
+// 256 counters for each sign and each octave (the range between two powers of two) that has values.
 //
 // The zero value is an empty recorder, ready for use. It is not safe for concurrent use.
 type Recorder struct {
-	// pages holds the page of octave o at index 2o-firstPageIndex, followed by the page for its negative
-	// values. It is empty while the bins are kept as a list.
+	// pages holds the counters of the positive values between 2^o and 2^(o+1) at index
+	// 2o-firstPageIndex. The counters of the negative values follow at the next index. pages is
+	// empty while the bins are kept as a list.
 	pages          []*counterPage
 	firstPageIndex int
 
 	// The count, sum and extremes of the values in pages.
-	valuesInPages      uint64
+	pagedValueCount    uint64
 	sum                int128 // sum of the integer values only
 	minInt, maxInt     int64
 	minFloat, maxFloat float64
 
-	// sparseSketch holds all values while there are few bins. Once its bins have moved to pages, it keeps
-	// their metadata and receives only zeros.
+	// sparseSketch holds all values while there are few bins. Once its bins have moved to pages, it
+	// keeps the count, sum and extremes of those bins, and receives only zeros.
 	sparseSketch Sketch
 }
 
-// sparseBins is the number of bins that a recorder keeps as a list before it switches to pages. A
-// larger number would save memory on nodes with few values, and slow down each Add.
-const sparseBins = 64
+// maxSparseBins is the number of bins that a recorder keeps as a list before it switches to arrays
+// of counters. A larger number would save memory on nodes with few values, and slow down each Add.
+const maxSparseBins = 64
 
 // AddInt adds v.
 func (r *Recorder) AddInt(v int64) {
@@ -45,7 +46,7 @@ func (r *Recorder) AddInt(v int64) {
 		return
 	}
 	r.pages[at].increment(uint8(i))
-	r.valuesInPages++
+	r.pagedValueCount++
 	if v < r.minInt {
 		r.minInt = v
 	}
@@ -91,7 +92,7 @@ func (r *Recorder) addIntsToPages(vs []int64) int {
 		high += uint64(sign) + carry
 		n++
 	}
-	r.valuesInPages += uint64(n)
+	r.pagedValueCount += uint64(n)
 	r.minInt, r.maxInt, r.sum = least, greatest, int128{high, low}
 	return n
 }
@@ -109,9 +110,9 @@ func (r *Recorder) addSlow(v int64, n uint64) {
 	if n == 0 {
 		return
 	}
-	i, negative := Int(v).index()
+	i, negative := Int(v).binIndex()
 	r.ensurePage(i, negative).add(uint8(i), n)
-	r.valuesInPages += n
+	r.pagedValueCount += n
 	r.minInt, r.maxInt = min(r.minInt, v), max(r.maxInt, v)
 	r.sum = r.sum.add(signedProduct(v, n))
 }
@@ -141,19 +142,19 @@ func (r *Recorder) AddN(v float64, n uint64) error {
 	if n > 0 {
 		i := binIndexOfFloat(math.Abs(v))
 		r.ensurePage(i, v < 0).add(uint8(i), n)
-		r.valuesInPages += n
+		r.pagedValueCount += n
 		r.minFloat, r.maxFloat = min(r.minFloat, v), max(r.maxFloat, v)
 	}
 	return nil
 }
 
 // Count returns the number of values added since the last Drain.
-func (r *Recorder) Count() uint64 { return r.valuesInPages + r.sparseSketch.count }
+func (r *Recorder) Count() uint64 { return r.pagedValueCount + r.sparseSketch.count }
 
 // Sketch returns the values so far as a sketch of precision 8.
 func (r *Recorder) Sketch() *Sketch {
 	s := r.sparseSketch.Clone()
-	if r.valuesInPages > 0 {
+	if r.pagedValueCount > 0 {
 		head := r.metadataOfPages()
 		s.mergeMetadata(&head)
 	}
@@ -166,12 +167,12 @@ func (r *Recorder) Sketch() *Sketch {
 }
 
 // Drain returns the values so far as a sketch of precision 8, and empties the recorder. It keeps
-// the pages that were used, so that similar values need no allocation. If the values would have
-// fitted a list, it releases all pages.
+// the arrays of counters that were used, so that similar values need no allocation. If the values
+// filled few bins, it releases all arrays.
 func (r *Recorder) Drain() *Sketch {
 	s := r.Sketch()
 	r.sparseSketch.Reset()
-	if s.NumBins() <= sparseBins/2 {
+	if s.NumBins() <= maxSparseBins/2 {
 		r.pages = nil
 	}
 	for k, p := range r.pages {
@@ -185,14 +186,14 @@ func (r *Recorder) Drain() *Sketch {
 
 // resetPagedTotals resets the count, sum and extremes of the values in pages.
 func (r *Recorder) resetPagedTotals() {
-	r.valuesInPages, r.sum = 0, int128{}
+	r.pagedValueCount, r.sum = 0, int128{}
 	r.minInt, r.maxInt = math.MaxInt64, math.MinInt64
 	r.minFloat, r.maxFloat = math.Inf(1), math.Inf(-1)
 }
 
 // metadataOfPages returns the count, sum and extremes of the values in pages, as a sketch without bins.
 func (r *Recorder) metadataOfPages() Sketch {
-	h := Sketch{count: r.valuesInPages, sum: r.sum}
+	h := Sketch{count: r.pagedValueCount, sum: r.sum}
 	h.hasFloats = r.minFloat <= r.maxFloat
 	switch {
 	case !h.hasFloats:
@@ -212,9 +213,9 @@ func (r *Recorder) metadataOfPages() Sketch {
 	return h
 }
 
-// switchToPagesIfDense moves the bins to pages once there are more than sparseBins.
+// switchToPagesIfDense moves the bins to pages once there are more than maxSparseBins.
 func (r *Recorder) switchToPagesIfDense() {
-	if r.sparseSketch.NumBins() <= sparseBins {
+	if r.sparseSketch.NumBins() <= maxSparseBins {
 		return
 	}
 	r.resetPagedTotals()
@@ -270,28 +271,29 @@ func (r *Recorder) appendBins(bins []bin, sign int) []bin {
 	return bins
 }
 
-// counterPage holds the 64-bit counters of one octave and sign. Their high halves are allocated at
-// the first overflow of a low half, which is rare on a node.
+// counterPage holds the 64-bit counters for the bins of one sign between two powers of two. The
+// high halves of the counters are allocated at the first overflow of a low half, which is rare on a
+// node.
 type counterPage struct {
-	low       [1 << maxScale]uint32
+	lowWords  [1 << maxScale]uint32
 	highWords *[1 << maxScale]uint32
 }
 
 func (p *counterPage) increment(slot uint8) {
-	if p.low[slot]++; p.low[slot] == 0 {
-		p.addWithCarry(slot, 1)
+	if p.lowWords[slot]++; p.lowWords[slot] == 0 {
+		p.addToHighWord(slot, 1)
 	}
 }
 
 func (p *counterPage) add(slot uint8, n uint64) {
-	sum := uint64(p.low[slot]) + n&math.MaxUint32
-	p.low[slot] = uint32(sum)
+	sum := uint64(p.lowWords[slot]) + n&math.MaxUint32
+	p.lowWords[slot] = uint32(sum)
 	if carry := n>>32 + sum>>32; carry > 0 {
-		p.addWithCarry(slot, uint32(carry))
+		p.addToHighWord(slot, uint32(carry))
 	}
 }
 
-func (p *counterPage) addWithCarry(slot uint8, n uint32) {
+func (p *counterPage) addToHighWord(slot uint8, n uint32) {
 	if p.highWords == nil {
 		p.highWords = new([1 << maxScale]uint32)
 	}
@@ -299,7 +301,7 @@ func (p *counterPage) addWithCarry(slot uint8, n uint32) {
 }
 
 func (p *counterPage) count(slot int) uint64 {
-	n := uint64(p.low[slot])
+	n := uint64(p.lowWords[slot])
 	if p.highWords != nil {
 		n |= uint64(p.highWords[slot]) << 32
 	}
@@ -311,7 +313,7 @@ func (p *counterPage) countNonZero() (n int) {
 	if p == nil {
 		return 0
 	}
-	for slot := range p.low {
+	for slot := range p.lowWords {
 		if p.count(slot) > 0 {
 			n++
 		}
@@ -328,7 +330,7 @@ func (p *counterPage) clear() (used bool) {
 
 // appendTo appends the non-zero counters as bins. first is the bin index of slot 0.
 func (p *counterPage) appendTo(bins []bin, first int32) []bin {
-	for slot := range p.low {
+	for slot := range p.lowWords {
 		if n := p.count(slot); n > 0 {
 			bins = append(bins, bin{first + int32(slot), n})
 		}

@@ -15,12 +15,12 @@ func referenceDecode(b []byte) (*Sketch, bool) {
 	if crc32.Checksum(b[:end], castagnoli) != binary.LittleEndian.Uint32(b[end:]) {
 		return nil, false
 	}
-	r := byteReader{b: b[1:end]}
+	r := byteReader{unread: b[1:end]}
 	if !s.referenceFlags(&r) {
 		return nil, false
 	}
-	s.count = r.uvarint()
-	if s.count > maxTotal {
+	s.count = r.readUvarint()
+	if s.count > maxTotalCount {
 		return nil, false
 	}
 	negatives := uint64(0)
@@ -34,17 +34,17 @@ func referenceDecode(b []byte) (*Sketch, bool) {
 		negatives = s.readZeroAndNegativeCounts(&r)
 	}
 	ok := s.referenceRead(&r, true, negatives) && s.referenceRead(&r, false, s.count-s.zeroCount-negatives)
-	return s, ok && r.firstError == "" && len(r.b) == 0
+	return s, ok && r.firstError == "" && len(r.unread) == 0
 }
 
 func (s *Sketch) referenceFlags(r *byteReader) bool {
-	flags := r.byte()
+	flags := r.readByte()
 	s.precisionShift = flags & flagPrecisionShift
 	s.hasFloats = flags&flagFloats != 0
 	s.inexactExtremes = flags&flagBounds != 0
 	s.coarsestSourceShift, s.binShift = s.precisionShift, s.precisionShift
 	if flags&flagScaled != 0 {
-		highest, scale := int(int8(r.byte())), int(int8(r.byte()))
+		highest, scale := int(int8(r.readByte())), int(int8(r.readByte()))
 		if scale < minScale || scale > highest || highest > s.Precision() {
 			return false
 		}
@@ -58,7 +58,7 @@ func (s *Sketch) referenceExtremes(r *byteReader) bool {
 		s.readExtremes(r)
 		return r.firstError == ""
 	}
-	kinds := r.byte()
+	kinds := r.readByte()
 	s.min = r.readNumber(kinds&kindMinFloat != 0)
 	s.max = s.min
 	if kinds&kindEqual == 0 {
@@ -79,7 +79,7 @@ func (s *Sketch) referenceRead(r *byteReader, negative bool, count uint64) bool 
 	if known {
 		low = c.cellOfValue(inner)
 	} else if count > 1 {
-		span := r.uvarint()
+		span := r.readUvarint()
 		if span > uint64(high-c.cellOfValue(smallestPositiveValue(s.hasFloats))) {
 			return false
 		}
@@ -92,10 +92,10 @@ func (s *Sketch) referenceRead(r *byteReader, negative bool, count uint64) bool 
 		}
 		var between []bin
 		if count > 2 {
-			format := r.byte()
-			p := plainBitsOf(r.b)
+			format := r.readByte()
+			p := plainBitsOf(r.unread)
 			ok := false
-			if format == formatEliasFano && count-2 <= maxEliasFano {
+			if format == formatEliasFano && count-2 <= maxEliasFanoValues {
 				between, ok = p.readEliasFano(int(count-2), low, high-low)
 			} else if format == formatRice {
 				between, ok = p.readBins(count-2, low, high-low)
@@ -105,7 +105,7 @@ func (s *Sketch) referenceRead(r *byteReader, negative bool, count uint64) bool 
 			if p.toByte(); !ok || p.bad || p.at > len(p.bits) {
 				return false
 			}
-			r.b = r.b[p.at/8:]
+			r.unread = r.unread[p.at/8:]
 		}
 		bins = []bin{{int32(low), 1}}
 		for _, x := range append(between, bin{int32(high), 1}) {
@@ -113,7 +113,7 @@ func (s *Sketch) referenceRead(r *byteReader, negative bool, count uint64) bool 
 		}
 	}
 	for k := range bins {
-		bins[k].index = c.bin(uint32(bins[k].index))
+		bins[k].index = c.indexOfCell(uint32(bins[k].index))
 	}
 	if negative {
 		s.negative = bins
@@ -163,11 +163,11 @@ func referenceSums(s *Sketch) (least, greatest int128) {
 		return least, greatest
 	}
 	// One value is max and one is min, wherever the others of their bins lie.
-	if i, negative := s.max.index(); s.max.sign() != 0 {
+	if i, negative := s.max.binIndex(); s.max.sign() != 0 {
 		lower, _ := s.binBounds(i>>s.binShift, negative)
 		least = least.add(int128{0, s.max.bits - lower.bits})
 	}
-	if i, negative := s.min.index(); s.min.sign() != 0 && s.min != s.max {
+	if i, negative := s.min.binIndex(); s.min.sign() != 0 && s.min != s.max {
 		_, upper := s.binBounds(i>>s.binShift, negative)
 		greatest = greatest.sub(int128{0, upper.bits - s.min.bits})
 	}

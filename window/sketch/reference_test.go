@@ -47,21 +47,21 @@ func referencePart(s *Sketch, b []byte, negative bool, source []bin) []byte {
 	bins[last].count--
 	bins = slices.DeleteFunc(bins, func(x bin) bool { return x.count == 0 })
 
-	lengths, before := 0, int64(low)-1
+	riceEstimate, before := 0, int64(low)-1
 	for _, x := range bins {
-		lengths += bits.Len64(uint64(int64(x.index)-before) * min(x.count, 1<<31))
+		riceEstimate += bits.Len64(uint64(int64(x.index)-before) * min(x.count, 1<<31))
 		before = int64(x.index)
 	}
-	if count-2 <= maxEliasFano {
+	if count-2 <= maxEliasFanoValues {
 		var values []uint32
 		for _, x := range bins {
 			for range x.count {
 				values = append(values, uint32(x.index))
 			}
 		}
-		most := 11 * lengths
+		most := 11 * riceEstimate
 		if float64(len(bins)) > 0.75*float64(count-2) {
-			most = 12 * lengths
+			most = 12 * riceEstimate
 		}
 		if eliasFano := referenceEliasFano(values, low, high-low); 6*8*len(eliasFano) <= most {
 			return append(append(b, formatEliasFano), eliasFano...)
@@ -70,7 +70,7 @@ func referencePart(s *Sketch, b []byte, negative bool, source []bin) []byte {
 	if count-2 >= 4096 && int(high-low) < 4*len(bins) {
 		var frames plainBits
 		frames.writeFrames(bins, low, high)
-		if 8*len(frames.bytes()) <= 2*lengths {
+		if 8*len(frames.bytes()) <= 2*riceEstimate {
 			return append(append(b, formatFrames), frames.bytes()...)
 		}
 	}
@@ -152,22 +152,22 @@ func (p *plainBits) writeRice(bins []bin, count uint64, low, span uint32) {
 	at := int32(low)
 	for len(bins) > 0 {
 		x := bins[0]
-		if m.meanCount >= denseFrom {
+		if m.meanCount >= denseModeThreshold {
 			n := uint64(0)
 			if x.index == at {
 				n, bins = x.count, bins[1:]
 			}
-			folded := encodeDeviation(n, m.meanCount)
-			p.rice(folded, m.meanDeviation.k())
-			m.meanCount, m.meanDeviation = m.meanCount.next(n), m.meanDeviation.next(folded)
+			deviation := encodeDeviation(n, m.meanCount)
+			p.rice(deviation, m.meanDeviation.riceParameter())
+			m.meanCount, m.meanDeviation = m.meanCount.next(n), m.meanDeviation.next(deviation)
 			at++
 			continue
 		}
 		bins = bins[1:]
 		gap := uint64(x.index - at)
-		p.rice(gap, m.gap.k())
-		p.rice(x.count-1, m.meanCountMinusOne.k())
-		m.gap, m.meanCountMinusOne = m.gap.next(gap), m.meanCountMinusOne.next(x.count-1)
+		p.rice(gap, m.meanGap.riceParameter())
+		p.rice(x.count-1, m.meanCountMinusOne.riceParameter())
+		m.meanGap, m.meanCountMinusOne = m.meanGap.next(gap), m.meanCountMinusOne.next(x.count-1)
 		m.meanCount = m.meanCount.next(x.count >> bits.Len64(gap))
 		at = x.index + 1
 	}
@@ -178,17 +178,17 @@ func (p *plainBits) readBins(count uint64, low, span uint32) (bins []bin, ok boo
 	at := uint64(low)
 	for count > 0 {
 		var n uint64
-		if m.meanCount >= denseFrom {
-			folded := p.readRice(m.meanDeviation.k())
-			n = decodeDeviation(folded, m.meanCount)
-			m.meanCount, m.meanDeviation = m.meanCount.next(n), m.meanDeviation.next(folded)
+		if m.meanCount >= denseModeThreshold {
+			deviation := p.readRice(m.meanDeviation.riceParameter())
+			n = decodeDeviation(deviation, m.meanCount)
+			m.meanCount, m.meanDeviation = m.meanCount.next(n), m.meanDeviation.next(deviation)
 		} else {
-			gap := p.readRice(m.gap.k())
-			n = p.readRice(m.meanCountMinusOne.k()) + 1
+			gap := p.readRice(m.meanGap.riceParameter())
+			n = p.readRice(m.meanCountMinusOne.riceParameter()) + 1
 			if gap > uint64(span) || n == 0 {
 				return nil, false
 			}
-			m.gap, m.meanCountMinusOne = m.gap.next(gap), m.meanCountMinusOne.next(n-1)
+			m.meanGap, m.meanCountMinusOne = m.meanGap.next(gap), m.meanCountMinusOne.next(n-1)
 			m.meanCount = m.meanCount.next(n >> bits.Len64(gap))
 			at += gap
 		}
@@ -274,14 +274,14 @@ func referenceEliasFano(x []uint32, low, span uint32) []byte {
 	t, high, start := tailValueCount(len(x)), low+span, expectedTailGap(span)
 	gap := start
 	for _, v := range x[:t] {
-		gaps.rice(uint64(v-low), gap.k())
+		gaps.rice(uint64(v-low), gap.riceParameter())
 		gap = gap.next(uint64(v - low))
 		low = v
 	}
 	gap = start
 	for k := range t {
 		v := x[len(x)-1-k]
-		gaps.rice(uint64(high-v), gap.k())
+		gaps.rice(uint64(high-v), gap.riceParameter())
 		gap = gap.next(uint64(high - v))
 		high = v
 	}
@@ -303,7 +303,7 @@ func (p *plainBits) readEliasFano(n int, low, span uint32) (bins []bin, ok bool)
 	x := make([]uint64, n)
 	gap := start
 	for k := range t {
-		v := p.readRice(gap.k())
+		v := p.readRice(gap.riceParameter())
 		gap = gap.next(v)
 		if first += v; v > uint64(span) {
 			return nil, false
@@ -312,7 +312,7 @@ func (p *plainBits) readEliasFano(n int, low, span uint32) (bins []bin, ok bool)
 	}
 	gap = start
 	for k := range t {
-		v := p.readRice(gap.k())
+		v := p.readRice(gap.riceParameter())
 		gap = gap.next(v)
 		if v > high-first {
 			return nil, false

@@ -74,7 +74,8 @@ var (
 type Sketch struct {
 	layerSet *layerSet // nil unless the sketch is layered
 
-	// The remaining fields describe the base: the values that are not in layerSet.
+	// The remaining fields describe the base of the sketch, that is, the values that are not in
+	// layerSet.
 	negative, positive []bin // non-empty bins of each sign, by ascending magnitude
 
 	count           uint64
@@ -84,11 +85,11 @@ type Sketch struct {
 	hasFloats       bool   // at least one value is not an integer
 	inexactExtremes bool   // min and max are only bounds, because a merged histogram had no extremes
 
-	// Each scale is stored as a shift, 8 minus the scale. That is the number of bits to drop from
-	// an index at scale 8, and makes the zero value the finest.
-	precisionShift      uint8 // the precision, as a shift
-	coarsestSourceShift uint8 // the cap, as a shift: the coarsest scale at which any value was measured
-	binShift            uint8 // the current scale of the bins, as a shift
+	// Each of the three scales below is stored as a shift: 8 minus the scale. A shift is the number
+	// of bits to drop from a bin index at scale 8, so the zero value means the finest scale.
+	precisionShift      uint8 // 8 minus the precision
+	coarsestSourceShift uint8 // 8 minus the coarsest scale at which any value was measured; see Cap
+	binShift            uint8 // 8 minus the current scale of the bins
 }
 
 // bin is the number of values of one sign that have one bin index.
@@ -148,7 +149,7 @@ func (s *Sketch) addNumber(v Number, n uint64) {
 		s.zeroCount += n
 		return
 	}
-	i, negative := v.index()
+	i, negative := v.binIndex()
 	bins := &s.positive
 	if negative {
 		bins = &s.negative
@@ -162,9 +163,9 @@ func (s *Sketch) addNumber(v Number, n uint64) {
 	s.fitToMaxBins()
 }
 
-// Merge adds all values of o, which is not modified. The result has the smaller precision and the
-// smaller cap of the two. Layers keep their resolution; all other bins take the coarser scale of
-// the two (see Separate). Merging a sketch with itself doubles its counts.
+// Merge adds all values of o, which is not modified. The result has the lower Precision and the
+// lower Cap of the two sketches. Layers keep their resolution. Bins outside layers take the coarser
+// scale of the two sketches (see Separate). Merging a sketch with itself doubles its counts.
 func (s *Sketch) Merge(o *Sketch) {
 	s.coarsenBins(s.mergeMetadata(o))
 	s.negative = mergeBins(s.negative, o.negative, s.binShift-min(s.binShift, o.binShift))
@@ -179,8 +180,8 @@ func (s *Sketch) Merge(o *Sketch) {
 	s.layerSet.setPrecision(s.Precision())
 }
 
-// mergeMetadata merges all fields of o except its bins. It returns the shift to which the bins of both
-// sketches must be coarsened.
+// mergeMetadata merges all fields of o except its bins. It returns the scale to which the bins of
+// both sketches must be coarsened, as a shift (8 minus the scale).
 func (s *Sketch) mergeMetadata(o *Sketch) (shift uint8) {
 	s.precisionShift = max(s.precisionShift, o.precisionShift)
 	if o.count == 0 {
@@ -252,7 +253,8 @@ func (s *Sketch) Clone() *Sketch {
 	return &c
 }
 
-// Reset empties the sketch and clears its cap. It keeps the precision and the allocated memory.
+// Reset empties the sketch, so that Cap equals the precision again. It keeps the precision and the
+// allocated memory.
 func (s *Sketch) Reset() {
 	*s = Sketch{
 		negative:            s.negative[:0],

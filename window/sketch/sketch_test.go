@@ -130,7 +130,7 @@ func scaleOf(precision int, ns []Number) int {
 		bins := map[[2]int32]bool{}
 		for _, n := range ns {
 			if n != (Number{}) {
-				i, negative := n.index()
+				i, negative := n.binIndex()
 				bins[[2]int32{i >> (maxScale - scale), int32(map[bool]int{true: 1}[negative])}] = true
 			}
 		}

@@ -7,17 +7,17 @@ import (
 )
 
 const (
-	// tallyOctaves is the number of octaves that a Tally covers: the integers from 1 to 2^40, or 18
-	// minutes in nanoseconds. For larger values, the sums in its words would overflow too often.
+	// tallyOctaves is the number of powers of two that a Tally covers: the integers from 1 to 2^40,
+	// or 18 minutes in nanoseconds. For larger values, the per-bin sums would overflow too often.
 	tallyOctaves = 41
 
 	tallyCountBits = 24
-	tallyCount     = 1<<tallyCountBits - 1
+	tallyCountMask = 1<<tallyCountBits - 1
 
-	// tallyStop are the highest bits of a word's count and sum. Add gives up if either is set, so
-	// neither field can overflow. A closed word has all bits set.
-	tallyStop   = 1<<63 | 1<<(tallyCountBits-1)
-	tallyClosed = math.MaxUint64
+	// tallyStopBits masks the highest bit of the count and of the sum in a bin's word. Add fails if
+	// either bit is set, so neither field can overflow. Close sets all bits of every word.
+	tallyStopBits   = 1<<63 | 1<<(tallyCountBits-1)
+	tallyClosedWord = math.MaxUint64
 )
 
 // Tally counts positive integers for a Recorder from many goroutines without a lock. A value costs
@@ -38,17 +38,17 @@ const (
 //	| 40 bits          | 24 bits      |  value minus the bin's lower bound
 //	+------------------+--------------+
 type Tally struct {
-	minAccepted, maxAccepted atomic.Int64 // the inclusive range that Add accepts; empty while greatest is 0
+	minAccepted, maxAccepted atomic.Int64 // the inclusive range that Add accepts; empty while maxAccepted is 0
 
-	// pages holds the words of octave o at index o+1. The value 1 is an upper bound, and so belongs
-	// to octave -1.
+	// pages holds, at index o+1, the words of the bins between 2^o and 2^(o+1). A bin includes its
+	// upper bound, so the value 1 is in the page at index 0.
 	pages [tallyOctaves]atomic.Pointer[tallyPage]
 }
 
 type tallyPage [1 << maxScale]atomic.Uint64
 
-// Add counts v. It returns false and has no effect if v is out of range, its word is full, or the
-// Tally is closed.
+// Add counts v. It returns false and has no effect if v is outside the accepted range, the counter
+// of its bin is full, or the Tally is closed.
 func (t *Tally) Add(v int64) bool {
 	if v < t.minAccepted.Load() || v > t.maxAccepted.Load() || v <= 0 {
 		return false
@@ -62,12 +62,12 @@ func (t *Tally) Add(v int64) bool {
 	if p == nil {
 		return false
 	}
-	lower := thresholds[uint8(i)] >> (64 - at) // binLowerBoundInt, inlined
+	lower := thresholds[uint8(i)] >> (64 - at) // the bin's lower bound; binLowerBoundInt, inlined
 	one := (uint64(v)-lower)<<tallyCountBits | 1
 	w := &p[uint8(i)]
 	for {
 		old := w.Load()
-		if old&tallyStop != 0 {
+		if old&tallyStopBits != 0 {
 			return false
 		}
 		if w.CompareAndSwap(old, old+one) {
@@ -76,8 +76,8 @@ func (t *Tally) Add(v int64) bool {
 	}
 }
 
-// Widen extends the accepted range to include v, which r has just counted, and allocates the page
-// of v.
+// Widen extends the range that Add accepts to include v, and allocates the counters around v. The
+// caller must have just added v to r.
 func (t *Tally) Widen(v int64, r *Recorder) {
 	if v <= 0 {
 		return
@@ -92,8 +92,9 @@ func (t *Tally) Widen(v int64, r *Recorder) {
 		p = new(tallyPage)
 		t.pages[at].Store(p)
 	}
-	if p[uint8(i)].Load()&tallyStop != 0 {
-		r.addTallyWord(int32(i), p[uint8(i)].Swap(0)) // the word is full, so drain it into the recorder
+	if p[uint8(i)].Load()&tallyStopBits != 0 {
+		// the bin's counter is full, so move its content to the recorder
+		r.addTallyWord(int32(i), p[uint8(i)].Swap(0))
 	}
 	if least := t.minAccepted.Load(); least == 0 || v < least {
 		t.minAccepted.Store(v)
@@ -112,12 +113,12 @@ func (t *Tally) Close(r *Recorder) {
 			continue
 		}
 		for slot := range p {
-			r.addTallyWord(int32((at-1)<<maxScale+slot), p[slot].Swap(tallyClosed))
+			r.addTallyWord(int32((at-1)<<maxScale+slot), p[slot].Swap(tallyClosedWord))
 		}
 	}
 }
 
-// Next returns a new, empty Tally with the same pages allocated.
+// Next returns a new, empty Tally that has counters allocated for the same values as t.
 func (t *Tally) Next() *Tally {
 	n := new(Tally)
 	for at := range t.pages {
@@ -134,27 +135,27 @@ func (t *Tally) Count() (n uint64) {
 	for at := range t.pages {
 		if p := t.pages[at].Load(); p != nil {
 			for slot := range p {
-				n += p[slot].Load() & tallyCount
+				n += p[slot].Load() & tallyCountMask
 			}
 		}
 	}
 	return n
 }
 
-// addTallyWord adds the count and sum in a Tally's word to bin i.
+// addTallyWord adds the count and sum that a Tally has packed into word to bin i.
 func (r *Recorder) addTallyWord(i int32, word uint64) {
-	n := word & tallyCount
+	n := word & tallyCountMask
 	if n == 0 {
 		return
 	}
 	if len(r.pages) == 0 {
-		// The recorder still keeps its bins as a list. Switch to pages; the extremes stay in
-		// r.sparseSketch.
+		// The recorder still keeps its bins as a list. Move them to arrays of counters; the minimum
+		// and maximum stay in r.sparseSketch.
 		r.resetPagedTotals()
 		r.moveBinsToPages()
 	}
 	r.ensurePage(i, false).add(uint8(i), n)
-	r.valuesInPages += n
+	r.pagedValueCount += n
 	r.sum = r.sum.add(signedProduct(int64(binLowerBoundInt(i, 0)), n))
 	var carry uint64
 	r.sum.low, carry = bits.Add64(r.sum.low, word>>tallyCountBits, 0)

@@ -1,9 +1,9 @@
 package sketch
 
-// thresholds[k] is floor(2^63 · 2^(k/256)): the lower bounds of the bins of one octave at scale 8,
-// as 64-bit mantissas. All bounds but the first are irrational, so a mantissa lies above bound k
-// exactly if it is greater than thresholds[k]. A coarser scale s uses every 2^(8-s)-th bound.
-// TestThresholds proves each one by integer arithmetic.
+// thresholds[k] is floor(2^63 · 2^(k/256)). These are the lower bounds of the 256 bins between two
+// powers of two at scale 8, as 64-bit mantissas. All bounds but the first are irrational, so a
+// mantissa lies above bound k exactly if it is greater than thresholds[k]. A coarser scale s uses
+// every 2^(8-s)-th bound. TestThresholds proves each constant by integer arithmetic.
 var thresholds = [1 << maxScale]uint64{
 	0x8000000000000000, 0x8058d7d2d5e5f6b0, 0x80b1ed4fd999ab6c, 0x810b40a1d81406d4,
 	0x8164d1f3bc030773, 0x81bea1708dde6055, 0x8218af4373fc25eb, 0x8272fb97b2a5894c,

@@ -16,7 +16,7 @@ import (
 // bins.
 type overlappingBins struct {
 	combinedMetadata
-	source               *Sketch
+	sourceSketch         *Sketch
 	lowerEnds, upperEnds []binEnd // the lower and the upper ends of all bins and ranges, each ascending
 	model                distributionModel
 
@@ -25,16 +25,16 @@ type overlappingBins struct {
 
 // binEnd is the lower or upper end of a bin or range. An open end is ∓math.MaxFloat64.
 type binEnd struct {
-	value     Number
-	exclusive bool   // a lower end that the bin excludes
-	count     uint64 // number of values in the bin; cumulative after overlappingBins.build
+	value       Number
+	isExclusive bool   // a lower end that the bin excludes
+	count       uint64 // number of values in the bin; overlappingBins.build makes it a running total
 }
 
 func compareBinEnds(a, b binEnd) int {
 	if a.value != b.value {
 		return a.value.Cmp(b.value)
 	}
-	return cmp.Compare(boolToInt(a.exclusive), boolToInt(b.exclusive))
+	return cmp.Compare(boolToInt(a.isExclusive), boolToInt(b.isExclusive))
 }
 
 // clippedEnds returns the ends of a range, clipped to the extremes.
@@ -43,20 +43,20 @@ func (r *rangeSet) clippedEnds(x valueRange) (lower binEnd, upper Number) {
 	return binEnd{edgeToNumber(low), exclusive && isFinite(low), x.count}, edgeToNumber(high)
 }
 
-func (s *Sketch) overlay() *overlappingBins {
+func (s *Sketch) overlappingBins() *overlappingBins {
 	o := new(overlappingBins)
-	o.build(s, allKeys)
+	o.build(s, allOrderKeys)
 	return o
 }
 
-// orderStats returns the cheapest source of order statistics for s. If one layer has all values,
-// that layer serves directly.
+// orderStats returns the cheapest way to look up the r-th smallest value of s. If one layer has all
+// values, that layer serves directly.
 func (s *Sketch) orderStats() orderStatSource {
 	switch e := s.layerSet; {
 	case e == nil:
 		return s
 	case e.ranges.count == s.Count():
-		return s.overlay()
+		return s.overlappingBins()
 	case len(e.layers) == 1 && e.layers[0].count == s.Count():
 		return &e.layers[0]
 	}
@@ -65,10 +65,10 @@ func (s *Sketch) orderStats() orderStatSource {
 	return l
 }
 
-// build collects the bins and ranges of a layered sketch that intersect a window of keys, and
-// counts the values below that window. It keeps a reference to the sketch.
+// build collects the bins and explicit buckets of a layered sketch that intersect window, and
+// counts the values below window. It keeps a reference to the sketch.
 func (o *overlappingBins) build(s *Sketch, window orderKeyRange) {
-	o.combinedMetadata, o.source = s.combinedMetadata(), s
+	o.combinedMetadata, o.sourceSketch = s.combinedMetadata(), s
 	o.lowerEnds, o.upperEnds, o.model.bins, o.model.countBelow = o.lowerEnds[:0], o.upperEnds[:0], o.model.bins[:0], 0
 	negative := false
 	for part := range s.baseAndLayers() {
@@ -87,14 +87,14 @@ func (o *overlappingBins) build(s *Sketch, window orderKeyRange) {
 
 // soleLayer returns the layer that has all values, or nil. If there is one, no bins overlap.
 func (o *overlappingBins) soleLayer() *Sketch {
-	if layers := o.source.layerSet.layers; len(layers) == 1 && layers[0].count == o.metadata.count {
+	if layers := o.sourceSketch.layerSet.layers; len(layers) == 1 && layers[0].count == o.metadata.count {
 		return &layers[0]
 	}
 	return nil
 }
 
-// intersectsWindow reports whether a bin's keys intersect the window. If they lie below it, it adds
-// count to the values below.
+// intersectsWindow reports whether the key range of a bin, values, intersects window. If the bin
+// lies below window, it adds count to o.model.countBelow.
 func (o *overlappingBins) intersectsWindow(values, window orderKeyRange, count uint64) bool {
 	if values.last < window.first {
 		o.model.countBelow += count
@@ -110,7 +110,7 @@ func (o *overlappingBins) addBins(part *Sketch, window orderKeyRange) {
 		o.model.add(part.distributionOfBin(lower.Float64(), upper.Float64(), bins[k].count, negative, neighbourCount(bins, k, -1), neighbourCount(bins, k, +1)))
 	}
 	for k, b := range slices.Backward(part.negative) {
-		if o.intersectsWindow(binKeys(b.index, part.binShift, true), window, b.count) {
+		if o.intersectsWindow(orderKeysOfBin(b.index, part.binShift, true), window, b.count) {
 			add(part.negative, k, true)
 		}
 	}
@@ -119,7 +119,7 @@ func (o *overlappingBins) addBins(part *Sketch, window orderKeyRange) {
 		o.model.add(binModel{count: part.zeroCount})
 	}
 	for k, b := range part.positive {
-		if o.intersectsWindow(binKeys(b.index, part.binShift, false), window, b.count) {
+		if o.intersectsWindow(orderKeysOfBin(b.index, part.binShift, false), window, b.count) {
 			add(part.positive, k, false)
 		}
 	}
@@ -131,7 +131,7 @@ func (o *overlappingBins) addRanges(e *layerSet, window orderKeyRange, negative 
 	r := &e.ranges
 	negative = negative || slices.ContainsFunc(r.ranges, func(x valueRange) bool { return x.high < 0 })
 	for _, x := range r.ranges {
-		if window == allKeys || o.intersectsWindow(r.orderKeysOf(x), window, x.count) {
+		if window == allOrderKeys || o.intersectsWindow(r.orderKeysOf(x), window, x.count) {
 			o.appendBinEnds(r.clippedEnds(x))
 			o.model.add(e.distributionOfRange(x, negative))
 		}
@@ -175,17 +175,17 @@ func binEndAtRank(ends []binEnd, r uint64) binEnd {
 // intervalAtRank returns the certified interval of the r-th smallest value.
 func (o *overlappingBins) intervalAtRank(r uint64) (lower binEnd, upper Number) {
 	switch {
-	case r == 1 && o.exactMin:
+	case r == 1 && o.minIsExact:
 		return binEnd{value: o.metadata.min}, o.metadata.min
-	case r == o.metadata.count && o.exactMax:
+	case r == o.metadata.count && o.maxIsExact:
 		return binEnd{value: o.metadata.max}, o.metadata.max
 	}
 	return binEndAtRank(o.lowerEnds, r), binEndAtRank(o.upperEnds, r).value
 }
 
-// openEnds reports which ends of an interval are placeholders for an unbounded end.
-func (t *combinedMetadata) openEnds(lower, upper Number) (below, above bool) {
-	return t.openMin && lower == t.metadata.min && lower != upper, t.openMax && upper == t.metadata.max && lower != upper
+// unboundedEnds reports which ends of an interval are placeholders for an unbounded end.
+func (t *combinedMetadata) unboundedEnds(lower, upper Number) (below, above bool) {
+	return t.minIsUnbounded && lower == t.metadata.min && lower != upper, t.maxIsUnbounded && upper == t.metadata.max && lower != upper
 }
 
 func (o *overlappingBins) orderStat(r uint64) orderStat {
@@ -193,19 +193,19 @@ func (o *overlappingBins) orderStat(r uint64) orderStat {
 	return o.orderStatWithin(lower, upper, &o.model, float64(r)-0.5)
 }
 
-// orderStatWithin returns an order statistic with the given interval, and estimates its value at
-// rank in the assumed distribution s.
+// orderStatWithin returns an order statistic with the given interval. Its estimate is the value at
+// the given rank in the assumed distribution s.
 func (t *combinedMetadata) orderStatWithin(lower binEnd, upper Number, s *distributionModel, rank float64) orderStat {
 	a := orderStat{lower: lower.value, upper: upper, value: s.valueAtRank(rank, lower.value.Float64(), upper.Float64())}
-	a.openBelow, a.openAbove = t.openEnds(lower.value, upper)
-	a.lowerIsExclusive = lower.exclusive
+	a.openBelow, a.openAbove = t.unboundedEnds(lower.value, upper)
+	a.lowerIsExclusive = lower.isExclusive
 	return a
 }
 
 // usePrometheusEstimate replaces the estimate of a q-quantile by the result of Prometheus'
 // histogram_quantile, if all values are in explicit ranges. Prometheus uses the rank q·count.
 func (o *overlappingBins) usePrometheusEstimate(e Estimate, q float64) Estimate {
-	if e.Exact || o.source.layerSet.ranges.count < o.metadata.count {
+	if e.Exact || o.sourceSketch.layerSet.ranges.count < o.metadata.count {
 		return e
 	}
 	value := o.model.valueAtRank(float64(q*float64(o.metadata.count)), e.Lower.Float64(), e.Upper.Float64())
@@ -214,70 +214,72 @@ func (o *overlappingBins) usePrometheusEstimate(e Estimate, q float64) Estimate 
 
 // upperLimit selects the numbers up to x, or below x if strict is set.
 type upperLimit struct {
-	x      Real
-	strict bool
+	threshold   Real
+	isExclusive bool
 }
 
-// includes reports whether the values at e are within the limit.
+// includes reports whether a value at the bin end e is within the limit.
 func (l upperLimit) includes(e binEnd) bool {
-	c := e.value.Real().Cmp(l.x)
-	return c < 0 || c == 0 && !l.strict && !e.exclusive
+	c := e.value.Real().Cmp(l.threshold)
+	return c < 0 || c == 0 && !l.isExclusive && !e.isExclusive
 }
 
-func (l upperLimit) count(ends []binEnd) uint64 {
+func (l upperLimit) countWithin(ends []binEnd) uint64 {
 	if k := sort.Search(len(ends), func(k int) bool { return !l.includes(ends[k]) }); k > 0 {
 		return ends[k-1].count
 	}
 	return 0
 }
 
-// countEntirelyBetween counts the values whose bin or range lies entirely between two limits. The difference
-// of the cumulative counts is too low by the bins that span both limits, so those are added back.
+// countEntirelyBetween counts the values whose bin or explicit bucket lies entirely between two
+// limits. The difference of the cumulative counts wrongly subtracts the bins that span both limits,
+// so their counts are added back.
 func (o *overlappingBins) countEntirelyBetween(from, to upperLimit) uint64 {
-	n := to.count(o.upperEnds)
+	n := to.countWithin(o.upperEnds)
 	addSpanning := func(lower binEnd, upper Number) {
 		if from.includes(lower) && !to.includes(binEnd{value: upper}) {
 			n += lower.count
 		}
 	}
-	for part := range o.source.baseAndLayers() {
-		for side, bins := range part.binsBySign() {
-			negative := side == negativeSide
+	for part := range o.sourceSketch.baseAndLayers() {
+		for sign, bins := range part.binsBySign() {
+			negative := sign == negativeSign
 			k := sort.Search(len(bins), func(k int) bool {
 				_, upper := part.binBounds(bins[k].index, negative)
 				return to.includes(binEnd{value: upper}) == negative
-			}) - boolToInt(negative) // the lowest bin that ends beyond the limit to
+			}) - boolToInt(negative) // k is the lowest bin that extends beyond the upper limit
 			if k >= 0 && k < len(bins) {
 				lower, upper := part.binBounds(bins[k].index, negative)
 				addSpanning(binEnd{value: lower, count: bins[k].count}, upper)
 			}
 		}
 	}
-	r := &o.source.layerSet.ranges
+	r := &o.sourceSketch.layerSet.ranges
 	for _, x := range r.ranges {
 		addSpanning(r.clippedEnds(x))
 	}
-	return n - min(n, from.count(o.lowerEnds))
+	return n - min(n, from.countWithin(o.lowerEnds))
 }
 
-// rank bounds the number of values within a limit. The lower bound counts bins whose upper end is
-// within it, and the upper bound counts bins whose lower end is.
-func (o *overlappingBins) rank(l upperLimit) Ranks {
-	r := Ranks{Lower: l.count(o.upperEnds), Upper: l.count(o.lowerEnds)}
-	if o.exactMin && l.includes(binEnd{value: o.metadata.min}) {
+// countWithin bounds the number of values that are within the limit l. The lower bound counts the bins
+// whose upper end is within l, and the upper bound counts the bins whose lower end is within l.
+func (o *overlappingBins) countWithin(l upperLimit) Ranks {
+	r := Ranks{Lower: l.countWithin(o.upperEnds), Upper: l.countWithin(o.lowerEnds)}
+	if o.minIsExact && l.includes(binEnd{value: o.metadata.min}) {
 		r.Lower = max(r.Lower, 1)
 	}
-	if o.exactMax && !l.includes(binEnd{value: o.metadata.max}) {
+	if o.maxIsExact && !l.includes(binEnd{value: o.metadata.max}) {
 		r.Upper = min(r.Upper, o.metadata.count-1)
 	}
 	r.Value = r.Lower
 	if !r.Exact() {
-		r.Value = min(max(uint64(math.Round(o.model.countUpTo(l.x.Float64(), l.strict))), r.Lower), r.Upper)
+		r.Value = min(max(uint64(math.Round(o.model.countUpTo(l.threshold.Float64(), l.isExclusive))), r.Lower), r.Upper)
 	}
 	return r
 }
 
-// appendValueGroups appends all order statistics, as runs with equal intervals.
+// appendValueGroups appends all values in ascending order, as groups of consecutive values that
+// have the same certified interval.
 func (o *overlappingBins) appendValueGroups(groups []valueGroup) []valueGroup {
 	n := o.metadata.count
 	for below, i, j := uint64(0), 0, 0; below < n; {
