@@ -10,8 +10,8 @@ type Answer struct {
 	Asked Span
 	// Span is the span that the results cover. It is Asked, widened at each end to a whole bucket
 	// of the finest retained tier. For a query of all time, it reaches from the first ingested
-	// bucket to the end of the last. Expired time is excluded. With Range, Span starts where the
-	// first window starts. If nothing remains, it is empty or the zero Span.
+	// bucket to the end of the last. Expired time is excluded. With Query.Range, Span starts where
+	// the first sliding window starts. If all of Asked has expired, Span is empty or the zero Span.
 	Span Span
 	// Read is the consistency level of the query.
 	Read Read
@@ -43,8 +43,8 @@ type Answer struct {
 	// Units lists, in sorted order, the units of metrics that were merged into one group although
 	// their units differ. It is nil unless a group mixes at least two.
 	Units []string
-	// Unmatched lists the texts in Nodes and Exclude of the query that match no node of the
-	// metric. A cluster sets it; storage.DB.Query does not.
+	// Unmatched lists the names and patterns in Query.Nodes and Query.Exclude that match no node of
+	// the metric. A cluster sets it; storage.DB.Query does not.
 	Unmatched []NodeMatch
 }
 
@@ -71,8 +71,9 @@ type Result struct {
 	Stats  []StatMeasure
 	// Histogram is nil unless the query requested one.
 	Histogram *sketch.Histogram
-	// Closed is ClosedLeft or ClosedRight. With the latter, each bin of Histogram includes
-	// its upper edge instead of its lower one, and so do the counts of Histogram.Below.
+	// Closed is ClosedLeft or ClosedRight. With ClosedRight, each bin of Histogram includes its
+	// upper edge instead of its lower edge, and Histogram.Below counts the values up to and
+	// including each edge.
 	Closed Closed
 	// Votes is nil unless the query weights nodes.
 	Votes *Votes

@@ -6,8 +6,8 @@ import "github.com/distributed-median-tracker/dmt/window/sketch"
 // all missing nodes.
 const MaxMissingNamed = 100
 
-// Completeness reports which nodes are missing from a single result over a bounded span, and how
-// far their values could move the median.
+// Completeness reports which expected nodes have no values in the queried window, and how far their
+// values could move the median.
 type Completeness struct {
 	// Before is the window of the same length directly before the queried one. Nodes with values in
 	// it are expected to report. It is widened to whole buckets, and is shorter if part of it has
@@ -24,17 +24,19 @@ type Completeness struct {
 	// is true if it cannot be estimated, because the node rows of Before have expired.
 	Estimated uint64
 	Unknown   bool
-	// Bounded reports that the true median lies in [Lower, Upper] for any Estimated missing values.
-	// It is false if their number is unknown, or at least the number of values present. With one
-	// vote per node, the bound holds for any number of missing values, provided that fewer nodes
-	// are missing than have reported.
+	// Bounded reports that the true median lies in [Lower, Upper], whatever the missing values are,
+	// if their number is Estimated. Bounded is false if that number is unknown, or at least the
+	// number of values present. With one vote per node, the bound holds for any number of missing
+	// values, provided that fewer nodes are missing than have reported.
 	Bounded      bool
 	Lower, Upper sketch.Number
-	// OpenBelow and OpenAbove mark an unbounded end of [Lower, Upper], as in sketch.Estimate.
+	// OpenBelow and OpenAbove are true if Lower or Upper is only a placeholder for an unbounded
+	// end.
 	OpenBelow, OpenAbove bool
 }
 
-// MissingNode is a node that was expected, and is silent without having ended.
+// MissingNode is a node that had values before the queried window but none in it, although its
+// series have not ended.
 type MissingNode struct {
 	Node string
 	// LastSeen is the end of the node's newest bucket, in Unix seconds. It lies after the window if
@@ -68,7 +70,8 @@ func (c *Completeness) Bound(present Positions) {
 	c.Lower, c.OpenBelow, c.Upper, c.OpenAbove = low.Lower, low.OpenBelow, high.Upper, high.OpenAbove
 }
 
-// BoundVotes is like Bound for one vote per node. It takes the mixture of the nodes that reported.
+// BoundVotes sets Bounded, Lower and Upper for a query with one vote per node. present is the
+// mixture of the nodes that reported.
 func (c *Completeness) BoundVotes(present *sketch.Mixture) {
 	if c.Missing >= c.Reported {
 		return

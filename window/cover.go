@@ -18,9 +18,10 @@ func (r Run) Buckets() int64 { return r.Span.Seconds() / int64(r.Width) }
 // element in sealed has no buckets.
 func (t Tiers) Cover(s Span, sealed []int64) []Run { return t.CoverKept(s, sealed, nil) }
 
-// CoverKept is like Cover for tiers whose oldest buckets have expired. kept[i] is the retention
-// cutoff of tier i, which has no bucket that starts earlier. It must be aligned to tier i+1, and
-// not after sealed[i+1]. A nil kept means that nothing has expired.
+// CoverKept returns the fewest stored buckets that tile s, and skips buckets that have expired. See
+// Cover for sealed and for the result. kept[i] is the retention cutoff of tier i, which has no
+// bucket that starts earlier. kept[i] must be aligned to tier i+1, and not after sealed[i+1]. A nil
+// kept means that nothing has expired.
 //
 // s must come from Kept, for the same cutoffs or later ones. Time that no tier retains is omitted.
 func (t Tiers) CoverKept(s Span, sealed, kept []int64) []Run {
@@ -28,18 +29,18 @@ func (t Tiers) CoverKept(s Span, sealed, kept []int64) []Run {
 		return nil
 	}
 	usable := min(len(t), max(len(sealed), 1))
-	return t.cover(nil, s.Outward(t.Base()), sealed, kept, usable-1)
+	return t.appendCover(nil, s.Outward(t.Base()), sealed, kept, usable-1)
 }
 
-// cover tiles the middle of s with tier i, and both ends with finer tiers.
+// appendCover appends runs that tile the middle of s with tier i, and both ends with finer tiers.
 //
 // Widths nest, so two stored buckets are either disjoint or one contains the other. The widest
 // stored buckets inside s are therefore disjoint. Any other tiling subdivides them, so it has more
 // buckets.
-func (t Tiers) cover(runs []Run, s Span, sealed, kept []int64, i int) []Run {
-	if i < len(kept) {
+func (t Tiers) appendCover(runs []Run, s Span, rolledUpTo, cutoffs []int64, i int) []Run {
+	if i < len(cutoffs) {
 		// The callers have covered the time before this tier's cutoff with wider buckets.
-		s.From = max(s.From, t[i].Width.Floor(kept[i]))
+		s.From = max(s.From, t[i].Width.Floor(cutoffs[i]))
 	}
 	if s.From >= s.To {
 		return runs
@@ -48,13 +49,13 @@ func (t Tiers) cover(runs []Run, s Span, sealed, kept []int64, i int) []Run {
 	if i == 0 {
 		return append(runs, Run{w, s})
 	}
-	inner := Span{From: w.Ceil(s.From), To: w.Floor(min(s.To, sealed[i]))}
+	inner := Span{From: w.Ceil(s.From), To: w.Floor(min(s.To, rolledUpTo[i]))}
 	if inner.From >= inner.To {
-		return t.cover(runs, s, sealed, kept, i-1)
+		return t.appendCover(runs, s, rolledUpTo, cutoffs, i-1)
 	}
-	runs = t.cover(runs, Span{From: s.From, To: inner.From}, sealed, kept, i-1)
+	runs = t.appendCover(runs, Span{From: s.From, To: inner.From}, rolledUpTo, cutoffs, i-1)
 	runs = append(runs, Run{w, inner})
-	return t.cover(runs, Span{From: inner.To, To: s.To}, sealed, kept, i-1)
+	return t.appendCover(runs, Span{From: inner.To, To: s.To}, rolledUpTo, cutoffs, i-1)
 }
 
 // Finest returns the index of the finest tier that retains the time at, given each tier's retention
@@ -77,7 +78,7 @@ func (t Tiers) Kept(s Span, kept []int64) Span {
 	}
 	s.From = max(s.From, kept[len(kept)-1])
 	if s.From >= s.To {
-		return Span{kind: formEmpty}
+		return Span{kind: spanEmpty}
 	}
 	return Span{
 		From: t[t.Finest(s.From, kept)].Width.Floor(s.From),

@@ -44,13 +44,13 @@ type StatMeasure struct {
 	sketch.Measure
 }
 
-// statCost is the minimum cost of a statistic, in units of one quantile estimate.
-const statCost = 8
+// statCostInEstimates is the cost that a statistic is charged, as a number of quantile estimates.
+const statCostInEstimates = 8
 
 // Estimates returns the cost of one result of the query, as its number of estimates. A statistic
 // counts as several, because it takes longer to compute.
 func (q Query) Estimates() int {
-	n := len(q.Quantiles) + len(q.Counts) + statCost*len(q.Stats)
+	n := len(q.Quantiles) + len(q.Counts) + statCostInEstimates*len(q.Stats)
 	if q.Weighs() {
 		n += len(q.Quantiles) // Votes.Pooled has a second estimate of each quantile
 	}

@@ -38,7 +38,7 @@ func ParseBinScale(s string) (BinScale, error) {
 func (q Query) checkHistogramFields() error {
 	switch {
 	case len(q.Edges) > MaxEdges:
-		return tooLongError("edges", ReasonTooMany, len(q.Edges), MaxEdges, "edges")
+		return limitExceededError("edges", ReasonTooMany, len(q.Edges), MaxEdges, "edges")
 	case q.BinScale > LogBins:
 		return inputErrorf("bin_scale", ReasonUnknown, "%v is not one of %q", q.BinScale, binScaleNames)
 	case q.Bins != 0 && len(q.Edges) > 0:
@@ -66,11 +66,11 @@ func RoundEdges(p *sketch.Profile, bins int, scale BinScale) []sketch.Number {
 		return nil
 	}
 	low, high := p.Extent()
-	linear := edgeNumbers(linearEdges(low.Float64(), high.Float64(), bins, p.Integers()))
+	linear := edgesToNumbers(linearEdges(low.Float64(), high.Float64(), bins, p.Integers()))
 	if scale == LinearBins || low.Cmp(sketch.Number{})*high.Cmp(sketch.Number{}) < 0 || p.Nearest() == (sketch.Number{}) {
 		return linear
 	}
-	log := edgeNumbers(logEdges(p, bins))
+	log := edgesToNumbers(logEdges(p, bins))
 	if scale == LogBins {
 		return log
 	}
@@ -88,8 +88,8 @@ func maxBinCount(p *sketch.Profile, edges []sketch.Number) (most uint64) {
 	return most
 }
 
-// edgeNumbers converts edges to Numbers. It omits infinities, and duplicates caused by rounding.
-func edgeNumbers(edges []float64) []sketch.Number {
+// edgesToNumbers converts edges to Numbers. It omits infinities, and duplicates caused by rounding.
+func edgesToNumbers(edges []float64) []sketch.Number {
 	numbers := make([]sketch.Number, 0, len(edges))
 	for _, e := range edges {
 		n, err := sketch.Float(e)
@@ -104,7 +104,7 @@ func edgeNumbers(edges []float64) []sketch.Number {
 // least 1 for integer values.
 func linearEdges(low, high float64, bins int, integers bool) []float64 {
 	least := (high/2 - low/2) / float64(bins) * 2
-	// Edges closer than this to each other are the same float64.
+	// Keep the step large enough that neighbouring edges are different float64 values.
 	least = max(least, max(math.Abs(low), math.Abs(high))*0x1p-50, 1e-290)
 	if integers {
 		least = max(least, 1)
@@ -126,8 +126,8 @@ func linearEdges(low, high float64, bins int, integers bool) []float64 {
 	}
 }
 
-// enclosingStepMultiples returns the factors of the nearest multiples of times·10^exponent that are at
-// or below low, and above high.
+// enclosingStepMultiples returns the largest first and the smallest last with first·step ≤ low and
+// high < last·step, where step is times·10^exponent.
 func enclosingStepMultiples(low, high, times float64, exponent int) (first, last float64) {
 	step := scaleByPow10(times, exponent)
 	first, last = math.Floor(low/step), math.Floor(high/step)+1
@@ -141,7 +141,8 @@ func enclosingStepMultiples(low, high, times float64, exponent int) (first, last
 	return first, last
 }
 
-// log10 is like math.Log10, which returns wrong results for subnormals on amd64.
+// log10 returns the decimal logarithm of x. math.Log10 returns wrong results for subnormals on
+// amd64.
 func log10(x float64) float64 { return math.Log2(x) * (math.Ln2 / math.Ln10) }
 
 // scaleByPow10 returns n·10^e with a single rounding, clamped to the finite float64 range.
@@ -196,8 +197,9 @@ func logEdges(p *sketch.Profile, bins int) []float64 {
 	return edges
 }
 
-// roundLogEdges returns preferred numbers from at or below near to above far, with at most bins
-// bins between them. first and last are the decimal exponents that enclose the range.
+// roundLogEdges returns edges from preferredNumbers, starting at or below near and ending above
+// far, with at most bins bins between them. first and last are the decimal exponents that enclose
+// the range.
 func roundLogEdges(near, far float64, first, last, bins int) []float64 {
 	for _, steps := range preferredNumbers {
 		var all []float64

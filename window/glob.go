@@ -11,7 +11,7 @@ import (
 // Limits of node patterns. Higher limits would make a query spend more time on each node.
 const (
 	MaxGlobs     = 100
-	MaxGlobBytes = 2 * MaxNodeBytes // an id with every byte escaped still fits
+	MaxGlobBytes = 2 * MaxNodeBytes // a node ID with every byte escaped still fits
 )
 
 // NodeMatcher selects the nodes that match any of its patterns and are not excluded. The zero value
@@ -30,11 +30,11 @@ func CompileNodes(patterns []string) (NodeMatcher, error) {
 	return compileNodePatterns("nodes", patterns)
 }
 
-// compileNodePatterns is like CompileNodes, but its errors name the given field.
+// compileNodePatterns implements CompileNodes. Its errors name the given field.
 func compileNodePatterns(field string, patterns []string) (NodeMatcher, error) {
 	var m NodeMatcher
 	if len(patterns) > MaxGlobs {
-		return m, tooLongError(field, ReasonTooMany, len(patterns), MaxGlobs, "patterns")
+		return m, limitExceededError(field, ReasonTooMany, len(patterns), MaxGlobs, "patterns")
 	}
 	all := len(patterns) == 0
 	for i, p := range patterns {
@@ -91,12 +91,12 @@ func (m NodeMatcher) Exact() ([]string, bool) {
 	return slices.DeleteFunc(ids, func(id string) bool { return !m.Match(id) }), true
 }
 
-// glob is a compiled node pattern: a sequence of steps that must all match.
+// glob is a compiled node pattern: a sequence of elements that must match in order.
 type glob []globStep
 
 type globStep struct {
 	kind    globStepKind
-	r       rune
+	char    rune
 	negated bool        // for stepClass: match the characters outside ranges
 	ranges  []runeRange // for stepClass: the characters of the class
 }
@@ -106,10 +106,10 @@ type runeRange struct{ first, last rune }
 type globStepKind uint8
 
 const (
-	stepRune  globStepKind = iota // matches the character r
+	stepRune  globStepKind = iota // matches the character in globStep.char
 	stepAny                       // matches any one character
 	stepStar                      // matches any sequence of characters
-	stepClass                     // matches one character in ranges
+	stepClass                     // matches one character in globStep.ranges
 )
 
 // compileGlob parses one node pattern.
@@ -118,7 +118,7 @@ func compileGlob(p string) (glob, error) {
 	case p == "":
 		return nil, inputErrorf("nodes", ReasonEmpty, "an empty pattern matches no node")
 	case len(p) > MaxGlobBytes:
-		return nil, tooLongError("nodes", ReasonTooLong, len(p), MaxGlobBytes, "bytes")
+		return nil, limitExceededError("nodes", ReasonTooLong, len(p), MaxGlobBytes, "bytes")
 	case !utf8.ValidString(p):
 		return nil, inputErrorf("nodes", ReasonBadGlob, "the pattern is not UTF-8")
 	}
@@ -137,7 +137,8 @@ func compileGlob(p string) (glob, error) {
 	return g, nil
 }
 
-// compileGlobStep parses the first step of the pattern rs, and returns it with its length in runes.
+// compileGlobStep parses the first character, wildcard or class of the pattern rs, and returns it
+// with its length in runes.
 func compileGlobStep(rs []rune) (globStep, int, error) {
 	switch rs[0] {
 	case '*':
@@ -150,9 +151,9 @@ func compileGlobStep(rs []rune) (globStep, int, error) {
 		if len(rs) == 1 {
 			return globStep{}, 0, inputErrorf("nodes", ReasonBadGlob, `the pattern ends in a single \`)
 		}
-		return globStep{r: rs[1]}, 2, nil
+		return globStep{char: rs[1]}, 2, nil
 	}
-	return globStep{r: rs[0]}, 1, nil
+	return globStep{char: rs[0]}, 1, nil
 }
 
 // compileCharClass parses a character class such as [a-z] or [!a-z]. ^ is accepted in place of !.
@@ -191,7 +192,7 @@ func compileCharClass(rs []rune) (globStep, int, error) {
 		s.ranges = append(s.ranges, runeRange{first, last})
 	}
 	if i >= len(rs) {
-		return globStep{}, 0, inputErrorf("nodes", ReasonBadGlob, "[ without ]")
+		return globStep{}, 0, inputErrorf("nodes", ReasonBadGlob, "the pattern has a [ without a closing ]")
 	}
 	if len(s.ranges) == 0 {
 		return globStep{}, 0, inputErrorf("nodes", ReasonBadGlob, "the character class [] is empty")
@@ -233,7 +234,7 @@ func (s globStep) matches(r rune) bool {
 	case stepAny:
 		return true
 	case stepRune:
-		return s.r == r
+		return s.char == r
 	case stepClass:
 		for _, c := range s.ranges {
 			if c.first <= r && r <= c.last {
@@ -252,7 +253,7 @@ func (g glob) literal() (string, bool) {
 		if s.kind != stepRune {
 			return "", false
 		}
-		b.WriteRune(s.r)
+		b.WriteRune(s.char)
 	}
 	return b.String(), true
 }

@@ -15,9 +15,9 @@ const (
 	// ClosedRight bins hold a < value ≤ b, as the buckets of classic histograms do. Their
 	// counts are exact between edges that all senders share.
 	ClosedRight
-	// ClosedAuto is ClosedRight if most values came in explicit buckets, else ClosedLeft.
-	// In the first case, Query.Bins prefers the senders' shared edges to round ones, except
-	// with LinearBins.
+	// ClosedAuto is ClosedRight if most values came in explicit buckets, and otherwise ClosedLeft.
+	// If it is ClosedRight, a histogram requested by Query.Bins prefers the bucket edges that all
+	// senders share to round edges, unless BinScale is LinearBins.
 	ClosedAuto
 )
 
@@ -64,8 +64,8 @@ func hasMostlyExplicitBuckets(d layeredDistribution) bool {
 	return slices.ContainsFunc(d.Resolutions(), func(r sketch.Resolution) bool { return r.Explicit && r.Count > d.Count()/2 })
 }
 
-// rightClosedHistogram is like Profile.Histogram for ClosedRight. Below counts the values up to and
-// including each edge.
+// rightClosedHistogram counts the values between edges, in bins that include their upper edge.
+// Below counts the values up to and including each edge.
 func rightClosedHistogram(p *sketch.Profile, edges []sketch.Number) *sketch.Histogram {
 	h := &sketch.Histogram{Edges: edges}
 	from := sketch.Inf(-1)
@@ -78,8 +78,9 @@ func rightClosedHistogram(p *sketch.Profile, edges []sketch.Number) *sketch.Hist
 	return h
 }
 
-// maxBucketsWalked bounds the search for shared edges. Default layouts have 11 to 15
-// buckets; far more mean that fine sketches are mixed in, which share no edge.
+// maxBucketsWalked limits the search for bucket edges that all senders share. Default bucket
+// layouts have 11 to 15 buckets. Far more buckets mean that fine sketches are mixed in, which share
+// no edge.
 const maxBucketsWalked = 128
 
 // exactExplicitEdges returns the edges of non-empty explicit buckets at which the count is exact, thinned

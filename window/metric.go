@@ -11,8 +11,8 @@ import (
 // Limits of a metric.
 const (
 	MaxMetricBytes     = 4096 // length of the whole canonical text
-	MaxLabels          = 64   // not counting resource labels
-	MaxLabelValueBytes = 256  // length before escaping
+	MaxLabels          = 64   // number of labels, not counting resource labels
+	MaxLabelValueBytes = 256  // length of a label value before escaping
 )
 
 // Metric identifies a measured quantity. It is a name, optionally with labels sorted by label name,
@@ -38,7 +38,7 @@ func ParseMetric(s string) (Metric, error) {
 	case s == "":
 		return "", inputErrorf("metric", ReasonEmpty, "a metric needs a name")
 	case len(s) > MaxMetricBytes: // checked first, to bound the work of parsing
-		return "", tooLongError("metric", ReasonTooLong, len(s), MaxMetricBytes, "bytes")
+		return "", limitExceededError("metric", ReasonTooLong, len(s), MaxMetricBytes, "bytes")
 	case !utf8.ValidString(s):
 		return "", inputErrorf("metric", ReasonBadMetric, "not UTF-8")
 	}
@@ -51,7 +51,7 @@ func ParseMetric(s string) (Metric, error) {
 	case rest[0] != '{':
 		return "", inputErrorf("metric", ReasonBadMetric, "unexpected %q after the name; a name consists of letters, digits, _ and :", firstRune(rest))
 	}
-	var buffer [typicalLabels]Label
+	var buffer [typicalLabelCount]Label
 	labels, err := parseLabels(buffer[:0], rest[1:])
 	if err != nil {
 		return "", err
@@ -62,8 +62,8 @@ func ParseMetric(s string) (Metric, error) {
 	return canonicalMetric(name, labels)
 }
 
-// typicalLabels is the number of labels that ParseMetric parses without allocating.
-const typicalLabels = 16
+// typicalLabelCount is the number of labels that ParseMetric parses without allocating.
+const typicalLabelCount = 16
 
 // isCanonicalMetricText reports whether s, which was parsed into name and labels, is sorted and has
 // neither blanks nor escapes.
@@ -137,7 +137,7 @@ func (m Metric) Labels() []Label {
 	if !found {
 		return nil
 	}
-	var buffer [typicalLabels]Label
+	var buffer [typicalLabelCount]Label
 	labels, err := parseLabels(buffer[:0], rest)
 	if err != nil { // only possible if m did not come from ParseMetric
 		return nil
@@ -145,11 +145,11 @@ func (m Metric) Labels() []Label {
 	return append([]Label(nil), labels...)
 }
 
-// parseLabels parses the text after the opening brace, and appends its labels to the empty slice
-// labels.
+// parseLabels parses the text after the opening brace of a metric, and appends its labels to the
+// empty slice labels.
 func parseLabels(labels []Label, s string) ([]Label, error) {
 	resource := 0
-	s = trimBlank(s)
+	s = trimLeadingBlanks(s)
 	if s == "}" {
 		return nil, nil
 	}
@@ -167,12 +167,12 @@ func parseLabels(labels []Label, s string) ([]Label, error) {
 		case len(labels)-resource > MaxLabels:
 			return nil, tooManyLabelsError(MaxLabels, "labels")
 		}
-		s = trimBlank(rest)
+		s = trimLeadingBlanks(rest)
 		switch {
 		case s == "}":
 			return labels, nil
 		case strings.HasPrefix(s, ","):
-			s = trimBlank(s[1:])
+			s = trimLeadingBlanks(s[1:])
 		case strings.HasPrefix(s, "}"):
 			return nil, inputErrorf("metric", ReasonBadMetric, "unexpected %q after the closing brace", s[1:])
 		default:
@@ -192,11 +192,11 @@ func parseLabel(s string) (Label, string, error) {
 		return Label{}, "", inputErrorf("metric", ReasonBadMetric, "expected a label name, found %q", firstRune(s))
 	}
 	name := s[:end]
-	s = trimBlank(s[end:])
+	s = trimLeadingBlanks(s[end:])
 	if !strings.HasPrefix(s, "=") {
 		return Label{}, "", inputErrorf("metric", ReasonBadMetric, "no = after label %q", name)
 	}
-	if s = trimBlank(s[1:]); !strings.HasPrefix(s, `"`) {
+	if s = trimLeadingBlanks(s[1:]); !strings.HasPrefix(s, `"`) {
 		return Label{}, "", inputErrorf("metric", ReasonBadMetric, "the value of label %q is not quoted", name)
 	}
 	value, rest, err := parseLabelValue(name, s[1:], MaxLabelValueBytes)
@@ -218,12 +218,12 @@ func parseLabelValue(label, s string, limit int) (value, rest string, err error)
 		switch {
 		case r == '"':
 			if b.Len() > limit {
-				return "", "", tooLongError("metric", ReasonTooLong, b.Len(), limit, "bytes in the value of label "+label)
+				return "", "", limitExceededError("metric", ReasonTooLong, b.Len(), limit, "bytes in the value of label "+label)
 			}
 			return b.String(), s[i+1:], nil
 		case r == '\\':
 			i++
-			c, ok := unescape(s[i:])
+			c, ok := unescapeByte(s[i:])
 			if !ok {
 				return "", "", inputErrorf("metric", ReasonBadMetric, `label %q: unknown escape, use \" \\ or \n`, label)
 			}
@@ -238,8 +238,8 @@ func parseLabelValue(label, s string, limit int) (value, rest string, err error)
 	return "", "", inputErrorf("metric", ReasonBadMetric, "the value of label %q has no closing quote", label)
 }
 
-// unescape returns the byte for the escape sequence at the start of s, which follows a backslash.
-func unescape(s string) (byte, bool) {
+// unescapeByte returns the byte for the escape sequence at the start of s, which follows a backslash.
+func unescapeByte(s string) (byte, bool) {
 	if s == "" {
 		return 0, false
 	}
@@ -252,7 +252,7 @@ func unescape(s string) (byte, bool) {
 	return 0, false
 }
 
-var escaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
+var labelValueEscaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
 
 // canonicalMetric sorts the labels and returns the metric's canonical text. That is never longer
 // than the text from which the labels were parsed.
@@ -274,7 +274,7 @@ func canonicalMetric(name string, labels []Label) (Metric, error) {
 		}
 		b.WriteString(l.Name)
 		b.WriteString(`="`)
-		b.WriteString(escaper.Replace(l.Value))
+		b.WriteString(labelValueEscaper.Replace(l.Value))
 		b.WriteByte('"')
 	}
 	b.WriteByte('}')
@@ -294,7 +294,7 @@ func nameLength(s string, colon bool) int {
 	return len(s)
 }
 
-func trimBlank(s string) string {
+func trimLeadingBlanks(s string) string {
 	for s != "" && (s[0] == ' ' || s[0] == '\t') {
 		s = s[1:]
 	}

@@ -91,7 +91,7 @@ func TestParseMetric_OrderFreeAndIdempotent(t *testing.T) {
 			if i > 0 {
 				b.WriteString("," + blank.Draw(t, "blank"))
 			}
-			b.WriteString(l.Name + blank.Draw(t, "blank") + `="` + escaper.Replace(l.Value) + `"` + blank.Draw(t, "blank"))
+			b.WriteString(l.Name + blank.Draw(t, "blank") + `="` + labelValueEscaper.Replace(l.Value) + `"` + blank.Draw(t, "blank"))
 		}
 		b.WriteString("}")
 

@@ -19,7 +19,7 @@ func CheckNode(id string) error {
 	case id == "":
 		return inputErrorf("node", ReasonEmpty, "a node needs an id")
 	case len(id) > MaxNodeBytes:
-		return tooLongError("node", ReasonTooLong, len(id), MaxNodeBytes, "bytes")
+		return limitExceededError("node", ReasonTooLong, len(id), MaxNodeBytes, "bytes")
 	case !utf8.ValidString(id):
 		return inputErrorf("node", ReasonBadNode, "not UTF-8")
 	case id == AllNodes:

@@ -35,7 +35,8 @@ var nodeEscaper = strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`
 // EscapeNode returns the pattern that matches only the node id.
 func EscapeNode(id string) string { return nodeEscaper.Replace(id) }
 
-// AmbiguousNode reports whether AutoNodes reads text differently when a node of that name exists.
+// AmbiguousNode reports whether text, under AutoNodes, is a name if a node of that name exists and
+// a different pattern otherwise.
 func AmbiguousNode(text string) bool {
 	return strings.ContainsAny(text, `[\`) && !strings.ContainsAny(text, "*?") && CheckNode(text) == nil
 }

@@ -20,8 +20,8 @@ const (
 
 // OutliersQuery requests the nodes that shift the overall median the most.
 type OutliersQuery struct {
-	// Query selects the metric, the window, the nodes to compare, and the read level. Its other
-	// fields must be zero.
+	// Query selects the metric, the window, the nodes to compare, and the consistency level. Its
+	// other fields must be zero.
 	Query
 	// Top is the number of nodes to return. Zero means DefaultOutliers.
 	Top int
@@ -30,8 +30,8 @@ type OutliersQuery struct {
 	MinCount uint64
 }
 
-// Check is like Query.Check. It also validates Top, and rejects the Query fields that do not apply
-// to outliers.
+// Check validates the query and fills in its defaults; see Query.Check. It also validates Top, and
+// rejects the Query fields that do not apply to outliers.
 func (q OutliersQuery) Check(now time.Time, base Width) (OutliersQuery, error) {
 	switch {
 	case q.ByNode:
@@ -79,10 +79,11 @@ type Outliers struct {
 	NodeMedian, MAD Interval
 	// List holds the at most Top ranked nodes that shift Median the most.
 	List []Outlier
-	// Resolutions explains wide intervals, as in Result, for the values of all nodes. It is also
-	// set if only the median of a ranked node has a wide interval.
+	// Resolutions has the number of values of all nodes at each resolution. It is nil unless coarse
+	// histograms make a median's interval wide, for all nodes together or for any ranked node.
 	Resolutions []sketch.Resolution
-	// Unmatched has the same meaning as in Answer. It is set even if there is no data.
+	// Unmatched lists the query's node names and patterns that match no node. It is set even if
+	// there is no data.
 	Unmatched []NodeMatch
 }
 
@@ -149,14 +150,14 @@ func absDifference(a, b sketch.Estimate) Interval {
 }
 
 // FindOutliers ranks nodes by the absolute value of their Shift, and then by name. parts holds each
-// node's sketch at the given precision, and is not modified. The result has Nodes and the fields
-// after it set.
+// node's sketch at the given precision, and is not modified. The fields from Metric to
+// BucketsMerged, and Unmatched, are left for the caller to set.
 func FindOutliers(q OutliersQuery, precision int, nodes []string, parts []*sketch.Sketch) Outliers {
 	return RankOutliers(q, nodes, sketch.NewEnsemble(precision, parts))
 }
 
-// RankOutliers is like FindOutliers for an ensemble with one part per node. For nodes outside the
-// top of the list, it keeps only their medians in memory.
+// RankOutliers ranks nodes by the absolute value of their Shift, and then by name. e holds one
+// sketch per node. For nodes outside the top of the list, only their medians are kept in memory.
 func RankOutliers(q OutliersQuery, nodes []string, e *sketch.Ensemble) Outliers {
 	all := e.All()
 	o := Outliers{Nodes: len(nodes), Count: all.Count(), Median: all.Median(), NodeMedian: undefinedInterval(), MAD: undefinedInterval()}
@@ -247,12 +248,14 @@ func medianOfEstimates(es []sketch.Estimate) sketch.Estimate {
 			above++
 		}
 	}
-	// Open ends sort outermost, so they reach the middle if at least half of the ends are open.
+	// Unbounded ends sort outermost, so the median's end is unbounded if at least half of the ends
+	// are.
 	e.OpenBelow, e.OpenAbove = 2*below >= len(es), 2*above >= len(es)
 	return e
 }
 
-// medianOfIntervals is like medianOfEstimates for Intervals.
+// medianOfIntervals returns the median of the values, of the lower bounds and of the upper bounds.
+// The bounds are rounded outwards.
 func medianOfIntervals(is []Interval) Interval {
 	end := func(of func(Interval) float64) (low, high float64) {
 		s := make([]float64, len(is))
@@ -268,7 +271,7 @@ func medianOfIntervals(is []Interval) Interval {
 	if low, high = end(func(i Interval) float64 { return i.Lower }); low == high {
 		m.Lower = low
 	} else {
-		// covers two roundings of at most half an ulp each
+		// Nextafter compensates for two roundings of at most half an ulp each.
 		m.Lower = max(low, math.Nextafter(low/2+high/2, math.Inf(-1)))
 	}
 	if low, high = end(func(i Interval) float64 { return i.Upper }); low == high {

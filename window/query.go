@@ -21,7 +21,8 @@ type Read uint8
 const (
 	// Linearizable results include everything that was acknowledged before the query.
 	Linearizable Read = iota
-	// Leader lets the leader serve a query without confirming that it still leads. On a follower it equals Linearizable.
+	// Leader lets the leader serve a query without confirming that it still leads. On a follower it
+	// equals Linearizable.
 	Leader
 	// Stale reads the local state of the member that receives the query.
 	Stale
@@ -99,12 +100,13 @@ type Query struct {
 	// ByNode requests one result per node instead of one for all nodes together.
 	ByNode bool
 	// Vote selects whether every value or every node has equal weight. With PerNode, a node does
-	// not gain influence by measuring more. It applies only to quantiles, and excludes ByNode.
+	// not gain influence by measuring more. PerNode applies only to quantiles, and cannot be
+	// combined with ByNode.
 	Vote Vote
 	// MaxShare caps the share of all votes that one node may have. The values of a node above the
 	// cap are weighted down equally. If the cap is at most 1 divided by the number of nodes, every
-	// node has one vote. It applies only to quantiles, and excludes ByNode and PerNode. Zero means
-	// no cap.
+	// node has one vote. MaxShare applies only to quantiles, and cannot be combined with ByNode or
+	// PerNode. Zero means no cap.
 	MaxShare sketch.Billionths
 	// GroupBy lists label names. The query returns one result per combination of their values,
 	// instead of one for all metrics together. A missing label counts as the empty value.
@@ -141,7 +143,7 @@ type Query struct {
 	// Edges requests a histogram with these edges, which must ascend.
 	Edges []sketch.Number
 	// Bins requests a histogram of at most this many bins, with round edges that are chosen for
-	// each result. It excludes Edges.
+	// each result. It cannot be combined with Edges.
 	Bins int
 	// BinScale selects the spacing of the edges for Bins.
 	BinScale BinScale
@@ -213,7 +215,7 @@ func checkQuantiles(qs []float64) ([]float64, error) {
 		return []float64{0.5}, nil
 	}
 	if len(qs) > MaxQuantiles {
-		return nil, tooLongError("quantiles", ReasonTooMany, len(qs), MaxQuantiles, "quantiles")
+		return nil, limitExceededError("quantiles", ReasonTooMany, len(qs), MaxQuantiles, "quantiles")
 	}
 	for i, q := range qs {
 		field := fmt.Sprintf("quantiles[%d]", i)

@@ -4,8 +4,9 @@ import (
 	"time"
 )
 
-// NodeMatcher returns a matcher for the query's Nodes without its Exclude. It cannot know which
-// nodes exist, so under AutoNodes it reads every text as a pattern; see NodeSyntax.Patterns.
+// NodeMatcher returns a matcher for the nodes that Nodes selects and Exclude does not. It has no
+// list of existing nodes, so under AutoNodes it reads every text as a pattern; see
+// NodeSyntax.Patterns.
 func (q Query) NodeMatcher() (NodeMatcher, error) {
 	m, err := compileNodePatterns("nodes", q.NodeSyntax.Patterns(q.Nodes, nil))
 	if err != nil || len(q.Exclude) == 0 {
@@ -32,7 +33,7 @@ func (q *Query) resolveSpan(now time.Time) error {
 		return inputErrorf("offset", ReasonConflict, "cannot be applied to all time: it requires last, or from and to")
 	}
 	by := int64(q.Offset / time.Second)
-	if q.Span.From != MinTime { // a window without a start time keeps that
+	if q.Span.From != MinTime { // a window without a start time still has none after the shift
 		q.Span.From -= by
 	}
 	q.Span.To -= by

@@ -7,10 +7,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// wideBins is the width, in bins of the cluster's precision, above which an interval gets an
-// explanation. A few coarse values among many fine ones shift ranks by a bin or two, which a
-// smaller number would report. A larger one would hide coarser scales.
-const wideBins = 3
+// wideIntervalBins is the width of an interval, in bins of the cluster's precision, above which a
+// result lists its Resolutions. A smaller number would also report a few coarse values among many
+// fine ones, which shift ranks by a bin or two. A larger number would hide coarser scales.
+const wideIntervalBins = 3
 
 // Extremes holds the least and the greatest value with their intervals.
 type Extremes struct{ Min, Max sketch.Estimate }
@@ -37,8 +37,8 @@ func ExtremesOf(d Distribution) *Extremes {
 	return &Extremes{least, greatest}
 }
 
-// Explain sets r.Resolutions if values that are coarser than precision widen an interval
-// of r. The rest of r must describe the same values.
+// Explain sets r.Resolutions if values that were measured more coarsely than precision widen an
+// interval of r. The other fields of r must have been computed from values.
 func (r *Result) Explain(values *sketch.Accumulator, precision int) {
 	all := coarseResolutions(values, precision)
 	if all != nil && r.hasWideInterval(values, intervalWidthLimitFor(precision)) {
@@ -46,7 +46,8 @@ func (r *Result) Explain(values *sketch.Accumulator, precision int) {
 	}
 }
 
-// coarseResolutions returns the resolutions of values, or nil if all were sent at precision.
+// coarseResolutions returns the resolutions of values, or nil if no sender measured more coarsely
+// than precision.
 func coarseResolutions(values *sketch.Accumulator, precision int) []sketch.Resolution {
 	all := values.Resolutions()
 	if !slices.ContainsFunc(all, func(r sketch.Resolution) bool { return r.Explicit || r.Scale < precision }) {
@@ -54,19 +55,21 @@ func coarseResolutions(values *sketch.Accumulator, precision int) []sketch.Resol
 	}
 	if len(all) == 1 && !all[0].Explicit && values.ExactExtremes() {
 		if s := values.Sketch(); !s.Layered() && s.Cap() == s.Precision() {
-			return nil // the sketch ran out of bins, which no change at the senders would improve
+			return nil // the scale is coarse only because of sketch.MaxBins, which the senders cannot improve
 		}
 	}
 	return all
 }
 
-// intervalWidthLimit is the relative width above which an interval is wide.
+// intervalWidthLimit is the relative width above which an interval counts as wide, so that the
+// result lists its Resolutions.
 type intervalWidthLimit float64
 
-// intervalWidthLimitFor returns the intervalWidthLimit for a precision. It approximates the width of a bin by ln
-// 2/2^precision, which, unlike math.Pow, gives the same result on every machine.
+// intervalWidthLimitFor returns the intervalWidthLimit for a precision. It approximates the
+// relative width of a bin by ln(2)/2^precision, which, unlike math.Pow, gives the same result on
+// every machine.
 func intervalWidthLimitFor(precision int) intervalWidthLimit {
-	return intervalWidthLimit(math.Ldexp(wideBins*math.Ln2, -precision))
+	return intervalWidthLimit(math.Ldexp(wideIntervalBins*math.Ln2, -precision))
 }
 
 func (w intervalWidthLimit) isExceededBetween(lower, upper float64) bool {
@@ -78,8 +81,9 @@ func (w intervalWidthLimit) isExceededBy(e sketch.Estimate) bool {
 	return e.OpenBelow || e.OpenAbove || w.isExceededBetween(e.Lower.Float64(), e.Upper.Float64())
 }
 
-// isExceededAtRank reports whether the values that may lie on either side of a threshold, given
-// its rank, span a wide interval.
+// isExceededAtRank reports whether a count is uncertain because of a wide bin. rank counts the
+// values up to a threshold. The limit is applied to the interval of the values that may lie on
+// either side of that threshold.
 func (w intervalWidthLimit) isExceededAtRank(rank sketch.Ranks, values Positions) bool {
 	if rank.Exact() {
 		return false
@@ -88,7 +92,8 @@ func (w intervalWidthLimit) isExceededAtRank(rank sketch.Ranks, values Positions
 	return w.isExceededBetween(first.Lower.Float64(), last.Upper.Float64())
 }
 
-// hasWideInterval reports whether a quantile, statistic, count or bin of r is wide.
+// hasWideInterval reports whether the interval of a quantile, statistic, count or histogram bin of
+// r exceeds the limit w.
 func (r *Result) hasWideInterval(values *sketch.Accumulator, w intervalWidthLimit) bool {
 	switch {
 	case slices.ContainsFunc(r.Estimates, func(e QuantileEstimate) bool { return w.isExceededBy(e.Estimate) }),

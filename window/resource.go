@@ -29,7 +29,8 @@ const (
 // IsResource reports whether l is a resource label.
 func (l Label) IsResource() bool { return strings.HasPrefix(l.Name, ResourcePrefix) }
 
-// mayHaveResourceLabels is a quick test without parsing. If it returns false, m has no resource labels.
+// mayHaveResourceLabels tests for resource labels without parsing m. If it returns false, m has
+// none.
 func (m Metric) mayHaveResourceLabels() bool { return strings.Contains(string(m), ResourcePrefix) }
 
 // Unit returns the unit that the sender has stated, or "".
@@ -71,7 +72,7 @@ func (m Metric) Short() Metric {
 // withLabels returns the metric with m's name and the given labels, whose names must be distinct.
 func (m Metric) withLabels(labels []Label) Metric {
 	text, err := canonicalMetric(m.Name(), labels)
-	if err != nil { // m is not canonical
+	if err != nil { // this fails only if m is not canonical
 		return m
 	}
 	return text

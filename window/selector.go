@@ -16,10 +16,11 @@ const (
 	MaxSelectorBytes = 2 * MaxMetricBytes
 	// MaxMatchers bounds the conditions of a selector.
 	MaxMatchers = MaxLabels + MaxResourceLabels
-	// MaxPatternBytes limits the length of one regular expression before escaping. maxProgram
-	// limits its compiled instructions, which bound the cost of matching each byte.
-	MaxPatternBytes = 512
-	maxProgram      = 2048
+	// MaxPatternBytes limits the length of one regular expression before escaping.
+	// maxRegexpInstructions limits its compiled instructions, which bound the cost of matching each
+	// byte.
+	MaxPatternBytes       = 512
+	maxRegexpInstructions = 2048
 	// MaxSelected is a number of metrics that a query can always select.
 	//
 	// Deprecated: queries are limited by their work and memory.
@@ -43,10 +44,10 @@ const (
 // that it does not mention; see ResourcePrefix. The zero Selector selects nothing.
 type Selector struct {
 	name              string
-	text              string
+	canonicalText     string
 	namesSingleMetric bool    // the selector is the text of a single metric
-	labels            []Label // the labels of that metric, if exact is set
-	matchers          []Condition
+	labels            []Label // the labels of the metric, if namesSingleMetric is set
+	conditions        []Condition
 }
 
 // Condition is a Selector's requirement on one label, like a matcher in PromQL.
@@ -74,7 +75,7 @@ func ParseSelector(s string) (Selector, error) {
 	case s == "":
 		return Selector{}, inputErrorf("metric", ReasonEmpty, "a metric needs a name")
 	case len(s) > MaxSelectorBytes: // checked first, to bound the work of parsing
-		return Selector{}, tooLongError("metric", ReasonTooLong, len(s), MaxSelectorBytes, "bytes")
+		return Selector{}, limitExceededError("metric", ReasonTooLong, len(s), MaxSelectorBytes, "bytes")
 	case !utf8.ValidString(s):
 		return Selector{}, inputErrorf("metric", ReasonBadMetric, "not UTF-8")
 	}
@@ -83,46 +84,46 @@ func ParseSelector(s string) (Selector, error) {
 	open := false
 	if end > 0 && strings.HasPrefix(s[end:], "{") {
 		var err error
-		if open, err = sel.parse(s[end+1:]); err != nil {
+		if open, err = sel.parseConditions(s[end+1:]); err != nil {
 			return Selector{}, err
 		}
 	}
 	if !open {
 		m, err := ParseMetric(s) // ParseMetric also reports any syntax error in the name
-		return Selector{name: m.Name(), text: string(m), namesSingleMetric: err == nil, labels: m.Labels()}, err
+		return Selector{name: m.Name(), canonicalText: string(m), namesSingleMetric: err == nil, labels: m.Labels()}, err
 	}
-	sel.canonicalize()
+	sel.canonicalise()
 	return sel, nil
 }
 
-// parse parses the text after the opening brace. open reports that the selector allows further
-// labels, and so is not a single metric.
-func (sel *Selector) parse(s string) (open bool, err error) {
-	s = trimBlank(s)
+// parseConditions parses the text after the opening brace. open reports that the selector also
+// matches metrics with further labels, and so does not name a single metric.
+func (sel *Selector) parseConditions(s string) (open bool, err error) {
+	s = trimLeadingBlanks(s)
 	if s == "}" {
 		return false, nil
 	}
 	for {
 		if strings.HasPrefix(s, "*") {
-			if s = trimBlank(s[1:]); s != "}" {
+			if s = trimLeadingBlanks(s[1:]); s != "}" {
 				return false, inputErrorf("metric", ReasonBadMetric, "unexpected %q after *, which must come last: name{label=\"value\",*}", s)
 			}
 			return true, nil
 		}
-		m, rest, err := parseMatcher(s)
+		m, rest, err := parseCondition(s)
 		if err != nil {
 			return false, err
 		}
 		open = open || m.op != opEqual
-		if sel.matchers = append(sel.matchers, m); len(sel.matchers) > MaxMatchers {
+		if sel.conditions = append(sel.conditions, m); len(sel.conditions) > MaxMatchers {
 			return false, tooManyLabelsError(MaxMatchers, "labels")
 		}
-		s = trimBlank(rest)
+		s = trimLeadingBlanks(rest)
 		switch {
 		case s == "}":
 			return open, nil
 		case strings.HasPrefix(s, ","):
-			s = trimBlank(s[1:])
+			s = trimLeadingBlanks(s[1:])
 		case strings.HasPrefix(s, "}"):
 			return false, inputErrorf("metric", ReasonBadMetric, "unexpected %q after the closing brace", s[1:])
 		default:
@@ -131,15 +132,15 @@ func (sel *Selector) parse(s string) (open bool, err error) {
 	}
 }
 
-// parseMatcher parses one label condition, and returns the rest of s.
-func parseMatcher(s string) (m Condition, rest string, err error) {
+// parseCondition parses one label condition, and returns the rest of s.
+func parseCondition(s string) (m Condition, rest string, err error) {
 	end := nameLength(s, false)
 	if end == 0 {
 		return m, "", inputErrorf("metric", ReasonBadMetric, "expected a label name, found %q", firstRune(s))
 	}
-	m.label, s = s[:end], trimBlank(s[end:])
+	m.label, s = s[:end], trimLeadingBlanks(s[end:])
 	found := false
-	// = comes last, because it is a prefix of =~
+	// The operator = is tried last, because it is a prefix of =~.
 	for _, op := range []matchOp{opMatch, opNotMatch, opNotEqual, opEqual} {
 		if s, found = strings.CutPrefix(s, opNames[op]); found {
 			m.op = op
@@ -149,7 +150,7 @@ func parseMatcher(s string) (m Condition, rest string, err error) {
 	if !found {
 		return m, "", inputErrorf("metric", ReasonBadMetric, "expected =, !=, =~ or !~ after label %q", m.label)
 	}
-	if s = trimBlank(s); !strings.HasPrefix(s, `"`) {
+	if s = trimLeadingBlanks(s); !strings.HasPrefix(s, `"`) {
 		return m, "", inputErrorf("metric", ReasonBadMetric, "the value of label %q is not quoted", m.label)
 	}
 	limit := MaxLabelValueBytes
@@ -159,16 +160,17 @@ func parseMatcher(s string) (m Condition, rest string, err error) {
 	if m.value, rest, err = parseLabelValue(m.label, s[1:], limit); err != nil || m.op < opMatch {
 		return m, rest, err
 	}
-	m.re, err = compilePattern(m.label, m.value)
+	m.re, err = compileLabelRegexp(m.label, m.value)
 	return m, rest, err
 }
 
-// compilePattern compiles a regular expression that is anchored to the whole label value.
-func compilePattern(label, pattern string) (*regexp.Regexp, error) {
+// compileLabelRegexp compiles a regular expression that is anchored to the whole label value.
+func compileLabelRegexp(label, pattern string) (*regexp.Regexp, error) {
 	bad := func(err error) error {
 		return inputErrorf("metric", ReasonBadPattern, "label %q: %v", label, err)
 	}
-	// unanchored first, so that unbalanced parentheses cannot escape the anchors
+	// Parse the pattern without anchors first, so that unbalanced parentheses cannot escape the
+	// anchors.
 	if _, err := syntax.Parse(pattern, syntax.Perl); err != nil {
 		return nil, bad(err)
 	}
@@ -181,8 +183,8 @@ func compilePattern(label, pattern string) (*regexp.Regexp, error) {
 	if err != nil {
 		return nil, bad(err)
 	}
-	if len(program.Inst) > maxProgram {
-		return nil, tooLongError("metric", ReasonTooLong, len(program.Inst), maxProgram, "steps in the expression of label "+label)
+	if len(program.Inst) > maxRegexpInstructions {
+		return nil, limitExceededError("metric", ReasonTooLong, len(program.Inst), maxRegexpInstructions, "steps in the expression of label "+label)
 	}
 	re, err := regexp.Compile(whole)
 	if err != nil {
@@ -191,19 +193,19 @@ func compilePattern(label, pattern string) (*regexp.Regexp, error) {
 	return re, nil
 }
 
-// canonicalize sorts and deduplicates the conditions, and sets the text. It appends a * only if the
-// text would otherwise be that of a single metric.
-func (sel *Selector) canonicalize() {
+// canonicalise sorts and deduplicates the conditions, and sets the text. It appends a * only if the
+// text would otherwise name a single metric.
+func (sel *Selector) canonicalise() {
 	order := func(a, b Condition) int {
 		return cmp.Or(strings.Compare(a.label, b.label), cmp.Compare(a.op, b.op), strings.Compare(a.value, b.value))
 	}
-	slices.SortFunc(sel.matchers, order)
-	sel.matchers = slices.CompactFunc(sel.matchers, func(a, b Condition) bool { return order(a, b) == 0 })
+	slices.SortFunc(sel.conditions, order)
+	sel.conditions = slices.CompactFunc(sel.conditions, func(a, b Condition) bool { return order(a, b) == 0 })
 	var b strings.Builder
 	b.WriteString(sel.name)
 	b.WriteByte('{')
 	star := true
-	for i, m := range sel.matchers {
+	for i, m := range sel.conditions {
 		if i > 0 {
 			b.WriteByte(',')
 		}
@@ -211,41 +213,42 @@ func (sel *Selector) canonicalize() {
 		b.WriteString(m.label)
 		b.WriteString(opNames[m.op])
 		b.WriteByte('"')
-		b.WriteString(escaper.Replace(m.value))
+		b.WriteString(labelValueEscaper.Replace(m.value))
 		b.WriteByte('"')
 	}
 	switch {
-	case star && len(sel.matchers) > 0:
+	case star && len(sel.conditions) > 0:
 		b.WriteString(",*")
 	case star:
 		b.WriteByte('*')
 	}
 	b.WriteByte('}')
-	sel.text = b.String()
+	sel.canonicalText = b.String()
 }
 
 // String returns the canonical text, which ParseSelector accepts.
-func (sel Selector) String() string { return sel.text }
+func (sel Selector) String() string { return sel.canonicalText }
 
 // Name returns the name of the metrics, without labels.
 func (sel Selector) Name() string { return sel.name }
 
-// Metric returns the metric that the selector names, or false if the selector is open. The selector
-// also matches metrics that differ from it only in resource labels.
-func (sel Selector) Metric() (Metric, bool) { return Metric(sel.text), sel.namesSingleMetric }
+// Metric returns the metric that the selector names, or false if the selector has a * or an
+// operator other than =. The selector also matches metrics that differ from the named one only in
+// resource labels.
+func (sel Selector) Metric() (Metric, bool) { return Metric(sel.canonicalText), sel.namesSingleMetric }
 
 // Match reports whether the selector matches m, which must be canonical.
 func (sel Selector) Match(m Metric) bool {
 	switch {
 	case sel.name == "" || m.Name() != sel.name:
 		return false
-	case sel.namesSingleMetric && !m.mayHaveResourceLabels() && !Metric(sel.text).mayHaveResourceLabels():
-		return string(m) == sel.text
+	case sel.namesSingleMetric && !m.mayHaveResourceLabels() && !Metric(sel.canonicalText).mayHaveResourceLabels():
+		return string(m) == sel.canonicalText
 	case sel.namesSingleMetric:
 		return matchExactLabels(sel.labels, m.Labels())
 	}
 	labels := m.Labels()
-	for _, c := range sel.matchers {
+	for _, c := range sel.conditions {
 		if !c.Match(labelValue(labels, c.label)) {
 			return false
 		}
@@ -258,7 +261,7 @@ func (sel Selector) Match(m Metric) bool {
 // narrows lat to lat{__res_job=""}. It fails if the result exceeds the limits of a metric.
 func (sel Selector) Narrow(m Metric) (Metric, error) {
 	labels := m.Labels()
-	for _, c := range sel.matchers {
+	for _, c := range sel.conditions {
 		name := ResourcePrefix + strings.TrimPrefix(c.label, ResourcePrefix)
 		if _, found := resolveLabel(labels, c.label); !found {
 			if _, added := lookUpLabel(labels, name); !added {
@@ -269,9 +272,9 @@ func (sel Selector) Narrow(m Metric) (Metric, error) {
 	return ParseMetric(string(m.withLabels(labels)))
 }
 
-// Conditions returns the conditions of an open selector. Such a selector matches the metrics of its
-// name that meet all of them.
-func (sel Selector) Conditions() []Condition { return slices.Clone(sel.matchers) }
+// Conditions returns the conditions of a selector that has a * or an operator other than =. Such a
+// selector matches the metrics of its name that meet all conditions.
+func (sel Selector) Conditions() []Condition { return slices.Clone(sel.conditions) }
 
 // Label returns the label name as written in the selector. It may refer to a resource label; see
 // ResourcePrefix.
@@ -313,7 +316,7 @@ func (m Metric) Group(names []string) []Label {
 // checkGroupBy rejects invalid and duplicate label names in GroupBy.
 func (q Query) checkGroupBy() error {
 	if len(q.GroupBy) > MaxMatchers {
-		return tooLongError("group_by", ReasonTooMany, len(q.GroupBy), MaxMatchers, "labels")
+		return limitExceededError("group_by", ReasonTooMany, len(q.GroupBy), MaxMatchers, "labels")
 	}
 	for i, n := range q.GroupBy {
 		field := fmt.Sprintf("group_by[%d]", i)
@@ -321,7 +324,7 @@ func (q Query) checkGroupBy() error {
 		case n == "":
 			return inputErrorf(field, ReasonEmpty, "a label needs a name")
 		case len(n) > MaxMetricBytes:
-			return tooLongError(field, ReasonTooLong, len(n), MaxMetricBytes, "bytes")
+			return limitExceededError(field, ReasonTooLong, len(n), MaxMetricBytes, "bytes")
 		case nameLength(n, false) != len(n):
 			return inputErrorf(field, ReasonBadMetric, "%.40q is not a valid label name", n)
 		case slices.Contains(q.GroupBy[:i], n):

@@ -115,7 +115,7 @@ func TestSelector_LawsOfTheText(t *testing.T) {
 				written = regexp.QuoteMeta(c.value) + rapid.SampledFrom([]string{"", "|q"}).Draw(t, "or")
 			}
 			conditions = append(conditions, c)
-			parts = append(parts, c.label+c.op+`"`+escaper.Replace(written)+`"`)
+			parts = append(parts, c.label+c.op+`"`+labelValueEscaper.Replace(written)+`"`)
 		}
 		sel, err := ParseSelector("m{" + strings.Join(append(slices.Clone(parts), "*"), " , ") + "}")
 		if err != nil {

@@ -24,9 +24,9 @@ type Span struct {
 type spanKind uint8
 
 const (
-	formPlain spanKind = iota
-	formLast           // relative: the duration Span.lastDuration before now
-	formEmpty          // explicitly empty, because a plain [0, 0) means all time
+	spanAbsolute spanKind = iota
+	spanRelative          // a relative span that covers Span.lastDuration before now
+	spanEmpty             // an explicitly empty span, because a plain [0, 0) means all time
 )
 
 // All returns the span of all time, the zero Span.
@@ -34,7 +34,7 @@ func All() Span { return Span{} }
 
 // Last returns a relative span of length d. It ends at the time passed to At, and includes that
 // second.
-func Last(d time.Duration) Span { return Span{kind: formLast, lastDuration: d} }
+func Last(d time.Duration) Span { return Span{kind: spanRelative, lastDuration: d} }
 
 // Between returns the smallest span of whole seconds that contains [from, to).
 func Between(from, to time.Time) Span {
@@ -43,7 +43,7 @@ func Between(from, to time.Time) Span {
 		s.To++
 	}
 	if s == (Span{}) {
-		s.kind = formEmpty
+		s.kind = spanEmpty
 	}
 	return s
 }
@@ -54,14 +54,14 @@ func (s Span) IsAll() bool {
 }
 
 // Relative returns the duration passed to Last, and whether s is relative and still unresolved.
-func (s Span) Relative() (time.Duration, bool) { return s.lastDuration, s.kind == formLast }
+func (s Span) Relative() (time.Duration, bool) { return s.lastDuration, s.kind == spanRelative }
 
 // At resolves s to absolute times: a relative span ends at now, and all time becomes [MinTime,
 // MaxTime). It returns an *InputError for a span that is empty or reaches outside the years 1 to
 // 9999.
 func (s Span) At(now time.Time) (Span, error) {
 	switch {
-	case s.kind == formLast:
+	case s.kind == spanRelative:
 		if s.lastDuration <= 0 {
 			return Span{}, inputErrorf("last", ReasonRange, "%s is not a positive duration", FormatDuration(s.lastDuration))
 		}
@@ -73,9 +73,9 @@ func (s Span) At(now time.Time) (Span, error) {
 	}
 	switch {
 	case s.From < MinTime || s.From >= MaxTime:
-		return Span{}, errOutsideYears("from", s.From)
+		return Span{}, yearRangeError("from", s.From)
 	case s.To < MinTime || s.To > MaxTime:
-		return Span{}, errOutsideYears("to", s.To)
+		return Span{}, yearRangeError("to", s.To)
 	case s.From >= s.To:
 		return Span{}, inputErrorf("from", ReasonRange, "%s is not before to %s", FormatTime(s.From), FormatTime(s.To))
 	}
@@ -83,7 +83,7 @@ func (s Span) At(now time.Time) (Span, error) {
 }
 
 // Empty reports whether a resolved span has no length.
-func (s Span) Empty() bool { return s.kind == formEmpty || s.From >= s.To }
+func (s Span) Empty() bool { return s.kind == spanEmpty || s.From >= s.To }
 
 // Contains reports whether the second t lies in a resolved span.
 func (s Span) Contains(t int64) bool { return s.From <= t && t < s.To }
@@ -96,7 +96,7 @@ func (s Span) Overlaps(o Span) bool { return max(s.From, o.From) < min(s.To, o.T
 func (s Span) Intersect(o Span) Span {
 	both := Span{From: max(s.From, o.From), To: min(s.To, o.To)}
 	if both.From >= both.To { // avoid returning the zero Span, which means all time
-		return Span{kind: formEmpty}
+		return Span{kind: spanEmpty}
 	}
 	return both
 }
@@ -119,15 +119,15 @@ func (s Span) String() string {
 	switch {
 	case s.IsAll():
 		return "all time"
-	case s.kind == formLast:
+	case s.kind == spanRelative:
 		return "last " + FormatDuration(s.lastDuration)
 	}
 	return fmt.Sprintf("[%s, %s)", FormatTime(s.From), FormatTime(s.To))
 }
 
-// errOutsideYears returns the error for a time out of range. It hints at the usual cause, a time in
+// yearRangeError returns the error for a time out of range. It hints at the usual cause, a time in
 // milliseconds or finer.
-func errOutsideYears(field string, t int64) *InputError {
+func yearRangeError(field string, t int64) *InputError {
 	e := inputErrorf(field, ReasonRange, "%d is outside the years 1 to 9999", t)
 	e.Limit = "0001-01-01T00:00:00Z to 9999-12-31T23:59:59Z"
 	if t >= MaxTime {

@@ -6,12 +6,12 @@ import (
 )
 
 const (
-	// zoneEnd is 2100-01-01, up to which a Zone lists its offsets. The last offset stays in effect
-	// after it.
-	zoneEnd int64 = 4102444800
+	// zoneOffsetsEnd is the Unix time of 2100-01-01, up to which a Zone lists its offsets. The last
+	// offset stays in effect after that time.
+	zoneOffsetsEnd int64 = 4102444800
 
-	// maxOffsets limits the offsets of a Zone. Real zones have at most about 370.
-	maxOffsets = 2000
+	// maxZoneOffsets limits the offsets of a Zone. Real zones have at most about 370.
+	maxZoneOffsets = 2000
 )
 
 // Zone is a time zone, reduced to its UTC offsets and their start times. The zero Zone is UTC. It
@@ -25,7 +25,7 @@ type Zone struct {
 
 // Offset is a zone's UTC offset, in seconds east of UTC, that takes effect at From.
 type Offset struct {
-	From    int64 // unix seconds
+	From    int64 // Unix time in seconds
 	Seconds int32
 }
 
@@ -40,7 +40,7 @@ func ZoneOf(l *time.Location) Zone {
 			z.Offsets = append(z.Offsets, Offset{t.Unix(), int32(seconds)})
 		}
 		_, end := t.ZoneBounds()
-		if end.IsZero() || end.Unix() >= zoneEnd {
+		if end.IsZero() || end.Unix() >= zoneOffsetsEnd {
 			break
 		}
 		if !end.After(t) { // ZoneBounds does not advance on the last day of leap years after 2037
@@ -58,8 +58,8 @@ func ZoneOf(l *time.Location) Zone {
 func (z Zone) IsUTC() bool { return len(z.Offsets) == 0 }
 
 func (z Zone) check() error {
-	if len(z.Offsets) > maxOffsets {
-		return tooLongError("tz", ReasonTooMany, len(z.Offsets), maxOffsets, "offsets")
+	if len(z.Offsets) > maxZoneOffsets {
+		return limitExceededError("tz", ReasonTooMany, len(z.Offsets), maxZoneOffsets, "offsets")
 	}
 	for i, o := range z.Offsets {
 		if o.From < MinTime || o.From >= MaxTime || i > 0 && o.From <= z.Offsets[i-1].From || o.Seconds <= -int32(Day) || o.Seconds >= int32(Day) {
@@ -116,9 +116,9 @@ type Steps struct {
 }
 
 // Steps returns the steps of a query that has a Step. Steps of a day or more begin at midnight in
-// its zone, and shorter ones at multiples of Step in UTC. inside reports whether a time falls
-// inside a retained bucket; midnight UTC then replaces such a local midnight. A nil inside means
-// that no time does.
+// the query's zone, and shorter steps at multiples of Step in UTC. inside reports whether a step
+// boundary at time t would split a retained bucket. Midnight UTC replaces such a boundary. If
+// inside is nil, no boundary is replaced.
 func (q Query) Steps(inside func(t int64) bool) Steps {
 	s := Steps{widthSeconds: int64(q.Step / time.Second), splitsBucketAt: inside}
 	if s.widthSeconds >= int64(Day) {

@@ -51,7 +51,7 @@ func TestSteps_AgreeWithTheCalendar(t *testing.T) {
 			t.Fatal(err)
 		}
 		steps := q.Steps(nil)
-		at := rapid.Int64Range(-5e9, zoneEnd).Draw(t, "unix")
+		at := rapid.Int64Range(-5e9, zoneOffsetsEnd).Draw(t, "unix")
 		step := steps.At(at)
 		if !step.Contains(at) || steps.At(step.To).From != step.To || steps.At(step.From-1).To != step.From || steps.Number(step.To) != steps.Number(at)+1 {
 			t.Fatalf("step of %d is %v, between %v and %v", at, step, steps.At(step.From-1), steps.At(step.To))

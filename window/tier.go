@@ -13,9 +13,9 @@ const MaxFuture = 10 * time.Minute
 
 // Limits of tiers. The longest finite retention is a hundred years.
 const (
-	maxTiers     = 16
-	maxRetention = 36500 * int64(Day)
-	maxTiersText = 4096
+	maxTiers            = 16
+	maxRetentionSeconds = 36500 * int64(Day)
+	maxTiersTextBytes   = 4096
 )
 
 // Tier is a bucket width with its retention.
@@ -62,8 +62,8 @@ func ParseTiers(text string) (Tiers, error) {
 	case "forever":
 		return ForeverTiers(), nil
 	}
-	if len(text) > maxTiersText {
-		return nil, tooLongError("retention", ReasonTooLong, len(text), maxTiersText, "bytes")
+	if len(text) > maxTiersTextBytes {
+		return nil, limitExceededError("retention", ReasonTooLong, len(text), maxTiersTextBytes, "bytes")
 	}
 	var tiers Tiers
 	number := 0
@@ -161,7 +161,7 @@ func (t Tiers) Check() error {
 	case len(t) == 0:
 		return inputErrorf("retention", ReasonEmpty, "at least one tier is needed")
 	case len(t) > maxTiers:
-		return tooLongError("retention", ReasonTooMany, len(t), maxTiers, "tiers")
+		return limitExceededError("retention", ReasonTooMany, len(t), maxTiers, "tiers")
 	}
 	for i, tier := range t {
 		if err := tier.check(); err != nil {
@@ -185,10 +185,10 @@ func (t Tiers) Check() error {
 
 func (t Tier) check() error {
 	switch {
-	case t.Width <= 0 || int64(t.Width) > maxRetention:
+	case t.Width <= 0 || int64(t.Width) > maxRetentionSeconds:
 		return inputErrorf("retention", ReasonBadTiers, "a width of %d s is out of range", int64(t.Width))
-	case t.KeepNode < 0 || t.KeepNode > maxRetention || t.KeepFleet < 0 || t.KeepFleet > maxRetention:
-		return tierErrorf(t, "the retention must be between 0 and %s", FormatKeep(maxRetention))
+	case t.KeepNode < 0 || t.KeepNode > maxRetentionSeconds || t.KeepFleet < 0 || t.KeepFleet > maxRetentionSeconds:
+		return tierErrorf(t, "the retention must be between 0 and %s", FormatKeep(maxRetentionSeconds))
 	case isShorterRetention(t.KeepNode, int64(t.Width)):
 		return tierErrorf(t, "node=%s is shorter than one bucket", FormatKeep(t.KeepNode))
 	case isShorterRetention(t.KeepFleet, t.KeepNode):
@@ -211,7 +211,8 @@ func (t Tiers) Base() Width { return t[0].Width }
 // once it ends at or before now - KeepNode. The cutoff is MinTime if nothing expires.
 func (t Tier) Horizon(now int64) int64 { return retentionCutoff(t.Width, t.KeepNode, now) }
 
-// FleetHorizon is like Horizon for fleet rows.
+// FleetHorizon returns the tier's retention cutoff for fleet rows at now, or MinTime if they never
+// expire.
 func (t Tier) FleetHorizon(now int64) int64 { return retentionCutoff(t.Width, t.KeepFleet, now) }
 
 func retentionCutoff(w Width, keep, now int64) int64 {
@@ -238,14 +239,14 @@ func (t Tiers) Sealed(now int64) []int64 {
 
 // Horizons returns each tier's retention cutoffs for node rows and for fleet rows at now. A tier
 // keeps its buckets until the next tier has rolled them up, and its cutoff is aligned to the next
-// tier's width. So a tier has a wider bucket either completely or not at all, and the coarser tier
-// can tile the time between two cutoffs.
+// tier's width. So the span of a bucket of the next tier is either fully retained or fully expired,
+// and the next tier can tile the time between the two cutoffs.
 func (t Tiers) Horizons(now int64) (node, fleet []int64) {
 	sealed := t.Sealed(now)
 	node, fleet = make([]int64, len(t)), make([]int64, len(t))
 	for i := range t {
 		node[i], fleet[i] = t[i].Horizon(now), t[i].FleetHorizon(now)
-		if i > 0 { // a tier's retention may be shorter than the finer tier's wait for its rollup
+		if i > 0 { // a tier must not expire before the finer tier, whose cutoff may be waiting for a rollup
 			node[i], fleet[i] = min(node[i], node[i-1]), min(fleet[i], fleet[i-1])
 		}
 		if i+1 < len(t) {
@@ -273,8 +274,8 @@ func (t Tiers) Landing(start, now int64) (Tier, bool) {
 	return Tier{}, false
 }
 
-// MaxPast returns the oldest start that Landing accepts at now. It is MinTime if a tier keeps node
-// rows forever.
+// MaxPast returns the earliest time for which any tier retains node rows at now. It is MinTime if a
+// tier keeps node rows forever.
 func (t Tiers) MaxPast(now int64) int64 {
 	oldest := MaxTime
 	for _, tier := range t {

@@ -87,7 +87,7 @@ func TestParseTiers_Refuses(t *testing.T) {
 	f("10s node=forever fleet=forever\n1m node=6h fleet=7d", "shorter")
 	f("10s node=6h fleet=7d\n1m node=6h fleet=6d", "fleet=6d is shorter")
 	f("10s node=40000d fleet=forever", "must be between")
-	f(strings.Repeat("x", maxTiersText+1), "bytes")
+	f(strings.Repeat("x", maxTiersTextBytes+1), "bytes")
 	f(strings.Repeat("1s node=1m fleet=1m\n", maxTiers+1), "at most 16")
 }
 

@@ -38,7 +38,7 @@ func ParseShare(s string) (sketch.Billionths, error) {
 	if percent, ok := strings.CutSuffix(s, "%"); ok {
 		whole, decimals, _ := strings.Cut(strings.TrimSpace(percent), ".")
 		if whole+decimals == "" {
-			decimals = "?" // not a number; ParseBillionths rejects it below
+			decimals = "?" // a bare % is invalid, so make ParseBillionths reject it below
 		}
 		whole = strings.Repeat("0", max(0, 3-len(whole))) + whole
 		decimal = whole[:len(whole)-2] + "." + whole[len(whole)-2:] + decimals
@@ -134,7 +134,7 @@ func (q Query) weightNodeSketches(precision int, parts []*sketch.Sketch) (m *ske
 	if left == 0 {
 		return sketch.NewMixture(precision, parts, slices.Repeat([]uint64{1}, len(parts))), len(parts)
 	}
-	// The nodes below the cap are merged, and share the remaining votes.
+	// The nodes below MaxShare are merged, and share the remaining votes.
 	pool := sketch.NewAccumulator(precision)
 	for _, p := range parts[capped:] {
 		pool.Merge(p)
@@ -143,13 +143,13 @@ func (q Query) weightNodeSketches(precision int, parts []*sketch.Sketch) (m *ske
 	return sketch.NewMixture(precision, append(parts[:capped:capped], pool.Sketch()), weights), capped
 }
 
-// countCappedNodes returns how many nodes must be capped so that no node exceeds share, and the share
-// that remains for all others, in billionths. parts must be sorted by descending count. If even
-// equal votes would exceed share, nothing remains.
+// countCappedNodes returns how many nodes must be weighted down so that no node has more than share
+// of the votes. It also returns the share that remains for all other nodes, in billionths. parts
+// must be sorted by descending count. If even equal votes would exceed share, nothing remains.
 //
-// If the first m nodes have the share s each, the others have 1-m·s together. One of them with n of
+// If the first m nodes have the share s each, the other nodes have 1-m·s together. A node with n of
 // their r values then has (1-m·s)·n/r. m is the smallest number for which that is at most s for the
-// largest of the others.
+// largest remaining node.
 func countCappedNodes(parts []*sketch.Sketch, share uint64) (m int, left uint64) {
 	rest := uint64(0)
 	for _, p := range parts {
@@ -162,7 +162,7 @@ func countCappedNodes(parts []*sketch.Sketch, share uint64) (m int, left uint64)
 		if h1 < h2 || h1 == h2 && l1 <= l2 {
 			return m, left
 		}
-		left, rest = left-share, rest-p.Count() // no underflow: the test above passes whenever left ≤ share
+		left, rest = left-share, rest-p.Count() // no underflow: the loop returns above whenever left ≤ share
 	}
 	return len(parts), 0
 }

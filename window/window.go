@@ -75,8 +75,8 @@ func inputErrorf(field, reason, format string, args ...any) *InputError {
 	return &InputError{Field: field, Reason: reason, Message: fmt.Sprintf(format, args...)}
 }
 
-// tooLongError builds the InputError for a text or list that exceeds its limit.
-func tooLongError(field, reason string, have, limit int, unit string) *InputError {
+// limitExceededError builds the InputError for a text or list that exceeds its limit.
+func limitExceededError(field, reason string, have, limit int, unit string) *InputError {
 	return &InputError{
 		Field: field, Reason: reason, Limit: fmt.Sprint(limit),
 		Message: fmt.Sprintf("%d %s, at most %d are allowed", have, unit, limit),

@@ -38,7 +38,8 @@ func AnswerToProto(a window.Answer) *dmtv1.QueryResponse {
 	return r
 }
 
-// unitsToProto returns nil for no units. Unlike a repeated field, that is absent in JSON.
+// unitsToProto converts a list of units. It returns nil for an empty list, so that the field is
+// absent in JSON, which a repeated field would not be.
 func unitsToProto(units []string) *structpb.ListValue {
 	if len(units) == 0 {
 		return nil

@@ -16,8 +16,8 @@ import (
 )
 
 // MarshalJSON returns the canonical JSON of m: snake_case keys in the order of the .proto file, no
-// whitespace, and default values for all fields except absent messages. Open ends are "inf" or
-// "-inf". Equal messages give equal bytes.
+// whitespace, and default values for all fields except absent messages. The unbounded end of an
+// interval is written as "inf" or "-inf". Equal messages give equal bytes.
 func MarshalJSON(m proto.Message) ([]byte, error) {
 	loose, err := protojson.MarshalOptions{UseProtoNames: true, EmitDefaultValues: true}.Marshal(withJSONOpenEnds(m))
 	if err != nil {
@@ -49,9 +49,9 @@ func UnmarshalJSON(b []byte, m proto.Message) error {
 	return nil
 }
 
-// Codecs returns handler options that install the strict JSON codec, since Connect's own discards
-// unknown keys, and a protobuf codec that limits the decoded size of a request. A rejected request
-// fails with invalid_argument and an error detail.
+// Codecs returns handler options that install a strict JSON codec and a protobuf codec. Connect's
+// own JSON codec would discard unknown keys. The protobuf codec limits the decoded size of a
+// request. A rejected request fails with invalid_argument and an error detail.
 func Codecs() []connect.HandlerOption {
 	return []connect.HandlerOption{
 		connect.WithCodec(protoCodec{}),
@@ -89,8 +89,9 @@ func (jsonCodec) IsBinary() bool { return false }
 // field only causes its own rejection.
 type deferredErrorCodec struct{ jsonCodec }
 
-// deferredErrorField is the largest valid field number. It is repeated four times, for the Field,
-// Reason, Message and Limit of an InputError.
+// deferredErrorField is the protobuf field number under which a validation error is stored in a
+// message. It is the largest valid number. The field occurs four times, for the Field, Reason,
+// Message and Limit of an InputError.
 const deferredErrorField = protowire.MaxValidNumber
 
 func (c deferredErrorCodec) Unmarshal(b []byte, v any) error {
@@ -109,7 +110,7 @@ func storeDeferredError(m proto.Message, in *window.InputError) {
 	var kept []byte
 	for _, s := range []string{in.Field, in.Reason, in.Message, in.Limit} {
 		kept = protowire.AppendTag(kept, deferredErrorField, protowire.BytesType)
-		kept = protowire.AppendString(kept, sanitiseText(s, maxMessageBytes))
+		kept = protowire.AppendString(kept, sanitiseText(s, maxErrorTextBytes))
 	}
 	m.ProtoReflect().SetUnknown(kept)
 }

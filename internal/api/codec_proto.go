@@ -36,7 +36,8 @@ func (protoCodec) MarshalStable(v any) ([]byte, error) {
 // IsBinary reports that the encoding is binary.
 func (protoCodec) IsBinary() bool { return true }
 
-// Unmarshal stores a validation error inside the message, as deferredErrorCodec does.
+// Unmarshal decodes binary protobuf. It stores a validation error inside the message instead of
+// returning it, and deferredErrorInterceptor returns the error later.
 func (protoCodec) Unmarshal(b []byte, v any) error {
 	m := v.(proto.Message)
 	err := Unmarshal(b, m)
@@ -59,14 +60,14 @@ func Unmarshal(b []byte, m proto.Message) error {
 	return proto.Unmarshal(b, m)
 }
 
-// maxFields exceeds the number of fields of every message in the API.
-const maxFields = 32
+// maxMessageFields exceeds the number of fields of every message in the API.
+const maxMessageFields = 32
 
 // countElements subtracts the number of list elements in b from *remaining, and fails when that
 // becomes negative. Malformed protobuf is left for proto.Unmarshal to report.
 func countElements(b []byte, d protoreflect.MessageDescriptor, remaining *int) error {
 	fields := d.Fields()
-	var positions [maxFields]int // next list index of each field, for error paths
+	var positions [maxMessageFields]int // next list index of each field, for error paths
 	for len(b) > 0 {
 		num, typ, n := protowire.ConsumeTag(b)
 		if n < 0 {
@@ -137,7 +138,7 @@ func countFieldElements(f protoreflect.FieldDescriptor, typ protowire.Type, valu
 // API is recursive. google.protobuf.Value is, but it appears only in responses and is treated as
 // flat.
 func hasRepeatedFields(d protoreflect.MessageDescriptor) bool {
-	if d.ParentFile().Package() != "dmt.v1" || d.Fields().Len() > maxFields {
+	if d.ParentFile().Package() != "dmt.v1" || d.Fields().Len() > maxMessageFields {
 		return false
 	}
 	for i := range d.Fields().Len() {

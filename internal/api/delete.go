@@ -48,7 +48,8 @@ type selectionRequest interface {
 	GetAlign() string
 }
 
-// selectionFromProto converts a selection. all reports whether it selects every node.
+// selectionFromProto validates and converts the metric, nodes and span of a request. all reports
+// whether the request selects every node.
 func selectionFromProto(r selectionRequest, now time.Time) (d Deletion, all bool, err error) {
 	d = Deletion{Nodes: r.GetNodes(), Align: window.Strict}
 	if d.Metric, err = window.ParseMetric(r.GetMetric()); err != nil {
@@ -70,18 +71,18 @@ func selectionFromProto(r selectionRequest, now time.Time) (d Deletion, all bool
 			return Deletion{}, false, err
 		}
 	case relative:
-		d.Align = window.Outward // the current time falls inside a bucket
+		d.Align = window.Outward // a span that ends now splits a bucket, so it must be widened
 	}
 	if relative && d.Align == window.Strict {
 		return Deletion{}, false, &window.InputError{Field: "last", Reason: window.ReasonConflict, Message: "the current time falls inside a bucket, so align strict requires from and to"}
 	}
-	d.Span, err = resolveOpenEnd(d.Span, r, now)
+	d.Span, err = resolveSelectionSpan(d.Span, r, now)
 	return d, all, err
 }
 
-// resolveOpenEnd makes s absolute. If the request has from but no to, the span extends to the end
-// of time, so that values with timestamps in the near future are included.
-func resolveOpenEnd(s window.Span, r selectionRequest, now time.Time) (window.Span, error) {
+// resolveSelectionSpan makes s absolute. If the request has from but no to, the span extends to the
+// end of time, so that values with timestamps in the near future are included.
+func resolveSelectionSpan(s window.Span, r selectionRequest, now time.Time) (window.Span, error) {
 	if r.GetFrom() != "" && r.GetTo() == "" {
 		s = window.Between(time.Unix(s.From, 0), time.Unix(window.MaxTime, 0))
 	}

@@ -15,7 +15,7 @@ import (
 
 // Machine-readable error reasons. A reason never changes its meaning.
 const (
-	// Bad input: invalid_argument.
+	// Reasons for invalid input, sent with the code invalid_argument.
 	ReasonEmpty          = window.ReasonEmpty
 	ReasonTooLong        = window.ReasonTooLong
 	ReasonTooMany        = window.ReasonTooMany
@@ -32,39 +32,41 @@ const (
 	ReasonCorruptSketch  = "corrupt_sketch"
 	ReasonTooManyEntries = "too_many_entries"
 
-	// Out of range: out_of_range.
+	// Reasons for a time outside the accepted range, sent with the code out_of_range.
 	ReasonTooOld = "too_old"
 	ReasonTooNew = "too_new"
 
-	// The request conflicts with the cluster's state: failed_precondition.
+	// Reasons for a request that conflicts with the cluster's state, sent with the code
+	// failed_precondition.
 	ReasonPrecision           = "precision"
 	ReasonClusterID           = "cluster_id"
 	ReasonTooOldToDeduplicate = "too_old_to_deduplicate"
-	ReasonWindow              = "window"         // sequence number too far ahead
+	ReasonWindow              = "window"         // the batch's sequence number is too far ahead
 	ReasonMemberTooOld        = "member_too_old" // a member does not support the log entry
 	ReasonHoldsData           = "holds_data"     // a joining server already holds data
 
-	// A temporary condition: unavailable.
+	// Reasons for a temporary condition, sent with the code unavailable.
 	ReasonMemberUnknown = "member_unknown" // a member has not reported its supported formats
 
-	ReasonClock = "clock" // the log clock cannot be set to that time
+	ReasonClock = "clock" // the log clock cannot be set to the requested time
 
-	ReasonUnknownMetric = "unknown_metric" // not_found
-	ReasonNoData        = "no_data"        // not_found
-	ReasonUnknownMember = "unknown_member" // not_found
+	ReasonUnknownMetric = "unknown_metric" // sent with the code not_found
+	ReasonNoData        = "no_data"        // sent with the code not_found
+	ReasonUnknownMember = "unknown_member" // sent with the code not_found
 
-	ReasonUnknownRun          = "unknown_run"          // not_found
-	ReasonUnknownVerification = "unknown_verification" // not_found
-	ReasonConflict            = "conflict"             // already_exists: same name, different content
-	ReasonRunning             = "running"              // already_exists: the member runs elsewhere
+	ReasonUnknownRun          = "unknown_run"          // sent with the code not_found
+	ReasonUnknownVerification = "unknown_verification" // sent with the code not_found
+	ReasonConflict            = "conflict"             // already_exists: the name was used before with different content
+	ReasonRunning             = "running"              // already_exists: the member is already running elsewhere
 
-	// Limits and load: resource_exhausted.
+	// Reasons for an exceeded limit or overload, sent with the code resource_exhausted.
 	ReasonTooLarge      = "too_large"
 	ReasonOverload      = "overload"
 	ReasonDiskFull      = "disk_full"
 	ReasonTotalOverflow = "total_overflow"
 
-	// The cluster is temporarily unable to serve: unavailable or deadline_exceeded.
+	// Reasons for a cluster that is temporarily unable to serve, sent with the code unavailable or
+	// deadline_exceeded.
 	ReasonClockSkew    = "clock_skew"
 	ReasonNoLeader     = "no_leader"
 	ReasonNoQuorum     = "no_quorum"
@@ -73,26 +75,26 @@ const (
 
 	ReasonTooStale = "too_stale" // unavailable: the member lags more than the caller accepts
 
-	// The HTTP request does not match the route.
+	// Reasons for an HTTP request that does not match its route.
 	ReasonUnknownMethod = "unknown_method" // the path names no RPC
-	ReasonHTTPMethod    = "http_method"    // not a POST
+	ReasonHTTPMethod    = "http_method"    // the HTTP method is not POST
 	ReasonContentType   = "content_type"
 
 	ReasonClientTooOld = "client_too_old" // unimplemented: the client cannot decode the response
 
-	ReasonDamagedRecord = "damaged_record" // data_loss
+	ReasonDamagedRecord = "damaged_record" // a stored record is corrupt; sent with the code data_loss
 
-	// Access control. The first three reasons are unauthenticated; from ReasonNotMember on they are
-	// permission_denied.
+	// Reasons for denied access. The first three are sent with the code unauthenticated, and the
+	// reasons from ReasonNotMember to ReasonOrigin with permission_denied.
 	ReasonNeedsTLS         = "needs_tls"         // the connection is not encrypted
-	ReasonNeedsCredentials = "needs_credentials" // neither a token nor a certificate
+	ReasonNeedsCredentials = "needs_credentials" // the request has neither a token nor a certificate
 	ReasonBadToken         = "bad_token"         // the token is unknown, expired or revoked
 	ReasonNotMember        = "not_member"
 	ReasonRole             = "role"    // the token's role does not allow the call
 	ReasonLimited          = "limited" // the token is restricted to other metrics or nodes
 	ReasonOrigin           = "origin"  // a cross-origin request from a browser
 
-	ReasonUnknownToken = "unknown_token" // not_found
+	ReasonUnknownToken = "unknown_token" // sent with the code not_found
 	ReasonLastAdmin    = "last_admin"    // failed_precondition: no admin token would remain
 )
 
@@ -116,12 +118,12 @@ func Detail(reason, field, limit string) ErrorDetail {
 // Error builds an error with its detail attached. The message may quote user input, so it is made
 // valid UTF-8 and truncated to 1 KiB.
 func Error(code connect.Code, detail ErrorDetail, format string, args ...any) *connect.Error {
-	e := connect.NewError(code, errors.New(sanitiseText(fmt.Sprintf(format, args...), maxMessageBytes)))
+	e := connect.NewError(code, errors.New(sanitiseText(fmt.Sprintf(format, args...), maxErrorTextBytes)))
 	d, err := connect.NewErrorDetail(&dmtv1.ErrorDetail{
-		Reason:       sanitiseText(detail.Reason, maxMessageBytes),
-		Field:        sanitiseText(detail.Field, maxMessageBytes),
-		Limit:        sanitiseText(detail.Limit, maxMessageBytes),
-		Leader:       sanitiseText(detail.Leader, maxMessageBytes),
+		Reason:       sanitiseText(detail.Reason, maxErrorTextBytes),
+		Field:        sanitiseText(detail.Field, maxErrorTextBytes),
+		Limit:        sanitiseText(detail.Limit, maxErrorTextBytes),
+		Leader:       sanitiseText(detail.Leader, maxErrorTextBytes),
 		RetryAfterMs: detail.RetryAfterMs,
 	})
 	if err != nil { // fails only for invalid UTF-8, which sanitiseText has removed

@@ -6,26 +6,27 @@ import (
 	"connectrpc.com/connect"
 )
 
-// MemberPrefix precedes the path of a Tracker RPC that one member sends to another. It
-// is the path of the Peer service, so that one rule in a proxy blocks both.
+// MemberPrefix precedes the path of a Tracker RPC that one member sends to another. It equals the
+// path of the Peer service, so that one rule in a proxy blocks all RPCs between members.
 const MemberPrefix = "/dmt.v1.Peer"
 
-// Headers that members set on requests to the leader. Authorization removes them from
-// the requests of clients.
+// Headers that members set on requests to the leader. The server removes them from the requests of
+// clients when it authorises those requests.
 const (
 	// ForwardedHeader marks a forwarded request. The receiver never forwards it
 	// again, so two members that each consider the other the leader cannot loop.
 	ForwardedHeader = "Dmt-Forwarded"
 
-	// AnonymousHeader marks a forwarded request that was admitted without
-	// credentials because the follower knows no tokens. The leader may know some.
+	// AnonymousHeader marks a forwarded request that the follower admitted without credentials,
+	// because its state has no tokens. The leader's state may already have tokens.
 	AnonymousHeader = "Dmt-Open"
 )
 
 // IsForwarded reports whether a request carries ForwardedHeader.
 func IsForwarded(h http.Header) bool { return h.Get(ForwardedHeader) != "" }
 
-// HTTPStatus returns the status for an error code outside the RPC protocols.
+// HTTPStatus returns the HTTP status for a Connect error code, for endpoints that do not use an RPC
+// protocol.
 func HTTPStatus(code connect.Code) int {
 	switch code {
 	case connect.CodeUnimplemented:

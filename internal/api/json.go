@@ -60,8 +60,8 @@ func checkJSON(b []byte, d protoreflect.MessageDescriptor) ([]byte, error) {
 type jsonValidator struct {
 	dec                  *json.Decoder
 	path                 []pathElement
-	elementCount         int                      // number of list and map elements seen so far
-	elementLimit         int                      // maximum number of elements
+	elementCount         int // number of list and map elements seen so far
+	elementLimit         int
 	unquotedNumberRanges []struct{ from, to int } // byte ranges of the numbers given for string fields
 }
 
@@ -112,8 +112,8 @@ func (w *jsonValidator) errorf(reason, format string, args ...any) error {
 
 // checkMessage validates the fields of an object whose opening brace has been read.
 func (w *jsonValidator) checkMessage(d protoreflect.MessageDescriptor) error {
-	if len(w.path) > maxDepth {
-		return w.errorf(ReasonBadJSON, "nested too deeply")
+	if len(w.path) > maxJSONDepth {
+		return w.errorf(ReasonBadJSON, "JSON is nested too deeply")
 	}
 	seen := make([]bool, d.Fields().Len())
 	for w.dec.More() {

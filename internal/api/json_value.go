@@ -54,7 +54,8 @@ var stringFieldsAcceptingNumbers = map[protoreflect.Name]bool{
 	"at_most": true, "below": true, "edges": true, "max_share": true,
 }
 
-// checkObject validates a message value. Timestamp, Value and Struct have special JSON forms.
+// checkObject validates the value of a field whose type is a message. Timestamp, Value and Struct
+// have special JSON forms.
 func (w *jsonValidator) checkObject(token json.Token, d protoreflect.MessageDescriptor) error {
 	switch d.FullName() {
 	case "google.protobuf.Timestamp":
@@ -165,7 +166,7 @@ func (w *jsonValidator) checkInteger(token json.Token, kind protoreflect.Kind) e
 	return nil
 }
 
-// typeError returns the error for a value of the wrong type.
+// typeError returns the error for a JSON value of the wrong type.
 func (w *jsonValidator) typeError(token json.Token, want string) error {
 	if token == nil {
 		return w.errorf(ReasonNull, "expected %s, got null; omit the field to use its default", want)

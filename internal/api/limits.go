@@ -31,8 +31,8 @@ const (
 	// MaxRequestIDBytes bounds AddValuesRequest.request_id.
 	MaxRequestIDBytes = 256
 
-	// MaxRefusalsExplained is the number of rejected entries per batch that get a message. All
-	// rejected entries are listed with their reason.
+	// MaxRefusalsExplained is the number of rejected entries per batch that get an error message in
+	// the response. All rejected entries are listed with their machine-readable reason.
 	MaxRefusalsExplained = 100
 
 	// MaxQuantiles and MaxPoints bound a query.
@@ -42,19 +42,19 @@ const (
 	// ProducerBytes is the length of Batch.producer.
 	ProducerBytes = 16
 
-	// maxElements limits the total number of list elements in a request, and so its decoded size to
-	// about 16 MiB beyond its own bytes. It exceeds both MaxValues and the number of real sketches
-	// that fit into MaxRequestBytes.
+	// maxElements limits the total number of list elements in a request. Decoding a request
+	// therefore allocates at most about 16 MiB more than its encoded size. The limit exceeds both
+	// MaxValues and the number of real sketches that fit into MaxRequestBytes.
 	maxElements = 131_072
 
-	// MaxElements is the most that Elements returns for a decoded request.
+	// MaxElements is the largest result of Elements for a decoded request.
 	MaxElements = maxElements
 
-	// maxMessageBytes bounds the text of an error, which gRPC sends in a
+	// maxErrorTextBytes bounds the text of an error, which gRPC sends in a
 	// header.
-	maxMessageBytes = 1024
+	maxErrorTextBytes = 1024
 
-	// maxDepth bounds nesting in JSON. The deepest message of the API has 4
+	// maxJSONDepth bounds nesting in JSON. The deepest message of the API has 4
 	// levels.
-	maxDepth = 16
+	maxJSONDepth = 16
 )

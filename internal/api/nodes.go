@@ -20,7 +20,8 @@ func NodesToProto(syntax window.NodeSyntax, texts []string) (nodes []string, nod
 	return syntax.Patterns(texts, nil), &name
 }
 
-// NodeMatchesToProto returns nil for no matches. Unlike a repeated field, that is absent in JSON.
+// NodeMatchesToProto converts node matches. It returns nil for an empty list, so that the field is
+// absent in JSON, which a repeated field would not be.
 func NodeMatchesToProto(matches []window.NodeMatch) *dmtv1.NodeMatches {
 	if len(matches) == 0 {
 		return nil

@@ -13,7 +13,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// OutliersFromProto validates and converts an outliers request, in the same way as QueryFromProto.
+// OutliersFromProto converts an outliers request to a query, and performs all validation that needs
+// no cluster state. Errors are *window.InputErrors.
 func OutliersFromProto(r *dmtv1.OutliersRequest, now time.Time) (window.OutliersQuery, error) {
 	q, err := QueryFromProto(&dmtv1.QueryRequest{
 		Metric: r.GetMetric(), Last: r.GetLast(), From: r.GetFrom(), To: r.GetTo(), Nodes: r.GetNodes(),
@@ -93,8 +94,9 @@ func floatToProto(f float64) *structpb.Value {
 	return numberToProto(n)
 }
 
-// intervalToProto converts an interval. An infinite end is marked as open only if the result has
-// low-resolution values (coarse); otherwise it is an overflow.
+// intervalToProto converts an interval. coarse reports whether the result includes low-resolution
+// histograms. Only then is an infinite end marked as unbounded; otherwise it stems from a float64
+// overflow.
 func intervalToProto(i window.Interval, coarse bool) *dmtv1.Interval {
 	if !i.Defined() {
 		return nil
@@ -152,10 +154,10 @@ func medianFromProto(prefix string, m *dmtv1.QuantileEstimate) (sketch.Estimate,
 	return e.Estimate, prefixField(prefix, err)
 }
 
-// floatFromProto converts a number. If v is null, it returns the argument null.
-func floatFromProto(field string, v *structpb.Value, null float64) (float64, error) {
+// floatFromProto converts a number. If v is null, it returns valueIfNull.
+func floatFromProto(field string, v *structpb.Value, valueIfNull float64) (float64, error) {
 	if isNull(v) {
-		return null, nil
+		return valueIfNull, nil
 	}
 	n, err := numberFromProto(field, v)
 	return n.Float64(), err
@@ -179,7 +181,8 @@ func intervalFromProto(prefix string, m *dmtv1.Interval) (i window.Interval, err
 	if i.Upper, err = floatFromProto("upper", upper, math.Inf(1)); err != nil {
 		return i, prefixField(prefix, err)
 	}
-	// A value beyond the largest float64 is infinite on the side that is open.
+	// A null value is beyond the float64 range. It is -Inf if the lower bound is, and otherwise
+	// +Inf.
 	beyond := math.Inf(1)
 	if math.IsInf(i.Lower, -1) {
 		beyond = math.Inf(-1)

@@ -9,8 +9,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// QuarantineFromProto returns the values that a QuarantineRequest selects, in the same way as
-// DeletionFromProto.
+// QuarantineFromProto validates a QuarantineRequest, and returns the metric, nodes and span that it
+// selects. Errors are *window.InputErrors.
 func QuarantineFromProto(r *dmtv1.QuarantineRequest, now time.Time) (Deletion, error) {
 	d, _, err := selectionFromProto(r, now)
 	return d, err

@@ -13,9 +13,10 @@ import (
 const byNodeKeyword = "node"
 
 // QueryFromProto converts a request to a query with a canonical metric, and performs all validation
-// that needs no cluster state. Ages are relative to now. With only from, the span ends now; with
-// only to, it has no start. A span given by last stays relative until the caller runs Check with
-// the base width. Errors are *window.InputErrors.
+// that needs no cluster state. Ages such as "90m" are relative to now. If the request has from but
+// no to, the span ends now; if it has to but no from, the span has no start. A span given by the
+// field last stays relative until the caller runs Query.Check with the width of the finest tier.
+// Errors are *window.InputErrors.
 func QueryFromProto(r *dmtv1.QueryRequest, now time.Time) (window.Query, error) {
 	if len(r.GetTzOffsets()) > 0 {
 		zone, err := zoneFromOffsets(r)
@@ -31,12 +32,14 @@ func QueryFromProto(r *dmtv1.QueryRequest, now time.Time) (window.Query, error) 
 	return QueryIn(r, now, l)
 }
 
-// QueryIn is like QueryFromProto, but uses the time zone l instead of the request's.
+// QueryIn validates a request and converts it to a query, using the time zone l instead of the
+// request's. See QueryFromProto.
 func QueryIn(r *dmtv1.QueryRequest, now time.Time, l *time.Location) (window.Query, error) {
 	return queryFromProto(r, now, l, window.ZoneOf(l))
 }
 
-// queryFromProto parses times without a zone in l, and aligns daily steps to zone.
+// queryFromProto implements QueryFromProto. Times that specify no zone are interpreted in l, and
+// daily steps follow zone.
 func queryFromProto(r *dmtv1.QueryRequest, now time.Time, l *time.Location, zone window.Zone) (window.Query, error) {
 	q := window.Query{
 		Metric:    window.Metric(r.GetMetric()),
@@ -50,7 +53,7 @@ func queryFromProto(r *dmtv1.QueryRequest, now time.Time, l *time.Location, zone
 	}
 	var errs [9]error
 	q.Span, errs[0] = parseSpan(r.GetLast(), r.GetFrom(), r.GetTo(), now, l)
-	q.ByNode, errs[1] = parseGroupBy(r.GetBy())
+	q.ByNode, errs[1] = parseByNode(r.GetBy())
 	q.Step, errs[2] = parsePositiveDuration("step", r.GetStep())
 	q.Range, errs[3] = parsePositiveDuration("range", r.GetRange())
 	q.Offset, errs[4] = parsePositiveDuration("offset", r.GetOffset())
@@ -61,8 +64,8 @@ func queryFromProto(r *dmtv1.QueryRequest, now time.Time, l *time.Location, zone
 	if err := cmp.Or(cmp.Or(errs[:]...), distributionQueryFromProto(r, &q)); err != nil {
 		return window.Query{}, err
 	}
-	// One second divides every base width, so this rejects nothing that the caller's Check would
-	// accept.
+	// The width of the finest tier is not known here. One second divides every width, so this Check
+	// rejects nothing that the caller's Check would accept.
 	checked, err := q.Check(now, 1)
 	if err != nil {
 		return window.Query{}, err
@@ -71,7 +74,7 @@ func queryFromProto(r *dmtv1.QueryRequest, now time.Time, l *time.Location, zone
 	return checked, nil
 }
 
-func parseGroupBy(by string) (byNode bool, err error) {
+func parseByNode(by string) (byNode bool, err error) {
 	if by == "" || by == byNodeKeyword {
 		return by != "", nil
 	}

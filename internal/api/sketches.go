@@ -7,10 +7,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// LayeredEncoding is the encoding of layered sketches, the newest that this program reads.
+// LayeredEncoding is the version number of the encoding of layered sketches, the newest that this
+// program reads.
 const LayeredEncoding = 2
 
-// SketchesFromProto validates and converts a SketchesRequest, in the same way as QueryFromProto.
+// SketchesFromProto converts a SketchesRequest to a query, and performs all validation that needs
+// no cluster state. Errors are *window.InputErrors.
 func SketchesFromProto(r *dmtv1.SketchesRequest, now time.Time) (window.Query, error) {
 	return QueryFromProto(&dmtv1.QueryRequest{
 		Metric: r.GetMetric(), Last: r.GetLast(), From: r.GetFrom(), To: r.GetTo(), Nodes: r.GetNodes(),

@@ -40,8 +40,8 @@ func zoneFromOffsets(r *dmtv1.QueryRequest) (window.Zone, error) {
 	return z, nil
 }
 
-// zoneToRequest copies the zone of q to r if the steps depend on it. The zone always gets a name,
-// because a member confirms that it supports zones by echoing the name.
+// zoneToRequest copies the time zone of q to r if the query has steps of a day or more. The zone
+// always gets a name, because a member confirms that it supports zones by echoing the name.
 func zoneToRequest(q window.Query, r *dmtv1.QueryRequest) {
 	if q.Zone.IsUTC() || q.Step < window.Day.Duration() {
 		return

@@ -25,7 +25,7 @@ func distributionQueryFromProto(r *dmtv1.QueryRequest, q *window.Query) error {
 	if n := len(r.GetStats()); n > window.MaxStats {
 		return tooManyElementsError("stats", n, window.MaxStats, "statistics")
 	}
-	if err := parseCountThresholds(r, q); err != nil {
+	if err := parseCountRanges(r, q); err != nil {
 		return err
 	}
 	for i, text := range r.GetStats() {
@@ -50,7 +50,8 @@ func distributionQueryFromProto(r *dmtv1.QueryRequest, q *window.Query) error {
 		q.Edges = append(q.Edges, n)
 	}
 	var err error
-	q.Bins = int(min(r.GetBins(), math.MaxInt32)) // the clamped value fits an int and still exceeds the limit
+	// the clamped value fits an int, and is still rejected as too large
+	q.Bins = int(min(r.GetBins(), math.MaxInt32))
 	if q.BinScale, err = window.ParseBinScale(r.GetBinScale()); err != nil {
 		return err
 	}
@@ -68,7 +69,7 @@ func tooManyElementsError(field string, have, limit int, unit string) error {
 	}
 }
 
-func parseCountThresholds(r *dmtv1.QueryRequest, q *window.Query) error {
+func parseCountRanges(r *dmtv1.QueryRequest, q *window.Query) error {
 	for _, list := range []struct {
 		field string
 		texts []string
@@ -132,7 +133,8 @@ func distributionResultToProto(r window.Result) *dmtv1.Shape {
 	}
 	for i, s := range r.Stats {
 		m.Stats[i] = statToProto(s)
-		if r.Resolutions != nil { // otherwise an infinite end is an overflow, not an open end
+		// without coarse histograms, an infinite bound is an overflow and not an unbounded end
+		if r.Resolutions != nil {
 			m.Stats[i].OpenBelow, m.Stats[i].OpenAbove = trueOrNil(s.Lower.Infinite() < 0), trueOrNil(s.Upper.Infinite() > 0)
 		}
 	}
@@ -167,7 +169,8 @@ func statToProto(s window.StatMeasure) *dmtv1.StatEstimate {
 	return m
 }
 
-// realToProto is like numberToProto for a sketch.Real. Infinities become strings.
+// realToProto converts r without loss. Infinities, and integers that a JSON number cannot hold
+// exactly, become strings.
 func realToProto(r sketch.Real) *structpb.Value {
 	if n, ok := r.Number(); ok && r.Infinite() == 0 {
 		if _, whole := n.Int64(); whole || r.String() == n.String() {

@@ -126,7 +126,7 @@ func (q Query) checkDistributionFields() error {
 		return inputErrorf("closed", ReasonConflict, "requires bins or edges")
 	}
 	if len(q.Counts) > MaxCounts {
-		return tooLongError("between", ReasonTooMany, len(q.Counts), MaxCounts, "ranges")
+		return limitExceededError("between", ReasonTooMany, len(q.Counts), MaxCounts, "ranges")
 	}
 	for i, r := range q.Counts {
 		if err := r.check(); err != nil {
@@ -134,7 +134,7 @@ func (q Query) checkDistributionFields() error {
 		}
 	}
 	if len(q.Stats) > MaxStats {
-		return tooLongError("stats", ReasonTooMany, len(q.Stats), MaxStats, "statistics")
+		return limitExceededError("stats", ReasonTooMany, len(q.Stats), MaxStats, "statistics")
 	}
 	for i, s := range q.Stats {
 		if err := s.check(); err != nil {

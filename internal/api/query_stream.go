@@ -12,8 +12,9 @@ import (
 // result with more estimates is still sent as one message.
 const maxEstimatesPerMessage = 1 << 10
 
-// PartToProto calls send for each message of one part of a streamed response. The first part has no
-// results and becomes the head message. estimates is the number of estimates per result.
+// PartToProto converts one part of a streamed query response to messages, and calls send for each
+// message. The first part has no results and becomes the head message. estimates is the number of
+// estimates per result.
 func PartToProto(part window.Answer, estimates int, send func(*dmtv1.QueryStreamResponse) error) error {
 	if len(part.Results) == 0 {
 		return send(&dmtv1.QueryStreamResponse{Head: AnswerToProto(part)})

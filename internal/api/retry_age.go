@@ -6,19 +6,19 @@ import (
 	"time"
 )
 
-// repeatedHeader marks a request that is retried because no response arrived. Its value is the
+// retryAgeHeader marks a request that is retried because no response arrived. Its value is the
 // milliseconds since the first attempt. It does not change the request's effect, but the response
 // may then also report the effect of the first attempt.
-const repeatedHeader = "Dmt-Repeated-Ms"
+const retryAgeHeader = "Dmt-Repeated-Ms"
 
 // SetRepeated marks a request as a retry. since is the time since the first attempt.
 func SetRepeated(h http.Header, since time.Duration) {
-	h.Set(repeatedHeader, strconv.FormatInt(since.Milliseconds(), 10))
+	h.Set(retryAgeHeader, strconv.FormatInt(since.Milliseconds(), 10))
 }
 
 // RetryAge returns the time since the first attempt of a retried request. ok is false if the header
 // is missing or malformed.
 func RetryAge(h http.Header) (since time.Duration, ok bool) {
-	ms, err := strconv.ParseUint(h.Get(repeatedHeader), 10, 32)
+	ms, err := strconv.ParseUint(h.Get(retryAgeHeader), 10, 32)
 	return time.Duration(ms) * time.Millisecond, err == nil
 }

@@ -10,9 +10,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// An open end of an interval is marked by a flag, and its number depends on the encoding. Binary
-// protobuf has a finite placeholder, because clients that predate the flags reject an infinite end.
-// JSON has "inf" or "-inf", because a person would mistake the placeholder for a real bound.
+// An open (unbounded) end of an interval is marked by a flag, and the number sent with it depends
+// on the encoding. Binary protobuf has a finite placeholder, because clients that predate the flags
+// reject an infinite end. JSON has "inf" or "-inf", because a person would mistake the placeholder
+// for a real bound.
 
 // trueOrNil returns nil for false, so that the field is absent in JSON.
 func trueOrNil(set bool) *bool {
@@ -22,8 +23,8 @@ func trueOrNil(set bool) *bool {
 	return &set
 }
 
-// intervalEndFromProto converts an end of an interval from either encoding. sign is -1 for the lower end
-// and 1 for the upper end.
+// intervalEndFromProto converts an end of an interval. If open is set, the end is unbounded, and
+// the result is sign·math.MaxFloat64. sign is -1 for the lower end and 1 for the upper end.
 func intervalEndFromProto(field string, v *structpb.Value, open bool, sign float64) (sketch.Number, error) {
 	if open {
 		return sketch.Float(sign * math.MaxFloat64)
@@ -31,7 +32,8 @@ func intervalEndFromProto(field string, v *structpb.Value, open bool, sign float
 	return numberFromProto(field, v)
 }
 
-// withJSONOpenEnds returns m with its open ends replaced by "inf" or "-inf". It does not modify m.
+// withJSONOpenEnds returns m with the unbounded ends of its intervals replaced by "inf" or "-inf".
+// It does not modify m.
 func withJSONOpenEnds(m proto.Message) proto.Message {
 	found := false
 	openEndVisitor(func(**structpb.Value, string) { found = true }).visitMessage(m)
@@ -43,7 +45,8 @@ func withJSONOpenEnds(m proto.Message) proto.Message {
 	return m
 }
 
-// openEndVisitor is called for each open end of a message, with the end's JSON text.
+// openEndVisitor is called for each unbounded end of an interval in a message, with the end's JSON
+// text.
 type openEndVisitor func(end **structpb.Value, text string)
 
 func (visit openEndVisitor) visitMessage(m proto.Message) {

@@ -6,11 +6,12 @@ import (
 	"time"
 )
 
-// maxTimeText limits the length of a time or duration. The longest meaningful text has 35 bytes.
-const maxTimeText = 64
+// maxTimeTextBytes limits the length of a time or duration. The longest meaningful text has 35
+// bytes.
+const maxTimeTextBytes = 64
 
-// TimeForm is the syntax in which a time was written. It tells whether the time depends on a zone
-// or on the present.
+// TimeForm is the syntax in which a time was written. It determines whether the time depends on a
+// time zone or on the current time.
 type TimeForm uint8
 
 const (
@@ -28,8 +29,8 @@ const (
 	TimeAge
 )
 
-// ParseTime is ReadTime in UTC. It returns unix seconds; a fraction of a second is
-// dropped.
+// ParseTime parses a time in any syntax that ReadTime accepts, with UTC as the default zone. It
+// returns Unix seconds; a fraction of a second is dropped.
 func ParseTime(s string, now time.Time) (int64, error) {
 	t, _, err := ReadTime(s, now, time.UTC)
 	if err != nil {
@@ -67,8 +68,8 @@ func parseAnyTime(s string, now time.Time, zone *time.Location) (time.Time, Time
 	switch {
 	case s == "":
 		return now, 0, inputErrorf("time", ReasonEmpty, "a time is needed")
-	case len(s) > maxTimeText:
-		return now, 0, tooLongError("time", ReasonTooLong, len(s), maxTimeText, "bytes")
+	case len(s) > maxTimeTextBytes:
+		return now, 0, limitExceededError("time", ReasonTooLong, len(s), maxTimeTextBytes, "bytes")
 	case len(s) > 4 && s[4] == '-' && s[0] != '-':
 		return parseDate(s, zone)
 	}
@@ -88,10 +89,10 @@ func parseAnyTime(s string, now time.Time, zone *time.Location) (time.Time, Time
 	if age, err := ParseDuration(s); err == nil {
 		return now.Add(-age), TimeAge, nil
 	}
-	return now, 0, errNotATime(s)
+	return now, 0, invalidTimeError(s)
 }
 
-func errNotATime(s string) error {
+func invalidTimeError(s string) error {
 	return inputErrorf("time", ReasonBadTime, "%q is not a time; use 2026-11-23T10:00Z, unix seconds, yesterday, or an age like 90m", s)
 }
 
@@ -110,7 +111,7 @@ func parseUnix(s string) (time.Time, bool, error) {
 	for most := int64(1e11); n >= most && perSecond < 1e9; most *= 1000 {
 		perSecond *= 1000
 	}
-	// The fraction is of the detected unit. Keep nine digits of it.
+	// The fraction is in the detected unit, such as milliseconds. Keep nine digits of it.
 	nanos, _ := strconv.ParseInt((fraction + "000000000")[:9], 10, 64)
 	seconds, nanos := n/perSecond, n%perSecond*(1e9/perSecond)+nanos/perSecond
 	if negative {
@@ -126,14 +127,14 @@ func parseDate(s string, zone *time.Location) (time.Time, TimeForm, error) {
 	if len(s) <= len(time.DateOnly) {
 		day, err := time.Parse(time.DateOnly, s)
 		if err != nil {
-			return day, 0, errNotATime(s)
+			return day, 0, invalidTimeError(s)
 		}
 		return startOfDay(day, zone), TimeDate, nil
 	}
 	date, clock := s[:len(time.DateOnly)], s[len(time.DateOnly):]
 	clock, own, ok := cutTimeZone(clock)
 	if !ok || len(clock) < 2 || !strings.ContainsRune("Tt ", rune(clock[0])) {
-		return time.Time{}, 0, errNotATime(s)
+		return time.Time{}, 0, invalidTimeError(s)
 	}
 	layout := "2006-01-02T15:04:05" // time.Parse also accepts a fraction after the seconds
 	if strings.Count(clock, ":") == 1 {
@@ -141,7 +142,7 @@ func parseDate(s string, zone *time.Location) (time.Time, TimeForm, error) {
 	}
 	wall, err := time.Parse(layout, date+"T"+clock[1:])
 	if err != nil {
-		return wall, 0, errNotATime(s)
+		return wall, 0, invalidTimeError(s)
 	}
 	if own != nil {
 		_, offset := wall.In(own).Zone()
@@ -214,7 +215,7 @@ func startOfDay(midnight time.Time, zone *time.Location) time.Time {
 
 func checkYearRange(unix int64) (int64, error) {
 	if unix < MinTime || unix >= MaxTime {
-		return 0, errOutsideYears("time", unix)
+		return 0, yearRangeError("time", unix)
 	}
 	return unix, nil
 }
@@ -228,8 +229,8 @@ func ParseDuration(s string) (time.Duration, error) {
 	switch {
 	case s == "":
 		return 0, inputErrorf("duration", ReasonEmpty, "a duration is needed")
-	case len(s) > maxTimeText:
-		return 0, tooLongError("duration", ReasonTooLong, len(s), maxTimeText, "bytes")
+	case len(s) > maxTimeTextBytes:
+		return 0, limitExceededError("duration", ReasonTooLong, len(s), maxTimeTextBytes, "bytes")
 	case s[0] == '-':
 		return 0, inputErrorf("duration", ReasonRange, "%q is negative", s)
 	}
@@ -237,7 +238,7 @@ func ParseDuration(s string) (time.Duration, error) {
 	days, rest, ok2 := cutLeadingUnit(rest, 'd', 24*time.Hour)
 	total, ok3 := addDuration(weeks, days)
 	if !ok1 || !ok2 || !ok3 {
-		return 0, errDurationTooLong(s)
+		return 0, durationTooLongError(s)
 	}
 	if rest == "" {
 		return total, nil
@@ -247,7 +248,7 @@ func ParseDuration(s string) (time.Duration, error) {
 		return 0, inputErrorf("duration", ReasonBadTime, "%q is not a duration; use 90s, 15m, 1h30m, 2d or 1w", s)
 	}
 	if total, ok1 = addDuration(total, d); !ok1 {
-		return 0, errDurationTooLong(s)
+		return 0, durationTooLongError(s)
 	}
 	return total, nil
 }
@@ -274,7 +275,7 @@ const maxDuration = time.Duration(1<<63 - 1)
 // addDuration adds two non-negative durations, and returns false on overflow.
 func addDuration(a, b time.Duration) (time.Duration, bool) { return a + b, b <= maxDuration-a }
 
-func errDurationTooLong(s string) *InputError {
+func durationTooLongError(s string) *InputError {
 	return inputErrorf("duration", ReasonRange, "%q is longer than 292 years", s)
 }
 
