@@ -9,8 +9,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// everythingSealed lets Cover use every tier.
-func everythingSealed(t Tiers) []int64 {
+// allRolledUp returns rollup times that let Cover use every tier.
+func allRolledUp(t Tiers) []int64 {
 	return slices.Repeat([]int64{MaxTime}, len(t))
 }
 
@@ -34,22 +34,23 @@ func TestCover(t *testing.T) {
 			t.Errorf("Cover(%s, %s) = %v, want %v", from, to, got, want)
 		}
 	}
-	all := everythingSealed(tiers)
+	all := allRolledUp(tiers)
 	f(all, "10:00:00", "10:00:00")
 	f(all, "10:00:00", "10:01:00", "1x1m@10:00:00")
 	f(all, "10:59:50", "12:01:10", "1x10s@10:59:50", "1x1h@11:00:00", "1x1m@12:00:00", "1x10s@12:01:00")
 	f(all, "09:05:00", "13:00:00", "5x1m@09:05:00", "5x10m@09:10:00", "3x1h@10:00:00")
 	f(nil, "10:00:00", "11:00:00", "360x10s@10:00:00")
 	f([]int64{0}, "10:00:00", "11:00:00", "360x10s@10:00:00")
-	// Minutes are there until 10:40, ten minutes until 10:20, hours until 10:00.
+	// The 1m tier is rolled up until 10:40, the 10m tier until 10:20, and the 1h tier until 10:00.
 	part := []int64{MinTime, at("10:40:30"), at("10:29:59"), at("10:00:00"), MinTime}
 	f(part, "09:00:00", "11:00:00", "1x1h@09:00:00", "2x10m@10:00:00", "20x1m@10:20:00", "120x10s@10:40:00")
 }
 
-// The fewest buckets that tile a span, by trying every bucket at every second.
-func fewest(tiers Tiers, s Span, sealed []int64) int64 {
+// minBucketsByBruteForce returns the smallest number of buckets that tile s. It tries every bucket
+// at every second.
+func minBucketsByBruteForce(tiers Tiers, s Span, sealed []int64) int64 {
 	const unreachable = int64(1) << 40
-	best := make([]int64, s.Seconds()+1) // best[i] tiles [From, From+i)
+	best := make([]int64, s.Seconds()+1) // best[i] is the smallest number of buckets that tile [s.From, s.From+i)
 	for i := range best[1:] {
 		end := s.From + int64(i) + 1
 		best[i+1] = unreachable
@@ -64,7 +65,7 @@ func fewest(tiers Tiers, s Span, sealed []int64) int64 {
 	return best[len(best)-1]
 }
 
-func TestCover_TilesExactlyWithTheFewest(t *testing.T) {
+func TestCover_TilesSpanWithFewestBuckets(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		tiers := genTiers(true).Draw(t, "tiers")
 		from := rapid.Int64Range(-1500, 1500).Draw(t, "from")
@@ -81,31 +82,31 @@ func TestCover_TilesExactlyWithTheFewest(t *testing.T) {
 			k := slices.IndexFunc(tiers, func(tier Tier) bool { return tier.Width == r.Width })
 			switch {
 			case k < 0:
-				t.Fatalf("run %d has width %v, of no tier", i, r.Width)
+				t.Fatalf("run %d has width %v, which no tier has", i, r.Width)
 			case r.Span.From != next:
 				t.Fatalf("run %d begins at %d, want %d", i, r.Span.From, next)
 			case r.Span.Empty() || !r.Span.Aligned(r.Width):
-				t.Fatalf("run %d over %v is not of whole buckets of %v", i, r.Span, r.Width)
+				t.Fatalf("run %d over %v does not consist of whole buckets of %v", i, r.Span, r.Width)
 			case k > 0 && (k >= len(sealed) || r.Span.To > sealed[k]):
-				t.Fatalf("run %d uses %v beyond what is sealed", i, r.Width)
+				t.Fatalf("run %d uses buckets of %v that are not rolled up yet", i, r.Width)
 			case i > 0 && runs[i-1].Width == r.Width:
-				t.Fatalf("runs %d and %d have one width", i-1, i)
+				t.Fatalf("runs %d and %d have the same width", i-1, i)
 			}
 			next, buckets = r.Span.To, buckets+r.Buckets()
 		}
 		if next != s.To {
 			t.Fatalf("the cover ends at %d, want %d", next, s.To)
 		}
-		if want := fewest(tiers, s, sealed); buckets != want {
+		if want := minBucketsByBruteForce(tiers, s, sealed); buckets != want {
 			t.Fatalf("%d buckets %v, want %d", buckets, runs, want)
 		}
 		if len(runs) > 2*len(tiers)-1 {
-			t.Fatalf("%d runs of %d tiers", len(runs), len(tiers))
+			t.Fatalf("got %d runs, too many for %d tiers", len(runs), len(tiers))
 		}
 	})
 }
 
-func TestCover_AllTimeIsCheap(t *testing.T) {
+func TestCover_AllTimeStartsWithWidestTier(t *testing.T) {
 	tiers := StandardTiers()
 	s, err := All().At(noon)
 	if err != nil {
@@ -120,7 +121,7 @@ func TestCover_AllTimeIsCheap(t *testing.T) {
 
 func BenchmarkCover(b *testing.B) {
 	tiers := StandardTiers()
-	sealed := everythingSealed(tiers)
+	sealed := allRolledUp(tiers)
 	s := Span{From: noon.Unix() - 30*86400 + 10, To: noon.Unix() - 10}
 	for b.Loop() {
 		tiers.Cover(s, sealed)

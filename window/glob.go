@@ -192,7 +192,7 @@ func compileCharClass(rs []rune) (globStep, int, error) {
 		s.ranges = append(s.ranges, runeRange{first, last})
 	}
 	if i >= len(rs) {
-		return globStep{}, 0, inputErrorf("nodes", ReasonBadGlob, "the pattern has a [ without a closing ]")
+		return globStep{}, 0, inputErrorf("nodes", ReasonBadGlob, "the pattern has a [ without ]")
 	}
 	if len(s.ranges) == 0 {
 		return globStep{}, 0, inputErrorf("nodes", ReasonBadGlob, "the character class [] is empty")

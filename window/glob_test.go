@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-func compile(t testing.TB, patterns ...string) NodeMatcher {
+func mustCompileNodes(t testing.TB, patterns ...string) NodeMatcher {
 	t.Helper()
 	m, err := CompileNodes(patterns)
 	if err != nil {
@@ -21,7 +21,7 @@ func compile(t testing.TB, patterns ...string) NodeMatcher {
 func TestNodeMatcher(t *testing.T) {
 	f := func(pattern, id string, want bool) {
 		t.Helper()
-		if got := compile(t, pattern).Match(id); got != want {
+		if got := mustCompileNodes(t, pattern).Match(id); got != want {
 			t.Errorf("%q matches %q: %v, want %v", pattern, id, got, want)
 		}
 	}
@@ -43,36 +43,36 @@ func TestNodeMatcher(t *testing.T) {
 	f(`n[\]]`, "n]", true)
 	f(`\*`, "*", true)
 	f(`\*`, "x", false)
-	f("rack/*/web", "rack/a/b/web", true) // a slash is a character like any other
+	f("rack/*/web", "rack/a/b/web", true) // * also matches a slash
 	f("*", "anything", true)
 }
 
 func TestCompileNodes_UnionAllAndExact(t *testing.T) {
-	if m := compile(t); !m.All() || !m.Match("x") {
-		t.Error("no pattern does not match every node")
+	if m := mustCompileNodes(t); !m.All() || !m.Match("x") {
+		t.Error("a matcher without patterns does not match every node")
 	}
-	if m := compile(t, "a", "*"); !m.All() || !m.Match("x") {
-		t.Error(`"a" or "*" does not match every node`)
+	if m := mustCompileNodes(t, "a", "*"); !m.All() || !m.Match("x") {
+		t.Error(`the patterns "a" and "*" do not match every node`)
 	}
-	m := compile(t, "b", "x*", "a")
+	m := mustCompileNodes(t, "b", "x*", "a")
 	if m.All() || !m.Match("a") || !m.Match("b") || !m.Match("xy") || m.Match("c") {
-		t.Error(`"b", "x*" or "a" is not their union`)
+		t.Error(`the patterns "b", "x*" and "a" do not match their union`)
 	}
 	if _, ok := m.Exact(); ok {
-		t.Error(`"x*" counts as an id`)
+		t.Error(`Exact() treats the pattern "x*" as a node ID`)
 	}
-	if ids, ok := compile(t, "b", `a\*`, "b").Exact(); !ok || !slices.Equal(ids, []string{"a*", "b"}) {
+	if ids, ok := mustCompileNodes(t, "b", `a\*`, "b").Exact(); !ok || !slices.Equal(ids, []string{"a*", "b"}) {
 		t.Errorf("Exact() = %q, %v, want a* and b", ids, ok)
 	}
-	if ids, ok := compile(t).Exact(); ok {
+	if ids, ok := mustCompileNodes(t).Exact(); ok {
 		t.Errorf("Exact() of every node = %q", ids)
 	}
 }
 
-func TestCompileNodes_Refuses(t *testing.T) {
+func TestCompileNodes_RejectsInvalidPatterns(t *testing.T) {
 	f := func(want string, patterns ...string) {
 		t.Helper()
-		if _, err := CompileNodes(patterns); reason(err) != want {
+		if _, err := CompileNodes(patterns); errorReason(err) != want {
 			t.Errorf("CompileNodes(%.60q): %v, want reason %s", patterns, err, want)
 		}
 	}
@@ -88,7 +88,8 @@ func TestCompileNodes_Refuses(t *testing.T) {
 	}
 }
 
-// Without slashes, path.Match means the same by these patterns, but for "!".
+// For IDs without slashes, path.Match has the same syntax, except that it does not accept "!" in a
+// class.
 func TestNodeMatcher_AgreesWithPathMatch(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		pattern := strings.Join(rapid.SliceOfN(rapid.SampledFrom([]string{"a", "b", "ü", "?", "*", "[a-b]", "[^a]", `\*`, `\a`}), 1, 8).Draw(t, "pattern"), "")
@@ -108,10 +109,10 @@ func TestNodeMatcher_AgreesWithPathMatch(t *testing.T) {
 }
 
 func TestNodeMatcher_ManyStarsStayFast(t *testing.T) {
-	m := compile(t, strings.Repeat("*a", 100)+"b")
-	for range 1000 { // exponential backtracking would not end
+	m := mustCompileNodes(t, strings.Repeat("*a", 100)+"b")
+	for range 1000 { // with exponential backtracking, this loop would never finish
 		if m.Match(strings.Repeat("a", MaxNodeBytes)) {
-			t.Fatal("matches without the b")
+			t.Fatal("the pattern ends in b, but matches an ID without b")
 		}
 	}
 }

@@ -18,7 +18,7 @@ func classicSketch(t *testing.T, counts ...uint64) *sketch.Sketch {
 	return s
 }
 
-// fineSketch returns n values that are spread evenly between 2 and 4.
+// fineSketch returns a sketch of n values that are spread evenly between 2 and 4.
 func fineSketch(t *testing.T, n int) *sketch.Sketch {
 	t.Helper()
 	s := sketch.New(sketch.DefaultPrecision)
@@ -70,7 +70,7 @@ func TestExplain_OnlyWideIntervals(t *testing.T) {
 		var r Result
 		q.Describe(&r, acc)
 		if r.Explain(acc, sketch.DefaultPrecision); (r.Resolutions != nil) != want {
-			t.Errorf("%s: resolutions = %v, want some: %v", name, r.Resolutions, want)
+			t.Errorf("%s: resolutions = %v, want non-nil: %v", name, r.Resolutions, want)
 		}
 	}
 	median, three, five := Query{Quantiles: []float64{0.5}}, sketch.Int(3).Real(), sketch.Int(5).Real()
@@ -83,9 +83,9 @@ func TestExplain_OnlyWideIntervals(t *testing.T) {
 	f("fine", median, false, fine)
 	f("fine around zero", median, false, &around)
 	f("a few classic values", median, false, fine, few)
-	f("their maximum", Query{Quantiles: []float64{1}}, true, fine, few)
-	f("their mean", Query{Stats: []Stat{{Kind: Mean}}}, true, fine, few)
-	f("a count beside them", Query{Counts: []Range{AtMost(three)}}, false, fine, few)
+	f("the maximum with a few classic values", Query{Quantiles: []float64{1}}, true, fine, few)
+	f("the mean with a few classic values", Query{Stats: []Stat{{Kind: Mean}}}, true, fine, few)
+	f("a count with a few classic values", Query{Counts: []Range{AtMost(three)}}, false, fine, few)
 	f("many classic values", median, true, fine, many)
 	f("a count inside a bucket", Query{Counts: []Range{AtMost(three)}}, true, fine, many)
 	f("a count at an edge", Query{Counts: []Range{AtMost(five)}}, false, fine, many)

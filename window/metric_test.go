@@ -10,8 +10,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// reason returns the reason word of an InputError, "" for none.
-func reason(err error) string {
+// errorReason returns the Reason of an InputError, or "" for any other error.
+func errorReason(err error) string {
 	var in *InputError
 	if !errors.As(err, &in) {
 		return ""
@@ -49,10 +49,10 @@ func manyLabels(n int) string {
 	return strings.Join(b, ",")
 }
 
-func TestParseMetric_Refuses(t *testing.T) {
+func TestParseMetric_RejectsInvalidText(t *testing.T) {
 	bad := func(in, want string) {
 		t.Helper()
-		if got, err := ParseMetric(in); reason(err) != want || got != "" {
+		if got, err := ParseMetric(in); errorReason(err) != want || got != "" {
 			t.Errorf("ParseMetric(%q) = %q, %v, want reason %s", in, got, err, want)
 		}
 	}
@@ -69,12 +69,12 @@ func TestParseMetric_Refuses(t *testing.T) {
 	}
 }
 
-// genLabelValue draws values with everything that needs escaping.
+// genLabelValue generates label values that include every character that needs escaping.
 func genLabelValue() *rapid.Generator[string] {
 	return rapid.StringOfN(rapid.SampledFrom([]rune("ab/{},=\"\\\n ü€")), 0, 12, -1)
 }
 
-func TestParseMetric_OrderFreeAndIdempotent(t *testing.T) {
+func TestParseMetric_IgnoresLabelOrderAndIsIdempotent(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		name := rapid.StringMatching(`[a-zA-Z_:][a-zA-Z0-9_:]{0,9}`).Draw(t, "name")
 		values := rapid.MapOfN(rapid.StringMatching(`[a-zA-Z_][a-zA-Z0-9_]{0,5}`), genLabelValue(), 0, 8).Draw(t, "labels")
@@ -130,7 +130,7 @@ func TestNewMetric(t *testing.T) {
 
 	bad := func(name string, labels ...Label) {
 		t.Helper()
-		if got, err := NewMetric(name, labels...); reason(err) == "" || got != "" {
+		if got, err := NewMetric(name, labels...); errorReason(err) == "" || got != "" {
 			t.Errorf("NewMetric(%q, %q) = %q, %v, want an InputError", name, labels, got, err)
 		}
 	}
@@ -143,8 +143,8 @@ func TestNewMetric(t *testing.T) {
 	bad(strings.Repeat("m", MaxMetricBytes), Label{"l", "1"})
 }
 
-// Whatever labels hold, there is a metric for it.
-func TestNewMetric_TakesAnyValues(t *testing.T) {
+// NewMetric returns a valid metric for arbitrary bytes as label values.
+func TestNewMetric_AcceptsAnyLabelValues(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		labels := make([]Label, rapid.IntRange(0, MaxLabels).Draw(t, "labels"))
 		for i := range labels {
@@ -163,7 +163,7 @@ func TestNewMetric_TakesAnyValues(t *testing.T) {
 func TestCheckNode(t *testing.T) {
 	f := func(id, want string) {
 		t.Helper()
-		if got := reason(CheckNode(id)); got != want {
+		if got := errorReason(CheckNode(id)); got != want {
 			t.Errorf("CheckNode(%q) has reason %q, want %q", id, got, want)
 		}
 	}

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// Any valid name selects exactly itself: always as a literal, and by default if it exists
-// and has no wildcard.
+// A valid node name selects exactly that node. This always holds under LiteralNodes, and under
+// AutoNodes if the node exists and its name has no wildcard.
 func TestNodeSyntax_NameSelectsItself(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	alphabet := []rune(`a1[]\!^-*? 支`)

@@ -30,12 +30,12 @@ func exactMedian(vs []*big.Float) *big.Float {
 	return z.Quo(z, big.NewFloat(2))
 }
 
-func (i Interval) holds(x *big.Float) bool {
+func (i Interval) contains(x *big.Float) bool {
 	return big.NewFloat(i.Lower).Cmp(x) <= 0 && big.NewFloat(i.Upper).Cmp(x) >= 0
 }
 
-// Each number of an answer against the sorted values.
-func TestFindOutliers_HoldsTheTruth(t *testing.T) {
+// Every interval in the result contains the exact value, computed from the sorted values.
+func TestFindOutliers_IntervalsContainExactValues(t *testing.T) {
 	value := rapid.OneOf(rapid.Float64Range(-100, 100), rapid.Float64(), rapid.Custom(func(t *rapid.T) float64 {
 		return float64(rapid.Int64Range(-50, 5000).Draw(t, "integer"))
 	}))
@@ -59,13 +59,13 @@ func TestFindOutliers_HoldsTheTruth(t *testing.T) {
 	})
 }
 
-type fataler interface {
+type fatalReporter interface {
 	Helper()
 	Fatalf(string, ...any)
 }
 
-// checkOutliers compares an answer with what sorting the values gives.
-func checkOutliers(t fataler, q OutliersQuery, o Outliers, values map[string][]*big.Float) {
+// checkOutliers compares a result with the exact statistics of each node's values.
+func checkOutliers(t fatalReporter, q OutliersQuery, o Outliers, values map[string][]*big.Float) {
 	t.Helper()
 	var all, medians []*big.Float
 	others := map[string][]*big.Float{}
@@ -81,16 +81,16 @@ func checkOutliers(t fataler, q OutliersQuery, o Outliers, values map[string][]*
 		}
 	}
 	if o.Nodes != len(values) || o.Ranked != len(medians) || o.Count != uint64(len(all)) || len(o.List) != min(q.Top, len(medians)) {
-		t.Fatalf("%d nodes, %d ranked, %d values, %d told; want %d, %d, %d", o.Nodes, o.Ranked, o.Count, len(o.List), len(values), len(medians), len(all))
+		t.Fatalf("%d nodes, %d ranked, %d values, %d listed; want %d, %d, %d", o.Nodes, o.Ranked, o.Count, len(o.List), len(values), len(medians), len(all))
 	}
-	inside := func(what string, e sketch.Estimate, truth *big.Float) {
+	checkContains := func(description string, e sketch.Estimate, truth *big.Float) {
 		t.Helper()
 		if exactNumber(e.Lower).Cmp(truth) > 0 || exactNumber(e.Upper).Cmp(truth) < 0 {
-			t.Fatalf("%s = %+v does not hold %v", what, e, truth)
+			t.Fatalf("%s = %+v does not contain %v", description, e, truth)
 		}
 	}
 	median := exactMedian(all)
-	inside("median", o.Median, median)
+	checkContains("median", o.Median, median)
 	if len(medians) > 0 {
 		middle := exactMedian(medians)
 		var distances []*big.Float
@@ -98,8 +98,8 @@ func checkOutliers(t fataler, q OutliersQuery, o Outliers, values map[string][]*
 			d := new(big.Float).SetPrec(4400).Sub(m, middle)
 			distances = append(distances, d.Abs(d))
 		}
-		if !o.NodeMedian.holds(middle) || !o.MAD.holds(exactMedian(distances)) {
-			t.Fatalf("node median %+v and MAD %+v do not hold %v and %v", o.NodeMedian, o.MAD, middle, exactMedian(distances))
+		if !o.NodeMedian.contains(middle) || !o.MAD.contains(exactMedian(distances)) {
+			t.Fatalf("node median %+v and MAD %+v do not contain %v and %v", o.NodeMedian, o.MAD, middle, exactMedian(distances))
 		}
 	} else if o.NodeMedian.Defined() || o.MAD.Defined() {
 		t.Fatalf("without ranked nodes the node median is %+v, the MAD %+v", o.NodeMedian, o.MAD)
@@ -109,27 +109,27 @@ func checkOutliers(t fataler, q OutliersQuery, o Outliers, values map[string][]*
 		if n.Count != uint64(len(vs)) || n.Share != float64(len(vs))/float64(len(all)) {
 			t.Fatalf("%s has %d values, share %v", n.Node, n.Count, n.Share)
 		}
-		inside(n.Node, n.Median, exactMedian(vs))
+		checkContains(n.Node, n.Median, exactMedian(vs))
 		if n.Without.Empty != (len(rest) == 0) || n.Without.Empty == n.Shift.Defined() {
 			t.Fatalf("%s: without %+v, shift %+v", n.Node, n.Without, n.Shift)
 		}
 		if len(rest) > 0 {
 			without := exactMedian(rest)
-			inside("without "+n.Node, n.Without, without)
-			if shift := new(big.Float).SetPrec(4400).Sub(median, without); !n.Shift.holds(shift) {
-				t.Fatalf("%s: shift %+v does not hold %v", n.Node, n.Shift, shift)
+			checkContains("without "+n.Node, n.Without, without)
+			if shift := new(big.Float).SetPrec(4400).Sub(median, without); !n.Shift.contains(shift) {
+				t.Fatalf("%s: shift %+v does not contain %v", n.Node, n.Shift, shift)
 			}
 		}
 		if i > 0 {
 			before, now := math.Abs(o.List[i-1].Shift.Value), math.Abs(n.Shift.Value)
 			if before < now || before == now && o.List[i-1].Node >= n.Node {
-				t.Fatalf("%s (%v) is told before %s (%v)", o.List[i-1].Node, before, n.Node, now)
+				t.Fatalf("%s (%v) is listed before %s (%v)", o.List[i-1].Node, before, n.Node, now)
 			}
 		}
 	}
 }
 
-func TestFindOutliers_TiesComeByName(t *testing.T) {
+func TestFindOutliers_BreaksTiesByName(t *testing.T) {
 	names := []string{"c", "a", "b", "d"}
 	var parts []*sketch.Sketch
 	for range names {
@@ -142,7 +142,7 @@ func TestFindOutliers_TiesComeByName(t *testing.T) {
 	for _, n := range o.List {
 		got += n.Node
 		if n.Shift != (Interval{}) || n.Distance != 0 {
-			t.Errorf("%s: shift %+v, distance %v, want none", n.Node, n.Shift, n.Distance)
+			t.Errorf("%s: shift %+v, distance %v, want 0", n.Node, n.Shift, n.Distance)
 		}
 	}
 	if got != "abc" {
@@ -167,7 +167,8 @@ func TestFindOutliers_DistanceInMADs(t *testing.T) {
 			t.Errorf("%s is %v MADs away, want %v", n.Node, n.Distance, want[n.Node])
 		}
 	}
-	// Where most nodes agree, the others are infinitely far.
+	// If most nodes have the same median, the MAD is 0 and the distance of the other nodes is
+	// infinite.
 	o = FindOutliers(OutliersQuery{Top: 3}, 7, []string{"a", "b", "e"}, []*sketch.Sketch{parts[0], parts[0].Clone(), parts[4]})
 	if far := o.List[slices.IndexFunc(o.List, func(n Outlier) bool { return n.Node == "e" })]; !math.IsInf(far.Distance, 1) {
 		t.Errorf("distance %v with a MAD of 0, want infinite", far.Distance)

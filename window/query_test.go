@@ -11,7 +11,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-func TestQuery_Check_FillsIn(t *testing.T) {
+func TestQuery_Check_FillsInDefaults(t *testing.T) {
 	got, err := Query{Metric: `m{b="1",a="2"}`, Span: Last(time.Hour)}.Check(noon, TenSeconds)
 	if err != nil {
 		t.Fatal(err)
@@ -29,7 +29,7 @@ func TestQuery_Check_FillsIn(t *testing.T) {
 	}
 }
 
-func TestQuery_Check_Refuses(t *testing.T) {
+func TestQuery_Check_RejectsInvalidFields(t *testing.T) {
 	f := func(field, want string, change func(*Query)) {
 		t.Helper()
 		q := Query{Metric: "m", Span: Between(noon, noon.Add(time.Hour))}
@@ -67,14 +67,15 @@ func TestQuery_Check_Refuses(t *testing.T) {
 	f("max_staleness", ReasonConflict, func(q *Query) { q.MaxStaleness = time.Second })
 }
 
-func TestQuery_Check_TakesAsManyPointsAsAllowed(t *testing.T) {
+func TestQuery_Check_AcceptsMaxPoints(t *testing.T) {
 	s := Span{From: noon.Unix(), To: noon.Unix() + MaxPoints*10}
 	if _, err := (Query{Metric: "m", Span: s, Step: 10 * time.Second}).Check(noon, TenSeconds); err != nil {
 		t.Error(err)
 	}
 }
 
-// The points of a span are disjoint, and every time lies in its own.
+// The steps that Point returns tile the span without gaps or overlaps, and each contains the time
+// it was requested for.
 func TestQuery_PointsTileTheSpan(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		q := Query{Step: 10 * time.Second * time.Duration(rapid.IntRange(0, 20).Draw(t, "step"))}
@@ -106,12 +107,12 @@ func TestReadAndAlign_RoundTrip(t *testing.T) {
 		}
 	}
 	if got, err := ParseRead(""); err != nil || got != Linearizable {
-		t.Errorf("ParseRead of nothing = %v, %v", got, err)
+		t.Errorf("ParseRead of the empty string = %v, %v", got, err)
 	}
-	if _, err := ParseRead("Leader"); reason(err) != ReasonUnknown {
+	if _, err := ParseRead("Leader"); errorReason(err) != ReasonUnknown {
 		t.Errorf("ParseRead(Leader): %v", err)
 	}
-	if _, err := ParseAlign("inward"); reason(err) != ReasonUnknown {
+	if _, err := ParseAlign("inward"); errorReason(err) != ReasonUnknown {
 		t.Errorf("ParseAlign(inward): %v", err)
 	}
 	if got := Read(9).String(); got != "unknown(9)" {
@@ -129,10 +130,10 @@ func TestAnswer_Median(t *testing.T) {
 		t.Errorf("the median of two results is %v", got)
 	}
 	if got, ok := (Answer{}).Median(); ok {
-		t.Errorf("the median of nothing is %v", got)
+		t.Errorf("the median of a response without results is %v", got)
 	}
 	if got, ok := one.Quantile(0.25); ok {
-		t.Errorf("a quantile not asked for is %v", got)
+		t.Errorf("got %v for a quantile that was not requested", got)
 	}
 	if got := (Answer{Results: []Result{one, one}}).Count(); got != 6 {
 		t.Errorf("Count() = %d, want 6", got)

@@ -36,7 +36,7 @@ func TestParseMetric_LimitsResourceLabels(t *testing.T) {
 	if _, err := NewMetric("m", labels[1:]...); err != nil {
 		t.Errorf("NewMetric with %d resource labels: %v", MaxResourceLabels, err)
 	}
-	if _, err := NewMetric("m", labels...); reason(err) != ReasonTooMany {
+	if _, err := NewMetric("m", labels...); errorReason(err) != ReasonTooMany {
 		t.Errorf("NewMetric with %d resource labels = %v, want %s", len(labels), err, ReasonTooMany)
 	}
 }
@@ -66,7 +66,8 @@ func TestSelector_MatchResourceLabels(t *testing.T) {
 	f(`m{job!="cart"}`, plain, shadowed, bare)
 }
 
-// checkSelectsItself checks that every written form of m, as a selector, selects m.
+// checkSelectsItself checks that m, m.Short() and m.WithoutResource(), used as selectors, each
+// select m.
 func checkSelectsItself(t *testing.T, m Metric) {
 	t.Helper()
 	for _, text := range []Metric{m, m.Short(), m.WithoutResource()} {
@@ -76,7 +77,8 @@ func checkSelectsItself(t *testing.T, m Metric) {
 	}
 }
 
-// randomMetric draws from few names and values, so that they often collide.
+// randomMetric returns a metric with a random subset of the label names. It uses few values, so
+// that metrics often collide.
 func randomMetric(t *testing.T, r *rand.Rand, names ...string) Metric {
 	t.Helper()
 	var labels []Label
@@ -92,7 +94,7 @@ func randomMetric(t *testing.T, r *rand.Rand, names ...string) Metric {
 	return m
 }
 
-func TestMetric_ResourceFormsSelectIt(t *testing.T) {
+func TestMetric_ShortFormsSelectTheMetric(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	for range 5000 {
 		checkSelectsItself(t, randomMetric(t, r, "a", "b", "__res_a", "__res_b", "__res_c", "__res_", "__res_1", "__res___res_a"))

@@ -21,12 +21,12 @@ func TestParseSelector_CanonicalText(t *testing.T) {
 			t.Errorf("ParseSelector(%s) is one metric: %v, want %v", text, got, one)
 		}
 	}
-	// All = is the identity of one metric.
+	// A selector with only = conditions names a single metric.
 	f("m", "m", true)
 	f("m{}", "m", true)
 	f(`m{ b = "2" , a="1"}`, `m{a="1",b="2"}`, true)
 	f(`m{a="*"}`, `m{a="*"}`, true)
-	// Anything else leaves the other labels open.
+	// A * or another operator also matches metrics with further labels.
 	f("m{*}", "m{*}", false)
 	f("m{ * }", "m{*}", false)
 	f(`m{b="2", a="1" ,* }`, `m{a="1",b="2",*}`, false)
@@ -37,7 +37,7 @@ func TestParseSelector_CanonicalText(t *testing.T) {
 	f(`m{a=~"\\d+\"\n"}`, `m{a=~"\\d+\"\n"}`, false)
 }
 
-func TestParseSelector_NamesWhatIsWrong(t *testing.T) {
+func TestParseSelector_ErrorsDescribeTheProblem(t *testing.T) {
 	f := func(text, reason, message string) {
 		t.Helper()
 		sel, err := ParseSelector(text)
@@ -53,7 +53,8 @@ func TestParseSelector_NamesWhatIsWrong(t *testing.T) {
 	f(`m{a~"1"}`, ReasonBadMetric, "expected =, !=, =~ or !~")
 	f(`m{a=1}`, ReasonBadMetric, "not quoted")
 	f(`m{a=~"("}`, ReasonBadPattern, "missing closing )")
-	f(`m{a=~"x)(y"}`, ReasonBadPattern, "unexpected )") // what stands around it does not mend it
+	// the parentheses added for anchoring must not balance this pattern
+	f(`m{a=~"x)(y"}`, ReasonBadPattern, "unexpected )")
 	f(`m{a=~"\\1"}`, ReasonBadPattern, "invalid escape")
 	f(`m{a="1",a="2"}`, ReasonBadMetric, "given twice")
 	f(`m{a!="1"}x`, ReasonBadMetric, "after the closing brace")
@@ -87,8 +88,8 @@ func TestSelector_Match(t *testing.T) {
 	f(`m{a="1"}`, `m{a="1"}`)
 	f("m{*}", "m", `m{a="1"}`, `m{a="1",b="x"}`, `m{a="12"}`, `m{b="x"}`)
 	f(`m{a="1",*}`, `m{a="1"}`, `m{a="1",b="x"}`)
-	f(`m{a="",*}`, "m", `m{b="x"}`)              // a missing label is an empty value
-	f(`m{a=~"1"}`, `m{a="1"}`, `m{a="1",b="x"}`) // of the whole value
+	f(`m{a="",*}`, "m", `m{b="x"}`)              // a missing label matches as an empty value
+	f(`m{a=~"1"}`, `m{a="1"}`, `m{a="1",b="x"}`) // the expression must match the whole value
 	f(`m{a=~"1|12"}`, `m{a="1"}`, `m{a="1",b="x"}`, `m{a="12"}`)
 	f(`m{a!~"1|"}`, `m{a="12"}`)
 	f(`m{a!="1",b=""}`, "m", `m{a="12"}`)
@@ -96,8 +97,9 @@ func TestSelector_Match(t *testing.T) {
 	f("o{*}")
 }
 
-// The canonical text means the same, whatever the order that it was written in.
-func TestSelector_LawsOfTheText(t *testing.T) {
+// The canonical text does not depend on the order of the conditions, parses back to itself, and
+// matches the expected metrics.
+func TestSelector_CanonicalTextProperties(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		values := rapid.SampledFrom([]string{"", "1", "12", "x", `a"\`, "ü", "l\nm"})
 		n := rapid.IntRange(0, 4).Draw(t, "matchers")
@@ -165,11 +167,11 @@ func FuzzParseSelector(f *testing.F) {
 		}
 		again, err := ParseSelector(sel.String())
 		if err != nil || again.String() != sel.String() || len(sel.String()) > len(s) {
-			t.Fatalf("ParseSelector(%q) = %q, which reads as %q, %v", s, sel, again, err)
+			t.Fatalf("ParseSelector(%q) = %q, which parses back as %q, %v", s, sel, again, err)
 		}
 		m, one := sel.Metric()
 		if metric, err := ParseMetric(s); one != (err == nil) || one && metric != m {
-			t.Fatalf("ParseSelector(%q) is the metric %q, %v; ParseMetric says %q, %v", s, m, one, metric, err)
+			t.Fatalf("ParseSelector(%q) is the metric %q, %v; ParseMetric returns %q, %v", s, m, one, metric, err)
 		}
 		sel.Match(`m{a="1",b="y"}`)
 		sel.Match(`m{__res_a="1",b="y"}`)

@@ -9,7 +9,7 @@ import (
 
 var noon = time.Date(2026, 11, 23, 12, 0, 0, 0, time.UTC)
 
-func TestWidth_FloorAndCeilBefore1970Too(t *testing.T) {
+func TestWidth_FloorAndCeilHandleNegativeTimes(t *testing.T) {
 	f := func(w Width, at, floor, ceil int64) {
 		t.Helper()
 		if w.Floor(at) != floor || w.Ceil(at) != ceil {
@@ -25,13 +25,13 @@ func TestWidth_FloorAndCeilBefore1970Too(t *testing.T) {
 	f(Day, MaxTime, MaxTime, MaxTime)
 }
 
-func TestWidth_BucketHoldsItsTimes(t *testing.T) {
+func TestWidth_BucketContainsTime(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := Width(rapid.Int64Range(1, 400*int64(Day)).Draw(t, "width"))
 		at := rapid.Int64Range(MinTime, MaxTime).Draw(t, "t")
 		b := w.Bucket(at)
 		if !b.Span().Contains(at) || b.Start%int64(w) != 0 || b.Span().Seconds() != int64(w) {
-			t.Fatalf("bucket %v does not hold %d", b, at)
+			t.Fatalf("bucket %v does not contain %d", b, at)
 		}
 		if out := (Span{From: at, To: at + 1}).Outward(w); out != b.Span() {
 			t.Fatalf("Outward(%d) = %v, want %v", w, out, b.Span())
@@ -64,7 +64,7 @@ func TestSpan_At(t *testing.T) {
 	f(Last(1<<63-1), Span{From: noon.Add(-(1<<63 - 1)).Unix(), To: u + 1})
 }
 
-func TestSpan_At_Refuses(t *testing.T) {
+func TestSpan_At_RejectsInvalidSpans(t *testing.T) {
 	f := func(s Span, field string) {
 		t.Helper()
 		got, err := s.At(noon)
@@ -76,7 +76,7 @@ func TestSpan_At_Refuses(t *testing.T) {
 	f(Last(0), "last")
 	f(Last(-time.Hour), "last")
 	f(Between(noon, noon), "from")
-	f(Between(time.Unix(0, 0), time.Unix(0, 0)), "from") // not all time
+	f(Between(time.Unix(0, 0), time.Unix(0, 0)), "from") // [0, 0) must not be taken for all time
 	f(Between(noon, noon.Add(-time.Hour)), "from")
 	f(Span{From: noon.UnixMilli(), To: noon.UnixMilli() + 1}, "from")
 	f(Span{From: MinTime - 1, To: 0}, "from")
@@ -84,16 +84,16 @@ func TestSpan_At_Refuses(t *testing.T) {
 	f(Span{From: 0, To: -1 << 63}, "to")
 }
 
-func TestSpan_Sets(t *testing.T) {
+func TestSpan_SetOperations(t *testing.T) {
 	a, b := Span{From: 0, To: 10}, Span{From: 5, To: 20}
 	if got := a.Intersect(b); got != (Span{From: 5, To: 10}) {
 		t.Errorf("intersection %v", got)
 	}
 	if got := (Span{From: -5, To: 0}).Intersect(Span{From: 0, To: 5}); !got.Empty() || got.IsAll() {
-		t.Errorf("neighbours share %v", got)
+		t.Errorf("adjacent spans intersect in %v, want an empty span", got)
 	}
 	if !a.Contains(0) || a.Contains(10) || a.Contains(-1) {
-		t.Error("[0, 10) holds 10 or lacks 0")
+		t.Error("[0, 10) must contain 0, and neither -1 nor 10")
 	}
 	if !All().IsAll() || !(Span{From: MinTime, To: MaxTime}).IsAll() || a.IsAll() || Last(time.Hour).IsAll() {
 		t.Error("IsAll is wrong")

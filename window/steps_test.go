@@ -8,20 +8,21 @@ import (
 	"pgregory.net/rapid"
 )
 
-// zones have clocks that change at midnight, by half an hour, by a day, and never.
-var zones = []string{
+// testZones includes time zones whose clocks change at midnight, by half an hour, by a whole day,
+// and never.
+var testZones = []string{
 	"UTC", "America/New_York", "Europe/London", "America/Santiago", "America/Havana", "America/St_Johns", "Asia/Kolkata", "Australia/Lord_Howe",
 	"Pacific/Apia", "Pacific/Kiritimati", "Africa/Casablanca", "Africa/Monrovia",
 }
 
-func TestSteps_FollowTheDaysOfAZone(t *testing.T) {
+func TestSteps_FollowLocalDays(t *testing.T) {
 	f := func(zone, from string, days int, want ...string) {
 		t.Helper()
-		at, _, err := ReadTime(from, noon, location(t, zone))
+		at, _, err := ReadTime(from, noon, mustLoadLocation(t, zone))
 		if err != nil {
 			t.Fatal(err)
 		}
-		steps := Query{Step: 24 * time.Hour, Zone: ZoneOf(location(t, zone))}.Steps(nil)
+		steps := Query{Step: 24 * time.Hour, Zone: ZoneOf(mustLoadLocation(t, zone))}.Steps(nil)
 		var got []string
 		for next := at.Unix(); len(got) < days; next = steps.At(next).To {
 			got = append(got, time.Unix(steps.At(next).From, 0).UTC().Format("01-02T15:04"))
@@ -38,10 +39,10 @@ func TestSteps_FollowTheDaysOfAZone(t *testing.T) {
 	f("Pacific/Apia", "2011-12-29", 3, "12-29T10:00", "12-30T10:00", "12-31T10:00")
 }
 
-// Steps tile time, and begin where package time has midnight.
+// Daily steps tile time, and begin at midnight according to package time.
 func TestSteps_AgreeWithTheCalendar(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		l, err := time.LoadLocation(rapid.SampledFrom(zones).Draw(t, "zone"))
+		l, err := time.LoadLocation(rapid.SampledFrom(testZones).Draw(t, "zone"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -62,14 +63,14 @@ func TestSteps_AgreeWithTheCalendar(t *testing.T) {
 		}
 		_, offset := shown.Zone()
 		if q.Zone.offsetSeconds(step.From) != int64(offset) {
-			t.Fatalf("%v is %d s ahead, want %d", shown, q.Zone.offsetSeconds(step.From), offset)
+			t.Fatalf("%v has a UTC offset of %d s, want %d", shown, q.Zone.offsetSeconds(step.From), offset)
 		}
 	})
 }
 
-func TestSteps_TakeMidnightOfUTCWhereBucketsAreWider(t *testing.T) {
-	newYork := ZoneOf(location(t, "America/New_York"))
-	first := noon.Unix() - 12*3600 // the hour of 23 November
+func TestSteps_FallBackToUTCForWideBuckets(t *testing.T) {
+	newYork := ZoneOf(mustLoadLocation(t, "America/New_York"))
+	first := noon.Unix() - 12*3600 // midnight UTC at the start of 23 November
 	inside := func(at int64) bool { return at < first && Day.Floor(at) != at }
 	steps := Query{Step: 24 * time.Hour, Zone: newYork}.Steps(inside)
 	f := func(at, from, to int64) {
@@ -83,15 +84,15 @@ func TestSteps_TakeMidnightOfUTCWhereBucketsAreWider(t *testing.T) {
 	f(4, -24, 5)
 	f(5, 5, 29)
 	if got := steps.UTCUntil(Span{From: first - 48*3600, To: first + 48*3600}); got != first+5*3600 {
-		t.Errorf("days of UTC until %s, want the end of the one that begins in UTC", FormatTime(got))
+		t.Errorf("UTCUntil = %s, want the end of the last step that begins at midnight UTC", FormatTime(got))
 	}
 	if got := steps.UTCUntil(Span{From: first + 5*3600, To: first + 48*3600}); got != 0 {
-		t.Errorf("days of UTC until %s, want none", FormatTime(got))
+		t.Errorf("UTCUntil = %s, want 0", FormatTime(got))
 	}
 }
 
-func TestWindows_AreOfDaysOfTheZone(t *testing.T) {
-	l := location(t, "America/New_York")
+func TestWindows_SpanLocalDays(t *testing.T) {
+	l := mustLoadLocation(t, "America/New_York")
 	unix := func(text string) int64 {
 		at, _, err := ReadTime(text, noon, l)
 		if err != nil {
@@ -111,7 +112,7 @@ func TestWindows_AreOfDaysOfTheZone(t *testing.T) {
 	}
 }
 
-// Offsets come from outside: whatever passes the check, steps tile time.
+// A zone's offsets are untrusted input. Steps must tile time for any offsets that pass validation.
 func TestSteps_TileTimeForAnyOffsets(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		q, from := Query{Step: 24 * time.Hour}, int64(0)

@@ -8,7 +8,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// genTiers draws tiers that pass Check, with small widths when small.
+// genTiers generates tiers that pass Check. If small is set, their widths are small.
 func genTiers(small bool) *rapid.Generator[Tiers] {
 	return rapid.Custom(func(t *rapid.T) Tiers {
 		most := 60
@@ -35,7 +35,7 @@ func genTiers(small bool) *rapid.Generator[Tiers] {
 	})
 }
 
-func TestTiers_DefaultsAreSound(t *testing.T) {
+func TestTiers_DefaultsAreValid(t *testing.T) {
 	for name, tiers := range map[string]Tiers{"standard": StandardTiers(), "forever": ForeverTiers()} {
 		if err := tiers.Check(); err != nil {
 			t.Errorf("%s: %v", name, err)
@@ -51,7 +51,7 @@ func TestTiers_DefaultsAreSound(t *testing.T) {
 	}
 }
 
-func TestParseTiers_ReadsWhatStringWrites(t *testing.T) {
+func TestParseTiers_RoundTrips(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		tiers := genTiers(false).Draw(t, "tiers")
 		got, err := ParseTiers("# a comment\n\n" + tiers.String())
@@ -61,11 +61,11 @@ func TestParseTiers_ReadsWhatStringWrites(t *testing.T) {
 	})
 }
 
-func TestParseTiers_Refuses(t *testing.T) {
+func TestParseTiers_RejectsInvalidTiers(t *testing.T) {
 	f := func(text, word string) {
 		t.Helper()
 		got, err := ParseTiers(text)
-		if reason(err) == "" || !strings.HasPrefix(err.Error(), "retention: ") || !strings.Contains(err.Error(), word) {
+		if errorReason(err) == "" || !strings.HasPrefix(err.Error(), "retention: ") || !strings.Contains(err.Error(), word) {
 			t.Errorf("ParseTiers(%q) = %v, %v, want an error in retention with %q", text, got, err, word)
 		}
 	}
@@ -118,9 +118,9 @@ func TestTiers_Landing(t *testing.T) {
 	}
 }
 
-// A value lands in the finest tier whose bucket for it has not been dropped,
-// and what no tier keeps is older than MaxPast.
-func TestTiers_LandingKeepsTheBucket(t *testing.T) {
+// Landing returns the finest tier in which the bucket of a time has not expired. It fails exactly
+// for times before MaxPast.
+func TestTiers_LandingReturnsFinestRetainingTier(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		tiers := genTiers(false).Draw(t, "tiers")
 		now := rapid.Int64Range(-1e6, 1e6).Draw(t, "now")

@@ -15,21 +15,22 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// weighedNode is a node with its values, its votes and what all votes are.
-type weighedNode struct {
+// weightedNode is a node with its values and its exact number of votes.
+type weightedNode struct {
 	id     string
 	values []int64
 	votes  *big.Rat
 }
 
-// holdDownSlowly gives votes by definition: as many as values, and then, as long as a
-// node has more than the share of all, what makes it exactly that.
-func holdDownSlowly(nodes []weighedNode, share *big.Rat) (capped int) {
-	held := make([]bool, len(nodes))
+// referenceCapVotes applies MaxShare by its definition. Each node starts with one vote per value.
+// While a node has more than share of all votes, its votes are reduced to exactly that share. It
+// returns the number of capped nodes.
+func referenceCapVotes(nodes []weightedNode, share *big.Rat) (capped int) {
+	isCapped := make([]bool, len(nodes))
 	for range nodes {
 		rest, m := new(big.Rat), int64(0)
 		for i, n := range nodes {
-			if held[i] {
+			if isCapped[i] {
 				m++
 			} else {
 				rest.Add(rest, big.NewRat(int64(len(n.values)), 1))
@@ -39,13 +40,13 @@ func holdDownSlowly(nodes []weighedNode, share *big.Rat) (capped int) {
 		if others.Sign() <= 0 || rest.Sign() == 0 {
 			break
 		}
-		all := rest.Quo(rest, others) // votes
+		all := rest.Quo(rest, others) // total number of votes
 		most, more := new(big.Rat).Mul(share, all), false
 		for i := range nodes {
 			nodes[i].votes = big.NewRat(int64(len(nodes[i].values)), 1)
-			if held[i] || nodes[i].votes.Cmp(most) > 0 {
-				more = more || !held[i]
-				held[i], nodes[i].votes = true, most
+			if isCapped[i] || nodes[i].votes.Cmp(most) > 0 {
+				more = more || !isCapped[i]
+				isCapped[i], nodes[i].votes = true, most
 			}
 		}
 		if !more {
@@ -58,9 +59,9 @@ func holdDownSlowly(nodes []weighedNode, share *big.Rat) (capped int) {
 	return len(nodes)
 }
 
-// medianOfVotes is the exact median, by definition: the mean of two values, or of one
-// with itself.
-func medianOfVotes(nodes []weighedNode) (median *big.Rat, low, high int64) {
+// exactWeightedMedian returns the exact weighted median, and the two values whose mean it is. The
+// two may be the same value.
+func exactWeightedMedian(nodes []weightedNode) (median *big.Rat, low, high int64) {
 	type value struct {
 		v      int64
 		weight *big.Rat
@@ -88,10 +89,10 @@ func medianOfVotes(nodes []weighedNode) (median *big.Rat, low, high int64) {
 	panic("no values")
 }
 
-func drawNodes(t *rapid.T) (nodes []weighedNode, ids []string, parts []*sketch.Sketch) {
+func drawNodes(t *rapid.T) (nodes []weightedNode, ids []string, parts []*sketch.Sketch) {
 	r := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0))
 	for i := range rapid.IntRange(1, 9).Draw(t, "nodes") {
-		n, s := weighedNode{id: fmt.Sprint("node-", i), votes: big.NewRat(1, 1)}, sketch.New(7)
+		n, s := weightedNode{id: fmt.Sprint("node-", i), votes: big.NewRat(1, 1)}, sketch.New(7)
 		for range rapid.SampledFrom([]int{1, 1, 2, 3, 10, 100}).Draw(t, n.id) {
 			v := r.Int64N(400) - 200 + 1000*int64(i%2)
 			n.values = append(n.values, v)
@@ -102,32 +103,32 @@ func drawNodes(t *rapid.T) (nodes []weighedNode, ids []string, parts []*sketch.S
 	return nodes, ids, parts
 }
 
-func TestWeigh_HoldsTheTruth(t *testing.T) {
+func TestWeigh_IntervalContainsExactMedian(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		nodes, ids, parts := drawNodes(t)
 		q := Query{Quantiles: []float64{0.5}, Vote: PerNode}
 		capped := len(nodes)
 		if rapid.Bool().Draw(t, "cap") {
 			q.Vote, q.MaxShare = PerValue, sketch.Billionths(rapid.SampledFrom([]uint32{1, 50_000_000, 100_000_000, 111_111_112, 200_000_000, 250_000_000, 500_000_000, 700_000_001, 1_000_000_000}).Draw(t, "share"))
-			capped = holdDownSlowly(nodes, big.NewRat(int64(q.MaxShare), int64(sketch.Whole)))
+			capped = referenceCapVotes(nodes, big.NewRat(int64(q.MaxShare), int64(sketch.Whole)))
 		}
 		var r Result
 		q.Weigh(&r, 7, ids, parts)
-		want, low, high := medianOfVotes(nodes)
+		want, low, high := exactWeightedMedian(nodes)
 		exact := new(big.Float).SetPrec(4400).SetRat(want)
 		e := r.Estimates[0]
 		if exactNumber(e.Lower).Cmp(exact) > 0 || exactNumber(e.Upper).Cmp(exact) < 0 {
-			t.Fatalf("%+v: the median is %+v, want it to hold %v", q, e, want)
+			t.Fatalf("%+v: the median is %+v, want it to contain %v", q, e, want)
 		}
-		if low > -180 && high < 180 && !e.Exact { // where each bin holds one integer
+		if low > -180 && high < 180 && !e.Exact { // in this range, each bin holds at most one integer
 			t.Fatalf("%+v: the median is %+v, want exactly %v", q, e, want)
 		}
 		checkTopNode(t, r, nodes, capped)
 	})
 }
 
-// checkTopNode compares what a result says of the node that is heard the most.
-func checkTopNode(t *rapid.T, r Result, nodes []weighedNode, capped int) {
+// checkTopNode checks the fields of r.Votes, which describe the node with the most values.
+func checkTopNode(t *rapid.T, r Result, nodes []weightedNode, capped int) {
 	t.Helper()
 	whole, count, top := new(big.Rat), int64(0), nodes[0]
 	for _, n := range nodes {
@@ -143,20 +144,20 @@ func checkTopNode(t *rapid.T, r Result, nodes []weighedNode, capped int) {
 	if v.Node != top.id || v.ValueShare != values || v.VoteShare != share || r.Count != uint64(count) || r.Nodes != len(nodes) {
 		t.Fatalf("result %+v, votes %+v; want %s with %v of %d values and %v of the votes", r, *v, top.id, values, count, share)
 	}
-	// A node that the cap would hold down to what it has anyway may count or not.
+	// A node whose share already equals the cap may or may not count as capped.
 	if v.Capped != capped && (v.Capped < len(nodes)-1 || share != 1/float64(len(nodes))) {
-		t.Fatalf("%d nodes held down, want %d", v.Capped, capped)
+		t.Fatalf("%d nodes capped, want %d", v.Capped, capped)
 	}
 }
 
-// All the questions are one family: a cap of 1 is pooled, one that is tiny is one vote
-// for each node, and nobody sees in which order the nodes came.
-func TestWeigh_IsOneFamily(t *testing.T) {
+// A MaxShare of 1 equals one vote per value, and a tiny MaxShare equals one vote per node. The
+// order of the nodes does not affect the result.
+func TestWeigh_MaxShareGeneralisesBothVotes(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		_, ids, parts := drawNodes(t)
 		qs := []float64{0, 0.1, 0.5, 0.9, 1}
 		method := rapid.SampledFrom([]Method{Linear, NearestRank}).Draw(t, "method")
-		ask := func(v Vote, share sketch.Billionths) Result {
+		weigh := func(v Vote, share sketch.Billionths) Result {
 			var r Result
 			Query{Quantiles: qs, Vote: v, MaxShare: share, Method: method}.Weigh(&r, 7, ids, parts)
 			return r
@@ -167,23 +168,23 @@ func TestWeigh_IsOneFamily(t *testing.T) {
 		}
 		var pooled Result
 		Query{Quantiles: qs, Method: method}.Describe(&pooled, all)
-		one, tiny, most, half := ask(PerNode, 0), ask(PerValue, 1), ask(PerValue, sketch.Whole), ask(PerValue, sketch.Whole/2)
+		one, tiny, most, half := weigh(PerNode, 0), weigh(PerValue, 1), weigh(PerValue, sketch.Whole), weigh(PerValue, sketch.Whole/2)
 		if !reflect.DeepEqual(one, tiny) {
 			t.Fatalf("one vote each: %+v\n a tiny share: %+v", one, tiny)
 		}
 		if !reflect.DeepEqual(most.Estimates, pooled.Estimates) || !reflect.DeepEqual(one.Votes.Pooled, pooled.Estimates) {
-			t.Fatalf("a share of 1: %+v\n pooled: %+v\n beside one vote: %+v", most, pooled, one.Votes.Pooled)
+			t.Fatalf("a share of 1: %+v\n pooled: %+v\n Votes.Pooled with one vote per node: %+v", most, pooled, one.Votes.Pooled)
 		}
 		rand.New(rand.NewPCG(uint64(len(ids)), 9)).Shuffle(len(ids), func(i, k int) {
 			ids[i], ids[k], parts[i], parts[k] = ids[k], ids[i], parts[k], parts[i]
 		})
-		if !reflect.DeepEqual(ask(PerNode, 0), one) || !reflect.DeepEqual(ask(PerValue, sketch.Whole/2), half) {
-			t.Fatal("the order of the nodes changes the answer")
+		if !reflect.DeepEqual(weigh(PerNode, 0), one) || !reflect.DeepEqual(weigh(PerValue, sketch.Whole/2), half) {
+			t.Fatal("the order of the nodes changes the result")
 		}
 	})
 }
 
-func TestParseShare_ReadsPartsAndPercent(t *testing.T) {
+func TestParseShare_AcceptsFractionsAndPercentages(t *testing.T) {
 	f := func(text string, want sketch.Billionths) {
 		t.Helper()
 		if got, err := ParseShare(text); err != nil || got != want {
@@ -205,7 +206,7 @@ func TestParseShare_ReadsPartsAndPercent(t *testing.T) {
 	}
 }
 
-func TestQueryCheck_NamesTheVote(t *testing.T) {
+func TestQuery_Check_RejectsInvalidVoteFields(t *testing.T) {
 	f := func(field, reason string, change func(*Query)) {
 		t.Helper()
 		q := Query{Metric: "m", Vote: PerNode}
@@ -233,8 +234,8 @@ func TestQueryCheck_NamesTheVote(t *testing.T) {
 	}
 }
 
-// With one vote each, missing nodes can do no more than all lie on one side, however
-// many values they have.
+// With one vote per node, the bounds contain the median for any values of the missing nodes,
+// however many there are.
 func TestCompleteness_BoundVotes(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		nodes, ids, parts := drawNodes(t)
@@ -246,16 +247,16 @@ func TestCompleteness_BoundVotes(t *testing.T) {
 			t.Fatalf("%d of %d missing: bounded %v", c.Missing, len(nodes), c.Bounded)
 		}
 		for i := range c.Missing {
-			n := weighedNode{votes: big.NewRat(1, 1)}
+			n := weightedNode{votes: big.NewRat(1, 1)}
 			for range rapid.IntRange(1, 20).Draw(t, "values") {
 				n.values = append(n.values, rapid.SampledFrom([]int64{-1e6, -100, 0, 900, 1000, 1e6}).Draw(t, fmt.Sprint("missing ", i)))
 			}
 			nodes = append(nodes, n)
 		}
-		median, _, _ := medianOfVotes(nodes)
+		median, _, _ := exactWeightedMedian(nodes)
 		truth := new(big.Float).SetPrec(4400).SetRat(median)
 		if c.Bounded && (exactNumber(c.Lower).Cmp(truth) > 0 || exactNumber(c.Upper).Cmp(truth) < 0) {
-			t.Fatalf("bound %v to %v, and with the missing ones the median is %v", c.Lower, c.Upper, truth)
+			t.Fatalf("the bounds are %v to %v, but the median with the missing nodes is %v", c.Lower, c.Upper, truth)
 		}
 	})
 }

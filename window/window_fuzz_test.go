@@ -15,7 +15,7 @@ func FuzzParseMetric(f *testing.F) {
 	f.Fuzz(func(t *testing.T, s string) {
 		m, err := ParseMetric(s)
 		if err != nil {
-			if reason(err) == "" || m != "" {
+			if errorReason(err) == "" || m != "" {
 				t.Fatalf("ParseMetric(%q) = %q, %v", s, m, err)
 			}
 			return
@@ -29,7 +29,7 @@ func FuzzParseMetric(f *testing.F) {
 		labels := m.Labels()
 		built, err := canonicalMetric(m.Name(), slices.Clone(labels))
 		if err != nil || built != m {
-			t.Fatalf("%q is made of %q and %q, which make %q, %v", m, m.Name(), labels, built, err)
+			t.Fatalf("%q has name %q and labels %q, which rebuild as %q, %v", m, m.Name(), labels, built, err)
 		}
 		checkSelectsItself(t, m)
 	})
@@ -42,7 +42,7 @@ func FuzzParseTime(f *testing.F) {
 	f.Fuzz(func(t *testing.T, s string) {
 		got, err := ParseTime(s, noon)
 		if err != nil {
-			if reason(err) == "" {
+			if errorReason(err) == "" {
 				t.Fatalf("ParseTime(%q): %v", s, err)
 			}
 			return
@@ -72,7 +72,7 @@ func FuzzParseTiers(f *testing.F) {
 	f.Fuzz(func(t *testing.T, s string) {
 		tiers, err := ParseTiers(s)
 		if err != nil {
-			if reason(err) == "" {
+			if errorReason(err) == "" {
 				t.Fatalf("ParseTiers(%q): %v", s, err)
 			}
 			return
@@ -93,14 +93,14 @@ func FuzzCompileNodes(f *testing.F) {
 	f.Fuzz(func(t *testing.T, pattern, id string) {
 		m, err := CompileNodes([]string{pattern})
 		if err != nil {
-			if reason(err) == "" {
+			if errorReason(err) == "" {
 				t.Fatalf("CompileNodes(%q): %v", pattern, err)
 			}
 			return
 		}
 		got := m.Match(id)
 		if ids, ok := m.Exact(); ok && got != slices.Contains(ids, id) {
-			t.Fatalf("%q matches %q: %v, but stands for %q", pattern, id, got, ids)
+			t.Fatalf("%q matches %q: %v, but Exact returns %q", pattern, id, got, ids)
 		}
 	})
 }

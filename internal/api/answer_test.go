@@ -4,6 +4,7 @@ import (
 	"errors"
 	"math"
 	"reflect"
+	"slices"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
@@ -65,7 +66,7 @@ func TestNumber_RoundTrips(t *testing.T) {
 	})
 }
 
-func TestAnswerFromProto_DistrustsMembers(t *testing.T) {
+func TestAnswerFromProto_RejectsInvalidResponses(t *testing.T) {
 	f := func(field string, change func(*dmtv1.QueryResponse)) {
 		t.Helper()
 		m := AnswerToProto(sampleAnswer(t))
@@ -102,4 +103,12 @@ func TestAnswerFromProto_DistrustsMembers(t *testing.T) {
 	})
 	f("completeness.median_lower", func(m *dmtv1.QueryResponse) { m.Completeness.MedianLower = nil })
 	f("completeness.median_upper", func(m *dmtv1.QueryResponse) { m.Completeness.MedianUpper = structpb.NewNullValue() })
+}
+
+func TestAnswer_UnitsRoundTrip(t *testing.T) {
+	want := []string{"ms", "s"}
+	got, err := AnswerFromProto(AnswerToProto(window.Answer{Metric: "m", Units: want}))
+	if err != nil || !slices.Equal(got.Units, want) {
+		t.Errorf("Units = %q, %v, want %q", got.Units, err, want)
+	}
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Any text is refused with a named field, or is a question that, written
-// again, is the same question.
+// Any input is either rejected with an error that names a field, or decodes to a query that
+// survives a round trip.
 func FuzzUnmarshalJSON_Query(f *testing.F) {
 	for _, s := range []string{
 		`{"metric":"latency_us","last":"1h"}`,
@@ -29,7 +29,7 @@ func FuzzUnmarshalJSON_Query(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var m dmtv1.QueryRequest
 		if err := UnmarshalJSON(b, &m); err != nil {
-			mustBeInput(t, b, err)
+			checkInputError(t, b, err)
 			return
 		}
 		again, err := MarshalJSON(&m)
@@ -42,21 +42,22 @@ func FuzzUnmarshalJSON_Query(f *testing.F) {
 		}
 		q, err := QueryFromProto(&m, noon)
 		if err != nil {
-			mustBeInput(t, b, err)
+			checkInputError(t, b, err)
 			return
 		}
 		if p, err := QueryFromProto(QueryToProto(q), noon); err != nil || p.Span != q.Span || p.Metric != q.Metric || p.Step != q.Step ||
 			!slices.Equal(p.Counts, q.Counts) || !slices.Equal(p.Stats, q.Stats) || !slices.Equal(p.Edges, q.Edges) || p.Bins != q.Bins || p.BinScale != q.BinScale || p.Method != q.Method {
-			t.Fatalf("%q asks %+v, which is sent as %+v, %v", b, q, p, err)
+			t.Fatalf("%q decodes to %+v, which round-trips to %+v, %v", b, q, p, err)
 		}
 	})
 }
 
-// Every message of the API, read from any text.
+// For every message type, any input is either rejected with an error that names a field, or
+// survives a round trip.
 func FuzzUnmarshalJSON_Any(f *testing.F) {
 	messages := dmtv1.File_dmt_v1_tracker_proto.Messages()
 	for i := range messages.Len() {
-		empty, err := MarshalJSON(message(messages.Get(i)))
+		empty, err := MarshalJSON(newMessage(messages.Get(i)))
 		if err != nil {
 			f.Fatal(err)
 		}
@@ -65,9 +66,9 @@ func FuzzUnmarshalJSON_Any(f *testing.F) {
 	f.Add(uint8(0), []byte(`{"batches":[{"producer":"AAECAwQFBgcICQoLDA0ODw==","seq":"1","entries":[{"metric":"m","start":-10}]}]}`))
 	f.Fuzz(func(t *testing.T, i uint8, b []byte) {
 		d := messages.Get(int(i) % messages.Len())
-		m, n := message(d), message(d)
+		m, n := newMessage(d), newMessage(d)
 		if err := UnmarshalJSON(b, m); err != nil {
-			mustBeInput(t, b, err)
+			checkInputError(t, b, err)
 			return
 		}
 		again, err := MarshalJSON(m)
@@ -80,15 +81,15 @@ func FuzzUnmarshalJSON_Any(f *testing.F) {
 	})
 }
 
-func message(d protoreflect.MessageDescriptor) proto.Message {
-	t, err := typeOf(d)
+func newMessage(d protoreflect.MessageDescriptor) proto.Message {
+	t, err := messageTypeOf(d)
 	if err != nil {
 		panic(err)
 	}
 	return t.New().Interface()
 }
 
-func mustBeInput(t *testing.T, b []byte, err error) {
+func checkInputError(t *testing.T, b []byte, err error) {
 	t.Helper()
 	var in *window.InputError
 	if !errors.As(err, &in) || in.Field == "" || in.Reason == "" || in.Message == "" {
@@ -96,6 +97,6 @@ func mustBeInput(t *testing.T, b []byte, err error) {
 	}
 }
 
-func typeOf(d protoreflect.MessageDescriptor) (protoreflect.MessageType, error) {
+func messageTypeOf(d protoreflect.MessageDescriptor) (protoreflect.MessageType, error) {
 	return protoregistry.GlobalTypes.FindMessageByName(d.FullName())
 }

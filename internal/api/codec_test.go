@@ -19,10 +19,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-var update = flag.Bool("update", false, "write the golden files anew")
+var update = flag.Bool("update", false, "rewrite the golden files")
 
-// float is a Number that the test knows to be finite.
-func float(t testing.TB, f float64) sketch.Number {
+// mustFloat converts f to a Number, and fails the test if f is not finite.
+func mustFloat(t testing.TB, f float64) sketch.Number {
 	t.Helper()
 	n, err := sketch.Float(f)
 	if err != nil {
@@ -31,7 +31,7 @@ func float(t testing.TB, f float64) sketch.Number {
 	return n
 }
 
-// sampleAnswer has one of everything that an answer may hold.
+// sampleAnswer returns a query result that covers every kind of number, and has missing nodes.
 func sampleAnswer(t testing.TB) window.Answer {
 	from := time.Date(2026, 11, 23, 10, 0, 0, 0, time.UTC).Unix()
 	hour := window.Span{From: from, To: from + 3600}
@@ -42,7 +42,7 @@ func sampleAnswer(t testing.TB) window.Answer {
 			{
 				Node: window.AllNodes, Span: hour, Count: 123456, Min: sketch.Int(3), Max: sketch.Int(98211), Nodes: 1000,
 				Estimates: []window.QuantileEstimate{{Q: 0.5, Estimate: sketch.Estimate{
-					Value: sketch.Int(20013), Lower: sketch.Int(20001), Upper: float(t, 20054.5), MaxRelativeError: 0.0021,
+					Value: sketch.Int(20013), Lower: sketch.Int(20001), Upper: mustFloat(t, 20054.5), MaxRelativeError: 0.0021,
 				}}},
 			},
 			{
@@ -52,10 +52,10 @@ func sampleAnswer(t testing.TB) window.Answer {
 						Value: sketch.Int(math.MinInt64), Lower: sketch.Int(math.MinInt64), Upper: sketch.Int(math.MinInt64), Exact: true,
 					}},
 					{Q: 0.5, Estimate: sketch.Estimate{
-						Value: float(t, 0.25), Lower: sketch.Int(-(1<<53 + 1)), Upper: sketch.Int(1 << 53), MaxRelativeError: math.Inf(1),
+						Value: mustFloat(t, 0.25), Lower: sketch.Int(-(1<<53 + 1)), Upper: sketch.Int(1 << 53), MaxRelativeError: math.Inf(1),
 					}},
 					{Q: 1, Estimate: sketch.Estimate{
-						Value: float(t, 1e300), Lower: float(t, 5e-324), Upper: float(t, math.MaxFloat64), MaxRelativeError: 1,
+						Value: mustFloat(t, 1e300), Lower: mustFloat(t, 5e-324), Upper: mustFloat(t, math.MaxFloat64), MaxRelativeError: 1,
 					}},
 				},
 			},
@@ -63,12 +63,13 @@ func sampleAnswer(t testing.TB) window.Answer {
 		Completeness: &window.Completeness{
 			Before: window.Span{From: from - 3600, To: from}, Reported: 1000, Expected: 1002, Missing: 2,
 			MissingNodes: []window.MissingNode{{Node: "web-7", LastSeen: from - 10}, {Node: "web-8", LastSeen: from - 3590}},
-			Estimated:    246, Bounded: true, Lower: sketch.Int(19987), Upper: float(t, 20100.5),
+			Estimated:    246, Bounded: true, Lower: sketch.Int(19987), Upper: mustFloat(t, 20100.5),
 		},
 	}
 }
 
-// incompleteAnswer has no data of a node whose own sketches are not kept.
+// incompleteAnswer returns a query result without data. It has one missing node, whose node rows
+// have expired.
 func incompleteAnswer() window.Answer {
 	return window.Answer{Metric: "m", Read: window.Stale, AppliedIndex: 1, Completeness: &window.Completeness{
 		Before: window.Span{From: 1795428000, To: 1795431600}, Expected: 1, Missing: 1,
@@ -76,7 +77,7 @@ func incompleteAnswer() window.Answer {
 	}}
 }
 
-func golden(t *testing.T, name string, m proto.Message) {
+func checkGolden(t *testing.T, name string, m proto.Message) {
 	t.Helper()
 	got, err := MarshalJSON(m)
 	if err != nil {
@@ -93,35 +94,35 @@ func golden(t *testing.T, name string, m proto.Message) {
 		t.Fatal(err)
 	}
 	if want = bytes.TrimSuffix(want, []byte("\n")); !bytes.Equal(got, want) {
-		t.Errorf("JSON is\n%s\nwant, of %s,\n%s", got, name, want)
+		t.Errorf("JSON is\n%s\nwant the content of %s:\n%s", got, name, want)
 	}
 	back := m.ProtoReflect().New().Interface()
 	if err := UnmarshalJSON(want, back); err != nil {
 		t.Fatalf("reading %s: %v", name, err)
 	}
 	if !proto.Equal(back, m) {
-		t.Errorf("%s reads as\n%v\nwant\n%v", name, back, m)
+		t.Errorf("%s decodes to\n%v\nwant\n%v", name, back, m)
 	}
 }
 
 func TestGolden_QueryResponse(t *testing.T) {
-	golden(t, "query_response.json", AnswerToProto(sampleAnswer(t)))
-	golden(t, "query_response_no_data.json", AnswerToProto(window.Answer{Metric: "m", Read: window.Stale, AppliedIndex: 1}))
-	golden(t, "query_response_incomplete.json", AnswerToProto(incompleteAnswer()))
+	checkGolden(t, "query_response.json", AnswerToProto(sampleAnswer(t)))
+	checkGolden(t, "query_response_no_data.json", AnswerToProto(window.Answer{Metric: "m", Read: window.Stale, AppliedIndex: 1}))
+	checkGolden(t, "query_response_incomplete.json", AnswerToProto(incompleteAnswer()))
 }
 
 func TestGolden_QueryRequest(t *testing.T) {
-	golden(t, "query_request.json", QueryToProto(window.Query{
+	checkGolden(t, "query_request.json", QueryToProto(window.Query{
 		Metric: "latency_us", Span: window.Last(time.Hour), Quantiles: []float64{0.5, 0.9}, Nodes: []string{"web-*"},
 		ByNode: true, Step: time.Minute, Align: window.Strict, Read: window.Stale, MaxStaleness: 5 * time.Second,
 	}))
-	golden(t, "query_request_span.json", QueryToProto(window.Query{
+	checkGolden(t, "query_request_span.json", QueryToProto(window.Query{
 		Metric: "latency_us", Span: window.Span{From: 1795428000, To: 1795431600},
 	}))
 }
 
-// The object of the command line's manual, word for word.
-func TestQueryResponse_ReadsTheManual(t *testing.T) {
+// An example response in the format of the manual decodes, and encodes again to the same JSON.
+func TestQueryResponse_ManualExampleRoundTrips(t *testing.T) {
 	manual := `{"metric":"latency_us",
      "from":"2026-11-23T10:00:00Z","to":"2026-11-23T11:00:00Z",
      "read":"linearizable","applied_index":"4711","buckets_merged":42,
@@ -143,11 +144,11 @@ func TestQueryResponse_ReadsTheManual(t *testing.T) {
 		}
 	}
 	if string(got) != want.String() {
-		t.Errorf("written again it is\n%s\nwant\n%s", got, want.String())
+		t.Errorf("re-encoded JSON is\n%s\nwant\n%s", got, want.String())
 	}
 }
 
-func TestUnmarshalJSON_ReadsWhatCurlSends(t *testing.T) {
+func TestUnmarshalJSON_AcceptsHandWrittenRequests(t *testing.T) {
 	var q dmtv1.QueryRequest
 	if err := UnmarshalJSON([]byte(` {"metric":"latency_us","last":"1h"} `), &q); err != nil || q.Metric != "latency_us" || q.Last != "1h" {
 		t.Errorf("query: %v, %v", &q, err)
@@ -166,11 +167,11 @@ func TestUnmarshalJSON_ReadsWhatCurlSends(t *testing.T) {
 	}
 }
 
-func TestUnmarshalJSON_ReadsWhatOtherLanguagesWrite(t *testing.T) {
+func TestUnmarshalJSON_AcceptsCamelCaseAndNumberVariants(t *testing.T) {
 	f := func(m proto.Message, in string, want proto.Message) {
 		t.Helper()
 		if err := UnmarshalJSON([]byte(in), m); err != nil || !proto.Equal(m, want) {
-			t.Errorf("%s reads as %v, %v, want %v", in, m, err, want)
+			t.Errorf("%s decodes to %v, %v, want %v", in, m, err, want)
 		}
 	}
 	f(&dmtv1.AddValuesRequest{}, `{"requestId":"r","values":[3.0,1e3,-0.0,"5"]}`, &dmtv1.AddValuesRequest{RequestId: "r", Values: []int64{3, 1000, 0, 5}})
@@ -179,7 +180,7 @@ func TestUnmarshalJSON_ReadsWhatOtherLanguagesWrite(t *testing.T) {
 		&dmtv1.QueryRequest{GroupBy: []string{"a"}, MaxShare: "0.05", AtMost: []string{"10", "inf", "-2.5e3"}, Last: "1h"})
 }
 
-func TestUnmarshalJSON_RefusesByPath(t *testing.T) {
+func TestUnmarshalJSON_ErrorsNameTheFieldPath(t *testing.T) {
 	f := func(m proto.Message, in, field, reason string) {
 		t.Helper()
 		err := UnmarshalJSON([]byte(in), m)
@@ -254,8 +255,9 @@ func TestUnmarshalJSON_RefusesByPath(t *testing.T) {
 	f(&dmtv1.QueryResponse{}, `{"results":[{"min":true}]}`, "results[0].min", ReasonBadJSON)
 }
 
-// A question about many nodes has an answer longer than any request.
-func TestUnmarshalJSON_ReadsLongAnswers(t *testing.T) {
+// The limit on list elements applies only to requests, because a response about many nodes may
+// exceed it.
+func TestUnmarshalJSON_AcceptsLongResponses(t *testing.T) {
 	want := &dmtv1.NodesResponse{Nodes: make([]*dmtv1.NodeInfo, maxElements+1)}
 	for i := range want.Nodes {
 		want.Nodes[i] = &dmtv1.NodeInfo{Node: "n", Count: uint64(i)}
@@ -266,14 +268,14 @@ func TestUnmarshalJSON_ReadsLongAnswers(t *testing.T) {
 	}
 	var got dmtv1.NodesResponse
 	if err := UnmarshalJSON(text, &got); err != nil || !proto.Equal(&got, want) {
-		t.Errorf("an answer of %d nodes reads as one of %d, %v", len(want.Nodes), len(got.Nodes), err)
+		t.Errorf("a response with %d nodes decodes to %d nodes, %v", len(want.Nodes), len(got.Nodes), err)
 	}
 }
 
 func TestMarshalJSON_PrintsDefaultsAndSortsMaps(t *testing.T) {
 	f := func(m proto.Message, want string) {
 		t.Helper()
-		for range 20 { // protojson varies its blanks by build, maps by run
+		for range 20 { // protojson's whitespace varies between builds, and map order between runs
 			got, err := MarshalJSON(m)
 			if err != nil || string(got) != want {
 				t.Fatalf("JSON is %s, %v, want %s", got, err, want)
@@ -294,15 +296,15 @@ func TestJSON_RoundTrips(t *testing.T) {
 			SeenMs: rapid.Int64().Draw(t, "seen"), ClusterId: rapid.String().Draw(t, "cluster"),
 			Entries: []*dmtv1.Entry{{Metric: rapid.String().Draw(t, "metric"), Start: rapid.Int64().Draw(t, "start")}},
 		}}}
-		roundTrip(t, want, &dmtv1.IngestRequest{})
+		checkJSONRoundTrip(t, want, &dmtv1.IngestRequest{})
 		floats := &dmtv1.AddValuesRequest{
 			Values: rapid.SliceOf(rapid.Int64()).Draw(t, "values"), Floats: rapid.SliceOf(rapid.Float64()).Draw(t, "floats"),
 		}
-		roundTrip(t, floats, &dmtv1.AddValuesRequest{})
+		checkJSONRoundTrip(t, floats, &dmtv1.AddValuesRequest{})
 	})
 }
 
-func roundTrip(t *rapid.T, want, got proto.Message) {
+func checkJSONRoundTrip(t *rapid.T, want, got proto.Message) {
 	text, err := MarshalJSON(want)
 	if err != nil {
 		t.Fatal(err)
@@ -311,7 +313,7 @@ func roundTrip(t *rapid.T, want, got proto.Message) {
 		t.Fatalf("%s: %v", text, err)
 	}
 	if !proto.Equal(got, want) {
-		t.Fatalf("%s reads as %v, want %v", text, got, want)
+		t.Fatalf("%s decodes to %v, want %v", text, got, want)
 	}
 }
 

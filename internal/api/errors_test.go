@@ -32,7 +32,7 @@ func TestError_CarriesItsDetail(t *testing.T) {
 	}
 }
 
-func TestError_IsShortValidText(t *testing.T) {
+func TestError_TruncatesAndSanitisesText(t *testing.T) {
 	e := Error(connect.CodeInternal, ErrorDetail{Field: "\xff"}, "\xff%s", strings.Repeat("ü", 2000))
 	if !utf8.ValidString(e.Message()) || len(e.Message()) > maxErrorTextBytes || !strings.HasSuffix(e.Message(), "ü...") {
 		t.Errorf("message of %d bytes, %q", len(e.Message()), e.Message()[len(e.Message())-9:])

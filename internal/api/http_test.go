@@ -13,19 +13,19 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 )
 
-// echo answers a query with its metric.
-type echo struct {
+// echoHandler responds to a query with the query's metric.
+type echoHandler struct {
 	dmtv1connect.UnimplementedTrackerHandler
 }
 
-func (echo) Query(_ context.Context, r *connect.Request[dmtv1.QueryRequest]) (*connect.Response[dmtv1.QueryResponse], error) {
+func (echoHandler) Query(_ context.Context, r *connect.Request[dmtv1.QueryRequest]) (*connect.Response[dmtv1.QueryResponse], error) {
 	return connect.NewResponse(&dmtv1.QueryResponse{Metric: r.Msg.Metric}), nil
 }
 
 func serveEcho(t *testing.T) *httptest.Server {
 	t.Helper()
 	mux := http.NewServeMux()
-	mux.Handle(dmtv1connect.NewTrackerHandler(echo{}, Codecs()...))
+	mux.Handle(dmtv1connect.NewTrackerHandler(echoHandler{}, Codecs()...))
 	s := httptest.NewServer(mux)
 	t.Cleanup(s.Close)
 	return s
@@ -45,7 +45,7 @@ func TestCodecs_OverHTTP(t *testing.T) {
 			t.Fatal(err)
 		}
 		if r.StatusCode != code || !strings.Contains(got.String(), want) {
-			t.Errorf("%s: answer\n%s\nwant %d with %s", body, got, code, want)
+			t.Errorf("%s: response\n%s\nwant %d with %s", body, got, code, want)
 		}
 	}
 	const empty = `{"metric":"m","read":"","applied_index":"0","buckets_merged":0,"results":[]}`
@@ -57,7 +57,7 @@ func TestCodecs_OverHTTP(t *testing.T) {
 	}
 }
 
-func TestCodecs_RefusalsKeepTheirDetail(t *testing.T) {
+func TestCodecs_ValidationErrorsKeepTheirDetail(t *testing.T) {
 	s := serveEcho(t)
 	for name, options := range map[string][]connect.ClientOption{
 		"protobuf":  nil,
@@ -71,7 +71,7 @@ func TestCodecs_RefusalsKeepTheirDetail(t *testing.T) {
 			t.Errorf("%s: %v, %v", name, r, err)
 		}
 		if strings.HasPrefix(name, "JSON") || name == "gRPC-Web" {
-			options = append(options, connect.WithCodec(brokenJSON{jsonCodec{"json"}}))
+			options = append(options, connect.WithCodec(unknownFieldCodec{jsonCodec{"json"}}))
 			c = dmtv1connect.NewTrackerClient(s.Client(), s.URL, options...)
 			_, err := c.Query(t.Context(), connect.NewRequest(&dmtv1.QueryRequest{}))
 			d, ok := FromError(err)
@@ -82,16 +82,16 @@ func TestCodecs_RefusalsKeepTheirDetail(t *testing.T) {
 	}
 }
 
-// brokenJSON sends what no message would.
-type brokenJSON struct{ jsonCodec }
+// unknownFieldCodec encodes every message as JSON with an unknown field.
+type unknownFieldCodec struct{ jsonCodec }
 
-func (brokenJSON) Marshal(any) ([]byte, error)           { return []byte(`{"lats":1}`), nil }
-func (c brokenJSON) MarshalStable(v any) ([]byte, error) { return c.Marshal(v) }
+func (unknownFieldCodec) Marshal(any) ([]byte, error)           { return []byte(`{"lats":1}`), nil }
+func (c unknownFieldCodec) MarshalStable(v any) ([]byte, error) { return c.Marshal(v) }
 
-func TestRefusal_IgnoresOtherUnknownFields(t *testing.T) {
+func TestLoadDeferredError_IgnoresOtherUnknownFields(t *testing.T) {
 	for _, unknown := range []string{"", "\x08\x01", "\xfa\xff\xff\xff\x0f\x01a"} {
 		if in := loadDeferredError([]byte(unknown)); in != nil {
-			t.Errorf("refusal(%x) = %v", unknown, in)
+			t.Errorf("loadDeferredError(%x) = %v", unknown, in)
 		}
 	}
 }

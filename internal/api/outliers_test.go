@@ -16,13 +16,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// sampleOutliers has one of everything that such an answer may hold.
+// sampleOutliers returns an outliers result that includes exact, infinite and undefined numbers.
 func sampleOutliers(t testing.TB) window.Outliers {
 	from := time.Date(2026, 11, 23, 10, 0, 0, 0, time.UTC).Unix()
 	span := window.Span{From: from, To: from + 3600}
 	none := window.Interval{Value: math.NaN(), Lower: math.NaN(), Upper: math.NaN()}
 	certain := sketch.Estimate{Value: sketch.Int(7), Lower: sketch.Int(7), Upper: sketch.Int(7), Exact: true}
-	wide := sketch.Estimate{Value: float(t, 0.5), Lower: sketch.Int(-1), Upper: sketch.Int(2), MaxRelativeError: math.Inf(1)}
+	wide := sketch.Estimate{Value: mustFloat(t, 0.5), Lower: sketch.Int(-1), Upper: sketch.Int(2), MaxRelativeError: math.Inf(1)}
 	return window.Outliers{
 		Metric: "m", Asked: span, Span: span, Read: window.Linearizable, AppliedIndex: 4711, BucketsMerged: 42,
 		Nodes: 1002, Ranked: 1000, Count: 1 << 60, Median: certain,
@@ -38,9 +38,9 @@ func sampleOutliers(t testing.TB) window.Outliers {
 }
 
 func TestGolden_Outliers(t *testing.T) {
-	golden(t, "outliers_response.json", OutliersAnswerToProto(sampleOutliers(t)))
-	golden(t, "outliers_response_no_data.json", OutliersAnswerToProto(window.Outliers{Metric: "m"}))
-	golden(t, "outliers_request.json", OutliersToProto(window.OutliersQuery{
+	checkGolden(t, "outliers_response.json", OutliersAnswerToProto(sampleOutliers(t)))
+	checkGolden(t, "outliers_response_no_data.json", OutliersAnswerToProto(window.Outliers{Metric: "m"}))
+	checkGolden(t, "outliers_request.json", OutliersToProto(window.OutliersQuery{
 		Query: window.Query{Metric: "m", Span: window.Last(time.Hour), Nodes: []string{"web-*"}, Exclude: []string{"web-7"}, Offset: 24 * time.Hour}, Top: 3, MinCount: 10,
 	}))
 }
@@ -56,12 +56,13 @@ func TestOutliers_RoundTrip(t *testing.T) {
 		t.Fatal(err)
 	}
 	got, err := OutliersAnswerFromProto(&m)
-	if err != nil || fmt.Sprintf("%+v", got) != fmt.Sprintf("%+v", want) { // which NaN equals
-		t.Errorf("it becomes %+v, %v, want %+v", got, err, want)
+	// compare as text, because NaN does not equal itself
+	if err != nil || fmt.Sprintf("%+v", got) != fmt.Sprintf("%+v", want) {
+		t.Errorf("round trip gives %+v, %v, want %+v", got, err, want)
 	}
 }
 
-func TestOutliersFromProto_Refuses(t *testing.T) {
+func TestOutliersFromProto_RejectsInvalidFields(t *testing.T) {
 	now := time.Unix(1795428000, 0)
 	f := func(field string, r *dmtv1.OutliersRequest) {
 		t.Helper()
@@ -79,14 +80,14 @@ func TestOutliersFromProto_Refuses(t *testing.T) {
 	f("last", &dmtv1.OutliersRequest{Metric: "m", Last: "1h", From: "2d"})
 	f("nodes[0]", &dmtv1.OutliersRequest{Metric: "m", Nodes: []string{"[*"}})
 	f("exclude[0]", &dmtv1.OutliersRequest{Metric: "m", Exclude: []string{"[*"}})
-	f("offset", &dmtv1.OutliersRequest{Metric: "m", Offset: "1d"}) // of all time
+	f("offset", &dmtv1.OutliersRequest{Metric: "m", Offset: "1d"}) // an offset cannot be applied to all time
 	q, err := OutliersFromProto(&dmtv1.OutliersRequest{Metric: "m", Last: "1h"}, now)
 	if err != nil || q.Top != window.DefaultOutliers || q.Span != window.Last(time.Hour) {
 		t.Errorf("defaults: %+v, %v", q, err)
 	}
 }
 
-func TestOutliersAnswerFromProto_DistrustsMembers(t *testing.T) {
+func TestOutliersAnswerFromProto_RejectsInvalidResponses(t *testing.T) {
 	f := func(field string, change func(*dmtv1.OutliersResponse)) {
 		t.Helper()
 		m := OutliersAnswerToProto(sampleOutliers(t))

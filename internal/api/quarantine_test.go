@@ -14,15 +14,15 @@ import (
 
 func TestGolden_Quarantine(t *testing.T) {
 	at := func(s int64) *timestamppb.Timestamp { return &timestamppb.Timestamp{Seconds: 1795428000 + s} }
-	golden(t, "quarantine_request.json", &dmtv1.QuarantineRequest{Metric: "latency_us", Nodes: []string{"web-7"}, From: "2026-11-23T10:00:00Z", Reason: "fan is dead", By: "eve"})
-	golden(t, "quarantine_response.json", &dmtv1.QuarantineResponse{
+	checkGolden(t, "quarantine_request.json", &dmtv1.QuarantineRequest{Metric: "latency_us", Nodes: []string{"web-7"}, From: "2026-11-23T10:00:00Z", Reason: "fan is dead", By: "eve"})
+	checkGolden(t, "quarantine_response.json", &dmtv1.QuarantineResponse{
 		From: at(0), Values: 120, Rows: 12, Nodes: 1, Lost: []*dmtv1.LostResolution{{From: at(0), To: at(600), Width: "10m"}}, AppliedIndex: 4711,
 	})
-	golden(t, "quarantines_response.json", &dmtv1.QuarantinesResponse{AppliedIndex: 4712, Quarantines: []*dmtv1.QuarantineInfo{
+	checkGolden(t, "quarantines_response.json", &dmtv1.QuarantinesResponse{AppliedIndex: 4712, Quarantines: []*dmtv1.QuarantineInfo{
 		{Metric: "latency_us", Nodes: []string{"web-7"}, From: at(0), Reason: "fan is dead", By: "eve", Since: at(900), Index: 4711},
 		{Metric: "latency_us", Release: true, From: at(0), To: at(600), Since: at(960), Index: 4712, Ended: at(990)},
 	}})
-	golden(t, "query_response_quarantines.json", AnswerToProto(window.Answer{Metric: "m", AppliedIndex: 1, Quarantines: 2}))
+	checkGolden(t, "query_response_quarantines.json", AnswerToProto(window.Answer{Metric: "m", AppliedIndex: 1, Quarantines: 2}))
 }
 
 func TestQuarantineFromProto(t *testing.T) {
@@ -44,14 +44,14 @@ func TestQuarantineFromProto(t *testing.T) {
 	f(&dmtv1.QuarantineRequest{Metric: "m", Last: "1h", Align: "strict"}, window.Span{}, "last")
 }
 
-// The question goes there and back with what is quarantined.
+// Query.Quarantined and Answer.Quarantines survive the conversion from their messages.
 func TestQuery_Quarantined(t *testing.T) {
 	q, err := QueryFromProto(QueryToProto(window.Query{Metric: "m", Quarantined: true}), time.Unix(1795428000, 0))
 	if err != nil || !q.Quarantined {
-		t.Errorf("it comes back as %+v, %v", q, err)
+		t.Errorf("round trip gives %+v, %v", q, err)
 	}
 	a, err := AnswerFromProto(&dmtv1.QueryResponse{Metric: "m", Quarantines: proto.Int32(3)})
 	if err != nil || a.Quarantines != 3 {
-		t.Errorf("an answer with 3 quarantines is read as %+v, %v", a, err)
+		t.Errorf("a response with 3 quarantines decodes to %+v, %v", a, err)
 	}
 }

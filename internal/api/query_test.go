@@ -35,7 +35,7 @@ func TestQueryFromProto_Span(t *testing.T) {
 	f("", "-10", "0", window.Span{From: -10, To: 0})
 }
 
-func TestQueryFromProto_NamesTheField(t *testing.T) {
+func TestQueryFromProto_ErrorsNameTheField(t *testing.T) {
 	f := func(field, reason string, r *dmtv1.QueryRequest) {
 		t.Helper()
 		if r.Metric == "" {
@@ -55,7 +55,7 @@ func TestQueryFromProto_NamesTheField(t *testing.T) {
 	f("from", ReasonBadTime, &dmtv1.QueryRequest{From: "soon"})
 	f("to", ReasonBadTime, &dmtv1.QueryRequest{To: "soon"})
 	f("from", ReasonRange, &dmtv1.QueryRequest{From: "1h", To: "2h"})
-	f("from", ReasonRange, &dmtv1.QueryRequest{From: "0", To: "0"}) // not all time
+	f("from", ReasonRange, &dmtv1.QueryRequest{From: "0", To: "0"}) // [0, 0) must not be taken for all time
 	f("from", ReasonRange, &dmtv1.QueryRequest{From: "1795435201000"})
 	f("quantiles[1]", ReasonRange, &dmtv1.QueryRequest{Quantiles: []float64{0, 2}})
 	f("quantiles[0]", ReasonNotFinite, &dmtv1.QueryRequest{Quantiles: []float64{math.NaN()}})
@@ -126,7 +126,7 @@ func TestQuery_RoundTrips(t *testing.T) {
 		}
 		got, err := QueryFromProto(QueryToProto(want), noon)
 		if len(got.Nodes) == 0 {
-			got.Nodes = want.Nodes // nil or empty
+			got.Nodes = want.Nodes // treat nil and an empty slice as equal
 		}
 		if err != nil || !reflect.DeepEqual(got, want) {
 			t.Fatalf("round trip gives %+v, %v, want %+v", got, err, want)
@@ -156,7 +156,7 @@ func TestQueryFromProto_Zone(t *testing.T) {
 	f("", window.MinTime-1, 0)
 }
 
-func TestQueryToProto_YearTenThousandStaysReadable(t *testing.T) {
+func TestQueryToProto_ClampsYearTenThousand(t *testing.T) {
 	q := window.Query{Metric: "m", Span: window.Span{From: 0, To: window.MaxTime}}
 	got, err := QueryFromProto(QueryToProto(q), noon)
 	if err != nil || got.Span != (window.Span{From: 0, To: window.MaxTime - 1}) {

@@ -47,7 +47,7 @@ func TestParseTime(t *testing.T) {
 }
 
 func TestReadTime_Forms(t *testing.T) {
-	newYork := location(t, "America/New_York")
+	newYork := mustLoadLocation(t, "America/New_York")
 	f := func(s string, form TimeForm, want string) {
 		t.Helper()
 		got, as, err := ReadTime(s, noon, newYork)
@@ -67,10 +67,10 @@ func TestReadTime_Forms(t *testing.T) {
 	f("90m", TimeAge, "2026-11-23T10:30:00Z")
 }
 
-func TestReadTime_WhereClocksChange(t *testing.T) {
+func TestReadTime_DaylightSavingChanges(t *testing.T) {
 	f := func(zone, s, want string) {
 		t.Helper()
-		got, _, err := ReadTime(s, noon, location(t, zone))
+		got, _, err := ReadTime(s, noon, mustLoadLocation(t, zone))
 		text := got.UTC().Format("2006-01-02T15:04Z")
 		if err != nil {
 			text = err.Error()
@@ -84,12 +84,12 @@ func TestReadTime_WhereClocksChange(t *testing.T) {
 	f("America/New_York", "2026-03-08 03:00", "2026-03-08T07:00Z")
 	f("America/New_York", "2026-11-01 01:30", "write 2026-11-01T01:30:00-04:00 or 2026-11-01T01:30:00-05:00")
 	f("America/New_York", "2026-11-01 02:00", "2026-11-01T07:00Z")
-	f("America/Santiago", "2026-09-06", "2026-09-06T04:00Z") // begins at 01:00
-	f("America/Havana", "2026-11-01", "2026-11-01T04:00Z")   // has midnight twice
-	f("Pacific/Apia", "2011-12-30", "2011-12-30T10:00Z")     // was left out
+	f("America/Santiago", "2026-09-06", "2026-09-06T04:00Z") // this day begins at 01:00
+	f("America/Havana", "2026-11-01", "2026-11-01T04:00Z")   // this day has midnight twice
+	f("Pacific/Apia", "2011-12-30", "2011-12-30T10:00Z")     // the zone skipped this day
 }
 
-func location(t testing.TB, name string) *time.Location {
+func mustLoadLocation(t testing.TB, name string) *time.Location {
 	t.Helper()
 	zone, err := time.LoadLocation(name)
 	if err != nil {
@@ -98,10 +98,10 @@ func location(t testing.TB, name string) *time.Location {
 	return zone
 }
 
-func TestParseTime_Refuses(t *testing.T) {
+func TestParseTime_RejectsInvalidText(t *testing.T) {
 	f := func(s, want string) {
 		t.Helper()
-		if got, err := ParseTime(s, noon); reason(err) != want {
+		if got, err := ParseTime(s, noon); errorReason(err) != want {
 			t.Errorf("ParseTime(%q) = %d, %v, want reason %s", s, got, err, want)
 		}
 	}
@@ -135,10 +135,10 @@ func TestParseDuration(t *testing.T) {
 	f("106751d", 106751*24*time.Hour)
 }
 
-func TestParseDuration_Refuses(t *testing.T) {
+func TestParseDuration_RejectsInvalidText(t *testing.T) {
 	f := func(s, want string) {
 		t.Helper()
-		if got, err := ParseDuration(s); reason(err) != want {
+		if got, err := ParseDuration(s); errorReason(err) != want {
 			t.Errorf("ParseDuration(%q) = %v, %v, want reason %s", s, got, err, want)
 		}
 	}
@@ -193,15 +193,15 @@ func TestFormatTime_RoundTrips(t *testing.T) {
 	})
 }
 
-func TestReadTime_ReadsEveryFormOfATime(t *testing.T) {
-	zones := []*time.Location{time.UTC, location(t, "America/New_York"), location(t, "Asia/Kolkata"), location(t, "Australia/Lord_Howe")}
+func TestReadTime_AcceptsAllLayouts(t *testing.T) {
+	zones := []*time.Location{time.UTC, mustLoadLocation(t, "America/New_York"), mustLoadLocation(t, "Asia/Kolkata"), mustLoadLocation(t, "Australia/Lord_Howe")}
 	layouts := []string{
 		time.RFC3339, time.RFC3339Nano, "2006-01-02 15:04:05Z07:00", "2006-01-02t15:04:05.000z0700", "2006-01-02 15:04:05 -0700",
 		"2006-01-02T15:04:05.999999-0700",
 	}
 	rapid.Check(t, func(t *rapid.T) {
 		zone := rapid.SampledFrom(zones).Draw(t, "zone")
-		// From 1950 on, whole minutes tell these zones from UTC.
+		// From 1950 on, the UTC offsets of these zones are whole minutes.
 		want := time.Unix(rapid.Int64Range(-631152000, MaxTime-86400).Draw(t, "unix"), 0).In(zone)
 		layout := rapid.SampledFrom(layouts).Draw(t, "layout")
 		text := strings.ReplaceAll(want.Format(layout), "z0700", want.Format("Z0700"))

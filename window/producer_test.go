@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// TestSecondName_IsFrozen: programs of every version have to find the same name.
-func TestSecondName_IsFrozen(t *testing.T) {
+// Clients and members of every version must derive the same fallback producer ID.
+func TestSecondName_IsStableAcrossVersions(t *testing.T) {
 	name := SecondName([16]byte{1, 2, 3}, 65)
 	if got, want := hex.EncodeToString(name[:]), "018b4e1d1cad3c104e1852fa1c94d384"; got != want {
 		t.Errorf("SecondName = %s, want %s", got, want)

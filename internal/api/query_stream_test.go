@@ -9,8 +9,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// messagesOf are those of an answer that came in two parts.
-func messagesOf(t *testing.T, a window.Answer, estimates int) []*dmtv1.QueryStreamResponse {
+// streamMessagesOf returns the messages of a streamed response for a: the head, the results and the
+// end.
+func streamMessagesOf(t *testing.T, a window.Answer, estimates int) []*dmtv1.QueryStreamResponse {
 	t.Helper()
 	var list []*dmtv1.QueryStreamResponse
 	send := func(m *dmtv1.QueryStreamResponse) error { list = append(list, m); return nil }
@@ -24,13 +25,13 @@ func messagesOf(t *testing.T, a window.Answer, estimates int) []*dmtv1.QueryStre
 	return append(list, EndToProto(len(a.Results)))
 }
 
-func TestPartReader_GivesBackTheAnswer(t *testing.T) {
+func TestPartReader_RoundTrips(t *testing.T) {
 	want := sampleAnswer(t)
 	for range 7 {
 		want.Results = append(want.Results, want.Results...)
 	}
 	for _, estimates := range []int{1, 100, 10 * maxEstimatesPerMessage} {
-		messages := messagesOf(t, want, estimates)
+		messages := streamMessagesOf(t, want, estimates)
 		if most := max(1, maxEstimatesPerMessage/estimates); len(messages) != 2+(len(want.Results)+most-1)/most {
 			t.Errorf("%d results of %d numbers in %d messages", len(want.Results), estimates, len(messages))
 		}
@@ -50,9 +51,10 @@ func TestPartReader_GivesBackTheAnswer(t *testing.T) {
 	}
 }
 
-// A member may be broken or hostile: no answer is taken for whole that is not.
-func TestPartReader_RefusesWhatIsOutOfOrder(t *testing.T) {
-	m := messagesOf(t, sampleAnswer(t), maxEstimatesPerMessage)
+// A member may be faulty or hostile, so an incomplete or reordered response must not be accepted as
+// complete.
+func TestPartReader_RejectsMessagesOutOfOrder(t *testing.T) {
+	m := streamMessagesOf(t, sampleAnswer(t), maxEstimatesPerMessage)
 	head, first, end := m[0], m[1], m[len(m)-1]
 	f := func(field string, messages ...*dmtv1.QueryStreamResponse) {
 		t.Helper()
@@ -67,7 +69,7 @@ func TestPartReader_RefusesWhatIsOutOfOrder(t *testing.T) {
 			}
 			var in *window.InputError
 			if !errors.As(err, &in) || in.Field != field {
-				t.Errorf("%v, want a refusal of %s", err, field)
+				t.Errorf("%v, want an error for the field %s", err, field)
 			}
 		}
 	}

@@ -10,7 +10,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
-func TestProtoCodec_RefusesMoreElementsThanARequestMayHave(t *testing.T) {
+func TestProtoCodec_RejectsTooManyElements(t *testing.T) {
 	f := func(m proto.Message, wantField string) {
 		t.Helper()
 		b, err := proto.Marshal(m)
@@ -27,16 +27,16 @@ func TestProtoCodec_RefusesMoreElementsThanARequestMayHave(t *testing.T) {
 		in := loadDeferredError(got.ProtoReflect().GetUnknown())
 		switch {
 		case wantField == "" && in != nil:
-			t.Errorf("%T of %d bytes refused: %v", m, len(b), in)
+			t.Errorf("%T of %d bytes rejected: %v", m, len(b), in)
 		case wantField == "" && !proto.Equal(got, m):
-			t.Errorf("%T of %d bytes came back different", m, len(b))
+			t.Errorf("%T of %d bytes changed in a round trip", m, len(b))
 		case wantField != "" && in == nil:
-			t.Errorf("%T of %d bytes accepted, want %s refused", m, len(b), wantField)
+			t.Errorf("%T of %d bytes accepted, want an error for %s", m, len(b), wantField)
 		case wantField != "" && (in.Field != wantField || in.Reason != ReasonTooManyEntries):
-			t.Errorf("%T of %d bytes: refused %s %s, want %s %s", m, len(b), in.Field, in.Reason, wantField, ReasonTooManyEntries)
+			t.Errorf("%T of %d bytes: rejected with %s %s, want %s %s", m, len(b), in.Field, in.Reason, wantField, ReasonTooManyEntries)
 		}
 		if used := after.TotalAlloc - before.TotalAlloc; wantField != "" && used > 1<<20 {
-			t.Errorf("%T of %d bytes: %d bytes allocated for a refusal", m, len(b), used)
+			t.Errorf("%T of %d bytes: %d bytes allocated to reject it", m, len(b), used)
 		}
 	}
 	entries := func(n int) *dmtv1.Batch { return &dmtv1.Batch{Entries: make([]*dmtv1.Entry, n)} }
@@ -51,7 +51,7 @@ func TestProtoCodec_RefusesMoreElementsThanARequestMayHave(t *testing.T) {
 	f(&dmtv1.QueryRequest{Metric: "m", Nodes: strings.Split(strings.Repeat("x,", maxElements+5), ",")}, "nodes")
 }
 
-func TestProtoCodec_LeavesWhatIsNoProtobufToUnmarshal(t *testing.T) {
+func TestProtoCodec_RejectsMalformedProtobuf(t *testing.T) {
 	for _, b := range []string{"\x0a", "\x0a\xff", "\x0a\x03\x22\xff\xff", "\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff", "\x07"} {
 		if err := (protoCodec{}).Unmarshal([]byte(b), &dmtv1.IngestRequest{}); err == nil {
 			t.Errorf("Unmarshal(%q) = nil, want an error", b)
@@ -59,12 +59,12 @@ func TestProtoCodec_LeavesWhatIsNoProtobufToUnmarshal(t *testing.T) {
 	}
 }
 
-func TestJSON_RefusesMoreElementsThanARequestMayHave(t *testing.T) {
+func TestJSON_RejectsTooManyElements(t *testing.T) {
 	f := func(body, wantField string) {
 		t.Helper()
 		err := UnmarshalJSON([]byte(body), &dmtv1.IngestRequest{})
 		if err == nil || !strings.HasPrefix(err.Error(), wantField+": more than") {
-			t.Errorf("UnmarshalJSON(%.40s…) = %v, want %s refused", body, err, wantField)
+			t.Errorf("UnmarshalJSON(%.40s…) = %v, want an error for %s", body, err, wantField)
 		}
 	}
 	f(`{"batches":[`+strings.Repeat("{},", 1_000_000)+`{}]}`, "batches")

@@ -16,7 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-func threshold(t rapid.TB, s string) sketch.Real {
+func mustParseThreshold(t rapid.TB, s string) sketch.Real {
 	t.Helper()
 	x, err := window.ParseThreshold(s)
 	if err != nil {
@@ -25,15 +25,15 @@ func threshold(t rapid.TB, s string) sketch.Real {
 	return x
 }
 
-// shapeQuery asks one of everything.
-func shapeQuery(t testing.TB) window.Query {
+// distributionQuery returns a query for range counts, every kind of statistic, and a histogram.
+func distributionQuery(t testing.TB) window.Query {
 	q := window.Query{
 		Metric: "latency_us", Quantiles: []float64{0.5}, Method: window.NearestRank,
 		Counts: []window.Range{
-			window.AtMost(threshold(t, "20000")), window.Below(threshold(t, "0.5")), window.AtMost(sketch.Inf(-1)),
-			{From: threshold(t, "9223372036854775807"), To: threshold(t, "9223372036854775808"), OpenTo: true},
+			window.AtMost(mustParseThreshold(t, "20000")), window.Below(mustParseThreshold(t, "0.5")), window.AtMost(sketch.Inf(-1)),
+			{From: mustParseThreshold(t, "9223372036854775807"), To: mustParseThreshold(t, "9223372036854775808"), OpenTo: true},
 		},
-		Edges: []sketch.Number{sketch.Int(-10), float(t, 0.1), sketch.Int(math.MaxInt64)},
+		Edges: []sketch.Number{sketch.Int(-10), mustFloat(t, 0.1), sketch.Int(math.MaxInt64)},
 	}
 	for _, text := range []string{"sum", "mean", "trimmed:0.1:0.9", "winsorised:0:0.999999999", "iqm", "iqr"} {
 		s, err := window.ParseStat(text)
@@ -45,8 +45,9 @@ func shapeQuery(t testing.TB) window.Query {
 	return q
 }
 
-// shapeAnswer answers it for values from which every kind of number follows.
-func shapeAnswer(t testing.TB) window.Answer {
+// distributionAnswer returns the result of distributionQuery, for values that produce small, huge
+// and infinite numbers.
+func distributionAnswer(t testing.TB) window.Answer {
 	a := window.Answer{Metric: "latency_us", Method: window.NearestRank, AppliedIndex: 7}
 	for _, values := range [][]float64{{1, 2, 3, 4}, {-math.MaxFloat64, -math.MaxFloat64, 0.25}, {1 << 62, 1 << 62, 1 << 62}} {
 		s := sketch.New(sketch.DefaultPrecision)
@@ -56,28 +57,28 @@ func shapeAnswer(t testing.TB) window.Answer {
 			}
 		}
 		r := window.Result{Node: window.AllNodes, Nodes: 1}
-		shapeQuery(t).Describe(&r, s)
+		distributionQuery(t).Describe(&r, s)
 		a.Results = append(a.Results, r)
 	}
 	return a
 }
 
-func TestGolden_Shape(t *testing.T) {
-	golden(t, "query_request_shape.json", QueryToProto(shapeQuery(t)))
-	golden(t, "query_response_shape.json", AnswerToProto(shapeAnswer(t)))
+func TestGolden_Distribution(t *testing.T) {
+	checkGolden(t, "query_request_shape.json", QueryToProto(distributionQuery(t)))
+	checkGolden(t, "query_response_shape.json", AnswerToProto(distributionAnswer(t)))
 }
 
-func TestShape_RoundTrips(t *testing.T) {
-	want := shapeQuery(t)
+func TestDistribution_RoundTrips(t *testing.T) {
+	want := distributionQuery(t)
 	got, err := QueryFromProto(QueryToProto(want), noon)
 	if err != nil || !reflect.DeepEqual(got, want) {
-		t.Errorf("the question becomes %+v, %v, want %+v", got, err, want)
+		t.Errorf("query round trip gives %+v, %v, want %+v", got, err, want)
 	}
 	bins := window.Query{Metric: "m", Quantiles: []float64{0.5}, Bins: 20, BinScale: window.LogBins}
 	if got, err := QueryFromProto(QueryToProto(bins), noon); err != nil || !reflect.DeepEqual(got, bins) {
-		t.Errorf("the question becomes %+v, %v, want %+v", got, err, bins)
+		t.Errorf("query round trip gives %+v, %v, want %+v", got, err, bins)
 	}
-	answer := shapeAnswer(t)
+	answer := distributionAnswer(t)
 	text, err := MarshalJSON(AnswerToProto(answer))
 	if err != nil {
 		t.Fatal(err)
@@ -87,11 +88,11 @@ func TestShape_RoundTrips(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err := AnswerFromProto(&m); err != nil || !reflect.DeepEqual(got, answer) {
-		t.Errorf("the answer becomes %+v, %v, want %+v", got, err, answer)
+		t.Errorf("response round trip gives %+v, %v, want %+v", got, err, answer)
 	}
 }
 
-func TestShape_ThresholdsAreRanges(t *testing.T) {
+func TestDistribution_ThresholdsBecomeRanges(t *testing.T) {
 	q, err := QueryFromProto(&dmtv1.QueryRequest{Metric: "m", AtMost: []string{"5", "inf"}, Below: []string{"5"}, Between: []string{"[1,2)"}}, noon)
 	if err != nil {
 		t.Fatal(err)
@@ -105,7 +106,7 @@ func TestShape_ThresholdsAreRanges(t *testing.T) {
 	}
 }
 
-func TestShape_RequestsNameTheField(t *testing.T) {
+func TestDistribution_RequestErrorsNameTheField(t *testing.T) {
 	f := func(field, reason string, r *dmtv1.QueryRequest) {
 		t.Helper()
 		r.Metric = "m"
@@ -136,10 +137,10 @@ func TestShape_RequestsNameTheField(t *testing.T) {
 	f("method", window.ReasonUnknown, &dmtv1.QueryRequest{Method: "median-unbiased"})
 }
 
-func TestShape_DistrustsMembers(t *testing.T) {
+func TestDistribution_RejectsInvalidResponses(t *testing.T) {
 	f := func(field string, change func(*dmtv1.Shape)) {
 		t.Helper()
-		m := AnswerToProto(shapeAnswer(t))
+		m := AnswerToProto(distributionAnswer(t))
 		change(m.Results[1].Shape)
 		_, err := AnswerFromProto(m)
 		var in *window.InputError
@@ -166,17 +167,17 @@ func TestShape_DistrustsMembers(t *testing.T) {
 func TestReal_RoundTrips(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		text := rapid.OneOf(rapid.StringMatching(`-?[1-9][0-9]{0,40}`), rapid.StringMatching(`-?[0-9]{1,5}\.[0-9]{1,5}e-?[0-9]{1,2}`), rapid.SampledFrom([]string{"inf", "-inf", "0"})).Draw(t, "real")
-		x := threshold(t, text)
+		x := mustParseThreshold(t, text)
 		if got, err := realFromProto("x", realToProto(x)); err != nil || got != x {
 			t.Fatalf("%v becomes %v and then %v, %v", x, realToProto(x), got, err)
 		}
 	})
 }
 
-// FuzzShape reads any answer about shapes: it is refused with a field, or reads
-// back as written.
+// FuzzShape checks that any Shape message is either rejected with an error that names a field, or
+// survives a round trip.
 func FuzzShape(f *testing.F) {
-	sample := AnswerToProto(shapeAnswer(f))
+	sample := AnswerToProto(distributionAnswer(f))
 	for _, r := range sample.Results {
 		b, err := proto.Marshal(r.Shape)
 		if err != nil {
@@ -191,12 +192,12 @@ func FuzzShape(f *testing.F) {
 		}
 		r := window.Result{Count: n}
 		if err := distributionResultFromProto(&m, &r); err != nil {
-			mustBeInput(t, b, err)
+			checkInputError(t, b, err)
 			return
 		}
 		again := window.Result{Count: n}
 		if err := distributionResultFromProto(distributionResultToProto(r), &again); err != nil || !reflect.DeepEqual(again, r) {
-			t.Fatalf("%x reads as %+v, which is written as %+v, %v", b, r, again, err)
+			t.Fatalf("%x decodes to %+v, which round-trips to %+v, %v", b, r, again, err)
 		}
 	})
 }

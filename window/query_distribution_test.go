@@ -20,7 +20,7 @@ func TestParseRange_RoundTrips(t *testing.T) {
 			t.Errorf("ParseRange(%q) = %v, %v, want %s", text, r, err, canonical)
 		}
 		if again, err := ParseRange(canonical); err != nil || again != r {
-			t.Errorf("%s reads as %v, %v", canonical, again, err)
+			t.Errorf("%s parses as %v, %v", canonical, again, err)
 		}
 	}
 	f("[10,20)", "[10,20)")
@@ -31,11 +31,11 @@ func TestParseRange_RoundTrips(t *testing.T) {
 	f("(-inf,20000]", "(-inf,20000]")
 	f("[9223372036854775807,9223372036854775808]", "[9223372036854775807,9223372036854775808]")
 	if AtMost(sketch.Int(5).Real()).String() != "(-inf,5]" || Below(sketch.Int(5).Real()).String() != "(-inf,5)" || AtMost(sketch.Inf(1)).String() != "(-inf,inf)" {
-		t.Error("AtMost and Below are written otherwise")
+		t.Error("AtMost or Below has an unexpected String")
 	}
 }
 
-func TestParseRange_RefusesByReason(t *testing.T) {
+func TestParseRange_RejectsWithReason(t *testing.T) {
 	f := func(text, reason string) {
 		t.Helper()
 		r, err := ParseRange(text)
@@ -77,7 +77,7 @@ func TestParseStat_RoundTrips(t *testing.T) {
 	}
 }
 
-func TestQueryCheck_NamesTheQuestionOfShape(t *testing.T) {
+func TestQuery_Check_RejectsInvalidDistributionFields(t *testing.T) {
 	one, two := sketch.Int(1), sketch.Int(2)
 	f := func(field, reason string, q Query) {
 		t.Helper()
@@ -109,7 +109,7 @@ func TestQueryCheck_NamesTheQuestionOfShape(t *testing.T) {
 	}
 }
 
-func texts(numbers []sketch.Number) (all []string) {
+func numberStrings(numbers []sketch.Number) (all []string) {
 	for _, n := range numbers {
 		all = append(all, n.String())
 	}
@@ -130,7 +130,7 @@ func sketchOf(t rapid.TB, values ...float64) *sketch.Sketch {
 func TestRoundEdges(t *testing.T) {
 	f := func(bins int, scale BinScale, values []float64, want ...string) {
 		t.Helper()
-		got := texts(RoundEdges(sketchOf(t, values...).Profile(), bins, scale))
+		got := numberStrings(RoundEdges(sketchOf(t, values...).Profile(), bins, scale))
 		if len(got) != len(want) {
 			t.Errorf("RoundEdges of %v in %d = %v, want %v", values, bins, got, want)
 			return
@@ -161,7 +161,7 @@ func TestRoundEdges(t *testing.T) {
 	f(10, LogBins, []float64{0, 0}, "0", "1")
 }
 
-func TestRoundEdges_HoldAllValues(t *testing.T) {
+func TestRoundEdges_EncloseAllValues(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		values := rapid.SliceOfN(rapid.OneOf(rapid.Float64(), rapid.Float64Range(-1000, 1000), rapid.Float64Range(0, 1e9),
 			rapid.Map(rapid.Int64(), func(i int64) float64 { return float64(i) })), 1, 20).Draw(t, "values")
@@ -169,22 +169,22 @@ func TestRoundEdges_HoldAllValues(t *testing.T) {
 		bins := rapid.IntRange(MinBins, MaxEdges).Draw(t, "bins")
 		scale := rapid.SampledFrom([]BinScale{AutoBins, LinearBins, LogBins}).Draw(t, "scale")
 		edges := RoundEdges(p, bins, scale)
-		if len(edges) < 2 || len(edges)-1 > bins+1 { // one more where zeros have their own
-			t.Fatalf("%d edges for %d bins: %v", len(edges), bins, texts(edges))
+		if len(edges) < 2 || len(edges)-1 > bins+1 { // zeros may get an extra bin of their own
+			t.Fatalf("%d edges for %d bins: %v", len(edges), bins, numberStrings(edges))
 		}
-		h := p.Histogram(edges) // panics unless they ascend
+		h := p.Histogram(edges) // Histogram panics unless the edges ascend
 		if far := max(math.Abs(p.Min().Float64()), math.Abs(p.Max().Float64())); far > 1e300 || p.Nearest().Float64() < 1e-280 {
 			return
 		}
 		if h.Counts[0].Upper > 0 || h.Counts[len(edges)].Upper > 0 {
-			t.Fatalf("edges %v leave out values of %v to %v", texts(edges), p.Min(), p.Max())
+			t.Fatalf("edges %v leave out values of %v to %v", numberStrings(edges), p.Min(), p.Max())
 		}
 	})
 }
 
-// TestRoundEdges_EndAtTheEndsOfTheDomain: searching for edges ends, and finds
-// some, for values that no decade is beside.
-func TestRoundEdges_EndAtTheEndsOfTheDomain(t *testing.T) {
+// RoundEdges terminates and returns edges for the largest and smallest float64 values, beyond which
+// there is no power of ten.
+func TestRoundEdges_TerminatesForExtremeValues(t *testing.T) {
 	const least, most = math.SmallestNonzeroFloat64, math.MaxFloat64
 	for _, values := range [][]float64{{least}, {-least}, {most}, {-most}, {least, most}, {-least, -most}, {0, least, most}, {-least, 0, -most}, {-most, most}, {-least, least}, {0}, {math.MaxInt64, math.MinInt64}} {
 		for _, scale := range []BinScale{AutoBins, LinearBins, LogBins} {
@@ -192,14 +192,14 @@ func TestRoundEdges_EndAtTheEndsOfTheDomain(t *testing.T) {
 				p := sketchOf(t, values...).Profile()
 				edges := RoundEdges(p, bins, scale)
 				if h := p.Histogram(edges); len(edges) < 2 || len(edges)-1 > bins+1 || len(h.Counts) != len(edges)+1 {
-					t.Errorf("RoundEdges of %v in %d, %v = %v", values, bins, scale, texts(edges))
+					t.Errorf("RoundEdges of %v in %d, %v = %v", values, bins, scale, numberStrings(edges))
 				}
 			}
 		}
 	}
 }
 
-func TestDescribe_AnswersInTheOrderOfTheQuestion(t *testing.T) {
+func TestDescribe_KeepsQueryOrder(t *testing.T) {
 	s := sketchOf(t, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10)
 	q := Query{
 		Metric: "m", Quantiles: []float64{0.5}, Bins: 5, Method: NearestRank,
@@ -224,7 +224,7 @@ func TestDescribe_AnswersInTheOrderOfTheQuestion(t *testing.T) {
 	}
 }
 
-func TestFraction_RoundsAsWanted(t *testing.T) {
+func TestFraction_FollowsRoundingMode(t *testing.T) {
 	for count := range uint64(1000) {
 		low, near, high := Fraction(count, 999, big.ToZero), Fraction(count, 999, big.ToNearestEven), Fraction(count, 999, big.AwayFromZero)
 		exact := new(big.Rat).SetFrac64(int64(count), 999)
@@ -233,7 +233,7 @@ func TestFraction_RoundsAsWanted(t *testing.T) {
 		}
 	}
 	if Fraction(0, 0, big.ToZero) != 0 || Fraction(7, 7, big.ToZero) != 1 {
-		t.Error("nothing of nothing, or all of all")
+		t.Error("want Fraction(0, 0) = 0 and Fraction(7, 7) = 1")
 	}
 }
 
@@ -251,7 +251,7 @@ func FuzzParseRange(f *testing.F) {
 			return
 		}
 		if again, err := ParseRange(r.String()); err != nil || again != r {
-			t.Fatalf("%q is %v, which reads as %v, %v", s, r, again, err)
+			t.Fatalf("%q is %v, which parses back as %v, %v", s, r, again, err)
 		}
 	})
 }
@@ -270,7 +270,7 @@ func FuzzParseStat(f *testing.F) {
 			return
 		}
 		if again, err := ParseStat(stat.String()); err != nil || again != stat {
-			t.Fatalf("%q is %v, which reads as %v, %v", s, stat, again, err)
+			t.Fatalf("%q is %v, which parses back as %v, %v", s, stat, again, err)
 		}
 	})
 }
