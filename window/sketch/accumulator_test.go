@@ -11,14 +11,15 @@ import (
 )
 
 func TestAccumulator_EqualsMerge(t *testing.T) {
-	// Used again and again: what is left over would show.
+	// The accumulators are reused across iterations, so that state left over by Reset would fail
+	// the test.
 	a, part, copied := NewAccumulator(7), NewAccumulator(7), new(Sketch)
 	rapid.Check(t, func(t *rapid.T) {
 		precision := rapid.IntRange(MinPrecision, MaxPrecision).Draw(t, "precision")
 		want := New(precision)
 		a.Reset(precision)
 		for range rapid.IntRange(0, 6).Draw(t, "parts") {
-			s := sketchOfNumbers(t, precision, numbers().Draw(t, "values"))
+			s := sketchOfNumbers(t, precision, genNumbers().Draw(t, "values"))
 			want.Merge(s)
 			switch rapid.IntRange(0, 2).Draw(t, "from bytes, a sketch or an accumulator") {
 			case 0:
@@ -33,9 +34,9 @@ func TestAccumulator_EqualsMerge(t *testing.T) {
 				a.MergeAccumulator(part)
 			}
 		}
-		sameBytes(t, "accumulated", a.Sketch(), want)
+		checkSameBytes(t, "accumulated", a.Sketch(), want)
 		a.CopyTo(copied)
-		sameBytes(t, "copied", copied, want)
+		checkSameBytes(t, "copied", copied, want)
 		if b, _ := a.AppendBinary([]byte{1}); !bytes.Equal(b[1:], encode(want)) {
 			t.Fatalf("AppendBinary = %x, want %x", b[1:], encode(want))
 		}
@@ -53,7 +54,7 @@ func TestAccumulator_EqualsMerge(t *testing.T) {
 	})
 }
 
-func TestAccumulator_AnswersBeyondMaxBins(t *testing.T) {
+func TestAccumulator_QuantilesWithMoreThanMaxBins(t *testing.T) {
 	a, want := NewAccumulator(8), New(8)
 	for k := range 3 {
 		vs := make([]int64, 3000)
@@ -72,15 +73,15 @@ func TestAccumulator_AnswersBeyondMaxBins(t *testing.T) {
 			t.Errorf("Quantile(%v) = %+v, want %+v", q, got, want)
 		}
 	}
-	sameBytes(t, "after the answers", a.Sketch(), want)
+	checkSameBytes(t, "after Quantile", a.Sketch(), want)
 	more := sketchOf(8, lognormal(1, 5000))
 	mergeBinary(t, a, encode(more))
 	want.Merge(more)
-	sameBytes(t, "merged after the answers", a.Sketch(), want)
+	checkSameBytes(t, "merged after Quantile", a.Sketch(), want)
 }
 
-// TestAccumulator_MergesBytesAtAnotherScale merges each kind of payload after
-// values so wide that the counters are coarser than it.
+// Each payload format is merged both into an empty accumulator, and into one whose scale is coarser
+// than the payload's.
 func TestAccumulator_MergesBytesAtAnotherScale(t *testing.T) {
 	r := rand.New(rand.NewPCG(5, 5))
 	wide := New(7)
@@ -99,7 +100,7 @@ func TestAccumulator_MergesBytesAtAnotherScale(t *testing.T) {
 			a.Merge(first)
 			want.Merge(s)
 			mergeBinary(t, a, encode(s))
-			sameBytes(t, name, a.Sketch(), want)
+			checkSameBytes(t, name, a.Sketch(), want)
 		}
 	}
 	if wide.Scale() == 7 {
@@ -115,10 +116,10 @@ func TestAccumulator_MergeOfAFinerOrCoarserSketch(t *testing.T) {
 		a.Merge(s)
 		want.Merge(s)
 	}
-	sameBytes(t, "accumulated", a.Sketch(), want)
+	checkSameBytes(t, "accumulated", a.Sketch(), want)
 }
 
-func TestAccumulator_RefusesAnotherPrecision(t *testing.T) {
+func TestAccumulator_RejectsAnotherPrecision(t *testing.T) {
 	a := NewAccumulator(7)
 	a.Merge(sketchOf(7, []int64{1, 2, 3}))
 	for _, precision := range []int{5, 6, 8} {
@@ -126,12 +127,12 @@ func TestAccumulator_RefusesAnotherPrecision(t *testing.T) {
 			t.Errorf("MergeBinary at precision %d = %v, want ErrPrecision", precision, err)
 		}
 	}
-	sameBytes(t, "after errors", a.Sketch(), sketchOf(7, []int64{1, 2, 3}))
+	checkSameBytes(t, "after errors", a.Sketch(), sketchOf(7, []int64{1, 2, 3}))
 }
 
 func TestAccumulator_AllocatesNothingOnceWarm(t *testing.T) {
-	nodes := encoded(7, 16, 1000)
-	nodes = append(nodes, encoded(7, 4, 10000)...)
+	nodes := encodedNodeSketches(7, 16, 1000)
+	nodes = append(nodes, encodedNodeSketches(7, 4, 10000)...)
 	a := NewAccumulator(7)
 	round := func() {
 		a.Reset(7)
@@ -145,7 +146,7 @@ func TestAccumulator_AllocatesNothingOnceWarm(t *testing.T) {
 	}
 }
 
-func TestAccumulator_ResetForgetsAll(t *testing.T) {
+func TestAccumulator_ResetClearsAllState(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 1))
 	a := NewAccumulator(8)
 	for range 5000 {
@@ -153,10 +154,10 @@ func TestAccumulator_ResetForgetsAll(t *testing.T) {
 	}
 	a.Reset(5)
 	a.Merge(sketchOf(5, []int64{-7, 0, 7}))
-	sameBytes(t, "after Reset", a.Sketch(), sketchOf(5, []int64{-7, 0, 7}))
+	checkSameBytes(t, "after Reset", a.Sketch(), sketchOf(5, []int64{-7, 0, 7}))
 }
 
-// accumulatorAdder merges a sketch of each value.
+// accumulatorAdder adds a value to an Accumulator by merging a sketch of that value.
 type accumulatorAdder struct{ *Accumulator }
 
 func (a accumulatorAdder) AddInt(v int64) { a.AddIntN(v, 1) }

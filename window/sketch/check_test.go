@@ -9,21 +9,21 @@ import (
 	"pgregory.net/rapid"
 )
 
-// equalsReference checks that Check and UnmarshalBinary accept exactly what
-// decoding plainly and encoding again accepts.
-func equalsReference(tb rapid.TB, b []byte) (accepted bool) {
+// checkAgainstReference checks that Check and UnmarshalBinary accept b exactly if the reference
+// implementation, which decodes and re-encodes, accepts it.
+func checkAgainstReference(tb rapid.TB, b []byte) (accepted bool) {
 	tb.Helper()
-	if isLayered(b) { // the reference knows version 1 only
+	if isLayered(b) { // the reference implements only version 1
 		return false
 	}
 	want := referenceCheck(b)
 	h, err := Check(b)
 	if (err == nil) != want {
-		tb.Fatalf("Check(%x) = %v, encoding again says %v", b, err, want)
+		tb.Fatalf("Check(%x) = %v, but the reference returns accepted = %v", b, err, want)
 	}
 	var s Sketch
 	if err := s.UnmarshalBinary(b); (err == nil) != want {
-		tb.Fatalf("UnmarshalBinary(%x) = %v, encoding again says %v", b, err, want)
+		tb.Fatalf("UnmarshalBinary(%x) = %v, but the reference returns accepted = %v", b, err, want)
 	}
 	if want && h != s.header() {
 		tb.Fatalf("Check(%x) = %+v, the sketch has %+v", b, h, s.header())
@@ -31,8 +31,9 @@ func equalsReference(tb rapid.TB, b []byte) (accepted bool) {
 	return want
 }
 
-// randomSketch draws sketches of every kind of part: few and many values, dense
-// and sparse, tails, atoms, both signs, below the precision and below a cap.
+// randomSketch returns a sketch with few or many values, dense or sparse bins, heavy tails,
+// repeated values and both signs. Some results have inexact extremes, or a scale below their
+// precision.
 func randomSketch(tb rapid.TB, r *rand.Rand) *Sketch {
 	s := New(MinPrecision + r.IntN(4))
 	draws := []func() Number{
@@ -71,13 +72,14 @@ func randomSketch(tb rapid.TB, r *rand.Rand) *Sketch {
 	return s
 }
 
-// tampered returns a sketch that no values may have led to.
-func tampered(r *rand.Rand, s *Sketch) *Sketch {
+// tamperWithSketch changes the metadata or scale of s, often to a state that no values could
+// produce, and returns s.
+func tamperWithSketch(r *rand.Rand, s *Sketch) *Sketch {
 	switch r.IntN(5) {
 	case 0:
 		s.sum = s.sum.add(signedProduct(r.Int64N(1<<uint(1+r.IntN(50)))-r.Int64N(1<<uint(1+r.IntN(50))), 1))
 	case 1:
-		least, greatest := referenceSums(s)
+		least, greatest := referenceSumBounds(s)
 		s.sum = []int128{least, least.sub(int128{0, 1}), greatest, greatest.add(int128{0, 1})}[r.IntN(4)]
 	case 2:
 		s.coarsenBins(min(s.binShift+1, maxScale-minScale))
@@ -92,14 +94,14 @@ func tampered(r *rand.Rand, s *Sketch) *Sketch {
 	return s
 }
 
-// mutated returns b with damage that a forger may do.
-func mutated(r *rand.Rand, b []byte) []byte {
+// mutateEncoding returns a copy of b with up to three bytes changed and a valid checksum.
+func mutateEncoding(r *rand.Rand, b []byte) []byte {
 	b = bytes.Clone(b)
 	body := b[:len(b)-checksumSize]
 	for range 1 + r.IntN(3) {
 		at := r.IntN(len(body))
 		if r.IntN(2) == 0 {
-			at = max(0, len(body)-1-r.IntN(4)) // where the padding is
+			at = max(0, len(body)-1-r.IntN(4)) // the last bytes hold the padding
 		}
 		switch r.IntN(4) {
 		case 0:
@@ -110,19 +112,19 @@ func mutated(r *rand.Rand, b []byte) []byte {
 			body[at] ^= 1 << r.IntN(8)
 		}
 	}
-	return resealed(b)
+	return withValidChecksum(b)
 }
 
-// inTheOtherPayload returns the sketch with each payload in the format that the
-// encoder did not take, where both can be.
-func inTheOtherPayload(s *Sketch) []byte {
+// encodeWithOtherPayload encodes s with each payload in a format that the encoder would not choose,
+// where another format is possible.
+func encodeWithOtherPayload(s *Sketch) []byte {
 	b := s.appendHeader([]byte{version}, totalCount(s.negative))
 	for _, negative := range [2]bool{true, false} {
 		source := s.positive
 		if negative {
 			source = s.negative
 		}
-		part := referencePart(s, nil, negative, source)
+		part := referenceAppendBins(s, nil, negative, source)
 		at := 0
 		if _, _, known := s.extremesOfSign(negative); !known && len(part) > 0 {
 			_, at = binary.Uvarint(part)
@@ -153,48 +155,48 @@ func inTheOtherPayload(s *Sketch) []byte {
 			b = append(append(b, formatEliasFano), referenceEliasFano(values, low, high-low)...)
 			continue
 		}
-		var rice plainBits
+		var rice referenceBits
 		rice.writeRice(left, uint64(len(values)), low, high-low)
 		b = append(append(b, formatRice), rice.bytes()...)
 	}
 	return appendChecksum(b, 0)
 }
 
-// TestCheck_EqualsEncodingAgain is the proof that checking piece by piece misses
-// nothing: the same bytes are accepted, of sketches, of sketches tampered with,
-// in the other payload, and of damaged bytes.
+// Check validates an encoding field by field. It must accept exactly the bytes that decoding and
+// re-encoding reproduces. The inputs are valid sketches, tampered sketches, sketches in the wrong
+// payload format, and corrupted bytes.
 func TestCheck_EqualsEncodingAgain(t *testing.T) {
-	accepted, other, damaged, refusedOnes := 0, 0, 0, 0
+	accepted, other, corruptAccepted, corruptRejected := 0, 0, 0, 0
 	rapid.Check(t, func(t *rapid.T) {
 		r := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 3))
 		s := randomSketch(t, r)
 		b := encode(s)
 		if want := referenceEncode(s); !bytes.Equal(b, want) {
-			t.Fatalf("AppendBinary gives %x, plainly it is %x", b, want)
+			t.Fatalf("AppendBinary gives %x, the reference gives %x", b, want)
 		}
-		if equalsReference(t, b) {
+		if checkAgainstReference(t, b) {
 			accepted++
 		}
-		if forged := inTheOtherPayload(s); !bytes.Equal(forged, b) {
-			if equalsReference(t, forged) {
+		if forged := encodeWithOtherPayload(s); !bytes.Equal(forged, b) {
+			if checkAgainstReference(t, forged) {
 				t.Fatalf("both payloads are accepted: %x and %x", b, forged)
 			}
 			other++
 		}
 		for range 20 {
-			if equalsReference(t, mutated(r, b)) {
-				damaged++
+			if checkAgainstReference(t, mutateEncoding(r, b)) {
+				corruptAccepted++
 			} else {
-				refusedOnes++
+				corruptRejected++
 			}
 		}
 		if s.count > 0 {
-			equalsReference(t, referenceEncode(tampered(r, s.Clone())))
+			checkAgainstReference(t, referenceEncode(tamperWithSketch(r, s.Clone())))
 		}
 	})
-	if accepted == 0 || other == 0 || damaged == 0 || refusedOnes == 0 {
-		t.Errorf("%d accepted, %d in the other payload, %d accepted and %d refused of damaged ones: want some of each",
-			accepted, other, damaged, refusedOnes)
+	if accepted == 0 || other == 0 || corruptAccepted == 0 || corruptRejected == 0 {
+		t.Errorf("%d accepted, %d in the other payload, %d accepted and %d rejected after corruption: want some of each",
+			accepted, other, corruptAccepted, corruptRejected)
 	}
-	t.Logf("%d accepted, %d in the other payload, %d accepted and %d refused of damaged ones", accepted, other, damaged, refusedOnes)
+	t.Logf("%d accepted, %d in the other payload, %d accepted and %d rejected after corruption", accepted, other, corruptAccepted, corruptRejected)
 }

@@ -53,9 +53,9 @@ func TestCompact_Pinned(t *testing.T) {
 	}
 }
 
-// checkCompact compares each function of the compact form with its standard counterpart.
-// It returns the compact form of s.
-func checkCompact(tb testing.TB, what string, s *Sketch) []byte {
+// checkCompact compares each function for the compact form with its counterpart for the standard
+// encoding. It returns the compact form of s.
+func checkCompact(tb testing.TB, description string, s *Sketch) []byte {
 	tb.Helper()
 	const prefix = "\xff\xff"
 	standard := encode(s)
@@ -63,60 +63,62 @@ func checkCompact(tb testing.TB, what string, s *Sketch) []byte {
 	header, _ := ReadHeader(standard)
 	for _, b := range [][]byte{standard, compact} {
 		if got, err := AppendCompact([]byte(prefix), b); err != nil || string(got) != prefix+string(compact) {
-			tb.Fatalf("%s: AppendCompact(%x) = %x, %v, want %x", what, b, got, err, compact)
+			tb.Fatalf("%s: AppendCompact(%x) = %x, %v, want %x", description, b, got, err, compact)
 		}
 		if got, err := AppendExpanded([]byte(prefix), b); err != nil || string(got) != prefix+string(standard) {
-			tb.Fatalf("%s: AppendExpanded(%x) = %x, %v, want %x", what, b, got, err, standard)
+			tb.Fatalf("%s: AppendExpanded(%x) = %x, %v, want %x", description, b, got, err, standard)
 		}
 		if got, err := ReadCompactHeader(b); err != nil || got != header {
-			tb.Fatalf("%s: ReadCompactHeader(%x) = %+v, %v, want %+v", what, b, got, err, header)
+			tb.Fatalf("%s: ReadCompactHeader(%x) = %+v, %v, want %+v", description, b, got, err, header)
 		}
 		if got, err := CompactCount(b); err != nil || got != s.Count() {
-			tb.Fatalf("%s: CompactCount(%x) = %d, %v, want %d", what, b, got, err, s.Count())
+			tb.Fatalf("%s: CompactCount(%x) = %d, %v, want %d", description, b, got, err, s.Count())
 		}
 		a := NewAccumulator(s.Precision())
 		err := a.MergeCompact(b)
 		if got := a.AppendCompact([]byte(prefix)); err != nil || string(got) != prefix+string(compact) {
-			tb.Fatalf("%s: MergeCompact(%x) and AppendCompact = %x, %v, want %x", what, b, got, err, compact)
+			tb.Fatalf("%s: MergeCompact(%x) and AppendCompact = %x, %v, want %x", description, b, got, err, compact)
 		}
 	}
 	_, checkErr := Check(compact)
 	_, headerErr := ReadHeader(compact)
 	for _, err := range []error{checkErr, headerErr, new(Sketch).UnmarshalBinary(compact), NewAccumulator(s.Precision()).MergeBinary(compact)} {
 		if !errors.Is(err, ErrCorrupt) {
-			tb.Fatalf("%s: a standard decoder returns %v for %x, want ErrCorrupt", what, err, compact)
+			tb.Fatalf("%s: a standard decoder returns %v for %x, want ErrCorrupt", description, err, compact)
 		}
 	}
 	return compact
 }
 
-// checkCompactMerge merges compact and standard forms side by side.
-func checkCompactMerge(t *testing.T, what string, parts []*Sketch) {
+// checkCompactMerge checks that merging the compact forms of parts gives the same result as merging
+// their standard encodings.
+func checkCompactMerge(t *testing.T, description string, parts []*Sketch) {
 	t.Helper()
 	got, want := NewAccumulator(parts[0].Precision()), NewAccumulator(parts[0].Precision())
 	for _, s := range parts {
-		if err := got.MergeCompact(checkCompact(t, what, s)); err != nil {
-			t.Fatalf("%s: MergeCompact: %v", what, err)
+		if err := got.MergeCompact(checkCompact(t, description, s)); err != nil {
+			t.Fatalf("%s: MergeCompact: %v", description, err)
 		}
 		mergeBinary(t, want, encode(s))
 		if g, w := got.Median(), want.Median(); g != w {
-			t.Fatalf("%s: the median is %+v after MergeCompact, want %+v", what, g, w)
+			t.Fatalf("%s: the median is %+v after MergeCompact, want %+v", description, g, w)
 		}
 	}
-	sameBytes(t, what, got.Sketch(), want.Sketch())
-	if g, w := got.AppendCompact(nil), checkCompact(t, what, want.Sketch()); !bytes.Equal(g, w) {
-		t.Fatalf("%s: Accumulator.AppendCompact = %x, want %x", what, g, w)
+	checkSameBytes(t, description, got.Sketch(), want.Sketch())
+	if g, w := got.AppendCompact(nil), checkCompact(t, description, want.Sketch()); !bytes.Equal(g, w) {
+		t.Fatalf("%s: Accumulator.AppendCompact = %x, want %x", description, g, w)
 	}
 }
 
 func TestCompact_EqualsStandardForAnySender(t *testing.T) {
-	eachFleet(t, 300, func(r *rand.Rand, what string, _ [][]Number, parts []*Sketch) {
-		checkCompactMerge(t, what, parts)
-		checkCompact(t, what, randomSketch(t, r))
+	forEachRandomFleet(t, 300, func(r *rand.Rand, description string, _ [][]Number, parts []*Sketch) {
+		checkCompactMerge(t, description, parts)
+		checkCompact(t, description, randomSketch(t, r))
 	})
 }
 
-// randomNative returns a native histogram, on either side of each limit of the packed form.
+// randomNative returns the sketch of a random native histogram, which may be just within or just
+// beyond the limits of the bit-packed form.
 func randomNative(tb testing.TB, r *rand.Rand, scale, precision int) *Sketch {
 	h := Exponential{Scale: scale, Sum: new(0.0)}
 	octave := []float64{-4, 10, 58, packedOctaves, -packedOctaves}[r.IntN(5)]
@@ -160,7 +162,7 @@ func TestCompact_PacksLatencies(t *testing.T) {
 	for n, most := range map[int]float64{1: 9, 3: 11.5, 10: 15, 100: 30, 10000: 80} {
 		var all [][]byte
 		for seed := range uint64(20) {
-			all = append(all, checkCompact(t, "latencies", scraped(t, nil, latencies(seed, n, 0.05))))
+			all = append(all, checkCompact(t, "latencies", scrapedSketch(t, nil, latencies(seed, n, 0.05))))
 		}
 		if got := meanLength(all); got > most {
 			t.Errorf("%d values take %.1f bytes, want at most %.1f", n, got, most)
@@ -200,7 +202,8 @@ func TestMergeCompact_RejectsAnotherPrecision(t *testing.T) {
 	}
 }
 
-// checkArbitraryCompact checks that any bytes are rejected, or read as their expansion is.
+// checkArbitraryCompact checks that b is either rejected, or gives the same results as its
+// expansion to the standard encoding.
 func checkArbitraryCompact(t *testing.T, b []byte) {
 	header, headerErr := ReadCompactHeader(b)
 	count, countErr := CompactCount(b)
@@ -223,7 +226,7 @@ func checkArbitraryCompact(t *testing.T, b []byte) {
 	if g, w := got.MergeCompact(b), want.MergeBinary(expanded); (g == nil) != (w == nil) {
 		t.Fatalf("MergeCompact(%x) = %v, want %v", b, g, w)
 	}
-	sameBytes(t, "merge", got.Sketch(), want.Sketch())
+	checkSameBytes(t, "merge", got.Sketch(), want.Sketch())
 }
 
 func TestCompact_ArbitraryBytes(t *testing.T) {
@@ -235,7 +238,7 @@ func TestCompact_ArbitraryBytes(t *testing.T) {
 		checkArbitraryCompact(t, b[:r.IntN(len(b))])
 		b[r.IntN(len(b))] ^= 1 << r.IntN(8)
 		checkArbitraryCompact(t, b)
-		checkArbitraryCompact(t, mutated(r, standard))
+		checkArbitraryCompact(t, mutateEncoding(r, standard))
 	}
 }
 
@@ -247,16 +250,17 @@ func FuzzCompact(f *testing.F) {
 	f.Fuzz(checkArbitraryCompact)
 }
 
-// BenchmarkCompact compares both forms of native histograms, and of sketches of version 1.
+// BenchmarkCompact compares the compact form with the standard encoding, for native histograms and
+// for sketches of version 1.
 func BenchmarkCompact(b *testing.B) {
 	for _, n := range []int{1, 3, 10, 100, 10000} {
 		var standard [][]byte
 		for seed := range uint64(min(4096, 1e6/n)) {
-			standard = append(standard, encode(scraped(b, nil, latencies(seed, n, 0.05))))
+			standard = append(standard, encode(scrapedSketch(b, nil, latencies(seed, n, 0.05))))
 		}
 		b.Run(fmt.Sprint("native ", n), func(b *testing.B) { benchmarkCompact(b, standard) })
 	}
-	b.Run("version 1", func(b *testing.B) { benchmarkCompact(b, encoded(DefaultPrecision, 256, 1000)) })
+	b.Run("version 1", func(b *testing.B) { benchmarkCompact(b, encodedNodeSketches(DefaultPrecision, 256, 1000)) })
 }
 
 func benchmarkCompact(b *testing.B, standard [][]byte) {

@@ -8,14 +8,13 @@ import (
 	"testing"
 )
 
-// TestConformance has the edge inputs on which common libraries were measured to
-// answer wrongly without a word; DESIGN.md has the table. Each must be answered
-// within the precision, or with an interval that is right where the two middle
-// values differ in sign.
+// TestConformance covers edge cases for which common libraries silently return wrong results. Each
+// median must be accurate to the precision. If the two middle values differ in sign, only the
+// interval must be correct.
 func TestConformance(t *testing.T) {
 	f := func(name string, median float64, ns []Number) {
 		t.Run(name, func(t *testing.T) {
-			precisions(func(precision int) {
+			forEachPrecision(func(precision int) {
 				s := sketchOfNumbers(t, precision, ns)
 				sorted := slices.SortedFunc(slices.Values(ns), Number.Cmp)
 				for _, q := range quantiles {
@@ -23,7 +22,7 @@ func TestConformance(t *testing.T) {
 				}
 				e := s.Median()
 				checkEstimate(t, name, s, sorted, 0.5, e)
-				if off := math.Abs(e.Float64()/median - 1); off > widest(s.Scale()) && !math.IsInf(e.MaxRelativeError, 1) {
+				if off := math.Abs(e.Float64()/median - 1); off > relativeBinWidth(s.Scale()) && !math.IsInf(e.MaxRelativeError, 1) {
 					t.Errorf("precision %d: Median() = %+v, want %v", precision, e, median)
 				}
 				if s.Min() != sorted[0] || s.Max() != sorted[len(ns)-1] || s.Count() != uint64(len(ns)) {
@@ -47,17 +46,17 @@ func TestConformance(t *testing.T) {
 	}
 
 	f("A: a gap in the middle", 13865.5, gapInTheMiddle())
-	f("B: two atoms", 500005, append(times(500_000, 10), times(500_000, 1_000_000)...))
+	f("B: two repeated values", 500005, append(times(500_000, 10), times(500_000, 1_000_000)...))
 	f("C: one value repeated", 7, times(1000, 7))
 	f("D: one value", 12345, ints(12345))
 	f("E: two signs", 0.5, ints(-100, 101))
 	f("F: the ends of int64", math.MaxInt64, ints(math.MinInt64, math.MaxInt64, math.MaxInt64))
 	f("J: negative only", -501, downTo(-1, -1001))
-	f("K: log-uniform of both signs", middle(bothSigns()), bothSigns())
+	f("K: log-uniform of both signs", exactMedian(bothSigns()), bothSigns())
 }
 
-// gapInTheMiddle is the data of github.com/DataDog/sketches-java, issue 73: the
-// median lies where no value is.
+// gapInTheMiddle returns the data of github.com/DataDog/sketches-java, issue 73. Its median lies in
+// a wide gap between the values.
 func gapInTheMiddle() (ns []Number) {
 	for _, v := range []int64{
 		368, 444, 657, 1969, 1944, 2025, 2147, 2947,
@@ -68,7 +67,7 @@ func gapInTheMiddle() (ns []Number) {
 	return ns
 }
 
-// bothSigns has values of -1e18 to 1e18 with the median close to 1.
+// bothSigns returns values from -1e18 to 1e18, with a median close to 1.
 func bothSigns() []Number {
 	r := rand.New(rand.NewPCG(11, 11))
 	ns := []Number{Int(7), Int(7), Int(7)}
@@ -79,13 +78,13 @@ func bothSigns() []Number {
 	return ns
 }
 
-func middle(ns []Number) float64 {
-	exact, _, _ := truth(slices.SortedFunc(slices.Values(ns), Number.Cmp), 0.5)
+func exactMedian(ns []Number) float64 {
+	exact, _, _ := exactQuantile(slices.SortedFunc(slices.Values(ns), Number.Cmp), 0.5)
 	f, _ := exact.Float64()
 	return f
 }
 
-func TestConformance_ExactWhereOneNumberIsCertain(t *testing.T) {
+func TestConformance_ExactWhenMedianIsDetermined(t *testing.T) {
 	f := func(want float64, vs ...int64) {
 		t.Helper()
 		if e := sketchOf(DefaultPrecision, vs).Median(); !e.Exact || e.Float64() != want || e.MaxRelativeError != 0 {
@@ -101,8 +100,9 @@ func TestConformance_ExactWhereOneNumberIsCertain(t *testing.T) {
 	f(math.MaxInt64-1, math.MaxInt64, math.MaxInt64-2)
 }
 
-// TestConformance_HalvesBeyondFloats has means that no float64 holds.
-func TestConformance_HalvesBeyondFloats(t *testing.T) {
+// The mean of two neighbouring large integers is not a float64, so the interval must span both
+// integers.
+func TestConformance_MeanOfLargeIntegers(t *testing.T) {
 	f := func(lower, upper int64) {
 		t.Helper()
 		e := sketchOf(DefaultPrecision, []int64{lower, upper}).Median()
@@ -115,8 +115,9 @@ func TestConformance_HalvesBeyondFloats(t *testing.T) {
 	f(1<<53, 1<<53+1)
 }
 
-// TestConformance_EndsOfFloat64 has a difference that no float64 holds.
-func TestConformance_EndsOfFloat64(t *testing.T) {
+// The difference between the smallest and the largest float64 overflows, which must not affect
+// interpolation.
+func TestConformance_Float64Extremes(t *testing.T) {
 	ns := []Number{finiteNumber(-math.MaxFloat64), finiteNumber(math.MaxFloat64)}
 	s := sketchOfNumbers(t, DefaultPrecision, ns)
 	for _, q := range quantiles {
@@ -127,11 +128,10 @@ func TestConformance_EndsOfFloat64(t *testing.T) {
 	}
 }
 
-// TestConformance_EmptyAndNotFinite are rows G, H and I.
 func TestConformance_EmptyAndNotFinite(t *testing.T) {
 	s := New(DefaultPrecision)
 	if e := s.Median(); !e.Empty || !math.IsNaN(e.Float64()) {
-		t.Errorf("Median() of nothing = %+v", e)
+		t.Errorf("Median() of an empty sketch = %+v", e)
 	}
 	for _, v := range []float64{math.NaN(), math.Inf(1), math.Inf(-1)} {
 		if err := s.Add(v); !errors.Is(err, ErrNotFinite) || s.Count() != 0 {

@@ -8,21 +8,21 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/testenv/dataset"
 )
 
-// TestRealData answers every median of the data sets from a sketch. The
-// certificate must hold on each row; where the two middle values have one sign
-// each estimate must be within 0.55 %, and the mean over a file within 0.14 %.
+// TestRealData estimates every reference median of the data sets. Each interval must contain the
+// true median. If the two middle values have the same sign, each estimate must be within 0.55 %,
+// and the mean error of a file within 0.14 %.
 func TestRealData(t *testing.T) {
-	dataset.Each(t, checkData)
+	dataset.Each(t, checkDataSet)
 }
 
-// observation is a row of the data.
+// observation is one row of a data set.
 type observation struct {
 	second int64
 	node   string
 	value  Number
 }
 
-func checkData(t *testing.T, set *dataset.Set) {
+func checkDataSet(t *testing.T, set *dataset.Set) {
 	all := observationsOf(set)
 	byNode := map[string][]observation{}
 	for _, o := range all {
@@ -35,7 +35,7 @@ func checkData(t *testing.T, set *dataset.Set) {
 			source = byNode[row.Node]
 		}
 		var r Recorder
-		addTo(t, &r, within(source, row.From, row.To)...)
+		addTo(t, &r, valuesInSpan(source, row.From, row.To)...)
 		s := r.Drain()
 		s.Coarsen(DefaultPrecision)
 		rows++
@@ -50,8 +50,8 @@ func checkData(t *testing.T, set *dataset.Set) {
 	t.Logf("%d rows, mean error %.4f %%, worst %.4f %%", rows, 100*mean, 100*worst)
 }
 
-// checkRow checks one answer and returns the relative error of its estimate,
-// zero where the middle values have two signs.
+// checkRow compares a sketch with the exact summary of its values. It returns the relative error of
+// the median, or zero if the two middle values differ in sign.
 func checkRow(t *testing.T, s *Sketch, row dataset.Summary) float64 {
 	t.Helper()
 	if s.Count() != row.Count || s.Min() != finiteNumber(row.Min) || s.Max() != finiteNumber(row.Max) {
@@ -61,7 +61,7 @@ func checkRow(t *testing.T, s *Sketch, row dataset.Summary) float64 {
 	middle, _ := interpolateExact(below, above, 0.5)
 	e := s.Median()
 	if middle.less(e.Lower) || e.Upper.less(middle) {
-		t.Fatalf("%+v: Median() = %+v, want it to hold %v", row, e, middle)
+		t.Fatalf("%+v: Median() = %+v, want it to contain %v", row, e, middle)
 	}
 	if below.sign()*above.sign() <= 0 {
 		return 0
@@ -73,7 +73,7 @@ func checkRow(t *testing.T, s *Sketch, row dataset.Summary) float64 {
 	return relative
 }
 
-func within(sorted []observation, from, to int64) []Number {
+func valuesInSpan(sorted []observation, from, to int64) []Number {
 	first := sort.Search(len(sorted), func(i int) bool { return sorted[i].second >= from })
 	ns := make([]Number, sort.Search(len(sorted)-first, func(i int) bool { return sorted[first+i].second >= to }))
 	for i := range ns {

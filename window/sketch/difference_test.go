@@ -10,7 +10,7 @@ import (
 
 func TestDifference_IsRoundedOutward(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		ns := numbers().Draw(t, "numbers")
+		ns := genNumbers().Draw(t, "numbers")
 		if len(ns) < 2 {
 			return
 		}
@@ -26,7 +26,7 @@ func TestDifference_IsRoundedOutward(t *testing.T) {
 	})
 }
 
-func TestDifference_AtTheEnds(t *testing.T) {
+func TestDifference_ExtremeValues(t *testing.T) {
 	f := func(a, b Number, value, down, up float64) {
 		t.Helper()
 		if v, d, u := Difference(a, b); v != value || d != down || u != up {

@@ -6,39 +6,39 @@ import (
 	"testing"
 )
 
-// FuzzDecode feeds bytes as they are and with a checksum that fits, so that the
-// fuzzer gets past it.
+// FuzzDecode decodes each input both unchanged and with a corrected checksum, so that the fuzzer
+// reaches the code after the checksum test.
 func FuzzDecode(f *testing.F) {
-	for _, b := range samples(f) {
+	for _, b := range encodedSamples(f) {
 		if len(b) < 2000 {
 			f.Add(b)
 		}
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		checkForged(t, "as it is", b)
+		checkForged(t, "unchanged", b)
 		if len(b) >= checksumSize {
-			checkForged(t, "resealed", resealed(b))
+			checkForged(t, "with a valid checksum", withValidChecksum(b))
 		}
 	})
 }
 
-// FuzzCheck holds Check against decoding plainly and encoding again.
+// FuzzCheck compares Check with the reference implementation, which decodes and re-encodes.
 func FuzzCheck(f *testing.F) {
-	for _, b := range samples(f) {
+	for _, b := range encodedSamples(f) {
 		if len(b) < 2000 {
 			f.Add(b)
 		}
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		equalsReference(t, b)
+		checkAgainstReference(t, b)
 		if len(b) >= checksumSize {
-			equalsReference(t, resealed(b))
+			checkAgainstReference(t, withValidChecksum(b))
 		}
 	})
 }
 
-// FuzzValues reads values from the input and checks that every way to count them
-// gives the same bytes.
+// FuzzValues reads values from the input, and checks that adding, merging, recording and decoding
+// them all give the same bytes.
 func FuzzValues(f *testing.F) {
 	f.Add([]byte("one value is here, and some more of them follow"), uint8(7))
 	f.Add(binary.LittleEndian.AppendUint64(nil, math.Float64bits(0.1)), uint8(5))
@@ -54,17 +54,17 @@ func FuzzValues(f *testing.F) {
 			}
 		}
 		want := sketchOfNumbers(t, p, ns)
-		sameBytes(t, "decoded", mustDecode(t, encode(want)), want)
+		checkSameBytes(t, "decoded", mustDecode(t, encode(want)), want)
 
 		half := sketchOfNumbers(t, MaxPrecision, ns[:len(ns)/2])
 		half.Coarsen(p)
 		half.Merge(sketchOfNumbers(t, p, ns[len(ns)/2:]))
-		sameBytes(t, "merged", half, want)
+		checkSameBytes(t, "merged", half, want)
 
 		var r Recorder
 		addTo(t, &r, ns...)
 		s := r.Drain()
 		s.Coarsen(p)
-		sameBytes(t, "recorded", s, want)
+		checkSameBytes(t, "recorded", s, want)
 	})
 }

@@ -17,13 +17,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/testenv"
 )
 
-// TestEncoding_Pinned holds the bytes of version 1. They are on disks and in
-// logs: from the first release on a change here is another version.
+// TestEncoding_Pinned pins the bytes of version 1. They are stored in state files and logs, so any
+// change needs a new encoding version.
 func TestEncoding_Pinned(t *testing.T) {
-	f := func(what string, s *Sketch, want string) {
+	f := func(description string, s *Sketch, want string) {
 		t.Helper()
 		if got := hex.EncodeToString(encode(s)); got != want {
-			t.Errorf("%s:\n got %s\nwant %s", what, got, want)
+			t.Errorf("%s:\n got %s\nwant %s", description, got, want)
 		}
 	}
 	ints := func(precision int, vs ...int64) *Sketch { return sketchOf(precision, vs) }
@@ -63,8 +63,8 @@ func upTo40() (vs []int64) {
 	return vs
 }
 
-// longTail has values without any float, whose functions may differ in the last
-// bit between machines.
+// longTail returns heavy-tailed values. It uses no floating point, whose functions may differ in
+// the last bit between machines.
 func longTail(n int) []int64 {
 	r := rand.New(rand.NewPCG(1, 1))
 	vs := make([]int64, n)
@@ -76,10 +76,10 @@ func longTail(n int) []int64 {
 
 func TestEncoding_RoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		s := sketchOfNumbers(t, rapid.IntRange(MinPrecision, MaxPrecision).Draw(t, "precision"), numbers().Draw(t, "values"))
+		s := sketchOfNumbers(t, rapid.IntRange(MinPrecision, MaxPrecision).Draw(t, "precision"), genNumbers().Draw(t, "values"))
 		b := encode(s)
 		d := mustDecode(t, b)
-		sameBytes(t, "decoded", d, s)
+		checkSameBytes(t, "decoded", d, s)
 		if d.Count() != s.Count() || d.Min() != s.Min() || d.Max() != s.Max() || d.NumBins() != s.NumBins() {
 			t.Fatalf("decoded %d values, %v to %v, %d bins", d.Count(), d.Min(), d.Max(), d.NumBins())
 		}
@@ -97,9 +97,9 @@ func TestEncoding_RoundTrip(t *testing.T) {
 	})
 }
 
-// samples are encoded sketches of every kind: both formats, both signs, floats,
-// scales below the precision.
-func samples(tb testing.TB) map[string][]byte {
+// encodedSamples returns encoded sketches of every kind: all payload formats, both signs, floats,
+// scales below the precision, and layers.
+func encodedSamples(tb testing.TB) map[string][]byte {
 	r := rand.New(rand.NewPCG(9, 9))
 	many := func(n int, draw func() Number) *Sketch {
 		s := New(7)
@@ -121,7 +121,7 @@ func samples(tb testing.TB) map[string][]byte {
 		"any":           encode(many(200, func() Number { return randomNumber(r) })),
 		"constant":      encode(many(1000, func() Number { return Int(7) })),
 		"wide":          encode(many(9000, func() Number { return Int(int64(r.Uint64()) >> r.IntN(60)) })),
-		"huge counts": encode(many(40, func() Number { return Int(r.Int64N(1000)) }).with(func(s *Sketch) {
+		"huge counts": encode(many(40, func() Number { return Int(r.Int64N(1000)) }).modifiedBy(func(s *Sketch) {
 			s.AddIntN(500, MaxCount)
 			s.AddIntN(3, MaxCount/3)
 		})),
@@ -132,90 +132,92 @@ func samples(tb testing.TB) map[string][]byte {
 	return all
 }
 
-func (s *Sketch) with(f func(*Sketch)) *Sketch {
+func (s *Sketch) modifiedBy(f func(*Sketch)) *Sketch {
 	f(s)
 	return s
 }
 
-func TestDecode_RefusesEveryFlippedBit(t *testing.T) {
-	for name, b := range samples(t) {
+func TestDecode_RejectsEveryFlippedBit(t *testing.T) {
+	for name, b := range encodedSamples(t) {
 		for bit := range len(b) * 8 {
 			b[bit/8] ^= 1 << (bit % 8)
-			refused(t, name+" with a flipped bit", b)
+			checkRejected(t, name+" with a flipped bit", b)
 			b[bit/8] ^= 1 << (bit % 8)
 		}
 	}
 }
 
-func TestDecode_RefusesEveryTruncation(t *testing.T) {
-	for name, b := range samples(t) {
+func TestDecode_RejectsEveryTruncation(t *testing.T) {
+	for name, b := range encodedSamples(t) {
 		for n := range b {
-			refused(t, name+" truncated", b[:n])
+			checkRejected(t, name+" truncated", b[:n])
 		}
-		refused(t, name+" and a byte", append(bytes.Clone(b), 0))
+		checkRejected(t, name+" with an extra byte", append(bytes.Clone(b), 0))
 	}
 }
 
-// refused checks that bytes are refused everywhere, and change nothing.
-func refused(t *testing.T, what string, b []byte) {
+// checkRejected checks that UnmarshalBinary and Check return ErrCorrupt for b, and that
+// UnmarshalBinary leaves its sketch unchanged.
+func checkRejected(t *testing.T, description string, b []byte) {
 	t.Helper()
 	s := sketchOf(7, []int64{1, 2, 3})
 	before := encode(s)
 	if err := s.UnmarshalBinary(b); !errors.Is(err, ErrCorrupt) {
-		t.Fatalf("%s: UnmarshalBinary(%x) = %v, want ErrCorrupt", what, b, err)
+		t.Fatalf("%s: UnmarshalBinary(%x) = %v, want ErrCorrupt", description, b, err)
 	}
 	if !bytes.Equal(encode(s), before) {
-		t.Fatalf("%s: UnmarshalBinary changed the sketch", what)
+		t.Fatalf("%s: UnmarshalBinary changed the sketch", description)
 	}
 	if _, err := Check(b); !errors.Is(err, ErrCorrupt) {
-		t.Fatalf("%s: Check = %v, want ErrCorrupt", what, err)
+		t.Fatalf("%s: Check = %v, want ErrCorrupt", description, err)
 	}
 }
 
-// TestDecode_CanonicalOrRefused damages sketches and makes the checksum right
-// again: what is accepted must be exactly what the sketch encodes to, and the
-// accumulator must survive it unchanged if it refuses.
-func TestDecode_CanonicalOrRefused(t *testing.T) {
+// The test corrupts encodings and then corrects their checksum. Any accepted bytes must be exactly
+// the encoding of the decoded sketch. A rejected merge must leave the accumulator unchanged.
+func TestDecode_AcceptsOnlyCanonicalBytes(t *testing.T) {
 	accepted := 0
-	for name, b := range samples(t) {
+	for name, b := range encodedSamples(t) {
 		if len(b) > 2000 {
-			continue // the same code, slowly
+			continue // large samples would be slow, and cover no further code
 		}
 		for bit := range (len(b) - checksumSize) * 8 {
 			if !testenv.Full() && name == "any" && bit >= 8*40 && bit%7 != 0 {
-				continue // merging its range takes megabytes: flip the header, then one bit in seven
+				// merging this sample allocates megabytes, so flip every header bit but only every
+				// seventh later bit
+				continue
 			}
 			b[bit/8] ^= 1 << (bit % 8)
-			if checkForged(t, name, resealed(b)) {
+			if checkForged(t, name, withValidChecksum(b)) {
 				accepted++
 			}
 			b[bit/8] ^= 1 << (bit % 8)
 		}
 		for n := range len(b) - checksumSize {
-			checkForged(t, name, resealed(b[:n+checksumSize]))
+			checkForged(t, name, withValidChecksum(b[:n+checksumSize]))
 		}
 	}
 	if accepted == 0 {
-		t.Error("nothing was accepted: no damage led to another sketch")
+		t.Error("nothing was accepted: no corruption produced another valid sketch")
 	}
 }
 
-// resealed returns b with its last four bytes made the checksum.
-func resealed(b []byte) []byte {
+// withValidChecksum returns a copy of b with its last four bytes replaced by the correct checksum.
+func withValidChecksum(b []byte) []byte {
 	end := len(b) - checksumSize
 	out := bytes.Clone(b[:end])
 	return binary.LittleEndian.AppendUint32(out, crc32.Checksum(out, castagnoli))
 }
 
-func checkForged(tb testing.TB, what string, b []byte) (accepted bool) {
+func checkForged(tb testing.TB, description string, b []byte) (accepted bool) {
 	tb.Helper()
 	var s Sketch
 	err := s.UnmarshalBinary(b)
 	if err == nil && !bytes.Equal(encode(&s), b) {
-		tb.Fatalf("%s: %x accepted, but encodes as %x", what, b, encode(&s))
+		tb.Fatalf("%s: %x accepted, but encodes as %x", description, b, encode(&s))
 	}
 	if err == nil && !s.Empty() {
-		plausible(tb, what, &s)
+		checkInvariants(tb, description, &s)
 	}
 	precision := MaxPrecision
 	if h, err := ReadHeader(b); err == nil {
@@ -227,27 +229,27 @@ func checkForged(tb testing.TB, what string, b []byte) (accepted bool) {
 	switch mergeErr := a.MergeBinary(b); {
 	case mergeErr == nil && err == nil:
 		s.Merge(sketchOf(precision, []int64{1, 20, 300}))
-		sameBytes(tb, what, a.Sketch(), &s)
+		checkSameBytes(tb, description, a.Sketch(), &s)
 	case mergeErr == nil:
-		a.Sketch().Median() // trusted, and wrong in a way that does not show
+		a.Sketch().Median() // MergeBinary trusts its input, so the result may be wrong, but it must not panic
 	case err == nil:
-		tb.Fatalf("%s: %x accepted, but not by the accumulator: %v", what, b, mergeErr)
+		tb.Fatalf("%s: %x accepted, but not by the accumulator: %v", description, b, mergeErr)
 	default:
 		if after, _ := a.AppendBinary(nil); !bytes.Equal(before, after) {
-			tb.Fatalf("%s: MergeBinary(%x) failed and changed the accumulator", what, b)
+			tb.Fatalf("%s: MergeBinary(%x) failed and changed the accumulator", description, b)
 		}
 	}
 	return err == nil
 }
 
-// plausible checks what must hold for every sketch, whatever was added.
-func plausible(tb testing.TB, what string, s *Sketch) {
+// checkInvariants checks the properties that every sketch has, whatever its values.
+func checkInvariants(tb testing.TB, description string, s *Sketch) {
 	tb.Helper()
 	n := uint64(0)
 	last := finiteNumber(-math.MaxFloat64)
 	for b := range s.Bins() {
 		if b.Upper.less(b.Lower) || b.Lower.less(last) || b.Count == 0 || b.Lower.less(s.Min()) || s.Max().less(b.Upper) {
-			tb.Fatalf("%s: bin %+v after %v, in [%v, %v]", what, b, last, s.Min(), s.Max())
+			tb.Fatalf("%s: bin %+v after %v, in [%v, %v]", description, b, last, s.Min(), s.Max())
 		}
 		n += b.Count
 		if last = b.Upper; s.Layered() {
@@ -255,55 +257,55 @@ func plausible(tb testing.TB, what string, s *Sketch) {
 		}
 	}
 	if n != s.Count() || s.numUnlayeredBins() > MaxBins {
-		tb.Fatalf("%s: %d values in %d bins, want %d", what, n, s.NumBins(), s.Count())
+		tb.Fatalf("%s: %d values in %d bins, want %d", description, n, s.NumBins(), s.Count())
 	}
 	for _, q := range []float64{0, 0.01, 0.5, 0.9, 1} {
 		if e := s.Quantile(q); e.Upper.less(e.Lower) || e.Value.less(e.Lower) || e.Upper.less(e.Value) {
-			tb.Fatalf("%s: Quantile(%v) = %+v", what, q, e)
+			tb.Fatalf("%s: Quantile(%v) = %+v", description, q, e)
 		}
 	}
 }
 
-// TestDecode_RefusesWhatNoValuesLeadTo encodes sketches that were tampered with.
-func TestDecode_RefusesWhatNoValuesLeadTo(t *testing.T) {
-	f := func(what string, tamper func(s *Sketch), vs ...int64) {
+// Decoding rejects the encodings of sketches that no values could produce.
+func TestDecode_RejectsImpossibleSketches(t *testing.T) {
+	f := func(description string, tamper func(s *Sketch), vs ...int64) {
 		t.Helper()
 		s := sketchOf(7, vs)
 		mustDecode(t, encode(s))
 		tamper(s)
-		refused(t, what, encode(s))
+		checkRejected(t, description, encode(s))
 	}
 	float := func(s *Sketch) { s.hasFloats, s.sum = true, int128{} }
-	f("one integer, marked otherwise", float, 5)
-	f("two integers, marked otherwise", float, -3, 4)
-	f("zeros, marked otherwise", float, 0, 0, 0)
-	f("one integer often, marked otherwise", float, 7, 7, 7, 7)
+	f("one integer, flagged as floats", float, 5)
+	f("two integers, flagged as floats", float, -3, 4)
+	f("zeros, flagged as floats", float, 0, 0, 0)
+	f("one repeated integer, flagged as floats", float, 7, 7, 7, 7)
 	f("a scale lower than needed", func(s *Sketch) { s.coarsenBins(s.binShift + 1) }, lognormal(1, 100)...)
-	f("the same with more than half the bins", func(s *Sketch) { s.coarsenBins(s.binShift + 1) }, everyBin(3000)...)
+	f("the same with more than half the bins", func(s *Sketch) { s.coarsenBins(s.binShift + 1) }, oneValuePerBin(3000)...)
 	f("a sum too large", func(s *Sketch) { s.sum = signedProduct(9, 3).add(int128{0, 1}) }, 1, 5, 9)
 	f("a sum too small", func(s *Sketch) { s.sum = int128{} }, 10, 50, 90)
 	f("a sum that the bins forbid", func(s *Sketch) { s.sum.low++ }, 10, 50, 90)
 	f("a sum that the extremes forbid", func(s *Sketch) { s.sum.low += 3 }, 1000, 1001, 1002)
 	f("a minimum in no bin", func(s *Sketch) { s.min = Int(3) }, 10, 50, 90)
 	f("a maximum in no bin", func(s *Sketch) { s.max = Int(3000) }, 10, 50, 90)
-	f("more than all values", func(s *Sketch) { s.count = maxTotalCount + 1; s.sum = signedProduct(10, s.count) }, 10, 50, 90)
-	f("no zero behind a minimum of zero", func(s *Sketch) { s.zeroCount = 0 }, 0, 50, 90)
-	f("an empty sketch with properties", func(s *Sketch) { s.inexactExtremes = true })
+	f("a count above maxTotalCount", func(s *Sketch) { s.count = maxTotalCount + 1; s.sum = signedProduct(10, s.count) }, 10, 50, 90)
+	f("a minimum of zero without zeros", func(s *Sketch) { s.zeroCount = 0 }, 0, 50, 90)
+	f("an empty sketch with flags", func(s *Sketch) { s.inexactExtremes = true })
 }
 
-// TestDecode_RefusesBinsThatHoldNoNumber puts a value between two subnormal
-// float64 that have none between them.
-func TestDecode_RefusesBinsThatHoldNoNumber(t *testing.T) {
+// The test moves a value into a bin between two neighbouring subnormal float64 values, which can
+// contain no number.
+func TestDecode_RejectsBinsWithoutAnyFloat(t *testing.T) {
 	s := New(8)
 	addTo(t, s, finiteNumber(5e-324), finiteNumber(1e-323), finiteNumber(1.5e-323))
 	mustDecode(t, encode(s))
 	s.positive[1].index -= 5
-	refused(t, "a value between 5e-324 and 1e-323", encode(s))
+	checkRejected(t, "a value between 5e-324 and 1e-323", encode(s))
 }
 
-// TestReadHeader_RefusesASumThatTheExtremesForbid is what stands between a
-// forged sum and an accumulator, which does not look at the bins for it.
-func TestReadHeader_RefusesASumThatTheExtremesForbid(t *testing.T) {
+// An accumulator does not compare the sum with the bins. So the check of the sum against the
+// minimum and maximum is its only protection from a forged sum.
+func TestReadHeader_RejectsSumOutsideExtremes(t *testing.T) {
 	s := sketchOf(7, []int64{10, 50, 90})
 	s.sum = int128{1, 0}
 	if h, err := ReadHeader(encode(s)); !errors.Is(err, ErrCorrupt) {
@@ -314,26 +316,26 @@ func TestReadHeader_RefusesASumThatTheExtremesForbid(t *testing.T) {
 	}
 }
 
-// everyBin has a value in each of n neighbouring bins of scale 7.
-func everyBin(n int32) (vs []int64) {
+// oneValuePerBin returns a value for each of n neighbouring bins at scale 7.
+func oneValuePerBin(n int32) (vs []int64) {
 	for i := range n {
 		vs = append(vs, int64(binLowerBoundInt(20<<DefaultPrecision+i, maxScale-DefaultPrecision))+1)
 	}
 	return vs
 }
 
-func TestDecode_BoundsWhatItAllocates(t *testing.T) {
-	refused(t, "too long", resealed(make([]byte, MaxEncodedSize+1)))
-	forged := binary.AppendUvarint([]byte{version, 1}, 1<<50) // count
+func TestDecode_LimitsAllocation(t *testing.T) {
+	checkRejected(t, "too long", withValidChecksum(make([]byte, MaxEncodedSize+1)))
+	forged := binary.AppendUvarint([]byte{version, 1}, 1<<50) // the count field
 	forged = binary.AppendVarint(forged, 1)
 	forged = binary.AppendUvarint(forged, math.MaxInt64-1)
 	forged = append(forged, 0, formatEliasFano)
 	for _, format := range []byte{formatEliasFano, formatRice, formatFrames} {
 		forged[len(forged)-1] = format
-		b := resealed(append(slices.Clone(forged), 0, 0, 0, 0))
+		b := withValidChecksum(append(slices.Clone(forged), 0, 0, 0, 0))
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		refused(t, "a payload of 2^50 values", b)
+		checkRejected(t, "a payload of 2^50 values", b)
 		runtime.ReadMemStats(&after)
 		if n := after.TotalAlloc - before.TotalAlloc; n > 1<<20 {
 			t.Errorf("format %d: %d bytes are allocated for a forged sketch", format, n)
@@ -341,7 +343,7 @@ func TestDecode_BoundsWhatItAllocates(t *testing.T) {
 	}
 }
 
-// TestEncodedSize_Worst fills every bin with a count that takes the longest code.
+// TestEncodedSize_Worst fills MaxBins bins with counts that need the longest codes.
 func TestEncodedSize_Worst(t *testing.T) {
 	s, r := New(8), rand.New(rand.NewPCG(1, 1))
 	for i := range int32(MaxBins) {
@@ -356,12 +358,11 @@ func TestEncodedSize_Worst(t *testing.T) {
 	mustDecode(t, encode(s))
 }
 
-// TestEncodedSize_Goals holds the sizes that the design asks for: 1000 lognormal
-// values, the mean over seeds.
+// TestEncodedSize_Goals checks the size targets for 1000 lognormal values, averaged over seeds.
 func TestEncodedSize_Goals(t *testing.T) {
 	f := func(precision int, want float64) {
 		t.Helper()
-		if got := meanLength(encoded(precision, 50, 1000)); got > want {
+		if got := meanLength(encodedNodeSketches(precision, 50, 1000)); got > want {
 			t.Errorf("precision %d: %.1f bytes, want at most %v", precision, got, want)
 		} else {
 			t.Logf("precision %d: %.1f bytes", precision, got)

@@ -11,9 +11,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/testenv"
 )
 
-// wide returns a sketch of so many values that its scale is coarser than its
-// precision.
-func wide(precision int, seed uint64) *Sketch {
+// wideSketch returns a sketch whose values need more than MaxBins bins, so that its scale is
+// coarser than its precision.
+func wideSketch(precision int, seed uint64) *Sketch {
 	s := New(precision)
 	r := rand.New(rand.NewPCG(seed, 3))
 	for range 30 * MaxBins {
@@ -23,10 +23,10 @@ func wide(precision int, seed uint64) *Sketch {
 	return s
 }
 
-// drawPart draws a sketch that may have any of the properties that cannot be taken
-// away again.
+// drawPart generates a sketch that may have inexact extremes, a lower precision or a coarser scale.
+// A merge inherits these properties, so they cannot simply be subtracted again.
 func drawPart(t *rapid.T, precision int) *Sketch {
-	s := sketchOfNumbers(t, precision, numbers().Draw(t, "values"))
+	s := sketchOfNumbers(t, precision, genNumbers().Draw(t, "values"))
 	switch rapid.IntRange(0, 7).Draw(t, "kind") {
 	case 0:
 		s.inexactExtremes = true
@@ -41,8 +41,7 @@ func drawPart(t *rapid.T, precision int) *Sketch {
 	return s
 }
 
-// What remains without a part is what merging the others gives, byte for byte, in
-// any order of asking.
+// Without(i) equals the merge of the other sketches byte for byte, in any order of calls.
 func TestEnsemble_WithoutEqualsTheMergeOfTheOthers(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		precision := rapid.IntRange(MinPrecision, MaxPrecision).Draw(t, "precision")
@@ -51,7 +50,7 @@ func TestEnsemble_WithoutEqualsTheMergeOfTheOthers(t *testing.T) {
 			parts[i] = drawPart(t, precision)
 		}
 		e := NewEnsemble(precision, parts)
-		check := func(what string, got *Accumulator, leftOut int) {
+		check := func(description string, got *Accumulator, leftOut int) {
 			want := NewAccumulator(precision)
 			for k, p := range parts {
 				if k != leftOut {
@@ -59,14 +58,14 @@ func TestEnsemble_WithoutEqualsTheMergeOfTheOthers(t *testing.T) {
 				}
 			}
 			merged := want.Sketch()
-			sameBytes(t, what, got.Sketch(), merged)
+			checkSameBytes(t, description, got.Sketch(), merged)
 			b, _ := got.AppendBinary(nil)
 			if w, _ := want.AppendBinary(nil); string(b) != string(w) {
-				t.Fatalf("%s: AppendBinary differs", what)
+				t.Fatalf("%s: AppendBinary differs", description)
 			}
 			for _, q := range quantiles {
 				if g, w := got.Quantile(q), merged.Quantile(q); g != w {
-					t.Fatalf("%s: Quantile(%v) = %+v, want %+v", what, q, g, w)
+					t.Fatalf("%s: Quantile(%v) = %+v, want %+v", description, q, g, w)
 				}
 			}
 		}
@@ -81,10 +80,10 @@ func TestEnsemble_WithoutEqualsTheMergeOfTheOthers(t *testing.T) {
 	})
 }
 
-// Parts with more bins than fit make the scale of all coarse; without the only one
-// of them it is fine again, without one of two it is not.
-func TestEnsemble_WithoutTheWideOne(t *testing.T) {
-	parts := []*Sketch{sketchOf(8, []int64{1, 2, 3000}), wide(8, 1), sketchOf(8, []int64{-5, 7777777})}
+// A sketch with too many bins coarsens the scale of the whole merge. Excluding the only such sketch
+// restores the fine scale, but excluding one of two does not.
+func TestEnsemble_WithoutWideSketchRestoresScale(t *testing.T) {
+	parts := []*Sketch{sketchOf(8, []int64{1, 2, 3000}), wideSketch(8, 1), sketchOf(8, []int64{-5, 7777777})}
 	if parts[1].Scale() == 8 {
 		t.Fatalf("the wide part has scale %d", parts[1].Scale())
 	}
@@ -98,25 +97,25 @@ func TestEnsemble_WithoutTheWideOne(t *testing.T) {
 					want.Merge(p)
 				}
 			}
-			sameBytes(t, fmt.Sprintf("without %d of %d", i, len(parts)), e.Without(i).Sketch(), want)
+			checkSameBytes(t, fmt.Sprintf("without %d of %d", i, len(parts)), e.Without(i).Sketch(), want)
 		}
 	}
 	check()
 	if s := NewEnsemble(8, parts).Without(1).Sketch(); s.Scale() != 8 {
 		t.Errorf("without the wide part the scale is %d, want 8", s.Scale())
 	}
-	parts = append(parts, wide(8, 2))
+	parts = append(parts, wideSketch(8, 2))
 	check()
 }
 
-// Where all parts together have more bins than fit, answers about them leave the bins as
-// they are: those of the others may be finer.
-func TestEnsemble_AnswersLeaveWideBins(t *testing.T) {
+// All sketches together have more than MaxBins bins. An estimate from All must not coarsen the
+// ensemble's bins, because Without may need the finer scale.
+func TestEnsemble_EstimatesKeepFineBins(t *testing.T) {
 	parts := make([]*Sketch, 3)
 	for i := range parts {
 		parts[i] = New(8)
 		for k := range 2000 {
-			v, _ := Float(math.Pow(2, float64(2000*i+k)/256+0.001)) // a bin each
+			v, _ := Float(math.Pow(2, float64(2000*i+k)/256+0.001)) // each value falls into a bin of its own
 			parts[i].addNumber(v, 1)
 			parts[i].hasFloats = true
 		}
@@ -134,11 +133,11 @@ func TestEnsemble_AnswersLeaveWideBins(t *testing.T) {
 		if got.Median() != want.Median() {
 			t.Errorf("median without %d: %+v, want %+v", i, got.Median(), want.Median())
 		}
-		sameBytes(t, fmt.Sprintf("without %d", i), got.Sketch(), want)
+		checkSameBytes(t, fmt.Sprintf("without %d", i), got.Sketch(), want)
 	}
 }
 
-func TestEnsemble_OfOne(t *testing.T) {
+func TestEnsemble_SingleSketch(t *testing.T) {
 	e := NewEnsemble(7, []*Sketch{sketchOf(7, []int64{1, 2, 3})})
 	if n, est := e.Without(0).Count(), e.Without(0).Median(); n != 0 || !est.Empty {
 		t.Errorf("without the only part: %d values, median %+v", n, est)
@@ -148,12 +147,12 @@ func TestEnsemble_OfOne(t *testing.T) {
 	}
 }
 
-// The cost of every median without one node.
+// BenchmarkEnsemble measures the time to compute, for each node, the median of all other nodes.
 func BenchmarkEnsemble(b *testing.B) {
 	for _, nodes := range []int{100, 1000, 10_000} {
 		b.Run(fmt.Sprintf("nodes=%d", nodes), func(b *testing.B) {
 			parts := make([]*Sketch, nodes)
-			for i, bytes := range encoded(DefaultPrecision, nodes, 1000) {
+			for i, bytes := range encodedNodeSketches(DefaultPrecision, nodes, 1000) {
 				parts[i] = new(Sketch)
 				if err := parts[i].UnmarshalBinary(bytes); err != nil {
 					b.Fatal(err)

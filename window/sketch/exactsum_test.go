@@ -8,7 +8,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-func TestLedger_AddsExactly(t *testing.T) {
+func TestExactSum_AddsExactly(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		r := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0))
 		var l, m exactSum
@@ -23,21 +23,21 @@ func TestLedger_AddsExactly(t *testing.T) {
 				m.add(n.neg(), times)
 			}
 		}
-		if got := l.less(&m); got != (exactLedger(&l).Cmp(exactLedger(&m)) < 0) {
+		if got := l.less(&m); got != (exactSumToFloat(&l).Cmp(exactSumToFloat(&m)) < 0) {
 			t.Fatalf("less = %v", got)
 		}
 		l.subSum(&m)
-		if exactLedger(&l).Cmp(want) != 0 {
-			t.Fatalf("the sum is %v, want %v", exactLedger(&l), want)
+		if exactSumToFloat(&l).Cmp(want) != 0 {
+			t.Fatalf("the sum is %v, want %v", exactSumToFloat(&l), want)
 		}
 		l.multiply(uint64(Whole))
-		if want.Mul(want, big.NewFloat(1e9)); exactLedger(&l).Cmp(want) != 0 {
-			t.Fatalf("a billion times the sum is %v, want %v", exactLedger(&l), want)
+		if want.Mul(want, big.NewFloat(1e9)); exactSumToFloat(&l).Cmp(want) != 0 {
+			t.Fatalf("a billion times the sum is %v, want %v", exactSumToFloat(&l), want)
 		}
 	})
 }
 
-func exactLedger(l *exactSum) *big.Float {
+func exactSumToFloat(l *exactSum) *big.Float {
 	n, e := l.big()
 	z := new(big.Float).SetPrec(exactFloatPrecision).SetInt(n)
 	return z.SetMantExp(z, e)

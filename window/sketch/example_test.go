@@ -6,8 +6,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// Two nodes count their own values and ship a few bytes each; whoever merges
-// them answers for all values, and says how sure it is.
+// Two nodes record their own values, and each sends a small encoded sketch. The merge of the
+// sketches estimates the median of all values, with an interval that contains the true median.
 func Example() {
 	var a, b sketch.Recorder
 	for v := range int64(500) {
@@ -32,8 +32,8 @@ func Example() {
 	// median of 1000 values: about 22708, surely in [22674, 22797], off by 0.39 % at most
 }
 
-// The median of an even count is the mean of the two middle values. Small
-// integers and extremes are exact, and the answer says so.
+// The median of an even count is the mean of the two middle values. Small integers, the minimum and
+// the maximum are known exactly, which Exact reports.
 func ExampleSketch_Median() {
 	s := sketch.New(sketch.DefaultPrecision)
 	for _, v := range []int64{-100, 101} {
@@ -65,7 +65,7 @@ func ExampleSketch_Merge() {
 	// true
 }
 
-// Rank tells how many values are at most x.
+// Rank returns the number of values that are at most a threshold.
 func ExampleSketch_Rank() {
 	s := sketch.New(sketch.DefaultPrecision)
 	for v := range int64(100_000) {
@@ -77,7 +77,8 @@ func ExampleSketch_Rank() {
 	// 24996 to 25132 values, about 25001
 }
 
-// A classic histogram merges with fine values. Only ranks near its buckets lose precision.
+// A classic histogram merges with finely measured values. Only quantiles near its buckets lose
+// precision.
 func ExampleExplicit() {
 	h := sketch.Explicit{Edges: []float64{1000, 5000}, Counts: []uint64{0, 8, 2}}
 	s, err := h.Sketch(sketch.DefaultPrecision)

@@ -8,8 +8,9 @@ import (
 	"testing"
 )
 
-// classicQuantile is the rule of Prometheus' histogram_quantile for cumulative counts by
-// edge, the last for +Inf. Counts that fall are raised, as after a sum over layouts.
+// classicQuantile implements Prometheus' histogram_quantile. cumulative has one count per edge, and
+// a last count for +Inf. A count below the previous one is raised to it; such counts result from
+// summing different bucket layouts.
 func classicQuantile(edges, cumulative []float64, q float64) float64 {
 	cumulative = slices.Clone(cumulative)
 	for i := 1; i < len(cumulative); i++ {
@@ -35,7 +36,7 @@ func cumulativeOf(h Explicit) []float64 {
 	return cumulative
 }
 
-func TestExplicit_EstimateIsThatOfPrometheus(t *testing.T) {
+func TestExplicit_EstimateMatchesPrometheus(t *testing.T) {
 	for seed := range uint64(100) {
 		h := explicitOf(prometheusEdges, latencies(seed, 1+int(seed*seed), math.Exp2(float64(seed%14)-9)), false)
 		s := mustSketch(t, h)
@@ -117,7 +118,7 @@ func TestExplicit_RejectsInvalidHistograms(t *testing.T) {
 	}
 }
 
-func TestRanges_BeyondTheLimitStayCanonicalAndCertain(t *testing.T) {
+func TestRanges_StayCanonicalAndCertifiedBeyondMaxRanges(t *testing.T) {
 	for seed := range uint64(12) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		draw := func() float64 { return math.Ldexp(r.NormFloat64(), r.IntN(1+170*int(seed))-85*int(seed)) }
@@ -138,9 +139,9 @@ func TestRanges_BeyondTheLimitStayCanonicalAndCertain(t *testing.T) {
 		if s.NumBins() > MaxRanges || len(encode(s)) > 20*MaxRanges {
 			t.Fatalf("seed %d: %d ranges in %d bytes", seed, s.NumBins(), len(encode(s)))
 		}
-		sameBytes(t, "in a tree", mergeTree(r, parts), mustDecode(t, encode(s)))
+		checkSameBytes(t, "in a tree", mergeTree(r, parts), mustDecode(t, encode(s)))
 		for _, q := range quantiles {
-			exact, _, _ := truth(sorted, q)
+			exact, _, _ := exactQuantile(sorted, q)
 			checkInterval(t, "rounded", q, s.Quantile(q), exact)
 		}
 	}

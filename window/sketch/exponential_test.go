@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// exponentialOf puts values into a histogram, as a program that measures would.
+// exponentialOf counts values in an exponential histogram, as an instrumented program would.
 func exponentialOf(scale int, vs []float64, extremes bool) Exponential {
 	h := Exponential{Scale: scale}
 	for _, v := range vs {
@@ -19,7 +19,7 @@ func exponentialOf(scale int, vs []float64, extremes bool) Exponential {
 		if scale <= maxScale {
 			i >>= maxScale - scale
 		} else {
-			i <<= scale - maxScale // one of the finer bins inside
+			i <<= scale - maxScale // pick the first of the finer bins within the bin at scale 8
 		}
 		sign := &h.Positive
 		if v < 0 {
@@ -34,8 +34,8 @@ func exponentialOf(scale int, vs []float64, extremes bool) Exponential {
 	return h
 }
 
-// What a histogram becomes encodes and decodes, does not depend on the order in which its
-// bins came or on when it was coarsened, and its intervals hold the true quantiles.
+// The sketch of a histogram survives a round trip, and its intervals contain the true quantiles. It
+// does not depend on the order of the bins, or on when it was coarsened.
 func TestExponential_QuantilesLieInTheirIntervals(t *testing.T) {
 	r := rand.New(rand.NewPCG(11, 3))
 	draws := []func() float64{
@@ -54,7 +54,8 @@ func TestExponential_QuantilesLieInTheirIntervals(t *testing.T) {
 		}
 		scale, precision := minScale+r.IntN(maxImportedScale-minScale+1), MinPrecision+r.IntN(4)
 		if scale > maxScale {
-			vs = slices.DeleteFunc(vs, func(v float64) bool { return math.Abs(v) < 0x1p-1000 }) // i<<12 would overflow
+			// shifting their bin indexes by 12 bits would overflow
+			vs = slices.DeleteFunc(vs, func(v float64) bool { return math.Abs(v) < 0x1p-1000 })
 		}
 		known := r.IntN(2) == 0
 		h := exponentialOf(scale, vs, known)
@@ -62,15 +63,15 @@ func TestExponential_QuantilesLieInTheirIntervals(t *testing.T) {
 		if err != nil {
 			t.Fatalf("scale %d, %v: %v", scale, vs, err)
 		}
-		sameBytes(t, "decoded", mustDecode(t, encode(s)), s)
+		checkSameBytes(t, "decoded", mustDecode(t, encode(s)), s)
 		r.Shuffle(len(h.Positive), func(i, j int) { h.Positive[i], h.Positive[j] = h.Positive[j], h.Positive[i] })
 		late, err := h.Sketch(MaxPrecision)
 		if err != nil {
 			t.Fatal(err)
 		}
 		late.Coarsen(precision)
-		sameBytes(t, "coarsened later", late, s)
-		if s.Zeros() == s.Count() { // exact, whatever the sender says
+		checkSameBytes(t, "coarsened later", late, s)
+		if s.Zeros() == s.Count() { // zeros are exact, whatever the histogram's scale and extremes
 			scale, known = precision, true
 		}
 		if s.Count() != uint64(len(vs)) || s.Precision() != precision || s.Cap() != min(scale, precision) {
@@ -92,8 +93,8 @@ func TestExponential_QuantilesLieInTheirIntervals(t *testing.T) {
 	}
 }
 
-// The least and the greatest value of a day bound those of an hour: they cut off the outermost
-// bins, and are not taken for values of the hour.
+// The minimum and maximum of a day bound the values of an hour. They narrow the outermost bins, but
+// are not treated as values of that hour.
 func TestExponential_ExtremesMayBeBounds(t *testing.T) {
 	r := rand.New(rand.NewPCG(5, 8))
 	for range 1000 {
@@ -109,7 +110,7 @@ func TestExponential_ExtremesMayBeBounds(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		sameBytes(t, "decoded", mustDecode(t, encode(s)), s)
+		checkSameBytes(t, "decoded", mustDecode(t, encode(s)), s)
 		if s.ExactExtremes() || s.Min().less(finiteNumber(least)) || finiteNumber(greatest).less(s.Max()) {
 			t.Fatalf("%v of %v: extremes %v and %v, exact: %v", hour, day, s.Min(), s.Max(), s.ExactExtremes())
 		}
@@ -122,41 +123,41 @@ func TestExponential_ExtremesMayBeBounds(t *testing.T) {
 	}
 }
 
-func TestExponential_RefusesWhatCannotBe(t *testing.T) {
-	f := func(what string, h Exponential, ok bool) {
+func TestExponential_RejectsInvalidHistograms(t *testing.T) {
+	f := func(description string, h Exponential, ok bool) {
 		t.Helper()
 		s, err := h.Sketch(7)
 		if (err == nil) != ok {
-			t.Errorf("%s: %v, %v", what, s, err)
+			t.Errorf("%s: %v, %v", description, s, err)
 		}
 		if s != nil {
-			sameBytes(t, what, mustDecode(t, encode(s)), s)
+			checkSameBytes(t, description, mustDecode(t, encode(s)), s)
 		}
 	}
 	one := func(scale int, i int32) Exponential {
 		return Exponential{Scale: scale, Positive: []ExponentialBin{{i, 1}}}
 	}
-	f("nothing", Exponential{}, true)
+	f("empty", Exponential{}, true)
 	f("a bin without values", Exponential{Positive: []ExponentialBin{{math.MaxInt32, 0}}}, true)
 	f("scale 21", one(21, 0), false)
 	f("scale -12", one(-12, 0), false)
 	f("the greatest float", one(0, 1023), true)
-	f("beyond it", one(0, 1024), false)
+	f("above the greatest float", one(0, 1024), false)
 	f("the least float", one(0, -1075), true)
-	f("below it", one(0, -1076), false)
+	f("below the least float", one(0, -1076), false)
 	for _, scale := range []int{-11, -1, 0, 8, 20} {
 		f("the greatest index", one(scale, math.MaxInt32), false)
 		f("the least index", one(scale, math.MinInt32), false)
 	}
 	f("MaxCount", Exponential{Zeros: MaxCount - 1, Positive: []ExponentialBin{{0, 1}}}, true)
-	f("more", Exponential{Zeros: MaxCount, Positive: []ExponentialBin{{0, 1}}}, false)
-	f("far more", Exponential{Zeros: math.MaxUint64, Positive: []ExponentialBin{{0, 1}}}, false)
-	f("far more in bins", Exponential{Zeros: 1, Positive: []ExponentialBin{{0, math.MaxUint64}}}, false)
+	f("MaxCount+1", Exponential{Zeros: MaxCount, Positive: []ExponentialBin{{0, 1}}}, false)
+	f("overflowing zeros", Exponential{Zeros: math.MaxUint64, Positive: []ExponentialBin{{0, 1}}}, false)
+	f("an overflowing bin", Exponential{Zeros: 1, Positive: []ExponentialBin{{0, math.MaxUint64}}}, false)
 
-	// Extremes that contradict the bins or each other are not believed.
+	// A minimum and maximum that contradict the bins or each other are ignored.
 	nan, four, five, hundred := math.NaN(), 4.0, 5.0, 100.0
 	for _, ends := range [][2]*float64{{&nan, &nan}, {&four, &hundred}, {&five, &four}, {nil, &hundred}} {
-		h := one(0, 1) // (2, 4]
+		h := one(0, 1) // one value in the bin (2, 4]
 		h.Min, h.Max = ends[0], ends[1]
 		f("extremes", h, true)
 		if s, _ := h.Sketch(7); s.ExactExtremes() || s.Max() != Int(4) {
@@ -165,7 +166,7 @@ func TestExponential_RefusesWhatCannotBe(t *testing.T) {
 	}
 }
 
-// A refined sketch is what it was, but for the precision that it is stored at.
+// Refine changes only the precision of a sketch, and not its estimates.
 func TestSketch_Refine(t *testing.T) {
 	for precision := MinPrecision; precision <= MaxPrecision; precision++ {
 		s := sketchOf(precision, lognormal(3, 1000))
@@ -174,12 +175,12 @@ func TestSketch_Refine(t *testing.T) {
 		if fine.Precision() != MaxPrecision || fine.Cap() != precision || fine.Median() != s.Median() {
 			t.Errorf("refined from %d: precision %d, cap %d, %+v, want %+v", precision, fine.Precision(), fine.Cap(), fine.Median(), s.Median())
 		}
-		sameBytes(t, "decoded", mustDecode(t, encode(fine)), fine)
+		checkSameBytes(t, "decoded", mustDecode(t, encode(fine)), fine)
 		fine.Coarsen(precision)
-		sameBytes(t, "back again", fine, s)
+		checkSameBytes(t, "back again", fine, s)
 		empty := New(precision)
 		empty.Refine(MaxPrecision)
-		sameBytes(t, "empty", empty, New(MaxPrecision))
+		checkSameBytes(t, "empty", empty, New(MaxPrecision))
 		s.Refine(MinPrecision)
 		if s.Precision() != precision {
 			t.Errorf("Refine(%d) of %d gives %d", MinPrecision, precision, s.Precision())

@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// The figures of DESIGN.md that are no times. They come as metrics, so that the
-// command that prints a table stands beside it.
+// These benchmarks report sizes and errors instead of times. They use benchmark metrics, so that
+// the documentation can give the command that reproduces each figure.
 
 func sampleOf(shape string, seed uint64, n int) []Number {
 	r := rand.New(rand.NewPCG(seed, 1))
@@ -20,7 +20,7 @@ func sampleOf(shape string, seed uint64, n int) []Number {
 	return ns
 }
 
-// BenchmarkFigures_Bytes reports the bytes of a sketch at each precision.
+// BenchmarkFigures_Bytes reports the encoded size of a sketch at each precision.
 func BenchmarkFigures_Bytes(b *testing.B) {
 	for _, shape := range []string{"uniform 1..1000", "lognormal", "pareto", "normal", "bimodal", "full int64", "floats", "atoms", "constant"} {
 		for _, n := range []int{10, 100, 1000, 10_000, 100_000, 1_000_000} {
@@ -37,18 +37,18 @@ func BenchmarkFigures_Bytes(b *testing.B) {
 							bytes[p] += float64(len(encode(s))) / float64(seeds)
 						}
 					}
-					precisions(func(p int) { b.ReportMetric(bytes[p], fmt.Sprintf("B-at-%d", p)) })
+					forEachPrecision(func(p int) { b.ReportMetric(bytes[p], fmt.Sprintf("B-at-%d", p)) })
 				}
 			})
 		}
 	}
 }
 
-// BenchmarkFigures_Error reports the error of the median of 1000 values over 60
-// seeds: its mean and its worst, and the worst that an answer claimed, in percent.
+// BenchmarkFigures_Error reports the error of the median of 1000 values over 60 seeds, in percent:
+// the mean error, the worst error, and the largest MaxRelativeError.
 func BenchmarkFigures_Error(b *testing.B) {
 	for _, shape := range []string{"uniform 1..1000", "lognormal", "pareto", "normal", "floats", "rounded floats"} {
-		precisions(func(precision int) {
+		forEachPrecision(func(precision int) {
 			b.Run(fmt.Sprintf("values=%s/precision=%d", shape, precision), func(b *testing.B) {
 				for b.Loop() {
 					sum, worst, claimed := 0.0, 0.0, 0.0

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// Frames are read back as they were written, and refused when they are cut anywhere.
+// A frames payload survives a round trip, and is rejected if it is truncated at any byte.
 func TestReadFrames(t *testing.T) {
 	var tmp scratchBuffers
 	r := rand.New(rand.NewPCG(1, 2))

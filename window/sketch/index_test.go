@@ -13,17 +13,17 @@ func power(base uint64, n int64) *big.Int {
 	return z.Exp(z, big.NewInt(n), nil)
 }
 
-// twoTo returns 2^n for n ≥ 0.
-func twoTo(n int64) *big.Int { return new(big.Int).Lsh(big.NewInt(1), uint(n)) }
+// powerOfTwo returns 2^n for n ≥ 0.
+func powerOfTwo(n int64) *big.Int { return new(big.Int).Lsh(big.NewInt(1), uint(n)) }
 
-// TestThresholds proves the table with integers alone: t = floor(2^63·2^(k/n))
-// exactly if t^n ≤ 2^(63n+k) < (t+1)^n.
+// TestThresholds proves the table in integer arithmetic: t = floor(2^63·2^(k/n)) exactly if t^n ≤
+// 2^(63n+k) < (t+1)^n.
 func TestThresholds(t *testing.T) {
 	for scale := 0; scale <= maxScale; scale++ {
 		n := int64(1) << scale
 		for k := range n {
 			threshold := thresholds[k<<(maxScale-scale)]
-			exact := twoTo(63*n + k)
+			exact := powerOfTwo(63*n + k)
 			if power(threshold, n).Cmp(exact) > 0 || power(threshold+1, n).Cmp(exact) <= 0 {
 				t.Errorf("scale %d: threshold %d = %#x is not floor(2^63·2^(%d/%d))", scale, k, threshold, k, n)
 			}
@@ -31,18 +31,18 @@ func TestThresholds(t *testing.T) {
 	}
 }
 
-// inBin tells by integers alone whether 2^(i/256) < m·2^e ≤ 2^((i+1)/256).
-func inBin(m uint64, e, i int64) bool {
+// isInBin reports, using only integer arithmetic, whether 2^(i/256) < m·2^e ≤ 2^((i+1)/256).
+func isInBin(m uint64, e, i int64) bool {
 	x := power(m, 256)
 	i -= 256 * e
-	return i < 0 || x.Cmp(twoTo(i)) > 0 && x.Cmp(twoTo(i+1)) <= 0
+	return i < 0 || x.Cmp(powerOfTwo(i)) > 0 && x.Cmp(powerOfTwo(i+1)) <= 0
 }
 
-func TestIndexOf_Exact(t *testing.T) {
+func TestBinIndexOf_IsExact(t *testing.T) {
 	f := func(u uint64) {
 		t.Helper()
-		if i := binIndexOf(u); !inBin(u, 0, int64(i)) && !(u == 1 && i == -1) {
-			t.Errorf("indexOf(%d) = %d, but the bin does not hold it", u, i)
+		if i := binIndexOf(u); !isInBin(u, 0, int64(i)) && !(u == 1 && i == -1) {
+			t.Errorf("binIndexOf(%d) = %d, but the bin does not hold it", u, i)
 		}
 	}
 	for u := range uint64(2000) {
@@ -60,21 +60,21 @@ func TestIndexOf_Exact(t *testing.T) {
 	}
 }
 
-// TestIndexOf_Bounds walks over every bound of every octave: the greatest
-// integer at or below it belongs to the bin below, the next one to the bin above.
-func TestIndexOf_Bounds(t *testing.T) {
+// For every bin bound up to 2^64, the greatest integer at or below the bound belongs to a lower
+// bin, and the next integer does not.
+func TestBinIndexOf_AtBinBounds(t *testing.T) {
 	for i := int32(0); i < 64<<maxScale; i++ {
 		u := binLowerBoundInt(i, 0)
 		if got := binIndexOf(u); got >= i {
-			t.Fatalf("indexOf(%d) = %d, want below %d", u, got, i)
+			t.Fatalf("binIndexOf(%d) = %d, want below %d", u, got, i)
 		}
 		if got := binIndexOf(u + 1); got < i {
-			t.Fatalf("indexOf(%d) = %d, want %d or above", u+1, got, i)
+			t.Fatalf("binIndexOf(%d) = %d, want %d or above", u+1, got, i)
 		}
 	}
 }
 
-func TestIndexOfFloat_Exact(t *testing.T) {
+func TestBinIndexOfFloat_IsExact(t *testing.T) {
 	f := func(x float64) {
 		t.Helper()
 		b := math.Float64bits(x)
@@ -83,12 +83,12 @@ func TestIndexOfFloat_Exact(t *testing.T) {
 			m, e = m|1<<52, e-1
 		}
 		i := int64(binIndexOfFloat(x))
-		// The mantissa is brought to full width so that i less 256e is positive.
+		// Normalise the mantissa to 64 bits, so that i - 256·e is positive.
 		for m>>63 == 0 {
 			m, e = m<<1, e-1
 		}
-		if !inBin(m, e-1074, i) {
-			t.Errorf("indexOfFloat(%g) = %d, but the bin does not hold it", x, i)
+		if !isInBin(m, e-1074, i) {
+			t.Errorf("binIndexOfFloat(%g) = %d, but the bin does not hold it", x, i)
 		}
 	}
 	for _, x := range []float64{math.SmallestNonzeroFloat64, 1e-323, 0x1p-1022, 0x1p-1023, math.MaxFloat64, 1, 2, 0.5, math.Pi} {
@@ -103,16 +103,16 @@ func TestIndexOfFloat_Exact(t *testing.T) {
 		if x := math.Abs(math.Float64frombits(r.Uint64())); isFinite(x) && x > 0 {
 			f(x)
 		}
-		f(math.Float64frombits(r.Uint64()>>(12+r.IntN(52)) | 1)) // subnormal
+		f(math.Float64frombits(r.Uint64()>>(12+r.IntN(52)) | 1)) // a subnormal value
 	}
 }
 
-func TestIndexOfFloat_EqualsIndexOfOnIntegers(t *testing.T) {
+func TestBinIndexOfFloat_MatchesIntegerIndex(t *testing.T) {
 	r := rand.New(rand.NewPCG(3, 1))
 	for range 100000 {
 		u := r.Uint64()>>11>>r.IntN(53) | 1
 		if a, b := binIndexOf(u), binIndexOfFloat(float64(u)); a != b {
-			t.Fatalf("indexOf(%d) = %d, indexOfFloat = %d", u, a, b)
+			t.Fatalf("binIndexOf(%d) = %d, binIndexOfFloat = %d", u, a, b)
 		}
 	}
 }
@@ -139,9 +139,9 @@ func TestBinRange(t *testing.T) {
 				t.Fatalf("binRange of %v at shift %d: end %v is outside", n, shift, end)
 			}
 		}
-		for _, out := range []Number{next(lower, floats, -1), next(upper, floats, +1)} {
+		for _, out := range []Number{nextNumber(lower, floats, -1), nextNumber(upper, floats, +1)} {
 			if out == (Number{}) || out == lower || out == upper {
-				continue // zero has no bin; the ends of the domain have no next
+				continue // zero has no bin, and the extreme numbers have no neighbour
 			}
 			if i, sign := out.binIndex(); i>>shift == index && sign == negative {
 				t.Fatalf("binRange of %v at shift %d = [%v, %v], but %v is inside", n, shift, lower, upper, out)
@@ -150,9 +150,9 @@ func TestBinRange(t *testing.T) {
 	}
 }
 
-// next returns the next number in a direction, an integer unless floats are
-// among the numbers.
-func next(n Number, floats bool, direction int) Number {
+// nextNumber returns the neighbour of n in the given direction. The neighbour is an integer unless
+// floats is set.
+func nextNumber(n Number, floats bool, direction int) Number {
 	v, isInt := n.Int64()
 	f := math.Nextafter(n.Float64(), math.Inf(direction))
 	edge := isInt && (direction > 0 && v == math.MaxInt64 || direction < 0 && v == math.MinInt64)
@@ -171,7 +171,7 @@ func next(n Number, floats bool, direction int) Number {
 	return finiteNumber(f)
 }
 
-func TestCells_OnePerBinThatHoldsAnInteger(t *testing.T) {
+func TestBinIndexMap_NumbersOnlyBinsWithIntegers(t *testing.T) {
 	for shift := range uint8(maxScale + 1) {
 		c := binIndexMapOf(shift, false)
 		want := uint32(1)
@@ -180,10 +180,10 @@ func TestCells_OnePerBinThatHoldsAnInteger(t *testing.T) {
 				continue
 			}
 			if got := c.cellOfIndex(i); got != want {
-				t.Fatalf("shift %d: cell(%d) = %d, want %d", shift, i, got, want)
+				t.Fatalf("shift %d: cellOfIndex(%d) = %d, want %d", shift, i, got, want)
 			}
 			if got := c.indexOfCell(want); got != i {
-				t.Fatalf("shift %d: bin(%d) = %d, want %d", shift, want, got, i)
+				t.Fatalf("shift %d: indexOfCell(%d) = %d, want %d", shift, want, got, i)
 			}
 			want++
 		}

@@ -10,8 +10,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/testenv/dataset"
 )
 
-// fleets are the mixes of senders that docs/performance.md compares. Even nodes have the
-// first layout, odd ones the second; nil is a native histogram of Prometheus' usual scale.
+// fleets are the mixes of senders that docs/performance.md compares. Even-numbered nodes use the
+// first bucket layout, and odd-numbered nodes the second. A nil layout is a native histogram at
+// Prometheus' usual scale.
 var fleets = []struct {
 	name    string
 	layouts [2][]float64
@@ -24,8 +25,9 @@ var fleets = []struct {
 
 const nativeScale = 3
 
-// scraped returns what a scrape of these values becomes: a sum, and no extremes.
-func scraped(tb testing.TB, layout, vs []float64) *Sketch {
+// scrapedSketch returns the sketch of a Prometheus scrape of the values vs. It has a sum, but no
+// minimum or maximum.
+func scrapedSketch(tb testing.TB, layout, vs []float64) *Sketch {
 	if layout == nil {
 		h := exponentialOf(nativeScale, vs, false)
 		h.Sum = sumOf(vs)
@@ -36,8 +38,8 @@ func scraped(tb testing.TB, layout, vs []float64) *Sketch {
 	return mustSketch(tb, h)
 }
 
-// nativeQuantile is the rule of Prometheus' histogram_quantile for a native histogram of
-// sorted values that are not negative.
+// nativeQuantile implements Prometheus' histogram_quantile for a native histogram of the sorted
+// values, which must not be negative.
 func nativeQuantile(scale int, sorted []float64, q float64) float64 {
 	rank := q * float64(len(sorted))
 	v := sorted[max(1, int(math.Ceil(rank)))-1]
@@ -53,7 +55,7 @@ func nativeQuantile(scale int, sorted []float64, q float64) float64 {
 	return edge(index + (rank-atMost(edge(index)))/(atMost(edge(index+1))-atMost(edge(index))))
 }
 
-// sumByLe is histogram_quantile(q, sum by (le) (…)) over the classic series of nodes.
+// sumByLe computes histogram_quantile(q, sum by (le) (…)) over the nodes' classic histograms.
 func sumByLe(layouts [2][]float64, nodes [][]float64, q float64) float64 {
 	byEdge := map[float64]float64{}
 	for i, vs := range nodes {
@@ -70,7 +72,8 @@ func sumByLe(layouts [2][]float64, nodes [][]float64, q float64) float64 {
 	return classicQuantile(edges[:len(edges)-1], cumulative, q)
 }
 
-// windowsOf divides the values of a set into twelve windows, and each by node.
+// windowsOf divides the values of a data set into twelve windows, and the values of each window by
+// node.
 func windowsOf(set *dataset.Set) (windows [][][]float64) {
 	for rows := range slices.Chunk(set.Rows, (len(set.Rows)+11)/12) {
 		byNode := map[string][]float64{}
@@ -86,19 +89,21 @@ func windowsOf(set *dataset.Set) (windows [][][]float64) {
 	return windows
 }
 
-func relativeTo(exact *big.Float, v float64) float64 {
+func percentError(exact *big.Float, v float64) float64 {
 	x, _ := exact.Float64()
 	return 100 * math.Abs(v/x-1)
 }
 
-// With -v this prints the table of docs/performance.md: means over the windows, in per cent.
+// With -v, this test prints the table in docs/performance.md. Each figure is a mean over the
+// windows, in percent.
 func TestRealData_Fleets(t *testing.T) {
 	dataset.Each(t, func(t *testing.T, set *dataset.Set) {
-		if set.Name != "seattle_rtt" { // the only latencies
+		if set.Name != "seattle_rtt" { // only this data set holds latencies
 			return
 		}
 		qs := []float64{0.5, 0.9, 0.99}
-		sums := make([][3][3]float64, len(fleets)) // by quantile: error, interval, error of Prometheus
+		// for each fleet and quantile: our error, our interval width, and Prometheus' error
+		sums := make([][3][3]float64, len(fleets))
 		windows := windowsOf(set)
 		for _, nodes := range windows {
 			all := slices.Sorted(slices.Values(slices.Concat(nodes...)))
@@ -106,16 +111,16 @@ func TestRealData_Fleets(t *testing.T) {
 			for f, fleet := range fleets {
 				a := NewAccumulator(DefaultPrecision)
 				for i, vs := range nodes {
-					a.Merge(scraped(t, fleet.layouts[i%2], vs))
+					a.Merge(scrapedSketch(t, fleet.layouts[i%2], vs))
 				}
 				for k, q := range qs {
-					exact, _, _ := truth(sorted, q)
+					exact, _, _ := exactQuantile(sorted, q)
 					e, theirs := a.Quantile(q), nativeQuantile(nativeScale, all, q)
 					if fleet.layouts[0] != nil {
 						theirs = sumByLe(fleet.layouts, nodes, q)
 					}
 					checkInterval(t, fleet.name, q, e, exact)
-					for i, x := range []float64{relativeTo(exact, e.Float64()), 100 * (e.Upper.Float64()/e.Lower.Float64() - 1), relativeTo(exact, theirs)} {
+					for i, x := range []float64{percentError(exact, e.Float64()), 100 * (e.Upper.Float64()/e.Lower.Float64() - 1), percentError(exact, theirs)} {
 						sums[f][k][i] += x / float64(len(windows))
 					}
 				}
@@ -127,9 +132,9 @@ func TestRealData_Fleets(t *testing.T) {
 	})
 }
 
-func TestRealData_WideBinsBesidePrometheus(t *testing.T) {
+func TestRealData_WideBinsAsAccurateAsPrometheus(t *testing.T) {
 	dataset.Each(t, func(t *testing.T, set *dataset.Set) {
-		var ours, theirs [4]float64 // by scale
+		var ours, theirs [4]float64 // total errors, indexed by scale
 		for _, nodes := range windowsOf(set) {
 			all := slices.DeleteFunc(slices.Concat(nodes...), func(v float64) bool { return v <= 0 })
 			slices.Sort(all)
@@ -137,17 +142,17 @@ func TestRealData_WideBinsBesidePrometheus(t *testing.T) {
 			for scale := range ours {
 				s := mustSketch(t, exponentialOf(scale, all, false))
 				for q := 0.01; q < 1; q += 0.02 {
-					exact, _, _ := truth(sorted, q)
-					ours[scale] += relativeTo(exact, s.Quantile(q).Float64())
-					theirs[scale] += relativeTo(exact, nativeQuantile(scale, all, q))
+					exact, _, _ := exactQuantile(sorted, q)
+					ours[scale] += percentError(exact, s.Quantile(q).Float64())
+					theirs[scale] += percentError(exact, nativeQuantile(scale, all, q))
 				}
 			}
 		}
 		for scale := range ours {
 			ratio := ours[scale] / theirs[scale]
-			t.Logf("scale %d: the mean error is %.3f of that of Prometheus", scale, ratio)
+			t.Logf("scale %d: the mean error is %.3f times Prometheus' error", scale, ratio)
 			if ratio > 1.02 {
-				t.Errorf("scale %d: the mean error is larger than that of Prometheus", scale)
+				t.Errorf("scale %d: the mean error is larger than Prometheus' error", scale)
 			}
 		}
 	})
@@ -159,7 +164,7 @@ func BenchmarkFleets(b *testing.B) {
 		var nodes [][]byte
 		a := NewAccumulator(DefaultPrecision)
 		for i := range uint64(1000) {
-			nodes = append(nodes, encode(scraped(b, fleet.layouts[i%2], latencies(i, 100, 0.22))))
+			nodes = append(nodes, encode(scrapedSketch(b, fleet.layouts[i%2], latencies(i, 100, 0.22))))
 			mergeBinary(b, a, nodes[i])
 		}
 		merged := encode(a.Sketch())

@@ -49,8 +49,8 @@ func TestLayeredEncoding_SumsAndEdgesRoundTrip(t *testing.T) {
 	}
 }
 
-// FuzzDecodeLayered is FuzzDecode for version 2 alone. What is accepted must also survive
-// every kind of query.
+// FuzzDecodeLayered decodes arbitrary bodies of encoding version 2. Every accepted sketch must also
+// support every kind of query.
 func FuzzDecodeLayered(f *testing.F) {
 	for _, s := range layeredSamples(f) {
 		b := encode(s)

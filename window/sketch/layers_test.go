@@ -14,7 +14,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/testenv"
 )
 
-// The default layouts of Prometheus' clients and of OpenTelemetry's HTTP metrics.
+// The default bucket edges of Prometheus' clients and of OpenTelemetry's HTTP metrics.
 var (
 	prometheusEdges = []float64{.005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10}
 	otelEdges       = []float64{.005, .01, .025, .05, .075, .1, .25, .5, .75, 1, 2.5, 5, 7.5, 10}
@@ -64,7 +64,8 @@ func latencies(seed uint64, n int, median float64) []float64 {
 	return vs
 }
 
-// randomSender returns the values of a sender and their sketch, of any kind.
+// randomSender returns random values and their sketch, which is recorded directly or converted from
+// an exponential or explicit histogram.
 func randomSender(tb testing.TB, r *rand.Rand, draw func() float64) ([]Number, *Sketch) {
 	vs := make([]float64, 1+r.IntN(1<<r.IntN(7)))
 	for i := range vs {
@@ -74,7 +75,7 @@ func randomSender(tb testing.TB, r *rand.Rand, draw func() float64) ([]Number, *
 	switch kind := r.IntN(7); kind {
 	case 0:
 		return numbersOf(vs), sketchOfNumbers(tb, DefaultPrecision, numbersOf(vs))
-	case 1: // from a cluster of a lower precision
+	case 1: // a sketch from a cluster with a lower precision
 		s := sketchOfNumbers(tb, MinPrecision, numbersOf(vs))
 		s.Refine(DefaultPrecision)
 		s.Separate()
@@ -103,8 +104,9 @@ func randomSender(tb testing.TB, r *rand.Rand, draw func() float64) ([]Number, *
 	return numbersOf(vs), mustSketch(tb, h)
 }
 
-// eachFleet calls check for random mixes of layouts, scales and signs.
-func eachFleet(t *testing.T, rounds int, check func(r *rand.Rand, what string, values [][]Number, parts []*Sketch)) {
+// forEachRandomFleet calls check with the values and sketches of random sets of senders, which mix
+// bucket layouts, scales and signs.
+func forEachRandomFleet(t *testing.T, rounds int, check func(r *rand.Rand, description string, values [][]Number, parts []*Sketch)) {
 	t.Parallel()
 	if testenv.Full() {
 		rounds *= 2
@@ -143,45 +145,46 @@ func sortedValues(values [][]Number) []Number {
 	return slices.SortedFunc(slices.Values(slices.Concat(values...)), Number.Cmp)
 }
 
-// checkInterval is checkCertificate without a bound on the width.
-func checkInterval(t *testing.T, what string, q float64, e Estimate, exact *big.Float) {
+// checkInterval checks that the interval of e contains exact, and that its unbounded ends are
+// marked correctly. It does not limit the interval's width.
+func checkInterval(t *testing.T, description string, q float64, e Estimate, exact *big.Float) {
 	t.Helper()
-	checkCertificate(t, what, minScale, q, e, exact, Number{}, Number{})
+	checkCertifiedInterval(t, description, minScale, q, e, exact, Number{}, Number{})
 	if e.OpenBelow && e.Lower != finiteNumber(-math.MaxFloat64) || e.OpenAbove && e.Upper != finiteNumber(math.MaxFloat64) {
-		t.Fatalf("%s: Quantile(%v) = %+v: an open end has a bound", what, q, e)
+		t.Fatalf("%s: Quantile(%v) = %+v: an open end has a bound", description, q, e)
 	}
 	if e.AboveLower && exact.Cmp(e.Lower.big()) == 0 {
-		t.Fatalf("%s: Quantile(%v) = %+v excludes the truth", what, q, e)
+		t.Fatalf("%s: Quantile(%v) = %+v excludes the true value", description, q, e)
 	}
 }
 
-func TestLayers_IntervalsHoldTheTruth(t *testing.T) {
-	eachFleet(t, 400, func(r *rand.Rand, what string, values [][]Number, parts []*Sketch) {
+func TestLayers_IntervalsContainTrueValues(t *testing.T) {
+	forEachRandomFleet(t, 400, func(r *rand.Rand, description string, values [][]Number, parts []*Sketch) {
 		s, sorted := mergeAll(parts), sortedValues(values)
 		last := finiteNumber(-math.MaxFloat64)
 		for _, q := range quantiles {
 			e := s.Quantile(q)
-			exact, _, _ := truth(sorted, q)
-			checkInterval(t, what, q, e, exact)
-			checkInterval(t, what+", nearest rank", q, s.NearestRank(q), sorted[max(1, ceilFractionOf(shortestDecimal(q), s.Count()))-1].big())
+			exact, _, _ := exactQuantile(sorted, q)
+			checkInterval(t, description, q, e, exact)
+			checkInterval(t, description+", nearest rank", q, s.NearestRank(q), sorted[max(1, ceilFractionOf(shortestDecimal(q), s.Count()))-1].big())
 			if e.Value.less(last) {
-				t.Fatalf("%s: Quantile(%v) = %v, less than %v", what, q, e.Value, last)
+				t.Fatalf("%s: Quantile(%v) = %v, less than %v", description, q, e.Value, last)
 			}
 			last = e.Value
 		}
 		least, greatest := sorted[0], sorted[len(sorted)-1]
 		if least.less(s.Min()) || s.Max().less(greatest) || s.ExactExtremes() && (s.Min() != least || s.Max() != greatest) {
-			t.Fatalf("%s: extremes %v and %v (exact: %v), want %v and %v", what, s.Min(), s.Max(), s.ExactExtremes(), least, greatest)
+			t.Fatalf("%s: extremes %v and %v (exact: %v), want %v and %v", description, s.Min(), s.Max(), s.ExactExtremes(), least, greatest)
 		}
 		edges := append(numbersOf([]float64{-1, 0, .1, 1, 10}), least, greatest, sorted[r.IntN(len(sorted))])
 		slices.SortFunc(edges, Number.Cmp)
-		checkCounts(t, what, s.Profile(), sorted, slices.Compact(edges))
-		checkMeans(t, what, s.Profile(), sorted, [][2]Billionths{{0, Whole}, {Whole / 4, 3 * (Whole / 4)}, {0, Whole / 10}, {Whole / 100, Whole}})
+		checkCounts(t, description, s.Profile(), sorted, slices.Compact(edges))
+		checkMeans(t, description, s.Profile(), sorted, [][2]Billionths{{0, Whole}, {Whole / 4, 3 * (Whole / 4)}, {0, Whole / 10}, {Whole / 100, Whole}})
 	})
 }
 
-func TestLocator_EqualsTheWholeOverlay(t *testing.T) {
-	eachFleet(t, 200, func(r *rand.Rand, what string, _ [][]Number, parts []*Sketch) {
+func TestOrderStatLocator_EqualsOverlappingBins(t *testing.T) {
+	forEachRandomFleet(t, 200, func(r *rand.Rand, description string, _ [][]Number, parts []*Sketch) {
 		s := mergeAll(parts)
 		if !s.Layered() {
 			return
@@ -194,13 +197,13 @@ func TestLocator_EqualsTheWholeOverlay(t *testing.T) {
 				got.value = want.value
 			}
 			if got != want {
-				t.Fatalf("%s: order(%d) = %+v, want %+v", what, rank, got, want)
+				t.Fatalf("%s: orderStat(%d) = %+v, want %+v", description, rank, got, want)
 			}
 		}
 	})
 }
 
-func TestBetween_WideRangeCancelsNothing(t *testing.T) {
+func TestBetween_WideBucketKeepsLowerBound(t *testing.T) {
 	for _, sign := range []int64{1, -1} {
 		s := mustSketch(t, Explicit{Edges: []float64{-50, 0, 50}, Counts: []uint64{0, 1000, 1000, 0}})
 		s.Merge(mustSketch(t, Exponential{Scale: -1, Positive: []ExponentialBin{{2, 100}}, Negative: []ExponentialBin{{2, 100}}, Sum: new(0.0)}))
@@ -216,8 +219,8 @@ func TestBetween_WideRangeCancelsNothing(t *testing.T) {
 }
 
 func TestLayers_SameBytesInAnyMergeTree(t *testing.T) {
-	a, half := new(Accumulator), new(Accumulator) // used again, as queries do
-	eachFleet(t, 400, func(r *rand.Rand, what string, _ [][]Number, parts []*Sketch) {
+	a, half := new(Accumulator), new(Accumulator) // reused across iterations, as in queries
+	forEachRandomFleet(t, 400, func(r *rand.Rand, description string, _ [][]Number, parts []*Sketch) {
 		want := mergeAll(parts)
 		a.Reset(DefaultPrecision)
 		half.Reset(DefaultPrecision)
@@ -233,19 +236,19 @@ func TestLayers_SameBytesInAnyMergeTree(t *testing.T) {
 				mergeBinary(t, half, encode(p))
 			case 3:
 				if _, err := a.Check(encode(p)); err != nil {
-					t.Fatalf("%s: Check: %v", what, err)
+					t.Fatalf("%s: Check: %v", description, err)
 				}
 			}
-			a.Median() // must not be remembered
+			a.Median() // fills the cached views, which the next merge must invalidate
 		}
 		a.MergeAccumulator(half)
-		sameBytes(t, what+", in a tree", mergeTree(r, copies), want)
-		sameBytes(t, what+", decoded", mustDecode(t, encode(want)), want)
-		checkAccumulator(t, what, a, want)
+		checkSameBytes(t, description+", in a tree", mergeTree(r, copies), want)
+		checkSameBytes(t, description+", decoded", mustDecode(t, encode(want)), want)
+		checkAccumulator(t, description, a, want)
 
 		doubled := want.Clone()
 		doubled.Merge(doubled)
-		sameBytes(t, what+", merged with itself", doubled, mergeAll(append(parts, want)))
+		checkSameBytes(t, description+", merged with itself", doubled, mergeAll(append(parts, want)))
 
 		early := New(MinPrecision)
 		for _, p := range parts {
@@ -253,68 +256,69 @@ func TestLayers_SameBytesInAnyMergeTree(t *testing.T) {
 			early.Merge(p)
 		}
 		want.Coarsen(MinPrecision)
-		sameBytes(t, what+", coarsened first", early, want)
+		checkSameBytes(t, description+", coarsened first", early, want)
 		a.Merge(New(MinPrecision))
-		checkAccumulator(t, what+", coarsened", a, want)
+		checkAccumulator(t, description+", coarsened", a, want)
 		want.Refine(MaxPrecision)
-		sameBytes(t, what+", refined", mustDecode(t, encode(want)), want)
+		checkSameBytes(t, description+", refined", mustDecode(t, encode(want)), want)
 	})
 }
 
-// checkAccumulator compares all that an accumulator and a header say with a sketch.
-func checkAccumulator(t *testing.T, what string, a *Accumulator, want *Sketch) {
+// checkAccumulator compares the estimates, the encoding and the encoded header of an accumulator
+// with the sketch want.
+func checkAccumulator(t *testing.T, description string, a *Accumulator, want *Sketch) {
 	t.Helper()
 	if !slices.Equal(a.Resolutions(), want.Resolutions()) || a.Count() != want.Count() ||
 		a.Min() != want.Min() || a.Max() != want.Max() || a.ExactExtremes() != want.ExactExtremes() {
-		t.Fatalf("%s: the accumulator has %v from %v to %v, want %v from %v to %v", what, a.Resolutions(), a.Min(), a.Max(), want.Resolutions(), want.Min(), want.Max())
+		t.Fatalf("%s: the accumulator has %v from %v to %v, want %v from %v to %v", description, a.Resolutions(), a.Min(), a.Max(), want.Resolutions(), want.Min(), want.Max())
 	}
 	for _, q := range []float64{0, 0.3, 0.5, 1} {
 		if got := a.Quantile(q); got != want.Quantile(q) {
-			t.Fatalf("%s: the accumulator's Quantile(%v) = %+v, want %+v", what, q, got, want.Quantile(q))
+			t.Fatalf("%s: the accumulator's Quantile(%v) = %+v, want %+v", description, q, got, want.Quantile(q))
 		}
 	}
 	if got := a.Profile().Mean(); got != want.Profile().Mean() {
-		t.Fatalf("%s: the accumulator's Mean = %+v, want %+v", what, got, want.Profile().Mean())
+		t.Fatalf("%s: the accumulator's Mean = %+v, want %+v", description, got, want.Profile().Mean())
 	}
 	b, _ := a.AppendBinary(nil)
 	if !bytes.Equal(b, encode(want)) {
-		t.Fatalf("%s: the accumulator encodes as %x, want %x", what, b, encode(want))
+		t.Fatalf("%s: the accumulator encodes as %x, want %x", description, b, encode(want))
 	}
 	header := Header{want.Precision(), want.Cap(), want.Scale(), want.Count(), want.Zeros(), want.Min(), want.Max(), want.Integers(), want.ExactExtremes(), want.Layered()}
 	for _, read := range []func([]byte) (Header, error){ReadHeader, Check} {
 		if got, err := read(b); got != header || err != nil {
-			t.Fatalf("%s: header %+v, %v, want %+v", what, got, err, header)
+			t.Fatalf("%s: header %+v, %v, want %+v", description, got, err, header)
 		}
 	}
 }
 
-func TestLayers_MixtureHoldsTheTruth(t *testing.T) {
-	eachFleet(t, 300, func(r *rand.Rand, what string, values [][]Number, parts []*Sketch) {
+func TestLayers_MixtureIntervalsContainTrueValues(t *testing.T) {
+	forEachRandomFleet(t, 300, func(r *rand.Rand, description string, values [][]Number, parts []*Sketch) {
 		weights, whole := make([]uint64, len(parts)), uint64(0)
 		for i := range weights {
 			weights[i] = 1 + r.Uint64N(2)
 			whole += weights[i]
 		}
-		m, all := NewMixture(DefaultPrecision, parts, weights), weighedValues(values, weights)
+		m, all := NewMixture(DefaultPrecision, parts, weights), weightedValues(values, weights)
 		last := finiteNumber(-math.MaxFloat64)
 		for _, q := range []float64{0, 0.1, 0.25, 0.5, 0.75, 0.99, 1} {
 			v := m.Quantile(q).Value
 			if v.less(last) {
-				t.Fatalf("%s: Quantile(%v) = %v, less than %v", what, q, v, last)
+				t.Fatalf("%s: Quantile(%v) = %v, less than %v", description, q, v, last)
 			}
 			last = v
-			below, above := weighedTruth(all, shortestDecimal(q))
+			below, above := exactWeightedQuantile(all, shortestDecimal(q))
 			if !m.hasEqualValueWeights || q == 0.5 {
-				checkInterval(t, what, q, m.Quantile(q), middleOf(below, above))
+				checkInterval(t, description, q, m.Quantile(q), exactMeanOf(below, above))
 			}
-			checkInterval(t, what+", nearest rank", q, m.NearestRank(q), below.big())
+			checkInterval(t, description+", nearest rank", q, m.NearestRank(q), below.big())
 		}
-		checkBeside(t, m, all, whole, whole/2)
+		checkMedianBeside(t, m, all, whole, whole/2)
 	})
 }
 
-// With one vote each, the median of two nodes lies between them, and is known as
-// precisely as their values are.
+// With one vote per node, the median of two nodes with disjoint values lies midway between them.
+// Its interval is as narrow as their bins.
 func TestLayers_MixtureFindsTies(t *testing.T) {
 	var parts []*Sketch
 	for _, vs := range [][]float64{{1.1, 1.2, 1.3}, {100.5, 200, 300, 400, 500, 600, 700}} {
@@ -329,19 +333,19 @@ func TestLayers_MixtureFindsTies(t *testing.T) {
 }
 
 func TestLayers_EnsembleEqualsMergeOfOthers(t *testing.T) {
-	eachFleet(t, 100, func(r *rand.Rand, what string, _ [][]Number, parts []*Sketch) {
+	forEachRandomFleet(t, 100, func(r *rand.Rand, description string, _ [][]Number, parts []*Sketch) {
 		e := NewEnsemble(DefaultPrecision, parts)
 		for _, i := range slices.Concat(r.Perm(len(parts)), r.Perm(len(parts))) {
-			sameBytes(t, what, e.Without(i).Sketch(), mergeAll(slices.Delete(slices.Clone(parts), i, i+1)))
-			sameBytes(t, what+", left out", e.LeftOut(), parts[i])
+			checkSameBytes(t, description, e.Without(i).Sketch(), mergeAll(slices.Delete(slices.Clone(parts), i, i+1)))
+			checkSameBytes(t, description+", left out", e.LeftOut(), parts[i])
 		}
-		sameBytes(t, what+", all", e.All().Sketch(), mergeAll(parts))
+		checkSameBytes(t, description+", all", e.All().Sketch(), mergeAll(parts))
 	})
 }
 
-func TestFlatten_IntervalsHoldTheTruth(t *testing.T) {
+func TestFlatten_IntervalsContainTrueValues(t *testing.T) {
 	withRanges := 0
-	eachFleet(t, 400, func(_ *rand.Rand, what string, values [][]Number, parts []*Sketch) {
+	forEachRandomFleet(t, 400, func(_ *rand.Rand, description string, values [][]Number, parts []*Sketch) {
 		s, sorted := mergeAll(parts), sortedValues(values)
 		hasRanges := s.Layered() && s.layerSet.ranges.count > 0
 		flat, err := s.Flatten()
@@ -349,15 +353,15 @@ func TestFlatten_IntervalsHoldTheTruth(t *testing.T) {
 			return
 		}
 		if err != nil || flat.Layered() || flat.Count() != s.Count() {
-			t.Fatalf("%s: Flatten = %+v, %v", what, flat, err)
+			t.Fatalf("%s: Flatten = %+v, %v", description, flat, err)
 		}
 		withRanges += boolToInt(hasRanges)
 		flat = mustDecode(t, encode(flat))
 		for _, q := range quantiles {
-			exact, _, _ := truth(sorted, q)
-			checkInterval(t, what, q, flat.Quantile(q), exact)
+			exact, _, _ := exactQuantile(sorted, q)
+			checkInterval(t, description, q, flat.Quantile(q), exact)
 		}
-		checkMeans(t, what, flat.Profile(), sorted, nil)
+		checkMeans(t, description, flat.Profile(), sorted, nil)
 	})
 	if withRanges == 0 {
 		t.Error("no sketch with ranges was flattened")
@@ -378,14 +382,15 @@ func TestLayers_OneCoarseSenderAmongMany(t *testing.T) {
 	} {
 		odd.Separate()
 		odd.Merge(fleet)
-		if e := odd.Median(); e.Upper.Float64()/e.Lower.Float64()-1 > widest(DefaultPrecision-1) {
+		if e := odd.Median(); e.Upper.Float64()/e.Lower.Float64()-1 > relativeBinWidth(DefaultPrecision-1) {
 			t.Errorf("%s: Median = %+v, want two fine bins at most", name, e)
 		}
 	}
 }
 
-// Stored sketches of version 1 must merge as they always did, or members would differ.
-func TestMerge_CapsWithoutSeparate(t *testing.T) {
+// Without Separate, a merge takes the coarser scale. Stored sketches of version 1 must keep merging
+// that way, or members of different versions would diverge.
+func TestMerge_LowersScaleWithoutSeparate(t *testing.T) {
 	s := sketchOf(DefaultPrecision, lognormal(1, 100))
 	s.Merge(mustSketch(t, exponentialOf(1, []float64{30}, false)))
 	if s.Layered() || s.Scale() != 1 {
@@ -393,7 +398,7 @@ func TestMerge_CapsWithoutSeparate(t *testing.T) {
 	}
 }
 
-func TestSum_IsTheSenders(t *testing.T) {
+func TestSum_EstimateUsesSendersSums(t *testing.T) {
 	a, b, c := latencies(1, 500, 0.12), append(latencies(2, 500, 0.3), 0.001, 4000), latencies(3, 500, 0.2)
 	coarse, classic := exponentialOf(0, a, false), explicitOf(prometheusEdges, b, false)
 	coarse.Sum, classic.Sum = sumOf(a), sumOf(b)

@@ -11,8 +11,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// referenceSum adds weights times sorted values. It multiplies once for each run of
-// equal values.
+// referenceSum returns the exact sum of the sorted values, each multiplied by its weight. It
+// multiplies once for each run of equal values.
 func referenceSum(sorted []Number, weights []int64) *big.Float {
 	z, product := new(big.Float).SetPrec(exactFloatPrecision), new(big.Float).SetPrec(exactFloatPrecision)
 	var factor big.Float
@@ -27,33 +27,35 @@ func referenceSum(sorted []Number, weights []int64) *big.Float {
 	return z
 }
 
-// checkMeasure checks the certificate against the truth numerator/denominator.
-func checkMeasure(tb rapid.TB, what string, m Measure, numerator *big.Float, denominator *big.Int) {
+// checkMeasure checks that the interval and the error bound of m hold for the true value
+// numerator/denominator.
+func checkMeasure(tb rapid.TB, description string, m Measure, numerator *big.Float, denominator *big.Int) {
 	tb.Helper()
 	times := func(r Real) *big.Float {
-		return new(big.Float).SetPrec(exactFloatPrecision).Mul(r.exactly(), new(big.Float).SetInt(denominator))
+		return new(big.Float).SetPrec(exactFloatPrecision).Mul(r.exactFloat(), new(big.Float).SetInt(denominator))
 	}
 	if m.Empty || m.Lower.Infinite() >= 0 && (m.Lower.Infinite() > 0 || times(m.Lower).Cmp(numerator) > 0) ||
 		m.Upper.Infinite() <= 0 && (m.Upper.Infinite() < 0 || times(m.Upper).Cmp(numerator) < 0) {
-		tb.Fatalf("%s = %+v, want it to hold %v / %v", what, m, numerator, denominator)
+		tb.Fatalf("%s = %+v, want it to contain %v / %v", description, m, numerator, denominator)
 	}
 	if m.Value.Cmp(m.Lower) < 0 || m.Upper.Cmp(m.Value) < 0 || m.Value.Infinite() != 0 || m.Exact != (m.Lower == m.Upper) {
-		tb.Fatalf("%s = %+v: the value is outside", what, m)
+		tb.Fatalf("%s = %+v: the value is outside its interval", description, m)
 	}
 	if m.Exact || math.IsInf(m.MaxRelativeError, 1) {
 		return
 	}
-	// |value·d - n| ≤ error·|n|
+	// Check the relative error without dividing: |value·denominator - numerator| ≤
+	// MaxRelativeError·|numerator|.
 	off := times(m.Value)
 	off.Sub(off, numerator).Abs(off)
 	most := new(big.Float).SetPrec(exactFloatPrecision).SetFloat64(m.MaxRelativeError)
 	if off.Cmp(most.Mul(most, numerator).Abs(most)) > 0 {
-		tb.Fatalf("%s = %+v is off by more than it says from %v / %v", what, m, numerator, denominator)
+		tb.Fatalf("%s = %+v differs by more than MaxRelativeError from %v / %v", description, m, numerator, denominator)
 	}
 }
 
-// trimmedWeights returns in billionths how much each of n values is inside
-// [from, to], from the definition.
+// trimmedWeights returns, in billionths, the fraction of each of n sorted values that lies between
+// the quantiles from and to.
 func trimmedWeights(n int, from, to Billionths) []int64 {
 	weights := make([]int64, n)
 	for i := range weights {
@@ -64,7 +66,8 @@ func trimmedWeights(n int, from, to Billionths) []int64 {
 	return weights
 }
 
-// winsorised returns the values as the definition replaces them.
+// winsorised returns a copy of the sorted values, with the values outside the quantiles from and to
+// replaced by the nearest value inside.
 func winsorised(sorted []Number, from, to Billionths) []Number {
 	n := big.NewInt(int64(len(sorted)))
 	part := func(b Billionths) int {
@@ -82,29 +85,31 @@ func winsorised(sorted []Number, from, to Billionths) []Number {
 	return out
 }
 
-func eachOnce(n int) []int64 { return slices.Repeat([]int64{1}, n) }
+func unitWeights(n int) []int64 { return slices.Repeat([]int64{1}, n) }
 
-// checkMeans checks every mean of a profile against the sorted values.
-func checkMeans(tb rapid.TB, what string, p *Profile, sorted []Number, parts [][2]Billionths) {
+// checkMeans compares the sum, the means and the quantile ranges of a profile with the exact
+// results from the sorted values.
+func checkMeans(tb rapid.TB, description string, p *Profile, sorted []Number, parts [][2]Billionths) {
 	tb.Helper()
 	n := big.NewInt(int64(len(sorted)))
-	all := referenceSum(sorted, eachOnce(len(sorted)))
-	checkMeasure(tb, what+": Sum", p.Sum(), all, big.NewInt(1))
-	checkMeasure(tb, what+": Mean", p.Mean(), all, n)
+	all := referenceSum(sorted, unitWeights(len(sorted)))
+	checkMeasure(tb, description+": Sum", p.Sum(), all, big.NewInt(1))
+	checkMeasure(tb, description+": Mean", p.Mean(), all, n)
 	for _, ab := range parts {
 		from, to := ab[0], ab[1]
-		of := fmt.Sprintf("%s: of %v to %v", what, from, to)
+		of := fmt.Sprintf("%s: of %v to %v", description, from, to)
 		checkMeasure(tb, of+" Trimmed", p.Trimmed(from, to), referenceSum(sorted, trimmedWeights(len(sorted), from, to)),
 			new(big.Int).Mul(n, big.NewInt(int64(to-from))))
-		checkMeasure(tb, of+" Winsorised", p.Winsorised(from, to), referenceSum(winsorised(sorted, from, to), eachOnce(len(sorted))), n)
+		checkMeasure(tb, of+" Winsorised", p.Winsorised(from, to), referenceSum(winsorised(sorted, from, to), unitWeights(len(sorted))), n)
 	}
 	for _, ab := range [][2]float64{{0.25, 0.75}, {0, 1}, {0.1, 0.9}, {0.5, 0.5}} {
-		low, _, _ := truth(sorted, ab[0])
-		high, _, _ := truth(sorted, ab[1])
-		checkMeasure(tb, fmt.Sprintf("%s: Range%v", what, ab), p.Range(ab[0], ab[1]), high.Sub(high, low), big.NewInt(1))
+		low, _, _ := exactQuantile(sorted, ab[0])
+		high, _, _ := exactQuantile(sorted, ab[1])
+		checkMeasure(tb, fmt.Sprintf("%s: Range%v", description, ab), p.Range(ab[0], ab[1]), high.Sub(high, low), big.NewInt(1))
 	}
 }
 
+// If only a thousandth of the values is trimmed, the interval reflects only the uncertainty of those values.
 func TestTrimmed_UsesTheExactSum(t *testing.T) {
 	p := sketchOf(7, lognormal(1, 100_000)).Profile()
 	if m := p.Trimmed(Whole/1000, Whole); m.MaxRelativeError > 1e-6 {
@@ -118,11 +123,11 @@ func TestTrimmed_UsesTheExactSum(t *testing.T) {
 	}
 }
 
-func TestMeans_AtTheEndsOfTheDomain(t *testing.T) {
-	f := func(what string, m Measure, lower, upper string) {
+func TestMeans_ExtremeValues(t *testing.T) {
+	f := func(description string, m Measure, lower, upper string) {
 		t.Helper()
 		if m.Lower.String() != lower || m.Upper.String() != upper || m.Exact != (lower == upper) {
-			t.Errorf("%s = [%v, %v], exact %v, want [%s, %s]", what, m.Lower, m.Upper, m.Exact, lower, upper)
+			t.Errorf("%s = [%v, %v], exact %v, want [%s, %s]", description, m.Lower, m.Upper, m.Exact, lower, upper)
 		}
 	}
 	ints := New(7)
@@ -156,21 +161,19 @@ func TestMeans_AtTheEndsOfTheDomain(t *testing.T) {
 	}
 	f("Trimmed", tenth.Profile().Trimmed(Whole/10, Whole-Whole/10), "4.5", "4.5")
 	if m := New(7).Profile().Mean(); !m.Empty {
-		t.Errorf("the mean of nothing = %+v", m)
+		t.Errorf("the mean of an empty sketch = %+v", m)
 	}
 }
 
-// TestProfile_OfBounds: where min and max are bounds only, no value is known.
-
-// TestWinsorised_MovesTheSumOneWay: replacing the lowest values of integers can
-// only raise their sum, which is known, and replacing the highest only lower it.
-func TestWinsorised_MovesTheSumOneWay(t *testing.T) {
+// For integers, the exact sum is known. Replacing the lowest values can only raise that sum, and
+// replacing the highest can only lower it.
+func TestWinsorised_IsBoundedByTheMean(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s, r := New(5), rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0))
 		for range rapid.IntRange(1, 1000).Draw(t, "n") {
 			s.AddInt(r.Int64N(2_000_000) - 1_000_000)
 		}
-		part := Billionths(r.Uint32N(uint32(Whole / 50))) // so few that they share a group
+		part := Billionths(r.Uint32N(uint32(Whole / 50))) // replace so few values that they share a bin
 		p := s.Profile()
 		if m := p.Winsorised(part, Whole); m.Lower.Cmp(p.Mean().Lower) < 0 {
 			t.Fatalf("Winsorised(%v, 1) = %+v, less than the mean %+v", part, m, p.Mean())

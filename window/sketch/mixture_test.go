@@ -13,18 +13,18 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/testenv/dataset"
 )
 
-// weighedValue is a run of equal values of one part. Weights are integers: the
-// numerators over a denominator that is common to all parts.
-type weighedValue struct {
+// weightedValue is a run of equal values of one sketch in a mixture. Weights are integers: the
+// numerators over a denominator that is common to all sketches.
+type weightedValue struct {
 	Number
 	count  int64
-	weight *big.Int // of one value
-	upTo   *big.Int // of all values up to the end of the run
+	weight *big.Int // weight of one value
+	upTo   *big.Int // total weight of all values up to the end of this run
 }
 
-// weighedValues returns the sorted values of a mixture.
-func weighedValues(parts [][]Number, weights []uint64) (all []weighedValue) {
-	denominator := big.NewInt(1) // the least common multiple of the sizes
+// weightedValues returns the sorted values of a mixture, with their exact weights.
+func weightedValues(parts [][]Number, weights []uint64) (all []weightedValue) {
+	denominator := big.NewInt(1) // becomes the least common multiple of the sketches' counts
 	for _, ns := range parts {
 		size := big.NewInt(int64(len(ns)))
 		denominator.Mul(denominator, size.Quo(size, new(big.Int).GCD(nil, nil, denominator, size)))
@@ -33,10 +33,10 @@ func weighedValues(parts [][]Number, weights []uint64) (all []weighedValue) {
 		each := new(big.Int).SetUint64(weights[i])
 		each.Mul(each, denominator).Quo(each, big.NewInt(int64(len(ns))))
 		for _, run := range runsOf(slices.SortedFunc(slices.Values(ns), Number.Cmp)) {
-			all = append(all, weighedValue{Number: run.value, count: run.count, weight: each})
+			all = append(all, weightedValue{Number: run.value, count: run.count, weight: each})
 		}
 	}
-	slices.SortFunc(all, func(a, b weighedValue) int { return a.Cmp(b.Number) })
+	slices.SortFunc(all, func(a, b weightedValue) int { return a.Cmp(b.Number) })
 	before := new(big.Int)
 	for i, v := range all {
 		upTo := big.NewInt(v.count)
@@ -46,11 +46,11 @@ func weighedValues(parts [][]Number, weights []uint64) (all []weighedValue) {
 	return all
 }
 
-// weighedTruth is the exact q-quantile, by definition: the values around it, which
-// are one unless exactly the part q lies below.
-func weighedTruth(all []weighedValue, q *big.Rat) (below, above Number) {
+// exactWeightedQuantile returns the two values whose mean is the exact weighted q-quantile. They
+// are the same value unless the cumulative weight equals q exactly.
+func exactWeightedQuantile(all []weightedValue, q *big.Rat) (below, above Number) {
 	last := len(all) - 1
-	i, exact := slices.BinarySearchFunc(all[:last], q, func(v weighedValue, q *big.Rat) int {
+	i, exact := slices.BinarySearchFunc(all[:last], q, func(v weightedValue, q *big.Rat) int {
 		return new(big.Rat).SetFrac(v.upTo, all[last].upTo).Cmp(q)
 	})
 	if exact {
@@ -59,13 +59,13 @@ func weighedTruth(all []weighedValue, q *big.Rat) (below, above Number) {
 	return all[i].Number, all[i].Number
 }
 
-func middleOf(a, b Number) *big.Float {
+func exactMeanOf(a, b Number) *big.Float {
 	z := new(big.Float).SetPrec(exactFloatPrecision).Add(a.big(), b.big())
 	return z.Quo(z, big.NewFloat(2))
 }
 
-// checkMixture compares a mixture with the sorted values.
-func checkMixture(tb rapid.TB, what string, precision int, parts [][]Number, weights []uint64, qs []float64) {
+// checkMixture compares the quantiles of a mixture with the exact results from the sorted values.
+func checkMixture(tb rapid.TB, description string, precision int, parts [][]Number, weights []uint64, qs []float64) {
 	tb.Helper()
 	sketches := make([]*Sketch, len(parts))
 	pooled := New(precision)
@@ -73,22 +73,22 @@ func checkMixture(tb rapid.TB, what string, precision int, parts [][]Number, wei
 		sketches[i] = sketchOfNumbers(tb, precision, ns)
 		pooled.Merge(sketches[i])
 	}
-	m, all := NewMixture(precision, sketches, weights), weighedValues(parts, weights)
-	even := !slices.ContainsFunc(all, func(v weighedValue) bool { return v.weight.Cmp(all[0].weight) != 0 })
+	m, all := NewMixture(precision, sketches, weights), weightedValues(parts, weights)
+	even := !slices.ContainsFunc(all, func(v weightedValue) bool { return v.weight.Cmp(all[0].weight) != 0 })
 	last := finiteNumber(-math.MaxFloat64)
 	for _, q := range qs {
 		e, nearest := m.Quantile(q), m.NearestRank(q)
 		if even && (e != pooled.Quantile(q) || nearest != pooled.NearestRank(q)) {
-			tb.Fatalf("%s: of equal weights, Quantile(%v) = %+v, nearest %+v; pooled they are %+v and %+v", what, q, e, nearest, pooled.Quantile(q), pooled.NearestRank(q))
+			tb.Fatalf("%s: of equal weights, Quantile(%v) = %+v, nearest %+v; pooled they are %+v and %+v", description, q, e, nearest, pooled.Quantile(q), pooled.NearestRank(q))
 		}
 		part, _ := new(big.Rat).SetString(fmt.Sprint(q))
-		below, above := weighedTruth(all, part)
+		below, above := exactWeightedQuantile(all, part)
 		if !even || q == 0.5 {
-			checkCertificate(tb, what, pooled.Scale(), q, e, middleOf(below, above), below, above)
+			checkCertifiedInterval(tb, description, pooled.Scale(), q, e, exactMeanOf(below, above), below, above)
 		}
-		checkCertificate(tb, what+", nearest rank", pooled.Scale(), q, nearest, below.big(), below, below)
+		checkCertifiedInterval(tb, description+", nearest rank", pooled.Scale(), q, nearest, below.big(), below, below)
 		if e.Value.less(last) {
-			tb.Fatalf("%s: Quantile(%v) = %v, less than %v", what, q, e.Value, last)
+			tb.Fatalf("%s: Quantile(%v) = %v, less than %v", description, q, e.Value, last)
 		}
 		last = e.Value
 	}
@@ -97,36 +97,36 @@ func checkMixture(tb rapid.TB, what string, precision int, parts [][]Number, wei
 		whole += w
 	}
 	for _, more := range []uint64{0, 1, whole / 3, whole - 1} {
-		checkBeside(tb, m, all, whole, min(more, whole-1))
+		checkMedianBeside(tb, m, all, whole, min(more, whole-1))
 	}
 }
 
-// checkBeside compares the interval of the median beside further parts with what the
-// sorted values say if all of those are below, and if all are above.
-func checkBeside(tb rapid.TB, m *Mixture, all []weighedValue, whole, weight uint64) {
+// checkMedianBeside checks that MedianBeside(weight) contains the exact median, both if all unknown
+// values are below the median and if all are above.
+func checkMedianBeside(tb rapid.TB, m *Mixture, all []weightedValue, whole, weight uint64) {
 	tb.Helper()
 	at := func(w uint64) (below, above Number) {
-		return weighedTruth(all, big.NewRat(int64(w), int64(2*whole)))
+		return exactWeightedQuantile(all, big.NewRat(int64(w), int64(2*whole)))
 	}
 	lower, upper := m.MedianBeside(weight)
 	below, above := at(whole - weight)
-	if low := middleOf(below, above); low.Cmp(lower.big()) < 0 {
+	if low := exactMeanOf(below, above); low.Cmp(lower.big()) < 0 {
 		tb.Fatalf("MedianBeside(%d) of %d begins with %v, above %v", weight, whole, lower, low)
 	}
 	below, above = at(whole + weight)
-	if high := middleOf(below, above); high.Cmp(upper.big()) > 0 {
+	if high := exactMeanOf(below, above); high.Cmp(upper.big()) > 0 {
 		tb.Fatalf("MedianBeside(%d) of %d ends with %v, below %v", weight, whole, upper, high)
 	}
 	if e := m.quantile(big.NewRat(1, 2)); weight == 0 && (e.Lower != lower || e.Upper != upper) {
-		tb.Fatalf("MedianBeside(0) = %v, %v, want those of %+v", lower, upper, e)
+		tb.Fatalf("MedianBeside(0) = %v, %v, want the bounds of %+v", lower, upper, e)
 	}
 }
 
-// Few values in each part, and parts a second time turned about, make ties at every
-// quantile that is asked for.
-func TestMixture_HoldsTheTruth(t *testing.T) {
+// The sketches have few values and small weights, so that the cumulative weight often equals a
+// requested quantile exactly.
+func TestMixture_IntervalsContainTrueValues(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		all := numbers().Filter(func(ns []Number) bool { return len(ns) > 0 }).Draw(t, "values")
+		all := genNumbers().Filter(func(ns []Number) bool { return len(ns) > 0 }).Draw(t, "values")
 		parts := make([][]Number, rapid.IntRange(1, 12).Draw(t, "parts"))
 		weights := make([]uint64, len(parts))
 		heaviest := rapid.SampledFrom([]uint64{1, 3, 80_000_000}).Draw(t, "heaviest")
@@ -142,7 +142,7 @@ func TestMixture_HoldsTheTruth(t *testing.T) {
 	})
 }
 
-func TestMixture_Named(t *testing.T) {
+func TestMixture_KnownMedians(t *testing.T) {
 	f := func(want float64, parts ...[]int64) {
 		t.Helper()
 		var sketches []*Sketch
@@ -162,13 +162,13 @@ func TestMixture_Named(t *testing.T) {
 	f(100, []int64{1, 1, 1, 1}, []int64{100}, []int64{100})
 	f(-3, []int64{-3}, []int64{-3, -3}, []int64{0, 0, 0, 0, 0})
 	f(0, []int64{-50, 50}, []int64{0, 0, 0})
-	f(2, []int64{1, 2, 3}, []int64{2, 3, 3, 3, 1, 1}) // 2/3 of the votes up to 1, 7/6 up to 2
+	f(2, []int64{1, 2, 3}, []int64{2, 3, 3, 3, 1, 1}) // 2/3 of the 2 votes are at or below 1, and 7/6 at or below 2
 	f(2.5, []int64{1, 2, 3, 4}, []int64{2, 3})
-	f(100_002, []int64{100_000, 100_001, 100_002}, []int64{100_002}, []int64{100_002}) // of one bin
+	f(100_002, []int64{100_000, 100_001, 100_002}, []int64{100_002}, []int64{100_002}) // all values share one bin
 	f(100_000, []int64{100_000, 100_001, 100_002}, []int64{100_000}, []int64{100_000})
 }
 
-// One value of 2^61 more or less moves the median, where a float64 or 62 bits see a
+// One more value among 2^61 moves the median, although float64 or 62-bit fixed point would see a
 // tie.
 func TestMixture_CountsEveryValueOfHugeCounts(t *testing.T) {
 	const half = 1 << 59
@@ -189,7 +189,8 @@ func TestMixture_CountsEveryValueOfHugeCounts(t *testing.T) {
 	f(2*half+3, 2*half-1, 1)
 }
 
-// Denominators without a common factor: what is added up exactly is long.
+// The sketches' counts have few common factors, so the exact sum of the weights has a very long
+// denominator.
 func TestMixture_ManyDenominators(t *testing.T) {
 	var parts []*Sketch
 	var weights []uint64
@@ -210,8 +211,9 @@ func TestMixture_ManyDenominators(t *testing.T) {
 	}
 }
 
-// Parts that know no extremes, and such with a coarser scale, are as certain.
-func TestMixture_OfAnyParts(t *testing.T) {
+// Quantiles stay monotone and within the extremes for sketches with inexact extremes or coarser
+// scales.
+func TestMixture_IsMonotoneForAnySketches(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		precision := rapid.IntRange(MinPrecision, MaxPrecision).Draw(t, "precision")
 		var parts []*Sketch
@@ -239,8 +241,8 @@ func TestMixture_OfAnyParts(t *testing.T) {
 	})
 }
 
-// TestRealData_Mixture asks for the medians of the real data with one vote per node,
-// and with uneven weights, over all of a file and over random windows.
+// TestRealData_Mixture checks weighted quantiles of the real data, with one vote per node and with
+// uneven weights, over each whole file and over random windows.
 func TestRealData_Mixture(t *testing.T) {
 	dataset.Each(t, func(t *testing.T, set *dataset.Set) {
 		all := observationsOf(set)
@@ -255,7 +257,7 @@ func TestRealData_Mixture(t *testing.T) {
 	})
 }
 
-func checkVotes(t *testing.T, what string, all []observation) {
+func checkVotes(t *testing.T, description string, all []observation) {
 	t.Helper()
 	byNode := map[string][]Number{}
 	for _, o := range all {
@@ -266,22 +268,22 @@ func checkVotes(t *testing.T, what string, all []observation) {
 	for _, ns := range byNode {
 		parts, ones, uneven = append(parts, ns), append(ones, 1), append(uneven, uint64(1+len(ns)%7))
 	}
-	checkMixture(t, what+", one vote", DefaultPrecision, parts, ones, quantiles)
-	checkMixture(t, what+", uneven", DefaultPrecision, parts, uneven, quantiles)
+	checkMixture(t, description+", one vote", DefaultPrecision, parts, ones, quantiles)
+	checkMixture(t, description+", uneven", DefaultPrecision, parts, uneven, quantiles)
 }
 
-// The cost of a median with one vote per node.
+// BenchmarkMixture measures the time for a median with one vote per node.
 func BenchmarkMixture(b *testing.B) {
 	for _, nodes := range []int{100, 1000, 10_000} {
 		b.Run(fmt.Sprintf("nodes=%d", nodes), func(b *testing.B) {
 			parts := make([]*Sketch, nodes)
-			for i, bytes := range encoded(DefaultPrecision, nodes, 1000) {
+			for i, bytes := range encodedNodeSketches(DefaultPrecision, nodes, 1000) {
 				parts[i] = new(Sketch)
 				if err := parts[i].UnmarshalBinary(bytes); err != nil {
 					b.Fatal(err)
 				}
 			}
-			parts[0].AddInt(1) // else all weigh the same
+			parts[0].AddInt(1) // otherwise all values have the same weight, which takes a shortcut
 			weights := slices.Repeat([]uint64{1}, nodes)
 			for b.Loop() {
 				NewMixture(DefaultPrecision, parts, weights).Quantile(0.5)

@@ -54,7 +54,7 @@ func TestNumber_TextRoundTrips(t *testing.T) {
 	})
 }
 
-func TestNumber_IntegersAreOneThing(t *testing.T) {
+func TestFloat_NormalisesIntegers(t *testing.T) {
 	f := func(v float64, want Number) {
 		t.Helper()
 		if got, err := Float(v); err != nil || got != want {
@@ -108,7 +108,7 @@ func TestParseNumber(t *testing.T) {
 	}
 }
 
-func TestNumber_JSONOfLargeIntegersIsText(t *testing.T) {
+func TestNumber_LargeIntegersAreJSONStrings(t *testing.T) {
 	f := func(n Number, want string) {
 		t.Helper()
 		if b, err := json.Marshal(n); err != nil || string(b) != want {
@@ -128,7 +128,7 @@ func TestNumber_JSONOfLargeIntegersIsText(t *testing.T) {
 	}
 }
 
-func TestNumber_WithinIsTheShortestOfTheInterval(t *testing.T) {
+func TestNumber_WithinUsesFewestDigits(t *testing.T) {
 	f := func(v, lower, upper float64, want string) {
 		t.Helper()
 		if got := finiteNumber(v).Within(finiteNumber(lower), finiteNumber(upper)); got != want {

@@ -8,11 +8,11 @@ import (
 	"pgregory.net/rapid"
 )
 
-// Every half position against the sorted values, from a sketch and from an
-// accumulator.
-func TestAtHalf_HoldsTheTruth(t *testing.T) {
+// The interval of AtHalf contains the exact value at any position, and a sketch and an accumulator
+// agree.
+func TestAtHalf_IntervalContainsTrueValue(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		vs := numbers().Draw(t, "values")
+		vs := genNumbers().Draw(t, "values")
 		if len(vs) == 0 {
 			return
 		}
@@ -37,7 +37,7 @@ func TestAtHalf_HoldsTheTruth(t *testing.T) {
 	})
 }
 
-func TestAtHalf_RefusesWhatIsNotThere(t *testing.T) {
+func TestAtHalf_PanicsAfterLastValue(t *testing.T) {
 	f := func(halves uint64, vs ...int64) {
 		t.Helper()
 		defer func() {

@@ -2,11 +2,11 @@ package sketch
 
 import "testing"
 
-// BenchmarkProfile is what questions about the shape cost a result after its
-// merges: of 64 nodes with 1000 lognormal values each.
+// BenchmarkProfile measures counts, histograms and means on the merge of 64 nodes with 1000
+// lognormal values each. The time for merging is excluded.
 func BenchmarkProfile(b *testing.B) {
 	a := NewAccumulator(DefaultPrecision)
-	for _, n := range encoded(DefaultPrecision, 64, 1000) {
+	for _, n := range encodedNodeSketches(DefaultPrecision, 64, 1000) {
 		mergeBinary(b, a, n)
 	}
 	f, err := Float(20_000.5)

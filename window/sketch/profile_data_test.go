@@ -9,9 +9,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/testenv/dataset"
 )
 
-// TestRealData_Shape asks every question about the shape of the real data, all
-// of a file and each of its nodes, and compares with the sorted values.
-func TestRealData_Shape(t *testing.T) {
+// TestRealData_Distribution compares counts, histograms and means of the real data with the exact
+// results, for each whole file and for each of its nodes.
+func TestRealData_Distribution(t *testing.T) {
 	dataset.Each(t, func(t *testing.T, set *dataset.Set) {
 		sources := map[string][]Number{}
 		for _, o := range observationsOf(set) {
@@ -22,12 +22,12 @@ func TestRealData_Shape(t *testing.T) {
 			if testing.Short() && node != "*" {
 				continue
 			}
-			checkShape(t, node, ns)
+			checkDistribution(t, node, ns)
 		}
 	})
 }
 
-func checkShape(t *testing.T, node string, ns []Number) {
+func checkDistribution(t *testing.T, node string, ns []Number) {
 	t.Helper()
 	var r Recorder
 	addTo(t, &r, ns...)
@@ -45,7 +45,7 @@ func checkShape(t *testing.T, node string, ns []Number) {
 	edges = slices.Compact(edges)
 	checkCounts(t, node, p, ns, edges)
 	for _, q := range quantiles {
-		checkNearest(t, s, ns, q)
+		checkNearestRank(t, s, ns, q)
 	}
 	if node != "*" {
 		return
@@ -56,6 +56,6 @@ func checkShape(t *testing.T, node string, ns []Number) {
 		worst = max(worst, b.Upper-b.Lower)
 	}
 	mean, iqm := p.Mean(), p.Trimmed(Whole/4, Whole-Whole/4)
-	t.Logf("%d values: mean %v ± %.4f %%, interquartile mean %v ± %.4f %%; a rank is open by %.3f %% of the values at most", n,
+	t.Logf("%d values: mean %v ± %.4f %%, interquartile mean %v ± %.4f %%; a rank is uncertain by %.3f %% of the values at most", n,
 		mean.Value, 100*math.Min(mean.MaxRelativeError, 1), iqm.Value, 100*math.Min(iqm.MaxRelativeError, 1), 100*float64(worst)/float64(n))
 }

@@ -11,8 +11,9 @@ import (
 	"pgregory.net/rapid"
 )
 
-// checkCounts checks ranks, counts between, and a histogram of the edges.
-func checkCounts(tb rapid.TB, what string, p *Profile, sorted, edges []Number) {
+// checkCounts compares the counts up to and between the edges, and their histogram, with the exact
+// counts from the sorted values.
+func checkCounts(tb rapid.TB, description string, p *Profile, sorted, edges []Number) {
 	tb.Helper()
 	runs := runsOf(sorted)
 	holds := func(name string, r Ranks, match func(Number) bool) {
@@ -24,7 +25,7 @@ func checkCounts(tb rapid.TB, what string, p *Profile, sorted, edges []Number) {
 			}
 		}
 		if r.Lower > want || want > r.Upper || r.Value < r.Lower || r.Value > r.Upper {
-			tb.Fatalf("%s: %s = %+v, want it to hold %d", what, name, r, want)
+			tb.Fatalf("%s: %s = %+v, want it to contain %d", description, name, r, want)
 		}
 	}
 	for i, x := range edges {
@@ -41,42 +42,42 @@ func checkCounts(tb rapid.TB, what string, p *Profile, sorted, edges []Number) {
 	n := uint64(len(sorted))
 	for _, r := range []Ranks{p.AtMost(Inf(1)), p.Below(Inf(1)), p.Between(Inf(-1), Inf(1), false, false)} {
 		if r != (Ranks{n, n, n}) {
-			tb.Fatalf("%s: below infinity %+v, want all %d", what, r, n)
+			tb.Fatalf("%s: below infinity %+v, want all %d", description, r, n)
 		}
 	}
 	for _, r := range []Ranks{p.AtMost(Inf(-1)), p.Below(Inf(-1))} {
 		if r != (Ranks{}) {
-			tb.Fatalf("%s: below -infinity %+v, want none", what, r)
+			tb.Fatalf("%s: below -infinity %+v, want none", description, r)
 		}
 	}
-	checkHistogram(tb, what, p.Histogram(edges), n)
+	checkHistogram(tb, description, p.Histogram(edges), n)
 }
 
-func checkHistogram(tb rapid.TB, what string, h Histogram, n uint64) {
+func checkHistogram(tb rapid.TB, description string, h Histogram, n uint64) {
 	tb.Helper()
 	total, before := uint64(0), Ranks{}
 	for i, r := range h.Counts {
 		total += r.Value
 		if r.Value < r.Lower || r.Value > r.Upper {
-			tb.Fatalf("%s: bin %d has %+v", what, i, r)
+			tb.Fatalf("%s: bin %d has %+v", description, i, r)
 		}
 		if i == len(h.Edges) {
 			break
 		}
 		if total != h.Below[i].Value || h.Below[i].Lower < before.Lower || h.Below[i].Upper < before.Upper {
-			tb.Fatalf("%s: edge %d has %+v, after %+v and %d values", what, i, h.Below[i], before, total)
+			tb.Fatalf("%s: edge %d has %+v, after %+v and %d values", description, i, h.Below[i], before, total)
 		}
 		before = h.Below[i]
 	}
 	if total != n {
-		tb.Fatalf("%s: the histogram counts %d values, want %d", what, total, n)
+		tb.Fatalf("%s: the histogram counts %d values, want %d", description, total, n)
 	}
 }
 
-func TestProfile_HoldsTheTruthOfAnyNumbers(t *testing.T) {
+func TestProfile_IntervalsContainTrueValues(t *testing.T) {
 	a := NewAccumulator(7)
 	rapid.Check(t, func(rt *rapid.T) {
-		ns := numbers().Filter(func(ns []Number) bool { return len(ns) > 0 }).Draw(rt, "values")
+		ns := genNumbers().Filter(func(ns []Number) bool { return len(ns) > 0 }).Draw(rt, "values")
 		precision := rapid.IntRange(MinPrecision, MaxPrecision).Draw(rt, "precision")
 		s := sketchOfNumbers(rt, precision, ns)
 		p := s.Profile()
@@ -101,15 +102,15 @@ func TestProfile_HoldsTheTruthOfAnyNumbers(t *testing.T) {
 		slices.SortFunc(edges, Number.Cmp)
 		checkCounts(rt, "rapid", p, ns, slices.Compact(edges))
 		q := rapid.OneOf(rapid.Float64Range(0, 1), rapid.SampledFrom(quantiles)).Draw(rt, "q")
-		checkNearest(rt, s, ns, q)
+		checkNearestRank(rt, s, ns, q)
 		if s.NearestRank(q) != a.NearestRank(q) {
 			rt.Fatalf("NearestRank(%v) of the accumulator = %+v, want %+v", q, a.NearestRank(q), s.NearestRank(q))
 		}
 	})
 }
 
-// Between two integers that follow each other lie no others.
-func TestProfile_RealsBetweenIntegers(t *testing.T) {
+// A sketch of integers estimates no values strictly between two consecutive integers.
+func TestProfile_NoValuesBetweenConsecutiveIntegers(t *testing.T) {
 	for precision := MinPrecision; precision <= MaxPrecision; precision++ {
 		s := New(precision)
 		for i := int64(-1000); i <= 1000; i++ {
@@ -132,7 +133,7 @@ func TestProfile_RealsBetweenIntegers(t *testing.T) {
 	}
 }
 
-func checkNearest(tb rapid.TB, s *Sketch, sorted []Number, q float64) {
+func checkNearestRank(tb rapid.TB, s *Sketch, sorted []Number, q float64) {
 	tb.Helper()
 	at, _ := new(big.Rat).SetString(fmt.Sprint(q))
 	at.Mul(at, big.NewRat(int64(len(sorted)), 1))
@@ -140,7 +141,7 @@ func checkNearest(tb rapid.TB, s *Sketch, sorted []Number, q float64) {
 	rank.Quo(rank, at.Denom())
 	want := sorted[max(0, rank.Int64()-1)]
 	if e := s.NearestRank(q); want.less(e.Lower) || e.Upper.less(want) || e.Value.less(e.Lower) || e.Upper.less(e.Value) {
-		tb.Fatalf("NearestRank(%v) of %d values = %+v, want it to hold %v", q, len(sorted), e, want)
+		tb.Fatalf("NearestRank(%v) of %d values = %+v, want it to contain %v", q, len(sorted), e, want)
 	}
 }
 
@@ -155,20 +156,22 @@ func TestProfile_IsTightOverDistributions(t *testing.T) {
 			}
 			s := sketchOfNumbers(t, DefaultPrecision, ns)
 			slices.SortFunc(ns, Number.Cmp)
-			what, p := fmt.Sprintf("%s, n=%d", name, n), s.Profile()
-			checkMeans(t, what, p, ns, parts)
+			description, p := fmt.Sprintf("%s, n=%d", name, n), s.Profile()
+			checkMeans(t, description, p, ns, parts)
 			edges := slices.Compact(slices.Clone(ns[:min(n, 50)]))
-			checkCounts(t, what, p, ns, edges)
+			checkCounts(t, description, p, ns, edges)
 			for _, q := range quantiles {
-				checkNearest(t, s, ns, q)
+				checkNearestRank(t, s, ns, q)
 			}
 			if ns[0].sign()*ns[n-1].sign() <= 0 || name == "subnormal" || name == "any float" {
-				continue // no relative bound, or the middle of a group is no float
+				// no relative bound applies to mixed signs, or to intervals whose midpoint is not a
+				// float64
+				continue
 			}
 			for _, ab := range parts {
 				for _, m := range []Measure{p.Trimmed(ab[0], ab[1]), p.Winsorised(ab[0], ab[1])} {
-					if m.MaxRelativeError > widest(s.Scale())/2 {
-						t.Errorf("%s: of %v: %+v, want an error of at most %v", what, ab, m, widest(s.Scale())/2)
+					if m.MaxRelativeError > relativeBinWidth(s.Scale())/2 {
+						t.Errorf("%s: of %v: %+v, want an error of at most %v", description, ab, m, relativeBinWidth(s.Scale())/2)
 					}
 				}
 			}
@@ -176,10 +179,8 @@ func TestProfile_IsTightOverDistributions(t *testing.T) {
 	}
 }
 
-// TestTrimmed_UsesTheExactSum: where a thousandth is trimmed, the interval is as
-// wide as that thousandth is uncertain.
-
-func TestProfile_OfBounds(t *testing.T) {
+// If the minimum and maximum are only bounds, no value is known exactly.
+func TestProfile_InexactExtremes(t *testing.T) {
 	s := New(7)
 	s.hasFloats, s.inexactExtremes = true, true
 	s.addNumber(Int(1), 1)
@@ -219,7 +220,7 @@ func TestBillionths_RoundTrip(t *testing.T) {
 	}
 }
 
-func TestProfile_PanicsOnPartsOutOfOrder(t *testing.T) {
+func TestProfile_PanicsOnInvalidArguments(t *testing.T) {
 	p := sketchOf(7, []int64{1, 2}).Profile()
 	for name, f := range map[string]func(){
 		"Trimmed":     func() { p.Trimmed(5, 5) },
@@ -239,11 +240,10 @@ func TestProfile_PanicsOnPartsOutOfOrder(t *testing.T) {
 	}
 }
 
-// TestProfile_ClaimsNoLessThanIsKnown moves every value but the extremes to the
-// least, and to the greatest, number that its bin can hold. The sketch stays the
-// same, so bounds that are certain can be no narrower than these, and they are no
-// wider: what is claimed is all that the sketch knows.
-func TestProfile_ClaimsNoLessThanIsKnown(t *testing.T) {
+// The test moves every value except the minimum and maximum to the lowest, and then to the highest,
+// number in its bin. Both sets of values give the same sketch, so certified bounds cannot be
+// narrower than their results. The profile's bounds must equal those results.
+func TestProfile_BoundsAreTight(t *testing.T) {
 	for name, draw := range distributions {
 		r := rand.New(rand.NewPCG(11, 11))
 		s := New(6)
@@ -277,7 +277,7 @@ func TestProfile_ClaimsNoLessThanIsKnown(t *testing.T) {
 				t.Fatalf("%s: Below(%v) = %+v, want %d to %d", name, x, got, lower, upper)
 			}
 		}
-		closest := func(m Measure, what string, numerators [2]*big.Float, denominator *big.Int) {
+		closest := func(m Measure, description string, numerators [2]*big.Float, denominator *big.Int) {
 			t.Helper()
 			for i, end := range []Real{m.Lower, m.Upper} {
 				numerator, _ := numerators[i].Int(nil)
@@ -289,15 +289,15 @@ func TestProfile_ClaimsNoLessThanIsKnown(t *testing.T) {
 				}
 				down, up := quotient(numerator, exponent, denominator)
 				if want := [2]Real{down, up}[i]; end != want {
-					t.Errorf("%s: %s = [%v, %v], want end %d to be %v", name, what, m.Lower, m.Upper, i, want)
+					t.Errorf("%s: %s = [%v, %v], want end %d to be %v", name, description, m.Lower, m.Upper, i, want)
 				}
 			}
 		}
 		all := big.NewInt(int64(n))
-		closest(p.Mean(), "Mean", [2]*big.Float{referenceSum(low, eachOnce(n)), referenceSum(high, eachOnce(n))}, all)
+		closest(p.Mean(), "Mean", [2]*big.Float{referenceSum(low, unitWeights(n)), referenceSum(high, unitWeights(n))}, all)
 		from, to := Whole/7, Whole-Whole/5
 		weights := trimmedWeights(n, from, to)
 		closest(p.Trimmed(from, to), "Trimmed", [2]*big.Float{referenceSum(low, weights), referenceSum(high, weights)}, new(big.Int).Mul(all, big.NewInt(int64(to-from))))
-		closest(p.Winsorised(from, to), "Winsorised", [2]*big.Float{referenceSum(winsorised(low, from, to), eachOnce(n)), referenceSum(winsorised(high, from, to), eachOnce(n))}, all)
+		closest(p.Winsorised(from, to), "Winsorised", [2]*big.Float{referenceSum(winsorised(low, from, to), unitWeights(n)), referenceSum(winsorised(high, from, to), unitWeights(n))}, all)
 	}
 }

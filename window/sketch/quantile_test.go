@@ -11,7 +11,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// distributions are the shapes that answers are tested on.
+// distributions holds the generators of the test data, keyed by name.
 var distributions = map[string]func(*rand.Rand) Number{
 	"uniform 1..1000": func(r *rand.Rand) Number { return Int(1 + r.Int64N(1000)) },
 	"lognormal":       func(r *rand.Rand) Number { return Int(lognormalValue(r)) },
@@ -37,9 +37,9 @@ var distributions = map[string]func(*rand.Rand) Number{
 	"any number":     randomNumber,
 }
 
-// truth is the exact q-quantile of sorted values, as numpy defines it, and the
-// two values around it.
-func truth(sorted []Number, q float64) (exact *big.Float, below, above Number) {
+// exactQuantile returns the exact q-quantile of sorted values, as NumPy defines it, and the two
+// values around it.
+func exactQuantile(sorted []Number, q float64) (exact *big.Float, below, above Number) {
 	at := float64(len(sorted)-1) * q
 	k := int(at)
 	below, above = sorted[k], sorted[min(k+1, len(sorted)-1)]
@@ -51,30 +51,31 @@ func truth(sorted []Number, q float64) (exact *big.Float, below, above Number) {
 	return exact.Add(exact, below.big()), below, above
 }
 
-// checkEstimate checks the certificate against the truth, and the stated error
-// against the scale.
-func checkEstimate(tb rapid.TB, what string, s *Sketch, sorted []Number, q float64, e Estimate) (relative float64) {
+// checkEstimate checks that the interval of e contains the exact q-quantile of the sorted values,
+// and that its error bound fits the scale of s. It returns the actual relative error.
+func checkEstimate(tb rapid.TB, description string, s *Sketch, sorted []Number, q float64, e Estimate) (relative float64) {
 	tb.Helper()
-	exact, below, above := truth(sorted, q)
-	return checkCertificate(tb, what, s.Scale(), q, e, exact, below, above)
+	exact, below, above := exactQuantile(sorted, q)
+	return checkCertifiedInterval(tb, description, s.Scale(), q, e, exact, below, above)
 }
 
-// checkCertificate is checkEstimate for a truth between two values, both of which
-// are in bins of the given scale.
-func checkCertificate(tb rapid.TB, what string, scale int, q float64, e Estimate, exact *big.Float, below, above Number) (relative float64) {
+// checkCertifiedInterval checks that the interval of e contains exact, and that its error bound
+// fits the given scale. exact lies between the values below and above. It returns the actual
+// relative error.
+func checkCertifiedInterval(tb rapid.TB, description string, scale int, q float64, e Estimate, exact *big.Float, below, above Number) (relative float64) {
 	tb.Helper()
 	if e.Empty || exact.Cmp(e.Lower.big()) < 0 || exact.Cmp(e.Upper.big()) > 0 {
-		tb.Fatalf("%s: Quantile(%v) = %+v, want it to hold %v", what, q, e, exact)
+		tb.Fatalf("%s: Quantile(%v) = %+v, want it to contain %v", description, q, e, exact)
 	}
 	if e.Value.less(e.Lower) || e.Upper.less(e.Value) || e.Exact != (e.Lower == e.Upper) {
-		tb.Fatalf("%s: Quantile(%v) = %+v: value outside", what, q, e)
+		tb.Fatalf("%s: Quantile(%v) = %+v: the value is outside its interval", description, q, e)
 	}
 	if e.Exact {
 		return 0
 	}
 	if exact.Sign() == 0 {
 		if !math.IsInf(e.MaxRelativeError, 1) {
-			tb.Fatalf("%s: Quantile(%v) = %+v, claims a relative error about zero", what, q, e)
+			tb.Fatalf("%s: Quantile(%v) = %+v, has a finite relative error although the true value is zero", description, q, e)
 		}
 		return 0
 	}
@@ -82,29 +83,32 @@ func checkCertificate(tb rapid.TB, what string, scale int, q float64, e Estimate
 	relative, _ = d.Quo(d, exact).Float64()
 	relative = math.Abs(relative)
 	if relative > e.MaxRelativeError {
-		tb.Fatalf("%s: Quantile(%v) = %+v is off by %v", what, q, e, relative)
+		tb.Fatalf("%s: Quantile(%v) = %+v is off by %v", description, q, e, relative)
 	}
-	if bound := widest(scale); below.sign()*above.sign() > 0 && e.MaxRelativeError > bound && !coarseFloats(e) {
-		tb.Fatalf("%s: Quantile(%v) = %+v, want an error of at most %v at scale %d", what, q, e, bound, scale)
+	if bound := relativeBinWidth(scale); below.sign()*above.sign() > 0 && e.MaxRelativeError > bound && !isTinySubnormal(e) {
+		tb.Fatalf("%s: Quantile(%v) = %+v, want an error of at most %v at scale %d", description, q, e, bound, scale)
 	}
 	return relative
 }
 
-// widest is the relative width of a bin.
-func widest(scale int) float64 { return (math.Exp2(math.Exp2(-float64(scale)))-1)*(1+1e-9) + 0x1p-50 }
+// relativeBinWidth returns the relative width of a bin at the given scale, with a margin for
+// rounding.
+func relativeBinWidth(scale int) float64 {
+	return (math.Exp2(math.Exp2(-float64(scale)))-1)*(1+1e-9) + 0x1p-50
+}
 
-// coarseFloats tells whether an answer lies where two neighbouring float64 are
-// farther apart than a bin is wide, so that halves cannot be told.
-func coarseFloats(e Estimate) bool { return math.Abs(e.Float64()) < 0x1p-1060 }
+// isTinySubnormal reports whether an estimate is so small that neighbouring float64 values are
+// farther apart than a bin is wide.
+func isTinySubnormal(e Estimate) bool { return math.Abs(e.Float64()) < 0x1p-1060 }
 
 var quantiles = []float64{0, 0.001, 0.01, 0.05, 0.1, 0.25, 1.0 / 3, 0.5, 0.75, 0.9, 0.95, 0.99, 0.999, 1}
 
-func TestQuantile_ExactOverDistributions(t *testing.T) {
+func TestQuantile_IntervalsContainTrueValues(t *testing.T) {
 	for name, draw := range distributions {
 		for _, n := range []int{1, 2, 3, 10, 100, 1000, 10_000, 100_000} {
-			precisions(func(precision int) {
+			forEachPrecision(func(precision int) {
 				if n == 100_000 && precision != DefaultPrecision {
-					return // the same code, for seconds
+					return // other precisions would take seconds, and cover no further code
 				}
 				r := rand.New(rand.NewPCG(uint64(n), uint64(precision)))
 				var rec Recorder
@@ -116,24 +120,24 @@ func TestQuantile_ExactOverDistributions(t *testing.T) {
 				s := rec.Drain()
 				s.Coarsen(precision)
 				slices.SortFunc(ns, Number.Cmp)
-				what := fmt.Sprintf("%s, n=%d, precision=%d", name, n, precision)
+				description := fmt.Sprintf("%s, n=%d, precision=%d", name, n, precision)
 				last := finiteNumber(-math.MaxFloat64)
 				for _, q := range quantiles {
 					e := s.Quantile(q)
-					checkEstimate(t, what, s, ns, q, e)
+					checkEstimate(t, description, s, ns, q, e)
 					if e.Value.less(last) {
-						t.Fatalf("%s: Quantile(%v) = %v, less than %v", what, q, e.Value, last)
+						t.Fatalf("%s: Quantile(%v) = %v, less than %v", description, q, e.Value, last)
 					}
 					last = e.Value
 				}
-				checkEstimate(t, what, s, ns, 0.5, s.Median())
+				checkEstimate(t, description, s, ns, 0.5, s.Median())
 			})
 		}
 	}
 }
 
-// TestQuantile_ErrorAtDefaultPrecision holds the figure of the documents: with
-// one sign, no answer at precision 7 claims more than 0.544 %.
+// The test checks the documented figure: for values of one sign, MaxRelativeError is at most 0.544
+// % at precision 7.
 func TestQuantile_ErrorAtDefaultPrecision(t *testing.T) {
 	worst := 0.0
 	for _, name := range []string{"lognormal", "pareto", "negative", "floats", "rounded floats", "atoms", "bimodal"} {
@@ -155,7 +159,7 @@ func TestQuantile_ErrorAtDefaultPrecision(t *testing.T) {
 
 func TestQuantile_Properties(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		ns := numbers().Filter(func(ns []Number) bool { return len(ns) > 0 }).Draw(rt, "values")
+		ns := genNumbers().Filter(func(ns []Number) bool { return len(ns) > 0 }).Draw(rt, "values")
 		s := sketchOfNumbers(rt, rapid.IntRange(MinPrecision, MaxPrecision).Draw(rt, "precision"), ns)
 		slices.SortFunc(ns, Number.Cmp)
 		last := finiteNumber(-math.MaxFloat64)
@@ -186,12 +190,11 @@ func checkRank(tb rapid.TB, s *Sketch, sorted []Number, x Number) {
 	}
 	r := s.Rank(x)
 	if r.Lower > want || want > r.Upper || r.Value < r.Lower || r.Value > r.Upper {
-		tb.Fatalf("Rank(%v) = %+v, want it to hold %d", x, r, want)
+		tb.Fatalf("Rank(%v) = %+v, want it to contain %d", x, r, want)
 	}
 }
 
-// TestQuantile_MonotoneInsideABin walks through a bin that holds a great many
-// values, one rank at a time.
+// Estimates never decrease as the rank advances through a bin with very many values.
 func TestQuantile_MonotoneInsideABin(t *testing.T) {
 	s := New(8)
 	for i := range int64(3) {
@@ -217,8 +220,8 @@ func TestQuantile_MonotoneInsideABin(t *testing.T) {
 	}
 }
 
-// Beside the ends of int64 the float64 are a thousand integers apart.
-func TestQuantile_MonotoneAtTheEndsOfInt64(t *testing.T) {
+// Near the limits of int64, neighbouring float64 values are about a thousand integers apart.
+func TestQuantile_MonotoneAtInt64Limits(t *testing.T) {
 	f := func(a, b Number) {
 		t.Helper()
 		s := New(8)
@@ -242,7 +245,7 @@ func TestQuantile_MonotoneAtTheEndsOfInt64(t *testing.T) {
 	f(finiteNumber(-0x1p64), Int(math.MinInt64))
 }
 
-func TestGeometric_IsThePower(t *testing.T) {
+func TestInterpolateGeometric_MatchesPow(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 1))
 	for range 10000 {
 		l := math.Exp(20 * r.NormFloat64())
@@ -254,7 +257,7 @@ func TestGeometric_IsThePower(t *testing.T) {
 		want := l * math.Pow(u/l, part)
 		for _, sign := range []float64{1, -1} {
 			if got := interpolateGeometric(sign*l, sign*u, part); math.Abs(got/(sign*want)-1) > 1e-11 {
-				t.Fatalf("geometric(%v, %v, %v) = %v, want %v", sign*l, sign*u, part, got, sign*want)
+				t.Fatalf("interpolateGeometric(%v, %v, %v) = %v, want %v", sign*l, sign*u, part, got, sign*want)
 			}
 		}
 	}

@@ -7,8 +7,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// exactly returns a finite real.
-func (r Real) exactly() *big.Float {
+// exactFloat returns the finite r as a big.Float, without rounding.
+func (r Real) exactFloat() *big.Float {
 	z := new(big.Float).SetPrec(exactFloatPrecision)
 	if i, ok := r.Int(); ok {
 		return z.SetInt(i)

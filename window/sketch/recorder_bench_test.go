@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// shapes are what the recorder is measured on.
-func shapes(n int) map[string][]int64 {
+// benchmarkInputs returns n values of each distribution on which the recorder is measured.
+func benchmarkInputs(n int) map[string][]int64 {
 	r := rand.New(rand.NewPCG(1, 2))
 	small, full := make([]int64, n), make([]int64, n)
 	for i := range small {
@@ -18,24 +18,24 @@ func shapes(n int) map[string][]int64 {
 	return map[string][]int64{"lognormal": lognormal(1, n), "1..1000": small, "full": full}
 }
 
-const ring = 1 << 16 // values that a benchmark goes round
+const inputCount = 1 << 16 // number of input values that a benchmark cycles through
 
 func BenchmarkRecorderAddInt(b *testing.B) {
-	for name, vs := range shapes(ring) {
+	for name, vs := range benchmarkInputs(inputCount) {
 		b.Run("values="+name, func(b *testing.B) {
 			var r Recorder
 			r.AddInts(vs)
 			b.ReportAllocs()
 			for i := 0; b.Loop(); i++ {
-				r.AddInt(vs[i&(ring-1)])
+				r.AddInt(vs[i&(inputCount-1)])
 			}
 		})
 	}
 }
 
 func BenchmarkRecorderAdd(b *testing.B) {
-	vs := make([]float64, ring)
-	for i, v := range lognormal(1, ring) {
+	vs := make([]float64, inputCount)
+	for i, v := range lognormal(1, inputCount) {
 		vs[i] = float64(v) / 1000
 	}
 	var r Recorder
@@ -46,14 +46,14 @@ func BenchmarkRecorderAdd(b *testing.B) {
 	}
 	b.ReportAllocs()
 	for i := 0; b.Loop(); i++ {
-		if err := r.Add(vs[i&(ring-1)]); err != nil {
+		if err := r.Add(vs[i&(inputCount-1)]); err != nil {
 			b.Fatal(err)
 		}
 	}
 }
 
 func BenchmarkRecorderAddInts(b *testing.B) {
-	for name, vs := range shapes(ring) {
+	for name, vs := range benchmarkInputs(inputCount) {
 		b.Run("values="+name, func(b *testing.B) {
 			var r Recorder
 			r.AddInts(vs)
@@ -61,7 +61,7 @@ func BenchmarkRecorderAddInts(b *testing.B) {
 			for b.Loop() {
 				r.AddInts(vs)
 			}
-			b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N)/ring, "ns/value")
+			b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N)/inputCount, "ns/value")
 		})
 	}
 }
@@ -76,8 +76,8 @@ func BenchmarkRecorderDrain(b *testing.B) {
 	}
 }
 
-// BenchmarkRecorderMemory reports what a recorder of one of 10,000 nodes in a
-// process takes, with the values of one interval in it.
+// BenchmarkRecorderMemory reports the memory per recorder in a process with 10,000 recorders, each
+// holding the values of one bucket.
 func BenchmarkRecorderMemory(b *testing.B) {
 	for _, values := range []int{0, 1, 4, 16, 64, 100, 1000} {
 		b.Run(fmt.Sprintf("nodes=10000/values=%d", values), func(b *testing.B) {

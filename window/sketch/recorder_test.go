@@ -9,11 +9,11 @@ import (
 )
 
 func TestRecorder_EqualsSketch(t *testing.T) {
-	var r Recorder // used again and again: what Drain leaves behind would show
+	var r Recorder // reused across iterations, so that state left over by Drain would fail the test
 	rapid.Check(t, func(t *rapid.T) {
 		want := New(MaxPrecision)
 		for range rapid.IntRange(1, 3).Draw(t, "batches") {
-			ns := numbers().Draw(t, "values")
+			ns := genNumbers().Draw(t, "values")
 			var ints []int64
 			for _, n := range ns {
 				if v, ok := n.Int64(); ok {
@@ -24,12 +24,12 @@ func TestRecorder_EqualsSketch(t *testing.T) {
 			}
 			r.AddInts(ints)
 			addTo(t, want, ns...)
-			sameBytes(t, "so far", r.Sketch(), want)
+			checkSameBytes(t, "so far", r.Sketch(), want)
 			if r.Count() != want.Count() {
 				t.Fatalf("Count() = %d, want %d", r.Count(), want.Count())
 			}
 		}
-		sameBytes(t, "drained", r.Drain(), want)
+		checkSameBytes(t, "drained", r.Drain(), want)
 		if r.Count() != 0 || !r.Sketch().Empty() {
 			t.Fatalf("%d values after Drain", r.Count())
 		}
@@ -53,16 +53,16 @@ func TestRecorder_CarriesBeyond32Bits(t *testing.T) {
 			want.AddInt(v - 100)
 		}
 	}
-	sameBytes(t, "drained", r.Drain(), want)
+	checkSameBytes(t, "drained", r.Drain(), want)
 	r.AddInts(lognormal(1, 1000))
-	sameBytes(t, "afterwards", r.Drain(), sketchOf(MaxPrecision, lognormal(1, 1000)))
+	checkSameBytes(t, "afterwards", r.Drain(), sketchOf(MaxPrecision, lognormal(1, 1000)))
 }
 
-func TestRecorder_DrainKeepsWhatIsUsedAndNoMore(t *testing.T) {
+func TestRecorder_DrainKeepsOnlyUsedPages(t *testing.T) {
 	var r Recorder
 	r.AddInts(lognormal(1, 1000))
 	r.Drain()
-	if n := testing.AllocsPerRun(10, func() { r.AddInts(lognormal0) }); n != 0 {
+	if n := testing.AllocsPerRun(10, func() { r.AddInts(preallocatedValues) }); n != 0 {
 		t.Errorf("%v allocations for known values after Drain, want none", n)
 	}
 	r.Drain()
@@ -86,9 +86,9 @@ func TestRecorder_DrainKeepsWhatIsUsedAndNoMore(t *testing.T) {
 	}
 }
 
-var lognormal0 = lognormal(1, 1000)
+var preallocatedValues = lognormal(1, 1000)
 
-func TestRecorder_ManyOfThemStaySmall(t *testing.T) {
+func TestRecorder_MemoryStaysSmall(t *testing.T) {
 	f := func(values int, want float64) {
 		t.Helper()
 		if got := bytesPerRecorder(1000, values); got > want {
@@ -109,5 +109,5 @@ func TestRecorder_AnyExponent(t *testing.T) {
 		addTo(t, &r, finiteNumber(f), finiteNumber(-f))
 		addTo(t, want, finiteNumber(f), finiteNumber(-f))
 	}
-	sameBytes(t, "drained", r.Drain(), want)
+	checkSameBytes(t, "drained", r.Drain(), want)
 }

@@ -33,7 +33,7 @@ func referenceDecode(b []byte) (*Sketch, bool) {
 		}
 		negatives = s.readZeroAndNegativeCounts(&r)
 	}
-	ok := s.referenceRead(&r, true, negatives) && s.referenceRead(&r, false, s.count-s.zeroCount-negatives)
+	ok := s.referenceReadBins(&r, true, negatives) && s.referenceReadBins(&r, false, s.count-s.zeroCount-negatives)
 	return s, ok && r.firstError == "" && len(r.unread) == 0
 }
 
@@ -67,8 +67,8 @@ func (s *Sketch) referenceExtremes(r *byteReader) bool {
 	return r.firstError == "" && !s.max.less(s.min) && (s.inexactExtremes || s.count > 1 || s.min == s.max)
 }
 
-// referenceRead reads the part of one sign.
-func (s *Sketch) referenceRead(r *byteReader, negative bool, count uint64) bool {
+// referenceReadBins decodes the bins of one sign.
+func (s *Sketch) referenceReadBins(r *byteReader, negative bool, count uint64) bool {
 	if count == 0 || r.firstError != "" {
 		return r.firstError == ""
 	}
@@ -93,7 +93,7 @@ func (s *Sketch) referenceRead(r *byteReader, negative bool, count uint64) bool 
 		var between []bin
 		if count > 2 {
 			format := r.readByte()
-			p := plainBitsOf(r.unread)
+			p := referenceBitsOf(r.unread)
 			ok := false
 			if format == formatEliasFano && count-2 <= maxEliasFanoValues {
 				between, ok = p.readEliasFano(int(count-2), low, high-low)
@@ -102,10 +102,10 @@ func (s *Sketch) referenceRead(r *byteReader, negative bool, count uint64) bool 
 			} else if format == formatFrames {
 				between, ok = p.readFrames(count-2, low, high-low)
 			}
-			if p.toByte(); !ok || p.bad || p.at > len(p.bits) {
+			if p.skipToByteBoundary(); !ok || p.overran || p.readPos > len(p.bits) {
 				return false
 			}
-			r.unread = r.unread[p.at/8:]
+			r.unread = r.unread[p.readPos/8:]
 		}
 		bins = []bin{{int32(low), 1}}
 		for _, x := range append(between, bin{int32(high), 1}) {
@@ -123,8 +123,8 @@ func (s *Sketch) referenceRead(r *byteReader, negative bool, count uint64) bool 
 	return true
 }
 
-// referencePlausible tells whether some values may lead to the sketch.
-func referencePlausible(s *Sketch) bool {
+// referenceIsConsistent reports whether some values could produce the sketch.
+func referenceIsConsistent(s *Sketch) bool {
 	n := s.NumBins()
 	switch {
 	case n > MaxBins, s.binShift > s.coarsestSourceShift && (2*n <= MaxBins || s.count <= MaxBins):
@@ -134,7 +134,7 @@ func referencePlausible(s *Sketch) bool {
 	case s.hasFloats && s.isKnownToBeIntegers():
 		return false
 	case !s.hasFloats:
-		least, greatest := referenceSums(s)
+		least, greatest := referenceSumBounds(s)
 		return s.sum.cmp(least) >= 0 && s.sum.cmp(greatest) <= 0
 	}
 	for _, b := range slices.Concat(s.negative, s.positive) {
@@ -145,9 +145,9 @@ func referencePlausible(s *Sketch) bool {
 	return true
 }
 
-// referenceSums returns the least and the greatest sum of integers that the bins
+// referenceSumBounds returns the least and the greatest sum of integers that the bins
 // and the extremes allow.
-func referenceSums(s *Sketch) (least, greatest int128) {
+func referenceSumBounds(s *Sketch) (least, greatest int128) {
 	for _, negative := range [2]bool{true, false} {
 		bins := s.positive
 		if negative {
@@ -162,7 +162,8 @@ func referenceSums(s *Sketch) (least, greatest int128) {
 	if s.inexactExtremes || s.count == 0 {
 		return least, greatest
 	}
-	// One value is max and one is min, wherever the others of their bins lie.
+	// One value equals the maximum and one the minimum, wherever the other values of their bins
+	// lie.
 	if i, negative := s.max.binIndex(); s.max.sign() != 0 {
 		lower, _ := s.binBounds(i>>s.binShift, negative)
 		least = least.add(int128{0, s.max.bits - lower.bits})

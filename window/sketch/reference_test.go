@@ -8,24 +8,25 @@ import (
 	"slices"
 )
 
-// This is the encoding as plainly as it can be written, bit by bit and value by
-// value. The decoder takes whatever can be read; what is canonical is told by
-// encoding again. The tests hold the fast code against it.
+// This file and reference_decode_test.go hold a reference implementation of encoding version 1,
+// which works bit by bit and value by value. Its decoder accepts any readable bytes, and
+// re-encoding decides whether they are canonical. The tests compare the optimised code with this
+// reference.
 
-// referenceCheck tells whether b is canonical.
+// referenceCheck reports whether b is a valid, canonical encoding.
 func referenceCheck(b []byte) bool {
 	s, ok := referenceDecode(b)
-	return ok && referencePlausible(s) && bytes.Equal(referenceEncode(s), b)
+	return ok && referenceIsConsistent(s) && bytes.Equal(referenceEncode(s), b)
 }
 
 func referenceEncode(s *Sketch) []byte {
 	b := s.appendHeader([]byte{version}, totalCount(s.negative))
-	b = referencePart(s, b, true, s.negative)
-	b = referencePart(s, b, false, s.positive)
+	b = referenceAppendBins(s, b, true, s.negative)
+	b = referenceAppendBins(s, b, false, s.positive)
 	return binary.LittleEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
 }
 
-func referencePart(s *Sketch, b []byte, negative bool, source []bin) []byte {
+func referenceAppendBins(s *Sketch, b []byte, negative bool, source []bin) []byte {
 	count := totalCount(source)
 	if count <= 1 {
 		return b
@@ -68,47 +69,47 @@ func referencePart(s *Sketch, b []byte, negative bool, source []bin) []byte {
 		}
 	}
 	if count-2 >= 4096 && int(high-low) < 4*len(bins) {
-		var frames plainBits
+		var frames referenceBits
 		frames.writeFrames(bins, low, high)
 		if 8*len(frames.bytes()) <= 2*riceEstimate {
 			return append(append(b, formatFrames), frames.bytes()...)
 		}
 	}
-	var rice plainBits
+	var rice referenceBits
 	rice.writeRice(bins, count-2, low, high-low)
 	return append(append(b, formatRice), rice.bytes()...)
 }
 
-// plainBits are bits, one to a byte.
-type plainBits struct {
-	bits []byte
-	at   int  // of the next one to read
-	bad  bool // read past the end
+// referenceBits is a bit stream that stores each bit in a byte of its own.
+type referenceBits struct {
+	bits    []byte
+	readPos int  // index of the next bit to read
+	overran bool // set after a read past the end
 
-	escape int // which of the codes to come is written with an escape it does not need, from 1 on
-	wide   int // which of the frames to come has a bit more than it needs, from 1 on
+	needlessEscapeAt int // if positive, the Rice code with this number, counted from 1, is written with a needless escape
+	widenedFrameAt   int // if positive, the frame with this number, counted from 1, is written one bit wider than needed
 }
 
-func (p *plainBits) put(v uint64, n uint) {
+func (p *referenceBits) putBits(v uint64, n uint) {
 	for k := range n {
 		p.bits = append(p.bits, byte(v>>k&1))
 	}
 }
 
-func (p *plainBits) rice(v uint64, k uint) {
+func (p *referenceBits) putRice(v uint64, k uint) {
 	q := v >> k
-	p.escape--
-	if q >= riceEscape || p.escape == 0 && v > 0 {
-		p.put(1<<riceEscape-1, riceEscape)
-		p.put(uint64(bits.Len64(v)-1), 6)
-		p.put(v, uint(bits.Len64(v)))
+	p.needlessEscapeAt--
+	if q >= riceEscape || p.needlessEscapeAt == 0 && v > 0 {
+		p.putBits(1<<riceEscape-1, riceEscape)
+		p.putBits(uint64(bits.Len64(v)-1), 6)
+		p.putBits(v, uint(bits.Len64(v)))
 		return
 	}
-	p.put(1<<q-1, uint(q)+1)
-	p.put(v, k)
+	p.putBits(1<<q-1, uint(q)+1)
+	p.putBits(v, k)
 }
 
-func (p *plainBits) bytes() []byte {
+func (p *referenceBits) bytes() []byte {
 	b := make([]byte, (len(p.bits)+7)/8)
 	for k, bit := range p.bits {
 		b[k/8] |= bit << (k % 8)
@@ -116,38 +117,38 @@ func (p *plainBits) bytes() []byte {
 	return b
 }
 
-func plainBitsOf(b []byte) plainBits {
-	var p plainBits
+func referenceBitsOf(b []byte) referenceBits {
+	var p referenceBits
 	for _, x := range b {
-		p.put(uint64(x), 8)
+		p.putBits(uint64(x), 8)
 	}
 	return p
 }
 
-func (p *plainBits) take(n uint) (v uint64) {
+func (p *referenceBits) readBits(n uint) (v uint64) {
 	for k := range n {
-		if p.at >= len(p.bits) {
-			p.bad = true
+		if p.readPos >= len(p.bits) {
+			p.overran = true
 			return 0
 		}
-		v |= uint64(p.bits[p.at]) << k
-		p.at++
+		v |= uint64(p.bits[p.readPos]) << k
+		p.readPos++
 	}
 	return v
 }
 
-func (p *plainBits) readRice(k uint) uint64 {
+func (p *referenceBits) readRice(k uint) uint64 {
 	q := uint64(0)
-	for q < riceEscape && p.take(1) == 1 {
+	for q < riceEscape && p.readBits(1) == 1 {
 		q++
 	}
 	if q == riceEscape {
-		return p.take(uint(p.take(6)) + 1)
+		return p.readBits(uint(p.readBits(6)) + 1)
 	}
-	return q<<k | p.take(k)
+	return q<<k | p.readBits(k)
 }
 
-func (p *plainBits) writeRice(bins []bin, count uint64, low, span uint32) {
+func (p *referenceBits) writeRice(bins []bin, count uint64, low, span uint32) {
 	m := newRiceModel(count, span)
 	at := int32(low)
 	for len(bins) > 0 {
@@ -158,22 +159,22 @@ func (p *plainBits) writeRice(bins []bin, count uint64, low, span uint32) {
 				n, bins = x.count, bins[1:]
 			}
 			deviation := encodeDeviation(n, m.meanCount)
-			p.rice(deviation, m.meanDeviation.riceParameter())
+			p.putRice(deviation, m.meanDeviation.riceParameter())
 			m.meanCount, m.meanDeviation = m.meanCount.next(n), m.meanDeviation.next(deviation)
 			at++
 			continue
 		}
 		bins = bins[1:]
 		gap := uint64(x.index - at)
-		p.rice(gap, m.meanGap.riceParameter())
-		p.rice(x.count-1, m.meanCountMinusOne.riceParameter())
+		p.putRice(gap, m.meanGap.riceParameter())
+		p.putRice(x.count-1, m.meanCountMinusOne.riceParameter())
 		m.meanGap, m.meanCountMinusOne = m.meanGap.next(gap), m.meanCountMinusOne.next(x.count-1)
 		m.meanCount = m.meanCount.next(x.count >> bits.Len64(gap))
 		at = x.index + 1
 	}
 }
 
-func (p *plainBits) readBins(count uint64, low, span uint32) (bins []bin, ok bool) {
+func (p *referenceBits) readBins(count uint64, low, span uint32) (bins []bin, ok bool) {
 	m := newRiceModel(count, span)
 	at := uint64(low)
 	for count > 0 {
@@ -192,7 +193,7 @@ func (p *plainBits) readBins(count uint64, low, span uint32) (bins []bin, ok boo
 			m.meanCount = m.meanCount.next(n >> bits.Len64(gap))
 			at += gap
 		}
-		if at > uint64(low)+uint64(span) || n > count || p.bad {
+		if at > uint64(low)+uint64(span) || n > count || p.overran {
 			return nil, false
 		}
 		if n > 0 {
@@ -204,7 +205,7 @@ func (p *plainBits) readBins(count uint64, low, span uint32) (bins []bin, ok boo
 	return bins, true
 }
 
-func (p *plainBits) writeFrames(bins []bin, low, high uint32) {
+func (p *referenceBits) writeFrames(bins []bin, low, high uint32) {
 	counts := make([]uint64, (high-low)/8*8+8)
 	for _, x := range bins {
 		counts[uint32(x.index)-low] = x.count
@@ -212,28 +213,28 @@ func (p *plainBits) writeFrames(bins []bin, low, high uint32) {
 	width, least := 0, int64(0)
 	for frame := range slices.Chunk(counts, 8) {
 		w, l := bits.Len64(slices.Max(frame)-slices.Min(frame)), int64(slices.Min(frame))
-		if p.wide--; p.wide == 0 {
+		if p.widenedFrameAt--; p.widenedFrameAt == 0 {
 			w++
 		}
-		p.rice(plainFold(int64(w-width)), 0)
-		p.rice(plainFold(l-least), uint(max(0, w-2)))
+		p.putRice(referenceZigzag(int64(w-width)), 0)
+		p.putRice(referenceZigzag(l-least), uint(max(0, w-2)))
 		for _, n := range frame {
-			p.put(n-uint64(l), uint(w))
+			p.putBits(n-uint64(l), uint(w))
 		}
 		width, least = w, l
 	}
 }
 
-// plainFold maps 0, -1, 1, -2 … to 0, 1, 2, 3 …
-func plainFold(d int64) uint64 {
+// referenceZigzag maps 0, -1, 1, -2 … to 0, 1, 2, 3 …
+func referenceZigzag(d int64) uint64 {
 	if d < 0 {
 		return uint64(-d)*2 - 1
 	}
 	return uint64(d) * 2
 }
 
-func (p *plainBits) readFrames(count uint64, low, span uint32) (bins []bin, ok bool) {
-	unfold := func(v uint64) int64 {
+func (p *referenceBits) readFrames(count uint64, low, span uint32) (bins []bin, ok bool) {
+	decodeZigzag := func(v uint64) int64 {
 		if v%2 == 1 {
 			return -int64(v/2) - 1
 		}
@@ -241,14 +242,14 @@ func (p *plainBits) readFrames(count uint64, low, span uint32) (bins []bin, ok b
 	}
 	width, least := int64(0), int64(0)
 	for at := uint64(0); at <= uint64(span); at += 8 {
-		width += unfold(p.readRice(0))
+		width += decodeZigzag(p.readRice(0))
 		if width < 0 || width > 63 {
 			return nil, false
 		}
-		least += unfold(p.readRice(uint(max(0, width-2))))
+		least += decodeZigzag(p.readRice(uint(max(0, width-2))))
 		for k := range uint64(8) {
-			n := uint64(least) + p.take(uint(width))
-			if p.bad || least < 0 || n > count || at+k > uint64(span) && n > 0 {
+			n := uint64(least) + p.readBits(uint(width))
+			if p.overran || least < 0 || n > count || at+k > uint64(span) && n > 0 {
 				return nil, false
 			}
 			count -= n
@@ -260,7 +261,8 @@ func (p *plainBits) readFrames(count uint64, low, span uint32) (bins []bin, ok b
 	return bins, count == 0
 }
 
-// referenceLowBits takes one bit more as long as that makes fewer bytes.
+// referenceLowBits increases the number of low bits for as long as that shortens the Elias-Fano
+// payload.
 func referenceLowBits(n int, span uint32) (l uint, low, high int) {
 	size := func(l uint) int { return (n*int(l)+7)/8 + (n+int(span>>l)+7)/8 }
 	for size(l+1) < size(l) {
@@ -270,18 +272,18 @@ func referenceLowBits(n int, span uint32) (l uint, low, high int) {
 }
 
 func referenceEliasFano(x []uint32, low, span uint32) []byte {
-	var gaps, lower, upper plainBits
+	var gaps, lower, upper referenceBits
 	t, high, start := tailValueCount(len(x)), low+span, expectedTailGap(span)
 	gap := start
 	for _, v := range x[:t] {
-		gaps.rice(uint64(v-low), gap.riceParameter())
+		gaps.putRice(uint64(v-low), gap.riceParameter())
 		gap = gap.next(uint64(v - low))
 		low = v
 	}
 	gap = start
 	for k := range t {
 		v := x[len(x)-1-k]
-		gaps.rice(uint64(high-v), gap.riceParameter())
+		gaps.putRice(uint64(high-v), gap.riceParameter())
 		gap = gap.next(uint64(high - v))
 		high = v
 	}
@@ -289,15 +291,15 @@ func referenceEliasFano(x []uint32, low, span uint32) []byte {
 	l, _, bitmap := referenceLowBits(len(x), high-low)
 	upper.bits = make([]byte, bitmap*8)
 	for k, v := range x {
-		lower.put(uint64(v-low), l)
+		lower.putBits(uint64(v-low), l)
 		upper.bits[int((v-low)>>l)+k] = 1
 	}
 	return slices.Concat(gaps.bytes(), lower.bytes(), upper.bytes())
 }
 
-func (p *plainBits) toByte() { p.at = (p.at + 7) / 8 * 8 }
+func (p *referenceBits) skipToByteBoundary() { p.readPos = (p.readPos + 7) / 8 * 8 }
 
-func (p *plainBits) readEliasFano(n int, low, span uint32) (bins []bin, ok bool) {
+func (p *referenceBits) readEliasFano(n int, low, span uint32) (bins []bin, ok bool) {
 	t, high, start := tailValueCount(n), uint64(low)+uint64(span), expectedTailGap(span)
 	first := uint64(low)
 	x := make([]uint64, n)
@@ -320,21 +322,21 @@ func (p *plainBits) readEliasFano(n int, low, span uint32) (bins []bin, ok bool)
 		high -= v
 		x[n-1-k] = high
 	}
-	p.toByte()
-	if first > high || p.bad {
+	p.skipToByteBoundary()
+	if first > high || p.overran {
 		return nil, false
 	}
 	middle := x[t : n-t]
 	l, lower, bitmap := referenceLowBits(len(middle), uint32(high-first))
 	lows, set := *p, *p
-	set.at += lower * 8
-	p.at = set.at + bitmap*8
+	set.readPos += lower * 8
+	p.readPos = set.readPos + bitmap*8
 	for k, bit := 0, 0; k < len(middle); bit++ {
-		if bit >= bitmap*8 || set.bad {
+		if bit >= bitmap*8 || set.overran {
 			return nil, false
 		}
-		if set.take(1) == 1 {
-			middle[k] = first + uint64(bit-k)<<l + lows.take(l)
+		if set.readBits(1) == 1 {
+			middle[k] = first + uint64(bit-k)<<l + lows.readBits(l)
 			k++
 		}
 	}

@@ -37,9 +37,9 @@ func encode(s *Sketch) []byte {
 	return b
 }
 
-// encoded returns the encoded sketches of many nodes, so that a benchmark does
-// not teach the branch predictor one of them.
-func encoded(precision, nodes, values int) [][]byte {
+// encodedNodeSketches returns the encoded sketches of many nodes. A benchmark cycles through them,
+// so that the branch predictor cannot learn a single sketch.
+func encodedNodeSketches(precision, nodes, values int) [][]byte {
 	all := make([][]byte, nodes)
 	for i := range all {
 		all[i] = encode(sketchOf(precision, lognormal(uint64(i), values)))
@@ -76,7 +76,7 @@ func BenchmarkMergeBinary(b *testing.B) {
 	for _, precision := range []int{5, 6, 7, 8} {
 		for _, values := range []int{10, 100, 1000, 10000} {
 			b.Run(fmt.Sprintf("precision=%d/values=%d", precision, values), func(b *testing.B) {
-				nodes := encoded(precision, 64, values)
+				nodes := encodedNodeSketches(precision, 64, values)
 				a, bins := NewAccumulator(precision), 0
 				for _, n := range nodes {
 					var one Sketch
@@ -127,11 +127,12 @@ func BenchmarkAppendBinary(b *testing.B) {
 	}
 }
 
-// BenchmarkRollUp makes one sketch of six, as a member does for each node and minute.
+// BenchmarkRollUp merges six sketches and encodes the result, as a member does for each node and
+// minute.
 func BenchmarkRollUp(b *testing.B) {
 	for _, values := range []int{10, 100, 1000} {
 		b.Run(fmt.Sprintf("precision=%d/values=%d", DefaultPrecision, values), func(b *testing.B) {
-			nodes := encoded(DefaultPrecision, 66, values)
+			nodes := encodedNodeSketches(DefaultPrecision, 66, values)
 			a := NewAccumulator(DefaultPrecision)
 			var buf []byte
 			b.ReportAllocs()
@@ -152,7 +153,7 @@ func BenchmarkCheck(b *testing.B) {
 	for _, precision := range []int{5, 7, 8} {
 		for _, values := range []int{10, 100, 1000} {
 			b.Run(fmt.Sprintf("precision=%d/values=%d", precision, values), func(b *testing.B) {
-				nodes := encoded(precision, 64, values)
+				nodes := encodedNodeSketches(precision, 64, values)
 				b.ReportAllocs()
 				for i := 0; b.Loop(); i++ {
 					if _, err := Check(nodes[i&63]); err != nil {
@@ -164,11 +165,11 @@ func BenchmarkCheck(b *testing.B) {
 	}
 }
 
-// BenchmarkAnswer is what a query costs after its merges: a median from the
-// sketch that is made of them, or from the counters, or their encoding.
+// BenchmarkAnswer measures the work of a query after its merges: a median from a Sketch, a median
+// directly from the accumulator, and encoding the accumulator.
 func BenchmarkAnswer(b *testing.B) {
 	a := NewAccumulator(DefaultPrecision)
-	for _, n := range encoded(DefaultPrecision, 64, 1000) {
+	for _, n := range encodedNodeSketches(DefaultPrecision, 64, 1000) {
 		mergeBinary(b, a, n)
 	}
 	b.Run("by=sketch", func(b *testing.B) {

@@ -13,19 +13,19 @@ import (
 
 func TestSketch_CanonicalOverOrderPartitionAndTree(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		ns := numbers().Draw(t, "values")
+		ns := genNumbers().Draw(t, "values")
 		precision := rapid.IntRange(MinPrecision, MaxPrecision).Draw(t, "precision")
 		want := sketchOfNumbers(t, precision, ns)
 
 		r := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "order"), 0))
-		parts := split(t, r, precision, shuffled(r, ns), rapid.IntRange(1, 8).Draw(t, "parts"))
-		sameBytes(t, "merged", mergeTree(r, parts), want)
+		parts := splitIntoSketches(t, r, precision, shuffled(r, ns), rapid.IntRange(1, 8).Draw(t, "parts"))
+		checkSameBytes(t, "merged", mergeTree(r, parts), want)
 	})
 }
 
-// split spreads values over n sketches, some of a finer precision than wanted
-// that are coarsened before or after.
-func split(tb rapid.TB, r *rand.Rand, precision int, ns []Number, n int) []*Sketch {
+// splitIntoSketches spreads values over n sketches. Some sketches have a finer precision than
+// requested, and are coarsened either here or by the later merge.
+func splitIntoSketches(tb rapid.TB, r *rand.Rand, precision int, ns []Number, n int) []*Sketch {
 	parts := make([]*Sketch, n)
 	for i := range parts {
 		parts[i] = New(precision + r.IntN(MaxPrecision-precision+1))
@@ -42,7 +42,7 @@ func split(tb rapid.TB, r *rand.Rand, precision int, ns []Number, n int) []*Sket
 	return parts
 }
 
-// mergeTree merges two sketches at random until one is left.
+// mergeTree merges random pairs of sketches until one sketch is left.
 func mergeTree(r *rand.Rand, parts []*Sketch) *Sketch {
 	for len(parts) > 1 {
 		i := r.IntN(len(parts))
@@ -55,8 +55,8 @@ func mergeTree(r *rand.Rand, parts []*Sketch) *Sketch {
 	return parts[0]
 }
 
-// TestSketch_CanonicalBelowPrecision has values so wide that scales fall, down to
-// those below zero.
+// The values are spread so widely that the scale drops below the precision, and for floats below
+// zero.
 func TestSketch_CanonicalBelowPrecision(t *testing.T) {
 	draws := map[string]func(*rand.Rand) Number{
 		"any":      randomNumber,
@@ -75,32 +75,32 @@ func TestSketch_CanonicalBelowPrecision(t *testing.T) {
 			if want.Scale() >= precision {
 				t.Fatalf("%s, seed %d: scale %d does not fall below %d", name, seed, want.Scale(), precision)
 			}
-			if got := scaleOf(precision, ns); want.Scale() != got {
+			if got := expectedScale(precision, ns); want.Scale() != got {
 				t.Errorf("%s, seed %d: scale %d, want %d", name, seed, want.Scale(), got)
 			}
 			for _, n := range []int{1, 2, 7} {
-				parts := split(t, r, precision, shuffled(r, ns), n)
+				parts := splitIntoSketches(t, r, precision, shuffled(r, ns), n)
 				a := NewAccumulator(precision)
 				for _, p := range parts {
 					p.Coarsen(precision)
 					mergeBinary(t, a, encode(p))
 				}
-				sameBytes(t, name+" accumulated", a.Sketch(), want)
-				sameBytes(t, name+" merged", mergeTree(r, parts), want)
+				checkSameBytes(t, name+" accumulated", a.Sketch(), want)
+				checkSameBytes(t, name+" merged", mergeTree(r, parts), want)
 			}
 			var rec Recorder
 			addTo(t, &rec, ns...)
 			s := rec.Drain()
 			s.Coarsen(precision)
-			sameBytes(t, name+" recorded", s, want)
-			sameBytes(t, name+" decoded", mustDecode(t, encode(want)), want)
+			checkSameBytes(t, name+" recorded", s, want)
+			checkSameBytes(t, name+" decoded", mustDecode(t, encode(want)), want)
 			checkBins(t, want, ns)
 		}
 	}
 }
 
-// TestSketch_FitsExactlyMaxBins stands on the edge: 4096 bins fit, one more
-// halves the scale once if that is enough, and only then.
+// Exactly MaxBins bins fit. One more bin lowers the scale by the fewest steps that make the bins
+// fit again.
 func TestSketch_FitsExactlyMaxBins(t *testing.T) {
 	at := func(index int32) int64 { return int64(binLowerBoundInt(index, 0)) + 1 }
 	s, r := New(8), new(Recorder)
@@ -114,18 +114,19 @@ func TestSketch_FitsExactlyMaxBins(t *testing.T) {
 			}
 		}
 	}
-	const first = 20 << maxScale // bins are wider than an integer from here on
+	const first = 20 << maxScale // from this index on, every bin is wider than 1
 	for i := range int32(MaxBins - 1) {
 		s.AddInt(at(first + 2*i))
 		r.AddInt(at(first + 2*i))
 	}
 	add(first+2*(MaxBins-1), MaxBins, 8)
-	add(first+1, MaxBins, 7)               // shares a bin of scale 7
-	add(first+2*MaxBins, (MaxBins+2)/2, 6) // shares none of scale 7
+	add(first+1, MaxBins, 7)               // at scale 7, this value shares a bin with an earlier one
+	add(first+2*MaxBins, (MaxBins+2)/2, 6) // at scale 7, this value would need a new bin
 }
 
-// scaleOf finds the scale by counting the bins at each.
-func scaleOf(precision int, ns []Number) int {
+// expectedScale returns the finest scale at which the values fit MaxBins, by counting their bins at
+// each scale.
+func expectedScale(precision int, ns []Number) int {
 	for scale := precision; ; scale-- {
 		bins := map[[2]int32]bool{}
 		for _, n := range ns {
@@ -140,7 +141,7 @@ func scaleOf(precision int, ns []Number) int {
 	}
 }
 
-// checkBins counts the values that lie in each bin.
+// checkBins checks that the count of each bin equals the number of values between its bounds.
 func checkBins(t *testing.T, s *Sketch, ns []Number) {
 	t.Helper()
 	sorted := slices.SortedFunc(slices.Values(ns), Number.Cmp)
@@ -163,9 +164,9 @@ func checkBins(t *testing.T, s *Sketch, ns []Number) {
 	}
 }
 
-func TestSketch_ExactFacts(t *testing.T) {
+func TestSketch_CountSumAndExtremesAreExact(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		ns := numbers().Draw(t, "values")
+		ns := genNumbers().Draw(t, "values")
 		s := sketchOfNumbers(t, rapid.IntRange(MinPrecision, MaxPrecision).Draw(t, "precision"), ns)
 		sum, zeros, integers := new(big.Int), uint64(0), true
 		for _, n := range ns {
@@ -194,14 +195,14 @@ func TestSketch_ExactFacts(t *testing.T) {
 
 func TestSketch_AddNEqualsAddingNTimes(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		ns := numbers().Draw(t, "values")
+		ns := genNumbers().Draw(t, "values")
 		n := rapid.IntRange(0, 5).Draw(t, "times")
 		one, many, rec := New(7), New(7), new(Recorder)
 		for _, v := range ns {
 			for range n {
 				addTo(t, one, v)
 			}
-			for _, a := range []adder{many, rec} {
+			for _, a := range []valueAdder{many, rec} {
 				if i, ok := v.Int64(); ok {
 					a.AddIntN(i, uint64(n))
 				} else if err := a.AddN(v.Float64(), uint64(n)); err != nil {
@@ -209,28 +210,28 @@ func TestSketch_AddNEqualsAddingNTimes(t *testing.T) {
 				}
 			}
 		}
-		sameBytes(t, "AddN", many, one)
+		checkSameBytes(t, "AddN", many, one)
 		s := rec.Drain()
 		s.Coarsen(7)
-		sameBytes(t, "Recorder.AddN", s, one)
+		checkSameBytes(t, "Recorder.AddN", s, one)
 	})
 }
 
 func TestSketch_MergeWithItselfDoubles(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		ns := numbers().Draw(t, "values")
+		ns := genNumbers().Draw(t, "values")
 		s := sketchOfNumbers(t, 7, ns)
 		want := sketchOfNumbers(t, 7, append(slices.Clone(ns), ns...))
 		s.Merge(s)
-		sameBytes(t, "s.Merge(s)", s, want)
+		checkSameBytes(t, "s.Merge(s)", s, want)
 	})
 }
 
-func TestSketch_MergeLeavesTheOtherAlone(t *testing.T) {
+func TestSketch_MergeDoesNotModifyArgument(t *testing.T) {
 	a, b := sketchOf(8, lognormal(1, 300)), sketchOf(7, lognormal(2, 300))
 	before := b.Clone()
 	a.Merge(b)
-	sameBytes(t, "merged", b, before)
+	checkSameBytes(t, "merged", b, before)
 	if a.Precision() != 7 || a.Cap() != 7 || a.Scale() != 7 {
 		t.Errorf("precision, cap, scale = %d, %d, %d, want the smaller: 7", a.Precision(), a.Cap(), a.Scale())
 	}
@@ -238,7 +239,7 @@ func TestSketch_MergeLeavesTheOtherAlone(t *testing.T) {
 
 func TestSketch_ZeroValueIsEmptyAtPrecision8(t *testing.T) {
 	var s Sketch
-	sameBytes(t, "zero value", &s, New(8))
+	checkSameBytes(t, "zero value", &s, New(8))
 	if !s.Empty() || s.Precision() != 8 || s.Median().Empty != true || !math.IsNaN(s.Median().Float64()) {
 		t.Errorf("zero value: %+v, median %+v", s, s.Median())
 	}
@@ -248,7 +249,7 @@ func TestSketch_ZeroValueIsEmptyAtPrecision8(t *testing.T) {
 	}
 }
 
-func TestSketch_RefusesWhatIsNotFinite(t *testing.T) {
+func TestSketch_RejectsNonFiniteValues(t *testing.T) {
 	s, r := New(7), new(Recorder)
 	for _, v := range []float64{math.NaN(), math.Inf(1), math.Inf(-1)} {
 		for _, err := range []error{s.Add(v), s.AddN(v, 3), r.Add(v), r.AddN(v, 3)} {
@@ -262,10 +263,10 @@ func TestSketch_RefusesWhatIsNotFinite(t *testing.T) {
 	}
 }
 
-// TestSketch_Cap merges what was measured at a coarser scale: the result is the
-// same in any order and never finer.
+// Merging values that were measured at a coarser scale gives the same result in any order, and the
+// result is never finer than that scale.
 func TestSketch_Cap(t *testing.T) {
-	foreign := func(ns ...Number) *Sketch { // as from a histogram of scale 3
+	foreign := func(ns ...Number) *Sketch { // imitates the sketch of a histogram of scale 3
 		s := sketchOfNumbers(t, 7, ns)
 		s.coarsestSourceShift, s.inexactExtremes, s.hasFloats, s.sum = maxScale-3, true, true, int128{}
 		s.coarsenBins(s.coarsestSourceShift)
@@ -279,15 +280,15 @@ func TestSketch_Cap(t *testing.T) {
 	x, y := a.Clone(), b.Clone()
 	x.Merge(b)
 	y.Merge(a)
-	sameBytes(t, "a+b and b+a", x, y)
+	checkSameBytes(t, "a+b and b+a", x, y)
 	if x.Cap() != 3 || x.Scale() != 3 || x.Precision() != 7 || x.ExactExtremes() {
 		t.Errorf("cap %d, scale %d, precision %d, exact %v; want 3, 3, 7, false", x.Cap(), x.Scale(), x.Precision(), x.ExactExtremes())
 	}
-	sameBytes(t, "decoded", mustDecode(t, encode(x)), x)
+	checkSameBytes(t, "decoded", mustDecode(t, encode(x)), x)
 	acc := NewAccumulator(7)
 	mergeBinary(t, acc, encode(b))
 	mergeBinary(t, acc, encode(a))
-	sameBytes(t, "accumulated", acc.Sketch(), x)
+	checkSameBytes(t, "accumulated", acc.Sketch(), x)
 	if e := a.Quantile(0); e.Exact || e.Lower.Cmp(Int(100)) > 0 || e.Upper.Cmp(Int(100)) < 0 {
 		t.Errorf("Quantile(0) over bins = %+v, want an interval that holds 100", e)
 	}

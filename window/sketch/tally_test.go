@@ -8,8 +8,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// tallied counts as the owner of a Tally is meant to, but for the lock.
-func tallied(r *Recorder, t *Tally, v int64) {
+// addThroughTally adds v as a user of a Tally should, except that it takes no lock.
+func addThroughTally(r *Recorder, t *Tally, v int64) {
 	if !t.Add(v) {
 		r.AddInt(v)
 		t.Widen(v, r)
@@ -17,34 +17,34 @@ func tallied(r *Recorder, t *Tally, v int64) {
 }
 
 func TestTally_EqualsRecorder(t *testing.T) {
-	var r Recorder // used again and again: what Close and Drain leave behind would show
+	var r Recorder // reused across iterations, so that state left over by Close or Drain would fail the test
 	tally := new(Tally)
 	rapid.Check(t, func(t *rapid.T) {
 		want := New(MaxPrecision)
 		for range rapid.IntRange(1, 3).Draw(t, "batches") {
-			for _, n := range numbers().Draw(t, "values") {
+			for _, n := range genNumbers().Draw(t, "values") {
 				addTo(t, want, n)
 				if v, ok := n.Int64(); ok {
-					tallied(&r, tally, v)
+					addThroughTally(&r, tally, v)
 				} else {
 					addTo(t, &r, n)
 				}
 			}
 			for _, v := range rapid.SliceOf(rapid.Int64Range(-3, 70)).Draw(t, "small") {
 				want.AddInt(v)
-				tallied(&r, tally, v)
+				addThroughTally(&r, tally, v)
 			}
 			if got := r.Count() + tally.Count(); got != want.Count() {
 				t.Fatalf("%d values counted, want %d", got, want.Count())
 			}
 		}
 		tally.Close(&r)
-		sameBytes(t, "drained", r.Drain(), want)
+		checkSameBytes(t, "drained", r.Drain(), want)
 		tally = tally.Next()
 	})
 }
 
-func TestTally_TakesWhatLiesBetween(t *testing.T) {
+func TestTally_AcceptsOnlyWidenedRange(t *testing.T) {
 	var r Recorder
 	tally := new(Tally)
 	add := func(v int64, want bool) {
@@ -73,19 +73,18 @@ func TestTally_TakesWhatLiesBetween(t *testing.T) {
 	}
 	next := tally.Next()
 	if next.Add(1010) {
-		t.Error("a new Tally takes a value before it is widened")
+		t.Error("a new Tally accepts a value before it is widened")
 	}
 }
 
-// TestTally_WordsThatAreFull fills the sum of a word, with large offsets, and
-// the count of another.
-func TestTally_WordsThatAreFull(t *testing.T) {
+// The test fills the sum field of one bin's word with large values, and the count field of another.
+func TestTally_DrainsFullWords(t *testing.T) {
 	var r Recorder
 	tally, want := new(Tally), New(MaxPrecision)
 	const large, small = 1<<39 + 1<<30, 1
 	for v, n := range map[int64]uint64{large: 3000, small: 1<<(tallyCountBits-1) + 5} {
 		for range n {
-			tallied(&r, tally, v)
+			addThroughTally(&r, tally, v)
 		}
 		want.AddIntN(v, n)
 	}
@@ -93,12 +92,11 @@ func TestTally_WordsThatAreFull(t *testing.T) {
 		t.Errorf("only %d values were moved from full words", n)
 	}
 	tally.Close(&r)
-	sameBytes(t, "drained", r.Drain(), want)
+	checkSameBytes(t, "drained", r.Drain(), want)
 }
 
-// TestTally_ManyGoroutinesLoseNothing has goroutines count while another one
-// closes tallies as fast as it can: in the end all sketches together are, to
-// the last byte, the one of all values, and each is one that can be encoded.
+// Goroutines add values while another goroutine closes tallies as fast as it can. Every drained
+// sketch must be valid, and their merge must equal the sketch of all values byte for byte.
 func TestTally_ManyGoroutinesLoseNothing(t *testing.T) {
 	const goroutines, values = 4, 20_000
 	var (
@@ -135,7 +133,7 @@ func TestTally_ManyGoroutinesLoseNothing(t *testing.T) {
 			stale := now()
 			for i, v := range vs {
 				if i%3 == 0 {
-					stale = now() // else it may have been closed meanwhile
+					stale = now() // in the other iterations, the tally may already be closed
 				}
 				if !stale.Add(v) {
 					locked(func() { r.AddInt(v); tally.Widen(v, &r) })
@@ -149,7 +147,7 @@ func TestTally_ManyGoroutinesLoseNothing(t *testing.T) {
 		select {
 		case <-done:
 			drain()
-			sameBytes(t, "all parts", got, want)
+			checkSameBytes(t, "all parts", got, want)
 			t.Logf("%d drains", drains)
 			return
 		default:

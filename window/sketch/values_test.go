@@ -8,7 +8,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// randomNumber draws from the corners of the domain as often as from its middle.
+// randomNumber returns a random number. Edge cases such as extreme values and bin bounds are as
+// likely as ordinary values.
 func randomNumber(r *rand.Rand) Number {
 	switch r.IntN(9) {
 	case 0:
@@ -17,16 +18,16 @@ func randomNumber(r *rand.Rand) Number {
 		return Int(int64(r.Uint64()))
 	case 2:
 		return Int(int64(r.Uint64()) >> r.IntN(64))
-	case 3: // at a bound of a bin, or one beside it
+	case 3: // an integer at or next to a bin bound
 		u := binLowerBoundInt(r.Int32N(63<<maxScale), 0) + uint64(r.IntN(3)) - 1
-		return signed(r, Int(int64(u&math.MaxInt64)))
+		return withRandomSign(r, Int(int64(u&math.MaxInt64)))
 	case 4:
 		return []Number{Int(math.MinInt64), Int(math.MinInt64 + 1), Int(math.MaxInt64), Int(math.MaxInt64 - 1),
 			finiteNumber(math.MaxFloat64), finiteNumber(-math.MaxFloat64), finiteNumber(0x1p63), finiteNumber(-0x1p64), {}}[r.IntN(9)]
 	case 5:
-		return signed(r, finiteNumber(math.Float64frombits(r.Uint64()>>(12+r.IntN(52))))) // subnormal
+		return withRandomSign(r, finiteNumber(math.Float64frombits(r.Uint64()>>(12+r.IntN(52))))) // a subnormal value
 	case 6:
-		return signed(r, finiteNumber(binLowerBoundFloat(r.Int32N(2098<<maxScale)-1074<<maxScale, 0)))
+		return withRandomSign(r, finiteNumber(binLowerBoundFloat(r.Int32N(2098<<maxScale)-1074<<maxScale, 0)))
 	case 7:
 		return finiteNumber(math.Round(r.NormFloat64()*1000) / 8)
 	}
@@ -37,7 +38,7 @@ func randomNumber(r *rand.Rand) Number {
 	}
 }
 
-func signed(r *rand.Rand, n Number) Number {
+func withRandomSign(r *rand.Rand, n Number) Number {
 	if r.IntN(2) == 0 {
 		return n.neg()
 	}
@@ -52,8 +53,8 @@ func randomInt(r *rand.Rand) Number {
 	}
 }
 
-// numbers draws a multiset of integers, of any numbers, or of few that repeat.
-func numbers() *rapid.Generator[[]Number] {
+// genNumbers generates a multiset of integers or of arbitrary numbers, in which some values repeat.
+func genNumbers() *rapid.Generator[[]Number] {
 	return rapid.Custom(func(t *rapid.T) []Number {
 		r := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0))
 		draw := randomNumber
@@ -71,8 +72,8 @@ func numbers() *rapid.Generator[[]Number] {
 	})
 }
 
-// adder is what values are added to.
-type adder interface {
+// valueAdder is implemented by the types to which values can be added.
+type valueAdder interface {
 	AddInt(int64)
 	AddIntN(int64, uint64)
 	Add(float64) error
@@ -80,11 +81,11 @@ type adder interface {
 }
 
 var (
-	_ adder = (*Sketch)(nil)
-	_ adder = (*Recorder)(nil)
+	_ valueAdder = (*Sketch)(nil)
+	_ valueAdder = (*Recorder)(nil)
 )
 
-func addTo(tb rapid.TB, a adder, ns ...Number) {
+func addTo(tb rapid.TB, a valueAdder, ns ...Number) {
 	tb.Helper()
 	for _, n := range ns {
 		if v, ok := n.Int64(); ok {
@@ -102,20 +103,20 @@ func sketchOfNumbers(tb rapid.TB, precision int, ns []Number) *Sketch {
 	return s
 }
 
-func sameBytes(tb rapid.TB, what string, got, want *Sketch) {
+func checkSameBytes(tb rapid.TB, description string, got, want *Sketch) {
 	tb.Helper()
 	if g, w := encode(got), encode(want); !bytes.Equal(g, w) {
-		tb.Fatalf("%s: bytes differ\n got %x\nwant %x", what, g, w)
+		tb.Fatalf("%s: bytes differ\n got %x\nwant %x", description, g, w)
 	}
 }
 
-func precisions(f func(precision int)) {
+func forEachPrecision(f func(precision int)) {
 	for p := MinPrecision; p <= MaxPrecision; p++ {
 		f(p)
 	}
 }
 
-// shuffled returns ns in another order.
+// shuffled returns a copy of ns in random order.
 func shuffled(r *rand.Rand, ns []Number) []Number {
 	out := append([]Number(nil), ns...)
 	r.Shuffle(len(out), func(i, j int) { out[i], out[j] = out[j], out[i] })

@@ -17,7 +17,7 @@ import (
 // function of the result and the total encoded size of the nodes' summaries.
 type mergeFunc func(b *testing.B, nodes [][]int64) (quantile func(q float64) float64, sizeBytes int)
 
-func check(b *testing.B, err error) {
+func mustSucceed(b *testing.B, err error) {
 	b.Helper()
 	if err != nil {
 		b.Fatal(err)
@@ -28,9 +28,9 @@ func mergeSketches(precision int) mergeFunc {
 	return func(b *testing.B, nodes [][]int64) (func(float64) float64, int) {
 		merged, sizeBytes := sketch.New(precision), 0
 		for _, values := range nodes {
-			s := oursOf(precision, values)
+			s := dmtSketchOf(precision, values)
 			encoded, err := s.MarshalBinary()
-			check(b, err)
+			mustSucceed(b, err)
 			sizeBytes += len(encoded)
 			merged.Merge(s)
 		}
@@ -39,17 +39,17 @@ func mergeSketches(precision int) mergeFunc {
 }
 
 func mergeDDSketches(b *testing.B, nodes [][]int64) (func(float64) float64, int) {
-	merged, sizeBytes := logarithmic(b), 0
+	merged, sizeBytes := newLogDDSketch(b), 0
 	for _, values := range nodes {
-		s := rivalOf(b, logarithmic(b), values)
+		s := addToDDSketch(b, newLogDDSketch(b), values)
 		var encoded []byte
 		s.Encode(&encoded, false)
 		sizeBytes += len(encoded)
-		check(b, merged.MergeWith(s))
+		mustSucceed(b, merged.MergeWith(s))
 	}
 	return func(q float64) float64 {
 		v, err := merged.GetValueAtQuantile(q)
-		check(b, err)
+		mustSucceed(b, err)
 		return v
 	}, sizeBytes
 }
@@ -57,16 +57,16 @@ func mergeDDSketches(b *testing.B, nodes [][]int64) (func(float64) float64, int)
 // mergeTDigests uses the library's default compression of 100.
 func mergeTDigests(b *testing.B, nodes [][]int64) (func(float64) float64, int) {
 	merged, err := tdigest.New()
-	check(b, err)
+	mustSucceed(b, err)
 	sizeBytes := 0
 	for _, values := range nodes {
 		s, err := tdigest.New()
-		check(b, err)
+		mustSucceed(b, err)
 		for _, v := range values {
-			check(b, s.Add(float64(v)))
+			mustSucceed(b, s.Add(float64(v)))
 		}
 		sizeBytes += len(s.ToBytes(nil))
-		check(b, merged.Merge(s))
+		mustSucceed(b, merged.Merge(s))
 	}
 	return merged.Quantile, sizeBytes
 }
@@ -75,7 +75,7 @@ func mergeTDigests(b *testing.B, nodes [][]int64) (func(float64) float64, int) {
 func mergeKLLs(b *testing.B, nodes [][]int64) (func(float64) float64, int) {
 	newKLL := func() *kll.ItemsSketch[int64] {
 		s, err := kll.NewKllItemsSketchWithDefault(common.ItemSketchLongComparator(false), common.ItemSketchLongSerDe{})
-		check(b, err)
+		mustSucceed(b, err)
 		return s
 	}
 	merged, sizeBytes := newKLL(), 0
@@ -85,13 +85,13 @@ func mergeKLLs(b *testing.B, nodes [][]int64) (func(float64) float64, int) {
 			s.Update(v)
 		}
 		encoded, err := s.ToSlice()
-		check(b, err)
+		mustSucceed(b, err)
 		sizeBytes += len(encoded)
 		merged.Merge(s)
 	}
 	return func(q float64) float64 {
 		v, err := merged.GetQuantile(q, true)
-		check(b, err)
+		mustSucceed(b, err)
 		return float64(v)
 	}, sizeBytes
 }
@@ -148,7 +148,7 @@ func BenchmarkMergedError(b *testing.B) {
 						worst[unit] = max(worst[unit], 100*math.Abs(quantile(q)/exactQuantile(values, q)-1))
 					}
 				}
-				b.ReportMetric(0, "ns/op") // hidden: it would include generating and sorting
+				b.ReportMetric(0, "ns/op") // hide the time, which would include generating and sorting the values
 				b.ReportMetric(float64(totalBytes)/float64(b.N*fleetSize), "B/node")
 				for unit, percent := range worst {
 					b.ReportMetric(percent, unit)

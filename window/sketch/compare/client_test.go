@@ -13,13 +13,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 )
 
-// counter makes the function by which one goroutine counts a value. All
-// goroutines of a run count the same thing, as a program's handlers would.
-type counter func(b *testing.B) func() func(int64)
+// counterFactory sets up one histogram for a benchmark. Its result gives each goroutine a function
+// that records a value. All goroutines record into the same histogram, as a program's handlers
+// would.
+type counterFactory func(b *testing.B) func() func(int64)
 
-// ours is a client without a cluster: what it has to send it keeps, as in an
-// outage. The clock goroutine runs.
-func ours(b *testing.B) *client.Handle {
+// newDMTHandle returns a metric handle of a client without a cluster. The client keeps its unsent
+// batches, as in an outage, and its background goroutine runs.
+func newDMTHandle(b *testing.B) *client.Handle {
 	c, err := client.New([]string{"127.0.0.1:1"}, client.Options{Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		b.Fatal(err)
@@ -28,14 +29,15 @@ func ours(b *testing.B) *client.Handle {
 		ctx, cancel := context.WithCancel(context.Background())
 		cancel()
 		if err := c.Close(ctx); err == nil {
-			b.Error("what was counted was sent: where to?")
+			b.Error("Close succeeded, although there is no cluster to send the values to")
 		}
 	})
 	return c.Recorder("n", client.RecorderOptions{}).Metric("latency_us")
 }
 
-// otel is an Int64Histogram of the SDK with a given aggregation.
-func otel(b *testing.B, aggregation sdkmetric.Aggregation) func() func(int64) {
+// newOTelHistogram records into an Int64Histogram of the OpenTelemetry SDK with the given
+// aggregation.
+func newOTelHistogram(b *testing.B, aggregation sdkmetric.Aggregation) func() func(int64) {
 	provider := sdkmetric.NewMeterProvider(
 		sdkmetric.WithReader(sdkmetric.NewManualReader()),
 		sdkmetric.WithView(sdkmetric.NewView(sdkmetric.Instrument{Name: "*"}, sdkmetric.Stream{Aggregation: aggregation})))
@@ -47,23 +49,23 @@ func otel(b *testing.B, aggregation sdkmetric.Aggregation) func() func(int64) {
 	return func() func(int64) { return func(v int64) { h.Record(ctx, v) } }
 }
 
-// native is a native histogram of prometheus/client_golang.
-func native(factor float64, most uint32) func() func(int64) {
+// newNativeHistogram records into a native histogram of prometheus/client_golang.
+func newNativeHistogram(factor float64, most uint32) func() func(int64) {
 	h := prometheus.NewHistogram(prometheus.HistogramOpts{
 		Name: "latency_us", NativeHistogramBucketFactor: factor, NativeHistogramMaxBucketNumber: most,
 	})
 	return func() func(int64) { return func(v int64) { h.Observe(float64(v)) } }
 }
 
-// counters are what a program may count with, safe from many goroutines each.
-// The relative half-width of a bucket stands beside the name.
-var counters = map[string]counter{
+// counters holds the recorders to compare, each safe for concurrent use. A key is the recorder's
+// name, followed by the relative half-width of its buckets.
+var counters = map[string]counterFactory{
 	"dmt-Local/0.27%": func(b *testing.B) func() func(int64) {
-		h := ours(b)
+		h := newDMTHandle(b)
 		return func() func(int64) { return h.Local().AddInt }
 	},
 	"dmt-Handle/0.27%": func(b *testing.B) func() func(int64) {
-		h := ours(b)
+		h := newDMTHandle(b)
 		return func() func(int64) { return h.AddInt }
 	},
 	"dmt-MedianTracker/0.27%": func(b *testing.B) func() func(int64) {
@@ -75,34 +77,33 @@ var counters = map[string]counter{
 	},
 	"ddsketch-mutex/1%": func(b *testing.B) func() func(int64) {
 		var mu sync.Mutex
-		s := logarithmic(b)
+		s := newLogDDSketch(b)
 		return func() func(int64) {
 			return func(v int64) {
 				mu.Lock()
-				_ = s.Add(float64(v)) // nil: the values are in its range
+				_ = s.Add(float64(v)) // the error is nil, because the values are in the sketch's range
 				mu.Unlock()
 			}
 		}
 	},
 	"otel-exponential-160/1-5%": func(b *testing.B) func() func(int64) {
-		return otel(b, sdkmetric.AggregationBase2ExponentialHistogram{MaxSize: 160, MaxScale: 20})
+		return newOTelHistogram(b, sdkmetric.AggregationBase2ExponentialHistogram{MaxSize: 160, MaxScale: 20})
 	},
 	"otel-explicit-15": func(b *testing.B) func() func(int64) {
-		return otel(b, sdkmetric.DefaultAggregationSelector(sdkmetric.InstrumentKindHistogram))
+		return newOTelHistogram(b, sdkmetric.DefaultAggregationSelector(sdkmetric.InstrumentKindHistogram))
 	},
-	"prometheus-native-1.1/4.8%":   func(*testing.B) func() func(int64) { return native(1.1, 0) },
-	"prometheus-native-1.0055/.3%": func(*testing.B) func() func(int64) { return native(1.0055, 0) },
+	"prometheus-native-1.1/4.8%":   func(*testing.B) func() func(int64) { return newNativeHistogram(1.1, 0) },
+	"prometheus-native-1.0055/.3%": func(*testing.B) func() func(int64) { return newNativeHistogram(1.0055, 0) },
 }
 
-// BenchmarkCount is what counting one value costs in a program, in wall time
-// over all goroutines.
+// BenchmarkCount measures the wall time to record one value, over all goroutines.
 func BenchmarkCount(b *testing.B) {
-	vs := lognormal(1, ring)
+	vs := lognormal(1, inputCount)
 	for _, procs := range []int{1, 2} {
 		for name, of := range counters {
 			b.Run(fmt.Sprintf("goroutines=%d/%s", procs, name), func(b *testing.B) {
-				take := of(b)
-				warm := take()
+				newRecordFunc := of(b)
+				warm := newRecordFunc()
 				for _, v := range vs {
 					warm(v)
 				}
@@ -111,9 +112,9 @@ func BenchmarkCount(b *testing.B) {
 				var wg sync.WaitGroup
 				for range procs {
 					wg.Go(func() {
-						count := take()
+						count := newRecordFunc()
 						for i := range b.N / procs {
-							count(vs[i&(ring-1)])
+							count(vs[i&(inputCount-1)])
 						}
 					})
 				}

@@ -14,11 +14,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// accuracy is what the documentation of sketches-go begins with: half the width
-// of an interval, which is 1.08 % here at precision 5 and 0.27 % at 7.
-const accuracy = 0.01
+// ddsketchAccuracy is the relative accuracy in the first example of the sketches-go documentation.
+// It is half the width of an interval, which for dmt is 1.08 % at precision 5 and 0.27 % at 7.
+const ddsketchAccuracy = 0.01
 
-const ring = 1 << 16 // values that a benchmark goes round
+const inputCount = 1 << 16 // number of input values that a benchmark cycles through
 
 func lognormal(seed uint64, n int) []int64 {
 	r := rand.New(rand.NewPCG(seed, 1))
@@ -29,7 +29,7 @@ func lognormal(seed uint64, n int) []int64 {
 	return vs
 }
 
-func shapes(n int) map[string][]int64 {
+func benchmarkInputs(n int) map[string][]int64 {
 	r := rand.New(rand.NewPCG(1, 2))
 	small, full := make([]int64, n), make([]int64, n)
 	for i := range small {
@@ -39,27 +39,28 @@ func shapes(n int) map[string][]int64 {
 	return map[string][]int64{"lognormal": lognormal(1, n), "1..1000": small, "full": full}
 }
 
-// logarithmic is the sketches-go sketch that its documentation begins with.
-func logarithmic(tb testing.TB) *ddsketch.DDSketch {
-	s, err := ddsketch.NewDefaultDDSketch(accuracy)
+// newLogDDSketch returns the default sketch of sketches-go, with a logarithmic mapping.
+func newLogDDSketch(tb testing.TB) *ddsketch.DDSketch {
+	s, err := ddsketch.NewDefaultDDSketch(ddsketchAccuracy)
 	if err != nil {
 		tb.Fatal(err)
 	}
 	return s
 }
 
-// cubic is the fastest that it offers.
-func cubic(tb testing.TB) *ddsketch.DDSketch {
-	m, err := mapping.NewCubicallyInterpolatedMapping(accuracy)
+// newCubicDDSketch returns the fastest sketch of sketches-go, with a cubically interpolated
+// mapping.
+func newCubicDDSketch(tb testing.TB) *ddsketch.DDSketch {
+	m, err := mapping.NewCubicallyInterpolatedMapping(ddsketchAccuracy)
 	if err != nil {
 		tb.Fatal(err)
 	}
 	return ddsketch.NewDDSketchFromStoreProvider(m, store.DenseStoreConstructor)
 }
 
-var rivals = map[string]func(testing.TB) *ddsketch.DDSketch{"ddsketch-log": logarithmic, "ddsketch-cubic": cubic}
+var ddsketchVariants = map[string]func(testing.TB) *ddsketch.DDSketch{"ddsketch-log": newLogDDSketch, "ddsketch-cubic": newCubicDDSketch}
 
-func rivalOf(tb testing.TB, s *ddsketch.DDSketch, vs []int64) *ddsketch.DDSketch {
+func addToDDSketch(tb testing.TB, s *ddsketch.DDSketch, vs []int64) *ddsketch.DDSketch {
 	for _, v := range vs {
 		if err := s.Add(float64(v)); err != nil {
 			tb.Fatal(err)
@@ -68,7 +69,7 @@ func rivalOf(tb testing.TB, s *ddsketch.DDSketch, vs []int64) *ddsketch.DDSketch
 	return s
 }
 
-func oursOf(precision int, vs []int64) *sketch.Sketch {
+func dmtSketchOf(precision int, vs []int64) *sketch.Sketch {
 	var r sketch.Recorder
 	r.AddInts(vs)
 	s := r.Drain()
@@ -77,13 +78,13 @@ func oursOf(precision int, vs []int64) *sketch.Sketch {
 }
 
 func BenchmarkAdd(b *testing.B) {
-	for shape, vs := range shapes(ring) {
+	for shape, vs := range benchmarkInputs(inputCount) {
 		b.Run("values="+shape+"/dmt", func(b *testing.B) {
 			var r sketch.Recorder
 			r.AddInts(vs)
 			b.ReportAllocs()
 			for i := 0; b.Loop(); i++ {
-				r.AddInt(vs[i&(ring-1)])
+				r.AddInt(vs[i&(inputCount-1)])
 			}
 		})
 		b.Run("values="+shape+"/dmt-slice", func(b *testing.B) {
@@ -91,18 +92,18 @@ func BenchmarkAdd(b *testing.B) {
 			r.AddInts(vs)
 			n := 0
 			for i := 0; b.Loop(); i++ {
-				if i&1023 == 0 { // once in 1024 values, 1024 of them
-					r.AddInts(vs[n&(ring-1):][:1024])
+				if i&1023 == 0 { // add 1024 values in every 1024th iteration, so that ns/op is per value
+					r.AddInts(vs[n&(inputCount-1):][:1024])
 					n += 1024
 				}
 			}
 		})
-		for name, rival := range rivals {
+		for name, newSketch := range ddsketchVariants {
 			b.Run("values="+shape+"/"+name, func(b *testing.B) {
-				s := rivalOf(b, rival(b), vs)
+				s := addToDDSketch(b, newSketch(b), vs)
 				b.ReportAllocs()
 				for i := 0; b.Loop(); i++ {
-					if err := s.Add(float64(vs[i&(ring-1)])); err != nil {
+					if err := s.Add(float64(vs[i&(inputCount-1)])); err != nil {
 						b.Fatal(err)
 					}
 				}
@@ -113,9 +114,9 @@ func BenchmarkAdd(b *testing.B) {
 
 const nodes = 64
 
-func encodedOurs(tb testing.TB, precision, values int) (all [][]byte) {
+func encodedDMTSketches(tb testing.TB, precision, values int) (all [][]byte) {
 	for i := range nodes {
-		b, err := oursOf(precision, lognormal(uint64(i), values)).MarshalBinary()
+		b, err := dmtSketchOf(precision, lognormal(uint64(i), values)).MarshalBinary()
 		if err != nil {
 			tb.Fatal(err)
 		}
@@ -124,10 +125,10 @@ func encodedOurs(tb testing.TB, precision, values int) (all [][]byte) {
 	return all
 }
 
-func encodedRivals(tb testing.TB, values int) (all [][]byte) {
+func encodedDDSketches(tb testing.TB, values int) (all [][]byte) {
 	for i := range nodes {
 		var b []byte
-		rivalOf(tb, logarithmic(tb), lognormal(uint64(i), values)).Encode(&b, false)
+		addToDDSketch(tb, newLogDDSketch(tb), lognormal(uint64(i), values)).Encode(&b, false)
 		all = append(all, b)
 	}
 	return all
@@ -141,12 +142,12 @@ func meanLength(all [][]byte) float64 {
 	return float64(n) / float64(len(all))
 }
 
-// BenchmarkDecodeMerge merges encoded sketches of nodes into one.
+// BenchmarkDecodeMerge merges the encoded sketches of many nodes into one.
 func BenchmarkDecodeMerge(b *testing.B) {
 	const values = 1000
 	for _, precision := range []int{5, 6, 7, 8} {
 		b.Run(fmt.Sprintf("dmt/precision=%d", precision), func(b *testing.B) {
-			all := encodedOurs(b, precision, values)
+			all := encodedDMTSketches(b, precision, values)
 			a := sketch.NewAccumulator(precision)
 			b.ReportAllocs()
 			for i := 0; b.Loop(); i++ {
@@ -158,8 +159,8 @@ func BenchmarkDecodeMerge(b *testing.B) {
 		})
 	}
 	b.Run("ddsketch-log", func(b *testing.B) {
-		all := encodedRivals(b, values)
-		s := logarithmic(b)
+		all := encodedDDSketches(b, values)
+		s := newLogDDSketch(b)
 		b.ReportAllocs()
 		for i := 0; b.Loop(); i++ {
 			if err := s.DecodeAndMergeWith(all[i%nodes]); err != nil {
@@ -170,13 +171,13 @@ func BenchmarkDecodeMerge(b *testing.B) {
 	})
 }
 
-// BenchmarkMerge merges sketches that are in memory already.
+// BenchmarkMerge merges sketches that are already decoded.
 func BenchmarkMerge(b *testing.B) {
 	const values = 1000
 	b.Run("dmt/precision=7", func(b *testing.B) {
 		var all []*sketch.Sketch
 		for i := range nodes {
-			all = append(all, oursOf(7, lognormal(uint64(i), values)))
+			all = append(all, dmtSketchOf(7, lognormal(uint64(i), values)))
 		}
 		a := sketch.NewAccumulator(7)
 		b.ReportAllocs()
@@ -187,9 +188,9 @@ func BenchmarkMerge(b *testing.B) {
 	b.Run("ddsketch-log", func(b *testing.B) {
 		var all []*ddsketch.DDSketch
 		for i := range nodes {
-			all = append(all, rivalOf(b, logarithmic(b), lognormal(uint64(i), values)))
+			all = append(all, addToDDSketch(b, newLogDDSketch(b), lognormal(uint64(i), values)))
 		}
-		s := logarithmic(b)
+		s := newLogDDSketch(b)
 		b.ReportAllocs()
 		for i := 0; b.Loop(); i++ {
 			if err := s.MergeWith(all[i%nodes]); err != nil {
@@ -199,13 +200,13 @@ func BenchmarkMerge(b *testing.B) {
 	})
 }
 
-// BenchmarkEncode encodes, and reports the size, of sketches of 10 to 1M values.
+// BenchmarkEncode encodes sketches of 10 to 1M values, and reports their size.
 func BenchmarkEncode(b *testing.B) {
 	for _, values := range []int{10, 100, 1000, 10_000, 100_000, 1_000_000} {
 		vs := lognormal(1, values)
 		for _, precision := range []int{5, 6, 7, 8} {
 			b.Run(fmt.Sprintf("values=%d/dmt/precision=%d", values, precision), func(b *testing.B) {
-				s := oursOf(precision, vs)
+				s := dmtSketchOf(precision, vs)
 				var buf []byte
 				var err error
 				for b.Loop() {
@@ -217,7 +218,7 @@ func BenchmarkEncode(b *testing.B) {
 			})
 		}
 		b.Run(fmt.Sprintf("values=%d/ddsketch-log", values), func(b *testing.B) {
-			s := rivalOf(b, logarithmic(b), vs)
+			s := addToDDSketch(b, newLogDDSketch(b), vs)
 			var buf []byte
 			for b.Loop() {
 				buf = buf[:0]
@@ -226,7 +227,7 @@ func BenchmarkEncode(b *testing.B) {
 			b.ReportMetric(float64(len(buf)), "B/sketch")
 		})
 		b.Run(fmt.Sprintf("values=%d/ddsketch-log-proto", values), func(b *testing.B) {
-			s := rivalOf(b, logarithmic(b), vs)
+			s := addToDDSketch(b, newLogDDSketch(b), vs)
 			size := 0
 			for b.Loop() {
 				out, err := proto.Marshal(s.ToProto())

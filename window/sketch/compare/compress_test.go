@@ -14,11 +14,12 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
-// batch is what a client sends for so many nodes, with one sketch of each.
-func batch(tb testing.TB, nodes, values int) []byte {
+// encodedBatch returns the ingest request that a client sends for the given number of nodes, with
+// one sketch per node.
+func encodedBatch(tb testing.TB, nodes, values int) []byte {
 	b := &dmtv1.Batch{Producer: make([]byte, 16), Seq: 1000, SeenMs: 1_790_000_000_000, ClusterId: "0123456789abcdef"}
 	for i := range nodes {
-		data, err := oursOf(7, lognormal(uint64(i), values)).MarshalBinary()
+		data, err := dmtSketchOf(7, lognormal(uint64(i), values)).MarshalBinary()
 		if err != nil {
 			tb.Fatal(err)
 		}
@@ -34,15 +35,15 @@ func batch(tb testing.TB, nodes, values int) []byte {
 	return raw
 }
 
-// codec packs and unpacks as a client and a server would: the state is kept
-// from one request to the next.
+// codec compresses and decompresses as a client and a server would, reusing its state between
+// requests.
 type codec struct {
-	name   string
-	pack   func(raw []byte) []byte
-	unpack func(packed []byte) ([]byte, error)
+	name       string
+	compress   func(raw []byte) []byte
+	decompress func(packed []byte) ([]byte, error)
 }
 
-func gzips(tb testing.TB, level int) codec {
+func newGzipCodec(tb testing.TB, level int) codec {
 	var out bytes.Buffer
 	z, err := gzip.NewWriterLevel(&out, level)
 	if err != nil {
@@ -51,7 +52,7 @@ func gzips(tb testing.TB, level int) codec {
 	var r gzip.Reader
 	return codec{
 		name: fmt.Sprint("gzip ", level),
-		pack: func(raw []byte) []byte {
+		compress: func(raw []byte) []byte {
 			out.Reset()
 			z.Reset(&out)
 			if _, err := z.Write(raw); err != nil {
@@ -62,7 +63,7 @@ func gzips(tb testing.TB, level int) codec {
 			}
 			return out.Bytes()
 		},
-		unpack: func(packed []byte) ([]byte, error) {
+		decompress: func(packed []byte) ([]byte, error) {
 			if err := r.Reset(bytes.NewReader(packed)); err != nil {
 				return nil, err
 			}
@@ -71,7 +72,7 @@ func gzips(tb testing.TB, level int) codec {
 	}
 }
 
-func zstds(tb testing.TB, level zstd.EncoderLevel) codec {
+func newZstdCodec(tb testing.TB, level zstd.EncoderLevel) codec {
 	z, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(level), zstd.WithEncoderConcurrency(1))
 	if err != nil {
 		tb.Fatal(err)
@@ -81,43 +82,44 @@ func zstds(tb testing.TB, level zstd.EncoderLevel) codec {
 		tb.Fatal(err)
 	}
 	return codec{
-		name:   "zstd " + level.String(),
-		pack:   func(raw []byte) []byte { return z.EncodeAll(raw, nil) },
-		unpack: func(packed []byte) ([]byte, error) { return r.DecodeAll(packed, nil) },
+		name:       "zstd " + level.String(),
+		compress:   func(raw []byte) []byte { return z.EncodeAll(raw, nil) },
+		decompress: func(packed []byte) ([]byte, error) { return r.DecodeAll(packed, nil) },
 	}
 }
 
-// TestCompress_Table prints what each codec makes of batches, per sketch: bytes,
-// and microseconds to pack and to unpack. Client and server choose by it.
+// TestCompress_Table prints, for each codec and batch size, the compressed bytes per sketch and the
+// microseconds to compress and decompress. The choice of codec in the client and the server is
+// based on this table.
 func TestCompress_Table(t *testing.T) {
 	if testing.Short() {
 		t.Skip("measures for some seconds")
 	}
 	codecs := []codec{
-		gzips(t, 1), gzips(t, 6), gzips(t, 9),
-		zstds(t, zstd.SpeedFastest), zstds(t, zstd.SpeedDefault), zstds(t, zstd.SpeedBetterCompression),
+		newGzipCodec(t, 1), newGzipCodec(t, 6), newGzipCodec(t, 9),
+		newZstdCodec(t, zstd.SpeedFastest), newZstdCodec(t, zstd.SpeedDefault), newZstdCodec(t, zstd.SpeedBetterCompression),
 	}
 	for _, values := range []int{10, 100, 1000} {
 		for _, nodes := range []int{1, 10, 100, 1000} {
-			raw := batch(t, nodes, values)
+			raw := encodedBatch(t, nodes, values)
 			per := func(d time.Duration) float64 { return d.Seconds() * 1e6 / float64(nodes) }
-			t.Logf("%4d values, %4d sketches: %6.1f B each as they are", values, nodes, float64(len(raw))/float64(nodes))
+			t.Logf("%4d values, %4d sketches: %6.1f B each uncompressed", values, nodes, float64(len(raw))/float64(nodes))
 			for _, c := range codecs {
-				packed := bytes.Clone(c.pack(raw))
-				if back, err := c.unpack(packed); err != nil || !bytes.Equal(back, raw) {
-					t.Fatalf("%s: %v, or other bytes", c.name, err)
+				packed := bytes.Clone(c.compress(raw))
+				if back, err := c.decompress(packed); err != nil || !bytes.Equal(back, raw) {
+					t.Fatalf("%s: round trip failed or changed the bytes: %v", c.name, err)
 				}
-				pack := fastest(func() { c.pack(raw) })
-				unpack := fastest(func() { _, _ = c.unpack(packed) }) // it did
+				pack := minDuration(func() { c.compress(raw) })
+				unpack := minDuration(func() { _, _ = c.decompress(packed) }) // the same call succeeded above
 				t.Logf("%16s: %6.1f B, pack %6.2f us, unpack %6.2f us", c.name, float64(len(packed))/float64(nodes), per(pack), per(unpack))
 			}
 		}
 	}
 }
 
-// fastest is the least time that f took: what others did on the machine
-// meanwhile only ever adds.
-func fastest(f func()) time.Duration {
+// minDuration returns the shortest time that f took in repeated runs. Other load on the machine can
+// only lengthen a run.
+func minDuration(f func()) time.Duration {
 	least := time.Duration(1 << 62)
 	for until := time.Now().Add(50 * time.Millisecond); time.Now().Before(until); {
 		begin := time.Now()

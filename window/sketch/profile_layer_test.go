@@ -8,8 +8,9 @@ import (
 	"pgregory.net/rapid"
 )
 
-// A profile skips work for a sketch of one layer. Its results are those of the general way.
-func TestProfile_OfOneLayerEqualsTheGeneralResult(t *testing.T) {
+// A profile takes shortcuts for a sketch with a single layer. Its results must equal the results of
+// the general code.
+func TestProfile_SingleLayerShortcutsEqualGeneralResult(t *testing.T) {
 	genBins := rapid.Custom(func(t *rapid.T) (bins []ExponentialBin) {
 		for _, index := range slices.Sorted(slices.Values(rapid.SliceOfNDistinct(rapid.Int32Range(-3, 6), 0, 4, rapid.ID).Draw(t, "indexes"))) {
 			bins = append(bins, ExponentialBin{Index: index, Count: rapid.Uint64Range(1, 3).Draw(t, "count")})
@@ -32,7 +33,7 @@ func TestProfile_OfOneLayerEqualsTheGeneralResult(t *testing.T) {
 		}
 		lower, upper := p.sumBounds()
 		if wantLower, wantUpper := p.overlappingBins.soleLayer().Profile().sumBounds(); lower != wantLower || upper != wantUpper {
-			t.Errorf("the bounds of the sum differ from those of the layer")
+			t.Errorf("the bounds of the sum differ from the layer's bounds")
 		}
 		ends := rapid.SliceOfNDistinct(rapid.IntRange(-80, 80), 2, 2, rapid.ID).Draw(t, "ends")
 		from, to := upperLimit{realOf(float64(slices.Min(ends)) / 4), rapid.Bool().Draw(t, "from")}, upperLimit{realOf(float64(slices.Max(ends)) / 4), rapid.Bool().Draw(t, "to")}

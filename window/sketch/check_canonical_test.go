@@ -7,41 +7,41 @@ import (
 	"testing"
 )
 
-// TestCheck_RefusesOtherForms has what random damage does not come upon: fields
-// and codes that say the same in another way.
-func TestCheck_RefusesOtherForms(t *testing.T) {
-	f := func(what string, b []byte) {
+// Check rejects fields and codes that encode the same sketch in a non-canonical way. Random
+// corruption is unlikely to produce them.
+func TestCheck_RejectsNonCanonicalEncodings(t *testing.T) {
+	f := func(description string, b []byte) {
 		t.Helper()
-		if b = resealed(append(b, 0, 0, 0, 0)); equalsReference(t, b) {
-			t.Errorf("%s: %x accepted", what, b)
+		if b = withValidChecksum(append(b, 0, 0, 0, 0)); checkAgainstReference(t, b) {
+			t.Errorf("%s: %x accepted", description, b)
 		}
-		refused(t, what, b)
+		checkRejected(t, description, b)
 	}
 	body := func(s *Sketch) []byte { b := encode(s); return b[:len(b)-checksumSize] }
 
 	b := body(sketchOf(7, []int64{1, 2, 3}))
-	f("a scale that is the precision", slices.Concat([]byte{b[0], b[1] | flagScaled, 7, 7}, b[2:]))
+	f("an explicit scale that equals the precision", slices.Concat([]byte{b[0], b[1] | flagScaled, 7, 7}, b[2:]))
 
 	s := New(7)
 	addTo(t, s, finiteNumber(0.5), finiteNumber(0.5), finiteNumber(0.5))
 	b = body(s)
 	for _, kinds := range []byte{kindEqual, kindEqual | kindMinFloat, kindEqual | kindMaxFloat} {
-		f("kinds that contradict each other", slices.Concat(b[:3], []byte{kinds}, b[4:]))
+		f("contradictory type flags of min and max", slices.Concat(b[:3], []byte{kinds}, b[4:]))
 	}
-	f("a maximum that is the minimum", slices.Concat(b[:3], []byte{kindMinFloat | kindMaxFloat}, b[4:12], b[4:]))
+	f("an explicit maximum that equals the minimum", slices.Concat(b[:3], []byte{kindMinFloat | kindMaxFloat}, b[4:12], b[4:]))
 
 	s = New(7)
 	addTo(t, s, finiteNumber(4.999), finiteNumber(4.998), finiteNumber(4.997))
 	s.min, s.max, s.inexactExtremes = Int(5), Int(5), true
 	b = body(s)
 	mustDecode(t, encode(s))
-	f("the kind of a maximum that is not written", slices.Concat(b[:3], []byte{kindEqual | kindMaxFloat}, b[4:]))
+	f("a type flag for an omitted maximum", slices.Concat(b[:3], []byte{kindEqual | kindMaxFloat}, b[4:]))
 
 	s = sketchOf(7, lognormal(1, 3000))
 	bins, low, high := payloadOf(s)
 	head := append(s.appendHeader([]byte{version}, 0), formatRice)
 	for _, escape := range []int{0, 1, 2, 500, 501, 502, 503} {
-		rice := plainBits{escape: escape}
+		rice := referenceBits{needlessEscapeAt: escape}
 		rice.writeRice(bins, s.count-2, low, high-low)
 		b := append(bytes.Clone(head), rice.bytes()...)
 		switch same := bytes.Equal(b, body(s)); {
@@ -54,12 +54,12 @@ func TestCheck_RefusesOtherForms(t *testing.T) {
 
 	s = sketchOf(7, lognormal(1, 20_000))
 	bins, low, high = payloadOf(s)
-	var rice plainBits
+	var rice referenceBits
 	rice.writeRice(bins, s.count-2, low, high-low)
 	f("Rice instead of frames", append(s.appendHeader([]byte{version}, 0), append([]byte{formatRice}, rice.bytes()...)...))
 	head = append(s.appendHeader([]byte{version}, 0), formatFrames)
 	for _, wide := range []int{0, 1, 2, 50, 120} {
-		frames := plainBits{wide: wide}
+		frames := referenceBits{widenedFrameAt: wide}
 		frames.writeFrames(bins, low, high)
 		switch b := append(bytes.Clone(head), frames.bytes()...); {
 		case wide == 0 && !bytes.Equal(b, body(s)):
@@ -70,8 +70,8 @@ func TestCheck_RefusesOtherForms(t *testing.T) {
 	}
 }
 
-// payloadOf returns the bins of the payload of positive integers, by cell, and the
-// outermost cells.
+// payloadOf returns the bins that the payload of a sketch of positive integers holds, indexed by
+// cell number. It also returns the lowest and the highest cell number.
 func payloadOf(s *Sketch) (bins []bin, low, high uint32) {
 	bins = slices.Clone(s.positive)
 	cells := binIndexMapOf(s.binShift, s.hasFloats)
@@ -83,8 +83,8 @@ func payloadOf(s *Sketch) (bins []bin, low, high uint32) {
 	return slices.DeleteFunc(bins, func(x bin) bool { return x.count == 0 }), low, high
 }
 
-// TestCheck_RefusesTooManyBins has more than a sketch may, in one part and in both.
-func TestCheck_RefusesTooManyBins(t *testing.T) {
+// Check rejects more than MaxBins bins, whether they have one sign or both.
+func TestCheck_RejectsTooManyBins(t *testing.T) {
 	f := func(positives, negatives int32) {
 		t.Helper()
 		for _, times := range []uint64{1, 20} {
@@ -113,8 +113,10 @@ func TestCheck_RefusesTooManyBins(t *testing.T) {
 				mustDecode(t, b)
 				continue
 			}
-			refused(t, "too many bins", b)
-			if positives > MaxBins && times > 1 { // what is merged as values is not counted
+			checkRejected(t, "too many bins", b)
+			// MergeBinary does not count the bins of an Elias-Fano payload, which times = 1
+			// produces
+			if positives > MaxBins && times > 1 {
 				if err := NewAccumulator(8).MergeBinary(b); !errors.Is(err, ErrCorrupt) {
 					t.Errorf("MergeBinary of %d bins = %v, want ErrCorrupt", s.NumBins(), err)
 				}
@@ -128,27 +130,27 @@ func TestCheck_RefusesTooManyBins(t *testing.T) {
 	f(MaxBins/2, MaxBins/2+1)
 }
 
-// TestMergeBinary_RefusesAGapThatWraps has a gap that would lead back below the
-// lowest cell, and out of the counters.
-func TestMergeBinary_RefusesAGapThatWraps(t *testing.T) {
+// A forged gap must not overflow to a cell number below the lowest one, which would index outside
+// the counters.
+func TestMergeBinary_RejectsOverflowingGap(t *testing.T) {
 	s := sketchOf(7, []int64{10_000, 20_000, 30_000})
 	c := binIndexMapOf(s.binShift, s.hasFloats)
 	span := c.cellOfValue(s.max) - c.cellOfValue(s.min)
 	m := newRiceModel(1, span)
 	for _, gap := range []uint64{uint64(span) + 1, 1 << 31, 1<<32 + 5, 1<<63 + 5, 1<<64 - 1, 1<<64 - 1000} {
-		var rice plainBits
-		rice.rice(gap, m.meanGap.riceParameter())
-		rice.rice(0, m.meanCountMinusOne.riceParameter())
+		var rice referenceBits
+		rice.putRice(gap, m.meanGap.riceParameter())
+		rice.putRice(0, m.meanCountMinusOne.riceParameter())
 		b := appendChecksum(append(append(s.appendHeader([]byte{version}, 0), formatRice), rice.bytes()...), 0)
-		refused(t, "a gap that wraps", b)
+		checkRejected(t, "a gap that wraps", b)
 		if err := NewAccumulator(7).MergeBinary(b); !errors.Is(err, ErrCorrupt) {
 			t.Errorf("gap %d: MergeBinary = %v, want ErrCorrupt", gap, err)
 		}
 	}
 }
 
-// TestCheck_SumsAtTheirBounds has many values in a bin that is narrower, for being
-// rounded to integers, than bins are: no bound on the sum may be too wide there.
+// Check accepts exactly the sums that the bins allow. The test puts many values into a bin that
+// rounding to integers has narrowed, where an approximate bound on the sum could be too wide.
 func TestCheck_SumsAtTheirBounds(t *testing.T) {
 	f := func(s *Sketch, sum int128, want bool) {
 		t.Helper()
@@ -163,7 +165,7 @@ func TestCheck_SumsAtTheirBounds(t *testing.T) {
 			s.AddInt(sign)
 			s.AddIntN(sign*v, 5000)
 			s.AddInt(sign * 1_000_000)
-			least, greatest := referenceSums(s)
+			least, greatest := referenceSumBounds(s)
 			f(s, least, true)
 			f(s, greatest, true)
 			f(s, least.sub(int128{0, 1}), false)
@@ -187,9 +189,9 @@ func maxNumber(a, b Number) Number {
 }
 
 func TestCheck_AllocatesNothingOnceWarm(t *testing.T) {
-	all := encoded(7, 8, 1000)
-	all = append(all, encoded(7, 2, 10000)...)
-	var buf codecBuffers // what Check has from a pool, which may forget
+	all := encodedNodeSketches(7, 8, 1000)
+	all = append(all, encodedNodeSketches(7, 2, 10000)...)
+	var buf codecBuffers // Check takes these buffers from a sync.Pool, which may drop them and so allocate
 	round := func() {
 		for _, b := range all {
 			if err := buf.verifyAndDecode(b, &buf.scratch); err != nil {
