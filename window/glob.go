@@ -42,7 +42,7 @@ func compileNodePatterns(field string, patterns []string) (NodeMatcher, error) {
 		if err != nil {
 			return NodeMatcher{}, InField(err, fmt.Sprintf("%s[%d]", field, i))
 		}
-		if text, ok := g.literal(); ok {
+		if text, ok := g.literalID(); ok {
 			if m.literalIDs == nil {
 				m.literalIDs = make(map[string]struct{}, len(patterns))
 			}
@@ -212,7 +212,7 @@ func (g glob) match(id string) bool {
 			continue
 		}
 		r, size := utf8.DecodeRuneInString(id[pos:])
-		if at < len(g) && g[at].matches(r) {
+		if at < len(g) && g[at].matchesRune(r) {
 			at, pos = at+1, pos+size
 			continue
 		}
@@ -229,7 +229,7 @@ func (g glob) match(id string) bool {
 	return at == len(g)
 }
 
-func (s globStep) matches(r rune) bool {
+func (s globStep) matchesRune(r rune) bool {
 	switch s.kind {
 	case stepAny:
 		return true
@@ -246,8 +246,8 @@ func (s globStep) matches(r rune) bool {
 	return false
 }
 
-// literal returns the only node ID that g matches, or false if g has a wildcard.
-func (g glob) literal() (string, bool) {
+// literalID returns the only node ID that g matches, or false if g has a wildcard.
+func (g glob) literalID() (string, bool) {
 	var b strings.Builder
 	for _, s := range g {
 		if s.kind != stepRune {

@@ -63,9 +63,9 @@ func (s NodeSyntax) Patterns(texts []string, exists func(id string) bool) []stri
 // Check returns an *InputError for texts that are invalid regardless of which nodes exist. It also
 // reports whether they select every node. A malformed pattern such as a[1 passes under AutoNodes,
 // because it may be a name.
-func (s NodeSyntax) Check(texts []string) (all bool, err error) { return s.check("nodes", texts) }
+func (s NodeSyntax) Check(texts []string) (all bool, err error) { return s.checkTexts("nodes", texts) }
 
-func (s NodeSyntax) check(field string, texts []string) (all bool, err error) {
+func (s NodeSyntax) checkTexts(field string, texts []string) (all bool, err error) {
 	if s > PatternNodes {
 		return false, inputErrorf("node_syntax", ReasonUnknown, "%v is not one of %q", s, nodeSyntaxNames)
 	}

@@ -203,10 +203,10 @@ func (q Query) Check(now time.Time, base Width) (Query, error) {
 }
 
 func (q Query) checkNodes() error {
-	if _, err := q.NodeSyntax.check("nodes", q.Nodes); err != nil {
+	if _, err := q.NodeSyntax.checkTexts("nodes", q.Nodes); err != nil {
 		return err
 	}
-	_, err := q.NodeSyntax.check("exclude", q.Exclude)
+	_, err := q.NodeSyntax.checkTexts("exclude", q.Exclude)
 	return err
 }
 

@@ -45,7 +45,7 @@ const (
 	ReasonMemberTooOld        = "member_too_old" // a member does not support the log entry
 	ReasonHoldsData           = "holds_data"     // a joining server already holds data
 
-	// Reasons for a temporary condition, sent with the code unavailable.
+	// The reason for a temporary condition, sent with the code unavailable.
 	ReasonMemberUnknown = "member_unknown" // a member has not reported its supported formats
 
 	ReasonClock = "clock" // the log clock cannot be set to the requested time

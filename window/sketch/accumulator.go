@@ -11,12 +11,12 @@ import (
 // It allocates nothing once its arrays cover the range of the values. Its result is byte for byte
 // the same as the result of Sketch.Merge. It is not safe for concurrent use.
 type Accumulator struct {
-	metadata   Sketch // count, extremes, sum and scales; its bins are unused
-	binsBySign [2]denseBins
-	decoded    decodedSketch     // the sketch that MergeBinary is decoding
-	scratch    [2]scratchBuffers // one buffer per sign, because both signs are decoded before either is added
+	metadata     Sketch // count, extremes, sum and scales; its bins are unused
+	binsBySign   [2]denseBins
+	decodedInput decodedSketch     // the sketch that MergeBinary is decoding
+	scratch      [2]scratchBuffers // one buffer per sign, because both signs are decoded before either is added
 
-	layers *layerAccumulator // nil until a layered sketch is merged
+	layerAccumulator *layerAccumulator // nil until a layered sketch is merged
 
 	reusedProfile Profile // the result of the last Profile call, reused
 }
@@ -44,14 +44,14 @@ func (a *Accumulator) Reset(precision int) {
 		a.binsBySign[i].clear()
 	}
 	if a.isLayered() {
-		a.layers.reset()
+		a.layerAccumulator.reset()
 	}
 }
 
 // Count returns the number of merged values.
 func (a *Accumulator) Count() uint64 {
-	if a.layers != nil {
-		return a.metadata.count + a.layers.valueCount
+	if a.layerAccumulator != nil {
+		return a.metadata.count + a.layerAccumulator.valueCount
 	}
 	return a.metadata.count
 }
@@ -76,12 +76,12 @@ func (a *Accumulator) mergeEncodedBody(v byte, body []byte) error {
 		return err
 	}
 	err := a.mergeUnlayered(body)
-	a.decoded.release()
+	a.decodedInput.releaseInput()
 	return err
 }
 
 func (a *Accumulator) mergeUnlayered(body []byte) error {
-	in := &a.decoded
+	in := &a.decodedInput
 	if err := in.decode(body, &a.scratch, true); err != nil {
 		return err
 	}
@@ -104,20 +104,20 @@ func (a *Accumulator) addDecodedSketch(in *decodedSketch) {
 // Check validates an encoded sketch like the function Check. If the sketch is valid and has the
 // accumulator's precision, Check also merges it, which saves decoding it twice.
 func (a *Accumulator) Check(b []byte) (Header, error) {
-	if isLayered(b) {
+	if isLayeredEncoding(b) {
 		body, err := verifiedBody(b)
 		if err != nil {
 			return Header{}, err
 		}
 		return a.mergeLayered(body, true)
 	}
-	if err := a.decoded.verifyAndDecode(b, &a.scratch); err != nil {
+	if err := a.decodedInput.verifyAndDecode(b, &a.scratch); err != nil {
 		return Header{}, err
 	}
-	if a.decoded.metadata.precisionShift == a.metadata.precisionShift {
-		a.addDecodedSketch(&a.decoded)
+	if a.decodedInput.metadata.precisionShift == a.metadata.precisionShift {
+		a.addDecodedSketch(&a.decodedInput)
 	}
-	return a.decoded.metadata.header(), nil
+	return a.decodedInput.metadata.header(), nil
 }
 
 // Merge merges a sketch. The accumulator takes the smaller of the two precisions.
@@ -141,7 +141,7 @@ func (a *Accumulator) MergeAccumulator(o *Accumulator) {
 		a.binsBySign[i].addDenseBins(&o.binsBySign[i], d)
 	}
 	if o.isLayered() {
-		a.mutableLayers().mergeAccumulator(o.layers)
+		a.mutableLayers().mergeAccumulator(o.layerAccumulator)
 	}
 	a.alignLayerPrecision()
 }
@@ -149,8 +149,8 @@ func (a *Accumulator) MergeAccumulator(o *Accumulator) {
 // mergeMetadata merges all fields of s except its bins, and coarsens the counters to the resulting
 // scale.
 func (a *Accumulator) mergeMetadata(s *Sketch) {
-	if a.layers != nil {
-		a.layers.invalidateCaches()
+	if a.layerAccumulator != nil {
+		a.layerAccumulator.invalidateCaches()
 	}
 	shift := a.metadata.mergeMetadata(s)
 	if d := shift - a.metadata.binShift; d > 0 {
@@ -176,7 +176,7 @@ func (a *Accumulator) CopyTo(s *Sketch) {
 	s.positive = a.binsBySign[positiveSign].appendTo(positive)
 	s.fitToMaxBins()
 	if a.isLayered() {
-		s.layerSet = a.layers.copyTo(extra)
+		s.layerSet = a.layerAccumulator.copyTo(extra)
 	}
 }
 
@@ -409,13 +409,13 @@ func (c *denseBins) appendTo(bins []bin) []bin {
 // each query result.
 
 // Min returns the smallest value, or 0 if there is none. See Sketch.Min.
-func (a *Accumulator) Min() Number { return a.summary().min }
+func (a *Accumulator) Min() Number { return a.overallMetadata().min }
 
 // Max returns the largest value, or 0 if there is none. See Sketch.Max.
-func (a *Accumulator) Max() Number { return a.summary().max }
+func (a *Accumulator) Max() Number { return a.overallMetadata().max }
 
 // ExactExtremes reports whether Min and Max are actual values. See Sketch.ExactExtremes.
-func (a *Accumulator) ExactExtremes() bool { return !a.summary().inexactExtremes }
+func (a *Accumulator) ExactExtremes() bool { return !a.overallMetadata().inexactExtremes }
 
 // Median is equivalent to Sketch().Median().
 func (a *Accumulator) Median() Estimate { return a.Quantile(0.5) }

@@ -21,16 +21,18 @@ type layerAccumulator struct {
 	cacheValid      struct{ mergedSketch, overlappingBins, locator, metadata bool }
 }
 
-func (a *Accumulator) isLayered() bool { return a.layers != nil && a.layers.valueCount > 0 }
+func (a *Accumulator) isLayered() bool {
+	return a.layerAccumulator != nil && a.layerAccumulator.valueCount > 0
+}
 
-// mutableLayers returns a.layers for modification. It allocates a.layers if needed, and invalidates
+// mutableLayers returns a.layerAccumulator for modification. It allocates a.layerAccumulator if needed, and invalidates
 // the cached views.
 func (a *Accumulator) mutableLayers() *layerAccumulator {
-	if a.layers == nil {
-		a.layers = new(layerAccumulator)
+	if a.layerAccumulator == nil {
+		a.layerAccumulator = new(layerAccumulator)
 	}
-	a.layers.invalidateCaches()
-	return a.layers
+	a.layerAccumulator.invalidateCaches()
+	return a.layerAccumulator
 }
 
 func (e *layerAccumulator) reset() {
@@ -94,7 +96,7 @@ func (a *Accumulator) alignLayerPrecision() {
 		}
 		layer.mergeMetadata(&Sketch{precisionShift: c})
 		if sourceShift < int(c) {
-			a.layers.layer(c).MergeAccumulator(layer)
+			a.layerAccumulator.layer(c).MergeAccumulator(layer)
 			layer.Reset(MaxPrecision)
 		}
 	}
@@ -113,16 +115,16 @@ func (a *Accumulator) mergeLayered(body []byte, strict bool) (Header, error) {
 	}
 	defer func() {
 		for _, part := range e.decodedSections.sections {
-			target(part).decoded.release()
+			target(part).decodedInput.releaseInput()
 		}
-		e.decodedSections.release()
+		e.decodedSections.releaseInput()
 	}()
 	h, err := e.decodedSections.readLayered(body, func(part encodedSection) (*Sketch, error) {
 		t := target(part)
 		if strict {
-			return &t.decoded.metadata, t.decoded.decodeAndValidate(part.body, &t.scratch)
+			return &t.decodedInput.metadata, t.decodedInput.decodeAndValidate(part.body, &t.scratch)
 		}
-		return &t.decoded.metadata, t.decoded.decode(part.body, &t.scratch, true)
+		return &t.decodedInput.metadata, t.decodedInput.decode(part.body, &t.scratch, true)
 	})
 	if err == nil && strict {
 		err = e.decodedSections.checkRanges(&a.scratch[0])
@@ -137,9 +139,9 @@ func (a *Accumulator) mergeLayered(body []byte, strict bool) (Header, error) {
 	}
 	for _, part := range e.decodedSections.sections {
 		t := target(part)
-		t.addDecodedSketch(&t.decoded)
+		t.addDecodedSketch(&t.decodedInput)
 		if !part.isUnlayeredPart {
-			e.valueCount += t.decoded.metadata.count
+			e.valueCount += t.decodedInput.metadata.count
 		}
 	}
 	e.addRangesAndSum(&e.decodedSections.ranges, &e.decodedSections.sum)
@@ -172,7 +174,7 @@ func (e *layerAccumulator) copyTo(out *layerSet) *layerSet {
 // asSketch returns all values of a layered accumulator as a cached Sketch. It is valid until the
 // accumulator changes.
 func (a *Accumulator) asSketch() *Sketch {
-	e := a.layers
+	e := a.layerAccumulator
 	if !e.cacheValid.mergedSketch {
 		a.CopyTo(&e.mergedSketch)
 		e.cacheValid.mergedSketch = true
@@ -183,7 +185,7 @@ func (a *Accumulator) asSketch() *Sketch {
 // overlappingBins returns the sorted bin ends of all layers of a layered accumulator. The result is
 // cached, and valid until the accumulator changes.
 func (a *Accumulator) overlappingBins() *overlappingBins {
-	e := a.layers
+	e := a.layerAccumulator
 	if !e.cacheValid.overlappingBins {
 		e.overlappingBins.build(a.asSketch(), allOrderKeys)
 		e.cacheValid.overlappingBins = true
@@ -197,12 +199,12 @@ func (a *Accumulator) orderStats() orderStatSource {
 		a.fitToMaxBins()
 		return a
 	}
-	for _, layer := range a.layers.layerBySourceShift {
+	for _, layer := range a.layerAccumulator.layerBySourceShift {
 		if layer != nil && layer.metadata.count == a.Count() {
 			return layer.orderStats()
 		}
 	}
-	e := a.layers
+	e := a.layerAccumulator
 	if e.ranges.count == a.Count() {
 		return a.overlappingBins()
 	}
@@ -213,25 +215,25 @@ func (a *Accumulator) orderStats() orderStatSource {
 	return &e.locator
 }
 
-// summary returns a sketch whose count, extremes and sum describe all merged values; its bins are
+// overallMetadata returns a sketch whose count, extremes and sum describe all merged values; its bins are
 // unused. Its scale may be finer than the final sketch's. The result is valid until the accumulator
 // changes.
-func (a *Accumulator) summary() *Sketch {
+func (a *Accumulator) overallMetadata() *Sketch {
 	if !a.isLayered() {
 		return &a.metadata
 	}
-	t := &a.layers.metadata
-	if a.layers.cacheValid.metadata {
+	t := &a.layerAccumulator.metadata
+	if a.layerAccumulator.cacheValid.metadata {
 		return &t.metadata
 	}
-	*t, a.layers.cacheValid.metadata = combinedMetadata{}, true
+	*t, a.layerAccumulator.cacheValid.metadata = combinedMetadata{}, true
 	t.add(&a.metadata)
-	for _, layer := range a.layers.layerBySourceShift {
+	for _, layer := range a.layerAccumulator.layerBySourceShift {
 		if layer != nil {
 			t.add(&layer.metadata)
 		}
 	}
-	t.addRanges(&a.layers.ranges)
+	t.addRanges(&a.layerAccumulator.ranges)
 	return &t.metadata
 }
 
@@ -243,11 +245,11 @@ func (a *Accumulator) Resolutions() []Resolution {
 	if !a.isLayered() {
 		return listResolutions(&byShift, 0)
 	}
-	for _, layer := range a.layers.layerBySourceShift {
+	for _, layer := range a.layerAccumulator.layerBySourceShift {
 		if layer != nil {
 			layer.fitToMaxBins()
 			byShift[layer.metadata.binShift] += layer.metadata.count
 		}
 	}
-	return listResolutions(&byShift, a.layers.ranges.count)
+	return listResolutions(&byShift, a.layerAccumulator.ranges.count)
 }

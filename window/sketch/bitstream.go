@@ -79,8 +79,8 @@ type bitReader struct {
 	failed    bool // set after a read past the end, or a non-canonical code
 }
 
-// fill loads bytes until bitBuffer has at least 56 bits, or the input is exhausted.
-func (r *bitReader) fill() {
+// fillBuffer loads bytes until bitBuffer has at least 56 bits, or the input is exhausted.
+func (r *bitReader) fillBuffer() {
 	if r.pos+8 <= len(r.input) {
 		r.bitBuffer |= binary.LittleEndian.Uint64(r.input[r.pos:]) << (r.bitCount & 63)
 		r.pos += int(63-r.bitCount) >> 3
@@ -93,10 +93,10 @@ func (r *bitReader) fill() {
 	}
 }
 
-// refill loads bytes into the bit buffer acc, which holds n bits, and returns the buffer and its
+// refillLocalBuffer loads bytes into the bit buffer acc, which holds n bits, and returns the buffer and its
 // new length of at least 56 bits. It serves hot loops that keep the buffer in local variables. At
 // least eight bytes must remain.
-func (r *bitReader) refill(acc uint64, n uint) (uint64, uint) {
+func (r *bitReader) refillLocalBuffer(acc uint64, n uint) (uint64, uint) {
 	acc |= binary.LittleEndian.Uint64(r.input[r.pos:]) << (n & 63)
 	r.pos += int(63-n) >> 3
 	return acc, n | 56
@@ -111,7 +111,7 @@ func trailingOnes(acc uint64) uint {
 // readBits reads n ≤ 32 bits.
 func (r *bitReader) readBits(n uint) uint64 {
 	if r.bitCount < n {
-		r.fill()
+		r.fillBuffer()
 	}
 	v := r.bitBuffer & (1<<n - 1)
 	r.skipBits(n)
@@ -136,7 +136,7 @@ func (r *bitReader) skipBits(n uint) {
 
 // readRice reads a Rice code with parameter k.
 func (r *bitReader) readRice(k uint) uint64 {
-	r.fill()
+	r.fillBuffer()
 	q := uint(bits.TrailingZeros64(^r.bitBuffer))
 	if used := q + 1 + k; q < riceEscape && used <= r.bitCount {
 		v := r.bitBuffer >> (q + 1) & (1<<k - 1)

@@ -13,7 +13,7 @@ import (
 // implementation, which decodes and re-encodes, accepts it.
 func checkAgainstReference(tb rapid.TB, b []byte) (accepted bool) {
 	tb.Helper()
-	if isLayered(b) { // the reference implements only version 1
+	if isLayeredEncoding(b) { // the reference implements only version 1
 		return false
 	}
 	want := referenceCheck(b)

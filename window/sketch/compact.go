@@ -54,7 +54,7 @@ func AppendCompact(dst, b []byte) ([]byte, error) {
 	if err != nil {
 		return dst, err
 	}
-	if isLayered(b) && body[0]&^flagPrecisionShift == 1<<flagLayersShift {
+	if isLayeredEncoding(b) && body[0]&^flagPrecisionShift == 1<<flagLayersShift {
 		if out, ok := appendPackedFromBody(dst, body); ok {
 			return out, nil
 		}
@@ -69,8 +69,8 @@ func appendPackedFromBody(dst, body []byte) ([]byte, bool) {
 	buf := codecBufferPool.Get().(*codecBuffers)
 	defer codecBufferPool.Put(buf)
 	x, layer := &buf.sections, &buf.metadata
-	defer x.release()
-	if x.split(body) != nil || len(x.sections) != 1 || buf.decodeAndValidate(x.sections[0].body, &buf.scratch) != nil {
+	defer x.releaseInput()
+	if x.splitBody(body) != nil || len(x.sections) != 1 || buf.decodeAndValidate(x.sections[0].body, &buf.scratch) != nil {
 		return dst, false
 	}
 	buf.binsToPack = buf.binsBySign[positiveSign].appendTo(buf.binsToPack[:0])

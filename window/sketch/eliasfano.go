@@ -172,10 +172,10 @@ func appendLowBits(b []byte, bins []bin, low uint32, l uint) []byte {
 // appendBitmap appends the bitmap that encodes the high bits of each value's distance from low.
 func appendBitmap(b []byte, bins []bin, low uint32, l uint, size int, tmp *scratchBuffers) []byte {
 	n := size/8 + 2 // setBitmapRuns also stores the word after the last one
-	if cap(tmp.bitmapWords) < n {
-		tmp.bitmapWords = make([]uint64, n)
+	if cap(tmp.wordBuffer) < n {
+		tmp.wordBuffer = make([]uint64, n)
 	}
-	words := tmp.bitmapWords[:n]
+	words := tmp.wordBuffer[:n]
 	clear(words)
 	setBitmapRuns(words, bins, low, l)
 	b = slices.Grow(b, size+8)

@@ -14,7 +14,7 @@ type codecBuffers struct {
 	sections layeredSections
 
 	binsToPack     []bin    // the bins of a sketch that is being packed
-	expandedLayers layerSet // the layer of a packed sketch that is being expanded
+	expandedLayers layerSet // the decoded layer while AppendExpanded converts a bit-packed sketch
 }
 
 var codecBufferPool = sync.Pool{New: func() any { return new(codecBuffers) }}
@@ -57,9 +57,9 @@ func maxEncodedSize(v byte) int {
 func verifiedBody(b []byte) ([]byte, error) {
 	switch {
 	case len(b) < minBodySize+1+checksumSize:
-		return nil, corruptError("shorter than an empty sketch")
+		return nil, corruptError("too short")
 	case len(b) > maxEncodedSize(b[0]):
-		return nil, corruptError("longer than the maximum size of a sketch")
+		return nil, corruptError("too long")
 	case b[0] != version && b[0] != layeredVersion:
 		return nil, fmt.Errorf("%w: unknown version %d", ErrCorrupt, b[0])
 	}
@@ -79,7 +79,7 @@ func (s *Sketch) MarshalBinary() ([]byte, error) { return s.AppendBinary(nil) }
 func (s *Sketch) UnmarshalBinary(b []byte) error {
 	buf := codecBufferPool.Get().(*codecBuffers)
 	defer codecBufferPool.Put(buf)
-	if isLayered(b) {
+	if isLayeredEncoding(b) {
 		return s.unmarshalLayered(b, buf)
 	}
 	if err := buf.verifyAndDecode(b, &buf.scratch); err != nil {
@@ -93,7 +93,7 @@ func (s *Sketch) UnmarshalBinary(b []byte) error {
 func Check(b []byte) (Header, error) {
 	buf := codecBufferPool.Get().(*codecBuffers)
 	defer codecBufferPool.Put(buf)
-	if isLayered(b) {
+	if isLayeredEncoding(b) {
 		return buf.checkLayered(b, func(encodedSection) {})
 	}
 	if err := buf.verifyAndDecode(b, &buf.scratch); err != nil {
@@ -122,8 +122,8 @@ func (d *decodedSketch) copyTo(s *Sketch) {
 	s.negative, s.positive = d.binsBySign[negativeSign].appendTo(negative), d.binsBySign[positiveSign].appendTo(positive)
 }
 
-// release drops the references to bitmaps, which point into the caller's encoded bytes.
-func (d *decodedSketch) release() {
+// releaseInput drops the references to bitmaps, which point into the caller's encoded bytes.
+func (d *decodedSketch) releaseInput() {
 	for sign := range d.binsBySign {
 		d.binsBySign[sign].eliasFanoBitmap = nil
 	}

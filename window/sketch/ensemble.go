@@ -80,7 +80,7 @@ func (e *Ensemble) Without(i int) *Accumulator {
 	e.restoreExcludedPart()
 	all := e.mergeOfAll
 	e.excludedPart = e.partAt(i)
-	head := e.metadata.without(e.excludedPart)
+	head := e.metadata.metadataWithout(e.excludedPart)
 	if head.binShift < all.metadata.binShift {
 		// The excluded sketch alone caused the coarse scale, so the other sketches must be merged
 		// again at a finer scale.
@@ -149,8 +149,8 @@ func boolToInt(b bool) int {
 	return 0
 }
 
-// without returns the metadata of the merge of all sketches except s.
-func (h *removableMetadata) without(s *Sketch) Sketch {
+// metadataWithout returns the metadata of the merge of all sketches except s.
+func (h *removableMetadata) metadataWithout(s *Sketch) Sketch {
 	o := Sketch{precisionShift: coarsestShift(&h.countByPrecisionShift, s.precisionShift, true)}
 	hasValues := s.count > 0
 	if !hasValues {

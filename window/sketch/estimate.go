@@ -142,8 +142,8 @@ func (s *Sketch) orderStatInBin(b bin, negative bool, j, before, after uint64) o
 		fraction = positionWithSlope(fraction, densitySlope(b.count, negative, before, after))
 	}
 	if !s.hasFloats && u-l <= 64 {
-		// Few integers fit in the bin, so interpolate linearly from half below its lower bound to
-		// half above its upper bound.
+		// Few integers fit in the bin, so interpolate linearly from 0.5 below its lower bound to
+		// 0.5 above its upper bound.
 		o.value = (l - 0.5) + float64(fraction*(u-l+1))
 	} else {
 		o.value = interpolateGeometric(l, u, fraction)

@@ -80,10 +80,10 @@ func readFrames(tmp *scratchBuffers, b []byte, count uint64, span uint32) (cells
 		return nil, nil, false
 	}
 	n := int(span/cellsPerFrame) + 1
-	if cap(tmp.bitmapWords) < n*cellsPerFrame {
-		tmp.bitmapWords = make([]uint64, n*cellsPerFrame)
+	if cap(tmp.wordBuffer) < n*cellsPerFrame {
+		tmp.wordBuffer = make([]uint64, n*cellsPerFrame)
 	}
-	cells = tmp.bitmapWords[:n*cellsPerFrame]
+	cells = tmp.wordBuffer[:n*cellsPerFrame]
 	// Pad a copy of the input, so that whole words can be loaded past its end.
 	tmp.framesPayload = append(append(tmp.framesPayload[:0], b...), make([]byte, 16)...)
 	end, ok := readAllFrames(cells, tmp.framesPayload, uint(len(b))*8, count)

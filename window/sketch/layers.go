@@ -56,7 +56,7 @@ func (s *Sketch) Flatten() (*Sketch, error) {
 	if s.layerSet == nil || s.layerSet.ranges.count == 0 {
 		return flat, nil
 	}
-	part, err := s.layerSet.ranges.flatten()
+	part, err := s.layerSet.ranges.toExponentialBins()
 	if err != nil {
 		return nil, err
 	}
@@ -64,7 +64,7 @@ func (s *Sketch) Flatten() (*Sketch, error) {
 	return flat, nil
 }
 
-func (r *rangeSet) flatten() (*Sketch, error) {
+func (r *rangeSet) toExponentialBins() (*Sketch, error) {
 	s := &Sketch{count: r.count}
 	for _, x := range r.ranges {
 		low, high, exclusive := r.clip(x)
@@ -203,8 +203,8 @@ func (s *Sketch) combinedMetadata() (t combinedMetadata) {
 	return t
 }
 
-// summary returns a sketch whose fields, except for the bins, describe all values of s.
-func (s *Sketch) summary() *Sketch {
+// overallMetadata returns a sketch whose fields, except for the bins, describe all values of s.
+func (s *Sketch) overallMetadata() *Sketch {
 	if s.layerSet == nil {
 		return s
 	}

@@ -58,7 +58,7 @@ const (
 	maxDecimal   = 1e13 // longer decimals would take more bytes than a float64
 )
 
-func isLayered(b []byte) bool { return len(b) > 0 && b[0] == layeredVersion }
+func isLayeredEncoding(b []byte) bool { return len(b) > 0 && b[0] == layeredVersion }
 
 // appendLayered appends the body of a version 2 encoding, without the version byte and checksum.
 func (s *Sketch) appendLayered(b []byte, tmp *scratchBuffers) []byte {
@@ -288,9 +288,9 @@ type encodedSection struct {
 	sourceShift     uint8
 }
 
-// split decodes the sum and the explicit buckets of a version 2 body, and locates the sections that
+// splitBody decodes the sum and the explicit buckets of a version 2 body, and locates the sections that
 // hold bins.
-func (x *layeredSections) split(body []byte) (err error) {
+func (x *layeredSections) splitBody(body []byte) (err error) {
 	r := byteReader{unread: body}
 	flags := r.readByte()
 	x.precisionShift, x.sum, x.sections = flags&flagPrecisionShift, exactSum{}, x.sections[:0]
@@ -342,8 +342,8 @@ func (x *layeredSections) checkRanges(tmp *scratchBuffers) error {
 	return nil
 }
 
-// release drops the references to the encoded bytes.
-func (x *layeredSections) release() {
+// releaseInput drops the references to the encoded bytes.
+func (x *layeredSections) releaseInput() {
 	clear(x.sections)
 	x.encodedRanges = nil
 }
@@ -351,7 +351,7 @@ func (x *layeredSections) release() {
 // readLayered decodes a layered body and returns its header. It calls read to decode each section
 // and obtain its metadata.
 func (x *layeredSections) readLayered(body []byte, read func(encodedSection) (*Sketch, error)) (Header, error) {
-	if err := x.split(body); err != nil {
+	if err := x.splitBody(body); err != nil {
 		return Header{}, err
 	}
 	t := combinedMetadata{metadata: Sketch{precisionShift: x.precisionShift}}
@@ -378,7 +378,7 @@ func (buf *codecBuffers) checkLayered(b []byte, visit func(encodedSection)) (Hea
 	if err != nil {
 		return Header{}, err
 	}
-	defer buf.sections.release()
+	defer buf.sections.releaseInput()
 	h, err := buf.sections.readLayered(body, func(part encodedSection) (*Sketch, error) {
 		err := buf.decodeAndValidate(part.body, &buf.scratch)
 		if err == nil {
@@ -420,7 +420,7 @@ func (s *Sketch) unmarshalLayered(b []byte, buf *codecBuffers) error {
 func readLayeredHeader(body []byte) (Header, error) {
 	buf := codecBufferPool.Get().(*codecBuffers)
 	defer codecBufferPool.Put(buf)
-	defer buf.sections.release()
+	defer buf.sections.releaseInput()
 	return buf.sections.readLayered(body, func(part encodedSection) (*Sketch, error) {
 		buf.metadata = Sketch{}
 		_, _, err := buf.metadata.readHeader(part.body)

@@ -111,7 +111,7 @@ func (p *Profile) Trimmed(from, to Billionths) Measure {
 	if !p.metadata.hasFloats {
 		p.narrowByExactSum(&lower, &upper, outside[0].inBillionths(), outside[1].inBillionths())
 	}
-	return estimate.apply(newMeasure(&lower, &upper, last.sub(first).big()))
+	return estimate.applyEstimate(newMeasure(&lower, &upper, last.sub(first).big()))
 }
 
 func checkTrimQuantiles(from, to Billionths) {
@@ -211,7 +211,7 @@ func (p *Profile) Winsorised(from, to Billionths) Measure {
 			upper = most
 		}
 	}
-	return estimate.apply(newMeasure(&lower, &upper, new(big.Int).SetUint64(n)))
+	return estimate.applyEstimate(newMeasure(&lower, &upper, new(big.Int).SetUint64(n)))
 }
 
 // groupAtRank returns the group of the r-th smallest value.
@@ -419,9 +419,9 @@ func (w *meanEstimator) add(g *valueGroup, weight int128) {
 	w.totalWeight += n
 }
 
-// apply returns m with the estimated mean as its value, and unbounded on each side where an added
+// applyEstimate returns m with the estimated mean as its value, and unbounded on each side where an added
 // value is unbounded.
-func (w *meanEstimator) apply(m Measure) Measure {
+func (w *meanEstimator) applyEstimate(m Measure) Measure {
 	if w == nil {
 		return m
 	}

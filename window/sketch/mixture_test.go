@@ -122,7 +122,7 @@ func checkMedianBeside(tb rapid.TB, m *Mixture, all []weightedValue, whole, weig
 	}
 }
 
-// The sketches have few values and small weights, so that the cumulative weight often equals a
+// The sketches have few values each, so that the cumulative weight often equals a
 // requested quantile exactly.
 func TestMixture_IntervalsContainTrueValues(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {

@@ -15,9 +15,9 @@ type binModel struct {
 	from, to float64
 	count    uint64
 
-	// Values are spread linearly, or logarithmically if logWidth is not 0. Their density rises from
+	// Values are spread linearly, or logarithmically if logOfRatio is not 0. Their density rises from
 	// 1-slope to 1+slope across the bin.
-	logFrom, logWidth, densitySlope float64
+	logOfFrom, logOfRatio, densitySlope float64
 }
 
 // assumedFiniteEnds returns finite ends for a range, by Prometheus' assumptions. A range that is open
@@ -73,9 +73,9 @@ func (e *layerSet) distributionOfRange(r valueRange, negative bool) binModel {
 
 // spreadLogarithmically spreads the values, which must have one sign, logarithmically.
 func (x *binModel) spreadLogarithmically() {
-	x.logFrom = portableLog(x.from)
-	if width := portableLog(x.to) - x.logFrom; math.Abs(width) > 0x1p-20 { // a narrower bin is practically linear
-		x.logWidth = width
+	x.logOfFrom = portableLog(x.from)
+	if width := portableLog(x.to) - x.logOfFrom; math.Abs(width) > 0x1p-20 { // a narrower bin is practically linear
+		x.logOfRatio = width
 	}
 }
 
@@ -84,11 +84,11 @@ func (x *binModel) spreadLogarithmically() {
 func (x *binModel) countUpTo(v float64, logV *float64) float64 {
 	var t float64
 	switch width := x.to - x.from; {
-	case x.logWidth != 0:
+	case x.logOfRatio != 0:
 		if math.IsNaN(*logV) {
 			*logV = portableLog(v)
 		}
-		t = (*logV - x.logFrom) / x.logWidth
+		t = (*logV - x.logOfFrom) / x.logOfRatio
 	case isFinite(width):
 		t = (v - x.from) / width
 	default:

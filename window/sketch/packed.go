@@ -26,8 +26,8 @@ import "math/bits"
 //	sum     its binary digits, most significant first, from the first one that the bins do
 //	        not determine (see possibleSumRange) to the last 1. Zeros pad the last byte.
 //
-// Rice(k) is the code of bitWriter.writeRice. The sum runs to the end of the bytes, so it needs neither
-// an exponent nor a length.
+// Rice(k) is the code of bitWriter.writeRice. The sum runs to the end of the bytes, so it needs
+// neither an exponent nor a length.
 const (
 	packedUsualScalesFlag = 1 << 6
 	packedFirstBits       = 6

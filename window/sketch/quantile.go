@@ -128,7 +128,7 @@ func (n Number) big() *big.Float {
 // roundOutwards returns z rounded down and rounded up to the nearest Number.
 func roundOutwards(z *big.Float) (down, up Number) {
 	if f, _ := z.Float64(); math.Abs(f) >= maxSafeInt && math.Abs(f) <= 1<<63 {
-		// In this range, integers are closer together than floats. Int64 rounds towards zero, and
+		// From 2^53 on, integers are closer together than floats. Int64 rounds towards zero, and
 		// saturates.
 		switch i, accuracy := z.Int64(); {
 		case accuracy == big.Exact:

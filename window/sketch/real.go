@@ -191,7 +191,7 @@ func quotient(numerator *big.Int, exponent int, denominator *big.Int) (down, up 
 	q.Quo(z, new(big.Float).SetInt(denominator))
 	exact := q.Acc() == big.Exact
 	if magnitude := q.MantExp(nil); magnitude < integerBits {
-		floor, accuracy := q.Int(nil) // Int rounds towards zero
+		floor, accuracy := q.Int(nil) // big.Float.Int rounds towards zero
 		if accuracy == big.Above {
 			floor.Sub(floor, big.NewInt(1))
 		}
@@ -200,7 +200,7 @@ func quotient(numerator *big.Int, exponent int, denominator *big.Int) (down, up 
 			return whole, whole
 		}
 		if magnitude > 53 {
-			// In this range, integers are closer together than floats.
+			// Above 2^53, integers are closer together than floats, so round to integers.
 			up := Real{integer: int128Of(floor.Add(floor, big.NewInt(1)))}
 			return whole, up
 		}

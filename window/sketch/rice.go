@@ -246,7 +246,7 @@ func (r *riceReader) readSparse() bool {
 	for r.remainingValues > 0 && density < denseModeThreshold {
 		gapK, excessK := gaps.riceParameter()&63, extras.riceParameter()&63
 		if r.pos+8 <= len(r.input) {
-			acc, held = r.refill(acc, held)
+			acc, held = r.refillLocalBuffer(acc, held)
 		}
 		// Decode both codes at once, unless they are long or near the end of the input.
 		q := trailingOnes(acc)
@@ -289,7 +289,7 @@ func (r *riceReader) readDense() bool {
 	for r.remainingValues > 0 && density >= denseModeThreshold {
 		deviationK := spread.riceParameter() & 63
 		if r.pos+8 <= len(r.input) {
-			acc, held = r.refill(acc, held)
+			acc, held = r.refillLocalBuffer(acc, held)
 		}
 		q := trailingOnes(acc)
 		rest := acc >> ((q + 1) & 63)

@@ -53,7 +53,7 @@ type decodedSignBins struct {
 type scratchBuffers struct {
 	cellNumbers []uint32
 	bins        []bin
-	bitmapWords []uint64
+	wordBuffer  []uint64 // an Elias-Fano bitmap being written, or the counts decoded from frames
 
 	framesPayload  []byte
 	encodedSection []byte // the encoding of one layer, or of the explicit buckets

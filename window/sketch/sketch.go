@@ -281,26 +281,26 @@ func (s *Sketch) Count() uint64 {
 }
 
 // Zeros returns the number of values that are known to be zero.
-func (s *Sketch) Zeros() uint64 { return s.summary().zeroCount }
+func (s *Sketch) Zeros() uint64 { return s.overallMetadata().zeroCount }
 
 // Min returns the smallest value, or 0 for an empty sketch. If ExactExtremes is false it is only a
 // lower bound, and -math.MaxFloat64 if there is no bound; Quantile(0) distinguishes these cases.
-func (s *Sketch) Min() Number { return s.summary().min }
+func (s *Sketch) Min() Number { return s.overallMetadata().min }
 
 // Max returns the largest value, or 0 for an empty sketch. If ExactExtremes is false it is only an
 // upper bound, and math.MaxFloat64 if there is no bound; Quantile(1) distinguishes these cases.
-func (s *Sketch) Max() Number { return s.summary().max }
+func (s *Sketch) Max() Number { return s.overallMetadata().max }
 
 // ExactExtremes reports whether Min and Max are actual values. It is false if the sketch includes a
 // histogram that came without its extremes.
-func (s *Sketch) ExactExtremes() bool { return !s.summary().inexactExtremes }
+func (s *Sketch) ExactExtremes() bool { return !s.overallMetadata().inexactExtremes }
 
 // Integers reports whether every value is an integer in the range of int64.
-func (s *Sketch) Integers() bool { return !s.summary().hasFloats }
+func (s *Sketch) Integers() bool { return !s.overallMetadata().hasFloats }
 
 // Sum returns the exact sum, if every value is an integer.
 func (s *Sketch) Sum() (sum *big.Int, ok bool) {
-	if s = s.summary(); s.hasFloats {
+	if s = s.overallMetadata(); s.hasFloats {
 		return nil, false
 	}
 	return s.sum.big(), true
@@ -311,11 +311,11 @@ func (s *Sketch) Precision() int { return maxScale - int(s.precisionShift) }
 
 // Cap returns the coarsest scale at which any of the values was measured. It equals the precision
 // if all were recorded by this package. Explicit buckets have no scale; see Resolutions.
-func (s *Sketch) Cap() int { return maxScale - int(s.summary().coarsestSourceShift) }
+func (s *Sketch) Cap() int { return maxScale - int(s.overallMetadata().coarsestSourceShift) }
 
 // Scale returns the scale of the bins: the finest one up to Cap that needs at most MaxBins bins.
 // For a layered sketch it returns the scale of the coarsest layer.
-func (s *Sketch) Scale() int { return maxScale - int(s.summary().binShift) }
+func (s *Sketch) Scale() int { return maxScale - int(s.overallMetadata().binShift) }
 
 // NumBins returns the number of non-empty bins and explicit buckets, not counting zeros.
 func (s *Sketch) NumBins() int {
