@@ -33,7 +33,7 @@ func TestBubble_AnHourOfThreeMembers(t *testing.T) {
 		c.startAll()
 		time.Sleep(time.Hour)
 		clock := c.leader().running().ClockMs()
-		if behind := time.Now().UnixMilli() - clock; behind < 0 || behind > 2*tickEvery.Milliseconds() {
+		if behind := time.Now().UnixMilli() - clock; behind < 0 || behind > 2*tickInterval.Milliseconds() {
 			t.Errorf("after an idle hour the log clock is %d ms behind", behind)
 		}
 		for _, m := range c.members {

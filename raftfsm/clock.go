@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// maxSampleAge is how long a member's health check response and clock sample remain valid.
-const maxSampleAge = 5 * heartbeatEvery
+// maxHealthSampleAge is how long a member's health check response and clock sample remain valid.
+const maxHealthSampleAge = 5 * healthCheckInterval
 
 // quorumClock provides the time that a leader writes into entries: the median wall clock of a
 // quorum. The other members report their clocks in heartbeats. The leader extrapolates these
@@ -23,30 +23,30 @@ type quorumClock struct {
 	samplesByMember   map[string]clockSample
 	reportedSkewMs    int64     // skew of this member's clock, as reported by the leader
 	skewReportedAt    time.Time // time at which reportedSkewMs was received
-	logClockAtBaseMs  int64     // value of the log clock at the time base
+	logClockAtBaseMs  int64     // log clock at the moment baseTime
 	baseTime          time.Time
-	termFirstMedianMs int64 // first quorum median of this term; 0 until there is one
+	termFirstMedianMs int64 // first median of a quorum's clocks in this term; 0 until a quorum has reported
 }
 
 type clockSample struct {
-	wallMs int64
-	at     time.Time // local time at the midpoint of the RPC
+	wallMs    int64
+	sampledAt time.Time // local time halfway through the RPC that fetched wallMs
 }
 
 func newQuorumClock(now func() time.Time) *quorumClock {
 	return &quorumClock{now: now, samplesByMember: make(map[string]clockSample)}
 }
 
-// reset restarts the clock at log clock ms, as at the start of a term. It keeps the samples,
-// because the first round of heartbeats may precede the first entry.
+// reset restarts the log clock at the time ms, as at the start of a term. It keeps the clock
+// samples of the other members, because the first round of heartbeats may precede the first entry.
 func (c *quorumClock) reset(ms int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.logClockAtBaseMs, c.baseTime, c.termFirstMedianMs = ms, time.Now(), 0
 }
 
-// isSynchronised reports whether the log clock logMs has reached the first quorum median of this
-// term.
+// isSynchronised reports whether the log clock logMs has caught up with the first median of a
+// quorum's wall clocks that this leader computed in its term.
 func (c *quorumClock) isSynchronised(logMs int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -67,36 +67,38 @@ func (c *quorumClock) addSample(id string, wallMs int64, sentAt time.Time) {
 	now := time.Now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.samplesByMember[id] = clockSample{wallMs: wallMs, at: sentAt.Add(now.Sub(sentAt) / 2)}
+	c.samplesByMember[id] = clockSample{wallMs: wallMs, sampledAt: sentAt.Add(now.Sub(sentAt) / 2)}
 }
 
-// wallClock is the estimated current time on one member.
-type wallClock struct {
-	id string // server ID; empty for the local member
-	ms int64
+// memberWallClock is the estimated current time on one member.
+type memberWallClock struct {
+	id     string // server ID; empty for the local member
+	unixMs int64
 }
 
 // medianWallClock returns the median of the local clock, own, and the clocks of the other voters. It returns
 // false without fresh samples from a quorum. The caller holds c.mu.
-func (c *quorumClock) medianWallClock(own int64, others []string) (wallClock, bool) {
+func (c *quorumClock) medianWallClock(own int64, others []string) (memberWallClock, bool) {
 	now := time.Now()
-	clocks := []wallClock{{ms: own}}
+	clocks := []memberWallClock{{unixMs: own}}
 	for _, id := range others {
-		if s, ok := c.samplesByMember[id]; ok && now.Sub(s.at) < maxSampleAge {
-			clocks = append(clocks, wallClock{id, s.wallMs + now.Sub(s.at).Milliseconds()})
+		if s, ok := c.samplesByMember[id]; ok && now.Sub(s.sampledAt) < maxHealthSampleAge {
+			clocks = append(clocks, memberWallClock{id, s.wallMs + now.Sub(s.sampledAt).Milliseconds()})
 		}
 	}
 	if len(clocks) < (len(others)+1)/2+1 {
-		return wallClock{}, false
+		return memberWallClock{}, false
 	}
-	slices.SortFunc(clocks, func(a, b wallClock) int { return cmp.Or(cmp.Compare(a.ms, b.ms), cmp.Compare(a.id, b.id)) })
-	// Of two middle values use the lower, so that a single fast clock cannot advance the log clock,
-	// and a leader whose clock is the median stays leader.
+	slices.SortFunc(clocks, func(a, b memberWallClock) int {
+		return cmp.Or(cmp.Compare(a.unixMs, b.unixMs), cmp.Compare(a.id, b.id))
+	})
+	// With an even number of clocks, use the lower of the two middle values. A single fast clock
+	// then cannot advance the log clock, and a leader whose clock is the median stays leader.
 	return clocks[(len(clocks)-1)/2], true
 }
 
-// nowMs returns the time for the next entry, which is never before the current log clock logMs.
-// others lists the other voters.
+// nowMs returns the time for the next log entry, which is never before the current log clock logMs.
+// others holds the server IDs of the other voters.
 func (c *quorumClock) nowMs(others []string, logMs int64) int64 {
 	own := c.now().UnixMilli()
 	now := time.Now()
@@ -104,7 +106,7 @@ func (c *quorumClock) nowMs(others []string, logMs int64) int64 {
 	defer c.mu.Unlock()
 	ms := c.logClockAtBaseMs + now.Sub(c.baseTime).Milliseconds()
 	if median, ok := c.medianWallClock(own, others); ok {
-		ms = median.ms
+		ms = median.unixMs
 		if c.termFirstMedianMs == 0 {
 			c.termFirstMedianMs = ms
 		}

@@ -41,7 +41,7 @@ func TestQuorumClock(t *testing.T) {
 		skew = -3650 * 24 * time.Hour
 		c.addSample("c", now(), time.Now())
 		f("a leader years behind moves nothing", others, start, now())
-		time.Sleep(maxSampleAge)
+		time.Sleep(maxHealthSampleAge)
 		want := now()
 		f("without fresh samples the clock keeps running", others, start, want)
 	})

@@ -37,13 +37,14 @@ func IsRepeated(ctx context.Context) bool { return ctx.Value(retryAgeContextKey{
 
 // appliedCommand is an admin command in the command cache.
 type appliedCommand struct {
-	key     string // identifies the command by its content; see deleteCacheKey
-	index   uint64
-	clockMs int64            // log clock when the command was applied
-	removal *storage.Removal // result of a delete or quarantine; nil for other commands
+	cacheKey string // identifies the command by its content; see deleteCacheKey
+	index    uint64
+	clockMs  int64            // log clock when the command was applied
+	removal  *storage.Removal // result of a delete or quarantine; nil for other commands
 }
 
-// Keys omit the span, because a span relative to the current time differs between attempts.
+// Cache keys omit the command's time span, because a span such as "the last hour" differs between
+// the attempts of one command.
 
 func deleteCacheKey(d *storage.Deletion) string {
 	return fmt.Sprintf("delete %q %q", d.Metric, d.Nodes)
@@ -57,9 +58,9 @@ func removeMemberCacheKey(id string) string { return fmt.Sprintf("remove %q", id
 const (
 	maxCachedCommands = 32 // capacity of the command cache
 
-	// retrySlack extends the search for earlier attempts, to allow for a lagging log clock and the
-	// latency of the request.
-	retrySlack = tickEvery + time.Second
+	// retrySlack is how much further back the cache is searched for the first attempt of a retried
+	// command. It allows for a lagging log clock and the latency of the request.
+	retrySlack = tickInterval + time.Second
 )
 
 // commandCache holds the admin commands that this member applied most recently, with their results.
@@ -69,8 +70,8 @@ type commandCache struct {
 	completeSince time.Time // commands applied before this time may be missing from the cache
 }
 
-// markIncomplete records that commands applied up to now may be missing, as after a start or a
-// snapshot install. It keeps the cached commands.
+// markIncomplete records that the cache may lack commands that were applied up to now, as after a
+// start or a snapshot install. It keeps the cached commands.
 func (b *commandCache) markIncomplete() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -89,11 +90,11 @@ func (b *commandCache) recordEntry(e *storage.Entry, outcomes []storage.Outcome)
 	o := appliedCommand{index: e.Index, clockMs: e.ClockMs}
 	switch e.Kind {
 	case storage.KindDelete:
-		o.key = deleteCacheKey(e.Deletion)
+		o.cacheKey = deleteCacheKey(e.Deletion)
 	case storage.KindQuarantine:
-		o.key = quarantineCacheKey(e.Quarantine)
+		o.cacheKey = quarantineCacheKey(e.Quarantine)
 	case storage.KindSetClock:
-		o.key = setClockCacheKey(e.SetMs)
+		o.cacheKey = setClockCacheKey(e.SetMs)
 	default:
 		return
 	}
@@ -105,11 +106,12 @@ func (b *commandCache) recordEntry(e *storage.Entry, outcomes []storage.Outcome)
 	}
 }
 
-// recordRemovedMembers caches a removal for each member ID that is in before but not in after.
+// recordRemovedMembers caches a "remove member" command for each member ID that is in the list
+// before but not in the list after.
 func (b *commandCache) recordRemovedMembers(before, after []string, index uint64, clockMs int64) {
 	for _, id := range before {
 		if !slices.Contains(after, id) {
-			b.add(appliedCommand{key: removeMemberCacheKey(id), index: index, clockMs: clockMs})
+			b.add(appliedCommand{cacheKey: removeMemberCacheKey(id), index: index, clockMs: clockMs})
 		}
 	}
 }
@@ -127,9 +129,9 @@ func memberIDs(conf []byte) []string {
 	return ids
 }
 
-// earlierAttemptsOfCommand returns the cached earlier attempts of a retried command that were applied before
-// index. It returns nil if ctx is not a retry. incomplete is true if the cache may lack some
-// attempts.
+// earlierAttemptsOfCommand returns the cached attempts of a retried command that were applied
+// before the log index. It returns nil if ctx is not marked as a retry. incomplete is true if the
+// cache may lack some attempts.
 func (n *Node) earlierAttemptsOfCommand(ctx context.Context, key string, index uint64) (done []appliedCommand, incomplete bool) {
 	since, ok := ctx.Value(retryAgeContextKey{}).(time.Duration)
 	if !ok {
@@ -139,7 +141,7 @@ func (n *Node) earlierAttemptsOfCommand(ctx context.Context, key string, index u
 	n.commandCache.mu.Lock()
 	defer n.commandCache.mu.Unlock()
 	done = slices.DeleteFunc(slices.Clone(n.commandCache.commands), func(o appliedCommand) bool {
-		return o.key != key || o.index >= index || o.clockMs < from
+		return o.cacheKey != key || o.index >= index || o.clockMs < from
 	})
 	return done, time.Since(n.commandCache.completeSince) <= since
 }

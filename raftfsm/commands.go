@@ -42,8 +42,8 @@ type Clock struct {
 	ExpiryMs int64 // time up to which expiry has advanced, in Unix milliseconds
 	Held     bool  // expiry is suspended until AcceptClock
 
-	// QuorumMs is the median wall clock of a quorum. The log clock follows it unless the log clock
-	// is later. Known is false if no quorum has reported its clocks.
+	// QuorumMs is the median wall clock of a quorum, in Unix milliseconds. The log clock follows
+	// QuorumMs, but never moves backwards. Known is false if no quorum has reported its clocks.
 	QuorumMs int64
 	Known    bool
 }
@@ -60,9 +60,9 @@ func (n *Node) Clock() Clock {
 	return c
 }
 
-// maxClockSet limits the distance between the time given to SetClock and the members' median clock,
-// which the log clock follows afterwards.
-const maxClockSet = 10 * time.Minute
+// maxClockSetOffset limits how far the time given to SetClock may be from the median of the
+// members' wall clocks, which the log clock follows afterwards.
+const maxClockSetOffset = 10 * time.Minute
 
 // SetClock sets back a log clock that has run ahead of the members' clocks and would otherwise
 // stand still until they catch up. No data is lost. It returns a *ClockError if the time is not
@@ -76,8 +76,8 @@ func (n *Node) SetClock(ctx context.Context, toMs int64) error {
 	switch off := time.Duration(toMs-c.QuorumMs) * time.Millisecond; {
 	case !c.Known:
 		return fmt.Errorf("%w: the clocks of a quorum have not been received yet", ErrNoLeader)
-	case off.Abs() > maxClockSet:
-		return clockErrorf("%s is more than %v from the members' clocks, whose median is %s: correct the members' clocks first", at(toMs), maxClockSet, at(c.QuorumMs))
+	case off.Abs() > maxClockSetOffset:
+		return clockErrorf("%s is more than %v from the members' clocks, whose median is %s: correct the members' clocks first", at(toMs), maxClockSetOffset, at(c.QuorumMs))
 	}
 	if err := n.db.CheckSetClock(toMs); err != nil {
 		if n.isRetryOfAppliedCommand(ctx, setClockCacheKey(toMs)) {
@@ -91,15 +91,16 @@ func (n *Node) SetClock(ctx context.Context, toMs int64) error {
 	}); err != nil {
 		return err
 	}
-	if now := n.db.ClockMs(); now-toMs > maxClockSet.Milliseconds() {
+	if now := n.db.ClockMs(); now-toMs > maxClockSetOffset.Milliseconds() {
 		return fmt.Errorf("%w: another leader advanced the log clock to %s after it was set back; repeat the command", ErrNoLeader, at(now))
 	}
 	return nil
 }
 
-// Coarsen records spans whose upcoming values have a reduced time resolution, so that queries widen
-// their windows accordingly. It skips spans that are already recorded. It returns a *FormatError
-// while a member does not support coarse spans, and otherwise the same errors as SetRetention.
+// Coarsen records time spans whose values will arrive merged into wide buckets (coarse values), so
+// that queries widen their windows to those buckets. It skips spans that are already recorded. It
+// returns a *FormatError while a member is too old for coarse values, and otherwise the same errors
+// as SetRetention.
 func (n *Node) Coarsen(ctx context.Context, list []storage.Coarse) error {
 	if list = n.db.News(list); len(list) == 0 {
 		return nil
@@ -112,7 +113,7 @@ func (n *Node) Coarsen(ctx context.Context, list []storage.Coarse) error {
 	return n.commitCommand(ctx, codec.KindCoarse, func(clockMs int64) []byte { return codec.EncodeCoarse(clockMs, list) })
 }
 
-// CheckCoarsen returns a *FormatError while the cluster cannot store coarse spans. Unlike
+// CheckCoarsen returns a *FormatError while a member is too old to store coarse values. Unlike
 // Coarsen, it works on followers too.
 func (n *Node) CheckCoarsen() error {
 	if err := n.checkEntryKindAllowed(codec.KindCoarse); err != nil {
@@ -128,7 +129,8 @@ func (n *Node) commitCommand(ctx context.Context, kind byte, encode func(clockMs
 	return err
 }
 
-// commitWithOutcome is like commitCommand, but returns the single outcome of the entry.
+// commitWithOutcome commits a command in a separate log entry, and returns the outcome of applying
+// it.
 func (n *Node) commitWithOutcome(ctx context.Context, kind byte, encode func(clockMs int64) []byte) (storage.Outcome, error) {
 	outcomes, err := n.submitCommand(ctx, kind, &proposal{encodeCommand: encode, outcomeCount: 1})
 	if err != nil {

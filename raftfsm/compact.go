@@ -58,7 +58,7 @@ func CompactDir(dir string) (DirCompaction, error) {
 	return r, err
 }
 
-// compactLog compacts the log, if there is one, and measures the effect.
+// compactLog compacts the Raft log file, if it exists, and returns its size before and after.
 func compactLog(group string) (c Compaction, err error) {
 	began := time.Now()
 	path := filepath.Join(group, raftlog.FileName)

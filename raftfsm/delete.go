@@ -22,8 +22,8 @@ type Delete struct {
 	// Span may be absolute or relative to the current time. Selecting all time and all nodes
 	// deletes the whole metric.
 	Span window.Span
-	// Align selects whether a span is rejected or widened if it is not aligned to the finest tier
-	// that has node rows.
+	// Align selects whether Span is rejected or widened if it cuts through a bucket. The buckets
+	// are those of the finest tier that still has per-node rows for the span.
 	Align window.Align
 }
 
@@ -37,9 +37,11 @@ type Deleted struct {
 	// Uncounted is set if the command succeeded but the number of removed values is unknown:
 	// counting took longer than removalCountTimeout, or the result of an earlier attempt was lost.
 	Uncounted bool
-	// Known is set if the same quarantine or release was already in effect.
+	// Known is set if the same quarantine or release was already in effect, so the command changed
+	// nothing.
 	Known bool
-	// Matches has an entry for each of Nodes that was read as a pattern or matches no node.
+	// Matches has an entry for each element of Delete.Nodes that was interpreted as a pattern, or
+	// that matches no node.
 	Matches []window.NodeMatch
 }
 
@@ -79,8 +81,8 @@ func (n *Node) Delete(ctx context.Context, d Delete) (Deleted, error) {
 // patterns.
 func (n *Node) resolveNodePatterns(ctx context.Context, d *storage.Deletion, syntax window.NodeSyntax) ([]window.NodeMatch, error) {
 	if syntax == window.AutoNodes && slices.ContainsFunc(d.Nodes, window.AmbiguousNode) {
-		// A new leader may not have applied the entry that first named the node, and
-		// would read the name as a pattern.
+		// A new leader may not have applied the node's first values yet. It would then not know the
+		// node, and would interpret its name as a pattern.
 		if !n.IsLeader() {
 			return nil, n.notLeaderError()
 		}
@@ -91,8 +93,9 @@ func (n *Node) resolveNodePatterns(ctx context.Context, d *storage.Deletion, syn
 	return n.db.ResolveDeletion(ctx, d, syntax)
 }
 
-// MatchNodes returns, for each text, the nodes that it would select in a delete or quarantine of
-// the metrics of sel. It works on any member and performs a linearizable read.
+// MatchNodes returns the nodes that each name or pattern in texts would select in a delete or
+// quarantine of the metrics that match sel. It works on any member and performs a linearizable
+// read.
 func (n *Node) MatchNodes(ctx context.Context, sel window.Selector, syntax window.NodeSyntax, texts []string) ([]window.NodeMatch, error) {
 	if err := n.readBarrier(ctx, window.Linearizable, 0); err != nil {
 		return nil, err
@@ -103,17 +106,18 @@ func (n *Node) MatchNodes(ctx context.Context, sel window.Selector, syntax windo
 // removalCommand describes a delete, quarantine or release to be committed.
 type removalCommand struct {
 	kind                 byte
-	pastParticiple       string // past participle for error messages, such as "deleted"
+	pastParticiple       string // "deleted", "quarantined" or "released", for error messages
 	align                window.Align
 	deletesWholeMetric   bool   // the whole metric is deleted, so the span needs no alignment
-	allowExpiredNodeRows bool   // tolerate values that are older than the retention of node rows
+	allowExpiredNodeRows bool   // accept a span with values whose node rows have expired
 	cacheKey             string // key in the command cache; see earlierAttemptsOfCommand
 	encode               func(clockMs int64) []byte
 
 	nodeMatches []window.NodeMatch // copied to Deleted.Matches
 }
 
-// commitRemoval aligns the span of deletion, commits the command and returns its result.
+// commitRemoval aligns the span of a delete, quarantine or release to whole buckets, commits the
+// command and returns its result.
 func (n *Node) commitRemoval(ctx context.Context, deletion *storage.Deletion, o removalCommand) (Deleted, error) {
 	if err := n.checkCanPropose(o.kind); err != nil {
 		return Deleted{}, err
@@ -137,7 +141,7 @@ func (n *Node) commitRemoval(ctx context.Context, deletion *storage.Deletion, o 
 		case res.Full:
 			return Deleted{}, tooManyQuarantinesError()
 		case res.Refused && tries < 3:
-			continue // the entry's clock has advanced the retention cutoffs, so align again
+			continue // applying the entry advanced the retention cutoffs, so align the span again
 		case res.Refused:
 			return Deleted{}, o.notAlignedError(requested, res.Aligned)
 		}
@@ -166,18 +170,19 @@ func (n *Node) commitRemoval(ctx context.Context, deletion *storage.Deletion, o 
 	}
 }
 
-// add accumulates the counts of another attempt of the same command. Attempts cover the same nodes,
-// so node counts are not summed.
+// add accumulates the counts of another attempt of the same command. All attempts cover the same
+// nodes, so the number of nodes is the maximum, not the sum.
 func (d *Deleted) add(r *storage.Removed) {
 	d.Values, d.Aside, d.Rows, d.Nodes = d.Values+r.Values, d.Aside+r.Aside, d.Rows+r.Rows, max(d.Nodes, r.Nodes)
 	d.Lost = append(d.Lost, r.Lost...)
 }
 
-// alignDeleteSpan sets d.Span to the aligned form of the requested span, or returns an error if it
-// cannot be removed.
+// alignDeleteSpan sets d.Span to the requested span, aligned to whole buckets. It returns an error
+// if the values in that span cannot be deleted or quarantined.
 func (n *Node) alignDeleteSpan(ctx context.Context, d *storage.Deletion, requested window.Span, o removalCommand) error {
 	d.Span = requested
-	// Wait for earlier removals from this metric, so that a flush never executes two at once.
+	// Wait for earlier deletes and quarantines of this metric, so that a flush never executes two
+	// at once.
 	if err := n.db.Settled(ctx, window.Metric(d.Metric)); err != nil || o.deletesWholeMetric {
 		return err
 	}

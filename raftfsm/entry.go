@@ -12,7 +12,7 @@ import (
 // server's request limits are well below it.
 const MaxEntryBytes = codec.MaxEntryBytes
 
-// decodeEntry is codec.Decode with errors of type *EntryError, whose Index is unset.
+// decodeEntry decodes a log entry. An error is an *EntryError whose Index is unset.
 func decodeEntry(data []byte) (storage.Entry, error) {
 	e, err := codec.Decode(data)
 	if err != nil {
@@ -21,7 +21,8 @@ func decodeEntry(data []byte) (storage.Entry, error) {
 	return e, nil
 }
 
-// payloadError translates an error from encoding a payload for callers of Node.
+// payloadError converts an error of package codec into the error that Ingest and IngestMarked
+// return.
 func payloadError(err error) error {
 	if errors.Is(err, codec.ErrTooLarge) {
 		return ErrTooLarge

@@ -16,7 +16,7 @@ import (
 // the process.
 type fsm struct {
 	db        *storage.DB
-	logs      *logStore
+	logStore  *logStore
 	onFatal   func(error)
 	onApplied func(configuration bool) // called after entries were applied
 
@@ -38,7 +38,7 @@ type fsm struct {
 	// testing/synctest.
 	applySem chan struct{}
 
-	fatalErr error // the first fatal error; nothing is applied after it
+	fatalErr error // the first fatal error; no further entries are applied once it is set
 }
 
 func (f *fsm) lock()   { f.applySem <- struct{}{} }
@@ -46,7 +46,7 @@ func (f *fsm) unlock() { <-f.applySem }
 
 var _ raft.BatchingFSM = (*fsm)(nil)
 
-// Apply is ApplyBatch for one entry.
+// Apply applies a single committed entry; see ApplyBatch.
 func (f *fsm) Apply(entry *raft.Log) any { return f.ApplyBatch([]*raft.Log{entry})[0] }
 
 // ApplyBatch applies commands and configurations. The response to a command is
@@ -62,7 +62,8 @@ func (f *fsm) ApplyBatch(entries []*raft.Log) []any {
 		}
 		switch entry.Type {
 		case raft.LogConfiguration:
-			if applied, _ := f.db.Applied(); entry.Index > applied { // skip a replayed entry
+			// skip an entry that is replayed after a restart
+			if applied, _ := f.db.Applied(); entry.Index > applied {
 				f.commandCache.recordRemovedMembers(memberIDs(f.db.Configuration()), memberIDs(entry.Data), entry.Index, f.db.ClockMs())
 			}
 			f.db.SetConfiguration(entry.Index, entry.Term, entry.Data)
@@ -70,11 +71,11 @@ func (f *fsm) ApplyBatch(entries []*raft.Log) []any {
 		case raft.LogCommand:
 			responses[i] = f.applyCommand(entry)
 		default:
-			responses[i] = f.stop(&EntryError{Index: entry.Index, Reason: fmt.Sprintf("raft type %d is unknown", entry.Type)})
+			responses[i] = f.stopWithError(&EntryError{Index: entry.Index, Reason: fmt.Sprintf("raft type %d is unknown", entry.Type)})
 		}
 	}
 	if f.fatalErr == nil && len(entries) > 0 {
-		f.logs.AdvanceCommitted(entries[len(entries)-1].Index)
+		f.logStore.AdvanceCommitted(entries[len(entries)-1].Index)
 	}
 	f.unlock()
 	f.onApplied(configuration)
@@ -84,7 +85,7 @@ func (f *fsm) ApplyBatch(entries []*raft.Log) []any {
 // applyCommand decodes and applies one command entry.
 func (f *fsm) applyCommand(entry *raft.Log) any {
 	if applied, _ := f.db.Applied(); entry.Index <= applied {
-		return []storage.Outcome(nil) // replayed entry; see storage.DB.Apply
+		return []storage.Outcome(nil) // the entry is replayed after a restart, and the state already includes it
 	}
 	e, err := decodeEntry(entry.Data)
 	if err != nil {
@@ -92,12 +93,12 @@ func (f *fsm) applyCommand(entry *raft.Log) any {
 		if errors.As(err, &bad) {
 			bad.Index = entry.Index
 		}
-		return f.stop(err)
+		return f.stopWithError(err)
 	}
 	e.Index, e.Term = entry.Index, entry.Term
 	outcomes, err := f.db.Apply(&e)
 	if err != nil {
-		return f.stop(fmt.Errorf("raftfsm: apply entry %d: %w", entry.Index, err))
+		return f.stopWithError(fmt.Errorf("raftfsm: apply entry %d: %w", entry.Index, err))
 	}
 	if e.Kind == storage.KindVerify {
 		f.onVerifyEntry(e.Verification, e.Index)
@@ -106,15 +107,15 @@ func (f *fsm) applyCommand(entry *raft.Log) any {
 	return outcomes
 }
 
-func (f *fsm) stop(err error) error {
+func (f *fsm) stopWithError(err error) error {
 	f.fatalErr = err
 	f.onFatal(err)
 	return err
 }
 
-// advanceAppliedIndex raises the applied index to the index of a snapshot that Raft is taking. Only
-// entries that Raft hides from the state machine lie in between, so the content is the same at both
-// indices.
+// advanceAppliedIndex raises the applied index to the index of a snapshot that Raft is taking. The
+// skipped entries are Raft's no-ops and barriers, which never reach the state machine and do not
+// change the content.
 func (f *fsm) advanceAppliedIndex(index, term uint64, conf raft.Configuration) {
 	f.lock()
 	defer f.unlock()
@@ -123,7 +124,8 @@ func (f *fsm) advanceAppliedIndex(index, term uint64, conf raft.Configuration) {
 	}
 }
 
-// Snapshot returns a stub: the state file is the snapshot.
+// Snapshot returns a raft.FSMSnapshot that only flushes, because the state file itself is the
+// snapshot.
 func (f *fsm) Snapshot() (raft.FSMSnapshot, error) { return flushingSnapshot{}, nil }
 
 type flushingSnapshot struct{}
@@ -165,15 +167,15 @@ func (f *fsm) Restore(rc io.ReadCloser) error {
 	if err != nil {
 		return fmt.Errorf("raftfsm: restore snapshot at %d: %w", r.meta.Index, err)
 	}
-	f.logs.snapshotInstallSeq.Add(1)
-	defer f.logs.snapshotInstallSeq.Add(1)
+	f.logStore.snapshotInstallSeq.Add(1)
+	defer f.logStore.snapshotInstallSeq.Add(1)
 	f.lock()
 	err = f.db.Replace(r.path)
 	f.unlock()
 	if err != nil {
 		return fmt.Errorf("raftfsm: restore snapshot at %d: %w", r.meta.Index, err)
 	}
-	if err := f.logs.alignToSnapshot(r.meta.Index, r.meta.Term); err != nil {
+	if err := f.logStore.alignToSnapshot(r.meta.Index, r.meta.Term); err != nil {
 		return fmt.Errorf("raftfsm: restore snapshot at %d: %w", r.meta.Index, err)
 	}
 	f.onSnapshotInstalled()

@@ -18,56 +18,57 @@ const maxMissingProducers = 1 << 16
 
 // missingBatchTable tracks the producers whose acknowledged batches are missing on the leader.
 type missingBatchTable struct {
-	mu          sync.Mutex // guards the fields below
-	producers   map[storage.ProducerID]acknowledgedSeqReport
-	alarmRaised bool // the alarm is active and has been logged
+	mu               sync.Mutex // guards the fields below
+	reportByProducer map[storage.ProducerID]acknowledgedSeqReport
+	alarmRaised      bool // the alarm is active and has been logged
 }
 
 type acknowledgedSeqReport struct {
-	highestSeq   uint64
-	reportedAtMs int64 // log clock when the producer reported upTo
+	highestAckedSeq uint64
+	reportedAtMs    int64 // log clock when the producer reported highestAckedSeq
 }
 
-// Acknowledged records a producer's report that all its batches up to upTo were acknowledged. If
-// the state lacks any of them, an alarm is raised until they arrive.
+// Acknowledged records a producer's report that all its batches up to sequence number upTo were
+// acknowledged. If the state lacks any of these batches, an alarm is raised until they arrive.
 //
-// Call it on the leader once the batch that carried the report is resolved, so that the state
+// Call it on the leader after the batch that carried the report has been applied, so that the state
 // includes every write acknowledged before the report.
 func (n *Node) Acknowledged(id storage.ProducerID, upTo uint64) {
 	missing := n.db.Unsettled(id, upTo)
 	if missing == 0 {
-		return // describeMissingBatches removes a stale record
+		return // describeMissingBatches will drop any earlier record of this producer
 	}
 	f := &n.missingBatches
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.producers == nil {
-		f.producers = make(map[storage.ProducerID]acknowledgedSeqReport)
+	if f.reportByProducer == nil {
+		f.reportByProducer = make(map[storage.ProducerID]acknowledgedSeqReport)
 	}
-	if _, ok := f.producers[id]; !ok && len(f.producers) >= maxMissingProducers {
+	if _, ok := f.reportByProducer[id]; !ok && len(f.reportByProducer) >= maxMissingProducers {
 		return
 	}
-	f.producers[id] = acknowledgedSeqReport{upTo, n.db.ClockMs()}
+	f.reportByProducer[id] = acknowledgedSeqReport{upTo, n.db.ClockMs()}
 	if !f.alarmRaised {
 		f.alarmRaised = true
 		n.log.Error("acknowledged batches are missing: members have lost data", "producer", id, "missing", missing, "acknowledged", upTo)
 	}
 }
 
-// describeMissingBatches drops resolved records and returns the alarm text for the rest, or "" if
-// no batch is missing.
+// describeMissingBatches returns the text of the alarm about missing batches, or "" if no batch is
+// missing. It first forgets the producers whose batches have arrived.
 func (n *Node) describeMissingBatches() string {
 	f := &n.missingBatches
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	// A producer that has been silent this long may have expired from the deduplication table.
+	// A producer whose last report is older than this may have expired from the deduplication
+	// table.
 	old := n.db.ClockMs() - storage.SeenHorizon.Milliseconds()
 	var all, most uint64
 	var worst storage.ProducerID
-	for id, a := range f.producers {
-		missing := n.db.Unsettled(id, a.highestSeq)
+	for id, a := range f.reportByProducer {
+		missing := n.db.Unsettled(id, a.highestAckedSeq)
 		if missing == 0 || a.reportedAtMs < old {
-			delete(f.producers, id)
+			delete(f.reportByProducer, id)
 			continue
 		}
 		all += missing
@@ -75,7 +76,7 @@ func (n *Node) describeMissingBatches() string {
 			most, worst = missing, id
 		}
 	}
-	if len(f.producers) == 0 {
+	if len(f.reportByProducer) == 0 {
 		if f.alarmRaised {
 			f.alarmRaised = false
 			n.log.Info("no acknowledged batches are missing any more")
@@ -83,7 +84,7 @@ func (n *Node) describeMissingBatches() string {
 		return ""
 	}
 	text := fmt.Sprintf("%d acknowledged batches of producer %v are missing", most, worst)
-	switch others := len(f.producers) - 1; others {
+	switch others := len(f.reportByProducer) - 1; others {
 	case 0:
 	case 1:
 		text += fmt.Sprintf(", and %d of another producer", all-most)

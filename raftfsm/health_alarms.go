@@ -49,12 +49,12 @@ func AlarmNames() []string {
 	}
 }
 
-// clockSkewAlarm is the deviation from the median clock of a quorum above which clock_skew is
-// raised.
-const clockSkewAlarm = time.Minute
+// clockSkewAlarmThreshold is how far a member's wall clock may be from the median of a quorum
+// before the alarm clock_skew is raised.
+const clockSkewAlarmThreshold = time.Minute
 
-// alarms returns the alarms of this member, apart from the per-voter alarms of checkVoterHealth. A name
-// may appear several times with different texts.
+// alarms returns the alarms that this member raises, except the alarms about single voters, which
+// checkVoterHealth returns. An alarm name may appear several times with different texts.
 func (n *Node) alarms(s Status) []Alarm {
 	var alarms []Alarm
 	raise := func(name, text string) { alarms = append(alarms, Alarm{name, text}) }
@@ -65,7 +65,7 @@ func (n *Node) alarms(s Status) []Alarm {
 		raise("clock_skew", "")
 	}
 	for _, m := range s.Members {
-		if skew := time.Duration(m.ClockSkewMs) * time.Millisecond; skew.Abs() > clockSkewAlarm {
+		if skew := time.Duration(m.ClockSkewMs) * time.Millisecond; skew.Abs() > clockSkewAlarmThreshold {
 			raise("clock_skew", fmt.Sprintf("%s at %s has a wall clock that is %v off the median of the members: correct it", m.ID, m.Address, skew.Round(time.Second)))
 		}
 	}
@@ -73,7 +73,7 @@ func (n *Node) alarms(s Status) []Alarm {
 		raise(alarmDiffer, text)
 	}
 	for _, name := range n.verifications.activeAlarms(n.raft.State() == raft.Leader) {
-		raise(name, `"dmt verify" names the members and what is wrong`)
+		raise(name, `"dmt verify" names the members and their faults`)
 	}
 	if text := n.describeMissingBatches(); text != "" && n.raft.State() == raft.Leader {
 		raise(alarmMissing, text)

@@ -6,10 +6,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// maxSkew is how far a leader's wall clock may deviate from the median of a quorum. The log clock
+// maxLeaderClockSkew is how far a leader's wall clock may deviate from the median of a quorum. The log clock
 // is unaffected by skew, but the server also uses the leader's wall clock, for example to check the
 // age of values.
-const maxSkew = time.Minute
+const maxLeaderClockSkew = time.Minute
 
 // skewFromMedian returns the offset of the local wall clock from the median of a quorum, and the ID of the
 // voter with the median clock ("" for this member). ok is false without samples from a quorum.
@@ -21,7 +21,7 @@ func (c *quorumClock) skewFromMedian(others []string) (own time.Duration, closes
 	if !ok {
 		return 0, "", false
 	}
-	return time.Duration(ownMs-median.ms) * time.Millisecond, median.id, true
+	return time.Duration(ownMs-median.unixMs) * time.Millisecond, median.id, true
 }
 
 // otherVoterIDs returns the server IDs of the other voters, whose clocks count towards the median.
@@ -45,16 +45,16 @@ func (n *Node) clockSkewMsOf(server raft.ServerID) (ms int64, known bool) {
 		if quorum {
 			return own.Milliseconds(), true
 		}
-		return n.clock.reportedSkewMs, time.Since(n.clock.skewReportedAt) < maxSampleAge
+		return n.clock.reportedSkewMs, time.Since(n.clock.skewReportedAt) < maxHealthSampleAge
 	}
 	sample := n.clock.samplesByMember[string(server)]
-	since := time.Since(sample.at)
+	since := time.Since(sample.sampledAt)
 	median := n.clock.now().Add(-own).UnixMilli()
-	return sample.wallMs + since.Milliseconds() - median, quorum && since < maxSampleAge
+	return sample.wallMs + since.Milliseconds() - median, quorum && since < maxHealthSampleAge
 }
 
 // ClockSkewAt returns the clock skew of the member at address, and whether it is known. The leader
-// sends it to that member.
+// sends the result to that member; see HearClockSkew.
 func (n *Node) ClockSkewAt(address string) (ms int64, known bool) {
 	for _, s := range n.servers() {
 		if string(s.Address) == address {
@@ -72,11 +72,11 @@ func (n *Node) HearClockSkew(ms int64) {
 	n.clock.reportedSkewMs, n.clock.skewReportedAt = ms, time.Now()
 }
 
-// checkClockSkew runs on the leader. If its clock exceeds maxSkew, it rejects writes and transfers
-// leadership to the voter with the median clock.
+// checkClockSkew runs on the leader. If the leader's wall clock is more than maxLeaderClockSkew off the
+// median, the leader rejects writes and transfers leadership to the voter with the median clock.
 func (n *Node) checkClockSkew() {
 	own, closest, ok := n.clock.skewFromMedian(n.otherVoterIDs())
-	off := ok && own.Abs() > maxSkew
+	off := ok && own.Abs() > maxLeaderClockSkew
 	if n.members.setClockSkewed(off) {
 		n.log.Warn("leader's clock skew crossed the limit", "skew", own, "refuses_values", off)
 	}
@@ -85,7 +85,7 @@ func (n *Node) checkClockSkew() {
 	}
 	id, _ := splitServerID(raft.ServerID(closest))
 	if n.needsUpgrade(raft.ServerID(closest)) {
-		id = "" // that voter cannot lead, so try any other
+		id = "" // the voter with the median clock is too old to lead, so try any other voter
 	}
 	n.tryLeadershipTransfer(id)
 }

@@ -32,7 +32,7 @@ func TestQuorumClock_Skew(t *testing.T) {
 		f("ahead of two", time.Hour-9*time.Second, "c", true)
 		off = -time.Hour
 		f("behind two", -time.Hour-5*time.Second, "b", true)
-		time.Sleep(maxSampleAge)
+		time.Sleep(maxHealthSampleAge)
 		f("old samples do not count", 0, "", false)
 	})
 }
@@ -55,7 +55,7 @@ func TestSkew_LeaderTransfersLeadership(t *testing.T) {
 			})
 			c.ingest(testBatch(t, 1, 1, "n", 1))
 			old := c.leader()
-			time.Sleep(2 * heartbeatEvery)
+			time.Sleep(2 * healthCheckInterval)
 			mu.Lock()
 			off[old.id] = skew
 			mu.Unlock()
@@ -74,7 +74,7 @@ func TestSkew_LeaderTransfersLeadership(t *testing.T) {
 			if a := next.running().Status().Alarms; !slices.Contains(a, "clock_skew") {
 				t.Errorf("skew %v: alarms at the next leader are %v", skew, a)
 			}
-			if d := time.Now().UnixMilli() - next.running().ClockMs(); d < 0 || d > 2*tickEvery.Milliseconds() {
+			if d := time.Now().UnixMilli() - next.running().ClockMs(); d < 0 || d > 2*tickInterval.Milliseconds() {
 				t.Errorf("skew %v: the log clock is %d ms behind", skew, d)
 			}
 			c.awaitCounts(map[string]uint64{"n": 2})

@@ -21,8 +21,8 @@ import (
 //
 //   - Full: replication to a voter that is low on space is suspended (checkDiskSpace).
 //   - Slow: a leader with a slow disk transfers leadership (checkDiskLatency).
-//   - Stalled: a leader whose append hangs stops sending, so that another member is
-//     elected (leaderGuardTransport).
+//   - Stalled: a leader whose append hangs stops sending heartbeats, so that another member
+//     is elected (leaderGuardTransport).
 
 var errSuspended = errors.New("raftfsm: replication suspended: the member is low on disk space")
 
@@ -30,13 +30,13 @@ var errSuspended = errors.New("raftfsm: replication suspended: the member is low
 const lowDiskAdvice = "free disk space there, or start the member with a lower --min-free-disk"
 
 // checkDiskSpace suspends replication to voters with less than Options.MinFreeDisk free, so that
-// they can still store their term and vote and flush their head. If the other voters are not a
-// quorum, it rejects ingestion instead and keeps replicating, because commands that free space must
-// go through the log.
+// they can still store their term and vote and flush their head. If the voters with enough space
+// are not a quorum, the leader rejects ingestion instead and keeps replicating, because commands
+// that free space must go through the log.
 func (n *Node) checkDiskSpace(servers []raft.Server) {
 	first, err := n.logStore.FirstIndex()
 	if err != nil {
-		return // an unreadable log stops the process elsewhere
+		return // logStore stops the process when it cannot read the log
 	}
 	short := make(map[raft.ServerID]string)
 	var shortages []string
@@ -46,13 +46,14 @@ func (n *Node) checkDiskSpace(servers []raft.Server) {
 			continue
 		}
 		voters++
-		h, responding := n.members.get(s.ID)
+		h, responding := n.members.healthOf(s.ID)
 		if s.ID == n.localID {
 			h.Heartbeat, responding = n.HandleHeartbeat(), true
 		}
 		needs := cmp.Or(h.MinFreeDisk, n.o.MinFreeDisk)
 		if n.members.isReplicationSuspended(s.ID) && h.AppliedIndex < first {
-			needs += n.db.SizeBytes() // it needs a snapshot, which is stored next to its state file until complete
+			// the voter needs a snapshot, which takes as much space as a second state file
+			needs += n.db.SizeBytes()
 		}
 		switch {
 		case !responding, n.needsUpgrade(s.ID):
@@ -77,8 +78,8 @@ func (n *Node) checkDiskSpace(servers []raft.Server) {
 	}
 }
 
-// setLowDisk records the voters that are low on disk space and the error with which writes are
-// rejected, if any. It reports whether either has changed.
+// setLowDisk records the voters that are low on disk space, and the error for rejected writes,
+// which may be nil. It reports whether the set of voters or the presence of the error has changed.
 func (t *memberTable) setLowDisk(short map[raft.ServerID]string, full error) (changed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -116,23 +117,24 @@ func (n *Node) isLowOnDisk() bool {
 }
 
 // lacksDiskForTotals reports whether less than twice Options.MinFreeDisk is free. Storage then
-// stops building totals, so that they never use up the reserve.
+// stops building totals, so that totals never push the free space below MinFreeDisk.
 func (n *Node) lacksDiskForTotals() bool {
 	free := n.o.freeDiskBytes(n.dir)
 	return free >= 0 && free/2 < n.o.MinFreeDisk
 }
 
-// reserveDivisor limits the default reserve to a quarter of the volume, which on 1 GiB still covers
-// three times the head limit plus the log. A larger divisor leaves more space for data, but a burst
-// may then fill the disk before the leader notices.
-const reserveDivisor = 4
+// minFreeDiskDivisor limits the default of Options.MinFreeDisk to a quarter of the volume. On a
+// volume of 1 GiB, a quarter still covers three times the head's size limit plus the log. A larger
+// divisor leaves more space for data, but a burst of writes may then fill the disk before the
+// leader notices.
+const minFreeDiskDivisor = 4
 
-// defaultMinFreeDisk returns the default of MinFreeDisk for a volume of the given size,
-// which is not positive if it is unknown.
+// defaultMinFreeDisk returns the default of MinFreeDisk for a volume of volumeBytes. A volumeBytes
+// of 0 or less means that the size is unknown.
 func (o Options) defaultMinFreeDisk(volumeBytes int64) int64 {
 	reserve := max(DefaultMinFreeDisk, 3*cmp.Or(o.Storage.HeadLimit, 64<<20)+o.SnapshotBytes)
 	if volumeBytes > 0 {
-		return min(reserve, volumeBytes/reserveDivisor)
+		return min(reserve, volumeBytes/minFreeDiskDivisor)
 	}
 	return reserve
 }
@@ -153,26 +155,26 @@ func freeDiskBytes(path string) int64 {
 }
 
 // Every write waits for the leader's disk, but only for the fastest followers. A leader whose
-// appends take slowAppend or longer therefore transfers leadership if a quorum of followers is
+// appends take slowAppendThreshold or longer therefore transfers leadership if a quorum of followers is
 // faster by a factor of minSpeedup. Larger values keep a slow leader in place; smaller values
 // replace a leader whose disk is merely busy.
 const (
-	slowAppend = 100 * time.Millisecond
-	minSpeedup = 5
+	slowAppendThreshold = 100 * time.Millisecond
+	minSpeedup          = 5
 )
 
 // appendLatency tracks the minimum duration of a log append over periods of two seconds. The
 // minimum ignores appends that were delayed by a flush. Raft appends from a single goroutine.
 type appendLatency struct {
-	periodStart      time.Duration // start of the current period
-	currentMin       time.Duration // minimum in the current period; 0 before its first append
-	previousMinNanos atomic.Int64  // minimum of the previous period in nanoseconds; 0 if unknown
+	periodStart      time.Duration // start of the current period, as the time since the log was opened
+	currentMin       time.Duration // shortest append of the current period; 0 before its first append
+	previousMinNanos atomic.Int64  // shortest append of the previous period; 0 if unknown
 }
 
 func (p *appendLatency) observe(began, ended time.Duration) {
 	if p.currentMin == 0 {
 		p.periodStart, p.currentMin = began, ended-began
-		return // a single sample may be an outlier
+		return // publish nothing yet: a single sample may be an outlier
 	}
 	p.currentMin = min(p.currentMin, ended-began)
 	if ended-p.periodStart >= 2*time.Second {
@@ -184,7 +186,7 @@ func (p *appendLatency) observe(began, ended time.Duration) {
 // checkDiskLatency transfers leadership if the leader's disk is much slower than the disks of a
 // quorum.
 func (n *Node) checkDiskLatency(servers []raft.Server) {
-	own := time.Duration(n.logStore.latency.previousMinNanos.Load())
+	own := time.Duration(n.logStore.appendLatency.previousMinNanos.Load())
 	voters, faster := 0, 0
 	var fastest raft.ServerID
 	least := own / minSpeedup
@@ -193,7 +195,7 @@ func (n *Node) checkDiskLatency(servers []raft.Server) {
 			continue
 		}
 		voters++
-		h, responding := n.members.get(s.ID)
+		h, responding := n.members.healthOf(s.ID)
 		if !responding || h.DiskStalled || n.members.isReplicationSuspended(s.ID) || n.needsUpgrade(s.ID) || h.AppendTakes == 0 || h.AppendTakes > own/minSpeedup {
 			continue
 		}
@@ -202,7 +204,7 @@ func (n *Node) checkDiskLatency(servers []raft.Server) {
 			fastest, least = s.ID, h.AppendTakes
 		}
 	}
-	if own < slowAppend || faster < voters/2+1 {
+	if own < slowAppendThreshold || faster < voters/2+1 {
 		return
 	}
 	id, _ := splitServerID(fastest)
@@ -210,15 +212,15 @@ func (n *Node) checkDiskLatency(servers []raft.Server) {
 	n.tryLeadershipTransfer(id)
 }
 
-// stallAfter is how long a log append may take before the leader stops sending, so that another
+// appendStallThreshold is how long a log append may take before the leader stops sending, so that another
 // member is elected. Raft would otherwise keep sending heartbeats for a leader that cannot write
 // (hashicorp/raft#503). A smaller value mistakes a slow disk for a stalled one; a larger value
 // blocks writers for longer.
-const stallAfter = 2 * time.Second
+const appendStallThreshold = 2 * time.Second
 
 var (
-	errStalled = errors.New("raftfsm: writes to the Raft log are stalled on disk")
-	errDeposed = errors.New("raftfsm: AppendEntries request not sent: its entries have a later term than the request")
+	errStalled              = errors.New("raftfsm: writes to the Raft log are stalled on disk")
+	errEntriesFromLaterTerm = errors.New("raftfsm: AppendEntries request not sent: its entries have a later term than the request")
 )
 
 // beginAppend records the start of an append and returns a function that records its end. Raft
@@ -228,14 +230,14 @@ func (l *logStore) beginAppend() (ended func()) {
 	l.appendStartNanos.Store(int64(began))
 	return func() {
 		l.appendStartNanos.Store(0)
-		l.latency.observe(began, time.Since(l.openedAt))
+		l.appendLatency.observe(began, time.Since(l.openedAt))
 	}
 }
 
-// isAppendStalled reports whether the current append has taken longer than stallAfter.
+// isAppendStalled reports whether the current append has taken longer than appendStallThreshold.
 func (l *logStore) isAppendStalled() bool {
 	since := l.appendStartNanos.Load()
-	return since != 0 && time.Since(l.openedAt)-time.Duration(since) > stallAfter
+	return since != 0 && time.Since(l.openedAt)-time.Duration(since) > appendStallThreshold
 }
 
 // isActiveLeader reports whether this member is the leader and its disk is not stalled.
@@ -243,9 +245,9 @@ func (n *Node) isActiveLeader() bool {
 	return n.raft.State() == raft.Leader && !n.logStore.isAppendStalled()
 }
 
-// leaderGuardTransport blocks requests that a leader must not send. With a stalled disk it sends
-// nothing, so that the followers hold an election. Its main loop hangs in the append, and steps
-// down once that returns and the lease has expired. Voters that are low on disk space receive only
+// leaderGuardTransport blocks requests that a leader must not send. A leader with a stalled disk
+// sends nothing, so that the followers hold an election. Raft's main loop hangs in the append
+// meanwhile, and steps down once the append returns. Voters that are low on disk space receive only
 // heartbeats; see checkDiskSpace.
 type leaderGuardTransport struct {
 	raft.Transport
@@ -263,16 +265,16 @@ func (t leaderGuardTransport) AppendEntries(id raft.ServerID, to raft.ServerAddr
 	// The log of a deposed leader may already contain entries of its successor. Sending them under
 	// the old term would give a follower entries from a term later than its own.
 	if k := len(req.Entries); k > 0 && req.Entries[k-1].Term > req.Term {
-		return errDeposed
+		return errEntriesFromLaterTerm
 	}
 	transport.LimitRequest(req)
 	return t.Transport.AppendEntries(id, to, req, resp)
 }
 
 // AppendEntriesPipeline disables pipelining, so that Raft waits for each response before the next
-// append. In hashicorp/raft 1.7.3 a pipeline deadlocks if its decoder exits after a rejection
-// before the sender notices; replication then stops and Shutdown hangs. Throughput is unaffected,
-// because entries that arrive meanwhile share the next append.
+// append. In hashicorp/raft 1.7.3 a pipeline can deadlock after a follower rejects a request;
+// replication then stops and Shutdown hangs. Throughput is unaffected, because entries that arrive
+// while Raft waits share the next append.
 func (t leaderGuardTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
 	return nil, raft.ErrPipelineReplicationNotSupported
 }

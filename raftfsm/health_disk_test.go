@@ -39,7 +39,7 @@ func (d *testDisks) set(free int64, members ...*testMember) {
 	for _, m := range members {
 		d.free.Store(m.id, free)
 	}
-	time.Sleep(2 * heartbeatEvery)
+	time.Sleep(2 * healthCheckInterval)
 }
 
 // diskAlarms returns the texts of the leader's disk_full alarms.
@@ -62,7 +62,7 @@ func TestDisk_LowVoterIsSuspended(t *testing.T) {
 			disks.set(testMinFree-1, m)
 			before, _ := m.running().db.Applied()
 			c.ingest(testBatch(t, 1, uint64(i)+1, "n", 1))
-			time.Sleep(tickEvery)
+			time.Sleep(tickInterval)
 			if after, _ := m.running().db.Applied(); c.leader() == m || after != before {
 				t.Errorf("%s is short of disk: leads %v, went from entry %d to %d", m.id, c.leader() == m, before, after)
 			}
@@ -249,7 +249,7 @@ func TestStall_LeaderLosesLeadership(t *testing.T) {
 		release := sync.OnceFunc(disk.stall(old.id))
 		t.Cleanup(release)
 		began := time.Now()
-		ctx, cancel := context.WithTimeout(context.Background(), stallAfter+time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), appendStallThreshold+time.Second)
 		defer cancel()
 		if _, err := old.running().Ingest(ctx, []storage.Batch{testBatch(t, 1, 2, "n", 1)}); !errors.Is(err, ErrIndeterminate) {
 			t.Errorf("a batch that hangs in the log = %v, want ErrIndeterminate", err)
@@ -287,7 +287,7 @@ func TestStall_LeaderLosesLeadership(t *testing.T) {
 func TestTransport_SendsNoEntriesOfALaterTerm(t *testing.T) {
 	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
 		req := &raft.AppendEntriesRequest{Term: 8, Entries: []*raft.Log{{Index: 1, Term: 8}, {Index: 2, Term: 9}}}
-		if err := c.leader().running().transport.AppendEntries("b", "b:1", req, new(raft.AppendEntriesResponse)); !errors.Is(err, errDeposed) {
+		if err := c.leader().running().transport.AppendEntries("b", "b:1", req, new(raft.AppendEntriesResponse)); !errors.Is(err, errEntriesFromLaterTerm) {
 			t.Errorf("an entry of term 9 under term 8: %v, want errDeposed", err)
 		}
 	})
@@ -300,7 +300,7 @@ func TestStall_SlowDiskKeepsLeadership(t *testing.T) {
 		c := startInmemCluster(t, 1, func(o *Options) {
 			o.beforeAppend = func() {
 				if slow.Load() {
-					time.Sleep(stallAfter - time.Millisecond)
+					time.Sleep(appendStallThreshold - time.Millisecond)
 				}
 			}
 		})

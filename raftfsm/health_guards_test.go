@@ -22,12 +22,12 @@ func TestStall_FollowerRaisesAlarm(t *testing.T) {
 		leader := c.leader()
 		release := disk.stall(c.followers()[0].id)
 		c.ingest(testBatch(t, 1, 1, "n", 1))
-		time.Sleep(stallAfter + 2*heartbeatEvery)
+		time.Sleep(appendStallThreshold + 2*healthCheckInterval)
 		if a := leader.running().Status().Alarms; !slices.Contains(a, "disk_stalled") || !leader.running().IsLeader() {
 			t.Errorf("alarms of the leader: %v, want disk_stalled", a)
 		}
 		release()
-		time.Sleep(2 * heartbeatEvery)
+		time.Sleep(2 * healthCheckInterval)
 		if a := leader.running().Status().Alarms; len(a) > 0 {
 			t.Errorf("alarms with the disk back: %v", a)
 		}

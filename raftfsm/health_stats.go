@@ -23,8 +23,8 @@ type Stats struct {
 	ElectionsWon  uint64
 	LeaderChanges uint64 // leader changes observed
 	Entries       uint64 // entries that this member proposed and committed
-	Batches       uint64 // batches in the committed entries
-	EntryBytes    uint64 // total size of the committed entries
+	Batches       uint64 // batches in the entries that this member proposed and committed
+	EntryBytes    uint64 // total size of the entries that this member proposed and committed
 	Snapshots     uint64 // local snapshots, each a flush and a log truncation
 	Installs      uint64 // snapshots installed from a leader
 	SnapshotsSent uint64 // outgoing snapshots started
@@ -41,12 +41,12 @@ type EntryInfo struct {
 
 // eventCounters holds the event counts for Stats.
 type eventCounters struct {
-	elections, electionsWon, leaderChanges       atomic.Uint64
-	entriesApplied, batchesApplied, bytesApplied atomic.Uint64
-	snapshotsTaken, snapshotsInstalled           atomic.Uint64
+	elections, electionsWon, leaderChanges                atomic.Uint64
+	ownEntriesApplied, ownBatchesApplied, ownBytesApplied atomic.Uint64
+	snapshotsTaken, snapshotsInstalled                    atomic.Uint64
 
 	mu             sync.Mutex
-	lastSeenLeader raft.ServerID // most recently observed leader
+	lastSeenLeader raft.ServerID
 }
 
 // observe counts elections and leader changes. Raft calls it from its own goroutines.
@@ -69,11 +69,12 @@ func (t *eventCounters) observe(data any) {
 	}
 }
 
-// recordAppliedEntry updates the counters for an applied entry and calls Options.OnEntry.
+// recordAppliedEntry updates the counters and calls Options.OnEntry, after an entry that this
+// member proposed has been applied.
 func (n *Node) recordAppliedEntry(i EntryInfo) {
-	n.counters.entriesApplied.Add(1)
-	n.counters.batchesApplied.Add(uint64(i.Batches))
-	n.counters.bytesApplied.Add(uint64(i.Bytes))
+	n.counters.ownEntriesApplied.Add(1)
+	n.counters.ownBatchesApplied.Add(uint64(i.Batches))
+	n.counters.ownBytesApplied.Add(uint64(i.Bytes))
 	if n.o.OnEntry != nil {
 		n.o.OnEntry(i)
 	}
@@ -85,7 +86,7 @@ func (n *Node) Stats() Stats {
 	s := Stats{
 		SinceLeader: -1, EntriesFlying: len(n.proposer.inFlightSlots), BytesQueued: n.proposer.queuedBytes.Load(),
 		Elections: t.elections.Load(), ElectionsWon: t.electionsWon.Load(), LeaderChanges: t.leaderChanges.Load(),
-		Entries: t.entriesApplied.Load(), Batches: t.batchesApplied.Load(), EntryBytes: t.bytesApplied.Load(),
+		Entries: t.ownEntriesApplied.Load(), Batches: t.ownBatchesApplied.Load(), EntryBytes: t.ownBytesApplied.Load(),
 		Snapshots: t.snapshotsTaken.Load(), Installs: t.snapshotsInstalled.Load(), SnapshotsSent: n.snapshots.sentCount.Load(),
 		Storage: n.db.Stats(),
 	}

@@ -28,18 +28,18 @@ type Status struct {
 	ClockMs       int64  // log clock in Unix milliseconds
 	Precision     int
 	Tiers         window.Tiers
-	ClusterFormat storage.ClusterFormat // format enabled in the local state
+	ClusterFormat storage.ClusterFormat // cluster format that is enabled in the local state
 	Members       []Member
-	Quarantines   int      // number of active quarantines, including partial releases
+	Quarantines   int      // number of active quarantine rules, including rules that release part of a quarantine
 	Alarms        []string // names of the active alarms; see AlarmNames
-	AlarmDetails  []Alarm  // the active alarms that have a text
+	AlarmDetails  []Alarm  // active alarms that have a text for the operator
 	HeldBack      []HeldBack
 	DataBytes     int64 // size of the state file
 	HeadBytes     int64 // size of the head in memory
 	LogBytes      int64
 	LogEntries    uint64
 	LogHolds      []LogHold // entries retained for lagging members, sorted by member ID
-	FreeDiskBytes int64     // -1 when unknown
+	FreeDiskBytes int64     // free space on the data directory's volume; -1 if unknown
 
 	// FailuresTolerated is how many more voters can fail without loss of quorum. It is -1 if
 	// unknown, as on followers.
@@ -56,12 +56,12 @@ func (n *Node) Status() Status {
 	s := Status{
 		ClusterID: n.ClusterID(), History: n.Identity().History, ID: n.memberIdentity.ID, UUID: n.memberIdentity.UUID, Address: n.o.Address,
 		LeaderID: leaderID, LeaderAddress: leaderAddr, State: raftStateName(n.raft.State()),
-		// Raft's commit index is 0 after a restart
+		// Raft's commit index is 0 after a restart, so report at least the applied index.
 		Term: n.raft.CurrentTerm(), AppliedIndex: applied, CommitIndex: max(applied, n.raft.CommitIndex()),
 		LastIndex: n.raft.LastIndex(), FlushedIndex: flushed.Index, ClockMs: n.db.ClockMs(),
 		Members: n.Members(), DataBytes: n.db.SizeBytes(), HeadBytes: head,
 		Quarantines: n.db.Stats().Quarantines,
-		LogBytes:    bytes, LogEntries: entries, LogHolds: n.laggingPeers.list(), FreeDiskBytes: n.o.freeDiskBytes(n.dir),
+		LogBytes:    bytes, LogEntries: entries, LogHolds: n.laggingPeers.listRetained(), FreeDiskBytes: n.o.freeDiskBytes(n.dir),
 	}
 	if c, ok := n.db.Cluster(); ok {
 		s.Precision, s.Tiers, s.ClusterFormat = c.Precision, c.Tiers, c.Format

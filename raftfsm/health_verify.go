@@ -18,9 +18,9 @@ import (
 )
 
 // A verification compares the content of all members at one log index. On applying a Verify entry,
-// each member pins a consistent view, which costs as much as starting a query. In the background it
-// hashes that view and then checks its state file. Each member keeps its result in memory, and any
-// member can collect and compare the results.
+// each member opens a consistent view of its state, which costs as much as starting a query. In the
+// background the member hashes that view and then checks its state file for corruption. Each member
+// keeps its result in memory, and any member can collect and compare the results.
 
 // VerificationID identifies a verification.
 type VerificationID [16]byte
@@ -28,7 +28,7 @@ type VerificationID [16]byte
 // String returns the id in hex.
 func (id VerificationID) String() string { return hex.EncodeToString(id[:]) }
 
-// ParseVerificationID is the reverse of String.
+// ParseVerificationID parses the 32 hex digits that VerificationID.String returns.
 func ParseVerificationID(s string) (id VerificationID, err error) {
 	b, err := hex.DecodeString(s)
 	if err != nil || len(b) != len(id) {
@@ -42,16 +42,16 @@ type Phase string
 
 // Phases of a verification.
 const (
-	PhaseWaiting  Phase = "waiting"  // the member has not applied the entry yet
-	PhaseHashing  Phase = "hashing"  // the member is hashing its content at the index
+	PhaseWaiting  Phase = "waiting"  // the member has not applied the Verify entry yet
+	PhaseHashing  Phase = "hashing"  // the member is hashing its content as of the Verify entry
 	PhaseChecking Phase = "checking" // the member is checking its state file
 	PhaseDone     Phase = "done"
 	PhaseFailed   Phase = "failed"  // the check could not run; see MemberVerification.Error
-	PhaseSkipped  Phase = "skipped" // the member passed the entry without a result, by a restart or a snapshot
+	PhaseSkipped  Phase = "skipped" // the member has no result, because it restarted or installed a later snapshot
 	PhaseSilent   Phase = "silent"  // the member did not respond
 )
 
-// isRunning reports whether a result is still to come.
+// isRunning reports whether the member has yet to finish the verification.
 func (p Phase) isRunning() bool {
 	return p == PhaseWaiting || p == PhaseHashing || p == PhaseChecking
 }
@@ -64,9 +64,9 @@ type MemberVerification struct {
 	ID, Address string
 	UUID        string // ID of the data directory; empty if the member is too old to report it
 	Phase       Phase
-	Index       uint64        // index of the Verify entry, or the applied index if waiting or skipped
+	Index       uint64        // index of the Verify entry; in PhaseWaiting and PhaseSkipped, the member's applied index
 	Hash        string        // hash of the logical content in hex; empty until computed
-	Differs     bool          // Hash is not the most common hash, or there is a tie
+	Differs     bool          // Hash differs from the most common hash of all members, or no hash is the most common
 	Rows        uint64        // rows hashed so far
 	Records     uint64        // records of the state file checked so far
 	Damaged     []Damage      // the first corrupt records found
@@ -99,7 +99,8 @@ type Verification struct {
 // later verification has replaced it, or all members have restarted.
 var ErrUnknownVerification = errors.New("raftfsm: no member has a verification with this id")
 
-// verificationTracker holds the latest local verification and the faults found on all members.
+// verificationTracker holds this member's latest verification, and the faults that verifications
+// have found on any member.
 type verificationTracker struct {
 	startSem chan struct{} // semaphore held while Verify starts a verification
 	faults   verificationFaults
@@ -117,7 +118,8 @@ type verification struct {
 }
 
 // Verify starts a verification on all members and returns its ID and log index. If a verification
-// is already running, it returns that one instead. Followers return a NotLeaderError.
+// is already running, Verify returns that verification's ID and index instead. Followers return a
+// NotLeaderError.
 func (n *Node) Verify(ctx context.Context) (VerificationID, uint64, error) {
 	select {
 	case n.verifications.startSem <- struct{}{}:
@@ -141,8 +143,8 @@ func (n *Node) Verify(ctx context.Context) (VerificationID, uint64, error) {
 	return id, found.Index, nil
 }
 
-// beginVerification pins the state and starts the local check. The state machine calls it right
-// after applying the Verify entry at index.
+// beginVerification opens a consistent view of the state and starts checking it in the background.
+// The state machine calls it right after applying the Verify entry at index.
 func (n *Node) beginVerification(id VerificationID, index uint64) {
 	ctx, cancel := context.WithCancel(n.ctx)
 	v := &verification{id: id, startedAt: time.Now(), cancel: cancel}
@@ -159,7 +161,7 @@ func (n *Node) beginVerification(id VerificationID, index uint64) {
 		err = fmt.Errorf("raftfsm: cannot open a snapshot at the index to verify: the state is at index %d", pin.Index())
 	}
 	if err != nil {
-		n.verifications.update(v, markVerificationFailed(err))
+		n.verifications.update(v, newFailedResultSetter(err))
 		cancel()
 		return
 	}
@@ -174,11 +176,12 @@ func (n *Node) beginVerification(id VerificationID, index uint64) {
 	}
 }
 
-func markVerificationFailed(err error) func(*MemberVerification) {
+func newFailedResultSetter(err error) func(*MemberVerification) {
 	return func(m *MemberVerification) { m.Phase, m.Error = PhaseFailed, err.Error() }
 }
 
-// runVerification hashes the pinned view, then checks the state file.
+// runVerification hashes the view of the state that pin holds open, then checks the state file for
+// corruption.
 func (n *Node) runVerification(ctx context.Context, v *verification, pin *storage.Pin) {
 	sum, rows, err := pin.Hash(ctx, func(rows uint64) {
 		n.verifications.update(v, func(m *MemberVerification) { m.Rows = rows })
@@ -186,7 +189,7 @@ func (n *Node) runVerification(ctx context.Context, v *verification, pin *storag
 	pin.Close()
 	var damaged *storage.DamagedError
 	if err != nil && !errors.As(err, &damaged) {
-		n.verifications.update(v, markVerificationFailed(err))
+		n.verifications.update(v, newFailedResultSetter(err))
 		return
 	}
 	n.verifications.update(v, func(m *MemberVerification) {
@@ -201,7 +204,7 @@ func (n *Node) runVerification(ctx context.Context, v *verification, pin *storag
 		n.verifications.update(v, func(m *MemberVerification) { m.Records = records })
 	})
 	if err != nil {
-		n.verifications.update(v, markVerificationFailed(err))
+		n.verifications.update(v, newFailedResultSetter(err))
 		return
 	}
 	if damaged != nil && len(report.Damaged) == 0 {
@@ -242,11 +245,12 @@ func (t *verificationTracker) latestResult() (id VerificationID, found MemberVer
 	return v.id, found, true
 }
 
-// HandleVerification returns this member's result to a peer. For an unknown ID it returns
-// PhaseWaiting with the index that this member has reached.
+// HandleVerification returns this member's result of a verification to a peer. For an unknown ID it
+// returns PhaseWaiting with the log index that this member has applied.
 func (n *Node) HandleVerification(id VerificationID) MemberVerification {
-	// A member past the entry without a result is reported as skipped. So read the index first, and
-	// take it from the log: the applied index of storage advances before the verification is
+	// The caller reports a member as skipped if its index is past the Verify entry but it has no
+	// result. To avoid a false report, read the index before the result. Take the index from the
+	// log store, because the applied index of storage advances before the verification is
 	// registered.
 	index := n.logStore.Committed()
 	last, found, ok := n.verifications.latestResult()
@@ -257,8 +261,8 @@ func (n *Node) HandleVerification(id VerificationID) MemberVerification {
 	return found
 }
 
-// Verification collects the results of all members and compares them. It works on any member, at
-// any time.
+// Verification collects the results of the verification id from all members and compares them. It
+// works on any member, also while the verification is running.
 func (n *Node) Verification(ctx context.Context, id VerificationID) (Verification, error) {
 	servers := n.servers()
 	found := make([]MemberVerification, len(servers))
@@ -315,7 +319,7 @@ func (v *Verification) computeVerdict() {
 		if m.Phase == PhaseWaiting && m.Index >= v.Index {
 			m.Phase = PhaseSkipped
 		}
-		if m.Phase == PhaseDone && m.Index != v.Index { // the result is for a different entry
+		if m.Phase == PhaseDone && m.Index != v.Index { // the member's result belongs to a different Verify entry
 			m.Phase = PhaseSkipped
 		}
 		if m.Hash != "" && m.Phase != PhaseSkipped {
@@ -323,7 +327,7 @@ func (v *Verification) computeVerdict() {
 			most = max(most, hashes[m.Hash])
 		}
 	}
-	leaders := 0 // number of hashes tied for most common
+	leaders := 0 // number of distinct hashes that are tied for most common
 	for _, count := range hashes {
 		if count == most {
 			leaders++

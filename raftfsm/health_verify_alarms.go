@@ -14,12 +14,12 @@ const (
 
 // verificationFaults records the faults that verifications have found in each member.
 //
-// A fault is cleared only by a verification that checks the member again, or that no
-// longer lists it. A member that is merely unreachable keeps its faults.
+// A member's faults are cleared only when a later verification checks the member again, or when the
+// member has left the cluster. A member that is merely unreachable keeps its faults.
 type verificationFaults struct {
-	mu         sync.Mutex
-	byMember   map[string]memberFaults // keyed by member ID
-	finishedID VerificationID          // the verification whose result can no longer change
+	mu             sync.Mutex
+	faultsByMember map[string]memberFaults // keyed by member ID
+	lastFinalID    VerificationID          // latest verification whose result can no longer change
 }
 
 type memberFaults struct{ fileCorrupt, hashDiffers bool }
@@ -47,10 +47,10 @@ func (n *Node) watchVerifications() {
 func (f *verificationFaults) isFinal(id VerificationID) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.finishedID == id
+	return f.lastFinalID == id
 }
 
-// record updates the faults from one poll of a verification.
+// record updates the faults of all members from the current results of a verification.
 func (f *verificationFaults) record(v *Verification) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -65,8 +65,9 @@ func (f *verificationFaults) record(v *Verification) {
 	compared := hashes > 1 || len(v.Members) == 1
 	next := make(map[string]memberFaults, len(v.Members))
 	for _, m := range v.Members {
-		faults := f.byMember[m.ID]
-		// While members are still hashing, a difference may not show yet.
+		faults := f.faultsByMember[m.ID]
+		// Clear a member's faults only when all members have finished: a differing hash may still
+		// arrive.
 		if m.Phase == PhaseDone && !running {
 			faults = memberFaults{hashDiffers: faults.hashDiffers && !compared}
 		}
@@ -75,9 +76,9 @@ func (f *verificationFaults) record(v *Verification) {
 		next[m.ID] = faults
 		final = final && m.Phase != PhaseSilent
 	}
-	f.byMember = next
+	f.faultsByMember = next
 	if final {
-		f.finishedID = v.ID
+		f.lastFinalID = v.ID
 	}
 }
 
@@ -86,7 +87,7 @@ func (f *verificationFaults) alarms() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	raised := make(map[string]bool)
-	for _, faults := range f.byMember {
+	for _, faults := range f.faultsByMember {
 		if faults.fileCorrupt {
 			raised[alarmDamaged] = true
 		}

@@ -30,7 +30,7 @@ func (c *testCluster) damageFollower() *testMember {
 // wantDamageAlarm lets every member poll the latest verification, then checks the leader's alarms.
 func (c *testCluster) wantDamageAlarm(want bool) {
 	c.t.Helper()
-	time.Sleep(2 * (heartbeatEvery + peerTimeout))
+	time.Sleep(2 * (healthCheckInterval + peerTimeout))
 	if alarms := c.leader().running().Status().Alarms; slices.Contains(alarms, alarmDamaged) != want {
 		c.t.Fatalf("alarms %v, want %s among them: %v", alarms, alarmDamaged, want)
 	}

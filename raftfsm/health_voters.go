@@ -9,16 +9,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/shell"
 )
 
-// behindAfter is how long a voter may take to apply a committed entry before the alarm "behind" is
+// maxApplyLag is how long a voter may take to apply a committed entry before the alarm "behind" is
 // raised. Lag is measured in time, because under load a healthy member trails by thousands of
 // entries for a few milliseconds. A smaller value flags a member that has just restarted; a larger
 // value hides a slow member for longer.
-const behindAfter = 30 * time.Second
+const maxApplyLag = 30 * time.Second
 
 // commitIndexSample is the commit index at a point in time.
 type commitIndexSample struct {
-	index uint64
-	at    time.Time
+	index     uint64
+	sampledAt time.Time
 }
 
 // recordCommitIndex adds a sample of the current commit index, and drops samples that are no longer
@@ -27,35 +27,36 @@ func (t *memberTable) recordCommitIndex(index uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := time.Now()
-	if k := len(t.commitIndexHistory); k > 0 && now.Sub(t.commitIndexHistory[k-1].at) < heartbeatEvery/2 {
-		return // health checks are more frequent while a member catches up
+	if k := len(t.commitIndexHistory); k > 0 && now.Sub(t.commitIndexHistory[k-1].sampledAt) < healthCheckInterval/2 {
+		return // skip the sample: health checks run more often than needed while a member catches up
 	}
 	t.commitIndexHistory = append(t.commitIndexHistory, commitIndexSample{index, now})
-	for len(t.commitIndexHistory) > 1 && now.Sub(t.commitIndexHistory[1].at) >= behindAfter {
+	for len(t.commitIndexHistory) > 1 && now.Sub(t.commitIndexHistory[1].sampledAt) >= maxApplyLag {
 		t.commitIndexHistory = t.commitIndexHistory[1:]
 	}
 }
 
-// minHealthyAppliedIndex returns the commit index as of behindAfter ago, or 0 if it is unknown.
+// minHealthyAppliedIndex returns the index that a healthy member must have applied by now, which is
+// the commit index of maxApplyLag ago. It returns 0 if that index is unknown.
 func (t *memberTable) minHealthyAppliedIndex() uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(t.commitIndexHistory) == 0 || time.Since(t.commitIndexHistory[0].at) < behindAfter {
+	if len(t.commitIndexHistory) == 0 || time.Since(t.commitIndexHistory[0].sampledAt) < maxApplyLag {
 		return 0
 	}
 	return t.commitIndexHistory[0].index
 }
 
-// checkVoterHealth returns alarms for unhealthy or distant voters, along with the alarms that members
-// report about themselves. tolerated is the number of further voter failures that the quorum
-// survives. It is -1 on followers, and on the leader until every voter has responded or is
-// considered unreachable.
+// checkVoterHealth returns alarms for unhealthy or distant voters, along with the alarms that
+// members report about themselves. tolerated is the number of further voters that may fail without
+// loss of quorum. tolerated is -1 on followers, and on the leader until every voter has responded
+// or is considered unreachable.
 func (n *Node) checkVoterHealth(s *Status) (alarms []Alarm, tolerated int) {
 	polls := s.State == "leader" || s.LeaderID == "" // a follower with a leader does not poll its peers
 	voters, healthy, known := 0, 0, s.State == "leader"
 	due := n.members.minHealthyAppliedIndex()
 	for _, server := range n.servers() {
-		h, responding := n.members.get(server.ID)
+		h, responding := n.members.healthOf(server.ID)
 		if server.ID == n.localID {
 			h.DiskStalled, h.AppliedIndex, responding = n.logStore.isAppendStalled(), s.AppliedIndex, true
 		} else if !polls {
@@ -79,12 +80,12 @@ func (n *Node) checkVoterHealth(s *Status) (alarms []Alarm, tolerated int) {
 		case responding && n.members.lowDiskMessage(server.ID) != "":
 			raise("disk_full", n.members.lowDiskMessage(server.ID)+": "+lowDiskAdvice)
 		case !voter:
-		case h.wrongDirectory && h.missedChecks <= maxMissedChecks:
+		case h.wrongDirectory && h.missedCheckCount <= maxMissedChecks:
 			raise("wrong_directory", fmt.Sprintf("runs on another data directory than the one it joined with: start it on the original directory, or if that is lost, run \"dmt remove %s\", and it joins again", shell.Quote(id)))
-		case h.isUnreachable(), s.LeaderID == "" && !responding && h.missedChecks > 0:
+		case h.isUnreachable(), s.LeaderID == "" && !responding && h.missedCheckCount > 0:
 			raise("unreachable", fmt.Sprintf("does not answer: start it, or check the network; if it is lost for good, run \"dmt remove %s\"", shell.Quote(id)))
 		case responding && h.AppliedIndex < due:
-			raise("behind", fmt.Sprintf("has not applied %d log entries that were committed %v ago: it is catching up, or its disk or network is too slow", due-h.AppliedIndex, behindAfter))
+			raise("behind", fmt.Sprintf("has not applied %d log entries that were committed %v ago: it is catching up, or its disk or network is too slow", due-h.AppliedIndex, maxApplyLag))
 		}
 		if most := n.o.maxRoundTrip(); voter && responding && h.roundTrip > most {
 			need := min((h.roundTrip*6/5).Truncate(50*time.Millisecond)+50*time.Millisecond, MaxRoundTrip)

@@ -51,7 +51,7 @@ func TestVoters_NewLeaderToleratesOneMissedCheck(t *testing.T) {
 		c.awaitVoter(old, "", 1, true)
 		old.kill()
 		next := c.leader()
-		time.Sleep(heartbeatEvery / 4)
+		time.Sleep(healthCheckInterval / 4)
 		if got := alarmSummary(next); got != "" {
 			t.Errorf("alarms after the first health check: %q, want none", got)
 		}
@@ -69,7 +69,7 @@ func TestVoters_OneIsDown(t *testing.T) {
 		down.kill()
 		began := time.Now()
 		c.awaitVoter(down, "unreachable "+down.id, 0, false)
-		if took := time.Since(began); took > 3*heartbeatEvery {
+		if took := time.Since(began); took > 3*healthCheckInterval {
 			t.Errorf("the alarm was raised after %v", took)
 		}
 		down.start()
@@ -151,7 +151,7 @@ func TestVoters_LagIsMeasuredInTime(t *testing.T) {
 			if a := alarmSummary(leader); a != "" {
 				t.Fatalf("under load, after %d batches: %s", seq, a)
 			}
-			time.Sleep(behindAfter / 250)
+			time.Sleep(maxApplyLag / 250)
 		}
 		cut := c.followers()[0]
 		for _, m := range c.members {
@@ -160,11 +160,11 @@ func TestVoters_LagIsMeasuredInTime(t *testing.T) {
 				cut.mem.Disconnect(raft.ServerAddress(m.addr))
 			}
 		}
-		time.Sleep(behindAfter - heartbeatEvery)
+		time.Sleep(maxApplyLag - healthCheckInterval)
 		if a := alarmSummary(leader); a != "" {
-			t.Errorf("cut off for less than %v: %s", behindAfter, a)
+			t.Errorf("cut off for less than %v: %s", maxApplyLag, a)
 		}
-		time.Sleep(tickEvery + 2*heartbeatEvery)
+		time.Sleep(tickInterval + 2*healthCheckInterval)
 		if a, s := alarmSummary(leader), leader.running().Status(); a != "behind "+cut.id || s.FailuresTolerated != 0 {
 			t.Errorf("cut off for longer: alarms %q, %d failures tolerated; want behind, 0", a, s.FailuresTolerated)
 		}

@@ -83,7 +83,7 @@ func BenchmarkFailover(b *testing.B) {
 func benchIngest(b *testing.B, members, size, callers, share int) {
 	c := startTCPCluster(b, members, func(o *Options) { o.Storage.FlushEvery = 0 })
 	n := c.leader().running()
-	n.proposer.maxGroupBytes = share
+	n.proposer.maxSharedEntryBytes = share
 	data := benchSketch(b)
 	before := n.raft.LastIndex()
 	var left atomic.Int64

@@ -48,14 +48,14 @@ func (n *Node) addOperatorAdvice(err error) error {
 func (n *Node) Shutdown(ctx context.Context) error {
 	n.stopOnce.Do(func() {
 		n.closing.Store(true)
-		if n.raft.State() == raft.Leader && n.otherVoters() > 0 {
+		if n.raft.State() == raft.Leader && n.otherVoterCount() > 0 {
 			if err := n.Transfer(ctx, ""); err != nil {
 				n.log.Warn("leadership transfer failed", "error", err)
 			}
 		}
-		// Pending writes never finish while followers answer heartbeats but no appends.
-		// Without its transport the leader steps down, which fails them.
-		// stop closes it again and reports the error
+		// Pending writes never finish while followers respond to heartbeats but not to appends. So
+		// close the transport when ctx ends: the leader then steps down, which fails those writes.
+		// The error can be ignored, because stop closes the transport again and reports it.
 		defer context.AfterFunc(ctx, func() { _ = closeTransport(n.transport) })()
 		n.stopErr = n.stop(false)
 	})
@@ -71,21 +71,22 @@ func (n *Node) Kill() {
 	})
 }
 
-// stop ends all goroutines and closes all files. Raft resolves futures only while it is running, so
-// goroutines that wait on a future must end first. That can take as long as Raft needs to notice
-// the loss of its quorum, 300 ms by default.
+// stop ends all goroutines and closes all files. Raft completes futures only while it is running,
+// so goroutines that wait on a future must end before Raft is shut down. They may wait until Raft
+// notices the loss of its quorum, which takes 300 ms by default.
 func (n *Node) stop(kill bool) error {
 	var err error
 	if kill {
-		// Kill the state first, so that no concurrent flush persists entries that a real crash
-		// would lose.
+		// Kill storage first, so that no concurrent flush persists entries that a real crash would
+		// lose.
 		n.killed.Store(true)
 		err = errors.Join(n.db.Kill(), closeTransport(n.transport))
 	}
 	n.cancel()
 	n.stateChanged.fire()
 	n.backgroundLoops.Wait()
-	err = errors.Join(err, closeTransport(n.transport)) // fails the RPCs that Raft is blocked on
+	// closing the transport fails the RPCs that Raft is blocked on
+	err = errors.Join(err, closeTransport(n.transport))
 	n.raftCallers.close()
 	err = errors.Join(err, n.raft.Shutdown().Error())
 	n.inbox.close()

@@ -17,9 +17,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 )
 
-// logStore is Raft's log and stable store, in group-0/raft.db. It wraps raftlog.Store to track the
-// size of each entry, stop the process after a failed write, and synthesise the last entry of an
-// installed snapshot.
+// logStore is Raft's log and stable store, in group-0/raft.db. It wraps raftlog.Store and adds
+// three things. It tracks the size of each entry, stops the process after a failed write, and
+// returns a stand-in for the last entry of an installed snapshot, which the log may lack.
 type logStore struct {
 	*raftlog.Store
 	onFatal      func(error)
@@ -27,29 +27,30 @@ type logStore struct {
 
 	beforeAppend func() // test hook; see Options.beforeAppend
 
-	raftRunning atomic.Bool // set once Raft is running, so that failAndExit may end the calling goroutine
+	raftRunning atomic.Bool // set once Raft is running, so that reportFatalAndGoexit may end the calling goroutine
 
-	node              *Node       // owner of the log; nil in tests of the log alone
-	mayEndBeforeState atomic.Bool // member.json allows the log to end before the state's index
+	node              *Node       // member that owns the log; nil in tests of the log alone
+	mayEndBeforeState atomic.Bool // member.json allows the log to end before the state file's applied index
 
 	keepFromIndex atomic.Uint64 // first index that truncation must keep; 0 for no limit
 
 	openedAt         time.Time
-	appendStartNanos atomic.Int64 // start of the current append in nanoseconds since opened; 0 if idle
-	latency          appendLatency
+	appendStartNanos atomic.Int64 // start of the current append, as the time since openedAt; 0 while no append runs
+	appendLatency    appendLatency
 
-	snapshotInstallSeq atomic.Uint64 // incremented before and after a snapshot replaces the state, so odd during an install
+	// incremented before and after a snapshot replaces the state, so it is odd during an install
+	snapshotInstallSeq atomic.Uint64
 
 	deleteMu sync.Mutex // serialises deleteRange; taken before mu
 
 	mu          sync.Mutex // guards the fields below
-	firstIndex  uint64     // index of sizes[0]
-	entrySizes  []int64    // size of each entry in bytes, by consecutive index
-	totalBytes  int64      // sum of sizes
+	firstIndex  uint64     // log index of entrySizes[0]
+	entrySizes  []int64    // size in bytes of each log entry, in index order
+	totalBytes  int64      // sum of entrySizes
 	snapshotEnd raft.Log   // index and term of the last installed snapshot, or of the state file at startup
 }
 
-func openLog(dir string, fatal func(error)) (*logStore, error) {
+func openLogStore(dir string, fatal func(error)) (*logStore, error) {
 	path := filepath.Join(dir, raftlog.FileName)
 	store, err := raftlog.Open(dir, raftlog.Options{})
 	if err != nil {
@@ -62,8 +63,8 @@ func openLog(dir string, fatal func(error)) (*logStore, error) {
 	return l, nil
 }
 
-// loadEntrySizes reads every entry in the file to record its size. The size limit on a held log
-// therefore also bounds the startup time.
+// loadEntrySizes reads every log entry to record its size. The startup time therefore grows with
+// the log, which is one reason to limit the entries that are kept for absent members.
 func (l *logStore) loadEntrySizes() error {
 	first, last, err := logBounds(l)
 	if err != nil || last == 0 {
@@ -83,8 +84,7 @@ func (l *logStore) loadEntrySizes() error {
 	return nil
 }
 
-// trackAppend records the size of an appended entry. The caller holds mu or has exclusive access,
-// as for trackDelete.
+// trackAppend records the size of an appended entry. The caller holds mu or has exclusive access.
 func (l *logStore) trackAppend(entry *raft.Log) {
 	size := int64(len(entry.Data) + 64) // 64 bytes for index, term, type and framing
 	next := l.firstIndex + uint64(len(l.entrySizes))
@@ -95,7 +95,7 @@ func (l *logStore) trackAppend(entry *raft.Log) {
 		for range entry.Index - next {
 			l.entrySizes = append(l.entrySizes, 0)
 		}
-	case entry.Index < next: // the suffix was overwritten
+	case entry.Index < next: // the entry overwrites the end of the log
 		l.trackDelete(entry.Index, next-1)
 	}
 	l.entrySizes = append(l.entrySizes, size)
@@ -103,7 +103,7 @@ func (l *logStore) trackAppend(entry *raft.Log) {
 }
 
 func (l *logStore) trackDelete(lo, hi uint64) {
-	end := l.firstIndex + uint64(len(l.entrySizes)) // exclusive
+	end := l.firstIndex + uint64(len(l.entrySizes)) // first index after the log
 	lo, hi = max(lo, l.firstIndex), min(hi+1, end)
 	if lo >= hi {
 		return
@@ -129,11 +129,11 @@ func (l *logStore) StoreLogs(entries []*raft.Log) error {
 		l.beforeAppend()
 	}
 	if err := l.Store.StoreLogs(entries); err != nil {
-		return l.fail("append to log", err)
+		return l.reportFatal("append to log", err)
 	}
 	if l.node != nil && l.mayEndBeforeState.Load() {
 		if err := l.node.requireLogToReachState(); err != nil {
-			return l.fail("append to log", err)
+			return l.reportFatal("append to log", err)
 		}
 		l.mayEndBeforeState.Store(false)
 	}
@@ -152,7 +152,7 @@ func (l *logStore) StoreLogs(entries []*raft.Log) error {
 	return nil
 }
 
-// StoreLog is StoreLogs for one entry.
+// StoreLog appends a single entry; see StoreLogs.
 func (l *logStore) StoreLog(entry *raft.Log) error { return l.StoreLogs([]*raft.Log{entry}) }
 
 // DeleteRange removes the entries lo to hi: either a prefix that is already in the state file, or a
@@ -183,14 +183,15 @@ func (l *logStore) isFlushedPrefix(lo, hi uint64) bool {
 	return lo <= l.cachedFirstIndex() && hi <= state.Index
 }
 
-// A long prefix is deleted in steps of this size, because appends wait for each one. An
-// ordinary truncation takes one step.
+// A long prefix of the log is deleted in steps of at most this many entries and bytes, because
+// appends wait for each step. An ordinary truncation takes one step.
 const (
 	deleteStepEntries = 16 << 10
 	deleteStepBytes   = 128 << 20
 )
 
-// deleteStepEnd returns the last index of the step that begins at lo.
+// deleteStepEnd returns the last index to delete in one step of a truncation, if the step begins at
+// index lo.
 func (l *logStore) deleteStepEnd(lo uint64) uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -203,9 +204,9 @@ func (l *logStore) deleteStepEnd(lo uint64) uint64 {
 	return math.MaxUint64
 }
 
-// deleteRange validates and deletes one range under deleteMu. Truncation and snapshot installs call
-// it concurrently; without the lock, checkDeleteRange would mistake a log that was just emptied for
-// divergence.
+// deleteRange validates and deletes the entries lo to hi while holding deleteMu. Truncations and
+// snapshot installs call it concurrently. Without the lock, checkDeleteRange could see a log that
+// the other caller has just emptied, and wrongly report that the logs have diverged.
 func (l *logStore) deleteRange(lo, hi uint64) error {
 	l.deleteMu.Lock()
 	defer l.deleteMu.Unlock()
@@ -218,7 +219,7 @@ func (l *logStore) deleteRange(lo, hi uint64) error {
 		}
 	}
 	if err := l.Store.DeleteRange(lo, hi); err != nil {
-		return l.fail("truncate log", err)
+		return l.reportFatal("truncate log", err)
 	}
 	l.mu.Lock()
 	l.trackDelete(lo, hi)
@@ -229,16 +230,18 @@ func (l *logStore) deleteRange(lo, hi uint64) error {
 // Set implements raft.StableStore. Raft uses it to store the vote.
 func (l *logStore) Set(key, value []byte) error {
 	if err := l.Store.Set(key, value); err != nil {
-		return l.failAndExit("store "+string(key), err)
+		return l.reportFatalAndGoexit("store "+string(key), err)
 	}
 	return nil
 }
 
-// bootstrapTerm is stored only by raft.BootstrapCluster; elections begin at term 2.
+// bootstrapTerm is the term that raft.BootstrapCluster stores. No other code stores it, because
+// elections begin at term 2.
 const bootstrapTerm = 1
 
-// SetUint64 does not write an unchanged value; Raft reads a missing key as 0.
-// raft.NewRaft stores the term that it has just read, and would panic on a full disk.
+// SetUint64 stores a number in Raft's stable store, unless the value is unchanged; a missing key
+// counts as 0. Skipping the write lets a member start on a full disk: raft.NewRaft stores the term
+// that it has just read, and would panic if that failed.
 func (l *logStore) SetUint64(key []byte, value uint64) error {
 	if stored, err := storedUint64(l.Store, key); err == nil && stored == value {
 		return nil
@@ -247,10 +250,11 @@ func (l *logStore) SetUint64(key []byte, value uint64) error {
 	case err == nil:
 		return nil
 	case value == bootstrapTerm:
-		// Raft returns this error through a future, which failAndExit would leave unresolved.
-		return l.fail("store "+string(key), err)
+		// Raft returns this error through a future. Ending the goroutine would leave that future
+		// incomplete for ever.
+		return l.reportFatal("store "+string(key), err)
 	default:
-		return l.failAndExit("store "+string(key), err)
+		return l.reportFatalAndGoexit("store "+string(key), err)
 	}
 }
 
@@ -263,35 +267,36 @@ func storedUint64(log raftlog.Reader, key []byte) (uint64, error) {
 	return value, err
 }
 
-// failAndExit is like fail, but also ends the calling goroutine. It is for errors on which Raft
-// would panic and print a stack trace instead of the cause. Options.OnFatal then stops the process.
-func (l *logStore) failAndExit(op string, err error) error {
-	err = l.fail(op, err)
+// reportFatalAndGoexit passes err to Options.OnFatal, which stops the process, and then ends the
+// calling goroutine. It is for errors on which Raft would panic and print a stack trace instead of
+// the cause.
+func (l *logStore) reportFatalAndGoexit(op string, err error) error {
+	err = l.reportFatal(op, err)
 	if l.raftRunning.Load() {
 		runtime.Goexit()
 	}
 	return err
 }
 
-func (l *logStore) fail(op string, err error) error {
+func (l *logStore) reportFatal(op string, err error) error {
 	err = fmt.Errorf("raftfsm: %s: %w", op, err)
-	if !errors.Is(err, bolterrors.ErrDatabaseNotOpen) { // expected after the store was closed
+	if !errors.Is(err, bolterrors.ErrDatabaseNotOpen) { // this error is expected after the store was closed
 		l.onFatal(err)
 	}
 	return err
 }
 
-// GetLog reads an entry. If the last entry of an installed snapshot is missing from the log, it
-// returns a no-op with that index and term, which is all that Raft compares. Otherwise a member
-// with uncommitted entries of an old leader would be sent the same snapshot for ever
-// (hashicorp/raft#697).
+// GetLog reads an entry. If the last entry of an installed snapshot is missing from the log, GetLog
+// returns a no-op with the snapshot's index and term, which are the only fields that Raft compares.
+// Without this stand-in, a member with uncommitted entries of an old leader would be sent the same
+// snapshot for ever (hashicorp/raft#697).
 func (l *logStore) GetLog(index uint64, entry *raft.Log) error {
 	err := l.Store.GetLog(index, entry)
 	if err == nil {
 		return nil
 	}
 	if !errors.Is(err, raft.ErrLogNotFound) {
-		return l.failAndExit(fmt.Sprintf("read entry %d", index), err)
+		return l.reportFatalAndGoexit(fmt.Sprintf("read entry %d", index), err)
 	}
 	l.mu.Lock()
 	base := l.snapshotEnd
@@ -303,8 +308,9 @@ func (l *logStore) GetLog(index uint64, entry *raft.Log) error {
 	return nil
 }
 
-// alignToSnapshot records that the state now ends at the given index and term. Unless the log has
-// that same entry, its entries up to index may be uncommitted, and are deleted.
+// alignToSnapshot records that the state now ends at the given index and term. If the log has no
+// entry with that index and term, the log's entries up to index may be uncommitted, so they are
+// deleted.
 func (l *logStore) alignToSnapshot(index, term uint64) error {
 	var entry raft.Log
 	err := l.Store.GetLog(index, &entry)
@@ -350,14 +356,16 @@ func (l *logStore) sizeFrom(index uint64) (entries uint64, bytes int64) {
 	defer l.mu.Unlock()
 	sizes := l.entrySizesFrom(index)
 	bytes = l.totalBytes
-	for _, size := range l.entrySizes[:len(l.entrySizes)-len(sizes)] { // few entries precede index while the log is held
+	// subtract the entries before index, which are usually the minority
+	for _, size := range l.entrySizes[:len(l.entrySizes)-len(sizes)] {
 		bytes -= size
 	}
 	return uint64(len(sizes)), bytes
 }
 
-// appliedIndexForBacklog returns the index that must be applied so that at most limit bytes of committed
-// entries remain unapplied. It returns 0 if the backlog is already within the limit.
+// appliedIndexForBacklog returns the index that the state machine must reach before at most limit
+// bytes of committed entries remain unapplied. It returns 0 if no more than limit bytes are
+// unapplied already.
 func (l *logStore) appliedIndexForBacklog(applied, commit uint64, limit int64) uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -376,8 +384,9 @@ func (l *logStore) entrySizesFrom(index uint64) []int64 {
 	return l.entrySizes[min(max(index, l.firstIndex)-l.firstIndex, uint64(len(l.entrySizes))):]
 }
 
-// trailingEntries returns how many of the last entries, at most n, fit in limit bytes.
-func (l *logStore) trailingEntries(n uint64, limit int64) uint64 {
+// trailingEntryCount returns how many entries from the end of the log fit in limit bytes, but at
+// most n.
+func (l *logStore) trailingEntryCount(n uint64, limit int64) uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var count uint64

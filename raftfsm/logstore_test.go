@@ -16,7 +16,7 @@ import (
 
 func testLog(t *testing.T, dir string) *logStore {
 	t.Helper()
-	l, err := openLog(dir, func(err error) { t.Errorf("fatal: %v", err) })
+	l, err := openLogStore(dir, func(err error) { t.Errorf("fatal: %v", err) })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -53,10 +53,10 @@ func TestLogStore_TracksItsSize(t *testing.T) {
 	}
 	appendLogs(t, l, 2, 6, 7)
 	f(5)
-	if got := l.trailingEntries(100, 164*3+10); got != 3 {
+	if got := l.trailingEntryCount(100, 164*3+10); got != 3 {
 		t.Errorf("trailing by bytes = %d, want 3", got)
 	}
-	if got := l.trailingEntries(2, 1<<30); got != 2 {
+	if got := l.trailingEntryCount(2, 1<<30); got != 2 {
 		t.Errorf("trailing by entries = %d, want 2", got)
 	}
 	if err := l.Close(); err != nil {

@@ -24,68 +24,72 @@ import (
 // checks cluster, member, epoch and log.
 
 const (
-	// discoverEvery is the interval between rounds of address discovery.
-	discoverEvery = 500 * time.Millisecond
+	// discoveryInterval is the time between two searches for peers that have moved to a new
+	// address.
+	discoveryInterval = 500 * time.Millisecond
 
-	// discoverRounds is the number of consecutive rounds that confirm a new address. With
-	// fewer, lost messages could let a copy replace a running member; more prolong the outage.
-	discoverRounds = 4
+	// roundsToConfirmAddress is the number of consecutive searches in which a peer must respond at
+	// a new address before that address is used. With fewer, lost messages could let a copy replace
+	// a running member; more prolong the outage.
+	roundsToConfirmAddress = 4
 )
 
 // addressBook holds peer addresses that are not yet in the Raft configuration.
 type addressBook struct {
-	mu          sync.Mutex                           // guards the maps
-	unconfirmed map[raft.ServerID]string             // unconfirmed addresses from Hello messages
-	confirmed   map[raft.ServerID]raft.ServerAddress // confirmed addresses, used instead of the configured ones
+	mu             sync.Mutex               // guards the maps
+	advertisedByID map[raft.ServerID]string // addresses that peers have advertised in Hello messages
+	// addresses to dial instead of the addresses in the Raft configuration
+	overrideByID map[raft.ServerID]raft.ServerAddress
 }
 
-func (b *addressBook) addUnconfirmed(id raft.ServerID, address string) {
+func (b *addressBook) addAdvertised(id raft.ServerID, address string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.unconfirmed == nil {
-		b.unconfirmed = make(map[raft.ServerID]string)
+	if b.advertisedByID == nil {
+		b.advertisedByID = make(map[raft.ServerID]string)
 	}
-	b.unconfirmed[id] = address
+	b.advertisedByID[id] = address
 }
 
-func (b *addressBook) unconfirmedAddresses() []string {
+func (b *addressBook) advertisedAddresses() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return slices.Collect(maps.Values(b.unconfirmed))
+	return slices.Collect(maps.Values(b.advertisedByID))
 }
 
-func (b *addressBook) setConfirmed(id raft.ServerID, address raft.ServerAddress) {
+func (b *addressBook) setOverride(id raft.ServerID, address raft.ServerAddress) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.confirmed == nil {
-		b.confirmed = make(map[raft.ServerID]raft.ServerAddress)
+	if b.overrideByID == nil {
+		b.overrideByID = make(map[raft.ServerID]raft.ServerAddress)
 	}
-	b.confirmed[id] = address
+	b.overrideByID[id] = address
 }
 
 // resolve returns the address at which to dial a member.
 func (b *addressBook) resolve(id raft.ServerID, stored raft.ServerAddress) raft.ServerAddress {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if address, ok := b.confirmed[id]; ok {
+	if address, ok := b.overrideByID[id]; ok {
 		return address
 	}
 	return stored
 }
 
-func (b *addressBook) dropConfirmed(id raft.ServerID) {
+func (b *addressBook) dropOverride(id raft.ServerID) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	delete(b.confirmed, id)
+	delete(b.overrideByID, id)
 }
 
 func (b *addressBook) reset() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.unconfirmed, b.confirmed = nil, nil
+	b.advertisedByID, b.overrideByID = nil, nil
 }
 
-// currentAddress returns the best known address of a server of the stored configuration.
+// currentAddress returns the address at which to reach a server of the Raft configuration. It
+// differs from the configured address if the server has moved.
 func (n *Node) currentAddress(s raft.Server) raft.ServerAddress {
 	if s.ID == n.localID {
 		return raft.ServerAddress(n.o.Address)
@@ -95,7 +99,7 @@ func (n *Node) currentAddress(s raft.Server) raft.ServerAddress {
 
 // knownAddresses returns all addresses at which a member may be, with duplicates.
 func (n *Node) knownAddresses() []string {
-	list := append(n.addresses.unconfirmedAddresses(), n.o.Join...)
+	list := append(n.addresses.advertisedAddresses(), n.o.Join...)
 	for _, s := range n.storedServers() {
 		list = append(list, string(s.Address), string(n.currentAddress(s)))
 	}
@@ -107,11 +111,12 @@ func (n *Node) knownAddresses() []string {
 func (n *Node) recordPeerAddress(h Hello) {
 	id := serverID(h.ID, h.UUID)
 	if validAddress(h.Address) && slices.ContainsFunc(n.storedServers(), func(s raft.Server) bool { return s.ID == id }) {
-		n.addresses.addUnconfirmed(id, h.Address)
+		n.addresses.addAdvertised(id, h.Address)
 	}
 }
 
-// peerSighting records that one incarnation of a member responded at its advertised address.
+// peerSighting records that one run of a member's process (an incarnation) responded at the address
+// that it advertises.
 type peerSighting struct {
 	id                   raft.ServerID
 	address, incarnation string
@@ -122,8 +127,8 @@ func (n *Node) discoverAddresses() {
 	if n.o.Peers == nil {
 		return
 	}
-	var rounds map[peerSighting]int // number of consecutive rounds with each sighting
-	n.runEvery(discoverEvery, func() {
+	var rounds map[peerSighting]int // number of consecutive rounds in which each peer responded at the same address
+	n.runEvery(discoveryInterval, func() {
 		previous := rounds
 		rounds = nil
 		switch {
@@ -133,11 +138,11 @@ func (n *Node) discoverAddresses() {
 			}
 		case n.hasLeader():
 			n.addresses.reset()
-		case n.otherVoters() > 0:
+		case n.otherVoterCount() > 0:
 			rounds = make(map[peerSighting]int)
 			seen := n.findUnambiguousPeers(n.sendHelloToPeers())
 			for _, s := range seen {
-				if rounds[s] = previous[s] + 1; rounds[s] >= discoverRounds {
+				if rounds[s] = previous[s] + 1; rounds[s] >= roundsToConfirmAddress {
 					n.adoptPeerAddress(s, seen)
 				}
 			}
@@ -149,7 +154,8 @@ func (n *Node) discoverAddresses() {
 // cluster, keyed by dialed address.
 func (n *Node) sendHelloToPeers() map[string]Hello {
 	me := n.newHello()
-	me.LeaderAddress = "" // an empty server would treat a Hello from the leader as an invitation
+	// a server with an empty directory would treat a Hello from the leader as an invitation to join
+	me.LeaderAddress = ""
 	replies := n.sendHellos(n.knownAddresses(), me)
 	maps.DeleteFunc(replies, func(_ string, r Hello) bool { return r.ClusterID != me.ClusterID })
 	for _, r := range replies {
@@ -158,8 +164,9 @@ func (n *Node) sendHelloToPeers() map[string]Hello {
 	return replies
 }
 
-// findUnambiguousPeers returns the peers whose address is unambiguous in one round of replies. It returns
-// nil if a leader exists, or if this member may be outdated or a copy.
+// findUnambiguousPeers returns the peers that replied at their advertised address, and for which
+// only one process replied. It returns nil if a reply names a leader or a later epoch, or if a
+// second process runs with this member's identity.
 func (n *Node) findUnambiguousPeers(replies map[string]Hello) []peerSighting {
 	epoch := n.Identity().History
 	lives := map[raft.ServerID]string{n.localID: n.incarnation}
@@ -190,30 +197,33 @@ func (n *Node) adoptPeerAddress(found peerSighting, seen []peerSighting) {
 			id, _ := splitServerID(s.ID)
 			n.log.Info("member found at a new address", "id", id, "address", found.address, "previous", string(s.Address))
 			n.stopDialingAbsentMembers(seen)
-			n.addresses.setConfirmed(s.ID, raft.ServerAddress(found.address))
+			n.addresses.setOverride(s.ID, raft.ServerAddress(found.address))
 		}
 	}
 }
 
-// stopDialingAbsentMembers stops dialing members that neither respond nor are in the join list. The moved
-// members may be copies, whose leader must not replicate to a stopped original. A detached member
-// returns by joining again.
+// stopDialingAbsentMembers stops dialing members that neither respond nor are in the join list. The
+// members at the new addresses may be copies of the real members, and a leader among the copies
+// must not replicate to an original that restarts later. An absent member is dialed again once it
+// sends a join request.
 func (n *Node) stopDialingAbsentMembers(seen []peerSighting) {
 	for _, s := range n.servers() {
 		answers := slices.ContainsFunc(seen, func(found peerSighting) bool { return found.id == s.ID })
 		if s.ID != n.localID && !answers && !slices.Contains(n.o.Join, string(s.Address)) {
-			n.addresses.setConfirmed(s.ID, placeholderAddress(s.ID))
+			n.addresses.setOverride(s.ID, placeholderAddress(s.ID))
 		}
 	}
 }
 
-// placeholderAddress stands for an unknown address. It is unique and cannot be dialed.
+// placeholderAddress returns a stand-in for a member's unknown address. The result is unique to the
+// member and cannot be dialed.
 func placeholderAddress(member raft.ServerID) raft.ServerAddress {
 	id, _ := splitServerID(member)
 	return raft.ServerAddress(id + ".invalid:0")
 }
 
-// commitAddresses stores the leader's own address and its overrides in the configuration.
+// commitAddresses commits the new addresses of members that have moved, including the leader
+// itself, to the Raft configuration.
 func (n *Node) commitAddresses() error {
 	moved := func(s raft.Server) bool { return s.Address != n.currentAddress(s) }
 	if !slices.ContainsFunc(n.storedServers(), moved) {
@@ -236,13 +246,13 @@ func (n *Node) commitAddresses() error {
 	return nil
 }
 
-// commitMemberAddress commits a member's new address. The caller holds the admission lock.
+// commitMemberAddress commits a member's new address. The caller has called lockMembershipChanges.
 //
-// Raft changes one member at a time and rejects duplicate addresses. So the previous holder of the
-// address first gets a placeholder, until its own new address is stored.
+// Raft changes one member at a time and rejects duplicate addresses. So a member that is still
+// configured with the address first gets a placeholder, until its own new address is committed.
 func (n *Node) commitMemberAddress(ctx context.Context, member raft.ServerID, address raft.ServerAddress) error {
 	store := func(server raft.ServerID, to raft.ServerAddress) error {
-		// For a member, AddNonvoter changes only the address: a voter keeps its vote.
+		// For an existing member, AddNonvoter changes only the address: a voter keeps its vote.
 		return n.changeMembership(ctx, func() raft.Future { return n.raft.AddNonvoter(server, to, 0, peerTimeout) })
 	}
 	for _, s := range n.storedServers() {
@@ -250,7 +260,7 @@ func (n *Node) commitMemberAddress(ctx context.Context, member raft.ServerID, ad
 			continue
 		}
 		if n.currentAddress(s) == address {
-			n.addresses.dropConfirmed(s.ID)
+			n.addresses.dropOverride(s.ID)
 		}
 		if s.Address == address {
 			id, _ := splitServerID(s.ID)
@@ -262,15 +272,16 @@ func (n *Node) commitMemberAddress(ctx context.Context, member raft.ServerID, ad
 	if err := store(member, address); err != nil {
 		return err
 	}
-	n.addresses.dropConfirmed(member)
+	n.addresses.dropOverride(member)
 	id, _ := splitServerID(member)
 	n.log.Info("member address changed", "id", id, "address", string(address))
 	return nil
 }
 
-// singleVoteStore makes Raft grant at most one vote request in a term. Raft records a
-// vote by the candidate's address and repeats it for that address, which may belong to
-// another member by then. A candidate asks only once in a term, so no vote is lost.
+// singleVoteStore makes Raft grant at most one vote request in a term. Raft records a vote by the
+// candidate's address, and grants the vote again to any request from that address, which may belong
+// to another member by then. A candidate requests a vote only once in a term, so rejecting the
+// repeat loses no vote.
 type singleVoteStore struct{ raft.StableStore }
 
 func (s singleVoteStore) Get(key []byte) ([]byte, error) {

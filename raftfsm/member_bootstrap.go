@@ -51,8 +51,8 @@ func (n *Node) bootstrapOrJoin() {
 	}
 }
 
-// attemptJoin makes one attempt. It returns a description of the condition to wait for, or "" when the
-// member has joined.
+// attemptJoin makes one attempt to bootstrap or join a cluster. It returns a description of the
+// condition to wait for, or "" when the member has joined.
 func (n *Node) attemptJoin() string {
 	if n.raft.LastIndex() == 0 {
 		return n.attemptJoinWithEmptyDir()
@@ -61,8 +61,8 @@ func (n *Node) attemptJoin() string {
 		if s.ID != n.localID {
 			continue
 		}
-		if string(s.Address) == n.o.Address || n.otherVoters() == 0 {
-			return "" // the address is current, or this sole voter will commit it as leader
+		if string(s.Address) == n.o.Address || n.otherVoterCount() == 0 {
+			return "" // the address is current, or this member is the only voter and will commit the address itself
 		}
 		return n.joinViaLeader(n.repliesFromOthers(n.sendHelloToPeers()))
 	}
@@ -75,7 +75,8 @@ func (n *Node) attemptJoin() string {
 	return "the log entry that makes this a member"
 }
 
-// attemptJoinWithEmptyDir is attemptJoin for a directory without a log.
+// attemptJoinWithEmptyDir makes one attempt to bootstrap or join a cluster for a member that has no
+// log yet. It returns a description of the condition to wait for.
 func (n *Node) attemptJoinWithEmptyDir() string {
 	boundTo := n.Identity().ClusterID
 	if len(n.o.Join) == 0 {
@@ -85,7 +86,7 @@ func (n *Node) attemptJoinWithEmptyDir() string {
 		return n.bootstrap()
 	}
 	addrs := n.o.Join
-	if leader := n.joinLeaderAddress.Load(); leader != nil {
+	if leader := n.invitingLeaderAddress.Load(); leader != nil {
 		addrs = append(slices.Clone(addrs), *leader)
 	}
 	byAddress := n.sendHellos(addrs, n.newHello())
@@ -116,8 +117,8 @@ func (n *Node) repliesFromOthers(replies map[string]Hello) []Hello {
 	return slices.DeleteFunc(list, func(r Hello) bool { return r.UUID == n.memberIdentity.UUID })
 }
 
-// sendHellos sends me to all addresses concurrently, and returns the replies keyed by dialed
-// address.
+// sendHellos sends the Hello me to all addresses concurrently, and returns the replies keyed by
+// dialed address.
 func (n *Node) sendHellos(addrs []string, me Hello) map[string]Hello {
 	ctx, cancel := context.WithTimeout(n.ctx, peerTimeout)
 	defer cancel()
@@ -159,7 +160,7 @@ func (n *Node) reasonNotToBootstrap(byAddress map[string]Hello) string {
 			return fmt.Sprintf("the same join list and bootstrap-expect everywhere: the member at %s has %d of %s", r.Address, r.BootstrapExpect, strings.Join(r.JoinList, ","))
 		}
 	}
-	if missing := n.checkJoinList(byAddress); missing != "" {
+	if missing := n.reasonJoinListIsIncomplete(byAddress); missing != "" {
 		return missing
 	}
 	for _, r := range replies {
@@ -170,12 +171,12 @@ func (n *Node) reasonNotToBootstrap(byAddress map[string]Hello) string {
 	return ""
 }
 
-// checkJoinList returns "" if every address in the join list leads to a different server and one of
-// them to this member. Otherwise it describes the unmet condition. The list need not spell
-// addresses as they are advertised.
-func (n *Node) checkJoinList(replies map[string]Hello) string {
+// reasonJoinListIsIncomplete returns "" if every address in the join list leads to a different
+// server, and one address leads to this member. Otherwise it describes the unmet condition. The
+// list may spell an address differently from the server itself.
+func (n *Node) reasonJoinListIsIncomplete(replies map[string]Hello) string {
 	var silent []string
-	listed := make(map[string]string) // address keyed by server UUID
+	listed := make(map[string]string) // listed address, keyed by the UUID of the server that replied there
 	self := false
 	for _, addr := range sortedCopy(n.o.Join) {
 		r, answered := replies[addr]
@@ -274,7 +275,7 @@ func (n *Node) joinViaLeader(replies []Hello) string {
 	}
 	ctx, cancel := context.WithTimeout(n.ctx, readDeadline)
 	defer cancel()
-	reply, err := n.o.Peers.Join(ctx, leader, n.joinRequest(ours))
+	reply, err := n.o.Peers.Join(ctx, leader, n.newJoinRequest(ours))
 	if errors.As(err, new(*RunningError)) {
 		n.stopProcess(err)
 	}
@@ -292,14 +293,14 @@ func (n *Node) joinViaLeader(replies []Hello) string {
 	return "the log of the cluster"
 }
 
-func (n *Node) joinRequest(cluster string) Join {
-	return Join{ID: n.memberIdentity.ID, UUID: n.memberIdentity.UUID, Address: n.o.Address, ClusterID: cluster, Precision: n.joinPrecision(), Life: n.incarnation,
+func (n *Node) newJoinRequest(cluster string) Join {
+	return Join{ID: n.memberIdentity.ID, UUID: n.memberIdentity.UUID, Address: n.o.Address, ClusterID: cluster, Precision: n.requiredPrecision(), Life: n.incarnation,
 		WasMember: n.isInConfiguration(n.db.Configuration())}
 }
 
-// joinPrecision returns the precision that this member requires of the cluster, or 0 for any. The
+// requiredPrecision returns the precision that this member requires of the cluster, or 0 for any. The
 // default precision applies only at bootstrap.
-func (n *Node) joinPrecision() int {
+func (n *Node) requiredPrecision() int {
 	if n.o.acceptsAnyPrecision {
 		return 0
 	}
@@ -328,12 +329,13 @@ func (n *Node) notReadyReason() string {
 	}
 }
 
-// checkReady closes the Ready channel once all its conditions are met.
-func (n *Node) checkReady() {
+// signalIfReady closes the channel that Ready returns, once this member is a voter in an initialised
+// cluster with a leader. The bootstrapping member also waits for all expected voters.
+func (n *Node) signalIfReady() {
 	if !n.hasLeader() || !n.isInitialised() || !n.isVoter() {
 		return
 	}
-	if n.bootstrapped.Load() && n.otherVoters()+1 < n.o.BootstrapExpect {
+	if n.bootstrapped.Load() && n.otherVoterCount()+1 < n.o.BootstrapExpect {
 		return
 	}
 	n.readyOnce.Do(func() { close(n.ready) })

@@ -21,12 +21,12 @@ import (
 //   - The term in raft.db is not lower than the term of the state file, unless that
 //     file is an installed snapshot.
 //   - There is no gap between the state file and the first log entry.
-//   - The log reaches the index of the state file, except after a snapshot install or
-//     before the first entry. member.json lists the state indices for which a shorter
-//     log is allowed. An index is added before the log is emptied, and removed with
-//     the next append, before that is acknowledged.
+//   - The log reaches the applied index of the state file, except after a snapshot install or
+//     before the first entry. member.json lists the applied indexes at which such a short
+//     log is allowed. An index is added to the list before the log is emptied. The next
+//     append clears the list before the append is acknowledged.
 //
-// Package raftlog checks the journals.
+// Package raftlog checks the write-ahead journals of the log.
 
 // ErrIncomplete means that a file of the data directory is missing or older than the others.
 var ErrIncomplete = errors.New("raftfsm: the data directory is incomplete")
@@ -35,9 +35,9 @@ func incompleteDirErrorf(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrIncomplete, fmt.Sprintf(format, args...))
 }
 
-// checkIdentity rejects a directory that has data but no member.json. That file is always written
-// before the log is created.
-func checkIdentity(dir string, state storage.FlushedState) error {
+// checkMemberFileExists rejects a directory that has data but no member.json. That file is always
+// written before the log is created.
+func checkMemberFileExists(dir string, state storage.FlushedState) error {
 	_, err := os.Stat(filepath.Join(dir, identityFile))
 	_, logErr := os.Stat(filepath.Join(dir, "group-0", raftlog.FileName))
 	if errors.Is(err, os.ErrNotExist) && (logErr == nil || state.Index > 0) {
@@ -46,12 +46,12 @@ func checkIdentity(dir string, state storage.FlushedState) error {
 	return nil
 }
 
-// logExtent is the extent of a log and the term that Raft has stored with it.
+// logExtent holds the first and last index of a log, and the current term in Raft's stable store.
 type logExtent struct{ firstIndex, lastIndex, term uint64 }
 
-// isHalfBootstrapped reports whether the process died between the two writes of a bootstrap, the
-// term and the first entry. No peer can have raised the term of a directory that is not bound to a
-// cluster.
+// isHalfBootstrapped reports whether the process died during a bootstrap, after storing the term
+// but before storing the first entry. Only a bootstrap can have stored the term of a directory
+// without a cluster ID, because no peer connects to such a member.
 func (p logExtent) isHalfBootstrapped(m memberFile, state storage.FlushedState) bool {
 	return p.lastIndex == 0 && state.Index == 0 && p.term > 0 && m.ClusterID == ""
 }
@@ -100,10 +100,10 @@ func readEntry(log raftlog.Reader, index uint64) (entry raft.Log, err error) {
 	return entry, nil
 }
 
-// checkLog rejects a log that is inconsistent with the state, and repairs the effects of an
+// checkAndRepairLog rejects a log that is inconsistent with the state, and repairs the effects of an
 // interrupted bootstrap or snapshot install.
-func (n *Node) checkLog(state storage.FlushedState) error {
-	member := memberFile{n.memberIdentity, n.allowedLastIndexes}
+func (n *Node) checkAndRepairLog(state storage.FlushedState) error {
+	member := memberFile{n.memberIdentity, n.shortLogStateIndexes}
 	p, err := checkDataDirConsistent(n.logStore.Store, member, state)
 	switch {
 	case err != nil:
@@ -111,13 +111,14 @@ func (n *Node) checkLog(state storage.FlushedState) error {
 	case p.isHalfBootstrapped(member, state):
 		return n.logStore.SetUint64(currentTermKey, 0)
 	case p.term < state.Term:
-		// The snapshot came from a deposed leader that already had entries of the next term.
+		// The state file is a snapshot from a deposed leader that already had entries of the next
+		// term. Raise the stored term to match.
 		if err := n.logStore.SetUint64(currentTermKey, state.Term); err != nil {
 			return err
 		}
 	}
 	switch {
-	case n.allowedLastIndexes != nil && len(n.allowedLastIndexes) == 0:
+	case n.shortLogStateIndexes != nil && len(n.shortLogStateIndexes) == 0:
 		return nil
 	case p.lastIndex > 0 && p.lastIndex >= state.Index:
 		return n.requireLogToReachState()
@@ -133,8 +134,9 @@ func logBounds(log raftlog.Reader) (first, last uint64, err error) {
 	return first, last, err
 }
 
-// allowLogToEndBeforeState records in member.json that the log may end before a state at index. An existing
-// allowance for the current state is kept, in case the member stops before that state is replaced.
+// allowLogToEndBeforeState records in member.json that the log may end before the state file,
+// provided that the state file's applied index is index. If the current state file has the same
+// permission, the permission is kept, in case the member stops before that file is replaced.
 func (n *Node) allowLogToEndBeforeState(index uint64) error {
 	n.logStore.mayEndBeforeState.Store(true)
 	state, _ := n.db.FlushedState()
@@ -147,7 +149,8 @@ func (n *Node) allowLogToEndBeforeState(index uint64) error {
 	})
 }
 
-// requireLogToReachState records in member.json that the log must reach the state's index from now on.
+// requireLogToReachState records in member.json that the log must reach the state file's applied
+// index from now on.
 func (n *Node) requireLogToReachState() error {
 	return n.updateMemberFile(func(m *memberFile) { m.LogEnds = []uint64{} })
 }
@@ -157,18 +160,19 @@ func (n *Node) requireLogToReachState() error {
 func (n *Node) updateMemberFile(change func(*memberFile)) error {
 	n.saveMu.Lock()
 	defer n.saveMu.Unlock()
-	m := memberFile{n.Identity(), n.allowedLastIndexes}
+	m := memberFile{n.Identity(), n.shortLogStateIndexes}
 	change(&m)
-	if m.Identity == n.Identity() && (m.LogEnds == nil) == (n.allowedLastIndexes == nil) && slices.Equal(m.LogEnds, n.allowedLastIndexes) {
+	if m.Identity == n.Identity() && (m.LogEnds == nil) == (n.shortLogStateIndexes == nil) && slices.Equal(m.LogEnds, n.shortLogStateIndexes) {
 		return nil
 	}
 	if err := m.save(n.o.Dir); err != nil {
 		return err
 	}
-	n.allowedLastIndexes = m.LogEnds
+	n.shortLogStateIndexes = m.LogEnds
 	n.identityMu.Lock()
 	defer n.identityMu.Unlock()
-	n.memberIdentity.ClusterID, n.memberIdentity.History = m.ClusterID, m.History // the other fields are read without the lock
+	// assign only these fields, because the others are read without the lock
+	n.memberIdentity.ClusterID, n.memberIdentity.History = m.ClusterID, m.History
 	return nil
 }
 

@@ -18,13 +18,13 @@ import (
 // member restarts from an old copy of its directory, two members can commit different entries at
 // one index, and Raft would silently overwrite one of them. Members detect this in three ways:
 //
-//  1. Every handshake and heartbeat carries the fingerprint of the sender's last
-//     committed entry. The receiver compares it with its own entry at that index.
-//  2. Members that lost data can reuse a term, so Raft may take different entries for
-//     the same. The handshake therefore also covers uncommitted entries, which are
-//     compared where their terms are equal.
-//  3. Truncated entries are covered when a snapshot arrives: it must contain every
-//     batch of the local state (storage.DB.CoveredBy).
+//  1. Every handshake and health check carries the fingerprint (index, term and checksum) of the
+//     sender's last committed entry. The receiver compares it with its own entry at that index.
+//  2. Members that lost data can reuse a term, so Raft may mistake different entries for the
+//     same entry. The handshake therefore also covers uncommitted entries, which are compared
+//     where their terms are equal.
+//  3. Entries that were truncated from the log are checked when a snapshot arrives: the snapshot
+//     must contain every batch of the local state (storage.DB.CoveredBy).
 //
 // Diverged members exchange no Raft messages. A quorum of matching members continues, and the other
 // members stop; see member_eviction.go.
@@ -36,7 +36,7 @@ type EntryMark struct {
 	Sum         uint32 // CRC-32C of the data
 }
 
-// String formats the mark as it appears in the headers of a Raft connection.
+// String formats the fingerprint as it appears in the HTTP headers that open a Raft connection.
 func (m EntryMark) String() string { return transport.Fingerprint(m).String() }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -51,8 +51,8 @@ func fingerprintOf(e *raft.Log) EntryMark {
 	return m
 }
 
-// fingerprintAt returns the fingerprint of the entry at index, or of the last applied entry if that
-// is earlier. It is zero if the entry is unavailable.
+// fingerprintAt returns the index, term and checksum of the log entry at index, or of the last
+// applied entry if that is earlier. The result is zero if the entry is unavailable.
 func (n *Node) fingerprintAt(index uint64) EntryMark {
 	swaps := n.logStore.snapshotInstallSeq.Load() // during a snapshot install the log still holds the old entries
 	applied, _ := n.db.Applied()
@@ -81,9 +81,9 @@ func (n *Node) tailFingerprints() (marks []transport.Fingerprint) {
 	return marks
 }
 
-// checkPeerDiverged compares a peer's committed fingerprint with the local entry, and reports whether
-// the peer is known to have diverged. Divergence is recorded permanently, because it cannot heal
-// while both keep their logs.
+// checkPeerDiverged compares the fingerprint of a peer's committed entry with the local entry at
+// the same index, and reports whether the two logs are known to have diverged. Divergence is
+// remembered, because it cannot heal while both members keep their logs.
 func (n *Node) checkPeerDiverged(server raft.ServerID, theirs EntryMark) bool {
 	ours := n.fingerprintAt(theirs.Index)
 	if theirs.Index > 0 && ours.Index == theirs.Index && ours != theirs {
@@ -95,8 +95,10 @@ func (n *Node) checkPeerDiverged(server raft.ServerID, theirs EntryMark) bool {
 	return n.divergedPeers.has(server)
 }
 
-// checkTailDiverged is like checkPeerDiverged for a peer's uncommitted entries. Different terms are
-// normal, and Raft resolves them. Different entries of the same term mean that the term was reused.
+// checkTailDiverged compares the fingerprints of a peer's uncommitted entries with the local log,
+// and reports whether the two logs are known to have diverged. Entries with different terms are
+// normal, and Raft resolves them. Different entries of the same term mean that two leaders have
+// used that term.
 func (n *Node) checkTailDiverged(server raft.ServerID, tail []transport.Fingerprint) bool {
 	for _, theirs := range tail {
 		var e raft.Log
@@ -147,8 +149,8 @@ func (n *Node) onSnapshotMissingLocalData(err error) {
 	n.markDiverged(leader, fmt.Sprintf("the snapshot of the leader %s lacks batches that %s has (%v)", id, n.memberIdentity.ID, err))
 }
 
-// rejectCommittedOverwrite marks the leader as diverged because it tried to overwrite committed entries from
-// lo on. The returned error prevents their deletion.
+// rejectCommittedOverwrite marks the leader as diverged because it tried to overwrite committed
+// entries from index lo on. The returned error prevents their deletion.
 func (n *Node) rejectCommittedOverwrite(lo uint64) error {
 	_, leader := n.raft.LeaderWithID()
 	id, _ := splitServerID(leader)
@@ -159,7 +161,7 @@ func (n *Node) rejectCommittedOverwrite(lo uint64) error {
 
 // divergedPeers holds the members whose logs conflict with the local log, each with its alarm text.
 type divergedPeers struct {
-	mu                sync.Mutex // guards text
+	mu                sync.Mutex // guards alarmTextByMember
 	alarmTextByMember map[raft.ServerID]string
 }
 
@@ -183,7 +185,8 @@ func (d *divergedPeers) has(server raft.ServerID) bool {
 	return d.alarmTextByMember[server] != ""
 }
 
-// alarmTexts drops the members that are not in servers, and returns the sorted alarm texts of the rest.
+// alarmTexts forgets the diverged members that are not in servers, and returns the sorted alarm
+// texts of the remaining members.
 func (d *divergedPeers) alarmTexts(servers []raft.Server) []string {
 	d.mu.Lock()
 	defer d.mu.Unlock()

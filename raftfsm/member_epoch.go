@@ -11,11 +11,12 @@ import (
 // in member.json, learn it when they join, and compare it in every handshake. The first epoch is
 // the empty string.
 
-// newEpoch returns the name of a new epoch. It sorts after before, even if the clock is wrong.
-func newEpoch(before string) string {
+// newEpoch returns the name of a new epoch. The name sorts after the previous epoch's name, even if
+// the wall clock is wrong.
+func newEpoch(previous string) string {
 	next := time.Now().UTC().Format("20060102T150405Z") + "-" + randomHex(4)
-	if next <= before {
-		return before + "-" + randomHex(4)
+	if next <= previous {
+		return previous + "-" + randomHex(4)
 	}
 	return next
 }
@@ -27,11 +28,11 @@ type HistoryError struct {
 
 func (e *HistoryError) Error() string {
 	if e.Theirs < e.Ours {
-		return fmt.Sprintf("raftfsm: %s of the cluster, which was recovered or restored since and is at %s now: "+
+		return fmt.Sprintf("raftfsm: a member belongs to %s of the cluster, which was recovered or restored since and is at %s now: "+
 			"\"dmt salvage\" lists the writes that only that member has; then delete its directory and start it with --join, to copy the data from the other members",
 			describeEpoch(e.Theirs), describeEpoch(e.Ours))
 	}
-	return fmt.Sprintf("raftfsm: %s of the cluster, this member is of %s: it was recovered or restored since", describeEpoch(e.Theirs), describeEpoch(e.Ours))
+	return fmt.Sprintf("raftfsm: the peer belongs to %s of the cluster, but this member belongs to %s: the cluster was recovered or restored since", describeEpoch(e.Theirs), describeEpoch(e.Ours))
 }
 
 func describeEpoch(h string) string {

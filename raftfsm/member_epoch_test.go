@@ -147,7 +147,7 @@ func TestBootstrap_CrashBetweenTwoWrites(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		c.members[0].start()
 		c.members[0].kill()
-		l, err := openLog(filepath.Join(c.members[0].dir, "group-0"), func(err error) { t.Error(err) })
+		l, err := openLogStore(filepath.Join(c.members[0].dir, "group-0"), func(err error) { t.Error(err) })
 		if err != nil {
 			t.Fatal(err)
 		}

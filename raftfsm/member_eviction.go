@@ -22,13 +22,14 @@ import (
 //
 // Without a quorum the member keeps running. Its directory is never changed.
 const (
-	evictionCheckAfter = 5 * time.Second // time without contact from a leader before the check runs
-	evictionCheckEvery = time.Second
+	// time without contact from a leader after which a member checks for its eviction
+	evictionCheckAfter    = 5 * time.Second
+	evictionCheckInterval = time.Second
 )
 
 // stopWhenEvicted stops the process once the cluster has continued without this member.
 func (n *Node) stopWhenEvicted() {
-	ticker := time.NewTicker(evictionCheckEvery)
+	ticker := time.NewTicker(evictionCheckInterval)
 	defer ticker.Stop()
 	began := time.Now()
 	for {
@@ -94,9 +95,9 @@ func (n *Node) checkEvicted(addrs []string, silent bool) error {
 			return ErrRemoved
 		case silent && n.isMember():
 			// This member may have been removed while it was down, or a copy may be running under
-			// its ID.
+			// its ID. The leader's response to a join request reveals both cases.
 			ctx, cancel := context.WithTimeout(n.ctx, readDeadline)
-			_, err := n.o.Peers.Join(ctx, r.LeaderAddress, n.joinRequest(leader.ClusterID))
+			_, err := n.o.Peers.Join(ctx, r.LeaderAddress, n.newJoinRequest(leader.ClusterID))
 			cancel()
 			if errors.As(err, new(*HoldsDataError)) {
 				return ErrRemoved
@@ -130,7 +131,7 @@ func (n *Node) isInConfiguration(conf []byte) bool {
 func (n *Node) isFormerMember() bool {
 	first, last, err := logBounds(n.logStore)
 	if err != nil || first == 0 {
-		return false // the next check retries; an unreadable log stops the process elsewhere
+		return false // the next eviction check retries; logStore stops the process if the log is unreadable
 	}
 	lacks := false
 	for i := last; i >= first; i-- {

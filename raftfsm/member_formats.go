@@ -34,8 +34,8 @@ type gatedEntryKind struct {
 	minFormat storage.ClusterFormat
 }
 
-// gatedKinds has a row for each kind that was added after version 0.1.0, except the kinds that set
-// the format.
+// gatedKinds lists the minimum cluster format of each kind of log entry that was added after
+// version 0.1.0. The two kinds that set the cluster format are not listed.
 var gatedKinds = map[byte]gatedEntryKind{
 	codec.KindCoarse: {"coarse", storage.ClusterFormat1},
 	codec.KindToken:  {"token", storage.ClusterFormat1},
@@ -50,19 +50,19 @@ const (
 	stateFileKey     = "state_file"
 )
 
-// formatPollEvery is the interval at which members poll each other during an upgrade.
+// formatPollInterval is the interval at which members poll each other during an upgrade.
 // A longer one delays the new format; a shorter one costs more requests.
-const formatPollEvery = 500 * time.Millisecond
+const formatPollInterval = 500 * time.Millisecond
 
 // FormatError reports that a member is too old for an entry, or that its version is unknown.
 // Nothing was written.
 type FormatError struct {
-	Entry   string // the kind of entry, such as "coarse"
-	Member  string // ID of the member; empty if all members are upgraded and the format is about to be enabled
+	Entry   string // name of the kind of log entry, such as "coarse"
+	Member  string // ID of the old member; empty if all members are upgraded and the format is about to be enabled
 	Address string
 	Version string // program version of the member, if known
 
-	// Silent is set if the member does not answer, so that its formats are unknown.
+	// Silent is set if the member does not respond, so that its supported formats are unknown.
 	Silent bool
 }
 
@@ -83,7 +83,7 @@ func (n *Node) FormatEnabled(f storage.ClusterFormat) bool {
 	return c.Format >= f
 }
 
-// reportedFormats returns the value of Heartbeat.Formats for this member.
+// reportedFormats returns the formats that this member reports as supported, for Heartbeat.Formats.
 func (n *Node) reportedFormats() map[string]uint32 {
 	if n.o.reportedFormats != nil {
 		return n.o.reportedFormats
@@ -95,41 +95,43 @@ func (n *Node) reportedFormats() map[string]uint32 {
 	return formats
 }
 
-// supportedFormat returns the highest cluster format that this member supports.
-func (n *Node) supportedFormat() storage.ClusterFormat {
+// highestSupportedClusterFormat returns the highest cluster format that this member supports.
+func (n *Node) highestSupportedClusterFormat() storage.ClusterFormat {
 	return storage.ClusterFormat(n.reportedFormats()[clusterFormatKey])
 }
 
 // supportedFormats lists the formats that a member supports, and its program version.
 type supportedFormats struct {
-	formats map[string]uint32
-	version string
+	versionByFormat map[string]uint32
+	programVersion  string
 }
 
 func (r supportedFormats) clusterFormat() storage.ClusterFormat {
-	return storage.ClusterFormat(r.formats[clusterFormatKey])
+	return storage.ClusterFormat(r.versionByFormat[clusterFormatKey])
 }
 
-// supportedFormatsByMember holds the latest supportedFormats of each member. It is replaced, never modified.
+// supportedFormatsByMember holds the formats that each member has last reported. A published map is
+// never modified; an update replaces it.
 type supportedFormatsByMember map[raft.ServerID]supportedFormats
 
-func (n *Node) formatReportOf(server raft.ServerID) (r supportedFormats, known bool) {
+func (n *Node) supportedFormatsOf(server raft.ServerID) (r supportedFormats, known bool) {
 	if server == n.localID {
 		return supportedFormats{n.reportedFormats(), n.o.Version}, true
 	}
-	if reports := n.formatReports.Load(); reports != nil {
+	if reports := n.peerFormats.Load(); reports != nil {
 		r, known = (*reports)[server]
 	}
 	return r, known
 }
 
-// membersLackingFormat returns an error for each member that has not reported at least the
-// given version under a key of Heartbeat.Formats.
+// membersLackingFormat returns an error for each member whose reported Heartbeat.Formats[key] is
+// below version or unknown. entry is the name of the blocked kind of log entry, for the error
+// message.
 func (n *Node) membersLackingFormat(entry, key string, version uint32) (list []*FormatError) {
 	for _, s := range n.servers() {
-		if r, known := n.formatReportOf(s.ID); r.formats[key] < version {
+		if r, known := n.supportedFormatsOf(s.ID); r.versionByFormat[key] < version {
 			id, _ := splitServerID(s.ID)
-			list = append(list, &FormatError{Entry: entry, Member: id, Address: string(s.Address), Version: r.version, Silent: !known})
+			list = append(list, &FormatError{Entry: entry, Member: id, Address: string(s.Address), Version: r.programVersion, Silent: !known})
 		}
 	}
 	return list
@@ -137,7 +139,8 @@ func (n *Node) membersLackingFormat(entry, key string, version uint32) (list []*
 
 func isMemberTooOld(e *FormatError) bool { return !e.Silent }
 
-// reasonsKindIsBlocked returns the reasons why a kind of entry cannot be written now.
+// reasonsKindIsBlocked returns an error for each member that is too old or unreachable, and so
+// prevents a kind of log entry from being written. It returns nil if the kind may be written.
 func (n *Node) reasonsKindIsBlocked(g gatedEntryKind) []*FormatError {
 	if n.FormatEnabled(g.minFormat) {
 		return nil
@@ -154,7 +157,7 @@ func (n *Node) reasonsKindIsBlocked(g gatedEntryKind) []*FormatError {
 // checkEntryKindAllowed returns a *FormatError if a kind of entry cannot be written now.
 func (n *Node) checkEntryKindAllowed(kind byte) error {
 	if g, gated := gatedKinds[kind]; gated {
-		return n.checkFormatGate(g)
+		return n.checkKindSupported(g)
 	}
 	return nil
 }
@@ -163,8 +166,9 @@ func (n *Node) checkEntryKindAllowed(kind byte) error {
 // of storage.ClusterFormat2.
 func (n *Node) CheckStreams() error { return n.checkEntryKindAllowed(codec.KindStreams) }
 
-// checkFormatGate returns the first of the blockers of g, or nil.
-func (n *Node) checkFormatGate(g gatedEntryKind) error {
+// checkKindSupported returns a *FormatError if a member may be too old to read log entries of the
+// kind g.
+func (n *Node) checkKindSupported(g gatedEntryKind) error {
 	if list := n.reasonsKindIsBlocked(g); len(list) > 0 {
 		return list[0]
 	}
@@ -175,23 +179,25 @@ func (n *Node) checkFormatGate(g gatedEntryKind) error {
 func (n *Node) checkJoinerFormats(j Join, r supportedFormats) error {
 	entry := clusterFormatKey
 	if c, _ := n.db.Cluster(); r.clusterFormat() >= c.Format {
-		entry = n.missingLegacyKind(r)
+		entry = n.legacyKindUnsupportedBy(r)
 	}
 	if entry == "" {
 		return nil
 	}
-	return &FormatError{Entry: entry, Member: j.ID, Address: j.Address, Version: r.version}
+	return &FormatError{Entry: entry, Member: j.ID, Address: j.Address, Version: r.programVersion}
 }
 
-// HeldBack is a kind of entry that is not written because of some members.
+// HeldBack names a kind of log entry that cannot be written yet, because some members are too old
+// or unreachable.
 type HeldBack struct {
 	Entry   string   // name of the kind; "cluster_format" is the entry that completes an upgrade
-	Members []string // sorted IDs of the members that are too old or do not answer
+	Members []string // sorted IDs of the members that are too old or do not respond
 }
 
-// formatUpgradeKind describes the entry that enables the format of this build.
+// formatUpgradeKind returns the name and cluster format of the log entry that completes an upgrade
+// to this program version.
 func (n *Node) formatUpgradeKind() gatedEntryKind {
-	return gatedEntryKind{clusterFormatKey, n.supportedFormat()}
+	return gatedEntryKind{clusterFormatKey, n.highestSupportedClusterFormat()}
 }
 
 // blockedEntryKinds lists the kinds of entry that are blocked by old or unreachable members, sorted by name.
@@ -213,13 +219,15 @@ func (n *Node) blockedEntryKinds() []HeldBack {
 	return list
 }
 
-// hasOldMember reports whether a member is known not to support the format of this build.
+// hasOldMember reports whether a member is known not to support the cluster format of this program
+// version.
 func (n *Node) hasOldMember() bool {
 	return slices.ContainsFunc(n.reasonsKindIsBlocked(n.formatUpgradeKind()), isMemberTooOld)
 }
 
-// upgradeFormatLoop polls the members and, while this one leads, enables the highest format
-// that all support. It returns once the format of this build is enabled.
+// upgradeFormatLoop polls the members for the cluster formats that they support. On the leader, it
+// enables the highest format that all members support. It returns once the format of this program
+// version is enabled.
 func (n *Node) upgradeFormatLoop() {
 	for !n.FormatEnabled(storage.LatestClusterFormat()) {
 		changed := n.stateChanged.wait()
@@ -230,15 +238,15 @@ func (n *Node) upgradeFormatLoop() {
 		}
 		select {
 		case <-changed:
-		case <-time.After(formatPollEvery):
+		case <-time.After(formatPollInterval):
 		case <-n.ctx.Done():
 			return
 		}
 	}
 }
 
-// enableFormat polls the members again while holding the admission lock, and commits the highest
-// format that all support.
+// enableFormat polls the members again while changes of membership are locked out, and commits the
+// highest cluster format that all members support.
 func (n *Node) enableFormat() error {
 	term := n.raft.CurrentTerm()
 	unlock, err := n.lockMembershipChanges(n.ctx)
@@ -254,7 +262,8 @@ func (n *Node) enableFormat() error {
 	if err := n.checkSameTerm(term); err != nil { // another leader may have added a member
 		return err
 	}
-	// No deadline: the lock must be held until the entry is applied or the term is over.
+	// The commit has no deadline, because the membership lock must be held until the entry is
+	// applied or the term is over.
 	if err := n.commitCommand(n.ctx, codec.KindFormat, func(clockMs int64) []byte { return codec.EncodeFormat(clockMs, format) }); err != nil {
 		return err
 	}
@@ -262,14 +271,15 @@ func (n *Node) enableFormat() error {
 	return nil
 }
 
-// pollFormats updates the reports of all members and returns the highest format that all support.
-// The result exceeds the enabled format only if every member has responded.
+// pollFormats requests the supported formats from all members, stores the responses, and returns
+// the highest cluster format that all members support. The result exceeds the enabled format only
+// if every member has responded.
 func (n *Node) pollFormats(enabled storage.ClusterFormat) storage.ClusterFormat {
 	ctx, cancel := context.WithTimeout(n.ctx, n.o.quorumRPCTimeout())
 	defer cancel()
 	var wg sync.WaitGroup
 	var mu sync.Mutex // guards reports and common
-	reports, common := make(supportedFormatsByMember), n.supportedFormat()
+	reports, common := make(supportedFormatsByMember), n.highestSupportedClusterFormat()
 	for _, s := range n.servers() {
 		if s.ID == n.localID {
 			continue
@@ -277,9 +287,9 @@ func (n *Node) pollFormats(enabled storage.ClusterFormat) storage.ClusterFormat 
 		wg.Go(func() {
 			r, known := n.requestFormats(ctx, s)
 			if !known {
-				// Reuse the previous report unless it exceeds the enabled format: the member may be
-				// down for a downgrade.
-				r, known = n.formatReportOf(s.ID)
+				// The member did not respond. Reuse its previous response, unless that exceeds the
+				// enabled format: the member may be down because it is being downgraded.
+				r, known = n.supportedFormatsOf(s.ID)
 				known = known && r.clusterFormat() <= enabled
 			}
 			mu.Lock()
@@ -291,7 +301,7 @@ func (n *Node) pollFormats(enabled storage.ClusterFormat) storage.ClusterFormat 
 		})
 	}
 	wg.Wait()
-	n.formatReports.Store(&reports)
+	n.peerFormats.Store(&reports)
 	return common
 }
 

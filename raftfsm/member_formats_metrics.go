@@ -13,8 +13,8 @@ const (
 	format1Labels      = 16
 )
 
-// extendedMetric gates entries of any kind that contain a metric for which
-// isExtendedMetric is true.
+// extendedMetric is the cluster format requirement of any log entry that contains a metric with
+// many labels, a long name or a resource label; see isExtendedMetric.
 var extendedMetric = gatedEntryKind{"extended_metric", storage.ClusterFormat2}
 
 // isExtendedMetric reports whether a metric needs storage.ClusterFormat2: older members
@@ -37,10 +37,11 @@ func (n *Node) CheckMetric(metric string) error {
 	if n.FormatEnabled(extendedMetric.minFormat) || !isExtendedMetric(metric) {
 		return nil
 	}
-	return n.checkFormatGate(extendedMetric)
+	return n.checkKindSupported(extendedMetric)
 }
 
-// checkBatchMetricFormats is CheckMetric for all metrics of the batches.
+// checkBatchMetricFormats returns a *FormatError if a metric in the batches may not enter the log
+// until all members are upgraded; see CheckMetric.
 func (n *Node) checkBatchMetricFormats(batches []storage.Batch) error {
 	if n.FormatEnabled(extendedMetric.minFormat) {
 		return nil

@@ -8,8 +8,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// layeredSketch gates entries of any kind that contain a layered sketch, or a checkpoint
-// for which stream.NeedsFormat3 is true.
+// layeredSketch is the cluster format requirement of any log entry that contains a layered sketch,
+// or a stream checkpoint in the newer encoding (stream.NeedsFormat3).
 var layeredSketch = gatedEntryKind{"layered_sketch", storage.ClusterFormat3}
 
 // CheckSketch returns a *FormatError if an encoded sketch may not enter the log until all
@@ -19,27 +19,30 @@ func (n *Node) CheckSketch(encoded []byte) error {
 	if n.FormatEnabled(layeredSketch.minFormat) || !isLayeredSketch(encoded) {
 		return nil
 	}
-	return n.checkFormatGate(layeredSketch)
+	return n.checkKindSupported(layeredSketch)
 }
 
-// CheckCheckpoint is CheckSketch for the checkpoint of a stream.
+// CheckCheckpoint returns a *FormatError if an encoded stream checkpoint may not enter the log
+// until all members are upgraded, because it needs cluster format 3. It works on followers too.
 func (n *Node) CheckCheckpoint(checkpoint []byte) error {
 	if n.FormatEnabled(layeredSketch.minFormat) || !stream.NeedsFormat3(checkpoint) {
 		return nil
 	}
-	return n.checkFormatGate(layeredSketch)
+	return n.checkKindSupported(layeredSketch)
 }
 
-// checkBatchSketchFormats is CheckSketch for all deltas of the batches. A sum is layered only if
-// one of its deltas is.
+// checkBatchSketchFormats returns a *FormatError if the batches contain a layered sketch and not
+// all members are upgraded yet. It checks only the deltas, because a merge of deltas (Batch.Sums)
+// is layered only if one of the deltas is.
 func (n *Node) checkBatchSketchFormats(batches []storage.Batch) error {
 	if n.FormatEnabled(layeredSketch.minFormat) || !slices.ContainsFunc(batches, func(b storage.Batch) bool { return hasLayeredSketch(b.Deltas) }) {
 		return nil
 	}
-	return n.checkFormatGate(layeredSketch)
+	return n.checkKindSupported(layeredSketch)
 }
 
-// checkStreamSketchFormats is checkBatchSketchFormats for streams, with their checkpoints.
+// checkStreamSketchFormats returns a *FormatError if a delta or checkpoint in list needs cluster
+// format 3 and not all members are upgraded yet.
 func (n *Node) checkStreamSketchFormats(list []storage.Marked) error {
 	needsLayers := func(m storage.Marked) bool {
 		return hasLayeredSketch(m.Deltas) || slices.ContainsFunc(m.Marks, func(c storage.Mark) bool { return stream.NeedsFormat3(c.Value) })
@@ -47,7 +50,7 @@ func (n *Node) checkStreamSketchFormats(list []storage.Marked) error {
 	if n.FormatEnabled(layeredSketch.minFormat) || !slices.ContainsFunc(list, needsLayers) {
 		return nil
 	}
-	return n.checkFormatGate(layeredSketch)
+	return n.checkKindSupported(layeredSketch)
 }
 
 func hasLayeredSketch(deltas []storage.Delta) bool {

@@ -13,19 +13,19 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// A member converts its state file to the packed layout at startup, regardless of the cluster
-// format. That file is its snapshot, so a member that does not support snapshotFormat would
-// download it, reject it, and be sent it again. Invariants:
+// A member converts its state file to the current file layout at startup, regardless of the cluster
+// format. That file is also the snapshot that it sends. A member that does not support
+// snapshotFormat would download the snapshot, reject it, and be sent it again. Invariants:
 //
 //   - Until snapshotFormat is enabled, a snapshot is sent only to a member that has just
 //     reported support for that format.
-//   - Heartbeats continue, so the member keeps its data, its leader and its vote in elections.
+//   - Heartbeats continue, so the old member keeps its data, its leader and its vote in elections.
 //   - A member that waits for its upgrade stores no entries. The leader excludes it from write
 //     quorums and leadership transfers, and raises alarmNeedsUpgrade.
 //
-// Raft opens a snapshot, which flushes the state, before it names the receiver, and it retries a
-// failed snapshot for ever. So the transport does not fail at once: it parks the replication
-// goroutine until the member can read a snapshot. Raft then opens a new one.
+// Raft retries a failed snapshot for ever, and each attempt flushes the state before the receiver
+// is known. So the transport does not fail at once: it blocks the replication goroutine until the
+// member can read a snapshot. Raft then opens a new snapshot.
 
 // snapshotFormat is the lowest cluster format whose members read the state file of this build.
 const snapshotFormat = storage.ClusterFormat5
@@ -39,11 +39,12 @@ var (
 
 // withheldSnapshots records the members that need a snapshot and are too old to read it.
 type withheldSnapshots struct {
-	mu           sync.Mutex               // guards terms
+	mu           sync.Mutex               // guards termByMember
 	termByMember map[raft.ServerID]uint64 // term in which this leader found each member to be too old
 }
 
-// add records a member for the term, and reports whether the record is new.
+// add records that a member was found too old in the given term, and reports whether the record is
+// new.
 func (w *withheldSnapshots) add(id raft.ServerID, term uint64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -78,16 +79,17 @@ func (n *Node) needsUpgrade(id raft.ServerID) bool {
 // canInstallOurSnapshots reports whether a member with the given formats can install this member's
 // snapshots.
 func (n *Node) canInstallOurSnapshots(formats map[string]uint32) bool {
-	return supportedFormats{formats: formats}.clusterFormat() >= snapshotFormat || n.allCanInstallOurSnapshots()
+	return supportedFormats{versionByFormat: formats}.clusterFormat() >= snapshotFormat || n.allCanInstallOurSnapshots()
 }
 
-// allCanInstallOurSnapshots reports whether snapshots can be sent without checking the receiver's formats
-// first.
+// allCanInstallOurSnapshots reports whether every member is known to be able to read this member's
+// snapshots, so that a receiver's formats need not be requested.
 func (n *Node) allCanInstallOurSnapshots() bool {
-	return n.FormatEnabled(snapshotFormat) || n.supportedFormat() < snapshotFormat || n.o.Peers == nil
+	return n.FormatEnabled(snapshotFormat) || n.highestSupportedClusterFormat() < snapshotFormat || n.o.Peers == nil
 }
 
-// checkSnapshotReceiver reports whether a member that needs a snapshot can read it, and updates n.withheld.
+// checkSnapshotReceiver requests the formats of a member that needs a snapshot, and reports whether
+// the member can read the snapshot. It records the result in peersTooOldForSnapshot.
 func (n *Node) checkSnapshotReceiver(s raft.Server, term uint64) bool {
 	if n.allCanInstallOurSnapshots() {
 		return true
@@ -98,29 +100,29 @@ func (n *Node) checkSnapshotReceiver(s raft.Server, term uint64) bool {
 	switch {
 	case !known:
 		return false
-	case n.canInstallOurSnapshots(r.formats):
+	case n.canInstallOurSnapshots(r.versionByFormat):
 		n.peersTooOldForSnapshot.remove(s.ID)
 		return true
 	case n.peersTooOldForSnapshot.add(s.ID, term):
 		id, _ := splitServerID(s.ID)
-		n.log.Warn("member needs a snapshot that it is too old to read: upgrade it", "id", id, "address", string(s.Address), "version", r.version)
+		n.log.Warn("member needs a snapshot that it is too old to read: upgrade it", "id", id, "address", string(s.Address), "version", r.programVersion)
 	}
 	return false
 }
 
-// repeatedJoinPause delays the response to a joining server that needs an upgrade, because it
-// retries immediately and every request is audited. A longer pause would exceed the request's
-// deadline.
-const repeatedJoinPause = readDeadline * 3 / 4
+// tooOldJoinPause delays the rejection of a joining server that needs an upgrade, because the
+// server retries immediately and every request is written to the audit log. A longer pause would
+// exceed the request's deadline.
+const tooOldJoinPause = readDeadline * 3 / 4
 
-// checkRepeatedJoinRequest returns a *FormatError, after repeatedJoinPause, if the joining member is too
+// rejectJoinIfTooOldForSnapshot returns a *FormatError, after tooOldJoinPause, if the joining member is too
 // old for the snapshot that it needs.
-func (n *Node) checkRepeatedJoinRequest(ctx context.Context, j Join) error {
+func (n *Node) rejectJoinIfTooOldForSnapshot(ctx context.Context, j Join) error {
 	server := serverID(j.ID, j.UUID)
 	for began := time.Now(); n.needsUpgrade(server); {
-		if time.Since(began) >= repeatedJoinPause {
-			r, _ := n.formatReportOf(server)
-			return &FormatError{Entry: "snapshot", Member: j.ID, Address: j.Address, Version: r.version}
+		if time.Since(began) >= tooOldJoinPause {
+			r, _ := n.supportedFormatsOf(server)
+			return &FormatError{Entry: "snapshot", Member: j.ID, Address: j.Address, Version: r.programVersion}
 		}
 		select {
 		case <-time.After(joinRetryInterval):
@@ -133,13 +135,14 @@ func (n *Node) checkRepeatedJoinRequest(ctx context.Context, j Join) error {
 	return nil
 }
 
-// InstallSnapshot sends a snapshot to a member that can read it. For any other member it blocks
-// until the member is upgraded or Raft needs the goroutine, and then returns an error.
+// InstallSnapshot sends a snapshot to a member that can read it. For a member that is too old, it
+// blocks and then returns an error. It blocks until the member is upgraded or removed, the term
+// ends, or a leadership transfer begins.
 func (t *heartbeatPacingTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
 	n := t.node
 	receives := func() bool {
 		s := raft.Server{ID: id, Address: to}
-		for _, current := range n.servers() { // the member may return at another address
+		for _, current := range n.servers() { // use the current address: the member may have restarted elsewhere
 			if current.ID == id {
 				s = current
 			}
@@ -150,11 +153,11 @@ func (t *heartbeatPacingTransport) InstallSnapshot(id raft.ServerID, to raft.Ser
 		return t.leaderGuardTransport.InstallSnapshot(id, to, req, resp, data)
 	}
 	if stream, ok := data.(io.Closer); ok {
-		_ = stream.Close() // ends the read transaction and cannot fail; Raft closes the reader again
+		_ = stream.Close() // closing ends the read transaction and cannot fail; Raft closes the reader again later
 	}
 	for t.mayBlockReplication(id, req.Term) {
 		select {
-		case <-time.After(formatPollEvery):
+		case <-time.After(formatPollInterval):
 		case <-n.ctx.Done():
 			return errSnapshotWithheld
 		}

@@ -43,9 +43,9 @@ type Identity struct {
 type memberFile struct {
 	Identity
 
-	// LogEnds lists the state indices for which the log may end before the state; see
-	// member_datadir.go. It is nil in files from before this field existed, which disables the
-	// check.
+	// LogEnds lists the applied indexes of the state file at which the log may end before the state
+	// file does, as after a snapshot install; see member_datadir.go. LogEnds is nil in files from
+	// before this field existed, which disables the check.
 	LogEnds []uint64 `json:"log_may_end_at,omitzero"`
 }
 
@@ -54,7 +54,7 @@ func (i Identity) ServerID() raft.ServerID { return serverID(i.ID, i.UUID) }
 
 func serverID(id, uuid string) raft.ServerID { return raft.ServerID(id + "@" + uuid) }
 
-// splitServerID is the reverse of serverID.
+// splitServerID splits a Raft server ID, "id@uuid", into the member ID and the UUID.
 func splitServerID(s raft.ServerID) (id, uuid string) {
 	id, uuid, _ = strings.Cut(string(s), "@")
 	return id, uuid
@@ -86,9 +86,9 @@ func randomHex(n int) string {
 	return hex.EncodeToString(b)
 }
 
-// loadMember reads member.json in dir, or creates it. It rejects an id that differs from the stored
+// loadOrCreateMemberFile reads member.json in dir, or creates it. It rejects an id that differs from the stored
 // ID.
-func loadMember(dir, id string) (memberFile, error) {
+func loadOrCreateMemberFile(dir, id string) (memberFile, error) {
 	path := filepath.Join(dir, identityFile)
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -106,7 +106,7 @@ func loadMember(dir, id string) (memberFile, error) {
 		return memberFile{}, incompleteDirErrorf("%s is damaged: %v", path, err)
 	}
 	if !validID(m.ID) || !validUUID(m.UUID) {
-		return memberFile{}, incompleteDirErrorf("%s is damaged: bad id or uuid", path)
+		return memberFile{}, incompleteDirErrorf("%s is damaged: its id or uuid is invalid", path)
 	}
 	if id != "" && id != m.ID {
 		return memberFile{}, fmt.Errorf("raftfsm: id %q: the directory %s belongs to member %q; use that id or, if the directory was just restored, restore again with --id %s", id, dir, m.ID, shell.Quote(id))
@@ -114,7 +114,7 @@ func loadMember(dir, id string) (memberFile, error) {
 	return m, nil
 }
 
-// save writes member.json without LogEnds, which the next start derives from the log.
+// save writes member.json without the field LogEnds, which the next start derives from the log.
 func (i Identity) save(dir string) error { return memberFile{Identity: i}.save(dir) }
 
 // save replaces member.json atomically and durably.

@@ -36,16 +36,16 @@ func (n *Node) HandleJoin(ctx context.Context, j Join) (JoinReply, error) {
 	case !validAddress(j.Address):
 		return JoinReply{}, &window.InputError{Field: "address", Reason: "bad_address", Message: "want host:port"}
 	}
-	// Persist the cluster ID before adding a second member. After a restart the Init entry may be
-	// only in the log, and this member needs the ID to accept the Raft connections that confirm its
-	// commit.
+	// Persist the cluster ID before adding a second member. After a restart, the entry that
+	// contains the ID may not be applied until a quorum confirms it, but this member needs the ID
+	// to accept the Raft connections of that quorum.
 	if err := n.bindToCluster(cluster.ID, n.Identity().History); err != nil {
 		return JoinReply{}, err
 	}
-	if err := n.admitMemberWhenReady(ctx, j); err != nil {
+	if err := n.admitMemberWithRetries(ctx, j); err != nil {
 		return JoinReply{}, err
 	}
-	if err := n.checkRepeatedJoinRequest(ctx, j); err != nil {
+	if err := n.rejectJoinIfTooOldForSnapshot(ctx, j); err != nil {
 		return JoinReply{}, err
 	}
 	return JoinReply{ClusterID: cluster.ID, Precision: cluster.Precision, Members: n.Members(), History: n.Identity().History}, nil
@@ -55,19 +55,21 @@ func validAddress(address string) bool {
 	return address != "" && len(address) <= 256 && !strings.ContainsAny(address, " \r\n/")
 }
 
-// errInvited means that a server has been invited to the cluster, but has not yet adopted its ID.
-// Until then it responds to no heartbeat, so its formats are unknown.
-var errInvited = errors.New("the server to be added has not requested to join yet; see its log")
+// errInvitationPending means that the leader has sent the cluster ID to a server that an operator wants to
+// add, but the server has not yet stored that ID. Until then the server responds to no health
+// check, so its supported formats are unknown.
+var errInvitationPending = errors.New("the server to be added has not requested to join yet; see its log")
 
-// invitationTries bounds the wait for an invited server, in units of joinRetryInterval.
-const invitationTries = 15
+// maxAdmitAttempts limits the attempts to add a server that has not yet stored the cluster ID. The
+// attempts are joinRetryInterval apart.
+const maxAdmitAttempts = 15
 
-// admitMemberWhenReady calls admit, and retries while an invited server has not yet accepted the
-// invitation.
-func (n *Node) admitMemberWhenReady(ctx context.Context, j Join) error {
+// admitMemberWithRetries calls admitMember, and retries while the server to be added has not yet
+// stored the cluster ID.
+func (n *Node) admitMemberWithRetries(ctx context.Context, j Join) error {
 	for try := 1; ; try++ {
 		err := n.admitMember(ctx, j)
-		if !errors.Is(err, errInvited) || try == invitationTries {
+		if !errors.Is(err, errInvitationPending) || try == maxAdmitAttempts {
 			return err
 		}
 		select {
@@ -80,9 +82,9 @@ func (n *Node) admitMemberWhenReady(ctx context.Context, j Join) error {
 	}
 }
 
-// lockMembershipChanges serialises joins, removals, and changes of address and cluster format. It
-// succeeds only on a leader that has applied the entries of earlier terms, which may
-// enable a format.
+// lockMembershipChanges serialises joins, member removals, and changes of address and cluster
+// format. It succeeds only on a leader that has applied all entries of earlier terms, because those
+// entries may have raised the cluster format.
 func (n *Node) lockMembershipChanges(ctx context.Context) (unlock func(), err error) {
 	select {
 	case n.membershipChangeSem <- struct{}{}:
@@ -120,15 +122,17 @@ func (n *Node) admitMember(ctx context.Context, j Join) error {
 	if j.WasMember {
 		return &HoldsDataError{ID: j.ID, Address: j.Address}
 	}
-	if err := n.checkJoinerIsEmpty(ctx, j); err != nil {
+	if err := n.checkJoinerDataAndFormats(ctx, j); err != nil {
 		return err
 	}
 	n.log.Info("member joins", "id", j.ID, "address", j.Address)
-	// The lock must outlast the change, even if the caller gives up.
+	// Wait with n.ctx instead of ctx, so that the lock is held until the change ends, even if the
+	// caller gives up.
 	return n.changeMembership(n.ctx, func() raft.Future { return n.raft.AddNonvoter(server, address, 0, peerTimeout) })
 }
 
-// readmitMember handles the join request of a member, whose address may have changed.
+// readmitMember handles a join request from a server that is already a member, and commits its
+// address if that has changed.
 func (n *Node) readmitMember(ctx context.Context, j Join, stored raft.Server) error {
 	address, current := raft.ServerAddress(j.Address), n.currentAddress(stored)
 	if err := n.checkNoDuplicateProcess(ctx, j, string(current)); err != nil {
@@ -169,19 +173,20 @@ func (n *Node) checkNoDuplicateProcess(ctx context.Context, j Join, address stri
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
 	h, err := n.o.Peers.Hello(ctx, address, n.newHello())
-	heard, lately := n.members.get(serverID(j.ID, j.UUID))
+	heard, lately := n.members.healthOf(serverID(j.ID, j.UUID))
 	switch {
 	case err == nil && h.UUID == j.UUID && h.Life != "" && h.Life != j.Life:
 		return &RunningError{ID: j.ID, Address: address, Copy: j.Address}
-	// another incarnation responded recently, and may be either stopped or slow
+	// Another process of this member responded recently, and may now be either stopped or just
+	// slow.
 	case err != nil && lately && heard.Life != j.Life:
 		return fmt.Errorf("%w: cannot confirm whether member %q still runs at %s: %w", ErrNoLeader, j.ID, address, err)
 	}
-	return nil // no process responds there, or it is the sender itself
+	return nil // no process responds at the known address, or the process there is the sender of j
 }
 
-// checkJoinerIsEmpty rejects a joining server that already has data, or is too old for the cluster format.
-func (n *Node) checkJoinerIsEmpty(ctx context.Context, j Join) error {
+// checkJoinerDataAndFormats rejects a joining server that already has data, or is too old for the cluster format.
+func (n *Node) checkJoinerDataAndFormats(ctx context.Context, j Join) error {
 	if n.o.Peers == nil {
 		return nil
 	}
@@ -195,7 +200,7 @@ func (n *Node) checkJoinerIsEmpty(ctx context.Context, j Join) error {
 		return n.checkJoinerFormats(j, supportedFormats{})
 	}
 	if h.Empty {
-		return fmt.Errorf("%w: cannot add the server at %s yet: %w", ErrNoLeader, j.Address, errInvited)
+		return fmt.Errorf("%w: cannot add the server at %s yet: %w", ErrNoLeader, j.Address, errInvitationPending)
 	}
 	beat, err := n.o.Peers.Heartbeat(ctx, j.Address)
 	if err != nil {
@@ -206,7 +211,8 @@ func (n *Node) checkJoinerIsEmpty(ctx context.Context, j Join) error {
 	}
 	h.HoldsData = h.HoldsData || beat.AppliedIndex > 0 // version 0.1.0 does not report HoldsData
 	same := h.History == n.Identity().History && h.Committed.Index > 0 && h.Committed == n.fingerprintAt(h.Committed.Index)
-	// matching data comes from a leader that added the server but failed before the commit
+	// Data that matches our log is allowed: it came from an earlier leader that added the server
+	// but failed before committing the change.
 	if h.HoldsData && !same {
 		return &HoldsDataError{ID: j.ID, Address: j.Address}
 	}

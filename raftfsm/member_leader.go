@@ -10,9 +10,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// catchUpLag is the maximum lag in entries at which a non-voter is promoted. A smaller lag might
-// never be reached under load.
-const catchUpLag = 64
+// maxPromotionLag is how many log entries a non-voter may lag behind the commit index and still be
+// promoted to voter. A smaller lag might never be reached under load.
+const maxPromotionLag = 64
 
 // observeRaft turns Raft's observations of role, leader and peers into notifications on n.stateChanged.
 func (n *Node) observeRaft() {
@@ -29,7 +29,7 @@ func (n *Node) observeRaft() {
 	defer n.raft.DeregisterObserver(observer)
 	for {
 		changed := n.stateChanged.wait()
-		n.checkReady()
+		n.signalIfReady()
 		select {
 		case o := <-seen:
 			if l, ok := o.Data.(raft.LeaderObservation); ok && l.LeaderID != "" {
@@ -50,8 +50,8 @@ func (n *Node) onApplied(configuration bool) {
 	n.pacingTransport.sendCommitIndexEarly()
 	_, term := n.db.Applied()
 	initialised := n.isInitialised()
-	if term != n.appliedTerm || initialised != n.clusterInitialised || configuration {
-		n.appliedTerm, n.clusterInitialised = term, initialised
+	if term != n.lastSeenAppliedTerm || initialised != n.lastSeenInitialised || configuration {
+		n.lastSeenAppliedTerm, n.lastSeenInitialised = term, initialised
 		n.stateChanged.fire()
 	}
 }
@@ -66,14 +66,14 @@ func (n *Node) nextEntryClockMs() int64 {
 	return n.clock.nowMs(n.otherVoterIDs(), logMs)
 }
 
-// initialCluster returns the content of the Init entry that the bootstrapping leader commits first,
-// or nil if the state is initialised. A leader that restarts before the commit proposes another
-// Init entry; storage uses the first in the log.
+// initialCluster returns the cluster's ID and settings for the Init entry, the first command of a
+// new cluster. It returns nil if the state is already initialised. A leader that restarts before
+// the commit proposes another Init entry; storage uses the first one in the log.
 func (n *Node) initialCluster() *storage.Cluster {
 	if n.isInitialised() {
 		return nil
 	}
-	return &storage.Cluster{ID: randomHex(16), Precision: n.o.Precision, Tiers: n.o.Tiers, Format: n.supportedFormat()}
+	return &storage.Cluster{ID: randomHex(16), Precision: n.o.Precision, Tiers: n.o.Tiers, Format: n.highestSupportedClusterFormat()}
 }
 
 // monitorMembers runs the periodic health checks. On the leader it polls the members' clocks, disks
@@ -82,14 +82,15 @@ func (n *Node) initialCluster() *storage.Cluster {
 func (n *Node) monitorMembers() {
 	type raftRole struct {
 		leads, leaderless bool
-		term              uint64 // set only on the leader
+		term              uint64 // current term if this member is the leader, otherwise 0
 	}
 	var last raftRole
 	for {
 		changed := n.stateChanged.wait()
-		// Raft adopts the configuration of a snapshot after Restore, without an observation.
-		n.checkReady()
-		wait := heartbeatEvery
+		// Check readiness here too, because Raft sends no observation when it adopts the
+		// configuration of an installed snapshot.
+		n.signalIfReady()
+		wait := healthCheckInterval
 		now := raftRole{leaderless: !n.hasLeader()}
 		if n.raft.State() == raft.Leader {
 			now = raftRole{leads: true, term: n.raft.CurrentTerm()}
@@ -99,7 +100,7 @@ func (n *Node) monitorMembers() {
 			last = now
 		}
 		if now.leads && n.runLeaderChecks() {
-			wait = catchUpEvery
+			wait = catchUpCheckInterval
 		}
 		if now.leaderless {
 			n.pollMembers(n.servers()) // the status uses the results to explain why there is no leader
@@ -127,16 +128,16 @@ func (n *Node) runLeaderChecks() (catchingUp bool) {
 	n.members.recordCommitIndex(commit)
 	n.pollMembers(servers)
 	if !n.ClockSettled() {
-		n.requestTick() // write the clock samples just received into the log
+		n.requestTick() // commit an entry, so that the log clock adopts the clock samples just received
 	}
 	n.checkDiskSpace(servers)
 	n.checkDiskLatency(servers)
 	n.checkClockSkew()
 	for _, s := range servers {
-		h, ok := n.members.get(s.ID)
+		h, ok := n.members.healthOf(s.ID)
 		switch {
 		case s.Suffrage != raft.Nonvoter, n.needsUpgrade(s.ID):
-		case ok && h.AppliedIndex+catchUpLag >= commit && h.AppliedIndex > 0:
+		case ok && h.AppliedIndex+maxPromotionLag >= commit && h.AppliedIndex > 0:
 			n.tryMembershipChange("vote", func() raft.Future { return n.raft.AddVoter(s.ID, s.Address, 0, peerTimeout) })
 			catchingUp = true
 		default:
@@ -146,8 +147,8 @@ func (n *Node) runLeaderChecks() (catchingUp bool) {
 	return catchingUp
 }
 
-// tryLeadershipTransfer transfers leadership away from an unfit leader. It only logs a failure, because the
-// next round retries.
+// tryLeadershipTransfer transfers leadership away from a leader with a bad disk or clock. It only
+// logs a failure, because the next round of health checks retries.
 func (n *Node) tryLeadershipTransfer(id string) {
 	if err := n.Transfer(n.ctx, id); err != nil && n.ctx.Err() == nil {
 		n.log.Warn("leadership transfer failed, will retry", "to", id, "error", err)
@@ -155,7 +156,7 @@ func (n *Node) tryLeadershipTransfer(id string) {
 }
 
 // tryMembershipChange commits a change of membership. It only logs a failure, because the next
-// round retries.
+// round of health checks retries.
 func (n *Node) tryMembershipChange(kind string, start func() raft.Future) {
 	ctx, cancel := context.WithTimeout(n.ctx, readDeadline)
 	defer cancel()
@@ -189,17 +190,18 @@ func (n *Node) pollMembers(servers []raft.Server) map[raft.ServerID]Heartbeat {
 				return
 			}
 			if h.UUID != "" && h.UUID != uuid {
-				n.members.set(s.ID, peerHealth{at: time.Now(), wrongDirectory: true})
+				n.members.recordHealthCheck(s.ID, peerHealth{lastResponseAt: time.Now(), wrongDirectory: true})
 				return
 			}
-			n.members.set(s.ID, peerHealth{Heartbeat: h, at: sentAt.Add(time.Since(sentAt) / 2), roundTrip: time.Since(sentAt)})
+			n.members.recordHealthCheck(s.ID, peerHealth{Heartbeat: h, lastResponseAt: sentAt.Add(time.Since(sentAt) / 2), roundTrip: time.Since(sentAt)})
 			n.clock.addSample(string(s.ID), h.WallMs, sentAt)
 			if n.raft.State() == raft.Leader && h.History == n.Identity().History && (n.checkPeerDiverged(s.ID, h.Committed) || n.checkAheadOfLeader(ctx, s.ID, h.AppliedIndex)) {
-				// A Hello from the leader triggers the member's eviction check, which stops it.
+				// The member's log has diverged. Send it a Hello, which makes it compare its log
+				// with the leader's and stop.
 				me := n.newHello()
 				me.Committed = n.fingerprintAt(h.Committed.Index)
 				if _, err := n.o.Peers.Hello(ctx, string(s.Address), me); err != nil {
-					// the next poll sends it again
+					// The next health check sends the Hello again.
 					n.log.Debug("hello request failed", "address", string(s.Address), "error", err)
 				}
 			}

@@ -34,11 +34,11 @@ func migrateDir(ctx context.Context, o *Options) error {
 	if !NeedsMigration(o.Dir) {
 		return nil
 	}
-	if err := checkIdentity(o.Dir, storage.FlushedState{}); err != nil {
+	if err := checkMemberFileExists(o.Dir, storage.FlushedState{}); err != nil {
 		return err
 	}
 	if pathExists(filepath.Join(o.Dir, identityFile)) {
-		if _, err := loadMember(o.Dir, o.ID); err != nil {
+		if _, err := loadOrCreateMemberFile(o.Dir, o.ID); err != nil {
 			return err
 		}
 	}
@@ -62,7 +62,7 @@ func removeTempFiles(state string) error {
 	dir := filepath.Dir(state)
 	files, err := os.ReadDir(dir)
 	for _, f := range files {
-		if name := f.Name(); err == nil && (strings.HasPrefix(name, installPrefix) || strings.HasSuffix(name, ".migrate")) {
+		if name := f.Name(); err == nil && (strings.HasPrefix(name, receivedSnapshotPrefix) || strings.HasSuffix(name, ".migrate")) {
 			err = os.Remove(filepath.Join(dir, name))
 		}
 	}
@@ -79,30 +79,34 @@ type snapshotSpaceNeed struct {
 	neededBytes int64
 }
 
-// migrateSnapshot converts a received snapshot if it has the layout of an earlier release.
+// migrateSnapshot converts a received snapshot if it has the file layout of an earlier release.
 //
-// An older leader does not account for the converted copy, and would resend its snapshot for ever
-// to a member that lacks the space. So the member reports a larger reserve for the rest of the
-// term. The leader then suspends replication until that reserve plus the snapshot's size is free.
+// An older leader does not account for the disk space of the converted copy, and would resend its
+// snapshot for ever to a member that lacks the space. So for the rest of the term, the member
+// reports a larger MinFreeDisk to the leader. The leader then suspends replication until the member
+// has that much free space plus the size of the snapshot.
 func (n *Node) migrateSnapshot(path string, sizeBytes int64) error {
 	need := storage.MigrationBytes(path)
 	if free := n.o.freeDiskBytes(n.dir); need > 0 && free >= 0 && free < need {
 		if n.raftStarted.Load() {
-			// This reserve exceeds the free space even after the snapshot file is removed.
-			n.snapshotReserve.Store(&snapshotSpaceNeed{n.raft.CurrentTerm(), max(n.o.MinFreeDisk, sizeBytes) + need})
+			// Report a need that still exceeds the free space after the snapshot file is removed,
+			// so that the leader keeps replication suspended.
+			n.snapshotSpaceNeed.Store(&snapshotSpaceNeed{n.raft.CurrentTerm(), max(n.o.MinFreeDisk, sizeBytes) + need})
 		}
 		return fmt.Errorf("%w: migrating the received snapshot needs up to %d MiB, and %d MiB are free", storage.ErrNoRoom, need>>20+1, free>>20)
 	}
-	n.snapshotReserve.Store(nil)
+	n.snapshotSpaceNeed.Store(nil)
 	if need == 0 {
 		return nil
 	}
 	return storage.Migrate(n.ctx, path, n.log)
 }
 
-// reportedMinFreeDisk returns the value of Heartbeat.MinFreeDisk for this member.
+// reportedMinFreeDisk returns the free disk space that this member needs, for
+// Heartbeat.MinFreeDisk. It exceeds Options.MinFreeDisk after a snapshot of the current leader did
+// not fit.
 func (n *Node) reportedMinFreeDisk() int64 {
-	if r := n.snapshotReserve.Load(); r != nil && r.leaderTerm == n.raft.CurrentTerm() {
+	if r := n.snapshotSpaceNeed.Load(); r != nil && r.leaderTerm == n.raft.CurrentTerm() {
 		return r.neededBytes
 	}
 	return n.o.MinFreeDisk

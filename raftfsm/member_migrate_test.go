@@ -65,7 +65,7 @@ func receiveOldSnapshot(t *testing.T, n *Node) (sizeBytes int64, err error) {
 }
 
 func receivedFiles(n *Node) []string {
-	files, _ := filepath.Glob(filepath.Join(n.dir, installPrefix+"*")) // the pattern is valid
+	files, _ := filepath.Glob(filepath.Join(n.dir, receivedSnapshotPrefix+"*")) // the pattern is valid
 	return files
 }
 
@@ -113,7 +113,7 @@ func TestMigrate_SnapshotWithoutDiskSpace(t *testing.T) {
 		if err := c.leader().running().Transfer(t.Context(), ""); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(2 * heartbeatEvery)
+		time.Sleep(2 * healthCheckInterval)
 		c.awaitVoter(m, "", 1, true)
 	})
 }

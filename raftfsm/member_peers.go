@@ -29,9 +29,10 @@ type Hello struct {
 	// LeaderAddress is empty while no leader is known.
 	LeaderAddress string
 
-	// History is the cluster epoch, empty for the first. Life is the random ID of this incarnation
-	// of the process. Committed is the fingerprint of the last committed entry; a reply uses the
-	// request's index if that is earlier. Version 0.1.0 sets none of these fields.
+	// History is the cluster epoch, empty for the first. Life is a random ID that changes with
+	// every start of the process. Committed is the index, term and checksum of the last committed
+	// entry. In a reply, Committed describes the entry at the request's index if that is earlier.
+	// Version 0.1.0 sets none of these fields.
 	History, Life string
 	Committed     EntryMark
 
@@ -67,10 +68,12 @@ type Heartbeat struct {
 	// the member is too old to report it.
 	Formats map[string]uint32
 
-	// Alarms are raised by the member's server, outside package raftfsm.
+	// Alarms are the alarms that the member's HTTP server raises, such as for an expiring
+	// certificate.
 	Alarms []Alarm
 
-	// These fields are as in Hello. UUID is empty if the member is too old to report it.
+	// These fields have the same meaning as the fields of Hello. UUID is empty if the member is too
+	// old to report it.
 	UUID, History, Life string
 	Committed           EntryMark
 }
@@ -94,7 +97,8 @@ type Join struct {
 	// Precision is the expected sketch precision; 0 accepts any.
 	Precision int
 
-	// Life is the incarnation ID, as in Hello. Version 0.1.0 leaves it empty.
+	// Life is a random ID that changes with every start of the process. Version 0.1.0 leaves it
+	// empty.
 	Life string
 
 	// WasMember is set if the sender's state lists it as a member. The request is then rejected if
@@ -110,8 +114,9 @@ type JoinReply struct {
 	Members   []Member
 }
 
-// Member describes a member of the cluster. The fields from AppliedIndex on come from heartbeats,
-// which only the leader and leaderless members collect. They are zero for an unreachable member.
+// Member describes a member of the cluster. The fields from AppliedIndex on come from health
+// checks, which only the leader and members without a leader send. These fields are zero for an
+// unreachable member.
 type Member struct {
 	ID, UUID, Address string
 	Voter, Leader     bool

@@ -17,21 +17,21 @@ import (
 // memberTable holds the results of this member's health checks of its peers.
 type memberTable struct {
 	mu                 sync.Mutex // guards the fields below
-	health             map[raft.ServerID]peerHealth
+	healthByID         map[raft.ServerID]peerHealth
 	commitIndexHistory []commitIndexSample      // recent commit indices of this term, oldest first
 	lowDiskMessages    map[raft.ServerID]string // voters that are low on disk space, with a description of the shortage
 	diskFullErr        error                    // error for writes while no quorum has disk space; otherwise nil
-	clockSkewed        bool                     // this leader's clock exceeds maxSkew
+	clockSkewed        bool                     // this leader's wall clock is more than maxLeaderClockSkew off the median
 }
 
 // peerHealth holds a member's last heartbeat and the health checks that have failed since.
 type peerHealth struct {
 	Heartbeat
-	at             time.Time     // local time at the midpoint of the last successful check; zero before the first
-	roundTrip      time.Duration // smoothed round-trip time; see memberTable.set
-	missedChecks   int           // consecutive failed checks
-	firstMissAt    time.Time     // time of the first of the consecutive failed checks
-	wrongDirectory bool          // the member's ID responds with a different directory UUID
+	lastResponseAt   time.Time     // local time halfway through the last successful health check; zero before the first
+	roundTrip        time.Duration // smoothed round-trip time; see memberTable.recordHealthCheck
+	missedCheckCount int           // number of consecutive failed health checks
+	firstMissAt      time.Time     // time of the first of the consecutive failed checks
+	wrongDirectory   bool          // the server that responds with the member's ID has a different data directory
 }
 
 // maxMissedChecks is the number of consecutive health checks that a member may miss, since a single
@@ -40,67 +40,69 @@ const maxMissedChecks = 1
 
 // isResponding reports whether the member has responded recently, with the expected data directory.
 func (h *peerHealth) isResponding() bool {
-	age := time.Since(h.at)
-	return !h.wrongDirectory && age < maxSampleAge && (h.missedChecks <= maxMissedChecks || age < heartbeatEvery)
+	age := time.Since(h.lastResponseAt)
+	return !h.wrongDirectory && age < maxHealthSampleAge && (h.missedCheckCount <= maxMissedChecks || age < healthCheckInterval)
 }
 
 // isUnreachable reports whether the member has missed enough health checks for an alarm. Checks are
-// frequent after an election, so the failures must also span a minimum time.
+// frequent after an election, so the failures must also have lasted for a minimum time.
 func (h *peerHealth) isUnreachable() bool {
-	return !h.isResponding() && h.missedChecks > maxMissedChecks && time.Since(h.firstMissAt) >= heartbeatEvery/2
+	return !h.isResponding() && h.missedCheckCount > maxMissedChecks && time.Since(h.firstMissAt) >= healthCheckInterval/2
 }
 
-// set records a successful health check. The stored round-trip time grows by at most half per
+// recordHealthCheck records a successful health check. The stored round-trip time grows by at most half per
 // check, so that one slow response from a busy machine is not mistaken for distance.
-func (t *memberTable) set(id raft.ServerID, h peerHealth) {
+func (t *memberTable) recordHealthCheck(id raft.ServerID, h peerHealth) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.health == nil {
-		t.health = make(map[raft.ServerID]peerHealth)
+	if t.healthByID == nil {
+		t.healthByID = make(map[raft.ServerID]peerHealth)
 	}
-	h.roundTrip = min(h.roundTrip, max(t.health[id].roundTrip, time.Millisecond)*3/2)
-	t.health[id] = h
+	h.roundTrip = min(h.roundTrip, max(t.healthByID[id].roundTrip, time.Millisecond)*3/2)
+	t.healthByID[id] = h
 }
 
 // recordMissedHealthCheck counts a failed health check.
 func (t *memberTable) recordMissedHealthCheck(id raft.ServerID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.health == nil {
-		t.health = make(map[raft.ServerID]peerHealth)
+	if t.healthByID == nil {
+		t.healthByID = make(map[raft.ServerID]peerHealth)
 	}
-	h := t.health[id]
-	if h.missedChecks++; h.missedChecks == 1 {
+	h := t.healthByID[id]
+	if h.missedCheckCount++; h.missedCheckCount == 1 {
 		h.firstMissAt = time.Now()
 	}
-	t.health[id] = h
+	t.healthByID[id] = h
 }
 
-// get returns the health of a member, and whether it is responding.
-func (t *memberTable) get(id raft.ServerID) (peerHealth, bool) {
+// healthOf returns the health of a member, and whether it is responding.
+func (t *memberTable) healthOf(id raft.ServerID) (peerHealth, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	h := t.health[id]
+	h := t.healthByID[id]
 	return h, h.isResponding()
 }
 
 func (t *memberTable) reset() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for id, h := range t.health {
-		// keep the round-trip time, which may explain frequent leader changes
-		t.health[id] = peerHealth{roundTrip: h.roundTrip}
+	for id, h := range t.healthByID {
+		// Keep the round-trip time, because a long round trip may be the cause of frequent leader
+		// changes.
+		t.healthByID[id] = peerHealth{roundTrip: h.roundTrip}
 	}
 	t.commitIndexHistory, t.lowDiskMessages, t.diskFullErr, t.clockSkewed = nil, nil, nil, false
 }
 
 // isUnreachable reports whether a server fails this member's health checks.
 func (n *Node) isUnreachable(s raft.Server) bool {
-	h, _ := n.members.get(s.ID)
+	h, _ := n.members.healthOf(s.ID)
 	return h.isUnreachable()
 }
 
-// servers is storedServers with the current address of each member.
+// servers returns the members of the latest Raft configuration, each with its current address,
+// which may not be committed yet.
 func (n *Node) servers() []raft.Server {
 	servers := n.storedServers()
 	for i, s := range servers {
@@ -118,7 +120,7 @@ func (n *Node) storedServers() []raft.Server {
 	return slices.Clone(f.Configuration().Servers)
 }
 
-func (n *Node) otherVoters() int {
+func (n *Node) otherVoterCount() int {
 	count := 0
 	for _, s := range n.servers() {
 		if s.Suffrage == raft.Voter && s.ID != n.localID {
@@ -143,10 +145,10 @@ func (n *Node) hasEmptyDataDir() bool {
 // HandleHello responds to another member's Hello.
 func (n *Node) HandleHello(h Hello) Hello {
 	me := n.newHello()
-	// A leader sends a Hello to an empty server only when an operator has asked it to add that
-	// server.
+	// A leader sends a Hello to a server with an empty directory only when an operator has run "dmt
+	// join" for that server.
 	if h.ClusterID != "" && h.LeaderAddress == h.Address && me.Empty {
-		n.joinLeaderAddress.Store(&h.Address)
+		n.invitingLeaderAddress.Store(&h.Address)
 	}
 	if h.ClusterID == "" || h.ClusterID != me.ClusterID {
 		return me
@@ -180,7 +182,7 @@ func (n *Node) HandleHeartbeat() Heartbeat {
 	return Heartbeat{
 		ID: n.memberIdentity.ID, WallMs: n.o.Now().UnixMilli(), FreeDiskBytes: n.o.freeDiskBytes(n.dir),
 		AppliedIndex: applied, Version: n.o.Version, DiskStalled: n.logStore.isAppendStalled(), Formats: n.reportedFormats(),
-		MinFreeDisk: n.reportedMinFreeDisk(), AppendTakes: time.Duration(n.logStore.latency.previousMinNanos.Load()),
+		MinFreeDisk: n.reportedMinFreeDisk(), AppendTakes: time.Duration(n.logStore.appendLatency.previousMinNanos.Load()),
 		UUID: n.memberIdentity.UUID, History: n.Identity().History, Life: n.incarnation, Committed: n.fingerprintAt(math.MaxUint64),
 	}
 }
@@ -233,9 +235,10 @@ func (n *Node) Remove(ctx context.Context, id string) error {
 	case target == "":
 		return n.checkAlreadyRemoved(ctx, id)
 	case reachable < voters/2+1 || voters == 0:
-		return fmt.Errorf("%w: %d of the %d remaining voters respond and have free disk space", ErrQuorum, reachable, voters)
+		return fmt.Errorf("%w: %d of the %d remaining voters respond and can store log entries", ErrQuorum, reachable, voters)
 	}
-	unlock, err := n.lockMembershipChanges(ctx) // a concurrent change of address would add the member again
+	// without the lock, a concurrent change of address would add the member again
+	unlock, err := n.lockMembershipChanges(ctx)
 	if err != nil {
 		return err
 	}
@@ -244,9 +247,10 @@ func (n *Node) Remove(ctx context.Context, id string) error {
 	return n.changeMembership(ctx, func() raft.Future { return n.raft.RemoveServer(target, 0, peerTimeout) })
 }
 
-// checkAlreadyRemoved handles the removal of a member that is not in the configuration. It returns
-// nil if this is the retry of a successful removal, and otherwise ErrUnknownMember. Raft uses a
-// configuration before it is committed, so it first waits for a pending removal to be applied.
+// checkAlreadyRemoved handles a request to remove a member that is not in the configuration. It
+// returns nil if the request is the retry of a successful removal, and otherwise ErrUnknownMember.
+// Raft uses a configuration before it is committed, so checkAlreadyRemoved first waits until a
+// pending removal of the member is applied.
 func (n *Node) checkAlreadyRemoved(ctx context.Context, id string) error {
 	for {
 		changed := n.stateChanged.wait()
@@ -318,16 +322,16 @@ func (n *Node) transferLeadershipTo(ctx context.Context, target raft.Server) err
 	}
 }
 
-// transferWait limits the wait for the first contact from the next leader. That takes milliseconds,
-// unless the next leader is being stopped too.
-const transferWait = 2 * time.Second
+// nextLeaderTimeout limits the wait for the first contact from the next leader after a leadership
+// transfer. The contact takes milliseconds, unless the next leader is being stopped too.
+const nextLeaderTimeout = 2 * time.Second
 
 // waitNextLeader waits until another member is known to be the leader. Raft reports a transfer as
-// done on stepping down, which a third member's response can trigger before the new leader makes
-// contact. A caller that closed the listener at that point would never learn where to forward
+// done as soon as this member steps down, which can be before the new leader has contacted this
+// member. A caller that closed its listener at that point would never learn where to forward
 // requests.
 func (n *Node) waitNextLeader(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, transferWait)
+	ctx, cancel := context.WithTimeout(ctx, nextLeaderTimeout)
 	defer cancel()
 	for {
 		changed := n.stateChanged.wait()
@@ -344,9 +348,9 @@ func (n *Node) waitNextLeader(ctx context.Context) error {
 	}
 }
 
-// leadershipTransferTargets returns the candidates for a leadership transfer, best first. If id is empty it
-// polls the members, because Raft's own choice may be down, which blocks until the transfer times
-// out.
+// leadershipTransferTargets returns the candidates for a leadership transfer, best first. If id is
+// empty, it polls the members to find candidates. Raft could choose a target itself, but may choose
+// a member that is down, and then blocks writes until the transfer times out.
 func (n *Node) leadershipTransferTargets(id string) ([]raft.Server, error) {
 	servers := n.servers()
 	if id != "" {
@@ -383,7 +387,7 @@ func (n *Node) Members() []Member {
 	for _, s := range n.servers() {
 		id, uuid := splitServerID(s.ID)
 		m := Member{ID: id, UUID: uuid, Address: string(s.Address), Voter: s.Suffrage == raft.Voter, Leader: s.ID == leader}
-		h, ok := n.members.get(s.ID)
+		h, ok := n.members.healthOf(s.ID)
 		if s.ID == n.localID {
 			h.Heartbeat, ok = n.HandleHeartbeat(), true
 		}

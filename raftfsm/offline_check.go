@@ -29,14 +29,16 @@ type DirReport struct {
 	// because the files are inconsistent.
 	Incomplete error
 
-	clusterID            string // cluster ID from member.json or the Init entry
-	configuration        []byte // latest encoded configuration in the log; nil if it has none
-	configurationIndex   uint64 // log index of configuration
-	logDivergedFromState bool   // the log and the state file have different terms at the state's index
+	clusterID          string // cluster ID from member.json or the Init entry
+	configuration      []byte // latest encoded configuration in the log; nil if it has none
+	configurationIndex uint64 // log index of the entry that holds the field configuration
+	// the log entry at the state file's applied index has a different term than the state file
+	logDivergedFromState bool
 	lastTerm             uint64 // term of the last log entry
 	termBeforeCorruption uint64 // term of the last entry before the first corrupt entry
 
-	tokenChanges []storage.Token // token entries after the state's index and before the first corrupt entry
+	// token changes in the log that the state file lacks, up to the first corrupt entry
+	tokenChanges []storage.Token
 }
 
 // Damaged returns the number of corrupt records and entries, or 1 for an incomplete directory.
@@ -54,7 +56,7 @@ func (r *DirReport) Damaged() int {
 // If Open would reject the content of the directory, CheckDir fails or reports damage.
 func CheckDir(ctx context.Context, dir string, progress func(uint64)) (DirReport, error) {
 	var r DirReport
-	member, err := readMember(dir)
+	member, err := readMemberFile(dir)
 	if err != nil {
 		return r, err
 	}
@@ -69,22 +71,23 @@ func CheckDir(ctx context.Context, dir string, progress func(uint64)) (DirReport
 
 // readIdentity reads the identity from an existing data directory.
 func readIdentity(dir string) (Identity, error) {
-	m, err := readMember(dir)
+	m, err := readMemberFile(dir)
 	return m.Identity, err
 }
 
-// readMember reads member.json. Unlike loadMember, it never creates the file.
-func readMember(dir string) (memberFile, error) {
+// readMemberFile reads member.json. Unlike loadOrCreateMemberFile, it never creates the file.
+func readMemberFile(dir string) (memberFile, error) {
 	if _, err := os.Stat(filepath.Join(dir, identityFile)); errors.Is(err, fs.ErrNotExist) {
 		return memberFile{}, fmt.Errorf("raftfsm: %s is not the data directory of a member: it has no %s", dir, identityFile)
 	}
-	return loadMember(dir, "")
+	return loadOrCreateMemberFile(dir, "")
 }
 
-// checkLogFile applies the checks of Open to the log in group, and decodes every entry.
+// checkLogFile decodes every entry of the log in the directory group, and runs the same consistency
+// checks as Open. It adds its findings to r.
 func checkLogFile(ctx context.Context, group string, member memberFile, r *DirReport, progress func(uint64)) error {
 	check := func(log raftlog.Reader, damage error) error {
-		if err := checkEntries(ctx, log, r, progress); err != nil {
+		if err := checkLogEntries(ctx, log, r, progress); err != nil {
 			return err
 		}
 		if damage != nil {
@@ -111,12 +114,12 @@ func checkLogFile(ctx context.Context, group string, member memberFile, r *DirRe
 	return nil
 }
 
-func checkEntries(ctx context.Context, store raftlog.Reader, r *DirReport, progress func(uint64)) (err error) {
+func checkLogEntries(ctx context.Context, store raftlog.Reader, r *DirReport, progress func(uint64)) (err error) {
 	if r.LogFirst, r.LogLast, err = logBounds(store); err != nil {
 		return err
 	}
 	if r.LogFirst > r.File.State.Index+1 {
-		r.addCorruptEntry(&EntryError{Index: r.File.State.Index + 1, Reason: fmt.Sprintf("it is missing, the log begins at %d", r.LogFirst)})
+		r.addCorruptEntry(&EntryError{Index: r.File.State.Index + 1, Reason: fmt.Sprintf("the entry is missing, the log begins at %d", r.LogFirst)})
 	}
 	for index := r.LogFirst; index <= r.LogLast; index++ {
 		if err := ctx.Err(); err != nil {
@@ -128,8 +131,9 @@ func checkEntries(ctx context.Context, store raftlog.Reader, r *DirReport, progr
 		entry, err := readEntry(store, index)
 		switch {
 		case errors.Is(err, raft.ErrLogNotFound):
-			if index > r.File.State.Index { // an earlier gap comes from a snapshot install
-				r.addCorruptEntry(&EntryError{Index: index, Reason: "it is missing"})
+			// a gap before the state file's index is left by a snapshot install, and is harmless
+			if index > r.File.State.Index {
+				r.addCorruptEntry(&EntryError{Index: index, Reason: "the entry is missing"})
 			}
 			continue
 		case err != nil:

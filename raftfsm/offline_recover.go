@@ -29,7 +29,7 @@ type Recovery struct {
 	ID, ClusterID string
 	Address       string // the member's address in the old configuration
 	Voter         bool   // the member was a voter
-	Alone         bool   // the member is already the only one, and its directory is complete
+	Alone         bool   // the member is already the only member, and its directory is complete
 	Others        []Member
 
 	StateIndex       uint64 // last index in the state file
@@ -97,8 +97,8 @@ func Recover(ctx context.Context, dir string, o RecoverOptions) (Recovery, error
 	if err := appendConfiguration(filepath.Join(dir, "group-0"), &r, alone); err != nil {
 		return r, err
 	}
-	// After a crash before this write, the configuration names a UUID that member.json lacks. The
-	// member then waits at startup, and repeating the recovery repairs it.
+	// After a crash before member.json is saved, the configuration names a UUID that member.json
+	// lacks. The member then waits at startup until the recovery is repeated.
 	return r, ident.save(dir)
 }
 
@@ -121,7 +121,8 @@ func planRecovery(report *DirReport) (Recovery, []raft.Server, error) {
 		if first <= state.Index {
 			return r, nil, fmt.Errorf("%w: the Raft log cannot be read: %w", ErrDamaged, &report.LogDamaged[0])
 		}
-		// A corrupt journal may have held more entries, so Dropped is a lower bound.
+		// A corrupt journal file may have held more entries than can be counted, so Dropped is a
+		// lower bound.
 		r.Dropped, r.LogLast, r.LogTerm = max(1, r.LogLast-first+1), first-1, report.termBeforeCorruption
 		if r.LogLast == state.Index {
 			r.LogTerm = state.Term
@@ -155,8 +156,8 @@ func planRecovery(report *DirReport) (Recovery, []raft.Server, error) {
 	return r, servers, nil
 }
 
-// indexIn returns the position of this member in servers, or -1. It matches only the ID, because an
-// interrupted recovery may have stored a new UUID.
+// indexIn returns the position of this member in servers, or -1. It compares only the member ID,
+// not the UUID, because an interrupted recovery may have stored a new UUID.
 func (r *DirReport) indexIn(servers []raft.Server) int {
 	return slices.IndexFunc(servers, func(s raft.Server) bool {
 		id, _ := splitServerID(s.ID)
@@ -186,7 +187,7 @@ func appendConfiguration(group string, r *Recovery, conf raft.Configuration) err
 	if err != nil {
 		return fmt.Errorf("raftfsm: recover: %w", err)
 	}
-	// the caller has already accepted any corruption
+	// The caller has already accepted any corruption.
 	store, err := raftlog.Open(group, raftlog.Options{AcceptDamage: true})
 	if err != nil {
 		return errors.Join(fmt.Errorf("raftfsm: recover: %w", err), release())
@@ -201,8 +202,8 @@ func appendConfiguration(group string, r *Recovery, conf raft.Configuration) err
 				return err
 			}
 		}
-		// A newly created log has no term yet, and the stored term must not be lower than the
-		// entry's.
+		// The term in Raft's stable store must not be lower than the term of the appended entry. A
+		// newly created log has no stored term yet.
 		if term, err := storedUint64(store, currentTermKey); err != nil {
 			return err
 		} else if term < r.LogTerm {

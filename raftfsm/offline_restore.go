@@ -64,10 +64,11 @@ var ErrHalfRestored = errors.New("raftfsm: the restore into this directory was i
 // Names of the temporary directories and files of a restore.
 const (
 	stagingDirName  = "restoring" // staging directory that becomes group-0
-	replacedDirName = "replaced"  // the previous group-0, until it is deleted
+	replacedDirName = "replaced"  // directory that holds the previous member's group-0 until it is deleted
 
-	// restoreLock is the lock file in the staging directory, held by the running restore.
-	restoreLock = "lock"
+	// restoreLockName is the name of the lock file in the staging directory, which the running
+	// restore holds.
+	restoreLockName = "lock"
 )
 
 // Restore creates a single-member cluster in dir from a backup file, including its deduplication
@@ -86,7 +87,7 @@ func Restore(ctx context.Context, file, dir string, o RestoreOptions) (Restored,
 	if err != nil {
 		return Restored{}, err
 	}
-	for _, step := range r.steps() {
+	for _, step := range r.orderedSteps() {
 		if err = step(ctx); err != nil {
 			err = errors.Join(err, r.undo())
 			break
@@ -115,7 +116,8 @@ func (r *restoreJob) stagingDir() string { return filepath.Join(r.dir, stagingDi
 func (r *restoreJob) lockExistingMember() (release func() error, err error) {
 	release = func() error { return nil }
 	ident, identErr := readIdentity(r.dir)
-	r.o.ID = cmp.Or(r.o.ID, ident.ID, "m-"+randomHex(4)) // keep the old ID, which the member's flags may name
+	// default to the old member's ID, which its command-line flags may name
+	r.o.ID = cmp.Or(r.o.ID, ident.ID, "m-"+randomHex(4))
 	state := filepath.Join(r.raftDir(), "state.db")
 	some := pathExists(state)
 	r.Again = pathExists(filepath.Join(r.raftDir(), identityFile)) || !some && pathExists(r.stagingDir())
@@ -145,8 +147,9 @@ func isInsideDir(file, dir string) bool {
 	return fileErr == nil && dirErr == nil && err == nil && filepath.IsLocal(rest)
 }
 
-// steps returns the steps of a restore in order. A crash within or between any of them is safe.
-func (r *restoreJob) steps() []func(context.Context) error {
+// orderedSteps returns the steps of a restore in order. A crash within or between any of the steps
+// is safe.
+func (r *restoreJob) orderedSteps() []func(context.Context) error {
 	return []func(context.Context) error{r.createStagingDir, r.checkBackup, r.writeMemberFiles, r.moveOldFilesAway, r.moveIntoPlace}
 }
 
@@ -156,7 +159,7 @@ func (r *restoreJob) createStagingDir(context.Context) error {
 	for d := filepath.Clean(r.dir); !pathExists(d); d = filepath.Dir(d) {
 		r.createdDir = d
 	}
-	lock := filepath.Join(r.stagingDir(), restoreLock)
+	lock := filepath.Join(r.stagingDir(), restoreLockName)
 	err := errors.Join(os.MkdirAll(r.stagingDir(), 0o700), fileops.SyncDir(r.dir), fileops.SyncDir(filepath.Dir(r.dir)), os.WriteFile(lock, nil, 0o600))
 	if err != nil {
 		return fmt.Errorf("raftfsm: restore: %w", err)
@@ -173,8 +176,8 @@ func (r *restoreJob) createStagingDir(context.Context) error {
 	return nil
 }
 
-// undo removes the files of a failed restore. It does nothing once the old member has been moved,
-// or if an earlier restore was interrupted; the next restore continues from there.
+// undo removes the files of a failed restore. It does nothing once the old member's files have been
+// moved, or if an earlier restore was interrupted. The next restore then cleans up.
 func (r *restoreJob) undo() error {
 	if r.oldFilesMoved || r.Again || !pathExists(r.stagingDir()) {
 		return nil
@@ -224,7 +227,7 @@ func (r *restoreJob) writeRaftFiles(ctx context.Context, ident Identity) (err er
 	if err := copyFile(path, r.backupPath); err != nil {
 		return err
 	}
-	// A lack of space must show now, before the member in the directory is replaced.
+	// Migrate now, so that a lack of disk space is detected before the existing member is replaced.
 	if err := storage.Migrate(ctx, path, r.o.Logger); err != nil {
 		return err
 	}
@@ -235,13 +238,13 @@ func (r *restoreJob) writeRaftFiles(ctx context.Context, ident Identity) (err er
 		return err
 	}
 	alone := raft.Configuration{Servers: []raft.Server{{
-		// A sole leader replaces this placeholder address with its own at startup.
+		// The only member replaces this placeholder address with its own once it is the leader.
 		Suffrage: raft.Voter, ID: ident.ServerID(), Address: "127.0.0.1:7171",
 	}}}
 	if err := appendConfiguration(r.stagingDir(), &Recovery{LogLast: r.State.Index, LogTerm: r.State.Term}, alone); err != nil {
 		return err
 	}
-	if err := errors.Join(os.Remove(filepath.Join(r.stagingDir(), restoreLock)), fileops.SyncDir(r.stagingDir())); err != nil {
+	if err := errors.Join(os.Remove(filepath.Join(r.stagingDir(), restoreLockName)), fileops.SyncDir(r.stagingDir())); err != nil {
 		return err
 	}
 	return ident.save(r.stagingDir())
@@ -255,7 +258,7 @@ func (r *restoreJob) clearStagingDir() error {
 	}
 	names, err := os.ReadDir(r.stagingDir())
 	for _, name := range names {
-		if name.Name() != restoreLock {
+		if name.Name() != restoreLockName {
 			err = errors.Join(err, os.RemoveAll(filepath.Join(r.stagingDir(), name.Name())))
 		}
 	}
@@ -283,7 +286,7 @@ func (r *restoreJob) moveOldFilesAway(context.Context) error {
 // there meanwhile.
 func (r *restoreJob) moveIntoPlace(context.Context) error {
 	err := os.Rename(r.stagingDir(), r.raftDir())
-	// if the staging directory is gone, a starting member has renamed it
+	// If the staging directory is gone, a member that started meanwhile has already renamed it.
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("raftfsm: restore: %w", err)
 	}
@@ -337,7 +340,7 @@ func pathExists(path string) bool {
 	return err == nil
 }
 
-// copyFile copies from to the new file to, and syncs it.
+// copyFile copies the file at the path from to a new file at the path to, and syncs the copy.
 func copyFile(to, from string) (err error) {
 	in, err := os.Open(from)
 	if err != nil {

@@ -163,7 +163,7 @@ func TestRestore_LeavesAMemberThatWasStartedMeanwhile(t *testing.T) {
 		// a restore whose initial check found no member
 		r := &restoreJob{backupPath: path, dir: m.dir, o: RestoreOptions{ID: "other"}}
 		var err error
-		for _, step := range r.steps() {
+		for _, step := range r.orderedSteps() {
 			if err = step(t.Context()); err != nil {
 				break
 			}
@@ -204,7 +204,7 @@ func testInterruptedRestores(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, step := range r.steps()[:steps] {
+		for _, step := range r.orderedSteps()[:steps] {
 			err = errors.Join(err, step(t.Context()))
 		}
 		if within != nil {
@@ -256,7 +256,7 @@ func testInterruptedRestores(t *testing.T) {
 			holds(desc+", and again", dir, 5)
 		}
 	}
-	steps := len((&restoreJob{}).steps())
+	steps := len((&restoreJob{}).orderedSteps())
 	f("begun", false, 1, nil, 0)
 	f("checked", false, 2, nil, 0)
 	f("half written", false, 3, move("restoring/member.json", "restoring/member.json.1.partial"), 0)
@@ -277,7 +277,7 @@ func testInterruptedRestores(t *testing.T) {
 	if r, err := Restore(t.Context(), path, first.dir, RestoreOptions{}); err == nil || !strings.Contains(err.Error(), "another restore") {
 		t.Errorf("a second restore at a time = %+v, %v", r, err)
 	}
-	for _, step := range first.steps()[1:] {
+	for _, step := range first.orderedSteps()[1:] {
 		if err := step(t.Context()); err != nil {
 			t.Error(err)
 		}

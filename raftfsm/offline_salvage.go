@@ -30,7 +30,8 @@ import (
 
 // SalvageCluster is the running cluster to which a salvage resubmits lost batches.
 type SalvageCluster interface {
-	// Settled returns the resolved sequence numbers of up to SalvageProducers producers.
+	// Settled returns the cluster's deduplication state for up to SalvageProducers producers: the
+	// sequence numbers that it has ingested or permanently rejected.
 	Settled(ctx context.Context, producers []storage.ProducerID) (SettledBatches, error)
 
 	// HandIn resubmits a batch under its producer ID and sequence number. It returns a one-word
@@ -55,11 +56,11 @@ type Salvage struct {
 	ID, ClusterID string
 
 	// Unreadable describes up to storage.MaxDamaged unreadable parts of the directory.
-	// UnreadableMore counts the rest.
+	// UnreadableMore is the number of further unreadable parts.
 	Unreadable     []string
 	UnreadableMore int
 
-	// Compare sets the remaining exported fields.
+	// The exported fields from here on are set by Compare.
 
 	// Missing is the number of batches in the log that the cluster lacks, and Values summarises
 	// their content. Each update of an OpenTelemetry or Prometheus stream counts as one batch.
@@ -68,8 +69,8 @@ type Salvage struct {
 	// Doubtful is the number of missing batches that may in fact have been ingested: their
 	// producers have expired from the cluster's deduplication table. The cluster rejects them.
 	Doubtful int
-	// Merged is the number of batches that the cluster lacks and that cannot be resubmitted,
-	// because they remain only merged into the member's state file.
+	// Merged is the number of batches that the cluster lacks but that cannot be resubmitted,
+	// because they were truncated from the log and exist only merged into the member's state file.
 	Merged uint64
 	// Unclear lists values of metric streams that the cluster may or may not have ingested. They
 	// are not resubmitted. HandIn updates the list.
@@ -83,15 +84,15 @@ type Salvage struct {
 
 	groupDir          string
 	cluster           storage.Cluster  // cluster settings from the state file or the log, if readable
-	coarseSpans       []storage.Coarse // coarse spans from the state file and the log
+	coarseSpans       []storage.Coarse // time spans with coarse values, from the state file and the log
 	db                *storage.DB      // nil if the state file is unreadable
 	dedupTable        *storage.Books
-	logHasGaps        bool // entries after the state's index are missing or unreadable
+	logHasGaps        bool // log entries after the state file's applied index are missing or unreadable
 	logTruncated      bool // the log no longer begins at index 1
 	batchLocations    map[batchID]batchLocation
 	lastSeqByProducer map[storage.ProducerID]uint64 // highest sequence number of each producer in the log
 	streamsInLog      map[storage.MarkKey]struct{}  // metric streams that have values in the log
-	appliedByCluster  SettledBatches
+	clusterDedupState SettledBatches
 }
 
 // SalvageValues summarises the values of one metric and node that the cluster lacks.
@@ -111,7 +112,7 @@ type batchID struct {
 type batchLocation struct {
 	entryIndex   uint64
 	indexInEntry int
-	contentHash  uint64 // hash of the batch's content
+	contentHash  uint64
 }
 
 // OpenSalvage reads the directory of a stopped member, skipping unreadable parts. It returns
@@ -128,7 +129,7 @@ func OpenSalvage(ctx context.Context, dir string, progress func(entries uint64))
 		s.ID, s.ClusterID = ident.ID, ident.ClusterID
 	}
 	db, err := storage.OpenReadOnly(filepath.Join(s.groupDir, "state.db"))
-	// these errors do not mean that the file is corrupt
+	// These errors do not mean that the file is corrupt, so do not continue without it.
 	if errors.Is(err, storage.ErrLocked) || errors.Is(err, storage.ErrNoRoom) {
 		return nil, fmt.Errorf("raftfsm: %w", err)
 	}
@@ -162,8 +163,9 @@ func (s *Salvage) recordUnreadable(err error) {
 	s.Unreadable = append(s.Unreadable, err.Error())
 }
 
-// Width returns the time resolution of a metric's coarse values in the bucket at start, or 0 if the
-// directory has no coarse span for them.
+// Width returns the bucket width into which a metric's values at the time start were merged, if
+// they are coarse values. It returns 0 if the directory records no coarse values for that metric
+// and time.
 func (s *Salvage) Width(metric string, start int64) (w window.Width) {
 	name := window.Metric(metric).Name()
 	for _, c := range s.coarseSpans {
@@ -174,8 +176,8 @@ func (s *Salvage) Width(metric string, start int64) (w window.Width) {
 	return w
 }
 
-// indexLoggedBatches records the location of each batch in the log that the member ingested or would have
-// ingested.
+// indexLoggedBatches records the position in the log of each batch that the stopped member
+// ingested, or would have ingested on applying the rest of its log.
 func (s *Salvage) indexLoggedBatches(ctx context.Context, progress func(uint64)) error {
 	state := uint64(0)
 	if s.dedupTable != nil {
@@ -191,7 +193,7 @@ func (s *Salvage) indexLoggedBatches(ctx context.Context, progress func(uint64))
 		}
 		s.coarseSpans = append(s.coarseSpans, e.Coarse...)
 		for i := range e.Marked {
-			if m := &e.Marked[i]; len(m.Marks) == 1 && countValues(m) > 0 {
+			if m := &e.Marked[i]; len(m.Marks) == 1 && countStreamValues(m) > 0 {
 				s.streamsInLog[m.Marks[0].Key] = struct{}{}
 			}
 		}
@@ -202,7 +204,7 @@ func (s *Salvage) indexLoggedBatches(ctx context.Context, progress func(uint64))
 		for i := range e.Batches {
 			b := &e.Batches[i]
 			if b.Producer.SharedByRequests() && len(b.Deltas) == 0 {
-				continue // an empty batch only expires request IDs, which the cluster does by itself
+				continue // an empty batch only expires idempotency keys, which the cluster does by itself
 			}
 			s.lastSeqByProducer[b.Producer] = max(s.lastSeqByProducer[b.Producer], b.Seq)
 			name := batchID{b.Producer, b.Seq}
@@ -227,19 +229,21 @@ func (s *Salvage) indexLoggedBatches(ctx context.Context, progress func(uint64))
 // rejected.
 func (s *Salvage) wasIngested(b *storage.Batch, statuses []storage.Status, i int) bool {
 	switch {
-	case s.dedupTable == nil: // without the state file, assume so: few batches are rejected
+	// without the state file, assume that the batch was ingested: few batches are rejected
+	case s.dedupTable == nil:
 		return true
 	case statuses == nil:
 		return s.dedupTable.Has(b)
 	}
-	// After a gap in the log the replay lacks sequence numbers, so later batches wrongly appear to
-	// be outside the window.
+	// After a gap in the log, the replayed deduplication table lacks some sequence numbers. It then
+	// wrongly rejects later batches as being too far ahead, so count those as ingested.
 	return statuses[i] == storage.Applied || s.logHasGaps && statuses[i] == storage.SeqWindow
 }
 
-// forEachEntry calls fn for each readable command in the log, in order, and damaged for each
-// unreadable entry. If raft.db cannot be read, it falls back to the journals.
-func (s *Salvage) forEachEntry(ctx context.Context, fn func(*storage.Entry) error, damaged func(index uint64, err error)) error {
+// forEachEntry calls fn for each readable command in the log, in order, and onUnreadable for each
+// unreadable entry. If raft.db cannot be read, it reads the entries in the log's write-ahead
+// journals instead.
+func (s *Salvage) forEachEntry(ctx context.Context, fn func(*storage.Entry) error, onUnreadable func(index uint64, err error)) error {
 	var ended error // error from ctx or fn that ended the iteration
 	last := uint64(0)
 	one := func(l *raft.Log) error {
@@ -248,7 +252,7 @@ func (s *Salvage) forEachEntry(ctx context.Context, fn func(*storage.Entry) erro
 		}
 		e, err := decodeEntry(l.Data)
 		if err != nil {
-			damaged(l.Index, err)
+			onUnreadable(l.Index, err)
 			return nil
 		}
 		e.Index, e.Term = l.Index, l.Term
@@ -264,25 +268,25 @@ func (s *Salvage) forEachEntry(ctx context.Context, fn func(*storage.Entry) erro
 		}
 		s.logTruncated = first > 1
 		if s.dedupTable != nil && first > s.dedupTable.Index()+1 {
-			damaged(s.dedupTable.Index()+1, fmt.Errorf("the entry is missing: the log begins at index %d", first))
+			onUnreadable(s.dedupTable.Index()+1, fmt.Errorf("the entry is missing: the log begins at index %d", first))
 		}
 		for index := first; index <= end && end > 0; index++ {
 			var l raft.Log
 			if err := log.GetLog(index, &l); err != nil {
-				damaged(index, err)
+				onUnreadable(index, err)
 			} else if err := one(&l); err != nil {
 				return err
 			}
 		}
 		if damage != nil {
-			damaged(end+1, damage)
+			onUnreadable(end+1, damage)
 		}
 		return nil
 	})
 	if ended != nil || err == nil || errors.Is(err, storage.ErrLocked) {
 		return cmp.Or(ended, err)
 	}
-	damaged(last+1, fmt.Errorf("%s: %w", raftlog.FileName, err))
+	onUnreadable(last+1, fmt.Errorf("%s: %w", raftlog.FileName, err))
 	held, _, err := raftlog.ReadJournals(s.groupDir)
 	for _, l := range held {
 		if l.Index > last {
@@ -292,7 +296,7 @@ func (s *Salvage) forEachEntry(ctx context.Context, fn func(*storage.Entry) erro
 		}
 	}
 	if err != nil {
-		damaged(last+1, err)
+		onUnreadable(last+1, err)
 	}
 	return nil
 }

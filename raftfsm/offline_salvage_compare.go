@@ -16,18 +16,18 @@ import (
 // Compare determines which batches the cluster lacks, and summarises their content in s. It returns
 // an *OtherClusterError if the directory belongs to a different cluster.
 func (s *Salvage) Compare(ctx context.Context, c SalvageCluster) error {
-	if err := s.fetchProducers(ctx, c); err != nil {
+	if err := s.fetchClusterDedupState(ctx, c); err != nil {
 		return err
 	}
 	logged := make(map[storage.ProducerID]uint64) // number of missing batches in the log, per producer
-	var fallback []batchID                        // batches that may have been ingested under their fallback producer IDs
+	var fallback []batchID                        // batches that may have been resent under a different producer ID (window.SecondName)
 	for name, at := range s.batchLocations {
-		p := s.appliedByCluster.Producers[name.producer]
+		p := s.clusterDedupState.Producers[name.producer]
 		if isNumberReused(p, name, at.contentHash) {
 			fallback = append(fallback, name)
 			continue
 		}
-		if isBatchApplied(p, name.seq) {
+		if isSeqProcessed(p, name.seq) {
 			delete(s.batchLocations, name)
 			continue
 		}
@@ -38,11 +38,11 @@ func (s *Salvage) Compare(ctx context.Context, c SalvageCluster) error {
 	}
 	if s.dedupTable != nil {
 		s.dedupTable.Producers(func(id storage.ProducerID, own storage.ProducerState) {
-			p, ok := s.appliedByCluster.Producers[id]
+			p, ok := s.clusterDedupState.Producers[id]
 			if !ok && own.LastMs < s.producerCutoffMs() {
-				return // the producer may have expired from the cluster although its batches were ingested
+				return // the cluster may have ingested the batches and then expired the producer
 			}
-			n := countAppliedBeyond(own, p)
+			n := countSeqsMissingInCluster(own, p)
 			n -= min(n, logged[id])
 			s.Merged += n
 			for _, number := range possiblyResentSeqs(own) {
@@ -77,23 +77,23 @@ func (s *Salvage) Compare(ctx context.Context, c SalvageCluster) error {
 // producerCutoffMs returns the log clock before which a producer may have expired from the
 // cluster's deduplication table.
 func (s *Salvage) producerCutoffMs() int64 {
-	return s.appliedByCluster.ClockMs - storage.SeenHorizon.Milliseconds()
+	return s.clusterDedupState.ClockMs - storage.SeenHorizon.Milliseconds()
 }
 
-// fetchProducers loads the cluster's deduplication state for all producers in the directory, and
+// fetchClusterDedupState loads the cluster's deduplication state for all producers in the directory, and
 // checks the cluster ID.
-func (s *Salvage) fetchProducers(ctx context.Context, c SalvageCluster) error {
+func (s *Salvage) fetchClusterDedupState(ctx context.Context, c SalvageCluster) error {
 	producers := maps.Clone(s.lastSeqByProducer)
 	if s.dedupTable != nil {
 		s.dedupTable.Producers(func(id storage.ProducerID, _ storage.ProducerState) { producers[id] = 0 })
 	}
 	var err error
-	s.appliedByCluster, err = fetchAppliedBatches(ctx, c, slices.Collect(maps.Keys(producers)))
+	s.clusterDedupState, err = fetchProducerStates(ctx, c, slices.Collect(maps.Keys(producers)))
 	if err != nil {
 		return err
 	}
-	if s.ClusterID != s.appliedByCluster.ClusterID {
-		return &OtherClusterError{Dir: s.ClusterID, Cluster: s.appliedByCluster.ClusterID}
+	if s.ClusterID != s.clusterDedupState.ClusterID {
+		return &OtherClusterError{Dir: s.ClusterID, Cluster: s.clusterDedupState.ClusterID}
 	}
 	return nil
 }
@@ -112,8 +112,9 @@ func (e *OtherClusterError) Error() string {
 	return fmt.Sprintf("raftfsm: the directory belongs to cluster %s, but the server belongs to cluster %s", e.Dir, e.Cluster)
 }
 
-// fetchAppliedBatches calls c.Settled for any number of producers, in chunks of SalvageProducers.
-func fetchAppliedBatches(ctx context.Context, c SalvageCluster, ids []storage.ProducerID) (SettledBatches, error) {
+// fetchProducerStates returns the cluster's deduplication state for any number of producers. It
+// calls c.Settled with up to SalvageProducers producers at a time.
+func fetchProducerStates(ctx context.Context, c SalvageCluster, ids []storage.ProducerID) (SettledBatches, error) {
 	all := SettledBatches{Producers: make(map[storage.ProducerID]storage.ProducerState, len(ids))}
 	for first := true; first || len(ids) > 0; first = false {
 		n := min(len(ids), SalvageProducers)
@@ -128,20 +129,21 @@ func fetchAppliedBatches(ctx context.Context, c SalvageCluster, ids []storage.Pr
 	return all, nil
 }
 
-func isBatchApplied(p storage.ProducerState, number uint64) bool {
+func isSeqProcessed(p storage.ProducerState, number uint64) bool {
 	return number <= p.Low || slices.Contains(p.Ahead, number)
 }
 
 // isNumberReused reports whether the cluster has assigned a batch's sequence number to a different
-// request. That happens to the producers shared by requests with idempotency keys, after the
-// cluster has lost the original batch.
+// request. Requests with idempotency keys take the next free number of a shared producer, so the
+// cluster reuses a number after it has lost the original batch.
 func isNumberReused(p storage.ProducerState, name batchID, hash uint64) bool {
 	i := slices.Index(p.Ahead, name.seq)
 	return name.producer.SharedByRequests() && i >= 0 && i < len(p.Hashes) && p.Hashes[i] != hash
 }
 
-// countAppliedBeyond returns the number of sequence numbers that are resolved in own but not in p.
-func countAppliedBeyond(own, p storage.ProducerState) (n uint64) {
+// countSeqsMissingInCluster returns how many sequence numbers of a producer are recorded in the
+// stopped member's deduplication state, own, but not in the cluster's, p.
+func countSeqsMissingInCluster(own, p storage.ProducerState) (n uint64) {
 	if own.Low > p.Low {
 		n = own.Low - p.Low
 		for _, number := range p.Ahead {
@@ -151,15 +153,16 @@ func countAppliedBeyond(own, p storage.ProducerState) (n uint64) {
 		}
 	}
 	for _, number := range own.Ahead {
-		if !isBatchApplied(p, number) {
+		if !isSeqProcessed(p, number) {
 			n++
 		}
 	}
 	return n
 }
 
-// possiblyResentSeqs returns the resolved sequence numbers whose acknowledgement the producer may have
-// missed: the last maxClientInFlight up to p.Low, and all above it.
+// possiblyResentSeqs returns the processed sequence numbers whose acknowledgement the producer may
+// have missed, so that it may have sent those batches again. They are the last maxClientInFlight
+// numbers up to p.Low, and all processed numbers above p.Low.
 func possiblyResentSeqs(p storage.ProducerState) []uint64 {
 	numbers := slices.Clone(p.Ahead)
 	for back := range min(p.Low, maxClientInFlight) {
@@ -168,9 +171,10 @@ func possiblyResentSeqs(p storage.ProducerState) []uint64 {
 	return numbers
 }
 
-// dropBatchesResentUnderFallbackID excludes the listed batches that the cluster has ingested under their
-// fallback producer IDs. These batches are outside the sequence window, so such an ID is never a
-// mere claim; see salvageResubmitter.submitOnce.
+// dropBatchesResentUnderFallbackID stops treating a listed batch as missing if the cluster has
+// ingested it under its fallback producer ID (window.SecondName). A salvage may also reserve a
+// fallback ID with an empty batch, but never does so for the listed batches, whose sequence numbers
+// the cluster would reject; see salvageResubmitter.submitOnce.
 func (s *Salvage) dropBatchesResentUnderFallbackID(ctx context.Context, c SalvageCluster, list []batchID) error {
 	if len(list) == 0 {
 		return nil
@@ -179,7 +183,7 @@ func (s *Salvage) dropBatchesResentUnderFallbackID(ctx context.Context, c Salvag
 	for i, name := range list {
 		ids[i] = window.SecondName(name.producer, name.seq)
 	}
-	known, err := fetchAppliedBatches(ctx, c, ids)
+	known, err := fetchProducerStates(ctx, c, ids)
 	if err != nil {
 		return err
 	}
@@ -203,7 +207,7 @@ func (sums valueCountsBySeries) add(deltas []storage.Delta) {
 	for _, d := range deltas {
 		sum := sums[[2]string{d.Metric, d.Node}]
 		if sum == nil {
-			// clone the names, which would keep the whole entry in memory
+			// Clone the names, because they alias the log entry and would keep all of it in memory.
 			sum = &SalvageValues{Metric: strings.Clone(d.Metric), Node: strings.Clone(d.Node), Span: window.Span{From: d.Start, To: d.Start}}
 			sums[[2]string{sum.Metric, sum.Node}] = sum
 		}
@@ -234,9 +238,9 @@ func (s *Salvage) baseWidth() window.Width {
 	return window.TenSeconds
 }
 
-// summariseMissingBatches totals the values of the missing batches and lists the commands that the cluster
-// may have lost. The list starts after the last entry that the cluster is known to have before the
-// first missing batch.
+// summariseMissingBatches totals the values of the missing batches, and lists the admin commands
+// that the cluster may have lost. A command is omitted if the cluster has a later entry that
+// precedes the first missing batch.
 func (s *Salvage) summariseMissingBatches(ctx context.Context, streams *salvagedStreams) error {
 	missing, unclear := make(valueCountsBySeries), make(valueCountsBySeries)
 	err := s.forEachEntry(ctx, func(e *storage.Entry) error {
@@ -250,7 +254,7 @@ func (s *Salvage) summariseMissingBatches(ctx context.Context, streams *salvaged
 				continue
 			}
 			s.Missing++
-			if _, ok := s.appliedByCluster.Producers[b.Producer]; !ok && b.SeenMs < s.producerCutoffMs() {
+			if _, ok := s.clusterDedupState.Producers[b.Producer]; !ok && b.SeenMs < s.producerCutoffMs() {
 				s.Doubtful++
 			}
 			missing.add(b.Deltas)
@@ -268,7 +272,9 @@ func (s *Salvage) summariseMissingBatches(ctx context.Context, streams *salvaged
 				change.stream.clusterCheckpoint = next // continue as if the values had been resubmitted
 			case stream.Conflict:
 				unclear.add(e.Marked[i].Deltas)
-			case stream.Repeated: // Late proves nothing here, because a later point may have carried the values
+			// only Repeated proves that the cluster has this entry; with Late, a later point may
+			// have carried the values
+			case stream.Repeated:
 				known = true
 			}
 		}

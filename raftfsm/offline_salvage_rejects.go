@@ -15,7 +15,7 @@ import (
 // it can be queried or restored. Its data never expires.
 type rejectedValuesFile struct {
 	path         string
-	db           *storage.DB // nil until the first rejected value
+	db           *storage.DB // open file; nil until the first rejected value
 	appliedIndex uint64
 }
 
@@ -32,7 +32,8 @@ func (k *rejectedValuesFile) add(s *Salvage, b loggedBatch, deltas []storage.Del
 	}
 	k.appliedIndex++
 	kept := storage.Batch{
-		Producer: window.SecondName(b.Producer, b.Seq), Seq: 1, // one producer per batch avoids the sequence window
+		// a separate producer for each batch, so that no sequence number is rejected
+		Producer: window.SecondName(b.Producer, b.Seq), Seq: 1,
 		SeenMs: time.Now().UnixMilli(), Hash: b.Hash, Deltas: deltas,
 	}
 	_, err := k.db.Apply(&storage.Entry{Index: k.appliedIndex, Term: 1, ClockMs: b.clockMs, Kind: storage.KindBatches, Batches: []storage.Batch{kept}})
@@ -41,7 +42,7 @@ func (k *rejectedValuesFile) add(s *Salvage, b loggedBatch, deltas []storage.Del
 
 func (k *rejectedValuesFile) open(s *Salvage, sample []byte) error {
 	cluster := s.cluster
-	if cluster.ID == "" { // the cluster settings were unreadable
+	if cluster.ID == "" { // the cluster settings were unreadable, so take the precision from a sketch
 		header, err := sketch.ReadHeader(sample)
 		if err != nil {
 			return err
@@ -52,7 +53,7 @@ func (k *rejectedValuesFile) open(s *Salvage, sample []byte) error {
 	for i := range cluster.Tiers {
 		cluster.Tiers[i].KeepNode, cluster.Tiers[i].KeepFleet = 0, 0
 	}
-	// Apply and Close return the error too
+	// OnFatal does nothing, because Apply and Close return the same error.
 	db, err := storage.Open(k.path, storage.Options{FlushEvery: rejectFlushInterval, OnFatal: func(error) {}})
 	if err != nil {
 		return err

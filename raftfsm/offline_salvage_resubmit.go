@@ -11,22 +11,22 @@ import (
 )
 
 // A batch is resubmitted under its original producer ID and sequence number, in log order. That
-// fails if earlier batches are lost for good, because the cluster rejects numbers more than
-// storage.WindowSize above the first missing one. Such a batch is submitted under a fallback
-// producer ID (window.SecondName). The client does the same when it gets that rejection and does
-// not know whether an earlier attempt succeeded. So a batch has two IDs and two possible senders,
-// and must still be ingested once:
+// fails if earlier batches are lost for good, because the cluster accepts only a window of
+// storage.WindowSize sequence numbers after the first missing number. A batch above the window is
+// submitted under a fallback producer ID (window.SecondName). The client does the same when it gets
+// that rejection and does not know whether an earlier attempt succeeded. So a batch has two IDs and
+// two possible senders, and must still be ingested once:
 //
-//   - Above the window, both senders use the fallback ID. A salvage also uses it for a
-//     request whose number the cluster has since reused (storage.PlaceRequest); no
+//   - Above the window, both senders use the fallback ID. A salvage also uses the fallback ID
+//     for a request whose number the cluster has since reused (storage.PlaceRequest); no
 //     client knows the IDs of such a batch.
 //   - Within the window, the client may be about to use the fallback ID, if it was
-//     rejected before the salvage closed the gap. So the salvage first claims the
+//     rejected before the salvage closed the gap. So the salvage first reserves the
 //     fallback ID with an empty batch that has a different hash. The first sender
 //     wins; the other gets a conflict and uses the original ID.
 
-// maxClientInFlight is the number of unacknowledged batches that a client may have. It
-// equals client.sendAhead.
+// maxClientInFlight is the number of unacknowledged batches that a client may have. It must equal
+// the limit in package client.
 const maxClientInFlight = 8
 
 // resubmitWorkers is the number of goroutines that resubmit batches. Each producer is assigned to
@@ -42,7 +42,8 @@ type BatchRefusedError struct {
 // Error returns e.Message.
 func (e *BatchRefusedError) Error() string { return e.Message }
 
-// Reasons of a BatchRefusedError after which the batch is retried, possibly under its other ID.
+// Values of BatchRefusedError.Reason after which the batch is retried, under its original or its
+// fallback producer ID.
 const (
 	reasonConflict = "conflict" // a different batch has the same producer ID and sequence number
 	reasonWindow   = "window"   // the sequence number is too far above the first missing one
@@ -114,7 +115,7 @@ func (s *Salvage) HandIn(ctx context.Context, c SalvageCluster, o HandInOptions)
 	return h.result, errors.Join(err, h.rejectedValues.close())
 }
 
-// loggedBatch is a batch with the clock of its entry.
+// loggedBatch is a batch together with the log clock of the entry that contains it.
 type loggedBatch struct {
 	*storage.Batch
 	clockMs int64
@@ -134,7 +135,8 @@ type salvageResubmitter struct {
 
 // runWorker resubmits the batches from queue in order.
 func (h *salvageResubmitter) runWorker(ctx context.Context, queue <-chan loggedBatch) error {
-	states := make(map[storage.ProducerID]storage.ProducerState) // overrides the producer states fetched by Compare
+	// producer states that are newer than the states fetched by Compare
+	states := make(map[storage.ProducerID]storage.ProducerState)
 	for b := range queue {
 		if ctx.Err() != nil {
 			continue // drain the queue until it is closed
@@ -157,14 +159,14 @@ func (h *salvageResubmitter) runWorker(ctx context.Context, queue <-chan loggedB
 	return nil
 }
 
-// submitBatch resubmits one batch under its original or fallback ID, and retries after a conflict
-// or a window error.
+// submitBatch resubmits one batch under its original or its fallback producer ID. It retries if the
+// cluster rejects the sequence number as taken or as too far ahead.
 func (h *salvageResubmitter) submitBatch(ctx context.Context, states map[storage.ProducerID]storage.ProducerState, b *storage.Batch) (map[int]string, error) {
 	var refused *BatchRefusedError
 	for range maxResubmitAttempts {
 		state, ok := states[b.Producer]
 		if !ok {
-			state = h.salvage.appliedByCluster.Producers[b.Producer]
+			state = h.salvage.clusterDedupState.Producers[b.Producer]
 		}
 		if refused != nil || b.Seq > state.Low+storage.WindowSize {
 			now, err := h.cluster.Settled(ctx, []storage.ProducerID{b.Producer})
@@ -174,10 +176,10 @@ func (h *salvageResubmitter) submitBatch(ctx context.Context, states map[storage
 			state = now.Producers[b.Producer]
 			states[b.Producer] = state
 		}
-		// The client, or an earlier attempt whose response was lost, may have resolved the number.
-		// Check the table, because the cluster rejects a long-resolved number without marking it as
-		// a duplicate.
-		if isBatchApplied(state, b.Seq) && !isNumberReused(state, batchID{b.Producer, b.Seq}, b.Hash) {
+		// The cluster may have ingested the batch meanwhile, from the client or from an earlier
+		// attempt whose response was lost. Check the deduplication state, because the cluster
+		// rejects a sequence number that is far in the past without reporting it as a duplicate.
+		if isSeqProcessed(state, b.Seq) && !isNumberReused(state, batchID{b.Producer, b.Seq}, b.Hash) {
 			return nil, nil
 		}
 		if refused != nil && refused.Reason != reasonConflict && refused.Reason != reasonWindow {
@@ -192,7 +194,8 @@ func (h *salvageResubmitter) submitBatch(ctx context.Context, states map[storage
 	return nil, refused
 }
 
-// submitOnce makes one attempt to resubmit a batch, choosing its ID from the state of its producer.
+// submitOnce makes one attempt to resubmit a batch. It chooses the original or the fallback
+// producer ID, depending on the cluster's deduplication state for the producer.
 func (h *salvageResubmitter) submitOnce(ctx context.Context, state storage.ProducerState, b *storage.Batch) (map[int]string, error) {
 	fallback := *b
 	fallback.Producer, fallback.Seq = window.SecondName(b.Producer, b.Seq), 1
@@ -205,8 +208,8 @@ func (h *salvageResubmitter) submitOnce(ctx context.Context, state storage.Produ
 		var refused *BatchRefusedError
 		switch {
 		case errors.As(err, &refused) && refused.Reason == reasonConflict:
-			// The batch was ingested under its fallback ID. Resolve the original number with an
-			// empty batch.
+			// The batch was already ingested under its fallback producer ID. Send an empty batch to
+			// use up the original sequence number.
 			settle := *b
 			settle.Deltas = nil
 			_, err = h.cluster.HandIn(ctx, &settle)
@@ -214,8 +217,8 @@ func (h *salvageResubmitter) submitOnce(ctx context.Context, state storage.Produ
 		case err != nil && refused == nil:
 			return nil, err
 		}
-		// Any other rejection, such as for age, would also apply to the client, so no claim is
-		// needed.
+		// Any other rejection, such as for age, would also apply to the client, so the fallback ID
+		// need not be reserved.
 	}
 	return h.cluster.HandIn(ctx, b)
 }

@@ -36,15 +36,15 @@ const (
 	// salvageStreamBytes limits the size of one call to HandInMarked, not counting its last stream.
 	salvageStreamBytes = 4 << 20
 
-	// streamExpiryMargin treats a stream as expired this long before the cluster would drop its
-	// checkpoint, because that may happen during the salvage.
+	// streamExpiryMargin makes a salvage treat a stream as expired this long before the cluster
+	// would drop its checkpoint, because the checkpoint may be dropped while the salvage runs.
 	streamExpiryMargin = time.Hour
 )
 
 // MarkedAnswers is the result of HandInMarked.
 type MarkedAnswers struct {
-	// KnownFromMs is a log clock time: the cluster still has every checkpoint that was written
-	// since.
+	// KnownFromMs is the log clock time since which no stream checkpoint has expired: the cluster
+	// still has every checkpoint that was written after this time.
 	KnownFromMs int64
 	Answers     []MarkedAnswer
 }
@@ -63,9 +63,9 @@ type salvagedStreams struct {
 }
 
 type salvagedStream struct {
-	clusterCheckpoint []byte // the cluster's current checkpoint
-	// lastTwoLoggedCheckpoints holds the last two checkpoints seen in the log. Two are needed, because the latest may
-	// be from a failed compare-and-swap.
+	clusterCheckpoint []byte
+	// lastTwoLoggedCheckpoints holds the stream's last two checkpoints in the log so far. Two are
+	// needed, because the latest may be from a failed compare-and-swap.
 	lastTwoLoggedCheckpoints [2][]byte
 }
 
@@ -89,9 +89,9 @@ func fetchCheckpoints(ctx context.Context, c StreamCluster, streams map[storage.
 	return t, nil
 }
 
-// countMergedStreams sets MergedStreams. It counts the streams whose checkpoint in the state file is
-// still ahead of the cluster's once the log is resubmitted. An untruncated log already covers all
-// streams.
+// countMergedStreams sets MergedStreams. It counts the streams whose checkpoint in the stopped
+// member's state file will still be newer than the cluster's after all values in the log are
+// resubmitted. There are no such streams if the log was never truncated.
 func (s *Salvage) countMergedStreams(ctx context.Context, t *salvagedStreams) error {
 	if s.db == nil || !s.logTruncated {
 		return nil
@@ -113,8 +113,8 @@ func (s *Salvage) countMergedStreams(ctx context.Context, t *salvagedStreams) er
 	return nil
 }
 
-// countValues returns the number of values in the deltas of m.
-func countValues(m *storage.Marked) (n uint64) {
+// countStreamValues returns the number of values in the deltas of m.
+func countStreamValues(m *storage.Marked) (n uint64) {
 	for i := range m.Deltas {
 		n += m.Deltas[i].Count
 	}
@@ -125,26 +125,26 @@ func countValues(m *storage.Marked) (n uint64) {
 // called in log order.
 func (t *salvagedStreams) nextChange(m *storage.Marked, clockMs int64) (checkpointChange, bool) {
 	if len(m.Marks) != 1 || t.byCheckpointKey[m.Marks[0].Key] == nil {
-		return checkpointChange{}, countValues(m) > 0
+		return checkpointChange{}, countStreamValues(m) > 0
 	}
 	mark := &m.Marks[0]
 	s := t.byCheckpointKey[mark.Key]
-	c := checkpointChange{stream: s, to: bytes.Clone(mark.Value), oldCheckpointUnknown: true, mayHaveExpired: clockMs < t.checkpointsKnownFromMs+streamExpiryMargin.Milliseconds()}
+	c := checkpointChange{stream: s, newCheckpoint: bytes.Clone(mark.Value), oldCheckpointUnknown: true, mayHaveExpired: clockMs < t.checkpointsKnownFromMs+streamExpiryMargin.Milliseconds()}
 	for _, from := range [][]byte{nil, s.lastTwoLoggedCheckpoints[0], s.lastTwoLoggedCheckpoints[1], s.clusterCheckpoint} {
 		if storage.MarkHash(from) == mark.Before {
 			c.oldCheckpoint, c.oldCheckpointUnknown = from, false
 		}
 	}
-	s.lastTwoLoggedCheckpoints = [2][]byte{c.to, s.lastTwoLoggedCheckpoints[0]}
-	return c, countValues(m) > 0
+	s.lastTwoLoggedCheckpoints = [2][]byte{c.newCheckpoint, s.lastTwoLoggedCheckpoints[0]}
+	return c, countStreamValues(m) > 0
 }
 
-// checkpointChange is the change of a stream's checkpoint by one element of a log entry.
+// checkpointChange holds a stream's checkpoint before and after one update in the log.
 type checkpointChange struct {
-	stream               *salvagedStream // nil if the cluster's checkpoint was not fetched
-	oldCheckpoint, to    []byte
-	oldCheckpointUnknown bool // the previous checkpoint is not in the log
-	mayHaveExpired       bool // the stream may have expired from the cluster since
+	stream                       *salvagedStream // state of the stream; nil if the cluster's checkpoint was not fetched
+	oldCheckpoint, newCheckpoint []byte
+	oldCheckpointUnknown         bool // the previous checkpoint is not in the log
+	mayHaveExpired               bool // the cluster may have expired the stream since this change
 }
 
 // compareWithCluster compares the change with the cluster's checkpoint. It returns stream.Counted and the next
@@ -153,7 +153,7 @@ func (c *checkpointChange) compareWithCluster() (next []byte, verdict stream.Ver
 	if c.stream == nil {
 		return nil, stream.Conflict
 	}
-	next, verdict, err := stream.Salvage(c.stream.clusterCheckpoint, c.oldCheckpoint, c.to)
+	next, verdict, err := stream.Salvage(c.stream.clusterCheckpoint, c.oldCheckpoint, c.newCheckpoint)
 	if err != nil || verdict == stream.Counted && (c.mayHaveExpired || c.oldCheckpointUnknown) {
 		return nil, stream.Conflict
 	}
@@ -162,7 +162,7 @@ func (c *checkpointChange) compareWithCluster() (next []byte, verdict stream.Ver
 
 // pendingStreamValues holds stream values that are waiting to be resubmitted.
 type pendingStreamValues struct {
-	values  *storage.Marked
+	update  *storage.Marked
 	change  checkpointChange
 	clockMs int64
 }
@@ -194,7 +194,7 @@ func (h *salvageResubmitter) resubmitStreams(ctx context.Context) error {
 				list, size = nil, 0
 			}
 			list = append(list, pendingStreamValues{m, change, e.ClockMs})
-			size += len(change.to)
+			size += len(change.newCheckpoint)
 			for k := range m.Deltas {
 				size += len(m.Deltas[k].Sketch)
 			}
@@ -205,8 +205,8 @@ func (h *salvageResubmitter) resubmitStreams(ctx context.Context) error {
 	return err
 }
 
-// submitStreams submits the missing values in list, whose streams are distinct. It retries elements
-// whose compare-and-swap fails.
+// submitStreams submits those values in list that the cluster lacks. Each element must belong to a
+// different stream. An element is retried if the compare-and-swap on its checkpoint fails.
 func (h *salvageResubmitter) submitStreams(ctx context.Context, c StreamCluster, list []pendingStreamValues, unclear valueCountsBySeries) error {
 	for len(list) > 0 {
 		var marked []storage.Marked
@@ -216,10 +216,10 @@ func (h *salvageResubmitter) submitStreams(ctx context.Context, c StreamCluster,
 			switch verdict {
 			case stream.Counted:
 				now := g.change.stream.clusterCheckpoint
-				marked = append(marked, storage.Marked{Marks: []storage.Mark{{Key: g.values.Marks[0].Key, Before: storage.MarkHash(now), Value: next}}, Deltas: g.values.Deltas})
+				marked = append(marked, storage.Marked{Marks: []storage.Mark{{Key: g.update.Marks[0].Key, Before: storage.MarkHash(now), Value: next}}, Deltas: g.update.Deltas})
 				given = append(given, g)
 			case stream.Conflict:
-				unclear.add(g.values.Deltas)
+				unclear.add(g.update.Deltas)
 			}
 		}
 		if list = nil; len(marked) == 0 {
@@ -231,15 +231,16 @@ func (h *salvageResubmitter) submitStreams(ctx context.Context, c StreamCluster,
 		}
 		for i, g := range given {
 			next, answer := marked[i].Marks[0].Value, got.Answers[i]
-			// an equal checkpoint means that an earlier attempt succeeded
+			// If the cluster already has the new checkpoint, an earlier attempt succeeded and its
+			// response was lost.
 			if !answer.Counted && !bytes.Equal(answer.Mark, next) {
 				g.change.stream.clusterCheckpoint = answer.Mark // the sender has advanced the checkpoint meanwhile
 				list = append(list, g)
 				continue
 			}
 			g.change.stream.clusterCheckpoint = next
-			key := g.values.Marks[0].Key
-			b := storage.Batch{Producer: storage.ProducerID(key), Seq: storage.MarkHash(g.change.to), Deltas: g.values.Deltas}
+			key := g.update.Marks[0].Key
+			b := storage.Batch{Producer: storage.ProducerID(key), Seq: storage.MarkHash(g.change.newCheckpoint), Deltas: g.update.Deltas}
 			if err := h.recordResult(loggedBatch{&b, g.clockMs}, answer.Refused, true); err != nil {
 				return err
 			}

@@ -36,7 +36,7 @@ const (
 	DefaultSnapshotBytes   = 64 << 20
 
 	// DefaultTrailingLogs is the number of entries kept after a truncation, so that a slightly
-	// lagging member needs no snapshot. They are limited to half of SnapshotBytes.
+	// lagging member needs no snapshot. The kept entries are limited to half of SnapshotBytes.
 	DefaultTrailingLogs = 500
 
 	// DefaultSnapshotInterval is how often the size of the log is checked.
@@ -51,15 +51,19 @@ const (
 
 	defaultPrecision = 7
 
-	// defaultMaxBacklog limits the bytes of committed entries that a follower queues for its state
-	// machine. A larger value lets writes continue during a longer flush, but uses more memory.
-	defaultMaxBacklog = 32 << 20
+	// defaultMaxUnappliedBytes limits the bytes of committed entries that a follower queues for its
+	// state machine. A larger value lets writes continue during a longer flush, but uses more
+	// memory.
+	defaultMaxUnappliedBytes = 32 << 20
 
-	tickEvery      = 5 * time.Second        // longest gap between log entries; an idle leader proposes a Tick
-	heartbeatEvery = 2 * time.Second        // interval of the leader's health checks of clocks, disks and lag
-	catchUpEvery   = 100 * time.Millisecond // interval of the health checks while a member is catching up
-	peerTimeout    = time.Second            // timeout of one RPC to another member
-	readDeadline   = 5 * time.Second        // timeout of a read whose context has no deadline
+	// longest gap between log entries; an idle leader then commits an entry that only advances the
+	// log clock
+	tickInterval         = 5 * time.Second
+	healthCheckInterval  = 2 * time.Second        // interval of the leader's health checks of clocks, disks and lag
+	catchUpCheckInterval = 100 * time.Millisecond // interval of the health checks while a member is catching up
+	peerTimeout          = time.Second            // timeout of one RPC to another member
+	// timeout of a read whose context has no deadline, and of a change of membership or leader
+	readDeadline = 5 * time.Second
 )
 
 // Options configure a member. Dir and Address are required.
@@ -97,7 +101,7 @@ type Options struct {
 	// Close method.
 	Transport func(Identity) (raft.Transport, error)
 
-	// Dial replaces the TCP dialer under the upgrade transport. Nil is net.Dialer.
+	// Dial replaces the TCP dialer for Raft connections. Nil selects net.Dialer.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
 
 	// TimeoutScale multiplies Raft's default timeouts. 0 means DefaultTimeoutScale. Distant members
@@ -119,8 +123,9 @@ type Options struct {
 	HoldLog time.Duration
 
 	// MinFreeDisk is the free disk space in bytes below which this member receives no log entries;
-	// see checkDiskSpace. 0 means the larger of 1 GiB and three times the head limit plus
-	// SnapshotBytes, but at most a quarter of the volume. A negative value disables the check.
+	// see checkDiskSpace. The default, selected by 0, is three times the head's size limit plus
+	// SnapshotBytes, but at least 1 GiB and at most a quarter of the volume. A negative value
+	// disables the check.
 	MinFreeDisk int64
 
 	// Version is the program version, reported to the leader in every heartbeat.
@@ -145,12 +150,13 @@ type Options struct {
 	reportedFormats     map[string]uint32 // test hook: the formats to report; nil reports all supported formats
 	onOpened            func(*storage.DB) // test hook: called before any entry is applied, to inject faults
 
-	wrapFSM      func(raft.FSM) raft.FSM  // test hook: wraps the state machine that Raft calls
-	beforeAppend func()                   // test hook: called before every log append, to simulate a slow disk
-	rejectEntry  func(entry []byte) error // test hook: rejects an entry as if Raft had
+	wrapFSM      func(raft.FSM) raft.FSM // test hook: wraps the state machine that Raft calls
+	beforeAppend func()                  // test hook: called before every log append, to simulate a slow disk
+	// test hook: a non-nil error fails the proposal as if Raft had rejected it
+	rejectEntry func(entry []byte) error
 
 	freeDiskBytes     func(dir string) int64 // test hook: returns the free disk space in bytes
-	maxUnappliedBytes int64                  // limit in bytes on unapplied entries; 0 means defaultMaxBacklog
+	maxUnappliedBytes int64                  // limit on committed but unapplied entries; 0 means defaultMaxUnappliedBytes
 }
 
 // check validates the options and returns them with defaults filled in. Every error names the
@@ -195,7 +201,7 @@ func (o Options) withDefaults() Options {
 	setDefault(&o.TrailingLogs, DefaultTrailingLogs)
 	setDefault(&o.SnapshotInterval, DefaultSnapshotInterval)
 	setDefault(&o.HoldLog, DefaultHoldLog)
-	setDefault(&o.maxUnappliedBytes, defaultMaxBacklog)
+	setDefault(&o.maxUnappliedBytes, defaultMaxUnappliedBytes)
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}

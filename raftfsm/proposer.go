@@ -21,9 +21,9 @@ const (
 	// internal/server does.
 	maxSharedEntryBytes = 256 << 10
 
-	// maxInFlight limits the entries that are proposed but not yet applied. Raft writes the entries
+	// maxEntriesInFlight limits the entries that are proposed but not yet applied. Raft writes the entries
 	// that arrive during one fsync together in the next.
-	maxInFlight = 16
+	maxEntriesInFlight = 16
 
 	// maxQueuedBytes limits the payload bytes of pending calls. Further calls fail with
 	// ErrOverloaded.
@@ -32,49 +32,53 @@ const (
 	enqueueTimeout = 5 * time.Second
 )
 
-// proposer is the only caller of raft.Apply. It ensures that the first command of a term is a Tick
-// (or Init), and packs small batches into shared entries.
+// proposer is the only caller of raft.Apply. It packs the batches of concurrent calls into shared
+// log entries. It also starts each term with a Tick, an entry that only carries the log clock; in a
+// new cluster, an Init entry with the cluster's settings comes first.
 type proposer struct {
-	raft           *raft.Raft
-	log            *slog.Logger
-	nextClockMs    func() int64            // returns the log clock for the next entry
-	initialCluster func() *storage.Cluster // returns the content of the Init entry, or nil once the cluster is initialised
+	raft        *raft.Raft
+	log         *slog.Logger
+	nextClockMs func() int64 // returns the log clock for the next entry
+	// returns the settings of a new cluster, or nil once the cluster is initialised
+	initialCluster func() *storage.Cluster
 
 	queue             chan *proposal
 	leadershipChanged chan struct{}   // signalled when leadership may have changed
 	onApplied         func(EntryInfo) // called after an entry was applied
 
-	tickRequests  <-chan struct{} // receives requests for a Tick entry
-	inFlightSlots chan struct{}   // one token per entry in flight
-	queuedBytes   atomic.Int64    // payload bytes of pending calls
-	inFlight      sync.WaitGroup
+	tickRequests    <-chan struct{} // receives requests to commit an entry that only advances the log clock
+	inFlightSlots   chan struct{}   // semaphore with one token per proposed entry that is not yet applied
+	queuedBytes     atomic.Int64    // payload bytes of pending calls
+	inFlightEntries sync.WaitGroup
 
-	maxGroupBytes int // size limit of a shared entry; a benchmark sets 0 for one entry per call
+	maxSharedEntryBytes int // size limit of an entry that several calls share; a benchmark sets 0 for one entry per call
 
-	// retryFirstEntries is set when a Tick or Init entry failed to commit, so that proposeFirstEntriesOfTerm proposes it
-	// again. Raft may accept later entries after rejecting one.
+	// retryFirstEntries is set when one of the first entries of a term (Init or Tick) failed to
+	// commit, so that the entry is proposed again. Raft may accept later entries after rejecting
+	// one.
 	retryFirstEntries atomic.Bool
 
-	rejectEntry func(entry []byte) error // test hook: rejects an entry as if Raft had
+	rejectEntry func(entry []byte) error // test hook: a non-nil error fails the proposal as if Raft had rejected it
 
 	// These fields are owned by the run goroutine.
-	lastStartedTerm uint64    // latest term for which the first Tick was proposed
-	lastProposalAt  time.Time // time of the latest proposal
+	lastStartedTerm uint64 // latest term whose first entries have been proposed
+	lastProposalAt  time.Time
 }
 
 // proposal is one call to Ingest or IngestMarked, or one command.
 type proposal struct {
-	payload      codec.Payload // empty for a command
+	payload      codec.Payload // encoded batches or stream values; empty for an admin command
 	outcomeCount int           // number of outcomes expected
 
-	// command, if set, encodes a separate entry for this request, and payload is unused.
+	// encodeCommand, if set, encodes an admin command as a separate log entry, and payload is
+	// unused.
 	encodeCommand func(clockMs int64) []byte
 
 	// afterExclusiveCommit, if set, makes the command exclusive: no other entry of this leader is in
 	// flight at the same time. It is called once the entry is applied or has failed.
 	afterExclusiveCommit func()
 
-	done chan proposalResult // buffered; receives exactly one response
+	done chan proposalResult // receives exactly one result; buffered, so that the sender never blocks
 }
 
 type proposalResult struct {
@@ -86,7 +90,7 @@ func newProposer(r *raft.Raft, log *slog.Logger, clock func() int64, initial fun
 	return &proposer{
 		raft: r, log: log, nextClockMs: clock, initialCluster: initial,
 		queue: make(chan *proposal), leadershipChanged: make(chan struct{}, 1),
-		inFlightSlots: make(chan struct{}, maxInFlight), lastProposalAt: time.Now(), maxGroupBytes: maxSharedEntryBytes,
+		inFlightSlots: make(chan struct{}, maxEntriesInFlight), lastProposalAt: time.Now(), maxSharedEntryBytes: maxSharedEntryBytes,
 	}
 }
 
@@ -108,7 +112,7 @@ func (p *proposer) submitStreamValues(ctx context.Context, done <-chan struct{},
 	return p.enqueueAndWait(ctx, done, &proposal{payload: payload, outcomeCount: len(list), done: make(chan proposalResult, 1)})
 }
 
-// enqueueAndWait passes a request to the run goroutine and waits for its response.
+// enqueueAndWait passes a proposal to the proposer's goroutine and waits for its result.
 func (p *proposer) enqueueAndWait(ctx context.Context, done <-chan struct{}, r *proposal) ([]storage.Outcome, error) {
 	size := int64(r.payload.Size())
 	if p.queuedBytes.Add(size) > maxQueuedBytes && size > 0 {
@@ -139,8 +143,8 @@ func (p *proposer) notify() {
 	}
 }
 
-// requestTick makes the proposer commit a Tick entry if this member is the leader. It does not
-// block.
+// requestTick makes the leader commit a Tick, an entry that only advances the log clock. It does
+// not block, and has no effect on a follower.
 func (n *Node) requestTick() {
 	select {
 	case n.tickRequests <- struct{}{}:
@@ -150,8 +154,8 @@ func (n *Node) requestTick() {
 
 // run proposes entries until ctx ends, then waits for the entries in flight.
 func (p *proposer) run(ctx context.Context) {
-	defer p.inFlight.Wait()
-	idle := time.NewTicker(tickEvery / 5)
+	defer p.inFlightEntries.Wait()
+	idle := time.NewTicker(tickInterval / 5)
 	defer idle.Stop()
 	var carry *proposal
 	for {
@@ -170,7 +174,7 @@ func (p *proposer) run(ctx context.Context) {
 				}
 				continue
 			case <-idle.C:
-				if p.proposeFirstEntriesOfTerm(ctx) && time.Since(p.lastProposalAt) >= tickEvery {
+				if p.proposeFirstEntriesOfTerm(ctx) && time.Since(p.lastProposalAt) >= tickInterval {
 					p.propose(ctx, codec.EncodeTick(p.nextClockMs()), nil)
 				}
 				continue
@@ -196,9 +200,9 @@ func (p *proposer) run(ctx context.Context) {
 // any other entry is encoded.
 func (p *proposer) proposeExclusive(ctx context.Context, r *proposal) {
 	p.proposeFirstEntriesOfTerm(ctx)
-	p.inFlight.Wait()
+	p.inFlightEntries.Wait()
 	p.propose(ctx, r.encodeCommand(p.nextClockMs()), []*proposal{r})
-	p.inFlight.Wait()
+	p.inFlightEntries.Wait()
 	r.afterExclusiveCommit()
 }
 
@@ -213,8 +217,8 @@ func (p *proposer) proposeFirstEntriesOfTerm(ctx context.Context) bool {
 		return true
 	}
 	// These entries are not awaited, so if Raft rejects one, a later entry may become the first of
-	// the term. That is safe: batches are accepted only once the state is initialised, and reads
-	// need any entry of the term, not specifically a Tick.
+	// the term. That is safe: batches are accepted only once the state is initialised, and a
+	// linearizable read can wait for any entry of the term.
 	p.lastStartedTerm = term
 	p.retryFirstEntries.Store(false)
 	if c := p.initialCluster(); c != nil {
@@ -224,19 +228,20 @@ func (p *proposer) proposeFirstEntriesOfTerm(ctx context.Context) bool {
 	return true
 }
 
-// collectProposalGroup groups first with the waiting requests that can share its entry. It returns the first
-// request that cannot as carry, to start the next entry.
+// collectProposalGroup returns first together with the waiting proposals that can share its log
+// entry. If it dequeues a proposal that does not fit, it returns that proposal as carry, to start
+// the next entry.
 func (p *proposer) collectProposalGroup(first *proposal) (group []*proposal, carry *proposal) {
 	group = []*proposal{first}
 	size, count := first.payload.Size(), first.outcomeCount
-	for size < p.maxGroupBytes {
+	for size < p.maxSharedEntryBytes {
 		var r *proposal
 		select {
 		case r = <-p.queue:
 		default:
 			return group, nil
 		}
-		if r.encodeCommand != nil || r.payload.Kind() != first.payload.Kind() || size+r.payload.Size() > p.maxGroupBytes || count+r.outcomeCount > codec.MaxBatches {
+		if r.encodeCommand != nil || r.payload.Kind() != first.payload.Kind() || size+r.payload.Size() > p.maxSharedEntryBytes || count+r.outcomeCount > codec.MaxBatches {
 			return group, r
 		}
 		group = append(group, r)
@@ -245,7 +250,7 @@ func (p *proposer) collectProposalGroup(first *proposal) (group []*proposal, car
 	return group, nil
 }
 
-// proposeGroup proposes one entry for a group of requests.
+// proposeGroup proposes one log entry that contains all proposals of group.
 func (p *proposer) proposeGroup(ctx context.Context, group []*proposal) {
 	p.proposeFirstEntriesOfTerm(ctx)
 	payloads := make([]*codec.Payload, len(group))
@@ -255,8 +260,8 @@ func (p *proposer) proposeGroup(ctx context.Context, group []*proposal) {
 	p.propose(ctx, codec.EncodePayloads(p.nextClockMs(), payloads...), group)
 }
 
-// propose passes one entry to Raft. A goroutine responds to the requests in group once the entry is
-// applied or has failed.
+// propose passes one log entry to Raft. A goroutine sends the results to the proposals in group
+// once the entry is applied or has failed.
 func (p *proposer) propose(ctx context.Context, entry []byte, group []*proposal) {
 	select {
 	case p.inFlightSlots <- struct{}{}:
@@ -267,7 +272,7 @@ func (p *proposer) propose(ctx context.Context, entry []byte, group []*proposal)
 	p.lastProposalAt = time.Now()
 	began := p.lastProposalAt
 	future := p.apply(entry)
-	p.inFlight.Go(func() {
+	p.inFlightEntries.Go(func() {
 		defer func() { <-p.inFlightSlots }()
 		err := future.Error()
 		if err != nil {
@@ -317,7 +322,8 @@ func countBatches(group []*proposal) (n int) {
 	return n
 }
 
-// respondToProposals distributes the outcomes of an entry, or its error, to the requests that share it.
+// respondToProposals distributes the outcomes of a log entry, or its error, to the proposals that
+// share the entry.
 func respondToProposals(group []*proposal, outcomes []storage.Outcome, err error) {
 	for _, r := range group {
 		if err == nil && len(outcomes) < r.outcomeCount {
@@ -332,8 +338,8 @@ func respondToProposals(group []*proposal, outcomes []storage.Outcome, err error
 	}
 }
 
-// translateRaftError translates a Raft error. The result wraps ErrIndeterminate unless the entry was
-// certainly not written.
+// translateRaftError converts an error of raft.Apply into an error of this package. The result
+// wraps ErrIndeterminate unless the entry was certainly not written.
 func (p *proposer) translateRaftError(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress):

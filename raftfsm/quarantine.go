@@ -12,8 +12,8 @@ import (
 // Quarantine is a request to exclude from queries the past and future values of some nodes of a
 // metric within a span, or to release them.
 type Quarantine struct {
-	// Delete selects the values. A span without an end applies until it is released. Selecting all
-	// time and all nodes covers all values that still have node rows.
+	// Delete selects the values. A quarantine whose span has no end applies until it is released.
+	// Selecting all time and all nodes covers all values that still have node rows.
 	Delete
 	// Release lifts all quarantines of the selected values instead of adding a quarantine.
 	Release bool
@@ -22,12 +22,13 @@ type Quarantine struct {
 }
 
 // Quarantine excludes values from queries on all members; only queries with
-// window.Query.Quarantined see them. A release restores them at the resolution of the node rows
-// that remain by then. Both operations lose finer fleet rows, which the result reports. Values
-// whose node rows have expired stay quarantined after a release.
+// window.Query.Quarantined see them. A release restores the values, at the time resolution of the
+// node rows that remain by then. Both operations discard fleet rows that are finer than the
+// remaining node rows, which the result reports. Values whose node rows have expired stay
+// quarantined after a release.
 //
-// Repeating a command changes nothing and sets Deleted.Known. It returns the same errors as Delete,
-// and a *window.InputError if too many quarantines are in effect.
+// Repeating a command changes nothing and sets Deleted.Known. Quarantine returns the same errors as
+// Delete, and a *window.InputError if too many quarantines are in effect.
 func (n *Node) Quarantine(ctx context.Context, q Quarantine) (Deleted, error) {
 	rule := &storage.Quarantine{Deletion: storage.Deletion{Metric: string(q.Metric), Nodes: q.Nodes}, Release: q.Release, Reason: q.Reason, By: q.By}
 	var err error

@@ -49,21 +49,21 @@ import (
 //
 // Node has no global lock. These locks may be held while another is acquired, outermost first:
 //
-//   - admission, held across a change of membership or format. The holder waits for
-//     the state machine, so the state machine must never acquire it. The same holds
-//     for verify.starting.
+//   - membershipChangeSem, held across a change of membership or cluster format. The holder
+//     waits for the state machine, so the state machine must never acquire it. The same
+//     applies to verifications.startSem.
 //   - fsm.applySem, held while entries are applied. It comes before the locks of
-//     storage, commands.mu, verify.mu and calls.mu.
-//   - logs.deleteMu, then saveMu, then identityMu. logs.deleteMu also comes before
-//     logs.mu, diverged.mu and the locks of raftlog.Store and storage.
-//   - rounds.mu and paced.mu, each before calls.mu.
+//     storage, commandCache.mu, verifications.mu and raftCallers.mu.
+//   - logStore.deleteMu, then saveMu, then identityMu. logStore.deleteMu also comes before
+//     logStore.mu, divergedPeers.mu and the locks of raftlog.Store and storage.
+//   - readIndexBatcher.mu and pacingTransport.mu, each before raftCallers.mu.
 //   - missingBatches.mu, before the locks of storage.
-//   - terms.mu, held while Raft handles a heartbeat; see transport_fastpath.go.
+//   - stableStore.mu, held while Raft handles a heartbeat; see transport_fastpath.go.
 //
 // The other mutexes guard only the fields of their own struct and are held briefly.
 type Node struct {
 	o   Options
-	dir string // directory of the Raft group
+	dir string // directory of the log and the state file: group-0 in Options.Dir
 	log *slog.Logger
 
 	db               *storage.DB
@@ -74,11 +74,11 @@ type Node struct {
 	pacingTransport  *heartbeatPacingTransport
 	inbox            *rpcInbox
 	stableStore      termGuardedStore
-	streamLayer      *transport.Layer // nil if Options.Transport is set
+	streamLayer      *transport.Layer // accepts and dials Raft connections; nil if Options.Transport is set
 	raft             *raft.Raft
 	clock            *quorumClock
 	proposer         *proposer
-	readIndexRounds  readIndexBatcher
+	readIndexBatcher readIndexBatcher
 	leadershipProbes pendingProbes
 	laggingPeers     laggingPeerTracker
 
@@ -91,24 +91,28 @@ type Node struct {
 	missingBatches missingBatchTable
 	counters       eventCounters
 
-	appliedTerm        uint64 // owned by the state machine's goroutine
-	clusterInitialised bool   // owned by the state machine's goroutine
-	clockResetTerm     uint64 // owned by the proposer's goroutine
+	// term of the last applied entry, as last seen by onApplied; owned by the state machine's
+	// goroutine
+	lastSeenAppliedTerm uint64
+	// result of isInitialised, as last seen by onApplied; owned by the state machine's goroutine
+	lastSeenInitialised bool
+	clockResetTerm      uint64 // term in which the field clock was last reset; owned by the proposer's goroutine
 
-	tickRequests chan struct{} // requests a Tick entry from the proposer
+	tickRequests chan struct{} // makes the proposer commit an entry that only advances the log clock
 	stateChanged broadcast     // fires when the leader, the configuration or the applied term changes
 }
 
 // identity holds the IDs of this member and the content of member.json. The lock order is saveMu,
 // then identityMu.
 type identity struct {
-	localID     raft.ServerID // ident.ServerID(), constant after Open
-	incarnation string        // random ID of this incarnation, constant after Open
+	localID     raft.ServerID // Raft server ID of this member, constant after Open
+	incarnation string        // random ID of this run of the process, constant after Open
 
-	saveMu             sync.Mutex // serialises writes of member.json and guards allowedLastIndexes
-	allowedLastIndexes []uint64   // see memberFile.LogEnds
+	saveMu sync.Mutex // serialises writes of member.json and guards shortLogStateIndexes
+	// applied indexes at which the log may end before the state file; see memberFile.LogEnds
+	shortLogStateIndexes []uint64
 
-	identityMu     sync.Mutex // guards the fields of ident that are set on joining
+	identityMu     sync.Mutex // guards the fields of memberIdentity that are set on joining
 	memberIdentity Identity
 }
 
@@ -116,17 +120,20 @@ type identity struct {
 // Each field synchronises itself.
 type membership struct {
 	members                memberTable
-	formatReports          atomic.Pointer[supportedFormatsByMember] // formats that the peers support; updated only during an upgrade
+	peerFormats            atomic.Pointer[supportedFormatsByMember] // formats that the peers support; updated only during an upgrade
 	membershipChangeSem    chan struct{}                            // semaphore for changes of membership; see lockMembershipChanges
 	addresses              addressBook
 	divergedPeers          divergedPeers
 	peersTooOldForSnapshot withheldSnapshots
-	// free disk space needed after a snapshot did not fit; see migrateSnapshot
-	snapshotReserve atomic.Pointer[snapshotSpaceNeed]
+	// snapshotSpaceNeed is the free disk space needed to convert the leader's snapshot. It is nil
+	// unless the last snapshot did not fit; see migrateSnapshot.
+	snapshotSpaceNeed atomic.Pointer[snapshotSpaceNeed]
 
 	possiblyDivergedLeader atomic.Pointer[string] // address of a leader whose log may have diverged from ours
-	joinLeaderAddress      atomic.Pointer[string] // address of a leader that was asked to add this server
-	joinStatus             atomic.Pointer[string] // status text while bootstrap or join is waiting
+	// address of a leader that an operator has instructed to add this server
+	invitingLeaderAddress atomic.Pointer[string]
+	// the condition that bootstrap or join is waiting for; nil once joined
+	joinStatus atomic.Pointer[string]
 
 	removed          atomic.Bool
 	bootstrapped     atomic.Bool   // set if this process bootstrapped the cluster
@@ -135,7 +142,7 @@ type membership struct {
 
 // lifecycle tracks startup, background goroutines and shutdown.
 type lifecycle struct {
-	raftStarted atomic.Bool // set once Node.raft is assigned; the transport may call in before that
+	raftStarted atomic.Bool // set once Node.raft is assigned; the transport may call the Node before that
 	ready       chan struct{}
 	readyOnce   sync.Once
 
@@ -164,7 +171,7 @@ func Open(o Options) (*Node, error) {
 		tickRequests: make(chan struct{}, 1), clock: newQuorumClock(o.Now),
 		identity: identity{incarnation: randomHex(8)}, lifecycle: lifecycle{ready: make(chan struct{})},
 	}
-	n.inbox = newInbox(n)
+	n.inbox = newRPCInbox(n)
 	n.membershipChangeSem = make(chan struct{}, 1)
 	n.verifications.startSem = make(chan struct{}, 1)
 	n.ctx, n.cancel = context.WithCancel(context.Background())
@@ -208,27 +215,27 @@ func (n *Node) open() error {
 		n.o.onOpened(n.db)
 	}
 	state, _ := n.db.FlushedState()
-	if err := checkIdentity(n.o.Dir, state); err != nil {
+	if err := checkMemberFileExists(n.o.Dir, state); err != nil {
 		return err
 	}
-	member, err := loadMember(n.o.Dir, n.o.ID)
+	member, err := loadOrCreateMemberFile(n.o.Dir, n.o.ID)
 	if err != nil {
 		return err
 	}
-	n.memberIdentity, n.allowedLastIndexes = member.Identity, member.LogEnds
+	n.memberIdentity, n.shortLogStateIndexes = member.Identity, member.LogEnds
 	n.memberIdentity.Address = n.o.Address
 	n.localID = n.memberIdentity.ServerID()
 	n.log = n.o.Logger.With("member", n.memberIdentity.ID)
-	if n.logStore, err = openLog(n.dir, n.stopProcess); err != nil {
+	if n.logStore, err = openLogStore(n.dir, n.stopProcess); err != nil {
 		return err
 	}
-	// Make the group directory durable in case it was just created. openLog has synced the files
+	// Make the group directory durable in case it was just created. openLogStore has synced the files
 	// inside it.
 	if err := fileops.SyncDir(n.o.Dir); err != nil {
 		return err
 	}
 	n.logStore.beforeAppend = n.o.beforeAppend
-	if err := n.checkLog(state); err != nil {
+	if err := n.checkAndRepairLog(state); err != nil {
 		return err
 	}
 	if state.Index > 0 {
@@ -238,13 +245,13 @@ func (n *Node) open() error {
 	}
 	n.logStore.AdvanceCommitted(state.Index)
 	n.logStore.node = n
-	n.logStore.mayEndBeforeState.Store(len(n.allowedLastIndexes) > 0)
+	n.logStore.mayEndBeforeState.Store(len(n.shortLogStateIndexes) > 0)
 	if n.snapshots, err = newSnapshotStore(n.dir, n.db); err != nil {
 		return err
 	}
 	n.commandCache.markIncomplete()
 	n.fsm = &fsm{
-		db: n.db, logs: n.logStore, onFatal: n.stopProcess, onApplied: n.onApplied, commandCache: &n.commandCache, onVerifyEntry: n.beginVerification,
+		db: n.db, logStore: n.logStore, onFatal: n.stopProcess, onApplied: n.onApplied, commandCache: &n.commandCache, onVerifyEntry: n.beginVerification,
 		onSnapshotInstalled: func() { n.counters.snapshotsInstalled.Add(1); n.commandCache.markIncomplete() }, beforeSnapshotInstall: n.allowLogToEndBeforeState, onDataLoss: n.onSnapshotMissingLocalData, applySem: make(chan struct{}, 1),
 	}
 	n.snapshots.advanceAppliedIndex, n.snapshots.requestTick, n.snapshots.migrateReceived = n.fsm.advanceAppliedIndex, n.requestTick, n.migrateSnapshot
@@ -266,7 +273,7 @@ func (n *Node) openRaft() error {
 		machine = n.o.wrapFSM(machine)
 	}
 	config := n.raftConfig()
-	n.pacingTransport = &heartbeatPacingTransport{leaderGuardTransport: n.transport, heartbeatInterval: config.HeartbeatTimeout / 4, peers: make(map[raft.ServerID]*followerState)}
+	n.pacingTransport = &heartbeatPacingTransport{leaderGuardTransport: n.transport, heartbeatInterval: config.HeartbeatTimeout / 4, followerByID: make(map[raft.ServerID]*followerState)}
 	if err := n.replayCommittedLog(machine); err != nil {
 		return errors.Join(err, closeTransport(n.transport))
 	}
@@ -281,9 +288,10 @@ func (n *Node) openRaft() error {
 	return nil
 }
 
-// replayCommittedLog applies the log entries that are known to be committed, before Raft starts. The member
-// needs them applied before its first handshake, to detect peers that have lost them. Raft applies
-// them again once a leader confirms the commit index, and the state machine then skips them.
+// replayCommittedLog applies the log entries that are known to be committed, before Raft starts.
+// The member must have applied them before it opens its first Raft connection, to detect peers that
+// have lost them. Raft applies the entries again once a leader confirms the commit index, and the
+// state machine then skips them.
 func (n *Node) replayCommittedLog(machine raft.FSM) error {
 	applied, _ := n.db.Applied()
 	for i := applied + 1; i <= n.logStore.Committed(); i++ {
@@ -308,10 +316,13 @@ func (n *Node) raftConfig() *raft.Config {
 	scale := func(d time.Duration) time.Duration { return time.Duration(float64(d) * n.o.TimeoutScale) }
 	c.HeartbeatTimeout = scale(c.HeartbeatTimeout)
 	c.ElectionTimeout = scale(c.ElectionTimeout)
-	c.LeaderLeaseTimeout = c.HeartbeatTimeout // reads do not rely on the lease; see confirmLeader
-	c.CommitTimeout = time.Second             // heartbeatPacingTransport sends the commit index sooner
+	// a long lease is safe, because reads do not rely on it; see confirmLeader
+	c.LeaderLeaseTimeout = c.HeartbeatTimeout
+	// a long timeout is enough, because heartbeatPacingTransport sends the commit index sooner
+	c.CommitTimeout = time.Second
 	c.BatchApplyCh = true
-	// The state file is already open, so Raft needs only its index.
+	// Raft need not restore a snapshot at startup, because the state file is the snapshot and is
+	// already open.
 	c.NoSnapshotRestoreOnStart = true
 	// Disable Raft's snapshot trigger, which only counts entries. truncate.go triggers snapshots by
 	// size and decides how much of the log to keep.
@@ -334,7 +345,7 @@ func (n *Node) start() {
 	n.backgroundLoops.Go(n.observeRaft)
 	n.backgroundLoops.Go(n.monitorMembers)
 	n.backgroundLoops.Go(n.upgradeFormatLoop)
-	n.backgroundLoops.Go(func() { n.runEvery(heartbeatEvery, n.watchVerifications) })
+	n.backgroundLoops.Go(func() { n.runEvery(healthCheckInterval, n.watchVerifications) })
 	n.backgroundLoops.Go(n.bootstrapOrJoin)
 	n.backgroundLoops.Go(n.discoverAddresses)
 	n.backgroundLoops.Go(n.truncateLoop)
@@ -377,8 +388,9 @@ func (n *Node) Ingest(ctx context.Context, batches []storage.Batch) ([]storage.O
 }
 
 // IngestMarked commits values together with a compare-and-swap on their marks (stream checkpoints).
-// It returns one outcome per element: storage.Applied, Moved or TotalOverflow. It returns the same
-// errors as Ingest, and a *FormatError while a member does not support marks.
+// It returns one outcome per element: storage.Applied, storage.Moved if the compare-and-swap
+// failed, or storage.TotalOverflow. It returns the same errors as Ingest, and a *FormatError while
+// a member does not support marks.
 //
 // The same list may be retried after ErrIndeterminate. An element that was already applied then
 // returns Moved, provided that it changed one of its marks.

@@ -22,8 +22,9 @@ import (
 //  3. The member that serves the read waits until it has applied that index
 //     (readBarrier), and queries its local state.
 
-// readIndexBatcher lets concurrent readers share one confirmation of leadership. A reader joins a round
-// that has not started yet, so the confirmation always follows its request.
+// readIndexBatcher lets concurrent readers share one confirmation of leadership, called a round. A
+// reader joins a round that has not started yet, so the confirmation always follows the reader's
+// request.
 type readIndexBatcher struct {
 	mu              sync.Mutex      // guards the fields below
 	nextRound       *readIndexRound // round that new readers join; not started yet
@@ -55,7 +56,7 @@ func (n *Node) ReadIndex(ctx context.Context) (ReadIndex, error) {
 }
 
 func (n *Node) joinReadIndexRound() (*readIndexRound, error) {
-	r := &n.readIndexRounds
+	r := &n.readIndexBatcher
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.nextRound == nil {
@@ -71,9 +72,10 @@ func (n *Node) joinReadIndexRound() (*readIndexRound, error) {
 	return round, nil
 }
 
-// runReadIndexRounds executes rounds until no reader is waiting.
+// runReadIndexRounds confirms leadership for one group of waiting readers after another, until no
+// reader is waiting.
 func (n *Node) runReadIndexRounds() {
-	r := &n.readIndexRounds
+	r := &n.readIndexBatcher
 	for {
 		r.mu.Lock()
 		round := r.nextRound
@@ -89,8 +91,8 @@ func (n *Node) runReadIndexRounds() {
 	}
 }
 
-// confirmReadIndex executes one round: it reads the commit index, then confirms that this member is
-// still the leader of the same term.
+// confirmReadIndex reads the commit index, then confirms with a quorum that this member is still
+// the leader of the same term.
 func (n *Node) confirmReadIndex() (ReadIndex, error) {
 	term := n.raft.CurrentTerm()
 	if err := n.waitFirstEntryOfTerm(n.ctx, term); err != nil {
@@ -103,8 +105,8 @@ func (n *Node) confirmReadIndex() (ReadIndex, error) {
 	return ReadIndex{Index: index, Term: term, LeaderID: n.memberIdentity.ID, ClockMs: n.db.ClockMs(), Committed: n.committedFingerprint(index)}, nil
 }
 
-// committedFingerprint returns the fingerprint of an entry that this leader has committed, applied
-// or not. It is zero if the entry has been truncated.
+// committedFingerprint returns the index, term and checksum of an entry that this leader has
+// committed, whether or not it is applied yet. The result is zero if the entry has been truncated.
 func (n *Node) committedFingerprint(index uint64) EntryMark {
 	var entry raft.Log
 	if n.logStore.Store.GetLog(index, &entry) != nil {
@@ -164,7 +166,8 @@ func (n *Node) readBarrier(ctx context.Context, read window.Read, maxStale time.
 		return err
 	}
 	if applied, _ := n.db.Applied(); applied < index && n.raft.State() != raft.Leader && n.isLowOnDisk() {
-		// it receives no entries, so fail before the deadline
+		// This member receives no entries while it is low on disk space, so fail now instead of at
+		// the deadline.
 		return fmt.Errorf("%w: replication is suspended because the member is low on disk space", ErrTooStale)
 	}
 	if err := n.db.WaitApplied(ctx, index); err != nil {
@@ -208,7 +211,8 @@ func (n *Node) tryReadIndex(ctx context.Context, read window.Read) (uint64, erro
 	addr, id := n.raft.LeaderWithID()
 	switch {
 	case id == n.localID && read == window.Leader:
-		// This level skips the quorum check, so a leader that was paused may return stale data.
+		// The read level "leader" skips the quorum check, so a leader that was paused may return
+		// stale data.
 		if err := n.WaitLeading(ctx); err != nil {
 			return 0, err
 		}
@@ -248,13 +252,14 @@ func (n *Node) staleness() time.Duration {
 		return 1 << 62
 	}
 	// Heartbeats carry neither entries nor the commit index. A member that receives only heartbeats
-	// detects its lag from the log clock, which advances at least every tickEvery.
+	// therefore detects its lag from the log clock, which the leader advances at least every
+	// tickInterval.
 	behind := time.Duration(n.o.Now().UnixMilli()-n.db.ClockMs()) * time.Millisecond
 	if skew, known := n.clockSkewMsOf(n.localID); known {
 		behind -= time.Duration(skew) * time.Millisecond
 	}
 	if applied, _ := n.db.Applied(); applied >= n.raft.CommitIndex() {
-		behind -= tickEvery
+		behind -= tickInterval
 	}
 	return max(time.Since(heard), behind)
 }
@@ -269,8 +274,9 @@ func (n *Node) Query(ctx context.Context, q window.Query) (window.Answer, error)
 	return n.db.Query(ctx, q)
 }
 
-// QueryStream is like Query, but passes the result to yield in parts; see storage.DB.QueryStream.
-// The default deadline covers only the wait for a fresh state, not the query itself.
+// QueryStream runs a validated query with the same consistency as Query, and passes the result to
+// yield in parts; see storage.DB.QueryStream. The default deadline covers only the wait for a fresh
+// state, not the query itself.
 func (n *Node) QueryStream(ctx context.Context, q window.Query, yield func(window.Answer) error) error {
 	if err := n.readBarrier(ctx, q.Read, q.MaxStaleness); err != nil {
 		return err
@@ -279,7 +285,7 @@ func (n *Node) QueryStream(ctx context.Context, q window.Query, yield func(windo
 }
 
 // Sketches passes the stored sketches for q to yield; see storage.DB.Sketches. The default deadline
-// applies as in QueryStream.
+// covers only the wait for a fresh state.
 func (n *Node) Sketches(ctx context.Context, q window.Query, yield func([]storage.Row) error) (index uint64, err error) {
 	if err := n.readBarrier(ctx, q.Read, q.MaxStaleness); err != nil {
 		return 0, err
@@ -319,8 +325,9 @@ func (n *Node) Nodes(ctx context.Context, read window.Read, metric window.Metric
 	return n.db.Nodes(ctx, metric)
 }
 
-// Settled returns the resolved sequence numbers of the given producers, and the applied index of
-// the result. It omits unknown producers.
+// Settled returns the deduplication state of the given producers, which lists the sequence numbers
+// that were ingested or permanently rejected. It also returns the applied index of the result. It
+// omits unknown producers.
 func (n *Node) Settled(ctx context.Context, read window.Read, ids []storage.ProducerID) (map[storage.ProducerID]storage.ProducerState, uint64, error) {
 	if err := n.readBarrier(ctx, read, 0); err != nil {
 		return nil, 0, err
@@ -330,16 +337,16 @@ func (n *Node) Settled(ctx context.Context, read window.Read, ids []storage.Prod
 }
 
 // confirmLeader verifies that no later leader was elected before the call, by checking that a
-// majority of the voters, including this member, is still in term. This member must have been
-// elected in that term.
+// majority of the voters, including this member, is still in the given term. This member must have
+// been elected in that term.
 //
-// It sends its own heartbeats. raft.VerifyLeader also counts responses to requests sent before the
-// call, so a response delayed for longer than an election, or a paused process, could confirm a
-// deposed leader.
+// confirmLeader sends its own heartbeats, called probes. raft.VerifyLeader also counts responses to
+// requests sent before the call, so a response delayed for longer than an election, or a paused
+// process, could confirm a deposed leader.
 //
-// At most one probe per peer is outstanding, so a silent peer does not accumulate one for every
-// read. The peers that completed the last round are free for the next. After a failed round too few
-// may be free, and the read is retried.
+// At most one probe per peer is outstanding, so that probes do not pile up for a peer that does not
+// respond. After a successful call, a quorum of peers has no outstanding probe. After a failed call
+// too few peers may be free; the next call then fails too, and the read is retried.
 func (n *Node) confirmLeader(term uint64) error {
 	var others []raft.Server
 	voters := 1
@@ -368,11 +375,11 @@ func (n *Node) confirmLeader(term uint64) error {
 			}
 			var resp raft.AppendEntriesResponse
 			err := n.transport.AppendEntries(s.ID, s.Address, req, &resp)
-			n.leadershipProbes.end(s.ID)
+			n.leadershipProbes.unregister(s.ID)
 			acks <- err == nil && resp.Success && resp.Term == term
 		}
 		if !n.raftCallers.start(probe) {
-			n.leadershipProbes.end(s.ID)
+			n.leadershipProbes.unregister(s.ID)
 			return ErrClosed
 		}
 	}
@@ -403,13 +410,14 @@ func (n *Node) checkSameTerm(term uint64) error {
 	return nil
 }
 
-// pendingProbes is the set of peers with an outstanding leadership probe.
+// pendingProbes is the set of peers that have not yet responded to a heartbeat from confirmLeader.
 type pendingProbes struct {
 	mu    sync.Mutex // guards peers
 	peers map[raft.ServerID]struct{}
 }
 
-// tryRegister registers a probe. It returns false if the peer already has an outstanding probe.
+// tryRegister records that a heartbeat is being sent to the peer. It returns false if the peer has
+// not yet responded to the previous heartbeat.
 func (q *pendingProbes) tryRegister(id raft.ServerID) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -423,7 +431,7 @@ func (q *pendingProbes) tryRegister(id raft.ServerID) bool {
 	return true
 }
 
-func (q *pendingProbes) end(id raft.ServerID) {
+func (q *pendingProbes) unregister(id raft.ServerID) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	delete(q.peers, id)

@@ -191,7 +191,7 @@ func TestProposer_TicksWhenIdle(t *testing.T) {
 		n := c.members[0].running()
 		before := n.ClockMs()
 		eventually(t, 15*time.Second, func() string {
-			if n.ClockMs() < before+int64(tickEvery/time.Millisecond) {
+			if n.ClockMs() < before+int64(tickInterval/time.Millisecond) {
 				return "the log clock of an idle cluster does not advance"
 			}
 			return ""

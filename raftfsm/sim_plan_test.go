@@ -180,7 +180,7 @@ func (s *sim) memberFault(f simFault, m *simMember) {
 		return
 	case simShortDisk:
 		m.short.Store(true)
-		s.net.sleep(f.last + 2*heartbeatEvery)
+		s.net.sleep(f.last + 2*healthCheckInterval)
 		m.short.Store(false)
 		return
 	case simSnapDie:

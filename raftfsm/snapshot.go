@@ -18,8 +18,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// liveID is the snapshot ID of the state file, a member's only snapshot.
-const liveID = "live"
+// stateFileSnapshotID is the snapshot ID of the state file, a member's only snapshot.
+const stateFileSnapshotID = "live"
 
 // snapshotStore implements raft.SnapshotStore without copying the database. The state file is the
 // snapshot: every flush writes the index, term and configuration in the same transaction as the
@@ -40,7 +40,7 @@ type snapshotStore struct {
 
 	sentCount     atomic.Uint64 // number of outgoing snapshots started
 	lastSentIndex atomic.Uint64 // index of the last outgoing snapshot
-	requestTick   func()        // requests a Tick entry without blocking
+	requestTick   func()        // requests a log entry that only advances the log clock; does not block
 
 	mu           sync.Mutex // guards the fields below
 	receivedByID map[string]*receivedSnapshot
@@ -53,12 +53,12 @@ type receivedSnapshot struct {
 	meta raft.SnapshotMeta
 }
 
-const installPrefix = "install-"
+const receivedSnapshotPrefix = "install-"
 
 // newSnapshotStore returns the store for dir, after removing the temporary files of interrupted
 // installs.
 func newSnapshotStore(dir string, db *storage.DB) (*snapshotStore, error) {
-	names, err := filepath.Glob(filepath.Join(dir, installPrefix+"*"))
+	names, err := filepath.Glob(filepath.Join(dir, receivedSnapshotPrefix+"*"))
 	if err != nil {
 		return nil, fmt.Errorf("raftfsm: snapshots: %w", err)
 	}
@@ -84,15 +84,16 @@ func (s *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64,
 }
 
 // unavailablePause delays the return of List and Open when no snapshot is available. Raft does not
-// back off in that case, so a leadership transfer would retry in a busy loop. A longer pause delays
-// the shutdown of a leader by as much.
+// back off in that case, so a leadership transfer would retry in a busy loop. A longer pause would
+// also delay the shutdown of a leader.
 const unavailablePause = 10 * time.Millisecond
 
 // List returns the state file as the only snapshot, or nothing while it is empty or closed.
 func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 	state, ok := s.db.FlushedState()
 	if !ok {
-		if applied, _ := s.db.Applied(); applied > 0 { // no pause for an empty state, when Raft is starting
+		// do not pause for an empty state: Raft calls List at startup
+		if applied, _ := s.db.Applied(); applied > 0 {
 			time.Sleep(unavailablePause)
 		}
 		return nil, nil
@@ -110,31 +111,31 @@ func stateFileSnapshotMeta(state storage.FlushedState, size int64) (*raft.Snapsh
 		return nil, fmt.Errorf("raftfsm: state at index %d holds no configuration", state.Index)
 	}
 	return &raft.SnapshotMeta{
-		Version: raft.SnapshotVersionMax, ID: liveID, Index: state.Index, Term: state.Term,
+		Version: raft.SnapshotVersionMax, ID: stateFileSnapshotID, Index: state.Index, Term: state.Term,
 		Configuration:      raft.DecodeConfiguration(state.Configuration),
 		ConfigurationIndex: state.ConfigurationIndex,
 		Size:               size,
 	}, nil
 }
 
-// Open returns a received snapshot for Restore or, for liveID, a reader of the state file from one
-// read transaction.
+// Open returns a received snapshot for Restore or, for stateFileSnapshotID, a reader of the state
+// file from one read transaction.
 //
 // An outgoing snapshot is freshly flushed and, if the log can advance, has a higher index than the
-// previous one. A receiver whose log ends in an uncommitted entry at exactly the snapshot's index
-// keeps comparing that entry's term after the install, and would be sent the same snapshot for
-// ever.
+// previous snapshot. The reason is a receiver whose log ends in an uncommitted entry at exactly the
+// snapshot's index. Raft on that receiver keeps comparing the entry's term after the install, and
+// would be sent the same snapshot for ever.
 //
 // A received snapshot that is older than the state is rejected. Another snapshot or the log has
 // overtaken it, and Raft would roll back to its index and crash if the following entries are
-// already truncated. Raft calls Open between applies, so the check cannot race with one.
+// already truncated. Raft calls Open between applies, so the check cannot race with an apply.
 func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
-	if id != liveID {
+	if id != stateFileSnapshotID {
 		s.mu.Lock()
 		r := s.receivedByID[id]
 		s.mu.Unlock()
 		if r == nil {
-			return nil, nil, fmt.Errorf("raftfsm: no snapshot %q", id)
+			return nil, nil, fmt.Errorf("raftfsm: no snapshot has the ID %q", id)
 		}
 		reader := &receivedSnapshotReader{receivedSnapshot: r, store: s}
 		if applied, _ := s.db.Applied(); r.meta.Index < applied {
@@ -169,21 +170,23 @@ func (s *snapshotStore) flushAndOpenStateFile() (*raft.SnapshotMeta, io.ReadClos
 	return meta, rc, nil
 }
 
-// advanceTimeout limits the wait for a new entry before a snapshot is sent. An entry commits within
-// milliseconds, unless its quorum needs the receiver of the snapshot.
-const advanceTimeout = time.Second
+// newEntryTimeout limits the wait for a new log entry before a snapshot is sent. An entry commits
+// within milliseconds, unless its quorum needs the receiver of the snapshot.
+const newEntryTimeout = time.Second
 
-// advancePastLastSnapshot requests a tick and waits up to advanceTimeout for it, to avoid sending
-// two snapshots with the same index.
+// advancePastLastSnapshot avoids sending two snapshots with the same index. If no entry was applied
+// since the last outgoing snapshot, it requests a new log entry and waits up to newEntryTimeout for
+// it.
 func (s *snapshotStore) advancePastLastSnapshot() {
 	applied, _ := s.db.Applied()
 	if applied == 0 || applied != s.lastSentIndex.Load() {
 		return
 	}
 	s.requestTick()
-	ctx, cancel := context.WithTimeout(context.Background(), advanceTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), newEntryTimeout)
 	defer cancel()
-	// on timeout the same index is sent again, but the tick now follows it in the log
+	// On timeout, a snapshot with the same index is sent again, but the new entry now follows it in
+	// the log.
 	_ = s.db.WaitApplied(ctx, applied+1)
 }
 
@@ -200,12 +203,12 @@ func (r *receivedSnapshotReader) Read([]byte) (int, error) {
 
 func (r *receivedSnapshotReader) Close() error { return nil }
 
-// discard unregisters a received snapshot and removes its file, unless that was installed.
+// discard unregisters a received snapshot, and removes its file unless the file was installed.
 func (r *receivedSnapshotReader) discard() {
 	r.store.mu.Lock()
 	delete(r.store.receivedByID, r.meta.ID)
 	r.store.mu.Unlock()
-	_ = os.Remove(r.path) // an install has already renamed the file; startup removes leftovers
+	_ = os.Remove(r.path) // the file is gone after a successful install; startup removes any leftover file
 }
 
 // snapshotSink is a snapshot in progress: either a local flush (Persist) or a download from the
@@ -223,7 +226,7 @@ type snapshotSink struct {
 // ID returns the name under which Open finds the snapshot after Close.
 func (k *snapshotSink) ID() string {
 	if k.file == nil {
-		return liveID
+		return stateFileSnapshotID
 	}
 	return strings.TrimSuffix(filepath.Base(k.file.Name()), ".tmp")
 }
@@ -244,7 +247,7 @@ func (k *snapshotSink) flush(ctx context.Context) error {
 // Write receives a part of another member's state file.
 func (k *snapshotSink) Write(p []byte) (int, error) {
 	if k.file == nil {
-		name := fmt.Sprintf("%s%d-%d.tmp", installPrefix, k.meta.Index, k.sinkNumber)
+		name := fmt.Sprintf("%s%d-%d.tmp", receivedSnapshotPrefix, k.meta.Index, k.sinkNumber)
 		f, err := os.OpenFile(filepath.Join(k.store.dir, name), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 		if err != nil {
 			return 0, fmt.Errorf("raftfsm: receive snapshot: %w", err)
@@ -262,7 +265,7 @@ func (k *snapshotSink) Close() error {
 	k.closed = true
 	if k.file == nil {
 		if !k.flushed {
-			return errors.New("raftfsm: empty snapshot")
+			return errors.New("raftfsm: snapshot was closed without data or a flush")
 		}
 		return nil
 	}

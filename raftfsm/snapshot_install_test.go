@@ -23,7 +23,7 @@ func TestSnapshot_StaleInstallIsRejected(t *testing.T) {
 		c.ingestMany(1, 1, 5, "n", 1)
 		leader := c.leader()
 		snapshot(t, leader)
-		meta, rc, err := leader.running().snapshots.Open(liveID)
+		meta, rc, err := leader.running().snapshots.Open(stateFileSnapshotID)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -139,7 +139,7 @@ func TestSnapshot_TakenWhileAnInstallWaitsForAFlush(t *testing.T) {
 // Restore.
 func receiveOwnSnapshot(t *testing.T, n *Node) io.ReadCloser {
 	t.Helper()
-	meta, rc, err := n.snapshots.Open(liveID)
+	meta, rc, err := n.snapshots.Open(stateFileSnapshotID)
 	if err != nil {
 		t.Fatal(err)
 	}

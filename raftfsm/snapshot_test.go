@@ -128,7 +128,7 @@ func TestSnapshot_InstallOnMemberThatWasAway(t *testing.T) {
 		}
 		c.ready()
 		c.awaitCounts(map[string]uint64{"n": 60})
-		if names, _ := filepath.Glob(filepath.Join(away.dir, "group-0", installPrefix+"*")); len(names) != 0 {
+		if names, _ := filepath.Glob(filepath.Join(away.dir, "group-0", receivedSnapshotPrefix+"*")); len(names) != 0 {
 			t.Errorf("left behind: %v", names)
 		}
 	})
@@ -174,7 +174,7 @@ func TestSnapshot_InstallOnAnEmptyMemberUnderLoad(t *testing.T) {
 			return ""
 		})
 		for range 10 {
-			time.Sleep(catchUpEvery)
+			time.Sleep(catchUpCheckInterval)
 			if _, votes := voter(); votes {
 				t.Fatal("a member that holds nothing votes")
 			}
@@ -362,7 +362,7 @@ func TestSnapshot_UnavailableDuringATransfer(t *testing.T) {
 		}
 
 		began := time.Now()
-		if _, _, err := closed.Open(liveID); err == nil || time.Since(began) < unavailablePause {
+		if _, _, err := closed.Open(stateFileSnapshotID); err == nil || time.Since(began) < unavailablePause {
 			t.Errorf("Open on a closed state = %v after %v, want an error after %v", err, time.Since(began), unavailablePause)
 		}
 	})

@@ -17,18 +17,20 @@ import (
 // So only the main loop may raise the term. A heartbeat takes the fast path if it reaches a
 // follower in its current term. All others are queued like any other request.
 
-// termGuardedStore is Raft's stable store. It keeps the term from rising while a heartbeat is on
-// the fast path: the handler could otherwise write the previous term back.
+// termGuardedStore is Raft's stable store. It keeps the term from rising while Raft handles a
+// heartbeat outside its main loop (the fast path), because that handler could otherwise write the
+// previous term back.
 type termGuardedStore struct {
 	raft.StableStore
 
-	mu          sync.Mutex    // held to raise highest, and while a heartbeat is on the fast path
+	mu          sync.Mutex    // held to raise highestTerm, and while Raft handles a heartbeat outside its main loop
 	highestTerm atomic.Uint64 // the highest term that Raft has begun to store
 }
 
 // SetUint64 implements raft.StableStore. Raft calls it before it adopts a term.
 func (s *termGuardedStore) SetUint64(key []byte, value uint64) error {
-	// The fast path stores the unchanged term when it ends a pre-vote, with mu held.
+	// Lock only if the term rises. Raft's heartbeat handler stores the unchanged term when it ends
+	// a pre-vote, and mu is already held then.
 	if bytes.Equal(key, currentTermKey) && value > s.highestTerm.Load() {
 		s.mu.Lock()
 		s.highestTerm.Store(value)
@@ -37,8 +39,8 @@ func (s *termGuardedStore) SetUint64(key []byte, value uint64) error {
 	return s.StableStore.SetUint64(key, value)
 }
 
-// runIfTermCurrent calls f, unless Raft has begun to move past term. The term does not rise
-// before f returns. runIfTermCurrent reports whether it called f.
+// runIfTermCurrent calls f, unless Raft has begun to store a later term than the given one. The
+// term does not rise before f returns. runIfTermCurrent reports whether it called f.
 func (s *termGuardedStore) runIfTermCurrent(term uint64, f func()) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

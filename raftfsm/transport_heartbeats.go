@@ -18,26 +18,30 @@ type heartbeatPacingTransport struct {
 	leaderGuardTransport
 	heartbeatInterval time.Duration // time between heartbeats, a quarter of the heartbeat timeout
 
-	mu    sync.Mutex // guards peers
-	peers map[raft.ServerID]*followerState
+	mu           sync.Mutex // guards peers
+	followerByID map[raft.ServerID]*followerState
 }
 
 // followerState is the leader's record of its requests to one follower.
 type followerState struct {
-	lastHeartbeatAt     time.Time // time at which the last heartbeat was sent
-	lastHeartbeatFailed bool      // the last heartbeat failed
-	matchIndex          uint64    // last index known to match the leader's log
+	lastHeartbeatAt     time.Time
+	lastHeartbeatFailed bool
+	matchIndex          uint64 // last index known to match the leader's log
 	commitIndex         uint64
-	commitIndexInFlight bool // a request with the commit index is in flight
+	commitIndexInFlight bool // a request that only carries the commit index is in flight
 
-	address              raft.ServerAddress        // address at which the follower last accepted a heartbeat
-	lastHeartbeatRequest raft.AppendEntriesRequest // last accepted heartbeat, the template for commit index requests
-	lastAppendAt         time.Time                 // time at which the follower last accepted entries
-	commitIndexPending   bool                      // the last entries ended an idle period, and their commit index is still to be sent
+	address raft.ServerAddress // address at which the follower last accepted a heartbeat
+	// last heartbeat that the follower accepted; requests that carry the commit index copy its
+	// header
+	lastHeartbeatRequest raft.AppendEntriesRequest
+	lastAppendAt         time.Time // time at which the follower last accepted entries
+	// the last entries were the first after an idle period, so their commit index is sent without
+	// waiting for a heartbeat
+	needsEarlyCommitIndex bool
 }
 
 // Consumer implements raft.Transport.
-func (t *heartbeatPacingTransport) Consumer() <-chan raft.RPC { return t.node.inbox.out }
+func (t *heartbeatPacingTransport) Consumer() <-chan raft.RPC { return t.node.inbox.toRaft }
 
 func (t *heartbeatPacingTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	if req.PrevLogEntry > 0 || len(req.Entries) > 0 || req.LeaderCommitIndex > 0 {
@@ -48,12 +52,14 @@ func (t *heartbeatPacingTransport) AppendEntries(id raft.ServerID, to raft.Serve
 		} else if resp.Success {
 			t.sendRemainingEntries(id, to, req, entries)
 			t.recordAccepted(id, req)
-			t.sendCommitIndexEarly() // another follower may have completed the quorum already
+			// another follower may have completed the quorum already, so the entries may be
+			// committed
+			t.sendCommitIndexEarly()
 		}
 		return err
 	}
 	t.mu.Lock()
-	p := t.follower(id)
+	p := t.followerStateLocked(id)
 	// Cap the wait: Time.Truncate uses the wall clock, which may have been set back.
 	wait := min(time.Until(p.lastHeartbeatAt.Truncate(t.heartbeatInterval).Add(t.heartbeatInterval)), t.heartbeatInterval)
 	t.mu.Unlock()
@@ -79,10 +85,11 @@ func (t *heartbeatPacingTransport) AppendEntries(id raft.ServerID, to raft.Serve
 	return err
 }
 
-// sendRemainingEntries sends the entries that the size limit removed from req, and adds the accepted ones back
-// to req. Raft reads 64 entries per request, so it would otherwise read large entries many times.
-// sendRemainingEntries stops early if a commit may be waiting for the response. It also stops at a failure,
-// which Raft's next request will encounter.
+// sendRemainingEntries sends the entries that the request size limit removed from req, and adds the
+// accepted entries back to req. Raft reads 64 entries from the log for each request, so it would
+// otherwise read large entries many times. sendRemainingEntries stops early if Raft may need the
+// response to commit an entry. It also stops at a failure, which Raft's next request will
+// encounter.
 func (t *heartbeatPacingTransport) sendRemainingEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, entries []*raft.Log) {
 	for sent := len(req.Entries); sent < len(entries); sent = len(req.Entries) {
 		previous := entries[sent-1]
@@ -99,11 +106,11 @@ func (t *heartbeatPacingTransport) sendRemainingEntries(id raft.ServerID, to raf
 	}
 }
 
-// waitForFollowerHeartbeat blocks while a follower is missing heartbeats. Raft doubles its back-off after each
-// failed request, up to 10 s, and does not reset it when the follower returns. Delaying the error
-// until then keeps the back-off short.
+// waitForFollowerHeartbeat blocks until a follower responds to heartbeats again. Raft doubles its
+// back-off after each failed request, up to 10 s, and does not reset it when the follower returns.
+// Returning the error of a failed request only once the follower is back keeps the back-off short.
 func (t *heartbeatPacingTransport) waitForFollowerHeartbeat(id raft.ServerID, term uint64) {
-	for t.missedHeartbeat(id) && t.mayBlockReplication(id, term) {
+	for t.hasMissedHeartbeat(id) && t.mayBlockReplication(id, term) {
 		select {
 		case <-time.After(t.heartbeatInterval):
 		case <-t.node.ctx.Done():
@@ -112,25 +119,26 @@ func (t *heartbeatPacingTransport) waitForFollowerHeartbeat(id raft.ServerID, te
 	}
 }
 
-func (t *heartbeatPacingTransport) missedHeartbeat(id raft.ServerID) bool {
+func (t *heartbeatPacingTransport) hasMissedHeartbeat(id raft.ServerID) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.follower(id).lastHeartbeatFailed
+	return t.followerStateLocked(id).lastHeartbeatFailed
 }
 
-// mayBlockReplication reports whether the replication goroutine of a follower may be blocked: Raft must still
-// be replicating to it in term, with no leadership transfer attempted. A transfer needs that
-// goroutine even to fail, and blocks all writes until then.
+// mayBlockReplication reports whether Raft's replication goroutine for a follower may be blocked.
+// That requires that this member still leads in the given term, that the follower is still a
+// member, and that no leadership transfer was attempted in the term. A transfer waits for that
+// goroutine, and blocks all writes meanwhile.
 func (t *heartbeatPacingTransport) mayBlockReplication(id raft.ServerID, term uint64) bool {
 	n := t.node
 	return n.raftStarted.Load() && n.raft.State() == raft.Leader && n.raft.CurrentTerm() == term && n.lastTransferTerm.Load() < term &&
 		slices.ContainsFunc(n.servers(), func(s raft.Server) bool { return s.ID == id })
 }
 
-// sendCommitIndexEarly sends the commit index to the followers that have the entry, without waiting for
-// a heartbeat, so that their watches, tokens and stale reads reflect a single write at once. It
-// does so only after an idle period of one heartbeat interval. With more frequent writes the next
-// append carries the index, and another request would only cost CPU.
+// sendCommitIndexEarly sends the commit index to the followers that have the committed entry,
+// without waiting for a heartbeat. Their watches, tokens and stale reads then reflect a single
+// write at once. The index is sent early only after an idle period of one heartbeat interval. With
+// more frequent writes the next append carries the index, and another request would only cost CPU.
 func (t *heartbeatPacingTransport) sendCommitIndexEarly() {
 	n := t.node
 	if !n.raftStarted.Load() || n.raft.State() != raft.Leader {
@@ -139,17 +147,17 @@ func (t *heartbeatPacingTransport) sendCommitIndexEarly() {
 	term, applied := n.raft.CurrentTerm(), n.logStore.Committed()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for id, p := range t.peers {
-		if p.lastHeartbeatRequest.Term == term && p.commitIndexPending && !p.lastHeartbeatFailed && !p.commitIndexInFlight && p.commitIndex < applied && applied <= p.matchIndex {
-			p.commitIndexPending = false
+	for id, p := range t.followerByID {
+		if p.lastHeartbeatRequest.Term == term && p.needsEarlyCommitIndex && !p.lastHeartbeatFailed && !p.commitIndexInFlight && p.commitIndex < applied && applied <= p.matchIndex {
+			p.needsEarlyCommitIndex = false
 			t.sendCommitIndexLocked(id, p.address, &p.lastHeartbeatRequest, n.db.Applied)
 		}
 	}
 }
 
-// sendCommitIndex sends the commit index to a follower that may lack it. It runs in the background, so
-// that the next heartbeat waits neither for the store, which is locked while entries are applied,
-// nor for the follower's disk.
+// sendCommitIndex sends the commit index to a follower that may lack it. It sends in the
+// background, so that the next heartbeat waits neither for the follower's disk nor for storage,
+// which is locked while entries are applied.
 func (t *heartbeatPacingTransport) sendCommitIndex(id raft.ServerID, to raft.ServerAddress, heartbeat *raft.AppendEntriesRequest, applied func() (index, term uint64)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -157,7 +165,7 @@ func (t *heartbeatPacingTransport) sendCommitIndex(id raft.ServerID, to raft.Ser
 }
 
 func (t *heartbeatPacingTransport) sendCommitIndexLocked(id raft.ServerID, to raft.ServerAddress, heartbeat *raft.AppendEntriesRequest, applied func() (index, term uint64)) {
-	p := t.follower(id)
+	p := t.followerStateLocked(id)
 	if p.commitIndexInFlight || p.commitIndex >= p.matchIndex {
 		return
 	}
@@ -180,20 +188,20 @@ func (t *heartbeatPacingTransport) sendCommitIndexLocked(id raft.ServerID, to ra
 func (t *heartbeatPacingTransport) recordAccepted(id raft.ServerID, req *raft.AppendEntriesRequest) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	p := t.follower(id)
+	p := t.followerStateLocked(id)
 	p.matchIndex = req.PrevLogEntry + uint64(len(req.Entries))
 	if len(req.Entries) > 0 {
-		p.commitIndexPending, p.lastAppendAt = time.Since(p.lastAppendAt) >= t.heartbeatInterval, time.Now()
+		p.needsEarlyCommitIndex, p.lastAppendAt = time.Since(p.lastAppendAt) >= t.heartbeatInterval, time.Now()
 	}
 	p.commitIndex = min(req.LeaderCommitIndex, p.matchIndex)
 }
 
-// follower returns the state of a follower, creating it if necessary. The caller holds t.mu.
-func (t *heartbeatPacingTransport) follower(id raft.ServerID) *followerState {
-	p := t.peers[id]
+// followerStateLocked returns the state of a follower, creating it if necessary. The caller holds t.mu.
+func (t *heartbeatPacingTransport) followerStateLocked(id raft.ServerID) *followerState {
+	p := t.followerByID[id]
 	if p == nil {
 		p = &followerState{}
-		t.peers[id] = p
+		t.followerByID[id] = p
 	}
 	return p
 }

@@ -8,36 +8,40 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A follower of hashicorp/raft learns the commit index only from the next AppendEntries
-// request, and the leader sends none when the index moves. A linearizable read right after
-// a write would wait for that request, although the leader's ReadIndex response has just
-// named the committed entry. So the follower hands its own Raft the request that the
-// leader could have sent: no entries, and that entry both as the previous one and as the
-// commit index.
+// A follower of hashicorp/raft learns the commit index only from the next AppendEntries request,
+// and the leader sends no request when the index moves. A linearizable read right after a write
+// would wait for that request, although the leader's ReadIndex response has just named the
+// committed entry. So the follower passes its own Raft instance the request that the leader could
+// have sent, called a commit notice. The request has no entries, and names the committed entry both
+// as the previous entry and as the commit index.
 //
-// This is safe because Raft cannot tell it from a delayed request of the leader:
+// This is safe because Raft cannot distinguish the request from a delayed request of the leader:
 //
 //   - The entry is committed, and stays so under every later leader.
 //   - Raft checks the term of the previous entry, in the goroutine that changes the log.
-//     If it matches, the logs are equal up to there. Later entries may conflict with the
-//     leader's, but they are not committed.
-//   - The request carries the term and the ID of the leader that answered. Raft ignores it
-//     once it knows a later term.
+//     If the term matches, the logs are equal up to that entry. Later entries may conflict
+//     with the leader's, but they are not committed.
+//   - The request carries the term and the ID of the leader that responded. Raft ignores the
+//     request once it has seen a later term.
 //
-// A read still waits until the state has reached its index, so a notice that is dropped
-// only costs time.
+// A read still waits until the state has reached its index, so dropping a commit notice only costs
+// time.
 
-// rpcInbox passes requests to Raft: those from the transport, and commit notices.
+// rpcInbox passes RPCs to Raft's main loop. Besides the RPCs from the transport, it passes locally
+// built AppendEntries requests that advance a follower's commit index (commit notices).
 type rpcInbox struct {
-	node               *Node
-	out                chan raft.RPC
-	slowPathHeartbeats chan raft.RPC // heartbeats that may not take the fast path
-	commitNoticeReady  chan struct{} // signalled when the pending notice may be deliverable
+	node   *Node
+	toRaft chan raft.RPC
+	// heartbeats that Raft's main loop must handle, because they may change the term or the role
+	slowPathHeartbeats chan raft.RPC
+	commitNoticeReady  chan struct{} // signalled when the log may now contain the entry of pendingCommitNotice
 	cancel             context.CancelFunc
 	goroutines         goroutineGroup
 
-	mu                  sync.Mutex // guards notice
-	pendingCommitNotice ReadIndex  // latest undelivered commit notice; zero if there is none
+	mu sync.Mutex // guards pendingCommitNotice
+	// latest ReadIndex response whose commit index has not been passed to Raft; zero if there is
+	// none
+	pendingCommitNotice ReadIndex
 }
 
 // maxQueuedHeartbeats bounds the heartbeats that wait for Raft's main loop. A leader has at
@@ -46,11 +50,12 @@ const maxQueuedHeartbeats = 16
 
 var errHeartbeatQueueFull = errors.New("raftfsm: heartbeat dropped: the Raft main loop is blocked")
 
-func newInbox(n *Node) *rpcInbox {
-	return &rpcInbox{node: n, out: make(chan raft.RPC), slowPathHeartbeats: make(chan raft.RPC, maxQueuedHeartbeats), commitNoticeReady: make(chan struct{}, 1), cancel: func() {}}
+func newRPCInbox(n *Node) *rpcInbox {
+	return &rpcInbox{node: n, toRaft: make(chan raft.RPC), slowPathHeartbeats: make(chan raft.RPC, maxQueuedHeartbeats), commitNoticeReady: make(chan struct{}, 1), cancel: func() {}}
 }
 
-// start forwards requests until close. Raft needs them after Node.ctx has ended, too.
+// start forwards requests to Raft until the inbox is closed. It does not use Node.ctx, because Raft
+// still needs requests during shutdown.
 func (b *rpcInbox) start(requests <-chan raft.RPC) {
 	ctx, cancel := context.WithCancel(context.Background())
 	b.cancel = cancel
@@ -95,9 +100,10 @@ func capCommitIndex(req *raft.AppendEntriesRequest) *raft.AppendEntriesRequest {
 	return &limited
 }
 
-// deliverWithBackpressure delivers a request, but delays new entries while the state machine has more than
-// Options.maxUnappliedBytes bytes to apply. Raft itself would queue 128 requests in memory, 256 MiB for
-// a member that catches up from a long log. Other requests overtake a delayed one.
+// deliverWithBackpressure passes a request to Raft, but delays a request with new entries while the
+// state machine has more than Options.maxUnappliedBytes to apply. Raft itself would queue 128
+// requests in memory, which is 256 MiB for a member that catches up from a long log. Other requests
+// overtake a delayed request.
 func (b *rpcInbox) deliverWithBackpressure(ctx context.Context, rpc raft.RPC) {
 	n := b.node
 	var index uint64
@@ -122,13 +128,14 @@ func (b *rpcInbox) deliverWithBackpressure(ctx context.Context, rpc raft.RPC) {
 
 func (b *rpcInbox) deliver(ctx context.Context, rpc raft.RPC) {
 	select {
-	case b.out <- rpc:
+	case b.toRaft <- rpc:
 	case <-ctx.Done():
 	}
 }
 
-// queueCommitNotice queues a commit notice for the entry in a ReadIndex response. The entry is
-// committed as soon as the local log has it. It does not block.
+// queueCommitNotice remembers the committed entry that a ReadIndex response names. The local commit
+// index advances to that entry as soon as the local log contains it. queueCommitNotice does not
+// block.
 func (b *rpcInbox) queueCommitNotice(r ReadIndex) {
 	b.mu.Lock()
 	if r.Committed.Index > 0 && r.Committed.Index >= b.pendingCommitNotice.Committed.Index {
@@ -138,7 +145,8 @@ func (b *rpcInbox) queueCommitNotice(r ReadIndex) {
 	b.retryCommitNotice()
 }
 
-// retryCommitNotice wakes the inbox if a commit notice is pending. It is called after each log append.
+// retryCommitNotice wakes the inbox if a commit index from a ReadIndex response is still waiting
+// for its entry to reach the local log. It is called after each log append.
 func (b *rpcInbox) retryCommitNotice() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -151,8 +159,9 @@ func (b *rpcInbox) retryCommitNotice() {
 	}
 }
 
-// takeCommitNotice returns the request for the pending notice, or nil. The notice stays pending
-// while the log lacks its entry, and is dropped if its sender is no longer the leader.
+// takeCommitNotice returns an AppendEntries request that commits the entry named by the pending
+// ReadIndex response, or nil. The response stays pending while the local log lacks the entry, and
+// is dropped if its sender is no longer the leader.
 func (b *rpcInbox) takeCommitNotice() *raft.AppendEntriesRequest {
 	n := b.node
 	b.mu.Lock()
@@ -163,7 +172,8 @@ func (b *rpcInbox) takeCommitNotice() *raft.AppendEntriesRequest {
 	id, _ := splitServerID(leader)
 	wanted := mark.Index > n.raft.CommitIndex() && r.Term == n.raft.CurrentTerm() &&
 		id == r.LeaderID && leader != n.localID && !n.divergedPeers.has(leader)
-	// The checksum is compared too: members that lost data can use a term twice.
+	// Compare the entry's checksum as well as its term, because members that lost data can use a
+	// term twice.
 	var entry raft.Log
 	if wanted && (n.logStore.Store.GetLog(mark.Index, &entry) != nil || fingerprintOf(&entry) != mark) {
 		return nil

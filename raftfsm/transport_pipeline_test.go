@@ -61,7 +61,7 @@ func TestReplication_ContinuesAfterRejections(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		refusals := make(map[string]*atomic.Int32)
 		for _, m := range c.members {
-			ident, err := loadMember(m.dir, m.id)
+			ident, err := loadOrCreateMemberFile(m.dir, m.id)
 			if err != nil {
 				t.Fatal(err)
 			}

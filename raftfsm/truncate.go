@@ -12,13 +12,13 @@ import (
 
 const (
 	// retainedDiskDivisor limits two kinds of retained data to an eighth of the free disk space
-	// each: state pages pinned by an outgoing snapshot or backup, and log entries held for other
-	// members. A smaller divisor helps members on slow links; a larger one leaves more space for
-	// data.
+	// each. One is the old pages of the state file that an outgoing snapshot or backup keeps in
+	// use, and the other is the log entries kept for lagging members. A smaller divisor helps
+	// members on slow links; a larger one leaves more space for data.
 	retainedDiskDivisor = 8
 
-	// shrinkRetry is the pause after a failed attempt to shrink the log file.
-	shrinkRetry = 10 * time.Minute
+	// shrinkRetryInterval is the pause after a failed attempt to shrink the log file.
+	shrinkRetryInterval = 10 * time.Minute
 )
 
 // truncateLoop takes a snapshot, which is a flush, whenever the log has too many entries or bytes,
@@ -32,8 +32,8 @@ func (n *Node) truncateLoop() {
 		case <-n.ctx.Done():
 			return
 		case <-ticker.C:
-			n.db.BoundStreams(n.maxLogBytesDuringSnapshot())
-			if time.Since(shrinkFailed) < shrinkRetry {
+			n.db.BoundStreams(n.maxPinnedStateBytes())
+			if time.Since(shrinkFailed) < shrinkRetryInterval {
 				break
 			}
 			if err := n.shrinkLog(); err != nil && n.ctx.Err() == nil {
@@ -41,7 +41,8 @@ func (n *Node) truncateLoop() {
 				n.log.Warn("log file was not shrunk", "error", err)
 			}
 		case <-n.logStore.appendSignal:
-			// Between ticks, check at most once a second, to catch bursts of writes.
+			// An append triggers a check between the ticker's intervals, to catch bursts of writes,
+			// but at most once a second.
 			if time.Since(last) < time.Second {
 				continue
 			}
@@ -65,8 +66,8 @@ func (n *Node) isLogTooLong() bool {
 	return entries >= n.o.SnapshotEntries+n.o.TrailingLogs || bytes >= n.o.SnapshotBytes
 }
 
-// isWorthTruncating reports whether enough entries precede keep to justify a flush. A keep of 0
-// means that no entries are held.
+// isWorthTruncating reports whether enough entries precede the index keep to justify a flush and a
+// truncation. A keep of 0 means that no entries must be kept for other members.
 func (n *Node) isWorthTruncating(keep uint64) bool {
 	if keep == 0 {
 		return true
@@ -76,7 +77,9 @@ func (n *Node) isWorthTruncating(keep uint64) bool {
 	return entries > keptEntries+n.o.SnapshotEntries/2 || bytes > keptBytes+n.o.SnapshotBytes/2
 }
 
-func (n *Node) maxLogBytesDuringSnapshot() int64 {
+// maxPinnedStateBytes returns how far the state file may grow while an outgoing snapshot or backup
+// keeps its old pages in use.
+func (n *Node) maxPinnedStateBytes() int64 {
 	free := n.o.freeDiskBytes(n.dir)
 	if free < 0 {
 		return math.MaxInt64 // free space is unknown
@@ -84,24 +87,26 @@ func (n *Node) maxLogBytesDuringSnapshot() int64 {
 	return free / retainedDiskDivisor
 }
 
-// trailingEntries returns the number of entries to keep after a truncation: TrailingLogs, limited
-// to half of SnapshotBytes.
-func (n *Node) trailingEntries() uint64 {
-	return n.logStore.trailingEntries(n.o.TrailingLogs, n.o.SnapshotBytes/2)
+// trailingEntryCount returns the number of entries to keep after a truncation: TrailingLogs, but no
+// more than fit in half of SnapshotBytes.
+func (n *Node) trailingEntryCount() uint64 {
+	return n.logStore.trailingEntryCount(n.o.TrailingLogs, n.o.SnapshotBytes/2)
 }
 
-// Snapshot flushes the state and truncates the log immediately. It holds no entries for lagging
-// members.
+// Snapshot flushes the state and truncates the log immediately. It keeps no extra entries for
+// lagging members.
 func (n *Node) Snapshot(ctx context.Context) error { return n.snapshotKeepingLogFrom(ctx, 0) }
 
-// snapshotKeepingLogFrom is Snapshot, but keeps the entries from keep on, unless that is 0.
+// snapshotKeepingLogFrom flushes the state and truncates the log, but keeps the entries from the
+// index keep on. A keep of 0 keeps only the usual trailing entries.
 func (n *Node) snapshotKeepingLogFrom(ctx context.Context, keep uint64) error {
 	rc := n.raft.ReloadableConfig()
-	rc.TrailingLogs = n.trailingEntries()
+	rc.TrailingLogs = n.trailingEntryCount()
 	if err := n.raft.ReloadConfig(rc); err != nil {
 		return fmt.Errorf("raftfsm: snapshot: %w", err)
 	}
-	// TrailingLogs cannot express keep: it counts from the end, which moves during the flush.
+	// Raft's TrailingLogs cannot protect a fixed index, because it counts from the end of the log,
+	// which moves during the flush. So logStore limits the truncation itself.
 	n.logStore.keepFromIndex.Store(keep)
 	defer n.logStore.keepFromIndex.Store(0)
 	err := n.awaitFuture(ctx, func() raft.Future { return n.raft.Snapshot() })
@@ -115,8 +120,9 @@ func (n *Node) snapshotKeepingLogFrom(ctx context.Context, keep uint64) error {
 	return nil
 }
 
-// shrinkLog returns the space of a formerly held log to the file system. It ignores ordinary
-// truncations, which free less than twice SnapshotBytes that later appends reuse.
+// shrinkLog returns unused space in raft.db to the file system, as after a long log that was kept
+// for an absent member has been truncated. It ignores ordinary truncations, which free less than
+// twice SnapshotBytes; later appends reuse that space.
 func (n *Node) shrinkLog() error {
 	_, bytes := n.logStore.size()
 	unused := n.logStore.FreeBytes()
@@ -124,7 +130,7 @@ func (n *Node) shrinkLog() error {
 		return nil
 	}
 	if free := n.o.freeDiskBytes(n.dir); free >= 0 && free < 4*bytes {
-		return nil // the copy could fill the disk
+		return nil // shrinking copies the log, which could fill the disk
 	}
 	began := time.Now()
 	shrunk, err := n.logStore.Shrink(n.ctx)

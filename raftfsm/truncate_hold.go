@@ -11,44 +11,49 @@ import (
 )
 
 // A member that lacks entries which the leader has truncated needs a copy of the whole state. To
-// avoid that after a reboot, the other members hold (retain) their logs for it.
+// avoid that copy after a reboot, the other members postpone truncating the entries that the absent
+// member needs. Exported names call this "holding" the log.
 //
-// Any member may be the leader when the absent member returns, so each decides independently.
-// Before truncating, it polls the applied index of all peers and keeps the entries from the lowest
-// index on. For an unreachable peer it uses the last known index, or else the start of the log.
-// Nothing is persisted or agreed on, since a wrong decision costs only disk space or a snapshot.
+// Any member may be the leader when the absent member returns, so each member decides
+// independently. Before truncating, a member polls the applied index of all peers and keeps the
+// entries from the lowest index on. For an unreachable peer it uses the last known index, or else
+// the start of the log. Nothing is persisted or agreed on, since a wrong decision costs only disk
+// space or a snapshot.
 //
-// A hold ends when the member has caught up or is removed, when its entries exceed maxLogBytesForPeer, or
-// when it has been absent for Options.HoldLog.
+// Entries are no longer kept for a peer when it has caught up or is removed, when the entries
+// exceed maxLogBytesForPeer, or when it has been absent for Options.HoldLog.
 
 const (
-	// holdFloor times SnapshotBytes may be held however small the state is. A larger value
-	// covers longer absences from a young cluster, where a snapshot would be faster.
-	holdFloor = 4
+	// minRetainedLogFactor times SnapshotBytes of the log may be kept for an absent member, however
+	// small the state is. A larger value covers longer absences from a cluster with little data,
+	// where a snapshot would be faster.
+	minRetainedLogFactor = 4
 
-	// replayCost is the assumed cost of applying one byte of the log, relative to installing one
-	// byte of a snapshot. A smaller value covers longer absences, at the risk that catching up
-	// takes longer than a snapshot.
-	replayCost = 4
+	// logReplayCostFactor is the assumed cost of applying one byte of the log, relative to
+	// installing one byte of a snapshot. A smaller value covers longer absences, at the risk that
+	// catching up takes longer than a snapshot.
+	logReplayCostFactor = 4
 
-	// maxHeldBytes limits the log held for an absent member. It bounds the startup time, because a
-	// member reads its whole log.
-	maxHeldBytes = 4 << 30
+	// maxRetainedLogBytes limits the log that is kept for an absent member. It bounds the startup
+	// time, because a member reads its whole log when it starts.
+	maxRetainedLogBytes = 4 << 30
 )
 
 // LogHold describes log entries that a member keeps because another one lacks them.
 type LogHold struct {
-	Member     string // ID of the member that lacks them
+	Member     string // ID of the member that lacks the entries
 	Bytes      int64
 	LimitBytes int64 // above this size the entries are deleted, and the member needs a snapshot
 }
 
-// laggingPeerTracker tracks the progress of the other members and the entries held for them.
+// laggingPeerTracker tracks the applied index of the other members, and the log entries that are
+// kept for lagging members.
 type laggingPeerTracker struct {
-	peers map[raft.ServerID]*peerProgress // owned by the truncate loop
+	// progress of each other member; only the goroutine of truncateLoop uses it
+	progressByPeer map[raft.ServerID]*peerProgress
 
-	mu               sync.Mutex // guards holds
-	retainedForPeers []LogHold  // sorted by member
+	mu               sync.Mutex // guards retainedForPeers
+	retainedForPeers []LogHold  // log entries kept for each lagging member, sorted by member ID
 }
 
 type peerProgress struct {
@@ -60,7 +65,7 @@ type peerProgress struct {
 
 // hasLaggingPeer reports whether a member was lagging at the last call to firstIndexNeededByPeers.
 func (h *laggingPeerTracker) hasLaggingPeer() bool {
-	for _, p := range h.peers {
+	for _, p := range h.progressByPeer {
 		if p.lagging {
 			return true
 		}
@@ -68,22 +73,22 @@ func (h *laggingPeerTracker) hasLaggingPeer() bool {
 	return false
 }
 
-func (h *laggingPeerTracker) list() []LogHold {
+func (h *laggingPeerTracker) listRetained() []LogHold {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return slices.Clone(h.retainedForPeers)
 }
 
-// firstIndexNeededByPeers polls the other members and returns the first index that must stay in the log for
-// them, or 0 if no entries are held.
+// firstIndexNeededByPeers polls the other members and returns the first index that must stay in the
+// log for them, or 0 if no member needs entries to be kept.
 func (n *Node) firstIndexNeededByPeers() (keep uint64) {
 	n.pollPeerProgress()
 	first := n.logStore.cachedFirstIndex()
 	applied, _ := n.db.Applied()
 	last := n.raft.LastIndex()
-	cut := min(applied, last-min(last, n.trailingEntries()))
+	cut := min(applied, last-min(last, n.trailingEntryCount()))
 	var holds []LogHold
-	for server, p := range n.laggingPeers.peers {
+	for server, p := range n.laggingPeers.progressByPeer {
 		// Keep the entry at the member's applied index too: Raft sends its term with the next
 		// entry.
 		from := max(p.appliedIndex, first, 1)
@@ -91,8 +96,8 @@ func (n *Node) firstIndexNeededByPeers() (keep uint64) {
 		hold.Member, _ = splitServerID(server)
 		_, hold.Bytes = n.logStore.sizeFrom(from)
 		refusal := n.reasonNotToRetainLog(p, hold, first)
-		// This includes members that are past the truncation point, because the flush may end at a
-		// later index.
+		// Also consider members that are past the expected truncation point, because the flush may
+		// move that point to a later index.
 		if refusal == "" && (keep == 0 || from < keep) {
 			keep = from
 		}
@@ -115,14 +120,15 @@ func (n *Node) firstIndexNeededByPeers() (keep uint64) {
 	return keep
 }
 
-// reasonNotToRetainLog returns the reason for not holding the log for a member, or "".
+// reasonNotToRetainLog returns the reason for not keeping the log entries that a member lacks, or
+// "" if they should be kept.
 func (n *Node) reasonNotToRetainLog(p *peerProgress, hold LogHold, first uint64) string {
 	switch {
 	case hold.Bytes > hold.LimitBytes:
 		return "size limit"
 	case p.absentSince.IsZero():
-		// Hold the log even if the member lacks earlier entries. It is then receiving a snapshot,
-		// and would otherwise need another one afterwards.
+		// Keep the entries even if the member also lacks earlier, truncated entries. It is then
+		// receiving a snapshot, and would otherwise need another snapshot afterwards.
 		return ""
 	case time.Since(p.absentSince) >= n.o.HoldLog:
 		return "time limit"
@@ -132,24 +138,24 @@ func (n *Node) reasonNotToRetainLog(p *peerProgress, hold LogHold, first uint64)
 	return ""
 }
 
-// maxLogBytesForPeer returns the maximum number of log bytes to keep for a member. An absent member gets as
-// much as it can apply in the time of a snapshot install. A present member may already be receiving
-// a snapshot, so its limit is at least the size of the state.
+// maxLogBytesForPeer returns the maximum number of log bytes to keep for a member. The limit for an
+// absent member is as much log as it can apply in the time of a snapshot install. A present member
+// may already be receiving a snapshot, so its limit is at least the size of the state.
 func (n *Node) maxLogBytesForPeer(present bool) int64 {
 	state := n.db.SizeBytes()
-	limit := min(holdFloor*n.o.SnapshotBytes+state/replayCost, maxHeldBytes)
+	limit := min(minRetainedLogFactor*n.o.SnapshotBytes+state/logReplayCostFactor, maxRetainedLogBytes)
 	if present {
 		limit = max(limit, n.o.SnapshotBytes+state)
 	}
 	if free := n.o.freeDiskBytes(n.dir); free >= 0 {
-		// A held log must never use up this member's disk reserve.
+		// The kept entries must never push this member's free disk space below MinFreeDisk.
 		limit = min(limit, max(0, free-max(0, n.o.MinFreeDisk))/retainedDiskDivisor)
 	}
 	return limit
 }
 
-// pollPeerProgress updates holder.peers. It does not use pollMembers, whose results feed the status and
-// the log clock.
+// pollPeerProgress requests the applied index of all other members and updates laggingPeers. It
+// does not use pollMembers, whose results also feed the status and the log clock.
 func (n *Node) pollPeerProgress() {
 	peers := make(map[raft.ServerID]*peerProgress)
 	ctx, cancel := context.WithTimeout(n.ctx, peerTimeout)
@@ -159,7 +165,7 @@ func (n *Node) pollPeerProgress() {
 		if s.ID == n.localID || n.o.Peers == nil {
 			continue
 		}
-		p := n.laggingPeers.peers[s.ID]
+		p := n.laggingPeers.progressByPeer[s.ID]
 		if p == nil {
 			p = &peerProgress{appliedIndex: n.logStore.cachedFirstIndex()}
 		}
@@ -172,7 +178,8 @@ func (n *Node) pollPeerProgress() {
 				p.appliedIndex = h.AppliedIndex
 			}
 			short := h.FreeDiskBytes >= 0 && h.FreeDiskBytes < h.MinFreeDisk || n.members.isReplicationSuspended(s.ID)
-			// A member that cannot read snapshots is not receiving one, so treat it as absent.
+			// A member that needs a snapshot but is too old to read it makes no progress, so treat
+			// it as absent.
 			stuck := p.appliedIndex+1 < n.logStore.cachedFirstIndex() && !n.canInstallOurSnapshots(h.Formats)
 			switch {
 			case answered && !short && !stuck:
@@ -183,5 +190,5 @@ func (n *Node) pollPeerProgress() {
 		})
 	}
 	wg.Wait()
-	n.laggingPeers.peers = peers
+	n.laggingPeers.progressByPeer = peers
 }

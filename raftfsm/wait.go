@@ -40,7 +40,7 @@ type goroutineGroup struct {
 	wg     sync.WaitGroup
 }
 
-// start runs f in a goroutine. It returns false if the tracker is closed.
+// start runs f in a goroutine. It returns false if the group is closed.
 func (t *goroutineGroup) start(f func()) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

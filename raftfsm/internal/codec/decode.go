@@ -33,7 +33,8 @@ func (r *entryReader) readEntry(e *storage.Entry) error {
 	if len(r.Rest) < 4+crc32.Size {
 		return fmt.Errorf("entry of %d bytes is too short", len(r.Rest))
 	}
-	// Check the version first: a later one may store the checksum elsewhere.
+	// Check the version before the checksum, because a later version may store the checksum
+	// elsewhere.
 	if v := r.Rest[0]; v != entryVersion {
 		return fmt.Errorf("entry has version %d, this program reads %d: a newer program wrote it", v, entryVersion)
 	}
@@ -99,8 +100,8 @@ func (r *entryReader) readCluster() *storage.Cluster {
 	return c
 }
 
-// readFormat rejects a later format than this build supports, so that offline tools, which
-// do not apply entries, stop at it too.
+// readFormat reads a cluster format. It rejects a later format than this program supports, so that
+// offline tools, which decode entries without applying them, stop at it too.
 func (r *entryReader) readFormat() storage.ClusterFormat {
 	f := storage.ClusterFormat(r.Number("cluster format", math.MaxUint32))
 	if f > storage.LatestClusterFormat() {
@@ -125,7 +126,7 @@ func (r *entryReader) readDeletion() *storage.Deletion {
 	d.Span.From = r.Varint("from")
 	length := r.Number("to", uint64(window.MaxTime-window.MinTime))
 	if d.Span.To = d.Span.From + int64(length); r.Err == nil && (d.Span.From < window.MinTime || d.Span.To > window.MaxTime) {
-		r.Fail("from and to: out of range")
+		r.Fail("from and to: the span to delete is outside the years 1 to 9999")
 	}
 	for range r.Number("patterns", window.MaxGlobs) {
 		d.Nodes = append(d.Nodes, r.readText("pattern", window.MaxGlobBytes))
@@ -180,7 +181,7 @@ func (r *entryReader) readBatch(b *storage.Batch) {
 	b.Seq = r.Uvarint("seq")
 	b.SeenMs = r.Varint("seen")
 	b.Hash = r.Uint64("hash")
-	r.readRejectedCounts(b)
+	r.readRejectedEntries(b)
 	if r.Err == nil && b.Seq == 0 {
 		r.Fail("seq: 0, numbers start at 1")
 	}
@@ -233,20 +234,21 @@ func (r *entryReader) readMark(m *storage.Mark) {
 	m.Value = r.Bytes("value", storage.MaxMarkBytes)
 }
 
-// readStreamFields reads the fields that KindStreams adds to KindMarked.
+// readStreamFields reads the optional fields that only entries of KindStreams have: the sender's
+// record, the family and the liveness reports.
 func (r *entryReader) readStreamFields(m *storage.Marked) {
-	flags := r.Number("flags", streamFlags)
-	m.Forget = flags&forgets != 0
-	if flags&hasSender != 0 {
+	flags := r.Number("flags", allStreamFlags)
+	m.Forget = flags&flagForget != 0
+	if flags&flagHasSender != 0 {
 		m.Sender = new(storage.Mark)
 		r.readMark(m.Sender)
 	}
-	if flags&hasFamily != 0 {
+	if flags&flagHasFamily != 0 {
 		if m.Family, m.FamilySize = r.Uint64("family"), uint32(r.Number("family size", math.MaxUint32)); m.Family == 0 {
 			r.Fail("family: 0 is not a valid ID")
 		}
 	}
-	if flags&hasReports == 0 {
+	if flags&flagHasReports == 0 {
 		return
 	}
 	var last storage.SeriesReport
@@ -258,7 +260,8 @@ func (r *entryReader) readStreamFields(m *storage.Marked) {
 	}
 }
 
-// readMergedSketches reads the pre-merged sketches of a KindSums entry and attaches them to their batches.
+// readMergedSketches reads the sketches that the leader merged from the deltas of each batch, and
+// stores them in Batch.Sums.
 func (r *entryReader) readMergedSketches(batches []storage.Batch) {
 	for range r.Number("sums", uint64(len(r.Rest))) {
 		at := r.Number("batch of a sum", uint64(len(batches)))
@@ -283,23 +286,23 @@ func (r *entryReader) readMergedSketches(batches []storage.Batch) {
 	}
 }
 
-func (r *entryReader) readNameOrRepeat(field, before string) string {
+func (r *entryReader) readNameOrRepeat(field, previous string) string {
 	n := r.Number(field, maxNameLen)
 	if n == 0 {
-		if before == "" {
+		if previous == "" {
 			r.Fail("%s: empty", field)
 		}
-		return before
+		return previous
 	}
-	// Alias the input. The state already knows most names, so a copy for each delta
-	// would be garbage at once.
+	// Alias the input instead of copying the name. Storage already has most names, so a copy for
+	// each delta would be garbage at once.
 	if b := r.Next(field, int(n)); b != nil {
 		return unsafe.String(&b[0], len(b))
 	}
 	return ""
 }
 
-func (r *entryReader) readRejectedCounts(b *storage.Batch) {
+func (r *entryReader) readRejectedEntries(b *storage.Batch) {
 	b.Refused = uint32(r.Number("refused", math.MaxUint32))
 	n := r.Number("refused entries", min(uint64(b.Refused), uint64(len(r.Rest))))
 	if r.Err != nil || n == 0 {
@@ -314,7 +317,7 @@ func (r *entryReader) readRejectedCounts(b *storage.Batch) {
 	for i := range b.RefusedEntries {
 		step := r.Number("refused entry", math.MaxUint32)
 		if index += step; index > math.MaxUint32 || i > 0 && step == 0 {
-			r.Fail("refused entry: out of order")
+			r.Fail("refused entry: the indices of the rejected entries do not ascend")
 		}
 		if r.Err != nil {
 			return

@@ -158,7 +158,8 @@ const (
 	KindSetClock   = 9
 	KindSums       = 10
 
-	// Kinds added after version 0.1.0 need a row in gatedKinds of package raftfsm.
+	// Each kind added after version 0.1.0 must be listed with its minimum cluster format in
+	// gatedKinds of package raftfsm.
 
 	KindCoarse = 11
 	KindToken  = 12
@@ -166,7 +167,7 @@ const (
 
 	KindStreams = 16
 
-	// These two kinds set the cluster format, so they are not gated by it.
+	// These two kinds set the cluster format, so they require no minimum format themselves.
 
 	KindFormat     = 14
 	KindInitFormat = 15
@@ -182,29 +183,29 @@ const (
 	// MaxClusterID limits the length of a cluster ID in bytes.
 	MaxClusterID = 64
 
-	// upper bound on the bytes of header, count and checksum
+	// entryOverhead is an upper bound on the bytes of an entry's header, item count and checksum.
 	entryOverhead = 2 + 2*binary.MaxVarintLen64 + binary.MaxVarintLen32 + crc32.Size
 
 	maxTiers      = 16
-	maxDeltas     = 1 << 20 // limit per batch
+	maxDeltas     = 1 << 20 // maximum number of deltas in one batch
 	minBatchBytes = 16 + 1 + 1 + 8 + 2 + 1
 	minDeltaBytes = 5
 	minMarkBytes  = 16 + 8 + 1
 	maxNameLen    = 1 << 12 // equals window.MaxMetricBytes; node names are shorter
 )
 
-// Flags of an element of KindStreams.
+// Flags that announce the optional fields of each stream update in an entry of KindStreams.
 const (
-	hasSender = 1 << iota
-	hasFamily
-	hasReports
-	forgets
-	streamFlags = hasSender | hasFamily | hasReports | forgets
+	flagHasSender = 1 << iota
+	flagHasFamily
+	flagHasReports
+	flagForget
+	allStreamFlags = flagHasSender | flagHasFamily | flagHasReports | flagForget
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// appendHeader starts an entry; appendChecksum ends it.
+// appendHeader appends the version, kind, Raft group and log clock with which every entry starts.
 func appendHeader(b []byte, kind byte, clockMs int64) []byte {
 	b = append(b, entryVersion, kind)
 	b = binary.AppendUvarint(b, 0) // Raft group number
@@ -266,7 +267,8 @@ func EncodeSetClock(clockMs, toMs int64) []byte {
 	return appendChecksum(binary.AppendVarint(appendHeader(nil, KindSetClock, clockMs), toMs))
 }
 
-// EncodeCoarse returns an entry that declares spans of reduced time resolution.
+// EncodeCoarse returns an entry that declares time spans whose values will arrive merged into wide
+// buckets.
 func EncodeCoarse(clockMs int64, list []storage.Coarse) []byte {
 	b := binary.AppendUvarint(appendHeader(nil, KindCoarse, clockMs), uint64(len(list)))
 	for _, c := range list {

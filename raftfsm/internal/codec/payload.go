@@ -15,16 +15,17 @@ var ErrTooLarge = errors.New("payload exceeds the size of a log entry")
 // Payload is the encoded content of one write. Writers encode their payloads
 // concurrently, which leaves only copying to the goroutine that builds the entry.
 type Payload struct {
-	kind        byte
-	itemCount   int
-	body        []byte
-	batchMerges []encodedBatchMerge
+	kind           byte
+	itemCount      int
+	body           []byte
+	mergedSketches []encodedMergedSketch
 }
 
 // Kind returns KindBatches, KindMarked or KindStreams.
 func (p *Payload) Kind() byte { return p.kind }
 
-// Size returns the encoded size in bytes, excluding sums.
+// Size returns the encoded size in bytes, excluding the sketches that the leader merged
+// (Batch.Sums).
 func (p *Payload) Size() int { return len(p.body) }
 
 // BatchPayload encodes batches. The error is ErrTooLarge or names an invalid batch.
@@ -38,12 +39,12 @@ func BatchPayload(batches []storage.Batch) (Payload, error) {
 		if p.body, err = appendBatch(p.body, &batches[i]); err != nil {
 			return Payload{}, fmt.Errorf("batches[%d]: %w", i, err)
 		}
-		p.batchMerges = appendMergedSketches(p.batchMerges, i, &batches[i])
+		p.mergedSketches = appendMergedSketches(p.mergedSketches, i, &batches[i])
 		if len(p.body) > MaxEntryBytes-entryOverhead {
 			return Payload{}, ErrTooLarge
 		}
 	}
-	if len(p.body)+p.maxBatchMergesSize() > MaxEntryBytes-entryOverhead {
+	if len(p.body)+p.maxMergedSketchesSize() > MaxEntryBytes-entryOverhead {
 		return Payload{}, ErrTooLarge
 	}
 	return p, nil
@@ -78,15 +79,15 @@ func MarkedPayload(list []storage.Marked, format storage.ClusterFormat) (Payload
 	return p, nil
 }
 
-// EncodePayloads joins one or more payloads of the same kind into an entry, which has
-// KindSums if any batch has sums. The caller must keep the total within MaxBatches
-// and MaxEntryBytes.
+// EncodePayloads joins one or more payloads of the same kind into a log entry. The entry has
+// KindSums if any batch carries merged sketches (Batch.Sums). The caller must keep the total within
+// MaxBatches and MaxEntryBytes.
 func EncodePayloads(clockMs int64, payloads ...*Payload) []byte {
 	kind, size, count, sums := payloads[0].kind, entryOverhead, 0, 0
 	for _, p := range payloads {
-		size += len(p.body) + p.maxBatchMergesSize()
+		size += len(p.body) + p.maxMergedSketchesSize()
 		count += p.itemCount
-		sums += len(p.batchMerges)
+		sums += len(p.mergedSketches)
 	}
 	if sums > 0 {
 		kind = KindSums
@@ -100,7 +101,7 @@ func EncodePayloads(clockMs int64, payloads ...*Payload) []byte {
 		b = binary.AppendUvarint(b, uint64(sums))
 		firstBatch := 0
 		for _, p := range payloads {
-			for _, s := range p.batchMerges {
+			for _, s := range p.mergedSketches {
 				b = append(binary.AppendUvarint(b, uint64(firstBatch+s.batchIndex)), s.body...)
 			}
 			firstBatch += p.itemCount
@@ -109,32 +110,35 @@ func EncodePayloads(clockMs int64, payloads ...*Payload) []byte {
 	return appendChecksum(b)
 }
 
-// maxBatchMergesSize returns an upper bound on the bytes that the sums add to an entry.
-func (p *Payload) maxBatchMergesSize() (size int) {
-	for _, s := range p.batchMerges {
+// maxMergedSketchesSize returns an upper bound on the bytes that the payload's merged sketches add
+// to an entry.
+func (p *Payload) maxMergedSketchesSize() (size int) {
+	for _, s := range p.mergedSketches {
 		size += binary.MaxVarintLen32 + len(s.body)
 	}
 	return size
 }
 
-// encodedBatchMerge is an encoded sum. Its batch index is kept apart, because it shifts when
-// payloads are joined.
-type encodedBatchMerge struct {
+// encodedMergedSketch is an encoded element of Batch.Sums, a sketch that the leader merged from
+// several deltas. The index of its batch is encoded later, because the index shifts when payloads
+// are joined.
+type encodedMergedSketch struct {
 	batchIndex int
 	body       []byte
 }
 
-// appendMergedSketches encodes the sums of a batch that has index n in its payload.
-func appendMergedSketches(sums []encodedBatchMerge, n int, batch *storage.Batch) []encodedBatchMerge {
+// appendMergedSketches encodes the merged sketches (Batch.Sums) of a batch that has index n in its
+// payload.
+func appendMergedSketches(sums []encodedMergedSketch, n int, batch *storage.Batch) []encodedMergedSketch {
 	for i := range batch.Sums {
 		s := &batch.Sums[i]
 		first := slices.IndexFunc(batch.Deltas, func(d storage.Delta) bool { return d.Metric == s.Metric && d.Start == s.Start })
 		if first < 0 {
-			continue // the sum matches no delta
+			continue // the batch has no delta with the metric and start of this merged sketch
 		}
 		b := binary.AppendUvarint(nil, uint64(first))
 		b = binary.AppendUvarint(b, uint64(s.Deltas))
-		sums = append(sums, encodedBatchMerge{n, appendText(b, s.Sketch)})
+		sums = append(sums, encodedMergedSketch{n, appendText(b, s.Sketch)})
 	}
 	return sums
 }
@@ -154,9 +158,11 @@ func estimateBatchesSize(batches []storage.Batch) (size int) {
 	return min(size, MaxEntryBytes)
 }
 
-// estimateStreamValuesSize estimates the encoded size of a list, erring on the high side.
+// estimateStreamValuesSize estimates the encoded size of the stream updates in list, erring on the
+// high side.
 func estimateStreamValuesSize(list []storage.Marked) (size int) {
-	const overhead = minMarkBytes + 4 // upper bound on the framing of any element
+	// upper bound on the bytes that a mark, delta or report needs besides its content
+	const overhead = minMarkBytes + 4
 	for i := range list {
 		m := &list[i]
 		size += overhead
@@ -185,7 +191,7 @@ func appendBatch(b []byte, batch *storage.Batch) ([]byte, error) {
 	b = binary.AppendUvarint(b, batch.Seq)
 	b = binary.AppendVarint(b, batch.SeenMs)
 	b = binary.BigEndian.AppendUint64(b, batch.Hash)
-	b, err := appendRejectedCounts(b, batch)
+	b, err := appendRejectedEntries(b, batch)
 	if err != nil {
 		return nil, err
 	}
@@ -235,27 +241,28 @@ func appendMark(b []byte, m *storage.Mark) ([]byte, error) {
 	return appendText(binary.BigEndian.AppendUint64(append(b, m.Key[:]...), m.Before), m.Value), nil
 }
 
-// appendStreamFields encodes the fields that KindStreams adds to KindMarked.
+// appendStreamFields encodes the optional fields that only entries of KindStreams have: the
+// sender's record, the family and the liveness reports.
 func appendStreamFields(b []byte, m *storage.Marked) (_ []byte, err error) {
 	flags := len(b)
 	b = append(b, 0)
 	if m.Forget {
-		b[flags] |= forgets
+		b[flags] |= flagForget
 	}
 	if m.Sender != nil {
-		b[flags] |= hasSender
+		b[flags] |= flagHasSender
 		if b, err = appendMark(b, m.Sender); err != nil {
 			return nil, fmt.Errorf("sender: %w", err)
 		}
 	}
 	if m.Family != 0 {
-		b[flags] |= hasFamily
+		b[flags] |= flagHasFamily
 		b = binary.AppendUvarint(binary.BigEndian.AppendUint64(b, m.Family), uint64(m.FamilySize))
 	}
 	if len(m.Reports) == 0 {
 		return b, nil
 	}
-	b[flags] |= hasReports
+	b[flags] |= flagHasReports
 	b = binary.AppendUvarint(b, uint64(len(m.Reports)))
 	var last storage.SeriesReport
 	for i, r := range m.Reports {
@@ -272,28 +279,28 @@ func appendStreamFields(b []byte, m *storage.Marked) (_ []byte, err error) {
 	return b, nil
 }
 
-func appendNameOrRepeat(b []byte, name, before string) []byte {
-	if name == before {
+func appendNameOrRepeat(b []byte, name, previous string) []byte {
+	if name == previous {
 		return append(b, 0)
 	}
 	b = binary.AppendUvarint(b, uint64(len(name)))
 	return append(b, name...)
 }
 
-func appendRejectedCounts(b []byte, batch *storage.Batch) ([]byte, error) {
+func appendRejectedEntries(b []byte, batch *storage.Batch) ([]byte, error) {
 	b = binary.AppendUvarint(b, uint64(batch.Refused))
 	list := batch.RefusedEntries
 	if len(list) != 0 && uint64(len(list)) != uint64(batch.Refused) {
 		return nil, fmt.Errorf("refused: the batch has %d rejected entries, but %d indices are listed", batch.Refused, len(list))
 	}
 	b = binary.AppendUvarint(b, uint64(len(list)))
-	var before uint32
+	var previous uint32
 	for i, index := range list {
-		if i > 0 && index <= before {
-			return nil, fmt.Errorf("refused entries: index %d follows %d, but indices must ascend", index, before)
+		if i > 0 && index <= previous {
+			return nil, fmt.Errorf("refused entries: index %d follows %d, but indices must ascend", index, previous)
 		}
-		b = binary.AppendUvarint(b, uint64(index-before))
-		before = index
+		b = binary.AppendUvarint(b, uint64(index-previous))
+		previous = index
 	}
 	return b, nil
 }

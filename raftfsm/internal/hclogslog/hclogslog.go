@@ -17,8 +17,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// logger implements hclog.Logger. Derived loggers share one rate limiter.
-type logger struct {
+// slogAdapter implements hclog.Logger. Derived loggers share one rate limiter.
+type slogAdapter struct {
 	log         *slog.Logger
 	name        string
 	impliedArgs []any
@@ -48,7 +48,7 @@ func (l *rateLimiter) allow(msg string) bool {
 
 // New returns a logger that writes to l and adds the attribute from=name.
 func New(l *slog.Logger, name string) hclog.Logger {
-	return &logger{log: l.With("from", name), name: name, rateLimiter: &rateLimiter{lastLoggedAt: make(map[string]time.Time)}}
+	return &slogAdapter{log: l.With("from", name), name: name, rateLimiter: &rateLimiter{lastLoggedAt: make(map[string]time.Time)}}
 }
 
 func slogLevel(level hclog.Level) slog.Level {
@@ -62,7 +62,7 @@ func slogLevel(level hclog.Level) slog.Level {
 	}
 }
 
-func (h *logger) Log(level hclog.Level, msg string, args ...any) {
+func (h *slogAdapter) Log(level hclog.Level, msg string, args ...any) {
 	if level == hclog.Off {
 		return
 	}
@@ -96,57 +96,57 @@ func (l lazyFormat) LogValue() slog.Value {
 	return slog.StringValue(fmt.Sprintf(l.pattern, l.args...))
 }
 
-func (h *logger) Trace(msg string, args ...any) { h.Log(hclog.Trace, msg, args...) }
-func (h *logger) Debug(msg string, args ...any) { h.Log(hclog.Debug, msg, args...) }
-func (h *logger) Info(msg string, args ...any)  { h.Log(hclog.Info, msg, args...) }
-func (h *logger) Warn(msg string, args ...any)  { h.Log(hclog.Warn, msg, args...) }
-func (h *logger) Error(msg string, args ...any) { h.Log(hclog.Error, msg, args...) }
+func (h *slogAdapter) Trace(msg string, args ...any) { h.Log(hclog.Trace, msg, args...) }
+func (h *slogAdapter) Debug(msg string, args ...any) { h.Log(hclog.Debug, msg, args...) }
+func (h *slogAdapter) Info(msg string, args ...any)  { h.Log(hclog.Info, msg, args...) }
+func (h *slogAdapter) Warn(msg string, args ...any)  { h.Log(hclog.Warn, msg, args...) }
+func (h *slogAdapter) Error(msg string, args ...any) { h.Log(hclog.Error, msg, args...) }
 
-func (h *logger) enabled(level hclog.Level) bool {
+func (h *slogAdapter) isEnabled(level hclog.Level) bool {
 	return h.log.Enabled(context.Background(), slogLevel(level))
 }
 
-func (h *logger) IsTrace() bool { return h.enabled(hclog.Trace) }
-func (h *logger) IsDebug() bool { return h.enabled(hclog.Debug) }
-func (h *logger) IsInfo() bool  { return h.enabled(hclog.Info) }
-func (h *logger) IsWarn() bool  { return h.enabled(hclog.Warn) }
-func (h *logger) IsError() bool { return h.enabled(hclog.Error) }
+func (h *slogAdapter) IsTrace() bool { return h.isEnabled(hclog.Trace) }
+func (h *slogAdapter) IsDebug() bool { return h.isEnabled(hclog.Debug) }
+func (h *slogAdapter) IsInfo() bool  { return h.isEnabled(hclog.Info) }
+func (h *slogAdapter) IsWarn() bool  { return h.isEnabled(hclog.Warn) }
+func (h *slogAdapter) IsError() bool { return h.isEnabled(hclog.Error) }
 
-func (h *logger) ImpliedArgs() []any { return h.impliedArgs }
-func (h *logger) Name() string       { return h.name }
+func (h *slogAdapter) ImpliedArgs() []any { return h.impliedArgs }
+func (h *slogAdapter) Name() string       { return h.name }
 
-func (h *logger) With(args ...any) hclog.Logger {
+func (h *slogAdapter) With(args ...any) hclog.Logger {
 	implied := append(append([]any(nil), h.impliedArgs...), args...)
-	return &logger{log: h.log.With(formatArgs(args)...), name: h.name, impliedArgs: implied, rateLimiter: h.rateLimiter}
+	return &slogAdapter{log: h.log.With(formatArgs(args)...), name: h.name, impliedArgs: implied, rateLimiter: h.rateLimiter}
 }
 
-func (h *logger) Named(name string) hclog.Logger {
+func (h *slogAdapter) Named(name string) hclog.Logger {
 	if h.name != "" {
 		name = h.name + "." + name
 	}
 	return h.ResetNamed(name)
 }
 
-func (h *logger) ResetNamed(name string) hclog.Logger {
-	return &logger{log: h.log, name: name, impliedArgs: h.impliedArgs, rateLimiter: h.rateLimiter}
+func (h *slogAdapter) ResetNamed(name string) hclog.Logger {
+	return &slogAdapter{log: h.log, name: name, impliedArgs: h.impliedArgs, rateLimiter: h.rateLimiter}
 }
 
-// SetLevel does nothing: slog's handler decides.
-func (h *logger) SetLevel(hclog.Level) {}
+// SetLevel does nothing, because the slog handler determines the level.
+func (h *slogAdapter) SetLevel(hclog.Level) {}
 
-func (h *logger) GetLevel() hclog.Level {
+func (h *slogAdapter) GetLevel() hclog.Level {
 	for _, level := range []hclog.Level{hclog.Trace, hclog.Info} {
-		if h.enabled(level) {
+		if h.isEnabled(level) {
 			return level
 		}
 	}
 	return hclog.Error
 }
 
-func (h *logger) StandardLogger(*hclog.StandardLoggerOptions) *log.Logger {
+func (h *slogAdapter) StandardLogger(*hclog.StandardLoggerOptions) *log.Logger {
 	return slog.NewLogLogger(h.log.Handler(), slog.LevelInfo)
 }
 
-func (h *logger) StandardWriter(*hclog.StandardLoggerOptions) io.Writer {
+func (h *slogAdapter) StandardWriter(*hclog.StandardLoggerOptions) io.Writer {
 	return slog.NewLogLogger(h.log.Handler(), slog.LevelInfo).Writer()
 }

@@ -14,11 +14,11 @@ import (
 
 // paddedStore wraps raft-boltdb and pads its key space to reduce write amplification.
 //
-// bbolt never splits a leaf with four records or fewer, however large they are, and
-// rewrites a whole leaf to add a record. Appending entries of 100 KB one at a time
-// therefore rewrites the previous three or four, an amplification of 4.6. To avoid
-// that, entry i is stored under the key i·stride, and a few empty records follow the
-// last entry of an append. The leaf that the next append rewrites holds only those.
+// bbolt never splits a leaf with four records or fewer, however large they are, and rewrites a
+// whole leaf to add a record. Appending entries of 100 KB one at a time therefore rewrites the
+// previous three or four, an amplification of 4.6. To avoid that, entry i is stored under the key
+// i·keyStride, and a few empty records follow the last entry of an append. The leaf that the next
+// append rewrites holds only those empty records.
 //
 //	entries of one append            the next one
 //	+-----------------+------------+-------------+- - -
@@ -28,28 +28,31 @@ import (
 //
 // The term field of an empty record holds the commit index.
 //
-// A file created without padding keeps a stride of 1.
+// A file that an earlier version created without padding keeps a keyStride of 1.
 type paddedStore struct {
 	*raftboltdb.BoltStore
 	keyStride   uint64
-	hasJournals bool // the file is marked as having journals
+	hasJournals bool // raft.db records that the end of the log may be in journal files
 
 	// commitIndex is the highest index known to be committed. Appends persist it.
 	commitIndex atomic.Uint64
 }
 
 const (
-	pageSize   = 4096
-	pageStride = 8
+	pageSize        = 4096
+	paddedKeyStride = 8
 
-	// withJournal is a flag in the stored stride; see markHasJournals.
-	withJournal = 1 << 8
+	// hasJournalsFlag is a bit in the number stored under strideKey. It is set if the end of the
+	// log may be in journal files.
+	hasJournalsFlag = 1 << 8
 
-	// padRecords is the number of empty records that make bbolt split off the
-	// preceding entries: of five records, the first two get their own pages.
-	padRecords = 4
+	// paddingRecordCount is the number of empty records after a large append. They make bbolt move
+	// the preceding entries to pages of their own, because bbolt splits a leaf of five records
+	// after the second record.
+	paddingRecordCount = 4
 
-	// minPaddedBytes is the entry size from which padding pays off.
+	// minPaddedBytes is the size of an append's last entry from which it is worth adding empty
+	// records.
 	minPaddedBytes = 1 << 10
 )
 
@@ -71,13 +74,13 @@ func openPaddedStore(o raftboltdb.Options) (*paddedStore, error) {
 	return p, nil
 }
 
-// readKeyStride loads the stride and the journal flag. A file without the key is either
-// new or predates padding.
+// readKeyStride loads the spacing of the entries' keys, and whether the log has journal files. A
+// file that stores neither is new, or was written before keys were spaced.
 func (p *paddedStore) readKeyStride() error {
 	b, err := p.Get(strideKey)
 	if errors.Is(err, raftboltdb.ErrKeyNotFound) {
 		last, err := p.BoltStore.LastIndex()
-		if p.keyStride = pageStride; last > 0 {
+		if p.keyStride = paddedKeyStride; last > 0 {
 			p.keyStride = 1
 		}
 		return err
@@ -89,14 +92,15 @@ func (p *paddedStore) readKeyStride() error {
 	if len(b) == 8 {
 		v = binary.BigEndian.Uint64(b)
 	}
-	p.hasJournals = v&withJournal != 0
-	if p.keyStride = v &^ withJournal; p.keyStride != 1 && p.keyStride != pageStride {
-		return fmt.Errorf("log file spaces its keys %x apart, this program uses %d: a newer program wrote it", b, pageStride)
+	p.hasJournals = v&hasJournalsFlag != 0
+	if p.keyStride = v &^ hasJournalsFlag; p.keyStride != 1 && p.keyStride != paddedKeyStride {
+		return fmt.Errorf("log file spaces its keys %x apart, this program uses %d: a newer program wrote it", b, paddedKeyStride)
 	}
 	return nil
 }
 
-// readCommitIndex loads the commit index from the padding of the last append, if any.
+// readCommitIndex loads the commit index from the empty records that follow the last entry, if
+// there are any.
 func (p *paddedStore) readCommitIndex() error {
 	last, err := p.BoltStore.LastIndex()
 	if err != nil || last%p.keyStride == 0 {
@@ -108,14 +112,14 @@ func (p *paddedStore) readCommitIndex() error {
 	return err
 }
 
-// markHasJournals records in the file that it has journals. Versions without journal
-// support then reject it, instead of silently missing the end of the log.
+// markHasJournals records in raft.db that the end of the log may be in journal files. Versions
+// without journal support then reject raft.db, instead of silently missing the end of the log.
 func (p *paddedStore) markHasJournals() error {
 	if p.hasJournals {
 		return nil
 	}
 	p.hasJournals = true
-	return p.SetUint64(strideKey, p.keyStride|withJournal)
+	return p.SetUint64(strideKey, p.keyStride|hasJournalsFlag)
 }
 
 // FirstIndex returns the first index of the log, 0 for an empty one.
@@ -144,13 +148,13 @@ func (p *paddedStore) StoreLogs(entries []*raft.Log) error {
 	if p.keyStride == 1 || len(entries) == 0 {
 		return p.BoltStore.StoreLogs(entries)
 	}
-	spaced := make([]raft.Log, len(entries), len(entries)+padRecords)
+	spaced := make([]raft.Log, len(entries), len(entries)+paddingRecordCount)
 	for i, entry := range entries {
 		spaced[i] = *entry
 		spaced[i].Index *= p.keyStride
 	}
 	if last := &spaced[len(entries)-1]; len(last.Data) >= minPaddedBytes {
-		for k := range uint64(padRecords) {
+		for k := range uint64(paddingRecordCount) {
 			spaced = append(spaced, raft.Log{Index: last.Index + 1 + k, Term: p.commitIndex.Load(), Type: raft.LogNoop})
 		}
 	}

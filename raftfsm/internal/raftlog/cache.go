@@ -6,9 +6,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// cacheBytes limits the cache, except that journaled entries are never evicted. It
-// usually covers all entries in flight, plus some for a slightly lagging follower.
-const cacheBytes = 8 << 20
+// maxCacheBytes limits the size of the cache, except that entries not yet written to raft.db are
+// never evicted. The limit usually covers all entries in flight, plus some for a slightly lagging
+// follower.
+const maxCacheBytes = 8 << 20
 
 // tailCache holds the newest entries of the log, without gaps. Raft reads each stored
 // entry back for every follower and for the state machine. Reading them from the file
@@ -17,30 +18,31 @@ type tailCache struct {
 	mu               sync.Mutex // guards the fields below
 	entries          []raft.Log
 	sizeBytes        int
-	journalOnlyCount int // number of trailing entries that are journaled but not yet in raft.db
+	journalOnlyCount int // number of entries at the end that are in a journal file but not yet in raft.db
 }
 
 // add caches entries that were just written to the journal or to raft.db.
-func (c *tailCache) add(entries []*raft.Log, journal bool) {
+func (c *tailCache) add(entries []*raft.Log, inJournalOnly bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, e := range entries {
 		if n := len(c.entries); n > 0 && e.Index != c.entries[n-1].Index+1 {
-			c.entries, c.sizeBytes = nil, 0 // a snapshot skipped ahead
+			c.entries, c.sizeBytes = nil, 0 // a snapshot install left a gap in the log, so drop the older entries
 		}
 		c.entries = append(c.entries, *e)
 		c.sizeBytes += len(e.Data)
 	}
-	if journal {
+	if inJournalOnly {
 		c.journalOnlyCount += len(entries)
 	}
-	for c.sizeBytes > cacheBytes && len(c.entries) > c.journalOnlyCount {
+	for c.sizeBytes > maxCacheBytes && len(c.entries) > c.journalOnlyCount {
 		c.sizeBytes -= len(c.entries[0].Data)
 		c.entries[0], c.entries = raft.Log{}, c.entries[1:]
 	}
 }
 
-// journalOnlyEntries returns copies of the entries that are in a journal only.
+// journalOnlyEntries returns copies of the entries that are in a journal file but not yet in
+// raft.db.
 func (c *tailCache) journalOnlyEntries() []*raft.Log {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -51,7 +53,8 @@ func (c *tailCache) journalOnlyEntries() []*raft.Log {
 	return pending
 }
 
-// journalOnlyRange returns the first and last journaled index, or zeros if the journals are empty.
+// journalOnlyRange returns the first and last index of the entries that are not yet in raft.db, or
+// zeros if there are no such entries.
 func (c *tailCache) journalOnlyRange() (first, last uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -61,7 +64,8 @@ func (c *tailCache) journalOnlyRange() (first, last uint64) {
 	return c.entries[len(c.entries)-c.journalOnlyCount].Index, c.entries[len(c.entries)-1].Index
 }
 
-// markCheckpointed records that the entries up to last have left the journals.
+// markCheckpointed records that the entries up to index last were moved from the journal files to
+// raft.db.
 func (c *tailCache) markCheckpointed(last uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -70,8 +74,8 @@ func (c *tailCache) markCheckpointed(last uint64) {
 	}
 }
 
-// deleteRange removes the entries lo to hi, a prefix or a suffix. None of them may be
-// journaled.
+// deleteRange removes the entries lo to hi, a prefix or a suffix. The caller must have emptied the
+// journal files of these entries.
 func (c *tailCache) deleteRange(lo, hi uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -43,11 +43,11 @@ import (
 //	| uvarint | uvarint | u8   | zigzag, Unix ns | uvarint, bytes | uvarint, bytes |
 //	+---------+---------+------+-----------------+----------------+----------------+
 type journal struct {
-	file       *os.File
-	salt       uint64
-	frameCount uint32
-	end        int64 // offset of the next frame
-	buf        []byte
+	file            *os.File
+	salt            uint64
+	frameCount      uint32
+	nextFrameOffset int64
+	buf             []byte
 }
 
 const (
@@ -58,10 +58,10 @@ const (
 	// checkpoints but more memory, because all its entries are cached.
 	journalSize = 4 << 20
 
-	journalPage       = 4 << 10
-	journalHeaderSize = len(journalMagic) + 8 + crc32.Size
-	frameHeaderSize   = 8 + 4 + 4 + crc32.Size
-	entryFraming      = 5*binary.MaxVarintLen64 + 1
+	journalPageSize      = 4 << 10
+	journalHeaderSize    = len(journalMagic) + 8 + crc32.Size
+	frameHeaderSize      = 8 + 4 + 4 + crc32.Size
+	maxEntryFramingBytes = 5*binary.MaxVarintLen64 + 1
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -91,7 +91,7 @@ func openJournal(path string, o Options) (*journal, error) {
 	return j, nil
 }
 
-// reset discards all frames and writes a header with the given format version.
+// reset discards the journal's content by writing a new header. magic selects the format version.
 func (j *journal) reset(magic string) error {
 	salt := rand.Uint64()
 	b := binary.BigEndian.AppendUint64([]byte(magic), salt)
@@ -102,23 +102,24 @@ func (j *journal) reset(magic string) error {
 	if err := fileops.Datasync(j.file); err != nil {
 		return err
 	}
-	j.salt, j.frameCount, j.end = salt, 0, journalPage
+	j.salt, j.frameCount, j.nextFrameOffset = salt, 0, journalPageSize
 	return nil
 }
 
-// maxFrameSize returns an upper bound on the size of a frame, including padding.
+// maxFrameSize returns an upper bound on the journal space that an append of entries takes,
+// including the padding to a whole page.
 func maxFrameSize(entries []*raft.Log) (n int64) {
-	n = int64(frameHeaderSize + binary.MaxVarintLen64 + journalPage)
+	n = int64(frameHeaderSize + binary.MaxVarintLen64 + journalPageSize)
 	for _, e := range entries {
-		n += int64(entryFraming + len(e.Extensions) + len(e.Data))
+		n += int64(maxEntryFramingBytes + len(e.Extensions) + len(e.Data))
 	}
 	return n
 }
 
-// hasCapacity reports whether a frame of the given size fits.
-func (j *journal) hasCapacity(size int64) bool { return j.end+size <= journalSize }
+// hasCapacity reports whether the journal has size bytes left for another append.
+func (j *journal) hasCapacity(size int64) bool { return j.nextFrameOffset+size <= journalSize }
 
-// append durably writes entries and the commit index as one frame.
+// append durably writes entries and the commit index to the journal, as one checksummed frame.
 func (j *journal) append(entries []*raft.Log, committed uint64) error {
 	b := binary.BigEndian.AppendUint64(j.buf[:0], j.salt)
 	b = binary.BigEndian.AppendUint32(b, j.frameCount)
@@ -129,16 +130,16 @@ func (j *journal) append(entries []*raft.Log, committed uint64) error {
 	}
 	binary.BigEndian.PutUint32(b[12:], uint32(len(b)-frameHeaderSize))
 	binary.BigEndian.PutUint32(b[16:], frameChecksum(b))
-	b = append(b, make([]byte, -len(b)&(journalPage-1))...)
+	b = append(b, make([]byte, -len(b)&(journalPageSize-1))...)
 	j.buf = b
-	if _, err := j.file.WriteAt(b, j.end); err != nil {
+	if _, err := j.file.WriteAt(b, j.nextFrameOffset); err != nil {
 		return err
 	}
 	if err := fileops.Datasync(j.file); err != nil {
 		return err
 	}
 	j.frameCount++
-	j.end += int64(len(b))
+	j.nextFrameOffset += int64(len(b))
 	return nil
 }
 
@@ -192,24 +193,24 @@ func ReadJournals(dir string) (pending []*raft.Log, committed uint64, err error)
 // journalContent is a decoded journal.
 type journalContent struct {
 	entries     []*raft.Log
-	commitIndex uint64 // the highest commit index in any frame
+	commitIndex uint64 // highest commit index that any append recorded
 }
 
 // readJournal decodes a journal up to the first corruption. The result aliases b.
 //
-// An invalid last frame is not an error: a crash tore that append before it was
-// acknowledged. An invalid frame followed by later ones was once complete, so it means
+// Each append is one frame. An invalid last frame is not an error: a crash tore that append before
+// it was acknowledged. An invalid frame followed by later frames was once complete, so it means
 // corruption.
 func readJournal(b []byte) (c journalContent, err error) {
 	sum := journalHeaderSize - crc32.Size
-	if len(b) < journalPage || binary.BigEndian.Uint32(b[sum:]) != crc32.Checksum(b[:sum], castagnoli) {
+	if len(b) < journalPageSize || binary.BigEndian.Uint32(b[sum:]) != crc32.Checksum(b[:sum], castagnoli) {
 		return c, errors.New("invalid header page")
 	}
 	magic, salt, number := string(b[:len(journalMagic)]), b[len(journalMagic):sum], uint32(0)
 	if magic != journalMagic && magic != journalMagic1 {
 		return c, fmt.Errorf("unknown magic %q: a newer program wrote it", magic)
 	}
-	for b = b[journalPage:]; len(b) >= journalPage; number++ {
+	for b = b[journalPageSize:]; len(b) >= journalPageSize; number++ {
 		frame := validFrame(b, salt, number)
 		if frame == nil {
 			break
@@ -217,9 +218,9 @@ func readJournal(b []byte) (c journalContent, err error) {
 		if err = c.readFrame(frame[frameHeaderSize:], magic == journalMagic); err != nil {
 			return c, fmt.Errorf("frame %d: %w", number, err)
 		}
-		b = b[min(len(b), (len(frame)+journalPage-1)&^(journalPage-1)):]
+		b = b[min(len(b), (len(frame)+journalPageSize-1)&^(journalPageSize-1)):]
 	}
-	for ; len(b) >= journalPage; b = b[journalPage:] {
+	for ; len(b) >= journalPageSize; b = b[journalPageSize:] {
 		if later := binary.BigEndian.Uint32(b[8:]); bytes.Equal(b[:8], salt) && later > number {
 			return c, fmt.Errorf("frame %d is corrupt, but the later frame %d is valid", number, later)
 		}
@@ -227,8 +228,8 @@ func readJournal(b []byte) (c journalContent, err error) {
 	return c, nil
 }
 
-// validFrame returns the frame at the start of b, or nil if its salt, number, length
-// or checksum is wrong.
+// validFrame returns the frame (the bytes of one append) at the start of b, or nil if its salt,
+// number, length or checksum is wrong.
 func validFrame(b, salt []byte, number uint32) []byte {
 	if !bytes.Equal(b[:8], salt) || binary.BigEndian.Uint32(b[8:]) != number {
 		return nil
@@ -244,9 +245,9 @@ func validFrame(b, salt []byte, number uint32) []byte {
 	return frame
 }
 
-func (c *journalContent) readFrame(b []byte, committed bool) error {
+func (c *journalContent) readFrame(b []byte, hasCommitIndex bool) error {
 	r := binread.Reader{Rest: b, AllowOverlong: true}
-	if committed {
+	if hasCommitIndex {
 		c.commitIndex = max(c.commitIndex, r.Number("committed", 1<<63))
 	}
 	for len(r.Rest) > 0 {

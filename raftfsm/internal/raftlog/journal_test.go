@@ -29,7 +29,7 @@ func testJournal(t rapid.TB, dir string) *journal {
 // imageOf returns a prefix of the journal file that covers everything the tests write.
 func imageOf(t rapid.TB, j *journal) []byte {
 	t.Helper()
-	b := make([]byte, 100*journalPage)
+	b := make([]byte, 100*journalPageSize)
 	if _, err := j.file.ReadAt(b, 0); err != nil {
 		t.Fatal(err)
 	}
@@ -50,7 +50,7 @@ func TestJournal_LayoutIsFrozen(t *testing.T) {
 	want := "0102030405060708" + "00000000" + "00000015" + "5305359b" + "ab02" + // salt, number, length, checksum, committed
 		"ac02" + "02" + "00" + "0a" + "00" + "04" + "64617461" +
 		"ad02" + "02" + "01" + "00" + "01" + "65" + "00"
-	got := imageOf(t, j)[journalPage:]
+	got := imageOf(t, j)[journalPageSize:]
 	if s := hex.EncodeToString(got[:len(want)/2]); s != want {
 		t.Errorf("frame\n%s, want\n%s", s, want)
 	}
@@ -61,10 +61,10 @@ func TestJournal_ReadsTheFirstVersion(t *testing.T) {
 	t.Parallel()
 	const salt, frame = "0102030405060708", "0102030405060708" + "00000000" + "00000013" + "67f9d1aa" +
 		"ac02" + "02" + "00" + "0a" + "00" + "04" + "64617461" + "ad02" + "02" + "01" + "00" + "01" + "65" + "00"
-	image := make([]byte, 2*journalPage)
+	image := make([]byte, 2*journalPageSize)
 	head := append([]byte("dmtjrnl1"), unhex(t, salt)...)
 	copy(image, binary.BigEndian.AppendUint32(head, crc32.Checksum(head, castagnoli)))
-	copy(image[journalPage:], unhex(t, frame))
+	copy(image[journalPageSize:], unhex(t, frame))
 	c, err := readJournal(image)
 	if err != nil || len(c.entries) != 2 || c.commitIndex != 0 || string(c.entries[0].Data) != "data" || c.entries[1].Index != 301 {
 		t.Errorf("%+v, %v", c, err)
@@ -169,9 +169,9 @@ func TestJournal_DamageIsFound(t *testing.T) {
 	}
 	f(3, 0, "invalid header page")
 	f(9, 0, "invalid header page")
-	f(journalPage, 0, "frame 0 is corrupt, but the later frame 1 is valid")
-	f(journalPage+4000, 0, "frame 0 is corrupt, but the later frame 1 is valid")
-	f(journalPage*5+100, 2, "frame 2 is corrupt, but the later frame 3 is valid")
+	f(journalPageSize, 0, "frame 0 is corrupt, but the later frame 1 is valid")
+	f(journalPageSize+4000, 0, "frame 0 is corrupt, but the later frame 1 is valid")
+	f(journalPageSize*5+100, 2, "frame 2 is corrupt, but the later frame 3 is valid")
 }
 
 // FuzzJournalEntries decodes arbitrary frame bodies, bypassing the checksum.

@@ -15,7 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// Reader is a read-only view of a log. Its methods behave like those of Store.
+// Reader is a read-only view of a Raft log and its stable store.
 type Reader interface {
 	FirstIndex() (uint64, error)
 	LastIndex() (uint64, error)
@@ -23,12 +23,12 @@ type Reader interface {
 	GetUint64(key []byte) (uint64, error)
 }
 
-// View opens the log in dir read-only for the duration of fn. If a journal is damaged,
-// the log ends with the last readable entry and fn receives the cause as damage.
+// View opens the log in dir read-only for the duration of fn. If a journal file is corrupt, the log
+// ends with the last readable entry, and fn receives the cause as its second argument.
 //
-// View returns storage.ErrLocked if the log is open for writing, and fileops.ErrPages
-// if reading hits a corrupt page.
-func View(dir string, fn func(log Reader, damage error) error) error {
+// View returns storage.ErrLocked if the log is open for writing, and fileops.ErrPages if reading
+// hits a corrupt page.
+func View(dir string, fn func(log Reader, journalErr error) error) error {
 	path := filepath.Join(dir, FileName)
 	if _, err := os.Stat(path); err != nil {
 		return err
@@ -48,12 +48,12 @@ func View(dir string, fn func(log Reader, damage error) error) error {
 			if err := s.db.readKeyStride(); err != nil {
 				return err
 			}
-			pending, damage := s.db.recoverJournals(dir)
-			if damage != nil && !errors.Is(damage, ErrDamagedJournal) {
-				return damage
+			pending, journalErr := s.db.recoverJournals(dir)
+			if journalErr != nil && !errors.Is(journalErr, ErrDamagedJournal) {
+				return journalErr
 			}
 			s.cache.add(pending, true)
-			return fn(s, damage)
+			return fn(s, journalErr)
 		}), store.Close())
 	})
 }
@@ -62,7 +62,7 @@ func View(dir string, fn func(log Reader, damage error) error) error {
 // log must not be open.
 func Compact(dir string) error {
 	path := filepath.Join(dir, FileName)
-	temporary := filepath.Join(dir, copyName)
+	temporary := filepath.Join(dir, shrinkCopyName)
 	if err := removeShrinkCopy(dir); err != nil {
 		return err
 	}

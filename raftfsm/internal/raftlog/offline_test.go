@@ -29,7 +29,7 @@ func TestView_ReadsUpToTheDamage(t *testing.T) {
 	}
 	f(nil, fs.ErrNotExist)
 	l := testLog(t, dir)
-	entries := []*raft.Log{entryOf(1, largeEntry), entryOf(2, 100), entryOf(3, 100)}
+	entries := []*raft.Log{entryOf(1, largeEntryBytes), entryOf(2, 100), entryOf(3, 100)}
 	appendEntries(t, l, entries...)
 	synctest.Test(t, func(t *testing.T) { // skips the wait for the lock
 		if err := View(dir, nil); !errors.Is(err, storage.ErrLocked) {
@@ -39,7 +39,7 @@ func TestView_ReadsUpToTheDamage(t *testing.T) {
 	l.Abandon()
 	f(entries, nil)
 
-	if err := os.Truncate(filepath.Join(dir, journalFiles[0]), 2*journalPage); err != nil {
+	if err := os.Truncate(filepath.Join(dir, journalFiles[0]), 2*journalPageSize); err != nil {
 		t.Fatal(err)
 	}
 	f(entries[:2], ErrDamagedJournal)

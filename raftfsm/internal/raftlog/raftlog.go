@@ -1,22 +1,21 @@
 // Package raftlog stores the Raft log, the current term and the vote of one member.
 //
-// The log lives in raft.db, a raft-boltdb file. A bbolt commit costs two fdatasyncs
-// and rewrites tree pages however small the entry is, so small appends go to a
-// write-ahead journal instead, at one fdatasync each. When the journal is full, a
-// second one takes over while the first is checkpointed: its entries are written to
-// raft.db in one transaction, and it is reset. Large appends go straight to raft.db,
-// together with any journaled entries, because writing them twice would cost more
-// than the extra fdatasync.
+// The log lives in raft.db, a raft-boltdb file. A bbolt commit costs two fdatasyncs and rewrites
+// tree pages however small the entry is, so small appends go to a write-ahead journal instead, at
+// one fdatasync each. When the journal is full, a second journal takes over while the first is
+// checkpointed: its entries are written to raft.db in one transaction, and it is reset. Large
+// appends go straight to raft.db, together with the entries in the journals, because writing a
+// large entry twice would cost more than the extra fdatasync.
 //
 // Invariants:
 //
 //   - An append is durable, in a journal or in raft.db, before it returns.
 //   - A journal is reset only after raft.db has its entries. A crash in between
 //     leaves duplicates, which Open skips.
-//   - Journaled entries are the end of the log and have no gaps. They are also cached
-//     in memory, so a journal is read only when the log is opened.
-//   - After a failed append or truncation the content of the files is unknown, and
-//     all later ones fail.
+//   - The entries in the journals are the end of the log and have no gaps. They are also
+//     cached in memory, so a journal is read only when the log is opened.
+//   - After a failed append or truncation the content of the files is unknown, so all later
+//     appends and truncations fail.
 package raftlog
 
 import (
@@ -45,31 +44,32 @@ type Store struct {
 	db      *paddedStore
 	cache   tailCache
 
-	// fileMu guards the bbolt file of db. Shrink replaces the file while holding all three locks,
-	// so holding any of them is sufficient.
+	// fileMu guards the bbolt handle in db. Shrink replaces the handle while holding writeMu,
+	// stableMu and fileMu, so holding any one of the three is enough to use it.
 	fileMu sync.RWMutex
 
 	stableMu   sync.Mutex // serialises writes to the stable store and guards stableKeys and stableErr
 	stableKeys map[string]struct{}
-	stableErr  error // set if writes may no longer be durable
+	stableErr  error // set if writes to the stable store may no longer be durable
 
-	writeMu          sync.Mutex // serialises writes and guards the fields below; taken before cache.mu
-	activeJournal    *journal   // journal that receives appends
-	spareJournal     *journal   // the other journal: empty, or being checkpointed
-	checkpointDone   chan error // result of the background checkpoint; nil if there is none
-	nextIndex        uint64     // index after the last entry
-	deleteRangeCount uint64     // number of calls to DeleteRange, so that Shrink can detect one
-	writeErr         error      // first write error, which all later writes return
+	writeMu       sync.Mutex // serialises writes and guards the fields below; taken before cache.mu
+	activeJournal *journal   // journal that receives appends
+	spareJournal  *journal   // the other journal, which is empty or being copied to raft.db
+	// result of copying the spare journal to raft.db in the background; nil if no copy was started
+	checkpointDone   chan error
+	nextIndex        uint64 // index after the last log entry
+	deleteRangeCount uint64 // number of calls to DeleteRange, so that Shrink can detect a concurrent deletion
+	writeErr         error  // first write error, which all later writes return
 }
 
-// largeEntry is the size from which an entry bypasses the journal. A larger value
-// saves fdatasyncs but writes more bytes twice.
-const largeEntry = 128 << 10
+// largeEntryBytes is the size from which an entry is written straight to raft.db instead of the
+// journal. A larger value saves fdatasyncs but writes more bytes twice.
+const largeEntryBytes = 128 << 10
 
 // shouldJournal reports whether an append is small enough for the journal.
 func shouldJournal(entries []*raft.Log) bool {
 	return maxFrameSize(entries) < journalSize/2 &&
-		!slices.ContainsFunc(entries, func(e *raft.Log) bool { return len(e.Data) >= largeEntry })
+		!slices.ContainsFunc(entries, func(e *raft.Log) bool { return len(e.Data) >= largeEntryBytes })
 }
 
 // FileName is the name of the bbolt file in the log's directory.
@@ -77,15 +77,16 @@ const FileName = "raft.db"
 
 // Options configure Open.
 type Options struct {
-	// AcceptDamage keeps the readable prefix of a damaged journal and discards the rest.
+	// AcceptDamage keeps the readable entries at the start of a corrupt journal file, and discards
+	// the entries after them.
 	AcceptDamage bool
 
 	// OpenFile opens the files for writing. Nil is os.OpenFile. Tests inject faults here.
 	OpenFile func(name string, flag int, perm os.FileMode) (*os.File, error)
 }
 
-// Open opens or creates the log in dir and checkpoints its journals. It returns an
-// error that wraps ErrDamagedJournal if one of them is corrupt or missing.
+// Open opens or creates the log in dir, and moves the entries of its write-ahead journals to
+// raft.db. It returns an error that wraps ErrDamagedJournal if a journal is corrupt or missing.
 func Open(dir string, o Options) (*Store, error) {
 	if o.OpenFile == nil {
 		o.OpenFile = os.OpenFile
@@ -106,7 +107,7 @@ func Open(dir string, o Options) (*Store, error) {
 		return nil, err
 	}
 	s := &Store{dir: dir, options: o, db: db, stableKeys: keys}
-	if err := s.open(dir, o); err != nil {
+	if err := s.openJournals(dir, o); err != nil {
 		return nil, errors.Join(err, s.Abandon())
 	}
 	return s, nil
@@ -138,13 +139,13 @@ func CheckPages(dir string) error {
 	return nil
 }
 
-func (s *Store) open(dir string, o Options) error {
-	pending, err := s.db.recoverJournals(dir)
+func (s *Store) openJournals(dir string, o Options) error {
+	journalEntries, err := s.db.recoverJournals(dir)
 	if err != nil && !(o.AcceptDamage && errors.Is(err, ErrDamagedJournal)) {
 		return err
 	}
-	if len(pending) > 0 {
-		if err := s.db.StoreLogs(pending); err != nil {
+	if len(journalEntries) > 0 {
+		if err := s.db.StoreLogs(journalEntries); err != nil {
 			return err
 		}
 	}
@@ -160,7 +161,8 @@ func (s *Store) open(dir string, o Options) error {
 	if s.spareJournal, err = openJournal(filepath.Join(dir, journalFiles[1]), o); err != nil {
 		return err
 	}
-	if committed := s.db.commitIndex.Load(); committed > 0 { // resetting the journals erased the commit index
+	// store the commit index again, because resetting the journals erased it
+	if committed := s.db.commitIndex.Load(); committed > 0 {
 		if err := s.activeJournal.append(nil, committed); err != nil {
 			return err
 		}
@@ -171,9 +173,9 @@ func (s *Store) open(dir string, o Options) error {
 	return s.db.markHasJournals() // from now on a missing journal means data loss
 }
 
-// recoverJournals restores the commit index and returns the journaled entries that
-// raft.db lacks. An entry is in both if the process died during a checkpoint, before
-// the journal was reset.
+// recoverJournals restores the commit index, and returns the entries of the journal files that
+// raft.db lacks. An entry is in both places if the process died after copying a journal to raft.db,
+// but before resetting the journal.
 func (p *paddedStore) recoverJournals(dir string) ([]*raft.Log, error) {
 	last, err := p.LastIndex()
 	if err != nil {
@@ -194,8 +196,8 @@ func (p *paddedStore) recoverJournals(dir string) ([]*raft.Log, error) {
 	return slices.DeleteFunc(pending, func(e *raft.Log) bool { return e.Index <= last }), err
 }
 
-// writeLocked runs change under the write lock, unless an earlier write has failed.
-func (s *Store) writeLocked(change func() error) error {
+// withWriteLock runs change under the write lock, unless an earlier write has failed.
+func (s *Store) withWriteLock(change func() error) error {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()
 	if s.writeErr == nil {
@@ -204,7 +206,7 @@ func (s *Store) writeLocked(change func() error) error {
 	return s.writeErr
 }
 
-// StoreLog is StoreLogs for one entry.
+// StoreLog appends a single entry; see StoreLogs.
 func (s *Store) StoreLog(entry *raft.Log) error { return s.StoreLogs([]*raft.Log{entry}) }
 
 // StoreLogs appends entries and returns once they are durable.
@@ -212,7 +214,7 @@ func (s *Store) StoreLogs(entries []*raft.Log) error {
 	if len(entries) == 0 {
 		return nil
 	}
-	return s.writeLocked(func() error {
+	return s.withWriteLock(func() error {
 		journaled := shouldJournal(entries)
 		if err := s.storeEntries(entries, journaled); err != nil {
 			return err
@@ -224,18 +226,19 @@ func (s *Store) StoreLogs(entries []*raft.Log) error {
 }
 
 func (s *Store) storeEntries(entries []*raft.Log, journaled bool) error {
-	if len(s.checkpointDone) > 0 { // the background checkpoint has finished, so report its error now
+	if len(s.checkpointDone) > 0 { // the background copy to raft.db has finished, so report its error now
 		if err := s.awaitCheckpoint(); err != nil {
 			return err
 		}
 	}
-	if entries[0].Index != s.nextIndex { // a snapshot skipped ahead, and journals must have no gaps
-		if err := s.flush(nil); err != nil {
+	// a snapshot install left a gap in the log, which a journal must not contain
+	if entries[0].Index != s.nextIndex {
+		if err := s.flushToBolt(nil); err != nil {
 			return err
 		}
 	}
 	if !journaled {
-		return s.flush(entries)
+		return s.flushToBolt(entries)
 	}
 	if !s.activeJournal.hasCapacity(maxFrameSize(entries)) {
 		if err := s.rotateJournal(); err != nil {
@@ -245,7 +248,8 @@ func (s *Store) storeEntries(entries []*raft.Log, journaled bool) error {
 	return s.activeJournal.append(entries, s.db.commitIndex.Load())
 }
 
-// rotateJournal switches to the spare journal and checkpoints the full one in the background.
+// rotateJournal switches appends to the spare journal, and moves the entries of the full journal to
+// raft.db in the background.
 func (s *Store) rotateJournal() error {
 	if err := s.awaitCheckpoint(); err != nil {
 		return err
@@ -264,7 +268,8 @@ func (s *Store) swapJournals() (full *journal, pending []*raft.Log) {
 	return s.spareJournal, s.cache.journalOnlyEntries()
 }
 
-// awaitCheckpoint waits for the background checkpoint, if any, and returns its error.
+// awaitCheckpoint waits until the spare journal's entries have been moved to raft.db, and returns
+// the error of that move.
 func (s *Store) awaitCheckpoint() error {
 	if s.checkpointDone == nil {
 		return nil
@@ -274,7 +279,8 @@ func (s *Store) awaitCheckpoint() error {
 	return err
 }
 
-// checkpoint writes entries to raft.db and then resets j, whose last index is last.
+// checkpoint writes entries to raft.db and then empties the journal j. last is the index of the
+// last entry in j.
 func (s *Store) checkpoint(j *journal, entries []*raft.Log, last uint64) error {
 	if len(entries) > 0 {
 		if err := s.db.StoreLogs(entries); err != nil {
@@ -288,8 +294,8 @@ func (s *Store) checkpoint(j *journal, entries []*raft.Log, last uint64) error {
 	return nil
 }
 
-// flush writes all journaled entries to raft.db, followed by entries.
-func (s *Store) flush(entries []*raft.Log) error {
+// flushToBolt moves all entries from the journals to raft.db, and then appends entries to raft.db.
+func (s *Store) flushToBolt(entries []*raft.Log) error {
 	if err := s.awaitCheckpoint(); err != nil {
 		return err
 	}
@@ -304,14 +310,15 @@ func (s *Store) flush(entries []*raft.Log) error {
 
 // DeleteRange removes the entries lo to hi, a prefix or a suffix.
 func (s *Store) DeleteRange(lo, hi uint64) error {
-	return s.writeLocked(func() error {
+	return s.withWriteLock(func() error {
 		s.deleteRangeCount++
 		if err := s.awaitCheckpoint(); err != nil {
 			return err
 		}
 		if first, last := s.cache.journalOnlyRange(); last > 0 && hi >= first {
-			// A crash before the deletion from raft.db leaves a gap. That is harmless,
-			// because a prefix is deleted only once a snapshot covers it.
+			// The range reaches into the journal, so move only the journal's remaining entries to
+			// raft.db. A crash before the range is also deleted from raft.db leaves a gap in the
+			// log. The gap is harmless, because a prefix is deleted only once a snapshot covers it.
 			left := slices.DeleteFunc(s.cache.journalOnlyEntries(), func(e *raft.Log) bool { return e.Index >= lo && e.Index <= hi })
 			if err := s.checkpoint(s.activeJournal, left, last); err != nil {
 				return err
@@ -341,7 +348,8 @@ func (s *Store) GetLog(index uint64, entry *raft.Log) error {
 
 // FirstIndex returns the first index of the log, 0 for an empty one.
 func (s *Store) FirstIndex() (uint64, error) {
-	pending, _ := s.cache.journalOnlyRange() // read first: a checkpoint may finish in between
+	// read the journal's range first, because its entries may move to raft.db at any time
+	pending, _ := s.cache.journalOnlyRange()
 	s.fileMu.RLock()
 	defer s.fileMu.RUnlock()
 	first, err := s.db.FirstIndex()
@@ -375,7 +383,7 @@ func (s *Store) Get(key []byte) ([]byte, error) {
 	return s.db.Get(key)
 }
 
-// GetUint64 is Get for a number.
+// GetUint64 implements raft.StableStore. A missing key is raftboltdb.ErrKeyNotFound.
 func (s *Store) GetUint64(key []byte) (uint64, error) {
 	s.fileMu.RLock()
 	defer s.fileMu.RUnlock()
@@ -387,7 +395,7 @@ func (s *Store) Set(key, value []byte) error {
 	return s.writeStable(key, func() error { return s.db.Set(key, value) })
 }
 
-// SetUint64 is Set for a number.
+// SetUint64 implements raft.StableStore. It returns once the value is durable.
 func (s *Store) SetUint64(key []byte, value uint64) error {
 	return s.writeStable(key, func() error { return s.db.SetUint64(key, value) })
 }
@@ -402,18 +410,19 @@ func (s *Store) writeStable(key []byte, set func() error) error {
 	return fileops.Guard(set)
 }
 
-// Close checkpoints the journals and closes the files. It leaves empty journals in the first format
-// version, so that version 0.1.0 can still open the log after an offline command.
+// Close moves the entries of the journals to raft.db and closes the files. It leaves empty journals
+// in the first format version, so that version 0.1.0 can still open the log after an offline
+// command.
 func (s *Store) Close() error {
-	return errors.Join(s.writeLocked(func() error {
-		if err := s.flush(nil); err != nil {
+	return errors.Join(s.withWriteLock(func() error {
+		if err := s.flushToBolt(nil); err != nil {
 			return err // keep the journals: raft.db lacks their entries
 		}
 		return errors.Join(s.activeJournal.reset(journalMagic1), s.spareJournal.reset(journalMagic1))
 	}), s.Abandon())
 }
 
-// Abandon closes the files without a final checkpoint, as a crash would.
+// Abandon closes the files without moving the entries of the journals to raft.db, as a crash would.
 func (s *Store) Abandon() error {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()

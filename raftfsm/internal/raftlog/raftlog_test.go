@@ -52,7 +52,7 @@ func checkLog(t *testing.T, l *Store, want []*raft.Log) {
 			t.Fatalf("entry %d is %d of term %d with %d bytes, want term %d and %d bytes", e.Index, got.Index, got.Term, len(got.Data), e.Term, len(e.Data))
 		}
 	}
-	if l.cache.sizeBytes > cacheBytes+2*journalSize {
+	if l.cache.sizeBytes > maxCacheBytes+2*journalSize {
 		t.Fatalf("%d bytes are kept in memory", l.cache.sizeBytes)
 	}
 }
@@ -136,7 +136,7 @@ func TestStore_CrashDuringACheckpoint(t *testing.T) {
 	crash := func() {
 		t.Helper()
 		// Copying the files is not atomic, so no checkpoint may run meanwhile.
-		if err := l.writeLocked(l.awaitCheckpoint); err != nil {
+		if err := l.withWriteLock(l.awaitCheckpoint); err != nil {
 			t.Fatal(err)
 		}
 		image := filepath.Join(t.TempDir(), "image")
@@ -194,7 +194,7 @@ func TestStore_AMissingJournal(t *testing.T) {
 
 func TestStore_CommitIndexTermAndVoteSurviveACrash(t *testing.T) {
 	t.Parallel()
-	for _, size := range []int{100, largeEntry} {
+	for _, size := range []int{100, largeEntryBytes} {
 		dir := t.TempDir()
 		l := testLog(t, dir)
 		appendEntries(t, l, entryOf(1, size), entryOf(2, size))

@@ -16,12 +16,13 @@ import (
 )
 
 const (
-	// copyName is the file that replaces raft.db once it is complete. Open removes it.
-	copyName = FileName + ".compact"
+	// shrinkCopyName is the name of the smaller copy that replaces raft.db once it is complete.
+	// Open removes an incomplete copy.
+	shrinkCopyName = FileName + ".compact"
 
-	// copyBytes is the entry data that Shrink writes in one transaction. More takes
-	// more memory and fewer fdatasyncs.
-	copyBytes = 4 << 20
+	// shrinkTxBytes is how many bytes of entries Shrink writes in one transaction. A larger value
+	// needs more memory and fewer fdatasyncs.
+	shrinkTxBytes = 4 << 20
 )
 
 // FreeBytes returns how much of raft.db is unused.
@@ -32,13 +33,12 @@ func (s *Store) FreeBytes() int64 {
 	return int64(stats.FreePageN+stats.PendingPageN) * pageSize
 }
 
-// Shrink replaces raft.db with a copy that has no free pages, while the log is in use.
-// Appends wait only while it copies the entries that arrived during the call. It gives up
-// and reports false if entries are deleted meanwhile. Calls must not overlap with each
-// other or with Close.
+// Shrink replaces raft.db with a copy that has no free pages, while the log is in use. Appends wait
+// only while Shrink copies the entries that arrived during the call. Shrink gives up and reports
+// false if entries are deleted meanwhile. Calls must not overlap with each other or with Close.
 //
-// The rename is the commit point. Both files hold the same entries, term and vote then,
-// and the journals fit either, so a crash at any moment loses nothing.
+// The rename is the commit point. Both files then hold the same entries, term and vote, and the
+// journals continue either file, so a crash at any moment loses nothing.
 func (s *Store) Shrink(ctx context.Context) (shrunk bool, err error) {
 	if err := removeShrinkCopy(s.dir); err != nil {
 		return false, err
@@ -46,13 +46,13 @@ func (s *Store) Shrink(ctx context.Context) (shrunk bool, err error) {
 	s.writeMu.Lock()
 	deletions := s.deleteRangeCount
 	s.writeMu.Unlock()
-	spare, err := openPaddedStore(boltOptions(filepath.Join(s.dir, copyName), s.options))
+	spare, err := openPaddedStore(boltOptions(filepath.Join(s.dir, shrinkCopyName), s.options))
 	if err != nil {
 		return false, errors.Join(err, removeShrinkCopy(s.dir))
 	}
 	spare.keyStride = s.db.keyStride
-	// After the swap, spare holds the old file. Closing it frees its blocks, which takes
-	// a while, so no lock is held by then.
+	// After the swap, spare holds the old file. Closing that file frees its blocks, which takes a
+	// while, so it is closed after the locks are released.
 	defer func() { err = errors.Join(err, spare.Close(), removeShrinkCopy(s.dir)) }()
 	err = fileops.Guard(func() error {
 		for range 2 { // the second pass copies the entries appended during the first
@@ -78,14 +78,15 @@ func (s *Store) Shrink(ctx context.Context) (shrunk bool, err error) {
 	return shrunk, err
 }
 
-// swapInShrunkFile copies the stable store and exchanges the files. The caller holds writeMu.
+// swapInShrunkFile copies the stable store to spare, and renames spare's file to raft.db. The
+// caller holds writeMu.
 func (s *Store) swapInShrunkFile(spare *paddedStore) error {
 	s.stableMu.Lock()
 	defer s.stableMu.Unlock()
 	for key := range s.stableKeys {
 		value, err := s.db.Get([]byte(key))
 		if errors.Is(err, raftboltdb.ErrKeyNotFound) {
-			continue // the write of this key failed
+			continue // the key was registered, but writing its value failed
 		}
 		if err == nil {
 			err = spare.Set([]byte(key), value)
@@ -94,7 +95,7 @@ func (s *Store) swapInShrunkFile(spare *paddedStore) error {
 			return err
 		}
 	}
-	if err := os.Rename(filepath.Join(s.dir, copyName), filepath.Join(s.dir, FileName)); err != nil {
+	if err := os.Rename(filepath.Join(s.dir, shrinkCopyName), filepath.Join(s.dir, FileName)); err != nil {
 		return err
 	}
 	s.fileMu.Lock()
@@ -106,7 +107,7 @@ func (s *Store) swapInShrunkFile(spare *paddedStore) error {
 	return s.writeErr
 }
 
-// copyTo appends to into all entries after its last index.
+// copyTo copies to the store into all entries that follow the last entry of into.
 func (p *paddedStore) copyTo(ctx context.Context, into *paddedStore) error {
 	first, firstErr := p.FirstIndex()
 	last, lastErr := p.LastIndex()
@@ -119,7 +120,7 @@ func (p *paddedStore) copyTo(ctx context.Context, into *paddedStore) error {
 			return err
 		}
 		var batch []*raft.Log
-		for size := 0; size < copyBytes && index <= last; index++ {
+		for size := 0; size < shrinkTxBytes && index <= last; index++ {
 			entry := new(raft.Log)
 			switch err := p.GetLog(index, entry); {
 			case err == nil:
@@ -137,7 +138,7 @@ func (p *paddedStore) copyTo(ctx context.Context, into *paddedStore) error {
 }
 
 func removeShrinkCopy(dir string) error {
-	if err := os.Remove(filepath.Join(dir, copyName)); !errors.Is(err, fs.ErrNotExist) {
+	if err := os.Remove(filepath.Join(dir, shrinkCopyName)); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return nil

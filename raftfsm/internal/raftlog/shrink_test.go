@@ -30,7 +30,7 @@ func TestShrink_KeepsEverything(t *testing.T) {
 		shrunk bool
 	}{
 		{name: "appends", shrunk: true, during: func(t *testing.T, l *Store, want []*raft.Log) []*raft.Log {
-			more := []*raft.Log{entryOf(11, largeEntry), entryOf(12, 10)}
+			more := []*raft.Log{entryOf(11, largeEntryBytes), entryOf(12, 10)}
 			appendEntries(t, l, more...)
 			return append(want, more...)
 		}},
@@ -49,7 +49,7 @@ func TestShrink_KeepsEverything(t *testing.T) {
 			l := testLog(t, dir)
 			var want []*raft.Log
 			for i := range uint64(10) {
-				want = append(want, entryOf(i+1, 2*largeEntry))
+				want = append(want, entryOf(i+1, 2*largeEntryBytes))
 			}
 			want, all := want[8:], want
 			l.AdvanceCommitted(9)
@@ -69,7 +69,7 @@ func TestShrink_KeepsEverything(t *testing.T) {
 			if shrunk != tc.shrunk || !errors.Is(err, tc.err) || (fileops.Size(path) < before) != tc.shrunk {
 				t.Errorf("Shrink() = %t, %v, from %d to %d bytes; want %t, %v", shrunk, err, before, fileops.Size(path), tc.shrunk, tc.err)
 			}
-			copyPath := filepath.Join(dir, copyName)
+			copyPath := filepath.Join(dir, shrinkCopyName)
 			if fileops.Size(copyPath) > 0 {
 				t.Error("the copy was left behind")
 			}

@@ -17,7 +17,8 @@ const (
 	// minBytesPerSecond is the lowest bandwidth at which no request times out.
 	minBytesPerSecond = 256 << 10
 
-	// sendBufferBytes is the unsent data that the kernel may hold ahead of a write.
+	// sendBufferBytes is how much earlier data may still be in the kernel's send buffer when a
+	// write starts. The write deadline allows time to send it.
 	sendBufferBytes = 4 << 20
 )
 
@@ -33,14 +34,15 @@ func LimitRequest(req *raft.AppendEntriesRequest) {
 	}
 }
 
-// SetDeadline records the base timeout. Raft calls it at the start of each request.
+// SetDeadline sets the deadline, and records the time until t as the base timeout that Write
+// extends. Raft calls SetDeadline at the start of each request.
 func (c *raftConn) SetDeadline(t time.Time) error {
 	c.timeout, c.requestBytesSent = max(0, time.Until(t)), 0
 	return c.Conn.SetDeadline(t)
 }
 
-// Write sends part of a request and extends the deadlines accordingly. Responses have
-// no deadline.
+// Write sends part of a request, and extends the deadlines by the time that the bytes take on a
+// slow link. Responses are written without a deadline.
 func (c *raftConn) Write(p []byte) (int, error) {
 	if c.timeout == 0 {
 		return c.Conn.Write(p)

@@ -10,11 +10,12 @@ import (
 // It reveals a peer that has lost data, which Raft itself assumes never happens.
 type Handshake struct {
 	Epoch     string        // changes when the cluster is recovered or restored; empty for the first epoch
-	Committed Fingerprint   // fingerprint of an entry known to be committed
-	Tail      []Fingerprint // fingerprints of up to MaxTail entries after the last committed one
+	Committed Fingerprint   // index, term and checksum of an entry known to be committed
+	Tail      []Fingerprint // index, term and checksum of up to MaxTail entries after the last committed entry
 }
 
-// MaxTail limits the length of Handshake.Tail. No more entries are in flight at once.
+// MaxTail limits the length of Handshake.Tail. A leader has no more uncommitted entries in flight
+// than this.
 const MaxTail = 64
 
 // Fingerprint distinguishes a log entry from a different one at the same index. The

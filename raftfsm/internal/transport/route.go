@@ -26,9 +26,9 @@ func splitEndpoint(endpoint raft.ServerAddress) (raft.ServerID, string) {
 	return raft.ServerID(id), address
 }
 
-// Router is a raft.Transport that sends each request to the current address of its
-// target. A raft.ServerAddressProvider would not suffice: it is not given the configured
-// address, which is the only one for a member that is being removed.
+// Router is a raft.Transport that sends each request to the current address of its target. A
+// raft.ServerAddressProvider would not suffice, because it is not given the address in the Raft
+// configuration. That address is the only one known for a member that is being removed.
 type Router struct {
 	*raft.NetworkTransport
 	member Member
@@ -40,7 +40,8 @@ func NewRaftTransport(layer *Layer, log *slog.Logger) *Router {
 		Stream: layer, MaxPool: 5, Timeout: 5 * time.Second,
 		Logger: hclogslog.New(log, "raft-net"), MsgpackUseNewTimeFormat: true,
 	})
-	trans.TimeoutScale = math.MaxInt // raftConn extends the deadline of snapshots
+	// disable Raft's scaling of snapshot timeouts, because raftConn extends the deadlines itself
+	trans.TimeoutScale = math.MaxInt
 	return &Router{trans, layer.member}
 }
 

@@ -71,7 +71,8 @@ type Member interface {
 	PeerAddress(id raft.ServerID, configured raft.ServerAddress) raft.ServerAddress
 	// ValidID reports whether id is well-formed.
 	ValidID(id raft.ServerID) bool
-	// Handshake returns the local handshake for a peer whose commit index is upTo.
+	// Handshake returns the epoch and the log fingerprints to send to a peer whose commit index is
+	// upTo.
 	Handshake(upTo uint64) Handshake
 	// CheckHandshake returns an error if the connection to peer must be rejected.
 	CheckHandshake(peer raft.ServerID, h Handshake) error
@@ -117,8 +118,8 @@ type raftConn struct {
 	peer      raft.ServerID
 	closeOnce sync.Once
 
-	// State of the current request; see deadline.go.
-	timeout          time.Duration // base timeout of the request; 0 on the accepting side
+	// Deadline state of the current request; see deadline.go.
+	timeout          time.Duration // timeout of the request before Write extends it; 0 on the accepting side
 	requestBytesSent int64         // bytes of the request written so far
 }
 
@@ -153,7 +154,7 @@ func (l *Layer) Disconnect(peer raft.ServerID) {
 	defer l.mu.Unlock()
 	for c := range l.conns {
 		if c.peer == peer {
-			_ = c.Conn.Close() // Raft gets an error and calls Close, which untracks it
+			_ = c.Conn.Close() // Raft then gets an error and calls raftConn.Close, which removes c from conns
 		}
 	}
 }
@@ -248,10 +249,12 @@ func (l *Layer) handshake(c *raftConn, address string, timeout time.Duration) er
 	if err != nil {
 		return fmt.Errorf("raftfsm: dial %s: %w", address, err)
 	}
-	// the body is empty after a 101; otherwise the caller closes the connection
+	// The body is empty after a 101 response. After any other response, the caller closes the
+	// connection.
 	defer func() { _ = resp.Body.Close() }()
 	theirs, err := parseHandshake(resp.Header)
-	// the header is absent in other rejections and in version 0.1.0
+	// The handshake header is absent if the peer runs version 0.1.0, or rejected the request before
+	// comparing the logs.
 	if err == nil && resp.Header.Get(headerCommitted) != "" {
 		err = l.member.CheckHandshake(c.peer, theirs)
 	}

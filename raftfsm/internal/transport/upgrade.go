@@ -39,12 +39,12 @@ func (l *Layer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	conn, rw, err := http.NewResponseController(w).Hijack()
 	if err != nil {
-		http.Error(w, "this connection cannot be taken over", http.StatusInternalServerError)
+		http.Error(w, "cannot upgrade this connection to a Raft connection", http.StatusInternalServerError)
 		return
 	}
 	c, err := l.trackConn(conn, rw.Reader, from)
 	if err != nil {
-		return // the layer is shutting down, and track has closed the connection
+		return // the layer is shutting down, and trackConn has closed the connection
 	}
 	if err := writeUpgradeResponse(c, rw.Writer, ours); err != nil {
 		_ = c.Close() // the peer dials again
@@ -62,7 +62,8 @@ func writeUpgradeResponse(c *raftConn, w *bufio.Writer, hs Handshake) error {
 	if err := c.SetDeadline(time.Now().Add(dialTimeout)); err != nil {
 		return err
 	}
-	// The writer keeps its first error for Flush.
+	// Write errors can be ignored here, because the bufio.Writer returns its first error from
+	// Flush.
 	_, _ = io.WriteString(w, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: "+upgradeProtocol+"\r\n")
 	for _, h := range hs.headers() {
 		_, _ = fmt.Fprintf(w, "%s: %s\r\n", h[0], h[1])
