@@ -33,7 +33,8 @@ type Backup struct {
 // slower than 4 MiB/s, because that makes its file grow under load.
 func (c *Client) Backup(ctx context.Context, w io.Writer, read window.Read, begun func(Backup)) (Backup, error) {
 	request := &dmtv1.BackupRequest{Read: read.String()}
-	headerCtx, cancel := context.WithTimeout(ctx, callTimeout) // bounds only the wait for the header, not the transfer
+	// the timeout covers only the wait for the first message, not the transfer
+	headerCtx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	r, err := retryForeground(headerCtx, c, func(attemptCtx context.Context, m *member) (*responseStream[dmtv1.BackupResponse], error) {
 		return openStream(ctx, attemptCtx, m, (*member).Backup, request)
@@ -57,7 +58,7 @@ func (c *Client) Backup(ctx context.Context, w io.Writer, read window.Read, begu
 	}
 	if err != nil {
 		c.conn.members.markFailed(r.member)
-		return b, truncatedStreamError(ctx, fmt.Sprintf("%d of %d bytes", written.n, b.Size), err)
+		return b, truncatedStreamError(ctx, fmt.Sprintf("%d of %d bytes", written.bytesWritten, b.Size), err)
 	}
 	return b, nil
 }
@@ -74,7 +75,7 @@ func receiveFile(r *responseStream[dmtv1.BackupResponse], w *countingWriter, siz
 		if err != nil {
 			return err
 		}
-		if w.n+int64(len(m.GetData())) > size {
+		if w.bytesWritten+int64(len(m.GetData())) > size {
 			return errBackupMismatch
 		}
 		if _, err := io.MultiWriter(w, sum).Write(m.GetData()); err != nil {
@@ -83,7 +84,7 @@ func receiveFile(r *responseStream[dmtv1.BackupResponse], w *countingWriter, siz
 		if m.GetEnd() == nil {
 			continue
 		}
-		if w.n != size || !bytes.Equal(sum.Sum(nil), m.GetEnd().GetSha256()) {
+		if w.bytesWritten != size || !bytes.Equal(sum.Sum(nil), m.GetEnd().GetSha256()) {
 			return errBackupMismatch
 		}
 		return nil
@@ -91,16 +92,16 @@ func receiveFile(r *responseStream[dmtv1.BackupResponse], w *countingWriter, siz
 }
 
 // countingWriter counts the bytes written and keeps the last write error, so that the caller can
-// tell it from a receive error.
+// distinguish a failed write from a failed receive.
 type countingWriter struct {
-	w   io.Writer
-	n   int64
-	err error
+	w            io.Writer
+	bytesWritten int64
+	err          error
 }
 
 func (c *countingWriter) Write(p []byte) (int, error) {
 	n, err := c.w.Write(p)
-	c.n += int64(n)
+	c.bytesWritten += int64(n)
 	c.err = err
 	return n, err
 }

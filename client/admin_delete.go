@@ -24,7 +24,8 @@ type Deletion struct {
 	// nodes are selected too, the metric itself is removed.
 	Span window.Span
 	// Outward widens Span to whole buckets of the finest tier that still has per-node data for that
-	// time. Without it, an unaligned span is rejected unless it ends at the present.
+	// time. Without Outward, a span that cuts through a bucket is rejected, unless the span ends at
+	// the present.
 	Outward bool
 }
 
@@ -36,8 +37,9 @@ type Deleted struct {
 	Aside    uint64 // number of quarantined values that were also deleted
 	Rows     uint64 // number of deleted sketches, one per node and bucket
 	Nodes    int    // number of nodes whose values were deleted
-	// Lost lists the spans in which results over all nodes now come from wider buckets. Their finer
-	// buckets were removed, because they had no per-node data from which to rebuild them.
+	// Lost lists the spans in which results over all nodes now have a coarser time resolution. The
+	// finer buckets of these spans were removed, because no per-node data remained from which to
+	// rebuild them.
 	Lost []LostResolution
 	// AppliedIndex is the log index of the delete.
 	AppliedIndex uint64
@@ -45,7 +47,7 @@ type Deleted struct {
 	// counted them restarted before it responded. Values, Rows, Nodes and Lost may then be too
 	// small.
 	Uncounted bool
-	// Matches has an entry for each of the request's nodes that was read as a pattern, or
+	// Matches has an entry for each element of Deletion.Nodes that was interpreted as a pattern, or
 	// that matches no node of the metric.
 	Matches []window.NodeMatch
 }
@@ -59,12 +61,12 @@ type LostResolution struct {
 
 // Delete permanently removes the selected values. Later queries behave as if the cluster had never
 // received them, and recorders do not resend them. It is not an error if no values match. If a
-// response is lost the request is retried: it then deletes the values ingested up to the last
-// attempt, and the result covers all attempts.
+// response is lost, the request is retried. The retry also deletes values that were ingested in
+// between, and the result covers all attempts.
 //
 // A *RefusedError with the reason "not_aligned" gives a span that can be deleted in its Limit
-// field. The reason "member_too_old" means that the members cannot tell a name such as worker[1]
-// from a pattern: set NodeSyntax.
+// field. The reason "member_too_old" means that the members cannot distinguish a name such as
+// worker[1] from a pattern: set NodeSyntax.
 func (c *Client) Delete(ctx context.Context, d Deletion) (*Deleted, error) {
 	metric, err := window.ParseMetric(d.Metric)
 	if err != nil {

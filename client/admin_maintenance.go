@@ -36,7 +36,7 @@ type MemberVerification struct {
 	Phase   string
 	Index   uint64
 	Hash    string // hash of the member's content in hex; empty until computed
-	Differs bool   // Hash differs from the hash of most members
+	Differs bool   // Hash differs from the most common hash of all members
 
 	Rows, Records uint64          // number of rows hashed and of records checked
 	Damaged       []DamagedRecord // the first corrupt records found
@@ -52,7 +52,8 @@ type DamagedRecord struct {
 
 // Verify starts a consistency check. Every member hashes its state at the same log index and
 // verifies all stored checksums, while it keeps serving queries and writes. Verify returns an ID
-// for Client.Verification, and the log index. If a check is already running, it returns that one.
+// for Client.Verification, and the log index. If a check is already running, Verify returns that
+// check's ID and index.
 func (c *Client) Verify(ctx context.Context) (id string, index uint64, err error) {
 	r, err := callUnary(ctx, c, (*member).Verify, &dmtv1.VerifyRequest{})
 	return r.GetId(), r.GetIndex(), err
@@ -91,7 +92,7 @@ type Compaction struct {
 // acts on the member at the first address passed to New, which keeps serving queries and writes
 // meanwhile. It returns ErrUnavailable if the member does not respond for 30 s.
 func (c *Client) Compact(ctx context.Context) (Compaction, error) {
-	target := c.conn.members.preferred
+	target := c.conn.members.firstConfigured
 	for run := uint64(0); ; {
 		// The member responds every few seconds while it works. The timeout bounds one poll, and
 		// ctx bounds the whole compaction.

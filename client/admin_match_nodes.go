@@ -64,11 +64,12 @@ func (d *Deletion) firstAmbiguousNode() int {
 	return slices.IndexFunc(d.Nodes, window.AmbiguousNode)
 }
 
-// resolveNodePatterns replaces ambiguous d.Nodes with patterns. A leader of an older release reads
-// every text as a pattern, and would delete worker1 instead of worker[1].
+// resolveNodePatterns replaces the elements of d.Nodes that could be either names or patterns with
+// explicit patterns. A leader of an older release interprets every element as a pattern, and would
+// delete worker1 instead of worker[1].
 //
-// The returned function puts the matches of the original texts into a result. The leader
-// cannot report them, because it sees only the patterns.
+// The returned function stores in a result which nodes the original elements matched. The leader
+// cannot report that, because it sees only the replacements.
 func (c *Client) resolveNodePatterns(ctx context.Context, d *Deletion) (report func(*Deleted), err error) {
 	if d.firstAmbiguousNode() < 0 {
 		return func(*Deleted) {}, nil

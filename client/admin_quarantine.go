@@ -30,29 +30,30 @@ type Quarantined struct {
 type QuarantineInfo struct {
 	Metric   window.Metric
 	Nodes    []string  // glob patterns, as for window.PatternNodes; empty means all nodes
-	From, To time.Time // a zero time is an open end
+	From, To time.Time // span of the rule; a zero time is an open end
 	// Release is set if this rule exempts part of an earlier quarantine.
 	Release    bool
 	Reason, By string
 	Since      time.Time
 	Index      uint64    // log index of the rule
-	Ended      time.Time // zero while the rule is in force
+	Ended      time.Time // time at which the rule ended; zero while it is in force
 }
 
 // Quarantine excludes the selected values from queries until they are released. A query with the
-// Quarantined field set returns them. Quarantine is idempotent. Its errors are those of Delete.
+// Quarantined field set returns them. Quarantine is idempotent, and returns the same errors as
+// Delete.
 func (c *Client) Quarantine(ctx context.Context, q Quarantine) (*Quarantined, error) {
-	return c.quarantine(ctx, q, false)
+	return c.sendQuarantineRequest(ctx, q, false)
 }
 
-// Release makes the selected values visible again, whichever quarantine covers them. If results
-// over all nodes have finer buckets than the remaining per-node data, those buckets are removed and
-// listed in Lost.
+// Release makes the selected values visible again, whichever quarantine covers them. Results over
+// all nodes are rebuilt from the remaining per-node data. If they had finer buckets than that data,
+// the finer buckets are removed and listed in Lost.
 func (c *Client) Release(ctx context.Context, q Quarantine) (*Quarantined, error) {
-	return c.quarantine(ctx, q, true)
+	return c.sendQuarantineRequest(ctx, q, true)
 }
 
-func (c *Client) quarantine(ctx context.Context, q Quarantine, release bool) (*Quarantined, error) {
+func (c *Client) sendQuarantineRequest(ctx context.Context, q Quarantine, release bool) (*Quarantined, error) {
 	metric, err := window.ParseMetric(q.Metric)
 	if err != nil {
 		return nil, newRefusedError(err, ReasonBadMetric)

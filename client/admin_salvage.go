@@ -18,16 +18,16 @@ type SettledBatches struct {
 	Producers map[[16]byte]SettledNumbers
 }
 
-// SettledNumbers lists the resolved sequence numbers of a producer. Their batches need not be sent
-// again.
+// SettledNumbers lists the sequence numbers of a producer that the cluster has processed. The
+// batches with these numbers need not be sent again.
 type SettledNumbers struct {
-	Low    uint64   // all numbers up to and including Low are resolved
-	Ahead  []uint64 // resolved numbers above Low, ascending
-	Hashes []uint64 // content hash of each batch in Ahead, to detect a reused number
+	Low    uint64   // all sequence numbers up to and including Low are processed
+	Ahead  []uint64 // processed sequence numbers above Low, ascending
+	Hashes []uint64 // content hash of each batch in Ahead, to detect a sequence number that was used twice
 }
 
-// Settled returns the resolved sequence numbers of up to 4096 producers. The result reflects all
-// batches acknowledged before the call.
+// Settled returns the sequence numbers that the cluster has processed, for up to 4096 producers.
+// The result reflects all batches acknowledged before the call.
 func (c *Client) Settled(ctx context.Context, producers [][16]byte) (*SettledBatches, error) {
 	request := &dmtv1.SettledRequest{Producers: make([][]byte, len(producers))}
 	for i := range producers {
@@ -52,17 +52,19 @@ type SalvagedBatch struct {
 	ClusterID string
 	Producer  [16]byte
 	Number    uint64
-	SeenMs    int64  // the producer's last known log clock when it numbered the batch
-	Hash      uint64 // hash of the original batch, including rejected sketches
-	Refused   uint32 // number of sketches that were rejected and so are not in Sketches
-	Sketches  []SalvagedSketch
+	// latest log clock that the producer had received when it created the batch, in Unix
+	// milliseconds
+	SeenMs   int64
+	Hash     uint64 // hash of the original batch, including rejected sketches
+	Refused  uint32 // number of sketches that were rejected and so are not in Sketches
+	Sketches []SalvagedSketch
 }
 
 // SalvagedSketch is one encoded sketch of a SalvagedBatch or SalvagedStream.
 type SalvagedSketch struct {
 	Metric, Node string
 	Start        int64 // start of the bucket, in Unix seconds
-	Width        int64 // width in seconds of a coarsened bucket; 0 for a normal bucket
+	Width        int64 // bucket width in seconds if the client merged several buckets in an outage; otherwise 0
 	Sketch       []byte
 }
 
@@ -127,7 +129,8 @@ const MaxSalvagedStreams = api.MaxSalvagedStreams
 
 // HandInStreams resubmits salvaged streams and returns a result for each. A stream is ingested only
 // if the cluster's checkpoint matches its Before field, which prevents duplicates. The cluster may
-// have expired the checkpoints of streams that have been idle since knownFrom, by the log clock.
+// have expired the checkpoint of a stream that was last updated before knownFrom, a time of the log
+// clock.
 func (c *Client) HandInStreams(ctx context.Context, clusterID string, streams []SalvagedStream) (memories []StreamMemory, knownFrom time.Time, err error) {
 	request := &dmtv1.HandInStreamsRequest{ClusterId: clusterID, Streams: make([]*dmtv1.SalvagedStream, len(streams))}
 	for i := range streams {

@@ -9,8 +9,8 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
-// KeptTier describes the retention of a tier after a change, and in the Was fields before it. An
-// empty duration means unlimited retention.
+// KeptTier describes the retention of a tier before and after a change. The fields that begin with
+// Was hold the state before the change. An empty duration means unlimited retention.
 type KeptTier struct {
 	Tier
 	// NodeFrom and FleetFrom are the retention cutoffs of node rows and fleet rows. They are zero
@@ -21,9 +21,9 @@ type KeptTier struct {
 	WasNodeFrom, WasFleetFrom time.Time
 }
 
-// Retention returns the retention of each tier, finest first. If retention is not empty, it
-// previews SetRetention with that argument: "standard", "forever", or one line per tier. Data
-// between WasNodeFrom and NodeFrom would then be hidden at once.
+// Retention returns the retention of each tier, finest first. If the argument retention is not
+// empty, the result is a preview of SetRetention with that argument: "standard", "forever", or one
+// line per tier. SetRetention would hide the data between WasNodeFrom and NodeFrom at once.
 func (c *Client) Retention(ctx context.Context, retention string) ([]KeptTier, error) {
 	r, err := callUnary(ctx, c, (*member).Retention, &dmtv1.RetentionRequest{Retention: retention})
 	return keptTiersFromProto(r), err
@@ -60,8 +60,8 @@ func timeFromProto(t *timestamppb.Timestamp) time.Time {
 // Clock describes the log clock of a cluster and the wall clocks of its members.
 type Clock struct {
 	Log    time.Time // the log clock
-	Expiry time.Time // the time that retention uses: Log, or its value before a jump
-	Held   bool      // expiry is suspended after a jump, until AcceptClock
+	Expiry time.Time // time up to which data has been expired: Log, or while Held is set, its value before the jump
+	Held   bool      // the log clock has jumped, and expiry is suspended until AcceptClock
 
 	// MembersClock is the median wall clock of a quorum, or zero without a quorum.
 	MembersClock time.Time

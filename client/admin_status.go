@@ -46,7 +46,8 @@ type Status struct {
 	// is zero without TLS.
 	CertificateEnds time.Time `json:"certificate_ends,omitzero"`
 
-	Quarantines int `json:"quarantines"` // number of quarantine rules in force, including partial releases
+	// number of quarantine rules in force, including rules that release part of a quarantine
+	Quarantines int `json:"quarantines"`
 
 	// ClusterFormat is the format that the cluster has enabled, which all members can read.
 	ClusterFormat int `json:"cluster_format"`
@@ -63,9 +64,10 @@ type Status struct {
 
 // LogHold describes log entries that are kept because a member lacks them.
 type LogHold struct {
-	Member     string `json:"member"` // ID of the lagging member
-	Bytes      int64  `json:"bytes,string"`
-	LimitBytes int64  `json:"limit_bytes,string"` // beyond this the member needs a snapshot
+	Member string `json:"member"` // ID of the lagging member
+	Bytes  int64  `json:"bytes,string"`
+	// above this size the entries are deleted, and the member needs a snapshot
+	LimitBytes int64 `json:"limit_bytes,string"`
 }
 
 // AlarmDetail is the human-readable explanation of an entry of Status.Alarms.
@@ -81,8 +83,8 @@ type Limit struct {
 	Limit uint64 `json:"limit,string"` // 0 means unlimited
 }
 
-// HeldBack is a disabled kind of log entry, with the members that do not support it or have not yet
-// reported their supported formats.
+// HeldBack names a kind of log entry that is disabled, and the members that do not support it or
+// have not yet reported their supported formats.
 type HeldBack struct {
 	Entry   string   `json:"entry"`
 	Members []string `json:"members"` // member IDs
@@ -103,14 +105,15 @@ type Member struct {
 	Voter        bool   `json:"voter"`
 	Leader       bool   `json:"leader"`
 	AppliedIndex uint64 `json:"applied_index,string"`
-	// the leader can reach it; if false, only the first four fields are set
+	// Reachable reports whether the leader can reach the member. If it cannot, only ID, Address,
+	// Voter and Leader are set.
 	Reachable     bool          `json:"reachable"`
 	FreeDiskBytes int64         `json:"free_disk_bytes,string"`
 	ClockSkew     time.Duration `json:"clock_skew_ns"` // the member's wall clock minus the median clock of a quorum
 	Version       string        `json:"version"`
 
-	// Formats gives the version that the member supports of each kind of log entry and file, keyed
-	// by name.
+	// Formats maps the name of each kind of log entry and file to the version that the member
+	// supports.
 	Formats map[string]uint32 `json:"format_versions"`
 }
 
@@ -132,10 +135,11 @@ type JoinReply struct {
 }
 
 // Status returns the state of the cluster as seen by the first member passed to New. If that member
-// does not respond or knows no leader, Status prefers another member that knows one.
+// does not respond or knows no leader, Status prefers the response of another member that knows the
+// leader.
 func (c *Client) Status(ctx context.Context) (*Status, error) {
 	r, err := callUnaryFunc(ctx, c, func(ctx context.Context, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
-		return c.conn.fetchStatusHedged(ctx, c.conn.members.preferred, inUse)
+		return c.conn.fetchStatusHedged(ctx, c.conn.members.firstConfigured, inUse)
 	})
 	if err != nil {
 		return nil, err

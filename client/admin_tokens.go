@@ -25,7 +25,7 @@ const (
 // Token describes the permissions of clients that present its secret. The cluster stores only a
 // hash of the secret. A cluster without tokens allows every request.
 type Token struct {
-	Name string // same syntax as a node ID
+	Name string // 1 to 256 bytes of printable UTF-8, as for a node ID
 	Role string // one of the Role constants
 
 	// Metrics and Nodes restrict the token to names that match one of their patterns, such as
@@ -76,8 +76,9 @@ func (c *Client) RotateToken(ctx context.Context, name string, keepOld time.Dura
 	return c.rotateToken(ctx, &dmtv1.Token{Name: name}, keepOld)
 }
 
-// RenewToken is RotateToken with a new expiry, which applies to the new secret only. It
-// also works for an expired token, and resets Token.Created.
+// RenewToken gives a token a new secret and a new expiry, and returns the secret. The previous
+// secret stays valid for keepOld, but the new expiry does not extend it. RenewToken also works for
+// an expired token, and resets Token.Created. It returns the same errors as CreateToken.
 func (c *Client) RenewToken(ctx context.Context, name string, keepOld time.Duration, expires time.Time) (secret string, err error) {
 	// A leader of an earlier release would rotate the token and ignore the expiry.
 	st, err := c.Status(ctx)
@@ -98,7 +99,7 @@ func (c *Client) rotateToken(ctx context.Context, t *dmtv1.Token, keepOld time.D
 }
 
 // setToken generates a secret, sends its hash with r, and returns the secret. The secret itself is
-// not part of the request, and all retries set the same one.
+// not part of the request, and all retries send the same hash.
 func (c *Client) setToken(ctx context.Context, r *dmtv1.SetTokenRequest) (string, error) {
 	secret := tokens.New()
 	hash := tokens.Hash(secret)
@@ -106,11 +107,11 @@ func (c *Client) setToken(ctx context.Context, r *dmtv1.SetTokenRequest) (string
 	_, err := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.Token], error) {
 		return m.SetToken(ctx, connect.NewRequest(r))
 	})
-	if err == nil || errors.Is(err, errGaveUp) {
+	if err == nil || errors.Is(err, errOutcomeUnknown) {
 		return secret, err
 	}
-	// If this was the first token and the response was lost, the retry is rejected for lack of a
-	// token. Check whether the new secret works.
+	// If this was the cluster's first token and the response was lost, the retry is rejected
+	// because the cluster now requires a token. Check whether the new secret works.
 	if e := (*RefusedError)(nil); errors.As(err, &e) && e.Reason == api.ReasonNeedsCredentials {
 		if _, probeErr := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.TokensResponse], error) {
 			r := connect.NewRequest(&dmtv1.TokensRequest{})

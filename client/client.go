@@ -23,8 +23,8 @@ const (
 	defaultSpoolAge        = 7 * 24 * time.Hour
 	defaultMaxMetrics      = 10_000
 
-	// minFlushEvery keeps the ticker goroutine from spinning. A smaller interval is rejected, since
-	// it is usually a number that lacks its unit.
+	// minFlushEvery is the shortest flush interval, which keeps the ticker goroutine from spinning.
+	// A smaller interval is rejected, since it is usually a number that lacks its unit.
 	minFlushEvery = time.Millisecond
 
 	// defaultCloseTimeout bounds a Close whose context has no deadline. A larger value gives a slow
@@ -32,8 +32,8 @@ const (
 	defaultCloseTimeout = 30 * time.Second
 
 	// backpressureTimeout is how long AddIntAt and similar methods wait for an acknowledgement when
-	// the queue is half full. After that they continue, and old values may be coarsened. It is
-	// longer than an election.
+	// unsent sketches take half of the memory limit. After the timeout they continue, and old
+	// values may be merged into wider buckets. The timeout is longer than an election.
 	backpressureTimeout = 10 * time.Second
 
 	// jitterFraction is the largest random delay of a flush, as a fraction of its interval. A
@@ -89,8 +89,9 @@ type Options struct {
 	SpoolBytes int64
 
 	// SpoolAge is how long a sketch may wait in the spool before it is dropped and reported. By
-	// default, only batches that were sent but not acknowledged expire, after 7 days, because the
-	// cluster can no longer deduplicate them. A negative value disables expiry.
+	// default, sketches that were never sent do not expire. Batches that were sent but not
+	// acknowledged then expire after 7 days, because the cluster can no longer deduplicate them. A
+	// negative value disables expiry.
 	SpoolAge time.Duration
 
 	// Logger receives messages for operators, such as lost values and the reason. The default is
@@ -121,13 +122,14 @@ type Options struct {
 	OnDrop func(Dropped)
 
 	// OnCoarsen, if not nil, is called when values are merged into wider buckets to stay within
-	// MaxPendingBytes. The rules of OnDrop apply.
+	// MaxPendingBytes. Calls are made one at a time from a background goroutine. It should return
+	// quickly and must not call Close.
 	OnCoarsen func(Coarsened)
 
-	// OnDenied is called when the cluster keeps rejecting recorded values because the
-	// token is missing, invalid or too limited. The client keeps the values, and calls it
-	// again for each retry that is rejected. Calls may be concurrent, and must neither
-	// block nor call Close. It may be nil.
+	// OnDenied, if not nil, is called when the cluster keeps rejecting recorded values because the
+	// token is missing, invalid or too limited. The client keeps the values, and calls OnDenied
+	// again for each retry that is rejected. Calls may be concurrent, and must neither block nor
+	// call Close.
 	OnDenied func(error)
 }
 
@@ -150,7 +152,7 @@ type Client struct {
 	conn    *clusterConn
 	sender  *sender
 
-	metricsMu   sync.Mutex                 // guards metrics
+	metricsMu   sync.Mutex                 // guards usedMetrics
 	usedMetrics map[window.Metric]struct{} // all metrics used so far, for Options.MaxMetrics
 }
 
@@ -167,7 +169,7 @@ func New(addrs []string, o Options) (*Client, error) {
 	if err := o.validateAndSetDefaults(); err != nil {
 		return nil, err
 	}
-	conn, err := newConn(addrs, &o)
+	conn, err := newClusterConn(addrs, &o)
 	if err != nil {
 		return nil, err
 	}
@@ -251,12 +253,12 @@ func (c *Client) Sync(ctx context.Context) error {
 func (c *Client) Close(ctx context.Context) error {
 	ctx, cancel := withDefaultTimeout(ctx, defaultCloseTimeout)
 	defer cancel()
-	accounts, ok := c.sender.markClosed()
+	sources, ok := c.sender.markClosed()
 	if !ok {
 		return ErrClosed
 	}
 	defer c.conn.close()
-	return c.sender.shutdown(ctx, accounts)
+	return c.sender.shutdown(ctx, sources)
 }
 
 // withDefaultTimeout applies the timeout to ctx unless ctx already has a deadline.

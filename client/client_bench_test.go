@@ -32,9 +32,9 @@ func lognormal(n int, seed uint64) []int64 {
 func unregisteredSources(b *testing.B) (*Recorder, *MedianTracker) {
 	b.Helper()
 	c, _, _ := newTestClient(b, Options{})
-	r := &Recorder{client: c, node: "n", handles: make(map[string]*Handle)}
+	r := &Recorder{client: c, node: "n", handleByMetric: make(map[string]*Handle)}
 	r.sourceState = sourceState{sender: c.sender, source: r}
-	t := newTracker("m")
+	t := newMedianTrackerFor("m")
 	t.client = c
 	t.sourceState = sourceState{sender: c.sender, source: t}
 	return r, t
@@ -190,7 +190,7 @@ func BenchmarkCollect(b *testing.B) {
 	for _, nodes := range []int{1, 1000} {
 		b.Run(fmt.Sprintf("nodes=%d", nodes), func(b *testing.B) {
 			_, tr := unregisteredSources(b)
-			tr.client.sender.cluster.precision = 7
+			tr.client.sender.clusterInfo.precision = 7
 			vs := lognormal(1000, 1)
 			total := 0
 			for b.Loop() {
@@ -202,7 +202,7 @@ func BenchmarkCollect(b *testing.B) {
 				}
 				b.StartTimer()
 				out := newDeltaList(&tr.sourceState)
-				tr.drain(0, out.emit)
+				tr.drain(0, out.addSketch)
 				for _, d := range out.deltas {
 					total += len(d.encodedSketch)
 				}
@@ -247,7 +247,7 @@ func BenchmarkIdleMemory(b *testing.B) {
 				b.ReportMetric(float64(heapBytes()-before)/nodes, "B/active")
 				drop := func(start int64) {
 					out := newDeltaList(&tr.sourceState)
-					tr.drain(start, out.emit)
+					tr.drain(start, out.addSketch)
 				}
 				drop(0)
 				b.ReportMetric(float64(heapBytes()-before)/nodes, "B/drained")
@@ -343,7 +343,7 @@ func BenchmarkHandle_AddIntAt(b *testing.B) {
 	run := func(name string, procs int, at func(i int) int64) {
 		b.Run(name, func(b *testing.B) {
 			rec, _ := unregisteredSources(b)
-			rec.client.sender.cluster.precision = 7
+			rec.client.sender.clusterInfo.precision = 7
 			rec.client.sender.cancel() // stop background sending
 			h := rec.Metric("m")
 			b.ReportAllocs()

@@ -60,7 +60,7 @@ func TestRecorder_SendsEveryBucketOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, f, w := newTestClient(t, Options{})
 		h := c.Recorder("n1", RecorderOptions{}).Metric("m")
-		first := bucketOf(time.Now())
+		first := bucketStartOf(time.Now())
 		time.Sleep(500 * time.Millisecond) // stay clear of bucket boundaries
 		for i := range 30 {
 			h.AddInt(int64(i))
@@ -124,7 +124,7 @@ func TestRecorder_JitterIsBounded(t *testing.T) {
 		for range 20 {
 			h.AddInt(1)
 			before := f.valueCount("m")
-			time.Sleep(time.Until(time.Unix(bucketOf(time.Now())+10, 0)))
+			time.Sleep(time.Until(time.Unix(bucketStartOf(time.Now())+10, 0)))
 			end := time.Now()
 			for f.valueCount("m") == before {
 				time.Sleep(10 * time.Millisecond)
@@ -152,15 +152,15 @@ func TestHandle_AddIntAtGoesToItsBucket(t *testing.T) {
 		if err := h.AddAt(old, 0.5); err != nil {
 			t.Error(err)
 		}
-		for i := range 3 * maxExplicitBuckets { // more buckets than a handle keeps open
+		for i := range 3 * maxTimestampedBuckets { // more buckets than a handle keeps open
 			h.AddIntAt(old.Add(time.Duration(i+1)*10*time.Second), 4)
 		}
 		flush(t, c)
 		if s := f.rows[row{"m", "n1", -10}]; s == nil || s.Count() != 3 {
 			t.Errorf("bucket before 1970 = %v, want 3 values", s)
 		}
-		if n := f.valueCount("m"); n != 4+3*maxExplicitBuckets {
-			t.Errorf("%d values arrived, want %d", n, 4+3*maxExplicitBuckets)
+		if n := f.valueCount("m"); n != 4+3*maxTimestampedBuckets {
+			t.Errorf("%d values arrived, want %d", n, 4+3*maxTimestampedBuckets)
 		}
 		h.AddIntAt(time.Date(10000, 1, 1, 0, 0, 0, 0, time.UTC), 1)
 		if err := c.Flush(t.Context()); !isRefusedFor(err, ReasonRange) {

@@ -13,22 +13,22 @@ import (
 // It is shared by batches, queries and admin commands, and is safe for concurrent use.
 type clusterConn struct {
 	members        *memberList
-	transport      *transport
+	transport      *httpTransport
 	log            *slog.Logger
-	attemptTimeout time.Duration  // limit for one attempt
+	attemptTimeout time.Duration
 	onDenied       func(error)    // Options.OnDenied; may be nil
 	randomFloat    func() float64 // returns a random number in [0, 1)
 
 	mu               sync.Mutex    // guards the fields below
 	lastErr          error         // error of the last failed attempt; nil after a success
-	lastAuthErr      error         // last authorisation error for a batch; nil once a batch gets through
-	backoffInterrupt chan struct{} // closed and replaced to shorten all current back-offs
+	lastAuthErr      error         // last authorisation error for a batch; nil once the cluster accepts the token again
+	backoffInterrupt chan struct{} // closed and replaced to cut short the back-off of all waiting retries
 	retryCount       uint64        // counter for Stats.Retries
 }
 
-// newConn validates the addresses and reads the token. It does not use the network.
-func newConn(addrs []string, o *Options) (*clusterConn, error) {
-	token, err := newCredential(o)
+// newClusterConn validates the addresses and reads the token. It does not use the network.
+func newClusterConn(addrs []string, o *Options) (*clusterConn, error) {
+	token, err := newTokenCredential(o)
 	if err != nil {
 		return nil, err
 	}
@@ -60,7 +60,7 @@ func (c *clusterConn) fillStats(s *Stats) {
 }
 
 // lastError returns the reason why requests currently fail, or nil. It prefers an authorisation
-// error, since any other error may concern just one member that is down.
+// error, since any other error may come from a single member that is down.
 func (c *clusterConn) lastError() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -85,12 +85,12 @@ func (c *clusterConn) recordFailure(err error, p retryPolicy) {
 	defer c.mu.Unlock()
 	c.retryCount++
 	switch {
-	case classifyError(err).kind != outcomeDenied:
+	case classifyError(err).kind != failureDenied:
 		if c.lastErr == nil {
 			c.log.Warn("cluster does not respond, retrying", "error", err)
 		}
 		c.lastErr = err
-	case p.callerIsWaiting: // the caller gets the error itself
+	case p.callerIsWaiting: // the error is returned to the caller, so it is not logged or kept
 	default:
 		// Queries may still succeed with this token, so only an ingest request clears lastAuthErr.
 		if c.lastAuthErr == nil {
@@ -100,8 +100,9 @@ func (c *clusterConn) recordFailure(err error, p retryPolicy) {
 	}
 }
 
-// reportAuthError calls OnDenied for the nth denial of a background request. A single member
-// may not know a new token yet, so each of them gets a try first.
+// reportAuthError calls OnDenied after the nth authorisation error of a background request. A
+// single member may not have applied a new token yet, so OnDenied is not called until there were as
+// many errors as members.
 func (c *clusterConn) reportAuthError(err error, p retryPolicy, n int) {
 	if !p.callerIsWaiting && n >= len(c.members.members) && c.onDenied != nil {
 		c.onDenied(err)

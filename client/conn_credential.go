@@ -27,7 +27,7 @@ type tokenCredential struct {
 	readFailed bool // the last read of the file failed
 }
 
-func newCredential(o *Options) (*tokenCredential, error) {
+func newTokenCredential(o *Options) (*tokenCredential, error) {
 	c := &tokenCredential{secretFile: o.TokenFile, log: o.Logger, lastReadAt: time.Now()}
 	var err error
 	switch {

@@ -139,7 +139,7 @@ func TestClient_ReportsDenialAfterTryingAllMembers(t *testing.T) {
 		}
 		defer closeNow(t, c)
 		c.Recorder("n", RecorderOptions{}).AddInt("m", 1)
-		if err := c.Flush(ctx); classifyError(err).kind != outcomeDenied || c.Stats().Retries != 3 {
+		if err := c.Flush(ctx); classifyError(err).kind != failureDenied || c.Stats().Retries != 3 {
 			t.Errorf("Flush = %v after %d tries, want a denial after 3", err, c.Stats().Retries)
 		}
 		g.set("dmt_1", "")

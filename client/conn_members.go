@@ -20,13 +20,14 @@ import (
 )
 
 const (
-	// maxDiscovered bounds the cache of leader addresses that came from leader hints and were not
-	// passed to New.
-	maxDiscovered = 16
+	// maxDiscoveredLeaders bounds the cache of leader addresses that members have reported and that
+	// were not passed to New.
+	maxDiscoveredLeaders = 16
 
-	// preferredRetryInterval is how long a client avoids its preferred endpoint after leaving it. A
-	// larger value leaves clients concentrated on one member after a rolling restart; a smaller one
-	// probes a dead member more often.
+	// preferredRetryInterval is how long a client avoids its preferred member (the first address
+	// after shuffling) once it has switched to another member. A larger value leaves clients
+	// concentrated on one member after a rolling restart; a smaller one probes a dead member more
+	// often.
 	preferredRetryInterval = 5 * time.Minute
 )
 
@@ -37,26 +38,26 @@ type member struct {
 }
 
 // memberList chooses the member for each request: the leader if a member has named it, otherwise
-// the current address until it fails, and then the next one. Any member forwards requests, so using
-// the leader is only an optimisation.
+// the current address until it fails, and then the next address. Any member forwards requests, so
+// using the leader is only an optimisation.
 //
 // Each client shuffles its addresses. Clients with the same list therefore spread over all members,
-// also when one member fails. The first address after shuffling is the client's preferred endpoint,
+// also when one member fails. The first address after shuffling is the client's preferred member,
 // to which it periodically returns.
 type memberList struct {
-	scheme    string
-	newMember func(base string) *member
-	preferred *member // the first address passed to New, before shuffling
-	members   []*member
+	scheme          string
+	newMember       func(base string) *member
+	firstConfigured *member // member at the first address passed to New, before shuffling
+	members         []*member
 
 	mu                  sync.Mutex // guards the fields below
-	currentIndex        int        // index in list of the member in use
-	leader              *member    // leader from a hint, used instead of list[current]; may be nil
-	preferredRetryAt    time.Time  // earliest time to try the preferred endpoint again
+	currentIndex        int        // index in members of the member in use
+	leader              *member    // leader that a member has named, used instead of members[currentIndex]; may be nil
+	preferredRetryAt    time.Time  // earliest time to return to members[0], this client's preferred member
 	discoveredByAddress map[string]*member
 }
 
-func newMemberList(addrs []string, t *transport) (*memberList, error) {
+func newMemberList(addrs []string, t *httpTransport) (*memberList, error) {
 	if len(addrs) == 0 {
 		return nil, &window.InputError{Field: "address", Reason: window.ReasonEmpty, Message: "no address given"}
 	}
@@ -68,8 +69,8 @@ func newMemberList(addrs []string, t *transport) (*memberList, error) {
 		}
 		m.members = append(m.members, t.newMember(base))
 	}
-	m.preferred = m.members[0]
-	m.scheme, _, _ = strings.Cut(m.preferred.baseURL, "://")
+	m.firstConfigured = m.members[0]
+	m.scheme, _, _ = strings.Cut(m.firstConfigured.baseURL, "://")
 	rand.Shuffle(len(m.members), func(i, j int) { m.members[i], m.members[j] = m.members[j], m.members[i] })
 	return m, nil
 }
@@ -119,8 +120,9 @@ func (m *memberList) pick() *member {
 	return m.members[m.currentIndex]
 }
 
-// pickPreferredIfDue returns the preferred endpoint and true if it is due for another try, and otherwise
-// inUse and false. Only background requests use it, since the endpoint may still be down.
+// pickPreferredIfDue returns this client's preferred member, members[0], and true if it is time to
+// return to that member. Otherwise it returns inUse and false. Only background requests call it,
+// since the preferred member may still be down.
 func (m *memberList) pickPreferredIfDue(inUse *member) (target *member, preferred bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -132,21 +134,23 @@ func (m *memberList) pickPreferredIfDue(inUse *member) (target *member, preferre
 	return m.members[0], true
 }
 
-// markFailed moves on to the next member if the given one, whose request failed, is still in use.
+// markFailed switches to the next member after a request to target has failed, unless target is no
+// longer in use.
 func (m *memberList) markFailed(target *member) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if target != m.leader && (m.leader != nil || target != m.members[m.currentIndex]) {
-		return // a concurrent request has already moved on
+		return // a concurrent request has already switched to another member
 	}
 	m.schedulePreferredRetry()
-	// Also skip the member that named this leader, since it would name it again.
+	// If target was a leader that the current member had named, skip the current member too, since
+	// it would name the same leader again.
 	m.leader = nil
 	m.currentIndex = (m.currentIndex + 1) % len(m.members)
 }
 
-// schedulePreferredRetry schedules the return to the preferred endpoint, if that is the member about to
-// be left. The caller holds m.mu.
+// schedulePreferredRetry is called before the client switches members. If the client is leaving its
+// preferred member, members[0], it sets the time at which to return. The caller holds m.mu.
 func (m *memberList) schedulePreferredRetry() {
 	if m.currentIndex == 0 && m.leader == nil {
 		m.preferredRetryAt = time.Now().Add(preferredRetryInterval)
@@ -162,8 +166,8 @@ func (m *memberList) switchTo(target *member) {
 	}
 }
 
-// followLeader directs further requests to the leader address that the member from has named. It
-// returns false if the address is invalid or is from's own.
+// followLeader directs further requests to the leader's address, as reported by the member from. It
+// returns false if the address is invalid or is the address of from itself.
 func (m *memberList) followLeader(from *member, address string) bool {
 	base, err := baseURL(m.scheme, address)
 	if err != nil || base == from.baseURL {
@@ -180,7 +184,7 @@ func (m *memberList) followLeader(from *member, address string) bool {
 	}
 	e := m.discoveredByAddress[base]
 	if e == nil {
-		if len(m.discoveredByAddress) >= maxDiscovered {
+		if len(m.discoveredByAddress) >= maxDiscoveredLeaders {
 			clear(m.discoveredByAddress)
 		}
 		e = m.newMember(base)
@@ -190,13 +194,14 @@ func (m *memberList) followLeader(from *member, address string) bool {
 	return true
 }
 
-// transport sends HTTP requests with the client's token, and counts ingest requests and their
+// httpTransport sends HTTP requests with the client's token, and counts ingest requests and their
 // bytes.
-type transport struct {
-	scheme             string // default scheme for addresses without one
-	token              *tokenCredential
-	httpClient         HTTPClient
-	ownedTransport     *http.Transport // nil if Options.HTTPClient is set
+type httpTransport struct {
+	scheme     string // default scheme for addresses without one
+	token      *tokenCredential
+	httpClient HTTPClient
+	// transport that this client created and must close; nil if Options.HTTPClient is set
+	ownedTransport     *http.Transport
 	bytesSent          atomic.Uint64
 	ingestRequestCount atomic.Uint64
 }
@@ -204,15 +209,15 @@ type transport struct {
 // newTransport returns a transport that uses Options.HTTPClient, or else a new HTTP/1.1 client.
 // With HTTP/1.1, a timeout closes an unresponsive connection and the retry opens a new one. An
 // HTTP/2 connection would stay open, and every retry would time out on it too.
-func newTransport(o *Options, token *tokenCredential) *transport {
+func newTransport(o *Options, token *tokenCredential) *httpTransport {
 	scheme := "http"
 	if o.TLS != nil {
 		scheme = "https"
 	}
 	if o.HTTPClient != nil {
-		return &transport{httpClient: o.HTTPClient, scheme: scheme, token: token}
+		return &httpTransport{httpClient: o.HTTPClient, scheme: scheme, token: token}
 	}
-	explicit := &http.Transport{
+	timestamped := &http.Transport{
 		Proxy:                 http.ProxyFromEnvironment,
 		DialContext:           (&net.Dialer{Timeout: 3 * time.Second, KeepAlive: 15 * time.Second}).DialContext,
 		MaxIdleConnsPerHost:   o.MaxInFlight + 2,
@@ -221,14 +226,14 @@ func newTransport(o *Options, token *tokenCredential) *transport {
 		TLSHandshakeTimeout:   5 * time.Second,
 		ExpectContinueTimeout: time.Second,
 	}
-	return &transport{scheme: scheme, token: token, ownedTransport: explicit, httpClient: &http.Client{
-		Transport: explicit,
+	return &httpTransport{scheme: scheme, token: token, ownedTransport: timestamped, httpClient: &http.Client{
+		Transport: timestamped,
 		// Members never redirect, so a redirect must come from some other server.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}
 }
 
-func (t *transport) Do(r *http.Request) (*http.Response, error) {
+func (t *httpTransport) Do(r *http.Request) (*http.Response, error) {
 	if strings.HasSuffix(r.URL.Path, dmtv1connect.TrackerIngestProcedure) {
 		t.ingestRequestCount.Add(1)
 		if r.ContentLength > 0 {
@@ -244,14 +249,14 @@ func (t *transport) Do(r *http.Request) (*http.Response, error) {
 	return t.httpClient.Do(r)
 }
 
-func (t *transport) newMember(base string) *member {
+func (t *httpTransport) newMember(base string) *member {
 	return &member{baseURL: base, TrackerClient: dmtv1connect.NewTrackerClient(t, base,
 		connect.WithSendGzip(),
 		connect.WithCompressMinBytes(compressMinBytes),
 		connect.WithReadMaxBytes(api.MaxResponseBytes))}
 }
 
-func (t *transport) close() {
+func (t *httpTransport) close() {
 	if t.ownedTransport != nil {
 		t.ownedTransport.CloseIdleConnections()
 	}

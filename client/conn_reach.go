@@ -20,13 +20,14 @@ const (
 	// member that is just starting.
 	reachGracePeriod = time.Second
 
-	// hedgeDelay is how long one member may take to return its status before the others are
+	// hedgeDelay is how long one member may take to return its status before the other members are
 	// queried too. A member that is powered off delays a command by this much.
 	hedgeDelay = 100 * time.Millisecond
 
-	// leaderWait is how long to wait for a status that names a leader, after one member has
-	// responded without one. It exceeds the second for which a member waits for its leader.
-	leaderWait = 1500 * time.Millisecond
+	// leaderStatusTimeout is how long to wait for a status response that names a leader, after one
+	// member has responded that it knows no leader. The timeout exceeds the one second for which a
+	// member waits for its leader.
+	leaderStatusTimeout = 1500 * time.Millisecond
 )
 
 var (
@@ -35,7 +36,7 @@ var (
 )
 
 // Reach checks connectivity and returns nil once a member responds. Later requests go to that
-// member, which is one that knows the leader, if any member does.
+// member. Reach prefers a member that knows the leader.
 //
 // If no member is listening or has a valid certificate, Reach returns ErrUnavailable after a
 // second, whereas other calls retry until their context ends. Interactive programs should call it
@@ -74,10 +75,10 @@ func isTLSError(err error) bool {
 	return errors.As(err, new(*tls.CertificateVerificationError)) || errors.Is(err, http.ErrSchemeMismatch)
 }
 
-// fetchStatusHedged requests the cluster status from first. If first is slow, fails or knows no leader,
-// it queries all other members concurrently. It returns the first response that names a leader, and
-// switches to that member. inUse is queried too, since it may be a leader that was not passed to
-// New.
+// fetchStatusHedged requests the cluster status from the member first. If that member is slow,
+// fails or knows no leader, all other members are queried concurrently. The first response that
+// names a leader is returned, and the client switches to the member that sent it. The member inUse
+// is queried too, since it may be a leader that was not passed to New.
 func (c *clusterConn) fetchStatusHedged(ctx context.Context, first, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
 	type response struct {
 		from *member
@@ -128,7 +129,7 @@ func (c *clusterConn) fetchStatusHedged(ctx context.Context, first, inUse *membe
 				return a.res, nil
 			case leaderless == nil:
 				leaderless = a.res
-				timer.Reset(leaderWait)
+				timer.Reset(leaderStatusTimeout)
 			}
 		case <-timer.C:
 			if leaderless != nil {

@@ -26,8 +26,8 @@ const (
 	// backoffMaxForeground bounds the back-off of a call whose caller is waiting.
 	backoffMaxForeground = time.Second
 
-	// backoffMaxWoken bounds the rest of a back-off that was shortened by Flush or by the success
-	// of another request.
+	// backoffMaxWoken bounds the remaining back-off of a request that was woken early, by Flush or
+	// by the success of another request.
 	backoffMaxWoken = 250 * time.Millisecond
 )
 
@@ -35,26 +35,28 @@ const (
 // elapsed time to the member in a header.
 type firstAttemptKey struct{}
 
-// errGaveUp is returned when the context ends before the outcome of a call is known.
-var errGaveUp = errors.New("gave up")
+// errOutcomeUnknown is returned when the context ends before a call has succeeded or been rejected.
+var errOutcomeUnknown = errors.New("gave up")
 
 // retryPolicy controls how a call is retried. The zero value suits background requests, which are
 // retried until they succeed or are rejected.
 type retryPolicy struct {
-	callerIsWaiting bool  // a caller is waiting: back off briefly, and raise the timeout after a timeout
+	// the call is a query or command: back off briefly, and double the attempt timeout after each
+	// timeout
+	callerIsWaiting bool
 	retryRejected   bool  // retry permanent rejections too
 	maybeApplied    *bool // if not nil, set when a failed attempt may have taken effect
 }
 
 // callWithRetries calls f on one member after another until it succeeds, is permanently rejected, or ctx
-// ends. In the last case the error wraps errGaveUp and the error of the last attempt.
+// ends. In the last case the error wraps errOutcomeUnknown and the error of the last attempt.
 func callWithRetries[R any](ctx context.Context, c *clusterConn, p retryPolicy, f func(context.Context, *member) (R, error)) (R, error) {
 	var zero R
 	r := retrier{conn: c, policy: p, firstAttemptAt: time.Now()}
 	var last error
 	for try := 0; ; try++ {
 		if ctx.Err() != nil {
-			return zero, retriesExhaustedError(ctx, last)
+			return zero, contextEndedError(ctx, last)
 		}
 		m, preferred := c.members.pick(), false
 		if !p.callerIsWaiting && try == 0 {
@@ -64,7 +66,7 @@ func callWithRetries[R any](ctx context.Context, c *clusterConn, p retryPolicy, 
 		res, err := f(attemptCtx, m)
 		cancel()
 		decision := classifyError(err)
-		if r.authErrorCount > 0 && !p.callerIsWaiting && (err == nil || decision.kind == outcomeRejected) {
+		if r.authErrorCount > 0 && !p.callerIsWaiting && (err == nil || decision.kind == failureRejected) {
 			c.clearAuthError()
 		}
 		if err == nil {
@@ -76,7 +78,7 @@ func callWithRetries[R any](ctx context.Context, c *clusterConn, p retryPolicy, 
 		}
 		if ctx.Err() != nil {
 			p.recordMaybeApplied(decision)
-			return zero, retriesExhaustedError(ctx, err)
+			return zero, contextEndedError(ctx, err)
 		}
 		last = err
 		if r.shouldStop(err, decision) {
@@ -98,11 +100,11 @@ type retrier struct {
 	// Numbers of failed attempts, by cause.
 	memberErrorCount, timeoutCount, connectErrorCount, authErrorCount int
 
-	redirectCount int // leader hints followed without a back-off
+	redirectCount int // number of redirects to the leader since the last back-off
 }
 
-// attemptContext returns the context for attempt number try. For a foreground call, the timeout
-// doubles after each of the first three timeouts.
+// attemptContext returns the context for attempt number try. If a caller is waiting, the attempt
+// timeout doubles after each of the first three timeouts.
 func (r *retrier) attemptContext(ctx context.Context, try int) (context.Context, context.CancelFunc) {
 	timeout := r.conn.attemptTimeout
 	if r.policy.callerIsWaiting {
@@ -115,9 +117,10 @@ func (r *retrier) attemptContext(ctx context.Context, try int) (context.Context,
 	return ctx, cancel
 }
 
-// shouldStop counts member-specific errors, and reports whether err is the final result of the call.
+// shouldStop reports whether err is the final result of the call. An error that may be specific to
+// one member is counted, and becomes final once it has occurred as often as there are members.
 func (r *retrier) shouldStop(err error, decision retryDecision) bool {
-	final := decision.kind == outcomeRejected
+	final := decision.kind == failureRejected
 	// A single member may belong to another cluster, run another version or hold a corrupt
 	// record. Such an error is final only after as many attempts as there are members.
 	if decision.reason == api.ReasonClusterID || r.policy.callerIsWaiting && isMemberSpecificError(err) {
@@ -131,7 +134,7 @@ func (r *retrier) shouldStop(err error, decision retryDecision) bool {
 func (r *retrier) recordFailure(err error, decision retryDecision) {
 	r.policy.recordMaybeApplied(decision)
 	r.conn.recordFailure(err, r.policy)
-	if decision.kind == outcomeDenied {
+	if decision.kind == failureDenied {
 		r.authErrorCount++
 		r.conn.reportAuthError(err, r.policy, r.authErrorCount)
 	}
@@ -140,12 +143,12 @@ func (r *retrier) recordFailure(err error, decision retryDecision) {
 	}
 }
 
-// failOver chooses the member for the next attempt after one on m has failed. It reports whether
-// that attempt should start without a back-off.
+// failOver chooses the member for the next attempt after an attempt on m has failed. It reports
+// whether the next attempt should start without a back-off.
 func (r *retrier) failOver(m *member, err error, decision retryDecision) (retryNow bool) {
 	members := r.conn.members
 	if decision.leaderAddress != "" && members.followLeader(m, decision.leaderAddress) {
-		// Back off after every third hint, in case members name each other as leader.
+		// Back off after every third redirect, in case members name each other as leader.
 		if r.redirectCount++; r.redirectCount <= 2 {
 			return true
 		}
@@ -159,18 +162,18 @@ func (r *retrier) failOver(m *member, err error, decision retryDecision) (retryN
 	if !isConnectError(err) {
 		return false
 	}
-	// Only this member may be down, so back off just once per round over all members.
+	// The other members may be up, so back off only once per round over all members.
 	r.connectErrorCount++
 	return r.connectErrorCount%len(members.members) != 0
 }
 
-// retriesExhaustedError returns the error for a call whose context has ended. It wraps last, the error of the
-// last attempt, unless that is nil.
-func retriesExhaustedError(ctx context.Context, last error) error {
+// contextEndedError returns the error for a call whose context has ended. The result wraps last,
+// the error of the last attempt, unless last is nil.
+func contextEndedError(ctx context.Context, last error) error {
 	if last == nil {
-		return fmt.Errorf("%w: %w", errGaveUp, context.Cause(ctx))
+		return fmt.Errorf("%w: %w", errOutcomeUnknown, context.Cause(ctx))
 	}
-	return fmt.Errorf("%w: %w; last try: %w", errGaveUp, context.Cause(ctx), last)
+	return fmt.Errorf("%w: %w; last try: %w", errOutcomeUnknown, context.Cause(ctx), last)
 }
 
 // isMemberSpecificError reports whether err may be specific to one member, so that another member could
@@ -187,7 +190,7 @@ func isMemberSpecificError(err error) bool {
 
 // recordMaybeApplied sets *p.maybeApplied if the failed attempt may have taken effect.
 func (p retryPolicy) recordMaybeApplied(decision retryDecision) {
-	if p.maybeApplied != nil && decision.kind == outcomeRetry {
+	if p.maybeApplied != nil && decision.kind == failureRetryable {
 		*p.maybeApplied = true
 	}
 }
@@ -199,7 +202,7 @@ func (c *clusterConn) backOff(ctx context.Context, p retryPolicy, try int, decis
 	switch {
 	case p.callerIsWaiting:
 		most = backoffMaxForeground
-	case decision.kind == outcomeDenied:
+	case decision.kind == failureDenied:
 		most = backoffMaxDenied
 	}
 	bound := min(most, backoffMin<<min(try, 20))

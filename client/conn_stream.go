@@ -66,15 +66,16 @@ func (r *responseStream[M]) close() {
 	}
 }
 
-// truncatedStreamError returns the error for a response stream that ended early. after describes the data
-// received so far.
+// truncatedStreamError returns the error for a response stream that ended early. The argument after
+// describes the data received so far, such as "3 results".
 func truncatedStreamError(ctx context.Context, after string, err error) error {
 	switch {
 	case errors.Is(ctx.Err(), context.Canceled):
 		return context.Cause(ctx)
 	case ctx.Err() != nil:
 		err = context.Cause(ctx)
-	case connect.IsWireError(err) && isMemberSpecificError(err): // for example a corrupt record, which the error identifies
+	// the member reported a problem of its own, such as a corrupt record
+	case connect.IsWireError(err) && isMemberSpecificError(err):
 		return toPublicError(err)
 	}
 	return fmt.Errorf("%w: the response stream ended early, after %s: %w", ErrUnavailable, after, err)

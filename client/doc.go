@@ -164,7 +164,7 @@
 //
 // Three days of outage for one series fit into 40 KiB. While the cluster is
 // available, [Handle.AddIntAt] blocks before the limit is reached, so an import is
-// neither coarsened nor dropped.
+// neither merged into wider buckets nor dropped.
 //
 // In addition, the client holds one open bucket per series. It takes 0.3 KB with a
 // few values and 10 to 12 KB with hundreds of values spread over several powers of

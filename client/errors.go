@@ -59,8 +59,8 @@ type RefusedError struct {
 	Message string // human-readable explanation
 
 	// Sketches and Values are the numbers of rejected sketches and of the values in them. Both are
-	// 0 for a query or command. Values is also 0 if the cluster can no longer tell which sketches
-	// of a batch it rejected.
+	// 0 for a query or command. Values is also 0 if the cluster no longer knows which sketches of a
+	// batch it rejected.
 	Sketches, Values uint64
 }
 
@@ -74,7 +74,8 @@ func (e *RefusedError) Error() string {
 		b.WriteString(" " + pluralise(e.Sketches, "sketch"))
 	}
 	if e.Field != "" && !strings.HasPrefix(e.Message, e.Field+":") {
-		b.WriteString(": " + e.Field) // messages from the cluster already begin with the field
+		// add the field only if needed: messages from the cluster already begin with it
+		b.WriteString(": " + e.Field)
 	}
 	if e.Message != "" {
 		b.WriteString(": " + e.Message)
@@ -91,7 +92,7 @@ func (e *RefusedError) Error() string {
 type UnsentError struct {
 	Values  uint64 // number of unacknowledged values
 	Batches uint64 // number of batches that were sent but not acknowledged
-	Spooled uint64 // after Close, how many of Values the next process will find in the spool
+	Spooled uint64 // after Close, the number of unacknowledged values that remain in the spool for the next process
 	Err     error  // the context's error, and the error of the last attempt
 }
 
@@ -120,7 +121,8 @@ func (e *UnsentError) Unwrap() error { return e.Err }
 
 // NotLeaderError is wrapped by ErrUnavailable or an *UnsentError when the last member tried was not
 // the leader and could not forward the request. Either an election is in progress or most members
-// are down. The client follows leader hints automatically, so the caller can only wait and retry.
+// are down. The client follows redirects to the leader automatically, so the caller can only wait
+// and retry.
 type NotLeaderError struct {
 	Leader string // the leader's address as last known to that member, or empty
 	Err    error  // the error that the member returned
@@ -168,12 +170,13 @@ type Coarsened struct {
 type failureKind int
 
 const (
-	outcomeRetry    failureKind = iota // a retry may succeed; the failed attempt may have taken effect
-	outcomeRejected                    // the request is permanently rejected and had no effect
-	outcomeDenied                      // the token is missing, invalid or too limited; the request had no effect
+	failureRetryable failureKind = iota // a retry may succeed; the failed attempt may have taken effect
+	failureRejected                     // the request is permanently rejected and had no effect
+	failureDenied                       // the token is missing, invalid or too limited; the request had no effect
 )
 
-// retryDecision holds the outcome of a failed attempt and the details that the member sent with it.
+// retryDecision holds the classification of a failed attempt, and the details that the member sent
+// with the error.
 type retryDecision struct {
 	kind          failureKind
 	reason        string
@@ -183,9 +186,9 @@ type retryDecision struct {
 	retryAfter    time.Duration // minimum delay before a retry
 }
 
-// classifyError derives a retryDecision from the error of an attempt. Unless the error is an explicit
-// rejection, the request may have taken effect: the response may have been lost, also between a
-// follower and the leader.
+// classifyError derives a retryDecision from the error of an attempt. Unless the error is an
+// explicit rejection, the request may have taken effect, because the response may have been lost on
+// its way to the client or to a forwarding follower.
 func classifyError(err error) retryDecision {
 	var decision retryDecision
 	if d, ok := api.FromError(err); ok {
@@ -195,14 +198,14 @@ func classifyError(err error) retryDecision {
 	switch connect.CodeOf(err) {
 	case connect.CodeInvalidArgument, connect.CodeOutOfRange, connect.CodeFailedPrecondition,
 		connect.CodeAlreadyExists, connect.CodeNotFound:
-		decision.kind = outcomeRejected
+		decision.kind = failureRejected
 	case connect.CodeUnauthenticated, connect.CodePermissionDenied:
-		decision.kind = outcomeDenied
+		decision.kind = failureDenied
 	case connect.CodeResourceExhausted:
-		// Overload is temporary, but a request that exceeds a size limit always will.
+		// Overload is temporary, but a request that exceeds a size limit would fail on every retry.
 		switch decision.reason {
 		case api.ReasonTooLarge, api.ReasonTooManyEntries, api.ReasonTotalOverflow, api.ReasonRange, api.ReasonTooLong:
-			decision.kind = outcomeRejected
+			decision.kind = failureRejected
 		}
 	}
 	return decision

@@ -23,7 +23,7 @@ type MetricInfo struct {
 	Metric      window.Metric
 	Count       uint64    // number of values
 	Nodes       int       // number of nodes with values
-	First, Last time.Time // start of the first bucket, end of the last
+	First, Last time.Time // start of the metric's first bucket, and end of its last bucket
 	Buckets     uint64
 }
 
@@ -31,7 +31,7 @@ type MetricInfo struct {
 type NodeInfo struct {
 	Node        string
 	Count       uint64
-	First, Last time.Time // start of the first bucket, end of the last
+	First, Last time.Time // start of the node's first bucket, and end of its last bucket
 	Buckets     uint64
 }
 
@@ -78,8 +78,8 @@ func checkQueryFullySupported(q *dmtv1.QueryRequest, res *dmtv1.QueryResponse) e
 	return checkHistogramEdgeConvention(q, res.GetResults())
 }
 
-// checkHistogramEdgeConvention returns an error if the query requested right-closed bins but the member returned
-// left-closed ones.
+// checkHistogramEdgeConvention returns an error if the query requested histogram bins that include
+// their upper edge, but an old member returned bins that include their lower edge.
 func checkHistogramEdgeConvention(q *dmtv1.QueryRequest, results []*dmtv1.Result) error {
 	if q.GetClosed() != window.ClosedRight.String() || len(results) == 0 {
 		return nil
@@ -165,15 +165,16 @@ func callUnaryFunc[R any](ctx context.Context, c *Client, f func(context.Context
 	return res.Msg, nil
 }
 
-// callUnary is like invoke for an RPC method that needs no wrapper function.
+// callUnary calls a unary RPC method with retries and returns its response message. The method must
+// be idempotent.
 func callUnary[Q, R any](ctx context.Context, c *Client, method func(*member, context.Context, *connect.Request[Q]) (*connect.Response[R], error), request *Q) (*R, error) {
 	return callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*connect.Response[R], error) {
 		return method(m, ctx, connect.NewRequest(request))
 	})
 }
 
-// retryForeground retries f until it succeeds, is rejected or times out, and converts the error
-// with toPublicError.
+// retryForeground runs a query or command: it retries f until f succeeds, is rejected or times out,
+// and converts the error with toPublicError.
 func retryForeground[R any](ctx context.Context, c *Client, f func(context.Context, *member) (R, error)) (R, error) {
 	var zero R
 	if c.sender.isClosed() {
@@ -190,7 +191,7 @@ func retryForeground[R any](ctx context.Context, c *Client, f func(context.Conte
 
 // toPublicError converts the error of an RPC to one of the package's documented errors.
 func toPublicError(err error) error {
-	if errors.Is(err, errGaveUp) {
+	if errors.Is(err, errOutcomeUnknown) {
 		if errors.Is(err, context.Canceled) {
 			return err // the caller cancelled, so the cluster is not at fault
 		}

@@ -15,17 +15,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// QueryStream is like Query, but yields the result in parts while the cluster computes it. Use it
-// for per-node results of thousands of nodes: they may exceed the size limit of Query, and are
-// never held in memory as a whole. The first part has all fields except Results. The later parts
-// carry the results, in the same order as Query. All parts come from one snapshot. Breaking out of
-// the loop cancels the query in the cluster.
+// QueryStream runs a query and yields the result in parts while the cluster computes it. Use it for
+// per-node results of thousands of nodes: they may exceed the size limit of Query, and are never
+// held in memory as a whole. The first part has all fields except Results. The later parts carry
+// the results, in the same order as Query. All parts come from one snapshot. Breaking out of the
+// loop cancels the query in the cluster.
 //
 // An error ends the sequence and means that the result is incomplete. Before the first part, the
-// errors are those of Query. After it, the loss of the member yields ErrUnavailable, because no
-// other member has the same snapshot. If no values match, ErrNoData follows the first part. The
-// cluster has 30 s to produce each part, and it aborts the query if the caller falls more than 30 s
-// behind.
+// possible errors are the same as for Query. After the first part, the loss of the member yields
+// ErrUnavailable, because no other member has the same snapshot. If no values match, ErrNoData
+// follows the first part. The cluster has 30 s to produce each part, and it aborts the query if the
+// caller falls more than 30 s behind.
 func (c *Client) QueryStream(ctx context.Context, q window.Query) iter.Seq2[window.Answer, error] {
 	return func(yield func(window.Answer, error) bool) {
 		if _, err := q.Check(time.Now(), 1); err != nil {
@@ -87,27 +87,28 @@ func openQueryStream(ctx, attemptCtx context.Context, m *member, request *dmtv1.
 }
 
 // nextPart receives and decodes the next part of the result.
-func (a *queryStream) nextPart() (window.Answer, error) {
-	m, err := a.next()
+func (s *queryStream) nextPart() (window.Answer, error) {
+	m, err := s.next()
 	if err != nil {
 		return window.Answer{}, err
 	}
-	return a.decodePart(m)
+	return s.decodePart(m)
 }
 
-func (a *queryStream) decodePart(m *dmtv1.QueryStreamResponse) (window.Answer, error) {
-	part, err := a.reader.Read(m)
+func (s *queryStream) decodePart(m *dmtv1.QueryStreamResponse) (window.Answer, error) {
+	part, err := s.reader.Read(m)
 	if err != nil {
 		return window.Answer{}, fmt.Errorf("decode response: %w", err)
 	}
 	return part, nil
 }
 
-// NodesStream is like Nodes, but yields the list in parts, so that a very long list is never held
-// in memory as a whole. All parts come from one snapshot.
+// NodesStream yields the nodes that have values for a metric, in parts, so that a very long list is
+// never held in memory as a whole. All parts come from one snapshot.
 //
 // An error ends the sequence and means that the list is incomplete. Before the first part, the
-// errors are those of Nodes. After it, the loss of the member yields ErrUnavailable.
+// possible errors are the same as for Nodes. After the first part, the loss of the member yields
+// ErrUnavailable.
 func (c *Client) NodesStream(ctx context.Context, metric string, read window.Read) iter.Seq2[[]NodeInfo, error] {
 	return func(yield func([]NodeInfo, error) bool) {
 		name, err := window.ParseMetric(metric)
@@ -120,7 +121,7 @@ func (c *Client) NodesStream(ctx context.Context, metric string, read window.Rea
 			return openStream(ctx, attemptCtx, m, (*member).NodesStream, request)
 		})
 		if refused := (*RefusedError)(nil); errors.As(err, &refused) && refused.Reason == connect.CodeUnimplemented.String() {
-			yield(c.Nodes(ctx, metric, read)) // fall back for members that predate NodesStream
+			yield(c.Nodes(ctx, metric, read)) // the member is too old for NodesStream, so use Nodes
 			return
 		}
 		if err != nil {
@@ -170,7 +171,7 @@ type StoredSketch struct {
 // fields of q: Metric, Span, Nodes, Exclude, NodeSyntax, Offset, Align, Read and MaxStaleness. All
 // sketches come from one snapshot, and are never held in memory together.
 //
-// An error ends the sequence and means that sketches are missing. The errors are those of
+// An error ends the sequence and means that sketches are missing. The errors are the same as for
 // QueryStream. The cluster aborts the export if the caller keeps consuming fewer than 1,000
 // sketches a second.
 func (c *Client) Sketches(ctx context.Context, q window.Query) iter.Seq2[[]StoredSketch, error] {

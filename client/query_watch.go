@@ -51,7 +51,7 @@ var errWatchEnded = errors.New("client: the member ended the watch")
 // the metric is unknown or the window has no data. A *RefusedError or ErrClosed ends the watch.
 func (c *Client) Watch(ctx context.Context, q window.Query, o WatchOptions) iter.Seq2[Update, error] {
 	return func(yield func(Update, error) bool) {
-		request, err := watchRequest(q, o)
+		request, err := newWatchRequest(q, o)
 		if err != nil {
 			yield(Update{}, newRefusedError(err, ""))
 			return
@@ -73,7 +73,7 @@ func (c *Client) Watch(ctx context.Context, q window.Query, o WatchOptions) iter
 	}
 }
 
-func watchRequest(q window.Query, o WatchOptions) (*dmtv1.WatchRequest, error) {
+func newWatchRequest(q window.Query, o WatchOptions) (*dmtv1.WatchRequest, error) {
 	if _, err := q.Check(time.Now(), 1); err != nil {
 		return nil, err
 	}
@@ -88,10 +88,10 @@ func watchRequest(q window.Query, o WatchOptions) (*dmtv1.WatchRequest, error) {
 
 // watchState is the state of a Watch call that persists across reconnects.
 type watchState struct {
-	request      *dmtv1.WatchRequest // request.AfterIndex is the log index to resume after
-	lastResponse *dmtv1.QueryResponse
-	gap          bool // results may have been skipped since the last update
-	publish      func(Update)
+	request        *dmtv1.WatchRequest // request.AfterIndex is the log index to resume after
+	lastResponse   *dmtv1.QueryResponse
+	resultsSkipped bool // results may have been skipped since the last update
+	publish        func(Update)
 }
 
 // runWatch runs a watch and fails over between members. It returns the error that ended the watch.
@@ -107,10 +107,10 @@ func (c *clusterConn) runWatch(ctx context.Context, w *watchState) error {
 			try, denials = 0, 0
 		}
 		decision := classifyError(err)
-		if decision.kind == outcomeDenied {
+		if decision.kind == failureDenied {
 			denials++
 		}
-		if decision.kind == outcomeRejected || denials >= len(c.members.members) {
+		if decision.kind == failureRejected || denials >= len(c.members.members) {
 			return toPublicError(err)
 		}
 		c.recordFailure(err, retryPolicy{callerIsWaiting: true})
@@ -147,12 +147,12 @@ func (c *clusterConn) watchMember(ctx context.Context, m *member, w *watchState)
 	return received, stream.Err()
 }
 
-// handleResponse passes a result to the consumer unless it equals the previous one. Duplicates
-// occur because a restarted member cannot tell when the result last changed.
+// handleResponse passes a result to the consumer unless it equals the previous result. Duplicates
+// occur because a restarted member does not know when the result last changed.
 func (w *watchState) handleResponse(m *dmtv1.WatchResponse) error {
 	answer := m.GetAnswer()
 	if answer == nil || answer.GetAppliedIndex() < w.request.GetAfterIndex() {
-		return nil // ignore keep-alives and results older than the resume position
+		return nil // ignore keep-alive messages, and results older than the last result
 	}
 	if err := checkQueryFullySupported(w.request.GetQuery(), answer); err != nil {
 		return err
@@ -162,12 +162,12 @@ func (w *watchState) handleResponse(m *dmtv1.WatchResponse) error {
 		return fmt.Errorf("decode response: %w", err)
 	}
 	w.request.AfterIndex = a.AppliedIndex
-	w.gap = w.gap || m.GetGap()
+	w.resultsSkipped = w.resultsSkipped || m.GetGap()
 	if w.lastResponse != nil && api.SameAnswer(w.lastResponse, answer) {
 		return nil
 	}
-	w.publish(Update{Answer: a, Gap: w.gap})
-	w.lastResponse, w.gap = answer, false
+	w.publish(Update{Answer: a, Gap: w.resultsSkipped})
+	w.lastResponse, w.resultsSkipped = answer, false
 	return nil
 }
 
@@ -180,42 +180,42 @@ type latestUpdateSlot struct {
 	err    error      // error that ended the watch
 }
 
-func (b *latestUpdateSlot) put(u Update) {
-	b.mu.Lock()
-	u.Gap = u.Gap || b.latest != nil
-	b.latest = &u
-	b.mu.Unlock()
-	b.wake()
+func (s *latestUpdateSlot) put(u Update) {
+	s.mu.Lock()
+	u.Gap = u.Gap || s.latest != nil
+	s.latest = &u
+	s.mu.Unlock()
+	s.wake()
 }
 
-func (b *latestUpdateSlot) close(err error) {
-	b.mu.Lock()
-	b.err = err
-	b.mu.Unlock()
-	b.wake()
+func (s *latestUpdateSlot) close(err error) {
+	s.mu.Lock()
+	s.err = err
+	s.mu.Unlock()
+	s.wake()
 }
 
-func (b *latestUpdateSlot) wake() {
+func (s *latestUpdateSlot) wake() {
 	select {
-	case b.ready <- struct{}{}:
+	case s.ready <- struct{}{}:
 	default: // a signal is already pending
 	}
 }
 
 // receive waits for the next update. After the last update it returns the error that ended the
 // watch.
-func (b *latestUpdateSlot) receive() (Update, error) {
+func (s *latestUpdateSlot) receive() (Update, error) {
 	for {
-		b.mu.Lock()
-		u, err := b.latest, b.err
-		b.latest = nil
-		b.mu.Unlock()
+		s.mu.Lock()
+		u, err := s.latest, s.err
+		s.latest = nil
+		s.mu.Unlock()
 		switch {
 		case u != nil:
 			return *u, nil
 		case err != nil:
 			return Update{}, err
 		}
-		<-b.ready
+		<-s.ready
 	}
 }

@@ -14,9 +14,9 @@ import (
 // built.
 const bucketSeconds = 10
 
-// tallyThreshold is the number of AddInt calls in one bucket after which a handle switches to a
-// lock-free sketch.Tally. A tally is faster but takes up to 2 KiB per power of two, which is not
-// worthwhile for fewer values.
+// tallyThreshold is the number of AddInt calls in one bucket after which a handle switches to
+// lock-free counters (sketch.Tally). The counters are faster but take up to 2 KiB per power of two,
+// which is not worthwhile for fewer values.
 const tallyThreshold = 4096
 
 // Handle records the values of one metric on one node. It is safe for concurrent use, and does not
@@ -29,23 +29,24 @@ const tallyThreshold = 4096
 // Reading the clock for each value would cost several times as much as recording it. AddIntAt and
 // AddAt take a timestamp from the caller instead.
 type Handle struct {
-	// lockFreeTally records integers without a lock. It is nil while the rate is low. It is replaced under
-	// mu and closed first, so a goroutine that still uses the old tally falls back to the locked
-	// path.
+	// lockFreeTally counts integers without a lock. It is nil while the rate of values is low. The
+	// old counters are closed before they are replaced under mu, so a goroutine that still uses
+	// them fails and records its value under the lock instead.
 	lockFreeTally atomic.Pointer[sketch.Tally]
 
-	mu                  sync.Mutex // guards the fields from current to idle
-	currentBucket       sketch.Recorder
-	lockedAddCount      uint64               // AddInt calls in this bucket while tally was nil
-	timestampedBuckets  timestampedBucketSet // buckets of values that came with a timestamp
-	backpressurePending bool                 // explicit-time buckets were queued, and backpressure is still to be applied
+	mu                 sync.Mutex // guards the fields from currentBucket to memoryReleased
+	currentBucket      sketch.Recorder
+	lockedAddCount     uint64               // number of AddInt calls in this bucket while lockFreeTally was nil
+	timestampedBuckets timestampedBucketSet // buckets of values that came with a timestamp
+	// timestamped buckets were queued for sending, so the caller must wait if the queue is too full
+	backpressurePending bool
 
-	localSinks []*localSink // one entry per Local
+	localSinks []*localSink // one entry per Local of this handle
 
 	// rejectErr is set if the metric or node ID is invalid or the recorder is closed. All values
 	// are then rejected with it.
 	rejectErr      *RefusedError
-	memoryReleased bool // the last drain found no values and released the memory
+	memoryReleased bool // the last flush or bucket had no values, so the memory of currentBucket was released
 
 	recorder *Recorder
 	metric   window.Metric
@@ -54,13 +55,13 @@ type Handle struct {
 // AddInt records v.
 func (h *Handle) AddInt(v int64) {
 	if t := h.lockFreeTally.Load(); t == nil || !t.Add(v) {
-		h.addLocked(v)
+		h.addUnderLock(v)
 	}
 }
 
-// addLocked records v under the lock, and widens the tally's range so that similar values take the
-// lock-free path.
-func (h *Handle) addLocked(v int64) {
+// addUnderLock acquires h.mu and records v. It also widens the range of the lock-free counters, so
+// that similar values need no lock.
+func (h *Handle) addUnderLock(v int64) {
 	h.mu.Lock()
 	if h.rejectErr != nil {
 		h.unlockAndReject(1)
@@ -75,7 +76,8 @@ func (h *Handle) addLocked(v int64) {
 	h.mu.Unlock()
 }
 
-// mergeAndRemoveTally merges the tally into h.currentBucket, removes it and returns it. The caller holds h.mu.
+// mergeAndRemoveTally moves the values of the lock-free counters into h.currentBucket, and removes
+// and returns the counters. The caller holds h.mu.
 func (h *Handle) mergeAndRemoveTally() *sketch.Tally {
 	t := h.lockFreeTally.Load()
 	if t != nil {
@@ -157,7 +159,8 @@ func (h *Handle) Adds(fs []float64) (err error) {
 	return err
 }
 
-// addUntilNonFinite records the values before the first rejected one, and returns their number.
+// addUntilNonFinite records the values of fs up to the first NaN or infinity, and returns how many
+// it recorded. It records nothing if the handle rejects all values.
 func (h *Handle) addUntilNonFinite(fs []float64) int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -179,26 +182,30 @@ func (h *Handle) unlockAndReject(n uint64) error { return h.unlockAndRejectWith(
 func (h *Handle) unlockAndRejectWith(e *RefusedError, n uint64) error {
 	h.mu.Unlock()
 	h.recorder.recordRejectedValues(*e, string(h.metric), h.recorder.node, n)
-	return e.callerError()
+	return e.toAddError()
 }
 
 func notFiniteError(f float64) *RefusedError {
 	return &RefusedError{Reason: ReasonNotFinite, Field: "value", Message: fmt.Sprintf("%v is not a finite number", f)}
 }
 
-// exceedsMaxCount reports whether adding n values to a sketch that holds before values would exceed
-// sketch.MaxCount. Single adds skip this check, since they cannot reach the limit in practice.
-func exceedsMaxCount(n, before uint64) bool { return n > sketch.MaxCount || before > sketch.MaxCount-n }
+// exceedsMaxCount reports whether adding n values to a sketch with existingCount values would
+// exceed sketch.MaxCount. Methods that add a single value skip this check, since they cannot reach
+// the limit in practice.
+func exceedsMaxCount(n, existingCount uint64) bool {
+	return n > sketch.MaxCount || existingCount > sketch.MaxCount-n
+}
 
 func maxCountError(n uint64) *RefusedError {
 	return &RefusedError{Reason: ReasonRange, Field: "count",
 		Message: fmt.Sprintf("%d values are too many for one sketch", n), Limit: fmt.Sprint(uint64(sketch.MaxCount))}
 }
 
-// drain emits the values recorded since the last drain. start is the start of the current bucket.
+// drain removes all recorded values from the handle, and passes them to emit as one sketch per
+// bucket. start is the start of the current bucket.
 func (h *Handle) drain(start int64, emit sketchConsumer) {
 	h.mu.Lock()
-	explicit := h.detachTimestampedBuckets()
+	timestamped := h.detachTimestampedBuckets()
 	var s *sketch.Sketch
 	tally := h.mergeAndRemoveTally()
 	switch n := h.currentBucket.Count(); {
@@ -208,13 +215,13 @@ func (h *Handle) drain(start int64, emit sketchConsumer) {
 			h.lockFreeTally.Store(tally.Next())
 		}
 	case !h.memoryReleased:
-		// No value arrived since the last drain, so release the memory.
+		// No value arrived since the previous call, so release the memory.
 		h.currentBucket, h.memoryReleased = sketch.Recorder{}, true
 	}
 	s = h.drainLocalSinks(s)
 	h.mu.Unlock()
 
-	explicit.drain(func(at int64, late *sketch.Sketch) {
+	timestamped.drain(func(at int64, late *sketch.Sketch) {
 		if at == start && s != nil {
 			s.Merge(late)
 		} else {
@@ -226,12 +233,13 @@ func (h *Handle) drain(start int64, emit sketchConsumer) {
 	}
 }
 
-// drainTimestamped emits and removes the explicit-time buckets.
+// drainTimestamped removes the values that were recorded with a timestamp, and passes them to emit
+// as one sketch per bucket.
 func (h *Handle) drainTimestamped(emit sketchConsumer) {
 	h.mu.Lock()
-	explicit := h.detachTimestampedBuckets()
+	timestamped := h.detachTimestampedBuckets()
 	h.mu.Unlock()
-	explicit.drain(func(start int64, s *sketch.Sketch) { emit(h.metric, h.recorder.node, start, s) })
+	timestamped.drain(func(start int64, s *sketch.Sketch) { emit(h.metric, h.recorder.node, start, s) })
 }
 
 func (h *Handle) rejectNewValues() {
@@ -248,7 +256,7 @@ func (h *Handle) rejectNewValues() {
 	}
 }
 
-// undrainedCount returns the number of values recorded since the last drain.
+// undrainedCount returns the number of recorded values that are not yet queued for sending.
 func (h *Handle) undrainedCount() uint64 {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -261,7 +269,7 @@ func (h *Handle) undrainedCount() uint64 {
 		n += s.currentBucket.Count()
 		s.mu.Unlock()
 	}
-	for _, b := range h.timestampedBuckets.buckets {
+	for _, b := range h.timestampedBuckets.byStart {
 		n += b.count()
 	}
 	return n

@@ -16,8 +16,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// A load is sketched in chunks of loadChunkValues values. An added sketch counts as
-// loadSketchWeight values, so a chunk holds at most 1,000 sketches.
+// A Load divides its input into chunks of loadChunkValues values, and builds the sketches of one
+// chunk at a time. An added sketch counts as loadSketchWeight values, so a chunk holds at most
+// 1,000 added sketches.
 //
 // These constants must not change. They determine the content of each batch, and the cluster
 // identifies a batch only by its sequence number. A load resumed with other constants could
@@ -63,29 +64,31 @@ type LoadStats struct {
 //
 // A Load is not safe for concurrent use.
 type Load struct {
-	client  *Client
-	options LoadOptions
-	id      [16]byte
+	client     *Client
+	options    LoadOptions
+	producerID [16]byte
 
 	clusterID      string
 	precision      int // the cluster's sketch precision
 	baseWidth      window.Width
 	clusterClockMs int64
-	alreadySentSeq uint64 // an earlier run resolved all batches up to this sequence number
+	alreadySentSeq uint64 // the cluster has all batches up to this sequence number from an earlier run
 
-	chunkStartPosition   uint64 // number of positions in the chunks before the current one
-	entryIndexByRow      map[loadRowKey]uint32
-	chunkEntries         []loadEntry // entries of the current chunk, in order of first use
-	entryIndexByPosition []uint32    // index into entries for each position of the current chunk
-	chunkSize            int         // size of the current chunk; see loadChunkValues
+	chunkStartPosition uint64 // number of values and sketches that were added before the current chunk of input
+	entryIndexByRow    map[loadRowKey]uint32
+	// one sketch per metric, node and bucket in the current chunk of input, in order of first use
+	chunkEntries         []loadEntry
+	entryIndexByPosition []uint32 // index into chunkEntries for each value or sketch added in the current chunk
+	// size of the current chunk of input: 1 per value, and loadSketchWeight per added sketch
+	chunkWeight int
 
-	seq      uint64
-	inFlight []*loadBatch // batches being sent, oldest first
-	stats    LoadStats
-	err      error
+	lastSeq         uint64
+	batchesInFlight []*loadBatch // batches being sent, oldest first
+	stats           LoadStats
+	err             error
 
 	watchdog         *loadWatchdog
-	nextWaitReportAt time.Time // earliest time of the next OnWait
+	nextWaitReportAt time.Time // earliest time of the next call of LoadOptions.OnWait
 }
 
 type loadRowKey struct {
@@ -95,14 +98,14 @@ type loadRowKey struct {
 
 type loadEntry struct {
 	record.Entry
-	values sketch.Sketch
+	mergedValues sketch.Sketch
 }
 
 // loadBatch is a batch of a Load. It is in flight until done is closed.
 type loadBatch struct {
 	message        *dmtv1.Batch
-	inputPositions [][]uint64 // input positions of the values of each entry
-	valueCounts    []uint64   // number of values in each entry
+	inputPositions [][]uint64 // for each entry of the batch, the positions of its values in the input
+	valueCounts    []uint64   // number of values in each entry of the batch
 
 	done   chan struct{}
 	result *dmtv1.BatchResult
@@ -123,7 +126,7 @@ func (c *Client) Load(ctx context.Context, id [16]byte, o LoadOptions) (*Load, e
 		return nil, fmt.Errorf("parse the width of the cluster's finest tier: %w", err)
 	}
 	l := &Load{
-		client: c, options: o, id: id, clusterID: st.ClusterID, precision: st.Precision,
+		client: c, options: o, producerID: id, clusterID: st.ClusterID, precision: st.Precision,
 		baseWidth: window.Width(width / time.Second), clusterClockMs: st.Clock.UnixMilli(),
 		entryIndexByRow: make(map[loadRowKey]uint32), stats: LoadStats{Refused: make(map[string]uint64)},
 	}
@@ -132,14 +135,14 @@ func (c *Client) Load(ctx context.Context, id [16]byte, o LoadOptions) (*Load, e
 	return l, err
 }
 
-// fetchAlreadySentSeq returns the sequence number up to which the cluster has resolved all batches of
-// the load.
+// fetchAlreadySentSeq returns the sequence number up to which the cluster has processed all batches
+// of the load.
 func (l *Load) fetchAlreadySentSeq(ctx context.Context) (uint64, error) {
-	s, err := l.client.Settled(ctx, [][16]byte{l.id})
+	s, err := l.client.Settled(ctx, [][16]byte{l.producerID})
 	if err != nil {
 		return 0, err
 	}
-	return s.Producers[l.id].Low, nil
+	return s.Producers[l.producerID].Low, nil
 }
 
 // Resumed reports whether an earlier run had already sent part of the load.
@@ -155,7 +158,7 @@ func (l *Load) AddInt(ctx context.Context, metric, node string, at time.Time, v 
 	return l.add(ctx, metric, node, at, sketch.Int(v))
 }
 
-// Add is like AddInt for a finite float.
+// Add adds a finite float with its timestamp. It blocks and fails in the same way as AddInt.
 func (l *Load) Add(ctx context.Context, metric, node string, at time.Time, v float64) error {
 	n, err := sketch.Float(v)
 	if err != nil {
@@ -169,7 +172,7 @@ func (l *Load) add(ctx context.Context, metric, node string, at time.Time, v ske
 	if err != nil {
 		return err
 	}
-	s := &l.chunkEntries[i].values
+	s := &l.chunkEntries[i].mergedValues
 	if n, whole := v.Int64(); whole {
 		s.AddInt(n)
 	} else if err := s.Add(v.Float64()); err != nil {
@@ -178,11 +181,12 @@ func (l *Load) add(ctx context.Context, metric, node string, at time.Time, v ske
 	return l.assignInputPosition(ctx, i, 1)
 }
 
-// AddSketch is like AddInt for all values of s, which were measured in [at, at+width). It accepts
-// the sketches that Client.Sketches returns, and neither modifies nor retains s.
+// AddSketch adds all values of s, which were measured in [at, at+width). It blocks and fails in the
+// same way as AddInt. It accepts the sketches that Client.Sketches returns, and neither modifies
+// nor retains s.
 //
-// A bucket that holds only s is stored byte for byte as s, unless s is more precise than the
-// cluster, or is coarser and becomes a layer.
+// If a bucket receives no other values, the cluster stores s byte for byte. The exceptions are a
+// sketch that is more precise than the cluster, and a coarser sketch that is stored as a layer.
 func (l *Load) AddSketch(ctx context.Context, metric, node string, at time.Time, width time.Duration, s *sketch.Sketch) error {
 	row := loadRowKey{metric: metric, node: node, start: at.Unix(), width: int64(width / time.Second)}
 	if row.width <= int64(l.baseWidth) {
@@ -193,12 +197,12 @@ func (l *Load) AddSketch(ctx context.Context, metric, node string, at time.Time,
 		return err
 	}
 	e := &l.chunkEntries[i]
-	if exceedsMaxCount(s.Count(), e.values.Count()) {
+	if exceedsMaxCount(s.Count(), e.mergedValues.Count()) {
 		return maxCountError(s.Count())
 	}
-	fine := *s // refine a shallow copy, since Merge uses the lower of the two precisions
+	fine := *s // raise the precision of a shallow copy, since Merge uses the lower of the two precisions
 	fine.Refine(sketch.MaxPrecision)
-	e.values.Merge(&fine)
+	e.mergedValues.Merge(&fine)
 	return l.assignInputPosition(ctx, i, loadSketchWeight)
 }
 
@@ -230,10 +234,11 @@ func (l *Load) entryIndex(row loadRowKey) (uint32, error) {
 	return i, nil
 }
 
-// assignInputPosition assigns the next input position to an entry, and sends the chunk if it is full.
+// assignInputPosition records that the next value or sketch of the input went into
+// chunkEntries[entry]. It sends the current chunk of input if that is full.
 func (l *Load) assignInputPosition(ctx context.Context, entry uint32, size int) error {
 	l.entryIndexByPosition = append(l.entryIndexByPosition, entry)
-	if l.chunkSize += size; l.chunkSize < loadChunkValues {
+	if l.chunkWeight += size; l.chunkWeight < loadChunkValues {
 		return nil
 	}
 	return l.sendChunk(ctx)
@@ -252,7 +257,8 @@ func (l *Load) Finish(ctx context.Context) error {
 	return l.awaitBatches(0)
 }
 
-// sendChunk encodes the current chunk, sends it in one or more batches, and starts a new chunk.
+// sendChunk encodes the sketches of the current chunk of input, sends them in one or more batches,
+// and starts a new chunk.
 func (l *Load) sendChunk(ctx context.Context) error {
 	if l.err = context.Cause(ctx); l.err != nil {
 		return l.awaitBatches(0)
@@ -264,8 +270,8 @@ func (l *Load) sendChunk(ctx context.Context) error {
 	first, bytes := 0, 0
 	for i := range l.chunkEntries {
 		e := &l.chunkEntries[i]
-		e.values.Coarsen(l.precision)
-		e.Sketch, _ = e.values.AppendBinary(nil) // AppendBinary never fails
+		e.mergedValues.Coarsen(l.precision)
+		e.Sketch, _ = e.mergedValues.AppendBinary(nil) // AppendBinary never fails
 		size := len(e.Sketch) + len(e.Metric) + len(e.Node) + 16
 		if i > first && (bytes+size > maxBatchBytes || i-first == maxBatchEntries) {
 			if err := l.sendEntries(ctx, l.chunkEntries[first:i], positions[first:i]); err != nil {
@@ -282,15 +288,15 @@ func (l *Load) sendChunk(ctx context.Context) error {
 	}
 	l.chunkStartPosition += uint64(len(l.entryIndexByPosition))
 	clear(l.entryIndexByRow)
-	l.chunkEntries, l.entryIndexByPosition, l.chunkSize = nil, l.entryIndexByPosition[:0], 0
+	l.chunkEntries, l.entryIndexByPosition, l.chunkWeight = nil, l.entryIndexByPosition[:0], 0
 	return nil
 }
 
 func (l *Load) sendEntries(ctx context.Context, entries []loadEntry, positions [][]uint64) error {
-	l.seq++
-	if l.seq <= l.alreadySentSeq {
+	l.lastSeq++
+	if l.lastSeq <= l.alreadySentSeq {
 		for i := range entries {
-			l.stats.Known += entries[i].values.Count()
+			l.stats.Known += entries[i].mergedValues.Count()
 		}
 		return nil
 	}
@@ -298,20 +304,20 @@ func (l *Load) sendEntries(ctx context.Context, entries []loadEntry, positions [
 		return err
 	}
 	b := &loadBatch{inputPositions: positions, valueCounts: make([]uint64, len(entries)), done: make(chan struct{}), message: &dmtv1.Batch{
-		Producer: l.id[:], Seq: l.seq, SeenMs: l.clusterClockMs, ClusterId: l.clusterID, Entries: make([]*dmtv1.Entry, len(entries)),
+		Producer: l.producerID[:], Seq: l.lastSeq, SeenMs: l.clusterClockMs, ClusterId: l.clusterID, Entries: make([]*dmtv1.Entry, len(entries)),
 	}}
 	for i := range entries {
 		e := &entries[i]
 		b.message.Entries[i] = &dmtv1.Entry{Metric: e.Metric, Node: e.Node, Start: e.Start, Sketch: e.Sketch, WidthS: uint32(e.Width)}
-		b.valueCounts[i] = e.values.Count()
+		b.valueCounts[i] = e.mergedValues.Count()
 	}
 	return l.startBatch(ctx, b)
 }
 
 // Mark registers further IDs with the cluster for a week from now, without any values.
 // Client.Settled then lists them as producers. Callers can use such markers to record facts about a
-// load, such as its completion. Mark first waits for the batches in flight. An ID must not belong
-// to a Load with values.
+// load, such as its completion. Mark first waits for the batches in flight. None of the IDs may
+// belong to a Load with values.
 func (l *Load) Mark(ctx context.Context, ids ...[16]byte) error {
 	if err := l.awaitBatches(0); err != nil || len(ids) == 0 {
 		return err
@@ -321,7 +327,8 @@ func (l *Load) Mark(ctx context.Context, ids ...[16]byte) error {
 		return err
 	}
 	for _, id := range ids {
-		// Only a new sequence number renews a producer.
+		// Use a new sequence number, because a duplicate batch does not extend the time for which
+		// the cluster remembers the producer.
 		message := &dmtv1.Batch{Producer: id[:], Seq: known.Producers[id].Low + 1, SeenMs: l.clusterClockMs, ClusterId: l.clusterID}
 		if l.err = l.startBatch(ctx, &loadBatch{message: message, done: make(chan struct{})}); l.err != nil {
 			break
@@ -339,7 +346,7 @@ func (l *Load) startBatch(ctx context.Context, b *loadBatch) error {
 	if !started {
 		return ErrClosed
 	}
-	l.inFlight = append(l.inFlight, b)
+	l.batchesInFlight = append(l.batchesInFlight, b)
 	return nil
 }
 
@@ -392,15 +399,15 @@ func (l *Load) ingest(ctx context.Context, message *dmtv1.Batch) (*dmtv1.BatchRe
 // awaitBatches waits until at most limit batches are in flight. After an error it waits for all of
 // them.
 func (l *Load) awaitBatches(limit int) error {
-	for len(l.inFlight) > limit || l.err != nil && len(l.inFlight) > 0 {
-		b := l.inFlight[0]
+	for len(l.batchesInFlight) > limit || l.err != nil && len(l.batchesInFlight) > 0 {
+		b := l.batchesInFlight[0]
 		l.waitForBatch(b)
-		l.inFlight = l.inFlight[1:]
+		l.batchesInFlight = l.batchesInFlight[1:]
 		if b.err != nil {
 			l.err = cmp.Or(l.err, b.err)
 			continue
 		}
-		if len(b.valueCounts) > 0 { // batches from Mark are not counted
+		if len(b.valueCounts) > 0 { // the empty batches that Mark sends are not counted
 			l.recordResult(b)
 		}
 	}

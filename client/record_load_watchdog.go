@@ -12,23 +12,25 @@ import (
 )
 
 const (
-	// loadReportEvery is the minimum time between two calls of LoadOptions.OnWait.
-	loadReportEvery = time.Second
+	// loadWaitReportInterval is the minimum time between two calls of LoadOptions.OnWait.
+	loadWaitReportInterval = time.Second
 
-	// loadMaxRetryDelay bounds the retry delay that extends the timeout of a load. Members request
-	// at most half of it. A larger value lets a faulty server stall a load for longer.
+	// loadMaxRetryDelay limits how far a retry delay that a member requests may extend the timeout
+	// of a Load. Members request at most half as much. A larger value lets a faulty server stall a
+	// load for longer.
 	loadMaxRetryDelay = time.Minute
 
-	// loadDrainTime is how long the batches in flight may continue after one has failed or the
+	// loadAbortGracePeriod is how long the batches in flight may continue after one has failed or the
 	// client was closed. A larger value delays the error. With a smaller one, LoadStats misses more
 	// batches that the cluster has ingested.
-	loadDrainTime = time.Second
+	loadAbortGracePeriod = time.Second
 )
 
 // LoadWait describes a Load that is waiting for the cluster. It is passed to LoadOptions.OnWait.
 type LoadWait struct {
-	// Acknowledged is the number of values in the batches that the cluster has
-	// acknowledged to this Load. Unlike Stats, it includes batches that overtook others.
+	// Acknowledged is the number of values in the batches that the cluster has acknowledged to this
+	// Load. Unlike Load.Stats, it includes batches that were acknowledged while an earlier batch is
+	// still in flight.
 	Acknowledged uint64
 
 	// Stalled is the time since the last acknowledgement, or since the Load began to
@@ -42,30 +44,31 @@ type LoadWait struct {
 	Busy bool
 }
 
-// loadWatchdog ends the batches of a Load when none of them makes progress.
+// loadWatchdog aborts the batches of a Load when no batch makes progress.
 //
-// The batches in flight compete for the same capacity, so one of them may be rejected
-// many times while the load advances. They therefore share one deadline:
+// The batches in flight compete for the same capacity, so one batch may be rejected many times
+// while the load advances. The batches therefore share one deadline:
 //
 //	last acknowledgement + timeout + longest retry delay requested since then
 //
-// The last term lets a batch follow a delay that exceeds the timeout. It is a maximum
+// The last term lets a batch wait for a retry delay that exceeds the timeout. The term is a maximum
 // and not a sum, so that a cluster that rejects everything still ends the load.
 type loadWatchdog struct {
 	timeout    time.Duration
 	ctx        context.Context // cancelled when the load fails, with the error as its cause
 	cancelLoad context.CancelCauseFunc
 
-	mu               sync.Mutex
-	timer            *time.Timer // fires at the shared deadline; runs only while batches are in flight
-	inFlight         int
-	ackedValues      uint64        // number of acknowledged values
+	mu sync.Mutex
+	// fires when no batch has been acknowledged for too long; runs only while batches are in flight
+	timer            *time.Timer
+	inFlightCount    int
+	ackedValues      uint64
 	lastProgressAt   time.Time     // time of the last acknowledgement, or of the first batch after a pause
-	timeoutExtension time.Duration // retry delay that is added to the timeout
-	retryAt          time.Time     // end of the last retry delay
+	timeoutExtension time.Duration // longest retry delay that the cluster requested since lastProgressAt
+	retryAt          time.Time     // time at which the latest retry delay that the cluster requested ends
 	lastErr          error         // error of the last failed attempt
 	lastErrAt        time.Time
-	abortErr         error // first error passed to abort; fails the load after loadDrainTime
+	abortErr         error // first error passed to abort; fails the load after loadAbortGracePeriod
 }
 
 func newLoadWatchdog(timeout time.Duration) *loadWatchdog {
@@ -79,11 +82,11 @@ func newLoadWatchdog(timeout time.Duration) *loadWatchdog {
 func (w *loadWatchdog) startBatch(ctx context.Context) (_ context.Context, done func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.inFlight++; w.inFlight == 1 {
+	if w.inFlightCount++; w.inFlightCount == 1 {
 		w.lastProgressAt, w.timeoutExtension = time.Now(), 0
 		wait := w.timeout
-		if w.abortErr != nil { // a batch failed before this one had begun
-			wait = loadDrainTime
+		if w.abortErr != nil { // another batch has already failed, so allow only the grace period
+			wait = loadAbortGracePeriod
 		}
 		w.timer = time.AfterFunc(wait, w.onTimeout)
 	}
@@ -94,19 +97,21 @@ func (w *loadWatchdog) startBatch(ctx context.Context) (_ context.Context, done 
 		cancel()
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		if w.inFlight--; w.inFlight == 0 {
+		if w.inFlightCount--; w.inFlightCount == 0 {
 			w.timer.Stop()
 		}
 	}
 }
 
-// recordAck restarts the timeout after a batch with that many values was acknowledged.
+// recordAck restarts the timeout after a batch was acknowledged. values is the number of values in
+// the batch.
 func (w *loadWatchdog) recordAck(values uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.ackedValues += values
 	w.lastProgressAt = time.Now()
-	w.timeoutExtension = max(0, w.retryAt.Sub(w.lastProgressAt)) // other batches may still be waiting
+	// other batches may still be waiting for their retry delay to end
+	w.timeoutExtension = max(0, w.retryAt.Sub(w.lastProgressAt))
 	w.resetTimer()
 }
 
@@ -131,7 +136,7 @@ func (w *loadWatchdog) recordFailedAttempt(err error) {
 
 // isOverloadError reports whether err is a temporary rejection because of overload or a limit.
 func isOverloadError(err error) bool {
-	return connect.CodeOf(err) == connect.CodeResourceExhausted && classifyError(err).kind == outcomeRetry
+	return connect.CodeOf(err) == connect.CodeResourceExhausted && classifyError(err).kind == failureRetryable
 }
 
 // resetTimer moves the timer to the current deadline. mu is held.
@@ -141,13 +146,13 @@ func (w *loadWatchdog) resetTimer() {
 	}
 }
 
-// abort ends the batches in flight with err after loadDrainTime.
+// abort ends the batches in flight with err after loadAbortGracePeriod.
 func (w *loadWatchdog) abort(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.abortErr == nil && w.inFlight > 0 {
+	if w.abortErr == nil && w.inFlightCount > 0 {
 		w.abortErr = err
-		w.timer.Reset(loadDrainTime)
+		w.timer.Reset(loadAbortGracePeriod)
 	}
 }
 
@@ -159,7 +164,7 @@ func (w *loadWatchdog) onTimeout() {
 		return
 	}
 	stalled := time.Since(w.lastProgressAt).Round(time.Millisecond)
-	err := fmt.Errorf("%w: no batch was acknowledged for %v: %w", errGaveUp, stalled, context.DeadlineExceeded)
+	err := fmt.Errorf("%w: no batch was acknowledged for %v: %w", errOutcomeUnknown, stalled, context.DeadlineExceeded)
 	if last := w.errSince(w.lastProgressAt); last != nil {
 		err = fmt.Errorf("%w; last try: %w", err, last)
 	}
@@ -174,18 +179,18 @@ func (w *loadWatchdog) errSince(t time.Time) error {
 	return w.lastErr
 }
 
-// status describes the current wait. delayed is false if the load has advanced without a failed
-// attempt during the last loadReportEvery.
-func (w *loadWatchdog) status() (wait LoadWait, delayed bool) {
+// waitStatus describes the current wait, for LoadOptions.OnWait. delayed is false if the load has
+// advanced without a failed attempt during the last loadWaitReportInterval.
+func (w *loadWatchdog) waitStatus() (wait LoadWait, delayed bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	now := time.Now()
 	wait = LoadWait{Acknowledged: w.ackedValues, Stalled: now.Sub(w.lastProgressAt)}
-	if wait.Err = w.errSince(now.Add(-max(wait.Stalled, loadReportEvery))); w.retryAt.After(now) {
+	if wait.Err = w.errSince(now.Add(-max(wait.Stalled, loadWaitReportInterval))); w.retryAt.After(now) {
 		wait.Err = w.lastErr
 	}
 	wait.Busy = isOverloadError(wait.Err)
-	return wait, w.inFlight > 0 && (wait.Err != nil || wait.Stalled >= loadReportEvery)
+	return wait, w.inFlightCount > 0 && (wait.Err != nil || wait.Stalled >= loadWaitReportInterval)
 }
 
 // waitForBatch waits until b has ended, and calls OnWait meanwhile.
@@ -196,8 +201,8 @@ func (l *Load) waitForBatch(b *loadBatch) {
 			return
 		case <-time.After(time.Until(l.nextWaitReportAt)):
 		}
-		l.nextWaitReportAt = time.Now().Add(loadReportEvery)
-		if wait, delayed := l.watchdog.status(); delayed && l.err == nil {
+		l.nextWaitReportAt = time.Now().Add(loadWaitReportInterval)
+		if wait, delayed := l.watchdog.waitStatus(); delayed && l.err == nil {
 			l.options.OnWait(wait)
 		}
 	}

@@ -144,8 +144,8 @@ func TestLoad_RejectionAbortsWaitingBatches(t *testing.T) {
 		})
 		began := time.Now()
 		err := loadBatches(t.Context(), l, 4)
-		if refused := (*RefusedError)(nil); !errors.As(err, &refused) || refused.Reason != ReasonRange || time.Since(began) != loadDrainTime {
-			t.Errorf("load = %v after %v, want the refusal after %v", err, time.Since(began), loadDrainTime)
+		if refused := (*RefusedError)(nil); !errors.As(err, &refused) || refused.Reason != ReasonRange || time.Since(began) != loadAbortGracePeriod {
+			t.Errorf("load = %v after %v, want the refusal after %v", err, time.Since(began), loadAbortGracePeriod)
 		}
 	})
 }
@@ -161,8 +161,8 @@ func TestLoadWatchdog_EndsABatchThatBeginsAfterAFailure(t *testing.T) {
 		ctx, done := w.startBatch(t.Context())
 		defer done()
 		<-ctx.Done()
-		if took, err := time.Since(began), context.Cause(w.ctx); took != loadDrainTime || !errors.Is(err, failure) {
-			t.Errorf("the batch ends after %v with %v, want %v and %v", took, err, loadDrainTime, failure)
+		if took, err := time.Since(began), context.Cause(w.ctx); took != loadAbortGracePeriod || !errors.Is(err, failure) {
+			t.Errorf("the batch ends after %v with %v, want %v and %v", took, err, loadAbortGracePeriod, failure)
 		}
 	})
 }
@@ -190,8 +190,8 @@ func TestLoad_CloseEndsTheWait(t *testing.T) {
 		}
 		began := time.Now()
 		mustClose(t, l.client)
-		if err := l.Finish(t.Context()); !errors.Is(err, ErrClosed) || time.Since(began) != loadDrainTime {
-			t.Errorf("Finish = %v after %v, want ErrClosed after %v", err, time.Since(began), loadDrainTime)
+		if err := l.Finish(t.Context()); !errors.Is(err, ErrClosed) || time.Since(began) != loadAbortGracePeriod {
+			t.Errorf("Finish = %v after %v, want ErrClosed after %v", err, time.Since(began), loadAbortGracePeriod)
 		}
 	})
 }

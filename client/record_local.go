@@ -21,18 +21,18 @@ const localBufferLen = 128
 // for them, and they are lost if the process exits. They are always recorded in their original
 // bucket, however late they are flushed.
 type Local struct {
-	clientBucketStart   *atomic.Int64 // start of the client's current bucket
+	clientBucketStart   *atomic.Int64 // points to the start time of the client's current bucket
 	bufferedBucketStart int64         // start of the bucket that the buffered values belong to
-	n                   int
-	values              [localBufferLen]int64
+	bufferedCount       int
+	buffer              [localBufferLen]int64
 	sink                *localSink
 	closed              bool
 
 	_ [64]byte // padding against false sharing between Locals
 }
 
-// localSink holds the values that one Local has flushed until its Handle is drained. It has its own
-// lock, so that Locals do not contend with each other.
+// localSink holds the values that one Local has flushed, until they are queued for sending with the
+// other values of its Handle. It has its own lock, so that Locals do not contend with each other.
 type localSink struct {
 	handle *Handle
 
@@ -46,7 +46,7 @@ type localSink struct {
 // Local returns a new Local for the calling goroutine. The goroutine must close it; until then it
 // takes as much memory as a Handle.
 func (h *Handle) Local() *Local {
-	h.recorder.localCount.Add(1)
+	h.recorder.openLocalCount.Add(1)
 	open := &h.recorder.sender.openBucketStartAtomic
 	s := &localSink{handle: h}
 	h.mu.Lock()
@@ -58,10 +58,10 @@ func (h *Handle) Local() *Local {
 
 // AddInt records v.
 func (l *Local) AddInt(v int64) {
-	n := l.n
+	n := l.bufferedCount
 	if uint(n) < localBufferLen && l.bufferedBucketStart == l.clientBucketStart.Load() {
-		l.values[n] = v
-		l.n = n + 1
+		l.buffer[n] = v
+		l.bufferedCount = n + 1
 		return
 	}
 	l.flushAndAdd(v)
@@ -76,7 +76,7 @@ func (l *Local) flushAndAdd(v int64) {
 		_ = h.unlockAndRejectWith(errAddedAfterClose, 1) // the loss is recorded, and AddInt cannot return an error
 		return
 	}
-	l.values[0], l.n = v, 1
+	l.buffer[0], l.bufferedCount = v, 1
 }
 
 // AddInts flushes the buffer and records every value in vs directly in the Handle.
@@ -90,9 +90,9 @@ func (l *Local) Flush() {
 	if l.closed {
 		return
 	}
-	if l.n > 0 {
-		l.sink.addValues(l.bufferedBucketStart, l.values[:l.n])
-		l.n = 0
+	if l.bufferedCount > 0 {
+		l.sink.addValues(l.bufferedBucketStart, l.buffer[:l.bufferedCount])
+		l.bufferedCount = 0
 	}
 	l.bufferedBucketStart = l.clientBucketStart.Load()
 }
@@ -103,11 +103,11 @@ func (l *Local) Close() {
 		return
 	}
 	l.Flush()
-	l.closed, l.n = true, localBufferLen // a full buffer forces AddInt onto its slow path
+	l.closed, l.bufferedCount = true, localBufferLen // a full buffer makes AddInt call flushAndAdd, which rejects the value
 	l.sink.mu.Lock()
 	l.sink.closed = true
 	l.sink.mu.Unlock()
-	l.sink.handle.recorder.localCount.Add(-1)
+	l.sink.handle.recorder.openLocalCount.Add(-1)
 }
 
 // addValues records vs in the given bucket, which is either the current bucket or one that ended

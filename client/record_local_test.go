@@ -18,7 +18,7 @@ func TestLocal_SendsEveryBucketOnce(t *testing.T) {
 		c, f, w := newTestClient(t, Options{})
 		h := c.Recorder("n1", RecorderOptions{}).Metric("m")
 		l := h.Local()
-		first := bucketOf(time.Now())
+		first := bucketStartOf(time.Now())
 		time.Sleep(5 * time.Millisecond) // stay clear of bucket boundaries
 		const each = 1000                // not a multiple of the Local's buffer size
 		for i := range 5 * each {
@@ -136,7 +136,7 @@ func TestHandle_AddsSkipsNonFiniteValues(t *testing.T) {
 
 func TestHotPath_AllocatesNothing(t *testing.T) {
 	c, _, _ := newTestClient(t, Options{})
-	rec := &Recorder{client: c, node: "n", handles: make(map[string]*Handle)} // not registered, so never drained
+	rec := &Recorder{client: c, node: "n", handleByMetric: make(map[string]*Handle)} // not registered, so never drained
 	rec.sourceState = sourceState{sender: c.sender, source: rec}
 	h := rec.Metric("m")
 	l := h.Local()

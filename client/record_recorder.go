@@ -38,19 +38,19 @@ type Recorder struct {
 	nodeErr    *RefusedError // set if the node ID is invalid; every value is then rejected
 	optionsErr error         // errors in the RecorderOptions, reported by Err
 
-	closed     atomic.Bool  // set by Close
-	localCount atomic.Int64 // number of Locals that are not yet closed
+	closed         atomic.Bool // set by Close
+	openLocalCount atomic.Int64
 
-	mu         sync.RWMutex // guards handles and handleList
-	handles    map[string]*Handle
-	handleList []*Handle
+	mu             sync.RWMutex // guards handleByMetric and handleList
+	handleByMetric map[string]*Handle
+	handleList     []*Handle
 }
 
 // Recorder returns a new recorder for a node. The node ID is an opaque string of 1 to 256 bytes of
 // printable UTF-8. If it is invalid, all values are rejected, and Err and Flush report the error.
 // Several recorders may use the same node ID; their values are merged.
 func (c *Client) Recorder(node string, o RecorderOptions) *Recorder {
-	r := &Recorder{client: c, node: node, handles: make(map[string]*Handle)}
+	r := &Recorder{client: c, node: node, handleByMetric: make(map[string]*Handle)}
 	if err := window.CheckNode(node); err != nil {
 		r.nodeErr = newRefusedError(err, ReasonBadNode)
 	}
@@ -95,7 +95,7 @@ func newRefusedError(err error, reason string) *RefusedError {
 // metric.
 func (r *Recorder) Metric(name string) *Handle {
 	r.mu.RLock()
-	h := r.handles[name]
+	h := r.handleByMetric[name]
 	r.mu.RUnlock()
 	if h != nil {
 		return h
@@ -109,20 +109,20 @@ func (r *Recorder) Metric(name string) *Handle {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if h := r.handles[string(metric)]; h != nil {
-		return h // name was a non-canonical spelling, and only canonical ones are cached
+	if h := r.handleByMetric[string(metric)]; h != nil {
+		return h // name is another spelling of a metric that already has a handle
 	}
 	h = &Handle{recorder: r, metric: metric, rejectErr: r.nodeErr}
 	if h.rejectErr == nil && r.closed.Load() {
 		h.rejectErr = errAddedAfterClose
 	}
-	r.handles[string(metric)] = h
+	r.handleByMetric[string(metric)] = h
 	r.handleList = append(r.handleList, h)
 	return h
 }
 
-// applyMetricLimit registers m and returns it, or returns an overflow metric if Options.MaxMetrics
-// is reached.
+// applyMetricLimit registers m and returns it. Once Options.MaxMetrics is reached, it returns a
+// metric with the label overflow="true" instead of a new metric.
 func (c *Client) applyMetricLimit(m window.Metric) window.Metric {
 	c.metricsMu.Lock()
 	defer c.metricsMu.Unlock()
@@ -134,7 +134,8 @@ func (c *Client) applyMetricLimit(m window.Metric) window.Metric {
 		if n == limit {
 			c.log.Warn(`too many metrics, values of new metrics are recorded with the label overflow="true"`, "limit", limit, "first", m)
 		}
-		// there are too many names, not just label sets
+		// If even the overflow metrics have become too many, use a single overflow metric for all
+		// names.
 		if m = window.Metric(m.Name() + `{overflow="true"}`); n >= 2*limit {
 			m = `overflow{overflow="true"}`
 		}
@@ -146,9 +147,9 @@ func (c *Client) applyMetricLimit(m window.Metric) window.Metric {
 // errAddedAfterClose is the rejection of values that are added after Close.
 var errAddedAfterClose = &RefusedError{Reason: ReasonClosed, Message: "added after Close"}
 
-// callerError returns e as an Add method should return it: wrapped in ErrClosed if the values were
-// added after Close.
-func (e *RefusedError) callerError() error {
+// toAddError returns e in the form that the Add methods return: wrapped in ErrClosed if the values
+// were added after Close.
+func (e *RefusedError) toAddError() error {
 	if e == errAddedAfterClose {
 		return fmt.Errorf("%w: %w", ErrClosed, e)
 	}
@@ -205,7 +206,7 @@ func (r *Recorder) Node() string { return r.node }
 // RecorderOptions and a spool that cannot be opened or written. It returns nil if there is no such
 // problem.
 func (r *Recorder) Err() error {
-	err := r.err()
+	err := r.lossesError()
 	if r.nodeErr != nil && err == nil {
 		err = r.nodeErr
 	}
@@ -257,18 +258,18 @@ func (r *Recorder) drain(start int64, emit sketchConsumer) {
 	}
 }
 
-// drainTimestamped emits the explicit-time buckets of all handles. They include values that arrived
-// after their bucket was drained.
+// drainTimestamped removes the values with explicit timestamps from all handles, and passes them to
+// emit. These include values that a Local flushed after their bucket had ended.
 func (r *Recorder) drainTimestamped(emit sketchConsumer) {
 	for _, h := range r.snapshotHandles() {
 		h.drainTimestamped(emit)
 	}
 }
 
-// unclosedLocalsError returns an error if any Local is still open. Only the goroutine that owns a
-// Local can tell how many values it buffers.
+// unclosedLocalsError returns an error if any Local is still open. The error cannot give the number
+// of buffered values, because only the goroutine that owns a Local may read its buffer.
 func (r *Recorder) unclosedLocalsError() error {
-	if n := r.localCount.Load(); n > 0 {
+	if n := r.openLocalCount.Load(); n > 0 {
 		return fmt.Errorf("client: node %q: %d Local buffers were not closed, and each may still hold up to %d unsent values", r.node, n, localBufferLen)
 	}
 	return nil

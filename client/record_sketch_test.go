@@ -22,12 +22,12 @@ func TestHandle_AddSketchAtIngestsOnce(t *testing.T) {
 			return []fault{noFault, lostRequest, lostResponse, duplicateRequest, slowRequest}[rng.IntN(5)]
 		})
 		h := c.Recorder("gateway", RecorderOptions{}).Metric("m")
-		begin := time.Unix(bucketOf(time.Now()), 0)
+		begin := time.Unix(bucketStartOf(time.Now()), 0)
 		want := make(map[int64]*sketch.Sketch)
 		for i := range 300 {
 			at := begin.Add(time.Duration(rng.IntN(60)) * time.Second)
-			if want[bucketOf(at)] == nil {
-				want[bucketOf(at)] = sketch.New(f.precision)
+			if want[bucketStartOf(at)] == nil {
+				want[bucketStartOf(at)] = sketch.New(f.precision)
 			}
 			s := sketch.New(f.precision + rng.IntN(2))
 			for _, v := range lognormal(rng.IntN(100), uint64(i)) {
@@ -36,7 +36,7 @@ func TestHandle_AddSketchAtIngestsOnce(t *testing.T) {
 				} else {
 					s.AddInt(v)
 				}
-				want[bucketOf(at)].AddInt(v)
+				want[bucketStartOf(at)].AddInt(v)
 			}
 			if err := h.AddSketchAt(at, s); err != nil {
 				t.Fatal(err)
@@ -78,7 +78,7 @@ func TestHandle_AddSketchAtOfAnotherPrecision(t *testing.T) {
 			}
 			h.AddIntAt(at, 2000)
 			flush(t, c)
-			got := f.rows[row{"m", "n", bucketOf(at)}]
+			got := f.rows[row{"m", "n", bucketStartOf(at)}]
 			if got.Count() != 3 || got.Precision() != f.precision || got.Cap() != 5 {
 				t.Errorf("%d values at precision %d, cap %d; want 3 at %d, cap 5", got.Count(), got.Precision(), got.Cap(), f.precision)
 			}

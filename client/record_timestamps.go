@@ -10,16 +10,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// maxExplicitBuckets bounds the explicit-time buckets (see AddIntAt) that one handle keeps open. At
-// the limit they are encoded and queued. A larger value yields fewer and fuller sketches from
-// unordered input, and takes more memory.
-const maxExplicitBuckets = 256
+// maxTimestampedBuckets limits how many buckets one handle keeps open for values with explicit
+// timestamps (see AddIntAt). At the limit the buckets are encoded and queued for sending. A larger
+// value yields fewer and fuller sketches from unordered input, and takes more memory.
+const maxTimestampedBuckets = 256
 
-// explicitBucketBytes limits the explicit-time buckets of all handles together: one may be open per
-// explicitBucketBytes of Options.MaxPendingBytes. It is the memory of a bucket with hundreds of
-// values (BenchmarkIdleMemory), and six times the size of its encoded sketch. All open buckets
-// therefore fit into the half of the queue that awaitMemoryCapacity keeps free.
-const explicitBucketBytes = 12 << 10
+// timestampedBucketBytes is the assumed memory of one open bucket of values with explicit
+// timestamps. All handles together keep at most Options.MaxPendingBytes / timestampedBucketBytes
+// such buckets open. The figure is measured for hundreds of values (BenchmarkIdleMemory), and is
+// six times the size of the encoded sketch. Once encoded, all open buckets therefore fit into the
+// half of the memory limit that backpressure keeps free.
+const timestampedBucketBytes = 12 << 10
 
 // AddIntAt records v in the bucket that contains t. The cluster rejects timestamps that are too old
 // or too new, which Recorder.Flush and Recorder.Err report. The zero time.Time is always rejected.
@@ -72,9 +73,10 @@ func (h *Handle) AddNAt(t time.Time, f float64, n uint64) error {
 // AddAt. Use it for sketches that were built elsewhere, such as by a gateway or from a histogram
 // (sketch.Exponential, sketch.Explicit). It neither modifies nor retains s.
 //
-// A sketch that is coarser than the cluster's precision (see sketch.Sketch.Cap) is recorded as it
-// is. Unless it is layered, the handle's other values in that bucket are coarsened to its scale;
-// see sketch.Sketch.Separate. A layered sketch is only ingested once all members support it.
+// A sketch whose scale is lower than the cluster's precision (see sketch.Sketch.Cap) keeps its
+// scale. Unless the sketch is layered, it also lowers the handle's other values in that bucket to
+// its scale; see sketch.Sketch.Separate. A layered sketch is only ingested once all members support
+// layered sketches.
 //
 // The whole sketch is rejected if the bucket would exceed sketch.MaxCount values, or if t is zero
 // or out of range. Recorder.Flush and Recorder.Err also report the returned *RefusedError.
@@ -92,8 +94,8 @@ func (h *Handle) AddSketchAt(t time.Time, s *sketch.Sketch) error {
 	return nil
 }
 
-// unlockAndApplyBackpressure releases h.mu and, if explicit-time buckets were just queued, waits until the queue
-// has capacity.
+// unlockAndApplyBackpressure releases h.mu. If the handle has just queued its timestamped buckets
+// for sending, it then waits until the send queue has capacity.
 func (h *Handle) unlockAndApplyBackpressure() {
 	spilled := h.backpressurePending
 	h.backpressurePending = false
@@ -106,7 +108,7 @@ func (h *Handle) unlockAndApplyBackpressure() {
 // lockBucketAt acquires h.mu and returns the bucket that contains t. If n more values cannot be
 // accepted, it records them as lost, releases h.mu and returns the error.
 func (h *Handle) lockBucketAt(t time.Time, n uint64) (*timestampedBucket, error) {
-	start := bucketOf(t)
+	start := bucketStartOf(t)
 	h.mu.Lock()
 	b, before := h.timestampedBuckets.find(start), uint64(0)
 	if b != nil {
@@ -127,15 +129,15 @@ func (h *Handle) lockBucketAt(t time.Time, n uint64) (*timestampedBucket, error)
 	return h.openTimestampedBucket(start), nil
 }
 
-// openTimestampedBucket returns the explicit-time bucket that begins at start, creating it if
-// necessary. The caller holds h.mu.
+// openTimestampedBucket returns the bucket for values with a timestamp that begins at start, and
+// creates it if necessary. The caller holds h.mu.
 func (h *Handle) openTimestampedBucket(start int64) *timestampedBucket {
 	if b := h.timestampedBuckets.find(start); b != nil {
 		return b
 	}
 	s := h.recorder.sender
-	full := len(h.timestampedBuckets.spareRecorders) == 0 && s.timestampedBucketCount.Load()*explicitBucketBytes >= s.options.MaxPendingBytes
-	if len(h.timestampedBuckets.buckets) >= maxExplicitBuckets || len(h.timestampedBuckets.buckets) > 0 && full {
+	full := len(h.timestampedBuckets.spareRecorders) == 0 && s.timestampedBucketCount.Load()*timestampedBucketBytes >= s.options.MaxPendingBytes
+	if len(h.timestampedBuckets.byStart) >= maxTimestampedBuckets || len(h.timestampedBuckets.byStart) > 0 && full {
 		h.enqueueTimestampedBuckets()
 	}
 	if len(h.timestampedBuckets.spareRecorders) == 0 {
@@ -144,37 +146,38 @@ func (h *Handle) openTimestampedBucket(start int64) *timestampedBucket {
 	return h.timestampedBuckets.add(start)
 }
 
-// enqueueTimestampedBuckets encodes and queues the explicit-time buckets. The caller holds h.mu.
+// enqueueTimestampedBuckets encodes the buckets of values with a timestamp, and queues them for
+// sending. The caller holds h.mu.
 func (h *Handle) enqueueTimestampedBuckets() {
 	out := newDeltaList(&h.recorder.sourceState)
-	h.timestampedBuckets.drain(func(start int64, s *sketch.Sketch) { out.emit(h.metric, h.recorder.node, start, s) })
+	h.timestampedBuckets.drain(func(start int64, s *sketch.Sketch) { out.addSketch(h.metric, h.recorder.node, start, s) })
 	h.backpressurePending = true
 	h.recorder.sender.enqueue(out)
 }
 
-// detachTimestampedBuckets removes the explicit-time buckets from the handle and returns them. The caller
-// holds h.mu.
+// detachTimestampedBuckets removes the buckets of values with a timestamp from the handle, and
+// returns them. The caller holds h.mu.
 func (h *Handle) detachTimestampedBuckets() timestampedBucketSet {
-	explicit := h.timestampedBuckets
+	timestamped := h.timestampedBuckets
 	h.timestampedBuckets = timestampedBucketSet{}
-	h.recorder.sender.timestampedBucketCount.Add(-int64(len(explicit.buckets) + len(explicit.spareRecorders)))
-	return explicit
+	h.recorder.sender.timestampedBucketCount.Add(-int64(len(timestamped.byStart) + len(timestamped.spareRecorders)))
+	return timestamped
 }
 
 // timestampedBucketSet holds a Handle's buckets of values that came with a timestamp, keyed by start
 // time. The zero value is empty.
 type timestampedBucketSet struct {
-	buckets  map[int64]*timestampedBucket
+	byStart  map[int64]*timestampedBucket
 	lastUsed *timestampedBucket // cache of the last lookup, since consecutive values usually share a bucket
 
-	// spareRecorders holds drained recorders for reuse. They keep their allocated pages, which would take as
-	// long to allocate again as adding 200 values.
+	// spareRecorders holds emptied sketch recorders for reuse. They keep their memory, which would
+	// take as long to allocate again as adding 200 values.
 	spareRecorders []*sketch.Recorder
 }
 
 // timestampedBucket holds the values of one bucket that were recorded with an explicit timestamp.
 type timestampedBucket struct {
-	start         int64 // Unix seconds
+	start         int64 // start of the bucket, in Unix seconds
 	recorder      *sketch.Recorder
 	addedSketches *sketch.Sketch // merge of the sketches from AddSketchAt, or nil
 }
@@ -191,47 +194,48 @@ func (b *timestampedBucket) merge(s *sketch.Sketch) {
 	if b.addedSketches == nil {
 		b.addedSketches = new(sketch.Sketch)
 	}
-	// Merge uses the lower of the two precisions, which could be below the cluster's, so refine a
-	// copy first. The copy shares the bins of s but only reads them.
+	// Merge uses the lower of the two precisions, which could be below the cluster's. So raise the
+	// precision of a copy of s first. The copy shares the bins of s but only reads them.
 	fine := *s
 	fine.Refine(sketch.MaxPrecision)
 	b.addedSketches.Merge(&fine)
 }
 
 // find returns the bucket that begins at start, or nil.
-func (h *timestampedBucketSet) find(start int64) *timestampedBucket {
-	if h.lastUsed == nil || h.lastUsed.start != start {
-		h.lastUsed = h.buckets[start]
+func (set *timestampedBucketSet) find(start int64) *timestampedBucket {
+	if set.lastUsed == nil || set.lastUsed.start != start {
+		set.lastUsed = set.byStart[start]
 	}
-	return h.lastUsed
+	return set.lastUsed
 }
 
 // add creates the bucket that begins at start. It must not exist yet.
-func (h *timestampedBucketSet) add(start int64) *timestampedBucket {
-	if h.buckets == nil {
-		h.buckets = make(map[int64]*timestampedBucket)
+func (set *timestampedBucketSet) add(start int64) *timestampedBucket {
+	if set.byStart == nil {
+		set.byStart = make(map[int64]*timestampedBucket)
 	}
 	b := &timestampedBucket{start: start}
-	if last := len(h.spareRecorders) - 1; last >= 0 {
-		b.recorder, h.spareRecorders = h.spareRecorders[last], h.spareRecorders[:last]
+	if last := len(set.spareRecorders) - 1; last >= 0 {
+		b.recorder, set.spareRecorders = set.spareRecorders[last], set.spareRecorders[:last]
 	} else {
 		b.recorder = new(sketch.Recorder)
 	}
-	h.buckets[start], h.lastUsed = b, b
+	set.byStart[start], set.lastUsed = b, b
 	return b
 }
 
-// drain emits and removes all buckets, oldest first. Their recorders are kept for reuse.
-func (h *timestampedBucketSet) drain(emit func(start int64, s *sketch.Sketch)) {
-	for _, start := range slices.Sorted(maps.Keys(h.buckets)) {
-		b := h.buckets[start]
+// drain passes the sketch of each bucket to emit, oldest first, and removes the buckets. Their
+// recorders are kept for reuse.
+func (set *timestampedBucketSet) drain(emit func(start int64, s *sketch.Sketch)) {
+	for _, start := range slices.Sorted(maps.Keys(set.byStart)) {
+		b := set.byStart[start]
 		s := b.recorder.Drain()
 		if b.addedSketches != nil {
 			s.Merge(b.addedSketches)
 		}
 		emit(start, s)
-		h.spareRecorders = append(h.spareRecorders, b.recorder)
+		set.spareRecorders = append(set.spareRecorders, b.recorder)
 	}
-	clear(h.buckets)
-	h.lastUsed = nil
+	clear(set.byStart)
+	set.lastUsed = nil
 }

@@ -52,7 +52,7 @@ func TestHandle_TimestampedValuesAreExactInAnyOrder(t *testing.T) {
 				}
 			}
 			out := newDeltaList(&h.recorder.sourceState)
-			h.drainTimestamped(out.emit)
+			h.drainTimestamped(out.addSketch)
 			for _, d := range append(h.recorder.deltasAwaitingFlush, append(c.sender.queue.readyDeltas, out.deltas...)...) {
 				var s sketch.Sketch
 				if err := s.UnmarshalBinary(d.encodedSketch); err != nil {

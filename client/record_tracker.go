@@ -20,17 +20,17 @@ const trackerMetric = "values"
 // MedianTracker tracks the median of the values from any number of nodes, either within this
 // process or in a cluster that many processes share. It is safe for concurrent use.
 type MedianTracker struct {
-	sourceState // unused if the tracker has no cluster
+	sourceState // sending state; unused if the tracker has no cluster
 	ownsClient  bool
 	metric      window.Metric
 	shards      [trackerShards]trackerShard
 	seed        maphash.Seed
 	createdAt   time.Time
-	client      *Client // nil if the tracker has no cluster
+	client      *Client // client that sends the values; nil if the tracker has no cluster
 
 	mu                    sync.Mutex // guards the fields below
 	closed                bool
-	localLosses           lostValueTotals // all losses, if the tracker has no cluster
+	localLosses           lostValueTotals // all lost values; used only if the tracker has no cluster
 	unreportedLocalLosses lostValueTotals // the part of localLosses that Median has not returned yet
 	estimateErr           error           // error of the last EstimateMedian
 }
@@ -40,7 +40,7 @@ type MedianTracker struct {
 // memory. NewMedianTracker fails only if an address is invalid.
 func NewMedianTracker(addrs ...string) (*MedianTracker, error) {
 	if len(addrs) == 0 {
-		t := newTracker(trackerMetric)
+		t := newMedianTrackerFor(trackerMetric)
 		for i := range t.shards {
 			t.shards[i].hasNoCluster = true
 		}
@@ -58,7 +58,7 @@ func NewMedianTracker(addrs ...string) (*MedianTracker, error) {
 // MedianTracker returns a tracker for a metric in the client's cluster. If the metric is invalid,
 // Median and Err report the error. Closing the tracker does not close the client.
 func (c *Client) MedianTracker(metric string) *MedianTracker {
-	t := newTracker(window.Metric(metric))
+	t := newMedianTrackerFor(window.Metric(metric))
 	t.client = c
 	t.sourceState = sourceState{sender: c.sender, source: t, flushEvery: c.options.FlushEvery}
 	name, err := window.ParseMetric(metric)
@@ -73,10 +73,10 @@ func (c *Client) MedianTracker(metric string) *MedianTracker {
 	return t
 }
 
-func newTracker(metric window.Metric) *MedianTracker {
+func newMedianTrackerFor(metric window.Metric) *MedianTracker {
 	t := &MedianTracker{metric: metric, seed: maphash.MakeSeed(), createdAt: time.Now()}
 	for i := range t.shards {
-		t.shards[i].nodes = make(map[string]*nodeRecorder)
+		t.shards[i].recorderByNode = make(map[string]*nodeRecorder)
 	}
 	return t
 }
@@ -87,10 +87,10 @@ func newTracker(metric window.Metric) *MedianTracker {
 func (t *MedianTracker) AddValue(nodeID string, value int64) {
 	s := &t.shards[maphash.String(t.seed, nodeID)%trackerShards]
 	s.mu.Lock()
-	r := s.nodes[nodeID]
+	r := s.recorderByNode[nodeID]
 	if r == nil || s.rejectErr != nil {
 		var e *RefusedError
-		if r, e = s.getOrCreate(nodeID); e != nil {
+		if r, e = s.getOrCreateNodeRecorder(nodeID); e != nil {
 			s.mu.Unlock()
 			t.rejectValue(e, nodeID)
 			return
@@ -113,11 +113,11 @@ func (t *MedianTracker) AddFloat(nodeID string, value float64) error {
 	}
 	s := &t.shards[maphash.String(t.seed, nodeID)%trackerShards]
 	s.mu.Lock()
-	r, e := s.getOrCreate(nodeID)
+	r, e := s.getOrCreateNodeRecorder(nodeID)
 	if e != nil {
 		s.mu.Unlock()
 		t.rejectValue(e, nodeID)
-		return e.callerError()
+		return e.toAddError()
 	}
 	defer s.mu.Unlock()
 	if s.hasNoCluster {
@@ -151,10 +151,10 @@ func (t *MedianTracker) EstimateMedian() float64 {
 	return math.NaN()
 }
 
-// Median is like EstimateMedian, but returns errors and the full result, including the certified
-// interval and the count. It returns ErrNoData if there are no values. If it returns a result
-// together with a *RefusedError, the result is valid but incomplete, and the error describes the
-// values lost since the last call.
+// Median returns the median of all values that any process has added, with its certified interval
+// and the count. It first waits until the cluster has ingested this tracker's values, and returns
+// ErrNoData if there are no values. If it returns a result together with a *RefusedError, the
+// result is valid but incomplete, and the error describes the values lost since the last call.
 func (t *MedianTracker) Median(ctx context.Context) (window.Answer, error) {
 	ans, err := t.flushAndQuery(ctx)
 	return ans, joinErrors(err, t.takeUnreportedLosses())
@@ -171,7 +171,8 @@ func (t *MedianTracker) takeUnreportedLosses() error {
 	return err
 }
 
-// flushAndQuery flushes the tracker and queries its median. It does not consume or report losses.
+// flushAndQuery flushes the tracker and queries its median. It leaves lost values to be reported by
+// the next call of Median.
 func (t *MedianTracker) flushAndQuery(ctx context.Context) (window.Answer, error) {
 	t.mu.Lock()
 	closed := t.closed
@@ -198,7 +199,7 @@ func (t *MedianTracker) queryLocalValues() (window.Answer, error) {
 	for i := range t.shards {
 		s := &t.shards[i]
 		s.mu.Lock()
-		nodes += len(s.nodes)
+		nodes += len(s.recorderByNode)
 		part := s.allNodesRecorder.Sketch()
 		s.mu.Unlock()
 		sum.Merge(part)
@@ -222,7 +223,7 @@ func (t *MedianTracker) Err() error {
 	err := joinErrors(t.localLosses.err(), t.estimateErr)
 	t.mu.Unlock()
 	if t.client != nil {
-		err = joinErrors(t.sourceState.err(), err)
+		err = joinErrors(t.sourceState.lossesError(), err)
 	}
 	return err
 }
@@ -277,8 +278,8 @@ func (t *MedianTracker) rejectAll(e *RefusedError) {
 	}
 }
 
-// drain emits the values recorded since the last drain. It calls emit without a shard lock, so that
-// encoding does not block AddValue.
+// drain removes all recorded values from the tracker, and passes them to emit as one sketch per
+// node. It calls emit without holding a lock, so that encoding does not block AddValue.
 func (t *MedianTracker) drain(start int64, emit sketchConsumer) {
 	var found []nodeSketch
 	for i := range t.shards {
@@ -294,7 +295,7 @@ func (t *MedianTracker) addUndrainedToStats(s *Stats) {
 	for i := range t.shards {
 		h := &t.shards[i]
 		h.mu.Lock()
-		for _, r := range h.nodes {
+		for _, r := range h.recorderByNode {
 			s.Values += r.currentBucket.Count()
 		}
 		h.mu.Unlock()
@@ -312,12 +313,12 @@ const (
 	nodeIdleSeconds = 60
 )
 
-// trackerShard holds the nodes whose IDs hash to it. One lock covers both the lookup of a node and the
-// recording of its value.
+// trackerShard holds the part of a MedianTracker's nodes whose IDs hash to this shard. One lock
+// covers both the lookup of a node and the recording of its value.
 type trackerShard struct {
-	mu        sync.Mutex
-	rejectErr *RefusedError // if set, all values are rejected with this error
-	nodes     map[string]*nodeRecorder
+	mu             sync.Mutex
+	rejectErr      *RefusedError // if set, all values are rejected with this error
+	recorderByNode map[string]*nodeRecorder
 
 	// A tracker without a cluster records the values of all nodes in one sketch.
 	hasNoCluster     bool
@@ -330,34 +331,35 @@ type trackerShard struct {
 type nodeRecorder struct {
 	currentBucket    sketch.Recorder
 	lastActiveBucket int64 // start of the last bucket that held a value
-	memoryReleased   bool  // the recorder's memory has been released
+	memoryReleased   bool  // the node was idle, so the memory of currentBucket has been released
 }
 
-// getOrCreate returns the series of a node, creating it if necessary. The caller holds s.mu.
-func (s *trackerShard) getOrCreate(nodeID string) (*nodeRecorder, *RefusedError) {
+// getOrCreateNodeRecorder returns the recorder of a node, and creates it if necessary. The caller
+// holds s.mu.
+func (s *trackerShard) getOrCreateNodeRecorder(nodeID string) (*nodeRecorder, *RefusedError) {
 	if s.rejectErr != nil {
 		return nil, s.rejectErr
 	}
-	if r := s.nodes[nodeID]; r != nil {
+	if r := s.recorderByNode[nodeID]; r != nil {
 		return r, nil
 	}
 	if err := window.CheckNode(nodeID); err != nil {
 		return nil, newRefusedError(err, ReasonBadNode)
 	}
-	r := placeholderSeries
+	r := placeholderNodeRecorder
 	if !s.hasNoCluster {
 		r = new(nodeRecorder)
 	}
 	// Clone the ID, which may be a substring that keeps a large string alive.
-	s.nodes[strings.Clone(nodeID)] = r
+	s.recorderByNode[strings.Clone(nodeID)] = r
 	return r, nil
 }
 
-// placeholderSeries is the map value for every node of a tracker without a cluster, which needs
+// placeholderNodeRecorder is the map value for every node of a tracker without a cluster, which needs
 // only the set of node IDs.
-var placeholderSeries = new(nodeRecorder)
+var placeholderNodeRecorder = new(nodeRecorder)
 
-// nodeSketch is the sketch drained from one node.
+// nodeSketch holds the values of one node that are about to be queued for sending.
 type nodeSketch struct {
 	node   string
 	sketch *sketch.Sketch
@@ -366,13 +368,13 @@ type nodeSketch struct {
 func (s *trackerShard) drain(start int64, found []nodeSketch) []nodeSketch {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for node, r := range s.nodes {
+	for node, r := range s.recorderByNode {
 		switch {
 		case r.currentBucket.Count() > 0:
 			found = append(found, nodeSketch{node, r.currentBucket.Drain()})
 			r.lastActiveBucket, r.memoryReleased = start, false
 		case start-r.lastActiveBucket > nodeIdleSeconds:
-			delete(s.nodes, node)
+			delete(s.recorderByNode, node)
 		case !r.memoryReleased && start > r.lastActiveBucket:
 			r.currentBucket, r.memoryReleased = sketch.Recorder{}, true
 		}

@@ -293,7 +293,7 @@ func TestMedianTracker_ForgetsIdleNodes(t *testing.T) {
 		}
 		known := 0
 		for i := range tr.shards {
-			known += len(tr.shards[i].nodes)
+			known += len(tr.shards[i].recorderByNode)
 		}
 		if known != 1 {
 			t.Errorf("%d nodes in memory, want 1", known)

@@ -12,68 +12,74 @@ import (
 // sender delivers recorded values to the cluster exactly once, in bounded memory. It owns the
 // client's background goroutines. Values pass through these steps:
 //
-//  1. The ticker or a flush drains each source into deltas (send_flush.go).
-//  2. The source's account holds the deltas until its flush is due, and then moves them to the
-//     queue (send_account.go, send_queue.go). An overfull queue is coarsened (send_backlog.go).
-//  3. dispatch groups queued deltas into batches and numbers them (send_batch.go, send_producer.go).
+//  1. The ticker or a flush takes the values from each source (a Recorder or MedianTracker), and
+//     encodes them as deltas (send_flush.go).
+//  2. The deltas wait until the source's next flush, and then move to the send queue (send_source.go,
+//     send_queue.go). An overfull queue is merged into wider buckets (send_backlog.go).
+//  3. Queued deltas are grouped into batches with sequence numbers (send_batch.go, send_producer.go).
 //  4. The spool, if there is one, commits each batch before it is sent (send_spool.go).
 //  5. A goroutine per batch sends it until the cluster acknowledges or rejects it (send_ack.go).
 //  6. Losses go to the logger and the callbacks (send_report.go).
 //
-// Every delta is resolved exactly once: it is acknowledged, lost, or merged into another delta.
-// The Client type documents the lock order.
+// Every delta ends in exactly one way: it is acknowledged, lost, or merged into another delta.
+// Until then the delta is pending. The Client type documents the lock order.
 type sender struct {
 	options     Options
 	log         *slog.Logger
 	conn        *clusterConn
 	randomFloat func() float64 // returns a random number in [0, 1)
 
-	ctx        context.Context // cancelled by Close to stop background work
-	cancel     context.CancelFunc
-	wg         sync.WaitGroup // counts all background goroutines
-	wakeTicker chan struct{}  // signals the ticker goroutine that a source was added
+	ctx          context.Context // cancelled by Close to stop background work
+	cancel       context.CancelFunc
+	wg           sync.WaitGroup // counts all background goroutines
+	tickerWakeup chan struct{}  // signals the ticker goroutine that a recorder or tracker was added
 
-	drainMu     sync.Mutex // held while values move from recorders to the queue
+	drainMu     sync.Mutex // held while values move from recorders and trackers to the send queue
 	spoolOpenMu sync.Mutex // held while the spool is being opened
 
 	spoolRecoveryState sourceState // owns the deltas that an earlier process left in the spool
 
-	openBucketStartAtomic  atomic.Int64 // copy of openBucketStart for readers that do not hold mu
-	timestampedBucketCount atomic.Int64 // number of explicit-time buckets open in all handles
+	openBucketStartAtomic atomic.Int64 // copy of openBucketStart for readers that do not hold mu
+	// number of buckets that all handles have open for values with explicit timestamps
+	timestampedBucketCount atomic.Int64
 
-	mu                    sync.Mutex // guards the fields below
-	sources               map[*sourceState]struct{}
-	openBucketStart       int64   // start of the current bucket, in Unix seconds
-	flushJitter           float64 // random factor in [0, 1) that delays this bucket's flushes
-	tickerStarted         bool    // the ticker goroutine has been started
-	closed                bool    // Close was called; new recorders are rejected
+	mu              sync.Mutex // guards the fields below
+	sources         map[*sourceState]struct{}
+	openBucketStart int64 // start of the current bucket, in Unix seconds
+	// random factor in [0, 1) for the delay of periodic flushes; drawn anew for each bucket
+	flushJitter           float64
+	tickerStarted         bool
+	closed                bool // Close was called; new recorders are rejected
 	queue                 sendQueue
 	spool                 *spoolWriter // nil if no spool is configured
-	cluster               clusterInfo
+	clusterInfo           clusterInfo
 	producer              *producer
-	batchesInFlight       int           // number of batches being sent
-	fetchingClusterInfo   bool          // a goroutine is fetching the cluster's settings
-	backpressureTimedOut  bool          // backpressure timed out; cleared when a batch completes
-	batchDone             chan struct{} // closed and replaced whenever a batch completes
-	skewWarnedAt          time.Time     // time of the last warning about clock skew
-	pendingDropReports    []Dropped     // losses waiting for OnDrop and the logger
-	pendingCoarsenReports []Coarsened   // events waiting for OnCoarsen and the logger
-	reporterRunning       bool          // a goroutine is running deliverReports
-	reportsClosed         bool          // Close has delivered the final reports
-	warnedAfterClose      bool          // the warning about values added after Close was logged
+	batchesInFlight       int
+	isFetchingClusterInfo bool
+	// callers no longer wait for queue capacity, because no batch completed in time; cleared when
+	// one completes
+	backpressureTimedOut bool
+	batchDone            chan struct{} // closed and replaced whenever a batch completes
+	skewWarnedAt         time.Time
+	pendingDropReports   []Dropped // losses that have not been passed to OnDrop and the logger yet
+	// merges into wider buckets that have not been passed to OnCoarsen and the logger yet
+	pendingCoarsenReports []Coarsened
+	reporterRunning       bool // a goroutine is running deliverReports
+	reportsClosed         bool // Close has made the last calls of OnDrop and OnCoarsen
+	warnedAfterClose      bool // the warning about values added after Close was logged
 	stats                 Stats
 }
 
 func newSender(conn *clusterConn, o Options) *sender {
 	s := &sender{
-		options:     o,
-		log:         o.Logger,
-		conn:        conn,
-		randomFloat: rand.Float64,
-		wakeTicker:  make(chan struct{}, 1),
-		sources:     make(map[*sourceState]struct{}),
-		producer:    newProducer(),
-		batchDone:   make(chan struct{}),
+		options:      o,
+		log:          o.Logger,
+		conn:         conn,
+		randomFloat:  rand.Float64,
+		tickerWakeup: make(chan struct{}, 1),
+		sources:      make(map[*sourceState]struct{}),
+		producer:     newProducer(),
+		batchDone:    make(chan struct{}),
 	}
 	s.spoolRecoveryState = sourceState{sender: s, source: spoolRecoverySource{}, flushEvery: o.FlushEvery}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
@@ -93,7 +99,7 @@ func (s *sender) goUnlessClosed(f func()) bool {
 }
 
 // onShutdown arranges for f to run when shutdown stops the background work. Calling stop cancels
-// the arrangement, as for context.AfterFunc.
+// the arrangement.
 func (s *sender) onShutdown(f func()) (stop func() bool) {
 	return context.AfterFunc(s.ctx, f)
 }
@@ -104,9 +110,9 @@ func (s *sender) isClosed() bool {
 	return s.closed
 }
 
-// markClosed stops new sources from registering and returns the existing accounts. ok is false if
-// the sender was already closed.
-func (s *sender) markClosed() (accounts []*sourceState, ok bool) {
+// markClosed stops new recorders and trackers from registering, and returns the registered ones. ok
+// is false if the sender was already closed.
+func (s *sender) markClosed() (sources []*sourceState, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -116,15 +122,15 @@ func (s *sender) markClosed() (accounts []*sourceState, ok bool) {
 	return s.listSources(), true
 }
 
-// shutdown flushes the accounts from markClosed, stops all goroutines and closes the spool. It
-// returns the error that Client.Close documents.
-func (s *sender) shutdown(ctx context.Context, accounts []*sourceState) error {
-	for _, a := range accounts {
+// shutdown flushes the recorders and trackers that markClosed returned, stops all goroutines and
+// closes the spool. It returns the error that Client.Close documents.
+func (s *sender) shutdown(ctx context.Context, sources []*sourceState) error {
+	for _, a := range sources {
 		a.source.rejectNewValues()
 	}
-	unsent := s.sendAndWait(ctx, accounts)
-	lost := s.takeUnreportedLosses(accounts)
-	for _, a := range accounts {
+	unsent := s.sendAndWait(ctx, sources)
+	lost := s.takeUnreportedLosses(sources)
+	for _, a := range sources {
 		if r, ok := a.source.(*Recorder); ok {
 			lost = joinErrors(lost, r.unclosedLocalsError())
 		}
@@ -151,14 +157,14 @@ func (s *sender) shutdown(ctx context.Context, accounts []*sourceState) error {
 
 // snapshotStats returns the counters of values, sketches and batches.
 func (s *sender) snapshotStats() Stats {
-	s.drainMu.Lock() // otherwise values between a recorder and the queue would be missed
+	s.drainMu.Lock() // without this lock, values on their way from a recorder to the queue would be missed
 	defer s.drainMu.Unlock()
 	s.mu.Lock()
-	accounts := s.listSources()
+	sources := s.listSources()
 	stats := s.stats.clone()
 	stats.PendingBytes = s.queue.pendingBytes
 	s.mu.Unlock()
-	for _, a := range accounts {
+	for _, a := range sources {
 		a.source.addUndrainedToStats(&stats)
 	}
 	stats.RawBytes = 8 * stats.Values

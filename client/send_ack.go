@@ -14,8 +14,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// handleAcceptedBatch resolves a batch that the cluster has ingested, and records its individually
-// rejected entries as lost.
+// handleAcceptedBatch finishes a batch that the cluster has ingested. It records any entries that
+// the cluster rejected individually as lost.
 func (s *sender) handleAcceptedBatch(b *batch, res *dmtv1.BatchResult) {
 	refusals := make(map[int]*dmtv1.Refusal, len(res.GetRefused()))
 	for _, r := range res.GetRefused() {
@@ -28,8 +28,8 @@ func (s *sender) handleAcceptedBatch(b *batch, res *dmtv1.BatchResult) {
 	b.producer.markSeqResolved(b.seq)
 	s.unspoolBatch(b)
 	s.stats.Batches++
-	// If an earlier attempt ingested the batch, the cluster remembers only how many entries it
-	// rejected, not which.
+	// If an earlier attempt ingested the batch, the cluster reports only how many entries it
+	// rejected, not which entries.
 	unidentified := int(min(res.GetRefusedCount(), uint64(len(b.deltas)))) - len(refusals)
 	if unidentified > 0 && unidentified < len(b.deltas) {
 		s.recordPartialLoss(b, unidentified)
@@ -42,7 +42,7 @@ func (s *sender) handleAcceptedBatch(b *batch, res *dmtv1.BatchResult) {
 			r = &dmtv1.Refusal{Reason: ReasonRefused, Message: "rejected for an unknown reason: the first response was lost"}
 		}
 		if r != nil {
-			s.recordLoss(d.account, RefusedError{Reason: r.GetReason(), Field: "entry", Message: r.GetMessage(), Sketches: 1}, d.toDropReport())
+			s.recordLoss(d.owner, RefusedError{Reason: r.GetReason(), Field: "entry", Message: r.GetMessage(), Sketches: 1}, d.toDropReport())
 			continue
 		}
 		s.stats.Sketches++
@@ -51,8 +51,9 @@ func (s *sender) handleAcceptedBatch(b *batch, res *dmtv1.BatchResult) {
 	}
 }
 
-// recordPartialLoss resolves a batch in which n unidentified sketches were rejected. Every account
-// with a delta in the batch is notified. The caller holds sender.mu.
+// recordPartialLoss finishes a batch in which the cluster rejected n sketches without identifying
+// them. The loss is reported to every recorder and tracker with a delta in the batch. The caller
+// holds sender.mu.
 func (s *sender) recordPartialLoss(b *batch, n int) {
 	e := RefusedError{Reason: ReasonRefused, Field: "entry", Sketches: uint64(n),
 		Message: fmt.Sprintf("%d of %d sketches of a batch were rejected, but not identified: the first response was lost", n, len(b.deltas))}
@@ -60,10 +61,10 @@ func (s *sender) recordPartialLoss(b *batch, n int) {
 	for _, d := range b.deltas {
 		s.releaseDelta(d)
 		s.stats.InDoubt += d.valueCount
-		if !notified[d.account] {
-			notified[d.account] = true
-			d.account.losses.add(e)
-			d.account.unreportedLosses.add(e)
+		if !notified[d.owner] {
+			notified[d.owner] = true
+			d.owner.allLosses.add(e)
+			d.owner.unreportedLosses.add(e)
 		}
 	}
 	s.stats.Sketches += uint64(len(b.deltas) - n)
@@ -71,9 +72,9 @@ func (s *sender) recordPartialLoss(b *batch, n int) {
 	s.queueDropReport(Dropped{Reason: ReasonRefused, Err: &e})
 }
 
-// handleRejectedBatch handles the permanent rejection of a whole batch. It usually fills the gap in the
-// sequence numbers with an empty batch. The response to that also shows whether an earlier attempt
-// was ingested after all.
+// handleRejectedBatch handles the permanent rejection of a whole batch. In most cases it sends an
+// empty batch under the same sequence number, so that the numbers have no gap. The response to the
+// empty batch also shows whether an earlier attempt at b was ingested after all.
 func (s *sender) handleRejectedBatch(b *batch, cause error) {
 	decision := classifyError(cause)
 	switch decision.reason {
@@ -86,13 +87,13 @@ func (s *sender) handleRejectedBatch(b *batch, cause error) {
 		s.requeueUnderNewProducer(b, decision, cause)
 		return
 	case api.ReasonConflict:
-		s.discardRejectedBatch(b, b.deltas, decision, cause)
+		s.dropOrRequeueDeltas(b, b.deltas, decision, cause)
 		return
 	}
 	s.mu.Lock()
-	b.sentAsEmpty = true
+	b.replacedByEmptyBatch = true
 	if s.spool != nil {
-		if _, ok := s.spool.batches[b]; ok {
+		if _, ok := s.spool.wantedBatches[b]; ok {
 			s.spoolBatch(b)
 		}
 	}
@@ -104,17 +105,18 @@ func (s *sender) handleRejectedBatch(b *batch, cause error) {
 	s.sendEmptyBatch(b, decision, cause)
 }
 
-// sendEmptyBatch sends an empty batch under the sequence number of the rejected batch b. A nil cause
-// means that an earlier process got the rejection. The deltas are then requeued, so that the
-// cluster reports the reason again.
+// sendEmptyBatch sends an empty batch under the sequence number of the rejected batch b, and then
+// drops or requeues the deltas of b. cause is the rejection, or nil if b comes from the spool and
+// an earlier process got the rejection. In that case all deltas are requeued, so that the cluster
+// reports the reason again.
 func (s *sender) sendEmptyBatch(b *batch, decision retryDecision, cause error) {
-	_, err := s.send(b, b.emptyProto())
+	_, err := s.sendWithRetries(b, b.emptyProto())
 	switch {
 	case err == nil && cause == nil:
-		s.discardRejectedBatch(b, nil, decision, nil)
+		s.dropOrRequeueDeltas(b, nil, decision, nil)
 	case err == nil:
 		s.requeueValidDeltas(b, decision, cause)
-	case errors.Is(err, errGaveUp):
+	case errors.Is(err, errOutcomeUnknown):
 		s.requeueOnClose(b)
 	case classifyError(err).reason == api.ReasonConflict:
 		// An earlier attempt was ingested, but its response was lost.
@@ -124,14 +126,15 @@ func (s *sender) sendEmptyBatch(b *batch, decision retryDecision, cause error) {
 	}
 }
 
-// requeueUnderNewProducer replaces the producer and requeues the deltas of b. If an attempt at b
-// may have been ingested, it reports them as lost instead, since resending could ingest them twice.
+// requeueUnderNewProducer takes a new producer ID and requeues the deltas of b. If an attempt at b
+// may have been ingested, it reports the deltas as lost instead, since resending could ingest them
+// twice.
 func (s *sender) requeueUnderNewProducer(b *batch, decision retryDecision, cause error) {
 	s.replaceProducer(b, decision, cause)
-	if b.maybeIngested || len(b.deltas) > 0 && b.deltas[0].sendCount >= maxSends {
-		s.discardRejectedBatch(b, b.deltas, decision, cause)
+	if b.maybeIngested || len(b.deltas) > 0 && b.deltas[0].sendCount >= maxSendsPerDelta {
+		s.dropOrRequeueDeltas(b, b.deltas, decision, cause)
 	} else {
-		s.discardRejectedBatch(b, nil, decision, nil)
+		s.dropOrRequeueDeltas(b, nil, decision, nil)
 	}
 }
 
@@ -144,58 +147,59 @@ func (s *sender) replaceProducer(b *batch, decision retryDecision, cause error) 
 	}
 	s.producer = newProducer()
 	if decision.reason == api.ReasonWindow {
-		s.producer = b.producer.nextIncarnation(b.cluster.id, time.Now())
+		s.producer = b.producer.nextIncarnation(b.clusterInfo.id, time.Now())
 	}
-	s.cluster = clusterInfo{}
+	s.clusterInfo = clusterInfo{}
 	s.log.Warn("starting a new producer", "error", cause)
 }
 
-// resendUnderFallbackID resends b under its fallback producer ID (window.SecondName). It is used
-// when the cluster has lost earlier batches of the producer, and possibly b too. A later salvage
-// checks the same fallback ID, so b is still ingested only once.
+// resendUnderFallbackID resends b under a producer ID that is derived from its original ID and
+// sequence number (window.SecondName). It is used when the cluster has lost earlier batches of the
+// producer, and possibly b too. A later salvage derives the same ID, so b is still ingested only
+// once.
 func (s *sender) resendUnderFallbackID(b *batch, cause error) {
 	s.replaceProducer(b, classifyError(cause), cause)
 	name := window.SecondName(b.producer.id, b.seq)
 	message := b.toProto()
 	message.Producer, message.Seq, message.Acked = name[:], 1, 0
-	res, err := s.send(b, message)
+	res, err := s.sendWithRetries(b, message)
 	switch {
 	case err == nil:
 		s.handleAcceptedBatch(b, res)
-	case errors.Is(err, errGaveUp):
+	case errors.Is(err, errOutcomeUnknown):
 		s.requeueOnClose(b)
-	case classifyError(err).reason == api.ReasonConflict && len(b.deltas) > 0 && b.deltas[0].sendCount < maxSends:
-		// A salvage is resubmitting the batch under its original ID, which the cluster now
-		// recognises again. Retry under that ID.
+	case classifyError(err).reason == api.ReasonConflict && len(b.deltas) > 0 && b.deltas[0].sendCount < maxSendsPerDelta:
+		// A salvage is resubmitting the batch under its original producer ID, which the cluster now
+		// accepts again. Retry under the original ID.
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		b.deltas[0].sendCount++
 		s.queue.batchesToResend = append(s.queue.batchesToResend, b)
 	default:
-		s.discardRejectedBatch(b, b.deltas, classifyError(err), joinErrors(cause, err))
+		s.dropOrRequeueDeltas(b, b.deltas, classifyError(err), joinErrors(cause, err))
 	}
 }
 
-// requeueValidDeltas requeues the deltas of a rejected batch that did not cause the rejection, and
-// records the others as lost. It is called once it is certain that the batch was not ingested.
+// requeueValidDeltas records the deltas that caused the rejection of a batch as lost, and requeues
+// the other deltas. It is called once it is certain that the batch was not ingested.
 func (s *sender) requeueValidDeltas(b *batch, decision retryDecision, cause error) {
 	rejected := b.deltas
-	if len(b.deltas) > 0 && b.deltas[0].sendCount < maxSends {
+	if len(b.deltas) > 0 && b.deltas[0].sendCount < maxSendsPerDelta {
 		if i, ok := parseEntryIndex(decision.invalidField); ok && i < len(b.deltas) {
 			rejected = b.deltas[i : i+1]
 		} else if decision.isTooLarge(cause) && len(b.deltas) > 1 {
 			rejected = nil
 			s.mu.Lock()
-			s.queue.maxBatchBytes = max(maxBatchBytes/maxSplit, b.wireSize()/2)
+			s.queue.reducedMaxBatchBytes = max(maxBatchBytes/maxBatchShrinkFactor, b.wireBytes()/2)
 			s.mu.Unlock()
 		}
 	}
-	s.discardRejectedBatch(b, rejected, decision, cause)
+	s.dropOrRequeueDeltas(b, rejected, decision, cause)
 }
 
-// maxSplit is the largest factor by which the batch size limit shrinks when the cluster or a proxy
+// maxBatchShrinkFactor is the largest factor by which the batch size limit shrinks when the cluster or a proxy
 // rejects batches as too large.
-const maxSplit = 4096
+const maxBatchShrinkFactor = 4096
 
 // isTooLarge reports whether the batch was rejected because of its size.
 func (d retryDecision) isTooLarge(err error) bool {
@@ -203,9 +207,9 @@ func (d retryDecision) isTooLarge(err error) bool {
 		d.reason == "" && connect.CodeOf(err) == connect.CodeResourceExhausted
 }
 
-func (b *batch) wireSize() (n int64) {
+func (b *batch) wireBytes() (n int64) {
 	for _, d := range b.deltas {
-		n += d.wireSize()
+		n += d.wireBytes()
 	}
 	return n
 }
@@ -221,9 +225,9 @@ func parseEntryIndex(field string) (int, bool) {
 	return i, ok && err == nil && i >= 0
 }
 
-// discardRejectedBatch resolves the sequence number of b and records the rejected deltas as lost. It puts
-// the other deltas at the front of the queue, to be sent in a new batch.
-func (s *sender) discardRejectedBatch(b *batch, rejected []*delta, decision retryDecision, cause error) {
+// dropOrRequeueDeltas finishes the rejected batch b. It records the deltas listed in rejected as
+// lost, and puts the other deltas at the front of the queue, to be sent in a new batch.
+func (s *sender) dropOrRequeueDeltas(b *batch, rejected []*delta, decision retryDecision, cause error) {
 	message := ""
 	if cause != nil {
 		message = cause.Error()
@@ -247,21 +251,21 @@ func (s *sender) discardRejectedBatch(b *batch, rejected []*delta, decision retr
 			continue
 		}
 		s.releaseDelta(d)
-		s.recordLoss(d.account, RefusedError{Reason: decision.reason, Field: decision.invalidField, Limit: decision.exceededLimit, Message: message, Sketches: 1}, d.toDropReport())
+		s.recordLoss(d.owner, RefusedError{Reason: decision.reason, Field: decision.invalidField, Limit: decision.exceededLimit, Message: message, Sketches: 1}, d.toDropReport())
 	}
 	s.queue.readyDeltas = append(requeued, s.queue.readyDeltas...)
 }
 
-// requeueOnClose returns the deltas of an unfinished batch to the queue during Close, so that
-// abandonUnsent counts them. The spool still holds them as a batch.
+// requeueOnClose returns the deltas of an unfinished batch to the queue during Close, so that they
+// are counted as unsent. The spool still holds them as a batch.
 func (s *sender) requeueOnClose(b *batch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.queue.readyDeltas = append(b.deltas, s.queue.readyDeltas...)
 }
 
-// abandonUnsent empties the queue during Close and returns the numbers of unresolved values and
-// batches. It records the values as lost unless they are spooled.
+// abandonUnsent empties the queue during Close and returns the numbers of unacknowledged values and
+// batches. It records the values as lost unless they are in the spool.
 func (s *sender) abandonUnsent(spooled bool, unsent *UnsentError) (values, batches uint64) {
 	cause := ""
 	if unsent != nil {
@@ -272,7 +276,7 @@ func (s *sender) abandonUnsent(spooled bool, unsent *UnsentError) (values, batch
 	for a := range s.sources {
 		a.queueDeltasAwaitingFlush()
 	}
-	batches = s.producer.nextSeq - 1 - s.producer.low - uint64(len(s.producer.resolvedOutOfOrder)) + uint64(len(s.queue.batchesToResend))
+	batches = s.producer.nextSeq - 1 - s.producer.resolvedThroughSeq - uint64(len(s.producer.resolvedOutOfOrder)) + uint64(len(s.queue.batchesToResend))
 	for _, b := range s.queue.batchesToResend {
 		s.queue.readyDeltas = append(s.queue.readyDeltas, b.deltas...)
 	}
@@ -287,7 +291,7 @@ func (s *sender) abandonUnsent(spooled bool, unsent *UnsentError) (values, batch
 		if d.sendCount > 0 {
 			message = "not acknowledged before the client was closed: may have been counted"
 		}
-		s.recordLoss(d.account, RefusedError{Reason: ReasonClosed, Message: message + cause, Sketches: 1}, d.toDropReport())
+		s.recordLoss(d.owner, RefusedError{Reason: ReasonClosed, Message: message + cause, Sketches: 1}, d.toDropReport())
 	}
 	s.queue.readyDeltas = nil
 	return values, batches

@@ -30,19 +30,19 @@ const (
 	// compares gzip with zstd.
 	compressMinBytes = 512
 
-	// maxSends bounds how often a delta is put into a new batch after its batch was rejected
-	// because of other deltas.
-	maxSends = 16
+	// maxSendsPerDelta bounds how often a delta is put into a new batch after its batch was
+	// rejected because of other deltas.
+	maxSendsPerDelta = 16
 
 	// clusterInfoTTL is how long the client may go without an acknowledgement before it fetches the
 	// log clock again and starts a new producer. The cluster forgets an idle producer after a week.
 	clusterInfoTTL = 24 * time.Hour
 
-	// maxSkew is the difference between the local clock and the log clock above which a warning is
+	// clockSkewWarningThreshold is the difference between the local clock and the log clock above which a warning is
 	// logged, at most once per skewWarningInterval. From a skew of 10 s, all values land in the
 	// wrong bucket.
-	maxSkew             = 5 * time.Second
-	skewWarningInterval = time.Hour
+	clockSkewWarningThreshold = 5 * time.Second
+	skewWarningInterval       = time.Hour
 )
 
 // clusterInfo caches the settings and the log clock of the cluster.
@@ -54,27 +54,29 @@ type clusterInfo struct {
 	confirmedAt time.Time // time of the last response that confirmed these fields
 }
 
-func (k *clusterInfo) isFresh(now time.Time) bool {
-	return k.precision != 0 && now.Sub(k.confirmedAt) < clusterInfoTTL
+func (c *clusterInfo) isFresh(now time.Time) bool {
+	return c.precision != 0 && now.Sub(c.confirmedAt) < clusterInfoTTL
 }
 
 // batch is a set of deltas that is sent under one sequence number.
 type batch struct {
-	producer         *producer
-	seq              uint64
-	clusterClockMs   int64
-	cluster          clusterInfo
-	deltas           []*delta
-	wireEntries      []record.Entry // the deltas in wire form; every attempt sends the same bytes
-	maybeIngested    bool           // an earlier attempt may have been ingested
-	producerAckedSeq uint64         // producer.ackedSeq() when the batch was numbered
+	producer       *producer
+	seq            uint64
+	clusterClockMs int64
+	clusterInfo    clusterInfo
+	deltas         []*delta
+	wireEntries    []record.Entry // the deltas in wire form; every attempt sends the same bytes
+	maybeIngested  bool           // an earlier attempt may have been ingested
+	// sequence number up to which the producer's batches were acknowledged when this batch was
+	// built
+	producerAckedSeq uint64
 	lostAckReport    *dmtv1.Acknowledged
 
-	// The remaining fields are used by the spool.
-	createdUnix   int64 // time when the batch was numbered, in Unix seconds
-	sentAsEmpty   bool  // the batch was rejected, and an empty batch may have been sent under its number
-	mayBeInSpool  bool  // the spool file may hold some version of the batch
-	spoolUpToDate bool  // the spool file holds the current version of the batch
+	// The fields from here on are used by the spool.
+	createdUnix          int64 // time when the batch was built, in Unix seconds
+	replacedByEmptyBatch bool  // the batch was rejected, and an empty batch may have been sent under its sequence number
+	mayBeInSpool         bool  // the spool file may hold some version of the batch
+	spoolUpToDate        bool  // the spool file holds the current version of the batch
 }
 
 // startQueuedBatches starts sending queued batches, up to Options.MaxInFlight at a time. The caller holds
@@ -91,9 +93,9 @@ func (s *sender) startQueuedBatches() {
 		if len(s.queue.readyDeltas) == 0 {
 			return
 		}
-		if !s.cluster.isFresh(time.Now()) {
-			if !s.fetchingClusterInfo {
-				s.fetchingClusterInfo = true
+		if !s.clusterInfo.isFresh(time.Now()) {
+			if !s.isFetchingClusterInfo {
+				s.isFetchingClusterInfo = true
 				s.wg.Go(s.fetchClusterInfo)
 			}
 			return
@@ -110,24 +112,25 @@ func (s *sender) startQueuedBatches() {
 	}
 }
 
-// nextBatch builds and numbers a batch from the oldest ready deltas. It returns nil if no delta can
-// be sent until the spool is writable again. The caller holds sender.mu.
+// nextBatch builds a batch from the oldest queued deltas and assigns its sequence number. It
+// returns nil if no delta can be sent until the spool is writable again. The caller holds
+// sender.mu.
 func (s *sender) nextBatch() *batch {
 	if s.spool != nil && s.spool.commitErr != nil {
-		// Deltas in the spool file must wait until it can be updated, or a crash would send them
-		// twice. Newer deltas may overtake them.
+		// Deltas that the spool file may hold must wait until the file can be updated, or they
+		// would be sent again after a crash. Newer deltas may overtake them.
 		slices.SortStableFunc(s.queue.readyDeltas, func(a, b *delta) int { return cmp.Compare(boolToInt(a.mayBeInSpool), boolToInt(b.mayBeInSpool)) })
 		if s.queue.readyDeltas[0].mayBeInSpool {
 			return nil
 		}
 	}
-	limit := s.queue.maxBatchBytes
+	limit := s.queue.reducedMaxBatchBytes
 	if limit == 0 {
 		limit = maxBatchBytes
 	}
 	n, bytes := 0, int64(0)
 	for n < len(s.queue.readyDeltas) && n < maxBatchEntries && (n == 0 || s.isSendable(s.queue.readyDeltas[n])) {
-		bytes += s.queue.readyDeltas[n].wireSize()
+		bytes += s.queue.readyDeltas[n].wireBytes()
 		if n > 0 && bytes > limit {
 			break
 		}
@@ -137,21 +140,21 @@ func (s *sender) nextBatch() *batch {
 	b := &batch{
 		producer:         s.producer,
 		seq:              s.producer.assignSeq(),
-		clusterClockMs:   s.cluster.clockMs,
-		cluster:          s.cluster,
+		clusterClockMs:   s.clusterInfo.clockMs,
+		clusterInfo:      s.clusterInfo,
 		deltas:           s.queue.readyDeltas[:n:n],
 		wireEntries:      make([]record.Entry, n),
 		producerAckedSeq: s.producer.ackedSeq(),
-		lostAckReport:    s.producer.replaced.toProto(s.cluster.id, now),
+		lostAckReport:    s.producer.replacedProducer.toProto(s.clusterInfo.id, now),
 		createdUnix:      now.Unix(),
 	}
 	for i, d := range b.deltas {
 		d.sendCount++
 		b.wireEntries[i] = record.Entry{
 			Metric: string(d.metric), Node: d.node,
-			Start:  b.cluster.baseWidth.Floor(d.bucketStart),
+			Start:  b.clusterInfo.baseWidth.Floor(d.bucketStart),
 			Width:  d.coarseWidthSeconds,
-			Sketch: d.encodeAtPrecision(b.cluster.precision),
+			Sketch: d.encodeAtPrecision(b.clusterInfo.precision),
 		}
 	}
 	s.queue.readyDeltas = s.queue.readyDeltas[n:]
@@ -159,8 +162,8 @@ func (s *sender) nextBatch() *batch {
 	return b
 }
 
-// isSendable reports whether d may be put into a batch. It may not while it is stored in a spool
-// that cannot be written.
+// isSendable reports whether d may be put into a batch. It is false while d may be stored in a
+// spool file that cannot be updated.
 func (s *sender) isSendable(d *delta) bool {
 	return s.spool == nil || s.spool.commitErr == nil || !d.mayBeInSpool
 }
@@ -184,20 +187,20 @@ func (s *sender) fetchClusterInfo() {
 	})
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.fetchingClusterInfo = false
+	s.isFetchingClusterInfo = false
 	if err != nil {
 		return // the client is closed
 	}
-	if before := s.producer.replaced; s.producer.isIdle() {
+	if before := s.producer.replacedProducer; s.producer.isIdle() {
 		s.producer = newProducer()
-		s.producer.replaced = before
+		s.producer.replacedProducer = before
 	} else {
 		s.producer.mayHaveExpired = true
 	}
-	s.cluster = clusterInfo{
+	s.clusterInfo = clusterInfo{
 		id:          status.Msg.GetClusterId(),
 		precision:   int(status.Msg.GetPrecision()),
-		baseWidth:   baseWidth(status.Msg.GetTiers()),
+		baseWidth:   finestTierWidth(status.Msg.GetTiers()),
 		clockMs:     status.Msg.GetClock().AsTime().UnixMilli(),
 		confirmedAt: time.Now(),
 	}
@@ -206,8 +209,8 @@ func (s *sender) fetchClusterInfo() {
 
 func validPrecision(p uint32) bool { return p >= sketch.MinPrecision && p <= sketch.MaxPrecision }
 
-// baseWidth returns the bucket width of the finest tier.
-func baseWidth(tiers []*dmtv1.Tier) window.Width {
+// finestTierWidth returns the bucket width of the finest tier.
+func finestTierWidth(tiers []*dmtv1.Tier) window.Width {
 	if len(tiers) > 0 {
 		if d, err := window.ParseDuration(tiers[0].GetWidth()); err == nil && d >= time.Second {
 			return window.Width(d / time.Second)
@@ -227,42 +230,43 @@ func (b *batch) toProto() *dmtv1.Batch {
 	return m
 }
 
-// emptyProto returns the wire form of the batch without entries. Sending it resolves the sequence
-// number of a rejected batch.
+// emptyProto returns the wire form of the batch without entries. Sending it uses up the sequence
+// number of a rejected batch, so that the numbers have no gap.
 func (b *batch) emptyProto() *dmtv1.Batch {
 	return &dmtv1.Batch{
-		Producer: b.producer.id[:], Seq: b.seq, SeenMs: b.clusterClockMs, ClusterId: b.cluster.id, Acked: b.producerAckedSeq, Before: b.lostAckReport,
+		Producer: b.producer.id[:], Seq: b.seq, SeenMs: b.clusterClockMs, ClusterId: b.clusterInfo.id, Acked: b.producerAckedSeq, Before: b.lostAckReport,
 	}
 }
 
-// encodeAtPrecision returns the encoded sketch at no more than the given precision. Only deltas that were
-// drained before the cluster's precision was known need re-encoding.
+// encodeAtPrecision returns the encoded sketch at no more than the given precision. Only deltas
+// that were encoded before the cluster's precision was known need re-encoding.
 func (d *delta) encodeAtPrecision(precision int) []byte {
 	if int(d.precision) <= precision {
 		return d.encodedSketch
 	}
 	var s sketch.Sketch
 	if s.UnmarshalBinary(d.encodedSketch) != nil {
-		return d.encodedSketch // unreachable, since the client encoded it; the cluster would reject it
+		return d.encodedSketch // cannot happen, since the client encoded the sketch itself
 	}
 	s.Coarsen(precision)
 	data, _ := s.AppendBinary(nil)
 	return data
 }
 
-// deliverBatch sends a batch until it is resolved or the client is closed, and handles the outcome.
+// deliverBatch sends a batch until it is acknowledged or rejected, or the client is closed, and
+// handles the outcome.
 func (s *sender) deliverBatch(b *batch) {
 	switch {
 	case !s.awaitBatchSpooled(b):
 		s.requeueOnClose(b)
-	case b.sentAsEmpty:
+	case b.replacedByEmptyBatch:
 		s.sendEmptyBatch(b, retryDecision{}, nil)
 	default:
-		res, err := s.send(b, b.toProto())
+		res, err := s.sendWithRetries(b, b.toProto())
 		switch {
 		case err == nil:
 			s.handleAcceptedBatch(b, res)
-		case errors.Is(err, errGaveUp):
+		case errors.Is(err, errOutcomeUnknown):
 			s.requeueOnClose(b)
 		default:
 			s.handleRejectedBatch(b, err)
@@ -277,9 +281,9 @@ func (s *sender) deliverBatch(b *batch) {
 	s.startQueuedBatches()
 }
 
-// send sends message, a wire form of b, and retries until it is acknowledged or rejected, or the
-// client is closed.
-func (s *sender) send(b *batch, message *dmtv1.Batch) (*dmtv1.BatchResult, error) {
+// sendWithRetries sends message, which is the batch b or its empty replacement. It retries until
+// the message is acknowledged or rejected, or the client is closed.
+func (s *sender) sendWithRetries(b *batch, message *dmtv1.Batch) (*dmtv1.BatchResult, error) {
 	request := &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{message}}
 	res, err := callWithRetries(s.ctx, s.conn, retryPolicy{maybeApplied: &b.maybeIngested}, newIngestAttempt(request))
 	if err != nil {
@@ -304,19 +308,19 @@ func newIngestAttempt(request *dmtv1.IngestRequest) func(context.Context, *membe
 func (s *sender) updateClusterInfo(res *dmtv1.IngestResponse) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if res.GetClusterId() != s.cluster.id {
+	if res.GetClusterId() != s.clusterInfo.id {
 		return
 	}
-	s.cluster.confirmedAt = time.Now()
-	s.warnOfClockSkew(s.cluster.confirmedAt, res.GetClockMs())
-	// Responses can be reordered by seconds, so ignore small steps back. A step of over an hour
-	// means that the log clock was reset. Follow it, or the cluster would have to remember this
-	// producer until its clock reaches the old time again.
-	if clockMs := res.GetClockMs(); clockMs > s.cluster.clockMs || clockMs < s.cluster.clockMs-time.Hour.Milliseconds() {
-		s.cluster.clockMs = clockMs
+	s.clusterInfo.confirmedAt = time.Now()
+	s.warnOfClockSkew(s.clusterInfo.confirmedAt, res.GetClockMs())
+	// Responses can be reordered by seconds, so ignore small steps back of the log clock. A step
+	// back of over an hour means that an operator has reset the log clock. Follow that step, or the
+	// cluster would have to remember this producer until its clock reaches the old time again.
+	if clockMs := res.GetClockMs(); clockMs > s.clusterInfo.clockMs || clockMs < s.clusterInfo.clockMs-time.Hour.Milliseconds() {
+		s.clusterInfo.clockMs = clockMs
 	}
 	if validPrecision(res.GetPrecision()) {
-		s.cluster.precision = int(res.GetPrecision())
+		s.clusterInfo.precision = int(res.GetPrecision())
 	}
 }
 
@@ -324,7 +328,7 @@ func (s *sender) updateClusterInfo(res *dmtv1.IngestResponse) {
 // current right after an ingest. The caller holds sender.mu.
 func (s *sender) warnOfClockSkew(now time.Time, clockMs int64) {
 	skew := now.Sub(time.UnixMilli(clockMs))
-	if skew.Abs() > maxSkew && now.Sub(s.skewWarnedAt) > skewWarningInterval {
+	if skew.Abs() > clockSkewWarningThreshold && now.Sub(s.skewWarnedAt) > skewWarningInterval {
 		s.skewWarnedAt = now
 		s.log.Warn("local clock differs from the cluster's clock", "ahead", skew)
 	}

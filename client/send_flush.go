@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// registerSource adds the account of a recorder or tracker, and starts the ticker goroutine on first use.
-// It returns false if the client is closed.
+// registerSource registers a recorder or tracker for periodic flushes, and starts the ticker
+// goroutine on first use. It returns false if the client is closed.
 func (s *sender) registerSource(a *sourceState) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -17,7 +17,7 @@ func (s *sender) registerSource(a *sourceState) bool {
 	now := time.Now()
 	if !s.tickerStarted {
 		s.tickerStarted = true
-		s.openBucketStart = bucketOf(now)
+		s.openBucketStart = bucketStartOf(now)
 		s.openBucketStartAtomic.Store(s.openBucketStart)
 		s.flushJitter = s.randomFloat()
 		s.wg.Go(s.runTicker)
@@ -25,14 +25,14 @@ func (s *sender) registerSource(a *sourceState) bool {
 	a.nextFlushAt = s.nextFlushTime(a.flushEvery, now)
 	s.sources[a] = struct{}{}
 	select {
-	case s.wakeTicker <- struct{}{}:
+	case s.tickerWakeup <- struct{}{}:
 	default:
 	}
 	return true
 }
 
-// unregisterSource marks the account of a closed recorder or tracker for removal once all its deltas are
-// resolved.
+// unregisterSource marks a closed recorder or tracker for removal once all its deltas are
+// acknowledged or lost.
 func (s *sender) unregisterSource(a *sourceState) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -40,8 +40,8 @@ func (s *sender) unregisterSource(a *sourceState) {
 	s.removeClosedSources()
 }
 
-// removeClosedSources removes the accounts that are closed and have no unresolved deltas. The
-// caller holds sender.mu.
+// removeClosedSources removes the recorders and trackers that are closed and have no pending
+// deltas. The caller holds sender.mu.
 func (s *sender) removeClosedSources() {
 	for a := range s.sources {
 		if a.sourceClosed && len(a.deltasAwaitingFlush) == 0 && len(a.sealFlushGroups()) == 0 {
@@ -50,7 +50,8 @@ func (s *sender) removeClosedSources() {
 	}
 }
 
-// listSources returns all registered accounts. The caller holds sender.mu.
+// listSources returns the state of all registered recorders and trackers. The caller holds
+// sender.mu.
 func (s *sender) listSources() []*sourceState {
 	list := make([]*sourceState, 0, len(s.sources))
 	for a := range s.sources {
@@ -59,9 +60,9 @@ func (s *sender) listSources() []*sourceState {
 	return list
 }
 
-// bucketOf returns the start of the bucket that contains t. It equals window.Width.Floor, but is
-// faster because the width is a constant.
-func bucketOf(t time.Time) int64 {
+// bucketStartOf returns the start of the ten-second bucket that contains t, in Unix seconds. It is
+// faster than window.Width.Floor because the width is a constant.
+func bucketStartOf(t time.Time) int64 {
 	s := t.Unix()
 	into := s % bucketSeconds
 	if into < 0 {
@@ -80,26 +81,27 @@ func (s *sender) nextFlushTime(every time.Duration, now time.Time) time.Time {
 	return now.Add(every - into + time.Duration(s.flushJitter*jitterFraction*float64(every)))
 }
 
-// runTicker is the goroutine that rotates buckets and starts periodic flushes.
+// runTicker is the goroutine that starts a new bucket every ten seconds and triggers periodic
+// flushes.
 func (s *sender) runTicker() {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
-		timer.Reset(s.tick())
+		timer.Reset(s.rotateAndFlushDue())
 		select {
 		case <-s.ctx.Done():
 			return
 		case <-timer.C:
-		case <-s.wakeTicker:
+		case <-s.tickerWakeup:
 		}
 	}
 }
 
-// tick rotates the bucket if it has ended and flushes the accounts that are due. It returns the
-// time until the next tick.
-func (s *sender) tick() time.Duration {
+// rotateAndFlushDue starts a new bucket if the current bucket has ended, and flushes the recorders
+// and trackers whose flush is due. It returns the time until it must run again.
+func (s *sender) rotateAndFlushDue() time.Duration {
 	now := time.Now()
-	s.rotateBucket(bucketOf(now))
+	s.rotateBucket(bucketStartOf(now))
 
 	s.drainMu.Lock()
 	s.mu.Lock()
@@ -115,11 +117,11 @@ func (s *sender) tick() time.Duration {
 		if a.flushEvery < bucketSeconds*time.Second {
 			s.drainSource(a, open)
 		} else if r, ok := a.source.(*Recorder); ok {
-			// The ended bucket has been held here for the jitter delay. Merge in the values that
-			// Locals have flushed into it since.
+			// The deltas of the ended bucket have been waiting for this flush. Merge into them any
+			// values of that bucket that a Local has flushed in the meantime.
 			out := newDeltaList(a)
 			out.forDrainedBuckets = true
-			r.drainTimestamped(out.emit)
+			r.drainTimestamped(out.addSketch)
 			s.enqueue(out)
 		}
 	}
@@ -143,8 +145,8 @@ func (s *sender) tick() time.Duration {
 	return max(0, next.Sub(now))
 }
 
-// rotateBucket makes the bucket that begins at start the current one, and drains the previous bucket. It
-// does nothing if the bucket is already current.
+// rotateBucket makes the bucket that begins at start the current bucket, and queues the values of
+// the previous bucket for sending. It does nothing if the bucket is already current.
 func (s *sender) rotateBucket(start int64) {
 	s.drainMu.Lock()
 	defer s.drainMu.Unlock()
@@ -152,7 +154,7 @@ func (s *sender) rotateBucket(start int64) {
 	old := s.openBucketStart
 	s.openBucketStart = start
 	s.openBucketStartAtomic.Store(start)
-	accounts := s.listSources()
+	sources := s.listSources()
 	if old != start {
 		s.flushJitter = s.randomFloat()
 	}
@@ -160,56 +162,56 @@ func (s *sender) rotateBucket(start int64) {
 	if old == start {
 		return
 	}
-	for _, a := range accounts {
+	for _, a := range sources {
 		s.drainSource(a, old)
 	}
 }
 
-// drainSource encodes and queues a source's values: its current bucket, which begins at start, and its
-// explicit-time buckets. The caller holds sender.drainMu.
+// drainSource takes all recorded values from a recorder or tracker, encodes them and queues them
+// for sending. start is the start of the current bucket. The caller holds sender.drainMu.
 func (s *sender) drainSource(a *sourceState, start int64) {
 	out := newDeltaList(a)
-	a.source.drain(start, out.emit)
+	a.source.drain(start, out.addSketch)
 	s.enqueue(out)
 }
 
-// flushAll flushes all registered accounts. It implements Client.Flush.
+// flushAll flushes all registered recorders and trackers. It implements Client.Flush.
 func (s *sender) flushAll(ctx context.Context) error {
 	if s.isClosed() {
 		return ErrClosed
 	}
 	s.mu.Lock()
-	accounts := s.listSources()
+	sources := s.listSources()
 	s.mu.Unlock()
-	return s.flush(ctx, accounts)
+	return s.flush(ctx, sources)
 }
 
-// flush sends the accounts' values, waits until they are resolved, and returns the losses since the
-// last flush.
-func (s *sender) flush(ctx context.Context, accounts []*sourceState) error {
-	unsent := s.sendAndWait(ctx, accounts)
-	lost := s.takeUnreportedLosses(accounts)
+// flush sends the values of the given recorders and trackers, waits until they are acknowledged or
+// lost, and returns the losses since the last flush.
+func (s *sender) flush(ctx context.Context, sources []*sourceState) error {
+	unsent := s.sendAndWait(ctx, sources)
+	lost := s.takeUnreportedLosses(sources)
 	if unsent == nil { // a nil *UnsentError would be a non-nil error
 		return lost
 	}
 	return joinErrors(unsent, lost)
 }
 
-// sendAndWait sends the accounts' values and waits until they are acknowledged or lost. It returns
-// nil unless ctx ends or the client is closed first.
-func (s *sender) sendAndWait(ctx context.Context, accounts []*sourceState) *UnsentError {
+// sendAndWait sends the values of the given recorders and trackers, and waits until they are
+// acknowledged or lost. It returns nil unless ctx ends or the client is closed first.
+func (s *sender) sendAndWait(ctx context.Context, sources []*sourceState) *UnsentError {
 	s.drainMu.Lock()
 	s.mu.Lock()
 	open := s.openBucketStart
 	s.mu.Unlock()
-	for _, a := range accounts {
+	for _, a := range sources {
 		s.drainSource(a, open)
 	}
 	s.drainMu.Unlock()
 
 	s.mu.Lock()
 	var waits []*flushGroup
-	for _, a := range accounts {
+	for _, a := range sources {
 		a.queueDeltasAwaitingFlush()
 		waits = append(waits, a.sealFlushGroups()...)
 	}
@@ -223,25 +225,26 @@ func (s *sender) sendAndWait(ctx context.Context, accounts []*sourceState) *Unse
 		select {
 		case <-e.done:
 			continue
-		default: // check first, so that a finished group wins over an expired ctx
+		default: // check e.done alone first, so that a finished flush succeeds even if ctx has expired
 		}
 		select {
 		case <-e.done:
 		case <-ctx.Done():
-			return s.unsentError(accounts, context.Cause(ctx))
+			return s.unsentError(sources, context.Cause(ctx))
 		case <-s.ctx.Done():
-			return s.unsentError(accounts, ErrClosed)
+			return s.unsentError(sources, ErrClosed)
 		}
 	}
 	return nil
 }
 
-// takeUnreportedLosses returns the accounts' losses since the last call.
-func (s *sender) takeUnreportedLosses(accounts []*sourceState) error {
+// takeUnreportedLosses returns an error for the values that the given recorders and trackers have
+// lost since the last call, or nil.
+func (s *sender) takeUnreportedLosses(sources []*sourceState) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var all lostValueTotals
-	for _, a := range accounts {
+	for _, a := range sources {
 		for _, e := range a.unreportedLosses {
 			all.add(e)
 		}
@@ -251,17 +254,18 @@ func (s *sender) takeUnreportedLosses(accounts []*sourceState) error {
 	return all.err()
 }
 
-// unsentError returns an error that sums up the accounts' unresolved values.
-func (s *sender) unsentError(accounts []*sourceState, cause error) *UnsentError {
+// unsentError returns an error that sums up the unacknowledged values of the given recorders and
+// trackers.
+func (s *sender) unsentError(sources []*sourceState, cause error) *UnsentError {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	e := &UnsentError{Batches: uint64(s.batchesInFlight), Err: cause}
-	for _, a := range accounts {
+	for _, a := range sources {
 		for _, p := range a.flushGroups {
 			e.Values += p.pendingValueCount
 		}
 	}
-	if last := s.conn.lastError(); last != nil && classifyError(cause).kind != outcomeDenied {
+	if last := s.conn.lastError(); last != nil && classifyError(cause).kind != failureDenied {
 		e.Err = fmt.Errorf("%w; last try: %w", cause, wrapNoLeader(last))
 	}
 	return e

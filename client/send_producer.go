@@ -6,28 +6,31 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
-// seqWindow is how far a new sequence number may be above the highest contiguously resolved one.
-// The cluster accepts 64, but remembers the outcome of only the last 8 resolved batches. Within
-// this window a late retry still gets its batch's outcome, rather than a "too old" error.
+// seqWindow is how far a new sequence number may be above the number up to which all batches are
+// finished. The cluster accepts a distance of 64, but remembers the outcome of only the last 8
+// finished batches. With this limit, a late retry still gets its batch's outcome, rather than a
+// "too old" error.
 const seqWindow = 8
 
-// producer is one incarnation of a client. The cluster deduplicates batches by producer ID and
-// sequence number. The client starts a new incarnation when the cluster may no longer remember the
-// old one.
+// producer is the identity under which a client sends batches: an ID and its sequence numbers. The
+// cluster deduplicates batches by producer ID and sequence number. The client starts a new producer
+// when the cluster may no longer remember the old producer.
 type producer struct {
 	id                 [16]byte
-	nextSeq            uint64              // sequence number of the next batch
-	low                uint64              // all sequence numbers up to and including low are resolved
-	resolvedOutOfOrder map[uint64]struct{} // resolved sequence numbers above low
+	nextSeq            uint64 // sequence number of the next batch
+	resolvedThroughSeq uint64 // all batches up to and including this sequence number are acknowledged or rejected
+	// sequence numbers above resolvedThroughSeq whose batches are acknowledged or rejected
+	resolvedOutOfOrder map[uint64]struct{}
 
 	// mayHaveExpired is set if the producer was idle for so long that the cluster may have
 	// forgotten it, along with its acknowledged batches.
 	mayHaveExpired bool
-	replaced       *replacedProducer // nil unless the cluster lost batches of an earlier incarnation
+	// earlier producer of this client whose acknowledged batches the cluster has lost; usually nil
+	replacedProducer *replacedProducer
 }
 
-// replacedProducer describes a producer that was replaced because the cluster had lost batches that
-// it had acknowledged. Every batch of the next incarnation carries this information, so that any
+// replacedProducer describes a producer that was replaced because the cluster had lost some of its
+// acknowledged batches. Every batch of the next producer carries this information, so that any
 // leader can report the loss.
 type replacedProducer struct {
 	id        [16]byte
@@ -36,9 +39,10 @@ type replacedProducer struct {
 	endedAt   time.Time
 }
 
-// reportLossFor is how long batches carry a replacedProducer. It must be less than a week, after
-// which a cluster that has recovered the batches forgets their producer.
-const reportLossFor = 6 * 24 * time.Hour
+// lossReportDuration is how long new batches report that the cluster lost batches of an earlier
+// producer. It must be less than a week: a cluster that has recovered the batches forgets their
+// producer after a week, and would then report them as missing again.
+const lossReportDuration = 6 * 24 * time.Hour
 
 func newProducer() *producer {
 	return &producer{id: newRandomID(), nextSeq: 1, resolvedOutOfOrder: make(map[uint64]struct{})}
@@ -50,35 +54,36 @@ func (p *producer) ackedSeq() uint64 {
 	if p.mayHaveExpired {
 		return 0
 	}
-	return p.low
+	return p.resolvedThroughSeq
 }
 
 // nextIncarnation returns a producer with a new ID after the cluster has rejected p's sequence
 // numbers. It keeps p's last acknowledged number to report lost writes.
 func (p *producer) nextIncarnation(cluster string, now time.Time) *producer {
 	next := newProducer()
-	next.replaced = p.replaced
+	next.replacedProducer = p.replacedProducer
 	if p.ackedSeq() > 0 {
-		// use wall time: the monotonic clock stops during suspend
-		next.replaced = &replacedProducer{p.id, p.low, cluster, now.Round(0)}
+		// Round(0) selects wall time, because the monotonic clock stops while the machine is
+		// suspended.
+		next.replacedProducer = &replacedProducer{p.id, p.resolvedThroughSeq, cluster, now.Round(0)}
 	}
 	return next
 }
 
-// toProto returns the loss report to attach to a batch. It returns nil if l is nil, concerns
-// another cluster or is too old.
-func (l *replacedProducer) toProto(cluster string, now time.Time) *dmtv1.Acknowledged {
-	if l == nil || l.clusterID != cluster || now.Round(0).Sub(l.endedAt) > reportLossFor {
+// toProto returns the report of lost batches that is attached to a new batch. It returns nil if l
+// is nil, concerns another cluster or is too old.
+func (p *replacedProducer) toProto(cluster string, now time.Time) *dmtv1.Acknowledged {
+	if p == nil || p.clusterID != cluster || now.Round(0).Sub(p.endedAt) > lossReportDuration {
 		return nil
 	}
-	return &dmtv1.Acknowledged{Producer: l.id[:], UpTo: l.ackedSeq}
+	return &dmtv1.Acknowledged{Producer: p.id[:], UpTo: p.ackedSeq}
 }
 
 // hasCapacity reports whether the next sequence number is within seqWindow.
-func (p *producer) hasCapacity() bool { return p.nextSeq <= p.low+seqWindow }
+func (p *producer) hasCapacity() bool { return p.nextSeq <= p.resolvedThroughSeq+seqWindow }
 
-// isIdle reports whether all assigned sequence numbers are resolved.
-func (p *producer) isIdle() bool { return p.nextSeq == p.low+1 }
+// isIdle reports whether all batches of the producer are acknowledged or rejected.
+func (p *producer) isIdle() bool { return p.nextSeq == p.resolvedThroughSeq+1 }
 
 func (p *producer) assignSeq() uint64 {
 	p.nextSeq++
@@ -86,15 +91,15 @@ func (p *producer) assignSeq() uint64 {
 }
 
 func (p *producer) markSeqResolved(seq uint64) {
-	if seq <= p.low {
+	if seq <= p.resolvedThroughSeq {
 		return
 	}
 	p.resolvedOutOfOrder[seq] = struct{}{}
 	for {
-		if _, ok := p.resolvedOutOfOrder[p.low+1]; !ok {
+		if _, ok := p.resolvedOutOfOrder[p.resolvedThroughSeq+1]; !ok {
 			return
 		}
-		p.low++
-		delete(p.resolvedOutOfOrder, p.low)
+		p.resolvedThroughSeq++
+		delete(p.resolvedOutOfOrder, p.resolvedThroughSeq)
 	}
 }

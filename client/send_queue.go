@@ -8,49 +8,52 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// deltaOverhead is the memory of a delta in bytes, apart from its encoded sketch. It includes the
-// delta's entries in the queue and in the spooler's maps.
-const deltaOverhead = 160
+// deltaOverheadBytes is the memory of a delta apart from its encoded sketch. It includes the
+// delta's entries in the send queue and in the maps of spoolWriter.
+const deltaOverheadBytes = 160
 
 // sketchConsumer receives the sketch of one series and bucket, and takes ownership of it.
 type sketchConsumer func(metric window.Metric, node string, start int64, s *sketch.Sketch)
 
-// delta is the encoded sketch of the values that one source recorded for one series and bucket
-// between two drains. It is acknowledged, rejected or dropped as a whole.
+// delta is an encoded sketch of values that one recorder or tracker recorded for one series and
+// bucket. It is acknowledged, rejected or dropped as a whole.
 type delta struct {
-	account            *sourceState
-	group              *flushGroup
+	owner              *sourceState
+	flushGroup         *flushGroup
 	metric             window.Metric
 	node               string
 	bucketStart        int64 // start of the bucket, in Unix seconds
-	coarseWidthSeconds int64 // width in seconds of a coarsened bucket; 0 for a normal bucket
+	coarseWidthSeconds int64 // bucket width if several buckets were merged to save memory; otherwise 0
 	valueCount         uint64
-	encodedSketch      []byte // the encoded sketch
+	encodedSketch      []byte
 
 	precision uint8
 	sendCount uint8 // number of batches that the delta has been put into
 
-	// The remaining fields are used by the spool.
-	id           uint64 // key in the spool; 0 until one is assigned
-	createdUnix  int64  // time of the drain, in Unix seconds
-	mayBeInSpool bool   // the spool file may hold it as a delta record
+	// The fields from here on are used by the spool.
+	spoolID      uint64 // key in the spool; 0 until one is assigned
+	createdUnix  int64  // time when the delta was queued, in Unix seconds
+	mayBeInSpool bool   // the spool file may hold a separate record for this delta
 }
 
-func (d *delta) size() int64 { return int64(len(d.encodedSketch)) + deltaOverhead }
+func (d *delta) memoryBytes() int64 { return int64(len(d.encodedSketch)) + deltaOverheadBytes }
 
-// wireSize estimates the size of the delta in a request, in bytes.
-func (d *delta) wireSize() int64 { return int64(len(d.encodedSketch)+len(d.metric)+len(d.node)) + 16 }
+// wireBytes estimates the size of the delta in a request, in bytes.
+func (d *delta) wireBytes() int64 { return int64(len(d.encodedSketch)+len(d.metric)+len(d.node)) + 16 }
 
 func (d *delta) toDropReport() Dropped {
 	return Dropped{Metric: string(d.metric), Node: d.node, Start: time.Unix(d.bucketStart, 0).UTC(), Values: d.valueCount}
 }
 
-// deltaList collects and encodes the sketches of one drain, without holding sender.mu.
+// deltaList collects and encodes the sketches taken from one recorder or tracker, so that sender.mu
+// need not be held for the encoding.
 type deltaList struct {
-	account           *sourceState
-	precision         int // precision to encode at; 0 while the cluster's precision is unknown
-	deltas            []*delta
-	forDrainedBuckets bool // the deltas belong to buckets that were already drained and may still be held
+	owner     *sourceState
+	precision int // precision to encode at; 0 while the cluster's precision is unknown
+	deltas    []*delta
+	// the deltas are late values of ended buckets, to be merged into deltas that still wait for a
+	// flush
+	forDrainedBuckets bool
 }
 
 // newDeltaList returns an empty list that encodes at the cluster's precision. It acquires
@@ -58,10 +61,10 @@ type deltaList struct {
 func newDeltaList(a *sourceState) *deltaList {
 	a.sender.mu.Lock()
 	defer a.sender.mu.Unlock()
-	return &deltaList{account: a, precision: a.sender.cluster.precision}
+	return &deltaList{owner: a, precision: a.sender.clusterInfo.precision}
 }
 
-func (l *deltaList) emit(metric window.Metric, node string, start int64, s *sketch.Sketch) {
+func (l *deltaList) addSketch(metric window.Metric, node string, start int64, s *sketch.Sketch) {
 	count := s.Count()
 	if count == 0 {
 		return
@@ -72,35 +75,36 @@ func (l *deltaList) emit(metric window.Metric, node string, start int64, s *sket
 	// AppendBinary is documented never to fail.
 	data, _ := s.AppendBinary(nil)
 	l.deltas = append(l.deltas, &delta{
-		account: l.account, metric: metric, node: node, bucketStart: start,
+		owner: l.owner, metric: metric, node: node, bucketStart: start,
 		valueCount: count, encodedSketch: data, precision: uint8(s.Precision()),
 	})
 }
 
 // sendQueue holds the data that is waiting to be sent, oldest first. It is guarded by sender.mu.
 type sendQueue struct {
-	readyDeltas     []*delta
-	batchesToResend []*batch // numbered batches to resend, mostly from the spool; sent before ready
-	pendingBytes    int64    // memory of all unresolved deltas: held, ready and in flight
-	maxBatchBytes   int64    // reduced size limit of a batch in bytes; 0 means maxBatchBytes
+	readyDeltas []*delta
+	// batches that keep their sequence number, mostly from the spool; sent before readyDeltas
+	batchesToResend      []*batch
+	pendingBytes         int64 // memory of all unacknowledged deltas, whether waiting for a flush, queued or in flight
+	reducedMaxBatchBytes int64 // size limit of a batch after one was rejected as too large; 0 means maxBatchBytes
 }
 
-// enqueue adds drained deltas to their account, which holds them until its next flush. They are
-// sent at once if they fill a batch or the backlog is large.
+// enqueue adds new deltas to the state of their recorder or tracker, where they wait for its next
+// flush. They are sent at once if they fill a batch or the backlog is large.
 func (s *sender) enqueue(l *deltaList) {
 	if len(l.deltas) == 0 {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	a := l.account
+	a := l.owner
 	e := a.currentFlushGroup()
 	now := time.Now().Unix()
 	if l.forDrainedBuckets {
 		defer a.mergeDeltasAwaitingFlush(len(a.deltasAwaitingFlush))
 	}
 	for _, d := range l.deltas {
-		d.group = e
+		d.flushGroup = e
 		if d.valueCount > sketch.MaxCount {
 			s.recordLoss(a, RefusedError{Reason: ReasonRange, Field: "count", Sketches: 1,
 				Message: fmt.Sprintf("%d values are too many for one sketch", d.valueCount)}, d.toDropReport())
@@ -109,13 +113,13 @@ func (s *sender) enqueue(l *deltaList) {
 		e.pendingDeltaCount++
 		e.pendingValueCount += d.valueCount
 		s.stats.Values += d.valueCount
-		s.queue.pendingBytes += d.size()
+		s.queue.pendingBytes += d.memoryBytes()
 		d.createdUnix = now
 		s.spoolDelta(d)
 		a.deltasAwaitingFlush = append(a.deltasAwaitingFlush, d)
-		a.bytesAwaitingFlush += d.size()
+		a.bytesAwaitingFlush += d.memoryBytes()
 	}
-	// Also check the total backlog, since many accounts that each hold little add up.
+	// Also check the total backlog, since the small backlogs of many recorders add up.
 	if a.bytesAwaitingFlush >= maxBatchBytes || len(a.deltasAwaitingFlush) >= maxBatchEntries || s.queue.pendingBytes > s.memoryLimit()/4 {
 		a.queueDeltasAwaitingFlush()
 	}
@@ -123,8 +127,8 @@ func (s *sender) enqueue(l *deltaList) {
 	s.startQueuedBatches()
 }
 
-// awaitMemoryCapacity blocks while unresolved deltas use more than half of the memory limit. It gives up
-// if no batch completes for backpressureTimeout.
+// awaitMemoryCapacity blocks while unacknowledged deltas use more than half of the memory limit. It
+// stops waiting if no batch completes for backpressureTimeout.
 func (s *sender) awaitMemoryCapacity() {
 	idle := time.NewTimer(backpressureTimeout)
 	defer idle.Stop()
@@ -148,52 +152,54 @@ func (s *sender) awaitMemoryCapacity() {
 	}
 }
 
-// mergeDeltasAwaitingFlush merges each held delta after the first n into the one among the first n that has the
-// same series and bucket, if any. The caller holds sender.mu.
-func (a *sourceState) mergeDeltasAwaitingFlush(n int) {
+// mergeDeltasAwaitingFlush merges newly added deltas into older deltas of the same series and
+// bucket. The first n elements of deltasAwaitingFlush are the older deltas. The caller holds
+// sender.mu.
+func (src *sourceState) mergeDeltasAwaitingFlush(n int) {
 	type key struct {
 		metric window.Metric
 		node   string
 		start  int64
 	}
-	if n >= len(a.deltasAwaitingFlush) {
-		return // no delta was added, or all were released
+	if n >= len(src.deltasAwaitingFlush) {
+		return // no delta was added, or the deltas have already moved to the send queue
 	}
 	at := make(map[key]*delta, n)
-	for _, d := range a.deltasAwaitingFlush[:n] {
+	for _, d := range src.deltasAwaitingFlush[:n] {
 		at[key{d.metric, d.node, d.bucketStart}] = d
 	}
-	kept := a.deltasAwaitingFlush[:n]
-	for _, d := range a.deltasAwaitingFlush[n:] {
-		before := d.size()
+	kept := src.deltasAwaitingFlush[:n]
+	for _, d := range src.deltasAwaitingFlush[n:] {
+		before := d.memoryBytes()
 		f := at[key{d.metric, d.node, d.bucketStart}]
 		if f == nil {
 			kept = append(kept, d)
 			continue
 		}
-		grown := f.size()
-		if !a.sender.mergeDeltaInto(f, d) {
+		grown := f.memoryBytes()
+		if !src.sender.mergeDeltaInto(f, d) {
 			kept = append(kept, d)
 			continue
 		}
-		a.bytesAwaitingFlush += f.size() - grown - before
+		src.bytesAwaitingFlush += f.memoryBytes() - grown - before
 	}
-	clear(a.deltasAwaitingFlush[len(kept):])
-	a.deltasAwaitingFlush = kept
+	clear(src.deltasAwaitingFlush[len(kept):])
+	src.deltasAwaitingFlush = kept
 }
 
-// queueDeltasAwaitingFlush moves the account's held deltas to the send queue. The caller holds sender.mu.
-func (a *sourceState) queueDeltasAwaitingFlush() {
-	a.sender.queue.readyDeltas = append(a.sender.queue.readyDeltas, a.deltasAwaitingFlush...)
-	a.deltasAwaitingFlush, a.bytesAwaitingFlush = nil, 0
+// queueDeltasAwaitingFlush moves the deltas that wait for this source's next flush to the send
+// queue. The caller holds sender.mu.
+func (src *sourceState) queueDeltasAwaitingFlush() {
+	src.sender.queue.readyDeltas = append(src.sender.queue.readyDeltas, src.deltasAwaitingFlush...)
+	src.deltasAwaitingFlush, src.bytesAwaitingFlush = nil, 0
 }
 
 // releaseDelta stops tracking a delta that was acknowledged, rejected, dropped or merged into
-// another. The caller holds sender.mu.
+// another delta. The caller holds sender.mu.
 func (s *sender) releaseDelta(d *delta) {
-	s.queue.pendingBytes -= d.size()
+	s.queue.pendingBytes -= d.memoryBytes()
 	s.unspoolDelta(d)
-	d.group.pendingDeltaCount--
-	d.group.pendingValueCount -= d.valueCount
-	d.group.closeIfDone()
+	d.flushGroup.pendingDeltaCount--
+	d.flushGroup.pendingValueCount -= d.valueCount
+	d.flushGroup.closeIfDone()
 }

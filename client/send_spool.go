@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	// spoolIdleInterval is how long a resolved batch may stay in the spool when nothing else needs
-	// writing. A smaller value causes more commits. A larger one causes more batches to be resent
-	// after a crash, which the cluster deduplicates.
+	// spoolIdleInterval is how long an acknowledged or rejected batch may stay in the spool when
+	// nothing else needs writing. A smaller value causes more commits. A larger one causes more
+	// batches to be resent after a crash, which the cluster deduplicates.
 	spoolIdleInterval = time.Second
 
 	// The delay before retrying a failed spool write doubles from spoolRetryMin to spoolRetryMax.
@@ -24,12 +24,13 @@ const (
 	spoolRetryMax = 30 * time.Second
 )
 
-// spoolWriter mirrors the unresolved deltas and batches in the spool file.
+// spoolWriter mirrors the unacknowledged deltas and batches in the spool file.
 //
-// A delta is in the spool from its drain until it is resolved or put into a batch. A batch is in
-// the spool from before its first attempt until it is resolved. A single commit replaces deltas
-// with their batch. After a crash the spool therefore holds each value once: in a delta that was
-// never sent, or in a batch that is resent under its original producer ID and sequence number.
+// A delta is in the spool from its creation until it is put into a batch, dropped or merged. A
+// batch is in the spool from before its first attempt until it is acknowledged or rejected. A
+// single commit replaces deltas with their batch. After a crash the spool therefore holds each
+// value once: in a delta that was never sent, or in a batch that is resent under its original
+// producer ID and sequence number.
 //
 // All spooled data is also in memory. After a write error, a new file is written from memory.
 type spoolWriter struct {
@@ -39,15 +40,16 @@ type spoolWriter struct {
 
 	commitMu sync.Mutex // held during a commit
 
-	// The remaining fields are guarded by sender.mu.
-	nextID       uint64
-	deltas       map[*delta]struct{} // deltas that the file should hold as delta records
-	batches      map[*batch]struct{}
-	dirtyDeltas  map[*delta]struct{} // deltas added, changed or removed since the last commit
-	dirtyBatches map[*batch]struct{}
-	commitDone   chan struct{} // closed and replaced after each commit attempt
-	commitErr    error         // error of the last commit; nil if it succeeded
-	retryDelay   time.Duration
+	// sender.mu guards the fields from here on.
+	nextDeltaID uint64
+	// wantedDeltas that should have a record of their own in the file, because they are in no batch
+	wantedDeltas  map[*delta]struct{}
+	wantedBatches map[*batch]struct{}
+	dirtyDeltas   map[*delta]struct{} // deltas added, changed or removed since the last commit
+	dirtyBatches  map[*batch]struct{}
+	commitDone    chan struct{} // closed and replaced after each commit attempt
+	commitErr     error         // error of the last commit; nil if it succeeded
+	retryDelay    time.Duration
 }
 
 // openSpool opens the spool in dir and queues the data that an earlier process left there.
@@ -70,8 +72,8 @@ func (s *sender) openSpool(dir string) error {
 		return err
 	}
 	sp = &spoolWriter{
-		dir: dir, store: store, commitRequests: make(chan struct{}, 1), nextID: 1, commitDone: make(chan struct{}),
-		deltas: make(map[*delta]struct{}), batches: make(map[*batch]struct{}),
+		dir: dir, store: store, commitRequests: make(chan struct{}, 1), nextDeltaID: 1, commitDone: make(chan struct{}),
+		wantedDeltas: make(map[*delta]struct{}), wantedBatches: make(map[*batch]struct{}),
 		dirtyDeltas: make(map[*delta]struct{}), dirtyBatches: make(map[*batch]struct{}),
 	}
 	if len(found.Records) > 0 || len(found.Corruption) > 0 {
@@ -119,11 +121,11 @@ func (s *sender) spoolDelta(d *delta) {
 	if sp == nil {
 		return
 	}
-	if d.id == 0 {
-		d.id = sp.nextID
-		sp.nextID++
+	if d.spoolID == 0 {
+		d.spoolID = sp.nextDeltaID
+		sp.nextDeltaID++
 	}
-	sp.deltas[d] = struct{}{}
+	sp.wantedDeltas[d] = struct{}{}
 	sp.dirtyDeltas[d] = struct{}{}
 	sp.requestCommit()
 }
@@ -131,7 +133,7 @@ func (s *sender) spoolDelta(d *delta) {
 // unspoolDelta schedules the removal of d from the spool. The caller holds sender.mu.
 func (s *sender) unspoolDelta(d *delta) {
 	if sp := s.spool; sp != nil {
-		delete(sp.deltas, d)
+		delete(sp.wantedDeltas, d)
 		sp.dirtyDeltas[d] = struct{}{}
 	}
 }
@@ -146,7 +148,7 @@ func (s *sender) spoolBatch(b *batch) {
 		s.unspoolDelta(d)
 	}
 	b.spoolUpToDate = false
-	sp.batches[b] = struct{}{}
+	sp.wantedBatches[b] = struct{}{}
 	sp.dirtyBatches[b] = struct{}{}
 	sp.requestCommit()
 }
@@ -154,14 +156,14 @@ func (s *sender) spoolBatch(b *batch) {
 // unspoolBatch schedules the removal of b from the spool. The caller holds sender.mu.
 func (s *sender) unspoolBatch(b *batch) {
 	if sp := s.spool; sp != nil {
-		delete(sp.batches, b)
+		delete(sp.wantedBatches, b)
 		sp.dirtyBatches[b] = struct{}{}
 	}
 }
 
-func (s *spoolWriter) requestCommit() {
+func (w *spoolWriter) requestCommit() {
 	select {
-	case s.commitRequests <- struct{}{}:
+	case w.commitRequests <- struct{}{}:
 	default:
 	}
 }
@@ -172,11 +174,11 @@ func (s *sender) awaitBatchSpooled(b *batch) bool {
 	for {
 		s.mu.Lock()
 		sp := s.spool
-		if sp == nil || b.spoolUpToDate || sp.commitErr != nil && s.bypassSpool(b) {
+		if sp == nil || b.spoolUpToDate || sp.commitErr != nil && s.prepareSendWithoutSpool(b) {
 			s.mu.Unlock()
 			return true
 		}
-		if _, ok := sp.batches[b]; !ok { // the batch was numbered before the spool was opened
+		if _, ok := sp.wantedBatches[b]; !ok { // the batch was built before the spool was opened
 			s.mu.Unlock()
 			return true
 		}
@@ -190,12 +192,13 @@ func (s *sender) awaitBatchSpooled(b *batch) bool {
 	}
 }
 
-// bypassSpool prepares b to be sent while the spool cannot be written, and reports whether it may
-// be sent. Deltas that the file may hold go back to the queue, since they would be sent again after
-// a crash. The remaining deltas are only in memory, so a crash can lose them but not duplicate
-// them. A void batch must wait for the spool. The caller holds sender.mu.
-func (s *sender) bypassSpool(b *batch) bool {
-	if b.sentAsEmpty {
+// prepareSendWithoutSpool prepares b to be sent while the spool cannot be written, and reports
+// whether b may be sent. Deltas that the file may hold go back to the queue, since they would be
+// sent again after a crash. The remaining deltas are only in memory, so a crash can lose them but
+// not duplicate them. The empty replacement of a rejected batch may not be sent until the spool has
+// recorded it. The caller holds sender.mu.
+func (s *sender) prepareSendWithoutSpool(b *batch) bool {
+	if b.replacedByEmptyBatch {
 		return false
 	}
 	var rest []*delta
@@ -255,9 +258,9 @@ func (s *sender) commitSpool() error {
 	var err error
 	swapped := true
 	if commit.rewriteFile {
-		swapped, err = sp.store.Rewrite(commit.put)
+		swapped, err = sp.store.Rewrite(commit.recordsToPut)
 	} else {
-		err = sp.store.Commit(commit.put, commit.keysToRemove)
+		err = sp.store.Commit(commit.recordsToPut, commit.keysToRemove)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -294,10 +297,11 @@ func (s *sender) spoolError() error {
 	return s.spool.commitErr
 }
 
-// syncSpool drains all sources and commits the spool. It implements Client.Sync.
+// syncSpool takes the values from all recorders and trackers and commits them to the spool. It
+// implements Client.Sync.
 func (s *sender) syncSpool(ctx context.Context) error {
 	s.mu.Lock()
-	sp, closed, accounts, open := s.spool, s.closed, s.listSources(), s.openBucketStart
+	sp, closed, sources, open := s.spool, s.closed, s.listSources(), s.openBucketStart
 	s.mu.Unlock()
 	switch {
 	case closed:
@@ -306,7 +310,7 @@ func (s *sender) syncSpool(ctx context.Context) error {
 		return ErrNoSpool
 	}
 	s.drainMu.Lock()
-	for _, a := range accounts {
+	for _, a := range sources {
 		s.drainSource(a, open)
 	}
 	s.drainMu.Unlock()
@@ -316,7 +320,8 @@ func (s *sender) syncSpool(ctx context.Context) error {
 		s.mu.Unlock()
 		return ErrClosed
 	}
-	s.wg.Go(func() { done <- s.commitSpool() }) // a commit in progress may predate the drain
+	// start a new commit, because a running commit may not include these values
+	s.wg.Go(func() { done <- s.commitSpool() })
 	s.mu.Unlock()
 	select {
 	case err := <-done:
@@ -330,73 +335,74 @@ func (s *sender) syncSpool(ctx context.Context) error {
 // that they belong to.
 type spoolCommit struct {
 	rewriteFile  bool // replace the whole file instead of updating it
-	put          []record.Record
+	recordsToPut []record.Record
 	keysToRemove [][]byte
 
-	deltas, newDeltas []*delta // all deltas to write, and the subset not yet in the file
+	deltas, newDeltas []*delta // all deltas to write, and the subset of them that is not yet in the file
 	batches           []*batch
 	removedDeltas     []*delta
 	removedBatches    []*batch
 }
 
 func (c *spoolCommit) isEmpty() bool {
-	return !c.rewriteFile && len(c.put) == 0 && len(c.keysToRemove) == 0
+	return !c.rewriteFile && len(c.recordsToPut) == 0 && len(c.keysToRemove) == 0
 }
 
-// beginCommit collects the changes since the last commit. It marks the records to write as stored
-// right away, because even a failed commit may have reached the file. The caller holds sender.mu.
-func (s *spoolWriter) beginCommit() *spoolCommit {
-	commit := &spoolCommit{rewriteFile: s.commitErr != nil}
-	deltas, batches := s.dirtyDeltas, s.dirtyBatches
+// beginCommit collects the changes since the last commit. It sets mayBeInSpool on the deltas and
+// batches to write right away, because even a failed commit may have reached the file. The caller
+// holds sender.mu.
+func (w *spoolWriter) beginCommit() *spoolCommit {
+	commit := &spoolCommit{rewriteFile: w.commitErr != nil}
+	deltas, batches := w.dirtyDeltas, w.dirtyBatches
 	if commit.rewriteFile {
-		for d := range s.deltas {
+		for d := range w.wantedDeltas {
 			deltas[d] = struct{}{}
 		}
-		for b := range s.batches {
+		for b := range w.wantedBatches {
 			batches[b] = struct{}{}
 		}
 	}
 	for d := range deltas {
-		if _, ok := s.deltas[d]; ok {
+		if _, ok := w.wantedDeltas[d]; ok {
 			commit.deltas = append(commit.deltas, d)
-			commit.put = append(commit.put, d.toRecord())
+			commit.recordsToPut = append(commit.recordsToPut, d.toRecord())
 			if !d.mayBeInSpool {
 				commit.newDeltas = append(commit.newDeltas, d)
 			}
 			d.mayBeInSpool = true
 		} else if d.mayBeInSpool {
 			commit.removedDeltas = append(commit.removedDeltas, d)
-			commit.keysToRemove = append(commit.keysToRemove, (&record.Delta{ID: d.id}).Key())
+			commit.keysToRemove = append(commit.keysToRemove, (&record.Delta{ID: d.spoolID}).Key())
 		}
 	}
 	for b := range batches {
-		if _, ok := s.batches[b]; ok {
+		if _, ok := w.wantedBatches[b]; ok {
 			commit.batches = append(commit.batches, b)
-			commit.put = append(commit.put, b.toRecord())
+			commit.recordsToPut = append(commit.recordsToPut, b.toRecord())
 			b.mayBeInSpool = true
 		} else if b.mayBeInSpool {
 			commit.removedBatches = append(commit.removedBatches, b)
 			commit.keysToRemove = append(commit.keysToRemove, (&record.Batch{Producer: b.producer.id, Seq: b.seq}).Key())
 		}
 	}
-	clear(s.dirtyDeltas)
-	clear(s.dirtyBatches)
+	clear(w.dirtyDeltas)
+	clear(w.dirtyBatches)
 	return commit
 }
 
 // finishCommit records the result of a commit and wakes the goroutines that wait for it. The caller
 // holds sender.mu.
-func (s *spoolWriter) finishCommit(commit *spoolCommit, swapped bool, err error) {
+func (w *spoolWriter) finishCommit(commit *spoolCommit, swapped bool, err error) {
 	if err != nil {
-		s.commitErr = err
-		s.retryDelay = min(max(spoolRetryMin, 2*s.retryDelay), spoolRetryMax)
+		w.commitErr = err
+		w.retryDelay = min(max(spoolRetryMin, 2*w.retryDelay), spoolRetryMax)
 		if !swapped {
 			for _, d := range commit.newDeltas {
 				d.mayBeInSpool = false // the old file is unchanged, so it cannot hold d
 			}
 		}
 	} else {
-		s.commitErr, s.retryDelay = nil, 0
+		w.commitErr, w.retryDelay = nil, 0
 		for _, d := range commit.removedDeltas {
 			d.mayBeInSpool = false
 		}
@@ -404,25 +410,25 @@ func (s *spoolWriter) finishCommit(commit *spoolCommit, swapped bool, err error)
 			b.mayBeInSpool = false
 		}
 		for _, b := range commit.batches {
-			if _, again := s.dirtyBatches[b]; !again {
+			if _, again := w.dirtyBatches[b]; !again {
 				b.spoolUpToDate = true
 			}
 		}
 	}
-	close(s.commitDone)
-	s.commitDone = make(chan struct{})
+	close(w.commitDone)
+	w.commitDone = make(chan struct{})
 }
 
 func (d *delta) toRecord() *record.Delta {
-	return &record.Delta{ID: d.id, Created: d.createdUnix, Entry: record.Entry{
+	return &record.Delta{ID: d.spoolID, Created: d.createdUnix, Entry: record.Entry{
 		Metric: string(d.metric), Node: d.node, Start: d.bucketStart, Width: d.coarseWidthSeconds, Sketch: d.encodedSketch,
 	}}
 }
 
 func (b *batch) toRecord() *record.Batch {
 	return &record.Batch{
-		Producer: b.producer.id, Seq: b.seq, SeenMs: b.clusterClockMs, ClusterID: b.cluster.id,
-		Created: b.createdUnix, Void: b.sentAsEmpty, Entries: b.wireEntries,
+		Producer: b.producer.id, Seq: b.seq, SeenMs: b.clusterClockMs, ClusterID: b.clusterInfo.id,
+		Created: b.createdUnix, Void: b.replacedByEmptyBatch, Entries: b.wireEntries,
 	}
 }
 
@@ -438,16 +444,16 @@ func (s *sender) recoverSpool(found record.Contents) {
 		switch r := r.(type) {
 		case *record.Delta:
 			d := s.recoverDelta(r.Entry, r.Created)
-			d.id, d.mayBeInSpool = r.ID, true
-			sp.nextID = max(sp.nextID, r.ID+1)
-			sp.deltas[d] = struct{}{}
+			d.spoolID, d.mayBeInSpool = r.ID, true
+			sp.nextDeltaID = max(sp.nextDeltaID, r.ID+1)
+			sp.wantedDeltas[d] = struct{}{}
 			s.queue.readyDeltas = append(s.queue.readyDeltas, d)
 			values += d.valueCount
 		case *record.Batch:
 			b := &batch{
 				producer: &producer{id: r.Producer, nextSeq: math.MaxUint64, resolvedOutOfOrder: make(map[uint64]struct{})},
-				seq:      r.Seq, clusterClockMs: r.SeenMs, createdUnix: r.Created, sentAsEmpty: r.Void, maybeIngested: true,
-				cluster: clusterInfo{id: r.ClusterID}, wireEntries: r.Entries, mayBeInSpool: true, spoolUpToDate: true,
+				seq:      r.Seq, clusterClockMs: r.SeenMs, createdUnix: r.Created, replacedByEmptyBatch: r.Void, maybeIngested: true,
+				clusterInfo: clusterInfo{id: r.ClusterID}, wireEntries: r.Entries, mayBeInSpool: true, spoolUpToDate: true,
 			}
 			for _, e := range r.Entries {
 				d := s.recoverDelta(e, r.Created)
@@ -455,7 +461,7 @@ func (s *sender) recoverSpool(found record.Contents) {
 				b.deltas = append(b.deltas, d)
 				values += d.valueCount
 			}
-			sp.batches[b] = struct{}{}
+			sp.wantedBatches[b] = struct{}{}
 			s.queue.batchesToResend = append(s.queue.batchesToResend, b)
 		}
 	}
@@ -469,16 +475,17 @@ func (s *sender) recoverSpool(found record.Contents) {
 func (s *sender) recoverDelta(e record.Entry, created int64) *delta {
 	a := &s.spoolRecoveryState
 	d := &delta{
-		account: a, group: a.currentFlushGroup(), metric: window.Metric(e.Metric), node: e.Node, bucketStart: e.Start, coarseWidthSeconds: e.Width,
+		owner: a, flushGroup: a.currentFlushGroup(), metric: window.Metric(e.Metric), node: e.Node, bucketStart: e.Start, coarseWidthSeconds: e.Width,
 		valueCount: e.Count, encodedSketch: e.Sketch, precision: uint8(e.Precision), createdUnix: created,
 	}
-	d.group.pendingDeltaCount++
-	d.group.pendingValueCount += d.valueCount
-	s.queue.pendingBytes += d.size()
+	d.flushGroup.pendingDeltaCount++
+	d.flushGroup.pendingValueCount += d.valueCount
+	s.queue.pendingBytes += d.memoryBytes()
 	return d
 }
 
-// spoolRecoverySource is the source of the deltas recovered from the spool. It never has new values.
+// spoolRecoverySource stands in for a recorder as the owner of the deltas recovered from the spool.
+// It never has new values.
 type spoolRecoverySource struct{}
 
 func (spoolRecoverySource) drain(int64, sketchConsumer) {}
@@ -495,11 +502,11 @@ func (s *sender) dropExpiredSpoolData(now time.Time) {
 	oldest := now.Add(-age).Unix()
 	drop := func(d *delta, message string) {
 		s.releaseDelta(d)
-		s.recordLoss(d.account, RefusedError{Reason: ReasonAge, Sketches: 1, Message: message, Limit: fmt.Sprint(age)}, d.toDropReport())
+		s.recordLoss(d.owner, RefusedError{Reason: ReasonAge, Sketches: 1, Message: message, Limit: fmt.Sprint(age)}, d.toDropReport())
 	}
 	ready := s.queue.readyDeltas[:0]
 	for _, d := range s.queue.readyDeltas {
-		// an unsent delta cannot be a duplicate, so by default it never expires
+		// A delta that was never sent cannot be a duplicate, so by default it never expires.
 		if d.createdUnix >= oldest || s.options.SpoolAge == 0 {
 			ready = append(ready, d)
 			continue

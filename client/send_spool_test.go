@@ -144,7 +144,7 @@ func runSpoolScenario(t *testing.T, seed uint64) {
 		return nil
 	}
 	want := make(map[row]uint64)
-	at := time.Unix(bucketOf(time.Now()), 0)
+	at := time.Unix(bucketStartOf(time.Now()), 0)
 	for life := range 12 {
 		c := l.start(t, Options{FlushEvery: 2 * time.Second, MaxInFlight: 1 + rng.IntN(8)})
 		for range rng.IntN(20) {

@@ -28,7 +28,8 @@ type Stats struct {
 	BytesSent uint64 `json:"bytes_sent,string"`
 	Requests  uint64 `json:"requests,string"`
 
-	// SketchBytes is the encoded size of the acknowledged sketches, excluding those in doubt.
+	// SketchBytes is the encoded size of the acknowledged sketches, excluding the batches that
+	// InDoubt counts.
 	SketchBytes uint64 `json:"sketch_bytes,string"`
 
 	// Retries is the number of failed attempts that were retried.

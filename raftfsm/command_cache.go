@@ -72,21 +72,21 @@ type commandCache struct {
 
 // markIncomplete records that the cache may lack commands that were applied up to now, as after a
 // start or a snapshot install. It keeps the cached commands.
-func (b *commandCache) markIncomplete() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.completeSince = time.Now()
+func (c *commandCache) markIncomplete() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.completeSince = time.Now()
 }
 
-func (b *commandCache) add(o appliedCommand) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.commands = append(b.commands, o)
-	b.commands = b.commands[max(0, len(b.commands)-maxCachedCommands):]
+func (c *commandCache) add(o appliedCommand) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.commands = append(c.commands, o)
+	c.commands = c.commands[max(0, len(c.commands)-maxCachedCommands):]
 }
 
 // recordEntry caches an applied entry if it is an admin command that was not rejected.
-func (b *commandCache) recordEntry(e *storage.Entry, outcomes []storage.Outcome) {
+func (c *commandCache) recordEntry(e *storage.Entry, outcomes []storage.Outcome) {
 	o := appliedCommand{index: e.Index, clockMs: e.ClockMs}
 	switch e.Kind {
 	case storage.KindDelete:
@@ -102,16 +102,16 @@ func (b *commandCache) recordEntry(e *storage.Entry, outcomes []storage.Outcome)
 		o.removal = outcomes[0].Removal
 	}
 	if r := o.removal; r == nil || !r.Refused && !r.Full {
-		b.add(o)
+		c.add(o)
 	}
 }
 
 // recordRemovedMembers caches a "remove member" command for each member ID that is in the list
 // before but not in the list after.
-func (b *commandCache) recordRemovedMembers(before, after []string, index uint64, clockMs int64) {
+func (c *commandCache) recordRemovedMembers(before, after []string, index uint64, clockMs int64) {
 	for _, id := range before {
 		if !slices.Contains(after, id) {
-			b.add(appliedCommand{cacheKey: removeMemberCacheKey(id), index: index, clockMs: clockMs})
+			c.add(appliedCommand{cacheKey: removeMemberCacheKey(id), index: index, clockMs: clockMs})
 		}
 	}
 }

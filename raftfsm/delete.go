@@ -108,10 +108,11 @@ type removalCommand struct {
 	kind                 byte
 	pastParticiple       string // "deleted", "quarantined" or "released", for error messages
 	align                window.Align
-	deletesWholeMetric   bool   // the whole metric is deleted, so the span needs no alignment
-	allowExpiredNodeRows bool   // accept a span with values whose node rows have expired
-	cacheKey             string // key in the command cache; see earlierAttemptsOfCommand
-	encode               func(clockMs int64) []byte
+	deletesWholeMetric   bool // the whole metric is deleted, so the span needs no alignment
+	allowExpiredNodeRows bool // accept a span with values whose node rows have expired
+	// identifies the command by its content, to find earlier attempts in the command cache
+	cacheKey string
+	encode   func(clockMs int64) []byte
 
 	nodeMatches []window.NodeMatch // copied to Deleted.Matches
 }

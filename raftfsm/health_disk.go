@@ -171,15 +171,15 @@ type appendLatency struct {
 	previousMinNanos atomic.Int64  // shortest append of the previous period; 0 if unknown
 }
 
-func (p *appendLatency) observe(began, ended time.Duration) {
-	if p.currentMin == 0 {
-		p.periodStart, p.currentMin = began, ended-began
+func (l *appendLatency) observe(began, ended time.Duration) {
+	if l.currentMin == 0 {
+		l.periodStart, l.currentMin = began, ended-began
 		return // publish nothing yet: a single sample may be an outlier
 	}
-	p.currentMin = min(p.currentMin, ended-began)
-	if ended-p.periodStart >= 2*time.Second {
-		p.previousMinNanos.Store(int64(p.currentMin))
-		p.currentMin = 0
+	l.currentMin = min(l.currentMin, ended-began)
+	if ended-l.periodStart >= 2*time.Second {
+		l.previousMinNanos.Store(int64(l.currentMin))
+		l.currentMin = 0
 	}
 }
 

@@ -50,21 +50,21 @@ type eventCounters struct {
 }
 
 // observe counts elections and leader changes. Raft calls it from its own goroutines.
-func (t *eventCounters) observe(data any) {
+func (c *eventCounters) observe(data any) {
 	switch o := data.(type) {
 	case raft.RaftState:
 		switch o {
 		case raft.Candidate:
-			t.elections.Add(1)
+			c.elections.Add(1)
 		case raft.Leader:
-			t.electionsWon.Add(1)
+			c.electionsWon.Add(1)
 		}
 	case raft.LeaderObservation:
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		if o.LeaderID != "" && o.LeaderID != t.lastSeenLeader {
-			t.lastSeenLeader = o.LeaderID
-			t.leaderChanges.Add(1)
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if o.LeaderID != "" && o.LeaderID != c.lastSeenLeader {
+			c.lastSeenLeader = o.LeaderID
+			c.leaderChanges.Add(1)
 		}
 	}
 }

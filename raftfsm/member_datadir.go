@@ -52,8 +52,8 @@ type logExtent struct{ firstIndex, lastIndex, term uint64 }
 // isHalfBootstrapped reports whether the process died during a bootstrap, after storing the term
 // but before storing the first entry. Only a bootstrap can have stored the term of a directory
 // without a cluster ID, because no peer connects to such a member.
-func (p logExtent) isHalfBootstrapped(m memberFile, state storage.FlushedState) bool {
-	return p.lastIndex == 0 && state.Index == 0 && p.term > 0 && m.ClusterID == ""
+func (e logExtent) isHalfBootstrapped(m memberFile, state storage.FlushedState) bool {
+	return e.lastIndex == 0 && state.Index == 0 && e.term > 0 && m.ClusterID == ""
 }
 
 // checkDataDirConsistent returns ErrIncomplete if the log, member.json and the state do not fit

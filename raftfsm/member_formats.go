@@ -106,8 +106,8 @@ type supportedFormats struct {
 	programVersion  string
 }
 
-func (r supportedFormats) clusterFormat() storage.ClusterFormat {
-	return storage.ClusterFormat(r.versionByFormat[clusterFormatKey])
+func (f supportedFormats) clusterFormat() storage.ClusterFormat {
+	return storage.ClusterFormat(f.versionByFormat[clusterFormatKey])
 }
 
 // supportedFormatsByMember holds the formats that each member has last reported. A published map is

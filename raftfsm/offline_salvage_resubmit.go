@@ -134,14 +134,14 @@ type salvageResubmitter struct {
 }
 
 // runWorker resubmits the batches from queue in order.
-func (h *salvageResubmitter) runWorker(ctx context.Context, queue <-chan loggedBatch) error {
+func (r *salvageResubmitter) runWorker(ctx context.Context, queue <-chan loggedBatch) error {
 	// producer states that are newer than the states fetched by Compare
 	states := make(map[storage.ProducerID]storage.ProducerState)
 	for b := range queue {
 		if ctx.Err() != nil {
 			continue // drain the queue until it is closed
 		}
-		lost, err := h.submitBatch(ctx, states, b.Batch)
+		lost, err := r.submitBatch(ctx, states, b.Batch)
 		var refused *BatchRefusedError
 		if err != nil && !errors.As(err, &refused) {
 			return fmt.Errorf("resubmit batch %d of producer %v: %w", b.Seq, b.Producer, err)
@@ -152,7 +152,7 @@ func (h *salvageResubmitter) runWorker(ctx context.Context, queue <-chan loggedB
 				lost[i] = refused.Reason
 			}
 		}
-		if err := h.recordResult(b, lost, refused == nil); err != nil {
+		if err := r.recordResult(b, lost, refused == nil); err != nil {
 			return err
 		}
 	}
@@ -161,15 +161,15 @@ func (h *salvageResubmitter) runWorker(ctx context.Context, queue <-chan loggedB
 
 // submitBatch resubmits one batch under its original or its fallback producer ID. It retries if the
 // cluster rejects the sequence number as taken or as too far ahead.
-func (h *salvageResubmitter) submitBatch(ctx context.Context, states map[storage.ProducerID]storage.ProducerState, b *storage.Batch) (map[int]string, error) {
+func (r *salvageResubmitter) submitBatch(ctx context.Context, states map[storage.ProducerID]storage.ProducerState, b *storage.Batch) (map[int]string, error) {
 	var refused *BatchRefusedError
 	for range maxResubmitAttempts {
 		state, ok := states[b.Producer]
 		if !ok {
-			state = h.salvage.clusterDedupState.Producers[b.Producer]
+			state = r.salvage.clusterDedupState.Producers[b.Producer]
 		}
 		if refused != nil || b.Seq > state.Low+storage.WindowSize {
-			now, err := h.cluster.Settled(ctx, []storage.ProducerID{b.Producer})
+			now, err := r.cluster.Settled(ctx, []storage.ProducerID{b.Producer})
 			if err != nil {
 				return nil, err
 			}
@@ -186,7 +186,7 @@ func (h *salvageResubmitter) submitBatch(ctx context.Context, states map[storage
 			break
 		}
 		refused = nil
-		got, err := h.submitOnce(ctx, state, b)
+		got, err := r.submitOnce(ctx, state, b)
 		if !errors.As(err, &refused) {
 			return got, err
 		}
@@ -196,15 +196,15 @@ func (h *salvageResubmitter) submitBatch(ctx context.Context, states map[storage
 
 // submitOnce makes one attempt to resubmit a batch. It chooses the original or the fallback
 // producer ID, depending on the cluster's deduplication state for the producer.
-func (h *salvageResubmitter) submitOnce(ctx context.Context, state storage.ProducerState, b *storage.Batch) (map[int]string, error) {
+func (r *salvageResubmitter) submitOnce(ctx context.Context, state storage.ProducerState, b *storage.Batch) (map[int]string, error) {
 	fallback := *b
 	fallback.Producer, fallback.Seq = window.SecondName(b.Producer, b.Seq), 1
 	if b.Seq > state.Low+storage.WindowSize || isNumberReused(state, batchID{b.Producer, b.Seq}, b.Hash) {
-		return h.cluster.HandIn(ctx, &fallback)
+		return r.cluster.HandIn(ctx, &fallback)
 	}
-	if !b.Producer.SharedByRequests() && b.Seq > storage.WindowSize && b.Seq+maxClientInFlight > h.salvage.lastSeqByProducer[b.Producer] {
+	if !b.Producer.SharedByRequests() && b.Seq > storage.WindowSize && b.Seq+maxClientInFlight > r.salvage.lastSeqByProducer[b.Producer] {
 		fallback.Hash, fallback.Refused, fallback.Deltas = ^b.Hash, 0, nil
-		_, err := h.cluster.HandIn(ctx, &fallback)
+		_, err := r.cluster.HandIn(ctx, &fallback)
 		var refused *BatchRefusedError
 		switch {
 		case errors.As(err, &refused) && refused.Reason == reasonConflict:
@@ -212,7 +212,7 @@ func (h *salvageResubmitter) submitOnce(ctx context.Context, state storage.Produ
 			// use up the original sequence number.
 			settle := *b
 			settle.Deltas = nil
-			_, err = h.cluster.HandIn(ctx, &settle)
+			_, err = r.cluster.HandIn(ctx, &settle)
 			return nil, err
 		case err != nil && refused == nil:
 			return nil, err
@@ -220,30 +220,30 @@ func (h *salvageResubmitter) submitOnce(ctx context.Context, state storage.Produ
 		// Any other rejection, such as for age, would also apply to the client, so the fallback ID
 		// need not be reserved.
 	}
-	return h.cluster.HandIn(ctx, b)
+	return r.cluster.HandIn(ctx, b)
 }
 
 // recordResult adds the outcome of a batch to the result, and saves its rejected deltas.
-func (h *salvageResubmitter) recordResult(b loggedBatch, refused map[int]string, counted bool) error {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.resubmittedCount++; h.o.Progress != nil {
-		h.o.Progress(h.resubmittedCount)
+func (r *salvageResubmitter) recordResult(b loggedBatch, refused map[int]string, counted bool) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.resubmittedCount++; r.o.Progress != nil {
+		r.o.Progress(r.resubmittedCount)
 	}
 	if counted {
-		h.result.Batches++
+		r.result.Batches++
 	}
 	var left []storage.Delta
 	for i, d := range b.Deltas {
 		if reason, ok := refused[i]; ok {
-			h.result.Refused[reason] += d.Count
+			r.result.Refused[reason] += d.Count
 			left = append(left, d)
 		} else {
-			h.result.Values += d.Count
+			r.result.Values += d.Count
 		}
 	}
 	if len(left) == 0 {
 		return nil
 	}
-	return h.rejectedValues.add(h.salvage, b, left)
+	return r.rejectedValues.add(r.salvage, b, left)
 }

@@ -123,13 +123,13 @@ func countStreamValues(m *storage.Marked) (n uint64) {
 
 // nextChange returns the checkpoint change that m makes, and whether m contains values. It must be
 // called in log order.
-func (t *salvagedStreams) nextChange(m *storage.Marked, clockMs int64) (checkpointChange, bool) {
-	if len(m.Marks) != 1 || t.byCheckpointKey[m.Marks[0].Key] == nil {
+func (ss *salvagedStreams) nextChange(m *storage.Marked, clockMs int64) (checkpointChange, bool) {
+	if len(m.Marks) != 1 || ss.byCheckpointKey[m.Marks[0].Key] == nil {
 		return checkpointChange{}, countStreamValues(m) > 0
 	}
 	mark := &m.Marks[0]
-	s := t.byCheckpointKey[mark.Key]
-	c := checkpointChange{stream: s, newCheckpoint: bytes.Clone(mark.Value), oldCheckpointUnknown: true, mayHaveExpired: clockMs < t.checkpointsKnownFromMs+streamExpiryMargin.Milliseconds()}
+	s := ss.byCheckpointKey[mark.Key]
+	c := checkpointChange{stream: s, newCheckpoint: bytes.Clone(mark.Value), oldCheckpointUnknown: true, mayHaveExpired: clockMs < ss.checkpointsKnownFromMs+streamExpiryMargin.Milliseconds()}
 	for _, from := range [][]byte{nil, s.lastTwoLoggedCheckpoints[0], s.lastTwoLoggedCheckpoints[1], s.clusterCheckpoint} {
 		if storage.MarkHash(from) == mark.Before {
 			c.oldCheckpoint, c.oldCheckpointUnknown = from, false
@@ -168,17 +168,17 @@ type pendingStreamValues struct {
 }
 
 // resubmitStreams resubmits the missing values of metric streams, in log order.
-func (h *salvageResubmitter) resubmitStreams(ctx context.Context) error {
-	c, ok := h.cluster.(StreamCluster)
-	if !ok || len(h.salvage.streamsInLog) == 0 {
+func (r *salvageResubmitter) resubmitStreams(ctx context.Context) error {
+	c, ok := r.cluster.(StreamCluster)
+	if !ok || len(r.salvage.streamsInLog) == 0 {
 		return nil
 	}
-	t, err := fetchCheckpoints(ctx, c, h.salvage.streamsInLog)
+	t, err := fetchCheckpoints(ctx, c, r.salvage.streamsInLog)
 	if err != nil {
 		return err
 	}
 	unclear := make(valueCountsBySeries)
-	err = h.salvage.forEachEntry(ctx, func(e *storage.Entry) error {
+	err = r.salvage.forEachEntry(ctx, func(e *storage.Entry) error {
 		var list []pendingStreamValues
 		size := 0
 		for i := range e.Marked {
@@ -188,7 +188,7 @@ func (h *salvageResubmitter) resubmitStreams(ctx context.Context) error {
 				continue
 			}
 			if size > salvageStreamBytes || len(list) == SalvageStreams || slices.ContainsFunc(list, func(g pendingStreamValues) bool { return g.change.stream == change.stream }) {
-				if err := h.submitStreams(ctx, c, list, unclear); err != nil {
+				if err := r.submitStreams(ctx, c, list, unclear); err != nil {
 					return err
 				}
 				list, size = nil, 0
@@ -199,15 +199,15 @@ func (h *salvageResubmitter) resubmitStreams(ctx context.Context) error {
 				size += len(m.Deltas[k].Sketch)
 			}
 		}
-		return h.submitStreams(ctx, c, list, unclear)
+		return r.submitStreams(ctx, c, list, unclear)
 	}, func(uint64, error) {}) // indexLoggedBatches has already reported unreadable entries
-	h.salvage.Unclear = unclear.sorted(h.salvage.baseWidth())
+	r.salvage.Unclear = unclear.sorted(r.salvage.baseWidth())
 	return err
 }
 
 // submitStreams submits those values in list that the cluster lacks. Each element must belong to a
 // different stream. An element is retried if the compare-and-swap on its checkpoint fails.
-func (h *salvageResubmitter) submitStreams(ctx context.Context, c StreamCluster, list []pendingStreamValues, unclear valueCountsBySeries) error {
+func (r *salvageResubmitter) submitStreams(ctx context.Context, c StreamCluster, list []pendingStreamValues, unclear valueCountsBySeries) error {
 	for len(list) > 0 {
 		var marked []storage.Marked
 		var given []pendingStreamValues
@@ -241,7 +241,7 @@ func (h *salvageResubmitter) submitStreams(ctx context.Context, c StreamCluster,
 			g.change.stream.clusterCheckpoint = next
 			key := g.update.Marks[0].Key
 			b := storage.Batch{Producer: storage.ProducerID(key), Seq: storage.MarkHash(g.change.newCheckpoint), Deltas: g.update.Deltas}
-			if err := h.recordResult(loggedBatch{&b, g.clockMs}, answer.Refused, true); err != nil {
+			if err := r.recordResult(loggedBatch{&b, g.clockMs}, answer.Refused, true); err != nil {
 				return err
 			}
 		}

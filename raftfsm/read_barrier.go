@@ -418,21 +418,21 @@ type pendingProbes struct {
 
 // tryRegister records that a heartbeat is being sent to the peer. It returns false if the peer has
 // not yet responded to the previous heartbeat.
-func (q *pendingProbes) tryRegister(id raft.ServerID) bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if _, ok := q.peers[id]; ok {
+func (p *pendingProbes) tryRegister(id raft.ServerID) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if _, ok := p.peers[id]; ok {
 		return false
 	}
-	if q.peers == nil {
-		q.peers = make(map[raft.ServerID]struct{})
+	if p.peers == nil {
+		p.peers = make(map[raft.ServerID]struct{})
 	}
-	q.peers[id] = struct{}{}
+	p.peers[id] = struct{}{}
 	return true
 }
 
-func (q *pendingProbes) unregister(id raft.ServerID) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	delete(q.peers, id)
+func (p *pendingProbes) unregister(id raft.ServerID) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.peers, id)
 }

@@ -224,82 +224,82 @@ type snapshotSink struct {
 }
 
 // ID returns the name under which Open finds the snapshot after Close.
-func (k *snapshotSink) ID() string {
-	if k.file == nil {
+func (s *snapshotSink) ID() string {
+	if s.file == nil {
 		return stateFileSnapshotID
 	}
-	return strings.TrimSuffix(filepath.Base(k.file.Name()), ".tmp")
+	return strings.TrimSuffix(filepath.Base(s.file.Name()), ".tmp")
 }
 
 // flush writes the state file up to at least the index of the snapshot.
-func (k *snapshotSink) flush(ctx context.Context) error {
-	k.store.advanceAppliedIndex(k.meta.Index, k.meta.Term, k.meta.Configuration)
-	if err := k.store.db.Flush(ctx); err != nil {
-		return fmt.Errorf("raftfsm: snapshot at %d: %w", k.meta.Index, err)
+func (s *snapshotSink) flush(ctx context.Context) error {
+	s.store.advanceAppliedIndex(s.meta.Index, s.meta.Term, s.meta.Configuration)
+	if err := s.store.db.Flush(ctx); err != nil {
+		return fmt.Errorf("raftfsm: snapshot at %d: %w", s.meta.Index, err)
 	}
-	if state, ok := k.store.db.FlushedState(); !ok || state.Index < k.meta.Index {
-		return fmt.Errorf("raftfsm: snapshot at index %d: the flush reached only index %d", k.meta.Index, state.Index)
+	if state, ok := s.store.db.FlushedState(); !ok || state.Index < s.meta.Index {
+		return fmt.Errorf("raftfsm: snapshot at index %d: the flush reached only index %d", s.meta.Index, state.Index)
 	}
-	k.flushed = true
+	s.flushed = true
 	return nil
 }
 
 // Write receives a part of another member's state file.
-func (k *snapshotSink) Write(p []byte) (int, error) {
-	if k.file == nil {
-		name := fmt.Sprintf("%s%d-%d.tmp", receivedSnapshotPrefix, k.meta.Index, k.sinkNumber)
-		f, err := os.OpenFile(filepath.Join(k.store.dir, name), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+func (s *snapshotSink) Write(p []byte) (int, error) {
+	if s.file == nil {
+		name := fmt.Sprintf("%s%d-%d.tmp", receivedSnapshotPrefix, s.meta.Index, s.sinkNumber)
+		f, err := os.OpenFile(filepath.Join(s.store.dir, name), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 		if err != nil {
 			return 0, fmt.Errorf("raftfsm: receive snapshot: %w", err)
 		}
-		k.file = f
+		s.file = f
 	}
-	return k.file.Write(p)
+	return s.file.Write(p)
 }
 
 // Close completes the snapshot. It syncs and verifies a received file.
-func (k *snapshotSink) Close() error {
-	if k.closed {
+func (s *snapshotSink) Close() error {
+	if s.closed {
 		return nil
 	}
-	k.closed = true
-	if k.file == nil {
-		if !k.flushed {
+	s.closed = true
+	if s.file == nil {
+		if !s.flushed {
 			return errors.New("raftfsm: snapshot was closed without data or a flush")
 		}
 		return nil
 	}
-	if err := errors.Join(k.file.Sync(), k.file.Close()); err != nil {
-		return errors.Join(fmt.Errorf("raftfsm: receive snapshot: %w", err), os.Remove(k.file.Name()))
+	if err := errors.Join(s.file.Sync(), s.file.Close()); err != nil {
+		return errors.Join(fmt.Errorf("raftfsm: receive snapshot: %w", err), os.Remove(s.file.Name()))
 	}
-	if err := k.migrateAndVerify(k.file.Name()); err != nil {
-		return errors.Join(fmt.Errorf("raftfsm: received snapshot at %d: %w", k.meta.Index, err), os.Remove(k.file.Name()))
+	if err := s.migrateAndVerify(s.file.Name()); err != nil {
+		return errors.Join(fmt.Errorf("raftfsm: received snapshot at %d: %w", s.meta.Index, err), os.Remove(s.file.Name()))
 	}
-	k.meta.ID = k.ID()
-	k.store.mu.Lock()
-	k.store.receivedByID[k.meta.ID] = &receivedSnapshot{path: k.file.Name(), meta: k.meta}
-	k.store.mu.Unlock()
+	s.meta.ID = s.ID()
+	s.store.mu.Lock()
+	s.store.receivedByID[s.meta.ID] = &receivedSnapshot{path: s.file.Name(), meta: s.meta}
+	s.store.mu.Unlock()
 	return nil
 }
 
 // migrateAndVerify converts a received file to the current layout, and verifies the result.
-func (k *snapshotSink) migrateAndVerify(path string) error {
-	if err := k.store.migrateReceived(path, fileops.Size(path)); err != nil {
+func (s *snapshotSink) migrateAndVerify(path string) error {
+	if err := s.store.migrateReceived(path, fileops.Size(path)); err != nil {
 		return err
 	}
 	state, err := storage.VerifyFile(path)
-	if err == nil && (state.Index != k.meta.Index || state.Term != k.meta.Term) {
+	if err == nil && (state.Index != s.meta.Index || state.Term != s.meta.Term) {
 		err = fmt.Errorf("file holds a different index or term: index %d of term %d", state.Index, state.Term)
 	}
 	return err
 }
 
 // Cancel abandons the snapshot and removes any partial file.
-func (k *snapshotSink) Cancel() error {
-	if k.closed || k.file == nil {
-		k.closed = true
+func (s *snapshotSink) Cancel() error {
+	if s.closed || s.file == nil {
+		s.closed = true
 		return nil
 	}
-	k.closed = true
-	return errors.Join(k.file.Close(), os.Remove(k.file.Name()))
+	s.closed = true
+	return errors.Join(s.file.Close(), os.Remove(s.file.Name()))
 }

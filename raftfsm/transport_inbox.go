@@ -56,19 +56,19 @@ func newRPCInbox(n *Node) *rpcInbox {
 
 // start forwards requests to Raft until the inbox is closed. It does not use Node.ctx, because Raft
 // still needs requests during shutdown.
-func (b *rpcInbox) start(requests <-chan raft.RPC) {
+func (in *rpcInbox) start(requests <-chan raft.RPC) {
 	ctx, cancel := context.WithCancel(context.Background())
-	b.cancel = cancel
-	b.goroutines.start(func() {
+	in.cancel = cancel
+	in.goroutines.start(func() {
 		for {
 			select {
 			case rpc := <-requests:
-				b.deliverWithBackpressure(ctx, rpc)
-			case rpc := <-b.slowPathHeartbeats:
-				b.deliver(ctx, rpc)
-			case <-b.commitNoticeReady:
-				if req := b.takeCommitNotice(); req != nil {
-					b.deliver(ctx, raft.RPC{Command: req, RespChan: make(chan raft.RPCResponse, 1)})
+				in.deliverWithBackpressure(ctx, rpc)
+			case rpc := <-in.slowPathHeartbeats:
+				in.deliver(ctx, rpc)
+			case <-in.commitNoticeReady:
+				if req := in.takeCommitNotice(); req != nil {
+					in.deliver(ctx, raft.RPC{Command: req, RespChan: make(chan raft.RPCResponse, 1)})
 				}
 			case <-ctx.Done():
 				return
@@ -77,15 +77,15 @@ func (b *rpcInbox) start(requests <-chan raft.RPC) {
 	})
 }
 
-func (b *rpcInbox) close() {
-	b.cancel()
-	b.goroutines.close()
+func (in *rpcInbox) close() {
+	in.cancel()
+	in.goroutines.close()
 }
 
 // queueHeartbeat passes a heartbeat to Raft's main loop, or fails it. It does not block.
-func (b *rpcInbox) queueHeartbeat(rpc raft.RPC) {
+func (in *rpcInbox) queueHeartbeat(rpc raft.RPC) {
 	select {
-	case b.slowPathHeartbeats <- rpc:
+	case in.slowPathHeartbeats <- rpc:
 	default:
 		rpc.Respond(new(raft.AppendEntriesResponse), errHeartbeatQueueFull)
 	}
@@ -104,8 +104,8 @@ func capCommitIndex(req *raft.AppendEntriesRequest) *raft.AppendEntriesRequest {
 // state machine has more than Options.maxUnappliedBytes to apply. Raft itself would queue 128
 // requests in memory, which is 256 MiB for a member that catches up from a long log. Other requests
 // overtake a delayed request.
-func (b *rpcInbox) deliverWithBackpressure(ctx context.Context, rpc raft.RPC) {
-	n := b.node
+func (in *rpcInbox) deliverWithBackpressure(ctx context.Context, rpc raft.RPC) {
+	n := in.node
 	var index uint64
 	if req, ok := rpc.Command.(*raft.AppendEntriesRequest); ok {
 		rpc.Command = capCommitIndex(req)
@@ -114,21 +114,21 @@ func (b *rpcInbox) deliverWithBackpressure(ctx context.Context, rpc raft.RPC) {
 		}
 	}
 	if index == 0 {
-		b.deliver(ctx, rpc)
+		in.deliver(ctx, rpc)
 		return
 	}
-	b.goroutines.start(func() {
+	in.goroutines.start(func() {
 		if err := n.db.WaitApplied(ctx, index); err != nil {
 			rpc.Respond(new(raft.AppendEntriesResponse), err) // the member is stopping
 			return
 		}
-		b.deliver(ctx, rpc)
+		in.deliver(ctx, rpc)
 	})
 }
 
-func (b *rpcInbox) deliver(ctx context.Context, rpc raft.RPC) {
+func (in *rpcInbox) deliver(ctx context.Context, rpc raft.RPC) {
 	select {
-	case b.toRaft <- rpc:
+	case in.toRaft <- rpc:
 	case <-ctx.Done():
 	}
 }
@@ -136,25 +136,25 @@ func (b *rpcInbox) deliver(ctx context.Context, rpc raft.RPC) {
 // queueCommitNotice remembers the committed entry that a ReadIndex response names. The local commit
 // index advances to that entry as soon as the local log contains it. queueCommitNotice does not
 // block.
-func (b *rpcInbox) queueCommitNotice(r ReadIndex) {
-	b.mu.Lock()
-	if r.Committed.Index > 0 && r.Committed.Index >= b.pendingCommitNotice.Committed.Index {
-		b.pendingCommitNotice = r
+func (in *rpcInbox) queueCommitNotice(r ReadIndex) {
+	in.mu.Lock()
+	if r.Committed.Index > 0 && r.Committed.Index >= in.pendingCommitNotice.Committed.Index {
+		in.pendingCommitNotice = r
 	}
-	b.mu.Unlock()
-	b.retryCommitNotice()
+	in.mu.Unlock()
+	in.retryCommitNotice()
 }
 
 // retryCommitNotice wakes the inbox if a commit index from a ReadIndex response is still waiting
 // for its entry to reach the local log. It is called after each log append.
-func (b *rpcInbox) retryCommitNotice() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.pendingCommitNotice.Committed.Index == 0 {
+func (in *rpcInbox) retryCommitNotice() {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if in.pendingCommitNotice.Committed.Index == 0 {
 		return
 	}
 	select {
-	case b.commitNoticeReady <- struct{}{}:
+	case in.commitNoticeReady <- struct{}{}:
 	default:
 	}
 }
@@ -162,11 +162,11 @@ func (b *rpcInbox) retryCommitNotice() {
 // takeCommitNotice returns an AppendEntries request that commits the entry named by the pending
 // ReadIndex response, or nil. The response stays pending while the local log lacks the entry, and
 // is dropped if its sender is no longer the leader.
-func (b *rpcInbox) takeCommitNotice() *raft.AppendEntriesRequest {
-	n := b.node
-	b.mu.Lock()
-	r := b.pendingCommitNotice
-	b.mu.Unlock()
+func (in *rpcInbox) takeCommitNotice() *raft.AppendEntriesRequest {
+	n := in.node
+	in.mu.Lock()
+	r := in.pendingCommitNotice
+	in.mu.Unlock()
 	mark := r.Committed
 	addr, leader := n.raft.LeaderWithID()
 	id, _ := splitServerID(leader)
@@ -178,11 +178,11 @@ func (b *rpcInbox) takeCommitNotice() *raft.AppendEntriesRequest {
 	if wanted && (n.logStore.Store.GetLog(mark.Index, &entry) != nil || fingerprintOf(&entry) != mark) {
 		return nil
 	}
-	b.mu.Lock()
-	if b.pendingCommitNotice == r {
-		b.pendingCommitNotice = ReadIndex{}
+	in.mu.Lock()
+	if in.pendingCommitNotice == r {
+		in.pendingCommitNotice = ReadIndex{}
 	}
-	b.mu.Unlock()
+	in.mu.Unlock()
 	if !wanted {
 		return nil
 	}

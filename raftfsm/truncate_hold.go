@@ -64,8 +64,8 @@ type peerProgress struct {
 }
 
 // hasLaggingPeer reports whether a member was lagging at the last call to firstIndexNeededByPeers.
-func (h *laggingPeerTracker) hasLaggingPeer() bool {
-	for _, p := range h.progressByPeer {
+func (t *laggingPeerTracker) hasLaggingPeer() bool {
+	for _, p := range t.progressByPeer {
 		if p.lagging {
 			return true
 		}
@@ -73,10 +73,10 @@ func (h *laggingPeerTracker) hasLaggingPeer() bool {
 	return false
 }
 
-func (h *laggingPeerTracker) listRetained() []LogHold {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return slices.Clone(h.retainedForPeers)
+func (t *laggingPeerTracker) listRetained() []LogHold {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.Clone(t.retainedForPeers)
 }
 
 // firstIndexNeededByPeers polls the other members and returns the first index that must stay in the

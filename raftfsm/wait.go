@@ -41,21 +41,21 @@ type goroutineGroup struct {
 }
 
 // start runs f in a goroutine. It returns false if the group is closed.
-func (t *goroutineGroup) start(f func()) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.closed {
+func (g *goroutineGroup) start(f func()) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.closed {
 		return false
 	}
-	t.wg.Go(f)
+	g.wg.Go(f)
 	return true
 }
 
-func (t *goroutineGroup) close() {
-	t.mu.Lock()
-	t.closed = true
-	t.mu.Unlock()
-	t.wg.Wait()
+func (g *goroutineGroup) close() {
+	g.mu.Lock()
+	g.closed = true
+	g.mu.Unlock()
+	g.wg.Wait()
 }
 
 // runEvery calls f at intervals of d until the member stops.

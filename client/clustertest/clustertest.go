@@ -60,9 +60,9 @@ import (
 // waitTimeout bounds every wait. It is generous because tests run on busy machines.
 const waitTimeout = 60 * time.Second
 
-// realTimeScale is the default raftfsm.Options.TimeoutScale in real time. A
-// larger value tolerates longer pauses, a smaller one fails over sooner.
-const realTimeScale = 2
+// realTimeTimeoutScale is the default raftfsm.Options.TimeoutScale of a cluster that does not run in fake
+// time. A larger value tolerates longer pauses, a smaller one fails over sooner.
+const realTimeTimeoutScale = 2
 
 // Options configure a test cluster. The zero value suits most tests.
 type Options struct {
@@ -117,7 +117,7 @@ func Start(t testing.TB, n int, options ...Options) *Cluster {
 		c.options.Raft.MinFreeDisk = -1
 	}
 	if c.options.Synctest {
-		synctest.Wait() // panics outside a bubble
+		synctest.Wait() // synctest.Wait panics outside a bubble, which reveals a wrong option
 		c.network = inMemoryNetwork{&memnet.Shared}
 	}
 	t.Cleanup(c.close)
@@ -135,24 +135,24 @@ func Start(t testing.TB, n int, options ...Options) *Cluster {
 
 // bootstrap starts all members and waits until they are ready.
 //
-// Member 0 creates the cluster and elects itself after one election timeout.
-// To avoid waiting for the long timeout it starts with the short one, then
-// transfers leadership and restarts with the long one.
+// Member 0 creates the cluster and elects itself after one election timeout. To avoid waiting for
+// the long timeout of tests, member 0 starts with the short timeout of production. It then
+// transfers leadership and restarts with the long timeout.
 func (c *Cluster) bootstrap() {
 	c.t.Helper()
 	for i := 1; i < len(c.members); i++ {
 		c.Restart(i)
 	}
 	if len(c.members) > 0 {
-		c.start(0, c.options.Raft.TimeoutScale)
+		c.startMember(0, c.options.Raft.TimeoutScale)
 	}
 	c.WaitReady()
 	for _, m := range c.members {
 		c.waitVoter(m.id)
 	}
 	if c.timeoutScale() != c.options.Raft.TimeoutScale {
-		// A leader reports a member that misses its first health check as
-		// unreachable until the next one, so let that check pass first.
+		// A leader reports a member that misses its first health check as unreachable until the
+		// next check. So wait until all members are reachable before stopping member 0.
 		c.transferLeadershipFrom(0)
 		c.waitReachable()
 		c.Stop(0)
@@ -166,7 +166,7 @@ func (c *Cluster) bootstrap() {
 // member cannot lose leadership, so it needs no long timeout.
 func (c *Cluster) timeoutScale() float64 {
 	if c.options.Raft.TimeoutScale == 0 && !c.options.Synctest && len(c.members) > 1 {
-		return realTimeScale
+		return realTimeTimeoutScale
 	}
 	return c.options.Raft.TimeoutScale
 }
@@ -174,7 +174,7 @@ func (c *Cluster) timeoutScale() float64 {
 // newMember allocates an ID, directory and port for a new member, without starting it.
 func (c *Cluster) newMember() *member {
 	c.t.Helper()
-	l, err := newLink(c.network)
+	l, err := newSimulatedLink(c.network)
 	if err != nil {
 		c.t.Fatalf("clustertest: listen: %v", err)
 	}
@@ -279,10 +279,10 @@ func (c *Cluster) runningServer(i int) *server.Server {
 // depend on other members.
 func (c *Cluster) Restart(i int) {
 	c.t.Helper()
-	c.start(i, c.timeoutScale())
+	c.startMember(i, c.timeoutScale())
 }
 
-func (c *Cluster) start(i int, timeoutScale float64) {
+func (c *Cluster) startMember(i int, timeoutScale float64) {
 	c.t.Helper()
 	m := c.members[i]
 	if m.srv != nil {
@@ -321,8 +321,8 @@ func (c *Cluster) Heal() {
 	}
 }
 
-// close kills all members concurrently and cleans up. If they were stopped in turn, the later ones
-// could wait for peers that are already gone.
+// close kills all members concurrently and cleans up. If they were stopped in turn, the later
+// members could wait for peers that are already gone.
 func (c *Cluster) close() {
 	if c.client != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)

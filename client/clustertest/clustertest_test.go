@@ -170,7 +170,7 @@ func TestPartition_BlocksBothDirections(t *testing.T) {
 // The member never sees a connection that was opened and closed during a partition, but it accepts
 // one that is still waiting.
 func TestPartition_DropsAbandonedConnections(t *testing.T) {
-	l, err := newLink(loopbackNetwork{})
+	l, err := newSimulatedLink(loopbackNetwork{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -214,7 +214,7 @@ func TestPartition_DropsAbandonedConnections(t *testing.T) {
 // A read deadline that expires during a partition loses no data.
 func TestConn_KeepsDataAfterReadTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l, err := newLink(inMemoryNetwork{new(memnet.Network)})
+		l, err := newSimulatedLink(inMemoryNetwork{new(memnet.Network)})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -7,18 +7,18 @@ import (
 	"time"
 )
 
-// conn is a connection that stalls while its link is partitioned. Reads and writes then block until
+// stallingConn is a connection that stalls while its link is partitioned. Reads and writes then block until
 // the link is healed, their deadline passes, or the member closes the connection. The peer sees
 // such a close only after the link is healed.
-type conn struct {
+type stallingConn struct {
 	net.Conn
 	link      *simulatedLink
 	closed    chan struct{}
 	closeOnce sync.Once
 
-	readMu   sync.Mutex // serialises reads, as package net does
-	buffered []byte     // data received but not yet returned by Read
-	readErr  error      // read error not yet returned by Read
+	readMu     sync.Mutex // serialises reads, as package net does
+	unreadData []byte     // data received but not yet returned by Read
+	readErr    error      // read error not yet returned by Read
 
 	mu              sync.Mutex // guards the fields below
 	readDeadline    time.Time
@@ -26,28 +26,28 @@ type conn struct {
 	deadlineChanged chan struct{} // closed and replaced when a deadline changes
 }
 
-func newConn(nc net.Conn, l *simulatedLink) *conn {
-	return &conn{Conn: nc, link: l, closed: make(chan struct{}), deadlineChanged: make(chan struct{})}
+func newStallingConn(nc net.Conn, l *simulatedLink) *stallingConn {
+	return &stallingConn{Conn: nc, link: l, closed: make(chan struct{}), deadlineChanged: make(chan struct{})}
 }
 
 // Read returns received data once the link is up.
-func (c *conn) Read(p []byte) (int, error) {
+func (c *stallingConn) Read(p []byte) (int, error) {
 	c.readMu.Lock()
 	defer c.readMu.Unlock()
-	if len(c.buffered) == 0 && c.readErr == nil {
-		// Buffer the data first. A partition that begins during the read then also delays the data
-		// in transit.
+	if len(c.unreadData) == 0 && c.readErr == nil {
+		// Read into a buffer before checking the link. A partition that begins during the read then
+		// also delays the data in transit.
 		n, err := c.Conn.Read(p)
 		if err != nil && os.IsTimeout(err) {
 			return n, err
 		}
-		c.buffered, c.readErr = append(c.buffered, p[:n]...), err
+		c.unreadData, c.readErr = append(c.unreadData, p[:n]...), err
 	}
 	if err := c.awaitLinkUp(func() time.Time { return c.readDeadline }); err != nil {
 		return 0, err
 	}
-	n := copy(p, c.buffered)
-	c.buffered = c.buffered[n:]
+	n := copy(p, c.unreadData)
+	c.unreadData = c.unreadData[n:]
 	if n == 0 && len(p) > 0 {
 		err := c.readErr
 		c.readErr = nil
@@ -61,7 +61,7 @@ const maxBufferedBytes = 64 << 10
 
 // awaitLinkAndPeer waits until the link is up, and reports whether the peer is still connected. Data
 // received meanwhile is buffered for Read.
-func (c *conn) awaitLinkAndPeer() bool {
+func (c *stallingConn) awaitLinkAndPeer() bool {
 	select {
 	case <-c.link.linkUpChan():
 		return true
@@ -71,9 +71,9 @@ func (c *conn) awaitLinkAndPeer() bool {
 	c.link.wg.Go(func() {
 		defer close(done)
 		buf := make([]byte, 4<<10)
-		for len(c.buffered) < maxBufferedBytes {
+		for len(c.unreadData) < maxBufferedBytes {
 			n, err := c.Conn.Read(buf)
-			c.buffered = append(c.buffered, buf[:n]...)
+			c.unreadData = append(c.unreadData, buf[:n]...)
 			if err != nil {
 				if !os.IsTimeout(err) {
 					c.readErr = err
@@ -94,7 +94,7 @@ func (c *conn) awaitLinkAndPeer() bool {
 }
 
 // Write writes once the link is up.
-func (c *conn) Write(p []byte) (int, error) {
+func (c *stallingConn) Write(p []byte) (int, error) {
 	c.link.network.simulateLatency()
 	if err := c.awaitLinkUp(func() time.Time { return c.writeDeadline }); err != nil {
 		return 0, err
@@ -104,7 +104,7 @@ func (c *conn) Write(p []byte) (int, error) {
 
 // awaitLinkUp waits until the link is up. It fails if the deadline passes or the connection is
 // closed first.
-func (c *conn) awaitLinkUp(deadline func() time.Time) error {
+func (c *stallingConn) awaitLinkUp(deadline func() time.Time) error {
 	for {
 		up := c.link.linkUpChan()
 		select {
@@ -136,24 +136,24 @@ func (c *conn) awaitLinkUp(deadline func() time.Time) error {
 }
 
 // SetDeadline sets both deadlines.
-func (c *conn) SetDeadline(t time.Time) error {
+func (c *stallingConn) SetDeadline(t time.Time) error {
 	c.updateDeadlines(func() { c.readDeadline, c.writeDeadline = t, t })
 	return c.Conn.SetDeadline(t)
 }
 
 // SetReadDeadline sets the deadline of reads.
-func (c *conn) SetReadDeadline(t time.Time) error {
+func (c *stallingConn) SetReadDeadline(t time.Time) error {
 	c.updateDeadlines(func() { c.readDeadline = t })
 	return c.Conn.SetReadDeadline(t)
 }
 
 // SetWriteDeadline sets the deadline of writes.
-func (c *conn) SetWriteDeadline(t time.Time) error {
+func (c *stallingConn) SetWriteDeadline(t time.Time) error {
 	c.updateDeadlines(func() { c.writeDeadline = t })
 	return c.Conn.SetWriteDeadline(t)
 }
 
-func (c *conn) updateDeadlines(f func()) {
+func (c *stallingConn) updateDeadlines(f func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	f()
@@ -163,7 +163,7 @@ func (c *conn) updateDeadlines(f func()) {
 
 // Close closes the member's side of the connection at once. The peer sees the close only when the
 // link is up.
-func (c *conn) Close() error {
+func (c *stallingConn) Close() error {
 	err := net.ErrClosed
 	c.closeOnce.Do(func() {
 		close(c.closed)
@@ -181,20 +181,20 @@ func (c *conn) Close() error {
 	return err
 }
 
-func (c *conn) resetAfterHeal() {
+func (c *stallingConn) resetAfterHeal() {
 	select {
 	case <-c.link.linkUpChan():
 	case <-c.link.done:
 	}
-	c.reset() // after the partition, the host no longer knows the connection
+	c.reset() // send a TCP reset, as a host does for a connection that it closed during the partition
 }
 
 // reset closes the connection with a TCP reset. The peer sees an error rather than EOF, as if the
 // host had restarted.
-func (c *conn) reset() {
+func (c *stallingConn) reset() {
 	c.link.untrackConn(c)
 	if tcp, ok := c.Conn.(interface{ SetLinger(int) error }); ok {
-		_ = tcp.SetLinger(0) // on failure the peer just sees a normal close
+		_ = tcp.SetLinger(0) // if SetLinger fails, the peer just sees a normal close
 	}
 	_ = c.Conn.Close() // the connection is discarded, so the error does not matter
 }

@@ -23,21 +23,21 @@ type simulatedLink struct {
 	wg       sync.WaitGroup // counts the accept loop and the per-connection goroutines
 
 	mu             sync.Mutex    // guards the fields below
-	up             chan struct{} // a closed channel unless the link is partitioned
+	linkUp         chan struct{} // closed while the link is up; replaced by an open channel during a partition
 	partitioned    bool
 	done           chan struct{}   // closed when the test ends
 	activeListener *serverListener // listener of the running server; nil while the member is down
-	conns          map[*conn]struct{}
+	conns          map[*stallingConn]struct{}
 }
 
-// newLink returns a link that listens on a free port of n.
-func newLink(n network) (*simulatedLink, error) {
+// newSimulatedLink returns a link that listens on a free port of n.
+func newSimulatedLink(n network) (*simulatedLink, error) {
 	listener, err := n.Listen("127.0.0.1:0")
 	if err != nil {
 		return nil, err
 	}
-	l := &simulatedLink{network: n, listener: listener, up: make(chan struct{}), done: make(chan struct{}), conns: make(map[*conn]struct{})}
-	close(l.up)
+	l := &simulatedLink{network: n, listener: listener, linkUp: make(chan struct{}), done: make(chan struct{}), conns: make(map[*stallingConn]struct{})}
+	close(l.linkUp)
 	l.wg.Go(l.acceptLoop)
 	return l, nil
 }
@@ -60,7 +60,7 @@ func (l *simulatedLink) acceptLoop() {
 // member is down. During a partition the peer gets no response: the kernel has accepted the
 // connection, but the member does not see it. If the peer gives up before the link is healed, the
 // member never sees it.
-func (l *simulatedLink) passConnToMember(c *conn) {
+func (l *simulatedLink) passConnToMember(c *stallingConn) {
 	if !c.awaitLinkAndPeer() {
 		return // the peer has disconnected
 	}
@@ -83,19 +83,19 @@ func (l *simulatedLink) passConnToMember(c *conn) {
 func (l *simulatedLink) linkUpChan() <-chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.up
+	return l.linkUp
 }
 
 // trackConn wraps nc and registers it as a connection of the member.
-func (l *simulatedLink) trackConn(nc net.Conn) *conn {
-	c := newConn(nc, l)
+func (l *simulatedLink) trackConn(nc net.Conn) *stallingConn {
+	c := newStallingConn(nc, l)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.conns[c] = struct{}{}
 	return c
 }
 
-func (l *simulatedLink) untrackConn(c *conn) {
+func (l *simulatedLink) untrackConn(c *stallingConn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.conns, c)
@@ -128,7 +128,7 @@ func (l *simulatedLink) partition() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.partitioned {
-		l.partitioned, l.up = true, make(chan struct{})
+		l.partitioned, l.linkUp = true, make(chan struct{})
 	}
 }
 
@@ -137,7 +137,7 @@ func (l *simulatedLink) heal() {
 	defer l.mu.Unlock()
 	if l.partitioned {
 		l.partitioned = false
-		close(l.up)
+		close(l.linkUp)
 	}
 }
 
@@ -145,7 +145,7 @@ func (l *simulatedLink) heal() {
 func (l *simulatedLink) listen() net.Listener {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.activeListener = &serverListener{link: l, incoming: make(chan *conn), closed: make(chan struct{})}
+	l.activeListener = &serverListener{link: l, incoming: make(chan *stallingConn), closed: make(chan struct{})}
 	return l.activeListener
 }
 
@@ -154,7 +154,7 @@ func (l *simulatedLink) close() {
 	close(l.done)
 	_ = l.listener.Close() // fails only if the listener is already closed
 	l.mu.Lock()
-	conns := make([]*conn, 0, len(l.conns))
+	conns := make([]*stallingConn, 0, len(l.conns))
 	for c := range l.conns {
 		conns = append(conns, c)
 	}
@@ -169,30 +169,30 @@ func (l *simulatedLink) close() {
 // port open.
 type serverListener struct {
 	link      *simulatedLink
-	incoming  chan *conn
+	incoming  chan *stallingConn
 	closed    chan struct{}
 	closeOnce sync.Once
 }
 
-func (d *serverListener) Accept() (net.Conn, error) {
+func (l *serverListener) Accept() (net.Conn, error) {
 	select {
-	case c := <-d.incoming:
+	case c := <-l.incoming:
 		return c, nil
-	case <-d.closed:
+	case <-l.closed:
 		return nil, net.ErrClosed
 	}
 }
 
-func (d *serverListener) Close() error {
-	d.closeOnce.Do(func() {
-		d.link.mu.Lock()
-		if d.link.activeListener == d {
-			d.link.activeListener = nil
+func (l *serverListener) Close() error {
+	l.closeOnce.Do(func() {
+		l.link.mu.Lock()
+		if l.link.activeListener == l {
+			l.link.activeListener = nil
 		}
-		d.link.mu.Unlock()
-		close(d.closed)
+		l.link.mu.Unlock()
+		close(l.closed)
 	})
 	return nil
 }
 
-func (d *serverListener) Addr() net.Addr { return d.link.listener.Addr() }
+func (l *serverListener) Addr() net.Addr { return l.link.listener.Addr() }

@@ -5,8 +5,8 @@ import (
 	"sync"
 )
 
-// maxLines is the number of lines of each member's log that are shown when a test fails.
-const maxLines = 200
+// maxLogLines is the number of lines of each member's log that are shown when a test fails.
+const maxLogLines = 200
 
 // logTail keeps the last lines of a member's log. Members cannot log to testing.T, because they may
 // log after the test has ended.
@@ -19,7 +19,7 @@ type logTail struct {
 func (l *logTail) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if len(l.lines) == maxLines {
+	if len(l.lines) == maxLogLines {
 		l.lines = l.lines[1:]
 	}
 	l.lines = append(l.lines, bytes.Clone(p))

@@ -12,14 +12,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// pollEvery is the interval at which await checks its condition.
-const pollEvery = 5 * time.Millisecond
+// pollInterval is the interval at which pollUntil checks its condition.
+const pollInterval = 5 * time.Millisecond
 
-// pollUntil polls missing until it returns "". After waitTimeout it fails the test with the goal and
-// the last string returned.
+// pollUntil calls missing, which describes an unmet condition, until it returns "". After
+// waitTimeout it fails the test with the goal and the last description.
 func (c *Cluster) pollUntil(goal string, missing func() string) {
 	c.t.Helper()
-	tick := time.NewTicker(pollEvery)
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for until := time.Now().Add(waitTimeout); ; <-tick.C {
 		m := missing()
@@ -52,8 +52,8 @@ func (c *Cluster) waitReady(i int) {
 	}
 }
 
-// waitVoter waits until every reachable member knows that id is a voter. Until
-// then they deny it their vote, so the loss of the leader can block elections.
+// waitVoter waits until every reachable member lists the member id as a voter. Until then the other
+// members would not vote for that member, so the loss of the leader could block elections.
 func (c *Cluster) waitVoter(id string) {
 	c.t.Helper()
 	isVoter := func(m raftfsm.Member) bool { return m.ID == id && m.Voter }

@@ -24,8 +24,9 @@ const (
 	maxTxBytes = 4 << 20
 )
 
-// table is the bbolt bucket that holds all records. Its name includes the layout version.
-var table = []byte("unsent-1")
+// recordsBucket is the name of the bbolt bucket that holds all records. The name includes the
+// layout version.
+var recordsBucket = []byte("unsent-1")
 
 // spoolFile is an open spool.
 type spoolFile struct {
@@ -35,9 +36,9 @@ type spoolFile struct {
 
 func (f *spoolFile) path(name string) string { return filepath.Join(f.dir, name) }
 
-// open reads the spool in dir and copies its valid records to a new file. The old file is only
+// openSpoolFile reads the spool in dir and copies its valid records to a new file. The old file is only
 // read, so the file that receives commits is always intact and compact.
-func open(dir string) (*spoolFile, record.Contents, error) {
+func openSpoolFile(dir string) (*spoolFile, record.Contents, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, record.Contents{}, fmt.Errorf("spool: %w", err)
 	}
@@ -59,7 +60,7 @@ func open(dir string) (*spoolFile, record.Contents, error) {
 			}
 		}
 		_, err = f.Rewrite(found.Records)
-		old.close() // Rewrite has already locked the new file
+		old.close() // releasing the old file's lock is safe, because Rewrite has locked the new file
 		if err != nil {
 			_ = f.Close() // the Rewrite error is the one to report
 			return nil, record.Contents{}, err
@@ -68,7 +69,8 @@ func open(dir string) (*spoolFile, record.Contents, error) {
 	}
 }
 
-// preserveCorruptFile keeps the corrupt file under DamagedName.
+// preserveCorruptFile links the corrupt spool file to DamagedName, so that it survives its
+// replacement.
 func (f *spoolFile) preserveCorruptFile() error {
 	if err := os.Remove(f.path(DamagedName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("spool: %w", err)
@@ -83,7 +85,7 @@ func (f *spoolFile) preserveCorruptFile() error {
 func (f *spoolFile) Commit(put []record.Record, remove [][]byte) error {
 	err := fileops.Guard(func() error {
 		return f.db.Update(func(tx *bolt.Tx) error {
-			t := tx.Bucket(table)
+			t := tx.Bucket(recordsBucket)
 			for _, k := range remove {
 				if err := t.Delete(k); err != nil {
 					return err
@@ -156,7 +158,7 @@ func (f *spoolFile) writeTempFile(all []record.Record) (*bolt.DB, error) {
 func putInChunks(db *bolt.DB, all []record.Record) error {
 	for first := true; first || len(all) > 0; first = false {
 		err := db.Update(func(tx *bolt.Tx) error {
-			t, err := tx.CreateBucketIfNotExists(table)
+			t, err := tx.CreateBucketIfNotExists(recordsBucket)
 			if err != nil {
 				return err
 			}

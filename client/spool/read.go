@@ -16,7 +16,7 @@ import (
 
 // existingSpoolFile is the spool file found at startup. It may be too corrupt for bbolt to open.
 type existingSpoolFile struct {
-	raw     *os.File
+	osFile  *os.File
 	db      *bolt.DB // nil if bbolt could not open the file
 	openErr error    // the error from bbolt if db is nil
 }
@@ -30,7 +30,7 @@ func (f *spoolFile) lockExistingFile() (*existingSpoolFile, error) {
 			Timeout: lockTimeout,
 			OpenFile: func(name string, flag int, mode os.FileMode) (*os.File, error) {
 				raw, err := os.OpenFile(name, flag, mode)
-				h.raw = raw
+				h.osFile = raw
 				return raw, err
 			},
 		})
@@ -38,13 +38,13 @@ func (f *spoolFile) lockExistingFile() (*existingSpoolFile, error) {
 	})
 	switch {
 	case err == nil:
-		if !f.isFileAtPath(h.raw) {
+		if !f.isFileAtPath(h.osFile) {
 			h.close()
 			return nil, nil
 		}
 	case isLockTimeout(err):
 		return nil, fmt.Errorf("%s: %w", f.path(FileName), ErrLocked)
-	case h.raw == nil:
+	case h.osFile == nil:
 		return nil, fmt.Errorf("spool: %w", err) // the OS could not open the file, so this is not corruption
 	default:
 		h.db, h.openErr = nil, err
@@ -52,7 +52,7 @@ func (f *spoolFile) lockExistingFile() (*existingSpoolFile, error) {
 	return h, nil
 }
 
-// isFileAtPath reports whether the spool's path still refers to raw.
+// isFileAtPath reports whether the spool's path still refers to the open file raw.
 func (f *spoolFile) isFileAtPath(raw *os.File) bool {
 	a, err := raw.Stat()
 	if err != nil {
@@ -64,20 +64,20 @@ func (f *spoolFile) isFileAtPath(raw *os.File) bool {
 
 // readRecords returns all valid records. It skips corrupt records, and stops at the first page that
 // bbolt cannot read.
-func (h *existingSpoolFile) readRecords(path string) (found record.Contents) {
+func (f *existingSpoolFile) readRecords(path string) (found record.Contents) {
 	damaged := func(err error) {
 		found.Corruption = append(found.Corruption, fmt.Errorf("spool: %s: %w", path, err))
 	}
-	if h.db == nil {
-		damaged(h.openErr)
+	if f.db == nil {
+		damaged(f.openErr)
 		return found
 	}
 	err := fileops.Guard(func() error {
-		return h.db.View(func(tx *bolt.Tx) error {
-			if err := h.checkIntegrity(tx); err != nil {
+		return f.db.View(func(tx *bolt.Tx) error {
+			if err := f.checkIntegrity(tx); err != nil {
 				damaged(err) // continue with the readable records
 			}
-			t := tx.Bucket(table)
+			t := tx.Bucket(recordsBucket)
 			if t == nil {
 				if k, _ := tx.Cursor().First(); k != nil {
 					return fmt.Errorf("file has unknown table %q", k)
@@ -108,8 +108,8 @@ func (h *existingSpoolFile) readRecords(path string) (found record.Contents) {
 }
 
 // checkIntegrity verifies that the file is not truncated and that both meta pages are valid.
-func (h *existingSpoolFile) checkIntegrity(tx *bolt.Tx) error {
-	info, err := h.raw.Stat()
+func (f *existingSpoolFile) checkIntegrity(tx *bolt.Tx) error {
+	info, err := f.osFile.Stat()
 	if err != nil {
 		return err
 	}
@@ -117,7 +117,7 @@ func (h *existingSpoolFile) checkIntegrity(tx *bolt.Tx) error {
 		return fmt.Errorf("file is truncated: it ends at byte %d of %d", info.Size(), tx.Size())
 	}
 	for i := range int64(2) {
-		if err := h.checkMetaPage(i * int64(tx.DB().Info().PageSize)); err != nil {
+		if err := f.checkMetaPage(i * int64(tx.DB().Info().PageSize)); err != nil {
 			return fmt.Errorf("bbolt meta page %d: %w: the last commit to the spool may be lost", i, err)
 		}
 	}
@@ -131,25 +131,25 @@ func (h *existingSpoolFile) checkIntegrity(tx *bolt.Tx) error {
 //	+--------------+-------------------------------+----------------------------+
 //	| page header  | magic, version, ... txid      | FNV-1a of bytes 16-71, u64 |
 //	+--------------+-------------------------------+----------------------------+
-func (h *existingSpoolFile) checkMetaPage(at int64) error {
+func (f *existingSpoolFile) checkMetaPage(at int64) error {
 	var page [80]byte
-	if _, err := h.raw.ReadAt(page[:], at); err != nil {
+	if _, err := f.osFile.ReadAt(page[:], at); err != nil {
 		return err
 	}
 	sum := fnv.New64a()
-	sum.Write(page[16:72]) // never fails, see hash.Hash
+	sum.Write(page[16:72]) // writing to a hash never fails
 	if sum.Sum64() != binary.NativeEndian.Uint64(page[72:]) {
 		return errors.New("checksum mismatch")
 	}
 	return nil
 }
 
-// close closes the file, unless Rewrite already has. It ignores errors, since any corruption has
-// already been reported.
-func (h *existingSpoolFile) close() {
-	if h.db != nil {
-		_ = fileops.Guard(h.db.Close)
-	} else if h.raw != nil {
-		_ = h.raw.Close()
+// close closes the file, unless Rewrite has already closed it. It ignores errors, since any
+// corruption has already been reported.
+func (f *existingSpoolFile) close() {
+	if f.db != nil {
+		_ = fileops.Guard(f.db.Close)
+	} else if f.osFile != nil {
+		_ = f.osFile.Close()
 	}
 }

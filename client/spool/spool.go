@@ -38,9 +38,10 @@ var ErrLocked = errors.New("spool: in use by another process or client; give eac
 
 func init() {
 	record.Register(func(dir string) (record.Store, record.Contents, error) {
-		f, found, err := open(dir)
+		f, found, err := openSpoolFile(dir)
 		if err != nil {
-			return nil, record.Contents{}, err // a nil *file would be a non-nil Store
+			// return a literal nil, because a nil *spoolFile would be a non-nil Store
+			return nil, record.Contents{}, err
 		}
 		return f, found, nil
 	})

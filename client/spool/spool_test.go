@@ -35,7 +35,7 @@ func makeDeltas(n, values int) (all []record.Record) {
 
 func mustOpen(t testing.TB, dir string) (*spoolFile, record.Contents) {
 	t.Helper()
-	f, found, err := open(dir)
+	f, found, err := openSpoolFile(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -118,12 +118,12 @@ func TestOpen_RejectsASecondOwner(t *testing.T) {
 			t.Errorf("second open = %v, want ErrLocked with the path", err)
 		}
 	}
-	_, _, err := open(dir)
+	_, _, err := openSpoolFile(dir)
 	refused(err)
 	if _, err := f.Rewrite(makeDeltas(1, 1)); err != nil { // the new file must be locked too
 		t.Fatal(err)
 	}
-	_, _, err = open(dir)
+	_, _, err = openSpoolFile(dir)
 	refused(err)
 
 	cmd := exec.Command(os.Args[0], "-test.run=^TestChild_OpensTheSpool$", "-test.v")
@@ -142,7 +142,7 @@ func TestChild_OpensTheSpool(t *testing.T) {
 	if dir == "" {
 		t.Skip("is run by TestOpen_RejectsASecondOwner")
 	}
-	_, _, err := open(dir)
+	_, _, err := openSpoolFile(dir)
 	t.Log(err)
 }
 
@@ -151,7 +151,7 @@ func TestOpen_ErrorNamesThePath(t *testing.T) {
 	if err := os.WriteFile(path, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := open(path); err == nil || !strings.Contains(err.Error(), path) {
+	if _, _, err := openSpoolFile(path); err == nil || !strings.Contains(err.Error(), path) {
 		t.Errorf("open of a file as a directory = %v", err)
 	}
 }
@@ -194,7 +194,7 @@ func TestOpen_DamageIsContainedAndReported(t *testing.T) {
 		if err := os.WriteFile(path, bad, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		f, found, err := open(dir)
+		f, found, err := openSpoolFile(dir)
 		if err != nil {
 			t.Fatalf("round %d, %s: %v", i, kind, err)
 		}

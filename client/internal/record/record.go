@@ -23,14 +23,13 @@ const (
 	// MaxEntries is the maximum number of entries in a batch, and equals the cluster's limit.
 	MaxEntries = 10_000
 
-	// MaxBytes bounds the encoded value of a record. MaxEntries entries of maximum size would
-	// exceed it, but the client limits a batch to 1 MiB plus one sketch, and the cluster accepts at
-	// most 8 MiB.
+	// MaxBytes bounds the encoded value of a record. No valid record reaches it: the client limits
+	// a batch to 1 MiB plus one sketch, and the cluster accepts at most 8 MiB.
 	MaxBytes = 16 << 20
 
 	maxClusterIDBytes = 256
 	version1          = 1
-	version2          = 2 // adds the bucket width to each entry
+	version2          = 2 // record version 2 adds the bucket width to each entry
 
 	deltaKind = 'd'
 	batchKind = 'b'
@@ -55,7 +54,7 @@ type Record interface {
 type Entry struct {
 	Metric, Node string
 	Start        int64 // start of the bucket, in Unix seconds
-	Width        int64 // width in seconds of a coarsened bucket; 0 for a normal bucket
+	Width        int64 // bucket width in seconds if the client merged several buckets in an outage; otherwise 0
 	Sketch       []byte
 
 	// Count and Precision are not stored. Decode reads them from the sketch.
@@ -66,22 +65,22 @@ type Entry struct {
 // Delta is a sketch that is not yet in a batch. It has never been sent, so it can be sent under any
 // producer ID and sequence number.
 type Delta struct {
-	ID      uint64 // assigned in increasing order
+	ID      uint64 // key in the spool, assigned in increasing order
 	Created int64  // creation time, in Unix seconds
 	Entry
 }
 
-// Batch is a numbered batch that may already have been sent. It must be resent with the same
-// producer ID, sequence number and bytes.
+// Batch is a batch that has a sequence number and may already have been sent. It must be resent
+// with the same producer ID, sequence number and bytes.
 type Batch struct {
 	Producer  [16]byte
 	Seq       uint64
-	SeenMs    int64 // the producer's last known log clock, in Unix milliseconds
+	SeenMs    int64 // latest log clock that the producer had received, in Unix milliseconds
 	ClusterID string
 	Created   int64 // creation time, in Unix seconds
 
-	// Void is set if the batch was rejected. An empty batch may have been sent under its sequence
-	// number to resolve that number.
+	// Void is set if the cluster rejected the batch. The client may then have sent an empty batch
+	// under the same sequence number, to leave no gap in the numbers.
 	Void bool
 
 	Entries []Entry
@@ -110,7 +109,7 @@ func (d *Delta) AppendValue(b []byte) []byte {
 	v := formatVersionFor(d.Entry)
 	b = append(b, v)
 	b = binary.AppendVarint(b, d.Created)
-	b = d.Entry.append(b, v)
+	b = d.Entry.appendEncoded(b, v)
 	return appendChecksum(b, from, d.Key())
 }
 
@@ -142,7 +141,7 @@ func (x *Batch) AppendValue(b []byte) []byte {
 	b = appendBytes(b, x.ClusterID)
 	b = binary.AppendUvarint(b, uint64(len(x.Entries)))
 	for i := range x.Entries {
-		b = x.Entries[i].append(b, v)
+		b = x.Entries[i].appendEncoded(b, v)
 	}
 	return appendChecksum(b, from, x.Key())
 }
@@ -154,7 +153,7 @@ func formatVersionFor(entries ...Entry) byte {
 	return version1
 }
 
-func (e *Entry) append(b []byte, v byte) []byte {
+func (e *Entry) appendEncoded(b []byte, v byte) []byte {
 	b = binary.AppendVarint(b, e.Start)
 	b = appendBytes(b, e.Metric)
 	b = appendBytes(b, e.Node)
@@ -229,7 +228,7 @@ func (r *recordReader) readBatch(x *Batch) {
 	if flags > 1 || x.Seq == 0 || n > MaxEntries {
 		r.Fail("invalid batch header: flags %d, sequence number %d, %d entries", flags, x.Seq, n)
 	}
-	for r.Err == nil && n > 0 { // do not preallocate, since n is untrusted
+	for r.Err == nil && n > 0 { // do not preallocate n entries, since a corrupt record may claim any number
 		x.Entries = append(x.Entries, r.readEntry())
 		n--
 	}

@@ -11,7 +11,8 @@ type Store interface {
 	// an error the content of the file is unknown, and only Rewrite and Close may be called.
 	Commit(put []Record, remove [][]byte) error
 
-	// Rewrite replaces the content of the store with the given records. After an error, the file is
+	// Rewrite replaces the content of the store with the given records, by writing a new file.
+	// swapped reports whether the new file has replaced the old one. After an error, the store is
 	// unchanged if swapped is false, and its content is unknown otherwise.
 	Rewrite(all []Record) (swapped bool, err error)
 

@@ -62,15 +62,15 @@ func slogLevel(level hclog.Level) slog.Level {
 	}
 }
 
-func (h *slogAdapter) Log(level hclog.Level, msg string, args ...any) {
+func (a *slogAdapter) Log(level hclog.Level, msg string, args ...any) {
 	if level == hclog.Off {
 		return
 	}
 	l := slogLevel(level)
-	if !h.log.Enabled(context.Background(), l) || l >= slog.LevelWarn && !h.rateLimiter.allow(msg) {
+	if !a.log.Enabled(context.Background(), l) || l >= slog.LevelWarn && !a.rateLimiter.allow(msg) {
 		return
 	}
-	h.log.Log(context.Background(), l, msg, formatArgs(args)...)
+	a.log.Log(context.Background(), l, msg, formatArgs(args)...)
 }
 
 // formatArgs renders hclog's lazily formatted values.
@@ -96,57 +96,57 @@ func (l lazyFormat) LogValue() slog.Value {
 	return slog.StringValue(fmt.Sprintf(l.pattern, l.args...))
 }
 
-func (h *slogAdapter) Trace(msg string, args ...any) { h.Log(hclog.Trace, msg, args...) }
-func (h *slogAdapter) Debug(msg string, args ...any) { h.Log(hclog.Debug, msg, args...) }
-func (h *slogAdapter) Info(msg string, args ...any)  { h.Log(hclog.Info, msg, args...) }
-func (h *slogAdapter) Warn(msg string, args ...any)  { h.Log(hclog.Warn, msg, args...) }
-func (h *slogAdapter) Error(msg string, args ...any) { h.Log(hclog.Error, msg, args...) }
+func (a *slogAdapter) Trace(msg string, args ...any) { a.Log(hclog.Trace, msg, args...) }
+func (a *slogAdapter) Debug(msg string, args ...any) { a.Log(hclog.Debug, msg, args...) }
+func (a *slogAdapter) Info(msg string, args ...any)  { a.Log(hclog.Info, msg, args...) }
+func (a *slogAdapter) Warn(msg string, args ...any)  { a.Log(hclog.Warn, msg, args...) }
+func (a *slogAdapter) Error(msg string, args ...any) { a.Log(hclog.Error, msg, args...) }
 
-func (h *slogAdapter) isEnabled(level hclog.Level) bool {
-	return h.log.Enabled(context.Background(), slogLevel(level))
+func (a *slogAdapter) isEnabled(level hclog.Level) bool {
+	return a.log.Enabled(context.Background(), slogLevel(level))
 }
 
-func (h *slogAdapter) IsTrace() bool { return h.isEnabled(hclog.Trace) }
-func (h *slogAdapter) IsDebug() bool { return h.isEnabled(hclog.Debug) }
-func (h *slogAdapter) IsInfo() bool  { return h.isEnabled(hclog.Info) }
-func (h *slogAdapter) IsWarn() bool  { return h.isEnabled(hclog.Warn) }
-func (h *slogAdapter) IsError() bool { return h.isEnabled(hclog.Error) }
+func (a *slogAdapter) IsTrace() bool { return a.isEnabled(hclog.Trace) }
+func (a *slogAdapter) IsDebug() bool { return a.isEnabled(hclog.Debug) }
+func (a *slogAdapter) IsInfo() bool  { return a.isEnabled(hclog.Info) }
+func (a *slogAdapter) IsWarn() bool  { return a.isEnabled(hclog.Warn) }
+func (a *slogAdapter) IsError() bool { return a.isEnabled(hclog.Error) }
 
-func (h *slogAdapter) ImpliedArgs() []any { return h.impliedArgs }
-func (h *slogAdapter) Name() string       { return h.name }
+func (a *slogAdapter) ImpliedArgs() []any { return a.impliedArgs }
+func (a *slogAdapter) Name() string       { return a.name }
 
-func (h *slogAdapter) With(args ...any) hclog.Logger {
-	implied := append(append([]any(nil), h.impliedArgs...), args...)
-	return &slogAdapter{log: h.log.With(formatArgs(args)...), name: h.name, impliedArgs: implied, rateLimiter: h.rateLimiter}
+func (a *slogAdapter) With(args ...any) hclog.Logger {
+	implied := append(append([]any(nil), a.impliedArgs...), args...)
+	return &slogAdapter{log: a.log.With(formatArgs(args)...), name: a.name, impliedArgs: implied, rateLimiter: a.rateLimiter}
 }
 
-func (h *slogAdapter) Named(name string) hclog.Logger {
-	if h.name != "" {
-		name = h.name + "." + name
+func (a *slogAdapter) Named(name string) hclog.Logger {
+	if a.name != "" {
+		name = a.name + "." + name
 	}
-	return h.ResetNamed(name)
+	return a.ResetNamed(name)
 }
 
-func (h *slogAdapter) ResetNamed(name string) hclog.Logger {
-	return &slogAdapter{log: h.log, name: name, impliedArgs: h.impliedArgs, rateLimiter: h.rateLimiter}
+func (a *slogAdapter) ResetNamed(name string) hclog.Logger {
+	return &slogAdapter{log: a.log, name: name, impliedArgs: a.impliedArgs, rateLimiter: a.rateLimiter}
 }
 
 // SetLevel does nothing, because the slog handler determines the level.
-func (h *slogAdapter) SetLevel(hclog.Level) {}
+func (a *slogAdapter) SetLevel(hclog.Level) {}
 
-func (h *slogAdapter) GetLevel() hclog.Level {
+func (a *slogAdapter) GetLevel() hclog.Level {
 	for _, level := range []hclog.Level{hclog.Trace, hclog.Info} {
-		if h.isEnabled(level) {
+		if a.isEnabled(level) {
 			return level
 		}
 	}
 	return hclog.Error
 }
 
-func (h *slogAdapter) StandardLogger(*hclog.StandardLoggerOptions) *log.Logger {
-	return slog.NewLogLogger(h.log.Handler(), slog.LevelInfo)
+func (a *slogAdapter) StandardLogger(*hclog.StandardLoggerOptions) *log.Logger {
+	return slog.NewLogLogger(a.log.Handler(), slog.LevelInfo)
 }
 
-func (h *slogAdapter) StandardWriter(*hclog.StandardLoggerOptions) io.Writer {
-	return slog.NewLogLogger(h.log.Handler(), slog.LevelInfo).Writer()
+func (a *slogAdapter) StandardWriter(*hclog.StandardLoggerOptions) io.Writer {
+	return slog.NewLogLogger(a.log.Handler(), slog.LevelInfo).Writer()
 }
