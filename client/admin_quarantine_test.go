@@ -32,7 +32,7 @@ func TestClient_Quarantine(t *testing.T) {
 				one := clientAt(t, addr)
 				a, err := one.Query(ctx, window.Query{Metric: "latency", Quarantined: quarantined})
 				if m, ok := a.Median(); err != nil || !ok || a.Count() != count || m.Value.Float64() != want || a.Quarantines != quarantines {
-					t.Errorf("member %d answers %+v, %v, want %v of %d values and %d quarantines", i, a, err, want, count, quarantines)
+					t.Errorf("member %d returns %+v, %v, want %v of %d values and %d quarantines", i, a, err, want, count, quarantines)
 				}
 			}
 		}

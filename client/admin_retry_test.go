@@ -97,7 +97,7 @@ func TestClient_RetryReturnsResultOfFirstAttempt(t *testing.T) {
 		var refused *client.RefusedError
 		wire.lose = func() {}
 		if err := c.Remove(ctx, "nobody"); !errors.As(err, &refused) || refused.Reason != "unknown_member" {
-			t.Errorf("Remove of nobody = %v, want unknown_member", err)
+			t.Errorf("Remove of an unknown name = %v, want unknown_member", err)
 		}
 	})
 }

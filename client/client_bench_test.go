@@ -34,7 +34,7 @@ func unregisteredSources(b *testing.B) (*Recorder, *MedianTracker) {
 	c, _, _ := newTestClient(b, Options{})
 	r := &Recorder{client: c, node: "n", handleByMetric: make(map[string]*Handle)}
 	r.sourceState = sourceState{sender: c.sender, source: r}
-	t := newMedianTrackerFor("m")
+	t := newEmptyTracker("m")
 	t.client = c
 	t.sourceState = sourceState{sender: c.sender, source: t}
 	return r, t

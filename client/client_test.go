@@ -216,7 +216,7 @@ func TestClient_ReportsAllInvalidInput(t *testing.T) {
 		defer mu.Unlock()
 		for reason, n := range map[string]uint64{ReasonBadMetric: 3, ReasonNotFinite: 2, ReasonRange: 1 << 41} {
 			if refused[reason] != n || reported[reason] != n {
-				t.Errorf("%s: %d refused, %d reported to OnDrop, want %d", reason, refused[reason], reported[reason], n)
+				t.Errorf("%s: %d rejected, %d reported to OnDrop, want %d", reason, refused[reason], reported[reason], n)
 			}
 		}
 		if n := f.valueCount("m"); n != 0 {
@@ -334,7 +334,7 @@ func TestClient_CoarsensToTheClustersPrecision(t *testing.T) {
 	}
 }
 
-// follower is a fake member that rejects every batch with a leader hint.
+// follower is a fake member that rejects every batch with a redirect to the leader.
 type follower struct {
 	*fakeCluster
 	leader string

@@ -239,7 +239,7 @@ func TestClient_AgainstARealServer(t *testing.T) {
 		t.Errorf("Status = %+v, %v", status, err)
 	}
 	if err := c.Remove(ctx, "nobody"); !errors.As(err, new(*client.RefusedError)) {
-		t.Errorf("Remove of nobody = %v", err)
+		t.Errorf("Remove of an unknown name = %v", err)
 	}
 }
 

@@ -32,7 +32,7 @@ func newClusterConn(addrs []string, o *Options) (*clusterConn, error) {
 	if err != nil {
 		return nil, err
 	}
-	t := newTransport(o, token)
+	t := newHTTPTransport(o, token)
 	members, err := newMemberList(addrs, t)
 	if err != nil {
 		return nil, err

@@ -110,8 +110,8 @@ func baseURL(scheme, addr string) (string, error) {
 	return u.Scheme + "://" + net.JoinHostPort(host, port) + path, nil
 }
 
-// pick returns the member for the next attempt.
-func (m *memberList) pick() *member {
+// pickForNextAttempt returns the member for the next attempt.
+func (m *memberList) pickForNextAttempt() *member {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.leader != nil {
@@ -206,10 +206,10 @@ type httpTransport struct {
 	ingestRequestCount atomic.Uint64
 }
 
-// newTransport returns a transport that uses Options.HTTPClient, or else a new HTTP/1.1 client.
+// newHTTPTransport returns a transport that uses Options.HTTPClient, or else a new HTTP/1.1 client.
 // With HTTP/1.1, a timeout closes an unresponsive connection and the retry opens a new one. An
 // HTTP/2 connection would stay open, and every retry would time out on it too.
-func newTransport(o *Options, token *tokenCredential) *httpTransport {
+func newHTTPTransport(o *Options, token *tokenCredential) *httpTransport {
 	scheme := "http"
 	if o.TLS != nil {
 		scheme = "https"

@@ -20,14 +20,14 @@ func TestMemberList_SpreadsClientsEvenly(t *testing.T) {
 	addrs := []string{"a:1", "b:1", "c:1", "d:1"}
 	first, second := make(map[string]int), make(map[string]int)
 	for range clients {
-		m, err := newMemberList(addrs, newTransport(&Options{MaxInFlight: 1}, &tokenCredential{}))
+		m, err := newMemberList(addrs, newHTTPTransport(&Options{MaxInFlight: 1}, &tokenCredential{}))
 		if err != nil {
 			t.Fatal(err)
 		}
-		preferred := m.pick()
+		preferred := m.pickForNextAttempt()
 		first[preferred.baseURL]++
 		m.markFailed(preferred)
-		second[preferred.baseURL+" "+m.pick().baseURL]++
+		second[preferred.baseURL+" "+m.pickForNextAttempt().baseURL]++
 	}
 	// The margins are about ten standard deviations, which are 240 and 150.
 	for where, n := range first {
@@ -45,9 +45,9 @@ func TestMemberList_SpreadsClientsEvenly(t *testing.T) {
 	}
 }
 
-// A client returns to its preferred endpoint after that member restarts, and after following a
-// leader hint. Otherwise all clients would end up on one member.
-func TestMemberList_ReturnsToPreferredEndpoint(t *testing.T) {
+// A client returns to its preferred member after that member restarts, and after following a
+// redirect to the leader. Otherwise all clients would end up on one member.
+func TestMemberList_ReturnsToPreferredMember(t *testing.T) {
 	t.Parallel()
 	for _, cause := range []string{"restart", "leader"} {
 		synctest.Test(t, func(t *testing.T) {
@@ -105,13 +105,13 @@ func TestStatus_QueriesTheFirstAddress(t *testing.T) {
 		if n, all := w.callCount("a:1", "Status"), w.callCount("", "Status"); n != 2 || all != 2 {
 			t.Errorf("%d of %d calls went to the first address, want 2 of 2", n, all)
 		}
-		if in := c.conn.members.pick().baseURL; in != "http://c:1" {
+		if in := c.conn.members.pickForNextAttempt().baseURL; in != "http://c:1" {
 			t.Errorf("the client is at %s after Status, want c:1", in)
 		}
 	})
 }
 
-// If the only configured address is down, Status also queries a leader that is known from a hint.
+// If the only configured address is down, Status also queries a leader that is known from a redirect.
 func TestStatus_UsesDiscoveredLeader(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -15,7 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// clientPreferring returns a client whose first address and preferred endpoint is the given member.
+// clientPreferring returns a client whose first address and preferred member is the given member.
 func clientPreferring(t *testing.T, c *clustertest.Cluster, first int) *client.Client {
 	t.Helper()
 	addrs := c.Addrs()

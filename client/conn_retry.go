@@ -48,8 +48,9 @@ type retryPolicy struct {
 	maybeApplied    *bool // if not nil, set when a failed attempt may have taken effect
 }
 
-// callWithRetries calls f on one member after another until it succeeds, is permanently rejected, or ctx
-// ends. In the last case the error wraps errOutcomeUnknown and the error of the last attempt.
+// callWithRetries calls f on one member after another until it succeeds, is permanently rejected,
+// or ctx ends. In the last case the error wraps errOutcomeUnknown and the error of the last
+// attempt.
 func callWithRetries[R any](ctx context.Context, c *clusterConn, p retryPolicy, f func(context.Context, *member) (R, error)) (R, error) {
 	var zero R
 	r := retrier{conn: c, policy: p, firstAttemptAt: time.Now()}
@@ -58,7 +59,7 @@ func callWithRetries[R any](ctx context.Context, c *clusterConn, p retryPolicy, 
 		if ctx.Err() != nil {
 			return zero, contextEndedError(ctx, last)
 		}
-		m, preferred := c.members.pick(), false
+		m, preferred := c.members.pickForNextAttempt(), false
 		if !p.callerIsWaiting && try == 0 {
 			m, preferred = c.members.pickPreferredIfDue(m)
 		}

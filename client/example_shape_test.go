@@ -31,7 +31,7 @@ func ExampleClient_Query_shape() {
 		log.Fatal(err)
 	}
 
-	answer, err := c.Query(ctx, window.Query{
+	result, err := c.Query(ctx, window.Query{
 		Metric: "latency_us",
 		Counts: []window.Range{window.AtMost(sketch.Int(900).Real())},
 		Stats:  []window.Stat{{Kind: window.Mean}, {Kind: window.Trimmed, From: sketch.Whole / 10, To: sketch.Whole - sketch.Whole/10}},
@@ -40,7 +40,7 @@ func ExampleClient_Query_shape() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	r := answer.Results[0]
+	r := result.Results[0]
 	fmt.Printf("at most 900: %d to %d of %d\n", r.Counts[0].Lower, r.Counts[0].Upper, r.Count)
 	for _, s := range r.Stats {
 		fmt.Printf("%v in [%v, %v]\n", s.Stat, s.Lower, s.Upper)

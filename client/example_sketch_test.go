@@ -40,12 +40,12 @@ func ExampleHandle_AddSketchAt() {
 		log.Fatal(err)
 	}
 
-	answer, err := c.Query(ctx, window.Query{Metric: "latency_us"})
+	result, err := c.Query(ctx, window.Query{Metric: "latency_us"})
 	if err != nil {
 		log.Fatal(err)
 	}
-	median, _ := answer.Median()
-	fmt.Printf("%d values, the median is in [%.0f, %.0f]\n", answer.Count(), median.Lower.Float64(), median.Upper.Float64())
+	median, _ := result.Median()
+	fmt.Printf("%d values, the median is in [%.0f, %.0f]\n", result.Count(), median.Lower.Float64(), median.Upper.Float64())
 	// Output:
 	// 100 values, the median is in [861, 1024]
 }

@@ -84,12 +84,12 @@ func ExampleNewMedianTracker_cluster() {
 	tracker.AddValue("web-2", 900)
 	fmt.Println(tracker.EstimateMedian())
 
-	answer, err := tracker.Median(context.Background())
+	result, err := tracker.Median(context.Background())
 	if err != nil {
 		log.Fatal(err)
 	}
-	median, _ := answer.Median()
-	fmt.Println(median.Lower, median.Upper, answer.Count())
+	median, _ := result.Median()
+	fmt.Println(median.Lower, median.Upper, result.Count())
 	// Output:
 	// 15
 	// 15 15 3
@@ -115,13 +115,13 @@ func ExampleClient() {
 		log.Fatal(err)
 	}
 
-	answer, err := c.Query(ctx, window.Query{
+	result, err := c.Query(ctx, window.Query{
 		Metric: "latency_us", Span: window.Last(time.Hour), Quantiles: []float64{0, 0.5, 0.99},
 	})
 	if err != nil {
 		log.Fatal(err)
 	}
-	for _, e := range answer.Results[0].Estimates {
+	for _, e := range result.Results[0].Estimates {
 		fmt.Printf("q=%v in [%v, %v]\n", e.Q, e.Lower, e.Upper)
 	}
 
@@ -153,9 +153,8 @@ func ExampleRecorder_Err() {
 		fmt.Println("closed")
 	}
 	// Output:
-	// true
-	// refused 1 value: metric: unexpected " " after the name; a name consists of letters, digits, _ and : (bad_metric)
-	// refused 1 value: value: NaN is not a finite number (not_finite)
+	// true refused 1 value: metric: unexpected " " after the name; a name consists of letters,
+	// digits, _ and : (bad_metric) refused 1 value: value: NaN is not a finite number (not_finite)
 	// closed
 }
 
@@ -193,12 +192,12 @@ func ExampleRecorderOptions_spool() {
 	if err := second.Flush(ctx); err != nil {
 		log.Fatal(err)
 	}
-	answer, err := second.Query(ctx, window.Query{Metric: "latency_us"})
+	result, err := second.Query(ctx, window.Query{Metric: "latency_us"})
 	if err != nil {
 		log.Fatal(err)
 	}
-	median, _ := answer.Median()
-	fmt.Println(median.Value, answer.Count())
+	median, _ := result.Median()
+	fmt.Println(median.Value, result.Count())
 	if err := second.Close(ctx); err != nil {
 		log.Fatal(err)
 	}

@@ -25,11 +25,11 @@ func ExampleClient_Query_votes() {
 			log.Fatal(err)
 		}
 	}
-	answer, err := c.Query(ctx, window.Query{Metric: "latency_ms", Vote: window.PerNode})
+	result, err := c.Query(ctx, window.Query{Metric: "latency_ms", Vote: window.PerNode})
 	if err != nil {
 		log.Fatal(err)
 	}
-	r := answer.Results[0]
+	r := result.Results[0]
 	fmt.Printf("median of nodes %v, of values %v\n", r.Estimates[0].Value, r.Votes.Pooled[0].Value)
 	fmt.Printf("%s has %.0f %% of the values and %.0f %% of the votes\n", r.Votes.Node, 100*r.Votes.ValueShare, 100*r.Votes.VoteShare)
 	if err := c.Close(ctx); err != nil {

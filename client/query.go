@@ -68,8 +68,8 @@ func (c *Client) Query(ctx context.Context, q window.Query) (window.Answer, erro
 	return ans, nil
 }
 
-// checkQueryFullySupported returns an error if the response shows that the member ignored part of the query,
-// as older versions do with unknown fields.
+// checkQueryFullySupported returns an error if the response shows that the member ignored part of
+// the query, as older versions do with unknown fields.
 func checkQueryFullySupported(q *dmtv1.QueryRequest, res *dmtv1.QueryResponse) error {
 	if len(q.GetTzOffsets()) > 0 && res.GetTz() == "" {
 		return api.Error(connect.CodeFailedPrecondition, api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "tz"},
@@ -155,9 +155,10 @@ func (c *Client) AddValues(ctx context.Context, metric, node string, ints []int6
 	return res.GetCount(), err
 }
 
-// callUnaryFunc runs the unary RPC f with retries and returns its response message. f must be idempotent.
+// callUnaryFunc runs the unary RPC f with retries and returns its response message. f must be
+// idempotent.
 func callUnaryFunc[R any](ctx context.Context, c *Client, f func(context.Context, *member) (*connect.Response[R], error)) (*R, error) {
-	res, err := retryForeground(ctx, c, f)
+	res, err := callForWaitingCaller(ctx, c, f)
 	if err != nil {
 		return nil, err
 	}
@@ -173,9 +174,9 @@ func callUnary[Q, R any](ctx context.Context, c *Client, method func(*member, co
 	})
 }
 
-// retryForeground runs a query or command: it retries f until f succeeds, is rejected or times out,
-// and converts the error with toPublicError.
-func retryForeground[R any](ctx context.Context, c *Client, f func(context.Context, *member) (R, error)) (R, error) {
+// callForWaitingCaller runs a query or command: it retries f until f succeeds, is rejected or times
+// out, and converts the error with toPublicError.
+func callForWaitingCaller[R any](ctx context.Context, c *Client, f func(context.Context, *member) (R, error)) (R, error) {
 	var zero R
 	if c.sender.isClosed() {
 		return zero, ErrClosed

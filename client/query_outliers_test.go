@@ -40,7 +40,7 @@ func TestOutliers_FindsTheSlowNode(t *testing.T) {
 		}
 		rest, err := c.Query(t.Context(), window.Query{Metric: "m", Nodes: []string{"web-[!3]"}})
 		if median, _ := rest.Median(); err != nil || median != slow.Without {
-			t.Errorf("the median of the others is %+v, %v, without says %+v", median, err, slow.Without)
+			t.Errorf("the median of the others is %+v, %v, the estimate without the node is %+v", median, err, slow.Without)
 		}
 		if e := (sketch.Estimate{}); slow.Median == e || slow.Median.Empty {
 			t.Errorf("its own median is %+v", slow.Median)

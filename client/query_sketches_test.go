@@ -85,7 +85,7 @@ func TestSketches_ExportAndLoadRoundTrip(t *testing.T) {
 		}
 		for _, err := range from.Sketches(t.Context(), window.Query{Metric: `m{of="1"}`, Nodes: []string{"nobody"}}) {
 			if !errors.Is(err, client.ErrNoData) {
-				t.Errorf("Sketches of nobody: %v, want ErrNoData", err)
+				t.Errorf("Sketches of an unknown name: %v, want ErrNoData", err)
 			}
 		}
 	})

@@ -98,7 +98,7 @@ type watchState struct {
 func (c *clusterConn) runWatch(ctx context.Context, w *watchState) error {
 	denials := 0 // consecutive attempts on which the token was rejected
 	for try := 0; ; try++ {
-		m := c.members.pick()
+		m := c.members.pickForNextAttempt()
 		received, err := c.watchMember(ctx, m, w)
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
@@ -150,24 +150,24 @@ func (c *clusterConn) watchMember(ctx context.Context, m *member, w *watchState)
 // handleResponse passes a result to the consumer unless it equals the previous result. Duplicates
 // occur because a restarted member does not know when the result last changed.
 func (w *watchState) handleResponse(m *dmtv1.WatchResponse) error {
-	answer := m.GetAnswer()
-	if answer == nil || answer.GetAppliedIndex() < w.request.GetAfterIndex() {
+	response := m.GetAnswer()
+	if response == nil || response.GetAppliedIndex() < w.request.GetAfterIndex() {
 		return nil // ignore keep-alive messages, and results older than the last result
 	}
-	if err := checkQueryFullySupported(w.request.GetQuery(), answer); err != nil {
+	if err := checkQueryFullySupported(w.request.GetQuery(), response); err != nil {
 		return err
 	}
-	a, err := api.AnswerFromProto(answer)
+	a, err := api.AnswerFromProto(response)
 	if err != nil {
 		return fmt.Errorf("decode response: %w", err)
 	}
 	w.request.AfterIndex = a.AppliedIndex
 	w.resultsSkipped = w.resultsSkipped || m.GetGap()
-	if w.lastResponse != nil && api.SameAnswer(w.lastResponse, answer) {
+	if w.lastResponse != nil && api.SameAnswer(w.lastResponse, response) {
 		return nil
 	}
 	w.publish(Update{Answer: a, Gap: w.resultsSkipped})
-	w.lastResponse, w.resultsSkipped = answer, false
+	w.lastResponse, w.resultsSkipped = response, false
 	return nil
 }
 

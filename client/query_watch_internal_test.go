@@ -19,8 +19,8 @@ func TestWatch_SkipsDuplicateAndOlderResults(t *testing.T) {
 	f := func(index, count uint64, gap bool, want ...Update) {
 		t.Helper()
 		got = nil
-		answer := api.AnswerToProto(window.Answer{Metric: "m", AppliedIndex: index, Results: []window.Result{{Count: count}}})
-		if err := w.handleResponse(&dmtv1.WatchResponse{Answer: answer, Gap: gap}); err != nil {
+		response := api.AnswerToProto(window.Answer{Metric: "m", AppliedIndex: index, Results: []window.Result{{Count: count}}})
+		if err := w.handleResponse(&dmtv1.WatchResponse{Answer: response, Gap: gap}); err != nil {
 			t.Fatal(err)
 		}
 		if len(got) != len(want) || len(want) > 0 && (got[0].AppliedIndex != index || got[0].Count() != count || got[0].Gap != want[0].Gap) {
@@ -38,7 +38,7 @@ func TestWatch_SkipsDuplicateAndOlderResults(t *testing.T) {
 }
 
 // A slow consumer gets the latest update, marked with a gap, before it gets the final error.
-func TestMailbox_HoldsTheLatest(t *testing.T) {
+func TestLatestUpdateSlot_HoldsTheLatest(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		box := latestUpdateSlot{ready: make(chan struct{}, 1)}

@@ -70,7 +70,7 @@ func TestWatch_Ends(t *testing.T) {
 		}
 		var refused *client.RefusedError
 		if err := watch(t.Context(), window.Query{Metric: "m", Step: 7 * time.Second}, client.WatchOptions{}); !errors.As(err, &refused) || refused.Field != "step" {
-			t.Errorf("a step that the cluster refuses: %v", err)
+			t.Errorf("a step that the cluster rejects: %v", err)
 		}
 		if err := watch(t.Context(), window.Query{Metric: "m"}, client.WatchOptions{Every: time.Microsecond}); !errors.As(err, &refused) || refused.Field != "every" {
 			t.Errorf("Every below the minimum: %v", err)

@@ -256,8 +256,8 @@ func (h *Handle) rejectNewValues() {
 	}
 }
 
-// undrainedCount returns the number of recorded values that are not yet queued for sending.
-func (h *Handle) undrainedCount() uint64 {
+// unqueuedValueCount returns the number of recorded values that are not yet queued for sending.
+func (h *Handle) unqueuedValueCount() uint64 {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	n := h.currentBucket.Count()

@@ -102,7 +102,7 @@ func TestHandle_HotPathEndsWithItsBucketAndWithClose(t *testing.T) {
 		}
 		h.AddInt(7)
 		if n := c.Stats().Dropped; n != 1 {
-			t.Errorf("%d values refused after Close, want 1", n)
+			t.Errorf("%d values rejected after Close, want 1", n)
 		}
 		if n := f.valueCount("m"); n != values+tallyThreshold+2 {
 			t.Errorf("%d values arrived, want %d", n, values+tallyThreshold+2)
@@ -153,7 +153,7 @@ func TestHandle_WeightedWithTime(t *testing.T) {
 			t.Errorf("time out of range: %v", err)
 		}
 		if s := c.Stats(); s.Refused[ReasonNotFinite] != 3 || s.Refused[ReasonRange] != 3*sketch.MaxCount+6 {
-			t.Errorf("refused %v", s.Refused)
+			t.Errorf("rejected %v", s.Refused)
 		}
 	})
 }

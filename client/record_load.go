@@ -206,8 +206,8 @@ func (l *Load) AddSketch(ctx context.Context, metric, node string, at time.Time,
 	return l.assignInputPosition(ctx, i, loadSketchWeight)
 }
 
-// entryIndex returns the index in l.chunkEntries for row, adding an entry if necessary. row.start may be
-// any time within the bucket.
+// entryIndex returns the index in l.chunkEntries for row, adding an entry if necessary. row.start
+// may be any time within the bucket.
 func (l *Load) entryIndex(row loadRowKey) (uint32, error) {
 	if l.err != nil {
 		return 0, l.err

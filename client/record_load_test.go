@@ -81,11 +81,11 @@ func TestLoad_IngestsOnceHoweverOftenItIsInterrupted(t *testing.T) {
 			t.Errorf("seed %d: under another id: %+v, %v, want all counted", seed, other, err)
 		}
 		now := time.Now()
-		answer, err := c.Query(t.Context(), window.Query{Metric: "loaded", Span: window.Span{From: now.Add(-72 * time.Hour).Unix(), To: now.Unix()}})
+		response, err := c.Query(t.Context(), window.Query{Metric: "loaded", Span: window.Span{From: now.Add(-72 * time.Hour).Unix(), To: now.Unix()}})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if n := answer.Results[0].Count; n != 2*loadValues {
+		if n := response.Results[0].Count; n != 2*loadValues {
 			t.Errorf("seed %d: %d values counted, want %d twice", seed, n, loadValues)
 		}
 	})
@@ -115,7 +115,7 @@ func TestLoad_ReportsRejectedPositions(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !slices.Equal(refused["too_new"], []uint64{1, 3}) {
-			t.Errorf("refused %v, want 1 and 3 as too new", refused)
+			t.Errorf("rejected %v, want 1 and 3 as too new", refused)
 		}
 		if st := l.Stats(); st.Counted != 2 || st.Refused["too_new"] != 2 {
 			t.Errorf("%+v, want 2 counted", st)

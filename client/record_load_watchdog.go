@@ -165,14 +165,14 @@ func (w *loadWatchdog) onTimeout() {
 	}
 	stalled := time.Since(w.lastProgressAt).Round(time.Millisecond)
 	err := fmt.Errorf("%w: no batch was acknowledged for %v: %w", errOutcomeUnknown, stalled, context.DeadlineExceeded)
-	if last := w.errSince(w.lastProgressAt); last != nil {
+	if last := w.lastErrSince(w.lastProgressAt); last != nil {
 		err = fmt.Errorf("%w; last try: %w", err, last)
 	}
 	w.cancelLoad(toPublicError(err))
 }
 
-// errSince returns the error of the last failed attempt, or nil if that was before t. mu is held.
-func (w *loadWatchdog) errSince(t time.Time) error {
+// lastErrSince returns the error of the last failed attempt, or nil if that was before t. mu is held.
+func (w *loadWatchdog) lastErrSince(t time.Time) error {
 	if w.lastErrAt.Before(t) {
 		return nil
 	}
@@ -186,7 +186,7 @@ func (w *loadWatchdog) waitStatus() (wait LoadWait, delayed bool) {
 	defer w.mu.Unlock()
 	now := time.Now()
 	wait = LoadWait{Acknowledged: w.ackedValues, Stalled: now.Sub(w.lastProgressAt)}
-	if wait.Err = w.errSince(now.Add(-max(wait.Stalled, loadWaitReportInterval))); w.retryAt.After(now) {
+	if wait.Err = w.lastErrSince(now.Add(-max(wait.Stalled, loadWaitReportInterval))); w.retryAt.After(now) {
 		wait.Err = w.lastErr
 	}
 	wait.Busy = isOverloadError(wait.Err)

@@ -125,7 +125,7 @@ func TestHandle_AddsSkipsNonFiniteValues(t *testing.T) {
 			t.Errorf("Flush = %v", err)
 		}
 		if n := f.valueCount("m"); n != 6 || c.Stats().Refused[ReasonNotFinite] != 3 {
-			t.Errorf("%d values arrived, refused %v; want 6 and 3", n, c.Stats().Refused)
+			t.Errorf("%d values arrived, rejected %v; want 6 and 3", n, c.Stats().Refused)
 		}
 		closeNow(t, c)
 		if err := rec.Adds("m", []float64{1, 2}); !isRefusedFor(err, ReasonClosed) || c.Stats().Dropped != 2 {

@@ -246,14 +246,14 @@ func (r *Recorder) Close(ctx context.Context) error {
 	return err
 }
 
-func (r *Recorder) snapshotHandles() []*Handle {
+func (r *Recorder) listHandles() []*Handle {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	return r.handleList[:len(r.handleList):len(r.handleList)]
 }
 
 func (r *Recorder) drain(start int64, emit sketchConsumer) {
-	for _, h := range r.snapshotHandles() {
+	for _, h := range r.listHandles() {
 		h.drain(start, emit)
 	}
 }
@@ -261,7 +261,7 @@ func (r *Recorder) drain(start int64, emit sketchConsumer) {
 // drainTimestamped removes the values with explicit timestamps from all handles, and passes them to
 // emit. These include values that a Local flushed after their bucket had ended.
 func (r *Recorder) drainTimestamped(emit sketchConsumer) {
-	for _, h := range r.snapshotHandles() {
+	for _, h := range r.listHandles() {
 		h.drainTimestamped(emit)
 	}
 }
@@ -277,13 +277,13 @@ func (r *Recorder) unclosedLocalsError() error {
 
 func (r *Recorder) rejectNewValues() {
 	r.closed.Store(true)
-	for _, h := range r.snapshotHandles() {
+	for _, h := range r.listHandles() {
 		h.rejectNewValues()
 	}
 }
 
-func (r *Recorder) addUndrainedToStats(s *Stats) {
-	for _, h := range r.snapshotHandles() {
-		s.Values += h.undrainedCount()
+func (r *Recorder) addUnqueuedValuesToStats(s *Stats) {
+	for _, h := range r.listHandles() {
+		s.Values += h.unqueuedValueCount()
 	}
 }

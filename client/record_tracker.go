@@ -40,7 +40,7 @@ type MedianTracker struct {
 // memory. NewMedianTracker fails only if an address is invalid.
 func NewMedianTracker(addrs ...string) (*MedianTracker, error) {
 	if len(addrs) == 0 {
-		t := newMedianTrackerFor(trackerMetric)
+		t := newEmptyTracker(trackerMetric)
 		for i := range t.shards {
 			t.shards[i].hasNoCluster = true
 		}
@@ -58,7 +58,7 @@ func NewMedianTracker(addrs ...string) (*MedianTracker, error) {
 // MedianTracker returns a tracker for a metric in the client's cluster. If the metric is invalid,
 // Median and Err report the error. Closing the tracker does not close the client.
 func (c *Client) MedianTracker(metric string) *MedianTracker {
-	t := newMedianTrackerFor(window.Metric(metric))
+	t := newEmptyTracker(window.Metric(metric))
 	t.client = c
 	t.sourceState = sourceState{sender: c.sender, source: t, flushEvery: c.options.FlushEvery}
 	name, err := window.ParseMetric(metric)
@@ -73,7 +73,7 @@ func (c *Client) MedianTracker(metric string) *MedianTracker {
 	return t
 }
 
-func newMedianTrackerFor(metric window.Metric) *MedianTracker {
+func newEmptyTracker(metric window.Metric) *MedianTracker {
 	t := &MedianTracker{metric: metric, seed: maphash.MakeSeed(), createdAt: time.Now()}
 	for i := range t.shards {
 		t.shards[i].recorderByNode = make(map[string]*nodeRecorder)
@@ -291,7 +291,7 @@ func (t *MedianTracker) drain(start int64, emit sketchConsumer) {
 	}
 }
 
-func (t *MedianTracker) addUndrainedToStats(s *Stats) {
+func (t *MedianTracker) addUnqueuedValuesToStats(s *Stats) {
 	for i := range t.shards {
 		h := &t.shards[i]
 		h.mu.Lock()

@@ -70,7 +70,7 @@ func TestMedianTracker_InMemoryWithinHalfAPercent(t *testing.T) {
 		}
 		r := ans.Results[0]
 		if r.Count != uint64(len(all)) || r.Nodes != 5000 || r.Min != sketch.Int(all[0]) || r.Max != sketch.Int(all[len(all)-1]) {
-			t.Errorf("seed %d: answer %+v for %d values of 5000 nodes", seed, r, len(all))
+			t.Errorf("seed %d: result %+v for %d values of 5000 nodes", seed, r, len(all))
 		}
 		if err := tr.Close(); err != nil {
 			t.Error(err)
@@ -202,7 +202,7 @@ func TestMedianTracker_ReportsBadNodes(t *testing.T) {
 		ans, err := tr.Median(t.Context())
 		e := (*RefusedError)(nil)
 		if !errors.As(err, &e) || e.Reason != ReasonBadNode || e.Values != 8 || ans.Count() != 2 {
-			t.Errorf("%s: Median = %d values, %v; want 2 values and 8 refused for bad_node", name, ans.Count(), err)
+			t.Errorf("%s: Median = %d values, %v; want 2 values and 8 rejected for bad_node", name, ans.Count(), err)
 		}
 		if _, err := tr.Median(t.Context()); err != nil {
 			t.Errorf("%s: second Median = %v, want nil: the loss was already reported", name, err)

@@ -210,16 +210,16 @@ func (s sample) checkAnswers(t *testing.T, addr, file string) {
 }
 
 // decodeResults returns the error code and the results of a JSON response.
-func decodeResults(t *testing.T, answer []byte) []any {
+func decodeResults(t *testing.T, response []byte) []any {
 	t.Helper()
 	var a struct {
 		Code    any
 		Results any
 	}
-	d := json.NewDecoder(bytes.NewReader(answer))
+	d := json.NewDecoder(bytes.NewReader(response))
 	d.UseNumber()
 	if err := d.Decode(&a); err != nil {
-		t.Fatalf("%s: %v", answer, err)
+		t.Fatalf("%s: %v", response, err)
 	}
 	return []any{a.Code, a.Results}
 }

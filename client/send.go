@@ -37,7 +37,7 @@ type sender struct {
 	drainMu     sync.Mutex // held while values move from recorders and trackers to the send queue
 	spoolOpenMu sync.Mutex // held while the spool is being opened
 
-	spoolRecoveryState sourceState // owns the deltas that an earlier process left in the spool
+	recoveredDeltasOwner sourceState // owns the deltas that an earlier process left in the spool
 
 	openBucketStartAtomic atomic.Int64 // copy of openBucketStart for readers that do not hold mu
 	// number of buckets that all handles have open for values with explicit timestamps
@@ -81,7 +81,7 @@ func newSender(conn *clusterConn, o Options) *sender {
 		producer:     newProducer(),
 		batchDone:    make(chan struct{}),
 	}
-	s.spoolRecoveryState = sourceState{sender: s, source: spoolRecoverySource{}, flushEvery: o.FlushEvery}
+	s.recoveredDeltasOwner = sourceState{sender: s, source: spoolRecoverySource{}, flushEvery: o.FlushEvery}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
 }
@@ -165,7 +165,7 @@ func (s *sender) snapshotStats() Stats {
 	stats.PendingBytes = s.queue.pendingBytes
 	s.mu.Unlock()
 	for _, a := range sources {
-		a.source.addUndrainedToStats(&stats)
+		a.source.addUnqueuedValuesToStats(&stats)
 	}
 	stats.RawBytes = 8 * stats.Values
 	return stats

@@ -93,7 +93,7 @@ func (s *sender) handleRejectedBatch(b *batch, cause error) {
 	s.mu.Lock()
 	b.replacedByEmptyBatch = true
 	if s.spool != nil {
-		if _, ok := s.spool.wantedBatches[b]; ok {
+		if _, ok := s.spool.batchesToStore[b]; ok {
 			s.spoolBatch(b)
 		}
 	}
@@ -197,8 +197,8 @@ func (s *sender) requeueValidDeltas(b *batch, decision retryDecision, cause erro
 	s.dropOrRequeueDeltas(b, rejected, decision, cause)
 }
 
-// maxBatchShrinkFactor is the largest factor by which the batch size limit shrinks when the cluster or a proxy
-// rejects batches as too large.
+// maxBatchShrinkFactor is the largest factor by which the batch size limit shrinks when the cluster
+// or a proxy rejects batches as too large.
 const maxBatchShrinkFactor = 4096
 
 // isTooLarge reports whether the batch was rejected because of its size.

@@ -64,7 +64,7 @@ func TestClient_ReportsRejectedEntries(t *testing.T) {
 		})
 		rec.AddIntAt("m", time.Unix(-100, 0), 2)
 		if err := rec.Flush(t.Context()); !errors.As(err, &e) || e.Sketches != 1 {
-			t.Errorf("Flush = %v, want one sketch refused", err)
+			t.Errorf("Flush = %v, want one sketch rejected", err)
 		}
 	})
 }
@@ -103,7 +103,7 @@ func TestStats_AddUpWhenRejectedEntriesAreUnknown(t *testing.T) {
 			}
 			e := (*RefusedError)(nil)
 			if err := rec.Flush(t.Context()); !errors.As(err, &e) || e.Reason != ReasonRefused || e.Sketches != uint64(late) {
-				t.Errorf("%s: Flush = %v, want %d sketches refused", name, err, late)
+				t.Errorf("%s: Flush = %v, want %d sketches rejected", name, err, late)
 			}
 			synctest.Wait()
 			s := c.Stats()
@@ -141,7 +141,7 @@ func TestClient_AccountsForEachRejectedEntry(t *testing.T) {
 		}
 		e := (*RefusedError)(nil)
 		if err := rec.Flush(t.Context()); !errors.As(err, &e) || e.Reason != api.ReasonTooNew || e.Sketches != sketches/2 {
-			t.Errorf("Flush = %v, want %d sketches refused", err, sketches/2)
+			t.Errorf("Flush = %v, want %d sketches rejected", err, sketches/2)
 		}
 		if s := c.Stats(); s.AckedValues != f.valueCount("m") || s.AckedValues+s.Refused[api.ReasonTooNew] != s.Values || s.InDoubt != 0 {
 			t.Errorf("Stats = %+v, %d values arrived", s, f.valueCount("m"))
@@ -181,7 +181,7 @@ func TestClient_ResendsValidEntriesOfRejectedBatch(t *testing.T) {
 			tr.AddValue("bad", 1)
 			err := c.Flush(t.Context())
 			if e := (*RefusedError)(nil); !errors.As(err, &e) || e.Values != 1 {
-				t.Errorf("Flush = %v, want one value refused", err)
+				t.Errorf("Flush = %v, want one value rejected", err)
 			}
 			if n := f.valueCount("m"); n != 100 {
 				t.Errorf("%d values arrived, want 100", n)
@@ -218,7 +218,7 @@ func TestClient_ResolvesNumberOfRejectedBatch(t *testing.T) {
 			t.Errorf("%d values and %d empty batches arrived, want 1 and 70", n, f.emptyBatches)
 		}
 		if s := c.Stats(); s.Refused[api.ReasonPrecision] != 140 {
-			t.Errorf("refused = %v, want 140 values", s.Refused)
+			t.Errorf("rejected = %v, want 140 values", s.Refused)
 		}
 	})
 }

@@ -81,10 +81,10 @@ func (s *sender) enforceMemoryLimit() {
 // values that moved. The caller holds sender.mu.
 func (s *sender) mergeIntoWiderBuckets(width window.Width, until, targetBytes int64) (moved Coarsened) {
 	type key struct {
-		owner  *sourceState
-		metric window.Metric
-		node   string
-		cell   int64
+		owner     *sourceState
+		metric    window.Metric
+		node      string
+		wideStart int64
 	}
 	old := slices.Clone(s.queue.readyDeltas)
 	slices.SortStableFunc(old, func(a, b *delta) int { return cmp.Compare(width.Floor(a.bucketStart), width.Floor(b.bucketStart)) })
@@ -92,7 +92,7 @@ func (s *sender) mergeIntoWiderBuckets(width window.Width, until, targetBytes in
 	gone := make(map[*delta]bool)
 	for _, d := range old {
 		k := key{d.owner, d.metric, d.node, width.Floor(d.bucketStart)}
-		if s.queue.pendingBytes <= targetBytes || k.cell > until {
+		if s.queue.pendingBytes <= targetBytes || k.wideStart > until {
 			break
 		}
 		f := first[k]
@@ -108,13 +108,13 @@ func (s *sender) mergeIntoWiderBuckets(width window.Width, until, targetBytes in
 		gone[d] = true
 		was := f.bucketStart
 		if was != d.bucketStart {
-			f.bucketStart, f.coarseWidthSeconds = k.cell, max(f.coarseWidthSeconds, int64(width))
+			f.bucketStart, f.coarseWidthSeconds = k.wideStart, max(f.coarseWidthSeconds, int64(width))
 		}
 		if was != f.bucketStart {
-			moved.add(width, k.cell, alone)
+			moved.add(width, k.wideStart, alone)
 		}
 		if d.bucketStart != f.bucketStart {
-			moved.add(width, k.cell, d.valueCount)
+			moved.add(width, k.wideStart, d.valueCount)
 		}
 	}
 	s.queue.readyDeltas = slices.DeleteFunc(s.queue.readyDeltas, func(d *delta) bool { return gone[d] })

@@ -267,7 +267,7 @@ func TestClient_CoarseValuesCarryTheirWidth(t *testing.T) {
 			wide := 0
 			for k, s := range f.rows {
 				if first, last := s.Min().Float64(), s.Max().Float64(); first < float64(k.start) || last >= float64(k.start+f.widths[k]) {
-					t.Errorf("values of %v to %v are said to lie within %d s from %d", first, last, f.widths[k], k.start)
+					t.Errorf("values of %v to %v are declared to lie within %d s from %d", first, last, f.widths[k], k.start)
 				}
 				if f.widths[k] > bucketSeconds {
 					wide++

@@ -38,9 +38,9 @@ const (
 	// log clock again and starts a new producer. The cluster forgets an idle producer after a week.
 	clusterInfoTTL = 24 * time.Hour
 
-	// clockSkewWarningThreshold is the difference between the local clock and the log clock above which a warning is
-	// logged, at most once per skewWarningInterval. From a skew of 10 s, all values land in the
-	// wrong bucket.
+	// clockSkewWarningThreshold is the difference between the local clock and the log clock above
+	// which a warning is logged, at most once per skewWarningInterval. From a skew of 10 s, all
+	// values land in the wrong bucket.
 	clockSkewWarningThreshold = 5 * time.Second
 	skewWarningInterval       = time.Hour
 )
@@ -79,8 +79,8 @@ type batch struct {
 	spoolUpToDate        bool  // the spool file holds the current version of the batch
 }
 
-// startQueuedBatches starts sending queued batches, up to Options.MaxInFlight at a time. The caller holds
-// sender.mu.
+// startQueuedBatches starts sending queued batches, up to Options.MaxInFlight at a time. The caller
+// holds sender.mu.
 func (s *sender) startQueuedBatches() {
 	for s.batchesInFlight < s.options.MaxInFlight && s.ctx.Err() == nil {
 		if len(s.queue.batchesToResend) > 0 {
@@ -191,7 +191,7 @@ func (s *sender) fetchClusterInfo() {
 	if err != nil {
 		return // the client is closed
 	}
-	if before := s.producer.replacedProducer; s.producer.isIdle() {
+	if before := s.producer.replacedProducer; s.producer.hasNoPendingBatches() {
 		s.producer = newProducer()
 		s.producer.replacedProducer = before
 	} else {

@@ -311,7 +311,7 @@ func TestClient_BatchInDoubtIsNotResentAsNew(t *testing.T) {
 			}
 		}()
 		if err := rec.Flush(t.Context()); !isRefusedFor(err, api.ReasonTooOldToDeduplicate) || !strings.Contains(err.Error(), "may have been counted") {
-			t.Errorf("Flush = %v, want a refusal that says the values may have been counted", err)
+			t.Errorf("Flush = %v, want a rejection that states that the values may have been counted", err)
 		}
 		rec.AddInt("m", 1)
 		flush(t, rec)

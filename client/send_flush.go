@@ -120,7 +120,7 @@ func (s *sender) rotateAndFlushDue() time.Duration {
 			// The deltas of the ended bucket have been waiting for this flush. Merge into them any
 			// values of that bucket that a Local has flushed in the meantime.
 			out := newDeltaList(a)
-			out.forDrainedBuckets = true
+			out.hasLateValues = true
 			r.drainTimestamped(out.addSketch)
 			s.enqueue(out)
 		}

@@ -82,8 +82,8 @@ func (p *replacedProducer) toProto(cluster string, now time.Time) *dmtv1.Acknowl
 // hasCapacity reports whether the next sequence number is within seqWindow.
 func (p *producer) hasCapacity() bool { return p.nextSeq <= p.resolvedThroughSeq+seqWindow }
 
-// isIdle reports whether all batches of the producer are acknowledged or rejected.
-func (p *producer) isIdle() bool { return p.nextSeq == p.resolvedThroughSeq+1 }
+// hasNoPendingBatches reports whether all batches of the producer are acknowledged or rejected.
+func (p *producer) hasNoPendingBatches() bool { return p.nextSeq == p.resolvedThroughSeq+1 }
 
 func (p *producer) assignSeq() uint64 {
 	p.nextSeq++

@@ -53,7 +53,7 @@ type deltaList struct {
 	deltas    []*delta
 	// the deltas are late values of ended buckets, to be merged into deltas that still wait for a
 	// flush
-	forDrainedBuckets bool
+	hasLateValues bool
 }
 
 // newDeltaList returns an empty list that encodes at the cluster's precision. It acquires
@@ -100,7 +100,7 @@ func (s *sender) enqueue(l *deltaList) {
 	a := l.owner
 	e := a.currentFlushGroup()
 	now := time.Now().Unix()
-	if l.forDrainedBuckets {
+	if l.hasLateValues {
 		defer a.mergeDeltasAwaitingFlush(len(a.deltasAwaitingFlush))
 	}
 	for _, d := range l.deltas {

@@ -64,15 +64,15 @@ const maxDropReports = 4096
 func (s *sender) deliverReports() {
 	for {
 		s.mu.Lock()
-		drops, widened := s.pendingDropReports, s.pendingCoarsenReports
+		drops, coarsened := s.pendingDropReports, s.pendingCoarsenReports
 		s.pendingDropReports, s.pendingCoarsenReports = nil, nil
-		if len(drops) == 0 && len(widened) == 0 {
+		if len(drops) == 0 && len(coarsened) == 0 {
 			s.reporterRunning = false
 			s.mu.Unlock()
 			return
 		}
 		s.mu.Unlock()
-		for _, w := range widened {
+		for _, w := range coarsened {
 			s.log.Warn("memory limit for unsent sketches reached, merging the oldest into coarser buckets",
 				"width", w.Width, "from", w.From, "to", w.To, "values", w.Values)
 			if s.options.OnCoarsen != nil {

@@ -16,9 +16,9 @@ type valueSource interface {
 	// rejectNewValues makes the source reject all further values.
 	rejectNewValues()
 
-	// addUndrainedToStats adds the number of recorded values that are not yet queued for sending to
-	// s.Values.
-	addUndrainedToStats(s *Stats)
+	// addUnqueuedValuesToStats adds the number of recorded values that are not yet queued for
+	// sending to s.Values.
+	addUnqueuedValuesToStats(s *Stats)
 }
 
 // sourceState is the sending state of one recorder or tracker: its unacknowledged deltas, its
@@ -118,8 +118,8 @@ func (src *sourceState) lossesError() error {
 	return src.allLosses.err()
 }
 
-// lostValueTotals holds the sums of lost values by reason and field. Each entry keeps the message of its
-// first loss.
+// lostValueTotals holds the sums of lost values by reason and field. Each entry keeps the message
+// of its first loss.
 type lostValueTotals []RefusedError
 
 func (l *lostValueTotals) add(e RefusedError) {

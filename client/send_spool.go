@@ -42,14 +42,14 @@ type spoolWriter struct {
 
 	// sender.mu guards the fields from here on.
 	nextDeltaID uint64
-	// wantedDeltas that should have a record of their own in the file, because they are in no batch
-	wantedDeltas  map[*delta]struct{}
-	wantedBatches map[*batch]struct{}
-	dirtyDeltas   map[*delta]struct{} // deltas added, changed or removed since the last commit
-	dirtyBatches  map[*batch]struct{}
-	commitDone    chan struct{} // closed and replaced after each commit attempt
-	commitErr     error         // error of the last commit; nil if it succeeded
-	retryDelay    time.Duration
+	// deltasToStore that should have a record of their own in the file, because they are in no batch
+	deltasToStore  map[*delta]struct{}
+	batchesToStore map[*batch]struct{}
+	dirtyDeltas    map[*delta]struct{} // deltas added, changed or removed since the last commit
+	dirtyBatches   map[*batch]struct{}
+	commitDone     chan struct{} // closed and replaced after each commit attempt
+	commitErr      error         // error of the last commit; nil if it succeeded
+	retryDelay     time.Duration
 }
 
 // openSpool opens the spool in dir and queues the data that an earlier process left there.
@@ -73,11 +73,11 @@ func (s *sender) openSpool(dir string) error {
 	}
 	sp = &spoolWriter{
 		dir: dir, store: store, commitRequests: make(chan struct{}, 1), nextDeltaID: 1, commitDone: make(chan struct{}),
-		wantedDeltas: make(map[*delta]struct{}), wantedBatches: make(map[*batch]struct{}),
+		deltasToStore: make(map[*delta]struct{}), batchesToStore: make(map[*batch]struct{}),
 		dirtyDeltas: make(map[*delta]struct{}), dirtyBatches: make(map[*batch]struct{}),
 	}
 	if len(found.Records) > 0 || len(found.Corruption) > 0 {
-		s.registerSource(&s.spoolRecoveryState)
+		s.registerSource(&s.recoveredDeltasOwner)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -125,7 +125,7 @@ func (s *sender) spoolDelta(d *delta) {
 		d.spoolID = sp.nextDeltaID
 		sp.nextDeltaID++
 	}
-	sp.wantedDeltas[d] = struct{}{}
+	sp.deltasToStore[d] = struct{}{}
 	sp.dirtyDeltas[d] = struct{}{}
 	sp.requestCommit()
 }
@@ -133,7 +133,7 @@ func (s *sender) spoolDelta(d *delta) {
 // unspoolDelta schedules the removal of d from the spool. The caller holds sender.mu.
 func (s *sender) unspoolDelta(d *delta) {
 	if sp := s.spool; sp != nil {
-		delete(sp.wantedDeltas, d)
+		delete(sp.deltasToStore, d)
 		sp.dirtyDeltas[d] = struct{}{}
 	}
 }
@@ -148,7 +148,7 @@ func (s *sender) spoolBatch(b *batch) {
 		s.unspoolDelta(d)
 	}
 	b.spoolUpToDate = false
-	sp.wantedBatches[b] = struct{}{}
+	sp.batchesToStore[b] = struct{}{}
 	sp.dirtyBatches[b] = struct{}{}
 	sp.requestCommit()
 }
@@ -156,7 +156,7 @@ func (s *sender) spoolBatch(b *batch) {
 // unspoolBatch schedules the removal of b from the spool. The caller holds sender.mu.
 func (s *sender) unspoolBatch(b *batch) {
 	if sp := s.spool; sp != nil {
-		delete(sp.wantedBatches, b)
+		delete(sp.batchesToStore, b)
 		sp.dirtyBatches[b] = struct{}{}
 	}
 }
@@ -178,7 +178,7 @@ func (s *sender) awaitBatchSpooled(b *batch) bool {
 			s.mu.Unlock()
 			return true
 		}
-		if _, ok := sp.wantedBatches[b]; !ok { // the batch was built before the spool was opened
+		if _, ok := sp.batchesToStore[b]; !ok { // the batch was built before the spool was opened
 			s.mu.Unlock()
 			return true
 		}
@@ -355,15 +355,15 @@ func (w *spoolWriter) beginCommit() *spoolCommit {
 	commit := &spoolCommit{rewriteFile: w.commitErr != nil}
 	deltas, batches := w.dirtyDeltas, w.dirtyBatches
 	if commit.rewriteFile {
-		for d := range w.wantedDeltas {
+		for d := range w.deltasToStore {
 			deltas[d] = struct{}{}
 		}
-		for b := range w.wantedBatches {
+		for b := range w.batchesToStore {
 			batches[b] = struct{}{}
 		}
 	}
 	for d := range deltas {
-		if _, ok := w.wantedDeltas[d]; ok {
+		if _, ok := w.deltasToStore[d]; ok {
 			commit.deltas = append(commit.deltas, d)
 			commit.recordsToPut = append(commit.recordsToPut, d.toRecord())
 			if !d.mayBeInSpool {
@@ -376,7 +376,7 @@ func (w *spoolWriter) beginCommit() *spoolCommit {
 		}
 	}
 	for b := range batches {
-		if _, ok := w.wantedBatches[b]; ok {
+		if _, ok := w.batchesToStore[b]; ok {
 			commit.batches = append(commit.batches, b)
 			commit.recordsToPut = append(commit.recordsToPut, b.toRecord())
 			b.mayBeInSpool = true
@@ -437,7 +437,7 @@ func (b *batch) toRecord() *record.Batch {
 func (s *sender) recoverSpool(found record.Contents) {
 	for _, err := range found.Corruption {
 		s.log.Error("spool is corrupt, keeping the readable records", "error", err)
-		s.recordLoss(&s.spoolRecoveryState, RefusedError{Reason: ReasonDamaged, Field: "spool", Message: err.Error()}, Dropped{})
+		s.recordLoss(&s.recoveredDeltasOwner, RefusedError{Reason: ReasonDamaged, Field: "spool", Message: err.Error()}, Dropped{})
 	}
 	sp, values := s.spool, uint64(0)
 	for _, r := range found.Records {
@@ -446,7 +446,7 @@ func (s *sender) recoverSpool(found record.Contents) {
 			d := s.recoverDelta(r.Entry, r.Created)
 			d.spoolID, d.mayBeInSpool = r.ID, true
 			sp.nextDeltaID = max(sp.nextDeltaID, r.ID+1)
-			sp.wantedDeltas[d] = struct{}{}
+			sp.deltasToStore[d] = struct{}{}
 			s.queue.readyDeltas = append(s.queue.readyDeltas, d)
 			values += d.valueCount
 		case *record.Batch:
@@ -461,7 +461,7 @@ func (s *sender) recoverSpool(found record.Contents) {
 				b.deltas = append(b.deltas, d)
 				values += d.valueCount
 			}
-			sp.wantedBatches[b] = struct{}{}
+			sp.batchesToStore[b] = struct{}{}
 			s.queue.batchesToResend = append(s.queue.batchesToResend, b)
 		}
 	}
@@ -473,7 +473,7 @@ func (s *sender) recoverSpool(found record.Contents) {
 }
 
 func (s *sender) recoverDelta(e record.Entry, created int64) *delta {
-	a := &s.spoolRecoveryState
+	a := &s.recoveredDeltasOwner
 	d := &delta{
 		owner: a, flushGroup: a.currentFlushGroup(), metric: window.Metric(e.Metric), node: e.Node, bucketStart: e.Start, coarseWidthSeconds: e.Width,
 		valueCount: e.Count, encodedSketch: e.Sketch, precision: uint8(e.Precision), createdUnix: created,
@@ -488,12 +488,12 @@ func (s *sender) recoverDelta(e record.Entry, created int64) *delta {
 // It never has new values.
 type spoolRecoverySource struct{}
 
-func (spoolRecoverySource) drain(int64, sketchConsumer) {}
-func (spoolRecoverySource) rejectNewValues()            {}
-func (spoolRecoverySource) addUndrainedToStats(*Stats)  {}
+func (spoolRecoverySource) drain(int64, sketchConsumer)     {}
+func (spoolRecoverySource) rejectNewValues()                {}
+func (spoolRecoverySource) addUnqueuedValuesToStats(*Stats) {}
 
-// dropExpiredSpoolData drops queued data that is older than Options.SpoolAge. It skips batches in flight,
-// which are few. The caller holds sender.mu.
+// dropExpiredSpoolData drops queued data that is older than Options.SpoolAge. It skips batches in
+// flight, which are few. The caller holds sender.mu.
 func (s *sender) dropExpiredSpoolData(now time.Time) {
 	if s.spool == nil || s.options.SpoolAge < 0 {
 		return

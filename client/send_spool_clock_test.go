@@ -153,7 +153,7 @@ func TestSpool_IngestsOnceAcrossClockJumps(t *testing.T) {
 				defer cancel()
 				var unsent *client.UnsentError
 				if err := c.Close(closing); !errors.As(err, &unsent) || unsent.Spooled != 6 {
-					t.Fatalf("Close without an answer: %v, want 6 values in the spool", err)
+					t.Fatalf("Close without a response: %v, want 6 values in the spool", err)
 				}
 				cluster.Stop(0)
 				proxy.hangUp()

@@ -48,7 +48,7 @@ func TestSpool_DamageIsReported(t *testing.T) {
 			}
 		}})
 		if err := c.Flush(t.Context()); !isRefusedFor(err, ReasonDamaged) {
-			t.Errorf("Flush = %v, want the damage", err)
+			t.Errorf("Flush = %v, want the corruption", err)
 		}
 		synctest.Wait()
 		if n := l.f.valueCount("m"); n != 57 || reported != 1 || !strings.Contains(text.String(), "spool is corrupt") {

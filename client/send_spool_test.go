@@ -107,7 +107,7 @@ func checkSpoolEmpty(t *testing.T, dir string) {
 	}
 	defer store.Close()
 	if len(found.Records) > 0 || len(found.Corruption) > 0 {
-		t.Errorf("the spool holds %d records, damage %v", len(found.Records), found.Corruption)
+		t.Errorf("the spool holds %d records, corruption %v", len(found.Records), found.Corruption)
 	}
 }
 

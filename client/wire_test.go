@@ -139,13 +139,13 @@ func TestWire_HeadersAreAsDocumented(t *testing.T) {
 		t.Fatalf("%d requests, want %d", s.Requests-before.Requests, requests)
 	}
 	request := (int(in.Load()) - int(s.BytesSent-before.BytesSent)) / requests
-	answer := int(out.Load()) / requests
-	t.Logf("headers of a request %d bytes, an answer %d bytes", request, answer)
+	response := int(out.Load()) / requests
+	t.Logf("headers of a request %d bytes, a response %d bytes", request, response)
 	if d := request - wireHeaders.request; d < -10 || d > 10 {
 		t.Errorf("headers of a request take %d bytes, documented are %d", request, wireHeaders.request)
 	}
-	if d := answer - wireHeaders.answer; d < -10 || d > 10 {
-		t.Errorf("an answer takes %d bytes, documented are %d", answer, wireHeaders.answer)
+	if d := response - wireHeaders.answer; d < -10 || d > 10 {
+		t.Errorf("a response takes %d bytes, documented are %d", response, wireHeaders.answer)
 	}
 	mustClose(t, c)
 }

@@ -38,7 +38,7 @@ func TestBubble_AnHourOfThreeMembers(t *testing.T) {
 		}
 		for _, m := range c.members {
 			if got, err := queryCount(t, m.running(), window.Linearizable, time.Second); err != nil || got != 4 {
-				t.Errorf("member %s answers %d, %v, want 4", m.id, got, err)
+				t.Errorf("member %s returns %d, %v, want 4", m.id, got, err)
 			}
 		}
 		c.awaitCounts(map[string]uint64{"n": 4})

@@ -23,8 +23,8 @@ type quorumClock struct {
 	samplesByMember   map[string]clockSample
 	reportedSkewMs    int64     // skew of this member's clock, as reported by the leader
 	skewReportedAt    time.Time // time at which reportedSkewMs was received
-	logClockAtBaseMs  int64     // log clock at the moment baseTime
-	baseTime          time.Time
+	lastLogClockMs    int64     // log clock at the local time lastLogClockAt
+	lastLogClockAt    time.Time
 	termFirstMedianMs int64 // first median of a quorum's clocks in this term; 0 until a quorum has reported
 }
 
@@ -42,7 +42,7 @@ func newQuorumClock(now func() time.Time) *quorumClock {
 func (c *quorumClock) reset(ms int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.logClockAtBaseMs, c.baseTime, c.termFirstMedianMs = ms, time.Now(), 0
+	c.lastLogClockMs, c.lastLogClockAt, c.termFirstMedianMs = ms, time.Now(), 0
 }
 
 // isSynchronised reports whether the log clock logMs has caught up with the first median of a
@@ -76,8 +76,8 @@ type memberWallClock struct {
 	unixMs int64
 }
 
-// medianWallClock returns the median of the local clock, own, and the clocks of the other voters. It returns
-// false without fresh samples from a quorum. The caller holds c.mu.
+// medianWallClock returns the median of the local clock, own, and the clocks of the other voters.
+// It returns false without fresh samples from a quorum. The caller holds c.mu.
 func (c *quorumClock) medianWallClock(own int64, others []string) (memberWallClock, bool) {
 	now := time.Now()
 	clocks := []memberWallClock{{unixMs: own}}
@@ -104,7 +104,7 @@ func (c *quorumClock) nowMs(others []string, logMs int64) int64 {
 	now := time.Now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	ms := c.logClockAtBaseMs + now.Sub(c.baseTime).Milliseconds()
+	ms := c.lastLogClockMs + now.Sub(c.lastLogClockAt).Milliseconds()
 	if median, ok := c.medianWallClock(own, others); ok {
 		ms = median.unixMs
 		if c.termFirstMedianMs == 0 {
@@ -112,6 +112,6 @@ func (c *quorumClock) nowMs(others []string, logMs int64) int64 {
 		}
 	}
 	ms = max(ms, logMs)
-	c.logClockAtBaseMs, c.baseTime = ms, now
+	c.lastLogClockMs, c.lastLogClockAt = ms, now
 	return ms
 }

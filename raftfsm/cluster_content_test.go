@@ -75,7 +75,7 @@ func (c *testCluster) send(b storage.Batch) (out storage.Outcome, err error) {
 		return missing
 	})
 	if err == nil && out.Status != storage.Applied && out.Status != storage.Duplicate {
-		err = fmt.Errorf("batch %d of %x was answered %v", b.Seq, b.Producer[0], out.Status)
+		err = fmt.Errorf("batch %d of %x got the response %v", b.Seq, b.Producer[0], out.Status)
 	}
 	return out, err
 }

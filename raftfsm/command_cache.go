@@ -65,9 +65,9 @@ const (
 
 // commandCache holds the admin commands that this member applied most recently, with their results.
 type commandCache struct {
-	mu            sync.Mutex // guards the fields below
-	commands      []appliedCommand
-	completeSince time.Time // commands applied before this time may be missing from the cache
+	mu                  sync.Mutex // guards the fields below
+	commands            []appliedCommand
+	hasAllCommandsSince time.Time // commands applied before this time may be missing from the cache
 }
 
 // markIncomplete records that the cache may lack commands that were applied up to now, as after a
@@ -75,7 +75,7 @@ type commandCache struct {
 func (c *commandCache) markIncomplete() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.completeSince = time.Now()
+	c.hasAllCommandsSince = time.Now()
 }
 
 func (c *commandCache) add(o appliedCommand) {
@@ -143,11 +143,11 @@ func (n *Node) earlierAttemptsOfCommand(ctx context.Context, key string, index u
 	done = slices.DeleteFunc(slices.Clone(n.commandCache.commands), func(o appliedCommand) bool {
 		return o.cacheKey != key || o.index >= index || o.clockMs < from
 	})
-	return done, time.Since(n.commandCache.completeSince) <= since
+	return done, time.Since(n.commandCache.hasAllCommandsSince) <= since
 }
 
-// isRetryOfAppliedCommand reports whether ctx is a retry and an earlier attempt of the command is in the
-// cache.
+// isRetryOfAppliedCommand reports whether ctx is a retry and an earlier attempt of the command is
+// in the cache.
 func (n *Node) isRetryOfAppliedCommand(ctx context.Context, key string) bool {
 	done, _ := n.earlierAttemptsOfCommand(ctx, key, math.MaxUint64)
 	return len(done) > 0

@@ -28,7 +28,7 @@ func TestRemove_Repeated(t *testing.T) {
 		first.fsm.lock() // block the state machine
 		once := order(first)
 		eventually(t, 5*time.Second, func() string {
-			if slices.ContainsFunc(first.servers(), func(s raft.Server) bool { return s.Address == raft.ServerAddress(gone.addr) }) {
+			if slices.ContainsFunc(first.currentServers(), func(s raft.Server) bool { return s.Address == raft.ServerAddress(gone.addr) }) {
 				return "the member is in the configuration"
 			}
 			return ""
@@ -48,7 +48,7 @@ func TestRemove_Repeated(t *testing.T) {
 			t.Errorf("Remove at the next leader = %v", err)
 		}
 		if err := c.leader().running().Remove(t.Context(), gone.id); !errors.Is(err, ErrUnknownMember) {
-			t.Errorf("Remove asked for once more = %v, want ErrUnknownMember", err)
+			t.Errorf("Remove requested once more = %v, want ErrUnknownMember", err)
 		}
 	})
 }

@@ -113,7 +113,7 @@ func TestSetClock_AfterWrongClocks(t *testing.T) {
 				t.Errorf("SetClock again = %v, want a ClockError", err)
 			}
 			if err := n.SetClock(Repeated(t.Context(), time.Second), now); err != nil {
-				t.Errorf("SetClock, repeated since its answer was lost = %v", err)
+				t.Errorf("SetClock, repeated since its response was lost = %v", err)
 			}
 			return ""
 		})

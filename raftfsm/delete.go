@@ -71,7 +71,7 @@ func (n *Node) Delete(ctx context.Context, d Delete) (Deleted, error) {
 		return Deleted{}, err
 	}
 	cmd := removalCommand{
-		kind: codec.KindDelete, pastParticiple: "deleted", align: d.Align, deletesWholeMetric: deletion.Whole(), cacheKey: deleteCacheKey(deletion), nodeMatches: matches,
+		kind: codec.KindDelete, verbForErrors: "deleted", align: d.Align, deletesWholeMetric: deletion.Whole(), cacheKey: deleteCacheKey(deletion), nodeMatches: matches,
 		encode: func(clockMs int64) []byte { return codec.EncodeDelete(clockMs, deletion) },
 	}
 	return n.commitRemoval(ctx, deletion, cmd)
@@ -106,7 +106,7 @@ func (n *Node) MatchNodes(ctx context.Context, sel window.Selector, syntax windo
 // removalCommand describes a delete, quarantine or release to be committed.
 type removalCommand struct {
 	kind                 byte
-	pastParticiple       string // "deleted", "quarantined" or "released", for error messages
+	verbForErrors        string // "deleted", "quarantined" or "released", for error messages
 	align                window.Align
 	deletesWholeMetric   bool // the whole metric is deleted, so the span needs no alignment
 	allowExpiredNodeRows bool // accept a span with values whose node rows have expired
@@ -231,6 +231,6 @@ func (o *removalCommand) notAlignedError(requested, aligned window.Span) error {
 		e.Field = "to"
 	}
 	e.Limit = window.FormatTime(aligned.From) + " to " + window.FormatTime(min(aligned.To, window.MaxTime-1))
-	e.Message = "the span splits a bucket or exceeds the retention of per-node data: " + e.Limit + " can be " + o.pastParticiple
+	e.Message = "the span splits a bucket or exceeds the retention of per-node data: " + e.Limit + " can be " + o.verbForErrors
 	return e
 }

@@ -55,7 +55,7 @@ func TestDelete_ReachesEveryMember(t *testing.T) {
 				t.Fatal(err)
 			}
 			if _, err := m.running().Query(t.Context(), q); !errors.Is(err, window.ErrUnknownMetric) {
-				t.Errorf("member %s asked for the deleted metric: %v", m.id, err)
+				t.Errorf("member %s, queried for the deleted metric: %v", m.id, err)
 			}
 		}
 	})

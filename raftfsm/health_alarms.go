@@ -53,15 +53,15 @@ func AlarmNames() []string {
 // before the alarm clock_skew is raised.
 const clockSkewAlarmThreshold = time.Minute
 
-// alarms returns the alarms that this member raises, except the alarms about single voters, which
+// ownAlarms returns the alarms that this member raises, except the alarms about single voters, which
 // checkVoterHealth returns. An alarm name may appear several times with different texts.
-func (n *Node) alarms(s Status) []Alarm {
+func (n *Node) ownAlarms(s Status) []Alarm {
 	var alarms []Alarm
 	raise := func(name, text string) { alarms = append(alarms, Alarm{name, text}) }
-	if n.members.diskFullError() != nil {
+	if n.memberHealth.diskFullError() != nil {
 		raise("disk_full", "writes are rejected: no quorum of voters has enough free disk space")
 	}
-	if n.members.isClockSkewed() {
+	if n.memberHealth.isClockSkewed() {
 		raise("clock_skew", "")
 	}
 	for _, m := range s.Members {
@@ -69,7 +69,7 @@ func (n *Node) alarms(s Status) []Alarm {
 			raise("clock_skew", fmt.Sprintf("%s at %s has a wall clock that is %v off the median of the members: correct it", m.ID, m.Address, skew.Round(time.Second)))
 		}
 	}
-	for _, text := range n.divergedPeers.alarmTexts(n.servers()) {
+	for _, text := range n.divergedPeers.alarmTexts(n.currentServers()) {
 		raise(alarmDiffer, text)
 	}
 	for _, name := range n.verifications.activeAlarms(n.raft.State() == raft.Leader) {

@@ -6,13 +6,14 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// maxLeaderClockSkew is how far a leader's wall clock may deviate from the median of a quorum. The log clock
-// is unaffected by skew, but the server also uses the leader's wall clock, for example to check the
-// age of values.
+// maxLeaderClockSkew is how far a leader's wall clock may deviate from the median of a quorum. The
+// log clock is unaffected by skew, but the server also uses the leader's wall clock, for example to
+// check the age of values.
 const maxLeaderClockSkew = time.Minute
 
-// skewFromMedian returns the offset of the local wall clock from the median of a quorum, and the ID of the
-// voter with the median clock ("" for this member). ok is false without samples from a quorum.
+// skewFromMedian returns the offset of the local wall clock from the median of a quorum, and the ID
+// of the voter with the median clock ("" for this member). ok is false without samples from a
+// quorum.
 func (c *quorumClock) skewFromMedian(others []string) (own time.Duration, closest string, ok bool) {
 	ownMs := c.now().UnixMilli()
 	c.mu.Lock()
@@ -27,7 +28,7 @@ func (c *quorumClock) skewFromMedian(others []string) (own time.Duration, closes
 // otherVoterIDs returns the server IDs of the other voters, whose clocks count towards the median.
 func (n *Node) otherVoterIDs() []string {
 	var others []string
-	for _, s := range n.servers() {
+	for _, s := range n.currentServers() {
 		if s.Suffrage == raft.Voter && s.ID != n.localID {
 			others = append(others, string(s.ID))
 		}
@@ -35,8 +36,8 @@ func (n *Node) otherVoterIDs() []string {
 	return others
 }
 
-// clockSkewMsOf returns the offset in milliseconds of a member's wall clock from the median of a quorum,
-// and whether it is known.
+// clockSkewMsOf returns the offset in milliseconds of a member's wall clock from the median of a
+// quorum, and whether it is known.
 func (n *Node) clockSkewMsOf(server raft.ServerID) (ms int64, known bool) {
 	own, _, quorum := n.clock.skewFromMedian(n.otherVoterIDs())
 	n.clock.mu.Lock()
@@ -56,7 +57,7 @@ func (n *Node) clockSkewMsOf(server raft.ServerID) (ms int64, known bool) {
 // ClockSkewAt returns the clock skew of the member at address, and whether it is known. The leader
 // sends the result to that member; see HearClockSkew.
 func (n *Node) ClockSkewAt(address string) (ms int64, known bool) {
-	for _, s := range n.servers() {
+	for _, s := range n.currentServers() {
 		if string(s.Address) == address {
 			return n.clockSkewMsOf(s.ID)
 		}
@@ -77,7 +78,7 @@ func (n *Node) HearClockSkew(ms int64) {
 func (n *Node) checkClockSkew() {
 	own, closest, ok := n.clock.skewFromMedian(n.otherVoterIDs())
 	off := ok && own.Abs() > maxLeaderClockSkew
-	if n.members.setClockSkewed(off) {
+	if n.memberHealth.setClockSkewed(off) {
 		n.log.Warn("leader's clock skew crossed the limit", "skew", own, "refuses_values", off)
 	}
 	if !off || closest == "" {
@@ -90,13 +91,13 @@ func (n *Node) checkClockSkew() {
 	n.tryLeadershipTransfer(id)
 }
 
-func (t *memberTable) isClockSkewed() bool {
+func (t *memberHealthTable) isClockSkewed() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.clockSkewed
 }
 
-func (t *memberTable) setClockSkewed(skewed bool) (changed bool) {
+func (t *memberHealthTable) setClockSkewed(skewed bool) (changed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	changed = t.clockSkewed != skewed

@@ -46,12 +46,12 @@ func (n *Node) checkDiskSpace(servers []raft.Server) {
 			continue
 		}
 		voters++
-		h, responding := n.members.healthOf(s.ID)
+		h, responding := n.memberHealth.healthOf(s.ID)
 		if s.ID == n.localID {
 			h.Heartbeat, responding = n.HandleHeartbeat(), true
 		}
 		needs := cmp.Or(h.MinFreeDisk, n.o.MinFreeDisk)
-		if n.members.isReplicationSuspended(s.ID) && h.AppliedIndex < first {
+		if n.memberHealth.isReplicationSuspended(s.ID) && h.AppliedIndex < first {
 			// the voter needs a snapshot, which takes as much space as a second state file
 			needs += n.db.SizeBytes()
 		}
@@ -70,17 +70,17 @@ func (n *Node) checkDiskSpace(servers []raft.Server) {
 	if len(short) > 0 && withSpace < voters/2+1 {
 		full = fmt.Errorf("%w: %s; %s", ErrDiskFull, strings.Join(shortages, ", "), lowDiskAdvice)
 	}
-	if n.members.setLowDisk(short, full) {
+	if n.memberHealth.setLowDisk(short, full) {
 		n.log.Warn("set of voters low on disk space changed", "voters", shortages, "refuses_values", full != nil)
 	}
-	if n.members.isReplicationSuspended(n.localID) {
+	if n.memberHealth.isReplicationSuspended(n.localID) {
 		n.tryLeadershipTransfer("")
 	}
 }
 
 // setLowDisk records the voters that are low on disk space, and the error for rejected writes,
 // which may be nil. It reports whether the set of voters or the presence of the error has changed.
-func (t *memberTable) setLowDisk(short map[raft.ServerID]string, full error) (changed bool) {
+func (t *memberHealthTable) setLowDisk(short map[raft.ServerID]string, full error) (changed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	same := func(string, string) bool { return true }
@@ -90,21 +90,22 @@ func (t *memberTable) setLowDisk(short map[raft.ServerID]string, full error) (ch
 }
 
 // diskFullError returns the error with which writes are rejected for lack of disk space, or nil.
-func (t *memberTable) diskFullError() error {
+func (t *memberHealthTable) diskFullError() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.diskFullErr
 }
 
 // lowDiskMessage describes a voter's shortage of disk space, or returns "" if it has enough.
-func (t *memberTable) lowDiskMessage(id raft.ServerID) string {
+func (t *memberHealthTable) lowDiskMessage(id raft.ServerID) string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.lowDiskMessages[id]
 }
 
-// isReplicationSuspended reports whether replication to a voter is suspended because it is low on disk space.
-func (t *memberTable) isReplicationSuspended(id raft.ServerID) bool {
+// isReplicationSuspended reports whether replication to a voter is suspended because it is low on
+// disk space.
+func (t *memberHealthTable) isReplicationSuspended(id raft.ServerID) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.diskFullErr == nil && t.lowDiskMessages[id] != ""
@@ -195,8 +196,8 @@ func (n *Node) checkDiskLatency(servers []raft.Server) {
 			continue
 		}
 		voters++
-		h, responding := n.members.healthOf(s.ID)
-		if !responding || h.DiskStalled || n.members.isReplicationSuspended(s.ID) || n.needsUpgrade(s.ID) || h.AppendTakes == 0 || h.AppendTakes > own/minSpeedup {
+		h, responding := n.memberHealth.healthOf(s.ID)
+		if !responding || h.DiskStalled || n.memberHealth.isReplicationSuspended(s.ID) || n.needsUpgrade(s.ID) || h.AppendTakes == 0 || h.AppendTakes > own/minSpeedup {
 			continue
 		}
 		faster++
@@ -212,10 +213,10 @@ func (n *Node) checkDiskLatency(servers []raft.Server) {
 	n.tryLeadershipTransfer(id)
 }
 
-// appendStallThreshold is how long a log append may take before the leader stops sending, so that another
-// member is elected. Raft would otherwise keep sending heartbeats for a leader that cannot write
-// (hashicorp/raft#503). A smaller value mistakes a slow disk for a stalled one; a larger value
-// blocks writers for longer.
+// appendStallThreshold is how long a log append may take before the leader stops sending, so that
+// another member is elected. Raft would otherwise keep sending heartbeats for a leader that cannot
+// write (hashicorp/raft#503). A smaller value mistakes a slow disk for a stalled one; a larger
+// value blocks writers for longer.
 const appendStallThreshold = 2 * time.Second
 
 var (
@@ -259,7 +260,7 @@ func (t leaderGuardTransport) AppendEntries(id raft.ServerID, to raft.ServerAddr
 	if t.node.logStore.isAppendStalled() {
 		return errStalled
 	}
-	if len(req.Entries) > 0 && t.node.members.isReplicationSuspended(id) {
+	if len(req.Entries) > 0 && t.node.memberHealth.isReplicationSuspended(id) {
 		return errSuspended
 	}
 	// The log of a deposed leader may already contain entries of its successor. Sending them under
@@ -283,7 +284,7 @@ func (t leaderGuardTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAd
 	if t.node.logStore.isAppendStalled() {
 		return errStalled
 	}
-	if t.node.members.isReplicationSuspended(id) {
+	if t.node.memberHealth.isReplicationSuspended(id) {
 		return errSuspended
 	}
 	return t.Transport.InstallSnapshot(id, to, req, resp, data)

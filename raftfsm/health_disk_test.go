@@ -67,7 +67,7 @@ func TestDisk_LowVoterIsSuspended(t *testing.T) {
 				t.Errorf("%s is short of disk: leads %v, went from entry %d to %d", m.id, c.leader() == m, before, after)
 			}
 			if texts := diskAlarms(c); len(texts) != 1 || !strings.HasPrefix(texts[0], m.id+" at "+m.addr+" has 1024.0 MiB") {
-				t.Errorf("with %s short of disk the leader says %q", m.id, texts)
+				t.Errorf("with %s short of disk the leader reports %q", m.id, texts)
 			}
 			if s := c.leader().running().Status(); s.FailuresTolerated != 0 {
 				t.Errorf("with %s short of disk the cluster tolerates %d failures", m.id, s.FailuresTolerated)
@@ -144,7 +144,7 @@ func TestDisk_ResumesWhenASnapshotFits(t *testing.T) {
 	})
 }
 
-func TestDefaultReserve_ScalesWithTheVolume(t *testing.T) {
+func TestDefaultMinFreeDisk_ScalesWithTheVolume(t *testing.T) {
 	o := Options{}.withDefaults()
 	for volume, want := range map[int64]int64{
 		-1: 1 << 30, 0: 1 << 30, 64 << 20: 16 << 20, 1 << 30: 256 << 20, 4 << 30: 1 << 30, 1 << 40: 1 << 30,
@@ -265,14 +265,14 @@ func TestStall_LeaderLosesLeadership(t *testing.T) {
 		}
 		n := old.running()
 		if n.IsLeader() || !slices.Contains(n.Status().Alarms, "disk_stalled") {
-			t.Errorf("the old leader says it leads: %v, alarms %v", n.IsLeader(), n.Status().Alarms)
+			t.Errorf("the old leader reports that it leads: %v, alarms %v", n.IsLeader(), n.Status().Alarms)
 		}
 		var not NotLeaderError
 		if _, err := n.Ingest(context.Background(), []storage.Batch{testBatch(t, 1, 3, "n", 1)}); !errors.As(err, &not) {
 			t.Errorf("a batch at the old leader = %v, want a NotLeaderError", err)
 		}
 		if got, err := queryCount(t, n, window.Linearizable, time.Second); err == nil && got != 2 {
-			t.Errorf("the old leader answers %d, want 2 or an error", got)
+			t.Errorf("the old leader returns %d, want 2 or an error", got)
 		}
 		release()
 		c.awaitCounts(map[string]uint64{"n": 2})

@@ -75,7 +75,7 @@ func (n *Node) Status() Status {
 	s.HeldBack = n.blockedEntryKinds()
 	var voters []Alarm
 	voters, s.FailuresTolerated = n.checkVoterHealth(&s)
-	for _, a := range append(n.alarms(s), voters...) {
+	for _, a := range append(n.ownAlarms(s), voters...) {
 		if !slices.Contains(s.Alarms, a.Name) {
 			s.Alarms = append(s.Alarms, a.Name)
 		}

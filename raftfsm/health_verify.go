@@ -161,7 +161,7 @@ func (n *Node) beginVerification(id VerificationID, index uint64) {
 		err = fmt.Errorf("raftfsm: cannot open a snapshot at the index to verify: the state is at index %d", pin.Index())
 	}
 	if err != nil {
-		n.verifications.update(v, newFailedResultSetter(err))
+		n.verifications.updateResult(v, newFailedResultSetter(err))
 		cancel()
 		return
 	}
@@ -184,15 +184,15 @@ func newFailedResultSetter(err error) func(*MemberVerification) {
 // corruption.
 func (n *Node) runVerification(ctx context.Context, v *verification, pin *storage.Pin) {
 	sum, rows, err := pin.Hash(ctx, func(rows uint64) {
-		n.verifications.update(v, func(m *MemberVerification) { m.Rows = rows })
+		n.verifications.updateResult(v, func(m *MemberVerification) { m.Rows = rows })
 	})
 	pin.Close()
 	var damaged *storage.DamagedError
 	if err != nil && !errors.As(err, &damaged) {
-		n.verifications.update(v, newFailedResultSetter(err))
+		n.verifications.updateResult(v, newFailedResultSetter(err))
 		return
 	}
-	n.verifications.update(v, func(m *MemberVerification) {
+	n.verifications.updateResult(v, func(m *MemberVerification) {
 		m.Phase, m.Rows = PhaseChecking, rows
 		if err == nil {
 			m.Hash = hex.EncodeToString(sum[:])
@@ -201,16 +201,16 @@ func (n *Node) runVerification(ctx context.Context, v *verification, pin *storag
 		}
 	})
 	report, err := n.db.Check(ctx, func(records uint64) {
-		n.verifications.update(v, func(m *MemberVerification) { m.Records = records })
+		n.verifications.updateResult(v, func(m *MemberVerification) { m.Records = records })
 	})
 	if err != nil {
-		n.verifications.update(v, newFailedResultSetter(err))
+		n.verifications.updateResult(v, newFailedResultSetter(err))
 		return
 	}
 	if damaged != nil && len(report.Damaged) == 0 {
 		report.Damaged = append(report.Damaged, damaged)
 	}
-	n.verifications.update(v, func(m *MemberVerification) {
+	n.verifications.updateResult(v, func(m *MemberVerification) {
 		m.Phase, m.Records, m.MoreDamaged = PhaseDone, report.Records, report.More
 		for _, d := range report.Damaged {
 			m.Damaged = append(m.Damaged, Damage{d.Table, d.Key, d.Err.Error()})
@@ -222,7 +222,7 @@ func (n *Node) runVerification(ctx context.Context, v *verification, pin *storag
 	n.log.Info("verification done", "verification", v.id.String(), "rows", rows, "records", report.Records, "damaged", len(report.Damaged)+report.More)
 }
 
-func (t *verificationTracker) update(v *verification, change func(*MemberVerification)) {
+func (t *verificationTracker) updateResult(v *verification, change func(*MemberVerification)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	change(&v.result)
@@ -264,7 +264,7 @@ func (n *Node) HandleVerification(id VerificationID) MemberVerification {
 // Verification collects the results of the verification id from all members and compares them. It
 // works on any member, also while the verification is running.
 func (n *Node) Verification(ctx context.Context, id VerificationID) (Verification, error) {
-	servers := n.servers()
+	servers := n.currentServers()
 	found := make([]MemberVerification, len(servers))
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()

@@ -36,9 +36,9 @@ func (n *Node) watchVerifications() {
 	if err != nil {
 		return // the next poll retries
 	}
-	before := n.verifications.faults.alarms()
-	n.verifications.faults.record(&v)
-	if alarms := n.verifications.faults.alarms(); len(alarms) > 0 && !slices.Equal(alarms, before) {
+	before := n.verifications.faults.alarmNames()
+	n.verifications.faults.recordResults(&v)
+	if alarms := n.verifications.faults.alarmNames(); len(alarms) > 0 && !slices.Equal(alarms, before) {
 		n.log.Error("verification found faulty members",
 			"verification", id.String(), "index", v.Index, "alarms", alarms, "members", v.Members)
 	}
@@ -50,8 +50,8 @@ func (f *verificationFaults) isFinal(id VerificationID) bool {
 	return f.lastFinalID == id
 }
 
-// record updates the faults of all members from the current results of a verification.
-func (f *verificationFaults) record(v *Verification) {
+// recordResults updates the faults of all members from the current results of a verification.
+func (f *verificationFaults) recordResults(v *Verification) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	running := v.Verdict == VerdictRunning
@@ -82,8 +82,8 @@ func (f *verificationFaults) record(v *Verification) {
 	}
 }
 
-// alarms returns the sorted names of the alarms for the recorded faults.
-func (f *verificationFaults) alarms() []string {
+// alarmNames returns the sorted names of the alarms for the recorded faults.
+func (f *verificationFaults) alarmNames() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	raised := make(map[string]bool)
@@ -102,7 +102,7 @@ func (f *verificationFaults) alarms() []string {
 // faults of all members, a follower only its own corrupt records.
 func (t *verificationTracker) activeAlarms(leads bool) []string {
 	if leads {
-		return t.faults.alarms()
+		return t.faults.alarmNames()
 	}
 	if _, found, ok := t.latestResult(); ok && len(found.Damaged) > 0 {
 		return []string{alarmDamaged}

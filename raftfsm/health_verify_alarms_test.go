@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// damageFollower restarts a follower with a damaged block and returns it.
+// damageFollower restarts a follower with a corrupt block and returns it.
 func (c *testCluster) damageFollower() *testMember {
 	c.t.Helper()
 	for seq := range uint64(10) {
@@ -64,8 +64,8 @@ func TestVerifyFaults_ClearedOnlyByCheckOrRemoval(t *testing.T) {
 	var faults verificationFaults
 	f := func(id byte, verdict Verdict, m MemberVerification, wantFinal bool, want ...string) {
 		t.Helper()
-		faults.record(&Verification{ID: VerificationID{id}, Verdict: verdict, Members: []MemberVerification{m}})
-		if got, final := faults.alarms(), faults.isFinal(VerificationID{id}); !slices.Equal(got, want) || final != wantFinal {
+		faults.recordResults(&Verification{ID: VerificationID{id}, Verdict: verdict, Members: []MemberVerification{m}})
+		if got, final := faults.alarmNames(), faults.isFinal(VerificationID{id}); !slices.Equal(got, want) || final != wantFinal {
 			t.Errorf("verification %d, member %s %s: alarms %v, final %v; want %v, %v", id, m.ID, m.Phase, got, final, want, wantFinal)
 		}
 	}
@@ -95,8 +95,8 @@ func TestVerifyFaults_DifferenceClearedOnlyByComparison(t *testing.T) {
 		a.ID, b.ID, c.ID = "a", "b", "c"
 		v := Verification{Members: []MemberVerification{a, b, c}}
 		v.computeVerdict()
-		if faults.record(&v); !slices.Equal(faults.alarms(), want) {
-			t.Errorf("after %+v: alarms %v, want %v", v.Members, faults.alarms(), want)
+		if faults.recordResults(&v); !slices.Equal(faults.alarmNames(), want) {
+			t.Errorf("after %+v: alarms %v, want %v", v.Members, faults.alarmNames(), want)
 		}
 	}
 	done := func(hash string) MemberVerification { return MemberVerification{Phase: PhaseDone, Hash: hash} }

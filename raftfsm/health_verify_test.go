@@ -188,7 +188,7 @@ func TestVerify_DamageIsNamedAndRaisesAnAlarm(t *testing.T) {
 			case m.ID != bad.id && (len(m.Damaged) > 0 || m.Differs):
 				t.Errorf("member %+v has nothing wrong", m)
 			case m.ID == bad.id && (len(m.Damaged) != 2 || m.Damaged[0].Table != "nodes/10s" || m.Hash != ""):
-				t.Errorf("member %+v, want two damaged blocks, the first in nodes/10s", m)
+				t.Errorf("member %+v, want two corrupt blocks, the first in nodes/10s", m)
 			}
 		}
 		alarm := func(want bool) {

@@ -23,7 +23,7 @@ type commitIndexSample struct {
 
 // recordCommitIndex adds a sample of the current commit index, and drops samples that are no longer
 // needed.
-func (t *memberTable) recordCommitIndex(index uint64) {
+func (t *memberHealthTable) recordCommitIndex(index uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := time.Now()
@@ -38,7 +38,7 @@ func (t *memberTable) recordCommitIndex(index uint64) {
 
 // minHealthyAppliedIndex returns the index that a healthy member must have applied by now, which is
 // the commit index of maxApplyLag ago. It returns 0 if that index is unknown.
-func (t *memberTable) minHealthyAppliedIndex() uint64 {
+func (t *memberHealthTable) minHealthyAppliedIndex() uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if len(t.commitIndexHistory) == 0 || time.Since(t.commitIndexHistory[0].sampledAt) < maxApplyLag {
@@ -54,9 +54,9 @@ func (t *memberTable) minHealthyAppliedIndex() uint64 {
 func (n *Node) checkVoterHealth(s *Status) (alarms []Alarm, tolerated int) {
 	polls := s.State == "leader" || s.LeaderID == "" // a follower with a leader does not poll its peers
 	voters, healthy, known := 0, 0, s.State == "leader"
-	due := n.members.minHealthyAppliedIndex()
-	for _, server := range n.servers() {
-		h, responding := n.members.healthOf(server.ID)
+	due := n.memberHealth.minHealthyAppliedIndex()
+	for _, server := range n.currentServers() {
+		h, responding := n.memberHealth.healthOf(server.ID)
 		if server.ID == n.localID {
 			h.DiskStalled, h.AppliedIndex, responding = n.logStore.isAppendStalled(), s.AppliedIndex, true
 		} else if !polls {
@@ -77,10 +77,10 @@ func (n *Node) checkVoterHealth(s *Status) (alarms []Alarm, tolerated int) {
 			raise(alarmNeedsUpgrade, fmt.Sprintf("needs a snapshot, which its version %q cannot read: upgrade this member first; until then it stores no new values", h.Version))
 		case responding && h.DiskStalled:
 			raise("disk_stalled", "waits for its disk: an append to its log hangs")
-		case responding && n.members.lowDiskMessage(server.ID) != "":
-			raise("disk_full", n.members.lowDiskMessage(server.ID)+": "+lowDiskAdvice)
+		case responding && n.memberHealth.lowDiskMessage(server.ID) != "":
+			raise("disk_full", n.memberHealth.lowDiskMessage(server.ID)+": "+lowDiskAdvice)
 		case !voter:
-		case h.wrongDirectory && h.missedCheckCount <= maxMissedChecks:
+		case h.hasWrongDirectory && h.missedCheckCount <= maxMissedChecks:
 			raise("wrong_directory", fmt.Sprintf("runs on another data directory than the one it joined with: start it on the original directory, or if that is lost, run \"dmt remove %s\", and it joins again", shell.Quote(id)))
 		case h.isUnreachable(), s.LeaderID == "" && !responding && h.missedCheckCount > 0:
 			raise("unreachable", fmt.Sprintf("does not answer: start it, or check the network; if it is lost for good, run \"dmt remove %s\"", shell.Quote(id)))
@@ -94,7 +94,7 @@ func (n *Node) checkVoterHealth(s *Status) (alarms []Alarm, tolerated int) {
 		}
 		if voter {
 			voters++
-			known = known && (responding || h.wrongDirectory || h.isUnreachable())
+			known = known && (responding || h.hasWrongDirectory || h.isUnreachable())
 		}
 		if voter && useful {
 			healthy++

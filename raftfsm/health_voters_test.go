@@ -64,7 +64,7 @@ func TestVoters_OneIsDown(t *testing.T) {
 		down := c.followers()[0]
 		c.awaitVoter(down, "", 1, true)
 		if s := down.running().Status(); s.FailuresTolerated != -1 || len(s.Alarms) != 0 {
-			t.Errorf("a follower says that %d failures are tolerated, alarms %v; want -1, none", s.FailuresTolerated, s.Alarms)
+			t.Errorf("a follower reports that %d failures are tolerated, alarms %v; want -1, none", s.FailuresTolerated, s.Alarms)
 		}
 		down.kill()
 		began := time.Now()

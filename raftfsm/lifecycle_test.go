@@ -54,7 +54,7 @@ func (m *testMember) stopWithin(limit time.Duration) {
 	}
 }
 
-// Followers with stalled disks answer heartbeats, so the leader neither commits a
+// Followers with stalled disks respond to heartbeats, so the leader neither commits a
 // pending write nor steps down.
 func TestShutdown_DoesNotWaitForStalledFollowers(t *testing.T) {
 	bubble(t, func(t *testing.T) {

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// load runs producers that send batches continuously, retry each until it is resolved, and count
-// the acknowledged values.
+// load runs producers that send batches continuously, retry each until it is acknowledged or
+// rejected, and count the acknowledged values.
 type load struct {
 	c       *testCluster
 	buckets int // buckets per batch; 0 means 1

@@ -43,11 +43,11 @@ type logStore struct {
 
 	deleteMu sync.Mutex // serialises deleteRange; taken before mu
 
-	mu          sync.Mutex // guards the fields below
-	firstIndex  uint64     // log index of entrySizes[0]
-	entrySizes  []int64    // size in bytes of each log entry, in index order
-	totalBytes  int64      // sum of entrySizes
-	snapshotEnd raft.Log   // index and term of the last installed snapshot, or of the state file at startup
+	mu                sync.Mutex // guards the fields below
+	firstIndex        uint64     // log index of entrySizes[0]
+	entrySizes        []int64    // size in bytes of each log entry, in index order
+	totalBytes        int64      // sum of entrySizes
+	snapshotLastEntry raft.Log   // index and term of the last installed snapshot, or of the state file at startup
 }
 
 func openLogStore(dir string, fatal func(error)) (*logStore, error) {
@@ -165,7 +165,7 @@ func (l *logStore) DeleteRange(lo, hi uint64) error {
 		hi = min(hi, keep-1)
 	}
 	for lo <= hi {
-		end := min(hi, l.deleteStepEnd(lo))
+		end := min(hi, l.lastIndexOfDeleteStep(lo))
 		if err := l.deleteRange(lo, end); err != nil {
 			return err
 		}
@@ -190,9 +190,9 @@ const (
 	deleteStepBytes   = 128 << 20
 )
 
-// deleteStepEnd returns the last index to delete in one step of a truncation, if the step begins at
-// index lo.
-func (l *logStore) deleteStepEnd(lo uint64) uint64 {
+// lastIndexOfDeleteStep returns the last index to delete in one step of a truncation, if the step
+// begins at index lo.
+func (l *logStore) lastIndexOfDeleteStep(lo uint64) uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var bytes int64
@@ -299,7 +299,7 @@ func (l *logStore) GetLog(index uint64, entry *raft.Log) error {
 		return l.reportFatalAndGoexit(fmt.Sprintf("read entry %d", index), err)
 	}
 	l.mu.Lock()
-	base := l.snapshotEnd
+	base := l.snapshotLastEntry
 	l.mu.Unlock()
 	if index == 0 || index != base.Index {
 		return err
@@ -332,7 +332,7 @@ func (l *logStore) alignToSnapshot(index, term uint64) error {
 
 func (l *logStore) setSnapshotEnd(index, term uint64) {
 	l.mu.Lock()
-	l.snapshotEnd = raft.Log{Index: index, Term: term}
+	l.snapshotLastEntry = raft.Log{Index: index, Term: term}
 	l.mu.Unlock()
 }
 
@@ -363,10 +363,10 @@ func (l *logStore) sizeFrom(index uint64) (entries uint64, bytes int64) {
 	return uint64(len(sizes)), bytes
 }
 
-// appliedIndexForBacklog returns the index that the state machine must reach before at most limit
+// indexToApplyForBacklogLimit returns the index that the state machine must reach before at most limit
 // bytes of committed entries remain unapplied. It returns 0 if no more than limit bytes are
 // unapplied already.
-func (l *logStore) appliedIndexForBacklog(applied, commit uint64, limit int64) uint64 {
+func (l *logStore) indexToApplyForBacklogLimit(applied, commit uint64, limit int64) uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	end := l.firstIndex + uint64(len(l.entrySizes))

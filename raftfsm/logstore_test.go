@@ -291,7 +291,7 @@ func TestLogStore_TruncationOfAnEmptiedLog(t *testing.T) {
 		if err := n.logStore.deleteRange(first, last-1); err != nil {
 			t.Errorf("deleteRange(%d, %d) of an empty log = %v, want nil", first, last-1, err)
 		}
-		if got := n.divergedPeers.alarmTexts(n.servers()); len(got) > 0 {
+		if got := n.divergedPeers.alarmTexts(n.currentServers()); len(got) > 0 {
 			t.Errorf("divergence reports = %q, want none", got)
 		}
 		follower.kill() // Raft is unaware that its log was deleted

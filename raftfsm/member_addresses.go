@@ -106,8 +106,8 @@ func (n *Node) knownAddresses() []string {
 	return list
 }
 
-// recordPeerAddress records the address in a peer's Hello. Two members thus find each other even if only
-// one has the other in its join list.
+// recordPeerAddress records the address in a peer's Hello. Two members thus find each other even if
+// only one has the other in its join list.
 func (n *Node) recordPeerAddress(h Hello) {
 	id := serverID(h.ID, h.UUID)
 	if validAddress(h.Address) && slices.ContainsFunc(n.storedServers(), func(s raft.Server) bool { return s.ID == id }) {
@@ -133,7 +133,7 @@ func (n *Node) discoverAddresses() {
 		rounds = nil
 		switch {
 		case n.raft.State() == raft.Leader:
-			if slices.ContainsFunc(n.servers(), n.isUnreachable) {
+			if slices.ContainsFunc(n.currentServers(), n.isUnreachable) {
 				n.sendHelloToPeers() // an unreachable member may have moved and not know the leader's address
 			}
 		case n.hasLeader():
@@ -169,7 +169,7 @@ func (n *Node) sendHelloToPeers() map[string]Hello {
 // second process runs with this member's identity.
 func (n *Node) findUnambiguousPeers(replies map[string]Hello) []peerSighting {
 	epoch := n.Identity().History
-	lives := map[raft.ServerID]string{n.localID: n.incarnation}
+	incarnationByID := map[raft.ServerID]string{n.localID: n.incarnation}
 	duplicated := make(map[raft.ServerID]bool)
 	var list []peerSighting
 	for dialed, r := range replies {
@@ -180,10 +180,10 @@ func (n *Node) findUnambiguousPeers(replies map[string]Hello) []peerSighting {
 			return nil
 		}
 		id := serverID(r.ID, r.UUID)
-		if life, seen := lives[id]; seen && life != r.Life {
+		if incarnation, seen := incarnationByID[id]; seen && incarnation != r.Life {
 			duplicated[id] = true
 		}
-		lives[id] = r.Life
+		incarnationByID[id] = r.Life
 		if dialed == r.Address && !r.Differs {
 			list = append(list, peerSighting{id, r.Address, r.Life})
 		}
@@ -192,7 +192,7 @@ func (n *Node) findUnambiguousPeers(replies map[string]Hello) []peerSighting {
 }
 
 func (n *Node) adoptPeerAddress(found peerSighting, seen []peerSighting) {
-	for _, s := range n.servers() {
+	for _, s := range n.currentServers() {
 		if s.ID == found.id && string(s.Address) != found.address && !n.hasLeader() {
 			id, _ := splitServerID(s.ID)
 			n.log.Info("member found at a new address", "id", id, "address", found.address, "previous", string(s.Address))
@@ -207,7 +207,7 @@ func (n *Node) adoptPeerAddress(found peerSighting, seen []peerSighting) {
 // must not replicate to an original that restarts later. An absent member is dialed again once it
 // sends a join request.
 func (n *Node) stopDialingAbsentMembers(seen []peerSighting) {
-	for _, s := range n.servers() {
+	for _, s := range n.currentServers() {
 		answers := slices.ContainsFunc(seen, func(found peerSighting) bool { return found.id == s.ID })
 		if s.ID != n.localID && !answers && !slices.Contains(n.o.Join, string(s.Address)) {
 			n.addresses.setOverride(s.ID, placeholderAddress(s.ID))

@@ -83,7 +83,7 @@ func (n *Node) attemptJoinWithEmptyDir() string {
 		if boundTo != "" {
 			return fmt.Sprintf("a join address: this directory is bound to cluster %s", boundTo)
 		}
-		return n.bootstrap()
+		return n.bootstrapCluster()
 	}
 	addrs := n.o.Join
 	if leader := n.invitingLeaderAddress.Load(); leader != nil {
@@ -102,7 +102,7 @@ func (n *Node) attemptJoinWithEmptyDir() string {
 	if missing := n.reasonNotToBootstrap(byAddress); missing != "" {
 		return missing
 	}
-	return n.bootstrap()
+	return n.bootstrapCluster()
 }
 
 // sendHelloToOthers sends a Hello to each address and returns the replies of other servers.
@@ -179,12 +179,12 @@ func (n *Node) reasonJoinListIsIncomplete(replies map[string]Hello) string {
 	listed := make(map[string]string) // listed address, keyed by the UUID of the server that replied there
 	self := false
 	for _, addr := range sortedCopy(n.o.Join) {
-		r, answered := replies[addr]
+		r, responded := replies[addr]
 		if addr == n.o.Address {
-			r, answered = n.newHello(), true
+			r, responded = n.newHello(), true
 		}
 		switch {
-		case !answered:
+		case !responded:
 			silent = append(silent, addr)
 		case listed[r.UUID] != "":
 			return fmt.Sprintf("a join list that names each member once: %s and %s are the same server", listed[r.UUID], addr)
@@ -207,9 +207,9 @@ func sortedCopy(list []string) []string {
 	return c
 }
 
-// bootstrap creates a single-member cluster and returns a description of the next condition to wait
-// for.
-func (n *Node) bootstrap() string {
+// bootstrapCluster creates a single-member cluster and returns a description of the next condition
+// to wait for.
+func (n *Node) bootstrapCluster() string {
 	if err := n.writeFirstConfiguration(n.ctx); err != nil {
 		return "the cluster to be founded: " + err.Error()
 	}

@@ -113,7 +113,7 @@ func TestDataLoss_DivergedMemberStops(t *testing.T) {
 				for _, m := range []*testMember{old, missed} {
 					a, err := m.running().Query(t.Context(), window.Query{Metric: "m", Quantiles: []float64{0.5}})
 					if err != nil || len(a.Results) != 1 || a.Results[0].Count < 9 || a.Results[0].Count > 10 {
-						t.Errorf("answer of %s: %+v, %v", m.id, a.Results, err)
+						t.Errorf("result of %s: %+v, %v", m.id, a.Results, err)
 					}
 				}
 			})

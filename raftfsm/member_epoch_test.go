@@ -32,11 +32,11 @@ func TestEpoch_OldMemberCannotRejoin(t *testing.T) {
 	t.Parallel()
 	for _, begin := range []string{"recover", "restore"} {
 		for how, comeBack := range map[string]func(c *testCluster, old, alone *testMember){
-			"as it was":                  func(_ *testCluster, old, _ *testMember) { old.start() },
-			"with --join":                func(_ *testCluster, old, alone *testMember) { old.start(joins(alone)) },
-			"with --join, moved":         func(_ *testCluster, old, alone *testMember) { old.move(); old.start(joins(alone)) },
-			"where the survivor was":     func(_ *testCluster, old, alone *testMember) { old.start(joins(alone)) },
-			"and somebody joins it here": joinOld,
+			"as it was":                     func(_ *testCluster, old, _ *testMember) { old.start() },
+			"with --join":                   func(_ *testCluster, old, alone *testMember) { old.start(joins(alone)) },
+			"with --join, moved":            func(_ *testCluster, old, alone *testMember) { old.move(); old.start(joins(alone)) },
+			"where the survivor was":        func(_ *testCluster, old, alone *testMember) { old.start(joins(alone)) },
+			"and an operator joins it here": joinOld,
 		} {
 			t.Run(begin+", "+how, func(t *testing.T) {
 				bubble(t, func(t *testing.T) {
@@ -92,7 +92,7 @@ func joinOld(c *testCluster, old, alone *testMember) {
 	n := old.start(joins(alone))
 	_, err := alone.running().HandleJoin(c.t.Context(), Join{ID: n.ID(), UUID: n.UUID(), Address: old.addr, ClusterID: n.ClusterID()})
 	if holds := new(HoldsDataError); !errors.As(err, &holds) {
-		c.t.Errorf("an old member is asked to join: %v", err)
+		c.t.Errorf("an old member is added by an operator: %v", err)
 	}
 }
 

@@ -38,15 +38,15 @@ func (n *Node) stopWhenEvicted() {
 			return
 		case <-ticker.C:
 		}
-		heard := n.raft.LastContact()
-		if heard.Before(began) {
-			heard = began
+		lastContact := n.raft.LastContact()
+		if lastContact.Before(began) {
+			lastContact = began
 		}
-		silent := time.Since(heard) >= evictionCheckAfter
+		silent := time.Since(lastContact) >= evictionCheckAfter
 		addrs := n.knownAddresses()
 		if suspects := n.possiblyDivergedLeader.Swap(nil); suspects != nil {
 			addrs = append(addrs, *suspects)
-		} else if !silent && len(n.divergedPeers.alarmTexts(n.servers())) == 0 {
+		} else if !silent && len(n.divergedPeers.alarmTexts(n.currentServers())) == 0 {
 			continue
 		}
 		if n.raft.State() == raft.Leader {
@@ -114,7 +114,7 @@ func (n *Node) checkEvicted(addrs []string, silent bool) error {
 }
 
 // isMember reports whether the latest configuration includes this member.
-func (n *Node) isMember() bool { return n.isListedIn(n.servers()) }
+func (n *Node) isMember() bool { return n.isListedIn(n.currentServers()) }
 
 func (n *Node) isListedIn(servers []raft.Server) bool {
 	return slices.ContainsFunc(servers, func(s raft.Server) bool { return s.ID == n.localID })

@@ -128,7 +128,7 @@ func (n *Node) supportedFormatsOf(server raft.ServerID) (r supportedFormats, kno
 // below version or unknown. entry is the name of the blocked kind of log entry, for the error
 // message.
 func (n *Node) membersLackingFormat(entry, key string, version uint32) (list []*FormatError) {
-	for _, s := range n.servers() {
+	for _, s := range n.currentServers() {
 		if r, known := n.supportedFormatsOf(s.ID); r.versionByFormat[key] < version {
 			id, _ := splitServerID(s.ID)
 			list = append(list, &FormatError{Entry: entry, Member: id, Address: string(s.Address), Version: r.programVersion, Silent: !known})
@@ -200,7 +200,8 @@ func (n *Node) formatUpgradeKind() gatedEntryKind {
 	return gatedEntryKind{clusterFormatKey, n.highestSupportedClusterFormat()}
 }
 
-// blockedEntryKinds lists the kinds of entry that are blocked by old or unreachable members, sorted by name.
+// blockedEntryKinds lists the kinds of entry that are blocked by old or unreachable members, sorted
+// by name.
 func (n *Node) blockedEntryKinds() []HeldBack {
 	var list []HeldBack
 	for _, g := range append(slices.Collect(maps.Values(gatedKinds)), layeredSketch, n.formatUpgradeKind()) {
@@ -280,12 +281,12 @@ func (n *Node) pollFormats(enabled storage.ClusterFormat) storage.ClusterFormat 
 	var wg sync.WaitGroup
 	var mu sync.Mutex // guards reports and common
 	reports, common := make(supportedFormatsByMember), n.highestSupportedClusterFormat()
-	for _, s := range n.servers() {
+	for _, s := range n.currentServers() {
 		if s.ID == n.localID {
 			continue
 		}
 		wg.Go(func() {
-			r, known := n.requestFormats(ctx, s)
+			r, known := n.fetchSupportedFormats(ctx, s)
 			if !known {
 				// The member did not respond. Reuse its previous response, unless that exceeds the
 				// enabled format: the member may be down because it is being downgraded.
@@ -305,9 +306,9 @@ func (n *Node) pollFormats(enabled storage.ClusterFormat) storage.ClusterFormat 
 	return common
 }
 
-// requestFormats fetches a member's formats. It returns false if that member does not respond at
+// fetchSupportedFormats fetches a member's formats. It returns false if that member does not respond at
 // its address.
-func (n *Node) requestFormats(ctx context.Context, s raft.Server) (supportedFormats, bool) {
+func (n *Node) fetchSupportedFormats(ctx context.Context, s raft.Server) (supportedFormats, bool) {
 	if n.o.Peers == nil {
 		return supportedFormats{}, false
 	}

@@ -62,8 +62,8 @@ func (n *Node) stateHasVersion020Data() bool {
 	return n.db.MarkCount() > 0 || len(n.db.Tokens()) > 0 || len(n.db.Coarse()) > 0
 }
 
-// legacyKindUnsupportedBy returns the name of a kind of entry that a joining server cannot read and that
-// may be in the log, or "".
+// legacyKindUnsupportedBy returns the name of a kind of entry that a joining server cannot read and
+// that may be in the log, or "".
 func (n *Node) legacyKindUnsupportedBy(r supportedFormats) string {
 	for _, kind := range slices.Sorted(maps.Keys(gatedKinds)) {
 		g := gatedKinds[kind]

@@ -37,15 +37,15 @@ var (
 	errSnapshotOutdated = errors.New("raftfsm: snapshot is outdated after waiting for the member's upgrade; retrying with a new snapshot")
 )
 
-// withheldSnapshots records the members that need a snapshot and are too old to read it.
-type withheldSnapshots struct {
+// tooOldPeerSet records the members that need a snapshot and are too old to read it.
+type tooOldPeerSet struct {
 	mu           sync.Mutex               // guards termByMember
 	termByMember map[raft.ServerID]uint64 // term in which this leader found each member to be too old
 }
 
 // add records that a member was found too old in the given term, and reports whether the record is
 // new.
-func (w *withheldSnapshots) add(id raft.ServerID, term uint64) bool {
+func (w *tooOldPeerSet) add(id raft.ServerID, term uint64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.termByMember[id] >= term {
@@ -58,13 +58,13 @@ func (w *withheldSnapshots) add(id raft.ServerID, term uint64) bool {
 	return true
 }
 
-func (w *withheldSnapshots) remove(id raft.ServerID) {
+func (w *tooOldPeerSet) remove(id raft.ServerID) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	delete(w.termByMember, id)
 }
 
-func (w *withheldSnapshots) has(id raft.ServerID, term uint64) bool {
+func (w *tooOldPeerSet) has(id raft.ServerID, term uint64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	found, ok := w.termByMember[id]
@@ -96,7 +96,7 @@ func (n *Node) checkSnapshotReceiver(s raft.Server, term uint64) bool {
 	}
 	ctx, cancel := context.WithTimeout(n.ctx, n.o.quorumRPCTimeout())
 	defer cancel()
-	r, known := n.requestFormats(ctx, s)
+	r, known := n.fetchSupportedFormats(ctx, s)
 	switch {
 	case !known:
 		return false
@@ -115,8 +115,8 @@ func (n *Node) checkSnapshotReceiver(s raft.Server, term uint64) bool {
 // exceed the request's deadline.
 const tooOldJoinPause = readDeadline * 3 / 4
 
-// rejectJoinIfTooOldForSnapshot returns a *FormatError, after tooOldJoinPause, if the joining member is too
-// old for the snapshot that it needs.
+// rejectJoinIfTooOldForSnapshot returns a *FormatError, after tooOldJoinPause, if the joining
+// member is too old for the snapshot that it needs.
 func (n *Node) rejectJoinIfTooOldForSnapshot(ctx context.Context, j Join) error {
 	server := serverID(j.ID, j.UUID)
 	for began := time.Now(); n.needsUpgrade(server); {
@@ -142,7 +142,7 @@ func (t *heartbeatPacingTransport) InstallSnapshot(id raft.ServerID, to raft.Ser
 	n := t.node
 	receives := func() bool {
 		s := raft.Server{ID: id, Address: to}
-		for _, current := range n.servers() { // use the current address: the member may have restarted elsewhere
+		for _, current := range n.currentServers() { // use the current address: the member may have restarted elsewhere
 			if current.ID == id {
 				s = current
 			}

@@ -48,7 +48,7 @@ type watchedPeers struct {
 func (p watchedPeers) Heartbeat(ctx context.Context, addr string) (Heartbeat, error) {
 	p.calls.Add(1)
 	if p.mute.Load() {
-		return Heartbeat{}, errors.New("no answer")
+		return Heartbeat{}, errors.New("no response")
 	}
 	return p.Peers.Heartbeat(ctx, addr)
 }

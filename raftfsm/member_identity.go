@@ -86,8 +86,8 @@ func randomHex(n int) string {
 	return hex.EncodeToString(b)
 }
 
-// loadOrCreateMemberFile reads member.json in dir, or creates it. It rejects an id that differs from the stored
-// ID.
+// loadOrCreateMemberFile reads member.json in dir, or creates it. It rejects an id that differs
+// from the stored ID.
 func loadOrCreateMemberFile(dir, id string) (memberFile, error) {
 	path := filepath.Join(dir, identityFile)
 	data, err := os.ReadFile(path)

@@ -26,7 +26,7 @@ func TestIdentity_IsKept(t *testing.T) {
 		t.Errorf("loadMember under another id = %v, want a refusal that names %s", err, first.ID)
 	}
 	if names, _ := filepath.Glob(filepath.Join(dir, identityFile+".*")); len(names) != 0 {
-		t.Errorf("left behind: %v", names)
+		t.Errorf("leftover files: %v", names)
 	}
 }
 

@@ -55,9 +55,9 @@ func validAddress(address string) bool {
 	return address != "" && len(address) <= 256 && !strings.ContainsAny(address, " \r\n/")
 }
 
-// errInvitationPending means that the leader has sent the cluster ID to a server that an operator wants to
-// add, but the server has not yet stored that ID. Until then the server responds to no health
-// check, so its supported formats are unknown.
+// errInvitationPending means that the leader has sent the cluster ID to a server that an operator
+// wants to add, but the server has not yet stored that ID. Until then the server responds to no
+// health check, so its supported formats are unknown.
 var errInvitationPending = errors.New("the server to be added has not requested to join yet; see its log")
 
 // maxAdmitAttempts limits the attempts to add a server that has not yet stored the cluster ID. The
@@ -98,8 +98,8 @@ func (n *Node) lockMembershipChanges(ctx context.Context) (unlock func(), err er
 	return func() { <-n.membershipChangeSem }, nil
 }
 
-// admitMember adds the joining server to the configuration, or updates its address. A new server must be
-// empty, because any data would be from another epoch or from before its removal.
+// admitMember adds the joining server to the configuration, or updates its address. A new server
+// must be empty, because any data would be from another epoch or from before its removal.
 func (n *Node) admitMember(ctx context.Context, j Join) error {
 	unlock, err := n.lockMembershipChanges(ctx)
 	if err != nil {
@@ -164,8 +164,8 @@ func (n *Node) checkAdvertisedAddress(ctx context.Context, j Join) (Hello, error
 	return h, nil
 }
 
-// checkNoDuplicateProcess rejects a join request if another process of the same member is running at its
-// known address. One of the two then runs on a copy of the directory or machine.
+// checkNoDuplicateProcess rejects a join request if another process of the same member is running
+// at its known address. One of the two then runs on a copy of the directory or machine.
 func (n *Node) checkNoDuplicateProcess(ctx context.Context, j Join, address string) error {
 	if n.o.Peers == nil || j.Life == "" {
 		return nil
@@ -173,19 +173,20 @@ func (n *Node) checkNoDuplicateProcess(ctx context.Context, j Join, address stri
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
 	h, err := n.o.Peers.Hello(ctx, address, n.newHello())
-	heard, lately := n.members.healthOf(serverID(j.ID, j.UUID))
+	lastContact, lately := n.memberHealth.healthOf(serverID(j.ID, j.UUID))
 	switch {
 	case err == nil && h.UUID == j.UUID && h.Life != "" && h.Life != j.Life:
 		return &RunningError{ID: j.ID, Address: address, Copy: j.Address}
 	// Another process of this member responded recently, and may now be either stopped or just
 	// slow.
-	case err != nil && lately && heard.Life != j.Life:
+	case err != nil && lately && lastContact.Life != j.Life:
 		return fmt.Errorf("%w: cannot confirm whether member %q still runs at %s: %w", ErrNoLeader, j.ID, address, err)
 	}
 	return nil // no process responds at the known address, or the process there is the sender of j
 }
 
-// checkJoinerDataAndFormats rejects a joining server that already has data, or is too old for the cluster format.
+// checkJoinerDataAndFormats rejects a joining server that already has data, or is too old for the
+// cluster format.
 func (n *Node) checkJoinerDataAndFormats(ctx context.Context, j Join) error {
 	if n.o.Peers == nil {
 		return nil

@@ -36,7 +36,7 @@ func (n *Node) observeRaft() {
 				id, _ := splitServerID(l.LeaderID)
 				n.log.Info("leader", "id", id, "address", string(l.LeaderAddr), "term", n.raft.CurrentTerm())
 			}
-			n.proposer.notify()
+			n.proposer.notifyLeadershipChange()
 			n.stateChanged.fire()
 		case <-changed:
 		case <-n.ctx.Done():
@@ -81,8 +81,8 @@ func (n *Node) initialCluster() *storage.Cluster {
 // status.
 func (n *Node) monitorMembers() {
 	type raftRole struct {
-		leads, leaderless bool
-		term              uint64 // current term if this member is the leader, otherwise 0
+		isLeader, hasNoLeader bool
+		term                  uint64 // current term if this member is the leader, otherwise 0
 	}
 	var last raftRole
 	for {
@@ -91,19 +91,19 @@ func (n *Node) monitorMembers() {
 		// configuration of an installed snapshot.
 		n.signalIfReady()
 		wait := healthCheckInterval
-		now := raftRole{leaderless: !n.hasLeader()}
+		now := raftRole{hasNoLeader: !n.hasLeader()}
 		if n.raft.State() == raft.Leader {
-			now = raftRole{leads: true, term: n.raft.CurrentTerm()}
+			now = raftRole{isLeader: true, term: n.raft.CurrentTerm()}
 		}
 		if now != last {
-			n.members.reset() // responses from before the role change are stale
+			n.memberHealth.reset() // responses from before the role change are stale
 			last = now
 		}
-		if now.leads && n.runLeaderChecks() {
+		if now.isLeader && n.runLeaderChecks() {
 			wait = catchUpCheckInterval
 		}
-		if now.leaderless {
-			n.pollMembers(n.servers()) // the status uses the results to explain why there is no leader
+		if now.hasNoLeader {
+			n.pollMembers(n.currentServers()) // the status uses the results to explain why there is no leader
 		}
 		timer := time.NewTimer(wait)
 		select {
@@ -123,9 +123,9 @@ func (n *Node) runLeaderChecks() (catchingUp bool) {
 	if err := n.commitAddresses(); err != nil && n.ctx.Err() == nil {
 		n.log.Info("new addresses not stored, will retry", "error", err)
 	}
-	servers := n.servers()
+	servers := n.currentServers()
 	commit := n.raft.CommitIndex()
-	n.members.recordCommitIndex(commit)
+	n.memberHealth.recordCommitIndex(commit)
 	n.pollMembers(servers)
 	if !n.ClockSettled() {
 		n.requestTick() // commit an entry, so that the log clock adopts the clock samples just received
@@ -134,7 +134,7 @@ func (n *Node) runLeaderChecks() (catchingUp bool) {
 	n.checkDiskLatency(servers)
 	n.checkClockSkew()
 	for _, s := range servers {
-		h, ok := n.members.healthOf(s.ID)
+		h, ok := n.memberHealth.healthOf(s.ID)
 		switch {
 		case s.Suffrage != raft.Nonvoter, n.needsUpgrade(s.ID):
 		case ok && h.AppliedIndex+maxPromotionLag >= commit && h.AppliedIndex > 0:
@@ -186,14 +186,14 @@ func (n *Node) pollMembers(servers []raft.Server) map[raft.ServerID]Heartbeat {
 			id, uuid := splitServerID(s.ID)
 			if err != nil || h.ID != id {
 				n.log.Debug("heartbeat request failed", "id", id, "answered", h.ID, "error", err)
-				n.members.recordMissedHealthCheck(s.ID)
+				n.memberHealth.recordMissedHealthCheck(s.ID)
 				return
 			}
 			if h.UUID != "" && h.UUID != uuid {
-				n.members.recordHealthCheck(s.ID, peerHealth{lastResponseAt: time.Now(), wrongDirectory: true})
+				n.memberHealth.recordHealthCheck(s.ID, peerHealth{lastResponseAt: time.Now(), hasWrongDirectory: true})
 				return
 			}
-			n.members.recordHealthCheck(s.ID, peerHealth{Heartbeat: h, lastResponseAt: sentAt.Add(time.Since(sentAt) / 2), roundTrip: time.Since(sentAt)})
+			n.memberHealth.recordHealthCheck(s.ID, peerHealth{Heartbeat: h, lastResponseAt: sentAt.Add(time.Since(sentAt) / 2), roundTrip: time.Since(sentAt)})
 			n.clock.addSample(string(s.ID), h.WallMs, sentAt)
 			if n.raft.State() == raft.Leader && h.History == n.Identity().History && (n.checkPeerDiverged(s.ID, h.Committed) || n.checkAheadOfLeader(ctx, s.ID, h.AppliedIndex)) {
 				// The member's log has diverged. Send it a Hello, which makes it compare its log

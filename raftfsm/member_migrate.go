@@ -23,7 +23,7 @@ func NeedsMigration(dir string) bool { return storage.MigrationBytes(statePath(d
 // does the same, but cannot be interrupted. If ctx ends, or the options do not fit the
 // directory, the file is unchanged.
 func Migrate(ctx context.Context, o Options) error {
-	o, err := o.check()
+	o, err := o.validateAndSetDefaults()
 	if err != nil {
 		return err
 	}

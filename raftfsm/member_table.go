@@ -14,8 +14,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// memberTable holds the results of this member's health checks of its peers.
-type memberTable struct {
+// memberHealthTable holds the results of this member's health checks of its peers.
+type memberHealthTable struct {
 	mu                 sync.Mutex // guards the fields below
 	healthByID         map[raft.ServerID]peerHealth
 	commitIndexHistory []commitIndexSample      // recent commit indices of this term, oldest first
@@ -27,11 +27,11 @@ type memberTable struct {
 // peerHealth holds a member's last heartbeat and the health checks that have failed since.
 type peerHealth struct {
 	Heartbeat
-	lastResponseAt   time.Time     // local time halfway through the last successful health check; zero before the first
-	roundTrip        time.Duration // smoothed round-trip time; see memberTable.recordHealthCheck
-	missedCheckCount int           // number of consecutive failed health checks
-	firstMissAt      time.Time     // time of the first of the consecutive failed checks
-	wrongDirectory   bool          // the server that responds with the member's ID has a different data directory
+	lastResponseAt    time.Time     // local time halfway through the last successful health check; zero before the first
+	roundTrip         time.Duration // smoothed round-trip time; see memberHealthTable.recordHealthCheck
+	missedCheckCount  int           // number of consecutive failed health checks
+	firstMissAt       time.Time     // time of the first of the consecutive failed checks
+	hasWrongDirectory bool          // the server that responds with the member's ID has a different data directory
 }
 
 // maxMissedChecks is the number of consecutive health checks that a member may miss, since a single
@@ -41,7 +41,7 @@ const maxMissedChecks = 1
 // isResponding reports whether the member has responded recently, with the expected data directory.
 func (h *peerHealth) isResponding() bool {
 	age := time.Since(h.lastResponseAt)
-	return !h.wrongDirectory && age < maxHealthSampleAge && (h.missedCheckCount <= maxMissedChecks || age < healthCheckInterval)
+	return !h.hasWrongDirectory && age < maxHealthSampleAge && (h.missedCheckCount <= maxMissedChecks || age < healthCheckInterval)
 }
 
 // isUnreachable reports whether the member has missed enough health checks for an alarm. Checks are
@@ -50,9 +50,9 @@ func (h *peerHealth) isUnreachable() bool {
 	return !h.isResponding() && h.missedCheckCount > maxMissedChecks && time.Since(h.firstMissAt) >= healthCheckInterval/2
 }
 
-// recordHealthCheck records a successful health check. The stored round-trip time grows by at most half per
-// check, so that one slow response from a busy machine is not mistaken for distance.
-func (t *memberTable) recordHealthCheck(id raft.ServerID, h peerHealth) {
+// recordHealthCheck records a successful health check. The stored round-trip time grows by at most
+// half per check, so that one slow response from a busy machine is not mistaken for distance.
+func (t *memberHealthTable) recordHealthCheck(id raft.ServerID, h peerHealth) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.healthByID == nil {
@@ -63,7 +63,7 @@ func (t *memberTable) recordHealthCheck(id raft.ServerID, h peerHealth) {
 }
 
 // recordMissedHealthCheck counts a failed health check.
-func (t *memberTable) recordMissedHealthCheck(id raft.ServerID) {
+func (t *memberHealthTable) recordMissedHealthCheck(id raft.ServerID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.healthByID == nil {
@@ -77,14 +77,14 @@ func (t *memberTable) recordMissedHealthCheck(id raft.ServerID) {
 }
 
 // healthOf returns the health of a member, and whether it is responding.
-func (t *memberTable) healthOf(id raft.ServerID) (peerHealth, bool) {
+func (t *memberHealthTable) healthOf(id raft.ServerID) (peerHealth, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	h := t.healthByID[id]
 	return h, h.isResponding()
 }
 
-func (t *memberTable) reset() {
+func (t *memberHealthTable) reset() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for id, h := range t.healthByID {
@@ -97,13 +97,13 @@ func (t *memberTable) reset() {
 
 // isUnreachable reports whether a server fails this member's health checks.
 func (n *Node) isUnreachable(s raft.Server) bool {
-	h, _ := n.members.healthOf(s.ID)
+	h, _ := n.memberHealth.healthOf(s.ID)
 	return h.isUnreachable()
 }
 
-// servers returns the members of the latest Raft configuration, each with its current address,
+// currentServers returns the members of the latest Raft configuration, each with its current address,
 // which may not be committed yet.
-func (n *Node) servers() []raft.Server {
+func (n *Node) currentServers() []raft.Server {
 	servers := n.storedServers()
 	for i, s := range servers {
 		servers[i].Address = n.currentAddress(s)
@@ -122,7 +122,7 @@ func (n *Node) storedServers() []raft.Server {
 
 func (n *Node) otherVoterCount() int {
 	count := 0
-	for _, s := range n.servers() {
+	for _, s := range n.currentServers() {
 		if s.Suffrage == raft.Voter && s.ID != n.localID {
 			count++
 		}
@@ -132,7 +132,7 @@ func (n *Node) otherVoterCount() int {
 
 // isVoter reports whether this member has a vote.
 func (n *Node) isVoter() bool {
-	return slices.ContainsFunc(n.servers(), func(s raft.Server) bool {
+	return slices.ContainsFunc(n.currentServers(), func(s raft.Server) bool {
 		return s.ID == n.localID && s.Suffrage == raft.Voter
 	})
 }
@@ -216,8 +216,8 @@ func (n *Node) Remove(ctx context.Context, id string) error {
 	}
 	var target raft.ServerID
 	voters, reachable := 0, 0
-	servers := n.servers()
-	answered := n.pollMembers(servers)
+	servers := n.currentServers()
+	responded := n.pollMembers(servers)
 	for _, s := range servers {
 		if sid, _ := splitServerID(s.ID); sid == id {
 			target = s.ID
@@ -227,7 +227,7 @@ func (n *Node) Remove(ctx context.Context, id string) error {
 			continue
 		}
 		voters++
-		if _, ok := answered[s.ID]; ok && !n.needsUpgrade(s.ID) || s.ID == n.localID {
+		if _, ok := responded[s.ID]; ok && !n.needsUpgrade(s.ID) || s.ID == n.localID {
 			reachable++
 		}
 	}
@@ -301,8 +301,8 @@ func (n *Node) Transfer(ctx context.Context, id string) error {
 	return n.membershipError(ctx, err)
 }
 
-// transferLeadershipTo transfers leadership to one voter. It retries while Raft is still finishing a previous
-// attempt.
+// transferLeadershipTo transfers leadership to one voter. It retries while Raft is still finishing
+// a previous attempt.
 func (n *Node) transferLeadershipTo(ctx context.Context, target raft.Server) error {
 	for {
 		err := n.awaitFuture(ctx, func() raft.Future {
@@ -352,7 +352,7 @@ func (n *Node) waitNextLeader(ctx context.Context) error {
 // empty, it polls the members to find candidates. Raft could choose a target itself, but may choose
 // a member that is down, and then blocks writes until the transfer times out.
 func (n *Node) leadershipTransferTargets(id string) ([]raft.Server, error) {
-	servers := n.servers()
+	servers := n.currentServers()
 	if id != "" {
 		i := slices.IndexFunc(servers, func(s raft.Server) bool {
 			sid, _ := splitServerID(s.ID)
@@ -366,16 +366,16 @@ func (n *Node) leadershipTransferTargets(id string) ([]raft.Server, error) {
 		}
 		return servers[i : i+1], nil
 	}
-	answered := n.pollMembers(servers)
+	responded := n.pollMembers(servers)
 	targets := slices.DeleteFunc(servers, func(s raft.Server) bool {
-		_, ok := answered[s.ID]
-		return !ok || s.Suffrage != raft.Voter || n.members.isReplicationSuspended(s.ID) || n.needsUpgrade(s.ID)
+		_, ok := responded[s.ID]
+		return !ok || s.Suffrage != raft.Voter || n.memberHealth.isReplicationSuspended(s.ID) || n.needsUpgrade(s.ID)
 	})
 	if len(targets) == 0 {
 		return nil, fmt.Errorf("%w: no other voter responds and has free disk space", ErrQuorum)
 	}
 	slices.SortStableFunc(targets, func(a, b raft.Server) int {
-		return cmp.Compare(answered[b.ID].AppliedIndex, answered[a.ID].AppliedIndex)
+		return cmp.Compare(responded[b.ID].AppliedIndex, responded[a.ID].AppliedIndex)
 	})
 	return targets, nil
 }
@@ -384,10 +384,10 @@ func (n *Node) leadershipTransferTargets(id string) ([]raft.Server, error) {
 func (n *Node) Members() []Member {
 	_, leader := n.raft.LeaderWithID()
 	var list []Member
-	for _, s := range n.servers() {
+	for _, s := range n.currentServers() {
 		id, uuid := splitServerID(s.ID)
 		m := Member{ID: id, UUID: uuid, Address: string(s.Address), Voter: s.Suffrage == raft.Voter, Leader: s.ID == leader}
-		h, ok := n.members.healthOf(s.ID)
+		h, ok := n.memberHealth.healthOf(s.ID)
 		if s.ID == n.localID {
 			h.Heartbeat, ok = n.HandleHeartbeat(), true
 		}

@@ -52,7 +52,7 @@ func TestCheckDir_FailsWhereOpenDoes(t *testing.T) {
 			}
 			r, err := CheckDir(t.Context(), m.dir, nil)
 			if err != nil || r.Damaged() == 0 {
-				t.Errorf("%s: CheckDir = %d damaged, %v; want damage", desc, r.Damaged(), err)
+				t.Errorf("%s: CheckDir = %d corrupt, %v; want corruption", desc, r.Damaged(), err)
 			}
 			if n, err := Open(m.options()); err == nil {
 				n.Kill()

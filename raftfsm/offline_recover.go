@@ -92,7 +92,7 @@ func Recover(ctx context.Context, dir string, o RecoverOptions) (Recovery, error
 	ident.UUID = randomHex(16)
 	ident.ClusterID, ident.History = r.ClusterID, newEpoch(ident.History)
 	alone := raft.Configuration{Servers: []raft.Server{{
-		Suffrage: raft.Voter, ID: ident.ServerID(), Address: servers[report.indexIn(servers)].Address,
+		Suffrage: raft.Voter, ID: ident.ServerID(), Address: servers[report.ownIndexIn(servers)].Address,
 	}}}
 	if err := appendConfiguration(filepath.Join(dir, "group-0"), &r, alone); err != nil {
 		return r, err
@@ -139,7 +139,7 @@ func planRecovery(report *DirReport) (Recovery, []raft.Server, error) {
 	case len(state.Configuration) > 0:
 		servers = raft.DecodeConfiguration(state.Configuration).Servers
 	}
-	own := report.indexIn(servers)
+	own := report.ownIndexIn(servers)
 	if own < 0 {
 		return r, nil, fmt.Errorf("%w: %q is not in the latest Raft configuration: it never joined, or was removed", ErrNotMember, report.ID)
 	}
@@ -156,9 +156,9 @@ func planRecovery(report *DirReport) (Recovery, []raft.Server, error) {
 	return r, servers, nil
 }
 
-// indexIn returns the position of this member in servers, or -1. It compares only the member ID,
+// ownIndexIn returns the position of this member in servers, or -1. It compares only the member ID,
 // not the UUID, because an interrupted recovery may have stored a new UUID.
-func (r *DirReport) indexIn(servers []raft.Server) int {
+func (r *DirReport) ownIndexIn(servers []raft.Server) int {
 	return slices.IndexFunc(servers, func(s raft.Server) bool {
 		id, _ := splitServerID(s.ID)
 		return id == r.ID

@@ -195,11 +195,11 @@ func TestRecover_RejectsUnusableDirectories(t *testing.T) {
 
 		flipRows(t, last, "nodes/10s")
 		if _, err := Recover(t.Context(), last.dir, RecoverOptions{}); !errors.Is(err, ErrDamaged) {
-			t.Errorf("Recover of a damaged directory = %v, want ErrDamaged", err)
+			t.Errorf("Recover of a corrupt directory = %v, want ErrDamaged", err)
 		}
 		r := mustRecover(t, last.dir, RecoverOptions{AcceptDamage: true})
 		if len(r.Damaged) != 1 || r.Kept != 0 && r.Dropped != 0 {
-			t.Errorf("Recover = %+v, want one damaged record", r)
+			t.Errorf("Recover = %+v, want one corrupt record", r)
 		}
 		flipRows(t, last, "nodes/10s") // flip the bit back, so that the content can be compared
 		last.start()
@@ -231,7 +231,7 @@ func TestRecover_TruncatesADamagedLog(t *testing.T) {
 			m.kill()
 			flip(t, m, damaged)
 			if _, err := Recover(t.Context(), m.dir, RecoverOptions{}); !errors.Is(err, ErrDamaged) {
-				t.Errorf("%s: Recover of a damaged log = %v, want ErrDamaged", name, err)
+				t.Errorf("%s: Recover of a corrupt log = %v, want ErrDamaged", name, err)
 			}
 			if r := mustRecover(t, m.dir, RecoverOptions{AcceptDamage: true}); r.LogLast != damaged-1 {
 				t.Errorf("%s: Recover = %+v, want the log to end at %d", name, r, damaged-1)
@@ -286,9 +286,9 @@ func flipJournal(t *testing.T, m *testMember, index uint64) {
 	}
 	if n, err := Open(m.options()); err == nil {
 		n.Kill()
-		t.Error("a member starts with a damaged journal")
+		t.Error("a member starts with a corrupt journal")
 	} else if !strings.Contains(err.Error(), "\"dmt remove "+m.id+"\"") {
-		t.Errorf("Open with a damaged journal: %v, want it to say what to do", err)
+		t.Errorf("Open with a corrupt journal: %v, want it to name the next step", err)
 	}
 }
 

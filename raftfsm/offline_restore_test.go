@@ -118,7 +118,7 @@ func TestRestore_RejectsBadInput(t *testing.T) {
 		for i := range damaged[len(damaged)/8 : len(damaged)/2] {
 			damaged[len(damaged)/8+i] ^= 1
 		}
-		f("a damaged one", damaged)
+		f("a corrupt backup", damaged)
 
 		restore := func(force bool) error {
 			_, err := Restore(t.Context(), path, m.dir, RestoreOptions{ID: m.id, Force: force, NewCluster: true})
@@ -133,7 +133,7 @@ func TestRestore_RejectsBadInput(t *testing.T) {
 		c.ingest(testBatch(t, 1, 2, "b", 1))
 		m.stop()
 		if _, err := Restore(t.Context(), filepath.Join(m.dir, "group-0", "state.db"), m.dir, RestoreOptions{Force: true}); err == nil || !strings.Contains(err.Error(), "move it out first") {
-			t.Errorf("from what is replaced: %v", err)
+			t.Errorf("from a file in the directory to be replaced: %v", err)
 		}
 		if err := restore(true); err != nil {
 			t.Fatalf("by force: %v", err)

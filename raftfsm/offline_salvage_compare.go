@@ -80,8 +80,8 @@ func (s *Salvage) producerCutoffMs() int64 {
 	return s.clusterDedupState.ClockMs - storage.SeenHorizon.Milliseconds()
 }
 
-// fetchClusterDedupState loads the cluster's deduplication state for all producers in the directory, and
-// checks the cluster ID.
+// fetchClusterDedupState loads the cluster's deduplication state for all producers in the
+// directory, and checks the cluster ID.
 func (s *Salvage) fetchClusterDedupState(ctx context.Context, c SalvageCluster) error {
 	producers := maps.Clone(s.lastSeqByProducer)
 	if s.dedupTable != nil {
@@ -216,8 +216,8 @@ func (sums valueCountsBySeries) add(deltas []storage.Delta) {
 	}
 }
 
-// sorted returns the sums ordered by metric and node, with spans widened to whole buckets.
-func (sums valueCountsBySeries) sorted(base window.Width) []SalvageValues {
+// sortedList returns the sums ordered by metric and node, with spans widened to whole buckets.
+func (sums valueCountsBySeries) sortedList(base window.Width) []SalvageValues {
 	list := make([]SalvageValues, 0, len(sums))
 	for _, sum := range sums {
 		own := *sum
@@ -261,7 +261,7 @@ func (s *Salvage) summariseMissingBatches(ctx context.Context, streams *salvaged
 		}
 		known := len(e.Batches) > 0
 		for i := range e.Marked {
-			change, ok := streams.nextChange(&e.Marked[i], e.ClockMs)
+			change, ok := streams.nextCheckpointChange(&e.Marked[i], e.ClockMs)
 			if !ok {
 				continue
 			}
@@ -283,7 +283,7 @@ func (s *Salvage) summariseMissingBatches(ctx context.Context, streams *salvaged
 		}
 		return nil
 	}, func(uint64, error) {}) // indexLoggedBatches has already reported unreadable entries
-	s.Values, s.Unclear = missing.sorted(s.baseWidth()), unclear.sorted(s.baseWidth())
+	s.Values, s.Unclear = missing.sortedList(s.baseWidth()), unclear.sortedList(s.baseWidth())
 	return err
 }
 

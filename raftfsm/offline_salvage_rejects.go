@@ -11,8 +11,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// rejectedValuesFile is a separate state file for salvaged values that the cluster rejects. Like a backup,
-// it can be queried or restored. Its data never expires.
+// rejectedValuesFile is a separate state file for salvaged values that the cluster rejects. Like a
+// backup, it can be queried or restored. Its data never expires.
 type rejectedValuesFile struct {
 	path         string
 	db           *storage.DB // open file; nil until the first rejected value

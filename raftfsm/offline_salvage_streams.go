@@ -121,9 +121,9 @@ func countStreamValues(m *storage.Marked) (n uint64) {
 	return n
 }
 
-// nextChange returns the checkpoint change that m makes, and whether m contains values. It must be
-// called in log order.
-func (ss *salvagedStreams) nextChange(m *storage.Marked, clockMs int64) (checkpointChange, bool) {
+// nextCheckpointChange returns the checkpoint change that m makes, and whether m contains values.
+// It must be called in log order.
+func (ss *salvagedStreams) nextCheckpointChange(m *storage.Marked, clockMs int64) (checkpointChange, bool) {
 	if len(m.Marks) != 1 || ss.byCheckpointKey[m.Marks[0].Key] == nil {
 		return checkpointChange{}, countStreamValues(m) > 0
 	}
@@ -147,8 +147,9 @@ type checkpointChange struct {
 	mayHaveExpired               bool // the cluster may have expired the stream since this change
 }
 
-// compareWithCluster compares the change with the cluster's checkpoint. It returns stream.Counted and the next
-// checkpoint if the values must be resubmitted, and stream.Conflict if that cannot be decided.
+// compareWithCluster compares the change with the cluster's checkpoint. It returns stream.Counted
+// and the next checkpoint if the values must be resubmitted, and stream.Conflict if that cannot be
+// decided.
 func (c *checkpointChange) compareWithCluster() (next []byte, verdict stream.Verdict) {
 	if c.stream == nil {
 		return nil, stream.Conflict
@@ -183,7 +184,7 @@ func (r *salvageResubmitter) resubmitStreams(ctx context.Context) error {
 		size := 0
 		for i := range e.Marked {
 			m := &e.Marked[i]
-			change, ok := t.nextChange(m, e.ClockMs)
+			change, ok := t.nextCheckpointChange(m, e.ClockMs)
 			if !ok {
 				continue
 			}
@@ -201,7 +202,7 @@ func (r *salvageResubmitter) resubmitStreams(ctx context.Context) error {
 		}
 		return r.submitStreams(ctx, c, list, unclear)
 	}, func(uint64, error) {}) // indexLoggedBatches has already reported unreadable entries
-	r.salvage.Unclear = unclear.sorted(r.salvage.baseWidth())
+	r.salvage.Unclear = unclear.sortedList(r.salvage.baseWidth())
 	return err
 }
 

@@ -191,7 +191,7 @@ func TestSalvage_CountsStreamsOnce(t *testing.T) {
 		s, done := w.salvage(w)
 		handedIn += done.Values
 		if len(s.Unclear)+len(done.Refused) > 0 {
-			t.Errorf("unclear %v, refused %v, want neither", s.Unclear, done.Refused)
+			t.Errorf("unclear %v, rejected %v, want neither", s.Unclear, done.Refused)
 		}
 		w.exports(w.r.IntN(40))
 		w.clock = time.Time{} // no more responses are lost

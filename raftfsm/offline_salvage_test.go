@@ -33,7 +33,7 @@ func TestSalvage_CountsEveryBatchOnce(t *testing.T) {
 	}
 }
 
-// With this seed, the stopped member has resolved a sequence number above a gap, its log entry is
+// With this seed, the stopped member has processed a sequence number above a gap, its log entry is
 // truncated, and the client has resent the batch under its fallback ID.
 func TestSalvage_ResentBatchAboveAGapIsNotReportedLost(t *testing.T) {
 	t.Parallel()
@@ -145,7 +145,7 @@ func TestSalvage_ReadsCorruptDirectory(t *testing.T) {
 	f("no identity", remove("../member.json"), 30, "member.json")
 	f("no raft.db", remove("raft.db"), 15, "raft.db")
 	f("no head of raft.db", overwrite("raft.db", 0), 15, "raft.db")
-	f("no entries behind the state", func(group string) error {
+	f("no entries after the state", func(group string) error {
 		db, err := storage.Open(filepath.Join(group, "older.db"), storage.Options{FlushEvery: -1})
 		if err != nil {
 			return err

@@ -299,7 +299,7 @@ func (w *salvageWorld) run(t *testing.T) {
 	for _, c := range w.clients {
 		for tries := 0; len(c.inFlight) > 0; tries++ {
 			if tries > 1000 {
-				t.Fatalf("batch %d of %v never gets an answer", c.inFlight[0].batch.Seq, c.inFlight[0].batch.Producer)
+				t.Fatalf("batch %d of %v never gets a response", c.inFlight[0].batch.Seq, c.inFlight[0].batch.Producer)
 			}
 			w.send(c, 0)
 		}
@@ -317,6 +317,6 @@ func (w *salvageWorld) run(t *testing.T) {
 		}
 	}
 	if missing != left.Merged || left.Missing > 0 {
-		t.Errorf("%d batches are missing, the salvage says %d, and %d in the log", missing, left.Merged, left.Missing)
+		t.Errorf("%d batches are missing, the salvage reports %d, and %d in the log", missing, left.Merged, left.Missing)
 	}
 }

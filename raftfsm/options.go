@@ -159,9 +159,9 @@ type Options struct {
 	maxUnappliedBytes int64                  // limit on committed but unapplied entries; 0 means defaultMaxUnappliedBytes
 }
 
-// check validates the options and returns them with defaults filled in. Every error names the
-// invalid option.
-func (o Options) check() (Options, error) {
+// validateAndSetDefaults validates the options and returns them with defaults filled in. Every
+// error names the invalid option.
+func (o Options) validateAndSetDefaults() (Options, error) {
 	if o.Dir == "" {
 		return o, fmt.Errorf("raftfsm: dir: empty")
 	}

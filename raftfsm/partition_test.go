@@ -147,7 +147,7 @@ func (p memPeers) find(ctx context.Context, addr string) (*Node, error) {
 	to := p.m.c.byAddr[addr]
 	p.m.c.mu.Unlock()
 	if to == nil {
-		return nil, fmt.Errorf("nobody at %s", addr)
+		return nil, fmt.Errorf("no server at %s", addr)
 	}
 	if n := to.running(); n != nil {
 		return n, nil

@@ -21,8 +21,8 @@ const (
 	// internal/server does.
 	maxSharedEntryBytes = 256 << 10
 
-	// maxEntriesInFlight limits the entries that are proposed but not yet applied. Raft writes the entries
-	// that arrive during one fsync together in the next.
+	// maxEntriesInFlight limits the entries that are proposed but not yet applied. Raft writes the
+	// entries that arrive during one fsync together in the next.
 	maxEntriesInFlight = 16
 
 	// maxQueuedBytes limits the payload bytes of pending calls. Further calls fail with
@@ -135,8 +135,8 @@ func (p *proposer) enqueueAndWait(ctx context.Context, done <-chan struct{}, r *
 	}
 }
 
-// notify wakes the run goroutine to check whether this member has become the leader.
-func (p *proposer) notify() {
+// notifyLeadershipChange wakes the run goroutine to check whether this member has become the leader.
+func (p *proposer) notifyLeadershipChange() {
 	select {
 	case p.leadershipChanged <- struct{}{}:
 	default: // a wake-up is already pending
@@ -206,8 +206,8 @@ func (p *proposer) proposeExclusive(ctx context.Context, r *proposal) {
 	r.afterExclusiveCommit()
 }
 
-// proposeFirstEntriesOfTerm proposes the first entries of a new term if necessary, and reports whether this member
-// is the leader.
+// proposeFirstEntriesOfTerm proposes the first entries of a new term if necessary, and reports
+// whether this member is the leader.
 func (p *proposer) proposeFirstEntriesOfTerm(ctx context.Context) bool {
 	term := p.raft.CurrentTerm()
 	if p.raft.State() != raft.Leader {
@@ -271,7 +271,7 @@ func (p *proposer) propose(ctx context.Context, entry []byte, group []*proposal)
 	}
 	p.lastProposalAt = time.Now()
 	began := p.lastProposalAt
-	future := p.apply(entry)
+	future := p.applyToRaft(entry)
 	p.inFlightEntries.Go(func() {
 		defer func() { <-p.inFlightSlots }()
 		err := future.Error()
@@ -295,8 +295,8 @@ func (p *proposer) propose(ctx context.Context, entry []byte, group []*proposal)
 	})
 }
 
-// apply calls raft.Apply, unless the test hook rejects the entry.
-func (p *proposer) apply(entry []byte) raft.ApplyFuture {
+// applyToRaft calls raft.Apply, unless the test hook rejects the entry.
+func (p *proposer) applyToRaft(entry []byte) raft.ApplyFuture {
 	if p.rejectEntry != nil {
 		if err := p.rejectEntry(entry); err != nil {
 			return rejectedFuture{err}

@@ -47,7 +47,7 @@ func (n *Node) Quarantine(ctx context.Context, q Quarantine) (Deleted, error) {
 		done = "released"
 	}
 	return n.commitRemoval(ctx, &rule.Deletion, removalCommand{
-		kind: codec.KindQuarantine, pastParticiple: done, align: q.Align, allowExpiredNodeRows: q.Release, cacheKey: quarantineCacheKey(rule), nodeMatches: matches,
+		kind: codec.KindQuarantine, verbForErrors: done, align: q.Align, allowExpiredNodeRows: q.Release, cacheKey: quarantineCacheKey(rule), nodeMatches: matches,
 		encode: func(clockMs int64) []byte { return codec.EncodeQuarantine(clockMs, rule) },
 	})
 }

@@ -119,12 +119,12 @@ type identity struct {
 // membership is this member's view of its peers and of its own place in the cluster.
 // Each field synchronises itself.
 type membership struct {
-	members                memberTable
+	memberHealth           memberHealthTable
 	peerFormats            atomic.Pointer[supportedFormatsByMember] // formats that the peers support; updated only during an upgrade
 	membershipChangeSem    chan struct{}                            // semaphore for changes of membership; see lockMembershipChanges
 	addresses              addressBook
 	divergedPeers          divergedPeers
-	peersTooOldForSnapshot withheldSnapshots
+	peersTooOldForSnapshot tooOldPeerSet
 	// snapshotSpaceNeed is the free disk space needed to convert the leader's snapshot. It is nil
 	// unless the last snapshot did not fit; see migrateSnapshot.
 	snapshotSpaceNeed atomic.Pointer[snapshotSpaceNeed]
@@ -162,7 +162,7 @@ type lifecycle struct {
 // once the files are open and Raft is running; bootstrapping or joining continues in the background
 // (see Ready). On error nothing is left open.
 func Open(o Options) (*Node, error) {
-	o, err := o.check()
+	o, err := o.validateAndSetDefaults()
 	if err != nil {
 		return nil, err
 	}
@@ -416,7 +416,7 @@ func (n *Node) IngestMarked(ctx context.Context, list []storage.Marked) ([]stora
 // Admits returns the error with which Ingest would reject any batch right now, or nil. Callers use
 // it to avoid validating a request that will be rejected.
 func (n *Node) Admits() error {
-	full := n.members.diskFullError()
+	full := n.memberHealth.diskFullError()
 	switch {
 	case n.closing.Load():
 		return ErrClosed
@@ -424,7 +424,7 @@ func (n *Node) Admits() error {
 		return n.notLeaderError()
 	case full != nil:
 		return full
-	case n.members.isClockSkewed():
+	case n.memberHealth.isClockSkewed():
 		return ErrClockSkew
 	case n.db.Overloaded():
 		return ErrOverloaded

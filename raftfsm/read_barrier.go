@@ -102,12 +102,12 @@ func (n *Node) confirmReadIndex() (ReadIndex, error) {
 	if err := n.confirmLeader(term); err != nil {
 		return ReadIndex{}, err
 	}
-	return ReadIndex{Index: index, Term: term, LeaderID: n.memberIdentity.ID, ClockMs: n.db.ClockMs(), Committed: n.committedFingerprint(index)}, nil
+	return ReadIndex{Index: index, Term: term, LeaderID: n.memberIdentity.ID, ClockMs: n.db.ClockMs(), Committed: n.fingerprintOfCommitted(index)}, nil
 }
 
-// committedFingerprint returns the index, term and checksum of an entry that this leader has
+// fingerprintOfCommitted returns the index, term and checksum of an entry that this leader has
 // committed, whether or not it is applied yet. The result is zero if the entry has been truncated.
-func (n *Node) committedFingerprint(index uint64) EntryMark {
+func (n *Node) fingerprintOfCommitted(index uint64) EntryMark {
 	var entry raft.Log
 	if n.logStore.Store.GetLog(index, &entry) != nil {
 		return EntryMark{}
@@ -223,9 +223,9 @@ func (n *Node) tryReadIndex(ctx context.Context, read window.Read) (uint64, erro
 	case addr == "" || n.o.Peers == nil:
 		return 0, NotLeaderError{}
 	}
-	ask, cancel := context.WithTimeout(ctx, n.o.quorumRPCTimeout())
+	rpcCtx, cancel := context.WithTimeout(ctx, n.o.quorumRPCTimeout())
 	defer cancel()
-	r, err := n.o.Peers.ReadIndex(ask, string(addr))
+	r, err := n.o.Peers.ReadIndex(rpcCtx, string(addr))
 	if err == nil {
 		n.inbox.queueCommitNotice(r)
 	}
@@ -247,8 +247,8 @@ func (n *Node) staleness() time.Duration {
 	if n.raft.State() == raft.Leader {
 		return 0
 	}
-	heard := n.raft.LastContact()
-	if heard.IsZero() {
+	lastContact := n.raft.LastContact()
+	if lastContact.IsZero() {
 		return 1 << 62
 	}
 	// Heartbeats carry neither entries nor the commit index. A member that receives only heartbeats
@@ -261,7 +261,7 @@ func (n *Node) staleness() time.Duration {
 	if applied, _ := n.db.Applied(); applied >= n.raft.CommitIndex() {
 		behind -= tickInterval
 	}
-	return max(time.Since(heard), behind)
+	return max(time.Since(lastContact), behind)
 }
 
 // Query runs a validated query on the local state, once that is as fresh as q.Read requires. It
@@ -350,7 +350,7 @@ func (n *Node) Settled(ctx context.Context, read window.Read, ids []storage.Prod
 func (n *Node) confirmLeader(term uint64) error {
 	var others []raft.Server
 	voters := 1
-	for _, s := range n.servers() {
+	for _, s := range n.currentServers() {
 		if s.Suffrage == raft.Voter && s.ID != n.localID {
 			others = append(others, s)
 			voters++

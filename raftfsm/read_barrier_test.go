@@ -41,7 +41,7 @@ func TestRead_LinearizableAfterElectionOnIdleCluster(t *testing.T) {
 			for _, m := range c.members {
 				if n := m.running(); n != nil {
 					if got, err := queryCount(t, n, window.Linearizable, 10*time.Second); err != nil || got != 7 {
-						t.Errorf("member %s answers %d, %v, want 7", m.id, got, err)
+						t.Errorf("member %s returns %d, %v, want 7", m.id, got, err)
 					}
 				}
 			}
@@ -86,7 +86,7 @@ func TestRead_SeesEveryAcknowledgedWrite(t *testing.T) {
 					least := acked.Load()
 					got, err := queryCount(t, m.running(), window.Linearizable, 10*time.Second)
 					if most := invoked.Load(); err != nil || got < least || got > most {
-						t.Errorf("member %s answers %d, %v, want %d to %d", m.id, got, err, least, most)
+						t.Errorf("member %s returns %d, %v, want %d to %d", m.id, got, err, least, most)
 					}
 				}
 			})
@@ -106,7 +106,7 @@ func TestRead_PartitionedLeaderFails(t *testing.T) {
 		c.partition(old)
 		// A heartbeat acknowledged before the partition must not count either.
 		if got, err := queryCount(t, old.running(), window.Linearizable, time.Second); !errors.Is(err, ErrNoLeader) {
-			t.Errorf("the cut-off leader answers %d, %v, want ErrNoLeader", got, err)
+			t.Errorf("the cut-off leader returns %d, %v, want ErrNoLeader", got, err)
 		}
 		if _, err := queryCount(t, old.running(), window.Stale, time.Second); err != nil {
 			t.Errorf("a stale read at the cut-off member = %v", err)
@@ -125,15 +125,15 @@ func TestRead_PartitionedLeaderFails(t *testing.T) {
 				continue
 			}
 			if got, err := queryCount(t, m.running(), window.Linearizable, 5*time.Second); err != nil || got != 2 {
-				t.Errorf("member %s answers %d, %v, want 2", m.id, got, err)
+				t.Errorf("member %s returns %d, %v, want 2", m.id, got, err)
 			}
 		}
 		if got, err := queryCount(t, old.running(), window.Linearizable, time.Second); !errors.Is(err, ErrNoLeader) {
-			t.Errorf("the cut-off member answers %d, %v, want ErrNoLeader", got, err)
+			t.Errorf("the cut-off member returns %d, %v, want ErrNoLeader", got, err)
 		}
 		c.heal()
 		if got, err := queryCount(t, old.running(), window.Linearizable, 10*time.Second); err != nil || got != 2 {
-			t.Errorf("the old leader answers %d, %v after it is back, want 2", got, err)
+			t.Errorf("the old leader returns %d, %v after it is back, want 2", got, err)
 		}
 		c.awaitCounts(map[string]uint64{"n": 2})
 	})

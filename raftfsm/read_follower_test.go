@@ -40,7 +40,7 @@ func TestRead_FollowerDoesNotWaitForAHeartbeat(t *testing.T) {
 }
 
 // Watches, tokens and stale reads use the state of a follower without asking the leader.
-func TestPaced_SingleWriteIsAppliedEverywhereAtOnce(t *testing.T) {
+func TestPacing_SingleWriteIsAppliedEverywhereAtOnce(t *testing.T) {
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
 		followers := c.followers()
 		for seq := range uint64(5) {

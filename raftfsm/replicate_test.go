@@ -94,7 +94,7 @@ func TestIngest_SharedEntryReturnsOwnOutcomes(t *testing.T) {
 		wg.Wait()
 		for i, outs := range status {
 			if len(outs) != 2 || outs[0].Status != storage.SeqWindow || outs[1].Status != storage.Applied {
-				t.Errorf("call %d got %+v, want the first refused and the second applied", i, outs)
+				t.Errorf("call %d got %+v, want the first rejected and the second applied", i, outs)
 			}
 		}
 		if entries := n.raft.LastIndex() - before; entries > calls/2 {
@@ -116,7 +116,7 @@ func TestIngest_RejectsInvalidWrites(t *testing.T) {
 		if _, err := n.Ingest(context.Background(), []storage.Batch{{}}); err == nil {
 			t.Error("a batch without a number was accepted")
 		}
-		n.members.setLowDisk(nil, ErrDiskFull)
+		n.memberHealth.setLowDisk(nil, ErrDiskFull)
 		if _, err := n.Ingest(context.Background(), []storage.Batch{testBatch(t, 1, 1, "n", 1)}); !errors.Is(err, ErrDiskFull) {
 			t.Errorf("with a voter short of disk = %v, want ErrDiskFull", err)
 		}
@@ -137,7 +137,7 @@ func TestDiskGuard_RaisedAndLifted(t *testing.T) {
 		if a := n.Status().Alarms; len(a) == 0 || a[0] != "disk_full" {
 			t.Errorf("alarms = %v, want disk_full", a)
 		}
-		n.members.setLowDisk(nil, nil) // as the next health check would once space is free
+		n.memberHealth.setLowDisk(nil, nil) // as the next health check would once space is free
 		c.ingest(testBatch(t, 1, 1, "n", 1))
 	})
 }
@@ -164,7 +164,7 @@ func TestFSM_UnknownEntryStopsTheProcess(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, ok := future.Response().(error); !ok {
-			t.Errorf("an entry after the unknown one was answered %v, want an error", future.Response())
+			t.Errorf("an entry after the unknown one got the response %v, want an error", future.Response())
 		}
 		if got := countsByNode(t, n.Store())["n"]; got != 1 {
 			t.Errorf("%d values, want 1: an entry after an unknown one was applied", got)
@@ -231,7 +231,7 @@ func TestMembers_TransferAndRemove(t *testing.T) {
 			t.Errorf("Transfer at a follower = %v", err)
 		}
 		if err := old.running().Transfer(ctx, "nobody"); !errors.Is(err, ErrUnknownMember) {
-			t.Errorf("Transfer to nobody = %v", err)
+			t.Errorf("Transfer to an unknown member = %v", err)
 		}
 		if err := old.running().Transfer(ctx, follower.id); err != nil {
 			t.Fatal(err)

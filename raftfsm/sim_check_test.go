@@ -122,7 +122,7 @@ func (k *simHistory) endRead(b simReadBounds, counts map[string]uint64, lineariz
 		case !linearizable:
 			continue
 		case got < b.acked[node]:
-			return fmt.Errorf("%s has %d values, %d were acknowledged before the question", node, got, b.acked[node])
+			return fmt.Errorf("%s has %d values, %d were acknowledged before the query", node, got, b.acked[node])
 		case got < b.seen[node]:
 			return fmt.Errorf("%s has %d values, an earlier read saw %d", node, got, b.seen[node])
 		}
@@ -221,7 +221,7 @@ func (s *sim) checkEnd() {
 			s.fail("member %s still knows the deleted metric: %v", m.id, err)
 		}
 		if counts, err := simQueryCounts(m.running(), window.Linearizable, 5*time.Second); err != nil || !maps.Equal(counts, s.history.acked) {
-			s.fail("member %s answers %v, %v at the end, want %v", m.id, counts, err, s.history.acked)
+			s.fail("member %s returns %v, %v at the end, want %v", m.id, counts, err, s.history.acked)
 		}
 	}
 }

@@ -144,7 +144,7 @@ func (s *sim) rest(rnd *rand.Rand, mean time.Duration, stop <-chan struct{}) boo
 	}
 }
 
-// write sends a producer's batches, and retries each until it is resolved.
+// write sends a producer's batches, and retries each until it is acknowledged or rejected.
 func (s *sim) write(producer int, rnd *rand.Rand, stop <-chan struct{}) {
 	for s.rest(rnd, simGap, stop) {
 		if s.history.isWindowFull(producer) {
@@ -154,14 +154,14 @@ func (s *sim) write(producer int, rnd *rand.Rand, stop <-chan struct{}) {
 		applied := false
 		for !s.send(name, rnd, &applied) {
 			if !s.rest(rnd, 20*time.Millisecond, stop) {
-				return // the batch stays unresolved
+				return // the outcome of the batch stays unknown
 			}
 		}
 	}
 }
 
-// send makes one attempt at a random member, and reports whether the batch is resolved. One
-// response in twenty is lost.
+// send makes one attempt at a random member, and reports whether the batch is acknowledged or
+// rejected. One response in twenty is lost.
 func (s *sim) send(name simBatchID, rnd *rand.Rand, applied *bool) bool {
 	b, err := name.batch()
 	if err != nil {
@@ -188,7 +188,7 @@ func (s *sim) send(name simBatchID, rnd *rand.Rand, applied *bool) bool {
 		s.fail("batch %v is applied twice, the second time at index %d", name, outs[0].Index)
 		return true
 	case outs[0].Status != storage.Applied && outs[0].Status != storage.Duplicate:
-		s.fail("batch %v at %s is answered %v", name, n.ID(), outs[0].Status)
+		s.fail("batch %v at %s got the response %v", name, n.ID(), outs[0].Status)
 		return true
 	}
 	*applied = *applied || outs[0].Status == storage.Applied
@@ -246,7 +246,7 @@ func (s *sim) deleteAll(deadline time.Time) {
 	}
 }
 
-// repeatLast resends the last resolved batch of each producer. It must be a duplicate, although its
+// repeatLast resends the last finished batch of each producer. It must be a duplicate, although its
 // values in simDeleted are gone.
 func (s *sim) repeatLast(settled []simBatchID, deadline time.Time) {
 	last := make(map[int]simBatchID)
@@ -262,7 +262,7 @@ func (s *sim) repeatLast(settled []simBatchID, deadline time.Time) {
 				cancel()
 				if sent = err == nil; sent {
 					if outs[0].Status != storage.Duplicate {
-						s.fail("batch %v, whose values were deleted, is answered %v when it comes again", name, outs[0].Status)
+						s.fail("batch %v, whose values were deleted, got the response %v when it comes again", name, outs[0].Status)
 					}
 					break
 				}

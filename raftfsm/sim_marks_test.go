@@ -59,7 +59,7 @@ func (s *sim) mark(rnd *rand.Rand, stop <-chan struct{}) {
 				s.fail("two writers have set the mark to %d", count+1)
 			}
 		case outs[0].Status != storage.Moved:
-			s.fail("values with marks at %s are answered %v", n.ID(), outs[0].Status)
+			s.fail("values with marks at %s get the response %v", n.ID(), outs[0].Status)
 		}
 	}
 }

@@ -142,7 +142,7 @@ func (s *sim) load(rnd *rand.Rand, last time.Duration) {
 	load.Wait()
 }
 
-// resolve retries a batch until it is resolved.
+// resolve retries a batch until it is acknowledged or rejected.
 func (s *sim) resolve(name simBatchID, rnd *rand.Rand, deadline time.Time) {
 	for applied := false; !s.send(name, rnd, &applied); {
 		if time.Now().After(deadline) || !s.net.sleep(20*time.Millisecond) {
@@ -185,7 +185,7 @@ func (s *sim) describeMembers() (text string) {
 	for _, m := range s.members {
 		if n := m.running(); n != nil {
 			text += fmt.Sprintf("\n%s: %v in term %d, last index %d, committed %d, differences %q, stopped with %v",
-				m.id, n.raft.State(), n.raft.CurrentTerm(), n.raft.LastIndex(), n.logStore.Committed(), n.divergedPeers.alarmTexts(n.servers()), m.stopped.Load())
+				m.id, n.raft.State(), n.raft.CurrentTerm(), n.raft.LastIndex(), n.logStore.Committed(), n.divergedPeers.alarmTexts(n.currentServers()), m.stopped.Load())
 		}
 	}
 	return text
@@ -212,7 +212,7 @@ func (s *sim) salvage(m *simMember) {
 			done, err = found.HandIn(ctx, simSalvage{s}, HandInOptions{Keep: filepath.Join(s.dir, "refused")})
 		}
 		if err == nil && (len(done.Refused) > 0 || found.Merged > 0 || len(found.Unreadable) > 0) {
-			s.fail("salvage %s: refused %v, %d merged, unreadable %v", m.id, done.Refused, found.Merged, found.Unreadable)
+			s.fail("salvage %s: rejected %v, %d merged, unreadable %v", m.id, done.Refused, found.Merged, found.Unreadable)
 		}
 		if err == nil || s.failed() {
 			return
@@ -244,7 +244,7 @@ func (s *sim) rejoin(members ...*simMember) {
 }
 
 // tryMembers calls a function on each running member until it succeeds, and returns the last error.
-func (s *sim) tryMembers(ask func(context.Context, *Node) error) error {
+func (s *sim) tryMembers(rpcCtx func(context.Context, *Node) error) error {
 	err := errors.New("no member runs")
 	for _, m := range s.members {
 		n := m.running()
@@ -252,7 +252,7 @@ func (s *sim) tryMembers(ask func(context.Context, *Node) error) error {
 			continue
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
-		err = ask(ctx, n)
+		err = rpcCtx(ctx, n)
 		cancel()
 		if err == nil || errors.Is(err, ErrUnknownMember) {
 			return err

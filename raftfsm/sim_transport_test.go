@@ -172,7 +172,7 @@ func simInto[T any](dst *T, answer any, err error) error {
 	}
 	r, ok := answer.(*T)
 	if !ok {
-		return fmt.Errorf("answer is a %T", answer)
+		return fmt.Errorf("response is a %T", answer)
 	}
 	*dst = *r
 	return nil

@@ -190,8 +190,8 @@ func (s *snapshotStore) advancePastLastSnapshot() {
 	_ = s.db.WaitApplied(ctx, applied+1)
 }
 
-// receivedSnapshotReader passes a received snapshot through Raft to Restore. Restore uses the file's path
-// and never calls Read.
+// receivedSnapshotReader passes a received snapshot through Raft to Restore. Restore uses the
+// file's path and never calls Read.
 type receivedSnapshotReader struct {
 	*receivedSnapshot
 	store *snapshotStore

@@ -129,7 +129,7 @@ func TestSnapshot_InstallOnMemberThatWasAway(t *testing.T) {
 		c.ready()
 		c.awaitCounts(map[string]uint64{"n": 60})
 		if names, _ := filepath.Glob(filepath.Join(away.dir, "group-0", receivedSnapshotPrefix+"*")); len(names) != 0 {
-			t.Errorf("left behind: %v", names)
+			t.Errorf("leftover files: %v", names)
 		}
 	})
 }
@@ -264,7 +264,7 @@ func TestSnapshot_DamagedInstallIsRejected(t *testing.T) {
 			t.Fatal(err)
 		}
 		if int64(len(data)) != meta.Size {
-			t.Errorf("the stream has %d bytes, its meta says %d", len(data), meta.Size)
+			t.Errorf("the stream has %d bytes, its metadata gives %d", len(data), meta.Size)
 		}
 		install := func(index uint64, data []byte) error {
 			sink, err := store.Create(1, index, meta.Term, meta.Configuration, meta.ConfigurationIndex, nil)
@@ -296,7 +296,7 @@ func TestSnapshot_DamagedInstallIsRejected(t *testing.T) {
 		}
 		data[at+len(row)/2] ^= 1
 		if err := install(meta.Index, data); err == nil {
-			t.Error("a snapshot with a damaged sketch was accepted")
+			t.Error("a snapshot with a corrupt sketch was accepted")
 		}
 		sink, err := store.Create(1, 9, 1, meta.Configuration, 1, nil)
 		if err != nil {

@@ -41,7 +41,7 @@ func TestHeartbeat_DeposedLeaderAppendsNothing(t *testing.T) {
 	})
 }
 
-func TestHeartbeat_AnsweredWhileTheDiskIsStalled(t *testing.T) {
+func TestHeartbeat_HandledWhileTheDiskIsStalled(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var disk stuckDisk
 		c := startCluster(t, 3, func(o *Options) {
@@ -60,7 +60,7 @@ func TestHeartbeat_AnsweredWhileTheDiskIsStalled(t *testing.T) {
 	})
 }
 
-func TestTermStore_FastPathOnlyInTheHighestTerm(t *testing.T) {
+func TestTermGuardedStore_FastPathOnlyInTheHighestTerm(t *testing.T) {
 	s := termGuardedStore{StableStore: raft.NewInmemStore()}
 	if err := errors.Join(s.SetUint64(currentTermKey, 5), s.SetUint64([]byte("LastVoteTerm"), 6)); err != nil {
 		t.Fatal(err)
@@ -76,7 +76,7 @@ func TestTermStore_FastPathOnlyInTheHighestTerm(t *testing.T) {
 }
 
 // Raft's handler may write the term that it has read, so no later one may be stored meanwhile.
-func TestTermStore_TermWaitsForTheFastPath(t *testing.T) {
+func TestTermGuardedStore_TermWaitsForTheFastPath(t *testing.T) {
 	s := termGuardedStore{StableStore: raft.NewInmemStore()}
 	if err := s.SetUint64(currentTermKey, 5); err != nil {
 		t.Fatal(err)

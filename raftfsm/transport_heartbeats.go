@@ -11,9 +11,9 @@ import (
 // heartbeatPacingTransport is the outermost Raft transport. It reduces the traffic of an idle leader.
 //
 // Raft alone would send each follower 35 requests a second, each waking two processes: 20
-// heartbeats, and 15 updates of the commit index (Config.CommitTimeout). heartbeatPacingTransport allows four
-// heartbeats per timeout, aligned across followers. It sends the commit index only when it has
-// changed: after the next heartbeat, or immediately after a write that ends an idle period.
+// heartbeats, and 15 updates of the commit index (Config.CommitTimeout). heartbeatPacingTransport
+// allows four heartbeats per timeout, aligned across followers. It sends the commit index only when
+// it has changed: after the next heartbeat, or immediately after a write that ends an idle period.
 type heartbeatPacingTransport struct {
 	leaderGuardTransport
 	heartbeatInterval time.Duration // time between heartbeats, a quarter of the heartbeat timeout
@@ -51,7 +51,7 @@ func (t *heartbeatPacingTransport) AppendEntries(id raft.ServerID, to raft.Serve
 			t.waitForFollowerHeartbeat(id, req.Term)
 		} else if resp.Success {
 			t.sendRemainingEntries(id, to, req, entries)
-			t.recordAccepted(id, req)
+			t.recordAcceptedRequest(id, req)
 			// another follower may have completed the quorum already, so the entries may be
 			// committed
 			t.sendCommitIndexEarly()
@@ -132,7 +132,7 @@ func (t *heartbeatPacingTransport) hasMissedHeartbeat(id raft.ServerID) bool {
 func (t *heartbeatPacingTransport) mayBlockReplication(id raft.ServerID, term uint64) bool {
 	n := t.node
 	return n.raftStarted.Load() && n.raft.State() == raft.Leader && n.raft.CurrentTerm() == term && n.lastTransferTerm.Load() < term &&
-		slices.ContainsFunc(n.servers(), func(s raft.Server) bool { return s.ID == id })
+		slices.ContainsFunc(n.currentServers(), func(s raft.Server) bool { return s.ID == id })
 }
 
 // sendCommitIndexEarly sends the commit index to the followers that have the committed entry,
@@ -175,7 +175,7 @@ func (t *heartbeatPacingTransport) sendCommitIndexLocked(id raft.ServerID, to ra
 			req.PrevLogEntry, req.PrevLogTerm, req.LeaderCommitIndex = index, term, index
 			var resp raft.AppendEntriesResponse
 			if err := t.leaderGuardTransport.AppendEntries(id, to, &req, &resp); err == nil && resp.Success {
-				t.recordAccepted(id, &req)
+				t.recordAcceptedRequest(id, &req)
 			}
 		}
 		t.mu.Lock()
@@ -184,8 +184,8 @@ func (t *heartbeatPacingTransport) sendCommitIndexLocked(id raft.ServerID, to ra
 	})
 }
 
-// recordAccepted updates a follower's match and commit index after it has accepted req.
-func (t *heartbeatPacingTransport) recordAccepted(id raft.ServerID, req *raft.AppendEntriesRequest) {
+// recordAcceptedRequest updates a follower's match and commit index after it has accepted req.
+func (t *heartbeatPacingTransport) recordAcceptedRequest(id raft.ServerID, req *raft.AppendEntriesRequest) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	p := t.followerStateLocked(id)

@@ -20,7 +20,7 @@ func (c countingTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress
 }
 
 // An idle leader sends few requests, yet its followers apply a new entry promptly.
-func TestPaced_FewRequestsAndNoLateEntries(t *testing.T) {
+func TestPacing_FewRequestsAndNoLateEntries(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var requests atomic.Int64
 		c := startInmemCluster(t, 3, func(o *Options) {
@@ -51,7 +51,7 @@ func TestPaced_FewRequestsAndNoLateEntries(t *testing.T) {
 }
 
 // A leader keeps sending heartbeats after its wall clock is set back.
-func TestPaced_ClockSetBack(t *testing.T) {
+func TestPacing_ClockSetBack(t *testing.T) {
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
 		n, to := c.leader().running(), c.followers()[0].running()
 		quiet := &heartbeatPacingTransport{leaderGuardTransport: n.transport, heartbeatInterval: 75 * time.Millisecond, followerByID: map[raft.ServerID]*followerState{to.localID: {lastHeartbeatAt: time.Now().Add(time.Hour)}}}
@@ -64,7 +64,7 @@ func TestPaced_ClockSetBack(t *testing.T) {
 }
 
 // A member catches up soon after its return, however long it was down.
-func TestPaced_MemberCatchesUpSoon(t *testing.T) {
+func TestPacing_MemberCatchesUpSoon(t *testing.T) {
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
 		for i, down := range []time.Duration{time.Second, 14 * time.Second, 25 * time.Second, time.Minute, 10 * time.Minute} {
 			m := c.followers()[0]
@@ -83,7 +83,7 @@ func TestPaced_MemberCatchesUpSoon(t *testing.T) {
 
 // Raft accepts no writes until the replication goroutine for a transfer's target has seen the
 // transfer, so that goroutine must not stay blocked.
-func TestPaced_WritesAfterTransfersToMemberThatIsDown(t *testing.T) {
+func TestPacing_WritesAfterTransfersToMemberThatIsDown(t *testing.T) {
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
 		n, m := c.leader().running(), c.followers()[0]
 		m.kill()
@@ -98,7 +98,7 @@ func TestPaced_WritesAfterTransfersToMemberThatIsDown(t *testing.T) {
 	})
 }
 
-func TestPaced_HeartbeatsDoNotWaitForTheStore(t *testing.T) {
+func TestPacing_HeartbeatsDoNotWaitForTheStore(t *testing.T) {
 	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
 		quiet := &heartbeatPacingTransport{leaderGuardTransport: c.leader().running().transport, followerByID: map[raft.ServerID]*followerState{"f": {matchIndex: 1}}}
 		began := time.Now()
@@ -129,7 +129,7 @@ func (a *limitedFollower) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, r
 }
 
 // Raft assumes that the follower has stored all entries that remain in the request.
-func TestPaced_SendsCommittedEntriesInParts(t *testing.T) {
+func TestPacing_SendsCommittedEntriesInParts(t *testing.T) {
 	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
 		n, data := c.leader().running(), make([]byte, 1<<20) // two entries fit in a request
 		for _, tc := range []struct {

@@ -110,7 +110,7 @@ func (in *rpcInbox) deliverWithBackpressure(ctx context.Context, rpc raft.RPC) {
 	if req, ok := rpc.Command.(*raft.AppendEntriesRequest); ok {
 		rpc.Command = capCommitIndex(req)
 		if len(req.Entries) > 0 {
-			index = n.logStore.appliedIndexForBacklog(n.logStore.Committed(), n.raft.CommitIndex(), n.o.maxUnappliedBytes)
+			index = n.logStore.indexToApplyForBacklogLimit(n.logStore.Committed(), n.raft.CommitIndex(), n.o.maxUnappliedBytes)
 		}
 	}
 	if index == 0 {

@@ -77,8 +77,8 @@ func (n *Node) isWorthTruncating(keep uint64) bool {
 	return entries > keptEntries+n.o.SnapshotEntries/2 || bytes > keptBytes+n.o.SnapshotBytes/2
 }
 
-// maxPinnedStateBytes returns how much disk space an outgoing snapshot or backup may keep in use, in old
-// pages of the state file, before it is aborted.
+// maxPinnedStateBytes returns how much disk space an outgoing snapshot or backup may keep in use,
+// in old pages of the state file, before it is aborted.
 func (n *Node) maxPinnedStateBytes() int64 {
 	free := n.o.freeDiskBytes(n.dir)
 	if free < 0 {

@@ -57,16 +57,16 @@ type laggingPeerTracker struct {
 }
 
 type peerProgress struct {
-	appliedIndex uint64    // last reported applied index; initially the first index of the local log
-	absentSince  time.Time // zero while the member responds and can accept entries
-	lagging      bool      // the member is absent, or lacks entries that a truncation would remove
-	logRetained  bool
+	appliedIndex  uint64    // last reported applied index; initially the first index of the local log
+	absentSince   time.Time // zero while the member responds and can accept entries
+	isLagging     bool      // the member is absent, or lacks entries that a truncation would remove
+	isLogRetained bool
 }
 
 // hasLaggingPeer reports whether a member was lagging at the last call to firstIndexNeededByPeers.
 func (t *laggingPeerTracker) hasLaggingPeer() bool {
 	for _, p := range t.progressByPeer {
-		if p.lagging {
+		if p.isLagging {
 			return true
 		}
 	}
@@ -95,21 +95,21 @@ func (n *Node) firstIndexNeededByPeers() (keep uint64) {
 		hold := LogHold{LimitBytes: n.maxLogBytesForPeer(p.absentSince.IsZero())}
 		hold.Member, _ = splitServerID(server)
 		_, hold.Bytes = n.logStore.sizeFrom(from)
-		refusal := n.reasonNotToRetainLog(p, hold, first)
+		reasonNotToRetain := n.reasonNotToRetainLog(p, hold, first)
 		// Also consider members that are past the expected truncation point, because the flush may
 		// move that point to a later index.
-		if refusal == "" && (keep == 0 || from < keep) {
+		if reasonNotToRetain == "" && (keep == 0 || from < keep) {
 			keep = from
 		}
-		p.lagging = p.appliedIndex < cut || !p.absentSince.IsZero()
-		held := refusal == "" && from < cut
+		p.isLagging = p.appliedIndex < cut || !p.absentSince.IsZero()
+		held := reasonNotToRetain == "" && from < cut
 		switch {
-		case held && !p.logRetained && !p.absentSince.IsZero():
+		case held && !p.isLogRetained && !p.absentSince.IsZero():
 			n.log.Info("holding the log for an absent member", "id", hold.Member, "limit_bytes", hold.LimitBytes)
-		case p.logRetained && refusal != "":
-			n.log.Warn("log is no longer held, the member will need a snapshot", "id", hold.Member, "reason", refusal, "bytes", hold.Bytes, "limit_bytes", hold.LimitBytes)
+		case p.isLogRetained && reasonNotToRetain != "":
+			n.log.Warn("log is no longer held, the member will need a snapshot", "id", hold.Member, "reason", reasonNotToRetain, "bytes", hold.Bytes, "limit_bytes", hold.LimitBytes)
 		}
-		if p.logRetained = held; held {
+		if p.isLogRetained = held; held {
 			holds = append(holds, hold)
 		}
 	}
@@ -161,7 +161,7 @@ func (n *Node) pollPeerProgress() {
 	ctx, cancel := context.WithTimeout(n.ctx, peerTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
-	for _, s := range n.servers() {
+	for _, s := range n.currentServers() {
 		if s.ID == n.localID || n.o.Peers == nil {
 			continue
 		}
@@ -173,16 +173,16 @@ func (n *Node) pollPeerProgress() {
 		wg.Go(func() {
 			h, err := n.o.Peers.Heartbeat(ctx, string(s.Address))
 			id, uuid := splitServerID(s.ID)
-			answered := err == nil && h.ID == id && (h.UUID == "" || h.UUID == uuid)
-			if answered {
+			responded := err == nil && h.ID == id && (h.UUID == "" || h.UUID == uuid)
+			if responded {
 				p.appliedIndex = h.AppliedIndex
 			}
-			short := h.FreeDiskBytes >= 0 && h.FreeDiskBytes < h.MinFreeDisk || n.members.isReplicationSuspended(s.ID)
+			short := h.FreeDiskBytes >= 0 && h.FreeDiskBytes < h.MinFreeDisk || n.memberHealth.isReplicationSuspended(s.ID)
 			// A member that needs a snapshot but is too old to read it makes no progress, so treat
 			// it as absent.
 			stuck := p.appliedIndex+1 < n.logStore.cachedFirstIndex() && !n.canInstallOurSnapshots(h.Formats)
 			switch {
-			case answered && !short && !stuck:
+			case responded && !short && !stuck:
 				p.absentSince = time.Time{}
 			case p.absentSince.IsZero():
 				p.absentSince = time.Now()

@@ -192,7 +192,7 @@ func TestLogStore_TruncatesALongLogInSteps(t *testing.T) {
 			n.logStore.totalBytes += deleteStepBytes / 3
 		}
 		n.logStore.mu.Unlock()
-		if end := n.logStore.deleteStepEnd(1); end != 3 {
+		if end := n.logStore.lastIndexOfDeleteStep(1); end != 3 {
 			t.Errorf("stepEnd(1) = %d, want 3", end)
 		}
 		if err := n.snapshotKeepingLogFrom(t.Context(), 11); err != nil {

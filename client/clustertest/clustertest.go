@@ -60,8 +60,8 @@ import (
 // waitTimeout bounds every wait. It is generous because tests run on busy machines.
 const waitTimeout = 60 * time.Second
 
-// realTimeTimeoutScale is the default raftfsm.Options.TimeoutScale of a cluster that does not run in fake
-// time. A larger value tolerates longer pauses, a smaller one fails over sooner.
+// realTimeTimeoutScale is the default raftfsm.Options.TimeoutScale of a cluster that does not run
+// in fake time. A larger value tolerates longer pauses, a smaller one fails over sooner.
 const realTimeTimeoutScale = 2
 
 // Options configure a test cluster. The zero value suits most tests.

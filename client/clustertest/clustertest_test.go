@@ -161,7 +161,7 @@ func TestPartition_BlocksBothDirections(t *testing.T) {
 			t.Fatal(err)
 		}
 		if n, err := old.Read(make([]byte, 4096)); n == 0 || err != nil {
-			t.Errorf("the request of the partition is answered after it with %d bytes, %v", n, err)
+			t.Errorf("the request of the partition gets a response after the partition with %d bytes, %v", n, err)
 		}
 		c.WaitEqual()
 	})
@@ -336,7 +336,7 @@ func TestWaitEqual_FailsWhenMembersDiffer(t *testing.T) {
 		pair := &Cluster{t: f, members: []*member{c.members[c.indexOf(leader)], c.members[follower]}}
 		go pair.waitForEqualState(0)
 		if said := <-f.messages; !strings.Contains(said, "differ at index") || !strings.Contains(said, "rows") {
-			t.Errorf("waitEqual failed with %q", said)
+			t.Errorf("waitForEqualState failed with %q", said)
 		}
 	})
 }

@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// stallingConn is a connection that stalls while its link is partitioned. Reads and writes then block until
-// the link is healed, their deadline passes, or the member closes the connection. The peer sees
-// such a close only after the link is healed.
+// stallingConn is a connection that stalls while its link is partitioned. Reads and writes then
+// block until the link is healed, their deadline passes, or the member closes the connection. The
+// peer sees such a close only after the link is healed.
 type stallingConn struct {
 	net.Conn
 	link      *simulatedLink

@@ -10,9 +10,9 @@ import (
 // dialTimeout bounds a dial during a partition. It matches the timeout of a member's own dialer.
 const dialTimeout = 2 * time.Second
 
-// simulatedLink is the simulated network link of one member. All connections to and from the member pass
-// through it. It holds the member's port for the whole test, so that the port is not reassigned
-// while the member is down.
+// simulatedLink is the simulated network link of one member. All connections to and from the member
+// pass through it. It holds the member's port for the whole test, so that the port is not
+// reassigned while the member is down.
 //
 // During a partition no data arrives in either direction, and neither side sees a reset or EOF.
 // Data already sent stays in the buffers and arrives when the link is healed, as with TCP

@@ -54,7 +54,7 @@ func dump(rs []record.Record) (out []string) {
 func checkFound(t testing.TB, found record.Contents, want ...record.Record) {
 	t.Helper()
 	if len(found.Corruption) > 0 {
-		t.Errorf("damage: %v", found.Corruption)
+		t.Errorf("corruption: %v", found.Corruption)
 	}
 	if !slices.Equal(dump(found.Records), dump(want)) {
 		t.Errorf("found %d records, want %d: %v", len(found.Records), len(want), found.Records)
@@ -207,7 +207,7 @@ func TestOpen_DamageIsContainedAndReported(t *testing.T) {
 		if len(found.Corruption) > 0 {
 			reported++
 			if _, err := os.Stat(filepath.Join(dir, DamagedName)); err != nil {
-				t.Errorf("round %d: the damaged file was not kept: %v", i, err)
+				t.Errorf("round %d: the corrupt file was not kept: %v", i, err)
 			}
 		} else if len(found.Records) < len(all) && len(bad) > 0 {
 			t.Errorf("round %d, %s: %d of %d records and nothing reported", i, kind, len(found.Records), len(all))
@@ -216,7 +216,7 @@ func TestOpen_DamageIsContainedAndReported(t *testing.T) {
 			t.Errorf("round %d, %s: commit afterwards: %v", i, kind, err)
 		}
 	}
-	t.Logf("%d of %d records kept over %d damaged files, damage reported for %d", kept, rounds*len(all), rounds, reported)
+	t.Logf("%d of %d records kept over %d corrupt files, corruption reported for %d", kept, rounds*len(all), rounds, reported)
 	if kept < rounds*len(all)/4 {
 		t.Errorf("%d of %d records kept, want at least a quarter", kept, rounds*len(all))
 	}
@@ -241,7 +241,7 @@ func TestOpen_SkipsOnlyTheDamagedRecord(t *testing.T) {
 	}
 	_, found := mustOpen(t, dir)
 	if len(found.Corruption) != 1 || !strings.Contains(found.Corruption[0].Error(), "640000000000000008") {
-		t.Errorf("damage = %v, want record 8 named", found.Corruption)
+		t.Errorf("corruption = %v, want record 8 named", found.Corruption)
 	}
 	checkFound(t, record.Contents{Records: found.Records}, slices.Delete(slices.Clone(all), 7, 8)...)
 }

@@ -35,7 +35,7 @@ type rateLimiter struct {
 	lastLoggedAt map[string]time.Time
 }
 
-func (l *rateLimiter) allow(msg string) bool {
+func (l *rateLimiter) allowMessage(msg string) bool {
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -67,7 +67,7 @@ func (a *slogAdapter) Log(level hclog.Level, msg string, args ...any) {
 		return
 	}
 	l := slogLevel(level)
-	if !a.log.Enabled(context.Background(), l) || l >= slog.LevelWarn && !a.rateLimiter.allow(msg) {
+	if !a.log.Enabled(context.Background(), l) || l >= slog.LevelWarn && !a.rateLimiter.allowMessage(msg) {
 		return
 	}
 	a.log.Log(context.Background(), l, msg, formatArgs(args)...)
@@ -79,7 +79,7 @@ func formatArgs(args []any) []any {
 	for i, a := range args {
 		if f, ok := a.(hclog.Format); ok && len(f) > 0 {
 			if pattern, ok := f[0].(string); ok {
-				a = lazyFormat{pattern, f[1:]}
+				a = lazyFormattedValue{pattern, f[1:]}
 			}
 		}
 		out[i] = a
@@ -87,12 +87,12 @@ func formatArgs(args []any) []any {
 	return out
 }
 
-type lazyFormat struct {
+type lazyFormattedValue struct {
 	pattern string
 	args    []any
 }
 
-func (l lazyFormat) LogValue() slog.Value {
+func (l lazyFormattedValue) LogValue() slog.Value {
 	return slog.StringValue(fmt.Sprintf(l.pattern, l.args...))
 }
 

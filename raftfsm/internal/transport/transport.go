@@ -213,20 +213,20 @@ func (l *Layer) Dial(endpoint raft.ServerAddress, timeout time.Duration) (net.Co
 	if err != nil {
 		return nil, err
 	}
-	if err := l.handshake(c, address, timeout); err != nil {
-		return nil, errors.Join(err, ignoreClosed(c.Close()))
+	if err := l.sendUpgradeRequest(c, address, timeout); err != nil {
+		return nil, errors.Join(err, ignoreErrClosed(c.Close()))
 	}
 	return c, nil
 }
 
-func ignoreClosed(err error) error {
+func ignoreErrClosed(err error) error {
 	if errors.Is(err, net.ErrClosed) {
 		return nil
 	}
 	return err
 }
 
-func (l *Layer) handshake(c *raftConn, address string, timeout time.Duration) error {
+func (l *Layer) sendUpgradeRequest(c *raftConn, address string, timeout time.Duration) error {
 	cluster := l.member.ClusterID()
 	if cluster == "" {
 		return errors.New("raftfsm: dial: the cluster id is not known yet")

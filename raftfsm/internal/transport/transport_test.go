@@ -112,11 +112,11 @@ func TestLayer_CarriesBytesBothWays(t *testing.T) {
 			}
 		}
 		f(out, in, "request")
-		f(in, out, "answer")
+		f(in, out, "response")
 		// The deadlines of the HTTP server must be cleared, so that an idle connection stays open.
 		time.Sleep(time.Hour)
 		f(out, in, "later request")
-		f(in, out, "later answer")
+		f(in, out, "later response")
 		if s, ok := in.(*raftConn); !ok || s.layer != server {
 			t.Errorf("accepted a %T", in)
 		}
@@ -196,7 +196,7 @@ func TestLayer_RejectsBeforeAnyByteIsDecoded(t *testing.T) {
 			defer resp.Body.Close()
 			if resp.StatusCode != want {
 				body, _ := io.ReadAll(resp.Body)
-				t.Errorf("%q was answered %d %s, want %d", text, resp.StatusCode, body, want)
+				t.Errorf("%q got the response %d %s, want %d", text, resp.StatusCode, body, want)
 			}
 		}
 		f(addr, upgradeText("c2", a, b, "0"), http.StatusConflict)
@@ -213,7 +213,7 @@ func TestLayer_RejectsBeforeAnyByteIsDecoded(t *testing.T) {
 		server.mu.Lock()
 		defer server.mu.Unlock()
 		if len(server.conns) != 0 {
-			t.Errorf("%d refused connections were taken over", len(server.conns))
+			t.Errorf("%d rejected connections were hijacked", len(server.conns))
 		}
 	})
 }
@@ -243,7 +243,7 @@ func TestLayer_SilentPeerEndsTheHandshake(t *testing.T) {
 		addr := ln.Addr().String()
 		start := time.Now()
 		if _, err := dialer(t, "c1").Dial(Endpoint("b@x", addr), 50*time.Millisecond); err == nil {
-			t.Error("Dial to a peer that never answers returned no error")
+			t.Error("Dial to a peer that never responds returned no error")
 		}
 		if d := time.Since(start); d != 50*time.Millisecond {
 			t.Errorf("Dial took %v, its timeout is 50 ms", d)
