@@ -16,10 +16,10 @@ import (
 
 // Values of Token.Role.
 const (
-	RoleRead    = tokens.RoleRead    // may run queries, list data and view the web UI
-	RoleWrite   = tokens.RoleWrite   // may ingest values
-	RoleAdmin   = tokens.RoleAdmin   // may make every request
-	RoleMetrics = tokens.RoleMetrics // may scrape the members' own Prometheus metrics
+	RoleRead    = tokens.RoleRead    // the token may run queries, list data and view the web UI
+	RoleWrite   = tokens.RoleWrite   // the token may ingest values
+	RoleAdmin   = tokens.RoleAdmin   // the token may make every request
+	RoleMetrics = tokens.RoleMetrics // the token may scrape the members' own Prometheus metrics
 )
 
 // Token describes the permissions of clients that present its secret. The cluster stores only a

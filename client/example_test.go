@@ -153,8 +153,9 @@ func ExampleRecorder_Err() {
 		fmt.Println("closed")
 	}
 	// Output:
-	// true refused 1 value: metric: unexpected " " after the name; a name consists of letters,
-	// digits, _ and : (bad_metric) refused 1 value: value: NaN is not a finite number (not_finite)
+	// true
+	// refused 1 value: metric: unexpected " " after the name; a name consists of letters, digits, _ and : (bad_metric)
+	// refused 1 value: value: NaN is not a finite number (not_finite)
 	// closed
 }
 

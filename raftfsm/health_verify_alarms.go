@@ -34,7 +34,7 @@ func (n *Node) watchVerifications() {
 	}
 	v, err := n.Verification(n.ctx, id)
 	if err != nil {
-		return // the next poll retries
+		return // the next call polls the members again
 	}
 	before := n.verifications.faults.alarmNames()
 	n.verifications.faults.recordResults(&v)

@@ -133,7 +133,7 @@ func (n *Node) sendHellos(addrs []string, me Hello) map[string]Hello {
 			r, err := n.o.Peers.Hello(ctx, addr, me)
 			if err != nil {
 				n.log.Debug("hello request failed", "address", addr, "error", err)
-				return // the next round retries
+				return // the caller sends another Hello on its next attempt
 			}
 			mu.Lock()
 			defer mu.Unlock()

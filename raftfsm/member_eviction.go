@@ -81,7 +81,7 @@ func (n *Node) checkEvicted(addrs []string, silent bool) error {
 		}
 		cancel()
 		if err != nil {
-			continue // the next check retries
+			continue // the next eviction check contacts the leader again
 		}
 		switch ours := n.Identity().History; {
 		case leader.History > ours:
@@ -106,7 +106,7 @@ func (n *Node) checkEvicted(addrs []string, silent bool) error {
 				return err
 			}
 			if err != nil {
-				n.log.Info("the leader rejected this member's join request", "error", err) // the next check retries
+				n.log.Info("the leader rejected this member's join request", "error", err)
 			}
 		}
 	}

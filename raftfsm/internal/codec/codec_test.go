@@ -251,7 +251,7 @@ func TestDecode_RejectsMalformedEntries(t *testing.T) {
 	f(withChecksum("01 03 00 00 ff ff ff ff 0f"), "batches: 4294967295 exceeds the limit of 0")
 	f(withChecksum("01 03 00 00 01"+producer+"00 00 0000000000000000 00 00 00"), "seq: 0")
 	f(withChecksum("01 03 00 00 01"+producer+"01 00 0000000000000000 02 01 05 00"), "refused entries: 1 are listed, want 2")
-	f(withChecksum("01 03 00 00 01"+producer+"01 00 0000000000000000 02 02 05 00 00"), "out of order")
+	f(withChecksum("01 03 00 00 01"+producer+"01 00 0000000000000000 02 02 05 00 00"), "do not ascend")
 	f(withChecksum("01 03 00 00 01"+producer+"01 00 0000000000000000 00 00 01 00 00 00 00 00"), "metric: empty")
 	f(withChecksum("01 03 00 00 01"+producer+"01 00 0000000000000000 00 00 01 01 6d 01 6e 00 00 05 01"), "sketch: need 5 bytes, but only 1 are left")
 	f(withChecksum("01 0a 00 00 00 01 00"), "batch of a sum: index 0 is out of range for 0 batches")

@@ -107,7 +107,7 @@ func (s *Store) swapInShrunkFile(spare *paddedStore) error {
 	return s.writeErr
 }
 
-// copyTo copies to the store into all entries that follow the last entry of into.
+// copyTo appends the entries that the destination does not have yet, from its last index on.
 func (p *paddedStore) copyTo(ctx context.Context, into *paddedStore) error {
 	first, firstErr := p.FirstIndex()
 	last, lastErr := p.LastIndex()

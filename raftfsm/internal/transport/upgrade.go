@@ -47,13 +47,13 @@ func (l *Layer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return // the layer is shutting down, and trackConn has closed the connection
 	}
 	if err := writeUpgradeResponse(c, rw.Writer, ours); err != nil {
-		_ = c.Close() // the peer dials again
+		_ = c.Close() // the peer will dial again, so the error is not reported
 		return
 	}
 	select {
 	case l.acceptedConns <- c:
 	case <-l.done:
-		_ = c.Close() // the layer was closed in the meantime
+		_ = c.Close() // the transport was closed during the handshake
 	}
 }
 
