@@ -175,6 +175,19 @@ func (s *sender) drainSource(a *sourceState, start int64) {
 	s.enqueue(out)
 }
 
+// drainOpenBucket queues the values that the given recorders and trackers have recorded so far. It
+// reads the current bucket under sender.drainMu, so that the bucket cannot end in between.
+func (s *sender) drainOpenBucket(sources []*sourceState) {
+	s.drainMu.Lock()
+	defer s.drainMu.Unlock()
+	s.mu.Lock()
+	open := s.openBucketStart
+	s.mu.Unlock()
+	for _, a := range sources {
+		s.drainSource(a, open)
+	}
+}
+
 // flushAll flushes all registered recorders and trackers. It implements Client.Flush.
 func (s *sender) flushAll(ctx context.Context) error {
 	if s.isClosed() {
@@ -200,14 +213,7 @@ func (s *sender) flush(ctx context.Context, sources []*sourceState) error {
 // sendAndWait sends the values of the given recorders and trackers, and waits until they are
 // acknowledged or lost. It returns nil unless ctx ends or the client is closed first.
 func (s *sender) sendAndWait(ctx context.Context, sources []*sourceState) *UnsentError {
-	s.drainMu.Lock()
-	s.mu.Lock()
-	open := s.openBucketStart
-	s.mu.Unlock()
-	for _, a := range sources {
-		s.drainSource(a, open)
-	}
-	s.drainMu.Unlock()
+	s.drainOpenBucket(sources)
 
 	s.mu.Lock()
 	var waits []*flushGroup

@@ -301,7 +301,7 @@ func (s *sender) spoolError() error {
 // implements Client.Sync.
 func (s *sender) syncSpool(ctx context.Context) error {
 	s.mu.Lock()
-	sp, closed, sources, open := s.spool, s.closed, s.listSources(), s.openBucketStart
+	sp, closed, sources := s.spool, s.closed, s.listSources()
 	s.mu.Unlock()
 	switch {
 	case closed:
@@ -309,11 +309,7 @@ func (s *sender) syncSpool(ctx context.Context) error {
 	case sp == nil:
 		return ErrNoSpool
 	}
-	s.drainMu.Lock()
-	for _, a := range sources {
-		s.drainSource(a, open)
-	}
-	s.drainMu.Unlock()
+	s.drainOpenBucket(sources)
 	done := make(chan error, 1)
 	s.mu.Lock()
 	if s.ctx.Err() != nil {

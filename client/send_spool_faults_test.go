@@ -7,6 +7,9 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"regexp"
+	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -232,4 +235,44 @@ func TestSpool_KilledWhileABatchWaitsForTheDisk(t *testing.T) {
 			t.Errorf("%d values arrived after the restart, want 2", n)
 		}
 	})
+}
+
+// drainSpy is a valueSource without values. It records the bucket under which it was drained.
+type drainSpy struct {
+	valueSource
+	starts []int64
+}
+
+func (d *drainSpy) drain(start int64, _ sketchConsumer) { d.starts = append(d.starts, start) }
+
+// If the bucket ends while Sync waits for its turn, the values that Sync takes belong to the new
+// bucket.
+func TestSync_UsesTheBucketThatIsOpenAtTheDrain(t *testing.T) {
+	c := newSpoolFixture(t).start(t, Options{})
+	defer kill(c)
+	s, spy := c.sender, &drainSpy{}
+	s.mu.Lock() // registerSource would start the ticker, which rotates buckets itself
+	s.sources[&sourceState{sender: s, source: spy}] = struct{}{}
+	s.openBucketStart = 100
+	s.mu.Unlock()
+
+	s.drainMu.Lock()
+	done := make(chan error)
+	go func() { done <- c.Sync(t.Context()) }()
+	// synctest.Wait does not wait for a goroutine that is blocked on a mutex, so look at the stacks.
+	blocked := regexp.MustCompile(`\[sync\.Mutex\.Lock.*\n(.+\n)*.*syncSpool`)
+	for stacks := make([]byte, 16<<20); !blocked.Match(stacks[:runtime.Stack(stacks, true)]); {
+		time.Sleep(time.Millisecond)
+	}
+	s.mu.Lock()
+	s.openBucketStart = 110
+	s.mu.Unlock()
+	s.drainMu.Unlock()
+
+	if err := <-done; err != nil {
+		t.Fatal(err)
+	}
+	if want := []int64{110}; !slices.Equal(spy.starts, want) {
+		t.Errorf("Sync drained into the buckets %v, want %v", spy.starts, want)
+	}
 }
