@@ -1,7 +1,7 @@
 // Package assembly rebuilds classic Prometheus histograms from their series. Prometheus sends each
 // bucket and the sum as a separate series, and spreads the series over concurrent requests. An
-// Assembler collects the samples of each scrape, and releases the scrape as one point of a metric
-// stream. See DESIGN.md.
+// Assembler collects the samples of each scrape. When the scrape is complete, the Assembler
+// releases it: it returns the scrape to the caller as one point of a metric stream. See DESIGN.md.
 //
 // The package uses no clock, disk, network or goroutine. Package stream decides which values a
 // point adds, so nothing here can cause a value to be counted twice.
@@ -20,11 +20,11 @@ import (
 const (
 	// DefaultMaxBytes is the default memory limit of an Assembler. It holds about 75,000 idle
 	// histograms of 12 buckets. With less memory, more histograms are evicted, and each of their
-	// scrapes is delayed by settleTime.
+	// scrapes is delayed by quietPeriod.
 	DefaultMaxBytes = 128 << 20
 
 	// idleTimeout is how long a histogram stays in memory after its last sample. It must exceed the
-	// scrape interval, or every scrape is delayed by settleTime.
+	// scrape interval, or every scrape is delayed by quietPeriod.
 	idleTimeout = 10 * time.Minute
 
 	// maxBatchPoints is the number of points at which a batch accepts no further histogram. It
@@ -80,8 +80,8 @@ type Event uint8
 // The events that an Assembler counts. Complete to Gauge are outcomes of one scrape of one
 // histogram.
 const (
-	Complete   Event = iota // the scrape was released with all its buckets
-	Partial                 // the scrape was released with some buckets missing
+	Complete   Event = iota // the scrape became a point with all its buckets
+	Partial                 // the scrape became a point with some buckets missing
 	Skipped                 // the scrape was partial, and a later scrape includes its values
 	Incomplete              // the scrape was discarded because it lacks the +Inf bucket
 	Invalid                 // the scrape was discarded because its counts are fractional, negative or not ascending
@@ -112,8 +112,8 @@ type Batch struct {
 	// pending scrapes. The sender must retry them later.
 	HasBacklog bool
 
-	histograms            []*histogram
-	groupsWithSampleTimes map[*histogramGroup]bool // groups whose histograms have been added to LastSampleAt
+	histograms          []*histogram
+	sampleTimesReported map[*siblingHistograms]bool // marks the histograms that LastSampleAt already covers
 }
 
 // Assembler holds classic histograms while their samples arrive. The zero value is ready
@@ -122,17 +122,17 @@ type Assembler struct {
 	// MaxBytes bounds the estimated memory of the histograms. Zero means DefaultMaxBytes.
 	MaxBytes int
 
-	mu                    sync.Mutex // guards the fields below, and all histograms and groups
+	mu                    sync.Mutex // guards the fields below, and all state reachable from them
 	histogramsByID        map[seriesID]*histogram
-	groupsByID            map[groupID]*histogramGroup
+	siblingsByID          map[siblingsID]*siblingHistograms
 	idleHistograms        list.List // histograms without pending or ready scrapes, least recently used first
 	busyHistograms        list.List // histograms with pending or ready scrapes
 	sizeBytes             int
 	orphanSamples         orphanCache
-	gaugeDeclaredAtByName map[string]time.Time // time at which each metric name was last declared as a gauge histogram
-	lastOverflowAt        time.Time            // when a sample was last dropped
+	gaugeDeclaredAtByName map[string]time.Time
+	lastOverflowAt        time.Time // when a sample was last dropped
 	eventCounts           [Events]uint64
-	numAddCalls           uint64 // number of calls to Add so far
+	numAddCalls           uint64
 }
 
 type seriesID struct {
@@ -142,8 +142,9 @@ type seriesID struct {
 
 func (s *Series) id() seriesID { return seriesID{s.Stream.Key, s.Replica} }
 
-// UnknownStreams returns the stream keys of the input's histograms that are not in memory. The caller
-// reads their checkpoints, and passes the layouts to Add.
+// UnknownStreams returns the stream keys of the input's histograms that are not in memory. The
+// caller reads their checkpoints, and passes the result of stream.LayoutOf for each checkpoint to
+// Add.
 func (a *Assembler) UnknownStreams(in Input) []stream.Key {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -164,7 +165,8 @@ func (a *Assembler) UnknownStreams(in Input) []stream.Key {
 }
 
 // Add records the samples of a request, and returns the scrapes of the affected histograms that are
-// ready. stored holds the layout of each stream listed by UnknownStreams that has a checkpoint.
+// ready to be committed. stored holds the bucket edges from the checkpoint of each stream that
+// UnknownStreams has listed.
 func (a *Assembler) Add(in Input, stored map[stream.Key]stream.Layout, now time.Time) *Batch {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -214,20 +216,20 @@ func (a *Assembler) addSample(s *Sample, stored map[stream.Key]stream.Layout, b 
 		return h
 	}
 	limit := a.maxBytes()
-	c := h.scrapeAt(s.At)
-	opens := c == nil && s.At > h.lastReleasedAt
-	if opens && len(h.pendingScrapes) >= maxPendingScrapes {
+	sc := h.scrapeAt(s.At)
+	startsScrape := sc == nil && s.At > h.lastResolvedScrapeAt
+	if startsScrape && len(h.pendingScrapes) >= maxPendingScrapes {
 		b.HasBacklog = true
 		return h
 	}
-	if opens && known {
+	if startsScrape && known {
 		limit = a.admissionLimitBytes()
 	}
 	if !a.evictUntilBelow(limit) || !h.addSample(s, now) {
 		a.recordOverflow(now)
 		return h
 	}
-	if opens {
+	if startsScrape {
 		if sum, ok := a.orphanSamples.findSum(s); ok {
 			h.addSample(&sum, now)
 		}
@@ -238,15 +240,15 @@ func (a *Assembler) addSample(s *Sample, stored map[stream.Key]stream.Layout, b 
 
 func (a *Assembler) createHistogram(s *Sample, stored map[stream.Key]stream.Layout) *histogram {
 	if a.histogramsByID == nil {
-		a.histogramsByID, a.groupsByID = make(map[seriesID]*histogram), make(map[groupID]*histogramGroup)
+		a.histogramsByID, a.siblingsByID = make(map[seriesID]*histogram), make(map[siblingsID]*siblingHistograms)
 	}
 	h := &histogram{Series: *s.Series, firstSampleAt: s.At, isGauge: a.orphanSamples.isGauge(s.Series)}
 	layout, ok := stored[h.Stream.Key]
 	if ok {
-		h.initLayout(layout)
+		h.initExpectedEdges(layout)
 	}
 	a.histogramsByID[h.id()] = h
-	a.joinGroup(h, ok && layout.Replica == h.Replica)
+	a.addToSiblings(h, ok && layout.Replica == h.Replica)
 	a.moveToList(&a.busyHistograms, h)
 	a.updateSize(h)
 	return h
@@ -264,16 +266,16 @@ func (a *Assembler) declareGauges(names []string, now time.Time) {
 }
 
 // Due returns the scrapes that have waited long enough, and the scrapes whose commit has failed. It
-// also removes idle histograms. Call it about once a second, and repeat the call as long as it
-// returns points that are then committed.
+// also removes idle histograms. Call it about once a second. If it returns points and their commit
+// succeeds, call it again immediately.
 func (a *Assembler) Due(now time.Time) *Batch {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	b, s := new(Batch), a.findStalledTargets()
+	b, stalls := new(Batch), a.findStalledTargets()
 	for e := a.busyHistograms.Front(); e != nil; {
 		h := histogramOf(e)
 		e = e.Next() // advance first, because collectReadyScrapes may move h to the idle list
-		a.collectReadyScrapes(h, b, s, now)
+		a.collectReadyScrapes(h, b, stalls, now)
 	}
 	for a.idleHistograms.Len() > 0 && now.Sub(histogramOf(a.idleHistograms.Front()).lastUsedAt) >= idleTimeout {
 		a.removeHistogram(histogramOf(a.idleHistograms.Front()))
@@ -286,23 +288,23 @@ func (a *Assembler) Due(now time.Time) *Batch {
 	return a.attachStats(b)
 }
 
-// collectReadyScrapes adds the ready scrapes of a histogram to a batch. A histogram is in at most one
-// batch at a time, so that its points are committed in order.
-func (a *Assembler) collectReadyScrapes(h *histogram, b *Batch, s stallTimeByTarget, now time.Time) {
-	h.releasePendingScrapes(s, now, &a.eventCounts)
+// collectReadyScrapes adds the scrapes of h that need no more samples to the batch b. A histogram
+// is in at most one batch at a time, so that its points are committed in order.
+func (a *Assembler) collectReadyScrapes(h *histogram, b *Batch, stalls stallTimeByTarget, now time.Time) {
+	h.resolvePendingScrapes(stalls, now, &a.eventCounts)
 	if _, declared := a.gaugeDeclaredAtByName[h.Metric.Name()]; !h.isGauge && !declared {
-		h.releaseProvisionalBaseline()
+		h.queueEarlyBaseline()
 	} else if h.numScrapesCommitting == 0 {
 		a.eventCounts[Gauge] += uint64(len(h.readyScrapes))
 		h.readyScrapes = nil
 	}
 	if len(h.readyScrapes) > 0 && h.numScrapesCommitting == 0 && len(b.Points) < maxBatchPoints && !h.awaitsOlderSiblingCheckpoint(now) {
 		appeared := h.earliestAppearance(now.Sub(a.lastOverflowAt) < partialScrapeTimeout)
-		for _, c := range h.readyScrapes {
-			b.Points = intake.Append(b.Points, h.toPoint(c, appeared))
+		for _, sc := range h.readyScrapes {
+			b.Points = intake.Append(b.Points, h.toPoint(sc, appeared))
 		}
 		if !h.hasCheckpoint {
-			b.reportSampleTimes(h.group)
+			b.reportSampleTimes(h.siblings)
 		}
 		h.numScrapesCommitting, b.histograms = len(h.readyScrapes), append(b.histograms, h)
 	}
@@ -324,7 +326,7 @@ func (a *Assembler) Finish(b *Batch, retry bool) {
 			continue // Reset has removed the histogram
 		}
 		if !retry {
-			h.hasCheckpoint, h.group.hasCheckpoint = h.hasCheckpoint || !h.readyScrapes[h.numScrapesCommitting-1].isProvisional, true
+			h.hasCheckpoint, h.siblings.hasCheckpoint = h.hasCheckpoint || !h.readyScrapes[h.numScrapesCommitting-1].isEarlyBaseline, true
 			h.readyScrapes = dropFirst(h.readyScrapes, h.numScrapesCommitting)
 		}
 		h.numScrapesCommitting = 0
@@ -336,7 +338,7 @@ func (a *Assembler) Finish(b *Batch, retry bool) {
 func (a *Assembler) Reset() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.histogramsByID, a.groupsByID, a.gaugeDeclaredAtByName, a.orphanSamples, a.sizeBytes = nil, nil, nil, orphanCache{}, 0
+	a.histogramsByID, a.siblingsByID, a.gaugeDeclaredAtByName, a.orphanSamples, a.sizeBytes = nil, nil, nil, orphanCache{}, 0
 	a.idleHistograms.Init()
 	a.busyHistograms.Init()
 }

@@ -54,7 +54,7 @@ func newFixture(t *testing.T) *fixture { return &fixture{t: t, now: noon} }
 func settledFixture(t *testing.T) *fixture {
 	f := newFixture(t)
 	f.send(0, "1=0 2=0 inf=0 sum=0", "")
-	f.wait(settleTime, "0:[1 2][0 0 0]0")
+	f.wait(quietPeriod, "0:[1 2][0 0 0]0")
 	return f
 }
 
@@ -113,9 +113,9 @@ func TestAssembler_WaitsOnlyForTheFirstScrape(t *testing.T) {
 	f := newFixture(t)
 	f.send(0, "sum=5", "")
 	f.send(0, "inf=3", "")
-	f.wait(settleTime-time.Second, "")
+	f.wait(quietPeriod-time.Second, "")
 	f.send(0, "2=3 1=1", "")
-	f.wait(settleTime-time.Second, "")
+	f.wait(quietPeriod-time.Second, "")
 	f.wait(time.Second, "0:[1 2][1 2 0]5")
 	f.send(1, "inf=4 sum=9", "")
 	f.send(1, "inf=4 sum=9", "")
@@ -123,8 +123,8 @@ func TestAssembler_WaitsOnlyForTheFirstScrape(t *testing.T) {
 	f.send(1, "1=1", "1:[1 2][1 2 1]9")
 	f.send(1, "1=1", "")
 	f.wait(time.Hour, "")
-	if len(f.histogramsByID)+len(f.groupsByID)+f.sizeBytes != 0 {
-		t.Errorf("after an hour: %d histograms, %d groups, %d bytes, want none", len(f.histogramsByID), len(f.groupsByID), f.sizeBytes)
+	if len(f.histogramsByID)+len(f.siblingsByID)+f.sizeBytes != 0 {
+		t.Errorf("after an hour: %d histograms, %d groups, %d bytes, want none", len(f.histogramsByID), len(f.siblingsByID), f.sizeBytes)
 	}
 }
 
@@ -170,21 +170,21 @@ func TestAssembler_TakesTheLayoutFromTheCheckpoint(t *testing.T) {
 	f.wait(time.Minute, "")
 	f.send(1, "1=2 inf=2", "") // the checkpoint omits the edge 2
 	f.send(1, "2=2", "")
-	f.wait(settleTime, "1:[1 2][2 0 0]")
+	f.wait(quietPeriod, "1:[1 2][2 0 0]")
 }
 
 func TestAssembler_FollowsChangesOfLayout(t *testing.T) {
 	f := settledFixture(t)
 	f.send(1, "1=stale 2=1 3=1 inf=1 sum=1", "")
 	f.send(1, "4=1", "")
-	f.wait(settleTime, "1:[2 3 4][1 0 0 0]1")
+	f.wait(quietPeriod, "1:[2 3 4][1 0 0 0]1")
 	f.send(0, "1=0", "") // a retried request
 	f.send(2, "2=1 3=1 4=1 inf=1 sum=1", "2:[2 3 4][1 0 0 0]1")
 
 	f.send(3, "2=stale 2.0=1 3=1 4=1 inf=1 sum=1", "3:[2 3 4][1 0 0 0]1")
 
 	f.send(4, "5=1 inf=1 sum=1", "") // the edges change without stale markers
-	f.wait(settleTime, "4:[5][1 0]1")
+	f.wait(quietPeriod, "4:[5][1 0]1")
 
 	f.send(5, "inf=2 sum=2", "") // a bucket is missing, as if its shard were stuck
 	f.send(6, "inf=3 sum=3", "")
@@ -210,7 +210,7 @@ func TestAssembler_DiscardsInvalidAndGaugeHistograms(t *testing.T) {
 	f = newFixture(t)
 	f.send(0, "gcount=1", "")
 	f.send(0, "inf=1", "")
-	f.wait(settleTime, "")
+	f.wait(quietPeriod, "")
 	f.wantEvents(Gauge, 1)
 }
 
@@ -233,7 +233,7 @@ func TestAssembler_ReportsWhenALabelSetAppeared(t *testing.T) {
 		f.send(0, firstScrape, "")
 		f.commit(f.Add(samples(labelSet(1), 1, "1=1 inf=1"), nil, f.now))
 		f.send(1, "1=1 inf=1", "")
-		b := f.Due(noon.Add(settleTime))
+		b := f.Due(noon.Add(quietPeriod))
 		if got := b.LastSampleAt[labelSet(0).Stream.Key]; got != scrapeTime(1) {
 			t.Errorf("the sibling's newest sample is at %d, want %d", got, scrapeTime(1))
 		}
@@ -255,7 +255,7 @@ func TestAssembler_InheritsNothingFromAnotherReplica(t *testing.T) {
 		in := samples(labelSet(0), 0, "1=1 inf=1")
 		in.Samples = append(in.Samples, samples(labelSet(1), 0, "1=200 inf=200").Samples...)
 		f.commit(f.Add(in, map[stream.Key]stream.Layout{labelSet(0).Stream.Key: {Replica: replica}}, f.now))
-		if b := f.Due(noon.Add(settleTime)); len(b.Points) != 2 || b.Points[1].Appeared != want {
+		if b := f.Due(noon.Add(quietPeriod)); len(b.Points) != 2 || b.Points[1].Appeared != want {
 			t.Errorf("with a checkpoint of replica %d: Due = %+v, want the second point to have appeared at %d", replica, b.Points, want)
 		}
 	}
@@ -287,7 +287,7 @@ func TestAssembler_HoldsANewHistogramWhileItsTargetIsStalled(t *testing.T) {
 	f.send(1, "2=0", "1:[1 2][0 0 0]0")
 	f.wait(time.Second, "")
 	f.Add(samples(labelSet(1), 1, "2=1"), nil, f.now)
-	f.wait(settleTime, "1:[1 2][1 0 0]")
+	f.wait(quietPeriod, "1:[1 2][1 0 0]")
 }
 
 func TestAssembler_BoundsItsMemory(t *testing.T) {
@@ -299,11 +299,11 @@ func TestAssembler_BoundsItsMemory(t *testing.T) {
 			t.Fatalf("%d bytes, want about %d at most", b.SizeBytes, f.MaxBytes)
 		}
 	}
-	for set := range 2*maxOrphans + 1 {
+	for set := range 2*maxOrphanSamples + 1 {
 		add(1+set, "sum=1")
 	}
-	if n := len(f.orphanSamples.newerGeneration) + len(f.orphanSamples.olderGeneration); n > 2*maxOrphans {
-		t.Errorf("%d orphans, want at most %d", n, 2*maxOrphans)
+	if n := len(f.orphanSamples.newerGeneration) + len(f.orphanSamples.olderGeneration); n > 2*maxOrphanSamples {
+		t.Errorf("%d orphans, want at most %d", n, 2*maxOrphanSamples)
 	}
 	f.wantEvents(Evicted, 0)
 
@@ -314,7 +314,7 @@ func TestAssembler_BoundsItsMemory(t *testing.T) {
 	if f.counts[Overflow] == 0 {
 		t.Error("no sample was dropped")
 	}
-	if b := f.Due(f.now.Add(settleTime)); len(b.Points) < 40 {
+	if b := f.Due(f.now.Add(quietPeriod)); len(b.Points) < 40 {
 		t.Errorf("Due = %d points, want the 40 or more that were admitted", len(b.Points))
 	}
 }
@@ -335,7 +335,7 @@ func TestAssembler_BoundsOneHistogram(t *testing.T) {
 	}
 	f.commit(b)
 	f.wantEvents(Overflow, 1)
-	if b := f.Due(noon.Add(settleTime)); len(b.Points) != 1 || len(b.Points[0].Explicit.Edges) != maxEdges {
+	if b := f.Due(noon.Add(quietPeriod)); len(b.Points) != 1 || len(b.Points[0].Explicit.Edges) != maxEdges {
 		t.Errorf("Due = %d points, want one with %d edges", len(b.Points), maxEdges)
 	}
 }

@@ -15,19 +15,19 @@ import (
 
 // Samples do not carry the number of buckets in their histogram, and any subset of the buckets that
 // includes +Inf looks like a complete histogram. So each histogram keeps a layout: the bucket edges
-// that its scrapes are expected to have. Scrapes are checked against the layout, oldest first.
+// that its scrapes are expected to have. Scrapes are checked against these edges, oldest first.
 
 const (
-	// settleTime is how long a scrape with a new set of buckets must receive no further sample
+	// quietPeriod is how long a scrape with a new set of buckets must receive no further sample
 	// before it is considered complete. Prometheus buffers a sample for up to 5 s
 	// (batch_send_deadline). A longer time delays the first values; a shorter time mistakes partial
 	// scrapes for complete.
-	settleTime = 10 * time.Second
+	quietPeriod = 10 * time.Second
 
 	// partialScrapeTimeout is how long a scrape waits for expected buckets, or for a later scrape
-	// that includes its values. It must exceed the scrape interval, or a leader change releases
-	// partial scrapes with coarse buckets. A longer timeout delays values when buckets disappear
-	// without stale markers.
+	// that includes its values. It must exceed the scrape interval, or partial scrapes with coarse
+	// buckets are committed after a leader change. A longer timeout delays values when buckets
+	// disappear without stale markers.
 	partialScrapeTimeout = 2 * time.Minute
 
 	// maxEdges limits the bucket edges of one histogram, and with them the work per sample. Further
@@ -55,20 +55,21 @@ var (
 // nanoseconds.
 type histogram struct {
 	Series
-	group *histogramGroup
+	siblings *siblingHistograms
 
-	expectedSeries   []bucketSeries // the layout: the series that each scrape should have, in ascending order of le
-	layoutReplacedAt int64          // time of the last scrape that replaced the layout
+	expectedSeries   []bucketSeries // series that each scrape should have, in ascending order of le
+	edgesRedefinedAt int64          // time of the last scrape that redefined expectedSeries
 
 	pendingScrapes       []*scrape // scrapes that may still receive samples, oldest first
-	readyScrapes         []*scrape // scrapes that are released but not yet committed, oldest first
+	readyScrapes         []*scrape // scrapes that are waiting to be committed, oldest first
 	numScrapesCommitting int       // number of ready scrapes in the batch being committed
 
 	firstSampleAt, newestSampleAt int64 // oldest and newest sample times, ignoring stale markers
-	lastReleasedAt                int64 // time of the newest scrape that was released or discarded
-	hasSettledLayout              bool  // the expected edges come from a scrape that was considered complete
-	hasCheckpoint                 bool  // a non-provisional point was committed, or a checkpoint was found
-	isGauge                       bool
+	lastResolvedScrapeAt          int64 // time of the newest scrape that has left pendingScrapes
+	hasConfirmedEdges             bool  // expectedSeries comes from a scrape that was considered complete
+	// a checkpoint was found, or a point other than an early baseline was committed
+	hasCheckpoint bool
+	isGauge       bool
 
 	lastUsedAt        time.Time
 	lastAddCallNumber uint64 // value of Assembler.numAddCalls when the last sample was added
@@ -87,12 +88,12 @@ type bucketSeries struct {
 
 // scrape holds the samples of a histogram at one time.
 type scrape struct {
-	startedAt, scrapedAt            int64
-	samples                         []scrapeSample // samples in ascending order of le
-	firstArrivalAt, settleStartedAt time.Time      // arrival of the first sample; start of the current settleTime wait
+	startedAt, scrapedAt                 int64
+	samples                              []scrapeSample // samples in ascending order of le
+	firstArrivalAt, quietPeriodStartedAt time.Time      // wall-clock times, unlike the fields above
 
-	numProvisionalSamples int  // number of samples in the last provisional copy of this scrape
-	isProvisional         bool // true for an early copy that may only set a baseline
+	numSamplesInEarlyBaseline int  // number of samples when this scrape was last copied as an early baseline
+	isEarlyBaseline           bool // true for an early copy that may only set a baseline
 }
 
 type scrapeSample struct {
@@ -100,9 +101,9 @@ type scrapeSample struct {
 	isStale   bool
 }
 
-// initLayout sets the expected edges from a checkpoint. A checkpoint omits the edges between empty
-// buckets, so the first scrape still waits for settleTime.
-func (h *histogram) initLayout(stored stream.Layout) {
+// initExpectedEdges sets the expected edges from a checkpoint. A checkpoint omits the edges between empty
+// buckets, so the first scrape still waits for quietPeriod.
+func (h *histogram) initExpectedEdges(stored stream.Layout) {
 	h.hasCheckpoint = true
 	if stored.HasSum {
 		h.expectedSeries = append(h.expectedSeries, bucketSeries{le: sumEdge})
@@ -119,7 +120,7 @@ func (h *histogram) findEdge(le float64) (int, bool) {
 }
 
 func (h *histogram) findScrape(at int64) (int, bool) {
-	return slices.BinarySearchFunc(h.pendingScrapes, at, func(c *scrape, at int64) int { return cmp.Compare(c.scrapedAt, at) })
+	return slices.BinarySearchFunc(h.pendingScrapes, at, func(sc *scrape, at int64) int { return cmp.Compare(sc.scrapedAt, at) })
 }
 
 func (h *histogram) scrapeAt(at int64) *scrape {
@@ -135,23 +136,23 @@ func (h *histogram) addSample(s *Sample, now time.Time) bool {
 	if s.Part == Sum {
 		le = sumEdge
 	}
-	// Record the edge even if the sample is too late for its scrape: it shows that the layout was
-	// incomplete.
-	if !s.Stale && s.At >= h.layoutReplacedAt && !h.observeEdge(le, s.At, now) {
+	// Record the edge even if the sample is too late for its scrape: later scrapes must wait for
+	// this bucket.
+	if !s.Stale && s.At >= h.edgesRedefinedAt && !h.observeEdge(le, s.At, now) {
 		return false
 	}
-	if s.At <= h.lastReleasedAt {
+	if s.At <= h.lastResolvedScrapeAt {
 		return true
 	}
 	i, found := h.findScrape(s.At)
 	if !found {
 		h.pendingScrapes = slices.Insert(h.pendingScrapes, i, &scrape{scrapedAt: s.At, samples: make([]scrapeSample, 0, len(h.expectedSeries)), firstArrivalAt: now})
 	}
-	c := h.pendingScrapes[i]
+	sc := h.pendingScrapes[i]
 	if le == infEdge {
-		c.startedAt = s.Start
+		sc.startedAt = s.Start
 	}
-	return c.addSample(scrapeSample{le, s.Value, s.Stale}, now)
+	return sc.addSample(scrapeSample{le, s.Value, s.Stale}, now)
 }
 
 // observeEdge records that the series with edge le had a sample at time at. It returns false if the
@@ -164,7 +165,7 @@ func (h *histogram) observeEdge(le float64, at int64, now time.Time) bool {
 		}
 		h.expectedSeries = slices.Insert(h.expectedSeries, i, bucketSeries{le: le, firstSampleAt: at})
 	}
-	e, g := &h.expectedSeries[i], h.group
+	e, g := &h.expectedSeries[i], h.siblings
 	if e.newestSampleAt == 0 && at > h.firstSampleAt && h.firstSampleAt == g.firstSampleAt && le != sumEdge {
 		g.lastLateBucketSampleAt = max(g.lastLateBucketSampleAt, at)
 	}
@@ -175,173 +176,173 @@ func (h *histogram) observeEdge(le float64, at int64, now time.Time) bool {
 	return true
 }
 
-func (c *scrape) findSample(le float64) (int, bool) {
-	i := sort.Search(len(c.samples), func(i int) bool { return c.samples[i].le >= le })
-	return i, i < len(c.samples) && c.samples[i].le == le
+func (sc *scrape) findSample(le float64) (int, bool) {
+	i := sort.Search(len(sc.samples), func(i int) bool { return sc.samples[i].le >= le })
+	return i, i < len(sc.samples) && sc.samples[i].le == le
 }
 
 // addSample adds a sample to the scrape. It returns false if the scrape has too many samples.
-func (c *scrape) addSample(v scrapeSample, now time.Time) bool {
-	switch i, found := c.findSample(v.le); {
-	// allow twice maxEdges, because stale markers are not part of the layout
-	case !found && len(c.samples) >= 2*maxEdges && v.le != infEdge:
+func (sc *scrape) addSample(v scrapeSample, now time.Time) bool {
+	switch i, found := sc.findSample(v.le); {
+	// Allow twice maxEdges samples, because stale markers do not count towards the limit on edges.
+	case !found && len(sc.samples) >= 2*maxEdges && v.le != infEdge:
 		return false
 	case !found:
-		c.samples, c.settleStartedAt = slices.Insert(c.samples, i, v), now
-	case c.samples[i].isStale: // a live sample replaces a stale marker, as when le="1" is renamed to le="1.0"
-		c.samples[i] = v
+		sc.samples, sc.quietPeriodStartedAt = slices.Insert(sc.samples, i, v), now
+	case sc.samples[i].isStale: // a live sample replaces a stale marker, as when le="1" is renamed to le="1.0"
+		sc.samples[i] = v
 	}
 	return true
 }
 
 // liveValue returns the sample value at edge le. It returns false if the sample is missing or is a
 // stale marker.
-func (c *scrape) liveValue(le float64) (float64, bool) {
-	if i, found := c.findSample(le); found && !c.samples[i].isStale {
-		return c.samples[i].value, true
+func (sc *scrape) liveValue(le float64) (float64, bool) {
+	if i, found := sc.findSample(le); found && !sc.samples[i].isStale {
+		return sc.samples[i].value, true
 	}
 	return 0, false
 }
 
 // isEndMarker reports whether the scrape has a stale marker for +Inf, which means that the
 // histogram has disappeared.
-func (c *scrape) isEndMarker() bool {
-	i, found := c.findSample(infEdge)
-	return found && c.samples[i].isStale
+func (sc *scrape) isEndMarker() bool {
+	i, found := sc.findSample(infEdge)
+	return found && sc.samples[i].isStale
 }
 
 // lacksSampleOf reports whether the scrape is missing an expected sample of series e.
-func (c *scrape) lacksSampleOf(e bucketSeries) bool {
-	_, found := c.findSample(e.le)
-	return !found && e.firstSampleAt <= c.scrapedAt
+func (sc *scrape) lacksSampleOf(e bucketSeries) bool {
+	_, found := sc.findSample(e.le)
+	return !found && e.firstSampleAt <= sc.scrapedAt
 }
 
-// releasePendingScrapes moves scrapes from pendingScrapes to readyScrapes, or discards them, until it reaches a scrape
-// that must wait. A scrape that changes the layout always waits if s, the set of lagging targets,
-// is nil.
-func (h *histogram) releasePendingScrapes(s stallTimeByTarget, now time.Time, events *[Events]uint64) {
+// resolvePendingScrapes moves scrapes from pendingScrapes to readyScrapes, or discards them, until
+// it reaches a scrape that must wait. If stalls is nil, a scrape that changes the set of bucket
+// edges always waits.
+func (h *histogram) resolvePendingScrapes(stalls stallTimeByTarget, now time.Time, events *[Events]uint64) {
 	for len(h.pendingScrapes) > 0 {
-		c := h.pendingScrapes[0]
-		event, ok := Complete, c.isEndMarker()
+		sc := h.pendingScrapes[0]
+		event, ok := Complete, sc.isEndMarker()
 		if !ok {
-			if event, ok = h.classifyScrape(c, s, now); !ok {
+			if event, ok = h.classifyScrape(sc, stalls, now); !ok {
 				return
 			}
-			event = c.validate(event)
+			event = sc.validate(event)
 			events[event]++
 		}
-		h.pendingScrapes, h.lastReleasedAt = dropFirst(h.pendingScrapes, 1), c.scrapedAt
+		h.pendingScrapes, h.lastResolvedScrapeAt = dropFirst(h.pendingScrapes, 1), sc.scrapedAt
 		if event == Complete || event == Partial {
-			h.readyScrapes = append(h.readyScrapes, c)
+			h.readyScrapes = append(h.readyScrapes, sc)
 		}
 	}
 }
 
-// classifyScrape returns Complete, Partial or Skipped for the oldest pending scrape c, or false if
-// c must wait.
-func (h *histogram) classifyScrape(c *scrape, s stallTimeByTarget, now time.Time) (Event, bool) {
-	if h.changesLayout(c) {
-		if s.isTargetStalled(h, c) && now.Sub(c.firstArrivalAt) < partialScrapeTimeout {
-			c.settleStartedAt = now // the lagging shard may need several requests to catch up
+// classifyScrape returns Complete, Partial or Skipped for the oldest pending scrape sc, or false if
+// sc must wait.
+func (h *histogram) classifyScrape(sc *scrape, stalls stallTimeByTarget, now time.Time) (Event, bool) {
+	if h.changesExpectedEdges(sc) {
+		if stalls.isTargetStalled(h, sc) && now.Sub(sc.firstArrivalAt) < partialScrapeTimeout {
+			sc.quietPeriodStartedAt = now // the lagging shard may need several requests to catch up
 		}
-		if s == nil || now.Sub(c.settleStartedAt) < settleTime || h.hasLaggingSeries(c, now) {
+		if stalls == nil || now.Sub(sc.quietPeriodStartedAt) < quietPeriod || h.hasLaggingSeries(sc, now) {
 			return 0, false
 		}
-		if h.canSkipFirstScrape(c) {
+		if h.canSkipFirstScrape(sc) {
 			return Skipped, true
 		}
-		h.replaceLayout(c)
+		h.redefineExpectedEdges(sc)
 		return Complete, true
 	}
-	if h.isComplete(c) {
+	if h.isComplete(sc) {
 		return Complete, true
 	}
 	// A shard sends the samples of a series in order. Once a later scrape is complete, the
 	// missing samples are lost.
 	later := slices.IndexFunc(h.pendingScrapes, h.isComplete)
 	if later < 0 {
-		if now.Sub(c.firstArrivalAt) < partialScrapeTimeout || h.hasLaggingSeries(c, now) {
+		if now.Sub(sc.firstArrivalAt) < partialScrapeTimeout || h.hasLaggingSeries(sc, now) {
 			return 0, false
 		}
-		h.dropEdgesBefore(c.scrapedAt)
+		h.dropEdgesBefore(sc.scrapedAt)
 		later = slices.IndexFunc(h.pendingScrapes[1:], h.isComplete) + 1
 	}
-	if later > 0 && h.pendingScrapes[later].includesValuesOf(c) {
+	if later > 0 && h.pendingScrapes[later].includesValuesOf(sc) {
 		return Skipped, true
 	}
 	return Partial, true
 }
 
-// isComplete reports whether c has a sample of +Inf and of each expected edge.
-func (h *histogram) isComplete(c *scrape) bool {
-	_, found := c.findSample(infEdge)
-	return found && !slices.ContainsFunc(h.expectedSeries, c.lacksSampleOf)
+// isComplete reports whether sc has a sample of +Inf and of each expected edge.
+func (h *histogram) isComplete(sc *scrape) bool {
+	_, found := sc.findSample(infEdge)
+	return found && !slices.ContainsFunc(h.expectedSeries, sc.lacksSampleOf)
 }
 
-// changesLayout reports whether c is the first scrape, adds edges, or has stale markers for some
-// edges. In these cases the expected edges cannot show whether c is complete.
-func (h *histogram) changesLayout(c *scrape) bool {
-	if _, ok := c.liveValue(infEdge); !ok {
+// changesExpectedEdges reports whether sc is the first scrape, adds edges, or has stale markers for some
+// edges. In these cases the expected edges cannot show whether sc is complete.
+func (h *histogram) changesExpectedEdges(sc *scrape) bool {
+	if _, ok := sc.liveValue(infEdge); !ok {
 		return false
 	}
-	if !h.hasSettledLayout {
-		return !slices.ContainsFunc(h.expectedSeries, func(e bucketSeries) bool { return e.firstSampleAt == 0 && c.lacksSampleOf(e) })
+	if !h.hasConfirmedEdges {
+		return !slices.ContainsFunc(h.expectedSeries, func(e bucketSeries) bool { return e.firstSampleAt == 0 && sc.lacksSampleOf(e) })
 	}
-	return slices.ContainsFunc(h.expectedSeries, func(e bucketSeries) bool { return e.firstSampleAt == c.scrapedAt }) ||
-		slices.ContainsFunc(c.samples, func(v scrapeSample) bool { return v.isStale })
+	return slices.ContainsFunc(h.expectedSeries, func(e bucketSeries) bool { return e.firstSampleAt == sc.scrapedAt }) ||
+		slices.ContainsFunc(sc.samples, func(v scrapeSample) bool { return v.isStale })
 }
 
-// canSkipFirstScrape reports whether c is a first scrape that can be skipped, because the next
-// scrape has more buckets and includes its values. The first scrape of a whole group is never
-// skipped while it is needed as a baseline.
-func (h *histogram) canSkipFirstScrape(c *scrape) bool {
-	if h.hasSettledLayout || len(h.pendingScrapes) < 2 || !h.hasCheckpoint && !h.group.hasInheritedCheckpoint && h.firstSampleAt == h.group.firstSampleAt {
+// canSkipFirstScrape reports whether sc is the first scrape of h and can be skipped, because the
+// next scrape has more buckets and includes its values. The very first scrape of a metric name on a
+// target is not skipped while it is needed as a baseline.
+func (h *histogram) canSkipFirstScrape(sc *scrape) bool {
+	if h.hasConfirmedEdges || len(h.pendingScrapes) < 2 || !h.hasCheckpoint && !h.siblings.hasInheritedCheckpoint && h.firstSampleAt == h.siblings.firstSampleAt {
 		return false
 	}
 	next := h.pendingScrapes[1]
-	return len(next.samples) > len(c.samples) && h.isComplete(next) && next.includesValuesOf(c)
+	return len(next.samples) > len(sc.samples) && h.isComplete(next) && next.includesValuesOf(sc)
 }
 
-// hasLaggingSeries reports whether a series that c lacks is still delivering older scrapes.
-func (h *histogram) hasLaggingSeries(c *scrape, now time.Time) bool {
+// hasLaggingSeries reports whether a series that sc lacks is still delivering older scrapes.
+func (h *histogram) hasLaggingSeries(sc *scrape, now time.Time) bool {
 	return slices.ContainsFunc(h.expectedSeries, func(e bucketSeries) bool {
-		return e.newestSampleAt < c.scrapedAt && e.lastArrivalAt.After(c.firstArrivalAt) && now.Sub(e.lastArrivalAt) < partialScrapeTimeout && c.lacksSampleOf(e)
+		return e.newestSampleAt < sc.scrapedAt && e.lastArrivalAt.After(sc.firstArrivalAt) && now.Sub(e.lastArrivalAt) < partialScrapeTimeout && sc.lacksSampleOf(e)
 	})
 }
 
-func (h *histogram) replaceLayout(c *scrape) {
-	h.dropEdgesBefore(c.scrapedAt)
-	h.hasSettledLayout, h.layoutReplacedAt = true, c.scrapedAt
+func (h *histogram) redefineExpectedEdges(sc *scrape) {
+	h.dropEdgesBefore(sc.scrapedAt)
+	h.hasConfirmedEdges, h.edgesRedefinedAt = true, sc.scrapedAt
 }
 
-// dropEdgesBefore removes the edges that have no sample at or after a time.
+// dropEdgesBefore stops expecting the series that have no sample at or after the time at.
 func (h *histogram) dropEdgesBefore(at int64) {
 	h.expectedSeries = slices.DeleteFunc(h.expectedSeries, func(e bucketSeries) bool { return e.newestSampleAt < at })
 }
 
-// includesValuesOf reports whether c contains all values of an earlier scrape. That is false if the
+// includesValuesOf reports whether sc contains all values of an earlier scrape. That is false if the
 // process has restarted or ended between the two scrapes.
-func (c *scrape) includesValuesOf(earlier *scrape) bool {
-	if c.isEndMarker() || earlier.startedAt != 0 && c.startedAt > earlier.startedAt {
+func (sc *scrape) includesValuesOf(earlier *scrape) bool {
+	if sc.isEndMarker() || earlier.startedAt != 0 && sc.startedAt > earlier.startedAt {
 		return false
 	}
 	return !slices.ContainsFunc(earlier.samples, func(old scrapeSample) bool {
-		v, ok := c.liveValue(old.le)
+		v, ok := sc.liveValue(old.le)
 		return ok && !old.isStale && old.le != sumEdge && v < old.value
 	})
 }
 
 // validate returns Incomplete if the scrape lacks +Inf, Invalid if its counts are invalid, and
 // otherwise outcome. A skipped scrape is not checked.
-func (c *scrape) validate(outcome Event) Event {
+func (sc *scrape) validate(outcome Event) Event {
 	if outcome == Skipped {
 		return outcome
 	}
-	if _, ok := c.liveValue(infEdge); !ok {
+	if _, ok := sc.liveValue(infEdge); !ok {
 		return Incomplete
 	}
 	below := 0.0
-	for _, v := range c.samples {
+	for _, v := range sc.samples {
 		if v.isStale || v.le == sumEdge {
 			continue
 		}
@@ -353,19 +354,19 @@ func (c *scrape) validate(outcome Event) Event {
 	return outcome
 }
 
-// toPoint converts a released scrape to a point of the histogram's stream.
-func (h *histogram) toPoint(c *scrape, appeared int64) intake.Point {
-	p := stream.Point{At: c.scrapedAt, Cumulative: true, Replica: h.Replica, Classic: true, Provisional: c.isProvisional, End: c.isEndMarker()}
+// toPoint converts a scrape to a point of the histogram's stream.
+func (h *histogram) toPoint(sc *scrape, appeared int64) intake.Point {
+	p := stream.Point{At: sc.scrapedAt, Cumulative: true, Replica: h.Replica, Classic: true, Provisional: sc.isEarlyBaseline, End: sc.isEndMarker()}
 	if !p.End {
-		p.Start, p.Appeared, p.Explicit = c.startedAt, appeared, c.toExplicitBuckets()
+		p.Start, p.Appeared, p.Explicit = sc.startedAt, appeared, sc.toExplicitBuckets()
 	}
 	return intake.Point{Metric: h.Metric, Node: h.Node, Stream: h.Stream, Point: p}
 }
 
-func (c *scrape) toExplicitBuckets() *sketch.Explicit {
-	e := &sketch.Explicit{Edges: make([]float64, 0, len(c.samples)), Counts: make([]uint64, 0, len(c.samples))}
+func (sc *scrape) toExplicitBuckets() *sketch.Explicit {
+	e := &sketch.Explicit{Edges: make([]float64, 0, len(sc.samples)), Counts: make([]uint64, 0, len(sc.samples))}
 	var below uint64
-	for _, v := range c.samples {
+	for _, v := range sc.samples {
 		switch {
 		case v.isStale:
 		case v.le == sumEdge:

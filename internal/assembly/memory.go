@@ -10,16 +10,17 @@ import (
 
 // Estimated sizes in bytes. TestAssembler_EstimatesItsMemory compares them with the heap.
 const (
-	histogramBytes = 640 // includes the histogram's map and list entries, and one group
-	scrapeBytes    = 112
-	edgeBytes      = 48
-	sampleBytes    = 24
+	histogramBytes    = 640 // includes the histogram's map and list entries, and one siblingHistograms struct
+	scrapeBytes       = 112
+	bucketSeriesBytes = 48
+	sampleBytes       = 24
 )
 
-// maxOrphans limits each of the two generations of orphanCache, to about 4 MiB. A sum that arrives
-// before its buckets is needed for only a few seconds, and only at a histogram's first scrape. With
-// a smaller limit, more first scrapes lack their sum.
-const maxOrphans = 1 << 15
+// maxOrphanSamples limits each of the two generations of the cache for _sum samples without a known
+// histogram, to about 4 MiB. A sum that arrives before its buckets is needed for only a few
+// seconds, and only at a histogram's first scrape. With a smaller limit, more first scrapes lack
+// their sum.
+const maxOrphanSamples = 1 << 15
 
 func (a *Assembler) maxBytes() int { return cmp.Or(a.MaxBytes, DefaultMaxBytes) }
 
@@ -45,10 +46,10 @@ func (a *Assembler) recordOverflow(now time.Time) {
 
 // updateSize updates the memory estimate after h has changed.
 func (a *Assembler) updateSize(h *histogram) {
-	size := histogramBytes + len(h.Metric) + len(h.Node) + cap(h.expectedSeries)*edgeBytes
+	size := histogramBytes + len(h.Metric) + len(h.Node) + cap(h.expectedSeries)*bucketSeriesBytes
 	for _, scrapes := range [][]*scrape{h.pendingScrapes, h.readyScrapes} {
-		for _, c := range scrapes {
-			size += scrapeBytes + cap(c.samples)*sampleBytes
+		for _, sc := range scrapes {
+			size += scrapeBytes + cap(sc.samples)*sampleBytes
 		}
 	}
 	a.sizeBytes += size - h.sizeBytes
@@ -82,7 +83,7 @@ func histogramOf(e *list.Element) *histogram {
 
 func (a *Assembler) removeHistogram(h *histogram) {
 	h.idleOrBusyList.Remove(h.listElement)
-	a.leaveGroup(h)
+	a.removeFromSiblings(h)
 	delete(a.histogramsByID, h.id())
 	a.sizeBytes -= h.sizeBytes
 }
@@ -104,7 +105,7 @@ type orphanSample struct {
 }
 
 func (o *orphanCache) add(s *Sample) {
-	if o.newerGeneration == nil || len(o.newerGeneration) >= maxOrphans {
+	if o.newerGeneration == nil || len(o.newerGeneration) >= maxOrphanSamples {
 		o.newerGeneration, o.olderGeneration = make(map[orphanID]orphanSample), o.newerGeneration
 	}
 	id := orphanID{s.Series.Stream.Key, s.Series.Replica, s.At}

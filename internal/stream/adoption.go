@@ -2,21 +2,24 @@ package stream
 
 import "slices"
 
-// A stream without a checkpoint may continue a stream that is stored under another key. That is
-// either its own key from cluster format 1, or the key of the same process with more or fewer
-// resource attributes. The stream then adopts the checkpoint: it moves to the new key in the same
-// commit as the point's values, so that the process always has exactly one checkpoint.
+// A stream without a checkpoint may continue a stream that is stored under another key. The other
+// key is either the stream's own key from cluster format 1, or the key of the same process with
+// more or fewer resource attributes. The stream then adopts that checkpoint. The checkpoint moves
+// to the new key in the same commit as the point's values, so that the process always has exactly
+// one checkpoint.
 
-// maxFamilyScan limits how many streams of its family (see Identity.Family) a new stream examines for a
-// checkpoint to adopt. A family is large only if many senders without an instance ID have the same
-// start time. A larger limit slows their first exports. Beyond the limit, a sender that gains
-// attributes is not recognised.
+// maxFamilyScan limits how many streams a new stream examines for a checkpoint to adopt. The
+// candidates are its family: the streams that differ from it only in their senders' attributes. A
+// family is large only if many senders without an instance ID have the same start time. A larger
+// limit slows their first exports. Beyond the limit, a sender that gains attributes is not
+// recognised.
 const maxFamilyScan = 2048
 
-// maxSerializedFamilySize is the family size (see Identity.Family) up to which new streams are committed
-// one at a time, by compare-and-swap on the size. A larger value causes more retries when a whole
-// fleet starts at the same instant. Beyond this size, a process is counted twice if its first two
-// exports race and have different attributes.
+// maxSerializedFamilySize applies to a family: the streams that differ only in their senders'
+// attributes. Until a family has this many streams, its new streams are committed one at a time, by
+// compare-and-swap on their number. A larger value causes more retries when a whole fleet starts at
+// the same time. Beyond this size, a process is counted twice if its first two exports race and
+// have different attributes.
 const maxSerializedFamilySize = 8
 
 // adoptCheckpoint looks for the stream's checkpoint under other keys, and takes it over if found.
@@ -30,7 +33,7 @@ func (st *Stream) adoptCheckpoint(p Point) error {
 		bare, _ := s.store.StreamFamily(id.BareFamily, maxFamilyScan)
 		relatives = append(relatives, bare...)
 	}
-	isRelated := func(other *Sender) bool { return isSubsetOrSuperset(other.Attributes, id.Sender.Attributes) }
+	isRelated := func(other *Sender) bool { return isProperSubsetOrSuperset(other.Attributes, id.Sender.Attributes) }
 	if slices.ContainsFunc(s.newSendersByFamily[id.Family], isRelated) || slices.ContainsFunc(s.newSendersByFamily[id.BareFamily], isRelated) {
 		return ErrDeferred
 	}
@@ -45,11 +48,12 @@ func (st *Stream) adoptCheckpoint(p Point) error {
 	return st.adoptFormat1Checkpoint(p)
 }
 
-// adoptRelatedCheckpoint takes over the checkpoint of m, a stream whose sender has more or fewer attributes,
-// if both streams come from the same process.
+// adoptRelatedCheckpoint takes over the checkpoint of the stream m, and reports whether it did. It
+// does so if m appears to come from the same process, with a subset or superset of the sender's
+// attributes.
 func (st *Stream) adoptRelatedCheckpoint(m StreamRef, p Point) (bool, error) {
 	other, err := st.session.loadSender(m.Sender)
-	if err != nil || !isSubsetOrSuperset(other.attributeHashes, st.id.Sender.Attributes) {
+	if err != nil || !isProperSubsetOrSuperset(other.attributeHashes, st.id.Sender.Attributes) {
 		return false, err
 	}
 	stored, err := st.session.readMark(m.Key)
@@ -98,7 +102,7 @@ func (st *Stream) adoptFormat1Checkpoint(p Point) error {
 	return nil
 }
 
-// mayBeSameProcess reports whether p and the run's last point can come from the same process. That
+// mayBeSameProcess reports whether p and the last point of r can come from the same process. That
 // requires the later of the two points to contain all values of the earlier point.
 func (r processRun) mayBeSameProcess(p Point) bool {
 	if p.End {

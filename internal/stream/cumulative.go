@@ -12,34 +12,36 @@ import (
 )
 
 const (
-	// maxRuns limits how many process runs (distinct start times) a cumulative checkpoint holds.
-	// Each run adds a histogram, a few hundred bytes, to every write. With a smaller limit,
-	// processes that share an identity, such as a job that runs every minute, are rejected sooner.
+	// maxRuns limits how many runs of a process, each with its own start time, a cumulative
+	// checkpoint holds. Each run adds a histogram, a few hundred bytes, to every write. With a
+	// smaller limit, processes that share an identity, such as a job that runs every minute, are
+	// rejected sooner.
 	maxRuns = 32
 
-	// runRetention is how far a run's last point may lag behind the newest run before the run is
-	// removed from the checkpoint. A removed run must have started more than MaxStartAge ago, or it
-	// would be counted again, and the newest run may be up to window.MaxFuture in the future. A
-	// shorter time would also remove live runs, which lag by up to Refresh plus their export
-	// interval.
+	// runRetention is how long a checkpoint keeps a run of a process (one start time) after the
+	// run's last point. The time is measured from the checkpoint's newest point, which may be up to
+	// window.MaxFuture in the future. A removed run must have started more than MaxStartAge ago, or
+	// its values would be counted again. A shorter time would also remove live runs, whose stored
+	// points lag by up to Refresh plus their export interval.
 	runRetention = MaxStartAge + window.MaxFuture
 )
 
-// processRun holds the last point that a process has sent since one start time. A stream has
-// several runs for a while after a restart, because points of the old process may still be in
-// flight. It has several permanently if processes share an identity.
+// processRun is one run of a process, identified by its start time, with the last point that it has
+// sent. A stream has several runs for a while after a restart, because points of the old process
+// may still be in flight. A stream has several runs permanently if processes share an identity.
 type processRun struct {
 	startedAt, lastPointAt int64
 	countedSince           int64 // values after this time are counted; 0 if all values since the start are
 	lastHistogram          histogram
 }
 
-// applyCumulativePoint subtracts the last point with the same start time from p. From cluster format 2
-// on, a checkpoint has only one run, and Stream.applyFirstPoint handles the first point.
+// applyCumulativePoint finds the checkpoint's last point with the same start time as p, and
+// subtracts it from p. From cluster format 2 on, a checkpoint holds only one start time, and
+// Stream.applyFirstPoint handles the first point.
 //
-// An unknown start time begins a new run. The run's first point is counted in full if none of its
-// values can have been counted before: the run started recently, or after every point in the
-// checkpoint. Otherwise the point is a baseline.
+// A start time that is not in the checkpoint is added to it. The first point with that start time
+// is counted in full if none of its values can have been counted before: the process started
+// recently, or after every point in the checkpoint. Otherwise the point is a baseline.
 //
 // If the point has no start time, a decrease in the counts means that the process has restarted. If
 // it has a start time, a restart would have changed that time, so a decrease is a conflict: several
@@ -103,8 +105,8 @@ func applyCumulativePoint(checkpoint []byte, p Point, now time.Time, buf *binBuf
 	return adds, next, Counted, err
 }
 
-// canCountInFull reports whether no value can have been counted for a start time that is not in the
-// checkpoint.
+// canCountInFull reports whether the first point with a new start time holds only uncounted values.
+// That is so if start is recent, or is after every point in runs.
 func canCountInFull(runs []processRun, start int64, now time.Time) bool {
 	if start == 0 {
 		return false
@@ -112,7 +114,7 @@ func canCountInFull(runs []processRun, start int64, now time.Time) bool {
 	return start > now.Add(-MaxStartAge).UnixNano() || len(runs) > 0 && start > newestPointAt(runs)
 }
 
-// newestPointAt returns the time of the newest point of any run.
+// newestPointAt returns the latest lastPointAt in runs.
 func newestPointAt(runs []processRun) int64 {
 	at := int64(math.MinInt64)
 	for _, r := range runs {
@@ -121,15 +123,16 @@ func newestPointAt(runs []processRun) int64 {
 	return at
 }
 
-// dropExpiredRuns removes the runs that lag behind the newest run by more than runRetention.
+// dropExpiredRuns removes each element of runs whose last point is more than runRetention older
+// than the newest point.
 func dropExpiredRuns(runs []processRun) []processRun {
 	oldest := newestPointAt(runs) - int64(runRetention)
 	return slices.DeleteFunc(runs, func(r processRun) bool { return r.lastPointAt < oldest })
 }
 
-// encodeRuns encodes the checkpoint body of a cumulative stream: the runs in order of start time,
+// encodeRuns encodes the checkpoint body of a cumulative stream: its process runs, sorted by start time,
 // each with its last point. The first start is in Unix nanoseconds, and each later start is
-// relative to the previous start. The field since holds countedSince - start + 1, or 0 if
+// relative to the previous start. The field "since" holds countedSince - start + 1, or 0 if
 // countedSince is 0. All numbers are minimal uvarints.
 //
 //	0      1

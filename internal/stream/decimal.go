@@ -25,8 +25,8 @@ func appendDecimal(b []byte, v float64) []byte {
 
 // maxShortDigits is the largest mantissa for the fast path, which converts between decimals and
 // floats without text. Decimals of up to 15 digits map to distinct float64 values, so such a
-// decimal is the shortest unless it ends in 0. Its digits and the entries of powersOfTen are exact
-// as float64, so one multiplication or division rounds correctly.
+// decimal is the shortest form of its value unless it ends in 0. The mantissa and the entries of
+// powersOfTen are exact as float64, so one multiplication or division rounds correctly.
 const maxShortDigits = 1e15 - 1
 
 var powersOfTen = [...]float64{1, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12}

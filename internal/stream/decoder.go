@@ -11,20 +11,20 @@ import (
 // The first byte of each stored value: its kind in the high four bits, and its version in the low
 // four.
 const (
-	deltaVersion         = 0x11
-	deltaSegmentsVersion = 0x12
-	cumulativeVersion    = 0x21
-	scrapedVersion       = 0x31
-	scrapedVersion2      = 0x32
-	headerVersion        = 0x41
-	senderVersion        = 0x51
+	deltaVersion           = 0x11
+	deltaSegmentsVersion   = 0x12
+	cumulativeVersion      = 0x21
+	scrapedVersion         = 0x31
+	scrapedExtendedVersion = 0x32
+	headerVersion          = 0x41
+	senderVersion          = 0x51
 )
 
 // decoder reads the fields of a checkpoint or sender record. It accepts only the canonical
 // encoding.
 type decoder struct {
 	binread.Reader
-	binBuffer *binBuffer // reusable memory for bins; may be nil
+	binBuffer *binBuffer // may be nil
 }
 
 func newDecoder(b []byte) decoder { return decoder{Reader: binread.Reader{Rest: b}} }
@@ -36,7 +36,8 @@ type binBuffer struct {
 	numUsed int
 }
 
-// newDecoder returns a decoder that stores bins in the buffer. They are valid until the next call.
+// newDecoder returns a decoder of b that stores bins in the buffer. The bins are valid until the
+// next call.
 func (buf *binBuffer) newDecoder(b []byte) decoder {
 	if buf != nil {
 		buf.numUsed = 0
@@ -61,9 +62,9 @@ func (r *decoder) failUnless(ok bool) {
 	}
 }
 
-// readTime reads a time that is encoded as an offset from before.
-func (r *decoder) readTime(before int64) int64 {
-	return before + int64(r.Number("time", uint64(math.MaxInt64-before)))
+// readTime reads a time that is encoded as an offset from the time base.
+func (r *decoder) readTime(base int64) int64 {
+	return base + int64(r.Number("time", uint64(math.MaxInt64-base)))
 }
 
 func (r *decoder) readUint32() uint32 {

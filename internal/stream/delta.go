@@ -58,8 +58,8 @@ func intervalOf(p Point) interval {
 	return interval{p.Start, p.At}
 }
 
-// addInterval adds in to the covered intervals and returns Counted. If in overlaps them, it leaves
-// them unchanged and returns Repeated or Conflict.
+// addInterval adds the interval in to the covered intervals and returns Counted. If there is an
+// overlap, it returns the covered intervals unchanged, with the verdict Repeated or Conflict.
 func addInterval(covered []interval, in interval) ([]interval, Verdict) {
 	// The intervals covered[first:last] overlap or adjoin the new interval.
 	first, _ := slices.BinarySearchFunc(covered, in.start, func(c interval, start int64) int { return cmp.Compare(c.end, start) })
@@ -143,9 +143,9 @@ type deltaSegment struct {
 }
 
 // applyDeltaPoint counts a delta point at cluster format 2 or later, if its interval overlaps no
-// counted interval. An overlapping point that cannot share its start time with any counted point
-// comes from another process, and gets the verdict Concurrent. Other overlapping points are
-// duplicates or conflicts, as in applyDeltaPointFormat1.
+// counted interval. An overlapping point gets the verdict Concurrent if no counted point can have
+// had the same start time, because it must then come from another process. Any other overlapping
+// point is Repeated if its whole interval was counted, and otherwise a Conflict.
 func applyDeltaPoint(checkpoint []byte, p Point) (*sketch.Sketch, []byte, Verdict, error) {
 	segments, err := decodeSegments(checkpoint)
 	if err != nil {
@@ -169,7 +169,8 @@ func applyDeltaPoint(checkpoint []byte, p Point) (*sketch.Sketch, []byte, Verdic
 	return nil, checkpoint, verdict, nil
 }
 
-// insertSegment adds an interval that overlaps no segment, and merges adjacent old segments.
+// insertSegment inserts an interval that overlaps no existing segment. It then merges adjacent
+// segments, except for the newest numUnmergedPoints.
 func insertSegment(segments []deltaSegment, in interval) []deltaSegment {
 	at := slices.IndexFunc(segments, func(c deltaSegment) bool { return c.start >= in.end })
 	if at < 0 {
@@ -193,8 +194,8 @@ func insertSegment(segments []deltaSegment, in interval) []deltaSegment {
 	return kept
 }
 
-// joinSegments merges adjacent segments into intervals. Only an interval that starts at 0 is left
-// adjacent to the next interval.
+// joinSegments merges adjacent segments into intervals. A segment that starts at 0 is not merged
+// with its successor, because it may include uncounted time.
 func joinSegments(segments []deltaSegment) (covered []interval) {
 	for _, c := range segments {
 		if last := len(covered) - 1; last >= 0 && covered[last].end == c.start && covered[last].start > 0 {

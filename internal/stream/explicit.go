@@ -12,9 +12,9 @@ import (
 
 // Two points of a stream may have different bucket edges, because a scrape may be partial and a
 // relay may drop buckets. An edge of the later point is "shared" if the earlier point has the same
-// edge, or an empty bucket around it. At a shared edge, the cumulative count of both points is
-// known. Points are subtracted only at shared edges. Different layouts therefore widen the ranges
-// of the new values, but never change their number.
+// edge, or has an empty bucket around that edge. At a shared edge, the cumulative count of both
+// points is known. Points are subtracted only at shared edges. Different edges therefore widen the
+// ranges of the new values, but never change their number.
 
 // movedValuesDivisor sets the fraction of a histogram's values, 1/16, that may move to lower
 // buckets between two points without being treated as a restart. Some exporters keep a separate
@@ -99,7 +99,7 @@ type sharedEdge struct {
 // the increase of that count.
 func (b explicitBuckets) sharedEdges(earlier explicitBuckets) []sharedEdge {
 	edges := make([]sharedEdge, 0, len(b.counts))
-	growth, next := int64(0), 0 // next is the first bucket of earlier that has not been subtracted yet
+	growth, next := int64(0), 0 // next indexes the earlier point's first bucket that is not yet subtracted
 	for i, n := range b.counts {
 		growth += int64(n)
 		_, edge := b.bucketEdges(i)
@@ -118,7 +118,8 @@ func (b explicitBuckets) sharedEdges(earlier explicitBuckets) []sharedEdge {
 	return edges
 }
 
-// minus subtracts an earlier point from b. It returns false if earlier has values that b lacks.
+// minus subtracts the buckets of an earlier point from b. It returns false if the earlier point has
+// values that b lacks.
 func (b explicitBuckets) minus(earlier explicitBuckets) (explicitBuckets, bool) {
 	if b.isIdentical(earlier) {
 		return newEmptyBuckets(0), true
@@ -129,7 +130,8 @@ func (b explicitBuckets) minus(earlier explicitBuckets) (explicitBuckets, bool) 
 	}
 	d, last := newEmptyBuckets(len(b.edges)), sharedEdge{}
 	for _, c := range edges {
-		// Narrow the range between two shared edges by leaving out an empty bucket at either end.
+		// The new values lie between two edges that both points have in common. Narrow that range
+		// by leaving out an empty bucket at either end.
 		from, to := last.numBucketsBelow, c.numBucketsBelow-1
 		if from < to && b.counts[from] == 0 {
 			from++
@@ -145,9 +147,9 @@ func (b explicitBuckets) minus(earlier explicitBuckets) (explicitBuckets, bool) 
 	return d, true
 }
 
-// dropNonMonotonicEdges removes the shared edges across which values have moved to lower buckets, so
-// that the increase is monotonic over the remaining edges. It returns false if the cumulative count
-// at an edge has fallen, or if more than limit values have moved.
+// dropNonMonotonicEdges removes the edges across which values have moved to lower buckets between
+// two points, so that countIncrease never falls from one remaining edge to the next. It returns
+// false if any countIncrease is negative, or if more than limit values have moved.
 func dropNonMonotonicEdges(edges []sharedEdge, limit int64) ([]sharedEdge, bool) {
 	kept, most := edges[:0], int64(0)
 	for i, c := range edges {
@@ -165,8 +167,8 @@ func dropNonMonotonicEdges(edges []sharedEdge, limit int64) ([]sharedEdge, bool)
 	return kept, true
 }
 
-// isAtLeastAsFine reports whether b determines every bucket count of o, another point with the same
-// values.
+// isAtLeastAsFine reports whether every bucket count of o can be derived from b. Both must hold the
+// same values.
 func (b explicitBuckets) isAtLeastAsFine(o explicitBuckets) bool {
 	if b.isIdentical(o) {
 		return true
@@ -188,27 +190,27 @@ func (b explicitBuckets) totalCount() (n uint64) {
 
 // enclosingBucket returns one explicit bucket that contains all values of an exponential histogram.
 // Its edges are powers of two, so that a whole fleet adds only a few distinct ranges to a sketch.
-func (c histogram) enclosingBucket() explicitBuckets {
-	c = c.atScale(min(c.scale, 0))
+func (h histogram) enclosingBucket() explicitBuckets {
+	h = h.atScale(min(h.scale, 0))
 	low, high := math.Inf(1), math.Inf(-1)
-	for _, b := range c.positiveBins {
-		lower, upper := binEdges(b.Index, c.scale)
+	for _, b := range h.positiveBins {
+		lower, upper := binEdges(b.Index, h.scale)
 		low, high = min(low, lower), max(high, upper)
 	}
-	for _, b := range c.negativeBins {
-		lower, upper := binEdges(b.Index, c.scale)
+	for _, b := range h.negativeBins {
+		lower, upper := binEdges(b.Index, h.scale)
 		// double the bound: the bin includes -upper, but a bucket excludes its lower edge
 		low, high = min(low, -2*upper), max(high, -lower)
 	}
-	if c.zeroCount > 0 {
-		_, exponent := math.Frexp(max(c.zeroThreshold, maxZeroThreshold))
+	if h.zeroCount > 0 {
+		_, exponent := math.Frexp(max(h.zeroThreshold, maxZeroThreshold))
 		low, high = min(low, -math.Ldexp(1, exponent)), max(high, math.Ldexp(1, exponent))
 	}
 	if !(low < high) { // the histogram is empty, or its bins exceed the float64 range
 		low, high = math.Inf(-1), math.Inf(1)
 	}
 	b := newEmptyBuckets(2)
-	b.appendBucket(low, high, c.totalCount())
+	b.appendBucket(low, high, h.totalCount())
 	return b
 }
 

@@ -24,20 +24,20 @@ const (
 	// values if the first replica dies.
 	firstReplicaPeriod = 2 * time.Minute
 
-	// scrapeSlack is the largest time difference at which two events of a sender can belong to the
-	// same scrape or to consecutive scrapes. It must exceed the scrape interval, and the time for
-	// which package assembly holds a scrape.
+	// scrapeSlack is the largest time difference at which two timestamps of a sender can belong to
+	// the same scrape or to consecutive scrapes. It must exceed both the scrape interval and the
+	// time for which package assembly delays a scrape.
 	scrapeSlack = 2 * time.Minute
 
-	// MaxFirstValues limits the values of a first point that is counted in full only because its
-	// series was absent from earlier exports. A series with old values looks the same when a filter
-	// on it is removed. A larger limit lets more old values in; a smaller limit drops the first
-	// interval of more new series.
+	// MaxFirstValues limits the number of values in a first point whose only evidence of being new
+	// is that its series was absent from earlier exports. Beyond the limit, the point is a
+	// baseline, because an old series looks the same when a filter that hid it is removed. A larger
+	// limit lets more old values in; a smaller limit drops the first interval of more new series.
 	MaxFirstValues = 1000
 
-	// maxGroupSize limits how many streams of the same sender and metric name are compared with a
+	// maxSiblingStreams limits how many streams of the same sender and metric name are compared with a
 	// new stream. If there are more, the first point is a baseline.
-	maxGroupSize = 4096
+	maxSiblingStreams = 4096
 )
 
 // Cause is the reason why a first point became a baseline.
@@ -71,8 +71,8 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 	case !p.Cumulative:
 		return applyFirstDelta(p, &sender.senderRecord, r)
 	case p.At <= sender.replayCutoff():
-		// Do not write a checkpoint either: the remaining points of a replay would be counted
-		// against it.
+		// The point may be a replay of a removed stream. Do not write a checkpoint: the later
+		// points of the replay would be subtracted from it, and counted again.
 		r.Verdict, r.Baseline = Baseline, Forgotten
 		return nil
 	case p.Replica != 0 && sender.exists && p.Replica != sender.firstReplicaHash && p.At > sender.firstPointAt && p.At-sender.firstPointAt < int64(firstReplicaPeriod):
@@ -83,24 +83,24 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 	if err != nil {
 		return r.recordInvalid(err)
 	}
-	whole := all.isEmpty()
-	if !whole {
-		if whole, r.Baseline, err = st.hasOnlyNewValues(p, all, sender); err != nil {
+	isCountedInFull := all.isEmpty()
+	if !isCountedInFull {
+		if isCountedInFull, r.Baseline, err = st.hasOnlyNewValues(p, all, sender); err != nil {
 			return err
 		}
 	}
 	if p.Provisional {
-		g := st.session.groupFor(st.id)
-		if err := g.load(st.session.store); err != nil || whole && !all.isEmpty() || g.hasStreamBefore(p.At) {
+		g := st.session.siblingsOf(st.id)
+		if err := g.load(st.session.store); err != nil || isCountedInFull && !all.isEmpty() || g.hasStreamBefore(p.At) {
 			r.Verdict = Superseded
 			return err
 		}
 	}
-	r.nextState.checkpointBody = firstCheckpointBody(p, all, whole)
+	r.nextState.checkpointBody = firstCheckpointBody(p, all, isCountedInFull)
 	switch {
 	case all.isEmpty():
 		r.Verdict = Repeated
-	case whole:
+	case isCountedInFull:
 		r.NewValues, err = all.toSketch()
 	default:
 		r.Verdict = Baseline
@@ -116,8 +116,9 @@ func applyFirstDelta(p Point, sender *senderRecord, r *Result) error {
 	if r.NewValues, r.nextState.checkpointBody, r.Verdict, err = applyDeltaPoint(nil, p); err != nil || r.nextState.checkpointBody == nil {
 		return r.recordInvalid(err)
 	}
-	// Also reject a point that starts before the last point of the sender's removed streams. It may
-	// have been counted under a separate key for overlapping points (see Identity.SideStream).
+	// Reject a point that may be a replay of a removed stream. That includes a point that only
+	// starts before the last point of the sender's removed streams, because it may have been
+	// counted under a separate key for overlapping points (see Identity.SideStream).
 	if p.At <= cutoff || in.start < sender.newestRemovedPointAt {
 		return r.recordInvalid(errForgotten)
 	}
@@ -127,17 +128,17 @@ func applyFirstDelta(p Point, sender *senderRecord, r *Result) error {
 	return nil
 }
 
-// firstCheckpointBody encodes the state of a cumulative stream after its first point. whole is true
-// if the point was counted in full.
-func firstCheckpointBody(p Point, all histogram, whole bool) []byte {
+// firstCheckpointBody encodes the state of a cumulative stream after its first point p, whose
+// histogram is all.
+func firstCheckpointBody(p Point, all histogram, isCountedInFull bool) []byte {
 	since := p.At
-	if whole {
+	if isCountedInFull {
 		since = max(1, p.At-1)
 	}
 	if p.Replica != 0 {
 		return scrapedState{lastPointAt: p.At, countedSince: since, startedAt: p.Start, activeReplicaHash: p.Replica, lastHistogram: all}.encode()
 	}
-	if whole && p.Start != 0 {
+	if isCountedInFull && p.Start != 0 {
 		since = 0
 	}
 	return encodeRuns([]processRun{{startedAt: p.Start, lastPointAt: p.At, countedSince: since, lastHistogram: all}})
@@ -149,62 +150,62 @@ func (st *Stream) hasOnlyNewValues(p Point, all histogram, sender *cachedSender)
 	if p.hasUnknownStart() {
 		return false, UnknownAge, nil
 	}
-	young := p.Start != 0 && p.At-p.Start <= int64(MaxStartAge)
+	startedRecently := p.Start != 0 && p.At-p.Start <= int64(MaxStartAge)
 	appeared := cmp.Or(p.Appeared, p.At)
-	later := sender.exists && appeared-sender.firstPointAt > int64(sameExportWindow)
+	isAfterFirstExport := sender.exists && appeared-sender.firstPointAt > int64(sameExportWindow)
 	switch {
 	case p.Start != 0 && p.Start <= sender.replayCutoff():
 		return false, Forgotten, nil
-	case !later:
-		return young, UnknownAge, nil
+	case !isAfterFirstExport:
+		return startedRecently, UnknownAge, nil
 	case p.Start == 0 && sender.newestRemovedPointAt > sender.lastRestartAt:
 		return false, Forgotten, nil
-	case !young && all.totalCount() > MaxFirstValues:
+	case !startedRecently && all.totalCount() > MaxFirstValues:
 		return false, Ambiguous, nil
 	}
-	g := st.session.groupFor(st.id)
+	g := st.session.siblingsOf(st.id)
 	if err := g.load(st.session.store); err != nil {
 		return false, 0, err
 	}
-	if !young && p.Start < sender.firstPointAt && !g.hasStreamBefore(appeared) && !g.hasRestartNear(appeared, sender.lastRestartAt) {
+	if !startedRecently && p.Start < sender.firstPointAt && !g.hasStreamBefore(appeared) && !g.hasRestartNear(appeared, sender.lastRestartAt) {
 		return false, Ambiguous, nil // the sender's whole metric is new, as after the removal of a filter
 	}
 	return !g.mayBeRelabelled(p, all, sender.lastRestartAt, st.session.lastPointAtByKey), Ambiguous, nil
 }
 
-type streamGroupKey struct {
+type siblingsKey struct {
 	senderID  uint64
 	groupHash uint32
 }
 
-// streamGroup holds the streams of one sender, metric name and start time.
-type streamGroup struct {
-	streamGroupKey
+// siblingStreams holds the streams of one sender, metric name and start time.
+type siblingStreams struct {
+	siblingsKey
 	isLoaded, exceedsSizeLimit bool
-	members                    []groupMember // includes the streams that this session has created
+	streams                    []siblingStream // includes the streams that this session has created
 }
 
-type groupMember struct {
+type siblingStream struct {
 	key     Key
 	endedAt int64 // time of the stream's end marker, or 0
 	processRun
 }
 
-func (s *Session) groupFor(id Identity) *streamGroup {
-	key := streamGroupKey{id.Sender.ID, id.Group}
-	if s.groupsByKey[key] == nil {
-		s.groupsByKey[key] = &streamGroup{streamGroupKey: key}
+func (s *Session) siblingsOf(id Identity) *siblingStreams {
+	key := siblingsKey{id.Sender.ID, id.Group}
+	if s.siblingsByKey[key] == nil {
+		s.siblingsByKey[key] = &siblingStreams{siblingsKey: key}
 	}
-	return s.groupsByKey[key]
+	return s.siblingsByKey[key]
 }
 
-// load reads the group's checkpoints from the store. Later calls do nothing.
-func (g *streamGroup) load(store Store) error {
+// load reads the checkpoints of all streams in g from the store. Later calls do nothing.
+func (g *siblingStreams) load(store Store) error {
 	if g.isLoaded {
 		return nil
 	}
-	members, total := store.StreamGroup(g.senderID, g.groupHash, maxGroupSize)
-	if g.isLoaded, g.exceedsSizeLimit = true, total > maxGroupSize; g.exceedsSizeLimit {
+	members, total := store.StreamGroup(g.senderID, g.groupHash, maxSiblingStreams)
+	if g.isLoaded, g.exceedsSizeLimit = true, total > maxSiblingStreams; g.exceedsSizeLimit {
 		return nil
 	}
 	keys := make([]Key, len(members))
@@ -217,36 +218,36 @@ func (g *streamGroup) load(store Store) error {
 	}
 	for i, value := range values {
 		header, body := Split(value)
-		if err := g.addMember(keys[i], header, body); err != nil {
+		if err := g.addStream(keys[i], header, body); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// addMember adds a stream to the group. It skips an empty body, which means that the checkpoint has been
-// removed since the group was listed.
-func (g *streamGroup) addMember(key Key, header Header, body []byte) error {
-	if g.exceedsSizeLimit = g.exceedsSizeLimit || len(g.members) >= maxGroupSize; g.exceedsSizeLimit || len(body) == 0 {
+// addStream adds a stream to g. It skips a stream with an empty checkpoint body, which means that
+// the checkpoint was removed after the store listed it.
+func (g *siblingStreams) addStream(key Key, header Header, body []byte) error {
+	if g.exceedsSizeLimit = g.exceedsSizeLimit || len(g.streams) >= maxSiblingStreams; g.exceedsSizeLimit || len(body) == 0 {
 		return nil
 	}
 	ended := header.EndedMs * int64(time.Millisecond)
-	if body[0] == scrapedVersion || body[0] == scrapedVersion2 {
+	if body[0] == scrapedVersion || body[0] == scrapedExtendedVersion {
 		s, _, err := decodeScrapedState(body)
-		g.members = append(g.members, groupMember{key, ended, processRun{startedAt: s.startedAt, lastPointAt: s.lastPointAt, countedSince: s.countedSince, lastHistogram: s.lastHistogram}})
+		g.streams = append(g.streams, siblingStream{key, ended, processRun{startedAt: s.startedAt, lastPointAt: s.lastPointAt, countedSince: s.countedSince, lastHistogram: s.lastHistogram}})
 		return err
 	}
 	runs, err := decodeRuns(body)
 	if err == nil {
-		g.members = append(g.members, groupMember{key, ended, runs[0]})
+		g.streams = append(g.streams, siblingStream{key, ended, runs[0]})
 	}
 	return err
 }
 
-// hasStreamBefore reports whether any stream of the group has been counted since before the export
-// at time t.
-func (g *streamGroup) hasStreamBefore(t int64) bool {
-	for _, m := range g.members {
+// hasStreamBefore reports whether any stream in g was already being counted before the export at
+// time t.
+func (g *siblingStreams) hasStreamBefore(t int64) bool {
+	for _, m := range g.streams {
 		if t-m.countedSince > int64(sameExportWindow) {
 			return true
 		}
@@ -254,32 +255,33 @@ func (g *streamGroup) hasStreamBefore(t int64) bool {
 	return false
 }
 
-// hasRestartNear reports whether a stream of the group revealed the sender's last restart in the
-// scrape at time t or shortly after. Such a stream existed before t, although the restart has reset
-// the time since which it is counted.
-func (g *streamGroup) hasRestartNear(t, restarted int64) bool {
-	return restarted-t < int64(scrapeSlack) && slices.ContainsFunc(g.members, func(m groupMember) bool { return m.countedSince == restarted-1 })
+// hasRestartNear reports whether the sender's last restart was detected on a stream in g, no later
+// than shortly after time t. Such a stream existed before t, although the restart has reset its
+// countedSince.
+func (g *siblingStreams) hasRestartNear(t, lastRestartAt int64) bool {
+	return lastRestartAt-t < int64(scrapeSlack) && slices.ContainsFunc(g.streams, func(m siblingStream) bool { return m.countedSince == lastRestartAt-1 })
 }
 
-// mayBeRelabelled reports whether a first point may belong to an existing stream of the group whose
-// labels have changed. That is possible if the point contains all values of a stream that is not
-// known to exist at the point's time, and is not known to have ended for another reason.
-func (g *streamGroup) mayBeRelabelled(p Point, all histogram, restarted int64, lastPointAtByKey map[Key]int64) bool {
-	// A relabelled series replaces its predecessor immediately. So relabelling is ruled out if the
-	// group's other streams continued for a long time while both series were absent.
+// mayBeRelabelled reports whether the first point p may continue a stream in g under new labels. A
+// stream is a possible predecessor if all of these hold: it has no point at the time of p, it is
+// not known to have ended for another reason, and p contains all its values.
+func (g *siblingStreams) mayBeRelabelled(p Point, all histogram, lastRestartAt int64, lastPointAtByKey map[Key]int64) bool {
+	// A relabelled series replaces its predecessor immediately. So relabelling is ruled out if
+	// other streams of the metric name continued for a long time after the possible predecessor
+	// stopped.
 	var lastGroupActivity int64
-	for _, m := range g.members {
+	for _, m := range g.streams {
 		if p.At-m.countedSince > int64(scrapeSlack) {
 			lastGroupActivity = max(lastGroupActivity, m.lastPointAt, lastPointAtByKey[m.key])
 		}
 	}
-	for _, m := range g.members {
+	for _, m := range g.streams {
 		seen := max(m.lastPointAt, lastPointAtByKey[m.key])
 		switch {
 		case p.At-seen <= int64(sameExportWindow), m.lastHistogram.isEmpty():
 		// the new series started after the stream's last point
 		case p.Replica != 0 && p.Start != 0 && m.startedAt != 0 && p.Start > seen:
-		case m.endedAt != 0 && (m.endedAt <= restarted || lastGroupActivity-m.endedAt > int64(scrapeSlack)):
+		case m.endedAt != 0 && (m.endedAt <= lastRestartAt || lastGroupActivity-m.endedAt > int64(scrapeSlack)):
 		case lastGroupActivity-seen > int64(2*Refresh):
 		case all.mayBeLaterStateOf(m.lastHistogram):
 			return true
@@ -288,12 +290,12 @@ func (g *streamGroup) mayBeRelabelled(p Point, all histogram, restarted int64, l
 	return g.exceedsSizeLimit
 }
 
-// mayBeLaterStateOf reports whether c may be a later state of the same series as earlier. With equal totals
-// it also compares the sums, because in wide buckets the first values of two series often differ
-// only in their sums.
-func (c histogram) mayBeLaterStateOf(earlier histogram) bool {
-	if c.totalCount() == earlier.totalCount() {
-		return c.mayEqual(earlier)
+// mayBeLaterStateOf reports whether h may be a later state of the series that had the histogram
+// earlier. If the total counts are equal, it also compares the sums, because in wide buckets the
+// first values of two series often differ only in their sums.
+func (h histogram) mayBeLaterStateOf(earlier histogram) bool {
+	if h.totalCount() == earlier.totalCount() {
+		return h.mayEqual(earlier)
 	}
-	return c.contains(earlier)
+	return h.contains(earlier)
 }

@@ -19,21 +19,22 @@ type Header struct {
 	// not ended.
 	EndedMs int64
 
-	// Sender, Family and Group are copied from the stream's Identity. Sender is never 0.
+	// Sender, Family and Group are the hashes of the same name in the stream's Identity. Sender is
+	// never 0.
 	Sender, Family uint64
 	Group          uint32
 }
 
 // Header flags, which mark the optional fields that are present.
 const (
-	hasGroup = 1 << iota
-	hasFamily
-	hasEnd
-	headerFlags = hasGroup | hasFamily | hasEnd
+	flagHasGroup = 1 << iota
+	flagHasFamily
+	flagHasEnd
+	allHeaderFlags = flagHasGroup | flagHasFamily | flagHasEnd
 )
 
-// maxMs is the greatest time in milliseconds whose nanoseconds fit an int64.
-const maxMs = math.MaxInt64 / int64(time.Millisecond)
+// maxTimestampMs is the greatest time in milliseconds whose nanoseconds fit an int64.
+const maxTimestampMs = math.MaxInt64 / int64(time.Millisecond)
 
 // encodeWithBody returns a checkpoint that consists of this header and body, the state of a delta,
 // cumulative or scraped stream. Times are uvarints. An optional field is omitted if it is 0.
@@ -46,15 +47,15 @@ func (h Header) encodeWithBody(body []byte) []byte {
 	b := append(make([]byte, 0, 40+len(body)), headerVersion, 0)
 	b = binary.AppendUvarint(binary.BigEndian.AppendUint64(b, h.Sender), uint64(h.LastMs))
 	if h.Group != 0 {
-		b[1] |= hasGroup
+		b[1] |= flagHasGroup
 		b = binary.BigEndian.AppendUint32(b, h.Group)
 	}
 	if h.Family != 0 {
-		b[1] |= hasFamily
+		b[1] |= flagHasFamily
 		b = binary.BigEndian.AppendUint64(b, h.Family)
 	}
 	if h.EndedMs != 0 {
-		b[1] |= hasEnd
+		b[1] |= flagHasEnd
 		b = binary.AppendUvarint(b, uint64(h.EndedMs))
 	}
 	return append(b, body...)
@@ -69,20 +70,20 @@ func Split(checkpoint []byte) (h Header, body []byte) {
 	r := newDecoder(checkpoint[1:])
 	flags := r.Byte("flags")
 	h.Sender = r.Uint64("sender")
-	h.LastMs = int64(r.Number("last", uint64(maxMs)))
-	if flags&hasGroup != 0 {
+	h.LastMs = int64(r.Number("last", uint64(maxTimestampMs)))
+	if flags&flagHasGroup != 0 {
 		h.Group = r.readUint32()
 		r.failUnless(h.Group != 0)
 	}
-	if flags&hasFamily != 0 {
+	if flags&flagHasFamily != 0 {
 		h.Family = r.Uint64("family")
 		r.failUnless(h.Family != 0)
 	}
-	if flags&hasEnd != 0 {
-		h.EndedMs = int64(r.Number("ended", uint64(maxMs)))
+	if flags&flagHasEnd != 0 {
+		h.EndedMs = int64(r.Number("ended", uint64(maxTimestampMs)))
 		r.failUnless(h.EndedMs != 0)
 	}
-	if r.Err != nil || flags&^headerFlags != 0 || h.Sender == 0 || len(r.Rest) == 0 {
+	if r.Err != nil || flags&^allHeaderFlags != 0 || h.Sender == 0 || len(r.Rest) == 0 {
 		return Header{}, checkpoint
 	}
 	return h, r.Rest

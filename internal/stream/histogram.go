@@ -31,10 +31,10 @@ type histogram struct {
 	zeroThreshold              float64 // upper bound of the zero bucket; 0 or above maxZeroThreshold
 	negativeBins, positiveBins []sketch.ExponentialBin
 
-	explicitBuckets explicitBuckets // explicit buckets; if present, the exponential fields are zero
+	explicitBuckets explicitBuckets // if explicitBuckets is set, the exponential fields above are zero
 
-	minimum, maximum, sum float64 // NaN if unknown
-	extremesAreBounds     bool    // the minimum and maximum are only bounds; always false in a checkpoint
+	minimum, maximum, sum float64 // each is NaN if unknown
+	extremesAreBounds     bool    // always false in a checkpoint
 }
 
 // newHistogram returns the histogram of a point in canonical form.
@@ -107,11 +107,11 @@ func nilIfNaN(v float64) *float64 {
 // argument if that is already canonical, so the bins of a histogram must never be modified in
 // place.
 func canonicalBins(from []sketch.ExponentialBin) []sketch.ExponentialBin {
-	normal := 0
-	for normal < len(from) && from[normal].Count > 0 && (normal == 0 || from[normal-1].Index < from[normal].Index) {
-		normal++
+	numCanonical := 0
+	for numCanonical < len(from) && from[numCanonical].Count > 0 && (numCanonical == 0 || from[numCanonical-1].Index < from[numCanonical].Index) {
+		numCanonical++
 	}
-	if normal == len(from) {
+	if numCanonical == len(from) {
 		return from
 	}
 	bins := slices.Clone(from)
@@ -119,7 +119,7 @@ func canonicalBins(from []sketch.ExponentialBin) []sketch.ExponentialBin {
 	return downscaleBins(bins, 0)
 }
 
-// downscaleBins returns the bins at a scale that is lower by d, in a new slice.
+// downscaleBins returns a new slice with the bins converted to a scale that is d steps coarser.
 func downscaleBins(from []sketch.ExponentialBin, d int) []sketch.ExponentialBin {
 	bins := make([]sketch.ExponentialBin, 0, len(from))
 	for _, b := range from {
@@ -136,23 +136,23 @@ func downscaleBins(from []sketch.ExponentialBin, d int) []sketch.ExponentialBin 
 }
 
 // atScale returns the histogram reduced to the given scale, which must not be finer than its own.
-func (c histogram) atScale(scale int) histogram {
-	if d := c.scale - scale; d > 0 {
-		c.negativeBins, c.positiveBins, c.scale = downscaleBins(c.negativeBins, d), downscaleBins(c.positiveBins, d), scale
+func (h histogram) atScale(scale int) histogram {
+	if d := h.scale - scale; d > 0 {
+		h.negativeBins, h.positiveBins, h.scale = downscaleBins(h.negativeBins, d), downscaleBins(h.positiveBins, d), scale
 	}
-	return c
+	return h
 }
 
-func (c *histogram) isExplicit() bool { return c.explicitBuckets.counts != nil }
+func (h *histogram) isExplicit() bool { return h.explicitBuckets.counts != nil }
 
-func (c *histogram) isEmpty() bool {
-	return c.zeroCount == 0 && len(c.negativeBins)+len(c.positiveBins) == 0 && c.explicitBuckets.totalCount() == 0
+func (h *histogram) isEmpty() bool {
+	return h.zeroCount == 0 && len(h.negativeBins)+len(h.positiveBins) == 0 && h.explicitBuckets.totalCount() == 0
 }
 
 // totalCount returns the number of values.
-func (c *histogram) totalCount() uint64 {
-	n := c.zeroCount + c.explicitBuckets.totalCount()
-	for _, bins := range [][]sketch.ExponentialBin{c.negativeBins, c.positiveBins} {
+func (h *histogram) totalCount() uint64 {
+	n := h.zeroCount + h.explicitBuckets.totalCount()
+	for _, bins := range [][]sketch.ExponentialBin{h.negativeBins, h.positiveBins} {
 		for _, b := range bins {
 			n += b.Count
 		}
@@ -161,70 +161,70 @@ func (c *histogram) totalCount() uint64 {
 }
 
 // needsFormat3 reports whether the histogram can only be stored at cluster format 3 or later.
-func (c histogram) needsFormat3() bool {
-	return c.isExplicit() || c.zeroThreshold > 0 || isKnown(c.sum)
+func (h histogram) needsFormat3() bool {
+	return h.isExplicit() || h.zeroThreshold > 0 || isKnown(h.sum)
 }
 
-// minus subtracts an earlier cumulative histogram of the same series from c. It returns false if
-// earlier has values that c lacks.
+// minus subtracts an earlier cumulative histogram of the same series from h. It returns false if
+// the earlier histogram has values that h lacks.
 //
-// The minimum and maximum of c cover all values since the stream's start, so in general they only
-// bound the difference. They are exact for the difference if both have changed, or if all values of
-// c are equal.
-func (c histogram) minus(earlier histogram) (d histogram, ok bool) {
+// The minimum and maximum of h cover all values since the stream's start, so in general they only
+// bound the new values. They are exact for the new values if both have changed, or if all values of
+// h are equal.
+func (h histogram) minus(earlier histogram) (d histogram, ok bool) {
 	switch {
 	case earlier.isEmpty():
-		return c, true
-	case c.isExplicit() && earlier.isExplicit():
-		d.explicitBuckets, ok = c.explicitBuckets.minus(earlier.explicitBuckets)
-	case c.isExplicit(): // explicit and exponential buckets share no edges, so subtract the totals
-		d.explicitBuckets, ok = c.explicitBuckets.minus(explicitBuckets{counts: []uint64{earlier.totalCount()}})
+		return h, true
+	case h.isExplicit() && earlier.isExplicit():
+		d.explicitBuckets, ok = h.explicitBuckets.minus(earlier.explicitBuckets)
+	case h.isExplicit(): // explicit and exponential buckets share no edges, so subtract the totals
+		d.explicitBuckets, ok = h.explicitBuckets.minus(explicitBuckets{counts: []uint64{earlier.totalCount()}})
 	case earlier.isExplicit():
-		d.explicitBuckets, ok = c.enclosingBucket().minus(explicitBuckets{counts: []uint64{earlier.totalCount()}})
+		d.explicitBuckets, ok = h.enclosingBucket().minus(explicitBuckets{counts: []uint64{earlier.totalCount()}})
 	default:
-		d, ok = c.minusExponential(earlier)
+		d, ok = h.minusExponential(earlier)
 	}
 	if !ok {
 		return histogram{}, false
 	}
-	sum := c.sum - earlier.sum
-	d.minimum, d.maximum, d.sum = c.minimum, c.maximum, finiteOrNaN(&sum)
-	d.extremesAreBounds = c.extremesAreBounds || c.minimum != c.maximum && !(c.minimum < earlier.minimum && c.maximum > earlier.maximum)
+	sum := h.sum - earlier.sum
+	d.minimum, d.maximum, d.sum = h.minimum, h.maximum, finiteOrNaN(&sum)
+	d.extremesAreBounds = h.extremesAreBounds || h.minimum != h.maximum && !(h.minimum < earlier.minimum && h.maximum > earlier.maximum)
 	return d, true
 }
 
-func (c histogram) minusExponential(earlier histogram) (histogram, bool) {
-	if c.zeroThreshold != earlier.zeroThreshold {
-		c, earlier = alignThresholds(c, earlier)
+func (h histogram) minusExponential(earlier histogram) (histogram, bool) {
+	if h.zeroThreshold != earlier.zeroThreshold {
+		h, earlier = alignThresholds(h, earlier)
 	}
 	// a histogram without bins has no meaningful scale
-	if c.scale != earlier.scale && len(earlier.negativeBins)+len(earlier.positiveBins) > 0 {
-		scale := min(c.scale, earlier.scale)
-		c, earlier = c.atScale(scale), earlier.atScale(scale)
+	if h.scale != earlier.scale && len(earlier.negativeBins)+len(earlier.positiveBins) > 0 {
+		scale := min(h.scale, earlier.scale)
+		h, earlier = h.atScale(scale), earlier.atScale(scale)
 	}
-	if c.zeroCount < earlier.zeroCount {
+	if h.zeroCount < earlier.zeroCount {
 		return histogram{}, false
 	}
-	c.zeroCount -= earlier.zeroCount
+	h.zeroCount -= earlier.zeroCount
 	var ok, also bool
-	c.negativeBins, ok = subtractBins(c.negativeBins, earlier.negativeBins)
-	c.positiveBins, also = subtractBins(c.positiveBins, earlier.positiveBins)
-	return c, ok && also
+	h.negativeBins, ok = subtractBins(h.negativeBins, earlier.negativeBins)
+	h.positiveBins, also = subtractBins(h.positiveBins, earlier.positiveBins)
+	return h, ok && also
 }
 
-// chooseFinerHistogram takes a later histogram with the same values as c, and returns the more detailed of the
-// two for use as the checkpoint. better is true if that is an improvement worth a write. A complete
-// scrape must replace a partial scrape, and never the reverse.
-func (c histogram) chooseFinerHistogram(later histogram) (best histogram, better bool) {
+// chooseFinerHistogram returns the more detailed of two histograms with the same values, h and
+// later, for use as the checkpoint. better is true if the result adds detail to h, and so is worth
+// a write. A complete scrape must replace a partial scrape, and never the reverse.
+func (h histogram) chooseFinerHistogram(later histogram) (best histogram, better bool) {
 	best = later
 	switch {
-	case c.isEmpty():
-	case c.isExplicit() != later.isExplicit(), c.isExplicit() && c.explicitBuckets.isAtLeastAsFine(later.explicitBuckets):
-		best = c
+	case h.isEmpty():
+	case h.isExplicit() != later.isExplicit(), h.isExplicit() && h.explicitBuckets.isAtLeastAsFine(later.explicitBuckets):
+		best = h
 	default:
-		better = c.isExplicit()
+		better = h.isExplicit()
 	}
-	if best.sum = c.sum; !isKnown(c.sum) && isKnown(later.sum) {
+	if best.sum = h.sum; !isKnown(h.sum) && isKnown(later.sum) {
 		best.sum, better = later.sum, true
 	}
 	return best, better
@@ -248,20 +248,21 @@ func subtractBins(from, earlier []sketch.ExponentialBin) ([]sketch.ExponentialBi
 			bins = append(bins, b)
 		}
 	}
-	// earlier is not used up if it has an index that from lacks
+	// Bins that remain in the slice earlier have indexes that the later histogram lacks, so the
+	// subtraction fails.
 	return append([]sketch.ExponentialBin(nil), bins...), len(earlier) == 0
 }
 
 // toSketch converts the histogram to a sketch.
-func (c histogram) toSketch() (*sketch.Sketch, error) {
-	least, greatest, sum := nilIfNaN(c.minimum), nilIfNaN(c.maximum), nilIfNaN(c.sum)
-	if c.isExplicit() {
-		h := sketch.Explicit{Edges: c.explicitBuckets.edges, Counts: c.explicitBuckets.counts, Min: least, Max: greatest, Sum: sum, Bounds: c.extremesAreBounds}
-		return h.Sketch(sketch.MaxPrecision)
+func (h histogram) toSketch() (*sketch.Sketch, error) {
+	least, greatest, sum := nilIfNaN(h.minimum), nilIfNaN(h.maximum), nilIfNaN(h.sum)
+	if h.isExplicit() {
+		explicit := sketch.Explicit{Edges: h.explicitBuckets.edges, Counts: h.explicitBuckets.counts, Min: least, Max: greatest, Sum: sum, Bounds: h.extremesAreBounds}
+		return explicit.Sketch(sketch.MaxPrecision)
 	}
 	return exponentialToSketch(sketch.Exponential{
-		Scale: c.scale, Zeros: c.zeroCount, ZeroThreshold: c.zeroThreshold, Negative: c.negativeBins, Positive: c.positiveBins,
-		Min: least, Max: greatest, Sum: sum, Bounds: c.extremesAreBounds,
+		Scale: h.scale, Zeros: h.zeroCount, ZeroThreshold: h.zeroThreshold, Negative: h.negativeBins, Positive: h.positiveBins,
+		Min: least, Max: greatest, Sum: sum, Bounds: h.extremesAreBounds,
 	})
 }
 
@@ -306,32 +307,32 @@ const (
 // A list of bins begins with its length. Unless it is empty, the first index follows as a varint,
 // and then the counts. A count of 0 marks a gap, and is followed by the number of skipped indexes
 // minus one. Most bins therefore take one or two bytes.
-func (c histogram) appendTo(b []byte) []byte {
+func (h histogram) appendTo(b []byte) []byte {
 	first := len(b)
 	b = append(b, 0)
-	for i, v := range []float64{c.minimum, c.maximum, c.sum} {
+	for i, v := range []float64{h.minimum, h.maximum, h.sum} {
 		if isKnown(v) {
 			b[first] |= flagHasMin << i
 			b = binary.BigEndian.AppendUint64(b, math.Float64bits(v))
 		}
 	}
 	switch {
-	case c.isExplicit():
+	case h.isExplicit():
 		b[first] |= explicitKind
-		return c.explicitBuckets.appendTo(b)
-	case c.zeroThreshold > 0:
+		return h.explicitBuckets.appendTo(b)
+	case h.zeroThreshold > 0:
 		b[first] |= thresholdKind
-		b = appendDecimal(append(b, byte(c.scale-minScale)), c.zeroThreshold)
+		b = appendDecimal(append(b, byte(h.scale-minScale)), h.zeroThreshold)
 	default:
-		b[first] |= byte(c.scale - minScale)
+		b[first] |= byte(h.scale - minScale)
 	}
-	b = binary.AppendUvarint(b, c.zeroCount)
-	return appendBins(appendBins(b, c.negativeBins), c.positiveBins)
+	b = binary.AppendUvarint(b, h.zeroCount)
+	return appendBins(appendBins(b, h.negativeBins), h.positiveBins)
 }
 
 // sizeHint estimates the length of the encoded histogram in bytes.
-func (c *histogram) sizeHint() int {
-	return 40 + 3*(len(c.negativeBins)+len(c.positiveBins)) + 6*len(c.explicitBuckets.edges)
+func (h *histogram) sizeHint() int {
+	return 40 + 3*(len(h.negativeBins)+len(h.positiveBins)) + 6*len(h.explicitBuckets.edges)
 }
 
 func appendBins(b []byte, bins []sketch.ExponentialBin) []byte {
@@ -393,7 +394,7 @@ func (r *decoder) readBins(left *uint64) []sketch.ExponentialBin {
 	index := r.Varint("index")
 	r.failUnless(index == int64(int32(index)))
 	for i := 0; i < len(bins) && r.Err == nil; {
-		if i > 0 { // a gap separates two runs of adjacent bins
+		if i > 0 { // a gap precedes each sequence of adjacent bins except the first
 			r.failUnless(r.Uvarint("gap") == 0)
 			skipped := r.Uvarint("skipped")
 			r.failUnless(skipped < math.MaxUint32)

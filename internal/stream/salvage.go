@@ -7,9 +7,9 @@ import (
 )
 
 // Salvage decides whether salvaged values of a stream are missing from this cluster, which has been
-// restored to an older state. In the lost log, the values changed the stream's checkpoint from the
-// value from (nil for a new stream) to the value to. checkpoint is the stream's current checkpoint.
-// All three must belong to the same key. The verdict is one of:
+// restored to an older state. The arguments from and to are the stream's checkpoints before and
+// after the lost write; from is nil for a new stream. checkpoint is the stream's current
+// checkpoint. All three must belong to the same key. The verdict is one of:
 //
 //   - Counted: all the values are missing. The caller commits them together with the checkpoint next.
 //   - Repeated, Late: all the values have been counted.
@@ -67,32 +67,32 @@ func salvageDelta(checkpoint, from, to []byte) ([]byte, Verdict, error) {
 	if err := cmp.Or(err, err1, err2); err != nil {
 		return nil, Conflict, err
 	}
-	var all verdictSet
+	var verdicts verdictSet
 	for _, in := range after {
 		if in.start == 0 && len(before) == 0 && len(after) > 1 && to[0] == deltaSegmentsVersion {
-			continue // the replay guard of a new stream, which holds no values
+			continue // this interval holds no values; applyFirstDelta adds it to block replays
 		}
 		for _, b := range before { // subtract the intervals that were covered before the lost write
 			if b.end <= in.start || b.start >= in.end {
 				continue
 			}
 			if b.start > in.start {
-				covered = all.addInterval(covered, interval{in.start, b.start})
+				covered = verdicts.addInterval(covered, interval{in.start, b.start})
 			}
 			in.start = b.end
 		}
 		if in.start < in.end {
-			covered = all.addInterval(covered, in)
+			covered = verdicts.addInterval(covered, in)
 		}
 	}
 	if to[0] == deltaVersion && (len(checkpoint) == 0 || checkpoint[0] == deltaVersion) {
-		return encodeIntervals(covered), all.combinedVerdict(), nil
+		return encodeIntervals(covered), verdicts.combinedVerdict(), nil
 	}
 	segments := make([]deltaSegment, len(covered))
 	for i, in := range covered {
 		segments[i] = deltaSegment{in, true}
 	}
-	return encodeSegments(segments), all.combinedVerdict(), nil
+	return encodeSegments(segments), verdicts.combinedVerdict(), nil
 }
 
 // decodeCoveredIntervals returns the counted intervals of a delta stream, from either encoding.
@@ -124,9 +124,10 @@ func (v *verdictSet) combinedVerdict() Verdict {
 	return only
 }
 
-// salvageCumulative compares each run that the lost log changed with the same run in the current
-// checkpoint. A later point of the run includes the salvaged values. They have therefore been
-// counted, unless this cluster began the run with a baseline that came after them.
+// salvageCumulative returns the verdict of Salvage for a cumulative stream. For each start time
+// that the lost write changed, it looks at the current checkpoint's last point with that start
+// time. If that point is later, it includes the salvaged values. The values have then been counted,
+// unless this cluster's baseline for the start time came after them.
 func salvageCumulative(checkpoint, from, to []byte) ([]byte, Verdict, error) {
 	runs, err := decodeRuns(checkpoint)
 	before, err1 := decodeRuns(from)
@@ -135,8 +136,9 @@ func salvageCumulative(checkpoint, from, to []byte) ([]byte, Verdict, error) {
 		return nil, Conflict, err
 	}
 	byStart := func(r processRun, start int64) int { return cmp.Compare(r.startedAt, start) }
-	oldest := newestPointAt(runs) - int64(runRetention) // runs whose last point is older than this have been removed
-	var all verdictSet
+	// start times whose last point is older than this have been removed
+	oldest := newestPointAt(runs) - int64(runRetention)
+	var verdicts verdictSet
 	for _, r := range after {
 		var last processRun
 		if i, ok := slices.BinarySearchFunc(before, r.startedAt, byStart); ok {
@@ -147,45 +149,48 @@ func salvageCumulative(checkpoint, from, to []byte) ([]byte, Verdict, error) {
 		}
 		i, found := slices.BinarySearchFunc(runs, r.startedAt, byStart)
 		if !found {
-			// this cluster may have counted the run and then removed it
+			// This cluster may have counted the points with this start time, and then removed their
+			// state.
 			if len(runs) > 0 && max(last.lastPointAt, r.startedAt) < oldest {
-				all[Conflict] = true
+				verdicts[Conflict] = true
 				continue
 			}
 			r.countedSince = max(r.countedSince, last.lastPointAt) // values before the salvaged write have not been counted
 			runs = slices.Insert(runs, i, r)
-			all[Counted] = true
+			verdicts[Counted] = true
 			continue
 		}
-		now := runs[i]
-		started := r.startedAt != 0 // an equal, known start time identifies the same process
+		current := runs[i]
+		hasStartTime := r.startedAt != 0 // an equal, known start time identifies the same process
 		switch {
-		case now.lastPointAt >= r.lastPointAt && now.lastHistogram.contains(r.lastHistogram) && (started && now.countedSince == 0 || wasCountingSameProcess(now.countedSince, r.countedSince, last.lastPointAt)):
-			all[Late] = true
-		case now.lastPointAt < r.lastPointAt && now.lastHistogram.mayEqual(last.lastHistogram) && (started || wasCountingSameProcess(now.countedSince, r.countedSince, last.lastPointAt)):
-			r.countedSince = now.countedSince
+		case current.lastPointAt >= r.lastPointAt && current.lastHistogram.contains(r.lastHistogram) && (hasStartTime && current.countedSince == 0 || wasCountingSameProcess(current.countedSince, r.countedSince, last.lastPointAt)):
+			verdicts[Late] = true
+		case current.lastPointAt < r.lastPointAt && current.lastHistogram.mayEqual(last.lastHistogram) && (hasStartTime || wasCountingSameProcess(current.countedSince, r.countedSince, last.lastPointAt)):
+			r.countedSince = current.countedSince
 			runs[i] = r
-			all[Counted] = true
+			verdicts[Counted] = true
 		default:
-			all[Conflict] = true
+			verdicts[Conflict] = true
 		}
 	}
 	if len(runs) > maxRuns {
 		return nil, Conflict, nil
 	}
-	return encodeRuns(runs), all.combinedVerdict(), nil
+	return encodeRuns(runs), verdicts.combinedVerdict(), nil
 }
 
-// wasCountingSameProcess reports whether this cluster has been counting the same process as the lost log,
-// from no later than the salvaged values. current and lost are the times since which the two have
-// counted the process, and previousAt is the time of the point before the salvaged values.
+// wasCountingSameProcess reports whether this cluster and the lost log have counted the same
+// process, and this cluster began no later than the salvaged values. current and lost are the
+// countedSince times of this cluster and of the lost log. previousAt is the time of the last point
+// before the salvaged values.
 func wasCountingSameProcess(current, lost, previousAt int64) bool {
 	return current == lost || lost < current && current <= previousAt
 }
 
-// salvageScraped compares the checkpoints of a scraped stream, without relying on a start time.
+// salvageScraped returns the verdict of Salvage for a stream that Prometheus scrapes. It does not
+// rely on a start time.
 func salvageScraped(checkpoint, from, to []byte) ([]byte, Verdict, error) {
-	now, exists, err := decodeScrapedState(checkpoint)
+	current, exists, err := decodeScrapedState(checkpoint)
 	last, _, err1 := decodeScrapedState(from)
 	after, _, err2 := decodeScrapedState(to)
 	if err := cmp.Or(err, err1, err2); err != nil {
@@ -194,27 +199,27 @@ func salvageScraped(checkpoint, from, to []byte) ([]byte, Verdict, error) {
 	switch {
 	case !exists:
 		after.countedSince = max(after.countedSince, last.lastPointAt) // values before the salvaged write have not been counted
-	case !wasCountingSameProcess(now.countedSince, after.countedSince, last.lastPointAt):
+	case !wasCountingSameProcess(current.countedSince, after.countedSince, last.lastPointAt):
 		return nil, Conflict, nil
-	case now.lastPointAt >= after.lastPointAt && now.lastHistogram.contains(after.lastHistogram):
+	case current.lastPointAt >= after.lastPointAt && current.lastHistogram.contains(after.lastHistogram):
 		return nil, Late, nil
-	case now.lastPointAt < after.lastPointAt && now.lowerCountsSince == 0 && now.lastHistogram.mayEqual(last.lastHistogram):
-		after.countedSince = now.countedSince
+	case current.lastPointAt < after.lastPointAt && current.lowerCountsSince == 0 && current.lastHistogram.mayEqual(last.lastHistogram):
+		after.countedSince = current.countedSince
 	default:
 		return nil, Conflict, nil
 	}
 	return after.encode(), Counted, nil
 }
 
-// mayEqual reports whether c and o can be histograms of the same values. They may differ in their
-// bucket layout, and one may lack the sum.
-func (c histogram) mayEqual(o histogram) bool {
-	return c.contains(o) && o.contains(c) && (c.sum == o.sum || !isKnown(c.sum) || !isKnown(o.sum))
+// mayEqual reports whether h and o can be histograms of the same values. They may have different
+// buckets, and either may lack the sum.
+func (h histogram) mayEqual(o histogram) bool {
+	return h.contains(o) && o.contains(h) && (h.sum == o.sum || !isKnown(h.sum) || !isKnown(o.sum))
 }
 
-// contains reports whether c includes all values of earlier, as a later histogram of the same
-// process would.
-func (c histogram) contains(earlier histogram) bool {
-	_, ok := c.minus(earlier)
+// contains reports whether h includes all values of the histogram earlier, as a later histogram of
+// the same process would.
+func (h histogram) contains(earlier histogram) bool {
+	_, ok := h.minus(earlier)
 	return ok
 }

@@ -22,12 +22,14 @@ type Sender struct {
 // senderRecord is the stored state of a sender. It exists as long as any stream of the sender has a
 // checkpoint. Its times are point timestamps in Unix nanoseconds.
 type senderRecord struct {
-	firstPointAt     int64  // time of the sender's first point
+	firstPointAt     int64
 	firstReplicaHash uint64 // Prometheus replica that sent the first point
 
-	initialWatermark     int64 // newest point of any removed stream in the cluster when the record was created
-	newestRemovedPointAt int64 // newest point of this sender's streams that were removed later, or 0
-	lastRestartAt        int64 // newest point that revealed a restart of the scraped process, or 0
+	// initialWatermark is the time of the newest point of any removed stream in the cluster, as of
+	// the creation of this record.
+	initialWatermark     int64
+	newestRemovedPointAt int64 // time of the newest point of the sender's removed streams, or 0
+	lastRestartAt        int64 // time of the newest point that revealed a restart of the process, or 0
 
 	attributeHashes []uint32
 }
@@ -48,12 +50,13 @@ const senderKeySuffix = "\xffsender\xff"
 // IsSenderKey reports whether k is the key of a sender's record.
 func IsSenderKey(k Key) bool { return string(k[8:]) == senderKeySuffix }
 
-// encode writes the record. Times are uvarints.
+// encode returns the stored form of the record. The four times are uvarints: firstPointAt,
+// initialWatermark, newestRemovedPointAt and lastRestartAt.
 //
 //	0      1
-//	+------+---------------+-------+-------+-----------+-----------+-----------------------+
-//	| 0x51 | replica, 8 BE | since | floor | forgotten | restarted | attributes, 4 BE each |
-//	+------+---------------+-------+-------+-----------+-----------+-----------------------+
+//	+------+---------------+-------+-----------+---------+---------+-----------------------+
+//	| 0x51 | replica, 8 BE | first | watermark | removed | restart | attributes, 4 BE each |
+//	+------+---------------+-------+-----------+---------+---------+-----------------------+
 func (s *senderRecord) encode() []byte {
 	b := binary.BigEndian.AppendUint64([]byte{senderVersion}, s.firstReplicaHash)
 	for _, t := range []int64{s.firstPointAt, s.initialWatermark, s.newestRemovedPointAt, s.lastRestartAt} {
@@ -80,9 +83,9 @@ func decodeSender(b []byte) (senderRecord, error) {
 	return s, nil
 }
 
-// isSubsetOrSuperset reports whether either set of attributes is a proper, non-empty subset of the
+// isProperSubsetOrSuperset reports whether either set of attributes is a proper, non-empty subset of the
 // other.
-func isSubsetOrSuperset(a, b []uint32) bool {
+func isProperSubsetOrSuperset(a, b []uint32) bool {
 	if len(a) > len(b) {
 		a, b = b, a
 	}

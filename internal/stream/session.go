@@ -22,19 +22,20 @@ type Identity struct {
 	LegacyKey Key
 	Sender    *Sender
 
-	// Group is shared by a sender's cumulative streams with the same metric name and start time. It
-	// is 0 for other streams.
+	// Group is a hash that a sender's cumulative streams share if they have the same metric name
+	// and start time. It is 0 for other streams.
 	Group uint32
 
-	// Family is shared by streams that differ only in their senders' attributes, or is 0.
-	// BareFamily is the family that the stream would have without its sender's instance ID.
+	// Family is a hash that streams share if they differ only in their senders' attributes, or is
+	// 0. BareFamily is the Family that the stream would have without its sender's instance ID.
 	Family, BareFamily uint64
 
 	isSideStream bool // true for an identity returned by SideStream
 }
 
-// SideStream returns the identity of a side stream: a separate stream, keyed by start time, that counts a
-// delta point with the verdict Concurrent.
+// SideStream returns the identity of a separate stream whose key includes the start time. That
+// stream counts a delta point that overlaps the points of another process with the same identity
+// (verdict Concurrent).
 func (id Identity) SideStream(start int64) Identity {
 	sum := sha256.Sum256(binary.BigEndian.AppendUint64(id.Key[:], uint64(start)))
 	copy(id.Key[4:], sum[:])
@@ -78,8 +79,8 @@ type Change struct {
 	// Sender, if not nil, updates the sender's record. Unlike other writes, it also succeeds if the
 	// stored value already equals After.
 	Sender *Write
-	// Family, if not 0, is a precondition: exactly FamilySize streams must have this
-	// Identity.Family.
+	// Family, if not 0, adds a precondition to the commit: exactly FamilySize stored streams must
+	// have this value as their Identity.Family.
 	Family     uint64
 	FamilySize int
 }
@@ -92,7 +93,7 @@ type Session struct {
 	lastPointAtByKey map[Key]int64 // newest point time of each stream in the request
 
 	sendersByID        map[uint64]*cachedSender
-	groupsByKey        map[streamGroupKey]*streamGroup
+	siblingsByKey      map[siblingsKey]*siblingStreams
 	newSendersByFamily map[uint64][]*Sender // senders of the streams created in this session, keyed by Identity.Family
 
 	binBuffer binBuffer
@@ -110,7 +111,7 @@ type cachedSender struct {
 func NewSession(store Store, now time.Time, lastPointAtByKey map[Key]int64) *Session {
 	return &Session{
 		store: store, now: now, lastPointAtByKey: lastPointAtByKey,
-		sendersByID: make(map[uint64]*cachedSender), groupsByKey: make(map[streamGroupKey]*streamGroup), newSendersByFamily: make(map[uint64][]*Sender),
+		sendersByID: make(map[uint64]*cachedSender), siblingsByKey: make(map[siblingsKey]*siblingStreams), newSendersByFamily: make(map[uint64][]*Sender),
 	}
 }
 
@@ -163,8 +164,8 @@ func (s *Session) Forget(sender uint64, lastMs int64) error {
 	return err
 }
 
-// SenderWrite returns the write that must be committed with each removal that was passed
-// to Forget. It is nil for a sender without a record.
+// SenderWrite returns the update of a sender's record after calls to Forget. It must be committed
+// together with the removal of the streams. It is nil for a sender without a record.
 func (s *Session) SenderWrite(sender uint64) *Write {
 	if c := s.sendersByID[sender]; c != nil && c.exists {
 		return c.prepareWrite()
@@ -179,7 +180,7 @@ type Stream struct {
 	storedCheckpoint []byte
 	state            streamState
 
-	adoptedKeyRemoval *Write // removes the adopted state from its old key; nil if nothing was adopted
+	adoptedKeyRemoval *Write // removes an adopted checkpoint from its old key; nil if none was adopted
 	familySize        int    // number of streams with the same Identity.Family when this new stream was opened
 }
 
@@ -188,7 +189,7 @@ type streamState struct {
 	Header
 	checkpointBody []byte
 
-	firstAppliedPoint pointOrigin // time and replica of the first point that changed the body
+	firstAppliedPoint pointOrigin // describes the first point that changed the checkpoint
 	lastRestartAt     int64       // time of the newest point that revealed a restart
 }
 
@@ -315,24 +316,24 @@ func (r *Result) recordInvalid(err error) error {
 // Change returns the writes that commit the accepted results. It returns the same errors as
 // Session.Open.
 func (st *Stream) Change() (Change, error) {
-	s, n := st.session, st.state
+	s, state := st.session, st.state
 	old, oldBody := Split(st.storedCheckpoint)
-	joins := old.Sender == 0 // the checkpoint is not yet linked to a sender record
-	unchanged := bytes.Equal(n.checkpointBody, oldBody) && n.EndedMs == old.EndedMs
-	if n.checkpointBody == nil || unchanged && !joins || joins && n.firstAppliedPoint.timestamp == 0 {
+	isUnlinked := old.Sender == 0 // the checkpoint is not yet linked to a sender record
+	unchanged := bytes.Equal(state.checkpointBody, oldBody) && state.EndedMs == old.EndedMs
+	if state.checkpointBody == nil || unchanged && !isUnlinked || isUnlinked && state.firstAppliedPoint.timestamp == 0 {
 		return Change{}, nil
 	}
-	if n.LastMs == 0 { // a checkpoint from cluster format 1 has no header
-		n.LastMs = ceilMs(lastPointTime(n.checkpointBody))
+	if state.LastMs == 0 { // a checkpoint from cluster format 1 has no header
+		state.LastMs = ceilMs(lastPointTime(state.checkpointBody))
 	}
-	n.Sender, n.Group = st.id.Sender.ID, st.id.Group
-	// A stream that has gained an instance ID stays in BareFamily, its family without that ID.
+	state.Sender, state.Group = st.id.Sender.ID, st.id.Group
+	// A stream that has gained an instance ID keeps the Family hash that it had without the ID.
 	// Otherwise a later point without the ID would not find the checkpoint, and would be counted
 	// again.
-	if n.Family == 0 || n.Family != st.id.BareFamily {
-		n.Family = st.id.Family
+	if state.Family == 0 || state.Family != st.id.BareFamily {
+		state.Family = st.id.Family
 	}
-	c := Change{Writes: []Write{{Key: st.id.Key, Before: st.storedCheckpoint, After: n.encodeWithBody(n.checkpointBody)}}}
+	c := Change{Writes: []Write{{Key: st.id.Key, Before: st.storedCheckpoint, After: state.encodeWithBody(state.checkpointBody)}}}
 	if st.adoptedKeyRemoval != nil {
 		c.Writes = append(c.Writes, *st.adoptedKeyRemoval)
 	}
@@ -341,17 +342,17 @@ func (st *Stream) Change() (Change, error) {
 			return Change{}, err
 		}
 	}
-	if !joins && n.lastRestartAt == 0 {
+	if !isUnlinked && state.lastRestartAt == 0 {
 		return c, nil
 	}
-	sender, err := s.loadSender(n.Sender)
+	sender, err := s.loadSender(state.Sender)
 	if err != nil {
 		return Change{}, err
 	}
 	if !sender.exists {
-		sender.firstPointAt, sender.firstReplicaHash, sender.attributeHashes = n.firstAppliedPoint.timestamp, n.firstAppliedPoint.replicaHash, st.id.Sender.Attributes
+		sender.firstPointAt, sender.firstReplicaHash, sender.attributeHashes = state.firstAppliedPoint.timestamp, state.firstAppliedPoint.replicaHash, st.id.Sender.Attributes
 	}
-	sender.lastRestartAt = max(sender.lastRestartAt, n.lastRestartAt)
+	sender.lastRestartAt = max(sender.lastRestartAt, state.lastRestartAt)
 	c.Sender = sender.prepareWrite()
 	return c, nil
 }
@@ -370,7 +371,7 @@ func (st *Stream) registerNewStream(c *Change) error {
 	if st.id.Group == 0 {
 		return nil
 	}
-	return s.groupFor(st.id).addMember(st.id.Key, st.state.Header, st.state.checkpointBody)
+	return s.siblingsOf(st.id).addStream(st.id.Key, st.state.Header, st.state.checkpointBody)
 }
 
 // lastPointTime returns the time of the newest point in a checkpoint body, or 1 if the body is

@@ -63,9 +63,9 @@ type Point struct {
 	// before the first point, because package assembly may delay, skip or lose the first scrapes.
 	Appeared int64
 
-	// Provisional is true if a classic point may still lack buckets. A provisional point never adds
-	// values. It can only set or refine a baseline, during the first scrape of its metric name on
-	// its target.
+	// Provisional is true if a point of a classic histogram may still lack buckets. Such a point
+	// never adds values. It can only set or refine a baseline, during the first scrape of its
+	// metric name on its target.
 	Provisional bool
 
 	// CoarseClock is true if the sender's clock is so coarse that Start may equal At for new values.
@@ -127,8 +127,9 @@ const (
 	// source: the active Prometheus replica, or the native form of a classic histogram.
 	Superseded
 
-	// Concurrent means that a delta point comes from another process with the same identity. The
-	// caller must apply the point again, to the stream returned by Identity.SideStream.
+	// Concurrent means that a delta point overlaps the points of another process with the same
+	// identity. The caller must apply the point again, to the separate stream that
+	// Identity.SideStream returns.
 	Concurrent
 
 	// Ended means that the point was an end marker, and its stream is now marked as ended.
@@ -183,7 +184,7 @@ func Check(checkpoint []byte) error {
 		_, err = decodeSegments(body)
 	case cumulativeVersion:
 		_, err = decodeRuns(body)
-	case scrapedVersion, scrapedVersion2:
+	case scrapedVersion, scrapedExtendedVersion:
 		_, _, err = decodeScrapedState(body)
 	}
 	return err
@@ -196,7 +197,7 @@ func NeedsFormat3(checkpoint []byte) bool {
 	if s, exists, _ := decodeScrapedState(body); exists {
 		return s.needsExtendedEncoding() || s.lastHistogram.needsFormat3()
 	}
-	runs, _ := decodeRuns(body) // a checkpoint of another kind yields no runs
+	runs, _ := decodeRuns(body) // runs is empty unless the checkpoint is cumulative
 	return slices.ContainsFunc(runs, func(r processRun) bool { return r.lastHistogram.needsFormat3() })
 }
 

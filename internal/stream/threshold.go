@@ -58,22 +58,22 @@ func alignThresholds(a, b histogram) (histogram, histogram) {
 // raiseThreshold raises the zero threshold to at least t, and moves the bins that begin below t
 // into the zero bucket. A bin that contains t cannot be split, so the threshold becomes the upper
 // edge of that bin.
-func (c histogram) raiseThreshold(t float64) histogram {
-	c.zeroThreshold = t
+func (h histogram) raiseThreshold(t float64) histogram {
+	h.zeroThreshold = t
 	move := func(bins []sketch.ExponentialBin) []sketch.ExponentialBin {
 		return slices.DeleteFunc(slices.Clone(bins), func(b sketch.ExponentialBin) bool {
-			lower, upper := binEdges(b.Index, c.scale)
+			lower, upper := binEdges(b.Index, h.scale)
 			if lower >= t*(1-edgeTolerance) {
 				return false
 			}
 			if upper*(1-edgeTolerance) > t {
-				c.zeroThreshold = max(c.zeroThreshold, min(upper*(1+edgeTolerance/4), math.MaxFloat64))
+				h.zeroThreshold = max(h.zeroThreshold, min(upper*(1+edgeTolerance/4), math.MaxFloat64))
 			}
-			c.zeroCount += b.Count
+			h.zeroCount += b.Count
 			return true
 		})
 	}
-	c.negativeBins = move(c.negativeBins)
-	c.positiveBins = move(c.positiveBins)
-	return c
+	h.negativeBins = move(h.negativeBins)
+	h.positiveBins = move(h.positiveBins)
+	return h
 }
