@@ -37,8 +37,8 @@ type arrivalPattern struct {
 // time end.
 func (v *evaluation) inferArrivalPattern(r *sketchQuery, end int64) (a arrivalPattern, err error) {
 	base := int64(v.Tiers.Base())
-	// Ten buckets are enough to find the common intervals. If they are not, few buckets have
-	// values, so the longer search is cheap too.
+	// Ten buckets are enough to find the common intervals. If the first search finds no interval,
+	// few buckets have values, so the search of 150 buckets is cheap too.
 	for _, buckets := range []int64{10, 150} {
 		starts, err := v.bucketsWithValues(r.resolvedSelector, window.Span{From: end - buckets*base, To: end})
 		if err != nil {
@@ -58,7 +58,9 @@ func (v *evaluation) inferArrivalPattern(r *sketchQuery, end int64) (a arrivalPa
 		}
 	}
 	if a.periodSeconds == 0 || a.periodSeconds%commonPeriodSeconds == 0 || r.rateFunction != "irate" && ceilSeconds(r.rangeDuration)%commonPeriodSeconds == 0 {
-		return a, nil // unsampled senders with a common interval would not change the result
+		// The window is a multiple of all common intervals, so the senders that were not sampled
+		// cannot change the result.
+		return a, nil
 	}
 	if slower, err := v.hasSlowerSenders(r.resolvedSelector, a.periodSeconds, end); slower || err != nil {
 		return arrivalPattern{0, lcm(a.periodSeconds, commonPeriodSeconds)}, err
@@ -110,25 +112,25 @@ func (v *evaluation) hasSlowerSenders(s *resolvedSelector, period, end int64) (s
 	for t := whole.From; t+period <= end; t += base {
 		q.Windows = append(q.Windows, window.Span{From: t, To: t + period})
 	}
-	short := len(q.Windows)
+	numShortWindows := len(q.Windows)
 	q.Windows = append(q.Windows, whole)
-	lacking := 0 // missing nodes, summed over all groups and short windows
+	numMissingNodes := 0 // number of nodes without values, summed over all label sets and short windows
 	err := v.Source.QueryWindows(v.ctx, q, func(part storage.WindowsPart) error {
 		for i := range part.Results {
 			if r := &part.Results[i]; r.Span == whole {
-				lacking += short * r.Nodes
+				numMissingNodes += numShortWindows * r.Nodes
 			} else {
-				lacking -= r.Nodes
+				numMissingNodes -= r.Nodes
 			}
 		}
 		return nil
 	})
-	return lacking > 0, ignoreUnknownMetric(err)
+	return numMissingNodes > 0, ignoreUnknownMetric(err)
 }
 
-// inferInterval returns a sender's reporting interval from the ascending start times of its
-// buckets, or 0 if they are too few or irregular. It measures pairs of gaps, because points every
-// 15 s leave alternating gaps of 10 and 20 s.
+// inferInterval returns a sender's reporting interval, given the ascending start times of the
+// buckets that have its values. It returns 0 if the times are too few or irregular. It measures two
+// consecutive gaps at a time, because points every 15 s leave alternating gaps of 10 and 20 s.
 func inferInterval(starts []int64) int64 {
 	if len(starts) < 4 {
 		return 0

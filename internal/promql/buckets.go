@@ -12,8 +12,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// maxRegexpExpansions limits the strings to which a regular expression on le is expanded. An
-// expression that matches more strings filters the automatically chosen bucket edges instead.
+// maxRegexpExpansions limits how many strings a regular expression on the le label is expanded to,
+// in order to list its bucket edges. If the expression matches more strings, dmt chooses the edges,
+// and the expression only filters them.
 const maxRegexpExpansions = 100
 
 const infLabel = "+Inf"
@@ -27,9 +28,9 @@ type leBucket struct {
 // bucketFilter holds a selector's matchers on the le label. A sketch can count the values up to any
 // edge, so every edge that a matcher lists exists, regardless of the senders' buckets.
 type bucketFilter struct {
-	matchers         []*labels.Matcher
-	hasExplicitEdges bool       // some matcher accepts only a finite list of edges
-	listedBuckets    []leBucket // the listed edges that all matchers accept
+	matchers       []*labels.Matcher
+	hasListedEdges bool       // some matcher accepts only a finite list of edges
+	listedBuckets  []leBucket // edges from a matcher's finite list that all matchers accept
 }
 
 func (f *bucketFilter) addMatcher(m *labels.Matcher) {
@@ -37,8 +38,8 @@ func (f *bucketFilter) addMatcher(m *labels.Matcher) {
 		return
 	}
 	f.matchers = append(f.matchers, m)
-	if texts, ok := expandMatcher(m); ok && !f.hasExplicitEdges {
-		f.hasExplicitEdges, f.listedBuckets = true, parseBuckets(texts)
+	if texts, ok := expandMatcher(m); ok && !f.hasListedEdges {
+		f.hasListedEdges, f.listedBuckets = true, parseBuckets(texts)
 	}
 	f.listedBuckets = slices.DeleteFunc(f.listedBuckets, func(b leBucket) bool { return !f.accepts(b) })
 }
@@ -48,10 +49,11 @@ func (f *bucketFilter) selectsAll() bool { return len(f.matchers) == 0 }
 
 // selectsAtMostOne reports whether the filter selects at most one bucket.
 func (f *bucketFilter) selectsAtMostOne() bool {
-	return f.hasExplicitEdges && len(f.listedBuckets) <= 1
+	return f.hasListedEdges && len(f.listedBuckets) <= 1
 }
 
-// mayFormHistogram reports whether the filter selects +Inf and may select another bucket too.
+// mayFormHistogram reports whether the selected buckets can make up a histogram: the filter selects
+// +Inf, and may select at least one other bucket.
 func (f *bucketFilter) mayFormHistogram() bool {
 	return !f.selectsAtMostOne() && f.accepts(leBucket{leValue: infLabel})
 }
@@ -107,7 +109,8 @@ func expandMatcher(m *labels.Matcher) ([]string, bool) {
 		return nil, false
 	}
 	texts, ok := expandRegexp(tree.Simplify())
-	// reject dots that must be wildcards, as in le=~"0.."
+	// A text with several dots, or with a dot at either end, cannot be a number. Its dots must be
+	// wildcards, as in le=~"0..", so the matcher is not a list.
 	return texts, ok && !slices.ContainsFunc(texts, func(text string) bool {
 		return strings.Count(text, ".") > 1 || strings.Trim(text, ".") != text
 	})

@@ -15,19 +15,19 @@ import (
 // This file computes the values of a sketch query, and their bounds.
 //
 // A requested window may cut through stored time buckets. The "inner" window consists of the
-// buckets entirely inside it, and the "outer" window of all buckets that it overlaps. The requested
-// window holds all inner values, plus an unknown subset of the additional outer values. If a window
-// reaches past the retention, nothing bounds the expired values. Estimates never exceed the stored
-// counts.
+// buckets entirely inside the requested window. The "outer" window consists of all buckets that it
+// overlaps. The requested window holds all inner values, plus an unknown subset of the additional
+// outer values. If a window reaches past the retention cutoff, the expired values have no bounds.
+// Estimates never exceed the stored counts.
 
-// evaluateSubexpr returns the series of a subexpression, from sketches or from the upstream. root
-// is true if it is the whole expression.
-func (v *evaluation) evaluateSubexpr(p subexpr, root bool) ([]prom.Series, error) {
+// evaluateSubexpr returns the series of a subexpression, from sketches or from the upstream
+// Prometheus. isRoot is true if p is the whole expression.
+func (v *evaluation) evaluateSubexpr(p subexpr, isRoot bool) ([]prom.Series, error) {
 	r := p.sketchQuery
 	if r == nil {
 		return v.upstreamSeries(v.ctx, *p.expr, p.instants)
 	}
-	series, err := v.readSeries(r, root)
+	series, err := v.computeSeries(r, isRoot)
 	if errors.Is(err, errNodesCollide) {
 		if _, err := v.delegateOrReject(*p.expr, err.Error()); err != nil {
 			return nil, err
@@ -46,7 +46,7 @@ func (v *evaluation) evaluateSubexpr(p subexpr, root bool) ([]prom.Series, error
 	return series, v.ctx.Err()
 }
 
-func (v *evaluation) readSeries(r *sketchQuery, root bool) ([]prom.Series, error) {
+func (v *evaluation) computeSeries(r *sketchQuery, isRoot bool) ([]prom.Series, error) {
 	switch r.resultKind {
 	case kindCount:
 		return computeFloatSeries(v, r, r.countCalculator())
@@ -61,11 +61,11 @@ func (v *evaluation) readSeries(r *sketchQuery, root bool) ([]prom.Series, error
 	case kindPresence:
 		return computeFloatSeries(v, r, constantCalculator(1, 1))
 	}
-	return v.bucketSeries(r, root)
+	return v.bucketSeries(r, isRoot)
 }
 
-func computeFloatSeries[R any](v *evaluation, r *sketchQuery, m windowCalculator[R, float64]) ([]prom.Series, error) {
-	groups, err := runSketchQuery(v, r, m)
+func computeFloatSeries[R any](v *evaluation, r *sketchQuery, calc windowCalculator[R, float64]) ([]prom.Series, error) {
+	groups, err := runSketchQuery(v, r, calc)
 	series := make([]prom.Series, len(groups))
 	for i, g := range groups {
 		series[i] = groupToSeries(g, r.instants, func(value float64) float64 { return value })
@@ -82,15 +82,16 @@ func groupToSeries[V any](g labelGroup[V], at Instants, number func(V) float64) 
 	return prom.Series{Metric: g.labels, Floats: points}
 }
 
-// constantCalculator yields value for windows that have values, and idle for windows that have none.
-func constantCalculator(value, idle float64) windowCalculator[bool, float64] {
+// constantCalculator returns a windowCalculator that computes value for each window with values,
+// and valueIfEmpty for each window without values.
+func constantCalculator(value, valueIfEmpty float64) windowCalculator[bool, float64] {
 	return windowCalculator[bool, float64]{
 		reduceResult: func(*window.Result) bool { return true },
 		computeValue: func(found, _ bool, _ windowCoverage) float64 {
 			if found {
 				return value
 			}
-			return idle
+			return valueIfEmpty
 		},
 	}
 }
@@ -113,15 +114,15 @@ func (r *sketchQuery) applyRateAndFactors(amount float64, w windowCoverage) floa
 	return amount * r.factor / r.divisor
 }
 
-// countInWindow returns the estimate or bound that r selects for a count in the requested window.
-// outer and inner are the same estimate or bound over all overlapping time buckets, and over the
-// fully covered buckets.
+// countInWindow estimates or bounds a count in the requested window, as r.bound selects. outer is
+// that estimate or bound for all time buckets that overlap the window, and inner for the buckets
+// entirely inside it.
 func (r *sketchQuery) countInWindow(outer, inner float64, w windowCoverage) float64 {
 	most := outer
 	if w.Expired {
 		most = math.Inf(1)
 	}
-	return r.applyRateAndFactors(r.bound.pick(inner, inner+w.requestedFraction()*(outer-inner), most), w)
+	return r.applyRateAndFactors(r.bound.selectValue(inner, inner+w.requestedFraction()*(outer-inner), most), w)
 }
 
 func (r *sketchQuery) countCalculator() windowCalculator[float64, float64] {
@@ -132,20 +133,21 @@ func (r *sketchQuery) countCalculator() windowCalculator[float64, float64] {
 	}
 }
 
-// sumOrMeanStats holds the selected estimate or bound of a sum or mean, the number of values, and the
-// minimum (for a lower bound) or maximum (for an upper bound).
+// sumOrMeanStats holds the statistics from which a sum or mean over a window is computed. value is
+// the estimate or bound of the sum or mean, and count is the number of values. minOrMax is the
+// minimum if a lower bound is requested, and the maximum if an upper bound is.
 type sumOrMeanStats struct{ value, count, minOrMax float64 }
 
 func (r *sketchQuery) sumOrMeanStatsOf(result *window.Result) sumOrMeanStats {
 	s := result.Stats[0]
 	least, greatest := extremesOf(result)
-	return sumOrMeanStats{r.bound.pick(s.Lower.Float64(), s.Value.Float64(), s.Upper.Float64()), float64(result.Count), r.bound.pick(least, 0, greatest)}
+	return sumOrMeanStats{r.bound.selectValue(s.Lower.Float64(), s.Value.Float64(), s.Upper.Float64()), float64(result.Count), r.bound.selectValue(least, 0, greatest)}
 }
 
 // unboundedValue returns the result for a completely unknown number: -Inf or +Inf for a bound, and
 // NaN for the estimate.
 func (r *sketchQuery) unboundedValue() float64 {
-	return r.bound.pick(math.Inf(-1), math.NaN(), math.Inf(1))
+	return r.bound.selectValue(math.Inf(-1), math.NaN(), math.Inf(1))
 }
 
 func (r *sketchQuery) sumCalculator() windowCalculator[sumOrMeanStats, float64] {
@@ -159,7 +161,7 @@ func (r *sketchQuery) sumCalculator() windowCalculator[sumOrMeanStats, float64] 
 			case w.Expired:
 				total = r.unboundedValue()
 			case additional > 0:
-				total += additional * r.bound.pick(min(0, outer.minOrMax), 0, max(0, outer.minOrMax))
+				total += additional * r.bound.selectValue(min(0, outer.minOrMax), 0, max(0, outer.minOrMax))
 			}
 			return r.applyRateAndFactors(total, w)
 		},
@@ -177,8 +179,8 @@ func (r *sketchQuery) meanCalculator() windowCalculator[sumOrMeanStats, float64]
 				return math.NaN()
 			case additional <= 0:
 				return inner.value
-			// worst case: all values of the partly covered buckets are in the window, and equal the
-			// extreme
+			// Worst case: all values of the partly covered buckets are in the window, and equal the
+			// minimum (for a lower bound) or the maximum (for an upper bound).
 			default:
 				return (inner.count*inner.value + additional*outer.minOrMax) / outer.count
 			}
@@ -207,16 +209,16 @@ func (r *sketchQuery) fractionSeries(v *evaluation) ([]prom.Series, error) {
 		needsFullyCoveredBuckets: r.bound != estimate,
 		computeValue: func(outer, inner fractionCounts, w windowCoverage) float64 {
 			if r.bound != estimate && w.Expired {
-				return r.bound.pick(0, 0, 1)
+				return r.bound.selectValue(0, 0, 1)
 			}
 			additional := max(0, outer.totalCount-inner.totalCount)
-			return (inner.countInRange + r.bound.pick(0, 0, additional)) / (inner.totalCount + additional)
+			return (inner.countInRange + r.bound.selectValue(0, 0, additional)) / (inner.totalCount + additional)
 		},
 	})
 }
 
 func (r *sketchQuery) pickRangeCount(c window.RangeCount) float64 {
-	return r.bound.pick(float64(c.Lower), float64(c.Value), float64(c.Upper))
+	return r.bound.selectValue(float64(c.Lower), float64(c.Value), float64(c.Upper))
 }
 
 func floatToReal(f float64) sketch.Real {
@@ -265,9 +267,9 @@ func (r *sketchQuery) quantileSeries(v *evaluation) ([]prom.Series, error) {
 	})
 }
 
-// uncertainFractions lists the fractions of values that may lie outside the requested window, for
-// which quantile bounds are queried. More entries would give tighter bounds for widened windows,
-// but take longer.
+// uncertainFractions are the levels at which quantile bounds are queried. Each level is the
+// fraction of the values read that may lie outside the requested window, because the window was
+// widened to whole time buckets. More levels would give tighter bounds, but take longer.
 var uncertainFractions = [...]float64{0, 0.002, 0.02, 0.1, 0.3, 1}
 
 // quantileBounds holds one bound of a quantile for each entry of uncertainFractions.
@@ -282,18 +284,18 @@ type quantileBounds struct {
 // Removing those moves each remaining value down by at most e ranks. So with f = e/(n-1), the
 // window's q-quantile lies between the quantiles q - q*f and q + (1-q)*f of all n values.
 func (r *sketchQuery) quantileBoundCalculator(q float64) windowCalculator[quantileBounds, float64] {
-	m := windowCalculator[quantileBounds, float64]{query: window.Query{Method: r.quantileMethod()}, needsFullyCoveredBuckets: true}
+	calc := windowCalculator[quantileBounds, float64]{query: window.Query{Method: r.quantileMethod()}, needsFullyCoveredBuckets: true}
 	for _, f := range uncertainFractions {
-		m.query.Quantiles = append(m.query.Quantiles, r.bound.pick(q-q*f, q, min(1, q+(1-q)*f)))
+		calc.query.Quantiles = append(calc.query.Quantiles, r.bound.selectValue(q-q*f, q, min(1, q+(1-q)*f)))
 	}
-	m.reduceResult = func(result *window.Result) quantileBounds {
+	calc.reduceResult = func(result *window.Result) quantileBounds {
 		b := quantileBounds{count: float64(result.Count)}
 		for i, e := range result.Estimates {
-			b.bounds[i] = r.bound.pick(lowerEnd(e.Estimate), 0, upperEnd(e.Estimate))
+			b.bounds[i] = r.bound.selectValue(lowerEnd(e.Estimate), 0, upperEnd(e.Estimate))
 		}
 		return b
 	}
-	m.computeValue = func(outer, inner quantileBounds, w windowCoverage) float64 {
+	calc.computeValue = func(outer, inner quantileBounds, w windowCoverage) float64 {
 		switch {
 		case w.Expired:
 			return r.unboundedValue()
@@ -303,7 +305,7 @@ func (r *sketchQuery) quantileBoundCalculator(q float64) windowCalculator[quanti
 		uncertain := min(1, (outer.count-inner.count)/max(1, outer.count-1))
 		return outer.bounds[slices.IndexFunc(uncertainFractions[:], func(f float64) bool { return f >= uncertain })]
 	}
-	return m
+	return calc
 }
 
 // extremesOf returns a lower bound of the minimum and an upper bound of the maximum.

@@ -24,7 +24,7 @@ const (
 	maxSeriesSteps = 1 << 25
 
 	// maxNewLabelBytes limits the label bytes that an expression may add to a series, assuming that
-	// each existing label has typicalLabelBytes.
+	// each existing label is typicalLabelBytes long.
 	maxNewLabelBytes  = 32 << 10
 	typicalLabelBytes = 128
 )
@@ -33,9 +33,9 @@ const (
 // expression has added.
 type labelSizeEstimate struct{ longestLabelBytes, addedBytes int }
 
-// checkCost rejects an expression that would be too expensive to evaluate at the given instants.
-// The check of count_values depends on v.numPoints, so it is complete only after the data has been
-// read.
+// checkCost rejects an expression that would be too expensive to evaluate at the given times. The
+// check of count_values depends on the number of points read, so it is complete only after the data
+// has been read.
 func (v *evaluation) checkCost(e parser.Expr, at Instants) (labelSizeEstimate, error) {
 	if n, ok := e.(*parser.SubqueryExpr); ok {
 		inner := subqueryInstants(n, at)
@@ -64,8 +64,8 @@ func (v *evaluation) checkCost(e parser.Expr, at Instants) (labelSizeEstimate, e
 	return cost, nil
 }
 
-// checkSubquery rejects a subquery with too many steps or points. outer holds the subquery's own
-// evaluation times, and inner those of its operand.
+// checkSubquery rejects a subquery with too many steps or points. outer holds the times at which
+// the subquery is evaluated, and inner the times at which its operand is evaluated.
 func checkSubquery(n *parser.SubqueryExpr, outer, inner Instants) error {
 	if inner.Len() > maxSubquerySteps {
 		return invalidQueryError("a subquery has %d steps, the limit is %d: use a longer step after the colon", inner.Len(), maxSubquerySteps)
@@ -76,8 +76,8 @@ func checkSubquery(n *parser.SubqueryExpr, outer, inner Instants) error {
 	return nil
 }
 
-// afterRelabelCall returns the estimate after a label_replace or label_join call, or an error if the added
-// labels exceed the limit.
+// afterRelabelCall returns the estimate after a label_replace or label_join call, or an error if
+// the added labels exceed maxNewLabelBytes.
 func (c labelSizeEstimate) afterRelabelCall(call *parser.Call) (labelSizeEstimate, error) {
 	var value int
 	switch call.Func.Name {

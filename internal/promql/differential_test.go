@@ -300,7 +300,7 @@ func TestEval_AgreesWithItsUpstream(t *testing.T) {
 	compareAll(t, s, p, slices.Concat(ownExpressions, mixedExpressions), append(ownLeaves, "up", "rate(cpu_seconds_total[1m])", "sum(build_info)"))
 	for _, expression := range p.receivedQueries {
 		if strings.Contains(expression, `job="shop"`) && !strings.HasPrefix(expression, "quantile_over_time") {
-			t.Errorf("the upstream was asked for %s, which dmt has", expression)
+			t.Errorf("the upstream was queried for %s, which dmt has", expression)
 		}
 	}
 }

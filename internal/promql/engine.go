@@ -21,7 +21,7 @@ var engine = prom.NewEngine(prom.EngineOpts{
 	Parser:     promParser,
 	MaxSamples: 4 * maxPoints, // a binary operator holds both operands, one step of each, and its result
 	Timeout:    time.Hour,     // effectively unlimited: the request's context expires first
-	// Precomputed subexpressions have points at exactly the evaluated instants. A longer lookback
+	// Precomputed subexpressions have points at exactly the evaluation times. A longer lookback
 	// would fill in their gaps.
 	LookbackDelta:            time.Millisecond,
 	EnableAtModifier:         true,
@@ -35,9 +35,9 @@ type precomputedSeries map[string][]prom.Series
 
 // add stores the result of subexpression p, and returns the expression that replaces p in the
 // syntax tree.
-func (l precomputedSeries) add(series []prom.Series, p subexpr) parser.Expr {
-	name := "__dmt_part_" + strconv.Itoa(len(l))
-	l[name] = series
+func (ps precomputedSeries) add(series []prom.Series, p subexpr) parser.Expr {
+	name := "__dmt_part_" + strconv.Itoa(len(ps))
+	ps[name] = series
 	leaf := &parser.VectorSelector{Name: name}
 	switch {
 	case p.sketchQuery != nil && p.sketchQuery.wrapResult != nil:
@@ -49,8 +49,8 @@ func (l precomputedSeries) add(series []prom.Series, p subexpr) parser.Expr {
 }
 
 // Querier implements promstorage.Queryable.
-func (l precomputedSeries) Querier(int64, int64) (promstorage.Querier, error) {
-	return precomputedQuerier{promstorage.NoopQuerier(), l}, nil
+func (ps precomputedSeries) Querier(int64, int64) (promstorage.Querier, error) {
+	return precomputedQuerier{promstorage.NoopQuerier(), ps}, nil
 }
 
 type precomputedQuerier struct {
@@ -81,15 +81,15 @@ func (s *seriesSet) At() promstorage.Series          { return prom.NewStorageSer
 func (*seriesSet) Err() error                        { return nil }
 func (*seriesSet) Warnings() annotations.Annotations { return nil }
 
-// runEngine evaluates an expression whose subexpressions have been replaced by selectors of the
-// precomputed series l.
-func (v *evaluation) runEngine(e parser.Expr, l precomputedSeries, at Instants) (*Result, error) {
+// runEngine evaluates e with Prometheus' engine. The subexpressions of e that read data must
+// already be replaced by selectors of the series in precomputed.
+func (v *evaluation) runEngine(e parser.Expr, precomputed precomputedSeries, at Instants) (*Result, error) {
 	var q prom.Query
 	var err error
 	if from := time.UnixMilli(at.From); at.Step == 0 {
-		q, err = engine.NewInstantQuery(v.ctx, l, nil, e.String(), from)
+		q, err = engine.NewInstantQuery(v.ctx, precomputed, nil, e.String(), from)
 	} else {
-		q, err = engine.NewRangeQuery(v.ctx, l, nil, e.String(), from, time.UnixMilli(at.To), time.Duration(at.Step)*time.Millisecond)
+		q, err = engine.NewRangeQuery(v.ctx, precomputed, nil, e.String(), from, time.UnixMilli(at.To), time.Duration(at.Step)*time.Millisecond)
 	}
 	if err != nil {
 		return nil, cmp.Or(v.ctx.Err(), invalidQueryError("%v", err))

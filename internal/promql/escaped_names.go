@@ -12,7 +12,8 @@ import (
 // Metric and label names with non-ASCII characters are escaped at ingestion. An expression with the
 // original name would find nothing, so a warning gives the stored name.
 
-// escapeName returns the stored form of a name, and false if the name is ASCII.
+// escapeName returns the escaped form under which a non-ASCII name is stored. It returns false if
+// the name is ASCII or invalid.
 func escapeName(name string) (string, bool) {
 	if !strings.ContainsFunc(name, func(r rune) bool { return r > unicode.MaxASCII }) {
 		return name, false
@@ -21,8 +22,9 @@ func escapeName(name string) (string, bool) {
 	return metric.Name(), err == nil
 }
 
-// escapeSeriesName returns the stored form of a metric name, and false if the name is ASCII. A
-// suffix such as _bucket is not stored, so it is appended unchanged.
+// escapeSeriesName returns the escaped form under which a non-ASCII metric name is stored, or false
+// if the name is ASCII or invalid. A suffix such as _bucket is not stored, so it is appended
+// unchanged.
 func escapeSeriesName(name string) (string, bool) {
 	forms := nameCandidates(name)
 	shortest := forms[len(forms)-1]
@@ -30,8 +32,8 @@ func escapeSeriesName(name string) (string, bool) {
 	return escaped + shortest.classicSuffix, ok
 }
 
-// warnEscapedLabels warns about each non-ASCII label name in the expression that the metric s has
-// only in its escaped form.
+// warnEscapedLabels warns about each non-ASCII label name in the expression that the selected
+// metric has only in its escaped form.
 func (v *evaluation) warnEscapedLabels(s *resolvedSelector) {
 	names := slices.Sorted(maps.Keys(v.labelUsage.groupingLabelNames))
 	for _, m := range s.selector.LabelMatchers {

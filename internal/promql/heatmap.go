@@ -24,7 +24,7 @@ type HeatMap struct {
 	Histograms []Histogram
 }
 
-// Histogram is the distribution of a heat map at one instant.
+// Histogram is the distribution of values at one evaluation time of a heat map.
 type Histogram struct {
 	T           int64 // Unix milliseconds
 	Count, Sum  float64
@@ -57,7 +57,7 @@ func (v *evaluation) evaluateHeatMap(r *sketchQuery, expression string) (*Result
 		v.Warn("%s has no effect on a histogram: apply histogram_count, histogram_fraction or histogram_quantile", boundLabel)
 		r.bound = estimate
 	}
-	if err := v.inferDeliveryDelay(r); err != nil {
+	if err := v.setLatestWindowEnd(r); err != nil {
 		return nil, err
 	}
 	edges, closed, err := v.chooseEdges(r)
@@ -66,7 +66,7 @@ func (v *evaluation) evaluateHeatMap(r *sketchQuery, expression string) (*Result
 	}
 	groups, err := runSketchQuery(v, r, windowCalculator[Histogram, Histogram]{
 		query: window.Query{Edges: edges, Closed: closed, Stats: []window.Stat{{Kind: window.Sum}}},
-		// count a quarter of the bins, because most are empty
+		// Count a quarter of the bins towards maxPoints, because most bins are empty.
 		reduceResult: r.histogramOf, computeValue: r.scaledHistogram, pointsPerValue: 1 + len(edges)/4,
 	})
 	if err != nil {
@@ -132,8 +132,8 @@ func (r *sketchQuery) scaledHistogram(h, _ Histogram, w windowCoverage) Histogra
 	return Histogram{Count: h.Count * scale, Sum: h.Sum * scale, Bins: bins, ClosedRight: h.ClosedRight}
 }
 
-// chooseEdges returns round bin edges that span all values of r, so that all instants have the same
-// rows. For classic histograms, it returns the senders' edges.
+// chooseEdges returns round bin edges that span all values of r, so that a heat map has the same
+// rows at every time. For classic histograms, it returns the senders' edges.
 func (v *evaluation) chooseEdges(r *sketchQuery) (edges []sketch.Number, closed window.Closed, err error) {
 	windows := v.queryWindows(r)
 	if len(windows) == 0 {
@@ -151,14 +151,14 @@ func (v *evaluation) chooseEdges(r *sketchQuery) (edges []sketch.Number, closed 
 }
 
 // selectedBuckets returns the le buckets that a query of x_bucket selects.
-func (v *evaluation) selectedBuckets(r *sketchQuery, root bool) ([]leBucket, error) {
+func (v *evaluation) selectedBuckets(r *sketchQuery, isRoot bool) ([]leBucket, error) {
 	if !r.keepsLabel(LeLabel) && !r.leFilter.selectsAtMostOne() {
 		v.Warn("the sum over several le of %s differs from that of Prometheus, unless the senders have exactly these buckets: keep le with sum by (le)", r.nameAsWritten)
 	}
-	if r.leFilter.hasExplicitEdges {
+	if r.leFilter.hasListedEdges {
 		return r.leFilter.listedBuckets, nil
 	}
-	if !root {
+	if !isRoot {
 		v.addInfo("dmt chooses the le of %s to fit its values: they may differ from those of Prometheus and of other selectors", r.nameAsWritten)
 	}
 	edges, _, err := v.chooseEdges(r)
@@ -167,8 +167,8 @@ func (v *evaluation) selectedBuckets(r *sketchQuery, root bool) ([]leBucket, err
 
 // bucketSeries computes the x_bucket series of a classic histogram: the number of values up to each
 // le.
-func (v *evaluation) bucketSeries(r *sketchQuery, root bool) ([]prom.Series, error) {
-	buckets, err := v.selectedBuckets(r, root)
+func (v *evaluation) bucketSeries(r *sketchQuery, isRoot bool) ([]prom.Series, error) {
+	buckets, err := v.selectedBuckets(r, isRoot)
 	if err != nil || len(buckets) == 0 {
 		return nil, err
 	}
@@ -194,13 +194,14 @@ func (v *evaluation) bucketSeries(r *sketchQuery, root bool) ([]prom.Series, err
 }
 
 func (r *sketchQuery) bucketCalculator(buckets []leBucket) windowCalculator[[]float64, []float64] {
-	m := windowCalculator[[]float64, []float64]{needsFullyCoveredBuckets: r.bound != upperBound, pointsPerValue: len(buckets)}
+	calc := windowCalculator[[]float64, []float64]{needsFullyCoveredBuckets: r.bound != upperBound, pointsPerValue: len(buckets)}
 	for _, b := range buckets {
-		if b.edge.Infinite() <= 0 { // +Inf uses the total count, which needs only the sketch headers
-			m.query.Counts = append(m.query.Counts, window.AtMost(b.edge))
+		// the +Inf bucket uses the total count, which is cheaper to read than a range count
+		if b.edge.Infinite() <= 0 {
+			calc.query.Counts = append(calc.query.Counts, window.AtMost(b.edge))
 		}
 	}
-	m.reduceResult = func(result *window.Result) []float64 {
+	calc.reduceResult = func(result *window.Result) []float64 {
 		counts, rest := make([]float64, len(buckets)), result.Counts
 		for i, b := range buckets {
 			if counts[i] = float64(result.Count); b.edge.Infinite() <= 0 {
@@ -210,7 +211,7 @@ func (r *sketchQuery) bucketCalculator(buckets []leBucket) windowCalculator[[]fl
 		return counts
 	}
 	zeros := make([]float64, len(buckets))
-	m.computeValue = func(outer, inner []float64, w windowCoverage) []float64 {
+	calc.computeValue = func(outer, inner []float64, w windowCoverage) []float64 {
 		if outer == nil {
 			outer = zeros
 		}
@@ -223,5 +224,5 @@ func (r *sketchQuery) bucketCalculator(buckets []leBucket) windowCalculator[[]fl
 		}
 		return counts
 	}
-	return m
+	return calc
 }

@@ -14,11 +14,11 @@ import (
 
 // This file maps between stored labels and label names in PromQL.
 //
-// A label that the metric really has always takes precedence, as in Prometheus. Otherwise, instance
-// and node both refer to dmt's node, and exported_node refers to a stored label called node. One
-// label can therefore have two names. The engine must see only one of them, or without (instance)
-// would aggregate nothing. So a result uses Prometheus' name, unless the expression uses the other
-// name.
+// A label that the metric really has always takes precedence, as in Prometheus. Otherwise,
+// "instance" and "node" both refer to dmt's node, and "exported_node" refers to a stored label
+// called "node". One label can therefore have two names. The engine must see only one of them, or
+// sum without (instance) would aggregate nothing. So a result uses Prometheus' name, unless the
+// expression uses the other name.
 
 // Labels with a special meaning.
 const (
@@ -59,8 +59,9 @@ func exportedName(label string) string {
 	return label
 }
 
-// aliasedLabel returns the stored label, or nodePseudoLabel, that name refers to in a metric
-// that has no label called name.
+// aliasedLabel resolves a PromQL label name for a metric that has no label of that name. It returns
+// nodePseudoLabel for an alias of the node, the original label for an exported_ alias, and
+// otherwise name itself.
 func aliasedLabel(name string) string {
 	if slices.Contains(nodeLabels, name) {
 		return nodePseudoLabel
@@ -95,9 +96,14 @@ func (s *resolvedSelector) storedName(name string) string {
 
 // labelUsage records which label names an expression uses, and where.
 type labelUsage struct {
-	groupingLabelNames map[string]bool // names in by, without, on or ignoring, and sources of label_replace or label_join
-	aliasesInMatchers  map[string]bool // names used in matchers as an alias, for the node or an exported_ label
-	createsNodeLabel   bool            // label_replace or label_join creates a label called node
+	// groupingLabelNames holds the names listed in the clauses by, without, on and ignoring, and
+	// the source labels of label_replace and label_join.
+	groupingLabelNames map[string]bool
+	// aliasesInMatchers holds the names that matchers use as an alias, either for the node or with
+	// the prefix exported_.
+	aliasesInMatchers map[string]bool
+	// createsNodeLabel is true if label_replace or label_join creates a label called "node".
+	createsNodeLabel bool
 	// isGroupedByUnit marks the selectors that are inside by (unit) or on (unit).
 	isGroupedByUnit map[*parser.VectorSelector]bool
 }
@@ -105,28 +111,28 @@ type labelUsage struct {
 // collectLabelUsage collects the label lists of an expression. The names in matchers are added
 // later, as selectors are resolved.
 func collectLabelUsage(e parser.Expr) labelUsage {
-	m := labelUsage{groupingLabelNames: make(map[string]bool), aliasesInMatchers: make(map[string]bool), isGroupedByUnit: make(map[*parser.VectorSelector]bool)}
+	usage := labelUsage{groupingLabelNames: make(map[string]bool), aliasesInMatchers: make(map[string]bool), isGroupedByUnit: make(map[*parser.VectorSelector]bool)}
 	parser.Inspect(e, func(node parser.Node, path []parser.Node) error {
 		names, _ := listedLabels(node)
 		for _, name := range names {
-			m.groupingLabelNames[name] = true
+			usage.groupingLabelNames[name] = true
 		}
 		if c, ok := node.(*parser.Call); ok && len(names) > 0 && stringLiteralValue(c.Args[1]) == NodeLabel && !slices.Contains(names, NodeLabel) {
-			m.createsNodeLabel = true
+			usage.createsNodeLabel = true
 		}
-		if of, ok := node.(*parser.VectorSelector); ok {
-			m.isGroupedByUnit[of] = slices.ContainsFunc(path, func(outer parser.Node) bool {
+		if selector, ok := node.(*parser.VectorSelector); ok {
+			usage.isGroupedByUnit[selector] = slices.ContainsFunc(path, func(outer parser.Node) bool {
 				names, kept := listedLabels(outer)
 				return kept && slices.Contains(names, unitLabel)
 			})
 		}
 		return nil
 	})
-	return m
+	return usage
 }
 
 // listedLabels returns the labels listed in a syntax tree node. kept is false if the list excludes
-// labels, as without and ignoring do.
+// labels, as the clauses "without" and "ignoring" do.
 func listedLabels(node parser.Node) (names []string, kept bool) {
 	switch n := node.(type) {
 	case *parser.AggregateExpr:
@@ -141,10 +147,10 @@ func listedLabels(node parser.Node) (names []string, kept bool) {
 	return nil, false
 }
 
-// chooseLabelAliases takes the alternative names of one label, and returns the names that the expression
-// uses, or else the preferred name.
-func (m labelUsage) chooseLabelAliases(names []string) []string {
-	for _, used := range []map[string]bool{m.groupingLabelNames, m.aliasesInMatchers} {
+// chooseLabelAliases takes the alternative names of one label. It returns the names that the
+// expression uses, or the first name if the expression uses none.
+func (u labelUsage) chooseLabelAliases(names []string) []string {
+	for _, used := range []map[string]bool{u.groupingLabelNames, u.aliasesInMatchers} {
 		if some := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !used[name] }); len(some) > 0 {
 			return some
 		}
@@ -158,12 +164,12 @@ type resultLabelPlan struct {
 	groupLabelNames [][]string  // PromQL names for each entry of groupBy
 	nodeLabelNames  []string    // PromQL names of the node; empty unless results are grouped by node
 	metricName      string      // value of __name__, or "" if results have no metric name
-	remainingSteps  []labelStep // steps still to apply to each result; nil if groupBy already covers them
+	remainingSteps  []labelStep // operations to apply to each result's labels; nil if groupBy is sufficient
 }
 
 // planResultLabels determines the labels that remain after the aggregations of r.
 func (v *evaluation) planResultLabels(r *sketchQuery) resultLabelPlan {
-	var c resultLabelPlan
+	var plan resultLabelPlan
 	for _, label := range r.labelNames {
 		// Hide the unit label by default. Otherwise the rates of two metrics with different units
 		// could not be divided.
@@ -172,22 +178,22 @@ func (v *evaluation) planResultLabels(r *sketchQuery) resultLabelPlan {
 		}
 		names := slices.DeleteFunc(ShownNames(label), func(name string) bool { return name != label && r.hasLabel(name) })
 		if names = v.namesKeptInResult(r, names); len(names) > 0 {
-			c.groupBy, c.groupLabelNames = append(c.groupBy, label), append(c.groupLabelNames, names)
+			plan.groupBy, plan.groupLabelNames = append(plan.groupBy, label), append(plan.groupLabelNames, names)
 		}
 	}
-	c.nodeLabelNames = v.namesKeptInResult(r, v.nodeLabelNames(r))
+	plan.nodeLabelNames = v.namesKeptInResult(r, v.nodeLabelNames(r))
 	if r.keepsMetricName {
-		c.metricName = r.nameAsWritten
+		plan.metricName = r.nameAsWritten
 	}
 	if r.hasRelabeling() {
-		c.remainingSteps = r.labelSteps
+		plan.remainingSteps = r.labelSteps
 	}
-	return c
+	return plan
 }
 
-// nodeLabelNames returns the label names that may refer to the node in the results of r. If other
-// series in the expression have a real label called node, that name refers to their label, as in
-// ignoring (node), unless r itself groups by it.
+// nodeLabelNames returns the label names that may refer to dmt's node in the results of r. The name
+// "node" is left out if other series in the expression have a real label of that name, unless r
+// itself groups by "node".
 func (v *evaluation) nodeLabelNames(r *sketchQuery) []string {
 	groupsByNode := slices.ContainsFunc(r.labelSteps, func(s labelStep) bool { return !s.isWithout && slices.Contains(s.labelNames, NodeLabel) })
 	names := slices.DeleteFunc(slices.Clone(nodeLabels), func(name string) bool {
@@ -199,8 +205,9 @@ func (v *evaluation) nodeLabelNames(r *sketchQuery) []string {
 	return names
 }
 
-// namesKeptInResult takes the alternative names of one label, and returns the names that appear in the
-// results of r.
+// namesKeptInResult takes the alternative names of one label, and returns the names that appear in
+// the results of r. If only the preferred name appears, it may record the second name for
+// addAliases.
 func (v *evaluation) namesKeptInResult(r *sketchQuery, names []string) []string {
 	if len(names) == 0 {
 		return nil
@@ -213,28 +220,29 @@ func (v *evaluation) namesKeptInResult(r *sketchQuery, names []string) []string 
 }
 
 // labelsOf returns the labels of a result.
-func (c resultLabelPlan) labelsOf(group []window.Label, node string) labels.Labels {
-	b := labels.NewScratchBuilder(len(group) + len(c.nodeLabelNames))
+func (p resultLabelPlan) labelsOf(group []window.Label, node string) labels.Labels {
+	b := labels.NewScratchBuilder(len(group) + len(p.nodeLabelNames))
 	for i, l := range group {
-		for _, name := range c.groupLabelNames[i] {
+		for _, name := range p.groupLabelNames[i] {
 			if l.Value != "" {
 				b.Add(name, l.Value)
 			}
 		}
 	}
-	for _, name := range c.nodeLabelNames {
+	for _, name := range p.nodeLabelNames {
 		b.Add(name, node)
 	}
-	if c.metricName != "" {
-		b.Add(NameLabel, c.metricName)
+	if p.metricName != "" {
+		b.Add(NameLabel, p.metricName)
 	}
 	b.Sort()
-	return applyLabelSteps(b.Labels(), c.remainingSteps)
+	return applyLabelSteps(b.Labels(), p.remainingSteps)
 }
 
-// addAliases adds the alternative names of labels to a result, such as node for instance, because
-// legends and alert texts written for dmt use them. No aliases are recorded where Prometheus' exact
-// labels are expected: with an upstream, or for a name with a classic histogram suffix.
+// addAliases adds the alternative names of labels to a result, such as "node" for "instance",
+// because legends and alert texts written for dmt use them. It adds none where Prometheus' exact
+// labels are expected: with an upstream Prometheus, or for a metric name with a suffix such as
+// _bucket.
 func (v *evaluation) addAliases(result *Result) {
 	if len(v.aliasByLabel) == 0 {
 		return

@@ -63,8 +63,8 @@ func (s Selector) MatchNames(base string) []string {
 	return slices.DeleteFunc([]string{base, base + "_bucket", base + "_count", base + "_sum"}, func(name string) bool { return !s.matchesName(name) })
 }
 
-// Branch is one alternative interpretation of a Selector. It selects the series that meet all of
-// its conditions.
+// Branch is one interpretation of a Selector whose label names are ambiguous, such as "node". It
+// selects the series that meet all of its conditions.
 type Branch struct {
 	Labels       []Condition
 	nodeMatchers []*labels.Matcher
@@ -76,11 +76,11 @@ func (b Branch) Node() func(id string) bool { return matchAll(b.nodeMatchers) }
 // LabelInterpretation is one interpretation of a PromQL label name: a stored label, or the node.
 type LabelInterpretation struct {
 	Stored string      // the name of a stored label; empty for the node
-	Where  []Condition // conditions that select the metrics to which this meaning applies
+	Where  []Condition // conditions that select the metrics to which this interpretation applies
 }
 
-// MeaningsOf returns the possible meanings of a label name. At most one of them applies to any
-// metric.
+// MeaningsOf returns the possible interpretations of a PromQL label name. At most one of them
+// applies to any metric.
 func MeaningsOf(name string) []LabelInterpretation {
 	switch other := aliasedLabel(name); {
 	case !labelNamePattern.MatchString(name) || name == LeLabel || name == boundLabel || trimResourcePrefix(name) != name:
@@ -91,12 +91,12 @@ func MeaningsOf(name string) []LabelInterpretation {
 	return []LabelInterpretation{{Stored: name}}
 }
 
-// maxBranches limits the interpretations of a selector, whose number doubles with each label name
-// that has two meanings.
+// maxBranches limits the interpretations of a selector. Their number doubles with each ambiguous
+// label name, such as "node".
 const maxBranches = 64
 
-// Branches returns the conditions of s, except for those on the metric name, as disjoint
-// alternatives. A series is selected if it matches any branch.
+// Branches returns the label conditions of s as disjoint alternatives, without the conditions on
+// the metric name. A series is selected if it matches any alternative.
 func (s Selector) Branches() ([]Branch, error) {
 	byName := make(map[string][]*labels.Matcher)
 	var names []string
@@ -107,14 +107,14 @@ func (s Selector) Branches() ([]Branch, error) {
 	}
 	branches := []Branch{{}}
 	for _, name := range names {
-		matchers, meanings := byName[name], MeaningsOf(name)
-		if meanings == nil && matchAll(matchers)("") {
+		matchers, interpretations := byName[name], MeaningsOf(name)
+		if interpretations == nil && matchAll(matchers)("") {
 			continue
 		}
 		var next []Branch
 		for _, b := range branches {
-			for _, meaning := range meanings {
-				next = append(next, b.withMatchers(meaning, matchers))
+			for _, interpretation := range interpretations {
+				next = append(next, b.withMatchers(interpretation, matchers))
 			}
 		}
 		if branches = next; len(branches) > maxBranches {
@@ -124,14 +124,14 @@ func (s Selector) Branches() ([]Branch, error) {
 	return branches, nil
 }
 
-func (b Branch) withMatchers(meaning LabelInterpretation, matchers []*labels.Matcher) Branch {
-	b.Labels = slices.Concat(b.Labels, meaning.Where)
-	if meaning.Stored == nodePseudoLabel {
+func (b Branch) withMatchers(interpretation LabelInterpretation, matchers []*labels.Matcher) Branch {
+	b.Labels = slices.Concat(b.Labels, interpretation.Where)
+	if interpretation.Stored == nodePseudoLabel {
 		b.nodeMatchers = slices.Concat(b.nodeMatchers, matchers)
 		return b
 	}
 	for _, m := range matchers {
-		b.Labels = append(b.Labels, Condition{meaning.Stored, m})
+		b.Labels = append(b.Labels, Condition{interpretation.Stored, m})
 	}
 	return b
 }

@@ -22,17 +22,17 @@ import (
 // Here c is a constant, x a selector and w a duration. An "amount" must have the right magnitude.
 // For a "shape", only the relative sizes of the histogram's buckets matter.
 
-// resultKind is the kind of value that a sketch query computes for each group and window.
+// resultKind is the kind of value that a sketch query computes for each label set and window.
 type resultKind int
 
 const (
-	kindDistribution resultKind = iota // a histogram: either x, or x_bucket with its le label
+	kindDistribution resultKind = iota // a histogram, selected either as x or as x_bucket
 	kindCount
 	kindSum
 	kindQuantile
 	kindFraction
 	kindMean
-	kindPresence // the value 1 wherever the group has a live series
+	kindPresence // the constant 1, wherever a label set has a live series
 )
 
 // sketchQuery is a PromQL subexpression that is evaluated by querying merged sketches.
@@ -48,10 +48,10 @@ type sketchQuery struct {
 
 	factor, divisor  float64
 	isAveraged       bool // the outermost aggregation is avg, so only relative bucket sizes are correct
-	dropsEmptyGroups bool // a "> 0" filter removes the groups without values
+	dropsEmptyGroups bool // a "> 0" filter removes the label sets without values
 
-	keepsMetricName bool           // results keep the __name__ label
-	arrivalPattern  arrivalPattern // the senders' reporting interval; set by inferDeliveryDelay
+	keepsMetricName bool
+	arrivalPattern  arrivalPattern // the senders' reporting interval; set by setLatestWindowEnd
 
 	// wrapResult, if not nil, wraps the query's result in the expression that the engine must apply
 	// to it.
@@ -66,8 +66,8 @@ type labelStep struct {
 	relabeling *relabeling
 }
 
-// keepsLabel reports whether the results of r depend on the given label, which may also be known by
-// synonyms.
+// keepsLabel reports whether the aggregations in r preserve the label name, or use it for
+// relabelling. A "without" clause also removes the label if it lists any of the synonyms.
 func (r *sketchQuery) keepsLabel(name string, synonyms ...string) bool {
 	for _, s := range r.labelSteps {
 		switch {
@@ -112,7 +112,7 @@ func (v *evaluation) matchSketchQuery(e parser.Expr, at Instants) (*sketchQuery,
 	return v.matchRateExpr(e, at, false)
 }
 
-func (v *evaluation) matchHistogramFunction(c *parser.Call, q resultKind, at Instants) (*sketchQuery, error) {
+func (v *evaluation) matchHistogramFunction(c *parser.Call, kind resultKind, at Instants) (*sketchQuery, error) {
 	r, err := v.matchRateExpr(*histogramOperand(c), at, true)
 	if r == nil || r.resultKind != kindDistribution || !r.leFilter.mayFormHistogram() {
 		return nil, err
@@ -129,7 +129,7 @@ func (v *evaluation) matchHistogramFunction(c *parser.Call, q resultKind, at Ins
 	if r.classicSuffix == "_bucket" && !r.keepsLabel(LeLabel) {
 		v.Warn("Prometheus gives no result for %s of %s without le: add le to by (..)", c.Func.Name, r.nameAsWritten)
 	}
-	r.resultKind = q
+	r.resultKind = kind
 	return r, nil
 }
 
@@ -214,8 +214,8 @@ func (v *evaluation) matchOperator(n *parser.BinaryExpr, at Instants, shapeOnly 
 	case filter:
 		r.dropsEmptyGroups = true
 	case r.resultKind != kindDistribution && (c == 0 || math.IsInf(c, 0)):
-		// leave it to the engine: a series without values becomes NaN, which merged counts would
-		// hide
+		// Let the engine apply this factor. It must yield NaN for a series without values, which
+		// merging the series first would hide.
 		return nil, nil
 	case n.Op == parser.MUL:
 		r.factor *= c
@@ -246,12 +246,12 @@ func (v *evaluation) matchSelector(e parser.Expr, at Instants) (*sketchQuery, er
 		}
 		e, r.rangeDuration = matrix.VectorSelector, matrix.Range
 	}
-	of, ok := e.(*parser.VectorSelector)
+	selector, ok := e.(*parser.VectorSelector)
 	if !ok {
 		return nil, nil
 	}
 	var err error
-	if r.resolvedSelector, err = v.resolveSelector(of, r.rangeDuration, at); err != nil || !r.isStored() {
+	if r.resolvedSelector, err = v.resolveSelector(selector, r.rangeDuration, at); err != nil || !r.isStored() {
 		return nil, err
 	}
 	return r, nil
@@ -294,9 +294,9 @@ func (v *evaluation) matchPresenceAggregation(n *parser.AggregateExpr, at Instan
 	return r, nil
 }
 
-// unsupportedAdvice returns advice for the user if r cannot be evaluated, and otherwise "". That is
-// the case if r yields histograms where numbers are needed, or if its numbers would depend on the
-// senders' bucket layout.
+// unsupportedAdvice returns advice for the user if r cannot be evaluated from sketches, and
+// otherwise "". r cannot be evaluated if it yields histograms where numbers are needed, or if its
+// numbers would depend on the senders' bucket edges.
 func (v *evaluation) unsupportedAdvice(r *sketchQuery, e parser.Expr) (advice string) {
 	switch {
 	case r.resultKind != kindDistribution:

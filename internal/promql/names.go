@@ -21,8 +21,8 @@ func NameWithUnit(name, unit string) string {
 	}
 	namer := otlptranslator.MetricNamer{WithMetricSuffixes: true}
 	metric := otlptranslator.Metric{Name: name, Type: otlptranslator.MetricTypeExponentialHistogram}
-	// The namer also collapses underscores. Take only its suffix, so that the stored name
-	// is a prefix of the result and can be looked up.
+	// The namer also collapses underscores in the name. Use only the suffix that it adds, so that
+	// the stored name stays a prefix of the result and can be looked up.
 	plain, err := namer.Build(metric)
 	if err != nil {
 		return ""
@@ -112,7 +112,7 @@ func (v *evaluation) resolveName(s *resolvedSelector) (err error) {
 }
 
 // lookupMetric returns the stored metric that name refers to. An exact match takes precedence over
-// a match with a unit suffix, and a warning names the metric that is hidden.
+// a match with a unit suffix. If both exist, a warning names the metric that was not chosen.
 func (v *evaluation) lookupMetric(name string) (resolvedName, error) {
 	units, err := v.Source.Names(v.ctx, storage.Filter{Names: candidateStoredNames(name)})
 	if err != nil {

@@ -21,8 +21,8 @@ const (
 	maxListedMissingNodes = 5
 )
 
-// noteInexactCoverage adds notes if the stored time buckets do not match the requested windows exactly, or
-// if dmt's data begins later than the query.
+// noteInexactCoverage adds a warning or info if the stored time buckets do not match the requested
+// windows exactly, or if dmt's data begins later than the query.
 func (v *evaluation) noteInexactCoverage(r *sketchQuery, windows []windowCoverage) error {
 	base := v.Tiers.Base()
 	if slices.ContainsFunc(windows, func(w windowCoverage) bool {
@@ -48,7 +48,7 @@ func (v *evaluation) noteInexactCoverage(r *sketchQuery, windows []windowCoverag
 // live.
 func (v *evaluation) firstDataTime(s *resolvedSelector, span window.Span) (int64, error) {
 	f := s.storageFilter(span)
-	if f.Node == nil { // FirstValue cannot filter by node, so a node filter relies on liveness alone
+	if f.Node == nil { // FirstValue cannot filter by node, so a selector with a node matcher uses only LiveGroups
 		first, err := v.Source.FirstValue(v.ctx, f)
 		if err != nil || first <= span.From {
 			return span.From, err

@@ -12,8 +12,8 @@ import (
 type dataSource int
 
 const (
-	// fromNowhere means that the subexpression has no selectors, or that its metrics are unknown
-	// and there is no upstream.
+	// fromNowhere means that the subexpression reads no data: it has no selectors, or its metrics
+	// are unknown and there is no upstream Prometheus.
 	fromNowhere dataSource = iota
 	// fromUpstream means that the upstream Prometheus can evaluate the whole subexpression.
 	fromUpstream
@@ -30,9 +30,10 @@ type subexpr struct {
 	sketchQuery *sketchQuery // nil if the upstream Prometheus evaluates the subexpression
 }
 
-// planExpr appends to v.subexprs the largest subexpressions of *e that can be evaluated from sketches.
-// Where these are combined with other metrics, it also appends the largest subexpressions that need
-// only the upstream. Each selector therefore has a single source for its whole range.
+// planExpr appends to v.subexprs the largest subexpressions of *e that can be evaluated from
+// sketches. If *e combines them with metrics that dmt lacks, it also appends the largest
+// subexpressions that need only the upstream Prometheus. Each selector therefore has a single
+// source for its whole range.
 func (v *evaluation) planExpr(e *parser.Expr, at Instants) (dataSource, error) {
 	r, err := v.matchSketchQuery(*e, at)
 	if err = cmp.Or(err, v.ctx.Err()); err != nil {
@@ -101,16 +102,16 @@ func (v *evaluation) planOperands(e parser.Expr, at Instants) (dataSource, error
 	return fromPrecomputed, nil
 }
 
-// aggregatesOverChosenEdges reports whether e aggregates away the le label of a subexpression whose
-// edges dmt has chosen. max is exempt, because the largest cumulative bucket does not depend on the
-// edges.
+// aggregatesOverChosenEdges reports whether e aggregates over the le label of buckets whose edges
+// were chosen by dmt, not listed in the selector. The aggregations max and group are exempt,
+// because their results do not depend on the edges.
 func aggregatesOverChosenEdges(e parser.Expr, parts []subexpr) bool {
 	n, ok := e.(*parser.AggregateExpr)
 	if !ok || n.Op == parser.MAX || n.Op == parser.GROUP || slices.Contains(n.Grouping, LeLabel) != n.Without {
 		return false
 	}
 	return slices.ContainsFunc(parts, func(p subexpr) bool {
-		return p.sketchQuery != nil && p.sketchQuery.resultKind == kindDistribution && p.sketchQuery.keepsLabel(LeLabel) && !p.sketchQuery.leFilter.hasExplicitEdges
+		return p.sketchQuery != nil && p.sketchQuery.resultKind == kindDistribution && p.sketchQuery.keepsLabel(LeLabel) && !p.sketchQuery.leFilter.hasListedEdges
 	})
 }
 
@@ -138,8 +139,8 @@ func operands(e parser.Expr) (list []*parser.Expr) {
 }
 
 // planSelector plans a selector that is not part of any expression that sketches can evaluate.
-func (v *evaluation) planSelector(e parser.Expr, of *parser.VectorSelector, at Instants) (dataSource, error) {
-	s, err := v.resolveSelector(of, 0, at)
+func (v *evaluation) planSelector(e parser.Expr, selector *parser.VectorSelector, at Instants) (dataSource, error) {
+	s, err := v.resolveSelector(selector, 0, at)
 	switch {
 	case err != nil:
 		return 0, err
@@ -152,7 +153,7 @@ func (v *evaluation) planSelector(e parser.Expr, of *parser.VectorSelector, at I
 	case v.Upstream != nil:
 		return fromUpstream, nil
 	}
-	v.WarnUnknown(cmp.Or(s.nameAsWritten, abbreviateExpr(of)))
+	v.WarnUnknown(cmp.Or(s.nameAsWritten, abbreviateExpr(selector)))
 	return fromNowhere, nil
 }
 
@@ -176,9 +177,9 @@ func (v *evaluation) planUnmatchedHistogramCall(c *parser.Call, at Instants) (da
 // stores.
 func (v *evaluation) selectsStoredMetric(e parser.Expr, at Instants) (found bool, err error) {
 	parser.Inspect(e, func(node parser.Node, _ []parser.Node) error {
-		if of, ok := node.(*parser.VectorSelector); ok && !found {
+		if selector, ok := node.(*parser.VectorSelector); ok && !found {
 			var s *resolvedSelector
-			s, err = v.resolveSelector(of, 0, at)
+			s, err = v.resolveSelector(selector, 0, at)
 			found = err == nil && s.isStored()
 		}
 		return err // a non-nil error stops the traversal
@@ -200,7 +201,7 @@ func (v *evaluation) delegateOrReject(e parser.Expr, advice string) (dataSource,
 // default evaluation interval.
 const defaultSubqueryStep = time.Minute
 
-// subqueryInstants returns the instants at which the engine evaluates the operand of a subquery.
+// subqueryInstants returns the times at which the engine evaluates the operand of a subquery.
 func subqueryInstants(n *parser.SubqueryExpr, at Instants) Instants {
 	if n.Timestamp != nil {
 		at = Instants{From: *n.Timestamp, To: *n.Timestamp}

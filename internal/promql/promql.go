@@ -58,11 +58,11 @@ type Evaluator struct {
 	Tiers    window.Tiers
 }
 
-// Instants are the times of a result in Unix milliseconds: From, and every Step up to To.
-// Step is 0 for an instant query.
+// Instants are the evaluation times of a query, in Unix milliseconds: From, and every Step up to
+// To. Step is 0 for an instant query.
 type Instants struct{ From, To, Step int64 }
 
-// Len returns the number of instants.
+// Len returns the number of evaluation times.
 func (i Instants) Len() int {
 	switch {
 	case i.To < i.From:
@@ -73,7 +73,7 @@ func (i Instants) Len() int {
 	return int((i.To-i.From)/i.Step) + 1
 }
 
-// At returns the nth instant.
+// At returns the nth evaluation time.
 func (i Instants) At(n int) int64 { return i.From + int64(n)*i.Step }
 
 // Notes holds the warnings and infos that accompany a result. A warning means that the result may
@@ -112,8 +112,8 @@ func appendUnique(list []string, more ...string) []string {
 	return list
 }
 
-// Result is the value of an expression. It is in Value if that is set, otherwise in Raw if that is
-// set, and otherwise in HeatMaps.
+// Result is the value of an expression. Exactly one field holds the value: Value if it is set,
+// otherwise Raw if it is set, and otherwise HeatMaps.
 type Result struct {
 	Value    parser.Value
 	Raw      json.RawMessage // the upstream's response data, if it evaluated the whole expression
@@ -154,12 +154,12 @@ type evaluation struct {
 	Notes
 	ctx context.Context
 
-	selectionsBySelector map[*parser.VectorSelector]*resolvedSelector
-	subexprs             []subexpr
-	labelUsage           labelUsage
-	aliasByLabel         map[string]string // alternative name to add to the result, keyed by label name
-	hasRealNodeLabel     bool              // some series has a real label called node, distinct from dmt's node
-	latestWindowEnd      int64             // Unix time at which windows ending near the present are cut off
+	resolvedBySelector map[*parser.VectorSelector]*resolvedSelector
+	subexprs           []subexpr
+	labelUsage         labelUsage
+	aliasByLabel       map[string]string // alternative name to add to the result, keyed by label name
+	hasRealNodeLabel   bool              // some series has a real label called "node", distinct from dmt's node
+	latestWindowEnd    int64             // windows that end near the present are cut off at this Unix time
 
 	missingNodesChecked map[string]bool // selectors and windows already checked for missing nodes
 	fallbackErr         error           // error of the first failed fallback to the upstream
@@ -176,7 +176,7 @@ func (e Evaluator) Eval(ctx context.Context, expression string, at Instants) (*R
 	}
 	v := &evaluation{
 		Evaluator: e, ctx: ctx,
-		selectionsBySelector: make(map[*parser.VectorSelector]*resolvedSelector), aliasByLabel: make(map[string]string), missingNodesChecked: make(map[string]bool),
+		resolvedBySelector: make(map[*parser.VectorSelector]*resolvedSelector), aliasByLabel: make(map[string]string), missingNodesChecked: make(map[string]bool),
 	}
 	result, err := v.evaluate(expression, at)
 	if err != nil {
@@ -215,30 +215,30 @@ func (v *evaluation) evaluate(expression string, at Instants) (*Result, error) {
 	case len(v.subexprs) > maxSubexprs:
 		return nil, invalidQueryError("the expression reads %d selectors, the limit is %d: split it", len(v.subexprs), maxSubexprs)
 	}
-	leaves, err := v.precomputeSubexprs(&root)
+	precomputed, err := v.precomputeSubexprs(&root)
 	if err == nil {
 		_, err = v.checkCost(root, at)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return v.runEngine(root, leaves, at)
+	return v.runEngine(root, precomputed, at)
 }
 
 // precomputeSubexprs evaluates the planned subexpressions, and replaces each with a selector of its
-// result. Upstream subexpressions go first, because their labels determine the label names in dmt's
-// results.
+// result. Subexpressions for the upstream Prometheus go first, because their labels determine the
+// label names in dmt's results.
 func (v *evaluation) precomputeSubexprs(root *parser.Expr) (precomputedSeries, error) {
 	var remote, local []subexpr
-	var reads []*sketchQuery
+	var queries []*sketchQuery
 	for _, p := range v.subexprs {
 		if p.sketchQuery == nil {
 			remote = append(remote, p)
 		} else {
-			local, reads = append(local, p), append(reads, p.sketchQuery)
+			local, queries = append(local, p), append(queries, p.sketchQuery)
 		}
 	}
-	if err := v.inferDeliveryDelay(reads...); err != nil {
+	if err := v.setLatestWindowEnd(queries...); err != nil {
 		return nil, err
 	}
 	all := make(precomputedSeries)

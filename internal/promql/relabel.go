@@ -13,11 +13,11 @@ import (
 )
 
 // This file handles label_replace and label_join inside histogram_quantile and similar functions.
-// The engine cannot apply them there, because the enclosing sum must merge sketches. So the store
-// groups by the source labels, and merges the groups that end up with the same labels.
+// The engine cannot apply them there, because the enclosing sum must merge sketches. So the storage
+// query groups by the source labels, and merges the sketches that end up with the same labels.
 
 // errNodesCollide reports that a label derived from the node gives several results the same labels.
-// The store cannot merge them: it merges either all nodes or none.
+// A storage query cannot merge those results, because it merges either all nodes or none.
 var errNodesCollide = errors.New("several series get the same labels; dmt cannot merge them by a label that is derived from the node, so group by instance")
 
 // relabeling is a call of label_replace or label_join.
@@ -97,14 +97,15 @@ func applyLabelSteps(l labels.Labels, steps []labelStep) labels.Labels {
 	return l
 }
 
-// groupKeyFunc returns the function by which the store merges groups that have equal labels after
-// relabelling. It returns nil if there is no relabelling, or if the new labels depend on the node.
-func (c resultLabelPlan) groupKeyFunc() func([]window.Label) string {
-	dependsOnNode := slices.ContainsFunc(c.remainingSteps, func(s labelStep) bool {
-		return s.relabeling != nil && slices.ContainsFunc(s.relabeling.sourceLabels, func(name string) bool { return slices.Contains(c.nodeLabelNames, name) })
+// groupKeyFunc returns a function that maps stored labels to a key. The storage query merges the
+// label sets with equal keys, which are those that are equal after relabelling. The result is nil
+// if there is no relabelling, or if the new labels depend on the node.
+func (p resultLabelPlan) groupKeyFunc() func([]window.Label) string {
+	dependsOnNode := slices.ContainsFunc(p.remainingSteps, func(s labelStep) bool {
+		return s.relabeling != nil && slices.ContainsFunc(s.relabeling.sourceLabels, func(name string) bool { return slices.Contains(p.nodeLabelNames, name) })
 	})
-	if c.remainingSteps == nil || dependsOnNode {
+	if p.remainingSteps == nil || dependsOnNode {
 		return nil
 	}
-	return func(group []window.Label) string { return string(c.labelsOf(group, "").Bytes(nil)) }
+	return func(group []window.Label) string { return string(p.labelsOf(group, "").Bytes(nil)) }
 }

@@ -25,8 +25,8 @@ const (
 
 var boundsByName = map[string]boundChoice{"value": estimate, "lower": lowerBound, "upper": upperBound}
 
-// pick returns lower, value or upper, according to b.
-func (b boundChoice) pick(lower, value, upper float64) float64 {
+// selectValue returns lower, value or upper, according to b.
+func (b boundChoice) selectValue(lower, value, upper float64) float64 {
 	switch b {
 	case lowerBound:
 		return lower
@@ -41,10 +41,10 @@ type resolvedSelector struct {
 	resolvedName
 	selector      *parser.VectorSelector
 	nameAsWritten string // the metric name as written in the expression; empty if the selector has none
-	isAmbiguous   bool   // the name matchers match a stored metric and possibly other metrics
+	isAmbiguous   bool   // the matchers on the name may select more than one metric
 
 	labelNames          []string // label names of the stored metrics, without the resource label prefix
-	unitIsResourceLabel bool     // the metric has no ordinary label called unit
+	unitIsResourceLabel bool     // the metric has no ordinary label called "unit"
 	conditions          []storage.LabelCondition
 	nodeMatchers        []*labels.Matcher
 	leFilter            bucketFilter
@@ -58,14 +58,14 @@ func (s *resolvedSelector) isStored() bool { return s.name != "" }
 // hasLabel reports whether the stored metric has a label with this name.
 func (s *resolvedSelector) hasLabel(label string) bool { return slices.Contains(s.labelNames, label) }
 
-// resolveSelector resolves a selector for evaluation at the given instants, and caches the result.
-// length is the selector's range, or 0 for an instant selector.
-func (v *evaluation) resolveSelector(of *parser.VectorSelector, length time.Duration, at Instants) (*resolvedSelector, error) {
-	if s := v.selectionsBySelector[of]; s != nil {
+// resolveSelector looks up the stored metric and labels of a selector, for the given evaluation
+// times, and caches the result. length is the selector's range, or 0 for an instant selector.
+func (v *evaluation) resolveSelector(selector *parser.VectorSelector, length time.Duration, at Instants) (*resolvedSelector, error) {
+	if s := v.resolvedBySelector[selector]; s != nil {
 		return s, nil
 	}
-	s := &resolvedSelector{selector: of}
-	v.selectionsBySelector[of] = s
+	s := &resolvedSelector{selector: selector}
+	v.resolvedBySelector[selector] = s
 	if err := v.resolveName(s); err != nil || !s.isStored() {
 		return s, err
 	}
@@ -86,7 +86,7 @@ func (v *evaluation) resolveSelector(of *parser.VectorSelector, length time.Dura
 	s.labelNames = slices.Compact(slices.Sorted(slices.Values(s.labelNames)))
 	v.hasRealNodeLabel = v.hasRealNodeLabel || s.hasLabel(NodeLabel)
 	v.warnEscapedLabels(s)
-	for _, m := range of.LabelMatchers {
+	for _, m := range selector.LabelMatchers {
 		if err := v.addMatcher(s, m); err != nil {
 			return nil, err
 		}
@@ -94,8 +94,8 @@ func (v *evaluation) resolveSelector(of *parser.VectorSelector, length time.Dura
 	return s, nil
 }
 
-// effectiveTime returns the Unix second at which the selector is evaluated for an instant, after
-// applying @ and offset.
+// effectiveTime applies the selector's @ and offset modifiers to an evaluation time in Unix
+// milliseconds, and returns the result in Unix seconds.
 func (s *resolvedSelector) effectiveTime(instant int64) int64 {
 	if s.selector.Timestamp != nil {
 		instant = *s.selector.Timestamp

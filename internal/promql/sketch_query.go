@@ -19,24 +19,24 @@ import (
 //     whole buckets. This is the "outer" window.
 //  2. If needed, the buckets entirely inside each widened window are queried too. This is the
 //     "inner" window. The true result lies between the inner and outer results.
-//  3. A group that was live in a window but has no values gets the value of an empty series.
+//  3. A label set that was live in a window but has no values gets the value of an empty series.
 
 // maxEstimatesPerQuery limits the windows of one storage query times the estimates per window. It
 // is below the store's own limit.
 const maxEstimatesPerQuery = 400_000
 
-// windowCalculator computes one value of type V for each window. Each storage result is first reduced
-// to a much smaller reading of type R, so that the results need not be kept. The zero R represents
+// windowCalculator computes one value of type V for each window. Each storage result is first
+// reduced to a small summary of type R, so that the results need not be kept. The zero R represents
 // a window without values.
 type windowCalculator[R, V any] struct {
 	query                    window.Query
 	reduceResult             func(*window.Result) R
 	needsFullyCoveredBuckets bool
-	// computeValue combines the readings of the overlapping (outer) and fully covered (inner) time
-	// buckets. It receives the same reading twice if the window was not widened, or if
-	// needsFullyCoveredBuckets is false.
+	// computeValue combines the reduced results of the time buckets that overlap a window (outer)
+	// and that lie entirely inside it (inner). The two are equal if the window matches whole
+	// buckets, or if needsFullyCoveredBuckets is false.
 	computeValue   func(outer, inner R, w windowCoverage) V
-	pointsPerValue int // how many points one value counts as, against maxPoints; 0 means 1
+	pointsPerValue int // weight of one value in the limit maxPoints; 0 means 1
 }
 
 // windowCoverage pairs a requested window with the stored time buckets that represent it.
@@ -59,7 +59,7 @@ type labelGroup[T any] struct {
 	samples []stepSample[T]
 }
 
-// groupsByLabels holds result groups, keyed by their serialised labels.
+// groupsByLabels holds the samples of each label set, keyed by the serialised labels.
 type groupsByLabels[T any] map[string]*labelGroup[T]
 
 func (all groupsByLabels[T]) getOrCreate(l labels.Labels) *labelGroup[T] {
@@ -70,16 +70,15 @@ func (all groupsByLabels[T]) getOrCreate(l labels.Labels) *labelGroup[T] {
 	return all[key]
 }
 
-// runSketchQuery runs r and returns the groups that have at least one sample, sorted by their
-// labels.
-func runSketchQuery[R, V any](v *evaluation, r *sketchQuery, m windowCalculator[R, V]) ([]labelGroup[V], error) {
+// runSketchQuery runs r, and returns the samples of each label set that has any, sorted by labels.
+func runSketchQuery[R, V any](v *evaluation, r *sketchQuery, calc windowCalculator[R, V]) ([]labelGroup[V], error) {
 	requested := v.queryWindows(r)
 	if len(requested) == 0 {
 		return nil, nil
 	}
-	c := v.planResultLabels(r)
-	m.query.GroupBy, m.query.ByNode = c.groupBy, len(c.nodeLabelNames) > 0
-	outer := windowFetcher[R, V]{evaluation: v, calculator: m, labelPlan: c, groups: make(groupsByLabels[R])}
+	plan := v.planResultLabels(r)
+	calc.query.GroupBy, calc.query.ByNode = plan.groupBy, len(plan.nodeLabelNames) > 0
+	outer := windowFetcher[R, V]{evaluation: v, calculator: calc, labelPlan: plan, groups: make(groupsByLabels[R])}
 	if err := outer.fetchWindows(r, requested); err != nil {
 		return nil, err
 	}
@@ -97,7 +96,7 @@ func runSketchQuery[R, V any](v *evaluation, r *sketchQuery, m windowCalculator[
 	var list []labelGroup[V]
 	for _, key := range slices.Collect(maps.Keys(outer.groups)) {
 		if g := outer.groups[key]; len(g.samples) > 0 {
-			list = append(list, m.computeGroupValues(g, inner[key], windows))
+			list = append(list, calc.computeGroupValues(g, inner[key], windows))
 		}
 		delete(outer.groups, key)
 	}
@@ -110,9 +109,10 @@ func runSketchQuery[R, V any](v *evaluation, r *sketchQuery, m windowCalculator[
 	return list, v.noteMissingNodes(r, requested, outer.completeness)
 }
 
-// computeGroupValues computes a group's values from its readings. inner is nil if the group has no
-// values in fully covered time buckets.
-func (m windowCalculator[R, V]) computeGroupValues(outer, inner *labelGroup[R], windows []windowCoverage) labelGroup[V] {
+// computeGroupValues computes the value of one label set for each window. outer holds the reduced
+// results of the time buckets that overlap each window, and inner of the buckets entirely inside
+// it. inner is nil if no such bucket has values.
+func (calc windowCalculator[R, V]) computeGroupValues(outer, inner *labelGroup[R], windows []windowCoverage) labelGroup[V] {
 	var rest []stepSample[R]
 	if inner != nil {
 		rest = inner.samples
@@ -120,7 +120,7 @@ func (m windowCalculator[R, V]) computeGroupValues(outer, inner *labelGroup[R], 
 	g := labelGroup[V]{outer.labels, make([]stepSample[V], len(outer.samples))}
 	for i, s := range outer.samples {
 		within, w := s.value, windows[s.stepIndex]
-		if m.needsFullyCoveredBuckets && w.isWidened() {
+		if calc.needsFullyCoveredBuckets && w.isWidened() {
 			for len(rest) > 0 && rest[0].stepIndex < s.stepIndex {
 				rest = rest[1:]
 			}
@@ -128,12 +128,13 @@ func (m windowCalculator[R, V]) computeGroupValues(outer, inner *labelGroup[R], 
 				within = rest[0].value
 			}
 		}
-		g.samples[i] = stepSample[V]{s.stepIndex, m.computeValue(s.value, within, w)}
+		g.samples[i] = stepSample[V]{s.stepIndex, calc.computeValue(s.value, within, w)}
 	}
 	return g
 }
 
-// windowFetcher queries the store, and collects the readings for a list of windows.
+// windowFetcher queries storage for a list of windows, and collects the reduced result of each
+// window and label set.
 type windowFetcher[R, V any] struct {
 	*evaluation
 	calculator    windowCalculator[R, V]
@@ -182,9 +183,9 @@ func (f *windowFetcher[R, V]) addResults(part storage.WindowsPart, first int) er
 		if next == len(part.Windows) {
 			return fmt.Errorf("the store returned a result for %v, which is not a requested window", result.Span)
 		}
-		reading, before := f.calculator.reduceResult(result), len(g.samples)
+		reduced, before := f.calculator.reduceResult(result), len(g.samples)
 		for ; next < len(part.Windows) && part.Windows[next].Outer == result.Span; next++ {
-			g.samples = append(g.samples, stepSample[R]{first + next, reading})
+			g.samples = append(g.samples, stepSample[R]{first + next, reduced})
 		}
 		if err := f.addToPointCount((len(g.samples) - before) * max(1, f.calculator.pointsPerValue)); err != nil {
 			return err
@@ -193,24 +194,24 @@ func (f *windowFetcher[R, V]) addResults(part storage.WindowsPart, first int) er
 	return nil
 }
 
-// fetchFullyCoveredBuckets returns, for each widened window, the readings of the time buckets that lie
-// entirely inside it.
+// fetchFullyCoveredBuckets queries the time buckets that lie entirely inside each window. It skips
+// the windows that match whole buckets exactly, because their results are already known.
 func (f *windowFetcher[R, V]) fetchFullyCoveredBuckets(r *sketchQuery, windows []windowCoverage) (groupsByLabels[R], error) {
 	var spans []window.Span
-	var instants []int
+	var stepIndexes []int
 	for i, w := range windows {
 		if w.isWidened() && !w.Inner.Empty() {
-			spans, instants = append(spans, w.Inner), append(instants, i)
+			spans, stepIndexes = append(spans, w.Inner), append(stepIndexes, i)
 		}
 	}
 	if !f.calculator.needsFullyCoveredBuckets || len(spans) == 0 || len(f.groups) == 0 {
 		return nil, nil
 	}
-	// Do not count these readings against maxPoints. They are temporary, and never outnumber the
-	// readings of the widened windows.
-	held := f.numPoints
+	// Do not count the results of this second query against maxPoints. They are temporary, and
+	// never outnumber the results of the first query.
+	savedNumPoints := f.numPoints
 	f.numPoints = 0
-	defer func() { f.numPoints = held }()
+	defer func() { f.numPoints = savedNumPoints }()
 	inner := windowFetcher[R, V]{evaluation: f.evaluation, calculator: f.calculator, labelPlan: f.labelPlan, groups: make(groupsByLabels[R])}
 	if err := inner.fetchWindows(r, spans); err != nil {
 		return nil, err
@@ -221,13 +222,14 @@ func (f *windowFetcher[R, V]) fetchFullyCoveredBuckets(r *sketchQuery, windows [
 			return inner.storedWindows[s.stepIndex].Inner != inner.storedWindows[s.stepIndex].Outer
 		})
 		for i := range g.samples {
-			g.samples[i].stepIndex = instants[g.samples[i].stepIndex]
+			g.samples[i].stepIndex = stepIndexes[g.samples[i].stepIndex]
 		}
 	}
 	return inner.groups, nil
 }
 
-// addIdleSamples adds a zero reading for each window in which a group was live but had no values.
+// addIdleSamples adds an empty sample for each window in which a label set was live but had no
+// values.
 func (f *windowFetcher[R, V]) addIdleSamples(r *sketchQuery, windows []windowCoverage) error {
 	q := f.calculator.query
 	span := window.Span{From: windows[0].requested.From, To: windows[len(windows)-1].requested.To}
@@ -265,7 +267,8 @@ func (f *windowFetcher[R, V]) addIdleSamples(r *sketchQuery, windows []windowCov
 	return nil
 }
 
-// noteMixedUnitsAndWideIntervals warns about mixed units in a result, and records its wide intervals.
+// noteMixedUnitsAndWideIntervals warns if a result mixes units, and records whether its certified
+// intervals are wide.
 func (v *evaluation) noteMixedUnitsAndWideIntervals(r *sketchQuery, q window.Query, a *window.Answer) {
 	if len(a.Units) > 0 {
 		v.Warn("%s mixes the units %s: select one with unit=%q, or group by unit", r.name, strings.Join(a.Units, ", "), a.Units[0])

@@ -88,10 +88,10 @@ func Optionally(ctx context.Context, call func(context.Context) error) error {
 	return err
 }
 
-// fallBackToUpstream calls queryUpstream when r has found no series in dmt. The upstream may have
-// label sets that it does not send to dmt, or data from before it began sending. The result reports
-// whether the call succeeded. A failure is only a warning, because queries of dmt's data must work
-// while the upstream is down.
+// fallBackToUpstream calls queryUpstream when r has found no series in dmt, and reports whether the
+// call succeeded. The upstream Prometheus may have label sets that it does not send to dmt, or data
+// from before it began sending. A failure is only a warning, because queries of dmt's data must
+// work while the upstream is down.
 func (v *evaluation) fallBackToUpstream(r *sketchQuery, queryUpstream func(context.Context) (found bool, err error)) bool {
 	if v.Upstream == nil || r.bound != estimate {
 		return false
@@ -139,7 +139,8 @@ type jsonSeries struct {
 	Histogram, Histograms json.RawMessage
 }
 
-// decodeSeries decodes a scalar, vector or matrix, whose points must lie on the given instants.
+// decodeSeries decodes a scalar, vector or matrix, whose points must lie on the evaluation times
+// at.
 func decodeSeries(data json.RawMessage, at Instants) ([]prom.Series, error) {
 	var result struct {
 		ResultType string

@@ -9,8 +9,8 @@ import (
 
 // Durations in seconds that determine where query windows end.
 const (
-	// clockSkewSeconds is how far an instant may be ahead of the member's clock and still be
-	// treated as the present.
+	// clockSkewSeconds is how far an evaluation time may be ahead of the member's clock and still
+	// be treated as the present.
 	clockSkewSeconds = 60
 
 	// deliveryDelaySeconds is how long after its end a time bucket may still receive values from
@@ -21,18 +21,19 @@ const (
 	// continuously live. For that long, it is unknown whether a silent series has ended.
 	livenessGapSeconds = 150
 
-	// steadyWindowSeconds is the window length from which one point more or less per sender has no
+	// steadyWindowSeconds is the shortest window in which one point more or less per sender has no
 	// visible effect on a rate.
 	steadyWindowSeconds = 2 * 3600
 )
 
-// inferDeliveryDelay infers the senders' reporting intervals for an expression's sketch queries. If
-// any count depends on periodic senders, all windows exclude the last deliveryDelaySeconds.
-// Otherwise a rate would dip while a scrape is in flight, and so would its ratio to another rate.
-func (v *evaluation) inferDeliveryDelay(reads ...*sketchQuery) error {
+// setLatestWindowEnd sets v.latestWindowEnd, after inferring the senders' reporting interval for
+// each query. If any query counts the values of periodic senders, all windows exclude the last
+// deliveryDelaySeconds. Otherwise a rate would dip while a scrape is in flight, and so would its
+// ratio to another rate.
+func (v *evaluation) setLatestWindowEnd(queries ...*sketchQuery) error {
 	v.latestWindowEnd = v.Now.Unix()
 	delay := int64(0)
-	for _, r := range reads {
+	for _, r := range queries {
 		counted := r.resultKind == kindCount || r.resultKind == kindSum || r.resultKind == kindDistribution
 		length, windows := ceilSeconds(r.rangeDuration), v.queryWindows(r)
 		if len(windows) == 0 || r.rateFunction != "irate" && (!counted || length >= steadyWindowSeconds) {
@@ -51,8 +52,8 @@ func (v *evaluation) inferDeliveryDelay(reads ...*sketchQuery) error {
 	return nil
 }
 
-// noteWindowIntervalMismatch adds an info if the window is not a multiple of the senders' interval, which makes
-// counts oscillate.
+// noteWindowIntervalMismatch adds an info if the window is not a multiple of the senders' reporting
+// interval, which makes counts oscillate.
 func (v *evaluation) noteWindowIntervalMismatch(r *sketchQuery, length int64) {
 	a := r.arrivalPattern
 	if a.periodSeconds <= int64(v.Tiers.Base()) || length%a.periodSeconds == 0 || r.rateFunction == "irate" && a.periodSeconds < length {
@@ -67,9 +68,9 @@ func (v *evaluation) noteWindowIntervalMismatch(r *sketchQuery, length int64) {
 		r.nameAsWritten, how, text(length), text(a.periodSeconds))
 }
 
-// queryWindows returns the query window for each instant of r. A window ends with the last time bucket
-// that is complete at its instant. A range query stops at the present, although Grafana may request
-// instants up to the end of the year.
+// queryWindows returns the query window for each evaluation time of r. A window ends with the last
+// time bucket that is complete at its evaluation time. A range query stops at the present, although
+// Grafana may request times up to the end of the year.
 func (v *evaluation) queryWindows(r *sketchQuery) []window.Span {
 	if r.matchesNothing {
 		return nil
