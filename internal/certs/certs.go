@@ -48,7 +48,7 @@ type Identity struct {
 
 	mu           sync.Mutex // guards the fields below
 	lastReadAt   time.Time
-	lastContents fileContents // file contents at the last read
+	lastContents fileContents
 	credentials  credentials
 	reloadErr    error  // error of the last reload, or nil
 	memberHost   string // host name that the certificate must be valid for; empty for a client
@@ -68,132 +68,132 @@ func Open(f Files) (*Identity, error) {
 	if f.CA == "" || (f.Cert == "") != (f.Key == "") {
 		return nil, errors.New("give the CA (ca) alone, for a client with a token, or together with a certificate and its key")
 	}
-	p := &Identity{files: f}
-	p.parseFiles = p.parseCertificates
-	return p.initialLoad()
+	id := &Identity{files: f}
+	id.parseFiles = id.parseCertificates
+	return id.initialLoad()
 }
 
 // initialLoad reads the files for the first time.
-func (p *Identity) initialLoad() (*Identity, error) {
-	if p.currentCredentials(); p.reloadErr != nil {
-		return nil, p.reloadErr
+func (id *Identity) initialLoad() (*Identity, error) {
+	if id.currentCredentials(); id.reloadErr != nil {
+		return nil, id.reloadErr
 	}
-	return p, nil
+	return id, nil
 }
 
 // currentCredentials returns the last valid contents of the files. It reloads them first if
 // reloadInterval has passed.
-func (p *Identity) currentCredentials() credentials {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if time.Since(p.lastReadAt) < reloadInterval {
-		return p.credentials
+func (id *Identity) currentCredentials() credentials {
+	id.mu.Lock()
+	defer id.mu.Unlock()
+	if time.Since(id.lastReadAt) < reloadInterval {
+		return id.credentials
 	}
-	p.lastReadAt = time.Now()
-	texts := [3]string{p.lastContents.cert, p.lastContents.key, p.lastContents.ca}
-	for i, name := range []string{p.files.Cert, p.files.Key, p.files.CA} {
-		if name == "" || p.credentials.caPool != nil && fileops.IsStream(name) {
+	id.lastReadAt = time.Now()
+	texts := [3]string{id.lastContents.cert, id.lastContents.key, id.lastContents.ca}
+	for i, name := range []string{id.files.Cert, id.files.Key, id.files.CA} {
+		if name == "" || id.credentials.caPool != nil && fileops.IsStream(name) {
 			continue
 		}
 		text, err := fileops.ReadSmall(name, fileops.MaxSettingsBytes)
 		if err != nil {
-			p.reloadErr = err
-			return p.credentials
+			id.reloadErr = err
+			return id.credentials
 		}
 		texts[i] = strings.TrimPrefix(string(text), "\ufeff") // a byte order mark would hide the first PEM block
 	}
 	// Parse unchanged files again after an error: a certificate that was not yet valid may have
 	// become valid.
-	if read := (fileContents{texts[0], texts[1], texts[2]}); read != p.lastContents || p.reloadErr != nil || p.credentials.caPool == nil {
-		p.lastContents = read
+	if read := (fileContents{texts[0], texts[1], texts[2]}); read != id.lastContents || id.reloadErr != nil || id.credentials.caPool == nil {
+		id.lastContents = read
 		var next credentials
-		if next, p.reloadErr = p.parseFiles(read); p.reloadErr == nil {
-			p.credentials = next
+		if next, id.reloadErr = id.parseFiles(read); id.reloadErr == nil {
+			id.credentials = next
 		}
 	}
-	return p.credentials
+	return id.credentials
 }
 
-func (p *Identity) parseCertificates(texts fileContents) (credentials, error) {
+func (id *Identity) parseCertificates(texts fileContents) (credentials, error) {
 	ca, intermediates := x509.NewCertPool(), x509.NewCertPool()
 	if !ca.AppendCertsFromPEM([]byte(texts.ca)) {
-		return credentials{}, fmt.Errorf("%s: no certificate in PEM format found", p.files.CA)
+		return credentials{}, fmt.Errorf("%s: no certificate in PEM format found", id.files.CA)
 	}
-	if p.files.Cert == "" {
+	if id.files.Cert == "" {
 		return credentials{caPool: ca}, nil
 	}
 	cert, err := tls.X509KeyPair([]byte(texts.cert), []byte(texts.key))
 	if err != nil {
-		return credentials{}, fmt.Errorf("%s, %s: %w", p.files.Cert, p.files.Key, err)
+		return credentials{}, fmt.Errorf("%s, %s: %w", id.files.Cert, id.files.Key, err)
 	}
 	for _, der := range cert.Certificate[1:] {
 		c, err := x509.ParseCertificate(der)
 		if err != nil {
-			return credentials{}, fmt.Errorf("%s: %w", p.files.Cert, err)
+			return credentials{}, fmt.Errorf("%s: %w", id.files.Cert, err)
 		}
 		intermediates.AddCert(c)
 	}
 	chains, err := cert.Leaf.Verify(x509.VerifyOptions{Roots: ca, Intermediates: intermediates, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
 	if err != nil {
-		return credentials{}, fmt.Errorf("verify %s against the CA in %s: %w", p.files.Cert, p.files.CA, err)
+		return credentials{}, fmt.Errorf("verify %s against the CA in %s: %w", id.files.Cert, id.files.CA, err)
 	}
-	if p.memberHost != "" {
-		if err := p.checkHost(cert.Leaf, p.memberHost); err != nil {
+	if id.memberHost != "" {
+		if err := id.checkHost(cert.Leaf, id.memberHost); err != nil {
 			return credentials{}, err
 		}
 	}
-	longest := slices.MaxFunc(chains, func(a, b []*x509.Certificate) int { return chainExpiry(a).Compare(chainExpiry(b)) })
-	return credentials{longest, cert, ca}, nil
+	lastToExpire := slices.MaxFunc(chains, func(a, b []*x509.Certificate) int { return chainExpiry(a).Compare(chainExpiry(b)) })
+	return credentials{lastToExpire, cert, ca}, nil
 }
 
 // CheckMember returns an error if other members would not accept this certificate for a member at
 // address. After a successful check, a reloaded certificate is used only if it passes the same
 // check.
-func (p *Identity) CheckMember(address string) error {
-	if p.files.Cert == "" {
+func (id *Identity) CheckMember(address string) error {
+	if id.files.Cert == "" {
 		return errors.New("a member needs a certificate and its key in addition to the CA (cert, key, ca)")
 	}
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {
 		return err
 	}
-	leaf := p.currentCredentials().cert.Leaf
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if err := p.checkHost(leaf, host); err != nil {
+	leaf := id.currentCredentials().cert.Leaf
+	id.mu.Lock()
+	defer id.mu.Unlock()
+	if err := id.checkHost(leaf, host); err != nil {
 		return err
 	}
-	p.memberHost = host
+	id.memberHost = host
 	return nil
 }
 
-func (p *Identity) checkHost(leaf *x509.Certificate, host string) error {
+func (id *Identity) checkHost(leaf *x509.Certificate, host string) error {
 	if !isMember(leaf) {
-		return fmt.Errorf("%s: the certificate of %q has no organizational unit %q, so it is a client certificate; \"dmt cert member\" creates a member certificate", p.files.Cert, leaf.Subject.CommonName, Member)
+		return fmt.Errorf("%s: the certificate of %q has no organizational unit %q, so it is a client certificate; \"dmt cert member\" creates a member certificate", id.files.Cert, leaf.Subject.CommonName, Member)
 	}
 	if !slices.Contains(leaf.ExtKeyUsage, x509.ExtKeyUsageServerAuth) && !slices.Contains(leaf.ExtKeyUsage, x509.ExtKeyUsageAny) && len(leaf.ExtKeyUsage) > 0 {
-		return fmt.Errorf("%s: the certificate's extended key usages lack server authentication, so no peer could connect to this member", p.files.Cert)
+		return fmt.Errorf("%s: the certificate's extended key usages lack server authentication, so no peer could connect to this member", id.files.Cert)
 	}
 	if err := leaf.VerifyHostname(host); err != nil {
-		return fmt.Errorf("%s: the certificate must be valid for %s, the address of this member: %w; pass all of the member's names and addresses to \"dmt cert member HOST...\"", p.files.Cert, host, err)
+		return fmt.Errorf("%s: the certificate must be valid for %s, the address of this member: %w; pass all of the member's names and addresses to \"dmt cert member HOST...\"", id.files.Cert, host, err)
 	}
 	return nil
 }
 
 // Err returns the error that prevents the current contents of the files from being used, or nil.
-func (p *Identity) Err() error {
-	p.currentCredentials()
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.reloadErr
+func (id *Identity) Err() error {
+	id.currentCredentials()
+	id.mu.Lock()
+	defer id.mu.Unlock()
+	return id.reloadErr
 }
 
 // Chain returns the certificate of Files.Cert and its issuers. Of several valid chains
 // it returns the one that expires last. The caller must not modify it.
-func (p *Identity) Chain() []*x509.Certificate { return p.currentCredentials().chain }
+func (id *Identity) Chain() []*x509.Certificate { return id.currentCredentials().chain }
 
 // Expiry returns the earliest expiry in Chain, which must not be empty.
-func (p *Identity) Expiry() time.Time { return chainExpiry(p.Chain()) }
+func (id *Identity) Expiry() time.Time { return chainExpiry(id.Chain()) }
 
 func chainExpiry(chain []*x509.Certificate) time.Time {
 	return slices.MinFunc(chain, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }).NotAfter
@@ -204,16 +204,17 @@ func chainExpiry(chain []*x509.Certificate) time.Time {
 // certificate from another CA.
 func ServerConfig(certificates, secret *Identity) *tls.Config {
 	forClient := func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		p, clientAuth := certificates, tls.VerifyClientCertIfGiven
-		if p == nil || secret != nil && hello.ServerName == secretServerName {
-			p, clientAuth = secret, tls.RequireAndVerifyClientCert
+		id, clientAuth := certificates, tls.VerifyClientCertIfGiven
+		if id == nil || secret != nil && hello.ServerName == secretServerName {
+			id, clientAuth = secret, tls.RequireAndVerifyClientCert
 		}
-		h := p.currentCredentials()
+		creds := id.currentCredentials()
 		return &tls.Config{
-			MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{h.cert},
-			ClientAuth: clientAuth, ClientCAs: h.caPool,
+			MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{creds.cert},
+			ClientAuth: clientAuth, ClientCAs: creds.caPool,
 			NextProtos: []string{"h2", "http/1.1"},
-			// Verify each connection against the current CA.
+			// Disable session resumption, so that each connection is verified against the current
+			// CA.
 			SessionTicketsDisabled: true,
 		}, nil
 	}
@@ -222,26 +223,26 @@ func ServerConfig(certificates, secret *Identity) *tls.Config {
 
 // Client returns a TLS configuration for dialling members. It presents the certificate that is
 // current at each handshake, but trusts the CA that was loaded when Client was called.
-func (p *Identity) Client() *tls.Config {
+func (id *Identity) Client() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS12, // for reverse proxies; members accept only 1.3
-		RootCAs:    p.currentCredentials().caPool,
+		RootCAs:    id.currentCredentials().caPool,
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			cert := p.currentCredentials().cert // an empty certificate means that the client has none
+			cert := id.currentCredentials().cert // empty if the client has no certificate
 			return &cert, nil
 		},
 	}
 }
 
 // Dial wraps dial so that its connections use TLS.
-func (p *Identity) Dial(dial func(ctx context.Context, address string) (net.Conn, error)) func(context.Context, string) (net.Conn, error) {
+func (id *Identity) Dial(dial func(ctx context.Context, address string) (net.Conn, error)) func(context.Context, string) (net.Conn, error) {
 	return func(ctx context.Context, address string) (net.Conn, error) {
 		host, _, err := net.SplitHostPort(address)
 		if err != nil {
 			return nil, err
 		}
-		config := p.Client()
-		config.ServerName = cmp.Or(p.serverName, host)
+		config := id.Client()
+		config.ServerName = cmp.Or(id.serverName, host)
 		conn, err := dial(ctx, address)
 		if err != nil {
 			return nil, err

@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-func TestPair_KeepsOldCertificateUntilNewOneIsValid(t *testing.T) {
+func TestIdentity_KeepsOldCertificateUntilNewOneIsValid(t *testing.T) {
 	dir := t.TempDir()
 	file := func(name string) string { return filepath.Join(dir, name) }
 	must := func(err error) {
@@ -56,7 +56,7 @@ func TestPair_KeepsOldCertificateUntilNewOneIsValid(t *testing.T) {
 // A paused process accepts connections, but never responds.
 func TestDial_HandshakeTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := &Identity{lastReadAt: time.Now()} // a recent read time keeps the Pair from reading any files
+		p := &Identity{lastReadAt: time.Now()} // a recent read time keeps the Identity from reading any files
 		mine, paused := net.Pipe()
 		defer paused.Close()
 		go io.Copy(io.Discard, paused)

@@ -106,11 +106,11 @@ func writeKeyPair(dir, name string, template *x509.Certificate, ca *tls.Certific
 	if err != nil {
 		return err
 	}
-	secret, err := x509.MarshalPKCS8PrivateKey(key)
+	keyDER, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
 		return err
 	}
-	if err := replacePEMFile(filepath.Join(dir, name+".key"), "PRIVATE KEY", secret, 0o600); err != nil {
+	if err := replacePEMFile(filepath.Join(dir, name+".key"), "PRIVATE KEY", keyDER, 0o600); err != nil {
 		return err
 	}
 	return replacePEMFile(filepath.Join(dir, name+".crt"), "CERTIFICATE", der, 0o644)

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-func TestPair_ReadsAPipeOnce(t *testing.T) {
+func TestIdentity_ReadsAPipeOnce(t *testing.T) {
 	r, w, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)

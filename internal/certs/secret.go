@@ -28,8 +28,8 @@ const (
 	// secretServerName is the TLS server name that selects the derived certificate.
 	secretServerName = "member.dmt.invalid"
 
-	// minSecretLength rules out passwords. Anyone who reaches the port sees the public
-	// key, and can test guesses against it offline.
+	// minSecretLength is long enough to rule out passwords. Anyone who reaches the port sees the
+	// public key that is derived from the secret, and can test guesses against it offline.
 	minSecretLength = 32
 
 	// maxSecrets is the most secrets that a file may hold. Two allow for a rotation, and the limit
@@ -40,15 +40,15 @@ const (
 // OpenSecret returns the identity derived from a file with one secret per line. It authenticates
 // with the first secret, and accepts peers that use any of the secrets.
 func OpenSecret(path string) (*Identity, error) {
-	p := &Identity{files: Files{Key: path}, serverName: secretServerName}
-	p.parseFiles = func(texts fileContents) (credentials, error) {
-		h, err := parseSecrets(texts.key)
+	id := &Identity{files: Files{Key: path}, serverName: secretServerName}
+	id.parseFiles = func(texts fileContents) (credentials, error) {
+		creds, err := parseSecrets(texts.key)
 		if err != nil {
 			return credentials{}, fmt.Errorf("%s: %w", path, err)
 		}
-		return h, nil
+		return creds, nil
 	}
-	return p.initialLoad()
+	return id.initialLoad()
 }
 
 // parseSecrets derives credentials from the secrets in text. Its errors never quote the text.
@@ -57,7 +57,7 @@ func parseSecrets(text string) (credentials, error) {
 	if len(secrets) == 0 || len(secrets) > maxSecrets {
 		return credentials{}, errors.New("the file must contain one secret, or two lines during a rotation; \"openssl rand -hex 32\" generates one")
 	}
-	h := credentials{caPool: x509.NewCertPool()}
+	creds := credentials{caPool: x509.NewCertPool()}
 	for i, secret := range secrets {
 		if len(secret) < minSecretLength || strings.ContainsFunc(secret, func(r rune) bool { return r < '!' || r > '~' }) {
 			return credentials{}, fmt.Errorf("a secret must have at least %d printable ASCII characters; \"openssl rand -hex 32\" generates one", minSecretLength)
@@ -66,12 +66,12 @@ func parseSecrets(text string) (credentials, error) {
 		if err != nil {
 			return credentials{}, err
 		}
-		h.caPool.AddCert(ca)
+		creds.caPool.AddCert(ca)
 		if i == 0 {
-			h.cert = cert
+			creds.cert = cert
 		}
 	}
-	return h, nil
+	return creds, nil
 }
 
 // deriveCertificates returns a CA and a member certificate that never expire.

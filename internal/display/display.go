@@ -12,8 +12,9 @@ import (
 )
 
 const (
-	// wideRelativeError is the relative error above which an interval is formatted as wide. It
-	// exceeds the error of every precision that a cluster can have.
+	// wideRelativeError is the relative error above which an interval counts as wide, and its
+	// estimate is rounded by at most wideRoundingTolerance. It exceeds the error of every precision
+	// that a cluster can have.
 	wideRelativeError = 0.025
 
 	// wideRoundingTolerance is the largest relative change that rounding may make to the value of a

@@ -23,7 +23,8 @@ const explicitScale = math.MinInt
 // explain them to the user. The zero value is empty.
 type Widths struct {
 	numResults, numWideResults int
-	valueCountByScale          map[int]float64 // keyed by scale; a float because overlapping windows could overflow an integer
+	// the counts are floats, because overlapping windows could overflow an integer
+	valueCountByScale map[int]float64
 }
 
 // Add records one result. resolutions is nil unless the result has a wide interval.
@@ -94,16 +95,16 @@ func (w *Widths) formatShares() string {
 	return strings.Join(parts, ", ")
 }
 
-// formatPercent formats a fraction as a percentage. It never rounds to 0 %, and to 100 % only if
-// all is true.
-func formatPercent(part float64, all bool) string {
+// formatPercent formats a fraction as a percentage. It never rounds to 0 %, and rounds to 100 %
+// only if isWhole is true.
+func formatPercent(fraction float64, isWhole bool) string {
 	switch {
-	case part < 0.001:
+	case fraction < 0.001:
 		return "under 0.1 %"
-	case part > 0.999 && !all:
+	case fraction > 0.999 && !isWhole:
 		return "over 99.9 %"
 	}
-	return strings.TrimSuffix(strconv.FormatFloat(100*part, 'f', 1, 64), ".0") + " %"
+	return strings.TrimSuffix(strconv.FormatFloat(100*fraction, 'f', 1, 64), ".0") + " %"
 }
 
 // describeScale describes a histogram scale and the width of its bins.

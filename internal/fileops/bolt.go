@@ -11,8 +11,8 @@ const initialPages = 4
 
 // OpenBolt calls open, which opens or creates the bbolt file at path.
 //
-// If the disk fills while bbolt initialises a file, it leaves a fragment that it rejects
-// from then on. OpenBolt empties that fragment, so that a later attempt can succeed.
+// If the disk fills while bbolt initialises a file, bbolt leaves a partial file that it cannot open
+// again. OpenBolt truncates that file to zero bytes, so that a later attempt can succeed.
 func OpenBolt(path string, pageSize int64, open func() error) error {
 	wasEmpty := Size(path) == 0
 	err := open()

@@ -29,7 +29,7 @@ type Buffers struct {
 	points []Point
 
 	binChunks     []*[binsPerChunk]sketch.ExponentialBin
-	numUsedChunks int                     // number of chunks in use
+	numUsedChunks int
 	freeBins      []sketch.ExponentialBin // unused remainder of the current chunk
 }
 

@@ -26,7 +26,7 @@ type Collisions struct {
 	log                *slog.Logger
 	maxNames           int
 	seed               maphash.Seed
-	hasSeenChangedName atomic.Bool // true once any name was changed by the mapping
+	hasSeenChangedName atomic.Bool // true once any incoming name had to be changed to make it valid
 
 	mu              sync.Mutex
 	firstNameByHash map[uint64]firstSeenName // keyed by the hash of the mapped name
@@ -45,8 +45,9 @@ func NewCollisions(limit int, log *slog.Logger) *Collisions {
 	return &Collisions{log: log, maxNames: limit, seed: maphash.MakeSeed(), firstNameByHash: make(map[uint64]firstSeenName)}
 }
 
-// Active reports whether the mapping has changed any observed name. Until then no collision is
-// possible, so a caller may skip unchanged names, provided that its senders will send them again.
+// Active reports whether any observed name had to be changed to make it valid. Until then no
+// collision is possible, so a caller may skip valid names, provided that its senders will send them
+// again.
 func (c *Collisions) Active() bool { return c.hasSeenChangedName.Load() }
 
 // ObserveMetric records that an incoming name was mapped to metric.

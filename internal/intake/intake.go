@@ -58,16 +58,16 @@ type Intake struct {
 	Rejected, Ignored map[string]uint64
 
 	// Describe, if set, returns the original name and labels that were mapped to m, formatted by
-	// the package-level function Describe. The Intake then warns once for each metric that two
-	// different originals map to.
-	Describe func(spelling RawName, m window.Metric) string
+	// the package-level function Describe. The Intake then warns once for each metric to which two
+	// different original names are mapped.
+	Describe func(raw RawName, m window.Metric) string
 
 	openTarget       func(window.Metric) Target
 	maxSeries        int
 	log              *slog.Logger
 	seriesByRawName  map[RawName]*Series
 	seriesByMetric   map[window.Metric]*Series
-	logLimitByReason map[string]*logRateLimit // keyed by rejection reason
+	logLimitByReason map[string]*logRateLimit
 
 	collisions *Collisions
 }
@@ -78,8 +78,8 @@ type RawName struct{ Name, Labels string }
 
 // Series is one metric with its labels.
 type Series struct {
-	target          Target
-	sampleRateCarry SampleWeigher
+	target  Target
+	weigher SampleWeigher
 }
 
 // logRateLimit is the state that rate-limits log messages for one rejection reason.
@@ -99,8 +99,8 @@ func New(open func(window.Metric) Target, maxSeries int, log *slog.Logger) *Inta
 
 // Series returns the series for a name and labels as received. On a cache miss, it calls metric to
 // build the metric.
-func (in *Intake) Series(spelling RawName, metric func() (window.Metric, error)) (*Series, error) {
-	if s := in.seriesByRawName[spelling]; s != nil {
+func (in *Intake) Series(raw RawName, metric func() (window.Metric, error)) (*Series, error) {
+	if s := in.seriesByRawName[raw]; s != nil {
 		return s, nil
 	}
 	m, err := metric()
@@ -116,19 +116,19 @@ func (in *Intake) Series(spelling RawName, metric func() (window.Metric, error))
 		in.seriesByMetric[m] = s
 	}
 	if in.Describe != nil {
-		in.collisions.ObserveMetric(string(m), in.Describe(spelling, m))
+		in.collisions.ObserveMetric(string(m), in.Describe(raw, m))
 	}
 	if len(in.seriesByRawName) >= 4*in.maxSeries {
 		clear(in.seriesByRawName) // bound the cache, which grows if senders keep reordering their labels
 	}
 	// Clone the strings, because substrings of a line would keep its whole packet in memory.
-	in.seriesByRawName[RawName{strings.Clone(spelling.Name), strings.Clone(spelling.Labels)}] = s
+	in.seriesByRawName[RawName{strings.Clone(raw.Name), strings.Clone(raw.Labels)}] = s
 	return s, nil
 }
 
 // Add records a value that was sampled at the given rate. A rate of 1 means no sampling.
 func (s *Series) Add(v sketch.Number, rate float64) error {
-	n := s.sampleRateCarry.Weight(rate)
+	n := s.weigher.Weight(rate)
 	if i, ok := v.Int64(); ok {
 		s.target.AddIntN(i, n)
 		return nil
@@ -154,21 +154,21 @@ func (in *Intake) Reject(source, text string, err error) {
 	r := errInvalidValue
 	errors.As(err, &r)
 	in.Rejected[r.Reason]++
-	w := in.logLimitByReason[r.Reason]
-	if w == nil {
-		w = &logRateLimit{}
-		in.logLimitByReason[r.Reason] = w
+	limit := in.logLimitByReason[r.Reason]
+	if limit == nil {
+		limit = &logRateLimit{}
+		in.logLimitByReason[r.Reason] = limit
 	}
 	now := time.Now()
-	if now.Before(w.nextLogAt) {
-		w.numSuppressed++
+	if now.Before(limit.nextLogAt) {
+		limit.numSuppressed++
 		return
 	}
 	if len(text) > maxExcerptBytes {
 		text = text[:maxExcerptBytes] + "..."
 	}
-	in.log.Warn("bad line", "source", source, "reason", r.Reason, "why", r.Message, "line", text, "unnamed_before", w.numSuppressed)
-	w.nextLogAt, w.numSuppressed = now.Add(rejectionLogInterval), 0
+	in.log.Warn("bad line", "source", source, "reason", r.Reason, "why", r.Message, "line", text, "unnamed_before", limit.numSuppressed)
+	limit.nextLogAt, limit.numSuppressed = now.Add(rejectionLogInterval), 0
 }
 
 // Shorten truncates a human-readable text to at most limit bytes, and replaces control characters

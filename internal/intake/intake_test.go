@@ -35,9 +35,9 @@ func TestSeries_EquivalentNamesShareASeries(t *testing.T) {
 		}
 		return s.Add(sketch.Int(7), 0.5)
 	}
-	for _, spelling := range [][2]string{{"a.b", "x y"}, {"a_b", "y x"}, {"a-b", "x y x"}, {"second", ""}} {
-		if err := add(spelling[0], spelling[1]); err != nil {
-			t.Errorf("%v: %v", spelling, err)
+	for _, raw := range [][2]string{{"a.b", "x y"}, {"a_b", "y x"}, {"a-b", "x y x"}, {"second", ""}} {
+		if err := add(raw[0], raw[1]); err != nil {
+			t.Errorf("%v: %v", raw, err)
 		}
 	}
 	if len(got) != 2 || *got[`a_b{x="1",y="1"}`] != 6 || *got["second"] != 2 {
@@ -52,7 +52,7 @@ func TestSeries_EquivalentNamesShareASeries(t *testing.T) {
 		}
 	}
 	if len(in.seriesByRawName) > 4*in.maxSeries {
-		t.Errorf("%d spellings remembered, the bound is %d", len(in.seriesByRawName), 4*in.maxSeries)
+		t.Errorf("%d raw names cached, the bound is %d", len(in.seriesByRawName), 4*in.maxSeries)
 	}
 }
 
@@ -97,7 +97,7 @@ func TestLabels_ExceedCountsNames(t *testing.T) {
 	}
 }
 
-func TestRefuse_RateLimitsLoggingPerReason(t *testing.T) {
+func TestIntake_RateLimitsRejectionLoggingPerReason(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		in := New(nil, 10, slog.New(slog.NewTextHandler(&log, nil)))
@@ -124,7 +124,7 @@ func TestRefuse_RateLimitsLoggingPerReason(t *testing.T) {
 		in.Reject("udp", "a:y|ms", value)
 		logged(3, "reason=bad_value", "a:y|ms", "unnamed_before=999")
 		if in.Rejected["bad_value"] != 1001 {
-			t.Errorf("%d counted as refused", in.Rejected["bad_value"])
+			t.Errorf("%d counted as rejected", in.Rejected["bad_value"])
 		}
 	})
 }

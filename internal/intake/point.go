@@ -29,9 +29,10 @@ func StreamKey(process uint64, stream []byte) [16]byte {
 	return StreamKeyOfSum(process, sha256.Sum256(stream))
 }
 
-// StreamKeyOfSum returns the same key as StreamKey, given the SHA-256 of the stream's identity.
+// StreamKeyOfSum returns the checkpoint key of a stream from the SHA-256 of the stream's identity.
+// process is the Hash of the process's identity, and supplies the first four bytes.
 func StreamKeyOfSum(process uint64, sum [sha256.Size]byte) [16]byte {
-	// the remaining 12 bytes distinguish the streams of a process
+	// the key's other 12 bytes distinguish the streams of a process
 	binary.BigEndian.PutUint32(sum[:], uint32(process>>32))
 	return [16]byte(sum[:16])
 }
@@ -57,7 +58,8 @@ func (h *Hasher) Hash(b []byte) uint64 {
 	return h.lastHash
 }
 
-// GroupOfHash converts a Hash to a stream.Identity.Group.
+// GroupOfHash shortens a result of Hash to a non-zero 32-bit value, for the field
+// stream.Identity.Group.
 func GroupOfHash(hash uint64) uint32 { return max(1, uint32(hash>>32)) }
 
 // FiniteOrNil returns a pointer to v, or nil if v is infinite or NaN.

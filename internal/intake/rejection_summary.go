@@ -16,13 +16,13 @@ type RejectionSummary struct {
 // RejectionSummaries holds one RejectionSummary for each reason, in order of first occurrence.
 type RejectionSummaries []RejectionSummary
 
-// Add merges r into the tally.
-func (t *RejectionSummaries) Add(r RejectionSummary) {
-	for i := range *t {
-		if known := &(*t)[i]; known.Reason == r.Reason {
+// Add adds the count of r to the summary with the same reason, or appends r if the reason is new.
+func (s *RejectionSummaries) Add(r RejectionSummary) {
+	for i := range *s {
+		if known := &(*s)[i]; known.Reason == r.Reason {
 			known.Count += r.Count
 			return
 		}
 	}
-	*t = append(*t, r)
+	*s = append(*s, r)
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/testenv"
 )
 
-func TestCarry_WeightsMatchTheSampleRate(t *testing.T) {
+func TestSampleWeigher_WeightsMatchTheSampleRate(t *testing.T) {
 	const least = 1e-6
 	seed := testenv.Seed(t)
 	random := rand.New(rand.NewPCG(seed, 0))

@@ -10,10 +10,9 @@ import (
 	"time"
 )
 
-// defaultBufferBytes is the unread data at which Write blocks, about as much as
-// Linux buffers on loopback. With less, writers block more often while holding
-// a mutex, which can stop fake time. With more, tests of back pressure have to
-// send more.
+// defaultBufferBytes is the amount of unread data at which Write blocks, about as much as Linux
+// buffers on loopback. With less, writers block more often while holding a mutex, which can stop
+// the fake clock of testing/synctest. With more, tests of back pressure have to send more data.
 const defaultBufferBytes = 4 << 20
 
 // Conn is one end of a connection. Its methods follow those of net.TCPConn.
@@ -162,7 +161,8 @@ func isExpired(deadline time.Time) bool {
 	return !deadline.IsZero() && !time.Now().Before(deadline)
 }
 
-// waitUntil is cond.Wait, but also returns at deadline unless that is zero.
+// waitUntil waits until cond is signalled or the deadline passes. A zero deadline means no time
+// limit.
 func waitUntil(cond *sync.Cond, deadline time.Time) {
 	if !deadline.IsZero() {
 		timer := time.AfterFunc(time.Until(deadline), func() {

@@ -29,8 +29,8 @@ var loopback = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 type Network struct {
 	mu            sync.Mutex // guards the fields below and the state of all listeners
 	listeners     map[netip.AddrPort]*listener
-	numPortsTried int // number of dynamic ports tried for listeners
-	numDials      int // number of connections made
+	numPortsTried int
+	numDials      int
 }
 
 // Shared is the network that package clustertest uses. Tests can start further servers on it.
@@ -85,7 +85,8 @@ func (n *Network) Dial(ctx context.Context, address string) (net.Conn, error) {
 	return client, nil
 }
 
-// DialContext is Dial with the signature that http.Transport expects.
+// DialContext connects to address. It has the signature that http.Transport expects, and ignores
+// the network argument.
 func (n *Network) DialContext(ctx context.Context, _, address string) (net.Conn, error) {
 	return n.Dial(ctx, address)
 }
@@ -114,7 +115,7 @@ func parseAddress(address string) (netip.AddrPort, error) {
 	return netip.ParseAddrPort(address)
 }
 
-// opError wraps err as package net does.
+// opError wraps err in a *net.OpError, the error type of package net.
 func opError(op string, addr net.Addr, err error) error {
 	return &net.OpError{Op: op, Net: "tcp", Addr: addr, Err: err}
 }

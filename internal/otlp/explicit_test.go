@@ -67,7 +67,7 @@ func TestDecode_BothKindsOfBucketsAreOneStream(t *testing.T) {
 		points, response := decode(t, request(attrs("host.name=a", "telemetry.sdk.language=nodejs"),
 			explicitHistogram("m", temporality, explicit, ended), histogram("m", temporality, exponential)), Options{})
 		if len(points) != 3 || response.Text() != "" {
-			t.Fatalf("%d points and the answer %q, want 3 and none", len(points), response.Text())
+			t.Fatalf("%d points and the response %q, want 3 and none", len(points), response.Text())
 		}
 		for _, p := range points {
 			if !reflect.DeepEqual(p.Stream, points[2].Stream) || p.Metric != points[2].Metric || p.Cumulative != (temporality == cumulative) || !p.CoarseClock {

@@ -28,9 +28,10 @@ var nodeAttributes = []string{"host.name", "k8s.pod.name", "service.instance.id"
 var processAttributes = []string{"service.namespace", "service.name", "service.instance.id", "host.name", "container.id", "process.pid"}
 
 // nodeNameOf returns the node name of a resource, and a warning if the name had to be taken from
-// the service. It returns a refusal if the resource has no valid node name.
-func nodeNameOf(resource attributeList, setting string) (node string, warning, refusal *intake.Rejection) {
-	for _, name := range append([]string{setting}, nodeAttributes...) {
+// the service. It returns a rejection if the resource has no valid node name. nodeAttribute is
+// Options.NodeAttribute.
+func nodeNameOf(resource attributeList, nodeAttribute string) (node string, warning, rejection *intake.Rejection) {
+	for _, name := range append([]string{nodeAttribute}, nodeAttributes...) {
 		if node = attributeText(resource, name); node != "" {
 			break
 		}
@@ -89,8 +90,8 @@ func arrayElements(v *common.AnyValue) []*common.AnyValue {
 	return []*common.AnyValue{v}
 }
 
-// maxLabelValues limits the attribute values of a point, including array elements. More distinct
-// values than this cannot fit in a metric.
+// maxLabelValues limits the number of attribute values of a point, counting each array element. A
+// metric of window.MaxMetricBytes cannot hold more distinct values.
 const maxLabelValues = window.MaxMetricBytes / 2
 
 // metricOf builds the metric for an instrument name and a point's attributes. Names are mapped by

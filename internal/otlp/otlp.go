@@ -67,8 +67,8 @@ type Options struct {
 
 	// Values enables the ingestion of gauges and sums, with each point as one value:
 	//
-	//  - A gauge or a non-monotonic cumulative sum is a reading at the time of the point.
-	//    Readings are deduplicated by their timestamp.
+	//  - A gauge or a non-monotonic cumulative sum is the current level at the time of the point.
+	//    Such points are deduplicated by their timestamp.
 	//  - A delta sum is the increase during its interval, and is counted once.
 	//  - A monotonic cumulative sum is rejected, because it mostly reflects the age of the
 	//    process.
@@ -120,18 +120,20 @@ type decoder struct {
 	err            error // set once a limit is exceeded; no points are added after that
 
 	currentResource resourceInfo
-	labelBuffer     intake.Labels // scratch space
+	labelBuffer     intake.Labels
 
-	attributeBuffer                   identityBytes // serialised attributes of the current point
-	legacyKeyHasher, instrumentHasher prefixHasher  // hash the current instrument's key, with and without the process
+	attributeBuffer identityBytes // serialised attributes of the current point
+	// legacyKeyHasher hashes stream identities that include the process, for cluster format 1.
+	// instrumentHasher hashes them without the process.
+	legacyKeyHasher, instrumentHasher prefixHasher
 }
 
 // instrument holds the data shared by all points of one OTLP metric.
 type instrument struct {
 	name           string
-	identity       identityBytes  // serialised process, scope, name, unit and type
-	resourceLabels []window.Label // resource labels
-	isPrefixHashed bool           // the decoder's prefix hashers are set to this instrument's key
+	identity       identityBytes // serialised process, scope, name, unit and type
+	resourceLabels []window.Label
+	isPrefixHashed bool // the decoder's prefix hashers are set to this instrument's key
 
 	isCollisionChecked    bool          // the name has been passed to Options.Collisions
 	lastCheckedAttributes attributeList // attributes whose keys were last passed to Options.Collisions
@@ -140,12 +142,12 @@ type instrument struct {
 func (d *decoder) decodeResource(r *metrics.ResourceMetrics) {
 	d.currentResource = newResourceInfo(r.GetResource().GetAttributes(), d.options)
 	for _, s := range r.ScopeMetrics {
-		scope := d.copyKey(d.currentResource.processIdentity)
+		scope := d.cloneIdentity(d.currentResource.processIdentity)
 		scope.appendString(s.GetScope().GetName())
 		scope.appendString(s.GetScope().GetVersion())
 		scope.appendAttributes(s.GetScope().GetAttributes())
 		for _, m := range s.Metrics {
-			d.decodeMetric(m, d.copyKey(scope))
+			d.decodeMetric(m, d.cloneIdentity(scope))
 		}
 	}
 }
@@ -175,7 +177,7 @@ func (d *decoder) decodeMetric(m *metrics.Metric, scope identityBytes) {
 		}
 	case *metrics.Metric_Gauge:
 		in.identity.appendString("gauge")
-		d.decodeNumberPoints(&in, data.Gauge.GetDataPoints(), kindReading)
+		d.decodeNumberPoints(&in, data.Gauge.GetDataPoints(), kindCurrentLevel)
 	case *metrics.Metric_Sum:
 		in.identity.appendString("sum " + data.Sum.GetAggregationTemporality().String())
 		d.decodeNumberPoints(&in, data.Sum.GetDataPoints(), valueKindOfSum(data.Sum))
@@ -202,8 +204,9 @@ func (d *decoder) decodeNumberPoints(in *instrument, points []*metrics.NumberDat
 	}
 }
 
-// addPoint accepts a point, or records its rejection if the caller passes one or the node or labels
-// are invalid. An invalid end marker is dropped silently, because it has no values to lose.
+// addPoint adds a point to the request's accepted points. It records a rejection instead if
+// rejection is not nil, or if the node or labels are invalid. An invalid end marker is dropped
+// silently, because it has no values to lose.
 func (d *decoder) addPoint(in *instrument, attributes attributeList, flags uint32, p stream.Point, rejection *intake.Rejection) {
 	if !d.addToKeyBytes(in.identity) || d.err != nil {
 		return
@@ -229,9 +232,9 @@ func (d *decoder) addPoint(in *instrument, attributes attributeList, flags uint3
 	d.err = d.memoryEstimate.AddPoint(&point)
 }
 
-// copyKey returns a copy of k that the caller may append to, or nil if the request has exceeded
+// cloneIdentity returns a copy of k that the caller may append to, or nil if the request has exceeded
 // maxKeyBytes.
-func (d *decoder) copyKey(k identityBytes) identityBytes {
+func (d *decoder) cloneIdentity(k identityBytes) identityBytes {
 	if !d.addToKeyBytes(k) {
 		return nil
 	}

@@ -90,7 +90,7 @@ func decode(t *testing.T, data *metrics.MetricsData, o Options) ([]Point, *Respo
 		t.Fatal(err)
 	}
 	if len(again) != len(points) || same.Text() != response.Text() {
-		t.Fatalf("JSON gives %d points and says %q, protobuf %d and %q", len(again), same.Text(), len(points), response.Text())
+		t.Fatalf("JSON gives %d points and the response %q, protobuf %d and %q", len(again), same.Text(), len(points), response.Text())
 	}
 	for i := range points {
 		if !reflect.DeepEqual(again[i], points[i]) {
@@ -103,7 +103,7 @@ func decode(t *testing.T, data *metrics.MetricsData, o Options) ([]Point, *Respo
 func TestDecode_AcceptsExponentialHistograms(t *testing.T) {
 	points, response := decode(t, request(attrs("host.name=web-1"), histogram("http.duration", cumulative, fortyTwo(3))), Options{})
 	if len(points) != 1 || response.Text() != "" || len(response.Encode(Protobuf)) != 0 || string(response.Encode(JSON)) != "{}" {
-		t.Fatalf("%d points, and the answer %q", len(points), response.Text())
+		t.Fatalf("%d points, and the response %q", len(points), response.Text())
 	}
 	p := points[0]
 	if p.Metric != `http_duration{http_route="/cart",method="GET"}` || p.Node != "web-1" || !p.Cumulative || p.At != noon.UnixNano() {

@@ -15,9 +15,10 @@ const (
 	// integer. SDKs send the minimum and maximum of integer histograms as float64.
 	maxExactFloat = 1 << 53
 
-	// maxInstantValues is the most values that a point with equal start and end times can have and
-	// still be considered new. A JavaScript program cannot record more within one millisecond.
-	maxInstantValues = 10_000
+	// maxZeroDurationValues is the most values that a point with equal start and end times can have and
+	// still be considered new. A JavaScript program cannot record more within one millisecond, the
+	// resolution of its clock.
+	maxZeroDurationValues = 10_000
 )
 
 // histogramDataPoint is a data point of an exponential or explicit histogram.
@@ -123,9 +124,9 @@ func nilIfInexact(v *float64) *float64 {
 type valueKind uint8
 
 const (
-	kindReading      valueKind = iota // the level at the time of the point
-	kindIncrease                      // the increase during the point's interval
-	kindRunningTotal                  // the running total since the start time
+	kindCurrentLevel valueKind = iota // the value is the level at the time of the point
+	kindIncrease                      // the value is the increase during the point's interval
+	kindRunningTotal                  // the value is the total since the start time
 	kindUnknown
 )
 
@@ -137,7 +138,7 @@ func valueKindOfSum(s *metrics.Sum) valueKind {
 		if s.GetIsMonotonic() {
 			return kindRunningTotal
 		}
-		return kindReading
+		return kindCurrentLevel
 	}
 	return kindUnknown
 }
@@ -154,7 +155,7 @@ func convertNumberPoint(p *metrics.NumberDataPoint, kind valueKind) (stream.Poin
 	if !ok {
 		return stream.Point{}, errTime
 	}
-	if kind == kindReading {
+	if kind == kindCurrentLevel {
 		start = 0 // a gauge's start time is only the creation time of the instrument
 	}
 	if !hasRecordedValue(p.Flags) {

@@ -56,7 +56,7 @@ type resourceInfo struct {
 	processIdentity         identityBytes // prefix of the stream identities at cluster format 1
 
 	processHash, senderHash uint64 // stream key prefixes, for cluster format 1 and for later formats
-	groupHasher             intake.Hasher
+	streamGroupHasher       intake.Hasher
 }
 
 func newResourceInfo(from attributeList, o Options) resourceInfo {
@@ -64,15 +64,15 @@ func newResourceInfo(from attributeList, o Options) resourceInfo {
 	r.node, r.nodeWarning, r.nodeRejection = nodeNameOf(from, o.NodeAttribute)
 	r.sender = senderOf(from, r.node, o.NodeAttribute)
 
-	// The JavaScript SDK's clock has millisecond resolution. That does not apply if a Collector has
-	// scraped the program. The Collector copies the language attribute, but also adds the target's
-	// URL scheme.
+	// The JavaScript SDK's clock has millisecond resolution. If a Collector has scraped the
+	// program, the timestamps come from the Collector's finer clock instead. A scraped resource
+	// still has the language attribute, but also has the target's URL scheme.
 	scraped := attributeText(from, "url.scheme")+attributeText(from, "http.scheme") != ""
 	language := attributeText(from, "telemetry.sdk.language")
 	r.hasCoarseClock = (language == "nodejs" || language == "webjs") && !scraped
 
-	// Do not warn the Go SDK. By default it sets no attribute that identifies the node, and it
-	// would turn the warning into an error on every export.
+	// Do not send a warning to the Go SDK. By default it sets no attribute that identifies the
+	// node, and it would turn the warning into an error on every export.
 	if language == "go" {
 		r.nodeWarning = nil
 	}
@@ -95,10 +95,10 @@ func newResourceInfo(from attributeList, o Options) resourceInfo {
 	return r
 }
 
-// allowsZeroDuration reports whether a point with count values may be new although its start time equals its
-// timestamp. See stream.Point.CoarseClock.
+// allowsZeroDuration reports whether a point with count values may be new although its start time
+// equals its timestamp. See stream.Point.CoarseClock.
 func (r *resourceInfo) allowsZeroDuration(count uint64) bool {
-	return r.hasCoarseClock && count <= maxInstantValues
+	return r.hasCoarseClock && count <= maxZeroDurationValues
 }
 
 // appendResourceLabel appends a label unless its value is empty. An invalid value is repaired, not
@@ -112,8 +112,8 @@ func appendResourceLabel(labels []window.Label, name, value string) []window.Lab
 }
 
 // senderOf identifies the process that a resource describes. Without an instance ID, all attributes
-// are part of the identity. With an instance ID, only the node and the attributes that distinguish
-// forked workers are, so other attributes may change.
+// are part of the identity. With an instance ID, the identity covers only the node and
+// processAttributes, so other attributes may change.
 func senderOf(from attributeList, node, nodeAttribute string) *stream.Sender {
 	hasID := attributeText(from, instanceID) != ""
 	s := new(stream.Sender)
@@ -121,8 +121,8 @@ func senderOf(from attributeList, node, nodeAttribute string) *stream.Sender {
 	for _, a := range from {
 		name := a.GetKey()
 		identifies := !hasID || slices.Contains(processAttributes, name)
-		// Also record the attributes that can supply the node name. If a preferred attribute is
-		// added later, the node changes, and the sender must still be recognised.
+		// Also record the attributes that can supply the node name. If such an attribute is added
+		// later, the node may change, and the sender must still be recognised.
 		if !identifies && name != nodeAttribute && !slices.Contains(nodeAttributes, name) {
 			continue
 		}
@@ -174,7 +174,7 @@ func (d *decoder) streamIdentity(in *instrument, from attributeList, p stream.Po
 	if p.Cumulative {
 		id.Key = intake.StreamKey(r.senderHash, binary.BigEndian.AppendUint64(text, uint64(p.Start)))
 		text = append(binary.BigEndian.AppendUint64(text[:0], uint64(p.Start)), instrument...)
-		id.Group = intake.GroupOfHash(r.groupHasher.Hash(text))
+		id.Group = intake.GroupOfHash(r.streamGroupHasher.Hash(text))
 	} else {
 		id.Key = intake.StreamKey(r.senderHash, text)
 	}

@@ -39,72 +39,72 @@ type responseNote struct {
 	isRejection     bool
 	reason          intake.Rejection
 	firstMetric     string // name of the first affected metric
-	hasOtherMetrics bool   // other metrics are affected too
+	hasOtherMetrics bool
 	numPoints       uint64
 }
 
 // Reject records that a point was rejected, and the reason.
-func (a *Response) Reject(p Point, rejection *intake.Rejection) {
-	a.rejectPoints(p.Metric.Name(), 1, rejection)
+func (r *Response) Reject(p Point, rejection *intake.Rejection) {
+	r.rejectPoints(p.Metric.Name(), 1, rejection)
 }
 
 // RecordVerdict records the verdict or error that stream.Next returned for a point. Errors and conflicts
 // become rejections, a baseline becomes a warning, and other verdicts are not reported. err must
 // concern the point itself.
-func (a *Response) RecordVerdict(p Point, verdict stream.Verdict, err error) {
+func (r *Response) RecordVerdict(p Point, verdict stream.Verdict, err error) {
 	switch {
 	case err != nil:
-		a.Reject(p, intake.NewRejection(intake.ReasonBadPoint, err.Error()))
+		r.Reject(p, intake.NewRejection(intake.ReasonBadPoint, err.Error()))
 	case verdict == stream.Conflict:
-		a.Reject(p, errSharedStream)
+		r.Reject(p, errSharedStream)
 	case verdict == stream.Baseline:
-		a.addWarning(p.Metric.Name(), 1, warnBaseline)
+		r.addWarning(p.Metric.Name(), 1, warnBaseline)
 	}
 }
 
-func (a *Response) rejectPoints(metric string, points uint64, rejection *intake.Rejection) {
+func (r *Response) rejectPoints(metric string, points uint64, rejection *intake.Rejection) {
 	if points == 0 {
 		return
 	}
-	a.rejectionsByReason.Add(intake.RejectionSummary{Reason: rejection.Reason, Count: points, Metric: metric, Message: rejection.Message})
-	a.numRejected += points
-	if !a.addNote(responseNote{true, *rejection, metric, false, points}) {
-		a.numUnlistedRejections += points
+	r.rejectionsByReason.Add(intake.RejectionSummary{Reason: rejection.Reason, Count: points, Metric: metric, Message: rejection.Message})
+	r.numRejected += points
+	if !r.addNote(responseNote{true, *rejection, metric, false, points}) {
+		r.numUnlistedRejections += points
 	}
 }
 
-func (a *Response) addWarning(metric string, points uint64, warning *intake.Rejection) {
-	a.addNote(responseNote{false, *warning, metric, false, points})
+func (r *Response) addWarning(metric string, points uint64, warning *intake.Rejection) {
+	r.addNote(responseNote{false, *warning, metric, false, points})
 }
 
 // addNote merges n into the note with the same reason, or appends it. It returns false if there are
 // already maxNotes notes.
-func (a *Response) addNote(n responseNote) bool {
-	for i := range a.rejectionsAndWarnings {
-		if old := &a.rejectionsAndWarnings[i]; old.reason == n.reason && old.isRejection == n.isRejection {
+func (r *Response) addNote(n responseNote) bool {
+	for i := range r.rejectionsAndWarnings {
+		if old := &r.rejectionsAndWarnings[i]; old.reason == n.reason && old.isRejection == n.isRejection {
 			old.numPoints += n.numPoints
 			old.hasOtherMetrics = old.hasOtherMetrics || old.firstMetric != n.firstMetric
 			return true
 		}
 	}
-	if len(a.rejectionsAndWarnings) == maxNotes {
+	if len(r.rejectionsAndWarnings) == maxNotes {
 		return false
 	}
-	a.rejectionsAndWarnings = append(a.rejectionsAndWarnings, n)
+	r.rejectionsAndWarnings = append(r.rejectionsAndWarnings, n)
 	return true
 }
 
 // Rejections returns the rejected points by reason.
-func (a *Response) Rejections() intake.RejectionSummaries { return a.rejectionsByReason }
+func (r *Response) Rejections() intake.RejectionSummaries { return r.rejectionsByReason }
 
 // RejectedCount returns the number of rejected points.
-func (a *Response) RejectedCount() uint64 { return a.numRejected }
+func (r *Response) RejectedCount() uint64 { return r.numRejected }
 
 // Text returns the rejections and warnings as a human-readable message of at most 8 KiB. It is
 // empty if there are none.
-func (a *Response) Text() string {
+func (r *Response) Text() string {
 	var parts []string
-	for _, n := range a.rejectionsAndWarnings {
+	for _, n := range r.rejectionsAndWarnings {
 		verb := "noted"
 		if n.isRejection {
 			verb = "refused"
@@ -115,8 +115,8 @@ func (a *Response) Text() string {
 		}
 		parts = append(parts, fmt.Sprintf("%s %s of %s: %s", verb, formatPointCount(n.numPoints), metric, intake.Shorten(n.reason.Message, maxReasonTextBytes)))
 	}
-	if a.numUnlistedRejections > 0 {
-		parts = append(parts, fmt.Sprintf("refused %s for other reasons", formatPointCount(a.numUnlistedRejections)))
+	if r.numUnlistedRejections > 0 {
+		parts = append(parts, fmt.Sprintf("refused %s for other reasons", formatPointCount(r.numUnlistedRejections)))
 	}
 	return strings.Join(parts, ". ")
 }
@@ -132,22 +132,22 @@ func formatPointCount(n uint64) string {
 //
 //	message ExportMetricsServiceResponse { ExportMetricsPartialSuccess partial_success = 1; }
 //	message ExportMetricsPartialSuccess { int64 rejected_data_points = 1; string error_message = 2; }
-func (a *Response) Encode(f Format) []byte {
-	text := a.Text()
+func (r *Response) Encode(f Format) []byte {
+	text := r.Text()
 	if f == JSON {
 		if text == "" {
 			return []byte("{}")
 		}
 		return mustMarshalJSON(map[string]any{"partialSuccess": map[string]string{
-			"rejectedDataPoints": strconv.FormatUint(a.numRejected, 10), "errorMessage": text,
+			"rejectedDataPoints": strconv.FormatUint(r.numRejected, 10), "errorMessage": text,
 		}})
 	}
 	if text == "" {
 		return nil
 	}
 	var partial []byte
-	if a.numRejected > 0 {
-		partial = protowire.AppendVarint(protowire.AppendTag(partial, 1, protowire.VarintType), a.numRejected)
+	if r.numRejected > 0 {
+		partial = protowire.AppendVarint(protowire.AppendTag(partial, 1, protowire.VarintType), r.numRejected)
 	}
 	partial = protowire.AppendString(protowire.AppendTag(partial, 2, protowire.BytesType), text)
 	return protowire.AppendBytes(protowire.AppendTag(nil, 1, protowire.BytesType), partial)

@@ -12,7 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
-func TestAnswer_ReportsVerdicts(t *testing.T) {
+func TestResponse_ReportsVerdicts(t *testing.T) {
 	var a Response
 	p := Point{Metric: `latency{route="/"}`}
 	for _, verdict := range []stream.Verdict{stream.Counted, stream.Repeated, stream.Late} {
@@ -33,7 +33,7 @@ func TestAnswer_ReportsVerdicts(t *testing.T) {
 	}
 }
 
-func TestAnswer_Encode(t *testing.T) {
+func TestResponse_Encode(t *testing.T) {
 	var a Response
 	a.Reject(Point{Metric: "m"}, intake.NewRejection("r", "why"))
 	const text = `refused 1 point of "m": why`
@@ -52,7 +52,7 @@ func TestAnswer_Encode(t *testing.T) {
 }
 
 // The text must be short, because SDKs log it and gRPC limits its size.
-func TestAnswer_TextIsBounded(t *testing.T) {
+func TestResponse_TextIsBounded(t *testing.T) {
 	var a Response
 	for i := range 100 {
 		a.rejectPoints(strings.Repeat("\x01é", 1000), 2, intake.NewRejection("r", fmt.Sprint(i, strings.Repeat("é", 1000))))

@@ -50,7 +50,8 @@ func (d *decoder) addClassicSamples() (isBucket bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	// by convention, only recording rules have a colon in their name
+	// Ignore the result of a recording rule. By convention, only such results have a colon in their
+	// name.
 	if s.Node == "" && strings.Contains(name, ":") {
 		d.ignoreSamples(ComputedHistograms)
 		return isBucket, nil
@@ -80,8 +81,8 @@ func (d *decoder) ignoreSamples(kind Kind) {
 	}
 }
 
-// parseClassicSeriesName returns the name of the classic histogram that t may belong to, and a sample with
-// only Part and Edge set.
+// parseClassicSeriesName returns the name of the classic histogram that t may belong to, and a
+// sample with only Part and Edge set.
 func (t *timeSeries) parseClassicSeriesName() (name string, s assembly.Sample, ok bool) {
 	if t.metricType == gaugeType || t.metricType == summaryType {
 		return "", s, false

@@ -58,10 +58,10 @@ func TestDecode_Edges(t *testing.T) {
 func TestDecode_ClassicWithoutANode(t *testing.T) {
 	h := classicHistogramOf(t, 1)
 	if r := decodeBoth(t, Options{}, writetest.Classic("lat", noon, h)...).Report; r.RejectedCount != 1 || r.Rejections()[0].Reason != "no_node" || r.Written.Samples != 4 {
-		t.Errorf("Decode(histogram) = %+v, want one refusal", r)
+		t.Errorf("Decode(histogram) = %+v, want one rejection", r)
 	}
 	if r := decodeBoth(t, Options{}, append(writetest.Classic("job:lat", noon, h), floatSeries("bytes_sum", 1))...).Report; r.RejectedCount != 0 {
-		t.Errorf("Decode(recording rule, counter) = %+v, want no refusal", r)
+		t.Errorf("Decode(recording rule, counter) = %+v, want no rejection", r)
 	}
 }
 

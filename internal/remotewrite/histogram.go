@@ -48,15 +48,16 @@ const (
 //	}
 type histogram struct {
 	count, zeroCount                 uint64
-	hasFloatCounts                   bool // the counts were sent as floats
-	isFractional                     bool // at least one count is fractional, negative or too large
+	hasFloatCounts                   bool
+	hasInvalidFloatCount             bool // at least one count is fractional, negative or too large
 	sum                              float64
 	schema                           int64
 	zeroThreshold                    float64
 	negativeBuckets, positiveBuckets spanBuckets
-	customEdges                      spanBuckets // upper edges of custom buckets; only floatCountBits is used
-	resetHint                        uint64
-	startMs, timestampMs             int64
+	// upper edges of custom buckets, stored in the field floatCountBits
+	customEdges          spanBuckets
+	resetHint            uint64
+	startMs, timestampMs int64
 }
 
 // spanBuckets holds native histogram buckets as they are sent: spans of adjacent buckets, and their
@@ -69,7 +70,7 @@ type spanBuckets struct {
 	isTruncated bool // spans or counts beyond intake.MaxBuckets were skipped
 }
 
-// bucketSpan is a run of adjacent buckets:
+// bucketSpan is a sequence of adjacent buckets:
 //
 //	message BucketSpan { sint32 offset = 1; uint32 length = 2; }
 type bucketSpan struct {
@@ -144,7 +145,7 @@ func (h *histogram) floatToCount(bits uint64) uint64 {
 	v := math.Float64frombits(bits)
 	h.hasFloatCounts = true
 	if v != math.Trunc(v) || v < 0 || v > maxFloatCount {
-		h.isFractional = true
+		h.hasInvalidFloatCount = true
 		return 0
 	}
 	return uint64(v)
@@ -285,7 +286,7 @@ func (h *histogram) toExponential(left *uint64, buffers *intake.Buffers) (e sket
 }
 
 // toExplicit converts a histogram with custom buckets, and subtracts its bucket counts from *left.
-// Bucket i has the upper edge i, and the bucket after the last edge ends at +Inf.
+// Bucket i ends at custom edge i, and the bucket after the last edge ends at +Inf.
 func (h *histogram) toExplicit(left *uint64) (*sketch.Explicit, *intake.Rejection) {
 	switch {
 	case h.customEdges.isTruncated:

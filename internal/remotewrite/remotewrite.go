@@ -189,8 +189,9 @@ func (d *decoder) endSeries() error {
 	return d.addNativeHistograms(endedMs)
 }
 
-// addNativeHistograms converts the histograms of the current series to points, followed by an end
-// marker for its newest stale marker.
+// addNativeHistograms converts the histograms of the current series to points. If the series has a
+// stale marker, it also adds a point that ends the stream. endedMs is the time of the newest stale
+// marker among the float samples, or 0.
 func (d *decoder) addNativeHistograms(endedMs int64) error {
 	t, report := &d.currentSeries, d.request.Report
 	if err := d.memoryEstimate.Add(labelBytes(t.labels)); err != nil {
@@ -236,7 +237,7 @@ func (d *decoder) ignoresHistogram(h *histogram, s *assembly.Series) (Kind, bool
 	switch {
 	case h.resetHint == gaugeHint || d.currentSeries.metricType == gaugeHistogramType:
 		return GaugeHistograms, true
-	case h.isFractional || h.hasFloatCounts && s.Node == "":
+	case h.hasInvalidFloatCount || h.hasFloatCounts && s.Node == "":
 		return ComputedHistograms, true
 	case h.schema == customBucketsSchema && d.options.Flat:
 		return CustomBuckets, true

@@ -161,7 +161,7 @@ func TestDecode_Series(t *testing.T) {
 func TestDecode_IgnoresAndRejects(t *testing.T) {
 	labels := func() []byte { return writetest.Labels("__name__", "lat", "instance", "a") }
 	good := nativeHistogramOf(t, 1.1, 3)
-	f := func(series []byte, ignored Kind, refused string) {
+	f := func(series []byte, ignored Kind, rejection string) {
 		t.Helper()
 		points, report := decodePoints(t, Options{}, series, writetest.Histogram(labels(), noon, good))
 		if len(points) != 1 {
@@ -172,8 +172,8 @@ func TestDecode_IgnoresAndRejects(t *testing.T) {
 				t.Errorf("%d of %s ignored", n, Kind(k))
 			}
 		}
-		if text := report.Text(); !strings.Contains(text, refused) || (text == "") != (refused == "") || strings.Contains(text, "\n") {
-			t.Errorf("%q, want %q", text, refused)
+		if text := report.Text(); !strings.Contains(text, rejection) || (text == "") != (rejection == "") || strings.Contains(text, "\n") {
+			t.Errorf("%q, want %q", text, rejection)
 		}
 	}
 	f(writetest.Sample(labels(), noon, 1), Samples, "")

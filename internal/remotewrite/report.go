@@ -16,7 +16,8 @@ type Kind uint8
 // The kinds of ignored data. Only a histogram with cumulative counts yields quantiles for a time
 // window.
 const (
-	// samples of gauges, counters and summaries, and of classic histograms if those are disabled
+	// Samples are the samples of gauges, counters and summaries, and of classic histograms if those
+	// are disabled.
 	Samples Kind = iota
 	Exemplars
 	Metadata
@@ -45,7 +46,7 @@ var (
 	errManyLabels    = intake.NewRejection("too_many_labels", "there are more than 64 labels; drop some by write_relabel_configs")
 )
 
-func missingNodeError(label string) *intake.Rejection {
+func missingNodeRejection(label string) *intake.Rejection {
 	return intake.NewRejection("no_node", fmt.Sprintf("there is no label %s to name the node; choose another label with --prometheus-node of dmt serve", label))
 }
 
@@ -95,7 +96,8 @@ func (r *Report) countIgnored(k Kind, n int) { r.Ignored[k] += uint64(n) }
 func (r *Report) Reject(p intake.Point, rejection *intake.Rejection) {
 	written := &r.Written.Histograms
 	if p.Classic {
-		written = &r.Written.Samples // subtract only one sample: the others may have come in other requests
+		// subtract only one sample: the histogram's other samples may be in other requests
+		written = &r.Written.Samples
 	}
 	*written -= min(1, *written)
 	r.rejectHistogram(p.Metric.Name(), rejection)

@@ -55,8 +55,9 @@ type seriesIdentifier struct {
 	streamIdentity, targetIdentity, processIdentity, replicaIdentity []byte
 	metricLabels                                                     intake.Labels
 	labelRoles                                                       []labelRole // role of each label of the previous series, sorted by name
-	hasRenamedLabel                                                  bool        // at least one label name in labelRoles is changed by the mapping
-	lastCollisionCheckedName                                         string      // metric name last checked for collisions with the current label names
+	// intake.LabelName changes at least one name in labelRoles
+	hasRenamedLabel          bool
+	lastCollisionCheckedName string // metric name last checked for collisions with the current label names
 
 	targetHasher, processHasher, replicaHasher, nameHasher intake.Hasher
 
@@ -68,45 +69,45 @@ type seriesIdentifier struct {
 // identify sorts the labels of a series, and returns its metric, node and stream identity. The node
 // label is not part of the metric. The instance label is dropped even if another label holds the
 // node name, or each instance would become a separate metric.
-func (r *seriesIdentifier) identify(labels []label, o *Options) (s assembly.Series, rejection *intake.Rejection) {
-	name, node := r.splitLabels(labels, o)
-	if id := r.targetHasher.Hash(r.targetIdentity); r.sender == nil || r.sender.ID != id {
-		r.sender = &stream.Sender{ID: id}
+func (si *seriesIdentifier) identify(labels []label, o *Options) (s assembly.Series, rejection *intake.Rejection) {
+	name, node := si.splitLabels(labels, o)
+	if id := si.targetHasher.Hash(si.targetIdentity); si.sender == nil || si.sender.ID != id {
+		si.sender = &stream.Sender{ID: id}
 	}
-	if node != r.node || r.node == "" && r.nodeRejection == nil {
-		r.node, r.nodeRejection = strings.Clone(node), checkNode(node, o.NodeLabel)
+	if node != si.node || si.node == "" && si.nodeRejection == nil {
+		si.node, si.nodeRejection = strings.Clone(node), checkNode(node, o.NodeLabel)
 	}
-	key := intake.StreamKey(r.processHasher.Hash(r.processIdentity), r.streamIdentity)
-	s.Stream = stream.Identity{Key: key, LegacyKey: key, Sender: r.sender, Group: intake.GroupOfHash(r.nameHasher.Hash([]byte(name)))}
-	s.Node, s.Replica = r.node, r.replicaHasher.Hash(r.replicaIdentity)
+	key := intake.StreamKey(si.processHasher.Hash(si.processIdentity), si.streamIdentity)
+	s.Stream = stream.Identity{Key: key, LegacyKey: key, Sender: si.sender, Group: intake.GroupOfHash(si.nameHasher.Hash([]byte(name)))}
+	s.Node, s.Replica = si.node, si.replicaHasher.Hash(si.replicaIdentity)
 	switch {
-	case r.nodeRejection != nil:
-		return s, r.nodeRejection
-	case r.metricLabels.Exceed(window.MaxLabels):
+	case si.nodeRejection != nil:
+		return s, si.nodeRejection
+	case si.metricLabels.Exceed(window.MaxLabels):
 		return s, errManyLabels
 	}
 	var err error
-	if s.Metric, err = intake.Metric(name, r.metricLabels); err != nil {
+	if s.Metric, err = intake.Metric(name, si.metricLabels); err != nil {
 		if errors.Is(err, intake.ErrTag) {
 			return s, errLabel
 		}
 		return s, errName
 	}
-	r.checkNameCollisions(o.Collisions, s.Metric, name)
+	si.checkNameCollisions(o.Collisions, s.Metric, name)
 	return s, nil
 }
 
 // checkNameCollisions passes the metric and label names of a series to c, which may be nil. It
-// skips a series with the same names as the previous series. It also skips all series until some
-// name needs mapping, so most senders cause no lookups.
-func (r *seriesIdentifier) checkNameCollisions(c *intake.Collisions, m window.Metric, name string) {
-	if c == nil || name == r.lastCollisionCheckedName || !c.Active() && !r.hasRenamedLabel && m.Name() == name {
+// skips a series with the same names as the previous series. No collision is possible until package
+// intake has had to change a name, so all series are skipped until then.
+func (si *seriesIdentifier) checkNameCollisions(c *intake.Collisions, m window.Metric, name string) {
+	if c == nil || name == si.lastCollisionCheckedName || !c.Active() && !si.hasRenamedLabel && m.Name() == name {
 		return
 	}
-	r.lastCollisionCheckedName = name
+	si.lastCollisionCheckedName = name
 	c.ObserveMetric(m.Name(), name)
-	for i := range r.labelRoles {
-		c.ObserveLabel(m, r.labelRoles[i].name)
+	for i := range si.labelRoles {
+		c.ObserveLabel(m, si.labelRoles[i].name)
 	}
 }
 
@@ -119,51 +120,51 @@ type labelRole struct {
 }
 
 func roleOf(name string, o *Options) labelRole {
-	metricName, ok := intake.LabelName(name)
+	mappedName, ok := intake.LabelName(name)
 	if !ok {
-		metricName = "" // intake.Metric rejects an empty label name
+		mappedName = "" // intake.Metric rejects an empty label name
 	}
 	return labelRole{
-		name: name, mappedName: metricName,
+		name: name, mappedName: mappedName,
 		identifiesReplica: slices.Contains(o.ReplicaLabels, name),
 		identifiesProcess: name == DefaultNodeLabel || name == "job",
 		identifiesTarget:  name == o.NodeLabel || slices.Contains(targetLabels, name),
 	}
 }
 
-// sortLabels sorts the labels by name and updates r.labelRoles to match. Most series have the same
+// sortLabels sorts the labels by name and updates si.labelRoles to match. Most series have the same
 // sorted names as the previous series, and need no work.
-func (r *seriesIdentifier) sortLabels(labels []label, o *Options) {
-	if slices.EqualFunc(labels, r.labelRoles, func(l label, role labelRole) bool { return l.name == role.name }) {
+func (si *seriesIdentifier) sortLabels(labels []label, o *Options) {
+	if slices.EqualFunc(labels, si.labelRoles, func(l label, role labelRole) bool { return l.name == role.name }) {
 		return
 	}
 	slices.SortStableFunc(labels, func(a, b label) int { return strings.Compare(a.name, b.name) })
-	r.labelRoles, r.hasRenamedLabel, r.lastCollisionCheckedName = r.labelRoles[:0], false, ""
+	si.labelRoles, si.hasRenamedLabel, si.lastCollisionCheckedName = si.labelRoles[:0], false, ""
 	for _, l := range labels {
 		role := roleOf(l.name, o)
-		r.labelRoles, r.hasRenamedLabel = append(r.labelRoles, role), r.hasRenamedLabel || role.mappedName != l.name
+		si.labelRoles, si.hasRenamedLabel = append(si.labelRoles, role), si.hasRenamedLabel || role.mappedName != l.name
 	}
 }
 
 // splitLabels sorts the labels, and copies them into the buffers for the stream, target, process,
 // replica and metric. It returns the metric name and the node.
-func (r *seriesIdentifier) splitLabels(labels []label, o *Options) (name, node string) {
-	r.sortLabels(labels, o)
-	key, target := appendLengthPrefixed(r.streamIdentity[:0], keyVersion), appendLengthPrefixed(r.targetIdentity[:0], keyVersion)
-	r.processIdentity, r.replicaIdentity, r.metricLabels = r.processIdentity[:0], r.replicaIdentity[:0], r.metricLabels[:0]
+func (si *seriesIdentifier) splitLabels(labels []label, o *Options) (name, node string) {
+	si.sortLabels(labels, o)
+	key, target := appendLengthPrefixed(si.streamIdentity[:0], keyVersion), appendLengthPrefixed(si.targetIdentity[:0], keyVersion)
+	si.processIdentity, si.replicaIdentity, si.metricLabels = si.processIdentity[:0], si.replicaIdentity[:0], si.metricLabels[:0]
 	for i, l := range labels {
 		if l.value == "" {
 			continue // an empty value is equivalent to a missing label
 		}
-		role := &r.labelRoles[i]
+		role := &si.labelRoles[i]
 		if role.identifiesReplica {
-			r.replicaIdentity = appendLengthPrefixed(appendLengthPrefixed(r.replicaIdentity, l.name), l.value)
+			si.replicaIdentity = appendLengthPrefixed(appendLengthPrefixed(si.replicaIdentity, l.name), l.value)
 			continue
 		}
 		from := len(key)
 		key = appendLengthPrefixed(appendLengthPrefixed(key, l.name), l.value)
 		if role.identifiesProcess {
-			r.processIdentity = appendLengthPrefixed(r.processIdentity, l.value)
+			si.processIdentity = appendLengthPrefixed(si.processIdentity, l.value)
 		}
 		if role.identifiesTarget {
 			target = append(target, key[from:]...)
@@ -175,16 +176,16 @@ func (r *seriesIdentifier) splitLabels(labels []label, o *Options) (name, node s
 			name = l.value
 		case DefaultNodeLabel:
 		default:
-			r.metricLabels = append(r.metricLabels, window.Label{Name: role.mappedName, Value: l.value})
+			si.metricLabels = append(si.metricLabels, window.Label{Name: role.mappedName, Value: l.value})
 		}
 	}
-	r.streamIdentity, r.targetIdentity = key, target
+	si.streamIdentity, si.targetIdentity = key, target
 	return name, node
 }
 
 func checkNode(node, nodeLabel string) *intake.Rejection {
 	if node == "" {
-		return missingNodeError(nodeLabel)
+		return missingNodeRejection(nodeLabel)
 	}
 	if err := window.CheckNode(node); err != nil {
 		return intake.NewRejection("bad_node", "the label "+nodeLabel+" holds an invalid node name: "+err.Error())

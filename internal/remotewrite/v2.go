@@ -113,8 +113,8 @@ func (r *readerV2) resolveLabels() error {
 	return nil
 }
 
-// readMetadata reads the type of a series. Help and unit are not stored: a unit as a label
-// would give the series a different identity than in version 1.0.
+// readMetadata reads the type of a series. Help and unit are not stored. A unit label would give
+// the series a different identity than it has in remote write 1.0.
 //
 //	message Metadata { MetricType type = 1; uint32 help_ref = 3; uint32 unit_ref = 4; }
 func (r *readerV2) readMetadata(b []byte) error {

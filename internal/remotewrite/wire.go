@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// protoField is one field of a protobuf message. Its wire type determines whether numericValue or bytes is
-// set.
+// protoField is one field of a protobuf message. Its wire type determines whether numericValue or
+// bytes is set.
 type protoField struct {
 	number       protowire.Number
 	wireType     protowire.Type

@@ -13,7 +13,8 @@ import (
 // to a terminal.
 func Quote(word string) string {
 	switch {
-	case word != "" && word[0] != '=' && !strings.ContainsFunc(word, needsQuotes): // zsh expands =word
+	// zsh expands a word that begins with =
+	case word != "" && word[0] != '=' && !strings.ContainsFunc(word, needsQuotes):
 		return word
 	case utf8.ValidString(word) && !strings.ContainsFunc(word, func(r rune) bool { return !unicode.IsPrint(r) }):
 		return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"

@@ -70,8 +70,8 @@ type Line struct {
 	Tags   string // the tag section as sent, without the leading #
 }
 
-// Value is one value of a line. For a type without quantiles, such as a counter, a whole group of
-// values is represented by one Value without a number.
+// Value is one value of a line. For a type without quantiles, such as a counter, one Value without
+// a number stands for all the values that share the type marker.
 type Value struct {
 	Kind   Kind
 	Number sketch.Number
@@ -100,16 +100,16 @@ func (l *Line) Parse(s string) error {
 	l.Name = name
 	for more := true; more; {
 		var err error
-		if rest, more, err = l.parseGroup(rest); err != nil {
+		if rest, more, err = l.parseTypedValues(rest); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// parseGroup parses a list of values, their type, and the optional sections after it. If more is
-// true, rest holds another such group, as in name:1|ms:2|ms.
-func (l *Line) parseGroup(s string) (rest string, more bool, err error) {
+// parseTypedValues parses a list of values, their type, and the optional sections after the type. If more
+// is true, rest holds another list of values, as in name:1|ms:2|ms.
+func (l *Line) parseTypedValues(s string) (rest string, more bool, err error) {
 	values, s, ok := strings.Cut(s, "|")
 	if !ok {
 		return "", false, ErrNoType

@@ -51,6 +51,6 @@ func FuzzParse(f *testing.F) {
 func requireReason(t *testing.T, err error) {
 	t.Helper()
 	if bad := (*intake.Rejection)(nil); !errors.As(err, &bad) || bad.Reason == "" || bad.Message == "" {
-		t.Fatalf("refused without a reason: %v", err)
+		t.Fatalf("rejected without a reason: %v", err)
 	}
 }

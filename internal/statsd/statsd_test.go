@@ -21,7 +21,7 @@ func describeLine(line string) string {
 		m, err = l.Metric()
 	}
 	if bad := (*intake.Rejection)(nil); errors.As(err, &bad) {
-		return "refused: " + bad.Reason
+		return "rejected: " + bad.Reason
 	}
 	var words []string
 	if m != "" {
@@ -78,7 +78,7 @@ func TestParse_Conforms(t *testing.T) {
 	f("request:1.5|d|#env:dev|c:ci-83c0a99c0a54", `request{env="dev"} distribution 1.5`)
 	f("request:1.5|d|e:it-false,cn-nginx,pu-75a2b6d5|card:low", "request distribution 1.5")
 	f("page.views:15|c|#env:dev|T1656581400", "counter")
-	f("page.views:15|d|T1656581400", "refused: timestamp")
+	f("page.views:15|d|T1656581400", "rejected: timestamp")
 	f("_e{21,36}:An exception occurred|Cannot parse CSV file from 10.0.0.17|t:warning|#err_type:bad_file", "event")
 	f("_sc|Redis connection|2|#env:dev|m:Redis connection timed out after 10s", "service_check")
 
@@ -137,8 +137,8 @@ func TestParse_Conforms(t *testing.T) {
 func TestParse_RejectsWithAReason(t *testing.T) {
 	f := func(line, reason string) {
 		t.Helper()
-		if got := describeLine(line); got != "refused: "+reason {
-			t.Errorf("%.60q is %s, want it refused: %s", line, got, reason)
+		if got := describeLine(line); got != "rejected: "+reason {
+			t.Errorf("%.60q is %s, want it rejected: %s", line, got, reason)
 		}
 	}
 	f("", "no_value")

@@ -14,9 +14,9 @@ import (
 // test takes seconds, even under the race detector.
 const hangTimeout = 3 * time.Minute
 
-// InFakeTime is synctest.Test with a watchdog. The fake clock stands still while any goroutine
-// of the bubble spins or waits for a mutex, so no timeout inside can end such a test. The
-// watchdog ends the process, and prints those goroutines last.
+// InFakeTime runs test under synctest.Test, and panics if it hangs. The fake clock stands still
+// while any goroutine of the test spins or waits for a mutex, so a timeout inside the test could
+// not end it. The panic message lists those goroutines last.
 func InFakeTime(t *testing.T, test func(*testing.T)) {
 	t.Helper()
 	bubble := make(chan string, 1)
@@ -30,7 +30,7 @@ func InFakeTime(t *testing.T, test func(*testing.T)) {
 	})
 }
 
-// currentBubble returns the text that marks the caller's bubble in a stack trace.
+// currentBubble returns the text that marks the caller's synctest bubble in a stack trace.
 func currentBubble() string {
 	header := make([]byte, 256)
 	return string(regexp.MustCompile(`synctest bubble \d+\]`).Find(header[:runtime.Stack(header, false)]))

@@ -83,7 +83,7 @@ var loadOnce = sync.OnceValues(func() ([]*Set, error) {
 // loadSets reads the data sets from dir, and generates each set that has no file there.
 func loadSets(dir string) ([]*Set, error) {
 	var sets []*Set
-	for _, m := range models {
+	for _, m := range setModels {
 		if _, err := os.Stat(filepath.Join(dir, m.name+rowsSuffix)); errors.Is(err, fs.ErrNotExist) {
 			sets = append(sets, m.generate())
 			continue

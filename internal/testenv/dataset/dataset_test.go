@@ -46,7 +46,7 @@ func TestLoadSets_GeneratesTheShapesOfTheRealData(t *testing.T) {
 		f("median", global.Lower, want.median, 1.5)
 		f("maximum", global.Max, want.max, 10)
 	}
-	if !reflect.DeepEqual(models[0].generate(), sets[0]) {
+	if !reflect.DeepEqual(setModels[0].generate(), sets[0]) {
 		t.Error("generating a set twice gives different results")
 	}
 }
@@ -66,7 +66,7 @@ func TestSummarize_ReproducesTheSummaries(t *testing.T) {
 
 func TestReadSet_RoundTripsAndRejectsDamage(t *testing.T) {
 	rows := []Row{{10, "a", 7}, {10, "b", -0.1}, {19, "a", 1e9}, {19, "b", 2}, {20, "a", 3}}
-	name := models[0].name
+	name := setModels[0].name
 	dir := filepath.Dir((&Set{Name: name, Rows: rows}).File(t))
 	if _, err := loadSets(dir); err == nil {
 		t.Error("loadSets succeeds with rows but no summaries")

@@ -16,18 +16,17 @@ const (
 type setModel struct {
 	name              string
 	numRows, numNodes int
-	startUnix         int64 // start of the generated data, in Unix seconds
+	startUnix         int64
 
 	// nodeSkew is 1 if all nodes report equally often. With a larger value the
 	// first nodes have more of the rows.
 	nodeSkew float64
 
-	// drawRow returns the time, in seconds after start, and the value of a node's
-	// i-th row.
+	// drawRow returns the time, in seconds after startUnix, and the value of a node's i-th row.
 	drawRow func(r *rand.Rand, node, i int) (offset int64, value float64)
 }
 
-var models = []setModel{
+var setModels = []setModel{
 	{name: "flight_delays", numRows: 20_000, numNodes: 220, startUnix: 978_310_020, nodeSkew: 3, drawRow: drawDelay},
 	{name: "nab_system", numRows: 152_965, numNodes: 31, startUnix: 1_372_896_000, nodeSkew: 1.3, drawRow: drawSystemMetric},
 	{name: "quake_magnitude", numRows: 1_707, numNodes: 12, startUnix: 1_517_363_399, nodeSkew: 2, drawRow: drawMagnitude},
@@ -49,9 +48,9 @@ func drawDelay(r *rand.Rand, _, _ int) (int64, float64) {
 	}
 }
 
-// drawSystemMetric draws a value every five minutes. Nodes are active in
-// different weeks of two years, and their scales span eight decades. Some report
-// integers, and some mostly zero.
+// drawSystemMetric draws a value every five minutes. Nodes are active in different weeks of two
+// years, and their typical values span eight orders of magnitude. Some nodes report integers, and
+// some mostly zero.
 func drawSystemMetric(r *rand.Rand, node, i int) (int64, float64) {
 	offset := int64(node%8)*110*day + int64(i)*300
 	scale := []float64{45, 0.1, 90, 6_000, 2, 250_000, 30, 5e7, 5}[node%9]
@@ -91,8 +90,8 @@ func drawRoundTrip(r *rand.Rand, node, i int) (int64, float64) {
 	}
 }
 
-// drawResponseSize draws integers across six decades, in one minute of each of
-// 84 hours. Half are the sizes of a few popular files.
+// drawResponseSize draws integers across six orders of magnitude, in one minute of each of 84
+// hours. Half are the sizes of a few popular files.
 func drawResponseSize(r *rand.Rand, _, _ int) (int64, float64) {
 	offset := r.Int64N(84)*hour + r.Int64N(60)
 	switch p := r.Float64(); {
