@@ -50,7 +50,7 @@ type scenario struct {
 	needsLocal        bool // the scenario needs its own members, which it may kill
 	isExcludedFromAll bool // the scenario runs only if it is named, not as part of "all"
 	run               func(*scenarioRun, context.Context) error
-	// starts the members for --local; if nil, three empty members are started
+	// startMembers starts the members for --local. If it is nil, three empty members are started.
 	startMembers func(*scenarioRun, context.Context) error
 }
 
@@ -74,7 +74,7 @@ func allScenarios() []scenario {
 
 // New returns the "bench" command. The members that it starts run the given serve command.
 func New(s cli.Streams, serve *cobra.Command) *cobra.Command {
-	a := &options{}
+	opts := &options{}
 	cmd := &cobra.Command{
 		Use:   "bench SCENARIO...",
 		Short: "Measure the throughput and latency of a cluster",
@@ -99,36 +99,36 @@ docs/benchmarks.md describes the scenarios. Scenarios that kill members need --l
 		},
 		ValidArgs: append(allScenarioNames(), "all"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			a.scenarioNames = args
-			return runScenarios(cmd.Context(), s, a)
+			opts.scenarioNames = args
+			return runScenarios(cmd.Context(), s, opts)
 		},
 	}
-	a.declareFlags(cmd)
-	a.fleet.declareFlags(cmd)
-	a.RequestFlags.Flags(cmd)
+	opts.declareFlags(cmd)
+	opts.fleet.declareFlags(cmd)
+	opts.RequestFlags.Flags(cmd)
 	cmd.AddCommand(newMemberCmd(s, serve))
 	return cmd
 }
 
-func (a *options) declareFlags(cmd *cobra.Command) {
+func (opts *options) declareFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.BoolVar(&a.isLocal, "local", false, "start three members for each scenario, or one for fleet, instead of using --addr")
-	f.StringVar(&a.parentDir, "dir", "", "with --local: `directory` for the members' temporary data (default: the system's temporary directory)")
-	f.StringVar(&a.retention, "retention", "forever", "with --local: retention of the members: standard, forever or a `file`")
-	f.IntVar(&a.precision, "precision", 7, "with --local: precision of the stored sketches, 5 to 8")
-	f.StringVar(&a.cpuProfileDir, "cpu-profile", "", "with --local: `directory` for a CPU profile of each member; fleet instead profiles the live phase, and each query for --duration")
-	cli.DurationVar(f, &a.duration, "duration", 10*time.Second, "how long each load is measured, up to 10m")
-	cli.DurationVar(f, &a.warmUp, "warm-up", 0, "how long a load runs before it is measured (default: a quarter of --duration); after 100s, rollups have reached a steady state")
-	cli.DurationVar(f, &a.maxLoadTime, "max-load", 2*time.Minute, "maximum time that a scenario spends writing its test data; the results note if the data is incomplete")
-	f.IntVar(&a.clientCount, "clients", 0, "`number` of concurrent clients (default 8 with batches, 256 with single sketches, 1 in fleet)")
-	f.IntVar(&a.batchSize, "batch", 500, "sketches per batch")
-	f.IntVar(&a.nodeCount, "nodes", 0, "`number` of nodes that send sketches (default 100000 in ingest, 100 per client in single, 1000 in query)")
-	f.IntVar(&a.metricsPerNode, "metrics", 64, "maximum `number` of metrics per node; a node sends a second sketch for a metric and bucket only after it has used all its metrics")
-	f.Float64Var(&a.sketchesPerSecond, "rate", 0, "sketches per second in paced (default: half the throughput of single)")
-	f.IntVar(&a.failoverRounds, "rounds", 10, "how many times failover kills the leader")
-	f.IntVar(&a.dataSizeMiB, "size", 64, "`MiB` of sketches in disk, restart and catchup; with --local they are preloaded, which takes a minute per GiB")
-	f.BoolVar(&a.sendsOnlyToLeader, "target-leader", false, "send writes to the leader instead of to any member, which forwards them")
-	f.Uint64Var(&a.seed, "seed", 0, "`seed` of the values (default: random, and printed)")
+	f.BoolVar(&opts.isLocal, "local", false, "start three members for each scenario, or one for fleet, instead of using --addr")
+	f.StringVar(&opts.parentDir, "dir", "", "with --local: `directory` for the members' temporary data (default: the system's temporary directory)")
+	f.StringVar(&opts.retention, "retention", "forever", "with --local: retention of the members: standard, forever or a `file`")
+	f.IntVar(&opts.precision, "precision", 7, "with --local: precision of the stored sketches, 5 to 8")
+	f.StringVar(&opts.cpuProfileDir, "cpu-profile", "", "with --local: `directory` for a CPU profile of each member; fleet instead profiles the live phase, and each query for --duration")
+	cli.DurationVar(f, &opts.duration, "duration", 10*time.Second, "how long each load is measured, up to 10m")
+	cli.DurationVar(f, &opts.warmUp, "warm-up", 0, "how long a load runs before it is measured (default: a quarter of --duration); after 100s, rollups have reached a steady state")
+	cli.DurationVar(f, &opts.maxLoadTime, "max-load", 2*time.Minute, "maximum time that a scenario spends writing its test data; the results note if the data is incomplete")
+	f.IntVar(&opts.clientCount, "clients", 0, "`number` of concurrent clients (default 8 with batches, 256 with single sketches, 1 in fleet)")
+	f.IntVar(&opts.batchSize, "batch", 500, "sketches per batch")
+	f.IntVar(&opts.nodeCount, "nodes", 0, "`number` of nodes that send sketches (default 100000 in ingest, 100 per client in single, 1000 in query)")
+	f.IntVar(&opts.metricsPerNode, "metrics", 64, "maximum `number` of metrics per node; a node sends a second sketch for a metric and bucket only after it has used all its metrics")
+	f.Float64Var(&opts.sketchesPerSecond, "rate", 0, "sketches per second in paced (default: half the throughput of single)")
+	f.IntVar(&opts.failoverRounds, "rounds", 10, "how many times failover kills the leader")
+	f.IntVar(&opts.dataSizeMiB, "size", 64, "`MiB` of sketches in disk, restart and catchup; with --local they are preloaded, which takes a minute per GiB")
+	f.BoolVar(&opts.sendsOnlyToLeader, "target-leader", false, "send writes to the leader instead of to any member, which forwards them")
+	f.Uint64Var(&opts.seed, "seed", 0, "`seed` of the values (default: random, and printed)")
 	cli.Must(cmd.MarkFlagDirname("dir"))
 	cli.Must(cmd.MarkFlagDirname("cpu-profile"))
 }
@@ -142,47 +142,47 @@ func allScenarioNames() []string {
 }
 
 // selectedScenarios returns the scenarios named on the command line, in the order of allScenarios.
-func (a *options) selectedScenarios() ([]scenario, error) {
-	all := slices.Contains(a.scenarioNames, "all")
-	for _, name := range a.scenarioNames {
+func (opts *options) selectedScenarios() ([]scenario, error) {
+	all := slices.Contains(opts.scenarioNames, "all")
+	for _, name := range opts.scenarioNames {
 		if name != "all" && !slices.Contains(allScenarioNames(), name) {
 			return nil, cli.Usagef("scenario: %q is not one of %s, all", name, strings.Join(allScenarioNames(), ", "))
 		}
 	}
 	var list []scenario
 	for _, sc := range allScenarios() {
-		named := slices.Contains(a.scenarioNames, sc.name)
+		named := slices.Contains(opts.scenarioNames, sc.name)
 		switch {
-		case named && sc.needsLocal && !a.isLocal:
+		case named && sc.needsLocal && !opts.isLocal:
 			return nil, cli.Usagef("%s: kills members, and so needs --local", sc.name)
-		case named, all && !sc.isExcludedFromAll && (a.isLocal || !sc.needsLocal):
+		case named, all && !sc.isExcludedFromAll && (opts.isLocal || !sc.needsLocal):
 			list = append(list, sc)
 		}
 	}
 	return list, nil
 }
 
-func (a *options) validate() error {
-	if _, err := member.ReadRetention(a.retention); err != nil {
+func (opts *options) validate() error {
+	if _, err := member.ReadRetention(opts.retention); err != nil {
 		return err
 	}
 	switch {
-	case a.duration < time.Second || a.duration > 10*time.Minute:
-		return cli.Usagef("--duration: %v is not between 1s and 10m", a.duration)
-	case a.warmUp < 0 || a.warmUp > 10*time.Minute:
-		return cli.Usagef("--warm-up: %v is not between 0 and 10m", a.warmUp)
-	case a.maxLoadTime < time.Second || a.maxLoadTime > time.Hour:
-		return cli.Usagef("--max-load: %v is not between 1s and 1h", a.maxLoadTime)
-	case a.sketchesPerSecond < 0 || a.sketchesPerSecond > 1e6:
-		return cli.Usagef("--rate: %v is not in 0..1000000", a.sketchesPerSecond)
-	case a.Timeout <= 0:
-		return cli.Usagef("--timeout: %v is not positive", a.Timeout)
-	case !a.isLocal && (a.parentDir != "" || a.cpuProfileDir != ""):
+	case opts.duration < time.Second || opts.duration > 10*time.Minute:
+		return cli.Usagef("--duration: %v is not between 1s and 10m", opts.duration)
+	case opts.warmUp < 0 || opts.warmUp > 10*time.Minute:
+		return cli.Usagef("--warm-up: %v is not between 0 and 10m", opts.warmUp)
+	case opts.maxLoadTime < time.Second || opts.maxLoadTime > time.Hour:
+		return cli.Usagef("--max-load: %v is not between 1s and 1h", opts.maxLoadTime)
+	case opts.sketchesPerSecond < 0 || opts.sketchesPerSecond > 1e6:
+		return cli.Usagef("--rate: %v is not in 0..1000000", opts.sketchesPerSecond)
+	case opts.Timeout <= 0:
+		return cli.Usagef("--timeout: %v is not positive", opts.Timeout)
+	case !opts.isLocal && (opts.parentDir != "" || opts.cpuProfileDir != ""):
 		return cli.Usagef("--dir, --cpu-profile: can be used only with --local")
 	}
 	return errors.Join(
-		checkRange("clients", a.clientCount, 0, 4096), checkRange("batch", a.batchSize, 1, 10_000), checkRange("nodes", a.nodeCount, 0, 999_999), checkRange("metrics", a.metricsPerNode, 1, 1000),
-		checkRange("rounds", a.failoverRounds, 1, 1000), checkRange("size", a.dataSizeMiB, 1, 16<<10), checkRange("precision", a.precision, 5, 8), a.checkFleet())
+		checkRange("clients", opts.clientCount, 0, 4096), checkRange("batch", opts.batchSize, 1, 10_000), checkRange("nodes", opts.nodeCount, 0, 999_999), checkRange("metrics", opts.metricsPerNode, 1, 1000),
+		checkRange("rounds", opts.failoverRounds, 1, 1000), checkRange("size", opts.dataSizeMiB, 1, 16<<10), checkRange("precision", opts.precision, 5, 8), opts.checkFleet())
 }
 
 func checkRange(flag string, n, minimum, maximum int) error {
@@ -192,21 +192,21 @@ func checkRange(flag string, n, minimum, maximum int) error {
 	return nil
 }
 
-func runScenarios(ctx context.Context, s cli.Streams, a *options) error {
-	if err := a.validate(); err != nil {
+func runScenarios(ctx context.Context, s cli.Streams, opts *options) error {
+	if err := opts.validate(); err != nil {
 		return err
 	}
-	list, err := a.selectedScenarios()
+	list, err := opts.selectedScenarios()
 	if err != nil {
 		return err
 	}
-	if a.seed == 0 {
-		a.seed = rand.Uint64()
+	if opts.seed == 0 {
+		opts.seed = rand.Uint64()
 	}
-	cli.Say(s.Err, "seed %d", a.seed)
-	r := newResultPrinter(s, &a.Output)
+	cli.Say(s.Err, "seed %d", opts.seed)
+	printer := newResultPrinter(s, &opts.Output)
 	for _, sc := range list {
-		if err = a.runScenario(ctx, s, sc, r); err != nil {
+		if err = opts.runScenario(ctx, s, sc, printer); err != nil {
 			err = fmt.Errorf("%s: %w", sc.name, err)
 			break
 		}
@@ -214,16 +214,16 @@ func runScenarios(ctx context.Context, s cli.Streams, a *options) error {
 	if ctx.Err() != nil {
 		err = cli.Failuref("interrupted")
 	}
-	return errors.Join(a.WithAddresses(err), r.finish(a.seed))
+	return errors.Join(opts.WithAddresses(err), printer.finish(opts.seed))
 }
 
 // runScenario runs one scenario. With --local it starts a new cluster for the scenario, and stops
 // it afterwards.
-func (a *options) runScenario(ctx context.Context, s cli.Streams, sc scenario, r *resultPrinter) (err error) {
-	b := &scenarioRun{opts: a, streams: s, scenarioName: sc.name, results: r}
-	addrs := a.Addrs
-	o := client.Options{Logger: cli.Discard, MaxMetrics: -1}
-	if a.isLocal {
+func (opts *options) runScenario(ctx context.Context, s cli.Streams, sc scenario, printer *resultPrinter) (err error) {
+	b := &scenarioRun{opts: opts, streams: s, scenarioName: sc.name, results: printer}
+	addrs := opts.Addrs
+	clientOpts := client.Options{Logger: cli.Discard, MaxMetrics: -1}
+	if opts.isLocal {
 		defer func() {
 			for _, c := range []*localCluster{b.baselineCluster, b.localCluster} {
 				if c != nil {
@@ -234,22 +234,22 @@ func (a *options) runScenario(ctx context.Context, s cli.Streams, sc scenario, r
 		if sc.startMembers != nil {
 			err = sc.startMembers(b, ctx)
 		} else {
-			b.localCluster, err = startCluster(ctx, a)
+			b.localCluster, err = startCluster(ctx, opts)
 		}
 		if err != nil {
 			return err
 		}
 		addrs = b.localCluster.addrs()
 	} else {
-		if b.token, err = a.Token.Secret(); err != nil {
+		if b.token, err = opts.Token.Secret(); err != nil {
 			return err
 		}
-		if b.tlsConfig, err = a.Certificates.TLS(); err != nil {
+		if b.tlsConfig, err = opts.Certificates.TLS(); err != nil {
 			return err
 		}
-		o.Token, o.TLS = b.token, b.tlsConfig
+		clientOpts.Token, clientOpts.TLS = b.token, b.tlsConfig
 	}
-	if b.client, err = client.New(addrs, o); err != nil {
+	if b.client, err = client.New(addrs, clientOpts); err != nil {
 		return cli.UsageError{Err: fmt.Errorf("--addr: %w", err)}
 	}
 	// The client is used only for queries, so Close has nothing to flush.

@@ -17,9 +17,9 @@ import (
 const (
 	clusterSize = 3
 
-	// waitTimeout limits the wait for a member to start or for a leader to be elected.
-	waitTimeout  = 30 * time.Second
-	pollInterval = 5 * time.Millisecond
+	// clusterWaitTimeout limits the wait for a member to start or for a leader to be elected.
+	clusterWaitTimeout = 30 * time.Second
+	pollInterval       = 5 * time.Millisecond
 )
 
 // localCluster is a cluster of child processes with their data in one directory.
@@ -28,18 +28,18 @@ type localCluster struct {
 	dir           string
 	members       []*memberProcess
 	cpuProfileDir string // directory for a CPU profile of each member's whole run; empty disables profiling
-	keepFiles     bool   // close does not remove the data directory
+	keepFiles     bool   // if true, close leaves the data directory in place
 
 	isPrometheus bool // the only process is a Prometheus server, not a dmt member
 }
 
 // startCluster starts three members and waits until all of them are voters.
-func startCluster(ctx context.Context, a *options) (*localCluster, error) {
-	dir, err := os.MkdirTemp(a.parentDir, "dmt-bench-")
+func startCluster(ctx context.Context, opts *options) (*localCluster, error) {
+	dir, err := os.MkdirTemp(opts.parentDir, "dmt-bench-")
 	if err != nil {
 		return nil, err
 	}
-	c := &localCluster{opts: a, dir: dir, cpuProfileDir: a.cpuProfileDir}
+	c := &localCluster{opts: opts, dir: dir, cpuProfileDir: opts.cpuProfileDir}
 	if err := c.bootstrap(ctx); err != nil {
 		return nil, errors.Join(err, c.close())
 	}
@@ -58,7 +58,7 @@ func (c *localCluster) bootstrap(ctx context.Context) error {
 			return err
 		}
 	}
-	return c.waitForVoters(ctx, clusterSize, waitTimeout)
+	return c.waitForVoters(ctx, clusterSize, clusterWaitTimeout)
 }
 
 // addMember adds a member at addr to the cluster and sets its flags, without starting it.
@@ -117,8 +117,8 @@ func pollUntil(ctx context.Context, timeout time.Duration, description string, f
 	}
 }
 
-// pollUntilOrMemberExits calls f repeatedly until it succeeds or the timeout passes. It fails at once if
-// a member exits unexpectedly.
+// pollUntilOrMemberExits calls f repeatedly until it succeeds or the timeout passes. It fails at
+// once if a member exits unexpectedly.
 func (c *localCluster) pollUntilOrMemberExits(ctx context.Context, timeout time.Duration, description string, f func(context.Context) error) error {
 	ctx, abort := context.WithCancel(ctx)
 	defer abort()
@@ -164,7 +164,7 @@ func (c *localCluster) waitForVoters(ctx context.Context, n int, timeout time.Du
 
 // findLeader waits for a running leader and returns its process.
 func (c *localCluster) findLeader(ctx context.Context) (leader *memberProcess, err error) {
-	err = c.pollUntilOrMemberExits(ctx, waitTimeout, "wait for a leader", func(ctx context.Context) error {
+	err = c.pollUntilOrMemberExits(ctx, clusterWaitTimeout, "wait for a leader", func(ctx context.Context) error {
 		for _, m := range c.members {
 			if m.cmd == nil {
 				continue
@@ -199,8 +199,8 @@ func (c *localCluster) findFollower(ctx context.Context) (*memberProcess, error)
 	return nil, errors.New("no follower is running")
 }
 
-// diskBytes returns the largest disk usage of any member, for its state file alone and for all its
-// files.
+// diskBytes returns the largest disk usage of any member: state for its state file alone, and all
+// for its whole directory.
 func (c *localCluster) diskBytes() (state, all int64, err error) {
 	for _, m := range c.members {
 		var sum int64

@@ -18,8 +18,8 @@ import (
 // killed.
 const failoverClientCount = 8
 
-// runFailoverScenario repeatedly kills the leader under load. It measures the time from each kill until a
-// new write is acknowledged.
+// runFailoverScenario repeatedly kills the leader under load. It measures the time from each kill
+// until a new write is acknowledged.
 func (b *scenarioRun) runFailoverScenario(ctx context.Context) error {
 	ctx, stop := context.WithCancel(ctx)
 	background := make(chan error, 1)
@@ -60,7 +60,7 @@ func (b *scenarioRun) measureOneFailover(ctx context.Context, round int) (time.D
 	if err := leader.kill(); err != nil {
 		return 0, err
 	}
-	writing, cancel := context.WithTimeout(ctx, waitTimeout)
+	writing, cancel := context.WithTimeout(ctx, clusterWaitTimeout)
 	defer cancel()
 	if _, err := p.sendBatch(writing); err != nil {
 		return 0, fmt.Errorf("write after the leader was killed: %w", err)
@@ -70,11 +70,11 @@ func (b *scenarioRun) measureOneFailover(ctx context.Context, round int) (time.D
 	if err := leader.start(); err != nil {
 		return 0, err
 	}
-	return took, b.localCluster.waitUntilCaughtUp(ctx, leader, waitTimeout)
+	return took, b.localCluster.waitUntilCaughtUp(ctx, leader, clusterWaitTimeout)
 }
 
-// withoutMember returns a copy of the run whose producers do not send to member m. Trying a killed
-// member first would fail at once, and add nothing to the measurement.
+// withoutMember returns a copy of b whose producers do not send to member m. Trying a killed member
+// first would fail at once, and add nothing to the measurement.
 func (b *scenarioRun) withoutMember(m *memberProcess) *scenarioRun {
 	alive := &scenarioRun{opts: b.opts, transport: b.transport, sampleSketches: b.sampleSketches, clusterID: b.clusterID, clockOffset: b.clockOffset}
 	for _, other := range b.localCluster.members {
@@ -108,8 +108,8 @@ func (c *localCluster) waitUntilCaughtUp(ctx context.Context, m *memberProcess, 
 	})
 }
 
-// runRestartScenario restarts a member that has data, once after a kill and once after a clean stop. It
-// measures the time from the start until the first linearizable query succeeds.
+// runRestartScenario restarts a member that has data, once after a kill and once after a clean
+// stop. It measures the time from the start until the first linearizable query succeeds.
 func (b *scenarioRun) runRestartScenario(ctx context.Context) error {
 	rows := b.preloadedData.rowCount()
 	m, err := b.localCluster.findFollower(ctx)
@@ -131,7 +131,7 @@ func (b *scenarioRun) runRestartScenario(ctx context.Context) error {
 		if err := m.start(); err != nil {
 			return err
 		}
-		if err := b.localCluster.pollUntilOrMemberExits(ctx, waitTimeout, "wait for a query result from "+m.addr, func(ctx context.Context) error { return b.checkHasAllValues(ctx, m, rows) }); err != nil {
+		if err := b.localCluster.pollUntilOrMemberExits(ctx, clusterWaitTimeout, "wait for a query result from "+m.addr, func(ctx context.Context) error { return b.checkHasAllValues(ctx, m, rows) }); err != nil {
 			return err
 		}
 		b.reportResult(end.name, time.Since(began).Seconds()*1e3, "ms", "to the first linearizable answer, over all of it; %s of database", cli.Size(disk))
@@ -148,18 +148,18 @@ func (b *scenarioRun) checkHasAllValues(ctx context.Context, m *memberProcess, r
 	if err != nil {
 		return fmt.Errorf("%w; the member's stderr: %s", err, m.stderr)
 	}
-	var got uint64
+	var result uint64
 	for _, r := range res.Msg.GetResults() {
-		got += r.GetCount()
+		result += r.GetCount()
 	}
-	if want := uint64(rows) * valuesPerSketch; got < want {
-		return cli.Failuref("%s has %d values, but %d were acknowledged", m.addr, got, want)
+	if want := uint64(rows) * valuesPerSketch; result < want {
+		return cli.Failuref("%s has %d values, but %d were acknowledged", m.addr, result, want)
 	}
 	return nil
 }
 
-// runCatchupScenario adds an empty member, and measures the time until it has applied all entries that were
-// committed when it started.
+// runCatchupScenario adds an empty member, and measures the time until it has applied all entries
+// that were committed when it started.
 func (b *scenarioRun) runCatchupScenario(ctx context.Context) error {
 	rows := b.preloadedData.rowCount()
 	disk, _, err := b.localCluster.diskBytes()
@@ -186,5 +186,5 @@ func (b *scenarioRun) runCatchupScenario(ctx context.Context) error {
 	payload := float64(rows) * b.meanSketchBytes / (1 << 20)
 	b.reportResult("empty_member", took.Seconds()*1e3, "ms", "%s of database elsewhere", cli.Size(disk))
 	b.reportResult("rate", payload/took.Seconds(), "MiB/s", "of sketches, of which there are %.0f MiB", payload)
-	return b.localCluster.waitForVoters(ctx, clusterSize+1, waitTimeout)
+	return b.localCluster.waitForVoters(ctx, clusterSize+1, clusterWaitTimeout)
 }

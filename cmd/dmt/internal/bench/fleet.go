@@ -42,12 +42,12 @@ type fleetManifest struct {
 type fleetRun struct {
 	*scenarioRun
 	options  *fleetOptions
-	servers  []*measuredServer // the build under test, then the baseline if there is one
+	servers  []*measuredServer // the build under test, then the server to compare with, if any
 	sentData fleetManifest
 }
 
-// startFleetMembers starts a single-member cluster for the build under test, and one for the
-// baseline if there is one.
+// startFleetMembers starts a single-member cluster for the build under test. It also starts the
+// server to compare with, if --baseline or --baseline-prometheus is set.
 func (b *scenarioRun) startFleetMembers(ctx context.Context) error {
 	o := &b.opts.fleet
 	dir, err := b.opts.fleetDir()
@@ -73,8 +73,8 @@ func (b *scenarioRun) startFleetMembers(ctx context.Context) error {
 
 // fleetDir returns the data directory for the fleet scenario. It is the --reuse or --keep
 // directory, or else a new temporary one.
-func (a *options) fleetDir() (string, error) {
-	o := &a.fleet
+func (opts *options) fleetDir() (string, error) {
+	o := &opts.fleet
 	switch {
 	case o.reuseDir != "":
 		if _, err := readManifest(o.reuseDir); err != nil {
@@ -94,7 +94,7 @@ func (a *options) fleetDir() (string, error) {
 		}
 		return o.keepDir, err
 	}
-	return os.MkdirTemp(a.parentDir, "dmt-bench-")
+	return os.MkdirTemp(opts.parentDir, "dmt-bench-")
 }
 
 // startSingleMember starts the only member of a cluster. If binary is empty, it runs the current
@@ -109,7 +109,7 @@ func (c *localCluster) startSingleMember(ctx context.Context, binary string) err
 	if err := m.start(); err != nil {
 		return err
 	}
-	return c.waitForVoters(ctx, 1, max(waitTimeout, c.opts.maxLoadTime))
+	return c.waitForVoters(ctx, 1, max(clusterWaitTimeout, c.opts.maxLoadTime))
 }
 
 func readManifest(dir string) (m fleetManifest, err error) {
@@ -135,9 +135,9 @@ func (m fleetManifest) write(dir string) error {
 	return os.WriteFile(filepath.Join(dir, manifestFile), append(text, '\n'), 0o600)
 }
 
-// runFleetScenario sends the histograms of a simulated fleet by remote write, and runs the queries of a
-// dashboard. If the build under test fails a query or has the wrong number of values, the run fails
-// after reporting all results.
+// runFleetScenario sends the histograms of a simulated fleet by remote write, and runs the queries
+// of a dashboard. If the build under test fails a query or has the wrong number of values, the
+// scenario fails after reporting all results.
 func (b *scenarioRun) runFleetScenario(ctx context.Context) error {
 	r := &fleetRun{scenarioRun: b, options: &b.opts.fleet}
 	if b.localCluster == nil {
@@ -160,7 +160,7 @@ func (b *scenarioRun) runFleetScenario(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := r.reportMemory("peak_resident", "VmHWM", "the most of the whole run, with mapped pages of files"); err != nil {
+	if err := r.reportServerMemory("peak_resident", "VmHWM", "the most of the whole run, with mapped pages of files"); err != nil {
 		return err
 	}
 	err = errors.Join(r.checkValueCount(ctx), r.reportDiskSpace(ctx))
@@ -170,15 +170,15 @@ func (b *scenarioRun) runFleetScenario(ctx context.Context) error {
 	return err
 }
 
-// sendOrReuseData sends the fleet's data, or reads its manifest from --reuse. It then waits until the
-// servers are idle.
+// sendOrReuseData sends the fleet's data, or with --reuse reads the description of data sent
+// earlier. It then waits until the servers are idle.
 func (r *fleetRun) sendOrReuseData(ctx context.Context) (err error) {
 	o := r.options
 	if o.reuseDir != "" {
 		if r.sentData, err = readManifest(o.reuseDir); err != nil {
 			return err
 		}
-		return r.waitUntilSettled(ctx)
+		return r.waitUntilFlushedAndIdle(ctx)
 	}
 	c := o.config()
 	c.Name, c.Seed, c.Begin = "http_seconds", r.opts.seed, r.logClockNow().Add(-o.historyDuration).Unix()
@@ -196,15 +196,16 @@ func (r *fleetRun) sendOrReuseData(ctx context.Context) (err error) {
 	return r.sentData.write(o.keepDir)
 }
 
-// serverResult is the value of one result for one measured server.
+// serverResult is one measured number for one server, with its note.
 type serverResult struct {
 	value     float64
 	note      string
 	isMissing bool
 }
 
-// reportComparison reports a result for the build under test, for the baseline, and their ratio
-// baseline/test. read is called with the index of each server.
+// reportComparison reports one measurement for the build under test. If there is a server to
+// compare with, it also reports that server's value, and that value divided by the first. read is
+// called with the index of each server.
 func (r *fleetRun) reportComparison(name, unit string, read func(i int) serverResult) {
 	own := read(0)
 	if !own.isMissing {
@@ -223,8 +224,8 @@ func (r *fleetRun) reportComparison(name, unit string, read func(i int) serverRe
 	}
 }
 
-// reportMemory reports a memory field of /proc/PID/status for each server.
-func (r *fleetRun) reportMemory(name, field, note string) error {
+// reportServerMemory reports a memory field of /proc/PID/status for each server.
+func (r *fleetRun) reportServerMemory(name, field, note string) error {
 	if !r.servers[0].hasProcessCounters {
 		return nil
 	}
@@ -267,7 +268,7 @@ func (r *fleetRun) checkValueCount(ctx context.Context) error {
 }
 
 // resultSuffixByServer is appended to the name of a result: nothing for the build under test, and
-// "_base" for the baseline.
+// "_base" for the server that it is compared with.
 var resultSuffixByServer = [...]string{"", "_base"}
 
 func (s *measuredServer) countValues(ctx context.Context, name string) (count uint64, err error) {
@@ -322,8 +323,8 @@ func (r *fleetRun) reportDiskSpace(ctx context.Context) error {
 	return nil
 }
 
-// diskBytesPerPoint returns the total size of all tables per point. Its note lists the tables that make
-// up at least 2 % of the total.
+// diskBytesPerPoint returns the total size of all tables divided by the number of points. The
+// result's note lists the tables that make up at least 2 % of the total.
 func diskBytesPerPoint(tables []storage.TableSpace, points float64, note string, size func(storage.TableSpace) int64) serverResult {
 	slices.SortFunc(tables, func(a, b storage.TableSpace) int { return cmp.Compare(size(b), size(a)) })
 	var sum int64

@@ -20,19 +20,20 @@ const (
 	// round. It equals Prometheus' default batch_send_deadline.
 	sendRoundSeconds = 5
 
-	// maxCatchUps limits the attempts to catch up with the current time after sending the history.
-	// Each attempt sends the data that became due during the previous one.
-	maxCatchUps = 10
+	// maxCatchUpAttempts limits the attempts to catch up with the current time after sending the past
+	// data. Each attempt sends the data that became due during the previous attempt.
+	maxCatchUpAttempts = 10
 
 	writeRetryPause  = 250 * time.Millisecond
 	progressInterval = 30 * time.Second
 )
 
-// ingestSnapshot holds the counters of a run at a moment when no write request is in flight.
+// ingestSnapshot holds the fleet scenario's counters at a moment when no write request is in
+// flight.
 type ingestSnapshot struct {
 	takenAt            time.Time
 	sentPointCount     uint64
-	countersByServer   []processCounters // process counters of each measured server
+	countersByServer   []processCounters
 	flushCountByServer []uint64
 }
 
@@ -52,7 +53,8 @@ func (r *fleetRun) takeIngestSnapshot(ctx context.Context) (ingestSnapshot, erro
 	return c, nil
 }
 
-// ingest sends the history and then the live data, and waits until the servers are idle.
+// ingest sends the past data at full speed and then further data in real time. It waits until the
+// servers are idle.
 func (r *fleetRun) ingest(ctx context.Context, f *fleet.Fleet) error {
 	o := r.options
 	r.printProgress("sending %v of history of %s series", o.historyDuration, cli.WithThousands(uint64(o.seriesCount)))
@@ -65,8 +67,8 @@ func (r *fleetRun) ingest(ctx context.Context, f *fleet.Fleet) error {
 		}
 	}
 	err := errors.Join(
-		r.reportMemory("resident", "VmRSS", "after ingest, with mapped pages of files"),
-		r.reportMemory("anonymous", "RssAnon", "after ingest, without those pages"))
+		r.reportServerMemory("resident", "VmRSS", "after ingest, with mapped pages of files"),
+		r.reportServerMemory("anonymous", "RssAnon", "after ingest, without those pages"))
 	if err != nil {
 		return err
 	}
@@ -77,19 +79,20 @@ func (r *fleetRun) ingest(ctx context.Context, f *fleet.Fleet) error {
 	if o.liveDuration == 0 {
 		return nil // sendHistory has already waited for the servers to become idle
 	}
-	return r.waitUntilSettled(ctx)
+	return r.waitUntilFlushedAndIdle(ctx)
 }
 
 // sendHistory sends the past data and waits until it is flushed, so that its cost is not attributed
-// to the live phase. If a live phase follows, it keeps sending in real time while it waits.
+// to the real-time phase (--live). If that phase follows, it keeps sending in real time while it
+// waits.
 func (r *fleetRun) sendHistory(ctx context.Context, f *fleet.Fleet) error {
 	if err := r.sendUntil(ctx, f, r.sentData.Begin+wholeSeconds(r.options.historyDuration)); err != nil {
 		return err
 	}
 	if r.options.liveDuration == 0 {
-		return r.waitUntilSettled(ctx)
+		return r.waitUntilFlushedAndIdle(ctx)
 	}
-	for try := 0; try < maxCatchUps && r.sendLag() > sendRoundSeconds*time.Second; try++ {
+	for try := 0; try < maxCatchUpAttempts && r.sendLag() > sendRoundSeconds*time.Second; try++ {
 		if err := r.sendUntil(ctx, f, r.logClockNow().Unix()); err != nil {
 			return err
 		}
@@ -100,9 +103,9 @@ func (r *fleetRun) sendHistory(ctx context.Context, f *fleet.Fleet) error {
 	return r.sendUntil(ctx, f, r.sentData.End+wholeSeconds(r.opts.warmUp))
 }
 
-// measureRealTimeIngest measures ingest under a steady real-time load. The measurement includes the flush of
-// some earlier points, and excludes the flush of its own last points. The two errors cancel if its
-// length is a multiple of the flush interval.
+// measureRealTimeIngest measures ingest under a steady real-time load. The measurement includes the
+// flush of some earlier points, and excludes the flush of its own last points. The two errors
+// cancel if the measurement lasts a multiple of the flush interval.
 func (r *fleetRun) measureRealTimeIngest(ctx context.Context, f *fleet.Fleet) error {
 	live := r.options.liveDuration
 	r.printProgress("sending in real time for %v", live)
@@ -115,7 +118,7 @@ func (r *fleetRun) measureRealTimeIngest(ctx context.Context, f *fleet.Fleet) er
 	})
 }
 
-// sendLag returns how far the last sent scrape is behind the current time.
+// sendLag returns the age of the newest scrape that has been sent.
 func (r *fleetRun) sendLag() time.Duration {
 	return r.logClockNow().Sub(time.Unix(r.sentData.End-1, 0))
 }
@@ -153,9 +156,9 @@ func (r *fleetRun) measureIngest(ctx context.Context, phase string, send func() 
 	return nil
 }
 
-// sendUntil sends all scrapes before Unix time end, in rounds, and none before its time. A round
-// contains each pod at most once and finishes before the next starts, which keeps the points of
-// each series in order.
+// sendUntil sends all scrapes before the Unix time end, and never sends a scrape ahead of its
+// timestamp. It sends in rounds. A round contains each pod at most once and finishes before the
+// next starts, which keeps the points of each series in order.
 func (r *fleetRun) sendUntil(ctx context.Context, f *fleet.Fleet, end int64) error {
 	reported := time.Now()
 	for r.sentData.End < end {

@@ -53,11 +53,11 @@ func (o *fleetOptions) declareFlags(cmd *cobra.Command) {
 	cli.Must(cmd.MarkFlagDirname("reuse"))
 }
 
-func (a *options) checkFleet() error {
+func (opts *options) checkFleet() error {
 	const day = 24 * time.Hour
-	o := &a.fleet
+	o := &opts.fleet
 	switch {
-	case o.baselineBinary+o.prometheusBinary+o.keepDir+o.reuseDir != "" && (!a.isLocal || !slices.Contains(a.scenarioNames, "fleet")):
+	case o.baselineBinary+o.prometheusBinary+o.keepDir+o.reuseDir != "" && (!opts.isLocal || !slices.Contains(opts.scenarioNames, "fleet")):
 		return cli.Usagef("--baseline, --baseline-prometheus, --keep, --reuse: can be used only in fleet with --local")
 	case o.prometheusBinary != "" && o.baselineBinary+o.keepDir+o.reuseDir != "":
 		return cli.Usagef("--baseline-prometheus: cannot be combined with --baseline, --keep or --reuse")
@@ -101,7 +101,7 @@ func checkSeconds(flag string, d, minimum, maximum time.Duration) error {
 	return nil
 }
 
-// config returns the shape of the fleet, without its name, start and seed.
+// config returns the fleet's configuration from the flags. The caller sets Name, Begin and Seed.
 func (o *fleetOptions) config() fleet.Config {
 	return fleet.Config{Series: o.seriesCount, Pods: o.podsPerService, IntervalSeconds: wholeSeconds(o.scrapeInterval), LifetimeSeconds: wholeSeconds(o.podLifetime)}
 }

@@ -22,15 +22,15 @@ func (c *localCluster) startPrometheus(ctx context.Context, binary string) error
 	p.flags = []string{
 		"--config.file=" + os.DevNull, "--storage.tsdb.path=" + p.dir, "--web.listen-address=" + p.addr,
 		"--web.enable-remote-write-receiver", "--web.enable-admin-api", "--log.level=warn",
-		// shorter than the benchmark's request timeout, so that Prometheus itself reports a slow
-		// query
+		// This timeout is shorter than the benchmark's request timeout, so that Prometheus itself
+		// reports a slow query.
 		"--query.timeout=110s",
 	}
 	c.members, c.isPrometheus = []*memberProcess{p}, true
 	if err := p.start(); err != nil {
 		return err
 	}
-	return c.pollUntilOrMemberExits(ctx, waitTimeout, "wait for Prometheus to be ready", func(ctx context.Context) error {
+	return c.pollUntilOrMemberExits(ctx, clusterWaitTimeout, "wait for Prometheus to be ready", func(ctx context.Context) error {
 		req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+p.addr+"/-/ready", nil)
 		if err != nil {
 			return err

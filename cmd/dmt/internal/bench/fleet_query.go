@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// repeatBudget is the total wall time after which a query is no longer repeated on a server.
-	repeatBudget = 2 * time.Second
+	// repeatTimeLimit is the total wall time after which a query is no longer repeated on a server.
+	repeatTimeLimit = 2 * time.Second
 
 	// cpuAccountingDelay lets the server's threads go to sleep before their CPU time is read. The
 	// kernel adds a running thread's time to its process only at the next tick.
@@ -27,11 +27,11 @@ type queryCost struct{ cpuTime, wallTime time.Duration }
 type queryExecutions struct {
 	firstCost     queryCost
 	repeatCosts   []queryCost
-	totalWallTime time.Duration // total wall time of all executions
+	totalWallTime time.Duration
 
-	firstResult     *fleet.Result // result of the first execution
-	failure         *statusError  // error of the last execution; a failed query is not repeated
-	overlappedFlush bool          // a flush ran during the first execution
+	firstResult     *fleet.Result
+	failure         *statusError // error of the last execution; a failed query is not repeated
+	overlappedFlush bool         // a flush ran during the first execution
 }
 
 // runQueries measures the selected queries, and returns the names of those that failed on the build
@@ -81,7 +81,7 @@ func (r *fleetRun) measureQuery(ctx context.Context, q fleet.Query) ([]queryExec
 	for range r.options.maxRepeats {
 		for i, s := range r.servers {
 			t := &results[i]
-			if t.failure != nil || t.totalWallTime > repeatBudget {
+			if t.failure != nil || t.totalWallTime > repeatTimeLimit {
 				continue
 			}
 			cost, _, err := s.executeQuery(ctx, q)
@@ -145,8 +145,8 @@ func (s *measuredServer) executeQuery(ctx context.Context, q fleet.Query) (query
 }
 
 // reportQuery reports the cost of a query on each server. If the query failed on the build under
-// test, that cost is omitted. The cost of a failure on the baseline is reported, because it is a
-// lower bound.
+// test, its cost there is omitted. If it failed on the server to compare with, the cost is still
+// reported, because it is a lower bound.
 func (r *fleetRun) reportQuery(name string, results []queryExecutions) {
 	for i, t := range results {
 		if t.failure != nil {

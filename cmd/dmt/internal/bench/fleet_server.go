@@ -31,7 +31,7 @@ type measuredServer struct {
 	pid                int
 	hasProcessCounters bool // the operating system reports the CPU time, writes and memory of the process
 
-	retriedCount, rejectedCount atomic.Uint64 // numbers of remote write requests that were retried and rejected
+	retriedCount, rejectedCount atomic.Uint64 // counts of remote write requests
 }
 
 func (b *scenarioRun) newMeasuredServer(name string, c *localCluster) *measuredServer {
@@ -91,7 +91,7 @@ type flushState struct {
 	flushedIndex     uint64 // index of the last log entry in the state file
 	flushCount       uint64 // number of finished flushes
 	isFlushing       bool
-	hasUnflushedData bool // some data is not yet flushed
+	hasUnflushedData bool
 }
 
 // readFlushState reads the flush state from the member's metrics. It returns zeros unless the
@@ -114,7 +114,7 @@ func (s *measuredServer) readFlushState(ctx context.Context) (flushState, error)
 }
 
 // awaitFlushes calls wait repeatedly until every local member has flushed the entries that it has
-// applied so far, or until --settle has passed.
+// applied so far, or until the --settle timeout has passed.
 func (r *fleetRun) awaitFlushes(ctx context.Context, wait func() error) error {
 	deadline := time.Now().Add(r.options.settleTimeout)
 	applied := map[*measuredServer]uint64{}
@@ -148,8 +148,8 @@ func (r *fleetRun) awaitFlushes(ctx context.Context, wait func() error) error {
 	return nil
 }
 
-// waitUntilSettled waits until the servers have flushed their data and are idle.
-func (r *fleetRun) waitUntilSettled(ctx context.Context) error {
+// waitUntilFlushedAndIdle waits until the servers have flushed their data and are idle.
+func (r *fleetRun) waitUntilFlushedAndIdle(ctx context.Context) error {
 	r.printProgress("waiting for flushes and background work")
 	if err := r.awaitFlushes(ctx, func() error { return sleepUntil(ctx, time.Now().Add(time.Second)) }); err != nil {
 		return err
@@ -162,8 +162,8 @@ func (r *fleetRun) waitUntilSettled(ctx context.Context) error {
 	return nil
 }
 
-// awaitIdle waits until the server has been idle for the length of window, or until --settle has
-// passed.
+// awaitIdle waits until the server has been idle for the length of window, or until the --settle
+// timeout has passed.
 func (s *measuredServer) awaitIdle(ctx context.Context, window time.Duration) error {
 	limit := s.run.opts.fleet.settleTimeout
 	if !s.hasProcessCounters || limit == 0 {

@@ -33,7 +33,7 @@ func TestSendRemoteWrite_RetriesLikePrometheus(t *testing.T) {
 }
 
 func TestRunQueries_ReportsDifferencesAndFailures(t *testing.T) {
-	answering := func(value, failAt string) *measuredServer {
+	newFakeServer := func(value, failAt string) *measuredServer {
 		b := newRunWithHandler(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			switch {
 			case strings.Contains(r.URL.Path, failAt):
@@ -46,7 +46,7 @@ func TestRunQueries_ReportsDifferencesAndFailures(t *testing.T) {
 		}))
 		return &measuredServer{run: b, url: b.addrs[0]}
 	}
-	own, base := answering("1", "/service/"), answering("2", "/instance/")
+	own, base := newFakeServer("1", "/service/"), newFakeServer("2", "/instance/")
 	o := &fleetOptions{seriesCount: 50, podsPerService: 1, podLifetime: 1e9, queryStep: 1e9, queryPattern: "p99_5m|list"}
 	if err := o.compileQueries(); err != nil {
 		t.Fatal(err)

@@ -37,35 +37,35 @@ func (b *scenarioRun) warmUp(ctx context.Context, l loadSpec) error {
 // runIngestScenario measures the throughput of batches, sending each as soon as the previous one is
 // acknowledged.
 func (b *scenarioRun) runIngestScenario(ctx context.Context) error {
-	a := b.opts
-	l := loadSpec{duration: a.duration, clientCount: cmp.Or(a.clientCount, defaultIngestClients), batchSize: a.batchSize, nodeCount: cmp.Or(a.nodeCount, defaultIngestNodes), metricsPerNode: a.metricsPerNode}
+	opts := b.opts
+	l := loadSpec{duration: opts.duration, clientCount: cmp.Or(opts.clientCount, defaultIngestClients), batchSize: opts.batchSize, nodeCount: cmp.Or(opts.nodeCount, defaultIngestNodes), metricsPerNode: opts.metricsPerNode}
 	began := time.Now()
 	if err := b.warmUp(ctx, l); err != nil {
 		return err
 	}
 	b.printProgress("%d clients, batches of %d, for %v", l.clientCount, l.batchSize, l.duration)
 	before, stopWatching := b.readResourceUsage(), b.watchMemory()
-	got, err := b.runLoad(ctx, l)
+	result, err := b.runLoad(ctx, l)
 	maximum := stopWatching()
 	if err != nil {
 		return err
 	}
 	after := b.readResourceUsage()
-	b.reportResult("sketches", got.sketchesPerSecond(), "sketches/s", "%d clients, batches of %d", l.clientCount, l.batchSize)
-	b.reportResult("values", got.sketchesPerSecond()*valuesPerSketch, "values/s", "%d in each sketch", valuesPerSketch)
-	b.reportAckLatency(got)
+	b.reportResult("sketches", result.sketchesPerSecond(), "sketches/s", "%d clients, batches of %d", l.clientCount, l.batchSize)
+	b.reportResult("values", result.sketchesPerSecond()*valuesPerSketch, "values/s", "%d in each sketch", valuesPerSketch)
+	b.reportAckLatency(result)
 	b.reportResult("sketch_bytes", b.meanSketchBytes, "B/sketch", "encoded")
-	b.reportResult("wire_bytes", float64(got.requestBytes)/float64(got.sketchCount), "B/sketch", "with metric, node and time, uncompressed")
-	b.reportUsage(before, after, got)
-	b.reportMemory(maximum)
+	b.reportResult("wire_bytes", float64(result.requestBytes)/float64(result.sketchCount), "B/sketch", "with metric, node and time, uncompressed")
+	b.reportUsage(before, after, result)
+	b.reportPeakMemory(maximum)
 	b.reportRollupLag(ctx, began)
 	return nil
 }
 
 // reportAckLatency reports the median and p99 of the acknowledgement latency.
-func (b *scenarioRun) reportAckLatency(got *loadResult) {
-	b.reportResult("ack_p50", got.latencyMillis(0.5), "ms", "%s calls", cli.WithThousands(got.callCount))
-	b.reportResult("ack_p99", got.latencyMillis(0.99), "ms", "max %.1f ms, %d retries", got.latencyMillis(1), got.retryCount)
+func (b *scenarioRun) reportAckLatency(result *loadResult) {
+	b.reportResult("ack_p50", result.latencyMillis(0.5), "ms", "%s calls", cli.WithThousands(result.callCount))
+	b.reportResult("ack_p99", result.latencyMillis(0.99), "ms", "max %.1f ms, %d retries", result.latencyMillis(1), result.retryCount)
 }
 
 func (b *scenarioRun) singleSketchLoad() loadSpec {
@@ -81,20 +81,21 @@ func (b *scenarioRun) runSingleScenario(ctx context.Context) error {
 	}
 	b.printProgress("%d clients, for %v", l.clientCount, l.duration)
 	before, stopWatching := b.readResourceUsage(), b.watchMemory()
-	got, err := b.runLoad(ctx, l)
+	result, err := b.runLoad(ctx, l)
 	maximum := stopWatching()
 	if err != nil {
 		return err
 	}
 	after := b.readResourceUsage()
-	b.reportResult("sketches", got.sketchesPerSecond(), "sketches/s", "%d clients, one sketch in each call", l.clientCount)
-	b.reportAckLatency(got)
-	b.reportUsage(before, after, got)
-	b.reportMemory(maximum)
+	b.reportResult("sketches", result.sketchesPerSecond(), "sketches/s", "%d clients, one sketch in each call", l.clientCount)
+	b.reportAckLatency(result)
+	b.reportUsage(before, after, result)
+	b.reportPeakMemory(maximum)
 	return nil
 }
 
-// runPacedScenario measures the acknowledgement latency at a fixed rate that the cluster can sustain.
+// runPacedScenario measures the acknowledgement latency at a fixed rate that the cluster can
+// sustain.
 func (b *scenarioRun) runPacedScenario(ctx context.Context) error {
 	l := b.singleSketchLoad()
 	if l.sketchesPerSecond = b.opts.sketchesPerSecond; l.sketchesPerSecond == 0 {
@@ -104,20 +105,20 @@ func (b *scenarioRun) runPacedScenario(ctx context.Context) error {
 		if err := b.warmUp(ctx, full); err != nil {
 			return err
 		}
-		got, err := b.runLoad(ctx, full)
+		result, err := b.runLoad(ctx, full)
 		if err != nil {
 			return err
 		}
-		l.sketchesPerSecond = got.sketchesPerSecond() / 2
+		l.sketchesPerSecond = result.sketchesPerSecond() / 2
 	}
 	b.printProgress("%.0f sketches/s from %d clients, for %v", l.sketchesPerSecond, l.clientCount, l.duration)
-	got, err := b.runLoad(ctx, l)
+	result, err := b.runLoad(ctx, l)
 	if err != nil {
 		return err
 	}
-	b.reportResult("rate", float64(got.sketchCount)/l.duration.Seconds(), "sketches/s", "offered by %d clients, one sketch in each call", l.clientCount)
-	b.reportResult("sketches", got.sketchesPerSecond(), "sketches/s", "acknowledged; below the rate if the cluster does not keep up")
-	b.reportAckLatency(got)
+	b.reportResult("rate", float64(result.sketchCount)/l.duration.Seconds(), "sketches/s", "offered by %d clients, one sketch in each call", l.clientCount)
+	b.reportResult("sketches", result.sketchesPerSecond(), "sketches/s", "acknowledged; below the rate if the cluster does not keep up")
+	b.reportAckLatency(result)
 	return nil
 }
 
@@ -132,23 +133,23 @@ type backfillResult struct {
 // the timeout has passed.
 func (b *scenarioRun) backfill(ctx context.Context, nodes int, from int64, buckets int, timeout time.Duration) (backfillResult, error) {
 	size := min(b.opts.batchSize, nodes)
-	per := (nodes + size - 1) / size // number of batches per bucket
+	batchesPerBucket := (nodes + size - 1) / size
 	b.printProgress("writing %s sketches, in %v at most", cli.WithThousands(uint64(nodes)*uint64(buckets)), timeout)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	began := time.Now()
-	var taken atomic.Int64
+	var numBatchesStarted atomic.Int64
 	var clients sync.WaitGroup
 	for i := range cmp.Or(b.opts.clientCount, defaultBackfillClients) {
 		clients.Go(func() {
 			p := b.newProducer(i)
 			defer p.close()
 			for time.Since(began) < timeout {
-				k := int(taken.Add(1) - 1)
-				if k >= per*buckets {
+				k := int(numBatchesStarted.Add(1) - 1)
+				if k >= batchesPerBucket*buckets {
 					return
 				}
-				if err := b.sendBackfillBatch(ctx, p, k/per, k%per*size, size, nodes, from); err != nil {
+				if err := b.sendBackfillBatch(ctx, p, k/batchesPerBucket, k%batchesPerBucket*size, size, nodes, from); err != nil {
 					cancel(err)
 					return
 				}
@@ -159,12 +160,12 @@ func (b *scenarioRun) backfill(ctx context.Context, nodes int, from int64, bucke
 	if err := context.Cause(ctx); err != nil {
 		return backfillResult{}, err
 	}
-	batches := min(int(taken.Load()), per*buckets)
-	done := batches / per
+	batches := min(int(numBatchesStarted.Load()), batchesPerBucket*buckets)
+	done := batches / batchesPerBucket
 	if done == 0 {
 		return backfillResult{}, cli.Failuref("could not write a complete bucket for %d nodes within %v", nodes, timeout)
 	}
-	sketches := done*nodes + batches%per*size
+	sketches := done*nodes + batches%batchesPerBucket*size
 	return backfillResult{done, sketches, float64(sketches) / time.Since(began).Seconds()}, nil
 }
 
@@ -202,31 +203,31 @@ func (b *scenarioRun) runDiskScenario(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	b.reportDisk(after-before, rows, "; files grow by 16 MiB at once")
+	b.reportStateBytesPerRow(after-before, rows, "; files grow by 16 MiB at once")
 	return nil
 }
 
-// reportPreloadedDiskUsage reports the state file size of preloaded members. They applied their
-// data in time order, and rolled it up along the way.
+// reportPreloadedDiskUsage reports the state file size of members whose data was written offline,
+// before they started. That data was applied in time order, and rolled up along the way.
 func (b *scenarioRun) reportPreloadedDiskUsage() error {
 	state, _, err := b.localCluster.diskBytes()
 	if err != nil {
 		return err
 	}
-	b.reportDisk(state, b.preloadedData.rowCount(), "")
+	b.reportStateBytesPerRow(state, b.preloadedData.rowCount(), "")
 	return nil
 }
 
-func (b *scenarioRun) reportDisk(bytes int64, rows int, more string) {
+func (b *scenarioRun) reportStateBytesPerRow(bytes int64, rows int, more string) {
 	b.reportResult("state_bytes", float64(bytes)/float64(rows), "B/row", "%s sketches of %.0f bytes; all tiers and free pages included%s", cli.WithThousands(uint64(rows)), b.meanSketchBytes, more)
 }
 
 // flushedStateFileBytes waits until all members have flushed the ingested data to their state files.
 // It returns the size of the largest state file.
 func (b *scenarioRun) flushedStateFileBytes(ctx context.Context) (int64, error) {
-	const quiet = 64 << 10
+	const negligibleHeadBytes = 64 << 10
 	b.printProgress("waiting until the data is flushed")
-	err := pollUntil(ctx, waitTimeout, "wait for the flush", func(ctx context.Context) error {
+	err := pollUntil(ctx, clusterWaitTimeout, "wait for the flush", func(ctx context.Context) error {
 		all, err := b.fetchStatuses(ctx)
 		var commit uint64
 		for _, st := range all {
@@ -236,7 +237,7 @@ func (b *scenarioRun) flushedStateFileBytes(ctx context.Context) (int64, error) 
 			switch {
 			case st.GetAppliedIndex() < commit:
 				return fmt.Errorf("%s has applied index %d, the commit index is %d", st.GetId(), st.GetAppliedIndex(), commit)
-			case st.GetHeadBytes() > quiet:
+			case st.GetHeadBytes() > negligibleHeadBytes:
 				return fmt.Errorf("%s still has %s of unflushed data", st.GetId(), cli.Size(st.GetHeadBytes()))
 			}
 		}
@@ -245,13 +246,14 @@ func (b *scenarioRun) flushedStateFileBytes(ctx context.Context) (int64, error) 
 	if err != nil {
 		return 0, err
 	}
-	// The head is empty from the start of a flush, but the file grows only at its end.
+	// A member reports an empty head as soon as a flush starts, but its state file grows only when
+	// the flush ends.
 	for _, addr := range b.addrs {
-		if err := pollUntil(ctx, waitTimeout, "wait for the flush", func(ctx context.Context) error { return b.checkNotFlushing(ctx, addr) }); err != nil {
+		if err := pollUntil(ctx, clusterWaitTimeout, "wait for the flush", func(ctx context.Context) error { return b.checkNotFlushing(ctx, addr) }); err != nil {
 			return 0, err
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
+	ctx, cancel := context.WithTimeout(ctx, clusterWaitTimeout)
 	defer cancel()
 	all, err := b.fetchStatuses(ctx)
 	var maximum int64

@@ -21,9 +21,9 @@ import (
 )
 
 const (
-	valuesPerSketch   = 1000 // number of values in each generated sketch
-	sampleSketchCount = 512  // number of distinct generated sketches
-	sampleSigma       = 1    // sigma of the lognormal values, so p5 to p95 spans about a decade and a half
+	valuesPerSketch   = 1000
+	sampleSketchCount = 512 // number of distinct generated sketches
+	sampleSigma       = 1   // sigma of the lognormal values; p95 is about 27 times p5
 
 	// attemptTimeout limits one attempt of a request. minRetryPause is the wait before the next
 	// attempt if the cluster specifies none.
@@ -53,11 +53,11 @@ type scenarioRun struct {
 	meanSketchBytes  float64  // mean size of an encoded sample sketch
 	preloadedData    *dataset // data that the members were preloaded with, or nil
 	retryCount       atomic.Uint64
-	startedLoadCount atomic.Int32 // number of loads started so far
+	startedLoadCount atomic.Int32
 }
 
-// connectAndMakeSamples reads the cluster's ID, clock and precision, sets up the write targets, and generates the
-// sample sketches.
+// connectAndMakeSamples reads the cluster's ID, clock and precision, sets up the write targets, and
+// generates the sample sketches.
 func (b *scenarioRun) connectAndMakeSamples(ctx context.Context, addrs []string) error {
 	requestCtx, cancel := context.WithTimeout(ctx, b.opts.Timeout)
 	defer cancel()
@@ -97,7 +97,7 @@ func (b *scenarioRun) makeSamples(precision int) {
 		for range valuesPerSketch {
 			s.AddInt(int64(math.Exp(mu + sampleSigma*random.NormFloat64())))
 		}
-		b.sampleSketches[i], _ = s.AppendBinary(nil) // the error is always nil
+		b.sampleSketches[i], _ = s.AppendBinary(nil) // AppendBinary never returns an error
 		b.meanSketchBytes += float64(len(b.sampleSketches[i])) / sampleSketchCount
 	}
 }
@@ -164,7 +164,7 @@ type loadSpec struct {
 	batchSize         int
 	nodeCount         int     // number of distinct nodes, which are divided among the clients
 	metricsPerNode    int     // maximum number of metrics per node; 0 means 1
-	firstMetricIndex  int     // index of the load's first metric; loads use separate metrics so that they never share a row
+	firstMetricIndex  int     // each load uses its own range of metrics, so that no two loads write to the same row
 	sketchesPerSecond float64 // 0 means as fast as the cluster acknowledges
 }
 
@@ -188,14 +188,15 @@ func (l *loadResult) latencyMillis(q float64) float64 {
 // regardless of whether earlier calls were acknowledged. Its latency is measured from that time,
 // which avoids coordinated omission.
 //
-// No call starts after the duration, unless none has been acknowledged yet. Calls in flight at that
-// time are awaited and included, because the members do work on them and they are the slowest.
+// No call starts after l.duration, unless no call has been acknowledged yet. Calls that are still
+// in flight are awaited and included, because they cause work for the members and are the slowest
+// calls.
 func (b *scenarioRun) runLoad(ctx context.Context, l loadSpec) (*loadResult, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	began, retriesBefore := time.Now(), b.retryCount.Load()
-	var due atomic.Int64 // number of calls scheduled so far, if the load has a fixed rate
-	var mu sync.Mutex    // guards total
+	var numScheduled atomic.Int64 // number of calls scheduled so far, if the load has a fixed rate
+	var mu sync.Mutex             // guards total
 	l.firstMetricIndex = int(b.startedLoadCount.Add(1)-1) * l.metricsPerNode
 	total := &loadResult{ackLatency: new(sketch.Sketch), elapsed: l.duration}
 	var anyAcked atomic.Bool
@@ -203,7 +204,7 @@ func (b *scenarioRun) runLoad(ctx context.Context, l loadSpec) (*loadResult, err
 	for i := range l.clientCount {
 		clients.Go(func() {
 			clientResult := &loadResult{ackLatency: new(sketch.Sketch)}
-			if err := b.runLoadClient(ctx, l, i, began, &due, &anyAcked, clientResult); err != nil {
+			if err := b.runLoadClient(ctx, l, i, began, &numScheduled, &anyAcked, clientResult); err != nil {
 				cancel(err)
 			}
 			mu.Lock()
@@ -222,7 +223,7 @@ func (b *scenarioRun) runLoad(ctx context.Context, l loadSpec) (*loadResult, err
 }
 
 // runLoadClient runs client number i of a load. Each client has its own nodes.
-func (b *scenarioRun) runLoadClient(ctx context.Context, l loadSpec, i int, began time.Time, due *atomic.Int64, anyAcked *atomic.Bool, out *loadResult) error {
+func (b *scenarioRun) runLoadClient(ctx context.Context, l loadSpec, i int, began time.Time, numScheduled *atomic.Int64, anyAcked *atomic.Bool, out *loadResult) error {
 	p := b.newProducer(i)
 	defer p.close()
 	cursor := b.newSeriesCursor(l, i)
@@ -232,7 +233,7 @@ func (b *scenarioRun) runLoadClient(ctx context.Context, l loadSpec, i int, bega
 	for {
 		start := time.Now()
 		if l.sketchesPerSecond > 0 {
-			start = began.Add(time.Duration(float64(due.Add(1)-1) * float64(l.batchSize) / l.sketchesPerSecond * 1e9))
+			start = began.Add(time.Duration(float64(numScheduled.Add(1)-1) * float64(l.batchSize) / l.sketchesPerSecond * 1e9))
 		}
 		if !start.Before(end) && (l.sketchesPerSecond > 0 || anyAcked.Load()) {
 			return nil
@@ -269,14 +270,14 @@ func (b *scenarioRun) newSeriesCursor(l loadSpec, client int) *seriesCursor {
 }
 
 // fillBatch adds the next n sketches to the producer's batch.
-func (t *seriesCursor) fillBatch(p *producer, bucket int64, n int) {
-	if bucket != t.bucketStart {
-		t.bucketStart, t.nodeIndex, t.metricIndex = bucket, 0, 0
+func (c *seriesCursor) fillBatch(p *producer, bucket int64, n int) {
+	if bucket != c.bucketStart {
+		c.bucketStart, c.nodeIndex, c.metricIndex = bucket, 0, 0
 	}
 	for range n {
-		p.addSketch(t.metrics[t.metricIndex], t.firstNode+t.nodeIndex, bucket)
-		if t.nodeIndex++; t.nodeIndex == t.nodeCount {
-			t.nodeIndex, t.metricIndex = 0, (t.metricIndex+1)%len(t.metrics)
+		p.addSketch(c.metrics[c.metricIndex], c.firstNode+c.nodeIndex, bucket)
+		if c.nodeIndex++; c.nodeIndex == c.nodeCount {
+			c.nodeIndex, c.metricIndex = 0, (c.metricIndex+1)%len(c.metrics)
 		}
 	}
 }

@@ -9,11 +9,11 @@ import (
 // memoryUsage is the resident memory of a member process.
 type memoryUsage struct {
 	residentBytes  uint64 // resident memory, including pages of memory-mapped files
-	anonymousBytes uint64 // resident memory without file pages, which the kernel could reclaim
+	anonymousBytes uint64 // resident memory excluding file pages, because the kernel can reclaim those
 }
 
-// memoryPollInterval is how often the members' memory is sampled. That catches the peaks, because
-// they are caused by flushes, which last longer.
+// memoryPollInterval is how often the members' memory is sampled. It is short enough to catch the
+// peaks, because they are caused by flushes, which last longer than the interval.
 const memoryPollInterval = 100 * time.Millisecond
 
 // watchMemory starts sampling the memory of the local members. The returned function stops the
@@ -62,7 +62,7 @@ func (c *localCluster) maxMemberMemory() (maximum memoryUsage) {
 	return maximum
 }
 
-func (b *scenarioRun) reportMemory(maximum memoryUsage) {
+func (b *scenarioRun) reportPeakMemory(maximum memoryUsage) {
 	if maximum.residentBytes == 0 {
 		return
 	}

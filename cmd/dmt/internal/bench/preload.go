@@ -23,9 +23,9 @@ type preloadSpec struct {
 }
 
 // preloadSpecForSize returns a specification for --size MiB of sketches.
-func preloadSpecForSize(a *options) preloadSpec {
+func preloadSpecForSize(opts *options) preloadSpec {
 	const nodes = 1000
-	return preloadSpec{nodes, max(1, int(float64(a.dataSizeMiB<<20)/approximateSketchBytes/nodes))}
+	return preloadSpec{nodes, max(1, int(float64(opts.dataSizeMiB<<20)/approximateSketchBytes/nodes))}
 }
 
 const (
@@ -47,7 +47,7 @@ const (
 //  2. Apply the batches directly to its state file, with the order and clocks of a real log.
 //  3. Restore the first member from that state file, and start it.
 //  4. Start the other members, which join and receive a snapshot.
-func (b *scenarioRun) startPreloadedCluster(ctx context.Context, f preloadSpec) (err error) {
+func (b *scenarioRun) startPreloadedCluster(ctx context.Context, spec preloadSpec) (err error) {
 	dir, err := os.MkdirTemp(b.opts.parentDir, "dmt-bench-")
 	if err != nil {
 		return err
@@ -58,7 +58,7 @@ func (b *scenarioRun) startPreloadedCluster(ctx context.Context, f preloadSpec) 
 		return err
 	}
 	first := b.localCluster.addMember(addrs[0])
-	d, err := b.preload(ctx, first, f)
+	d, err := b.preload(ctx, first, spec)
 	if err != nil {
 		return err
 	}
@@ -80,11 +80,11 @@ func (b *scenarioRun) startPreloadedCluster(ctx context.Context, f preloadSpec) 
 	return b.localCluster.waitForVoters(ctx, clusterSize, b.opts.maxLoadTime)
 }
 
-// preload creates the data directory of member m, with the data that f specifies.
-func (b *scenarioRun) preload(ctx context.Context, m *memberProcess, f preloadSpec) (*dataset, error) {
+// preload creates the data directory of member m, with the data that spec describes.
+func (b *scenarioRun) preload(ctx context.Context, m *memberProcess, spec preloadSpec) (*dataset, error) {
 	b.makeSamples(b.opts.precision)
 	base := window.TenSeconds
-	from := base.Floor(time.Now().Unix()) - preloadAgeSeconds - int64(base)*int64(f.bucketCount+queryWindowShifts)
+	from := base.Floor(time.Now().Unix()) - preloadAgeSeconds - int64(base)*int64(spec.bucketCount+queryWindowShifts)
 	source := memberProcess{name: m.name, addr: m.addr, dir: m.dir + "-source"}
 	if err := b.bootstrapInPast(ctx, &source, time.Unix(from, 0)); err != nil {
 		return nil, err
@@ -95,8 +95,8 @@ func (b *scenarioRun) preload(ctx context.Context, m *memberProcess, f preloadSp
 		return nil, err
 	}
 	b.metric = fmt.Sprintf(`bench{run="%08x",scenario=%q}`, time.Now().UnixNano()&0xffffffff, b.scenarioName)
-	b.printProgress("generating %s sketches for %s nodes", cli.WithThousands(uint64(f.nodeCount)*uint64(f.bucketCount+queryWindowShifts)), cli.WithThousands(uint64(f.nodeCount)))
-	d := &dataset{metric: b.metric, nodeCount: f.nodeCount, firstBucketStart: from, bucketCount: f.bucketCount, requestedBucketCount: f.bucketCount}
+	b.printProgress("generating %s sketches for %s nodes", cli.WithThousands(uint64(spec.nodeCount)*uint64(spec.bucketCount+queryWindowShifts)), cli.WithThousands(uint64(spec.nodeCount)))
+	d := &dataset{metric: b.metric, nodeCount: spec.nodeCount, firstBucketStart: from, bucketCount: spec.bucketCount, requestedBucketCount: spec.bucketCount}
 	if err := errors.Join(b.applyDataset(ctx, db, d), db.Close()); err != nil {
 		return nil, err
 	}

@@ -62,7 +62,7 @@ func newMemberCmd(s cli.Streams, cmd *cobra.Command) *cobra.Command {
 // restarts of its process.
 type memberProcess struct {
 	name, addr, dir string
-	binary          string // path of the executable; empty means the current one
+	binary          string // path of the executable; empty means this process's executable
 	flags           []string
 	cmd             *exec.Cmd     // nil while the member is not running
 	exited          chan struct{} // closed when cmd has exited
@@ -133,7 +133,8 @@ func (m *memberProcess) terminate(sendSignal func(*os.Process) error) error {
 	}
 	proc := m.cmd.Process
 	err := sendSignal(proc)
-	hung := time.AfterFunc(waitTimeout, func() { _ = proc.Kill() }) // fails only if the process has just exited
+	// Kill fails only if the process has just exited
+	hung := time.AfterFunc(clusterWaitTimeout, func() { _ = proc.Kill() })
 	defer hung.Stop()
 	<-m.exited
 	if errors.Is(err, os.ErrProcessDone) {
@@ -165,7 +166,7 @@ const maxStderrTailBytes = 2 << 10
 
 // stderrTail keeps the last bytes that a member wrote to stderr.
 type stderrTail struct {
-	mu        sync.Mutex // guards end
+	mu        sync.Mutex // guards lastBytes
 	lastBytes []byte
 }
 

@@ -94,7 +94,7 @@ func appendNodeName(b []byte, node int) []byte {
 }
 
 // sendBatch sends the pending batch, retries until it is acknowledged, and returns the size of the
-// request. It gives up after waitTimeout, which is longer than any election.
+// request. It gives up after clusterWaitTimeout, which is longer than any election.
 func (p *producer) sendBatch(ctx context.Context) (int, error) {
 	b := p.run
 	p.seq++
@@ -119,8 +119,8 @@ func (p *producer) sendBatch(ctx context.Context) (int, error) {
 		if final != nil {
 			return 0, final
 		}
-		if time.Since(began) > waitTimeout {
-			return 0, fmt.Errorf("no member has accepted a batch for %v: %w", waitTimeout, err)
+		if time.Since(began) > clusterWaitTimeout {
+			return 0, fmt.Errorf("no member has accepted a batch for %v: %w", clusterWaitTimeout, err)
 		}
 		b.retryCount.Add(1)
 		p.targetIndex = (p.targetIndex + 1) % len(b.writeTargets)

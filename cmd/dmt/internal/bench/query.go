@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// queryWindowShifts is the number of different buckets at which successive query windows end.
-	// Real queries also vary in this way.
+	// queryWindowShifts is the number of different end times, one bucket apart, that the
+	// repetitions of a query rotate through. The windows of real queries also move over time.
 	queryWindowShifts = 6
 
 	minQueries, maxQueries = 5, 2000
@@ -27,7 +27,7 @@ type dataset struct {
 	nodeCount            int
 	firstBucketStart     int64
 	bucketCount          int // buckets per node in a query window; queryWindowShifts more were written
-	requestedBucketCount int // number of buckets requested, which may be more than were written in time
+	requestedBucketCount int // number of buckets requested; exceeds bucketCount if writing timed out
 	sketchesPerSecond    float64
 }
 
@@ -59,8 +59,9 @@ func (d *dataset) incompleteDataNote() string {
 // rowCount returns the number of sketches that were written.
 func (d *dataset) rowCount() int { return d.nodeCount * (d.bucketCount + queryWindowShifts) }
 
-// windowQuery returns the query for repetition i. It covers the given number of buckets at the end
-// of the dataset, shifted according to i.
+// windowQuery returns the query for repetition i. It covers the given number of buckets near the
+// end of the dataset. Each repetition moves the window by one bucket, in a cycle of
+// queryWindowShifts.
 func (d *dataset) windowQuery(i, buckets int) window.Query {
 	to := d.firstBucketStart + 10*int64(d.bucketCount+i%queryWindowShifts)
 	return window.Query{Metric: window.Metric(d.metric), Span: window.Span{From: to - 10*int64(buckets), To: to}}
@@ -118,12 +119,12 @@ func (b *scenarioRun) runQueryScenario(ctx context.Context) error {
 
 // largeFleetPreloadSpec returns the data for the nodes scenario: by default, one hour of 10,000
 // nodes.
-func largeFleetPreloadSpec(a *options) preloadSpec {
-	return preloadSpec{cmp.Or(a.nodeCount, 10_000), 360}
+func largeFleetPreloadSpec(opts *options) preloadSpec {
+	return preloadSpec{cmp.Or(opts.nodeCount, 10_000), 360}
 }
 
-// runNodesScenario measures two queries on a large fleet: the median of all nodes, and the median of each
-// node.
+// runNodesScenario measures two queries on a large fleet: the median of all nodes, and the median
+// of each node.
 func (b *scenarioRun) runNodesScenario(ctx context.Context) error {
 	d := b.preloadedData
 	all := d.nodeCount * d.bucketCount
@@ -186,9 +187,9 @@ func (b *scenarioRun) measureQueryLatency(ctx context.Context, name string, d *d
 		}
 		// A result may have more values if its window was widened, which happens where only wide
 		// buckets are retained.
-		got, want := response.Count(), uint64(sketches)*valuesPerSketch
-		if got < want || got > want && response.Span == q.Span {
-			return cli.Failuref("%s: the result has %d values, but %d were written", name, got, want)
+		result, want := response.Count(), uint64(sketches)*valuesPerSketch
+		if result < want || result > want && response.Span == q.Span {
+			return cli.Failuref("%s: the result has %d values, but %d were written", name, result, want)
 		}
 		merged = response.BucketsMerged
 		latency.AddInt(int64(took))

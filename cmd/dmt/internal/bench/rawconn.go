@@ -42,72 +42,72 @@ func (e overloadedError) Error() string { return fmt.Sprintf("overloaded: retry 
 
 // post sends an ingest request and returns the response body, which is valid until the next call.
 // It closes the connection after any error other than an overloadedError.
-func (w *rawIngestConn) post(ctx context.Context, addr string, body []byte) ([]byte, error) {
-	if w.conn == nil || w.addr != addr {
-		w.close()
-		conn, err := w.dial(ctx, addr)
+func (c *rawIngestConn) post(ctx context.Context, addr string, body []byte) ([]byte, error) {
+	if c.conn == nil || c.addr != addr {
+		c.close()
+		conn, err := c.dial(ctx, addr)
 		if err != nil {
 			return nil, err
 		}
-		w.addr, w.conn, w.deadline, w.responseReader = addr, conn, time.Time{}, bufio.NewReaderSize(conn, connBufferBytes)
+		c.addr, c.conn, c.deadline, c.responseReader = addr, conn, time.Time{}, bufio.NewReaderSize(conn, connBufferBytes)
 	}
-	response, err := w.roundTrip(body)
+	response, err := c.roundTrip(body)
 	if err != nil && !errors.As(err, new(overloadedError)) {
-		w.close()
+		c.close()
 	}
 	return response, err
 }
 
-func (w *rawIngestConn) dial(ctx context.Context, addr string) (net.Conn, error) {
+func (c *rawIngestConn) dial(ctx context.Context, addr string) (net.Conn, error) {
 	dialer := &net.Dialer{Timeout: attemptTimeout}
-	if w.tlsConfig == nil {
+	if c.tlsConfig == nil {
 		return dialer.DialContext(ctx, "tcp", addr)
 	}
-	return (&tls.Dialer{NetDialer: dialer, Config: w.tlsConfig}).DialContext(ctx, "tcp", addr)
+	return (&tls.Dialer{NetDialer: dialer, Config: c.tlsConfig}).DialContext(ctx, "tcp", addr)
 }
 
-func (w *rawIngestConn) close() {
-	if w.conn != nil {
-		_ = w.conn.Close() // the connection is being discarded, so a close error does not matter
-		w.conn = nil
+func (c *rawIngestConn) close() {
+	if c.conn != nil {
+		_ = c.conn.Close() // the connection is being discarded, so a close error does not matter
+		c.conn = nil
 	}
 }
 
-func (w *rawIngestConn) roundTrip(body []byte) ([]byte, error) {
-	w.buf = append(w.buf[:0], "POST "+dmtv1connect.TrackerIngestProcedure+" HTTP/1.1\r\nHost: "...)
-	w.buf = append(w.buf, w.addr...)
-	if w.token != "" {
-		w.buf = append(append(w.buf, "\r\nAuthorization: Bearer "...), w.token...)
+func (c *rawIngestConn) roundTrip(body []byte) ([]byte, error) {
+	c.buf = append(c.buf[:0], "POST "+dmtv1connect.TrackerIngestProcedure+" HTTP/1.1\r\nHost: "...)
+	c.buf = append(c.buf, c.addr...)
+	if c.token != "" {
+		c.buf = append(append(c.buf, "\r\nAuthorization: Bearer "...), c.token...)
 	}
-	w.buf = append(w.buf, "\r\nContent-Type: application/proto\r\nConnect-Protocol-Version: 1\r\nContent-Length: "...)
-	w.buf = strconv.AppendInt(w.buf, int64(len(body)), 10)
-	w.buf = append(append(w.buf, "\r\n\r\n"...), body...)
-	// renew the deadline only occasionally; doing so for each request measurably slows the
-	// generator
-	if now := time.Now(); w.deadline.Sub(now) < attemptTimeout/2 {
-		w.deadline = now.Add(attemptTimeout)
-		if err := w.conn.SetDeadline(w.deadline); err != nil {
+	c.buf = append(c.buf, "\r\nContent-Type: application/proto\r\nConnect-Protocol-Version: 1\r\nContent-Length: "...)
+	c.buf = strconv.AppendInt(c.buf, int64(len(body)), 10)
+	c.buf = append(append(c.buf, "\r\n\r\n"...), body...)
+	// Renew the deadline only occasionally. Renewing it for each request measurably slows the load
+	// generator.
+	if now := time.Now(); c.deadline.Sub(now) < attemptTimeout/2 {
+		c.deadline = now.Add(attemptTimeout)
+		if err := c.conn.SetDeadline(c.deadline); err != nil {
 			return nil, err
 		}
 	}
-	if _, err := w.conn.Write(w.buf); err != nil {
+	if _, err := c.conn.Write(c.buf); err != nil {
 		return nil, err
 	}
-	length, after, err := w.readResponseHeader()
+	length, retryAfter, err := c.readResponseHeader()
 	if err != nil {
 		return nil, err
 	}
-	w.buf = append(w.buf[:0], make([]byte, length)...)
-	if _, err = io.ReadFull(w.responseReader, w.buf); err == nil && after > 0 {
-		err = overloadedError{after}
+	c.buf = append(c.buf[:0], make([]byte, length)...)
+	if _, err = io.ReadFull(c.responseReader, c.buf); err == nil && retryAfter > 0 {
+		err = overloadedError{retryAfter}
 	}
-	return w.buf, err
+	return c.buf, err
 }
 
 // readResponseHeader reads the status line and headers. It returns the length of the body and, for
 // a 429 response, the delay before a retry.
-func (w *rawIngestConn) readResponseHeader() (length int, after time.Duration, err error) {
-	status, err := w.responseReader.ReadSlice('\n')
+func (c *rawIngestConn) readResponseHeader() (length int, retryAfter time.Duration, err error) {
+	status, err := c.responseReader.ReadSlice('\n')
 	if err != nil {
 		return 0, 0, err
 	}
@@ -118,7 +118,7 @@ func (w *rawIngestConn) readResponseHeader() (length int, after time.Duration, e
 	length = -1
 	seconds := 0
 	for {
-		line, err := w.responseReader.ReadSlice('\n')
+		line, err := c.responseReader.ReadSlice('\n')
 		if err != nil {
 			return 0, 0, err
 		}

@@ -25,7 +25,7 @@ type resultPrinter struct {
 	streams       cli.Streams
 	output        *cli.Output
 	results       []benchResult
-	firstWriteErr error // first error from writing the output
+	firstWriteErr error
 }
 
 const resultRowFormat = "%-9s  %-28s %12s  %-10s  %s\n"
@@ -34,19 +34,19 @@ func newResultPrinter(s cli.Streams, o *cli.Output) *resultPrinter {
 	return &resultPrinter{streams: s, output: o}
 }
 
-func (r *resultPrinter) addResult(f benchResult) {
+func (r *resultPrinter) addResult(result benchResult) {
 	first := len(r.results) == 0
-	r.results = append(r.results, f)
+	r.results = append(r.results, result)
 	var err error
 	switch r.output.Format {
 	case "table":
 		if first {
 			_, err = fmt.Fprintf(r.streams.Out, resultRowFormat, "SCENARIO", "FIGURE", "VALUE", "UNIT", "NOTE")
 		}
-		_, werr := fmt.Fprintf(r.streams.Out, resultRowFormat, f.Scenario, f.Figure, formatResultValue(f.Value), f.Unit, cli.Cell(f.Note))
+		_, werr := fmt.Fprintf(r.streams.Out, resultRowFormat, result.Scenario, result.Figure, formatResultValue(result.Value), result.Unit, cli.Cell(result.Note))
 		err = errors.Join(err, werr)
 	case "csv":
-		t := cli.Table{Rows: [][]string{{f.Scenario, f.Figure, strconv.FormatFloat(f.Value, 'g', -1, 64), f.Unit, f.Note}}}
+		t := cli.Table{Rows: [][]string{{result.Scenario, result.Figure, strconv.FormatFloat(result.Value, 'g', -1, 64), result.Unit, result.Note}}}
 		if t.Header = []string{"scenario", "figure", "value", "unit", "note"}; !first {
 			t.Header, t.Rows = t.Rows[0], nil
 		}

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// processCPU is implemented only on Linux.
+// processCPU returns errors.ErrUnsupported, because CPU time is measured only on Linux.
 func processCPU(int) (time.Duration, error) { return 0, errors.ErrUnsupported }
 
-// deviceWrittenBytes is implemented only on Linux.
+// deviceWrittenBytes returns 0, because disk writes are measured only on Linux.
 func deviceWrittenBytes(string) uint64 { return 0 }

@@ -60,17 +60,17 @@ func readProcField(path, name string) (uint64, error) {
 
 // reportUsage reports the CPU time and disk writes of a load. No other load may run between the
 // snapshots before and after.
-func (b *scenarioRun) reportUsage(before, after resourceUsage, got *loadResult) {
+func (b *scenarioRun) reportUsage(before, after resourceUsage, result *loadResult) {
 	if before.memberCount == 0 || before.memberCount != after.memberCount {
 		return
 	}
 	n := float64(after.memberCount)
-	payload := float64(got.sketchCount) * b.meanSketchBytes
+	payload := float64(result.sketchCount) * b.meanSketchBytes
 	elapsed := after.takenAt.Sub(before.takenAt).Seconds()
 	cpu := after.membersCPUTime - before.membersCPUTime
-	b.reportResult("member_cpu", cpu.Seconds()*1e6/float64(got.sketchCount), "us/sketch", "all %d members together, %.2f cores", after.memberCount, cpu.Seconds()/elapsed)
+	b.reportResult("member_cpu", cpu.Seconds()*1e6/float64(result.sketchCount), "us/sketch", "all %d members together, %.2f cores", after.memberCount, cpu.Seconds()/elapsed)
 	own := after.generatorCPUTime - before.generatorCPUTime
-	b.reportResult("generator_cpu", own.Seconds()*1e6/float64(got.sketchCount), "us/sketch", "bench itself, %.2f cores", own.Seconds()/elapsed)
+	b.reportResult("generator_cpu", own.Seconds()*1e6/float64(result.sketchCount), "us/sketch", "bench itself, %.2f cores", own.Seconds()/elapsed)
 	if device := after.deviceWrittenBytes - before.deviceWrittenBytes; device > 0 && before.deviceWrittenBytes > 0 {
 		b.reportResult("device_written", float64(device)/n/payload, "B/B", "bytes written to the disk by all processes, per byte of sketches and per member")
 	}

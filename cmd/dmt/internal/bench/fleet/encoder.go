@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	// pointsPerRequest is Prometheus' default max_samples_per_send. A request is closed after the
-	// pod whose points reach this number.
+	// pointsPerRequest is Prometheus' default max_samples_per_send. A request is closed once it has
+	// this many points, but never in the middle of a pod's points.
 	pointsPerRequest = 2000
 
 	// zeroThreshold is the width of a native histogram's zero bucket, as in the defaults of
@@ -26,9 +26,9 @@ type seriesID struct{ name, pod, route, service, status string }
 //	Histogram    { 1: count, 3: sum, 4: schema, 5: zero threshold, 6: zero count,
 //	               11: Span { 1: offset, 2: length }, 12: deltas, 15: milliseconds }
 type remoteWriteEncoder struct {
-	finishedRequests [][]byte // finished requests, compressed with snappy
+	finishedRequests [][]byte // each is compressed with Snappy
 	openRequest      []byte
-	openPointCount   int // number of points in the open request
+	openPointCount   int
 
 	seriesBuf, pointBuf, nestedBuf, deltasBuf []byte // buffers that are reused for the nested protobuf messages
 }
@@ -55,7 +55,8 @@ func (e *remoteWriteEncoder) addPoint(id seriesID, h *histogram, firstBin int, u
 	e.openPointCount++
 }
 
-// appendBins appends a span for each run of non-empty bins to e.point, and then their deltas.
+// appendBins appends a span for each sequence of adjacent non-empty bins to e.pointBuf, and then
+// the differences between the bins' counts.
 func (e *remoteWriteEncoder) appendBins(h *histogram, firstBin int) {
 	e.deltasBuf = e.deltasBuf[:0]
 	var previous int64
@@ -79,7 +80,8 @@ func (e *remoteWriteEncoder) appendBins(h *histogram, firstBin int) {
 	e.pointBuf = appendBytes(e.pointBuf, 12, e.deltasBuf)
 }
 
-// closeRequestIfFull is called after the points of each pod. It closes the open request if that is full.
+// closeRequestIfFull closes the open request if it has at least pointsPerRequest points. It is
+// called after the points of each pod.
 func (e *remoteWriteEncoder) closeRequestIfFull() {
 	if e.openPointCount >= pointsPerRequest {
 		e.closeRequest()

@@ -27,8 +27,8 @@ const (
 	logLatencyStdDev = 0.7
 
 	// nativeSchema is the resolution of the native histograms: 8 bins per power of two.
-	nativeSchema = 3
-	binsPerLn    = (1 << nativeSchema) / math.Ln2
+	nativeSchema          = 3
+	binsPerNaturalLogUnit = (1 << nativeSchema) / math.Ln2
 
 	// binCount covers five standard deviations on each side of the median. About one latency in a
 	// million lies beyond that, and is clamped. Each bin costs 4 bytes per series.
@@ -65,9 +65,9 @@ func (c Config) Pod(service, replica int, at int64) string {
 	return fmt.Sprintf("%s-g%d-%d", Service(service), c.secondsSinceFirstDeploy(service, replica, at)/c.LifetimeSeconds, replica)
 }
 
-// secondsSinceFirstDeploy returns the time since the first pod of a replica started. Each service
-// is offset by the golden ratio, which spreads the rollouts of any number of services evenly over a
-// pod lifetime.
+// secondsSinceFirstDeploy returns the time since the first pod of a service's replica started. The
+// start times of the services are offset by multiples of the golden ratio, which spreads the
+// rollouts of any number of services evenly over a pod lifetime.
 func (c Config) secondsSinceFirstDeploy(service, replica int, at int64) int64 {
 	head := math.Mod(0.3+math.Phi*float64(service), 1) * float64(c.LifetimeSeconds)
 	return at - c.Begin + int64(head) + int64(replica)*rolloutGapSeconds
@@ -144,9 +144,9 @@ func (f *Fleet) scrapePod(i int, at int64) {
 		if !isNew {
 			f.totals.Values += h.count - before
 			if before == 0 {
-				// dmt releases differ on whether they ingest the first point of a series that
-				// appears after its pod's first scrape. All of them do if an empty point precedes
-				// it.
+				// Send an empty point first. dmt releases differ on whether they ingest the first
+				// point of a series that appears after its pod's first scrape, but all ingest it
+				// after an empty point.
 				f.encoder.addPoint(id, new(histogram), 0, at*1000-1)
 				f.totals.Points++
 			}
@@ -180,10 +180,10 @@ func trafficOf(service, replica, route, status int) trafficModel {
 	}
 }
 
-// firstBinIndex returns the native histogram index of histogram.bins[0]. The bin with index i ends at
-// exp(i/binsPerLn).
+// firstBinIndex returns the native histogram index of histogram.bins[0]. The bin with index i ends
+// at exp(i/binsPerNaturalLogUnit).
 func (t trafficModel) firstBinIndex() int {
-	return int(math.Ceil(t.logMedianSeconds*binsPerLn)) - binCount/2
+	return int(math.Ceil(t.logMedianSeconds*binsPerNaturalLogUnit)) - binCount/2
 }
 
 type histogram struct {
@@ -195,28 +195,28 @@ type histogram struct {
 // observeRequests simulates the requests of the given number of seconds, one request at a time.
 func (h *histogram) observeRequests(r *rand.Rand, t trafficModel, seconds int64) {
 	first := t.firstBinIndex()
-	least, most := (float64(first)-0.5)/binsPerLn, (float64(first+binCount)-1.5)/binsPerLn
+	least, most := (float64(first)-0.5)/binsPerNaturalLogUnit, (float64(first+binCount)-1.5)/binsPerNaturalLogUnit
 	for range drawPoisson(r, t.requestsPerSecond*float64(seconds)) {
 		ln := min(max(t.logMedianSeconds+logLatencyStdDev*r.NormFloat64(), least), most)
-		h.bins[int(math.Ceil(ln*binsPerLn))-first]++
+		h.bins[int(math.Ceil(ln*binsPerNaturalLogUnit))-first]++
 		h.sum += math.Exp(ln)
 		h.count++
 	}
 }
 
-// simulatePastRequests simulates the requests of the given number of seconds by drawing a count for each bin.
-// Its cost does not depend on the number of requests.
+// simulatePastRequests simulates the requests of the given number of seconds by drawing a count for
+// each bin. Its cost does not depend on the number of requests.
 func (h *histogram) simulatePastRequests(r *rand.Rand, t trafficModel, seconds int64) {
 	first := t.firstBinIndex()
 	cdf := func(bin int) float64 {
-		return math.Erfc((t.logMedianSeconds-float64(bin)/binsPerLn)/(logLatencyStdDev*math.Sqrt2)) / 2
+		return math.Erfc((t.logMedianSeconds-float64(bin)/binsPerNaturalLogUnit)/(logLatencyStdDev*math.Sqrt2)) / 2
 	}
 	lower := cdf(first - 1)
 	for i := range h.bins {
 		upper := cdf(first + i)
 		n := drawPoisson(r, t.requestsPerSecond*float64(seconds)*(upper-lower))
 		h.bins[i] += uint32(n)
-		h.sum += float64(n) * math.Exp((float64(first+i)-0.5)/binsPerLn)
+		h.sum += float64(n) * math.Exp((float64(first+i)-0.5)/binsPerNaturalLogUnit)
 		h.count += uint64(n)
 		lower = upper
 	}

@@ -107,7 +107,7 @@ func TestEncoder_AgreesWithTheTestEncoder(t *testing.T) {
 	}
 }
 
-func TestAnswer_SummaryAndDiff(t *testing.T) {
+func TestResult_SummaryAndDiff(t *testing.T) {
 	parse := func(data string) *Result {
 		t.Helper()
 		a, err := ParseAnswer([]byte(`{"data":` + data + `}`))

@@ -27,8 +27,8 @@ type numberKey struct {
 	histogramPart string // for a histogram, "count", "sum" or the range of a bin; otherwise empty
 }
 
-func (p numberKey) String() string {
-	return strings.TrimSpace(p.seriesLabels + " " + p.timestamp + " " + p.histogramPart)
+func (k numberKey) String() string {
+	return strings.TrimSpace(k.seriesLabels + " " + k.timestamp + " " + k.histogramPart)
 }
 
 // rawSample is the JSON of a timestamp and of its value, which is a number or a histogram.
@@ -40,7 +40,7 @@ type resultSeries struct {
 	Values, Histograms []rawSample
 }
 
-// ParseAnswer decodes the body of a response with status 200.
+// ParseAnswer decodes the body of a query response with status 200.
 func ParseAnswer(body []byte) (*Result, error) {
 	var response struct {
 		Data     json.RawMessage
@@ -49,33 +49,33 @@ func ParseAnswer(body []byte) (*Result, error) {
 	if err := json.Unmarshal(body, &response); err != nil {
 		return nil, fmt.Errorf("decode response: %w", err)
 	}
-	a := &Result{numberByKey: map[numberKey]float64{}}
-	read := a.readSeries
+	r := &Result{numberByKey: map[numberKey]float64{}}
+	read := r.readSeries
 	if strings.HasPrefix(string(response.Data), "[") {
-		read = a.readLabelValues
+		read = r.readLabelValues
 	}
 	if err := read(response.Data); err != nil {
 		return nil, fmt.Errorf("decode result: %w", err)
 	}
 	for _, w := range response.Warnings {
-		a.Summary += fmt.Sprintf("; warning: %.80s", w)
+		r.Summary += fmt.Sprintf("; warning: %.80s", w)
 	}
-	return a, nil
+	return r, nil
 }
 
-func (a *Result) readLabelValues(data []byte) error {
+func (r *Result) readLabelValues(data []byte) error {
 	var values []string
 	if err := json.Unmarshal(data, &values); err != nil {
 		return err
 	}
 	for _, v := range values {
-		a.numberByKey[numberKey{seriesLabels: v}]++
+		r.numberByKey[numberKey{seriesLabels: v}]++
 	}
-	a.Summary = fmt.Sprintf("%d label values", len(values))
+	r.Summary = fmt.Sprintf("%d label values", len(values))
 	return nil
 }
 
-func (a *Result) readSeries(data []byte) error {
+func (r *Result) readSeries(data []byte) error {
 	var d struct{ Result []resultSeries }
 	if err := json.Unmarshal(data, &d); err != nil {
 		return err
@@ -91,7 +91,7 @@ func (a *Result) readSeries(data []byte) error {
 		// fmt prints map keys in sorted order, so the text is canonical
 		labels := "{" + strings.TrimSuffix(strings.TrimPrefix(fmt.Sprint(s.Metric), "map["), "]") + "}"
 		for k, one := range samples {
-			v, err := a.readSample(numberKey{seriesLabels: labels, timestamp: string(one[0])}, one[1])
+			v, err := r.readSample(numberKey{seriesLabels: labels, timestamp: string(one[0])}, one[1])
 			if err != nil {
 				return err
 			}
@@ -101,14 +101,14 @@ func (a *Result) readSeries(data []byte) error {
 		}
 		points += len(samples)
 	}
-	a.Summary = fmt.Sprintf("%d series, %d points%s", len(d.Result), points, last)
+	r.Summary = fmt.Sprintf("%d series, %d points%s", len(d.Result), points, last)
 	return nil
 }
 
 // readSample stores a number or a histogram, and returns the number or the histogram's count.
-func (a *Result) readSample(at numberKey, value json.RawMessage) (float64, error) {
+func (r *Result) readSample(at numberKey, value json.RawMessage) (float64, error) {
 	if !strings.HasPrefix(string(value), "{") {
-		return a.readNumber(at, "", value)
+		return r.readNumber(at, "", value)
 	}
 	var h struct {
 		Count, Sum json.RawMessage
@@ -118,31 +118,31 @@ func (a *Result) readSample(at numberKey, value json.RawMessage) (float64, error
 		return 0, err
 	}
 	for _, b := range h.Buckets {
-		if _, err := a.readNumber(at, "bin "+string(b[1])+" to "+string(b[2]), b[3]); err != nil {
+		if _, err := r.readNumber(at, "bin "+string(b[1])+" to "+string(b[2]), b[3]); err != nil {
 			return 0, err
 		}
 	}
-	if _, err := a.readNumber(at, "sum", h.Sum); err != nil {
+	if _, err := r.readNumber(at, "sum", h.Sum); err != nil {
 		return 0, err
 	}
-	return a.readNumber(at, "count", h.Count)
+	return r.readNumber(at, "count", h.Count)
 }
 
-func (a *Result) readNumber(at numberKey, part string, quoted json.RawMessage) (float64, error) {
+func (r *Result) readNumber(at numberKey, part string, quoted json.RawMessage) (float64, error) {
 	at.histogramPart = part
 	v, err := strconv.ParseFloat(strings.Trim(string(quoted), `"`), 64)
-	a.numberByKey[at] = v
+	r.numberByKey[at] = v
 	return v, err
 }
 
 // Diff describes how two results differ, and returns "" if they agree. It ignores warnings,
 // rounding errors and the order of the series.
-func (a *Result) Diff(b *Result) string {
+func (r *Result) Diff(other *Result) string {
 	var shared, unequal int
 	var worst float64
 	var worstAt numberKey
-	for at, x := range a.numberByKey {
-		y, ok := b.numberByKey[at]
+	for at, x := range r.numberByKey {
+		y, ok := other.numberByKey[at]
 		if !ok {
 			continue
 		}
@@ -158,7 +158,7 @@ func (a *Result) Diff(b *Result) string {
 	if unequal > 0 {
 		parts = append(parts, fmt.Sprintf("%d of %d numbers differ, by up to %.3g %% at %v", unequal, shared, 100*worst, worstAt))
 	}
-	if unpaired := len(a.numberByKey) + len(b.numberByKey) - 2*shared; unpaired > 0 {
+	if unpaired := len(r.numberByKey) + len(other.numberByKey) - 2*shared; unpaired > 0 {
 		parts = append(parts, fmt.Sprintf("%d numbers are in only one result", unpaired))
 	}
 	return strings.Join(parts, "; ")
