@@ -48,12 +48,12 @@ func (s *Server) Backup(ctx context.Context, req *connect.Request[dmtv1.BackupRe
 
 // sendFileWithChecksum sends file in chunks, followed by a final message with its SHA-256.
 func sendFileWithChecksum(file io.Reader, send func(*dmtv1.BackupResponse) error) error {
-	sum, part := sha256.New(), make([]byte, backupChunkBytes)
+	sum, chunk := sha256.New(), make([]byte, backupChunkBytes)
 	for {
-		n, err := file.Read(part)
-		sum.Write(part[:n])
+		n, err := file.Read(chunk)
+		sum.Write(chunk[:n])
 		if n > 0 {
-			if err := send(&dmtv1.BackupResponse{Data: part[:n]}); err != nil {
+			if err := send(&dmtv1.BackupResponse{Data: chunk[:n]}); err != nil {
 				return err
 			}
 		}

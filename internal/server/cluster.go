@@ -30,10 +30,12 @@ func (s *Server) Status(ctx context.Context, req *connect.Request[dmtv1.StatusRe
 	return connect.NewResponse(s.statusForCaller(ctx)), nil
 }
 
-// statusForCaller returns the cluster status without the parts outside the caller's scope.
+// statusForCaller returns the cluster status. If the caller's token is limited to some metrics or
+// nodes, it omits the parts that could name other metrics or nodes.
 func (s *Server) statusForCaller(ctx context.Context) *dmtv1.StatusResponse {
 	res := s.clusterStatus(ctx)
-	if auth.CallerOf(ctx).Scoped { // alarms and limits may name metrics outside the token's scope
+	// alarms and limits may name metrics that the caller's token is not allowed to see
+	if auth.CallerOf(ctx).Scoped {
 		res.AlarmDetails, res.Warnings, res.Limits, res.Quarantines = nil, nil, nil, 0
 	}
 	return res
@@ -76,7 +78,7 @@ func (s *Server) localStatus() *dmtv1.StatusResponse {
 		res.LogHolds = append(res.LogHolds, &dmtv1.LogHold{Member: h.Member, Bytes: h.Bytes, LimitBytes: h.LimitBytes})
 	}
 	if s.hasUnprotectedMemberRoutes() {
-		res.Warnings = []string{unprotectedWarning}
+		res.Warnings = []string{unprotectedMembersWarning}
 	}
 	if s.tlsPolicy.certificates != nil {
 		res.CertificateEnds = timestamppb.New(s.tlsPolicy.certificates.Expiry())
@@ -200,13 +202,13 @@ func (s *Server) leadershipStartTime(ctx context.Context) time.Time {
 
 // waitForNextLeader returns the ID of the new leader after a leadership transfer, or "" if no new
 // leader appears within forward.ProbeTimeout. The transfer has succeeded in both cases.
-func (s *Server) waitForNextLeader(ctx context.Context, id string) string {
+func (s *Server) waitForNextLeader(ctx context.Context, targetID string) string {
 	ctx, cancel := context.WithTimeout(ctx, forward.ProbeTimeout)
 	defer cancel()
 	for {
 		v := s.forwarder.Leader()
 		// Just after the transfer, the forwarder's view may still show the previous leader.
-		if v.ID != "" && (v.ID == id || id == "" && v.ID != s.node.ID()) {
+		if v.ID != "" && (v.ID == targetID || targetID == "" && v.ID != s.node.ID()) {
 			return v.ID
 		}
 		select {

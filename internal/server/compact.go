@@ -94,7 +94,7 @@ func (s *Server) findOrStartCompaction(run uint64) (*compaction, error) {
 // wait blocks until the running compaction has finished. The server must be shutting down, so that
 // no new compaction can start.
 func (t *compactionTracker) wait() {
-	t.mu.Lock() // a concurrent start has joined the wait group before the lock is released
+	t.mu.Lock() // waits for a concurrent findOrStartCompaction, which adds to t.running while it holds the lock
 	defer t.mu.Unlock()
 	t.running.Wait()
 }

@@ -56,8 +56,9 @@ func (s *Server) MatchNodes(ctx context.Context, req *connect.Request[dmtv1.Matc
 	return connect.NewResponse(&dmtv1.MatchNodesResponse{Matches: api.NodeMatchesToProto(matches)}), nil
 }
 
-// escapeLiteralNodes turns the literal names of a request into patterns before it is forwarded.
-// The leader may be an older release, which ignores node_syntax.
+// escapeLiteralNodes converts literal node names to equivalent patterns before a request is
+// forwarded. The leader may run an older release, which ignores node_syntax and treats every name
+// as a pattern.
 func escapeLiteralNodes(nodes []string, syntax *string) ([]string, *string) {
 	if syntax == nil || *syntax != window.LiteralNodes.String() {
 		return nodes, syntax

@@ -21,8 +21,8 @@ const (
 	maxExpiryLead     = 14 * 24 * time.Hour
 
 	// issuerExpiryLead is the advance warning for a CA that expires before the member's
-	// certificate. It is longer because renewing the certificate does not help, and every client
-	// may need a new CA file.
+	// certificate. It is longer than maxExpiryLead because renewing the certificate does not help,
+	// and every client may need a new CA file.
 	issuerExpiryLead = 30 * 24 * time.Hour
 )
 

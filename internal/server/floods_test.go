@@ -65,7 +65,7 @@ func TestFloods_ExcessiveHTTP2Frames(t *testing.T) {
 		connect := func() net.Conn { return p.dial(t, p.clientTLS, "h2") }
 		// f sends frames and a ping, and reads until the ping is acknowledged or the connection
 		// ends.
-		f := func(desc, text string) (refused int) {
+		f := func(desc, text string) (rejected int) {
 			t.Helper()
 			conn := connect()
 			defer conn.Close()
@@ -73,14 +73,14 @@ func TestFloods_ExcessiveHTTP2Frames(t *testing.T) {
 			go func() { _, _ = io.WriteString(conn, http2Preface+text+http2Frame(pingFrame, 0, 0, "the last")) }()
 			err := readFrames(conn, func(kind byte, payload string) bool {
 				if kind == resetFrame {
-					refused++
+					rejected++
 				}
 				return kind != goAwayFrame && payload != "the last"
 			})
 			if errors.Is(err, os.ErrDeadlineExceeded) {
 				t.Errorf("%s: timed out without an acknowledgement or a disconnect", desc)
 			}
-			return refused
+			return rejected
 		}
 		var streams, resets strings.Builder
 		for i := range 300 {
@@ -89,8 +89,8 @@ func TestFloods_ExcessiveHTTP2Frames(t *testing.T) {
 		for i := range 3000 {
 			resets.WriteString(open(i, endStream) + http2Frame(resetFrame, 0, uint32(2*i+1), "\x00\x00\x00\x08"))
 		}
-		if refused := f("300 streams", streams.String()); refused != 50 {
-			t.Errorf("of 300 streams at once %d are rejected, want 50", refused)
+		if rejected := f("300 streams", streams.String()); rejected != 50 {
+			t.Errorf("of 300 streams at once %d are rejected, want 50", rejected)
 		}
 		f("streams that are reset", resets.String())
 		f("settings", strings.Repeat(http2Frame(settingsFrame, 0, 0, "\x00\x04\x00\x00\xff\xff"), testenv.Rounds(20_000, 100_000)))

@@ -57,8 +57,8 @@ func (s *Server) checkReady(requireLeader bool) error {
 	return nil
 }
 
-// Check implements the gRPC health protocol. The service name is either that of the Tracker
-// service, or empty for the whole server.
+// Check implements the gRPC health protocol. The request must name the Tracker service, or no
+// service to check the whole server.
 func (s *Server) Check(_ context.Context, req *grpchealth.CheckRequest) (*grpchealth.CheckResponse, error) {
 	if req.Service != "" && req.Service != dmtv1connect.TrackerName {
 		return nil, connect.NewError(connect.CodeNotFound, fmt.Errorf("unknown service %q", req.Service))

@@ -49,7 +49,7 @@ func TestPage_ComparesNodes(t *testing.T) {
 			for _, w := range want {
 				_, after, ok := strings.Cut(body, w)
 				if !ok {
-					t.Errorf("GET %s: no %q in what is left:\n%s", path, w, body)
+					t.Errorf("GET %s: no %q in the rest of the page:\n%s", path, w, body)
 					continue
 				}
 				body = after

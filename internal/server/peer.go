@@ -72,10 +72,10 @@ func (p peerService) ReadIndex(ctx context.Context, req *connect.Request[dmtv1.R
 }
 
 // checkClusterID rejects a caller from another cluster. The error names both cluster IDs.
-func (p peerService) checkClusterID(theirs string) error {
-	ours := p.node.ClusterID()
-	if theirs == ours {
+func (p peerService) checkClusterID(callerClusterID string) error {
+	ownClusterID := p.node.ClusterID()
+	if callerClusterID == ownClusterID {
 		return nil
 	}
-	return p.errMapper.Map(&raftfsm.ClusterIDError{Ours: ours, Theirs: theirs})
+	return p.errMapper.Map(&raftfsm.ClusterIDError{Ours: ownClusterID, Theirs: callerClusterID})
 }

@@ -15,8 +15,9 @@ import (
 // to the response.
 const maxSettledProducers = 4096
 
-// Settled returns the resolved sequence numbers of the given producers. The read is linearizable,
-// so it includes every batch that was acknowledged before the request.
+// Settled returns, for each given producer, the sequence numbers that the deduplication table
+// records as resolved. The read is linearizable, so it includes every batch that was acknowledged
+// before the request.
 func (s *Server) Settled(ctx context.Context, req *connect.Request[dmtv1.SettledRequest]) (*connect.Response[dmtv1.SettledResponse], error) {
 	requested := req.Msg.GetProducers()
 	if n := len(requested); n > maxSettledProducers {

@@ -20,8 +20,8 @@ const (
 	// to a slow client holds about 8 MiB and a read transaction.
 	maxStreamedResults = 200
 
-	// nodesPerMessage is the number of nodes in one message of NodesStream, which then has about 50
-	// KiB.
+	// nodesPerMessage is the number of nodes in one message of NodesStream. A full message has
+	// about 50 KiB.
 	nodesPerMessage = 1000
 )
 
@@ -117,8 +117,8 @@ func sketchesToProto(rows []storage.Row) []*dmtv1.BucketSketch {
 	return sketches
 }
 
-// flattenSketches converts layered sketches to encoding 1, for a client that supports only that
-// encoding.
+// flattenSketches converts layered sketches to unlayered sketches (encoding 1), for a client that
+// supports only that encoding.
 //
 // If a sketch cannot be converted, the error has the code Unimplemented. Old clients report that
 // code as a rejection even in the middle of a stream, but would mistake most other codes for an

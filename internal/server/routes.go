@@ -57,9 +57,10 @@ func (s *Server) trackerRoutes(options connect.HandlerOption) []route.Route {
 	return []route.Route{
 		atLeader(dmtv1connect.TrackerIngestProcedure, route.Write, route.Ingest),
 		atLeader(dmtv1connect.TrackerAddValuesProcedure, route.Write, route.Ingest),
-		// the handler requires Write if the request carries values
+		// the HandInStreams handler also requires the Write permission if the request carries
+		// values
 		atLeader(dmtv1connect.TrackerHandInStreamsProcedure, route.ReadOrWrite, route.Ingest),
-		// any role suffices, because a caller must know the random producer IDs
+		// any role may call Settled, because the caller must already know the random producer IDs
 		rpc(dmtv1connect.TrackerSettledProcedure, route.AnyRole, route.Unary),
 		{Pattern: dmtv1connect.TrackerStatusProcedure, Permission: route.AnyRole, Handler: tracker, AtLeader: true, Diagnostic: true},
 		rpc(dmtv1connect.TrackerQueryProcedure, route.Read, route.Unary),

@@ -74,7 +74,8 @@ func withStreamDeadlines(next http.Handler) http.Handler {
 }
 
 // streamRequestBody clears the read deadline once the whole request has been read. net/http keeps
-// reading to detect a disconnect, and would otherwise time out.
+// reading from the connection to detect a disconnect, and the deadline would make that read end the
+// RPC.
 type streamRequestBody struct {
 	io.ReadCloser
 	responseController *http.ResponseController

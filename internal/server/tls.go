@@ -21,10 +21,10 @@ const (
 	PlainDialed   PlainText = "dial"   // accept and dial plain text
 )
 
-// tlsPolicy decides which connections use TLS. A member with both certificates and a
-// secret is moving from the secret to certificates, so the secret stays in force.
+// tlsPolicy decides which connections use TLS. A member with both certificates and a member secret
+// is migrating to certificates, and keeps requiring TLS from other members throughout.
 type tlsPolicy struct {
-	certificates, memberSecret *certs.Identity // certificates and memberSecret may each be nil
+	certificates, memberSecret *certs.Identity // each identity is nil if it is not configured
 	plainTextPolicy            PlainText
 }
 
@@ -32,8 +32,8 @@ func (o *Options) tlsPolicy() tlsPolicy {
 	return tlsPolicy{o.Certificates, o.MemberSecret, o.PlainText}
 }
 
-// dialCertificate returns the identity for connections to members, or nil for plain text.
-func (p tlsPolicy) dialCertificate() *certs.Identity {
+// dialIdentity returns the TLS identity for connections to other members, or nil for plain text.
+func (p tlsPolicy) dialIdentity() *certs.Identity {
 	switch {
 	case p.certificates != nil && p.plainTextPolicy != PlainDialed:
 		return p.certificates
@@ -64,21 +64,22 @@ func (s *Server) certificateAlarms() (alarms []raftfsm.Alarm) {
 	raise := func(name, text string) {
 		alarms = append(alarms, raftfsm.Alarm{Name: name, Text: fmt.Sprintf("%s at %s %s", s.node.ID(), s.advertiseAddr, text)})
 	}
-	if p := s.tlsPolicy.memberSecret; p != nil {
-		if err := p.Err(); err != nil {
+	if identity := s.tlsPolicy.memberSecret; identity != nil {
+		if err := identity.Err(); err != nil {
 			raise(alarmCertificate, "keeps its old member secret, as the new one cannot be used: "+err.Error())
 		}
 		if !s.tlsPolicy.requiresMemberTLS() {
 			raise(alarmCertificate, "accepts members without the secret: start it with --plain-text refuse once all members dial with it")
 		}
 	}
-	if p := s.tlsPolicy.certificates; p != nil {
-		if err := p.Err(); err != nil {
+	if identity := s.tlsPolicy.certificates; identity != nil {
+		if err := identity.Err(); err != nil {
 			raise(alarmCertificate, "keeps its old certificate, as the new one cannot be used: "+err.Error())
 		}
-		if text := describeChainExpiry(p.Chain(), time.Now()); text != "" {
+		if text := describeChainExpiry(identity.Chain(), time.Now()); text != "" {
 			raise(alarmExpiry, text)
-			// also raise the certificate alarm, which existing alert rules watch for expiry
+			// Also raise the "certificate" alarm, because existing alert rules rely on it to detect
+			// expiry.
 			alarms = append(alarms, raftfsm.Alarm{Name: alarmCertificate})
 		}
 		if !s.tlsPolicy.requiresClientTLS() {
@@ -91,7 +92,7 @@ func (s *Server) certificateAlarms() (alarms []raftfsm.Alarm) {
 const (
 	alarmCertificate = "certificate"
 
-	unprotectedWarning = "members are not authenticated, so anyone who reaches a member's port can bypass the tokens: " +
+	unprotectedMembersWarning = "members are not authenticated, so anyone who reaches a member's port can bypass the tokens: " +
 		"give all members a shared secret (--member-secret-file) or certificates, as docs/security.md describes"
 )
 
@@ -101,8 +102,8 @@ func (s *Server) hasUnprotectedMemberRoutes() bool {
 	return !s.tlsPolicy.requiresMemberTLS() && s.auth.HasTokens()
 }
 
-// warnIfMemberRoutesUnprotected logs unprotectedWarning once if members are not authenticated: at startup if
-// the cluster has tokens, or else when the first token appears.
+// warnIfMemberRoutesUnprotected logs unprotectedMembersWarning once if members are not authenticated: at
+// startup if the cluster has tokens, or else when the first token appears.
 func (s *Server) warnIfMemberRoutesUnprotected() {
 	if s.tlsPolicy.requiresMemberTLS() {
 		return
@@ -114,5 +115,5 @@ func (s *Server) warnIfMemberRoutesUnprotected() {
 		case <-time.After(time.Second):
 		}
 	}
-	s.log.Warn(unprotectedWarning)
+	s.log.Warn(unprotectedMembersWarning)
 }

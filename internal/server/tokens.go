@@ -22,7 +22,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// validRoles lists the roles that a token may have.
 var validRoles = []string{tokens.RoleRead, tokens.RoleWrite, tokens.RoleAdmin, tokens.RoleMetrics}
 
 // defaultOldSecretLifetime is how long a token's previous secret stays valid after a rotation,
@@ -47,7 +46,8 @@ func (s *Server) Tokens(ctx context.Context, req *connect.Request[dmtv1.TokensRe
 // SetToken creates a token, or rotates its secret. Repeating the request with the same secret
 // changes nothing.
 func (s *Server) SetToken(ctx context.Context, req *connect.Request[dmtv1.SetTokenRequest]) (*connect.Response[dmtv1.Token], error) {
-	// a leader of an older release would not check the expiry
+	// Before cluster format 1, check the token's expiry on this member, because the leader may run
+	// an older release without that check.
 	if req.Msg.GetRotate() && !s.node.FormatEnabled(storage.ClusterFormat1) {
 		list := s.node.Store().Tokens()
 		if at := slices.IndexFunc(list, func(t storage.Token) bool { return t.Name == req.Msg.GetToken().GetName() }); at >= 0 {
@@ -140,7 +140,8 @@ func checkTokenNotExpired(t storage.Token, now time.Time) error {
 		"token %q %s, so a new secret would not work: rotate it with a new expiry (--expires)", t.Name, describeExpiry(time.UnixMilli(t.ExpiresMs), now))
 }
 
-// validateNewToken validates a requested token and converts it to its stored form, without a secret.
+// validateNewToken validates a requested token and converts it to its stored form, without a
+// secret.
 func validateNewToken(t *dmtv1.Token, now time.Time) (storage.Token, error) {
 	next := storage.Token{Name: t.GetName(), Role: t.GetRole(), Metrics: t.GetMetrics(), Nodes: t.GetNodes(), CreatedMs: now.UnixMilli()}
 	fail := func(field, message, limit string) (storage.Token, error) {

@@ -14,8 +14,8 @@ const upstreamDrainTimeout = 3 * time.Second
 const exposedUpstreamWarning = "the cluster has no tokens, so every client of this member can query the upstream Prometheus " +
 	"with the member's credentials: create tokens, as docs/security.md describes"
 
-// newUpstreamClient returns the client of the upstream Prometheus, or nil if there is none.
-// The client holds no resources before its first call.
+// newUpstreamClient returns the client of the upstream Prometheus, or nil if no upstream is
+// configured. The client holds no resources before its first call.
 func newUpstreamClient(o Options, serverMetrics *metrics.Metrics) (*upstream.Client, error) {
 	cfg := o.Upstream
 	if cfg.URL == "" {

@@ -14,7 +14,7 @@ import (
 )
 
 // Verify starts a verification on every member and returns its ID. If a verification is already
-// running, Verify returns the ID of that one.
+// running, Verify returns the ID of the running verification.
 func (s *Server) Verify(ctx context.Context, req *connect.Request[dmtv1.VerifyRequest]) (*connect.Response[dmtv1.VerifyResponse], error) {
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, _ *dmtv1.VerifyRequest) (*dmtv1.VerifyResponse, error) {
 		id, index, err := s.node.Verify(ctx)

@@ -45,20 +45,21 @@ func (s *Server) Watch(ctx context.Context, req *connect.Request[dmtv1.WatchRequ
 
 // watch is the state of one Watch RPC, which reruns a query whenever its data changes.
 type watch struct {
-	server          *Server
-	query           *dmtv1.QueryRequest
-	metric          window.Metric // empty if the query selects several metrics
-	pollInterval    time.Duration
-	afterIndex      uint64 // results with a lower applied index are not sent
-	clientHasResult bool   // the client already has the result at afterIndex, and the query window is fixed
+	server       *Server
+	query        *dmtv1.QueryRequest
+	metric       window.Metric // empty if the query selects several metrics
+	pollInterval time.Duration
+	afterIndex   uint64 // results with a lower applied index are not sent
+	// the client already has the result at afterIndex, and the query's time window does not move
+	clientHasInitialResult bool
 
 	send func(*dmtv1.WatchResponse) error
 
-	lastResult      *dmtv1.QueryResponse
-	lastChangeIndex uint64 // lastResult includes all changes up to this log index
-	lastQueryAt     time.Time
-	lastSentAt      time.Time
-	missedResults   bool // the client may have missed results, so the next result is marked with Gap
+	lastResult           *dmtv1.QueryResponse
+	lastChangeIndex      uint64 // lastResult includes all changes up to this log index
+	lastQueryAt          time.Time
+	lastSentAt           time.Time
+	mayHaveMissedResults bool // the client may have missed results, so the next result is marked with Gap
 }
 
 func (s *Server) newWatch(m *dmtv1.WatchRequest) (*watch, error) {
@@ -81,8 +82,8 @@ func (s *Server) newWatch(m *dmtv1.WatchRequest) (*watch, error) {
 	if metric, one := selector.Metric(); one {
 		w.metric = metric
 	}
-	w.clientHasResult = w.afterIndex > 0 && !moving
-	w.missedResults = w.afterIndex > 0
+	w.clientHasInitialResult = w.afterIndex > 0 && !moving
+	w.mayHaveMissedResults = w.afterIndex > 0
 	return w, nil
 }
 
@@ -138,7 +139,7 @@ func (w *watch) rerunQuery(ctx context.Context, changedIndex uint64) error {
 	same := false
 	if w.lastResult != nil {
 		same = api.SameAnswer(w.lastResult, res.Msg)
-	} else if w.clientHasResult {
+	} else if w.clientHasInitialResult {
 		// Read the index of the last change again. The query waited for this member to catch up, so
 		// its result may include changes after changedIndex.
 		if changedIndex, err = w.server.node.Store().ChangedAt(w.metric); err != nil {
@@ -150,7 +151,7 @@ func (w *watch) rerunQuery(ctx context.Context, changedIndex uint64) error {
 	if same {
 		return nil
 	}
-	return w.sendAndDetectGap(&dmtv1.WatchResponse{Answer: res.Msg, Gap: w.missedResults})
+	return w.sendAndDetectGap(&dmtv1.WatchResponse{Answer: res.Msg, Gap: w.mayHaveMissedResults})
 }
 
 // sendAndDetectGap sends a message. If sending takes longer than the watch interval, the client may
@@ -162,10 +163,10 @@ func (w *watch) sendAndDetectGap(m *dmtv1.WatchResponse) error {
 	}
 	w.lastSentAt = time.Now()
 	if m.Answer != nil {
-		w.missedResults = false
+		w.mayHaveMissedResults = false
 	}
 	if w.lastSentAt.Sub(began) > w.pollInterval {
-		w.missedResults = true
+		w.mayHaveMissedResults = true
 	}
 	return nil
 }

@@ -22,7 +22,7 @@ func TestWatch_MarksAGapAfterASlowSend(t *testing.T) {
 			return nil
 		}}
 		for _, takes = range []time.Duration{0, 900 * time.Millisecond, 3 * time.Second, 0, 0} {
-			if err := w.sendAndDetectGap(&dmtv1.WatchResponse{Answer: &dmtv1.QueryResponse{}, Gap: w.missedResults}); err != nil {
+			if err := w.sendAndDetectGap(&dmtv1.WatchResponse{Answer: &dmtv1.QueryResponse{}, Gap: w.mayHaveMissedResults}); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -33,8 +33,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
-// These are the default budgets, which New multiplies by its scale. Larger budgets absorb longer
-// bursts, but add no throughput, because all writes wait for the same Raft log.
+// These constants are the default limits of a Controller, which New multiplies by its scale
+// argument. Larger limits absorb longer bursts, but add no throughput, because all writes wait for
+// the same Raft log.
 const (
 	maxInFlight = 4096 // concurrent requests; each holds a body chunk, a goroutine stack and its header
 
@@ -50,8 +51,8 @@ const (
 // for a forwarded request.
 const memoryWaitTimeout = 2 * time.Second
 
-// maxUnchargedBytes is the size below which member and diagnostic requests need no
-// reservation, so that health checks, read indexes and the status never queue.
+// maxUnchargedBytes is the size below which requests from members and diagnostic requests need no
+// memory reservation, so that heartbeats, read index requests and status requests never queue.
 const maxUnchargedBytes = 512
 
 // Controller delays and rejects requests while the member is at capacity, so that
@@ -102,11 +103,11 @@ func (c *Controller) Wrap(next http.Handler) http.Handler {
 }
 
 func (c *Controller) admitAndServe(next http.Handler, w http.ResponseWriter, r *http.Request) {
-	t := &requestTicket{controller: c, responseWriter: w, arrivedAt: time.Now()}
+	t := &requestResources{controller: c, responseWriter: w, arrivedAt: time.Now()}
 	defer t.release()
 	// WithContext copies r, so net/http keeps the original body, which it needs to close the
 	// connection cleanly.
-	r = r.WithContext(context.WithValue(r.Context(), ticketContextKey{}, t))
+	r = r.WithContext(context.WithValue(r.Context(), resourcesContextKey{}, t))
 	if r.ContentLength != 0 {
 		r.Body = http.MaxBytesReader(w, r.Body, maxDrainBytes)
 	}
@@ -139,8 +140,8 @@ func (c *Controller) admitAndServe(next http.Handler, w http.ResponseWriter, r *
 	next.ServeHTTP(w, r)
 }
 
-// requestTicket holds the buffer and the memory reservations of one request.
-type requestTicket struct {
+// requestResources holds the buffer and the memory reservations of one request.
+type requestResources struct {
 	controller           *Controller
 	responseWriter       http.ResponseWriter
 	arrivedAt            time.Time
@@ -149,64 +150,65 @@ type requestTicket struct {
 	memoryReservation    *Reservation
 }
 
-type ticketContextKey struct{}
+type resourcesContextKey struct{}
 
 // admit buffers and decompresses the body of r, reserves memory for decoding it, and replaces
 // r.Body. It returns a *connect.Error for overload, and another error type for an invalid body.
-func (t *requestTicket) admit(r *http.Request) error {
+func (res *requestResources) admit(r *http.Request) error {
 	if r.Method == http.MethodGet && r.URL.RawQuery != "" {
 		// Connect accepts a message in the URL, and no handler reads the body of a GET.
 		query := r.URL.Query()
 		if query.Get("compression") == "gzip" {
-			return t.reserveCapacity(r, api.MaxRequestBytes)
+			return res.reserveCapacity(r, api.MaxRequestBytes)
 		}
-		return t.reserveCapacity(r, int64(len(query.Get("message"))))
+		return res.reserveCapacity(r, int64(len(query.Get("message"))))
 	}
 	encoding := extractEncoding(r.Header)
 	if r.ContentLength == 0 {
 		return nil
 	}
-	if err := t.bufferBody(r, encoding.envelopeSizeBytes+api.MaxRequestBytes); err != nil {
+	if err := res.bufferBody(r, encoding.envelopeSizeBytes+api.MaxRequestBytes); err != nil {
 		return err
 	}
-	r.Body = io.NopCloser(&t.body)
-	for size := encoding.declaredDecompressedSize(&t.body); ; size = api.MaxRequestBytes {
-		if err := t.reserveCapacity(r, size); err != nil {
+	r.Body = io.NopCloser(&res.body)
+	for size := encoding.declaredDecompressedSize(&res.body); ; size = api.MaxRequestBytes {
+		if err := res.reserveCapacity(r, size); err != nil {
 			return err
 		}
-		if err := encoding.decompress(&t.body, size); !errors.Is(err, errTooLong) || size == api.MaxRequestBytes {
+		if err := encoding.decompress(&res.body, size); !errors.Is(err, errTooLong) || size == api.MaxRequestBytes {
 			return err
 		}
-		t.releaseCapacity() // the declared decompressed size was too low, so queue again with the maximum size
+		res.releaseCapacity() // the declared decompressed size was too low, so queue again with the maximum size
 	}
 }
 
 // bufferBody reads a body of at most limit bytes into memory.
-func (t *requestTicket) bufferBody(r *http.Request, limit int64) error {
-	t.body = bodyBuffer{sharedUsedBytes: &t.controller.bufferedBytes, sharedLimitBytes: t.controller.maxBufferedBytes}
+func (res *requestResources) bufferBody(r *http.Request, limit int64) error {
+	res.body = bodyBuffer{sharedUsedBytes: &res.controller.bufferedBytes, sharedLimitBytes: res.controller.maxBufferedBytes}
 	if isFromMember(r) {
-		// extra capacity, so that the leader's own clients cannot lock out forwarded requests
-		t.body.sharedLimitBytes += t.body.sharedLimitBytes / 2
+		// Requests from members get a higher limit, so that the leader's own clients cannot lock
+		// out forwarded requests.
+		res.body.sharedLimitBytes += res.body.sharedLimitBytes / 2
 	}
-	err := t.body.fillFrom(stallTimeoutReader{r.Body, &t.body, t.responseWriter}, limit)
+	err := res.body.fillFrom(stallTimeoutReader{r.Body, &res.body, res.responseWriter}, limit)
 	if err == nil {
 		return nil
 	}
-	size := max(t.body.sizeBytes, r.ContentLength)
-	t.body.free()
+	size := max(res.body.sizeBytes, r.ContentLength)
+	res.body.free()
 	drainBody(r)
 	if !errors.Is(err, errBuffersFull) {
 		return err
 	}
 	if isClientWrite(r) {
-		return t.rejectWrite(r, size)
+		return res.rejectWrite(r, size)
 	}
 	return errOverloaded(shortRetryDelay, "too many large requests are arriving")
 }
 
 // reserveCapacity waits until there is capacity to decompress and decode a message of size bytes.
-func (t *requestTicket) reserveCapacity(r *http.Request, size int64) error {
-	c := t.controller
+func (res *requestResources) reserveCapacity(r *http.Request, size int64) error {
+	c := res.controller
 	memory := &c.largeWriteMemory
 	switch {
 	case size < maxUnchargedBytes && (isFromMember(r) || route.FromContext(r.Context()).Diagnostic):
@@ -214,38 +216,40 @@ func (t *requestTicket) reserveCapacity(r *http.Request, size int64) error {
 	case size < LargeWriteBytes && (isFromMember(r) || isClientWrite(r)):
 		memory = &c.smallWriteMemory
 	case size < LargeWriteBytes:
-		memory = &c.smallReadMemory // a separate budget, so that writes that wait for a leader do not block stale reads
+		// small reads have their own budget, so that writes waiting for a leader do not block stale
+		// reads
+		memory = &c.smallReadMemory
 	case isClientWrite(r):
-		if t.releaseWriteCapacity = c.writeLimiter.acquire(r.Context(), size); t.releaseWriteCapacity == nil {
-			return t.rejectWrite(r, size)
+		if res.releaseWriteCapacity = c.writeLimiter.acquire(r.Context(), size); res.releaseWriteCapacity == nil {
+			return res.rejectWrite(r, size)
 		}
 	case !isFromMember(r):
 		memory = &c.largeReadMemory
 	}
-	if t.memoryReservation = memory.reserve(r.Context(), maxMessageMemoryBytes(r.Header, size), memoryWaitTimeout); t.memoryReservation == nil {
+	if res.memoryReservation = memory.reserve(r.Context(), maxMessageMemoryBytes(r.Header, size), memoryWaitTimeout); res.memoryReservation == nil {
 		return errOverloaded(shortRetryDelay, "no memory is free to decode the request")
 	}
 	return nil
 }
 
-func (t *requestTicket) releaseCapacity() {
-	t.memoryReservation.Release()
-	if t.releaseWriteCapacity != nil {
-		t.releaseWriteCapacity()
-		t.releaseWriteCapacity = nil
+func (res *requestResources) releaseCapacity() {
+	res.memoryReservation.Release()
+	if res.releaseWriteCapacity != nil {
+		res.releaseWriteCapacity()
+		res.releaseWriteCapacity = nil
 	}
 }
 
 // release frees all resources. It is idempotent.
-func (t *requestTicket) release() {
-	t.body.free()
-	t.releaseCapacity()
+func (res *requestResources) release() {
+	res.body.free()
+	res.releaseCapacity()
 }
 
 // ReservePoints waits until the request in ctx may allocate size bytes for decoded points. The
 // caller must release the reservation.
 func ReservePoints(ctx context.Context, size int64) (r *Reservation, err error) {
-	if t, ok := ctx.Value(ticketContextKey{}).(*requestTicket); ok {
+	if t, ok := ctx.Value(resourcesContextKey{}).(*requestResources); ok {
 		if r = t.controller.pointMemory.reserve(ctx, size, memoryWaitTimeout); r == nil {
 			return nil, errOverloaded(shortRetryDelay, "no memory is free to decode the points")
 		}

@@ -18,19 +18,20 @@ const maxRejectionDelay = 3 * time.Second
 // Receiving a body only to reject it takes CPU time from the admitted writes. The member therefore
 // waits for the first part of the retry delay itself, before it responds. That slows down clients
 // that retry at once, and adds no delay for clients that honour Retry-After.
-func (t *requestTicket) rejectWrite(r *http.Request, size int64) *connect.Error {
-	t.release()
-	c := t.controller
+func (res *requestResources) rejectWrite(r *http.Request, size int64) *connect.Error {
+	res.release()
+	c := res.controller
 	delay, limit := c.writeLimiter.scheduleRetry(size), maxRejectionDelay
 	if timeout, ok := timeoutFromHeader(r.Header); ok {
 		limit = min(limit, timeout-timeout/10) // respond before the client's timeout
 	}
-	hold := min(delay-shortRetryDelay, limit-time.Since(t.arrivedAt))
-	// delay only at low load, so that waiting rejections cannot lock out other requests
-	if hold > 0 && c.requestCount.Load() <= c.maxRequests/2 {
+	responseDelay := min(delay-shortRetryDelay, limit-time.Since(res.arrivedAt))
+	// Delay the response only while at most half of the request limit is in use, so that delayed
+	// rejections cannot lock out other requests.
+	if responseDelay > 0 && c.requestCount.Load() <= c.maxRequests/2 {
 		select {
-		case <-time.After(hold):
-			delay -= hold
+		case <-time.After(responseDelay):
+			delay -= responseDelay
 		case <-r.Context().Done():
 		}
 	}

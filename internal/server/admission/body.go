@@ -47,8 +47,9 @@ type bodyBuffer struct {
 	sharedLimitBytes, chargedBytes int64
 }
 
-// fillFrom appends the content of r to the buffer. It fails with errTooLong if the size exceeds limit.
-// Memory is charged as the bytes arrive, so a client holds only as much memory as it has sent.
+// fillFrom appends the content of r to the buffer. It fails with errTooLong if the size exceeds
+// limit. Bytes count against the shared limit as they arrive, so a client holds only as much memory
+// as it has sent.
 func (b *bodyBuffer) fillFrom(r io.Reader, limit int64) error {
 	for {
 		if b.sizeBytes == int64(len(b.chunks))*chunkBytes {
@@ -85,15 +86,15 @@ type stallTimeoutReader struct {
 	responseWriter http.ResponseWriter
 }
 
-func (g stallTimeoutReader) Read(p []byte) (int, error) {
-	if g.buffer.chargedBytes == 0 {
-		return g.body.Read(p)
+func (r stallTimeoutReader) Read(p []byte) (int, error) {
+	if r.buffer.chargedBytes == 0 {
+		return r.body.Read(p)
 	}
 	// Use a timer, because setting a read deadline for each read would override the deadline of the
 	// whole request.
 	aborted := make(chan error, 1)
-	timer := time.AfterFunc(stallTimeout, func() { aborted <- http.NewResponseController(g.responseWriter).SetReadDeadline(time.Now()) })
-	n, err := g.body.Read(p)
+	timer := time.AfterFunc(stallTimeout, func() { aborted <- http.NewResponseController(r.responseWriter).SetReadDeadline(time.Now()) })
+	n, err := r.body.Read(p)
 	if !timer.Stop() {
 		return n, errors.Join(os.ErrDeadlineExceeded, <-aborted)
 	}

@@ -44,7 +44,7 @@ func ShrinkToDecoded(ctx context.Context, size, elements int) {
 }
 
 func shrinkReservation(ctx context.Context, size int64) {
-	if t, ok := ctx.Value(ticketContextKey{}).(*requestTicket); ok {
+	if t, ok := ctx.Value(resourcesContextKey{}).(*requestResources); ok {
 		t.memoryReservation.Shrink(size)
 	}
 }
@@ -83,9 +83,9 @@ func (shrinkReservationInterceptor) WrapStreamingHandler(next connect.StreamingH
 	}
 }
 
-// shrinkingStreamConn shrinks the memory reservation of a streaming RPC to one copy of its request,
-// because the stream may last for days. The list elements need no reservation: a request with long
-// lists is invalid and ends at once.
+// shrinkingStreamConn shrinks the memory reservation of a streaming RPC to the encoded size of its
+// request, because the stream may last for days. No memory stays reserved for the elements of
+// repeated fields: a request with very many elements is invalid, so its RPC ends at once.
 type shrinkingStreamConn struct {
 	connect.StreamingHandlerConn
 	ctx context.Context //nolint:containedctx // scoped to one RPC

@@ -35,7 +35,7 @@ const (
 //
 // Each member limits its own clients. The leader does not limit forwarded writes again.
 type writeLimiter struct {
-	byteBudget                         // the budget's mutex also guards the fields below
+	byteBudget                         // the mutex of byteBudget also guards the other fields of writeLimiter
 	meanLatency          time.Duration // moving average of the latency of admitted writes
 	lastScheduledRetryAt time.Time     // latest retry time given to a rejected write
 }
@@ -65,8 +65,9 @@ func (l *writeLimiter) adaptCapacity(size int64, took time.Duration, abandoned b
 	l.meanLatency += (took - l.meanLatency) / 8
 	switch {
 	case took > targetWriteLatency:
-		// Shrink the capacity. If all writes in progress are this slow, together they multiply it
-		// by targetWriteLatency/took.
+		// Shrink the capacity in proportion to this write's size. If all writes in progress take
+		// equally long, their adjustments together multiply the capacity by
+		// targetWriteLatency/took.
 		l.capacityBytes = max(minWriteCapacity, l.capacityBytes-size+int64(float64(size)*float64(targetWriteLatency)/float64(took)))
 	case l.usedBytes >= l.capacityBytes && !abandoned:
 		// Grow the capacity only while it is fully used. A fast write at low load does not show

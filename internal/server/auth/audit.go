@@ -35,7 +35,7 @@ type auditLog struct {
 	mu                sync.Mutex // guards the fields below
 	currentUnixSecond int64
 	denialsThisSecond int
-	suppressedCount   int // denials not logged since the last line
+	suppressedCount   int // denials that were not logged since the last logged denial
 }
 
 // denialLoggerContextKey is the context key of the logging function that AuditDenial calls.
@@ -107,7 +107,8 @@ func (a *auditLog) logAction(ctx context.Context, procedure string, req any, err
 // backups, which expose all data. A forwarded RPC is audited by the follower, not by the leader.
 func isAuditedAction(ctx context.Context, spec connect.Spec, header http.Header) bool {
 	permission := route.FromContext(ctx).Permission
-	// The only Tracker RPC that a member calls for itself, without forwarding, is Join.
+	// A Tracker RPC on a member route that is not marked as forwarded can only be Join, which is an
+	// administrative change.
 	administrative := permission == route.Admin || permission == route.Member && strings.HasPrefix(spec.Procedure, "/"+dmtv1connect.TrackerName)
 	return administrative && !api.IsForwarded(header) && (spec.IdempotencyLevel != connect.IdempotencyNoSideEffects || spec.Procedure == dmtv1connect.TrackerBackupProcedure)
 }

@@ -66,9 +66,10 @@ type Config struct {
 	Audit     *slog.Logger
 
 	RequireTLS       bool
-	RequireMemberTLS bool     // require TLS on member routes
-	AnyHost          bool     // accept every Host header
-	Hosts            []string // accepted Host names unless AnyHost is set, besides IP addresses and local names
+	RequireMemberTLS bool // require TLS on member routes
+	AnyHost          bool // accept every Host header
+	// unless AnyHost is set, only these Host names, IP addresses and local names are accepted
+	Hosts []string
 }
 
 // Authorizer identifies callers and enforces the permissions of routes.
@@ -79,7 +80,7 @@ type Authorizer struct {
 	crossOriginProtection http.CrossOriginProtection
 	tokensSynced          chan struct{} // closed by SyncTokens once the token list is current
 
-	// refreshLock is a channel so that waiting for it can time out. It guards the fields below.
+	// refreshLock guards the fields below. It is a channel so that waiting for it can time out.
 	refreshLock          chan struct{}
 	lastRefreshStartedAt time.Time
 	lastRefreshSucceeded bool
@@ -96,7 +97,7 @@ func (a *Authorizer) AuditInterceptor() connect.Interceptor { return a.audit }
 // HasTokens reports whether this member's state contains any tokens.
 func (a *Authorizer) HasTokens() bool { return len(a.cfg.Store.Tokens()) > 0 }
 
-// CallerByName returns the holder of the named token, or nil if there is none.
+// CallerByName returns the holder of the named token, or nil if no such token exists.
 func (a *Authorizer) CallerByName(name string) *Caller {
 	return a.tokenCache.callerByName(a.cfg.Store.Tokens(), name)
 }
@@ -137,7 +138,8 @@ func (a *Authorizer) Wrap(next http.Handler) http.Handler {
 		if c.Scoped {
 			ctx = storage.VisibleNames(ctx, c.allowedMetrics.Match)
 		}
-		// the goroutine gets a clone of the request, because handlers modify its header
+		// reauthorizeStream gets a clone of the request, because handlers modify the request's
+		// header.
 		if rt.Kind == route.ServerStream {
 			var cancel context.CancelCauseFunc
 			ctx, cancel = context.WithCancelCause(ctx)
@@ -200,8 +202,8 @@ func (a *Authorizer) identifyClient(r *http.Request, permission route.Permission
 		}
 	}
 	allowsAnonymous := r.TLS == nil || len(r.TLS.PeerCertificates) > 0
-	// Wait for the tokens, except on AnyRole routes of a member without tokens: Status must work
-	// before the tokens are synchronised.
+	// Wait until this member has the cluster's current tokens. Routes that are open to any role
+	// skip the wait while the member has no tokens, so that Status works during startup.
 	if len(list) > 0 || permission != route.AnyRole || !allowsAnonymous {
 		var err error
 		if list, err = a.waitForTokens(r); err != nil {
@@ -263,14 +265,14 @@ func tokenSecretOf(r *http.Request) string {
 }
 
 // checkOrigin guards against other sites that are open in the user's browser. It rejects
-// cross-origin changes (CSRF). Where no credentials are needed, it also rejects unknown host names
-// (DNS rebinding). Member routes without TLS need no credentials, so they get the host check too.
+// cross-origin changes (CSRF). For requests that need no credentials, which includes member routes
+// without TLS, it also rejects unknown host names (DNS rebinding).
 func (a *Authorizer) checkOrigin(r *http.Request, asMember bool) error {
 	if err := a.crossOriginProtection.Check(r); err != nil {
 		return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonOrigin, "", ""), "request from a web page of another site: %v", err)
 	}
 	if a.cfg.AnyHost || certs.IsMember(r) || !asMember && a.HasTokens() {
-		return nil // no host check: the request needs credentials, which another site does not have
+		return nil // skip the host check: it is disabled, or the request needs credentials that another site lacks
 	}
 	host := r.Host
 	if h, _, err := net.SplitHostPort(host); err == nil {

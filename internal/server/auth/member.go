@@ -52,16 +52,17 @@ func (a *Authorizer) identifyMember(r *http.Request) (*Caller, error) {
 	case a.cfg.RequireMemberTLS:
 		return deny("the connection does not use the member secret: start all members with the same --member-secret-file")
 	}
-	switch trace := proxy.Evidence(r); {
-	case trace == "":
+	switch evidence := proxy.Evidence(r); {
+	case evidence == "":
 		return &Caller{role: tokens.RoleAdmin}, nil
 	case a.HasTokens():
-		return deny("the request came through a proxy (%s): members must reach each other directly", trace)
+		return deny("the request came through a proxy (%s): members must reach each other directly", evidence)
 	}
 	return a.anonymousCaller(""), nil
 }
 
-// clientCertificateName returns the common name of the client certificate, if there is one.
+// clientCertificateName returns the common name of the client certificate, or "" without a
+// certificate.
 func clientCertificateName(r *http.Request) string {
 	if r.TLS == nil || len(r.TLS.PeerCertificates) == 0 {
 		return ""

@@ -59,8 +59,8 @@ func (a *Authorizer) TokensSynced() bool {
 	}
 }
 
-// isLeaderlessTooLong reports whether the member has had no leader for longer than maxTokenStaleness.
-// Requests then use the local tokens without waiting for synchronisation.
+// isLeaderlessTooLong reports whether the member has had no leader for longer than
+// maxTokenStaleness. Requests then use the local tokens without waiting for synchronisation.
 func (a *Authorizer) isLeaderlessTooLong() bool {
 	v := a.cfg.Forwarder.Leader()
 	_, formed := a.cfg.Store.Cluster()
@@ -106,7 +106,8 @@ func (a *Authorizer) refreshTokens(ctx context.Context) bool {
 	}
 	if !a.lastRefreshStartedAt.After(called) {
 		time.Sleep(time.Until(a.lastRefreshStartedAt.Add(minRefreshInterval)))
-		// not cancelled with this request, because concurrent callers share the result
+		// The refresh is not cancelled with this request, because concurrent callers share its
+		// result.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), refreshTimeout)
 		defer cancel()
 		a.lastRefreshStartedAt = time.Now()

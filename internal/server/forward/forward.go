@@ -56,8 +56,8 @@ type Forwarder struct {
 
 // New starts tracking the leader of node. onForward is called for each
 // attempt that goes to another member.
-func New(node Node, pool *peer.Pool, errs rpcerr.Mapper, onForward func()) *Forwarder {
-	return &Forwarder{node: node, peers: pool, errMapper: errs, onForward: onForward, leaderTracker: startLeaderTracker(node.Leader, node.Changed)}
+func New(node Node, pool *peer.Pool, errMapper rpcerr.Mapper, onForward func()) *Forwarder {
+	return &Forwarder{node: node, peers: pool, errMapper: errMapper, onForward: onForward, leaderTracker: startLeaderTracker(node.Leader, node.Changed)}
 }
 
 // Close stops tracking the leader and wakes all waiting requests.
@@ -72,8 +72,8 @@ type TrackerMethod[Req, Res any] = func(dmtv1connect.TrackerClient, context.Cont
 // AtLeader runs req on the leader: it calls local if this member leads, and forwards req with
 // remote otherwise. It retries during an election, and returns errors as *connect.Error.
 //
-// The request must be safe to repeat. Retries are marked, so that the leader can report the effect
-// of an earlier attempt.
+// The request must be safe to repeat. Retries are marked as such, so that the leader can report the
+// effect of an earlier attempt.
 func AtLeader[Req, Res any](
 	ctx context.Context, f *Forwarder, req *connect.Request[Req],
 	local func(context.Context, *Req) (*Res, error),
@@ -174,7 +174,8 @@ func newForwardedRequest[Req any](ctx context.Context, f *Forwarder, req *Req) *
 func Retry[Res any](ctx context.Context, f *Forwarder, forwarded bool, try func(context.Context) (Res, error)) (Res, error) {
 	until := time.Now().Add(RetryTimeout)
 	if deadline, ok := ctx.Deadline(); ok {
-		// Respond with the cause shortly before the client times out.
+		// End the attempts shortly before the client's deadline, so that the client receives the
+		// cause of the failure.
 		early := deadline.Add(-min(time.Until(deadline)/10, time.Second))
 		if early.Before(until) {
 			until = early

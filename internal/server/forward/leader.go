@@ -24,8 +24,8 @@ type leaderTracker struct {
 	wg      sync.WaitGroup
 }
 
-// startLeaderTracker starts a goroutine that publishes each change in the result of leader. changed
-// returns a channel that is closed when the leader may have changed.
+// startLeaderTracker starts a goroutine that calls leader and publishes each new result. The
+// changed function returns a channel that is closed when the leader may have changed.
 func startLeaderTracker(leader func() (id, address string), changed func() <-chan struct{}) *leaderTracker {
 	ctx, stop := context.WithCancel(context.Background())
 	l := &leaderTracker{stop: stop}

@@ -38,7 +38,8 @@ var (
 func Wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		contentType := r.Header.Get("Content-Type")
-		unclean := strings.Contains(r.URL.Path, "/../") // http.ServeMux redirects such a path
+		// http.ServeMux redirects a path with "..", so it is passed on unchanged
+		unclean := strings.Contains(r.URL.Path, "/../")
 		if unclean || !strings.HasPrefix(r.URL.Path, trackerPathPrefix) || strings.HasPrefix(contentType, "application/grpc") || strings.HasPrefix(contentType, "application/connect") {
 			next.ServeHTTP(w, r)
 			return
@@ -62,23 +63,23 @@ func Wrap(next http.Handler) http.Handler {
 func checkRPCRequest(r *http.Request) (err *connect.Error, status int) {
 	name := strings.TrimPrefix(r.URL.Path, trackerPathPrefix)
 	method := trackerMethods.ByName(protoreflect.Name(name))
-	kind, _, _ := strings.Cut(r.Header.Get("Content-Type"), ";")
-	kind = strings.ToLower(strings.TrimSpace(kind))
+	mediaType, _, _ := strings.Cut(r.Header.Get("Content-Type"), ";")
+	mediaType = strings.ToLower(strings.TrimSpace(mediaType))
 	switch {
 	case method == nil:
 		return api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonUnknownMethod, "path", ""),
 			"path: there is no method %.80q; the methods are %s", name, strings.Join(trackerMethodNames(), ", ")), http.StatusNotFound
 	case r.Method == http.MethodGet && r.URL.Query().Has("message") && isReadOnly(method):
-		return nil, 0 // a Connect GET request
+		return nil, 0 // the Connect protocol allows GET for read-only RPCs
 	case r.Method != http.MethodPost:
 		return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonHTTPMethod, "method", http.MethodPost),
 			"method: %.20s is not allowed; send a POST with the request as JSON: curl -H 'Content-Type: application/json' -d '{}' %s", r.Method, shell.Quote("http://"+r.Host+r.URL.Path)), http.StatusMethodNotAllowed
-	case kind == "application/json":
-		r.Header.Set("Content-Type", kind) // drop any charset: JSON is always UTF-8
-	case kind != "application/proto" || method.IsStreamingServer():
+	case mediaType == "application/json":
+		r.Header.Set("Content-Type", mediaType) // drop any charset: JSON is always UTF-8
+	case mediaType != "application/proto" || method.IsStreamingServer():
 		problem := "the header is missing"
-		if kind != "" {
-			problem = fmt.Sprintf("%.80q is not supported", kind)
+		if mediaType != "" {
+			problem = fmt.Sprintf("%.80q is not supported", mediaType)
 		}
 		return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonContentType, "Content-Type", "application/json"),
 			"Content-Type: %s; send the header Content-Type: application/json", problem), http.StatusUnsupportedMediaType
@@ -157,7 +158,7 @@ func (e *jsonError) copyDetailToTopLevel() {
 			e.Reason, e.Field, e.Limit, e.Leader, e.RetryAfterMs = d.GetReason(), d.GetField(), d.GetLimit(), d.GetLeader(), d.GetRetryAfterMs()
 		}
 	}
-	// this text is Connect's error for an oversized body of unknown length
+	// Connect reports an oversized body of unknown length with this message and without a detail.
 	if e.Reason == "" && strings.Contains(e.Message, "larger than configured max") {
 		e.Reason, e.Limit = api.ReasonTooLarge, fmt.Sprint(api.MaxRequestBytes)
 		e.Message = fmt.Sprintf("request of more than %d bytes; send it in parts", api.MaxRequestBytes)
@@ -189,7 +190,7 @@ func writeError(w http.ResponseWriter, status int, e *jsonError) {
 	_, _ = io.Copy(w, &b) // fails only if the client has disconnected
 }
 
-// errorBufferingWriter passes a response through, but buffers a Connect error so that it can
+// errorBufferingWriter passes a response through, but buffers a Connect error so that the error can
 // be rewritten.
 type errorBufferingWriter struct {
 	http.ResponseWriter
@@ -197,34 +198,34 @@ type errorBufferingWriter struct {
 	bufferedBody   bytes.Buffer
 }
 
-func (h *errorBufferingWriter) WriteHeader(status int) {
-	if status >= 400 && h.bufferedStatus == 0 && h.Header().Get("Content-Type") == "application/json" && h.Header().Get("Content-Encoding") == "" {
-		h.bufferedStatus = status
+func (w *errorBufferingWriter) WriteHeader(status int) {
+	if status >= 400 && w.bufferedStatus == 0 && w.Header().Get("Content-Type") == "application/json" && w.Header().Get("Content-Encoding") == "" {
+		w.bufferedStatus = status
 		return
 	}
-	h.ResponseWriter.WriteHeader(status)
+	w.ResponseWriter.WriteHeader(status)
 }
 
-func (h *errorBufferingWriter) Write(b []byte) (int, error) {
-	if h.bufferedStatus != 0 {
-		return h.bufferedBody.Write(b)
+func (w *errorBufferingWriter) Write(b []byte) (int, error) {
+	if w.bufferedStatus != 0 {
+		return w.bufferedBody.Write(b)
 	}
-	return h.ResponseWriter.Write(b)
+	return w.ResponseWriter.Write(b)
 }
 
 // Unwrap lets http.ResponseController reach the underlying writer.
-func (h *errorBufferingWriter) Unwrap() http.ResponseWriter { return h.ResponseWriter }
+func (w *errorBufferingWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // writeBufferedError writes the buffered error, if any.
-func (h *errorBufferingWriter) writeBufferedError() {
-	if h.bufferedStatus == 0 {
+func (w *errorBufferingWriter) writeBufferedError() {
+	if w.bufferedStatus == 0 {
 		return
 	}
 	e := &jsonError{}
-	if err := json.Unmarshal(h.bufferedBody.Bytes(), e); err != nil {
-		h.ResponseWriter.WriteHeader(h.bufferedStatus)
-		_, _ = h.bufferedBody.WriteTo(h.ResponseWriter) // fails only if the client has disconnected
+	if err := json.Unmarshal(w.bufferedBody.Bytes(), e); err != nil {
+		w.ResponseWriter.WriteHeader(w.bufferedStatus)
+		_, _ = w.bufferedBody.WriteTo(w.ResponseWriter) // fails only if the client has disconnected
 		return
 	}
-	writeError(h.ResponseWriter, h.bufferedStatus, e)
+	writeError(w.ResponseWriter, w.bufferedStatus, e)
 }

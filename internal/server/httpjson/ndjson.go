@@ -16,9 +16,9 @@ import (
 // cannot parse. A client that sends plain JSON therefore gets one JSON object per
 // line.
 
-// prefixBytes is the size of Connect's message prefix: one byte of flags and a big-endian uint32
+// messagePrefixBytes is the size of Connect's message prefix: one byte of flags and a big-endian uint32
 // length.
-const prefixBytes = 5
+const messagePrefixBytes = 5
 
 // endStreamFlag marks the last message of a Connect stream, which carries the stream's error, if
 // any.
@@ -38,7 +38,7 @@ func serveNDJSON(next http.Handler, w http.ResponseWriter, r *http.Request) {
 			io.Reader
 			io.Closer
 		}{io.MultiReader(bytes.NewReader(prefix), r.Body), r.Body}
-		r.ContentLength += prefixBytes
+		r.ContentLength += messagePrefixBytes
 	}
 	r.Header.Set("Content-Type", "application/connect+json")
 	next.ServeHTTP(&ndjsonWriter{ResponseWriter: w}, r)
@@ -47,31 +47,31 @@ func serveNDJSON(next http.Handler, w http.ResponseWriter, r *http.Request) {
 // ndjsonWriter converts a Connect stream to newline-delimited JSON.
 type ndjsonWriter struct {
 	http.ResponseWriter
-	messagePrefix  []byte // prefix of the current message
+	messagePrefix  []byte // flags and length of the current message
 	remainingBytes int    // bytes of the current message that have not been written yet
 	endMessage     []byte // content of the end-of-stream message
 	bodyStarted    bool   // part of the response body has been written
 }
 
 // WriteHeader defers status 200, because the stream may still begin with an error.
-func (l *ndjsonWriter) WriteHeader(status int) {
+func (w *ndjsonWriter) WriteHeader(status int) {
 	if status != http.StatusOK {
-		l.ResponseWriter.WriteHeader(status)
+		w.ResponseWriter.WriteHeader(status)
 	}
 }
 
-func (l *ndjsonWriter) Write(b []byte) (int, error) {
+func (w *ndjsonWriter) Write(b []byte) (int, error) {
 	size := len(b)
 	for len(b) > 0 {
-		if n := min(len(b), prefixBytes-len(l.messagePrefix)); n > 0 {
-			l.messagePrefix, b = append(l.messagePrefix, b[:n]...), b[n:]
-			if len(l.messagePrefix) == prefixBytes {
-				l.remainingBytes = int(binary.BigEndian.Uint32(l.messagePrefix[1:]))
+		if n := min(len(b), messagePrefixBytes-len(w.messagePrefix)); n > 0 {
+			w.messagePrefix, b = append(w.messagePrefix, b[:n]...), b[n:]
+			if len(w.messagePrefix) == messagePrefixBytes {
+				w.remainingBytes = int(binary.BigEndian.Uint32(w.messagePrefix[1:]))
 			}
 			continue
 		}
-		n := min(len(b), l.remainingBytes)
-		if err := l.writeChunk(b[:n]); err != nil {
+		n := min(len(b), w.remainingBytes)
+		if err := w.writeChunk(b[:n]); err != nil {
 			return size - len(b), err
 		}
 		b = b[n:]
@@ -80,52 +80,52 @@ func (l *ndjsonWriter) Write(b []byte) (int, error) {
 }
 
 // writeChunk writes part of a message, and a newline once the message is complete.
-func (l *ndjsonWriter) writeChunk(b []byte) error {
-	l.remainingBytes -= len(b)
-	whole := l.remainingBytes == 0
-	if l.messagePrefix[0]&endStreamFlag != 0 {
-		if l.endMessage = append(l.endMessage, b...); whole {
-			return l.writeStreamError()
+func (w *ndjsonWriter) writeChunk(b []byte) error {
+	w.remainingBytes -= len(b)
+	whole := w.remainingBytes == 0
+	if w.messagePrefix[0]&endStreamFlag != 0 {
+		if w.endMessage = append(w.endMessage, b...); whole {
+			return w.writeStreamError()
 		}
 		return nil
 	}
-	if !l.bodyStarted {
-		l.bodyStarted = true
-		l.Header().Set("Content-Type", "application/x-ndjson")
+	if !w.bodyStarted {
+		w.bodyStarted = true
+		w.Header().Set("Content-Type", "application/x-ndjson")
 	}
-	if _, err := l.ResponseWriter.Write(b); err != nil || !whole {
+	if _, err := w.ResponseWriter.Write(b); err != nil || !whole {
 		return err
 	}
-	l.messagePrefix = l.messagePrefix[:0]
-	_, err := io.WriteString(l.ResponseWriter, "\n")
+	w.messagePrefix = w.messagePrefix[:0]
+	_, err := io.WriteString(w.ResponseWriter, "\n")
 	return err
 }
 
 // writeStreamError reports the stream's error, if any. It writes an error response if nothing was
 // sent yet, and otherwise a last line with the key "error".
-func (l *ndjsonWriter) writeStreamError() error {
+func (w *ndjsonWriter) writeStreamError() error {
 	var end struct {
 		Error *jsonError `json:"error"`
 	}
-	if err := json.Unmarshal(l.endMessage, &end); err != nil || end.Error == nil {
+	if err := json.Unmarshal(w.endMessage, &end); err != nil || end.Error == nil {
 		return err
 	}
-	if !l.bodyStarted {
+	if !w.bodyStarted {
 		var code connect.Code
 		_ = code.UnmarshalText([]byte(end.Error.Code)) // an unknown code becomes status 500
-		writeError(l.ResponseWriter, api.HTTPStatus(code), end.Error)
+		writeError(w.ResponseWriter, api.HTTPStatus(code), end.Error)
 		return nil
 	}
 	end.Error.copyDetailToTopLevel()
-	return json.NewEncoder(l.ResponseWriter).Encode(end)
+	return json.NewEncoder(w.ResponseWriter).Encode(end)
 }
 
 // Unwrap lets http.ResponseController reach the underlying writer.
-func (l *ndjsonWriter) Unwrap() http.ResponseWriter { return l.ResponseWriter }
+func (w *ndjsonWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // Flush implements http.Flusher. Connect calls it after each message.
-func (l *ndjsonWriter) Flush() {
-	if l.bodyStarted {
-		_ = http.NewResponseController(l.ResponseWriter).Flush() // if the client has disconnected, the next write fails
+func (w *ndjsonWriter) Flush() {
+	if w.bodyStarted {
+		_ = http.NewResponseController(w.ResponseWriter).Flush() // if the client has disconnected, the next write fails
 	}
 }

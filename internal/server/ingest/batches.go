@@ -47,20 +47,20 @@ func (in *Ingester) IngestBatches(ctx context.Context, req *connect.Request[dmtv
 
 // submitRequest makes one attempt to ingest req, coalesced with concurrent requests.
 func (in *Ingester) submitRequest(ctx context.Context, req *dmtv1.IngestRequest, forwarded bool) (*dmtv1.IngestResponse, error) {
-	to := in.forwardCoalescer
+	target := in.forwardCoalescer
 	switch {
 	case in.node.IsLeader():
-		to = in.commitCoalescer
+		target = in.commitCoalescer
 	case forwarded:
 		return nil, rpcerr.ErrNotLeader
 	}
-	return to.ingest(ctx, req)
+	return target.ingest(ctx, req)
 }
 
 // commitRequest validates and commits a single request on the leader.
 func (in *Ingester) commitRequest(ctx context.Context, req *dmtv1.IngestRequest) (*dmtv1.IngestResponse, error) {
-	a := in.commitRequests(ctx, []*dmtv1.IngestRequest{req})[0]
-	return a.response, a.err
+	result := in.commitRequests(ctx, []*dmtv1.IngestRequest{req})[0]
+	return result.response, result.err
 }
 
 // commitRequests validates requests and commits them in one log entry. An invalid
@@ -76,8 +76,8 @@ func (in *Ingester) commitRequests(ctx context.Context, reqs []*dmtv1.IngestRequ
 	results := make([]requestResult, len(reqs))
 	batches := make([]*validate.Batch, 0, len(reqs))
 	for i, req := range reqs {
-		// Check the format again, because a follower of an older release forwards requests without
-		// this check.
+		// Check the cluster format on the leader too, because a follower of an older release
+		// forwards requests without this check.
 		if results[i].err = in.checkEntriesSupported(req); results[i].err != nil {
 			continue
 		}
@@ -108,8 +108,8 @@ func (in *Ingester) buildIngestResponse(validator *validate.Validator, req *dmtv
 		switch o.Status {
 		case storage.Applied:
 		case storage.Duplicate:
-			// The first commit of this batch chose the rejected entries, by an earlier clock. Only
-			// their number is stored, so the response cannot list them.
+			// The entries to reject were decided when this batch was first committed, at an earlier
+			// log clock. Only their number is stored, so the response cannot list them.
 			r.Status, r.Refused = dmtv1.BatchResult_DUPLICATE, nil
 		default:
 			return nil, errorForOutcome(o, validate.BatchField(i))

@@ -16,9 +16,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// The leader assembles classic histograms from their series in memory. A request commits the
-// scrapes that it completes before it gets its response. A background loop commits the scrapes that
-// have finished waiting for further series.
+// The leader assembles classic histograms from their series in memory. If a request delivers the
+// last series of a scrape, that scrape is committed before the response is sent. A background loop
+// commits the scrapes whose wait for further series has ended.
 
 // assemblyInterval is how often the background loop commits classic histograms. A longer interval
 // delays waiting scrapes; a shorter one makes smaller log entries.
@@ -26,7 +26,8 @@ const assemblyInterval = time.Second
 
 var errFutureSample = intake.NewRejection("bad_time", "the sample's timestamp is in the future")
 
-// commitRemoteWrite stores the native histograms of a request, and the classic ones that it completes.
+// commitRemoteWrite stores the native histograms of a request, and the classic histograms whose
+// last series the request delivers.
 func (in *Ingester) commitRemoteWrite(ctx context.Context, token string, points []intake.Point, report *remoteWriteReport) error {
 	input := report.classicSamples
 	input.Samples = in.dropRejectedSamples(token, input.Samples, report.Report)
@@ -42,14 +43,15 @@ func (in *Ingester) commitRemoteWrite(ctx context.Context, token string, points 
 	return api.Error(connect.CodeUnavailable, detail, "too many scrapes of a classic histogram wait for their other series; send the request again")
 }
 
-// dropRejectedSamples rejects the samples that the token may not write. It also rejects samples from the
-// future, which would make all later samples of their histogram appear late. It reuses the slice.
+// dropRejectedSamples rejects the samples that the token may not write. It also rejects samples
+// from the future, which would make all later samples of their histogram appear late. It reuses the
+// slice.
 func (in *Ingester) dropRejectedSamples(token string, samples []assembly.Sample, report *remotewrite.Report) []assembly.Sample {
 	allowed := func(*assembly.Series) bool { return true }
 	if token != "" {
-		sender := in.callerByName(token)
+		caller := in.callerByName(token)
 		allowed = func(s *assembly.Series) bool {
-			return sender != nil && sender.CheckWrite(string(s.Metric), s.Node) == nil
+			return caller != nil && caller.CheckWrite(string(s.Metric), s.Node) == nil
 		}
 	}
 	newest := in.node.Now().Add(window.MaxFuture).UnixNano()
@@ -84,10 +86,10 @@ func (in *Ingester) readStoredLayouts(ctx context.Context, keys []stream.Key) (m
 	return layouts, nil
 }
 
-// commitAssembledHistograms commits the assembled histograms in b together with points. After a retryable
-// error, the assembler keeps b for another attempt.
+// commitAssembledHistograms commits the assembled histograms in b together with points. After a
+// retryable error, the assembler keeps b for another attempt.
 func (in *Ingester) commitAssembledHistograms(ctx context.Context, token string, points []intake.Point, b *assembly.Batch, report Report) error {
-	retry := true // the initial value applies after a panic
+	retry := true // stays true after a panic, so that the assembler keeps the batch
 	defer func() { in.assembler.Finish(b, retry) }()
 	in.metrics.ObserveAssembly(b.Events, b.SizeBytes)
 	if len(b.Points) > 0 {
@@ -104,7 +106,7 @@ func (in *Ingester) commitAssembledHistograms(ctx context.Context, token string,
 // runAssemblyLoop commits the classic histogram scrapes that become due while this member leads. It
 // runs until ctx ends.
 func (in *Ingester) runAssemblyLoop(ctx context.Context) {
-	var logLimit logRateLimiter
+	var logLimiter logRateLimiter
 	for tick := time.Tick(assemblyInterval); ; {
 		select {
 		case <-tick:
@@ -116,23 +118,23 @@ func (in *Ingester) runAssemblyLoop(ctx context.Context) {
 			in.metrics.ObserveAssembly([assembly.Events]uint64{}, 0)
 			continue
 		}
-		if err := in.commitDueScrapes(ctx, &logLimit); err != nil && ctx.Err() == nil && logLimit.allow("failed", time.Minute) {
+		if err := in.commitDueScrapes(ctx, &logLimiter); err != nil && ctx.Err() == nil && logLimiter.allow("failed", time.Minute) {
 			in.errMapper.Log.Info("classic histograms not committed, will retry", "error", err)
 		}
 	}
 }
 
-// commitDueScrapes commits assembled scrapes until no scrape is due. Rejections are logged, because
-// no sender is waiting for a response. A sender gets the error when a later request completes a
-// scrape that is rejected for the same reason.
-func (in *Ingester) commitDueScrapes(ctx context.Context, logLimit *logRateLimiter) error {
+// commitDueScrapes commits the classic histogram scrapes whose wait for further series has ended.
+// Rejections are logged, because no sender is waiting for a response. A sender sees such an error
+// only if a later request completes a scrape that is rejected for the same reason.
+func (in *Ingester) commitDueScrapes(ctx context.Context, logLimiter *logRateLimiter) error {
 	for {
 		b, report := in.assembler.Due(time.Now()), &remoteWriteReport{Report: new(remotewrite.Report)}
 		if err := in.commitAssembledHistograms(ctx, "", nil, b, report); err != nil || len(b.Points) == 0 {
 			return err
 		}
 		in.metrics.ObserveRemoteWrite(report.Report)
-		if report.RejectedCount > 0 && logLimit.allow("refused", time.Minute) {
+		if report.RejectedCount > 0 && logLimiter.allow("refused", time.Minute) {
 			in.errMapper.Log.Warn("classic histograms rejected", "detail", report.Text())
 		}
 	}

@@ -76,7 +76,7 @@ func TestClassic_ChecksTheTokenBeforeAssembly(t *testing.T) {
 		in := newTestIngester(t, validate.Limits{})
 		in.RemoteWriteHandler(remotewrite.Options{})
 		in.callerByName = func(string) *auth.Caller { return nil }
-		res, err := in.commitPayload(t.Context(), &dmtv1.PeerExportRequest{Protocol: remoteWriteName, Token: "revoked", Body: writetest.Request(infBucketSeries("a", time.Now(), 1))})
+		res, err := in.commitPayload(t.Context(), &dmtv1.PeerExportRequest{Protocol: remoteWriteV1ProtocolName, Token: "revoked", Body: writetest.Request(infBucketSeries("a", time.Now(), 1))})
 		if err != nil || len(res.GetRefusals()) != 1 {
 			t.Errorf("commitPayload = %v, %v, want one rejection", res, err)
 		}

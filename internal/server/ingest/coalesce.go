@@ -23,8 +23,8 @@ const (
 	maxGroupBytes    = 256 << 10
 	maxGroupRequests = 512
 
-	// maxCoalescedBytes is the size from which a request is sent alone. Coalescing such a request
-	// would save little, and would delay the small requests in its group.
+	// maxCoalescedBytes is the size at or above which a request is sent alone. Coalescing such a
+	// request would save little, and would delay the small requests in its group.
 	maxCoalescedBytes = admission.LargeWriteBytes
 
 	// lingerTime is how long the leader collects requests while other calls are in
@@ -43,8 +43,8 @@ type coalescer struct {
 
 	mu             sync.Mutex // guards the fields below
 	queue          []*queuedRequests
-	isFormingGroup bool // a call has started but has not yet taken its group from the queue
-	callsInFlight  int  // includes a call that has not yet taken its group
+	isFormingGroup bool // a runCall goroutine has started but has not yet dequeued its requests
+	callsInFlight  int  // includes a call that has not yet dequeued its requests
 	closed         bool
 
 	callGoroutines sync.WaitGroup
@@ -150,8 +150,8 @@ func (c *coalescer) enqueue(w *queuedRequests) bool {
 	return true
 }
 
-// maybeStartCall starts a call for the queued requests. It does nothing if a started call has yet
-// to take its group, or if maxConcurrentCalls calls are in flight. The caller holds mu.
+// maybeStartCall starts a call for the queued requests. It does nothing if an earlier call has yet
+// to dequeue its requests, or if maxConcurrentCalls calls are in flight. The caller holds mu.
 func (c *coalescer) maybeStartCall() {
 	if len(c.queue) > 0 && !c.isFormingGroup && c.callsInFlight < maxConcurrentCalls {
 		c.isFormingGroup = true
@@ -180,8 +180,8 @@ func (c *coalescer) hasOtherCallsInFlight() bool {
 	return c.callsInFlight > 1
 }
 
-// dequeueGroup removes the next group from the queue. It skips cancelled requests, and returns nil
-// if no other request is queued.
+// dequeueGroup removes the next group of requests from the queue. It discards cancelled requests,
+// and returns nil if the queue held only cancelled requests.
 func (c *coalescer) dequeueGroup() (group []*queuedRequests) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -231,8 +231,8 @@ func (c *coalescer) sendGroupAndDeliverResults(group []*queuedRequests) {
 	for _, w := range group {
 		reqs = append(reqs, w.reqs...)
 	}
-	// a group mixes anonymous and authenticated requests only while the cluster's first token is
-	// being replicated
+	// One anonymous request makes the whole group anonymous. A group mixes anonymous and
+	// authenticated requests only while the cluster's first token is being replicated.
 	if slices.ContainsFunc(group, func(w *queuedRequests) bool { return w.isAnonymous }) {
 		ctx = forward.WithAnonymous(ctx)
 	}

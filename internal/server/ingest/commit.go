@@ -19,8 +19,8 @@ import (
 // proposes the batches and records the ingest metrics. It runs on the leader.
 //
 // The batches must either all belong to producers or all belong to metric streams. commit returns
-// one outcome per batch, and records in each batch the entries that a limit has rejected. field
-// names batch i in errors.
+// one outcome per batch, and records in each batch the entries that a limit has rejected. The field
+// function returns the name of batch i for error messages.
 func (in *Ingester) commit(ctx context.Context, batches []*validate.Batch, field func(i int) string) ([]storage.Outcome, error) {
 	if len(batches) == 0 {
 		return nil, nil
@@ -32,8 +32,8 @@ func (in *Ingester) commit(ctx context.Context, batches []*validate.Batch, field
 	for _, b := range batches {
 		coarse = append(coarse, b.Coarse...)
 	}
-	// Record the spans of coarse values first. Without them, queries would treat the time of those
-	// values as exact to a bucket of the finest tier.
+	// Record the spans of coarse values before the values. Without those spans, queries would
+	// assume that the time of each value is known to within a base bucket.
 	if err := in.node.Coarsen(ctx, coarse); err != nil {
 		return nil, makeFormatErrorRetryable(err)
 	}
@@ -130,16 +130,16 @@ func (in *Ingester) observeCommit(batches []*validate.Batch, outcomes []storage.
 	in.metrics.ObserveCommit(c)
 }
 
-// detectLostWrites passes the highest sequence number that each producer has seen acknowledged to
-// the Raft node. After a commit, the state must contain all those batches, or writes were lost.
-func (in *Ingester) detectLostWrites(list []*validate.Batch, outcomes []storage.Outcome) {
-	for i, c := range list {
+// detectLostWrites reports to the Raft node the highest sequence number that each producer has seen
+// acknowledged. If the state lacks such a batch after a commit, the cluster has lost writes.
+func (in *Ingester) detectLostWrites(batches []*validate.Batch, outcomes []storage.Outcome) {
+	for i, batch := range batches {
 		// Skip a producer that has expired from the deduplication table: its absence is not a loss.
-		if c.Acked > 0 && outcomes[i].Status != storage.TooOldToDeduplicate {
-			in.node.Acknowledged(c.Data.Producer, c.Acked)
+		if batch.Acked > 0 && outcomes[i].Status != storage.TooOldToDeduplicate {
+			in.node.Acknowledged(batch.Data.Producer, batch.Acked)
 		}
-		if b := c.PreviousIncarnation; b.GetUpTo() > 0 {
-			in.node.Acknowledged(storage.ProducerID(b.GetProducer()), b.GetUpTo())
+		if previous := batch.PreviousIncarnation; previous.GetUpTo() > 0 {
+			in.node.Acknowledged(storage.ProducerID(previous.GetProducer()), previous.GetUpTo())
 		}
 	}
 }

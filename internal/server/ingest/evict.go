@@ -27,8 +27,8 @@ const (
 	maxExpiredPerScan = 1 << 20
 )
 
-// evictStreamsAndReserveCapacity evicts ended or silent streams if the new streams in batches would exceed the
-// stream limit, and then calls Limiter.Reserve.
+// evictStreamsAndReserveCapacity evicts ended or silent streams if the new streams in batches would
+// exceed the stream limit, and then calls Limiter.Reserve.
 func (in *Ingester) evictStreamsAndReserveCapacity(ctx context.Context, batches []*validate.Batch, field func(int) string) (release func(bool), err error) {
 	store := in.node.Store()
 	newStreamCount, newestMs := validate.CountNewStreams(batches)
@@ -46,8 +46,8 @@ func (in *Ingester) evictStreamsAndReserveCapacity(ctx context.Context, batches 
 		if excess == 0 {
 			break
 		}
-		inRequest := existingCheckpointKeys(batches)
-		idle := slices.DeleteFunc(store.EndedStreams(newestMs, excess+len(inRequest)), func(s storage.IdleStream) bool { return inRequest[s.Key] })
+		keysInRequest := existingCheckpointKeys(batches)
+		idle := slices.DeleteFunc(store.EndedStreams(newestMs, excess+len(keysInRequest)), func(s storage.IdleStream) bool { return keysInRequest[s.Key] })
 		if len(idle) == 0 {
 			break
 		}

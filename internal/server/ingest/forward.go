@@ -33,8 +33,8 @@ func (in *Ingester) forwardRequests(ctx context.Context, reqs []*dmtv1.IngestReq
 		return failedResults(len(reqs), err, false)
 	}
 	results := make([]requestResult, len(reqs))
-	for i, a := range res.GetAnswers() {
-		results[i] = resultFromProto(a)
+	for i, result := range res.GetAnswers() {
+		results[i] = resultFromProto(result)
 	}
 	return results
 }
@@ -64,37 +64,37 @@ func (in *Ingester) IngestForwardedBatches(ctx context.Context, req *connect.Req
 		return nil, in.errMapper.Map(rpcerr.ErrNotLeader)
 	}
 	res := &dmtv1.PeerIngestResponse{}
-	for _, a := range in.commitCoalescer.ingestGroup(ctx, reqs) {
-		res.Answers = append(res.Answers, in.resultToProto(a))
+	for _, result := range in.commitCoalescer.ingestGroup(ctx, reqs) {
+		res.Answers = append(res.Answers, in.resultToProto(result))
 	}
 	return connect.NewResponse(res), nil
 }
 
-func (in *Ingester) resultToProto(a requestResult) *dmtv1.PeerIngestAnswer {
-	if a.err == nil {
-		return &dmtv1.PeerIngestAnswer{Response: a.response}
+func (in *Ingester) resultToProto(result requestResult) *dmtv1.PeerIngestAnswer {
+	if result.err == nil {
+		return &dmtv1.PeerIngestAnswer{Response: result.response}
 	}
-	err := in.errMapper.ConnectError(a.err)
+	err := in.errMapper.ConnectError(result.err)
 	detail, _ := api.FromError(err) // detail is nil if the error has no detail
-	return &dmtv1.PeerIngestAnswer{Code: uint32(err.Code()), Message: err.Message(), Detail: detail, Alone: a.retryAlone}
+	return &dmtv1.PeerIngestAnswer{Code: uint32(err.Code()), Message: err.Message(), Detail: detail, Alone: result.retryAlone}
 }
 
-func resultFromProto(a *dmtv1.PeerIngestAnswer) requestResult {
-	if a.GetResponse() != nil {
-		return requestResult{response: a.GetResponse()}
+func resultFromProto(result *dmtv1.PeerIngestAnswer) requestResult {
+	if result.GetResponse() != nil {
+		return requestResult{response: result.GetResponse()}
 	}
-	err := connect.NewWireError(connect.Code(a.GetCode()), errors.New(a.GetMessage()))
-	if a.GetDetail() != nil {
+	err := connect.NewWireError(connect.Code(result.GetCode()), errors.New(result.GetMessage()))
+	if result.GetDetail() != nil {
 		// if the detail cannot be encoded, the code and message suffice
-		if d, derr := connect.NewErrorDetail(a.GetDetail()); derr == nil {
+		if d, derr := connect.NewErrorDetail(result.GetDetail()); derr == nil {
 			err.AddDetail(d)
 		}
 	}
-	return requestResult{err: rpcerr.Remote(err), retryAlone: a.GetAlone()}
+	return requestResult{err: rpcerr.Remote(err), retryAlone: result.GetAlone()}
 }
 
-// withRecover logs a panic in send and returns an error. Coalesced requests are
-// retried singly, so only the offending one fails.
+// withRecover wraps send so that a panic is logged and returned as an error. The requests of a
+// group are then retried singly, so only the offending request fails.
 func (in *Ingester) withRecover(send sendGroupFunc) sendGroupFunc {
 	return func(ctx context.Context, reqs []*dmtv1.IngestRequest) (results []requestResult) {
 		defer func() {

@@ -25,7 +25,7 @@ import (
 //
 // The two kinds of key have separate limits, so exhausting one does not block the other.
 
-// checkIdempotencyKey validates request_id, caller and number.
+// checkIdempotencyKey validates the request fields request_id, caller and number.
 func checkIdempotencyKey(req *dmtv1.AddValuesRequest) error {
 	for _, f := range []struct{ name, value string }{{"request_id", req.GetRequestId()}, {"caller", req.GetCaller()}} {
 		if n := len(f.value); n > api.MaxRequestIDBytes {
@@ -86,8 +86,8 @@ func (in *Ingester) needsLegacyProducer(req *dmtv1.AddValuesRequest) bool {
 	case in.node.SharesRequests():
 		return false
 	}
-	// The first attempt may have taken a slot in the shared table before the old member was
-	// detected. A retry must then use that slot too.
+	// The shared table is unavailable, but an earlier attempt may have stored the ID in it before a
+	// member of an older release was detected. A retry must then use the shared table too.
 	status := in.node.Store().PlaceRequest(requestTableKey(req)).Status
 	return status != storage.Duplicate && status != storage.Conflict
 }
@@ -98,7 +98,8 @@ func requestTableKey(req *dmtv1.AddValuesRequest) storage.RequestName {
 	return storage.NameRequest(binary.BigEndian.Uint64(id[:]), hashValues(req))
 }
 
-// addValuesWithSequenceNumber commits a request as a producer's batch with a sequence number.
+// addValuesWithSequenceNumber commits a request as the batch of a producer. The producer is derived
+// from the caller name, or in the legacy scheme from the request ID.
 func (in *Ingester) addValuesWithSequenceNumber(ctx context.Context, req *dmtv1.AddValuesRequest, b storage.Batch) (storage.Status, error) {
 	producerField, field := "caller", "number"
 	if b.Producer, b.Seq, b.Hash = callerProducerID(req), req.GetNumber(), hashSeriesAndValues(req); req.GetCaller() == "" {
@@ -114,9 +115,9 @@ func (in *Ingester) addValuesWithSequenceNumber(ctx context.Context, req *dmtv1.
 // addValuesWithRequestID commits a request in a free slot of the table of request IDs.
 func (in *Ingester) addValuesWithRequestID(ctx context.Context, req *dmtv1.AddValuesRequest, b storage.Batch) (storage.Status, error) {
 	field := func(int) string { return "request_id" }
-	name := requestTableKey(req)
+	key := requestTableKey(req)
 	for first := true; ; first = false {
-		slot := in.node.Store().PlaceRequest(name)
+		slot := in.node.Store().PlaceRequest(key)
 		switch slot.Status {
 		case storage.Applied:
 			if first && !in.requestIDQuota.allow(req.GetNode(), b.SeenMs) {
@@ -140,8 +141,8 @@ func (in *Ingester) addValuesWithRequestID(ctx context.Context, req *dmtv1.AddVa
 		case storage.Applied, storage.Duplicate, storage.TotalOverflow:
 			return o.Status, addValuesOutcomeError(o, "request_id")
 		}
-		// Another request took the slot, or the slot has expired. The local state now shows that,
-		// so look for a slot again.
+		// Another request took the slot in the table of request IDs, or the slot has expired. The
+		// local state now reflects that change, so look for a slot again.
 		if err := ctx.Err(); err != nil {
 			return 0, err
 		}
@@ -172,13 +173,13 @@ type requestIDQuota struct {
 }
 
 // allow counts one new request ID, or returns false if the node has used up its quota.
-func (s *requestIDQuota) allow(node string, clockMs int64) bool {
-	i := sha256.Sum256([]byte(node))
-	n := &s.countsByNodeHash[binary.BigEndian.Uint16(i[:])%uint16(len(s.countsByNodeHash))]
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if clockMs < s.periodStartMs || clockMs-s.periodStartMs >= storage.RequestMemory.Milliseconds() {
-		s.periodStartMs, s.countsByNodeHash = clockMs, [len(s.countsByNodeHash)]int32{}
+func (q *requestIDQuota) allow(node string, clockMs int64) bool {
+	hash := sha256.Sum256([]byte(node))
+	n := &q.countsByNodeHash[binary.BigEndian.Uint16(hash[:])%uint16(len(q.countsByNodeHash))]
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if clockMs < q.periodStartMs || clockMs-q.periodStartMs >= storage.RequestMemory.Milliseconds() {
+		q.periodStartMs, q.countsByNodeHash = clockMs, [len(q.countsByNodeHash)]int32{}
 	}
 	if *n >= maxIDsPerNode {
 		return false
@@ -228,8 +229,8 @@ func callerProducerID(req *dmtv1.AddValuesRequest) storage.ProducerID {
 	return storage.ProducerID(sum[:])
 }
 
-// hashValues hashes the content of a request as sent. It omits the bucket, which
-// depends on the time of arrival unless the request sets "at".
+// hashValues hashes the values and the "at" field of a request. It omits the bucket, which depends
+// on the time of arrival unless the request sets "at".
 func hashValues(req *dmtv1.AddValuesRequest) uint64 {
 	return truncatedSHA256(appendValues(make([]byte, 0, 8*(len(req.GetValues())+len(req.GetFloats()))+64), req))
 }

@@ -46,7 +46,8 @@ type Ingester struct {
 	requestIDQuota   requestIDQuota
 	assembler        assembly.Assembler // used only on the leader
 
-	// held while streams are selected and evicted; a channel, so that waiting can be cancelled
+	// evictionLock is held while streams are selected and evicted. It is a channel so that waiting
+	// for it can be cancelled.
 	evictionLock    chan struct{}
 	stopBackground  context.CancelFunc
 	backgroundTasks sync.WaitGroup
@@ -84,8 +85,8 @@ func (in *Ingester) newValidator() (validate.Validator, error) {
 	if !ok {
 		return validate.Validator{}, rpcerr.ErrNotLeader
 	}
-	// Check synchronisation before reading the log clock. A synchronised clock stays synchronised
-	// for the rest of the term, so the later reading is valid.
+	// Check whether the log clock is synchronised before reading it. A synchronised clock stays
+	// synchronised for the rest of the Raft term, so the reading that follows is valid.
 	unsynced := !in.node.ClockSettled()
 	validator := validate.NewValidator(cluster, in.node.ClockMs())
 	// Keep rejecting writes to expired buckets, even after the retention has grown or the clock was

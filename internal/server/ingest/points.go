@@ -25,8 +25,9 @@ import (
 
 const (
 	// maxCommitBytes is the size at which the streams of a request are split into several log
-	// entries. The request size is no bound on the entry size, because a small point can have a
-	// large checkpoint. Larger entries delay all other writes, and smaller ones cost fsyncs.
+	// entries. The request size does not bound the entry size, because a small point can have a
+	// large checkpoint. Larger entries delay all other writes, and smaller entries cost more
+	// fsyncs.
 	maxCommitBytes = 2 << 20
 
 	// streamOverheadBytes is the approximate size of a stream's batch in the log, excluding its
@@ -41,23 +42,24 @@ const (
 var (
 	errOutOfScope = intake.NewRejection(api.ReasonLimited, "the sender's token may not write this metric or node")
 
-	// errLargeCheckpoint rejects a single stream whose checkpoint is too large. Without this check,
+	// errCheckpointTooLarge rejects a single stream whose checkpoint is too large. Without this check,
 	// the Raft log would reject the whole request.
-	errLargeCheckpoint = intake.NewRejection("too_many_buckets",
+	errCheckpointTooLarge = intake.NewRejection("too_many_buckets",
 		"the histograms have more buckets than fit into a stream's checkpoint; set a smaller maximum size or scale, or fewer boundaries")
 )
 
 // streamUpdate holds the points of one metric stream in one request.
 type streamUpdate struct {
 	points         []intake.Point
-	inlineOutcomes [1]pointOutcome // backing array of outcomes for the usual case of a single point
+	inlineOutcomes [1]pointOutcome // backing array for the outcomes field in the usual case of a single point
 
 	// prepareBatch sets the fields below for each attempt.
 	batch    validate.Batch
-	outcomes []pointOutcome // indexed like points; final once batch is committed
+	outcomes []pointOutcome // one outcome per element of points; final once batch is committed
 }
 
-// pointOutcome is the outcome of one point: either a rejection, or the verdict of package stream.
+// pointOutcome is the outcome of one point: either a rejection, or the result of comparing the
+// point with its stream's checkpoint.
 type pointOutcome struct {
 	rejection     *intake.Rejection
 	verdict       stream.Verdict
@@ -99,17 +101,18 @@ func (b *commitBuffers) release() {
 }
 
 // commitPoints stores points on the leader, and passes the outcome of each point to report. token
-// is the name of the sender's token if that token is scoped, and empty otherwise. newestByStream
-// may hold the newest point times of further streams in the request; see stream.NewSession.
+// is the name of the sender's token if that token is limited to some metrics or nodes, and empty
+// otherwise. newestByStream may hold the time of the newest sample of streams that are in the
+// request but not in points; see stream.NewSession.
 func (in *Ingester) commitPoints(ctx context.Context, token string, points []intake.Point, newestByStream map[stream.Key]int64, report Report) error {
 	c := pointCommitter{ingester: in, report: report, usesLegacyFormat: !in.node.FormatEnabled(storage.ClusterFormat2)}
 	c.commitBuffers = commitBufferPool.Get().(*commitBuffers)
 	defer c.release()
 	maps.Copy(c.newestByStream, newestByStream)
 	if token != "" {
-		sender := in.callerByName(token)
+		caller := in.callerByName(token)
 		points = slices.DeleteFunc(points, func(p intake.Point) bool {
-			denied := sender == nil || sender.CheckWrite(string(p.Metric), p.Node) != nil
+			denied := caller == nil || caller.CheckWrite(string(p.Metric), p.Node) != nil
 			if denied && !p.End {
 				report.Reject(p, errOutOfScope)
 			}
@@ -139,11 +142,13 @@ func (c *pointCommitter) checkpointKey(p *intake.Point) stream.Key {
 	return p.Stream.Key
 }
 
-// enqueueByStream groups points by stream and queues the groups. Streams with older points
-// are processed first, because those points show that a later stream of the same sender is new.
+// enqueueByStream groups points by stream and appends the groups to pendingUpdates. Streams with
+// older points are processed first: once a sender is known to have reported earlier, its streams
+// that begin later are recognised as new.
 func (c *pointCommitter) enqueueByStream(points []intake.Point) {
 	defer clear(c.updatesByStream)
-	c.updates = slices.Grow(c.updates, len(points)) // pending still points into the old array, which stays valid
+	// if this reallocates, pendingUpdates keeps valid pointers into the old array
+	c.updates = slices.Grow(c.updates, len(points))
 	c.pendingUpdates = slices.Grow(c.pendingUpdates, len(points))
 	for i := range points {
 		p := &points[i]
@@ -173,8 +178,8 @@ func (c *pointCommitter) regroupAfterUpgrade() {
 	c.enqueueByStream(points)
 }
 
-// commitNextLogEntry commits as many pending updates as fit into one log entry. The other updates stay
-// pending, as do updates whose checkpoint a concurrent request has changed.
+// commitNextLogEntry commits as many pending updates as fit into one log entry. The other updates
+// stay pending, as do updates whose checkpoint a concurrent request has changed.
 func (c *pointCommitter) commitNextLogEntry(ctx context.Context) error {
 	prepared, err := c.prepareNextLogEntry(ctx)
 	if err != nil {
@@ -207,8 +212,8 @@ func (c *pointCommitter) commitNextLogEntry(ctx context.Context) error {
 	return nil
 }
 
-// prepareNextLogEntry reads the current checkpoints, and takes updates from pending until their
-// batches reach maxCommitBytes.
+// prepareNextLogEntry takes updates from pendingUpdates and builds their batches from the current
+// checkpoints, until the batches reach maxCommitBytes.
 func (c *pointCommitter) prepareNextLogEntry(ctx context.Context) (prepared []*streamUpdate, err error) {
 	if err := c.ingester.node.Admits(); err != nil {
 		return nil, err // fail early if commit would reject the write anyway
@@ -307,8 +312,8 @@ func (u *streamUpdate) reset() {
 	clear(u.outcomes)
 }
 
-// bucketStartOf returns the start of the last finest-tier bucket that overlaps the point's interval
-// (Start, At].
+// bucketStartOf returns the start of the last base bucket that overlaps the interval (p.Start,
+// p.At].
 func bucketStartOf(v *validate.Validator, p intake.Point) int64 {
 	return v.Tiers.Base().Floor((p.At - 1) / int64(time.Second))
 }
@@ -347,23 +352,24 @@ func (u *streamUpdate) addPointResult(v *validate.Validator, i int, metric windo
 	return true, nil
 }
 
-func (u *streamUpdate) rejectPoint(i int, why *intake.Rejection) {
-	u.outcomes[i].rejection = why
-	u.batch.CountRejected(why.Reason)
+func (u *streamUpdate) rejectPoint(i int, rejection *intake.Rejection) {
+	u.outcomes[i].rejection = rejection
+	u.batch.CountRejected(rejection.Reason)
 }
 
 // setCheckpoints adds checkpoint writes to the batch, or rejects the batch if a checkpoint is too
-// large. The first write replaces own, the stream's stored checkpoint, whose hash is already known.
-func (u *streamUpdate) setCheckpoints(own storage.Mark, writes ...stream.Write) {
+// large. The first write replaces stored, the stream's current checkpoint, whose hash need not be
+// computed again.
+func (u *streamUpdate) setCheckpoints(stored storage.Mark, writes ...stream.Write) {
 	for i := range writes {
 		if len(writes[i].After) > storage.MaxMarkBytes {
 			u.batch.Checkpoints = nil
-			u.batch.RejectAll(errLargeCheckpoint.Reason, errLargeCheckpoint.Message)
+			u.batch.RejectAll(errCheckpointTooLarge.Reason, errCheckpointTooLarge.Message)
 			return
 		}
 		if i == 0 {
-			own.Value = writes[i].After
-			u.batch.Checkpoints = append(u.batch.Checkpoints, own)
+			stored.Value = writes[i].After
+			u.batch.Checkpoints = append(u.batch.Checkpoints, stored)
 		} else {
 			u.batch.Checkpoints = append(u.batch.Checkpoints, *streamWriteToMark(&writes[i]))
 		}

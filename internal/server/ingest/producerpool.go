@@ -16,12 +16,12 @@ type pooledProducer struct {
 	lastUsedAt time.Time
 }
 
-// producerIdleTime is how long an unused producer stays in the pool. It is far below the seven days
+// maxProducerIdleTime is how long an unused producer stays in the pool. It is far below the seven days
 // after which the cluster expires the producer and rejects its next sequence number.
-const producerIdleTime = time.Hour
+const maxProducerIdleTime = time.Hour
 
-// producerPool is a stack of idle producers. Reusing the most recent producer keeps their number at
-// the number of concurrent requests.
+// producerPool is a stack of idle producers. Reusing the most recently used producer keeps the
+// number of active producers as low as the number of concurrent requests.
 type producerPool struct {
 	now func() time.Time
 
@@ -35,7 +35,7 @@ func (p *producerPool) get() *pooledProducer {
 	for n := len(p.idleProducers); n > 0; n = len(p.idleProducers) {
 		top := p.idleProducers[n-1]
 		p.idleProducers = p.idleProducers[:n-1]
-		if p.now().Sub(top.lastUsedAt) < producerIdleTime {
+		if p.now().Sub(top.lastUsedAt) < maxProducerIdleTime {
 			return top
 		}
 	}
@@ -45,8 +45,9 @@ func (p *producerPool) get() *pooledProducer {
 	return fresh
 }
 
-// put returns a producer to the pool. If the outcome of its batch is unknown, the
-// producer is discarded, because that sequence number may still be committed.
+// put returns a producer to the pool. If resolved is false, the outcome of the producer's last
+// batch is unknown. The producer is then discarded, because that sequence number may still be
+// committed.
 func (p *producerPool) put(used *pooledProducer, resolved bool) {
 	if !resolved {
 		return

@@ -23,7 +23,7 @@ func TestProducerPool_ReusesOnlyResolvedRecentProducers(t *testing.T) {
 		t.Errorf("get = %v after an unresolved sequence number, want another producer", c)
 	}
 	l.put(b, true)
-	now = now.Add(producerIdleTime)
+	now = now.Add(maxProducerIdleTime)
 	if c := l.get(); c.id == b.id {
 		t.Error("a producer is used an hour later")
 	}

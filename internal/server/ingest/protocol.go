@@ -33,13 +33,14 @@ type Protocol struct {
 	// Read checks the headers and returns the decompressed body, of at most
 	// api.MaxRequestBytes. It runs on the member that received the request.
 	Read func(*http.Request) (Payload, error)
-	// Decode returns the points of a payload, using at most intake.MaxEstimate of memory.
-	// It runs on the leader.
+	// Decode returns the points of a payload. It must allocate no more memory than
+	// intake.MaxEstimate returns for the payload's size. It runs on the leader.
 	Decode func(Payload) ([]intake.Point, Report, error)
 	// Respond writes the response, given the body that Report.Finish returned. If it returns an
 	// error, it must write nothing; the error goes to WriteError.
 	Respond func(w http.ResponseWriter, r *http.Request, body []byte) error
-	// WriteError writes an error so that the sender retries only if that can help.
+	// WriteError writes an error response, with a status that makes the sender retry only temporary
+	// errors.
 	WriteError route.ErrorWriter
 }
 
@@ -57,10 +58,10 @@ type Payload struct {
 type Report interface {
 	// Reject records a rejected point.
 	Reject(intake.Point, *intake.Rejection)
-	// RecordVerdict records the verdict and error that stream.Next returned for a point.
+	// RecordVerdict records the result of comparing a point with its stream's checkpoint.
 	RecordVerdict(intake.Point, stream.Verdict, error)
-	// Rejections returns the counts of rejected points by reason, including the points that Decode has
-	// rejected.
+	// Rejections returns the counts of rejected points by reason, including the points that Decode
+	// has rejected.
 	Rejections() intake.RejectionSummaries
 	// Finish is called after the commit, and returns the body of the response.
 	Finish() []byte
@@ -110,7 +111,7 @@ func (in *Ingester) GRPCHandler(p Protocol, procedure string, options ...connect
 // submitPayload stores a payload on the leader, and returns the response body. It retries during an
 // election.
 func (in *Ingester) submitPayload(ctx context.Context, protocol string, p Payload) ([]byte, error) {
-	req := &dmtv1.PeerExportRequest{Protocol: protocol, Body: p.Body, Json: p.JSON, Prometheus: protocol == remoteWriteName}
+	req := &dmtv1.PeerExportRequest{Protocol: protocol, Body: p.Body, Json: p.JSON, Prometheus: protocol == remoteWriteV1ProtocolName}
 	if c := auth.CallerOf(ctx); c.Scoped {
 		req.Token = c.Name
 	}
@@ -142,14 +143,15 @@ func (in *Ingester) commitPayload(ctx context.Context, req *dmtv1.PeerExportRequ
 	// Members of older releases do not set the protocol field.
 	name := cmp.Or(req.GetProtocol(), otlpProtocolName)
 	if req.GetPrometheus() {
-		name = remoteWriteName
+		name = remoteWriteV1ProtocolName
 	}
 	p, ok := in.protocolsByName[name]
 	if !ok {
 		return nil, api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonMemberTooOld, "protocol", ""), "protocol: this member's release does not support the ingest protocol %.40q", name)
 	}
-	// Wait until the leader's state is current. A point that appears to change nothing is
-	// acknowledged without a log entry, so no compare-and-swap would detect an outdated checkpoint.
+	// Wait until the leader has applied all committed entries. A point that equals the checkpoint
+	// is acknowledged without a log entry, so no compare-and-swap would detect that the checkpoint
+	// was outdated.
 	if err := in.node.WaitLeading(ctx); err != nil {
 		return nil, err
 	}

@@ -126,7 +126,7 @@ func TestProtocol_ConcurrentRetriesAreRecordedOnce(t *testing.T) {
 func TestIngestForwardedPoints_UnderstandsOtherVersions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		in := newTestIngester(t, validate.Limits{})
-		for _, name := range []string{otlpProtocolName, remoteWriteName} {
+		for _, name := range []string{otlpProtocolName, remoteWriteV1ProtocolName} {
 			in.HTTPHandler(Protocol{Name: name, Decode: func(Payload) ([]intake.Point, Report, error) { return nil, &wordReport{name}, nil }})
 		}
 		for want, req := range map[string]*dmtv1.PeerExportRequest{"otlp": {}, "remote_write": {Prometheus: true}} {

@@ -14,10 +14,10 @@ import (
 // those rejections from the leader's response, so they are counted once even if forwarding was
 // retried.
 
-func rejectionsToProto(t intake.RejectionSummaries) []*dmtv1.PeerRefusal {
+func rejectionsToProto(summaries intake.RejectionSummaries) []*dmtv1.PeerRefusal {
 	const maxTextBytes = 1 << 10
-	list := make([]*dmtv1.PeerRefusal, len(t))
-	for i, r := range t {
+	list := make([]*dmtv1.PeerRefusal, len(summaries))
+	for i, r := range summaries {
 		list[i] = &dmtv1.PeerRefusal{
 			Reason: r.Reason, Count: r.Count, Metric: intake.Shorten(r.Metric, maxTextBytes), Message: intake.Shorten(r.Message, maxTextBytes),
 		}

@@ -26,10 +26,11 @@ import (
 )
 
 const (
-	remoteWriteName   = "remote_write"
-	remoteWriteV2Name = "remote_write_2"
+	remoteWriteV1ProtocolName = "remote_write"
+	remoteWriteV2ProtocolName = "remote_write_2"
 
-	// These are the values of the proto parameter in the Content-Type header.
+	// messageTypeV1 and messageTypeV2 are the values of the proto parameter in the Content-Type
+	// header.
 	messageTypeV1 = "prometheus.WriteRequest"
 	messageTypeV2 = "io.prometheus.write.v2.Request"
 )
@@ -45,7 +46,7 @@ var writtenCountHeaders = [...]string{
 // RemoteWriteHandler registers both versions of Prometheus' remote write, and returns a
 // handler that selects one by Content-Type. Call it before serving requests.
 func (in *Ingester) RemoteWriteHandler(o remotewrite.Options) http.Handler {
-	logLimit := &logRateLimiter{}
+	logLimiter := &logRateLimiter{}
 	decoder := func(decode func([]byte, remotewrite.Options) (*remotewrite.Request, error), reportsWrittenCounts bool) func(Payload) ([]intake.Point, Report, error) {
 		return func(p Payload) ([]intake.Point, Report, error) {
 			o := o
@@ -58,16 +59,16 @@ func (in *Ingester) RemoteWriteHandler(o remotewrite.Options) http.Handler {
 				return nil, nil, errInvalidBody("%v", err)
 			}
 			return r.Points, &remoteWriteReport{
-				Report: r.Report, classicSamples: r.Classic, reportsWrittenCounts: reportsWrittenCounts, metrics: in.metrics, log: in.errMapper.Log, logLimiter: logLimit,
+				Report: r.Report, classicSamples: r.Classic, reportsWrittenCounts: reportsWrittenCounts, metrics: in.metrics, log: in.errMapper.Log, logLimiter: logLimiter,
 			}, nil
 		}
 	}
 	v1 := in.HTTPHandler(Protocol{
-		Name: remoteWriteName, Method: "RemoteWrite",
+		Name: remoteWriteV1ProtocolName, Method: "RemoteWrite",
 		Read: readRemoteWrite, Decode: decoder(remotewrite.DecodeV1, false), Respond: writeRemoteWriteResponse, WriteError: WriteRemoteWriteError,
 	})
 	v2 := in.HTTPHandler(Protocol{
-		Name: remoteWriteV2Name, Method: "RemoteWrite",
+		Name: remoteWriteV2ProtocolName, Method: "RemoteWrite",
 		Read: in.readRemoteWriteV2, Decode: decoder(remotewrite.DecodeV2, true), Respond: writeRemoteWriteV2Response, WriteError: WriteRemoteWriteError,
 	})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -251,16 +252,16 @@ type logRateLimiter struct {
 
 // allow reports whether message may be logged now. If so, it suppresses the message for the
 // following interval.
-func (s *logRateLimiter) allow(message string, interval time.Duration) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (l *logRateLimiter) allow(message string, interval time.Duration) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	now := time.Now()
-	if now.Before(s.nextAllowedAt[message]) {
+	if now.Before(l.nextAllowedAt[message]) {
 		return false
 	}
-	if s.nextAllowedAt == nil {
-		s.nextAllowedAt = make(map[string]time.Time)
+	if l.nextAllowedAt == nil {
+		l.nextAllowedAt = make(map[string]time.Time)
 	}
-	s.nextAllowedAt[message] = now.Add(interval)
+	l.nextAllowedAt[message] = now.Add(interval)
 	return true
 }

@@ -18,8 +18,8 @@ import (
 )
 
 // IngestSalvagedStreams resubmits salvaged metric streams. It commits the values of each stream
-// whose stored checkpoint is the expected one. For the other streams, it returns the current
-// checkpoint.
+// whose stored checkpoint has the hash that the request expects. For the other streams, it returns
+// the current checkpoint.
 func (in *Ingester) IngestSalvagedStreams(ctx context.Context, req *connect.Request[dmtv1.HandInStreamsRequest]) (*connect.Response[dmtv1.HandInStreamsResponse], error) {
 	if c := auth.CallerOf(ctx); c.Scoped {
 		return nil, api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonLimited, "", ""), "the token %q is limited to some metrics or nodes, so it cannot resubmit streams", c.Name)
@@ -88,13 +88,13 @@ func (in *Ingester) commitSalvagedStreams(ctx context.Context, req *dmtv1.HandIn
 				return nil, makeFormatErrorRetryable(err)
 			}
 		}
-		c, err := validator.Check(ctx, &dmtv1.Batch{Producer: e.GetStream(), ClusterId: req.GetClusterId(), Entries: e.GetEntries()}, i)
+		batch, err := validator.Check(ctx, &dmtv1.Batch{Producer: e.GetStream(), ClusterId: req.GetClusterId(), Entries: e.GetEntries()}, i)
 		if err != nil {
 			return nil, err
 		}
-		c.Stream = true
-		c.Checkpoints = []storage.Mark{{Key: storage.MarkKey(e.GetStream()), Before: e.GetBefore(), Value: e.GetMemory()}}
-		list, indexes = append(list, &c), append(indexes, i)
+		batch.Stream = true
+		batch.Checkpoints = []storage.Mark{{Key: storage.MarkKey(e.GetStream()), Before: e.GetBefore(), Value: e.GetMemory()}}
+		list, indexes = append(list, &batch), append(indexes, i)
 	}
 	outcomes, err := in.commit(ctx, list, func(k int) string { return streamFieldPath(indexes[k]) })
 	if err != nil {
@@ -104,8 +104,8 @@ func (in *Ingester) commitSalvagedStreams(ctx context.Context, req *dmtv1.HandIn
 		switch o.Status {
 		case storage.Applied:
 			res.Streams[indexes[k]] = &dmtv1.StreamMemory{Counted: true, Refused: list[k].Rejections}
-		// The checkpoint has changed, possibly through an earlier attempt of this request, which
-		// rejected the same entries.
+		// The stream's checkpoint has changed, possibly through an earlier attempt of this request.
+		// Report the rejected entries, because that attempt would have rejected the same entries.
 		case storage.Moved:
 			res.Streams[indexes[k]].Refused = list[k].Rejections
 		default:
@@ -118,23 +118,24 @@ func (in *Ingester) commitSalvagedStreams(ctx context.Context, req *dmtv1.HandIn
 // addCurrentCheckpoints adds to res the current checkpoint of each stream that was not committed.
 func (in *Ingester) addCurrentCheckpoints(ctx context.Context, req *dmtv1.HandInStreamsRequest, res *dmtv1.HandInStreamsResponse) error {
 	var keys []storage.MarkKey
-	var to []*dmtv1.StreamMemory
+	var results []*dmtv1.StreamMemory
 	for i, m := range res.Streams {
 		if !m.Counted {
-			keys, to = append(keys, storage.MarkKey(req.GetStreams()[i].GetStream())), append(to, m)
+			keys, results = append(keys, storage.MarkKey(req.GetStreams()[i].GetStream())), append(results, m)
 		}
 	}
 	if err := in.node.WaitLeading(ctx); err != nil {
 		return err
 	}
-	// Read the checkpoints before MarksKnownFrom, so that this expiry cutoff covers a stream that
-	// expires between the two reads.
+	// Read the checkpoints first, and then the time before which checkpoints may have expired
+	// (MarksKnownFrom). In this order, that time also covers a stream that expires between the two
+	// reads.
 	checkpoints, err := in.node.Store().Marks(ctx, keys)
 	if err != nil {
 		return err
 	}
 	res.KnownFromMs = in.node.Store().MarksKnownFrom()
-	for i, m := range to {
+	for i, m := range results {
 		m.Memory = checkpoints[i]
 	}
 	return nil

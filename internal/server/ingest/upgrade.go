@@ -35,9 +35,9 @@ func makeFormatErrorRetryable(err error) error {
 	return api.Error(connect.CodeUnavailable, detail, "%s", rpcerr.Message(err))
 }
 
-// checkCoarseEntriesSupported rejects a request with entries wider than a bucket of the finest
-// tier, while the cluster cannot record their width. Followers must check this before they forward,
-// because a leader of an older release would store the entries without their width.
+// checkCoarseEntriesSupported rejects a request with entries wider than a base bucket, while the
+// cluster format cannot record their width. Followers must check this before they forward, because
+// a leader of an older release would store the entries without their width.
 func (in *Ingester) checkCoarseEntriesSupported(req *dmtv1.IngestRequest) error {
 	err := in.node.CheckCoarsen()
 	if err == nil {
@@ -85,19 +85,20 @@ func (in *Ingester) checkSalvagedSupported(req *dmtv1.HandInStreamsRequest) erro
 	return nil
 }
 
-// CheckMetric returns a retryable error if not all members can read a metric yet.
+// CheckMetric returns a retryable error if some member's release cannot read m yet, because m is
+// too long or has a resource label.
 func (in *Ingester) CheckMetric(m window.Metric) error {
 	return makeFormatErrorRetryable(in.node.CheckMetric(string(m)))
 }
 
-// errExtendedMetric rejects a point with a long metric during an upgrade. The rejection is
-// permanent, as in older releases, because retries would block all other points of the sender until
-// the upgrade is complete.
-var errExtendedMetric = intake.NewRejection(api.ReasonMemberTooOld, "metrics with more than 16 labels or 1,024 bytes are accepted only once all members are upgraded")
+// errMetricTooLongForOldMembers rejects a point whose metric exceeds the limits of older releases.
+// The rejection is permanent, as in those releases, because retries would block all other points of
+// the sender until the upgrade is complete.
+var errMetricTooLongForOldMembers = intake.NewRejection(api.ReasonMemberTooOld, "metrics with more than 16 labels or 1,024 bytes are accepted only once all members are upgraded")
 
-// errLayeredPoint rejects a point that needs a layered sketch during an upgrade. The rejection is
-// permanent, so that retries do not block the sender's other points.
-var errLayeredPoint = intake.NewRejection(api.ReasonMemberTooOld, "explicit buckets and zero thresholds are accepted only once all members are upgraded")
+// errLayeredPointUnsupported rejects a point that needs a layered sketch during an upgrade. The
+// rejection is permanent, so that retries do not block the sender's other points.
+var errLayeredPointUnsupported = intake.NewRejection(api.ReasonMemberTooOld, "explicit buckets and zero thresholds are accepted only once all members are upgraded")
 
 // flattenPoints converts points to the unlayered form that a cluster below storage.ClusterFormat3
 // stores, and rejects the points that have no such form. It reuses the slice.
@@ -108,7 +109,7 @@ func flattenPoints(points []intake.Point, report Report) []intake.Point {
 		if p.Point, ok = p.Flat(); ok || p.End {
 			kept = append(kept, p)
 		} else {
-			report.Reject(p, errLayeredPoint)
+			report.Reject(p, errLayeredPointUnsupported)
 		}
 	}
 	return kept
@@ -125,7 +126,7 @@ func (u *streamUpdate) prepareLegacyBatch(in *Ingester, v *validate.Validator, s
 		}
 		metric := p.Metric.WithoutResource()
 		if in.node.CheckMetric(string(metric)) != nil {
-			u.rejectPoint(i, errExtendedMetric)
+			u.rejectPoint(i, errMetricTooLongForOldMembers)
 			continue
 		}
 		adds, next, verdict, err := stream.Next(checkpoint, p.Point, now)

@@ -49,7 +49,7 @@ func (in *Ingester) AddValues(ctx context.Context, req *connect.Request[dmtv1.Ad
 	}
 	if req.Msg.GetCaller() != "" && !in.node.SharesRequests() {
 		return nil, api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonMemberTooOld, "caller", ""),
-			"caller: a member is too old to know callers, and would count a repeated call again; send a request_id, or update it first")
+			"caller: a member runs a release without support for this field, and would ingest a repeated call twice; send a request_id, or upgrade that member first")
 	}
 	return forward.AtLeader(ctx, in.forwarder, req, in.addWithIdempotencyKey, dmtv1connect.TrackerClient.AddValues)
 }
@@ -60,7 +60,7 @@ type validatedValues struct {
 	node        string
 	ints        []int64
 	floats      []float64
-	unixSeconds int64 // time of the values, in Unix seconds
+	unixSeconds int64 // time at which the values were measured
 }
 
 func (v *validatedValues) valueCount() uint64 { return uint64(len(v.ints) + len(v.floats)) }
@@ -155,16 +155,16 @@ func (in *Ingester) addWithoutIdempotencyKey(ctx context.Context, v *validatedVa
 	switch r := res.GetResults()[0]; {
 	case len(r.GetRefused()) > 0:
 		return false, rejectedValuesError(r.GetRefused()[0])
-	// An earlier attempt was rejected, and its response was lost. Send the values again to get the
-	// reason.
+	// The batch was rejected in an earlier attempt, whose response with the reason was lost. Send
+	// the values again as a new batch to get the reason.
 	case r.GetRefusedCount() > 0:
 		return in.addWithoutIdempotencyKey(ctx, v)
 	}
 	return false, nil
 }
 
-// rewordErrorForAddValues rewords an error that names the internal batch, which the client of AddValues
-// has never seen.
+// rewordErrorForAddValues rewords an error that names the internal batch, which the client of
+// AddValues has never seen.
 func rewordErrorForAddValues(err error) error {
 	d, ok := api.FromError(err)
 	if !ok || !strings.HasPrefix(d.GetField(), "batches") {

@@ -14,14 +14,14 @@ import (
 )
 
 const (
-	// DefaultMaxConnections is the default limit on client connections. That many take 160 MiB, at
-	// about 20 KiB of buffers and stack each. The default is lowered to half the limit on open
-	// files if that is less.
+	// DefaultMaxConnections is the default limit on client connections. That many connections take
+	// 160 MiB, at about 20 KiB of buffers and stack each. The default is lowered to half the limit
+	// on open files if that is less.
 	DefaultMaxConnections = 8192
 
 	// maxMemberConns bounds the member connections that are exempt from the client limits. A member
-	// needs at most 128 for requests and a few for Raft. The bound exists because without TLS
-	// anyone can claim to be a member.
+	// needs at most 128 connections for requests and a few for Raft. The bound exists because
+	// without TLS any client can claim to be a member.
 	maxMemberConns = 1024
 
 	// maxOverflowConns is the number of connections that are accepted beyond the limit, so that
@@ -163,8 +163,8 @@ func (l *connLimiter) hasOverflowCapacity(host string) bool {
 	return l.clientConnCount < l.maxConns+maxOverflowConns && (h == nil || h.openCount < l.maxConnsPerHost+maxOverflowConns)
 }
 
-// evictLongestIdle stops tracking the longest-idle connection of h and returns it, or nil if h has no idle
-// connection. The caller holds mu, and closes the connection.
+// evictLongestIdle stops tracking the longest-idle connection of h and returns it, or nil if h has
+// no idle connection. The caller holds mu, and closes the connection.
 func (l *connLimiter) evictLongestIdle(h *hostConns) *trackedConn {
 	if h == nil || h.idleConns.Len() == 0 {
 		return nil
@@ -175,8 +175,8 @@ func (l *connLimiter) evictLongestIdle(h *hostConns) *trackedConn {
 	return c
 }
 
-// busiestHostWithIdleConn returns the host with the most connections, among the hosts that have an idle
-// connection, or nil. The caller holds mu.
+// busiestHostWithIdleConn returns the host with the most connections, among the hosts that have an
+// idle connection, or nil. The caller holds mu.
 func (l *connLimiter) busiestHostWithIdleConn() *hostConns {
 	var largest *hostConns
 	for _, h := range l.connsByHost {

@@ -20,14 +20,16 @@ type Config struct {
 	Advertise   string       // host:port that clients and members dial; empty means Address, with the bound port
 	AllowRemote bool         // permits addresses other than loopback
 
-	Certificates     *certs.Identity // enables TLS
-	MemberSecret     *certs.Identity // enables TLS for members
-	FirstByteTimeout time.Duration   // with TLS, the timeout for a new connection's first byte, and for its handshake
+	Certificates *certs.Identity // enables TLS
+	MemberSecret *certs.Identity // enables TLS for members
+	// with TLS, the timeout for a new connection's first byte, and for its TLS handshake
+	FirstByteTimeout time.Duration
 
 	// OnHandshakeError, if set, is called when either side rejects a TLS handshake.
 	OnHandshakeError func(client net.Addr, err error)
 
-	// For both limits, 0 selects the default and a negative number disables the limit.
+	// MaxConnections and MaxConnectionsPerAddress limit the client connections in total and per
+	// host. For both, 0 selects the default and a negative number disables the limit.
 	MaxConnections, MaxConnectionsPerAddress int
 }
 

@@ -13,7 +13,7 @@ import (
 type tlsDetectingListener struct {
 	net.Listener
 	config           *tls.Config
-	handshakeTimeout time.Duration         // limits the wait for the first byte, and the handshake
+	handshakeTimeout time.Duration         // timeout for a connection's first byte, and separately for its TLS handshake
 	onHandshakeError func(net.Addr, error) // optional callback for a failed TLS handshake
 	readyConns       chan net.Conn
 	acceptErrs       chan error      // errors of the underlying Accept; the HTTP server decides which are temporary
@@ -28,34 +28,34 @@ func newTLSDetectingListener(l net.Listener, config *tls.Config, timeout time.Du
 	return s
 }
 
-func (s *tlsDetectingListener) acceptLoop() {
+func (l *tlsDetectingListener) acceptLoop() {
 	for {
-		c, err := s.Listener.Accept()
+		c, err := l.Listener.Accept()
 		if err == nil {
-			go s.detectProtocol(c)
+			go l.detectProtocol(c)
 			continue
 		}
 		select {
-		case s.acceptErrs <- err:
-		case <-s.ctx.Done():
+		case l.acceptErrs <- err:
+		case <-l.ctx.Done():
 			return
 		}
 	}
 }
 
 // Close closes the listener, and the connections that have not sent their first byte.
-func (s *tlsDetectingListener) Close() error {
-	s.cancel()
-	return s.Listener.Close()
+func (l *tlsDetectingListener) Close() error {
+	l.cancel()
+	return l.Listener.Close()
 }
 
 // detectProtocol reads the first byte of c, completes the handshake if c uses TLS, and passes c on
 // to Accept.
-func (s *tlsDetectingListener) detectProtocol(c net.Conn) {
+func (l *tlsDetectingListener) detectProtocol(c net.Conn) {
 	// the connection is discarded, so a close error does not matter
-	stopCloseOnCancel := context.AfterFunc(s.ctx, func() { _ = c.Close() })
+	stopCloseOnCancel := context.AfterFunc(l.ctx, func() { _ = c.Close() })
 	first := make([]byte, 1)
-	err := c.SetReadDeadline(time.Now().Add(s.handshakeTimeout))
+	err := c.SetReadDeadline(time.Now().Add(l.handshakeTimeout))
 	if err == nil {
 		_, err = c.Read(first)
 	}
@@ -66,29 +66,30 @@ func (s *tlsDetectingListener) detectProtocol(c net.Conn) {
 		_ = c.Close() // the connection is discarded, so a close error does not matter
 		return
 	}
-	const handshake = 0x16 // the TLS record type of a handshake; see RFC 8446, section 5.1
+	const handshakeRecordType = 0x16 // the TLS record type of a handshake; see RFC 8446, section 5.1
 	var next net.Conn = &peekedConn{Conn: c, peekedBytes: first}
-	if first[0] == handshake {
-		if next, err = s.handshake(next); err != nil {
+	if first[0] == handshakeRecordType {
+		if next, err = l.handshake(next); err != nil {
 			_ = c.Close() // the connection is discarded, so a close error does not matter
 			return
 		}
 	}
 	select {
-	case s.readyConns <- next:
-	case <-s.ctx.Done():
+	case l.readyConns <- next:
+	case <-l.ctx.Done():
 		_ = c.Close() // the connection is discarded, so a close error does not matter
 	}
 }
 
-// handshake runs the TLS handshake here, because net/http would only log its error.
-func (s *tlsDetectingListener) handshake(c net.Conn) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(s.ctx, s.handshakeTimeout)
+// handshake runs the server side of the TLS handshake. It is not left to net/http, which would only
+// log a failure.
+func (l *tlsDetectingListener) handshake(c net.Conn) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(l.ctx, l.handshakeTimeout)
 	defer cancel()
-	secure := tls.Server(c, s.config)
+	secure := tls.Server(c, l.config)
 	err := secure.HandshakeContext(ctx)
-	if err != nil && ctx.Err() == nil && !isDisconnect(err) && s.onHandshakeError != nil {
-		s.onHandshakeError(c.RemoteAddr(), err)
+	if err != nil && ctx.Err() == nil && !isDisconnect(err) && l.onHandshakeError != nil {
+		l.onHandshakeError(c.RemoteAddr(), err)
 	}
 	return secure, err
 }
@@ -101,13 +102,13 @@ func isDisconnect(err error) bool {
 }
 
 // Accept returns a *tls.Conn or a plain-text connection.
-func (s *tlsDetectingListener) Accept() (net.Conn, error) {
+func (l *tlsDetectingListener) Accept() (net.Conn, error) {
 	select {
-	case c := <-s.readyConns:
+	case c := <-l.readyConns:
 		return c, nil
-	case err := <-s.acceptErrs:
+	case err := <-l.acceptErrs:
 		return nil, err
-	case <-s.ctx.Done():
+	case <-l.ctx.Done():
 		return nil, net.ErrClosed
 	}
 }

@@ -65,16 +65,17 @@ type Metrics struct {
 	flushDuration                                             prometheus.Histogram
 }
 
-// secondsBuckets are the buckets of all duration histograms. A fast fsync takes 0.2 ms, an election
-// takes a second, and clients give up after ten seconds.
-var secondsBuckets = []float64{.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10}
+// durationBuckets are the classic buckets of all duration histograms, in seconds. A fast fsync
+// takes 0.2 ms, an election takes a second, and clients give up after ten seconds.
+var durationBuckets = []float64{.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10}
 
 // nativeBucketFactor gives native histograms schema 4: 16 buckets for each factor of
 // two, each 4.4 % wide. A smaller factor narrows their quantiles and enlarges every scrape.
 const nativeBucketFactor = 1.05
 
-// histogramOpts returns the options of a histogram with both classic and native buckets. The native
-// buckets need no limit, because durations from 1 µs to an hour fill only about 500.
+// histogramOpts returns the options of a histogram with both classic and native buckets. The number
+// of native buckets needs no limit, because durations from 1 µs to an hour fill only about 500
+// buckets.
 func histogramOpts(name, help string, buckets []float64) prometheus.HistogramOpts {
 	return prometheus.HistogramOpts{Name: name, Help: help, Buckets: buckets, NativeHistogramBucketFactor: nativeBucketFactor}
 }
@@ -101,7 +102,7 @@ func New() *Metrics {
 	m.rejectedRequests = counters("dmt_refusals_total", "Requests rejected in whole or in part, on the member that the client reached. The kind is write or other.", "protocol", "kind", "reason")
 	m.rejectedPoints = counters("dmt_refused_points_total", "Points and sketches rejected individually, on the member that the client reached.", "protocol", "reason")
 	m.forwardAttempts = counter("dmt_forwarded_requests_total", "Attempts to forward requests to the leader. Small concurrent requests share one attempt.")
-	m.writeLatency = histogram("dmt_ingest_ack_seconds", "Latency of successful writes, from request to acknowledgement, on the member that the client reached.", secondsBuckets)
+	m.writeLatency = histogram("dmt_ingest_ack_seconds", "Latency of successful writes, from request to acknowledgement, on the member that the client reached.", durationBuckets)
 	m.processedBatches = counters("dmt_ingest_batches_total", "Batches that this member has processed as the leader, by outcome. The points of one metric stream in one request are a batch.", "outcome")
 	m.ingestedSketches = counter("dmt_ingest_sketches_total", "Sketches ingested by this member as the leader.")
 	m.ingestedValues = counter("dmt_ingest_values_total", "Values in the sketches ingested by this member as the leader.")
@@ -116,15 +117,15 @@ func New() *Metrics {
 	m.classicAssemblyEvents = counters("dmt_remote_write_assembly_total", "Events in the assembly of classic histograms on this member as the leader.", "event")
 	m.assemblyBytes = prometheus.NewGauge(prometheus.GaugeOpts{Name: "dmt_remote_write_assembly_bytes", Help: "Estimated memory for the assembly of classic histograms."})
 	m.registry.MustRegister(m.assemblyBytes)
-	m.queryDuration = prometheus.NewHistogramVec(histogramOpts("dmt_query_seconds", "Duration of successful queries, by read consistency level.", secondsBuckets), []string{"read"})
+	m.queryDuration = prometheus.NewHistogramVec(histogramOpts("dmt_query_seconds", "Duration of successful queries, by read consistency level.", durationBuckets), []string{"read"})
 	m.registry.MustRegister(m.queryDuration)
 	m.rowsMerged = counter("dmt_query_rows_merged_total", "Stored sketches that queries merged.")
 	m.upstreamCalls = counters("dmt_upstream_requests_total", "Requests to the upstream Prometheus, by result: ok, bad_query, too_large, overload, timeout, unavailable or canceled.", "result")
-	m.upstreamDuration = histogram("dmt_upstream_request_seconds", "Duration of a request to the upstream Prometheus, including its time in the queue.", slices.Concat(secondsBuckets, []float64{30, 60}))
+	m.upstreamDuration = histogram("dmt_upstream_request_seconds", "Duration of a request to the upstream Prometheus, including its time in the queue.", slices.Concat(durationBuckets, []float64{30, 60}))
 	m.batchesPerLogEntry = histogram("dmt_entry_batches", "Number of batches per log entry.", prometheus.ExponentialBuckets(1, 2, 11))
 	m.logEntryBytes = histogram("dmt_entry_bytes", "Size of log entries that this member proposed.", prometheus.ExponentialBuckets(64, 4, 10))
-	m.logEntryCommitDuration = histogram("dmt_entry_commit_seconds", "Time from the proposal of a log entry until the leader has applied it.", secondsBuckets)
-	m.flushDuration = histogram("dmt_store_flush_seconds", "Duration of a flush, which writes the in-memory head to the state file in one transaction.", secondsBuckets)
+	m.logEntryCommitDuration = histogram("dmt_entry_commit_seconds", "Time from the proposal of a log entry until the leader has applied it.", durationBuckets)
+	m.flushDuration = histogram("dmt_store_flush_seconds", "Duration of a flush, which writes the in-memory head to the state file in one transaction.", durationBuckets)
 	// Initialise the known label values, so that their series start at 0.
 	for _, s := range []string{"applied", "duplicate", "refused"} {
 		m.processedBatches.WithLabelValues(s)
@@ -215,7 +216,7 @@ func (m *Metrics) ObserveAssembly(events [assembly.Events]uint64, sizeBytes int)
 type Commit struct {
 	Applied, Duplicate, Rejected int // number of batches with each outcome
 
-	// The fields below count the content of the applied batches.
+	// Sketches, Bytes and Values count the content of the applied batches.
 	Sketches, Bytes int
 	Values          uint64
 }
@@ -275,8 +276,8 @@ func (m *Metrics) ObserveRejectedRequest(l rejection.Labels, points uint64) {
 }
 
 // ObserveRequest records a finished request, and passes its error to package rejection. It also
-// records the latency of a successful write, unless untimed is set.
-func (m *Metrics) ObserveRequest(ctx context.Context, procedure string, untimed bool, took time.Duration, err error) {
+// records the latency of a successful write, unless skipLatency is set.
+func (m *Metrics) ObserveRequest(ctx context.Context, procedure string, skipLatency bool, took time.Duration, err error) {
 	method := procedure[strings.LastIndexByte(procedure, '/')+1:]
 	code := "ok"
 	if err != nil {
@@ -284,7 +285,7 @@ func (m *Metrics) ObserveRequest(ctx context.Context, procedure string, untimed 
 		rejection.RecordError(ctx, err)
 	}
 	m.requests.WithLabelValues(method, code).Inc()
-	if err == nil && route.FromContext(ctx).Kind == route.Ingest && !untimed {
+	if err == nil && route.FromContext(ctx).Kind == route.Ingest && !skipLatency {
 		m.writeLatency.Observe(took.Seconds())
 	}
 }
@@ -295,8 +296,8 @@ func (m *Metrics) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 		began := time.Now()
 		res, err := next(ctx, r)
 		salvage, isSalvage := r.Any().(*dmtv1.HandInStreamsRequest)
-		untimed := api.IsForwarded(r.Header()) || isSalvage && api.IsLookup(salvage)
-		m.ObserveRequest(ctx, r.Spec().Procedure, untimed, time.Since(began), err)
+		skipLatency := api.IsForwarded(r.Header()) || isSalvage && api.IsLookup(salvage)
+		m.ObserveRequest(ctx, r.Spec().Procedure, skipLatency, time.Since(began), err)
 		return res, err
 	}
 }

@@ -233,6 +233,6 @@ func boolToFloat(b bool) float64 {
 
 func millisToSeconds(ms int64) float64 { return float64(ms) / 1000 }
 
-// applyLagEntries returns commit - applied. It returns 0 if applied is higher, which can happen
-// because it was read later.
+// applyLagEntries returns the number of committed entries that are not yet applied. It returns 0 if
+// applied exceeds commit, which can happen because the two indexes are read at different times.
 func applyLagEntries(commit, applied uint64) float64 { return float64(commit - min(commit, applied)) }

@@ -11,12 +11,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// maxProbeBytes bounds how much of a probe's response is drained so that its connection can be
-// reused.
-const maxProbeBytes = 4 << 10
+// maxProbeResponseBytes bounds how much of the response to the OPTIONS request of hasMemberRoutes is read
+// and discarded, which lets the connection be reused.
+const maxProbeResponseBytes = 4 << 10
 
-// trackerClient sends Tracker RPCs to another member's member routes. If that member runs an
-// earlier release without member routes, it uses the public routes.
+// trackerClient sends Tracker RPCs to another member under api.MemberPrefix. If that member runs an
+// earlier release without those routes, trackerClient uses the public routes.
 type trackerClient struct{ pool *Pool }
 
 // Do implements connect.HTTPClient.
@@ -49,7 +49,7 @@ func (c trackerClient) hasMemberRoutes(r *http.Request) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	_, err = io.Copy(io.Discard, io.LimitReader(res.Body, maxProbeBytes))
+	_, err = io.Copy(io.Discard, io.LimitReader(res.Body, maxProbeResponseBytes))
 	return res.StatusCode != http.StatusNotFound, errors.Join(err, res.Body.Close())
 }
 

@@ -21,9 +21,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// Pool holds the RPC clients for other members, which share one keep-alive transport. It uses
-// HTTP/1.1, where a timeout closes the connection. With HTTP/2, later attempts would reuse a
-// black-holed connection and time out too.
+// Pool holds the RPC clients for other members, which share one keep-alive transport. The transport
+// uses HTTP/1.1, where a timeout closes the connection. With HTTP/2, later attempts would reuse a
+// connection that silently drops packets, and time out too.
 type Pool struct {
 	log               *slog.Logger
 	httpClient        *http.Client
@@ -38,7 +38,7 @@ type Pool struct {
 type Clients struct {
 	Tracker         dmtv1connect.TrackerClient
 	Peer            dmtv1connect.PeerClient
-	lastAuthFailure string // last error logged; guarded by Pool.mu
+	lastAuthFailure string // text of the last logged authentication error; guarded by Pool.mu
 }
 
 // maxCachedAddresses bounds the addresses in the client cache. A full cache is cleared, which drops
@@ -107,7 +107,7 @@ func (p *Pool) waitForLocalNode(ctx context.Context) (*raftfsm.Node, error) {
 }
 
 // logAuthFailure logs a TLS or authorisation error. Members retry constantly, so it skips an error
-// that equals the previous one.
+// that equals the previous error for the same address.
 func (p *Pool) logAuthFailure(c *Clients, address string, err error) {
 	code := connect.CodeOf(err)
 	if code != connect.CodeUnauthenticated && code != connect.CodePermissionDenied &&
@@ -125,15 +125,15 @@ func (p *Pool) logAuthFailure(c *Clients, address string, err error) {
 }
 
 // Hello implements raftfsm.Peers.
-func (p *Pool) Hello(ctx context.Context, address string, me raftfsm.Hello) (raftfsm.Hello, error) {
+func (p *Pool) Hello(ctx context.Context, address string, local raftfsm.Hello) (raftfsm.Hello, error) {
 	c, err := p.Clients(address)
 	if err != nil {
 		return raftfsm.Hello{}, err
 	}
 	res, err := c.Peer.Hello(ctx, connect.NewRequest(&dmtv1.HelloRequest{
-		Id: me.ID, Uuid: me.UUID, Address: me.Address, ClusterId: me.ClusterID, Empty: me.Empty,
-		JoinList: me.JoinList, BootstrapExpect: uint32(me.BootstrapExpect), Precision: uint32(me.Precision),
-		LeaderAddress: me.LeaderAddress, History: me.History, Life: me.Life, Committed: FingerprintToProto(me.Committed), HoldsData: me.HoldsData,
+		Id: local.ID, Uuid: local.UUID, Address: local.Address, ClusterId: local.ClusterID, Empty: local.Empty,
+		JoinList: local.JoinList, BootstrapExpect: uint32(local.BootstrapExpect), Precision: uint32(local.Precision),
+		LeaderAddress: local.LeaderAddress, History: local.History, Life: local.Life, Committed: FingerprintToProto(local.Committed), HoldsData: local.HoldsData,
 	}))
 	if err != nil {
 		p.logAuthFailure(c, address, err)

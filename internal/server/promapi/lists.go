@@ -18,7 +18,7 @@ import (
 )
 
 // This file serves the lists of label names, label values and metadata. Each list is the union of
-// dmt's own entries and those of the upstream Prometheus.
+// dmt's own entries and the entries of the upstream Prometheus.
 
 // maxListEntries limits the lists of labels, values and series. It equals the limit that Grafana
 // requests.
@@ -45,12 +45,12 @@ func sortedSet(list []string) []string {
 	return slices.Compact(list)
 }
 
-// mergeWithUpstream returns a response with the sorted union of own and the upstream's list at
-// path.
-func (p *apiRequest) mergeWithUpstream(path string, own []string) (dataWriter, error) {
-	var theirs []string
-	err := p.fetchUpstreamList(path, len(own) > 0, &theirs, listParameters...)
-	return p.sortedListResponse(append(own, theirs...)), err
+// mergeWithUpstream returns a response with the sorted union of the local entries and the
+// upstream's list at path.
+func (p *apiRequest) mergeWithUpstream(path string, local []string) (dataWriter, error) {
+	var fromUpstream []string
+	err := p.fetchUpstreamList(path, len(local) > 0, &fromUpstream, listParameters...)
+	return p.sortedListResponse(append(local, fromUpstream...)), err
 }
 
 func (p *apiRequest) sortedListResponse(list []string) dataWriter {
@@ -122,11 +122,13 @@ func (p *apiRequest) labelValues() (dataWriter, error) {
 		own, err = p.metricNames()
 	default:
 		own, err = p.collectFromFilters(func(s *selectorBranch, f storage.Filter) ([]string, error) {
-			meanings := promql.MeaningsOf(label)
+			interpretations := promql.MeaningsOf(label)
 			if label == promql.NodeLabel && (s.isUpSelector || p.upstream != nil && s.AnyName()) {
-				meanings = meanings[:1] // "node" means a Kubernetes node here, so do not add dmt's node IDs
+				// In this query "node" means the Kubernetes label, so keep only the stored label
+				// and omit dmt's node IDs.
+				interpretations = interpretations[:1]
 			}
-			return p.listLabelValues(f, meanings)
+			return p.listLabelValues(f, interpretations)
 		})
 	}
 	if err != nil {
@@ -135,22 +137,22 @@ func (p *apiRequest) labelValues() (dataWriter, error) {
 	return p.mergeWithUpstream(path, own)
 }
 
-// listLabelValues lists the values of a PromQL label. Each of meanings maps the label to a stored
-// label or to the node ID.
-func (p *apiRequest) listLabelValues(f storage.Filter, meanings []promql.LabelInterpretation) (all []string, _ error) {
-	for _, meaning := range meanings {
-		f := withConditions(f, meaning.Where...)
+// listLabelValues lists the values of a PromQL label. Each interpretation maps the label to a
+// stored label or to the node ID.
+func (p *apiRequest) listLabelValues(f storage.Filter, interpretations []promql.LabelInterpretation) (all []string, _ error) {
+	for _, interpretation := range interpretations {
+		f := withConditions(f, interpretation.Where...)
 		var values []string
 		var err error
-		if meaning.Stored == "" {
+		if interpretation.Stored == "" {
 			values, err = p.reader.NodeIDs(p.ctx, f)
 		} else {
-			// a node filter makes the store list an instance only if it has a series in the span,
-			// as for node IDs
-			if meaning.Stored == promql.InstanceLabel && f.Node == nil {
+			// With a node filter, even one that matches every node, the store lists only the
+			// instances that have a series in the span. Node IDs are listed by the same rule.
+			if interpretation.Stored == promql.InstanceLabel && f.Node == nil {
 				f.Node = func(string) bool { return true }
 			}
-			values, err = p.reader.LabelValues(p.ctx, f, meaning.Stored)
+			values, err = p.reader.LabelValues(p.ctx, f, interpretation.Stored)
 		}
 		if err != nil {
 			return nil, err
@@ -174,15 +176,16 @@ func (p *apiRequest) metricNames() ([]string, error) {
 }
 
 // listLeValues lists the values of the label le, for dashboard variables. It prefers the upstream's
-// edges, because dmt can count up to any edge while the upstream can use only its own.
+// bucket edges, because dmt can evaluate a query for any edge, while the upstream can use only the
+// edges that it stores.
 func (p *apiRequest) listLeValues(path string) (dataWriter, error) {
 	own, err := p.localBucketEdges()
 	if err != nil {
 		return nil, err
 	}
-	var theirs []string
-	if err = p.fetchUpstreamList(path, len(own) > 0, &theirs, listParameters...); len(theirs) > 0 {
-		own = theirs
+	var fromUpstream []string
+	if err = p.fetchUpstreamList(path, len(own) > 0, &fromUpstream, listParameters...); len(fromUpstream) > 0 {
+		own = fromUpstream
 	}
 	return p.sortedListResponse(own), err
 }
@@ -195,7 +198,7 @@ func (p *apiRequest) localBucketEdges() (list []string, _ error) {
 	if err != nil {
 		return nil, err
 	}
-	to = min(to, now) // Grafana rounds the end up by a minute
+	to = min(to, now) // Grafana rounds the end of the range up to the next minute, which may be in the future
 	from, err := p.timeParameter("start", to-time.Hour.Milliseconds())
 	if err != nil {
 		return nil, err
@@ -231,20 +234,20 @@ func (p *apiRequest) metadata() (dataWriter, error) {
 	if err != nil {
 		return nil, err
 	}
-	only := p.form.Get("metric")
-	names, err := p.selectedNames(branches, only)
+	onlyName := p.form.Get("metric")
+	names, err := p.selectedNames(branches, onlyName)
 	if err != nil {
 		return nil, err
 	}
 	all := make(map[string]json.RawMessage)
 	for _, n := range names {
-		if !n.hasClassicSuffix || only != "" {
+		if !n.hasClassicSuffix || onlyName != "" {
 			all[n.shownName] = json.RawMessage(jsonText([]entry{{Type: "histogram", Unit: promql.UnitName(n.unit)}}))
 		}
 	}
-	var theirs map[string]json.RawMessage
-	err = p.fetchUpstreamList("metadata", len(all) > 0, &theirs, "metric", "limit", "limit_per_metric")
-	maps.Copy(all, theirs)
+	var fromUpstream map[string]json.RawMessage
+	err = p.fetchUpstreamList("metadata", len(all) > 0, &fromUpstream, "metric", "limit", "limit_per_metric")
+	maps.Copy(all, fromUpstream)
 	for _, name := range slices.Sorted(maps.Keys(all))[min(len(all), p.listLimit()):] {
 		delete(all, name)
 	}

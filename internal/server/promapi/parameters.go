@@ -14,12 +14,13 @@ import (
 // returns the request's timeout.
 func (p *apiRequest) parseCommonParameters(path string) (timeout time.Duration, err error) {
 	if text := p.form.Get("limit"); text != "" {
-		// for metadata, a negative limit means no limit
+		// The metadata endpoint accepts a negative limit, which means no limit.
 		if p.resultLimit, err = strconv.Atoi(text); err != nil || p.resultLimit < 0 && path != "metadata" {
 			return 0, badRequestErrorf("limit: %.40q is not a non-negative integer", text)
 		}
 	}
-	if p.form.Get("lookback_delta") != "" { // validated here, but used only by the upstream Prometheus
+	// lookback_delta is validated here, but used only by the upstream Prometheus
+	if p.form.Get("lookback_delta") != "" {
 		if _, err := p.durationParameter("lookback_delta"); err != nil {
 			return 0, err
 		}
@@ -40,7 +41,8 @@ func (p *apiRequest) durationParameter(name string) (time.Duration, error) {
 	if d, err := model.ParseDuration(text); err == nil {
 		return time.Duration(d), nil
 	}
-	d, err := window.ParseDuration(text) // unlike the Prometheus syntax, this accepts fractions such as 1.5h
+	// unlike the Prometheus syntax, dmt's duration syntax accepts fractions such as 1.5h
+	d, err := window.ParseDuration(text)
 	if err != nil {
 		return 0, badRequestErrorf("%s: %.40q is neither seconds nor a duration like 1m", name, text)
 	}

@@ -50,17 +50,18 @@ type Reader interface {
 }
 
 type handler struct {
-	reader      Reader
-	upstream    *upstream.Client
-	errorMapper rpcerr.Mapper
-	metrics     *metrics.Metrics
+	reader    Reader
+	upstream  *upstream.Client
+	errMapper rpcerr.Mapper
+	metrics   *metrics.Metrics
 }
 
-// apiRequest is the state of one API call. The member has already waited for the requested read
-// level, so all further reads are local.
+// apiRequest is the state of one API call. Before an endpoint runs, the member has caught up to the
+// requested consistency level, so the endpoint reads only local state.
 type apiRequest struct {
 	reader Reader
-	// nil if no upstream is configured, or the caller's token is restricted to some metrics
+	// upstream is nil if no upstream is configured, or if the caller's token is limited to some
+	// metrics.
 	upstream    *upstream.Client
 	ctx         context.Context // ends with the HTTP request or its timeout
 	form        url.Values
@@ -84,14 +85,13 @@ func constantEndpoint(s string) endpointFunc {
 	return func(*apiRequest) (dataWriter, error) { return textData(s), nil }
 }
 
-// Routes returns the routes of the Prometheus query API. prometheus is the upstream client, and may
-// be nil.
-func Routes(reader Reader, prometheus *upstream.Client, errs rpcerr.Mapper, m *metrics.Metrics) []route.Route {
-	h := &handler{reader: reader, upstream: prometheus, errorMapper: errs, metrics: m}
+// Routes returns the routes of the Prometheus query API. upstreamClient may be nil.
+func Routes(reader Reader, upstreamClient *upstream.Client, errMapper rpcerr.Mapper, m *metrics.Metrics) []route.Route {
+	h := &handler{reader: reader, upstream: upstreamClient, errMapper: errMapper, metrics: m}
 	var routes []route.Route
 	for path, e := range map[string]endpointFunc{
 		"query":               (*apiRequest).instantQuery,
-		"query_range":         (*apiRequest).queryRange,
+		"query_range":         (*apiRequest).rangeQuery,
 		"format_query":        (*apiRequest).formatQuery,
 		"labels":              (*apiRequest).labelNames,
 		"label/{name}/values": (*apiRequest).labelValues,
@@ -100,7 +100,8 @@ func Routes(reader Reader, prometheus *upstream.Client, errs rpcerr.Mapper, m *m
 		"query_exemplars":     upstreamOnlyEndpoint("query_exemplars", `[]`, "query", "start", "end"),
 		"rules":               upstreamOnlyEndpoint("rules", `{"groups":[]}`, ruleParameters...),
 		"alerts":              upstreamOnlyEndpoint("alerts", `{"alerts":[]}`),
-		// Never forward these to the upstream, whose responses would reveal its configuration.
+		// Never forward the following endpoints to the upstream, whose responses would reveal its
+		// configuration.
 		"status/buildinfo": constantEndpoint(`{"version":"` + apiVersion + `"}`),
 		"status/flags":     constantEndpoint(`{}`),
 		"targets":          constantEndpoint(`{"activeTargets":[],"droppedTargets":[]}`),
@@ -116,10 +117,10 @@ func Routes(reader Reader, prometheus *upstream.Client, errs rpcerr.Mapper, m *m
 func (h *handler) serve(w http.ResponseWriter, r *http.Request, path string, e endpointFunc) {
 	began := time.Now()
 	write, notes, err := h.callEndpoint(r, path, e)
-	err = h.errorMapper.Map(withConnectCode(err))
+	err = h.errMapper.Map(withConnectCode(err))
 	h.metrics.ObserveRequest(r.Context(), path, false, time.Since(began), err)
 	if err != nil {
-		writeError(w, r, h.errorMapper.ConnectError(err))
+		writeError(w, r, h.errMapper.ConnectError(err))
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
@@ -177,16 +178,16 @@ func badRequestErrorf(format string, args ...any) error {
 // withConnectCode wraps an error from PromQL or from the upstream in the Connect code that
 // writeError maps to the right HTTP status.
 func withConnectCode(err error) error {
-	var ours *promql.Error
-	var theirs *upstream.Error
+	var promqlErr *promql.Error
+	var upstreamErr *upstream.Error
 	switch {
-	case errors.As(err, &ours) && ours.Execution, errors.As(err, &theirs) && theirs.Status == http.StatusUnprocessableEntity:
+	case errors.As(err, &promqlErr) && promqlErr.Execution, errors.As(err, &upstreamErr) && upstreamErr.Status == http.StatusUnprocessableEntity:
 		return connect.NewError(connect.CodeFailedPrecondition, err)
-	case ours != nil, theirs != nil && theirs.Status == http.StatusBadRequest:
+	case promqlErr != nil, upstreamErr != nil && upstreamErr.Status == http.StatusBadRequest:
 		return connect.NewError(connect.CodeInvalidArgument, err)
-	case theirs != nil && theirs.Type == "timeout":
+	case upstreamErr != nil && upstreamErr.Type == "timeout":
 		return connect.NewError(connect.CodeDeadlineExceeded, err)
-	case theirs != nil:
+	case upstreamErr != nil:
 		return connect.NewError(connect.CodeUnavailable, err)
 	}
 	return err
@@ -194,7 +195,7 @@ func withConnectCode(err error) error {
 
 // jsonText returns the JSON encoding of v, which must be of a type whose encoding cannot fail.
 func jsonText(v any) string {
-	b, _ := json.Marshal(v) // cannot fail for these types
+	b, _ := json.Marshal(v) // callers pass only types whose encoding cannot fail
 	return string(b)
 }
 

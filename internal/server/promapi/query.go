@@ -21,7 +21,7 @@ func (p *apiRequest) instantQuery() (dataWriter, error) {
 	return p.evalQueryParameter(promql.Instants{From: at, To: at})
 }
 
-func (p *apiRequest) queryRange() (dataWriter, error) {
+func (p *apiRequest) rangeQuery() (dataWriter, error) {
 	var ends [2]int64
 	for i, name := range []string{"start", "end"} {
 		if p.form.Get(name) == "" {
@@ -55,7 +55,7 @@ func (p *apiRequest) evalQueryParameter(at promql.Instants) (dataWriter, error) 
 	if strings.TrimSpace(expression) == "" {
 		return nil, badRequestErrorf("query: expression is empty")
 	}
-	// the PromQL engine stores times as int64 nanoseconds
+	// The PromQL engine stores times as int64 nanoseconds, which limits their range.
 	if max(-at.From, at.To) > math.MaxInt64/int64(time.Millisecond) {
 		return nil, badRequestErrorf("the time of a query must lie between the years 1678 and 2262")
 	}

@@ -86,8 +86,8 @@ type resultWriter struct {
 	*bufio.Writer
 	scratch []byte
 
-	// Formatting numbers is most of the work, and timestamps and bin edges repeat in every series,
-	// so their text is cached.
+	// Formatting numbers is most of the work of writing a result. Timestamps and bin edges repeat
+	// in every series, so the two maps below cache their text.
 	timeTextByMillis map[int64]string  // formatted timestamps, keyed by Unix milliseconds
 	edgeTextByBits   map[uint64]string // formatted histogram bin edges, keyed by their float64 bits
 }
@@ -129,11 +129,11 @@ func (w *resultWriter) formatNumber(f float64) []byte {
 	return w.scratch
 }
 
-// fails only if the client has disconnected
+// writeNumber writes f as a JSON string. The write fails only if the client has disconnected.
 func (w *resultWriter) writeNumber(f float64) { _, _ = w.Write(w.formatNumber(f)) }
 
-// maxCachedEdges limits the cache of formatted bin edges, which would otherwise grow with the
-// outermost edges of every histogram.
+// maxCachedEdges limits the cache of formatted bin edges. The lowest and highest edge usually
+// differ for every histogram, so the cache would otherwise grow with the result.
 const maxCachedEdges = 1024
 
 // writeBinEdge writes a bin edge as a JSON string, using the cache.

@@ -11,16 +11,16 @@ import (
 )
 
 // This file translates the parameters match[], start and end into storage filters. A metric is
-// listed both under its stored name and under that name with a unit suffix. The store knows only
-// the stored name, so conditions on names are evaluated here.
+// listed both under its stored name and under that name with a unit suffix. The store indexes only
+// the stored name, so conditions on names are evaluated in this file.
 
-// selectorBranch is one storage filter derived from a match[] selector. A selector needs several if
-// one of its labels can refer to different stored labels.
+// selectorBranch is one storage filter derived from a match[] selector. A selector has several
+// branches if one of its labels can refer to different stored labels.
 type selectorBranch struct {
 	promql.Selector
 	selectorIndex int // index of the selector among the request's match[] parameters
-	// the selector was for the metric "up", and its name has been removed so that it matches all
-	// metrics
+	// isUpSelector is true if the selector named the metric "up". The name has then been removed,
+	// so that the selector matches all metrics.
 	isUpSelector bool
 	filter       storage.Filter // restricted to the stored names that the selector can refer to
 }
@@ -92,7 +92,8 @@ func withConditions(f storage.Filter, conditions ...promql.Condition) storage.Fi
 	return f
 }
 
-// matchedMetricName is one metric name that a selector branch matches, as stored and as shown to PromQL.
+// matchedMetricName is one metric name that a selector branch matches, as stored and as shown to
+// PromQL.
 type matchedMetricName struct {
 	*selectorBranch
 	storedName       string
@@ -102,27 +103,27 @@ type matchedMetricName struct {
 }
 
 // selectedNames returns the metric names that the branches match, ordered by branch and then by
-// stored name. If only is not empty, all other names are omitted.
-func (p *apiRequest) selectedNames(branches []*selectorBranch, only string) ([]matchedMetricName, error) {
+// stored name. If onlyName is not empty, all other names are omitted.
+func (p *apiRequest) selectedNames(branches []*selectorBranch, onlyName string) ([]matchedMetricName, error) {
 	var all []matchedMetricName
 	for _, s := range branches {
 		if s.isUpSelector {
 			continue
 		}
-		if only != "" && s.filter.Names == nil {
-			s.filter.Names = s.WithName(only).StoredNames()
+		if onlyName != "" && s.filter.Names == nil {
+			s.filter.Names = s.WithName(onlyName).StoredNames()
 		}
 		names, err := p.namesMatchedBy(s)
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, slices.DeleteFunc(names, func(n matchedMetricName) bool { return only != "" && n.shownName != only })...)
+		all = append(all, slices.DeleteFunc(names, func(n matchedMetricName) bool { return onlyName != "" && n.shownName != onlyName })...)
 	}
 	return all, nil
 }
 
-// namesMatchedBy returns the metric names that a branch matches. As in expressions, a stored name
-// takes precedence over an equal name formed by adding a unit suffix.
+// namesMatchedBy returns the metric names that a branch matches. If adding a unit suffix to one
+// name yields another stored name, the stored name takes precedence, as it does in expressions.
 func (p *apiRequest) namesMatchedBy(s *selectorBranch) ([]matchedMetricName, error) {
 	units, err := p.reader.Names(p.ctx, s.filter)
 	if err != nil {
@@ -147,12 +148,12 @@ func (p *apiRequest) namesMatchedBy(s *selectorBranch) ([]matchedMetricName, err
 	if len(withUnits) == 0 {
 		return names, nil
 	}
-	hiding, err := p.reader.Names(p.ctx, storage.Filter{Names: withUnits})
-	if err != nil || len(hiding) == 0 {
+	shadowingNames, err := p.reader.Names(p.ctx, storage.Filter{Names: withUnits})
+	if err != nil || len(shadowingNames) == 0 {
 		return names, err
 	}
 	return slices.DeleteFunc(names, func(n matchedMetricName) bool {
-		_, hidden := hiding[promql.NameWithUnit(n.storedName, n.unit)]
+		_, hidden := shadowingNames[promql.NameWithUnit(n.storedName, n.unit)]
 		return hidden
 	}), nil
 }
@@ -161,7 +162,7 @@ func (p *apiRequest) namesMatchedBy(s *selectorBranch) ([]matchedMetricName, err
 // storage filter.
 type nameGroup struct {
 	filter       storage.Filter
-	byStoredName map[string]*matchedMetricName // keyed by stored name
+	byStoredName map[string]*matchedMetricName
 }
 
 // groupNames groups names by selector branch and unit. Within a group, it keeps only the first

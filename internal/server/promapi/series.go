@@ -13,9 +13,9 @@ import (
 // labelSet holds the labels of a series, including __name__.
 type labelSet map[string]string
 
-// listSeries serves the series endpoint. If the upstream has a metric of the same name, only the
-// upstream's series are listed for it. dmt's series would differ only in the extra labels for the
-// node.
+// listSeries serves the series endpoint. If both dmt and the upstream have a metric name, only the
+// upstream's series of that name are listed. dmt's series would be duplicates that differ only in
+// the extra labels for the node.
 func (p *apiRequest) listSeries() (dataWriter, error) {
 	if len(p.form["match[]"]) == 0 {
 		return nil, badRequestErrorf("match[]: at least one selector is required")
@@ -32,11 +32,11 @@ func (p *apiRequest) listSeries() (dataWriter, error) {
 	if err := p.fetchUpstreamList("series", len(names) > 0, &others, listParameters...); err != nil {
 		return nil, err
 	}
-	theirs := make(map[string]bool)
+	upstreamNames := make(map[string]bool)
 	for _, s := range others {
-		theirs[s[promql.NameLabel]] = true
+		upstreamNames[s[promql.NameLabel]] = true
 	}
-	own, err := p.firstSeries(slices.DeleteFunc(names, func(n matchedMetricName) bool { return theirs[n.shownName] }), p.listLimit()+1)
+	own, err := p.firstSeries(slices.DeleteFunc(names, func(n matchedMetricName) bool { return upstreamNames[n.shownName] }), p.listLimit()+1)
 	if err != nil {
 		return nil, err
 	}
@@ -89,8 +89,8 @@ type seriesWithName struct {
 	name *matchedMetricName
 }
 
-// compareSeries orders series by metric, unit, selector and node. The stored name has no unit, so
-// it sorts first.
+// compareSeries orders series by metric, unit suffix, selector and node. A series under its stored
+// name has no unit suffix, so it sorts before the same series under a name with a suffix.
 func compareSeries(a, b seriesWithName) int {
 	return cmp.Or(strings.Compare(string(a.Metric), string(b.Metric)), strings.Compare(a.name.unit, b.name.unit),
 		a.name.selectorIndex-b.name.selectorIndex, strings.Compare(a.Node, b.Node))
@@ -130,13 +130,13 @@ func (p *apiRequest) firstSeries(names []matchedMetricName, n int) ([]seriesWith
 // writeSeries writes a JSON array with one object per series. Each object has the series' labels,
 // sorted by name.
 func writeSeries(to *bufio.Writer, own []seriesWithName, others []labelSet) {
-	// A NUL byte is the placeholder for the node ID. Quotes inside values are escaped, so this text
-	// can occur only at a placeholder.
+	// A NUL byte is the placeholder for the node ID. Quotes inside values are escaped, so the
+	// marker can occur only at a placeholder.
 	const marker = `":"\u0000"`
 	w := resultWriter{Writer: to}
 	w.writeText("[")
 	comma := ""
-	var around []string // JSON object of the current metric and name, split at the placeholders for the node ID
+	var jsonParts []string // JSON object of the current metric and name, split at the placeholders for the node ID
 	for i, s := range own {
 		if i == 0 || s.Metric != own[i-1].Metric || s.name != own[i-1].name {
 			labels, nodeNames := promql.SeriesLabels(s.Metric)
@@ -144,9 +144,9 @@ func writeSeries(to *bufio.Writer, own []seriesWithName, others []labelSet) {
 				labels[name] = "\x00"
 			}
 			labels[promql.NameLabel] = s.name.shownName
-			around = strings.Split(jsonText(labels), marker)
+			jsonParts = strings.Split(jsonText(labels), marker)
 		}
-		w.writeText(comma + strings.Join(around, `":`+jsonText(s.Node)))
+		w.writeText(comma + strings.Join(jsonParts, `":`+jsonText(s.Node)))
 		comma = ","
 	}
 	for _, labels := range others {

@@ -11,8 +11,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 )
 
-// This file calls the upstream Prometheus. Only the parameters named here are forwarded, because
-// any other one, such as a tenant, could widen the caller's access.
+// This file calls the upstream Prometheus. Only the parameters named in this file are forwarded,
+// because any other parameter, such as a tenant, could widen the caller's access.
 
 var (
 	listParameters = []string{"match[]", "start", "end", "limit"}
@@ -50,11 +50,11 @@ func (p *apiRequest) queryUpstream(ctx context.Context, expression string, at pr
 }
 
 // upstreamOnlyEndpoint returns an endpoint that forwards to the upstream. Without an upstream, it
-// responds with the JSON text empty.
-func upstreamOnlyEndpoint(path, empty string, parameters ...string) endpointFunc {
+// responds with emptyJSON.
+func upstreamOnlyEndpoint(path, emptyJSON string, parameters ...string) endpointFunc {
 	return func(p *apiRequest) (dataWriter, error) {
 		if p.upstream == nil {
-			return textData(empty), nil
+			return textData(emptyJSON), nil
 		}
 		res, err := p.upstream.Call(p.ctx, path, p.pickParameters(parameters...))
 		p.Merge(promql.Notes{Warnings: res.Warnings, Infos: res.Infos})
@@ -63,8 +63,8 @@ func upstreamOnlyEndpoint(path, empty string, parameters ...string) endpointFunc
 }
 
 // fetchUpstreamList decodes the upstream's entries into list. It does nothing if there is no
-// upstream. If dmt has entries of its own (haveOwn), a failure only adds a warning.
-func (p *apiRequest) fetchUpstreamList(path string, haveOwn bool, list any, parameters ...string) error {
+// upstream. If hasLocalEntries is true, a failure only adds a warning.
+func (p *apiRequest) fetchUpstreamList(path string, hasLocalEntries bool, list any, parameters ...string) error {
 	if p.upstream == nil {
 		return nil
 	}
@@ -79,7 +79,7 @@ func (p *apiRequest) fetchUpstreamList(path string, haveOwn bool, list any, para
 		}
 		return nil
 	}
-	if !haveOwn {
+	if !hasLocalEntries {
 		return call(p.ctx)
 	}
 	if err := promql.Optionally(p.ctx, call); err != nil {

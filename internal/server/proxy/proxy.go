@@ -1,7 +1,7 @@
-// Package proxy interprets the headers and other signs that reverse proxies add to a request.
+// Package proxy interprets the headers and other traces that reverse proxies add to a request.
 //
-// Any client can forge these signs. A sign that can only restrict a request is therefore accepted
-// from any address. All others are accepted only from trusted proxies.
+// Any client can forge these traces. A trace that can only restrict a request is therefore accepted
+// from any address. All other traces are accepted only from trusted proxies.
 package proxy
 
 import (
@@ -39,9 +39,9 @@ func (t Trusted) contains(ip netip.Addr) bool {
 	return slices.ContainsFunc(t, func(p netip.Prefix) bool { return p.Contains(ip) })
 }
 
-// ClientAddress returns the last address in X-Forwarded-For that is not a trusted
-// proxy; the client itself may have written the earlier ones. It returns r.RemoteAddr
-// if the request did not come from a trusted proxy.
+// ClientAddress returns the last address in X-Forwarded-For that is not a trusted proxy; the client
+// may have forged the earlier addresses. It returns r.RemoteAddr if the request did not come from a
+// trusted proxy.
 func (t Trusted) ClientAddress(r *http.Request) string {
 	client := r.RemoteAddr
 	if len(t) == 0 || !t.contains(parseHop(client)) {
@@ -76,9 +76,9 @@ func parseHop(text string) netip.Addr {
 var proxyHeaders = []string{"Forwarded", "Via", "X-Real-Ip", "X-Client-Ip", "True-Client-Ip", "Cf-Connecting-Ip"}
 
 // Evidence describes the evidence that r came through a proxy and not directly from a member, or
-// returns "" if there is none. Members always use persistent HTTP/1.1 connections, so any other
-// kind of connection counts as evidence. This detects nginx with its default settings, which adds
-// no header.
+// returns "" if there is no evidence. Members always use persistent HTTP/1.1 connections, so any
+// other kind of connection counts as evidence. That rule detects nginx, which by default adds no
+// header.
 func Evidence(r *http.Request) string {
 	for name := range r.Header {
 		if strings.HasPrefix(name, "X-Forwarded-") || slices.Contains(proxyHeaders, name) {

@@ -47,8 +47,8 @@ func (r *Reader) Metrics(ctx context.Context, f Freshness, sel *window.Selector)
 // by name. A limit of 0 lists all matches.
 func (r *Reader) SearchMetrics(ctx context.Context, match func(window.Metric) bool, limit int) (list []storage.MetricInfo, names map[string]int, err error) {
 	c := auth.CallerOf(ctx)
-	// This filter replaces the context's filter for the caller's scope, so it must check that scope
-	// too.
+	// storage.Visible replaces the filter that limits ctx to the metrics of the caller's token, so
+	// the new filter must check that limit too.
 	ctx = storage.Visible(ctx, func(m window.Metric) bool { return (!c.Scoped || c.CanSee(m)) && match(m) })
 	if limit > 0 {
 		list, err = runRead(ctx, r, func(ctx context.Context) (list []storage.MetricInfo, err error) {

@@ -63,7 +63,7 @@ type checkableQuery[Q any] interface {
 	Check(now time.Time, base window.Width) (Q, error)
 }
 
-// runQuery validates q against the cluster's tiers and passes the result to read.
+// runQuery validates q against the cluster's tiers and passes the validated query to read.
 func runQuery[Q checkableQuery[Q], T any](ctx context.Context, r *Reader, q Q, now time.Time, read func(context.Context, Q) (T, error)) (T, error) {
 	return runRead(ctx, r, func(ctx context.Context) (zero T, err error) {
 		tiers, err := r.Tiers()
@@ -84,7 +84,7 @@ func runStreamingQuery[P any](
 	ctx context.Context, r *Reader, q window.Query, now time.Time,
 	read func(context.Context, window.Query, func(P) error) error, send func(window.Query, P) error,
 ) error {
-	aborted, err := runQuery(ctx, r, q, now, func(ctx context.Context, q window.Query) (aborted, err error) {
+	errAfterFirstPart, err := runQuery(ctx, r, q, now, func(ctx context.Context, q window.Query) (errAfterFirstPart, err error) {
 		started := false
 		err = read(ctx, q, func(part P) error {
 			started = true
@@ -95,7 +95,7 @@ func runStreamingQuery[P any](
 		}
 		return nil, err
 	})
-	return cmp.Or(err, aborted)
+	return cmp.Or(err, errAfterFirstPart)
 }
 
 // Query evaluates q. Relative times in q are relative to now.
@@ -114,7 +114,7 @@ func (r *Reader) Query(ctx context.Context, q window.Query, now time.Time) (wind
 // storage.DB.UnmatchedNodes. Set hasData if q is known to have results.
 func (r *Reader) Unmatched(ctx context.Context, q window.Query, hasData bool) ([]window.NodeMatch, error) {
 	if hasData && len(q.Nodes) == 1 {
-		q.Nodes = nil // the only node pattern must have matched, so skip the search for it
+		q.Nodes = nil // a query with results must have matched its only node pattern, so skip the search
 	}
 	return r.node.Store().UnmatchedNodes(ctx, q)
 }
@@ -199,8 +199,7 @@ func (r *Reader) queryOutliers(ctx context.Context, q window.OutliersQuery, now 
 	return res, err
 }
 
-// catchUpTimeout is how long a page or dashboard waits for a leader. It covers most
-// elections.
+// catchUpTimeout is how long a page or dashboard waits for a leader. Most elections take less time.
 const catchUpTimeout = 3 * time.Second
 
 // CatchUp waits until the local state meets the consistency level named by read, so that the many
@@ -222,9 +221,9 @@ func (r *Reader) CatchUp(ctx context.Context, read string, zone *time.Location) 
 		return "", cmp.Or(err, lagErr)
 	}
 	at := func(t time.Time) string { return t.In(zone).Format("2006-01-02 15:04:05 -0700") }
-	why := "this member is behind its leader"
+	cause := "this member is behind its leader"
 	if view := r.forwarder.Leader(); view.Address == "" {
-		why = "no leader since " + at(view.Since)
+		cause = "no leader since " + at(view.Since)
 	}
-	return fmt.Sprintf("may be out of date: %s; %s has all values up to %s", why, r.node.ID(), at(time.UnixMilli(r.node.ClockMs()))), nil
+	return fmt.Sprintf("may be out of date: %s; %s has all values up to %s", cause, r.node.ID(), at(time.UnixMilli(r.node.ClockMs()))), nil
 }

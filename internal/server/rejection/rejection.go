@@ -26,8 +26,8 @@ const (
 	// logInterval is the minimum time between two log lines with the same Labels.
 	logInterval = time.Minute
 
-	// maxReasons bounds the distinct values of the reason label. dmt defines fewer reasons than
-	// that, but a faulty member could send arbitrary reasons.
+	// maxReasons bounds the distinct values of the reason label. dmt defines fewer reasons, but a
+	// faulty member could send arbitrary reasons.
 	maxReasons = 160
 
 	// maxTextBytes bounds each logged text that a client can influence.
@@ -76,7 +76,7 @@ func RecordError(ctx context.Context, err error) {
 }
 
 // RecordPoints records points or sketches that were rejected individually. If the request also
-// fails, their reasons are reported instead of the reason of its error.
+// fails, the reasons of the points are reported instead of the reason of the request's error.
 func RecordPoints(ctx context.Context, points intake.RejectionSummary) {
 	recordFromContext(ctx).rejectedPoints.Add(points)
 }
@@ -183,8 +183,8 @@ func (p *Reporter) limitReasonLabel(reason string) string {
 	return reason
 }
 
-// allowLog reports whether a line with these labels may be logged now, and how many such lines were
-// suppressed since the previous one.
+// allowLog reports whether a line with the given labels may be logged now, and how many such lines
+// were suppressed since the last logged line.
 func (p *Reporter) allowLog(l Labels) (suppressed int, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

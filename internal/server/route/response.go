@@ -27,8 +27,8 @@ func Reject(w http.ResponseWriter, r *http.Request, err *connect.Error) {
 
 var rpcErrorWriter = connect.NewErrorWriter(api.Codecs()...)
 
-// WriteRPCError writes err in the request's RPC protocol (Connect, gRPC or
-// gRPC-Web), or as plain text if the request uses none.
+// WriteRPCError writes err in the request's RPC protocol (Connect, gRPC or gRPC-Web), or as plain
+// text if the request is not an RPC.
 func WriteRPCError(w http.ResponseWriter, r *http.Request, err *connect.Error) {
 	if !rpcErrorWriter.IsSupported(r) {
 		WriteTextError(w, r, err)
@@ -56,8 +56,8 @@ func WriteErrorHeader(w http.ResponseWriter, err *connect.Error) {
 	w.WriteHeader(status)
 }
 
-// gzipWriterPool reuses gzip writers, because a new writer costs a megabyte, and more CPU time than
-// compressing most responses.
+// gzipWriterPool reuses gzip writers, because creating a writer allocates a megabyte and takes more
+// CPU time than compressing most responses.
 var gzipWriterPool = sync.Pool{New: func() any {
 	z, _ := gzip.NewWriterLevel(nil, gzip.BestSpeed) // fails only for an invalid level
 	return z

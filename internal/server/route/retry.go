@@ -15,12 +15,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 )
 
-// WithRetryHints returns err with its retry delay in the standard forms: Retry-After,
-// and RetryInfo if the request uses gRPC. OTLP exporters drop their data after
-// RESOURCE_EXHAUSTED without RetryInfo. A permanent error is returned unchanged.
+// WithRetryHints returns err with its retry delay in the standard forms: Retry-After, and RetryInfo
+// if the request uses gRPC. OTLP exporters drop their data after RESOURCE_EXHAUSTED without
+// RetryInfo. A permanent error is returned unchanged.
 //
-// The hints are added where the response is written, because an error from the leader
-// arrives over another protocol, possibly from an older version.
+// The member that responds to the client adds the hints, because an error from the leader arrives
+// over another protocol, and possibly from an older release.
 func WithRetryHints(request http.Header, err *connect.Error) *connect.Error {
 	detail, _ := api.FromError(err) // detail is nil if the error has no detail
 	ms := detail.GetRetryAfterMs()

@@ -35,8 +35,8 @@ type Kind uint8
 const (
 	// Unary is an ordinary request under admission control.
 	Unary Kind = iota
-	// Ingest is a write. It also passes the write limiter, and its latency is recorded as write
-	// latency.
+	// Ingest is a write. Admission control also applies its write limiter, and the latency is
+	// recorded as write latency.
 	Ingest
 	// ServerStream has a deadline per message, and is reauthorised while it runs.
 	ServerStream
@@ -62,8 +62,8 @@ type Route struct {
 	Permission Permission
 	Kind       Kind
 	Handler    http.Handler
-	// AtLeader marks a public RPC that members call on the leader. It is also served as
-	// a member route.
+	// AtLeader marks a public RPC that members forward to the leader. The RPC is also served under
+	// api.MemberPrefix, for calls from members.
 	AtLeader bool
 	// Diagnostic marks a route that shows the health of the cluster and no stored values. Such a
 	// route is authorised by the last known tokens, so that it works during an outage.
@@ -112,8 +112,8 @@ func NewMux(routes []Route, notFound http.HandlerFunc, middleware ...Middleware)
 			h.ServeHTTP(w, r.WithContext(NewContext(r.Context(), &rt)))
 		})
 		if root, ok := strings.CutSuffix(rt.Pattern, "/"); ok {
-			// otherwise ServeMux would redirect the path without its trailing slash into the
-			// subtree
+			// Without this entry, ServeMux would redirect the path without a trailing slash to the
+			// path with it.
 			mux.Handle(root, notFound)
 		}
 	}
@@ -141,19 +141,19 @@ func IsPageView(r *http.Request) bool {
 	return FromContext(r.Context()).Kind == Page && (r.Method == http.MethodGet || r.Method == http.MethodHead)
 }
 
-type clientAddressKey struct{}
+type clientAddressContextKey struct{}
 
 // WithClientAddress returns middleware that stores the result of address for ClientAddress.
 func WithClientAddress(address func(*http.Request) string) Middleware {
 	return func(next http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), clientAddressKey{}, address(r))))
+			next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), clientAddressContextKey{}, address(r))))
 		})
 	}
 }
 
 // ClientAddress returns the address of a request's client for logs, or "" outside a request.
 func ClientAddress(ctx context.Context) string {
-	address, _ := ctx.Value(clientAddressKey{}).(string)
+	address, _ := ctx.Value(clientAddressContextKey{}).(string)
 	return address
 }

@@ -23,7 +23,7 @@ import (
 // Mapper converts errors to Connect errors for responses.
 type Mapper struct {
 	Log *slog.Logger // receives unexpected errors
-	// returns the current leader, which is named in errors with the code Unavailable
+	// Leader returns the current leader, which is named in errors with the code Unavailable.
 	Leader func() (id, address string)
 }
 
@@ -98,7 +98,7 @@ func (m *Mapper) Map(err error) error {
 	return fail(connect.CodeInternal, "", 0)
 }
 
-// ConnectError converts err as Map does, but its result type is *connect.Error.
+// ConnectError converts a non-nil err to a *connect.Error with a code and a detail, by calling Map.
 func (m *Mapper) ConnectError(err error) *connect.Error {
 	var wire *connect.Error
 	errors.As(m.Map(err), &wire) // always succeeds, because Map returns only *connect.Error
@@ -114,7 +114,7 @@ func mapMembershipError(err error) error {
 		precision *raftfsm.PrecisionError
 		format    *raftfsm.FormatError
 		running   *raftfsm.RunningError
-		holds     *raftfsm.HoldsDataError
+		holdsData *raftfsm.HoldsDataError
 	)
 	switch {
 	case errors.As(err, &cluster):
@@ -123,7 +123,7 @@ func mapMembershipError(err error) error {
 		return api.Error(connect.CodeAlreadyExists, api.Detail(api.ReasonConflict, conflict.Field, conflict.ID), "%s", Message(err))
 	case errors.As(err, &running):
 		return api.Error(connect.CodeAlreadyExists, api.Detail(api.ReasonRunning, "id", running.Address), "%s", Message(err))
-	case errors.As(err, &holds):
+	case errors.As(err, &holdsData):
 		return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonHoldsData, "address", ""), "%s", Message(err))
 	case errors.As(err, &precision):
 		return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonPrecision, "precision", fmt.Sprint(precision.Ours)), "%s", Message(err))

@@ -15,8 +15,9 @@ import (
 	"time"
 )
 
-// DefaultTimeout is half the timeout of a PromQL request, so that the caller gets an error that
-// names the upstream as the cause. A smaller value would fail slow queries.
+// DefaultTimeout is the default limit on the duration of a call. It is half the timeout of a PromQL
+// request, so that the caller gets an error that names the upstream as the cause. A smaller value
+// would fail slow queries.
 const DefaultTimeout = 30 * time.Second
 
 // Config holds the operator's settings. Only URL is required.
@@ -208,10 +209,12 @@ func RedactURL(text string) string {
 	return scheme + text
 }
 
-// tenantHeader is the only extra header whose value is known not to be a secret.
+// tenantHeader names the tenant in Mimir and Cortex. It is the only configured header whose value
+// is not treated as a secret.
 const tenantHeader = "X-Scope-Orgid"
 
-// RedactHeader hides the value in "Name: value", unless it names a tenant.
+// RedactHeader hides the value in "Name: value", unless the header is X-Scope-OrgID, which names a
+// tenant.
 func RedactHeader(line string) string {
 	switch name, _, ok := splitHeader(line); {
 	case !ok:

@@ -64,7 +64,7 @@ type credentialLoader struct {
 	loadedAt        time.Time
 	fileContents    credentialFileContents
 	current         *credentials
-	isReloadFailing bool // the last reload failed, and that was logged
+	isReloadFailing bool // the last reload failed, and its error was logged
 }
 
 // currentCredentials returns the credentials, reloading the files if reloadInterval has passed. The
@@ -92,36 +92,36 @@ func (l *credentialLoader) closeIdleConnections() {
 // must hold mu, unless l is not yet shared.
 func (l *credentialLoader) load() error {
 	l.loadedAt = time.Now()
-	texts, err := l.readFiles()
-	if err != nil || l.current != nil && texts == l.fileContents {
+	contents, err := l.readFiles()
+	if err != nil || l.current != nil && contents == l.fileContents {
 		return err
 	}
 	next := &credentials{}
-	if next.header, next.secrets, err = l.buildHeader(texts); err != nil {
+	if next.header, next.secrets, err = l.buildHeader(contents); err != nil {
 		return err
 	}
-	if next.transport, err = l.buildTransport(texts); err != nil {
+	if next.transport, err = l.buildTransport(contents); err != nil {
 		return err
 	}
 	if l.current != nil {
 		l.current.transport.CloseIdleConnections()
 	}
-	l.fileContents, l.current = texts, next
+	l.fileContents, l.current = contents, next
 	return nil
 }
 
 func (l *credentialLoader) readFiles() (credentialFileContents, error) {
-	texts := l.fileContents
+	contents := l.fileContents
 	for _, f := range []struct {
 		suffix, path string
 		text         *string
 		limitBytes   int64
 	}{
-		{"-token-file", l.cfg.TokenFile, &texts.token, fileops.MaxSecretBytes},
-		{"-password-file", l.cfg.PasswordFile, &texts.password, fileops.MaxSecretBytes},
-		{"-ca", l.cfg.CAFile, &texts.ca, fileops.MaxSettingsBytes},
-		{"-cert", l.cfg.CertFile, &texts.cert, fileops.MaxSettingsBytes},
-		{"-key", l.cfg.KeyFile, &texts.key, fileops.MaxSettingsBytes},
+		{"-token-file", l.cfg.TokenFile, &contents.token, fileops.MaxSecretBytes},
+		{"-password-file", l.cfg.PasswordFile, &contents.password, fileops.MaxSecretBytes},
+		{"-ca", l.cfg.CAFile, &contents.ca, fileops.MaxSettingsBytes},
+		{"-cert", l.cfg.CertFile, &contents.cert, fileops.MaxSettingsBytes},
+		{"-key", l.cfg.KeyFile, &contents.key, fileops.MaxSettingsBytes},
 	} {
 		if f.path == "" {
 			continue
@@ -137,12 +137,12 @@ func (l *credentialLoader) readFiles() (credentialFileContents, error) {
 			return credentialFileContents{}, settingErrorf(f.suffix, "%s is empty", f.path)
 		}
 	}
-	return texts, nil
+	return contents, nil
 }
 
 // buildHeader returns the HTTP headers to send with every request, and the secrets that they
 // contain.
-func (l *credentialLoader) buildHeader(texts credentialFileContents) (header http.Header, secrets []string, err error) {
+func (l *credentialLoader) buildHeader(contents credentialFileContents) (header http.Header, secrets []string, err error) {
 	if header, err = parseHeaders(l.cfg.Headers); err != nil {
 		return nil, nil, err
 	}
@@ -151,17 +151,17 @@ func (l *credentialLoader) buildHeader(texts credentialFileContents) (header htt
 			secrets = append(secrets, values...)
 		}
 	}
-	user, password := l.cfg.User, texts.password
+	user, password := l.cfg.User, contents.password
 	if l.urlUserinfo != nil {
 		user = l.urlUserinfo.Username()
 		password, _ = l.urlUserinfo.Password()
 	}
 	switch {
-	case strings.ContainsFunc(texts.token, isControl):
+	case strings.ContainsFunc(contents.token, isControl):
 		return nil, nil, settingErrorf("-token-file", "%s must have only the token, on one line", l.cfg.TokenFile)
-	case texts.token != "":
-		header.Set("Authorization", "Bearer "+texts.token)
-		secrets = append(secrets, texts.token)
+	case contents.token != "":
+		header.Set("Authorization", "Bearer "+contents.token)
+		secrets = append(secrets, contents.token)
 	case user != "" || password != "":
 		encoded := base64.StdEncoding.EncodeToString([]byte(user + ":" + password))
 		header.Set("Authorization", "Basic "+encoded)
@@ -176,16 +176,16 @@ func (l *credentialLoader) buildHeader(texts credentialFileContents) (header htt
 
 // buildTransport returns a transport that uses only HTTP/1.1, where cancelling a call closes its
 // connection. With HTTP/2, later calls would reuse a dead connection.
-func (l *credentialLoader) buildTransport(texts credentialFileContents) (*http.Transport, error) {
+func (l *credentialLoader) buildTransport(contents credentialFileContents) (*http.Transport, error) {
 	config := &tls.Config{MinVersion: tls.VersionTLS12}
-	if texts.ca != "" {
+	if contents.ca != "" {
 		config.RootCAs = x509.NewCertPool()
-		if !config.RootCAs.AppendCertsFromPEM([]byte(texts.ca)) {
+		if !config.RootCAs.AppendCertsFromPEM([]byte(contents.ca)) {
 			return nil, settingErrorf("-ca", "%s has no certificate in PEM", l.cfg.CAFile)
 		}
 	}
-	if texts.cert != "" {
-		cert, err := tls.X509KeyPair([]byte(texts.cert), []byte(texts.key))
+	if contents.cert != "" {
+		cert, err := tls.X509KeyPair([]byte(contents.cert), []byte(contents.key))
 		if err != nil {
 			return nil, settingErrorf("-cert", "%s, %s: %w", l.cfg.CertFile, l.cfg.KeyFile, err)
 		}

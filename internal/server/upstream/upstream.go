@@ -29,12 +29,12 @@ import (
 )
 
 const (
-	// maxConcurrentCalls stays below Prometheus' default limit of 20 concurrent queries. A smaller
-	// value makes dashboards load more slowly.
+	// maxConcurrentCalls limits the running calls. It is below Prometheus' default limit of 20
+	// concurrent queries. A smaller value makes dashboards load more slowly.
 	maxConcurrentCalls = 16
 
-	// maxQueuedCalls is enough for the panels of several dashboards. A larger value keeps more
-	// requests open while the upstream hangs.
+	// maxQueuedCalls limits the waiting calls, and is enough for the panels of several dashboards.
+	// A larger value keeps more requests open while the upstream hangs.
 	maxQueuedCalls = 256
 
 	// maxResponseBytes limits a decompressed response to about a million samples. A larger value
@@ -54,7 +54,7 @@ const loopHeader = "Dmt-Upstream-Request"
 // IsForwarded reports whether r was sent by the upstream Client of a member.
 func IsForwarded(r *http.Request) bool { return r.Header.Get(loopHeader) != "" }
 
-// Response is a successful response. Data is valid JSON, and null if there was none.
+// Response is a successful response. Data is valid JSON, and is null if the response had no data.
 type Response struct {
 	Data            json.RawMessage
 	Warnings, Infos []string
@@ -105,8 +105,8 @@ type Client struct {
 	observeCall func(Result, time.Duration)
 	credentials *credentialLoader
 
-	// These semaphores limit queued plus running calls, running calls, and reads of large bodies.
-	// They are acquired in this order.
+	// The semaphores limit, in this order, the queued plus running calls, the running calls, and
+	// the reads of large bodies. A call acquires them in the same order.
 	admissionSlots, runningSlots, largeReadSlots chan struct{}
 
 	closedCtx   context.Context

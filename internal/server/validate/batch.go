@@ -12,9 +12,10 @@ import (
 // Batch holds validated data that may enter the log, and the entries that were rejected.
 type Batch struct {
 	Data   storage.Batch
-	Coarse []storage.Coarse // spans of the deltas that are wider than a bucket of the finest tier
+	Coarse []storage.Coarse // spans of the deltas that are wider than a base bucket
 
-	// sorted by entry index; only the first api.MaxRefusalsExplained have a message
+	// Rejections is sorted by entry index. Only the first api.MaxRefusalsExplained elements have a
+	// message.
 	Rejections       []*dmtv1.Refusal
 	RejectedByReason map[string]int // number of rejected sketches by reason
 	RejectedEarlier  uint32         // number of entries of a salvaged batch that its first commit rejected
@@ -27,8 +28,9 @@ type Batch struct {
 	Stream      bool
 	Checkpoints []storage.Mark
 
-	// StreamFields holds the additional fields of a stream's batch since cluster format 2. Its
-	// Marks and Deltas are unset; they come from Checkpoints and Data.
+	// StreamFields holds the fields that cluster format 2 added to a stream's batch, such as the
+	// sender's record and liveness reports. Its Marks and Deltas are unset, and are filled from
+	// Checkpoints and Data when the batch is proposed.
 	StreamFields storage.Marked
 
 	// Acked is the sequence number up to which the producer has seen acknowledgements, or 0.
@@ -59,7 +61,7 @@ func (b *Batch) CountRejected(reason string) {
 }
 
 // startsStream reports whether the batch stores the first checkpoint of a new metric stream. A
-// batch with two checkpoints does not: it moves an existing stream to another key.
+// batch with two checkpoints moves an existing stream to another key, and so starts no stream.
 func (b *Batch) startsStream() bool {
 	return len(b.Checkpoints) == 1 && b.Checkpoints[0].Before == storage.MarkHash(nil)
 }
@@ -75,12 +77,12 @@ func (b *Batch) ValueCount() uint64 {
 
 // filterDeltas removes and rejects the deltas for which check returns a rejection.
 func (b *Batch) filterDeltas(check func(*storage.Delta) *dmtv1.Refusal) {
-	before := b.Data.RefusedEntries
+	alreadyRejected := b.Data.RefusedEntries
 	kept := b.Data.Deltas[:0]
 	var entry uint32 // index of the delta in the client's batch
 	for i := range b.Data.Deltas {
-		for len(before) > 0 && before[0] == entry {
-			before, entry = before[1:], entry+1
+		for len(alreadyRejected) > 0 && alreadyRejected[0] == entry {
+			alreadyRejected, entry = alreadyRejected[1:], entry+1
 		}
 		d := b.Data.Deltas[i]
 		if rejection := check(&d); rejection != nil {

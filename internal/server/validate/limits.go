@@ -36,29 +36,29 @@ type Limits struct {
 }
 
 const (
-	// DefaultMaxProducers is the default limit on producers. That many take 442 MiB of memory, and
-	// add 2 to 4 s to each flush. Each client incarnation and each named AddValues caller counts as
-	// a producer for a week.
+	// DefaultMaxProducers is the default limit on producers. That many producers take 442 MiB of
+	// memory, and add 2 to 4 s to each flush. Each client incarnation and each named AddValues
+	// caller counts as a producer for a week.
 	DefaultMaxProducers = 1_000_000
 	// DefaultMaxMetrics is the default limit on metrics, where each label set counts as a metric.
-	// One name may use four fifths of the limit. That is twice the need of a million series with
-	// ten pods per label set.
+	// The label sets of one name may use four fifths of the limit. That share is twice the label
+	// sets of a million series with ten pods per label set.
 	DefaultMaxMetrics = 250_000
 	// DefaultMaxNodes is the default limit on nodes, and the largest fleet that a cluster is
 	// designed for.
 	DefaultMaxNodes = 1_000_000
-	// DefaultMaxSeries is the default limit on series. It bounds the rows in one bucket of the
-	// finest tier.
+	// DefaultMaxSeries is the default limit on series. It bounds the rows in one base bucket.
 	DefaultMaxSeries = 5_000_000
-	// DefaultMaxStreams is the default limit on metric streams. It fits a million live series plus
-	// their successors, in case all pods are replaced without end markers. It bounds the index of
-	// checkpoints in memory, and the checkpoints that a flush writes (BenchmarkMarked in storage).
+	// DefaultMaxStreams is the default limit on metric streams. It is enough for a million live
+	// streams plus their replacements, in case all pods restart without marking their streams as
+	// ended. It bounds the index of checkpoints in memory, and the checkpoints that a flush writes
+	// (BenchmarkMarked in storage).
 	DefaultMaxStreams = 2_000_000
 )
 
 // A sketch of a few hundred bytes can claim 2^40 values, and a cluster can count only 2^62 values
-// in its lifetime. A token bucket stops clients from exhausting that total, which lasts eight years
-// at maxValuesPerSecond. That rate exceeds 100,000 sketches a second of 100,000 values each.
+// in its lifetime. A token bucket therefore limits the rate of values. At maxValuesPerSecond, which
+// exceeds 100,000 sketches a second of 100,000 values each, the total lasts eight years.
 // maxValueBurst permits backfills with large weights, and must be at least maxBatchValues.
 const (
 	maxBatchValues     uint64 = 16 * sketch.MaxCount // 2^44 values
@@ -70,11 +70,11 @@ const (
 type limitKind int
 
 const (
-	producerKind limitKind = iota
-	metricKind
-	nodeKind
-	seriesKind
-	streamKind
+	producerLimit limitKind = iota
+	metricLimit
+	nodeLimit
+	seriesLimit
+	streamLimit
 	numLimitKinds
 )
 
@@ -82,7 +82,7 @@ const (
 var limitNames = [numLimitKinds]string{"producers", "metrics", "nodes", "series", "streams"}
 
 // errorReason returns the error reason for reaching the limit, such as max_series. The flag that
-// sets the limit has the same name with a dash.
+// sets the limit has the same name with a dash, such as --max-series.
 func (k limitKind) errorReason() string { return "max_" + limitNames[k] }
 
 // noLimit stands for a disabled limit. It is unreachable, yet small enough that sums of a few
@@ -92,8 +92,8 @@ const noLimit = math.MaxInt64 / 4
 // limitCounts holds one count for each cardinality limit.
 type limitCounts [numLimitKinds]int64
 
-// Limiter enforces Limits. Concurrent requests cannot exceed them, because each
-// reserves its additions until they appear in the state. It is safe for concurrent
+// Limiter enforces Limits. Concurrent requests cannot exceed the limits, because each request
+// reserves capacity for its additions until they appear in the state. It is safe for concurrent
 // use.
 type Limiter struct {
 	limits limitCounts
@@ -103,7 +103,7 @@ type Limiter struct {
 	reservedUpperBound limitCounts // worst-case additions of requests in flight that were admitted far below the limits
 	reservedExact      limitCounts // exact additions of requests in flight that were admitted near a limit
 	lastRefillAt       time.Time   // time of the last refill of valueRateTokens
-	valueRateTokens    uint64      // tokens left in the bucket that limits the rate of values
+	valueRateTokens    uint64      // tokens left in the token bucket that limits the rate of values
 
 	reportsMu         sync.Mutex  // guards reservedByReports; never held together with mu
 	reservedByReports limitCounts // additions of the liveness reports in flight
@@ -145,12 +145,12 @@ type State interface {
 // streams that can be evicted for new streams.
 func usageForStatus(s State) limitCounts {
 	c := usageFromCensus(s, s.Census())
-	c[streamKind] = int64(s.LiveStreams())
+	c[streamLimit] = int64(s.LiveStreams())
 	return c
 }
 
-// usageAt returns the usage against which new data with timestamp t is admitted. The usage never
-// increases with t.
+// usageAt returns the usage of each limit that applies to new data with timestamp t. A later t
+// never has a higher usage.
 func usageAt(s State, t int64) limitCounts { return usageFromCensus(s, s.CensusAt(t)) }
 
 func usageFromCensus(s State, c storage.Census) limitCounts {
@@ -179,19 +179,19 @@ func (l *Limiter) Reserve(state State, batches []*Batch, field func(i int) strin
 			l.valueRateTokens = min(maxValueBurst, l.valueRateTokens+values)
 		}
 	}
-	have := usageAt(state, oldestDeltaStart(batches))
+	usage := usageAt(state, oldestDeltaStart(batches))
 	var upper limitCounts
 	for _, b := range batches {
 		n := int64(len(b.Data.Deltas))
-		upper = upper.plus(limitCounts{metricKind: n, nodeKind: n, seriesKind: n})
+		upper = upper.plus(limitCounts{metricLimit: n, nodeLimit: n, seriesLimit: n})
 		switch {
 		case !b.Stream:
-			upper[producerKind]++
+			upper[producerLimit]++
 		case b.startsStream():
-			upper[streamKind]++
+			upper[streamLimit]++
 		}
 	}
-	if l.isFarBelowLimits(have, upper) {
+	if l.isFarBelowLimits(usage, upper) {
 		l.reservedUpperBound = l.reservedUpperBound.plus(upper)
 		return func(mayBeStored bool) {
 			l.mu.Lock()
@@ -237,19 +237,20 @@ func CheckValueCount(n uint64, field string) error {
 		"%s.entries: %d values in one batch, at most %d are accepted", field, n, maxBatchValues)
 }
 
-// isFarBelowLimits reports whether a request that adds at most upper can skip the exact check. Half
-// of the free capacity stays available for exact reservations. The caller holds mu.
-func (l *Limiter) isFarBelowLimits(have, upper limitCounts) bool {
+// isFarBelowLimits reports whether a request that adds at most upper can skip the lookup of each
+// entry. Such requests may together reserve only half of the free capacity; the other half stays
+// available for requests that are checked exactly. The caller holds mu.
+func (l *Limiter) isFarBelowLimits(usage, upper limitCounts) bool {
 	for k := range numLimitKinds {
-		if upper[k] > 0 && have[k]+l.reservedExact[k]+2*(l.reservedUpperBound[k]+upper[k]) > l.limits[k] {
+		if upper[k] > 0 && usage[k]+l.reservedExact[k]+2*(l.reservedUpperBound[k]+upper[k]) > l.limits[k] {
 			return false
 		}
 	}
 	return true
 }
 
-// takeValueRateTokens takes n tokens from the bucket that limits the rate of values. The caller holds
-// mu.
+// takeValueRateTokens takes n tokens from the token bucket that limits the rate of values. The
+// caller holds mu.
 func (l *Limiter) takeValueRateTokens(n uint64) error {
 	now := l.now()
 	if d := now.Sub(l.lastRefillAt); d > 0 {
@@ -272,18 +273,18 @@ const ReasonMaxProducers = "max_producers"
 
 const reasonValueRate = "max_value_rate"
 
-func (t limitCounts) plus(o limitCounts) limitCounts {
-	for k := range t {
-		t[k] += o[k]
+func (c limitCounts) plus(o limitCounts) limitCounts {
+	for k := range c {
+		c[k] += o[k]
 	}
-	return t
+	return c
 }
 
-func (t limitCounts) minus(o limitCounts) limitCounts {
-	for k := range t {
-		t[k] -= o[k]
+func (c limitCounts) minus(o limitCounts) limitCounts {
+	for k := range c {
+		c[k] -= o[k]
 	}
-	return t
+	return c
 }
 
 // exactLimitCheck checks one request against the limits by looking up each of its entries. It is
@@ -292,117 +293,119 @@ type exactLimitCheck struct {
 	state            State
 	limits           limitCounts
 	reservedByOthers limitCounts           // capacity that other requests have reserved
-	usageByTime      map[int64]limitCounts // cached results of usageAt, keyed by data time
-	// data times of the metrics, nodes and series that this request adds, in ascending order
-	addedSeriesTimesByKind [numLimitKinds][]int64
-	addedCounts            limitCounts // capacity that this request has taken so far
-	// the items that this request adds, keyed by a letter for their kind followed by their name
+	usageByTime      map[int64]limitCounts // cached results of usageAt, keyed by the timestamp of the data
+	// addedTimesByKind holds the data timestamps of the metrics, nodes and series that this request
+	// adds, in ascending order.
+	addedTimesByKind [numLimitKinds][]int64
+	addedCounts      limitCounts // capacity that this request has taken so far
+	// addedKeys holds the producers, metrics, nodes and series that this request adds. Each key is
+	// a letter for the kind, followed by the name.
 	addedKeys map[string]bool
 }
 
 // checkBatch applies all limits to b. At the stream limit, an atomic batch that starts a new metric
 // stream is rejected. Salvaged streams are not atomic, and may exceed that limit, because they
 // restore writes that the cluster has already acknowledged.
-func (r *exactLimitCheck) checkBatch(b *Batch, field string) error {
-	if err := r.checkProducer(b, field); err != nil {
+func (c *exactLimitCheck) checkBatch(b *Batch, field string) error {
+	if err := c.checkProducer(b, field); err != nil {
 		return err
 	}
-	if b.Atomic && b.startsStream() && !r.hasCapacity(streamKind) {
-		rejection := r.rejectionForLimit(streamKind)
+	if b.Atomic && b.startsStream() && !c.hasCapacity(streamLimit) {
+		rejection := c.rejectionForLimit(streamLimit)
 		b.RejectAll(rejection.Reason, rejection.Message)
 		return nil
 	}
-	b.filterDeltas(r.checkDelta)
+	b.filterDeltas(c.checkDelta)
 	if b.startsStream() && !b.Rejected() {
-		r.addedCounts[streamKind]++
+		c.addedCounts[streamLimit]++
 	}
 	return nil
 }
 
-func (r *exactLimitCheck) rejectionForLimit(k limitKind) *dmtv1.Refusal {
+func (c *exactLimitCheck) rejectionForLimit(k limitKind) *dmtv1.Refusal {
 	return &dmtv1.Refusal{Reason: k.errorReason(), Message: fmt.Sprintf(
-		"the cluster has reached its limit on %s (%s: %d); existing ones are still accepted", limitNames[k], k.errorReason(), r.limits[k])}
+		"the cluster has reached its limit on %s (%s: %d); existing ones are still accepted", limitNames[k], k.errorReason(), c.limits[k])}
 }
 
 // checkProducer rejects a new producer at the limit.
-func (r *exactLimitCheck) checkProducer(b *Batch, field string) error {
+func (c *exactLimitCheck) checkProducer(b *Batch, field string) error {
 	id := b.Data.Producer
-	if b.Stream || id.SharedByRequests() || r.state.KnowsProducer(id) || r.addedKeys["p"+string(id[:])] {
+	if b.Stream || id.SharedByRequests() || c.state.KnowsProducer(id) || c.addedKeys["p"+string(id[:])] {
 		return nil
 	}
-	if !r.hasCapacity(producerKind) {
+	if !c.hasCapacity(producerLimit) {
 		noun := "producers"
 		if b.Atomic {
 			noun = "callers and clients"
 		} else {
 			field += ".producer"
 		}
-		d := api.Detail(ReasonMaxProducers, field, fmt.Sprint(r.limits[producerKind]))
+		d := api.Detail(ReasonMaxProducers, field, fmt.Sprint(c.limits[producerLimit]))
 		d.RetryAfterMs = 10_000
 		return api.Error(connect.CodeResourceExhausted, d,
-			"%s: the cluster has reached its limit on %s (%s: %d); existing ones are still accepted", field, noun, ReasonMaxProducers, r.limits[producerKind])
+			"%s: the cluster has reached its limit on %s (%s: %d); existing ones are still accepted", field, noun, ReasonMaxProducers, c.limits[producerLimit])
 	}
-	r.recordAddition(producerKind, "p"+string(id[:]))
+	c.recordAddition(producerLimit, "p"+string(id[:]))
 	return nil
 }
 
 // checkDelta returns the reason for rejecting d, or nil.
-func (r *exactLimitCheck) checkDelta(d *storage.Delta) *dmtv1.Refusal {
-	metric, node, series := r.state.Knows(d.Metric, d.Node)
-	if name, labels, _ := strings.Cut(d.Metric, "{"); labels != "" && !metric && !r.addedKeys["m"+d.Metric] {
-		if limit := r.limits[metricKind] / 5 * alarmFifths; int64(r.state.LabelledAt(name, d.Start))+r.addedCountAt(metricKind, d.Start) >= limit && limit > 0 {
-			return &dmtv1.Refusal{Reason: metricKind.errorReason(), Message: fmt.Sprintf(
-				"%s has %d label sets, and the rest of the limit of %d metrics is reserved for other names: check for a label that holds a path or an ID", name, limit, r.limits[metricKind])}
+func (c *exactLimitCheck) checkDelta(d *storage.Delta) *dmtv1.Refusal {
+	metric, node, series := c.state.Knows(d.Metric, d.Node)
+	if name, labels, _ := strings.Cut(d.Metric, "{"); labels != "" && !metric && !c.addedKeys["m"+d.Metric] {
+		if limit := c.limits[metricLimit] / 5 * alarmThresholdFifths; int64(c.state.LabelledAt(name, d.Start))+c.addedCountAt(metricLimit, d.Start) >= limit && limit > 0 {
+			return &dmtv1.Refusal{Reason: metricLimit.errorReason(), Message: fmt.Sprintf(
+				"%s has %d label sets, and the rest of the limit of %d metrics is reserved for other names: check for a label that holds a path or an ID", name, limit, c.limits[metricLimit])}
 		}
 	}
-	isNew := [numLimitKinds]bool{metricKind: !metric, nodeKind: !node, seriesKind: !series}
-	keys := [numLimitKinds]string{metricKind: "m" + d.Metric, nodeKind: "n" + d.Node, seriesKind: "s" + d.Metric + "\x00" + d.Node}
-	for k := metricKind; k <= seriesKind; k++ {
-		isNew[k] = isNew[k] && !r.addedKeys[keys[k]]
-		if isNew[k] && !r.hasCapacityAt(k, d.Start) {
-			return r.rejectionForLimit(k)
+	isNew := [numLimitKinds]bool{metricLimit: !metric, nodeLimit: !node, seriesLimit: !series}
+	keys := [numLimitKinds]string{metricLimit: "m" + d.Metric, nodeLimit: "n" + d.Node, seriesLimit: "s" + d.Metric + "\x00" + d.Node}
+	for k := metricLimit; k <= seriesLimit; k++ {
+		isNew[k] = isNew[k] && !c.addedKeys[keys[k]]
+		if isNew[k] && !c.hasCapacityAt(k, d.Start) {
+			return c.rejectionForLimit(k)
 		}
 	}
-	for k := metricKind; k <= seriesKind; k++ {
+	for k := metricLimit; k <= seriesLimit; k++ {
 		if isNew[k] {
-			r.recordAddition(k, keys[k])
-			at, _ := slices.BinarySearch(r.addedSeriesTimesByKind[k], d.Start+1)
-			r.addedSeriesTimesByKind[k] = slices.Insert(r.addedSeriesTimesByKind[k], at, d.Start)
+			c.recordAddition(k, keys[k])
+			at, _ := slices.BinarySearch(c.addedTimesByKind[k], d.Start+1)
+			c.addedTimesByKind[k] = slices.Insert(c.addedTimesByKind[k], at, d.Start)
 		}
 	}
 	return nil
 }
 
 // hasCapacity reports whether a producer or a stream can be added.
-func (r *exactLimitCheck) hasCapacity(k limitKind) bool {
-	return r.usageAt(window.MaxTime)[k]+r.addedCounts[k] < r.limits[k]
+func (c *exactLimitCheck) hasCapacity(k limitKind) bool {
+	return c.usageAt(window.MaxTime)[k]+c.addedCounts[k] < c.limits[k]
 }
 
 // hasCapacityAt reports whether a metric, node or series with data of time t can be added.
-func (r *exactLimitCheck) hasCapacityAt(k limitKind, t int64) bool {
-	return r.usageAt(t)[k]+r.addedCountAt(k, t) < r.limits[k]
+func (c *exactLimitCheck) hasCapacityAt(k limitKind, t int64) bool {
+	return c.usageAt(t)[k]+c.addedCountAt(k, t) < c.limits[k]
 }
 
 // usageAt returns the capacity that is in use or reserved by other requests, for data with
 // timestamp t.
-func (r *exactLimitCheck) usageAt(t int64) limitCounts {
-	have, ok := r.usageByTime[t]
+func (c *exactLimitCheck) usageAt(t int64) limitCounts {
+	usage, ok := c.usageByTime[t]
 	if !ok {
-		have = usageAt(r.state, t).plus(r.reservedByOthers)
-		r.usageByTime[t] = have
+		usage = usageAt(c.state, t).plus(c.reservedByOthers)
+		c.usageByTime[t] = usage
 	}
-	return have
+	return usage
 }
 
 // addedCountAt returns how many additions of this request count as live for data with timestamp t.
-func (r *exactLimitCheck) addedCountAt(k limitKind, t int64) int64 {
-	older, _ := slices.BinarySearch(r.addedSeriesTimesByKind[k], storage.AliveFrom(t))
-	return int64(len(r.addedSeriesTimesByKind[k]) - older)
+func (c *exactLimitCheck) addedCountAt(k limitKind, t int64) int64 {
+	older, _ := slices.BinarySearch(c.addedTimesByKind[k], storage.AliveFrom(t))
+	return int64(len(c.addedTimesByKind[k]) - older)
 }
 
-func (r *exactLimitCheck) recordAddition(k limitKind, key string) {
-	r.addedKeys[key] = true
-	r.addedCounts[k]++
+func (c *exactLimitCheck) recordAddition(k limitKind, key string) {
+	c.addedKeys[key] = true
+	c.addedCounts[k]++
 }
 
 // IsLimit reports whether reason names a cardinality limit.
@@ -415,16 +418,16 @@ func IsLimit(reason string) bool {
 	return false
 }
 
-// alarmFifths is the share of a limit, in fifths, at which an alarm is raised. It is also the
+// alarmThresholdFifths is the share of a limit, in fifths, at which an alarm is raised. It is also the
 // largest share of the metric limit that the label sets of one name may use.
-const alarmFifths = 4
+const alarmThresholdFifths = 4
 
 // Alarms returns an alarm for each limit that is nearly reached.
 func (l *Limiter) Alarms(s State) (list []raftfsm.Alarm) {
 	for k, n := range usageForStatus(s) {
-		if limit := l.limits[k]; n >= limit-limit/5*(5-alarmFifths) {
+		if limit := l.limits[k]; n >= limit-limit/5*(5-alarmThresholdFifths) {
 			text := fmt.Sprintf("%d %s of at most %d: new ones are rejected at the limit; see --max-%s of dmt serve", n, limitNames[k], limit, limitNames[k])
-			if name, labelSets := s.MostLabelled(); limitKind(k) == metricKind && labelSets > 1 {
+			if name, labelSets := s.MostLabelled(); limitKind(k) == metricLimit && labelSets > 1 {
 				text += fmt.Sprintf("; %d of them are label sets of %s, which \"dmt delete %s\" deletes", labelSets, name, shell.Quote(name+"{*}"))
 			}
 			list = append(list, raftfsm.Alarm{Name: "limit", Text: text})
@@ -433,12 +436,12 @@ func (l *Limiter) Alarms(s State) (list []raftfsm.Alarm) {
 	return list
 }
 
-// Usage returns each limit with its current usage. A disabled limit is 0.
+// Usage returns each limit with its current usage. A disabled limit is reported as 0.
 func (l *Limiter) Usage(s State) []*dmtv1.Limit {
-	have := usageForStatus(s)
+	usage := usageForStatus(s)
 	list := make([]*dmtv1.Limit, numLimitKinds)
 	for k := range numLimitKinds {
-		list[k] = &dmtv1.Limit{Name: limitNames[k], Used: uint64(have[k])}
+		list[k] = &dmtv1.Limit{Name: limitNames[k], Used: uint64(usage[k])}
 		if l.limits[k] < noLimit {
 			list[k].Limit = uint64(l.limits[k])
 		}
@@ -446,12 +449,13 @@ func (l *Limiter) Usage(s State) []*dmtv1.Limit {
 	return list
 }
 
-// extraEvictionDivisor sets how many streams are evicted beyond the need: the stream limit divided
-// by this number. Evicting more makes scans rarer, but drops checkpoints sooner.
+// extraEvictionDivisor sets how many more streams than necessary are evicted: the stream limit
+// divided by this number. Evicting more makes scans rarer, but drops checkpoints sooner.
 const extraEvictionDivisor = 100
 
-// CountNewStreams returns how many batches start a stream that may evict an ended stream, and the
-// time of their newest point in Unix milliseconds.
+// CountNewStreams returns how many batches start a metric stream with a known sender, and the time
+// of their newest point in Unix milliseconds. Only such a stream may evict an ended stream at the
+// stream limit.
 func CountNewStreams(batches []*Batch) (n int, newestMs int64) {
 	for _, b := range batches {
 		if !b.startsStream() {
@@ -468,8 +472,8 @@ func CountNewStreams(batches []*Batch) (n int, newestMs int64) {
 func (l *Limiter) ExcessStreams(s State, n int) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	limit := l.limits[streamKind]
-	excess := int64(s.MarkCount()+n) + l.reservedUpperBound[streamKind] + l.reservedExact[streamKind] - limit
+	limit := l.limits[streamLimit]
+	excess := int64(s.MarkCount()+n) + l.reservedUpperBound[streamLimit] + l.reservedExact[streamLimit] - limit
 	if excess <= 0 {
 		return 0
 	}

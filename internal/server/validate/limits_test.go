@@ -160,17 +160,17 @@ func TestLimiter_NeverExceedsAndAcceptsKnownSeries(t *testing.T) {
 		// With nothing in flight, each limit can be filled exactly.
 		for i := range 40 {
 			b := &Batch{Data: storage.Batch{Producer: storage.ProducerID{200, byte(i)}, Deltas: []storage.Delta{{Metric: fmt.Sprint("x", i), Node: fmt.Sprint("y", i), Count: 1}}}}
-			have := usageForStatus(state)
-			hasCapacity := have[metricKind] < l.Metrics && have[nodeKind] < l.Nodes && have[seriesKind] < l.Series
+			usage := usageForStatus(state)
+			hasCapacity := usage[metricLimit] < l.Metrics && usage[nodeLimit] < l.Nodes && usage[seriesLimit] < l.Series
 			release, err := c.Reserve(state, []*Batch{b}, BatchField)
-			if (err == nil) != (have[producerKind] < l.Producers) {
-				t.Fatalf("admit with %v of %v: %v", have, c.limits, err)
+			if (err == nil) != (usage[producerLimit] < l.Producers) {
+				t.Fatalf("admit with %v of %v: %v", usage, c.limits, err)
 			}
 			if err != nil {
 				break
 			}
 			if (len(b.Data.Deltas) == 1) != hasCapacity {
-				t.Fatalf("admit with %v of %v leaves %d deltas", have, c.limits, len(b.Data.Deltas))
+				t.Fatalf("admit with %v of %v leaves %d deltas", usage, c.limits, len(b.Data.Deltas))
 			}
 			state.apply([]*Batch{b})
 			release(true)

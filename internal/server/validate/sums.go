@@ -10,13 +10,14 @@ import (
 )
 
 const (
-	// minSumEntries is the smallest number of sketches of one metric and bucket that the leader
-	// merges during validation, which saves every member that work. Encoding and decoding the
-	// merged sketch costs about as much as merging ten sketches.
-	minSumEntries = 32
+	// minEntriesToMerge is the smallest number of sketches of one metric and bucket that the leader
+	// merges during validation. The merged sketch enters the log, which saves every member from
+	// merging them. Encoding and decoding the merged sketch costs about as much as merging ten
+	// sketches.
+	minEntriesToMerge = 32
 
-	// maxSums bounds the number of merged sketches, and thus their memory, per batch.
-	maxSums = 8
+	// maxSumsPerBatch bounds the number of merged sketches of a batch, and thus their memory.
+	maxSumsPerBatch = 8
 )
 
 // batchSketchMerger merges the sketches of a batch by metric and bucket while they are validated.
@@ -27,9 +28,10 @@ type batchSketchMerger struct {
 	bucketSums []bucketSum
 }
 
+// bucketSum is the merge of a batch's sketches of one metric and bucket.
 type bucketSum struct {
 	firstEntryIndex, entryCount int
-	accumulator                 *sketch.Accumulator // nil until a validation worker has added its part
+	accumulator                 *sketch.Accumulator // nil until a validation worker has added its partial sketch
 }
 
 var accumulatorPool = sync.Pool{New: func() any { return new(sketch.Accumulator) }}
@@ -40,10 +42,10 @@ func newAccumulator(precision int) *sketch.Accumulator {
 	return acc
 }
 
-// newBatchSketchMerger selects the buckets that have at least minSumEntries entries of one metric. It
-// returns nil if no bucket has that many.
+// newBatchSketchMerger selects the buckets that have at least minEntriesToMerge entries of one
+// metric. It returns nil if no bucket has that many.
 func newBatchSketchMerger(entries []*dmtv1.Entry) *batchSketchMerger {
-	if len(entries) < minSumEntries {
+	if len(entries) < minEntriesToMerge {
 		return nil
 	}
 	type bucket struct {
@@ -63,7 +65,7 @@ func newBatchSketchMerger(entries []*dmtv1.Entry) *batchSketchMerger {
 		b := found[bucket{e.GetMetric(), e.GetStart()}]
 		s.sumIndexByEntry[i] = -1
 		switch {
-		case b.entryCount < minSumEntries || b.firstEntryIndex == i && len(s.bucketSums) == maxSums:
+		case b.entryCount < minEntriesToMerge || b.firstEntryIndex == i && len(s.bucketSums) == maxSumsPerBatch:
 		case b.firstEntryIndex == i:
 			s.sumIndexByEntry[i] = int8(len(s.bucketSums))
 			s.bucketSums = append(s.bucketSums, *b)
@@ -81,7 +83,7 @@ func newBatchSketchMerger(entries []*dmtv1.Entry) *batchSketchMerger {
 type workerSketchMerger struct {
 	*batchSketchMerger
 	precision    int
-	accumulators [maxSums]*sketch.Accumulator
+	accumulators [maxSumsPerBatch]*sketch.Accumulator
 }
 
 // accumulatorFor returns the accumulator for an entry, or nil if the entry's bucket is not merged.

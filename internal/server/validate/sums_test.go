@@ -39,7 +39,7 @@ func TestSums_EqualTheMergedDeltas(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if len(entries) > 3*4*5*minSumEntries/2 && len(c.Data.Sums) == 0 {
+		if len(entries) > 3*4*5*minEntriesToMerge/2 && len(c.Data.Sums) == 0 {
 			t.Errorf("round %d: no sums of %d entries", round, len(entries))
 		}
 		for _, sum := range c.Data.Sums {
@@ -62,7 +62,7 @@ func TestSums_EqualTheMergedDeltas(t *testing.T) {
 // From cluster format 3 on, a coarse sketch becomes a layered sketch. No merged sketch may contain
 // its unlayered form.
 func TestCheck_SeparatesCoarseSketches(t *testing.T) {
-	entries := make([]*dmtv1.Entry, minSumEntries)
+	entries := make([]*dmtv1.Entry, minEntriesToMerge)
 	for i := range entries {
 		s, err := sketch.Exponential{Scale: min(i, 7), Positive: []sketch.ExponentialBin{{Index: 3, Count: 2}}}.Sketch(7)
 		if err != nil {

@@ -29,8 +29,8 @@ import (
 // entry takes 1 to 6 µs, and starting and awaiting a goroutine takes about 1 µs.
 const minEntriesPerWorker = 64
 
-// maxInlineBytes is the total sketch size from which a batch must wait for a worker slot, even if
-// it has few entries. Validating that many bytes takes up to a millisecond.
+// maxInlineBytes is the total sketch size at which a batch must wait for a worker slot, even if it
+// has few entries. Validating that many bytes takes up to a millisecond.
 const maxInlineBytes = 16 << 10
 
 // Validator checks batches against a snapshot of the cluster's settings and log
@@ -44,7 +44,7 @@ type Validator struct {
 	// inclusive.
 	clockUnixSeconds         int64 // the log clock
 	OldestStart, newestStart int64
-	ClockUnsynced            bool // the log clock may not have advanced past an outage yet
+	ClockUnsynced            bool // the log clock may still show the time at which a cluster outage began
 
 	supportsLayers bool // the cluster has reached storage.ClusterFormat3
 
@@ -93,9 +93,9 @@ func CheckShape(req *dmtv1.IngestRequest) error {
 			field := BatchField(i) + ".before.producer"
 			return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field, "16"), "%s: producer ID has %d bytes, want 16", field, len(before.GetProducer()))
 		}
-		if n, most := b.GetSalvaged().GetRefused(), api.MaxBatchEntries-len(b.GetEntries()); int64(n) > int64(most) {
+		if n, maxRejected := b.GetSalvaged().GetRefused(), api.MaxBatchEntries-len(b.GetEntries()); int64(n) > int64(maxRejected) {
 			field := BatchField(i) + ".salvaged.refused"
-			return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, field, fmt.Sprint(most)),
+			return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, field, fmt.Sprint(maxRejected)),
 				"%s: %d rejected entries plus %d sent entries exceed the limit of %d per batch", field, n, len(b.GetEntries()), api.MaxBatchEntries)
 		}
 	}
@@ -116,10 +116,10 @@ func (v *Validator) Check(ctx context.Context, b *dmtv1.Batch, n int) (Batch, er
 	entries := b.GetEntries()
 	deltas := make([]storage.Delta, len(entries))
 	rejections := make([]*dmtv1.Refusal, len(entries))
-	sums := newBatchSketchMerger(entries)
+	merger := newBatchSketchMerger(entries)
 	if err := forEachChunkInParallel(ctx, entries, func(from, to int) error {
 		parsedMetric := v.lastParsedMetric
-		merged := workerSketchMerger{batchSketchMerger: sums, precision: v.Precision}
+		merged := workerSketchMerger{batchSketchMerger: merger, precision: v.Precision}
 		defer merged.mergeIntoBatch()
 		for i := from; i < to; i++ {
 			delta, rejection, err := v.checkEntry(entries[i], parsedMetric, merged.accumulatorFor(i))
@@ -135,30 +135,30 @@ func (v *Validator) Check(ctx context.Context, b *dmtv1.Batch, n int) (Batch, er
 	if n := len(deltas); n > 0 {
 		v.lastParsedMetric = window.Metric(deltas[n-1].Metric)
 	}
-	c := Batch{Data: storage.Batch{
+	batch := Batch{Data: storage.Batch{
 		Producer: storage.ProducerID(b.GetProducer()),
 		Seq:      b.GetSeq(),
 		SeenMs:   b.GetSeenMs(),
 		Hash:     HashEntries(entries),
-		Sums:     sums.encodeSums(entries, deltas, rejections),
+		Sums:     merger.encodeSums(entries, deltas, rejections),
 		Deltas:   deltas[:0],
 	}, Acked: b.GetAcked(), PreviousIncarnation: b.GetBefore()}
 	if old := b.GetSalvaged(); old != nil {
-		c.Data.Hash, c.Data.Refused, c.RejectedEarlier = old.GetHash(), old.GetRefused(), old.GetRefused()
+		batch.Data.Hash, batch.Data.Refused, batch.RejectedEarlier = old.GetHash(), old.GetRefused(), old.GetRefused()
 	}
 	for i := range entries {
 		if rejections[i] == nil {
-			c.Data.Deltas = append(c.Data.Deltas, deltas[i])
+			batch.Data.Deltas = append(batch.Data.Deltas, deltas[i])
 			if w := window.Width(entries[i].GetWidthS()); w > v.Tiers.Base() {
 				start := deltas[i].Start // if start is not aligned to the width w, the span covers two buckets
-				c.Coarse = append(c.Coarse, storage.Coarse{Name: window.Metric(deltas[i].Metric).Name(), Width: w, Span: window.Span{From: start, To: start + int64(w)}.Outward(w)})
+				batch.Coarse = append(batch.Coarse, storage.Coarse{Name: window.Metric(deltas[i].Metric).Name(), Width: w, Span: window.Span{From: start, To: start + int64(w)}.Outward(w)})
 			}
 			continue
 		}
 		rejections[i].Entry = uint32(i)
-		c.rejectEntry(rejections[i])
+		batch.rejectEntry(rejections[i])
 	}
-	return c, nil
+	return batch, nil
 }
 
 // workerSlots limits the validation workers of all requests to the number of cores. More workers
@@ -219,9 +219,9 @@ func withEntryPath(err error, field string, i int) error {
 	path := fmt.Sprintf("%s.entries[%d]", field, i)
 	var in *window.InputError
 	if errors.As(err, &in) {
-		here := *in
-		here.Field = path + "." + in.Field
-		return api.InputError(&here)
+		withPath := *in
+		withPath.Field = path + "." + in.Field
+		return api.InputError(&withPath)
 	}
 	var fe *fieldError
 	if !errors.As(err, &fe) {
@@ -303,7 +303,7 @@ func (v *Validator) checkSketch(b []byte, acc *sketch.Accumulator) (encoded []by
 
 // Encode returns the encoding of s for the log, and may modify s. If s is coarser than the
 // cluster's precision, it becomes a layered sketch, provided that all members support layers.
-// Otherwise it would coarsen every sketch that it is merged with.
+// Without layers, s would lower the resolution of every sketch that it is merged with.
 func (v *Validator) Encode(s *sketch.Sketch) ([]byte, error) {
 	if s.Coarsen(v.Precision); v.supportsLayers {
 		s.Separate()
@@ -327,7 +327,7 @@ func (v *Validator) checkBucketStart(start int64) (*dmtv1.Refusal, error) {
 }
 
 // errClockUnsynced wraps raftfsm.ErrNoLeader, so that the request is retried. After an outage,
-// current data appears to be from the future until the log clock has advanced.
+// current data appears to be from the future until the log clock has caught up.
 var errClockUnsynced = fmt.Errorf("%w has synchronised the log clock yet", raftfsm.ErrNoLeader)
 
 // CheckTime returns a rejection if the bucket at start is too old or too new, and nil otherwise.
@@ -385,11 +385,11 @@ func HashEntries(entries []*dmtv1.Entry) uint64 {
 func (v *Validator) AppendBatches(ctx context.Context, list []*Batch, req *dmtv1.IngestRequest) ([]*Batch, error) {
 	before := len(list)
 	for i, b := range req.GetBatches() {
-		c, err := v.Check(ctx, b, i)
+		batch, err := v.Check(ctx, b, i)
 		if err != nil {
 			return list[:before], err
 		}
-		list = append(list, &c)
+		list = append(list, &batch)
 	}
 	return list, nil
 }

@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	// maxFilterMenus limits the number of label menus, and maxFilterValues the values in each.
-	// Every value adds a link to each refresh. Further values can be found with the menu's search
-	// field.
+	// maxFilterMenus limits the number of label menus, and maxFilterValues limits the values in
+	// each menu. Every value adds a link to the page on each refresh. Further values can be found
+	// with the menu's search field.
 	maxFilterMenus  = 24
 	maxFilterValues = 60
 
@@ -93,8 +93,8 @@ func storageFilter(name string, conditions []selectorCondition, span window.Span
 	return f
 }
 
-// trimResourcePrefix returns a label name without the resource prefix, unless that would collide with an
-// ordinary label in stored.
+// trimResourcePrefix returns a label name without the resource prefix, unless the result would
+// collide with an ordinary label in stored.
 func trimResourcePrefix(name string, stored []string) string {
 	short := strings.TrimPrefix(name, window.ResourcePrefix)
 	if _, err := window.ParseMetric(short); err != nil || slices.Contains(stored, short) {

@@ -15,16 +15,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// metricGraphs holds the two charts of the metric page, which share their steps.
+// metricGraphs holds the two charts of the metric page, which have the same time steps.
 type metricGraphs struct {
 	series       plot.Series
 	heatmap      *plot.Heatmap // nil if no heat map was requested, or the result has no histogram
 	utcDaysUntil int64         // Unix time up to which day-long steps follow UTC instead of the page's time zone
 }
 
-// queryGraphs runs the queries for the median chart and, if withHeat is true, the heat map. By
+// queryGraphs runs the queries for the median chart and, if withHeatmap is true, the heat map. By
 // default it uses the smallest step that gives at most plot.MaxPoints points.
-func (ui *UI) queryGraphs(ctx context.Context, form url.Values, withHeat bool) (g metricGraphs, err error) {
+func (ui *UI) queryGraphs(ctx context.Context, form url.Values, withHeatmap bool) (g metricGraphs, err error) {
 	now := ui.Reader.Now()
 	q, err := api.QueryFromProto(queryFromForm(form), now)
 	if err != nil {
@@ -32,7 +32,7 @@ func (ui *UI) queryGraphs(ctx context.Context, form url.Values, withHeat bool) (
 	}
 	q.Quantiles = plot.Quantiles()
 	var rows plot.Rows
-	if q.Step == 0 || withHeat {
+	if q.Step == 0 || withHeatmap {
 		survey, err := ui.Reader.Query(ctx, plot.SurveyQuery(q), now)
 		if err != nil {
 			return g, err
@@ -47,11 +47,11 @@ func (ui *UI) queryGraphs(ctx context.Context, form url.Values, withHeat bool) (
 		if q.Step == 0 {
 			q.Step = plot.Step(survey.Span, tiers.Base(), plot.MaxPoints).Duration()
 		}
-		if withHeat {
-			rows, withHeat = plot.RowsOf(survey.Results[0])
+		if withHeatmap {
+			rows, withHeatmap = plot.RowsOf(survey.Results[0])
 		}
 	}
-	if withHeat {
+	if withHeatmap {
 		q = rows.Query(q)
 	}
 	res, err := ui.Reader.Query(ctx, q, now)
@@ -62,7 +62,7 @@ func (ui *UI) queryGraphs(ctx context.Context, form url.Values, withHeat bool) (
 		return g, err
 	}
 	g.series.Zone, g.series.Unit, g.utcDaysUntil = q.Zone, ui.unitOf(ctx, res), res.UTCUntil
-	if withHeat {
+	if withHeatmap {
 		if heat, err := rows.Heatmap(res, g.series); err == nil { // on an error, show the page without the heat map
 			g.heatmap = &heat
 		}
@@ -78,7 +78,7 @@ func (ui *UI) unitOf(ctx context.Context, a window.Answer) plot.Unit {
 		return plot.Unit{}
 	}
 	var units []string
-	if _, closed := sel.Metric(); closed {
+	if _, isSingleMetric := sel.Metric(); isSingleMetric {
 		variants, _, err := ui.Reader.Metrics(ctx, query.Stale, &sel)
 		if err != nil {
 			return plot.Unit{}

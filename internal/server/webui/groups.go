@@ -14,7 +14,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// maxGroupRows bounds the table of groups.
+// maxGroupRows limits the rows of the table of groups.
 const maxGroupRows = 100
 
 // groupByLinks returns a group-by link for each label of the selected metrics. The link of the
@@ -42,8 +42,8 @@ func (ui *UI) groupByLinks(ctx context.Context, form url.Values) []pageLink {
 // groupableLabels returns the labels in which the selected metrics may differ, without the resource
 // prefix. The result may contain duplicates.
 func (ui *UI) groupableLabels(ctx context.Context, sel window.Selector) (names []string, err error) {
-	own, closed := sel.Metric()
-	if !closed {
+	own, isSingleMetric := sel.Metric()
+	if !isSingleMetric {
 		stored, err := ui.Reader.LabelNames(ctx, storageFilter(sel.Name(), conditionsOf(sel), window.Span{}))
 		for _, name := range stored {
 			names = append(names, trimResourcePrefix(name, stored))
@@ -79,8 +79,8 @@ type groupsView struct {
 	Widths display.Widths
 }
 
-// queryGroups evaluates q grouped by the labels in the URL parameter "by". It returns nil if there
-// are none.
+// queryGroups evaluates q grouped by the labels in the URL parameter "by". It returns nil if the
+// parameter names no label.
 func (ui *UI) queryGroups(ctx context.Context, form url.Values, q *dmtv1.QueryRequest) (*groupsView, error) {
 	by := strings.FieldsFunc(form.Get("by"), func(r rune) bool { return r == ',' || r == ' ' })
 	if len(by) == 0 {
@@ -122,7 +122,7 @@ func groupLink(form url.Values, labels []window.Label) string {
 		return ""
 	}
 	var selector string
-	if m, closed := sel.Metric(); !closed {
+	if m, isSingleMetric := sel.Metric(); !isSingleMetric {
 		selector = wildcardSelector(sel.Name(), conditionsOf(sel), labels...)
 	} else {
 		// The selector names a single metric, so its groups differ only in resource labels.

@@ -60,8 +60,9 @@ func windowLinks(form url.Values) []pageLink {
 	return links
 }
 
-// panAndZoomLinks returns the links that pan and zoom the window span. Zooming in centres on the
-// marked span, if any. No link leads to a window that ends in the future.
+// panAndZoomLinks returns the links that pan and zoom the window span. Zooming in centres on
+// marked, the part of the window that the user has selected, unless marked is empty. No link leads
+// to a window that ends in the future.
 func panAndZoomLinks(form url.Values, span, marked window.Span, now int64) []pageLink {
 	length := span.Seconds()
 	middle := span.From + length/2
@@ -89,8 +90,8 @@ func panAndZoomLinks(form url.Values, span, marked window.Span, now int64) []pag
 // formatURLTime formats a time for a URL.
 func formatURLTime(unix int64) string { return time.Unix(unix, 0).UTC().Format("2006-01-02T15:04:05Z") }
 
-// reformatTimeInZone reformats an absolute time in zone. It includes the UTC offset, so that the text
-// denotes the same instant if the user changes the zone. Relative and local times are returned
+// reformatTimeInZone reformats an absolute time in zone. It includes the UTC offset, so that the
+// text denotes the same instant if the user changes the zone. Relative and local times are returned
 // unchanged.
 func reformatTimeInZone(text string, now time.Time, zone *time.Location) string {
 	t, form, err := window.ReadTime(text, now, zone)
@@ -116,24 +117,24 @@ func parseMarkedSpan(form url.Values, now time.Time) (window.Span, error) {
 	return q.Span.At(now)
 }
 
-// dataOutsideWindowView is the template data that links to the metric's data when the selected window is
-// empty.
+// dataOutsideWindowView is the template data that links to the metric's data when the selected
+// window is empty.
 type dataOutsideWindowView struct {
 	From, To string
 	Links    []pageLink
 }
 
-// findDataOutsideWindow looks for data of the metric at any time, first for the selected nodes and then
-// for all nodes. It returns nil if there is none.
+// findDataOutsideWindow looks for data of the metric at any time, first for the selected nodes and
+// then for all nodes. It returns nil if the metric has no data.
 func (ui *UI) findDataOutsideWindow(ctx context.Context, form url.Values, zone *time.Location) *dataOutsideWindowView {
-	ever := url.Values{"metric": form["metric"], "node": form["node"]}
-	res, err := ui.runQuery(ctx, queryFromForm(ever))
+	allTimeForm := url.Values{"metric": form["metric"], "node": form["node"]}
+	res, err := ui.runQuery(ctx, queryFromForm(allTimeForm))
 	if err != nil || len(res.Results) == 0 {
 		if form.Get("node") == "" {
 			return nil
 		}
-		delete(ever, "node")
-		if res, err = ui.runQuery(ctx, queryFromForm(ever)); err != nil || len(res.Results) == 0 {
+		delete(allTimeForm, "node")
+		if res, err = ui.runQuery(ctx, queryFromForm(allTimeForm)); err != nil || len(res.Results) == 0 {
 			return nil
 		}
 		form = url.Values{"metric": form["metric"], "tz": form["tz"]}

@@ -86,11 +86,11 @@ func (ui *UI) writePageError(w http.ResponseWriter, r *http.Request, err *connec
 	}
 }
 
-// safeRedirectPath returns to if it is a path on this site, and "/" otherwise, to prevent
-// open redirects.
-func safeRedirectPath(to string) string {
-	if !strings.HasPrefix(to, "/") || strings.HasPrefix(to, "//") || strings.ContainsAny(to, "\\\r\n\t") {
+// safeRedirectPath returns target if it is a path on this site, and "/" otherwise, to prevent open
+// redirects.
+func safeRedirectPath(target string) string {
+	if !strings.HasPrefix(target, "/") || strings.HasPrefix(target, "//") || strings.ContainsAny(target, "\\\r\n\t") {
 		return "/"
 	}
-	return to
+	return target
 }

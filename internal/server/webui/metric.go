@@ -35,18 +35,19 @@ type metricView struct {
 	menuSearch        formField // the label whose menu is being searched, and the search text
 
 	Behind string // notice that the data may be stale
-	// set if the values have different units; its text lists them, and it links to a grouping by
-	// unit
+	// Units is set if the values have different units. Its text lists the units, and it links to a
+	// grouping by unit.
 	Units     *pageLink
 	Unmatched []window.NodeMatch     // node names and patterns from the URL that match no node
 	Problem   string                 // error shown instead of the data
 	Found     *dataOutsideWindowView // set if the window is empty but the metric has data elsewhere
 
 	Count, NodeCount, From, To, Min, Max string
-	// Min and Max are descriptions of bounds, because at least one of them is not exact
+	// Bounds is true if the minimum or maximum is not exact. Min and Max then describe
+	// bounds.
 	Bounds      bool
 	Wide        string    // note that explains why the intervals are wide, if they are
-	Marked      *pageLink // link that clears the marked span; nil if no span is marked
+	Marked      *pageLink // link that clears the user's selection within the window; nil without a selection
 	Estimates   []quantileRow
 	Missing     *missingNodesView // nil if no nodes are expected
 	Compared    *nodesView
@@ -99,7 +100,7 @@ func (ui *UI) metricPage(ctx context.Context, form url.Values) (*renderedPage, e
 	form.Del(searchLabelParam)
 	form.Del(searchTextParam)
 	v.Windows = windowLinks(form)
-	if name, _, some := strings.Cut(v.Metric, "{"); some && v.Metric != name+"{*}" {
+	if name, _, hasLabels := strings.Cut(v.Metric, "{"); hasLabels && v.Metric != name+"{*}" {
 		v.Whole = &pageLink{Text: name + "{*}", Link: metricLink(form, "metric", name+"{*}")}
 	}
 	if v.P99 == "" {
@@ -126,8 +127,8 @@ func (ui *UI) metricPage(ctx context.Context, form url.Values) (*renderedPage, e
 	default:
 		v.Problem, status = messageOf(ui.Errors.Map(err)), api.HTTPStatus(code)
 	}
-	health := ui.Status(ctx) // fetch the status last, because the queries may have waited for an election
-	v.Alarms = health.GetAlarms()
+	clusterStatus := ui.Status(ctx) // fetch the status last, because the queries may have waited for an election
+	v.Alarms = clusterStatus.GetAlarms()
 	p, err := renderTemplate("metric.html", v)
 	if err == nil {
 		p.status = status
@@ -135,8 +136,8 @@ func (ui *UI) metricPage(ctx context.Context, form url.Values) (*renderedPage, e
 	return p, err
 }
 
-// fillMetricView runs the queries of the metric page. The charts cover the whole window, and the
-// tables cover the marked span if there is one.
+// fillMetricView runs the queries of the metric page. The charts cover the whole window. The tables
+// cover only the part of the window that the user has selected, if any.
 func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values, compare bool) error {
 	var err error
 	if v.zone, err = api.LoadZone(v.TZ); err != nil {
@@ -175,12 +176,12 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 		v.Moves = panAndZoomLinks(form, g.series.Span, marked, now.Unix())
 	}
 	v.drawGraphs(g, marked)
-	part := queryFromForm(form)
+	tableQuery := queryFromForm(form)
 	if !marked.Empty() {
 		v.Marked = &pageLink{Text: "Back to the whole window", Link: metricLink(form, "at", "")}
-		part.Last, part.From, part.To = "", formatURLTime(marked.From), formatURLTime(marked.To)
+		tableQuery.Last, tableQuery.From, tableQuery.To = "", formatURLTime(marked.From), formatURLTime(marked.To)
 	}
-	if err := ui.fillSummary(ctx, v, form, part, compare); err != nil {
+	if err := ui.fillSummary(ctx, v, form, tableQuery, compare); err != nil {
 		return err
 	}
 	v.throttleRefresh(time.Since(began))
@@ -203,11 +204,11 @@ func (v *metricView) drawGraphs(g metricGraphs, marked window.Span) {
 	v.Picture = template.HTML(g.series.SVG(o))
 }
 
-// fillSummary fills in the tables of quantiles, groups and nodes from the query part. It builds
-// their links from the URL parameters in form.
-func (ui *UI) fillSummary(ctx context.Context, v *metricView, form url.Values, part *dmtv1.QueryRequest, compare bool) error {
-	part.Quantiles = []float64{0.5, 0.25, 0.75, 0.9, 0.99}
-	res, err := ui.runQuery(ctx, part)
+// fillSummary fills in the tables of quantiles, groups and nodes with the results of tableQuery. It
+// builds their links from the URL parameters in form.
+func (ui *UI) fillSummary(ctx context.Context, v *metricView, form url.Values, tableQuery *dmtv1.QueryRequest, compare bool) error {
+	tableQuery.Quantiles = []float64{0.5, 0.25, 0.75, 0.9, 0.99}
+	res, err := ui.runQuery(ctx, tableQuery)
 	if err != nil {
 		return err
 	}
@@ -232,7 +233,7 @@ func (ui *UI) fillSummary(ctx context.Context, v *metricView, form url.Values, p
 		v.Units = &pageLink{Text: strings.Join(res.Units, ", "), Link: metricLink(form, "by", "unit")}
 	}
 	v.Labels = ui.groupByLinks(ctx, form)
-	if v.Groups, err = ui.queryGroups(ctx, form, part); err != nil {
+	if v.Groups, err = ui.queryGroups(ctx, form, tableQuery); err != nil {
 		return err
 	}
 	var widths display.Widths
@@ -248,7 +249,7 @@ func (ui *UI) fillSummary(ctx context.Context, v *metricView, form url.Values, p
 		v.Refresh = 0 // disable auto-refresh: comparing so many nodes is too expensive to repeat
 		form = withParams(form, compareAllParam, "on")
 	}
-	v.Compared, err = ui.compareNodes(ctx, form, part)
+	v.Compared, err = ui.compareNodes(ctx, form, tableQuery)
 	var tooMany *window.InputError
 	if errors.As(err, &tooMany) && tooMany.Reason == window.ReasonTooMany {
 		v.Compared, err = &nodesView{Problem: tooMany.Message}, nil

@@ -21,8 +21,8 @@ const (
 	// Each node costs 0.1 ms per hour of data on every refresh.
 	maxAutoCompareNodes = 2000
 
-	// maxNodeRows limits the rows of the node comparison, and maxMissingRows those of the table of
-	// missing nodes.
+	// maxNodeRows limits the rows of the node comparison, and maxMissingRows limits the rows of the
+	// table of missing nodes.
 	maxNodeRows    = 20
 	maxMissingRows = 10
 )
@@ -35,7 +35,7 @@ type missingNodesView struct {
 	Nodes             []missingNodeRow
 	Left              int    // number of missing nodes that are not listed
 	Values            string // estimated number of missing values; empty if unknown
-	Bounds            string // bounds on the median, whatever the missing values were; empty if there are no bounds
+	Bounds            string // bounds on the median for any possible missing values; empty if there are no bounds
 }
 
 type missingNodeRow struct{ Node, LastSeen string }
@@ -123,9 +123,10 @@ func newNodesView(o window.Outliers, form url.Values) *nodesView {
 	return v
 }
 
-// nodeParameter returns the value of the URL parameter "node" that selects only the existing
-// node id. A name with * or ? is escaped. An ambiguous name, which has only [ or \, is already
-// read literally because the node exists, and its escaped form could name another node.
+// nodeParameter returns the value of the URL parameter "node" that selects only the existing node
+// id. A name with * or ? is escaped. A name whose only special characters are [ and \ is returned
+// unchanged: the server reads such a name literally if the node exists, and its escaped form could
+// name another node.
 func nodeParameter(id string) string {
 	if window.AmbiguousNode(id) {
 		return id

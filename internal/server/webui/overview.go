@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	// maxPageMetrics bounds the rows of the overview.
+	// maxPageMetrics limits the rows of the overview's table of metrics.
 	maxPageMetrics = 200
 
 	// maxSummedMetrics is the largest number of label sets whose counts the overview adds up,
@@ -50,7 +50,7 @@ type overviewView struct {
 type metricTableRow struct{ Name, Link, Sets, SetsLink, Count, Nodes, First, Last string }
 
 // metricSummary holds the counts of one label set, or the sum over several label sets of one name.
-// For a sum, Metric is just the name and Nodes is the maximum.
+// For a sum, Metric is just the name, and Nodes is the largest node count of any of the label sets.
 type metricSummary struct {
 	storage.MetricInfo
 	labelSetCount int

@@ -100,7 +100,8 @@ func (ui *UI) Routes() []route.Route {
 		view("/{$}", ui.overviewPage),
 		view("/metric", ui.metricPage),
 		view("/plot.svg", ui.plotPage),
-		{Pattern: scriptPath, Methods: get, Permission: route.Public, Handler: ui.servePage(scriptPage)}, // the login page loads it too
+		// the script is public because the login page loads it too
+		{Pattern: scriptPath, Methods: get, Permission: route.Public, Handler: ui.servePage(scriptPage)},
 		{Pattern: loginPath, Methods: slices.Concat(get, post), Permission: route.Public, Handler: http.HandlerFunc(ui.serveLogin)},
 		{Pattern: logoutPath, Methods: post, Permission: route.Public, Handler: http.HandlerFunc(serveLogout)},
 	}
@@ -174,7 +175,7 @@ type layoutView struct {
 	Refresh                  int
 	Member, Cluster, Version string
 	Zone                     string // name of the time zone in which the page shows times
-	Tokens                   bool   // the cluster has tokens, so offer a logout
+	Tokens                   bool   // the cluster has tokens, so the page offers a logout
 }
 
 func (ui *UI) newLayout(title string) layoutView {
@@ -183,9 +184,9 @@ func (ui *UI) newLayout(title string) layoutView {
 
 // throttleRefresh lengthens the refresh interval of a slow page, so that an open tab
 // cannot keep the member busy.
-func (f *layoutView) throttleRefresh(took time.Duration) {
-	if f.Refresh > 0 {
-		f.Refresh = min(max(f.Refresh, int(10*took.Seconds())), maxRefreshSeconds)
+func (v *layoutView) throttleRefresh(took time.Duration) {
+	if v.Refresh > 0 {
+		v.Refresh = min(max(v.Refresh, int(10*took.Seconds())), maxRefreshSeconds)
 	}
 }
 
@@ -209,7 +210,7 @@ func (ui *UI) plotPage(ctx context.Context, form url.Values) (*renderedPage, err
 	if err != nil {
 		return nil, err
 	}
-	if notice != "" { // fail instead, because an image cannot display the notice about stale data
+	if notice != "" { // fail on stale data, because an image cannot display the notice
 		return nil, connect.NewError(connect.CodeUnavailable, errors.New(notice+`; add "&read=stale" to the address to plot this data anyway`))
 	}
 	g, err := ui.queryGraphs(ctx, form, false)
