@@ -4,11 +4,12 @@ import "strconv"
 
 // A fluid chart stretches to the width of its HTML container, while its text keeps a fixed size.
 // Its viewport is the plot area, and the axis labels overflow into CSS margins. Text and rectangles
-// give their x coordinate as a percentage. SVG paths cannot do that, so they are drawn in a nested
-// svg element that is stretched.
+// give their x coordinate as a percentage. SVG paths do not accept percentages, so they are drawn
+// in a nested svg element that is stretched.
 
-// fluidWidth is the width of a fluid chart's coordinate system. Heat map cells are rounded to whole
-// coordinates, so a smaller width makes steps visibly uneven. A larger one needs more digits.
+// fluidWidth is the width of the coordinate system of a chart that stretches to its container
+// (SVGOptions.Fluid). Heat map cells are rounded to whole coordinates, so a smaller width makes
+// steps visibly uneven. A larger width needs more digits.
 const fluidWidth = 1800
 
 // fluidTickSets are the sets of time labels for narrow, medium and wide screens. The media queries
@@ -21,8 +22,8 @@ var fluidTickSets = []struct {
 const fluidStyle = `.dmt-stretched path{vector-effect:non-scaling-stroke}
 @media (min-width:720px){.dmt-narrow{display:none}}@media (max-width:719.9px),(min-width:1300px){.dmt-medium{display:none}}@media (max-width:1299.9px){.dmt-wide{display:none}}`
 
-// formatX formats an x coordinate or a width: as a percentage in a fluid chart, otherwise in
-// pixels.
+// formatX formats an x coordinate or a width: as a percentage if SVGOptions.Fluid is set, otherwise
+// in pixels.
 func (d *svgBuilder) formatX(x float64) string {
 	if d.opts.Fluid {
 		return strconv.FormatFloat(x/fluidWidth*100, 'f', 2, 64) + "%"
@@ -30,8 +31,8 @@ func (d *svgBuilder) formatX(x float64) string {
 	return formatPixels(x)
 }
 
-// drawStretchedToWidth runs draw so that its paths stretch with the width of a fluid chart. For a
-// fixed-width chart it just calls draw.
+// drawStretchedToWidth runs draw so that its paths stretch with the chart's container if
+// SVGOptions.Fluid is set. For a fixed-width chart it just calls draw.
 func (d *svgBuilder) drawStretchedToWidth(draw func()) {
 	if d.opts.Fluid {
 		d.printf(`<svg class="dmt-stretched" viewBox="0 0 %d %d" preserveAspectRatio="none" overflow="visible">`+"\n", fluidWidth, d.opts.Height)
@@ -40,8 +41,8 @@ func (d *svgBuilder) drawStretchedToWidth(draw func()) {
 	draw()
 }
 
-// drawInLegendCoordinates runs draw with the legend's coordinate system. A fluid chart has no title, so its
-// legend is shifted up.
+// drawInLegendCoordinates runs draw with the legend's coordinate system. With SVGOptions.Fluid the
+// chart has no title, so the legend is shifted up.
 func (d *svgBuilder) drawInLegendCoordinates(draw func()) {
 	if d.opts.Fluid {
 		d.printf(`<g transform="translate(%s -30)">`+"\n", formatPixels(-d.fluidLeftMargin-12))

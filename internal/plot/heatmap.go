@@ -14,18 +14,18 @@ import (
 // Heatmap shows how the distribution of a metric changes over time. It holds one histogram per
 // step, all with the same edges.
 type Heatmap struct {
-	series       Series // the steps that have data; their quantile estimates are not set
-	rowLayout    Rows
-	histograms   []*sketch.Histogram // one histogram for each point of the series
-	firstBin     int                 // index of the histogram bin that is drawn as the lowest row
-	rowCount     int
-	maxCellCount uint64 // largest count of any cell, at least 1
+	series           Series // the steps that have data; their quantile estimates are not set
+	rowLayout        Rows
+	histograms       []*sketch.Histogram // one histogram for each point of the series
+	firstBin         int                 // index of the histogram bin that is drawn as the lowest row
+	rowCount         int
+	maxValuesPerCell uint64 // most values in any cell, at least 1
 }
 
 // HeatmapOf builds a heat map from the result of a query. The query must have a step and edges, and
 // must merge all nodes. The two unbounded outer bins are omitted if they are empty.
 func HeatmapOf(a window.Answer, step window.Width) (Heatmap, error) {
-	h := Heatmap{series: Series{Metric: string(a.Metric), Span: a.Span, Step: step}, maxCellCount: 1}
+	h := Heatmap{series: Series{Metric: string(a.Metric), Span: a.Span, Step: step}, maxValuesPerCell: 1}
 	name := escapeUnprintable(string(a.Metric))
 	if step <= 0 {
 		return Heatmap{}, fmt.Errorf("plot %s: step is %d s, must be positive", name, int64(step))
@@ -45,7 +45,7 @@ func HeatmapOf(a window.Answer, step window.Width) (Heatmap, error) {
 		h.series.Points = append(h.series.Points, Point{Span: r.Span, Count: r.Count})
 		counts := r.Histogram.Counts
 		for _, c := range counts {
-			h.maxCellCount = max(h.maxCellCount, c.Value)
+			h.maxValuesPerCell = max(h.maxValuesPerCell, c.Value)
 		}
 		h.histograms = append(h.histograms, r.Histogram)
 		below = below || counts[0].Value > 0
@@ -96,7 +96,7 @@ func (h Heatmap) rowRange(i int) (from, to sketch.Real) {
 // with the square root of the count, so that small counts stay visible next to large ones.
 func (h Heatmap) shadeLevel(point, row, levels int) int {
 	count := h.histograms[point].Counts[h.firstBin+row].Value
-	return int(math.Ceil(math.Sqrt(float64(count)/float64(h.maxCellCount)) * float64(levels)))
+	return int(math.Ceil(math.Sqrt(float64(count)/float64(h.maxValuesPerCell)) * float64(levels)))
 }
 
 var shadeRunes = []rune("·░▒▓█")
@@ -113,7 +113,7 @@ func (h Heatmap) Terminal(o TerminalOptions) string {
 	left += 3
 	width := max(1, (o.Width-left)/max(1, h.series.stepCount()))
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s  %s 1 to %s a cell  · none\n", escapeUnprintable(h.series.Metric), string(shadeRunes[1:]), groupThousands(strconv.FormatUint(h.maxCellCount, 10)))
+	fmt.Fprintf(&b, "%s  %s 1 to %s a cell  · none\n", escapeUnprintable(h.series.Metric), string(shadeRunes[1:]), groupThousands(strconv.FormatUint(h.maxValuesPerCell, 10)))
 	for row := h.rowCount - 1; row >= 0; row-- {
 		line := []rune(strings.Repeat(" ", h.series.stepCount()*width))
 		for i, p := range h.series.Points {

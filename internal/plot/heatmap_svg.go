@@ -26,9 +26,9 @@ const (
 	// become invisible. At 0.5 the valleys between modes start to disappear.
 	heatGamma = 0.8
 
-	// outerRowHeight is the height of an overflow row above or below the value axis, as a fraction
-	// of the plot's height.
-	outerRowHeight = 0.04
+	// overflowRowHeight is the height of the row for values above or below the value axis, as a
+	// fraction of the plot's height.
+	overflowRowHeight = 0.04
 
 	// minLabelSpacingPixels is the minimum distance between two labels of the value axis.
 	minLabelSpacingPixels = 14
@@ -67,8 +67,8 @@ type heatCell struct {
 // of the row boundaries.
 //
 // If the heat map has a value axis, rows that split a single bin of the step's sketch are merged
-// into one cell. The ranks reveal such rows: an edge is dropped if it lies inside a bin and no
-// other bin begins in the row above it.
+// into one cell. The rank bounds in Histogram.Below reveal such rows: an edge is dropped if it lies
+// inside a bin and no other bin begins in the row above it.
 func (h Heatmap) cellsOfStep(point int, bounds []float64) (cells []heatCell) {
 	histogram := h.histograms[point]
 	c := heatCell{}
@@ -92,14 +92,14 @@ func (h Heatmap) cellsOfStep(point int, bounds []float64) (cells []heatCell) {
 	return cells
 }
 
-// outerRowHeights returns the heights of the overflow rows below and above the value axis. An empty
-// overflow row has height 0.
-func (h Heatmap) outerRowHeights() (below, above float64) {
+// overflowRowHeights returns the heights of the rows for values below and above the value axis.
+// Such a row has height 0 if it is empty.
+func (h Heatmap) overflowRowHeights() (below, above float64) {
 	if h.firstBin == 0 {
-		below = outerRowHeight
+		below = overflowRowHeight
 	}
 	if h.firstBin+h.rowCount > len(h.rowLayout.edges) {
-		above = outerRowHeight
+		above = overflowRowHeight
 	}
 	return below, above
 }
@@ -107,7 +107,7 @@ func (h Heatmap) outerRowHeights() (below, above float64) {
 // rowBoundaries returns the heights of the row boundaries, from 0 at the bottom to 1 at the top.
 func (h Heatmap) rowBoundaries() []float64 {
 	bounds := make([]float64, h.rowCount+1)
-	below, above := h.outerRowHeights()
+	below, above := h.overflowRowHeights()
 	for i := 1; i <= h.rowCount; i++ {
 		bounds[i] = float64(i) / float64(h.rowCount)
 		if h.rowLayout.valueAxis != nil && i < h.rowCount {
@@ -130,7 +130,7 @@ func (h Heatmap) valueTicks(height float64) (ticks []valueTick) {
 		}
 		return ticks
 	}
-	below, above := h.outerRowHeights()
+	below, above := h.overflowRowHeights()
 	if below > 0 && h.rowLayout.hasZeroRow {
 		add(below/2, "", "0")
 	} else if below > 0 {
@@ -145,7 +145,8 @@ func (h Heatmap) valueTicks(height float64) (ticks []valueTick) {
 	return ticks
 }
 
-// LabelWidth returns the length of the longest label on the value axis, for use in SVGOptions.MinLabelWidth.
+// LabelWidth returns the length of the longest label on the value axis, for use in
+// SVGOptions.MinLabelWidth.
 func (h Heatmap) LabelWidth() int { return longestLabel(h.valueTicks(MaxHeight)) }
 
 // SVG renders the heat map as a standalone document or for embedding in HTML. All rows have the
@@ -159,20 +160,20 @@ func (h Heatmap) SVG(o SVGOptions) []byte {
 	d.computePlotArea() // recompute the margins now that the labels are known
 	bounds := h.rowBoundaries()
 	cells := make([][]heatCell, len(h.series.Points))
-	limit := uint64(1)
+	largestCount := uint64(1)
 	for i := range cells {
 		cells[i] = h.cellsOfStep(i, bounds)
 		for _, c := range cells[i] {
-			limit = max(limit, c.valueCount)
+			largestCount = max(largestCount, c.valueCount)
 		}
 	}
-	d.writeHeader(h.description(o.Zone, limit))
+	d.writeHeader(h.description(o.Zone, largestCount))
 	d.drawGaps()
 	d.drawAxes()
 	d.drawHeatCells(cells, bounds, h.saturationDensity(cells))
 	d.drawMarkedSpan()
 	d.drawTitleAndCaption()
-	d.drawHeatLegend(limit)
+	d.drawHeatLegend(largestCount)
 	d.drawHoverAreas(h.encodeRowsForScript(bounds), func(i int) (string, string) {
 		return "values " + groupThousands(strconv.FormatUint(h.series.Points[i].Count, 10)), encodeCellsForScript(cells[i])
 	})
@@ -180,8 +181,8 @@ func (h Heatmap) SVG(o SVGOptions) []byte {
 	return d.Bytes()
 }
 
-// saturationDensity returns the density at the top of the colour scale. It ignores the overflow
-// rows, because their height is arbitrary.
+// saturationDensity returns the density at the top of the colour scale. It ignores the rows for
+// values beyond the axis, because their height is arbitrary.
 func (h Heatmap) saturationDensity(cells [][]heatCell) float64 {
 	var densities []float64
 	for _, step := range cells {
@@ -199,11 +200,11 @@ func (h Heatmap) saturationDensity(cells [][]heatCell) float64 {
 }
 
 // colourLevel returns the colour of a cell, from 1 to heatLevels.
-func (c heatCell) colourLevel(full float64) int {
-	return max(1, int(math.Ceil(snapToInteger(heatLevels*math.Pow(min(c.density/full, 1), heatGamma)))))
+func (c heatCell) colourLevel(saturation float64) int {
+	return max(1, int(math.Ceil(snapToInteger(heatLevels*math.Pow(min(c.density/saturation, 1), heatGamma)))))
 }
 
-func (d *svgBuilder) drawHeatCells(cells [][]heatCell, bounds []float64, full float64) {
+func (d *svgBuilder) drawHeatCells(cells [][]heatCell, bounds []float64, saturation float64) {
 	perPixel := 10.0
 	if d.opts.Fluid {
 		perPixel = 1 // whole coordinates make the SVG paths a third shorter
@@ -216,8 +217,8 @@ func (d *svgBuilder) drawHeatCells(cells [][]heatCell, bounds []float64, full fl
 		left, right := round(d.timeToX(d.Points[i].Span.From)), round(d.timeToX(d.Points[i].Span.To))
 		x, width := text(left), text(max(1, right-left))
 		for k := 0; k < len(step); {
-			from, to, level := step[k].fromRow, step[k].toRow, step[k].colourLevel(full)
-			for k++; k < len(step) && step[k].fromRow == to && step[k].colourLevel(full) == level; k++ {
+			from, to, level := step[k].fromRow, step[k].toRow, step[k].colourLevel(saturation)
+			for k++; k < len(step) && step[k].fromRow == to && step[k].colourLevel(saturation) == level; k++ {
 				to = step[k].toRow
 			}
 			fmt.Fprintf(&paths[level], "M%s %sh%sv%sH%sZ", x, text(y(to)), width, text(max(1, y(from)-y(to))), x)
@@ -238,23 +239,23 @@ func (d *svgBuilder) drawHeatCells(cells [][]heatCell, bounds []float64, full fl
 }
 
 // drawHeatLegend draws the colour scale and the largest count of any cell.
-func (d *svgBuilder) drawHeatLegend(limit uint64) {
+func (d *svgBuilder) drawHeatLegend(largestCount uint64) {
 	const width = 5
 	d.drawInLegendCoordinates(func() {
 		for level := 1; level <= heatLevels; level++ {
 			d.printf(`<rect x="%d" y="32" width="%d" height="11" %s/>`+"\n", 12+width*(level-1), width, heatCellAttrs(level))
 		}
-		text := formatCount(limit, "value") + " a cell"
-		if limit > 1 {
+		text := formatCount(largestCount, "value") + " a cell"
+		if largestCount > 1 {
 			text = "1 to " + text
 		}
 		d.drawText(12+width*heatLevels+8, 42, mutedTextAttrs, text)
 	})
 }
 
-// encodeRowsForScript encodes the rows for the web UI's script. The result is a JSON array with one [height of
-// the top, lower edge, upper edge] per row, from bottom to top. An unbounded row has the same text,
-// such as "above 5", for both edges.
+// encodeRowsForScript encodes the rows for the web UI's script. The result is a JSON array with one
+// [height of the top, lower edge, upper edge] per row, from bottom to top. An unbounded row has the
+// same text, such as "above 5", for both edges.
 func (h Heatmap) encodeRowsForScript(bounds []float64) string {
 	rows := make([][3]any, h.rowCount)
 	for row := range rows {
@@ -277,9 +278,9 @@ func (h Heatmap) encodeRowsForScript(bounds []float64) string {
 	return string(text)
 }
 
-// encodeCellsForScript encodes the counts of a step for the web UI's script, as one comma-separated field per
-// row from bottom to top. A field is empty if the row has no values, and begins with ~ if the count
-// is an estimate. It is ^ if the row is merged into the cell below.
+// encodeCellsForScript encodes the counts of a step for the web UI's script, as one comma-separated
+// field per row from bottom to top. A field is empty if the row has no values, and begins with ~ if
+// the count is an estimate. The field is ^ if the row is merged into the cell below.
 func encodeCellsForScript(cells []heatCell) string {
 	var fields []string
 	for _, c := range cells {
@@ -294,7 +295,7 @@ func encodeCellsForScript(cells []heatCell) string {
 }
 
 // description returns a text alternative for the chart, for screen readers.
-func (h Heatmap) description(zone *time.Location, limit uint64) string {
+func (h Heatmap) description(zone *time.Location, largestCount uint64) string {
 	return fmt.Sprintf("Heatmap of %s, a histogram of %s for each step: %s; a cell has %s at most.", escapeUnprintable(h.series.Metric), formatCount(uint64(h.rowCount), "bin"),
-		h.series.caption(zone), formatCount(limit, "value"))
+		h.series.caption(zone), formatCount(largestCount, "value"))
 }

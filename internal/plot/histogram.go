@@ -29,8 +29,8 @@ type Bar struct {
 	sketch.Ranks
 }
 
-// HistogramOf builds a Histogram from a result that contains one. The two unbounded outer bins are
-// omitted if they are empty.
+// HistogramOf builds a Histogram from a result that contains a histogram. The two unbounded outer
+// bins are omitted if they are empty.
 func HistogramOf(metric window.Metric, r window.Result) (Histogram, error) {
 	h := Histogram{Metric: string(metric), Node: r.Node, Nodes: r.Nodes, Span: r.Span, Count: r.Count, Closed: r.Closed}
 	if r.Histogram == nil || len(r.Histogram.Counts) != len(r.Histogram.Edges)+1 {
@@ -50,26 +50,26 @@ func HistogramOf(metric window.Metric, r window.Result) (Histogram, error) {
 	return h, nil
 }
 
-// maxBarCount returns the largest upper bound of any bar's count, or 1 if all are zero.
-func (h Histogram) maxBarCount() uint64 {
-	limit := uint64(1)
+// tallestBarHeight returns the largest upper bound of any bar's count, or 1 if all are zero.
+func (h Histogram) tallestBarHeight() uint64 {
+	tallest := uint64(1)
 	for _, b := range h.Bars {
-		limit = max(limit, b.Upper)
+		tallest = max(tallest, b.Upper)
 	}
-	return limit
+	return tallest
 }
 
 // caption describes the histogram's number of values, nodes and time span.
 func (h Histogram) caption(zone *time.Location) string {
 	const layout = "2006-01-02 15:04:05 -0700"
-	of := fmt.Sprintf("%d nodes", h.Nodes)
+	nodes := fmt.Sprintf("%d nodes", h.Nodes)
 	switch {
 	case h.Node != window.AllNodes:
-		of = escapeUnprintable(h.Node)
+		nodes = escapeUnprintable(h.Node)
 	case h.Nodes == 1:
-		of = "1 node"
+		nodes = "1 node"
 	}
-	return fmt.Sprintf("%s of %s, %s to %s", formatCount(h.Count, "value"), of,
+	return fmt.Sprintf("%s of %s, %s to %s", formatCount(h.Count, "value"), nodes,
 		time.Unix(h.Span.From, 0).In(zone).Format(layout), time.Unix(h.Span.To, 0).In(zone).Format(layout))
 }
 
@@ -128,16 +128,17 @@ func (h Histogram) Terminal(o TerminalOptions) string {
 			line += fmt.Sprintf("%*s  ", widths[k], cell)
 		}
 		if i > 0 {
-			line += terminalBar(h.Bars[i-1].Ranks, h.maxBarCount(), barColumns)
+			line += terminalBar(h.Bars[i-1].Ranks, h.tallestBarHeight(), barColumns)
 		}
 		b.WriteString(strings.TrimRight(line, " ") + "\n")
 	}
 	return b.String()
 }
 
-// terminalBar draws a count as a bar of block characters. A count equal to limit fills all columns.
-func terminalBar(r sketch.Ranks, limit uint64, columns int) string {
-	at := func(count uint64) float64 { return float64(count) / float64(limit) * float64(columns) }
+// terminalBar draws a count as a bar of block characters. A count equal to fullCount fills all
+// columns.
+func terminalBar(r sketch.Ranks, fullCount uint64, columns int) string {
+	at := func(count uint64) float64 { return float64(count) / float64(fullCount) * float64(columns) }
 	if !r.Exact() {
 		solid := int(at(r.Lower))
 		return strings.Repeat("█", solid) + strings.Repeat("▒", int(math.Ceil(at(r.Upper)))-solid)

@@ -20,7 +20,7 @@ const (
 func (h Histogram) SVG(o SVGOptions) []byte {
 	o = o.withDefaults()
 	d := &svgBuilder{Series: Series{Metric: h.Metric, Span: h.Span}, opts: o}
-	d.axis = newValueAxis([]float64{0, float64(h.maxBarCount())}, Linear, o.Height/50)
+	d.axis = newValueAxis([]float64{0, float64(h.tallestBarHeight())}, Linear, o.Height/50)
 	d.computePlotArea()
 	d.writeHeader(h.description(o))
 	d.drawValueGrid()

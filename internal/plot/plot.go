@@ -33,7 +33,7 @@ type Series struct {
 	Metric string
 	Span   window.Span // range of the time axis
 	Step   window.Width
-	Zone   window.Zone // time zone to whose days steps of a day or more are aligned
+	Zone   window.Zone // steps of a day or more are aligned to the days of this time zone
 	Unit   Unit        // unit shown with the values in an SVG
 	Points []Point
 }
@@ -135,9 +135,10 @@ func (s Series) emptySpans() []window.Span {
 // of the estimate. It keeps the interval and its arrow visible.
 const openEndHeadroom = 0.1
 
-// highestDrawnQuantile returns the highest quantile that is drawn: p99 if tail is true, otherwise p75.
-func (p Point) highestDrawnQuantile(tail bool) sketch.Estimate {
-	if tail {
+// highestDrawnQuantile returns the highest quantile that is drawn: p99 if withP99 is true,
+// otherwise p75.
+func (p Point) highestDrawnQuantile(withP99 bool) sketch.Estimate {
+	if withP99 {
 		return p.Tail
 	}
 	return p.Upper
@@ -155,11 +156,12 @@ func (p Point) medianInterval() (lower, upper float64) {
 	return lower, upper
 }
 
-// unboundedQuantileNote returns a note about the lowest quantile that has no upper bound in some step, or
-// "" if there is none. In such steps, that quantile and all higher ones may be drawn too low.
-func (s Series) unboundedQuantileNote(tail bool) string {
+// unboundedQuantileNote returns a note about the lowest quantile that has no upper bound in some
+// step, or "" if all quantiles are bounded. In such steps, that quantile and all higher quantiles
+// may be drawn too low.
+func (s Series) unboundedQuantileNote(withP99 bool) string {
 	names := []string{"p25", "the median", "p75", "p99"}
-	if !tail {
+	if !withP99 {
 		names = names[:3]
 	}
 	for i, name := range names {
@@ -178,8 +180,8 @@ func (s Series) unboundedQuantileNote(tail bool) string {
 	return ""
 }
 
-// axisValues returns all values that the value axis must cover. It includes p99 if tail is true.
-func (s Series) axisValues(tail bool) []float64 {
+// axisValues returns all values that the value axis must cover.
+func (s Series) axisValues(withP99 bool) []float64 {
 	values := make([]float64, 0, 6*len(s.Points))
 	for _, p := range s.Points {
 		values = append(values, p.Lower.Float64(), p.Median.Float64(), p.Upper.Float64())
@@ -189,10 +191,10 @@ func (s Series) axisValues(tail bool) []float64 {
 		if !p.Median.OpenAbove {
 			values = append(values, p.Median.Upper.Float64())
 		}
-		if tail {
+		if withP99 {
 			values = append(values, p.Tail.Float64())
 		}
-		if top := p.highestDrawnQuantile(tail); top.OpenAbove {
+		if top := p.highestDrawnQuantile(withP99); top.OpenAbove {
 			v := top.Float64()
 			values = append(values, min(v+math.Abs(v)*openEndHeadroom, math.MaxFloat64))
 		}
@@ -212,17 +214,17 @@ func (s Series) description(o SVGOptions) string {
 		b.WriteString("no data.")
 		return b.String()
 	}
-	least, limit := s.Points[0].Median, s.Points[0].Median
+	lowest, highest := s.Points[0].Median, s.Points[0].Median
 	for _, p := range s.Points {
-		if p.Median.Value.Cmp(least.Value) < 0 {
-			least = p.Median
+		if p.Median.Value.Cmp(lowest.Value) < 0 {
+			lowest = p.Median
 		}
-		if p.Median.Value.Cmp(limit.Value) > 0 {
-			limit = p.Median
+		if p.Median.Value.Cmp(highest.Value) > 0 {
+			highest = p.Median
 		}
 	}
 	last := s.Points[len(s.Points)-1].Median
-	fmt.Fprintf(&b, "the median moves between %s and %s; at last it is %s", formatFullValue(least), formatFullValue(limit), formatFullValue(last))
+	fmt.Fprintf(&b, "the median moves between %s and %s; at last it is %s", formatFullValue(lowest), formatFullValue(highest), formatFullValue(last))
 	if !last.OpenBelow && !last.OpenAbove {
 		fmt.Fprintf(&b, ", and certainly in [%v, %v]", last.Lower, last.Upper)
 	}

@@ -119,7 +119,7 @@ func singlePointSeries(t *testing.T) Series {
 	return buildSeries(t, "once", "2026-11-23 10:00:00", 10, 1, func(int) []sketch.Number { return []sketch.Number{sketch.Int(7)} })
 }
 
-func TestFromAnswer_FailsOnInvalidResults(t *testing.T) {
+func TestSeriesOf_FailsOnInvalidResults(t *testing.T) {
 	good := window.Answer{Metric: "m", Span: window.Span{From: 0, To: 30}}
 	var s sketch.Sketch
 	s.AddInt(1)

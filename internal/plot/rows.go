@@ -9,9 +9,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// A heat map with fine rows needs two queries. The first one, the survey, is prepared by
+// A heat map with fine rows needs two queries. The first query, the survey, is prepared by
 // SurveyQuery and returns a rough histogram of the whole window. RowsOf derives the value axis and
-// the row edges from it. The second query counts the values of each step between those edges.
+// the row edges from that histogram. The second query counts the values of each step between those
+// edges.
 //
 // Classic histograms with the same bucket edges get one row per histogram bucket. Other data gets a
 // linear or logarithmic axis. The row edges of a logarithmic axis are also edges of the sketches'
@@ -23,13 +24,13 @@ const (
 	// web UI, and fewer would blur modes that are close together.
 	maxHeatmapRows = 128
 
-	// outlierShare is the fraction of the values at each end that may fall into an overflow row
-	// beyond the axis. A larger fraction hides more of the tail. With a smaller one, a few extreme
-	// values squeeze all others into a few rows.
+	// outlierShare is the fraction of the values at each end that may lie beyond the axis, in a
+	// single extra row. A larger fraction hides more of the tail. With a smaller fraction, a few
+	// extreme values squeeze all others into a few rows.
 	outlierShare = 0.001
 
-	// outlierReach is how far the axis extends towards the outliers, as a fraction of its length
-	// without them.
+	// outlierReach is how far the axis extends towards the outliers, as a fraction of the axis
+	// length without outliers.
 	outlierReach = 0.5
 
 	// minLogRatio is the smallest ratio of highest to lowest value for which the axis is
@@ -54,7 +55,7 @@ type Rows struct {
 
 // SurveyQuery returns q changed to request the quantiles and rough histogram that RowsOf needs.
 func SurveyQuery(q window.Query) window.Query {
-	// hasOnlyIntegers relies on nearest-rank quantiles
+	// Use nearest-rank quantiles, which hasOnlyIntegers relies on.
 	q.Step, q.Quantiles, q.Method = 0, Quantiles(), window.NearestRank
 	q.Bins, q.BinScale, q.Closed = window.MaxEdges, window.LogBins, window.ClosedAuto
 	return q
@@ -85,7 +86,8 @@ func RowsOf(survey window.Result) (Rows, bool) {
 	}
 	r := Rows{closedSide: window.ClosedRight, hasOnlyIntegers: hasOnlyIntegers(survey)}
 	edges, log := r.chooseEdges(survey, low, high)
-	if open && edges[len(edges)-1] > high { // put the unbounded histogram bucket into the overflow row
+	// the histogram bucket without an upper bound goes into the row above the axis
+	if open && edges[len(edges)-1] > high {
 		edges = append(slices.DeleteFunc(edges, func(e float64) bool { return e >= high }), high)
 	}
 	r.setEdges(edges, log)
@@ -118,8 +120,8 @@ func (r *Rows) chooseEdges(survey window.Result, low, high float64) (edges []flo
 	return linearEdges(from, to, r.hasOnlyIntegers), false
 }
 
-// hasSharedClassicBuckets reports whether the survey covers only classic histograms, and its edges are
-// their common bucket edges.
+// hasSharedClassicBuckets reports whether the result of a SurveyQuery covers only classic
+// histograms, and its edges are their common bucket edges.
 func hasSharedClassicBuckets(survey window.Result) bool {
 	return survey.Closed == window.ClosedRight &&
 		!slices.ContainsFunc(survey.Histogram.Below, func(r sketch.Ranks) bool { return !r.Exact() }) &&
@@ -127,7 +129,7 @@ func hasSharedClassicBuckets(survey window.Result) bool {
 }
 
 // hasOnlyIntegers reports whether all values are integers of at most 2^50. A result does not state
-// this directly, but the ends of its intervals are integers only in that case.
+// this directly, but the ends of its certified intervals are integers only if all values are.
 func hasOnlyIntegers(survey window.Result) bool {
 	numbers := []sketch.Number{survey.Min, survey.Max}
 	for _, e := range survey.Estimates {
@@ -246,8 +248,8 @@ func (r *Rows) setEdges(edges []float64, log bool) {
 }
 
 // logTicks returns ticks for the values from 10^lo to 10^hi, without their positions. The ticks are
-// at 1, 2 and 5 times each power of ten, or only at powers of ten if that would give more than
-// wanted.
+// at 1, 2 and 5 times each power of ten. If that would give more than wanted ticks, they are only
+// at powers of ten.
 func logTicks(lo, hi float64, wanted int) (ticks []valueTick) {
 	multiples := []float64{1, 2, 5}
 	if 3*(hi-lo) > float64(wanted) {

@@ -27,10 +27,11 @@ const autoLogDecades = 3
 
 // valueAxis maps values to heights from 0 at the bottom to 1 at the top.
 type valueAxis struct {
-	isLogarithmic         bool
-	isNegative            bool    // the axis is logarithmic and all values are negative
-	lo, hi                float64 // ends of the axis: values if it is linear, powers of ten if it is logarithmic
-	overflowScaleExponent int     // a linear axis scales values by 2^overflowScaleExponent, so that differences do not overflow
+	isLogarithmic bool
+	isNegative    bool // the axis is logarithmic and all values are negative
+	// ends of the axis: values if it is linear, their base-10 logarithms if it is logarithmic
+	lo, hi                float64
+	overflowScaleExponent int // a linear axis scales values by 2^overflowScaleExponent, so that differences do not overflow
 	ticks                 []valueTick
 }
 
@@ -173,7 +174,7 @@ func (a valueAxis) heightOf(v float64) float64 {
 	var h float64
 	switch {
 	case math.IsInf(v, 0):
-		h = v // an infinite bound is clamped to the end of the axis below
+		h = v // the return statement clamps an infinite bound to the end of the axis
 	case a.isLogarithmic:
 		h = (math.Log10(math.Abs(v)) - a.lo) / (a.hi - a.lo)
 		if a.isNegative {

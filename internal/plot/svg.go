@@ -29,8 +29,8 @@ type SVGOptions struct {
 	// Fluid produces a chart for an HTML page that fills the available width and has no title or
 	// caption. Width is then ignored. Fluid applies to Series and Heatmap.
 	Fluid bool
-	// MinLabelWidth is the minimum width of the value axis labels, in characters. Stacked charts with the
-	// same value have aligned time axes.
+	// MinLabelWidth is the minimum width of the value axis labels, in characters. Stacked charts
+	// with the same value have aligned time axes.
 	MinLabelWidth int
 	// Scale is the scale of the value axis.
 	Scale Scale
@@ -82,10 +82,10 @@ func (s Series) SVG(o SVGOptions) []byte {
 	d.drawGaps()
 	d.drawMarkedSpan()
 	d.drawAxes()
-	open := false
+	hasUnboundedSteps := false
 	d.drawStretchedToWidth(func() {
 		d.drawCurves()
-		open = d.drawUnboundedArrows()
+		hasUnboundedSteps = d.drawUnboundedArrows()
 	})
 	d.drawTitleAndCaption()
 	entries := []legendEntry{{"median", legendLineSymbol + medianLineAttrs}, {"certified interval", legendBoxSymbol + certifiedIntervalAttrs}, {"p25 to p75", legendBoxSymbol + quartileBandAttrs}, {"p99", legendLineSymbol + p99LineAttrs}}
@@ -95,7 +95,7 @@ func (s Series) SVG(o SVGOptions) []byte {
 	if o.NoTail {
 		entries = entries[:3]
 	}
-	if open {
+	if hasUnboundedSteps {
 		entries = slices.Insert(entries, 1, legendEntry{"no upper bound", legendArrowSymbol + mutedTextAttrs})
 	}
 	d.drawInLegendCoordinates(func() { d.drawLegend(entries...) })
@@ -113,7 +113,8 @@ func (s Series) valueAxis(o SVGOptions) valueAxis {
 	return a
 }
 
-// LabelWidth returns the length of the longest label on the value axis, for use in SVGOptions.MinLabelWidth.
+// LabelWidth returns the length of the longest label on the value axis, for use in
+// SVGOptions.MinLabelWidth.
 func (s Series) LabelWidth(o SVGOptions) int {
 	return longestLabel(s.valueAxis(o.withDefaults()).ticks)
 }
@@ -163,8 +164,8 @@ func (d *svgBuilder) drawTitle() {
 	d.drawText(12, 22, textAttrs+` font-size="15" font-weight="600"`, truncateRunes(escapeUnprintable(d.Metric), (d.opts.Width-24)/9))
 }
 
-// drawTitleAndCaption draws the title and the caption, except in a fluid chart, whose page provides
-// them.
+// drawTitleAndCaption draws the title and the caption, unless SVGOptions.Fluid is set and the HTML
+// page provides them.
 func (d *svgBuilder) drawTitleAndCaption() {
 	if !d.opts.Fluid {
 		d.drawTitle()
@@ -179,7 +180,7 @@ type svgBuilder struct {
 	opts                     SVGOptions
 	axis                     valueAxis
 	left, right, top, bottom float64 // pixel coordinates of the plot area, which lies inside the axes
-	fluidLeftMargin          float64 // width of the CSS margin that holds a fluid chart's value labels
+	fluidLeftMargin          float64 // with SVGOptions.Fluid, width of the CSS margin that holds the value labels
 }
 
 // timeToX returns the x coordinate of a Unix time.
@@ -246,7 +247,7 @@ func (d *svgBuilder) caption() string {
 	return truncateRunes(from.Format(layout)+" to "+to.Format(layout+" -0700"), fits)
 }
 
-// drawGaps hatches the spans without data, and labels those that are wide enough with "no data".
+// drawGaps hatches the spans without data, and labels each sufficiently wide span with "no data".
 func (d *svgBuilder) drawGaps() {
 	for _, gap := range d.Series.emptySpans() {
 		from, to := d.timeToX(gap.From), d.timeToX(gap.To)
@@ -292,7 +293,7 @@ func (d *svgBuilder) drawAxes() {
 }
 
 // drawCurves draws the quantile lines and bands. Each point is placed at the middle of its step. A
-// run of points extends to the outer edges of its first and last step, so that an isolated point is
+// curve extends to the outer edges of its first and last step, so that an isolated point is
 // visible.
 func (d *svgBuilder) drawCurves() {
 	for _, run := range d.contiguousRuns() {
@@ -334,17 +335,17 @@ func (d *svgBuilder) drawBand(run []Point, attrs string, values func(Point) (low
 
 // curveVertices returns the vertices of a curve as SVG coordinate pairs.
 func (d *svgBuilder) curveVertices(run []Point, value func(Point) float64) []string {
-	corners := make([]string, 0, len(run)+2)
-	corner := func(x float64, p Point) {
-		corners = append(corners, formatPixels(x)+" "+formatPixels(d.valueToY(value(p))))
+	vertices := make([]string, 0, len(run)+2)
+	addVertex := func(x float64, p Point) {
+		vertices = append(vertices, formatPixels(x)+" "+formatPixels(d.valueToY(value(p))))
 	}
 	last := run[len(run)-1]
-	corner(d.timeToX(run[0].Span.From), run[0])
+	addVertex(d.timeToX(run[0].Span.From), run[0])
 	for _, p := range run {
-		corner((d.timeToX(p.Span.From)+d.timeToX(p.Span.To))/2, p)
+		addVertex((d.timeToX(p.Span.From)+d.timeToX(p.Span.To))/2, p)
 	}
-	corner(d.timeToX(last.Span.To), last)
-	return corners
+	addVertex(d.timeToX(last.Span.To), last)
+	return vertices
 }
 
 // The legend symbols, as unfinished SVG elements with a format verb for the x coordinate.

@@ -81,10 +81,10 @@ func (s Series) Terminal(o TerminalOptions) string {
 	width := max(1, (o.Width-left)/max(1, s.stepCount()))
 	var lines [][]float64
 	var colours []asciigraph.AnsiColor
-	var looks []asciigraph.CharSet
+	var charSets []asciigraph.CharSet
 	for _, c := range terminalCurves() {
 		lines = append(lines, s.columnHeights(width, func(p Point) float64 { return v.heightOf(c.quantileOf(p)) * float64(o.Height) }))
-		looks = append(looks, c.charSet)
+		charSets = append(charSets, c.charSet)
 		if o.Colour {
 			colours = append(colours, c.colour)
 		}
@@ -92,7 +92,7 @@ func (s Series) Terminal(o TerminalOptions) string {
 	body := asciigraph.PlotMany(lines,
 		asciigraph.Height(o.Height), asciigraph.LowerBound(0), asciigraph.UpperBound(float64(o.Height)),
 		asciigraph.YAxisValueFormatter(func(row float64) string { return labels[int(math.Round(row))] }),
-		asciigraph.SeriesColors(colours...), asciigraph.SeriesChars(looks...))
+		asciigraph.SeriesColors(colours...), asciigraph.SeriesChars(charSets...))
 	var b strings.Builder
 	b.WriteString(escapeUnprintable(s.Metric) + "  " + s.terminalLegend(o.Colour) + "\n")
 	b.WriteString(body + "\n")

@@ -60,29 +60,29 @@ func timeTicks(span window.Span, zone *time.Location, limit int) []timeTick {
 }
 
 // firstTick returns a round time at or before t.
-func (p tickInterval) firstTick(t time.Time) time.Time {
+func (iv tickInterval) firstTick(t time.Time) time.Time {
 	y, m, d := t.Date()
 	switch {
-	case p.years > 0:
-		return time.Date(y-y%p.years, 1, 1, 0, 0, 0, 0, t.Location())
-	case p.months > 0:
-		return time.Date(y, m-(m-1)%time.Month(p.months), 1, 0, 0, 0, 0, t.Location())
-	case p.days == 7: // weekly ticks fall on Mondays
+	case iv.years > 0:
+		return time.Date(y-y%iv.years, 1, 1, 0, 0, 0, 0, t.Location())
+	case iv.months > 0:
+		return time.Date(y, m-(m-1)%time.Month(iv.months), 1, 0, 0, 0, 0, t.Location())
+	case iv.days == 7: // weekly ticks fall on Mondays
 		return time.Date(y, m, d-(int(t.Weekday())+6)%7, 0, 0, 0, 0, t.Location())
-	case p.days > 0:
+	case iv.days > 0:
 		// Count days from the Unix epoch, so that the spacing continues across month boundaries.
 		midnight := time.Date(y, m, d, 0, 0, 0, 0, time.UTC).Unix()
-		since := midnight - (window.Day * window.Width(p.days)).Floor(midnight)
+		since := midnight - (window.Day * window.Width(iv.days)).Floor(midnight)
 		return time.Date(y, m, d-int(since/int64(window.Day)), 0, 0, 0, 0, t.Location())
 	}
-	return p.floorTimeOfDay(t)
+	return iv.floorTimeOfDay(t)
 }
 
 // floorTimeOfDay returns the round time of day at or before t.
-func (p tickInterval) floorTimeOfDay(t time.Time) time.Time {
+func (iv tickInterval) floorTimeOfDay(t time.Time) time.Time {
 	y, m, d := t.Date()
-	since := (t.Hour()*3600 + t.Minute()*60 + t.Second()) % int(p.seconds)
-	if p.seconds > 3600 {
+	since := (t.Hour()*3600 + t.Minute()*60 + t.Second()) % int(iv.seconds)
+	if iv.seconds > 3600 {
 		return time.Date(y, m, d, t.Hour(), t.Minute(), t.Second()-since, 0, t.Location())
 	}
 	// Subtract instead of calling time.Date, which is ambiguous in the repeated hour when clocks
@@ -92,28 +92,28 @@ func (p tickInterval) floorTimeOfDay(t time.Time) time.Time {
 
 // nextTick returns the round time after t. Ticks stay on whole hours across daylight saving
 // changes.
-func (p tickInterval) nextTick(t time.Time) time.Time {
+func (iv tickInterval) nextTick(t time.Time) time.Time {
 	y, m, d := t.Date()
 	switch {
-	case p.days > 0 || p.months > 0 || p.years > 0:
-		return time.Date(y+p.years, m+time.Month(p.months), d+p.days, 0, 0, 0, 0, t.Location())
-	case p.seconds > 3600:
-		return time.Date(y, m, d, t.Hour(), t.Minute(), t.Second()+int(p.seconds), 0, t.Location())
+	case iv.days > 0 || iv.months > 0 || iv.years > 0:
+		return time.Date(y+iv.years, m+time.Month(iv.months), d+iv.days, 0, 0, 0, 0, t.Location())
+	case iv.seconds > 3600:
+		return time.Date(y, m, d, t.Hour(), t.Minute(), t.Second()+int(iv.seconds), 0, t.Location())
 	}
-	return t.Add(time.Duration(p.seconds) * time.Second)
+	return t.Add(time.Duration(iv.seconds) * time.Second)
 }
 
 // tickLabel formats t with only the fields that change from tick to tick.
-func (p tickInterval) tickLabel(t time.Time) string {
+func (iv tickInterval) tickLabel(t time.Time) string {
 	midnight := t.Hour() == 0 && t.Minute() == 0 && t.Second() == 0
 	switch {
-	case p.years > 0, p.days > 0 && t.YearDay() == 1:
+	case iv.years > 0, iv.days > 0 && t.YearDay() == 1:
 		return t.Format("2006")
-	case p.months > 0:
+	case iv.months > 0:
 		return t.Format("2006-01")
-	case p.days > 0, midnight:
+	case iv.days > 0, midnight:
 		return t.Format("Jan 2")
-	case p.seconds < 60:
+	case iv.seconds < 60:
 		return t.Format("15:04:05")
 	}
 	return t.Format("15:04")
