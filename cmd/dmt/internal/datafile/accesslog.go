@@ -10,8 +10,8 @@ import (
 // An access log has space-separated fields, a time in square brackets, and quoted text. It has no
 // header, so its columns are named after the combined log format of nginx and Apache.
 //
-// The time is split into two columns and the request into three. Up to the response size, the
-// column numbers therefore match awk's field numbers.
+// The time is split into two columns and the request into three. The column numbers up to the
+// response size therefore match awk's field numbers.
 const (
 	logTimeColumn   = "time_local"
 	logZoneColumn   = "time_zone"
@@ -97,11 +97,11 @@ func logColumnsOf(line string) []string {
 		field, rest = nextLogField(rest)
 		inner, inBrackets := trimEnclosing(field, '[', ']')
 		_, quoted := trimEnclosing(field, '"', '"')
-		timed := slices.Contains(columns[:min(len(columns), maxListedItems)], logTimeColumn)
+		hasTimeColumn := slices.Contains(columns[:min(len(columns), maxListedItems)], logTimeColumn)
 		switch {
-		case !timed && (len(columns) == maxListedItems || !inBrackets && classifyCell(field).isTime()):
+		case !hasTimeColumn && (len(columns) == maxListedItems || !inBrackets && classifyCell(field).isTime()):
 			return nil
-		case !timed && inBrackets && classifyCell(inner) == kindDate:
+		case !hasTimeColumn && inBrackets && classifyCell(inner) == kindDate:
 			if len(columns) == 3 {
 				columns = []string{"remote_addr", "ident", "remote_user"}
 			}
@@ -133,13 +133,13 @@ func logColumnsOf(line string) []string {
 func detectLogColumns(sample []byte) (best []string) {
 	lines := readSample(sample[:min(len(sample), dialectSampleBytes)], len(sample) <= dialectSampleBytes, dialect{})
 	lines = slices.DeleteFunc(lines[:min(len(lines), maxHeaderSearchRows)], func(r sampleRow) bool { return r.text[0] == '#' })
-	seen, most, matching := map[string]int{}, 0, 0
+	seen, bestCount, matching := map[string]int{}, 0, 0
 	for _, line := range lines {
 		if columns := logColumnsOf(line.text); columns != nil {
 			key := strings.Join(columns, " ")
 			matching++
-			if seen[key]++; seen[key] > most || seen[key] == most && len(columns) > len(best) {
-				best, most = columns, seen[key]
+			if seen[key]++; seen[key] > bestCount || seen[key] == bestCount && len(columns) > len(best) {
+				best, bestCount = columns, seen[key]
 			}
 		}
 	}

@@ -8,8 +8,9 @@ import (
 	"strings"
 )
 
-// The usual column names, normalised as by canonicalName. A column spelled exactly like the first
-// name of a list is always chosen. Otherwise only one column may match the list.
+// The usual names of the time, node and value columns, in the form that canonicalName returns.
+// A column spelled exactly like the first name of a list is always chosen. Otherwise, several
+// matching columns are an error.
 var (
 	timeNames  = []string{"timestamp", "time", "date", "datetime", "ts", "t", "epoch", "unixtime", "unix", "when", "at"}
 	nodeNames  = []string{"node", "nodename", "nodeid", "host", "hostname", "instance", "server", "servername", "machine", "computer", "series"}
@@ -27,7 +28,7 @@ func isUsualColumnName(name string) bool {
 // isUnitOrMeasurementColumn reports whether the column name suggests that its cells give the unit
 // of each value, or the name of the measured quantity.
 func isUnitOrMeasurementColumn(name string) bool {
-	return rateMeasurementName(name) != notMeasurement || strings.TrimSuffix(canonicalName(name), "s") == "unit"
+	return measurementConfidenceOf(name) != notMeasurement || strings.TrimSuffix(canonicalName(name), "s") == "unit"
 }
 
 // noColumn is the value of --node-column or --time-column for a file that has no such column. The
@@ -77,27 +78,28 @@ func (c *columnIndexes) timeText(cells []string) string {
 // a column that does not exist.
 func (d *formatDetector) findColumnsByName(header []string) (c columnIndexes, err error) {
 	c = noColumns
-	// Exclude two kinds of column from the search by usual name: nested JSON keys, and a value
-	// column that is called "time" in a file without timestamps.
-	usual := slices.Clone(header)
+	// Exclude two kinds of column from the search for the usual names: nested JSON keys, and, if
+	// --at is set, the column that --value-column names, which may be called "time".
+	candidates := slices.Clone(header)
 	for i, name := range header {
 		if d.isNestedKey[name] || !d.At.IsZero() && (strings.EqualFold(name, d.ValueColumn) || d.ValueColumn == strconv.Itoa(i+1)) {
-			usual[i] = ""
+			candidates[i] = ""
 		}
 	}
 	find := func(requested, flag string, names []string) (int, error) {
 		if requested != "" {
 			return findColumn(header, requested, flag)
 		}
-		return findUsualColumn(usual, flag, names)
+		return findUsualColumn(candidates, flag, names)
 	}
 	if !d.hasNoTimeColumn {
-		if c.timeColumn, c.extraTimeColumns, err = findTimeColumns(header, usual, d.TimeColumn); err != nil {
+		if c.timeColumn, c.extraTimeColumns, err = findTimeColumns(header, candidates, d.TimeColumn); err != nil {
 			return noColumns, err
 		}
-		// detection by content would miss small offsets in a column such as "Time (min)"
+		// With --at, also accept a name such as "Time (min)". Such a column holds small offsets,
+		// which detection by content would not recognise as times.
 		if c.timeColumn < 0 && !d.At.IsZero() {
-			c.timeColumn = slices.IndexFunc(usual, func(name string) bool { return slices.Contains(timeNames, nameWithoutUnitOrZone(name)) })
+			c.timeColumn = slices.IndexFunc(candidates, func(name string) bool { return slices.Contains(timeNames, nameWithoutUnitOrZone(name)) })
 		}
 	}
 	if d.Wide {
@@ -116,21 +118,22 @@ func (d *formatDetector) findColumnsByName(header []string) (c columnIndexes, er
 	return c, err
 }
 
-// findTimeColumns returns the columns of header that --time-column names. Without that flag, it
-// searches usual for one of timeNames.
-func findTimeColumns(header, usual []string, requested string) (first int, rest []int, err error) {
+// findTimeColumns returns the columns of header that requested, the value of --time-column, names.
+// Without that flag, it searches candidates for one of timeNames. candidates is header with the
+// names of ineligible columns blanked.
+func findTimeColumns(header, candidates []string, requested string) (first int, rest []int, err error) {
 	if requested == "" {
-		if first, err = findUsualColumn(usual, "--time-column", timeNames); err == nil {
-			if first >= 0 && canonicalName(usual[first]) == "date" {
-				if clock := slices.IndexFunc(usual, func(name string) bool { return nameWithoutUnitOrZone(name) == "time" && zoneInName(name) != "" }); clock >= 0 {
+		if first, err = findUsualColumn(candidates, "--time-column", timeNames); err == nil {
+			if first >= 0 && canonicalName(candidates[first]) == "date" {
+				if clock := slices.IndexFunc(candidates, func(name string) bool { return nameWithoutUnitOrZone(name) == "time" && zoneInName(name) != "" }); clock >= 0 {
 					return first, []int{clock}, nil // the time of day is in a column such as "Time (CET)"
 				}
 			}
 			return first, nil, nil
 		}
 		// Separate "Date" and "Time" columns together make up the timestamp.
-		date := slices.IndexFunc(usual, func(name string) bool { return canonicalName(name) == "date" })
-		clock := slices.IndexFunc(usual, func(name string) bool { return canonicalName(name) == "time" })
+		date := slices.IndexFunc(candidates, func(name string) bool { return canonicalName(name) == "date" })
+		clock := slices.IndexFunc(candidates, func(name string) bool { return canonicalName(name) == "time" })
 		if date < 0 || clock < 0 {
 			return -1, nil, err
 		}
@@ -150,7 +153,7 @@ func findTimeColumns(header, usual []string, requested string) (first int, rest 
 	return rest[0], rest[1:], nil
 }
 
-// isJMeterHeader reports whether the header is that of a JMeter results file.
+// isJMeterHeader reports whether header belongs to a JMeter results file.
 func isJMeterHeader(header []string) bool {
 	for _, name := range []string{"timestamp", "elapsed", "label", "latency"} {
 		if !slices.ContainsFunc(header, func(h string) bool { return canonicalName(h) == name }) {
@@ -161,11 +164,11 @@ func isJMeterHeader(header []string) bool {
 }
 
 // findUsualColumn returns the index of the column that has one of the usual names, or -1.
-func findUsualColumn(header []string, flag string, usual []string) (int, error) {
-	if i, err := findUniqueColumn(header, flag, func(name string) bool { return name == usual[0] }); i >= 0 || err != nil {
+func findUsualColumn(header []string, flag string, usualNames []string) (int, error) {
+	if i, err := findUniqueColumn(header, flag, func(name string) bool { return name == usualNames[0] }); i >= 0 || err != nil {
 		return i, err
 	}
-	return findUniqueColumn(header, flag, func(name string) bool { return slices.Contains(usual, canonicalName(name)) })
+	return findUniqueColumn(header, flag, func(name string) bool { return slices.Contains(usualNames, canonicalName(name)) })
 }
 
 // findColumn returns the index of the column that a flag refers to, by name or by 1-based number.
@@ -208,7 +211,7 @@ func findUniqueColumn(header []string, flag string, matches func(string) bool) (
 	return first, nil
 }
 
-// columnNameOrNumber returns the flag value that selects column i. That is the column's name, or its number
+// columnNameOrNumber returns the flag value that selects column i: the column's name, or its number
 // if the name is missing, too long or not unique.
 func columnNameOrNumber(header []string, i int) string {
 	if i < len(header) {

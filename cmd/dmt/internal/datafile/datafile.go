@@ -113,8 +113,9 @@ type RejectedRow struct {
 	Text string // the row's text in UTF-8, truncated if the row exceeds the size limit
 	Err  error
 
-	// Header is the header that applies to the row. It is empty if the header is unchanged since
-	// the previous rejected row or, for the first rejected row, since File.RejectedFileHeader.
+	// Header is the header that applies to the row, if the file has several headers. It is empty if
+	// the header is the same as for the previous rejected row or, for the first rejected row, the
+	// same as in File.RejectedFileHeader.
 	Header string
 }
 
@@ -128,7 +129,7 @@ func isRejectedRow(err error) bool {
 }
 
 // AmbiguousError reports that a file can be interpreted in two ways. Its text names the flag that
-// selects one. The caller should ingest no rows of the file.
+// selects an interpretation. The caller should ingest no rows of the file.
 type AmbiguousError struct {
 	Line int // 1-based line number, or 0 if the error concerns the whole file
 	Text string

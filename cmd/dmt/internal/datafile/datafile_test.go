@@ -308,7 +308,7 @@ func TestRead_InvalidLineAffectsOnlyItsRow(t *testing.T) {
 	wantRows(t, "time,web-1,web-2\n1795428000,1,2\n1795428000,1,x\n1795428000,3,\n", Options{Wide: true}, "1795428000 web-1 1", "1795428000 web-2 2", "rejected 3", "1795428000 web-1 3")
 }
 
-func TestRefusedRow_HasTheTextOfTheRow(t *testing.T) {
+func TestRejectedRow_HasTheTextOfTheRow(t *testing.T) {
 	f, err := Open("-", strings.NewReader("time,node,value\n\"1795428000\",a,\"x\ny\"\n"), Options{})
 	if err != nil {
 		t.Fatal(err)

@@ -9,17 +9,17 @@ import (
 	"time"
 )
 
-// parsedDate is a date and time split into numbers. The order of year, month and day is decided
-// later.
+// parsedDate is a date and time split into numbers. dateNumbers holds the three parts of the date
+// as written; which of them is the year, month and day is decided later.
 type parsedDate struct {
 	dateNumbers, digitCounts [3]int
-	monthNameIndex           int  // index of the part that was written as a month name, or -1
+	monthNameIndex           int  // index in dateNumbers of the part that was written as a month name, or -1
 	separator                byte // character after the first part of the date
 
 	hour, minute, second int
 
 	hasUTCOffset     bool
-	utcOffsetSeconds int    // UTC offset in seconds, positive to the east
+	utcOffsetSeconds int    // positive east of UTC
 	zoneName         string // zone abbreviation such as CET, or zone name such as Europe/Berlin
 }
 

@@ -11,8 +11,8 @@ import (
 )
 
 // dialectSampleBytes is the length of the sample prefix from which the delimiter and columns are
-// detected. It is extended if the lines are long. Time and number formats are inferred from the
-// whole sample, because only a rare row may disambiguate them.
+// detected. The prefix is extended if the lines are long. Time and number formats are inferred from
+// the whole sample, because the row that resolves an ambiguity may be rare.
 const dialectSampleBytes = 64 << 10
 
 // maxHeaderSearchRows is the number of leading rows that are searched for the header.
@@ -32,11 +32,12 @@ type sampleRow struct {
 // format.
 type formatDetector struct {
 	Options
-	fileName      string
-	rejectedNotes *rejectedFileNotes // format notes at the top of a file of rejected rows; nil for other files
+	fileName string
+	// original format, if the file holds rejected rows of an earlier load; otherwise nil
+	rejectedNotes *rejectedFileNotes
 
 	hasNoTimeColumn       bool // the file has no timestamps, so all rows get the time Options.At
-	isAccessLog           bool // the file is an access log
+	isAccessLog           bool
 	headerLacksUsualNames bool // the header has none of the usual names for the time or node column
 
 	isNestedKey    map[string]bool // for each JSON key, whether it occurs only inside a nested object
@@ -46,24 +47,24 @@ type formatDetector struct {
 // detectFormat detects the format of a file from a sample of its start. whole is true if the sample
 // is the entire file.
 func detectFormat(o Options, name string, sample []byte, whole bool) (fileFormat, error) {
-	n, sample, err := cutRejectedFileNotes(sample)
+	notes, sample, err := cutRejectedFileNotes(sample)
 	if err != nil {
 		return fileFormat{}, err
 	}
-	timeless := o.TimeColumn == noColumn && !o.At.IsZero()
-	if timeless {
+	hasNoTimeColumn := o.TimeColumn == noColumn && !o.At.IsZero()
+	if hasNoTimeColumn {
 		o.TimeColumn = ""
 	}
-	d := formatDetector{Options: o, fileName: name, rejectedNotes: n, hasNoTimeColumn: timeless}
-	if n != nil && n.flagValues != nil {
-		d.hasNoTimeColumn = n.hasNoTimeColumn && o.TimeColumn == ""
-		if d.Options, err = n.applyToOptions(o, true); err != nil {
+	d := formatDetector{Options: o, fileName: name, rejectedNotes: notes, hasNoTimeColumn: hasNoTimeColumn}
+	if notes != nil && notes.flagValues != nil {
+		d.hasNoTimeColumn = notes.hasNoTimeColumn && o.TimeColumn == ""
+		if d.Options, err = notes.applyToOptions(o, true); err != nil {
 			return fileFormat{}, err
 		}
-		if f, err := d.detectRejectedFileFormat(sample, whole); err == nil || n.delimiter == 0 || n.accessLogColumns != nil {
+		if f, err := d.detectRejectedFileFormat(sample, whole); err == nil || notes.delimiter == 0 || notes.accessLogColumns != nil {
 			return f, err
 		}
-		if d.Options, err = n.applyToOptions(o, false); err != nil {
+		if d.Options, err = notes.applyToOptions(o, false); err != nil {
 			return fileFormat{}, err
 		}
 	}
@@ -75,8 +76,8 @@ func detectFormat(o Options, name string, sample []byte, whole bool) (fileFormat
 	return f, err
 }
 
-// detectRejectedFileFormat detects the format of a file of rejected rows, using the dialect that its notes
-// record for the original file.
+// detectRejectedFileFormat detects the format of a file of rejected rows. It uses the dialect of
+// the original file, which is recorded in the comment lines at the top.
 func (d formatDetector) detectRejectedFileFormat(sample []byte, whole bool) (fileFormat, error) {
 	if d.rejectedNotes.delimiter == 0 {
 		return d.detectJSON(sample, whole, 0)
@@ -122,8 +123,9 @@ func (d formatDetector) detectFromContent(sample []byte, whole bool) (fileFormat
 	return f, f.inferCellFormats(readSample(sample, whole, f.dialect))
 }
 
-// detectDialect tries each candidate delimiter, and accepts the one with which the columns can be
-// identified. If all fail, it returns the error of the delimiter that produced the most columns.
+// detectDialect tries each candidate delimiter, and accepts the delimiter with which the columns
+// can be identified. If all fail, it returns the error of the delimiter that produced the most
+// columns.
 func (d formatDetector) detectDialect(top []byte, whole bool, requested byte) (fileFormat, error) {
 	if requested == 0 || requested == ' ' {
 		if columns := detectLogColumns(top); columns != nil {
@@ -139,41 +141,41 @@ func (d formatDetector) detectDialect(top []byte, whole bool, requested byte) (f
 		candidates = []byte{hint}
 	}
 	var found []fileFormat
-	var failed error
-	most := -1
+	var bestErr error
+	mostFields := -1
 	for _, delimiter := range candidates {
 		// Try the space only as a last resort, because cells of other formats contain spaces too.
 		fallback := delimiter == ' ' && len(candidates) > 1
-		if fallback && most > 1 {
+		if fallback && mostFields > 1 {
 			break
 		}
 		dia := dialect{delimiter: delimiter, quoteMode: d.Quotes}
 		rows := readSample(top, whole, dia)
 		if fallback && !d.hasNoTimeColumn && d.TimeColumn == "" && !slices.ContainsFunc(rows, func(r sampleRow) bool { return hasTime(r.cells) }) {
 			if len(rows) > 0 && classifyCell(rows[0].text) == kindNumber {
-				failed = fmt.Errorf("%w: state the time of all numbers with --at TIME, or add them with the current time using dmt add METRIC - --node NODE", errNoTimeColumn)
+				bestErr = fmt.Errorf("%w: state the time of all numbers with --at TIME, or add them with the current time using dmt add METRIC - --node NODE", errNoTimeColumn)
 			}
 			break
 		}
 		f, fields, err := d.detectTable(rows, dia)
 		if err == nil {
 			found = append(found, f)
-		} else if failed == nil || fields > most || fields == most && fields > 1 { // on a tie prefer the later delimiter's error, as the commas may be decimal marks
-			failed = err
+		} else if bestErr == nil || fields > mostFields || fields == mostFields && fields > 1 { // On a tie, prefer the later delimiter's error, because the commas may be decimal marks.
+			bestErr = err
 		}
-		most = max(most, fields)
+		mostFields = max(mostFields, fields)
 	}
 	if len(found) > 0 && len(candidates) > 1 {
 		// Any delimiter can read a file as a single column. Accept that result only if no delimiter
 		// gives more columns.
 		single := found[:1]
-		if found = slices.DeleteFunc(slices.Clone(found), func(f fileFormat) bool { return f.fieldCount == 1 }); most <= 1 {
+		if found = slices.DeleteFunc(slices.Clone(found), func(f fileFormat) bool { return f.fieldCount == 1 }); mostFields <= 1 {
 			found = single
 		}
 	}
 	switch len(found) {
 	case 0:
-		return fileFormat{}, failed
+		return fileFormat{}, bestErr
 	case 1:
 		return found[0], nil
 	}
@@ -231,32 +233,33 @@ func (d formatDetector) detectTable(rows []sampleRow, dia dialect) (f fileFormat
 	if err != nil {
 		return f, medianFieldCount(rows), err
 	}
-	var full []sampleRow
+	var completeRows []sampleRow
 	for _, r := range data {
 		if f.alignRowToHeader(&r.cells) && !isCommentRow(r) {
-			full = append(full, r)
+			completeRows = append(completeRows, r)
 		}
 	}
-	if f.columnNames == nil && d.rejectedNotes == nil && 2*len(full) < len(rows) {
+	if f.columnNames == nil && d.rejectedNotes == nil && 2*len(completeRows) < len(rows) {
 		return f, medianFieldCount(rows), fmt.Errorf("%w in any header, and most rows do not have the %d fields of line %d", errNoTimeColumn, f.fieldCount, data[0].lineNumber)
 	}
-	if f.columnIndexes, err = d.findColumnsByContent(f.columnIndexes, f.columnNames, rowsBeforeLaterHeader(full, f.columnNames)); err != nil {
+	if f.columnIndexes, err = d.findColumnsByContent(f.columnIndexes, f.columnNames, rowsBeforeLaterHeader(completeRows, f.columnNames)); err != nil {
 		return f, f.fieldCount, err
 	}
-	if d.hasNoTimeColumn && d.rejectedNotes == nil && f.valueColumn >= 0 && !slices.ContainsFunc(full, func(r sampleRow) bool { return isNumericCell(r.cells[f.valueColumn]) }) {
+	if d.hasNoTimeColumn && d.rejectedNotes == nil && f.valueColumn >= 0 && !slices.ContainsFunc(completeRows, func(r sampleRow) bool { return isNumericCell(r.cells[f.valueColumn]) }) {
 		return f, f.fieldCount, fmt.Errorf("%s has no numbers", f.describeColumn(f.valueColumn))
 	}
-	if f.headerText != "" && len(full) > 0 && full[0].lineNumber == data[0].lineNumber && f.isUnitsRow(full[0].cells) {
-		f.firstDataLine = full[0].lineNumber + 1
-		f.setUnitsRow(full[0].text, full[0].cells)
+	if f.headerText != "" && len(completeRows) > 0 && completeRows[0].lineNumber == data[0].lineNumber && f.isUnitsRow(completeRows[0].cells) {
+		f.firstDataLine = completeRows[0].lineNumber + 1
+		f.setUnitsRow(completeRows[0].text, completeRows[0].cells)
 	}
 	f.checkRowsAboveData(above)
 	_, _, err = f.newRowProcessors() // fails if a flag names a column that exists only with another delimiter
 	return f, f.fieldCount, err
 }
 
-// checkRowsAboveData examines the rows before the first data row. It records those that look like
-// data, and warns about those that have a time and a number in other columns.
+// checkRowsAboveData examines the rows before the first data row. It records the rows that look
+// like data, and warns about a row that has a time and a number in other columns than the data
+// rows.
 func (f *fileFormat) checkRowsAboveData(above []sampleRow) {
 	skipped := 0
 	for _, r := range above {

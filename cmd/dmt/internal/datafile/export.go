@@ -20,8 +20,8 @@ type Exported struct {
 	Sketch *sketch.Sketch
 }
 
-// AppendExported appends the JSON line that "dmt export" writes for a row, including the newline. The
-// fields count, min, max and bins are derived from the sketch, for the use of other programs.
+// AppendExported appends the JSON line that "dmt export" writes for a row, including the newline.
+// The fields count, min, max and bins are derived from the sketch, for the use of other programs.
 //
 // The lower and upper bounds of a bin are inclusive. Counts are always strings, and so are integers
 // beyond 2^53. An unbounded end is "-inf" or "inf", followed by "open_below" or "open_above". The
@@ -41,20 +41,20 @@ func AppendExported(b []byte, r *Row) ([]byte, error) {
 	b = appendJSONString(append(b, `,"start":`...), window.FormatTime(r.Unix))
 	b = appendJSONString(append(b, `,"width":`...), window.FormatDuration(time.Duration(r.Exported.Width)*time.Second))
 	b = appendCount(append(b, ','), s.Count())
-	x := window.ExtremesOf(s)
-	b = appendBounds(append(b, ','), `"min":`, s.Min(), `,"max":`, s.Max(), x != nil && x.Min.OpenBelow, x != nil && x.Max.OpenAbove)
-	if x != nil {
+	extremes := window.ExtremesOf(s)
+	b = appendBounds(append(b, ','), `"min":`, s.Min(), `,"max":`, s.Max(), extremes != nil && extremes.Min.OpenBelow, extremes != nil && extremes.Max.OpenAbove)
+	if extremes != nil {
 		b = append(b, `,"bounds":true`...)
 	}
 	if s.Layered() {
 		b = append(b, `,"encoding":2`...)
 	}
 	b = append(b, `,"bins":`...)
-	before := byte('[')
+	separator := byte('[')
 	for bin := range s.Bins() {
-		b = appendBounds(append(b, before), `{"lower":`, bin.Lower, `,"upper":`, bin.Upper, bin.OpenBelow, bin.OpenAbove)
+		b = appendBounds(append(b, separator), `{"lower":`, bin.Lower, `,"upper":`, bin.Upper, bin.OpenBelow, bin.OpenAbove)
 		b = append(appendCount(append(b, ','), bin.Count), '}')
-		before = ','
+		separator = ','
 	}
 	b = base64.StdEncoding.AppendEncode(append(b, `],"sketch":"`...), encoded)
 	return append(b, "\"}\n"...), nil

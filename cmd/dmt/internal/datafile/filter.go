@@ -13,11 +13,13 @@ import (
 
 // rowFilter applies --where, and detects files that would mix different measurements in one metric.
 type rowFilter struct {
-	conditions                   []whereCondition
-	measurementColumns           []measurementColumn // columns of the current header that name each row's measurement
-	measurementsByColumn         map[string][]string // distinct values seen in each such column, keyed by canonical column name
-	columnsWithMixedMeasurements []measurementColumn // columns that had several values, but cause only a warning
-	hasMatchedRow                bool                // at least one row met all conditions
+	conditions         []whereCondition
+	measurementColumns []measurementColumn // columns of the current header that name each row's measurement
+	// distinct values seen in each measurement column, keyed by its canonical name
+	measurementsByColumn map[string][]string
+	// measurement columns that had several values, but cause only a warning
+	columnsWithMixedMeasurements []measurementColumn
+	hasMatchedRow                bool // at least one row met all conditions
 }
 
 // whereCondition combines all --where flags for one column.
@@ -39,11 +41,11 @@ type measurementColumn struct {
 	mayHoldURLs         bool // the column may hold URLs and paths, which do not count as measurement names
 }
 
-// rejectsMixedMeasurements reports whether a second distinct value in the column is an error, given its
-// first value. It is not if the first value is a number, which may be a row counter, or a JSON
-// object, which may hold labels.
-func (g *measurementColumn) rejectsMixedMeasurements(first string) bool {
-	return g.failsIfMixed && !isDigits(first) && !strings.HasPrefix(first, "{")
+// rejectsMixedMeasurements reports whether a second distinct value in the column is an error, given
+// the column's first value. It returns false if the first value is a number, which may be a row
+// counter, or a JSON object, which may hold labels.
+func (c *measurementColumn) rejectsMixedMeasurements(first string) bool {
+	return c.failsIfMixed && !isDigits(first) && !strings.HasPrefix(first, "{")
 }
 
 // parseWhereCondition splits COLUMN=VALUE or COLUMN!=VALUE.
@@ -102,7 +104,7 @@ const (
 	certainMeasurement
 )
 
-func rateMeasurementName(name string) measurementConfidence {
+func measurementConfidenceOf(name string) measurementConfidence {
 	switch canonicalName(name) {
 	case "metric", "metrics", "metricname", "field", "measurement":
 		return certainMeasurement
@@ -130,23 +132,23 @@ func (s *rowFilter) findMeasurementColumns(f *fileFormat, labels []labelColumn) 
 		value = f.columnNames[f.valueColumn]
 	}
 	generic := genericValueNamePattern.MatchString(strings.Join(splitWords(value), " "))
-	ranks := make([]measurementConfidence, len(f.columnNames))
+	confidences := make([]measurementConfidence, len(f.columnNames))
 	for i, name := range f.columnNames {
 		if !f.isNestedKey[name] {
-			ranks[i] = rateMeasurementName(name)
+			confidences[i] = measurementConfidenceOf(name)
 		} else if leaf := lastKeyPathPart(name); strings.TrimSuffix(name, leaf) == strings.TrimSuffix(value, lastKeyPathPart(value)) || leaf == "__name__" {
-			ranks[i] = rateMeasurementName(leaf)
-		} else if rateMeasurementName(leaf) == certainMeasurement {
-			ranks[i] = possibleMeasurement
+			confidences[i] = measurementConfidenceOf(leaf)
+		} else if measurementConfidenceOf(leaf) == certainMeasurement {
+			confidences[i] = possibleMeasurement
 		}
 	}
-	// If the time, node and value columns are all named exactly, assume that the user has seen the
-	// column "name" and wants all rows.
+	// If the time, node and value columns all have exactly the names that the flags or the defaults
+	// give, assume that the user has seen the column "name" and wants all rows.
 	o := &f.options
 	explicit := slices.Contains(f.columnNames, cmp.Or(o.TimeColumn, timeNames[0])) && slices.Contains(f.columnNames, cmp.Or(o.NodeColumn, nodeNames[0])) &&
 		slices.Contains(f.columnNames, cmp.Or(o.ValueColumn, valueNames[0]))
-	nameIsStrict := !explicit && !slices.Contains(ranks, certainMeasurement)
-	for i, r := range ranks {
+	nameIsStrict := !explicit && !slices.Contains(confidences, certainMeasurement)
+	for i, r := range confidences {
 		if r == notMeasurement || r <= likelyMeasurement && !generic || i == f.nodeColumn || i == f.valueColumn || f.nodeByColumn != nil && f.nodeByColumn[i] != "" ||
 			slices.ContainsFunc(s.conditions, func(c whereCondition) bool { return c.columnIndex == i && c.wantedValues != nil }) ||
 			slices.ContainsFunc(labels, func(l labelColumn) bool { return l.columnIndex == i }) {
@@ -154,7 +156,7 @@ func (s *rowFilter) findMeasurementColumns(f *fileFormat, labels []labelColumn) 
 		}
 		strict := r == certainMeasurement || r == likelyMeasurement || r == plainNameColumn && nameIsStrict
 		s.measurementColumns = append(s.measurementColumns, measurementColumn{columnIndex: i, name: columnNameOrNumber(f.columnNames, i), canonicalName: canonicalName(f.columnNames[i]), failsIfMixed: strict,
-			mayHoldURLs: r == plainNameColumn && (!generic || slices.Contains(ranks, certainMeasurement))})
+			mayHoldURLs: r == plainNameColumn && (!generic || slices.Contains(confidences, certainMeasurement))})
 	}
 }
 
@@ -168,7 +170,7 @@ func (c *whereCondition) cellInRow(cells []string) string {
 	return strings.TrimSpace(cells[c.columnIndex])
 }
 
-// matches reports whether a row meets all --where conditions. It records nothing.
+// matches reports whether a row meets all --where conditions, without recording the row's values.
 func (s *rowFilter) matches(cells []string) bool {
 	for i := range s.conditions {
 		c := &s.conditions[i]
@@ -202,43 +204,44 @@ type mixedMeasurementsError struct{ measurementColumn }
 func (e *mixedMeasurementsError) Error() string { return "different measurements in " + e.name }
 
 // checkMeasurement records the measurement that a row names. It returns a *mixedMeasurementsError
-// if earlier rows named a different one.
+// if earlier rows named a different measurement.
 func (s *rowFilter) checkMeasurement(cells []string) (err error) {
-	for _, g := range s.measurementColumns {
-		cell, seen := strings.TrimSpace(cells[g.columnIndex]), s.measurementsByColumn[g.canonicalName]
-		if len(seen) == 1 && cell == seen[0] || cell == "" && len(seen) == 0 || len(seen) == maxListedItems && !g.rejectsMixedMeasurements(seen[0]) {
+	for _, column := range s.measurementColumns {
+		cell, seen := strings.TrimSpace(cells[column.columnIndex]), s.measurementsByColumn[column.canonicalName]
+		if len(seen) == 1 && cell == seen[0] || cell == "" && len(seen) == 0 || len(seen) == maxListedItems && !column.rejectsMixedMeasurements(seen[0]) {
 			continue
 		}
 		if !slices.Contains(seen, cell) && len(seen) < maxListedItems {
-			if g.mayHoldURLs && (strings.HasPrefix(cell, "/") || strings.Contains(cell, " /") || strings.Contains(cell, "://")) {
+			if column.mayHoldURLs && (strings.HasPrefix(cell, "/") || strings.Contains(cell, " /") || strings.Contains(cell, "://")) {
 				continue
 			}
 			seen = append(seen, cell)
-			s.measurementsByColumn[g.canonicalName] = seen
+			s.measurementsByColumn[column.canonicalName] = seen
 		}
 		switch {
 		case len(seen) < 2:
-		case g.rejectsMixedMeasurements(seen[0]):
-			err = cmp.Or(err, error(&mixedMeasurementsError{g}))
-		case !slices.ContainsFunc(s.columnsWithMixedMeasurements, func(m measurementColumn) bool { return m.canonicalName == g.canonicalName }):
-			s.columnsWithMixedMeasurements = append(s.columnsWithMixedMeasurements, g)
+		case column.rejectsMixedMeasurements(seen[0]):
+			err = cmp.Or(err, error(&mixedMeasurementsError{column}))
+		case !slices.ContainsFunc(s.columnsWithMixedMeasurements, func(m measurementColumn) bool { return m.canonicalName == column.canonicalName }):
+			s.columnsWithMixedMeasurements = append(s.columnsWithMixedMeasurements, column)
 		}
 	}
 	return err
 }
 
-// adviceToSeparateMeasurements returns the advice on how to load the measurements in a column separately.
-func (s *rowFilter) adviceToSeparateMeasurements(g measurementColumn) string {
+// adviceToSeparateMeasurements returns advice on how to load the measurements in a column
+// separately.
+func (s *rowFilter) adviceToSeparateMeasurements(column measurementColumn) string {
 	value := "VALUE"
-	for _, seen := range s.measurementsByColumn[g.canonicalName][:2] {
+	for _, seen := range s.measurementsByColumn[column.canonicalName][:2] {
 		if seen != "" && len(seen) <= maxKeyPathBytes {
 			value = seen
 		}
 	}
-	if slices.Contains(s.measurementsByColumn[g.canonicalName], "http_req_duration") { // suggest k6's response time if the file has it
+	if slices.Contains(s.measurementsByColumn[column.canonicalName], "http_req_duration") { // suggest k6's response time if the file has it
 		value = "http_req_duration"
 	}
-	return fmt.Sprintf("choose one, as with --where %s, or keep them apart with --label-column %s", shell.Quote(g.name+"="+value), shell.Quote(g.name))
+	return fmt.Sprintf("choose one, as with --where %s, or keep them apart with --label-column %s", shell.Quote(column.name+"="+value), shell.Quote(column.name))
 }
 
 // mixedMeasurementsMessage returns the message of the error that ends a load of mixed measurements.
@@ -248,9 +251,9 @@ func (s *rowFilter) mixedMeasurementsMessage(e *mixedMeasurementsError) string {
 
 // mixedMeasurementWarnings returns a warning for each column that may name different measurements.
 func (s *rowFilter) mixedMeasurementWarnings() (warnings []string) {
-	for _, g := range s.columnsWithMixedMeasurements {
+	for _, column := range s.columnsWithMixedMeasurements {
 		warnings = append(warnings, fmt.Sprintf("the column %.80q has %s, all ingested into one metric. If these are different measurements, %s",
-			g.name, quoteList(s.measurementsByColumn[g.canonicalName]), s.adviceToSeparateMeasurements(g)))
+			column.name, quoteList(s.measurementsByColumn[column.canonicalName]), s.adviceToSeparateMeasurements(column)))
 	}
 	return warnings
 }

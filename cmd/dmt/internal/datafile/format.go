@@ -20,17 +20,19 @@ type columnLayout struct {
 	headerText  string
 	unitsRow    []string // cells of the row of units below the header, or nil
 
-	unitConversionByColumn []unitConversion // conversion from each column's unit to the target unit
-	hasUnit                bool             // the header or --unit states the unit of the values
-	isAwaitingUnitsRow     bool             // a row of units is expected next; conversions is unset until it is read
+	// conversion from each column's unit to the unit in which values are ingested
+	unitConversionByColumn []unitConversion
+	hasUnit                bool // the header or --unit states the unit of the values
+	isAwaitingUnitsRow     bool // a row of units is expected next; unitConversionByColumn is unset until then
 }
 
 // fileFormat is the result of detection: everything needed to parse the rows of a file.
 type fileFormat struct {
 	dialect
 	columnLayout
-	options       Options
-	rejectedNotes *rejectedFileNotes // format notes at the top of a file of rejected rows; nil for other files
+	options Options
+	// original format, if the file holds rejected rows of an earlier load; otherwise nil
+	rejectedNotes *rejectedFileNotes
 
 	firstDataLine        int             // 1-based line on which the data begins
 	dataLinesAboveHeader []int           // numbers of the lines before firstDataLine that look like data
@@ -126,8 +128,8 @@ func (l *columnLayout) quoteName(i int) string {
 // describeColumn returns a phrase that identifies column i in a message.
 func (l *columnLayout) describeColumn(i int) string { return "the column " + l.quoteName(i) }
 
-// DescribeFormat returns a one-line description of the detected format. It is complete only after all rows
-// have been read.
+// DescribeFormat returns a one-line description of the detected format. The description is complete
+// only after all rows have been read.
 func (r *Reader) DescribeFormat() string {
 	f := r.format
 	f.columnLayout = r.firstHeader.columnLayout
@@ -151,9 +153,9 @@ func (r *Reader) DescribeFormat() string {
 			fmt.Fprintf(&b, " where %q is not %s", c.columnNameOrNumber, strings.Join(c.excludedValues, " or "))
 		}
 	}
-	for _, g := range r.filter.measurementColumns {
-		if seen := r.filter.measurementsByColumn[g.canonicalName]; g.failsIfMixed && !g.mayHoldURLs && len(seen) == 1 {
-			fmt.Fprintf(&b, " where %q is %s", intake.Shorten(g.name, 80), intake.Shorten(seen[0], 80))
+	for _, column := range r.filter.measurementColumns {
+		if seen := r.filter.measurementsByColumn[column.canonicalName]; column.failsIfMixed && !column.mayHoldURLs && len(seen) == 1 {
+			fmt.Fprintf(&b, " where %q is %s", intake.Shorten(column.name, 80), intake.Shorten(seen[0], 80))
 		}
 	}
 	if unit := cmp.Or(f.numberParser.cellUnit, strings.TrimSuffix(f.options.Unit, noUnit)); unit != "" {

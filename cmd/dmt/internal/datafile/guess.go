@@ -137,8 +137,8 @@ func (g *columnGuesser) guessTimeColumn() error {
 	return nil
 }
 
-// guessNodeColumn picks the only text column as the node. It does so only if the file has no header, or
-// the header has none of the usual names.
+// guessNodeColumn picks the only text column as the node. It does so only if the file has no
+// header, or the header has none of the usual names.
 func (g *columnGuesser) guessNodeColumn() error {
 	if g.nodeColumn >= 0 || g.Node != "" {
 		return nil
@@ -184,8 +184,9 @@ func (g *columnGuesser) guessValueColumn() error {
 	}
 	numbers, named := g.unassignedColumns(false, g.isNumberColumn), g.valueColumnsByName(false)
 	if len(named) == 0 && !slices.ContainsFunc(numbers, func(i int) bool { return !g.isIdentifierColumn(i) }) {
-		// If the top level has only identifiers such as "level", look at nested keys. A key like
-		// res.duration is then the value, but a generic one like battery.value may not be.
+		// If the only top-level numbers of a JSON line are identifiers such as "level", look at
+		// nested keys. Accept a specific key such as res.duration, but not a generic key such as
+		// battery.value.
 		named = slices.DeleteFunc(g.valueColumnsByName(true), func(i int) bool {
 			return len(numbers) > 0 && nameWithoutUnitOrZone(lastKeyPathPart(g.columnName(i))) == valueNames[0]
 		})
@@ -208,14 +209,17 @@ func (g *columnGuesser) guessValueColumn() error {
 	return ambiguousErrorf("the value could be in %s: choose the column with --value-column", g.listColumns(append(numbers, g.otherValueCandidates()...)))
 }
 
-// checkValueFoundByName guards against a wrong match on a duration name such as "elapsed". It fails
-// if the metric is not a duration and is named after another column.
+// checkValueFoundByName guards against choosing the wrong value column because it has a duration
+// name such as "elapsed". It fails if the metric is not a duration and is named after another
+// column.
 func (g *columnGuesser) checkValueFoundByName() error {
 	if g.ValueColumn != "" || canonicalName(g.columnName(g.valueColumn)) == valueNames[0] || lookupUnit(unitInName(g.metricName()).knownUnit).dimension == dimensionDuration ||
 		slices.ContainsFunc(splitWords(g.metricName()), func(word string) bool { return isValueName(word) || isDurationWord(word) }) {
 		return nil
 	}
-	if others := g.unassignedColumns(false, func(i int) bool { return g.isNumberColumn(i) && g.matchesMetricName(i) && !g.isIdentifierColumn(i) }); len(others) > 0 {
+	if others := g.unassignedColumns(false, func(i int) bool {
+		return g.isNumberColumn(i) && g.matchesMetricName(i) && !g.isIdentifierColumn(i)
+	}); len(others) > 0 {
 		return ambiguousErrorf("the value could be in %s: choose the column with --value-column", g.listColumns(append(others, g.valueColumn)))
 	}
 	return nil
@@ -233,12 +237,15 @@ func (g *columnGuesser) checkGuessedValue() error {
 		objection = "looks like another time"
 	case have == dimensionSize && want == dimensionDuration, have == dimensionDuration && want == dimensionSize:
 		objection = "does not have the unit of the metric"
-	// a column named "v" may also be a version
+	// Accept a column with a unit or a typical value name. For a duration metric, "v" is not
+	// enough, because it may be a version.
 	case have != noDimension, isValueName(g.columnName(g.valueColumn)) && (len(g.columnName(g.valueColumn)) > 1 || want != dimensionDuration):
 		return nil
 	case g.isIdentifierColumn(g.valueColumn):
 		objection = "looks like an ID or a code"
-	case len(candidates) > 0 && want == dimensionDuration, slices.ContainsFunc(candidates, func(i int) bool { return g.matchesMetricName(i) || isValueName(lastKeyPathPart(g.columnName(i))) }):
+	case len(candidates) > 0 && want == dimensionDuration, slices.ContainsFunc(candidates, func(i int) bool {
+		return g.matchesMetricName(i) || isValueName(lastKeyPathPart(g.columnName(i)))
+	}):
 		objection = "may not be the measurement"
 	default:
 		return nil
@@ -284,8 +291,8 @@ var (
 	// identifierWords are final words of column names that mark integer IDs or codes, not
 	// measurements.
 	identifierWords = strings.Fields("id pid spid ppid tid uid gid status code errno port seq severity version")
-	// identifierNamePattern matches other names of ID columns, normalised as by canonicalName. An
-	// unnamed column counts as a row index.
+	// identifierNamePattern matches whole names of ID columns, in the form that canonicalName
+	// returns. It also matches the empty name, because an unnamed column is usually a row index.
 	identifierNamePattern = regexp.MustCompile(`^((log)?level|lvl|priority|(status|exit|return|response|error)code|rc|sequence|index|idx|no|nr|(line|row|seq)(no|num|number)?|` +
 		`thread|worker|table|shard|partition|year|month|attempt|iteration|vu|(user|thread|request|process|trace|session|job|query|conn)id|unnamed\d+|)$`)
 )
@@ -302,8 +309,8 @@ func (g *columnGuesser) isIdentifierColumn(i int) bool {
 	})
 }
 
-// isExtraTimestampColumn reports whether column i holds Unix times that are all within a year of their
-// row's timestamp.
+// isExtraTimestampColumn reports whether column i holds Unix times that are all within a year of
+// their row's timestamp.
 func (g *columnGuesser) isExtraTimestampColumn(i int) bool {
 	if g.columnKinds[i] != kindUnixTime || g.timeColumn < 0 {
 		return false

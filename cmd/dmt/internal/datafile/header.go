@@ -81,8 +81,8 @@ func (d *formatDetector) findLayout(f *fileFormat, rows []sampleRow) (above, dat
 	}
 	header, err := d.findHeader(f, rows[:min(len(rows), maxHeaderSearchRows)])
 	first := d.firstDataRow(rows)
-	// Treat a candidate as a title, not a header, if it is shorter than the data rows and lacks the
-	// columns that the flags name.
+	// Accept the candidate as the header, unless it both lacks the columns that the flags name and
+	// is shorter than the data rows. Such a row is a title.
 	if header >= 0 && (err == nil || first < 0 || len(headerNames(rows[header])) >= len(rows[first].cells)) {
 		f.setHeader(rows[header])
 		return rows[:header], rows[header+1:], err
@@ -139,7 +139,8 @@ func (d *formatDetector) firstDataRow(rows []sampleRow) int {
 
 // findHeader returns the index of the header row, or -1. The header is a "#Fields:" line or the
 // first row that names all required columns. Failing that, it is the first row that names the time
-// or node column and precedes data. The error reports flags that do not match the returned row.
+// or node column and precedes data. The error is set if a flag names a column that the returned row
+// lacks.
 func (d *formatDetector) findHeader(f *fileFormat, rows []sampleRow) (best int, err error) {
 	best, usual := -1, medianFieldCount(rows)
 	for i, r := range rows {
@@ -201,9 +202,9 @@ func (d *formatDetector) hasValueInNumberedColumn(c columnIndexes, cells []strin
 	return isDigits(d.ValueColumn) && c.valueColumn >= 0 && isNumericCell(cells[c.valueColumn]) && !slices.Contains(timeNames, canonicalName(cells[max(c.timeColumn, 0)]))
 }
 
-// isPlausiblePartialHeader reports whether a row that names only some of the columns can be the header of
-// the rows below it. A row that does not match the flags also qualifies, so that the mismatch is
-// reported.
+// isPlausiblePartialHeader reports whether a row that names only some of the columns can be the
+// header of the rows below it. A row that lacks a column named by a flag also qualifies, so that
+// the error about that flag is reported.
 func (d *formatDetector) isPlausiblePartialHeader(c columnIndexes, namedErr error, names []string, below []sampleRow, usualFields int) (columnIndexes, bool) {
 	if len(below) > 0 && len(below[0].cells) < len(names) {
 		return c, false
@@ -283,7 +284,8 @@ func rowsBeforeLaterHeader(rows []sampleRow, names []string) []sampleRow {
 	return rows
 }
 
-// hasTimeThenOnlyNumbers reports whether a row has a time followed only by numbers or missing values.
+// hasTimeThenOnlyNumbers reports whether a row has a time followed only by numbers or missing
+// values.
 func hasTimeThenOnlyNumbers(cells []string, fields int) bool {
 	return trimToFieldCount(&cells, fields) && hasTime(cells[:1]) && !slices.ContainsFunc(cells[1:], func(c string) bool { return classifyCell(c) > kindUnixTime })
 }

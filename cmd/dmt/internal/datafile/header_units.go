@@ -24,7 +24,7 @@ func unitInName(name string) (found unitFromName) {
 	for _, m := range bracketedTextPattern.FindAllStringSubmatch(name, 4) {
 		found = unitFromBracketedText(strings.TrimSpace(m[1]))
 		if slices.Contains([]string{"min", "hour", "day", "week"}, strings.ToLower(strings.Trim(m[1], " ."))) && !longDurationPattern.MatchString(outside) {
-			// in "RTT (min)" or "Latency (day)" the word is probably not a unit
+			// In "RTT (min)" or "Latency (day)", the bracketed word is probably not a unit.
 			found = unitFromName{ambiguousWord: found.knownUnit}
 		}
 		if found.knownUnit != "" {
@@ -69,7 +69,7 @@ func unitFromBracketedText(text string) unitFromName {
 		case isUnit(word) && i > 0 && strings.EqualFold(words[i-1], "per"):
 			return unitFromName{unrecognisedText: text}
 		case isSizeOrShortTimeUnit(word) && i > 0 && strings.Trim(words[i-1], "0123456789/×x*") == "":
-			return unitFromName{ambiguousWord: text} // may be a step such as "10 ms" or a window such as "10 s"
+			return unitFromName{ambiguousWord: text} // "10 ms" may be a sampling step or a window, and not the unit
 		case isSizeOrShortTimeUnit(word), isUnit(word) && len(words) == 1:
 			return unitFromName{knownUnit: word}
 		}
@@ -155,8 +155,8 @@ func (l *columnLayout) minMeansMinimum(name string) bool {
 	})
 }
 
-// columnUnit returns the unit of the unitless numbers in column i, or "". An ambiguous unit in the
-// header is an error if it would change the values.
+// columnUnit returns the unit of the numbers in column i that are written without a unit, or "". An
+// ambiguous unit in the header is an error if it would change the values.
 func (f *fileFormat) columnUnit(i int) (string, error) {
 	stated, flag := f.headerUnit(i), f.options.Unit
 	wanted := lookupUnit(unitInName(f.options.metricName()).knownUnit)
@@ -171,7 +171,7 @@ func (f *fileFormat) columnUnit(i int) (string, error) {
 		}
 		return flag, nil
 	case wanted.dimension != noDimension && lookupUnit(stated.ambiguousWord+stated.unrecognisedText) == wanted:
-		return "", nil // the values are the same whether or not the word is a unit
+		return "", nil // the word names the metric's own unit, so no conversion is needed either way
 	case strings.EqualFold(stated.ambiguousWord, "min") && wanted.decimalExponent < 0 && shortDurationPattern.MatchString(f.columnNames[i]):
 		f.warnf("%q in the header of %s is interpreted as the minimum; use --unit min if it is the unit", stated.ambiguousWord, f.describeColumn(i))
 	case stated.ambiguousWord != "" && wanted.dimension == dimensionDuration:
@@ -197,8 +197,8 @@ func (f *fileFormat) firstValueUnit() (string, error) {
 	return "", nil
 }
 
-// setUnitConversions sets the conversion from each value column to the target unit. If required is
-// true, a column without a unit is an error.
+// setUnitConversions sets the conversion from each value column to the unit in which values are
+// ingested. If required is true, a column without a unit is an error.
 func (f *fileFormat) setUnitConversions(required bool) error {
 	f.unitConversionByColumn = make([]unitConversion, f.fieldCount)
 	for _, i := range f.valueColumns() {
@@ -218,8 +218,8 @@ func (f *fileFormat) setUnitConversions(required bool) error {
 }
 
 // findUnitColumn returns the index of the column that gives the unit of each value, or -1. With a
-// header, that column has a name such as unit or latency_unit. Without one, it is the column after
-// the value, provided that it holds mostly units.
+// header, that column has a name such as unit or latency_unit. Without a header, it is the column
+// after the value, provided that it holds mostly units.
 func (l *columnLayout) findUnitColumn(rows []sampleRow) int {
 	if l.valueColumn < 0 {
 		return -1

@@ -18,21 +18,21 @@ import (
 // encoding of the node names. The majority of the rows decides, so a single malformed row does not
 // affect the others.
 func (f *fileFormat) inferCellFormats(rows []sampleRow) error {
-	selected, _, err := f.newRowProcessors()
+	filter, _, err := f.newRowProcessors()
 	if err != nil {
 		return err
 	}
-	var chosen []sampleRow
+	var matching []sampleRow
 	data := make([]sampleRow, 0, len(rows))
 	for _, r := range rows {
 		if r.lineNumber >= f.firstDataLine && f.alignRowToHeader(&r.cells) && (f.delimiter == 0 || !isCommentRow(r)) {
-			if data = append(data, r); selected.conditions != nil && selected.matches(r.cells) {
-				chosen = append(chosen, r)
+			if data = append(data, r); filter.conditions != nil && filter.matches(r.cells) {
+				matching = append(matching, r)
 			}
 		}
 	}
-	if chosen == nil {
-		chosen = data
+	if matching == nil {
+		matching = data
 	}
 	if err := f.checkEncoding(data); err != nil {
 		return err
@@ -40,14 +40,15 @@ func (f *fileFormat) inferCellFormats(rows []sampleRow) error {
 	if err := f.inferTimeFormat(data); err != nil {
 		return err
 	}
-	if f.unitColumn = f.findUnitColumn(chosen); f.rejectedNotes != nil && 0 < f.rejectedNotes.unitColumn && f.rejectedNotes.unitColumn <= f.fieldCount && f.unitColumn < 0 {
+	if f.unitColumn = f.findUnitColumn(matching); f.rejectedNotes != nil && 0 < f.rejectedNotes.unitColumn && f.rejectedNotes.unitColumn <= f.fieldCount && f.unitColumn < 0 {
 		f.unitColumn = f.rejectedNotes.unitColumn - 1
 	}
 	f.inferDecimalMark(data)
-	return f.inferUnits(chosen)
+	return f.inferUnits(matching)
 }
 
-// checkEncoding returns an error if some node names are not ASCII and none of those is valid UTF-8.
+// checkEncoding returns an error if the file has non-ASCII node names and all of them are invalid
+// UTF-8.
 func (f *fileFormat) checkEncoding(data []sampleRow) error {
 	var nodes []sampleRow
 	for _, node := range f.nodeByColumn {
@@ -64,7 +65,7 @@ func (f *fileFormat) checkEncoding(data []sampleRow) error {
 	}
 	node := nodes[0].text
 	western, _ := charmap.Windows1252.NewDecoder().String(node)  // cannot fail: every byte decodes in this encoding
-	cyrillic, _ := charmap.Windows1251.NewDecoder().String(node) // cannot fail either
+	cyrillic, _ := charmap.Windows1251.NewDecoder().String(node) // cannot fail: every byte decodes in this encoding
 	return &AmbiguousError{nodes[0].lineNumber, fmt.Sprintf("node %.40q is not UTF-8; it is %.40s in windows-1252 and %.40s in windows-1251: use --encoding", node, western, cyrillic)}
 }
 
@@ -121,7 +122,7 @@ func (f *fileFormat) inferUnits(data []sampleRow) error {
 		if bare == 0 && numbers > 0 && f.rejectedNotes == nil {
 			f.warnf("--unit has no effect: each value has its own unit")
 		}
-		f.numberParser.cellUnit = "" // --unit gives the unit of numbers that have none
+		f.numberParser.cellUnit = "" // --unit applies to numbers without a unit, so those numbers are valid
 	}
 	stated, err := f.firstValueUnit()
 	if err != nil {
@@ -144,9 +145,9 @@ func (f *fileFormat) inferUnits(data []sampleRow) error {
 func (f *fileFormat) warnAboutTargetUnit(source string, cellsDiffer bool) {
 	inMetric := unitInName(f.options.metricName())
 	have, want := lookupUnit(source), lookupUnit(inMetric.knownUnit)
-	switch doubtful := inMetric.ambiguousWord + inMetric.unrecognisedText; {
-	case doubtful != "" && have.dimension == dimensionDuration && have != lookupUnit(doubtful):
-		f.warnf("%q in the name of the metric is not recognised as a unit, so values are ingested in %s; end the name in a unit such as _ms or _minutes", doubtful, source)
+	switch possibleUnit := inMetric.ambiguousWord + inMetric.unrecognisedText; {
+	case possibleUnit != "" && have.dimension == dimensionDuration && have != lookupUnit(possibleUnit):
+		f.warnf("%q in the name of the metric is not recognised as a unit, so values are ingested in %s; end the name in a unit such as _ms or _minutes", possibleUnit, source)
 	case have.dimension == dimensionSize && want.dimension == dimensionDuration, have.dimension == dimensionDuration && want.dimension == dimensionSize:
 		f.warnf("the values are in %s, but the name of the metric states %s; see --value-column", source, inMetric.knownUnit)
 	case cellsDiffer && have.dimension == dimensionDuration && want.dimension == noDimension:
@@ -174,8 +175,9 @@ func (l *columnLayout) headerZone() string {
 	return ""
 }
 
-// applyHeaderTimeZoneAndUnit applies the time zone and unit that the header states for the time column.
-func (f *fileFormat) applyHeaderTimeZoneAndUnit() {
+// applyTimeColumnZoneAndUnit applies the time zone and unit that the header states for the time
+// column.
+func (f *fileFormat) applyTimeColumnZoneAndUnit() {
 	f.timeParser.setZone(f.options.Location, f.headerZone())
 	f.timeParser.headerUnit = unit{}
 	if f.timeColumn >= 0 && f.columnNames != nil {
@@ -189,7 +191,7 @@ func (f *fileFormat) applyHeaderTimeZoneAndUnit() {
 
 func (f *fileFormat) inferTimeFormat(data []sampleRow) error {
 	f.timeParser = timeParser{format: f.options.TimeFormat, offsetOrigin: f.options.At}
-	f.applyHeaderTimeZoneAndUnit()
+	f.applyTimeColumnZoneAndUnit()
 	if f.timeColumn < 0 {
 		return nil
 	}
@@ -241,8 +243,8 @@ func (f *fileFormat) checkDateColumn(r *sampleRow) error {
 	return nil
 }
 
-// inferTimeOffsets decides whether the times are offsets from --at. They are if the first time is
-// small.
+// inferTimeOffsets decides whether the times are offsets from --at. They are offsets if the first
+// time, read as a duration, is below maxOffsetSeconds.
 func (f *fileFormat) inferTimeOffsets(first *sampleRow) error {
 	if f.options.At.IsZero() || f.options.TimeFormat != "" && unitsPerSecond[f.options.TimeFormat] == 0 {
 		return nil
@@ -287,7 +289,7 @@ func (f *fileFormat) checkAnyTimeUnambiguous(data []sampleRow) (first error) {
 // "timezone".
 func (f *fileFormat) checkTimeSuffix(data []sampleRow) error {
 	parts := append([]int{f.timeColumn}, f.extraTimeColumns...)
-	zoneIsOpen := f.options.Location == nil && f.headerZone() == ""
+	zoneIsUnknown := f.options.Location == nil && f.headerZone() == ""
 	for i := range f.fieldCount {
 		named := f.columnNames != nil && slices.Contains([]string{"tz", "timezone", "utcoffset", "tzoffset"}, canonicalName(f.columnNames[i]))
 		follows := i == parts[len(parts)-1]+1 && f.delimiter != 0
@@ -298,7 +300,7 @@ func (f *fileFormat) checkTimeSuffix(data []sampleRow) error {
 			suffix, orFlag := normaliseCell(r.cells[i]), ""
 			// A cell such as -1200 counts as a zone only in a column that is named like a zone, or
 			// in a file without a header.
-			if zoneIsOpen && isZone(suffix) && (named || f.columnNames == nil && len(suffix) > len("+02") || !classifyCell(suffix).isNumber()) {
+			if zoneIsUnknown && isZone(suffix) && (named || f.columnNames == nil && len(suffix) > len("+02") || !classifyCell(suffix).isNumber()) {
 				orFlag = ", or name the zone of all times with --tz"
 			} else if !strings.EqualFold(suffix, "am") && !strings.EqualFold(suffix, "pm") {
 				continue
@@ -314,8 +316,8 @@ func (f *fileFormat) checkTimeSuffix(data []sampleRow) error {
 
 // isChangedBySuffix reports whether appending suffix to a time without a zone changes the instant
 // that it denotes.
-func (r *timeParser) isChangedBySuffix(text, suffix string) bool {
-	if r.offsetUnit.dimension == dimensionDuration {
+func (p *timeParser) isChangedBySuffix(text, suffix string) bool {
+	if p.offsetUnit.dimension == dimensionDuration {
 		alone, _ := parseElapsed(text) // 0 for an invalid time, whose row is rejected later
 		joined, ok := parseElapsed(text + " " + suffix)
 		return ok && joined != alone
@@ -324,7 +326,7 @@ func (r *timeParser) isChangedBySuffix(text, suffix string) bool {
 	if _, joinErr := parseDate(text + " " + suffix); err != nil || joinErr != nil || d.hasUTCOffset || d.zoneName != "" {
 		return false
 	}
-	trial := *r
+	trial := *p
 	trial.seenFormats = nil
 	alone, err := trial.parseTime(text)
 	joined, joinErr := trial.parseTime(text + " " + suffix)

@@ -80,23 +80,23 @@ func newJSONCellReader(names []string, wanted []int) *jsonCellReader {
 }
 
 // readCells returns the cells of a line. They are valid until the next call.
-func (k *jsonCellReader) readCells(line string) ([]string, error) {
+func (r *jsonCellReader) readCells(line string) ([]string, error) {
 	object, err := parseObject(line)
 	if err != nil {
 		return nil, err
 	}
-	for _, i := range k.wantedColumns {
-		k.cells[i] = ""
+	for _, i := range r.wantedColumns {
+		r.cells[i] = ""
 	}
 	walkObject(object, "", func(path string, _ bool, value gjson.Result) bool {
-		if i, ok := k.columnByKey[path]; ok {
-			if k.cells[i] = value.Raw; value.Type == gjson.String || value.Type == gjson.Null {
-				k.cells[i] = value.Str
+		if i, ok := r.columnByKey[path]; ok {
+			if r.cells[i] = value.Raw; value.Type == gjson.String || value.Type == gjson.Null {
+				r.cells[i] = value.Str
 			}
 		}
-		return value.Type == gjson.JSON && k.parentPaths[path]
+		return value.Type == gjson.JSON && r.parentPaths[path]
 	})
-	return k.cells, nil
+	return r.cells, nil
 }
 
 // isK6Declaration reports whether a JSON line is the declaration that k6 writes before the first
@@ -109,8 +109,8 @@ func isK6Declaration(line string) bool {
 // rows and loads them.
 const prometheusToRowsCommand = `jq -c '.data.result[] | .metric as $m | .values[] | {time: .[0], node: $m.instance, metric: $m.__name__, value: .[1]}' FILE | dmt load -`
 
-// firstJSONObjectLine returns the 1-based line on which the JSON objects begin, or 0 if there are
-// none. Title lines may precede them.
+// firstJSONObjectLine returns the 1-based line on which the JSON objects begin, or 0 if the sample
+// has no object. Title lines may precede the objects.
 func firstJSONObjectLine(sample []byte) (first int) {
 	for i, line := range bytes.SplitN(sample, []byte("\n"), maxHeaderSearchRows) {
 		if !bytes.HasPrefix(bytes.TrimLeft(line, " \t"), []byte("{")) {
@@ -126,8 +126,9 @@ func firstJSONObjectLine(sample []byte) (first int) {
 	return 0
 }
 
-// collectKeys returns the sorted keys of the first rows. From all other rows it adds the keys that
-// flags name, and the keys that give the unit or the name of the measurement.
+// collectKeys returns the sorted JSON keys of the first kindSampleRows rows. From later rows it
+// adds only the keys that flags name, and the keys that give the unit or the name of the
+// measurement.
 func (d *formatDetector) collectKeys(rows []sampleRow) []string {
 	flagged := map[string]bool{}
 	for _, name := range d.columnsNamedByFlags() {
@@ -158,7 +159,7 @@ func (d *formatDetector) collectKeys(rows []sampleRow) []string {
 		})
 	}
 	if d.rejectedNotes != nil && len(d.isNestedKey) > 0 {
-		// add the flags' keys, because one may be missing from every rejected row
+		// Add the keys that flags name, because such a key may be missing from every rejected row.
 		for _, name := range d.columnsNamedByFlags() {
 			if !slices.ContainsFunc(slices.Collect(maps.Keys(d.isNestedKey)), func(key string) bool { return strings.EqualFold(key, name) }) {
 				d.isNestedKey[name] = true

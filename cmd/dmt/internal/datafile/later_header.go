@@ -43,7 +43,8 @@ func newFirstHeaderInfo(l columnLayout) firstHeaderInfo {
 	return h
 }
 
-// mayBeHeader is a cheap pre-check that rules out most invalid data rows.
+// mayBeHeader reports whether names contains a word that a header would have. It is a cheap check
+// that rules out most invalid data rows.
 func (h *firstHeaderInfo) mayBeHeader(names []string) bool {
 	return slices.ContainsFunc(names, func(name string) bool {
 		words := splitWords(name)
@@ -52,8 +53,8 @@ func (h *firstHeaderInfo) mayBeHeader(names []string) bool {
 	})
 }
 
-// isSimilarHeader reports whether names resembles the first header. It must contain two of the
-// time, node and value columns, or one of them at the same position.
+// isSimilarHeader reports whether names resembles the first header. names must contain two of the
+// time, node and value columns, or one of them at the same position as in the first header.
 func (h *firstHeaderInfo) isSimilarHeader(names []string) bool {
 	found := 0
 	for _, i := range []int{h.timeColumn, h.nodeColumn, h.valueColumn} {
@@ -103,7 +104,7 @@ func (r *Reader) tryLaterHeader() error {
 	return fmt.Errorf("later header cannot be used: %s", err.Error())
 }
 
-// tryUnitsRow parses the line after a header as a row of units, and reports whether it was one.
+// tryUnitsRow parses the line after a header as a row of units, and reports whether that succeeded.
 func (r *Reader) tryUnitsRow() bool {
 	next, cells := r.format, r.splitter.cells
 	if !trimToFieldCount(&cells, next.fieldCount) || !next.isUnitsRow(cells) || r.isCommentLine() {
@@ -114,7 +115,7 @@ func (r *Reader) tryUnitsRow() bool {
 	}
 	next.headerText, _, _ = strings.Cut(next.headerText, "\n")
 	next.setUnitsRow(r.splitter.text, cells)
-	if err := next.applyHeaderZoneAndUnits(&r.firstHeader); err != nil {
+	if err := next.applyLaterHeaderZoneAndUnits(&r.firstHeader); err != nil {
 		r.headerErr = fmt.Errorf("row is below the unusable units in line %d: %s", r.splitter.lineNumber, err.Error())
 		return false
 	}
@@ -178,11 +179,11 @@ func (f *fileFormat) resolveLaterColumns(first *firstHeaderInfo) (err error) {
 		return err
 	}
 	f.unitColumn = f.findUnitColumn(nil)
-	if first.unitsRow != nil { // the first header had a row of units, so expect one here too
+	if first.unitsRow != nil { // the first header had a row of units, so this header should have such a row too
 		f.isAwaitingUnitsRow = true
 		return nil
 	}
-	return f.applyHeaderZoneAndUnits(first)
+	return f.applyLaterHeaderZoneAndUnits(first)
 }
 
 func (f *fileFormat) resolveNodeAndValueColumns(first *firstHeaderInfo) error {
@@ -227,10 +228,10 @@ func (f *fileFormat) resolveWideColumns(first *firstHeaderInfo) error {
 	return f.setWideColumns(f.columnNames, skip)
 }
 
-// applyHeaderZoneAndUnits applies the time zone and the units that a later header states.
-func (f *fileFormat) applyHeaderZoneAndUnits(first *firstHeaderInfo) error {
+// applyLaterHeaderZoneAndUnits applies the time zone and the units that a later header states.
+func (f *fileFormat) applyLaterHeaderZoneAndUnits(first *firstHeaderInfo) error {
 	f.isAwaitingUnitsRow = false
-	f.applyHeaderTimeZoneAndUnit()
+	f.applyTimeColumnZoneAndUnit()
 	if f.timeParser.offsetUnit.dimension == dimensionDuration && f.timeParser.headerUnit.dimension == dimensionDuration && f.options.TimeFormat == "" {
 		f.timeParser.offsetUnit = f.timeParser.headerUnit
 	}

@@ -26,8 +26,9 @@ func splitWords(name string) []string {
 
 func isPunctuation(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) }
 
-// canonicalName converts a column name to lower case, and removes punctuation and a trailing basic
-// unit or "UTC". For example, "Response Time (ms)" becomes responsetime.
+// canonicalName converts a column name to lower case, and removes punctuation and a trailing "UTC",
+// size unit or time unit of at most a second. For example, "Response Time (ms)" becomes
+// responsetime.
 func canonicalName(name string) string {
 	words := strings.FieldsFunc(strings.ToLower(name), isPunctuation)
 	if last := len(words) - 1; last > 0 && (isSizeOrShortTimeUnit(words[last]) || words[last] == "utc" || words[last] == "gmt") {
@@ -36,8 +37,9 @@ func canonicalName(name string) string {
 	return strings.Join(words, "")
 }
 
-// nameWithoutUnitOrZone converts a column name to lower case, and removes punctuation, bracketed text and any
-// unit or time zone. For example, "Duration (min)" and durationMs both become duration.
+// nameWithoutUnitOrZone converts a column name to lower case, and removes punctuation, bracketed
+// text and any unit or time zone. For example, "Duration (min)" and durationMs both become
+// duration.
 func nameWithoutUnitOrZone(name string) string {
 	unit, zone := unitInName(name).knownUnit, zoneInName(name)
 	words := splitWords(bracketedTextPattern.ReplaceAllString(name, " "))

@@ -13,7 +13,7 @@ import (
 // numberParser parses the value cells of a file.
 type numberParser struct {
 	decimalMark         string // decimal mark, "point" or "comma"; empty until a value reveals it
-	assumesDecimalPoint bool   // the file's syntax implies that a lone point is a decimal point, as with comma-separated fields
+	assumesDecimalPoint bool   // a lone point is a decimal point, because the file is comma-separated, JSON or a log
 	sawPointOrComma     bool   // at least one number contained a point or a comma
 
 	cellUnit   string // unit written after most of the numbers, or empty
@@ -21,29 +21,29 @@ type numberParser struct {
 }
 
 // parseNumber parses the text of a number that has no unit.
-func (r *numberParser) parseNumber(s string) (sketch.Number, error) {
+func (p *numberParser) parseNumber(s string) (sketch.Number, error) {
 	point := strings.IndexByte(s, '.')
-	r.sawPointOrComma = r.sawPointOrComma || point >= 0 || strings.IndexByte(s, ',') >= 0
-	if point >= 0 && (r.decimalMark == "point" || r.assumesDecimalPoint && r.decimalMark == "") && isDigits(strings.TrimPrefix(s[:point], "-")) && isDigits(s[point+1:]) {
+	p.sawPointOrComma = p.sawPointOrComma || point >= 0 || strings.IndexByte(s, ',') >= 0
+	if point >= 0 && (p.decimalMark == "point" || p.assumesDecimalPoint && p.decimalMark == "") && isDigits(strings.TrimPrefix(s[:point], "-")) && isDigits(s[point+1:]) {
 		if v, err := strconv.ParseFloat(s, 64); err == nil {
 			return sketch.Float(v) // fast path: skips the attempt of sketch.ParseNumber to parse an integer
 		}
 	}
-	if strings.IndexByte(s, ',') < 0 && (r.decimalMark == "point" || r.assumesDecimalPoint && r.decimalMark == "" || point < 0) {
+	if strings.IndexByte(s, ',') < 0 && (p.decimalMark == "point" || p.assumesDecimalPoint && p.decimalMark == "" || point < 0) {
 		if v, err := sketch.ParseNumber(s); err == nil {
 			return v, nil
 		}
 	}
-	if r.decimalMark == "comma" && strings.IndexByte(s, '.') < 0 {
+	if p.decimalMark == "comma" && strings.IndexByte(s, '.') < 0 {
 		if v, err := sketch.ParseNumber(strings.Replace(s, ",", ".", 1)); err == nil {
 			return v, nil
 		}
 	}
-	if r.decimalMark == "" {
-		r.decimalMark = inferDecimalMarkOf(s)
+	if p.decimalMark == "" {
+		p.decimalMark = inferDecimalMarkOf(s)
 	}
 	plain := ""
-	switch r.decimalMark {
+	switch p.decimalMark {
 	case "comma":
 		plain = normaliseNumber(s, ',', '.')
 	case "point":
@@ -54,9 +54,9 @@ func (r *numberParser) parseNumber(s string) (sketch.Number, error) {
 		}
 	}
 	if plain == "" {
-		other := map[string]string{"point": "comma", "comma": "point"}[r.decimalMark]
+		other := map[string]string{"point": "comma", "comma": "point"}[p.decimalMark]
 		if inferDecimalMarkOf(s) == other && other != "" {
-			return sketch.Number{}, fmt.Errorf("value %.40q has a decimal %s, others have a decimal %s: see --decimal", s, other, r.decimalMark)
+			return sketch.Number{}, fmt.Errorf("value %.40q has a decimal %s, others have a decimal %s: see --decimal", s, other, p.decimalMark)
 		}
 		return sketch.Number{}, fmt.Errorf("value %.40q is not a finite decimal number", s)
 	}
@@ -114,9 +114,8 @@ func normaliseCell(s string) string {
 }
 
 // normaliseNumber rewrites a number in the syntax of sketch.ParseNumber, or returns "" if it is
-// invalid. point is the decimal mark. Thousands may be separated by group, a space or an
-// apostrophe.
-func normaliseNumber(s string, point, group byte) string {
+// invalid. Thousands may be separated by thousandsSeparator, a space or an apostrophe.
+func normaliseNumber(s string, decimalMark, thousandsSeparator byte) string {
 	digits := strings.TrimLeft(s, "+-")
 	if len(s)-len(digits) > 1 {
 		return ""
@@ -125,14 +124,14 @@ func normaliseNumber(s string, point, group byte) string {
 	if i := strings.IndexAny(digits, "eE"); i >= 0 {
 		digits, exponent = digits[:i], digits[i:]
 	}
-	whole, fraction, _ := strings.Cut(digits, string(point))
+	whole, fraction, _ := strings.Cut(digits, string(decimalMark))
 	if strings.Trim(fraction, "0123456789") != "" || whole+fraction == "" {
 		return ""
 	}
-	if i := strings.IndexAny(whole, string(group)+" '"); i >= 0 {
+	if i := strings.IndexAny(whole, string(thousandsSeparator)+" '"); i >= 0 {
 		groups := strings.Split(whole, whole[i:i+1])
-		for n, g := range groups {
-			if n == 0 && (len(g) == 0 || len(g) > 3 || g[0] == '0') || n > 0 && len(g) != 3 {
+		for n, group := range groups {
+			if n == 0 && (len(group) == 0 || len(group) > 3 || group[0] == '0') || n > 0 && len(group) != 3 {
 				return ""
 			}
 		}

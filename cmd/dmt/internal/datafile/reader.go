@@ -27,7 +27,7 @@ type Reader struct {
 	filter         *rowFilter
 	labeller       *rowLabeller
 	nodeNameByCell map[string]string // cache of validated node names, keyed by cell text
-	pendingRows    []Row             // rows of the current line not yet returned; only wide files have several per line
+	pendingRows    []Row             // unreturned rows of the current line; only a file with a column per node has several
 
 	headerErr          error  // why the rows below the latest header are rejected, or nil
 	isAfterHeader      bool   // whether the previous line was a header
@@ -60,8 +60,8 @@ func (r *Reader) usedColumns() []int {
 	for _, c := range r.filter.conditions {
 		used = append(used, c.columnIndex)
 	}
-	for _, g := range r.filter.measurementColumns {
-		used = append(used, g.columnIndex)
+	for _, column := range r.filter.measurementColumns {
+		used = append(used, column.columnIndex)
 	}
 	for _, c := range r.labeller.columns {
 		used = append(used, c.columnIndex)
@@ -84,8 +84,8 @@ func (r *Reader) Read() (Row, error) {
 	if err == nil {
 		return row, nil
 	}
-	if refused, ok := errors.AsType[*RejectedRow](err); ok && r.lastRejectedHeader != r.format.headerText && r.headerErr == nil {
-		refused.Header, r.lastRejectedHeader = r.format.headerText, r.format.headerText
+	if rejected, ok := errors.AsType[*RejectedRow](err); ok && r.lastRejectedHeader != r.format.headerText && r.headerErr == nil {
+		rejected.Header, r.lastRejectedHeader = r.format.headerText, r.format.headerText
 	}
 	if mixed, ok := errors.AsType[*mixedMeasurementsError](err); ok {
 		line := r.splitter.lineNumber
@@ -125,7 +125,7 @@ func (r *Reader) readRow() (Row, error) {
 				continue
 			}
 			if r.format.isAwaitingUnitsRow {
-				if err := r.format.applyHeaderZoneAndUnits(&r.firstHeader); err != nil {
+				if err := r.format.applyLaterHeaderZoneAndUnits(&r.firstHeader); err != nil {
 					r.headerErr = fmt.Errorf("row is below a later header that cannot be used: %s", err.Error())
 				}
 			}
@@ -145,8 +145,8 @@ func (r *Reader) readRow() (Row, error) {
 	return row, nil
 }
 
-// tableFooter matches the lines that psql and other database clients print below a table.
-var tableFooter = regexp.MustCompile(`^\s*(\(\d+ \pL+( \pL+)?\)|\d+ rows? in set.*|Time: [\d.,]+ ms.*)[\s,;|]*$`)
+// tableFooterPattern matches the lines that psql and other database clients print below a table.
+var tableFooterPattern = regexp.MustCompile(`^\s*(\(\d+ \pL+( \pL+)?\)|\d+ rows? in set.*|Time: [\d.,]+ ms.*)[\s,;|]*$`)
 
 // classifyLineError returns the error to report for a line that failed to parse. It returns nil if
 // the line is not data: a header, a comment, a footer or a filtered row.
@@ -162,7 +162,7 @@ func (r *Reader) classifyLineError(err error) error {
 	} else if !errors.Is(headerErr, errNotHeader) {
 		return r.splitter.rejectRow(headerErr)
 	}
-	if errors.Is(err, errFilteredInvalid) || r.isCommentLine() || tableFooter.MatchString(r.splitter.text) || r.jsonReader != nil && isK6Declaration(r.splitter.text) {
+	if errors.Is(err, errFilteredInvalid) || r.isCommentLine() || tableFooterPattern.MatchString(r.splitter.text) || r.jsonReader != nil && isK6Declaration(r.splitter.text) {
 		return nil
 	}
 	if ambiguous, ok := errors.AsType[*AmbiguousError](err); ok {
@@ -202,8 +202,8 @@ func (r *Reader) currentCells() ([]string, error) {
 	return cells, nil
 }
 
-// errFilteredInvalid marks a line that --where excludes and that also fails to parse, so it may be
-// a header.
+// errFilteredInvalid marks a line that --where excludes and that also fails to parse. Such a line
+// is not rejected, but must still be checked for being a header.
 var errFilteredInvalid = errors.New("row is invalid and excluded by --where")
 
 // parseRow parses the current line. For a wide file it stores one row per node in r.pendingRows.
@@ -307,10 +307,10 @@ func (f *fileFormat) findSplitNumber(cells []string) string {
 	}
 	for i := 0; i+1 < len(cells) && (f.nodeByColumn != nil || i <= max(f.valueColumn, f.nodeColumn)); i++ {
 		both := cells[i] + "," + cells[i+1]
-		if i == f.timeColumn || i == f.nodeColumn || !commaNumber.MatchString(both) {
+		if i == f.timeColumn || i == f.nodeColumn || !commaNumberPattern.MatchString(both) {
 			continue
 		}
-		// a long fractional part can look like a Unix time
+		// the digits after the comma may be so many that they look like a Unix time
 		if k := classifyCell(cells[i+1]); k == kindNumber || k == kindUnixTime && i+1 != f.timeColumn {
 			return both
 		}
@@ -318,9 +318,9 @@ func (f *fileFormat) findSplitNumber(cells []string) string {
 	return ""
 }
 
-// commaNumber matches the start of a number that uses a comma as decimal mark or thousands
+// commaNumberPattern matches the start of a number that uses a comma as decimal mark or thousands
 // separator.
-var commaNumber = regexp.MustCompile(`^\s*[-+−]?(\d+|\d{1,3}(\.\d{3})+),\d`)
+var commaNumberPattern = regexp.MustCompile(`^\s*[-+−]?(\d+|\d{1,3}(\.\d{3})+),\d`)
 
 // parseWideRow queues one row for each non-empty value cell. One invalid cell rejects the whole
 // line, so that the corrected line can be loaded again without duplicating values.

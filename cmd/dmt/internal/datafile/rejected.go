@@ -20,18 +20,19 @@ import (
 //	#unit=ms
 //	#read=decimal=comma&delimiter=59&node-column=Host&time-column=Time&time-format=dmy&value-column=3
 //
-// The format cannot be detected from the rejected rows alone. Rows that were rejected for using
-// another unit or decimal mark would all agree on the wrong one. The second note is a URL query,
-// which has no delimiter or quote that a spreadsheet could change. Its keys are flag names, and the
-// keys that rejectedNotes.decode reads. Files from older versions have only the first note.
+// The format cannot be detected from the rejected rows alone: rows that were rejected for using
+// another unit or decimal mark would all agree on the wrong unit or mark. The second note is a URL
+// query, which has no delimiter or quote that a spreadsheet could change. Its keys are flag names,
+// and the further keys that rejectedFileNotes.decode reads. Files from older releases have only the
+// first note.
 const (
 	unitNotePrefix = "#unit="
 	readNotePrefix = "#read="
 	noUnit         = "none"
 )
 
-// rejectedFileNotes holds the decoded notes at the top of a file of rejected rows. They record how the
-// original file was parsed.
+// rejectedFileNotes holds the decoded comment lines at the top of a file of rejected rows. They
+// record how the original file was parsed.
 type rejectedFileNotes struct {
 	cellUnit         string
 	delimiter        byte
@@ -41,12 +42,12 @@ type rejectedFileNotes struct {
 	timeOffsetUnit   string
 	hasNoTimeColumn  bool
 	isWide           bool
-	nonNodeColumns   []int // if the original file was wide, the indexes of its columns that are not nodes
+	nonNodeColumns   []int // if the original file had a column per node, the indexes of its other columns
 	flagValues       url.Values
 }
 
-// RejectedFileHeader returns the first lines for a file of rows rejected from f: the format notes, and the header
-// if there is one.
+// RejectedFileHeader returns the first lines for a file of rows rejected from f: comment lines that
+// record the format of f, and the header of f, if any.
 func (f *File) RejectedFileHeader() string {
 	top := unitNotePrefix + cmp.Or(f.format.numberParser.cellUnit, noUnit) + "\n"
 	if !f.format.hasSketches {
@@ -106,8 +107,9 @@ func (f *fileFormat) encodeRejectedFileNotes() string {
 	return v.Encode()
 }
 
-// cutRejectedFileNotes decodes the format notes at the top of a sample, and returns nil if there are none. It
-// also returns the sample with the notes replaced by empty lines, which preserves line numbers.
+// cutRejectedFileNotes decodes the comment lines that record the original format at the top of a
+// file of rejected rows. It returns nil if the sample has no such lines. It also returns the sample
+// with those lines emptied, which preserves line numbers.
 func cutRejectedFileNotes(sample []byte) (_ *rejectedFileNotes, rest []byte, err error) {
 	unit, rest, ok := cutPrefixedLine(sample, unitNotePrefix)
 	if !ok {
@@ -128,8 +130,8 @@ func cutRejectedFileNotes(sample []byte) (_ *rejectedFileNotes, rest []byte, err
 	return n, slices.Concat(rest[:len(rest)-len(second)], after), nil
 }
 
-// cutPrefixedLine splits off the first line of text if that line has the prefix. It trims any delimiters
-// that a spreadsheet appended to the line.
+// cutPrefixedLine splits off the first line of text if that line has the prefix. It trims any
+// delimiters that a spreadsheet appended to the line.
 func cutPrefixedLine(text []byte, prefix string) (note string, rest []byte, ok bool) {
 	if !bytes.HasPrefix(text, []byte(prefix)) {
 		return "", text, false
@@ -163,9 +165,9 @@ func (n *rejectedFileNotes) decode(query string) (err error) {
 }
 
 // applyToOptions fills in the options that no flag has set. The recorded --at time always wins,
-// because a relative time such as "now" would have changed. If a spreadsheet saved the file with
-// another delimiter, it may also have rewritten numbers and dates, so their recorded formats are
-// ignored.
+// because a relative time such as "now" would have changed. sameDelimiter is false if a spreadsheet
+// saved the file with another delimiter. The spreadsheet may then also have rewritten numbers and
+// dates, so their recorded formats are ignored.
 func (n *rejectedFileNotes) applyToOptions(o Options, sameDelimiter bool) (_ Options, err error) {
 	v := n.flagValues
 	for key, option := range map[string]*string{"time-column": &o.TimeColumn, "quotes": &o.Quotes, "unit": &o.Unit, "node": &o.Node} {

@@ -69,8 +69,8 @@ func (s *fileSource) Close() error {
 		return nil
 	}
 	err := s.tempCopy.Close()
-	if again := os.Remove(s.tempCopy.Name()); again != nil && !errors.Is(again, os.ErrNotExist) {
-		err = errors.Join(err, again)
+	if removeErr := os.Remove(s.tempCopy.Name()); removeErr != nil && !errors.Is(removeErr, os.ErrNotExist) {
+		err = errors.Join(err, removeErr)
 	}
 	s.tempCopy = nil
 	return err
@@ -83,7 +83,7 @@ func (s *fileSource) Size() int64 { return s.sizeBytes }
 type textReader struct {
 	io.Reader
 	closeFuncs       []func() error
-	usedEncodingFlag bool // --encoding was applied; false if a byte order mark took precedence
+	usedEncodingFlag bool // --encoding was applied; false if the first bytes of the file determined the encoding
 }
 
 func (t *textReader) Close() error {

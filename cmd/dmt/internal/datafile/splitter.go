@@ -37,7 +37,7 @@ type rowSplitter struct {
 	headerFieldCount int // number of fields in the header, or 0 if not yet known
 
 	buf               []byte
-	unreadOffset, end int // buf[start:end] holds the bytes not yet consumed
+	unreadOffset, end int // buf[unreadOffset:end] holds the bytes not yet consumed
 	readErr           error
 	consumedLineCount int  // number of line endings consumed so far
 	isAfterCR         bool // the last consumed byte was a CR, so a following LF is part of the same line ending
@@ -48,7 +48,7 @@ type rowSplitter struct {
 
 	hasLiteralQuotes    bool // quotes in the current row were read as literal text
 	isUnterminated      bool // the current row has no line ending
-	firstStrayQuoteLine int  // first line with an opening quote whose cell would have contained other rows, or 0
+	firstStrayQuoteLine int  // first line whose opening quote would have enclosed other data rows in one cell, or 0
 }
 
 func newRowSplitter(in io.Reader, d dialect) *rowSplitter {
@@ -193,22 +193,22 @@ func (r *rowSplitter) extendMultilineRow(end int) (last, width int) {
 }
 
 // quotedCellContainsRow reports whether any line of rest, the continuation of a quoted cell, looks
-// like a data row. If the first line has a time, the candidate needs a time too, and either the
-// header's field count or a number in the same column as the first line. If the first line has no
-// time, the candidate needs both the field count and the number.
+// like a data row. first is the line on which the cell begins. If first has a time, a data row
+// needs a time too, and either the header's field count or a number in a column in which first has
+// a number. If first has no time, a data row needs both the field count and such a number.
 func (r *rowSplitter) quotedCellContainsRow(first, rest string) bool {
-	shape := r.splitLeniently(first)
+	firstCells := r.splitLeniently(first)
 	for line := range strings.FieldsFuncSeq(rest, func(c rune) bool { return c == '\n' || c == '\r' }) {
 		cells := r.splitLeniently(line)
-		fields := cmp.Or(r.headerFieldCount, len(shape))
+		fields := cmp.Or(r.headerFieldCount, len(firstCells))
 		if len(cells) < max(fields, 2) {
 			continue
 		}
 		sameNumber := false
-		for i, cell := range cells[:min(len(cells), len(shape))] {
-			sameNumber = sameNumber || classifyCell(cell) == kindNumber && classifyCell(shape[i]) == kindNumber
+		for i, cell := range cells[:min(len(cells), len(firstCells))] {
+			sameNumber = sameNumber || classifyCell(cell) == kindNumber && classifyCell(firstCells[i]) == kindNumber
 		}
-		if hasTime(shape) && hasTime(cells) && (len(cells) == fields || sameNumber) || !hasTime(shape) && len(cells) == fields && sameNumber {
+		if hasTime(firstCells) && hasTime(cells) && (len(cells) == fields || sameNumber) || !hasTime(firstCells) && len(cells) == fields && sameNumber {
 			return true
 		}
 	}
@@ -237,8 +237,8 @@ func (d *dialect) mayLackQuoting() bool {
 	return d.quoteMode != quotesCSV && (d.delimiter == '\t' || d.delimiter == '|')
 }
 
-// splitIgnoringQuotes splits the current row again with quotes as literal text, if the dialect allows
-// that. It reports whether it succeeded.
+// splitIgnoringQuotes splits the current row again with quotes as literal text, if the dialect
+// allows that. It reports whether it succeeded.
 func (r *rowSplitter) splitIgnoringQuotes() bool {
 	if !r.mayLackQuoting() || strings.ContainsAny(r.text, "\r\n") {
 		return false

@@ -45,8 +45,8 @@ type timeParser struct {
 
 // parseTime parses a time cell and returns Unix seconds. It rejects times outside the years 1 to
 // 9999.
-func (r *timeParser) parseTime(s string) (int64, error) {
-	unix, err := r.parseAnyFormat(s)
+func (p *timeParser) parseTime(s string) (int64, error) {
+	unix, err := p.parseAnyFormat(s)
 	if err != nil {
 		return 0, err
 	}
@@ -56,9 +56,9 @@ func (r *timeParser) parseTime(s string) (int64, error) {
 	return unix, nil
 }
 
-func (r *timeParser) parseAnyFormat(s string) (int64, error) {
-	if r.offsetUnit.dimension == dimensionDuration {
-		return r.parseOffset(s)
+func (p *timeParser) parseAnyFormat(s string) (int64, error) {
+	if p.offsetUnit.dimension == dimensionDuration {
+		return p.parseOffset(s)
 	}
 	n, ok := parseDecimal(s)
 	if !ok {
@@ -66,45 +66,45 @@ func (r *timeParser) parseAnyFormat(s string) (int64, error) {
 		if err != nil && classifyCell(s) == kindNumber {
 			return 0, fmt.Errorf("time %.40q was rounded, perhaps by a spreadsheet: show the column as whole numbers there, and save it again", s)
 		}
-		if _, relative := parseElapsed(s); relative && !r.hasUnambiguousTimes {
+		if _, relative := parseElapsed(s); relative && !p.hasUnambiguousTimes {
 			return 0, ambiguousErrorf("time %.40q has no date: give the start time for such offsets with --at TIME", s)
 		}
 		if err != nil {
 			return 0, fmt.Errorf("time %.40q: %w", s, err)
 		}
-		return r.dateToUnix(&d, s)
+		return p.dateToUnix(&d, s)
 	}
-	format := r.format
+	format := p.format
 	switch format {
 	case "excel":
-		r.sawTimeWithoutZone = true
-		r.recordFormat(format)
-		if r.unknownZoneErr != nil {
-			return 0, r.unknownZoneErr
+		p.sawTimeWithoutZone = true
+		p.recordFormat(format)
+		if p.unknownZoneErr != nil {
+			return 0, p.unknownZoneErr
 		}
-		return r.parseSpreadsheetDay(s)
+		return p.parseSpreadsheetDay(s)
 	case "ymd", "dmy", "mdy":
 		d, ok := parseCompactDate(s, format)
 		if !ok {
 			return 0, fmt.Errorf("time %.40q is not %s", s, timeFormatDescriptions[format])
 		}
-		return r.dateToUnix(&d, s)
+		return p.dateToUnix(&d, s)
 	case "":
-		if err := r.checkUnixTimeUnambiguous(s, n); err != nil {
+		if err := p.checkUnixTimeUnambiguous(s, n); err != nil {
 			return 0, err
 		}
 		format = inferUnixUnit(n.integerPart)
-		if u := r.headerUnit; u.dimension == dimensionDuration && u.symbol != format && n.toSeconds(unitsPerSecond[format]) < minPlausibleUnixTime && !r.hasUnambiguousTimes {
+		if u := p.headerUnit; u.dimension == dimensionDuration && u.symbol != format && n.toSeconds(unitsPerSecond[format]) < minPlausibleUnixTime && !p.hasUnambiguousTimes {
 			return 0, ambiguousErrorf("time %.40s is in %s, and too small for Unix time: give the start time for such offsets with --at TIME", s, u.symbol)
 		}
 	}
-	r.recordFormat(format)
+	p.recordFormat(format)
 	return n.toSeconds(unitsPerSecond[format]), nil
 }
 
-func (r *timeParser) recordFormat(format string) {
-	if !slices.Contains(r.seenFormats, format) {
-		r.seenFormats = append(r.seenFormats, format)
+func (p *timeParser) recordFormat(format string) {
+	if !slices.Contains(p.seenFormats, format) {
+		p.seenFormats = append(p.seenFormats, format)
 	}
 }
 
@@ -127,8 +127,8 @@ func inferUnixUnit(n int64) string {
 const minPlausibleUnixTime = 5e8
 
 // parseOffset parses a cell as an offset from --at, and returns Unix seconds.
-func (r *timeParser) parseOffset(s string) (int64, error) {
-	u := r.offsetUnit
+func (p *timeParser) parseOffset(s string) (int64, error) {
+	u := p.offsetUnit
 	n, err := strconv.ParseFloat(strings.Replace(s, ",", ".", 1), 64)
 	seconds := n * float64(u.secondsFactor) / math.Pow10(-u.decimalExponent)
 	if err != nil {
@@ -140,7 +140,7 @@ func (r *timeParser) parseOffset(s string) (int64, error) {
 	if !(math.Abs(seconds) < maxOffsetSeconds) {
 		return 0, fmt.Errorf("time %.40q is more than three years from --at", s)
 	}
-	return r.offsetOrigin.Unix() + int64(math.Floor(seconds)), nil
+	return p.offsetOrigin.Unix() + int64(math.Floor(seconds)), nil
 }
 
 // parseElapsed returns the length of a duration in seconds. For a time of day with AM or PM, it
@@ -165,18 +165,18 @@ const maxSpreadsheetDay = 2_958_465
 
 // checkUnixTimeUnambiguous rejects a Unix time that could also be a spreadsheet day number or a date
 // without separators.
-func (r *timeParser) checkUnixTimeUnambiguous(s string, n truncatedDecimal) error {
-	if 0 <= n.integerPart && n.integerPart <= maxSpreadsheetDay && r.hasUnambiguousTimes {
+func (p *timeParser) checkUnixTimeUnambiguous(s string, n truncatedDecimal) error {
+	if 0 <= n.integerPart && n.integerPart <= maxSpreadsheetDay && p.hasUnambiguousTimes {
 		return fmt.Errorf("time %.40s is too small, it could be a day of a spreadsheet: see --time-format", s)
 	}
 	if 0 <= n.integerPart && n.integerPart <= maxSpreadsheetDay {
-		days, err := r.parseSpreadsheetDay(s)
+		days, err := p.parseSpreadsheetDay(s)
 		if err != nil {
 			return err
 		}
 		return ambiguousErrorf("time %.40s could be an offset from the start of a run (use --at TIME --time-format s, ms, us or ns), "+
 			"a day of a spreadsheet (%s: --time-format excel) or unix seconds (%s: --time-format s)",
-			s, time.Unix(days, 0).In(r.loc).Format("2006-01-02 15:04"), time.Unix(n.integerPart, 0).UTC().Format("2006-01-02 15:04 UTC"))
+			s, time.Unix(days, 0).In(p.loc).Format("2006-01-02 15:04"), time.Unix(n.integerPart, 0).UTC().Format("2006-01-02 15:04 UTC"))
 	}
 	if !isCompactDate(s) {
 		return nil
@@ -190,14 +190,14 @@ func (r *timeParser) checkUnixTimeUnambiguous(s string, n truncatedDecimal) erro
 }
 
 // parseSpreadsheetDay converts a spreadsheet day number, counted from 1899-12-30, to Unix seconds.
-func (r *timeParser) parseSpreadsheetDay(s string) (int64, error) {
+func (p *timeParser) parseSpreadsheetDay(s string) (int64, error) {
 	days, err := strconv.ParseFloat(strings.Replace(s, ",", ".", 1), 64)
 	if err != nil || days < 0 || days > maxSpreadsheetDay+1 {
 		return 0, fmt.Errorf("time %.40q is not a spreadsheet day number", s)
 	}
 	whole := math.Floor(days)
 	seconds := int(math.Round((days - whole) * 86400))
-	return time.Date(1899, 12, 30+int(whole), 0, 0, seconds, 0, r.loc).Unix(), nil
+	return time.Date(1899, 12, 30+int(whole), 0, 0, seconds, 0, p.loc).Unix(), nil
 }
 
 // truncatedDecimal is the integer part of a decimal number, with its sign and whether it had a
@@ -263,13 +263,13 @@ func (d truncatedDecimal) toSeconds(perSecond int64) int64 {
 	return s
 }
 
-func (r *timeParser) dateToUnix(d *parsedDate, s string) (int64, error) {
+func (p *timeParser) dateToUnix(d *parsedDate, s string) (int64, error) {
 	order := d.inferOrder()
 	switch {
 	// the text determines the order, so --time-format is not needed
 	case order == "ymd", d.monthNameIndex >= 0 && order != "":
-	case len(r.format) == 3:
-		order = r.format
+	case len(p.format) == 3:
+		order = p.format
 	case order == "" && d.digitCounts[2] != 4:
 		return 0, ambiguousErrorf("time %.40q has a year of two digits: use --time-format ymd, dmy or mdy", s)
 	case order == "":
@@ -280,31 +280,32 @@ func (r *timeParser) dateToUnix(d *parsedDate, s string) (int64, error) {
 		return 0, fmt.Errorf("time %.40q: %w", s, err)
 	}
 	if !d.hasUTCOffset {
-		if t, err = r.resolveWallTime(t, d.zoneName); err != nil {
+		if t, err = p.resolveWallTime(t, d.zoneName); err != nil {
 			return 0, err
 		}
 	}
-	r.recordFormat(order)
-	r.sawTimeWithoutZone = r.sawTimeWithoutZone || !d.hasUTCOffset && d.zoneName == ""
-	r.sawZoneAbbreviation = r.sawZoneAbbreviation || d.zoneName != "" && !strings.Contains(d.zoneName, "/")
+	p.recordFormat(order)
+	p.sawTimeWithoutZone = p.sawTimeWithoutZone || !d.hasUTCOffset && d.zoneName == ""
+	p.sawZoneAbbreviation = p.sawZoneAbbreviation || d.zoneName != "" && !strings.Contains(d.zoneName, "/")
 	return t.Unix() - int64(d.utcOffsetSeconds), nil
 }
 
-// resolveWallTime returns the instant at which local clocks show the date and time that wall has in
-// UTC. A zone abbreviation such as CET or CEST must be the one in effect at that instant.
-func (r *timeParser) resolveWallTime(wall time.Time, zone string) (time.Time, error) {
-	loc := r.loc
+// resolveWallTime interprets the date and time of day of wall, which is given in UTC, as a local
+// time, and returns that instant. A zone abbreviation such as CET or CEST must be in effect at that
+// instant.
+func (p *timeParser) resolveWallTime(wall time.Time, zone string) (time.Time, error) {
+	loc := p.loc
 	if strings.Contains(zone, "/") {
-		if r.lastCellZone == nil || r.lastCellZone.String() != zone {
+		if p.lastCellZone == nil || p.lastCellZone.String() != zone {
 			named, err := loadZone(zone)
 			if err != nil {
 				return wall, err
 			}
-			r.lastCellZone = named
+			p.lastCellZone = named
 		}
-		loc, zone = r.lastCellZone, ""
-	} else if zone == "" && r.unknownZoneErr != nil {
-		return wall, r.unknownZoneErr
+		loc, zone = p.lastCellZone, ""
+	} else if zone == "" && p.unknownZoneErr != nil {
+		return wall, p.unknownZoneErr
 	}
 	t := time.Date(wall.Year(), wall.Month(), wall.Day(), wall.Hour(), wall.Minute(), wall.Second(), 0, loc)
 	if zone != "" {
@@ -313,7 +314,7 @@ func (r *timeParser) resolveWallTime(wall time.Time, zone string) (time.Time, er
 				return t, nil
 			}
 		}
-		return t, fmt.Errorf("time %s has the zone %.40s, which %s does not use at that time: see --tz", wall.Format(time.DateTime), zone, r.loc)
+		return t, fmt.Errorf("time %s has the zone %.40s, which %s does not use at that time: see --tz", wall.Format(time.DateTime), zone, p.loc)
 	}
 	const near = 24 * time.Hour
 	if from, to := t.ZoneBounds(); (from.IsZero() || t.Sub(from) > near) && (to.IsZero() || to.Sub(t) > near) {

@@ -24,7 +24,8 @@ const (
 	dimensionPercentage
 )
 
-// unit is a unit of measurement. A duration is factor × 10^exponent seconds.
+// unit is a unit of measurement. A unit of duration equals secondsFactor × 10^decimalExponent
+// seconds.
 type unit struct {
 	symbol          string // canonical spelling of the unit
 	dimension       unitDimension
@@ -71,9 +72,9 @@ func lookupUnit(s string) unit {
 
 func isUnit(s string) bool { return lookupUnit(s).dimension != noDimension }
 
-// isSizeOrShortTimeUnit reports whether s is a unit of size, a percent sign, or a time unit of at most one
-// second. Larger time units are excluded, because they are also common in columns such as "age" or
-// "window" that are not measurements.
+// isSizeOrShortTimeUnit reports whether s is a unit of size, a percent sign, or a time unit of at
+// most one second. Larger time units are excluded, because they are also common in columns such as
+// "age" or "window" that are not measurements.
 func isSizeOrShortTimeUnit(s string) bool {
 	u := lookupUnit(s)
 	return u.secondsFactor == 1 || u.dimension == dimensionSize || s == "%"
@@ -128,18 +129,18 @@ func (c unitConversion) apply(v sketch.Number) (sketch.Number, error) {
 
 // chooseTargetUnit chooses the unit in which values are ingested. It prefers the unit in the metric
 // name if the values can be converted to it, then the column's unit, then the unit of most cells.
-func (r *numberParser) chooseTargetUnit(column, metric string) error {
-	if lookupUnit(r.cellUnit) == lookupUnit(column) {
-		r.cellUnit = "" // the column's unit also applies to numbers written without one
+func (p *numberParser) chooseTargetUnit(column, metric string) error {
+	if lookupUnit(p.cellUnit) == lookupUnit(column) {
+		p.cellUnit = "" // the header states the same unit, so numbers without a unit are valid too
 	}
-	r.targetUnit = cmp.Or(column, r.cellUnit)
+	p.targetUnit = cmp.Or(column, p.cellUnit)
 	wanted := unitInName(metric).knownUnit
-	have, want := lookupUnit(r.targetUnit).dimension, lookupUnit(wanted).dimension
-	if _, ok := findConversion(r.targetUnit, wanted); ok {
-		r.targetUnit = wanted
+	have, want := lookupUnit(p.targetUnit).dimension, lookupUnit(wanted).dimension
+	if _, ok := findConversion(p.targetUnit, wanted); ok {
+		p.targetUnit = wanted
 	} else if have == want && have != noDimension || have.isTime() && want.isTime() {
 		return fmt.Errorf("values are in %s, which cannot be converted to the %s of the metric %s: convert them, or choose a --metric that ends in _%s",
-			r.targetUnit, wanted, metric, strings.ToLower(strings.TrimPrefix(r.targetUnit, "°")))
+			p.targetUnit, wanted, metric, strings.ToLower(strings.TrimPrefix(p.targetUnit, "°")))
 	}
 	return nil
 }
@@ -147,33 +148,33 @@ func (r *numberParser) chooseTargetUnit(column, metric string) error {
 func (d unitDimension) isTime() bool { return d == dimensionDuration || d == dimensionVariableDuration }
 
 // parseValue parses a value cell and converts it to the target unit.
-func (r *numberParser) parseValue(s string, column unitConversion) (sketch.Number, error) {
-	v, unit, err := r.parseQuantity(s)
+func (p *numberParser) parseValue(s string, column unitConversion) (sketch.Number, error) {
+	v, unit, err := p.parseQuantity(s)
 	switch {
 	case err != nil:
 		return v, err
-	case unit == "" && r.cellUnit != "":
-		return v, fmt.Errorf("value %.40q has no unit, and others are in %s: add the unit", s, r.cellUnit)
+	case unit == "" && p.cellUnit != "":
+		return v, fmt.Errorf("value %.40q has no unit, and others are in %s: add the unit", s, p.cellUnit)
 	case unit == "":
 		return column.apply(v)
-	case r.targetUnit == "":
+	case p.targetUnit == "":
 		return v, fmt.Errorf("value %.40q has a unit, and others have none: convert it, or state the unit of the other values with --unit", s)
 	}
-	c, ok := findConversion(unit, r.targetUnit)
+	c, ok := findConversion(unit, p.targetUnit)
 	if !ok {
-		return v, fmt.Errorf("value %.40q is not in %s: convert it", s, r.targetUnit)
+		return v, fmt.Errorf("value %.40q is not in %s: convert it", s, p.targetUnit)
 	}
 	return c.apply(v)
 }
 
 // parseQuantity returns the number in a cell and its unit, which is "" if the cell has none.
-func (r *numberParser) parseQuantity(s string) (v sketch.Number, unit string, err error) {
+func (p *numberParser) parseQuantity(s string) (v sketch.Number, unit string, err error) {
 	unit = unitSuffix(s)
 	number := s
 	if unit != "" {
 		number = strings.TrimSpace(strings.TrimSuffix(s, unit))
 	}
-	if v, err = r.parseNumber(number); err == nil || classifyCell(number).isNumber() {
+	if v, err = p.parseNumber(number); err == nil || classifyCell(number).isNumber() {
 		return v, unit, err
 	}
 	if seconds, ok := parseInterval(s); ok {

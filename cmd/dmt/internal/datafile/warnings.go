@@ -23,7 +23,7 @@ func (r *Reader) Warnings() []string {
 			f.warnf("the column of units has %s, which cannot be converted, so the numbers are ingested unchanged; see --where", quoteList(units))
 		}
 	}
-	if f.rejectedNotes != nil { // skip the flag warnings: the flags were meant for the original file, not its rejected rows
+	if f.rejectedNotes != nil { // skip the warnings about flags, which were meant for the original file
 		return f.warnings
 	}
 	if f.options.Encoding != "" && !r.decodedText.usedEncodingFlag && !strings.HasPrefix(strings.ToLower(f.options.Encoding), "utf") {
@@ -82,7 +82,7 @@ func (f *fileFormat) warnAboutTimeFlags() {
 		f.warnf("--time-format %s has no effect: no time is written that way", o.TimeFormat)
 	}
 	switch stated := f.headerZone(); {
-	case o.Location == nil || relative: // with relative times, --tz still has an effect on --at
+	case o.Location == nil || relative: // no warning: --tz is unset, or still applies to the time given with --at
 	case !t.sawTimeWithoutZone && !t.sawZoneAbbreviation:
 		f.warnf("--tz has no effect: all times are Unix times or state their zone")
 	case o.Location != time.Local && isDifferentZone(stated, o.Location):

@@ -32,7 +32,8 @@ func (g *columnGuesser) nonNodeColumns() []bool {
 	skip := make([]bool, len(g.header))
 	for i, name := range g.header {
 		skip[i] = g.isColumnAssigned(i) || g.columnKinds[i] == kindText || name == "" && g.columnKinds[i] == kindMissing
-		// trust the notes: in rejected rows, invalid cells can make a node's column look like text
+		// Use the columns recorded for the original file, because the invalid cells of rejected
+		// rows can make a node's column look like text.
 		if g.rejectedNotes != nil && g.rejectedNotes.isWide {
 			skip[i] = g.isColumnAssigned(i) || slices.Contains(g.rejectedNotes.nonNodeColumns, i)
 		}
@@ -41,7 +42,7 @@ func (g *columnGuesser) nonNodeColumns() []bool {
 }
 
 // looksLikeNodes reports whether the column names identify nodes. Either all are host names, or all
-// name the same measurement with a different node label.
+// name the same measurement with a different node label, as in up{instance="web-1"}.
 func looksLikeNodes(names []string) bool {
 	labels, stems := map[string]bool{}, map[string]int{}
 	for _, name := range names {
@@ -65,9 +66,9 @@ var (
 	// db.prod.
 	roleHostPattern = regexp.MustCompile(`(?i)^((web|www|db|pg|zk|app|api|node|host|srv|server|k8s|master|worker|primary|replica|cache|proxy|lb|gw|ns|mx|vm|pc|prod|staging|dev|test)(\d+\pL?)?[._-]?)+$`)
 	// domainNamePattern matches names that end in a common or two-letter top-level domain.
-	domainNamePattern         = regexp.MustCompile(`(?i)^([\pL\d-]+\.)+(com|org|net|edu|gov|dev|app|cloud|local|localdomain|internal|lan|corp|home|example|test|[a-z]{2})$`)
-	falseCountrySuffixPattern = regexp.MustCompile(`(?i)^[^.]+\.(in|up|ok|ms|ns|us|kb|mb|gb)$`)
-	hostPortPattern           = regexp.MustCompile(`^(.*[.\]].*):\d+$`)
+	domainNamePattern      = regexp.MustCompile(`(?i)^([\pL\d-]+\.)+(com|org|net|edu|gov|dev|app|cloud|local|localdomain|internal|lan|corp|home|example|test|[a-z]{2})$`)
+	nonDomainSuffixPattern = regexp.MustCompile(`(?i)^[^.]+\.(in|up|ok|ms|ns|us|kb|mb|gb)$`)
+	hostPortPattern        = regexp.MustCompile(`^(.*[.\]].*):\d+$`)
 )
 
 // isHostName reports whether a name is an IP address, a URL, a domain name or a numbered host. A
@@ -85,7 +86,7 @@ func isHostName(name string, stems map[string]int) bool {
 	}
 	first, _, _ := strings.Cut(host, ".")
 	stem := strings.TrimRight(name, "0123456789")
-	return domainNamePattern.MatchString(host) && !falseCountrySuffixPattern.MatchString(host) || roleHostPattern.MatchString(first) && first != host && strings.ContainsAny(first, "0123456789") ||
+	return domainNamePattern.MatchString(host) && !nonDomainSuffixPattern.MatchString(host) || roleHostPattern.MatchString(first) && first != host && strings.ContainsAny(first, "0123456789") ||
 		roleHostPattern.MatchString(host) && strings.ContainsAny(host, "0123456789.") || numberedHostPattern.MatchString(first) && !strings.Contains(host[len(first):], " ") ||
 		stem != name && stems[stem] > 1 && len(splitWords(stem)) == 1 && !isDigits(splitWords(stem)[0])
 }
@@ -102,10 +103,10 @@ func trimUnitSuffix(name string) string {
 }
 
 // setWideColumns assigns a node to each column that is not skipped. If every column name has a
-// distinct node label, the label is the node. Otherwise the column name is.
+// distinct node label, the label's value is the node. Otherwise the column name is the node.
 func (c *columnIndexes) setWideColumns(header []string, skip []bool) error {
 	c.nodeByColumn, c.unitByColumn = make([]string, len(header)), make([]unitFromName, len(header))
-	short := make([]string, len(header))
+	labelValues := make([]string, len(header))
 	seen, labels, allHaveUnits := map[string]int{}, map[string]bool{}, true
 	for i, name := range header {
 		if skip[i] {
@@ -115,8 +116,8 @@ func (c *columnIndexes) setWideColumns(header []string, skip []bool) error {
 			return ambiguousErrorf("the columns %d and %d are both %.80q: choose one with --value-column %d --node NAME, without --wide", first+1, i+1, name, first+1)
 		}
 		seen[name] = i
-		c.nodeByColumn[i], short[i] = name, nodeFromLabel(name)
-		labels[short[i]] = true
+		c.nodeByColumn[i], labelValues[i] = name, nodeFromLabel(name)
+		labels[labelValues[i]] = true
 		c.unitByColumn[i] = unitInName(measurementInName(name))
 		allHaveUnits = allHaveUnits && c.unitByColumn[i].knownUnit != ""
 	}
@@ -124,10 +125,10 @@ func (c *columnIndexes) setWideColumns(header []string, skip []bool) error {
 		return fmt.Errorf("no column of numbers beside the time in %s", quoteList(header))
 	}
 	if len(labels) == len(seen) && !labels[""] {
-		c.nodeByColumn = short
+		c.nodeByColumn = labelValues
 		return nil
 	}
-	bare := map[string]bool{}
+	assignedNodes := map[string]bool{}
 	for _, i := range c.valueColumns() {
 		// Unless all columns have units, the "us" in web-us or "web (us)" is a region and not
 		// microseconds.
@@ -136,10 +137,10 @@ func (c *columnIndexes) setWideColumns(header []string, skip []bool) error {
 		} else if name := trimUnitSuffix(header[i]); name != strings.TrimSpace(header[i]) {
 			c.nodeByColumn[i] = name
 		}
-		if bare[c.nodeByColumn[i]] {
+		if assignedNodes[c.nodeByColumn[i]] {
 			return ambiguousErrorf("two columns are for the node %.80q: choose one with --value-column %d --node NAME, without --wide", c.nodeByColumn[i], i+1)
 		}
-		bare[c.nodeByColumn[i]] = true
+		assignedNodes[c.nodeByColumn[i]] = true
 	}
 	return nil
 }

@@ -88,21 +88,21 @@ func usesAbbreviation(loc *time.Location, name string) bool {
 	})
 }
 
-// setZone chooses the zone for times that have none. It prefers --tz, then the zone in the header,
-// then the local zone.
-func (r *timeParser) setZone(flag *time.Location, stated string) {
-	r.loc, r.unknownZoneErr = flag, nil
+// setZone chooses the time zone for timestamps without a zone. It prefers --tz, then the zone in
+// the header, then the local zone.
+func (p *timeParser) setZone(flag *time.Location, stated string) {
+	p.loc, p.unknownZoneErr = flag, nil
 	if flag != nil && flag != time.Local {
 		return
 	}
-	r.loc = time.Local
+	p.loc = time.Local
 	if stated == "" {
 		return
 	}
 	if loc, err := loadZone(stated); err == nil {
-		r.loc = loc
+		p.loc = loc
 	} else if flag == nil && !usesAbbreviation(time.Local, stated) {
-		r.unknownZoneErr = ambiguousErrorf("the header states the time zone %.40q, which is ambiguous or unknown: name the zone with --tz, as in --tz Europe/Berlin or --tz +01:00", stated)
+		p.unknownZoneErr = ambiguousErrorf("the header states the time zone %.40q, which is ambiguous or unknown: name the zone with --tz, as in --tz Europe/Berlin or --tz +01:00", stated)
 	}
 }
 
