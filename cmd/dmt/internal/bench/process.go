@@ -40,8 +40,8 @@ func newMemberCmd(s cli.Streams, cmd *cobra.Command) *cobra.Command {
 			cancel()
 		}()
 		if *profile != "" {
-			f, err := os.Create(*profile)
-			if err != nil {
+			var f *os.File
+			if f, err = os.Create(*profile); err != nil {
 				return err
 			}
 			if err := pprof.StartCPUProfile(f); err != nil {
