@@ -162,7 +162,7 @@ func callUnaryFunc[R any](ctx context.Context, c *Client, f func(context.Context
 	if err != nil {
 		return nil, err
 	}
-	api.KeepAnswer(ctx, res.Msg)
+	api.KeepRawResponse(ctx, res.Msg)
 	return res.Msg, nil
 }
 

@@ -206,7 +206,7 @@ func (c *Client) Sketches(ctx context.Context, q window.Query) iter.Seq2[[]Store
 				return
 			}
 		}
-		api.KeepAnswer(ctx, part)
+		api.KeepRawResponse(ctx, part)
 		if n == 0 {
 			yield(nil, ErrNoData)
 		}

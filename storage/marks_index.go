@@ -253,10 +253,10 @@ func swapRemove[K comparable](lists map[K][]uint32, name K, at uint32) (moved ui
 
 // lastStreams returns the last limit streams of a list, which are usually the newest, and the
 // length of the list.
-func (x *markIndex) lastStreams(list []uint32, limit int) (members []metricstream.StreamRef, total int) {
+func (x *markIndex) lastStreams(list []uint32, limit int) (members []metricstream.Ref, total int) {
 	for _, number := range list[max(0, len(list)-limit):] {
 		m := x.headerAt(number)
-		members = append(members, metricstream.StreamRef{Key: m.key, Sender: m.senderHash})
+		members = append(members, metricstream.Ref{Key: m.key, Sender: m.senderHash})
 	}
 	return members, len(list)
 }
@@ -281,7 +281,7 @@ func (x *markIndex) unexpiredMarks(clockMs int64) []markRecord {
 
 // StreamGroup returns at most limit streams of a group, and the size of the group. A group consists
 // of a sender's cumulative streams with the same metric name and start time.
-func (db *DB) StreamGroup(sender uint64, group uint32, limit int) ([]metricstream.StreamRef, int) {
+func (db *DB) StreamGroup(sender uint64, group uint32, limit int) ([]metricstream.Ref, int) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	return db.marks.lastStreams(db.marks.streamsByGroup[streamGroupKey{sender, group}], limit)
@@ -289,7 +289,7 @@ func (db *DB) StreamGroup(sender uint64, group uint32, limit int) ([]metricstrea
 
 // StreamFamily returns at most limit streams of a family, and the size of the family. A family
 // consists of the streams that differ only in their senders' attributes.
-func (db *DB) StreamFamily(family uint64, limit int) ([]metricstream.StreamRef, int) {
+func (db *DB) StreamFamily(family uint64, limit int) ([]metricstream.Ref, int) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	return db.marks.lastStreams(db.marks.streamsByFamily[family], limit)

@@ -16,7 +16,8 @@ type Distribution interface {
 	Profile() *sketch.Profile
 }
 
-// quantileEstimator estimates quantiles by each Method. A Distribution and a *sketch.Mixture implement it.
+// quantileEstimator estimates quantiles by each Method. A Distribution and a *sketch.Mixture
+// implement it.
 type quantileEstimator interface {
 	Quantile(q float64) sketch.Estimate
 	NearestRank(q float64) sketch.Estimate

@@ -188,8 +188,9 @@ func cutTimeZone(s string) (clock string, zone *time.Location, ok bool) {
 	return strings.TrimSuffix(s[:at], " "), time.FixedZone("", offset), true
 }
 
-// instantsAtWallTime returns the instants at which the zone's clocks show the date and time of wall. Usually
-// there is one. There are none in a daylight saving gap, and two when clocks are set back.
+// instantsAtWallTime returns the instants at which the zone's clocks show the date and time of
+// wall. Usually there is one. There are none in a daylight saving gap, and two when clocks are set
+// back.
 func instantsAtWallTime(wall time.Time, zone *time.Location) []time.Time {
 	var found []time.Time
 	for _, near := range [...]time.Duration{-24 * time.Hour, 24 * time.Hour} {

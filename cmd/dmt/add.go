@@ -72,8 +72,8 @@ for a new token in that file, for up to --timeout after the end of stdin.`,
 	return cmd
 }
 
-// moveNegativesAfterFlags moves the negative values of "dmt add" after "--", so that they are not parsed as
-// flags. A negative number directly after a flag stays there as the flag's value.
+// moveNegativesAfterFlags moves the negative values of "dmt add" after "--", so that they are not
+// parsed as flags. A negative number directly after a flag stays there as the flag's value.
 func moveNegativesAfterFlags(args []string) []string {
 	if len(args) == 0 || args[0] != "add" || slices.Contains(args, "--") {
 		return args
@@ -115,7 +115,7 @@ func runAdd(ctx context.Context, s cli.Streams, a *addArgs) error {
 	// Values that were already read are sent even after an interrupt.
 	var warn sync.Once
 	allowed, stop := c.UntilDenied(context.WithoutCancel(ctx), func(err error) {
-		warn.Do(func() { cli.Say(s.Err, "waiting for a new token in %s: %v", a.Token.File, err) })
+		warn.Do(func() { cli.Notef(s.Err, "waiting for a new token in %s: %v", a.Token.File, err) })
 	})
 	defer stop()
 	h := c.Recorder(a.node, client.RecorderOptions{}).Metric(string(metric))

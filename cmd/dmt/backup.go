@@ -72,7 +72,7 @@ func runBackup(ctx context.Context, s cli.Streams, a *backupArgs) error {
 		return cli.Failuref("%s already exists; use --force to overwrite it", a.file)
 	}
 	var b client.Backup
-	err = a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
+	err = a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		return writeFileAtomic(a.file, func(f *os.File) error {
 			b, err = receiveBackup(ctx, s, c, f, read)
 			return err
@@ -98,7 +98,7 @@ func receiveBackup(ctx context.Context, s cli.Streams, c *client.Client, f *os.F
 	}
 	lines := cli.ProgressLines{Streams: s}
 	cli.AnnounceConversion(s, f.Name())
-	r, err := storage.CheckFile(ctx, f.Name(), func(n uint64) { lines.Say("checking", cli.WithThousands(n)+" records") })
+	r, err := storage.CheckFile(ctx, f.Name(), func(n uint64) { lines.Update("checking", cli.WithThousands(n)+" records") })
 	if err == nil && len(r.Damaged) > 0 {
 		err = fmt.Errorf("member %s sent a corrupt backup: %w; run \"dmt verify\", and take the backup from another member", b.ID, r.Damaged[0])
 	}

@@ -90,8 +90,8 @@ of more than an hour, expiry is suspended for a day.`,
 }
 
 func (a *clockArgs) run(ctx context.Context, s cli.Streams, do func(context.Context, *client.Client) (*client.Clock, error)) error {
-	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
-		ctx, answer := api.WithAnswer(ctx)
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
+		ctx, answer := api.WithRawResponse(ctx)
 		clock, err := do(ctx, c)
 		if err != nil {
 			return err

@@ -97,7 +97,7 @@ func compactDir(ctx context.Context, s cli.Streams, a *compactArgs, add func(mem
 func compactMembers(ctx context.Context, s cli.Streams, a *compactArgs, add func(member, file string, c raftfsm.Compaction)) error {
 	addrs := a.Addrs[:1]
 	if a.all {
-		err := a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
+		err := a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 			st, err := c.Status(ctx)
 			if err != nil {
 				return err
@@ -117,17 +117,17 @@ func compactMembers(ctx context.Context, s cli.Streams, a *compactArgs, add func
 			return err
 		}
 	} else if len(a.Addrs) > 1 {
-		cli.Say(s.Err, "compacting only %s; use --all to compact every member", addrs[0])
+		cli.Notef(s.Err, "compacting only %s; use --all to compact every member", addrs[0])
 	}
 	var failed error // a failure on one member does not stop the others
 	for _, addr := range addrs {
 		at := a.Connection
 		at.Addrs = []string{addr}
-		err := at.Ask(ctx, func(ctx context.Context, c *client.Client) error {
+		err := at.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 			done, err := c.Compact(ctx)
 			if err == nil {
 				add(done.ID, "state", raftfsm.Compaction{Before: done.Before, After: done.After, Took: done.Took})
-				cli.Say(s.Err, "%s: %s", done.ID, formatSizeChange(done.Before, done.After))
+				cli.Notef(s.Err, "%s: %s", done.ID, formatSizeChange(done.Before, done.After))
 			}
 			return err
 		})

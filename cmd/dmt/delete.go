@@ -92,14 +92,14 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 	if !one {
 		return a.deleteAll(ctx, s, sel, deletion)
 	}
-	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
-		ctx, answer := api.WithAnswer(ctx)
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
+		ctx, answer := api.WithRawResponse(ctx)
 		done, err := c.Delete(ctx, deletion)
 		if err != nil {
 			return err
 		}
 		if done.Aside > 0 {
-			cli.Say(s.Err, "also deleted %d quarantined values", done.Aside)
+			cli.Notef(s.Err, "also deleted %d quarantined values", done.Aside)
 		}
 		return printAffectedCounts(s, &a.Output, "deleted", deletion.Metric, done, *answer)
 	})
@@ -182,7 +182,7 @@ func (a *deleteArgs) deleteAll(ctx context.Context, s cli.Streams, sel window.Se
 	}
 	close(next)
 	workers.Wait()
-	cli.Say(s.Err, "deleted from %d of %d metrics matching %s", deleted, len(texts), sel)
+	cli.Notef(s.Err, "deleted from %d of %d metrics matching %s", deleted, len(texts), sel)
 	if ctx.Err() != nil {
 		querycmd.NoteMatches(s.Err, "--node", sum.Matches)
 		return a.WithAddresses(context.Cause(ctx))
@@ -262,10 +262,10 @@ func metricsToDelete(ctx context.Context, c *client.Client, sel window.Selector,
 func printAffectedCounts(s cli.Streams, o *cli.Output, verb, metric string, done *client.Deleted, m proto.Message) error {
 	querycmd.NoteMatches(s.Err, "--node", done.Matches)
 	if done.Uncounted {
-		cli.Say(s.Err, "%s; the number of affected values is unknown", verb)
+		cli.Notef(s.Err, "%s; the number of affected values is unknown", verb)
 	}
 	for _, l := range done.Lost {
-		cli.Say(s.Err, "from %s to %s, fleet-wide data now has a resolution of %s", o.Time(l.From.Unix()), o.Time(l.To.Unix()), l.Width)
+		cli.Notef(s.Err, "from %s to %s, fleet-wide data now has a resolution of %s", o.Time(l.From.Unix()), o.Time(l.To.Unix()), l.Width)
 	}
 	t := cli.Table{Header: []string{"metric", "from", "to", "nodes", "rows", "values"}}
 	t.Add(metric, o.End(done.From), o.End(done.To), fmt.Sprint(done.Nodes), fmt.Sprint(done.Rows), fmt.Sprint(done.Values))

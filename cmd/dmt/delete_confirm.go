@@ -43,7 +43,7 @@ func (c *confirmFlags) confirm(ctx context.Context, s cli.Streams, a *cli.Reques
 		// A member that is too old to list the matching nodes can still run the command, unless a
 		// --node argument is ambiguous.
 		if ok && refused.Reason == api.ReasonMemberTooOld && refused.Field == "" {
-			cli.Say(s.Err, "warning: %s", refused.Message)
+			cli.Notef(s.Err, "warning: %s", refused.Message)
 		} else if err != nil {
 			return false, err
 		}
@@ -59,7 +59,7 @@ func (c *confirmFlags) canConfirm(s cli.Streams) bool {
 }
 
 func matchNodes(ctx context.Context, a *cli.RequestFlags, d api.Deletion) (matches []window.NodeMatch, err error) {
-	err = a.Ask(ctx, func(ctx context.Context, c *client.Client) (err error) {
+	err = a.WithClient(ctx, func(ctx context.Context, c *client.Client) (err error) {
 		matches, err = c.MatchNodes(ctx, toClientDeletion(d))
 		return err
 	})
@@ -83,7 +83,7 @@ func showDryRun(ctx context.Context, s cli.Streams, a *cli.RequestFlags, d api.D
 			querycmd.NoteMatches(s.Err, "--node", []window.NodeMatch{m})
 		}
 	}
-	cli.Say(s.Err, "dry run for %s: nothing was changed", describeSelection(d))
+	cli.Notef(s.Err, "dry run for %s: nothing was changed", describeSelection(d))
 	return a.Write(s.Out, t, &dmtv1.MatchNodesResponse{Matches: api.NodeMatchesToProto(matches)})
 }
 

@@ -82,7 +82,7 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 	if err != nil {
 		return err
 	}
-	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		d := diffResult{q: a.quantile, current: diffSide{nodes: current.Nodes}, base: diffSide{nodes: base.Nodes}}
 		var err1, err2 error
 		if d.current.result, err1 = c.Query(ctx, current); err1 != nil && !errors.Is(err1, client.ErrNoData) {

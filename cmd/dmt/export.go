@@ -64,8 +64,8 @@ func runExport(ctx context.Context, s cli.Streams, a *exportArgs) error {
 	if err != nil {
 		return err
 	}
-	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
-		ctx, last := api.WithAnswer(ctx)
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
+		ctx, last := api.WithRawResponse(ctx)
 		var err error
 		if a.savePath == "" || a.savePath == "-" {
 			err = exportTo(ctx, s, s.Out, c, q)
@@ -113,7 +113,7 @@ func exportTo(ctx context.Context, s cli.Streams, to io.Writer, c *client.Client
 			lines = lines[:0]
 		}
 		n += uint64(len(part))
-		progress.Say(string(q.Metric), cli.WithThousands(n)+" sketches")
+		progress.Update(string(q.Metric), cli.WithThousands(n)+" sketches")
 	}
 	return nil
 }

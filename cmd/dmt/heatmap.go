@@ -64,7 +64,7 @@ func runHeatmap(ctx context.Context, s cli.Streams, a *heatmapArgs) error {
 	if q.Span, err = q.Span.At(now); err != nil {
 		return err
 	}
-	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		answer, step, err := a.querySteps(ctx, c, q)
 		if err != nil && !errors.Is(err, client.ErrNoData) {
 			return err

@@ -99,7 +99,7 @@ func runHistogram(ctx context.Context, s cli.Streams, a *histogramArgs) error {
 	if q.ByNode && a.Save != "" {
 		return cli.Usagef("--save cannot be combined with --by node: an image shows one histogram")
 	}
-	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		answer, err := c.Query(ctx, q)
 		if err != nil && !errors.Is(err, client.ErrNoData) {
 			return err

@@ -77,7 +77,7 @@ func runInspect(ctx context.Context, s cli.Streams, a *inspectArgs) (err error) 
 	}
 	lines := cli.ProgressLines{Streams: s}
 	cli.AnnounceConversion(s, a.file)
-	report, err := storage.CheckFile(ctx, a.file, func(n uint64) { lines.Say(a.file, cli.WithThousands(n)+" records checked") })
+	report, err := storage.CheckFile(ctx, a.file, func(n uint64) { lines.Update(a.file, cli.WithThousands(n)+" records checked") })
 	if err != nil {
 		return cli.DirError(err)
 	}

@@ -41,7 +41,7 @@ func runJoin(ctx context.Context, s cli.Streams, a *joinArgs) error {
 	if _, _, err := net.SplitHostPort(a.server); err != nil {
 		return cli.UsageError{Err: err}
 	}
-	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		h, err := a.fetchServerStatus(ctx)
 		if err != nil {
 			return err
@@ -65,7 +65,7 @@ func (a *joinArgs) fetchServerStatus(ctx context.Context) (*dmtv1.StatusResponse
 		return nil, err
 	}
 	defer func() { _ = c.Close(ctx) }() // the client has no buffered values to lose
-	ctx, answer := api.WithAnswer(ctx)
+	ctx, answer := api.WithRawResponse(ctx)
 	if _, err := c.Status(ctx); err != nil {
 		return nil, fmt.Errorf("%w: the server at %s does not respond: %w", client.ErrUnavailable, a.server, err)
 	}

@@ -150,12 +150,12 @@ func (a *loadArgs) checkFileOptions(s cli.Streams, now time.Time) error {
 			return window.InField(err, "--at")
 		}
 		if later, _, err := window.ReadTime(a.at, now.Add(48*time.Hour), zone); err != nil || !later.Equal(a.fileOptions.At) {
-			cli.Say(s.Err, "--at %s depends on the current time; to repeat or resume this load without counting rows twice, use --at %s",
+			cli.Notef(s.Err, "--at %s depends on the current time; to repeat or resume this load without counting rows twice, use --at %s",
 				shell.Quote(a.at), window.FormatTime(a.fileOptions.At.Unix()))
 		}
 	}
 	if a.loadAgain && a.dryRun {
-		cli.Say(s.Err, "warning: --again has no effect with --check")
+		cli.Notef(s.Err, "warning: --again has no effect with --check")
 	}
 	return a.fileOptions.Check()
 }
@@ -254,7 +254,7 @@ func (l *loader) loadAll(ctx context.Context) error {
 	for _, f := range l.files {
 		id := f.contentID
 		if twin, ok := loaded[id]; ok && f.rowCount > 0 {
-			cli.Say(bar.Above(), "warning: %s has the same rows as %s; both are in this command, so the rows are counted twice", f.name, twin)
+			cli.Notef(bar.Above(), "warning: %s has the same rows as %s; both are in this command, so the rows are counted twice", f.name, twin)
 		}
 		for loaded[id] != "" {
 			id = nextLoadID(id)
@@ -289,7 +289,7 @@ func (l *loader) fetchTiers(ctx context.Context) (window.Tiers, error) {
 }
 
 func (l *loader) printNote(format string, args ...any) {
-	cli.Say(l.streams.Err, format, args...)
+	cli.Notef(l.streams.Err, format, args...)
 }
 
 // printSummary prints the numbers of rows read, ingested, skipped and rejected.

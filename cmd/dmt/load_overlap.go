@@ -76,8 +76,8 @@ func (l *loader) checkForDuplicates(ctx context.Context, f *loadFile, p overlapS
 		cli.Count(r.Count, "value"), metric, p.node, l.args.Time(answer.Span.From), l.args.Time(answer.Span.To))
 }
 
-// clusterHasNoValuesInRange reports whether the cluster definitely has no values of the metric in the file's time
-// range. Reloading all rows then counts nothing twice.
+// clusterHasNoValuesInRange reports whether the cluster definitely has no values of the metric in
+// the file's time range. Reloading all rows then counts nothing twice.
 func (l *loader) clusterHasNoValuesInRange(ctx context.Context, f *loadFile) bool {
 	if f.HasSketches() {
 		return false

@@ -51,7 +51,7 @@ func (s *rowStream) next() (datafile.Row, error) {
 // ingestFile sends the rows of a scanned file. If id differs from the file's content ID, all rows
 // are sent regardless of earlier loads.
 func (l *loader) ingestFile(ctx context.Context, f *loadFile, id [16]byte, tiers window.Tiers, bar *cli.Bar) error {
-	say := func(format string, args ...any) { cli.Say(bar.Above(), format, args...) }
+	say := func(format string, args ...any) { cli.Notef(bar.Above(), format, args...) }
 	plan := planFullLoad(f, id)
 	if id == f.contentID && f.rowCount > 0 {
 		var err error
@@ -174,6 +174,6 @@ func reportLoadWait(w io.Writer, file string) func(client.LoadWait) {
 		if wait.Err != nil {
 			text += fmt.Sprintf("; last error: %.200s", wait.Err)
 		}
-		lines.Say(file, text)
+		lines.Update(file, text)
 	}
 }

@@ -37,8 +37,8 @@ to stderr.`,
 }
 
 func runMembers(ctx context.Context, s cli.Streams, a *cli.RequestFlags) error {
-	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
-		ctx, answer := api.WithAnswer(ctx)
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
+		ctx, answer := api.WithRawResponse(ctx)
 		st, err := c.Status(ctx)
 		if err != nil {
 			return err
@@ -55,10 +55,10 @@ func runMembers(ctx context.Context, s cli.Streams, a *cli.RequestFlags) error {
 			return err
 		}
 		for _, a := range st.AlarmDetails {
-			cli.Say(s.Err, "alarm %s: %s", a.Alarm, a.Text)
+			cli.Notef(s.Err, "alarm %s: %s", a.Alarm, a.Text)
 		}
 		if st.FailuresTolerated >= 0 {
-			cli.Say(s.Err, "the cluster can lose %s", formatFailureTolerance(st.FailuresTolerated))
+			cli.Notef(s.Err, "the cluster can lose %s", formatFailureTolerance(st.FailuresTolerated))
 		}
 		return nil
 	})

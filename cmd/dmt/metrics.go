@@ -62,8 +62,8 @@ func runMetrics(ctx context.Context, s cli.Streams, a *metricsArgs) error {
 	if err != nil {
 		return err
 	}
-	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
-		ctx, answer := api.WithAnswer(ctx)
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
+		ctx, answer := api.WithRawResponse(ctx)
 		infos, err := a.list(ctx, c, read)
 		if err != nil {
 			return err

@@ -52,7 +52,7 @@ func runNodes(ctx context.Context, s cli.Streams, a *nodesArgs) error {
 	if err != nil {
 		return err
 	}
-	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		out := cli.NewAsyncWriter(s.Out)
 		found, err := a.writeNodes(out, c.NodesStream(ctx, string(metric), read))
 		if werr := out.Close(); werr != nil {

@@ -68,7 +68,7 @@ func runOutliers(ctx context.Context, s cli.Streams, a *outliersArgs) error {
 	if err != nil {
 		return err
 	}
-	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		o, err := c.Outliers(ctx, q)
 		if err != nil && !errors.Is(err, client.ErrNoData) {
 			return err

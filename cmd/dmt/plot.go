@@ -64,7 +64,7 @@ func runPlot(ctx context.Context, s cli.Streams, a *plotArgs) error {
 	if err != nil {
 		return err
 	}
-	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		answer, step, err := a.Query(ctx, c, q)
 		querycmd.WarnUnmatched(s.Err, answer.Unmatched)
 		if err != nil {

@@ -97,20 +97,20 @@ func runQuarantine(ctx context.Context, s cli.Streams, a *quarantineArgs) error 
 		Deletion: toClientDeletion(d),
 		Reason:   r.GetReason(), By: r.GetBy(),
 	}
-	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
-		ctx, answer := api.WithAnswer(ctx)
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
+		ctx, answer := api.WithRawResponse(ctx)
 		done, err := do(c, ctx, q)
 		if err != nil {
 			return err
 		}
 		switch {
 		case done.Unchanged && r.GetRelease():
-			cli.Say(s.Err, "none of the selected values were quarantined")
+			cli.Notef(s.Err, "none of the selected values were quarantined")
 			if d.NodeSyntax == window.AutoNodes && slices.ContainsFunc(d.Nodes, window.AmbiguousNode) {
-				cli.Say(s.Err, `"dmt quarantine" lists nodes as patterns; to release one as listed, add --node-syntax pattern`)
+				cli.Notef(s.Err, `"dmt quarantine" lists nodes as patterns; to release one as listed, add --node-syntax pattern`)
 			}
 		case done.Unchanged:
-			cli.Say(s.Err, "the selected values were already quarantined")
+			cli.Notef(s.Err, "the selected values were already quarantined")
 		}
 		return printAffectedCounts(s, &a.Output, "done", q.Metric, &done.Deleted, *answer)
 	})
@@ -122,8 +122,8 @@ func listQuarantines(ctx context.Context, s cli.Streams, a *quarantineArgs) erro
 	if len(r.GetNodes()) > 0 || r.GetLast()+r.GetFrom()+r.GetTo()+r.GetReason() != "" || a.dryRun {
 		return cli.Usagef("METRIC is missing: without it the command lists quarantines, and accepts no selection flags")
 	}
-	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
-		ctx, answer := api.WithAnswer(ctx)
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
+		ctx, answer := api.WithRawResponse(ctx)
 		list, err := c.Quarantines(ctx, window.Linearizable)
 		if err != nil {
 			return err
@@ -138,7 +138,7 @@ func listQuarantines(ctx context.Context, s cli.Streams, a *quarantineArgs) erro
 			messages = append(messages, (*answer).(*dmtv1.QuarantinesResponse).GetQuarantines()[i])
 		}
 		if len(messages) == 0 && a.Format == "table" {
-			cli.Say(s.Err, "nothing is quarantined")
+			cli.Notef(s.Err, "nothing is quarantined")
 		}
 		return a.WriteList(s.Out, t, "quarantines", messages)
 	})

@@ -81,7 +81,7 @@ func runQuery(ctx context.Context, s cli.Streams, a *queryArgs) error {
 	if q.ByNode {
 		return a.streamByNode(ctx, s, q)
 	}
-	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		answer, err := c.Query(ctx, q)
 		if err != nil && !errors.Is(err, client.ErrNoData) {
 			return err
@@ -122,7 +122,7 @@ func (a *queryArgs) parseQuery(now time.Time) (window.Query, error) {
 
 // streamByNode runs a per-node query and prints results as they arrive.
 func (a *queryArgs) streamByNode(ctx context.Context, s cli.Streams, q window.Query) error {
-	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		out := cli.NewAsyncWriter(s.Out)
 		w := querycmd.StreamWriter{PartWriter: cli.PartWriter{Output: &a.Output, To: out}}
 		head, err := w.WriteAll(c.QueryStream(ctx, q))

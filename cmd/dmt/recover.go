@@ -80,7 +80,7 @@ func runRecover(ctx context.Context, s cli.Streams, a *recoverArgs) error {
 	lines := cli.ProgressLines{Streams: s}
 	o := raftfsm.RecoverOptions{DryRun: true, AcceptDamage: a.acceptCorruption, Progress: func(n uint64) {
 		if n%(1<<16) == 0 {
-			lines.Say(a.dir, cli.WithThousands(n)+" records checked")
+			lines.Update(a.dir, cli.WithThousands(n)+" records checked")
 		}
 	}}
 	cli.AnnounceConversion(s, stateFile(a.dir))
@@ -100,7 +100,7 @@ func runRecover(ctx context.Context, s cli.Streams, a *recoverArgs) error {
 		}
 	}
 	if !r.Alone || r.Dropped > 0 {
-		cli.Say(s.Err, "%s", validTokensWarning(r.Tokens, "this member's last log entry", time.Now()))
+		cli.Notef(s.Err, "%s", validTokensWarning(r.Tokens, "this member's last log entry", time.Now()))
 	}
 	t := recoveryTable(&r, a.dryRun)
 	if err := t.WriteFields(s); err != nil {
@@ -188,7 +188,7 @@ func checkNoQuorum(ctx context.Context, s cli.Streams, others *cli.Connection, r
 			up = append(up, m.ID)
 		}
 		if runs {
-			cli.Say(s.Err, "member %s at %s is running: stop it, and delete its directory before it rejoins", m.ID, m.Address)
+			cli.Notef(s.Err, "member %s at %s is running: stop it, and delete its directory before it rejoins", m.ID, m.Address)
 		}
 	}
 	if len(up) > 0 && len(up) >= voters/2+1 {

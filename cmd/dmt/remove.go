@@ -45,7 +45,7 @@ func runRemove(ctx context.Context, s cli.Streams, a *removeArgs) error {
 			return err
 		}
 	}
-	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		if err := c.Remove(ctx, a.id); err != nil {
 			return err
 		}

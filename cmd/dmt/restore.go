@@ -71,7 +71,7 @@ A running cluster cannot be restored in place. Stop all members, restore one wit
 
 func runRestore(ctx context.Context, s cli.Streams, a *restoreArgs) error {
 	lines := cli.ProgressLines{Streams: s}
-	a.Progress = func(n uint64) { lines.Say(a.file, cli.WithThousands(n)+" records checked") }
+	a.Progress = func(n uint64) { lines.Update(a.file, cli.WithThousands(n)+" records checked") }
 	a.Logger = cli.ProgressLogger(s)
 	cli.AnnounceConversion(s, a.file)
 	r, err := raftfsm.Restore(ctx, a.file, a.dir, a.RestoreOptions)
@@ -82,9 +82,9 @@ func runRestore(ctx context.Context, s cli.Streams, a *restoreArgs) error {
 		return cli.DirError(err)
 	}
 	if r.Again {
-		cli.Say(s.Err, "an earlier restore into %s was interrupted; started over", a.dir)
+		cli.Notef(s.Err, "an earlier restore into %s was interrupted; started over", a.dir)
 	}
-	cli.Say(s.Err, "%s", validTokensWarning(r.Tokens, "the backup", time.Now()))
+	cli.Notef(s.Err, "%s", validTokensWarning(r.Tokens, "the backup", time.Now()))
 	var t cli.Table
 	t.Add("member", r.ID)
 	t.Add("cluster", r.State.Cluster.ID)

@@ -70,7 +70,7 @@ gets shorter, it asks for confirmation; scripts must pass --yes.`,
 }
 
 func runRetention(ctx context.Context, s cli.Streams, a *retentionArgs) error {
-	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		tiers, err := c.Retention(ctx, "")
 		if err != nil {
 			return err
@@ -84,7 +84,7 @@ func runRetentionSet(ctx context.Context, s cli.Streams, a *retentionArgs) error
 	if err != nil {
 		return err
 	}
-	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		tiers, err := c.Retention(ctx, text)
 		if err != nil {
 			return err
@@ -152,13 +152,14 @@ func (a *retentionArgs) explainChange(s cli.Streams, tiers []client.KeptTier) (s
 			case !less && !part.to.IsZero():
 				line += fmt.Sprintf("; expired data before %s is not restored", a.Time(part.to.Unix()))
 			}
-			cli.Say(s.Err, "%s", line)
+			cli.Notef(s.Err, "%s", line)
 		}
 	}
 	return shorter
 }
 
-// isShorterRetention reports whether the retention next is shorter than prev. An empty string means forever.
+// isShorterRetention reports whether the retention next is shorter than prev. An empty string means
+// forever.
 func isShorterRetention(prev, next string) bool {
 	if next == "" {
 		return false

@@ -61,17 +61,17 @@ Exit codes:
 		}
 		root.AddCommand(cli.SetKind(kind, commands...)...)
 	}
-	add("Query", cli.Asks, newQueryCmd(s), newWatchCmd(s), newPlotCmd(s), newHistogramCmd(s), newHeatmapCmd(s),
+	add("Query", cli.ReadOnly, newQueryCmd(s), newWatchCmd(s), newPlotCmd(s), newHistogramCmd(s), newHeatmapCmd(s),
 		newDiffCmd(s), newOutliersCmd(s), newSLOCmd(s), newMetricsCmd(s), newNodesCmd(s), newExportCmd(s))
 	add("Ingest", cli.Runs, newAddCmd(s), newLoadCmd(s), agent.New(s))
 	add("Operate", cli.Runs, newServeCmd(s), newCertCmd(s))
-	add("Operate", cli.Asks, newStatusCmd(s), newMembersCmd(s), newRetentionCmd(s), newClockCmd(s))
+	add("Operate", cli.ReadOnly, newStatusCmd(s), newMembersCmd(s), newRetentionCmd(s), newClockCmd(s))
 	add("Operate", cli.Changes, newJoinCmd(s), newRemoveCmd(s), newTransferCmd(s), newTokenCmd(s), newBackupCmd(s), newRestoreCmd(s), newCompactCmd(s))
-	add("Repair", cli.Asks, newInspectCmd(s))
+	add("Repair", cli.ReadOnly, newInspectCmd(s))
 	add("Repair", cli.ChangesNamed, newQuarantineCmd(s))
 	add("Repair", cli.Changes, newReleaseCmd(s), newDeleteCmd(s), newVerifyCmd(s), newRecoverCmd(s), newSalvageCmd(s))
 	add("Try", cli.Runs, demo.New(s), newLocalCmd(s), bench.New(s, newServeCmd(s)))
-	add("", cli.Asks, newVersionCmd(s), newCompletionCmd(s), newManCmd())
+	add("", cli.ReadOnly, newVersionCmd(s), newCompletionCmd(s), newManCmd())
 	cli.AsUsage(root)
 	return root
 }

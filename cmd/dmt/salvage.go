@@ -93,7 +93,7 @@ func runSalvage(ctx context.Context, s cli.Streams, a *salvageArgs) (err error) 
 	cli.AnnounceConversion(s, stateFile(a.dir))
 	found, err := raftfsm.OpenSalvage(ctx, a.dir, func(n uint64) {
 		if n%(1<<10) == 0 {
-			a.progress.Say(a.dir, cli.WithThousands(n)+" log entries read")
+			a.progress.Update(a.dir, cli.WithThousands(n)+" log entries read")
 		}
 	})
 	if err != nil {
@@ -124,7 +124,7 @@ func (a *salvageArgs) resubmitMissing(ctx context.Context, s cli.Streams, found 
 		}
 		var done raftfsm.HandedIn
 		done, err = found.HandIn(ctx, cluster, raftfsm.HandInOptions{Keep: a.file, Progress: func(n uint64) {
-			a.progress.Say(a.dir, fmt.Sprintf("%s of %s batches resubmitted", cli.WithThousands(n), cli.WithThousands(r.Missing.Batches)))
+			a.progress.Update(a.dir, fmt.Sprintf("%s of %s batches resubmitted", cli.WithThousands(n), cli.WithThousands(r.Missing.Batches)))
 		}})
 		// Resubmitting may have changed the list of undetermined values.
 		r.Unclear.Values, r.Unclear.Series = salvageSeriesOf(found.Unclear)
@@ -316,22 +316,22 @@ func (a *salvageArgs) showMissing(s cli.Streams, r *salvageResult) error {
 	if err := a.Write(s.Out, t, nil); err != nil {
 		return err
 	}
-	cli.Say(s.Err, "the log of %s has %s with %s that the cluster lacks", cmp.Or(r.Member, a.dir), cli.Count(r.Missing.Batches, "batch"), cli.Count(r.Missing.Values, "value"))
+	cli.Notef(s.Err, "the log of %s has %s with %s that the cluster lacks", cmp.Or(r.Member, a.dir), cli.Count(r.Missing.Batches, "batch"), cli.Count(r.Missing.Values, "value"))
 	if n := r.Missing.Doubtful; n > 0 {
-		cli.Say(s.Err, "%s of these are too old to be deduplicated, so the cluster will reject them", cli.WithThousands(n))
+		cli.Notef(s.Err, "%s of these are too old to be deduplicated, so the cluster will reject them", cli.WithThousands(n))
 	}
 	if r.Merged > 0 {
-		cli.Say(s.Err, "the cluster also lacks %s that are only in this directory's state file and cannot be "+
+		cli.Notef(s.Err, "the cluster also lacks %s that are only in this directory's state file and cannot be "+
 			"resubmitted; to query them: dmt query METRIC --file %s",
 			cli.Count(r.Merged, "batch"), shell.Quote(stateFile(a.dir)))
 	}
 	if r.Streams > 0 {
-		cli.Say(s.Err, "this directory's state file may have older values of %s from OpenTelemetry or Prometheus "+
+		cli.Notef(s.Err, "this directory's state file may have older values of %s from OpenTelemetry or Prometheus "+
 			"that the cluster lacks; they cannot be resubmitted; to query them: dmt query METRIC --file %s",
 			cli.Count(r.Streams, "stream"), shell.Quote(stateFile(a.dir)))
 	}
 	if len(r.Commands) > 0 {
-		cli.Say(s.Err, "the cluster may have lost these commands, which salvage does not repeat:\n  %s", strings.Join(r.Commands, "\n  "))
+		cli.Notef(s.Err, "the cluster may have lost these commands, which salvage does not repeat:\n  %s", strings.Join(r.Commands, "\n  "))
 	}
 	return nil
 }
@@ -342,20 +342,21 @@ func (a *salvageArgs) showResubmitted(s cli.Streams, r *salvageResult) error {
 		return json.NewEncoder(s.Out).Encode(r)
 	}
 	if u := r.Unclear; u.Values > 0 {
-		cli.Say(s.Err, "cannot determine whether the cluster has %s from OpenTelemetry or Prometheus; not resubmitted:\n  %s", cli.Count(u.Values, "value"), strings.Join(u.formatPerMetric(), "\n  "))
+		cli.Notef(s.Err, "cannot determine whether the cluster has %s from OpenTelemetry or Prometheus; not resubmitted:\n  %s", cli.Count(u.Values, "value"), strings.Join(u.formatPerMetric(), "\n  "))
 	}
 	h := r.HandedIn
 	if h == nil {
 		return nil
 	}
-	cli.Say(s.Err, "resubmitted and ingested: %s with %s", cli.Count(h.Batches, "batch"), cli.Count(h.Values, "value"))
+	cli.Notef(s.Err, "resubmitted and ingested: %s with %s", cli.Count(h.Batches, "batch"), cli.Count(h.Values, "value"))
 	if refused := h.Refused.Total(); refused > 0 {
-		cli.Say(s.Err, "rejected and saved in %s: %s; to query them: dmt query METRIC --file %s", h.File, cli.Count(refused, "value"), shell.Quote(h.File))
+		cli.Notef(s.Err, "rejected and saved in %s: %s; to query them: dmt query METRIC --file %s", h.File, cli.Count(refused, "value"), shell.Quote(h.File))
 	}
 	return nil
 }
 
-// maxUnclearMetrics limits the metrics that salvageUndetermined.formatPerMetric lists. JSON output lists them all.
+// maxUnclearMetrics limits the metrics that salvageUndetermined.formatPerMetric lists. JSON output
+// lists them all.
 const maxUnclearMetrics = 20
 
 // formatPerMetric returns one line per metric with its number of values, up to maxUnclearMetrics.

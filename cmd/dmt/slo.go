@@ -84,7 +84,7 @@ func runSLO(ctx context.Context, s cli.Streams, a *sloArgs) error {
 	if len(q.Counts) != 1 {
 		return cli.Usagef("got %d ranges of good values; pass exactly one of --at-most, --below and --between", len(q.Counts))
 	}
-	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		answer, err := c.Query(ctx, q)
 		if err != nil && !errors.Is(err, client.ErrNoData) {
 			return err

@@ -56,8 +56,8 @@ Alarms:
 }
 
 func runStatus(ctx context.Context, s cli.Streams, a *cli.RequestFlags) error {
-	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
-		ctx, answer := api.WithAnswer(ctx)
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
+		ctx, answer := api.WithRawResponse(ctx)
 		st, err := c.Status(ctx)
 		if err != nil {
 			return err

@@ -42,7 +42,7 @@ Roles:
 		Args: cli.NoCommand,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(cli.SetKind(cli.Asks, newTokenListCmd(s))...)
+	cmd.AddCommand(cli.SetKind(cli.ReadOnly, newTokenListCmd(s))...)
 	cmd.AddCommand(newTokenCreateCmd(s), newTokenRotateCmd(s), newTokenRevokeCmd(s), newTokenResetCmd(s))
 	return cmd
 }
@@ -103,7 +103,7 @@ func runTokenCreate(ctx context.Context, s cli.Streams, a *tokenCreateArgs) (err
 		return err
 	}
 	return a.createAndWrite(s, a.token.Name, func() (secret string, err error) {
-		err = a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
+		err = a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 			secret, err = c.CreateToken(ctx, a.token)
 			return err
 		})
@@ -154,7 +154,7 @@ func runTokenRotate(ctx context.Context, s cli.Streams, a *tokenRotateArgs) erro
 		return err
 	}
 	return a.createAndWrite(s, a.name, func() (secret string, err error) {
-		err = a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
+		err = a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 			if a.expires == "" {
 				secret, err = c.RotateToken(ctx, a.name, a.keepOldSecretFor)
 			} else {
@@ -186,13 +186,13 @@ func newTokenListCmd(s cli.Streams) *cobra.Command {
 }
 
 func runTokenList(ctx context.Context, s cli.Streams, a *tokenListArgs) error {
-	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		list, err := c.Tokens(ctx)
 		if err != nil {
 			return err
 		}
 		if len(list) == 0 {
-			cli.Say(s.Err, `there are no tokens, so anyone who can reach a member has full access; see "dmt token --help"`)
+			cli.Notef(s.Err, `there are no tokens, so anyone who can reach a member has full access; see "dmt token --help"`)
 		}
 		t := cli.Table{Header: []string{"name", "role", "metrics", "nodes", "created", "expires", "old_secret_expires"}}
 		var messages []proto.Message
@@ -251,7 +251,7 @@ func runTokenRevoke(ctx context.Context, s cli.Streams, a *tokenRevokeArgs) erro
 			return err
 		}
 	}
-	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		if err := c.RevokeToken(ctx, a.name, a.allowLastToken); err != nil {
 			return err
 		}

@@ -75,9 +75,9 @@ func runTokenReset(ctx context.Context, s cli.Streams, a *tokenResetArgs) error 
 	case err != nil:
 		return cli.Failure{Err: fmt.Errorf("wait for the member to create the token: %w", err)}
 	case granted:
-		cli.Say(s.Err, "token %s is now valid", a.name)
+		cli.Notef(s.Err, "token %s is now valid", a.name)
 	default:
-		cli.Say(s.Err, "token %s becomes valid once a member runs on %s and is connected to a leader", a.name, a.dir)
+		cli.Notef(s.Err, "token %s becomes valid once a member runs on %s and is connected to a leader", a.name, a.dir)
 	}
 	return nil
 }

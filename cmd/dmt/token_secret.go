@@ -44,7 +44,7 @@ func (o *secretOutput) createAndWrite(s cli.Streams, name string, create func() 
 		return err
 	}
 	if err != nil {
-		cli.Say(s.Err, `it is unknown whether %s has this secret; try it, or check "dmt token list"`, name)
+		cli.Notef(s.Err, `it is unknown whether %s has this secret; try it, or check "dmt token list"`, name)
 	}
 	if file != nil {
 		_, writeErr := fmt.Fprintln(file, secret)
@@ -80,8 +80,8 @@ func (o *secretOutput) show(s cli.Streams, name, secret string) error {
 
 func (o *secretOutput) printNextStep(s cli.Streams) {
 	if o.savePath != "" {
-		cli.Say(s.Err, "next, on each client: export DMT_TOKEN_FILE=%s", shell.Quote(o.savePath))
+		cli.Notef(s.Err, "next, on each client: export DMT_TOKEN_FILE=%s", shell.Quote(o.savePath))
 		return
 	}
-	cli.Say(s.Err, "the secret is not shown again; save it in a file that only its owner can read, then: export DMT_TOKEN_FILE=FILE")
+	cli.Notef(s.Err, "the secret is not shown again; save it in a file that only its owner can read, then: export DMT_TOKEN_FILE=FILE")
 }

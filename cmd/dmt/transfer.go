@@ -50,7 +50,7 @@ func pickNextLeader(st *client.Status) string {
 }
 
 func runTransfer(ctx context.Context, s cli.Streams, a *transferArgs) error {
-	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		id := a.id
 		if id == "" {
 			st, err := c.Status(ctx)

@@ -58,15 +58,15 @@ func runVerify(ctx context.Context, s cli.Streams, a *verifyArgs) error {
 		return verifyDir(ctx, s, a)
 	}
 	var v *client.Verification
-	ctx, answer := api.WithAnswer(ctx)
-	err := a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
-		begin, cancel := context.WithTimeout(ctx, cli.AnswerTimeout)
+	ctx, answer := api.WithRawResponse(ctx)
+	err := a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
+		begin, cancel := context.WithTimeout(ctx, cli.RequestTimeout)
 		defer cancel()
 		id, index, err := c.Verify(begin)
 		if err != nil {
 			return err
 		}
-		cli.Say(s.Err, "comparing at log entry %d", index)
+		cli.Notef(s.Err, "comparing at log entry %d", index)
 		v, err = awaitVerification(ctx, s, c, id)
 		return err
 	})
@@ -99,7 +99,7 @@ func awaitVerification(ctx context.Context, s cli.Streams, c *client.Client, id 
 	seen := make(map[string]*progressTracker) // keyed by member ID
 	var last *client.Verification
 	for {
-		pollCtx, cancel := context.WithTimeout(ctx, cli.AnswerTimeout)
+		pollCtx, cancel := context.WithTimeout(ctx, cli.RequestTimeout)
 		v, err := c.Verification(pollCtx, id)
 		cancel()
 		if err != nil && last == nil {
@@ -112,7 +112,7 @@ func awaitVerification(ctx context.Context, s cli.Streams, c *client.Client, id 
 		pending := false
 		for i := range v.Members {
 			m := &v.Members[i]
-			lines.Say(m.ID, formatVerifyProgress(m))
+			lines.Update(m.ID, formatVerifyProgress(m))
 			if seen[m.ID] == nil {
 				seen[m.ID] = &progressTracker{lastResponseAt: time.Now(), lastProgressAt: time.Now()}
 			}
@@ -152,8 +152,8 @@ func isVerifying(m *client.MemberVerification) bool {
 	return m.Phase == "waiting" || m.Phase == "hashing" || m.Phase == "checking"
 }
 
-// abandonUnfinishedMembers sets reason as the error of each unfinished member, and computes the verdict without
-// them.
+// abandonUnfinishedMembers sets reason as the error of each unfinished member, and computes the
+// verdict without them.
 func abandonUnfinishedMembers(v *client.Verification, reason string) *client.Verification {
 	verdict := client.VerdictIncomplete
 	for i := range v.Members {
@@ -263,7 +263,7 @@ func verifyDir(ctx context.Context, s cli.Streams, a *verifyArgs) error {
 	cli.AnnounceConversion(s, stateFile(a.dir))
 	r, err := raftfsm.CheckDir(ctx, a.dir, func(n uint64) {
 		if n%(1<<16) == 0 {
-			lines.Say(a.dir, cli.WithThousands(n)+" records")
+			lines.Update(a.dir, cli.WithThousands(n)+" records")
 		}
 	})
 	if err != nil {

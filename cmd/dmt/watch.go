@@ -79,7 +79,7 @@ func (a *watchArgs) checkQuery(ctx context.Context, s cli.Streams, c *client.Cli
 	answer, err := c.Query(ctx, q)
 	querycmd.WarnUnmatched(s.Err, answer.Unmatched)
 	if errors.Is(err, client.ErrNoData) || errors.Is(err, client.ErrUnknownMetric) {
-		cli.Say(s.Err, "no data for %s yet; waiting", q.Metric)
+		cli.Notef(s.Err, "no data for %s yet; waiting", q.Metric)
 		return nil
 	}
 	return err

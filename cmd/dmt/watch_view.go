@@ -81,7 +81,7 @@ func (v *watchView) show(u client.Update) error {
 	if notes := v.coarseValueNotes(u); v.showedCoarseValueNotes != (notes != "") {
 		v.showedCoarseValueNotes = notes != ""
 		for line := range strings.Lines(notes) {
-			cli.Say(v.notesOut, "%s", strings.TrimSuffix(line, "\n"))
+			cli.Notef(v.notesOut, "%s", strings.TrimSuffix(line, "\n"))
 		}
 	}
 	switch {

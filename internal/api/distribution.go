@@ -14,7 +14,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// distributionQueryFromProto copies the requested range counts, statistics and histogram options from r to q.
+// distributionQueryFromProto copies the requested range counts, statistics and histogram options
+// from r to q.
 func distributionQueryFromProto(r *dmtv1.QueryRequest, q *window.Query) error {
 	if n := len(r.GetAtMost()) + len(r.GetBelow()) + len(r.GetBetween()); n > window.MaxCounts {
 		return tooManyElementsError("between", n, window.MaxCounts, "ranges and thresholds")
@@ -116,8 +117,8 @@ func distributionQueryToRequest(q window.Query, r *dmtv1.QueryRequest) {
 	}
 }
 
-// distributionResultToProto converts the range counts, statistics and histogram of r. It returns nil if r has
-// none of them.
+// distributionResultToProto converts the range counts, statistics and histogram of r. It returns
+// nil if r has none of them.
 func distributionResultToProto(r window.Result) *dmtv1.Shape {
 	if len(r.Counts) == 0 && len(r.Stats) == 0 && r.Histogram == nil {
 		return nil
@@ -189,7 +190,8 @@ func realFromProto(field string, v *structpb.Value) (sketch.Real, error) {
 	return n.Real(), err
 }
 
-// distributionResultFromProto is the inverse of distributionResultToProto. It validates m, which is untrusted.
+// distributionResultFromProto is the inverse of distributionResultToProto. It validates m, which is
+// untrusted.
 func distributionResultFromProto(m *dmtv1.Shape, r *window.Result) error {
 	for i, c := range m.GetCounts() {
 		of, err := window.ParseRange(c.GetRange())

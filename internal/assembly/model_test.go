@@ -25,17 +25,17 @@ func (c *fakeCluster) Read(keys []stream.Key) (values [][]byte, _ error) {
 	return values, nil
 }
 
-func (c *fakeCluster) StreamGroup(uint64, uint32, int) (members []stream.StreamRef, _ int) {
+func (c *fakeCluster) StreamGroup(uint64, uint32, int) (members []stream.Ref, _ int) {
 	for k := range c.checkpoints {
 		if !stream.IsSenderKey(k) {
-			members = append(members, stream.StreamRef{Key: k, Sender: 1})
+			members = append(members, stream.Ref{Key: k, Sender: 1})
 		}
 	}
 	return members, len(members)
 }
 
-func (c *fakeCluster) StreamFamily(uint64, int) ([]stream.StreamRef, int) { return nil, 0 }
-func (c *fakeCluster) ForgottenMs() int64                                 { return 0 }
+func (c *fakeCluster) StreamFamily(uint64, int) ([]stream.Ref, int) { return nil, 0 }
+func (c *fakeCluster) ForgottenMs() int64                           { return 0 }
 
 func (c *fakeCluster) layouts(keys []stream.Key) map[stream.Key]stream.Layout {
 	layouts := make(map[stream.Key]stream.Layout)

@@ -79,9 +79,9 @@ type LabelInterpretation struct {
 	Where  []Condition // conditions that select the metrics to which this interpretation applies
 }
 
-// MeaningsOf returns the possible interpretations of a PromQL label name. At most one of them
+// InterpretationsOf returns the possible interpretations of a PromQL label name. At most one of them
 // applies to any metric.
-func MeaningsOf(name string) []LabelInterpretation {
+func InterpretationsOf(name string) []LabelInterpretation {
 	switch other := aliasedLabel(name); {
 	case !labelNamePattern.MatchString(name) || name == LeLabel || name == boundLabel || trimResourcePrefix(name) != name:
 		return nil
@@ -107,7 +107,7 @@ func (s Selector) Branches() ([]Branch, error) {
 	}
 	branches := []Branch{{}}
 	for _, name := range names {
-		matchers, interpretations := byName[name], MeaningsOf(name)
+		matchers, interpretations := byName[name], InterpretationsOf(name)
 		if interpretations == nil && matchAll(matchers)("") {
 			continue
 		}

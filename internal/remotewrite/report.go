@@ -103,9 +103,9 @@ func (r *Report) Reject(p intake.Point, rejection *intake.Rejection) {
 	r.rejectHistogram(p.Metric.Name(), rejection)
 }
 
-// RefuseSample records that a sample of Request.Classic was rejected before assembly, and the
+// RejectSample records that a sample of Request.Classic was rejected before assembly, and the
 // reason.
-func (r *Report) RefuseSample(s *assembly.Sample, rejection *intake.Rejection) {
+func (r *Report) RejectSample(s *assembly.Sample, rejection *intake.Rejection) {
 	r.rejectSample(s, s.Series.Metric.Name(), rejection)
 }
 

@@ -25,7 +25,7 @@ const maxSerializedFamilySize = 8
 // adoptCheckpoint looks for the stream's checkpoint under other keys, and takes it over if found.
 func (st *Stream) adoptCheckpoint(p Point) error {
 	s, id := st.session, st.id
-	var relatives []StreamRef
+	var relatives []Ref
 	if id.Family != 0 {
 		relatives, st.familySize = s.store.StreamFamily(id.Family, maxFamilyScan)
 	}
@@ -51,7 +51,7 @@ func (st *Stream) adoptCheckpoint(p Point) error {
 // adoptRelatedCheckpoint takes over the checkpoint of the stream m, and reports whether it did. It
 // does so if m appears to come from the same process, with a subset or superset of the sender's
 // attributes.
-func (st *Stream) adoptRelatedCheckpoint(m StreamRef, p Point) (bool, error) {
+func (st *Stream) adoptRelatedCheckpoint(m Ref, p Point) (bool, error) {
 	other, err := st.session.loadSender(m.Sender)
 	if err != nil || !isProperSubsetOrSuperset(other.attributeHashes, st.id.Sender.Attributes) {
 		return false, err

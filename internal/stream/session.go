@@ -42,8 +42,8 @@ func (id Identity) SideStream(start int64) Identity {
 	return Identity{Key: id.Key, LegacyKey: id.Key, Sender: id.Sender, isSideStream: true}
 }
 
-// StreamRef identifies a stream that Store.StreamGroup or Store.StreamFamily has found.
-type StreamRef struct {
+// Ref identifies a stream that Store.StreamGroup or Store.StreamFamily has found.
+type Ref struct {
 	Key    Key
 	Sender uint64
 }
@@ -55,10 +55,10 @@ type Store interface {
 	Read(keys []Key) ([][]byte, error)
 	// StreamGroup returns at most limit streams with the given sender and Identity.Group, and the
 	// total number of such streams.
-	StreamGroup(sender uint64, group uint32, limit int) ([]StreamRef, int)
+	StreamGroup(sender uint64, group uint32, limit int) ([]Ref, int)
 	// StreamFamily returns at most limit streams with the given Identity.Family, and the total
 	// number of such streams.
-	StreamFamily(family uint64, limit int) ([]StreamRef, int)
+	StreamFamily(family uint64, limit int) ([]Ref, int)
 	// ForgottenMs returns the watermark: the newest point time of any stream whose checkpoint has
 	// been removed, in Unix milliseconds.
 	ForgottenMs() int64

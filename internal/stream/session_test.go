@@ -26,20 +26,20 @@ func (s *fakeStore) Read(keys []Key) (values [][]byte, _ error) {
 	return values, nil
 }
 
-func (s *fakeStore) members(match func(Header) bool) (list []StreamRef, total int) {
+func (s *fakeStore) members(match func(Header) bool) (list []Ref, total int) {
 	for k, v := range s.values {
 		if h, _ := Split(v); h.Sender != 0 && match(h) {
-			list = append(list, StreamRef{k, h.Sender})
+			list = append(list, Ref{k, h.Sender})
 		}
 	}
 	return list, len(list)
 }
 
-func (s *fakeStore) StreamGroup(sender uint64, group uint32, _ int) ([]StreamRef, int) {
+func (s *fakeStore) StreamGroup(sender uint64, group uint32, _ int) ([]Ref, int) {
 	return s.members(func(h Header) bool { return h.Sender == sender && h.Group == group })
 }
 
-func (s *fakeStore) StreamFamily(family uint64, _ int) ([]StreamRef, int) {
+func (s *fakeStore) StreamFamily(family uint64, _ int) ([]Ref, int) {
 	return s.members(func(h Header) bool { return h.Family == family })
 }
 

@@ -25,8 +25,8 @@ func (a *Accumulator) isLayered() bool {
 	return a.layerAccumulator != nil && a.layerAccumulator.valueCount > 0
 }
 
-// mutableLayers returns a.layerAccumulator for modification. It allocates a.layerAccumulator if needed, and invalidates
-// the cached views.
+// mutableLayers returns a.layerAccumulator for modification. It allocates a.layerAccumulator if
+// needed, and invalidates the cached views.
 func (a *Accumulator) mutableLayers() *layerAccumulator {
 	if a.layerAccumulator == nil {
 		a.layerAccumulator = new(layerAccumulator)
@@ -83,8 +83,8 @@ func (e *layerAccumulator) mergeAccumulator(o *layerAccumulator) {
 	e.addRangesAndSum(&o.ranges, &o.sum)
 }
 
-// alignLayerPrecision gives all layers the accumulator's precision, after a merge that may have lowered it.
-// Layers that were finer are merged into one.
+// alignLayerPrecision gives all layers the accumulator's precision, after a merge that may have
+// lowered it. Layers that were finer are merged into one.
 func (a *Accumulator) alignLayerPrecision() {
 	if !a.isLayered() {
 		return

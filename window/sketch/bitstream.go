@@ -93,9 +93,9 @@ func (r *bitReader) fillBuffer() {
 	}
 }
 
-// refillLocalBuffer loads bytes into the bit buffer acc, which holds n bits, and returns the buffer and its
-// new length of at least 56 bits. It serves hot loops that keep the buffer in local variables. At
-// least eight bytes must remain.
+// refillLocalBuffer loads bytes into the bit buffer acc, which holds n bits, and returns the buffer
+// and its new length of at least 56 bits. It serves hot loops that keep the buffer in local
+// variables. At least eight bytes must remain.
 func (r *bitReader) refillLocalBuffer(acc uint64, n uint) (uint64, uint) {
 	acc |= binary.LittleEndian.Uint64(r.input[r.pos:]) << (n & 63)
 	r.pos += int(63-n) >> 3
@@ -163,8 +163,8 @@ func (r *bitReader) readRiceSlow(q, k uint) uint64 {
 	return v
 }
 
-// remainingBytes returns the unread bytes. It returns false if the input was truncated, had non-zero padding,
-// or had a non-canonical code.
+// remainingBytes returns the unread bytes. It returns false if the input was truncated, had
+// non-zero padding, or had a non-canonical code.
 func (r *bitReader) remainingBytes() ([]byte, bool) {
 	whole := r.bitCount / 8
 	padding := r.bitBuffer & (1<<(r.bitCount%8) - 1)

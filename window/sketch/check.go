@@ -82,8 +82,8 @@ func (p *decodedSignBins) hasValidBins() bool {
 	return found
 }
 
-// isSumConsistent reports whether the sum of a sketch of integers is consistent with its bins and extremes.
-// Every sum between the minimum and the maximum possible one is attainable.
+// isSumConsistent reports whether the sum of a sketch of integers is consistent with its bins and
+// extremes. Every sum between the minimum and the maximum possible one is attainable.
 //
 // A cheap lower estimate of the maximum settles most cases. The exact maximum is computed only for
 // sums close to it.

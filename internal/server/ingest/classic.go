@@ -58,9 +58,9 @@ func (in *Ingester) dropRejectedSamples(token string, samples []assembly.Sample,
 	return slices.DeleteFunc(samples, func(s assembly.Sample) bool {
 		switch {
 		case !allowed(s.Series):
-			report.RefuseSample(&s, errOutOfScope)
+			report.RejectSample(&s, errOutOfScope)
 		case s.At > newest:
-			report.RefuseSample(&s, errFutureSample)
+			report.RejectSample(&s, errFutureSample)
 		default:
 			return false
 		}

@@ -122,7 +122,7 @@ func (p *apiRequest) labelValues() (dataWriter, error) {
 		own, err = p.metricNames()
 	default:
 		own, err = p.collectFromFilters(func(s *selectorBranch, f storage.Filter) ([]string, error) {
-			interpretations := promql.MeaningsOf(label)
+			interpretations := promql.InterpretationsOf(label)
 			if label == promql.NodeLabel && (s.isUpSelector || p.upstream != nil && s.AnyName()) {
 				// In this query "node" means the Kubernetes label, so keep only the stored label
 				// and omit dmt's node IDs.

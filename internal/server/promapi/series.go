@@ -65,7 +65,7 @@ func (p *apiRequest) syntheticUpSeries(branches []*selectorBranch) ([]labelSet, 
 			return nil, err
 		}
 		for _, job := range sortedSet(append(jobs, "")) {
-			instances, err := p.listLabelValues(withConditions(s.filter, promql.LabelIs(jobLabel, job)), promql.MeaningsOf(promql.InstanceLabel))
+			instances, err := p.listLabelValues(withConditions(s.filter, promql.LabelIs(jobLabel, job)), promql.InterpretationsOf(promql.InstanceLabel))
 			if err != nil || len(list) > p.listLimit() {
 				return list, err
 			}

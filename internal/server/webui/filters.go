@@ -36,7 +36,7 @@ type filterView struct {
 	Clear   string     // URL of the page without the conditions on this label
 	Values  []pageLink // one link per value, which replaces the conditions on this label
 	Total   int        // number of values that the label has
-	Left    int        // number of values that match the search but are not listed
+	Omitted int        // number of values that match the search but are not listed
 
 	Search []formField // hidden fields of the search form; nil if all values are listed
 	Find   string      // text in the menu's search field
@@ -172,7 +172,7 @@ func (menu *filterView) fillLinks(form url.Values, name string, own, others []se
 			continue
 		}
 		if len(menu.Values) == maxFilterValues || size > maxMenuBytes {
-			menu.Left++
+			menu.Omitted++
 		} else if selector := wildcardSelector(name, others, window.Label{Name: menu.Label, Value: value}); selector != "" {
 			chosen := len(own) > 0 && !slices.ContainsFunc(own, func(c selectorCondition) bool { return !c.Match(value) })
 			link := metricLink(form, "metric", selector)

@@ -73,10 +73,10 @@ type groupRow struct {
 
 // groupsView is the table of groups.
 type groupsView struct {
-	By     string
-	Lines  []groupRow
-	Left   int
-	Widths display.Widths
+	By      string
+	Lines   []groupRow
+	Omitted int
+	Widths  display.Widths
 }
 
 // queryGroups evaluates q grouped by the labels in the URL parameter "by". It returns nil if the
@@ -92,8 +92,8 @@ func (ui *UI) queryGroups(ctx context.Context, form url.Values, q *dmtv1.QueryRe
 	if err != nil {
 		return nil, err
 	}
-	v := &groupsView{By: strings.Join(by, ", "), Left: max(0, len(res.Results)-maxGroupRows)}
-	for _, r := range res.Results[:len(res.Results)-v.Left] {
+	v := &groupsView{By: strings.Join(by, ", "), Omitted: max(0, len(res.Results)-maxGroupRows)}
+	for _, r := range res.Results[:len(res.Results)-v.Omitted] {
 		v.Widths.Add(r.Resolutions)
 		line := groupRow{pageLink: pageLink{Text: labelsText(r.Labels), Link: groupLink(form, r.Labels)}, Count: strconv.FormatUint(r.Count, 10), Nodes: strconv.Itoa(r.Nodes)}
 		if e, ok := r.Quantile(0.5); ok {

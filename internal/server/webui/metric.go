@@ -23,18 +23,18 @@ import (
 // metricView is the template data for a metric or selector.
 type metricView struct {
 	layoutView
-	Alarms            []string // names of the active alarms; the overview page shows their details
-	Metric, Nodes, TZ string
-	Last, Begin, End  string    // the window parameters from the URL, with times in the page's zone
-	Whole             *pageLink // link that widens the selector to all metrics of its name
-	P99               string
-	Tail              pageLink // link that toggles p99 in the chart
-	zone              *time.Location
-	Windows, Moves    []pageLink
-	Filters           []filterView
-	menuSearch        formField // the label whose menu is being searched, and the search text
+	Alarms              []string // names of the active alarms; the overview page shows their details
+	Metric, Nodes, TZ   string
+	Last, Begin, End    string    // the window parameters from the URL, with times in the page's zone
+	AllLabelSets        *pageLink // link that widens the selector to all metrics of its name
+	P99                 string
+	Tail                pageLink // link that toggles p99 in the chart
+	zone                *time.Location
+	Windows, PanAndZoom []pageLink
+	Filters             []filterView
+	menuSearch          formField // the label whose menu is being searched, and the search text
 
-	Behind string // notice that the data may be stale
+	StaleNotice string // notice that the data may be stale
 	// Units is set if the values have different units. Its text lists the units, and it links to a
 	// grouping by unit.
 	Units     *pageLink
@@ -52,7 +52,7 @@ type metricView struct {
 	Missing     *missingNodesView // nil if no nodes are expected
 	Compared    *nodesView
 	Picture     template.HTML
-	Heat        template.HTML // SVG of the heat map; empty if the result has no histogram
+	Heatmap     template.HTML // SVG of the heat map; empty if the result has no histogram
 	Step        string        // width of the graphs' steps
 	Unit        plot.Unit
 	By          string // group-by labels from the URL
@@ -101,7 +101,7 @@ func (ui *UI) metricPage(ctx context.Context, form url.Values) (*renderedPage, e
 	form.Del(searchTextParam)
 	v.Windows = windowLinks(form)
 	if name, _, hasLabels := strings.Cut(v.Metric, "{"); hasLabels && v.Metric != name+"{*}" {
-		v.Whole = &pageLink{Text: name + "{*}", Link: metricLink(form, "metric", name+"{*}")}
+		v.AllLabelSets = &pageLink{Text: name + "{*}", Link: metricLink(form, "metric", name+"{*}")}
 	}
 	if v.P99 == "" {
 		v.Tail = pageLink{Text: "Show p99", Link: metricLink(form, "p99", "on")}
@@ -111,7 +111,7 @@ func (ui *UI) metricPage(ctx context.Context, form url.Values) (*renderedPage, e
 		v.PictureLink = "./plot.svg?" + withParams(form, "p99", "").Encode()
 	}
 	err := ui.fillMetricView(ctx, v, form, compare)
-	if v.Behind != "" {
+	if v.StaleNotice != "" {
 		v.PictureLink += "&read=stale"
 	}
 	status := http.StatusOK
@@ -144,7 +144,7 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 		return err
 	}
 	v.Zone = v.zone.String()
-	if v.Behind, err = ui.Reader.CatchUp(ctx, form.Get("read"), v.zone); err != nil {
+	if v.StaleNotice, err = ui.Reader.CatchUp(ctx, form.Get("read"), v.zone); err != nil {
 		return err
 	}
 	began, now := time.Now(), ui.Reader.Now()
@@ -162,7 +162,7 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 		return err
 	}
 	if !span.IsAll() {
-		v.Moves = panAndZoomLinks(form, span, marked, now.Unix())
+		v.PanAndZoom = panAndZoomLinks(form, span, marked, now.Unix())
 	}
 	if v.Unmatched, err = ui.Reader.Unmatched(ctx, parsed, false); err != nil {
 		return err
@@ -173,7 +173,7 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 		return err
 	}
 	if span.IsAll() {
-		v.Moves = panAndZoomLinks(form, g.series.Span, marked, now.Unix())
+		v.PanAndZoom = panAndZoomLinks(form, g.series.Span, marked, now.Unix())
 	}
 	v.drawGraphs(g, marked)
 	tableQuery := queryFromForm(form)
@@ -199,7 +199,7 @@ func (v *metricView) drawGraphs(g metricGraphs, marked window.Span) {
 		o.MinLabelWidth = max(g.series.LabelWidth(o), g.heatmap.LabelWidth())
 		heat := o
 		heat.Height, heat.ID = heatmapHeight, "heat"
-		v.Heat = template.HTML(g.heatmap.SVG(heat)) // safe: package plot escapes all names
+		v.Heatmap = template.HTML(g.heatmap.SVG(heat)) // safe: package plot escapes all names
 	}
 	v.Picture = template.HTML(g.series.SVG(o))
 }

@@ -33,7 +33,7 @@ type missingNodesView struct {
 	Missing, Expected int
 	From, To          string // the earlier span in which the expected nodes reported
 	Nodes             []missingNodeRow
-	Left              int    // number of missing nodes that are not listed
+	Omitted           int    // number of missing nodes that are not listed
 	Values            string // estimated number of missing values; empty if unknown
 	Bounds            string // bounds on the median for any possible missing values; empty if there are no bounds
 }
@@ -50,7 +50,7 @@ func newMissingNodesView(c *window.Completeness, zone *time.Location) *missingNo
 	for _, n := range c.MissingNodes[:min(maxMissingRows, len(c.MissingNodes))] {
 		v.Nodes = append(v.Nodes, missingNodeRow{n.Node, formatPageTime(n.LastSeen, zone)})
 	}
-	v.Left = c.Missing - len(v.Nodes)
+	v.Omitted = c.Missing - len(v.Nodes)
 	if !c.Unknown {
 		v.Values = strconv.FormatUint(c.Estimated, 10)
 	}
@@ -67,7 +67,7 @@ type nodesView struct {
 
 	Columns []columnHeader
 	Nodes   []nodeRow // the first rows in the selected order
-	Left    int       // number of nodes that are not listed
+	Omitted int       // number of nodes that are not listed
 }
 
 // nodeRow is a row of the node comparison: a node's median and its effect on the median of all
@@ -105,9 +105,9 @@ var nodeColumns = []columnSpec[window.Outlier]{
 }
 
 func newNodesView(o window.Outliers, form url.Values) *nodesView {
-	v := &nodesView{Left: max(0, len(o.List)-maxNodeRows)}
+	v := &nodesView{Omitted: max(0, len(o.List)-maxNodeRows)}
 	v.Columns = sortTable(o.List, nodeColumns, form.Get("sort"), func(by string) string { return metricLink(form, "sort", by) })
-	for _, n := range o.List[:len(o.List)-v.Left] {
+	for _, n := range o.List[:len(o.List)-v.Omitted] {
 		line := nodeRow{
 			pageLink: pageLink{Text: n.Node, Link: metricLink(form, "node", nodeParameter(n.Node))},
 			Count:    strconv.FormatUint(n.Count, 10), Share: strconv.FormatFloat(100*n.Share, 'f', 2, 64) + " %",

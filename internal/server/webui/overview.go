@@ -33,18 +33,18 @@ const (
 // overviewView is the template data for the start page.
 type overviewView struct {
 	layoutView
-	Alarms   []string // active alarms, each with its details
-	Search   string
-	Sort     string
-	Name     string // if set, the table lists the label sets of this name
-	AllNames string // URL of the same search without Name
-	Problem  string // error message if the search is invalid
-	Columns  []columnHeader
-	Metrics  []metricTableRow
-	Left     int  // number of matching rows that are not listed
-	Unsummed bool // the rows have no counts, because there are too many label sets to add up
-	Members  []memberRow
-	CanLose  int // number of voter failures that the cluster tolerates; -1 if unknown
+	Alarms            []string // active alarms, each with its details
+	Search            string
+	Sort              string
+	Name              string // if set, the table lists the label sets of this name
+	AllNames          string // URL of the same search without Name
+	Problem           string // error message if the search is invalid
+	Columns           []columnHeader
+	Metrics           []metricTableRow
+	Omitted           int  // number of matching rows that are not listed
+	CountsOmitted     bool // the rows have no counts, because there are too many label sets to add up
+	Members           []memberRow
+	FailuresTolerated int // number of voter failures that the cluster tolerates; -1 if unknown
 }
 
 type metricTableRow struct{ Name, Link, Sets, SetsLink, Count, Nodes, First, Last string }
@@ -80,9 +80,9 @@ func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*renderedPage,
 	data.Columns = sortTable(rows, metricColumns, data.Sort, func(by string) string { return "./?" + withParams(form, "sort", by).Encode() })
 	for _, row := range rows[:min(len(rows), maxPageMetrics)] {
 		data.Metrics = append(data.Metrics, newMetricTableRow(row, form))
-		data.Unsummed = data.Unsummed || row.Count == 0
+		data.CountsOmitted = data.CountsOmitted || row.Count == 0
 	}
-	data.Left = total - len(data.Metrics)
+	data.Omitted = total - len(data.Metrics)
 	for _, m := range status.GetMembers() {
 		line := newMemberRow(m)
 		if status.GetLeaderId() == "" {
@@ -90,9 +90,9 @@ func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*renderedPage,
 		}
 		data.Members = append(data.Members, line)
 	}
-	data.CanLose = -1
+	data.FailuresTolerated = -1
 	if n := status.FailuresTolerated; n != nil {
-		data.CanLose = int(*n)
+		data.FailuresTolerated = int(*n)
 	}
 	data.throttleRefresh(time.Since(began))
 	return renderTemplate("overview.html", data)

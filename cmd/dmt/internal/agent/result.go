@@ -111,7 +111,7 @@ func (a *options) finish(s cli.Streams, k *lineSink, sockets []*socket, st clien
 	refused := (*client.RefusedError)(nil)
 	if unsent != nil && r.Unsent == 0 && !errors.As(err, &refused) {
 		// All unsent values are in the spool, so this is a clean stop.
-		cli.Say(s.Err, "dmt: %v", unsent)
+		cli.Notef(s.Err, "dmt: %v", unsent)
 		err = nil
 	}
 	if bad := r.Bad.Total(); err == nil && a.readStdin && bad > 0 {

@@ -203,7 +203,7 @@ func runScenarios(ctx context.Context, s cli.Streams, opts *options) error {
 	if opts.seed == 0 {
 		opts.seed = rand.Uint64()
 	}
-	cli.Say(s.Err, "seed %d", opts.seed)
+	cli.Notef(s.Err, "seed %d", opts.seed)
 	printer := newResultPrinter(s, &opts.Output)
 	for _, sc := range list {
 		if err = opts.runScenario(ctx, s, sc, printer); err != nil {

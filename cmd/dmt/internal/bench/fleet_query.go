@@ -116,7 +116,7 @@ func (s *measuredServer) measureFirstExecution(ctx context.Context, q fleet.Quer
 	}
 	t.firstCost, t.totalWallTime, t.overlappedFlush = cost, cost.wallTime, after.isFlushing || after.flushCount != before.flushCount
 	if t.failure == nil {
-		t.firstResult, err = fleet.ParseAnswer(body)
+		t.firstResult, err = fleet.ParseResult(body)
 	}
 	return err
 }

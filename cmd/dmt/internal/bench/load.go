@@ -144,7 +144,7 @@ func (t bearerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 }
 
 func (b *scenarioRun) printProgress(format string, args ...any) {
-	cli.Say(b.streams.Err, b.scenarioName+": "+format, args...)
+	cli.Notef(b.streams.Err, b.scenarioName+": "+format, args...)
 }
 
 func (b *scenarioRun) reportResult(name string, value float64, unit, note string, args ...any) {

@@ -10,8 +10,8 @@ import (
 // make the member abort the query. It holds about 200,000 results.
 const asyncBufferBytes = 32 << 20
 
-// AsyncWriter is an asynchronous writer that buffers up to asyncBufferBytes. It must be closed; Close waits
-// until everything is written.
+// AsyncWriter is an asynchronous writer that buffers up to asyncBufferBytes. It must be closed;
+// Close waits until everything is written.
 type AsyncWriter struct {
 	to         io.Writer
 	writerDone sync.WaitGroup

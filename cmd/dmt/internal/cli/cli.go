@@ -56,16 +56,16 @@ const maxReportedLines = 20
 // ReportInvalidLine reports the nth invalid line of an input to w, unless n exceeds maxReportedLines.
 func ReportInvalidLine(w io.Writer, n int, format string, args ...any) {
 	if n <= maxReportedLines {
-		Say(w, "dmt: "+format, args...)
+		Notef(w, "dmt: "+format, args...)
 	}
 	if n == maxReportedLines {
-		Say(w, "dmt: further invalid lines are counted but not shown")
+		Notef(w, "dmt: further invalid lines are counted but not shown")
 	}
 }
 
-// Say prints a human-readable line to w, usually stderr, with control characters escaped. Write
+// Notef prints a human-readable line to w, usually stderr, with control characters escaped. Write
 // errors are ignored, because they cannot be reported anywhere.
-func Say(w io.Writer, format string, args ...any) {
+func Notef(w io.Writer, format string, args ...any) {
 	_, _ = fmt.Fprintln(w, Printable(fmt.Sprintf(format, args...)))
 }
 

@@ -28,7 +28,7 @@ type Connection struct {
 func (c *Connection) Flags(cmd *cobra.Command) {
 	c.positionalArgs = cmd.Flags().Args
 	cmd.Flags().StringSliceVar(&c.Addrs, "addr", []string{"127.0.0.1:7171"}, "comma-separated `host:port` addresses of members")
-	DurationVar(cmd.Flags(), &c.Timeout, "timeout", AnswerTimeout, "time to wait for the cluster before failing")
+	DurationVar(cmd.Flags(), &c.Timeout, "timeout", RequestTimeout, "time to wait for the cluster before failing")
 	c.Certificates.Flags(cmd)
 	cmd.Flags().Lookup("ca").Usage += "; with a token, --cert and --key are not needed"
 	c.Token.Flags(cmd)
@@ -70,8 +70,8 @@ func (c *Connection) Options() (client.Options, error) {
 	return o, err
 }
 
-// Ask opens a client, calls f with a context limited by --timeout, and closes the client.
-func (c *Connection) Ask(ctx context.Context, f func(context.Context, *client.Client) error) error {
+// WithClient opens a client, calls f with a context limited by --timeout, and closes the client.
+func (c *Connection) WithClient(ctx context.Context, f func(context.Context, *client.Client) error) error {
 	cl, err := c.Open()
 	if err != nil {
 		return err
@@ -84,13 +84,13 @@ func (c *Connection) Ask(ctx context.Context, f func(context.Context, *client.Cl
 	return c.WithAddresses(errors.Join(err, cl.Close(ctx)))
 }
 
-// AnswerTimeout is the default of --timeout. Long-running commands use it as the timeout of a
+// RequestTimeout is the default of --timeout. Long-running commands use it as the timeout of a
 // single request.
-const AnswerTimeout = 15 * time.Second
+const RequestTimeout = 15 * time.Second
 
 // WaitForMember waits until a member responds. Call it before the first request.
 func (c *Connection) WaitForMember(ctx context.Context, cl *client.Client) error {
-	ctx, cancel := context.WithTimeout(ctx, min(c.Timeout, AnswerTimeout))
+	ctx, cancel := context.WithTimeout(ctx, min(c.Timeout, RequestTimeout))
 	defer cancel()
 	err := cl.Reach(ctx)
 	c.memberResponded = err == nil

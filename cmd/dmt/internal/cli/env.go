@@ -21,9 +21,9 @@ type CommandKind string
 
 // The kinds of commands.
 const (
-	Runs    CommandKind = "runs"    // runs a service or ingests values; reads every flag from the environment
-	Asks    CommandKind = "asks"    // read-only; reads only connection and output flags from the environment
-	Changes CommandKind = "changes" // changes or checks data; reads only connection and output flags from the environment
+	Runs     CommandKind = "runs"    // runs a service or ingests values; reads every flag from the environment
+	ReadOnly CommandKind = "asks"    // read-only; reads only connection and output flags from the environment
+	Changes  CommandKind = "changes" // changes or checks data; reads only connection and output flags from the environment
 
 	// ChangesNamed is for a command that changes data if it has an argument, and only lists data
 	// otherwise.
@@ -45,7 +45,7 @@ func commandKind(cmd *cobra.Command, args []string) CommandKind {
 		case d == ChangesNamed && len(args) > 0:
 			return Changes
 		case d == ChangesNamed:
-			return Asks
+			return ReadOnly
 		case d != "":
 			return d
 		}
@@ -130,7 +130,7 @@ func ApplyDefaults(cmd *cobra.Command, args []string, stderr io.Writer) error {
 			errs = append(errs, Usagef(`%s is set, but "%s" does not take its target from the environment: pass --%s=%s if that is intended, or unset %[1]s`,
 				name, cmd.CommandPath(), f.Name, text))
 		default:
-			Say(stderr, `%s is ignored: "%s" takes --%s from the command line only`, name, cmd.CommandPath(), f.Name)
+			Notef(stderr, `%s is ignored: "%s" takes --%s from the command line only`, name, cmd.CommandPath(), f.Name)
 		}
 	})
 	errs = append(errs, applyConfigFile(cmd))

@@ -135,28 +135,28 @@ func (o ExitError) Unwrap() error { return o.Err }
 
 // ReportError prints err to w, followed by a suggested next step if there is one.
 func ReportError(w io.Writer, err error) {
-	Say(w, "dmt: %s", shortenLines(err.Error()))
+	Notef(w, "dmt: %s", shortenLines(err.Error()))
 	var leaderless leaderlessError
 	switch {
 	case errors.As(err, new(ExitError)):
 	case errors.As(err, &leaderless):
-		Say(w, "no leader: %s", leaderless.reason)
+		Notef(w, "no leader: %s", leaderless.reason)
 	case isAtCapacity(err):
-		Say(w, `"dmt status" shows the alarms, and "dmt members" the free disk space of each member.`)
+		Notef(w, `"dmt status" shows the alarms, and "dmt members" the free disk space of each member.`)
 	case denialAdvice[authFailureReason(err)] != "":
-		Say(w, "%s", denialAdvice[authFailureReason(err)])
+		Notef(w, "%s", denialAdvice[authFailureReason(err)])
 	case errors.Is(err, client.ErrUnknownMetric):
-		Say(w, `Run "dmt metrics" to list the metrics.`)
+		Notef(w, `Run "dmt metrics" to list the metrics.`)
 	case errors.Is(err, client.ErrNoData):
-		Say(w, `"dmt metrics" shows the time range of each metric, and "dmt nodes METRIC" that of each node.`)
+		Notef(w, `"dmt metrics" shows the time range of each metric, and "dmt nodes METRIC" that of each node.`)
 	case errors.Is(err, http.ErrSchemeMismatch):
-		Say(w, `The member does not use TLS: omit --cert, --key and --ca, or configure certificates on the member.`)
+		Notef(w, `The member does not use TLS: omit --cert, --key and --ca, or configure certificates on the member.`)
 	case errors.As(err, new(*tls.CertificateVerificationError)):
-		Say(w, `Check the clocks of both machines, the expiry of the member's certificate, and that --ca is the CA that signed it.`)
+		Notef(w, `Check the clocks of both machines, the expiry of the member's certificate, and that --ca is the CA that signed it.`)
 	case ExitCode(err) == ExitUnavailable:
-		Say(w, `Is a cluster running there? Set the address with --addr or DMT_ADDR, or start a cluster with "dmt local".`)
+		Notef(w, `Is a cluster running there? Set the address with --addr or DMT_ADDR, or start a cluster with "dmt local".`)
 	case ExitCode(err) == ExitUsage:
-		Say(w, "Run the command with --help for usage.")
+		Notef(w, "Run the command with --help for usage.")
 	}
 }
 

@@ -10,7 +10,7 @@ import (
 // reading it needs a slow temporary copy.
 func AnnounceConversion(s Streams, path string) {
 	if bytes := storage.MigrationBytes(path); bytes > 0 {
-		Say(s.Err, "the file is from an earlier release: reading it through a temporary copy of up to %d MiB", bytes>>20+1)
+		Notef(s.Err, "the file is from an earlier release: reading it through a temporary copy of up to %d MiB", bytes>>20+1)
 	}
 }
 

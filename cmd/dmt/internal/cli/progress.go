@@ -74,8 +74,8 @@ type progressLine struct {
 // progressInterval is the minimum time between two progress lines of one task.
 const progressInterval = 2 * time.Second
 
-// Say prints the progress of the named task, unless it is unchanged or was printed too recently.
-func (p *ProgressLines) Say(name, text string) {
+// Update prints the progress of the named task, unless it is unchanged or was printed too recently.
+func (p *ProgressLines) Update(name, text string) {
 	now := time.Now()
 	if p.lastLineByTask == nil {
 		p.startedAt, p.lastLineByTask = now, make(map[string]progressLine)
@@ -88,5 +88,5 @@ func (p *ProgressLines) Say(name, text string) {
 		return
 	}
 	p.lastLineByTask[name] = progressLine{text, now}
-	Say(p.Streams.Err, "%s: %s", name, text)
+	Notef(p.Streams.Err, "%s: %s", name, text)
 }

@@ -30,7 +30,7 @@ func (t *Token) Flags(cmd *cobra.Command) {
 	t.warnIfWorldReadable = sync.OnceFunc(func() {
 		// In a command with a log, the client logs this warning itself, in the log's format.
 		if cmd.Flags().Lookup("log-format") == nil && tokens.WorldReadable(t.File) {
-			Say(cmd.ErrOrStderr(), "warning: token file %s is readable by all users; outside a container, chmod 600 it", Printable(t.File))
+			Notef(cmd.ErrOrStderr(), "warning: token file %s is readable by all users; outside a container, chmod 600 it", Printable(t.File))
 		}
 	})
 }

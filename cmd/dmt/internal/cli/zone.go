@@ -53,7 +53,7 @@ func (o *Output) ReadQuery(r *dmtv1.QueryRequest, now time.Time) (q window.Query
 // a field for this instead.
 func (o *Output) NoteZone(to io.Writer, answer window.Answer) {
 	if answer.UTCUntil != 0 && o.Format != "json" {
-		Say(to, "steps until %s are UTC days: the buckets retained for that time are too wide to align with midnight in %s", o.Time(answer.UTCUntil), Cell(answer.Zone))
+		Notef(to, "steps until %s are UTC days: the buckets retained for that time are too wide to align with midnight in %s", o.Time(answer.UTCUntil), Cell(answer.Zone))
 	}
 }
 

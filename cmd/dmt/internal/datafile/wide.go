@@ -60,7 +60,8 @@ var (
 	// measurementWordPattern matches names that contain a word typical of measurements, such as cpu
 	// or p99.
 	measurementWordPattern = regexp.MustCompile(`(?i)^(.*[^a-z])?(t?p\d\d+|pm\d+|pct|ldavg|field|col|column|\d\d+(th|%)|min|max|avg|average|mean|median|sum|total|count|rate|cpu|load|mem|memory|disk|usage|used|free|idle|user|system|core|temp|http|read|write|rx|tx|eth|requests?|errors?|bytes|packets|latency|duration|temperature|status|code|size|id|port|pid)([^a-z].*)?$`)
-	// numberedHostPattern matches web-1, "Server 2", api-7d9f8-x2k, eu-west-1a, fra01, redis1 and web:9100.
+	// numberedHostPattern matches web-1, "Server 2", api-7d9f8-x2k, eu-west-1a, fra01, redis1 and
+	// web:9100.
 	numberedHostPattern = regexp.MustCompile(`(?i)^[\pL\x{FFFD}][\pL\x{FFFD}\d_-]*(-\pL*\d[\pL\d-]*|[ _]\d+|0\d+|:\d+)$|^\pL{4,}\d+$`)
 	// roleHostPattern matches names made of common host role words, such as db1, k8s-master or
 	// db.prod.

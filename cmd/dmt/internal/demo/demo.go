@@ -292,8 +292,8 @@ func (d *demo) restartMember(ctx context.Context, i int) error {
 	return nil
 }
 
-// checkFinalState checks that every member has the full count in a linearizable read and that all intervals
-// were correct, and prints the outcome.
+// checkFinalState checks that every member has the full count in a linearizable read and that all
+// intervals were correct, and prints the outcome.
 func (d *demo) checkFinalState(ctx context.Context) error {
 	var wrong []error
 	for i, srv := range d.servers {

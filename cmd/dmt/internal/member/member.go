@@ -119,7 +119,7 @@ func Serve(ctx context.Context, s cli.Streams, log *slog.Logger, servers ...*ser
 					return
 				}
 				_ = Shutdown([]*server.Server{srv}) // the final Shutdown returns the same error
-				cli.Say(s.Err, "%s was removed and has stopped; the others keep running", srv.Node().ID())
+				cli.Notef(s.Err, "%s was removed and has stopped; the others keep running", srv.Node().ID())
 			case <-ctx.Done():
 			}
 		})

@@ -21,7 +21,7 @@ func PrintNotes(to io.Writer, o *cli.Output, answer window.Answer) {
 	o.NoteZone(to, answer)
 	for _, note := range []string{missingNodesNote(o, answer), quarantineNote(o, answer.Quarantines)} {
 		if note != "" {
-			cli.Say(to, "%s", note)
+			cli.Notef(to, "%s", note)
 		}
 	}
 	WarnUnmatched(to, answer.Unmatched)
@@ -96,7 +96,7 @@ func quarantineNote(o *cli.Output, quarantines int) string {
 // WarnUnits prints a warning if a result merges values of different units.
 func WarnUnits(to io.Writer, answer window.Answer) {
 	if units := answer.Units; len(units) > 1 {
-		cli.Say(to, `warning: values of different units are merged (%s); select one with unit=%q, or use "dmt query --group-by unit"`,
+		cli.Notef(to, `warning: values of different units are merged (%s); select one with unit=%q, or use "dmt query --group-by unit"`,
 			cli.Printable(strings.Join(units, ", ")), units[0])
 	}
 }

@@ -25,7 +25,7 @@ func (n *CoarseNotes) Add(results []window.Result) {
 // Write prints the notes, if there are any. It omits those that the output format already conveys.
 func (n *CoarseNotes) Write(to io.Writer, o *cli.Output) {
 	if n.hasInexactExtremes && o.Format == "csv" {
-		cli.Say(to, "min and max are only bounds in some or all rows; --json shows which")
+		cli.Notef(to, "min and max are only bounds in some or all rows; --json shows which")
 	}
 	ExplainWideIntervals(to, o, &n.widths)
 }
@@ -34,7 +34,7 @@ func (n *CoarseNotes) Write(to io.Writer, o *cli.Output) {
 // output, which has fields for this.
 func ExplainWideIntervals(to io.Writer, o *cli.Output, w *display.Widths) {
 	if w.Wide() && o.Format != "json" {
-		cli.Say(to, "%s", w.Line())
+		cli.Notef(to, "%s", w.Line())
 	}
 }
 

@@ -28,14 +28,14 @@ func NoteMatches(to io.Writer, flag string, matches []window.NodeMatch) {
 		}
 		switch {
 		case m.Count == 0 && m.Pattern:
-			cli.Say(to, "warning: %s was read as a pattern and matches no node of this metric", given)
+			cli.Notef(to, "warning: %s was read as a pattern and matches no node of this metric", given)
 		case m.Count == 0:
-			cli.Say(to, "warning: %s matches no node of this metric", given)
+			cli.Notef(to, "warning: %s matches no node of this metric", given)
 		default:
-			cli.Say(to, "%s was read as a pattern and matches %s: %s", given, cli.Count(uint64(m.Count), "node"), MatchedNames(m))
+			cli.Notef(to, "%s was read as a pattern and matches %s: %s", given, cli.Count(uint64(m.Count), "node"), MatchedNames(m))
 		}
 		if m.AlsoName {
-			cli.Say(to, "warning: a node is named %s; to select only that node, add --node-syntax literal", shell.Quote(m.Text))
+			cli.Notef(to, "warning: a node is named %s; to select only that node, add --node-syntax literal", shell.Quote(m.Text))
 		}
 	}
 }

@@ -192,6 +192,6 @@ func (p *Picture) Draw(s cli.Streams, d Drawing, o plot.TerminalOptions, detail 
 	if err := os.WriteFile(p.Save, picture, 0o644); err != nil {
 		return err
 	}
-	cli.Say(s.Err, "wrote %s%s", p.Save, detail)
+	cli.Notef(s.Err, "wrote %s%s", p.Save, detail)
 	return nil
 }

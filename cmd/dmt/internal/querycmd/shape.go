@@ -25,8 +25,8 @@ func ShapeFlags(cmd *cobra.Command, r *dmtv1.QueryRequest) {
 	cli.Must(cmd.RegisterFlagCompletionFunc("stat", cobra.FixedCompletions(words, cobra.ShellCompDirectiveNoFileComp)))
 }
 
-// addCountAndStatRows adds a row for each requested count and statistic of r. Every row starts with the cells
-// in head.
+// addCountAndStatRows adds a row for each requested count and statistic of r. Every row starts with
+// the cells in head.
 func addCountAndStatRows(t *cli.Table, o *cli.Output, r window.Result, head []string) {
 	line := func(cells ...string) { t.Add(append(slices.Clone(head), cells...)...) }
 	for _, c := range r.Counts {

@@ -110,7 +110,7 @@ func TestEncoder_AgreesWithTheTestEncoder(t *testing.T) {
 func TestResult_SummaryAndDiff(t *testing.T) {
 	parse := func(data string) *Result {
 		t.Helper()
-		a, err := ParseAnswer([]byte(`{"data":` + data + `}`))
+		a, err := ParseResult([]byte(`{"data":` + data + `}`))
 		if err != nil {
 			t.Fatalf("ParseAnswer(%s): %v", data, err)
 		}
@@ -138,7 +138,7 @@ func TestResult_SummaryAndDiff(t *testing.T) {
 	f(result(graph("a", "1")), result(graph("a", "2")), "1 series, 2 points, last 1", "1 of 2 numbers differ, by up to 50 % at {pod:a} 20")
 	f(result(graph("a", "1")), result(graph("a", "NaN")), "1 series, 2 points, last 1", "1 of 2 numbers differ, by up to +Inf % at {pod:a} 20")
 	f(bins("4"), bins("3"), "1 series, 1 points, last 4", `1 of 3 numbers differ, by up to 25 % at {} 10 bin "1" to "2"`)
-	if _, err := ParseAnswer([]byte(`{"data":` + result(graph("a", "x")) + `}`)); err == nil {
+	if _, err := ParseResult([]byte(`{"data":` + result(graph("a", "x")) + `}`)); err == nil {
 		t.Error("ParseAnswer accepts a value that is not a number")
 	}
 }

@@ -40,8 +40,8 @@ type resultSeries struct {
 	Values, Histograms []rawSample
 }
 
-// ParseAnswer decodes the body of a query response with status 200.
-func ParseAnswer(body []byte) (*Result, error) {
+// ParseResult decodes the body of a query response with status 200.
+func ParseResult(body []byte) (*Result, error) {
 	var response struct {
 		Data     json.RawMessage
 		Warnings []string
