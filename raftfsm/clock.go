@@ -19,13 +19,15 @@ const maxHealthSampleAge = 5 * healthCheckInterval
 type quorumClock struct {
 	now func() time.Time // wall clock of this member
 
-	mu                sync.Mutex // guards the fields below
-	samplesByMember   map[string]clockSample
-	reportedSkewMs    int64     // skew of this member's clock, as reported by the leader
-	skewReportedAt    time.Time // time at which reportedSkewMs was received
-	lastLogClockMs    int64     // log clock at the local time lastLogClockAt
-	lastLogClockAt    time.Time
-	termFirstMedianMs int64 // first median of a quorum's clocks in this term; 0 until a quorum has reported
+	mu                     sync.Mutex // guards the fields below
+	samplesByMember        map[string]clockSample
+	skewFromLeaderReportMs int64     // skew of this member's clock, as reported by the leader
+	skewReportedAt         time.Time // time at which skewFromLeaderReportMs was received
+	lastLogClockMs         int64     // last computed log clock; lastLogClockAt is the local time of that computation
+	lastLogClockAt         time.Time
+	// median wall clock of a quorum, as first computed in this term; 0 until a quorum has reported
+	// its clocks
+	firstMedianClockInTermMs int64
 }
 
 type clockSample struct {
@@ -37,28 +39,29 @@ func newQuorumClock(now func() time.Time) *quorumClock {
 	return &quorumClock{now: now, samplesByMember: make(map[string]clockSample)}
 }
 
-// reset restarts the log clock at the time ms, as at the start of a term. It keeps the clock
-// samples of the other members, because the first round of heartbeats may precede the first entry.
+// reset restarts the log clock at the time ms, as at the start of a term. It keeps the wall clocks
+// that other members have reported, because a new leader may receive these reports before it writes
+// its first entry.
 func (c *quorumClock) reset(ms int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.lastLogClockMs, c.lastLogClockAt, c.termFirstMedianMs = ms, time.Now(), 0
+	c.lastLogClockMs, c.lastLogClockAt, c.firstMedianClockInTermMs = ms, time.Now(), 0
 }
 
-// isSynchronised reports whether the log clock logMs has caught up with the first median of a
-// quorum's wall clocks that this leader computed in its term.
-func (c *quorumClock) isSynchronised(logMs int64) bool {
+// hasCaughtUpWithQuorum reports whether the log clock logMs has reached the median wall clock of a
+// quorum. It compares with the first such median that this leader computed in its term.
+func (c *quorumClock) hasCaughtUpWithQuorum(logMs int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.termFirstMedianMs != 0 && logMs >= c.termFirstMedianMs
+	return c.firstMedianClockInTermMs != 0 && logMs >= c.firstMedianClockInTermMs
 }
 
-// ClockSettled reports, on the leader, whether the log clock is synchronised with a quorum. Early
-// in a term it may still show the time at which an outage began, so that current values would
-// appear to be from the future.
+// ClockSettled reports, on the leader, whether the log clock has caught up with the wall clocks of
+// a quorum. Right after an outage, the log clock may still show the time at which the outage began.
+// Current values would then appear to be from the future.
 func (n *Node) ClockSettled() bool {
 	_, term := n.db.Applied()
-	return term == n.raft.CurrentTerm() && n.clock.isSynchronised(n.db.ClockMs())
+	return term == n.raft.CurrentTerm() && n.clock.hasCaughtUpWithQuorum(n.db.ClockMs())
 }
 
 // addSample records the wall clock of another member, from an RPC that was sent at sentAt and has
@@ -107,8 +110,8 @@ func (c *quorumClock) nowMs(others []string, logMs int64) int64 {
 	ms := c.lastLogClockMs + now.Sub(c.lastLogClockAt).Milliseconds()
 	if median, ok := c.medianWallClock(own, others); ok {
 		ms = median.unixMs
-		if c.termFirstMedianMs == 0 {
-			c.termFirstMedianMs = ms
+		if c.firstMedianClockInTermMs == 0 {
+			c.firstMedianClockInTermMs = ms
 		}
 	}
 	ms = max(ms, logMs)

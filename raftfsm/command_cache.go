@@ -25,9 +25,9 @@ import (
 // retryAgeContextKey is the context key for the time since the first attempt of a retried command.
 type retryAgeContextKey struct{}
 
-// Repeated marks ctx as the retry of an admin command whose first attempt was made since ago.
-// Delete, Quarantine, Remove and SetClock then include the effects of earlier attempts in their
-// results.
+// Repeated marks ctx as the retry of an admin command. The argument since is the time that has
+// passed since the first attempt. Delete, Quarantine, Remove and SetClock then include the effects
+// of earlier attempts in their results.
 func Repeated(ctx context.Context, since time.Duration) context.Context {
 	return context.WithValue(ctx, retryAgeContextKey{}, since)
 }
@@ -37,10 +37,10 @@ func IsRepeated(ctx context.Context) bool { return ctx.Value(retryAgeContextKey{
 
 // appliedCommand is an admin command in the command cache.
 type appliedCommand struct {
-	cacheKey string // identifies the command by its content; see deleteCacheKey
-	index    uint64
-	clockMs  int64            // log clock when the command was applied
-	removal  *storage.Removal // result of a delete or quarantine; nil for other commands
+	cacheKey                 string // text of the command's kind and arguments, which is equal for all attempts of a command
+	index                    uint64
+	clockMs                  int64            // log clock when the command was applied
+	deleteOrQuarantineResult *storage.Removal // result of a delete or quarantine; nil for other commands
 }
 
 // Cache keys omit the command's time span, because a span such as "the last hour" differs between
@@ -58,24 +58,25 @@ func removeMemberCacheKey(id string) string { return fmt.Sprintf("remove %q", id
 const (
 	maxCachedCommands = 32 // capacity of the command cache
 
-	// retrySlack is how much further back the cache is searched for the first attempt of a retried
-	// command. It allows for a lagging log clock and the latency of the request.
-	retrySlack = tickInterval + time.Second
+	// retrySearchMargin widens the search for earlier attempts of a retried admin command. The
+	// search starts this long before the reported time of the first attempt, to allow for a lagging
+	// log clock and for network latency.
+	retrySearchMargin = tickInterval + time.Second
 )
 
 // commandCache holds the admin commands that this member applied most recently, with their results.
 type commandCache struct {
-	mu                  sync.Mutex // guards the fields below
-	commands            []appliedCommand
-	hasAllCommandsSince time.Time // commands applied before this time may be missing from the cache
+	mu                sync.Mutex // guards the fields below
+	commands          []appliedCommand
+	completeSinceTime time.Time // commands applied before this time may be missing from the cache
 }
 
-// markIncomplete records that the cache may lack commands that were applied up to now, as after a
-// start or a snapshot install. It keeps the cached commands.
-func (c *commandCache) markIncomplete() {
+// markEarlierCommandsUnknown records that the cache may lack commands that were applied up to now,
+// as after a start or a snapshot install. It keeps the cached commands.
+func (c *commandCache) markEarlierCommandsUnknown() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.hasAllCommandsSince = time.Now()
+	c.completeSinceTime = time.Now()
 }
 
 func (c *commandCache) add(o appliedCommand) {
@@ -99,15 +100,15 @@ func (c *commandCache) recordEntry(e *storage.Entry, outcomes []storage.Outcome)
 		return
 	}
 	if len(outcomes) > 0 {
-		o.removal = outcomes[0].Removal
+		o.deleteOrQuarantineResult = outcomes[0].Removal
 	}
-	if r := o.removal; r == nil || !r.Refused && !r.Full {
+	if r := o.deleteOrQuarantineResult; r == nil || !r.Refused && !r.Full {
 		c.add(o)
 	}
 }
 
-// recordRemovedMembers caches a "remove member" command for each member ID that is in the list
-// before but not in the list after.
+// recordRemovedMembers compares the member IDs before and after a configuration change. It caches a
+// "remove member" command for each ID that the change removed.
 func (c *commandCache) recordRemovedMembers(before, after []string, index uint64, clockMs int64) {
 	for _, id := range before {
 		if !slices.Contains(after, id) {
@@ -137,13 +138,13 @@ func (n *Node) earlierAttemptsOfCommand(ctx context.Context, key string, index u
 	if !ok {
 		return nil, false
 	}
-	from := n.db.ClockMs() - (since + retrySlack).Milliseconds()
+	from := n.db.ClockMs() - (since + retrySearchMargin).Milliseconds()
 	n.commandCache.mu.Lock()
 	defer n.commandCache.mu.Unlock()
 	done = slices.DeleteFunc(slices.Clone(n.commandCache.commands), func(o appliedCommand) bool {
 		return o.cacheKey != key || o.index >= index || o.clockMs < from
 	})
-	return done, time.Since(n.commandCache.hasAllCommandsSince) <= since
+	return done, time.Since(n.commandCache.completeSinceTime) <= since
 }
 
 // isRetryOfAppliedCommand reports whether ctx is a retry and an earlier attempt of the command is

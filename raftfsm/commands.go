@@ -86,8 +86,8 @@ func (n *Node) SetClock(ctx context.Context, toMs int64) error {
 		return clockErrorf("the log clock is at %s and cannot be set back to %s: %v", at(c.LogMs), at(toMs), err)
 	}
 	if _, err := n.submitCommand(ctx, codec.KindSetClock, &proposal{
-		encodeCommand:        func(clockMs int64) []byte { return codec.EncodeSetClock(clockMs, toMs) },
-		afterExclusiveCommit: func() { n.clock.reset(n.db.ClockMs()) },
+		encodeCommand:     func(clockMs int64) []byte { return codec.EncodeSetClock(clockMs, toMs) },
+		afterRunningAlone: func() { n.clock.reset(n.db.ClockMs()) },
 	}); err != nil {
 		return err
 	}

@@ -22,8 +22,8 @@ type Delete struct {
 	// Span may be absolute or relative to the current time. Selecting all time and all nodes
 	// deletes the whole metric.
 	Span window.Span
-	// Align selects whether Span is rejected or widened if it cuts through a bucket. The buckets
-	// are those of the finest tier that still has per-node rows for the span.
+	// Align selects whether Span is rejected or widened if it starts or ends inside a bucket. The
+	// bucket width is taken from the finest tier that still has node rows for the span.
 	Align window.Align
 }
 
@@ -40,8 +40,8 @@ type Deleted struct {
 	// Known is set if the same quarantine or release was already in effect, so the command changed
 	// nothing.
 	Known bool
-	// Matches has an entry for each element of Delete.Nodes that was interpreted as a pattern, or
-	// that matches no node.
+	// Matches reports which nodes the names and patterns in Delete.Nodes selected. It omits a plain
+	// name that matches a node.
 	Matches []window.NodeMatch
 }
 
@@ -81,8 +81,8 @@ func (n *Node) Delete(ctx context.Context, d Delete) (Deleted, error) {
 // patterns.
 func (n *Node) resolveNodePatterns(ctx context.Context, d *storage.Deletion, syntax window.NodeSyntax) ([]window.NodeMatch, error) {
 	if syntax == window.AutoNodes && slices.ContainsFunc(d.Nodes, window.AmbiguousNode) {
-		// A new leader may not have applied the node's first values yet. It would then not know the
-		// node, and would interpret its name as a pattern.
+		// A text such as worker[1] counts as a name only if that node exists. A new leader may not
+		// have applied the node's first values yet, so wait until its state is up to date.
 		if !n.IsLeader() {
 			return nil, n.notLeaderError()
 		}
@@ -109,12 +109,12 @@ type removalCommand struct {
 	verbForErrors        string // "deleted", "quarantined" or "released", for error messages
 	align                window.Align
 	deletesWholeMetric   bool // the whole metric is deleted, so the span needs no alignment
-	allowExpiredNodeRows bool // accept a span with values whose node rows have expired
-	// identifies the command by its content, to find earlier attempts in the command cache
+	allowExpiredNodeRows bool // the command may proceed even if some node rows in its span have expired
+	// key under which the command cache holds earlier attempts of the same command
 	cacheKey string
 	encode   func(clockMs int64) []byte
 
-	nodeMatches []window.NodeMatch // copied to Deleted.Matches
+	nodeMatches []window.NodeMatch // nodes that each name or pattern selected, for Deleted.Matches
 }
 
 // commitRemoval aligns the span of a delete, quarantine or release to whole buckets, commits the
@@ -150,7 +150,7 @@ func (n *Node) commitRemoval(ctx context.Context, deletion *storage.Deletion, o 
 		removals := []*storage.Removal{res}
 		earlier, incomplete := n.earlierAttemptsOfCommand(ctx, o.cacheKey, out.Index)
 		for _, before := range earlier {
-			removals = append(removals, before.removal)
+			removals = append(removals, before.deleteOrQuarantineResult)
 		}
 		wait, cancel := context.WithTimeout(ctx, removalCountTimeout)
 		defer cancel()
@@ -164,15 +164,17 @@ func (n *Node) commitRemoval(ctx context.Context, deletion *storage.Deletion, o 
 			done.add(&removed)
 			done.Known = done.Known && r.Known
 		}
-		if incomplete && done.Values == 0 { // an earlier attempt may have removed all values
+		// This retry removed nothing, but an earlier attempt that is missing from the cache may
+		// have removed values.
+		if incomplete && done.Values == 0 {
 			done.Known, done.Uncounted = false, true
 		}
 		return done, nil
 	}
 }
 
-// add accumulates the counts of another attempt of the same command. All attempts cover the same
-// nodes, so the number of nodes is the maximum, not the sum.
+// add adds the numbers of values and rows that one attempt of a retried command removed. All
+// attempts cover the same nodes, so the number of nodes is the maximum, not the sum.
 func (d *Deleted) add(r *storage.Removed) {
 	d.Values, d.Aside, d.Rows, d.Nodes = d.Values+r.Values, d.Aside+r.Aside, d.Rows+r.Rows, max(d.Nodes, r.Nodes)
 	d.Lost = append(d.Lost, r.Lost...)
@@ -182,8 +184,8 @@ func (d *Deleted) add(r *storage.Removed) {
 // if the values in that span cannot be deleted or quarantined.
 func (n *Node) alignDeleteSpan(ctx context.Context, d *storage.Deletion, requested window.Span, o removalCommand) error {
 	d.Span = requested
-	// Wait for earlier deletes and quarantines of this metric, so that a flush never executes two
-	// at once.
+	// Wait until earlier deletes and quarantines of this metric are finished. A flush must not
+	// execute two such commands for one metric.
 	if err := n.db.Settled(ctx, window.Metric(d.Metric)); err != nil || o.deletesWholeMetric {
 		return err
 	}

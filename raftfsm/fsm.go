@@ -26,9 +26,9 @@ type fsm struct {
 	// beforeSnapshotInstall is called before a snapshot that ends at index replaces the state.
 	beforeSnapshotInstall func(index uint64) error
 
-	// onDataLoss is called with the cause when a received snapshot lacks batches that the local
-	// state has.
-	onDataLoss func(error)
+	// onSnapshotLacksBatches is called with the error if a snapshot from the leader lacks batches
+	// that this member has applied.
+	onSnapshotLacksBatches func(error)
 
 	// onVerifyEntry is called after a Verify entry is applied and before the next entry is.
 	onVerifyEntry func(id VerificationID, index uint64)
@@ -114,8 +114,8 @@ func (f *fsm) stopWithError(err error) error {
 }
 
 // advanceAppliedIndex raises the applied index to the index of a snapshot that Raft is taking. The
-// skipped entries are Raft's no-ops and barriers, which never reach the state machine and do not
-// change the content.
+// two indexes differ if the log ends with Raft's no-op or barrier entries. Those entries never
+// reach the state machine, and change no data.
 func (f *fsm) advanceAppliedIndex(index, term uint64, conf raft.Configuration) {
 	f.lock()
 	defer f.unlock()
@@ -126,13 +126,13 @@ func (f *fsm) advanceAppliedIndex(index, term uint64, conf raft.Configuration) {
 
 // Snapshot returns a raft.FSMSnapshot that only flushes, because the state file itself is the
 // snapshot.
-func (f *fsm) Snapshot() (raft.FSMSnapshot, error) { return flushingSnapshot{}, nil }
+func (f *fsm) Snapshot() (raft.FSMSnapshot, error) { return stateFileFSMSnapshot{}, nil }
 
-type flushingSnapshot struct{}
+type stateFileFSMSnapshot struct{}
 
 // Persist flushes the state. Raft truncates the log afterwards, so the state file must then contain
 // all entries up to the index of the sink.
-func (flushingSnapshot) Persist(sink raft.SnapshotSink) error {
+func (stateFileFSMSnapshot) Persist(sink raft.SnapshotSink) error {
 	k, ok := sink.(*snapshotSink)
 	if !ok {
 		return fmt.Errorf("raftfsm: unexpected snapshot sink type %T", sink)
@@ -140,7 +140,7 @@ func (flushingSnapshot) Persist(sink raft.SnapshotSink) error {
 	return k.flush(context.Background())
 }
 
-func (flushingSnapshot) Release() {}
+func (stateFileFSMSnapshot) Release() {}
 
 // Restore installs a received snapshot. If it fails, Raft continues with the old state, so the old
 // state stays intact until the snapshot is verified.
@@ -159,7 +159,7 @@ func (f *fsm) Restore(rc io.ReadCloser) error {
 	defer r.discard()
 	err := f.db.CoveredBy(r.path)
 	if errors.Is(err, storage.ErrForgotten) {
-		f.onDataLoss(err)
+		f.onSnapshotLacksBatches(err)
 	}
 	if err == nil {
 		err = f.beforeSnapshotInstall(r.meta.Index)
@@ -167,15 +167,15 @@ func (f *fsm) Restore(rc io.ReadCloser) error {
 	if err != nil {
 		return fmt.Errorf("raftfsm: restore snapshot at %d: %w", r.meta.Index, err)
 	}
-	f.logStore.snapshotInstallSeq.Add(1)
-	defer f.logStore.snapshotInstallSeq.Add(1)
+	f.logStore.snapshotInstallSeqlock.Add(1)
+	defer f.logStore.snapshotInstallSeqlock.Add(1)
 	f.lock()
 	err = f.db.Replace(r.path)
 	f.unlock()
 	if err != nil {
 		return fmt.Errorf("raftfsm: restore snapshot at %d: %w", r.meta.Index, err)
 	}
-	if err := f.logStore.alignToSnapshot(r.meta.Index, r.meta.Term); err != nil {
+	if err := f.logStore.reconcileLogWithSnapshot(r.meta.Index, r.meta.Term); err != nil {
 		return fmt.Errorf("raftfsm: restore snapshot at %d: %w", r.meta.Index, err)
 	}
 	f.onSnapshotInstalled()

@@ -18,9 +18,9 @@ const maxMissingProducers = 1 << 16
 
 // missingBatchTable tracks the producers whose acknowledged batches are missing on the leader.
 type missingBatchTable struct {
-	mu               sync.Mutex // guards the fields below
-	reportByProducer map[storage.ProducerID]acknowledgedSeqReport
-	alarmRaised      bool // the alarm is active and has been logged
+	mu                 sync.Mutex // guards the fields below
+	ackedSeqByProducer map[storage.ProducerID]acknowledgedSeqReport
+	alarmRaised        bool // the alarm is active and has been logged
 }
 
 type acknowledgedSeqReport struct {
@@ -28,26 +28,26 @@ type acknowledgedSeqReport struct {
 	reportedAtMs    int64 // log clock when the producer reported highestAckedSeq
 }
 
-// Acknowledged records a producer's report that all its batches up to sequence number upTo were
+// Acknowledged checks a producer's claim that all its batches up to sequence number upTo were
 // acknowledged. If the state lacks any of these batches, an alarm is raised until they arrive.
 //
-// Call it on the leader after the batch that carried the report has been applied, so that the state
-// includes every write acknowledged before the report.
+// Call Acknowledged on the leader, after the batch that carried the claim has been applied. The
+// state then includes every write that was acknowledged before the claim.
 func (n *Node) Acknowledged(id storage.ProducerID, upTo uint64) {
 	missing := n.db.Unsettled(id, upTo)
 	if missing == 0 {
-		return // describeMissingBatches will drop any earlier record of this producer
+		return // if this producer had missing batches before, describeMissingBatches will forget them
 	}
 	f := &n.missingBatches
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.reportByProducer == nil {
-		f.reportByProducer = make(map[storage.ProducerID]acknowledgedSeqReport)
+	if f.ackedSeqByProducer == nil {
+		f.ackedSeqByProducer = make(map[storage.ProducerID]acknowledgedSeqReport)
 	}
-	if _, ok := f.reportByProducer[id]; !ok && len(f.reportByProducer) >= maxMissingProducers {
+	if _, ok := f.ackedSeqByProducer[id]; !ok && len(f.ackedSeqByProducer) >= maxMissingProducers {
 		return
 	}
-	f.reportByProducer[id] = acknowledgedSeqReport{upTo, n.db.ClockMs()}
+	f.ackedSeqByProducer[id] = acknowledgedSeqReport{upTo, n.db.ClockMs()}
 	if !f.alarmRaised {
 		f.alarmRaised = true
 		n.log.Error("acknowledged batches are missing: members have lost data", "producer", id, "missing", missing, "acknowledged", upTo)
@@ -60,15 +60,15 @@ func (n *Node) describeMissingBatches() string {
 	f := &n.missingBatches
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	// A producer whose last report is older than this may have expired from the deduplication
-	// table.
+	// The deduplication table expires idle producers, whose batches would then seem to be missing.
+	// So forget a producer that has not reported since this time.
 	old := n.db.ClockMs() - storage.SeenHorizon.Milliseconds()
 	var all, most uint64
 	var worst storage.ProducerID
-	for id, a := range f.reportByProducer {
+	for id, a := range f.ackedSeqByProducer {
 		missing := n.db.Unsettled(id, a.highestAckedSeq)
 		if missing == 0 || a.reportedAtMs < old {
-			delete(f.reportByProducer, id)
+			delete(f.ackedSeqByProducer, id)
 			continue
 		}
 		all += missing
@@ -76,7 +76,7 @@ func (n *Node) describeMissingBatches() string {
 			most, worst = missing, id
 		}
 	}
-	if len(f.reportByProducer) == 0 {
+	if len(f.ackedSeqByProducer) == 0 {
 		if f.alarmRaised {
 			f.alarmRaised = false
 			n.log.Info("no acknowledged batches are missing any more")
@@ -84,7 +84,7 @@ func (n *Node) describeMissingBatches() string {
 		return ""
 	}
 	text := fmt.Sprintf("%d acknowledged batches of producer %v are missing", most, worst)
-	switch others := len(f.reportByProducer) - 1; others {
+	switch others := len(f.ackedSeqByProducer) - 1; others {
 	case 0:
 	case 1:
 		text += fmt.Sprintf(", and %d of another producer", all-most)

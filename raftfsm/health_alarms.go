@@ -53,9 +53,10 @@ func AlarmNames() []string {
 // before the alarm clock_skew is raised.
 const clockSkewAlarmThreshold = time.Minute
 
-// ownAlarms returns the alarms that this member raises, except the alarms about single voters, which
-// checkVoterHealth returns. An alarm name may appear several times with different texts.
-func (n *Node) ownAlarms(s Status) []Alarm {
+// alarmsExceptVoterHealth returns the alarms that this member raises, except the alarms about
+// single voters, which checkVoterHealth returns. An alarm name may appear several times with
+// different texts.
+func (n *Node) alarmsExceptVoterHealth(s Status) []Alarm {
 	var alarms []Alarm
 	raise := func(name, text string) { alarms = append(alarms, Alarm{name, text}) }
 	if n.memberHealth.diskFullError() != nil {
@@ -78,7 +79,7 @@ func (n *Node) ownAlarms(s Status) []Alarm {
 	if text := n.describeMissingBatches(); text != "" && n.raft.State() == raft.Leader {
 		raise(alarmMissing, text)
 	}
-	if n.hasOldMember() {
+	if n.hasMemberOnOlderVersion() {
 		raise("old_member", "")
 	}
 	if _, held := n.db.ClockHeld(); held {

@@ -6,9 +6,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// maxLeaderClockSkew is how far a leader's wall clock may deviate from the median of a quorum. The
-// log clock is unaffected by skew, but the server also uses the leader's wall clock, for example to
-// check the age of values.
+// maxLeaderClockSkew is how far a leader's wall clock may deviate from the median wall clock of a
+// quorum. The limit is needed because the server uses the leader's wall clock, for example to check
+// the age of values. The log clock itself is unaffected by skew.
 const maxLeaderClockSkew = time.Minute
 
 // skewFromMedian returns the offset of the local wall clock from the median of a quorum, and the ID
@@ -46,7 +46,7 @@ func (n *Node) clockSkewMsOf(server raft.ServerID) (ms int64, known bool) {
 		if quorum {
 			return own.Milliseconds(), true
 		}
-		return n.clock.reportedSkewMs, time.Since(n.clock.skewReportedAt) < maxHealthSampleAge
+		return n.clock.skewFromLeaderReportMs, time.Since(n.clock.skewReportedAt) < maxHealthSampleAge
 	}
 	sample := n.clock.samplesByMember[string(server)]
 	since := time.Since(sample.sampledAt)
@@ -65,12 +65,13 @@ func (n *Node) ClockSkewAt(address string) (ms int64, known bool) {
 	return 0, false
 }
 
-// HearClockSkew records the skew of this member's clock as measured by the leader. The leader sends
-// an offset rather than a time, because an offset stays correct if the message is delayed.
+// HearClockSkew records how far this member's wall clock is from the median of a quorum, as
+// measured by the leader. The leader sends an offset rather than a time, because an offset stays
+// correct if the message is delayed.
 func (n *Node) HearClockSkew(ms int64) {
 	n.clock.mu.Lock()
 	defer n.clock.mu.Unlock()
-	n.clock.reportedSkewMs, n.clock.skewReportedAt = ms, time.Now()
+	n.clock.skewFromLeaderReportMs, n.clock.skewReportedAt = ms, time.Now()
 }
 
 // checkClockSkew runs on the leader. If the leader's wall clock is more than maxLeaderClockSkew off the

@@ -22,7 +22,7 @@ import (
 //   - Full: replication to a voter that is low on space is suspended (checkDiskSpace).
 //   - Slow: a leader with a slow disk transfers leadership (checkDiskLatency).
 //   - Stalled: a leader whose append hangs stops sending heartbeats, so that another member
-//     is elected (leaderGuardTransport).
+//     is elected (diskHealthCheckingTransport).
 
 var errSuspended = errors.New("raftfsm: replication suspended: the member is low on disk space")
 
@@ -117,9 +117,10 @@ func (n *Node) isLowOnDisk() bool {
 	return free >= 0 && free < n.o.MinFreeDisk
 }
 
-// lacksDiskForTotals reports whether less than twice Options.MinFreeDisk is free. Storage then
-// stops building totals, so that totals never push the free space below MinFreeDisk.
-func (n *Node) lacksDiskForTotals() bool {
+// isDiskTooFullToBuildTotals reports whether the free disk space is below twice
+// Options.MinFreeDisk. Storage then stops building totals (pre-aggregated metrics), so that they
+// never push the free space below MinFreeDisk.
+func (n *Node) isDiskTooFullToBuildTotals() bool {
 	free := n.o.freeDiskBytes(n.dir)
 	return free >= 0 && free/2 < n.o.MinFreeDisk
 }
@@ -155,10 +156,10 @@ func freeDiskBytes(path string) int64 {
 	return free
 }
 
-// Every write waits for the leader's disk, but only for the fastest followers. A leader whose
-// appends take slowAppendThreshold or longer therefore transfers leadership if a quorum of followers is
-// faster by a factor of minSpeedup. Larger values keep a slow leader in place; smaller values
-// replace a leader whose disk is merely busy.
+// A slow disk on the leader delays every write, while one slow follower does not. So a leader
+// transfers leadership if its log appends take at least slowAppendThreshold, and a quorum of
+// followers appends minSpeedup times faster. Larger values keep a slow leader in place; smaller
+// values replace a leader whose disk is merely busy.
 const (
 	slowAppendThreshold = 100 * time.Millisecond
 	minSpeedup          = 5
@@ -167,27 +168,27 @@ const (
 // appendLatency tracks the minimum duration of a log append over periods of two seconds. The
 // minimum ignores appends that were delayed by a flush. Raft appends from a single goroutine.
 type appendLatency struct {
-	periodStart      time.Duration // start of the current period, as the time since the log was opened
-	currentMin       time.Duration // shortest append of the current period; 0 before its first append
-	previousMinNanos atomic.Int64  // shortest append of the previous period; 0 if unknown
+	periodStart              time.Duration // start of the current period, as the time since the log was opened
+	minOfCurrentPeriod       time.Duration // shortest append of the current period; 0 before its first append
+	minOfPreviousPeriodNanos atomic.Int64  // shortest append of the previous period; 0 if unknown
 }
 
 func (l *appendLatency) observe(began, ended time.Duration) {
-	if l.currentMin == 0 {
-		l.periodStart, l.currentMin = began, ended-began
-		return // publish nothing yet: a single sample may be an outlier
+	if l.minOfCurrentPeriod == 0 {
+		l.periodStart, l.minOfCurrentPeriod = began, ended-began
+		return // this append starts a new measurement period; alone it may be an outlier, so do not publish it
 	}
-	l.currentMin = min(l.currentMin, ended-began)
+	l.minOfCurrentPeriod = min(l.minOfCurrentPeriod, ended-began)
 	if ended-l.periodStart >= 2*time.Second {
-		l.previousMinNanos.Store(int64(l.currentMin))
-		l.currentMin = 0
+		l.minOfPreviousPeriodNanos.Store(int64(l.minOfCurrentPeriod))
+		l.minOfCurrentPeriod = 0
 	}
 }
 
 // checkDiskLatency transfers leadership if the leader's disk is much slower than the disks of a
 // quorum.
 func (n *Node) checkDiskLatency(servers []raft.Server) {
-	own := time.Duration(n.logStore.appendLatency.previousMinNanos.Load())
+	own := time.Duration(n.logStore.appendLatency.minOfPreviousPeriodNanos.Load())
 	voters, faster := 0, 0
 	var fastest raft.ServerID
 	least := own / minSpeedup
@@ -246,17 +247,17 @@ func (n *Node) isActiveLeader() bool {
 	return n.raft.State() == raft.Leader && !n.logStore.isAppendStalled()
 }
 
-// leaderGuardTransport blocks requests that a leader must not send. A leader with a stalled disk
-// sends nothing, so that the followers hold an election. Raft's main loop hangs in the append
+// diskHealthCheckingTransport blocks requests that a leader must not send. A leader with a stalled
+// disk sends nothing, so that the followers hold an election. Raft's main loop hangs in the append
 // meanwhile, and steps down once the append returns. Voters that are low on disk space receive only
 // heartbeats; see checkDiskSpace.
-type leaderGuardTransport struct {
+type diskHealthCheckingTransport struct {
 	raft.Transport
 	preVote raft.WithPreVote
 	node    *Node
 }
 
-func (t leaderGuardTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t diskHealthCheckingTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	if t.node.logStore.isAppendStalled() {
 		return errStalled
 	}
@@ -276,11 +277,11 @@ func (t leaderGuardTransport) AppendEntries(id raft.ServerID, to raft.ServerAddr
 // append. In hashicorp/raft 1.7.3 a pipeline can deadlock after a follower rejects a request;
 // replication then stops and Shutdown hangs. Throughput is unaffected, because entries that arrive
 // while Raft waits share the next append.
-func (t leaderGuardTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
+func (t diskHealthCheckingTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
 
-func (t leaderGuardTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+func (t diskHealthCheckingTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
 	if t.node.logStore.isAppendStalled() {
 		return errStalled
 	}
@@ -291,8 +292,8 @@ func (t leaderGuardTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAd
 }
 
 // RequestPreVote implements raft.WithPreVote.
-func (t leaderGuardTransport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+func (t diskHealthCheckingTransport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
 	return t.preVote.RequestPreVote(id, to, req, resp)
 }
 
-func (t leaderGuardTransport) Close() error { return closeTransport(t.Transport) }
+func (t diskHealthCheckingTransport) Close() error { return closeTransport(t.Transport) }

@@ -287,7 +287,7 @@ func TestStall_LeaderLosesLeadership(t *testing.T) {
 func TestTransport_SendsNoEntriesOfALaterTerm(t *testing.T) {
 	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
 		req := &raft.AppendEntriesRequest{Term: 8, Entries: []*raft.Log{{Index: 1, Term: 8}, {Index: 2, Term: 9}}}
-		if err := c.leader().running().transport.AppendEntries("b", "b:1", req, new(raft.AppendEntriesResponse)); !errors.Is(err, errEntriesFromLaterTerm) {
+		if err := c.leader().running().raftTransport.AppendEntries("b", "b:1", req, new(raft.AppendEntriesResponse)); !errors.Is(err, errEntriesFromLaterTerm) {
 			t.Errorf("an entry of term 9 under term 8: %v, want errDeposed", err)
 		}
 	})

@@ -61,7 +61,7 @@ func (n *Node) Status() Status {
 		LastIndex: n.raft.LastIndex(), FlushedIndex: flushed.Index, ClockMs: n.db.ClockMs(),
 		Members: n.Members(), DataBytes: n.db.SizeBytes(), HeadBytes: head,
 		Quarantines: n.db.Stats().Quarantines,
-		LogBytes:    bytes, LogEntries: entries, LogHolds: n.laggingPeers.listRetained(), FreeDiskBytes: n.o.freeDiskBytes(n.dir),
+		LogBytes:    bytes, LogEntries: entries, LogHolds: n.laggingPeers.listLogRetainedPerPeer(), FreeDiskBytes: n.o.freeDiskBytes(n.dir),
 	}
 	if c, ok := n.db.Cluster(); ok {
 		s.Precision, s.Tiers, s.ClusterFormat = c.Precision, c.Tiers, c.Format
@@ -72,10 +72,10 @@ func (n *Node) Status() Status {
 	default:
 		s.WaitingFor = n.notReadyReason()
 	}
-	s.HeldBack = n.blockedEntryKinds()
+	s.HeldBack = n.entryKindsAwaitingUpgrade()
 	var voters []Alarm
 	voters, s.FailuresTolerated = n.checkVoterHealth(&s)
-	for _, a := range append(n.ownAlarms(s), voters...) {
+	for _, a := range append(n.alarmsExceptVoterHealth(s), voters...) {
 		if !slices.Contains(s.Alarms, a.Name) {
 			s.Alarms = append(s.Alarms, a.Name)
 		}

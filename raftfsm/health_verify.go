@@ -64,9 +64,13 @@ type MemberVerification struct {
 	ID, Address string
 	UUID        string // ID of the data directory; empty if the member is too old to report it
 	Phase       Phase
-	Index       uint64        // index of the Verify entry; in PhaseWaiting and PhaseSkipped, the member's applied index
-	Hash        string        // hash of the logical content in hex; empty until computed
-	Differs     bool          // Hash differs from the most common hash of all members, or no hash is the most common
+	// Index is the log index of the Verify entry. In PhaseWaiting and PhaseSkipped it is the
+	// member's applied index instead.
+	Index uint64
+	Hash  string // hash of the logical content in hex; empty until computed
+	// Differs is set if this member's Hash is not the most common hash among the members, or if
+	// several hashes are tied for most common.
+	Differs     bool
 	Rows        uint64        // rows hashed so far
 	Records     uint64        // records of the state file checked so far
 	Damaged     []Damage      // the first corrupt records found
@@ -158,7 +162,7 @@ func (n *Node) beginVerification(id VerificationID, index uint64) {
 	pin, err := n.db.Pin(ctx)
 	if err == nil && pin.Index() != index {
 		pin.Close()
-		err = fmt.Errorf("raftfsm: cannot open a snapshot at the index to verify: the state is at index %d", pin.Index())
+		err = fmt.Errorf("raftfsm: cannot verify the state as of the Verify entry: the state is at index %d instead", pin.Index())
 	}
 	if err != nil {
 		n.verifications.updateResult(v, newFailedResultSetter(err))
@@ -166,7 +170,7 @@ func (n *Node) beginVerification(id VerificationID, index uint64) {
 		return
 	}
 	n.log.Info("verification begins", "verification", id.String(), "index", index)
-	started := n.raftCallers.start(func() {
+	started := n.goroutinesUsingRaft.start(func() {
 		defer cancel()
 		n.runVerification(ctx, v, pin)
 	})
@@ -248,10 +252,9 @@ func (t *verificationTracker) latestResult() (id VerificationID, found MemberVer
 // HandleVerification returns this member's result of a verification to a peer. For an unknown ID it
 // returns PhaseWaiting with the log index that this member has applied.
 func (n *Node) HandleVerification(id VerificationID) MemberVerification {
-	// The caller reports a member as skipped if its index is past the Verify entry but it has no
-	// result. To avoid a false report, read the index before the result. Take the index from the
-	// log store, because the applied index of storage advances before the verification is
-	// registered.
+	// The caller concludes that this member skipped the verification if the returned index is past
+	// the Verify entry and there is no result. So read the index first, and the result second. Do
+	// not use the applied index of storage, which advances before the verification is registered.
 	index := n.logStore.Committed()
 	last, found, ok := n.verifications.latestResult()
 	if !ok || last != id {
@@ -327,10 +330,10 @@ func (v *Verification) computeVerdict() {
 			most = max(most, hashes[m.Hash])
 		}
 	}
-	leaders := 0 // number of distinct hashes that are tied for most common
+	tiedHashCount := 0 // number of distinct hashes that are tied for most common
 	for _, count := range hashes {
 		if count == most {
-			leaders++
+			tiedHashCount++
 		}
 	}
 	v.Verdict = VerdictVerified
@@ -342,7 +345,7 @@ func (v *Verification) computeVerdict() {
 	}
 	for i := range v.Members {
 		m := &v.Members[i]
-		m.Differs = m.Hash != "" && m.Phase != PhaseSkipped && len(hashes) > 1 && (leaders > 1 || hashes[m.Hash] < most)
+		m.Differs = m.Hash != "" && m.Phase != PhaseSkipped && len(hashes) > 1 && (tiedHashCount > 1 || hashes[m.Hash] < most)
 		switch {
 		case m.Phase.isRunning():
 			worst(VerdictRunning)

@@ -19,7 +19,8 @@ const (
 type verificationFaults struct {
 	mu             sync.Mutex
 	faultsByMember map[string]memberFaults // keyed by member ID
-	lastFinalID    VerificationID          // latest verification whose result can no longer change
+	// ID of the latest verification whose results are complete and need no further polling
+	lastFinishedVerificationID VerificationID
 }
 
 type memberFaults struct{ fileCorrupt, hashDiffers bool }
@@ -29,12 +30,12 @@ type memberFaults struct{ fileCorrupt, hashDiffers bool }
 // may be gone by the time one of them becomes the leader.
 func (n *Node) watchVerifications() {
 	id, _, ok := n.verifications.latestResult()
-	if !ok || n.verifications.faults.isFinal(id) {
+	if !ok || n.verifications.faults.isVerificationFinished(id) {
 		return
 	}
 	v, err := n.Verification(n.ctx, id)
 	if err != nil {
-		return // the next call polls the members again
+		return // the next call of watchVerifications requests the results again
 	}
 	before := n.verifications.faults.alarmNames()
 	n.verifications.faults.recordResults(&v)
@@ -44,10 +45,10 @@ func (n *Node) watchVerifications() {
 	}
 }
 
-func (f *verificationFaults) isFinal(id VerificationID) bool {
+func (f *verificationFaults) isVerificationFinished(id VerificationID) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.lastFinalID == id
+	return f.lastFinishedVerificationID == id
 }
 
 // recordResults updates the faults of all members from the current results of a verification.
@@ -66,8 +67,8 @@ func (f *verificationFaults) recordResults(v *Verification) {
 	next := make(map[string]memberFaults, len(v.Members))
 	for _, m := range v.Members {
 		faults := f.faultsByMember[m.ID]
-		// Clear a member's faults only when all members have finished: a differing hash may still
-		// arrive.
+		// Clear a member's faults only when all members have finished. Until then, a hash that
+		// differs from this member's may still arrive.
 		if m.Phase == PhaseDone && !running {
 			faults = memberFaults{hashDiffers: faults.hashDiffers && !compared}
 		}
@@ -78,7 +79,7 @@ func (f *verificationFaults) recordResults(v *Verification) {
 	}
 	f.faultsByMember = next
 	if final {
-		f.lastFinalID = v.ID
+		f.lastFinishedVerificationID = v.ID
 	}
 }
 

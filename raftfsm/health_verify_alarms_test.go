@@ -65,7 +65,7 @@ func TestVerifyFaults_ClearedOnlyByCheckOrRemoval(t *testing.T) {
 	f := func(id byte, verdict Verdict, m MemberVerification, wantFinal bool, want ...string) {
 		t.Helper()
 		faults.recordResults(&Verification{ID: VerificationID{id}, Verdict: verdict, Members: []MemberVerification{m}})
-		if got, final := faults.alarmNames(), faults.isFinal(VerificationID{id}); !slices.Equal(got, want) || final != wantFinal {
+		if got, final := faults.alarmNames(), faults.isVerificationFinished(VerificationID{id}); !slices.Equal(got, want) || final != wantFinal {
 			t.Errorf("verification %d, member %s %s: alarms %v, final %v; want %v, %v", id, m.ID, m.Phase, got, final, want, wantFinal)
 		}
 	}

@@ -80,7 +80,7 @@ func (n *Node) checkVoterHealth(s *Status) (alarms []Alarm, tolerated int) {
 		case responding && n.memberHealth.lowDiskMessage(server.ID) != "":
 			raise("disk_full", n.memberHealth.lowDiskMessage(server.ID)+": "+lowDiskAdvice)
 		case !voter:
-		case h.hasWrongDirectory && h.missedCheckCount <= maxMissedChecks:
+		case h.hasUnexpectedDataDirUUID && h.missedCheckCount <= maxMissedChecks:
 			raise("wrong_directory", fmt.Sprintf("runs on another data directory than the one it joined with: start it on the original directory, or if that is lost, run \"dmt remove %s\", and it joins again", shell.Quote(id)))
 		case h.isUnreachable(), s.LeaderID == "" && !responding && h.missedCheckCount > 0:
 			raise("unreachable", fmt.Sprintf("does not answer: start it, or check the network; if it is lost for good, run \"dmt remove %s\"", shell.Quote(id)))
@@ -94,7 +94,7 @@ func (n *Node) checkVoterHealth(s *Status) (alarms []Alarm, tolerated int) {
 		}
 		if voter {
 			voters++
-			known = known && (responding || h.hasWrongDirectory || h.isUnreachable())
+			known = known && (responding || h.hasUnexpectedDataDirUUID || h.isUnreachable())
 		}
 		if voter && useful {
 			healthy++

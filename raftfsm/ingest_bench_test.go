@@ -39,7 +39,7 @@ func BenchmarkIngest(b *testing.B) {
 					continue
 				}
 				b.Run(fmt.Sprintf("members=%d/sketches=%d/callers=%d", members, size, callers), func(b *testing.B) {
-					benchIngest(b, members, size, callers, maxSharedEntryBytes)
+					benchIngest(b, members, size, callers, maxCoalescedEntryBytes)
 				})
 			}
 		}
@@ -83,7 +83,7 @@ func BenchmarkFailover(b *testing.B) {
 func benchIngest(b *testing.B, members, size, callers, share int) {
 	c := startTCPCluster(b, members, func(o *Options) { o.Storage.FlushEvery = 0 })
 	n := c.leader().running()
-	n.proposer.maxSharedEntryBytes = share
+	n.proposer.maxCoalescedEntryBytes = share
 	data := benchSketch(b)
 	before := n.raft.LastIndex()
 	var left atomic.Int64

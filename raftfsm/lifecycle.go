@@ -22,7 +22,7 @@ func (n *Node) stopProcess(err error) {
 		return // Kill caused the error by closing the state file
 	}
 	err = n.addOperatorAdvice(err)
-	n.fatalOnce.Do(func() {
+	n.reportFatalErrorOnce.Do(func() {
 		n.o.Logger.Error("member stops", "member", n.memberIdentity.ID, "error", err)
 		n.o.OnFatal(err)
 	})
@@ -53,10 +53,10 @@ func (n *Node) Shutdown(ctx context.Context) error {
 				n.log.Warn("leadership transfer failed", "error", err)
 			}
 		}
-		// Pending writes never finish while followers respond to heartbeats but not to appends. So
-		// close the transport when ctx ends: the leader then steps down, which fails those writes.
-		// The error can be ignored, because stop closes the transport again and reports it.
-		defer context.AfterFunc(ctx, func() { _ = closeTransport(n.transport) })()
+		// If followers respond to heartbeats but not to appends, pending writes never finish. So
+		// close the transport when ctx ends. The leader then steps down, which fails those writes.
+		// The error is ignored here, because Node.stop closes the transport again and returns it.
+		defer context.AfterFunc(ctx, func() { _ = closeTransport(n.raftTransport) })()
 		n.stopErr = n.stop(false)
 	})
 	return n.stopErr
@@ -80,14 +80,14 @@ func (n *Node) stop(kill bool) error {
 		// Kill storage first, so that no concurrent flush persists entries that a real crash would
 		// lose.
 		n.killed.Store(true)
-		err = errors.Join(n.db.Kill(), closeTransport(n.transport))
+		err = errors.Join(n.db.Kill(), closeTransport(n.raftTransport))
 	}
 	n.cancel()
 	n.stateChanged.fire()
 	n.backgroundLoops.Wait()
 	// closing the transport fails the RPCs that Raft is blocked on
-	err = errors.Join(err, closeTransport(n.transport))
-	n.raftCallers.close()
+	err = errors.Join(err, closeTransport(n.raftTransport))
+	n.goroutinesUsingRaft.close()
 	err = errors.Join(err, n.raft.Shutdown().Error())
 	n.inbox.close()
 	return errors.Join(err, n.closeFiles(kill))

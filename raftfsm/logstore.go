@@ -17,9 +17,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 )
 
-// logStore is Raft's log and stable store, in group-0/raft.db. It wraps raftlog.Store and adds
-// three things. It tracks the size of each entry, stops the process after a failed write, and
-// returns a stand-in for the last entry of an installed snapshot, which the log may lack.
+// logStore is Raft's log and stable store, in group-0/raft.db. It wraps raftlog.Store to track the
+// size of each entry, and to stop the process after a failed write. It also returns a placeholder
+// for the last entry of an installed snapshot, if the log lacks that entry.
 type logStore struct {
 	*raftlog.Store
 	onFatal      func(error)
@@ -29,8 +29,10 @@ type logStore struct {
 
 	raftRunning atomic.Bool // set once Raft is running, so that reportFatalAndGoexit may end the calling goroutine
 
-	node              *Node       // member that owns the log; nil in tests of the log alone
-	mayEndBeforeState atomic.Bool // member.json allows the log to end before the state file's applied index
+	node *Node // member that owns the log; nil in tests of the log alone
+	// member.json records that the log may be shorter than the state file, as after a snapshot
+	// install
+	mayBeShorterThanStateFile atomic.Bool
 
 	keepFromIndex atomic.Uint64 // first index that truncation must keep; 0 for no limit
 
@@ -38,16 +40,19 @@ type logStore struct {
 	appendStartNanos atomic.Int64 // start of the current append, as the time since openedAt; 0 while no append runs
 	appendLatency    appendLatency
 
-	// incremented before and after a snapshot replaces the state, so it is odd during an install
-	snapshotInstallSeq atomic.Uint64
+	// snapshotInstallSeqlock is incremented once before and once after a snapshot replaces the
+	// state. An odd value means that an install is in progress.
+	snapshotInstallSeqlock atomic.Uint64
 
 	deleteMu sync.Mutex // serialises deleteRange; taken before mu
 
-	mu                sync.Mutex // guards the fields below
-	firstIndex        uint64     // log index of entrySizes[0]
-	entrySizes        []int64    // size in bytes of each log entry, in index order
-	totalBytes        int64      // sum of entrySizes
-	snapshotLastEntry raft.Log   // index and term of the last installed snapshot, or of the state file at startup
+	mu         sync.Mutex // guards the fields below
+	firstIndex uint64     // log index of entrySizes[0]
+	entrySizes []int64    // size in bytes of each log entry, in index order
+	totalBytes int64      // sum of entrySizes
+	// index and term of the last entry that the latest installed snapshot covers; initially taken
+	// from the state file
+	snapshotLastEntry raft.Log
 }
 
 func openLogStore(dir string, fatal func(error)) (*logStore, error) {
@@ -79,13 +84,14 @@ func (l *logStore) loadEntrySizes() error {
 		if err != nil {
 			return fmt.Errorf("entry %d: %w", i, err)
 		}
-		l.trackAppend(&entry)
+		l.recordEntrySize(&entry)
 	}
 	return nil
 }
 
-// trackAppend records the size of an appended entry. The caller holds mu or has exclusive access.
-func (l *logStore) trackAppend(entry *raft.Log) {
+// recordEntrySize records the size of an appended entry. The caller holds mu or has exclusive
+// access.
+func (l *logStore) recordEntrySize(entry *raft.Log) {
 	size := int64(len(entry.Data) + 64) // 64 bytes for index, term, type and framing
 	next := l.firstIndex + uint64(len(l.entrySizes))
 	switch {
@@ -96,13 +102,13 @@ func (l *logStore) trackAppend(entry *raft.Log) {
 			l.entrySizes = append(l.entrySizes, 0)
 		}
 	case entry.Index < next: // the entry overwrites the end of the log
-		l.trackDelete(entry.Index, next-1)
+		l.forgetEntrySizes(entry.Index, next-1)
 	}
 	l.entrySizes = append(l.entrySizes, size)
 	l.totalBytes += size
 }
 
-func (l *logStore) trackDelete(lo, hi uint64) {
+func (l *logStore) forgetEntrySizes(lo, hi uint64) {
 	end := l.firstIndex + uint64(len(l.entrySizes)) // first index after the log
 	lo, hi = max(lo, l.firstIndex), min(hi+1, end)
 	if lo >= hi {
@@ -131,19 +137,19 @@ func (l *logStore) StoreLogs(entries []*raft.Log) error {
 	if err := l.Store.StoreLogs(entries); err != nil {
 		return l.reportFatal("append to log", err)
 	}
-	if l.node != nil && l.mayEndBeforeState.Load() {
-		if err := l.node.requireLogToReachState(); err != nil {
+	if l.node != nil && l.mayBeShorterThanStateFile.Load() {
+		if err := l.node.forbidLogShorterThanState(); err != nil {
 			return l.reportFatal("append to log", err)
 		}
-		l.mayEndBeforeState.Store(false)
+		l.mayBeShorterThanStateFile.Store(false)
 	}
 	l.mu.Lock()
 	for _, entry := range entries {
-		l.trackAppend(entry)
+		l.recordEntrySize(entry)
 	}
 	l.mu.Unlock()
 	if l.node != nil {
-		l.node.inbox.retryCommitNotice()
+		l.node.inbox.retryCommitIndexAdvance()
 	}
 	select {
 	case l.appendSignal <- struct{}{}:
@@ -158,14 +164,14 @@ func (l *logStore) StoreLog(entry *raft.Log) error { return l.StoreLogs([]*raft.
 // DeleteRange removes the entries lo to hi: either a prefix that is already in the state file, or a
 // suffix that conflicts with the leader's log.
 func (l *logStore) DeleteRange(lo, hi uint64) error {
-	if !l.isFlushedPrefix(lo, hi) {
+	if !l.isLogPrefixInStateFile(lo, hi) {
 		return l.deleteRange(lo, hi)
 	}
 	if keep := l.keepFromIndex.Load(); keep > 0 {
 		hi = min(hi, keep-1)
 	}
 	for lo <= hi {
-		end := min(hi, l.lastIndexOfDeleteStep(lo))
+		end := min(hi, l.lastIndexOfDeleteChunk(lo))
 		if err := l.deleteRange(lo, end); err != nil {
 			return err
 		}
@@ -174,8 +180,9 @@ func (l *logStore) DeleteRange(lo, hi uint64) error {
 	return nil
 }
 
-// isFlushedPrefix reports whether lo to hi is a prefix of the log that is already in the state file.
-func (l *logStore) isFlushedPrefix(lo, hi uint64) bool {
+// isLogPrefixInStateFile reports whether lo to hi is a prefix of the log that is already in the
+// state file.
+func (l *logStore) isLogPrefixInStateFile(lo, hi uint64) bool {
 	if l.node == nil {
 		return false
 	}
@@ -186,18 +193,18 @@ func (l *logStore) isFlushedPrefix(lo, hi uint64) bool {
 // A long prefix of the log is deleted in steps of at most this many entries and bytes, because
 // appends wait for each step. An ordinary truncation takes one step.
 const (
-	deleteStepEntries = 16 << 10
-	deleteStepBytes   = 128 << 20
+	deleteChunkEntries = 16 << 10
+	deleteChunkBytes   = 128 << 20
 )
 
-// lastIndexOfDeleteStep returns the last index to delete in one step of a truncation, if the step
-// begins at index lo.
-func (l *logStore) lastIndexOfDeleteStep(lo uint64) uint64 {
+// lastIndexOfDeleteChunk returns the end of the chunk of entries that starts at index lo. A long
+// prefix of the log is deleted in such chunks, so that appends never wait long.
+func (l *logStore) lastIndexOfDeleteChunk(lo uint64) uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var bytes int64
 	for i, size := range l.entrySizesFrom(lo) {
-		if bytes += size; bytes >= deleteStepBytes || i+1 >= deleteStepEntries {
+		if bytes += size; bytes >= deleteChunkBytes || i+1 >= deleteChunkEntries {
 			return max(lo, l.firstIndex) + uint64(i)
 		}
 	}
@@ -222,7 +229,7 @@ func (l *logStore) deleteRange(lo, hi uint64) error {
 		return l.reportFatal("truncate log", err)
 	}
 	l.mu.Lock()
-	l.trackDelete(lo, hi)
+	l.forgetEntrySizes(lo, hi)
 	l.mu.Unlock()
 	return nil
 }
@@ -250,8 +257,8 @@ func (l *logStore) SetUint64(key []byte, value uint64) error {
 	case err == nil:
 		return nil
 	case value == bootstrapTerm:
-		// Raft returns this error through a future. Ending the goroutine would leave that future
-		// incomplete for ever.
+		// During bootstrap, Raft passes this error to a waiting caller through a future. Return the
+		// error, because ending the goroutine would block that caller for ever.
 		return l.reportFatal("store "+string(key), err)
 	default:
 		return l.reportFatalAndGoexit("store "+string(key), err)
@@ -308,10 +315,10 @@ func (l *logStore) GetLog(index uint64, entry *raft.Log) error {
 	return nil
 }
 
-// alignToSnapshot records that the state now ends at the given index and term. If the log has no
-// entry with that index and term, the log's entries up to index may be uncommitted, so they are
+// reconcileLogWithSnapshot is called for a snapshot whose last entry has the given index and term.
+// If the log lacks that entry, its entries up to index may never have been committed, so they are
 // deleted.
-func (l *logStore) alignToSnapshot(index, term uint64) error {
+func (l *logStore) reconcileLogWithSnapshot(index, term uint64) error {
 	var entry raft.Log
 	err := l.Store.GetLog(index, &entry)
 	if err != nil && !errors.Is(err, raft.ErrLogNotFound) {
@@ -326,11 +333,11 @@ func (l *logStore) alignToSnapshot(index, term uint64) error {
 			return err
 		}
 	}
-	l.setSnapshotEnd(index, term)
+	l.setSnapshotLastEntry(index, term)
 	return nil
 }
 
-func (l *logStore) setSnapshotEnd(index, term uint64) {
+func (l *logStore) setSnapshotLastEntry(index, term uint64) {
 	l.mu.Lock()
 	l.snapshotLastEntry = raft.Log{Index: index, Term: term}
 	l.mu.Unlock()
@@ -363,10 +370,10 @@ func (l *logStore) sizeFrom(index uint64) (entries uint64, bytes int64) {
 	return uint64(len(sizes)), bytes
 }
 
-// indexToApplyForBacklogLimit returns the index that the state machine must reach before at most limit
-// bytes of committed entries remain unapplied. It returns 0 if no more than limit bytes are
-// unapplied already.
-func (l *logStore) indexToApplyForBacklogLimit(applied, commit uint64, limit int64) uint64 {
+// applyTargetForByteLimit returns the index up to which the state machine must apply entries, so
+// that at most limit bytes of committed entries stay unapplied. It returns 0 if the unapplied
+// entries are already within the limit.
+func (l *logStore) applyTargetForByteLimit(applied, commit uint64, limit int64) uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	end := l.firstIndex + uint64(len(l.entrySizes))

@@ -79,7 +79,7 @@ func TestLogStore_AfterAnInstall(t *testing.T) {
 				appendLogs(t, l, terms[i], i)
 			}
 		}
-		if err := l.alignToSnapshot(index, term); err != nil {
+		if err := l.reconcileLogWithSnapshot(index, term); err != nil {
 			t.Fatalf("%s: %v", desc, err)
 		}
 		var left []uint64

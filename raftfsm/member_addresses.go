@@ -28,9 +28,10 @@ const (
 	// address.
 	discoveryInterval = 500 * time.Millisecond
 
-	// roundsToConfirmAddress is the number of consecutive searches in which a peer must respond at
-	// a new address before that address is used. With fewer, lost messages could let a copy replace
-	// a running member; more prolong the outage.
+	// roundsToConfirmAddress is the number of consecutive discovery rounds in which a peer must
+	// respond at a new address before that address is used. With fewer rounds, a few lost messages
+	// could let a clone of a member take the place of the running original. More rounds prolong the
+	// outage.
 	roundsToConfirmAddress = 4
 )
 
@@ -42,7 +43,7 @@ type addressBook struct {
 	overrideByID map[raft.ServerID]raft.ServerAddress
 }
 
-func (b *addressBook) addAdvertised(id raft.ServerID, address string) {
+func (b *addressBook) recordAdvertisedAddress(id raft.ServerID, address string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.advertisedByID == nil {
@@ -57,7 +58,7 @@ func (b *addressBook) advertisedAddresses() []string {
 	return slices.Collect(maps.Values(b.advertisedByID))
 }
 
-func (b *addressBook) setOverride(id raft.ServerID, address raft.ServerAddress) {
+func (b *addressBook) overrideAddress(id raft.ServerID, address raft.ServerAddress) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.overrideByID == nil {
@@ -76,7 +77,7 @@ func (b *addressBook) resolve(id raft.ServerID, stored raft.ServerAddress) raft.
 	return stored
 }
 
-func (b *addressBook) dropOverride(id raft.ServerID) {
+func (b *addressBook) dropAddressOverride(id raft.ServerID) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	delete(b.overrideByID, id)
@@ -111,13 +112,13 @@ func (n *Node) knownAddresses() []string {
 func (n *Node) recordPeerAddress(h Hello) {
 	id := serverID(h.ID, h.UUID)
 	if validAddress(h.Address) && slices.ContainsFunc(n.storedServers(), func(s raft.Server) bool { return s.ID == id }) {
-		n.addresses.addAdvertised(id, h.Address)
+		n.addresses.recordAdvertisedAddress(id, h.Address)
 	}
 }
 
-// peerSighting records that one run of a member's process (an incarnation) responded at the address
-// that it advertises.
-type peerSighting struct {
+// discoveredPeerAddress records that one run of a member's process (an incarnation) responded at
+// the address that it advertises.
+type discoveredPeerAddress struct {
 	id                   raft.ServerID
 	address, incarnation string
 }
@@ -127,7 +128,7 @@ func (n *Node) discoverAddresses() {
 	if n.o.Peers == nil {
 		return
 	}
-	var rounds map[peerSighting]int // number of consecutive rounds in which each peer responded at the same address
+	var rounds map[discoveredPeerAddress]int // number of consecutive rounds in which each peer responded at the same address
 	n.runEvery(discoveryInterval, func() {
 		previous := rounds
 		rounds = nil
@@ -139,8 +140,8 @@ func (n *Node) discoverAddresses() {
 		case n.hasLeader():
 			n.addresses.reset()
 		case n.otherVoterCount() > 0:
-			rounds = make(map[peerSighting]int)
-			seen := n.findUnambiguousPeers(n.sendHelloToPeers())
+			rounds = make(map[discoveredPeerAddress]int)
+			seen := n.peersWithConfirmedAddress(n.sendHelloToPeers())
 			for _, s := range seen {
 				if rounds[s] = previous[s] + 1; rounds[s] >= roundsToConfirmAddress {
 					n.adoptPeerAddress(s, seen)
@@ -154,7 +155,8 @@ func (n *Node) discoverAddresses() {
 // cluster, keyed by dialed address.
 func (n *Node) sendHelloToPeers() map[string]Hello {
 	me := n.newHello()
-	// a server with an empty directory would treat a Hello from the leader as an invitation to join
+	// Hide the leader's address. A server with an empty directory would otherwise take this Hello
+	// as an invitation to join.
 	me.LeaderAddress = ""
 	replies := n.sendHellos(n.knownAddresses(), me)
 	maps.DeleteFunc(replies, func(_ string, r Hello) bool { return r.ClusterID != me.ClusterID })
@@ -164,14 +166,14 @@ func (n *Node) sendHelloToPeers() map[string]Hello {
 	return replies
 }
 
-// findUnambiguousPeers returns the peers that replied at their advertised address, and for which
-// only one process replied. It returns nil if a reply names a leader or a later epoch, or if a
-// second process runs with this member's identity.
-func (n *Node) findUnambiguousPeers(replies map[string]Hello) []peerSighting {
+// peersWithConfirmedAddress returns the peers that replied at the address that they advertise. It
+// omits a peer if two processes replied with its ID. It returns nil if a reply names a leader or a
+// later epoch, or if a second process runs with this member's ID.
+func (n *Node) peersWithConfirmedAddress(replies map[string]Hello) []discoveredPeerAddress {
 	epoch := n.Identity().History
 	incarnationByID := map[raft.ServerID]string{n.localID: n.incarnation}
 	duplicated := make(map[raft.ServerID]bool)
-	var list []peerSighting
+	var list []discoveredPeerAddress
 	for dialed, r := range replies {
 		if r.History < epoch {
 			continue
@@ -185,32 +187,32 @@ func (n *Node) findUnambiguousPeers(replies map[string]Hello) []peerSighting {
 		}
 		incarnationByID[id] = r.Life
 		if dialed == r.Address && !r.Differs {
-			list = append(list, peerSighting{id, r.Address, r.Life})
+			list = append(list, discoveredPeerAddress{id, r.Address, r.Life})
 		}
 	}
-	return slices.DeleteFunc(list, func(s peerSighting) bool { return duplicated[s.id] || duplicated[n.localID] })
+	return slices.DeleteFunc(list, func(s discoveredPeerAddress) bool { return duplicated[s.id] || duplicated[n.localID] })
 }
 
-func (n *Node) adoptPeerAddress(found peerSighting, seen []peerSighting) {
+func (n *Node) adoptPeerAddress(found discoveredPeerAddress, seen []discoveredPeerAddress) {
 	for _, s := range n.currentServers() {
 		if s.ID == found.id && string(s.Address) != found.address && !n.hasLeader() {
 			id, _ := splitServerID(s.ID)
 			n.log.Info("member found at a new address", "id", id, "address", found.address, "previous", string(s.Address))
-			n.stopDialingAbsentMembers(seen)
-			n.addresses.setOverride(s.ID, raft.ServerAddress(found.address))
+			n.stopDialingUnresponsiveMembers(seen)
+			n.addresses.overrideAddress(s.ID, raft.ServerAddress(found.address))
 		}
 	}
 }
 
-// stopDialingAbsentMembers stops dialing members that neither respond nor are in the join list. The
-// members at the new addresses may be copies of the real members, and a leader among the copies
-// must not replicate to an original that restarts later. An absent member is dialed again once it
-// sends a join request.
-func (n *Node) stopDialingAbsentMembers(seen []peerSighting) {
+// stopDialingUnresponsiveMembers stops dialing members that neither respond nor are in the join
+// list. It is called after peers were found at new addresses. Those peers may be clones of the real
+// members, and a cloned leader must not replicate to an original that restarts later. A member is
+// dialed again once it sends a join request.
+func (n *Node) stopDialingUnresponsiveMembers(seen []discoveredPeerAddress) {
 	for _, s := range n.currentServers() {
-		answers := slices.ContainsFunc(seen, func(found peerSighting) bool { return found.id == s.ID })
+		answers := slices.ContainsFunc(seen, func(found discoveredPeerAddress) bool { return found.id == s.ID })
 		if s.ID != n.localID && !answers && !slices.Contains(n.o.Join, string(s.Address)) {
-			n.addresses.setOverride(s.ID, placeholderAddress(s.ID))
+			n.addresses.overrideAddress(s.ID, placeholderAddress(s.ID))
 		}
 	}
 }
@@ -248,8 +250,9 @@ func (n *Node) commitAddresses() error {
 
 // commitMemberAddress commits a member's new address. The caller has called lockMembershipChanges.
 //
-// Raft changes one member at a time and rejects duplicate addresses. So a member that is still
-// configured with the address first gets a placeholder, until its own new address is committed.
+// Raft rejects a configuration in which two members have the same address. If another member is
+// still configured with this address, that member first gets a placeholder address. It keeps the
+// placeholder until its own new address is committed.
 func (n *Node) commitMemberAddress(ctx context.Context, member raft.ServerID, address raft.ServerAddress) error {
 	store := func(server raft.ServerID, to raft.ServerAddress) error {
 		// For an existing member, AddNonvoter changes only the address: a voter keeps its vote.
@@ -260,7 +263,7 @@ func (n *Node) commitMemberAddress(ctx context.Context, member raft.ServerID, ad
 			continue
 		}
 		if n.currentAddress(s) == address {
-			n.addresses.dropOverride(s.ID)
+			n.addresses.dropAddressOverride(s.ID)
 		}
 		if s.Address == address {
 			id, _ := splitServerID(s.ID)
@@ -272,22 +275,22 @@ func (n *Node) commitMemberAddress(ctx context.Context, member raft.ServerID, ad
 	if err := store(member, address); err != nil {
 		return err
 	}
-	n.addresses.dropOverride(member)
+	n.addresses.dropAddressOverride(member)
 	id, _ := splitServerID(member)
 	n.log.Info("member address changed", "id", id, "address", string(address))
 	return nil
 }
 
-// singleVoteStore makes Raft grant at most one vote request in a term. Raft records a vote by the
-// candidate's address, and grants the vote again to any request from that address, which may belong
-// to another member by then. A candidate requests a vote only once in a term, so rejecting the
-// repeat loses no vote.
-type singleVoteStore struct{ raft.StableStore }
+// oneVotePerTermStore wraps Raft's stable store so that Raft grants at most one vote request in a
+// term. Raft identifies the candidate by address, and would grant the vote again to another member
+// that has since taken over that address. Rejecting repeated requests loses no vote, because a
+// candidate requests a vote only once in a term.
+type oneVotePerTermStore struct{ raft.StableStore }
 
-func (s singleVoteStore) Get(key []byte) ([]byte, error) {
+func (s oneVotePerTermStore) Get(key []byte) ([]byte, error) {
 	value, err := s.StableStore.Get(key)
 	if string(key) == "LastVoteCand" && value != nil {
-		value = []byte("voted") // this value matches no candidate's address
+		value = []byte("voted") // hide the address that Raft voted for, so that no later vote request matches it
 	}
 	return value, err
 }

@@ -153,7 +153,7 @@ func TestAddresses_AmbiguousRepliesAreIgnored(t *testing.T) {
 	moved := Hello{ID: "b", UUID: "2", Address: "new:1", Life: "y", History: "2"}
 	f := func(name string, other Hello, want int) {
 		t.Helper()
-		if got := n.findUnambiguousPeers(map[string]Hello{"new:1": moved, "old:1": other}); len(got) != want {
+		if got := n.peersWithConfirmedAddress(map[string]Hello{"new:1": moved, "old:1": other}); len(got) != want {
 			t.Errorf("%s: sightings = %v, want %d", name, got, want)
 		}
 	}
@@ -192,7 +192,7 @@ func TestAddresses_DoNotIdentifyMembers(t *testing.T) {
 		a, b, voter := c.members[0].running(), c.members[1].running(), c.members[2]
 		c.moveAll(c.addrs()...)
 		id := voter.start().localID
-		trans := transport.NewRaftTransport(transport.NewLayer(a.Address(), transportMember{voter.running()}, c.network.Dial), slog.New(slog.DiscardHandler))
+		trans := transport.NewRaftTransport(transport.NewLayer(a.Address(), nodeAsTransportMember{voter.running()}, c.network.Dial), slog.New(slog.DiscardHandler))
 		defer trans.Close()
 		vote := func(target, candidate raft.ServerID) (bool, error) {
 			var resp raft.RequestVoteResponse

@@ -62,7 +62,9 @@ func (n *Node) attemptJoin() string {
 			continue
 		}
 		if string(s.Address) == n.o.Address || n.otherVoterCount() == 0 {
-			return "" // the address is current, or this member is the only voter and will commit the address itself
+			// Nothing is left to do. The configured address is correct, or this member is the only
+			// voter and will correct the address as leader.
+			return ""
 		}
 		return n.joinViaLeader(n.repliesFromOthers(n.sendHelloToPeers()))
 	}
@@ -86,7 +88,7 @@ func (n *Node) attemptJoinWithEmptyDir() string {
 		return n.bootstrapCluster()
 	}
 	addrs := n.o.Join
-	if leader := n.invitingLeaderAddress.Load(); leader != nil {
+	if leader := n.leaderAddressToJoin.Load(); leader != nil {
 		addrs = append(slices.Clone(addrs), *leader)
 	}
 	byAddress := n.sendHellos(addrs, n.newHello())
@@ -176,7 +178,7 @@ func (n *Node) reasonNotToBootstrap(byAddress map[string]Hello) string {
 // list may spell an address differently from the server itself.
 func (n *Node) reasonJoinListIsIncomplete(replies map[string]Hello) string {
 	var silent []string
-	listed := make(map[string]string) // listed address, keyed by the UUID of the server that replied there
+	listed := make(map[string]string) // maps the UUID of each server that replied to its address in the join list
 	self := false
 	for _, addr := range sortedCopy(n.o.Join) {
 		r, responded := replies[addr]
@@ -282,7 +284,8 @@ func (n *Node) joinViaLeader(replies []Hello) string {
 	if err != nil {
 		return fmt.Sprintf("the leader at %s to accept this member: %v", leader, err)
 	}
-	if !me.HoldsData && reply.History > history { // the Hello reply came from version 0.1.0, which reports no epoch
+	// Version 0.1.0 omits the epoch from its Hello reply, so take the epoch from the join reply.
+	if !me.HoldsData && reply.History > history {
 		if err := n.bindToCluster(ours, reply.History); err != nil {
 			n.stopProcess(err)
 		}

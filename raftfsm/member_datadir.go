@@ -49,9 +49,9 @@ func checkMemberFileExists(dir string, state storage.FlushedState) error {
 // logExtent holds the first and last index of a log, and the current term in Raft's stable store.
 type logExtent struct{ firstIndex, lastIndex, term uint64 }
 
-// isHalfBootstrapped reports whether the process died during a bootstrap, after storing the term
-// but before storing the first entry. Only a bootstrap can have stored the term of a directory
-// without a cluster ID, because no peer connects to such a member.
+// isHalfBootstrapped reports whether the process died during a bootstrap, after storing the Raft
+// term but before storing the first entry. No peer connects to a member without a cluster ID, so
+// only a bootstrap can have stored that member's term.
 func (e logExtent) isHalfBootstrapped(m memberFile, state storage.FlushedState) bool {
 	return e.lastIndex == 0 && state.Index == 0 && e.term > 0 && m.ClusterID == ""
 }
@@ -103,7 +103,7 @@ func readEntry(log raftlog.Reader, index uint64) (entry raft.Log, err error) {
 // checkAndRepairLog rejects a log that is inconsistent with the state, and repairs the effects of an
 // interrupted bootstrap or snapshot install.
 func (n *Node) checkAndRepairLog(state storage.FlushedState) error {
-	member := memberFile{n.memberIdentity, n.shortLogStateIndexes}
+	member := memberFile{n.memberIdentity, n.stateIndexesAllowingShorterLog}
 	p, err := checkDataDirConsistent(n.logStore.Store, member, state)
 	switch {
 	case err != nil:
@@ -118,12 +118,12 @@ func (n *Node) checkAndRepairLog(state storage.FlushedState) error {
 		}
 	}
 	switch {
-	case n.shortLogStateIndexes != nil && len(n.shortLogStateIndexes) == 0:
+	case n.stateIndexesAllowingShorterLog != nil && len(n.stateIndexesAllowingShorterLog) == 0:
 		return nil
 	case p.lastIndex > 0 && p.lastIndex >= state.Index:
-		return n.requireLogToReachState()
+		return n.forbidLogShorterThanState()
 	}
-	return n.allowLogToEndBeforeState(state.Index)
+	return n.allowLogShorterThanState(state.Index)
 }
 
 // logBounds returns the first and the last index of a log, 0 for an empty one.
@@ -134,11 +134,11 @@ func logBounds(log raftlog.Reader) (first, last uint64, err error) {
 	return first, last, err
 }
 
-// allowLogToEndBeforeState records in member.json that the log may end before the state file,
-// provided that the state file's applied index is index. If the current state file has the same
-// permission, the permission is kept, in case the member stops before that file is replaced.
-func (n *Node) allowLogToEndBeforeState(index uint64) error {
-	n.logStore.mayEndBeforeState.Store(true)
+// allowLogShorterThanState records in member.json that the log may be shorter than a state file
+// whose applied index is index. An existing record for the current state file is kept, in case the
+// member stops before a snapshot replaces that file.
+func (n *Node) allowLogShorterThanState(index uint64) error {
+	n.logStore.mayBeShorterThanStateFile.Store(true)
 	state, _ := n.db.FlushedState()
 	return n.updateMemberFile(func(m *memberFile) {
 		ends := []uint64{index}
@@ -149,9 +149,9 @@ func (n *Node) allowLogToEndBeforeState(index uint64) error {
 	})
 }
 
-// requireLogToReachState records in member.json that the log must reach the state file's applied
-// index from now on.
-func (n *Node) requireLogToReachState() error {
+// forbidLogShorterThanState records in member.json that the log must contain the state file's
+// applied index from now on. A shorter log then counts as data loss at startup.
+func (n *Node) forbidLogShorterThanState() error {
 	return n.updateMemberFile(func(m *memberFile) { m.LogEnds = []uint64{} })
 }
 
@@ -160,15 +160,15 @@ func (n *Node) requireLogToReachState() error {
 func (n *Node) updateMemberFile(change func(*memberFile)) error {
 	n.saveMu.Lock()
 	defer n.saveMu.Unlock()
-	m := memberFile{n.Identity(), n.shortLogStateIndexes}
+	m := memberFile{n.Identity(), n.stateIndexesAllowingShorterLog}
 	change(&m)
-	if m.Identity == n.Identity() && (m.LogEnds == nil) == (n.shortLogStateIndexes == nil) && slices.Equal(m.LogEnds, n.shortLogStateIndexes) {
+	if m.Identity == n.Identity() && (m.LogEnds == nil) == (n.stateIndexesAllowingShorterLog == nil) && slices.Equal(m.LogEnds, n.stateIndexesAllowingShorterLog) {
 		return nil
 	}
 	if err := m.save(n.o.Dir); err != nil {
 		return err
 	}
-	n.shortLogStateIndexes = m.LogEnds
+	n.stateIndexesAllowingShorterLog = m.LogEnds
 	n.identityMu.Lock()
 	defer n.identityMu.Unlock()
 	// assign only these fields, because the others are read without the lock
@@ -187,9 +187,9 @@ func (n *Node) checkDeleteRange(lo, hi uint64) error {
 	state, _ := n.db.FlushedState()
 	switch {
 	case lo <= n.logStore.Committed() && (lo > first || hi > state.Index):
-		return n.rejectCommittedOverwrite(lo)
+		return n.rejectOverwriteOfCommittedEntries(lo)
 	case lo <= first && hi >= last:
-		return n.allowLogToEndBeforeState(state.Index)
+		return n.allowLogShorterThanState(state.Index)
 	}
 	return nil
 }

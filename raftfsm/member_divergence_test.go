@@ -297,7 +297,7 @@ func TestDataLoss_StartsWithEmptyLogAfterInstall(t *testing.T) {
 		c.ingestMany(1, 1, 10, "n", 5)
 		m := c.members[0]
 		n := m.running()
-		if err := errors.Join(n.allowLogToEndBeforeState(5), n.db.Flush(t.Context())); err != nil {
+		if err := errors.Join(n.allowLogShorterThanState(5), n.db.Flush(t.Context())); err != nil {
 			t.Fatal(err)
 		}
 		first, _ := n.logStore.FirstIndex()
@@ -316,7 +316,7 @@ func TestDataLoss_StartsWithEmptyLogAfterInstall(t *testing.T) {
 func TestCheckHandshake_ComparesUncommittedEntries(t *testing.T) {
 	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
 		index := c.ingest(testBatch(t, 1, 1, "n", 1)).Index
-		m := transportMember{c.members[0].running()}
+		m := nodeAsTransportMember{c.members[0].running()}
 		f := func(theirs EntryMark, want error) {
 			t.Helper()
 			hs := transport.Handshake{Tail: []transport.Fingerprint{transport.Fingerprint(theirs)}}

@@ -52,7 +52,7 @@ func (n *Node) stopWhenEvicted() {
 		if n.raft.State() == raft.Leader {
 			continue
 		}
-		if err := n.checkEvicted(addrs, silent); err != nil {
+		if err := n.checkStillInCluster(addrs, silent); err != nil {
 			n.removed.Store(errors.Is(err, ErrRemoved))
 			n.stopProcess(err)
 			return
@@ -60,9 +60,10 @@ func (n *Node) stopWhenEvicted() {
 	}
 }
 
-// checkEvicted looks for the leader through the given addresses, and returns the reason why this
-// member must stop. It returns nil if there is no reason or no confirmed leader.
-func (n *Node) checkEvicted(addrs []string, silent bool) error {
+// checkStillInCluster contacts the leader, which it finds through the given addresses. It returns
+// an error if the cluster has continued without this member, which must then stop. It returns nil
+// if no leader can confirm that.
+func (n *Node) checkStillInCluster(addrs []string, silent bool) error {
 	if n.o.Peers == nil {
 		return nil
 	}
@@ -94,8 +95,8 @@ func (n *Node) checkEvicted(addrs []string, silent bool) error {
 		case silent && index.Term >= n.raft.CurrentTerm() && n.isFormerMember():
 			return ErrRemoved
 		case silent && n.isMember():
-			// This member may have been removed while it was down, or a copy may be running under
-			// its ID. The leader's response to a join request reveals both cases.
+			// Send a join request. The leader's response reveals whether this member was removed
+			// while it was down, or whether a clone is running under its ID.
 			ctx, cancel := context.WithTimeout(n.ctx, readDeadline)
 			_, err := n.o.Peers.Join(ctx, r.LeaderAddress, n.newJoinRequest(leader.ClusterID))
 			cancel()
@@ -125,9 +126,9 @@ func (n *Node) isInConfiguration(conf []byte) bool {
 	return len(conf) > 0 && n.isListedIn(raft.DecodeConfiguration(conf).Servers)
 }
 
-// isFormerMember reports whether the last configuration in the log lacks this member while an
-// earlier one includes it. It does not use Raft's current configuration, which lags the log while
-// the entry that adds a member is being synced.
+// isFormerMember reports whether this member was removed: an earlier configuration in the log
+// includes it, but the last one does not. It reads the log instead of asking Raft, because Raft
+// adopts a new configuration only after its entry is synced.
 func (n *Node) isFormerMember() bool {
 	first, last, err := logBounds(n.logStore)
 	if err != nil || first == 0 {

@@ -28,15 +28,15 @@ import (
 //
 // member_formats_legacy.go handles clusters of format 0. DESIGN.md explains how to add a format.
 
-// gatedEntryKind is a kind of entry that requires a minimum cluster format.
-type gatedEntryKind struct {
+// formatGatedEntryKind is a kind of entry that requires a minimum cluster format.
+type formatGatedEntryKind struct {
 	name      string // name shown in errors and in the status
 	minFormat storage.ClusterFormat
 }
 
 // gatedKinds lists the minimum cluster format of each kind of log entry that was added after
 // version 0.1.0. The two kinds that set the cluster format are not listed.
-var gatedKinds = map[byte]gatedEntryKind{
+var gatedKinds = map[byte]formatGatedEntryKind{
 	codec.KindCoarse: {"coarse", storage.ClusterFormat1},
 	codec.KindToken:  {"token", storage.ClusterFormat1},
 	codec.KindMarked: {"marked", storage.ClusterFormat1},
@@ -57,8 +57,10 @@ const formatPollInterval = 500 * time.Millisecond
 // FormatError reports that a member is too old for an entry, or that its version is unknown.
 // Nothing was written.
 type FormatError struct {
-	Entry   string // name of the kind of log entry, such as "coarse"
-	Member  string // ID of the old member; empty if all members are upgraded and the format is about to be enabled
+	Entry string // name of the kind of log entry, such as "coarse"
+	// Member is the ID of the member that is too old. It is empty if all members are upgraded and
+	// the leader has yet to raise the cluster format.
+	Member  string
 	Address string
 	Version string // program version of the member, if known
 
@@ -102,12 +104,12 @@ func (n *Node) highestSupportedClusterFormat() storage.ClusterFormat {
 
 // supportedFormats lists the formats that a member supports, and its program version.
 type supportedFormats struct {
-	versionByFormat map[string]uint32
-	programVersion  string
+	maxVersionByFormatName map[string]uint32
+	programVersion         string
 }
 
 func (f supportedFormats) clusterFormat() storage.ClusterFormat {
-	return storage.ClusterFormat(f.versionByFormat[clusterFormatKey])
+	return storage.ClusterFormat(f.maxVersionByFormatName[clusterFormatKey])
 }
 
 // supportedFormatsByMember holds the formats that each member has last reported. A published map is
@@ -124,12 +126,12 @@ func (n *Node) supportedFormatsOf(server raft.ServerID) (r supportedFormats, kno
 	return r, known
 }
 
-// membersLackingFormat returns an error for each member whose reported Heartbeat.Formats[key] is
-// below version or unknown. entry is the name of the blocked kind of log entry, for the error
-// message.
+// membersLackingFormat returns an error for each member that has not reported at least the given
+// version under key in Heartbeat.Formats. The errors name entry as the kind of log entry that
+// cannot be written.
 func (n *Node) membersLackingFormat(entry, key string, version uint32) (list []*FormatError) {
 	for _, s := range n.currentServers() {
-		if r, known := n.supportedFormatsOf(s.ID); r.versionByFormat[key] < version {
+		if r, known := n.supportedFormatsOf(s.ID); r.maxVersionByFormatName[key] < version {
 			id, _ := splitServerID(s.ID)
 			list = append(list, &FormatError{Entry: entry, Member: id, Address: string(s.Address), Version: r.programVersion, Silent: !known})
 		}
@@ -139,14 +141,14 @@ func (n *Node) membersLackingFormat(entry, key string, version uint32) (list []*
 
 func isMemberTooOld(e *FormatError) bool { return !e.Silent }
 
-// reasonsKindIsBlocked returns an error for each member that is too old or unreachable, and so
+// membersBlockingEntryKind returns an error for each member that is too old or unreachable, and so
 // prevents a kind of log entry from being written. It returns nil if the kind may be written.
-func (n *Node) reasonsKindIsBlocked(g gatedEntryKind) []*FormatError {
+func (n *Node) membersBlockingEntryKind(g formatGatedEntryKind) []*FormatError {
 	if n.FormatEnabled(g.minFormat) {
 		return nil
 	}
 	if slices.Contains(legacyFormatKeys, g.name) {
-		return n.reasonsLegacyKindIsBlocked(g.name)
+		return n.membersLackingLegacyFeature(g.name)
 	}
 	if list := n.membersLackingFormat(g.name, clusterFormatKey, uint32(g.minFormat)); len(list) > 0 {
 		return list
@@ -157,7 +159,7 @@ func (n *Node) reasonsKindIsBlocked(g gatedEntryKind) []*FormatError {
 // checkEntryKindAllowed returns a *FormatError if a kind of entry cannot be written now.
 func (n *Node) checkEntryKindAllowed(kind byte) error {
 	if g, gated := gatedKinds[kind]; gated {
-		return n.checkKindSupported(g)
+		return n.checkMembersSupportEntryKind(g)
 	}
 	return nil
 }
@@ -166,10 +168,10 @@ func (n *Node) checkEntryKindAllowed(kind byte) error {
 // of storage.ClusterFormat2.
 func (n *Node) CheckStreams() error { return n.checkEntryKindAllowed(codec.KindStreams) }
 
-// checkKindSupported returns a *FormatError if a member may be too old to read log entries of the
-// kind g.
-func (n *Node) checkKindSupported(g gatedEntryKind) error {
-	if list := n.reasonsKindIsBlocked(g); len(list) > 0 {
+// checkMembersSupportEntryKind returns a *FormatError if a member may be too old to read log
+// entries of the kind g.
+func (n *Node) checkMembersSupportEntryKind(g formatGatedEntryKind) error {
+	if list := n.membersBlockingEntryKind(g); len(list) > 0 {
 		return list[0]
 	}
 	return nil
@@ -179,7 +181,7 @@ func (n *Node) checkKindSupported(g gatedEntryKind) error {
 func (n *Node) checkJoinerFormats(j Join, r supportedFormats) error {
 	entry := clusterFormatKey
 	if c, _ := n.db.Cluster(); r.clusterFormat() >= c.Format {
-		entry = n.legacyKindUnsupportedBy(r)
+		entry = n.entryKindUnreadableByJoiner(r)
 	}
 	if entry == "" {
 		return nil
@@ -194,19 +196,19 @@ type HeldBack struct {
 	Members []string // sorted IDs of the members that are too old or do not respond
 }
 
-// formatUpgradeKind returns the name and cluster format of the log entry that completes an upgrade
-// to this program version.
-func (n *Node) formatUpgradeKind() gatedEntryKind {
-	return gatedEntryKind{clusterFormatKey, n.highestSupportedClusterFormat()}
+// entryKindThatRaisesFormat returns the name and cluster format of the log entry that completes an
+// upgrade to this program version.
+func (n *Node) entryKindThatRaisesFormat() formatGatedEntryKind {
+	return formatGatedEntryKind{clusterFormatKey, n.highestSupportedClusterFormat()}
 }
 
-// blockedEntryKinds lists the kinds of entry that are blocked by old or unreachable members, sorted
-// by name.
-func (n *Node) blockedEntryKinds() []HeldBack {
+// entryKindsAwaitingUpgrade lists the kinds of entry that are blocked by old or unreachable
+// members, sorted by name.
+func (n *Node) entryKindsAwaitingUpgrade() []HeldBack {
 	var list []HeldBack
-	for _, g := range append(slices.Collect(maps.Values(gatedKinds)), layeredSketch, n.formatUpgradeKind()) {
+	for _, g := range append(slices.Collect(maps.Values(gatedKinds)), layeredSketch, n.entryKindThatRaisesFormat()) {
 		held := HeldBack{Entry: g.name}
-		for _, e := range n.reasonsKindIsBlocked(g) {
+		for _, e := range n.membersBlockingEntryKind(g) {
 			if e.Member != "" {
 				held.Members = append(held.Members, e.Member)
 			}
@@ -220,10 +222,10 @@ func (n *Node) blockedEntryKinds() []HeldBack {
 	return list
 }
 
-// hasOldMember reports whether a member is known not to support the cluster format of this program
-// version.
-func (n *Node) hasOldMember() bool {
-	return slices.ContainsFunc(n.reasonsKindIsBlocked(n.formatUpgradeKind()), isMemberTooOld)
+// hasMemberOnOlderVersion reports whether a member is known not to support the cluster format of
+// this program version.
+func (n *Node) hasMemberOnOlderVersion() bool {
+	return slices.ContainsFunc(n.membersBlockingEntryKind(n.entryKindThatRaisesFormat()), isMemberTooOld)
 }
 
 // upgradeFormatLoop polls the members for the cluster formats that they support. On the leader, it
@@ -233,7 +235,7 @@ func (n *Node) upgradeFormatLoop() {
 	for !n.FormatEnabled(storage.LatestClusterFormat()) {
 		changed := n.stateChanged.wait()
 		if c, ok := n.db.Cluster(); ok && n.pollFormats(c.Format) > c.Format && n.isActiveLeader() {
-			if err := n.enableFormat(); err != nil && n.ctx.Err() == nil {
+			if err := n.raiseClusterFormat(); err != nil && n.ctx.Err() == nil {
 				n.log.Info("cluster format not enabled, will retry", "error", err)
 			}
 		}
@@ -246,9 +248,9 @@ func (n *Node) upgradeFormatLoop() {
 	}
 }
 
-// enableFormat polls the members again while changes of membership are locked out, and commits the
-// highest cluster format that all members support.
-func (n *Node) enableFormat() error {
+// raiseClusterFormat polls the members again while changes of membership are locked out, and
+// commits the highest cluster format that all members support.
+func (n *Node) raiseClusterFormat() error {
 	term := n.raft.CurrentTerm()
 	unlock, err := n.lockMembershipChanges(n.ctx)
 	if err != nil {
@@ -288,8 +290,8 @@ func (n *Node) pollFormats(enabled storage.ClusterFormat) storage.ClusterFormat 
 		wg.Go(func() {
 			r, known := n.fetchSupportedFormats(ctx, s)
 			if !known {
-				// The member did not respond. Reuse its previous response, unless that exceeds the
-				// enabled format: the member may be down because it is being downgraded.
+				// The member did not respond. Reuse its previous response only if that would not
+				// raise the cluster format, because the member may be down for a downgrade.
 				r, known = n.supportedFormatsOf(s.ID)
 				known = known && r.clusterFormat() <= enabled
 			}

@@ -7,20 +7,20 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Limits of a metric before storage.ClusterFormat2.
+// A metric that exceeds these limits on labels and length needs storage.ClusterFormat2.
 const (
 	format1MetricBytes = 1024
 	format1Labels      = 16
 )
 
 // extendedMetric is the cluster format requirement of any log entry that contains a metric with
-// many labels, a long name or a resource label; see isExtendedMetric.
-var extendedMetric = gatedEntryKind{"extended_metric", storage.ClusterFormat2}
+// many labels, a long name or a resource label; see metricNeedsClusterFormat2.
+var extendedMetric = formatGatedEntryKind{"extended_metric", storage.ClusterFormat2}
 
-// isExtendedMetric reports whether a metric needs storage.ClusterFormat2: older members
+// metricNeedsClusterFormat2 reports whether a metric needs storage.ClusterFormat2: older members
 // cannot read it, or would treat its resource labels as ordinary ones. It is false for
 // text that no release accepts.
-func isExtendedMetric(text string) bool {
+func metricNeedsClusterFormat2(text string) bool {
 	m, err := window.ParseMetric(text)
 	if err != nil {
 		return false
@@ -34,10 +34,10 @@ func isExtendedMetric(text string) bool {
 // label. It does not validate the metric. It works on followers too, and parses nothing
 // once the upgrade is complete.
 func (n *Node) CheckMetric(metric string) error {
-	if n.FormatEnabled(extendedMetric.minFormat) || !isExtendedMetric(metric) {
+	if n.FormatEnabled(extendedMetric.minFormat) || !metricNeedsClusterFormat2(metric) {
 		return nil
 	}
-	return n.checkKindSupported(extendedMetric)
+	return n.checkMembersSupportEntryKind(extendedMetric)
 }
 
 // checkBatchMetricFormats returns a *FormatError if a metric in the batches may not enter the log

@@ -13,7 +13,7 @@ import (
 func TestIsExtendedMetric(t *testing.T) {
 	f := func(text string, want bool) {
 		t.Helper()
-		if got := isExtendedMetric(text); got != want {
+		if got := metricNeedsClusterFormat2(text); got != want {
 			t.Errorf("isExtendedMetric(%.60q) = %v, want %v", text, got, want)
 		}
 	}

@@ -8,9 +8,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// layeredSketch is the cluster format requirement of any log entry that contains a layered sketch,
-// or a stream checkpoint in the newer encoding (stream.NeedsFormat3).
-var layeredSketch = gatedEntryKind{"layered_sketch", storage.ClusterFormat3}
+// layeredSketch states that cluster format 3 must be enabled before a log entry may contain a
+// layered sketch. The same applies to a stream checkpoint for which stream.NeedsFormat3 is true.
+var layeredSketch = formatGatedEntryKind{"layered_sketch", storage.ClusterFormat3}
 
 // CheckSketch returns a *FormatError if an encoded sketch may not enter the log until all
 // members are upgraded, because it is layered. It does not validate the sketch. It works
@@ -19,7 +19,7 @@ func (n *Node) CheckSketch(encoded []byte) error {
 	if n.FormatEnabled(layeredSketch.minFormat) || !isLayeredSketch(encoded) {
 		return nil
 	}
-	return n.checkKindSupported(layeredSketch)
+	return n.checkMembersSupportEntryKind(layeredSketch)
 }
 
 // CheckCheckpoint returns a *FormatError if an encoded stream checkpoint may not enter the log
@@ -28,17 +28,17 @@ func (n *Node) CheckCheckpoint(checkpoint []byte) error {
 	if n.FormatEnabled(layeredSketch.minFormat) || !stream.NeedsFormat3(checkpoint) {
 		return nil
 	}
-	return n.checkKindSupported(layeredSketch)
+	return n.checkMembersSupportEntryKind(layeredSketch)
 }
 
-// checkBatchSketchFormats returns a *FormatError if the batches contain a layered sketch and not
-// all members are upgraded yet. It checks only the deltas, because a merge of deltas (Batch.Sums)
-// is layered only if one of the deltas is.
+// checkBatchSketchFormats returns a *FormatError if the batches contain a layered sketch and some
+// member is too old to read it. The sketches that the leader merged from the deltas (Batch.Sums)
+// need no check: they are layered only if a delta is.
 func (n *Node) checkBatchSketchFormats(batches []storage.Batch) error {
 	if n.FormatEnabled(layeredSketch.minFormat) || !slices.ContainsFunc(batches, func(b storage.Batch) bool { return hasLayeredSketch(b.Deltas) }) {
 		return nil
 	}
-	return n.checkKindSupported(layeredSketch)
+	return n.checkMembersSupportEntryKind(layeredSketch)
 }
 
 // checkStreamSketchFormats returns a *FormatError if a delta or checkpoint in list needs cluster
@@ -50,7 +50,7 @@ func (n *Node) checkStreamSketchFormats(list []storage.Marked) error {
 	if n.FormatEnabled(layeredSketch.minFormat) || !slices.ContainsFunc(list, needsLayers) {
 		return nil
 	}
-	return n.checkKindSupported(layeredSketch)
+	return n.checkMembersSupportEntryKind(layeredSketch)
 }
 
 func hasLayeredSketch(deltas []storage.Delta) bool {

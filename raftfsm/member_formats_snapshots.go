@@ -37,15 +37,15 @@ var (
 	errSnapshotOutdated = errors.New("raftfsm: snapshot is outdated after waiting for the member's upgrade; retrying with a new snapshot")
 )
 
-// tooOldPeerSet records the members that need a snapshot and are too old to read it.
-type tooOldPeerSet struct {
+// peersAwaitingUpgradeSet records the members that need a snapshot and are too old to read it.
+type peersAwaitingUpgradeSet struct {
 	mu           sync.Mutex               // guards termByMember
 	termByMember map[raft.ServerID]uint64 // term in which this leader found each member to be too old
 }
 
 // add records that a member was found too old in the given term, and reports whether the record is
 // new.
-func (w *tooOldPeerSet) add(id raft.ServerID, term uint64) bool {
+func (w *peersAwaitingUpgradeSet) add(id raft.ServerID, term uint64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.termByMember[id] >= term {
@@ -58,13 +58,13 @@ func (w *tooOldPeerSet) add(id raft.ServerID, term uint64) bool {
 	return true
 }
 
-func (w *tooOldPeerSet) remove(id raft.ServerID) {
+func (w *peersAwaitingUpgradeSet) remove(id raft.ServerID) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	delete(w.termByMember, id)
 }
 
-func (w *tooOldPeerSet) has(id raft.ServerID, term uint64) bool {
+func (w *peersAwaitingUpgradeSet) has(id raft.ServerID, term uint64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	found, ok := w.termByMember[id]
@@ -79,11 +79,12 @@ func (n *Node) needsUpgrade(id raft.ServerID) bool {
 // canInstallOurSnapshots reports whether a member with the given formats can install this member's
 // snapshots.
 func (n *Node) canInstallOurSnapshots(formats map[string]uint32) bool {
-	return supportedFormats{versionByFormat: formats}.clusterFormat() >= snapshotFormat || n.allCanInstallOurSnapshots()
+	return supportedFormats{maxVersionByFormatName: formats}.clusterFormat() >= snapshotFormat || n.allCanInstallOurSnapshots()
 }
 
 // allCanInstallOurSnapshots reports whether every member is known to be able to read this member's
-// snapshots, so that a receiver's formats need not be requested.
+// snapshots. If so, the leader need not ask a member for its supported formats before sending it a
+// snapshot.
 func (n *Node) allCanInstallOurSnapshots() bool {
 	return n.FormatEnabled(snapshotFormat) || n.highestSupportedClusterFormat() < snapshotFormat || n.o.Peers == nil
 }
@@ -100,7 +101,7 @@ func (n *Node) checkSnapshotReceiver(s raft.Server, term uint64) bool {
 	switch {
 	case !known:
 		return false
-	case n.canInstallOurSnapshots(r.versionByFormat):
+	case n.canInstallOurSnapshots(r.maxVersionByFormatName):
 		n.peersTooOldForSnapshot.remove(s.ID)
 		return true
 	case n.peersTooOldForSnapshot.add(s.ID, term):
@@ -110,13 +111,13 @@ func (n *Node) checkSnapshotReceiver(s raft.Server, term uint64) bool {
 	return false
 }
 
-// tooOldJoinPause delays the rejection of a joining server that needs an upgrade, because the
-// server retries immediately and every request is written to the audit log. A longer pause would
-// exceed the request's deadline.
+// tooOldJoinPause delays the rejection of a joining server that needs an upgrade. Without the
+// pause, the server's immediate retries would flood the audit log. A longer pause would exceed the
+// request's deadline.
 const tooOldJoinPause = readDeadline * 3 / 4
 
-// rejectJoinIfTooOldForSnapshot returns a *FormatError, after tooOldJoinPause, if the joining
-// member is too old for the snapshot that it needs.
+// rejectJoinIfTooOldForSnapshot returns a *FormatError if the joining member needs a snapshot and
+// its version cannot read that snapshot. It waits for tooOldJoinPause before it rejects the member.
 func (n *Node) rejectJoinIfTooOldForSnapshot(ctx context.Context, j Join) error {
 	server := serverID(j.ID, j.UUID)
 	for began := time.Now(); n.needsUpgrade(server); {
@@ -150,12 +151,12 @@ func (t *heartbeatPacingTransport) InstallSnapshot(id raft.ServerID, to raft.Ser
 		return n.checkSnapshotReceiver(s, req.Term)
 	}
 	if n.allCanInstallOurSnapshots() || n.raftStarted.Load() && receives() {
-		return t.leaderGuardTransport.InstallSnapshot(id, to, req, resp, data)
+		return t.diskHealthCheckingTransport.InstallSnapshot(id, to, req, resp, data)
 	}
 	if stream, ok := data.(io.Closer); ok {
 		_ = stream.Close() // closing ends the read transaction and cannot fail; Raft closes the reader again later
 	}
-	for t.mayBlockReplication(id, req.Term) {
+	for t.isSafeToBlockReplication(id, req.Term) {
 		select {
 		case <-time.After(formatPollInterval):
 		case <-n.ctx.Done():

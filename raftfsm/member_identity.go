@@ -43,9 +43,10 @@ type Identity struct {
 type memberFile struct {
 	Identity
 
-	// LogEnds lists the applied indexes of the state file at which the log may end before the state
-	// file does, as after a snapshot install; see member_datadir.go. LogEnds is nil in files from
-	// before this field existed, which disables the check.
+	// LogEnds lists exceptions to the startup check that the log reaches the state file's applied
+	// index. A shorter log is accepted if that index is in the list, as after a snapshot install;
+	// see member_datadir.go. In a member.json from before this field existed, LogEnds is nil, which
+	// disables the check.
 	LogEnds []uint64 `json:"log_may_end_at,omitzero"`
 }
 
@@ -114,7 +115,8 @@ func loadOrCreateMemberFile(dir, id string) (memberFile, error) {
 	return m, nil
 }
 
-// save writes member.json without the field LogEnds, which the next start derives from the log.
+// save writes the identity to member.json. It omits memberFile.LogEnds, which the next start
+// derives from the log.
 func (i Identity) save(dir string) error { return memberFile{Identity: i}.save(dir) }
 
 // save replaces member.json atomically and durably.

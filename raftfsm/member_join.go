@@ -36,9 +36,9 @@ func (n *Node) HandleJoin(ctx context.Context, j Join) (JoinReply, error) {
 	case !validAddress(j.Address):
 		return JoinReply{}, &window.InputError{Field: "address", Reason: "bad_address", Message: "want host:port"}
 	}
-	// Persist the cluster ID before adding a second member. After a restart, the entry that
-	// contains the ID may not be applied until a quorum confirms it, but this member needs the ID
-	// to accept the Raft connections of that quorum.
+	// Persist the cluster ID in member.json before adding a second member. After a restart, this
+	// member needs the ID to accept Raft connections. It cannot rely on the log entry with the ID,
+	// which may not be applied until a peer has connected.
 	if err := n.bindToCluster(cluster.ID, n.Identity().History); err != nil {
 		return JoinReply{}, err
 	}
@@ -55,9 +55,9 @@ func validAddress(address string) bool {
 	return address != "" && len(address) <= 256 && !strings.ContainsAny(address, " \r\n/")
 }
 
-// errInvitationPending means that the leader has sent the cluster ID to a server that an operator
-// wants to add, but the server has not yet stored that ID. Until then the server responds to no
-// health check, so its supported formats are unknown.
+// errInvitationPending means that a server that "dmt join" is adding has not yet stored the cluster
+// ID that the leader sent it. Until then the server responds to no health check, so the leader
+// cannot check its supported formats.
 var errInvitationPending = errors.New("the server to be added has not requested to join yet; see its log")
 
 // maxAdmitAttempts limits the attempts to add a server that has not yet stored the cluster ID. The
@@ -109,7 +109,7 @@ func (n *Node) admitMember(ctx context.Context, j Join) error {
 	server, address := serverID(j.ID, j.UUID), raft.ServerAddress(j.Address)
 	servers := n.storedServers()
 	if i := slices.IndexFunc(servers, func(s raft.Server) bool { return s.ID == server }); i >= 0 {
-		return n.readmitMember(ctx, j, servers[i])
+		return n.handleJoinOfExistingMember(ctx, j, servers[i])
 	}
 	for _, s := range servers {
 		switch id, uuid := splitServerID(s.ID); {
@@ -131,9 +131,9 @@ func (n *Node) admitMember(ctx context.Context, j Join) error {
 	return n.changeMembership(n.ctx, func() raft.Future { return n.raft.AddNonvoter(server, address, 0, peerTimeout) })
 }
 
-// readmitMember handles a join request from a server that is already a member, and commits its
-// address if that has changed.
-func (n *Node) readmitMember(ctx context.Context, j Join, stored raft.Server) error {
+// handleJoinOfExistingMember handles a join request from a server that is already a member, and
+// commits its address if that has changed.
+func (n *Node) handleJoinOfExistingMember(ctx context.Context, j Join, stored raft.Server) error {
 	address, current := raft.ServerAddress(j.Address), n.currentAddress(stored)
 	if err := n.checkNoDuplicateProcess(ctx, j, string(current)); err != nil {
 		return err
@@ -177,8 +177,8 @@ func (n *Node) checkNoDuplicateProcess(ctx context.Context, j Join, address stri
 	switch {
 	case err == nil && h.UUID == j.UUID && h.Life != "" && h.Life != j.Life:
 		return &RunningError{ID: j.ID, Address: address, Copy: j.Address}
-	// Another process of this member responded recently, and may now be either stopped or just
-	// slow.
+	// The member did not respond now, but a different process with its ID responded recently. That
+	// process may have stopped, or may just be slow.
 	case err != nil && lately && lastContact.Life != j.Life:
 		return fmt.Errorf("%w: cannot confirm whether member %q still runs at %s: %w", ErrNoLeader, j.ID, address, err)
 	}
@@ -212,8 +212,8 @@ func (n *Node) checkJoinerDataAndFormats(ctx context.Context, j Join) error {
 	}
 	h.HoldsData = h.HoldsData || beat.AppliedIndex > 0 // version 0.1.0 does not report HoldsData
 	same := h.History == n.Identity().History && h.Committed.Index > 0 && h.Committed == n.fingerprintAt(h.Committed.Index)
-	// Data that matches our log is allowed: it came from an earlier leader that added the server
-	// but failed before committing the change.
+	// A joining server may already hold entries that match the local log. An earlier leader then
+	// added the server, but failed before committing that change.
 	if h.HoldsData && !same {
 		return &HoldsDataError{ID: j.ID, Address: j.Address}
 	}

@@ -47,11 +47,11 @@ func (n *Node) observeRaft() {
 
 // onApplied is called by the state machine after it has applied entries.
 func (n *Node) onApplied(configuration bool) {
-	n.pacingTransport.sendCommitIndexEarly()
+	n.pacingTransport.sendCommitIndexBeforeHeartbeat()
 	_, term := n.db.Applied()
 	initialised := n.isInitialised()
-	if term != n.lastSeenAppliedTerm || initialised != n.lastSeenInitialised || configuration {
-		n.lastSeenAppliedTerm, n.lastSeenInitialised = term, initialised
+	if term != n.lastSeenAppliedTerm || initialised != n.wasClusterInitialised || configuration {
+		n.lastSeenAppliedTerm, n.wasClusterInitialised = term, initialised
 		n.stateChanged.fire()
 	}
 }
@@ -59,17 +59,17 @@ func (n *Node) onApplied(configuration bool) {
 // nextEntryClockMs returns the log clock for the next entry. Only the proposer calls it.
 func (n *Node) nextEntryClockMs() int64 {
 	logMs := n.db.ClockMs()
-	if term := n.raft.CurrentTerm(); term != n.clockResetTerm {
-		n.clockResetTerm = term
+	if term := n.raft.CurrentTerm(); term != n.termOfLastLogClockReset {
+		n.termOfLastLogClockReset = term
 		n.clock.reset(logMs)
 	}
 	return n.clock.nowMs(n.otherVoterIDs(), logMs)
 }
 
-// initialCluster returns the cluster's ID and settings for the Init entry, the first command of a
-// new cluster. It returns nil if the state is already initialised. A leader that restarts before
+// newClusterSettings returns the cluster's ID and settings for the Init entry, the first command of
+// a new cluster. It returns nil if the state is already initialised. A leader that restarts before
 // the commit proposes another Init entry; storage uses the first one in the log.
-func (n *Node) initialCluster() *storage.Cluster {
+func (n *Node) newClusterSettings() *storage.Cluster {
 	if n.isInitialised() {
 		return nil
 	}
@@ -128,7 +128,9 @@ func (n *Node) runLeaderChecks() (catchingUp bool) {
 	n.memberHealth.recordCommitIndex(commit)
 	n.pollMembers(servers)
 	if !n.ClockSettled() {
-		n.requestTick() // commit an entry, so that the log clock adopts the clock samples just received
+		// commit an entry, so that the log clock follows the wall clocks that the members have just
+		// reported
+		n.requestLogClockTick()
 	}
 	n.checkDiskSpace(servers)
 	n.checkDiskLatency(servers)
@@ -190,12 +192,12 @@ func (n *Node) pollMembers(servers []raft.Server) map[raft.ServerID]Heartbeat {
 				return
 			}
 			if h.UUID != "" && h.UUID != uuid {
-				n.memberHealth.recordHealthCheck(s.ID, peerHealth{lastResponseAt: time.Now(), hasWrongDirectory: true})
+				n.memberHealth.recordHealthCheck(s.ID, peerHealth{lastResponseAt: time.Now(), hasUnexpectedDataDirUUID: true})
 				return
 			}
 			n.memberHealth.recordHealthCheck(s.ID, peerHealth{Heartbeat: h, lastResponseAt: sentAt.Add(time.Since(sentAt) / 2), roundTrip: time.Since(sentAt)})
 			n.clock.addSample(string(s.ID), h.WallMs, sentAt)
-			if n.raft.State() == raft.Leader && h.History == n.Identity().History && (n.checkPeerDiverged(s.ID, h.Committed) || n.checkAheadOfLeader(ctx, s.ID, h.AppliedIndex)) {
+			if n.raft.State() == raft.Leader && h.History == n.Identity().History && (n.checkPeerDiverged(s.ID, h.Committed) || n.checkPeerAppliedBeyondLeaderLog(ctx, s.ID, h.AppliedIndex)) {
 				// The member's log has diverged. Send it a Hello, which makes it compare its log
 				// with the leader's and stop.
 				me := n.newHello()

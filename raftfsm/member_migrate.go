@@ -72,41 +72,42 @@ func removeTempFiles(state string) error {
 	return nil
 }
 
-// snapshotSpaceNeed is the free disk space that this member needs to convert the snapshot of an older
-// leader. It is recorded after a snapshot did not fit.
-type snapshotSpaceNeed struct {
+// migrationDiskRequirement is the free disk space that this member needs to convert a leader's
+// snapshot to the current file layout. It is recorded after a conversion has failed for lack of
+// space.
+type migrationDiskRequirement struct {
 	leaderTerm  uint64 // term of the leader that sent the snapshot
 	neededBytes int64
 }
 
 // migrateSnapshot converts a received snapshot if it has the file layout of an earlier release.
 //
-// An older leader does not account for the disk space of the converted copy, and would resend its
-// snapshot for ever to a member that lacks the space. So for the rest of the term, the member
-// reports a larger MinFreeDisk to the leader. The leader then suspends replication until the member
-// has that much free space plus the size of the snapshot.
+// The conversion needs disk space for a second copy. A leader of an earlier release does not know
+// that, and would resend its snapshot for ever to a member that lacks the space. Such a member
+// therefore reports a larger MinFreeDisk for the rest of the term. The leader then suspends
+// replication until the member has that much free space plus the size of the snapshot.
 func (n *Node) migrateSnapshot(path string, sizeBytes int64) error {
 	need := storage.MigrationBytes(path)
 	if free := n.o.freeDiskBytes(n.dir); need > 0 && free >= 0 && free < need {
 		if n.raftStarted.Load() {
-			// Report a need that still exceeds the free space after the snapshot file is removed,
-			// so that the leader keeps replication suspended.
-			n.snapshotSpaceNeed.Store(&snapshotSpaceNeed{n.raft.CurrentTerm(), max(n.o.MinFreeDisk, sizeBytes) + need})
+			// The failed snapshot file is about to be removed, which frees sizeBytes. Add that to
+			// the reported requirement, so that the leader keeps replication suspended.
+			n.migrationDiskRequirement.Store(&migrationDiskRequirement{n.raft.CurrentTerm(), max(n.o.MinFreeDisk, sizeBytes) + need})
 		}
 		return fmt.Errorf("%w: migrating the received snapshot needs up to %d MiB, and %d MiB are free", storage.ErrNoRoom, need>>20+1, free>>20)
 	}
-	n.snapshotSpaceNeed.Store(nil)
+	n.migrationDiskRequirement.Store(nil)
 	if need == 0 {
 		return nil
 	}
 	return storage.Migrate(n.ctx, path, n.log)
 }
 
-// reportedMinFreeDisk returns the free disk space that this member needs, for
-// Heartbeat.MinFreeDisk. It exceeds Options.MinFreeDisk after a snapshot of the current leader did
-// not fit.
-func (n *Node) reportedMinFreeDisk() int64 {
-	if r := n.snapshotSpaceNeed.Load(); r != nil && r.leaderTerm == n.raft.CurrentTerm() {
+// requiredFreeDiskBytes returns the free disk space that this member needs, for
+// Heartbeat.MinFreeDisk. That is Options.MinFreeDisk, or more if the member lacked the space to
+// convert the current leader's snapshot.
+func (n *Node) requiredFreeDiskBytes() int64 {
+	if r := n.migrationDiskRequirement.Load(); r != nil && r.leaderTerm == n.raft.CurrentTerm() {
 		return r.neededBytes
 	}
 	return n.o.MinFreeDisk

@@ -30,9 +30,10 @@ type Hello struct {
 	LeaderAddress string
 
 	// History is the cluster epoch, empty for the first. Life is a random ID that changes with
-	// every start of the process. Committed is the index, term and checksum of the last committed
-	// entry. In a reply, Committed describes the entry at the request's index if that is earlier.
-	// Version 0.1.0 sets none of these fields.
+	// every start of the process. Committed is the index, term and checksum of the sender's last
+	// committed entry. A reply that is further ahead than the request describes its entry at the
+	// request's index instead, so that the two can be compared. Version 0.1.0 sets none of these
+	// fields.
 	History, Life string
 	Committed     EntryMark
 
@@ -57,8 +58,9 @@ type Heartbeat struct {
 	Version       string
 	DiskStalled   bool // a log append is hanging
 
-	// MinFreeDisk is the member's Options.MinFreeDisk, or more while it lacks the space to convert
-	// a snapshot. It is 0 if the member is too old to report it.
+	// MinFreeDisk is the free disk space in bytes that the member needs to receive entries. It
+	// exceeds Options.MinFreeDisk while the member lacks the space to convert a snapshot to its
+	// file layout. It is 0 if the member is too old to report it.
 	MinFreeDisk int64
 
 	// AppendTakes is the latency of a log append, or 0 if unknown.
@@ -125,7 +127,7 @@ type Member struct {
 	Reachable     bool // the member responds, with the expected data directory
 	FreeDiskBytes int64
 	ClockSkewMs   int64 // the member's wall clock minus the median of a quorum
-	ClockKnown    bool  // ClockSkewMs is valid
+	ClockKnown    bool  // the member's clock skew was measured, so ClockSkewMs is valid
 	Version       string
 	Formats       map[string]uint32 // see Heartbeat.Formats
 }

@@ -27,11 +27,11 @@ type memberHealthTable struct {
 // peerHealth holds a member's last heartbeat and the health checks that have failed since.
 type peerHealth struct {
 	Heartbeat
-	lastResponseAt    time.Time     // local time halfway through the last successful health check; zero before the first
-	roundTrip         time.Duration // smoothed round-trip time; see memberHealthTable.recordHealthCheck
-	missedCheckCount  int           // number of consecutive failed health checks
-	firstMissAt       time.Time     // time of the first of the consecutive failed checks
-	hasWrongDirectory bool          // the server that responds with the member's ID has a different data directory
+	lastResponseAt           time.Time     // local time halfway through the last successful health check; zero before the first
+	roundTrip                time.Duration // smoothed round-trip time; see memberHealthTable.recordHealthCheck
+	missedCheckCount         int           // number of consecutive failed health checks
+	firstMissAt              time.Time     // time of the first of the consecutive failed checks
+	hasUnexpectedDataDirUUID bool          // the server that responds with the member's ID has a different data directory
 }
 
 // maxMissedChecks is the number of consecutive health checks that a member may miss, since a single
@@ -41,7 +41,7 @@ const maxMissedChecks = 1
 // isResponding reports whether the member has responded recently, with the expected data directory.
 func (h *peerHealth) isResponding() bool {
 	age := time.Since(h.lastResponseAt)
-	return !h.hasWrongDirectory && age < maxHealthSampleAge && (h.missedCheckCount <= maxMissedChecks || age < healthCheckInterval)
+	return !h.hasUnexpectedDataDirUUID && age < maxHealthSampleAge && (h.missedCheckCount <= maxMissedChecks || age < healthCheckInterval)
 }
 
 // isUnreachable reports whether the member has missed enough health checks for an alarm. Checks are
@@ -51,7 +51,8 @@ func (h *peerHealth) isUnreachable() bool {
 }
 
 // recordHealthCheck records a successful health check. The stored round-trip time grows by at most
-// half per check, so that one slow response from a busy machine is not mistaken for distance.
+// 50 % per check, so that one slow response from a busy machine is not mistaken for high network
+// latency.
 func (t *memberHealthTable) recordHealthCheck(id raft.ServerID, h peerHealth) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -145,16 +146,18 @@ func (n *Node) hasEmptyDataDir() bool {
 // HandleHello responds to another member's Hello.
 func (n *Node) HandleHello(h Hello) Hello {
 	me := n.newHello()
-	// A leader sends a Hello to a server with an empty directory only when an operator has run "dmt
-	// join" for that server.
+	// If the Hello comes from a leader and this directory is empty, an operator has run "dmt join"
+	// for this server. Remember the leader, in order to send it a join request.
 	if h.ClusterID != "" && h.LeaderAddress == h.Address && me.Empty {
-		n.invitingLeaderAddress.Store(&h.Address)
+		n.leaderAddressToJoin.Store(&h.Address)
 	}
 	if h.ClusterID == "" || h.ClusterID != me.ClusterID {
 		return me
 	}
 	n.recordPeerAddress(h)
-	if h.LeaderAddress == h.Address { // a leader sends a Hello to a member whose log may have diverged
+	// A leader sends a Hello to a member whose log has diverged. Remember it, so that this member
+	// compares the logs.
+	if h.LeaderAddress == h.Address {
 		n.possiblyDivergedLeader.Store(&h.Address)
 	}
 	if h.History == me.History && h.Committed.Index > 0 {
@@ -182,7 +185,7 @@ func (n *Node) HandleHeartbeat() Heartbeat {
 	return Heartbeat{
 		ID: n.memberIdentity.ID, WallMs: n.o.Now().UnixMilli(), FreeDiskBytes: n.o.freeDiskBytes(n.dir),
 		AppliedIndex: applied, Version: n.o.Version, DiskStalled: n.logStore.isAppendStalled(), Formats: n.reportedFormats(),
-		MinFreeDisk: n.reportedMinFreeDisk(), AppendTakes: time.Duration(n.logStore.appendLatency.previousMinNanos.Load()),
+		MinFreeDisk: n.requiredFreeDiskBytes(), AppendTakes: time.Duration(n.logStore.appendLatency.minOfPreviousPeriodNanos.Load()),
 		UUID: n.memberIdentity.UUID, History: n.Identity().History, Life: n.incarnation, Committed: n.fingerprintAt(math.MaxUint64),
 	}
 }
@@ -248,9 +251,9 @@ func (n *Node) Remove(ctx context.Context, id string) error {
 }
 
 // checkAlreadyRemoved handles a request to remove a member that is not in the configuration. It
-// returns nil if the request is the retry of a successful removal, and otherwise ErrUnknownMember.
-// Raft uses a configuration before it is committed, so checkAlreadyRemoved first waits until a
-// pending removal of the member is applied.
+// returns nil if an earlier attempt of the same request removed the member, and otherwise
+// ErrUnknownMember. If the member's removal is in the log but not yet applied, it first waits for
+// that entry.
 func (n *Node) checkAlreadyRemoved(ctx context.Context, id string) error {
 	for {
 		changed := n.stateChanged.wait()
@@ -290,8 +293,8 @@ func (n *Node) Transfer(ctx context.Context, id string) error {
 		if target.ID == n.localID {
 			return nil
 		}
-		// Raft gives up on a target that it has not reached recently, such as a member that has
-		// just restarted, so fall back to the next target.
+		// Try the candidates in turn. Raft fails a transfer to a member that it has not reached
+		// recently, such as a member that has just restarted.
 		err = n.transferLeadershipTo(ctx, target)
 		if err == nil || n.raft.State() != raft.Leader {
 			return n.waitNextLeader(ctx)
@@ -362,7 +365,7 @@ func (n *Node) leadershipTransferTargets(id string) ([]raft.Server, error) {
 			return nil, fmt.Errorf("%w: %q is not a voting member", ErrUnknownMember, id)
 		}
 		if n.needsUpgrade(servers[i].ID) {
-			return nil, fmt.Errorf("%w: %q needs a snapshot that it is too old to read: upgrade it first", ErrQuorum, id)
+			return nil, fmt.Errorf("%w: member %q needs a snapshot that its version is too old to read: upgrade it first", ErrQuorum, id)
 		}
 		return servers[i : i+1], nil
 	}

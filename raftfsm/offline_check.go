@@ -33,9 +33,9 @@ type DirReport struct {
 	configuration      []byte // latest encoded configuration in the log; nil if it has none
 	configurationIndex uint64 // log index of the entry that holds the field configuration
 	// the log entry at the state file's applied index has a different term than the state file
-	logDivergedFromState bool
-	lastTerm             uint64 // term of the last log entry
-	termBeforeCorruption uint64 // term of the last entry before the first corrupt entry
+	logDivergedFromState  bool
+	lastTerm              uint64 // term of the last log entry
+	termOfLastIntactEntry uint64 // term of the last entry before the first corrupt entry
 
 	// token changes in the log that the state file lacks, up to the first corrupt entry
 	tokenChanges []storage.Token
@@ -131,7 +131,8 @@ func checkLogEntries(ctx context.Context, store raftlog.Reader, r *DirReport, pr
 		entry, err := readEntry(store, index)
 		switch {
 		case errors.Is(err, raft.ErrLogNotFound):
-			// a gap before the state file's index is left by a snapshot install, and is harmless
+			// A snapshot install leaves a gap in the log, so a missing entry is harmless if the
+			// state file already includes it.
 			if index > r.File.State.Index {
 				r.addCorruptEntry(&EntryError{Index: index, Reason: "the entry is missing"})
 			}
@@ -160,7 +161,7 @@ func checkLogEntries(ctx context.Context, store raftlog.Reader, r *DirReport, pr
 		}
 		r.lastTerm = entry.Term
 		if len(r.LogDamaged) == 0 {
-			r.termBeforeCorruption = entry.Term
+			r.termOfLastIntactEntry = entry.Term
 		}
 	}
 	return nil

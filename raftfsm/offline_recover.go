@@ -29,8 +29,10 @@ type Recovery struct {
 	ID, ClusterID string
 	Address       string // the member's address in the old configuration
 	Voter         bool   // the member was a voter
-	Alone         bool   // the member is already the only member, and its directory is complete
-	Others        []Member
+	// Alone is set if the member already forms a cluster on its own, and no file of its directory
+	// is missing.
+	Alone  bool
+	Others []Member
 
 	StateIndex       uint64 // last index in the state file
 	LogLast, LogTerm uint64 // index and term of the last log entry that is kept
@@ -97,8 +99,8 @@ func Recover(ctx context.Context, dir string, o RecoverOptions) (Recovery, error
 	if err := appendConfiguration(filepath.Join(dir, "group-0"), &r, alone); err != nil {
 		return r, err
 	}
-	// After a crash before member.json is saved, the configuration names a UUID that member.json
-	// lacks. The member then waits at startup until the recovery is repeated.
+	// If the process crashes before this save, the log has the new UUID and member.json the old
+	// one. The member then cannot become the leader, and waits until the recovery is repeated.
 	return r, ident.save(dir)
 }
 
@@ -121,9 +123,9 @@ func planRecovery(report *DirReport) (Recovery, []raft.Server, error) {
 		if first <= state.Index {
 			return r, nil, fmt.Errorf("%w: the Raft log cannot be read: %w", ErrDamaged, &report.LogDamaged[0])
 		}
-		// A corrupt journal file may have held more entries than can be counted, so Dropped is a
-		// lower bound.
-		r.Dropped, r.LogLast, r.LogTerm = max(1, r.LogLast-first+1), first-1, report.termBeforeCorruption
+		// Dropped is only a lower bound, because the number of entries in a corrupt journal file is
+		// unknown.
+		r.Dropped, r.LogLast, r.LogTerm = max(1, r.LogLast-first+1), first-1, report.termOfLastIntactEntry
 		if r.LogLast == state.Index {
 			r.LogTerm = state.Term
 		}

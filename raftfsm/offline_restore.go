@@ -100,19 +100,21 @@ func Restore(ctx context.Context, file, dir string, o RestoreOptions) (Restored,
 type restoreJob struct {
 	backupPath, dir string
 	o               RestoreOptions
-	dirHasMember    bool   // the directory already holds a member
-	oldFilesMoved   bool   // the existing member's files have been moved, so undo is no longer possible
-	createdDir      string // outermost directory that this restore has created, for undo
-	unlock          func() error
+	dirHasMember    bool // the directory already holds a member
+	// the files of the member that is being replaced were moved away, so the restore can no longer
+	// be undone
+	oldFilesMoved bool
+	createdDir    string // outermost directory that this restore has created, for undo
+	unlock        func() error
 	Restored
 }
 
 func (r *restoreJob) raftDir() string    { return filepath.Join(r.dir, "group-0") }
 func (r *restoreJob) stagingDir() string { return filepath.Join(r.dir, stagingDirName) }
 
-// lockExistingMember checks for an existing member and locks it until release is called. It returns
-// ErrNotEmpty unless Force is set. A member from an unfinished restore needs no Force, because all
-// its data is in a backup.
+// lockExistingMember locks the directory's existing member, if there is one, until release is
+// called. An existing member makes it return ErrNotEmpty, unless Force is set. Force is not needed
+// for the files of an unfinished restore, because their data is also in a backup.
 func (r *restoreJob) lockExistingMember() (release func() error, err error) {
 	release = func() error { return nil }
 	ident, identErr := readIdentity(r.dir)
@@ -166,7 +168,9 @@ func (r *restoreJob) createStagingDir(context.Context) error {
 	}
 	unlock, err := storage.Hold(lock)
 	if errors.Is(err, storage.ErrLocked) {
-		r.Again = true // keeps undo from deleting the other restore's files
+		// makes restoreJob.undo leave the staging directory alone, which belongs to the other
+		// restore
+		r.Again = true
 		return fmt.Errorf("raftfsm: another restore into %s is running", r.dir)
 	}
 	if err != nil {
@@ -176,8 +180,9 @@ func (r *restoreJob) createStagingDir(context.Context) error {
 	return nil
 }
 
-// undo removes the files of a failed restore. It does nothing once the old member's files have been
-// moved, or if an earlier restore was interrupted. The next restore then cleans up.
+// undo removes the files that a failed restore has created. It does nothing if the old member's
+// files were already moved away, or if the directory held an interrupted restore. In those cases
+// the next restore cleans up.
 func (r *restoreJob) undo() error {
 	if r.oldFilesMoved || r.Again || !pathExists(r.stagingDir()) {
 		return nil
@@ -300,7 +305,7 @@ func resumeRestore(dir string) error {
 	state := filepath.Join(group, "state.db")
 	switch {
 	case !pathExists(staging):
-	case pathExists(state): // the previous member was not replaced, so discard the restore
+	case pathExists(state): // The old member's state file is still in place, so discard the unfinished restore.
 		release, err := storage.Hold(state)
 		if err != nil {
 			return fmt.Errorf("raftfsm: %w", err) // a member or a restore is running

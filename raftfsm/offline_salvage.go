@@ -60,7 +60,7 @@ type Salvage struct {
 	Unreadable     []string
 	UnreadableMore int
 
-	// The exported fields from here on are set by Compare.
+	// Salvage.Compare sets the remaining exported fields.
 
 	// Missing is the number of batches in the log that the cluster lacks, and Values summarises
 	// their content. Each update of an OpenTelemetry or Prometheus stream counts as one batch.
@@ -82,9 +82,9 @@ type Salvage struct {
 	// may have lost. They are only listed, not resubmitted.
 	Commands []storage.Entry
 
-	groupDir          string
+	raftDir           string
 	cluster           storage.Cluster  // cluster settings from the state file or the log, if readable
-	coarseSpans       []storage.Coarse // time spans with coarse values, from the state file and the log
+	coarseValueSpans  []storage.Coarse // time spans with coarse values, from the state file and the log
 	db                *storage.DB      // nil if the state file is unreadable
 	dedupTable        *storage.Books
 	logHasGaps        bool // log entries after the state file's applied index are missing or unreadable
@@ -119,8 +119,8 @@ type batchLocation struct {
 // storage.ErrLocked if the member is running. progress, if not nil, is called with the number of
 // log entries read.
 func OpenSalvage(ctx context.Context, dir string, progress func(entries uint64)) (*Salvage, error) {
-	s := &Salvage{groupDir: filepath.Join(dir, "group-0"), batchLocations: make(map[batchID]batchLocation), lastSeqByProducer: make(map[storage.ProducerID]uint64), streamsInLog: make(map[storage.MarkKey]struct{})}
-	if _, err := os.ReadDir(s.groupDir); err != nil {
+	s := &Salvage{raftDir: filepath.Join(dir, "group-0"), batchLocations: make(map[batchID]batchLocation), lastSeqByProducer: make(map[storage.ProducerID]uint64), streamsInLog: make(map[storage.MarkKey]struct{})}
+	if _, err := os.ReadDir(s.raftDir); err != nil {
 		return nil, fmt.Errorf("raftfsm: %s is not the data directory of a member: %w", dir, err)
 	}
 	if ident, err := readIdentity(dir); err != nil {
@@ -128,7 +128,7 @@ func OpenSalvage(ctx context.Context, dir string, progress func(entries uint64))
 	} else {
 		s.ID, s.ClusterID = ident.ID, ident.ClusterID
 	}
-	db, err := storage.OpenReadOnly(filepath.Join(s.groupDir, "state.db"))
+	db, err := storage.OpenReadOnly(filepath.Join(s.raftDir, "state.db"))
 	// These errors do not mean that the file is corrupt, so do not continue without it.
 	if errors.Is(err, storage.ErrLocked) || errors.Is(err, storage.ErrNoRoom) {
 		return nil, fmt.Errorf("raftfsm: %w", err)
@@ -138,7 +138,7 @@ func OpenSalvage(ctx context.Context, dir string, progress func(entries uint64))
 	} else {
 		s.db, s.dedupTable = db, db.Books()
 		s.cluster, _ = db.Cluster()
-		s.coarseSpans = db.Coarse()
+		s.coarseValueSpans = db.Coarse()
 		s.ClusterID = cmp.Or(s.cluster.ID, s.ClusterID)
 	}
 	if err := s.indexLoggedBatches(ctx, progress); err != nil {
@@ -168,7 +168,7 @@ func (s *Salvage) recordUnreadable(err error) {
 // and time.
 func (s *Salvage) Width(metric string, start int64) (w window.Width) {
 	name := window.Metric(metric).Name()
-	for _, c := range s.coarseSpans {
+	for _, c := range s.coarseValueSpans {
 		if (c.Name == "" || c.Name == name) && c.Span.Contains(start) && c.Width.Floor(start) == start {
 			w = max(w, c.Width)
 		}
@@ -176,8 +176,9 @@ func (s *Salvage) Width(metric string, start int64) (w window.Width) {
 	return w
 }
 
-// indexLoggedBatches records the position in the log of each batch that the stopped member
-// ingested, or would have ingested on applying the rest of its log.
+// indexLoggedBatches records the position of each ingested batch in the stopped member's log. That
+// includes the batches that the member had not applied yet, unless applying them would have
+// rejected them.
 func (s *Salvage) indexLoggedBatches(ctx context.Context, progress func(uint64)) error {
 	state := uint64(0)
 	if s.dedupTable != nil {
@@ -191,7 +192,7 @@ func (s *Salvage) indexLoggedBatches(ctx context.Context, progress func(uint64))
 		if e.Kind == storage.KindInit && s.cluster.ID == "" {
 			s.cluster, s.ClusterID = *e.Cluster, e.Cluster.ID
 		}
-		s.coarseSpans = append(s.coarseSpans, e.Coarse...)
+		s.coarseValueSpans = append(s.coarseValueSpans, e.Coarse...)
 		for i := range e.Marked {
 			if m := &e.Marked[i]; len(m.Marks) == 1 && countStreamValues(m) > 0 {
 				s.streamsInLog[m.Marks[0].Key] = struct{}{}
@@ -204,7 +205,9 @@ func (s *Salvage) indexLoggedBatches(ctx context.Context, progress func(uint64))
 		for i := range e.Batches {
 			b := &e.Batches[i]
 			if b.Producer.SharedByRequests() && len(b.Deltas) == 0 {
-				continue // an empty batch only expires idempotency keys, which the cluster does by itself
+				// This empty batch only marked old idempotency keys as expired. The cluster does
+				// that by itself, so the batch need not be resubmitted.
+				continue
 			}
 			s.lastSeqByProducer[b.Producer] = max(s.lastSeqByProducer[b.Producer], b.Seq)
 			name := batchID{b.Producer, b.Seq}
@@ -235,8 +238,9 @@ func (s *Salvage) wasIngested(b *storage.Batch, statuses []storage.Status, i int
 	case statuses == nil:
 		return s.dedupTable.Has(b)
 	}
-	// After a gap in the log, the replayed deduplication table lacks some sequence numbers. It then
-	// wrongly rejects later batches as being too far ahead, so count those as ingested.
+	// If the log has gaps, the deduplication table that was rebuilt from it lacks some sequence
+	// numbers. The table then wrongly rejects later batches with SeqWindow, so count those batches
+	// as ingested.
 	return statuses[i] == storage.Applied || s.logHasGaps && statuses[i] == storage.SeqWindow
 }
 
@@ -261,7 +265,7 @@ func (s *Salvage) forEachEntry(ctx context.Context, fn func(*storage.Entry) erro
 		}
 		return ended
 	}
-	err := raftlog.View(s.groupDir, func(log raftlog.Reader, damage error) error {
+	err := raftlog.View(s.raftDir, func(log raftlog.Reader, damage error) error {
 		first, end, err := logBounds(log)
 		if err != nil {
 			return err
@@ -287,7 +291,7 @@ func (s *Salvage) forEachEntry(ctx context.Context, fn func(*storage.Entry) erro
 		return cmp.Or(ended, err)
 	}
 	onUnreadable(last+1, fmt.Errorf("%s: %w", raftlog.FileName, err))
-	held, _, err := raftlog.ReadJournals(s.groupDir)
+	held, _, err := raftlog.ReadJournals(s.raftDir)
 	for _, l := range held {
 		if l.Index > last {
 			if err := one(l); err != nil {

@@ -20,11 +20,11 @@ func (s *Salvage) Compare(ctx context.Context, c SalvageCluster) error {
 		return err
 	}
 	logged := make(map[storage.ProducerID]uint64) // number of missing batches in the log, per producer
-	var fallback []batchID                        // batches that may have been resent under a different producer ID (window.SecondName)
+	var maybeResent []batchID                     // batches that may have been resent under a different producer ID (window.SecondName)
 	for name, at := range s.batchLocations {
 		p := s.clusterDedupState.Producers[name.producer]
-		if isNumberReused(p, name, at.contentHash) {
-			fallback = append(fallback, name)
+		if isSeqUsedByOtherRequest(p, name, at.contentHash) {
+			maybeResent = append(maybeResent, name)
 			continue
 		}
 		if isSeqProcessed(p, name.seq) {
@@ -33,26 +33,28 @@ func (s *Salvage) Compare(ctx context.Context, c SalvageCluster) error {
 		}
 		logged[name.producer]++
 		if name.seq > p.Low+storage.WindowSize {
-			fallback = append(fallback, name)
+			maybeResent = append(maybeResent, name)
 		}
 	}
 	if s.dedupTable != nil {
 		s.dedupTable.Producers(func(id storage.ProducerID, own storage.ProducerState) {
 			p, ok := s.clusterDedupState.Producers[id]
-			if !ok && own.LastMs < s.producerCutoffMs() {
-				return // the cluster may have ingested the batches and then expired the producer
+			if !ok && own.LastMs < s.producerExpiryCutoffMs() {
+				// The cluster may have ingested this idle producer's batches, and then dropped it
+				// from the deduplication table.
+				return
 			}
 			n := countSeqsMissingInCluster(own, p)
 			n -= min(n, logged[id])
 			s.Merged += n
-			for _, number := range possiblyResentSeqs(own) {
+			for _, number := range seqsProducerMayHaveResent(own) {
 				if _, ok := s.batchLocations[batchID{id, number}]; n > 0 && !ok && number > p.Low+storage.WindowSize {
-					fallback = append(fallback, batchID{id, number})
+					maybeResent = append(maybeResent, batchID{id, number})
 				}
 			}
 		})
 	}
-	if err := s.dropBatchesResentUnderFallbackID(ctx, c, fallback); err != nil {
+	if err := s.excludeAlreadyResentBatches(ctx, c, maybeResent); err != nil {
 		return err
 	}
 	streams := &salvagedStreams{}
@@ -71,12 +73,12 @@ func (s *Salvage) Compare(ctx context.Context, c SalvageCluster) error {
 	if err := s.summariseMissingBatches(ctx, streams); err != nil {
 		return err
 	}
-	return s.countMergedStreams(ctx, streams)
+	return s.countUnsalvageableStreams(ctx, streams)
 }
 
-// producerCutoffMs returns the log clock before which a producer may have expired from the
-// cluster's deduplication table.
-func (s *Salvage) producerCutoffMs() int64 {
+// producerExpiryCutoffMs returns a time of the log clock. The cluster's deduplication table may
+// have dropped a producer whose last batch is older than that time.
+func (s *Salvage) producerExpiryCutoffMs() int64 {
 	return s.clusterDedupState.ClockMs - storage.SeenHorizon.Milliseconds()
 }
 
@@ -133,10 +135,10 @@ func isSeqProcessed(p storage.ProducerState, number uint64) bool {
 	return number <= p.Low || slices.Contains(p.Ahead, number)
 }
 
-// isNumberReused reports whether the cluster has assigned a batch's sequence number to a different
-// request. Requests with idempotency keys take the next free number of a shared producer, so the
-// cluster reuses a number after it has lost the original batch.
-func isNumberReused(p storage.ProducerState, name batchID, hash uint64) bool {
+// isSeqUsedByOtherRequest reports whether the cluster has given the batch's sequence number to a
+// different request. This can happen only to requests with idempotency keys. They share a producer
+// and take its next free number, so a lost batch leaves its number free for another request.
+func isSeqUsedByOtherRequest(p storage.ProducerState, name batchID, hash uint64) bool {
 	i := slices.Index(p.Ahead, name.seq)
 	return name.producer.SharedByRequests() && i >= 0 && i < len(p.Hashes) && p.Hashes[i] != hash
 }
@@ -160,10 +162,10 @@ func countSeqsMissingInCluster(own, p storage.ProducerState) (n uint64) {
 	return n
 }
 
-// possiblyResentSeqs returns the processed sequence numbers whose acknowledgement the producer may
-// have missed, so that it may have sent those batches again. They are the last maxClientInFlight
-// numbers up to p.Low, and all processed numbers above p.Low.
-func possiblyResentSeqs(p storage.ProducerState) []uint64 {
+// seqsProducerMayHaveResent returns the processed sequence numbers of the batches that the producer
+// may have sent again, because it missed their acknowledgement. These are all processed numbers
+// above p.Low, and the last maxClientInFlight numbers up to p.Low.
+func seqsProducerMayHaveResent(p storage.ProducerState) []uint64 {
 	numbers := slices.Clone(p.Ahead)
 	for back := range min(p.Low, maxClientInFlight) {
 		numbers = append(numbers, p.Low-back)
@@ -171,11 +173,13 @@ func possiblyResentSeqs(p storage.ProducerState) []uint64 {
 	return numbers
 }
 
-// dropBatchesResentUnderFallbackID stops treating a listed batch as missing if the cluster has
-// ingested it under its fallback producer ID (window.SecondName). A salvage may also reserve a
-// fallback ID with an empty batch, but never does so for the listed batches, whose sequence numbers
-// the cluster would reject; see salvageResubmitter.submitOnce.
-func (s *Salvage) dropBatchesResentUnderFallbackID(ctx context.Context, c SalvageCluster, list []batchID) error {
+// excludeAlreadyResentBatches checks whether the batches in list were already resent under their
+// derived producer ID (window.SecondName). A batch whose derived ID the cluster knows no longer
+// counts as missing.
+//
+// salvageResubmitter.submitOnce also registers derived IDs with empty batches. It never does so for
+// the batches in list, because the cluster would reject their original sequence numbers.
+func (s *Salvage) excludeAlreadyResentBatches(ctx context.Context, c SalvageCluster, list []batchID) error {
 	if len(list) == 0 {
 		return nil
 	}
@@ -239,8 +243,8 @@ func (s *Salvage) baseWidth() window.Width {
 }
 
 // summariseMissingBatches totals the values of the missing batches, and lists the admin commands
-// that the cluster may have lost. A command is omitted if the cluster has a later entry that
-// precedes the first missing batch.
+// that the cluster may have lost. The cluster is assumed to have a command if it has a later entry
+// of the log, and no batch before that entry is missing.
 func (s *Salvage) summariseMissingBatches(ctx context.Context, streams *salvagedStreams) error {
 	missing, unclear := make(valueCountsBySeries), make(valueCountsBySeries)
 	err := s.forEachEntry(ctx, func(e *storage.Entry) error {
@@ -254,7 +258,7 @@ func (s *Salvage) summariseMissingBatches(ctx context.Context, streams *salvaged
 				continue
 			}
 			s.Missing++
-			if _, ok := s.clusterDedupState.Producers[b.Producer]; !ok && b.SeenMs < s.producerCutoffMs() {
+			if _, ok := s.clusterDedupState.Producers[b.Producer]; !ok && b.SeenMs < s.producerExpiryCutoffMs() {
 				s.Doubtful++
 			}
 			missing.add(b.Deltas)
@@ -269,11 +273,12 @@ func (s *Salvage) summariseMissingBatches(ctx context.Context, streams *salvaged
 			case stream.Counted:
 				s.Missing++
 				missing.add(e.Marked[i].Deltas)
-				change.stream.clusterCheckpoint = next // continue as if the values had been resubmitted
+				// compare the stream's later updates as if this update had already been resubmitted
+				change.stream.clusterCheckpoint = next
 			case stream.Conflict:
 				unclear.add(e.Marked[i].Deltas)
-			// only Repeated proves that the cluster has this entry; with Late, a later point may
-			// have carried the values
+			// Only stream.Repeated proves that the cluster has this log entry. With stream.Late,
+			// the cluster may have received the values through a later point of the stream.
 			case stream.Repeated:
 				known = true
 			}

@@ -32,7 +32,8 @@ func (f *rejectedValuesFile) add(s *Salvage, b loggedBatch, deltas []storage.Del
 	}
 	f.appliedIndex++
 	kept := storage.Batch{
-		// a separate producer for each batch, so that no sequence number is rejected
+		// Give each batch its own producer, so that the file's deduplication table accepts the
+		// batches in any order.
 		Producer: window.SecondName(b.Producer, b.Seq), Seq: 1,
 		SeenMs: time.Now().UnixMilli(), Hash: b.Hash, Deltas: deltas,
 	}

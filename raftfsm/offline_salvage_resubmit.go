@@ -10,20 +10,24 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A batch is resubmitted under its original producer ID and sequence number, in log order. That
-// fails if earlier batches are lost for good, because the cluster accepts only a window of
-// storage.WindowSize sequence numbers after the first missing number. A batch above the window is
-// submitted under a fallback producer ID (window.SecondName). The client does the same when it gets
-// that rejection and does not know whether an earlier attempt succeeded. So a batch has two IDs and
-// two possible senders, and must still be ingested once:
+// A batch is normally resubmitted under its original producer ID and sequence number, in log order.
+// But the cluster accepts only a window of storage.WindowSize sequence numbers after the first
+// missing number. If earlier batches are lost for good, a batch may lie above that window. It is
+// then submitted under a derived producer ID, which window.SecondName computes from its original ID
+// and number.
 //
-//   - Above the window, both senders use the fallback ID. A salvage also uses the fallback ID
-//     for a request whose number the cluster has since reused (storage.PlaceRequest); no
-//     client knows the IDs of such a batch.
-//   - Within the window, the client may be about to use the fallback ID, if it was
-//     rejected before the salvage closed the gap. So the salvage first reserves the
-//     fallback ID with an empty batch that has a different hash. The first sender
-//     wins; the other gets a conflict and uses the original ID.
+// A client uses the same derived ID if its batch is rejected as above the window, and it does not
+// know whether an earlier attempt succeeded. So a batch has two IDs and two possible senders, and
+// must still be ingested once:
+//
+//   - Above the window, the salvage and the client both use the derived ID.
+//   - Within the window, the client may be about to use the derived ID, because it was
+//     rejected before the salvage filled the gap. So the salvage first reserves the
+//     derived ID with an empty batch that has a different hash. The first sender to use
+//     the derived ID wins. The other sender gets a conflict and uses the original ID.
+//   - The cluster may have given the sequence number of a request with an idempotency key
+//     to another request (storage.PlaceRequest). The salvage then uses the derived ID.
+//     No client knows the IDs of such a batch.
 
 // maxClientInFlight is the number of unacknowledged batches that a client may have. It must equal
 // the limit in package client.
@@ -42,11 +46,11 @@ type BatchRefusedError struct {
 // Error returns e.Message.
 func (e *BatchRefusedError) Error() string { return e.Message }
 
-// Values of BatchRefusedError.Reason after which the batch is retried, under its original or its
-// fallback producer ID.
+// A batch that is rejected with one of these values of BatchRefusedError.Reason is retried,
+// possibly under a different producer ID.
 const (
 	reasonConflict = "conflict" // a different batch has the same producer ID and sequence number
-	reasonWindow   = "window"   // the sequence number is too far above the first missing one
+	reasonWindow   = "window"   // the sequence number is too far ahead of the producer's first missing batch
 )
 
 // maxResubmitAttempts limits the attempts per batch. Two suffice unless another sender submits the
@@ -135,7 +139,8 @@ type salvageResubmitter struct {
 
 // runWorker resubmits the batches from queue in order.
 func (r *salvageResubmitter) runWorker(ctx context.Context, queue <-chan loggedBatch) error {
-	// producer states that are newer than the states fetched by Compare
+	// states caches the deduplication state of the producers that this worker has fetched again
+	// since Salvage.Compare.
 	states := make(map[storage.ProducerID]storage.ProducerState)
 	for b := range queue {
 		if ctx.Err() != nil {
@@ -159,8 +164,8 @@ func (r *salvageResubmitter) runWorker(ctx context.Context, queue <-chan loggedB
 	return nil
 }
 
-// submitBatch resubmits one batch under its original or its fallback producer ID. It retries if the
-// cluster rejects the sequence number as taken or as too far ahead.
+// submitBatch resubmits one batch. It retries if the cluster rejects the sequence number as already
+// used or as too far ahead. A retry may use a different producer ID; see submitOnce.
 func (r *salvageResubmitter) submitBatch(ctx context.Context, states map[storage.ProducerID]storage.ProducerState, b *storage.Batch) (map[int]string, error) {
 	var refused *BatchRefusedError
 	for range maxResubmitAttempts {
@@ -176,10 +181,10 @@ func (r *salvageResubmitter) submitBatch(ctx context.Context, states map[storage
 			state = now.Producers[b.Producer]
 			states[b.Producer] = state
 		}
-		// The cluster may have ingested the batch meanwhile, from the client or from an earlier
-		// attempt whose response was lost. Check the deduplication state, because the cluster
-		// rejects a sequence number that is far in the past without reporting it as a duplicate.
-		if isSeqProcessed(state, b.Seq) && !isNumberReused(state, batchID{b.Producer, b.Seq}, b.Hash) {
+		// Stop if the cluster has ingested the batch meanwhile, from the client or from an earlier
+		// attempt whose response was lost. The response to a resubmission would not always show
+		// that: the cluster rejects a very old sequence number instead of reporting a duplicate.
+		if isSeqProcessed(state, b.Seq) && !isSeqUsedByOtherRequest(state, batchID{b.Producer, b.Seq}, b.Hash) {
 			return nil, nil
 		}
 		if refused != nil && refused.Reason != reasonConflict && refused.Reason != reasonWindow {
@@ -194,22 +199,23 @@ func (r *salvageResubmitter) submitBatch(ctx context.Context, states map[storage
 	return nil, refused
 }
 
-// submitOnce makes one attempt to resubmit a batch. It chooses the original or the fallback
-// producer ID, depending on the cluster's deduplication state for the producer.
+// submitOnce makes one attempt to resubmit a batch. If the cluster cannot accept the batch's
+// sequence number, it uses a producer ID that is derived from the original ID and number
+// (window.SecondName).
 func (r *salvageResubmitter) submitOnce(ctx context.Context, state storage.ProducerState, b *storage.Batch) (map[int]string, error) {
-	fallback := *b
-	fallback.Producer, fallback.Seq = window.SecondName(b.Producer, b.Seq), 1
-	if b.Seq > state.Low+storage.WindowSize || isNumberReused(state, batchID{b.Producer, b.Seq}, b.Hash) {
-		return r.cluster.HandIn(ctx, &fallback)
+	derived := *b
+	derived.Producer, derived.Seq = window.SecondName(b.Producer, b.Seq), 1
+	if b.Seq > state.Low+storage.WindowSize || isSeqUsedByOtherRequest(state, batchID{b.Producer, b.Seq}, b.Hash) {
+		return r.cluster.HandIn(ctx, &derived)
 	}
 	if !b.Producer.SharedByRequests() && b.Seq > storage.WindowSize && b.Seq+maxClientInFlight > r.salvage.lastSeqByProducer[b.Producer] {
-		fallback.Hash, fallback.Refused, fallback.Deltas = ^b.Hash, 0, nil
-		_, err := r.cluster.HandIn(ctx, &fallback)
+		derived.Hash, derived.Refused, derived.Deltas = ^b.Hash, 0, nil
+		_, err := r.cluster.HandIn(ctx, &derived)
 		var refused *BatchRefusedError
 		switch {
 		case errors.As(err, &refused) && refused.Reason == reasonConflict:
-			// The batch was already ingested under its fallback producer ID. Send an empty batch to
-			// use up the original sequence number.
+			// The batch was already ingested under its derived producer ID (window.SecondName).
+			// Send an empty batch under the original ID, so that its sequence numbers have no gap.
 			settle := *b
 			settle.Deltas = nil
 			_, err = r.cluster.HandIn(ctx, &settle)
@@ -217,8 +223,8 @@ func (r *salvageResubmitter) submitOnce(ctx context.Context, state storage.Produ
 		case err != nil && refused == nil:
 			return nil, err
 		}
-		// Any other rejection, such as for age, would also apply to the client, so the fallback ID
-		// need not be reserved.
+		// Ignore any other rejection of the empty batch, such as for age. The cluster would reject
+		// the client's batch for the same reason, so the client cannot cause a duplicate.
 	}
 	return r.cluster.HandIn(ctx, b)
 }

@@ -33,18 +33,20 @@ const (
 	// SalvageStreams is the maximum number of streams in one call to HandInMarked.
 	SalvageStreams = 512
 
-	// salvageStreamBytes limits the size of one call to HandInMarked, not counting its last stream.
+	// salvageStreamBytes limits the size of one call to HandInMarked. The last stream that is added
+	// to a call may exceed the limit.
 	salvageStreamBytes = 4 << 20
 
-	// streamExpiryMargin makes a salvage treat a stream as expired this long before the cluster
-	// would drop its checkpoint, because the checkpoint may be dropped while the salvage runs.
+	// streamExpiryMargin is a safety margin for stream checkpoints that are about to expire. A
+	// salvage treats a checkpoint as expired this much earlier than the cluster does, because the
+	// cluster may drop it while the salvage runs.
 	streamExpiryMargin = time.Hour
 )
 
 // MarkedAnswers is the result of HandInMarked.
 type MarkedAnswers struct {
-	// KnownFromMs is the log clock time since which no stream checkpoint has expired: the cluster
-	// still has every checkpoint that was written after this time.
+	// KnownFromMs is a time of the log clock. The cluster still has every stream checkpoint that
+	// was written after this time; older checkpoints may have expired.
 	KnownFromMs int64
 	Answers     []MarkedAnswer
 }
@@ -58,14 +60,15 @@ type MarkedAnswer struct {
 
 // salvagedStreams holds the checkpoints of each stream in the log and in the cluster.
 type salvagedStreams struct {
-	byCheckpointKey        map[storage.MarkKey]*salvagedStream
-	checkpointsKnownFromMs int64
+	byCheckpointKey          map[storage.MarkKey]*salvagedStream
+	checkpointExpiryCutoffMs int64
 }
 
 type salvagedStream struct {
 	clusterCheckpoint []byte
-	// lastTwoLoggedCheckpoints holds the stream's last two checkpoints in the log so far. Two are
-	// needed, because the latest may be from a failed compare-and-swap.
+	// lastTwoLoggedCheckpoints holds the last two checkpoints of the stream that were read from the
+	// log. The next update starts from the older of the two if the compare-and-swap of the newer
+	// one failed.
 	lastTwoLoggedCheckpoints [2][]byte
 }
 
@@ -81,7 +84,7 @@ func fetchCheckpoints(ctx context.Context, c StreamCluster, streams map[storage.
 		if err != nil {
 			return nil, err
 		}
-		t.checkpointsKnownFromMs = max(t.checkpointsKnownFromMs, got.KnownFromMs)
+		t.checkpointExpiryCutoffMs = max(t.checkpointExpiryCutoffMs, got.KnownFromMs)
 		for i, key := range keys {
 			t.byCheckpointKey[key] = &salvagedStream{clusterCheckpoint: got.Answers[i].Mark}
 		}
@@ -89,10 +92,10 @@ func fetchCheckpoints(ctx context.Context, c StreamCluster, streams map[storage.
 	return t, nil
 }
 
-// countMergedStreams sets MergedStreams. It counts the streams whose checkpoint in the stopped
-// member's state file will still be newer than the cluster's after all values in the log are
-// resubmitted. There are no such streams if the log was never truncated.
-func (s *Salvage) countMergedStreams(ctx context.Context, t *salvagedStreams) error {
+// countUnsalvageableStreams sets Salvage.MergedStreams, the number of streams with lost values that
+// are no longer in the log. For such a stream, the stopped member's checkpoint stays newer than the
+// cluster's even after the whole log is resubmitted. This requires that the log was truncated.
+func (s *Salvage) countUnsalvageableStreams(ctx context.Context, t *salvagedStreams) error {
 	if s.db == nil || !s.logTruncated {
 		return nil
 	}
@@ -121,15 +124,15 @@ func countStreamValues(m *storage.Marked) (n uint64) {
 	return n
 }
 
-// nextCheckpointChange returns the checkpoint change that m makes, and whether m contains values.
-// It must be called in log order.
+// nextCheckpointChange returns the checkpoints before and after the stream update m, and whether m
+// contains values. Updates must be passed in log order.
 func (ss *salvagedStreams) nextCheckpointChange(m *storage.Marked, clockMs int64) (checkpointChange, bool) {
 	if len(m.Marks) != 1 || ss.byCheckpointKey[m.Marks[0].Key] == nil {
 		return checkpointChange{}, countStreamValues(m) > 0
 	}
 	mark := &m.Marks[0]
 	s := ss.byCheckpointKey[mark.Key]
-	c := checkpointChange{stream: s, newCheckpoint: bytes.Clone(mark.Value), oldCheckpointUnknown: true, mayHaveExpired: clockMs < ss.checkpointsKnownFromMs+streamExpiryMargin.Milliseconds()}
+	c := checkpointChange{stream: s, newCheckpoint: bytes.Clone(mark.Value), oldCheckpointUnknown: true, checkpointMayHaveExpired: clockMs < ss.checkpointExpiryCutoffMs+streamExpiryMargin.Milliseconds()}
 	for _, from := range [][]byte{nil, s.lastTwoLoggedCheckpoints[0], s.lastTwoLoggedCheckpoints[1], s.clusterCheckpoint} {
 		if storage.MarkHash(from) == mark.Before {
 			c.oldCheckpoint, c.oldCheckpointUnknown = from, false
@@ -143,19 +146,21 @@ func (ss *salvagedStreams) nextCheckpointChange(m *storage.Marked, clockMs int64
 type checkpointChange struct {
 	stream                       *salvagedStream // state of the stream; nil if the cluster's checkpoint was not fetched
 	oldCheckpoint, newCheckpoint []byte
-	oldCheckpointUnknown         bool // the previous checkpoint is not in the log
-	mayHaveExpired               bool // the cluster may have expired the stream since this change
+	// the checkpoint that this update replaced is neither in the log nor in the cluster
+	oldCheckpointUnknown bool
+	// the update is so old that the cluster may have dropped the stream's checkpoint since
+	checkpointMayHaveExpired bool
 }
 
-// compareWithCluster compares the change with the cluster's checkpoint. It returns stream.Counted
-// and the next checkpoint if the values must be resubmitted, and stream.Conflict if that cannot be
-// decided.
+// compareWithCluster decides from the cluster's checkpoint whether the cluster has the values of
+// this stream update. If they must be resubmitted, it returns the checkpoint to store and
+// stream.Counted. If the answer is unknown, it returns stream.Conflict.
 func (c *checkpointChange) compareWithCluster() (next []byte, verdict stream.Verdict) {
 	if c.stream == nil {
 		return nil, stream.Conflict
 	}
 	next, verdict, err := stream.Salvage(c.stream.clusterCheckpoint, c.oldCheckpoint, c.newCheckpoint)
-	if err != nil || verdict == stream.Counted && (c.mayHaveExpired || c.oldCheckpointUnknown) {
+	if err != nil || verdict == stream.Counted && (c.checkpointMayHaveExpired || c.oldCheckpointUnknown) {
 		return nil, stream.Conflict
 	}
 	return next, verdict
@@ -235,7 +240,9 @@ func (r *salvageResubmitter) submitStreams(ctx context.Context, c StreamCluster,
 			// If the cluster already has the new checkpoint, an earlier attempt succeeded and its
 			// response was lost.
 			if !answer.Counted && !bytes.Equal(answer.Mark, next) {
-				g.change.stream.clusterCheckpoint = answer.Mark // the sender has advanced the checkpoint meanwhile
+				// The compare-and-swap failed, because the stream's sender has advanced the
+				// checkpoint. Retry from the new checkpoint.
+				g.change.stream.clusterCheckpoint = answer.Mark
 				list = append(list, g)
 				continue
 			}

@@ -14,7 +14,7 @@ import (
 )
 
 // salvageSeeds is the number of seeds in TestSalvage_CountsEveryBatchOnce. Ten seeds have an even
-// chance of detecting a salvage that does not claim fallback IDs.
+// chance of detecting a salvage that does not claim derived producer IDs.
 const salvageSeeds = 10
 
 // TestSalvage_CountsEveryBatchOnce forks a cluster. Clients write to the first fork and then
@@ -34,7 +34,7 @@ func TestSalvage_CountsEveryBatchOnce(t *testing.T) {
 }
 
 // With this seed, the stopped member has processed a sequence number above a gap, its log entry is
-// truncated, and the client has resent the batch under its fallback ID.
+// truncated, and the client has resent the batch under its derived producer ID.
 func TestSalvage_ResentBatchAboveAGapIsNotReportedLost(t *testing.T) {
 	t.Parallel()
 	newSalvageWorld(t, 5124040615157344441).run(t)

@@ -92,7 +92,7 @@ type salvageSent struct {
 	batch       storage.Batch
 	producer    *salvageProducer
 	inDoubt     bool // an earlier attempt may have been ingested
-	useFallback bool // the batch is sent under its fallback ID
+	useFallback bool // the batch is sent under its derived producer ID
 }
 
 func newSalvageWorld(t *testing.T, seed uint64) *salvageWorld {
@@ -184,7 +184,7 @@ func (w *salvageWorld) send(c *salvageClient, i int) {
 		for s.producer.resolved[s.batch.Seq] = true; s.producer.resolved[s.producer.low+1]; s.producer.low++ {
 		}
 	case status == storage.Conflict && s.useFallback:
-		s.useFallback = false // a salvage has claimed the fallback ID
+		s.useFallback = false // a salvage has claimed the derived producer ID
 	case status == storage.SeqWindow && s.inDoubt:
 		s.useFallback = true
 		c.nextIncarnation(w, s)
@@ -304,7 +304,7 @@ func (w *salvageWorld) run(t *testing.T) {
 			w.send(c, 0)
 		}
 	}
-	w.salvage() // resolves the numbers of batches that clients sent under fallback IDs
+	w.salvage() // resolves the numbers of batches that clients sent under derived producer IDs
 	left := w.salvage()
 	got, missing := countsByNode(t, w.now.db), uint64(0)
 	for i := range w.batches {

@@ -118,8 +118,9 @@ type Options struct {
 	TrailingLogs     uint64
 	SnapshotInterval time.Duration
 
-	// HoldLog is how long entries are retained beyond the truncation limits for a member that is
-	// absent or low on disk space. 0 means DefaultHoldLog; a negative value disables this.
+	// HoldLog is how long the log is kept from being truncated for a member that is absent or low
+	// on disk space, so that the member can catch up without a snapshot. 0 means DefaultHoldLog; a
+	// negative value keeps no entries for such members.
 	HoldLog time.Duration
 
 	// MinFreeDisk is the free disk space in bytes below which this member receives no log entries;
@@ -153,7 +154,7 @@ type Options struct {
 	wrapFSM      func(raft.FSM) raft.FSM // test hook: wraps the state machine that Raft calls
 	beforeAppend func()                  // test hook: called before every log append, to simulate a slow disk
 	// test hook: a non-nil error fails the proposal as if Raft had rejected it
-	rejectEntry func(entry []byte) error
+	injectProposalError func(entry []byte) error
 
 	freeDiskBytes     func(dir string) int64 // test hook: returns the free disk space in bytes
 	maxUnappliedBytes int64                  // limit on committed but unapplied entries; 0 means defaultMaxUnappliedBytes

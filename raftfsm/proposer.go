@@ -16,10 +16,10 @@ import (
 )
 
 const (
-	// maxSharedEntryBytes limits the size of an entry shared by several calls. The proposer never
-	// waits for more calls; a caller with many small writes should coalesce them, as
+	// maxCoalescedEntryBytes limits the size of an entry shared by several calls. The proposer
+	// never waits for more calls; a caller with many small writes should coalesce them, as
 	// internal/server does.
-	maxSharedEntryBytes = 256 << 10
+	maxCoalescedEntryBytes = 256 << 10
 
 	// maxEntriesInFlight limits the entries that are proposed but not yet applied. Raft writes the
 	// entries that arrive during one fsync together in the next.
@@ -40,7 +40,7 @@ type proposer struct {
 	log         *slog.Logger
 	nextClockMs func() int64 // returns the log clock for the next entry
 	// returns the settings of a new cluster, or nil once the cluster is initialised
-	initialCluster func() *storage.Cluster
+	newClusterSettings func() *storage.Cluster
 
 	queue             chan *proposal
 	leadershipChanged chan struct{}   // signalled when leadership may have changed
@@ -48,35 +48,37 @@ type proposer struct {
 
 	tickRequests    <-chan struct{} // receives requests to commit an entry that only advances the log clock
 	inFlightSlots   chan struct{}   // semaphore with one token per proposed entry that is not yet applied
-	queuedBytes     atomic.Int64    // payload bytes of pending calls
+	queuedBytes     atomic.Int64    // total encoded size of the writes that are waiting for their result
 	inFlightEntries sync.WaitGroup
 
-	maxSharedEntryBytes int // size limit of an entry that several calls share; a benchmark sets 0 for one entry per call
+	// maxCoalescedEntryBytes limits the size of a log entry that combines several writes. A
+	// benchmark sets 0 to give each write its own entry.
+	maxCoalescedEntryBytes int
 
-	// retryFirstEntries is set when one of the first entries of a term (Init or Tick) failed to
-	// commit, so that the entry is proposed again. Raft may accept later entries after rejecting
-	// one.
-	retryFirstEntries atomic.Bool
+	// mustRetryInitOrTick is set if the Init or Tick entry that starts a term failed to commit. The
+	// entry is then proposed again, because Raft may accept later entries after rejecting one.
+	mustRetryInitOrTick atomic.Bool
 
-	rejectEntry func(entry []byte) error // test hook: a non-nil error fails the proposal as if Raft had rejected it
+	injectProposalError func(entry []byte) error // test hook: a non-nil error fails the proposal as if Raft had rejected it
 
 	// These fields are owned by the run goroutine.
-	lastStartedTerm uint64 // latest term whose first entries have been proposed
-	lastProposalAt  time.Time
+	lastTermWithTickProposed uint64 // latest term whose first entries have been proposed
+	lastProposalAt           time.Time
 }
 
 // proposal is one call to Ingest or IngestMarked, or one command.
 type proposal struct {
 	payload      codec.Payload // encoded batches or stream values; empty for an admin command
-	outcomeCount int           // number of outcomes expected
+	outcomeCount int           // number of batches or stream updates in payload, each of which gets one outcome
 
 	// encodeCommand, if set, encodes an admin command as a separate log entry, and payload is
 	// unused.
 	encodeCommand func(clockMs int64) []byte
 
-	// afterExclusiveCommit, if set, makes the command exclusive: no other entry of this leader is in
-	// flight at the same time. It is called once the entry is applied or has failed.
-	afterExclusiveCommit func()
+	// If afterRunningAlone is set, the command is proposed while no other entry of this leader is
+	// in flight. The function is called once the command is applied or has failed, before the next
+	// entry is proposed.
+	afterRunningAlone func()
 
 	done chan proposalResult // receives exactly one result; buffered, so that the sender never blocks
 }
@@ -88,9 +90,9 @@ type proposalResult struct {
 
 func newProposer(r *raft.Raft, log *slog.Logger, clock func() int64, initial func() *storage.Cluster) *proposer {
 	return &proposer{
-		raft: r, log: log, nextClockMs: clock, initialCluster: initial,
+		raft: r, log: log, nextClockMs: clock, newClusterSettings: initial,
 		queue: make(chan *proposal), leadershipChanged: make(chan struct{}, 1),
-		inFlightSlots: make(chan struct{}, maxEntriesInFlight), lastProposalAt: time.Now(), maxSharedEntryBytes: maxSharedEntryBytes,
+		inFlightSlots: make(chan struct{}, maxEntriesInFlight), lastProposalAt: time.Now(), maxCoalescedEntryBytes: maxCoalescedEntryBytes,
 	}
 }
 
@@ -143,9 +145,9 @@ func (p *proposer) notifyLeadershipChange() {
 	}
 }
 
-// requestTick makes the leader commit a Tick, an entry that only advances the log clock. It does
-// not block, and has no effect on a follower.
-func (n *Node) requestTick() {
+// requestLogClockTick makes the leader commit a Tick, an entry that only advances the log clock. It
+// does not block, and has no effect on a follower.
+func (n *Node) requestLogClockTick() {
 	select {
 	case n.tickRequests <- struct{}{}:
 	default: // a request is already pending
@@ -181,8 +183,8 @@ func (p *proposer) run(ctx context.Context) {
 			case first = <-p.queue:
 			}
 		}
-		if first.encodeCommand != nil && first.afterExclusiveCommit != nil {
-			p.proposeExclusive(ctx, first)
+		if first.encodeCommand != nil && first.afterRunningAlone != nil {
+			p.proposeWithNothingInFlight(ctx, first)
 			continue
 		}
 		if first.encodeCommand != nil {
@@ -192,18 +194,18 @@ func (p *proposer) run(ctx context.Context) {
 		}
 		var group []*proposal
 		group, carry = p.collectProposalGroup(first)
-		p.proposeGroup(ctx, group)
+		p.proposeAsOneEntry(ctx, group)
 	}
 }
 
-// proposeExclusive waits for all entries in flight, proposes the command, and waits for it before
-// any other entry is encoded.
-func (p *proposer) proposeExclusive(ctx context.Context, r *proposal) {
+// proposeWithNothingInFlight waits for all entries in flight, proposes the command, and waits for
+// it before any other entry is encoded.
+func (p *proposer) proposeWithNothingInFlight(ctx context.Context, r *proposal) {
 	p.proposeFirstEntriesOfTerm(ctx)
 	p.inFlightEntries.Wait()
 	p.propose(ctx, r.encodeCommand(p.nextClockMs()), []*proposal{r})
 	p.inFlightEntries.Wait()
-	r.afterExclusiveCommit()
+	r.afterRunningAlone()
 }
 
 // proposeFirstEntriesOfTerm proposes the first entries of a new term if necessary, and reports
@@ -213,35 +215,35 @@ func (p *proposer) proposeFirstEntriesOfTerm(ctx context.Context) bool {
 	if p.raft.State() != raft.Leader {
 		return false
 	}
-	if term == p.lastStartedTerm && !p.retryFirstEntries.Swap(false) {
+	if term == p.lastTermWithTickProposed && !p.mustRetryInitOrTick.Swap(false) {
 		return true
 	}
-	// These entries are not awaited, so if Raft rejects one, a later entry may become the first of
-	// the term. That is safe: batches are accepted only once the state is initialised, and a
-	// linearizable read can wait for any entry of the term.
-	p.lastStartedTerm = term
-	p.retryFirstEntries.Store(false)
-	if c := p.initialCluster(); c != nil {
+	// Do not wait for the Init and Tick entries below. If Raft rejects one, a later entry may
+	// become the first of the term, which is safe. Batches are accepted only once Init is applied,
+	// and a linearizable read can wait for any entry of the term.
+	p.lastTermWithTickProposed = term
+	p.mustRetryInitOrTick.Store(false)
+	if c := p.newClusterSettings(); c != nil {
 		p.propose(ctx, codec.EncodeInit(p.nextClockMs(), *c), nil)
 	}
 	p.propose(ctx, codec.EncodeTick(p.nextClockMs()), nil)
 	return true
 }
 
-// collectProposalGroup returns first together with the waiting proposals that can share its log
-// entry. If it dequeues a proposal that does not fit, it returns that proposal as carry, to start
-// the next entry.
+// collectProposalGroup returns the proposals for one log entry: first, and the queued proposals
+// that fit in with it. If it dequeues a proposal that does not fit, it returns that proposal as
+// carry, to start the next entry.
 func (p *proposer) collectProposalGroup(first *proposal) (group []*proposal, carry *proposal) {
 	group = []*proposal{first}
 	size, count := first.payload.Size(), first.outcomeCount
-	for size < p.maxSharedEntryBytes {
+	for size < p.maxCoalescedEntryBytes {
 		var r *proposal
 		select {
 		case r = <-p.queue:
 		default:
 			return group, nil
 		}
-		if r.encodeCommand != nil || r.payload.Kind() != first.payload.Kind() || size+r.payload.Size() > p.maxSharedEntryBytes || count+r.outcomeCount > codec.MaxBatches {
+		if r.encodeCommand != nil || r.payload.Kind() != first.payload.Kind() || size+r.payload.Size() > p.maxCoalescedEntryBytes || count+r.outcomeCount > codec.MaxBatches {
 			return group, r
 		}
 		group = append(group, r)
@@ -250,8 +252,8 @@ func (p *proposer) collectProposalGroup(first *proposal) (group []*proposal, car
 	return group, nil
 }
 
-// proposeGroup proposes one log entry that contains all proposals of group.
-func (p *proposer) proposeGroup(ctx context.Context, group []*proposal) {
+// proposeAsOneEntry proposes one log entry that contains all proposals of group.
+func (p *proposer) proposeAsOneEntry(ctx context.Context, group []*proposal) {
 	p.proposeFirstEntriesOfTerm(ctx)
 	payloads := make([]*codec.Payload, len(group))
 	for i, r := range group {
@@ -278,7 +280,7 @@ func (p *proposer) propose(ctx context.Context, entry []byte, group []*proposal)
 		if err != nil {
 			if group == nil {
 				p.log.Debug("tick or init entry was not committed", "error", err)
-				p.retryFirstEntries.Store(true)
+				p.mustRetryInitOrTick.Store(true)
 			}
 			respondToProposals(group, nil, p.translateRaftError(err))
 			return
@@ -297,8 +299,8 @@ func (p *proposer) propose(ctx context.Context, entry []byte, group []*proposal)
 
 // applyToRaft calls raft.Apply, unless the test hook rejects the entry.
 func (p *proposer) applyToRaft(entry []byte) raft.ApplyFuture {
-	if p.rejectEntry != nil {
-		if err := p.rejectEntry(entry); err != nil {
+	if p.injectProposalError != nil {
+		if err := p.injectProposalError(entry); err != nil {
 			return rejectedFuture{err}
 		}
 	}
@@ -327,7 +329,7 @@ func countBatches(group []*proposal) (n int) {
 func respondToProposals(group []*proposal, outcomes []storage.Outcome, err error) {
 	for _, r := range group {
 		if err == nil && len(outcomes) < r.outcomeCount {
-			err = fmt.Errorf("%w: entry returned %d outcomes for %d batches", ErrIndeterminate, len(outcomes), r.outcomeCount)
+			err = fmt.Errorf("%w: applying the log entry returned %d outcomes for %d batches", ErrIndeterminate, len(outcomes), r.outcomeCount)
 		}
 		if err != nil {
 			r.done <- proposalResult{err: err}

@@ -15,7 +15,7 @@ func TestProposer_RetriesFirstEntriesOfTerm(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var refusals atomic.Int32
 		c := startInmemCluster(t, 1, func(o *Options) {
-			o.rejectEntry = func([]byte) error {
+			o.injectProposalError = func([]byte) error {
 				if refusals.Add(1) <= 2 { // reject the Init and Tick entries
 					return raft.ErrEnqueueTimeout
 				}

@@ -12,8 +12,9 @@ import (
 // Quarantine is a request to exclude from queries the past and future values of some nodes of a
 // metric within a span, or to release them.
 type Quarantine struct {
-	// Delete selects the values. A quarantine whose span has no end applies until it is released.
-	// Selecting all time and all nodes covers all values that still have node rows.
+	// The embedded Delete selects the values to quarantine or release. A quarantine whose span has
+	// no end applies until it is released. Values whose node rows have expired cannot be
+	// quarantined, even if all time and all nodes are selected.
 	Delete
 	// Release lifts all quarantines of the selected values instead of adding a quarantine.
 	Release bool
@@ -21,11 +22,12 @@ type Quarantine struct {
 	Reason, By string
 }
 
-// Quarantine excludes values from queries on all members; only queries with
-// window.Query.Quarantined see them. A release restores the values, at the time resolution of the
-// node rows that remain by then. Both operations discard fleet rows that are finer than the
-// remaining node rows, which the result reports. Values whose node rows have expired stay
-// quarantined after a release.
+// Quarantine excludes values from queries on all members, or releases them again. Only queries with
+// window.Query.Quarantined see quarantined values.
+//
+// Both operations rebuild the fleet rows from the node rows. Fleet rows of a finer tier than the
+// remaining node rows are therefore discarded, which the result reports. A release cannot restore
+// values whose node rows have expired.
 //
 // Repeating a command changes nothing and sets Deleted.Known. Quarantine returns the same errors as
 // Delete, and a *window.InputError if too many quarantines are in effect.
@@ -59,8 +61,9 @@ func tooManyQuarantinesError() error {
 	}
 }
 
-// Quarantines returns the active quarantine and release rules and the most recently ended rules, in
-// log order, with the applied index of the result.
+// Quarantines lists the quarantine and release rules in log order. The list has all active rules,
+// and the rules that ended most recently. Quarantines also returns the applied index at which it
+// read the list.
 func (n *Node) Quarantines(ctx context.Context, read window.Read) ([]storage.Ruling, uint64, error) {
 	if err := n.readBarrier(ctx, read, 0); err != nil {
 		return nil, 0, err

@@ -53,10 +53,10 @@ import (
 //     waits for the state machine, so the state machine must never acquire it. The same
 //     applies to verifications.startSem.
 //   - fsm.applySem, held while entries are applied. It comes before the locks of
-//     storage, commandCache.mu, verifications.mu and raftCallers.mu.
+//     storage, commandCache.mu, verifications.mu and goroutinesUsingRaft.mu.
 //   - logStore.deleteMu, then saveMu, then identityMu. logStore.deleteMu also comes before
 //     logStore.mu, divergedPeers.mu and the locks of raftlog.Store and storage.
-//   - readIndexBatcher.mu and pacingTransport.mu, each before raftCallers.mu.
+//   - readIndexBatcher.mu and pacingTransport.mu, each before goroutinesUsingRaft.mu.
 //   - missingBatches.mu, before the locks of storage.
 //   - stableStore.mu, held while Raft handles a heartbeat; see transport_fastpath.go.
 //
@@ -66,21 +66,21 @@ type Node struct {
 	dir string // directory of the log and the state file: group-0 in Options.Dir
 	log *slog.Logger
 
-	db               *storage.DB
-	logStore         *logStore
-	snapshots        *snapshotStore
-	fsm              *fsm
-	transport        leaderGuardTransport
-	pacingTransport  *heartbeatPacingTransport
-	inbox            *rpcInbox
-	stableStore      termGuardedStore
-	streamLayer      *transport.Layer // accepts and dials Raft connections; nil if Options.Transport is set
-	raft             *raft.Raft
-	clock            *quorumClock
-	proposer         *proposer
-	readIndexBatcher readIndexBatcher
-	leadershipProbes pendingProbes
-	laggingPeers     laggingPeerTracker
+	db                       *storage.DB
+	logStore                 *logStore
+	snapshots                *snapshotStore
+	fsm                      *fsm
+	raftTransport            diskHealthCheckingTransport
+	pacingTransport          *heartbeatPacingTransport
+	inbox                    *rpcInbox
+	stableStore              termLockingStableStore
+	streamLayer              *transport.Layer // accepts and dials Raft connections; nil if Options.Transport is set
+	raft                     *raft.Raft
+	clock                    *quorumClock
+	proposer                 *proposer
+	readIndexBatcher         readIndexBatcher
+	leadershipChecksInFlight peersWithHeartbeatInFlight
+	laggingPeers             laggingPeerTracker
 
 	identity
 	membership
@@ -94,9 +94,11 @@ type Node struct {
 	// term of the last applied entry, as last seen by onApplied; owned by the state machine's
 	// goroutine
 	lastSeenAppliedTerm uint64
-	// result of isInitialised, as last seen by onApplied; owned by the state machine's goroutine
-	lastSeenInitialised bool
-	clockResetTerm      uint64 // term in which the field clock was last reset; owned by the proposer's goroutine
+	// whether the state had the cluster's settings at the last call of onApplied; only the state
+	// machine's goroutine uses it
+	wasClusterInitialised bool
+	// last term at whose start Node.clock was reset; only the proposer's goroutine uses it
+	termOfLastLogClockReset uint64
 
 	tickRequests chan struct{} // makes the proposer commit an entry that only advances the log clock
 	stateChanged broadcast     // fires when the leader, the configuration or the applied term changes
@@ -108,9 +110,10 @@ type identity struct {
 	localID     raft.ServerID // Raft server ID of this member, constant after Open
 	incarnation string        // random ID of this run of the process, constant after Open
 
-	saveMu sync.Mutex // serialises writes of member.json and guards shortLogStateIndexes
-	// applied indexes at which the log may end before the state file; see memberFile.LogEnds
-	shortLogStateIndexes []uint64
+	saveMu sync.Mutex // serialises writes of member.json and guards stateIndexesAllowingShorterLog
+	// copy of memberFile.LogEnds: the log may be shorter than a state file with one of these
+	// applied indexes
+	stateIndexesAllowingShorterLog []uint64
 
 	identityMu     sync.Mutex // guards the fields of memberIdentity that are set on joining
 	memberIdentity Identity
@@ -124,14 +127,16 @@ type membership struct {
 	membershipChangeSem    chan struct{}                            // semaphore for changes of membership; see lockMembershipChanges
 	addresses              addressBook
 	divergedPeers          divergedPeers
-	peersTooOldForSnapshot tooOldPeerSet
-	// snapshotSpaceNeed is the free disk space needed to convert the leader's snapshot. It is nil
-	// unless the last snapshot did not fit; see migrateSnapshot.
-	snapshotSpaceNeed atomic.Pointer[snapshotSpaceNeed]
+	peersTooOldForSnapshot peersAwaitingUpgradeSet
+	// migrationDiskRequirement is nil unless this member lacked the disk space to convert the
+	// leader's last snapshot to the current file layout; see migrateSnapshot.
+	migrationDiskRequirement atomic.Pointer[migrationDiskRequirement]
 
-	possiblyDivergedLeader atomic.Pointer[string] // address of a leader whose log may have diverged from ours
+	// address of a leader that has sent a Hello, which may mean that its log and ours have
+	// diverged; the next eviction check contacts it
+	possiblyDivergedLeader atomic.Pointer[string]
 	// address of a leader that an operator has instructed to add this server
-	invitingLeaderAddress atomic.Pointer[string]
+	leaderAddressToJoin atomic.Pointer[string]
 	// the condition that bootstrap or join is waiting for; nil once joined
 	joinStatus atomic.Pointer[string]
 
@@ -146,16 +151,16 @@ type lifecycle struct {
 	ready       chan struct{}
 	readyOnce   sync.Once
 
-	ctx             context.Context // cancelled to stop the background loops
-	cancel          context.CancelFunc
-	backgroundLoops sync.WaitGroup
-	raftCallers     goroutineGroup // goroutines that must end before Raft is shut down
+	ctx                 context.Context // cancelled to stop the background loops
+	cancel              context.CancelFunc
+	backgroundLoops     sync.WaitGroup
+	goroutinesUsingRaft goroutineGroup // goroutines that must end before Raft is shut down
 
-	closing   atomic.Bool
-	killed    atomic.Bool
-	stopOnce  sync.Once
-	stopErr   error
-	fatalOnce sync.Once
+	closing              atomic.Bool
+	killed               atomic.Bool
+	stopOnce             sync.Once
+	stopErr              error
+	reportFatalErrorOnce sync.Once
 }
 
 // Open starts the member stored in o.Dir, or a new member if the directory is empty. It returns
@@ -196,7 +201,7 @@ func (n *Node) open() error {
 		return err
 	}
 	so := n.o.Storage
-	so.DiskLow = n.lacksDiskForTotals
+	so.DiskLow = n.isDiskTooFullToBuildTotals
 	so.OnFatal = n.stopProcess
 	if so.Logger == nil {
 		so.Logger = n.o.Logger
@@ -222,7 +227,7 @@ func (n *Node) open() error {
 	if err != nil {
 		return err
 	}
-	n.memberIdentity, n.shortLogStateIndexes = member.Identity, member.LogEnds
+	n.memberIdentity, n.stateIndexesAllowingShorterLog = member.Identity, member.LogEnds
 	n.memberIdentity.Address = n.o.Address
 	n.localID = n.memberIdentity.ServerID()
 	n.log = n.o.Logger.With("member", n.memberIdentity.ID)
@@ -239,22 +244,22 @@ func (n *Node) open() error {
 		return err
 	}
 	if state.Index > 0 {
-		if err := n.logStore.alignToSnapshot(state.Index, state.Term); err != nil {
+		if err := n.logStore.reconcileLogWithSnapshot(state.Index, state.Term); err != nil {
 			return fmt.Errorf("raftfsm: %w", err)
 		}
 	}
 	n.logStore.AdvanceCommitted(state.Index)
 	n.logStore.node = n
-	n.logStore.mayEndBeforeState.Store(len(n.shortLogStateIndexes) > 0)
+	n.logStore.mayBeShorterThanStateFile.Store(len(n.stateIndexesAllowingShorterLog) > 0)
 	if n.snapshots, err = newSnapshotStore(n.dir, n.db); err != nil {
 		return err
 	}
-	n.commandCache.markIncomplete()
+	n.commandCache.markEarlierCommandsUnknown()
 	n.fsm = &fsm{
 		db: n.db, logStore: n.logStore, onFatal: n.stopProcess, onApplied: n.onApplied, commandCache: &n.commandCache, onVerifyEntry: n.beginVerification,
-		onSnapshotInstalled: func() { n.counters.snapshotsInstalled.Add(1); n.commandCache.markIncomplete() }, beforeSnapshotInstall: n.allowLogToEndBeforeState, onDataLoss: n.onSnapshotMissingLocalData, applySem: make(chan struct{}, 1),
+		onSnapshotInstalled: func() { n.counters.snapshotsInstalled.Add(1); n.commandCache.markEarlierCommandsUnknown() }, beforeSnapshotInstall: n.allowLogShorterThanState, onSnapshotLacksBatches: n.onLeaderSnapshotLacksBatches, applySem: make(chan struct{}, 1),
 	}
-	n.snapshots.advanceAppliedIndex, n.snapshots.requestTick, n.snapshots.migrateReceived = n.fsm.advanceAppliedIndex, n.requestTick, n.migrateSnapshot
+	n.snapshots.advanceAppliedIndex, n.snapshots.requestLogClockTick, n.snapshots.migrateSnapshotFile = n.fsm.advanceAppliedIndex, n.requestLogClockTick, n.migrateSnapshot
 	return n.openRaft()
 }
 
@@ -267,20 +272,20 @@ func (n *Node) openRaft() error {
 	if !ok {
 		return errors.Join(fmt.Errorf("raftfsm: transport: %T does not support pre-vote", trans), closeTransport(trans))
 	}
-	n.transport = leaderGuardTransport{trans, preVote, n}
+	n.raftTransport = diskHealthCheckingTransport{trans, preVote, n}
 	machine := raft.FSM(n.fsm)
 	if n.o.wrapFSM != nil {
 		machine = n.o.wrapFSM(machine)
 	}
 	config := n.raftConfig()
-	n.pacingTransport = &heartbeatPacingTransport{leaderGuardTransport: n.transport, heartbeatInterval: config.HeartbeatTimeout / 4, followerByID: make(map[raft.ServerID]*followerState)}
+	n.pacingTransport = &heartbeatPacingTransport{diskHealthCheckingTransport: n.raftTransport, heartbeatInterval: config.HeartbeatTimeout / 4, followerByID: make(map[raft.ServerID]*followerState)}
 	if err := n.replayCommittedLog(machine); err != nil {
-		return errors.Join(err, closeTransport(n.transport))
+		return errors.Join(err, closeTransport(n.raftTransport))
 	}
-	n.stableStore.StableStore = singleVoteStore{n.logStore}
+	n.stableStore.StableStore = oneVotePerTermStore{n.logStore}
 	n.raft, err = raft.NewRaft(config, machine, n.logStore, &n.stableStore, n.snapshots, n.pacingTransport)
 	if err != nil {
-		return errors.Join(fmt.Errorf("raftfsm: start raft: %w", err), closeTransport(n.transport))
+		return errors.Join(fmt.Errorf("raftfsm: start raft: %w", err), closeTransport(n.raftTransport))
 	}
 	n.raftStarted.Store(true)
 	n.logStore.raftRunning.Store(true)
@@ -288,10 +293,10 @@ func (n *Node) openRaft() error {
 	return nil
 }
 
-// replayCommittedLog applies the log entries that are known to be committed, before Raft starts.
-// The member must have applied them before it opens its first Raft connection, to detect peers that
-// have lost them. Raft applies the entries again once a leader confirms the commit index, and the
-// state machine then skips them.
+// replayCommittedLog applies the log entries that are known to be committed, before Raft starts. A
+// new Raft connection compares the applied entries of both members, so this lets even the first
+// connection detect a peer that has lost data. Raft later passes the same entries to the state
+// machine again, which skips them.
 func (n *Node) replayCommittedLog(machine raft.FSM) error {
 	applied, _ := n.db.Applied()
 	for i := applied + 1; i <= n.logStore.Committed(); i++ {
@@ -316,9 +321,11 @@ func (n *Node) raftConfig() *raft.Config {
 	scale := func(d time.Duration) time.Duration { return time.Duration(float64(d) * n.o.TimeoutScale) }
 	c.HeartbeatTimeout = scale(c.HeartbeatTimeout)
 	c.ElectionTimeout = scale(c.ElectionTimeout)
-	// a long lease is safe, because reads do not rely on it; see confirmLeader
+	// Reads do not rely on the leader lease (see confirmLeader), so it may be as long as Raft
+	// allows.
 	c.LeaderLeaseTimeout = c.HeartbeatTimeout
-	// a long timeout is enough, because heartbeatPacingTransport sends the commit index sooner
+	// Raft need not send the commit index to idle followers often, because heartbeatPacingTransport
+	// sends it when it changes.
 	c.CommitTimeout = time.Second
 	c.BatchApplyCh = true
 	// Raft need not restore a snapshot at startup, because the state file is the snapshot and is
@@ -338,9 +345,9 @@ func (n *Node) raftConfig() *raft.Config {
 
 // start launches the background loops.
 func (n *Node) start() {
-	n.proposer = newProposer(n.raft, n.log, n.nextEntryClockMs, n.initialCluster)
+	n.proposer = newProposer(n.raft, n.log, n.nextEntryClockMs, n.newClusterSettings)
 	n.proposer.tickRequests, n.proposer.onApplied = n.tickRequests, n.recordAppliedEntry
-	n.proposer.rejectEntry = n.o.rejectEntry
+	n.proposer.injectProposalError = n.o.injectProposalError
 	n.backgroundLoops.Go(func() { n.proposer.run(n.ctx) })
 	n.backgroundLoops.Go(n.observeRaft)
 	n.backgroundLoops.Go(n.monitorMembers)
@@ -387,13 +394,14 @@ func (n *Node) Ingest(ctx context.Context, batches []storage.Batch) ([]storage.O
 	return n.proposer.submit(ctx, n.ctx.Done(), batches)
 }
 
-// IngestMarked commits values together with a compare-and-swap on their marks (stream checkpoints).
-// It returns one outcome per element: storage.Applied, storage.Moved if the compare-and-swap
-// failed, or storage.TotalOverflow. It returns the same errors as Ingest, and a *FormatError while
-// a member does not support marks.
+// IngestMarked commits stream updates. Each element of list holds values, which are ingested only
+// if the compare-and-swap on its marks (stream checkpoints) succeeds. The outcome of an element is
+// storage.Applied, storage.Moved if the compare-and-swap failed, or storage.TotalOverflow.
+// IngestMarked returns the same errors as Ingest, and a *FormatError while a member does not
+// support marks.
 //
-// The same list may be retried after ErrIndeterminate. An element that was already applied then
-// returns Moved, provided that it changed one of its marks.
+// The same list may be retried after ErrIndeterminate. If an element was already applied and
+// changed a mark, its retry returns Moved.
 func (n *Node) IngestMarked(ctx context.Context, list []storage.Marked) ([]storage.Outcome, error) {
 	if err := n.Admits(); err != nil || len(list) == 0 {
 		return nil, err

@@ -64,7 +64,7 @@ func (n *Node) joinReadIndexRound() (*readIndexRound, error) {
 	}
 	round := r.nextRound
 	if !r.roundInProgress {
-		if !n.raftCallers.start(n.runReadIndexRounds) {
+		if !n.goroutinesUsingRaft.start(n.runReadIndexRounds) {
 			return nil, ErrClosed
 		}
 		r.roundInProgress = true
@@ -227,7 +227,7 @@ func (n *Node) tryReadIndex(ctx context.Context, read window.Read) (uint64, erro
 	defer cancel()
 	r, err := n.o.Peers.ReadIndex(rpcCtx, string(addr))
 	if err == nil {
-		n.inbox.queueCommitNotice(r)
+		n.inbox.scheduleCommitIndexAdvance(r)
 	}
 	return r.Index, err
 }
@@ -251,9 +251,9 @@ func (n *Node) staleness() time.Duration {
 	if lastContact.IsZero() {
 		return 1 << 62
 	}
-	// Heartbeats carry neither entries nor the commit index. A member that receives only heartbeats
-	// therefore detects its lag from the log clock, which the leader advances at least every
-	// tickInterval.
+	// Recent contact does not prove that this member is up to date, because heartbeats carry
+	// neither entries nor the commit index. So also measure the lag of the local log clock, which
+	// the leader advances at least every tickInterval.
 	behind := time.Duration(n.o.Now().UnixMilli()-n.db.ClockMs()) * time.Millisecond
 	if skew, known := n.clockSkewMsOf(n.localID); known {
 		behind -= time.Duration(skew) * time.Millisecond
@@ -360,11 +360,11 @@ func (n *Node) confirmLeader(term uint64) error {
 	if need == 0 {
 		return n.checkSameTerm(term)
 	}
-	addr := n.transport.EncodePeer(n.localID, n.transport.LocalAddr())
+	addr := n.raftTransport.EncodePeer(n.localID, n.raftTransport.LocalAddr())
 	acks := make(chan bool, len(others))
 	sent := 0
 	for _, s := range others {
-		if !n.leadershipProbes.tryRegister(s.ID) {
+		if !n.leadershipChecksInFlight.tryRegister(s.ID) {
 			continue
 		}
 		sent++
@@ -374,12 +374,12 @@ func (n *Node) confirmLeader(term uint64) error {
 				Term:      term,
 			}
 			var resp raft.AppendEntriesResponse
-			err := n.transport.AppendEntries(s.ID, s.Address, req, &resp)
-			n.leadershipProbes.unregister(s.ID)
+			err := n.raftTransport.AppendEntries(s.ID, s.Address, req, &resp)
+			n.leadershipChecksInFlight.unregister(s.ID)
 			acks <- err == nil && resp.Success && resp.Term == term
 		}
-		if !n.raftCallers.start(probe) {
-			n.leadershipProbes.unregister(s.ID)
+		if !n.goroutinesUsingRaft.start(probe) {
+			n.leadershipChecksInFlight.unregister(s.ID)
 			return ErrClosed
 		}
 	}
@@ -410,15 +410,16 @@ func (n *Node) checkSameTerm(term uint64) error {
 	return nil
 }
 
-// pendingProbes is the set of peers that have not yet responded to a heartbeat from confirmLeader.
-type pendingProbes struct {
+// peersWithHeartbeatInFlight is the set of peers that have not yet responded to a heartbeat from
+// confirmLeader.
+type peersWithHeartbeatInFlight struct {
 	mu    sync.Mutex // guards peers
 	peers map[raft.ServerID]struct{}
 }
 
 // tryRegister records that a heartbeat is being sent to the peer. It returns false if the peer has
 // not yet responded to the previous heartbeat.
-func (p *pendingProbes) tryRegister(id raft.ServerID) bool {
+func (p *peersWithHeartbeatInFlight) tryRegister(id raft.ServerID) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if _, ok := p.peers[id]; ok {
@@ -431,7 +432,7 @@ func (p *pendingProbes) tryRegister(id raft.ServerID) bool {
 	return true
 }
 
-func (p *pendingProbes) unregister(id raft.ServerID) {
+func (p *peersWithHeartbeatInFlight) unregister(id raft.ServerID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.peers, id)

@@ -300,9 +300,9 @@ func (n *simNet) handshake(from, to string) bool {
 	if met {
 		return true
 	}
-	g := transportMember{a}.Handshake(math.MaxUint64)
-	answer := transportMember{b}.Handshake(g.Committed.Index)
-	if errors.Join(transportMember{b}.CheckHandshake(a.localID, g), transportMember{a}.CheckHandshake(b.localID, answer)) != nil {
+	g := nodeAsTransportMember{a}.Handshake(math.MaxUint64)
+	answer := nodeAsTransportMember{b}.Handshake(g.Committed.Index)
+	if errors.Join(nodeAsTransportMember{b}.CheckHandshake(a.localID, g), nodeAsTransportMember{a}.CheckHandshake(b.localID, answer)) != nil {
 		return false
 	}
 	n.mu.Lock()

@@ -32,15 +32,19 @@ const stateFileSnapshotID = "live"
 //     synced, converted if it has an earlier layout, and verified. Restore then
 //     replaces the state file with it.
 type snapshotStore struct {
-	dir                 string
-	db                  *storage.DB
-	advanceAppliedIndex func(index, term uint64, conf raft.Configuration) // raises the applied index before a flush
+	dir string
+	db  *storage.DB
+	// raises the state's applied index to the index of the snapshot that Raft is taking
+	advanceAppliedIndex func(index, term uint64, conf raft.Configuration)
 
-	migrateReceived func(path string, sizeBytes int64) error // converts a received file to the current layout
+	// converts a snapshot file from a leader of an earlier release to the current file layout
+	migrateSnapshotFile func(path string, sizeBytes int64) error
 
 	sentCount     atomic.Uint64 // number of outgoing snapshots started
 	lastSentIndex atomic.Uint64 // index of the last outgoing snapshot
-	requestTick   func()        // requests a log entry that only advances the log clock; does not block
+	// asks the leader to commit an entry without data, which advances the applied index; does not
+	// block
+	requestLogClockTick func()
 
 	mu           sync.Mutex // guards the fields below
 	receivedByID map[string]*receivedSnapshot
@@ -67,7 +71,7 @@ func newSnapshotStore(dir string, db *storage.DB) (*snapshotStore, error) {
 			return nil, fmt.Errorf("raftfsm: snapshots: %w", err)
 		}
 	}
-	return &snapshotStore{dir: dir, db: db, receivedByID: make(map[string]*receivedSnapshot), requestTick: func() {}}, nil
+	return &snapshotStore{dir: dir, db: db, receivedByID: make(map[string]*receivedSnapshot), requestLogClockTick: func() {}}, nil
 }
 
 // Create starts a snapshot at the index given by Raft, which truncates the log there. That index
@@ -83,9 +87,9 @@ func (s *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64,
 	}}, nil
 }
 
-// unavailablePause delays the return of List and Open when no snapshot is available. Raft does not
-// back off in that case, so a leadership transfer would retry in a busy loop. A longer pause would
-// also delay the shutdown of a leader.
+// unavailablePause delays the return of List and Open when no snapshot is available. During a
+// leadership transfer Raft retries without back-off, and would otherwise spin. A longer pause would
+// delay the shutdown of a leader.
 const unavailablePause = 10 * time.Millisecond
 
 // List returns the state file as the only snapshot, or nothing while it is empty or closed.
@@ -118,17 +122,18 @@ func stateFileSnapshotMeta(state storage.FlushedState, size int64) (*raft.Snapsh
 	}, nil
 }
 
-// Open returns a received snapshot for Restore or, for stateFileSnapshotID, a reader of the state
-// file from one read transaction.
+// Open returns a snapshot to send or to install. For stateFileSnapshotID it returns a reader of the
+// state file, from one read transaction. For any other ID it returns a received snapshot, for
+// Restore.
 //
-// An outgoing snapshot is freshly flushed and, if the log can advance, has a higher index than the
-// previous snapshot. The reason is a receiver whose log ends in an uncommitted entry at exactly the
-// snapshot's index. Raft on that receiver keeps comparing the entry's term after the install, and
-// would be sent the same snapshot for ever.
+// A snapshot to send is freshly flushed. It also has a higher index than the previous one, if the
+// log can advance. That matters if the receiver's log ends in an uncommitted entry at exactly the
+// snapshot's index. After the install, Raft on the receiver still compares that entry's term, so
+// the leader would send the same snapshot for ever.
 //
-// A received snapshot that is older than the state is rejected. Another snapshot or the log has
-// overtaken it, and Raft would roll back to its index and crash if the following entries are
-// already truncated. Raft calls Open between applies, so the check cannot race with an apply.
+// Open rejects a received snapshot that is older than the state, because another snapshot or the
+// log has overtaken it. Raft would roll back to its index, and crash if the following entries are
+// already truncated. Raft calls Open between applies, so this check cannot race with an apply.
 func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	if id != stateFileSnapshotID {
 		s.mu.Lock()
@@ -153,7 +158,7 @@ func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, erro
 
 // flushAndOpenStateFile flushes the state and opens a reader of the state file.
 func (s *snapshotStore) flushAndOpenStateFile() (*raft.SnapshotMeta, io.ReadCloser, error) {
-	s.advancePastLastSnapshot()
+	s.ensureNewSnapshotIndex()
 	if err := s.db.Flush(context.Background()); err != nil {
 		return nil, nil, fmt.Errorf("raftfsm: open snapshot: %w", err)
 	}
@@ -174,19 +179,19 @@ func (s *snapshotStore) flushAndOpenStateFile() (*raft.SnapshotMeta, io.ReadClos
 // within milliseconds, unless its quorum needs the receiver of the snapshot.
 const newEntryTimeout = time.Second
 
-// advancePastLastSnapshot avoids sending two snapshots with the same index. If no entry was applied
-// since the last outgoing snapshot, it requests a new log entry and waits up to newEntryTimeout for
-// it.
-func (s *snapshotStore) advancePastLastSnapshot() {
+// ensureNewSnapshotIndex avoids sending two snapshots with the same index. If no entry was applied
+// since the last snapshot was sent, it asks for a new log entry. It waits up to newEntryTimeout for
+// that entry to be applied.
+func (s *snapshotStore) ensureNewSnapshotIndex() {
 	applied, _ := s.db.Applied()
 	if applied == 0 || applied != s.lastSentIndex.Load() {
 		return
 	}
-	s.requestTick()
+	s.requestLogClockTick()
 	ctx, cancel := context.WithTimeout(context.Background(), newEntryTimeout)
 	defer cancel()
-	// On timeout, a snapshot with the same index is sent again, but the new entry now follows it in
-	// the log.
+	// A timeout is acceptable. The next snapshot then repeats the previous index, but the log now
+	// has an entry after that index to send to the receiver.
 	_ = s.db.WaitApplied(ctx, applied+1)
 }
 
@@ -265,7 +270,7 @@ func (s *snapshotSink) Close() error {
 	s.closed = true
 	if s.file == nil {
 		if !s.flushed {
-			return errors.New("raftfsm: snapshot was closed without data or a flush")
+			return errors.New("raftfsm: snapshot sink was closed, but it neither received a snapshot nor flushed the state")
 		}
 		return nil
 	}
@@ -284,12 +289,12 @@ func (s *snapshotSink) Close() error {
 
 // migrateAndVerify converts a received file to the current layout, and verifies the result.
 func (s *snapshotSink) migrateAndVerify(path string) error {
-	if err := s.store.migrateReceived(path, fileops.Size(path)); err != nil {
+	if err := s.store.migrateSnapshotFile(path, fileops.Size(path)); err != nil {
 		return err
 	}
 	state, err := storage.VerifyFile(path)
 	if err == nil && (state.Index != s.meta.Index || state.Term != s.meta.Term) {
-		err = fmt.Errorf("file holds a different index or term: index %d of term %d", state.Index, state.Term)
+		err = fmt.Errorf("snapshot file does not match its metadata: it ends at index %d of term %d", state.Index, state.Term)
 	}
 	return err
 }

@@ -279,7 +279,7 @@ func TestSnapshot_DamagedInstallIsRejected(t *testing.T) {
 		if err := install(meta.Index, data); err != nil {
 			t.Errorf("a whole snapshot = %v", err)
 		}
-		if err := install(meta.Index+1, data); err == nil || !strings.Contains(err.Error(), "different index or term") {
+		if err := install(meta.Index+1, data); err == nil || !strings.Contains(err.Error(), "does not match its metadata") {
 			t.Errorf("a snapshot under another index = %v, want a refusal", err)
 		}
 		if err := install(meta.Index, data[:len(data)/2]); err == nil {

@@ -28,7 +28,7 @@ func (n *Node) newTransport() (raft.Transport, error) {
 		}
 		return trans, nil
 	}
-	n.streamLayer = transport.NewLayer(n.o.Address, transportMember{n}, n.o.Dial)
+	n.streamLayer = transport.NewLayer(n.o.Address, nodeAsTransportMember{n}, n.o.Dial)
 	return transport.NewRaftTransport(n.streamLayer, n.log), nil
 }
 
@@ -42,34 +42,34 @@ func (n *Node) UpgradeHandler() http.Handler {
 	return n.streamLayer
 }
 
-// transportMember implements transport.Member without adding to the API of Node.
-type transportMember struct{ *Node }
+// nodeAsTransportMember implements transport.Member without adding to the API of Node.
+type nodeAsTransportMember struct{ *Node }
 
-func (m transportMember) LocalID() raft.ServerID { return m.localID }
+func (m nodeAsTransportMember) LocalID() raft.ServerID { return m.localID }
 
-func (m transportMember) PeerAddress(id raft.ServerID, configured raft.ServerAddress) raft.ServerAddress {
+func (m nodeAsTransportMember) PeerAddress(id raft.ServerID, configured raft.ServerAddress) raft.ServerAddress {
 	return m.addresses.resolve(id, configured)
 }
 
-func (transportMember) ValidID(server raft.ServerID) bool {
+func (nodeAsTransportMember) ValidID(server raft.ServerID) bool {
 	id, uuid := splitServerID(server)
 	return validID(id) && validUUID(uuid)
 }
 
-func (m transportMember) Handshake(upTo uint64) transport.Handshake {
-	return transport.Handshake{Epoch: m.Identity().History, Committed: transport.Fingerprint(m.fingerprintAt(upTo)), Tail: m.tailFingerprints()}
+func (m nodeAsTransportMember) Handshake(upTo uint64) transport.Handshake {
+	return transport.Handshake{Epoch: m.Identity().History, Committed: transport.Fingerprint(m.fingerprintAt(upTo)), Tail: m.unappliedEntryFingerprints()}
 }
 
-func (m transportMember) CheckHandshake(peer raft.ServerID, h transport.Handshake) error {
+func (m nodeAsTransportMember) CheckHandshake(peer raft.ServerID, h transport.Handshake) error {
 	if ours := m.Identity().History; h.Epoch != ours {
 		return &HistoryError{Ours: ours, Theirs: h.Epoch}
 	}
-	if m.checkPeerDiverged(peer, EntryMark(h.Committed)) || m.checkTailDiverged(peer, h.Tail) {
+	if m.checkPeerDiverged(peer, EntryMark(h.Committed)) || m.checkUncommittedEntriesDiverged(peer, h.Tail) {
 		return fmt.Errorf("%w: see the alarms of both members", ErrForgotten)
 	}
 	return nil
 }
 
-func (transportMember) RejectionError(address string, status int, reason string) error {
+func (nodeAsTransportMember) RejectionError(address string, status int, reason string) error {
 	return &RefusedError{Address: address, Status: status, Reason: reason}
 }

@@ -17,10 +17,10 @@ import (
 // So only the main loop may raise the term. A heartbeat takes the fast path if it reaches a
 // follower in its current term. All others are queued like any other request.
 
-// termGuardedStore is Raft's stable store. It keeps the term from rising while Raft handles a
+// termLockingStableStore is Raft's stable store. It keeps the term from rising while Raft handles a
 // heartbeat outside its main loop (the fast path), because that handler could otherwise write the
 // previous term back.
-type termGuardedStore struct {
+type termLockingStableStore struct {
 	raft.StableStore
 
 	mu          sync.Mutex    // held to raise highestTerm, and while Raft handles a heartbeat outside its main loop
@@ -28,9 +28,9 @@ type termGuardedStore struct {
 }
 
 // SetUint64 implements raft.StableStore. Raft calls it before it adopts a term.
-func (s *termGuardedStore) SetUint64(key []byte, value uint64) error {
-	// Lock only if the term rises. Raft's heartbeat handler stores the unchanged term when it ends
-	// a pre-vote, and mu is already held then.
+func (s *termLockingStableStore) SetUint64(key []byte, value uint64) error {
+	// Lock only if the term rises. Raft's heartbeat handler runs with mu held and may store the
+	// unchanged term, when it ends a pre-vote. Locking in that case would deadlock.
 	if bytes.Equal(key, currentTermKey) && value > s.highestTerm.Load() {
 		s.mu.Lock()
 		s.highestTerm.Store(value)
@@ -41,7 +41,7 @@ func (s *termGuardedStore) SetUint64(key []byte, value uint64) error {
 
 // runIfTermCurrent calls f, unless Raft has begun to store a later term than the given one. The
 // term does not rise before f returns. runIfTermCurrent reports whether it called f.
-func (s *termGuardedStore) runIfTermCurrent(term uint64, f func()) bool {
+func (s *termLockingStableStore) runIfTermCurrent(term uint64, f func()) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.highestTerm.Load() != term {

@@ -16,7 +16,7 @@ func sendHeartbeat(t *testing.T, from, to *Node, term uint64) {
 		Term:      term,
 	}
 	var resp raft.AppendEntriesResponse
-	if err := from.transport.AppendEntries(to.localID, raft.ServerAddress(to.Address()), req, &resp); err != nil || !resp.Success {
+	if err := from.raftTransport.AppendEntries(to.localID, raft.ServerAddress(to.Address()), req, &resp); err != nil || !resp.Success {
 		t.Fatalf("heartbeat of term %d = %v, success %v; want it accepted", term, err, resp.Success)
 	}
 }
@@ -61,7 +61,7 @@ func TestHeartbeat_HandledWhileTheDiskIsStalled(t *testing.T) {
 }
 
 func TestTermGuardedStore_FastPathOnlyInTheHighestTerm(t *testing.T) {
-	s := termGuardedStore{StableStore: raft.NewInmemStore()}
+	s := termLockingStableStore{StableStore: raft.NewInmemStore()}
 	if err := errors.Join(s.SetUint64(currentTermKey, 5), s.SetUint64([]byte("LastVoteTerm"), 6)); err != nil {
 		t.Fatal(err)
 	}
@@ -77,7 +77,7 @@ func TestTermGuardedStore_FastPathOnlyInTheHighestTerm(t *testing.T) {
 
 // Raft's handler may write the term that it has read, so no later one may be stored meanwhile.
 func TestTermGuardedStore_TermWaitsForTheFastPath(t *testing.T) {
-	s := termGuardedStore{StableStore: raft.NewInmemStore()}
+	s := termLockingStableStore{StableStore: raft.NewInmemStore()}
 	if err := s.SetUint64(currentTermKey, 5); err != nil {
 		t.Fatal(err)
 	}

@@ -15,7 +15,7 @@ import (
 // allows four heartbeats per timeout, aligned across followers. It sends the commit index only when
 // it has changed: after the next heartbeat, or immediately after a write that ends an idle period.
 type heartbeatPacingTransport struct {
-	leaderGuardTransport
+	diskHealthCheckingTransport
 	heartbeatInterval time.Duration // time between heartbeats, a quarter of the heartbeat timeout
 
 	mu           sync.Mutex // guards peers
@@ -31,13 +31,13 @@ type followerState struct {
 	commitIndexInFlight bool // a request that only carries the commit index is in flight
 
 	address raft.ServerAddress // address at which the follower last accepted a heartbeat
-	// last heartbeat that the follower accepted; requests that carry the commit index copy its
-	// header
+	// last heartbeat that the follower accepted; it is the template for requests that only send the
+	// commit index
 	lastHeartbeatRequest raft.AppendEntriesRequest
 	lastAppendAt         time.Time // time at which the follower last accepted entries
-	// the last entries were the first after an idle period, so their commit index is sent without
-	// waiting for a heartbeat
-	needsEarlyCommitIndex bool
+	// the follower's latest entries came after an idle period, so it gets their commit index
+	// without waiting for a heartbeat
+	needsCommitIndexBeforeHeartbeat bool
 }
 
 // Consumer implements raft.Transport.
@@ -46,15 +46,15 @@ func (t *heartbeatPacingTransport) Consumer() <-chan raft.RPC { return t.node.in
 func (t *heartbeatPacingTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	if req.PrevLogEntry > 0 || len(req.Entries) > 0 || req.LeaderCommitIndex > 0 {
 		entries := req.Entries
-		err := t.leaderGuardTransport.AppendEntries(id, to, req, resp)
+		err := t.diskHealthCheckingTransport.AppendEntries(id, to, req, resp)
 		if err != nil {
 			t.waitForFollowerHeartbeat(id, req.Term)
 		} else if resp.Success {
-			t.sendRemainingEntries(id, to, req, entries)
+			t.sendEntriesOverSizeLimit(id, to, req, entries)
 			t.recordAcceptedRequest(id, req)
-			// another follower may have completed the quorum already, so the entries may be
-			// committed
-			t.sendCommitIndexEarly()
+			// The entries may already be committed, if another follower stored them first. This
+			// follower can then get the commit index now.
+			t.sendCommitIndexBeforeHeartbeat()
 		}
 		return err
 	}
@@ -72,7 +72,7 @@ func (t *heartbeatPacingTransport) AppendEntries(id raft.ServerID, to raft.Serve
 	t.mu.Lock()
 	p.lastHeartbeatAt = time.Now()
 	t.mu.Unlock()
-	err := t.leaderGuardTransport.AppendEntries(id, to, req, resp)
+	err := t.diskHealthCheckingTransport.AppendEntries(id, to, req, resp)
 	t.mu.Lock()
 	p.lastHeartbeatFailed = err != nil
 	if err == nil && resp.Success {
@@ -85,32 +85,34 @@ func (t *heartbeatPacingTransport) AppendEntries(id raft.ServerID, to raft.Serve
 	return err
 }
 
-// sendRemainingEntries sends the entries that the request size limit removed from req, and adds the
-// accepted entries back to req. Raft reads 64 entries from the log for each request, so it would
-// otherwise read large entries many times. sendRemainingEntries stops early if Raft may need the
-// response to commit an entry. It also stops at a failure, which Raft's next request will
-// encounter.
-func (t *heartbeatPacingTransport) sendRemainingEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, entries []*raft.Log) {
+// sendEntriesOverSizeLimit sends the entries that did not fit in req, in further requests. It adds
+// the entries that the follower accepts to req, so that Raft counts them as sent. Otherwise Raft,
+// which reads 64 entries from the log for each request, would read large entries many times.
+//
+// It stops if Raft may be waiting for the response in order to commit an entry. It also stops at
+// the first failure, which Raft's next request will encounter.
+func (t *heartbeatPacingTransport) sendEntriesOverSizeLimit(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, entries []*raft.Log) {
 	for sent := len(req.Entries); sent < len(entries); sent = len(req.Entries) {
 		previous := entries[sent-1]
-		if previous.Index > req.LeaderCommitIndex || !t.mayBlockReplication(id, req.Term) {
+		if previous.Index > req.LeaderCommitIndex || !t.isSafeToBlockReplication(id, req.Term) {
 			return
 		}
 		next := *req
 		next.PrevLogEntry, next.PrevLogTerm, next.Entries = previous.Index, previous.Term, entries[sent:]
 		var resp raft.AppendEntriesResponse
-		if t.leaderGuardTransport.AppendEntries(id, to, &next, &resp) != nil || !resp.Success {
+		if t.diskHealthCheckingTransport.AppendEntries(id, to, &next, &resp) != nil || !resp.Success {
 			return
 		}
 		req.Entries = entries[:sent+len(next.Entries)]
 	}
 }
 
-// waitForFollowerHeartbeat blocks until a follower responds to heartbeats again. Raft doubles its
-// back-off after each failed request, up to 10 s, and does not reset it when the follower returns.
-// Returning the error of a failed request only once the follower is back keeps the back-off short.
+// waitForFollowerHeartbeat blocks until a follower responds to heartbeats again. It delays the
+// error of a failed request, so that Raft sees few failures during an outage. Raft doubles its
+// back-off after each failure, up to 10 s, and would otherwise be slow to resume when the follower
+// returns.
 func (t *heartbeatPacingTransport) waitForFollowerHeartbeat(id raft.ServerID, term uint64) {
-	for t.hasMissedHeartbeat(id) && t.mayBlockReplication(id, term) {
+	for t.hasMissedHeartbeat(id) && t.isSafeToBlockReplication(id, term) {
 		select {
 		case <-time.After(t.heartbeatInterval):
 		case <-t.node.ctx.Done():
@@ -125,21 +127,22 @@ func (t *heartbeatPacingTransport) hasMissedHeartbeat(id raft.ServerID) bool {
 	return t.followerStateLocked(id).lastHeartbeatFailed
 }
 
-// mayBlockReplication reports whether Raft's replication goroutine for a follower may be blocked.
-// That requires that this member still leads in the given term, that the follower is still a
-// member, and that no leadership transfer was attempted in the term. A transfer waits for that
-// goroutine, and blocks all writes meanwhile.
-func (t *heartbeatPacingTransport) mayBlockReplication(id raft.ServerID, term uint64) bool {
+// isSafeToBlockReplication reports whether the transport may block Raft's replication goroutine for
+// a follower. This member must still lead in the given term, and the follower must still be a
+// member. No leadership transfer may have been attempted in the term, because a transfer waits for
+// that goroutine and blocks all writes meanwhile.
+func (t *heartbeatPacingTransport) isSafeToBlockReplication(id raft.ServerID, term uint64) bool {
 	n := t.node
 	return n.raftStarted.Load() && n.raft.State() == raft.Leader && n.raft.CurrentTerm() == term && n.lastTransferTerm.Load() < term &&
 		slices.ContainsFunc(n.currentServers(), func(s raft.Server) bool { return s.ID == id })
 }
 
-// sendCommitIndexEarly sends the commit index to the followers that have the committed entry,
-// without waiting for a heartbeat. Their watches, tokens and stale reads then reflect a single
-// write at once. The index is sent early only after an idle period of one heartbeat interval. With
-// more frequent writes the next append carries the index, and another request would only cost CPU.
-func (t *heartbeatPacingTransport) sendCommitIndexEarly() {
+// sendCommitIndexBeforeHeartbeat sends the commit index to the followers that have the committed
+// entry, without waiting for the next heartbeat. An isolated write then shows at once in those
+// followers' watches, access tokens and stale reads. This happens only for a write that follows an
+// idle heartbeat interval. With more frequent writes the next append carries the index, and another
+// request would only cost CPU.
+func (t *heartbeatPacingTransport) sendCommitIndexBeforeHeartbeat() {
 	n := t.node
 	if !n.raftStarted.Load() || n.raft.State() != raft.Leader {
 		return
@@ -148,8 +151,8 @@ func (t *heartbeatPacingTransport) sendCommitIndexEarly() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for id, p := range t.followerByID {
-		if p.lastHeartbeatRequest.Term == term && p.needsEarlyCommitIndex && !p.lastHeartbeatFailed && !p.commitIndexInFlight && p.commitIndex < applied && applied <= p.matchIndex {
-			p.needsEarlyCommitIndex = false
+		if p.lastHeartbeatRequest.Term == term && p.needsCommitIndexBeforeHeartbeat && !p.lastHeartbeatFailed && !p.commitIndexInFlight && p.commitIndex < applied && applied <= p.matchIndex {
+			p.needsCommitIndexBeforeHeartbeat = false
 			t.sendCommitIndexLocked(id, p.address, &p.lastHeartbeatRequest, n.db.Applied)
 		}
 	}
@@ -170,11 +173,11 @@ func (t *heartbeatPacingTransport) sendCommitIndexLocked(id raft.ServerID, to ra
 		return
 	}
 	req, last, committed := *heartbeat, p.matchIndex, p.commitIndex
-	p.commitIndexInFlight = t.node.raftCallers.start(func() {
+	p.commitIndexInFlight = t.node.goroutinesUsingRaft.start(func() {
 		if index, term := applied(); committed < index && index <= last {
 			req.PrevLogEntry, req.PrevLogTerm, req.LeaderCommitIndex = index, term, index
 			var resp raft.AppendEntriesResponse
-			if err := t.leaderGuardTransport.AppendEntries(id, to, &req, &resp); err == nil && resp.Success {
+			if err := t.diskHealthCheckingTransport.AppendEntries(id, to, &req, &resp); err == nil && resp.Success {
 				t.recordAcceptedRequest(id, &req)
 			}
 		}
@@ -191,7 +194,7 @@ func (t *heartbeatPacingTransport) recordAcceptedRequest(id raft.ServerID, req *
 	p := t.followerStateLocked(id)
 	p.matchIndex = req.PrevLogEntry + uint64(len(req.Entries))
 	if len(req.Entries) > 0 {
-		p.needsEarlyCommitIndex, p.lastAppendAt = time.Since(p.lastAppendAt) >= t.heartbeatInterval, time.Now()
+		p.needsCommitIndexBeforeHeartbeat, p.lastAppendAt = time.Since(p.lastAppendAt) >= t.heartbeatInterval, time.Now()
 	}
 	p.commitIndex = min(req.LeaderCommitIndex, p.matchIndex)
 }

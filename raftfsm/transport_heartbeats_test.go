@@ -54,10 +54,10 @@ func TestPacing_FewRequestsAndNoLateEntries(t *testing.T) {
 func TestPacing_ClockSetBack(t *testing.T) {
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
 		n, to := c.leader().running(), c.followers()[0].running()
-		quiet := &heartbeatPacingTransport{leaderGuardTransport: n.transport, heartbeatInterval: 75 * time.Millisecond, followerByID: map[raft.ServerID]*followerState{to.localID: {lastHeartbeatAt: time.Now().Add(time.Hour)}}}
-		req := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.localID), Addr: []byte(n.transport.LocalAddr())}, Term: n.raft.CurrentTerm()}
+		quiet := &heartbeatPacingTransport{diskHealthCheckingTransport: n.raftTransport, heartbeatInterval: 75 * time.Millisecond, followerByID: map[raft.ServerID]*followerState{to.localID: {lastHeartbeatAt: time.Now().Add(time.Hour)}}}
+		req := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.localID), Addr: []byte(n.raftTransport.LocalAddr())}, Term: n.raft.CurrentTerm()}
 		began := time.Now()
-		if err := quiet.AppendEntries(to.localID, to.transport.LocalAddr(), req, new(raft.AppendEntriesResponse)); err != nil || time.Since(began) > quiet.heartbeatInterval {
+		if err := quiet.AppendEntries(to.localID, to.raftTransport.LocalAddr(), req, new(raft.AppendEntriesResponse)); err != nil || time.Since(began) > quiet.heartbeatInterval {
 			t.Errorf("a heartbeat after %v, %v; want one within %v", time.Since(began), err, quiet.heartbeatInterval)
 		}
 	})
@@ -100,7 +100,7 @@ func TestPacing_WritesAfterTransfersToMemberThatIsDown(t *testing.T) {
 
 func TestPacing_HeartbeatsDoNotWaitForTheStore(t *testing.T) {
 	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
-		quiet := &heartbeatPacingTransport{leaderGuardTransport: c.leader().running().transport, followerByID: map[raft.ServerID]*followerState{"f": {matchIndex: 1}}}
+		quiet := &heartbeatPacingTransport{diskHealthCheckingTransport: c.leader().running().raftTransport, followerByID: map[raft.ServerID]*followerState{"f": {matchIndex: 1}}}
 		began := time.Now()
 		quiet.sendCommitIndex("f", "", new(raft.AppendEntriesRequest), func() (index, term uint64) {
 			time.Sleep(time.Second) // a large entry is being applied
@@ -138,7 +138,7 @@ func TestPacing_SendsCommittedEntriesInParts(t *testing.T) {
 			want     int
 		}{{commit: 7, requests: 9, want: 7}, {commit: 7, requests: 2, want: 4}, {commit: 3, requests: 9, want: 4}, {commit: 0, requests: 9, want: 2}} {
 			follower := &limitedFollower{requests: tc.requests}
-			quiet := &heartbeatPacingTransport{leaderGuardTransport: leaderGuardTransport{Transport: follower, node: n}, followerByID: make(map[raft.ServerID]*followerState)}
+			quiet := &heartbeatPacingTransport{diskHealthCheckingTransport: diskHealthCheckingTransport{Transport: follower, node: n}, followerByID: make(map[raft.ServerID]*followerState)}
 			req := &raft.AppendEntriesRequest{Term: n.raft.CurrentTerm(), LeaderCommitIndex: tc.commit}
 			for i := range uint64(7) {
 				req.Entries = append(req.Entries, &raft.Log{Index: i + 1, Data: data})

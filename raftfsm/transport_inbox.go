@@ -12,7 +12,7 @@ import (
 // and the leader sends no request when the index moves. A linearizable read right after a write
 // would wait for that request, although the leader's ReadIndex response has just named the
 // committed entry. So the follower passes its own Raft instance the request that the leader could
-// have sent, called a commit notice. The request has no entries, and names the committed entry both
+// have sent. This synthetic request has no entries, and names the committed entry both
 // as the previous entry and as the commit index.
 //
 // This is safe because Raft cannot distinguish the request from a delayed request of the leader:
@@ -24,24 +24,25 @@ import (
 //   - The request carries the term and the ID of the leader that responded. Raft ignores the
 //     request once it has seen a later term.
 //
-// A read still waits until the state has reached its index, so dropping a commit notice only costs
-// time.
+// A read still waits until the state has reached its index, so dropping a synthetic request only
+// costs time.
 
 // rpcInbox passes RPCs to Raft's main loop. Besides the RPCs from the transport, it passes locally
-// built AppendEntries requests that advance a follower's commit index (commit notices).
+// built AppendEntries requests that advance a follower's commit index.
 type rpcInbox struct {
 	node   *Node
 	toRaft chan raft.RPC
 	// heartbeats that Raft's main loop must handle, because they may change the term or the role
 	slowPathHeartbeats chan raft.RPC
-	commitNoticeReady  chan struct{} // signalled when the log may now contain the entry of pendingCommitNotice
-	cancel             context.CancelFunc
-	goroutines         goroutineGroup
+	// signalled when the local log may contain the committed entry that pendingReadIndex names
+	retryCommitIndexSignal chan struct{}
+	cancel                 context.CancelFunc
+	goroutines             goroutineGroup
 
-	mu sync.Mutex // guards pendingCommitNotice
-	// latest ReadIndex response whose commit index has not been passed to Raft; zero if there is
-	// none
-	pendingCommitNotice ReadIndex
+	mu sync.Mutex // guards pendingReadIndex
+	// latest ReadIndex response from the leader whose commit index the local Raft has yet to learn;
+	// zero if there is none
+	pendingReadIndex ReadIndex
 }
 
 // maxQueuedHeartbeats bounds the heartbeats that wait for Raft's main loop. A leader has at
@@ -51,7 +52,7 @@ const maxQueuedHeartbeats = 16
 var errHeartbeatQueueFull = errors.New("raftfsm: heartbeat dropped: the Raft main loop is blocked")
 
 func newRPCInbox(n *Node) *rpcInbox {
-	return &rpcInbox{node: n, toRaft: make(chan raft.RPC), slowPathHeartbeats: make(chan raft.RPC, maxQueuedHeartbeats), commitNoticeReady: make(chan struct{}, 1), cancel: func() {}}
+	return &rpcInbox{node: n, toRaft: make(chan raft.RPC), slowPathHeartbeats: make(chan raft.RPC, maxQueuedHeartbeats), retryCommitIndexSignal: make(chan struct{}, 1), cancel: func() {}}
 }
 
 // start forwards requests to Raft until the inbox is closed. It does not use Node.ctx, because Raft
@@ -66,8 +67,8 @@ func (in *rpcInbox) start(requests <-chan raft.RPC) {
 				in.deliverWithBackpressure(ctx, rpc)
 			case rpc := <-in.slowPathHeartbeats:
 				in.deliver(ctx, rpc)
-			case <-in.commitNoticeReady:
-				if req := in.takeCommitNotice(); req != nil {
+			case <-in.retryCommitIndexSignal:
+				if req := in.takeSyntheticAppendRequest(); req != nil {
 					in.deliver(ctx, raft.RPC{Command: req, RespChan: make(chan raft.RPCResponse, 1)})
 				}
 			case <-ctx.Done():
@@ -91,10 +92,11 @@ func (in *rpcInbox) queueHeartbeat(rpc raft.RPC) {
 	}
 }
 
-// capCommitIndex returns a copy of req that commits nothing past its last entry, as the Raft
-// paper requires. hashicorp/raft commits up to the end of the follower's log, which may
-// hold a conflicting suffix that req has not reached.
-func capCommitIndex(req *raft.AppendEntriesRequest) *raft.AppendEntriesRequest {
+// capCommitIndexAtLastEntry returns a copy of req whose commit index is at most the index of its
+// last entry, as the Raft paper requires. hashicorp/raft would commit up to the end of the
+// follower's log. The follower's later entries may conflict with the leader's, so they must not be
+// committed.
+func capCommitIndexAtLastEntry(req *raft.AppendEntriesRequest) *raft.AppendEntriesRequest {
 	limited := *req
 	limited.LeaderCommitIndex = min(req.LeaderCommitIndex, req.PrevLogEntry+uint64(len(req.Entries)))
 	return &limited
@@ -108,9 +110,9 @@ func (in *rpcInbox) deliverWithBackpressure(ctx context.Context, rpc raft.RPC) {
 	n := in.node
 	var index uint64
 	if req, ok := rpc.Command.(*raft.AppendEntriesRequest); ok {
-		rpc.Command = capCommitIndex(req)
+		rpc.Command = capCommitIndexAtLastEntry(req)
 		if len(req.Entries) > 0 {
-			index = n.logStore.indexToApplyForBacklogLimit(n.logStore.Committed(), n.raft.CommitIndex(), n.o.maxUnappliedBytes)
+			index = n.logStore.applyTargetForByteLimit(n.logStore.Committed(), n.raft.CommitIndex(), n.o.maxUnappliedBytes)
 		}
 	}
 	if index == 0 {
@@ -133,39 +135,40 @@ func (in *rpcInbox) deliver(ctx context.Context, rpc raft.RPC) {
 	}
 }
 
-// queueCommitNotice remembers the committed entry that a ReadIndex response names. The local commit
-// index advances to that entry as soon as the local log contains it. queueCommitNotice does not
-// block.
-func (in *rpcInbox) queueCommitNotice(r ReadIndex) {
+// scheduleCommitIndexAdvance takes the leader's response to a ReadIndex request, which names a
+// committed entry. The local commit index advances to that entry as soon as the local log contains
+// it. The call does not block.
+func (in *rpcInbox) scheduleCommitIndexAdvance(r ReadIndex) {
 	in.mu.Lock()
-	if r.Committed.Index > 0 && r.Committed.Index >= in.pendingCommitNotice.Committed.Index {
-		in.pendingCommitNotice = r
+	if r.Committed.Index > 0 && r.Committed.Index >= in.pendingReadIndex.Committed.Index {
+		in.pendingReadIndex = r
 	}
 	in.mu.Unlock()
-	in.retryCommitNotice()
+	in.retryCommitIndexAdvance()
 }
 
-// retryCommitNotice wakes the inbox if a commit index from a ReadIndex response is still waiting
-// for its entry to reach the local log. It is called after each log append.
-func (in *rpcInbox) retryCommitNotice() {
+// retryCommitIndexAdvance is called after each log append. If a ReadIndex response named a
+// committed entry that the local log lacked, it wakes the inbox to look for that entry again.
+func (in *rpcInbox) retryCommitIndexAdvance() {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	if in.pendingCommitNotice.Committed.Index == 0 {
+	if in.pendingReadIndex.Committed.Index == 0 {
 		return
 	}
 	select {
-	case in.commitNoticeReady <- struct{}{}:
+	case in.retryCommitIndexSignal <- struct{}{}:
 	default:
 	}
 }
 
-// takeCommitNotice returns an AppendEntries request that commits the entry named by the pending
-// ReadIndex response, or nil. The response stays pending while the local log lacks the entry, and
-// is dropped if its sender is no longer the leader.
-func (in *rpcInbox) takeCommitNotice() *raft.AppendEntriesRequest {
+// takeSyntheticAppendRequest builds an AppendEntries request that advances the local commit index
+// to the entry that the pending ReadIndex response names. It returns nil and keeps the response
+// while the local log lacks that entry. It returns nil and drops the response if the sender is no
+// longer the leader.
+func (in *rpcInbox) takeSyntheticAppendRequest() *raft.AppendEntriesRequest {
 	n := in.node
 	in.mu.Lock()
-	r := in.pendingCommitNotice
+	r := in.pendingReadIndex
 	in.mu.Unlock()
 	mark := r.Committed
 	addr, leader := n.raft.LeaderWithID()
@@ -179,15 +182,15 @@ func (in *rpcInbox) takeCommitNotice() *raft.AppendEntriesRequest {
 		return nil
 	}
 	in.mu.Lock()
-	if in.pendingCommitNotice == r {
-		in.pendingCommitNotice = ReadIndex{}
+	if in.pendingReadIndex == r {
+		in.pendingReadIndex = ReadIndex{}
 	}
 	in.mu.Unlock()
 	if !wanted {
 		return nil
 	}
 	return &raft.AppendEntriesRequest{
-		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(leader), Addr: n.transport.EncodePeer(leader, addr)},
+		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(leader), Addr: n.raftTransport.EncodePeer(leader, addr)},
 		Term:      r.Term, PrevLogEntry: mark.Index, PrevLogTerm: mark.Term, LeaderCommitIndex: mark.Index,
 	}
 }

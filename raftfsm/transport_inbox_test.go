@@ -53,9 +53,9 @@ func TestInbox_CommitStopsAtTheEndOfTheRequest(t *testing.T) {
 	})
 }
 
-// A follower holds two entries that it does not know to be committed. A notice commits the
-// first only if it names exactly that entry and comes from the current leader.
-func TestInbox_NoticeCommitsOnlyTheNamedEntry(t *testing.T) {
+// A follower holds two entries that it does not know to be committed. A ReadIndex response commits
+// the first only if it names exactly that entry and comes from the current leader.
+func TestInbox_ReadIndexCommitsOnlyTheNamedEntry(t *testing.T) {
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
 		leader, n, first := isolateFollowerWithTwoEntries(t, c)
 		last, term := first.Index-1, first.Term
@@ -76,7 +76,7 @@ func TestInbox_NoticeCommitsOnlyTheNamedEntry(t *testing.T) {
 		} {
 			r := ReadIndex{Index: first.Index, Term: term, LeaderID: leader.ID(), Committed: fingerprintOf(&first)}
 			tc.change(&r)
-			n.inbox.queueCommitNotice(r)
+			n.inbox.scheduleCommitIndexAdvance(r)
 			synctest.Wait()
 			if applied, _ := n.db.Applied(); applied != tc.want || n.raft.CurrentTerm() != term {
 				t.Errorf("%s: applied entry %d in term %d, want %d in term %d", tc.name, applied, n.raft.CurrentTerm(), tc.want, term)

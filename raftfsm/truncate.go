@@ -11,10 +11,10 @@ import (
 )
 
 const (
-	// retainedDiskDivisor limits two kinds of retained data to an eighth of the free disk space
-	// each. One is the old pages of the state file that an outgoing snapshot or backup keeps in
-	// use, and the other is the log entries kept for lagging members. A smaller divisor helps
-	// members on slow links; a larger one leaves more space for data.
+	// retainedDiskDivisor limits the log entries that are kept for lagging members to an eighth of
+	// the free disk space. The same limit applies to old pages of the state file that an outgoing
+	// snapshot or backup keeps in use. A smaller divisor helps members on slow links; a larger one
+	// leaves more space for data.
 	retainedDiskDivisor = 8
 
 	// shrinkRetryInterval is the pause after a failed attempt to shrink the log file.
@@ -32,7 +32,7 @@ func (n *Node) truncateLoop() {
 		case <-n.ctx.Done():
 			return
 		case <-ticker.C:
-			n.db.BoundStreams(n.maxPinnedStateBytes())
+			n.db.BoundStreams(n.maxDiskBytesHeldByReaders())
 			if time.Since(shrinkFailed) < shrinkRetryInterval {
 				break
 			}
@@ -52,7 +52,7 @@ func (n *Node) truncateLoop() {
 		}
 		last = time.Now()
 		keep := n.firstIndexNeededByPeers()
-		if !n.isLogTooLong() || !n.isWorthTruncating(keep) {
+		if !n.isLogTooLong() || !n.wouldTruncationFreeEnough(keep) {
 			continue
 		}
 		if err := n.snapshotKeepingLogFrom(n.ctx, keep); err != nil && n.ctx.Err() == nil {
@@ -66,9 +66,10 @@ func (n *Node) isLogTooLong() bool {
 	return entries >= n.o.SnapshotEntries+n.o.TrailingLogs || bytes >= n.o.SnapshotBytes
 }
 
-// isWorthTruncating reports whether enough entries precede the index keep to justify a flush and a
-// truncation. A keep of 0 means that no entries must be kept for other members.
-func (n *Node) isWorthTruncating(keep uint64) bool {
+// wouldTruncationFreeEnough reports whether deleting the log entries before the index keep frees
+// enough to justify the flush that it needs. A keep of 0 means that no entries must be kept for
+// other members.
+func (n *Node) wouldTruncationFreeEnough(keep uint64) bool {
 	if keep == 0 {
 		return true
 	}
@@ -77,9 +78,9 @@ func (n *Node) isWorthTruncating(keep uint64) bool {
 	return entries > keptEntries+n.o.SnapshotEntries/2 || bytes > keptBytes+n.o.SnapshotBytes/2
 }
 
-// maxPinnedStateBytes returns how much disk space an outgoing snapshot or backup may keep in use,
-// in old pages of the state file, before it is aborted.
-func (n *Node) maxPinnedStateBytes() int64 {
+// maxDiskBytesHeldByReaders returns how much disk space an outgoing snapshot or backup may keep in
+// use, in old pages of the state file, before it is aborted.
+func (n *Node) maxDiskBytesHeldByReaders() int64 {
 	free := n.o.freeDiskBytes(n.dir)
 	if free < 0 {
 		return math.MaxInt64 // free space is unknown
@@ -105,8 +106,8 @@ func (n *Node) snapshotKeepingLogFrom(ctx context.Context, keep uint64) error {
 	if err := n.raft.ReloadConfig(rc); err != nil {
 		return fmt.Errorf("raftfsm: snapshot: %w", err)
 	}
-	// Raft's TrailingLogs cannot protect a fixed index, because it counts from the end of the log,
-	// which moves during the flush. So logStore limits the truncation itself.
+	// Make logStore stop the truncation at the index keep. Raft's TrailingLogs cannot do that: it
+	// counts entries from the end of the log, which grows during the flush.
 	n.logStore.keepFromIndex.Store(keep)
 	defer n.logStore.keepFromIndex.Store(0)
 	err := n.awaitFuture(ctx, func() raft.Future { return n.raft.Snapshot() })
@@ -120,9 +121,9 @@ func (n *Node) snapshotKeepingLogFrom(ctx context.Context, keep uint64) error {
 	return nil
 }
 
-// shrinkLog returns unused space in raft.db to the file system, as after a long log that was kept
-// for an absent member has been truncated. It ignores ordinary truncations, which free less than
-// twice SnapshotBytes; later appends reuse that space.
+// shrinkLog returns unused space in raft.db to the file system. Much space is unused after the log
+// has grown long for an absent member and is then truncated. An ordinary truncation frees less than
+// twice SnapshotBytes, and shrinkLog leaves that space for later appends.
 func (n *Node) shrinkLog() error {
 	_, bytes := n.logStore.size()
 	unused := n.logStore.FreeBytes()

@@ -21,17 +21,17 @@ import (
 // space or a snapshot.
 //
 // Entries are no longer kept for a peer when it has caught up or is removed, when the entries
-// exceed maxLogBytesForPeer, or when it has been absent for Options.HoldLog.
+// exceed maxRetainedLogBytesPerPeer, or when it has been absent for Options.HoldLog.
 
 const (
-	// minRetainedLogFactor times SnapshotBytes of the log may be kept for an absent member, however
-	// small the state is. A larger value covers longer absences from a cluster with little data,
-	// where a snapshot would be faster.
+	// minRetainedLogFactor sets how much log may be kept for an absent member even if the state is
+	// tiny, as a multiple of SnapshotBytes. A larger value covers longer absences, although a
+	// snapshot of a small state would be faster.
 	minRetainedLogFactor = 4
 
-	// logReplayCostFactor is the assumed cost of applying one byte of the log, relative to
-	// installing one byte of a snapshot. A smaller value covers longer absences, at the risk that
-	// catching up takes longer than a snapshot.
+	// logReplayCostFactor is how many times longer it is assumed to take to apply a byte of the log
+	// than to install a byte of a snapshot. With a smaller value, more log is kept for an absent
+	// member, and catching up may take longer than a snapshot.
 	logReplayCostFactor = 4
 
 	// maxRetainedLogBytes limits the log that is kept for an absent member. It bounds the startup
@@ -41,9 +41,11 @@ const (
 
 // LogHold describes log entries that a member keeps because another one lacks them.
 type LogHold struct {
-	Member     string // ID of the member that lacks the entries
-	Bytes      int64
-	LimitBytes int64 // above this size the entries are deleted, and the member needs a snapshot
+	Member string // ID of the member that lacks the entries
+	Bytes  int64
+	// if the kept entries exceed this size, they are deleted and the lagging member needs a
+	// snapshot
+	LimitBytes int64
 }
 
 // laggingPeerTracker tracks the applied index of the other members, and the log entries that are
@@ -52,15 +54,16 @@ type laggingPeerTracker struct {
 	// progress of each other member; only the goroutine of truncateLoop uses it
 	progressByPeer map[raft.ServerID]*peerProgress
 
-	mu               sync.Mutex // guards retainedForPeers
-	retainedForPeers []LogHold  // log entries kept for each lagging member, sorted by member ID
+	mu                 sync.Mutex // guards logRetainedPerPeer
+	logRetainedPerPeer []LogHold  // log entries kept for each lagging member, sorted by member ID
 }
 
 type peerProgress struct {
-	appliedIndex  uint64    // last reported applied index; initially the first index of the local log
-	absentSince   time.Time // zero while the member responds and can accept entries
-	isLagging     bool      // the member is absent, or lacks entries that a truncation would remove
-	isLogRetained bool
+	// applied index that the peer last reported; until it reports, the first index of the local log
+	appliedIndex            uint64
+	absentSince             time.Time // zero while the member responds and can accept entries
+	isLagging               bool      // the peer is absent, or still needs entries that the next truncation would remove
+	isDelayingLogTruncation bool
 }
 
 // hasLaggingPeer reports whether a member was lagging at the last call to firstIndexNeededByPeers.
@@ -73,14 +76,14 @@ func (t *laggingPeerTracker) hasLaggingPeer() bool {
 	return false
 }
 
-func (t *laggingPeerTracker) listRetained() []LogHold {
+func (t *laggingPeerTracker) listLogRetainedPerPeer() []LogHold {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return slices.Clone(t.retainedForPeers)
+	return slices.Clone(t.logRetainedPerPeer)
 }
 
-// firstIndexNeededByPeers polls the other members and returns the first index that must stay in the
-// log for them, or 0 if no member needs entries to be kept.
+// firstIndexNeededByPeers polls the other members and returns the first log index that any of them
+// still needs. It returns 0 if no entries must be kept for them.
 func (n *Node) firstIndexNeededByPeers() (keep uint64) {
 	n.pollPeerProgress()
 	first := n.logStore.cachedFirstIndex()
@@ -92,31 +95,31 @@ func (n *Node) firstIndexNeededByPeers() (keep uint64) {
 		// Keep the entry at the member's applied index too: Raft sends its term with the next
 		// entry.
 		from := max(p.appliedIndex, first, 1)
-		hold := LogHold{LimitBytes: n.maxLogBytesForPeer(p.absentSince.IsZero())}
+		hold := LogHold{LimitBytes: n.maxRetainedLogBytesPerPeer(p.absentSince.IsZero())}
 		hold.Member, _ = splitServerID(server)
 		_, hold.Bytes = n.logStore.sizeFrom(from)
 		reasonNotToRetain := n.reasonNotToRetainLog(p, hold, first)
-		// Also consider members that are past the expected truncation point, because the flush may
-		// move that point to a later index.
+		// Include members that seem far enough ahead to survive the truncation. The log grows
+		// during the flush, so the truncation may reach further than expected.
 		if reasonNotToRetain == "" && (keep == 0 || from < keep) {
 			keep = from
 		}
 		p.isLagging = p.appliedIndex < cut || !p.absentSince.IsZero()
 		held := reasonNotToRetain == "" && from < cut
 		switch {
-		case held && !p.isLogRetained && !p.absentSince.IsZero():
+		case held && !p.isDelayingLogTruncation && !p.absentSince.IsZero():
 			n.log.Info("holding the log for an absent member", "id", hold.Member, "limit_bytes", hold.LimitBytes)
-		case p.isLogRetained && reasonNotToRetain != "":
+		case p.isDelayingLogTruncation && reasonNotToRetain != "":
 			n.log.Warn("log is no longer held, the member will need a snapshot", "id", hold.Member, "reason", reasonNotToRetain, "bytes", hold.Bytes, "limit_bytes", hold.LimitBytes)
 		}
-		if p.isLogRetained = held; held {
+		if p.isDelayingLogTruncation = held; held {
 			holds = append(holds, hold)
 		}
 	}
 	slices.SortFunc(holds, func(a, b LogHold) int { return strings.Compare(a.Member, b.Member) })
 	n.laggingPeers.mu.Lock()
 	defer n.laggingPeers.mu.Unlock()
-	n.laggingPeers.retainedForPeers = holds
+	n.laggingPeers.logRetainedPerPeer = holds
 	return keep
 }
 
@@ -127,8 +130,9 @@ func (n *Node) reasonNotToRetainLog(p *peerProgress, hold LogHold, first uint64)
 	case hold.Bytes > hold.LimitBytes:
 		return "size limit"
 	case p.absentSince.IsZero():
-		// Keep the entries even if the member also lacks earlier, truncated entries. It is then
-		// receiving a snapshot, and would otherwise need another snapshot afterwards.
+		// Keep the entries for a member that responds, even if it also lacks entries that are
+		// already truncated. That member is receiving a snapshot, and would otherwise need a second
+		// snapshot afterwards.
 		return ""
 	case time.Since(p.absentSince) >= n.o.HoldLog:
 		return "time limit"
@@ -138,10 +142,11 @@ func (n *Node) reasonNotToRetainLog(p *peerProgress, hold LogHold, first uint64)
 	return ""
 }
 
-// maxLogBytesForPeer returns the maximum number of log bytes to keep for a member. The limit for an
-// absent member is as much log as it can apply in the time of a snapshot install. A present member
-// may already be receiving a snapshot, so its limit is at least the size of the state.
-func (n *Node) maxLogBytesForPeer(present bool) int64 {
+// maxRetainedLogBytesPerPeer returns how many bytes of log may be kept for one lagging member. For
+// an absent member, that is as much log as it could apply in the time that a snapshot install
+// takes. A member that responds may already be receiving a snapshot, so its limit is at least the
+// size of the state.
+func (n *Node) maxRetainedLogBytesPerPeer(present bool) int64 {
 	state := n.db.SizeBytes()
 	limit := min(minRetainedLogFactor*n.o.SnapshotBytes+state/logReplayCostFactor, maxRetainedLogBytes)
 	if present {
@@ -155,7 +160,8 @@ func (n *Node) maxLogBytesForPeer(present bool) int64 {
 }
 
 // pollPeerProgress requests the applied index of all other members and updates laggingPeers. It
-// does not use pollMembers, whose results also feed the status and the log clock.
+// sends its own requests, because calling pollMembers would also change the status and the log
+// clock.
 func (n *Node) pollPeerProgress() {
 	peers := make(map[raft.ServerID]*peerProgress)
 	ctx, cancel := context.WithTimeout(n.ctx, peerTimeout)
@@ -178,8 +184,8 @@ func (n *Node) pollPeerProgress() {
 				p.appliedIndex = h.AppliedIndex
 			}
 			short := h.FreeDiskBytes >= 0 && h.FreeDiskBytes < h.MinFreeDisk || n.memberHealth.isReplicationSuspended(s.ID)
-			// A member that needs a snapshot but is too old to read it makes no progress, so treat
-			// it as absent.
+			// Treat a member as absent if it needs a snapshot that its version cannot read, because
+			// it cannot catch up.
 			stuck := p.appliedIndex+1 < n.logStore.cachedFirstIndex() && !n.canInstallOurSnapshots(h.Formats)
 			switch {
 			case responded && !short && !stuck:

@@ -188,11 +188,11 @@ func TestLogStore_TruncatesALongLogInSteps(t *testing.T) {
 		n := c.leader().running()
 		n.logStore.mu.Lock()
 		for i := range n.logStore.entrySizes { // three entries make a step
-			n.logStore.entrySizes[i] += deleteStepBytes / 3
-			n.logStore.totalBytes += deleteStepBytes / 3
+			n.logStore.entrySizes[i] += deleteChunkBytes / 3
+			n.logStore.totalBytes += deleteChunkBytes / 3
 		}
 		n.logStore.mu.Unlock()
-		if end := n.logStore.lastIndexOfDeleteStep(1); end != 3 {
+		if end := n.logStore.lastIndexOfDeleteChunk(1); end != 3 {
 			t.Errorf("stepEnd(1) = %d, want 3", end)
 		}
 		if err := n.snapshotKeepingLogFrom(t.Context(), 11); err != nil {

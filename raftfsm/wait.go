@@ -76,7 +76,7 @@ func (n *Node) runEvery(d time.Duration, f func()) {
 // goroutine keeps waiting for the future; shutdown waits for that goroutine before it stops Raft.
 func (n *Node) awaitFuture(ctx context.Context, start func() raft.Future) error {
 	done := make(chan error, 1)
-	if !n.raftCallers.start(func() { done <- start().Error() }) {
+	if !n.goroutinesUsingRaft.start(func() { done <- start().Error() }) {
 		return ErrClosed
 	}
 	select {

@@ -66,7 +66,7 @@ func (r *entryReader) readEntry(e *storage.Entry) error {
 	case KindAcceptClock:
 		e.Kind = storage.KindAcceptClock
 	case KindCoarse:
-		e.Kind, e.Coarse = storage.KindCoarse, r.readCoarseSpans()
+		e.Kind, e.Coarse = storage.KindCoarse, r.readCoarseValueSpans()
 	case KindToken:
 		t, err := storage.ParseToken(r.Next("token", len(r.Rest)))
 		if err != nil {
@@ -134,7 +134,7 @@ func (r *entryReader) readDeletion() *storage.Deletion {
 	return d
 }
 
-func (r *entryReader) readCoarseSpans() (list []storage.Coarse) {
+func (r *entryReader) readCoarseValueSpans() (list []storage.Coarse) {
 	for range r.Number("coarse spans", uint64(len(r.Rest))) {
 		c := storage.Coarse{Name: r.readText("name", window.MaxMetricBytes), Width: window.Width(r.Number("width", math.MaxInt32))}
 		c.Span.From = r.Varint("from")
@@ -181,7 +181,7 @@ func (r *entryReader) readBatch(b *storage.Batch) {
 	b.Seq = r.Uvarint("seq")
 	b.SeenMs = r.Varint("seen")
 	b.Hash = r.Uint64("hash")
-	r.readRejectedEntries(b)
+	r.readRejectedDeltaIndexes(b)
 	if r.Err == nil && b.Seq == 0 {
 		r.Fail("seq: 0, numbers start at 1")
 	}
@@ -198,7 +198,7 @@ func (r *entryReader) readDeltas() []storage.Delta {
 	var start int64
 	for i := range deltas {
 		d := &deltas[i]
-		metric, node = r.readNameOrRepeat("metric", metric), r.readNameOrRepeat("node", node)
+		metric, node = r.readNameOrReusePrevious("metric", metric), r.readNameOrReusePrevious("node", node)
 		start += r.Varint("start")
 		d.Metric, d.Node, d.Start = metric, node, start
 		d.Count = r.Uvarint("values")
@@ -219,7 +219,7 @@ func (r *entryReader) readStreamValues(kind byte) []storage.Marked {
 			r.readMark(&m.Marks[k])
 		}
 		if m.Deltas = r.readDeltas(); kind == KindStreams {
-			r.readStreamFields(m)
+			r.readOptionalStreamFields(m)
 		}
 		if r.Err != nil {
 			return nil
@@ -234,9 +234,10 @@ func (r *entryReader) readMark(m *storage.Mark) {
 	m.Value = r.Bytes("value", storage.MaxMarkBytes)
 }
 
-// readStreamFields reads the optional fields that only entries of KindStreams have: the sender's
-// record, the family and the liveness reports.
-func (r *entryReader) readStreamFields(m *storage.Marked) {
+// readOptionalStreamFields reads the optional fields of one stream update in an entry of
+// KindStreams. They are the sender's record, the hash and size of the stream's family
+// (storage.Marked.Family), and liveness reports.
+func (r *entryReader) readOptionalStreamFields(m *storage.Marked) {
 	flags := r.Number("flags", allStreamFlags)
 	m.Forget = flags&flagForget != 0
 	if flags&flagHasSender != 0 {
@@ -253,7 +254,7 @@ func (r *entryReader) readStreamFields(m *storage.Marked) {
 	}
 	var last storage.SeriesReport
 	for n := r.Number("reports", uint64(len(r.Rest))); n > 0 && r.Err == nil; n-- {
-		last.Metric, last.Node = r.readNameOrRepeat("metric", last.Metric), r.readNameOrRepeat("node", last.Node)
+		last.Metric, last.Node = r.readNameOrReusePrevious("metric", last.Metric), r.readNameOrReusePrevious("node", last.Node)
 		last.At += r.Varint("start")
 		last.Ended = r.Number("ended", 1) == 1
 		m.Reports = append(m.Reports, last)
@@ -286,7 +287,7 @@ func (r *entryReader) readMergedSketches(batches []storage.Batch) {
 	}
 }
 
-func (r *entryReader) readNameOrRepeat(field, previous string) string {
+func (r *entryReader) readNameOrReusePrevious(field, previous string) string {
 	n := r.Number(field, maxNameLen)
 	if n == 0 {
 		if previous == "" {
@@ -294,15 +295,15 @@ func (r *entryReader) readNameOrRepeat(field, previous string) string {
 		}
 		return previous
 	}
-	// Alias the input instead of copying the name. Storage already has most names, so a copy for
-	// each delta would be garbage at once.
+	// Point into the entry's bytes instead of copying the name. Storage already holds most names,
+	// so it would discard the copy at once.
 	if b := r.Next(field, int(n)); b != nil {
 		return unsafe.String(&b[0], len(b))
 	}
 	return ""
 }
 
-func (r *entryReader) readRejectedEntries(b *storage.Batch) {
+func (r *entryReader) readRejectedDeltaIndexes(b *storage.Batch) {
 	b.Refused = uint32(r.Number("refused", math.MaxUint32))
 	n := r.Number("refused entries", min(uint64(b.Refused), uint64(len(r.Rest))))
 	if r.Err != nil || n == 0 {

@@ -194,7 +194,8 @@ const (
 	maxNameLen    = 1 << 12 // equals window.MaxMetricBytes; node names are shorter
 )
 
-// Flags that announce the optional fields of each stream update in an entry of KindStreams.
+// In an entry of KindStreams, each stream update has a byte of these flags. They tell which
+// optional fields follow.
 const (
 	flagHasSender = 1 << iota
 	flagHasFamily

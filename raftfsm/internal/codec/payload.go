@@ -65,7 +65,7 @@ func MarkedPayload(list []storage.Marked, format storage.ClusterFormat) (Payload
 		switch p.body, err = appendStreamValues(p.body, &list[i]); {
 		case err != nil:
 		case p.kind == KindStreams:
-			p.body, err = appendStreamFields(p.body, &list[i])
+			p.body, err = appendOptionalStreamFields(p.body, &list[i])
 		case list[i].Format() >= storage.ClusterFormat2:
 			err = errors.New("stream checkpoint fields require cluster format 2")
 		}
@@ -110,8 +110,8 @@ func EncodePayloads(clockMs int64, payloads ...*Payload) []byte {
 	return appendChecksum(b)
 }
 
-// maxMergedSketchesSize returns an upper bound on the bytes that the payload's merged sketches add
-// to an entry.
+// maxMergedSketchesSize returns an upper bound on the encoded size of the sketches that the leader
+// merged from the payload's deltas (Batch.Sums).
 func (p *Payload) maxMergedSketchesSize() (size int) {
 	for _, s := range p.mergedSketches {
 		size += binary.MaxVarintLen32 + len(s.body)
@@ -119,22 +119,24 @@ func (p *Payload) maxMergedSketchesSize() (size int) {
 	return size
 }
 
-// encodedMergedSketch is an encoded element of Batch.Sums, a sketch that the leader merged from
-// several deltas. The index of its batch is encoded later, because the index shifts when payloads
-// are joined.
+// encodedMergedSketch is the encoding of a sketch that the leader merged from several deltas of one
+// batch (Batch.Sums). The encoding omits the batch's position in the log entry, which is known only
+// once the payloads are joined.
 type encodedMergedSketch struct {
 	batchIndex int
 	body       []byte
 }
 
-// appendMergedSketches encodes the merged sketches (Batch.Sums) of a batch that has index n in its
-// payload.
+// appendMergedSketches encodes the sketches that the leader merged from the deltas of batch
+// (Batch.Sums), and appends them to sums. n is the position of the batch in its payload.
 func appendMergedSketches(sums []encodedMergedSketch, n int, batch *storage.Batch) []encodedMergedSketch {
 	for i := range batch.Sums {
 		s := &batch.Sums[i]
 		first := slices.IndexFunc(batch.Deltas, func(d storage.Delta) bool { return d.Metric == s.Metric && d.Start == s.Start })
 		if first < 0 {
-			continue // the batch has no delta with the metric and start of this merged sketch
+			// a merged sketch is encoded by reference to one of its deltas, and the batch has no
+			// such delta
+			continue
 		}
 		b := binary.AppendUvarint(nil, uint64(first))
 		b = binary.AppendUvarint(b, uint64(s.Deltas))
@@ -158,10 +160,11 @@ func estimateBatchesSize(batches []storage.Batch) (size int) {
 	return min(size, MaxEntryBytes)
 }
 
-// estimateStreamValuesSize estimates the encoded size of the stream updates in list, erring on the
-// high side.
+// estimateStreamValuesSize returns a high estimate of the encoded size of the stream updates in
+// list.
 func estimateStreamValuesSize(list []storage.Marked) (size int) {
-	// upper bound on the bytes that a mark, delta or report needs besides its content
+	// overhead is an upper bound on the bytes that the encoding adds to the names and data of one
+	// mark, delta or liveness report.
 	const overhead = minMarkBytes + 4
 	for i := range list {
 		m := &list[i]
@@ -191,7 +194,7 @@ func appendBatch(b []byte, batch *storage.Batch) ([]byte, error) {
 	b = binary.AppendUvarint(b, batch.Seq)
 	b = binary.AppendVarint(b, batch.SeenMs)
 	b = binary.BigEndian.AppendUint64(b, batch.Hash)
-	b, err := appendRejectedEntries(b, batch)
+	b, err := appendRejectedDeltaIndexes(b, batch)
 	if err != nil {
 		return nil, err
 	}
@@ -210,8 +213,8 @@ func appendDeltas(b []byte, deltas []storage.Delta) ([]byte, error) {
 		if d.Metric == "" || d.Node == "" || len(d.Metric) > maxNameLen || len(d.Node) > maxNameLen {
 			return nil, fmt.Errorf("deltas[%d]: metric or node is empty or too long", i)
 		}
-		b = appendNameOrRepeat(b, d.Metric, metric)
-		b = appendNameOrRepeat(b, d.Node, node)
+		b = appendNameUnlessRepeated(b, d.Metric, metric)
+		b = appendNameUnlessRepeated(b, d.Node, node)
 		b = binary.AppendVarint(b, d.Start-start)
 		b = binary.AppendUvarint(b, d.Count)
 		b = binary.AppendUvarint(b, uint64(len(d.Sketch)))
@@ -241,9 +244,10 @@ func appendMark(b []byte, m *storage.Mark) ([]byte, error) {
 	return appendText(binary.BigEndian.AppendUint64(append(b, m.Key[:]...), m.Before), m.Value), nil
 }
 
-// appendStreamFields encodes the optional fields that only entries of KindStreams have: the
-// sender's record, the family and the liveness reports.
-func appendStreamFields(b []byte, m *storage.Marked) (_ []byte, err error) {
+// appendOptionalStreamFields encodes the optional fields of one stream update in an entry of
+// KindStreams. They are the sender's record, the hash and size of the stream's family
+// (storage.Marked.Family), and liveness reports.
+func appendOptionalStreamFields(b []byte, m *storage.Marked) (_ []byte, err error) {
 	flags := len(b)
 	b = append(b, 0)
 	if m.Forget {
@@ -269,7 +273,7 @@ func appendStreamFields(b []byte, m *storage.Marked) (_ []byte, err error) {
 		if r.Metric == "" || r.Node == "" || len(r.Metric) > maxNameLen || len(r.Node) > maxNameLen {
 			return nil, fmt.Errorf("reports[%d]: metric or node is empty or too long", i)
 		}
-		b = appendNameOrRepeat(appendNameOrRepeat(b, r.Metric, last.Metric), r.Node, last.Node)
+		b = appendNameUnlessRepeated(appendNameUnlessRepeated(b, r.Metric, last.Metric), r.Node, last.Node)
 		b = append(binary.AppendVarint(b, r.At-last.At), 0)
 		if r.Ended {
 			b[len(b)-1] = 1
@@ -279,7 +283,7 @@ func appendStreamFields(b []byte, m *storage.Marked) (_ []byte, err error) {
 	return b, nil
 }
 
-func appendNameOrRepeat(b []byte, name, previous string) []byte {
+func appendNameUnlessRepeated(b []byte, name, previous string) []byte {
 	if name == previous {
 		return append(b, 0)
 	}
@@ -287,7 +291,7 @@ func appendNameOrRepeat(b []byte, name, previous string) []byte {
 	return append(b, name...)
 }
 
-func appendRejectedEntries(b []byte, batch *storage.Batch) ([]byte, error) {
+func appendRejectedDeltaIndexes(b []byte, batch *storage.Batch) ([]byte, error) {
 	b = binary.AppendUvarint(b, uint64(batch.Refused))
 	list := batch.RefusedEntries
 	if len(list) != 0 && uint64(len(list)) != uint64(batch.Refused) {

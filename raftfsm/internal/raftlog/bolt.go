@@ -12,13 +12,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
-// paddedStore wraps raft-boltdb and pads its key space to reduce write amplification.
+// paddedBoltStore wraps raft-boltdb and pads its key space to reduce write amplification.
 //
 // bbolt never splits a leaf with four records or fewer, however large they are, and rewrites a
 // whole leaf to add a record. Appending entries of 100 KB one at a time therefore rewrites the
 // previous three or four, an amplification of 4.6. To avoid that, entry i is stored under the key
-// i·keyStride, and a few empty records follow the last entry of an append. The leaf that the next
-// append rewrites holds only those empty records.
+// i·keysPerEntry, and a few empty records follow the last entry of an append. The leaf that the
+// next append rewrites holds only those empty records.
 //
 //	entries of one append            the next one
 //	+-----------------+------------+-------------+- - -
@@ -28,37 +28,37 @@ import (
 //
 // The term field of an empty record holds the commit index.
 //
-// A file that an earlier version created without padding keeps a keyStride of 1.
-type paddedStore struct {
+// A file that an earlier version created without padding keeps a keysPerEntry of 1.
+type paddedBoltStore struct {
 	*raftboltdb.BoltStore
-	keyStride   uint64
-	hasJournals bool // raft.db records that the end of the log may be in journal files
+	keysPerEntry uint64
+	hasJournals  bool // raft.db records that the end of the log may be in journal files
 
 	// commitIndex is the highest index known to be committed. Appends persist it.
 	commitIndex atomic.Uint64
 }
 
 const (
-	pageSize        = 4096
-	paddedKeyStride = 8
+	pageSize           = 4096
+	paddedKeysPerEntry = 8
 
-	// hasJournalsFlag is a bit in the number stored under strideKey. It is set if the end of the
-	// log may be in journal files.
+	// hasJournalsFlag is set in the format word of raft.db (stored under strideKey) if the newest
+	// entries may be in write-ahead journal files.
 	hasJournalsFlag = 1 << 8
 
-	// paddingRecordCount is the number of empty records after a large append. They make bbolt move
-	// the preceding entries to pages of their own, because bbolt splits a leaf of five records
-	// after the second record.
+	// paddingRecordCount is the number of empty records that are written after a large append.
+	// bbolt splits a leaf once it has five records, so four more records force a split. The large
+	// entries then stay on pages that the next append does not rewrite.
 	paddingRecordCount = 4
 
-	// minPaddedBytes is the size of an append's last entry from which it is worth adding empty
-	// records.
+	// minPaddedBytes is the entry size from which padding pays off. An append is followed by empty
+	// padding records only if its last entry has at least this size.
 	minPaddedBytes = 1 << 10
 )
 
 var strideKey = []byte("dmt-stride")
 
-func openPaddedStore(o raftboltdb.Options) (*paddedStore, error) {
+func openPaddedBoltStore(o raftboltdb.Options) (*paddedBoltStore, error) {
 	var store *raftboltdb.BoltStore
 	err := fileops.OpenBolt(o.Path, pageSize, func() (err error) {
 		store, err = raftboltdb.New(o)
@@ -67,21 +67,22 @@ func openPaddedStore(o raftboltdb.Options) (*paddedStore, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &paddedStore{BoltStore: store}
-	if err := p.readKeyStride(); err != nil {
+	p := &paddedBoltStore{BoltStore: store}
+	if err := p.readFileFormat(); err != nil {
 		return nil, errors.Join(err, store.Close())
 	}
 	return p, nil
 }
 
-// readKeyStride loads the spacing of the entries' keys, and whether the log has journal files. A
-// file that stores neither is new, or was written before keys were spaced.
-func (p *paddedStore) readKeyStride() error {
+// readFileFormat loads two settings of raft.db: the distance between the bbolt keys of consecutive
+// entries, and whether the log has journal files. A file without these settings is new, or is from
+// a version that used consecutive keys.
+func (p *paddedBoltStore) readFileFormat() error {
 	b, err := p.Get(strideKey)
 	if errors.Is(err, raftboltdb.ErrKeyNotFound) {
 		last, err := p.BoltStore.LastIndex()
-		if p.keyStride = paddedKeyStride; last > 0 {
-			p.keyStride = 1
+		if p.keysPerEntry = paddedKeysPerEntry; last > 0 {
+			p.keysPerEntry = 1
 		}
 		return err
 	}
@@ -93,17 +94,17 @@ func (p *paddedStore) readKeyStride() error {
 		v = binary.BigEndian.Uint64(b)
 	}
 	p.hasJournals = v&hasJournalsFlag != 0
-	if p.keyStride = v &^ hasJournalsFlag; p.keyStride != 1 && p.keyStride != paddedKeyStride {
-		return fmt.Errorf("log file spaces its keys %x apart, this program uses %d: a newer program wrote it", b, paddedKeyStride)
+	if p.keysPerEntry = v &^ hasJournalsFlag; p.keysPerEntry != 1 && p.keysPerEntry != paddedKeysPerEntry {
+		return fmt.Errorf("log file has the unknown key layout %x, this program uses %d keys per entry: a newer program wrote it", b, paddedKeysPerEntry)
 	}
 	return nil
 }
 
-// readCommitIndex loads the commit index from the empty records that follow the last entry, if
-// there are any.
-func (p *paddedStore) readCommitIndex() error {
+// readCommitIndex loads the commit index from raft.db. It is stored in the empty padding records
+// after the last entry; without such records, readCommitIndex does nothing.
+func (p *paddedBoltStore) readCommitIndex() error {
 	last, err := p.BoltStore.LastIndex()
-	if err != nil || last%p.keyStride == 0 {
+	if err != nil || last%p.keysPerEntry == 0 {
 		return err
 	}
 	var pad raft.Log
@@ -112,31 +113,32 @@ func (p *paddedStore) readCommitIndex() error {
 	return err
 }
 
-// markHasJournals records in raft.db that the end of the log may be in journal files. Versions
-// without journal support then reject raft.db, instead of silently missing the end of the log.
-func (p *paddedStore) markHasJournals() error {
+// persistHasJournalsFlag records in raft.db that the end of the log may be in journal files.
+// Versions without journal support then reject raft.db, instead of silently missing the end of the
+// log.
+func (p *paddedBoltStore) persistHasJournalsFlag() error {
 	if p.hasJournals {
 		return nil
 	}
 	p.hasJournals = true
-	return p.SetUint64(strideKey, p.keyStride|hasJournalsFlag)
+	return p.SetUint64(strideKey, p.keysPerEntry|hasJournalsFlag)
 }
 
 // FirstIndex returns the first index of the log, 0 for an empty one.
-func (p *paddedStore) FirstIndex() (uint64, error) {
+func (p *paddedBoltStore) FirstIndex() (uint64, error) {
 	i, err := p.BoltStore.FirstIndex()
-	return i / p.keyStride, err
+	return i / p.keysPerEntry, err
 }
 
 // LastIndex returns the last index of the log, 0 for an empty one.
-func (p *paddedStore) LastIndex() (uint64, error) {
+func (p *paddedBoltStore) LastIndex() (uint64, error) {
 	i, err := p.BoltStore.LastIndex()
-	return i / p.keyStride, err
+	return i / p.keysPerEntry, err
 }
 
 // GetLog reads an entry.
-func (p *paddedStore) GetLog(index uint64, entry *raft.Log) error {
-	if err := p.BoltStore.GetLog(index*p.keyStride, entry); err != nil {
+func (p *paddedBoltStore) GetLog(index uint64, entry *raft.Log) error {
+	if err := p.BoltStore.GetLog(index*p.keysPerEntry, entry); err != nil {
 		return err
 	}
 	entry.Index = index
@@ -144,14 +146,14 @@ func (p *paddedStore) GetLog(index uint64, entry *raft.Log) error {
 }
 
 // StoreLogs appends entries in one transaction.
-func (p *paddedStore) StoreLogs(entries []*raft.Log) error {
-	if p.keyStride == 1 || len(entries) == 0 {
+func (p *paddedBoltStore) StoreLogs(entries []*raft.Log) error {
+	if p.keysPerEntry == 1 || len(entries) == 0 {
 		return p.BoltStore.StoreLogs(entries)
 	}
 	spaced := make([]raft.Log, len(entries), len(entries)+paddingRecordCount)
 	for i, entry := range entries {
 		spaced[i] = *entry
-		spaced[i].Index *= p.keyStride
+		spaced[i].Index *= p.keysPerEntry
 	}
 	if last := &spaced[len(entries)-1]; len(last.Data) >= minPaddedBytes {
 		for k := range uint64(paddingRecordCount) {
@@ -166,6 +168,6 @@ func (p *paddedStore) StoreLogs(entries []*raft.Log) error {
 }
 
 // DeleteRange removes the entries lo to hi.
-func (p *paddedStore) DeleteRange(lo, hi uint64) error {
-	return p.BoltStore.DeleteRange(lo*p.keyStride, hi*p.keyStride+p.keyStride-1)
+func (p *paddedBoltStore) DeleteRange(lo, hi uint64) error {
+	return p.BoltStore.DeleteRange(lo*p.keysPerEntry, hi*p.keysPerEntry+p.keysPerEntry-1)
 }

@@ -26,7 +26,7 @@ func TestPaddedStore_AppendWritesNoOtherEntry(t *testing.T) {
 	t.Parallel()
 	f := func(size, count int, most float64) {
 		t.Helper()
-		l, err := openPaddedStore(raftboltdb.Options{Path: filepath.Join(t.TempDir(), FileName), BoltOptions: &bbolt.Options{PageSize: 4096}})
+		l, err := openPaddedBoltStore(raftboltdb.Options{Path: filepath.Join(t.TempDir(), FileName), BoltOptions: &bbolt.Options{PageSize: 4096}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -103,7 +103,7 @@ func TestPaddedStore_OtherFiles(t *testing.T) {
 	if l, err := Open(dir, Options{}); err == nil {
 		t.Error("a log of an unknown stride is opened")
 		l.Close()
-	} else if want := fmt.Sprintf("spaces its keys %016x apart", 16); !strings.Contains(err.Error(), want) {
+	} else if want := fmt.Sprintf("has the unknown key layout %016x,", 16); !strings.Contains(err.Error(), want) {
 		t.Errorf("error %q, want %q in it", err, want)
 	}
 }

@@ -15,10 +15,10 @@ const maxCacheBytes = 8 << 20
 // entry back for every follower and for the state machine. Reading them from the file
 // accounts for a sixth of a leader's allocations under many small requests.
 type tailCache struct {
-	mu               sync.Mutex // guards the fields below
-	entries          []raft.Log
-	sizeBytes        int
-	journalOnlyCount int // number of entries at the end that are in a journal file but not yet in raft.db
+	mu                    sync.Mutex // guards the fields below
+	entries               []raft.Log
+	sizeBytes             int
+	journalOnlyEntryCount int // number of entries at the end that are in a journal file but not yet in raft.db
 }
 
 // add caches entries that were just written to the journal or to raft.db.
@@ -33,9 +33,9 @@ func (c *tailCache) add(entries []*raft.Log, inJournalOnly bool) {
 		c.sizeBytes += len(e.Data)
 	}
 	if inJournalOnly {
-		c.journalOnlyCount += len(entries)
+		c.journalOnlyEntryCount += len(entries)
 	}
-	for c.sizeBytes > maxCacheBytes && len(c.entries) > c.journalOnlyCount {
+	for c.sizeBytes > maxCacheBytes && len(c.entries) > c.journalOnlyEntryCount {
 		c.sizeBytes -= len(c.entries[0].Data)
 		c.entries[0], c.entries = raft.Log{}, c.entries[1:]
 	}
@@ -46,8 +46,8 @@ func (c *tailCache) add(entries []*raft.Log, inJournalOnly bool) {
 func (c *tailCache) journalOnlyEntries() []*raft.Log {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	pending := make([]*raft.Log, c.journalOnlyCount)
-	for i, e := range c.entries[len(c.entries)-c.journalOnlyCount:] {
+	pending := make([]*raft.Log, c.journalOnlyEntryCount)
+	for i, e := range c.entries[len(c.entries)-c.journalOnlyEntryCount:] {
 		pending[i] = &e
 	}
 	return pending
@@ -58,10 +58,10 @@ func (c *tailCache) journalOnlyEntries() []*raft.Log {
 func (c *tailCache) journalOnlyRange() (first, last uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.journalOnlyCount == 0 {
+	if c.journalOnlyEntryCount == 0 {
 		return 0, 0
 	}
-	return c.entries[len(c.entries)-c.journalOnlyCount].Index, c.entries[len(c.entries)-1].Index
+	return c.entries[len(c.entries)-c.journalOnlyEntryCount].Index, c.entries[len(c.entries)-1].Index
 }
 
 // markCheckpointed records that the entries up to index last were moved from the journal files to
@@ -69,8 +69,8 @@ func (c *tailCache) journalOnlyRange() (first, last uint64) {
 func (c *tailCache) markCheckpointed(last uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for c.journalOnlyCount > 0 && c.entries[len(c.entries)-c.journalOnlyCount].Index <= last {
-		c.journalOnlyCount--
+	for c.journalOnlyEntryCount > 0 && c.entries[len(c.entries)-c.journalOnlyEntryCount].Index <= last {
+		c.journalOnlyEntryCount--
 	}
 }
 

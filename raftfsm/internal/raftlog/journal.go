@@ -222,7 +222,7 @@ func readJournal(b []byte) (c journalContent, err error) {
 	}
 	for ; len(b) >= journalPageSize; b = b[journalPageSize:] {
 		if later := binary.BigEndian.Uint32(b[8:]); bytes.Equal(b[:8], salt) && later > number {
-			return c, fmt.Errorf("frame %d is corrupt, but the later frame %d is valid", number, later)
+			return c, fmt.Errorf("journal frame %d is corrupt, but the later frame %d is valid", number, later)
 		}
 	}
 	return c, nil

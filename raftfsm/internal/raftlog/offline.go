@@ -44,8 +44,8 @@ func View(dir string, fn func(log Reader, journalErr error) error) error {
 			return err
 		}
 		return errors.Join(fileops.Guard(func() error {
-			s := &Store{db: &paddedStore{BoltStore: store}}
-			if err := s.db.readKeyStride(); err != nil {
+			s := &Store{db: &paddedBoltStore{BoltStore: store}}
+			if err := s.db.readFileFormat(); err != nil {
 				return err
 			}
 			pending, journalErr := s.db.recoverJournals(dir)
@@ -62,8 +62,8 @@ func View(dir string, fn func(log Reader, journalErr error) error) error {
 // log must not be open.
 func Compact(dir string) error {
 	path := filepath.Join(dir, FileName)
-	temporary := filepath.Join(dir, shrinkCopyName)
-	if err := removeShrinkCopy(dir); err != nil {
+	temporary := filepath.Join(dir, tempLogCopyName)
+	if err := removeTempLogCopy(dir); err != nil {
 		return err
 	}
 	err := fileops.Guard(func() error {

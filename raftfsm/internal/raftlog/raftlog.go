@@ -37,20 +37,20 @@ import (
 
 // Store implements raft.LogStore and raft.StableStore. It is safe for concurrent use.
 //
-// The lock order is writeMu, stableMu, fileMu.
+// The lock order is writeMu, stableStoreMu, fileMu.
 type Store struct {
 	dir     string
 	options Options
-	db      *paddedStore
+	db      *paddedBoltStore
 	cache   tailCache
 
 	// fileMu guards the bbolt handle in db. Shrink replaces the handle while holding writeMu,
-	// stableMu and fileMu, so holding any one of the three is enough to use it.
+	// stableStoreMu and fileMu, so holding any one of the three is enough to use it.
 	fileMu sync.RWMutex
 
-	stableMu   sync.Mutex // serialises writes to the stable store and guards stableKeys and stableErr
-	stableKeys map[string]struct{}
-	stableErr  error // set if writes to the stable store may no longer be durable
+	stableStoreMu   sync.Mutex // serialises writes to the stable store and guards stableStoreKeys and stableStoreErr
+	stableStoreKeys map[string]struct{}
+	stableStoreErr  error // set if writes to the stable store may no longer be durable
 
 	writeMu       sync.Mutex // serialises writes and guards the fields below; taken before cache.mu
 	activeJournal *journal   // journal that receives appends
@@ -94,19 +94,19 @@ func Open(dir string, o Options) (*Store, error) {
 	if err := CheckPages(dir); err != nil {
 		return nil, err
 	}
-	if err := removeShrinkCopy(dir); err != nil {
+	if err := removeTempLogCopy(dir); err != nil {
 		return nil, err
 	}
 	path := filepath.Join(dir, FileName)
-	keys, err := readStableKeys(path)
+	keys, err := readStableStoreKeys(path)
 	if err != nil {
 		return nil, err
 	}
-	db, err := openPaddedStore(boltOptions(path, o))
+	db, err := openPaddedBoltStore(boltOptions(path, o))
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{dir: dir, options: o, db: db, stableKeys: keys}
+	s := &Store{dir: dir, options: o, db: db, stableStoreKeys: keys}
 	if err := s.openJournals(dir, o); err != nil {
 		return nil, errors.Join(err, s.Abandon())
 	}
@@ -122,7 +122,8 @@ func boltOptions(path string, o Options) raftboltdb.Options {
 			NoFreelistSync: true,
 			FreelistType:   bbolt.FreelistMapType,
 			PageSize:       pageSize,
-			// Callers lock the state file first, so this lock is not contended.
+			// bbolt waits this long for the file lock. Callers lock the state file first, so no
+			// other process should hold the lock.
 			Timeout:  time.Second,
 			OpenFile: o.OpenFile,
 		},
@@ -130,8 +131,8 @@ func boltOptions(path string, o Options) raftboltdb.Options {
 	}
 }
 
-// CheckPages checks the page structure of raft.db in dir, as Open does first. It returns a
-// *storage.DamagedError for a corrupt file, and nil for a missing or empty one.
+// CheckPages checks the page structure of raft.db in dir. Open runs the same check. CheckPages
+// returns a *storage.DamagedError for a corrupt file, and nil for a missing or empty file.
 func CheckPages(dir string) error {
 	if path := filepath.Join(dir, FileName); fileops.Size(path) > 0 {
 		return storage.CheckPages(path)
@@ -170,13 +171,13 @@ func (s *Store) openJournals(dir string, o Options) error {
 	if err := fileops.SyncDir(dir); err != nil {
 		return err
 	}
-	return s.db.markHasJournals() // from now on a missing journal means data loss
+	return s.db.persistHasJournalsFlag() // once this flag is stored, Open treats a missing journal file as data loss
 }
 
 // recoverJournals restores the commit index, and returns the entries of the journal files that
 // raft.db lacks. An entry is in both places if the process died after copying a journal to raft.db,
 // but before resetting the journal.
-func (p *paddedStore) recoverJournals(dir string) ([]*raft.Log, error) {
+func (p *paddedBoltStore) recoverJournals(dir string) ([]*raft.Log, error) {
 	last, err := p.LastIndex()
 	if err != nil {
 		return nil, err
@@ -226,7 +227,8 @@ func (s *Store) StoreLogs(entries []*raft.Log) error {
 }
 
 func (s *Store) storeEntries(entries []*raft.Log, journaled bool) error {
-	if len(s.checkpointDone) > 0 { // the background copy to raft.db has finished, so report its error now
+	// A background copy of journal entries to raft.db has finished, so check its result.
+	if len(s.checkpointDone) > 0 {
 		if err := s.awaitCheckpoint(); err != nil {
 			return err
 		}
@@ -257,7 +259,7 @@ func (s *Store) rotateJournal() error {
 	full, pending := s.swapJournals()
 	done := make(chan error, 1)
 	s.checkpointDone = done
-	go func() { // awaitCheckpoint waits for this goroutine
+	go func() { // awaitCheckpoint receives this goroutine's result from s.checkpointDone
 		done <- fileops.Guard(func() error { return s.checkpoint(full, pending, pending[len(pending)-1].Index) })
 	}()
 	return nil
@@ -316,9 +318,10 @@ func (s *Store) DeleteRange(lo, hi uint64) error {
 			return err
 		}
 		if first, last := s.cache.journalOnlyRange(); last > 0 && hi >= first {
-			// The range reaches into the journal, so move only the journal's remaining entries to
-			// raft.db. A crash before the range is also deleted from raft.db leaves a gap in the
-			// log. The gap is harmless, because a prefix is deleted only once a snapshot covers it.
+			// Some entries to delete are still in the journal. Copy the journal's other entries to
+			// raft.db, and empty the journal. A crash before the delete from raft.db below leaves a
+			// gap in the log. That gap is harmless, because a prefix is deleted only once a
+			// snapshot covers it.
 			left := slices.DeleteFunc(s.cache.journalOnlyEntries(), func(e *raft.Log) bool { return e.Index >= lo && e.Index <= hi })
 			if err := s.checkpoint(s.activeJournal, left, last); err != nil {
 				return err
@@ -348,7 +351,8 @@ func (s *Store) GetLog(index uint64, entry *raft.Log) error {
 
 // FirstIndex returns the first index of the log, 0 for an empty one.
 func (s *Store) FirstIndex() (uint64, error) {
-	// read the journal's range first, because its entries may move to raft.db at any time
+	// Check the journal before raft.db. Entries move from the journal to raft.db at any time, so
+	// the opposite order could miss them.
 	pending, _ := s.cache.journalOnlyRange()
 	s.fileMu.RLock()
 	defer s.fileMu.RUnlock()
@@ -392,27 +396,27 @@ func (s *Store) GetUint64(key []byte) (uint64, error) {
 
 // Set implements raft.StableStore. It returns once the value is durable.
 func (s *Store) Set(key, value []byte) error {
-	return s.writeStable(key, func() error { return s.db.Set(key, value) })
+	return s.writeToStableStore(key, func() error { return s.db.Set(key, value) })
 }
 
 // SetUint64 implements raft.StableStore. It returns once the value is durable.
 func (s *Store) SetUint64(key []byte, value uint64) error {
-	return s.writeStable(key, func() error { return s.db.SetUint64(key, value) })
+	return s.writeToStableStore(key, func() error { return s.db.SetUint64(key, value) })
 }
 
-func (s *Store) writeStable(key []byte, set func() error) error {
-	s.stableMu.Lock()
-	defer s.stableMu.Unlock()
-	if s.stableErr != nil {
-		return s.stableErr
+func (s *Store) writeToStableStore(key []byte, set func() error) error {
+	s.stableStoreMu.Lock()
+	defer s.stableStoreMu.Unlock()
+	if s.stableStoreErr != nil {
+		return s.stableStoreErr
 	}
-	s.stableKeys[string(key)] = struct{}{}
+	s.stableStoreKeys[string(key)] = struct{}{}
 	return fileops.Guard(set)
 }
 
-// Close moves the entries of the journals to raft.db and closes the files. It leaves empty journals
-// in the first format version, so that version 0.1.0 can still open the log after an offline
-// command.
+// Close moves the entries of the journals to raft.db and closes the files. It resets the journals
+// to their oldest file format. Version 0.1.0 can therefore still open the log after an offline
+// command of this version.
 func (s *Store) Close() error {
 	return errors.Join(s.withWriteLock(func() error {
 		if err := s.flushToBolt(nil); err != nil {

@@ -16,9 +16,9 @@ import (
 )
 
 const (
-	// shrinkCopyName is the name of the smaller copy that replaces raft.db once it is complete.
-	// Open removes an incomplete copy.
-	shrinkCopyName = FileName + ".compact"
+	// tempLogCopyName is the temporary name of the smaller copy that Shrink and Compact write to
+	// replace raft.db. Open removes a copy that a crash left behind.
+	tempLogCopyName = FileName + ".compact"
 
 	// shrinkTxBytes is how many bytes of entries Shrink writes in one transaction. A larger value
 	// needs more memory and fewer fdatasyncs.
@@ -40,20 +40,20 @@ func (s *Store) FreeBytes() int64 {
 // The rename is the commit point. Both files then hold the same entries, term and vote, and the
 // journals continue either file, so a crash at any moment loses nothing.
 func (s *Store) Shrink(ctx context.Context) (shrunk bool, err error) {
-	if err := removeShrinkCopy(s.dir); err != nil {
+	if err := removeTempLogCopy(s.dir); err != nil {
 		return false, err
 	}
 	s.writeMu.Lock()
 	deletions := s.deleteRangeCount
 	s.writeMu.Unlock()
-	spare, err := openPaddedStore(boltOptions(filepath.Join(s.dir, shrinkCopyName), s.options))
+	spare, err := openPaddedBoltStore(boltOptions(filepath.Join(s.dir, tempLogCopyName), s.options))
 	if err != nil {
-		return false, errors.Join(err, removeShrinkCopy(s.dir))
+		return false, errors.Join(err, removeTempLogCopy(s.dir))
 	}
-	spare.keyStride = s.db.keyStride
-	// After the swap, spare holds the old file. Closing that file frees its blocks, which takes a
-	// while, so it is closed after the locks are released.
-	defer func() { err = errors.Join(err, spare.Close(), removeShrinkCopy(s.dir)) }()
+	spare.keysPerEntry = s.db.keysPerEntry
+	// Once the copy has replaced raft.db, spare refers to the old file. Closing the old file frees
+	// its disk blocks, which is slow, so close it only after the locks are released.
+	defer func() { err = errors.Join(err, spare.Close(), removeTempLogCopy(s.dir)) }()
 	err = fileops.Guard(func() error {
 		for range 2 { // the second pass copies the entries appended during the first
 			if err := s.db.copyTo(ctx, spare); err != nil {
@@ -80,13 +80,13 @@ func (s *Store) Shrink(ctx context.Context) (shrunk bool, err error) {
 
 // swapInShrunkFile copies the stable store to spare, and renames spare's file to raft.db. The
 // caller holds writeMu.
-func (s *Store) swapInShrunkFile(spare *paddedStore) error {
-	s.stableMu.Lock()
-	defer s.stableMu.Unlock()
-	for key := range s.stableKeys {
+func (s *Store) swapInShrunkFile(spare *paddedBoltStore) error {
+	s.stableStoreMu.Lock()
+	defer s.stableStoreMu.Unlock()
+	for key := range s.stableStoreKeys {
 		value, err := s.db.Get([]byte(key))
 		if errors.Is(err, raftboltdb.ErrKeyNotFound) {
-			continue // the key was registered, but writing its value failed
+			continue // the only attempt to write this key failed, so there is no value to copy
 		}
 		if err == nil {
 			err = spare.Set([]byte(key), value)
@@ -95,7 +95,7 @@ func (s *Store) swapInShrunkFile(spare *paddedStore) error {
 			return err
 		}
 	}
-	if err := os.Rename(filepath.Join(s.dir, shrinkCopyName), filepath.Join(s.dir, FileName)); err != nil {
+	if err := os.Rename(filepath.Join(s.dir, tempLogCopyName), filepath.Join(s.dir, FileName)); err != nil {
 		return err
 	}
 	s.fileMu.Lock()
@@ -103,12 +103,12 @@ func (s *Store) swapInShrunkFile(spare *paddedStore) error {
 	s.fileMu.Unlock()
 	// If the rename is not durable, a crash could bring back a file without later writes.
 	s.writeErr = fileops.SyncDir(s.dir)
-	s.stableErr = s.writeErr
+	s.stableStoreErr = s.writeErr
 	return s.writeErr
 }
 
 // copyTo appends the entries that the destination does not have yet, from its last index on.
-func (p *paddedStore) copyTo(ctx context.Context, into *paddedStore) error {
+func (p *paddedBoltStore) copyTo(ctx context.Context, into *paddedBoltStore) error {
 	first, firstErr := p.FirstIndex()
 	last, lastErr := p.LastIndex()
 	copied, copiedErr := into.LastIndex()
@@ -137,8 +137,8 @@ func (p *paddedStore) copyTo(ctx context.Context, into *paddedStore) error {
 	return nil
 }
 
-func removeShrinkCopy(dir string) error {
-	if err := os.Remove(filepath.Join(dir, shrinkCopyName)); !errors.Is(err, fs.ErrNotExist) {
+func removeTempLogCopy(dir string) error {
+	if err := os.Remove(filepath.Join(dir, tempLogCopyName)); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return nil
@@ -148,8 +148,8 @@ func removeShrinkCopy(dir string) error {
 // its keys.
 var stableBucket = []byte("conf")
 
-// readStableKeys returns the keys of the stable store in a file that is not open.
-func readStableKeys(path string) (map[string]struct{}, error) {
+// readStableStoreKeys returns the keys of the stable store in a file that is not open.
+func readStableStoreKeys(path string) (map[string]struct{}, error) {
 	keys := map[string]struct{}{string(strideKey): {}}
 	if fileops.Size(path) <= 0 {
 		return keys, nil

@@ -69,7 +69,7 @@ func TestShrink_KeepsEverything(t *testing.T) {
 			if shrunk != tc.shrunk || !errors.Is(err, tc.err) || (fileops.Size(path) < before) != tc.shrunk {
 				t.Errorf("Shrink() = %t, %v, from %d to %d bytes; want %t, %v", shrunk, err, before, fileops.Size(path), tc.shrunk, tc.err)
 			}
-			copyPath := filepath.Join(dir, shrinkCopyName)
+			copyPath := filepath.Join(dir, tempLogCopyName)
 			if fileops.Size(copyPath) > 0 {
 				t.Error("the copy was left behind")
 			}

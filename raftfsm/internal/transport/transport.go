@@ -71,8 +71,8 @@ type Member interface {
 	PeerAddress(id raft.ServerID, configured raft.ServerAddress) raft.ServerAddress
 	// ValidID reports whether id is well-formed.
 	ValidID(id raft.ServerID) bool
-	// Handshake returns the epoch and the log fingerprints to send to a peer whose commit index is
-	// upTo.
+	// Handshake returns the local epoch and the checksums of recent log entries, for a peer to
+	// compare with its own log. upTo is that peer's commit index.
 	Handshake(upTo uint64) Handshake
 	// CheckHandshake returns an error if the connection to peer must be rejected.
 	CheckHandshake(peer raft.ServerID, h Handshake) error
@@ -253,8 +253,8 @@ func (l *Layer) sendUpgradeRequest(c *raftConn, address string, timeout time.Dur
 	// connection.
 	defer func() { _ = resp.Body.Close() }()
 	theirs, err := parseHandshake(resp.Header)
-	// The handshake header is absent if the peer runs version 0.1.0, or rejected the request before
-	// comparing the logs.
+	// Compare the logs only if the peer sent its log position. A peer omits that header if it runs
+	// version 0.1.0, or rejected the request early.
 	if err == nil && resp.Header.Get(headerCommitted) != "" {
 		err = l.member.CheckHandshake(c.peer, theirs)
 	}
