@@ -36,7 +36,7 @@ func (c *Client) Backup(ctx context.Context, w io.Writer, read window.Read, begu
 	// the timeout covers only the wait for the first message, not the transfer
 	headerCtx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	r, err := callForWaitingCaller(headerCtx, c, func(attemptCtx context.Context, m *member) (*responseStream[dmtv1.BackupResponse], error) {
+	r, err := callQueryOrCommand(headerCtx, c, func(attemptCtx context.Context, m *member) (*responseStream[dmtv1.BackupResponse], error) {
 		return openStream(ctx, attemptCtx, m, (*member).Backup, request)
 	})
 	if err != nil {

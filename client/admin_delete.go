@@ -37,9 +37,9 @@ type Deleted struct {
 	Aside    uint64 // number of quarantined values that were also deleted
 	Rows     uint64 // number of deleted sketches, one per node and bucket
 	Nodes    int    // number of nodes whose values were deleted
-	// Lost lists the spans in which results over all nodes now have a coarser time resolution. The
-	// finer buckets of these spans were removed, because no per-node data remained from which to
-	// rebuild them.
+	// Lost lists the spans in which queries over all nodes now have a coarser time resolution. A
+	// delete rebuilds the fleet rows from the node rows. Where the fine node rows have expired, it
+	// must discard the fine fleet rows.
 	Lost []LostResolution
 	// AppliedIndex is the log index of the delete.
 	AppliedIndex uint64

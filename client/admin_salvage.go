@@ -56,7 +56,7 @@ type SalvagedBatch struct {
 	// milliseconds
 	SeenMs   int64
 	Hash     uint64 // hash of the original batch, including rejected sketches
-	Refused  uint32 // number of sketches that were rejected and so are not in Sketches
+	Refused  uint32 // number of sketches of the original batch that the cluster rejected; Sketches omits them
 	Sketches []SalvagedSketch
 }
 
@@ -107,30 +107,31 @@ func salvagedEntriesToProto(list []SalvagedSketch) []*dmtv1.Entry {
 	return entries
 }
 
-// SalvagedStream holds the data of an OpenTelemetry or Prometheus stream that the cluster has lost,
-// read from the log of a stopped member. Memory is the new checkpoint of the stream. If it is
-// empty, HandInStreams only reads the cluster's checkpoint.
+// SalvagedStream is one lost update of an OpenTelemetry or Prometheus stream, read from the log of
+// a stopped member. The field Memory holds the stream's checkpoint after the update. If Memory is
+// empty, HandInStreams changes nothing and only returns the cluster's checkpoint.
 type SalvagedStream struct {
 	Stream   [16]byte
-	Before   uint64 // hash of the checkpoint that Memory replaces
+	Before   uint64 // hash of the stream's checkpoint before this update
 	Memory   []byte
 	Sketches []SalvagedSketch
 }
 
 // StreamMemory is the result of resubmitting a SalvagedStream.
 type StreamMemory struct {
-	Counted bool           // false if the cluster's checkpoint did not match SalvagedStream.Before
-	Memory  []byte         // the cluster's checkpoint, if Counted is false
+	// Counted reports whether the values were ingested. It is false if the hash of the cluster's
+	// checkpoint was not SalvagedStream.Before.
+	Counted bool
+	Memory  []byte         // the stream's current checkpoint in the cluster; set if the values were not ingested
 	Refused map[int]string // reasons for rejected sketches, keyed by index
 }
 
 // MaxSalvagedStreams is the maximum number of streams in one call to HandInStreams.
 const MaxSalvagedStreams = api.MaxSalvagedStreams
 
-// HandInStreams resubmits salvaged streams and returns a result for each. A stream is ingested only
-// if the cluster's checkpoint matches its Before field, which prevents duplicates. The cluster may
-// have expired the checkpoint of a stream that was last updated before knownFrom, a time of the log
-// clock.
+// HandInStreams resubmits lost stream updates and returns a result for each. An update is ingested
+// only if the hash of the cluster's checkpoint equals its Before field, which prevents duplicates.
+// knownFrom is a time of the log clock: checkpoints that were written before it may have expired.
 func (c *Client) HandInStreams(ctx context.Context, clusterID string, streams []SalvagedStream) (memories []StreamMemory, knownFrom time.Time, err error) {
 	request := &dmtv1.HandInStreamsRequest{ClusterId: clusterID, Streams: make([]*dmtv1.SalvagedStream, len(streams))}
 	for i := range streams {

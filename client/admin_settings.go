@@ -21,9 +21,11 @@ type KeptTier struct {
 	WasNodeFrom, WasFleetFrom time.Time
 }
 
-// Retention returns the retention of each tier, finest first. If the argument retention is not
-// empty, the result is a preview of SetRetention with that argument: "standard", "forever", or one
-// line per tier. SetRetention would hide the data between WasNodeFrom and NodeFrom at once.
+// Retention returns the retention of each tier, finest first.
+//
+// If the argument retention is not empty, Retention previews a call of SetRetention with that
+// argument: "standard", "forever", or one line per tier. The call would at once hide each tier's
+// data between KeptTier.WasNodeFrom and KeptTier.NodeFrom.
 func (c *Client) Retention(ctx context.Context, retention string) ([]KeptTier, error) {
 	r, err := callUnary(ctx, c, (*member).Retention, &dmtv1.RetentionRequest{Retention: retention})
 	return keptTiersFromProto(r), err
@@ -59,9 +61,11 @@ func timeFromProto(t *timestamppb.Timestamp) time.Time {
 
 // Clock describes the log clock of a cluster and the wall clocks of its members.
 type Clock struct {
-	Log    time.Time // the log clock
-	Expiry time.Time // time up to which data has been expired: Log, or while Held is set, its value before the jump
-	Held   bool      // the log clock has jumped, and expiry is suspended until AcceptClock
+	Log time.Time // the log clock
+	// Expiry is the time from which the retention cutoffs are computed. It normally equals Log.
+	// While Held is set, it stays at the log clock from before the jump.
+	Expiry time.Time
+	Held   bool // the log clock has jumped, and expiry is suspended until AcceptClock
 
 	// MembersClock is the median wall clock of a quorum, or zero without a quorum.
 	MembersClock time.Time

@@ -139,7 +139,7 @@ type JoinReply struct {
 // leader.
 func (c *Client) Status(ctx context.Context) (*Status, error) {
 	r, err := callUnaryFunc(ctx, c, func(ctx context.Context, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
-		return c.conn.fetchStatusHedged(ctx, c.conn.members.firstConfigured, inUse)
+		return c.conn.fetchStatusFromAnyMember(ctx, c.conn.members.firstConfigured, inUse)
 	})
 	if err != nil {
 		return nil, err

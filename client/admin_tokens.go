@@ -77,10 +77,11 @@ func (c *Client) RotateToken(ctx context.Context, name string, keepOld time.Dura
 }
 
 // RenewToken gives a token a new secret and a new expiry, and returns the secret. The previous
-// secret stays valid for keepOld, but the new expiry does not extend it. RenewToken also works for
-// an expired token, and resets Token.Created. It returns the same errors as CreateToken.
+// secret stays valid for keepOld, but never past the token's previous expiry. RenewToken also works
+// for an expired token, and resets Token.Created. It returns the same errors as CreateToken.
 func (c *Client) RenewToken(ctx context.Context, name string, keepOld time.Duration, expires time.Time) (secret string, err error) {
-	// A leader of an earlier release would rotate the token and ignore the expiry.
+	// Check the cluster format first. A leader of an earlier release would change the secret but
+	// ignore the new expiry.
 	st, err := c.Status(ctx)
 	if err != nil {
 		return "", err

@@ -143,7 +143,7 @@ type Client struct {
 	//  3. sender.mu
 	//  4. clusterConn.mu
 	//
-	// localSink.mu is acquired after Handle.mu, and Recorder.mu and trackerShard.mu after
+	// flushedLocalValues.mu is acquired after Handle.mu, and Recorder.mu and trackerShard.mu after
 	// sender.drainMu. No lock is acquired while one of these three is held. The
 	// remaining mutexes, such as metricsMu and memberList.mu, are never nested.
 

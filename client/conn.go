@@ -16,7 +16,7 @@ type clusterConn struct {
 	transport      *httpTransport
 	log            *slog.Logger
 	attemptTimeout time.Duration
-	onDenied       func(error)    // Options.OnDenied; may be nil
+	onTokenDenied  func(error)    // Options.OnDenied; may be nil
 	randomFloat    func() float64 // returns a random number in [0, 1)
 
 	mu               sync.Mutex    // guards the fields below
@@ -42,7 +42,7 @@ func newClusterConn(addrs []string, o *Options) (*clusterConn, error) {
 		transport:        t,
 		log:              o.Logger,
 		attemptTimeout:   o.Timeout,
-		onDenied:         o.OnDenied,
+		onTokenDenied:    o.OnDenied,
 		randomFloat:      rand.Float64,
 		backoffInterrupt: make(chan struct{}),
 	}, nil
@@ -90,9 +90,11 @@ func (c *clusterConn) recordFailure(err error, p retryPolicy) {
 			c.log.Warn("cluster does not respond, retrying", "error", err)
 		}
 		c.lastErr = err
-	case p.callerIsWaiting: // the error is returned to the caller, so it is not logged or kept
+	// a query or command returns an authorisation error to its caller, so do not log or store it
+	case p.isForeground:
 	default:
-		// Queries may still succeed with this token, so only an ingest request clears lastAuthErr.
+		// Store the error separately from lastErr. Any successful request clears lastErr, but a
+		// token that may not write may still succeed in queries.
 		if c.lastAuthErr == nil {
 			c.log.Warn("cluster denies this client write access, keeping its values and retrying", "error", err)
 		}
@@ -104,8 +106,8 @@ func (c *clusterConn) recordFailure(err error, p retryPolicy) {
 // single member may not have applied a new token yet, so OnDenied is not called until there were as
 // many errors as members.
 func (c *clusterConn) reportAuthError(err error, p retryPolicy, n int) {
-	if !p.callerIsWaiting && n >= len(c.members.members) && c.onDenied != nil {
-		c.onDenied(err)
+	if !p.isForeground && n >= len(c.members.members) && c.onTokenDenied != nil {
+		c.onTokenDenied(err)
 	}
 }
 

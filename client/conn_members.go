@@ -50,11 +50,11 @@ type memberList struct {
 	firstConfigured *member // member at the first address passed to New, before shuffling
 	members         []*member
 
-	mu                  sync.Mutex // guards the fields below
-	currentIndex        int        // index in members of the member in use
-	leader              *member    // leader that a member has named, used instead of members[currentIndex]; may be nil
-	preferredRetryAt    time.Time  // earliest time to return to members[0], this client's preferred member
-	discoveredByAddress map[string]*member
+	mu                        sync.Mutex // guards the fields below
+	currentIndex              int        // index in members of the member in use
+	leader                    *member    // leader that a member has named, used instead of members[currentIndex]; may be nil
+	returnToPreferredMemberAt time.Time  // earliest time to return to members[0], this client's preferred member
+	discoveredByAddress       map[string]*member
 }
 
 func newMemberList(addrs []string, t *httpTransport) (*memberList, error) {
@@ -120,17 +120,17 @@ func (m *memberList) pickForNextAttempt() *member {
 	return m.members[m.currentIndex]
 }
 
-// pickPreferredIfDue returns this client's preferred member, members[0], and true if it is time to
-// return to that member. Otherwise it returns inUse and false. Only background requests call it,
-// since the preferred member may still be down.
-func (m *memberList) pickPreferredIfDue(inUse *member) (target *member, preferred bool) {
+// pickPreferredMemberIfDue returns this client's preferred member, members[0], and true if it is
+// time to return to that member. Otherwise it returns inUse and false. Only background requests
+// call it, since the preferred member may still be down.
+func (m *memberList) pickPreferredMemberIfDue(inUse *member) (target *member, preferred bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	now := time.Now()
-	if m.currentIndex == 0 && m.leader == nil || now.Before(m.preferredRetryAt) {
+	if m.currentIndex == 0 && m.leader == nil || now.Before(m.returnToPreferredMemberAt) {
 		return inUse, false
 	}
-	m.preferredRetryAt = now.Add(preferredRetryInterval)
+	m.returnToPreferredMemberAt = now.Add(preferredRetryInterval)
 	return m.members[0], true
 }
 
@@ -142,18 +142,19 @@ func (m *memberList) markFailed(target *member) {
 	if target != m.leader && (m.leader != nil || target != m.members[m.currentIndex]) {
 		return // a concurrent request has already switched to another member
 	}
-	m.schedulePreferredRetry()
-	// If target was a leader that the current member had named, skip the current member too, since
-	// it would name the same leader again.
+	m.scheduleReturnToPreferredMember()
+	// Move on to the next member. Do so even if the failed target was a leader that the current
+	// member redirected to, because that member would redirect to it again.
 	m.leader = nil
 	m.currentIndex = (m.currentIndex + 1) % len(m.members)
 }
 
-// schedulePreferredRetry is called before the client switches members. If the client is leaving its
-// preferred member, members[0], it sets the time at which to return. The caller holds m.mu.
-func (m *memberList) schedulePreferredRetry() {
+// scheduleReturnToPreferredMember must be called before the client switches members. If the client
+// is leaving its preferred member, members[0], it sets the time at which to try that member again.
+// The caller holds m.mu.
+func (m *memberList) scheduleReturnToPreferredMember() {
 	if m.currentIndex == 0 && m.leader == nil {
-		m.preferredRetryAt = time.Now().Add(preferredRetryInterval)
+		m.returnToPreferredMemberAt = time.Now().Add(preferredRetryInterval)
 	}
 }
 
@@ -166,8 +167,8 @@ func (m *memberList) switchTo(target *member) {
 	}
 }
 
-// followLeader directs further requests to the leader's address, as reported by the member from. It
-// returns false if the address is invalid or is the address of from itself.
+// followLeader directs further requests to address, which the member from has reported as the
+// leader's. It returns false if the address is invalid, or if the member has named itself.
 func (m *memberList) followLeader(from *member, address string) bool {
 	base, err := baseURL(m.scheme, address)
 	if err != nil || base == from.baseURL {
@@ -175,7 +176,7 @@ func (m *memberList) followLeader(from *member, address string) bool {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.schedulePreferredRetry()
+	m.scheduleReturnToPreferredMember()
 	for _, e := range m.members {
 		if e.baseURL == base {
 			m.leader = e
@@ -240,7 +241,7 @@ func (t *httpTransport) Do(r *http.Request) (*http.Response, error) {
 			t.bytesSent.Add(uint64(r.ContentLength))
 		}
 	}
-	if began, ok := r.Context().Value(firstAttemptKey{}).(time.Time); ok {
+	if began, ok := r.Context().Value(firstAttemptTimeContextKey{}).(time.Time); ok {
 		api.SetRepeated(r.Header, time.Since(began))
 	}
 	if secret := t.token.currentSecret(); secret != "" {

@@ -46,7 +46,7 @@ func (c *Client) Reach(ctx context.Context) error {
 	defer giveUp(nil)
 	began := time.Now()
 	_, err := callUnaryFunc(ctx, c, func(ctx context.Context, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
-		res, err := c.conn.fetchStatusHedged(ctx, inUse, inUse)
+		res, err := c.conn.fetchStatusFromAnyMember(ctx, inUse, inUse)
 		if isConnectError(err) && time.Since(began) > reachGracePeriod {
 			cause := errNoListener
 			if isTLSError(err) {
@@ -75,11 +75,13 @@ func isTLSError(err error) bool {
 	return errors.As(err, new(*tls.CertificateVerificationError)) || errors.Is(err, http.ErrSchemeMismatch)
 }
 
-// fetchStatusHedged requests the cluster status from the member first. If that member is slow,
-// fails or knows no leader, all other members are queried concurrently. The first response that
-// names a leader is returned, and the client switches to the member that sent it. The member inUse
-// is queried too, since it may be a leader that was not passed to New.
-func (c *clusterConn) fetchStatusHedged(ctx context.Context, first, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
+// fetchStatusFromAnyMember requests the cluster status, starting with the member in the argument
+// first. If that member is slow, fails or knows no leader, all other members are queried
+// concurrently. The first response that names a leader is returned, and the client switches to the
+// member that sent it.
+//
+// The other members include inUse, which may be a leader whose address was not passed to New.
+func (c *clusterConn) fetchStatusFromAnyMember(ctx context.Context, first, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
 	type response struct {
 		from *member
 		res  *connect.Response[dmtv1.StatusResponse]

@@ -26,14 +26,14 @@ const (
 	// backoffMaxForeground bounds the back-off of a call whose caller is waiting.
 	backoffMaxForeground = time.Second
 
-	// backoffMaxWoken bounds the remaining back-off of a request that was woken early, by Flush or
-	// by the success of another request.
+	// backoffMaxWoken is the longest that a retry still waits after its back-off was cut short.
+	// Flush and the success of another request cut back-offs short.
 	backoffMaxWoken = 250 * time.Millisecond
 )
 
-// firstAttemptKey is the context key for the start time of a call's first attempt. Retries send the
-// elapsed time to the member in a header.
-type firstAttemptKey struct{}
+// firstAttemptTimeContextKey is the context key for the start time of a call's first attempt.
+// Retries send the elapsed time to the member in a header.
+type firstAttemptTimeContextKey struct{}
 
 // errOutcomeUnknown is returned when the context ends before a call has succeeded or been rejected.
 var errOutcomeUnknown = errors.New("gave up")
@@ -41,11 +41,11 @@ var errOutcomeUnknown = errors.New("gave up")
 // retryPolicy controls how a call is retried. The zero value suits background requests, which are
 // retried until they succeed or are rejected.
 type retryPolicy struct {
-	// the call is a query or command: back off briefly, and double the attempt timeout after each
-	// timeout
-	callerIsWaiting bool
-	retryRejected   bool  // retry permanent rejections too
-	maybeApplied    *bool // if not nil, set when a failed attempt may have taken effect
+	// isForeground marks a query or command, whose caller is waiting. Its back-off is short, and
+	// its attempt timeout doubles after each timeout.
+	isForeground             bool
+	retryPermanentRejections bool  // keep retrying even if the cluster rejects the request permanently
+	maybeApplied             *bool // if not nil, set when a failed attempt may have taken effect
 }
 
 // callWithRetries calls f on one member after another until it succeeds, is permanently rejected,
@@ -60,14 +60,14 @@ func callWithRetries[R any](ctx context.Context, c *clusterConn, p retryPolicy, 
 			return zero, contextEndedError(ctx, last)
 		}
 		m, preferred := c.members.pickForNextAttempt(), false
-		if !p.callerIsWaiting && try == 0 {
-			m, preferred = c.members.pickPreferredIfDue(m)
+		if !p.isForeground && try == 0 {
+			m, preferred = c.members.pickPreferredMemberIfDue(m)
 		}
 		attemptCtx, cancel := r.attemptContext(ctx, try)
 		res, err := f(attemptCtx, m)
 		cancel()
 		decision := classifyError(err)
-		if r.authErrorCount > 0 && !p.callerIsWaiting && (err == nil || decision.kind == failureRejected) {
+		if r.authErrorCount > 0 && !p.isForeground && (err == nil || decision.kind == failureRejected) {
 			c.clearAuthError()
 		}
 		if err == nil {
@@ -108,12 +108,12 @@ type retrier struct {
 // timeout doubles after each of the first three timeouts.
 func (r *retrier) attemptContext(ctx context.Context, try int) (context.Context, context.CancelFunc) {
 	timeout := r.conn.attemptTimeout
-	if r.policy.callerIsWaiting {
+	if r.policy.isForeground {
 		timeout <<= min(r.timeoutCount, 3)
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
-	if r.policy.callerIsWaiting && try > 0 {
-		ctx = context.WithValue(ctx, firstAttemptKey{}, r.firstAttemptAt)
+	if r.policy.isForeground && try > 0 {
+		ctx = context.WithValue(ctx, firstAttemptTimeContextKey{}, r.firstAttemptAt)
 	}
 	return ctx, cancel
 }
@@ -122,13 +122,14 @@ func (r *retrier) attemptContext(ctx context.Context, try int) (context.Context,
 // one member is counted, and becomes final once it has occurred as often as there are members.
 func (r *retrier) shouldStop(err error, decision retryDecision) bool {
 	final := decision.kind == failureRejected
-	// A single member may belong to another cluster, run another version or hold a corrupt
-	// record. Such an error is final only after as many attempts as there are members.
-	if decision.reason == api.ReasonClusterID || r.policy.callerIsWaiting && isMemberSpecificError(err) {
+	// Some errors may affect only one member: it may belong to another cluster, run another version
+	// or hold a corrupt record. Give up on such an error only after as many attempts as there are
+	// members.
+	if decision.reason == api.ReasonClusterID || r.policy.isForeground && isMemberSpecificError(err) {
 		r.memberErrorCount++
 		final = r.memberErrorCount >= len(r.conn.members.members)
 	}
-	return final && !r.policy.retryRejected
+	return final && !r.policy.retryPermanentRejections
 }
 
 // recordFailure counts and reports a failed attempt that will be retried.
@@ -201,7 +202,7 @@ func (p retryPolicy) recordMaybeApplied(decision retryDecision) {
 func (c *clusterConn) backOff(ctx context.Context, p retryPolicy, try int, decision retryDecision) {
 	most, least := backoffMax, decision.retryAfter
 	switch {
-	case p.callerIsWaiting:
+	case p.isForeground:
 		most = backoffMaxForeground
 	case decision.kind == failureDenied:
 		most = backoffMaxDenied

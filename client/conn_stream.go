@@ -76,7 +76,7 @@ func truncatedStreamError(ctx context.Context, after string, err error) error {
 		err = context.Cause(ctx)
 	// the member reported a problem of its own, such as a corrupt record
 	case connect.IsWireError(err) && isMemberSpecificError(err):
-		return toPublicError(err)
+		return rpcErrorToClientError(err)
 	}
 	return fmt.Errorf("%w: the response stream ended early, after %s: %w", ErrUnavailable, after, err)
 }

@@ -46,8 +46,10 @@ const (
 	ReasonMemory    = "memory"            // Options.MaxPendingBytes or SpoolBytes was reached
 	ReasonClosed    = "closed"            // the value was added after Close, or not sent before Close timed out
 	ReasonAge       = "age"               // the value was in the spool for longer than Options.SpoolAge
-	ReasonRefused   = "refused"           // the cluster rejected the value, and the response with the reason was lost
-	ReasonDamaged   = "damaged_spool"     // part of the spool was unreadable; the number of lost values is unknown
+	// the cluster rejected the value for an unknown reason, because the response that gave the
+	// reason was lost
+	ReasonRefused = "refused"
+	ReasonDamaged = "damaged_spool" // part of the spool was unreadable; the number of lost values is unknown
 )
 
 // RefusedError reports a permanent rejection of values, a query or a command. Retrying the same
@@ -74,7 +76,8 @@ func (e *RefusedError) Error() string {
 		b.WriteString(" " + pluralise(e.Sketches, "sketch"))
 	}
 	if e.Field != "" && !strings.HasPrefix(e.Message, e.Field+":") {
-		// add the field only if needed: messages from the cluster already begin with it
+		// add the field's name unless the message already begins with it, as the cluster's messages
+		// do
 		b.WriteString(": " + e.Field)
 	}
 	if e.Message != "" {
@@ -162,7 +165,7 @@ type Dropped struct {
 // such a bucket is widened to the whole bucket.
 type Coarsened struct {
 	Width    time.Duration // width of the new buckets
-	From, To time.Time     // the span [From, To) contains the old and the new buckets
+	From, To time.Time     // span that contains all the wider buckets into which the values were moved
 	Values   uint64        // number of moved values
 }
 

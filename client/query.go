@@ -75,12 +75,13 @@ func checkQueryFullySupported(q *dmtv1.QueryRequest, res *dmtv1.QueryResponse) e
 		return api.Error(connect.CodeFailedPrecondition, api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "tz"},
 			"the responding member supports only days in UTC: upgrade it, or query with tz UTC")
 	}
-	return checkHistogramEdgeConvention(q, res.GetResults())
+	return checkBinsIncludeUpperEdge(q, res.GetResults())
 }
 
-// checkHistogramEdgeConvention returns an error if the query requested histogram bins that include
-// their upper edge, but an old member returned bins that include their lower edge.
-func checkHistogramEdgeConvention(q *dmtv1.QueryRequest, results []*dmtv1.Result) error {
+// checkBinsIncludeUpperEdge returns an error if the query asked for histogram bins that include
+// their upper edge, but the member ignored that. A member of an old version always includes the
+// lower edge instead.
+func checkBinsIncludeUpperEdge(q *dmtv1.QueryRequest, results []*dmtv1.Result) error {
 	if q.GetClosed() != window.ClosedRight.String() || len(results) == 0 {
 		return nil
 	}
@@ -158,7 +159,7 @@ func (c *Client) AddValues(ctx context.Context, metric, node string, ints []int6
 // callUnaryFunc runs the unary RPC f with retries and returns its response message. f must be
 // idempotent.
 func callUnaryFunc[R any](ctx context.Context, c *Client, f func(context.Context, *member) (*connect.Response[R], error)) (*R, error) {
-	res, err := callForWaitingCaller(ctx, c, f)
+	res, err := callQueryOrCommand(ctx, c, f)
 	if err != nil {
 		return nil, err
 	}
@@ -174,24 +175,24 @@ func callUnary[Q, R any](ctx context.Context, c *Client, method func(*member, co
 	})
 }
 
-// callForWaitingCaller runs a query or command: it retries f until f succeeds, is rejected or times
-// out, and converts the error with toPublicError.
-func callForWaitingCaller[R any](ctx context.Context, c *Client, f func(context.Context, *member) (R, error)) (R, error) {
+// callQueryOrCommand runs a query or command: it retries f until f succeeds, is rejected or times
+// out, and converts the error with rpcErrorToClientError.
+func callQueryOrCommand[R any](ctx context.Context, c *Client, f func(context.Context, *member) (R, error)) (R, error) {
 	var zero R
 	if c.sender.isClosed() {
 		return zero, ErrClosed
 	}
 	ctx, cancel := withDefaultTimeout(ctx, callTimeout)
 	defer cancel()
-	res, err := callWithRetries(ctx, c.conn, retryPolicy{callerIsWaiting: true}, f)
+	res, err := callWithRetries(ctx, c.conn, retryPolicy{isForeground: true}, f)
 	if err != nil {
-		return zero, toPublicError(err)
+		return zero, rpcErrorToClientError(err)
 	}
 	return res, nil
 }
 
-// toPublicError converts the error of an RPC to one of the package's documented errors.
-func toPublicError(err error) error {
+// rpcErrorToClientError converts the error of an RPC to one of the package's documented errors.
+func rpcErrorToClientError(err error) error {
 	if errors.Is(err, errOutcomeUnknown) {
 		if errors.Is(err, context.Canceled) {
 			return err // the caller cancelled, so the cluster is not at fault

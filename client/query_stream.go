@@ -33,7 +33,7 @@ func (c *Client) QueryStream(ctx context.Context, q window.Query) iter.Seq2[wind
 			return
 		}
 		request := api.QueryToProto(q)
-		s, err := callForWaitingCaller(ctx, c, func(attemptCtx context.Context, m *member) (*queryStream, error) {
+		s, err := callQueryOrCommand(ctx, c, func(attemptCtx context.Context, m *member) (*queryStream, error) {
 			return openQueryStream(ctx, attemptCtx, m, request)
 		})
 		if err != nil {
@@ -117,7 +117,7 @@ func (c *Client) NodesStream(ctx context.Context, metric string, read window.Rea
 			return
 		}
 		request := &dmtv1.NodesRequest{Metric: string(name), Read: read.String()}
-		r, err := callForWaitingCaller(ctx, c, func(attemptCtx context.Context, m *member) (*responseStream[dmtv1.NodesResponse], error) {
+		r, err := callQueryOrCommand(ctx, c, func(attemptCtx context.Context, m *member) (*responseStream[dmtv1.NodesResponse], error) {
 			return openStream(ctx, attemptCtx, m, (*member).NodesStream, request)
 		})
 		if refused := (*RefusedError)(nil); errors.As(err, &refused) && refused.Reason == connect.CodeUnimplemented.String() {
@@ -181,7 +181,7 @@ func (c *Client) Sketches(ctx context.Context, q window.Query) iter.Seq2[[]Store
 			return
 		}
 		request := api.SketchesToProto(q)
-		r, err := callForWaitingCaller(ctx, c, func(attemptCtx context.Context, m *member) (*responseStream[dmtv1.SketchesResponse], error) {
+		r, err := callQueryOrCommand(ctx, c, func(attemptCtx context.Context, m *member) (*responseStream[dmtv1.SketchesResponse], error) {
 			return openStream(ctx, attemptCtx, m, (*member).Sketches, request)
 		})
 		if err != nil {

@@ -285,7 +285,7 @@ func TestErrors_WrapNotLeaderError(t *testing.T) {
 			}
 		})
 	}
-	err := toPublicError(fmt.Errorf("%w: %w; last try: %w", errOutcomeUnknown, context.DeadlineExceeded,
+	err := rpcErrorToClientError(fmt.Errorf("%w: %w; last try: %w", errOutcomeUnknown, context.DeadlineExceeded,
 		api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader}, "elects")))
 	if e := (*NotLeaderError)(nil); !errors.Is(err, ErrUnavailable) || !errors.As(err, &e) || !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("toPublicError = %v, want ErrUnavailable with a NotLeaderError", err)

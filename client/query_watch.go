@@ -24,9 +24,9 @@ type WatchOptions struct {
 	// Every is the minimum time between two updates, from 100 ms to 1 h. The default is 1 s.
 	Every time.Duration
 
-	// After resumes a watch after the update with this AppliedIndex. No older state is returned.
-	// For a span with two fixed ends, the first update comes only when the result has changed,
-	// unless the member has restarted in the meantime.
+	// After resumes an earlier watch. Set it to the AppliedIndex of the last update received; no
+	// older result is returned. If the query's span has two fixed ends, the first update comes only
+	// when the result has changed or the member has restarted.
 	After uint64
 }
 
@@ -61,7 +61,7 @@ func (c *Client) Watch(ctx context.Context, q window.Query, o WatchOptions) iter
 		ctx, cancel := context.WithCancelCause(ctx)
 		defer cancel(nil)
 		defer c.sender.onShutdown(func() { cancel(ErrClosed) })()
-		box := latestUpdateSlot{ready: make(chan struct{}, 1)}
+		box := latestWatchUpdateBuffer{ready: make(chan struct{}, 1)}
 		w := watchState{request: request, publish: box.put}
 		following.Go(func() { box.close(c.conn.runWatch(ctx, &w)) })
 		for {
@@ -88,10 +88,10 @@ func newWatchRequest(q window.Query, o WatchOptions) (*dmtv1.WatchRequest, error
 
 // watchState is the state of a Watch call that persists across reconnects.
 type watchState struct {
-	request        *dmtv1.WatchRequest // request.AfterIndex is the log index to resume after
-	lastResponse   *dmtv1.QueryResponse
-	resultsSkipped bool // results may have been skipped since the last update
-	publish        func(Update)
+	request               *dmtv1.WatchRequest // request for the next connection; its AfterIndex advances with each result
+	lastResponse          *dmtv1.QueryResponse
+	mayHaveSkippedUpdates bool // results may have been skipped since the last update
+	publish               func(Update)
 }
 
 // runWatch runs a watch and fails over between members. It returns the error that ended the watch.
@@ -111,11 +111,11 @@ func (c *clusterConn) runWatch(ctx context.Context, w *watchState) error {
 			denials++
 		}
 		if decision.kind == failureRejected || denials >= len(c.members.members) {
-			return toPublicError(err)
+			return rpcErrorToClientError(err)
 		}
-		c.recordFailure(err, retryPolicy{callerIsWaiting: true})
+		c.recordFailure(err, retryPolicy{isForeground: true})
 		c.members.markFailed(m)
-		c.backOff(ctx, retryPolicy{callerIsWaiting: true}, try, decision)
+		c.backOff(ctx, retryPolicy{isForeground: true}, try, decision)
 	}
 }
 
@@ -147,8 +147,8 @@ func (c *clusterConn) watchMember(ctx context.Context, m *member, w *watchState)
 	return received, stream.Err()
 }
 
-// handleResponse passes a result to the consumer unless it equals the previous result. Duplicates
-// occur because a restarted member does not know when the result last changed.
+// handleResponse passes a result to the consumer unless it equals the previous result. A restarted
+// member may send such a duplicate, because it does not know when the result last changed.
 func (w *watchState) handleResponse(m *dmtv1.WatchResponse) error {
 	response := m.GetAnswer()
 	if response == nil || response.GetAppliedIndex() < w.request.GetAfterIndex() {
@@ -162,17 +162,17 @@ func (w *watchState) handleResponse(m *dmtv1.WatchResponse) error {
 		return fmt.Errorf("decode response: %w", err)
 	}
 	w.request.AfterIndex = a.AppliedIndex
-	w.resultsSkipped = w.resultsSkipped || m.GetGap()
+	w.mayHaveSkippedUpdates = w.mayHaveSkippedUpdates || m.GetGap()
 	if w.lastResponse != nil && api.SameAnswer(w.lastResponse, response) {
 		return nil
 	}
-	w.publish(Update{Answer: a, Gap: w.resultsSkipped})
-	w.lastResponse, w.resultsSkipped = response, false
+	w.publish(Update{Answer: a, Gap: w.mayHaveSkippedUpdates})
+	w.lastResponse, w.mayHaveSkippedUpdates = response, false
 	return nil
 }
 
-// latestUpdateSlot holds the latest update for a consumer that may be slow.
-type latestUpdateSlot struct {
+// latestWatchUpdateBuffer holds the latest update for a consumer that may be slow.
+type latestWatchUpdateBuffer struct {
 	ready chan struct{} // signalled when latest or err is set
 
 	mu     sync.Mutex // guards the fields below
@@ -180,7 +180,7 @@ type latestUpdateSlot struct {
 	err    error      // error that ended the watch
 }
 
-func (s *latestUpdateSlot) put(u Update) {
+func (s *latestWatchUpdateBuffer) put(u Update) {
 	s.mu.Lock()
 	u.Gap = u.Gap || s.latest != nil
 	s.latest = &u
@@ -188,14 +188,14 @@ func (s *latestUpdateSlot) put(u Update) {
 	s.wake()
 }
 
-func (s *latestUpdateSlot) close(err error) {
+func (s *latestWatchUpdateBuffer) close(err error) {
 	s.mu.Lock()
 	s.err = err
 	s.mu.Unlock()
 	s.wake()
 }
 
-func (s *latestUpdateSlot) wake() {
+func (s *latestWatchUpdateBuffer) wake() {
 	select {
 	case s.ready <- struct{}{}:
 	default: // a signal is already pending
@@ -204,7 +204,7 @@ func (s *latestUpdateSlot) wake() {
 
 // receive waits for the next update. After the last update it returns the error that ended the
 // watch.
-func (s *latestUpdateSlot) receive() (Update, error) {
+func (s *latestWatchUpdateBuffer) receive() (Update, error) {
 	for {
 		s.mu.Lock()
 		u, err := s.latest, s.err

@@ -29,24 +29,27 @@ const tallyThreshold = 4096
 // Reading the clock for each value would cost several times as much as recording it. AddIntAt and
 // AddAt take a timestamp from the caller instead.
 type Handle struct {
-	// lockFreeTally counts integers without a lock. It is nil while the rate of values is low. The
-	// old counters are closed before they are replaced under mu, so a goroutine that still uses
-	// them fails and records its value under the lock instead.
-	lockFreeTally atomic.Pointer[sketch.Tally]
+	// lockFreeCounters counts integers without a lock. It is nil while the rate of values is low.
+	// It is replaced under mu, after the old sketch.Tally was closed. An Add on the closed Tally
+	// fails, so a goroutine that races with the replacement records its value under the lock
+	// instead.
+	lockFreeCounters atomic.Pointer[sketch.Tally]
 
-	mu                 sync.Mutex // guards the fields from currentBucket to memoryReleased
-	currentBucket      sketch.Recorder
-	lockedAddCount     uint64               // number of AddInt calls in this bucket while lockFreeTally was nil
-	timestampedBuckets timestampedBucketSet // buckets of values that came with a timestamp
-	// timestamped buckets were queued for sending, so the caller must wait if the queue is too full
-	backpressurePending bool
+	mu                  sync.Mutex // guards the fields from currentBucketValues to isSketchMemoryReleased
+	currentBucketValues sketch.Recorder
+	// number of AddInt calls in the current bucket before the handle switched to lock-free counters
+	addIntCallsUnderLock uint64
+	timestampedBuckets   timestampedBucketSet // buckets of values that came with a timestamp
+	// the current call has added buckets to the send queue, so it must wait after unlocking if the
+	// queue is too full
+	mustWaitForQueueCapacity bool
 
-	localSinks []*localSink // one entry per Local of this handle
+	valuesFlushedByLocals []*flushedLocalValues // one entry per Local of this handle
 
 	// rejectErr is set if the metric or node ID is invalid or the recorder is closed. All values
 	// are then rejected with it.
-	rejectErr      *RefusedError
-	memoryReleased bool // the last flush or bucket had no values, so the memory of currentBucket was released
+	rejectErr              *RefusedError
+	isSketchMemoryReleased bool // the handle was idle, so the memory of currentBucketValues has been released
 
 	recorder *Recorder
 	metric   window.Metric
@@ -54,37 +57,38 @@ type Handle struct {
 
 // AddInt records v.
 func (h *Handle) AddInt(v int64) {
-	if t := h.lockFreeTally.Load(); t == nil || !t.Add(v) {
+	if t := h.lockFreeCounters.Load(); t == nil || !t.Add(v) {
 		h.addUnderLock(v)
 	}
 }
 
-// addUnderLock acquires h.mu and records v. It also widens the range of the lock-free counters, so
-// that similar values need no lock.
+// addUnderLock acquires h.mu and records v. If the handle has lock-free counters, it extends their
+// range to include v, so that similar values need no lock.
 func (h *Handle) addUnderLock(v int64) {
 	h.mu.Lock()
 	if h.rejectErr != nil {
-		h.unlockAndReject(1)
+		h.unlockAndRejectValues(1)
 		return
 	}
-	h.currentBucket.AddInt(v)
-	if t := h.lockFreeTally.Load(); t != nil {
-		t.Widen(v, &h.currentBucket)
-	} else if h.lockedAddCount++; h.lockedAddCount >= tallyThreshold {
-		h.lockFreeTally.Store(new(sketch.Tally))
+	h.currentBucketValues.AddInt(v)
+	if t := h.lockFreeCounters.Load(); t != nil {
+		t.Widen(v, &h.currentBucketValues)
+	} else if h.addIntCallsUnderLock++; h.addIntCallsUnderLock >= tallyThreshold {
+		h.lockFreeCounters.Store(new(sketch.Tally))
 	}
 	h.mu.Unlock()
 }
 
-// mergeAndRemoveTally moves the values of the lock-free counters into h.currentBucket, and removes
-// and returns the counters. The caller holds h.mu.
-func (h *Handle) mergeAndRemoveTally() *sketch.Tally {
-	t := h.lockFreeTally.Load()
+// mergeAndRemoveLockFreeCounters moves the values that were counted without a lock into
+// h.currentBucketValues. It removes the lock-free counters from the handle, and returns them. The
+// caller holds h.mu.
+func (h *Handle) mergeAndRemoveLockFreeCounters() *sketch.Tally {
+	t := h.lockFreeCounters.Load()
 	if t != nil {
-		t.Close(&h.currentBucket)
-		h.lockFreeTally.Store(nil)
+		t.Close(&h.currentBucketValues)
+		h.lockFreeCounters.Store(nil)
 	}
-	h.lockedAddCount = 0
+	h.addIntCallsUnderLock = 0
 	return t
 }
 
@@ -92,10 +96,10 @@ func (h *Handle) mergeAndRemoveTally() *sketch.Tally {
 func (h *Handle) AddInts(vs []int64) {
 	h.mu.Lock()
 	if h.rejectErr != nil {
-		h.unlockAndReject(uint64(len(vs)))
+		h.unlockAndRejectValues(uint64(len(vs)))
 		return
 	}
-	h.currentBucket.AddInts(vs)
+	h.currentBucketValues.AddInts(vs)
 	h.mu.Unlock()
 }
 
@@ -107,14 +111,14 @@ func (h *Handle) AddIntN(v int64, n uint64) {
 	}
 	h.mu.Lock()
 	if h.rejectErr != nil {
-		h.unlockAndReject(n)
+		h.unlockAndRejectValues(n)
 		return
 	}
-	if exceedsMaxCount(n, h.currentBucket.Count()) {
-		h.unlockAndRejectWith(maxCountError(n), n)
+	if exceedsMaxCount(n, h.currentBucketValues.Count()) {
+		h.unlockAndRejectValuesWithError(maxCountError(n), n)
 		return
 	}
-	h.currentBucket.AddIntN(v, n)
+	h.currentBucketValues.AddIntN(v, n)
 	h.mu.Unlock()
 }
 
@@ -128,13 +132,13 @@ func (h *Handle) AddN(f float64, n uint64) error {
 	}
 	h.mu.Lock()
 	if h.rejectErr != nil {
-		return h.unlockAndReject(n)
+		return h.unlockAndRejectValues(n)
 	}
-	if exceedsMaxCount(n, h.currentBucket.Count()) {
-		return h.unlockAndRejectWith(maxCountError(n), n)
+	if exceedsMaxCount(n, h.currentBucketValues.Count()) {
+		return h.unlockAndRejectValuesWithError(maxCountError(n), n)
 	}
-	if err := h.currentBucket.AddN(f, n); err != nil {
-		h.unlockAndRejectWith(notFiniteError(f), n)
+	if err := h.currentBucketValues.AddN(f, n); err != nil {
+		h.unlockAndRejectValuesWithError(notFiniteError(f), n)
 		return err
 	}
 	h.mu.Unlock()
@@ -151,9 +155,9 @@ func (h *Handle) Adds(fs []float64) (err error) {
 		}
 		h.mu.Lock()
 		if h.rejectErr != nil {
-			return h.unlockAndReject(uint64(len(fs) - n))
+			return h.unlockAndRejectValues(uint64(len(fs) - n))
 		}
-		_ = h.unlockAndRejectWith(notFiniteError(fs[n]), 1) // the loss is recorded; the caller gets ErrNotFinite instead
+		_ = h.unlockAndRejectValuesWithError(notFiniteError(fs[n]), 1) // the loss is recorded; the caller gets ErrNotFinite instead
 		err, fs = ErrNotFinite, fs[n+1:]
 	}
 	return err
@@ -168,21 +172,23 @@ func (h *Handle) addUntilNonFinite(fs []float64) int {
 		return 0
 	}
 	for i, f := range fs {
-		if h.currentBucket.Add(f) != nil {
+		if h.currentBucketValues.Add(f) != nil {
 			return i
 		}
 	}
 	return len(fs)
 }
 
-// unlockAndReject releases h.mu, which the caller holds, and records n values as lost because of
-// h.rejectErr.
-func (h *Handle) unlockAndReject(n uint64) error { return h.unlockAndRejectWith(h.rejectErr, n) }
+// unlockAndRejectValues releases h.mu, which the caller holds, and records n values as lost because
+// of h.rejectErr.
+func (h *Handle) unlockAndRejectValues(n uint64) error {
+	return h.unlockAndRejectValuesWithError(h.rejectErr, n)
+}
 
-func (h *Handle) unlockAndRejectWith(e *RefusedError, n uint64) error {
+func (h *Handle) unlockAndRejectValuesWithError(e *RefusedError, n uint64) error {
 	h.mu.Unlock()
 	h.recorder.recordRejectedValues(*e, string(h.metric), h.recorder.node, n)
-	return e.toAddError()
+	return e.wrapIfAddedAfterClose()
 }
 
 func notFiniteError(f float64) *RefusedError {
@@ -207,18 +213,18 @@ func (h *Handle) drain(start int64, emit sketchConsumer) {
 	h.mu.Lock()
 	timestamped := h.detachTimestampedBuckets()
 	var s *sketch.Sketch
-	tally := h.mergeAndRemoveTally()
-	switch n := h.currentBucket.Count(); {
+	tally := h.mergeAndRemoveLockFreeCounters()
+	switch n := h.currentBucketValues.Count(); {
 	case n > 0:
-		s, h.memoryReleased = h.currentBucket.Drain(), false
+		s, h.isSketchMemoryReleased = h.currentBucketValues.Drain(), false
 		if tally != nil && n >= tallyThreshold {
-			h.lockFreeTally.Store(tally.Next())
+			h.lockFreeCounters.Store(tally.Next())
 		}
-	case !h.memoryReleased:
-		// No value arrived since the previous call, so release the memory.
-		h.currentBucket, h.memoryReleased = sketch.Recorder{}, true
+	case !h.isSketchMemoryReleased:
+		// The handle has been idle since it was last drained, so release the memory of its sketch.
+		h.currentBucketValues, h.isSketchMemoryReleased = sketch.Recorder{}, true
 	}
-	s = h.drainLocalSinks(s)
+	s = h.drainLocalValues(s)
 	h.mu.Unlock()
 
 	timestamped.drain(func(at int64, late *sketch.Sketch) {
@@ -248,8 +254,8 @@ func (h *Handle) rejectNewValues() {
 	if h.rejectErr == nil {
 		h.rejectErr = errAddedAfterClose
 	}
-	h.mergeAndRemoveTally()
-	for _, s := range h.localSinks {
+	h.mergeAndRemoveLockFreeCounters()
+	for _, s := range h.valuesFlushedByLocals {
 		s.mu.Lock()
 		s.rejectErr = h.rejectErr
 		s.mu.Unlock()
@@ -260,13 +266,13 @@ func (h *Handle) rejectNewValues() {
 func (h *Handle) unqueuedValueCount() uint64 {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	n := h.currentBucket.Count()
-	if t := h.lockFreeTally.Load(); t != nil {
+	n := h.currentBucketValues.Count()
+	if t := h.lockFreeCounters.Load(); t != nil {
 		n += t.Count()
 	}
-	for _, s := range h.localSinks {
+	for _, s := range h.valuesFlushedByLocals {
 		s.mu.Lock()
-		n += s.currentBucket.Count()
+		n += s.currentBucketValues.Count()
 		s.mu.Unlock()
 	}
 	for _, b := range h.timestampedBuckets.byStart {

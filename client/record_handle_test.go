@@ -67,7 +67,7 @@ func TestHandle_HotPathEndsWithItsBucketAndWithClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, f, _ := newTestClient(t, Options{})
 		h := makeLockFree(c.Recorder("n", RecorderOptions{}).Metric("m"))
-		first := h.lockFreeTally.Load()
+		first := h.lockFreeCounters.Load()
 		for range 1000 {
 			h.AddInt(7)
 		}
@@ -86,16 +86,16 @@ func TestHandle_HotPathEndsWithItsBucketAndWithClose(t *testing.T) {
 		if first.Add(7) {
 			t.Error("the tally of a sent bucket accepted a value")
 		}
-		if second := h.lockFreeTally.Load(); second == nil || second == first || second.Add(7) {
+		if second := h.lockFreeCounters.Load(); second == nil || second == first || second.Add(7) {
 			t.Error("the next bucket does not have a new, empty tally")
 		}
 		time.Sleep(10 * time.Second) // let an idle bucket pass
 		synctest.Wait()
-		if h.lockFreeTally.Load() != nil {
+		if h.lockFreeCounters.Load() != nil {
 			t.Error("a handle keeps its tally without values")
 		}
 		makeLockFree(h)
-		last := h.lockFreeTally.Load()
+		last := h.lockFreeCounters.Load()
 		mustClose(t, c)
 		if last.Add(7) {
 			t.Error("the tally accepted a value after Close")

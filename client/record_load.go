@@ -68,19 +68,22 @@ type Load struct {
 	options    LoadOptions
 	producerID [16]byte
 
-	clusterID      string
-	precision      int // the cluster's sketch precision
-	baseWidth      window.Width
-	clusterClockMs int64
-	alreadySentSeq uint64 // the cluster has all batches up to this sequence number from an earlier run
+	clusterID                string
+	precision                int // the cluster's sketch precision
+	baseWidth                window.Width
+	clusterClockMs           int64
+	earlierRunSentThroughSeq uint64 // the cluster has all batches up to this sequence number from an earlier run
 
-	chunkStartPosition uint64 // number of values and sketches that were added before the current chunk of input
-	entryIndexByRow    map[loadRowKey]uint32
-	// one sketch per metric, node and bucket in the current chunk of input, in order of first use
-	chunkEntries         []loadEntry
-	entryIndexByPosition []uint32 // index into chunkEntries for each value or sketch added in the current chunk
-	// size of the current chunk of input: 1 per value, and loadSketchWeight per added sketch
-	chunkWeight int
+	firstUnbatchedInputIndex uint64 // position in the whole input of the first value or sketch that is not yet in a batch
+	entryIndexByRow          map[loadRowKey]uint32
+	// sketches of the input that is not yet in a batch: one per metric, node and bucket, in order
+	// of first use
+	chunkEntries []loadEntry
+	// for each value or sketch that is not yet in a batch, the index of its entry in chunkEntries
+	entryIndexByUnbatchedInput []uint32
+	// amount of input that is not yet in a batch; a value counts as 1, and a sketch as
+	// loadSketchWeight
+	unbatchedInputSize int
 
 	lastSeq         uint64
 	batchesInFlight []*loadBatch // batches being sent, oldest first
@@ -103,9 +106,9 @@ type loadEntry struct {
 
 // loadBatch is a batch of a Load. It is in flight until done is closed.
 type loadBatch struct {
-	message        *dmtv1.Batch
-	inputPositions [][]uint64 // for each entry of the batch, the positions of its values in the input
-	valueCounts    []uint64   // number of values in each entry of the batch
+	message             *dmtv1.Batch
+	inputIndexesByEntry [][]uint64 // for each entry of the batch, the positions of its values in the input
+	valueCounts         []uint64   // number of values in each entry of the batch
 
 	done   chan struct{}
 	result *dmtv1.BatchResult
@@ -131,13 +134,13 @@ func (c *Client) Load(ctx context.Context, id [16]byte, o LoadOptions) (*Load, e
 		entryIndexByRow: make(map[loadRowKey]uint32), stats: LoadStats{Refused: make(map[string]uint64)},
 	}
 	l.watchdog = newLoadWatchdog(cmp.Or(o.Timeout, callTimeout))
-	l.alreadySentSeq, err = l.fetchAlreadySentSeq(ctx)
+	l.earlierRunSentThroughSeq, err = l.fetchProcessedThroughSeq(ctx)
 	return l, err
 }
 
-// fetchAlreadySentSeq returns the sequence number up to which the cluster has processed all batches
-// of the load.
-func (l *Load) fetchAlreadySentSeq(ctx context.Context) (uint64, error) {
+// fetchProcessedThroughSeq returns the sequence number up to which the cluster has processed all
+// batches of the load.
+func (l *Load) fetchProcessedThroughSeq(ctx context.Context) (uint64, error) {
 	s, err := l.client.Settled(ctx, [][16]byte{l.producerID})
 	if err != nil {
 		return 0, err
@@ -146,7 +149,7 @@ func (l *Load) fetchAlreadySentSeq(ctx context.Context) (uint64, error) {
 }
 
 // Resumed reports whether an earlier run had already sent part of the load.
-func (l *Load) Resumed() bool { return l.alreadySentSeq > 0 }
+func (l *Load) Resumed() bool { return l.earlierRunSentThroughSeq > 0 }
 
 // Stats returns the outcomes so far. It excludes values that are still buffered or in flight.
 func (l *Load) Stats() LoadStats { return l.stats }
@@ -178,15 +181,16 @@ func (l *Load) add(ctx context.Context, metric, node string, at time.Time, v ske
 	} else if err := s.Add(v.Float64()); err != nil {
 		return err
 	}
-	return l.assignInputPosition(ctx, i, 1)
+	return l.recordAddedInput(ctx, i, 1)
 }
 
 // AddSketch adds all values of s, which were measured in [at, at+width). It blocks and fails in the
 // same way as AddInt. It accepts the sketches that Client.Sketches returns, and neither modifies
 // nor retains s.
 //
-// If a bucket receives no other values, the cluster stores s byte for byte. The exceptions are a
-// sketch that is more precise than the cluster, and a coarser sketch that is stored as a layer.
+// If a bucket receives no other values, the cluster normally stores s byte for byte. But it reduces
+// a sketch that is more precise than the cluster, and it may store a less precise sketch as a
+// layered sketch.
 func (l *Load) AddSketch(ctx context.Context, metric, node string, at time.Time, width time.Duration, s *sketch.Sketch) error {
 	row := loadRowKey{metric: metric, node: node, start: at.Unix(), width: int64(width / time.Second)}
 	if row.width <= int64(l.baseWidth) {
@@ -200,10 +204,12 @@ func (l *Load) AddSketch(ctx context.Context, metric, node string, at time.Time,
 	if exceedsMaxCount(s.Count(), e.mergedValues.Count()) {
 		return maxCountError(s.Count())
 	}
-	fine := *s // raise the precision of a shallow copy, since Merge uses the lower of the two precisions
+	// Merge keeps the lower of the two precisions, so merge a shallow copy of s whose precision is
+	// raised to the maximum.
+	fine := *s
 	fine.Refine(sketch.MaxPrecision)
 	e.mergedValues.Merge(&fine)
-	return l.assignInputPosition(ctx, i, loadSketchWeight)
+	return l.recordAddedInput(ctx, i, loadSketchWeight)
 }
 
 // entryIndex returns the index in l.chunkEntries for row, adding an entry if necessary. row.start
@@ -234,11 +240,11 @@ func (l *Load) entryIndex(row loadRowKey) (uint32, error) {
 	return i, nil
 }
 
-// assignInputPosition records that the next value or sketch of the input went into
-// chunkEntries[entry]. It sends the current chunk of input if that is full.
-func (l *Load) assignInputPosition(ctx context.Context, entry uint32, size int) error {
-	l.entryIndexByPosition = append(l.entryIndexByPosition, entry)
-	if l.chunkWeight += size; l.chunkWeight < loadChunkValues {
+// recordAddedInput records that the value or sketch just added went into chunkEntries[entry]. Once
+// enough input has accumulated, it sends that input as batches.
+func (l *Load) recordAddedInput(ctx context.Context, entry uint32, size int) error {
+	l.entryIndexByUnbatchedInput = append(l.entryIndexByUnbatchedInput, entry)
+	if l.unbatchedInputSize += size; l.unbatchedInputSize < loadChunkValues {
 		return nil
 	}
 	return l.sendChunk(ctx)
@@ -257,15 +263,15 @@ func (l *Load) Finish(ctx context.Context) error {
 	return l.awaitBatches(0)
 }
 
-// sendChunk encodes the sketches of the current chunk of input, sends them in one or more batches,
-// and starts a new chunk.
+// sendChunk encodes the input that was added since the last call, and sends it in one or more
+// batches.
 func (l *Load) sendChunk(ctx context.Context) error {
 	if l.err = context.Cause(ctx); l.err != nil {
 		return l.awaitBatches(0)
 	}
 	positions := make([][]uint64, len(l.chunkEntries))
-	for i, entry := range l.entryIndexByPosition {
-		positions[entry] = append(positions[entry], l.chunkStartPosition+uint64(i))
+	for i, entry := range l.entryIndexByUnbatchedInput {
+		positions[entry] = append(positions[entry], l.firstUnbatchedInputIndex+uint64(i))
 	}
 	first, bytes := 0, 0
 	for i := range l.chunkEntries {
@@ -286,15 +292,15 @@ func (l *Load) sendChunk(ctx context.Context) error {
 			return err
 		}
 	}
-	l.chunkStartPosition += uint64(len(l.entryIndexByPosition))
+	l.firstUnbatchedInputIndex += uint64(len(l.entryIndexByUnbatchedInput))
 	clear(l.entryIndexByRow)
-	l.chunkEntries, l.entryIndexByPosition, l.chunkWeight = nil, l.entryIndexByPosition[:0], 0
+	l.chunkEntries, l.entryIndexByUnbatchedInput, l.unbatchedInputSize = nil, l.entryIndexByUnbatchedInput[:0], 0
 	return nil
 }
 
 func (l *Load) sendEntries(ctx context.Context, entries []loadEntry, positions [][]uint64) error {
 	l.lastSeq++
-	if l.lastSeq <= l.alreadySentSeq {
+	if l.lastSeq <= l.earlierRunSentThroughSeq {
 		for i := range entries {
 			l.stats.Known += entries[i].mergedValues.Count()
 		}
@@ -303,7 +309,7 @@ func (l *Load) sendEntries(ctx context.Context, entries []loadEntry, positions [
 	if err := l.awaitBatches(seqWindow - 1); err != nil {
 		return err
 	}
-	b := &loadBatch{inputPositions: positions, valueCounts: make([]uint64, len(entries)), done: make(chan struct{}), message: &dmtv1.Batch{
+	b := &loadBatch{inputIndexesByEntry: positions, valueCounts: make([]uint64, len(entries)), done: make(chan struct{}), message: &dmtv1.Batch{
 		Producer: l.producerID[:], Seq: l.lastSeq, SeenMs: l.clusterClockMs, ClusterId: l.clusterID, Entries: make([]*dmtv1.Entry, len(entries)),
 	}}
 	for i := range entries {
@@ -314,8 +320,8 @@ func (l *Load) sendEntries(ctx context.Context, entries []loadEntry, positions [
 	return l.startBatch(ctx, b)
 }
 
-// Mark registers further IDs with the cluster for a week from now, without any values.
-// Client.Settled then lists them as producers. Callers can use such markers to record facts about a
+// Mark makes the cluster remember the given IDs as producers for a week, without ingesting any
+// values. Client.Settled then lists them. A caller can use such an ID to record a fact about a
 // load, such as its completion. Mark first waits for the batches in flight. None of the IDs may
 // belong to a Load with values.
 func (l *Load) Mark(ctx context.Context, ids ...[16]byte) error {
@@ -327,8 +333,8 @@ func (l *Load) Mark(ctx context.Context, ids ...[16]byte) error {
 		return err
 	}
 	for _, id := range ids {
-		// Use a new sequence number, because a duplicate batch does not extend the time for which
-		// the cluster remembers the producer.
+		// Use a new sequence number. The cluster would treat an old number as a duplicate, and
+		// would not restart the week for which it remembers the producer.
 		message := &dmtv1.Batch{Producer: id[:], Seq: known.Producers[id].Low + 1, SeenMs: l.clusterClockMs, ClusterId: l.clusterID}
 		if l.err = l.startBatch(ctx, &loadBatch{message: message, done: make(chan struct{})}); l.err != nil {
 			break
@@ -376,7 +382,7 @@ func (l *Load) deliverBatch(ctx context.Context, b *loadBatch) (*dmtv1.BatchResu
 // ingest sends a batch until it is acknowledged or rejected, or ctx ends.
 func (l *Load) ingest(ctx context.Context, message *dmtv1.Batch) (*dmtv1.BatchResult, error) {
 	try := newIngestAttempt(&dmtv1.IngestRequest{Batches: []*dmtv1.Batch{message}})
-	res, err := callWithRetries(ctx, l.client.conn, retryPolicy{callerIsWaiting: true}, func(ctx context.Context, m *member) (*connect.Response[dmtv1.IngestResponse], error) {
+	res, err := callWithRetries(ctx, l.client.conn, retryPolicy{isForeground: true}, func(ctx context.Context, m *member) (*connect.Response[dmtv1.IngestResponse], error) {
 		res, err := try(ctx, m)
 		if err != nil {
 			l.watchdog.recordFailedAttempt(err)
@@ -386,10 +392,10 @@ func (l *Load) ingest(ctx context.Context, message *dmtv1.Batch) (*dmtv1.BatchRe
 	if err == nil {
 		return res.Msg.GetResults()[0], nil
 	}
-	err = toPublicError(err)
+	err = rpcErrorToClientError(err)
 	if rejection := (*RefusedError)(nil); errors.As(err, &rejection) && rejection.Reason == api.ReasonTooOldToDeduplicate {
 		// A concurrent run of the same load may already have sent this batch.
-		if low, fetchErr := l.fetchAlreadySentSeq(ctx); fetchErr == nil && message.GetSeq() <= low {
+		if low, fetchErr := l.fetchProcessedThroughSeq(ctx); fetchErr == nil && message.GetSeq() <= low {
 			return &dmtv1.BatchResult{Status: dmtv1.BatchResult_DUPLICATE}, nil
 		}
 	}
@@ -407,7 +413,7 @@ func (l *Load) awaitBatches(limit int) error {
 			l.err = cmp.Or(l.err, b.err)
 			continue
 		}
-		if len(b.valueCounts) > 0 { // the empty batches that Mark sends are not counted
+		if len(b.valueCounts) > 0 { // keep the empty batches of Load.Mark out of the statistics
 			l.recordResult(b)
 		}
 	}
@@ -417,10 +423,10 @@ func (l *Load) awaitBatches(limit int) error {
 func (l *Load) recordResult(b *loadBatch) {
 	refused := make(map[string][]uint64)
 	for _, r := range b.result.GetRefused() {
-		if i := int(r.GetEntry()); i < len(b.inputPositions) {
-			refused[r.GetReason()] = append(refused[r.GetReason()], b.inputPositions[i]...)
+		if i := int(r.GetEntry()); i < len(b.inputIndexesByEntry) {
+			refused[r.GetReason()] = append(refused[r.GetReason()], b.inputIndexesByEntry[i]...)
 			l.stats.Refused[r.GetReason()] += b.valueCounts[i]
-			b.inputPositions[i], b.valueCounts[i] = nil, 0
+			b.inputIndexesByEntry[i], b.valueCounts[i] = nil, 0
 		}
 	}
 	if l.options.OnRefused != nil {

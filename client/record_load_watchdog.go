@@ -15,9 +15,9 @@ const (
 	// loadWaitReportInterval is the minimum time between two calls of LoadOptions.OnWait.
 	loadWaitReportInterval = time.Second
 
-	// loadMaxRetryDelay limits how far a retry delay that a member requests may extend the timeout
-	// of a Load. Members request at most half as much. A larger value lets a faulty server stall a
-	// load for longer.
+	// loadMaxRetryDelay is the most by which a Load extends its timeout when a member asks it to
+	// retry later. Members ask for delays of at most half this value. A larger value lets a faulty
+	// server stall a load for longer.
 	loadMaxRetryDelay = time.Minute
 
 	// loadAbortGracePeriod is how long the batches in flight may continue after one has failed or the
@@ -60,15 +60,19 @@ type loadWatchdog struct {
 
 	mu sync.Mutex
 	// fires when no batch has been acknowledged for too long; runs only while batches are in flight
-	timer            *time.Timer
-	inFlightCount    int
-	ackedValues      uint64
-	lastProgressAt   time.Time     // time of the last acknowledgement, or of the first batch after a pause
-	timeoutExtension time.Duration // longest retry delay that the cluster requested since lastProgressAt
-	retryAt          time.Time     // time at which the latest retry delay that the cluster requested ends
-	lastErr          error         // error of the last failed attempt
-	lastErrAt        time.Time
-	abortErr         error // first error passed to abort; fails the load after loadAbortGracePeriod
+	timer          *time.Timer
+	inFlightCount  int
+	ackedValues    uint64
+	lastProgressAt time.Time // time of the last acknowledgement, or of the first batch after a pause
+	// time added to the timeout: the longest retry delay that the cluster has requested since the
+	// last progress
+	longestRequestedRetryDelay time.Duration
+	retryAt                    time.Time // time at which the latest retry delay that the cluster requested ends
+	lastErr                    error     // error of the last failed attempt
+	lastErrAt                  time.Time
+	// error with which the load fails once the batches in flight have had loadAbortGracePeriod to
+	// finish
+	abortErr error
 }
 
 func newLoadWatchdog(timeout time.Duration) *loadWatchdog {
@@ -83,9 +87,9 @@ func (w *loadWatchdog) startBatch(ctx context.Context) (_ context.Context, done 
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.inFlightCount++; w.inFlightCount == 1 {
-		w.lastProgressAt, w.timeoutExtension = time.Now(), 0
+		w.lastProgressAt, w.longestRequestedRetryDelay = time.Now(), 0
 		wait := w.timeout
-		if w.abortErr != nil { // another batch has already failed, so allow only the grace period
+		if w.abortErr != nil { // The load is already being aborted, so give this batch only a short time to finish.
 			wait = loadAbortGracePeriod
 		}
 		w.timer = time.AfterFunc(wait, w.onTimeout)
@@ -110,8 +114,9 @@ func (w *loadWatchdog) recordAck(values uint64) {
 	defer w.mu.Unlock()
 	w.ackedValues += values
 	w.lastProgressAt = time.Now()
-	// other batches may still be waiting for their retry delay to end
-	w.timeoutExtension = max(0, w.retryAt.Sub(w.lastProgressAt))
+	// restart the timeout, but keep extending it by the rest of a retry delay that other batches
+	// are still waiting for
+	w.longestRequestedRetryDelay = max(0, w.retryAt.Sub(w.lastProgressAt))
 	w.resetTimer()
 }
 
@@ -130,7 +135,7 @@ func (w *loadWatchdog) recordFailedAttempt(err error) {
 	if at := w.lastErrAt.Add(delay); at.After(w.retryAt) {
 		w.retryAt = at
 	}
-	w.timeoutExtension = max(w.timeoutExtension, delay)
+	w.longestRequestedRetryDelay = max(w.longestRequestedRetryDelay, delay)
 	w.resetTimer()
 }
 
@@ -142,7 +147,7 @@ func isOverloadError(err error) bool {
 // resetTimer moves the timer to the current deadline. mu is held.
 func (w *loadWatchdog) resetTimer() {
 	if w.abortErr == nil {
-		w.timer.Reset(time.Until(w.lastProgressAt.Add(w.timeout).Add(w.timeoutExtension)))
+		w.timer.Reset(time.Until(w.lastProgressAt.Add(w.timeout).Add(w.longestRequestedRetryDelay)))
 	}
 }
 
@@ -168,7 +173,7 @@ func (w *loadWatchdog) onTimeout() {
 	if last := w.lastErrSince(w.lastProgressAt); last != nil {
 		err = fmt.Errorf("%w; last try: %w", err, last)
 	}
-	w.cancelLoad(toPublicError(err))
+	w.cancelLoad(rpcErrorToClientError(err))
 }
 
 // lastErrSince returns the error of the last failed attempt, or nil if that was before t. mu is held.

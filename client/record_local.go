@@ -25,35 +25,36 @@ type Local struct {
 	bufferedBucketStart int64         // start of the bucket that the buffered values belong to
 	bufferedCount       int
 	buffer              [localBufferLen]int64
-	sink                *localSink
+	flushedValues       *flushedLocalValues
 	closed              bool
 
 	_ [64]byte // padding against false sharing between Locals
 }
 
-// localSink holds the values that one Local has flushed, until they are queued for sending with the
-// other values of its Handle. It has its own lock, so that Locals do not contend with each other.
-type localSink struct {
+// flushedLocalValues holds the values that one Local buffer has flushed, until its Handle queues
+// them for sending. It has its own lock, so that the Locals of a Handle do not contend with each
+// other.
+type flushedLocalValues struct {
 	handle *Handle
 
-	mu             sync.Mutex // guards the fields below; acquired after Handle.mu
-	currentBucket  sketch.Recorder
-	memoryReleased bool
-	rejectErr      *RefusedError
-	closed         bool // the Local is closed, so no more values will arrive
+	mu                     sync.Mutex // guards the fields below; acquired after Handle.mu
+	currentBucketValues    sketch.Recorder
+	isSketchMemoryReleased bool
+	rejectErr              *RefusedError
+	closed                 bool // the Local is closed, so no more values will arrive
 }
 
 // Local returns a new Local for the calling goroutine. The goroutine must close it; until then it
 // takes as much memory as a Handle.
 func (h *Handle) Local() *Local {
 	h.recorder.openLocalCount.Add(1)
-	open := &h.recorder.sender.openBucketStartAtomic
-	s := &localSink{handle: h}
+	open := &h.recorder.sender.lockFreeOpenBucketStart
+	s := &flushedLocalValues{handle: h}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	s.rejectErr = h.rejectErr
-	h.localSinks = append(h.localSinks, s)
-	return &Local{clientBucketStart: open, bufferedBucketStart: open.Load(), sink: s}
+	h.valuesFlushedByLocals = append(h.valuesFlushedByLocals, s)
+	return &Local{clientBucketStart: open, bufferedBucketStart: open.Load(), flushedValues: s}
 }
 
 // AddInt records v.
@@ -71,9 +72,9 @@ func (l *Local) AddInt(v int64) {
 func (l *Local) flushAndAdd(v int64) {
 	l.Flush()
 	if l.closed {
-		h := l.sink.handle
+		h := l.flushedValues.handle
 		h.mu.Lock()
-		_ = h.unlockAndRejectWith(errAddedAfterClose, 1) // the loss is recorded, and AddInt cannot return an error
+		_ = h.unlockAndRejectValuesWithError(errAddedAfterClose, 1) // the loss is recorded, and AddInt cannot return an error
 		return
 	}
 	l.buffer[0], l.bufferedCount = v, 1
@@ -82,7 +83,7 @@ func (l *Local) flushAndAdd(v int64) {
 // AddInts flushes the buffer and records every value in vs directly in the Handle.
 func (l *Local) AddInts(vs []int64) {
 	l.Flush()
-	l.sink.handle.AddInts(vs)
+	l.flushedValues.handle.AddInts(vs)
 }
 
 // Flush passes the buffered values to the Handle, which sends them with its other values.
@@ -91,7 +92,7 @@ func (l *Local) Flush() {
 		return
 	}
 	if l.bufferedCount > 0 {
-		l.sink.addValues(l.bufferedBucketStart, l.buffer[:l.bufferedCount])
+		l.flushedValues.addValues(l.bufferedBucketStart, l.buffer[:l.bufferedCount])
 		l.bufferedCount = 0
 	}
 	l.bufferedBucketStart = l.clientBucketStart.Load()
@@ -103,57 +104,59 @@ func (l *Local) Close() {
 		return
 	}
 	l.Flush()
-	l.closed, l.bufferedCount = true, localBufferLen // a full buffer makes AddInt call flushAndAdd, which rejects the value
-	l.sink.mu.Lock()
-	l.sink.closed = true
-	l.sink.mu.Unlock()
-	l.sink.handle.recorder.openLocalCount.Add(-1)
+	// Pretend that the buffer is full. AddInt then takes its slow path, which rejects values after
+	// Close.
+	l.closed, l.bufferedCount = true, localBufferLen
+	l.flushedValues.mu.Lock()
+	l.flushedValues.closed = true
+	l.flushedValues.mu.Unlock()
+	l.flushedValues.handle.recorder.openLocalCount.Add(-1)
 }
 
 // addValues records vs in the given bucket, which is either the current bucket or one that ended
 // before the Local was flushed.
-func (s *localSink) addValues(bucket int64, vs []int64) {
+func (s *flushedLocalValues) addValues(bucket int64, vs []int64) {
 	h := s.handle
 	s.mu.Lock()
-	if s.rejectErr == nil && bucket == h.recorder.sender.openBucketStartAtomic.Load() {
-		s.currentBucket.AddInts(vs)
+	if s.rejectErr == nil && bucket == h.recorder.sender.lockFreeOpenBucketStart.Load() {
+		s.currentBucketValues.AddInts(vs)
 		s.mu.Unlock()
 		return
 	}
 	s.mu.Unlock()
 	h.mu.Lock()
 	if h.rejectErr != nil {
-		_ = h.unlockAndReject(uint64(len(vs))) // the loss is recorded, and AddInt cannot return an error
+		_ = h.unlockAndRejectValues(uint64(len(vs))) // the loss is recorded, and AddInt cannot return an error
 		return
 	}
 	h.openTimestampedBucket(bucket).recorder.AddInts(vs)
 	h.mu.Unlock()
 }
 
-// drainLocalSinks merges the values flushed by Locals into s, which may be nil, and returns the
-// result. It removes the sinks of closed Locals. The caller holds h.mu.
-func (h *Handle) drainLocalSinks(s *sketch.Sketch) *sketch.Sketch {
-	kept := h.localSinks[:0]
-	for _, x := range h.localSinks {
+// drainLocalValues merges the values that the handle's Local buffers have flushed into s, which may
+// be nil, and returns the result. It forgets the Locals that are closed. The caller holds h.mu.
+func (h *Handle) drainLocalValues(s *sketch.Sketch) *sketch.Sketch {
+	kept := h.valuesFlushedByLocals[:0]
+	for _, x := range h.valuesFlushedByLocals {
 		x.mu.Lock()
 		switch {
-		case x.currentBucket.Count() > 0:
-			part := x.currentBucket.Drain()
-			x.memoryReleased = false
+		case x.currentBucketValues.Count() > 0:
+			part := x.currentBucketValues.Drain()
+			x.isSketchMemoryReleased = false
 			if s == nil {
 				s = part
 			} else {
 				s.Merge(part)
 			}
-		case !x.memoryReleased:
-			x.currentBucket, x.memoryReleased = sketch.Recorder{}, true
+		case !x.isSketchMemoryReleased:
+			x.currentBucketValues, x.isSketchMemoryReleased = sketch.Recorder{}, true
 		}
 		if !x.closed {
 			kept = append(kept, x)
 		}
 		x.mu.Unlock()
 	}
-	clear(h.localSinks[len(kept):])
-	h.localSinks = kept
+	clear(h.valuesFlushedByLocals[len(kept):])
+	h.valuesFlushedByLocals = kept
 	return s
 }

@@ -32,7 +32,7 @@ type RecorderOptions struct {
 
 // Recorder records the values of one node. It is safe for concurrent use.
 type Recorder struct {
-	sourceState
+	recorderSendState
 	client     *Client
 	node       string
 	nodeErr    *RefusedError // set if the node ID is invalid; every value is then rejected
@@ -66,8 +66,8 @@ func (c *Client) Recorder(node string, o RecorderOptions) *Recorder {
 		r.optionsErr, o.FlushEvery = joinErrors(r.optionsErr, err), 0
 	}
 	o.FlushEvery = cmp.Or(o.FlushEvery, c.options.FlushEvery)
-	r.sourceState = sourceState{sender: c.sender, source: r, flushEvery: o.FlushEvery}
-	if !c.sender.registerSource(&r.sourceState) {
+	r.recorderSendState = recorderSendState{sender: c.sender, source: r, flushEvery: o.FlushEvery}
+	if !c.sender.registerSource(&r.recorderSendState) {
 		r.rejectNewValues()
 	}
 	return r
@@ -110,7 +110,7 @@ func (r *Recorder) Metric(name string) *Handle {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if h := r.handleByMetric[string(metric)]; h != nil {
-		return h // name is another spelling of a metric that already has a handle
+		return h // the metric already has a handle, created for a different spelling of the same name and labels
 	}
 	h = &Handle{recorder: r, metric: metric, rejectErr: r.nodeErr}
 	if h.rejectErr == nil && r.closed.Load() {
@@ -147,9 +147,9 @@ func (c *Client) applyMetricLimit(m window.Metric) window.Metric {
 // errAddedAfterClose is the rejection of values that are added after Close.
 var errAddedAfterClose = &RefusedError{Reason: ReasonClosed, Message: "added after Close"}
 
-// toAddError returns e in the form that the Add methods return: wrapped in ErrClosed if the values
-// were added after Close.
-func (e *RefusedError) toAddError() error {
+// wrapIfAddedAfterClose returns e in the form that the Add methods return: wrapped in ErrClosed if
+// the values were added after Close.
+func (e *RefusedError) wrapIfAddedAfterClose() error {
 	if e == errAddedAfterClose {
 		return fmt.Errorf("%w: %w", ErrClosed, e)
 	}
@@ -220,7 +220,7 @@ func (r *Recorder) Flush(ctx context.Context) error {
 	if r.closed.Load() {
 		return ErrClosed
 	}
-	err := r.sender.flush(ctx, []*sourceState{&r.sourceState})
+	err := r.sender.flush(ctx, []*recorderSendState{&r.recorderSendState})
 	if err == nil && r.nodeErr != nil {
 		return r.nodeErr
 	}
@@ -237,8 +237,8 @@ func (r *Recorder) Close(ctx context.Context) error {
 	ctx, cancel := withDefaultTimeout(ctx, defaultCloseTimeout)
 	defer cancel()
 	r.rejectNewValues()
-	err := r.sender.flush(ctx, []*sourceState{&r.sourceState})
-	r.sender.unregisterSource(&r.sourceState)
+	err := r.sender.flush(ctx, []*recorderSendState{&r.recorderSendState})
+	r.sender.unregisterSource(&r.recorderSendState)
 	err = joinErrors(err, r.unclosedLocalsError())
 	if err == nil && r.nodeErr != nil {
 		return r.nodeErr
@@ -258,8 +258,9 @@ func (r *Recorder) drain(start int64, emit sketchConsumer) {
 	}
 }
 
-// drainTimestamped removes the values with explicit timestamps from all handles, and passes them to
-// emit. These include values that a Local flushed after their bucket had ended.
+// drainTimestamped removes the values that have an explicit timestamp from all handles, and passes
+// them to emit. Values that a Local buffer flushed after their bucket had ended count as such
+// values too.
 func (r *Recorder) drainTimestamped(emit sketchConsumer) {
 	for _, h := range r.listHandles() {
 		h.drainTimestamped(emit)

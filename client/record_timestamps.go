@@ -15,10 +15,12 @@ import (
 // value yields fewer and fuller sketches from unordered input, and takes more memory.
 const maxTimestampedBuckets = 256
 
-// timestampedBucketBytes is the assumed memory of one open bucket of values with explicit
-// timestamps. All handles together keep at most Options.MaxPendingBytes / timestampedBucketBytes
-// such buckets open. The figure is measured for hundreds of values (BenchmarkIdleMemory), and is
-// six times the size of the encoded sketch. Once encoded, all open buckets therefore fit into the
+// timestampedBucketBytes is the assumed memory of one bucket that a handle keeps open for values
+// with explicit timestamps. All handles together keep at most Options.MaxPendingBytes /
+// timestampedBucketBytes such buckets open.
+//
+// The figure is measured with hundreds of values per bucket (BenchmarkIdleMemory). Encoding shrinks
+// a bucket to a sixth of that. So all open buckets can be encoded at once, and still fit into the
 // half of the memory limit that backpressure keeps free.
 const timestampedBucketBytes = 12 << 10
 
@@ -29,7 +31,7 @@ const timestampedBucketBytes = 12 << 10
 // in use, it may block until the backlog shrinks, or until no batch has been acknowledged for 10 s.
 // So do the other methods that take a timestamp.
 func (h *Handle) AddIntAt(t time.Time, v int64) {
-	if b, err := h.lockBucketAt(t, 1); err == nil {
+	if b, err := h.lockAndGetBucketForTime(t, 1); err == nil {
 		b.recorder.AddInt(v)
 		h.unlockAndApplyBackpressure()
 	}
@@ -40,7 +42,7 @@ func (h *Handle) AddIntNAt(t time.Time, v int64, n uint64) {
 	if n == 0 {
 		return
 	}
-	if b, err := h.lockBucketAt(t, n); err == nil {
+	if b, err := h.lockAndGetBucketForTime(t, n); err == nil {
 		b.recorder.AddIntN(v, n)
 		h.unlockAndApplyBackpressure()
 	}
@@ -57,10 +59,10 @@ func (h *Handle) AddNAt(t time.Time, f float64, n uint64) error {
 	// Validate first, so that no bucket is opened for an invalid value.
 	if _, err := sketch.Float(f); err != nil {
 		h.mu.Lock()
-		_ = h.unlockAndRejectWith(notFiniteError(f), n) // the loss is recorded; the caller gets ErrNotFinite instead
+		_ = h.unlockAndRejectValuesWithError(notFiniteError(f), n) // the loss is recorded; the caller gets ErrNotFinite instead
 		return err
 	}
-	b, err := h.lockBucketAt(t, n)
+	b, err := h.lockAndGetBucketForTime(t, n)
 	if err != nil {
 		return err
 	}
@@ -85,7 +87,7 @@ func (h *Handle) AddSketchAt(t time.Time, s *sketch.Sketch) error {
 	if n == 0 {
 		return nil
 	}
-	b, err := h.lockBucketAt(t, n)
+	b, err := h.lockAndGetBucketForTime(t, n)
 	if err != nil {
 		return err
 	}
@@ -97,17 +99,17 @@ func (h *Handle) AddSketchAt(t time.Time, s *sketch.Sketch) error {
 // unlockAndApplyBackpressure releases h.mu. If the handle has just queued its timestamped buckets
 // for sending, it then waits until the send queue has capacity.
 func (h *Handle) unlockAndApplyBackpressure() {
-	spilled := h.backpressurePending
-	h.backpressurePending = false
+	spilled := h.mustWaitForQueueCapacity
+	h.mustWaitForQueueCapacity = false
 	h.mu.Unlock()
 	if spilled {
 		h.recorder.sender.awaitMemoryCapacity()
 	}
 }
 
-// lockBucketAt acquires h.mu and returns the bucket that contains t. If n more values cannot be
-// accepted, it records them as lost, releases h.mu and returns the error.
-func (h *Handle) lockBucketAt(t time.Time, n uint64) (*timestampedBucket, error) {
+// lockAndGetBucketForTime acquires h.mu and returns the bucket that contains t. If the bucket
+// cannot accept n more values, it releases h.mu, records the values as lost, and returns the error.
+func (h *Handle) lockAndGetBucketForTime(t time.Time, n uint64) (*timestampedBucket, error) {
 	start := bucketStartOf(t)
 	h.mu.Lock()
 	b, before := h.timestampedBuckets.find(start), uint64(0)
@@ -116,15 +118,15 @@ func (h *Handle) lockBucketAt(t time.Time, n uint64) (*timestampedBucket, error)
 	}
 	switch {
 	case h.rejectErr != nil:
-		return nil, h.unlockAndReject(n)
+		return nil, h.unlockAndRejectValues(n)
 	case exceedsMaxCount(n, before):
-		return nil, h.unlockAndRejectWith(maxCountError(n), n)
+		return nil, h.unlockAndRejectValuesWithError(maxCountError(n), n)
 	case b != nil:
 		return b, nil
 	case t.IsZero():
-		return nil, h.unlockAndRejectWith(&RefusedError{Reason: ReasonRange, Field: "time", Message: "the zero time.Time is not a valid timestamp"}, n)
+		return nil, h.unlockAndRejectValuesWithError(&RefusedError{Reason: ReasonRange, Field: "time", Message: "the zero time.Time is not a valid timestamp"}, n)
 	case start < window.MinTime || start >= window.MaxTime:
-		return nil, h.unlockAndRejectWith(&RefusedError{Reason: ReasonRange, Field: "time", Message: fmt.Sprintf("%v is out of range", t)}, n)
+		return nil, h.unlockAndRejectValuesWithError(&RefusedError{Reason: ReasonRange, Field: "time", Message: fmt.Sprintf("%v is out of range", t)}, n)
 	}
 	return h.openTimestampedBucket(start), nil
 }
@@ -149,9 +151,9 @@ func (h *Handle) openTimestampedBucket(start int64) *timestampedBucket {
 // enqueueTimestampedBuckets encodes the buckets of values with a timestamp, and queues them for
 // sending. The caller holds h.mu.
 func (h *Handle) enqueueTimestampedBuckets() {
-	out := newDeltaList(&h.recorder.sourceState)
+	out := newDeltaList(&h.recorder.recorderSendState)
 	h.timestampedBuckets.drain(func(start int64, s *sketch.Sketch) { out.addSketch(h.metric, h.recorder.node, start, s) })
-	h.backpressurePending = true
+	h.mustWaitForQueueCapacity = true
 	h.recorder.sender.enqueue(out)
 }
 
@@ -177,28 +179,29 @@ type timestampedBucketSet struct {
 
 // timestampedBucket holds the values of one bucket that were recorded with an explicit timestamp.
 type timestampedBucket struct {
-	start         int64 // start of the bucket, in Unix seconds
-	recorder      *sketch.Recorder
-	addedSketches *sketch.Sketch // merge of the sketches from AddSketchAt, or nil
+	start                   int64 // start of the bucket, in Unix seconds
+	recorder                *sketch.Recorder
+	mergeOfImportedSketches *sketch.Sketch // merge of the sketches from AddSketchAt, or nil
 }
 
 func (b *timestampedBucket) count() uint64 {
-	if b.addedSketches != nil {
-		return b.addedSketches.Count() + b.recorder.Count()
+	if b.mergeOfImportedSketches != nil {
+		return b.mergeOfImportedSketches.Count() + b.recorder.Count()
 	}
 	return b.recorder.Count()
 }
 
 // merge adds the values of s to the bucket.
 func (b *timestampedBucket) merge(s *sketch.Sketch) {
-	if b.addedSketches == nil {
-		b.addedSketches = new(sketch.Sketch)
+	if b.mergeOfImportedSketches == nil {
+		b.mergeOfImportedSketches = new(sketch.Sketch)
 	}
-	// Merge uses the lower of the two precisions, which could be below the cluster's. So raise the
-	// precision of a copy of s first. The copy shares the bins of s but only reads them.
+	// Merge keeps the lower of the two precisions, which could be below the cluster's. So merge a
+	// copy of s whose precision is raised to the maximum. The copy shares the bins of s, but only
+	// reads them.
 	fine := *s
 	fine.Refine(sketch.MaxPrecision)
-	b.addedSketches.Merge(&fine)
+	b.mergeOfImportedSketches.Merge(&fine)
 }
 
 // find returns the bucket that begins at start, or nil.
@@ -230,8 +233,8 @@ func (set *timestampedBucketSet) drain(emit func(start int64, s *sketch.Sketch))
 	for _, start := range slices.Sorted(maps.Keys(set.byStart)) {
 		b := set.byStart[start]
 		s := b.recorder.Drain()
-		if b.addedSketches != nil {
-			s.Merge(b.addedSketches)
+		if b.mergeOfImportedSketches != nil {
+			s.Merge(b.mergeOfImportedSketches)
 		}
 		emit(start, s)
 		set.spareRecorders = append(set.spareRecorders, b.recorder)

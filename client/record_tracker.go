@@ -20,19 +20,20 @@ const trackerMetric = "values"
 // MedianTracker tracks the median of the values from any number of nodes, either within this
 // process or in a cluster that many processes share. It is safe for concurrent use.
 type MedianTracker struct {
-	sourceState // sending state; unused if the tracker has no cluster
-	ownsClient  bool
-	metric      window.Metric
-	shards      [trackerShards]trackerShard
-	seed        maphash.Seed
-	createdAt   time.Time
-	client      *Client // client that sends the values; nil if the tracker has no cluster
+	recorderSendState // sending state; unused if the tracker has no cluster
+	ownsClient        bool
+	metric            window.Metric
+	shards            [trackerShards]trackerShard
+	shardHashSeed     maphash.Seed
+	createdAt         time.Time
+	client            *Client // client that sends the values; nil if the tracker has no cluster
 
-	mu                    sync.Mutex // guards the fields below
-	closed                bool
-	localLosses           lostValueTotals // all lost values; used only if the tracker has no cluster
-	unreportedLocalLosses lostValueTotals // the part of localLosses that Median has not returned yet
-	estimateErr           error           // error of the last EstimateMedian
+	mu                       sync.Mutex // guards the fields below
+	closed                   bool
+	lostValuesWithoutCluster lostValueTotals // all lost values; used only if the tracker has no cluster
+	// lost values that Median has not reported yet; used only if the tracker has no cluster
+	unreportedLostValues lostValueTotals
+	estimateErr          error // error of the last EstimateMedian
 }
 
 // NewMedianTracker returns a tracker for the metric "values" in the cluster at addrs, each
@@ -60,21 +61,21 @@ func NewMedianTracker(addrs ...string) (*MedianTracker, error) {
 func (c *Client) MedianTracker(metric string) *MedianTracker {
 	t := newEmptyTracker(window.Metric(metric))
 	t.client = c
-	t.sourceState = sourceState{sender: c.sender, source: t, flushEvery: c.options.FlushEvery}
+	t.recorderSendState = recorderSendState{sender: c.sender, source: t, flushEvery: c.options.FlushEvery}
 	name, err := window.ParseMetric(metric)
 	if err != nil {
 		t.rejectAll(newRefusedError(err, ReasonBadMetric))
 	} else {
 		t.metric = name
 	}
-	if !c.sender.registerSource(&t.sourceState) {
+	if !c.sender.registerSource(&t.recorderSendState) {
 		t.rejectNewValues()
 	}
 	return t
 }
 
 func newEmptyTracker(metric window.Metric) *MedianTracker {
-	t := &MedianTracker{metric: metric, seed: maphash.MakeSeed(), createdAt: time.Now()}
+	t := &MedianTracker{metric: metric, shardHashSeed: maphash.MakeSeed(), createdAt: time.Now()}
 	for i := range t.shards {
 		t.shards[i].recorderByNode = make(map[string]*nodeRecorder)
 	}
@@ -85,7 +86,7 @@ func newEmptyTracker(metric window.Metric) *MedianTracker {
 // string of 1 to 256 bytes of printable UTF-8. If it is invalid, the value is rejected, and Median
 // and Err report the loss.
 func (t *MedianTracker) AddValue(nodeID string, value int64) {
-	s := &t.shards[maphash.String(t.seed, nodeID)%trackerShards]
+	s := &t.shards[maphash.String(t.shardHashSeed, nodeID)%trackerShards]
 	s.mu.Lock()
 	r := s.recorderByNode[nodeID]
 	if r == nil || s.rejectErr != nil {
@@ -99,7 +100,7 @@ func (t *MedianTracker) AddValue(nodeID string, value int64) {
 	if s.hasNoCluster {
 		s.allNodesRecorder.AddInt(value)
 	} else {
-		r.currentBucket.AddInt(value)
+		r.currentBucketValues.AddInt(value)
 	}
 	s.mu.Unlock()
 }
@@ -111,19 +112,19 @@ func (t *MedianTracker) AddFloat(nodeID string, value float64) error {
 		t.rejectValue(notFiniteError(value), nodeID)
 		return ErrNotFinite
 	}
-	s := &t.shards[maphash.String(t.seed, nodeID)%trackerShards]
+	s := &t.shards[maphash.String(t.shardHashSeed, nodeID)%trackerShards]
 	s.mu.Lock()
 	r, e := s.getOrCreateNodeRecorder(nodeID)
 	if e != nil {
 		s.mu.Unlock()
 		t.rejectValue(e, nodeID)
-		return e.toAddError()
+		return e.wrapIfAddedAfterClose()
 	}
 	defer s.mu.Unlock()
 	if s.hasNoCluster {
 		return s.allNodesRecorder.Add(value)
 	}
-	return r.currentBucket.Add(value)
+	return r.currentBucketValues.Add(value)
 }
 
 // EstimateMedian returns the median of all values that any process has added, over the cluster's
@@ -162,12 +163,12 @@ func (t *MedianTracker) Median(ctx context.Context) (window.Answer, error) {
 
 func (t *MedianTracker) takeUnreportedLosses() error {
 	if t.client != nil {
-		return t.sender.takeUnreportedLosses([]*sourceState{&t.sourceState})
+		return t.sender.takeUnreportedLosses([]*recorderSendState{&t.recorderSendState})
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	err := t.unreportedLocalLosses.err()
-	t.unreportedLocalLosses = nil
+	err := t.unreportedLostValues.err()
+	t.unreportedLostValues = nil
 	return err
 }
 
@@ -183,7 +184,7 @@ func (t *MedianTracker) flushAndQuery(ctx context.Context) (window.Answer, error
 	if t.client == nil {
 		return t.queryLocalValues()
 	}
-	if e := t.sender.sendAndWait(ctx, []*sourceState{&t.sourceState}); e != nil {
+	if e := t.sender.sendAndWait(ctx, []*recorderSendState{&t.recorderSendState}); e != nil {
 		return window.Answer{}, fmt.Errorf("%w: %w", ErrUnavailable, e)
 	}
 	ans, err := t.client.Query(ctx, window.Query{Metric: t.metric})
@@ -220,10 +221,10 @@ func (t *MedianTracker) queryLocalValues() (window.Answer, error) {
 // EstimateMedian. It returns nil if there are none.
 func (t *MedianTracker) Err() error {
 	t.mu.Lock()
-	err := joinErrors(t.localLosses.err(), t.estimateErr)
+	err := joinErrors(t.lostValuesWithoutCluster.err(), t.estimateErr)
 	t.mu.Unlock()
 	if t.client != nil {
-		err = joinErrors(t.sourceState.lossesError(), err)
+		err = joinErrors(t.recorderSendState.lossesError(), err)
 	}
 	return err
 }
@@ -247,8 +248,8 @@ func (t *MedianTracker) Close() error {
 	if t.ownsClient {
 		return t.client.Close(ctx)
 	}
-	err := t.sender.flush(ctx, []*sourceState{&t.sourceState})
-	t.sender.unregisterSource(&t.sourceState)
+	err := t.sender.flush(ctx, []*recorderSendState{&t.recorderSendState})
+	t.sender.unregisterSource(&t.recorderSendState)
 	return err
 }
 
@@ -261,8 +262,8 @@ func (t *MedianTracker) rejectValue(e *RefusedError, nodeID string) {
 	one.Values = 1
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.localLosses.add(one)
-	t.unreportedLocalLosses.add(one)
+	t.lostValuesWithoutCluster.add(one)
+	t.unreportedLostValues.add(one)
 }
 
 func (t *MedianTracker) rejectNewValues() { t.rejectAll(errAddedAfterClose) }
@@ -296,7 +297,7 @@ func (t *MedianTracker) addUnqueuedValuesToStats(s *Stats) {
 		h := &t.shards[i]
 		h.mu.Lock()
 		for _, r := range h.recorderByNode {
-			s.Values += r.currentBucket.Count()
+			s.Values += r.currentBucketValues.Count()
 		}
 		h.mu.Unlock()
 	}
@@ -329,9 +330,9 @@ type trackerShard struct {
 
 // nodeRecorder holds the current bucket of one node.
 type nodeRecorder struct {
-	currentBucket    sketch.Recorder
-	lastActiveBucket int64 // start of the last bucket that held a value
-	memoryReleased   bool  // the node was idle, so the memory of currentBucket has been released
+	currentBucketValues    sketch.Recorder
+	lastActiveBucket       int64 // start of the last bucket that held a value
+	isSketchMemoryReleased bool  // the node was idle, so the memory of currentBucketValues has been released
 }
 
 // getOrCreateNodeRecorder returns the recorder of a node, and creates it if necessary. The caller
@@ -355,8 +356,8 @@ func (s *trackerShard) getOrCreateNodeRecorder(nodeID string) (*nodeRecorder, *R
 	return r, nil
 }
 
-// placeholderNodeRecorder is the map value for every node of a tracker without a cluster, which needs
-// only the set of node IDs.
+// placeholderNodeRecorder is a dummy value in trackerShard.recorderByNode. A tracker without a
+// cluster uses that map only as a set of node IDs.
 var placeholderNodeRecorder = new(nodeRecorder)
 
 // nodeSketch holds the values of one node that are about to be queued for sending.
@@ -370,13 +371,13 @@ func (s *trackerShard) drain(start int64, found []nodeSketch) []nodeSketch {
 	defer s.mu.Unlock()
 	for node, r := range s.recorderByNode {
 		switch {
-		case r.currentBucket.Count() > 0:
-			found = append(found, nodeSketch{node, r.currentBucket.Drain()})
-			r.lastActiveBucket, r.memoryReleased = start, false
+		case r.currentBucketValues.Count() > 0:
+			found = append(found, nodeSketch{node, r.currentBucketValues.Drain()})
+			r.lastActiveBucket, r.isSketchMemoryReleased = start, false
 		case start-r.lastActiveBucket > nodeIdleSeconds:
 			delete(s.recorderByNode, node)
-		case !r.memoryReleased && start > r.lastActiveBucket:
-			r.currentBucket, r.memoryReleased = sketch.Recorder{}, true
+		case !r.isSketchMemoryReleased && start > r.lastActiveBucket:
+			r.currentBucketValues, r.isSketchMemoryReleased = sketch.Recorder{}, true
 		}
 	}
 	return found

@@ -25,46 +25,46 @@ func (s *sender) handleAcceptedBatch(b *batch, res *dmtv1.BatchResult) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	b.producer.markSeqResolved(b.seq)
+	b.producer.markBatchFinished(b.seq)
 	s.unspoolBatch(b)
 	s.stats.Batches++
 	// If an earlier attempt ingested the batch, the cluster reports only how many entries it
 	// rejected, not which entries.
 	unidentified := int(min(res.GetRefusedCount(), uint64(len(b.deltas)))) - len(refusals)
 	if unidentified > 0 && unidentified < len(b.deltas) {
-		s.recordPartialLoss(b, unidentified)
+		s.recordUnidentifiedRejections(b, unidentified)
 		return
 	}
 	for i, d := range b.deltas {
 		s.releaseDelta(d)
 		r := refusals[i]
-		if unidentified > 0 { // every entry was rejected
+		if unidentified > 0 { // the response only counts the rejected entries, but it counts all of them
 			r = &dmtv1.Refusal{Reason: ReasonRefused, Message: "rejected for an unknown reason: the first response was lost"}
 		}
 		if r != nil {
-			s.recordLoss(d.owner, RefusedError{Reason: r.GetReason(), Field: "entry", Message: r.GetMessage(), Sketches: 1}, d.toDropReport())
+			s.recordLoss(d.recorderState, RefusedError{Reason: r.GetReason(), Field: "entry", Message: r.GetMessage(), Sketches: 1}, d.toDropReport())
 			continue
 		}
 		s.stats.Sketches++
-		s.stats.SketchBytes += uint64(len(b.wireEntries[i].Sketch))
+		s.stats.SketchBytes += uint64(len(b.encodedDeltas[i].Sketch))
 		s.stats.AckedValues += d.valueCount
 	}
 }
 
-// recordPartialLoss finishes a batch in which the cluster rejected n sketches without identifying
-// them. The loss is reported to every recorder and tracker with a delta in the batch. The caller
-// holds sender.mu.
-func (s *sender) recordPartialLoss(b *batch, n int) {
+// recordUnidentifiedRejections finishes a batch in which the cluster rejected n sketches without
+// identifying them. The loss is reported to every recorder and tracker with a delta in the batch.
+// The caller holds sender.mu.
+func (s *sender) recordUnidentifiedRejections(b *batch, n int) {
 	e := RefusedError{Reason: ReasonRefused, Field: "entry", Sketches: uint64(n),
 		Message: fmt.Sprintf("%d of %d sketches of a batch were rejected, but not identified: the first response was lost", n, len(b.deltas))}
-	notified := make(map[*sourceState]bool)
+	notified := make(map[*recorderSendState]bool)
 	for _, d := range b.deltas {
 		s.releaseDelta(d)
 		s.stats.InDoubt += d.valueCount
-		if !notified[d.owner] {
-			notified[d.owner] = true
-			d.owner.allLosses.add(e)
-			d.owner.unreportedLosses.add(e)
+		if !notified[d.recorderState] {
+			notified[d.recorderState] = true
+			d.recorderState.allLosses.add(e)
+			d.recorderState.unreportedLosses.add(e)
 		}
 	}
 	s.stats.Sketches += uint64(len(b.deltas) - n)
@@ -73,15 +73,15 @@ func (s *sender) recordPartialLoss(b *batch, n int) {
 }
 
 // handleRejectedBatch handles the permanent rejection of a whole batch. In most cases it sends an
-// empty batch under the same sequence number, so that the numbers have no gap. The response to the
-// empty batch also shows whether an earlier attempt at b was ingested after all.
+// empty batch under the same sequence number, so that the producer's numbers have no gap. If that
+// empty batch causes a conflict, an earlier attempt to send b was ingested after all.
 func (s *sender) handleRejectedBatch(b *batch, cause error) {
 	decision := classifyError(cause)
 	switch decision.reason {
 	case api.ReasonWindow, api.ReasonTooOldToDeduplicate, api.ReasonClusterID:
 		// The cluster no longer recognises this producer.
 		if decision.reason == api.ReasonWindow && b.maybeIngested {
-			s.resendUnderFallbackID(b, cause)
+			s.resendUnderDerivedProducerID(b, cause)
 			return
 		}
 		s.requeueUnderNewProducer(b, decision, cause)
@@ -91,7 +91,7 @@ func (s *sender) handleRejectedBatch(b *batch, cause error) {
 		return
 	}
 	s.mu.Lock()
-	b.replacedByEmptyBatch = true
+	b.wasRejectedByCluster = true
 	if s.spool != nil {
 		if _, ok := s.spool.batchesToStore[b]; ok {
 			s.spoolBatch(b)
@@ -105,10 +105,11 @@ func (s *sender) handleRejectedBatch(b *batch, cause error) {
 	s.sendEmptyBatch(b, decision, cause)
 }
 
-// sendEmptyBatch sends an empty batch under the sequence number of the rejected batch b, and then
-// drops or requeues the deltas of b. cause is the rejection, or nil if b comes from the spool and
-// an earlier process got the rejection. In that case all deltas are requeued, so that the cluster
-// reports the reason again.
+// sendEmptyBatch uses up the sequence number of the rejected batch b by sending an empty batch. It
+// then drops or requeues the deltas of b.
+//
+// cause is the error that rejected b. It is nil if an earlier process got that error and left b in
+// the spool. All deltas are then requeued, so that the cluster reports the reason again.
 func (s *sender) sendEmptyBatch(b *batch, decision retryDecision, cause error) {
 	_, err := s.sendWithRetries(b, b.emptyProto())
 	switch {
@@ -126,9 +127,9 @@ func (s *sender) sendEmptyBatch(b *batch, decision retryDecision, cause error) {
 	}
 }
 
-// requeueUnderNewProducer takes a new producer ID and requeues the deltas of b. If an attempt at b
-// may have been ingested, it reports the deltas as lost instead, since resending could ingest them
-// twice.
+// requeueUnderNewProducer switches to a new producer ID and requeues the deltas of b. If an earlier
+// attempt to send b may have been ingested, it reports the deltas as lost instead, because
+// resending could ingest them twice.
 func (s *sender) requeueUnderNewProducer(b *batch, decision retryDecision, cause error) {
 	s.replaceProducer(b, decision, cause)
 	if b.maybeIngested || len(b.deltas) > 0 && b.deltas[0].sendCount >= maxSendsPerDelta {
@@ -153,11 +154,11 @@ func (s *sender) replaceProducer(b *batch, decision retryDecision, cause error) 
 	s.log.Warn("starting a new producer", "error", cause)
 }
 
-// resendUnderFallbackID resends b under a producer ID that is derived from its original ID and
-// sequence number (window.SecondName). It is used when the cluster has lost earlier batches of the
-// producer, and possibly b too. A later salvage derives the same ID, so b is still ingested only
-// once.
-func (s *sender) resendUnderFallbackID(b *batch, cause error) {
+// resendUnderDerivedProducerID resends b under a producer ID that is computed from its original ID
+// and sequence number (window.SecondName). It is called when the cluster has lost earlier batches
+// of the producer, and so rejects the sequence number of b. A later salvage computes the same ID,
+// so b is still ingested only once.
+func (s *sender) resendUnderDerivedProducerID(b *batch, cause error) {
 	s.replaceProducer(b, classifyError(cause), cause)
 	name := window.SecondName(b.producer.id, b.seq)
 	message := b.toProto()
@@ -169,8 +170,8 @@ func (s *sender) resendUnderFallbackID(b *batch, cause error) {
 	case errors.Is(err, errOutcomeUnknown):
 		s.requeueOnClose(b)
 	case classifyError(err).reason == api.ReasonConflict && len(b.deltas) > 0 && b.deltas[0].sendCount < maxSendsPerDelta:
-		// A salvage is resubmitting the batch under its original producer ID, which the cluster now
-		// accepts again. Retry under the original ID.
+		// A salvage has reserved the derived producer ID, and is resubmitting the batch under its
+		// original ID. The cluster accepts the original ID again, so retry under it.
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		b.deltas[0].sendCount++
@@ -190,7 +191,7 @@ func (s *sender) requeueValidDeltas(b *batch, decision retryDecision, cause erro
 		} else if decision.isTooLarge(cause) && len(b.deltas) > 1 {
 			rejected = nil
 			s.mu.Lock()
-			s.queue.reducedMaxBatchBytes = max(maxBatchBytes/maxBatchShrinkFactor, b.wireBytes()/2)
+			s.queue.maxBatchBytesAfterRejection = max(maxBatchBytes/maxBatchShrinkFactor, b.wireBytes()/2)
 			s.mu.Unlock()
 		}
 	}
@@ -241,7 +242,7 @@ func (s *sender) dropOrRequeueDeltas(b *batch, rejected []*delta, decision retry
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	b.producer.markSeqResolved(b.seq)
+	b.producer.markBatchFinished(b.seq)
 	s.unspoolBatch(b)
 	var requeued []*delta
 	for _, d := range b.deltas {
@@ -251,13 +252,13 @@ func (s *sender) dropOrRequeueDeltas(b *batch, rejected []*delta, decision retry
 			continue
 		}
 		s.releaseDelta(d)
-		s.recordLoss(d.owner, RefusedError{Reason: decision.reason, Field: decision.invalidField, Limit: decision.exceededLimit, Message: message, Sketches: 1}, d.toDropReport())
+		s.recordLoss(d.recorderState, RefusedError{Reason: decision.reason, Field: decision.invalidField, Limit: decision.exceededLimit, Message: message, Sketches: 1}, d.toDropReport())
 	}
 	s.queue.readyDeltas = append(requeued, s.queue.readyDeltas...)
 }
 
-// requeueOnClose returns the deltas of an unfinished batch to the queue during Close, so that they
-// are counted as unsent. The spool still holds them as a batch.
+// requeueOnClose returns the deltas of an unfinished batch to the queue during Close, so that Close
+// counts them as unsent. The spool is not changed: it still holds the batch.
 func (s *sender) requeueOnClose(b *batch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -274,9 +275,9 @@ func (s *sender) abandonUnsent(spooled bool, unsent *UnsentError) (values, batch
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for a := range s.sources {
-		a.queueDeltasAwaitingFlush()
+		a.moveDeltasToSendQueue()
 	}
-	batches = s.producer.nextSeq - 1 - s.producer.resolvedThroughSeq - uint64(len(s.producer.resolvedOutOfOrder)) + uint64(len(s.queue.batchesToResend))
+	batches = s.producer.nextSeq - 1 - s.producer.allFinishedThroughSeq - uint64(len(s.producer.seqsFinishedOutOfOrder)) + uint64(len(s.queue.batchesToResend))
 	for _, b := range s.queue.batchesToResend {
 		s.queue.readyDeltas = append(s.queue.readyDeltas, b.deltas...)
 	}
@@ -291,7 +292,7 @@ func (s *sender) abandonUnsent(spooled bool, unsent *UnsentError) (values, batch
 		if d.sendCount > 0 {
 			message = "not acknowledged before the client was closed: may have been counted"
 		}
-		s.recordLoss(d.owner, RefusedError{Reason: ReasonClosed, Message: message + cause, Sketches: 1}, d.toDropReport())
+		s.recordLoss(d.recorderState, RefusedError{Reason: ReasonClosed, Message: message + cause, Sketches: 1}, d.toDropReport())
 	}
 	s.queue.readyDeltas = nil
 	return values, batches

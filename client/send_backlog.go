@@ -48,7 +48,7 @@ func (s *sender) enforceMemoryLimit() {
 		return
 	}
 	for a := range s.sources {
-		a.queueDeltasAwaitingFlush()
+		a.moveDeltasToSendQueue()
 	}
 	s.mergeIntoWiderBuckets(bucketSeconds, math.MaxInt64, 0)
 	keep := int64(float64(limit) * shrinkTargetFraction)
@@ -68,30 +68,31 @@ func (s *sender) enforceMemoryLimit() {
 	for ; n < len(s.queue.readyDeltas) && s.queue.pendingBytes > keep; n++ {
 		d := s.queue.readyDeltas[n]
 		s.releaseDelta(d)
-		s.recordLoss(d.owner, RefusedError{Reason: ReasonMemory, Sketches: 1,
+		s.recordLoss(d.recorderState, RefusedError{Reason: ReasonMemory, Sketches: 1,
 			Message: "memory limit for unsent sketches reached", Limit: fmt.Sprint(limit, " bytes")}, d.toDropReport())
 	}
 	s.queue.readyDeltas = append([]*delta(nil), s.queue.readyDeltas[n:]...)
 }
 
-// mergeIntoWiderBuckets merges the queued deltas of each series that fall into the same bucket of
-// the given width. It works from the oldest wide bucket to the bucket that contains the time until,
-// and stops early once the unacknowledged deltas take at most targetBytes. A delta that is merged
-// from several narrow buckets moves to the start of the wide bucket. The result describes the
-// values that moved. The caller holds sender.mu.
+// mergeIntoWiderBuckets saves memory by merging queued deltas of the same series into buckets of
+// the given width. A delta that then covers several narrow buckets moves to the start of the wide
+// bucket. The result describes the values that moved.
+//
+// It works from the oldest bucket up to the time until, and stops early once the unacknowledged
+// deltas take at most targetBytes. The caller holds sender.mu.
 func (s *sender) mergeIntoWiderBuckets(width window.Width, until, targetBytes int64) (moved Coarsened) {
 	type key struct {
-		owner     *sourceState
-		metric    window.Metric
-		node      string
-		wideStart int64
+		recorderState *recorderSendState
+		metric        window.Metric
+		node          string
+		wideStart     int64
 	}
 	old := slices.Clone(s.queue.readyDeltas)
 	slices.SortStableFunc(old, func(a, b *delta) int { return cmp.Compare(width.Floor(a.bucketStart), width.Floor(b.bucketStart)) })
 	first := make(map[key]*delta, len(old))
 	gone := make(map[*delta]bool)
 	for _, d := range old {
-		k := key{d.owner, d.metric, d.node, width.Floor(d.bucketStart)}
+		k := key{d.recorderState, d.metric, d.node, width.Floor(d.bucketStart)}
 		if s.queue.pendingBytes <= targetBytes || k.wideStart > until {
 			break
 		}
@@ -102,13 +103,15 @@ func (s *sender) mergeIntoWiderBuckets(width window.Width, until, targetBytes in
 		}
 		alone := f.valueCount
 		if !s.mergeDeltaInto(f, d) {
-			first[k] = d // the merged sketch would be too large, so merge further deltas into d instead
+			// The merged sketch would be too large. Keep both deltas, and merge this bucket's
+			// remaining deltas into the newer one.
+			first[k] = d
 			continue
 		}
 		gone[d] = true
 		was := f.bucketStart
 		if was != d.bucketStart {
-			f.bucketStart, f.coarseWidthSeconds = k.wideStart, max(f.coarseWidthSeconds, int64(width))
+			f.bucketStart, f.widenedBucketSeconds = k.wideStart, max(f.widenedBucketSeconds, int64(width))
 		}
 		if was != f.bucketStart {
 			moved.add(width, k.wideStart, alone)
@@ -148,10 +151,10 @@ func (s *sender) mergeDeltaInto(f, d *delta) bool {
 	}
 	s.queue.pendingBytes += int64(len(data)) - int64(len(f.encodedSketch))
 	f.encodedSketch, f.valueCount, f.precision = data, f.valueCount+d.valueCount, uint8(x.Precision())
-	f.coarseWidthSeconds = max(f.coarseWidthSeconds, d.coarseWidthSeconds)
+	f.widenedBucketSeconds = max(f.widenedBucketSeconds, d.widenedBucketSeconds)
 	// use the later time, so that the newer values do not expire from the spool early
 	f.createdUnix = max(f.createdUnix, d.createdUnix)
-	f.flushGroup.pendingValueCount += d.valueCount
+	f.flushWaitGroup.pendingValueCount += d.valueCount
 	s.spoolDelta(f)
 	s.releaseDelta(d)
 	return true

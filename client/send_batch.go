@@ -30,8 +30,8 @@ const (
 	// compares gzip with zstd.
 	compressMinBytes = 512
 
-	// maxSendsPerDelta bounds how often a delta is put into a new batch after its batch was
-	// rejected because of other deltas.
+	// maxSendsPerDelta is the maximum number of batches that one delta is put into. A delta needs a
+	// new batch when the cluster rejects its batch because of other deltas.
 	maxSendsPerDelta = 16
 
 	// clusterInfoTTL is how long the client may go without an acknowledgement before it fetches the
@@ -65,18 +65,22 @@ type batch struct {
 	clusterClockMs int64
 	clusterInfo    clusterInfo
 	deltas         []*delta
-	wireEntries    []record.Entry // the deltas in wire form; every attempt sends the same bytes
-	maybeIngested  bool           // an earlier attempt may have been ingested
+	// the deltas as they are sent; they are encoded once, so that every attempt sends the same
+	// bytes
+	encodedDeltas []record.Entry
+	maybeIngested bool // an earlier attempt may have been ingested
 	// sequence number up to which the producer's batches were acknowledged when this batch was
 	// built
-	producerAckedSeq uint64
-	lostAckReport    *dmtv1.Acknowledged
+	producerAckedSeq  uint64
+	lostBatchesReport *dmtv1.Acknowledged
 
-	// The fields from here on are used by the spool.
-	createdUnix          int64 // time when the batch was built, in Unix seconds
-	replacedByEmptyBatch bool  // the batch was rejected, and an empty batch may have been sent under its sequence number
-	mayBeInSpool         bool  // the spool file may hold some version of the batch
-	spoolUpToDate        bool  // the spool file holds the current version of the batch
+	// The remaining fields are needed only if the client has a spool.
+	createdUnix int64 // time when the batch was built, in Unix seconds
+	// The cluster rejected the batch. An empty batch is sent instead to use up its sequence number,
+	// and may already have been sent.
+	wasRejectedByCluster bool
+	mayBeInSpool         bool // the spool file may hold some version of the batch
+	isCurrentInSpool     bool // the spool file holds the current version of the batch
 }
 
 // startQueuedBatches starts sending queued batches, up to Options.MaxInFlight at a time. The caller
@@ -117,14 +121,15 @@ func (s *sender) startQueuedBatches() {
 // sender.mu.
 func (s *sender) nextBatch() *batch {
 	if s.spool != nil && s.spool.commitErr != nil {
-		// Deltas that the spool file may hold must wait until the file can be updated, or they
-		// would be sent again after a crash. Newer deltas may overtake them.
+		// The spool cannot be written, so deltas cannot be removed from it. Sending such deltas now
+		// would send them twice after a crash. So move the deltas that are only in memory to the
+		// front.
 		slices.SortStableFunc(s.queue.readyDeltas, func(a, b *delta) int { return cmp.Compare(boolToInt(a.mayBeInSpool), boolToInt(b.mayBeInSpool)) })
 		if s.queue.readyDeltas[0].mayBeInSpool {
 			return nil
 		}
 	}
-	limit := s.queue.reducedMaxBatchBytes
+	limit := s.queue.maxBatchBytesAfterRejection
 	if limit == 0 {
 		limit = maxBatchBytes
 	}
@@ -138,22 +143,22 @@ func (s *sender) nextBatch() *batch {
 	}
 	now := time.Now()
 	b := &batch{
-		producer:         s.producer,
-		seq:              s.producer.assignSeq(),
-		clusterClockMs:   s.clusterInfo.clockMs,
-		clusterInfo:      s.clusterInfo,
-		deltas:           s.queue.readyDeltas[:n:n],
-		wireEntries:      make([]record.Entry, n),
-		producerAckedSeq: s.producer.ackedSeq(),
-		lostAckReport:    s.producer.replacedProducer.toProto(s.clusterInfo.id, now),
-		createdUnix:      now.Unix(),
+		producer:          s.producer,
+		seq:               s.producer.assignSeq(),
+		clusterClockMs:    s.clusterInfo.clockMs,
+		clusterInfo:       s.clusterInfo,
+		deltas:            s.queue.readyDeltas[:n:n],
+		encodedDeltas:     make([]record.Entry, n),
+		producerAckedSeq:  s.producer.ackedSeq(),
+		lostBatchesReport: s.producer.replacedProducer.toProto(s.clusterInfo.id, now),
+		createdUnix:       now.Unix(),
 	}
 	for i, d := range b.deltas {
 		d.sendCount++
-		b.wireEntries[i] = record.Entry{
+		b.encodedDeltas[i] = record.Entry{
 			Metric: string(d.metric), Node: d.node,
 			Start:  b.clusterInfo.baseWidth.Floor(d.bucketStart),
-			Width:  d.coarseWidthSeconds,
+			Width:  d.widenedBucketSeconds,
 			Sketch: d.encodeAtPrecision(b.clusterInfo.precision),
 		}
 	}
@@ -162,8 +167,8 @@ func (s *sender) nextBatch() *batch {
 	return b
 }
 
-// isSendable reports whether d may be put into a batch. It is false while d may be stored in a
-// spool file that cannot be updated.
+// isSendable reports whether d may be put into a batch. It is false if the spool cannot be written
+// and may hold d, because d would then be sent again after a crash.
 func (s *sender) isSendable(d *delta) bool {
 	return s.spool == nil || s.spool.commitErr == nil || !d.mayBeInSpool
 }
@@ -178,7 +183,7 @@ func boolToInt(b bool) int {
 // fetchClusterInfo requests the cluster's settings until it succeeds or the client is closed, and
 // then resumes sending.
 func (s *sender) fetchClusterInfo() {
-	status, err := callWithRetries(s.ctx, s.conn, retryPolicy{retryRejected: true}, func(ctx context.Context, m *member) (*connect.Response[dmtv1.StatusResponse], error) {
+	status, err := callWithRetries(s.ctx, s.conn, retryPolicy{retryPermanentRejections: true}, func(ctx context.Context, m *member) (*connect.Response[dmtv1.StatusResponse], error) {
 		res, err := m.Status(ctx, connect.NewRequest(&dmtv1.StatusRequest{}))
 		if err == nil && (res.Msg.GetClusterId() == "" || !validPrecision(res.Msg.GetPrecision())) {
 			return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader}, "the cluster has not formed yet")
@@ -195,7 +200,7 @@ func (s *sender) fetchClusterInfo() {
 		s.producer = newProducer()
 		s.producer.replacedProducer = before
 	} else {
-		s.producer.mayHaveExpired = true
+		s.producer.mayHaveExpiredInCluster = true
 	}
 	s.clusterInfo = clusterInfo{
 		id:          status.Msg.GetClusterId(),
@@ -223,8 +228,8 @@ func finestTierWidth(tiers []*dmtv1.Tier) window.Width {
 // cluster recognises a retry.
 func (b *batch) toProto() *dmtv1.Batch {
 	m := b.emptyProto()
-	m.Entries = make([]*dmtv1.Entry, len(b.wireEntries))
-	for i, e := range b.wireEntries {
+	m.Entries = make([]*dmtv1.Entry, len(b.encodedDeltas))
+	for i, e := range b.encodedDeltas {
 		m.Entries[i] = &dmtv1.Entry{Metric: e.Metric, Node: e.Node, Start: e.Start, Sketch: e.Sketch, WidthS: uint32(e.Width)}
 	}
 	return m
@@ -234,7 +239,7 @@ func (b *batch) toProto() *dmtv1.Batch {
 // number of a rejected batch, so that the numbers have no gap.
 func (b *batch) emptyProto() *dmtv1.Batch {
 	return &dmtv1.Batch{
-		Producer: b.producer.id[:], Seq: b.seq, SeenMs: b.clusterClockMs, ClusterId: b.clusterInfo.id, Acked: b.producerAckedSeq, Before: b.lostAckReport,
+		Producer: b.producer.id[:], Seq: b.seq, SeenMs: b.clusterClockMs, ClusterId: b.clusterInfo.id, Acked: b.producerAckedSeq, Before: b.lostBatchesReport,
 	}
 }
 
@@ -259,7 +264,7 @@ func (s *sender) deliverBatch(b *batch) {
 	switch {
 	case !s.awaitBatchSpooled(b):
 		s.requeueOnClose(b)
-	case b.replacedByEmptyBatch:
+	case b.wasRejectedByCluster:
 		s.sendEmptyBatch(b, retryDecision{}, nil)
 	default:
 		res, err := s.sendWithRetries(b, b.toProto())
@@ -281,8 +286,8 @@ func (s *sender) deliverBatch(b *batch) {
 	s.startQueuedBatches()
 }
 
-// sendWithRetries sends message, which is the batch b or its empty replacement. It retries until
-// the message is acknowledged or rejected, or the client is closed.
+// sendWithRetries sends message, which is the batch b, or an empty batch that uses up the sequence
+// number of b. It retries until the message is acknowledged or rejected, or the client is closed.
 func (s *sender) sendWithRetries(b *batch, message *dmtv1.Batch) (*dmtv1.BatchResult, error) {
 	request := &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{message}}
 	res, err := callWithRetries(s.ctx, s.conn, retryPolicy{maybeApplied: &b.maybeIngested}, newIngestAttempt(request))
@@ -313,9 +318,10 @@ func (s *sender) updateClusterInfo(res *dmtv1.IngestResponse) {
 	}
 	s.clusterInfo.confirmedAt = time.Now()
 	s.warnOfClockSkew(s.clusterInfo.confirmedAt, res.GetClockMs())
-	// Responses can be reordered by seconds, so ignore small steps back of the log clock. A step
-	// back of over an hour means that an operator has reset the log clock. Follow that step, or the
-	// cluster would have to remember this producer until its clock reaches the old time again.
+	// Responses can be reordered by seconds, so ignore a log clock that is slightly older than the
+	// cached one. If it is over an hour older, an operator has set the log clock back, so adopt it.
+	// Batches would otherwise carry a future time, and the cluster would have to remember this
+	// producer until then.
 	if clockMs := res.GetClockMs(); clockMs > s.clusterInfo.clockMs || clockMs < s.clusterInfo.clockMs-time.Hour.Milliseconds() {
 		s.clusterInfo.clockMs = clockMs
 	}

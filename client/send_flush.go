@@ -8,7 +8,7 @@ import (
 
 // registerSource registers a recorder or tracker for periodic flushes, and starts the ticker
 // goroutine on first use. It returns false if the client is closed.
-func (s *sender) registerSource(a *sourceState) bool {
+func (s *sender) registerSource(a *recorderSendState) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -18,7 +18,7 @@ func (s *sender) registerSource(a *sourceState) bool {
 	if !s.tickerStarted {
 		s.tickerStarted = true
 		s.openBucketStart = bucketStartOf(now)
-		s.openBucketStartAtomic.Store(s.openBucketStart)
+		s.lockFreeOpenBucketStart.Store(s.openBucketStart)
 		s.flushJitter = s.randomFloat()
 		s.wg.Go(s.runTicker)
 	}
@@ -33,7 +33,7 @@ func (s *sender) registerSource(a *sourceState) bool {
 
 // unregisterSource marks a closed recorder or tracker for removal once all its deltas are
 // acknowledged or lost.
-func (s *sender) unregisterSource(a *sourceState) {
+func (s *sender) unregisterSource(a *recorderSendState) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	a.sourceClosed = true
@@ -44,7 +44,7 @@ func (s *sender) unregisterSource(a *sourceState) {
 // deltas. The caller holds sender.mu.
 func (s *sender) removeClosedSources() {
 	for a := range s.sources {
-		if a.sourceClosed && len(a.deltasAwaitingFlush) == 0 && len(a.sealFlushGroups()) == 0 {
+		if a.sourceClosed && len(a.deltasAwaitingFlush) == 0 && len(a.waitGroupsForFlush()) == 0 {
 			delete(s.sources, a)
 		}
 	}
@@ -52,8 +52,8 @@ func (s *sender) removeClosedSources() {
 
 // listSources returns the state of all registered recorders and trackers. The caller holds
 // sender.mu.
-func (s *sender) listSources() []*sourceState {
-	list := make([]*sourceState, 0, len(s.sources))
+func (s *sender) listSources() []*recorderSendState {
+	list := make([]*recorderSendState, 0, len(s.sources))
 	for a := range s.sources {
 		list = append(list, a)
 	}
@@ -106,7 +106,7 @@ func (s *sender) rotateAndFlushDue() time.Duration {
 	s.drainMu.Lock()
 	s.mu.Lock()
 	open := s.openBucketStart
-	var due []*sourceState
+	var due []*recorderSendState
 	for a := range s.sources {
 		if !a.nextFlushAt.After(now) {
 			due = append(due, a)
@@ -117,10 +117,10 @@ func (s *sender) rotateAndFlushDue() time.Duration {
 		if a.flushEvery < bucketSeconds*time.Second {
 			s.drainSource(a, open)
 		} else if r, ok := a.source.(*Recorder); ok {
-			// The deltas of the ended bucket have been waiting for this flush. Merge into them any
-			// values of that bucket that a Local has flushed in the meantime.
+			// A Local buffer may have flushed values since their bucket ended. Merge those values
+			// into the deltas of that bucket, which are about to be sent.
 			out := newDeltaList(a)
-			out.hasLateValues = true
+			out.hasValuesOfEndedBuckets = true
 			r.drainTimestamped(out.addSketch)
 			s.enqueue(out)
 		}
@@ -130,7 +130,7 @@ func (s *sender) rotateAndFlushDue() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, a := range due {
-		a.queueDeltasAwaitingFlush()
+		a.moveDeltasToSendQueue()
 		a.nextFlushAt = s.nextFlushTime(a.flushEvery, now)
 	}
 	s.dropExpiredSpoolData(now)
@@ -153,7 +153,7 @@ func (s *sender) rotateBucket(start int64) {
 	s.mu.Lock()
 	old := s.openBucketStart
 	s.openBucketStart = start
-	s.openBucketStartAtomic.Store(start)
+	s.lockFreeOpenBucketStart.Store(start)
 	sources := s.listSources()
 	if old != start {
 		s.flushJitter = s.randomFloat()
@@ -169,7 +169,7 @@ func (s *sender) rotateBucket(start int64) {
 
 // drainSource takes all recorded values from a recorder or tracker, encodes them and queues them
 // for sending. start is the start of the current bucket. The caller holds sender.drainMu.
-func (s *sender) drainSource(a *sourceState, start int64) {
+func (s *sender) drainSource(a *recorderSendState, start int64) {
 	out := newDeltaList(a)
 	a.source.drain(start, out.addSketch)
 	s.enqueue(out)
@@ -177,7 +177,7 @@ func (s *sender) drainSource(a *sourceState, start int64) {
 
 // drainOpenBucket queues the values that the given recorders and trackers have recorded so far. It
 // reads the current bucket under sender.drainMu, so that the bucket cannot end in between.
-func (s *sender) drainOpenBucket(sources []*sourceState) {
+func (s *sender) drainOpenBucket(sources []*recorderSendState) {
 	s.drainMu.Lock()
 	defer s.drainMu.Unlock()
 	s.mu.Lock()
@@ -201,7 +201,7 @@ func (s *sender) flushAll(ctx context.Context) error {
 
 // flush sends the values of the given recorders and trackers, waits until they are acknowledged or
 // lost, and returns the losses since the last flush.
-func (s *sender) flush(ctx context.Context, sources []*sourceState) error {
+func (s *sender) flush(ctx context.Context, sources []*recorderSendState) error {
 	unsent := s.sendAndWait(ctx, sources)
 	lost := s.takeUnreportedLosses(sources)
 	if unsent == nil { // a nil *UnsentError would be a non-nil error
@@ -212,14 +212,14 @@ func (s *sender) flush(ctx context.Context, sources []*sourceState) error {
 
 // sendAndWait sends the values of the given recorders and trackers, and waits until they are
 // acknowledged or lost. It returns nil unless ctx ends or the client is closed first.
-func (s *sender) sendAndWait(ctx context.Context, sources []*sourceState) *UnsentError {
+func (s *sender) sendAndWait(ctx context.Context, sources []*recorderSendState) *UnsentError {
 	s.drainOpenBucket(sources)
 
 	s.mu.Lock()
-	var waits []*flushGroup
+	var waits []*flushWaitGroup
 	for _, a := range sources {
-		a.queueDeltasAwaitingFlush()
-		waits = append(waits, a.sealFlushGroups()...)
+		a.moveDeltasToSendQueue()
+		waits = append(waits, a.waitGroupsForFlush()...)
 	}
 	s.startQueuedBatches()
 	if len(waits) > 0 {
@@ -231,7 +231,9 @@ func (s *sender) sendAndWait(ctx context.Context, sources []*sourceState) *Unsen
 		select {
 		case <-e.done:
 			continue
-		default: // check e.done alone first, so that a finished flush succeeds even if ctx has expired
+		// The flush is not finished. Checking this before ctx lets a finished flush succeed even if
+		// ctx has expired.
+		default:
 		}
 		select {
 		case <-e.done:
@@ -246,7 +248,7 @@ func (s *sender) sendAndWait(ctx context.Context, sources []*sourceState) *Unsen
 
 // takeUnreportedLosses returns an error for the values that the given recorders and trackers have
 // lost since the last call, or nil.
-func (s *sender) takeUnreportedLosses(sources []*sourceState) error {
+func (s *sender) takeUnreportedLosses(sources []*recorderSendState) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var all lostValueTotals
@@ -262,12 +264,12 @@ func (s *sender) takeUnreportedLosses(sources []*sourceState) error {
 
 // unsentError returns an error that sums up the unacknowledged values of the given recorders and
 // trackers.
-func (s *sender) unsentError(sources []*sourceState, cause error) *UnsentError {
+func (s *sender) unsentError(sources []*recorderSendState, cause error) *UnsentError {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	e := &UnsentError{Batches: uint64(s.batchesInFlight), Err: cause}
 	for _, a := range sources {
-		for _, p := range a.flushGroups {
+		for _, p := range a.flushWaitGroups {
 			e.Values += p.pendingValueCount
 		}
 	}

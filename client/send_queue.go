@@ -18,19 +18,19 @@ type sketchConsumer func(metric window.Metric, node string, start int64, s *sket
 // delta is an encoded sketch of values that one recorder or tracker recorded for one series and
 // bucket. It is acknowledged, rejected or dropped as a whole.
 type delta struct {
-	owner              *sourceState
-	flushGroup         *flushGroup
-	metric             window.Metric
-	node               string
-	bucketStart        int64 // start of the bucket, in Unix seconds
-	coarseWidthSeconds int64 // bucket width if several buckets were merged to save memory; otherwise 0
-	valueCount         uint64
-	encodedSketch      []byte
+	recorderState        *recorderSendState
+	flushWaitGroup       *flushWaitGroup
+	metric               window.Metric
+	node                 string
+	bucketStart          int64 // start of the bucket, in Unix seconds
+	widenedBucketSeconds int64 // bucket width if several buckets were merged to save memory; otherwise 0
+	valueCount           uint64
+	encodedSketch        []byte
 
 	precision uint8
 	sendCount uint8 // number of batches that the delta has been put into
 
-	// The fields from here on are used by the spool.
+	// The remaining fields are needed only if the client has a spool.
 	spoolID      uint64 // key in the spool; 0 until one is assigned
 	createdUnix  int64  // time when the delta was queued, in Unix seconds
 	mayBeInSpool bool   // the spool file may hold a separate record for this delta
@@ -45,23 +45,23 @@ func (d *delta) toDropReport() Dropped {
 	return Dropped{Metric: string(d.metric), Node: d.node, Start: time.Unix(d.bucketStart, 0).UTC(), Values: d.valueCount}
 }
 
-// deltaList collects and encodes the sketches taken from one recorder or tracker, so that sender.mu
-// need not be held for the encoding.
+// deltaList collects the sketches of one recorder or tracker and encodes them as deltas. This
+// happens before the deltas are queued, so that sender.mu is not held while encoding.
 type deltaList struct {
-	owner     *sourceState
-	precision int // precision to encode at; 0 while the cluster's precision is unknown
-	deltas    []*delta
-	// the deltas are late values of ended buckets, to be merged into deltas that still wait for a
-	// flush
-	hasLateValues bool
+	recorderState *recorderSendState
+	precision     int // precision to encode at; 0 while the cluster's precision is unknown
+	deltas        []*delta
+	// The deltas hold values that arrived after their bucket had ended. They are merged into that
+	// bucket's deltas if those are still unsent.
+	hasValuesOfEndedBuckets bool
 }
 
 // newDeltaList returns an empty list that encodes at the cluster's precision. It acquires
 // sender.mu.
-func newDeltaList(a *sourceState) *deltaList {
+func newDeltaList(a *recorderSendState) *deltaList {
 	a.sender.mu.Lock()
 	defer a.sender.mu.Unlock()
-	return &deltaList{owner: a, precision: a.sender.clusterInfo.precision}
+	return &deltaList{recorderState: a, precision: a.sender.clusterInfo.precision}
 }
 
 func (l *deltaList) addSketch(metric window.Metric, node string, start int64, s *sketch.Sketch) {
@@ -75,7 +75,7 @@ func (l *deltaList) addSketch(metric window.Metric, node string, start int64, s 
 	// AppendBinary is documented never to fail.
 	data, _ := s.AppendBinary(nil)
 	l.deltas = append(l.deltas, &delta{
-		owner: l.owner, metric: metric, node: node, bucketStart: start,
+		recorderState: l.recorderState, metric: metric, node: node, bucketStart: start,
 		valueCount: count, encodedSketch: data, precision: uint8(s.Precision()),
 	})
 }
@@ -84,27 +84,27 @@ func (l *deltaList) addSketch(metric window.Metric, node string, start int64, s 
 type sendQueue struct {
 	readyDeltas []*delta
 	// batches that keep their sequence number, mostly from the spool; sent before readyDeltas
-	batchesToResend      []*batch
-	pendingBytes         int64 // memory of all unacknowledged deltas, whether waiting for a flush, queued or in flight
-	reducedMaxBatchBytes int64 // size limit of a batch after one was rejected as too large; 0 means maxBatchBytes
+	batchesToResend             []*batch
+	pendingBytes                int64 // memory of all unacknowledged deltas, whether waiting for a flush, queued or in flight
+	maxBatchBytesAfterRejection int64 // size limit of a batch after one was rejected as too large; 0 means maxBatchBytes
 }
 
-// enqueue adds new deltas to the state of their recorder or tracker, where they wait for its next
-// flush. They are sent at once if they fill a batch or the backlog is large.
+// enqueue stores new deltas until the next flush of their recorder or tracker. It sends them at
+// once if they fill a batch or the client's backlog is large.
 func (s *sender) enqueue(l *deltaList) {
 	if len(l.deltas) == 0 {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	a := l.owner
-	e := a.currentFlushGroup()
+	a := l.recorderState
+	e := a.currentFlushWaitGroup()
 	now := time.Now().Unix()
-	if l.hasLateValues {
+	if l.hasValuesOfEndedBuckets {
 		defer a.mergeDeltasAwaitingFlush(len(a.deltasAwaitingFlush))
 	}
 	for _, d := range l.deltas {
-		d.flushGroup = e
+		d.flushWaitGroup = e
 		if d.valueCount > sketch.MaxCount {
 			s.recordLoss(a, RefusedError{Reason: ReasonRange, Field: "count", Sketches: 1,
 				Message: fmt.Sprintf("%d values are too many for one sketch", d.valueCount)}, d.toDropReport())
@@ -121,7 +121,7 @@ func (s *sender) enqueue(l *deltaList) {
 	}
 	// Also check the total backlog, since the small backlogs of many recorders add up.
 	if a.bytesAwaitingFlush >= maxBatchBytes || len(a.deltasAwaitingFlush) >= maxBatchEntries || s.queue.pendingBytes > s.memoryLimit()/4 {
-		a.queueDeltasAwaitingFlush()
+		a.moveDeltasToSendQueue()
 	}
 	s.enforceMemoryLimit()
 	s.startQueuedBatches()
@@ -152,17 +152,16 @@ func (s *sender) awaitMemoryCapacity() {
 	}
 }
 
-// mergeDeltasAwaitingFlush merges newly added deltas into older deltas of the same series and
-// bucket. The first n elements of deltasAwaitingFlush are the older deltas. The caller holds
-// sender.mu.
-func (src *sourceState) mergeDeltasAwaitingFlush(n int) {
+// mergeDeltasAwaitingFlush merges the deltas from index n on in deltasAwaitingFlush into earlier
+// deltas of the same series and bucket. The caller holds sender.mu.
+func (src *recorderSendState) mergeDeltasAwaitingFlush(n int) {
 	type key struct {
 		metric window.Metric
 		node   string
 		start  int64
 	}
 	if n >= len(src.deltasAwaitingFlush) {
-		return // no delta was added, or the deltas have already moved to the send queue
+		return // nothing to merge: no delta was added, or the deltas have already moved to the send queue
 	}
 	at := make(map[key]*delta, n)
 	for _, d := range src.deltasAwaitingFlush[:n] {
@@ -187,9 +186,9 @@ func (src *sourceState) mergeDeltasAwaitingFlush(n int) {
 	src.deltasAwaitingFlush = kept
 }
 
-// queueDeltasAwaitingFlush moves the deltas that wait for this source's next flush to the send
+// moveDeltasToSendQueue moves the deltas that wait for this source's next flush to the send
 // queue. The caller holds sender.mu.
-func (src *sourceState) queueDeltasAwaitingFlush() {
+func (src *recorderSendState) moveDeltasToSendQueue() {
 	src.sender.queue.readyDeltas = append(src.sender.queue.readyDeltas, src.deltasAwaitingFlush...)
 	src.deltasAwaitingFlush, src.bytesAwaitingFlush = nil, 0
 }
@@ -199,7 +198,7 @@ func (src *sourceState) queueDeltasAwaitingFlush() {
 func (s *sender) releaseDelta(d *delta) {
 	s.queue.pendingBytes -= d.memoryBytes()
 	s.unspoolDelta(d)
-	d.flushGroup.pendingDeltaCount--
-	d.flushGroup.pendingValueCount -= d.valueCount
-	d.flushGroup.closeIfDone()
+	d.flushWaitGroup.pendingDeltaCount--
+	d.flushWaitGroup.pendingValueCount -= d.valueCount
+	d.flushWaitGroup.closeIfDone()
 }

@@ -9,22 +9,22 @@ import (
 
 // valueSource is a supplier of values to send: a Recorder or a MedianTracker.
 type valueSource interface {
-	// drain removes all recorded values from the source, and passes them to emit as one sketch per
-	// series and bucket. start is the start of the current bucket.
+	// drain removes all recorded values from the recorder or tracker, and passes them to emit as
+	// one sketch per series and bucket. start is the start of the current bucket.
 	drain(start int64, emit sketchConsumer)
 
-	// rejectNewValues makes the source reject all further values.
+	// rejectNewValues makes the recorder or tracker reject all further values.
 	rejectNewValues()
 
-	// addUnqueuedValuesToStats adds the number of recorded values that are not yet queued for
-	// sending to s.Values.
+	// addUnqueuedValuesToStats increases s.Values by the number of recorded values that are not yet
+	// queued for sending.
 	addUnqueuedValuesToStats(s *Stats)
 }
 
-// sourceState is the sending state of one recorder or tracker: its unacknowledged deltas, its
-// losses and its next flush time. The fields sender, source and flushEvery are immutable, and
-// sender.mu guards the other fields.
-type sourceState struct {
+// recorderSendState is the sender's state for one Recorder or MedianTracker: its unacknowledged
+// deltas, its lost values and its next flush time. The fields sender, source and flushEvery are
+// immutable, and sender.mu guards the other fields.
+type recorderSendState struct {
 	sender     *sender
 	source     valueSource
 	flushEvery time.Duration
@@ -32,55 +32,57 @@ type sourceState struct {
 	nextFlushAt         time.Time // time of the next periodic flush
 	deltasAwaitingFlush []*delta  // encoded deltas that enter the send queue at nextFlushAt
 	bytesAwaitingFlush  int64
-	// unacknowledged deltas, grouped by flush, oldest first; only the last group may accept new
-	// deltas
-	flushGroups      []*flushGroup
+	// counts of unacknowledged deltas, one per interval between flushes, oldest first; new deltas
+	// are counted in the last
+	flushWaitGroups  []*flushWaitGroup
 	allLosses        lostValueTotals
 	unreportedLosses lostValueTotals // losses that no Flush has returned yet
-	sourceClosed     bool            // the recorder or tracker is closed; remove this state once no delta is pending
+	// the recorder or tracker is closed, so the sender forgets it once all its deltas are
+	// acknowledged or lost
+	sourceClosed bool
 }
 
-// flushGroup counts the pending deltas that a recorder or tracker produced between two flushes.
-// Deltas are acknowledged in any order, and under steady load some are always pending. A flush
-// therefore waits only for the groups that existed when it began.
-type flushGroup struct {
+// flushWaitGroup counts the unacknowledged deltas that a recorder or tracker produced between two
+// flushes. Under steady load some deltas are always unacknowledged, so a flush cannot wait for all
+// of them. It waits only until the counts that existed when it began reach zero.
+type flushWaitGroup struct {
 	pendingDeltaCount int    // number of deltas that are not yet acknowledged or lost
 	pendingValueCount uint64 // number of values in the deltas that are not yet acknowledged or lost
 	isSealed          bool   // no more deltas will be added to the group
 	done              chan struct{}
 }
 
-func (g *flushGroup) closeIfDone() {
+func (g *flushWaitGroup) closeIfDone() {
 	if g.isSealed && g.pendingDeltaCount == 0 {
 		close(g.done)
 	}
 }
 
-// currentFlushGroup returns the group to which new deltas are added, and starts a new group after a
-// flush.
-func (src *sourceState) currentFlushGroup() *flushGroup {
-	if n := len(src.flushGroups); n > 0 && !src.flushGroups[n-1].isSealed {
-		return src.flushGroups[n-1]
+// currentFlushWaitGroup returns the flushWaitGroup that counts new deltas. It creates one for the
+// first delta after a flush.
+func (src *recorderSendState) currentFlushWaitGroup() *flushWaitGroup {
+	if n := len(src.flushWaitGroups); n > 0 && !src.flushWaitGroups[n-1].isSealed {
+		return src.flushWaitGroups[n-1]
 	}
-	e := &flushGroup{done: make(chan struct{})}
-	src.flushGroups = append(src.flushGroups, e)
+	e := &flushWaitGroup{done: make(chan struct{})}
+	src.flushWaitGroups = append(src.flushWaitGroups, e)
 	return e
 }
 
-// sealFlushGroups closes the current group to new deltas, and returns all groups that still have
-// unacknowledged deltas. A flush waits for the returned groups.
-func (src *sourceState) sealFlushGroups() []*flushGroup {
-	if n := len(src.flushGroups); n > 0 && !src.flushGroups[n-1].isSealed {
-		src.flushGroups[n-1].isSealed = true
-		src.flushGroups[n-1].closeIfDone()
+// waitGroupsForFlush returns every flushWaitGroup that still has unacknowledged deltas, for a flush
+// to wait on. Deltas that are added later are counted in a new flushWaitGroup.
+func (src *recorderSendState) waitGroupsForFlush() []*flushWaitGroup {
+	if n := len(src.flushWaitGroups); n > 0 && !src.flushWaitGroups[n-1].isSealed {
+		src.flushWaitGroups[n-1].isSealed = true
+		src.flushWaitGroups[n-1].closeIfDone()
 	}
-	src.flushGroups = slices.DeleteFunc(src.flushGroups, func(e *flushGroup) bool { return e.isSealed && e.pendingDeltaCount == 0 })
-	return slices.Clone(src.flushGroups)
+	src.flushWaitGroups = slices.DeleteFunc(src.flushWaitGroups, func(e *flushWaitGroup) bool { return e.isSealed && e.pendingDeltaCount == 0 })
+	return slices.Clone(src.flushWaitGroups)
 }
 
 // recordLoss adds lost values to the statistics and to the losses of their recorder or tracker, and
 // queues a report for OnDrop. The caller holds sender.mu.
-func (s *sender) recordLoss(a *sourceState, e RefusedError, d Dropped) {
+func (s *sender) recordLoss(a *recorderSendState, e RefusedError, d Dropped) {
 	d.Reason = e.Reason
 	switch e.Reason {
 	case ReasonMemory, ReasonClosed, ReasonAge:
@@ -99,11 +101,11 @@ func (s *sender) recordLoss(a *sourceState, e RefusedError, d Dropped) {
 }
 
 // recordRejectedValues records the loss of n values that were rejected before they reached a sketch.
-func (src *sourceState) recordRejectedValues(e RefusedError, metric, node string, n uint64) {
+func (src *recorderSendState) recordRejectedValues(e RefusedError, metric, node string, n uint64) {
 	s := src.sender
 	s.mu.Lock()
 	s.recordLoss(src, e, Dropped{Metric: metric, Node: node, Values: n})
-	first := s.reportsClosed && !s.warnedAfterClose
+	first := s.areLossCallbacksStopped && !s.warnedAfterClose
 	s.warnedAfterClose = s.warnedAfterClose || first
 	s.mu.Unlock()
 	if first { // Close has stopped the goroutine that logs losses, so log here
@@ -112,7 +114,7 @@ func (src *sourceState) recordRejectedValues(e RefusedError, metric, node string
 }
 
 // lossesError returns all losses so far, or nil.
-func (src *sourceState) lossesError() error {
+func (src *recorderSendState) lossesError() error {
 	src.sender.mu.Lock()
 	defer src.sender.mu.Unlock()
 	return src.allLosses.err()

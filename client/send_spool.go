@@ -40,9 +40,9 @@ type spoolWriter struct {
 
 	commitMu sync.Mutex // held during a commit
 
-	// sender.mu guards the fields from here on.
+	// sender.mu guards nextDeltaID and all fields below it.
 	nextDeltaID uint64
-	// deltasToStore that should have a record of their own in the file, because they are in no batch
+	// deltas that the spool stores on their own, because they are not yet in a batch
 	deltasToStore  map[*delta]struct{}
 	batchesToStore map[*batch]struct{}
 	dirtyDeltas    map[*delta]struct{} // deltas added, changed or removed since the last commit
@@ -77,7 +77,7 @@ func (s *sender) openSpool(dir string) error {
 		dirtyDeltas: make(map[*delta]struct{}), dirtyBatches: make(map[*batch]struct{}),
 	}
 	if len(found.Records) > 0 || len(found.Corruption) > 0 {
-		s.registerSource(&s.recoveredDeltasOwner)
+		s.registerSource(&s.sendStateOfRecoveredDeltas)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -147,7 +147,7 @@ func (s *sender) spoolBatch(b *batch) {
 	for _, d := range b.deltas {
 		s.unspoolDelta(d)
 	}
-	b.spoolUpToDate = false
+	b.isCurrentInSpool = false
 	sp.batchesToStore[b] = struct{}{}
 	sp.dirtyBatches[b] = struct{}{}
 	sp.requestCommit()
@@ -174,7 +174,7 @@ func (s *sender) awaitBatchSpooled(b *batch) bool {
 	for {
 		s.mu.Lock()
 		sp := s.spool
-		if sp == nil || b.spoolUpToDate || sp.commitErr != nil && s.prepareSendWithoutSpool(b) {
+		if sp == nil || b.isCurrentInSpool || sp.commitErr != nil && s.removeSpooledDeltasFromBatch(b) {
 			s.mu.Unlock()
 			return true
 		}
@@ -192,13 +192,15 @@ func (s *sender) awaitBatchSpooled(b *batch) bool {
 	}
 }
 
-// prepareSendWithoutSpool prepares b to be sent while the spool cannot be written, and reports
-// whether b may be sent. Deltas that the file may hold go back to the queue, since they would be
-// sent again after a crash. The remaining deltas are only in memory, so a crash can lose them but
-// not duplicate them. The empty replacement of a rejected batch may not be sent until the spool has
-// recorded it. The caller holds sender.mu.
-func (s *sender) prepareSendWithoutSpool(b *batch) bool {
-	if b.replacedByEmptyBatch {
+// removeSpooledDeltasFromBatch is called when the spool cannot be written, and reports whether b
+// may be sent anyway. It moves the deltas that the spool file may hold from b back to the queue,
+// because they would be sent again after a crash. The remaining deltas are only in memory, so a
+// crash can lose them but not duplicate them.
+//
+// It returns false for a rejected batch, whose sequence number may be used for an empty batch only
+// after the spool has recorded that. The caller holds sender.mu.
+func (s *sender) removeSpooledDeltasFromBatch(b *batch) bool {
+	if b.wasRejectedByCluster {
 		return false
 	}
 	var rest []*delta
@@ -209,9 +211,9 @@ func (s *sender) prepareSendWithoutSpool(b *batch) bool {
 			kept = append(kept, d)
 			continue
 		}
-		rest, entries = append(rest, d), append(entries, b.wireEntries[i])
+		rest, entries = append(rest, d), append(entries, b.encodedDeltas[i])
 	}
-	b.deltas, b.wireEntries = rest, entries
+	b.deltas, b.encodedDeltas = rest, entries
 	s.unspoolBatch(b)
 	for _, d := range kept {
 		s.spoolDelta(d)
@@ -230,7 +232,8 @@ func (s *sender) runSpool() {
 		wait := spoolIdleInterval
 		s.mu.Lock()
 		if sp.commitErr != nil {
-			wake, wait = nil, sp.retryDelay // back off rather than retry for every new sketch
+			// after a write error, wait for the retry delay even if new sketches request a commit
+			wake, wait = nil, sp.retryDelay
 		}
 		s.mu.Unlock()
 		timer.Reset(wait)
@@ -334,7 +337,9 @@ type spoolCommit struct {
 	recordsToPut []record.Record
 	keysToRemove [][]byte
 
-	deltas, newDeltas []*delta // all deltas to write, and the subset of them that is not yet in the file
+	// deltas lists all deltas to write. newDeltas lists those of them that no earlier commit may
+	// have written.
+	deltas, newDeltas []*delta
 	batches           []*batch
 	removedDeltas     []*delta
 	removedBatches    []*batch
@@ -394,7 +399,9 @@ func (w *spoolWriter) finishCommit(commit *spoolCommit, swapped bool, err error)
 		w.retryDelay = min(max(spoolRetryMin, 2*w.retryDelay), spoolRetryMax)
 		if !swapped {
 			for _, d := range commit.newDeltas {
-				d.mayBeInSpool = false // the old file is unchanged, so it cannot hold d
+				// the failed commit left the old spool file unchanged, so this new delta is not in
+				// it
+				d.mayBeInSpool = false
 			}
 		}
 	} else {
@@ -407,7 +414,7 @@ func (w *spoolWriter) finishCommit(commit *spoolCommit, swapped bool, err error)
 		}
 		for _, b := range commit.batches {
 			if _, again := w.dirtyBatches[b]; !again {
-				b.spoolUpToDate = true
+				b.isCurrentInSpool = true
 			}
 		}
 	}
@@ -417,14 +424,14 @@ func (w *spoolWriter) finishCommit(commit *spoolCommit, swapped bool, err error)
 
 func (d *delta) toRecord() *record.Delta {
 	return &record.Delta{ID: d.spoolID, Created: d.createdUnix, Entry: record.Entry{
-		Metric: string(d.metric), Node: d.node, Start: d.bucketStart, Width: d.coarseWidthSeconds, Sketch: d.encodedSketch,
+		Metric: string(d.metric), Node: d.node, Start: d.bucketStart, Width: d.widenedBucketSeconds, Sketch: d.encodedSketch,
 	}}
 }
 
 func (b *batch) toRecord() *record.Batch {
 	return &record.Batch{
 		Producer: b.producer.id, Seq: b.seq, SeenMs: b.clusterClockMs, ClusterID: b.clusterInfo.id,
-		Created: b.createdUnix, Void: b.replacedByEmptyBatch, Entries: b.wireEntries,
+		Created: b.createdUnix, Void: b.wasRejectedByCluster, Entries: b.encodedDeltas,
 	}
 }
 
@@ -433,7 +440,7 @@ func (b *batch) toRecord() *record.Batch {
 func (s *sender) recoverSpool(found record.Contents) {
 	for _, err := range found.Corruption {
 		s.log.Error("spool is corrupt, keeping the readable records", "error", err)
-		s.recordLoss(&s.recoveredDeltasOwner, RefusedError{Reason: ReasonDamaged, Field: "spool", Message: err.Error()}, Dropped{})
+		s.recordLoss(&s.sendStateOfRecoveredDeltas, RefusedError{Reason: ReasonDamaged, Field: "spool", Message: err.Error()}, Dropped{})
 	}
 	sp, values := s.spool, uint64(0)
 	for _, r := range found.Records {
@@ -447,9 +454,9 @@ func (s *sender) recoverSpool(found record.Contents) {
 			values += d.valueCount
 		case *record.Batch:
 			b := &batch{
-				producer: &producer{id: r.Producer, nextSeq: math.MaxUint64, resolvedOutOfOrder: make(map[uint64]struct{})},
-				seq:      r.Seq, clusterClockMs: r.SeenMs, createdUnix: r.Created, replacedByEmptyBatch: r.Void, maybeIngested: true,
-				clusterInfo: clusterInfo{id: r.ClusterID}, wireEntries: r.Entries, mayBeInSpool: true, spoolUpToDate: true,
+				producer: &producer{id: r.Producer, nextSeq: math.MaxUint64, seqsFinishedOutOfOrder: make(map[uint64]struct{})},
+				seq:      r.Seq, clusterClockMs: r.SeenMs, createdUnix: r.Created, wasRejectedByCluster: r.Void, maybeIngested: true,
+				clusterInfo: clusterInfo{id: r.ClusterID}, encodedDeltas: r.Entries, mayBeInSpool: true, isCurrentInSpool: true,
 			}
 			for _, e := range r.Entries {
 				d := s.recoverDelta(e, r.Created)
@@ -469,24 +476,24 @@ func (s *sender) recoverSpool(found record.Contents) {
 }
 
 func (s *sender) recoverDelta(e record.Entry, created int64) *delta {
-	a := &s.recoveredDeltasOwner
+	a := &s.sendStateOfRecoveredDeltas
 	d := &delta{
-		owner: a, flushGroup: a.currentFlushGroup(), metric: window.Metric(e.Metric), node: e.Node, bucketStart: e.Start, coarseWidthSeconds: e.Width,
+		recorderState: a, flushWaitGroup: a.currentFlushWaitGroup(), metric: window.Metric(e.Metric), node: e.Node, bucketStart: e.Start, widenedBucketSeconds: e.Width,
 		valueCount: e.Count, encodedSketch: e.Sketch, precision: uint8(e.Precision), createdUnix: created,
 	}
-	d.flushGroup.pendingDeltaCount++
-	d.flushGroup.pendingValueCount += d.valueCount
+	d.flushWaitGroup.pendingDeltaCount++
+	d.flushWaitGroup.pendingValueCount += d.valueCount
 	s.queue.pendingBytes += d.memoryBytes()
 	return d
 }
 
-// spoolRecoverySource stands in for a recorder as the owner of the deltas recovered from the spool.
-// It never has new values.
-type spoolRecoverySource struct{}
+// emptyValueSource is a valueSource without values. It takes the place of a recorder for the deltas
+// that an earlier process left in the spool.
+type emptyValueSource struct{}
 
-func (spoolRecoverySource) drain(int64, sketchConsumer)     {}
-func (spoolRecoverySource) rejectNewValues()                {}
-func (spoolRecoverySource) addUnqueuedValuesToStats(*Stats) {}
+func (emptyValueSource) drain(int64, sketchConsumer)     {}
+func (emptyValueSource) rejectNewValues()                {}
+func (emptyValueSource) addUnqueuedValuesToStats(*Stats) {}
 
 // dropExpiredSpoolData drops queued data that is older than Options.SpoolAge. It skips batches in
 // flight, which are few. The caller holds sender.mu.
@@ -498,11 +505,12 @@ func (s *sender) dropExpiredSpoolData(now time.Time) {
 	oldest := now.Add(-age).Unix()
 	drop := func(d *delta, message string) {
 		s.releaseDelta(d)
-		s.recordLoss(d.owner, RefusedError{Reason: ReasonAge, Sketches: 1, Message: message, Limit: fmt.Sprint(age)}, d.toDropReport())
+		s.recordLoss(d.recorderState, RefusedError{Reason: ReasonAge, Sketches: 1, Message: message, Limit: fmt.Sprint(age)}, d.toDropReport())
 	}
 	ready := s.queue.readyDeltas[:0]
 	for _, d := range s.queue.readyDeltas {
-		// A delta that was never sent cannot be a duplicate, so by default it never expires.
+		// Unless SpoolAge is set, a delta that was never sent does not expire, because sending it
+		// late cannot cause a duplicate.
 		if d.createdUnix >= oldest || s.options.SpoolAge == 0 {
 			ready = append(ready, d)
 			continue

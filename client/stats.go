@@ -18,9 +18,10 @@ type Stats struct {
 	Sketches    uint64 `json:"sketches,string"`
 	Batches     uint64 `json:"batches,string"`
 
-	// InDoubt is the number of values in partly rejected batches whose first response was lost. On
-	// the retry, the cluster reports how many sketches it rejected, but not which. RefusedSketches
-	// includes that number; AckedValues excludes these batches.
+	// InDoubt is the number of values for which it is unknown whether they were ingested. This
+	// happens if the cluster rejects part of a batch and its response is lost. The retry's response
+	// tells how many sketches were rejected, but not which. RefusedSketches includes those
+	// sketches; AckedValues excludes the whole batch.
 	InDoubt uint64 `json:"in_doubt,string"`
 
 	// BytesSent is the total body size of all ingest requests after compression, and Requests is
@@ -28,8 +29,8 @@ type Stats struct {
 	BytesSent uint64 `json:"bytes_sent,string"`
 	Requests  uint64 `json:"requests,string"`
 
-	// SketchBytes is the encoded size of the acknowledged sketches, excluding the batches that
-	// InDoubt counts.
+	// SketchBytes is the encoded size of the acknowledged sketches. Like AckedValues, it excludes
+	// batches whose outcome is partly unknown; see InDoubt.
 	SketchBytes uint64 `json:"sketch_bytes,string"`
 
 	// Retries is the number of failed attempts that were retried.

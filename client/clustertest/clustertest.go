@@ -151,8 +151,9 @@ func (c *Cluster) bootstrap() {
 		c.waitVoter(m.id)
 	}
 	if c.timeoutScale() != c.options.Raft.TimeoutScale {
-		// A leader reports a member that misses its first health check as unreachable until the
-		// next check. So wait until all members are reachable before stopping member 0.
+		// Member 0 can be stopped only after it has handed over leadership. Also wait until the new
+		// leader reports every member as reachable: a member that misses its first health check
+		// counts as unreachable until the next check.
 		c.transferLeadershipFrom(0)
 		c.waitReachable()
 		c.Stop(0)

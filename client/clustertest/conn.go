@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// stallingConn is a connection that stalls while its link is partitioned. Reads and writes then
-// block until the link is healed, their deadline passes, or the member closes the connection. The
-// peer sees such a close only after the link is healed.
+// stallingConn is a connection that stalls during a simulated network partition. Reads and writes
+// then block until the partition ends, their deadline passes, or the member closes the connection.
+// The peer sees such a close only after the partition ends.
 type stallingConn struct {
 	net.Conn
 	link      *simulatedLink
@@ -175,13 +175,13 @@ func (c *stallingConn) Close() error {
 			err = nil
 			// Interrupt a Read that is blocked on the underlying connection.
 			_ = c.Conn.SetReadDeadline(time.Unix(1, 0)) // fails only if the connection is closed
-			c.link.wg.Go(c.resetAfterHeal)
+			c.link.wg.Go(c.resetWhenPartitionEnds)
 		}
 	})
 	return err
 }
 
-func (c *stallingConn) resetAfterHeal() {
+func (c *stallingConn) resetWhenPartitionEnds() {
 	select {
 	case <-c.link.linkUpChan():
 	case <-c.link.done:

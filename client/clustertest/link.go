@@ -22,12 +22,12 @@ type simulatedLink struct {
 	listener net.Listener
 	wg       sync.WaitGroup // counts the accept loop and the per-connection goroutines
 
-	mu             sync.Mutex    // guards the fields below
-	linkUp         chan struct{} // closed while the link is up; replaced by an open channel during a partition
-	partitioned    bool
-	done           chan struct{}   // closed when the test ends
-	activeListener *serverListener // listener of the running server; nil while the member is down
-	conns          map[*stallingConn]struct{}
+	mu                sync.Mutex    // guards the fields below
+	closedWhileLinkUp chan struct{} // closed while the link is up; replaced by an open channel during a partition
+	partitioned       bool
+	done              chan struct{}   // closed when the test ends
+	activeListener    *serverListener // listener of the running server; nil while the member is down
+	conns             map[*stallingConn]struct{}
 }
 
 // newSimulatedLink returns a link that listens on a free port of n.
@@ -36,8 +36,8 @@ func newSimulatedLink(n network) (*simulatedLink, error) {
 	if err != nil {
 		return nil, err
 	}
-	l := &simulatedLink{network: n, listener: listener, linkUp: make(chan struct{}), done: make(chan struct{}), conns: make(map[*stallingConn]struct{})}
-	close(l.linkUp)
+	l := &simulatedLink{network: n, listener: listener, closedWhileLinkUp: make(chan struct{}), done: make(chan struct{}), conns: make(map[*stallingConn]struct{})}
+	close(l.closedWhileLinkUp)
 	l.wg.Go(l.acceptLoop)
 	return l, nil
 }
@@ -83,7 +83,7 @@ func (l *simulatedLink) passConnToMember(c *stallingConn) {
 func (l *simulatedLink) linkUpChan() <-chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.linkUp
+	return l.closedWhileLinkUp
 }
 
 // trackConn wraps nc and registers it as a connection of the member.
@@ -128,7 +128,7 @@ func (l *simulatedLink) partition() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.partitioned {
-		l.partitioned, l.linkUp = true, make(chan struct{})
+		l.partitioned, l.closedWhileLinkUp = true, make(chan struct{})
 	}
 }
 
@@ -137,7 +137,7 @@ func (l *simulatedLink) heal() {
 	defer l.mu.Unlock()
 	if l.partitioned {
 		l.partitioned = false
-		close(l.linkUp)
+		close(l.closedWhileLinkUp)
 	}
 }
 

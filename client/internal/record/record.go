@@ -79,8 +79,9 @@ type Batch struct {
 	ClusterID string
 	Created   int64 // creation time, in Unix seconds
 
-	// Void is set if the cluster rejected the batch. The client may then have sent an empty batch
-	// under the same sequence number, to leave no gap in the numbers.
+	// Void is set if the cluster rejected the batch. The client then sends an empty batch under the
+	// same sequence number, so that its sequence numbers have no gap. That empty batch may already
+	// have been sent.
 	Void bool
 
 	Entries []Entry
@@ -203,7 +204,7 @@ func Decode(key, value []byte) (Record, error) {
 	default:
 		return nil, fmt.Errorf("%w: invalid spool record key %x", ErrDamaged, key)
 	}
-	if r.version == version2 && !r.hasWidth {
+	if r.version == version2 && !r.sawEntryWithBucketWidth {
 		r.Fail("version 2 record has no entry with a width")
 	}
 	if err := r.Done(); err != nil {
@@ -215,8 +216,8 @@ func Decode(key, value []byte) (Record, error) {
 // recordReader decodes the value of a record.
 type recordReader struct {
 	binread.Reader
-	version  byte
-	hasWidth bool // at least one entry has a non-zero width
+	version                 byte
+	sawEntryWithBucketWidth bool // at least one entry read so far has a bucket width, which requires record version 2
 }
 
 func (r *recordReader) readBatch(x *Batch) {
@@ -246,7 +247,7 @@ func (r *recordReader) readEntry() Entry {
 		if w > uint64(window.Day) {
 			r.Fail("width %d s exceeds one day", w)
 		}
-		e.Width, r.hasWidth = int64(w), r.hasWidth || w > 0
+		e.Width, r.sawEntryWithBucketWidth = int64(w), r.sawEntryWithBucketWidth || w > 0
 	}
 	if r.Err != nil {
 		return e
